@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"qserver/storage/queue"
+	"qserver/storage/settings"
 )
 
 // How says what becomes of a message whose delivery has failed.
@@ -17,6 +18,8 @@ const (
 	ByDelay              // ready again after Failure.Delay
 	ByBackoff            // ready again after Failure.Delay, doubled with each earlier delivery that ended without an ack; 0: ByQueue
 	Bury                 // a dead letter at once
+
+	ByDefaultBackoff // ByQueue if the queue has a backoff setting, even "none"; otherwise ByBackoff
 )
 
 // Failure is the end of a delivery that has failed.
@@ -53,6 +56,9 @@ func (c *Session) failLocked(r *queue.Reservation, f Failure) {
 	}
 	text = bytes.Clone(text)
 	s.ix.CountFailure(r, text)
+	if f.How == ByDefaultBackoff && (rules == nil || rules.Has&settings.HasBackoff == 0) {
+		f.How = ByBackoff
+	}
 	delay := f.Delay
 	switch {
 	case f.How == ByBackoff && delay > 0:

@@ -18,6 +18,8 @@ func failure(k *wire.Key, text []byte) storage.Failure {
 	switch {
 	case k.Options&wire.OptBury != 0:
 		how = storage.Bury
+	case k.DefaultBackoff:
+		how = storage.ByDefaultBackoff
 	case k.Options&wire.OptBackoff != 0:
 		how = storage.ByBackoff
 	case k.Options&wire.OptDelay != 0:
