@@ -1,0 +1,32 @@
+// Package workers tests the packages under clients/, installed into applications outside the checkout. TestConformance
+// runs one table of scenarios against every subject: a language's worker, or a framework on one environment.
+// The tests need the build tag e2e.
+//
+// A subject supplies two programs, which use only the package's public API or the framework's.
+//
+// # Handler
+//
+// A job is a byte string. For a framework it is valid UTF-8, and the only argument of a job class or task. The handler:
+//
+//  1. Appends "start HASH DETAILS\n" to the file $TEST_LOG, in one write. HASH is the job's SHA-256 in hex. DETAILS is
+//     the JSON {"queue", "id", "attempt", "trace", "error"} of the job object; frameworks omit it.
+//  2. Acts on the job's prefix, as listed below. Any other job does nothing.
+//  3. Appends "end HASH\n".
+//
+// The prefixes are:
+//
+//	"wait "  block the thread, in sleeps of 50 ms, until the file named by the rest exists; raise if a sleep ends early
+//	"fail "  raise an error whose message is the rest
+//	"exit"   exit with status 0 in the language's usual way
+//
+// # Producer
+//
+// The producer keeps one client. Until its standard input ends, it reads one request per line and prints and flushes
+// one response. Other output is ignored unless it starts with "{".
+//
+//	{"queue": "jobs", "bodies": [BASE64, …], "bulk": false, "options": {}}
+//	{"ids": ["12", null, …]}  or  {"error": "Class: message"}
+//
+// Without bulk, there is one body. The options are delay and ttl in whole seconds, priority, dedup and trace; frameworks
+// get only delay. An ID is a string or number, or null for a duplicate; frameworks may omit the IDs.
+package workers
