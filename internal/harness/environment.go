@@ -1,0 +1,47 @@
+package harness
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+)
+
+// Environment is a set of interpreters and frameworks that scripts/environments/install provides. A program that runs in
+// one sees its /usr, and otherwise the host's files, processes and network.
+type Environment string
+
+const (
+	Host         Environment = "host"         // the machine's own programs
+	Stable       Environment = "stable"       // Debian 13
+	Newest       Environment = "newest"       // Debian sid
+	Experimental Environment = "experimental" // only PHP, with Symfony from Debian experimental
+)
+
+// Argv returns the command line that runs a program in the environment, and skips the test if that is not installed. The
+// started process becomes the program, so signals reach it directly.
+func (e Environment) Argv(t testing.TB, program string, args ...string) []string {
+	t.Helper()
+	argv := append([]string{program}, args...)
+	if e == Host {
+		return argv
+	}
+	enter, err := e.entryPoint()
+	if err != nil {
+		t.Skip(err)
+	}
+	return append([]string{enter}, argv...)
+}
+
+func (e Environment) entryPoint() (string, error) {
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		return "", err
+	}
+	path, err := exec.LookPath(filepath.Join(cache, "qserver-tests", "env", string(e), "enter"))
+	if err != nil {
+		return "", fmt.Errorf("the %s environment is not installed: run scripts/environments/install %[1]s", e)
+	}
+	return path, nil
+}

@@ -1,0 +1,62 @@
+package harness
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+)
+
+// toolMissing is the exit status of a script that lacks a tool.
+const toolMissing = 69
+
+type clientPackage struct {
+	once      sync.Once
+	dir, file string
+	err       error
+}
+
+var packages = map[string]*clientPackage{"php": {}, "python": {}, "ruby": {}, "node": {}, "go": {}}
+
+// Package returns the path of the package file of a directory under clients/. The file is built once per test package, and
+// is alone in its directory. The test is skipped if a build tool is missing.
+func Package(t testing.TB, language string) string {
+	t.Helper()
+	p := packages[language]
+	if p == nil {
+		t.Fatalf("there is no client package for %q", language)
+	}
+	p.once.Do(func() { p.err = p.build(language) })
+	if exit, ok := errors.AsType[*exec.ExitError](p.err); ok {
+		if exit.ExitCode() == toolMissing {
+			t.Skipf("%s", exit.Stderr)
+		}
+		t.Logf("%s", exit.Stderr)
+	}
+	if p.err != nil {
+		t.Fatalf("building the %s package: %v", language, p.err)
+	}
+	return p.file
+}
+
+func (p *clientPackage) build(language string) error {
+	goMod, err := exec.Command("go", "env", "GOMOD").Output()
+	if err != nil {
+		return err
+	}
+	if p.dir, err = os.MkdirTemp("", "qserver-package"); err != nil {
+		return err
+	}
+	out, err := exec.Command(filepath.Join(filepath.Dir(string(goMod)), "scripts", "build-packages"), p.dir, language).Output()
+	p.file = strings.TrimSpace(string(out))
+	return err
+}
+
+func removePackages() {
+	for _, p := range packages {
+		os.RemoveAll(p.dir)
+	}
+}
