@@ -1,0 +1,195 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver;
+
+use InvalidArgumentException;
+use Qserver\Internal\BulkEnqueue;
+use Qserver\Internal\Command;
+use Qserver\Internal\Reason;
+use Qserver\Internal\Reply;
+use Qserver\Internal\Session;
+use Throwable;
+
+/**
+ * A qserver client. It connects on first use, and again after a fork. All times are seconds.
+ *
+ * The methods that take a job return false if it is no longer reserved.
+ */
+final class Client
+{
+    private const DEFAULT_BACKOFF = 5;
+
+    public readonly Url $url;
+    private readonly Session $session;
+
+    public function __construct(#[\SensitiveParameter] string|Url|null $url = null)
+    {
+        $this->url = $url instanceof Url ? $url : Url::parse($url);
+        $this->session = new Session($this->url);
+    }
+
+    /**
+     * Stores a message; see Message for the arguments.
+     *
+     * @return ?int its ID, or null if the server already had it, from an earlier call or from a retry within this one
+     * @throws Exception\RefusedException|Exception\OutcomeUnknownException
+     */
+    public function enqueue(
+        string $queue,
+        string $body,
+        ?float $delay = null,
+        ?int $priority = null,
+        ?int $ttl = null,
+        ?string $dedup = null,
+        ?string $trace = null,
+    ): ?int {
+        $command = Command::enqueue(new Message($queue, $body, $delay, $priority, $ttl, $dedup, $trace));
+        return $this->session->call($command)->expect($queue, 'HD')->messageId();
+    }
+
+    /**
+     * @param iterable<Message> $messages
+     * @return list<?int> what enqueue() would return for each
+     * @throws Exception\BulkException
+     */
+    public function enqueueMany(iterable $messages): array
+    {
+        return BulkEnqueue::run($this->session, $messages);
+    }
+
+    /**
+     * Reserves a message from the first queue that has one. Use a Consumer to have its lease extended.
+     *
+     * @param string|list<string> $queues
+     * @param int $lease 0 ties the reservation to the connection instead
+     */
+    public function reserve(string|array $queues, float $wait = 0, int $lease = 30): ?Job
+    {
+        $queues = (array) $queues;
+        $first = array_shift($queues) ?? throw new InvalidArgumentException('no queue to reserve from');
+        $others = array_map(static fn (string $queue): string => 'or=' . Command::queueName($queue), $queues);
+        $replies = [];
+        $this->session->pipeline([
+            new Command('mg', $first, [...$others, 't=' . (int) ceil($wait * 1000), "lease=$lease"], 'v c f'),
+            new Command('mg', $first, [...$others, 'info'], 'v c'),
+        ], $replies, $wait);
+        [$message, $info] = $replies;
+        if ($message->expect($first, 'VA', 'EN')->code === 'EN') {
+            return null;
+        }
+        $receipt = $message->number('c');
+        if ($info->number('c') !== $receipt) { // the connection broke between the two replies
+            $info = $this->session->call(new Command('mg', $first, [...$others, 'info', "id=$receipt"], 'v'));
+        }
+        return $info->expect($first, 'VA', 'EN')->code === 'VA' ? self::job($first, $message, $info) : null;
+    }
+
+    public function ack(Job $job): bool
+    {
+        return $this->onJob('md', $job);
+    }
+
+    /**
+     * Records a failed attempt. The job is retried after $delay, or else after $backoff, doubled for each earlier
+     * failure. With neither, the queue's backoff applies, or a backoff of 5 seconds if it has none.
+     */
+    public function fail(Job $job, Throwable|string $reason, ?float $delay = null, ?float $backoff = null): bool
+    {
+        $retry = match (true) {
+            $delay !== null => 'delay=' . Command::duration($delay),
+            $backoff !== null => 'backoff=' . Command::duration($backoff),
+            default => 'defaultbackoff=' . self::DEFAULT_BACKOFF,
+        };
+        try {
+            return $this->onJob('ms', $job, ['fail', $retry], body: Reason::of($reason));
+        } catch (Exception\RefusedException $error) {
+            $olderServer = ($delay ?? $backoff) === null && str_contains($error->getMessage(), 'unknown queue option');
+            return $olderServer ? $this->fail($job, $reason, backoff: self::DEFAULT_BACKOFF) : throw $error;
+        }
+    }
+
+    /** Makes the job a dead letter. */
+    public function bury(Job $job, Throwable|string $reason): bool
+    {
+        return $this->onJob('ms', $job, ['fail', 'bury'], body: Reason::of($reason));
+    }
+
+    /** Returns the job to its queue, counting an attempt. */
+    public function release(Job $job, float $delay = 0): bool
+    {
+        return $this->onJob('md', $job, ['release=' . Command::duration($delay)]);
+    }
+
+    /** Returns the job to its queue without counting an attempt. */
+    public function requeue(Job $job, float $delay = 0): bool
+    {
+        return $this->onJob('md', $job, ['requeue=' . Command::duration($delay)]);
+    }
+
+    /** Gives the job a new lease, starting now. */
+    public function extend(Job $job, int $lease): bool
+    {
+        return $this->onJob('mg', $job, flags: "T$lease");
+    }
+
+    public function counts(string $queue): Counts
+    {
+        $reply = $this->session->call(new Command('me', $queue))->expect($queue, 'ME', 'EN');
+        $count = static fn (string $name): int => (int) $reply->number("$name=");
+        return new Counts($count('ready'), $count('reserved'), $count('delayed'), $count('dead'), $count('age_ms'));
+    }
+
+    /** Deletes all messages but dead letters, and returns their number. It is never repeated. */
+    public function purge(string $queue): int
+    {
+        $reply = $this->session->call(new Command('ma', $queue, ['purge'], 'v'), repeatable: false);
+        return (int) $reply->expect($queue, 'VA', 'NF')->value;
+    }
+
+    /** Deletes a dead letter by message ID, and returns whether it existed. */
+    public function deleteDead(string $queue, int $id): bool
+    {
+        return $this->session->call(new Command('md', $queue, ["dead=$id"]))->expect($queue, 'HD', 'NF')->code === 'HD';
+    }
+
+    /** Names this client on the dashboard. $queue is any queue from which it may reserve. */
+    public function setName(string $queue, string $name): void
+    {
+        if (strlen($name) > 200 || !preg_match('/^\P{C}*$/Du', $name)) {
+            throw new InvalidArgumentException('a worker name must be at most 200 bytes of printable UTF-8');
+        }
+        $this->session->greetWith(new Command('ms', $queue, ['setname'], body: $name));
+    }
+
+    /** Closes the connection. The next call opens another. */
+    public function close(): void
+    {
+        $this->session->close();
+    }
+
+    /** @param list<string> $options */
+    private function onJob(string $verb, Job $job, array $options = [], string $flags = '', ?string $body = null): bool
+    {
+        $options[] = 'id=' . Command::word('receipt', $job->receipt);
+        $reply = $this->session->call(new Command($verb, $job->queue, $options, $flags, $body));
+        return $reply->expect($job->queue, 'HD', 'NF', 'EX', 'NS', 'EN')->code === 'HD';
+    }
+
+    private static function job(string $queue, Reply $message, Reply $info): Job
+    {
+        /** @var array{id: int, deliveries: int, trace: string, error: string, queue?: string} $details */
+        $details = json_decode($info->value, true, flags: JSON_THROW_ON_ERROR);
+        return new Job(
+            $message->value,
+            $details['queue'] ?? $queue,
+            $details['id'],
+            $message->number('c'),
+            $details['deliveries'],
+            $details['trace'] === '' ? null : $details['trace'],
+            $details['error'] === '' ? null : $details['error'],
+            (int) $message->number('f'),
+        );
+    }
+}

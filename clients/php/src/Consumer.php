@@ -1,0 +1,236 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver;
+
+use Closure;
+use InvalidArgumentException;
+use Qserver\Exception\ConnectionException;
+use Qserver\Exception\QserverException;
+use Qserver\Exception\RefusedException;
+use Qserver\Internal\Clock;
+use Qserver\Internal\KeeperProcess;
+use Qserver\Internal\Process;
+use Qserver\Internal\Reason;
+use Qserver\Internal\Watchdog;
+use Throwable;
+
+/**
+ * Reserves and settles jobs for a worker loop, such as a framework's.
+ *
+ * One helper process extends the leases until the jobs are settled. The methods that settle a job work like the
+ * Client's, but keep trying through an outage, and log a lost lease. Without ext-pcntl and ext-posix, jobs are
+ * reserved without a lease, so a broken connection redelivers them.
+ */
+final class Consumer
+{
+    private readonly Client $client;
+    /** @var Closure(string): mixed */
+    private readonly Closure $log;
+    /** @var Closure(): bool */
+    private readonly Closure $stopping;
+    /** @var Closure(Job, string): mixed */
+    private Closure $onExit;
+    /** @var array<Job> by receipt */
+    private array $held = [];
+    private ?KeeperProcess $keeper = null;
+    private ?int $pid = null;
+    private int $failures = 0;
+
+    /**
+     * @param ?string $name shown on the dashboard; the default is HOST:PID
+     * @param ?Closure(string): mixed $log the default is error_log()
+     * @param ?Closure(): bool $stopping tells whether the worker has been asked to stop
+     */
+    public function __construct(
+        Client $client,
+        private readonly int $lease = 30,
+        private readonly ?string $name = null,
+        ?Closure $log = null,
+        ?Closure $stopping = null,
+        private readonly Watchdog $watchdog = new Watchdog(),
+    ) {
+        if ($lease < 1) {
+            throw new InvalidArgumentException('the lease must be at least 1 second');
+        }
+        $this->client = new Client($client->url->withLimits($client->url->timeout, 0));
+        $this->log = $log ?? error_log(...);
+        $this->stopping = $stopping ?? static fn (): bool => false;
+        $this->onExit = $this->fail(...);
+    }
+
+    /**
+     * Reserves a job, unless the worker is stopping when it arrives. In an outage, it pauses and returns null.
+     *
+     * @param string|list<string> $queues in priority order
+     * @throws RefusedException
+     */
+    public function reserve(string|array $queues, float $wait = 0): ?Job
+    {
+        if ($this->pid !== getmypid()) {
+            $this->attachToProcess(((array) $queues)[0] ?? '');
+        }
+        try {
+            $this->ensureKeeper();
+            $job = $this->client->reserve($queues, $wait, $this->keeper === null ? 0 : $this->lease);
+        } catch (RefusedException $error) {
+            throw $error;
+        } catch (QserverException $error) {
+            $this->pause('cannot reserve from ' . implode(', ', (array) $queues), $error);
+            return null;
+        }
+        $this->failures = 0;
+        if ($job === null) {
+            return null;
+        }
+        $this->held[$job->receipt] = $job;
+        $this->keeper?->hold($job);
+        if (($this->stopping)()) {
+            $this->requeue($job);
+            return null;
+        }
+        return $job;
+    }
+
+    public function ack(Job $job): bool
+    {
+        return $this->settle($job, fn (): bool => $this->client->ack($job));
+    }
+
+    public function fail(Job $job, Throwable|string $reason, ?float $delay = null, ?float $backoff = null): bool
+    {
+        return $this->settle($job, fn (): bool => $this->client->fail($job, $reason, $delay, $backoff));
+    }
+
+    public function bury(Job $job, Throwable|string $reason): bool
+    {
+        return $this->settle($job, fn (): bool => $this->client->bury($job, $reason));
+    }
+
+    public function release(Job $job, float $delay = 0): bool
+    {
+        return $this->settle($job, fn (): bool => $this->client->release($job, $delay));
+    }
+
+    public function requeue(Job $job, float $delay = 0): bool
+    {
+        return $this->settle($job, fn (): bool => $this->client->requeue($job, $delay));
+    }
+
+    /** Stops extending the job's lease, without settling it. */
+    public function forget(Job $job): void
+    {
+        unset($this->held[$job->receipt]);
+        $this->keeper?->forget($job);
+    }
+
+    /** @return list<Job> the jobs that are not settled yet */
+    public function held(): array
+    {
+        return array_values($this->held);
+    }
+
+    /**
+     * Replaces fail() as the way to settle the jobs that are still held after exit() or a fatal error.
+     *
+     * @param Closure(Job, string): mixed $settle receives each job and the reason
+     */
+    public function onExit(Closure $settle): void
+    {
+        $this->onExit = $settle;
+    }
+
+    /** Closes the connection and ends the helper process, until the next reserve(). */
+    public function close(): void
+    {
+        $this->client->close();
+        $this->keeper?->stop();
+        $this->keeper = null;
+    }
+
+    /** Runs once in each process: a forked child must not touch its parent's jobs. */
+    private function attachToProcess(string $queue): void
+    {
+        $pid = (int) getmypid();
+        $this->client->setName($queue, $this->name ?? gethostname() . ":$pid");
+        [$this->pid, $this->held, $this->keeper] = [$pid, [], null];
+        if (!Process::canFork()) {
+            ($this->log)('ext-pcntl or ext-posix is missing: a broken connection will redeliver the running job');
+        }
+        $spareMemory = str_repeat(' ', 1 << 16);
+        register_shutdown_function(function () use ($pid, &$spareMemory): void {
+            $spareMemory = null;
+            if ($pid !== getmypid()) {
+                return;
+            }
+            ini_set('memory_limit', '-1');
+            $reason = Reason::ofShutdown();
+            Signals::unblock();
+            foreach ($this->held as $job) {
+                ($this->onExit)($job, $reason);
+            }
+            $this->close();
+        });
+    }
+
+    private function ensureKeeper(): void
+    {
+        if ($this->keeper?->isRunning() || !Process::canFork()) {
+            return;
+        }
+        $this->keeper = new KeeperProcess($this->client->url, $this->lease, $this->watchdog);
+        foreach ($this->held as $job) {
+            $this->keeper->hold($job);
+        }
+    }
+
+    /** @param Closure(): bool $request */
+    private function settle(Job $job, Closure $request): bool
+    {
+        $this->keeper?->finish($job);
+        try {
+            $problem = $this->persist($job, $request) ? null : 'lease lost, or already settled';
+        } catch (QserverException $error) {
+            $problem = $error->getMessage();
+        }
+        $this->failures = 0;
+        $this->forget($job);
+        if ($problem !== null) {
+            ($this->log)("$job->queue: message $job->id may run again: $problem");
+        }
+        return $problem === null;
+    }
+
+    /**
+     * Repeats a request until it is answered, or for one more lease once the worker is stopping.
+     *
+     * @param Closure(): bool $request
+     */
+    private function persist(Job $job, Closure $request): bool
+    {
+        for ($deadline = INF;;) {
+            try {
+                return $request();
+            } catch (ConnectionException $error) {
+                Signals::unblock(); // a framework may settle before the deferral ends
+                if (($this->stopping)()) {
+                    $deadline = min($deadline, Clock::now() + $this->lease);
+                }
+                if (Clock::now() >= $deadline) {
+                    throw $error;
+                }
+                $this->pause("$job->queue: cannot settle message $job->id", $error);
+            }
+        }
+    }
+
+    /** Backs off, logging the first failure of an outage and then about two a minute. */
+    private function pause(string $problem, QserverException $error): void
+    {
+        if ($this->failures++ % 40 === 0) {
+            ($this->log)("$problem, retrying: " . ($error->getPrevious() ?? $error)->getMessage());
+        }
+        Clock::backOff($this->failures);
+    }
+}

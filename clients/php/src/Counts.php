@@ -1,0 +1,18 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver;
+
+/** The number of a queue's messages in each state, and the age of the oldest ready one. */
+final class Counts
+{
+    public function __construct(
+        public readonly int $ready,
+        public readonly int $reserved,
+        public readonly int $delayed,
+        public readonly int $dead,
+        public readonly int $ageMs,
+    ) {
+    }
+}

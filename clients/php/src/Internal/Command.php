@@ -1,0 +1,94 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Internal;
+
+use InvalidArgumentException;
+use Qserver\Message;
+
+/**
+ * A validated command of the meta protocol.
+ *
+ * @internal
+ */
+final class Command
+{
+    private const MAX_KEY = 250;
+    private const MAX_LINE = 8190;
+    private const MAX_RELATIVE_TTL = 30 * 86400;
+
+    public readonly string $line;
+
+    /** @param list<string> $options */
+    public function __construct(
+        string $verb,
+        public readonly string $queue,
+        array $options = [],
+        string $flags = '',
+        public readonly ?string $body = null,
+    ) {
+        $key = self::queueName($queue);
+        // The flag L has room for more options than the key, but cannot hold a comma.
+        while (str_contains($list = implode('/', $options), ',')) {
+            $key .= '/' . array_shift($options);
+        }
+        $this->line = "$verb $key"
+            . ($body === null ? '' : ' ' . strlen($body))
+            . ($flags === '' ? '' : " $flags")
+            . ($list === '' ? '' : ' L' . strtr($list, '/', ','));
+        if (strlen($key) > self::MAX_KEY || strlen($this->line) > self::MAX_LINE) {
+            throw new InvalidArgumentException("$queue: the options are too long");
+        }
+    }
+
+    /** Returns an enqueue that is safe to repeat, because it always has a dedup ID. */
+    public static function enqueue(Message $message): self
+    {
+        $options = $message->trace === null ? [] : ['trace=' . self::word('trace', $message->trace)];
+        $options[] = 'dedup=' . self::word('dedup ID', $message->dedup ?? bin2hex(random_bytes(12)));
+        if ($message->delay !== null) {
+            $options[] = 'delay=' . self::duration($message->delay);
+        }
+        if ($message->priority !== null) {
+            $options[] = "pri=$message->priority";
+        }
+        $flags = match (true) {
+            $message->ttl === null => 'c',
+            $message->ttl < 0 => throw new InvalidArgumentException('the TTL must not be negative'),
+            $message->ttl > self::MAX_RELATIVE_TTL => 'c T' . (time() + $message->ttl), // read as a Unix time
+            default => "c T$message->ttl",
+        };
+        return new self('ms', $message->queue, $options, $flags, $message->body);
+    }
+
+    public static function queueName(string $name): string
+    {
+        if (strlen($name) > self::MAX_KEY) {
+            throw new InvalidArgumentException('invalid queue name: longer than ' . self::MAX_KEY . ' bytes');
+        }
+        return self::word('queue name', $name);
+    }
+
+    /** Formats seconds, rounded up to milliseconds. A negative duration has already elapsed. */
+    public static function duration(float $seconds): string
+    {
+        if (is_nan($seconds) || $seconds > 1e12) {
+            throw new InvalidArgumentException('the duration is out of range');
+        }
+        $ms = (int) ceil(round(max(0, $seconds) * 1000, 3));
+        return $ms % 1000 === 0 ? (string) intdiv($ms, 1000) : "{$ms}ms";
+    }
+
+    public static function word(string $name, string $value): string
+    {
+        if ($value === '' || preg_match('~[\x00-\x20\x7f/]~', $value)) {
+            throw new InvalidArgumentException(sprintf(
+                'invalid %s "%s": it must not be empty or contain "/", spaces or control characters',
+                $name,
+                addcslashes($value, "\0..\37\177"),
+            ));
+        }
+        return $value;
+    }
+}

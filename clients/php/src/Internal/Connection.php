@@ -1,0 +1,129 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Internal;
+
+use Qserver\Exception\ConnectionException;
+use Qserver\Url;
+
+/**
+ * An authenticated socket. It closes when the object is destroyed, and is unusable after an exception.
+ *
+ * @internal
+ */
+final class Connection
+{
+    private const WRITE_SIZE = 1 << 18;
+
+    /** @var resource */
+    private $stream;
+
+    public function __construct(private readonly Url $url, private readonly string $host)
+    {
+        $this->stream = $this->open();
+        // A server that requires no login would enqueue the credentials as a message, so ask first.
+        $reply = $this->handshake("mn\r\n");
+        if ($url->user !== null && str_contains($reply->line, 'unauthenticated')) {
+            $token = "$url->user {$url->password()}";
+            $reply = $this->handshake('set login 0 0 ' . strlen($token) . "\r\n$token\r\n");
+        }
+        $reply->expect($host, 'MN', 'STORED');
+    }
+
+    /** @param array<int, Command> $commands */
+    public function send(array $commands): void
+    {
+        $data = '';
+        foreach ($commands as $command) {
+            $data .= $command->body === null ? "$command->line\r\n" : "$command->line\r\n$command->body\r\n";
+        }
+        $this->write($data);
+    }
+
+    /** Reads one reply, allowing $wait seconds on top of the timeout. */
+    public function receive(float $wait = 0): Reply
+    {
+        $this->setTimeout($this->url->timeout + $wait);
+        $line = (string) @fgets($this->stream, 16384);
+        if (!str_ends_with($line, "\r\n")) {
+            throw $this->broken();
+        }
+        $value = '';
+        if (str_starts_with($line, 'VA ')) {
+            $value = $this->read((int) substr($line, 3));
+            $this->read(2);
+        }
+        $reply = new Reply(substr($line, 0, -2), $value);
+        return $reply->isUnavailable() ? throw new ConnectionException("$this->host: $reply->line") : $reply;
+    }
+
+    /** @return resource */
+    private function open()
+    {
+        $scheme = str_starts_with($this->host, '/') ? 'unix' : ($this->url->tls ? 'tls' : 'tcp');
+        $context = stream_context_create([
+            'socket' => ['tcp_nodelay' => true],
+            'ssl' => array_filter([
+                'peer_name' => trim(substr($this->host, 0, (int) strrpos($this->host, ':')), '[]'),
+                'cafile' => $this->url->ca,
+                'local_cert' => $this->url->cert,
+                'local_pk' => $this->url->key,
+            ]),
+        ]);
+        $warning = null; // PHP reports the cause of a TLS failure only in its first warning
+        set_error_handler(static function (int $level, string $message) use (&$warning): bool {
+            $warning ??= strtr($message, ['stream_socket_client(): ' => '', "\n" => ' ']);
+            return true;
+        });
+        try {
+            return stream_socket_client("$scheme://$this->host", timeout: $this->url->timeout, context: $context)
+                ?: throw new ConnectionException("$this->host: $warning");
+        } finally {
+            restore_error_handler();
+        }
+    }
+
+    private function handshake(#[\SensitiveParameter] string $data): Reply
+    {
+        $this->write($data);
+        return $this->receive(str_starts_with($data, 'set') ? 1 : 0); // a wrong password is answered a second late
+    }
+
+    /** Returns early if the server closed the connection, since its reply may give the reason. */
+    private function write(#[\SensitiveParameter] string $data): void
+    {
+        $this->setTimeout($this->url->timeout);
+        for ($offset = 0; $offset < strlen($data); $offset += $written) {
+            $slice = substr($data, $offset, self::WRITE_SIZE);
+            $written = (int) @fwrite($this->stream, $slice);
+            if ($written < strlen($slice) && $this->timedOut()) {
+                throw $this->broken();
+            }
+            if ($written === 0) {
+                return;
+            }
+        }
+    }
+
+    private function read(int $length): string
+    {
+        $data = (string) @stream_get_contents($this->stream, $length);
+        return strlen($data) === $length ? $data : throw $this->broken();
+    }
+
+    private function setTimeout(float $seconds): void
+    {
+        stream_set_timeout($this->stream, (int) $seconds, (int) (fmod($seconds, 1) * 1e6));
+    }
+
+    private function timedOut(): bool
+    {
+        return stream_get_meta_data($this->stream)['timed_out'];
+    }
+
+    private function broken(): ConnectionException
+    {
+        return new ConnectionException("$this->host: " . ($this->timedOut() ? 'timed out' : 'connection closed'));
+    }
+}

@@ -1,0 +1,129 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Internal;
+
+use Qserver\Client;
+use Qserver\Exception\QserverException;
+use Qserver\Job;
+use Qserver\Url;
+
+/**
+ * Extends a worker's leases from a child process, which no job can block. It also enforces the timeout, and fails the
+ * job of a worker that died. It connects only when one of these is due.
+ *
+ * @internal
+ */
+final class LeaseKeeper
+{
+    private const TICK_MICROSECONDS = 100_000;
+    private const BATCH_MICROSECONDS = 5_000;
+
+    private readonly Client $client;
+    private string $input = '';
+    /** @var array<Job> by receipt */
+    private array $jobs = [];
+    /** @var array<float> the time of each job's next extension */
+    private array $extensions = [];
+    /** @var array<float> the time at which each running job times out */
+    private array $deadlines = [];
+
+    /** @param resource $channel carries the lines that KeeperProcess writes */
+    public function __construct(
+        private readonly Url $url,
+        private readonly int $lease,
+        private readonly Watchdog $watchdog,
+        private readonly int $worker,
+        private readonly mixed $channel,
+    ) {
+        // An unresponsive host must leave time to try the next before the lease expires.
+        $this->client = new Client($url->withLimits(min($url->timeout, max(1, $lease / 4)), 0));
+        stream_set_blocking($channel, false);
+    }
+
+    public function run(): void
+    {
+        $lifeline = $this->watchdog->lifeline === null ? [] : [$this->watchdog->lifeline];
+        while ($this->receive()) {
+            foreach ($this->deadlines as $receipt => $deadline) {
+                if (Clock::now() >= $deadline) {
+                    Process::killTree($this->worker);
+                    $reason = "Timeout: the job timed out after {$this->watchdog->timeout} s";
+                    $this->fail($this->jobs[$receipt], $reason, $this->watchdog->backoff);
+                    return;
+                }
+            }
+            if (Process::readable($lifeline, 0) !== []) {
+                Process::killTree($this->worker);
+                break;
+            }
+            $this->extendLeases();
+            usleep(self::BATCH_MICROSECONDS); // so that short jobs do not each wake this process
+            Process::readable([$this->channel, ...$lifeline], self::TICK_MICROSECONDS);
+        }
+        $this->reportDeath();
+    }
+
+    /** Applies the worker's messages, and returns whether it is alive. */
+    private function receive(): bool
+    {
+        $alive = posix_getppid() === $this->worker; // its subprocesses can keep the channel open
+        $lines = explode("\n", $this->input . stream_get_contents($this->channel));
+        $this->input = array_pop($lines);
+        foreach ($lines as $line) {
+            [$event, $receipt] = $fields = explode(' ', $line);
+            unset($this->deadlines[$receipt]);
+            if ($event === 'hold') {
+                [, , $queue, $id, $attempt, $start] = $fields;
+                $this->jobs[$receipt] = new Job('', $queue, (int) $id, $receipt, (int) $attempt);
+                $this->extensions[$receipt] = (float) $start + $this->lease / 3;
+                $this->deadlines[$receipt] = (float) $start + ($this->watchdog->timeout ?? INF);
+            } elseif ($event === 'forget') {
+                unset($this->jobs[$receipt], $this->extensions[$receipt]);
+            }
+        }
+        return $alive && !feof($this->channel);
+    }
+
+    /** The worker logs a lost lease when it settles the job; here it looks the same as a concurrent ack. */
+    private function extendLeases(): void
+    {
+        foreach ($this->extensions as $receipt => $due) {
+            $now = Clock::now();
+            if ($now < $due) {
+                continue;
+            }
+            try {
+                $held = $this->client->extend($this->jobs[$receipt], $this->lease);
+                $this->extensions[$receipt] = $held ? $now + $this->lease / 3 : INF;
+            } catch (QserverException) {
+                $this->extensions[$receipt] = Clock::now() + min(1, $this->lease / 10);
+                return;
+            }
+        }
+    }
+
+    /** Of several jobs, none can be blamed: their leases expire, and the server treats them as suspects. */
+    private function reportDeath(): void
+    {
+        $this->receive();
+        if (count($this->jobs) === 1) {
+            $job = reset($this->jobs);
+            // Like an expired lease, the first attempt waits only for the queue's backoff. Later ones must not spin.
+            $backoff = $job->attempt === 1 ? 0 : $this->watchdog->backoff;
+            $this->fail($job, 'WorkerLost: the worker process was killed or crashed', $backoff);
+        }
+    }
+
+    private function fail(Job $job, string $reason, ?float $backoff): void
+    {
+        try {
+            $client = new Client($this->url->withLimits($this->url->timeout, min($this->url->retry, $this->lease)));
+            $client->fail($job, $reason, backoff: $backoff);
+        } catch (QserverException $error) {
+            $reason .= " (not recorded: {$error->getMessage()})";
+        }
+        error_log("$job->queue: message $job->id: $reason");
+    }
+}

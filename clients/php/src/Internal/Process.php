@@ -1,0 +1,75 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Internal;
+
+use Qserver\Exception\QserverException;
+
+/**
+ * Process control. All signals go through signal(), which refuses the IDs that address several processes.
+ *
+ * @internal
+ */
+final class Process
+{
+    public static function canFork(): bool
+    {
+        return function_exists('pcntl_fork') && function_exists('posix_kill');
+    }
+
+    /** @return array{int, resource} the child's ID, or 0 in the child, and a socket to the other process */
+    public static function fork(): array
+    {
+        [$parent, $child] = self::socketPair();
+        $pid = @pcntl_fork();
+        if ($pid < 0) {
+            throw new QserverException('cannot fork: ' . pcntl_strerror(pcntl_get_last_error()));
+        }
+        return [$pid, $pid === 0 ? $child : $parent];
+    }
+
+    /** @return array{resource, resource} */
+    public static function socketPair(): array
+    {
+        [$one, $other] = @stream_socket_pair(STREAM_PF_UNIX, STREAM_SOCK_STREAM, 0)
+            ?: throw new QserverException('cannot create a socket pair');
+        stream_set_timeout($one, -1);
+        stream_set_timeout($other, -1);
+        return [$one, $other];
+    }
+
+    /**
+     * Waits for input, and returns the streams that have some, under their keys. A signal ends the wait.
+     *
+     * @param array<int, resource> $streams
+     * @return array<int, resource>
+     */
+    public static function readable(array $streams, int $microseconds): array
+    {
+        if ($streams === []) {
+            usleep($microseconds);
+            return [];
+        }
+        $write = $except = null;
+        return @stream_select($streams, $write, $except, 0, $microseconds) ? $streams : [];
+    }
+
+    public static function signal(int $pid, int $signal): void
+    {
+        if ($pid < 1) {
+            throw new \LogicException("refusing to signal process $pid");
+        }
+        posix_kill($pid, $signal);
+    }
+
+    /** Kills a process and, on Linux, its descendants other than the caller. */
+    public static function killTree(int $pid): void
+    {
+        $children = array_map(intval(...), explode(' ', (string) @file_get_contents("/proc/$pid/task/$pid/children")));
+        self::signal($pid, SIGKILL);
+        foreach (array_diff($children, [0, posix_getpid()]) as $child) {
+            self::killTree($child);
+        }
+    }
+}

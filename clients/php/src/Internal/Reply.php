@@ -1,0 +1,61 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Internal;
+
+use Qserver\Exception;
+
+/**
+ * A response line, and the value that follows "VA".
+ *
+ * @internal
+ */
+final class Reply
+{
+    public readonly string $code;
+
+    public function __construct(public readonly string $line, public readonly string $value = '')
+    {
+        $this->code = explode(' ', $line, 2)[0];
+    }
+
+    /** Returns the digits after a prefix such as "c" or "ready=", or "0" if there are none. */
+    public function number(string $prefix): string
+    {
+        return preg_match("/.* $prefix(\\d+)/", $this->line, $match) ? $match[1] : '0';
+    }
+
+    /** Returns the ID that an enqueue assigned, or null for a duplicate. */
+    public function messageId(): ?int
+    {
+        return (int) $this->number('c') ?: null;
+    }
+
+    /** Reports whether the server cannot serve now, so that a later attempt or another host may succeed. */
+    public function isUnavailable(): bool
+    {
+        return $this->code === 'SERVER_ERROR' && !preg_match('/too large|out of memory/', $this->line);
+    }
+
+    /** Throws unless the reply has one of these codes. */
+    public function expect(string $subject, string ...$codes): self
+    {
+        return in_array($this->code, $codes, true) ? $this : throw $this->refusal($subject);
+    }
+
+    public function refusal(string $subject): Exception\RefusedException
+    {
+        $message = "$subject: $this->line";
+        return match (true) {
+            $this->code === 'NS' => new Exception\NotStoredException("$subject: the queue is full or paused"),
+            str_contains($this->line, 'too large') => new Exception\TooLargeException($message),
+            str_contains($this->line, 'lacks the right'),
+            str_contains($this->line, 'not allowed') => new Exception\PermissionException($message),
+            str_contains($this->line, 'authenticat') => new Exception\AuthenticationException(
+                "$subject: authentication failed; check the user and password",
+            ),
+            default => new Exception\RefusedException($message),
+        };
+    }
+}

@@ -1,0 +1,25 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Internal;
+
+/**
+ * Tells the lease keeper when to kill its worker process.
+ *
+ * @internal
+ */
+final class Watchdog
+{
+    /**
+     * @param ?float $timeout seconds that a job may run
+     * @param ?float $backoff applies to the killed job
+     * @param ?resource $lifeline reaches end-of-file when the supervisor dies
+     */
+    public function __construct(
+        public readonly ?float $timeout = null,
+        public readonly ?float $backoff = null,
+        public readonly mixed $lifeline = null,
+    ) {
+    }
+}

@@ -1,0 +1,25 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver;
+
+/** One delivery of a message. The ID identifies the message, and the receipt this delivery. */
+final class Job
+{
+    /**
+     * @param int $attempt starts at 1
+     * @param int $flags the producer's memcached flags; see MemcachedValue
+     */
+    public function __construct(
+        public readonly string $body,
+        public readonly string $queue,
+        public readonly int $id,
+        public readonly string $receipt,
+        public readonly int $attempt = 1,
+        public readonly ?string $trace = null,
+        public readonly ?string $previousError = null,
+        public readonly int $flags = 0,
+    ) {
+    }
+}

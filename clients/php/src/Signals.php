@@ -1,0 +1,45 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver;
+
+use Closure;
+
+/**
+ * Defers stop signals while a job runs, because even a handled signal interrupts sleep() and stream_select().
+ * Programs that the job starts inherit the signal mask. Without ext-pcntl, nothing is deferred.
+ */
+final class Signals
+{
+    /**
+     * @template T
+     * @param Closure(): T $work
+     * @return T
+     */
+    public static function defer(Closure $work): mixed
+    {
+        self::block();
+        try {
+            return $work();
+        } finally {
+            self::unblock();
+        }
+    }
+
+    public static function block(): void
+    {
+        if (function_exists('pcntl_sigprocmask')) {
+            pcntl_sigprocmask(SIG_BLOCK, [SIGTERM, SIGINT, SIGQUIT]);
+        }
+    }
+
+    /** Runs the handlers of the signals that arrived since block(). */
+    public static function unblock(): void
+    {
+        if (function_exists('pcntl_sigprocmask')) {
+            pcntl_sigprocmask(SIG_UNBLOCK, [SIGTERM, SIGINT, SIGQUIT]);
+            pcntl_signal_dispatch();
+        }
+    }
+}

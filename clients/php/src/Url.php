@@ -1,0 +1,122 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver;
+
+use InvalidArgumentException;
+
+/** Connection settings: qserver[s]://[user:password@]host[:port][,host[:port]...][?option=value&...] */
+final class Url
+{
+    /**
+     * @param non-empty-list<string> $hosts each "host:port" or the path of a Unix socket
+     * @param float $timeout seconds per connect or reply
+     * @param float $retry seconds for which a call keeps trying
+     */
+    private function __construct(
+        public readonly array $hosts,
+        public readonly ?string $user = null,
+        private readonly ?string $password = null,
+        public readonly bool $tls = false,
+        public readonly ?string $ca = null,
+        public readonly ?string $cert = null,
+        public readonly ?string $key = null,
+        public readonly float $timeout = 10,
+        public readonly float $retry = 15,
+    ) {
+    }
+
+    /** Parses a URL, by default QSERVER_URL. Errors quote no part of it, since any part could be a password. */
+    public static function parse(#[\SensitiveParameter] ?string $url = null): self
+    {
+        $url ??= getenv('QSERVER_URL') ?: '127.0.0.1';
+        if (str_starts_with($url, '/')) {
+            return new self([$url]);
+        }
+        $pattern = '~^(?:qserver(s)?://)?(?:([^:/?]+):([^/?]*)@)?([^@/?]+)/?(?:\?(.*))?$~Di';
+        if (!preg_match($pattern, $url, $parts, PREG_UNMATCHED_AS_NULL)) {
+            throw self::invalid('expected qserver[s]://[user:password@]host[:port][,...][?option=value&...]');
+        }
+        [, $secure, $user, $password, $hosts, $query] = $parts;
+        $options = self::options($query ?? '');
+        return new self(
+            self::hosts($hosts),
+            $user === null ? null : rawurldecode($user),
+            $password === null ? null : rawurldecode($password),
+            ($secure ?? $options['ca'] ?? $options['cert'] ?? $options['key'] ?? null) !== null,
+            $options['ca'] ?? null,
+            $options['cert'] ?? null,
+            $options['key'] ?? null,
+            (float) ($options['timeout'] ?? 10),
+            (float) ($options['retry'] ?? 15),
+        );
+    }
+
+    public function password(): ?string
+    {
+        return $this->password;
+    }
+
+    /** Returns a copy with other time limits, in seconds. */
+    public function withLimits(float $timeout, float $retry): self
+    {
+        return new self(
+            $this->hosts,
+            $this->user,
+            $this->password,
+            $this->tls,
+            $this->ca,
+            $this->cert,
+            $this->key,
+            $timeout,
+            $retry,
+        );
+    }
+
+    /** @return array<string, mixed> */
+    public function __debugInfo(): array
+    {
+        return ['hosts' => $this->hosts, 'user' => $this->user, 'tls' => $this->tls];
+    }
+
+    /** @return non-empty-list<string> */
+    private static function hosts(#[\SensitiveParameter] string $list): array
+    {
+        $hosts = [];
+        foreach (array_map(rawurldecode(...), explode(',', $list)) as $host) {
+            if (str_starts_with($host, '/')) {
+                $hosts[] = $host;
+                continue;
+            }
+            if (!preg_match('/^([\w.-]+|\[[\w:.%]+\])(?::(\d{1,5}))?$/D', $host, $parts)) {
+                throw self::invalid('a host must be name[:port], [IPv6][:port] or a percent-encoded path');
+            }
+            $port = (int) ($parts[2] ?? 11211);
+            $hosts[] = $port >= 1 && $port <= 65535 ? "$parts[1]:$port" : throw self::invalid('port out of range');
+        }
+        return $hosts;
+    }
+
+    /** @return array<string, string> */
+    private static function options(#[\SensitiveParameter] string $query): array
+    {
+        $options = [];
+        foreach ($query === '' ? [] : explode('&', $query) as $option) {
+            [$name, $value] = array_map(rawurldecode(...), explode('=', $option, 2)) + [1 => ''];
+            $seconds = is_numeric($value) && is_finite((float) $value) ? (float) $value : -1;
+            $options[$name] = match ($name) {
+                'ca', 'cert', 'key' => $value !== '' ? $value : throw self::invalid("$name must name a file"),
+                'timeout' => $seconds > 0 ? $value : throw self::invalid('timeout must be more than 0 seconds'),
+                'retry' => $seconds >= 0 ? $value : throw self::invalid('retry must be 0 or more seconds'),
+                default => throw self::invalid('unknown option; expected ca, cert, key, timeout or retry'),
+            };
+        }
+        return $options;
+    }
+
+    private static function invalid(string $problem): InvalidArgumentException
+    {
+        return new InvalidArgumentException("invalid qserver URL: $problem");
+    }
+}
