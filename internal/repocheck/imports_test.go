@@ -13,6 +13,7 @@ import (
 
 // layers lists the packages from the bottom up. A package may import only those of earlier lines.
 var layers = []string{
+	"clients/go",
 	"internal/value internal/textfile internal/relay internal/bulk internal/keysort internal/terminal internal/httpjson internal/apitypes",
 	"storage/ulog storage/tree storage/histogram admin/turns internal/heaplimit",
 	"storage/settings storage/cron protocol/memcache/wire access",
@@ -28,7 +29,7 @@ var layers = []string{
 	"cmd/qserver/remote",
 	"cmd/qserver/maintenance cmd/qserver/server",
 	"cmd/qserver/client cmd/qserver/demo",
-	"cmd/qserver",
+	"cmd/qserver scripts/clients",
 }
 
 // testSupport lists the packages that only tests may import.

@@ -1,0 +1,173 @@
+package qserver
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+)
+
+const bufferSize = 16 << 10
+
+// conn is a connection that one call uses at a time.
+type conn struct {
+	socket  net.Conn
+	host    int // index in config.hosts
+	timeout time.Duration
+	wait    time.Duration // added to the timeout while a get waits for a message
+	r       *bufio.Reader
+	w       *bufio.Writer
+	broken  bool
+}
+
+// response is the server's reply to one request.
+type response struct {
+	code string // such as HD or VA
+	rest string // of the line
+	cas  uint64 // the flag c: a message ID or receipt
+	body []byte
+	err  error // the error that the line reports
+}
+
+func (c *config) dial(ctx context.Context, host int) (*conn, error) {
+	dialer := &net.Dialer{Timeout: c.timeout}
+	dial, network := dialer.DialContext, "tcp"
+	if isSocket(c.hosts[host]) {
+		network = "unix" // the server never uses TLS here
+	} else if c.secure {
+		t, err := c.loadTLS()
+		if err != nil {
+			return nil, err
+		}
+		dial = (&tls.Dialer{NetDialer: dialer, Config: t}).DialContext
+	}
+	socket, err := dial(ctx, network, c.hosts[host])
+	if err != nil {
+		return nil, err
+	}
+	cn := &conn{socket: socket, host: host, timeout: c.timeout}
+	cn.r, cn.w = bufio.NewReaderSize(cn, bufferSize), bufio.NewWriterSize(cn, bufferSize)
+	return cn, nil
+}
+
+// login authenticates only if the server requires it. A server without users would enqueue the password.
+func (c *conn) login(ctx context.Context, user, password string) error {
+	if _, err := c.ask(ctx, request{line: "mn"}); !errors.Is(err, ErrAuth) {
+		return err
+	}
+	token := []byte(user + " " + password)
+	_, err := c.ask(ctx, request{line: fmt.Sprint("set login 0 0 ", len(token)), body: token, hasBody: true})
+	return err
+}
+
+func (c *conn) ask(ctx context.Context, r request) (response, error) {
+	responses, err := c.exchange(ctx, r)
+	if err != nil {
+		return response{}, err
+	}
+	return responses[0], responses[0].err
+}
+
+// exchange pipelines requests. If the connection fails, it returns the responses so far with the error.
+func (c *conn) exchange(ctx context.Context, requests ...request) ([]response, error) {
+	stop := context.AfterFunc(ctx, func() { c.socket.Close() })
+	defer func() { c.broken = !stop() || c.broken }()
+
+	// The server may respond before it has read everything, and stops reading if nobody takes its responses.
+	if len(requests) > 2 || len(requests[0].body) > bufferSize {
+		var writer sync.WaitGroup
+		writer.Go(func() { c.send(requests) })
+		defer writer.Wait()
+	} else {
+		c.send(requests)
+	}
+	responses := make([]response, 0, len(requests))
+	for range requests {
+		r, err := c.receive()
+		if err != nil {
+			c.broken = true
+			c.socket.Close() // releases the writer
+			return responses, err
+		}
+		responses = append(responses, r)
+	}
+	return responses, nil
+}
+
+// send leaves errors to receive, which can still read why the server closed the connection.
+func (c *conn) send(requests []request) {
+	for _, r := range requests {
+		c.w.WriteString(r.line)
+		c.w.WriteString("\r\n")
+		if r.hasBody {
+			c.w.Write(r.body)
+			c.w.WriteString("\r\n")
+		}
+	}
+	c.w.Flush()
+}
+
+func (c *conn) receive() (response, error) {
+	raw, err := c.r.ReadSlice('\n')
+	if err != nil {
+		return response{}, err
+	}
+	line := strings.TrimSuffix(string(raw), "\r\n")
+	r := response{err: responseError(line)}
+	r.code, r.rest, _ = strings.Cut(line, " ")
+	switch r.code {
+	case "HD", "VA":
+		if _, cas, ok := strings.Cut(line, " c"); ok {
+			r.cas, err = strconv.ParseUint(cas, 10, 64)
+		}
+		if err == nil && r.code == "VA" {
+			size, _, _ := strings.Cut(r.rest, " ")
+			r.body, err = c.receiveBody(size)
+		}
+	case "EN", "NS", "NF", "EX", "ME", "MN", "STORED", "ERROR", "CLIENT_ERROR", "SERVER_ERROR":
+	default:
+		err = fmt.Errorf("unexpected response %.80q; is this qserver's memcached port?", line)
+	}
+	return r, err
+}
+
+func (c *conn) receiveBody(size string) ([]byte, error) {
+	n, err := strconv.ParseUint(size, 10, 31)
+	if err != nil {
+		return nil, err
+	}
+	body := make([]byte, n+2)
+	if _, err := io.ReadFull(c.r, body); err != nil {
+		return nil, err
+	}
+	if string(body[n:]) != "\r\n" {
+		return nil, errors.New("a response does not match its declared length")
+	}
+	return body[:n:n], nil
+}
+
+// Read and Write restart the timeout, so that only a stalled transfer fails, not a long one.
+func (c *conn) Read(p []byte) (int, error) {
+	c.socket.SetDeadline(time.Now().Add(c.timeout + c.wait))
+	return c.socket.Read(p)
+}
+
+func (c *conn) Write(p []byte) (int, error) {
+	written := 0
+	for part := range slices.Chunk(p, 4*bufferSize) {
+		c.socket.SetDeadline(time.Now().Add(c.timeout))
+		n, err := c.socket.Write(part)
+		if written += n; err != nil {
+			return written, err
+		}
+	}
+	return written, nil
+}

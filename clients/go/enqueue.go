@@ -1,0 +1,136 @@
+package qserver
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// Limits of one round trip of EnqueueMany.
+const (
+	chunkMessages = 1000
+	chunkBytes    = 1 << 20
+)
+
+// Message is a message to enqueue. Only Queue is required.
+type Message struct {
+	Queue    string
+	Body     []byte
+	Delay    time.Duration // until it can be delivered
+	Priority *uint32       // 0 is first; nil means 1024
+	TTL      time.Duration // until it expires, rounded up to seconds; 0 means the queue's setting
+	Dedup    string        // the message is discarded if this ID repeats within the queue's dedup_window
+	Trace    string        // up to 128 ASCII characters, such as a request ID
+}
+
+func (m Message) request() (request, error) {
+	var options []string
+	if m.Trace != "" {
+		options = append(options, "trace="+m.Trace)
+	}
+	options = append(options, "dedup="+cmp.Or(m.Dedup, rand.Text()))
+	if m.Delay > 0 {
+		options = append(options, durationOption("delay", m.Delay))
+	}
+	if m.Priority != nil {
+		options = append(options, fmt.Sprint("pri=", *m.Priority))
+	}
+	flags := "c"
+	switch ttl := roundUp(m.TTL, time.Second); {
+	case m.TTL < 0:
+		return request{}, invalid("negative TTL %v", m.TTL)
+	case m.TTL > maxRelative:
+		flags = fmt.Sprint("c T", time.Now().Unix()+ttl)
+	case m.TTL > 0:
+		flags = fmt.Sprint("c T", ttl)
+	}
+	return newRequest("ms", m.Queue, flags, m.Body, options...)
+}
+
+// Enqueue stores a message and returns its ID. The ID is 0 if the message was already stored, either under the same
+// Dedup or by an attempt of this call whose response was lost.
+//
+// After an error, the message is not stored unless the error matches [ErrUnknownOutcome].
+func (c *Client) Enqueue(ctx context.Context, m Message) (uint64, error) {
+	ids, err := c.EnqueueMany(ctx, []Message{m})
+	if bulk, ok := errors.AsType[*BulkError](err); ok {
+		return 0, fmt.Errorf("enqueue to %q: %w", m.Queue, bulk.Errors[0])
+	}
+	return ids[0], err
+}
+
+// EnqueueMany pipelines messages in order, and returns their IDs as [Client.Enqueue] does. It is not atomic:
+// an error is a [*BulkError] that tells which messages are stored.
+func (c *Client) EnqueueMany(ctx context.Context, messages []Message) ([]uint64, error) {
+	ids, errs := make([]uint64, len(messages)), slices.Repeat([]error{ErrNotSent}, len(messages))
+	requests := make([]request, len(messages))
+	for i, m := range messages {
+		var err error
+		if requests[i], err = m.request(); err != nil {
+			errs[i] = err
+			return ids, &BulkError{errs}
+		}
+	}
+	for from, to := 0, 0; from < len(requests); from = to {
+		for size := 0; to < len(requests) && to-from < chunkMessages && size < chunkBytes; to++ {
+			size += len(requests[to].body)
+		}
+		c.enqueueChunk(ctx, requests[from:to], ids[from:to], errs[from:to])
+		if cmp.Or(errs[from:to]...) != nil {
+			return ids, &BulkError{errs}
+		}
+	}
+	return ids, nil
+}
+
+// enqueueChunk fills in ids and errs. After a temporary error it resends the rest, which their dedup IDs make safe.
+func (c *Client) enqueueChunk(ctx context.Context, requests []request, ids []uint64, errs []error) {
+	next, uncertain := 0, false
+	err := c.retry(ctx, func(cn *conn) error {
+		responses, err := cn.exchange(ctx, requests[next:]...)
+		for _, r := range responses {
+			if r.err != nil && !errors.Is(r.err, ErrRefused) {
+				err = r.err
+				break
+			}
+			cn.broken = cn.broken || r.err != nil // some error responses precede a disconnect
+			if r.code != "HD" {
+				r.err = cmp.Or(r.err, ErrNotStored)
+			}
+			ids[next], errs[next] = r.cas, unknownIf(uncertain, r.err)
+			next++
+			if errors.Is(r.err, ErrAuth) { // so are all others, and the server disconnects
+				return r.err
+			}
+		}
+		uncertain = uncertain || err != nil
+		return err
+	})
+	for err = unknownIf(uncertain, err); next < len(errs); next++ {
+		errs[next] = err
+	}
+}
+
+// BulkError reports that [Client.EnqueueMany] did not store every message.
+type BulkError struct {
+	Errors []error // one for each message: nil if it is stored, ErrNotSent, or an error as from Enqueue
+}
+
+func (e *BulkError) Error() string {
+	stored := 0
+	for _, err := range e.Errors {
+		if err == nil {
+			stored++
+		}
+	}
+	return fmt.Sprintf("enqueued %d of %d messages: %v", stored, len(e.Errors), cmp.Or(e.Unwrap()...))
+}
+
+// Unwrap returns the errors other than ErrNotSent.
+func (e *BulkError) Unwrap() []error {
+	return slices.DeleteFunc(slices.Clone(e.Errors), func(err error) bool { return err == nil || errors.Is(err, ErrNotSent) })
+}

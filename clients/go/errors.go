@@ -1,0 +1,66 @@
+package qserver
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// Refusals are returned at once, and all match ErrRefused.
+var (
+	ErrRefused    = errors.New("refused")
+	ErrNotStored  = fmt.Errorf("%w: the queue is paused or full, or the server is full", ErrRefused)
+	ErrTooLarge   = fmt.Errorf("%w: message too large", ErrRefused)
+	ErrPermission = fmt.Errorf("%w: permission denied", ErrRefused)
+	ErrAuth       = fmt.Errorf("%w: authentication failed", ErrRefused) // credentials or a TLS certificate
+)
+
+var (
+	// ErrInvalid reports an argument that was rejected before anything was sent.
+	ErrInvalid = errors.New("invalid argument")
+	// ErrUnavailable reports that no server completed the call within the URL's retry period.
+	ErrUnavailable = errors.New("server unavailable")
+	// ErrUnknownOutcome accompanies another error if the call may nevertheless have taken effect.
+	ErrUnknownOutcome = errors.New("outcome unknown")
+	// ErrLeaseLost reports that a job is no longer reserved under its receipt.
+	ErrLeaseLost = errors.New("lease lost")
+	// ErrNotSent marks the messages of a [BulkError] that were skipped because of another message's error.
+	ErrNotSent = errors.New("not sent")
+	// ErrClosed reports a call after [Client.Close].
+	ErrClosed = errors.New("client closed")
+)
+
+func invalid(format string, args ...any) error {
+	return fmt.Errorf("%w: %s", ErrInvalid, fmt.Sprintf(format, args...))
+}
+
+// unknownIf adds ErrUnknownOutcome to an error if the condition holds.
+func unknownIf(uncertain bool, err error) error {
+	if err == nil || !uncertain {
+		return err
+	}
+	return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
+}
+
+// responseError returns the error that a response line reports, if any.
+func responseError(line string) error {
+	code, text, _ := strings.Cut(line, " ")
+	var kind error
+	switch {
+	case !strings.HasSuffix(code, "ERROR"):
+		return nil
+	case text == "unauthenticated", strings.HasPrefix(text, "bad authentication"):
+		kind = ErrAuth
+	case strings.Contains(text, "lacks the right"), strings.HasPrefix(text, "flush_all not allowed"):
+		kind = ErrPermission
+	case strings.HasPrefix(text, "object too large"):
+		kind = ErrTooLarge
+	case strings.HasPrefix(text, "out of memory"):
+		kind = ErrNotStored
+	case code == "SERVER_ERROR":
+		return errors.New(line) // such as "no leader": another server, or a later attempt, may succeed
+	default:
+		kind = ErrRefused
+	}
+	return fmt.Errorf("%w (%s)", kind, text)
+}

@@ -1,0 +1,47 @@
+package qserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"time"
+)
+
+// timeoutGrace is how long a handler may take to return after its timeout.
+const timeoutGrace = 5 * time.Second
+
+// Handler does a job. It fails the job by returning an error, panicking or calling [runtime.Goexit].
+// Its context ends when the job times out or loses its lease, but not when the worker stops.
+type Handler func(ctx context.Context, job *Job) error
+
+// run calls the handler on a copy of the job, and returns why it failed. A timeout of 0 means none.
+func (h Handler) run(ctx context.Context, job Job, timeout time.Duration) error {
+	var abandon <-chan time.Time
+	if timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+		abandon = time.After(max(timeout, timeout+timeoutGrace)) // the sum can overflow
+	}
+	result := make(chan error, 1)
+	go func() {
+		err := errors.New("exit: the handler called runtime.Goexit")
+		defer func() {
+			if v := recover(); v != nil {
+				err = fmt.Errorf("panic: %v\n%s", v, debug.Stack())
+			}
+			result <- err
+		}()
+		err = h(ctx, &job)
+	}()
+	select {
+	case err := <-result:
+		if errors.Is(ctx.Err(), context.DeadlineExceeded) { // even after nil: the handler may have stopped early
+			return errors.Join(fmt.Errorf("timeout: the job exceeded %v", timeout), err)
+		}
+		return err
+	case <-abandon:
+		return fmt.Errorf("timeout: the job exceeded %v, ignored its context and is still running", timeout)
+	}
+}

@@ -1,0 +1,80 @@
+package qserver
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+)
+
+const maxReason = 4096 // bytes that the server keeps
+
+// QueueBackoff selects the queue's backoff setting even if it has none, in which case a failed job is retried at once.
+const QueueBackoff time.Duration = -1
+
+// Job is one delivery of a message. The methods that take one return [ErrLeaseLost] once its reservation has ended.
+type Job struct {
+	Body          []byte
+	Queue         string
+	ID            uint64 // of the message
+	Receipt       uint64 // of this delivery
+	Attempt       int    // starts at 1
+	Trace         string
+	PreviousError string
+}
+
+// Ack deletes a finished job.
+func (c *Client) Ack(ctx context.Context, job *Job) error {
+	return c.onJob(ctx, job, "md", "", nil)
+}
+
+// Fail records a failed attempt. The job is retried after backoff, which doubles with each failure up to an hour.
+// A backoff of 0 means the queue's setting, or 5 seconds if it has none. See also [QueueBackoff].
+func (c *Client) Fail(ctx context.Context, job *Job, reason string, backoff time.Duration) error {
+	options := []string{"fail"}
+	if backoff == 0 {
+		options = append(options, "defaultbackoff=5")
+	} else if backoff > 0 {
+		options = append(options, durationOption("backoff", backoff))
+	}
+	return c.onJob(ctx, job, "ms", "", []byte(shorten(reason)), options...)
+}
+
+// Bury makes a job a dead letter.
+func (c *Client) Bury(ctx context.Context, job *Job, reason string) error {
+	return c.onJob(ctx, job, "ms", "", []byte(shorten(reason)), "fail", "bury")
+}
+
+// Requeue releases a job without counting an attempt. It is ready again after delay.
+func (c *Client) Requeue(ctx context.Context, job *Job, delay time.Duration) error {
+	return c.onJob(ctx, job, "md", "", nil, durationOption("requeue", delay))
+}
+
+// Extend gives a job a new lease that starts now, rounded up to seconds.
+func (c *Client) Extend(ctx context.Context, job *Job, lease time.Duration) error {
+	if err := checkLease(lease); err != nil {
+		return err
+	}
+	return c.onJob(ctx, job, "mg", fmt.Sprint("T", roundUp(lease, time.Second)), nil)
+}
+
+func (c *Client) onJob(ctx context.Context, job *Job, verb, flags string, body []byte, options ...string) error {
+	req, err := newRequest(verb, job.Queue, flags, body, append(options, fmt.Sprint("id=", job.Receipt))...)
+	if err != nil {
+		return err
+	}
+	r, uncertain, err := c.ask(ctx, req)
+	if err == nil && r.code != "HD" {
+		err = ErrLeaseLost
+	}
+	if err != nil {
+		return fmt.Errorf("message %d of %q: %w", job.ID, job.Queue, unknownIf(uncertain, err))
+	}
+	return nil
+}
+
+// shorten returns valid UTF-8 of at most maxReason bytes.
+func shorten(reason string) string {
+	reason = strings.ToValidUTF8(reason, "\uFFFD")
+	return strings.ToValidUTF8(reason[:min(len(reason), maxReason)], "")
+}

@@ -1,0 +1,55 @@
+package qserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+)
+
+// Counts is the number of a queue's messages in each state.
+type Counts struct{ Ready, Reserved, Delayed, Dead int64 }
+
+// Counts returns a queue's counts, which are zero if it does not exist.
+func (c *Client) Counts(ctx context.Context, queue string) (Counts, error) {
+	var n Counts
+	req, err := newRequest("me", queue, "", nil)
+	if err != nil {
+		return n, err
+	}
+	r, _, err := c.ask(ctx, req)
+	if err == nil && r.code != "EN" {
+		_, fields, _ := strings.Cut(r.rest, " ")
+		_, err = fmt.Sscanf(fields, "ready=%d reserved=%d delayed=%d dead=%d", &n.Ready, &n.Reserved, &n.Delayed, &n.Dead)
+	}
+	if err != nil {
+		return n, fmt.Errorf("count %q: %w", queue, err)
+	}
+	return n, nil
+}
+
+// Purge deletes all of a queue's messages except dead letters, and returns their number. It is never repeated once it
+// may have taken effect, because that would delete newer messages.
+func (c *Client) Purge(ctx context.Context, queue string) (int64, error) {
+	req, err := newRequest("ma", queue, "v", nil, "purge")
+	if err != nil {
+		return 0, err
+	}
+	c.closeIdle() // a stale connection would make the outcome unknown
+	var r response
+	var unknown error
+	err = c.retry(ctx, func(cn *conn) (err error) {
+		r, err = cn.ask(ctx, req)
+		if err == nil || errors.Is(err, ErrRefused) || strings.HasPrefix(r.rest, "no leader") || strings.HasPrefix(r.rest, "read-only") {
+			return err
+		}
+		unknown, cn.broken = unknownIf(true, err), true
+		c.leave(cn.host)
+		return nil
+	})
+	if err = errors.Join(err, unknown); err != nil {
+		return 0, fmt.Errorf("purge %q: %w", queue, err)
+	}
+	return strconv.ParseInt(string(r.body), 10, 64)
+}

@@ -1,0 +1,79 @@
+package qserver
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+const (
+	maxKey      = 250
+	maxLine     = 8<<10 - len("\r\n")
+	maxRelative = 30 * 24 * time.Hour // the protocol reads a longer time as a Unix time
+	maxDelay    = 10 * 365 * 24 * time.Hour
+)
+
+// request is a command of memcached's meta protocol.
+type request struct {
+	line    string
+	body    []byte
+	hasBody bool
+}
+
+// newRequest validates and formats a command. Only the verb "ms" has a body.
+func newRequest(verb, queue, flags string, body []byte, options ...string) (request, error) {
+	if err := checkQueue(queue); err != nil {
+		return request{}, err
+	}
+	// The flag L has more room for options than the key, but splits them at commas.
+	inKey := 0
+	for i, option := range options {
+		if strings.ContainsFunc(option, isSeparator) {
+			return request{}, invalid("%q contains a slash, space or control character", option)
+		}
+		if strings.Contains(option, ",") {
+			inKey = i + 1
+		}
+	}
+	key := strings.Join(slices.Concat([]string{queue}, options[:inKey]), "/")
+	if len(key) > maxKey {
+		return request{}, invalid("names and options that contain commas are limited to %d bytes in total", maxKey)
+	}
+	r := request{line: verb + " " + key, body: body, hasBody: verb == "ms"}
+	if r.hasBody {
+		r.line += " " + strconv.Itoa(len(body))
+	}
+	if flags != "" {
+		r.line += " " + flags
+	}
+	if inKey < len(options) {
+		r.line += " L" + strings.Join(options[inKey:], ",")
+	}
+	if len(r.line) > maxLine {
+		return request{}, invalid("the command with its names and options exceeds %d bytes", maxLine)
+	}
+	return r, nil
+}
+
+func checkQueue(name string) error {
+	if name == "" || len(name) > maxKey || strings.ContainsFunc(name, isSeparator) {
+		return invalid("queue name %q must be 1 to %d bytes without slashes, spaces or control characters", name, maxKey)
+	}
+	return nil
+}
+
+func isSeparator(r rune) bool { return r <= ' ' || r == 0x7f || r == '/' }
+
+// roundUp returns d in whole units. A negative duration is 0.
+func roundUp(d, unit time.Duration) int64 {
+	if d <= 0 {
+		return 0
+	}
+	return int64((d-1)/unit) + 1
+}
+
+func durationOption(name string, d time.Duration) string {
+	return fmt.Sprintf("%s=%dms", name, roundUp(d, time.Millisecond))
+}

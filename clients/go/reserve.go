@@ -1,0 +1,105 @@
+package qserver
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"time"
+	"unicode/utf8"
+)
+
+// pollWait limits each get. A get is never abandoned, because it may just have taken a lease.
+const pollWait = time.Second
+
+// Reserve leases a job from the first of the queues that has one. It returns nil if none arrives within wait.
+// The lease is rounded up to seconds, and is not extended automatically as a [Worker]'s is.
+//
+// When ctx ends, Reserve completes its current request, normally within a second, and may still return a job.
+func (c *Client) Reserve(ctx context.Context, queues []string, wait, lease time.Duration) (*Job, error) {
+	if err := cmp.Or(checkQueues(queues), checkLease(lease)); err != nil {
+		return nil, err
+	}
+	for deadline := time.Now().Add(wait); ; {
+		start := time.Now()
+		job, err := c.poll(ctx, queues, max(0, min(deadline.Sub(start), pollWait)), lease)
+		if err != nil {
+			return nil, fmt.Errorf("reserve from %q: %w", queues, err)
+		}
+		if job != nil || !time.Now().Before(deadline) {
+			return job, nil
+		}
+		sleep(ctx, minPause-time.Since(start)) // a server that is shutting down does not wait
+	}
+}
+
+// poll reserves a job and fetches its details, normally in one round trip.
+func (c *Client) poll(ctx context.Context, queues []string, wait, lease time.Duration) (*Job, error) {
+	get, getErr := getRequest(queues, durationOption("t", wait), fmt.Sprint("lease=", roundUp(lease, time.Second)))
+	info, infoErr := getRequest(queues, "info")
+	if err := cmp.Or(getErr, infoErr); err != nil {
+		return nil, err
+	}
+	var responses []response
+	err := c.retry(ctx, func(cn *conn) (err error) {
+		cn.wait = wait
+		responses, err = cn.exchange(context.WithoutCancel(ctx), get, info)
+		cn.wait = 0
+		if len(responses) > 0 {
+			return responses[0].err
+		}
+		return err
+	})
+	if err != nil || responses[0].code != "VA" {
+		return nil, err
+	}
+	message, details := responses[0], responses[len(responses)-1]
+	if len(responses) == 1 || details.cas != message.cas { // the lease outlives a server that stopped between the two
+		if info, err = getRequest(queues, "info", fmt.Sprint("id=", message.cas)); err != nil {
+			return nil, err
+		}
+		if details, _, err = c.ask(context.WithoutCancel(ctx), info); err != nil || details.code != "VA" {
+			return nil, err
+		}
+	}
+	var d struct {
+		ID                  uint64
+		Deliveries          int
+		Queue, Trace, Error string
+	}
+	if err := json.Unmarshal(details.body, &d); err != nil {
+		return nil, fmt.Errorf("delivery details: %w", err)
+	}
+	return &Job{Body: message.body, Queue: cmp.Or(d.Queue, queues[0]), ID: d.ID, Receipt: message.cas,
+		Attempt: d.Deliveries, Trace: d.Trace, PreviousError: d.Error}, nil
+}
+
+func getRequest(queues []string, options ...string) (request, error) {
+	var others []string
+	for _, queue := range queues[1:] {
+		others = append(others, "or="+queue)
+	}
+	return newRequest("mg", queues[0], "v c", nil, append(others, options...)...)
+}
+
+func checkQueues(queues []string) error {
+	if len(queues) == 0 {
+		return invalid("no queue")
+	}
+	for _, queue := range queues {
+		if err := checkQueue(queue); err != nil {
+			return err
+		}
+		if len(queues) > 1 && !utf8.ValidString(queue) { // the server reports a job's queue in JSON
+			return invalid("queue name %q must be UTF-8 to be part of a list", queue)
+		}
+	}
+	return nil
+}
+
+func checkLease(lease time.Duration) error {
+	if lease <= 0 || lease > maxRelative {
+		return invalid("lease %v must be positive and at most 30 days", lease)
+	}
+	return nil
+}

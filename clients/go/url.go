@@ -1,0 +1,138 @@
+package qserver
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// config is a parsed URL.
+type config struct {
+	hosts          []string // host:port, or the path of a Unix socket
+	user, password string
+	secure         bool
+	ca, cert, key  string
+	timeout, retry time.Duration
+}
+
+// parseURL quotes no part of the URL in its errors, because any part of a malformed URL can be the password.
+// net/url cannot parse a list of hosts.
+func parseURL(raw string) (*config, error) {
+	c := &config{timeout: 10 * time.Second, retry: 15 * time.Second}
+	if strings.HasPrefix(raw, "/") {
+		c.hosts = []string{raw}
+		return c, nil
+	}
+	if scheme, rest, ok := strings.Cut(raw, "://"); ok {
+		if scheme != "qserver" && scheme != "qservers" {
+			return nil, errors.New("the scheme must be qserver or qservers")
+		}
+		raw, c.secure = rest, scheme == "qservers"
+	}
+	if _, err := url.PathUnescape(raw); err != nil {
+		return nil, errors.New("malformed percent-encoding")
+	}
+	raw, query, _ := strings.Cut(raw, "?")
+	hosts, path, _ := strings.Cut(raw, "/")
+	if path != "" {
+		return nil, errors.New("a path is not allowed")
+	}
+	if at := strings.LastIndexByte(hosts, '@'); at >= 0 {
+		user, password, _ := strings.Cut(hosts[:at], ":")
+		if user == "" || password == "" {
+			return nil, errors.New("credentials must be user:password")
+		}
+		c.user, c.password, hosts = unescape(user), unescape(password), hosts[at+1:]
+	}
+	for host := range strings.SplitSeq(hosts, ",") {
+		if err := c.addHost(unescape(host)); err != nil {
+			return nil, err
+		}
+	}
+	for option := range strings.FieldsFuncSeq(query, func(r rune) bool { return r == '&' }) {
+		name, value, _ := strings.Cut(option, "=")
+		if err := c.setOption(name, unescape(value)); err != nil {
+			return nil, err
+		}
+	}
+	return c, nil
+}
+
+// unescape decodes part of a URL whose percent-encoding has been validated.
+func unescape(s string) string {
+	s, _ = url.PathUnescape(s)
+	return s
+}
+
+var hostPattern = regexp.MustCompile(`^(?:\[([^\[\]\s]+)\]|([\w.-]+))(?::(\d+))?$`)
+
+func isSocket(host string) bool { return strings.Contains(host, "/") }
+
+func (c *config) addHost(host string) error {
+	if !isSocket(host) {
+		m := hostPattern.FindStringSubmatch(host)
+		if m == nil {
+			return errors.New("each host must be name[:port] or [IPv6][:port]")
+		}
+		port := m[3]
+		if port == "" {
+			port = "11211"
+		} else if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
+			return errors.New("a port must be 1 to 65535")
+		}
+		host = net.JoinHostPort(m[1]+m[2], port)
+	}
+	c.hosts = append(c.hosts, host)
+	return nil
+}
+
+func (c *config) setOption(name, value string) error {
+	if file, ok := map[string]*string{"ca": &c.ca, "cert": &c.cert, "key": &c.key}[name]; ok {
+		if value == "" {
+			return fmt.Errorf("%s must name a file", name)
+		}
+		*file, c.secure = value, true
+		return nil
+	}
+	duration, ok := map[string]*time.Duration{"timeout": &c.timeout, "retry": &c.retry}[name]
+	if !ok {
+		return errors.New("unknown option; use ca, cert, key, timeout or retry")
+	}
+	seconds, err := strconv.ParseFloat(value, 64)
+	*duration = time.Duration(seconds * float64(time.Second))
+	if err != nil || !(seconds >= 0 && seconds <= 1e9) || c.timeout == 0 {
+		return fmt.Errorf("%s must be a positive number of seconds", name)
+	}
+	return nil
+}
+
+// loadTLS reads the certificate files. Each connection does so, and therefore uses renewed certificates.
+func (c *config) loadTLS() (*tls.Config, error) {
+	t := new(tls.Config)
+	if c.ca != "" {
+		pem, err := os.ReadFile(c.ca)
+		if err != nil {
+			return nil, fmt.Errorf("CA certificate: %w", err)
+		}
+		if t.RootCAs = x509.NewCertPool(); !t.RootCAs.AppendCertsFromPEM(pem) {
+			return nil, fmt.Errorf("%s contains no PEM certificate", c.ca)
+		}
+	}
+	if c.cert != "" || c.key != "" {
+		pair, err := tls.LoadX509KeyPair(c.cert, cmp.Or(c.key, c.cert))
+		if err != nil {
+			return nil, fmt.Errorf("client certificate: %w", err)
+		}
+		t.Certificates = []tls.Certificate{pair}
+	}
+	return t, nil
+}

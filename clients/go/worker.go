@@ -1,0 +1,158 @@
+package qserver
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"sync"
+	"time"
+)
+
+// Worker runs a handler for each job of its queues. Client, Queues and Handler are required.
+type Worker struct {
+	Client      *Client  // selects the server; the worker opens its own connections
+	Queues      []string // in priority order
+	Handler     Handler
+	Concurrency int           // default 1
+	Lease       time.Duration // default 30 s; extended while a job runs, so it only delays recovery from a crash
+	Backoff     time.Duration // as in [Client.Fail]
+	Name        string        // shown on the dashboard; default HOST:PID
+	Logger      *slog.Logger  // default [slog.Default]
+
+	// Timeout, if set, ends the handler's context and fails the job. Go cannot stop a goroutine: a handler that has not
+	// returned 5 seconds later is abandoned, and may run alongside the job's retry.
+	Timeout time.Duration
+}
+
+// Run works until ctx ends, lets the running jobs finish, and returns nil. It waits through outages, and returns an
+// error only if an option is invalid or the server refuses the worker at the start.
+func (w Worker) Run(ctx context.Context) error {
+	host, _ := os.Hostname()
+	w.Name = cmp.Or(w.Name, fmt.Sprintf("%s:%d", host, os.Getpid()))
+	w.Lease = cmp.Or(w.Lease, 30*time.Second)
+	w.Logger = cmp.Or(w.Logger, slog.Default())
+	if err := w.check(); err != nil {
+		return err
+	}
+	greeting, err := newRequest("ms", w.Queues[0], "", []byte(w.Name), "setname")
+	if err != nil {
+		return err
+	}
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	errs := make([]error, max(w.Concurrency, 1))
+	var slots sync.WaitGroup
+	for i := range errs {
+		// Each slot has its own connection, because the server attributes crashes to the jobs that a connection holds.
+		slot := w
+		slot.Client = &Client{config: w.Client.config, greeting: &greeting, onOutage: w.logRetry}
+		slots.Go(func() {
+			defer slot.Client.Close()
+			errs[i] = slot.loop(ctx)
+			stop()
+		})
+	}
+	slots.Wait()
+	return cmp.Or(errs...)
+}
+
+func (w Worker) check() error {
+	switch {
+	case w.Client == nil || w.Handler == nil:
+		return invalid("a worker needs a Client and a Handler")
+	case w.Concurrency < 0 || w.Timeout < 0:
+		return invalid("negative Concurrency or Timeout")
+	case w.Backoff > maxDelay:
+		return invalid("Backoff %v exceeds ten years", w.Backoff)
+	}
+	return cmp.Or(checkQueues(w.Queues), checkLease(w.Lease))
+}
+
+func (w Worker) loop(ctx context.Context) error {
+	for accepted := false; ctx.Err() == nil; {
+		job, err := w.Client.Reserve(ctx, w.Queues, pollWait, w.Lease)
+		accepted = accepted || err == nil
+		switch {
+		case job != nil && ctx.Err() != nil:
+			w.settle(ctx, job, func(ctx context.Context) error { return w.Client.Requeue(ctx, job, 0) })
+		case job != nil:
+			w.work(ctx, job)
+		case !accepted && (errors.Is(err, ErrRefused) && !errors.Is(err, ErrNotStored) || errors.Is(err, ErrInvalid)):
+			return err
+		case err != nil && ctx.Err() == nil:
+			w.logRetry(err)
+			sleep(ctx, maxPause)
+		}
+	}
+	return nil
+}
+
+func (w Worker) work(ctx context.Context, job *Job) {
+	running, finish := context.WithCancelCause(context.WithoutCancel(ctx))
+	var extender sync.WaitGroup
+	extender.Go(func() { finish(w.keepLease(running, job)) })
+	failure := w.Handler.run(running, *job, w.Timeout)
+	finish(nil)
+	extender.Wait()
+
+	report := func(ctx context.Context) error { return w.Client.Ack(ctx, job) }
+	if failure != nil {
+		reason := shorten(fmt.Sprint(failure)) // unlike Error, this survives a nil pointer
+		w.jobLogger(job).Warn("job failed", "attempt", job.Attempt, "error", reason)
+		report = func(ctx context.Context) error { return w.Client.Fail(ctx, job, reason, w.Backoff) }
+	}
+	if !errors.Is(context.Cause(running), ErrLeaseLost) {
+		w.settle(ctx, job, report)
+	}
+}
+
+// keepLease extends a job's lease until ctx ends or the lease is lost.
+func (w Worker) keepLease(ctx context.Context, job *Job) error {
+	for sleep(ctx, max(w.Lease, time.Second)/3) {
+		err := w.persist(ctx, func(ctx context.Context) error { return w.Client.Extend(ctx, job, w.Lease) })
+		if errors.Is(err, ErrLeaseLost) {
+			w.jobLogger(job).Warn("lease lost while the job was running; it may run again")
+			return err
+		}
+	}
+	return nil
+}
+
+// settle reports a job's outcome. Leases do not run down in an outage, so it gives up only a lease after the worker stops.
+func (w Worker) settle(worker context.Context, job *Job, report func(context.Context) error) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(worker))
+	defer cancel()
+	defer context.AfterFunc(worker, func() {
+		sleep(ctx, w.Lease)
+		cancel()
+	})()
+	switch err := w.persist(ctx, report); {
+	case errors.Is(err, ErrLeaseLost) && errors.Is(err, ErrUnknownOutcome):
+		w.jobLogger(job).Warn("lease lost, unless an unanswered request settled the job; it may run again")
+	case errors.Is(err, ErrLeaseLost):
+		w.jobLogger(job).Warn("lease lost; the job may run again")
+	case err != nil:
+		w.jobLogger(job).Warn("lease abandoned at shutdown; the job may run again", "error", err)
+	}
+}
+
+// persist repeats a call on a job until it succeeds, the lease is lost or ctx ends.
+func (w Worker) persist(ctx context.Context, call func(context.Context) error) error {
+	for {
+		err := call(ctx)
+		if err == nil || errors.Is(err, ErrLeaseLost) || ctx.Err() != nil {
+			return err
+		}
+		w.logRetry(err)
+		sleep(ctx, maxPause)
+	}
+}
+
+func (w Worker) logRetry(err error) { w.Logger.Warn("qserver request failed; retrying", "error", err) }
+
+func (w Worker) jobLogger(job *Job) *slog.Logger {
+	return w.Logger.With("queue", job.Queue, "id", job.ID)
+}

@@ -1,0 +1,120 @@
+// The conformance suite's programs for Go. The arguments are those of qserver-worker, with "work" or "produce" as the handler.
+package main
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"log"
+	"os"
+	"os/signal"
+	"runtime"
+	"strings"
+	"syscall"
+	"time"
+
+	qserver "qserver/clients/go"
+)
+
+func main() {
+	var w qserver.Worker
+	url := flag.String("url", "", "")
+	flag.IntVar(&w.Concurrency, "concurrency", 0, "")
+	flag.StringVar(&w.Name, "name", "", "")
+	for name, d := range map[string]*time.Duration{"lease": &w.Lease, "timeout": &w.Timeout, "backoff": &w.Backoff} {
+		flag.Func(name, "", func(s string) (err error) {
+			*d, err = time.ParseDuration(s + "s")
+			return err
+		})
+	}
+	flag.Parse()
+	client, err := qserver.NewClient(*url)
+	check(err)
+	if flag.Arg(0) == "produce" {
+		produce(client)
+		return
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
+	defer stop()
+	w.Client, w.Queues, w.Handler = client, flag.Args()[1:], handle
+	check(w.Run(ctx))
+}
+
+func handle(ctx context.Context, job *qserver.Job) error {
+	file, err := os.OpenFile(os.Getenv("TEST_LOG"), os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
+	check(err)
+	defer file.Close()
+	hash := sha256.Sum256(job.Body)
+	details, err := json.Marshal(map[string]any{"queue": job.Queue, "id": job.ID, "attempt": job.Attempt, "trace": job.Trace, "error": job.PreviousError})
+	check(err)
+	fmt.Fprintf(file, "start %x %s\n", hash, details)
+	switch action, rest, _ := strings.Cut(string(job.Body), " "); {
+	case action == "wait":
+		for _, err := os.Stat(rest); err != nil; _, err = os.Stat(rest) {
+			if time.Sleep(50 * time.Millisecond); ctx.Err() != nil {
+				return ctx.Err()
+			}
+		}
+	case action == "fail":
+		return errors.New(rest)
+	case strings.HasPrefix(action, "exit"):
+		runtime.Goexit()
+	}
+	_, err = fmt.Fprintf(file, "end %x\n", hash)
+	return err
+}
+
+func produce(client *qserver.Client) {
+	in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
+	for {
+		var r request
+		err := in.Decode(&r)
+		if errors.Is(err, io.EOF) {
+			return
+		}
+		check(err)
+		ids, err := r.enqueue(client)
+		if err != nil {
+			check(out.Encode(map[string]any{"error": err.Error()}))
+			continue
+		}
+		nullable := make([]any, len(ids))
+		for i, id := range ids {
+			if id != 0 {
+				nullable[i] = id
+			}
+		}
+		check(out.Encode(map[string]any{"ids": nullable}))
+	}
+}
+
+type request struct {
+	Queue   string
+	Bodies  [][]byte
+	Bulk    bool
+	Options qserver.Message // with durations in seconds
+}
+
+func (r request) enqueue(client *qserver.Client) ([]uint64, error) {
+	var messages []qserver.Message
+	for _, body := range r.Bodies {
+		m := r.Options
+		m.Queue, m.Body, m.Delay, m.TTL = r.Queue, body, m.Delay*time.Second, m.TTL*time.Second
+		messages = append(messages, m)
+	}
+	if r.Bulk {
+		return client.EnqueueMany(context.Background(), messages)
+	}
+	id, err := client.Enqueue(context.Background(), messages[0])
+	return []uint64{id}, err
+}
+
+func check(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
