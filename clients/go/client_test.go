@@ -1,0 +1,168 @@
+package qserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/url"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"qserver/cmd/qserver/servertest"
+	"qserver/internal/harness"
+)
+
+func TestJobLifecycle(t *testing.T) {
+	c, ctx := connect(t, servertest.Start(t, "-allow-flush-all").Addr()+patient), t.Context()
+	for _, queue := range []string{"jobs", "仕事,a", strings.Repeat("q", 250)} {
+		m := Message{Queue: queue, Body: []byte("a\r\nEN\r\n\xff"), Trace: "t", Dedup: "d", TTL: 40 * 24 * time.Hour, Priority: new(uint32)}
+		if len(queue) < 250 {
+			m.Trace, m.Dedup = "t,delay=99", "d,delay=99"
+		}
+		put(t, c, Message{Queue: queue})
+		id := put(t, c, m)
+		if again := put(t, c, m); id == 0 || again != 0 {
+			t.Errorf("got the IDs %d and %d, want 0 only for the duplicate", id, again)
+		}
+		wantError(t, c.Requeue(ctx, take(t, c, queue), 0), nil)
+		first := take(t, c, queue)
+		wantError(t, c.Extend(ctx, first, maxRelative), nil)
+		wantError(t, c.Fail(ctx, first, strings.Repeat("仕", 30_000), QueueBackoff), nil)
+		for _, err := range []error{c.Ack(ctx, first), c.Extend(ctx, first, time.Hour), c.Bury(ctx, first, ""), c.Requeue(ctx, first, 0)} {
+			wantError(t, err, ErrLeaseLost)
+		}
+		got := take(t, c, "empty", queue)
+		if want := (&Job{m.Body, queue, id, got.Receipt, 2, m.Trace, strings.Repeat("仕", 1365)}); !reflect.DeepEqual(got, want) {
+			t.Errorf("got %+v, want %+v", got, want)
+		}
+		wantError(t, c.Fail(ctx, take(t, c, queue), "later", time.Hour), nil)
+		if job, err := c.Reserve(ctx, []string{queue}, 0, time.Hour); job != nil || err != nil {
+			t.Errorf("got %+v, %v from an empty queue while holding a job", job, err)
+		}
+		wantError(t, c.Bury(ctx, got, "bad"), nil)
+		put(t, c, Message{Queue: queue, Delay: time.Hour})
+		wantCounts(t, c, queue, Counts{Delayed: 2, Dead: 1})
+		if n, err := c.Purge(ctx, queue); n != 2 {
+			t.Errorf("purged %d, %v; want 2", n, err)
+		}
+	}
+	c.Close()
+	_, err := c.Counts(ctx, "jobs")
+	wantError(t, err, ErrClosed)
+}
+
+func TestInvalidMessageStopsTheWholeBulk(t *testing.T) {
+	c := connect(t, servertest.Start(t).Addr()+patient)
+	for _, m := range []Message{
+		{}, {Queue: "a/pri=1"}, {Queue: "a b"}, {Queue: "a\n"}, {Queue: strings.Repeat("q", 251)}, {Queue: "q", TTL: -1},
+		{Queue: "q", Trace: "a/fail"}, {Queue: "q", Dedup: "a\r\nmn"}, {Queue: "q", Dedup: strings.Repeat("d", 9000)},
+		{Queue: "q", Dedup: strings.Repeat(",", 250)},
+	} {
+		_, err := c.EnqueueMany(t.Context(), []Message{{Queue: "q"}, m})
+		wantError(t, err, ErrInvalid)
+	}
+	wantCounts(t, c, "q", Counts{})
+}
+
+func TestBulkErrorTellsWhatIsStored(t *testing.T) {
+	c := connect(t, servertest.Start(t, "-max-item-size", "1KiB").Addr()+patient)
+	messages := slices.Repeat([]Message{{Queue: "q"}}, chunkMessages+1)
+	messages[7].Body = make([]byte, 2000)
+	ids, err := c.EnqueueMany(t.Context(), messages)
+	wantError(t, err, ErrTooLarge)
+	bulk, _ := errors.AsType[*BulkError](err)
+	for i, got := range bulk.Errors {
+		if want := map[int]error{7: ErrTooLarge, chunkMessages: ErrNotSent}[i]; !errors.Is(got, want) || (ids[i] != 0) != (want == nil) {
+			t.Fatalf("message %d: got ID %d and %v, want %v", i, ids[i], got, want)
+		}
+	}
+	wantCounts(t, c, "q", Counts{Ready: chunkMessages - 1})
+}
+
+func TestLostResponses(t *testing.T) {
+	addr, ctx := servertest.Start(t, "-allow-flush-all").Addr(), t.Context()
+	c := connect(t, addr+patient)
+	losing := func(prefix string, n int32) *Client { return connect(t, proxy(t, addr, lose(prefix, n))+patient) }
+
+	ids, err := losing("HD", 1200).EnqueueMany(ctx, slices.Repeat([]Message{{Queue: "q"}}, 2100))
+	wantError(t, err, nil)
+	wantCounts(t, c, "q", Counts{Ready: 2100})
+
+	job := take(t, losing("VA", 2), "empty", "q") // the job arrives, but not its details
+	if job.ID != ids[0] || job.Queue != "q" {
+		t.Errorf("got %+v, want message %d of q", job, ids[0])
+	}
+	wantError(t, losing("HD", 1).Ack(ctx, job), ErrUnknownOutcome)
+	wantCounts(t, c, "q", Counts{Ready: 2099})
+
+	_, err = losing("VA", 1).Purge(ctx, "q") // a second attempt would succeed
+	wantError(t, err, ErrUnknownOutcome)
+	_, err = connect(t, proxy(t, addr, lose("HD", 1))+"?retry=0&timeout=60").Enqueue(ctx, Message{Queue: "q"})
+	wantError(t, err, ErrUnknownOutcome)
+}
+
+func TestConcurrentCallsFailOver(t *testing.T) {
+	hosts := ""
+	for _, response := range []string{"SERVER_ERROR no leader\r\n", "HTTP/1.1 400 Bad Request\r\n", "VA 99999999999999\r\n", ""} {
+		hosts += listen(t, func(c net.Conn) { io.WriteString(c, response) }) + ","
+	}
+	c := connect(t, hosts+servertest.Start(t).Addr()+patient)
+	var calls sync.WaitGroup
+	for range 20 {
+		calls.Go(func() {
+			if _, err := c.Enqueue(t.Context(), Message{Queue: "q"}); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	calls.Wait()
+	wantCounts(t, c, "q", Counts{Ready: 20})
+}
+
+func TestCancelInterruptsAStalledWrite(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	c := connect(t, listen(t, func(c net.Conn) {
+		c.Read(make([]byte, 1))
+		cancel()
+		<-t.Context().Done()
+	})+"?timeout=86400")
+	_, err := c.Enqueue(ctx, Message{Queue: "q", Body: make([]byte, 16<<20)})
+	wantError(t, err, context.Canceled)
+	wantError(t, err, ErrUnknownOutcome)
+}
+
+func TestPasswordIsNotEnqueuedOnAServerWithoutUsers(t *testing.T) {
+	c := connect(t, "qserver://ann:s3cret@"+servertest.Start(t).Addr()+patient)
+	wantCounts(t, c, "login", Counts{})
+}
+
+func TestAuthentication(t *testing.T) {
+	dir := t.TempDir()
+	users, socket := filepath.Join(dir, "users"), filepath.Join(dir, "s")
+	harness.WriteAccounts(t, users, "ann", "top secret")
+	ca, other := harness.NewAuthority(t, dir, "ca"), harness.NewAuthority(t, dir, "other")
+	cert, key := ca.Issue(t, dir, "server", 1)
+	s := servertest.Start(t, "-auth-file", users, "-tls-cert", cert, "-tls-key", key, "-tls-ca", ca.File, "-socket", socket)
+	const ann = "ann:top%20secret@"
+	identified := fmt.Sprintf("%s%s&cert=%s&key=%s&ca=", s.Addr(), patient, cert, key)
+	for url, want := range map[string]error{
+		ann + identified + ca.File:                  nil,
+		ann + url.PathEscape(socket) + patient:      nil,
+		identified + ca.File:                        ErrAuth,
+		"ann:wrong@" + identified + ca.File:         ErrAuth,
+		ann + identified + other.File:               ErrAuth,
+		ann + s.Addr() + patient + "&ca=" + ca.File: ErrAuth,
+		ann + s.Addr() + patient:                    ErrRefused,
+	} {
+		if _, err := connect(t, url).EnqueueMany(t.Context(), slices.Repeat([]Message{{Queue: "q"}}, 50)); !errors.Is(err, want) {
+			t.Errorf("%s: got %v, want %v", url, err, want)
+		}
+	}
+}

@@ -1,0 +1,109 @@
+package qserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"qserver/cmd/qserver/servertest"
+)
+
+func TestHandlerFailures(t *testing.T) {
+	for want, handler := range map[string]Handler{
+		"no paper":                       func(context.Context, *Job) error { return errors.New("no paper") },
+		"panic: jam\ngoroutine":          func(context.Context, *Job) error { panic("jam") },
+		"exit: ":                         func(context.Context, *Job) error { runtime.Goexit(); return nil },
+		"timeout: the job exceeded 1m0s": func(ctx context.Context, _ *Job) error { <-ctx.Done(); return nil },
+		"still running":                  func(context.Context, *Job) error { time.Sleep(time.Hour); return nil },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			if got := handler.run(t.Context(), Job{}, time.Minute); got == nil || !strings.Contains(got.Error(), want) {
+				t.Errorf("got %v, want %q", got, want)
+			}
+			time.Sleep(time.Hour) // for the abandoned handler
+		})
+	}
+}
+
+func TestJobThatArrivesAfterTheStopIsRequeued(t *testing.T) {
+	addr := servertest.Start(t).Addr()
+	c := connect(t, addr+patient)
+	put(t, c, Message{Queue: "q", Body: []byte("late")})
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	stopping := proxy(t, addr, func(line string) bool {
+		if line == "late\r\n" {
+			stop()
+		}
+		return true
+	})
+	w := Worker{Client: connect(t, stopping+patient), Queues: []string{"q"}, Lease: time.Hour, Handler: func(context.Context, *Job) error { return nil }}
+	wantError(t, w.Run(ctx), nil)
+	wantCounts(t, c, "q", Counts{Ready: 1})
+	if job := take(t, c, "q"); job.Attempt != 1 {
+		t.Errorf("got attempt %d, want 1", job.Attempt)
+	}
+}
+
+// wantRepeatLogged stops a worker as its only job starts. The worker must warn that the job may run again.
+func wantRepeatLogged(t *testing.T, c *Client, handler Handler) {
+	id := put(t, c, Message{Queue: "q"})
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	var log strings.Builder
+	w := Worker{Client: c, Queues: []string{"q"}, Lease: time.Second, Logger: slog.New(slog.NewTextHandler(&log, nil))}
+	w.Handler = func(ctx context.Context, job *Job) error {
+		stop()
+		return handler(ctx, job)
+	}
+	wantError(t, w.Run(ctx), nil)
+	if want := fmt.Sprintf(`may run again" queue=q id=%d`, id); !strings.Contains(log.String(), want) {
+		t.Errorf("got the log %q, want %q", log.String(), want)
+	}
+}
+
+func TestLostLeaseCancelsTheHandler(t *testing.T) {
+	c := connect(t, servertest.Start(t, "-allow-flush-all").Addr()+patient)
+	var cause error
+	wantRepeatLogged(t, c, func(ctx context.Context, job *Job) error {
+		must(c.Purge(t.Context(), job.Queue))
+		<-ctx.Done()
+		cause = context.Cause(ctx)
+		return nil
+	})
+	wantError(t, cause, ErrLeaseLost)
+}
+
+func TestStoppedWorkerGivesUpOnAnUnreachableServer(t *testing.T) {
+	var down atomic.Bool
+	addr := proxy(t, servertest.Start(t).Addr(), func(string) bool { return !down.Load() })
+	wantRepeatLogged(t, connect(t, addr+patient), func(context.Context, *Job) error {
+		down.Store(true)
+		return nil
+	})
+}
+
+func TestInvalidWorker(t *testing.T) {
+	c := connect(t, servertest.Start(t).Addr()+patient)
+	for i, spoil := range []func(*Worker){
+		func(w *Worker) { w.Client = nil },
+		func(w *Worker) { w.Queues = nil },
+		func(w *Worker) { w.Queues = []string{"q", "a/b"} },
+		func(w *Worker) { w.Lease = maxRelative + 1 },
+		func(w *Worker) { w.Concurrency = -1 },
+		func(w *Worker) { w.Name = strings.Repeat("n", 201) },
+	} {
+		w := Worker{Client: c, Queues: []string{"q"}, Concurrency: 3, Handler: func(context.Context, *Job) error { return nil }}
+		spoil(&w)
+		if err := w.Run(t.Context()); !errors.Is(err, ErrInvalid) && !errors.Is(err, ErrRefused) {
+			t.Errorf("case %d: got %v, want it rejected", i, err)
+		}
+	}
+}
