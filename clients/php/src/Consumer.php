@@ -118,6 +118,12 @@ final class Consumer
         return $this->settle($job, fn (): bool => $this->client->requeue($job, $delay));
     }
 
+    /** Notes that the job's handler has ended, if settling it comes later. */
+    public function cancelTimeout(Job $job): void
+    {
+        $this->keeper?->finish($job);
+    }
+
     /** Stops extending the job's lease, without settling it. */
     public function forget(Job $job): void
     {
@@ -188,7 +194,7 @@ final class Consumer
     /** @param Closure(): bool $request */
     private function settle(Job $job, Closure $request): bool
     {
-        $this->keeper?->finish($job);
+        $this->cancelTimeout($job);
         try {
             $problem = $this->persist($job, $request) ? null : 'lease lost, or already settled';
         } catch (QserverException $error) {

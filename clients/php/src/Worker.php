@@ -1,0 +1,143 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver;
+
+use Closure;
+use InvalidArgumentException;
+use Qserver\Exception\QserverException;
+use Qserver\Internal\Command;
+use Qserver\Internal\Process;
+use Qserver\Internal\Reason;
+use Qserver\Internal\ReturnedWork;
+use Qserver\Internal\Supervisor;
+use Qserver\Internal\Watchdog;
+use Throwable;
+
+/** Runs jobs until SIGTERM or SIGINT. A job is acked when its handler returns, and fails in any other case. */
+final class Worker
+{
+    /** @var Closure(string): mixed */
+    private readonly Closure $log;
+    private bool $stopped = false;
+
+    /**
+     * @param list<string> $queues in priority order
+     * @param int $concurrency the number of processes that run jobs
+     * @param int $lease seconds; extended while a job runs
+     * @param ?float $timeout seconds after which a job fails and its process is killed
+     * @param ?float $backoff the first retry delay in seconds, overriding the queue's
+     * @param ?string $name shown on the dashboard; the default is HOST:PID
+     * @param ?Closure(string): mixed $log the default is error_log()
+     */
+    public function __construct(
+        private readonly Client $client,
+        private readonly array $queues,
+        private readonly int $concurrency = 1,
+        private readonly int $lease = 30,
+        private readonly ?float $timeout = null,
+        private readonly ?float $backoff = null,
+        private readonly ?string $name = null,
+        ?Closure $log = null,
+    ) {
+        $problem = match (true) {
+            array_map(Command::queueName(...), $queues) === [] => 'a worker needs at least one queue',
+            $concurrency < 1 => 'the concurrency must be at least 1',
+            $lease < 1 => 'the lease must be at least 1 second',
+            ($timeout ?? 1) <= 0 => 'the timeout must be positive',
+            ($backoff ?? 0) < 0 => 'the backoff must not be negative',
+            default => null,
+        };
+        if ($problem !== null) {
+            throw new InvalidArgumentException($problem);
+        }
+        if (!Process::canFork()) {
+            throw new QserverException('the worker requires ext-pcntl and ext-posix');
+        }
+        $this->log = $log ?? error_log(...);
+    }
+
+    /**
+     * Runs jobs in child processes, and replaces any that exits. Open database connections only inside the children.
+     *
+     * @param callable(Job): mixed $handler
+     */
+    public function run(callable $handler): void
+    {
+        $this->runWithFactory(static fn (): callable => $handler);
+    }
+
+    /**
+     * Like run(), but each child process creates its own handler.
+     *
+     * @param Closure(): (callable(Job): mixed) $factory
+     */
+    public function runWithFactory(Closure $factory): void
+    {
+        $name = $this->name ?? gethostname() . ':' . getmypid();
+        $work = fn (Closure $stopping, $lifeline) => $this->loop($factory(), $stopping, $name, $lifeline);
+        $this->trapSignals();
+        (new Supervisor($work, $this->isStopped(...), $this->log))->run($this->concurrency);
+    }
+
+    /**
+     * Runs one job at a time in this process, which exit(), a fatal error or a timeout therefore ends.
+     *
+     * @param callable(Job): mixed $handler
+     * @param ?Closure(): bool $until an additional reason to stop
+     */
+    public function runInProcess(callable $handler, ?Closure $until = null): void
+    {
+        $stopping = fn (): bool => $this->isStopped() || ($until !== null && $until());
+        $this->trapSignals();
+        $this->loop($handler, $stopping, $this->name, null);
+    }
+
+    /**
+     * @param callable(Job): mixed $handler
+     * @param Closure(): bool $stopping
+     * @param ?resource $lifeline
+     */
+    private function loop(callable $handler, Closure $stopping, ?string $name, $lifeline): void
+    {
+        $watchdog = new Watchdog($this->timeout, $this->backoff, $lifeline);
+        $consumer = new Consumer($this->client, $this->lease, $name, $this->log, $stopping, $watchdog);
+        $fail = function (Job $job, Throwable|string $reason) use ($consumer): void {
+            ($this->log)(Reason::of($reason) . "\n$job->queue: message $job->id failed in attempt $job->attempt");
+            $consumer->fail($job, $reason, backoff: $this->backoff);
+        };
+        $consumer->onExit($fail);
+        while (!$stopping()) {
+            $job = $consumer->reserve($this->queues, 1);
+            if ($job === null) {
+                continue;
+            }
+            try {
+                Signals::defer(static fn () => ReturnedWork::finish($handler($job)));
+            } catch (Throwable $error) {
+                $fail($job, $error);
+                continue;
+            }
+            $consumer->ack($job);
+        }
+        $consumer->close();
+    }
+
+    private function trapSignals(): void
+    {
+        $this->stopped = false;
+        pcntl_async_signals(true);
+        foreach ([SIGTERM, SIGINT] as $signal) {
+            pcntl_signal($signal, function (): void {
+                $this->stopped = true;
+            });
+        }
+    }
+
+    private function isStopped(): bool
+    {
+        pcntl_signal_dispatch();
+        return $this->stopped;
+    }
+}

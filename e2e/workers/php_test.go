@@ -1,0 +1,161 @@
+//go:build e2e
+
+package workers
+
+import (
+	"archive/zip"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"qserver/internal/harness"
+)
+
+const phpWorker = "vendor/bin/qserver-worker"
+
+func init() {
+	register(subject{
+		name: "php",
+		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
+			return phpCommand(t, phpWorker, o.args("handler.php")...)
+		},
+		producer: func(t *testing.T, url string) *exec.Cmd { return phpCommand(t, "producer.php", url) },
+	})
+}
+
+var phpApps sync.Map // by name, functions that install once
+
+// phpApp returns the directory of a new application, into which Composer has installed the package file. prepare adds the rest.
+func phpApp(t *testing.T, name string, prepare func(dir string) error) string {
+	file := harness.Package(t, "php")
+	if _, err := exec.LookPath("composer"); err != nil {
+		t.Skip("composer is missing")
+	}
+	dir := filepath.Join(filepath.Dir(file), name)
+	install, _ := phpApps.LoadOrStore(name, sync.OnceValue(func() error {
+		archive, err := zip.OpenReader(file)
+		if err != nil {
+			return err
+		}
+		defer archive.Close()
+		if err := os.CopyFS(filepath.Join(dir, "packages", "qserver"), archive); err != nil {
+			return err
+		}
+		cmd := exec.Command("sh", "-ec", `echo '{"repositories": {"packagist.org": false}}' >composer.json
+			composer config repositories.qserver path packages/qserver
+			composer require --no-audit qserver/qserver`)
+		cmd.Dir = dir
+		cmd.Env = append(harness.Environ(), "COMPOSER_HOME="+filepath.Join(dir, ".composer"), "COMPOSER_NO_INTERACTION=1")
+		if out, err := cmd.CombinedOutput(); err != nil {
+			return fmt.Errorf("installing the PHP package: %w\n%s", err, out)
+		}
+		return prepare(dir)
+	}))
+	if err := install.(func() error)(); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+func phpCopyPrograms(dir string) error { return os.CopyFS(dir, os.DirFS("testdata/php")) }
+
+func phpCommand(t *testing.T, script string, args ...string) *exec.Cmd {
+	cmd := exec.Command("php", append([]string{"-d", "error_reporting=-1", script}, args...)...)
+	cmd.Dir, cmd.Env = phpApp(t, "php", phpCopyPrograms), harness.Environ()
+	return cmd
+}
+
+// phpRun runs a command that must end with this exit status, and returns its output.
+func phpRun(t *testing.T, cmd *exec.Cmd, status int) string {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	bounded := exec.CommandContext(ctx, cmd.Path, cmd.Args[1:]...)
+	bounded.Dir, bounded.Env, bounded.Stdin = cmd.Dir, cmd.Env, cmd.Stdin
+	out, err := bounded.CombinedOutput()
+	if bounded.ProcessState.ExitCode() != status {
+		t.Fatalf("%v: got %v, want exit status %d\n%s", cmd.Args, errors.Join(err, ctx.Err()), status, out)
+	}
+	return string(out)
+}
+
+// phpReasons returns the recorded errors of a queue's messages in one state.
+func phpReasons(t *testing.T, s *harness.Process, queue, state string) (reasons string) {
+	for _, m := range s.API(t, "GET queues/"+queue+"/messages?state="+state, nil)["messages"].([]any) {
+		reasons += fmt.Sprintln(m.(map[string]any)["error"])
+	}
+	return reasons
+}
+
+func TestPHPClient(t *testing.T) {
+	t.Parallel()
+	urls, err := filepath.Abs("../../clients/testdata/urls.json")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := harness.StartProgram(t, harness.Binary(t), "-allow-flush-all", "-max-item-size", "512KiB")
+	for _, name := range []string{"urls", "settling", "bulk", "fork", "memcached"} {
+		t.Run(name, func(t *testing.T) {
+			if name == "memcached" {
+				harness.Need(t, "PHP Memcached (php-memcached on Debian)", "-r", "new Memcached;", "php")
+			}
+			cmd := phpCommand(t, "client_test.php", name, urls)
+			cmd.Env = append(cmd.Env, "QSERVER_URL=qserver://"+s.Addr+"?timeout=60")
+			if out := phpRun(t, cmd, 0); out != "" {
+				t.Error(out)
+			}
+		})
+	}
+}
+
+func TestPHPWorkerSurvivesCrashes(t *testing.T) {
+	t.Parallel()
+	s := harness.StartProgram(t, harness.Binary(t))
+	s.API(t, "PATCH queues/jobs/settings", map[string]int{"max_deliveries": 1})
+	jobs := map[string]string{
+		`ini_set('memory_limit', '8M'); for ($a = [];;) $a = [$a];`: "FatalError: Allowed memory size",
+		`function strlen() {}`:                    "FatalError: Cannot redeclare",
+		`posix_kill(getmypid(), SIGKILL);`:        "WorkerLost:",
+		`throw new Error('outer', 0, new Error);`: "Error: outer",
+	}
+	for code := range jobs {
+		s.EnqueueJob(t, code)
+	}
+	w := harness.Spawn(t, phpCommand(t, phpWorker, "--url", s.Addr, "--lease=600", "evaluate.php", "jobs"))
+	s.WaitDead(t, "jobs", len(jobs))
+	w.Stop()
+	got := "\n" + phpReasons(t, s, "jobs", "dead")
+	for _, want := range jobs {
+		if !strings.Contains(got, "\n"+want) {
+			t.Errorf("no reason starts with %q:%s", want, got)
+		}
+	}
+}
+
+func TestPHPWorkerRefusesBadArguments(t *testing.T) {
+	t.Parallel()
+	url := "--url=" + filepath.Join(t.TempDir(), "socket")
+	for _, tt := range []struct {
+		args, want string
+		status     int
+	}{
+		{"handler.php", "at least one queue", 64},
+		{"handler.php a/b", "invalid queue name", 64},
+		{"missing.php jobs", "no such file", 64},
+		{"--leese 5 handler.php jobs", "unknown option --leese", 64},
+		{"--lease soon handler.php jobs", "--lease needs a whole number", 64},
+		{"--concurrency 3 contract.php jobs", "must return a callable", 1},
+	} {
+		cmd := phpCommand(t, phpWorker, append(strings.Fields(tt.args), url)...)
+		if got := phpRun(t, cmd, tt.status); !strings.Contains(got, tt.want) {
+			t.Errorf("%s: got %q, want %q", tt.args, got, tt.want)
+		}
+	}
+}

@@ -1,0 +1,105 @@
+<?php
+
+// php client_test.php TEST URLS.json runs one test against QSERVER_URL, and prints only failures.
+
+use Qserver\{Client, Consumer, Exception, Job, MemcachedValue, Message, Url};
+
+require __DIR__ . '/vendor/autoload.php';
+
+$same = function (mixed $got, mixed $want): void {
+    if (serialize($got) !== serialize($want)) {
+        printf("line %d: got %.300s, want %.300s\n", debug_backtrace()[0]['line'], serialize($got), serialize($want));
+    }
+};
+$thrown = function (string $class, Closure $call) use ($same): Throwable {
+    try {
+        $call();
+    } catch (Throwable $error) {
+        $same($error::class, $class);
+        return $error;
+    }
+    throw new LogicException("no $class");
+};
+$client = new Client();
+$queue = $argv[1];
+
+$tests['urls'] = function () use ($same, $thrown, $argv): void {
+    $vectors = json_decode(file_get_contents($argv[2]), true);
+    $address = fn ($h) => $h['path'] ?? (str_contains($h['host'], ':') ? "[$h[host]]" : $h['host']) . ":$h[port]";
+    foreach ($vectors['valid'] as $want) {
+        $url = Url::parse($want['url']);
+        $same($url->hosts, array_map($address, $want['hosts']));
+        $same($url->password(), $want['password']);
+        foreach (['user', 'tls', 'ca', 'cert', 'key', 'timeout', 'retry'] as $field) {
+            $same($url->$field, is_int($want[$field]) ? (float) $want[$field] : $want[$field]);
+        }
+        $same(str_contains(print_r(new Client($url), true), 's3cret'), false);
+    }
+    foreach ($vectors['invalid'] as $vector) {
+        $error = $thrown(InvalidArgumentException::class, fn () => Url::parse($vector['url']));
+        $same(str_contains("$error", 's3cret'), false);
+    }
+};
+
+$tests['settling'] = function () use ($same, $client): void {
+    foreach (['a,b', str_repeat('q', 250)] as $queue) {
+        $id = $client->enqueue($queue, '', ttl: 40 * 86400);
+        $reserve = fn () => $client->reserve(['empty', $queue], lease: 600);
+        $same($client->requeue($reserve()), true);
+        $same($client->release($stale = $reserve()), true);
+        $same([$client->ack($stale), $client->extend($stale, 9), $client->fail($stale, 'x')], [false, false, false]);
+        $same($client->fail($reserve(), str_repeat('語', 2000), delay: 0), true);
+        $job = $reserve();
+        $same([$job->id, $job->queue, $job->attempt, $job->previousError], [$id, $queue, 3, str_repeat('語', 1365)]);
+        $same([$client->extend($job, 600), $client->bury($job, 'x'), $client->counts($queue)->dead], [true, true, 1]);
+        $same([$client->deleteDead($queue, $id), $client->deleteDead($queue, $id)], [true, false]);
+    }
+};
+
+$tests['bulk'] = function () use ($same, $thrown, $client, $queue): void {
+    $messages = array_fill(0, 300, new Message($queue, 'small'));
+    $messages[] = new Message($queue, str_repeat('x', 600_000));
+    $messages[] = new Message($queue, 'small');
+    $error = $thrown(Exception\BulkException::class, fn () => $client->enqueueMany($messages));
+    $same($error->getPrevious()::class, Exception\TooLargeException::class);
+    $same(array_keys($error->stored), [...range(0, 299), 301]);
+    $same($client->purge($queue), 301);
+};
+
+$tests['fork'] = function () use ($same, $client, $queue): void {
+    $client->enqueue($queue, 'held');
+    $consumer = new Consumer($client, 600);
+    $job = $consumer->reserve($queue);
+    $child = pcntl_fork();
+    for ($i = 0; $i < 20; $i++) {
+        $id = $client->enqueue("fork$child", "$i");
+        $same($client->reserve("fork$child")->id, $id);
+    }
+    $child === 0 ? exit() : pcntl_waitpid($child, $status);
+    $same($consumer->ack($job), true); // the child's exit did not fail it
+};
+
+$tests['memcached'] = function () use ($same, $thrown, $client, $queue): void {
+    mt_srand(1);
+    $words = fn (int $count) => implode(' ', array_map(fn () => md5((string) mt_rand(0, 900)), range(1, $count)));
+    $values = ['', -7, 0.25, -INF, true, false, null, (object) ['to' => $words(900)], $words(1500), $words(9000)];
+    $values = [...$values, str_repeat('ab', 3000), str_repeat('abc', 90_000)];
+    $memcached = new Memcached();
+    $memcached->addServer(...explode(':', $client->url->hosts[0]));
+    $memcached->setOption(Memcached::OPT_POLL_TIMEOUT, 60_000);
+    foreach (['PHP' => 'FASTLZ', 'IGBINARY' => 'ZLIB', 'JSON' => 'FASTLZ', 'MSGPACK' => 'ZLIB'] as $format => $codec) {
+        @$memcached->setOption(Memcached::OPT_SERIALIZER, constant("Memcached::SERIALIZER_$format"));
+        $memcached->setOption(Memcached::OPT_COMPRESSION_TYPE, constant("Memcached::COMPRESSION_$codec"));
+        foreach ($values as $value) {
+            $memcached->set($queue, $value);
+            $same(MemcachedValue::decode($job = $client->reserve($queue, lease: 600)), $value);
+        }
+        $same(strlen($job->body) < 9000, true);
+    }
+    foreach ([4, 5, 6, 15, 0x10, 0x30, 0x50] as $flags) {
+        $job = new Job('corrupt body', $queue, 1, '1', flags: $flags);
+        $thrown(UnexpectedValueException::class, fn () => MemcachedValue::decode($job));
+    }
+};
+
+$tests[$argv[1]]();

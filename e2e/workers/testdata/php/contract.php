@@ -1,0 +1,33 @@
+<?php
+
+// The handler's and the producer's side of the contract in doc.go.
+
+function runJob(string $body, string $details = ''): void
+{
+    $hash = hash('sha256', $body);
+    file_put_contents(getenv('TEST_LOG'), rtrim("start $hash $details") . "\n", FILE_APPEND);
+    while (str_starts_with($body, 'wait ') && !file_exists(substr($body, 5))) {
+        time_nanosleep(0, 50_000_000) === true or throw new RuntimeException('the sleep was interrupted');
+    }
+    if (str_starts_with($body, 'fail ')) {
+        throw new RuntimeException(substr($body, 5));
+    }
+    if (str_starts_with($body, 'exit')) {
+        exit(0);
+    }
+    file_put_contents(getenv('TEST_LOG'), "end $hash\n", FILE_APPEND);
+}
+
+function serveRequests(Closure $enqueue): void
+{
+    while ($line = fgets(STDIN)) {
+        $request = json_decode($line, true);
+        $bodies = array_map(base64_decode(...), $request['bodies']);
+        try {
+            $response = ['ids' => $enqueue($request['queue'], $bodies, $request['options'] ?? [], $request['bulk'])];
+        } catch (Exception $error) {
+            $response = ['error' => $error::class . ": {$error->getMessage()}"];
+        }
+        echo json_encode($response, JSON_INVALID_UTF8_SUBSTITUTE), "\n";
+    }
+}

@@ -1,0 +1,4 @@
+<?php
+
+// A handler whose jobs are PHP code.
+return fn (Qserver\Job $job) => eval($job->body);
