@@ -1,0 +1,48 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Symfony;
+
+use Symfony\Component\Messenger\Envelope;
+use Symfony\Component\Messenger\Transport\Serialization\SerializerInterface;
+
+/**
+ * Converts between envelopes and message bodies. A serializer's body is stored as it is, unless it has headers: then
+ * the message is the JSON {"headers", "body"}, with "base64" in place of a body that is not UTF-8.
+ *
+ * @internal
+ */
+final class Codec
+{
+    private const PREFIX = '{"headers":';
+
+    public function __construct(private readonly SerializerInterface $serializer)
+    {
+    }
+
+    public function encode(Envelope $envelope): string
+    {
+        /** @var array{body: string, headers?: array<string, string>} $encoded */
+        $encoded = $this->serializer->encode($envelope->withoutAll(DeliveryStamp::class));
+        [$body, $headers] = [$encoded['body'], $encoded['headers'] ?? []];
+        if ($headers === [] && !str_starts_with($body, self::PREFIX)) {
+            return $body;
+        }
+        $content = preg_match('//u', $body) ? ['body' => $body] : ['base64' => base64_encode($body)];
+        return json_encode(
+            ['headers' => $headers] + $content,
+            JSON_THROW_ON_ERROR | JSON_UNESCAPED_SLASHES | JSON_UNESCAPED_UNICODE,
+        );
+    }
+
+    public function decode(string $message): Envelope
+    {
+        /** @var ?array{headers: array<string, string>, body?: string, base64?: string} $fields */
+        $fields = str_starts_with($message, self::PREFIX) ? json_decode($message, true) : null;
+        return $this->serializer->decode([
+            'body' => isset($fields['base64']) ? base64_decode($fields['base64']) : $fields['body'] ?? $message,
+            'headers' => $fields['headers'] ?? [],
+        ]);
+    }
+}

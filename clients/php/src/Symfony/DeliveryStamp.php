@@ -1,0 +1,27 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Symfony;
+
+use Qserver\Consumer;
+use Qserver\Job;
+use Symfony\Component\Messenger\Stamp\NonSendableStampInterface;
+use Throwable;
+
+/**
+ * Ties a received envelope to its job, and collects what Messenger does not pass to reject().
+ *
+ * @internal
+ */
+final class DeliveryStamp implements NonSendableStampInterface
+{
+    public ?Throwable $error = null;
+    /** Messenger has sent a copy, as a retry or to the failure transport. */
+    public bool $copied = false;
+    public bool $settled = false;
+
+    public function __construct(public readonly Job $job, public readonly Consumer $consumer)
+    {
+    }
+}

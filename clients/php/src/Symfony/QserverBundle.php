@@ -1,0 +1,25 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Symfony;
+
+use Symfony\Component\DependencyInjection\ContainerBuilder;
+use Symfony\Component\DependencyInjection\ContainerInterface;
+use Symfony\Component\DependencyInjection\Reference;
+use Symfony\Component\HttpKernel\Bundle\Bundle;
+
+/** Adds the Messenger transport for qserver:// and qservers:// DSNs. */
+final class QserverBundle extends Bundle
+{
+    public function build(ContainerBuilder $container): void
+    {
+        $container->register(WorkerListener::class)->addTag('kernel.event_subscriber');
+        $container->register(TransportFactory::class)
+            ->addArgument(new Reference(WorkerListener::class))
+            ->addArgument(new Reference('logger', ContainerInterface::NULL_ON_INVALID_REFERENCE))
+            ->addTag('messenger.transport_factory')
+            ->addTag('monolog.logger', ['channel' => 'messenger']);
+        $container->addCompilerPass(new FailureTransportPass());
+    }
+}

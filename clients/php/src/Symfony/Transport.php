@@ -1,0 +1,160 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Symfony;
+
+use Closure;
+use Qserver\Client;
+use Qserver\Consumer;
+use Qserver\Exception\ConnectionException;
+use Qserver\Exception\QserverException;
+use Qserver\Internal\Clock;
+use Qserver\Job;
+use Qserver\Signals;
+use Symfony\Component\Messenger\Envelope;
+use Symfony\Component\Messenger\Exception\LogicException;
+use Symfony\Component\Messenger\Exception\TransportException;
+use Symfony\Component\Messenger\Stamp\DelayStamp;
+use Symfony\Component\Messenger\Stamp\SentToFailureTransportStamp;
+use Symfony\Component\Messenger\Stamp\TransportMessageIdStamp;
+use Symfony\Component\Messenger\Transport\Receiver\MessageCountAwareInterface;
+use Symfony\Component\Messenger\Transport\Receiver\QueueReceiverInterface;
+use Symfony\Component\Messenger\Transport\TransportInterface;
+use Throwable;
+
+/** The Messenger transport for one queue. */
+final class Transport implements TransportInterface, QueueReceiverInterface, MessageCountAwareInterface
+{
+    /** @param Closure(string): mixed $log */
+    public function __construct(
+        private readonly Client $client,
+        private readonly Consumer $consumer,
+        private readonly string $queue,
+        private readonly Codec $codec,
+        private readonly WorkerListener $worker,
+        private readonly Closure $log,
+    ) {
+    }
+
+    public function send(Envelope $envelope): Envelope
+    {
+        $envelope = $envelope->withoutAll(TransportMessageIdStamp::class);
+        $body = $this->codec->encode($envelope);
+        $stamp = $envelope->last(DelayStamp::class);
+        $delay = $stamp === null ? null : $stamp->getDelay() / 1000;
+        $options = $envelope->last(QserverStamp::class) ?? new QserverStamp();
+        $delivery = $envelope->last(DeliveryStamp::class);
+        if ($delivery?->error !== null) {
+            $id = $this->sendFailed($delivery, $body, $delay, $options);
+        } else {
+            $id = self::translateErrors(fn (): ?int => $this->client->enqueue(
+                $this->queue,
+                $body,
+                $delay,
+                $options->priority,
+                $delivery === null ? $options->ttl : null,
+                $delivery === null ? $options->dedup : null, // a received message would be its own duplicate
+                $options->trace,
+            ));
+        }
+        return $id === null ? $envelope : $envelope->with(new TransportMessageIdStamp($id));
+    }
+
+    /** @return list<Envelope> at most one, whatever the fetch size */
+    public function get(int $fetchSize = 1): array
+    {
+        return $this->getFromQueues([$this->queue]);
+    }
+
+    /**
+     * @param array<string> $queueNames in priority order
+     * @return list<Envelope>
+     */
+    public function getFromQueues(array $queueNames, int $fetchSize = 1): array
+    {
+        // Held jobs belong to a batch handler, which Messenger flushes when it gets no message.
+        $wait = $this->worker->mayWait() && $this->consumer->held() === [] ? 1 : 0;
+        $reserve = fn (): ?Job => $this->consumer->reserve(array_values($queueNames), $wait);
+        while ($job = self::translateErrors($reserve)) {
+            try {
+                $stamps = [new DeliveryStamp($job, $this->consumer), new TransportMessageIdStamp($job->id)];
+                return [$this->codec->decode($job->body)->with(...$stamps)];
+            } catch (Throwable $error) {
+                ($this->log)("$job->queue: cannot decode message $job->id, burying it: {$error->getMessage()}");
+                $this->consumer->bury($job, $error);
+            }
+        }
+        return [];
+    }
+
+    public function ack(Envelope $envelope): void
+    {
+        $delivery = self::delivery($envelope);
+        if (!$delivery->settled) {
+            $delivery->settled = true;
+            $this->consumer->ack($delivery->job);
+        }
+    }
+
+    /** Buries the message, unless a copy replaces it or an operator is removing it from the failure transport. */
+    public function reject(Envelope $envelope): void
+    {
+        $delivery = self::delivery($envelope);
+        $removed = $delivery->error === null && $envelope->last(SentToFailureTransportStamp::class) !== null;
+        if ($delivery->copied || $removed) {
+            $this->ack($envelope);
+        } elseif (!$delivery->settled) {
+            $delivery->settled = true;
+            $this->consumer->bury($delivery->job, $delivery->error ?? 'Rejected: the application rejected the message');
+        }
+    }
+
+    public function getMessageCount(): int
+    {
+        return self::translateErrors(fn (): int => $this->client->counts($this->queue)->ready);
+    }
+
+    /**
+     * Sends the copy of a failed message, as a retry or to the failure transport. An exception would end the worker,
+     * so it waits out an outage, and releases the original if the copy cannot be stored.
+     */
+    private function sendFailed(DeliveryStamp $delivery, string $body, ?float $delay, QserverStamp $options): ?int
+    {
+        Signals::unblock();
+        $delivery->consumer->cancelTimeout($delivery->job);
+        $queue = $delivery->consumer === $this->consumer ? $delivery->job->queue : $this->queue;
+        $dedup = bin2hex(random_bytes(12));
+        for ($failures = 1;; Clock::backOff($failures++)) {
+            try {
+                return $this->client->enqueue($queue, $body, $delay, $options->priority, null, $dedup, $options->trace);
+            } catch (QserverException $error) {
+                ($this->log)("$queue: cannot store a copy of message {$delivery->job->id}: {$error->getMessage()}");
+                if (!$error instanceof ConnectionException || $this->worker->isStopping()) {
+                    $delivery->settled = true;
+                    $delivery->consumer->fail($delivery->job, $delivery->error ?? $error, $delay ?: null);
+                    return null;
+                }
+            }
+        }
+    }
+
+    private static function delivery(Envelope $envelope): DeliveryStamp
+    {
+        return $envelope->last(DeliveryStamp::class) ?? throw new LogicException('The envelope is not from qserver.');
+    }
+
+    /**
+     * @template T
+     * @param Closure(): T $request
+     * @return T
+     */
+    private static function translateErrors(Closure $request): mixed
+    {
+        try {
+            return $request();
+        } catch (QserverException $error) {
+            throw new TransportException($error->getMessage(), 0, $error);
+        }
+    }
+}

@@ -1,0 +1,79 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Symfony;
+
+use Psr\Log\LoggerInterface;
+use Qserver\Client;
+use Qserver\Consumer;
+use Qserver\Internal\Command;
+use Qserver\Internal\Process;
+use Qserver\Internal\Watchdog;
+use Symfony\Component\Messenger\Exception\InvalidArgumentException;
+use Symfony\Component\Messenger\Transport\Serialization\SerializerInterface;
+use Symfony\Component\Messenger\Transport\TransportFactoryInterface;
+use Symfony\Component\Messenger\Transport\TransportInterface;
+
+/**
+ * @implements TransportFactoryInterface<Transport>
+ * @internal
+ */
+final class TransportFactory implements TransportFactoryInterface
+{
+    private const OPTIONS = ['queue', 'lease', 'timeout', 'name'];
+
+    public function __construct(private readonly WorkerListener $worker, private readonly ?LoggerInterface $logger)
+    {
+    }
+
+    /** @param array<mixed> $options */
+    public function supports(#[\SensitiveParameter] string $dsn, array $options): bool
+    {
+        return str_starts_with($dsn, 'qserver://') || str_starts_with($dsn, 'qservers://');
+    }
+
+    /** @param array<mixed> $options */
+    public function createTransport(
+        #[\SensitiveParameter] string $dsn,
+        array $options,
+        SerializerInterface $serializer,
+    ): TransportInterface {
+        $options = self::validate($options);
+        $queue = Command::queueName($options['queue'] ?? $options['transport_name'] ?? 'messages');
+        $log = $this->logger === null ? error_log(...) : $this->logger->error(...);
+        $client = new Client($dsn);
+        $consumer = new Consumer(
+            $client,
+            (int) ($options['lease'] ?? 30),
+            $options['name'] ?? null,
+            $log,
+            $this->worker->isStopping(...),
+            new Watchdog(isset($options['timeout']) ? (float) $options['timeout'] : null),
+        );
+        return new Transport($client, $consumer, $queue, new Codec($serializer), $this->worker, $log);
+    }
+
+    /**
+     * @param array<mixed> $options
+     * @return array<string> the options that are set
+     */
+    private static function validate(array $options): array
+    {
+        $valid = [];
+        foreach (array_filter($options, static fn (mixed $value): bool => $value !== null) as $name => $value) {
+            $invalid = static fn (string $problem) => new InvalidArgumentException("qserver option \"$name\" $problem");
+            if (!in_array($name, [...self::OPTIONS, 'transport_name'], true)) {
+                throw $invalid('is not supported; expected one of: ' . implode(', ', self::OPTIONS));
+            }
+            if (in_array($name, ['lease', 'timeout'], true) && !(is_numeric($value) && $value > 0)) {
+                throw $invalid('must be a positive number of seconds');
+            }
+            if ($name === 'timeout' && PHP_SAPI === 'cli' && !Process::canFork()) {
+                throw $invalid('requires ext-pcntl and ext-posix');
+            }
+            $valid[$name] = is_scalar($value) ? (string) $value : throw $invalid('must be a string');
+        }
+        return $valid;
+    }
+}

@@ -1,0 +1,131 @@
+//go:build e2e
+
+package workers
+
+import (
+	"cmp"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"qserver/internal/harness"
+)
+
+func init() {
+	for _, env := range []harness.Environment{harness.Stable, harness.Newest} {
+		register(subject{
+			name:      "symfony-" + string(env),
+			framework: true,
+			worker: func(t *testing.T, o workerOptions) *exec.Cmd {
+				return symfonyConsole(t, env, o, append([]string{"messenger:consume"}, o.queues...)...)
+			},
+			producer: func(t *testing.T, url string) *exec.Cmd {
+				return symfonyConsole(t, env, workerOptions{url: url}, "app:produce")
+			},
+			lacks: map[feature]string{
+				queueBackoff: "Messenger sends each retry as a new message, delayed by its retry strategy",
+				concurrency:  "messenger:consume handles one message at a time",
+				bulkEnqueue:  "Messenger sends one message at a time",
+			},
+		})
+	}
+}
+
+// symfonyConsole returns a command of the application in testdata/symfony.
+func symfonyConsole(t *testing.T, env harness.Environment, o workerOptions, args ...string) *exec.Cmd {
+	argv := env.Argv(t, "php", "bin/console")
+	variables := append(harness.Environ(), "QSERVER_URL="+o.url, "WORKER_NAME="+o.name, "RETRIES=0", fmt.Sprint("RETRY_DELAY=", 1000*cmp.Or(o.backoff, 1)))
+	if o.retry {
+		variables = append(variables, "RETRIES=100")
+	}
+	for name, seconds := range map[string]int{"LEASE=": o.lease, "TIMEOUT=": o.timeout} {
+		if seconds != 0 {
+			variables = append(variables, fmt.Sprint(name, seconds))
+		}
+	}
+	console := func(dir string, args ...string) *exec.Cmd {
+		cmd := exec.Command(argv[0], argv[1:]...)
+		cmd.Args, cmd.Dir, cmd.Env = append(cmd.Args, args...), dir, variables
+		return cmd
+	}
+	return console(phpApp(t, "symfony-"+string(env), func(dir string) error {
+		if err := errors.Join(phpCopyPrograms(dir), os.CopyFS(dir, os.DirFS("testdata/symfony"))); err != nil {
+			return err
+		}
+		if out, err := console(dir, "cache:warmup").CombinedOutput(); err != nil {
+			return fmt.Errorf("cache:warmup: %w\n%s", err, out)
+		}
+		return nil
+	}), args...)
+}
+
+// symfonyApp runs console commands against its own server.
+type symfonyApp struct {
+	*testing.T
+	env    harness.Environment
+	server *harness.Process
+}
+
+// run runs a command to its end. A failed message is retried once, without a delay.
+func (a symfonyApp) run(command, input string) string {
+	a.Helper()
+	cmd := symfonyConsole(a.T, a.env, workerOptions{url: "qserver://" + a.server.Addr + "?timeout=60", lease: 600}, strings.Fields(command)...)
+	cmd.Env = append(cmd.Env, "RETRIES=1", "RETRY_DELAY=0", "TEST_LOG="+filepath.Join(a.TempDir(), "log"))
+	cmd.Stdin = strings.NewReader(input)
+	return phpRun(a.T, cmd, 0)
+}
+
+func (a symfonyApp) dispatch(transport, job, options string) {
+	a.Helper()
+	a.run("app:produce", fmt.Sprintf(`{"queue": %q, "bodies": [%q], "bulk": false, "options": {%s}}`, transport, base64.StdEncoding.EncodeToString([]byte(job)), options))
+}
+
+func (a symfonyApp) want(got, part string) {
+	a.Helper()
+	if !strings.Contains(got, part) {
+		a.Errorf("got %q, want it to contain %q", got, part)
+	}
+}
+
+func (a symfonyApp) counts(queue string) string { return a.server.Talk(a, "me "+queue+"\r\nquit\r\n") }
+
+func TestSymfony(t *testing.T) {
+	t.Parallel()
+	for _, env := range []harness.Environment{harness.Stable, harness.Newest, harness.Experimental} {
+		for name, test := range map[string]func(symfonyApp){
+			"a retry keeps its queue and is not deduplicated": func(a symfonyApp) {
+				a.dispatch("low", "fail twice", `"dedup": "order-1", "trace": "request-7"`)
+				a.dispatch("low", "duplicate", `"dedup": "order-1"`)
+				a.run("messenger:consume jobs --queues=high --queues=low --limit=2", "")
+				a.want(a.counts("low"), "ready=0 reserved=0 delayed=0 dead=1")
+				a.want(phpReasons(a.T, a.server, "low", "dead"), "RuntimeException: twice")
+				a.want(string(a.server.Fetch(a, "/api/v1/queues/low/messages?state=dead")), `"request-7"`)
+			},
+			"a refused retry releases the original": func(a symfonyApp) {
+				a.dispatch("jobs", "fail once", "")
+				a.server.API(a, "PATCH queues/jobs/settings", map[string]any{"max_items": 1, "backoff": "fixed:1h"})
+				a.run("messenger:consume jobs --limit=1", "")
+				a.want(a.counts("jobs"), "ready=0 reserved=0 delayed=1 dead=0")
+				a.want(phpReasons(a.T, a.server, "jobs", "delayed"), "RuntimeException: once")
+			},
+			"a failure transport replaces the dead letter": func(a symfonyApp) {
+				a.dispatch("json", "fail 二度", "")
+				a.run("messenger:consume json --limit=2", "")
+				a.want(a.counts("json"), "ready=0 reserved=0 delayed=0 dead=0")
+				a.want(strings.Join(strings.Fields(a.run("messenger:stats failed", "")), " "), "failed 1")
+				a.want(a.run("messenger:failed:retry --transport=failed", "delete\n"), "二度")
+				a.want(a.counts("failed"), "ready=0 reserved=0 delayed=0 dead=0")
+			},
+		} {
+			t.Run(string(env)+"/"+name, func(t *testing.T) {
+				t.Parallel()
+				test(symfonyApp{t, env, harness.StartProgram(t, harness.Binary(t))})
+			})
+		}
+	}
+}

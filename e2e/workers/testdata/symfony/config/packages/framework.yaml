@@ -1,0 +1,23 @@
+framework:
+  secret: test
+  serializer: true
+  property_access: true
+  messenger:
+    transports:
+      jobs: &transport
+        dsn: '%env(QSERVER_URL)%'
+        options:
+          lease: '%env(default::LEASE)%'
+          timeout: '%env(default::TIMEOUT)%'
+          name: '%env(default::WORKER_NAME)%'
+        retry_strategy:
+          max_retries: '%env(int:RETRIES)%'
+          delay: '%env(int:RETRY_DELAY)%'
+      high: *transport
+      low: *transport
+      仕事é: *transport
+      json:
+        <<: *transport
+        serializer: messenger.transport.symfony_serializer
+        failure_transport: failed
+      failed: '%env(QSERVER_URL)%'

@@ -1,0 +1,35 @@
+<?php
+
+namespace App;
+
+use Qserver\Symfony\QserverStamp;
+use Symfony\Component\Console\Attribute\AsCommand;
+use Symfony\Component\Console\Command\Command;
+use Symfony\Component\Console\Input\InputInterface;
+use Symfony\Component\Console\Output\OutputInterface;
+use Symfony\Component\Messenger\MessageBusInterface;
+use Symfony\Component\Messenger\Stamp;
+
+#[AsCommand('app:produce')]
+final class ProduceCommand extends Command
+{
+    public function __construct(private readonly MessageBusInterface $bus)
+    {
+        parent::__construct();
+    }
+
+    protected function execute(InputInterface $input, OutputInterface $output): int
+    {
+        serveRequests(function (string $queue, array $bodies, array $options): array {
+            $stamps = [new Stamp\TransportNamesStamp([$queue])];
+            if (isset($options['delay'])) {
+                $stamps[] = new Stamp\DelayStamp($options['delay'] * 1000);
+            } elseif ($options !== []) {
+                $stamps[] = new QserverStamp(...$options);
+            }
+            $envelope = $this->bus->dispatch(new Task($bodies[0]), $stamps);
+            return [$envelope->last(Stamp\TransportMessageIdStamp::class)?->getId()];
+        });
+        return self::SUCCESS;
+    }
+}
