@@ -71,6 +71,10 @@ func runExamples(t *testing.T, s *harness.Process, page string, ports ...string)
 		if err := os.CopyFS(dir, os.DirFS("../../scripts/clients")); err != nil {
 			t.Fatal(err)
 		}
+		// This provides vendor/autoload.php and vendor/bin/qserver-worker, as Composer would.
+		if err := os.CopyFS(filepath.Join(dir, "vendor"), os.DirFS("../../clients/php")); err != nil {
+			t.Fatal(err)
+		}
 	}
 	blocks := harness.CodeBlocks(t, page)
 	for i, b := range blocks {
