@@ -1,0 +1,88 @@
+//go:build e2e
+
+package workers
+
+import "testing"
+
+// scenario is a row of the conformance table.
+type scenario struct {
+	name  string
+	run   func(*trial)
+	needs feature            // skipped, with the subject's reason, if the subject lacks it
+	only  func(subject) bool // nil for all subjects
+}
+
+func isFramework(s subject) bool { return s.framework }
+func isLanguage(s subject) bool  { return !s.framework }
+
+var scenarios = []scenario{
+	{name: "ack after the job", run: (*trial).ackAfterJob},
+	{name: "failure reasons", run: (*trial).failureReasons},
+	{name: "exit in a job", run: (*trial).exitInJob, needs: exitReason},
+	{name: "undecodable body", run: (*trial).undecodableBody, only: isFramework},
+	{name: "longer than the lease", run: (*trial).longerThanLease, needs: leaseExtension},
+	{name: "timeout", run: (*trial).hangingJob, needs: jobTimeout},
+	{name: "queue backoff", run: (*trial).backoffOfQueue, needs: queueBackoff},
+	{name: "backoff option", run: (*trial).backoffOfWorker, needs: backoffOption},
+	{name: "default backoff and job details", run: (*trial).retryDetails, only: isLanguage},
+	{name: "concurrency", run: (*trial).concurrentJobs, needs: concurrency},
+	{name: "queue order", run: (*trial).orderedQueues, needs: queueOrder},
+
+	{name: "SIGTERM in a job", run: func(c *trial) { c.stopInJob(false) }},
+	{name: "SIGTERM to the group", run: func(c *trial) { c.stopInJob(true) }, needs: groupSignal},
+	{name: "SIGTERM in a get", run: (*trial).stopInGet},
+	{name: "SIGKILL", run: (*trial).killInJob},
+
+	{name: "restart", run: (*trial).serverRestart},
+	{name: "no leader", run: (*trial).noLeader},
+	{name: "silent node", run: (*trial).silentNode},
+	{name: "cluster", run: (*trial).rollingRestartAndCrash},
+	{name: "broken TLS", run: (*trial).brokenTLS},
+	{name: "wrong credentials", run: (*trial).wrongCredentials, only: isLanguage},
+	{name: "wrong certificate", run: (*trial).wrongCertificate, only: isLanguage},
+
+	{name: "repeated enqueue", run: (*trial).repeatedEnqueue},
+	{name: "unknown outcome", run: (*trial).unknownOutcome, only: isLanguage},
+	{name: "refused enqueue", run: (*trial).refusedEnqueue},
+	{name: "bulk enqueue", run: (*trial).pipelinedBulk, needs: bulkEnqueue},
+	{name: "enqueue options", run: (*trial).optionsOfEnqueue, only: isLanguage},
+	{name: "bodies and queue names", run: (*trial).anyBody},
+	{name: "other languages", run: (*trial).otherLanguages, only: isLanguage},
+}
+
+func TestConformance(t *testing.T) {
+	t.Parallel()
+	for _, s := range subjects {
+		t.Run(s.name, func(t *testing.T) {
+			t.Parallel()
+			var encoder *jobEncoder
+			if s.framework {
+				encoder = newJobEncoder(t, s)
+			}
+			for _, row := range scenarios {
+				if row.only == nil || row.only(s) {
+					t.Run(row.name, func(t *testing.T) { row.test(t, s, encoder) })
+				}
+			}
+		})
+	}
+}
+
+// test runs the scenario with wider and wider margins. A starved process can miss a narrow one; a faulty one misses all.
+func (row scenario) test(t *testing.T, s subject, encoder *jobEncoder) {
+	if reason, ok := s.lacks[row.needs]; ok {
+		t.Skipf("%s lacks %s: %s", s.name, row.needs, reason)
+	}
+	t.Parallel()
+	for _, margin := range []int{1, 5, 25} {
+		c := newTrial(t, s)
+		c.encoder, c.margin = encoder, margin
+		if row.run(c); c.missed == "" || t.Failed() {
+			return
+		}
+		t.Logf("with a margin of %d s, %s", margin, c.missed)
+	}
+	t.Error("the scenario failed with every margin")
+}
+
+func (c *trial) has(f feature) bool { return c.subject.lacks[f] == "" }

@@ -1,0 +1,74 @@
+//go:build e2e
+
+package workers
+
+import (
+	"net"
+	"sync"
+	"sync/atomic"
+
+	"qserver/internal/harness"
+)
+
+// faultProxy is a TCP proxy that injects network faults.
+type faultProxy struct {
+	address  string
+	accepted atomic.Int64
+	target   atomic.Value // string
+	clients  sync.Map     // of *net.TCPConn
+}
+
+// proxyFilter sees each chunk before it is forwarded. It may block, or return false to break the connection instead.
+type proxyFilter func(response bool, chunk []byte) bool
+
+// proxy starts a proxy for the trial's server. The filter may be nil.
+func (c *trial) proxy(filter proxyFilter) *faultProxy {
+	c.Helper()
+	l, err := net.Listen("tcp", harness.AnyPort)
+	c.must(err)
+	return c.proxyOn(l, filter)
+}
+
+func (c *trial) proxyOn(l net.Listener, filter proxyFilter) *faultProxy {
+	p := &faultProxy{address: l.Addr().String()}
+	p.target.Store(c.server.Addr)
+	c.Cleanup(func() { l.Close() })
+	go func() {
+		for client, err := l.Accept(); err == nil; client, err = l.Accept() {
+			p.accepted.Add(1)
+			go p.relay(client, filter)
+		}
+	}()
+	return p
+}
+
+func (p *faultProxy) relay(client net.Conn, filter proxyFilter) {
+	p.clients.Store(client, nil)
+	defer p.clients.Delete(client)
+	defer client.Close()
+	server, err := net.Dial("tcp", p.target.Load().(string))
+	if err != nil {
+		return
+	}
+	forward := func(from, to net.Conn) {
+		defer server.Close()
+		for b := make([]byte, 64<<10); ; {
+			n, err := from.Read(b)
+			if err != nil || filter != nil && !filter(from == server, b[:n]) {
+				return
+			}
+			to.Write(b[:n]) // after an error, the read in the other direction fails too
+		}
+	}
+	go forward(client, server)
+	forward(server, client)
+}
+
+// redirect resets the open connections, and sends new ones to target.
+func (p *faultProxy) redirect(target string) {
+	p.target.Store(target)
+	for client := range p.clients.Range {
+		client.(*net.TCPConn).SetLinger(0)
+		client.(*net.TCPConn).Close()
+	}
+}

@@ -1,0 +1,218 @@
+//go:build e2e
+
+package workers
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+	"unicode/utf8"
+
+	"qserver/internal/apitypes"
+)
+
+func (c *trial) ackAfterJob() {
+	c.serve()
+	c.work(workerOptions{})
+	job, finish := c.startJob()
+	jobs := append([]string{job}, numberedJobs(10)...)
+	c.put("jobs", jobs[1:]...)
+	c.wantWorkerName(`.:\d+|.@.`) // HOST:PID, or Celery's node name
+	if q := c.counts("jobs"); q.Reserved == 0 || q.AckedTotal != 0 {
+		c.Errorf("while the first job runs: %+v", q.Counts)
+	}
+	finish()
+	c.wantAcked("jobs", jobs...)
+	c.wantOrder(jobs...)
+}
+
+func numberedJobs(n int) (jobs []string) {
+	for i := range n {
+		jobs = append(jobs, fmt.Sprint("job ", i))
+	}
+	return jobs
+}
+
+// wantWorkerName waits until the dashboard's API lists a worker that has taken a job and whose name matches.
+func (c *trial) wantWorkerName(pattern string) {
+	c.Helper()
+	name := regexp.MustCompile(pattern)
+	c.await("a worker named "+pattern, func() bool {
+		var list apitypes.Workers
+		c.api("GET", "workers", nil, &list)
+		return slices.ContainsFunc(list.Workers, func(w apitypes.Worker) bool { return w.Taken > 0 && name.MatchString(w.Name) })
+	})
+}
+
+// failureReasons also loses the first report of a failure, which the worker must repeat.
+func (c *trial) failureReasons() {
+	c.serve()
+	c.set("max_deliveries", 1)
+	var lost atomic.Bool
+	proxy := c.proxy(func(response bool, chunk []byte) bool {
+		return response || !bytes.Contains(chunk, []byte("no paper")) || lost.Swap(true)
+	})
+	c.put("jobs", "fail no paper\r\nEND\r\n")
+	c.work(workerOptions{url: patientURL(proxy.address)})
+	c.wantDead("no paper")
+
+	long := strings.Repeat("紙", 70_000/3) // at one of the two offsets, the size limit splits a character
+	c.put("jobs", "fail a"+long, "fail bb"+long, "next")
+	for _, reason := range c.wantDead("no paper", "a紙紙", "bb紙紙") {
+		if strings.ContainsRune(reason, utf8.RuneError) {
+			c.Errorf("the reason %.40q was cut inside a character", reason)
+		}
+	}
+	c.wantOnce("next")
+}
+
+func (c *trial) exitInJob() {
+	c.serve()
+	c.set("max_deliveries", 1)
+	c.put("jobs", "exit", "next")
+	c.work(workerOptions{}).restarts = 1
+	c.wantDead("(?i)exit")
+	c.wantOnce("next")
+}
+
+// undecodableBody sets no max_deliveries: no retry can succeed, so the message must be buried.
+func (c *trial) undecodableBody() {
+	c.serve()
+	bodies := []string{"\xff\x00 garbage", `{"of": "another program"}`, "42"}
+	for _, body := range bodies {
+		c.putRaw("jobs", body)
+	}
+	c.put("jobs", "next")
+	c.work(workerOptions{}).restarts = len(bodies)
+	for _, reason := range c.wantDead(".", ".", ".") {
+		if !regexp.MustCompile("(?i)decod|json|pars|serializ|payload|invalid").MatchString(reason) {
+			c.Errorf("the reason %.300q does not blame the body", reason)
+		}
+	}
+	c.wantOnce("next")
+}
+
+func (c *trial) longerThanLease() {
+	c.serve()
+	c.work(workerOptions{lease: c.margin, retry: true})
+	job, finish := c.startJob()
+	time.Sleep(time.Duration(c.margin) * 2500 * time.Millisecond)
+	finish()
+	if c.drain("jobs").Lapsed > 0 {
+		c.miss("the lease expired while the job ran")
+		return
+	}
+	c.wantAcked("jobs", job)
+}
+
+func (c *trial) hangingJob() {
+	c.serve()
+	c.set("max_deliveries", 1)
+	job, finish := c.blockingJob()
+	c.put("jobs", job)
+	c.work(workerOptions{timeout: c.margin}).restarts = 2
+	c.wantDead(`(?i)time.?(d.)?(out|limit)`)
+	c.put("jobs", "next")
+	if c.drain("jobs").Dead > 1 {
+		c.miss("the next job failed too")
+		return
+	}
+	c.wantOnce("next")
+	c.settle()
+	finish()
+	if c.settle(); c.events("end", job) > 0 {
+		c.miss("the job kept running after its timeout")
+	}
+}
+
+// settle gives a process time for a step that the test cannot observe, such as handling a signal.
+func (c *trial) settle() { time.Sleep(time.Duration(c.margin) * 300 * time.Millisecond) }
+
+func (c *trial) backoffOfQueue()  { c.wantBackoff(0, 2*time.Hour) }
+func (c *trial) backoffOfWorker() { c.wantBackoff(1200, 20*time.Minute) }
+
+func (c *trial) wantBackoff(option int, want time.Duration) {
+	c.serve()
+	c.set("backoff", "fixed:2h")
+	c.put("jobs", "fail no paper")
+	c.work(workerOptions{backoff: option, retry: true})
+	c.wantDelayed(want)
+}
+
+// wantDelayed waits for a delayed message. The tolerance covers a framework's jitter and a slow test.
+func (c *trial) wantDelayed(want time.Duration) {
+	c.Helper()
+	var delayed []apitypes.Message
+	c.await("a delayed message", func() bool {
+		delayed = c.messages("delayed")
+		return len(delayed) > 0
+	})
+	if got := time.Until(delayed[0].Due); (got - want).Abs() > want/4 {
+		c.Errorf("the message is due in %v, want %v", got, want)
+	}
+}
+
+func (c *trial) retryDetails() {
+	c.serve()
+	const job = "fail no paper"
+	id := c.enqueue(c.produce(patientURL(c.server.Addr)), "jobs", enqueueOptions{Trace: "request-7"}, job).id(0)
+	start := time.Now()
+	c.work(workerOptions{queues: []string{"high", "jobs"}})
+	c.awaitEvent("start", job, 2)
+	if got := time.Since(start); got < 4900*time.Millisecond {
+		c.Errorf("the retry ran after %v, want at least 5 s", got)
+	}
+	for i, line := range c.logged("start " + jobHash(job)) {
+		var got struct {
+			Queue, Trace, Error string
+			ID                  json.Number
+			Attempt             int
+		}
+		c.must(json.Unmarshal([]byte(line), &got))
+		if got.Queue != "jobs" || got.Trace != "request-7" || string(got.ID) != id || got.Attempt != i+1 ||
+			strings.Contains(got.Error, "no paper") != (i > 0) {
+			c.Errorf("attempt %d of message %s got %s", i+1, id, line)
+		}
+	}
+}
+
+// concurrentJobs finishes jobs out of order, so that an ack of the wrong one shows.
+func (c *trial) concurrentJobs() {
+	c.serve()
+	c.work(workerOptions{concurrency: 3})
+	first, finishFirst := c.startJob()
+	oldest := c.messages("reserved")[0].ID
+	second, finishSecond := c.startJob()
+	third, finishThird := c.startJob()
+	c.put("jobs", "fourth")
+	if c.settle(); c.events("start", "fourth") > 0 {
+		c.Error("four jobs ran at once, want three")
+	}
+	finishThird()
+	finishSecond()
+	c.await("three acks", func() bool { return c.counts("jobs").AckedTotal >= 3 })
+	if held := c.messages("reserved"); len(held) != 1 || held[0].ID != oldest {
+		c.Errorf("reserved: %+.100v, want message %d", held, oldest)
+	}
+	finishFirst()
+	c.wantAcked("jobs", first, second, third, "fourth")
+}
+
+func (c *trial) orderedQueues() {
+	c.serve()
+	c.put("low", "low 1", "low 2")
+	c.put("jobs", "middle")
+	c.put("high", "high 1", "high 2")
+	c.work(workerOptions{queues: []string{"high", "jobs", "low"}})
+	for _, queue := range []string{"high", "jobs", "low"} {
+		c.wantAcked(queue)
+	}
+	c.put("low", "to an idle worker")
+	c.wantAcked("low")
+	c.wantOrder("high 1", "high 2", "middle", "low 1", "low 2", "to an idle worker")
+}

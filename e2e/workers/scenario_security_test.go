@@ -1,0 +1,101 @@
+//go:build e2e
+
+package workers
+
+import (
+	"net"
+	"net/url"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync/atomic"
+
+	"qserver/internal/harness"
+)
+
+// annPassword needs percent-encoding in a URL.
+const annPassword = "s3cret @/+%"
+
+func withLogin(user, password, host string) string {
+	return url.UserPassword(user, password).String() + "@" + host
+}
+
+func (c *trial) authFile() string {
+	file := filepath.Join(c.TempDir(), "users")
+	harness.WriteAccounts(c, file, "ann", annPassword, "bob", "s3cret")
+	return file
+}
+
+// brokenTLS uses a login and a client certificate. It resets the connections during a job, and corrupts the ack's response.
+func (c *trial) brokenTLS() {
+	dir := c.TempDir()
+	ca := harness.NewAuthority(c, dir, "ca")
+	cert, key := ca.Issue(c, dir, "node", 2)
+	c.serve("-auth-file", c.authFile(), "-tls-cert", cert, "-tls-key", key, "-tls-ca", ca.File)
+	var corrupt atomic.Bool
+	proxy := c.proxy(func(response bool, chunk []byte) bool {
+		const applicationData = 23
+		if response && chunk[0] == applicationData && corrupt.Swap(false) {
+			chunk[len(chunk)-1]++
+		}
+		return true
+	})
+	address := patientURL(withLogin("ann", annPassword, proxy.address)) + "&ca=" + ca.File + "&cert=" + cert + "&key=" + key
+	c.work(workerOptions{url: address})
+	job, finish := c.startJob()
+	proxy.redirect(c.server.Addr)
+	finish()
+	c.wantRecovered(job)
+
+	job, finish = c.blockingJob()
+	c.enqueue(c.produce(address), "jobs", enqueueOptions{}, job)
+	c.awaitEvent("start", job, 1)
+	corrupt.Store(true)
+	finish()
+	c.await("a response to corrupt", func() bool { return !corrupt.Load() })
+	c.wantRecovered(job)
+}
+
+func (c *trial) wrongCredentials() {
+	users := c.authFile()
+	harness.MustRun(c, "passwd", "-rights", "all=other", users, "bob")
+	c.serve("-auth-file", users)
+	for user, pattern := range map[string]string{"ann": "auth|login|password|credential", "bob": "permi|denied|right"} {
+		address := patientURL(withLogin(user, "s3cret", c.server.Addr))
+		w, p := c.work(workerOptions{url: address}), c.produce(address)
+		w.stopping = true
+		c.wantRaised(p, pattern, "job")
+		c.await("the worker's exit", func() bool { return !w.Running() })
+		if w.Cmd.ProcessState.ExitCode() <= 0 || !regexp.MustCompile("(?i)"+pattern).MatchString(w.Output()) {
+			c.Errorf("the worker of %s ended with %v, want an error that matches %q", user, w.Cmd.ProcessState, pattern)
+		}
+		if strings.Contains(w.Output()+p.Output(), "s3cret") {
+			c.Error("the output shows the password")
+		}
+	}
+
+	// A server without users takes a login for an enqueue. The client may raise or skip the login.
+	c.serve()
+	c.tryEnqueue(c.produce(patientURL(withLogin("ann", "s3cret", c.server.Addr))), "jobs", enqueueOptions{}, "job")
+	var status struct{ Messages struct{ Bytes int } }
+	if c.api("GET", "status", nil, &status); status.Messages.Bytes > len("job") {
+		c.Error("the password was stored as a message on a server without users")
+	}
+}
+
+func (c *trial) wrongCertificate() {
+	dir := c.TempDir()
+	ca := harness.NewAuthority(c, dir, "ca")
+	cert, key := ca.Issue(c, dir, "node", 2)
+	c.serve("-tls-cert", cert, "-tls-key", key)
+	addresses := []string{"qservers://" + c.server.Addr + "?retry=0"} // an unknown CA
+	if l, err := net.Listen("tcp", "127.0.0.2:0"); err == nil {       // another host name, except on macOS
+		addresses = append(addresses, "qservers://"+c.proxyOn(l, nil).address+"?retry=0&ca="+ca.File)
+	}
+	for _, address := range addresses {
+		if got := c.tryEnqueue(c.produce(address), "jobs", enqueueOptions{}, "job").Error; !strings.Contains(strings.ToLower(got), "cert") {
+			c.miss("%s raised %q, want a certificate error", address, got) // the server limits a handshake's duration
+		}
+	}
+	c.wantItems(0)
+}
