@@ -264,3 +264,16 @@ func TestDedupHashIsStable(t *testing.T) {
 		t.Errorf("hash %s: stored IDs would no longer be found", got)
 	}
 }
+
+// A connection parses its next command into the buffer that held the previous ID, before that enqueue is committed.
+func TestDedupIDInReusedBuffer(t *testing.T) {
+	s := openManual(t, t.TempDir(), dedupOptions())
+	c := s.NewSession()
+	defer c.Close()
+	buffer := []byte("a0")
+	_, err := c.Enqueue(q, storage.PutRequest{Dedup: buffer})
+	copy(buffer, "b0")
+	noErrors(t, errors.Join(err, c.Commit()))
+	wantNewIDs(t, s, "b%d", 1, 1)
+	wantNewIDs(t, s, "a%d", 1, 0)
+}
