@@ -1,0 +1,114 @@
+"""Validates arguments and encodes them as meta commands. Each command has exactly one reply."""
+
+import math
+import os
+import re
+import time
+import traceback
+from collections.abc import Sequence
+from functools import lru_cache
+
+from .records import Job, Message
+
+MAX_DELAY = 10 * 365 * 86400
+MAX_RELATIVE_TIME = 30 * 86400  # the protocol reads larger numbers as Unix times
+MAX_REASON = 4096
+PING = b"version\r\n"
+_WORD = re.compile(r"[^\x00-\x20\x7f/]+")
+
+
+def word(what: str, value: str, limit: int = 250) -> str:
+    if not _WORD.fullmatch(value) or len(value.encode()) > limit:
+        raise ValueError(f"invalid {what} {value!r}: expected 1 to {limit} bytes without slashes, spaces or control characters")
+    return value
+
+
+def duration(what: str, seconds: float) -> str:
+    if not 0 <= seconds <= MAX_DELAY:
+        raise ValueError(f"{what} must be between 0 seconds and ten years")
+    return f"{math.ceil(seconds * 1000)}ms"
+
+
+def lease_seconds(lease: float) -> int:
+    if not 0 < lease <= MAX_RELATIVE_TIME:
+        raise ValueError("lease must be positive and at most 30 days")
+    return math.ceil(lease)
+
+
+def _target(queue: str, options: list[str]) -> tuple[str, str]:
+    """Returns a key and an L flag. The flag has no length limit but cannot hold a comma, so options with one go in the key."""
+    split = max((i + 1 for i, option in enumerate(options) if "," in option), default=0)
+    key = "/".join([word("queue name", queue), *options[:split]])
+    if len(key.encode()) > 250:
+        raise ValueError("the queue name and options exceed 250 bytes, which is the limit if an option contains a comma")
+    return key, " L" + ",".join(options[split:]) if options[split:] else ""
+
+
+def enqueue(message: Message) -> bytes:
+    body = message.body.encode() if isinstance(message.body, str) else message.body
+    if not isinstance(body, (bytes, bytearray)):
+        raise TypeError(f"the body must be bytes or str, not {type(body).__name__}")
+    options = ["trace=" + word("trace", message.trace, 128)] if message.trace else []
+    options.append("dedup=" + (os.urandom(16).hex() if message.dedup is None else word("dedup ID", message.dedup, 4096)))
+    if message.delay:
+        options.append("delay=" + duration("delay", message.delay))
+    if message.priority is not None:
+        if not 0 <= message.priority < 2**32:
+            raise ValueError("priority must be between 0 and 4294967295")
+        options.append(f"pri={message.priority:d}")
+    key, flags = _target(message.queue, options)
+    if ttl := message.ttl:
+        duration("ttl", ttl)
+        flags += f" T{math.ceil(ttl if ttl <= MAX_RELATIVE_TIME else time.time() + ttl)}"
+    return b"%b\r\n%b\r\n" % (f"ms {key} {len(body)} c{flags}".encode(), body)
+
+
+def _get(queues: Sequence[str], *options: str) -> bytes:
+    if not queues:
+        raise ValueError("at least one queue is required")
+    key, flags = _target(queues[0], [*("or=" + word("queue name", queue) for queue in queues[1:]), *options])
+    return f"mg {key} v c{flags}\r\n".encode()
+
+
+@lru_cache
+def reserve(queues: tuple[str, ...], wait: float, lease: float) -> tuple[bytes, bytes]:
+    """Returns a get, and the request for the details of its message."""
+    return _get(queues, "t=" + duration("wait", wait), f"lease={lease_seconds(lease)}"), _get(queues, "info")
+
+
+def info(queues: Sequence[str], receipt: int) -> bytes:
+    return _get(queues, "info", f"id={receipt}")
+
+
+def ack(job: Job) -> bytes:
+    return f"md {job.queue} C{job.receipt}\r\n".encode()
+
+
+def requeue(job: Job, delay: float = 0) -> bytes:
+    return f"md {job.queue} C{job.receipt} Lrequeue={duration('delay', delay)}\r\n".encode()
+
+
+def extend(queue: str, receipt: int, lease: float) -> bytes:
+    return f"mg {queue} T{lease_seconds(lease)} Lid={receipt}\r\n".encode()
+
+
+def backoff(seconds: float | None) -> str:
+    return "defaultbackoff=5" if seconds is None else "backoff=" + duration("backoff", seconds)
+
+
+def fail(queue: str, receipt: int, reason: str | BaseException, option: str) -> bytes:
+    text = reason if isinstance(reason, str) else describe(reason)
+    body = text.encode(errors="replace")[:MAX_REASON].decode(errors="ignore").encode()
+    return f"ms {queue} {len(body)} Lfail,id={receipt},{option}\r\n".encode() + body + b"\r\n"
+
+
+def describe(error: BaseException) -> str:
+    """Returns "Class: message", followed by the innermost frames."""
+    summary = traceback.TracebackException.from_exception(error, limit=-3)  # tolerates a __str__ that raises
+    return f"{type(error).__name__}: {summary}\n{''.join(summary.stack.format())}".rstrip()
+
+
+def set_name(queue: str, name: str) -> bytes:
+    if len(name.encode()) > 200 or not name.isprintable():
+        raise ValueError("the worker name must be at most 200 bytes of printable text")
+    return f"ms {word('queue name', queue)} {len(name.encode())} Lsetname\r\n{name}\r\n".encode()

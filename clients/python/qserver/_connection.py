@@ -1,0 +1,112 @@
+"""One authenticated connection, and the meaning of error replies."""
+
+import socket
+import ssl
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+
+from ._commands import PING
+from .errors import AuthenticationFailed, Error, PermissionDenied, Refused, TooLarge, Unavailable
+from .url import URL, Address
+
+Reply = tuple[list[bytes], bytes]  # the words of the first line, and the body
+_CODES = {b"HD", b"EN", b"NS", b"NF", b"EX", b"ME", b"VERSION", b"STORED"}
+_WRITE_SIZE = 1 << 18  # the timeout applies to each write, not to a whole large body
+
+
+def checked(reply: Reply | Error) -> Reply:
+    if isinstance(reply, Error):
+        raise reply
+    return reply
+
+
+class Connection:
+    def __init__(self, url: URL, address: Address, greeting: bytes) -> None:
+        self._timeout = url.timeout
+        self._socket = _dial(url, address)
+        self._reader = self._socket.makefile("rb")
+        try:
+            # Probe first: a server without users would store the login as a message.
+            [reply] = self.exchange([PING])
+            if isinstance(reply, AuthenticationFailed) and url.user:
+                login = f"{url.user} {url.password}".encode()
+                [reply] = self.exchange([b"set login 0 0 %d\r\n%b\r\n" % (len(login), login)], wait=1)
+            checked(reply)
+            if greeting:
+                checked(*self.exchange([greeting]))
+        except BaseException:
+            self.close()
+            raise
+
+    def exchange(self, commands: Sequence[bytes], wait: float = 0) -> Iterator[Reply | Error]:
+        """Pipelines commands and yields their replies. Raises OSError if the connection breaks."""
+        if self._socket.gettimeout() != self._timeout + wait:
+            self._socket.settimeout(self._timeout + wait)
+        data = memoryview(b"".join(commands))
+        with suppress(ConnectionError):  # the server may have sent its reason before it disconnected
+            for start in range(0, len(data), _WRITE_SIZE):
+                self._socket.sendall(data[start:start + _WRITE_SIZE])
+        for _ in commands:
+            yield self._read()
+
+    def _read(self) -> Reply | Error:
+        line = self._reader.readline(1 << 16)
+        if not line.endswith(b"\r\n"):
+            raise ConnectionError("the server closed the connection")
+        words = line[:-2].split(b" ")
+        if words[0] == b"VA":
+            body = self._reader.read(int(words[1]))
+            if self._reader.read(2) != b"\r\n":
+                raise ConnectionError("the server closed the connection during a message")
+            return words, body
+        return (words, b"") if words[0] in _CODES else _error(line[:-2].decode(errors="replace"))
+
+    def close(self) -> None:
+        self._reader.close()
+        self._socket.close()
+
+
+def _error(line: str) -> Error:
+    kind, _, text = line.partition(" ")
+    if kind == "SERVER_ERROR":
+        if text.startswith("object too large"):
+            return TooLarge("the message is too large for the server's -max-item-size")
+        return Refused(text) if text.startswith("out of memory") else Unavailable(text)
+    if kind != "CLIENT_ERROR":
+        raise ConnectionError(f"unexpected reply {line[:80]!r}")
+    if text.startswith(("unauthenticated", "bad authentication")):
+        return AuthenticationFailed("authentication failed: the user name or password is wrong or missing")
+    return PermissionDenied(f"permission denied: {text}") if "lacks the right" in text or "not allowed" in text else Refused(text)
+
+
+def _dial(url: URL, address: Address) -> socket.socket:
+    if isinstance(address, str):
+        local = socket.socket(socket.AF_UNIX)
+        local.settimeout(url.timeout)
+        try:
+            local.connect(address)
+        except OSError:
+            local.close()
+            raise
+        return local
+    context = _tls_context(url) if url.tls else None
+    plain = socket.create_connection(address, url.timeout)
+    plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    try:
+        return context.wrap_socket(plain, server_hostname=address[0]) if context else plain
+    except ssl.SSLCertVerificationError as error:
+        raise AuthenticationFailed(f"the TLS certificate of {address[0]} is not trusted: {error.verify_message}") from error
+
+
+def _tls_context(url: URL) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # verifies the chain and the host name
+    try:
+        if url.ca:
+            context.load_verify_locations(url.ca)
+        else:
+            context.load_default_certs()
+        if url.cert:
+            context.load_cert_chain(url.cert, url.key)
+    except OSError as error:
+        raise AuthenticationFailed(f"cannot load the TLS files (ca={url.ca}, cert={url.cert}, key={url.key}): {error}") from error
+    return context

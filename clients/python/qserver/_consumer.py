@@ -1,0 +1,59 @@
+"""Reserves jobs through outages and keeps their leases, for both Worker and the Celery transport."""
+
+import os
+import socket
+import time
+
+from . import _commands as commands
+from ._keeper import Keeper, log
+from ._pool import Pool, pauses
+from .client import reserve_batch
+from .errors import Error, Refused
+from .records import Job
+from .url import URL
+
+
+class Consumer:
+    def __init__(self, url: URL, queue: str, lease: float, name: str | None) -> None:
+        """queue is any queue from which the user may take."""
+        self._lease = commands.lease_seconds(lease)
+        self._pool = Pool(url, commands.set_name(queue, name or f"{socket.gethostname()}:{os.getpid()}"))
+        self._keeper = Keeper(url, self._lease)
+        self.settle = self._keeper.settle
+        self._started = False
+        self._logged: set[str] = set()
+        self._pauses = pauses()
+
+    def reserve(self, queues: tuple[str, ...], limit: int = 1, wait: float = 1) -> list[Job]:
+        """Returns jobs that the caller must settle, or none during an outage. Raises Refused only before the first success."""
+        start = time.monotonic()
+        try:
+            jobs = reserve_batch(self._pool, queues, wait, self._lease, limit)
+        except Error as error:
+            if isinstance(error, Refused) and not self._started:
+                raise
+            if str(error) not in self._logged:
+                self._logged.add(str(error))
+                log.warning("cannot reserve jobs, retrying: %s", error)
+            time.sleep(next(self._pauses))
+            return []
+        self._started = True
+        if self._logged:
+            log.warning("reserving jobs again")
+            self._logged, self._pauses = set(), pauses()
+        if jobs:
+            self._keeper.hold(jobs)
+            if time.monotonic() - start > self._lease / 2:  # the reply may have gone unread while a handler held the GIL
+                return [job for job in jobs if self._still_leased(job)]
+        return jobs
+
+    def _still_leased(self, job: Job) -> bool:
+        [reply] = self._pool.once([commands.extend(job.queue, job.receipt, self._lease)])
+        if isinstance(reply, Error) or reply[0][0] != b"HD":
+            self.settle(job, commands.requeue(job))
+            return False
+        return True
+
+    def close(self) -> None:
+        self._keeper.close()
+        self._pool.close()

@@ -1,0 +1,92 @@
+"""Connection reuse, failover and retries."""
+
+import os
+import random
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+
+from ._connection import Connection, Reply, checked
+from .errors import Error, Unavailable
+from .url import URL, format_address
+
+MAX_PIPELINE = 500  # the replies must fit in the socket buffers, because they are read only after the last write
+
+
+def pauses() -> Iterator[float]:
+    """Yields jittered, growing delays of less than a second."""
+    limit = 0.02
+    while True:
+        yield limit * random.uniform(0.5, 1)
+        limit = min(2 * limit, 1)
+
+
+class Pool:
+    """Gives each call a connection of its own. It takes no lock, so it also works in signal handlers and after a fork."""
+
+    def __init__(self, url: URL, greeting: bytes = b"") -> None:
+        self.url = url
+        self._greeting = greeting
+        self._idle: list[tuple[int, Connection]] = []
+        self._host = 0
+        self._pid = os.getpid()
+
+    def once(self, commands: Sequence[bytes], wait: float = 0) -> list[Reply | Error]:
+        """Returns a reply or an error for each command. If the host is unavailable, the next call uses the next one."""
+        if self._pid != os.getpid():
+            self.close()
+            self._pid = os.getpid()
+        try:
+            host, connection = self._idle.pop()
+        except IndexError:
+            host, connection = self._host, None
+        replies: list[Reply | Error] = []
+        healthy = False
+        try:
+            connection = connection or Connection(self.url, self.url.hosts[host], self._greeting)
+            for reply in connection.exchange(commands, wait):
+                replies.append(reply)
+            healthy = Unavailable not in map(type, replies)
+        except (OSError, Error) as cause:
+            error = cause if isinstance(cause, Error) else Unavailable(f"{format_address(self.url.hosts[host])}: {cause}")
+            replies += [error] * (len(commands) - len(replies))
+        finally:
+            if connection:
+                if healthy:
+                    self._idle.append((host, connection))
+                else:
+                    connection.close()
+        if not healthy:
+            self._host = (host + 1) % len(self.url.hosts)
+            self.close()
+        return replies
+
+    def tries(self, wait: float = 0) -> Iterator[None]:
+        """Yields before each try, until the retry time has passed and every host has had one."""
+        deadline = time.monotonic() + self.url.retry + wait
+        for _ in self.url.hosts:
+            yield
+        for pause in pauses():
+            if (left := deadline - time.monotonic()) <= 0:
+                return
+            time.sleep(min(pause, left))
+            yield
+
+    def retrying(self, commands: Sequence[bytes]) -> list[Reply | Error]:
+        """Like once, but repeats the commands that found the server unavailable."""
+        replies: dict[int, Reply | Error] = {}
+        pending = list(range(len(commands)))
+        for _ in self.tries():
+            replies.update(zip(pending, self.once([commands[i] for i in pending])))
+            pending = [i for i in pending if isinstance(replies[i], Unavailable)]
+            if not pending:
+                break
+        return list(replies.values())
+
+    def call(self, command: bytes) -> Reply:
+        return checked(*self.retrying([command]))
+
+    def close(self) -> None:
+        with suppress(IndexError):
+            while True:
+                self._idle.pop()[1].close()

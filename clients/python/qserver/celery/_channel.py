@@ -1,0 +1,191 @@
+"""kombu's channel and message, mapped to qserver's commands."""
+
+import re
+import time
+from collections.abc import Callable
+from datetime import datetime
+from typing import Any
+
+from celery import current_app
+from kombu.exceptions import OperationalError
+from kombu.transport import virtual
+from kombu.utils import json
+
+from .. import _commands as commands
+from .. import records
+from .._consumer import Consumer
+from .._keeper import log
+from ..errors import Unavailable
+from ._bulk import publish
+from ._prefetch import Prefetcher
+
+_DEFAULT_PRIORITY = 1024
+_UNSUPPORTED = (
+    "not supported by qserver: remote control (revoke, inspect, ping), broadcast and auto-delete queues, events and rpc:// results"
+)
+
+
+class Message(virtual.Message):
+    def __init__(self, job: records.Job, channel: "Channel") -> None:
+        super().__init__(json.loads(job.body), channel=channel)
+        self.job = job
+        self.delivery_tag = job.queue, job.receipt  # the producer's tag repeats when a message is redelivered
+        self.delivery_info["redelivered"] = job.attempt > 1
+        self.failure: str | None = None  # if set, an ack buries the message
+        self.started = False
+
+
+class Channel(virtual.Channel):
+    Message = Message
+    do_restore = False  # kombu would enqueue copies of messages that the server redelivers anyway
+    from_transport_options = (*virtual.Channel.from_transport_options, "lease", "backoff", "name", "queue_order_strategy")
+    lease: float = 30
+    backoff: float | None = None
+    name: str | None = None
+    queue_order_strategy = "round_robin"
+
+    def __init__(self, connection: Any, **kwargs: Any) -> None:
+        super().__init__(connection, **kwargs)
+        if self.queue_order_strategy not in ("round_robin", "priority"):
+            raise ValueError("queue_order_strategy must be round_robin or priority")
+        self.unsettled: dict[object, Message] = {}
+        self._backoff = commands.backoff(self.backoff)
+        self._subscribers: dict[str, tuple[str, bool, Callable[[Message], object]]] = {}  # tag, no_ack and callback by queue
+        self._prefetcher: Prefetcher | None = None
+        self._prefetch_count = 0
+        self._subscribed = False
+        self._bound: set[str] = set()
+
+    def exchange_declare(self, exchange: str | None = None, type: str = "direct", *args: Any, **kwargs: Any) -> None:
+        if type == "fanout":
+            raise NotImplementedError(_UNSUPPORTED)
+        super().exchange_declare(exchange, type, *args, **kwargs)
+
+    def queue_declare(self, queue: str = "", passive: bool = False, **kwargs: Any) -> Any:
+        if kwargs.get("auto_delete") or kwargs.get("exclusive"):
+            raise NotImplementedError(_UNSUPPORTED)
+        commands.word("queue name", queue)
+        size = self._size(queue) if passive else 0  # producers declare too, and may lack the permission to count
+        return virtual.base.queue_declare_ok_t(queue, size, 0)
+
+    def _size(self, queue: str) -> int:
+        return int(self.connection.qserver.counts(queue).ready)
+
+    def _purge(self, queue: str) -> int:
+        return int(self.connection.qserver.purge(queue))
+
+    def _lookup(self, exchange: str, routing_key: str, default: str | None = None) -> Any:
+        if exchange not in self._bound:  # the server stores no bindings, so the producer needs all that are configured
+            self._bound.add(exchange)
+            for queue in list(current_app.amqp.queues.values()):
+                if any(binding.exchange and binding.exchange.name == exchange for binding in (queue, *queue.bindings)):
+                    queue(self).declare()
+        queues = super()._lookup(exchange, routing_key, default)
+        if not queues and exchange != current_app.conf.event_exchange:
+            raise OperationalError(f"no queue in task_queues is bound to exchange {exchange!r} with routing key {routing_key!r}")
+        return queues
+
+    def _put(self, queue: str, message: dict[str, Any], **_: Any) -> None:
+        priority = _DEFAULT_PRIORITY + self._get_message_priority(message)
+        try:
+            publish(self.connection.qserver, records.Message(queue, json.dumps(message), _delay(message["headers"].get("eta")), priority))
+        except Unavailable as error:  # kombu would repeat a connection error, with a new dedup ID
+            raise OperationalError(str(error)) from error
+
+    def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
+        self._prefetch_count = prefetch_count
+        self._reconfigure()
+
+    def basic_consume(self, queue: str, no_ack: bool, callback: Callable[[Message], object], consumer_tag: str, **_: Any) -> None:
+        self._subscribers[re.sub(r"^\{(.+)\}$", r"\1", queue)] = consumer_tag, no_ack, callback  # the server reports {a} as a
+        self._start(queue)
+        self._subscribed = True  # dispatch applies it, so that the first get already lists every queue
+        self.connection.wake()
+
+    def basic_cancel(self, consumer_tag: str) -> None:
+        self._subscribers = {queue: entry for queue, entry in self._subscribers.items() if entry[0] != consumer_tag}
+        self._reconfigure()
+
+    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Message | None:
+        jobs = self._start(queue).reserve((queue,), limit=1, wait=0)
+        return self._decode(jobs[0], no_ack) if jobs else None
+
+    def dispatch(self, stopping: Callable[[], bool]) -> bool:
+        """Passes prefetched messages to their consumers, and reports whether there were any."""
+        if not (prefetcher := self._prefetcher):
+            return False
+        if prefetcher.error:
+            raise prefetcher.error
+        if self._subscribed:
+            self._subscribed = False
+            self._reconfigure()
+        count = len(prefetcher.arrived)
+        for _ in range(count):
+            if stopping() or not (job := prefetcher.take()):
+                break
+            if job.queue not in self._subscribers:
+                self.requeue(job)
+                continue
+            _tag, no_ack, callback = self._subscribers[job.queue]
+            if message := self._decode(job, no_ack):
+                callback(message)
+        return count > 0
+
+    def basic_ack(self, delivery_tag: object, multiple: bool = False) -> None:
+        if message := self.unsettled.get(delivery_tag):
+            if message.failure:
+                self.basic_reject(delivery_tag)
+            else:
+                self._settle(message.job, commands.ack(message.job))
+
+    def basic_reject(self, delivery_tag: object, requeue: bool = False) -> None:
+        if message := self.unsettled.get(delivery_tag):
+            self._fail(message.job, message.failure or "Reject: the consumer rejected the message", self._backoff if requeue else "bury")
+
+    def requeue(self, job: records.Job) -> None:
+        """Releases a job that has not started, without counting an attempt."""
+        self._settle(job, commands.requeue(job))
+
+    def close(self) -> None:
+        if self._prefetcher and self.connection.owned():
+            self._prefetcher.close()
+        self._prefetcher = None
+        super().close()
+
+    def _start(self, queue: str) -> Prefetcher:
+        if not self._prefetcher:
+            consumer = Consumer(self.connection.qserver.url, queue, self.lease, self.name)
+            self._prefetcher = Prefetcher(consumer, self.queue_order_strategy == "round_robin", self.connection.wake)
+        return self._prefetcher
+
+    def _reconfigure(self) -> None:
+        if self._prefetcher:
+            self._prefetcher.configure(list(self._subscribers), self._prefetch_count)
+
+    def _decode(self, job: records.Job, no_ack: bool) -> Message | None:
+        try:
+            message = Message(job, self)
+        except Exception as error:
+            reason = f"DecodeError: not a Celery message ({type(error).__name__}: {error})"
+            log.error("%s: message %d is now a dead letter: %s", job.queue, job.id, reason)
+            self._fail(job, reason, "bury")
+            return None
+        self.unsettled[message.delivery_tag] = message
+        if no_ack:
+            self.basic_ack(message.delivery_tag)
+        return message
+
+    def _fail(self, job: records.Job, reason: str, option: str) -> None:
+        self._settle(job, commands.fail(job.queue, job.receipt, reason, option))
+
+    def _settle(self, job: records.Job, command: bytes) -> None:
+        self.unsettled.pop((job.queue, job.receipt), None)
+        if prefetcher := self._prefetcher:
+            prefetcher.settle(job, command)
+
+
+def _delay(eta: str | None) -> float | None:
+    """Returns the time until an ETA. Only the worker can interpret one without a time zone, so the worker waits for those."""
+    if not eta or not (due := datetime.fromisoformat(eta)).tzinfo:
+        return None
+    return min(max(due.timestamp() - time.time(), 0), commands.MAX_DELAY)

@@ -1,0 +1,94 @@
+"""Prefetches jobs in a thread, so that neither a waiting get nor an outage blocks Celery's event loop."""
+
+import threading
+from collections import deque
+from collections.abc import Callable
+
+from .. import _commands as commands
+from .._consumer import Consumer
+from ..records import Job
+
+_MAX_BATCH = 64
+_LINGER = 0.005  # how long to wait for capacity for a larger batch
+
+
+class Prefetcher:
+    def __init__(self, consumer: Consumer, rotate: bool, wake: Callable[[], None]) -> None:
+        self.arrived: deque[Job] = deque()
+        self.error: Exception | None = None
+        self._consumer, self._rotate, self._wake = consumer, rotate, wake
+        self._held: dict[tuple[str, int], Job] = {}
+        self._queues: deque[str] = deque()
+        self._limit = 0
+        self._wanted = 1
+        self._closed = False
+        self._changed = threading.Condition()
+        self._thread = threading.Thread(target=self._run, name="qserver-prefetch", daemon=True)
+        self._thread.start()
+
+    def configure(self, queues: list[str], limit: int) -> None:
+        """Sets the queues, and the number of unsettled jobs to hold: 0 is unlimited. Without queues, it requeues arrived jobs."""
+        with self._changed:
+            self._queues, self._limit = deque(queues), limit
+            self._requeue_unwanted()
+            self._changed.notify()
+
+    def reserve(self, queues: tuple[str, ...], limit: int, wait: float) -> list[Job]:
+        jobs = self._consumer.reserve(queues, limit, wait)
+        self._held.update({(job.queue, job.receipt): job for job in jobs})
+        return jobs
+
+    def settle(self, job: Job, command: bytes) -> None:
+        """Reports a job's outcome from any thread. Only the first outcome counts."""
+        if self._held.pop((job.queue, job.receipt), None):
+            self._consumer.settle(job, command)
+            with self._changed:
+                if self._ready():
+                    self._changed.notify()
+
+    def close(self) -> None:
+        """Lets a waiting get finish, and requeues all unsettled jobs."""
+        self._closed = True
+        self.configure([], 0)
+        self._thread.join()
+        for job in list(self._held.values()):
+            self.settle(job, commands.requeue(job))
+        self._consumer.close()
+
+    def _requeue_unwanted(self) -> None:
+        while not self._queues and (job := self.take()):
+            self.settle(job, commands.requeue(job))
+
+    def take(self) -> Job | None:
+        try:
+            return self.arrived.popleft()
+        except IndexError:
+            return None
+
+    def _capacity(self) -> int:
+        return min(self._limit - len(self._held), _MAX_BATCH) if self._limit else _MAX_BATCH
+
+    def _ready(self) -> bool:
+        return self._closed or bool(self._queues) and self._capacity() >= self._wanted
+
+    def _run(self) -> None:
+        jobs: list[Job] = []
+        while not self.error:
+            with self._changed:
+                self._wanted = max(1, min(self._limit * 3 // 4, _MAX_BATCH))
+                self._changed.wait_for(self._ready, _LINGER)
+                self._wanted = 1
+                self._changed.wait_for(self._ready)
+                if self._closed:
+                    return
+                queues, limit = tuple(self._queues), min(self._capacity(), 2 * len(jobs) + 1)
+                if self._rotate:
+                    self._queues.rotate(-1)
+            try:
+                if not (jobs := self.reserve(queues, limit, wait=1)):
+                    continue
+                self.arrived.extend(jobs)
+                self._requeue_unwanted()
+            except Exception as error:
+                self.error = error
+            self._wake()

@@ -1,0 +1,89 @@
+"""kombu's transport: the broker URL, and waking the consumer's loop."""
+
+import os
+import selectors
+import socket
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from functools import cached_property
+from typing import Any
+
+from kombu.exceptions import OperationalError
+from kombu.transport import virtual
+
+from ..client import Client
+from ..errors import Unavailable
+from ..url import URL
+from ._channel import Channel
+
+
+class Transport(virtual.Transport):
+    Channel = Channel
+    can_parse_url = True
+    driver_type = driver_name = "qserver"
+    implements = virtual.Transport.implements.extend(asynchronous=True)
+    check_connection = True  # off in workers, which wait for the server indefinitely
+
+    def __init__(self, client: Any, **kwargs: Any) -> None:
+        super().__init__(client, **kwargs)
+        self.stopping: Callable[[], bool] = lambda: False
+        self._pid = os.getpid()
+        self._loop: Any = None
+
+    @cached_property
+    def qserver(self) -> Client:
+        """The client, which handles failover itself, also among URLs that are joined with semicolons."""
+        urls = [URL.parse(url) for url in self.client.alt or [self.client.hostname]]
+        if len({url._replace(hosts=()) for url in urls}) > 1:
+            raise ValueError("all qserver broker URLs must have the same credentials and options")
+        if self.client.ssl and not urls[0].tls:
+            raise ValueError("qserver does not support broker_use_ssl: use qservers:// and the URL options ca, cert and key")
+        return Client(urls[0]._replace(hosts=tuple(dict.fromkeys(host for url in urls for host in url.hosts))))
+
+    def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
+        return uri if include_password else repr(URL.parse(uri))
+
+    def establish_connection(self) -> Any:
+        if self.check_connection:
+            try:
+                self.qserver.ping()
+            except Unavailable as error:
+                raise OperationalError(f"cannot connect to qserver: {error}") from error
+        self._readable, self._writable = socket.socketpair()
+        self._readable.setblocking(False)
+        self._writable.setblocking(False)
+        return super().establish_connection()
+
+    def close_connection(self, connection: Any) -> None:
+        super().close_connection(connection)
+        if self._loop and self.owned():
+            self._loop.remove(self._readable)
+        self._readable.close()
+        self._writable.close()
+        self.qserver.close()
+
+    def owned(self) -> bool:
+        """Reports whether this process created the transport. A forked child must leave its parent's jobs alone."""
+        return self._pid == os.getpid()
+
+    def wake(self) -> None:
+        with suppress(OSError):  # a full buffer wakes the loop as well
+            self._writable.send(b".")
+
+    def register_with_event_loop(self, connection: Any, loop: Any) -> None:
+        self._loop = loop
+        loop.add_reader(self._readable, self._dispatch)
+
+    def drain_events(self, connection: Any, timeout: float | None = None) -> None:
+        start = time.monotonic()
+        while not self._dispatch():
+            with selectors.DefaultSelector() as selector:
+                selector.register(self._readable, selectors.EVENT_READ)
+                if self.stopping() or not selector.select(None if timeout is None else max(0, start + timeout - time.monotonic())):
+                    raise TimeoutError
+
+    def _dispatch(self) -> bool:
+        with suppress(BlockingIOError):
+            self._readable.recv(4096)
+        return any([channel.dispatch(self.stopping) for channel in self.channels])

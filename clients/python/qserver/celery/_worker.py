@@ -1,0 +1,111 @@
+"""Adapts `celery worker`, so that every message is settled and a shutdown neither starts nor repeats a task."""
+
+from collections.abc import Callable
+from typing import Any
+
+from billiard.einfo import ExceptionInfo
+from celery.exceptions import WorkerLostError
+from celery.worker import consumer, state
+
+from .._commands import describe
+from ._channel import Message
+from ._tasks import adapt_task, mix_in
+from ._transport import Transport
+
+_IN_PROCESS_POOLS = {f"celery.concurrency.{name}" for name in ("solo", "thread", "gevent")}
+
+
+def adapt(worker: Any) -> None:
+    with worker.app.connection_for_read() as connection:
+        if isinstance(connection.transport, Transport):
+            Transport.check_connection = False
+            worker.consumer_cls = mix_in(Consumer, worker.consumer_cls)
+
+
+def _stopping() -> bool:
+    return any(flag is not None and flag is not False for flag in (state.should_stop, state.should_terminate))  # 0 is an exit code
+
+
+class Consumer(consumer.Consumer):
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        for task in self.app.tasks.values():  # before the pool forks
+            adapt_task(task, standard_pool=type(self.pool).__module__.startswith("celery."))
+        if type(self.pool).__module__ in _IN_PROCESS_POOLS:
+            self.pool.on_apply = _guarded(self.pool.on_apply)
+
+    def connect(self) -> Any:
+        connection = super().connect()
+        connection.transport.stopping = _stopping
+        return connection
+
+    def create_task_handler(self, *args: Any, **kwargs: Any) -> Callable[[Message], None]:
+        handle = super().create_task_handler(*args, **kwargs)
+
+        def on_message(message: Message) -> None:
+            try:
+                handle(message)
+            except (LookupError, TypeError, ValueError, AttributeError) as error:  # a malformed task would crash every worker in turn
+                if message.acknowledged:
+                    raise
+                self.on_invalid_task(None, message, error)
+
+        return on_message
+
+    def on_decode_error(self, message: Message, exc: Exception) -> None:
+        message.failure = describe(exc)
+        super().on_decode_error(message, exc)
+
+    def on_unknown_message(self, body: object, message: Message) -> None:
+        message.failure = "InvalidTaskError: the message names no task"
+        super().on_unknown_message(body, message)
+
+    def on_unknown_task(self, body: object, message: Message, exc: Exception) -> None:
+        message.failure = f"NotRegistered: {exc}"
+        super().on_unknown_task(body, message, exc)
+
+    def on_invalid_task(self, body: object, message: Message, exc: Exception) -> None:
+        message.failure = f"InvalidTaskError: {describe(exc)}"
+        super().on_invalid_task(body, message, exc)
+
+    def on_close(self) -> None:
+        # The prefork pool is about to forget the tasks whose start it has not seen yet. Those already sent to a child
+        # run anyway: their acks would be lost, and the child would wait 30 seconds for its result to be read.
+        for request in list(state.reserved_requests):
+            result = request._apply_result and request._apply_result()
+            if getattr(result, "_write_to", None):
+                result._accepted = request.message.started = True
+        super().on_close()
+        if self.task_consumer and _stopping() and (self.pool.flush and self.hub or type(self.pool).__module__ in _IN_PROCESS_POOLS):
+            self.task_consumer.cancel()
+            for message in list(self.task_consumer.channel.unsettled.values()):
+                if not message.started:
+                    message.channel.requeue(message.job)
+
+
+def _guarded(on_apply: Callable[..., Any]) -> Callable[..., Any]:
+    """Wraps an in-process pool. Unwrapped, it starts its backlog during a shutdown, and never settles a task that calls exit."""
+    def apply(target: Any, args: Any, kwargs: Any, *, accept_callback: Any, callback: Any, error_callback: Any, **options: Any) -> Any:
+        message = accept_callback.__self__.message
+
+        def accept(*details: object) -> None:
+            message.started = True  # before the check, so that on_close cannot requeue a task that passes it
+            if _stopping():
+                message.started = False
+                message.channel.requeue(message.job)
+            else:
+                accept_callback(*details)
+
+        def run() -> Any:
+            try:
+                return target(*args, **kwargs) if message.started else None
+            except Exception as error:  # Celery's tracer lets MemoryError through
+                return ExceptionInfo((WorkerLostError, WorkerLostError(repr(error)), error.__traceback__))
+
+        def finish(result: object) -> None:
+            if message.started:
+                (error_callback if isinstance(result, ExceptionInfo) else callback)(result)
+
+        return on_apply(run, (), {}, accept_callback=accept, callback=finish, error_callback=error_callback, **options)
+
+    return apply

@@ -1,0 +1,56 @@
+"""The qserver-worker command."""
+
+import argparse
+import asyncio
+import importlib
+import logging
+import os
+import runpy
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from .errors import Error
+from .worker import Worker
+
+
+def load_handler(target: str) -> Callable[[Any], object]:
+    """Loads FILE[:FUNCTION] or MODULE[:FUNCTION]. The function defaults to work."""
+    source, _, name = (target, "", "") if os.path.isfile(target) else target.partition(":")
+    name = name or "work"
+    asyncio.set_event_loop(asyncio.new_event_loop())  # the module may bind connections to the loop that will run its jobs
+    if os.path.isfile(source):
+        sys.path.append(os.path.dirname(os.path.abspath(source)))
+        names = runpy.run_path(source)
+    elif source.endswith(".py"):
+        sys.exit(f"qserver-worker: no such file: {source}")
+    else:
+        sys.path.insert(0, os.getcwd())
+        names = vars(importlib.import_module(source))
+    handler: Callable[[Any], object] | None = names.get(name)
+    if not callable(handler):
+        sys.exit(f"qserver-worker: {source} defines no function {name}")
+    return handler
+
+
+def serve(**options: Any) -> None:
+    """Runs a Worker with these arguments, and exits with a message if it cannot start."""
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
+    try:
+        Worker(**options).run()
+    except (Error, ValueError) as error:
+        sys.exit(f"qserver-worker: {error}")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="qserver-worker", description="Runs queued jobs.", argument_default=argparse.SUPPRESS)
+    parser.add_argument("--url", help="server URL (default: QSERVER_URL, or 127.0.0.1:11211)")
+    parser.add_argument("--concurrency", type=int, metavar="N", help="jobs to run at once (default: 1)")
+    parser.add_argument("--lease", type=float, metavar="S", help="seconds until a lost worker's job is released (default: 30)")
+    parser.add_argument("--timeout", type=float, metavar="S", help="seconds until a running job is stopped and fails (default: none)")
+    parser.add_argument("--backoff", type=float, metavar="S", help="first retry delay in seconds (default: the queue's, or 5)")
+    parser.add_argument("--name", help="name on the dashboard (default: HOST:PID)")
+    parser.add_argument("handler", metavar="HANDLER", help="FILE[:FUNCTION] or MODULE[:FUNCTION]; the function defaults to work")
+    parser.add_argument("queues", metavar="QUEUE", nargs="+", help="queues in priority order")
+    options = vars(parser.parse_args())
+    serve(handler=load_handler(options.pop("handler")), **options)

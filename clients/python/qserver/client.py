@@ -1,0 +1,145 @@
+"""The client. Times are in seconds."""
+
+import json
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Self
+
+from . import _commands as commands
+from ._connection import Reply, checked
+from ._pool import MAX_PIPELINE, Pool
+from .errors import BulkError, Error, NotStored, OutcomeUnknown, Unavailable
+from .records import Counts, Job, Message
+from .url import URL
+
+_CHUNK_BYTES = 1 << 20
+
+
+class Client:
+    """Connects on first use, and is safe across threads and forks. Methods that take a job return False if its lease has ended."""
+
+    def __init__(self, url: str | URL | None = None) -> None:
+        self.url = url if isinstance(url, URL) else URL.parse(url)
+        self._pool = Pool(self.url)
+
+    def enqueue(
+        self, queue: str, body: bytes | str, *, delay: float | None = None, priority: int | None = None,
+        ttl: float | None = None, dedup: str | None = None, trace: str | None = None,
+    ) -> int | None:
+        """Returns the message ID, or None if the message was already stored, possibly by an earlier try of this call."""
+        [reply] = self._pool.retrying([commands.enqueue(Message(queue, body, delay, priority, ttl, dedup, trace))])
+        return _message_id(queue, reply)
+
+    def enqueue_many(self, messages: Iterable[Message]) -> list[int | None]:
+        """Validates all messages, then pipelines them and returns their IDs. Raises BulkError unless all are stored."""
+        messages = list(messages)
+        stored: dict[int, int | None] = {}
+        errors: dict[int, Error] = {}
+        for chunk in _chunks([commands.enqueue(message) for message in messages]):
+            for index, reply in enumerate(self._pool.retrying(chunk), len(stored)):
+                try:
+                    stored[index] = _message_id(messages[index].queue, reply)
+                except Error as error:
+                    errors[index] = error
+            if errors:
+                raise BulkError(stored, errors) from errors[min(errors)]
+        return list(stored.values())
+
+    def reserve(self, queues: str | Sequence[str], *, wait: float = 0, lease: float = 30) -> Job | None:
+        """Reserves a message from the first of the queues that has one."""
+        for _ in self._pool.tries(wait):
+            try:
+                return next(iter(reserve_batch(self._pool, queue_tuple(queues), wait, lease, 1)), None)
+            except Unavailable as error:
+                last = error
+        raise last
+
+    def ack(self, job: Job) -> bool:
+        """Deletes a finished job."""
+        return self._succeeds(commands.ack(job))
+
+    def fail(self, job: Job, reason: str | BaseException, *, backoff: float | None = None) -> bool:
+        """Counts a failed attempt. The backoff defaults to the queue's, or else to 5 seconds, doubling."""
+        return self._succeeds(commands.fail(job.queue, job.receipt, reason, commands.backoff(backoff)))
+
+    def bury(self, job: Job, reason: str | BaseException) -> bool:
+        """Makes the job a dead letter."""
+        return self._succeeds(commands.fail(job.queue, job.receipt, reason, "bury"))
+
+    def requeue(self, job: Job, *, delay: float = 0) -> bool:
+        """Releases the job without counting an attempt."""
+        return self._succeeds(commands.requeue(job, delay))
+
+    def extend(self, job: Job, lease: float = 30) -> bool:
+        """Gives the job a new lease, starting now."""
+        return self._succeeds(commands.extend(job.queue, job.receipt, lease))
+
+    def counts(self, queue: str) -> Counts:
+        """Returns zeros for an unknown queue."""
+        words, _ = self._pool.call(f"me {commands.word('queue name', queue)}\r\n".encode())
+        fields = dict(word.decode().split("=") for word in words[2:])
+        return Counts(*(int(fields.get(name, 0)) for name in Counts._fields))
+
+    def purge(self, queue: str) -> int:
+        """Deletes all messages except dead letters, and returns their number. A purge is never repeated."""
+        command = f"ma {commands.word('queue name', queue)} v Lpurge\r\n".encode()
+        self.ping()
+        try:
+            return int(checked(*self._pool.once([command]))[1] or 0)
+        except Unavailable as error:
+            raise OutcomeUnknown(f"the outcome of purging {queue} is unknown: {error}") from error
+
+    def ping(self) -> None:
+        """Raises unless a server accepts the connection and the credentials."""
+        self._pool.call(commands.PING)
+
+    def close(self) -> None:
+        """Closes idle connections. The client remains usable."""
+        self._pool.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _succeeds(self, command: bytes) -> bool:
+        return self._pool.call(command)[0][0] == b"HD"
+
+
+def queue_tuple(queues: str | Sequence[str]) -> tuple[str, ...]:
+    return (queues,) if isinstance(queues, str) else tuple(queues)
+
+
+def reserve_batch(pool: Pool, queues: tuple[str, ...], wait: float, lease: float, limit: int) -> list[Job]:
+    """Reserves up to limit jobs in one round trip, waiting only for the first."""
+    replies = pool.once(commands.reserve(queues, wait, lease) + commands.reserve(queues, 0, lease) * (limit - 1), wait)
+    checked(replies[0])
+    jobs = []
+    for reply, details in zip(replies[::2], replies[1::2]):
+        if isinstance(reply, Error) or reply[0][0] != b"VA":
+            continue
+        receipt = int(reply[0][2][1:])
+        if isinstance(details, Error):
+            details = pool.call(commands.info(queues, receipt))
+        info = json.loads(details[1].decode() or "{}")
+        if info.get("receipt") == receipt:  # otherwise the reservation has already ended
+            jobs.append(Job(info.get("queue", queues[0]), reply[1], info["id"], receipt, info["deliveries"], info["trace"], info["error"]))
+    return jobs
+
+
+def _message_id(queue: str, reply: Reply | Error) -> int | None:
+    if isinstance(reply, Unavailable):
+        raise OutcomeUnknown(f"the outcome of the enqueue to {queue} is unknown: {reply}")
+    words, _ = checked(reply)
+    if words[0] != b"HD":
+        raise NotStored(f"queue {queue} is full or paused")
+    return int(words[1][1:]) or None
+
+
+def _chunks(encoded: list[bytes]) -> Iterator[list[bytes]]:
+    start = size = 0
+    for end, command in enumerate(encoded, 1):
+        size += len(command)
+        if size >= _CHUNK_BYTES or end - start == MAX_PIPELINE or end == len(encoded):
+            yield encoded[start:end]
+            start, size = end, 0

@@ -1,0 +1,45 @@
+"""The package's exceptions. Invalid arguments raise ValueError or TypeError instead."""
+
+
+class Error(Exception):
+    """The base class."""
+
+
+class Unavailable(Error):
+    """No server could run the command in time."""
+
+
+class OutcomeUnknown(Unavailable):
+    """An enqueue or a purge was not confirmed, but may have taken effect."""
+
+
+class Refused(Error):
+    """The command was refused and changed nothing."""
+
+
+class NotStored(Refused):
+    """The queue is full or paused."""
+
+
+class TooLarge(Refused):
+    """The body exceeds the server's -max-item-size."""
+
+
+class PermissionDenied(Refused):
+    """The user lacks a permission."""
+
+
+class AuthenticationFailed(Refused):
+    """The credentials are wrong or missing, or the server's certificate is not trusted."""
+
+
+class BulkError(Error):
+    """Not all messages were confirmed. stored and errors are keyed by input position; a message in neither was not sent."""
+
+    def __init__(self, stored: dict[int, int | None], errors: dict[int, Error]) -> None:
+        super().__init__(stored, errors)
+        self.stored, self.errors = stored, errors
+
+    def __str__(self) -> str:
+        first = min(self.errors)
+        return f"{len(self.stored)} messages were stored; the first error is at index {first}: {self.errors[first]}"

@@ -1,0 +1,70 @@
+"""Server URLs. Errors quote no part of a URL, because in a malformed one any part can be the password."""
+
+import os
+import re
+from typing import Any, NamedTuple
+from urllib.parse import quote, unquote
+
+Address = tuple[str, int] | str  # host and port, or the path of a Unix socket
+
+
+class URL(NamedTuple):
+    """A parsed qserver://[user:password@]host[:port][,host…][?option=value&…]."""
+
+    hosts: tuple[Address, ...]
+    user: str | None = None
+    password: str | None = None
+    tls: bool = False
+    ca: str | None = None
+    cert: str | None = None
+    key: str | None = None
+    timeout: float = 10
+    retry: float = 15
+
+    @classmethod
+    def parse(cls, text: str | None = None) -> "URL":
+        """Parses text, which defaults to QSERVER_URL and then to the local server."""
+        text = text or os.environ.get("QSERVER_URL") or "127.0.0.1"
+        if text.startswith("/"):
+            return cls((text,))
+        match = re.fullmatch(r"(?:(qservers?)://)?(?:([^:/?]+):([^/?]+)@)?([^/?@]+)/?(?:\?(.*))?", text)
+        if not match:
+            raise ValueError("invalid qserver URL: expected qserver[s]://[user:password@]host[:port][,host...][?option=value]")
+        scheme, user, password, hosts, query = match.groups()
+        options = dict(_option(pair) for pair in (query or "").split("&") if pair)
+        if "key" in options and "cert" not in options:
+            raise ValueError("invalid qserver URL: key requires cert")
+        tls = scheme == "qservers" or "ca" in options or "cert" in options
+        return cls(tuple(map(_address, hosts.split(","))), user and unquote(user), password and unquote(password), tls, **options)
+
+    def __repr__(self) -> str:
+        login = f"{quote(self.user)}:**@" if self.user else ""
+        return f"{'qservers' if self.tls else 'qserver'}://{login}{','.join(map(format_address, self.hosts))}"
+
+
+def format_address(address: Address) -> str:
+    if isinstance(address, str):
+        return address
+    host, port = address
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def _address(text: str) -> Address:
+    if text.lower().startswith("%2f"):
+        return unquote(text)
+    match = re.fullmatch(r"(?:\[([\w:.%]+)\]|([\w.-]+))(?::([0-9]{1,5}))?", text)
+    if not match or not 0 < (port := int(match[3] or 11211)) < 65536:
+        raise ValueError("invalid qserver URL: bad host or port")
+    return unquote(match[1] or match[2]), port
+
+
+def _option(pair: str) -> tuple[str, Any]:
+    name, _, value = map(unquote, pair.partition("="))
+    if name in ("ca", "cert", "key"):
+        if value:
+            return name, value
+    elif name not in ("timeout", "retry"):
+        raise ValueError("invalid qserver URL: unknown option; expected ca, cert, key, timeout or retry")
+    elif re.fullmatch(r"[0-9]{1,9}(\.[0-9]+)?", value) and (float(value) or name == "retry"):
+        return name, float(value)
+    raise ValueError(f"invalid qserver URL: bad value for {name}")

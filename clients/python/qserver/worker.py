@@ -1,0 +1,101 @@
+"""The worker."""
+
+import signal
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing, nullcontext
+
+from . import _commands as commands
+from ._consumer import Consumer
+from ._keeper import log
+from .client import queue_tuple
+from .records import Job
+from .url import URL
+
+_Runner = AbstractContextManager[Callable[[Job], str | None]]
+
+
+class Worker:
+    """Calls handler for each job of the queues, which are in priority order. Times are in seconds.
+
+    A job is acked when the handler returns, and fails if it raises. Async handlers share one event loop. Others run in
+    threads or, if there is a timeout, in forked processes.
+    """
+
+    def __init__(
+        self, handler: Callable[[Job], object], queues: str | Sequence[str], *, url: str | URL | None = None, concurrency: int = 1,
+        lease: float = 30, timeout: float | None = None, backoff: float | None = None, name: str | None = None,
+    ) -> None:
+        if concurrency < 1:
+            raise ValueError("concurrency must be at least 1")
+        if timeout is not None and not 0 < timeout <= 2_000_000:  # poll takes 32-bit milliseconds
+            raise ValueError("timeout must be positive and at most 2,000,000 seconds")
+        self._handler, self._queues = handler, queue_tuple(queues)
+        commands.reserve(self._queues, 0, lease)  # validates both
+        self._url = url if isinstance(url, URL) else URL.parse(url)
+        self._concurrency, self._lease, self._timeout, self._name = concurrency, lease, timeout, name
+        self._backoff = commands.backoff(backoff)
+        self._stopping = False
+        self._error: BaseException | None = None
+
+    def run(self) -> None:
+        """Works until stop is called or, in the main thread, until SIGTERM or SIGINT. Raises Refused for bad credentials."""
+        with ExitStack() as stack:
+            if threading.current_thread() is threading.main_thread():
+                for number in (signal.SIGTERM, signal.SIGINT):
+                    stack.callback(signal.signal, number, signal.signal(number, lambda *_: self.stop()))
+            self._consumer = stack.enter_context(closing(Consumer(self._url, self._queues[0], self._lease, self._name)))
+            self._run_handlers()
+        if self._error:
+            raise self._error
+
+    def stop(self) -> None:
+        """Makes run return once the running jobs have finished. Safe in any thread and in signal handlers."""
+        self._stopping = True
+
+    def _run_handlers(self) -> None:
+        import asyncio  # slow to import, and producers and the lease keeper do not need it
+        import inspect
+
+        from . import _runners as runners
+
+        handler, timeout = self._handler, self._timeout
+        if inspect.iscoroutinefunction(handler) or inspect.iscoroutinefunction(type(handler).__call__):
+            def run(job: Job) -> str | None:
+                return asyncio.run_coroutine_threadsafe(runners.in_task(handler, job, timeout), loop).result()
+
+            with runners.event_loop() as loop:
+                slots = loop.run_in_executor(None, self._run_slots, lambda: nullcontext(run))
+                while not slots.done():
+                    try:
+                        loop.run_until_complete(slots)
+                    except (SystemExit, KeyboardInterrupt) as error:  # asyncio also passes these to whoever awaits the task
+                        log.error("a task that a job started raised %r", error)
+        elif timeout:
+            self._run_slots(lambda: closing(runners.Subprocess(handler, timeout)))
+        else:
+            self._run_slots(lambda: runners.in_thread(handler))
+
+    def _run_slots(self, runner: Callable[[], _Runner]) -> None:
+        threads = [threading.Thread(target=self._work, args=(runner(),), daemon=True) for _ in range(self._concurrency - 1)]
+        for thread in threads:
+            thread.start()
+        self._work(runner())
+        for thread in threads:
+            thread.join()
+
+    def _work(self, runner: _Runner) -> None:
+        try:
+            with runner as run:
+                while not self._stopping:
+                    for job in self._consumer.reserve(self._queues):
+                        self._consumer.settle(job, commands.requeue(job) if self._stopping else self._outcome(job, run(job)))
+        except BaseException as error:
+            self._error = error
+            self.stop()
+
+    def _outcome(self, job: Job, reason: str | None) -> bytes:
+        if reason is None:
+            return commands.ack(job)
+        log.error("%s: message %d failed on attempt %d: %s", job.queue, job.id, job.attempt, reason)
+        return commands.fail(job.queue, job.receipt, reason, self._backoff)

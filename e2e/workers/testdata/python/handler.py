@@ -1,0 +1,34 @@
+"""The handler that e2e/workers/doc.go specifies. "gil FIFO" also holds the GIL until the FIFO is written."""
+import ctypes
+import hashlib
+import json
+import os
+import sys
+import time
+
+
+def log(line):
+    with open(os.environ["TEST_LOG"], "ab", buffering=0) as file:
+        file.write(line.encode() + b"\n")
+
+
+def perform(body, details=""):
+    digest = hashlib.sha256(body).hexdigest()
+    log(f"start {digest} {details}".rstrip())
+    action, _, rest = body.partition(b" ")
+    while action == b"wait" and not os.path.exists(rest):
+        start = time.monotonic()
+        time.sleep(0.05)
+        if time.monotonic() - start < 0.049 and "gevent.monkey" not in sys.modules:  # gevent's timers use a cached clock
+            raise RuntimeError("the sleep ended early")
+    if action == b"gil":
+        ctypes.PyDLL(None).open(rest, os.O_RDONLY)
+    if action == b"fail":
+        raise RuntimeError(rest.decode())
+    if body.startswith(b"exit"):
+        sys.exit(0)
+    log(f"end {digest}")
+
+
+def work(job):
+    perform(job.body, json.dumps(dict(queue=job.queue, id=job.id, attempt=job.attempt, trace=job.trace, error=job.previous_error)))

@@ -1,0 +1,34 @@
+"""The producer that e2e/workers/doc.go specifies. With the argument "celery", it sends tasks."""
+import base64
+import json
+import sys
+from contextlib import nullcontext
+
+import qserver
+
+client = qserver.Client()
+
+
+def enqueue(queue, bodies, bulk, options):
+    if bulk:
+        return client.enqueue_many(qserver.Message(queue, body, **options) for body in bodies)
+    return [client.enqueue(queue, bodies[0], **options)]
+
+
+def send_tasks(queue, bodies, bulk, options):
+    import tasks
+
+    with qserver.celery.bulk() if bulk else nullcontext():
+        for body in bodies:
+            tasks.perform.apply_async([body.decode()], queue=queue, countdown=options.get("delay"))
+    return []
+
+
+send = send_tasks if "celery" in sys.argv else enqueue
+for request in map(json.loads, sys.stdin):
+    try:
+        bodies = [base64.b64decode(body or "") for body in request["bodies"] or []]
+        response = {"ids": send(request["queue"], bodies, request.get("bulk"), request.get("options") or {})}
+    except Exception as error:
+        response = {"error": f"{type(error).__name__}: {error}"}
+    print(json.dumps(response), flush=True)

@@ -1,0 +1,112 @@
+import asyncio
+import json
+import os
+import sys
+import threading
+import time
+from pathlib import Path
+
+import qserver
+
+from support import Case
+
+
+class Client(Case):
+    def test_urls(self):
+        vectors = json.loads(Path(os.environ["TEST_URLS"]).read_text())
+        for want in vectors["valid"]:
+            url = qserver.URL.parse(want.pop("url"))
+            want["hosts"] = tuple(host.get("path") or (host["host"], host["port"]) for host in want["hosts"])
+            self.assertEqual(url._asdict(), want)
+            self.assertNotIn("s3cret", f"{url} {url!r}")
+        for vector in vectors["invalid"]:
+            with self.assertRaises(ValueError, msg=vector["why"]) as caught:
+                qserver.URL.parse(vector["url"])
+            self.assertNotIn("s3cret", str(caught.exception))
+
+    def test_commands(self):
+        client = self.client
+        for queue, trace in (self.queue.ljust(250, "x"), "t"), (self.queue + ",é", "a,delay=9"):
+            message = client.enqueue(queue, b"\r\n\xff", trace=trace, dedup="d", ttl=40 * 86400)
+            self.assertIsNone(client.enqueue(queue, "", dedup="d"))
+            self.assertTrue(client.requeue(client.reserve(queue)))
+            job = client.reserve(["empty", queue, "other"])
+            self.assertEqual(job, (queue, b"\r\n\xff", message, job.receipt, 1, trace, ""))
+            self.assertEqual([client.extend(job), client.bury(job, "é" * 70_000)], [True, True])
+            self.assertEqual([client.extend(job), client.ack(job), client.fail(job, OSError())], [False] * 3)
+            client.enqueue(queue, "", delay=3600)
+            self.assertEqual(client.counts(queue), (0, 0, 1, 1))
+            self.assertEqual(client.purge(queue), 1)
+        self.assertEqual((client.counts("empty"), client.purge("empty")), ((0, 0, 0, 0), 0))
+
+    def test_bulk_reports_what_was_stored(self):
+        with self.assertRaises(ValueError):
+            self.client.enqueue_many([qserver.Message(self.queue, ""), qserver.Message("a/b", "")])
+        self.api("settings", "PATCH", {"max_items": 700})
+        with self.assertRaises(qserver.BulkError) as caught:
+            self.client.enqueue_many([qserver.Message(self.queue, "")] * 2000)
+        self.assertEqual(list(caught.exception.stored), list(range(700)))
+        self.assertIsInstance(caught.exception.errors[700], qserver.NotStored)
+
+    def test_fork(self):
+        self.client.enqueue(self.queue, "")
+        child = os.fork()
+        try:
+            counts = {self.client.counts(self.queue if child else "empty").ready for _ in range(300)}
+        finally:
+            if not child:
+                os._exit(0)
+        os.waitpid(child, 0)
+        self.assertEqual(counts, {1})
+
+
+class Worker(Case):
+    def work(self, handler, bodies, **options):
+        self.client.enqueue_many(qserver.Message(self.queue, body) for body in bodies)
+        worker = qserver.Worker(handler, self.queue, **options)
+        thread = threading.Thread(target=worker.run, daemon=True)
+        thread.start()
+        self.addCleanup(thread.join, 60)
+        self.addCleanup(worker.stop)
+
+    def test_async_jobs_share_a_loop(self):
+        barrier = asyncio.Barrier(3)
+
+        async def handler(job):
+            await barrier.wait()
+            return sys.exit(0) if job.body == b"exit" else int(job.body)
+
+        self.work(handler, ["1", "exit", "x"], concurrency=3)
+        self.assert_dead("SystemExit: 0", "ValueError: invalid literal")
+
+    def test_async_timeout(self):
+        async def handler(job):
+            await asyncio.Event().wait()
+
+        self.work(handler, [""], timeout=0.01)
+        self.assert_dead("TimeoutError")
+
+    def test_crashed_job_process_is_replaced(self):
+        self.work(lambda job: job.body and os._exit(3), ["crash", ""], timeout=600)
+        self.assert_dead("WorkerLost: .* status 3")
+
+    def test_killed_worker_releases_its_job(self):
+        self.client.enqueue(self.queue, f"wait {self.dir}/never")
+        worker = self.spawn("site/bin/qserver-worker", "--lease=3600", "handler", self.queue)
+        self.eventually(self.runs, 1)
+        worker.kill()
+        self.assert_dead("WorkerLost")
+
+    def test_handler_that_holds_the_gil_keeps_its_lease(self):
+        for lease in 1, 5, 30:  # a loaded machine can lose a short lease
+            self.setUp()
+            os.mkfifo(self.dir / "fifo")
+            self.client.enqueue(self.queue, f"gil {self.dir}/fifo")
+            self.spawn("site/bin/qserver-worker", f"--lease={lease}", "handler:work", self.queue)
+            self.eventually(lambda: bool(self.runs() or self.client.counts(self.queue).dead), True)
+            time.sleep(2 * lease)
+            if self.client.counts(self.queue).reserved:
+                (self.dir / "fifo").write_text("")
+                self.eventually(lambda: self.client.counts(self.queue).reserved, 0)
+                return
+        self.fail("every lease expired")
