@@ -109,11 +109,11 @@ func TestLostResponses(t *testing.T) {
 }
 
 func TestConcurrentCallsFailOver(t *testing.T) {
-	hosts := ""
+	var hosts strings.Builder
 	for _, response := range []string{"SERVER_ERROR no leader\r\n", "HTTP/1.1 400 Bad Request\r\n", "VA 99999999999999\r\n", ""} {
-		hosts += listen(t, func(c net.Conn) { io.WriteString(c, response) }) + ","
+		hosts.WriteString(listen(t, func(c net.Conn) { io.WriteString(c, response) }) + ",")
 	}
-	c := connect(t, hosts+servertest.Start(t).Addr()+patient)
+	c := connect(t, hosts.String()+servertest.Start(t).Addr()+patient)
 	var calls sync.WaitGroup
 	for range 20 {
 		calls.Go(func() {
