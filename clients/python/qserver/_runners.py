@@ -42,6 +42,8 @@ async def _finish(result: object) -> None:
 @contextmanager
 def in_thread(handler: Handler) -> Iterator[Run]:
     """Calls the handler in the current thread. The awaitables that it returns share one event loop."""
+    loop: asyncio.AbstractEventLoop
+
     def run(job: Job) -> str | None:
         try:
             if (result := handler(job)) is not None:

@@ -25,7 +25,7 @@ _UNSUPPORTED = (
 )
 
 
-class Message(virtual.Message):
+class Delivery(virtual.Message):
     def __init__(self, job: records.Job, channel: "Channel") -> None:
         super().__init__(json.loads(job.body), channel=channel)
         self.job = job
@@ -36,7 +36,7 @@ class Message(virtual.Message):
 
 
 class Channel(virtual.Channel):
-    Message = Message
+    Message = Delivery
     do_restore = False  # kombu would enqueue copies of messages that the server redelivers anyway
     from_transport_options = (*virtual.Channel.from_transport_options, "lease", "backoff", "name", "queue_order_strategy")
     lease: float = 30
@@ -48,9 +48,9 @@ class Channel(virtual.Channel):
         super().__init__(connection, **kwargs)
         if self.queue_order_strategy not in ("round_robin", "priority"):
             raise ValueError("queue_order_strategy must be round_robin or priority")
-        self.unsettled: dict[object, Message] = {}
+        self.unsettled: dict[object, Delivery] = {}
         self._backoff = commands.backoff(self.backoff)
-        self._subscribers: dict[str, tuple[str, bool, Callable[[Message], object]]] = {}  # tag, no_ack and callback by queue
+        self._subscribers: dict[str, tuple[str, bool, Callable[[Delivery], object]]] = {}  # tag, no_ack and callback by queue
         self._prefetcher: Prefetcher | None = None
         self._prefetch_count = 0
         self._subscribed = False
@@ -96,7 +96,7 @@ class Channel(virtual.Channel):
         self._prefetch_count = prefetch_count
         self._reconfigure()
 
-    def basic_consume(self, queue: str, no_ack: bool, callback: Callable[[Message], object], consumer_tag: str, **_: Any) -> None:
+    def basic_consume(self, queue: str, no_ack: bool, callback: Callable[[Delivery], object], consumer_tag: str, **_: Any) -> None:
         self._subscribers[re.sub(r"^\{(.+)\}$", r"\1", queue)] = consumer_tag, no_ack, callback  # the server reports {a} as a
         self._start(queue)
         self._subscribed = True  # dispatch applies it, so that the first get already lists every queue
@@ -106,7 +106,7 @@ class Channel(virtual.Channel):
         self._subscribers = {queue: entry for queue, entry in self._subscribers.items() if entry[0] != consumer_tag}
         self._reconfigure()
 
-    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Message | None:
+    def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Delivery | None:
         jobs = self._start(queue).reserve((queue,), limit=1, wait=0)
         return self._decode(jobs[0], no_ack) if jobs else None
 
@@ -162,9 +162,9 @@ class Channel(virtual.Channel):
         if self._prefetcher:
             self._prefetcher.configure(list(self._subscribers), self._prefetch_count)
 
-    def _decode(self, job: records.Job, no_ack: bool) -> Message | None:
+    def _decode(self, job: records.Job, no_ack: bool) -> Delivery | None:
         try:
-            message = Message(job, self)
+            message = Delivery(job, self)
         except Exception as error:
             reason = f"DecodeError: not a Celery message ({type(error).__name__}: {error})"
             log.error("%s: message %d is now a dead letter: %s", job.queue, job.id, reason)

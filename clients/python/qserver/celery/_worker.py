@@ -8,7 +8,7 @@ from celery.exceptions import WorkerLostError
 from celery.worker import consumer, state
 
 from .._commands import describe
-from ._channel import Message
+from ._channel import Delivery
 from ._tasks import adapt_task, mix_in
 from ._transport import Transport
 
@@ -39,10 +39,10 @@ class Consumer(consumer.Consumer):
         connection.transport.stopping = _stopping
         return connection
 
-    def create_task_handler(self, *args: Any, **kwargs: Any) -> Callable[[Message], None]:
+    def create_task_handler(self, *args: Any, **kwargs: Any) -> Callable[[Delivery], None]:
         handle = super().create_task_handler(*args, **kwargs)
 
-        def on_message(message: Message) -> None:
+        def on_message(message: Delivery) -> None:
             try:
                 handle(message)
             except (LookupError, TypeError, ValueError, AttributeError) as error:  # a malformed task would crash every worker in turn
@@ -52,19 +52,19 @@ class Consumer(consumer.Consumer):
 
         return on_message
 
-    def on_decode_error(self, message: Message, exc: Exception) -> None:
+    def on_decode_error(self, message: Delivery, exc: Exception) -> None:
         message.failure = describe(exc)
         super().on_decode_error(message, exc)
 
-    def on_unknown_message(self, body: object, message: Message) -> None:
+    def on_unknown_message(self, body: object, message: Delivery) -> None:
         message.failure = "InvalidTaskError: the message names no task"
         super().on_unknown_message(body, message)
 
-    def on_unknown_task(self, body: object, message: Message, exc: Exception) -> None:
+    def on_unknown_task(self, body: object, message: Delivery, exc: Exception) -> None:
         message.failure = f"NotRegistered: {exc}"
         super().on_unknown_task(body, message, exc)
 
-    def on_invalid_task(self, body: object, message: Message, exc: Exception) -> None:
+    def on_invalid_task(self, body: object, message: Delivery, exc: Exception) -> None:
         message.failure = f"InvalidTaskError: {describe(exc)}"
         super().on_invalid_task(body, message, exc)
 
