@@ -48,7 +48,7 @@ func runExamples(t *testing.T, s *harness.Process, page string, ports ...string)
 	run := func(t *testing.T, want string, command ...string) {
 		t.Helper()
 		cmd := exec.CommandContext(t.Context(), command[0], command[1:]...)
-		cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(harness.Binary(t))+":"+os.Getenv("PATH"), "QSERVER_ADMIN="+s.HTTP, "SERVER="+s.Addr)
+		cmd.Env = append(os.Environ(), "PATH="+filepath.Dir(harness.Binary(t))+":"+os.Getenv("PATH"), "QSERVER_ADMIN="+s.HTTP, "QSERVER_URL="+s.Addr)
 		if command[0] == "bash" {
 			cmd.Dir = dir
 		}
@@ -68,9 +68,6 @@ func runExamples(t *testing.T, s *harness.Process, page string, ports ...string)
 	if filepath.Base(page) == "workers.md" {
 		needPHP(t)
 		languages = languages[:1]
-		if err := os.CopyFS(dir, os.DirFS("../../scripts/clients")); err != nil {
-			t.Fatal(err)
-		}
 		// This provides vendor/autoload.php and vendor/bin/qserver-worker, as Composer would.
 		if err := os.CopyFS(filepath.Join(dir, "vendor"), os.DirFS("../../clients/php")); err != nil {
 			t.Fatal(err)
