@@ -1,0 +1,108 @@
+# frozen_string_literal: true
+
+require "active_job"
+require_relative "../../qserver/client"
+
+module ActiveJob
+  module QueueAdapters
+    # Stores ActiveJob's jobs in qserver: config.active_job.queue_adapter = :qserver
+    class QserverAdapter < (defined?(AbstractAdapter) ? AbstractAdapter : Object)
+      Config = Struct.new(:url, :priority_offset, :raise_on_refusal, keyword_init: true)
+      DEFAULT_PRIORITY = 1024
+      PRIORITIES = (0..0xffff_ffff)
+      private_constant :DEFAULT_PRIORITY, :PRIORITIES
+
+      @config = Config.new(priority_offset: 0, raise_on_refusal: true)
+
+      class << self
+        # The settings of all instances; config.qserver in Rails.
+        attr_reader :config
+        # The worker that runs in this process, if any.
+        attr_accessor :worker
+      end
+
+      attr_accessor :stopping
+
+      # options are those of Qserver::Client, such as user, password, ca and timeout.
+      def initialize(url = nil, **options)
+        super()
+        @url = url
+        @options = options
+      end
+
+      # Created on first use, because Rails can create the adapter before an initializer sets the URL.
+      def client = @client ||= Qserver::Client.new(Qserver::URL.with_server_variables(@url || config.url), **@options)
+
+      # A worker could otherwise start the job before its records are visible.
+      def enqueue_after_transaction_commit? = true
+
+      # Tells continuable jobs to save their progress and return.
+      def stopping?(_job = nil) = !!(stopping || QserverAdapter.worker&.stopping?)
+
+      def enqueue(job) = enqueue_at(job, nil)
+
+      def enqueue_at(job, timestamp)
+        fields = message(job, timestamp)
+        job.provider_job_id = client.enqueue(fields[:queue], fields[:body], **fields.slice(:delay, :priority))&.to_s
+      rescue Qserver::Error => e
+        raise translate(e)
+      end
+
+      # Returns the number of stored jobs. Each job records its own result, even if this raises.
+      def enqueue_all(jobs)
+        record(jobs, client.enqueue_all(jobs.map { |job| message(job, job.scheduled_at) }))
+      rescue Qserver::BulkError => e
+        record(jobs, e.results).tap { raise e unless e.results.grep(Qserver::Error).all? { |error| quiet?(error) } }
+      end
+
+      def inspect = "#<#{self.class}>" # hides the password
+
+      private
+
+      def config = QserverAdapter.config
+
+      def message(job, timestamp)
+        delay = timestamp.to_f - Time.now.to_f
+        { queue: queue(job), body: JSON.generate(job.serialize), priority: priority(job), delay: (delay if delay.positive?) }
+      end
+
+      def queue(job)
+        Qserver::Protocol.queue_name(job.queue_name)
+      rescue ArgumentError => e
+        raise translate(Qserver::RefusedError.new(e.message))
+      end
+
+      # Priorities are not shifted by default, so that they keep their order with stored jobs and other producers' messages.
+      def priority(job)
+        wanted = Integer(job.priority || DEFAULT_PRIORITY) + config.priority_offset
+        if wanted.negative? && !@warned
+          @warned = true
+          job.logger&.warn("qserver: priorities below #{-config.priority_offset} are equal; raise config.qserver.priority_offset")
+        end
+        wanted.clamp(PRIORITIES)
+      end
+
+      def record(jobs, results)
+        jobs.zip(results).count do |job, result|
+          error = translate(result) if result.is_a?(Qserver::Error)
+          job.provider_job_id = result&.to_s unless error
+          job.try(:enqueue_error=, error)
+          job.try(:successfully_enqueued=, error.nil?)
+          error.nil?
+        end
+      end
+
+      def quiet?(error) = !config.raise_on_refusal && error.is_a?(Qserver::RefusedError) && !error.is_a?(Qserver::AuthenticationError)
+
+      # Since version 7, ActiveJob rescues EnqueueError and makes perform_later return false.
+      # Applications can tell its causes apart only by the message, so that of a full queue stays "it is full".
+      def translate(error)
+        return error unless quiet?(error)
+
+        (ActiveJob.const_defined?(:EnqueueError) ? EnqueueError : RuntimeError).new(error.message.delete_suffix(" or paused"))
+      end
+    end
+  end
+end
+
+require_relative "../../qserver/railtie" if defined?(Rails::Railtie)

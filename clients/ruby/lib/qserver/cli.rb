@@ -1,0 +1,69 @@
+# frozen_string_literal: true
+
+require "optparse"
+require_relative "worker"
+
+module Qserver
+  # The qserver-worker command.
+  module CLI
+    USAGE = <<~TEXT
+      usage: qserver-worker [options] HANDLER QUEUE...
+
+      HANDLER is a Ruby file that defines work(job), or a Rails application's config/environment.rb.
+      Queues are in priority order.
+
+    TEXT
+
+    class << self
+      def run(argv)
+        options = {}
+        file, *queues = parser.parse(argv, into: options)
+        usage_error("a handler and a queue are required") if queues.empty?
+        path = [file, "#{file}.rb"].find { |name| File.file?(name) } or usage_error("no such file: #{file}")
+        ENV["QSERVER_URL"] = options[:url] if options[:url] # for the clients that jobs create
+        $stdout.sync = true
+        require File.expand_path(path)
+        start { build_worker(file, queues, options) }
+      rescue OptionParser::ParseError => e
+        usage_error("#{e.reason}: #{e.args.first.to_s[/\A[^=]*/]}") # the value may hold a password
+      end
+
+      # Runs the worker that the block returns. Wrong settings end the process with a message.
+      def start
+        yield.run
+      rescue ArgumentError, Error => e
+        abort "qserver-worker: #{e.message}"
+      end
+
+      # Returns the worker options that the variables LEASE and BACKOFF set.
+      def options_from_variables = ENV.slice("LEASE", "BACKOFF").to_h { |name, value| [name.downcase.to_sym, Float(value)] }
+
+      private
+
+      def parser
+        OptionParser.new(USAGE, 18, "  ") do |flags|
+          flags.on("--url URL", "servers (default: QSERVER_URL, or 127.0.0.1:11211)")
+          flags.on("--concurrency N", Integer, "jobs to run at once, in threads (default: 1)")
+          flags.on("--lease S", Float, "seconds until a lost worker's job is released (default: 30)")
+          flags.on("--timeout S", Float, "fail a job after this many seconds (default: none)")
+          flags.on("--backoff S", Float, "first retry delay, doubling (default: the queue's backoff, or 5)")
+          flags.on("--name NAME", "name on the dashboard (default: HOST:PID)")
+        end
+      end
+
+      def build_worker(file, queues, options)
+        main = TOPLEVEL_BINDING.receiver
+        return Worker.new(queues, **options, &main.method(:work)) if main.respond_to?(:work, true)
+        raise ArgumentError, "#{file} neither defines work(job) nor loads ActiveJob" unless defined?(::ActiveJob)
+
+        require_relative "active_job_worker"
+        ActiveJobWorker.new(queues, **options)
+      end
+
+      def usage_error(problem)
+        warn "qserver-worker: #{problem}", parser.help
+        exit 64
+      end
+    end
+  end
+end

@@ -1,0 +1,147 @@
+# frozen_string_literal: true
+
+require "json"
+require_relative "pool"
+require_relative "url"
+
+module Qserver
+  # One delivery of a message. The body is tagged as UTF-8 if it is valid UTF-8, and as binary otherwise.
+  Job = Struct.new(:body, :queue, :id, :receipt, :attempt, :trace, :previous_error, :flags, keyword_init: true)
+
+  # Enqueues and reserves messages. It connects lazily, and is safe across threads, fibers and fork. Durations are in seconds.
+  class Client
+    BATCH_MESSAGES = 1000
+    BATCH_BYTES = 1 << 20
+    private_constant :BATCH_MESSAGES, :BATCH_BYTES
+
+    attr_reader :url
+
+    # options override those of the URL. worker is [queue, name], which names the connections on the dashboard.
+    def initialize(url = nil, worker: nil, **options)
+      @url = URL.from(url).with(**options)
+      @pool = Pool.new(@url, worker && Protocol.command("ms", worker.first, ["setname"], body: worker.last))
+    end
+
+    # Returns the message ID, or nil if the message was already stored. Options: delay, priority, ttl, dedup, trace.
+    def enqueue(queue, body, **options)
+      store([[queue, Protocol.enqueue(queue: queue, body: body, **options)]], results = [])
+      results.first.tap { |result| raise result if result.is_a?(Error) }
+    end
+
+    # Pipelines hashes of queue, body and enqueue's options. Returns their IDs, or raises BulkError with each one's result.
+    # If any message is invalid, it raises ArgumentError and sends nothing.
+    def enqueue_all(messages)
+      commands = messages.to_a.map { |message| [message[:queue], Protocol.enqueue(**message)] }
+      results = []
+      begin
+        store(commands, results) while results.size < commands.size
+      rescue Error => e
+        results.fill(e, results.size...commands.size)
+      end
+      results.any?(Error) ? raise(BulkError, results) : results
+    end
+
+    # Leases a job from the first queue that has one. Returns nil if none arrives within wait.
+    def reserve(queues, wait: 0, lease: 30)
+      queues = Array(queues).map { |queue| Protocol.queue_name(queue) }
+      others = queues.drop(1).map { |queue| "or=#{queue}" }
+      timing = [Protocol.duration("t", wait), Protocol.duration("lease", Protocol.seconds("lease", lease, positive: true))]
+      get = Protocol.command("mg", queues.first, others + timing, flags: "v c f")
+      describe = Protocol.command("mg", queues.first, others + ["info"], flags: "v")
+      @pool.with do |connection|
+        connection.write(get + describe)
+        line, body = check(connection.read(wait.to_f), queues.first, "VA", "EN")
+        _, info = check(connection.read, queues.first, "VA", "EN")
+        build_job(queues.first, line, body, JSON.parse(info)) if body && info
+      end
+    end
+
+    # Removes a finished job. Like fail, bury, requeue and extend_lease, it returns false if the lease has already ended.
+    def ack(job) = by_receipt("md", job)
+
+    # Counts a failed attempt. The retry follows the given backoff, or else the queue's, or else 5 seconds doubling.
+    def fail(job, reason, backoff: nil)
+      by_receipt("ms", job, "fail", backoff ? Protocol.duration("backoff", backoff) : "defaultbackoff=5", body: Protocol.reason(reason))
+    end
+
+    # Makes the job a dead letter.
+    def bury(job, reason) = by_receipt("ms", job, "fail", "bury", body: Protocol.reason(reason))
+
+    # Releases the job without counting an attempt.
+    def requeue(job, delay: 0) = by_receipt("md", job, Protocol.duration("requeue", delay))
+
+    # Restarts the lease, rounded up to whole seconds.
+    def extend_lease(job, lease) = by_receipt("mg", job, flags: "T#{Protocol.seconds("lease", lease, positive: true).ceil}")
+
+    # Returns the numbers of :ready, :reserved, :delayed and :dead messages.
+    def counts(queue)
+      line, = request(queue, Protocol.command("me", queue), "ME", "EN")
+      fields = line.split.drop(2).to_h { |field| field.split("=", 2) }
+      %i[ready reserved delayed dead].to_h { |state| [state, fields[state.name].to_i] }
+    end
+
+    # Removes all but dead letters, and returns their number. It is never resent, as that could remove newer messages.
+    def purge(queue)
+      command = Protocol.command("ma", queue, ["purge"], flags: "v")
+      sent = false
+      @pool.with do |connection|
+        break if sent
+
+        sent = true
+        connection.write(command)
+        response = connection.read
+        sent = false if response.first.start_with?("SERVER_ERROR no leader", "SERVER_ERROR read-only")
+        check(response, queue, "VA", "NF").last.to_i
+      end || raise(UnavailableError, "queue #{queue}: the purge was interrupted, outcome unknown")
+    end
+
+    # Closes idle connections. The client remains usable.
+    def close = @pool.close
+
+    def inspect = "#<#{self.class} #{url}>"
+
+    private
+
+    # Sends the next batch of [queue, command] pairs that have no result yet, and appends their results.
+    def store(commands, results)
+      @pool.with do |connection|
+        data = String.new
+        batch = commands[results.size, BATCH_MESSAGES].take_while { |_, command| data.bytesize < BATCH_BYTES && (data << command) }
+        connection.write(data)
+        batch.each { |queue, _| results << enqueue_result(connection.read.first, queue) }
+      end
+    end
+
+    def enqueue_result(line, queue)
+      return line[4..].to_i.nonzero? if line.start_with?("HD c")
+
+      error = Protocol.error(line, "queue #{queue}")
+      error.is_a?(UnavailableError) || error.is_a?(AuthenticationError) ? raise(error) : error
+    end
+
+    def build_job(queue, line, body, info)
+      return unless info["receipt"] == line[/ c(\d+)/, 1].to_i # otherwise the lease has already ended
+
+      body.force_encoding(Encoding::BINARY) unless body.force_encoding(Encoding::UTF_8).valid_encoding?
+      trace, error = info.values_at("trace", "error").map { |text| text unless text.empty? }
+      Job.new(body: body, queue: info.fetch("queue", queue), id: info["id"], receipt: info["receipt"], attempt: info["deliveries"],
+              trace: trace, previous_error: error, flags: line[/ f(\d+)/, 1].to_i)
+    end
+
+    def by_receipt(verb, job, *options, **rest)
+      command = Protocol.command(verb, job.queue, [Protocol.option("id", job.receipt), *options], **rest)
+      request(job.queue, command, "HD", "NF", "NS", "EX", "EN").first == "HD"
+    end
+
+    def request(queue, command, *codes)
+      @pool.with do |connection|
+        connection.write(command)
+        check(connection.read, queue, *codes)
+      end
+    end
+
+    def check(response, queue, *codes)
+      codes.include?(response.first[/\A\S+/]) ? response : raise(Protocol.error(response.first, "queue #{queue}"))
+    end
+  end
+end

@@ -1,0 +1,88 @@
+# frozen_string_literal: true
+
+require "io/wait"
+require "socket"
+require_relative "protocol"
+
+module Qserver
+  # A buffered TCP, TLS or Unix socket with timeouts, for one thread at a time.
+  class Connection
+    CHUNK = 65_536
+
+    attr_reader :host
+
+    def initialize(host, timeout)
+      @host = host
+      @timeout = timeout
+      @pid = Process.pid
+      @buffer = String.new
+      @chunk = String.new
+      @socket = unix? ? Socket.unix(host.first) : Socket.tcp(*host, connect_timeout: timeout)
+      @socket.setsockopt(:TCP, :NODELAY, true) unless unix?
+    end
+
+    def unix? = host.size == 1
+
+    def start_tls(context)
+      @socket = OpenSSL::SSL::SSLSocket.new(@socket, context)
+      @socket.hostname = host.first
+      while (state = @socket.connect_nonblock(exception: false)).is_a?(Symbol)
+        await(state)
+      end
+      @socket.post_connection_check(host.first)
+    end
+
+    # An idle connection that is readable has been closed by the server.
+    def reusable?
+      @pid == Process.pid && @buffer.empty? && receive == :wait_readable
+    rescue StandardError
+      false
+    end
+
+    # Buffers responses while it waits, so that a long pipeline cannot deadlock.
+    def write(data)
+      until data.empty?
+        written = @socket.write_nonblock(data, exception: false)
+        next data = data.byteslice(written..) if written.is_a?(Integer)
+
+        IO.select([@socket], written == :wait_writable ? [@socket] : [], nil, @timeout) or timed_out
+        receive
+      end
+    end
+
+    # Returns a response's line and, for VA, its body. wait is added to the timeout.
+    def read(wait = 0)
+      await(receive, wait) until (length = @buffer.index("\r\n"))
+      line = consume(length)
+      return [line, nil] unless line.start_with?("VA ")
+
+      length = line[3..].to_i
+      await(receive) while @buffer.bytesize < length + 2
+      [line, consume(length)]
+    end
+
+    # Sends no TLS alert, because after a fork the parent still uses the session.
+    def close = @socket.to_io.close
+
+    private
+
+    def consume(length)
+      @buffer.byteslice(0, length).tap { @buffer = @buffer.byteslice((length + 2)..) }
+    end
+
+    # Returns nil after reading, or else the event to wait for.
+    def receive
+      data = @socket.read_nonblock(CHUNK, @chunk, exception: false) or raise EOFError, "the server closed the connection"
+      return data if data.is_a?(Symbol)
+
+      @buffer << data
+      nil
+    end
+
+    def await(event, wait = 0)
+      timed_out if event && !@socket.to_io.public_send(event, @timeout + wait)
+    end
+
+    def timed_out = raise(IOError, "no response within #{@timeout} s")
+  end
+end

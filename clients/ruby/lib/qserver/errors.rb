@@ -1,0 +1,42 @@
+# frozen_string_literal: true
+
+module Qserver
+  # The base class of the client's errors. Invalid arguments raise ArgumentError instead.
+  class Error < IOError; end
+
+  # No server completed the request in time. It may or may not have taken effect.
+  class UnavailableError < Error; end
+
+  # The server rejected the request, which had no effect.
+  class RefusedError < Error; end
+
+  # The queue is full or paused, or the server is out of space.
+  class QueueFullError < RefusedError; end
+
+  # The body exceeds the server's -max-item-size.
+  class TooLargeError < RefusedError; end
+
+  # The user lacks a permission on the queue.
+  class PermissionError < RefusedError; end
+
+  # The credentials or TLS settings are missing or wrong.
+  class AuthenticationError < RefusedError; end
+
+  # Some messages of a bulk enqueue failed.
+  class BulkError < Error
+    # For each message in order: its ID, nil for a duplicate, or its Error.
+    attr_reader :results
+
+    def initialize(results)
+      @results = results
+      errors = results.grep(Error)
+      super("#{errors.size} of #{results.size} messages failed: #{errors.first}")
+    end
+  end
+
+  # A handler raises this to make its job a dead letter. The recorded reason is the error's cause, if it has one.
+  class PermanentError < StandardError; end
+
+  # The recorded reason of a job that exceeded the worker's timeout.
+  class TimeoutError < StandardError; end
+end

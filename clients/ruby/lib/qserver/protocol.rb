@@ -1,0 +1,94 @@
+# frozen_string_literal: true
+
+require "securerandom"
+require_relative "errors"
+
+module Qserver
+  # Validates arguments, encodes memcached meta commands and classifies error responses. It does no I/O.
+  module Protocol
+    MAX_KEY = 250
+    MAX_LINE = 8192
+    MAX_REASON = 4096
+    MAX_RELATIVE_TTL = 30 * 86_400 # the server reads larger values as Unix times
+    WORD = %r{\A[^\x00-\x20\x7f/]+\z}
+    ERRORS = {
+      /\ASERVER_ERROR object too large/ => TooLargeError,
+      /\ASERVER_ERROR out of memory/ => QueueFullError,
+      /\ACLIENT_ERROR (unauthenticated|bad authentication|this port speaks TLS)/ => AuthenticationError,
+      /\ACLIENT_ERROR (user .* lacks|flush_all not allowed)/ => PermissionError,
+      /\A(CLIENT_)?ERROR/ => RefusedError
+    }.freeze
+
+    class << self
+      # Options that do not fit in the key go into the flag L. Commas separate them there, so those with a comma stay in the key.
+      def command(verb, queue, options = [], flags: nil, body: nil)
+        words = [queue_name(queue), *options].map(&:b)
+        overflow = []
+        while (key = words.join("/")).bytesize > MAX_KEY
+          overflow.unshift(words.pop)
+          raise ArgumentError, "a name or option with a comma must fit in a key of #{MAX_KEY} bytes" if overflow.first.include?(",")
+        end
+        line = [verb, key, body&.bytesize, flags, ("L#{overflow.join(",")}" if overflow.any?)].compact.join(" ")
+        raise ArgumentError, "the queue names and options exceed #{MAX_LINE} bytes" if line.bytesize > MAX_LINE
+
+        body ? "#{line}\r\n#{body.b}\r\n" : "#{line}\r\n"
+      end
+
+      def enqueue(queue:, body:, delay: nil, priority: nil, ttl: nil, dedup: nil, trace: nil)
+        raise ArgumentError, "the body must be a String, not #{body.class}" unless body.is_a?(String)
+
+        options = []
+        options << option("trace", trace) if trace
+        options << option("dedup", dedup || SecureRandom.urlsafe_base64(16))
+        options << option("pri", priority) if priority
+        options << duration("delay", delay) if delay
+        command("ms", queue, options, flags: ttl ? "c T#{expiry(ttl)}" : "c", body: body)
+      end
+
+      def queue_name(queue)
+        name = utf8(queue.to_s)
+        raise ArgumentError, "queue #{name.inspect}: a name has 1 to #{MAX_KEY} bytes" unless name.bytesize.between?(1, MAX_KEY)
+        raise ArgumentError, "queue #{name.inspect}: a name has no slash, blank or control character" unless WORD.match?(name.b)
+
+        name
+      end
+
+      def option(name, value)
+        raise ArgumentError, "#{name} must not be empty or contain a slash, blank or control character" unless WORD.match?(value.to_s.b)
+
+        "#{name}=#{value}"
+      end
+
+      def duration(name, value) = "#{name}=#{(seconds(name, value) * 1000).ceil}ms"
+
+      def seconds(name, value, positive: false)
+        return value.to_f if value.is_a?(Numeric) && value.to_f.finite? && (positive ? value.positive? : value >= 0)
+
+        raise ArgumentError, "#{name} must be a #{positive ? "positive" : "non-negative"} number of seconds"
+      end
+
+      # Returns valid UTF-8 of the length that the server keeps.
+      def reason(text)
+        text = text.encode(Encoding::UTF_8, invalid: :replace, undef: :replace) unless [Encoding::BINARY, Encoding::US_ASCII].include?(text.encoding)
+        utf8(text).scrub.byteslice(0, MAX_REASON).scrub("")
+      end
+
+      def utf8(bytes) = String.new(bytes, encoding: Encoding::UTF_8)
+
+      # Returns the error for an unexpected response. Whatever is not a refusal is worth a retry on another connection.
+      def error(line, subject)
+        return QueueFullError.new("#{utf8(subject)}: it is full or paused") if line.split.first == "NS"
+
+        _, type = ERRORS.find { |pattern, _| pattern.match?(line) }
+        (type || UnavailableError).new("#{utf8(subject)}: #{reason(line)}")
+      end
+
+      private
+
+      def expiry(ttl)
+        ttl = seconds("ttl", ttl).ceil
+        ttl > MAX_RELATIVE_TTL ? Time.now.to_i + ttl : ttl
+      end
+    end
+  end
+end

@@ -1,0 +1,31 @@
+# frozen_string_literal: true
+
+module Qserver
+  # Provides config.qserver, and makes sure that the configured adapter takes effect.
+  class Railtie < Rails::Railtie
+    # Only Rails 7.2 asks the adapter whether to enqueue after commit. This restores that for job classes with no setting of their own.
+    module EnqueueAfterCommit
+      def enqueue_after_transaction_commit
+        setting = super
+        setting.nil? ? queue_adapter.is_a?(ActiveJob::QueueAdapters::QserverAdapter) : setting
+      end
+    end
+
+    config.qserver = ActiveJob::QueueAdapters::QserverAdapter.config
+
+    if ActiveJob::VERSION::MAJOR >= 8
+      ActiveSupport.on_load(:active_job) do
+        self.enqueue_after_transaction_commit ||= nil # tells Rails' default apart from an explicit false
+        singleton_class.prepend(EnqueueAfterCommit)
+      end
+    end
+
+    # Rails reads config.active_job once, when ActiveJob::Base loads. Setting the adapter after that would leave jobs in memory.
+    config.after_initialize do |app|
+      adapter = app.config.try(:active_job)&.queue_adapter
+      if adapter.to_s == "qserver" || adapter.is_a?(ActiveJob::QueueAdapters::QserverAdapter)
+        ActiveSupport.on_load(:active_job) { self.queue_adapter = adapter unless %w[qserver test inline].include?(queue_adapter_name) }
+      end
+    end
+  end
+end

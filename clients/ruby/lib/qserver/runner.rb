@@ -1,0 +1,98 @@
+# frozen_string_literal: true
+
+require "fiber" unless Fiber.method_defined?(:alive?)
+require_relative "backoff"
+require_relative "errors"
+
+module Qserver
+  # Calls a handler on a reusable thread, so that a job that times out or ends its thread cannot take the worker with it.
+  class Runner
+    def initialize(handler, timeout)
+      @handler = handler
+      @timeout = timeout
+      @pid = Process.pid
+      @mutex = Mutex.new # guards @running and @error
+      @finished = ConditionVariable.new
+    end
+
+    # Returns the job's exception, or nil if it succeeded. Either way, the handler is no longer running.
+    def call(job)
+      @running = true
+      start unless @thread&.alive?
+      @jobs << job
+      return time_out unless wait
+
+      stop if @error.is_a?(ThreadError) # it may be exiting, and must not be given the next job
+      @error
+    end
+
+    # Unlike an exception, Thread#kill cannot be rescued. The job's ensure clauses still run.
+    def stop
+      @jobs&.close # ends the thread even if an ensure clause cancels the kill by raising
+      @thread&.kill&.join
+    end
+
+    private
+
+    def start
+      @jobs = Thread::Queue.new
+      @thread = Thread.new do
+        while (job = @jobs.pop)
+          perform(job)
+        end
+      end
+    end
+
+    def wait
+      deadline = Backoff.now + @timeout if @timeout
+      @mutex.synchronize do
+        while @running
+          remaining = deadline - Backoff.now if deadline
+          return false if remaining&.negative?
+
+          @finished.wait(@mutex, remaining)
+        end
+      end
+      true
+    end
+
+    def time_out
+      error = TimeoutError.new("the job exceeded its timeout of #{@timeout} s")
+      error.set_backtrace(@thread.backtrace)
+      stop
+      error
+    end
+
+    def perform(job)
+      finish(@handler.call(job))
+      succeeded = true
+    rescue Exception => e # rubocop:disable Lint/RescueException -- exit and stack overflows are failures too
+      raise if Process.pid != @pid # the job forked
+    ensure
+      @mutex.synchronize do
+        @error = succeeded ? nil : e || ThreadError.new("the job ended its thread")
+        @running = false
+        @finished.signal
+      end
+    end
+
+    # Waits for the threads and futures that a job returned. Raises for unfinished work that it cannot wait for.
+    def finish(result)
+      parts = Array === result ? result : [result]
+      parts.each { |part| finish_part(part) }
+    ensure
+      parts&.grep(Thread)&.each(&:kill) # they must not run beside the retry
+    end
+
+    def finish_part(part)
+      if Thread === part
+        finish(part.value)
+      elsif Enumerator === part || (Fiber === part && part.alive?)
+        raise TypeError, "the handler returned unfinished work: #{part.class}"
+      elsif Object === part && part.respond_to?(:wait!) && part.respond_to?(:value!) # concurrent-ruby
+        part.execute if part.respond_to?(:unscheduled?) && part.unscheduled?
+        finish(part.value!)
+      end
+    end
+  end
+end

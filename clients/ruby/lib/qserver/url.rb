@@ -1,0 +1,88 @@
+# frozen_string_literal: true
+
+module Qserver
+  # Connection settings: qserver[s]://[user:password@]host[:port][,host[:port]...][/][?option=value&...]
+  # Errors never quote the URL, because any part of a malformed one can be the password.
+  class URL
+    DEFAULTS = { user: nil, password: nil, ca: nil, cert: nil, key: nil, timeout: 10, retry: 15 }.freeze
+    OPTIONS = %w[ca cert key timeout retry].freeze
+    SYNTAX = %r{\A(?:(?<scheme>qservers?)://)?(?:(?<login>[^/?]*)@)?(?<hosts>[^/?@]+)/?(?:\?(?<query>.*))?\z}i
+    HOST = /\A(?:\[(?<name>[\h:.]+(?:%[\w.-]+)?)\]|(?<name>[[:word:].-]+))(?::(?<port>\d+))?\z/
+    private_constant :DEFAULTS, :OPTIONS, :SYNTAX, :HOST
+
+    # Each is [host, port], or [path] for a Unix socket.
+    attr_reader :hosts
+
+    # Accepts a URL, a string, or nil for QSERVER_URL.
+    def self.from(url) = url.is_a?(URL) ? url : new(url)
+
+    # Like from, but takes what is missing from SERVER, SERVER_USER, SERVER_PASSWORD and SERVER_CA.
+    def self.with_server_variables(url)
+      url = from(url || ENV.values_at("QSERVER_URL", "SERVER").find { |text| !text.to_s.empty? })
+      url.with(**%i[user password ca].to_h { |name| [name, url[name] || ENV.fetch("SERVER_#{name.upcase}", nil)] })
+    end
+
+    def initialize(text = nil)
+      text = [text, ENV.fetch("QSERVER_URL", nil), "127.0.0.1"].find { |candidate| !candidate.to_s.empty? }
+      @options = DEFAULTS
+      @tls = false
+      text.start_with?("/") ? @hosts = [[text]] : parse(text)
+    end
+
+    # Returns :user, :password or an option.
+    def [](name) = @options.fetch(name)
+
+    # Returns a copy with other credentials or options. Nil values are ignored.
+    def with(**options) = dup.update(options)
+
+    def tls? = @tls || @options.values_at(:ca, :cert, :key).any?
+    def to_s = hosts.map { |host| host.join(":") }.join(",")
+    def inspect = "#<#{self.class} #{self}>"
+
+    protected
+
+    def update(options)
+      @options = @options.merge(options.compact)
+      invalid("unknown option") unless @options.size == DEFAULTS.size
+      %i[timeout retry].each do |name|
+        seconds = @options[name] = Float(self[name], exception: false)
+        invalid("#{name} must be a number of seconds") unless seconds&.finite? && seconds >= 0
+      end
+      invalid("timeout must be positive") if self[:timeout].zero?
+      self
+    end
+
+    private
+
+    def parse(text)
+      match = SYNTAX.match(text) or invalid("expected qserver://[user:password@]host[:port][,...][?option=value]")
+      @tls = match[:scheme].to_s.casecmp?("qservers")
+      @hosts = match[:hosts].split(",", -1).map { |host| parse_host(decode(host)) }
+      user, password = match[:login]&.split(":", 2)&.map { |part| decode(part) }
+      update({ user: user, password: password, **match[:query].to_s.split("&").to_h { |pair| parse_option(pair) } })
+    end
+
+    def parse_host(text)
+      return [text] if text.start_with?("/")
+
+      match = HOST.match(text) or invalid("malformed host or port")
+      port = (match[:port] || 11_211).to_i
+      invalid("port out of range") unless port.between?(1, 65_535)
+      [match[:name], port]
+    end
+
+    def parse_option(pair)
+      name, _, value = pair.partition("=")
+      invalid("unknown option; use #{OPTIONS.join(", ")}") unless OPTIONS.include?(name)
+      invalid("#{name} needs a value") if value.empty?
+      [name.to_sym, decode(value)]
+    end
+
+    def decode(text)
+      invalid("malformed percent-encoding") if text.match?(/%(?!\h\h)/)
+      text.b.gsub(/%\h\h/) { |code| code[1, 2].hex.chr }.force_encoding(Encoding::UTF_8)
+    end
+
+    def invalid(problem) = raise(ArgumentError, "invalid qserver URL: #{problem}")
+  end
+end
