@@ -51,7 +51,7 @@ func TestActiveJob(t *testing.T) {
 	}
 }
 
-// TestRailsLayout makes a Rails application with the files and the initializer of docs/workers.md, and has it do a job.
+// TestRailsLayout makes a Rails application with copies of the scripts in lib, and has it do a job.
 func TestRailsLayout(t *testing.T) {
 	t.Parallel()
 	const early = "config/initializers/a_first.rb"
@@ -84,10 +84,11 @@ func testRailsLayout(t *testing.T, more map[string]string) {
 			  def perform(text) = File.write(ENV["LOG"], text)
 			end`,
 	}
-	for _, b := range harness.CodeBlocks(t, "../../docs/workers.md") {
-		if b.Language == "ruby" {
-			files["config/initializers/active_job.rb"] = b.Text
-		}
+	files["config/initializers/active_job.rb"] = `require Rails.root.join("lib/qserver_adapter")
+		ActiveSupport.on_load(:active_job) { self.queue_adapter = ActiveJob::QueueAdapters::QserverAdapter.new }`
+	gem, err := filepath.Abs("../../clients/ruby/lib")
+	if err != nil {
+		t.Fatal(err)
 	}
 	for _, name := range []string{"qserver_adapter.rb", "activejob_worker.rb"} {
 		text, err := os.ReadFile("../../scripts/clients/" + name)
@@ -105,13 +106,13 @@ func testRailsLayout(t *testing.T, more map[string]string) {
 	}
 	s := harness.StartProgram(t, harness.Binary(t))
 	environment := filepath.Join(dir, "config/environment.rb")
-	enqueue := exec.CommandContext(t.Context(), ruby, "-r", environment, "-e", `NoteJob.perform_later("done\n")`)
+	enqueue := exec.CommandContext(t.Context(), ruby, "-I", gem, "-r", environment, "-e", `NoteJob.perform_later("done\n")`)
 	enqueue.Env = append(os.Environ(), "SERVER="+s.Addr)
 	if out, err := enqueue.CombinedOutput(); err != nil {
 		t.Fatalf("enqueue: %v\n%s", err, out)
 	}
 	wantCounts(t, s, "default", counts{ready: 1})
-	w := startWorker(t, s, filepath.Join(dir, "log"), []string{ruby, filepath.Join(dir, "lib/activejob_worker.rb"), environment, "default"})
+	w := startWorker(t, s, filepath.Join(dir, "log"), []string{ruby, "-I", gem, filepath.Join(dir, "lib/activejob_worker.rb"), environment, "default"})
 	w.wantLines(t, "done")
 	waitCounts(t, s, "default", counts{})
 	w.stop(t)

@@ -59,6 +59,7 @@ module Qserver
       @tls = match[:scheme].to_s.casecmp?("qservers")
       @hosts = match[:hosts].split(",", -1).map { |host| parse_host(decode(host)) }
       user, password = match[:login]&.split(":", 2)&.map { |part| decode(part) }
+      invalid("expected user:password") if match[:login] && [user, password].any? { |part| part.to_s.empty? }
       update({ user: user, password: password, **match[:query].to_s.split("&").to_h { |pair| parse_option(pair) } })
     end
 
