@@ -1,0 +1,16 @@
+# What a job does: see ../../doc.go.
+require "digest"
+
+def act(body, details = nil)
+  hash = Digest::SHA256.hexdigest(body)
+  File.write(ENV.fetch("TEST_LOG"), "#{["start", hash, *details].join(" ")}\n", mode: "a")
+  raise body[5..] if body.start_with?("fail ")
+
+  exit if body.start_with?("exit")
+  while body.start_with?("wait ") && !File.exist?(body[5..])
+    started = Process.clock_gettime(Process::CLOCK_MONOTONIC)
+    sleep 0.05
+    raise "interrupted sleep" if Process.clock_gettime(Process::CLOCK_MONOTONIC) - started < 0.049
+  end
+  File.write(ENV.fetch("TEST_LOG"), "end #{hash}\n", mode: "a")
+end
