@@ -46,7 +46,7 @@ module Qserver
       invalid("unknown option") unless @options.size == DEFAULTS.size
       %i[timeout retry].each do |name|
         seconds = @options[name] = Float(self[name], exception: false)
-        invalid("#{name} must be a number of seconds") unless seconds&.finite? && seconds >= 0
+        invalid("#{name} must be a number of seconds") unless seconds&.between?(0, Float::MAX)
       end
       invalid("timeout must be positive") if self[:timeout].zero?
       self
