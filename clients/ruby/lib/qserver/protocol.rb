@@ -69,7 +69,9 @@ module Qserver
 
       # Returns valid UTF-8 of the length that the server keeps.
       def reason(text)
-        text = text.encode(Encoding::UTF_8, invalid: :replace, undef: :replace) unless [Encoding::BINARY, Encoding::US_ASCII].include?(text.encoding)
+        unless [Encoding::BINARY, Encoding::US_ASCII].include?(text.encoding)
+          text = text.encode(Encoding::UTF_8, invalid: :replace, undef: :replace)
+        end
         utf8(text).scrub.byteslice(0, MAX_REASON).scrub("")
       end
 

@@ -55,7 +55,8 @@ module ActiveJob
         record(jobs, e.results).tap { raise e unless e.results.grep(Qserver::Error).all? { |error| quiet?(error) } }
       end
 
-      def inspect = "#<#{self.class}>" # hides the password
+      # Hides the password.
+      def inspect = "#<#{self.class}>"
 
       private
 
