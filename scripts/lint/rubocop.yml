@@ -1,5 +1,5 @@
 AllCops:
-  TargetRubyVersion: 3.1
+  TargetRubyVersion: 3.0
   NewCops: disable
   SuggestExtensions: false
 
@@ -9,8 +9,9 @@ Layout/LineLength:
 Metrics:
   Enabled: false
 
-Style/HashSyntax:
-  EnforcedShorthandSyntax: either
+# A handler may return a BasicObject, which has no is_a?.
+Style/CaseEquality:
+  AllowOnConstant: true
 
 Style/StringLiterals:
   EnforcedStyle: double_quotes
