@@ -1,6 +1,6 @@
 # frozen_string_literal: true
 
-require "fiber" unless Fiber.method_defined?(:alive?) # rubocop:disable Lint/RedundantRequireStatement -- Ruby 3.0
+require "fiber" unless Fiber.method_defined?(:alive?)
 require_relative "backoff"
 require_relative "errors"
 
