@@ -1,0 +1,116 @@
+/// <reference types="node" />
+// All durations are in seconds.
+
+/** A string is stored as UTF-8. */
+export type Body = string | Uint8Array;
+
+export interface EnqueueOptions {
+  delay?: number;
+  /** 0 is delivered first. Default: 1024. */
+  priority?: number;
+  ttl?: number;
+  /** Discards the message if this ID repeats within the queue's dedup window. */
+  dedup?: string;
+  trace?: string;
+}
+
+export interface Message extends EnqueueOptions {
+  body: Body;
+}
+
+/** One delivery of a message. */
+export interface Reservation {
+  readonly queue: string;
+  readonly receipt: string;
+}
+
+export interface Job extends Reservation {
+  readonly body: Buffer;
+  readonly id: number;
+  /** Starts at 1. */
+  readonly attempt: number;
+  readonly trace: string | null;
+  /** Why the previous attempt failed. */
+  readonly error: string | null;
+  /** The memcached client flags; 0 unless another library enqueued the message. */
+  readonly flags: number;
+}
+
+export interface Counts {
+  ready: number;
+  reserved: number;
+  delayed: number;
+  dead: number;
+}
+
+/** Connects on first use and pipelines concurrent calls. Methods that take a reservation return false if it has ended. */
+export class Client {
+  /** The default is QSERVER_URL, or else 127.0.0.1:11211. */
+  constructor(url?: string);
+  /** Returns the message ID, or null if the message was already stored. */
+  enqueue(queue: string, body: Body, options?: EnqueueOptions): Promise<number | null>;
+  /** A message's options override the shared ones. After a failure, see {@link QserverError.stored}. */
+  enqueueMany(queue: string, messages: Iterable<Body | Message>, options?: Omit<EnqueueOptions, 'dedup'>): Promise<(number | null)[]>;
+  /** Reserves from the first queue that has a message. Defaults: no wait, and a lease of 30. */
+  reserve(queues: string | readonly string[], options?: { wait?: number; lease?: number }): Promise<Job | null>;
+  ack(job: Reservation): Promise<boolean>;
+  /** Counts a failed attempt. The default backoff is the queue's, or else 5, doubling. */
+  fail(job: Reservation, reason: unknown, options?: { backoff?: number }): Promise<boolean>;
+  /** Makes the message a dead letter. */
+  bury(job: Reservation, reason: unknown): Promise<boolean>;
+  /** Releases the message without counting an attempt. */
+  requeue(job: Reservation, options?: { delay?: number }): Promise<boolean>;
+  /** Starts a new lease. */
+  extend(job: Reservation, lease: number): Promise<boolean>;
+  counts(queue: string): Promise<Counts>;
+  /** Deletes all messages but dead letters, and returns their number. */
+  purge(queue: string): Promise<number>;
+  /** Waits for pending calls and disconnects. Idle connections do not keep the process alive. */
+  close(): Promise<void>;
+}
+
+/** Fails the job by throwing or rejecting. */
+export type Handler = (job: Job) => unknown;
+
+export interface WorkerOptions {
+  /** In priority order. */
+  queues: string | readonly string[];
+  url?: string;
+  /** Default: 1. */
+  concurrency?: number;
+  /** Extended while the job runs. Default: 30. */
+  lease?: number;
+  /** Kills and fails a job that runs longer. Requires a handler module. */
+  timeout?: number;
+  /** The first retry delay, which overrides the queue's backoff. */
+  backoff?: number;
+  /** Default: HOST:PID. */
+  name?: string;
+  /** The signals that call stop. Default: SIGTERM and SIGINT. */
+  signals?: readonly NodeJS.Signals[];
+  /** Default: console.error. */
+  log?: (message: string) => void;
+}
+
+export class Worker {
+  /** A function runs in this process. A module, which exports the handler as `work` or default, runs in child processes. */
+  constructor(handler: Handler | string | URL, options: WorkerOptions);
+  /** Resolves once the worker has stopped. Rejects if the handler cannot be loaded, or the server refuses the worker at startup. */
+  run(): Promise<void>;
+  /** Lets running jobs finish and starts no more. */
+  stop(): void;
+}
+
+export class QserverError extends Error {
+  /** After a failed enqueue: the index and ID of each message that is known to be stored. */
+  stored?: Map<number, number | null>;
+}
+/** No server completed the call in time. It may have taken effect. */
+export class UnavailableError extends QserverError {}
+/** The server rejected the command. */
+export class RefusedError extends QserverError {}
+/** The queue is full or paused, or the server is out of space. */
+export class NotStoredError extends RefusedError {}
+export class TooLargeError extends RefusedError {}
+export class PermissionError extends RefusedError {}
+export class AuthenticationError extends RefusedError {}

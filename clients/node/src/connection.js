@@ -1,0 +1,125 @@
+// @ts-check
+'use strict';
+const { readFileSync } = require('node:fs');
+const net = require('node:net');
+const tls = require('node:tls');
+const { UnavailableError, responseError } = require('./errors');
+const { timerDelay } = require('./seconds');
+
+/**
+ * @import { Command, Response } from './protocol'
+ * @import { Address, Config } from './url'
+ */
+
+const MAX_LINE = 16384;
+
+/** @type {(address: Address, config: Config) => net.Socket} */
+function dial(address, config) {
+  if ('path' in address || !config.tls) return net.connect(address); // the server has no TLS on Unix sockets
+  const [ca, cert, key] = [config.ca, config.cert, config.key ?? config.cert].map((file) => (file ? readFileSync(file) : undefined));
+  return tls.connect({ ...address, ca, cert, key, servername: net.isIP(address.host) ? undefined : address.host });
+}
+
+/** One socket, on which commands are pipelined. */
+class Connection {
+  /** @type {Error | undefined} why the connection is closed */
+  error;
+  #socket;
+  #label;
+  /** @type {{resolve: (response: Response) => void, reject: (error: Error) => void, timeout: number}[]} */
+  #pending = [];
+  /** @type {Buffer[]} */
+  #chunks = [];
+  /** How many more bytes the incomplete body in #chunks needs. */
+  #missing = 0;
+  /** @type {NodeJS.Timeout | undefined} */
+  #timer;
+
+  /**
+   * @param {Address} address
+   * @param {Config} config
+   */
+  constructor(address, config) {
+    this.#label = 'path' in address ? address.path : `${address.host}:${address.port}`;
+    this.#socket = dial(address, config).setNoDelay().setKeepAlive(true, 30_000).unref();
+    this.#socket.on('connect', () => this.#restartTimer());
+    this.#socket.on('data', (chunk) => this.#receive(chunk));
+    this.#socket.on('error', (/** @type {NodeJS.ErrnoException} */ error) => this.close(error.message || error.code));
+    this.#socket.on('end', () => this.close('the server closed the connection'));
+  }
+
+  /**
+   * @param {Command} command
+   * @param {number} timeout seconds without input, counted from the response to the previous command
+   * @returns {Promise<Response>}
+   */
+  send({ line, body }, timeout) {
+    return new Promise((resolve, reject) => {
+      if (this.error) throw this.error;
+      if (this.#pending.push({ resolve, reject, timeout }) === 1) this.#restartTimer();
+      if (!this.#socket.writableCorked) {
+        this.#socket.cork(); // commands that arrive together share one fsync
+        process.nextTick(() => this.#socket.uncork());
+      }
+      for (const part of body ? [`${line}\r\n`, body, '\r\n'] : [`${line}\r\n`]) this.#socket.write(part);
+    });
+  }
+
+  close(why = 'the connection is closed') {
+    this.error ??= new UnavailableError(`${this.#label}: ${why}`);
+    this.#socket.destroy();
+    clearTimeout(this.#timer);
+    for (const { reject } of this.#pending.splice(0)) reject(this.error);
+  }
+
+  /** The timer, unlike the socket, keeps the process alive. */
+  #restartTimer() {
+    clearTimeout(this.#timer);
+    this.#timer = undefined;
+    if (this.#pending.length === 0) return;
+    const { timeout } = this.#pending[0];
+    // After the event loop was blocked, timers run before input is read. setImmediate lets a waiting response win.
+    const timer = setTimeout(() => setImmediate(() => {
+      if (this.#timer === timer) this.close(`no response within ${timeout} s`);
+    }), timerDelay(timeout));
+    this.#timer = timer;
+  }
+
+  /** @param {Buffer} chunk */
+  #receive(chunk) {
+    this.#chunks.push(chunk);
+    this.#missing -= chunk.length;
+    if (this.#missing <= 0) {
+      let input = Buffer.concat(this.#chunks);
+      for (let used; (used = this.#parse(input));) input = input.subarray(used);
+      this.#chunks = [input];
+    }
+    this.#restartTimer();
+  }
+
+  /**
+   * Delivers the first response and returns its length, or 0 if there is none to deliver.
+   * @param {Buffer} input
+   */
+  #parse(input) {
+    const end = input.indexOf('\r\n');
+    if (end < 0 && input.length < MAX_LINE) return 0;
+    const line = input.toString('utf8', 0, end);
+    const [status, ...fields] = line.split(' ');
+    const error = status.endsWith('ERROR') && responseError(line);
+    const expected = this.#pending.length > 0 && (error || /^(VA \d+|HD|EN|NS|NF|EX|ME|MN|STORED)( |$)/.test(line));
+    if (!expected || error instanceof UnavailableError) {
+      this.close(error ? line : `unexpected response ${JSON.stringify(line.slice(0, 80))}`);
+      return 0;
+    }
+    const length = end + 2 + (status === 'VA' ? Number(fields[0]) + 2 : 0);
+    this.#missing = length - input.length;
+    if (this.#missing > 0) return 0;
+    const request = this.#pending.shift();
+    if (error) request?.reject(error);
+    else request?.resolve({ status, fields, body: input.subarray(end + 2, length - 2) });
+    return length;
+  }
+}
+
+module.exports = { Connection };

@@ -1,0 +1,38 @@
+// @ts-check
+'use strict';
+const { inspect } = require('node:util');
+
+class QserverError extends Error {
+  name = this.constructor.name;
+}
+class UnavailableError extends QserverError {}
+class RefusedError extends QserverError {}
+class NotStoredError extends RefusedError {}
+class TooLargeError extends RefusedError {}
+class PermissionError extends RefusedError {}
+class AuthenticationError extends RefusedError {}
+
+/** @param {string} line an error response of the server */
+function responseError(line) {
+  if (/^CLIENT_ERROR (unauthenticated|bad authentication)/.test(line)) return new AuthenticationError(line);
+  if (/^CLIENT_ERROR .*(lacks the right|not allowed|allow-flush-all)/.test(line)) return new PermissionError(line);
+  if (line.startsWith('SERVER_ERROR object too large')) return new TooLargeError(line);
+  if (line.startsWith('SERVER_ERROR out of memory')) return new NotStoredError(line);
+  return line.startsWith('SERVER_ERROR') ? new UnavailableError(line) : new RefusedError(line);
+}
+
+/**
+ * Formats a thrown value as "Class: message", followed by its stack frames. Other properties are left out: those of HTTP
+ * errors often hold credentials.
+ * @param {unknown} error
+ */
+function describe(error) {
+  if (!(error instanceof Error)) return typeof error === 'string' ? error : inspect(error);
+  const name = error.name === 'Error' ? error.constructor.name : error.name;
+  const cause = error.cause instanceof Error ? [`Caused by ${error.cause}`] : [];
+  return [`${name}: ${error.message}`, ...(String(error.stack).match(/^ {4}at .*/gm) ?? []), ...cause].join('\n');
+}
+
+module.exports = {
+  QserverError, UnavailableError, RefusedError, NotStoredError, TooLargeError, PermissionError, AuthenticationError, responseError, describe,
+};

@@ -1,0 +1,92 @@
+// @ts-check
+'use strict';
+const { fork } = require('node:child_process');
+const { timerDelay } = require('./seconds');
+
+/** @import { Outcome } from './consumer' */
+
+const EXIT_TIMEOUT = 5;
+
+/** Runs a handler module's jobs, one at a time, in a reusable child process that has its own process group. */
+class HandlerProcess {
+  #url;
+  #log;
+  /** @type {import('node:child_process').ChildProcess | undefined} */
+  #child;
+  /** @type {((outcome: Outcome) => void) | undefined} */
+  #resolve;
+  /** @type {string | undefined} */
+  #killedFor;
+
+  /**
+   * @param {string} url
+   * @param {(message: string) => void} log
+   */
+  constructor(url, log) {
+    this.#url = url;
+    this.#log = log;
+  }
+
+  /** Starts the process unless it is running, and waits until it has loaded the handler. */
+  async start() {
+    if (this.#child && this.#killedFor) await this.#outcome();
+    if (this.#child) return;
+    this.#killedFor = undefined;
+    const child = fork(require.resolve('./child'), [this.#url], {
+      detached: true, serialization: 'advanced', stdio: ['ignore', 'inherit', 'inherit', 'ipc', 'pipe'],
+    });
+    this.#child = child;
+    /** @param {string} reason */
+    const ended = (reason) => {
+      if (this.#child !== child) return;
+      this.kill(reason); // programs that the job started
+      this.#child = undefined;
+      if (this.#resolve) this.#resolve({ reason: this.#killedFor ?? reason });
+      else this.#log(`the handler's process ended between jobs: ${this.#killedFor}`);
+    };
+    child.on('error', (error) => ended(String(error)));
+    child.on('exit', (code, signal) => ended(`ExitError: the handler exited with ${signal ?? `status ${code}`}`));
+    child.on('message', (/** @type {{qserver?: Outcome | {crash: string}} | null} */ message) => {
+      const report = message?.qserver; // applications send messages too, such as "ready" for a process manager
+      if (!report || this.#child !== child || this.#killedFor) return;
+      if (typeof report === 'object' && 'crash' in report) this.kill(report.crash);
+      else this.#resolve?.(report);
+    });
+    const loaded = await this.#outcome();
+    if (typeof loaded === 'object') throw new Error(`cannot load the handler ${this.#url}: ${loaded.reason}`);
+  }
+
+  /**
+   * @param {import('../index').Job | 'exit'} job
+   * @param {number} [timeout]
+   * @returns {Promise<Outcome>}
+   */
+  async run(job, timeout) {
+    if (!this.#child) return 'requeue';
+    this.#child.send(job, () => {}); // if this fails, the exit event has the reason
+    const timer = timeout && setTimeout(() => this.kill(`TimeoutError: the job timed out after ${timeout} s`), timerDelay(timeout));
+    return this.#outcome().finally(() => clearTimeout(timer));
+  }
+
+  async close() {
+    await this.run('exit', EXIT_TIMEOUT);
+  }
+
+  /** @param {string} reason the job's failure, which is reported once the process has ended */
+  kill(reason) {
+    this.#killedFor ??= reason;
+    if (!this.#child?.pid) return;
+    try {
+      process.kill(-this.#child.pid, 'SIGKILL');
+    } catch {
+      this.#child.kill('SIGKILL'); // the group is empty, or the system has no process groups
+    }
+  }
+
+  /** @returns {Promise<Outcome>} */
+  #outcome() {
+    return new Promise((resolve) => { this.#resolve = resolve; }).finally(() => { this.#resolve = undefined; });
+  }
+}
+
+module.exports = { HandlerProcess };

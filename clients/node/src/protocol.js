@@ -1,0 +1,136 @@
+// @ts-check
+'use strict';
+// Builds meta commands from unchecked arguments, and interprets their responses.
+const { randomBytes } = require('node:crypto');
+const { NotStoredError, describe } = require('./errors');
+const { seconds } = require('./seconds');
+
+/**
+ * @import { Counts, Job, Message, Reservation } from '../index'
+ * @typedef {{line: string, body?: Uint8Array}} Command
+ * @typedef {{status: string, fields: string[], body: Buffer}} Response
+ */
+
+const MAX_KEY = 250;
+const MAX_REASON = 4096;
+const MAX_RELATIVE_TIME = 30 * 86400;
+
+/**
+ * @param {string} name
+ * @param {unknown} value
+ */
+function token(name, value, max = MAX_KEY) {
+  if (typeof value !== 'string' || !/^[^/ \p{Cc}\p{Cs}]+$/u.test(value) || Buffer.byteLength(value) > max) {
+    throw new TypeError(`${name} must be a string of 1 to ${max} bytes without slashes, spaces or control characters`);
+  }
+  return value;
+}
+
+/**
+ * Options go in the L flag, which leaves the whole key to the queue name. L is comma-separated, so options up to the last
+ * one with a comma go in the key.
+ * @param {string} verb
+ * @param {string} queue
+ * @param {string[]} options
+ * @param {string[]} flags
+ * @param {Uint8Array} [body]
+ * @returns {Command}
+ */
+function command(verb, queue, options = [], flags = [], body) {
+  const inKey = options.findLastIndex((option) => option.includes(',')) + 1;
+  const key = [token('queue', queue), ...options.slice(0, inKey)].join('/');
+  if (Buffer.byteLength(key) > MAX_KEY) throw new RangeError(`the queue name and options with commas exceed ${MAX_KEY} bytes`);
+  const words = [verb, key, ...(body ? [body.length] : []), ...flags];
+  if (inKey < options.length) words.push(`L${options.slice(inKey)}`);
+  return { line: words.join(' '), body };
+}
+
+/** @param {number} duration */
+const expiry = (duration) => `T${Math.ceil(duration > MAX_RELATIVE_TIME ? Date.now() / 1000 + duration : duration)}`;
+
+/** @type {(name: string, value: number, min?: number) => string} */
+const duration = (name, value, min) => `${Math.round(seconds(name, value, min) * 1000)}ms`;
+
+/** @type {(response: Response, prefix: string) => string} */
+const field = (response, prefix) => response.fields.findLast((text) => text.startsWith(prefix))?.slice(prefix.length) ?? '';
+
+/** @param {Reservation} job */
+const receipt = (job) => `id=${token('receipt', job.receipt)}`;
+
+/** @param {unknown} reason */
+function encodeReason(reason) {
+  const bytes = Buffer.alloc(MAX_REASON);
+  return bytes.subarray(0, bytes.write(describe(reason))); // writes whole characters only
+}
+
+/** @type {(queue: string, message: Message) => Command} */
+function enqueue(queue, { body, delay, priority, ttl, dedup, trace }) {
+  if (typeof body === 'string') body = Buffer.from(body);
+  if (!ArrayBuffer.isView(body) || body.length !== body.byteLength) throw new TypeError('body must be a string, Buffer or Uint8Array');
+  const options = trace == null ? [] : [`trace=${token('trace', trace, 128)}`];
+  options.push(`dedup=${token('dedup', dedup ?? randomBytes(16).toString('base64url'), 4096)}`);
+  if (delay != null) options.push(`delay=${duration('delay', delay)}`);
+  if (priority != null) {
+    if (priority !== priority >>> 0) throw new RangeError('priority must be an integer from 0 to 4294967295');
+    options.push(`pri=${priority}`);
+  }
+  return command('ms', queue, options, ttl == null ? ['c'] : ['c', expiry(seconds('ttl', ttl))], body);
+}
+
+/** @type {(queue: string, response: Response) => number | null} */
+function parseId(queue, response) {
+  if (response.status !== 'HD') throw new NotStoredError(`queue ${queue} is full or paused`);
+  return Number(field(response, 'c')) || null;
+}
+
+/** @type {(queues: string[], wait: number, lease: number) => Command[]} */
+function reserve([first, ...others], wait, lease) {
+  const or = others.map((queue) => `or=${token('queue', queue)}`);
+  return [
+    command('mg', first, [...or, `t=${duration('wait', wait)}`, `lease=${duration('lease', lease, 0.001)}`], ['v', 'c', 'f']),
+    command('mg', first, [...or, 'info'], ['v']),
+  ];
+}
+
+/** @type {(queues: string[], responses: Response[]) => Job | null} */
+function parseJob(queues, [message, info]) {
+  if (message.status !== 'VA' || info.status !== 'VA') return null;
+  const details = JSON.parse(info.body.toString());
+  if (details.receipt !== Number(field(message, 'c'))) return null; // the reservation has already ended
+  return {
+    body: message.body,
+    queue: details.queue ?? queues[0],
+    id: details.id,
+    attempt: details.deliveries,
+    trace: details.trace || null,
+    error: details.error || null,
+    receipt: field(message, 'c'),
+    flags: Number(field(message, 'f')),
+  };
+}
+
+/** @type {(response: Response) => Counts} */
+function parseCounts(response) {
+  const [ready, reserved, delayed, dead] = ['ready=', 'reserved=', 'delayed=', 'dead='].map((name) => Number(field(response, name)));
+  return { ready, reserved, delayed, dead };
+}
+
+/** @type {(job: Reservation) => Command} */
+const ack = (job) => command('md', job.queue, [receipt(job)]);
+
+/** @type {(job: Reservation, reason: unknown, backoff?: number) => Command} */
+function fail(job, reason, backoff) {
+  const retry = backoff == null ? 'defaultbackoff=5' : `backoff=${duration('backoff', backoff)}`;
+  return command('ms', job.queue, [receipt(job), 'fail', retry], [], encodeReason(reason));
+}
+
+/** @type {(job: Reservation, reason: unknown) => Command} */
+const bury = (job, reason) => command('ms', job.queue, [receipt(job), 'fail', 'bury'], [], encodeReason(reason));
+
+/** @type {(job: Reservation, delay?: number) => Command} */
+const requeue = (job, delay = 0) => command('md', job.queue, [receipt(job), `requeue=${duration('delay', delay)}`]);
+
+/** @type {(job: Reservation, lease: number) => Command} */
+const extend = (job, lease) => command('mg', job.queue, [receipt(job)], [expiry(seconds('lease', lease, 0.001))]);
+
+module.exports = { command, enqueue, reserve, ack, fail, bury, requeue, extend, parseId, parseJob, parseCounts };

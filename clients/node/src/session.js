@@ -1,0 +1,94 @@
+// @ts-check
+'use strict';
+const { setTimeout: sleep } = require('node:timers/promises');
+const { Connection } = require('./connection');
+const { AuthenticationError, UnavailableError } = require('./errors');
+const protocol = require('./protocol');
+
+/** @param {number} failures consecutive ones, before this one */
+const backOff = (failures) => sleep(Math.min(25 * 2 ** failures, 500) * (0.5 + Math.random() / 2));
+
+/**
+ * Repeats an idempotent operation while the server is unavailable. Every host is tried, unless retry is 0.
+ * @template T
+ * @param {import('./url').Config} config
+ * @param {() => Promise<T>} operation
+ */
+async function retrying({ retry, hosts }, operation, wait = 0) {
+  const deadline = performance.now() + (wait + retry) * 1000;
+  for (let failures = 0; ; failures++) {
+    try {
+      return await operation();
+    } catch (error) {
+      if (!(error instanceof UnavailableError)) throw error;
+      if (!retry || (performance.now() >= deadline && failures + 1 >= hosts.length)) throw new UnavailableError(`outcome unknown: ${error.message}`);
+    }
+    await backOff(failures);
+  }
+}
+
+/** An authenticated connection. After it breaks, the next command connects to the next host. */
+class Session {
+  #config;
+  #greeting;
+  #dials = 0;
+  /** @type {{connection: Connection, ready: Promise<Connection>} | undefined} */
+  #current;
+
+  /**
+   * @param {import('./url').Config} config
+   * @param {protocol.Command} [greeting] sent first on every connection
+   */
+  constructor(config, greeting) {
+    this.#config = config;
+    this.#greeting = greeting;
+  }
+
+  connect() {
+    if (!this.#current || this.#current.connection.error) {
+      const { hosts } = this.#config;
+      const connection = new Connection(hosts[this.#dials++ % hosts.length], this.#config);
+      this.#current = { connection, ready: this.#handshake(connection) };
+    }
+    return this.#current.ready;
+  }
+
+  /** @param {protocol.Command} command */
+  async send(command, timeout = this.#config.timeout) {
+    return (await this.connect()).send(command, timeout);
+  }
+
+  /**
+   * @param {string[]} queues
+   * @param {number} wait
+   * @param {number} lease
+   */
+  async reserve(queues, wait, lease) {
+    const responses = protocol.reserve(queues, wait, lease).map((command) => this.send(command, wait + this.#config.timeout));
+    return protocol.parseJob(queues, await Promise.all(responses));
+  }
+
+  close() {
+    this.#current?.connection.close();
+  }
+
+  /** @param {Connection} connection */
+  async #handshake(connection) {
+    const { user, password, timeout } = this.#config;
+    try {
+      // Log in only on demand: a server without users would enqueue the password.
+      await connection.send({ line: 'mn' }, timeout).catch((error) => {
+        if (!(error instanceof AuthenticationError) || !user) throw error;
+        const body = Buffer.from(`${user} ${password}`);
+        return connection.send({ line: `set login 0 0 ${body.length}`, body }, timeout);
+      });
+      if (this.#greeting) await connection.send(this.#greeting, timeout);
+      return connection;
+    } catch (error) {
+      connection.close();
+      throw error;
+    }
+  }
+}
+
+module.exports = { Session, retrying, backOff };

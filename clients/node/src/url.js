@@ -1,0 +1,73 @@
+// @ts-check
+'use strict';
+const { isIPv6 } = require('node:net');
+
+/**
+ * @typedef {{host: string, port: number} | {path: string}} Address
+ * @typedef {{hosts: Address[], tls: boolean, timeout: number, retry: number}
+ *   & Record<'user' | 'password' | 'ca' | 'cert' | 'key', string | null>} Config
+ */
+
+/** @param {string} why never quotes the URL: any part of a malformed one could be the password */
+const invalid = (why) => new TypeError(`invalid qserver URL: ${why}`);
+
+/** @param {string} text */
+function decode(text) {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    throw invalid('malformed percent-encoding');
+  }
+}
+
+/**
+ * @param {string} text
+ * @returns {Address}
+ */
+function parseHost(text) {
+  if (/^%2f/i.test(text)) return { path: decode(text) };
+  const [, ipv6 = '', name, digits = '11211'] = /^(?:\[(.+)\]|([^\s:[\]%#]+))(?::(\d+))?$/.exec(text) ?? [];
+  if (!name && !isIPv6(ipv6)) throw invalid('expected HOST, HOST:PORT or [IPV6]:PORT');
+  const port = Number(digits);
+  if (port < 1 || port > 65535) throw invalid('the port must be between 1 and 65535');
+  return { host: name ?? ipv6, port };
+}
+
+/**
+ * @param {Config} config
+ * @param {string} option
+ */
+function setOption(config, option) {
+  const [name, value = ''] = option.split(/=(.*)/s).map(decode);
+  if (name === 'ca' || name === 'cert' || name === 'key') {
+    if (!value) throw invalid(`${name} must name a file`);
+    config[name] = value;
+    config.tls = true;
+  } else if (name === 'timeout' || name === 'retry') {
+    if (!/^\d*\.?\d+$/.test(value)) throw invalid(`${name} must be a number of seconds`);
+    config[name] = Number(value);
+    if (!config.timeout) throw invalid('timeout must be positive');
+  } else {
+    throw invalid('unknown option; expected ca, cert, key, timeout or retry');
+  }
+}
+
+/** @returns {Config} */
+function parseUrl(url = process.env.QSERVER_URL || '127.0.0.1:11211') {
+  if (typeof url !== 'string') throw invalid('expected a string');
+  if (url.startsWith('/')) url = encodeURIComponent(url);
+  const parts = /^(?:(qservers?):\/\/)?(?:([^:/?]+):([^/?]+)@)?([^/?@]+)\/?(?:\?(.*))?$/.exec(url);
+  if (!parts) throw invalid('expected qserver[s]://[USER:PASSWORD@]HOST[:PORT][,HOST...][?OPTIONS]');
+  const [, scheme, user, password, hosts, query] = parts;
+  const config = {
+    hosts: hosts.split(',').map(parseHost),
+    user: user ? decode(user) : null,
+    password: user ? decode(password) : null,
+    tls: scheme === 'qservers',
+    ca: null, cert: null, key: null, timeout: 10, retry: 15,
+  };
+  for (const option of query ? query.split('&') : []) setOption(config, option);
+  return config;
+}
+
+module.exports = { parseUrl };

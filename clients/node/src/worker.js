@@ -1,0 +1,162 @@
+// @ts-check
+'use strict';
+const { once } = require('node:events');
+const { hostname } = require('node:os');
+const { setImmediate: nextTurn } = require('node:timers/promises');
+const { pathToFileURL } = require('node:url');
+const { Worker: Thread } = require('node:worker_threads');
+const { AuthenticationError, PermissionError, QserverError, RefusedError, describe } = require('./errors');
+const { runHandler } = require('./handler');
+const { HandlerProcess } = require('./handler-process');
+const protocol = require('./protocol');
+const { seconds } = require('./seconds');
+const { parseUrl } = require('./url');
+
+/**
+ * @import * as api from '../index'
+ * @import { Outcome, Settings } from './consumer'
+ * @import { FromThread, ToThread } from './thread'
+ */
+
+/** @type {(options: api.WorkerOptions) => Settings} */
+function settingsOf({ url, queues: names, concurrency = 1, lease = 30, backoff, name = `${hostname()}:${process.pid}` }) {
+  const queues = [...new Set([names].flat())];
+  protocol.reserve(queues, 0, lease); // validates both
+  if (!Number.isInteger(concurrency) || concurrency < 1) throw new RangeError('concurrency must be a positive integer');
+  if (backoff != null) seconds('backoff', backoff);
+  return { config: parseUrl(url), queues, concurrency, lease, backoff, name };
+}
+
+/**
+ * Runs the jobs that thread.js reserves. Each unit of concurrency is a slot, with one connection and at most one job.
+ * @implements {api.Worker}
+ */
+class Worker {
+  #settings;
+  #handler;
+  #timeout;
+  #signals;
+  #log;
+  /** @type {HandlerProcess[]} by slot; empty if the handler is a function */
+  #processes = [];
+  /** @type {Set<number>} slots whose job has started */
+  #running = new Set();
+  /** @type {Thread | undefined} */
+  #thread;
+  /** The thread sets this when it has reported every outcome. */
+  #finished = new Int32Array(new SharedArrayBuffer(4));
+  #stopping = false;
+  /** @type {unknown} */
+  #fatal;
+  /** @type {Promise<void> | undefined} */
+  #result;
+
+  /**
+   * @param {api.Handler | string | URL} handler
+   * @param {api.WorkerOptions} options
+   */
+  constructor(handler, options) {
+    const { timeout = 0, signals = ['SIGTERM', 'SIGINT'], log = console.error } = options;
+    this.#settings = settingsOf(options);
+    this.#timeout = seconds('timeout', timeout);
+    this.#signals = signals;
+    this.#log = log;
+    if (typeof handler === 'function') {
+      if (timeout) throw new TypeError('timeout requires a handler module, because a running function cannot be stopped');
+      this.#handler = handler;
+    } else {
+      const url = String(handler instanceof URL || /^file:/.test(handler) ? handler : pathToFileURL(handler));
+      this.#processes = Array.from({ length: this.#settings.concurrency }, () => new HandlerProcess(url, log));
+    }
+  }
+
+  run() {
+    return (this.#result ??= this.#run());
+  }
+
+  stop() {
+    this.#stopping = true;
+    this.#post('stop');
+  }
+
+  async #run() {
+    const unlisten = this.#listen();
+    try {
+      await Promise.all(this.#processes.map((child) => child.start().catch((error) => this.#abort(error))));
+      if (!this.#stopping) {
+        this.#thread = new Thread(require.resolve('./thread'), { workerData: { settings: this.#settings, finished: this.#finished }, execArgv: [] });
+        await once(this.#thread.on('message', (message) => this.#receive(message)), 'exit');
+      }
+      if (this.#fatal) throw this.#fatal;
+    } finally {
+      await Promise.all(this.#processes.map((child) => child.close()));
+      unlisten();
+    }
+  }
+
+  /** Adds listeners to the process, and returns a function that removes them. */
+  #listen() {
+    let crash = '';
+    const listeners = Object.entries({
+      ...Object.fromEntries(this.#signals.map((signal) => [signal, () => this.stop()])),
+      uncaughtExceptionMonitor: (/** @type {unknown} */ error) => {
+        crash = describe(error);
+        setImmediate(() => { crash = ''; }); // the application survived it
+      },
+      exit: (/** @type {number} */ code) => this.#exit(crash || `ExitError: the process exited with status ${code}`),
+    });
+    for (const [event, listener] of listeners) process.on(event, listener);
+    return () => listeners.forEach(([event, listener]) => process.off(event, listener));
+  }
+
+  /** @param {FromThread} message */
+  async #receive(message) {
+    if ('log' in message) {
+      this.#log(message.log);
+    } else if ('fatal' in message) {
+      const Type = [AuthenticationError, PermissionError, RefusedError].find(({ name }) => name === message.name) ?? QserverError;
+      this.#abort(new Type(message.fatal));
+    } else {
+      const { slot, job } = message;
+      this.#post({ slot, outcome: await this.#execute(slot, job) });
+      this.#running.delete(slot);
+    }
+  }
+
+  /**
+   * @param {number} slot
+   * @param {api.Job} job
+   * @returns {Promise<Outcome>}
+   */
+  async #execute(slot, job) {
+    await this.#processes[slot]?.start().catch((error) => this.#abort(error));
+    await nextTurn(); // handles a signal that arrived while the previous job blocked the event loop
+    if (this.#stopping) return 'requeue';
+    this.#running.add(slot);
+    return this.#handler ? runHandler(this.#handler, job) : this.#processes[slot].run(job, this.#timeout);
+  }
+
+  /**
+   * Fails the running jobs as the process exits. The event loop has ended, but the thread still runs.
+   * @param {string} reason
+   */
+  #exit(reason) {
+    for (const child of this.#processes) child.kill(reason);
+    for (const slot of this.#running) this.#post({ slot, outcome: { reason } });
+    this.#post('exit');
+    if (this.#thread) Atomics.wait(this.#finished, 0, 0, this.#settings.config.timeout * 1000);
+  }
+
+  /** @param {unknown} error */
+  #abort(error) {
+    this.#fatal ??= error;
+    this.stop();
+  }
+
+  /** @param {ToThread} message */
+  #post(message) {
+    this.#thread?.postMessage(message);
+  }
+}
+
+module.exports = { Worker };
