@@ -107,7 +107,7 @@ class Connection {
     const line = input.toString('utf8', 0, end);
     const [status, ...fields] = line.split(' ');
     const error = status.endsWith('ERROR') && responseError(line);
-    const expected = this.#pending.length > 0 && (error || /^(VA \d+|HD|EN|NS|NF|EX|ME|MN|STORED)( |$)/.test(line));
+    const expected = this.#pending.length > 0 && (error || /^(VA \d+|HD|EN|NS|NF|EX|ME|VERSION|STORED)( |$)/.test(line));
     if (!expected || error instanceof UnavailableError) {
       this.close(error ? line : `unexpected response ${JSON.stringify(line.slice(0, 80))}`);
       return 0;

@@ -77,7 +77,7 @@ class Session {
     const { user, password, timeout } = this.#config;
     try {
       // Log in only on demand: a server without users would enqueue the password.
-      await connection.send({ line: 'mn' }, timeout).catch((error) => {
+      await connection.send({ line: 'version' }, timeout).catch((error) => {
         if (!(error instanceof AuthenticationError) || !user) throw error;
         const body = Buffer.from(`${user} ${password}`);
         return connection.send({ line: `set login 0 0 ${body.length}`, body }, timeout);

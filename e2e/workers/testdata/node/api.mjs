@@ -1,0 +1,114 @@
+// Tests of the installed package that the conformance suite does not cover. The argument is a server's address.
+import assert from 'node:assert/strict';
+import { once } from 'node:events';
+import { createRequire } from 'node:module';
+import net from 'node:net';
+import test from 'node:test';
+import { inspect } from 'node:util';
+import * as qserver from 'qserver';
+
+const { Client, Worker } = qserver;
+const url = `qserver://ann:s3cret@${process.argv[2]}?timeout=60`;
+const client = new Client(url);
+const empty = { ready: 0, reserved: 0, delayed: 0, dead: 0 };
+
+test('require and import share their exports', () => {
+  for (const [name, value] of Object.entries(createRequire(import.meta.url)('qserver'))) assert.equal(qserver[name], value, name);
+});
+
+test('the password is neither shown nor enqueued', async () => {
+  assert.deepEqual(await client.counts('login'), empty);
+  assert.doesNotMatch(inspect(client, { depth: null, showHidden: true }), /s3cret/);
+});
+
+for (const queues of [['plain'], ['a', 'b', 'c,d', 'e'], ['x'.repeat(250), 'é'.repeat(125)]]) {
+  test(`every operation on ${String(queues).slice(0, 20)}`, async () => {
+    const queue = queues.at(-1);
+    const id = await client.enqueue(queue, '', { ttl: 40 * 86400, trace: 't=1' });
+    const first = await client.reserve(queues, { lease: 600 });
+    assert.deepEqual(first, { body: Buffer.of(), queue, id, attempt: 1, trace: 't=1', error: null, flags: 0, receipt: first.receipt });
+    assert.equal(await client.reserve(queues), null);
+    assert.ok(await client.extend(first, 600));
+    assert.ok(await client.requeue(first));
+    for (const method of ['ack', 'fail', 'bury', 'extend']) assert.equal(await client[method](first, 1), false, method);
+    assert.ok(await client.fail(await client.reserve(queues), 'あ'.repeat(2000), { backoff: 0.001 }));
+    const last = await client.reserve(queues, { wait: 60 });
+    assert.deepEqual([last.attempt, last.error], [2, 'あ'.repeat(1365)]);
+    assert.ok(await client.bury(last, new Error('no')));
+    await client.enqueueMany(queue, ['a', { body: 'b', delay: 600 }]);
+    assert.deepEqual(await client.counts(queue), { ...empty, ready: 1, delayed: 1, dead: 1 });
+    assert.equal(await client.purge(queue), 2);
+  });
+}
+
+test('values cannot alter a command', async () => {
+  for (const queue of ['', 'a/b', 'a b', 'a\r\n', 'x'.repeat(251), undefined]) await assert.rejects(client.enqueue(queue, 'x'), TypeError);
+  for (const options of [{ delay: '1/bury' }, { ttl: -1 }, { priority: 1.5 }, { dedup: 'a b' }, { trace: 'a/fail' }]) {
+    await assert.rejects(client.enqueue('values', 'x', options), new RegExp(`${Object.keys(options)} must`));
+  }
+  await assert.rejects(client.enqueue('values', { to: 'ann' }), /body must/);
+  await assert.rejects(client.enqueueMany('values', ['a', 'b'], { dedup: 'x' }), /per message/);
+  await client.enqueue('values', 'x', { trace: 'a,delay=600' });
+  assert.equal((await client.reserve('values')).trace, 'a,delay=600');
+});
+
+test('concurrent calls keep their order and pass a waiting reserve', async () => {
+  const waiting = client.reserve('order', { wait: 600 });
+  const calls = Promise.all(Array.from({ length: 2000 }, (_, i) => client.enqueue('order', String(i))));
+  await client.close();
+  assert.equal(String((await waiting).body), '0');
+  assert.ok((await calls).every((id, i, ids) => id > (ids[i - 1] ?? 0)));
+});
+
+test('a refused bulk enqueue reports what was stored', async () => {
+  const error = await client.enqueueMany('partial', ['a', Buffer.alloc(100_000), 'c']).catch((error) => error);
+  assert.ok(error instanceof qserver.TooLargeError, error);
+  assert.deepEqual([...error.stored.keys()], [0, 2]);
+});
+
+test('an unanswered purge is not repeated', async (t) => {
+  let purges = 0;
+  const server = net.createServer((socket) => socket.on('data', (data) => {
+    if (!String(data).startsWith('ma ')) return socket.write('EN\r\n');
+    purges++;
+    socket.destroy();
+  }));
+  t.after(() => server.close());
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  await assert.rejects(new Client(`127.0.0.1:${server.address().port}`).purge('q'), /UnavailableError: outcome unknown/);
+  assert.equal(purges, 1);
+});
+
+test('a function runs asynchronous jobs concurrently', async () => {
+  await client.enqueueMany('async', ['a', 'b', 'c', 'd']);
+  const started = [];
+  const worker = new Worker(() => new Promise((resolve) => {
+    if (started.push(resolve) < 3) return;
+    worker.stop();
+    for (const finish of started) finish();
+  }), { url, queues: 'async', concurrency: 3 });
+  await worker.run();
+  assert.deepEqual(await client.counts('async'), { ...empty, ready: 1 });
+});
+
+for (const [timeout, reasons] of [
+  [0, { callback: /MailError: in a callback/, killed: /exited with SIGKILL/, message: /MailError: after a message/ }],
+  [0.5, { program: /TimeoutError/ }],
+]) {
+  test(`a module's failures have reasons: ${Object.keys(reasons)}`, async () => {
+    const queue = `faulty${timeout}`;
+    const { length } = await client.enqueueMany(queue, Object.keys(reasons));
+    const lines = [];
+    const log = (line) => lines.push(line) === length && worker.stop();
+    const worker = new Worker(new URL('faulty.mjs', import.meta.url), { url, queues: queue, timeout, backoff: 600, log });
+    await worker.run();
+    Object.values(reasons).forEach((reason, i) => assert.match(lines[i], reason));
+    assert.deepEqual(await client.counts(queue), { ...empty, delayed: length });
+  });
+}
+
+test('a handler that cannot be loaded takes no job', async () => {
+  await client.enqueue('unloaded', 'x');
+  await assert.rejects(new Worker('missing.js', { url, queues: 'unloaded' }).run(), /cannot load the handler .*missing\.js/);
+  assert.equal((await client.reserve('unloaded')).attempt, 1);
+});

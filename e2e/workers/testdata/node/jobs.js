@@ -1,0 +1,17 @@
+// The handler of the conformance suite.
+const { createHash } = require('node:crypto');
+const fs = require('node:fs');
+
+exports.work = ({ body, queue, id, attempt, trace, error }) => {
+  const hash = createHash('sha256').update(body).digest('hex');
+  fs.appendFileSync(process.env.TEST_LOG, `start ${hash} ${JSON.stringify({ queue, id, attempt, trace, error })}\n`);
+  const [action, rest] = [body.toString('utf8', 0, 5), body.toString('utf8', 5)];
+  while (action === 'wait ' && !fs.existsSync(rest)) {
+    const began = performance.now();
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 50);
+    if (performance.now() - began < 45) throw new Error('the sleep ended early');
+  }
+  if (action === 'fail ') throw new Error(rest);
+  if (action.startsWith('exit')) process.exit(0);
+  fs.appendFileSync(process.env.TEST_LOG, `end ${hash}\n`);
+};

@@ -1,0 +1,13 @@
+// Compiled, never run.
+import { Client, NotStoredError, Worker, type Job } from 'qserver';
+
+export async function example(client: Client): Promise<number | null | undefined> {
+  await new Worker((job: Job) => job.body.toString('hex'), { queues: ['high', 'low'] }).run();
+  // @ts-expect-error Bodies are not serialized.
+  await client.enqueue('mail', { to: 'ann' });
+  try {
+    return (await client.enqueueMany('mail', ['a', { body: Buffer.of(1), dedup: 'b' }]))[0];
+  } catch (error) {
+    return error instanceof NotStoredError ? error.stored?.size : null;
+  }
+}
