@@ -57,8 +57,20 @@ func TestRailsLayout(t *testing.T) {
 	const early = "config/initializers/a_first.rb"
 	const byConfig = `require Rails.root.join("lib/qserver_adapter")
 		Rails.application.config.active_job.queue_adapter = ActiveJob::QueueAdapters::QserverAdapter.new`
+	released, err := os.ReadFile("testdata/activejob_worker_d43d003.rb")
+	if err != nil {
+		t.Fatal(err)
+	}
+	const releasedAPI = `adapter = ActiveJob::QueueAdapters::QserverAdapter.new
+		raise "timeout" unless adapter.client.url[:timeout] == 5
+		adapter.class::Pool.new { adapter.connect }.with do |c|
+		  raise "store" unless c.store([["raw", "a\r\nb"]]).first.start_with?("HD c")
+		  key, body = c.reserve("raw/lease=60").first
+		  raise "reserve, touch, fail" unless body == "a\r\nb" && c.touch(key, 60) && c.fail("#{key}/bury", "why") && c.usable?
+		end`
 	for name, more := range map[string]map[string]string{
 		"as documented":              nil,
+		"the released worker":        {"lib/activejob_worker.rb": string(released), "config/initializers/raw.rb": releasedAPI},
 		"ActiveJob already loaded":   {early: "ActiveJob::Base.logger"},
 		"config.active_job set late": {early: "ActiveJob::Base.logger", "config/initializers/active_job.rb": byConfig},
 	} {

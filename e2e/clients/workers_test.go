@@ -132,6 +132,23 @@ func TestWorkers(t *testing.T) {
 				t.Parallel()
 				testWorkerLongJob(t, program, "jobs", command, func(s *harness.Process, file string) { s.EnqueueJob(t, "long wait "+file) })
 			})
+			t.Run("a server restart in a job", func(t *testing.T) {
+				t.Parallel()
+				testWorkerAcksAfterRestart(t, "jobs", command, func(s *harness.Process, file string) { s.EnqueueJob(t, "long wait "+file) })
+			})
+			t.Run("kill -9 in a job", func(t *testing.T) {
+				t.Parallel()
+				testWorkerKilled(t, harness.StartProgram(t, program), command)
+			})
+			t.Run("LEASE=0 and a list of queues", func(t *testing.T) {
+				t.Parallel()
+				s := harness.StartProgram(t, program)
+				s.EnqueueJob(t, "first now -")
+				list := slices.Clone(command)
+				list[slices.Index(list, "jobs")] = "urgent/or=jobs"
+				startWorker(t, s, filepath.Join(t.TempDir(), "log"), list, "LEASE=0").wantLines(t, "first")
+				waitCounts(t, s, "jobs", counts{})
+			})
 			t.Run("login and TLS", func(t *testing.T) {
 				t.Parallel()
 				testWorkerLogin(t, program, "jobs", command, func(s *loginServer, name, file string) {
@@ -230,6 +247,21 @@ func errorOfDead(t *testing.T, s *harness.Process, queue string) string {
 		t.Errorf("info: got %q, %v; want its first delivery since it is back", text, err)
 	}
 	return info.Error
+}
+
+func testWorkerKilled(t *testing.T, s *harness.Process, command []string) {
+	done := filepath.Join(t.TempDir(), "done")
+	s.EnqueueJob(t, "first wait "+done)
+	w := startWorker(t, s, filepath.Join(t.TempDir(), "log"), command, "LEASE=1")
+	w.wantLines(t, "first")
+	w.cmd.Process.Kill()
+	<-w.ended
+	want := "first wait " + done
+	if got := s.Talk(t, "get jobs/t=50000\r\ndelete jobs\r\nquit\r\n"); !strings.Contains(got, want) || !strings.HasSuffix(got, "DELETED\r\n") {
+		t.Errorf("got %q, want %q and its ack", got, want)
+	}
+	wantCounts(t, s, "jobs", counts{})
+	os.WriteFile(done, nil, 0o600) // ends a program that the killed worker had started
 }
 
 // loginServer is a server whose clients need TLS and a login.

@@ -36,7 +36,7 @@ var phpApps sync.Map // by name, functions that install once
 func phpApp(t *testing.T, name string, prepare func(dir string) error) string {
 	file := harness.Package(t, "php")
 	if _, err := exec.LookPath("composer"); err != nil {
-		t.Skip("composer is missing")
+		t.Skip("composer is missing: run scripts/install-test-tools")
 	}
 	dir := filepath.Join(filepath.Dir(file), name)
 	install, _ := phpApps.LoadOrStore(name, sync.OnceValue(func() error {

@@ -8,7 +8,7 @@
 # New applications need only the gem: see docs/rails.md.
 checkout = File.expand_path("../../clients/ruby/lib", __dir__)
 $LOAD_PATH.unshift(checkout) if File.exist?("#{checkout}/qserver.rb")
-require "active_job/queue_adapters/qserver_adapter"
+require "qserver/legacy_adapter"
 
 # Rails expects this constant when it eager-loads lib.
 QserverAdapter = ActiveJob::QueueAdapters::QserverAdapter

@@ -23,9 +23,9 @@ def main() -> None:
         url = url._replace(user=user, password=os.environ["SERVER_PASSWORD"])
     if ca := os.environ.get("SERVER_CA"):
         url = url._replace(tls=True, ca=ca)
-    lease, backoff = float(os.environ.get("LEASE", 30)), os.environ.get("BACKOFF")
-    work = load_handler(sys.argv[2])
-    serve(handler=lambda job: work(job.body), queues=sys.argv[1], url=url, lease=lease, backoff=float(backoff) if backoff else None)
+    lease, backoff = float(os.environ.get("LEASE", 0)) or 30, os.environ.get("BACKOFF")
+    queues, work = sys.argv[1].split("/or="), load_handler(sys.argv[2])
+    serve(handler=lambda job: work(job.body), queues=queues, url=url, lease=lease, backoff=float(backoff) if backoff else None)
 
 
 if __name__ == "__main__":

@@ -19,7 +19,7 @@ serialized = 1 # Dalli's flags
 compressed = 2
 Qserver::CLI.start do
   url = Qserver::URL.with_server_variables(ENV.fetch("SERVER", nil))
-  Qserver::Worker.new(NAME, url: url, **Qserver::CLI.options_from_variables) do |job|
+  Qserver::Worker.new(NAME.split("/or="), url: url, **Qserver::CLI.options_from_variables) do |job|
     value = job.flags.anybits?(compressed) ? Zlib.inflate(job.body) : job.body.b
     work(job.flags.anybits?(serialized) ? Marshal.load(value) : value) # rubocop:disable Security/MarshalLoad -- Dalli's format
   end

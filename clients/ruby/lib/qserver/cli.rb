@@ -35,8 +35,11 @@ module Qserver
         abort "qserver-worker: #{e.message}"
       end
 
-      # Returns the worker options that the variables LEASE and BACKOFF set.
-      def options_from_variables = ENV.slice("LEASE", "BACKOFF").to_h { |name, value| [name.downcase.to_sym, Float(value)] }
+      # Returns the worker options that the variables LEASE and BACKOFF set. LEASE=0 selects the default.
+      def options_from_variables
+        options = ENV.slice("LEASE", "BACKOFF").to_h { |name, value| [name.downcase.to_sym, Float(value)] }
+        options[:lease]&.zero? ? options.except(:lease) : options
+      end
 
       private
 

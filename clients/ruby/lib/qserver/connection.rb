@@ -54,11 +54,12 @@ module Qserver
     def read(wait = 0)
       await(receive, wait) until (length = @buffer.index("\r\n"))
       line = consume(length)
-      return [line, nil] unless line.start_with?("VA ")
+      [line, (read_body(line[3..].to_i) if line.start_with?("VA "))]
+    end
 
-      length = line[3..].to_i
+    def read_body(length)
       await(receive) while @buffer.bytesize < length + 2
-      [line, consume(length)]
+      consume(length)
     end
 
     # Sends no TLS alert, because after a fork the parent still uses the session.
