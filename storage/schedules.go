@@ -287,7 +287,8 @@ func noSchedule(name string) error {
 // scheduleLoop enqueues the messages of schedules when they are due. Unlike the timekeeper it may wait for room.
 func (s *Store) scheduleLoop(ctx context.Context) {
 	c := s.ownSession()
-	timer := time.NewTimer(0)
+	s.wakeSchedules.set()
+	timer := time.NewTimer(time.Hour) // not 0: see timekeeper.loop
 	defer timer.Stop()
 	for {
 		select {
