@@ -33,7 +33,7 @@ func init() {
 var phpApps sync.Map // by name, functions that install once
 
 // phpApp returns the directory of a new application, into which Composer has installed the package file. prepare adds the rest.
-func phpApp(t *testing.T, name string, prepare func(dir string) error) string {
+func phpApp(t testing.TB, name string, prepare func(dir string) error) string {
 	file := harness.Package(t, "php")
 	if _, err := exec.LookPath("composer"); err != nil {
 		t.Skip("composer is missing: run scripts/install-test-tools")

@@ -1,0 +1,39 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Laravel;
+
+use Illuminate\Queue\Connectors\ConnectorInterface;
+use InvalidArgumentException;
+use Qserver\Client;
+
+/**
+ * Validates a connection's configuration, whose values may be strings from the environment.
+ *
+ * @internal
+ */
+final class Connector implements ConnectorInterface
+{
+    public function __construct(private readonly WorkerListener $worker)
+    {
+    }
+
+    /** @param array<string, mixed> $config */
+    public function connect(#[\SensitiveParameter] array $config): QserverQueue
+    {
+        $config = array_filter($config, static fn (mixed $value): bool => $value !== null && $value !== '');
+        $option = static fn (string $name, mixed $default, int $filter, string $expected, array $range = []): mixed
+            => filter_var($config[$name] ?? $default, $filter, ['options' => $range, 'flags' => FILTER_NULL_ON_FAILURE])
+            ?? throw new InvalidArgumentException("The qserver connection's option [$name] must be $expected.");
+        return new QserverQueue(
+            new Client($config['url'] ?? null),
+            $this->worker,
+            $config['queue'] ?? 'default',
+            $option('lease', 30, FILTER_VALIDATE_INT, 'a positive whole number of seconds', ['min_range' => 1]),
+            $option('block_for', 1, FILTER_VALIDATE_FLOAT, '0 or more seconds', ['min_range' => 0]),
+            $option('after_commit', false, FILTER_VALIDATE_BOOL, 'true or false'),
+            $option('defer_signals', true, FILTER_VALIDATE_BOOL, 'true or false'),
+        );
+    }
+}

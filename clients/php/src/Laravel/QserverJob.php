@@ -1,0 +1,205 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Laravel;
+
+use Closure;
+use Exception;
+use Illuminate\Container\Container;
+use Illuminate\Contracts\Queue\Job as JobContract;
+use Illuminate\Queue\Failed\NullFailedJobProvider;
+use Illuminate\Queue\Jobs\Job;
+use Illuminate\Queue\MaxAttemptsExceededException;
+use Illuminate\Queue\TimeoutExceededException;
+use Qserver\Consumer;
+use Qserver\Exception\QserverException;
+use Qserver\Job as Delivery;
+use Qserver\Signals;
+use ReflectionProperty;
+use Throwable;
+
+/** A reserved job. Only the first call that settles it reaches the server. */
+final class QserverJob extends Job implements JobContract
+{
+    private const INTERRUPTIBLE = 'Illuminate\Contracts\Queue\Interruptible';
+
+    private readonly mixed $decoded;
+    private bool $settled = false;
+    private bool $failing = false;
+    private ?Throwable $exception = null;
+    private ?Throwable $hookError = null;
+
+    /** @internal */
+    public function __construct(
+        Container $container,
+        private readonly Consumer $consumer,
+        public readonly Delivery $delivery,
+        ?string $connectionName,
+        private readonly bool $deferSignals,
+    ) {
+        $this->container = $container;
+        $this->connectionName = $connectionName;
+        $this->queue = $delivery->queue;
+        $this->decoded = json_decode($delivery->body, true);
+    }
+
+    public function getJobId(): string
+    {
+        return (string) $this->delivery->id;
+    }
+
+    public function getRawBody(): string
+    {
+        return $this->delivery->body;
+    }
+
+    public function attempts(): int
+    {
+        return $this->delivery->attempt;
+    }
+
+    /** @return array<string, mixed> */
+    public function payload(): array
+    {
+        return $this->decoded;
+    }
+
+    /** The parent falls back to the payload's initial delay, which would override --backoff and the queue's setting. */
+    public function backoff(): mixed
+    {
+        return $this->decoded['backoff'] ?? null;
+    }
+
+    public function fire(): void
+    {
+        $command = $this->decoded['data']['commandName'] ?? null;
+        if ($this->deferSignals && !is_a($command, self::INTERRUPTIBLE, true)) {
+            Signals::defer(parent::fire(...));
+        } else {
+            parent::fire();
+        }
+    }
+
+    public function delete(): void
+    {
+        parent::delete();
+        if (!$this->failing) {
+            $this->settle(fn (): bool => $this->consumer->ack($this->delivery));
+        }
+    }
+
+    public function release(mixed $delay = 0): void
+    {
+        parent::release($delay);
+        $seconds = $this->secondsUntil($delay);
+        $this->settle(fn (): bool => match (true) {
+            $this->exception === null => $this->consumer->release($this->delivery, $seconds),
+            $seconds > 0 || $this->backoff() !== null
+                => $this->consumer->fail($this->delivery, $this->exception, $seconds),
+            default => $this->consumer->fail($this->delivery, $this->exception, backoff: 0), // the queue's, if any
+        });
+    }
+
+    /**
+     * Acks the job once it is in Laravel's failed job store. If there is none, or it refuses the job, the job becomes a
+     * dead letter instead. With a copy in both places, queue:retry and a redrive would each run it.
+     */
+    public function fail(mixed $e = null): void
+    {
+        if ($this->isDeleted()) {
+            parent::fail($e);
+            return;
+        }
+        $this->failing = true;
+        $stored = !$this->container->make('queue.failer') instanceof NullFailedJobProvider;
+        try {
+            if ($e instanceof TimeoutExceededException) {
+                $this->rollBackTransactions();
+            } elseif ($e instanceof MaxAttemptsExceededException) {
+                $this->addLastFailure($e);
+            }
+            parent::fail($e);
+        } catch (Throwable $error) {
+            $stored = $stored && $error === $this->hookError; // otherwise a JobFailed listener threw
+            throw $error;
+        } finally {
+            $this->settle(fn (): bool => $stored
+                ? $this->consumer->ack($this->delivery)
+                : $this->consumer->bury($this->delivery, $e ?? 'ManuallyFailed: the job called fail()'));
+        }
+    }
+
+    /** @internal */
+    public function isValid(): bool
+    {
+        return is_string($this->decoded['job'] ?? null) && array_key_exists('data', $this->decoded);
+    }
+
+    /**
+     * Supplies the reason for the release that follows.
+     *
+     * @internal
+     */
+    public function noteException(Throwable $exception): void
+    {
+        $this->exception = $exception;
+    }
+
+    /**
+     * Records a failed attempt that Laravel would leave to expire.
+     *
+     * @internal
+     */
+    public function abandon(string $reason): void
+    {
+        $this->settle(fn (): bool => $this->consumer->fail($this->delivery, $reason));
+    }
+
+    protected function failed(mixed $e): void
+    {
+        try {
+            parent::failed($e);
+        } catch (Throwable $error) {
+            throw $this->hookError = $error;
+        }
+    }
+
+    /** The worker is about to kill itself, which would discard a failed job stored inside the job's transaction. */
+    private function rollBackTransactions(): void
+    {
+        foreach ($this->container->resolved('db') ? $this->container->make('db')->getConnections() : [] as $database) {
+            $database->rollBack(0);
+        }
+    }
+
+    /** After a crash, Laravel reports only that the job was attempted too often. The server knows why. */
+    private function addLastFailure(MaxAttemptsExceededException $error): void
+    {
+        if ($this->delivery->previousError !== null && $error->getPrevious() === null) {
+            $cause = new QserverException("the last recorded failure was {$this->delivery->previousError}");
+            (new ReflectionProperty(Exception::class, 'previous'))->setValue($error, $cause);
+        }
+    }
+
+    /**
+     * Suspends the job's timeout meanwhile, so that waiting out an outage does not repeat a finished job.
+     *
+     * @param Closure(): bool $request
+     */
+    private function settle(Closure $request): void
+    {
+        if ($this->settled) {
+            return;
+        }
+        $this->settled = true;
+        $alarm = function_exists('pcntl_alarm') ? pcntl_alarm(0) : 0;
+        try {
+            $request();
+        } finally {
+            if ($alarm > 0) {
+                pcntl_alarm($alarm);
+            }
+        }
+    }
+}

@@ -1,0 +1,212 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Laravel;
+
+use BackedEnum;
+use BadMethodCallException;
+use Illuminate\Contracts\Queue\ClearableQueue;
+use Illuminate\Contracts\Queue\Queue as QueueContract;
+use Illuminate\Queue\Events\JobQueued;
+use Illuminate\Queue\Queue;
+use Qserver\Client;
+use Qserver\Consumer;
+use Qserver\Counts;
+use Qserver\Exception\BulkException;
+use Qserver\Message;
+use UnitEnum;
+
+/** A queue connection. The methods that enqueue return the message ID, or null if a retry found the job stored. */
+final class QserverQueue extends Queue implements QueueContract, ClearableQueue
+{
+    private const DELAY_ATTRIBUTE = 'Illuminate\Queue\Attributes\Delay';
+
+    private ?Consumer $consumer = null;
+
+    /** @internal */
+    public function __construct(
+        private readonly Client $client,
+        private readonly WorkerListener $worker,
+        private readonly string|UnitEnum $default,
+        private readonly int $lease,
+        private readonly float $blockFor,
+        bool $afterCommit,
+        private readonly bool $deferSignals,
+    ) {
+        $this->dispatchAfterCommit = $afterCommit;
+    }
+
+    public function push(mixed $job, mixed $data = '', mixed $queue = null): ?string
+    {
+        return $this->later(null, $job, $data, $queue);
+    }
+
+    public function later(mixed $delay, mixed $job, mixed $data = '', mixed $queue = null): ?string
+    {
+        return $this->enqueueUsing(
+            $job,
+            $this->createPayload($job, $this->getQueue($queue), $data, $delay),
+            $queue,
+            $delay,
+            fn (string $payload): ?string => $this->pushRaw($payload, $queue, ['delay' => $delay]),
+        );
+    }
+
+    /** @param array<string, mixed> $options only "delay" is used */
+    public function pushRaw(mixed $payload, mixed $queue = null, array $options = []): ?string
+    {
+        $id = $this->client->enqueue($this->getQueue($queue), $payload, $this->seconds($options['delay'] ?? null));
+        return $id === null ? null : (string) $id;
+    }
+
+    /** Enqueues the jobs in one pipeline, and those that wait for a commit in another. */
+    public function bulk(mixed $jobs, mixed $data = '', mixed $queue = null): void
+    {
+        $name = $this->getQueue($queue);
+        $now = $afterCommit = [];
+        foreach ((array) $jobs as $job) {
+            $delay = $this->delayOf($job);
+            $entry = [$job, $this->createPayload($job, $name, $data, $delay), $delay];
+            if ($this->shouldDispatchAfterCommit($job) && $this->container->bound('db.transactions')) {
+                $afterCommit[] = $entry;
+            } else {
+                $now[] = $entry;
+            }
+        }
+        $this->pipeline($now, $queue);
+        if ($afterCommit !== []) {
+            $this->container->make('db.transactions')->addCallback(fn () => $this->pipeline($afterCommit, $queue));
+        }
+    }
+
+    public function pop(mixed $queue = null): ?QserverJob
+    {
+        $this->consumer ??= new Consumer(
+            $this->client,
+            $this->lease,
+            $this->worker->name(),
+            $this->log(...),
+            $this->worker->isStopping(...),
+        );
+        $name = $this->getQueue($queue);
+        $round = $this->worker->popping($name);
+        while ($delivery = $this->consumer->reserve($round ?? $name, $round === null ? 0 : $this->blockFor)) {
+            $job = new QserverJob(
+                $this->container,
+                $this->consumer,
+                $delivery,
+                $this->connectionName,
+                $this->deferSignals,
+            );
+            if ($job->isValid()) {
+                return $job;
+            }
+            $this->log("$delivery->queue: message $delivery->id is not a Laravel job, burying it");
+            $this->consumer->bury($delivery, 'InvalidPayload: the body is not a JSON object with "job" and "data"');
+        }
+        return null;
+    }
+
+    public function size(mixed $queue = null): int
+    {
+        $counts = $this->counts($queue);
+        return $counts->ready + $counts->delayed + $counts->reserved;
+    }
+
+    public function pendingSize(mixed $queue = null): int
+    {
+        return $this->counts($queue)->ready;
+    }
+
+    public function delayedSize(mixed $queue = null): int
+    {
+        return $this->counts($queue)->delayed;
+    }
+
+    public function reservedSize(mixed $queue = null): int
+    {
+        return $this->counts($queue)->reserved;
+    }
+
+    public function creationTimeOfOldestPendingJob(mixed $queue = null): ?int
+    {
+        $counts = $this->counts($queue);
+        return $counts->ready === 0 ? null : (int) (microtime(true) - $counts->ageMs / 1000);
+    }
+
+    public function clear(mixed $queue = null): int
+    {
+        return $this->client->purge($this->getQueue($queue));
+    }
+
+    /** Returns the queue's name on the server, after Queue::forward(). */
+    public function getQueue(mixed $queue): string
+    {
+        $queue = ($queue ?? '') === '' ? $this->default : $queue;
+        $name = (string) match (true) {
+            $queue instanceof BackedEnum => $queue->value,
+            $queue instanceof UnitEnum => $queue->name,
+            default => $queue,
+        };
+        return method_exists($this, 'resolveQueue') ? $this->resolveQueue($name) : $name;
+    }
+
+    /**
+     * Refuses the methods that Laravel's own drivers have beyond the contract, such as pendingJobs() and totalSize().
+     *
+     * @param array<mixed> $arguments
+     */
+    public function __call(string $method, array $arguments): never
+    {
+        throw new BadMethodCallException(
+            "The qserver queue driver does not support $method(). To list jobs or queues, use qserver's HTTP API.",
+        );
+    }
+
+    /** @param list<array{mixed, string, mixed}> $entries each job with its payload and delay */
+    private function pipeline(array $entries, mixed $queue): void
+    {
+        $name = $this->getQueue($queue);
+        $detailed = property_exists(JobQueued::class, 'queue'); // since Laravel 11
+        $messages = $ids = [];
+        foreach ($entries as [$job, $payload, $delay]) {
+            $this->raiseJobQueueingEvent(...($detailed ? [$queue, $job, $payload, $delay] : [$job, $payload]));
+            $messages[] = new Message($name, $payload, $this->seconds($delay));
+        }
+        try {
+            $ids = $this->client->enqueueMany($messages);
+        } catch (BulkException $error) {
+            $ids = $error->stored;
+            throw $error;
+        } finally {
+            foreach ($ids as $index => $id) {
+                [$job, $payload, $delay] = $entries[$index];
+                $event = [$id === null ? null : (string) $id, $job, $payload];
+                $this->raiseJobQueuedEvent(...($detailed ? [$queue, ...$event, $delay] : $event));
+            }
+        }
+    }
+
+    private function delayOf(mixed $job): mixed
+    {
+        return is_object($job) && method_exists($this, 'getAttributeValue')
+            ? $this->getAttributeValue($job, self::DELAY_ATTRIBUTE, 'delay')
+            : $job->delay ?? null;
+    }
+
+    private function seconds(mixed $delay): ?float
+    {
+        return $delay === null ? null : (float) $this->secondsUntil($delay);
+    }
+
+    private function counts(mixed $queue): Counts
+    {
+        return $this->client->counts($this->getQueue($queue));
+    }
+
+    private function log(string $message): void
+    {
+        $this->container->make('log')->warning("qserver: $message");
+    }
+}

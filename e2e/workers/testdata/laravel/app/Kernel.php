@@ -1,0 +1,25 @@
+<?php
+
+namespace App;
+
+use Illuminate\Support\Facades\Queue;
+
+final class Kernel extends \Illuminate\Foundation\Console\Kernel
+{
+    protected function commands(): void
+    {
+        $this->command('app:produce', function (): void {
+            serveRequests(function (string $queue, array $bodies, array $options, bool $bulk): array {
+                if ($bulk) {
+                    Queue::bulk(array_map(fn (string $body) => new Task($body), $bodies), queue: $queue);
+                } else {
+                    Task::dispatch($bodies[0])->onQueue($queue)->delay($options['delay'] ?? null);
+                }
+                return [];
+            });
+        });
+        $this->command('app:run {file} {case?}', function (string $file, ?string $case = null): void {
+            require $file;
+        });
+    }
+}

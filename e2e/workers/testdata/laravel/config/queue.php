@@ -1,0 +1,19 @@
+<?php
+
+return [
+    'default' => env('QUEUE_CONNECTION'),
+    'connections' => [
+        // The package defines the connection "qserver".
+        'custom' => [
+            'driver' => 'qserver',
+            'url' => env('QSERVER_URL'),
+            'lease' => env('LEASE'),
+            'block_for' => env('BLOCK_FOR'),
+            'after_commit' => env('AFTER_COMMIT'),
+            'defer_signals' => env('DEFER_SIGNALS'),
+        ],
+        'redis' => ['driver' => 'redis', 'connection' => 'default', 'queue' => 'default', 'retry_after' => 90],
+    ],
+    'batching' => ['database' => 'sqlite', 'table' => 'job_batches'],
+    'failed' => ['driver' => env('QUEUE_FAILED_DRIVER'), 'database' => 'sqlite', 'table' => 'failed_jobs'],
+];
