@@ -18,6 +18,7 @@ module Qserver
       configured = adapter.is_a?(Adapter)
       super(queues, url: (configured && !url ? adapter : Adapter.new).client.url, **options) { |job| execute(job) }
       log("the default queue adapter is #{adapter.class}, so retries and new jobs may not reach qserver") unless configured
+      check_database_pools
     end
 
     def run(**)
@@ -31,6 +32,13 @@ module Qserver
 
     private
 
+    def check_database_pools
+      return unless defined?(::ActiveRecord::Base)
+
+      size = ::ActiveRecord::Base.connection_handler.connection_pool_list(:all).filter_map(&:size).min
+      log("a database pool of #{size} is too small for a concurrency of #{@concurrency}") if size && size < @concurrency
+    end
+
     def execute(job)
       data = decode(job.body).merge("provider_job_id" => job.id.to_s)
       execution = Thread.current.thread_variable_set(:qserver_execution, Execution.new(data["job_id"]))
@@ -42,7 +50,7 @@ module Qserver
 
     def decode(body)
       data = JSON.parse(body)
-      data.is_a?(Hash) && data.key?("job_class") ? data : raise(TypeError, "the body is not an ActiveJob job")
+      data.is_a?(Hash) && data["job_class"].is_a?(String) ? data : raise(TypeError, "the body is not an ActiveJob job")
     rescue JSON::ParserError, EncodingError, TypeError
       raise PermanentError
     end

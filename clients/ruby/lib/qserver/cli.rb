@@ -21,7 +21,6 @@ module Qserver
         usage_error("a handler and a queue are required") if queues.empty?
         path = [file, "#{file}.rb"].find { |name| File.file?(name) } or usage_error("no such file: #{file}")
         ENV["QSERVER_URL"] = options[:url] if options[:url] # for the clients that jobs create
-        $stdout.sync = true
         require File.expand_path(path)
         start { build_worker(file, queues, options) }
       rescue OptionParser::ParseError => e
@@ -30,6 +29,7 @@ module Qserver
 
       # Runs the worker that the block returns. Wrong settings end the process with a message.
       def start
+        $stdout.flush.sync = true
         yield.run
       rescue ArgumentError, Error => e
         abort "qserver-worker: #{e.message}"
@@ -56,7 +56,8 @@ module Qserver
 
       def build_worker(file, queues, options)
         main = TOPLEVEL_BINDING.receiver
-        return Worker.new(queues, **options, &main.method(:work)) if main.respond_to?(:work, true)
+        rails = defined?(::Rails.application) && File.basename(file, ".rb") == "environment" # any of its files may define work
+        return Worker.new(queues, **options, &main.method(:work)) if !rails && main.respond_to?(:work, true)
         raise ArgumentError, "#{file} neither defines work(job) nor loads ActiveJob" unless defined?(::ActiveJob)
 
         require_relative "active_job_worker"

@@ -24,7 +24,10 @@ module Qserver
     config.after_initialize do |app|
       adapter = app.config.try(:active_job)&.queue_adapter
       if adapter.to_s == "qserver" || adapter.is_a?(ActiveJob::QueueAdapters::QserverAdapter)
-        ActiveSupport.on_load(:active_job) { self.queue_adapter = adapter unless %w[qserver test inline].include?(queue_adapter_name) }
+        ActiveSupport.on_load(:active_job) do
+          keep = queue_adapter.is_a?(ActiveJob::QueueAdapters::QserverAdapter) || %w[test inline].include?(queue_adapter_name)
+          self.queue_adapter = adapter unless keep
+        end
       end
     end
   end

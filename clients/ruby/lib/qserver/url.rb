@@ -23,7 +23,7 @@ module Qserver
     end
 
     def initialize(text = nil)
-      text = [text, ENV.fetch("QSERVER_URL", nil), "127.0.0.1"].find { |candidate| !candidate.to_s.empty? }
+      text = [text, ENV.fetch("QSERVER_URL", nil), "127.0.0.1"].map(&:to_s).find { |candidate| !candidate.empty? }
       @options = DEFAULTS
       @tls = false
       text.start_with?("/") ? @hosts = [[text]] : parse(text)
@@ -44,8 +44,9 @@ module Qserver
     def update(options)
       @options = @options.merge(options.compact)
       invalid("unknown option") unless @options.size == DEFAULTS.size
+      %i[user password ca cert key].each { |name| @options[name] &&= String.new(@options[name].to_s) } # such as a Pathname
       %i[timeout retry].each do |name|
-        seconds = @options[name] = Float(self[name], exception: false)
+        seconds = @options[name] = Float(@options[name], exception: false)
         invalid("#{name} must be a number of seconds") unless seconds&.between?(0, Float::MAX)
       end
       invalid("timeout must be positive") if self[:timeout].zero?

@@ -5,6 +5,7 @@ gem install --local --no-document --bindir "$GEM_HOME/bin" "$1"
 rails new shop --api --minimal --no-skip-active-job --skip-bundle --skip-git
 cd shop
 printf 'gem "%s"\n' railties activejob activerecord sqlite3 qserver >Gemfile
+echo 'gem "puma", require: false' >>Gemfile
 sed -i 's/^end$/  config.active_job.queue_adapter = :qserver\nend/' config/environments/production.rb
 cp ../conformance_job.rb app/jobs
 cp "$2/activejob_worker.rb" lib

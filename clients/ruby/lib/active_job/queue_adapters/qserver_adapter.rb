@@ -45,6 +45,8 @@ module ActiveJob
         fields = message(job, timestamp)
         job.provider_job_id = client.enqueue(fields[:queue], fields[:body], **fields.slice(:delay, :priority))&.to_s
       rescue Qserver::Error => e
+        # After a commit, perform_later has already returned and ActiveJob reports nothing.
+        job.logger&.error("qserver: #{job.class} #{job.job_id} was not enqueued: #{e.message}") if quiet?(e)
         raise translate(e)
       end
 
@@ -75,10 +77,11 @@ module ActiveJob
 
       # Priorities are not shifted by default, so that they keep their order with stored jobs and other producers' messages.
       def priority(job)
-        wanted = Integer(job.priority || DEFAULT_PRIORITY) + config.priority_offset
+        offset = Integer(config.priority_offset || 0)
+        wanted = Integer(job.priority || DEFAULT_PRIORITY) + offset
         if wanted.negative? && !@warned
           @warned = true
-          job.logger&.warn("qserver: priorities below #{-config.priority_offset} are equal; raise config.qserver.priority_offset")
+          job.logger&.warn("qserver: priorities below #{-offset} are equal; raise config.qserver.priority_offset")
         end
         wanted.clamp(PRIORITIES)
       end

@@ -1,0 +1,213 @@
+# The adapter and an embedded worker. Run it in the generated application with bin/rails runner.
+require_relative "support"
+require "qserver/active_job_worker"
+
+ActiveRecord::Base.with_connection { |connection| connection.create_table(:orders) }
+class Order < ActiveRecord::Base; end
+
+class ProbeJob < ApplicationJob
+  class Transient < StandardError; end
+  class Handled < StandardError; end
+  class Obsolete < StandardError; end
+
+  retry_on Transient, wait: 0, attempts: 3
+  retry_on(Handled, attempts: 1) { nil }
+  discard_on Obsolete
+  cattr_accessor :action
+
+  def perform(*) = action.call(self)
+end
+
+class ImmediateJob < ProbeJob
+  self.enqueue_after_transaction_commit = ActiveJob::VERSION::MAJOR >= 8 ? false : :never
+end
+
+class Basket < ActiveSupport::CurrentAttributes
+  attribute :owner
+end
+
+class ActiveJobTest < Minitest::Test
+  include Support
+  CONFIG = Rails.application.config.qserver
+
+  def setup
+    @config = CONFIG.to_h
+    ActiveJob::Base.logger = ActiveSupport::TaggedLogging.new(Logger.new(@log = StringIO.new))
+  end
+
+  def teardown = @config.each { |setting, value| CONFIG[setting] = value }
+  def job(argument = nil, type: ProbeJob, **options) = type.new(argument).set(queue: queue, **options)
+
+  # Runs a worker until no job is ready or reserved. The block is the body of ProbeJob.
+  def work(**options, &action)
+    ProbeJob.action = action
+    @worker = Qserver::ActiveJobWorker.new(queue, logger: ActiveJob::Base.logger, backoff: 3600, **options)
+    thread = Thread.new { @worker.run(signals: []) }
+    await("the jobs") { !thread.alive? || counts.slice(:ready, :reserved).empty? }
+  ensure
+    @worker&.stop
+    thread&.join
+  end
+
+  def test_enqueue_waits_for_the_outermost_commit
+    stored = Order.transaction do
+      job("kept").enqueue.tap do
+        Order.transaction(requires_new: true) { job("nested").enqueue }
+        Order.transaction(requires_new: true) { job("undone").enqueue && raise(ActiveRecord::Rollback) }
+        job("immediate", type: ImmediateJob).enqueue
+        assert_equal ["immediate"], take_arguments
+      end
+    end
+    assert_equal messages("ready").first.fetch("id").to_s, stored.provider_job_id
+    assert_equal %w[kept nested], take_arguments
+  end
+
+  def test_rollback_drops_the_job
+    Order.transaction { job.enqueue && raise(ActiveRecord::Rollback) }
+    assert_empty counts
+  end
+
+  def test_refusal_after_commit
+    configure(max_items: 1)
+    job.enqueue
+    later = job(queue: "#{queue}_later")
+    assert_difference_of_orders(1) do
+      assert_raises(Qserver::QueueFullError) { Order.transaction { Order.create! && job.enqueue && later.enqueue } }
+    end
+    assert_equal 0, client.counts(later.queue_name)[:ready]
+
+    CONFIG.raise_on_refusal = false
+    refused = job
+    Order.transaction { refused.enqueue }
+    assert_kind_of ActiveJob::EnqueueError, refused.enqueue_error
+    assert_includes @log.string, "ProbeJob #{refused.job_id} was not enqueued"
+    assert_equal false, job.enqueue
+  end
+
+  def test_bulk_enqueue
+    jobs = [job("second"), job("later", wait: 1.hour), job("first", priority: 1)]
+    ActiveJob.perform_all_later(jobs)
+    assert jobs.all?(&:successfully_enqueued?)
+    assert_equal([jobs[1].provider_job_id], messages("delayed").map { |message| message.fetch("id").to_s })
+    assert_equal %w[first second], take_arguments
+  end
+
+  def test_bulk_enqueue_in_a_transaction
+    Order.transaction do
+      ActiveJob.perform_all_later(job)
+      assert_equal ActiveJob.version >= Gem::Version.new("8.1") ? {} : { ready: 1 }, counts
+    end
+    assert_equal({ ready: 1 }, counts)
+  end
+
+  def test_bulk_enqueue_that_is_partly_refused
+    configure(max_items: 1)
+    jobs = [job, job]
+    assert_raises(Qserver::BulkError) { ActiveJob.perform_all_later(jobs) }
+    assert_equal [true, false], jobs.map(&:successfully_enqueued?)
+    assert_kind_of Qserver::QueueFullError, jobs.last.enqueue_error
+  end
+
+  def test_negative_priorities
+    enqueue = -> { [nil, 2**40, 0, -1, -100].each { |priority| job(priority, priority: priority).enqueue } }
+    enqueue.call
+    assert_equal [0, -1, -100, nil, 2**40], take_arguments
+    assert_equal 1, @log.string.scan("priorities below 0 are equal").size
+
+    CONFIG.priority_offset = "100" # as from ENV
+    enqueue.call
+    assert_equal [-100, -1, 0, nil, 2**40], take_arguments
+  end
+
+  def test_retry_on_ends_in_a_dead_letter
+    first = job.enqueue
+    ids = []
+    work { |running| (ids << running.provider_job_id) && raise(ProbeJob::Transient, "try #{running.executions}") }
+    assert_equal({ dead: 1 }, counts)
+    dead = messages("dead").first
+    assert_match(/\AProbeJob::Transient: try 3\n.*active_job_test.rb/, dead.fetch("error"))
+    assert_equal [first.provider_job_id, dead.fetch("id").to_s, 3], [ids.first, ids.last, ids.uniq.size]
+  end
+
+  def test_handled_errors_are_acked_and_others_retried
+    %w[ProbeJob::Obsolete ProbeJob::Handled KeyError].each { |error| job(error).enqueue }
+    work { |running| raise running.arguments.first.constantize }
+    assert_equal({ delayed: 1 }, counts)
+    assert_match(/\AKeyError/, messages("delayed").first.fetch("error"))
+  end
+
+  def test_refused_retry_keeps_the_job
+    CONFIG.raise_on_refusal = false
+    configure(max_items: 1)
+    id = job.enqueue.provider_job_id
+    work { raise ProbeJob::Transient }
+    assert_equal([id], messages("delayed").map { |message| message.fetch("id").to_s })
+  end
+
+  def test_unknown_class_is_retried_and_a_malformed_job_is_not
+    ["FutureJob", nil].each { |type| client.enqueue(queue, JSON.generate(job.serialize.merge("job_class" => type))) }
+    work
+    assert_equal({ delayed: 1, dead: 1 }, counts)
+    assert_match(/FutureJob/, messages("delayed").first.fetch("error"))
+  end
+
+  def test_executor_wraps_each_job
+    2.times { job.enqueue }
+    seen = []
+    work do
+      seen << [Rails.application.executor.active?, Basket.owner]
+      Basket.owner = "ann"
+    end
+    assert_equal [[true, nil]] * 2, seen
+  end
+
+  def test_threads_return_their_database_connections
+    size = Order.connection_pool.size
+    Order.release_connection
+    size.times { job.enqueue }
+    connections = Concurrent::Array.new
+    work(concurrency: size) do
+      connections << Order.lease_connection
+      await("the other jobs") { connections.size == size }
+    end
+    assert_equal [{}, size], [counts, connections.uniq.size]
+    assert_empty connections.select(&:in_use?)
+    refute_includes @log.string, "too small"
+
+    work(concurrency: size + 1)
+    assert_includes @log.string, "a database pool of #{size} is too small"
+  end
+
+  # A starved job can time out before its insert, so the timeout grows until one gets there.
+  def test_timeout_rolls_back_and_returns_the_connection
+    connection = nil
+    assert_difference_of_orders(0) do
+      [1, 10, 60].find do |timeout|
+        job.enqueue
+        work(timeout: timeout) { Order.transaction { Order.create! && (connection = Order.lease_connection) && sleep } }
+        connection
+      end
+      refute_predicate connection, :in_use?
+    end
+    assert_match(/\AQserver::TimeoutError/, messages("delayed").last.fetch("error"))
+  end
+
+  # The process that extends leases gets these values too, and has not loaded their classes.
+  def test_settings_of_other_classes
+    url = Qserver::URL.new(URI(ENV.fetch("QSERVER_URL"))).with(password: 1234, timeout: 50.seconds)
+    job.enqueue
+    work(url: url.with(password: Pathname("x")), lease: 10.minutes) { nil }
+    assert_empty counts
+    assert_equal ["1234", "/ca.pem"], [url[:password], url.with(ca: Pathname("/ca.pem"))[:ca]]
+  end
+
+  private
+
+  def assert_difference_of_orders(difference)
+    before = Order.count
+    yield
+    assert_equal before + difference, Order.count
+  end
+end
+
+exit Minitest.run(ARGV)
