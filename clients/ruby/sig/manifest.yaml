@@ -1,0 +1,3 @@
+dependencies:
+  - name: openssl
+  - name: optparse

@@ -1,0 +1,23 @@
+# The URL parser against the vectors in TEST_URLS.
+require "minitest/autorun"
+require "qserver"
+
+class URLTest < Minitest::Test
+  VECTORS = JSON.parse(File.read(ENV.fetch("TEST_URLS")), symbolize_names: true)
+
+  VECTORS.fetch(:valid).each do |vector|
+    define_method("test_valid #{vector[:url]}") do
+      url = Qserver::URL.new(vector[:url])
+      hosts = url.hosts.map { |host, port| port ? { host: host, port: port } : { path: host } }
+      options = %i[user password ca cert key timeout retry].to_h { |name| [name, url[name]] }
+      assert_equal vector.except(:url), { hosts: hosts, tls: url.tls?, **options }
+      refute_includes url.inspect, "s3cret"
+    end
+  end
+
+  VECTORS.fetch(:invalid).each do |vector|
+    define_method("test_invalid #{vector[:url]}") do
+      refute_includes assert_raises(ArgumentError) { Qserver::URL.new(vector.fetch(:url)) }.message, "s3cret"
+    end
+  end
+end
