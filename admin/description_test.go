@@ -125,6 +125,10 @@ func TestDescription(t *testing.T) {
 		t.Errorf("%v dead messages have the text 421, want 2", n)
 	}
 	ask(404, "GET"+q+"/messages/999", "")
+	for _, body := range []string{jobSample(t, "laravel-job")[:900], jobSample(t, "laravel-encrypted")} {
+		ask(200, "POST /api/v1/queues/jobs/messages", enqueueJSON(body))
+	}
+	ask(200, "GET /api/v1/queues/jobs/messages", "")
 	ask(200, "GET"+q+"/errors?limit=1", "")
 	ask(200, "GET /api/v1/errors", "")
 

@@ -13,6 +13,7 @@ import (
 
 	"qserver/admin/turns"
 	"qserver/internal/apitypes"
+	"qserver/internal/jobinfo"
 	"qserver/storage"
 )
 
@@ -21,7 +22,7 @@ func messageOf(m *storage.Message) apitypes.Message {
 		ID: m.ID, State: m.State.String(), Priority: m.Priority, Flags: m.Flags, Deliveries: m.Deliveries,
 		Enqueued: m.Enqueued.UTC(), Due: m.Due.UTC(), Expires: m.Expires.UTC(), First: m.First.UTC(), Last: m.Last.UTC(), Died: m.Died.UTC(),
 		Trace: text(string(m.Trace)), Error: text(string(m.Error)), LastWorker: text(m.LastWorker),
-		Size: m.Size, Preview: preview(m.Body), Body: bodyText(m.Body), Base64: nonNil(m.Body),
+		Size: m.Size, Job: jobinfo.Describe(m.Body), Preview: preview(m.Body), Body: bodyText(m.Body), Base64: nonNil(m.Body),
 	}
 	if h := m.Holder; h != nil {
 		j.Holder = &apitypes.Holder{Address: text(h.Address), User: text(h.User), Name: text(h.Name),

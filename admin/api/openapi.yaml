@@ -540,9 +540,30 @@ components:
         last_worker: {type: string, description: "the name of the worker that held a dead letter last, if it had one"}
         holder: {$ref: "#/components/schemas/Holder"}
         size: {type: integer, description: "full body size in bytes"}
+        job: {$ref: "#/components/schemas/FrameworkJob"}
         preview: {type: string, description: "the beginning of the body as text"}
         body: {type: string, description: "the first 64 KiB of the body, if valid UTF-8"}
         body_base64: {type: string, description: "the first 64 KiB of the body, base64-encoded"}
+    FrameworkJob:
+      description: "The job that a framework stored in the body, if its first 64 KiB contain one. Texts are single lines for display, with control characters escaped; their notation may change."
+      type: object
+      additionalProperties: false
+      required: [framework, class, arguments]
+      properties:
+        framework: {enum: [Laravel, Symfony, Celery, ActiveJob]}
+        class: {type: string, description: "the job's class, or the name of a Celery task"}
+        arguments:
+          type: array
+          maxItems: 50
+          items:
+            type: object
+            additionalProperties: false
+            required: [value]
+            properties:
+              name: {type: string, description: "omitted for a positional argument"}
+              value: {type: string}
+        encrypted: {type: boolean, description: "the arguments are encrypted, so none is listed"}
+        truncated: {type: boolean, description: "arguments are shortened or missing, because they are long or the body is malformed"}
     Holder:
       type: object
       additionalProperties: false

@@ -77,6 +77,32 @@ func toQueue(name, escaped, sort string) column {
 	}}
 }
 
+// jobOrPreview shows the class and arguments of a framework's job, or else the beginning of the body.
+func jobOrPreview(r row) (text, link string) {
+	job, ok := r["job"].(map[string]any)
+	if !ok {
+		return r.text("preview"), ""
+	}
+	arguments, _ := job["arguments"].([]any)
+	var shown []string
+	for _, a := range arguments {
+		argument, _ := a.(map[string]any)
+		value := row(argument).text("value")
+		if name := row(argument).text("name"); name != "" {
+			value = name + ": " + value
+		}
+		shown = append(shown, value)
+	}
+	text = strings.TrimSpace(row(job).text("class") + " " + strings.Join(shown, ", "))
+	if runes := []rune(text); len(runes) > maxJobText {
+		text = string(runes[:maxJobText]) + "…"
+	}
+	return text, ""
+}
+
+// maxJobText is the length of a job's cell, in characters.
+const maxJobText = 240
+
 func (r row) text(name string) string {
 	switch v := r[name].(type) {
 	case nil:
@@ -110,7 +136,8 @@ var plainPages = map[string]plainPage{
 	}, queueColumns},
 	"/queue": {"q.messages", "messages", func(q url.Values) string {
 		return "/queue/messages?limit=50&state=" + cmp.Or(q.Get("show"), "ready") + "&" + pick(q, "name", "filter", "after")
-	}, []column{field("msg.id", "id"), field("msg.body", "preview"), moment("msg.since", "enqueued"), field("d.error", "error"), number("msg.size", "size", "")}},
+	}, []column{field("msg.id", "id"), {label: "msg.body", show: jobOrPreview}, moment("msg.since", "enqueued"), field("d.error", "error"),
+		number("msg.size", "size", "")}},
 	"/retries": {"nav.retries", "retries", func(q url.Values) string { return "/retries?" + pick(q, "filter", "after") },
 		[]column{number("nav.retries", "count", ""), field("d.error", "error"), {"q.name", "", false, func(r row) (string, string) {
 			return r.text("queue"), "queue?show=retrying&name=" + r.text("queue_escaped")

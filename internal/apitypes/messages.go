@@ -20,6 +20,7 @@ type Message struct {
 	LastWorker string    `json:"last_worker,omitempty"`
 	Holder     *Holder   `json:"holder,omitempty"`
 	Size       int       `json:"size"`
+	Job        *Job      `json:"job,omitempty"`
 	Preview    string    `json:"preview"`
 	Body       string    `json:"body,omitempty"`
 	Base64     []byte    `json:"body_base64"`

@@ -62,6 +62,9 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 	if m.State != "" && m.State != "dead" {
 		row("state", m.State)
 	}
+	if m.Job != nil {
+		writeJob(m.Job, row)
+	}
 	if h := m.Holder; h != nil {
 		row("held by", fmt.Sprintf("%s for %v, lease left: %s", workerLabel(h.Name, h.User, h.Address), milliseconds(h.HeldMS), leaseText(h.LeaseMS)))
 	}
@@ -85,4 +88,22 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 	row("body", size)
 	_, err := fmt.Fprintf(w, "%s%s\n\n", b.String(), body)
 	return err
+}
+
+// writeJob writes the class of a framework's job, and one row for each argument.
+func writeJob(job *apitypes.Job, row func(name, value string)) {
+	notes := job.Framework
+	if job.Encrypted {
+		notes += ", arguments encrypted"
+	}
+	if job.Truncated {
+		notes += ", arguments truncated"
+	}
+	row("job", cli.Printable(job.Class+" ("+notes+")"))
+	for _, a := range job.Arguments {
+		if a.Name != "" {
+			a.Value = a.Name + ": " + a.Value
+		}
+		row("argument", cli.Printable(a.Value))
+	}
 }

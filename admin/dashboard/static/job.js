@@ -1,0 +1,26 @@
+// @ts-check
+// The class and arguments of a framework's job
+import { h, t } from './base.js';
+
+/** @typedef {{framework: string, class: string, arguments: {name?: string, value: string}[], encrypted?: boolean, truncated?: boolean}} Job */
+
+/**
+ * A job on one line, for lists.
+ * @type {(job: Job) => unknown[]}
+ */
+export const jobLine = job => [
+  h('b', job.class),
+  job.encrypted && [' ', h('i', t('job.encrypted'))],
+  job.arguments.map(({ name, value }, i) => [i ? ', ' : ' ', name && h('i', `${name}: `), value]),
+];
+
+/**
+ * A job with one row for each argument. Positional arguments are numbered.
+ * @type {(job: Job) => Node}
+ */
+export function jobSection(job) {
+  const note = job.encrypted ? t('job.encrypted') : job.truncated ? t('job.truncated') : !job.arguments.length && t('job.none');
+  let position = 0;
+  const rows = job.arguments.map(({ name, value }) => [h('dt', name ?? String(++position)), h('dd', value)]);
+  return h('section.job', h('h2', job.class), h('p.under', t('job.about', { framework: job.framework })), rows.length > 0 && h('dl.mono', rows), note && h('p.under', note));
+}

@@ -1,0 +1,44 @@
+package jobinfo
+
+import (
+	"slices"
+	"strings"
+)
+
+func activeJob(payload *node) *call {
+	c := &call{framework: "ActiveJob", class: payload.get("job_class").name()}
+	if c.class == "" || payload.get("job_id") == nil {
+		return nil
+	}
+	arguments := payload.get("arguments")
+	c.incomplete = arguments.incomplete()
+	for _, f := range arguments.members() {
+		keywords := f.value.get("_aj_ruby2_keywords") != nil
+		if deserialize(f.value); keywords {
+			c.arguments = append(c.arguments, f.value.fields...)
+		} else {
+			c.arguments = append(c.arguments, f)
+		}
+	}
+	return c
+}
+
+// deserialize replaces ActiveJob's markers with the values that they stand for.
+func deserialize(n *node) {
+	for _, f := range n.fields {
+		deserialize(f.value)
+	}
+	globalID, serializer := n.get("_aj_globalid").str(), n.get("_aj_serialized").str()
+	n.fields = slices.DeleteFunc(n.fields, func(f field) bool { return strings.HasPrefix(f.name, "_aj_") })
+	class := strings.TrimSuffix(strings.TrimPrefix(serializer, "ActiveJob::Serializers::"), "Serializer")
+	switch value := n.get("value"); {
+	case globalID != "":
+		n.kind, n.text = literal, globalID
+	case class == "Symbol" && value != nil:
+		n.kind, n.text = literal, ":"+value.text
+	case class != "" && value != nil && (len(n.fields) == 1 || class == "Duration" || class == "TimeWithZone"):
+		n.kind, n.text, n.fields = instance, class, []field{{value: value}}
+	case class != "":
+		n.text = class
+	}
+}

@@ -1,0 +1,75 @@
+// Package jobinfo finds the class and arguments of a Laravel, Symfony Messenger, Celery or ActiveJob job in a message body.
+//
+// Bodies are untrusted, and often only their beginning is available. The parsers therefore return what they have read up to the
+// first error, do work linear in the input, and never instantiate anything.
+package jobinfo
+
+import (
+	"bytes"
+	"encoding/base64"
+	"slices"
+
+	"qserver/internal/apitypes"
+)
+
+const (
+	maxInput     = 64 << 10
+	maxDepth     = 128 // of parsed values
+	maxArguments = 50
+	maxName      = 300     // bytes of a class or argument name
+	maxValue     = 1200    // bytes of one value; Celery shortens its own to 1,024
+	maxOutput    = 8 << 10 // no further argument is added after this many bytes
+)
+
+// call is a recognized job before formatting.
+type call struct {
+	framework, class string
+	arguments        []field
+	encrypted        bool
+	incomplete       bool // the body ends, or is malformed, before the end of the arguments
+}
+
+// jsonFormats are tried in order. A body that contains no marker is not parsed.
+var jsonFormats = []jsonFormat{
+	{`"displayName"`, laravel},
+	{`"job_class"`, activeJob},
+	{`"argsrepr"`, celery},
+	{`"body_encoding"`, celeryProtocol1},
+	{`{"headers":`, symfonyJSON},
+}
+
+type jsonFormat struct {
+	marker    string
+	recognize func(payload *node) *call
+}
+
+// Describe returns the job in a body, or nil if it recognizes none. It reads at most the first 64 KiB.
+func Describe(body []byte) *apitypes.Job {
+	c := recognize(body[:min(len(body), maxInput)])
+	if c == nil || c.class == "" {
+		return nil
+	}
+	return c.format()
+}
+
+func recognize(body []byte) *call {
+	if !bytes.HasPrefix(body, []byte("{")) {
+		return symfonyPHP(body)
+	}
+	if !slices.ContainsFunc(jsonFormats, func(f jsonFormat) bool { return bytes.Contains(body, []byte(f.marker)) }) {
+		return nil
+	}
+	payload := parseJSON(string(body))
+	for _, f := range jsonFormats {
+		if c := f.recognize(payload); c != nil {
+			return c
+		}
+	}
+	return nil
+}
+
+// decodeBase64 decodes text up to its first error.
+func decodeBase64(text string) string {
+	decoded, _ := base64.StdEncoding.DecodeString(text)
+	return string(decoded)
+}

@@ -1,0 +1,78 @@
+package jobinfo
+
+import (
+	"slices"
+	"strings"
+)
+
+var (
+	// laravelOptions are the properties with which Laravel queues, retries, chains and batches a job.
+	laravelOptions = strings.Fields(`connection queue delay afterCommit middleware messageGroup deduplicator debounceOwner uniqueLockOwner
+		chained chainConnection chainQueue chainCatchCallbacks batchId fakeBatch tries timeout backoff retryUntil maxExceptions
+		failOnTimeout deleteWhenMissingModels shouldBeEncrypted uniqueFor`)
+	// mailableProperties are those of Illuminate\Mail\Mailable.
+	mailableProperties = strings.Fields(`locale from to cc bcc replyTo subject markdown html view textView viewData attachments
+		rawAttachments diskAttachments tags metadata callbacks theme mailer assertionableRenderStrings`)
+)
+
+// encryptedPrefix is {"iv": in base64.
+const encryptedPrefix = "eyJpdiI6"
+
+func laravel(payload *node) *call {
+	c := &call{framework: "Laravel", class: payload.get("displayName").name()}
+	if c.class == "" || payload.get("uuid") == nil || !payload.get("job").is(quoted) {
+		return nil
+	}
+	data := payload.get("data")
+	switch command := data.get("command").str(); {
+	case data.get("commandName") == nil: // Queue::push('Class@method', $data)
+		c.incomplete = data.incomplete()
+		if data != nil && !(data.is(quoted) && data.text == "") {
+			c.arguments = data.arguments()
+		}
+	case strings.HasPrefix(command, encryptedPrefix):
+		c.encrypted = true
+	default:
+		job := parsePHP(command)
+		c.arguments, c.incomplete = laravelArguments(job), job.incomplete()
+	}
+	return c
+}
+
+// laravelArguments looks through the jobs in which Laravel wraps mailables, notifications, listeners, events and closures.
+func laravelArguments(job *node) []field {
+	if job == nil {
+		return nil
+	}
+	switch job.text {
+	case `Illuminate\Mail\SendQueuedMailable`:
+		return ownProperties(job.get("mailable"), mailableProperties...)
+	case `Illuminate\Notifications\SendQueuedNotifications`:
+		return slices.Concat(ownProperties(job.get("notification"), "id", "locale"), only(job, "notifiables", "channels"))
+	case `Illuminate\Broadcasting\BroadcastEvent`:
+		return ownProperties(job.get("event"), "socket")
+	case `Illuminate\Events\CallQueuedListener`:
+		if job.get("method").str() == "handle" {
+			return job.get("data").arguments()
+		}
+		return slices.Concat(only(job, "method"), job.get("data").arguments())
+	case `Illuminate\Queue\CallQueuedClosure`:
+		closure := job.get("closure", "serializable")
+		if signed := closure.get("serializable"); signed != nil {
+			closure = parsePHP(signed.str())
+		}
+		return slices.Concat(closure.get("use").members(), only(closure, "function"))
+	}
+	return ownProperties(job)
+}
+
+// ownProperties omits Laravel's options, and those of the inherited properties that are empty.
+func ownProperties(n *node, inherited ...string) []field {
+	return without(n.members(), func(f field) bool {
+		return slices.Contains(laravelOptions, f.name) || f.value.empty() && (f.name == "job" || slices.Contains(inherited, f.name))
+	})
+}
+
+func only(n *node, names ...string) []field {
+	return without(n.members(), func(f field) bool { return !slices.Contains(names, f.name) })
+}

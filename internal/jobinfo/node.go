@@ -1,0 +1,84 @@
+package jobinfo
+
+import "slices"
+
+type kind int
+
+const (
+	literal  kind = iota // text is shown as it is
+	quoted               // text is a string
+	list                 // [1, 2]
+	object               // Class {a: 1}; text is the class, if any
+	instance             // Class(42)
+)
+
+// node is a JSON or PHP value. PHP references can make nodes shared or cyclic. The methods accept nil, which is a missing value.
+type node struct {
+	kind    kind
+	text    string
+	fields  []field
+	partial bool // parsing stopped inside this value
+}
+
+// field is a member of an object or, without a name, an element of a list.
+type field struct {
+	name  string
+	value *node
+}
+
+// get follows a path of field names.
+func (n *node) get(path ...string) *node {
+	for _, name := range path {
+		i := slices.IndexFunc(n.members(), func(f field) bool { return f.name == name })
+		if i < 0 {
+			return nil
+		}
+		n = n.fields[i].value
+	}
+	return n
+}
+
+func (n *node) is(k kind) bool { return n != nil && n.kind == k }
+
+func (n *node) members() []field {
+	if n == nil {
+		return nil
+	}
+	return n.fields
+}
+
+// str returns the text of a string, and "" for other values.
+func (n *node) str() string {
+	if !n.is(quoted) {
+		return ""
+	}
+	return n.text
+}
+
+// name is str for a string that is complete.
+func (n *node) name() string {
+	if n.incomplete() {
+		return ""
+	}
+	return n.str()
+}
+
+func (n *node) incomplete() bool { return n == nil || n.partial }
+
+// empty reports whether n is null or an empty array.
+func (n *node) empty() bool {
+	return n.is(literal) && n.text == "null" || n.is(list) && len(n.fields) == 0
+}
+
+// arguments returns the fields of a container, or any other value as the only argument.
+func (n *node) arguments() []field {
+	if n.is(literal) || n.is(quoted) || n.is(instance) {
+		return []field{{value: n}}
+	}
+	return n.members()
+}
+
+// without returns a copy of fields without those that match.
+func without(fields []field, match func(field) bool) []field {
+	return slices.DeleteFunc(slices.Clone(fields), match)
+}

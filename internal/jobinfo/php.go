@@ -1,0 +1,152 @@
+package jobinfo
+
+import (
+	"cmp"
+	"strconv"
+	"strings"
+)
+
+// parsePHP reads the output of PHP's serialize(). It returns nil if text does not start with a value.
+func parsePHP(text string) *node {
+	p := phpParser{rest: text}
+	return p.value(0)
+}
+
+type phpParser struct {
+	rest   string
+	failed bool
+	slots  []*node // the targets of references, which count from 1
+	opaque bool    // a Serializable object has used an unknown number of slots
+}
+
+func (p *phpParser) value(depth int) *node {
+	if p.failed = p.failed || len(p.rest) < 2 || depth == maxDepth; p.failed {
+		return nil
+	}
+	tag := p.rest[:2]
+	p.rest = p.rest[2:]
+	n := new(node)
+	if tag == "r:" || tag == "R:" {
+		n = &node{text: ellipsis}
+		if i := p.number(";"); i >= 1 && i <= len(p.slots) {
+			n = p.slots[i-1]
+		}
+	}
+	if tag != "R:" && !p.opaque {
+		p.slots = append(p.slots, n)
+	}
+	switch tag {
+	case "r:", "R:":
+	case "N;":
+		n.text = "null"
+	case "b:":
+		n.text = strconv.FormatBool(p.number(";") != 0)
+	case "i:", "d:":
+		n.text = p.until(";")
+	case "s:":
+		n.kind, n.text = quoted, p.sized(`"`, `";`)
+		n.partial = p.failed
+		return n
+	case "E:":
+		n.text = strings.Replace(p.sized(`"`, `";`), ":", "::", 1)
+	case "C:":
+		n.text, p.opaque = p.sized(`"`, `":`)+" {"+ellipsis+"}", true
+		p.sized("{", "}")
+	case "a:":
+		p.members(n, depth)
+		return n
+	case "O:":
+		if n.text = p.sized(`"`, `":`); p.failed {
+			return nil
+		}
+		p.members(n, depth)
+		abbreviate(n)
+		return n
+	default:
+		p.failed = true
+	}
+	if p.failed {
+		return nil
+	}
+	return n
+}
+
+// members reads the rest of an array or object into n. An array with the keys 0, 1, … becomes a list.
+func (p *phpParser) members(n *node, depth int) {
+	n.kind = object
+	isList := n.text == ""
+	count := p.number(":{")
+	for i := 0; i < count && !p.failed; i++ {
+		name := p.key()
+		if n.text != "" && strings.HasPrefix(name, "\x00") { // a private or protected property
+			name = name[strings.LastIndexByte(name, 0)+1:]
+		}
+		if value := p.value(depth + 1); value != nil {
+			n.fields = append(n.fields, field{name, value})
+			isList = isList && name == strconv.Itoa(i)
+		}
+	}
+	p.expect("}")
+	n.partial = p.failed
+	if isList {
+		n.kind = list
+		for i := range n.fields {
+			n.fields[i].name = ""
+		}
+	}
+}
+
+func (p *phpParser) key() string {
+	if strings.HasPrefix(p.rest, "i:") {
+		p.expect("i:")
+		return p.until(";")
+	}
+	p.expect("s:")
+	return p.sized(`"`, `";`)
+}
+
+// sized reads a length and that many bytes between delimiters. If the input ends first, it fails and returns the bytes so far.
+func (p *phpParser) sized(opening, closing string) string {
+	size := p.number(":" + opening)
+	if p.failed {
+		return ""
+	}
+	text := p.rest[:min(size, len(p.rest))]
+	p.rest = p.rest[len(text):]
+	p.expect(closing)
+	return text
+}
+
+func (p *phpParser) number(end string) int {
+	n, err := strconv.Atoi(p.until(end))
+	if p.failed = p.failed || err != nil || n < 0; p.failed {
+		return 0
+	}
+	return n
+}
+
+func (p *phpParser) until(end string) string {
+	text, rest, found := strings.Cut(p.rest, end)
+	p.rest, p.failed = rest, p.failed || !found
+	return text
+}
+
+func (p *phpParser) expect(text string) {
+	rest, found := strings.CutPrefix(p.rest, text)
+	p.rest, p.failed = rest, p.failed || !found
+}
+
+// abbreviate reduces Eloquent models, collections and dates to what identifies them.
+func abbreviate(n *node) {
+	switch {
+	case n.text == `Illuminate\Contracts\Database\ModelIdentifier` && n.get("id") != nil:
+		n.kind, n.text, n.fields = instance, n.get("class").str(), []field{{value: n.get("id")}}
+	case n.get("items") != nil && n.get("escapeWhenCastingToString") != nil:
+		n.kind, n.fields = instance, []field{{value: n.get("items")}}
+	case n.get("attributes") != nil && n.get("primaryKey") != nil: // a model in a class without SerializesModels
+		id := cmp.Or(n.get("attributes", n.get("primaryKey").str()), n.get("attributes"))
+		n.kind, n.fields = instance, []field{{value: id}}
+	case n.get("date") != nil && n.get("timezone_type") != nil && n.get("timezone") != nil:
+		n.kind, n.fields = instance, []field{{value: n.get("date")}, {value: n.get("timezone")}}
+	}
+}

@@ -1,0 +1,50 @@
+package jobinfo
+
+import (
+	"bytes"
+	"encoding/base64"
+	"strings"
+)
+
+// envelopePrefix starts the output of Symfony's PhpSerializer. Its length is a multiple of 3, so its base64 form is a prefix too.
+const envelopePrefix = `O:36:\"Symfony\\Component\\Messenger\\Envelope\"`
+
+var (
+	base64EnvelopePrefix = base64.StdEncoding.AppendEncode(nil, []byte(envelopePrefix))
+	stripSlashes         = strings.NewReplacer(`\\`, `\`, `\"`, `"`, `\'`, `'`, `\0`, "\x00")
+)
+
+// symfonyPHP reads a serialized envelope, which is escaped with addslashes() and, unless it is UTF-8, base64-encoded.
+func symfonyPHP(body []byte) *call {
+	var escaped string
+	switch {
+	case bytes.HasPrefix(body, []byte(envelopePrefix)):
+		escaped = string(body)
+	case bytes.HasPrefix(body, base64EnvelopePrefix):
+		escaped = decodeBase64(string(body))
+	default:
+		return nil
+	}
+	message := parsePHP(stripSlashes.Replace(escaped)).get("message")
+	if message == nil || message.is(quoted) {
+		return nil
+	}
+	return &call{framework: "Symfony", class: message.text, arguments: message.fields, incomplete: message.partial}
+}
+
+// symfonyJSON reads the headers and body of Symfony's Serializer, as the transport in clients/php stores them.
+func symfonyJSON(payload *node) *call {
+	c := &call{framework: "Symfony", class: payload.get("headers", "type").name()}
+	format, body := payload.get("headers", "Content-Type").str(), payload.get("body")
+	if encoded := payload.get("base64"); encoded != nil {
+		body = &node{kind: quoted, text: decodeBase64(encoded.str()), partial: encoded.partial}
+	}
+	if c.class == "" || format == "" || !body.is(quoted) && !payload.partial {
+		return nil
+	}
+	if format == "application/json" {
+		body = parseJSON(body.str())
+	}
+	c.arguments, c.incomplete = body.arguments(), body.incomplete()
+	return c
+}
