@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"qserver/internal/harness"
 )
@@ -47,9 +48,13 @@ func laravelSubject(env harness.Environment) subject {
 	}
 }
 
-// artisan returns a command of the application in testdata/laravel, which finds the package by auto-discovery.
 func artisan(t testing.TB, env harness.Environment, args ...string) *exec.Cmd {
-	argv := env.Argv(t, "php", "artisan")
+	return laravelPHP(t, env, append([]string{"artisan"}, args...)...)
+}
+
+// laravelPHP returns a PHP command in the application of testdata/laravel, which finds the package by auto-discovery.
+func laravelPHP(t testing.TB, env harness.Environment, args ...string) *exec.Cmd {
+	argv := env.Argv(t, "php")
 	command := func(dir string, args ...string) *exec.Cmd {
 		cmd := exec.Command(argv[0], argv[1:]...)
 		cmd.Args, cmd.Dir, cmd.Env = append(cmd.Args, args...), dir, append(harness.Environ(), "QUEUE_CONNECTION=qserver")
@@ -60,9 +65,53 @@ func artisan(t testing.TB, env harness.Environment, args ...string) *exec.Cmd {
 		if err != nil {
 			return err
 		}
-		if out, err := command(dir, "package:discover").CombinedOutput(); err != nil {
+		if out, err := command(dir, "artisan", "package:discover").CombinedOutput(); err != nil {
 			return fmt.Errorf("package:discover: %w\n%s", err, out)
 		}
 		return nil
 	}), args...)
+}
+
+func TestLaravel(t *testing.T) {
+	t.Parallel()
+	for _, env := range laravelEnvironments {
+		for _, name := range []string{"failed job store", "dead letters", "crashes", "delays and backoff", "unsettled job",
+			"transactions and batches", "several queues", "idle worker", "signals", "commands"} {
+			t.Run(string(env)+"/"+name, func(t *testing.T) {
+				t.Parallel()
+				cmd, dir := artisan(t, env, "app:test", name), t.TempDir()
+				s := harness.StartProgram(t, harness.Binary(t), "-allow-flush-all")
+				database := filepath.Join(dir, "database")
+				if err := os.WriteFile(database, nil, 0o600); err != nil {
+					t.Fatal(err)
+				}
+				cmd.Env = append(cmd.Env, "QSERVER_URL=qserver://"+s.Addr+"?timeout=60", "QSERVER_HTTP="+s.HTTP,
+					"QUEUE_FAILED_DRIVER=database-uuids", "DB_DATABASE="+database, "TEST_LOG="+filepath.Join(dir, "log"))
+				if out := phpRun(t, cmd, 0); out != "passed\n" {
+					t.Error(out)
+				}
+			})
+		}
+	}
+}
+
+// The outage outlasts the timeout of a job that has finished.
+func TestLaravelTimeoutSparesTheAck(t *testing.T) {
+	s := laravelSubject(harness.Newest)
+	scenario{run: func(c *trial) {
+		c.serve()
+		proxy := c.proxy(nil)
+		w := c.work(workerOptions{url: patientURL(proxy.address), timeout: 2 * c.margin})
+		w.stopping = true
+		job, finish := c.startJob()
+		proxy.redirect(harness.FreeAddress(c))
+		finish()
+		time.Sleep(time.Duration(c.margin) * 2500 * time.Millisecond)
+		if !w.Running() {
+			c.miss("the worker timed out")
+			return
+		}
+		proxy.redirect(c.server.Addr)
+		c.wantAcked("jobs", job)
+	}}.test(t, s, newJobEncoder(t, s))
 }

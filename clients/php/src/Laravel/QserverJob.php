@@ -85,7 +85,9 @@ final class QserverJob extends Job implements JobContract
     {
         parent::delete();
         if (!$this->failing) {
-            $this->settle(fn (): bool => $this->consumer->ack($this->delivery));
+            $this->settle(fn (): bool => $this->hasFailed()
+                ? $this->consumer->bury($this->delivery, 'ManuallyFailed: the job called markAsFailed()')
+                : $this->consumer->ack($this->delivery));
         }
     }
 

@@ -18,8 +18,8 @@ final class Kernel extends \Illuminate\Foundation\Console\Kernel
                 return [];
             });
         });
-        $this->command('app:run {file} {case?}', function (string $file, ?string $case = null): void {
-            require $file;
+        $this->command('app:test {case}', function (string $case): void {
+            require base_path('driver_test.php');
         });
     }
 }

@@ -3,6 +3,16 @@
 use Illuminate\Contracts;
 use Illuminate\Foundation;
 
+require_once 'Illuminate/autoload.php';
+require_once __DIR__ . '/../vendor/autoload.php';
+require_once __DIR__ . '/../contract.php';
+require_once __DIR__ . '/../helpers.php';
+spl_autoload_register(function (string $class): void {
+    if (str_starts_with($class, 'App\\') && is_file($file = __DIR__ . '/../app/' . substr($class, 4) . '.php')) {
+        require $file;
+    }
+});
+
 $app = new Foundation\Application(dirname(__DIR__));
 $app->singleton(Contracts\Console\Kernel::class, App\Kernel::class);
 $app->singleton(Contracts\Debug\ExceptionHandler::class, Foundation\Exceptions\Handler::class);

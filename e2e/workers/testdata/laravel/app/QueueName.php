@@ -1,0 +1,8 @@
+<?php
+
+namespace App;
+
+enum QueueName: string
+{
+    case Mail = 'mail';
+}

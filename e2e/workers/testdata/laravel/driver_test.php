@@ -1,0 +1,188 @@
+<?php
+
+// Runs the test named by $case, with its own server and database.
+
+use App\InterruptibleScript;
+use App\Script;
+use Illuminate\Queue\Events;
+use Illuminate\Support\Facades\{Artisan, Bus, DB, Event, Queue};
+
+$tests['failed job store'] = function (): void {
+    createTables();
+    Queue::push(new Script('note("run"); notes() === "run" and throw new Exception("no paper");', 'note("failed");'));
+    Queue::push(new Script('$this->fail("given up");', 'throw new Exception("the hook broke");'));
+    work();
+    matches('no paper.*given up', implode(DB::table('failed_jobs')->orderBy('id')->pluck('exception')->all()));
+    same([0, []], [Queue::size(), messages('dead')]);
+    artisan('queue:retry ' . DB::table('failed_jobs')->orderBy('id')->value('uuid'));
+    work();
+    same('run failed run', notes());
+    same([0, [], 1], [Queue::size(), messages('dead'), DB::table('failed_jobs')->count()]);
+};
+
+$tests['dead letters'] = function (): void {
+    Queue::push(new Script('throw new Exception("no table");'));
+    Queue::push(new Script('$this->job->markAsFailed();'));
+    work();
+    createTables();
+    Queue::push(new Script('note($this->attempts()); throw new Exception("no store");', 'note("failed");', tries: 2));
+    work(env: ['QUEUE_FAILED_DRIVER' => 'null']);
+    matches('^Exception: no table.*\|ManuallyFailed.*\|Exception: no store', implode('|', messages('dead')));
+    same(['1 2 failed', 0, 0], [notes(), Queue::size(), DB::table('failed_jobs')->count()]);
+};
+
+$tests['crashes'] = function (): void {
+    createTables();
+    Queue::push(new Script('app("db")->beginTransaction(); sleep(100);', timeout: 1));
+    Queue::push(new Script('sleep(100);', tries: 2, timeout: 1));
+    same(['killed', 'killed'], [work(), work()]);
+    matches('TimeoutExceededException', DB::table('failed_jobs')->sole()->exception);
+    same('Timeout: App\Script has timed out', implode(messages('delayed') ?: messages('ready')));
+    DB::table('failed_jobs')->delete();
+    Queue::clear('default');
+
+    Queue::push(new Script('note("run"); posix_kill(getmypid(), SIGKILL);'));
+    same('killed', work());
+    artisan('queue:work --sleep=0 --max-jobs=1');
+    matches('WorkerLost.*attempted too many times', DB::table('failed_jobs')->sole()->exception);
+    same(['run', 0], [notes(), Queue::size()]);
+};
+
+$tests['delays and backoff'] = function (): void {
+    api('queues/default/settings', 'PATCH', ['backoff' => 'fixed:2h']);
+    Queue::later(now()->addDays(40), new Script());
+    Queue::later(new DateInterval('PT5H'), new Script());
+    Queue::later(-1, new Script('$this->release(now()->addHours(3)); $this->delete();'));
+    Queue::push(new Script('throw new Exception;', backoff: 3600));
+    Queue::push(new Script('note($this->attempts()); notes() === "1" and throw new Exception;', backoff: 0));
+    Queue::pushRaw(json_encode(['job' => 'Missing', 'data' => '', 'delay' => 9 * 3600]));
+    work('--tries=2');
+    same([[1, 2, 3, 5, 960], '1 2'], [delays(), notes()]);
+};
+
+$tests['unsettled job'] = function (): void {
+    api('queues/default/settings', 'PATCH', ['backoff' => 'fixed:2h']);
+    Queue::push('Illuminate\Support\Fluent@ignore'); // accepts any method
+    work();
+    matches('^Unsettled', implode(messages('delayed')));
+};
+
+$tests['transactions and batches'] = function (): void {
+    createTables();
+    $events = [];
+    Event::listen(Events\JobQueueing::class, function (Events\JobQueueing $event) use (&$events): void {
+        $events[] = $event->job::class;
+    });
+    Event::listen(Events\JobQueued::class, function (Events\JobQueued $event) use (&$events): void {
+        $events[] = (int) $event->id;
+    });
+    config(['queue.connections.custom.after_commit' => 'true']);
+    $queue = Queue::connection('custom');
+    foreach (['rollBack' => 0, 'commit' => 3] as $end => $size) {
+        DB::beginTransaction();
+        $queue->push(new Script());
+        $queue->bulk([new Script(), new Script()]);
+        same(0, $queue->size());
+        DB::$end();
+        same($size, $queue->size());
+    }
+    [$a, $b, $c] = messages('ready', 'id');
+    same([Script::class, $a, Script::class, Script::class, $b, $c], $events); // the bulk is one pipeline
+
+    $batch = Bus::batch([new Script('note("a");'), [new Script('note("b");'), new Script('note("c");')]]);
+    $batch = $batch->onConnection('custom')->dispatch();
+    Queue::bulk([(new Script())->delay(3600)]);
+    work();
+    same(['a b c', true, [1]], [notes(), $batch->fresh()->finished(), delays()]);
+
+    $events = [];
+    api('queues/default/settings', 'PATCH', ['max_items' => 2]);
+    matches('full or paused .messages stored: 1', raised(fn () => Queue::bulk([new Script(), new Script()])));
+    same([Script::class, Script::class, ...messages('ready', 'id')], $events);
+};
+
+$tests['several queues'] = function (): void {
+    // Runs a round as the worker does, and returns the queue of its job. A needless wait would outlast the test.
+    config(['queue.connections.custom.block_for' => 600]);
+    $round = function (string $names, string $connection = 'custom'): ?string {
+        event(new Events\JobPopping($connection));
+        foreach (explode(',', $names) as $name) {
+            if ($job = Queue::connection($connection)->pop($name)) {
+                event(new Events\JobPopped($connection, $job));
+                $job->delete();
+                return $job->getQueue();
+            }
+        }
+        return null;
+    };
+    same(null, $round('high,low'));
+    Queue::bulk([new Script(), new Script()], queue: 'low');
+    same(['low', 'low'], [$round('high,low'), $round('high,low')]);
+    Queue::laterOn('high', 1, new Script());
+    same('high', $round('high,low'));
+    same(null, Queue::connection('custom')->pop('low'));
+
+    Queue::bulk([new Script(), new Script()], queue: 'resumed'); // only the first round waits too early
+    same(['resumed', 'resumed'], [$round('high,low,resumed', 'qserver'), $round('high,low,resumed')]);
+};
+
+$tests['idle worker'] = function (): void {
+    config(['queue.connections.qserver.block_for' => 600]);
+    $rounds = 0;
+    Queue::looping(function () use (&$rounds): void {
+        if (++$rounds === 2) {
+            Queue::laterOn('high', 1, new Script('note("run");'));
+        }
+    });
+    Artisan::call('queue:work --queue=high,low --sleep=0 --max-jobs=1');
+    same([2, 'run'], [$rounds, notes()]);
+};
+
+$tests['signals'] = function (): void {
+    $code = 'posix_kill(getmypid(), SIGTERM); note(app("queue.worker")->shouldQuit ? "seen" : "deferred");';
+    Queue::bulk([new Script($code), new Script($code)]);
+    work();
+    work('custom', ['DEFER_SIGNALS' => 'false']);
+    same('deferred seen', notes());
+    if (interface_exists(Illuminate\Contracts\Queue\Interruptible::class)) {
+        Queue::push(new InterruptibleScript($code));
+        work();
+        same('deferred seen interrupted seen', notes());
+    }
+    same(0, Queue::size());
+};
+
+$tests['commands'] = function (): void {
+    $queue = Queue::connection();
+    same([0, null], [$queue->size(), $queue->creationTimeOfOldestPendingJob()]);
+    $start = time();
+    $queue->bulk([new Script(), new Script(), new Script(), new Script()]);
+    $queue->later(3600, new Script());
+    $queue->later(3600, new Script());
+    $job = $queue->pop();
+    same([3, 2, 1], [$queue->pendingSize(), $queue->delayedSize(), $queue->reservedSize()]);
+    same(true, in_array($queue->creationTimeOfOldestPendingJob(), range($start - 1, time()), true));
+    matches('default.*\[6\] ALERT', artisan('queue:monitor default --max=6'));
+    $job->release();
+    matches('Cleared 6 jobs', artisan('queue:clear'));
+    same(0, $queue->size());
+
+    if (method_exists(app('queue'), 'forward')) {
+        Queue::forward('old', 'new');
+        $queue->pushOn('old', new Script());
+        same(1, api('queues/new')['ready']);
+    }
+    $queue->pushOn(App\QueueName::Mail, new Script('note("cached");'));
+
+    matches('does not support pendingJobs', raised(fn () => Queue::pendingJobs()));
+    matches('invalid queue name', raised(fn () => Queue::pushOn('mail/pri=1', new Script())));
+    matches('\[lease\] must be', work('custom', ['LEASE' => 'soon']));
+
+    $cached = ['APP_CONFIG_CACHE' => getenv('TEST_LOG') . '.php'];
+    matches('cached successfully', artisan('config:cache', $cached + ['QSERVER_QUEUE' => 'mail']));
+    artisan('queue:work --once', $cached + ['QSERVER_URL' => getenv('TEST_LOG') . '.no-socket']);
+    same('cached', notes());
+};
+
+$tests[$case]();
+echo "passed\n";

@@ -1,0 +1,84 @@
+<?php
+
+// For driver_test.php and the jobs that it enqueues.
+
+use Illuminate\Support\Facades\DB;
+use Symfony\Component\Process\Process;
+
+function same(mixed $want, mixed $got): void
+{
+    $want === $got or throw new Exception('got ' . var_export($got, true) . ', want ' . var_export($want, true));
+}
+
+function matches(string $pattern, string $got): void
+{
+    preg_match("~$pattern~s", $got) or throw new Exception("got \"$got\", want $pattern");
+}
+
+function raised(Closure $call): string
+{
+    try {
+        $call();
+    } catch (Exception $error) {
+        return $error->getMessage();
+    }
+    return 'nothing was raised';
+}
+
+function note(string $text): void
+{
+    file_put_contents(getenv('TEST_LOG'), "$text ", FILE_APPEND);
+}
+
+function notes(): string
+{
+    return trim((string) @file_get_contents(getenv('TEST_LOG')));
+}
+
+/** Runs a command to its end, and returns its output. */
+function artisan(string $command, array $env = []): string
+{
+    $process = new Process([PHP_BINARY, 'artisan', ...explode(' ', $command)], base_path(), $env, timeout: 150);
+    try {
+        $process->run();
+    } catch (Symfony\Component\Process\Exception\ProcessSignaledException) {
+        return 'killed';
+    }
+    return $process->getOutput() . $process->getErrorOutput();
+}
+
+function work(string $options = '', array $env = []): string
+{
+    return artisan(rtrim("queue:work --sleep=0 --stop-when-empty $options"), $env);
+}
+
+function api(string $path, string $method = 'GET', array $body = []): array
+{
+    $http = ['method' => $method, 'header' => 'Content-Type: application/json', 'content' => json_encode($body)];
+    $url = 'http://' . getenv('QSERVER_HTTP') . "/api/v1/$path";
+    return json_decode(file_get_contents($url, context: stream_context_create(['http' => $http])), true);
+}
+
+/** Returns a field of the default queue's messages in one state. */
+function messages(string $state, string $field = 'error'): array
+{
+    $messages = api("queues/default/messages?state=$state")['messages'];
+    return array_map(fn (array $message) => $message[$field] ?? '', $messages);
+}
+
+/** Returns the hours until each delayed message is due, in ascending order. */
+function delays(): array
+{
+    $hours = array_map(fn (string $due) => (int) round((strtotime($due) - time()) / 3600), messages('delayed', 'due'));
+    sort($hours);
+    return $hours;
+}
+
+function createTables(): void
+{
+    DB::unprepared('
+        create table failed_jobs (id integer primary key, uuid unique, connection, queue, payload, exception, failed_at);
+        create table job_batches (id primary key, name, total_jobs, pending_jobs, failed_jobs, failed_job_ids, options,
+            cancelled_at, created_at, finished_at)
+    ');
+}
