@@ -30,7 +30,16 @@ func benchFrameworks(b *testing.B) []*benchFramework {
 		b.Fatal(err)
 	}
 	celery := filepath.Join(scripts, "celery_bench.py")
+	laravel := filepath.Join(scripts, "laravel_bench.php")
 	return []*benchFramework{{
+		name:        "Laravel",
+		interpreter: func(args ...string) *exec.Cmd { return laravelPHP(b, harness.Newest, args...) },
+		producer:    []string{laravel},
+		worker:      []string{laravel, "queue:work", "--queue=jobs", "--tries=2", "--quiet"},
+		size:        1500,
+		workTarget:  1.2,
+		redisKeys:   "queues:jobs queues:jobs:reserved",
+	}, {
 		name:        "Celery",
 		interpreter: func(args ...string) *exec.Cmd { return pythonCommand(b, harness.Newest, "", args...) },
 		producer:    []string{celery},

@@ -16,13 +16,13 @@ var (
 	benchScale  = flag.Float64("frameworks.scale", 1, "multiplies its number of jobs")
 	benchKills  = flag.Int("frameworks.kills", 3, "workers that it kills per framework and broker")
 	benchWatch  = flag.Duration("frameworks.watch", 2*time.Minute, "how long it waits for a killed worker's job")
-	benchLimit  = flag.Duration("frameworks.limit", 200*time.Second, "it omits rounds that would end later than this")
+	benchLimit  = flag.Duration("frameworks.limit", 400*time.Second, "it omits rounds that would end later than this")
 )
 
 // benchResult holds the samples of one framework on one broker: rates per second, and restart times in seconds.
 type benchResult struct{ worked, single, bulk, restart []float64 }
 
-// BenchmarkTargetFrameworks compares Celery on qserver and Redis, and prints Markdown tables.
+// BenchmarkTargetFrameworks compares Laravel and Celery on qserver and Redis, and prints Markdown tables.
 // bench/README.md describes the method.
 func BenchmarkTargetFrameworks(b *testing.B) {
 	start := time.Now()
