@@ -139,15 +139,21 @@ func (w Worker) settle(worker context.Context, job *Job, report func(context.Con
 	}
 }
 
-// persist repeats a call on a job until it succeeds, the lease is lost or ctx ends.
+// persist repeats a call on a job until it succeeds, the lease is lost or ctx ends. A silent host gets a third of the
+// lease, which leaves time for the next one. The limit grows, in case every host is slow.
 func (w Worker) persist(ctx context.Context, call func(context.Context) error) error {
-	for {
-		err := call(ctx)
+	uncertain := false
+	for least := time.Second; ; least += time.Second {
+		attempt, cancel := context.WithTimeout(ctx, max(w.Lease/3, least))
+		err := call(attempt)
 		if err == nil || errors.Is(err, ErrLeaseLost) || ctx.Err() != nil {
-			return err
+			cancel()
+			return unknownIf(uncertain && !errors.Is(err, ErrUnknownOutcome), err)
 		}
+		uncertain = uncertain || errors.Is(err, ErrUnknownOutcome)
 		w.logRetry(err)
-		sleep(ctx, maxPause)
+		sleep(attempt, maxPause)
+		cancel()
 	}
 }
 

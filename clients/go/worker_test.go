@@ -90,6 +90,36 @@ func TestStoppedWorkerGivesUpOnAnUnreachableServer(t *testing.T) {
 	})
 }
 
+// The URL's timeout exceeds the lease, so waiting for it would repeat the job.
+func TestWorkerLeavesASilentHostWithinTheLease(t *testing.T) {
+	for _, request := range []string{"extension", "ack"} {
+		t.Run(request, func(t *testing.T) {
+			t.Parallel()
+			addr := servertest.Start(t).Addr()
+			put(t, connect(t, addr+patient), Message{Queue: "q"})
+			var started atomic.Bool
+			silent := proxy(t, addr, func(string) bool {
+				if started.Load() {
+					<-t.Context().Done()
+				}
+				return true
+			})
+			ctx, stop := context.WithTimeout(t.Context(), time.Minute)
+			defer stop()
+			next := proxy(t, addr, func(string) bool { stop(); return true })
+			w := Worker{Client: connect(t, silent+","+next+"?timeout=600"), Queues: []string{"q"}, Lease: 3 * time.Second}
+			w.Handler = func(context.Context, *Job) error {
+				if started.Store(true); request == "extension" {
+					<-ctx.Done()
+				}
+				return nil
+			}
+			wantError(t, w.Run(ctx), nil)
+			wantError(t, ctx.Err(), context.Canceled)
+		})
+	}
+}
+
 func TestInvalidWorker(t *testing.T) {
 	c := connect(t, servertest.Start(t).Addr()+patient)
 	for i, spoil := range []func(*Worker){
