@@ -9,8 +9,8 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"qserver/internal/harness"
@@ -66,16 +66,21 @@ func symfonyConsole(t *testing.T, env harness.Environment, o workerOptions, args
 
 // symfonyApp runs console commands against its own server.
 type symfonyApp struct {
-	*testing.T
-	env    harness.Environment
-	server *harness.Process
+	*trial
+	env harness.Environment
 }
 
-// run runs a command to its end. A failed message is retried once, without a delay.
+// command returns a console command. A failed message is retried once, without a delay.
+func (a symfonyApp) command(command string) *exec.Cmd {
+	cmd := symfonyConsole(a.T, a.env, workerOptions{url: "qserver://" + a.server.Addr + "?timeout=60", lease: 600}, strings.Fields(command)...)
+	cmd.Env = append(cmd.Env, "RETRIES=1", "RETRY_DELAY=0", "TEST_LOG="+a.log)
+	return cmd
+}
+
+// run runs a command to its end.
 func (a symfonyApp) run(command, input string) string {
 	a.Helper()
-	cmd := symfonyConsole(a.T, a.env, workerOptions{url: "qserver://" + a.server.Addr + "?timeout=60", lease: 600}, strings.Fields(command)...)
-	cmd.Env = append(cmd.Env, "RETRIES=1", "RETRY_DELAY=0", "TEST_LOG="+filepath.Join(a.TempDir(), "log"))
+	cmd := a.command(command)
 	cmd.Stdin = strings.NewReader(input)
 	return phpRun(a.T, cmd, 0)
 }
@@ -121,10 +126,49 @@ func TestSymfony(t *testing.T) {
 				a.want(a.run("messenger:failed:retry --transport=failed", "delete\n"), "二度")
 				a.want(a.counts("failed"), "ready=0 reserved=0 delayed=0 dead=0")
 			},
+			"a last failure is kept exactly once": func(a symfonyApp) {
+				a.dispatch("own", "fail in its own failure transport", "")
+				a.dispatch("chained", "fail in two transports", "")
+				a.run("messenger:consume own chained json --limit=6", "")
+				a.want(a.counts("own"), "ready=0 reserved=0 delayed=0 dead=1")
+				a.want(a.counts("json"), "ready=0 reserved=0 delayed=0 dead=0")
+				a.want(a.counts("failed"), "ready=1 reserved=0 delayed=0 dead=0")
+			},
+			"a full failure transport leaves a dead letter": func(a symfonyApp) {
+				a.putRaw("failed", "x")
+				a.server.API(a, "PATCH queues/failed/settings", map[string]any{"max_items": 1})
+				a.dispatch("json", "fail for good", "")
+				a.run("messenger:consume json --limit=2", "")
+				a.want(phpReasons(a.T, a.server, "json", "dead"), "RuntimeException: for good")
+			},
+			"a batch that throws neither loses nor holds a message": func(a symfonyApp) {
+				a.server.API(a, "PATCH queues/batch/settings", map[string]any{"max_deliveries": 1})
+				for _, job := range []string{"fail first", "fail second", "fail third"} {
+					a.dispatch("batch", job, "")
+				}
+				a.spawn(a.command("messenger:consume batch"))
+				a.drain("batch")
+				a.want(a.counts("batch"), "ready=0 reserved=0 delayed=0 dead=3")
+			},
+			"SIGTERM does not disturb a partial batch": func(a symfonyApp) {
+				job, finish := a.blockingJob()
+				a.dispatch("batch", job, "")
+				worker := a.spawn(a.command("messenger:consume batch"))
+				a.awaitEvent("start", job, 1)
+				worker.Signal(syscall.SIGTERM)
+				a.dispatch("batch", "too late", "")
+				finish()
+				a.await("the worker's exit", func() bool { return !worker.Running() })
+				a.wantOnce(job)
+				a.wantOrder(job)
+				a.want(a.counts("batch"), "ready=1 reserved=0 delayed=0 dead=0")
+			},
 		} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
 				t.Parallel()
-				test(symfonyApp{t, env, harness.StartProgram(t, harness.Binary(t))})
+				c := newTrial(t, subject{})
+				c.server = harness.StartProgram(t, harness.Binary(t))
+				test(symfonyApp{c, env})
 			})
 		}
 	}

@@ -5,6 +5,8 @@ declare(strict_types=1);
 namespace Qserver\Symfony;
 
 use Symfony\Component\Messenger\Envelope;
+use Symfony\Component\Messenger\Stamp\HandledStamp;
+use Symfony\Component\Messenger\Stamp\NoAutoAckStamp;
 use Symfony\Component\Messenger\Transport\Serialization\SerializerInterface;
 
 /**
@@ -23,6 +25,7 @@ final class Codec
 
     public function encode(Envelope $envelope): string
     {
+        $envelope = self::withoutPendingHandlers($envelope);
         /** @var array{body: string, headers?: array<string, string>} $encoded */
         $encoded = $this->serializer->encode($envelope->withoutAll(DeliveryStamp::class));
         [$body, $headers] = [$encoded['body'], $encoded['headers'] ?? []];
@@ -44,5 +47,18 @@ final class Codec
             'body' => isset($fields['base64']) ? base64_decode($fields['base64']) : $fields['body'] ?? $message,
             'headers' => $fields['headers'] ?? [],
         ]);
+    }
+
+    /** Messenger marks a message as handled when it joins a batch. If the batch then throws, a retry would skip it. */
+    private static function withoutPendingHandlers(Envelope $envelope): Envelope
+    {
+        $pending = array_map(
+            static fn (NoAutoAckStamp $stamp): string => $stamp->getHandlerDescriptor()->getName(),
+            $envelope->all(NoAutoAckStamp::class),
+        );
+        return $envelope->withoutAll(HandledStamp::class)->with(...array_filter(
+            $envelope->all(HandledStamp::class),
+            static fn (HandledStamp $stamp): bool => !in_array($stamp->getHandlerName(), $pending, true),
+        ));
     }
 }

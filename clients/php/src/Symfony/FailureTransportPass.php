@@ -6,9 +6,10 @@ namespace Qserver\Symfony;
 
 use Symfony\Component\DependencyInjection\Compiler\CompilerPassInterface;
 use Symfony\Component\DependencyInjection\ContainerBuilder;
+use Symfony\Component\DependencyInjection\Definition;
 
 /**
- * Tells the WorkerListener which transports have a failure transport.
+ * Puts FailureSenders between Messenger and its failure transports.
  *
  * @internal
  */
@@ -19,8 +20,8 @@ final class FailureTransportPass implements CompilerPassInterface
     public function process(ContainerBuilder $container): void
     {
         if ($container->hasDefinition(self::LISTENER)) {
-            $failureSenders = $container->getDefinition(self::LISTENER)->getArgument(0);
-            $container->getDefinition(WorkerListener::class)->addArgument($failureSenders);
+            $listener = $container->getDefinition(self::LISTENER);
+            $listener->replaceArgument(0, new Definition(FailureSenders::class, [$listener->getArgument(0)]));
         }
     }
 }

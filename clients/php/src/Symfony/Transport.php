@@ -16,6 +16,7 @@ use Symfony\Component\Messenger\Envelope;
 use Symfony\Component\Messenger\Exception\LogicException;
 use Symfony\Component\Messenger\Exception\TransportException;
 use Symfony\Component\Messenger\Stamp\DelayStamp;
+use Symfony\Component\Messenger\Stamp\RedeliveryStamp;
 use Symfony\Component\Messenger\Stamp\SentToFailureTransportStamp;
 use Symfony\Component\Messenger\Stamp\TransportMessageIdStamp;
 use Symfony\Component\Messenger\Transport\Receiver\MessageCountAwareInterface;
@@ -46,7 +47,8 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
         $options = $envelope->last(QserverStamp::class) ?? new QserverStamp();
         $delivery = $envelope->last(DeliveryStamp::class);
         if ($delivery?->error !== null) {
-            $id = $this->sendFailed($delivery, $body, $delay, $options);
+            $isRetry = RedeliveryStamp::getRetryCountFromEnvelope($envelope) > 0;
+            $id = $this->sendFailed($delivery, $isRetry, $body, $delay, $options);
         } else {
             $id = self::translateErrors(fn (): ?int => $this->client->enqueue(
                 $this->queue,
@@ -73,13 +75,14 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
      */
     public function getFromQueues(array $queueNames, int $fetchSize = 1): array
     {
-        // Held jobs belong to a batch handler, which Messenger flushes when it gets no message.
-        $wait = $this->worker->mayWait() && $this->consumer->held() === [] ? 1 : 0;
+        // Messenger flushes a pending batch when it gets no message.
+        $wait = !$this->worker->checkpoint() && $this->worker->mayWait() ? 1 : 0;
         $reserve = fn (): ?Job => $this->consumer->reserve(array_values($queueNames), $wait);
         while ($job = self::translateErrors($reserve)) {
             try {
-                $stamps = [new DeliveryStamp($job, $this->consumer), new TransportMessageIdStamp($job->id)];
-                return [$this->codec->decode($job->body)->with(...$stamps)];
+                $envelope = $this->codec->decode($job->body);
+                $this->worker->track($delivery = new DeliveryStamp($job, $this->consumer));
+                return [$envelope->with($delivery, new TransportMessageIdStamp($job->id))];
             } catch (Throwable $error) {
                 ($this->log)("$job->queue: cannot decode message $job->id, burying it: {$error->getMessage()}");
                 $this->consumer->bury($job, $error);
@@ -91,8 +94,7 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
     public function ack(Envelope $envelope): void
     {
         $delivery = self::delivery($envelope);
-        if (!$delivery->settled) {
-            $delivery->settled = true;
+        if ($this->worker->close($delivery)) {
             $this->consumer->ack($delivery->job);
         }
     }
@@ -104,8 +106,7 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
         $removed = $delivery->error === null && $envelope->last(SentToFailureTransportStamp::class) !== null;
         if ($delivery->copied || $removed) {
             $this->ack($envelope);
-        } elseif (!$delivery->settled) {
-            $delivery->settled = true;
+        } elseif ($this->worker->close($delivery)) {
             $this->consumer->bury($delivery->job, $delivery->error ?? 'Rejected: the application rejected the message');
         }
     }
@@ -117,10 +118,15 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
 
     /**
      * Sends the copy of a failed message, as a retry or to the failure transport. An exception would end the worker,
-     * so it waits out an outage, and releases the original if the copy cannot be stored.
+     * so it waits out an outage, and releases or buries the original if the copy cannot be stored.
      */
-    private function sendFailed(DeliveryStamp $delivery, string $body, ?float $delay, QserverStamp $options): ?int
-    {
+    private function sendFailed(
+        DeliveryStamp $delivery,
+        bool $isRetry,
+        string $body,
+        ?float $delay,
+        QserverStamp $options,
+    ): ?int {
         Signals::unblock();
         $delivery->consumer->cancelTimeout($delivery->job);
         $queue = $delivery->consumer === $this->consumer ? $delivery->job->queue : $this->queue;
@@ -131,8 +137,10 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
             } catch (QserverException $error) {
                 ($this->log)("$queue: cannot store a copy of message {$delivery->job->id}: {$error->getMessage()}");
                 if (!$error instanceof ConnectionException || $this->worker->isStopping()) {
-                    $delivery->settled = true;
-                    $delivery->consumer->fail($delivery->job, $delivery->error ?? $error, $delay ?: null);
+                    $this->worker->close($delivery);
+                    $isRetry
+                        ? $delivery->consumer->fail($delivery->job, $delivery->error ?? $error, $delay ?: null)
+                        : $delivery->consumer->bury($delivery->job, $delivery->error ?? $error);
                     return null;
                 }
             }

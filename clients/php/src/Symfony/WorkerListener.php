@@ -4,14 +4,15 @@ declare(strict_types=1);
 
 namespace Qserver\Symfony;
 
-use Psr\Container\ContainerInterface;
+use Qserver\Consumer;
+use Qserver\Job;
 use Qserver\Signals;
 use ReflectionProperty;
 use Symfony\Component\EventDispatcher\EventSubscriberInterface;
 use Symfony\Component\Messenger\Event;
 use Symfony\Component\Messenger\Exception\HandlerFailedException;
-use Symfony\Component\Messenger\Stamp\SentToFailureTransportStamp;
 use Symfony\Component\Messenger\Worker;
+use WeakReference;
 
 /**
  * Follows Messenger's worker on behalf of the transports, and defers stop signals while a handler runs.
@@ -24,11 +25,8 @@ final class WorkerListener implements EventSubscriberInterface
     private const LAST = -4096;
 
     private ?Worker $worker = null;
-
-    /** @param ?ContainerInterface $failureSenders the failure transports, by the name of the transport they serve */
-    public function __construct(private readonly ?ContainerInterface $failureSenders = null)
-    {
-    }
+    /** @var array<array{WeakReference<DeliveryStamp>, Job, Consumer}> the unsettled ones */
+    private array $deliveries = [];
 
     public static function getSubscribedEvents(): array
     {
@@ -55,6 +53,41 @@ final class WorkerListener implements EventSubscriberInterface
         return count($this->worker?->getMetadata()->getTransportNames() ?? []) === 1;
     }
 
+    public function track(DeliveryStamp $delivery): void
+    {
+        if ($this->worker !== null) {
+            $entry = [WeakReference::create($delivery), $delivery->job, $delivery->consumer];
+            $this->deliveries[spl_object_id($delivery->job)] = $entry;
+        }
+    }
+
+    /** Marks a delivery as settled, and returns whether it was still open. */
+    public function close(DeliveryStamp $delivery): bool
+    {
+        unset($this->deliveries[spl_object_id($delivery->job)]);
+        [$open, $delivery->settled] = [!$delivery->settled, true];
+        return $open;
+    }
+
+    /**
+     * Handles the deferred signals. They stay deferred while a batch is pending, because Messenger runs it without
+     * an event. Returns whether one is.
+     */
+    public function checkpoint(): bool
+    {
+        Signals::unblock();
+        foreach ($this->deliveries as $key => [$stamp, $job, $consumer]) {
+            if ($stamp->get() === null) { // without its envelope, nobody can settle the job
+                $consumer->fail($job, 'Unacknowledged: the batch handler ended without calling ack() or nack()');
+                unset($this->deliveries[$key]);
+            }
+        }
+        if ($this->deliveries !== []) {
+            Signals::block();
+        }
+        return $this->deliveries !== [];
+    }
+
     public function onStarted(Event\WorkerStartedEvent $event): void
     {
         $this->worker = $event->getWorker();
@@ -63,9 +96,13 @@ final class WorkerListener implements EventSubscriberInterface
     public function onReceived(Event\WorkerMessageReceivedEvent $event): void
     {
         $delivery = $event->getEnvelope()->last(DeliveryStamp::class);
+        if ($delivery === null) {
+            return;
+        }
         if (!$event->shouldHandle()) {
-            $delivery?->consumer->forget($delivery->job); // Messenger will not settle it, so let its lease expire
-        } elseif ($delivery !== null) {
+            unset($this->deliveries[spl_object_id($delivery->job)]);
+            $delivery->consumer->forget($delivery->job); // Messenger will not settle it, so let its lease expire
+        } else {
             Signals::block();
         }
     }
@@ -82,20 +119,22 @@ final class WorkerListener implements EventSubscriberInterface
     public function afterFailure(Event\WorkerMessageFailedEvent $event): void
     {
         $delivery = $event->getEnvelope()->last(DeliveryStamp::class);
-        if ($delivery !== null) {
-            $firstFailure = $event->getEnvelope()->last(SentToFailureTransportStamp::class) === null;
-            $delivery->copied = $event->willRetry()
-                || ($firstFailure && $this->failureSenders?->has($event->getReceiverName()));
+        if ($delivery !== null && $event->willRetry()) {
+            $delivery->copied = true;
         }
     }
 
-    public function onRunning(): void
+    public function onRunning(Event\WorkerRunningEvent $event): void
     {
-        Signals::unblock();
+        if ($event->isWorkerIdle() && $this->deliveries !== []) {
+            gc_collect_cycles(); // frees the envelopes of an abandoned batch
+        }
+        $this->checkpoint();
     }
 
     public function onStopped(): void
     {
-        $this->worker = null;
+        [$this->worker, $this->deliveries] = [null, []];
+        Signals::unblock();
     }
 }

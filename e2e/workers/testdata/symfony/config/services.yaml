@@ -2,3 +2,4 @@ services:
   _defaults: {autowire: true, autoconfigure: true}
   App\TaskHandler: ~
   App\ProduceCommand: ~
+  App\BatchTaskHandler: ~

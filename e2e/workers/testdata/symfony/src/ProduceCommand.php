@@ -27,7 +27,8 @@ final class ProduceCommand extends Command
             } elseif ($options !== []) {
                 $stamps[] = new QserverStamp(...$options);
             }
-            $envelope = $this->bus->dispatch(new Task($bodies[0]), $stamps);
+            $task = $queue === 'batch' ? new BatchTask($bodies[0]) : new Task($bodies[0]);
+            $envelope = $this->bus->dispatch($task, $stamps);
             return [$envelope->last(Stamp\TransportMessageIdStamp::class)?->getId()];
         });
         return self::SUCCESS;

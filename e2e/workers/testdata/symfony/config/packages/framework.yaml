@@ -20,4 +20,7 @@ framework:
         <<: *transport
         serializer: messenger.transport.symfony_serializer
         failure_transport: failed
+      batch: *transport
+      chained: {<<: *transport, failure_transport: json}
+      own: {<<: *transport, failure_transport: own}
       failed: '%env(QSERVER_URL)%'
