@@ -65,12 +65,11 @@ class Consumer {
    * @param {AbortSignal} signal
    */
   async #keepLease(job, signal) {
-    const { lease, config } = this.#settings;
-    const timeout = Math.min(config.timeout, Math.max(1, lease / 3)); // leaves time to try another host
+    const { lease } = this.#settings;
     while (!signal.aborted) {
       try {
         if (this.#failures === 0) await sleep(timerDelay(lease / 3), null, { signal });
-        const { status } = await this.#session.send(protocol.extend(job, lease), timeout);
+        const { status } = await this.#send(protocol.extend(job, lease));
         this.#failures = 0;
         if (status !== 'HD') return this.#logJob(job, 'lease lost while running; the job may run again');
       } catch (error) {
@@ -90,7 +89,8 @@ class Consumer {
     const finishedAt = performance.now();
     for (let doubt = ''; ; doubt = ', unless the outcome was recorded before the connection broke') {
       try {
-        const { status } = await this.#session.send(command);
+        const { status } = await this.#send(command);
+        this.#failures = 0;
         if (status !== 'HD') this.#logJob(job, `lease lost${doubt}; the job may run again`);
         return;
       } catch (error) {
@@ -101,6 +101,15 @@ class Consumer {
         await this.#pause(error);
       }
     }
+  }
+
+  /**
+   * A silent host gets a third of the lease, which leaves time for the next one. The limit grows, in case every host is slow.
+   * @param {protocol.Command} command
+   */
+  #send(command) {
+    const { lease, config } = this.#settings;
+    return this.#session.send(command, Math.min(config.timeout, Math.max(lease / 3, 1 + this.#failures)));
   }
 
   /** @param {unknown} error */

@@ -29,8 +29,8 @@ function responseError(line) {
 function describe(error) {
   if (!(error instanceof Error)) return typeof error === 'string' ? error : inspect(error);
   const name = error.name === 'Error' ? error.constructor.name : error.name;
-  const cause = error.cause instanceof Error ? [`Caused by ${error.cause}`] : [];
-  return [`${name}: ${error.message}`, ...(String(error.stack).match(/^ {4}at .*/gm) ?? []), ...cause].join('\n');
+  const causes = [error.cause, error instanceof AggregateError && error.errors].flat().filter((cause) => cause instanceof Error);
+  return [`${name}: ${error.message}`, ...(String(error.stack).match(/^ {4}at .*/gm) ?? []), ...causes.map((cause) => `Caused by ${cause}`)].join('\n');
 }
 
 module.exports = {

@@ -6,6 +6,7 @@ const { timerDelay } = require('./seconds');
 /** @import { Outcome } from './consumer' */
 
 const EXIT_TIMEOUT = 5;
+const CANCELED = 'the worker stopped';
 
 /** Runs a handler module's jobs, one at a time, in a reusable child process that has its own process group. */
 class HandlerProcess {
@@ -17,6 +18,7 @@ class HandlerProcess {
   #resolve;
   /** @type {string | undefined} */
   #killedFor;
+  #loading = false;
 
   /**
    * @param {string} url
@@ -52,8 +54,15 @@ class HandlerProcess {
       if (typeof report === 'object' && 'crash' in report) this.kill(report.crash);
       else this.#resolve?.(report);
     });
+    this.#loading = true;
     const loaded = await this.#outcome();
-    if (typeof loaded === 'object') throw new Error(`cannot load the handler ${this.#url}: ${loaded.reason}`);
+    this.#loading = false;
+    if (typeof loaded === 'object' && loaded.reason !== CANCELED) throw new Error(`cannot load the handler ${this.#url}: ${loaded.reason}`);
+  }
+
+  /** Loading can take forever, for example while the module waits for a database. */
+  cancelStart() {
+    if (this.#loading) this.kill(CANCELED);
   }
 
   /**

@@ -83,19 +83,19 @@ function parseId(queue, response) {
   return Number(field(response, 'c')) || null;
 }
 
-/** @type {(queues: string[], wait: number, lease: number) => Command[]} */
-function reserve([first, ...others], wait, lease) {
-  const or = others.map((queue) => `or=${token('queue', queue)}`);
-  return [
-    command('mg', first, [...or, `t=${duration('wait', wait)}`, `lease=${duration('lease', lease, 0.001)}`], ['v', 'c', 'f']),
-    command('mg', first, [...or, 'info'], ['v']),
-  ];
-}
+/** @type {(queues: string[], options: string[], flags: string[]) => Command} */
+const get = ([first, ...others], options, flags) => command('mg', first, [...others.map((queue) => `or=${token('queue', queue)}`), ...options], flags);
 
-/** @type {(queues: string[], responses: Response[]) => Job | null} */
-function parseJob(queues, [message, info]) {
-  if (message.status !== 'VA' || info.status !== 'VA') return null;
-  const details = JSON.parse(info.body.toString());
+/** @type {(queues: string[], wait: number, lease: number) => Command} */
+const reserve = (queues, wait, lease) => get(queues, [`t=${duration('wait', wait)}`, `lease=${duration('lease', lease, 0.001)}`], ['v', 'c', 'f']);
+
+/** @type {(queues: string[], message?: Response) => Command} describes that delivery, or else the connection's latest */
+const info = (queues, message) => get(queues, message ? ['info', `id=${field(message, 'c')}`] : ['info'], ['v']);
+
+/** @type {(queues: string[], message: Response, description: Response) => Job | null} */
+function parseJob(queues, message, description) {
+  if (description.status !== 'VA') return null;
+  const details = JSON.parse(description.body.toString());
   if (details.receipt !== Number(field(message, 'c'))) return null; // the reservation has already ended
   return {
     body: message.body,
@@ -133,4 +133,4 @@ const requeue = (job, delay = 0) => command('md', job.queue, [receipt(job), `req
 /** @type {(job: Reservation, lease: number) => Command} */
 const extend = (job, lease) => command('mg', job.queue, [receipt(job)], [expiry(seconds('lease', lease, 0.001))]);
 
-module.exports = { command, enqueue, reserve, ack, fail, bury, requeue, extend, parseId, parseJob, parseCounts };
+module.exports = { command, enqueue, reserve, info, ack, fail, bury, requeue, extend, parseId, parseJob, parseCounts };

@@ -44,18 +44,19 @@ class Session {
     this.#greeting = greeting;
   }
 
-  connect() {
+  /** @param {number} timeout */
+  #connect(timeout) {
     if (!this.#current || this.#current.connection.error) {
       const { hosts } = this.#config;
       const connection = new Connection(hosts[this.#dials++ % hosts.length], this.#config);
-      this.#current = { connection, ready: this.#handshake(connection) };
+      this.#current = { connection, ready: this.#handshake(connection, Math.min(timeout, this.#config.timeout)) };
     }
     return this.#current.ready;
   }
 
   /** @param {protocol.Command} command */
   async send(command, timeout = this.#config.timeout) {
-    return (await this.connect()).send(command, timeout);
+    return (await this.#connect(timeout)).send(command, timeout);
   }
 
   /**
@@ -64,17 +65,28 @@ class Session {
    * @param {number} lease
    */
   async reserve(queues, wait, lease) {
-    const responses = protocol.reserve(queues, wait, lease).map((command) => this.send(command, wait + this.#config.timeout));
-    return protocol.parseJob(queues, await Promise.all(responses));
+    const start = performance.now();
+    const commands = [protocol.reserve(queues, wait, lease), protocol.info(queues)];
+    const [get, info] = commands.map((command) => this.send(command, wait + this.#config.timeout));
+    const [message, details] = await Promise.all([get, info.catch(() => null)]);
+    if (message.status !== 'VA') {
+      if (performance.now() - start < wait * 500) await backOff(0); // a server that is shutting down does not wait
+      return null;
+    }
+    // The lease outlives a connection that broke between the two responses.
+    return protocol.parseJob(queues, message, details ?? await retrying(this.#config, () => this.send(protocol.info(queues, message))));
   }
 
   close() {
     this.#current?.connection.close();
   }
 
-  /** @param {Connection} connection */
-  async #handshake(connection) {
-    const { user, password, timeout } = this.#config;
+  /**
+   * @param {Connection} connection
+   * @param {number} timeout
+   */
+  async #handshake(connection, timeout) {
+    const { user, password } = this.#config;
     try {
       // Log in only on demand: a server without users would enqueue the password.
       await connection.send({ line: 'version' }, timeout).catch((error) => {

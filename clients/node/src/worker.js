@@ -77,12 +77,13 @@ class Worker {
   stop() {
     this.#stopping = true;
     this.#post('stop');
+    for (const child of this.#processes) child.cancelStart();
   }
 
   async #run() {
     const unlisten = this.#listen();
     try {
-      await Promise.all(this.#processes.map((child) => child.start().catch((error) => this.#abort(error))));
+      await Promise.all(this.#processes.map((child) => this.#start(child)));
       if (!this.#stopping) {
         this.#thread = new Thread(require.resolve('./thread'), { workerData: { settings: this.#settings, finished: this.#finished }, execArgv: [] });
         await once(this.#thread.on('message', (message) => this.#receive(message)), 'exit');
@@ -92,6 +93,11 @@ class Worker {
       await Promise.all(this.#processes.map((child) => child.close()));
       unlisten();
     }
+  }
+
+  /** @param {HandlerProcess} [child] */
+  async #start(child) {
+    if (!this.#stopping) await child?.start().catch((error) => this.#abort(error));
   }
 
   /** Adds listeners to the process, and returns a function that removes them. */
@@ -129,7 +135,7 @@ class Worker {
    * @returns {Promise<Outcome>}
    */
   async #execute(slot, job) {
-    await this.#processes[slot]?.start().catch((error) => this.#abort(error));
+    await this.#start(this.#processes[slot]);
     await nextTurn(); // handles a signal that arrived while the previous job blocked the event loop
     if (this.#stopping) return 'requeue';
     this.#running.add(slot);

@@ -112,3 +112,52 @@ test('a handler that cannot be loaded takes no job', async () => {
   await assert.rejects(new Worker('missing.js', { url, queues: 'unloaded' }).run(), /cannot load the handler .*missing\.js/);
   assert.equal((await client.reserve('unloaded')).attempt, 1);
 });
+
+test('a worker stops while its handler is loading', { timeout: 60_000 }, async () => {
+  const worker = new Worker(new URL('data:text/javascript,setInterval(() => {}, 1000); await new Promise(() => {})'), { url, queues: 'loading' });
+  const stopped = worker.run();
+  worker.stop();
+  await stopped;
+});
+
+test('a reason includes the errors of an AggregateError', async () => {
+  await client.enqueue('aggregate', 'x');
+  await client.fail(await client.reserve('aggregate'), new AggregateError([new Error('connect ECONNREFUSED')]), { backoff: 0.001 });
+  assert.match((await client.reserve('aggregate', { wait: 60 })).error, /Caused by Error: connect ECONNREFUSED/);
+});
+
+/** Forwards to the server, passing each chunk of its responses to relay. Returns the address. */
+async function proxy(t, relay) {
+  const [host, port] = process.argv[2].split(':');
+  const server = net.createServer((socket) => {
+    const upstream = net.connect(port, host).on('data', (chunk) => relay(chunk, socket));
+    socket.pipe(upstream);
+    for (const end of [socket, upstream]) end.unref().on('error', () => {});
+  });
+  t.after(() => server.close());
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  return `127.0.0.1:${server.address().port}`;
+}
+
+test('a job is kept if the connection breaks before its details', async (t) => {
+  const id = await client.enqueue('cut', 'payload');
+  const address = await proxy(t, (chunk, socket) => {
+    const at = chunk.indexOf('payload\r\n');
+    if (at >= 0) socket.end(chunk.subarray(0, at + 9));
+    else socket.write(chunk);
+  });
+  assert.equal((await new Client(`${address}?timeout=60`).reserve(['other', 'cut'], { lease: 600 }))?.id, id);
+});
+
+test('an ack leaves silent hosts without waiting for a timeout longer than the lease', { timeout: 60_000 }, async (t) => {
+  await client.enqueue('silent', 'x');
+  let started = false;
+  const silent = await proxy(t, (chunk, socket) => started || socket.write(chunk));
+  const next = await proxy(t, (chunk, socket) => {
+    worker.stop();
+    socket.write(chunk);
+  });
+  const worker = new Worker(() => { started = true; }, { url: `${silent},${silent},${next}?timeout=600`, queues: 'silent', lease: 3 });
+  await worker.run();
+  assert.ok(started);
+});
