@@ -15,6 +15,7 @@ from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 
 from ._commands import describe
+from ._forks import STOP_SIGNALS, call_job, stop_handler
 from .records import Job
 
 Handler = Callable[[Job], object]
@@ -46,7 +47,7 @@ def in_thread(handler: Handler) -> Iterator[Run]:
 
     def run(job: Job) -> str | None:
         try:
-            if (result := handler(job)) is not None:
+            if (result := call_job(lambda: handler(job))) is not None:
                 loop.run_until_complete(_finish(result))
         except BaseException as error:
             return describe(error)
@@ -130,6 +131,8 @@ class Subprocess:
                 time.sleep(0.2)
             os.killpg(os.getpid(), signal.SIGKILL)
 
+        for number in STOP_SIGNALS:  # systemd sends them to every process by default
+            signal.signal(number, stop_handler(lambda: None))
         os.setsid()
         threading.Thread(target=die_with_worker, daemon=True).start()
         asyncio.set_event_loop(None)  # the inherited loop shares its selector with the worker

@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, ExitStack, closing, nullcontext
 
 from . import _commands as commands
 from ._consumer import Consumer
+from ._forks import STOP_SIGNALS, stop_handler
 from ._keeper import log
 from .client import queue_tuple
 from .records import Job
@@ -42,8 +43,8 @@ class Worker:
         """Works until stop is called or, in the main thread, until SIGTERM or SIGINT. Raises Refused for bad credentials."""
         with ExitStack() as stack:
             if threading.current_thread() is threading.main_thread():
-                for number in (signal.SIGTERM, signal.SIGINT):
-                    stack.callback(signal.signal, number, signal.signal(number, lambda *_: self.stop()))
+                for number in STOP_SIGNALS:
+                    stack.callback(signal.signal, number, signal.signal(number, stop_handler(self.stop)))
             self._consumer = stack.enter_context(closing(Consumer(self._url, self._queues[0], self._lease, self._name)))
             self._run_handlers()
         if self._error:

@@ -5,6 +5,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 
+from celery.exceptions import Ignore, Retry
+
 from ..client import Client
 from ..records import Message
 
@@ -23,16 +25,29 @@ _current: ContextVar[_Batch | None] = ContextVar("qserver_bulk", default=None)
 def bulk() -> Iterator[None]:
     """Collects the tasks that the block sends, and pipelines them when it ends. If the block raises, none is sent.
 
-    Raises qserver.BulkError unless all are stored.
+    Raises qserver.BulkError unless all are stored. A nested block passes its tasks to the outer one.
     """
     batch = _Batch()
     token = _current.set(batch)
     try:
-        yield
-    finally:
-        batch.open = False
-        _current.reset(token)
-    if batch.client:
+        try:
+            yield
+        finally:
+            batch.open = False
+            _current.reset(token)
+    except (Retry, Ignore):  # Task.retry and Task.replace raise these after they publish the task's successor
+        _send(batch)
+        raise
+    _send(batch)
+
+
+def _send(batch: _Batch) -> None:
+    if not batch.client:
+        return
+    if (outer := _current.get()) and outer.open:
+        for message in batch.messages:
+            publish(batch.client, message)
+    else:
         batch.client.enqueue_many(batch.messages)
 
 

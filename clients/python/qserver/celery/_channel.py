@@ -7,6 +7,7 @@ from datetime import datetime
 from typing import Any
 
 from celery import current_app
+from celery._state import _get_active_apps
 from kombu.exceptions import OperationalError
 from kombu.transport import virtual
 from kombu.utils import json
@@ -54,7 +55,7 @@ class Channel(virtual.Channel):
         self._prefetcher: Prefetcher | None = None
         self._prefetch_count = 0
         self._subscribed = False
-        self._bound: set[str] = set()
+        self._bound: set[tuple[int, str, str]] = set()  # app, exchange and queue
 
     def exchange_declare(self, exchange: str | None = None, type: str = "direct", *args: Any, **kwargs: Any) -> None:
         if type == "fanout":
@@ -75,15 +76,24 @@ class Channel(virtual.Channel):
         return int(self.connection.qserver.purge(queue))
 
     def _lookup(self, exchange: str, routing_key: str, default: str | None = None) -> Any:
-        if exchange not in self._bound:  # the server stores no bindings, so the producer needs all that are configured
-            self._bound.add(exchange)
-            for queue in list(current_app.amqp.queues.values()):
-                if any(binding.exchange and binding.exchange.name == exchange for binding in (queue, *queue.bindings)):
-                    queue(self).declare()
+        apps = self._apps()
+        for app in apps:  # the server stores no bindings, so the producer needs all that are configured
+            for queue in list(app.amqp.queues.values()):
+                if (key := (id(app), exchange, queue.name)) not in self._bound:
+                    if any(binding.exchange and binding.exchange.name == exchange for binding in (queue, *queue.bindings)):
+                        queue(self).declare()
+                    self._bound.add(key)
         queues = super()._lookup(exchange, routing_key, default)
-        if not queues and exchange != current_app.conf.event_exchange:
+        if not queues and all(exchange != app.conf.event_exchange for app in apps):
             raise OperationalError(f"no queue in task_queues is bound to exchange {exchange!r} with routing key {routing_key!r}")
         return queues
+
+    def _apps(self) -> list[Any]:
+        """Returns the apps that use this broker. They share connections, and the publishing one need not be the current one."""
+        def uses_broker(urls: str | list[str] | None) -> bool:
+            return self.connection.client.hostname in (urls.split(";") if isinstance(urls, str) else urls or ())
+
+        return [app for app in list(_get_active_apps()) if app.configured and uses_broker(app.conf.broker_write_url)] or [current_app]
 
     def _put(self, queue: str, message: dict[str, Any], **_: Any) -> None:
         priority = _DEFAULT_PRIORITY + self._get_message_priority(message)

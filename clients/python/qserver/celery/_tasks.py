@@ -25,7 +25,8 @@ def adapt_task(task: Any, standard_pool: bool) -> None:
     if task.reject_on_worker_lost is None:
         task.reject_on_worker_lost = True
     task.Request = mix_in(Request, task.Request)
-    lazy = inspect.iscoroutinefunction(task.run) or inspect.isgeneratorfunction(task.run) or inspect.isasyncgenfunction(task.run)
+    run = getattr(task, "_orig_run", task.run)  # autoretry_for wraps the function
+    lazy = inspect.iscoroutinefunction(run) or inspect.isgeneratorfunction(run) or inspect.isasyncgenfunction(run)
     if lazy and standard_pool and type(task).__call__.__module__.startswith("celery."):
         task.run = _unfinished
 
@@ -49,6 +50,8 @@ def _chose_acks_late(task: Any) -> bool:
 
 
 class Request(request.Request):
+    cancelled = False  # by a cold shutdown
+
     def __init__(self, message: Any, **kwargs: Any) -> None:
         # Celery defers acks to its event loop, which other threads do not wake and a solo task blocks. Ours are thread-safe.
         kwargs.update(on_ack=message.ack_log_error, on_reject=message.reject_log_error)
@@ -61,7 +64,15 @@ class Request(request.Request):
     def on_timeout(self, soft: bool, timeout: float) -> None:
         if not soft:
             self.message.failure = f"TimeLimitExceeded: the task exceeded its time limit of {timeout} seconds"
-        super().on_timeout(soft, timeout)
+        try:
+            super().on_timeout(soft, timeout)
+        finally:
+            if not soft:  # with gevent, no other callback follows to settle the message
+                self.reject(requeue=not self.task.acks_on_failure_or_timeout)
+
+    def cancel(self, *args: Any, **kwargs: Any) -> None:
+        self.cancelled = True
+        super().cancel(*args, **kwargs)
 
     def on_failure(self, exc_info: Any, *args: Any, **kwargs: Any) -> None:
         error = exc_info.exception

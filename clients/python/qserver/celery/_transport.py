@@ -23,7 +23,7 @@ class Transport(virtual.Transport):
     can_parse_url = True
     driver_type = driver_name = "qserver"
     implements = virtual.Transport.implements.extend(asynchronous=True)
-    check_connection = True  # off in workers, which wait for the server indefinitely
+    check_connection = True  # off in workers and beat, which must outlast an outage at startup
 
     def __init__(self, client: Any, **kwargs: Any) -> None:
         super().__init__(client, **kwargs)

@@ -8,11 +8,12 @@ from celery.exceptions import WorkerLostError
 from celery.worker import consumer, state
 
 from .._commands import describe
+from .._forks import call_job
 from ._channel import Delivery
 from ._tasks import adapt_task, mix_in
 from ._transport import Transport
 
-_IN_PROCESS_POOLS = {f"celery.concurrency.{name}" for name in ("solo", "thread", "gevent")}
+_IN_PROCESS_POOLS = {f"celery.concurrency.{name}" for name in ("solo", "thread", "gevent", "eventlet")}
 
 
 def adapt(worker: Any) -> None:
@@ -68,13 +69,19 @@ class Consumer(consumer.Consumer):
         message.failure = f"InvalidTaskError: {describe(exc)}"
         super().on_invalid_task(body, message, exc)
 
+    def close(self) -> None:
+        """Runs before the prefork pool closes, which would hang on a task that is only partly written to a child."""
+        for _, result in _sent_to_children():
+            pool = self.pool._pool
+            if pool and (writer := result._writer()) in pool._active_writers:
+                pool._flush_writer(result._write_to, writer)
+                pool._join_exited_workers()  # a child that was being recycled leaves a full pipe behind
+
     def on_close(self) -> None:
         # The prefork pool is about to forget the tasks whose start it has not seen yet. Those already sent to a child
         # run anyway: their acks would be lost, and the child would wait 30 seconds for its result to be read.
-        for request in list(state.reserved_requests):
-            result = request._apply_result and request._apply_result()
-            if getattr(result, "_write_to", None):
-                result._accepted = request.message.started = True
+        for request, result in _sent_to_children():
+            result._accepted = request.message.started = True
         super().on_close()
         if self.task_consumer and _stopping() and (self.pool.flush and self.hub or type(self.pool).__module__ in _IN_PROCESS_POOLS):
             self.task_consumer.cancel()
@@ -83,23 +90,41 @@ class Consumer(consumer.Consumer):
                     message.channel.requeue(message.job)
 
 
+def _sent_to_children() -> list[tuple[Any, Any]]:
+    """Returns the requests that the prefork pool has begun to send to a child, each with its pending result."""
+    pairs = [(request, request._apply_result and request._apply_result()) for request in list(state.reserved_requests)]
+    return [(request, result) for request, result in pairs if getattr(result, "_write_to", None)]
+
+
 def _guarded(on_apply: Callable[..., Any]) -> Callable[..., Any]:
-    """Wraps an in-process pool. Unwrapped, it starts its backlog during a shutdown, and never settles a task that calls exit."""
+    """Wraps an in-process pool.
+
+    Unwrapped, it starts its backlog during a shutdown, never settles a task that calls exit, and acks a killed greenlet's task.
+    """
     def apply(target: Any, args: Any, kwargs: Any, *, accept_callback: Any, callback: Any, error_callback: Any, **options: Any) -> Any:
-        message = accept_callback.__self__.message
+        request = accept_callback.__self__
+        message = request.message
+
+        def requeue() -> None:
+            message.started = False
+            message.channel.requeue(message.job)
 
         def accept(*details: object) -> None:
             message.started = True  # before the check, so that on_close cannot requeue a task that passes it
             if _stopping():
-                message.started = False
-                message.channel.requeue(message.job)
+                requeue()
             else:
                 accept_callback(*details)
 
         def run() -> Any:
             try:
-                return target(*args, **kwargs) if message.started else None
-            except Exception as error:  # Celery's tracer lets MemoryError through
+                return call_job(lambda: target(*args, **kwargs)) if message.started else None
+            except BaseException as error:
+                killed = type(error).__name__ == "GreenletExit"
+                if not killed and not isinstance(error, Exception):  # Celery's tracer lets MemoryError through
+                    raise
+                if killed and request.cancelled:
+                    requeue()
                 return ExceptionInfo((WorkerLostError, WorkerLostError(repr(error)), error.__traceback__))
 
         def finish(result: object) -> None:

@@ -1,10 +1,12 @@
 """A Celery application."""
 import json
 import os
+import time
 
 import qserver.celery  # noqa: F401
 from celery import Celery, signals
 from celery.exceptions import Ignore, Reject
+from celery.worker.request import Request
 
 import handler
 
@@ -33,6 +35,27 @@ def retried(self, body):
     raise RuntimeError(f"try {self.request.retries + 1}")
 
 
+class LoggedRequest(Request):
+    """Logs a start once the main process knows of it. Until then, a cold shutdown would wait for the task."""
+
+    def on_accepted(self, *args, **kwargs):
+        super().on_accepted(*args, **kwargs)
+        handler.log("start accepted")
+
+
+@app.task(acks_on_failure_or_timeout=False, Request=LoggedRequest)
+def hangs():
+    time.sleep(3600)
+
+
+@app.task(bind=True)
+def continued_in_bulk(self):
+    with qserver.celery.bulk():
+        if not self.request.retries:
+            raise self.retry(countdown=0)
+        raise self.replace(perform.si("replacement").set(queue=self.request.delivery_info["routing_key"]))
+
+
 @app.task
 def ignored():
     raise Ignore
@@ -41,6 +64,16 @@ def ignored():
 @app.task
 async def coroutine():
     pass
+
+
+@app.task(autoretry_for=[OSError])
+async def retried_coroutine():
+    pass
+
+
+@signals.task_received.connect
+def announce_task(**_):
+    open(os.environ["TEST_LOG"] + ".received", "w").close()
 
 
 @signals.worker_shutting_down.connect

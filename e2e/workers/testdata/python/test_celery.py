@@ -1,5 +1,11 @@
 import json
 import os
+import signal
+import subprocess
+import sys
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import qserver.celery
 from celery import Celery
@@ -8,6 +14,8 @@ from kombu.exceptions import OperationalError
 
 import tasks
 from support import Case
+
+POOL = os.environ["TEST_POOL"]
 
 
 class Producer(Case):
@@ -33,6 +41,34 @@ class Producer(Case):
             tasks.perform.apply_async([""], exchange="media", routing_key="audio.cut")
         self.wait_counts(ready=1)
 
+    def test_routing_ignores_the_current_app(self):
+        def app(url, queue):
+            return Celery(broker=url, set_as_current=False, task_queues=[Queue(queue, Exchange(self.queue, "topic"), "#")])
+
+        ours, other = app(os.environ["QSERVER_URL"], self.queue), app("memory://", self.queue + "-other")
+        with ThreadPoolExecutor(1) as thread:
+            thread.submit(ours.send_task, "task", exchange=self.queue, routing_key="a").result()
+            thread.submit(other.set_current)
+            thread.submit(ours.send_task, "task", exchange=self.queue, routing_key="a").result()
+        self.assertEqual([self.client.counts(queue).ready for queue in (self.queue, self.queue + "-other")], [2, 0])
+
+    def test_failed_bulk_sends_nothing(self):
+        with self.assertRaises(KeyError), qserver.celery.bulk():
+            with qserver.celery.bulk():
+                tasks.perform.apply_async([""], queue=self.queue)
+            raise KeyError
+        self.assertEqual(self.client.counts(self.queue).ready, 0)
+
+    def test_beat_outlasts_an_outage(self):
+        missing = "qserver://" + str(self.dir / "socket").replace("/", "%2F")
+        (self.dir / "schedule.py").write_text("beat_schedule = {'tick': {'task': 'task', 'schedule': 0.1}}")
+        command = [sys.executable, "-m", "celery", "-A", "tasks", "--config", "schedule", "beat", "-f", self.log, "-s", self.dir / "db"]
+        variables = {"QSERVER_URL": missing + "?retry=0", "PYTHONPATH": f"{os.environ['PYTHONPATH']}:{self.dir}"}
+        beat = self.enterContext(subprocess.Popen(command, env=os.environ | variables))
+        self.addCleanup(beat.kill)
+        self.eventually(lambda: self.log.read_text().count("Message Error") > 1 or beat.poll(), True)
+        self.assertIsNone(beat.poll())
+
     def test_failover_urls(self):
         missing = "qserver://" + str(self.dir / "socket").replace("/", "%2F")
         Celery(broker=f"{missing};{os.environ['QSERVER_URL']}", set_as_current=False).send_task("task", queue=self.queue)
@@ -41,9 +77,8 @@ class Producer(Case):
 
 class Pool(Case):
     def start(self):
-        pool = os.environ["TEST_POOL"]
-        self.slots = 1 if pool == "solo" else 2
-        return self.spawn("-m", "celery", "-q", "-A", "tasks", "worker", "-P", pool, "-c", str(self.slots), "-Q", self.queue)
+        self.slots = 1 if POOL == "solo" else 2
+        return self.spawn("-m", "celery", "-q", "-A", "tasks", "worker", "-P", POOL, "-c", str(self.slots), "-Q", self.queue)
 
     def send(self, task, *args, **options):
         task.apply_async(args, queue=self.queue, **options)
@@ -56,6 +91,8 @@ class Pool(Case):
         self.send(tasks.retried, "again")
         self.send(tasks.ignored)
         self.send(tasks.coroutine)
+        self.send(tasks.retried_coroutine)
+        self.send(tasks.continued_in_bulk)
         self.send(tasks.perform, "", serializer="pickle")
         tasks.app.send_task("missing", queue=self.queue)
         self.client.enqueue(self.queue, b"\xff")
@@ -65,10 +102,10 @@ class Pool(Case):
         worker = self.start()
         self.assert_dead(
             "RuntimeError: boom", "RuntimeError: try 3", "(WorkerLostError|SystemExit)",
-            "TypeError: .*unfinished", "NotRegistered: 'missing'",
+            "TypeError: .*unfinished", "TypeError: .*unfinished", "NotRegistered: 'missing'",
             "DecodeError: Expecting", "DecodeError: not a Celery", "InvalidTaskError: ContentDisallowed", "InvalidTaskError: KeyError",
         )
-        self.assertEqual([self.runs(body) for body in ("first", "second", "again")], [1, 1, 3])
+        self.assertEqual([self.runs(body) for body in ("first", "second", "again", "replacement")], [1, 1, 3, 1])
 
         blocked = f"wait {self.dir}/done"
         with qserver.celery.bulk():
@@ -79,8 +116,45 @@ class Pool(Case):
         self.eventually(lambda: (self.dir / "log.stopping").exists(), True)
         (self.dir / "done").touch()
         self.assertEqual(worker.wait(120), 0)
-        self.wait_counts(ready=12 - self.slots, dead=9)
+        self.wait_counts(ready=12 - self.slots, dead=10)
         self.assertEqual(self.runs(blocked), self.slots)
+
+    @unittest.skipUnless(POOL in ("prefork", "gevent"), "the pool cannot stop a task")
+    def test_time_limit_and_cold_shutdown(self):
+        self.send(tasks.hangs, time_limit=0.1)
+        worker = self.start()
+        self.assert_dead("TimeLimitExceeded")
+        for _ in range(5):
+            self.send(tasks.hangs)
+        self.eventually(self.runs, 1 + self.slots)
+        self.wait_counts(reserved=5, dead=1)
+        worker.send_signal(signal.SIGQUIT)
+        worker.wait(120)
+        self.wait_counts(ready=5, dead=1)
+
+    @unittest.skipUnless(POOL == "prefork", "the pool has no children")
+    def test_shutdown_while_a_large_task_is_sent_to_a_child(self):
+        for fate in signal.SIGCONT, signal.SIGKILL:
+            self.setUp()
+            self.shut_down_during_write(fate)
+
+    def shut_down_during_write(self, fate):
+        self.send(tasks.perform, "")
+        worker = self.start()
+        self.wait_counts()
+        (self.dir / "log.received").unlink()
+        children = Path(f"/proc/{worker.pid}/task/{worker.pid}/children").read_text().split()
+        children = [int(pid) for pid in children if "celery" in Path(f"/proc/{pid}/cmdline").read_text()]
+        for pid in children:
+            os.kill(pid, signal.SIGSTOP)
+        self.send(tasks.perform, "x" * 4_000_000)
+        self.eventually((self.dir / "log.received").exists, True)
+        worker.terminate()
+        self.eventually((self.dir / "log.stopping").exists, True)
+        for pid in children:
+            os.kill(pid, fate)
+        self.assertEqual(worker.wait(120), 0)
+        self.assertEqual(self.client.counts(self.queue), (2 - self.runs(), 0, 0, 0))
 
     def test_shutdown_amid_short_tasks_repeats_none(self):
         self.send(tasks.perform, "short")

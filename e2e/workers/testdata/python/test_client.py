@@ -97,6 +97,14 @@ class Worker(Case):
         worker.kill()
         self.assert_dead("WorkerLost")
 
+    def test_forked_children_are_not_workers(self):
+        for options in [], ["--timeout=600"]:
+            self.setUp()
+            self.client.enqueue(self.queue, "")
+            self.spawn("site/bin/qserver-worker", *options, "handler:forks", self.queue)
+            self.eventually(lambda: self.client.counts(self.queue)[:3], (0, 0, 0))
+            self.assertEqual((self.client.counts(self.queue).dead, self.runs()), (0, 1))
+
     def test_handler_that_holds_the_gil_keeps_its_lease(self):
         for lease in 1, 5, 30:  # a loaded machine can lose a short lease
             self.setUp()
