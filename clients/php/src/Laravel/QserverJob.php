@@ -25,6 +25,7 @@ final class QserverJob extends Job implements JobContract
     private const INTERRUPTIBLE = 'Illuminate\Contracts\Queue\Interruptible';
 
     private readonly mixed $decoded;
+    private bool $running = false;
     private bool $settled = false;
     private bool $failing = false;
     private ?Throwable $exception = null;
@@ -74,10 +75,15 @@ final class QserverJob extends Job implements JobContract
     public function fire(): void
     {
         $command = $this->decoded['data']['commandName'] ?? null;
-        if ($this->deferSignals && !is_a($command, self::INTERRUPTIBLE, true)) {
-            Signals::defer(parent::fire(...));
-        } else {
-            parent::fire();
+        $this->running = true;
+        try {
+            if ($this->deferSignals && !is_a($command, self::INTERRUPTIBLE, true)) {
+                Signals::defer(parent::fire(...));
+            } else {
+                parent::fire();
+            }
+        } finally {
+            $this->running = false;
         }
     }
 
@@ -94,6 +100,10 @@ final class QserverJob extends Job implements JobContract
     public function release(mixed $delay = 0): void
     {
         parent::release($delay);
+        if ($this->settled && $this->isDeleted()) { // Redis would enqueue it again
+            $message = "$this->queue: message {$this->delivery->id} was already deleted, so release() has no effect";
+            $this->container->make('log')->warning("qserver: $message");
+        }
         $seconds = $this->secondsUntil($delay);
         $this->settle(fn (): bool => match (true) {
             $this->exception === null => $this->consumer->release($this->delivery, $seconds),
@@ -138,6 +148,12 @@ final class QserverJob extends Job implements JobContract
         return is_string($this->decoded['job'] ?? null) && array_key_exists('data', $this->decoded);
     }
 
+    /** @internal */
+    public function isRunning(): bool
+    {
+        return $this->running;
+    }
+
     /**
      * Supplies the reason for the release that follows.
      *
@@ -171,7 +187,11 @@ final class QserverJob extends Job implements JobContract
     private function rollBackTransactions(): void
     {
         foreach ($this->container->resolved('db') ? $this->container->make('db')->getConnections() : [] as $database) {
-            $database->rollBack(0);
+            try {
+                $database->rollBack(0);
+            } catch (Throwable) {
+                // A lost connection has no transaction left, and must not prevent the job from failing.
+            }
         }
     }
 

@@ -70,6 +70,9 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
             $entry = [$job, $this->createPayload($job, $name, $data, $delay), $delay];
             if ($this->shouldDispatchAfterCommit($job) && $this->container->bound('db.transactions')) {
                 $afterCommit[] = $entry;
+                if (method_exists($this, 'registerRollbackCallbacksForJobsThatDispatchAfterCommit')) {
+                    $this->registerRollbackCallbacksForJobsThatDispatchAfterCommit($job); // releases a unique lock
+                }
             } else {
                 $now[] = $entry;
             }

@@ -23,7 +23,8 @@ final class WorkerListener
     private ?array $round = null;
     /** @var ?list<string> */
     private ?array $emptyRound = null;
-    private ?QserverJob $job = null;
+    /** @var array<QserverJob> the popped jobs; there are several if a job runs a worker itself */
+    private array $jobs = [];
 
     public function __construct(private readonly Container $app)
     {
@@ -75,17 +76,28 @@ final class WorkerListener
         return $this->app->resolved('queue.worker') ? $this->app->make('queue.worker') : null;
     }
 
-    private function onRound(): void
+    private function onRound(Events\JobPopping $event): void
     {
-        $this->job?->abandon('Unsettled: the handler neither deleted nor released the job');
-        [$this->emptyRound, $this->round, $this->job] = [$this->round ?: $this->emptyRound, [], null];
+        foreach ($this->jobs as $index => $job) {
+            if (!$job->isRunning()) {
+                $job->abandon('Unsettled: the handler neither deleted nor released the job');
+                unset($this->jobs[$index]);
+            }
+        }
+        $driver = "queue.connections.$event->connectionName.driver";
+        if ($this->round === [] && $this->app->make('config')->get($driver) === 'qserver') {
+            sleep(1); // all queues are paused, so no long poll keeps a worker with --sleep=0 from spinning
+        }
+        [$this->emptyRound, $this->round] = [$this->round ?: $this->emptyRound, []];
     }
 
     private function onPopped(Events\JobPopped $event): void
     {
         if ($event->job !== null) {
             $this->round = null;
-            $this->job = $event->job instanceof QserverJob ? $event->job : null;
+        }
+        if ($event->job instanceof QserverJob) {
+            $this->jobs[] = $event->job;
         }
     }
 

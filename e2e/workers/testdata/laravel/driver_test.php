@@ -33,10 +33,11 @@ $tests['dead letters'] = function (): void {
 
 $tests['crashes'] = function (): void {
     createTables();
-    Queue::push(new Script('app("db")->beginTransaction(); sleep(100);', timeout: 1));
+    Queue::push(new Script('beginLostTransaction(); app("db")->beginTransaction(); sleep(100);', timeout: 1));
     Queue::push(new Script('sleep(100);', tries: 2, timeout: 1));
     same(['killed', 'killed'], [work(), work()]);
     matches('TimeoutExceededException', DB::table('failed_jobs')->sole()->exception);
+    same([], messages('dead'));
     same('Timeout: App\Script has timed out', implode(messages('delayed') ?: messages('ready')));
     DB::table('failed_jobs')->delete();
     Queue::clear('default');
@@ -63,8 +64,12 @@ $tests['delays and backoff'] = function (): void {
 $tests['unsettled job'] = function (): void {
     api('queues/default/settings', 'PATCH', ['backoff' => 'fixed:2h']);
     Queue::push('Illuminate\Support\Fluent@ignore'); // accepts any method
-    work();
+    Queue::push(new Script('$this->delete(); $this->release();'));
+    Queue::push(new Script(Artisan::class . '::call("queue:work --queue=inner --sleep=0 --once"); note("outer");'));
+    Queue::pushOn('inner', new Script('note("inner");'));
+    matches('already deleted, so release', work());
     matches('^Unsettled', implode(messages('delayed')));
+    same(['inner outer', 1], [notes(), Queue::size()]);
 };
 
 $tests['transactions and batches'] = function (): void {
@@ -88,6 +93,15 @@ $tests['transactions and batches'] = function (): void {
     }
     [$a, $b, $c] = messages('ready', 'id');
     same([Script::class, $a, Script::class, Script::class, $b, $c], $events); // the bulk is one pipeline
+
+    $lock = new Illuminate\Bus\UniqueLock(app('cache.store'));
+    if (method_exists($queue, 'registerRollbackCallbacksForJobsThatDispatchAfterCommit')) {
+        same(true, $lock->acquire($unique = new App\UniqueScript()));
+        DB::beginTransaction();
+        $queue->bulk([$unique]);
+        DB::rollBack();
+        same(true, $lock->acquire(new App\UniqueScript()));
+    }
 
     $batch = Bus::batch([new Script('note("a");'), [new Script('note("b");'), new Script('note("c");')]]);
     $batch = $batch->onConnection('custom')->dispatch();
@@ -136,6 +150,13 @@ $tests['idle worker'] = function (): void {
     });
     Artisan::call('queue:work --queue=high,low --sleep=0 --max-jobs=1');
     same([2, 'run'], [$rounds, notes()]);
+
+    if (method_exists(app('queue'), 'pause')) {
+        Artisan::call('queue:pause qserver:default');
+        $rounds = 10;
+        Artisan::call('queue:work --sleep=0 --max-time=1');
+        matches('^1[12]$', (string) $rounds);
+    }
 };
 
 $tests['signals'] = function (): void {

@@ -82,3 +82,15 @@ function createTables(): void
             cancelled_at, created_at, finished_at)
     ');
 }
+
+/** Opens a transaction on a connection that the database server then drops. */
+function beginLostTransaction(): void
+{
+    config(['database.connections.lost' => ['driver' => 'sqlite', 'database' => ':memory:']]);
+    DB::connection('lost')->setPdo(new class ('sqlite::memory:') extends PDO {
+        public function rollBack(): bool
+        {
+            throw new PDOException('MySQL server has gone away');
+        }
+    })->beginTransaction();
+}

@@ -1,0 +1,7 @@
+<?php
+
+namespace App;
+
+final class UniqueScript extends Script implements \Illuminate\Contracts\Queue\ShouldBeUnique
+{
+}
