@@ -159,6 +159,9 @@ final class Consumer
     private function attachToProcess(string $queue): void
     {
         $pid = (int) getmypid();
+        if ($pid === 1 && $this->watchdog->timeout !== null) { // its job would be retried while still running
+            throw new QserverException('a timeout cannot kill process 1: run it under an init (docker run --init)');
+        }
         $this->client->setName($queue, $this->name ?? gethostname() . ":$pid");
         [$this->pid, $this->held, $this->keeper] = [$pid, [], null];
         if (!Process::canFork()) {

@@ -79,6 +79,14 @@ $tests['fork'] = function () use ($same, $client, $queue): void {
     $same($consumer->ack($job), true); // the child's exit did not fail it
 };
 
+$tests['init'] = function () use ($same, $thrown, $client, $queue): void {
+    eval('namespace Qserver; function getmypid(): int { return 1; }');
+    $client->enqueue($queue, 'untouched');
+    $worker = new Qserver\Worker($client, [$queue], timeout: 600);
+    $error = $thrown(Exception\QserverException::class, fn () => $worker->runInProcess(fn () => exit('it ran')));
+    $same([str_contains($error->getMessage(), 'process 1'), $client->counts($queue)->ready], [true, 1]);
+};
+
 $tests['memcached'] = function () use ($same, $thrown, $client, $queue): void {
     mt_srand(1);
     $words = fn (int $count) => implode(' ', array_map(fn () => md5((string) mt_rand(0, 900)), range(1, $count)));
