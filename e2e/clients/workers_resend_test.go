@@ -13,10 +13,10 @@ import (
 	"qserver/internal/harness"
 )
 
-// Dalli resends a get whose response was lost, so one call can take two leases. The worker must ack the one that it ran, even on a new connection.
+// A get whose response was lost leaves the worker with two leases. It must ack the one that it ran, even on a new connection.
 func TestRubyWorkerAfterResentGet(t *testing.T) {
 	t.Parallel()
-	ruby := harness.Need(t, "Dalli (ruby-dalli on Debian)", "-e", `require "dalli"`, "ruby")
+	ruby := harness.Need(t, "ruby", "-e", "", "ruby")
 	s, file := harness.StartNode(t, "-admin", harness.FreeAddress(t)), filepath.Join(t.TempDir(), "done")
 	s.EnqueueJob(t, "unseen now -")
 	s.EnqueueJob(t, "long wait "+file)

@@ -88,6 +88,10 @@ func (w *worker) wantLines(t *testing.T, want ...string) {
 	}
 }
 
+func needWorkerPython(t *testing.T) string {
+	return harness.Need(t, "Python 3.11", "-c", "import sys; sys.exit(sys.version_info < (3, 11))", "python3", "/usr/bin/python3")
+}
+
 // TestWorkers checks the commands, variables and handlers of scripts/clients. e2e/workers tests the packages behind them.
 func TestWorkers(t *testing.T) {
 	t.Parallel()
@@ -105,12 +109,10 @@ func TestWorkers(t *testing.T) {
 			return []string{needPHP(t), scripts + "worker.php", "jobs", handlers + "handler.php"}
 		}},
 		{"Ruby", func(t *testing.T) []string {
-			ruby := harness.Need(t, "Dalli (ruby-dalli on Debian)", "-e", `require "dalli"`, "ruby")
-			return []string{ruby, scripts + "worker.rb", "jobs", handlers + "handler.rb"}
+			return []string{harness.Need(t, "ruby", "-e", "", "ruby"), scripts + "worker.rb", "jobs", handlers + "handler.rb"}
 		}},
 		{"Python", func(t *testing.T) []string {
-			python := harness.Need(t, "pymemcache (python3-pymemcache on Debian)", "-c", "import pymemcache", "python3", "/usr/bin/python3")
-			return []string{python, scripts + "worker.py", "jobs", handlers + "handler.py"}
+			return []string{needWorkerPython(t), scripts + "worker.py", "jobs", handlers + "handler.py"}
 		}},
 		{"Node", func(t *testing.T) []string {
 			return []string{harness.Need(t, "node", "-e", "", "node"), scripts + "worker.js", "jobs", handlers + "handler.js"}

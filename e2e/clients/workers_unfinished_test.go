@@ -22,19 +22,18 @@ func TestWorkersUnfinishedWork(t *testing.T) {
 		interpreter func(*testing.T) string
 		jobs        map[string]string // what the handler returns, and the job's error
 	}{
-		{"py", func(t *testing.T) string {
-			return harness.Need(t, "pymemcache (python3-pymemcache on Debian)", "-c", "import pymemcache", "python3", "/usr/bin/python3")
-		}, map[string]string{
-			`[1, None]`:                            acked,
-			`asyncio.sleep(0)`:                     acked,
-			`asyncio.run(asyncio.sleep(0))`:        acked,
-			`coroutine(OSError("late failure"))`:   late,
-			`[coroutine(OSError("late failure"))]`: late,
-			`coroutine(asyncio.CancelledError())`:  "CancelledError",
-			`ThreadPoolExecutor().submit(late)`:    late,
-			`(x for x in [1])`:                     unfinished,
-			`map(print, [1])`:                      unfinished,
-			`asyncio.sleep(0, stream())`:           unfinished,
+		{"py", needWorkerPython, map[string]string{
+			`__import__("signal").signal(14, print)`: acked, // only the main thread may
+			`[1, None]`:                              acked,
+			`asyncio.sleep(0)`:                       acked,
+			`asyncio.run(asyncio.sleep(0))`:          acked,
+			`coroutine(OSError("late failure"))`:     late,
+			`[coroutine(OSError("late failure"))]`:   late,
+			`coroutine(asyncio.CancelledError())`:    "CancelledError",
+			`ThreadPoolExecutor().submit(late)`:      late,
+			`(x for x in [1])`:                       unfinished,
+			`map(print, [1])`:                        unfinished,
+			`asyncio.sleep(0, stream())`:             unfinished,
 		}},
 		{"js", func(t *testing.T) string { return harness.Need(t, "node", "-e", "", "node") }, map[string]string{
 			`[null, Promise.resolve()]`:                            acked,
@@ -43,14 +42,17 @@ func TestWorkersUnfinishedWork(t *testing.T) {
 			`(async function* () {})()`:                            unfinished,
 		}},
 		{"rb", func(t *testing.T) string {
-			return harness.Need(t, "Dalli or concurrent-ruby (ruby-dalli, ruby-concurrent on Debian)", "-e", `require "dalli"; require "concurrent"`, "ruby")
+			return harness.Need(t, "concurrent-ruby (ruby-concurrent on Debian)", "-e", `require "concurrent"`, "ruby")
 		}, map[string]string{
 			`[nil, BasicObject.new, Thread.new {}]`:                                 acked,
 			`Thread.new { raise "late failure" }`:                                   late,
 			`require "concurrent"; Concurrent::Future.new { raise "late failure" }`: late,
 			`raise NotImplementedError`:                                             "NotImplementedError",
-			`[1].lazy.map {}`:                                                       unfinished,
-			`Fiber.new {}`:                                                          unfinished,
+			`raise "not the main thread" unless Thread.current == Thread.main`:      acked,
+			`exit`:            "SystemExit",
+			`Thread.exit`:     "SystemExit",
+			`[1].lazy.map {}`: unfinished,
+			`Fiber.new {}`:    unfinished,
 		}},
 		{"php", needPHP, map[string]string{
 			`[1, new stdClass]`: acked,

@@ -35,9 +35,9 @@ module Qserver
         abort "qserver-worker: #{e.message}"
       end
 
-      # Returns the worker options that the variables LEASE and BACKOFF set. LEASE=0 selects the default.
+      # Returns the options of the worker scripts: jobs on the main thread, with LEASE and BACKOFF. LEASE=0 selects the default.
       def options_from_variables
-        options = ENV.slice("LEASE", "BACKOFF").to_h { |name, value| [name.downcase.to_sym, Float(value)] }
+        options = ENV.slice("LEASE", "BACKOFF").to_h { |name, value| [name.downcase.to_sym, Float(value)] }.merge(inline: true)
         options[:lease]&.zero? ? options.except(:lease) : options
       end
 

@@ -26,6 +26,14 @@ module Qserver
       @error
     end
 
+    # Like call, but on the current thread and without the timeout.
+    def perform(job)
+      finish(@handler.call(job))
+      nil
+    rescue Exception => e # rubocop:disable Lint/RescueException -- exit and stack overflows are failures too
+      Process.pid == @pid ? e : raise # the job forked
+    end
+
     # Unlike an exception, Thread#kill cannot be rescued. The job's ensure clauses still run.
     def stop
       @jobs&.close # ends the thread even if an ensure clause cancels the kill by raising
@@ -38,7 +46,7 @@ module Qserver
       @jobs = Thread::Queue.new
       @thread = Thread.new do
         while (job = @jobs.pop)
-          perform(job)
+          perform_and_signal(job)
         end
       end
     end
@@ -63,14 +71,12 @@ module Qserver
       error
     end
 
-    def perform(job)
-      finish(@handler.call(job))
-      succeeded = true
-    rescue Exception => e # rubocop:disable Lint/RescueException -- exit and stack overflows are failures too
-      raise if Process.pid != @pid # the job forked
+    def perform_and_signal(job)
+      error = ThreadError.new("the job ended its thread")
+      error = perform(job)
     ensure
       @mutex.synchronize do
-        @error = succeeded ? nil : e || ThreadError.new("the job ended its thread")
+        @error = error
         @running = false
         @finished.signal
       end

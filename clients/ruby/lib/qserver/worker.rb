@@ -10,7 +10,8 @@ module Qserver
     WAIT = 1 # seconds per get; an abandoned get could take a lease, so stopping waits for it
     private_constant :WAIT
 
-    def initialize(queues, url: nil, concurrency: 1, lease: 30, timeout: nil, backoff: nil, name: nil, logger: nil, &handler)
+    # With inline, jobs run on the thread that calls run, and so see its thread-local state.
+    def initialize(queues, url: nil, concurrency: 1, lease: 30, timeout: nil, backoff: nil, name: nil, logger: nil, inline: false, &handler)
       @handler = handler or raise ArgumentError, "a worker needs a block"
       @queues = Array(queues).map { |queue| Protocol.queue_name(queue) }
       raise ArgumentError, "a worker needs a queue" if @queues.empty?
@@ -23,6 +24,8 @@ module Qserver
       @backoff = backoff && Protocol.seconds("backoff", backoff)
       @name = name
       @logger = logger
+      @inline = inline
+      raise ArgumentError, "inline allows neither concurrency nor a timeout" if inline && (concurrency > 1 || @timeout)
     end
 
     # Works until stop is called or one of the signals arrives, then finishes the running jobs.
@@ -32,7 +35,8 @@ module Qserver
       identity = [@queues.first, @name || "#{Socket.gethostname}:#{Process.pid}"]
       clients = Array.new(@concurrency) { Client.new(@url, retry: 0, worker: identity) }
       @heartbeat = Heartbeat.new(@url, @lease)
-      supervise(clients.map { |client| Thread.new { consume(client) } })
+      @inline ? consume_inline(clients.first) : supervise(clients.map { |client| Thread.new { consume(client) } })
+      raise @fatal if @fatal
     ensure
       @heartbeat&.close
       traps&.each { |signal, previous| trap(signal, previous) }
@@ -48,11 +52,19 @@ module Qserver
     private
 
     def supervise(threads)
-      threads.each { |thread| @heartbeat.publish until thread.join([@lease / 3, WAIT].min) }
-      raise @fatal if @fatal
+      threads.each { |thread| @heartbeat.publish until thread.join(publish_interval) }
     ensure
       stop
       threads.each(&:join)
+    end
+
+    def publish_interval = [@lease / 3, WAIT].min
+
+    def consume_inline(client)
+      publisher = Thread.new { @heartbeat.publish while sleep(publish_interval) }
+      consume(client)
+    ensure
+      publisher.kill.join
     end
 
     def consume(client)
@@ -76,7 +88,7 @@ module Qserver
     def process(client, runner, job)
       return settle(job) { client.requeue(job) } if stopping?
 
-      error = runner.call(job.dup)
+      error = @inline ? runner.perform(job.dup) : runner.call(job.dup)
       return settle(job) { client.ack(job) } unless error
 
       permanent = error.is_a?(PermanentError)
