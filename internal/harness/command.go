@@ -41,9 +41,12 @@ func (c Command) Run(t testing.TB) (string, error) {
 	return string(out), err
 }
 
-// Environ is the test's environment without the variables that configure qserver.
+// Environ is the test's environment without the variables that configure qserver. It also lets Python cache bytecode:
+// an [Environment] comes with none, and compiling Celery takes most of each start.
 func Environ() []string {
-	return slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "QSERVER_") })
+	return slices.DeleteFunc(os.Environ(), func(v string) bool {
+		return strings.HasPrefix(v, "QSERVER_") || strings.HasPrefix(v, "PYTHONDONTWRITEBYTECODE=")
+	})
 }
 
 // Run is [Command.Run] for a command that has only arguments.

@@ -70,6 +70,9 @@ func poll(done func() bool) bool {
 	return true
 }
 
+// probes holds the checks of Need, so that each runs once: some load a whole framework.
+var probes sync.Map
+
 // Need returns the first program with which the check succeeds, and skips the test if there is none.
 func Need(t testing.TB, what, flag, check string, programs ...string) string {
 	t.Helper()
@@ -77,7 +80,8 @@ func Need(t testing.TB, what, flag, check string, programs ...string) string {
 		t.Skipf("it runs %s: run it without -short", what)
 	}
 	for _, program := range programs {
-		if exec.Command(program, flag, check).Run() == nil {
+		probe := sync.OnceValue(exec.Command(program, flag, check).Run)
+		if once, _ := probes.LoadOrStore([3]string{program, flag, check}, probe); once.(func() error)() == nil {
 			return program
 		}
 	}

@@ -30,6 +30,7 @@ class ApplicationTest < Minitest::Test
   def printed = output.scan(/^> (.*)\n/).flatten
 
   def start(*command, **env)
+    env[:DISABLE_BOOTSNAP] = "1" # its cache would be cold, and misses a file that changes within a second
     @process = Process.detach(spawn(env.transform_keys(&:to_s), *command, chdir: @dir, pgroup: true, %i[out err] => ["#{@dir}/out", "a"]))
   end
 
