@@ -24,7 +24,10 @@ func (c *trial) ackAfterJob() {
 	c.put("jobs", jobs[1:]...)
 	c.wantWorkerName(`.:\d+|.@.`) // HOST:PID, or Celery's node name
 	if q := c.counts("jobs"); q.Reserved == 0 || q.AckedTotal != 0 {
-		c.Errorf("while the first job runs: %+v", q.Counts)
+		c.Fatalf("while the first job runs: %+v", q.Counts)
+	}
+	if got := c.messages("reserved")[0].Job; c.subject.framework && (got == nil || !strings.Contains(fmt.Sprint(got.Arguments), "wait ")) {
+		c.Errorf("the dashboard shows the job as %+v, want its class and argument", got)
 	}
 	finish()
 	c.wantAcked("jobs", jobs...)
