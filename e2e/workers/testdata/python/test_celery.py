@@ -3,6 +3,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -149,6 +150,7 @@ class Pool(Case):
             os.kill(pid, signal.SIGSTOP)
         self.send(tasks.perform, "x" * 4_000_000)
         self.eventually((self.dir / "log.received").exists, True)
+        time.sleep(1)  # lets the write begin; the assertions hold either way
         worker.terminate()
         self.eventually((self.dir / "log.stopping").exists, True)
         for pid in children:
