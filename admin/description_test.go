@@ -185,6 +185,7 @@ func TestDescription(t *testing.T) {
 	ask(200, "DELETE /api/v1/cron/daily", "")
 
 	ask(200, "GET /api/v1/queues?limit=1", "")
+	ask(200, "POST /api/v1/backup", "")
 	ask(200, "GET /api/v1/audit?limit=1", "")
 	ask(200, "GET /api/v1/events", "")
 

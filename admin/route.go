@@ -60,6 +60,8 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, e endpoint, from 
 	case e.Handler == routes.API: // it applies the row's permission and audit name per queue
 		h.ServeHTTP(w, r)
 	case !s.allowed(w, r, from, e.Permission):
+	case e.Handler == routes.Backup: // it audits by itself, because a backup can fail after its status is sent
+		h.ServeHTTP(w, r)
 	case e.Audit != "":
 		s.audit().Recorded(e.Audit, from.Name, h).ServeHTTP(w, r)
 	default:
@@ -80,6 +82,8 @@ func (s *Server) handlerOf(e endpoint) http.Handler {
 		return http.HandlerFunc(s.serveStatus)
 	case routes.API:
 		return http.HandlerFunc(s.serveAPI)
+	case routes.Backup:
+		return s.backupHandler(e.Audit)
 	case routes.RPC:
 		return s.kyoto
 	case routes.Metrics:

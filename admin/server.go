@@ -115,6 +115,8 @@ type Server struct {
 	sessions sessions
 	plain    chan struct{} // holds a token for each answer that becomes a page without JavaScript
 
+	backups atomic.Int32 // running now
+
 	wrongLogins, wrongLogged atomic.Int64 // how many, and when that was logged last
 
 	setup   sync.Once

@@ -52,6 +52,9 @@ type Master struct {
 	Position time.Time     // when the last applied record was written there
 	Interval time.Duration // pause between two asks
 	Delay    time.Duration // how far behind this server is
+
+	Connected bool   // this server is receiving its records
+	Behind    uint64 // records that this server is known to lack
 }
 
 // Handler answers below Prefix. It is made by New.

@@ -19,7 +19,7 @@ var layers = []string{
 	"storage/settings storage/cron protocol/memcache/wire access",
 	"storage/queue internal/routes",
 	"storage/folder storage/schema",
-	"storage/checkpoint storage/replica",
+	"storage/checkpoint storage/replica internal/backupfile",
 	"storage",
 	"internal/journal",
 	"admin/dashboard admin/history admin/kyoto admin/metrics",

@@ -46,6 +46,7 @@ const (
 	RPC
 	Mounted // supplied by the program that runs the server
 	Journal // served only on the cluster port, whose peers have proved that they know the secret
+	Backup
 )
 
 // Flags determine who must authenticate for a route, and which node serves it.

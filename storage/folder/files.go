@@ -10,14 +10,15 @@ import (
 
 // The entries of a data directory. A reset affects only those that it lists below, and keeps all others.
 const (
-	lockFile   = "lock"      // locked by the process that has the directory open; contains its pid
-	treeFile   = "tree"      // checkpointed messages: see packages tree and schema
-	logDir     = "ulog"      // the update log's segments: see package ulog
-	slavesFile = "slaves"    // the log position retained for each slave: see package replica
-	roleFile   = "role"      // the role set by qserver promote or qserver follow
-	incoming   = "incoming"  // a snapshot being received
-	outgoing   = "outgoing"  // snapshots being sent; deleted on every start
-	discarded  = "discarded" // marks a Discard in progress, which the next start completes after a crash
+	lockFile   = "lock"           // locked by the process that has the directory open; contains its pid
+	treeFile   = "tree"           // checkpointed messages: see packages tree and schema
+	logDir     = "ulog"           // the update log's segments: see package ulog
+	slavesFile = "slaves"         // the log position retained for each slave: see package replica
+	roleFile   = "role"           // the role set by qserver promote or qserver follow
+	incoming   = "incoming"       // a snapshot being received
+	outgoing   = "outgoing"       // snapshots being sent; deleted on every start
+	discarded  = "discarded"      // marks a Discard in progress, which the next start completes after a crash
+	restoring  = "tree.restoring" // the tree that qserver restore is writing; no server starts while it exists
 
 	ClusterName = "cluster"   // the Raft log, votes and node identity
 	TokenName   = "token"     // authenticates local commands and slaves

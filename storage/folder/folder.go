@@ -83,6 +83,9 @@ func AcquireExisting(dir string) (*Lock, error) {
 	if _, err := os.Stat(dir); err != nil {
 		return nil, err
 	}
+	if err := RefuseUnfinishedRestore(dir); err != nil {
+		return nil, err
+	}
 	if _, err := os.Stat(TreePath(dir)); err != nil {
 		return nil, fmt.Errorf("%s is not a data folder of qserver: %w", dir, err)
 	}

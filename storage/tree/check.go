@@ -58,6 +58,7 @@ type checker struct {
 	callback bool // an error is fn's
 	progress func(done, total int64)
 	pages    int64 // read so far
+	touched  int   // bytes read since the mapping was last dropped
 	unread   int   // levels down to the leaves, if these are not to be read; 0: they are
 }
 
@@ -181,6 +182,7 @@ func (c *checker) subtree(id uint64, first, end []byte, depth int) error {
 	if c.pages++; c.progress != nil && c.pages%1024 == 0 {
 		c.progress(c.pages*int64(m.pageSize), int64(m.pages)*int64(m.pageSize))
 	}
+	c.touch(len(p.buf))
 	if p.leaf {
 		return c.rows(&p)
 	}
@@ -194,6 +196,14 @@ func (c *checker) subtree(id uint64, first, end []byte, depth int) error {
 		}
 	}
 	return nil
+}
+
+// touch keeps the mapped file from filling the process's memory.
+func (c *checker) touch(bytes int) {
+	if c.touched += bytes; c.touched >= 16<<20 {
+		c.touched = 0
+		drop(c.image.data)
+	}
 }
 
 func (c *checker) rows(p *page) error {

@@ -43,6 +43,7 @@ func (r *packedRows) row(key, value []byte) error {
 		r.group = append(append(r.group[:0], prefixCount, byte(prefixTable+r.table)), key[:n]...)
 		t.group(r.group).rows.count++
 	}
+	r.c.touch(len(key) + len(value))
 	r.c.image.outside = true
 	err := r.c.deliver(r.table, key, value)
 	r.c.image.outside = false

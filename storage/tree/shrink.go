@@ -20,7 +20,7 @@ func (t *Tree) shrink(progress func(done, total int64)) error {
 		return fmt.Errorf("shrink %s: %w", t.path, t.failed)
 	}
 	temp := t.path + shrinkSuffix
-	fresh, err := t.copyTo(temp, progress)
+	fresh, err := t.copyTo(t.View, temp, progress)
 	if err != nil {
 		return fmt.Errorf("shrink %s: %w", t.path, err)
 	}
@@ -62,7 +62,7 @@ func (t *Tree) retire(old *handle) error {
 }
 
 // copyTo writes the rows, verified, into a new synced file and returns it open. Nothing is left of it after an error.
-func (t *Tree) copyTo(temp string, progress func(done, total int64)) (*handle, error) {
+func (t *Tree) copyTo(view Viewer, temp string, progress func(done, total int64)) (*handle, error) {
 	if err := os.RemoveAll(temp); err != nil {
 		return nil, err
 	}
@@ -75,7 +75,7 @@ func (t *Tree) copyTo(temp string, progress func(done, total int64)) (*handle, e
 		return nil, errors.Join(err, os.RemoveAll(temp))
 	}
 	h.db.NoSync = true // one sync at the end is enough
-	err = t.View(func(v *View) error {
+	err = view(func(v *View) error {
 		to := &Tree{path: temp, tables: t.tables, opts: t.opts, h: h, packing: defaultPacking(pageSize)}
 		c := copier{t: t, v: v, to: to, progress: progress}
 		return c.copy()
@@ -108,36 +108,45 @@ func (t *Tree) Copy(w io.Writer) error {
 // VerifyRows returns a *CorruptError for the first corrupt page or row. It is cheaper than Check, because it neither decodes
 // blocks nor compares groups. progress is called with bytes after each megabyte, and its error ends the call.
 func (t *Tree) VerifyRows(progress func(done, total int64) error) error {
-	return t.View(func(v *View) (err error) {
-		var done, reported int64
-		for err = v.cur.descend(nil); err == nil; err = v.cur.next() {
-			key, stored, ok := v.cur.row()
-			if !ok {
-				break
-			}
-			if _, _, intact := unseal(key, stored); !intact || v.cur.leaf().page.restored {
-				return v.cur.badSeal(v.cur.leaf().i)
-			}
-			if done += int64(elementLen + len(key) + len(stored)); done>>20 == reported>>20 {
-				continue
-			}
-			if done>>24 != reported>>24 {
-				drop(v.src.data)
-			}
-			reported = done
-			if err := progress(done, v.tx.Size()); err != nil {
-				return err
-			}
+	return t.View(func(v *View) error { return v.VerifyRows(progress) })
+}
+
+// VerifyRows is Tree.VerifyRows for this state.
+func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
+	var done, reported int64
+	for err = v.cur.descend(nil); err == nil; err = v.cur.next() {
+		key, stored, ok := v.cur.row()
+		if !ok {
+			break
 		}
-		return err
-	})
+		if _, _, intact := unseal(key, stored); !intact || v.cur.leaf().page.restored {
+			return v.cur.badSeal(v.cur.leaf().i)
+		}
+		if done += int64(elementLen + len(key) + len(stored)); done>>20 == reported>>20 {
+			continue
+		}
+		if done>>24 != reported>>24 {
+			drop(v.src.data)
+		}
+		reported = done
+		if err := progress(done, v.tx.Size()); err != nil {
+			return err
+		}
+	}
+	return err
 }
 
 // CopyFile writes the rows as they are after the last Update, verified and without free pages, to a synced file at path,
 // over the one that is there. It comes into being at once, when it is whole. Update may run meanwhile.
-func (t *Tree) CopyFile(path string) error {
+func (t *Tree) CopyFile(path string) error { return t.CopyFileAt(t.View, path) }
+
+// Viewer is Tree.View, or a function that calls it at a moment of its choice.
+type Viewer = func(func(*View) error) error
+
+// CopyFileAt is CopyFile for the state that view selects.
+func (t *Tree) CopyFileAt(view Viewer, path string) error {
 	temp := path + newSuffix
-	h, err := t.copyTo(temp, nil)
+	h, err := t.copyTo(view, temp, nil)
 	if err == nil {
 		err = install(temp, path, h.db.Close())
 	}

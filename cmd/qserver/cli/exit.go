@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"qserver/storage"
+	"qserver/storage/folder"
 )
 
 // Exit codes, after BSD's sysexits. docs/troubleshooting.md has a row for each.
@@ -59,7 +60,7 @@ func ExitCode(err error) int {
 	switch {
 	case errors.Is(err, storage.ErrInUse):
 		return ExitInUse
-	case errors.Is(err, storage.ErrDamaged), errors.Is(err, storage.ErrNewerFormat):
+	case errors.Is(err, storage.ErrDamaged), errors.Is(err, storage.ErrNewerFormat), errors.Is(err, folder.ErrUnfinishedRestore):
 		return ExitData
 	case isListenError(err):
 		return ExitUnavailable

@@ -10,6 +10,6 @@ func Commands() []cli.Command {
 		topCommand(), statusCommand(), queuesCommand(), queueCommand(), workersCommand(), auditCommand(),
 		peekCommand(), putCommand(), takeCommand(), retriesCommand(), deadCommand(), redriveCommand(), moveCommand(), purgeCommand(),
 		pauseCommand(), resumeCommand(), setCommand(), applyCommand(), cronCommand(), markCommand(),
-		clusterCommand(), promoteCommand(), followCommand(),
+		backupCommand(), clusterCommand(), promoteCommand(), followCommand(),
 	)
 }

@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"text/tabwriter"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/internal/backupfile"
 	"qserver/storage"
 	"qserver/storage/offline"
 )
@@ -16,13 +18,16 @@ import (
 func checkCommand() cli.Command {
 	return cli.Command{
 		Name:  "check",
-		Usage: "[-json] DIR",
-		Short: "verify a data directory and count its messages",
+		Usage: "[-json] DIR|FILE",
+		Short: "verify a data directory or backup and count its messages",
 		Help: `Verifies every checksum in the data directory DIR and prints each queue's message count,
 without modifying anything. If it finds corruption, it prints the file, the offset, the
 affected messages and the repair command, and exits with status 65.
 
 Exits with status 75 if a server is using DIR; run qserver status instead.
+
+Given a backup FILE, or - for standard input, it verifies everything that qserver restore does.
+It unpacks the backup into TMPDIR, which needs as much free space as the restored data.
 
   -json   print JSON
 `,
@@ -30,12 +35,15 @@ Exits with status 75 if a server is using DIR; run qserver status instead.
 	}
 }
 
-func check(_ context.Context, args, _ []string, stdout, stderr io.Writer) error {
+func check(ctx context.Context, args, _ []string, stdout, stderr io.Writer) error {
 	flags := cli.NewFlags("check")
 	asJSON := flags.Bool("json", false, "")
 	operands, err := cli.Parse(flags, args, "DIR")
 	if err != nil {
 		return err
+	}
+	if info, err := os.Stat(operands[0]); operands[0] == "-" || err == nil && !info.IsDir() {
+		return checkBackup(ctx, operands[0], *asJSON, stdout, stderr)
 	}
 	dir, err := useFolder(operands[0])
 	if err != nil {
@@ -108,6 +116,8 @@ type checkJSON struct {
 	TreeRows  int64         `json:"tree_rows"`
 	CutFrames int           `json:"cut_frames"`
 	Problems  []problemJSON `json:"problems"`
+
+	Backup *backupfile.Header `json:"backup,omitempty"`
 }
 
 type queueJSON struct {
@@ -128,7 +138,7 @@ type problemJSON struct {
 }
 
 func newCheckJSON(r offline.CheckReport) checkJSON {
-	out := checkJSON{[]queueJSON{}, r.Records, r.TreeRows, r.CutFrames, []problemJSON{}}
+	out := checkJSON{[]queueJSON{}, r.Records, r.TreeRows, r.CutFrames, []problemJSON{}, nil}
 	for _, q := range r.Queues {
 		out.Queues = append(out.Queues, queueJSON{q.Name, q.Items, q.Ready + q.Reserved, q.Delayed, q.Dead, q.Bytes})
 	}

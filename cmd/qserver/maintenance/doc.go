@@ -5,5 +5,5 @@ import "qserver/cmd/qserver/cli"
 
 // Commands lists them in the order of the help.
 func Commands() []cli.Command {
-	return cli.Escaping(checkCommand(), repairCommand(), defragCommand(), ulogCommand(), rejoinCommand())
+	return cli.Escaping(checkCommand(), restoreCommand(), repairCommand(), defragCommand(), ulogCommand(), rejoinCommand())
 }

@@ -35,6 +35,12 @@ func actAsOwner(path string) (string, error) {
 	if info, err := os.Stat(path); err == nil && !info.IsDir() {
 		dir, file, within = filepath.Dir(path), path, filepath.Base(path)
 	}
+	return actAsOwnerOf(file, dir, path, within)
+}
+
+// actAsOwnerOf continues as the owner of file if this process is root's. It returns path or, if that user can't reach file, changes to dir
+// and returns within.
+func actAsOwnerOf(file, dir, path, within string) (string, error) {
 	info, err := os.Lstat(file)
 	if err != nil || os.Geteuid() != 0 {
 		return path, nil // the command itself says what is missing

@@ -1,0 +1,151 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strconv"
+	"time"
+
+	"qserver/access"
+	"qserver/admin/api"
+	"qserver/internal/backupfile"
+	"qserver/storage"
+)
+
+// maxBackups is how many backups may run at once. Each may need a spool of its full size.
+const maxBackups = 4
+
+// snapshotter is a Store that can be backed up, such as *storage.Store.
+type snapshotter interface {
+	Snapshot(ctx context.Context, use func(*storage.Snapshot) error) error
+}
+
+// backupHandler streams a backup, and audits it under the name action.
+func (s *Server) backupHandler(action string) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		a := s.attached.Load()
+		if a == nil {
+			fail(w, r, http.StatusServiceUnavailable, s.recovering())
+			return
+		}
+		st, ok := a.Store.(snapshotter)
+		if !ok {
+			fail(w, r, http.StatusConflict, "this server's store does not support backups")
+			return
+		}
+		defer s.backups.Add(-1)
+		if s.backups.Add(1) > maxBackups {
+			fail(w, r, http.StatusServiceUnavailable, fmt.Sprintf("%d other backups are running: try again later", maxBackups))
+			return
+		}
+		c := api.Change{Who: access.UserOf(r.Context()).Name, From: r.RemoteAddr, Via: r.UserAgent(), Do: action, Result: "ok"}
+		s.log.Info("backup started", "who", c.Who, "from", c.From)
+		sent, err := s.sendBackup(r.Context(), w, st, a.Stats().Path)
+		if c.Text = fmt.Sprintf("%d bytes", sent); err != nil {
+			c.Result = err.Error()
+		}
+		a.audit.Add(c)
+		switch {
+		case err != nil && sent == 0:
+			fail(w, r, http.StatusInternalServerError, "backup failed: "+err.Error())
+		case err != nil:
+			abort(w)
+		}
+	})
+}
+
+// abort ends a response so that every client reports an error.
+func abort(w http.ResponseWriter) {
+	if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
+		conn.Close()
+		return
+	}
+	panic(http.ErrAbortHandler)
+}
+
+// sendBackup sends a backup as the response's body, through a spool in the data directory: a slow client must not keep a snapshot open.
+func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snapshotter, data string) (sent int64, err error) {
+	buffer, err := newSpool(data)
+	if err != nil {
+		return 0, err
+	}
+	defer buffer.file.Close()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	failure := make(chan []byte, 1)
+	go func() {
+		file, err := s.writeBackup(ctx, buffer, st)
+		buffer.finish(err)
+		if err != nil && file != nil {
+			failure <- file.Failure(err)
+		}
+		close(failure)
+	}()
+
+	w.Header().Set("Content-Type", "application/octet-stream")
+	w.Header().Set("X-Accel-Buffering", "no") // keeps nginx from writing messages to its own disk
+	out := flushed{unhurried{w}}
+	sent, err = io.CopyBuffer(out, buffer, make([]byte, 256<<10))
+	cancel()
+	if frame := <-failure; frame != nil {
+		_, _ = out.Write(frame) // the client may be gone
+	}
+	return sent, err
+}
+
+// writeBackup returns a nil file if it fails before the header is written.
+func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (file *backupfile.Writer, err error) {
+	header := backupfile.Header{Created: time.Now().UTC().Truncate(time.Second), Version: s.Version, Slave: s.slaveLag()}
+	err = st.Snapshot(ctx, func(snapshot *storage.Snapshot) (err error) {
+		header.LSN, header.TreeBytes = snapshot.LSN, snapshot.Size
+		if file, err = backupfile.NewWriter(w, header); err != nil {
+			return err
+		}
+		reported := time.Now()
+		if err := snapshot.Verify(func(done, _ int64) error {
+			if time.Since(reported) < time.Second {
+				return nil
+			}
+			reported = time.Now()
+			return file.Progress(done)
+		}); err != nil {
+			return err
+		}
+		if _, err := snapshot.WriteTo(file); err != nil {
+			return err
+		}
+		return file.Finish()
+	})
+	if errors.Is(err, storage.ErrDamaged) {
+		err = fmt.Errorf("%w; stop the server and run qserver check", err)
+	}
+	return file, err
+}
+
+// slaveLag returns nil unless this server is a slave.
+func (s *Server) slaveLag() *backupfile.Slave {
+	if s.Master == nil {
+		return nil
+	}
+	m, ok := s.Master()
+	if !ok {
+		return nil
+	}
+	return &backupfile.Slave{Master: net.JoinHostPort(m.Host, strconv.Itoa(m.Port)), Connected: m.Connected, RecordsBehind: m.Behind,
+		BehindMS: m.Delay.Milliseconds()}
+}
+
+// flushed sends each write at once.
+type flushed struct{ w http.ResponseWriter }
+
+func (f flushed) Write(p []byte) (int, error) {
+	n, err := f.w.Write(p)
+	if err == nil {
+		err = http.NewResponseController(f.w).Flush()
+	}
+	return n, err
+}

@@ -1,0 +1,108 @@
+package admin
+
+import (
+	"errors"
+	"io"
+	"os"
+	"sync"
+
+	"qserver/storage"
+	"qserver/storage/folder"
+)
+
+const (
+	spoolRewind   = 4 << 20   // from this size on, the file is emptied whenever the reader has caught up
+	spoolUnsynced = 256 << 20 // a smaller spool is usually gone before it reaches the disk
+	spoolReserve  = 1 << 30   // free space left to the store, or a tenth of a smaller disk
+)
+
+var errSpoolFull = errors.New("the server's disk is too full to buffer the backup for a reader this slow")
+
+// spool is a pipe whose writer never waits for the reader. Unread bytes are kept in an unlinked file, which no crash can leave behind.
+type spool struct {
+	dir   string
+	file  *os.File
+	space func(dir string) (free, total int64, err error)
+
+	mu            sync.Mutex // guards what follows
+	changed       sync.Cond
+	written, read int64 // offsets in file
+	end           error // returned once everything is read
+}
+
+func newSpool(data string) (*spool, error) {
+	s := &spool{dir: folder.OutgoingPath(data), space: folder.Space}
+	s.changed.L = &s.mu
+	err := os.MkdirAll(s.dir, 0o700)
+	if err == nil {
+		s.file, err = os.CreateTemp(s.dir, "backup-*")
+	}
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Remove(s.file.Name()); err != nil {
+		return nil, errors.Join(err, s.file.Close())
+	}
+	return s, nil
+}
+
+// Write appends all of p, or nothing.
+func (s *spool) Write(p []byte) (int, error) {
+	s.mu.Lock()
+	rewind := s.read == s.written && s.written >= spoolRewind
+	if rewind {
+		s.read, s.written = 0, 0
+	}
+	at := s.written
+	s.mu.Unlock()
+	if rewind {
+		if err := s.file.Truncate(0); err != nil {
+			return 0, err
+		}
+	}
+	end := at + int64(len(p))
+	if end > 2*spoolRewind {
+		if free, total, err := s.space(s.dir); err == nil && free < min(spoolReserve, total/10) {
+			return 0, errSpoolFull
+		}
+	}
+	_, err := s.file.WriteAt(p, at)
+	if err == nil && end > spoolUnsynced && end/storage.SyncEvery != at/storage.SyncEvery {
+		err = s.file.Sync()
+	}
+	if err != nil {
+		return 0, err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.written = end
+	s.changed.Signal()
+	return len(p), nil
+}
+
+// finish makes Read return err, or io.EOF for nil, after the remaining bytes.
+func (s *spool) finish(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.end = err; err == nil {
+		s.end = io.EOF
+	}
+	s.changed.Signal()
+}
+
+func (s *spool) Read(p []byte) (int, error) {
+	s.mu.Lock()
+	for s.read == s.written && s.end == nil {
+		s.changed.Wait()
+	}
+	at, unread, end := s.read, s.written-s.read, s.end
+	s.mu.Unlock()
+	if unread == 0 {
+		return 0, end
+	}
+	n, err := s.file.ReadAt(p[:min(int64(len(p)), unread)], at)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.read += int64(n)
+	return n, err
+}

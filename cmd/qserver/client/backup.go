@@ -1,0 +1,103 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"time"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/maintenance"
+	"qserver/cmd/qserver/remote"
+	"qserver/internal/backupfile"
+	"qserver/internal/value"
+)
+
+func backupCommand() cli.Command {
+	return cli.Command{
+		Name:  "backup",
+		Usage: "FILE|- [flags]",
+		Short: "save all messages and settings to a file",
+		Help: `Writes a consistent, compressed and checksummed backup to FILE, or to standard output for -.
+It contains every message, setting, recurring job and dedup ID acknowledged before it began.
+Any cluster node returns the leader's data. For a slave, the command prints its lag.
+
+FILE gets mode 0600, and is replaced only once the new backup is complete. Requires the see
+permission on all queues.
+
+  qserver backup queues.qbak
+  qserver check queues.qbak
+  qserver restore queues.qbak DIR
+
+` + serverHelp,
+		Run: backup,
+	}
+}
+
+// backupSilence is how long a backup waits for the server's next bytes.
+const backupSilence = 2 * time.Minute
+
+func backup(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
+	flags := cli.NewFlags("backup")
+	server := remote.NewServer(flags, environ)
+	operands, err := cli.Parse(flags, args, "FILE")
+	if err != nil {
+		return err
+	}
+	var file *backupfile.Reader
+	err = writeOutput(ctx, operands[0], stdout, func(ctx context.Context, w io.Writer) (err error) {
+		file, err = download(ctx, server, w, cli.NewProgress(stderr).Report)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("backup failed: %w", err)
+	}
+	// Standard output may be the backup itself.
+	fmt.Fprintf(stderr, "backup complete: %s, %s when restored\n%s", value.RoundSize(file.Size()), value.RoundSize(file.TreeBytes),
+		maintenance.DescribeBackup(&file.Header))
+	return nil
+}
+
+// download copies a backup from the server to w and verifies it on the way.
+func download(ctx context.Context, server *remote.Server, w io.Writer, progress backupfile.Progress) (*backupfile.Reader, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	watchdog := time.AfterFunc(backupSilence, func() {
+		cancel(cli.WithCode(cli.ExitUnavailable, fmt.Errorf("the server has sent nothing for %v", backupSilence)))
+	})
+	defer watchdog.Stop()
+	var file *backupfile.Reader
+	response, err := server.Open(ctx, http.MethodPost, "/api/v1/backup", "", nil)
+	if err == nil {
+		defer response.Body.Close()
+		if file, err = backupfile.NewReader(watchedReader{response.Body, watchdog}); err == nil {
+			err = file.Copy(w, progress)
+		}
+	}
+	refused, _ := errors.AsType[*remote.RefusedError](err)
+	switch {
+	case err != nil && ctx.Err() != nil:
+		err = context.Cause(ctx)
+	case refused != nil && refused.Status == http.StatusNotFound:
+		err = cli.WithCode(cli.ExitNotDone, errors.New("the server, or its cluster's leader, is too old for this command: use /rpc/synchronize"))
+	case errors.Is(err, backupfile.ErrFailed):
+		err = cli.WithCode(cli.ExitNotDone, errors.New(cli.Printable(err.Error())))
+	case errors.Is(err, backupfile.ErrTruncated):
+		err = cli.WithCode(cli.ExitUnavailable, errors.New("the connection to the server was lost"))
+	}
+	return file, err
+}
+
+// watchedReader runs the watchdog only while it waits for the server.
+type watchedReader struct {
+	r        io.Reader
+	watchdog *time.Timer
+}
+
+func (w watchedReader) Read(p []byte) (int, error) {
+	w.watchdog.Reset(backupSilence)
+	defer w.watchdog.Stop()
+	return w.r.Read(p)
+}

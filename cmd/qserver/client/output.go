@@ -1,0 +1,78 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/internal/terminal"
+	"qserver/storage"
+	"qserver/storage/ulog"
+)
+
+// writeOutput passes write the destination of binary data: standard output for "-", a device or pipe, or a file that is replaced on success.
+func writeOutput(ctx context.Context, name string, stdout io.Writer, write func(context.Context, io.Writer) error) (err error) {
+	info, _ := os.Stat(name)
+	switch {
+	case name == "-":
+	case name == "" || os.IsPathSeparator(name[len(name)-1]) || info != nil && info.IsDir():
+		return cli.UsageError("%q is not a file name", name)
+	case info == nil || info.Mode().IsRegular():
+		return replacePrivately(ctx, name, write)
+	default:
+		f, openErr := os.OpenFile(name, os.O_WRONLY, 0)
+		if openErr != nil {
+			return cli.WithCode(cli.ExitCreate, openErr)
+		}
+		defer func() { err = errors.Join(err, f.Close()) }()
+		stdout = f
+	}
+	if terminal.File(stdout) != nil {
+		return cli.UsageError("refusing to write binary data to a terminal: name a file or redirect the output")
+	}
+	return write(ctx, stdout)
+}
+
+// replacePrivately replaces the file at path, or the target of a link there, by one with mode 0600. After an error or a signal, the old file
+// is unchanged and the new one is gone.
+func replacePrivately(ctx context.Context, path string, write func(context.Context, io.Writer) error) error {
+	ctx, stop := cli.Interruptible(ctx)
+	defer stop()
+	if target, err := filepath.EvalSymlinks(path); err == nil {
+		path = target
+	}
+	f, err := os.CreateTemp(filepath.Dir(path), ".qserver-partial-")
+	if err != nil {
+		return cli.WithCode(cli.ExitCreate, err)
+	}
+	if err = write(ctx, &syncingFile{f: f}); err == nil {
+		err = f.Sync()
+	}
+	if err = errors.Join(err, f.Close()); err == nil {
+		err = os.Rename(f.Name(), path)
+	}
+	if err != nil {
+		return errors.Join(err, os.Remove(f.Name()))
+	}
+	if err := (ulog.OS{}).SyncDir(filepath.Dir(path)); !errors.Is(err, os.ErrPermission) { // a drop box can't be opened
+		return err
+	}
+	return nil
+}
+
+// syncingFile syncs as it goes: one large sync at the end would delay a server that shares the disk.
+type syncingFile struct {
+	f        *os.File
+	unsynced int
+}
+
+func (s *syncingFile) Write(p []byte) (int, error) {
+	n, err := s.f.Write(p)
+	if s.unsynced += n; err == nil && s.unsynced >= storage.SyncEvery {
+		s.unsynced, err = 0, s.f.Sync()
+	}
+	return n, err
+}

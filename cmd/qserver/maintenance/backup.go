@@ -1,0 +1,157 @@
+package maintenance
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/internal/backupfile"
+	"qserver/internal/terminal"
+	"qserver/storage/offline"
+	"qserver/storage/tree"
+)
+
+// backupSource is an open backup, or a snapshot from /rpc/synchronize.
+type backupSource struct {
+	file     *backupfile.Reader // nil: a snapshot
+	snapshot io.Reader
+	close    func()
+}
+
+// openBackup opens the file of this name, or standard input for "-", and reads its header. Canceling ctx ends any read.
+func openBackup(ctx context.Context, name string) (*backupSource, error) {
+	in := os.Stdin
+	if name != "-" {
+		var err error
+		if in, err = os.Open(name); err != nil {
+			return nil, cli.WithCode(cli.ExitNoInput, err)
+		}
+	}
+	r, w := io.Pipe() // a read of standard input can't be interrupted
+	stop := context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })
+	s := &backupSource{close: func() {
+		stop()
+		r.Close()
+		if in != os.Stdin {
+			in.Close()
+		}
+	}}
+	if info, err := in.Stat(); terminal.File(in) != nil || err == nil && info.IsDir() {
+		s.close()
+		return nil, cli.UsageError("expected a backup, not a directory or terminal")
+	}
+	go func() {
+		_, err := io.CopyBuffer(w, struct{ io.Reader }{in}, make([]byte, 1<<20))
+		w.CloseWithError(err)
+	}()
+	buffered := bufio.NewReaderSize(r, 64<<10)
+	if head, _ := buffered.Peek(tree.HeadLen); tree.IsFile(head) {
+		s.snapshot = buffered
+		return s, nil
+	}
+	var err error
+	if s.file, err = backupfile.NewReader(buffered); err != nil {
+		s.close()
+		return nil, err
+	}
+	return s, nil
+}
+
+// header returns nil for a snapshot.
+func (s *backupSource) header() *backupfile.Header {
+	if s.file == nil {
+		return nil
+	}
+	return &s.file.Header
+}
+
+// unpack writes the tree to an empty file and verifies every row.
+func (s *backupSource) unpack(ctx context.Context, to *os.File, progress offline.Progress) (r offline.SnapshotReport, err error) {
+	if s.file != nil {
+		err = s.file.Unpack(to, progress)
+	} else {
+		err = copySnapshot(to, s.snapshot, progress)
+	}
+	if err != nil {
+		return r, err
+	}
+	r, err = offline.CheckSnapshot(ctx, to.Name(), progress)
+	if err == nil && s.file == nil && r.NeedsLog {
+		err = fmt.Errorf("%w: it is the tree of a data directory, which is incomplete without its update log; copy the whole directory", backupfile.ErrNoBackup)
+	}
+	return r, err
+}
+
+func copySnapshot(to io.Writer, from io.Reader, progress offline.Progress) error {
+	for done := int64(0); ; done += 16 {
+		progress("MiB copied", done, 0)
+		if _, err := io.CopyN(to, from, 16<<20); err == io.EOF {
+			return nil
+		} else if err != nil {
+			return err
+		}
+	}
+}
+
+// DescribeBackup returns lines that say when a backup was taken and what it may lack. h is nil for a snapshot.
+func DescribeBackup(h *backupfile.Header) string {
+	if h == nil {
+		return "a snapshot from /rpc/synchronize\n"
+	}
+	text := fmt.Sprintf("taken %s at LSN %d by qserver %s\n", h.Created.Format(time.RFC3339), h.LSN, cli.Printable(h.Version))
+	switch s := h.Slave; {
+	case s == nil:
+	case s.Connected:
+		text += fmt.Sprintf("from a slave that was %d %s (%v) behind its master %s\n", s.RecordsBehind, cli.Plural(int(s.RecordsBehind), "record"),
+			time.Duration(s.BehindMS)*time.Millisecond, cli.Printable(s.Master))
+	default:
+		text += fmt.Sprintf("warning: from a slave that was not connected to its master %s; it lacks everything that the master wrote after LSN %d\n",
+			cli.Printable(s.Master), h.LSN)
+	}
+	return text
+}
+
+func (s *backupSource) describe(r offline.SnapshotReport) string {
+	text := DescribeBackup(s.header())
+	if r.Lossy {
+		text += "warning: its server had lost some rows to corruption before the backup\n"
+	}
+	return text
+}
+
+// checkBackup is qserver check for a file.
+func checkBackup(ctx context.Context, name string, asJSON bool, stdout, stderr io.Writer) (err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("check %s: %w", name, err)
+		}
+	}()
+	ctx, stop := cli.Interruptible(ctx)
+	defer stop()
+	source, err := openBackup(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer source.close()
+	temp, err := os.CreateTemp("", "qserver-check-")
+	if err != nil {
+		return cli.WithCode(cli.ExitCreate, fmt.Errorf("%w; set TMPDIR to a writable directory", err))
+	}
+	report, err := source.unpack(ctx, temp, cli.NewProgress(stderr).Report)
+	if err = errors.Join(err, temp.Close(), os.Remove(temp.Name())); err != nil {
+		return err
+	}
+	if asJSON {
+		out := newCheckJSON(report.CheckReport)
+		out.Backup = source.header()
+		return json.NewEncoder(stdout).Encode(out)
+	}
+	fmt.Fprintln(stdout, source.describe(report))
+	return writeCheck(stdout, report.CheckReport)
+}

@@ -1,0 +1,124 @@
+package maintenance
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"time"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/storage"
+	"qserver/storage/folder"
+	"qserver/storage/offline"
+)
+
+func restoreCommand() cli.Command {
+	return cli.Command{
+		Name:  "restore",
+		Usage: "FILE|- DIR",
+		Short: "create a data directory from a backup",
+		Help: `Restores a file of qserver backup, or a snapshot from /rpc/synchronize, into DIR, which must be
+empty or missing. For -, it reads standard input. Every row is verified before a server can use
+DIR. A truncated, corrupt or newer backup changes nothing and exits with status 65.
+
+Reserved messages become ready, and their old receipts are invalid. Start DIR as a single server,
+or as the first node of a new cluster whose other nodes are empty. Old slaves need a new snapshot.
+
+Run as root, the command creates the files as the owner of DIR, or of its parent if DIR is missing.
+`,
+		Run: restore,
+	}
+}
+
+func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) error {
+	operands, err := cli.Parse(cli.NewFlags("restore"), args, "FILE", "DIR")
+	if err != nil {
+		return err
+	}
+	name, dir := operands[0], operands[1]
+	if dir == "" || dir == "-" {
+		return cli.UsageError("restore: %q is not a directory name (qserver restore -help)", dir)
+	}
+	ctx, stop := cli.Interruptible(ctx)
+	defer stop()
+	var report offline.SnapshotReport
+	source, err := openBackup(ctx, name) // before root's privileges are dropped
+	if err == nil {
+		defer source.close()
+		report, err = restoreInto(ctx, source, dir, cli.NewProgress(stderr).Report)
+	}
+	if errors.Is(err, folder.ErrNotEmpty) {
+		err = cli.WithCode(cli.ExitCreate, err)
+	}
+	if err != nil {
+		return fmt.Errorf("restore %s into %s: %w; nothing was restored", name, dir, err)
+	}
+	var messages, dead int64
+	for _, q := range report.Queues {
+		messages, dead = messages+q.Items, dead+q.Dead
+	}
+	_, err = fmt.Fprintf(stdout, "restored %d %s and %d dead %s in %d %s to %s\n%s", messages, cli.Plural(int(messages), "message"),
+		dead, cli.Plural(int(dead), "letter"), len(report.Queues), cli.Plural(len(report.Queues), "queue"), dir, source.describe(report))
+	return err
+}
+
+func restoreInto(ctx context.Context, source *backupSource, dir string, progress offline.Progress) (report offline.SnapshotReport, err error) {
+	if dir, err = actAsOwnerOfNew(dir); err != nil {
+		return report, err
+	}
+	target, err := folder.BeginRestore(dir)
+	if err != nil {
+		return report, err
+	}
+	defer func() { err = errors.Join(err, target.Close()) }()
+	synced := syncMeanwhile(target.File)
+	report, err = source.unpack(ctx, target.File, progress)
+	if err = errors.Join(err, synced()); err != nil {
+		return report, err
+	}
+	if err := storage.RenewSnapshot(target.File.Name(), report.Recount); err != nil {
+		return report, err
+	}
+	if err := context.Cause(ctx); err != nil {
+		return report, err
+	}
+	return report, target.Commit()
+}
+
+// syncMeanwhile keeps the disk writing while f is unpacked and verified. stop returns the first error, which a later sync would not report.
+func syncMeanwhile(f *os.File) (stop func() error) {
+	done, result := make(chan struct{}), make(chan error, 1)
+	go func() {
+		defer close(result)
+		for {
+			select {
+			case <-done:
+				return
+			case <-time.After(200 * time.Millisecond):
+			}
+			if err := f.Sync(); err != nil {
+				result <- err
+				return
+			}
+		}
+	}()
+	return func() error {
+		close(done)
+		return <-result
+	}
+}
+
+// actAsOwnerOfNew is actAsOwner for a directory without a tree. The owner is that of dir, or of its nearest existing parent.
+func actAsOwnerOfNew(dir string) (string, error) {
+	existing, within := filepath.Clean(dir), "."
+	for existing != filepath.Dir(existing) {
+		if _, err := os.Stat(existing); err == nil {
+			break
+		}
+		existing, within = filepath.Dir(existing), filepath.Join(filepath.Base(existing), within)
+	}
+	return actAsOwnerOf(existing+"/.", existing, dir, within) // "/." follows a symbolic link
+}

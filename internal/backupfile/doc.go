@@ -1,0 +1,21 @@
+// Package backupfile writes and reads the files of qserver backup.
+//
+// # Format, version 1
+//
+// A file is written in one pass. Numbers are little endian. The preamble is the same in all versions:
+//
+//	preamble  | "QSBACKUP" 8 | version 4 | checksum 4 |
+//	frame     | kind 1 | length 4 | payload, at most 1 MiB | checksum 4 |
+//
+// A checksum is the CRC-32C of all preceding bytes of the file except earlier checksums, so it also detects frames that are missing,
+// repeated or reordered. The frames are H, any number of P and D, and E or X:
+//
+//	H  header    a Header as JSON; readers ignore unknown fields
+//	P  progress  8 bytes: how much of the tree the server has verified; keeps the connection alive before the first D
+//	D  data      one zstd frame with a content checksum: the next 256 KiB of the tree, or the rest
+//	E  end       empty; nothing may follow
+//	X  failure   the server's error message; the file is unusable
+//
+// The data add up to Header.TreeBytes. They are a file of package tree with its free pages zeroed, whose rows have their own checksums
+// and format versions. Like every tree, it can be restored only on a machine with the same byte order.
+package backupfile

@@ -1,0 +1,208 @@
+package backupfile
+
+import (
+	"bufio"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"slices"
+
+	"github.com/klauspost/compress/zstd"
+
+	"qserver/storage/folder"
+)
+
+// Errors of a Reader. Each also wraps folder.ErrDamaged, as do those for corrupt files. A newer file's wraps folder.ErrNewerFormat.
+var (
+	ErrNoBackup  error = invalid("not a qserver backup")
+	ErrTruncated error = invalid("the backup is truncated")
+)
+
+type invalid string
+
+func (e invalid) Error() string { return string(e) }
+func (e invalid) Unwrap() error { return folder.ErrDamaged }
+
+// ErrFailed is wrapped by the error for a backup that its server could not complete.
+var ErrFailed error = invalid("the server could not complete the backup")
+
+// Progress is called after each frame with the current step, and bytes of the tree.
+type Progress = func(step string, done, total int64)
+
+// Reader reads a backup and verifies its checksums.
+type Reader struct {
+	Header
+
+	r      *bufio.Reader
+	sum    uint32
+	offset int64  // of the next byte
+	head   []byte // the preamble and the header frame
+	buf    []byte // the last frame, with its checksum
+}
+
+// NewReader reads the preamble and the header.
+func NewReader(from io.Reader) (*Reader, error) {
+	r := &Reader{r: bufio.NewReaderSize(from, 64<<10)}
+	start, err := r.r.Peek(len(magic))
+	switch {
+	case err != nil && err != io.EOF:
+		return nil, err
+	case len(start) == 0:
+		return nil, fmt.Errorf("%w: it is empty", ErrNoBackup)
+	case string(start) != magic[:len(start)]:
+		return nil, ErrNoBackup
+	}
+	if err := r.readSealed(len(magic) + 4); err != nil {
+		return nil, err
+	}
+	if v := le.Uint32(r.buf[len(magic):]); v > version {
+		return nil, fmt.Errorf("%w (backup format %d; this one reads up to %d)", folder.ErrNewerFormat, v, version)
+	}
+	r.head = slices.Clone(r.buf)
+	kind, payload, err := r.next()
+	if err != nil {
+		return nil, err
+	}
+	if kind != kindHeader || json.Unmarshal(payload, &r.Header) != nil {
+		return nil, r.corrupt("it has no header")
+	}
+	r.head = append(r.head, r.buf...)
+	return r, nil
+}
+
+// Size is how many bytes have been read.
+func (r *Reader) Size() int64 { return r.offset }
+
+func (r *Reader) corrupt(what string) error {
+	return invalid(fmt.Sprintf("the backup is corrupt before offset %d: %s", r.offset, what))
+}
+
+func (r *Reader) readError(err error) error {
+	if err == io.EOF || errors.Is(err, io.ErrUnexpectedEOF) {
+		return ErrTruncated
+	}
+	return err
+}
+
+// readSealed reads n bytes and their checksum into buf.
+func (r *Reader) readSealed(n int) error {
+	r.buf = slices.Grow(r.buf[:0], n+4)[:n+4]
+	if _, err := io.ReadFull(r.r, r.buf); err != nil {
+		return r.readError(err)
+	}
+	r.offset += int64(len(r.buf))
+	if r.sum = crc32.Update(r.sum, castagnoli, r.buf[:n]); r.sum != le.Uint32(r.buf[n:]) {
+		return r.corrupt("checksum mismatch")
+	}
+	return nil
+}
+
+func (r *Reader) next() (kind byte, payload []byte, err error) {
+	const headLen = 5
+	head, err := r.r.Peek(headLen)
+	if err != nil {
+		return 0, nil, r.readError(err)
+	}
+	n := le.Uint32(head[1:])
+	if n > maxPayload {
+		r.offset += headLen
+		return 0, nil, r.corrupt("invalid frame length")
+	}
+	if err := r.readSealed(headLen + int(n)); err != nil {
+		return 0, nil, err
+	}
+	return r.buf[0], r.buf[headLen:][:n], nil
+}
+
+// frames calls use for each remaining frame; for the last one only if the whole file is valid. size is 0 unless the frame has data.
+func (r *Reader) frames(step string, progress Progress, use func(payload []byte, size int) error) error {
+	for done := int64(0); ; {
+		kind, payload, err := r.next()
+		if err != nil {
+			return err
+		}
+		size := 0
+		switch {
+		case kind == kindFailure:
+			return fmt.Errorf("%w: %s", ErrFailed, payload)
+		case kind == kindProgress && len(payload) == 8:
+			progress("verifying on the server", int64(le.Uint64(payload)), r.TreeBytes)
+		case kind == kindData && done < r.TreeBytes:
+			size = int(min(chunkSize, r.TreeBytes-done))
+			done += int64(size)
+			progress(step, done, r.TreeBytes)
+		case kind == kindEnd && done == r.TreeBytes:
+			if _, err := r.r.ReadByte(); err == nil {
+				return invalid(fmt.Sprintf("the backup is followed by other data at offset %d", r.offset))
+			} else if err != io.EOF {
+				return r.readError(err)
+			}
+			return use(payload, 0)
+		default:
+			return r.corrupt("unexpected frame")
+		}
+		if err := use(payload, size); err != nil {
+			return err
+		}
+	}
+}
+
+// Copy writes the whole backup to w. After an error, what it has written lacks the end frame.
+func (r *Reader) Copy(w io.Writer, progress Progress) error {
+	if _, err := w.Write(r.head); err != nil {
+		return err
+	}
+	return r.frames("copying", progress, func([]byte, int) error {
+		_, err := w.Write(r.buf)
+		return err
+	})
+}
+
+// unpackers is how many chunks Unpack decompresses and writes at once.
+const unpackers = 4
+
+// Unpack writes the tree to w. No write is in progress when it returns.
+func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
+	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(unpackers), zstd.WithDecoderMaxMemory(maxPayload))
+	if err != nil {
+		return err
+	}
+	defer decoder.Close()
+	type slot struct {
+		packed, chunk []byte
+		err           error
+	}
+	idle := make(chan *slot, unpackers)
+	for range unpackers {
+		idle <- &slot{chunk: make([]byte, 0, chunkSize+64)} // the decoder is faster with some slack
+	}
+	var offset int64
+	err = r.frames("unpacking", progress, func(payload []byte, size int) error {
+		if size == 0 {
+			return nil
+		}
+		s, at := <-idle, offset
+		if s.err != nil {
+			idle <- s
+			return s.err
+		}
+		s.packed, offset = append(s.packed[:0], payload...), offset+int64(size)
+		go func() {
+			defer func() { idle <- s }()
+			if s.chunk, s.err = decoder.DecodeAll(s.packed, s.chunk[:0]); s.err != nil || len(s.chunk) != size {
+				s.err = invalid(fmt.Sprintf("the backup is corrupt: cannot decompress the data for offset %d", at))
+				return
+			}
+			_, s.err = w.WriteAt(s.chunk, at)
+		}()
+		return nil
+	})
+	for range unpackers {
+		if s := <-idle; err == nil {
+			err = s.err
+		}
+	}
+	return err
+}

@@ -1,0 +1,99 @@
+package backupfile
+
+import (
+	"encoding/json"
+	"hash/crc32"
+	"io"
+
+	"github.com/klauspost/compress/zstd"
+)
+
+// Writer writes a backup. It does all its work in the calling goroutine, so that the caller can pace it.
+type Writer struct {
+	w       io.Writer
+	encoder *zstd.Encoder
+	sum     uint32
+	chunk   []byte // not compressed yet
+	packed  []byte
+	frame   []byte
+}
+
+// NewWriter writes the preamble and the header.
+func NewWriter(w io.Writer, h Header) (*Writer, error) {
+	header, err := json.Marshal(h)
+	if err != nil {
+		return nil, err
+	}
+	encoder, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(chunkSize))
+	if err != nil {
+		return nil, err
+	}
+	b := &Writer{w: w, encoder: encoder, chunk: make([]byte, 0, chunkSize)}
+	if err := b.seal(le.AppendUint32([]byte(magic), version)); err != nil {
+		return nil, err
+	}
+	return b, b.writeFrame(kindHeader, header)
+}
+
+// Progress reports how many bytes of the tree are verified.
+func (w *Writer) Progress(done int64) error {
+	return w.writeFrame(kindProgress, le.AppendUint64(nil, uint64(done)))
+}
+
+// Write appends bytes of the tree.
+func (w *Writer) Write(p []byte) (written int, err error) {
+	for written < len(p) && err == nil {
+		n := min(len(p)-written, chunkSize-len(w.chunk))
+		w.chunk, written = append(w.chunk, p[written:written+n]...), written+n
+		if len(w.chunk) == chunkSize {
+			err = w.flush()
+		}
+	}
+	return written, err
+}
+
+func (w *Writer) flush() error {
+	if len(w.chunk) == 0 {
+		return nil
+	}
+	w.packed, w.chunk = w.encoder.EncodeAll(w.chunk, w.packed[:0]), w.chunk[:0]
+	return w.writeFrame(kindData, w.packed)
+}
+
+// Finish completes the backup.
+func (w *Writer) Finish() error {
+	if err := w.flush(); err != nil {
+		return err
+	}
+	return w.writeFrame(kindEnd, nil)
+}
+
+// Failure returns the frame that tells the reader why the backup ends here. It must follow the last write that succeeded.
+func (w *Writer) Failure(why error) []byte {
+	frame, _ := w.sealed(appendFrame(nil, kindFailure, []byte(why.Error())))
+	return frame
+}
+
+func appendFrame(dst []byte, kind byte, payload []byte) []byte {
+	return append(le.AppendUint32(append(dst, kind), uint32(len(payload))), payload...)
+}
+
+func (w *Writer) writeFrame(kind byte, payload []byte) error {
+	w.frame = appendFrame(w.frame[:0], kind, payload)
+	return w.seal(w.frame)
+}
+
+// seal writes b and its checksum in one call.
+func (w *Writer) seal(b []byte) error {
+	b, sum := w.sealed(b)
+	if _, err := w.w.Write(b); err != nil {
+		return err
+	}
+	w.sum = sum
+	return nil
+}
+
+func (w *Writer) sealed(b []byte) ([]byte, uint32) {
+	sum := crc32.Update(w.sum, castagnoli, b)
+	return le.AppendUint32(b, sum), sum
+}

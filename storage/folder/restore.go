@@ -1,0 +1,113 @@
+package folder
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"qserver/storage/ulog"
+)
+
+var (
+	// ErrNotEmpty is wrapped by the error for a restore into a directory that has other files.
+	ErrNotEmpty = errors.New("the directory is not empty")
+	// ErrUnfinishedRestore is wrapped by the error for a directory whose restore is running or was killed.
+	ErrUnfinishedRestore = errors.New("a restore into this directory has not finished")
+)
+
+// RefuseUnfinishedRestore keeps a server from starting without its messages after a restore was killed.
+func RefuseUnfinishedRestore(dir string) error {
+	if _, err := os.Lstat(filepath.Join(dir, restoring)); err == nil {
+		return fmt.Errorf("%w: run qserver restore again", ErrUnfinishedRestore)
+	}
+	return nil
+}
+
+// Restore is a data directory that is receiving its tree. Write and verify File, and call Commit. Always call Close.
+type Restore struct {
+	File *os.File
+
+	dir       string
+	created   []string // directories, innermost first
+	lock      *Lock
+	committed bool
+}
+
+// BeginRestore locks dir, which must be missing or empty. It may contain lost+found and the remains of a killed restore.
+func BeginRestore(dir string) (*Restore, error) {
+	r := &Restore{dir: dir}
+	if err := r.begin(); err != nil {
+		return nil, errors.Join(err, r.Close())
+	}
+	return r, nil
+}
+
+func (r *Restore) begin() error {
+	for d := filepath.Clean(r.dir); d != filepath.Dir(d); d = filepath.Dir(d) {
+		if _, err := os.Lstat(d); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+		r.created = append(r.created, d)
+	}
+	if err := (ulog.OS{}).MkdirAll(r.dir); err != nil {
+		return err
+	}
+	if err := r.wantEmpty(); err != nil { // before Acquire, which writes a file
+		return err
+	}
+	lock, err := Acquire(r.dir)
+	if err != nil {
+		return err
+	}
+	if err := r.wantEmpty(); err != nil {
+		return errors.Join(err, lock.Close())
+	}
+	r.lock = lock
+	if r.File, err = os.OpenFile(filepath.Join(r.dir, restoring), os.O_RDWR|os.O_CREATE|os.O_TRUNC|syscall.O_NOFOLLOW, 0o600); err != nil {
+		return err
+	}
+	return ulog.OS{}.SyncDir(r.dir)
+}
+
+func (r *Restore) wantEmpty() error {
+	entries, err := os.ReadDir(r.dir)
+	for _, e := range entries {
+		if !slices.Contains([]string{"lost+found", lockFile, restoring}, e.Name()) {
+			return fmt.Errorf("%w: it contains %q", ErrNotEmpty, e.Name())
+		}
+	}
+	return err
+}
+
+// Commit makes File the directory's tree.
+func (r *Restore) Commit() error {
+	if err := r.File.Sync(); err != nil {
+		return err
+	}
+	err := Install(r.File.Name(), TreePath(r.dir))
+	r.committed = err == nil
+	return err
+}
+
+// Close unlocks the directory. Without a Commit, it removes everything that the restore has created.
+func (r *Restore) Close() (err error) {
+	if r.File != nil {
+		err = r.File.Close()
+	}
+	if r.lock != nil {
+		if !r.committed {
+			err = errors.Join(err, removeAll(r.dir, treeFile, restoring, lockFile))
+		}
+		err = errors.Join(err, r.lock.Close())
+	}
+	if !r.committed {
+		for _, d := range r.created {
+			_ = os.Remove(d) // another process may be using it by now
+		}
+	}
+	return err
+}

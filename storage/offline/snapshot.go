@@ -1,0 +1,49 @@
+package offline
+
+import (
+	"context"
+	"fmt"
+
+	"qserver/storage/folder"
+	"qserver/storage/schema"
+)
+
+// SnapshotReport is what CheckSnapshot found. It has no Problems.
+type SnapshotReport struct {
+	CheckReport
+	NeedsLog bool // the file was copied from a data directory, unless it comes from storage.Snapshot
+	Recount  bool // its counters disagree with its rows, which the report counts
+	Lossy    bool // its server had lost rows to corruption
+}
+
+// CheckSnapshot verifies every row of a tree file that has no update log. The error for a corrupt one wraps folder.ErrDamaged.
+func CheckSnapshot(ctx context.Context, path string, progress Progress) (SnapshotReport, error) {
+	c := &checker{queues: make(map[uint32]*checkedQueue), noLog: true}
+	var rows, messages int64
+	err := c.tree(path, progress, func(table int) error {
+		if table == schema.Messages {
+			messages++
+		}
+		if rows++; rows%4096 != 0 {
+			return nil
+		}
+		if progress != nil && table == schema.Messages {
+			progress("messages verified", messages, 0)
+		}
+		return context.Cause(ctx)
+	})
+	if err != nil {
+		return SnapshotReport{}, folder.Classify(err)
+	}
+	if problems := c.report.Problems; len(problems) > c.lost { // tree.Check lists lost rows last
+		return SnapshotReport{}, fmt.Errorf("%w: %s", folder.ErrDamaged, problems[0].What)
+	}
+	c.compare()
+	r := SnapshotReport{NeedsLog: c.needsLog(), Recount: c.recount || len(c.report.Problems) > 0, Lossy: c.lost > 0}
+	for _, q := range c.queues {
+		q.Totals.Live, q.Totals.Bytes, q.Totals.Dead = q.rows, q.bytes, q.dead
+	}
+	c.list()
+	r.CheckReport, r.Problems = c.report, nil
+	return r, nil
+}

@@ -1,0 +1,107 @@
+package storage
+
+import (
+	"context"
+	"io"
+	"sync"
+	"time"
+
+	"qserver/storage/checkpoint"
+	"qserver/storage/folder"
+	"qserver/storage/tree"
+)
+
+// Snapshot is the store's state after one record. It is valid only during the callback of Store.Snapshot. Its methods yield to clients
+// (see Pacer), and fail once the context is canceled or the store is closed.
+type Snapshot struct {
+	LSN  uint64 // of its last record
+	Size int64  // bytes that WriteTo writes
+
+	ctx   context.Context
+	store *Store
+	view  *tree.View
+	pace  *Pacer
+	since time.Time // the end of the last pause
+}
+
+// Snapshot calls use with a state that includes everything acknowledged so far. The tree reuses no pages until use returns, so use must
+// not wait for the network.
+func (s *Store) Snapshot(ctx context.Context, use func(*Snapshot) error) error {
+	return folder.Classify(s.viewWhole(ctx, func(v *tree.View, lsn uint64) error {
+		return use(&Snapshot{LSN: lsn, Size: v.Size(), ctx: ctx, store: s, view: v, pace: s.NewPacer(), since: time.Now()})
+	}))
+}
+
+// viewWhole calls use with a tree that has every record so far and needs no log. Close waits for it.
+func (s *Store) viewWhole(ctx context.Context, use func(v *tree.View, lsn uint64) error) error {
+	s.mu.Lock()
+	err := s.endedLocked()
+	if err == nil {
+		s.wg.Add(1)
+		defer s.wg.Done()
+	}
+	s.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	if err := s.Checkpoint(ctx); err != nil {
+		return err
+	}
+	c := s.checkpointer
+	c.treeMu.Lock()
+	unlock := sync.OnceFunc(c.treeMu.Unlock)
+	defer unlock()
+	if err := c.advanceWholeLocked(); err != nil {
+		return err
+	}
+	lsn := c.file.Base().Position.LSN
+	return c.file.View(func(v *tree.View) error {
+		unlock()
+		return use(v, lsn)
+	})
+}
+
+// Verify checks the checksum of every row. progress is called with bytes, and its error ends the call.
+func (p *Snapshot) Verify(progress func(done, total int64) error) error {
+	return p.view.VerifyRows(func(done, total int64) error {
+		if err := p.pause(); err != nil {
+			return err
+		}
+		return progress(done, total)
+	})
+}
+
+// WriteTo writes the snapshot as a tree file, for RenewSnapshot. The time spent in w counts as work.
+func (p *Snapshot) WriteTo(w io.Writer) (int64, error) { return p.view.WriteTo(pacedSnapshot{p, w}) }
+
+func (p *Snapshot) pause() error {
+	p.pace.Rest(time.Since(p.since))
+	p.since = time.Now()
+	if err := context.Cause(p.ctx); err != nil {
+		return err
+	}
+	p.store.mu.Lock()
+	defer p.store.mu.Unlock()
+	return p.store.endedLocked()
+}
+
+type pacedSnapshot struct {
+	*Snapshot
+	w io.Writer
+}
+
+func (p pacedSnapshot) Write(b []byte) (int, error) {
+	if err := p.pause(); err != nil {
+		return 0, err
+	}
+	return p.w.Write(b)
+}
+
+// RenewSnapshot turns the verified snapshot at path into the tree of a new data directory. It gets its own history and receipts, its
+// reserved messages become ready, and its unfinished bulk actions end. With recount, the queues' counters are recomputed from their rows.
+func RenewSnapshot(path string, recount bool) error {
+	if err := checkpoint.Renew(path, receiptGap(), recount); err != nil {
+		return folder.Classify(err)
+	}
+	return folder.Classify(interruptActionsIn(path))
+}

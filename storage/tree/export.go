@@ -1,0 +1,68 @@
+package tree
+
+import "io"
+
+// Size is how many bytes WriteTo writes.
+func (v *View) Size() int64 { return v.tx.Size() }
+
+// WriteTo writes this state as a tree file, page by page and unverified. Free pages are written as zeros: they hold deleted rows.
+func (v *View) WriteTo(w io.Writer) (int64, error) {
+	b := &blanker{w: w, image: image{source: *v.src}}
+	n, err := v.tx.WriteTo(b)
+	if b.err != nil { // bbolt does not wrap it
+		err = b.err
+	}
+	return n, err
+}
+
+// blanker passes on a file with its free pages zeroed. The first Write must contain the meta page.
+type blanker struct {
+	w      io.Writer
+	image  image
+	free   []byte // by page: useNone if it is not free
+	offset int64
+	buf    []byte
+	err    error
+}
+
+func (b *blanker) Write(p []byte) (int, error) {
+	if b.free == nil {
+		if b.err = b.findFree(p); b.err != nil {
+			return 0, b.err
+		}
+	}
+	b.buf = append(b.buf[:0], p...)
+	size := int64(b.image.pageSize)
+	for rest := b.buf; len(rest) > 0; {
+		n := min(int64(len(rest)), size-b.offset%size)
+		if b.free[b.offset/size] != useNone {
+			clear(rest[:n])
+		}
+		rest, b.offset = rest[n:], b.offset+n
+	}
+	var n int
+	n, b.err = b.w.Write(b.buf)
+	return n, b.err
+}
+
+func (b *blanker) findFree(metaPage []byte) error {
+	m, ok := &b.image, false
+	if m.meta, ok = parseMeta(metaPage); !ok {
+		return m.whole("its meta page is corrupt")
+	}
+	b.free = make([]byte, m.pages)
+	if err := m.claimFree(b.free); err != nil {
+		return err
+	}
+	list, err := m.raw(m.meta.freelist)
+	clear(b.free[m.meta.freelist:][:len(list)/m.pageSize]) // claimFree includes the list's own pages
+	return err
+}
+
+// HeadLen is how many bytes IsFile needs.
+const HeadLen = headerLen + 4
+
+// IsFile reports whether head is the start of a tree file.
+func IsFile(head []byte) bool {
+	return len(head) >= HeadLen && order.Uint32(head[headerLen:]) == metaMagic
+}
