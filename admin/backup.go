@@ -101,18 +101,21 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (file *backupfile.Writer, err error) {
 	header := backupfile.Header{Created: time.Now().UTC().Truncate(time.Second), Version: s.Version, Slave: s.slaveLag()}
 	err = st.Snapshot(ctx, func(snapshot *storage.Snapshot) (err error) {
-		header.LSN, header.TreeBytes = snapshot.LSN, snapshot.Size
+		header.LSN = snapshot.LSN
 		if file, err = backupfile.NewWriter(w, header); err != nil {
 			return err
 		}
 		reported := time.Now()
-		if err := snapshot.Verify(func(done, _ int64) error {
+		if err := snapshot.Verify(func(done, total int64) error {
 			if time.Since(reported) < time.Second {
 				return nil
 			}
 			reported = time.Now()
-			return file.Progress(done)
+			return file.Progress(done, total)
 		}); err != nil {
+			return err
+		}
+		if err := file.BeginTree(backupfile.Tree{Bytes: snapshot.Size, Salvaged: snapshot.Salvaged}); err != nil {
 			return err
 		}
 		if _, err := snapshot.WriteTo(file); err != nil {

@@ -185,9 +185,9 @@ func TestDescription(t *testing.T) {
 	ask(200, "DELETE /api/v1/cron/daily", "")
 
 	ask(200, "GET /api/v1/queues?limit=1", "")
-	ask(200, "POST /api/v1/backup", "")
 	ask(200, "GET /api/v1/audit?limit=1", "")
 	ask(200, "GET /api/v1/events", "")
+	ask(200, "POST /api/v1/backup", "")
 
 	for _, a := range api.Operations() {
 		if method, path, _ := strings.Cut(a, " "); d.Path(path) != path {

@@ -2,7 +2,11 @@ package storage
 
 import (
 	"context"
+	"crypto/rand"
+	"errors"
 	"io"
+	"os"
+	"path/filepath"
 	"sync"
 	"time"
 
@@ -15,11 +19,14 @@ import (
 // (see Pacer), and fail once the context is canceled or the store is closed.
 type Snapshot struct {
 	LSN  uint64 // of its last record
-	Size int64  // bytes that WriteTo writes
+	Size int64  // bytes that WriteTo writes; Verify may change it
+
+	Salvaged bool // Verify has found corrupt messages, and omitted them
 
 	ctx   context.Context
 	store *Store
 	view  *tree.View
+	file  *os.File // replaces view if Salvaged; unlinked
 	pace  *Pacer
 	since time.Time // the end of the last pause
 }
@@ -28,7 +35,13 @@ type Snapshot struct {
 // not wait for the network.
 func (s *Store) Snapshot(ctx context.Context, use func(*Snapshot) error) error {
 	return folder.Classify(s.viewWhole(ctx, func(v *tree.View, lsn uint64) error {
-		return use(&Snapshot{LSN: lsn, Size: v.Size(), ctx: ctx, store: s, view: v, pace: s.NewPacer(), since: time.Now()})
+		p := &Snapshot{LSN: lsn, Size: v.Size(), ctx: ctx, store: s, view: v, pace: s.NewPacer(), since: time.Now()}
+		defer func() {
+			if p.file != nil {
+				p.file.Close()
+			}
+		}()
+		return use(p)
 	}))
 }
 
@@ -61,18 +74,52 @@ func (s *Store) viewWhole(ctx context.Context, use func(v *tree.View, lsn uint64
 	})
 }
 
-// Verify checks the checksum of every row. progress is called with bytes, and its error ends the call.
+// Verify checks the checksum of every row. It omits corrupt messages where Store.CopyTo would, and fails on other corruption. progress is
+// called with bytes, and its error ends the call.
 func (p *Snapshot) Verify(progress func(done, total int64) error) error {
-	return p.view.VerifyRows(func(done, total int64) error {
+	step := func(done, total int64) error {
 		if err := p.pause(); err != nil {
 			return err
 		}
 		return progress(done, total)
-	})
+	}
+	err := p.view.VerifyRows(step)
+	if !errors.Is(folder.Classify(err), ErrDamaged) {
+		return err
+	}
+	_ = p.store.noteDamage(err)
+	return p.salvage(func(done, total int64) { _ = step(done, total) }) // WriteTo meets the error again
+}
+
+// salvage copies the intact rows to a file.
+func (p *Snapshot) salvage(progress func(done, total int64)) error {
+	dir := folder.OutgoingPath(p.store.dir)
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	path := filepath.Join(dir, "tree-"+rand.Text())
+	defer os.Remove(path)
+	err := p.store.checkpointer.file.CopyFileAt(func(use func(*tree.View) error) error { return use(p.view) }, path, progress)
+	if err == nil {
+		p.file, err = os.Open(path)
+	}
+	if err != nil {
+		return err
+	}
+	info, err := p.file.Stat()
+	if err == nil {
+		p.Size, p.Salvaged = info.Size(), true
+	}
+	return err
 }
 
 // WriteTo writes the snapshot as a tree file, for RenewSnapshot. The time spent in w counts as work.
-func (p *Snapshot) WriteTo(w io.Writer) (int64, error) { return p.view.WriteTo(pacedSnapshot{p, w}) }
+func (p *Snapshot) WriteTo(w io.Writer) (int64, error) {
+	if p.Salvaged {
+		return io.Copy(pacedSnapshot{p, w}, p.file)
+	}
+	return p.view.WriteTo(pacedSnapshot{p, w})
+}
 
 func (p *Snapshot) pause() error {
 	p.pace.Rest(time.Since(p.since))

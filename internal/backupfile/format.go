@@ -15,6 +15,7 @@ const (
 
 	kindHeader   = 'H'
 	kindProgress = 'P'
+	kindTree     = 'T'
 	kindData     = 'D'
 	kindEnd      = 'E'
 	kindFailure  = 'X'
@@ -27,11 +28,16 @@ var (
 
 // Header describes a backup.
 type Header struct {
-	Created   time.Time `json:"created"`
-	Version   string    `json:"version"` // of the server
-	LSN       uint64    `json:"lsn"`     // of the last record
-	TreeBytes int64     `json:"tree_bytes"`
-	Slave     *Slave    `json:"slave,omitempty"` // nil: the server was a master or a cluster's leader
+	Created time.Time `json:"created"`
+	Version string    `json:"version"`         // of the server
+	LSN     uint64    `json:"lsn"`             // of the last record
+	Slave   *Slave    `json:"slave,omitempty"` // nil: the server was a master or a cluster's leader
+}
+
+// Tree describes the data of a backup.
+type Tree struct {
+	Bytes    int64 `json:"bytes"`
+	Salvaged bool  `json:"salvaged,omitempty"` // corrupt messages are omitted
 }
 
 // Slave says how far a slave lagged when its backup began.

@@ -33,7 +33,8 @@ type Progress = func(step string, done, total int64)
 
 // Reader reads a backup and verifies its checksums.
 type Reader struct {
-	Header
+	Header Header
+	Tree   Tree // set by Copy and Unpack
 
 	r      *bufio.Reader
 	sum    uint32
@@ -127,13 +128,14 @@ func (r *Reader) frames(step string, progress Progress, use func(payload []byte,
 		switch {
 		case kind == kindFailure:
 			return fmt.Errorf("%w: %s", ErrFailed, payload)
-		case kind == kindProgress && len(payload) == 8:
-			progress("verifying on the server", int64(le.Uint64(payload)), r.TreeBytes)
-		case kind == kindData && done < r.TreeBytes:
-			size = int(min(chunkSize, r.TreeBytes-done))
+		case kind == kindProgress && len(payload) == 16:
+			progress("verifying on the server", int64(le.Uint64(payload)), int64(le.Uint64(payload[8:])))
+		case kind == kindTree && r.Tree.Bytes == 0 && json.Unmarshal(payload, &r.Tree) == nil:
+		case kind == kindData && done < r.Tree.Bytes:
+			size = int(min(chunkSize, r.Tree.Bytes-done))
 			done += int64(size)
-			progress(step, done, r.TreeBytes)
-		case kind == kindEnd && done == r.TreeBytes:
+			progress(step, done, r.Tree.Bytes)
+		case kind == kindEnd && done == r.Tree.Bytes && done > 0:
 			if _, err := r.r.ReadByte(); err == nil {
 				return invalid(fmt.Sprintf("the backup is followed by other data at offset %d", r.offset))
 			} else if err != io.EOF {

@@ -36,8 +36,17 @@ func NewWriter(w io.Writer, h Header) (*Writer, error) {
 }
 
 // Progress reports how many bytes of the tree are verified.
-func (w *Writer) Progress(done int64) error {
-	return w.writeFrame(kindProgress, le.AppendUint64(nil, uint64(done)))
+func (w *Writer) Progress(done, total int64) error {
+	return w.writeFrame(kindProgress, le.AppendUint64(le.AppendUint64(nil, uint64(done)), uint64(total)))
+}
+
+// BeginTree must precede Write.
+func (w *Writer) BeginTree(t Tree) error {
+	payload, err := json.Marshal(t)
+	if err != nil {
+		return err
+	}
+	return w.writeFrame(kindTree, payload)
 }
 
 // Write appends bytes of the tree.

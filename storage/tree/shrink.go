@@ -138,15 +138,15 @@ func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
 
 // CopyFile writes the rows as they are after the last Update, verified and without free pages, to a synced file at path,
 // over the one that is there. It comes into being at once, when it is whole. Update may run meanwhile.
-func (t *Tree) CopyFile(path string) error { return t.CopyFileAt(t.View, path) }
+func (t *Tree) CopyFile(path string) error { return t.CopyFileAt(t.View, path, nil) }
 
 // Viewer is Tree.View, or a function that calls it at a moment of its choice.
 type Viewer = func(func(*View) error) error
 
-// CopyFileAt is CopyFile for the state that view selects.
-func (t *Tree) CopyFileAt(view Viewer, path string) error {
+// CopyFileAt is CopyFile for the state that view selects. progress is as for Defrag.
+func (t *Tree) CopyFileAt(view Viewer, path string, progress func(done, total int64)) error {
 	temp := path + newSuffix
-	h, err := t.copyTo(view, temp, nil)
+	h, err := t.copyTo(view, temp, progress)
 	if err == nil {
 		err = install(temp, path, h.db.Close())
 	}

@@ -55,8 +55,8 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		return fmt.Errorf("backup failed: %w", err)
 	}
 	// Standard output may be the backup itself.
-	fmt.Fprintf(stderr, "backup complete: %s, %s when restored\n%s", value.RoundSize(file.Size()), value.RoundSize(file.TreeBytes),
-		maintenance.DescribeBackup(&file.Header))
+	fmt.Fprintf(stderr, "backup complete: %s, %s when restored\n%s", value.RoundSize(file.Size()), value.RoundSize(file.Tree.Bytes),
+		maintenance.DescribeBackup(file))
 	return nil
 }
 

@@ -63,14 +63,6 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 	return s, nil
 }
 
-// header returns nil for a snapshot.
-func (s *backupSource) header() *backupfile.Header {
-	if s.file == nil {
-		return nil
-	}
-	return &s.file.Header
-}
-
 // unpack writes the tree to an empty file and verifies every row.
 func (s *backupSource) unpack(ctx context.Context, to *os.File, progress offline.Progress) (r offline.SnapshotReport, err error) {
 	if s.file != nil {
@@ -99,11 +91,12 @@ func copySnapshot(to io.Writer, from io.Reader, progress offline.Progress) error
 	}
 }
 
-// DescribeBackup returns lines that say when a backup was taken and what it may lack. h is nil for a snapshot.
-func DescribeBackup(h *backupfile.Header) string {
-	if h == nil {
+// DescribeBackup returns lines that say when a backup was taken and what it may lack. file has been read, or is nil for a snapshot.
+func DescribeBackup(file *backupfile.Reader) string {
+	if file == nil {
 		return "a snapshot from /rpc/synchronize\n"
 	}
+	h := file.Header
 	text := fmt.Sprintf("taken %s at LSN %d by qserver %s\n", h.Created.Format(time.RFC3339), h.LSN, cli.Printable(h.Version))
 	switch s := h.Slave; {
 	case s == nil:
@@ -114,12 +107,15 @@ func DescribeBackup(h *backupfile.Header) string {
 		text += fmt.Sprintf("warning: from a slave that was not connected to its master %s; it lacks everything that the master wrote after LSN %d\n",
 			cli.Printable(s.Master), h.LSN)
 	}
+	if file.Tree.Salvaged {
+		text += "warning: the server's data is corrupt, and the backup omits the affected messages; stop the server and run qserver check\n"
+	}
 	return text
 }
 
 func (s *backupSource) describe(r offline.SnapshotReport) string {
-	text := DescribeBackup(s.header())
-	if r.Lossy {
+	text := DescribeBackup(s.file)
+	if r.Lossy && (s.file == nil || !s.file.Tree.Salvaged) {
 		text += "warning: its server had lost some rows to corruption before the backup\n"
 	}
 	return text
@@ -135,7 +131,9 @@ func checkBackup(ctx context.Context, name string, asJSON bool, stdout, stderr i
 	ctx, stop := cli.Interruptible(ctx)
 	defer stop()
 	source, err := openBackup(ctx, name)
-	if err != nil {
+	if errors.Is(err, backupfile.ErrNoBackup) {
+		return cli.WithCode(cli.ExitNoInput, err)
+	} else if err != nil {
 		return err
 	}
 	defer source.close()
@@ -149,7 +147,9 @@ func checkBackup(ctx context.Context, name string, asJSON bool, stdout, stderr i
 	}
 	if asJSON {
 		out := newCheckJSON(report.CheckReport)
-		out.Backup = source.header()
+		if source.file != nil {
+			out.Backup = &source.file.Header
+		}
 		return json.NewEncoder(stdout).Encode(out)
 	}
 	fmt.Fprintln(stdout, source.describe(report))
