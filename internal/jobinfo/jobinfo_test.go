@@ -91,7 +91,7 @@ func TestSamples(t *testing.T) {
 		"symfony-base64":         `Symfony App\Message\Upload|data="\xff\x00PNG"`,
 		"symfony-json":           symfony + `plan="pro"|due="2026-05-01T12:00:00+00:00"`,
 		"symfony-php":            envelope,
-		"symfony-retry":          envelope,
+		"symfony-retry":          strings.Replace(envelope, "|", "|(last error)=RuntimeException: failed|", 1),
 	}
 	all := samples(t)
 	for name := range want {
@@ -145,7 +145,9 @@ func TestUnusualBodies(t *testing.T) {
 		"false count":       {laravelJob(1<<31-1, `s:1:"a";i:1;`), "Laravel J|a=1|truncated"},
 		"negative length":   {laravelJob(1, `s:1:"a";s:-1:"";`), `Laravel J|a="…|truncated`},
 		"own job property":  {laravelJob(2, `s:3:"job";i:1;s:1:"a";N;`), "Laravel J|job=1|a=null"},
-		"Symfony XML":       {`{"headers":{"type":"M","Content-Type":"application/xml"},"base64":"PGE+/w=="}`, `Symfony M|"<a>\xff"`},
+		"Symfony errors": {`{"headers":{"type":"M","Content-Type":"application/json","X-Message-Stamp-Symfony\\Component\\Messenger\\Stamp\\ErrorDetailsStamp":` +
+			`"[{\"exceptionClass\":\"A\"},{\"exceptionClass\":\"B\",\"exceptionMessage\":\"no\"}]"},"body":"{\"id\":1}"}`, `Symfony M|(last error)=B: no|id=1`},
+		"Symfony XML": {`{"headers":{"type":"M","Content-Type":"application/xml"},"base64":"PGE+/w=="}`, `Symfony M|"<a>\xff"`},
 	} {
 		if got := describe(t, tt.body); got != tt.want {
 			t.Errorf("%s:\n got %s\nwant %s", name, got, tt.want)

@@ -9,6 +9,8 @@ import (
 // envelopePrefix starts the output of Symfony's PhpSerializer. Its length is a multiple of 3, so its base64 form is a prefix too.
 const envelopePrefix = `O:36:\"Symfony\\Component\\Messenger\\Envelope\"`
 
+const errorStamp = `Symfony\Component\Messenger\Stamp\ErrorDetailsStamp`
+
 var (
 	base64EnvelopePrefix = base64.StdEncoding.AppendEncode(nil, []byte(envelopePrefix))
 	stripSlashes         = strings.NewReplacer(`\\`, `\`, `\"`, `"`, `\'`, `'`, `\0`, "\x00")
@@ -25,11 +27,13 @@ func symfonyPHP(body []byte) *call {
 	default:
 		return nil
 	}
-	message := parsePHP(stripSlashes.Replace(escaped)).get("message")
+	envelope := parsePHP(stripSlashes.Replace(escaped))
+	message := envelope.get("message")
 	if message == nil || message.is(quoted) {
 		return nil
 	}
-	return &call{framework: "Symfony", class: message.text, arguments: message.fields, incomplete: message.partial}
+	arguments := append(lastError(envelope.get("stamps", errorStamp)), message.fields...)
+	return &call{framework: "Symfony", class: message.text, arguments: arguments, incomplete: message.partial}
 }
 
 // symfonyJSON reads the headers and body of Symfony's Serializer, as the transport in clients/php stores them.
@@ -45,6 +49,17 @@ func symfonyJSON(payload *node) *call {
 	if format == "application/json" {
 		body = parseJSON(body.str())
 	}
-	c.arguments, c.incomplete = body.arguments(), body.incomplete()
+	stamps := parseJSON(payload.get("headers", "X-Message-Stamp-"+errorStamp).str())
+	c.arguments, c.incomplete = append(lastError(stamps), body.arguments()...), body.incomplete()
 	return c
+}
+
+// lastError returns a row for the last of a message's error stamps, if it has any. No property can have the row's name.
+func lastError(stamps *node) []field {
+	all := stamps.members()
+	if len(all) == 0 {
+		return nil
+	}
+	last := all[len(all)-1].value
+	return []field{{"(last error)", &node{text: last.get("exceptionClass").str() + ": " + last.get("exceptionMessage").str()}}}
 }
