@@ -141,9 +141,7 @@ func (c *Client) connect(ctx context.Context, host int) (*conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.config.user != "" {
-		err = cn.login(ctx, c.config.user, c.config.password)
-	}
+	err = cn.handshake(ctx, c.config.user, c.config.password)
 	if err == nil && c.greeting != nil {
 		_, err = cn.ask(ctx, *c.greeting)
 	}

@@ -129,6 +129,8 @@ func TestConcurrentCallsFailOver(t *testing.T) {
 func TestCancelInterruptsAStalledWrite(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	c := connect(t, listen(t, func(c net.Conn) {
+		io.CopyN(io.Discard, c, int64(len("stats qserver\r\n")))
+		io.WriteString(c, "END\r\n")
 		c.Read(make([]byte, 1))
 		cancel()
 		<-t.Context().Done()

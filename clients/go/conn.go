@@ -58,9 +58,10 @@ func (c *config) dial(ctx context.Context, host int) (*conn, error) {
 	return cn, nil
 }
 
-// login authenticates only if the server requires it. A server without users would enqueue the password.
-func (c *conn) login(ctx context.Context, user, password string) error {
-	if _, err := c.ask(ctx, request{line: "version"}); !errors.Is(err, ErrAuth) {
+// handshake recognizes qserver, which answers an unknown stats group with END where memcached answers ERROR.
+// It authenticates only if the server requires it. A server without users would enqueue the password.
+func (c *conn) handshake(ctx context.Context, user, password string) error {
+	if _, err := c.ask(ctx, request{line: "stats qserver"}); user == "" || !errors.Is(err, ErrAuth) {
 		return err
 	}
 	token := []byte(user + " " + password)
@@ -132,7 +133,7 @@ func (c *conn) receive() (response, error) {
 			size, _, _ := strings.Cut(r.rest, " ")
 			r.body, err = c.receiveBody(size)
 		}
-	case "EN", "NS", "NF", "EX", "ME", "VERSION", "STORED", "ERROR", "CLIENT_ERROR", "SERVER_ERROR":
+	case "EN", "NS", "NF", "EX", "ME", "END", "STORED", "ERROR", "CLIENT_ERROR", "SERVER_ERROR":
 	default:
 		err = fmt.Errorf("unexpected response %.80q; is this qserver's memcached port?", line)
 	}

@@ -43,6 +43,8 @@ func (m Message) request() (request, error) {
 	switch ttl := roundUp(m.TTL, time.Second); {
 	case m.TTL < 0:
 		return request{}, invalid("negative TTL %v", m.TTL)
+	case m.TTL > 0 && m.TTL <= m.Delay:
+		return request{}, invalid("the TTL must exceed the delay, because it starts at enqueue")
 	case m.TTL > maxRelative:
 		flags = fmt.Sprint("c T", time.Now().Unix()+ttl)
 	case m.TTL > 0:

@@ -51,7 +51,11 @@ func responseError(line string) error {
 		return nil
 	case text == "unauthenticated", strings.HasPrefix(text, "bad authentication"):
 		kind = ErrAuth
-	case strings.Contains(text, "lacks the right"), strings.HasPrefix(text, "flush_all not allowed"):
+	case line == "ERROR":
+		kind, text = ErrRefused, "the server is not qserver; a cache such as memcached would lose the jobs"
+	case strings.HasPrefix(text, "flush_all not allowed"):
+		kind, text = ErrPermission, "a purge requires -allow-flush-all or, on a server with users, the manage permission"
+	case strings.Contains(text, "lacks the right"):
 		kind = ErrPermission
 	case strings.HasPrefix(text, "object too large"):
 		kind = ErrTooLarge

@@ -24,7 +24,7 @@ type config struct {
 	timeout, retry time.Duration
 }
 
-// parseURL quotes no part of the URL in its errors, because any part of a malformed URL can be the password.
+// parseURL quotes only option names in its errors, because any other part of a malformed URL can be the password.
 // net/url cannot parse a list of hosts.
 func parseURL(raw string) (*config, error) {
 	c := &config{timeout: 10 * time.Second, retry: 15 * time.Second}
@@ -39,12 +39,15 @@ func parseURL(raw string) (*config, error) {
 		raw, c.secure = rest, scheme == "qservers"
 	}
 	if _, err := url.PathUnescape(raw); err != nil {
-		return nil, errors.New("malformed percent-encoding")
+		return nil, errors.New("malformed percent-encoding; write % as %25")
+	}
+	if i := strings.IndexAny(raw, "/?"); i >= 0 && strings.Contains(raw[i:], "@") && !queryStart.MatchString(raw[i:]) {
+		return nil, errors.New("percent-encode any / or ? in the password, as %2F or %3F")
 	}
 	raw, query, _ := strings.Cut(raw, "?")
 	hosts, path, _ := strings.Cut(raw, "/")
 	if path != "" {
-		return nil, errors.New("a path is not allowed")
+		return nil, errors.New("a path such as /0 is not allowed")
 	}
 	if at := strings.LastIndexByte(hosts, '@'); at >= 0 {
 		user, password, _ := strings.Cut(hosts[:at], ":")
@@ -66,6 +69,8 @@ func parseURL(raw string) (*config, error) {
 	}
 	return c, nil
 }
+
+var queryStart = regexp.MustCompile(`^/?\?(ca|cert|key|timeout|retry)=`)
 
 // unescape decodes part of a URL whose percent-encoding has been validated.
 func unescape(s string) string {
@@ -105,7 +110,7 @@ func (c *config) setOption(name, value string) error {
 	}
 	duration, ok := map[string]*time.Duration{"timeout": &c.timeout, "retry": &c.retry}[name]
 	if !ok {
-		return errors.New("unknown option; use ca, cert, key, timeout or retry")
+		return fmt.Errorf("unknown option %s; use ca, cert, key, timeout or retry", name)
 	}
 	seconds, err := strconv.ParseFloat(value, 64)
 	*duration = time.Duration(seconds * float64(time.Second))

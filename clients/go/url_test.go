@@ -16,10 +16,10 @@ import (
 func TestURLs(t *testing.T) {
 	var vectors struct {
 		Valid, Invalid []struct {
-			URL, User, Password, CA, Cert, Key string
-			TLS                                bool
-			Timeout, Retry                     float64
-			Hosts                              []struct {
+			URL, User, Password, CA, Cert, Key, Says string
+			TLS                                      bool
+			Timeout, Retry                           float64
+			Hosts                                    []struct {
 				Host, Path string
 				Port       json.Number
 			}
@@ -38,8 +38,8 @@ func TestURLs(t *testing.T) {
 		}
 	}
 	for _, v := range vectors.Invalid {
-		if _, err := NewClient(v.URL); !errors.Is(err, ErrInvalid) || strings.Contains(err.Error(), "s3cret") {
-			t.Errorf("%s: got %v, want ErrInvalid without the password", v.URL, err)
+		if _, err := NewClient(v.URL); !errors.Is(err, ErrInvalid) || strings.Contains(err.Error(), "s3cret") || !strings.Contains(err.Error(), v.Says) {
+			t.Errorf("%s: got %v, want ErrInvalid with %q and without the password", v.URL, err, v.Says)
 		}
 	}
 }

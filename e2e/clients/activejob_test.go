@@ -206,7 +206,7 @@ func testActiveJobAll(t *testing.T, program string, r rails) {
 	}
 }
 
-// testActiveJobRoundTrip is a server that answers nothing before it has all 1000 jobs, and then has no room for two of them.
+// testActiveJobRoundTrip is a server that answers no job before it has all 1000, and then has no room for two of them.
 func testActiveJobRoundTrip(t *testing.T, _ string, r rails) {
 	const n = 1000
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -224,6 +224,10 @@ func testActiveJobRoundTrip(t *testing.T, _ string, r rails) {
 			defer nc.Close()
 			nc.SetDeadline(time.Now().Add(clientTimeout))
 			in := bufio.NewReader(nc)
+			if line, err := in.ReadString('\n'); line != "stats qserver\r\n" {
+				return fmt.Errorf("the handshake is %q, %v", line, err)
+			}
+			io.WriteString(nc, "END\r\n")
 			for i := range n {
 				line, err := in.ReadString('\n')
 				if err != nil {

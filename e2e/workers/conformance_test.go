@@ -2,7 +2,10 @@
 
 package workers
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 // scenario is a row of the conformance table.
 type scenario struct {
@@ -38,7 +41,8 @@ var scenarios = []scenario{
 	{name: "silent node", run: (*trial).silentNode},
 	{name: "cluster", run: (*trial).rollingRestartAndCrash},
 	{name: "broken TLS", run: (*trial).brokenTLS},
-	{name: "wrong credentials", run: (*trial).wrongCredentials, only: isLanguage},
+	{name: "wrong credentials", run: (*trial).wrongCredentials, only: func(s subject) bool { return !s.framework || strings.HasPrefix(s.name, "laravel") }},
+	{name: "wrong server", run: (*trial).wrongServer, only: isLanguage},
 	{name: "wrong certificate", run: (*trial).wrongCertificate, only: isLanguage},
 
 	{name: "repeated enqueue", run: (*trial).repeatedEnqueue},

@@ -4,6 +4,8 @@ package workers
 
 import (
 	"fmt"
+	"net"
+	"os/exec"
 	"regexp"
 	"strings"
 	"sync/atomic"
@@ -74,6 +76,17 @@ func (c *trial) refusedEnqueue() {
 	}
 }
 
+// wrongServer enqueues to the HTTP port, and to memcached, which would confirm the command.
+func (c *trial) wrongServer() {
+	c.serve()
+	c.wantRaised(c.produce("qserver://"+c.server.HTTP+"?timeout=50&retry=0"), "memcached port", "job")
+
+	address := harness.FreeAddress(c)
+	host, port, _ := net.SplitHostPort(address)
+	c.spawn(exec.Command(harness.Need(c.T, "memcached", "-V", "", "memcached"), "-u", "nobody", "-l", host, "-p", port))
+	c.wantRaised(c.produce(patientURL(address)), "not qserver", "job")
+}
+
 // pipelinedBulk delays each chunk of responses. A client that awaits each response gets one chunk per job.
 func (c *trial) pipelinedBulk() {
 	c.serve()
@@ -119,6 +132,9 @@ func (c *trial) optionsOfEnqueue() {
 		if c.tryEnqueue(p, queue, enqueueOptions{}, "job").Error == "" {
 			c.Errorf("the queue name %q was accepted", queue)
 		}
+	}
+	if got := c.tryEnqueue(p, "jobs", enqueueOptions{Delay: 60, TTL: 60}, "job").Error; !strings.Contains(got, "must exceed the delay") {
+		c.Errorf("a job that would expire during its delay raised %q", got)
 	}
 	ready := c.messages("ready")
 	if len(ready) != 1 {

@@ -211,7 +211,11 @@ func (c *trial) orderedQueues() {
 	c.put("low", "low 1", "low 2")
 	c.put("jobs", "middle")
 	c.put("high", "high 1", "high 2")
-	c.work(workerOptions{queues: []string{"high", "jobs", "low"}})
+	queues := []string{"high,jobs", "low"} // commands accept commas
+	if c.subject.name == "go" || c.subject.name == "node-function" || strings.HasPrefix(c.subject.name, "symfony") {
+		queues = []string{"high", "jobs", "low"}
+	}
+	c.work(workerOptions{queues: queues})
 	for _, queue := range []string{"high", "jobs", "low"} {
 		c.wantAcked(queue)
 	}

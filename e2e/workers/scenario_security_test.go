@@ -78,7 +78,7 @@ func (c *trial) wrongCredentials() {
 	c.serve()
 	c.tryEnqueue(c.produce(patientURL(withLogin("ann", "s3cret", c.server.Addr))), "jobs", enqueueOptions{}, "job")
 	var status struct{ Messages struct{ Bytes int } }
-	if c.api("GET", "status", nil, &status); status.Messages.Bytes > len("job") {
+	if c.api("GET", "status", nil, &status); status.Messages.Bytes > len(c.encode("jobs", "job")) {
 		c.Error("the password was stored as a message on a server without users")
 	}
 }

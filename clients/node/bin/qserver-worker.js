@@ -6,7 +6,7 @@ const { Worker } = require('../src/worker');
 
 const USAGE = `usage: qserver-worker [OPTION]... HANDLER QUEUE...
 
-HANDLER is a module that exports work(job). Queues are in priority order.
+HANDLER is a module that exports work(job). Queues are in priority order, separated by spaces or commas.
 
   --url URL        servers and credentials (QSERVER_URL, or 127.0.0.1:11211)
   --concurrency N  jobs at a time, each in its own process (1)
@@ -25,7 +25,7 @@ function main() {
   if (help) return console.log(USAGE);
   if (queues.length === 0) throw new Error('expected a handler and at least one queue');
   const numbers = Object.fromEntries(Object.entries(rest).map(([option, value]) => [option, Number(value || NaN)]));
-  new Worker(handler, { ...numbers, url, name, queues }).run().catch((error) => {
+  new Worker(handler, { ...numbers, url, name, queues: queues.join().split(',') }).run().catch((error) => {
     console.error(`qserver-worker: ${error}`);
     process.exitCode = 1;
   });

@@ -1,6 +1,7 @@
 // @ts-check
 'use strict';
 const { UnavailableError } = require('./errors');
+const { refuseUnknown } = require('./options');
 const protocol = require('./protocol');
 const { seconds } = require('./seconds');
 const { Session, retrying } = require('./session');
@@ -71,7 +72,8 @@ class Client {
   }
 
   /** @type {api.Client['reserve']} */
-  async reserve(queues, { wait = 0, lease = 30 } = {}) {
+  async reserve(queues, { wait = 0, lease = 30, ...rest } = {}) {
+    refuseUnknown(rest);
     const until = performance.now() / 1000 + seconds('wait', wait);
     const session = this.#spare.pop() ?? new Session(this.#config);
     const attempt = () => session.reserve([queues].flat(), Math.max(0, until - performance.now() / 1000), lease);
@@ -84,7 +86,8 @@ class Client {
   }
 
   /** @type {api.Client['fail']} */
-  async fail(job, reason, { backoff } = {}) {
+  async fail(job, reason, { backoff, ...rest } = {}) {
+    refuseUnknown(rest);
     return this.#update(protocol.fail(job, reason, backoff));
   }
 
@@ -94,7 +97,8 @@ class Client {
   }
 
   /** @type {api.Client['requeue']} */
-  async requeue(job, { delay } = {}) {
+  async requeue(job, { delay, ...rest } = {}) {
+    refuseUnknown(rest);
     return this.#update(protocol.requeue(job, delay));
   }
 

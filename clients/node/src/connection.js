@@ -26,6 +26,7 @@ class Connection {
   error;
   #socket;
   #label;
+  #handshaking = false;
   /** @type {{resolve: (response: Response) => void, reject: (error: Error) => void, timeout: number}[]} */
   #pending = [];
   /** @type {Buffer[]} */
@@ -42,7 +43,11 @@ class Connection {
   constructor(address, config) {
     this.#label = 'path' in address ? address.path : `${address.host}:${address.port}`;
     this.#socket = dial(address, config).setNoDelay().setKeepAlive(true, 30_000).unref();
-    this.#socket.on('connect', () => this.#restartTimer());
+    this.#socket.on('connect', () => {
+      this.#handshaking = this.#socket instanceof tls.TLSSocket;
+      this.#restartTimer();
+    });
+    this.#socket.on('secureConnect', () => { this.#handshaking = false; });
     this.#socket.on('data', (chunk) => this.#receive(chunk));
     this.#socket.on('error', (/** @type {NodeJS.ErrnoException} */ error) => this.close(error.message || error.code));
     this.#socket.on('end', () => this.close('the server closed the connection'));
@@ -66,7 +71,7 @@ class Connection {
   }
 
   close(why = 'the connection is closed') {
-    this.error ??= new UnavailableError(`${this.#label}: ${why}`);
+    this.error ??= new UnavailableError(`${this.#label}: ${this.#handshaking ? 'the TLS handshake failed: ' : ''}${why}`);
     this.#socket.destroy();
     clearTimeout(this.#timer);
     for (const { reject } of this.#pending.splice(0)) reject(this.error);
@@ -107,9 +112,9 @@ class Connection {
     const line = input.toString('utf8', 0, end);
     const [status, ...fields] = line.split(' ');
     const error = status.endsWith('ERROR') && responseError(line);
-    const expected = this.#pending.length > 0 && (error || /^(VA \d+|HD|EN|NS|NF|EX|ME|VERSION|STORED)( |$)/.test(line));
+    const expected = this.#pending.length > 0 && (error || /^(VA \d+|HD|EN|NS|NF|EX|ME|END|STORED)( |$)/.test(line));
     if (!expected || error instanceof UnavailableError) {
-      this.close(error ? line : `unexpected response ${JSON.stringify(line.slice(0, 80))}`);
+      this.close(error ? line : `unexpected response ${JSON.stringify(line.slice(0, 80))}; is this qserver's memcached port?`);
       return 0;
     }
     const length = end + 2 + (status === 'VA' ? Number(fields[0]) + 2 : 0);

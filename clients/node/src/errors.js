@@ -14,7 +14,9 @@ class AuthenticationError extends RefusedError {}
 
 /** @param {string} line an error response of the server */
 function responseError(line) {
-  if (/^CLIENT_ERROR (unauthenticated|bad authentication)/.test(line)) return new AuthenticationError(line);
+  if (/^CLIENT_ERROR (unauthenticated|bad authentication)/.test(line)) return new AuthenticationError(`the user name or password is wrong or missing (${line})`);
+  if (line.includes('flush_all not allowed')) return new PermissionError('a purge requires -allow-flush-all or, on a server with users, the manage permission');
+  if (line === 'ERROR') return new RefusedError('the server is not qserver; a cache such as memcached would lose the jobs');
   if (/^CLIENT_ERROR .*(lacks the right|not allowed|allow-flush-all)/.test(line)) return new PermissionError(line);
   if (line.startsWith('SERVER_ERROR object too large')) return new TooLargeError(line);
   if (line.startsWith('SERVER_ERROR out of memory')) return new NotStoredError(line);

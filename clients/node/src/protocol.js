@@ -3,6 +3,7 @@
 // Builds meta commands from unchecked arguments, and interprets their responses.
 const { randomBytes } = require('node:crypto');
 const { NotStoredError, describe } = require('./errors');
+const { refuseUnknown } = require('./options');
 const { seconds } = require('./seconds');
 
 /**
@@ -64,12 +65,14 @@ function encodeReason(reason) {
 }
 
 /** @type {(queue: string, message: Message) => Command} */
-function enqueue(queue, { body, delay, priority, ttl, dedup, trace }) {
+function enqueue(queue, { body, delay, priority, ttl, dedup, trace, ...rest }) {
+  refuseUnknown(rest);
   if (typeof body === 'string') body = Buffer.from(body);
   if (!ArrayBuffer.isView(body) || body.length !== body.byteLength) throw new TypeError('body must be a string, Buffer or Uint8Array');
   const options = trace == null ? [] : [`trace=${token('trace', trace, 128)}`];
   options.push(`dedup=${token('dedup', dedup ?? randomBytes(16).toString('base64url'), 4096)}`);
   if (delay != null) options.push(`delay=${duration('delay', delay)}`);
+  if (ttl && delay && ttl <= delay) throw new RangeError('ttl must exceed the delay, because it starts at enqueue');
   if (priority != null) {
     if (priority !== priority >>> 0) throw new RangeError('priority must be an integer from 0 to 4294967295');
     options.push(`pri=${priority}`);

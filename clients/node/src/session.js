@@ -89,7 +89,8 @@ class Session {
     const { user, password } = this.#config;
     try {
       // Log in only on demand: a server without users would enqueue the password.
-      await connection.send({ line: 'version' }, timeout).catch((error) => {
+      // qserver answers an unknown stats group with END, and memcached with ERROR.
+      await connection.send({ line: 'stats qserver' }, timeout).catch((error) => {
         if (!(error instanceof AuthenticationError) || !user) throw error;
         const body = Buffer.from(`${user} ${password}`);
         return connection.send({ line: `set login 0 0 ${body.length}`, body }, timeout);

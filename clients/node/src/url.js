@@ -8,7 +8,7 @@ const { isIPv6 } = require('node:net');
  *   & Record<'user' | 'password' | 'ca' | 'cert' | 'key', string | null>} Config
  */
 
-/** @param {string} why never quotes the URL: any part of a malformed one could be the password */
+/** @param {string} why quotes only option names: any other part of a malformed URL could be the password */
 const invalid = (why) => new TypeError(`invalid qserver URL: ${why}`);
 
 /** @param {string} text */
@@ -16,7 +16,7 @@ function decode(text) {
   try {
     return decodeURIComponent(text);
   } catch {
-    throw invalid('malformed percent-encoding');
+    throw invalid('malformed percent-encoding; write % as %25');
   }
 }
 
@@ -48,7 +48,7 @@ function setOption(config, option) {
     config[name] = Number(value);
     if (!config.timeout) throw invalid('timeout must be positive');
   } else {
-    throw invalid('unknown option; expected ca, cert, key, timeout or retry');
+    throw invalid(`unknown option ${name}; expected ca, cert, key, timeout or retry`);
   }
 }
 
@@ -56,6 +56,9 @@ function setOption(config, option) {
 function parseUrl(url = process.env.QSERVER_URL || '127.0.0.1:11211') {
   if (typeof url !== 'string') throw invalid('expected a string');
   if (url.startsWith('/')) url = encodeURIComponent(url);
+  const rest = url.replace(/^\w+:\/\//, '');
+  if (/^[^/?]*(?!\/?\?(ca|cert|key|timeout|retry)=)[/?].*@/s.test(rest)) throw invalid('percent-encode any / or ? in the password, as %2F or %3F');
+  if (/^[^?]*\/[^?]/.test(rest)) throw invalid('a path such as /0 is not allowed');
   const parts = /^(?:(qservers?):\/\/)?(?:([^:/?]+):([^/?]+)@)?([^/?@]+)\/?(?:\?(.*))?$/.exec(url);
   if (!parts) throw invalid('expected qserver[s]://[USER:PASSWORD@]HOST[:PORT][,HOST...][?OPTIONS]');
   const [, scheme, user, password, hosts, query] = parts;

@@ -8,6 +8,7 @@ const { Worker: Thread } = require('node:worker_threads');
 const { AuthenticationError, PermissionError, QserverError, RefusedError, describe } = require('./errors');
 const { runHandler } = require('./handler');
 const { HandlerProcess } = require('./handler-process');
+const { refuseUnknown } = require('./options');
 const protocol = require('./protocol');
 const { seconds } = require('./seconds');
 const { parseUrl } = require('./url');
@@ -19,7 +20,8 @@ const { parseUrl } = require('./url');
  */
 
 /** @type {(options: api.WorkerOptions) => Settings} */
-function settingsOf({ url, queues: names, concurrency = 1, lease = 30, backoff, name = `${hostname()}:${process.pid}` }) {
+function settingsOf({ url, queues: names, concurrency = 1, lease = 30, backoff, name = `${hostname()}:${process.pid}`, ...rest }) {
+  refuseUnknown(rest);
   const queues = [...new Set([names].flat())];
   protocol.reserve(queues, 0, lease); // validates both
   if (!Number.isInteger(concurrency) || concurrency < 1) throw new RangeError('concurrency must be a positive integer');
@@ -56,8 +58,8 @@ class Worker {
    * @param {api.WorkerOptions} options
    */
   constructor(handler, options) {
-    const { timeout = 0, signals = ['SIGTERM', 'SIGINT'], log = console.error } = options;
-    this.#settings = settingsOf(options);
+    const { timeout = 0, signals = ['SIGTERM', 'SIGINT'], log = console.error, ...rest } = options;
+    this.#settings = settingsOf(rest);
     this.#timeout = seconds('timeout', timeout);
     this.#signals = signals;
     this.#log = log;

@@ -27,12 +27,19 @@ final class Url
     ) {
     }
 
-    /** Parses a URL, by default QSERVER_URL. Errors quote no part of it, since any part could be a password. */
+    /** Parses a URL, by default QSERVER_URL. Errors quote only option names, since the rest may be a password. */
     public static function parse(#[\SensitiveParameter] ?string $url = null): self
     {
         $url ??= getenv('QSERVER_URL') ?: '127.0.0.1';
         if (str_starts_with($url, '/')) {
             return new self([$url]);
+        }
+        $rest = (string) preg_replace('~^\w+://~', '', $url);
+        if (preg_match('~^[^/?]*(?!/?\?(ca|cert|key|timeout|retry)=)[/?].*@~s', $rest)) {
+            throw self::invalid('percent-encode any / or ? in the password, as %2F or %3F');
+        }
+        if (preg_match('~^[^?]*/[^?]~', $rest)) {
+            throw self::invalid('a path such as /0 is not allowed');
         }
         $pattern = '~^(?:qserver(s)?://)?(?:([^:/?]+):([^/?]*)@)?([^@/?]+)/?(?:\?(.*))?$~Di';
         if (!preg_match($pattern, $url, $parts, PREG_UNMATCHED_AS_NULL)) {
@@ -109,7 +116,7 @@ final class Url
                 'ca', 'cert', 'key' => $value !== '' ? $value : throw self::invalid("$name must name a file"),
                 'timeout' => $seconds > 0 ? $value : throw self::invalid('timeout must be more than 0 seconds'),
                 'retry' => $seconds >= 0 ? $value : throw self::invalid('retry must be 0 or more seconds'),
-                default => throw self::invalid('unknown option; expected ca, cert, key, timeout or retry'),
+                default => throw self::invalid("unknown option $name; expected ca, cert, key, timeout or retry"),
             };
         }
         return $options;

@@ -6,6 +6,7 @@ import re
 import time
 import traceback
 from collections.abc import Sequence
+from datetime import timedelta
 from functools import lru_cache
 
 from .records import Job, Message
@@ -49,16 +50,19 @@ def enqueue(message: Message) -> bytes:
     if not isinstance(body, (bytes, bytearray)):
         raise TypeError(f"the body must be bytes or str, not {type(body).__name__}")
     options = ["trace=" + word("trace", message.trace, 128)] if message.trace else []
-    options.append("dedup=" + (os.urandom(16).hex() if message.dedup is None else word("dedup ID", message.dedup, 4096)))
-    if message.delay:
-        options.append("delay=" + duration("delay", message.delay))
+    options.append("dedup=" + (os.urandom(16).hex() if message.dedup is None else word("dedup ID", str(message.dedup), 4096)))
+    delay, ttl = (span.total_seconds() if isinstance(span, timedelta) else span or 0 for span in (message.delay, message.ttl))
+    if delay:
+        options.append("delay=" + duration("delay", delay))
     if message.priority is not None:
         if not 0 <= message.priority < 2**32:
             raise ValueError("priority must be between 0 and 4294967295")
         options.append(f"pri={message.priority:d}")
     key, flags = _target(message.queue, options)
-    if ttl := message.ttl:
+    if ttl:
         duration("ttl", ttl)
+        if ttl <= delay:
+            raise ValueError("ttl must exceed the delay, because it starts at enqueue")
         flags += f" T{math.ceil(ttl if ttl <= MAX_RELATIVE_TIME else time.time() + ttl)}"
     return b"%b\r\n%b\r\n" % (f"ms {key} {len(body)} c{flags}".encode(), body)
 

@@ -5,12 +5,11 @@ import ssl
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
-from ._commands import PING
 from .errors import AuthenticationFailed, Error, PermissionDenied, Refused, TooLarge, Unavailable
 from .url import URL, Address
 
 Reply = tuple[list[bytes], bytes]  # the words of the first line, and the body
-_CODES = {b"HD", b"EN", b"NS", b"NF", b"EX", b"ME", b"VERSION", b"STORED"}
+_CODES = {b"HD", b"EN", b"NS", b"NF", b"EX", b"ME", b"END", b"VERSION", b"STORED"}
 _WRITE_SIZE = 1 << 18  # the timeout applies to each write, not to a whole large body
 
 
@@ -27,7 +26,8 @@ class Connection:
         self._reader = self._socket.makefile("rb")
         try:
             # Probe first: a server without users would store the login as a message.
-            [reply] = self.exchange([PING])
+            # qserver answers an unknown stats group with END, and memcached with ERROR.
+            [reply] = self.exchange([b"stats qserver\r\n"])
             if isinstance(reply, AuthenticationFailed) and url.user:
                 login = f"{url.user} {url.password}".encode()
                 [reply] = self.exchange([b"set login 0 0 %d\r\n%b\r\n" % (len(login), login)], wait=1)
@@ -72,8 +72,12 @@ def _error(line: str) -> Error:
         if text.startswith("object too large"):
             return TooLarge("the message is too large for the server's -max-item-size")
         return Refused(text) if text.startswith("out of memory") else Unavailable(text)
+    if line == "ERROR":
+        return Refused("the server is not qserver; a cache such as memcached would lose the jobs")
     if kind != "CLIENT_ERROR":
-        raise ConnectionError(f"unexpected reply {line[:80]!r}")
+        raise ConnectionError(f"unexpected reply {line[:80]!r}; is this qserver's memcached port?")
+    if text.startswith("flush_all not allowed"):
+        return PermissionDenied("a purge requires -allow-flush-all or, on a server with users, the manage permission")
     if text.startswith(("unauthenticated", "bad authentication")):
         return AuthenticationFailed("authentication failed: the user name or password is wrong or missing")
     return PermissionDenied(f"permission denied: {text}") if "lacks the right" in text or "not allowed" in text else Refused(text)

@@ -26,7 +26,12 @@ def load_handler(target: str) -> Callable[[Any], object]:
         sys.exit(f"qserver-worker: no such file: {source}")
     else:
         sys.path.insert(0, os.getcwd())
-        names = vars(importlib.import_module(source))
+        try:
+            names = vars(importlib.import_module(source))
+        except ModuleNotFoundError as error:
+            if not f"{source}.".startswith(f"{error.name}."):  # one of the handler's own imports
+                raise
+            sys.exit(f"qserver-worker: no such file or module: {source}; the handler comes before the queues")
     handler: Callable[[Any], object] | None = names.get(name)
     if not callable(handler):
         sys.exit(f"qserver-worker: {source} defines no function {name}")
@@ -51,6 +56,7 @@ def main() -> None:
     parser.add_argument("--backoff", type=float, metavar="S", help="first retry delay in seconds (default: the queue's, or 5)")
     parser.add_argument("--name", help="name on the dashboard (default: HOST:PID)")
     parser.add_argument("handler", metavar="HANDLER", help="FILE[:FUNCTION] or MODULE[:FUNCTION]; the function defaults to work")
-    parser.add_argument("queues", metavar="QUEUE", nargs="+", help="queues in priority order")
+    parser.add_argument("queues", metavar="QUEUE", nargs="+", help="queues in priority order, separated by spaces or commas")
     options = vars(parser.parse_args())
+    options["queues"] = ",".join(options["queues"]).split(",")
     serve(handler=load_handler(options.pop("handler")), **options)

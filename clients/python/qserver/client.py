@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterable, Iterator, Sequence
+from datetime import timedelta
 from typing import Self
 
 from . import _commands as commands
@@ -22,8 +23,8 @@ class Client:
         self._pool = Pool(self.url)
 
     def enqueue(
-        self, queue: str, body: bytes | str, *, delay: float | None = None, priority: int | None = None,
-        ttl: float | None = None, dedup: str | None = None, trace: str | None = None,
+        self, queue: str, body: bytes | str, *, delay: float | timedelta | None = None, priority: int | None = None,
+        ttl: float | timedelta | None = None, dedup: str | int | None = None, trace: str | None = None,
     ) -> int | None:
         """Returns the message ID, or None if the message was already stored, possibly by an earlier try of this call."""
         [reply] = self._pool.retrying([commands.enqueue(Message(queue, body, delay, priority, ttl, dedup, trace))])

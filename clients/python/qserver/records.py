@@ -1,5 +1,6 @@
 """The values that the client takes and returns. Times are in seconds."""
 
+from datetime import timedelta
 from typing import NamedTuple
 
 
@@ -8,10 +9,10 @@ class Message(NamedTuple):
 
     queue: str
     body: bytes | str
-    delay: float | None = None
+    delay: float | timedelta | None = None
     priority: int | None = None
-    ttl: float | None = None
-    dedup: str | None = None
+    ttl: float | timedelta | None = None
+    dedup: str | int | None = None
     trace: str | None = None
 
 

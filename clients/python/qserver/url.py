@@ -1,4 +1,4 @@
-"""Server URLs. Errors quote no part of a URL, because in a malformed one any part can be the password."""
+"""Server URLs. Errors quote only option names, because in a malformed URL any other part can be the password."""
 
 import os
 import re
@@ -27,6 +27,11 @@ class URL(NamedTuple):
         text = text or os.environ.get("QSERVER_URL") or "127.0.0.1"
         if text.startswith("/"):
             return cls((text,))
+        rest = re.sub(r"^\w+://", "", text)
+        if re.match(r"(?s)[^/?]*(?!/?\?(ca|cert|key|timeout|retry)=)[/?].*@", rest):
+            raise ValueError("invalid qserver URL: percent-encode any / or ? in the password, as %2F or %3F")
+        if re.match(r"[^?]*/[^?]", rest):
+            raise ValueError("invalid qserver URL: a path such as /0 is not allowed")
         match = re.fullmatch(r"(?:(qservers?)://)?(?:([^:/?]+):([^/?]+)@)?([^/?@]+)/?(?:\?(.*))?", text)
         if not match:
             raise ValueError("invalid qserver URL: expected qserver[s]://[user:password@]host[:port][,host...][?option=value]")
@@ -64,7 +69,7 @@ def _option(pair: str) -> tuple[str, Any]:
         if value:
             return name, value
     elif name not in ("timeout", "retry"):
-        raise ValueError("invalid qserver URL: unknown option; expected ca, cert, key, timeout or retry")
+        raise ValueError(f"invalid qserver URL: unknown option {name}; expected ca, cert, key, timeout or retry")
     elif re.fullmatch(r"[0-9]{1,9}(\.[0-9]+)?", value) and (float(value) or name == "retry"):
         return name, float(value)
     raise ValueError(f"invalid qserver URL: bad value for {name}")

@@ -56,6 +56,8 @@ final class Command
         $flags = match (true) {
             $message->ttl === null => 'c',
             $message->ttl < 0 => throw new InvalidArgumentException('the TTL must not be negative'),
+            $message->ttl > 0 && $message->ttl <= ($message->delay ?? 0)
+                => throw new InvalidArgumentException('the TTL must exceed the delay, because it starts at enqueue'),
             $message->ttl > self::MAX_RELATIVE_TTL => 'c T' . (time() + $message->ttl), // read as a Unix time
             default => "c T$message->ttl",
         };

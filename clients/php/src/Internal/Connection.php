@@ -23,12 +23,13 @@ final class Connection
     {
         $this->stream = $this->open();
         // A server that requires no login would enqueue the credentials as a message, so ask first.
-        $reply = $this->handshake("version\r\n");
+        // qserver answers an unknown stats group with END, and memcached with ERROR.
+        $reply = $this->handshake("stats qserver\r\n");
         if ($url->user !== null && str_contains($reply->line, 'unauthenticated')) {
             $token = "$url->user {$url->password()}";
             $reply = $this->handshake('set login 0 0 ' . strlen($token) . "\r\n$token\r\n");
         }
-        $reply->expect($host, 'VERSION', 'STORED');
+        $reply->expect($host, 'END', 'STORED');
     }
 
     /** @param array<int, Command> $commands */

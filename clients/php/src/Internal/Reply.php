@@ -50,6 +50,15 @@ final class Reply
         return match (true) {
             $this->code === 'NS' => new Exception\NotStoredException("$subject: the queue is full or paused"),
             str_contains($this->line, 'too large') => new Exception\TooLargeException($message),
+            $this->line === 'ERROR' => new Exception\RefusedException(
+                "$subject: the server is not qserver; a cache such as memcached would lose the jobs",
+            ),
+            str_starts_with($this->line, 'HTTP/') => new Exception\RefusedException(
+                "$message; is this qserver's memcached port?",
+            ),
+            str_contains($this->line, 'flush_all not allowed') => new Exception\PermissionException(
+                "$subject: a purge requires -allow-flush-all or, on a server with users, the manage permission",
+            ),
             str_contains($this->line, 'lacks the right'),
             str_contains($this->line, 'not allowed') => new Exception\PermissionException($message),
             str_contains($this->line, 'authenticat') => new Exception\AuthenticationException(

@@ -19,7 +19,8 @@ final class WorkerCommand
     private const USAGE = <<<'TEXT'
         usage: qserver-worker [OPTION]... HANDLER.php QUEUE...
 
-        Runs the jobs of the queues, in priority order. HANDLER.php returns a callable that takes a Qserver\Job.
+        Runs the jobs of the queues, in priority order and separated by spaces or commas.
+        HANDLER.php returns a callable that takes a Qserver\Job.
 
           --url URL        the servers (default: QSERVER_URL, or 127.0.0.1:11211)
           --concurrency N  processes that run jobs (default: 1)
@@ -46,7 +47,7 @@ final class WorkerCommand
             $path = is_file($file) ? realpath($file) : throw new InvalidArgumentException("$file: no such file");
             $worker = new Worker(
                 new Client($options['url'] ?? null),
-                $queues,
+                $queues === [] ? [] : explode(',', implode(',', $queues)),
                 (int) ($options['concurrency'] ?? 1),
                 (int) ($options['lease'] ?? 30),
                 isset($options['timeout']) ? (float) $options['timeout'] : null,

@@ -15,6 +15,9 @@ use Qserver\Client;
  */
 final class Connector implements ConnectorInterface
 {
+    private const OPTIONS = ['driver', 'url', 'queue', 'lease', 'block_for', 'after_commit', 'defer_signals'];
+    private const REDIS_OPTIONS = ['connection', 'retry_after', 'migration_batch_size'];
+
     public function __construct(private readonly WorkerListener $worker)
     {
     }
@@ -22,6 +25,11 @@ final class Connector implements ConnectorInterface
     /** @param array<string, mixed> $config */
     public function connect(#[\SensitiveParameter] array $config): QserverQueue
     {
+        foreach (array_diff(array_keys($config), self::OPTIONS, self::REDIS_OPTIONS) as $name) {
+            throw new InvalidArgumentException(
+                "The qserver connection has no option [$name]. Its options are " . implode(', ', self::OPTIONS) . '.',
+            );
+        }
         $config = array_filter($config, static fn (mixed $value): bool => $value !== null && $value !== '');
         $option = static fn (string $name, mixed $default, int $filter, string $expected, array $range = []): mixed
             => filter_var($config[$name] ?? $default, $filter, ['options' => $range, 'flags' => FILTER_NULL_ON_FAILURE])

@@ -10,10 +10,13 @@ use Illuminate\Contracts\Queue\ClearableQueue;
 use Illuminate\Contracts\Queue\Queue as QueueContract;
 use Illuminate\Queue\Events\JobQueued;
 use Illuminate\Queue\Queue;
+use InvalidArgumentException;
 use Qserver\Client;
 use Qserver\Consumer;
 use Qserver\Counts;
+use Qserver\Exception\AuthenticationException;
 use Qserver\Exception\BulkException;
+use Qserver\Exception\PermissionException;
 use Qserver\Message;
 use UnitEnum;
 
@@ -84,6 +87,15 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     }
 
     public function pop(mixed $queue = null): ?QserverJob
+    {
+        try {
+            return $this->reserve($queue);
+        } catch (AuthenticationException | PermissionException | InvalidArgumentException $error) {
+            throw $this->worker->isPopping() ? new FatalPopException($error) : $error;
+        }
+    }
+
+    private function reserve(mixed $queue): ?QserverJob
     {
         $this->consumer ??= new Consumer(
             $this->client,

@@ -58,6 +58,11 @@ final class WorkerListener
         return $this->round === $this->emptyRound ? array_values(array_unique($this->round)) : null;
     }
 
+    public function isPopping(): bool
+    {
+        return $this->round !== null;
+    }
+
     public function isStopping(): bool
     {
         return $this->worker()?->shouldQuit === true;

@@ -24,6 +24,10 @@ _DEFAULT_PRIORITY = 1024
 _UNSUPPORTED = (
     "not supported by qserver: remote control (revoke, inspect, ping), broadcast and auto-delete queues, events and rpc:// results"
 )
+_KOMBU_OPTIONS = {  # kombu also copies a publish's retry policy into the transport options
+    "max_retries", "interval_start", "interval_step", "interval_max", "connect_retries_timeout", "retry_errors", "retry_policy",
+    "errback", "callback", "on_revive", "polling_interval", "confirm_publish",
+}
 
 
 class Delivery(virtual.Message):
@@ -47,6 +51,7 @@ class Channel(virtual.Channel):
 
     def __init__(self, connection: Any, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
+        _check_options(connection.client.transport_options)
         if self.queue_order_strategy not in ("round_robin", "priority"):
             raise ValueError("queue_order_strategy must be round_robin or priority")
         self.unsettled: dict[object, Delivery] = {}
@@ -97,8 +102,9 @@ class Channel(virtual.Channel):
 
     def _put(self, queue: str, message: dict[str, Any], **_: Any) -> None:
         priority = _DEFAULT_PRIORITY + self._get_message_priority(message)
+        body = json.dumps({"headers": message["headers"], **message})  # the dashboard reads only the start of a large message
         try:
-            publish(self.connection.qserver, records.Message(queue, json.dumps(message), _delay(message["headers"].get("eta")), priority))
+            publish(self.connection.qserver, records.Message(queue, body, _delay(message["headers"].get("eta")), priority))
         except Unavailable as error:  # kombu would repeat a connection error, with a new dedup ID
             raise OperationalError(str(error)) from error
 
@@ -192,6 +198,14 @@ class Channel(virtual.Channel):
         self.unsettled.pop((job.queue, job.receipt), None)
         if prefetcher := self._prefetcher:
             prefetcher.settle(job, command)
+
+
+def _check_options(options: dict[str, Any]) -> None:
+    if unknown := options.keys() - Channel.from_transport_options - _KOMBU_OPTIONS:
+        from kombu.transport.redis import SentinelChannel  # slow to import
+
+        if unknown := unknown - set(SentinelChannel.from_transport_options):
+            raise ValueError(f"unknown broker_transport_options {sorted(unknown)}; use lease, backoff, queue_order_strategy or name")
 
 
 def _delay(eta: str | None) -> float | None:

@@ -10,7 +10,7 @@ module Qserver
       usage: qserver-worker [options] HANDLER QUEUE...
 
       HANDLER is a Ruby file that defines work(job), or a Rails application's config/environment.rb.
-      Queues are in priority order.
+      Queues are in priority order, separated by spaces or commas.
 
     TEXT
 
@@ -22,7 +22,7 @@ module Qserver
         path = [file, "#{file}.rb"].find { |name| File.file?(name) } or usage_error("no such file: #{file}")
         ENV["QSERVER_URL"] = options[:url] if options[:url] # for the clients that jobs create
         require File.expand_path(path)
-        start { build_worker(file, queues, options) }
+        start { build_worker(file, queues.join(",").split(",", -1), options) }
       rescue OptionParser::ParseError => e
         usage_error("#{e.reason}: #{e.args.first.to_s[/\A[^=]*/]}") # the value may hold a password
       end

@@ -66,10 +66,13 @@ module Qserver
 
     def handshake(connection)
       connection.start_tls(@tls) if @tls && !connection.unix?
-      if @url[:user]
-        # A server without users ignores the body of this key. With a plain key it would enqueue the password.
+      connection.write("stats qserver\r\n") # qserver answers an unknown group with END, and memcached with ERROR
+      line, = connection.read
+      unless line == "END" # a server without users would enqueue the password
+        raise Protocol.error(line, "connecting") unless @url[:user] && line == "CLIENT_ERROR unauthenticated"
+
         login = "#{@url[:user].b} #{@url[:password]&.b}"
-        expect(connection, "set login/setname=ruby 0 0 #{login.bytesize}\r\n#{login}\r\n", "STORED", "login of #{@url[:user]}")
+        expect(connection, "set login 0 0 #{login.bytesize}\r\n#{login}\r\n", "STORED", "login of #{@url[:user]}")
       end
       expect(connection, @greeting, "HD", "worker") if @greeting
     end

@@ -18,6 +18,12 @@ module Qserver
       /\ACLIENT_ERROR (user .* lacks|flush_all not allowed)/ => PermissionError,
       /\A(CLIENT_)?ERROR/ => RefusedError
     }.freeze
+    HINTS = {
+      /\ACLIENT_ERROR (unauthenticated|bad authentication)/ => "the user name or password is wrong or missing",
+      /\ACLIENT_ERROR flush_all/ => "a purge requires -allow-flush-all or, on a server with users, the manage permission",
+      /\AERROR\z/ => "the server is not qserver; a cache such as memcached would lose the jobs",
+      %r{\AHTTP/} => "is this qserver's memcached port?"
+    }.freeze
 
     class << self
       # Options that do not fit in the key go into the flag L. Commas separate them there, so those with a comma stay in the key.
@@ -42,7 +48,7 @@ module Qserver
         options << option("dedup", dedup || SecureRandom.urlsafe_base64(16))
         options << option("pri", priority) if priority
         options << duration("delay", delay) if delay
-        command("ms", queue, options, flags: ttl ? "c T#{expiry(ttl)}" : "c", body: body)
+        command("ms", queue, options, flags: ttl ? "c T#{expiry(ttl, delay)}" : "c", body: body)
       end
 
       def queue_name(queue)
@@ -82,14 +88,17 @@ module Qserver
         return QueueFullError.new("#{utf8(subject)}: it is full or paused") if line.split.first == "NS"
 
         _, type = ERRORS.find { |pattern, _| pattern.match?(line) }
-        (type || UnavailableError).new("#{utf8(subject)}: #{reason(line)}")
+        _, hint = HINTS.find { |pattern, _| pattern.match?(line) }
+        (type || UnavailableError).new([utf8(subject), reason(line), *hint].join(": "))
       end
 
       private
 
-      def expiry(ttl)
-        ttl = seconds("ttl", ttl).ceil
-        ttl > MAX_RELATIVE_TTL ? Time.now.to_i + ttl : ttl
+      def expiry(ttl, delay)
+        ttl = seconds("ttl", ttl)
+        raise ArgumentError, "ttl must exceed the delay, because it starts at enqueue" if ttl.positive? && ttl <= delay.to_f
+
+        ttl > MAX_RELATIVE_TTL ? Time.now.to_i + ttl.ceil : ttl.ceil
       end
     end
   end

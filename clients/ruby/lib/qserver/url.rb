@@ -2,13 +2,14 @@
 
 module Qserver
   # Connection settings: qserver[s]://[user:password@]host[:port][,host[:port]...][/][?option=value&...]
-  # Errors never quote the URL, because any part of a malformed one can be the password.
+  # Errors quote only option names, because any other part of a malformed URL can be the password.
   class URL
     DEFAULTS = { user: nil, password: nil, ca: nil, cert: nil, key: nil, timeout: 10, retry: 15 }.freeze
     OPTIONS = %w[ca cert key timeout retry].freeze
     SYNTAX = %r{\A(?:(?<scheme>qservers?)://)?(?:(?<login>[^/?]*)@)?(?<hosts>[^/?@]+)/?(?:\?(?<query>.*))?\z}i
     HOST = /\A(?:\[(?<name>[\h:.]+(?:%[\w.-]+)?)\]|(?<name>[[:word:].-]+))(?::(?<port>\d+))?\z/
-    private_constant :DEFAULTS, :OPTIONS, :SYNTAX, :HOST
+    UNENCODED = %r{\A[^/?]*(?!/?\?(#{OPTIONS.join("|")})=)[/?].*@}m
+    private_constant :DEFAULTS, :OPTIONS, :SYNTAX, :HOST, :UNENCODED
 
     # Each is [host, port], or [path] for a Unix socket.
     attr_reader :hosts
@@ -43,7 +44,7 @@ module Qserver
 
     def update(options)
       @options = @options.merge(options.compact)
-      invalid("unknown option") unless @options.size == DEFAULTS.size
+      invalid("unknown option #{@options.keys.last}") unless @options.size == DEFAULTS.size
       %i[user password ca cert key].each { |name| @options[name] &&= String.new(@options[name].to_s) } # such as a Pathname
       %i[timeout retry].each do |name|
         seconds = @options[name] = Float(@options[name], exception: false)
@@ -56,12 +57,18 @@ module Qserver
     private
 
     def parse(text)
+      check_delimiters(text.sub(%r{\A\w+://}, ""))
       match = SYNTAX.match(text) or invalid("expected qserver://[user:password@]host[:port][,...][?option=value]")
       @tls = match[:scheme].to_s.casecmp?("qservers")
       @hosts = match[:hosts].split(",", -1).map { |host| parse_host(decode(host)) }
       user, password = match[:login]&.split(":", 2)&.map { |part| decode(part) }
       invalid("expected user:password") if match[:login] && [user, password].any? { |part| part.to_s.empty? }
       update({ user: user, password: password, **match[:query].to_s.split("&").to_h { |pair| parse_option(pair) } })
+    end
+
+    def check_delimiters(text)
+      invalid("percent-encode any / or ? in the password, as %2F or %3F") if UNENCODED.match?(text)
+      invalid("a path such as /0 is not allowed") if text.match?(%r{\A[^?]*/[^?]})
     end
 
     def parse_host(text)
@@ -75,13 +82,13 @@ module Qserver
 
     def parse_option(pair)
       name, _, value = pair.partition("=")
-      invalid("unknown option; use #{OPTIONS.join(", ")}") unless OPTIONS.include?(name)
+      invalid("unknown option #{name}; use #{OPTIONS.join(", ")}") unless OPTIONS.include?(name)
       invalid("#{name} needs a value") if value.empty?
       [name.to_sym, decode(value)]
     end
 
     def decode(text)
-      invalid("malformed percent-encoding") if text.match?(/%(?!\h\h)/)
+      invalid("malformed percent-encoding; write % as %25") if text.match?(/%(?!\h\h)/)
       text.b.gsub(/%\h\h/) { |code| code[1, 2].hex.chr }.force_encoding(Encoding::UTF_8)
     end
 

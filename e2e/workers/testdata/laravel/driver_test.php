@@ -198,6 +198,12 @@ $tests['commands'] = function (): void {
     matches('does not support pendingJobs', raised(fn () => Queue::pendingJobs()));
     matches('invalid queue name', raised(fn () => Queue::pushOn('mail/pri=1', new Script())));
     matches('\[lease\] must be', work('custom', ['LEASE' => 'soon']));
+    config(['queue.connections.typo' => ['driver' => 'qserver', 'after_comit' => true]]);
+    matches('no option \[after_comit\]', raised(fn () => Queue::connection('typo')));
+    config(['queue.connections.moved' => ['driver' => 'qserver'] + config('queue.connections.redis')]);
+    same(0, Queue::connection('moved')->size());
+    $options = ['--queue' => 'x, typo', '--stop-when-empty' => true];
+    matches('invalid queue name " typo"', raised(fn () => Artisan::call('queue:work', $options)));
 
     $cached = ['APP_CONFIG_CACHE' => getenv('TEST_LOG') . '.php'];
     matches('cached successfully', artisan('config:cache', $cached + ['QSERVER_QUEUE' => 'mail']));

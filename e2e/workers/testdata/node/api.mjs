@@ -52,6 +52,19 @@ test('values cannot alter a command', async () => {
   assert.equal((await client.reserve('values')).trace, 'a,delay=600');
 });
 
+test('unknown options are refused', async () => {
+  const job = { queue: 'typos', receipt: '1' };
+  const typo = { dedupe: 'k' };
+  for (const call of [
+    () => client.enqueue('typos', 'x', typo), () => client.enqueueMany('typos', ['x'], typo), () => client.enqueueMany('typos', [{ body: 'x', ...typo }]),
+    () => client.reserve('typos', typo), () => client.fail(job, 'no', typo), () => client.requeue(job, typo),
+    async () => new Worker(() => {}, { url, queues: 'typos', ...typo }),
+  ]) await assert.rejects(call, /unknown option dedupe/);
+  assert.deepEqual(await client.counts('typos'), empty);
+});
+
+test('TLS to a plain port is explained', () => assert.rejects(new Client(`qservers://${process.argv[2]}?retry=0`).counts('a'), /TLS/));
+
 test('concurrent calls keep their order and pass a waiting reserve', async () => {
   const waiting = client.reserve('order', { wait: 600 });
   const calls = Promise.all(Array.from({ length: 2000 }, (_, i) => client.enqueue('order', String(i))));

@@ -38,6 +38,7 @@ $tests['urls'] = function () use ($same, $thrown, $argv): void {
     foreach ($vectors['invalid'] as $vector) {
         $error = $thrown(InvalidArgumentException::class, fn () => Url::parse($vector['url']));
         $same(str_contains("$error", 's3cret'), false);
+        $same(str_contains($error->getMessage(), $vector['says'] ?? ''), true);
     }
 };
 

@@ -35,6 +35,19 @@ class Producer(Case):
         with tasks.app.connection() as connection:
             self.assertEqual(connection.default_channel.queue_purge(self.queue), 3)
 
+    def test_transport_options(self):
+        def send(**options):
+            app = Celery(broker=os.environ["QSERVER_URL"], broker_transport_options=options, set_as_current=False)
+            app.send_task("task", queue=self.queue, retry_policy={"max_retries": 1, "retry_errors": (OSError,)})
+
+        self.assertRaisesRegex(ValueError, "leese", send, leese=5)
+        send(visibility_timeout=3600, max_retries=3, master_name="main")
+        self.wait_counts(ready=1)
+
+    def test_headers_precede_the_arguments(self):
+        tasks.perform.apply_async([""], queue=self.queue)
+        self.assertEqual(next(iter(json.loads(self.client.reserve(self.queue).body))), "headers")
+
     def test_routing(self):
         tasks.app.amqp.queues.add(Queue(self.queue, Exchange("media", "topic"), "video.*"))
         tasks.perform.apply_async([""], exchange="media", routing_key="video.cut")

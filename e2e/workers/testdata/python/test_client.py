@@ -4,9 +4,11 @@ import os
 import sys
 import threading
 import time
+from datetime import timedelta
 from pathlib import Path
 
 import qserver
+from qserver.cli import load_handler
 
 from support import Case
 
@@ -23,6 +25,15 @@ class Client(Case):
             with self.assertRaises(ValueError, msg=vector["why"]) as caught:
                 qserver.URL.parse(vector["url"])
             self.assertNotIn("s3cret", str(caught.exception))
+            self.assertIn(vector.get("says", ""), str(caught.exception))
+
+    def test_timedelta_and_numeric_dedup(self):
+        self.assertTrue(self.client.enqueue(self.queue, "", delay=timedelta(days=1), ttl=timedelta(days=2), dedup=7))
+        self.assertIsNone(self.client.enqueue(self.queue, "", dedup="7"))
+        self.assertEqual(self.client.counts(self.queue), (0, 0, 1, 0))
+
+    def test_missing_handler(self):
+        self.assertRaisesRegex(SystemExit, "no such file or module: mails", load_handler, "mails")
 
     def test_commands(self):
         client = self.client

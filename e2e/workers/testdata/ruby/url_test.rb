@@ -17,7 +17,9 @@ class URLTest < Minitest::Test
 
   VECTORS.fetch(:invalid).each do |vector|
     define_method("test_invalid #{vector[:url]}") do
-      refute_includes assert_raises(ArgumentError) { Qserver::URL.new(vector.fetch(:url)) }.message, "s3cret"
+      message = assert_raises(ArgumentError) { Qserver::URL.new(vector.fetch(:url)) }.message
+      refute_includes message, "s3cret"
+      assert_includes message, vector.fetch(:says, "")
     end
   end
 end
