@@ -34,7 +34,7 @@ _qserver() {
 	found=(${(f)"$(qserver completion words "${(j: :)words[1,CURRENT]}" 2>/dev/null)"})
 	if (( $#found )); then compadd -a found; else _files; fi
 }
-compdef _qserver qserver
+if [[ $funcstack[1] = _qserver ]]; then _qserver; else compdef _qserver qserver; fi
 `,
 	"fish": `function __qserver
 	qserver completion words (commandline -cp | string collect) 2>/dev/null
@@ -149,6 +149,10 @@ func afterCommand(ctx context.Context, c cli.Command, before []string, word stri
 	}
 	switch {
 	case want == "QUEUE" || want == "TO" || want == "FILTER":
+		environ, err := withLocalServer(before, environ, systemFile)
+		if err != nil {
+			return nil
+		}
 		return client.QueueNames(ctx, before, environ, word)
 	case want == "SERVER":
 		return remote.ServerNames()

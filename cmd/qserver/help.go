@@ -30,7 +30,8 @@ Try it:
 
 const helpFoot = `
 Every flag has an environment variable: -max-item-size is QSERVER_MAX_ITEM_SIZE. The flag
-takes precedence. Sizes are bytes or take a suffix: 64KiB, 256M, 1g (powers of 1024).
+takes precedence, and both override the -config file (qserver help config).
+Sizes are bytes or take a suffix: 64KiB, 256M, 1g (powers of 1024).
 Durations look like 250ms, 5s or 1m30s. Kyoto Tycoon's command line also works: replace
 ktserver with qserver (docs/kyoto-tycoon.md).
 
@@ -40,7 +41,7 @@ stops it immediately. SIGHUP reopens the log file and reloads the auth file and 
 Exit codes: 0 clean shutdown, 64 usage error, 65 corrupt data, 66 no such directory,
 69 address in use or no response, 73 cannot create a file, 74 write or fsync failed,
 75 directory in use, 77 non-loopback address without authentication or -insecure,
-78 invalid auth file or certificate. See docs/troubleshooting.md.
+78 invalid configuration file, auth file or certificate. See docs/troubleshooting.md.
 `
 
 // help is qserver help [COMMAND].

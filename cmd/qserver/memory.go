@@ -15,16 +15,24 @@ import (
 
 // parseServerFlags is config.Parse with defaults that fit the memory limit of the container.
 func parseServerFlags(args, environ []string, containerLimit func() (uint64, error)) (*config.Config, error) {
-	limit, limitErr := containerLimit()
-	if limitErr == nil {
-		return config.ParseWithin(int64(min(limit, math.MaxInt64)), args, environ)
-	}
-	unlimited := errors.Is(limitErr, memlimit.ErrNoLimit) || errors.Is(limitErr, memlimit.ErrNoCgroup) || errors.Is(limitErr, memlimit.ErrCgroupsNotSupported)
-	c, err := config.Parse(args, environ)
-	if err == nil && !unlimited {
+	limit, limitErr := containerMemory(containerLimit)
+	c, err := config.ParseWithin(limit, args, environ)
+	if err == nil && limitErr != nil {
 		c.Notes = append(c.Notes, "container memory limit is unknown, assuming none: "+limitErr.Error())
 	}
 	return c, err
+}
+
+// containerMemory returns the container's memory limit in bytes, or 0 if there is none or it is unknown.
+func containerMemory(containerLimit func() (uint64, error)) (int64, error) {
+	limit, err := containerLimit()
+	switch {
+	case err == nil:
+		return int64(min(limit, math.MaxInt64)), nil
+	case errors.Is(err, memlimit.ErrNoLimit), errors.Is(err, memlimit.ErrNoCgroup), errors.Is(err, memlimit.ErrCgroupsNotSupported):
+		return 0, nil
+	}
+	return 0, err
 }
 
 // limitHeap manages the runtime's memory limit until ctx ends, unless the operator has set GOMEMLIMIT.

@@ -23,14 +23,30 @@ import (
 
 // serve runs a server that owns the process, until it is told to stop or fails. onReady may be nil.
 func serve(ctx context.Context, c *config.Config, stdout, stderr io.Writer, onReady func(*server.Server)) error {
-	server.AwaitHostNames(ctx, c, net.DefaultResolver.LookupHost, stderr)
-	log, file := newLog(c, stdout, stderr)
 	stops, hangups := make(chan os.Signal, 1), make(chan os.Signal, 1)
 	defer signal.Stop(stops)
 	defer signal.Stop(hangups)
+	signal.Notify(hangups, syscall.SIGHUP)
+	configChanged := watchFile(c.File)
+	manager := newServiceManager()
+	server.AwaitHostNames(ctx, c, func(ctx context.Context, host string) ([]string, error) {
+		addresses, err := net.DefaultResolver.LookupHost(ctx, host)
+		if err != nil {
+			manager.started("waiting for the host name " + host)
+		}
+		return addresses, err
+	}, stderr)
+	log, file := newLog(c, stdout, stderr)
+	ready := make(chan struct{})
 	// During the first recovery these signals kill the process, which is harmless.
 	catchStops := sync.OnceFunc(func() { signal.Notify(stops, syscall.SIGTERM, syscall.SIGINT) })
-	s, err := server.New(c, server.Options{Log: log, Progress: cli.NewProgress(stderr).Report, OnReady: onReady,
+	s, err := server.New(c, server.Options{Log: log, Progress: cli.NewProgress(stderr).Report,
+		OnReady: func(s *server.Server) {
+			close(ready)
+			if onReady != nil {
+				onReady(s)
+			}
+		},
 		OnOpen: func(int64) (func() error, error) {
 			catchStops()
 			return writePID(c.PIDFile) // the directory is locked, so a second server cannot overwrite the first one's file
@@ -42,7 +58,6 @@ func serve(ctx context.Context, c *config.Config, stdout, stderr io.Writer, onRe
 		return err
 	}
 	bulk.EnablePostponeGC(len(c.Cluster) > 0) // only in a cluster does a pause cause an election
-	signal.Notify(hangups, syscall.SIGHUP)
 
 	ctx, cancel := context.WithCancel(ctx)
 	var handlers sync.WaitGroup
@@ -50,10 +65,20 @@ func serve(ctx context.Context, c *config.Config, stdout, stderr io.Writer, onRe
 		onSignal(ctx, stops, func(sig os.Signal) {
 			signal.Reset(syscall.SIGTERM, syscall.SIGINT) // a second one ends the process at once
 			log.Info("stopping", "signal", sig.String())
+			manager.stopping(c.Drain)
 			cancel()
 		})
 	})
-	handlers.Go(func() { onSignal(ctx, hangups, func(os.Signal) { reload(s, c, log, file) }) })
+	handlers.Go(func() {
+		onSignal(ctx, hangups, func(os.Signal) {
+			manager.reloading()
+			if configChanged() {
+				log.Warn("the configuration file has changed; restart the server to apply it", "file", c.File)
+			}
+			manager.reloaded(reload(s, c, log, file))
+		})
+	})
+	handlers.Go(func() { manager.followStartup(ctx, s.Startup, ready) })
 	running, stopped := context.WithCancel(context.Background()) // outlasts ctx: the shutdown needs memory too
 	handlers.Go(func() { limitHeap(running, c, log) })
 	err = s.Run(ctx)
@@ -81,9 +106,9 @@ func onSignal(ctx context.Context, signals <-chan os.Signal, handle func(os.Sign
 }
 
 // reload handles SIGHUP: it reopens the log file and reloads the credentials.
-func reload(s *server.Server, c *config.Config, log *slog.Logger, file *logFile) {
+func reload(s *server.Server, c *config.Config, log *slog.Logger, file *logFile) (err error) {
 	if file != nil {
-		if err := file.Reopen(); err != nil {
+		if err = file.Reopen(); err != nil {
 			log.Error("log file not opened anew, the old one stays", "error", err)
 		} else {
 			log.Info("log file opened anew")
@@ -91,7 +116,19 @@ func reload(s *server.Server, c *config.Config, log *slog.Logger, file *logFile)
 	} else if cmp.Or(c.AuthFile, c.TLSCert, c.AdminCA) == "" {
 		log.Info("SIGHUP without effect: there is no -log file, no -auth-file, no -tls-cert and no -admin-ca")
 	}
-	_ = s.Reload() // it logs its errors
+	return errors.Join(err, s.Reload()) // it logs its errors
+}
+
+// watchFile returns a function that reports whether a regular file has been modified or replaced since this call.
+func watchFile(path string) (changed func() bool) {
+	before, err := os.Stat(path)
+	if err != nil || !before.Mode().IsRegular() {
+		return func() bool { return false }
+	}
+	return func() bool {
+		now, err := os.Stat(path)
+		return err != nil || !os.SameFile(before, now) || !now.ModTime().Equal(before.ModTime()) || now.Size() != before.Size()
+	}
 }
 
 // writePID writes this process's number to the file at path; "": it writes none. The function that it returns removes the file, unless

@@ -16,20 +16,21 @@ const (
 	itemCopies = 7
 )
 
-// fitMemory lowers the memory settings that neither flags nor the environment gave, so that the server fits into ContainerMemory.
+// fitMemory lowers the memory settings that no flag, variable or file gave, so that the server fits into ContainerMemory.
 // It never raises a default: more memory does not make small messages faster.
-func (c *Config) fitMemory(given map[string]bool) {
+func (l *loader) fitMemory() {
+	c := l.c
 	limit := c.ContainerMemory
 	share := func(n int64) int64 { return max(mib, (limit-processMemory)/n/mib*mib) }
-	if !given["memory"] {
-		c.Memory = min(c.Memory, max(minMemory, share(4)))
+	lower := func(name string, size *int64, most int64) {
+		if !l.given(name) && *size > most {
+			*size = most
+			l.settings[name] = setting{settings.FormatSize(most), "container memory limit"}
+		}
 	}
-	if !given["max-item-size"] {
-		c.MaxItemSize = min(c.MaxItemSize, share(itemCopies))
-	}
-	if !given["body-memory"] {
-		c.BodyMemory = min(c.BodyMemory, max(c.MaxItemSize, share(4)))
-	}
+	lower("memory", &c.Memory, max(minMemory, share(4)))
+	lower("max-item-size", &c.MaxItemSize, share(itemCopies))
+	lower("body-memory", &c.BodyMemory, max(c.MaxItemSize, share(4)))
 	c.Notes = append(c.Notes, fmt.Sprintf("container memory limit is %s: using -memory %s -body-memory %s -max-item-size %s", RoundSize(limit),
 		settings.FormatSize(c.Memory), settings.FormatSize(c.BodyMemory), settings.FormatSize(c.MaxItemSize)))
 }

@@ -1,0 +1,130 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/KimMachineGun/automemlimit/memlimit"
+	"golang.org/x/sys/unix"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/config"
+	"qserver/cmd/qserver/server"
+)
+
+func configCommand() cli.Command {
+	return cli.Command{
+		Name:  "config",
+		Usage: "[FILE] [flags]",
+		Short: "validate a configuration and print the effective values",
+		Help: `Checks the settings that a server would get from FILE, the environment and the server's flags,
+and the files that they name. Then prints every effective value and its source as YAML, which is
+itself a valid configuration file. It changes nothing and needs no running server. Run it as the
+server's user to check file permissions too.
+
+FILE defaults to QSERVER_CONFIG, or ` + systemFile + ` if that exists. Commands for a
+running server take its HTTP address from the same default. The server itself reads a file only
+with -config or QSERVER_CONFIG, and only at startup.
+
+The keys are the flags of qserver -help. Relative paths start at the file's directory. Flags
+override the environment, which overrides the file.
+
+  data: /var/lib/qserver
+  memory: 256MiB
+  admin-hosts: [queue.example.com, queue]
+`,
+		Run: checkConfig,
+	}
+}
+
+func checkConfig(_ context.Context, args, environ []string, stdout, stderr io.Writer) error {
+	if len(args) > 0 && !strings.HasPrefix(args[0], "-") {
+		args = append([]string{"-config"}, args...)
+	}
+	environ = append(slices.Clone(environ), "QSERVER_CONFIG="+defaultFile(environ, systemFile))
+	limit, _ := containerMemory(memlimit.FromCgroup) // like the server, assume none if it is unknown
+	var effective bytes.Buffer
+	c, err := config.Describe(&effective, limit, args, environ)
+	if word, ok := errors.AsType[config.WordError](err); ok {
+		return cli.UsageError("config: unexpected argument %q; FILE comes before the flags (qserver config -help)", string(word))
+	}
+	if err != nil {
+		return settingsError(err)
+	}
+	_, err = server.New(c, server.Options{})
+	if err := errors.Join(err, checkPaths(c)); err != nil {
+		return err
+	}
+	for _, note := range c.Notes {
+		fmt.Fprintln(stderr, "qserver:", note)
+	}
+	_, err = effective.WriteTo(stdout)
+	return err
+}
+
+// settingsError gives an error of package config its exit code.
+func settingsError(err error) error {
+	if _, ok := errors.AsType[*config.FileError](err); ok {
+		return cli.WithCode(cli.ExitConfig, err)
+	}
+	return cli.WithCode(cli.ExitUsage, err)
+}
+
+// checkPaths checks the paths that server.New does not, because the server uses them only later.
+func checkPaths(c *config.Config) error {
+	var errs []error
+	check := func(flag, path string, err error) {
+		if err != nil {
+			errs = append(errs, fmt.Errorf("-%s %s: %w", flag, path, err))
+		}
+	}
+	parent := filepath.Clean(c.Data) // the server creates missing directories
+	for missing(parent) && parent != filepath.Dir(parent) {
+		parent = filepath.Dir(parent)
+	}
+	check("data", c.Data, checkDirectory(parent, unix.W_OK))
+	if c.Log != "" && c.Log != "-" {
+		check("log", c.Log, checkWritable(c.Log))
+	}
+	// The data directory exists by the time these are created.
+	for _, f := range []struct{ flag, path string }{{"pid", c.PIDFile}, {"socket", c.Socket}} {
+		if f.path != "" && filepath.Dir(f.path) != filepath.Clean(c.Data) {
+			check(f.flag, f.path, checkWritable(f.path))
+		}
+	}
+	if c.Programs != "" {
+		check("cmd", c.Programs, checkDirectory(c.Programs, unix.X_OK))
+	}
+	return cli.WithCode(cli.ExitCreate, errors.Join(errs...))
+}
+
+func missing(path string) bool {
+	_, err := os.Stat(path)
+	return errors.Is(err, fs.ErrNotExist)
+}
+
+func checkWritable(file string) error {
+	info, err := os.Stat(file)
+	switch {
+	case err != nil:
+		return checkDirectory(filepath.Dir(file), unix.W_OK)
+	case info.IsDir():
+		return unix.EISDIR
+	}
+	return unix.Access(file, unix.W_OK)
+}
+
+func checkDirectory(dir string, access uint32) error {
+	if err := unix.Access(dir+"/.", access); err != nil {
+		return fmt.Errorf("directory %s: %w", dir, err)
+	}
+	return nil
+}

@@ -1,0 +1,186 @@
+package config
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"qserver/internal/textfile"
+)
+
+// FileError reports a configuration file that is unreadable or invalid.
+type FileError struct {
+	Path string
+	Line int // 0 if the error has no line, or Err names it
+	Err  error
+}
+
+func (e *FileError) Error() string {
+	if e.Line == 0 {
+		return fmt.Sprintf("%s: %v", e.Path, e.Err)
+	}
+	return fmt.Sprintf("%s:%d: %v", e.Path, e.Line, e.Err)
+}
+
+func (e *FileError) Unwrap() error { return e.Err }
+
+// needsQuotes matches the flag values that are invalid YAML unless quoted: "-" and IPv6 addresses such as [::1]:11211.
+var needsQuotes = regexp.MustCompile(`(?m)^([ \t]*(?:[\w-]+:|-)[ \t]+)(-|\[[\w:.%]+\]:\d+(?:, ?[^\s'#]+)*)([ \t]+#.*|[ \t\r]*)$`)
+
+// readMapping returns the alternating keys and values of a YAML file.
+func readMapping(path string) ([]*yaml.Node, error) {
+	text, err := textfile.Read(path)
+	if err != nil {
+		if cause := errors.Unwrap(err); cause != nil {
+			err = cause // without the path
+		}
+		return nil, &FileError{path, 0, fmt.Errorf("cannot read the configuration file: %w", err)}
+	}
+	decoder := yaml.NewDecoder(bytes.NewReader(needsQuotes.ReplaceAll(text, []byte("$1'$2'$3"))))
+	var pairs []*yaml.Node
+	for {
+		var document yaml.Node
+		if err := decoder.Decode(&document); err == io.EOF {
+			return pairs, nil
+		} else if err != nil {
+			return nil, &FileError{path, 0, fmt.Errorf("invalid YAML: %s", strings.TrimPrefix(err.Error(), "yaml: "))}
+		}
+		switch root := document.Content[0]; {
+		case root.ShortTag() == "!!null":
+		case root.Kind != yaml.MappingNode:
+			return nil, &FileError{path, root.Line, errors.New(`want lines of the form "key: value", with a space after the colon`)}
+		case pairs != nil:
+			return nil, &FileError{path, root.Line, errors.New("a second YAML document starts here; remove the --- before it")}
+		default:
+			pairs = root.Content
+		}
+	}
+}
+
+// flagName returns the flag that a key stands for.
+func flagName(key *yaml.Node) string {
+	return strings.TrimLeft(strings.ReplaceAll(strings.ToLower(strings.TrimSpace(key.Value)), "_", "-"), "-")
+}
+
+// readFile applies a configuration file and reports all of its errors. If only names any flags, other keys are ignored.
+func (l *loader) readFile(path string, only ...string) error {
+	pairs, err := readMapping(path)
+	if err != nil {
+		return err
+	}
+	var errs []error
+	lines := make(map[string]int)
+	for pair := range slices.Chunk(pairs, 2) {
+		key, name := pair[0], flagName(pair[0])
+		if len(only) > 0 && !slices.Contains(only, name) {
+			continue
+		}
+		if first, repeated := lines[name]; repeated {
+			err = fmt.Errorf("key %q is already set on line %d", key.Value, first)
+		} else {
+			lines[name] = key.Line
+			err = l.readKey(path, key, pair[1])
+		}
+		if err != nil {
+			errs = append(errs, &FileError{path, key.Line, err})
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (l *loader) readKey(path string, key, value *yaml.Node) error {
+	name := flagName(key)
+	i := slices.IndexFunc(l.specs, func(f Spec) bool { return f.Name == name })
+	switch {
+	case name == fileFlag:
+		return errors.New("a configuration file cannot include another")
+	case i < 0:
+		return l.unknownKey(key)
+	}
+	f := l.specs[i]
+	text, err := flagText(f, value)
+	if err == nil && f.isPath(text) {
+		text, err = besideFile(path, text)
+	}
+	if err == nil && text != "" { // as in the environment, empty means unset
+		err = l.set(f, text, fmt.Sprintf("%s:%d", path, key.Line))
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", strings.TrimSpace(key.Value+" "+value.Value), err)
+	}
+	return nil
+}
+
+func (l *loader) unknownKey(key *yaml.Node) error {
+	var names []string
+	for _, f := range l.specs {
+		if f.Name != fileFlag {
+			names = append(names, f.Name)
+		}
+	}
+	name := flagName(key)
+	near := Nearest(name, names)
+	if i := slices.IndexFunc(names, func(known string) bool { // tls for tls-cert, data-dir for data
+		return strings.HasPrefix(known, name+"-") || strings.HasPrefix(name, known+"-")
+	}); i >= 0 && (near == "" || strings.HasPrefix(names[i], name)) {
+		near = names[i]
+	}
+	if near == "" {
+		return fmt.Errorf("unknown key %q; the keys are the flags of qserver -help", key.Value)
+	}
+	return fmt.Errorf("unknown key %q; the nearest is %s", key.Value, near)
+}
+
+// flagText returns a value as it would be written on the command line. It ignores YAML's types, which would make 0660 a number and off a boolean.
+func flagText(f Spec, node *yaml.Node) (string, error) {
+	var items []string
+	switch {
+	case node.Kind == yaml.AliasNode:
+		return flagText(f, node.Alias)
+	case node.Kind == yaml.MappingNode:
+		return "", errors.New("want a value, not nested keys; write keys such as cluster-listen at the top level")
+	case node.Kind == yaml.SequenceNode && !f.isList():
+		return "", errors.New("want one value, not a list")
+	case node.Kind == yaml.SequenceNode:
+		for _, item := range node.Content {
+			if item.Kind == yaml.AliasNode {
+				item = item.Alias
+			}
+			if item.Kind != yaml.ScalarNode || item.ShortTag() == "!!null" {
+				return "", fmt.Errorf("the item on line %d is not a name or an address", item.Line)
+			}
+			items = append(items, item.Value)
+		}
+	case node.ShortTag() == "!!null":
+	case !strings.HasPrefix(node.ShortTag(), "!!"):
+		return "", fmt.Errorf("the YAML tag %s is not supported", node.Tag)
+	case f.isList():
+		items = strings.Split(node.Value, ",")
+	case f.Name == "socket-mode":
+		items = []string{strings.TrimPrefix(node.Value, "0o")} // octal in YAML 1.2
+	default:
+		items = []string{node.Value}
+	}
+	for i := range items {
+		items[i] = strings.TrimSpace(items[i])
+	}
+	return strings.Join(items, ","), nil
+}
+
+// besideFile resolves a path against the directory of the configuration file, so that it means the same in every working directory.
+func besideFile(file, path string) (string, error) {
+	switch {
+	case filepath.IsAbs(path):
+		return path, nil
+	case strings.HasPrefix(path, "~") || strings.HasPrefix(path, "$"):
+		return "", errors.New("~ and variables are not expanded; write the full path")
+	}
+	return filepath.Abs(filepath.Join(filepath.Dir(file), path))
+}

@@ -1,0 +1,167 @@
+package config
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"path/filepath"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// fileFlag names the configuration file.
+const fileFlag = "config"
+
+const defaultSource = "default"
+
+// setting is the text of a flag's effective value, and where it came from.
+type setting struct{ text, source string }
+
+// loader fills a Config from its sources. Each source overrides those read before it.
+type loader struct {
+	c        *Config
+	specs    []Spec
+	settings map[string]setting
+}
+
+func newLoader() (*loader, error) {
+	l := &loader{c: new(Config), settings: make(map[string]setting)}
+	l.specs = l.c.specs()
+	for _, f := range l.specs {
+		l.settings[f.Name] = setting{source: defaultSource}
+		if f.Default != "" {
+			if err := l.set(f, f.Default, defaultSource); err != nil {
+				return nil, fmt.Errorf("default of -%s: %w", f.Name, err)
+			}
+		}
+	}
+	return l, nil
+}
+
+func (l *loader) set(f Spec, text, source string) error {
+	l.settings[f.Name] = setting{text, source}
+	return f.set(text)
+}
+
+func (l *loader) given(name string) bool { return l.settings[name].source != defaultSource }
+
+// load reads the defaults, the configuration file, the environment and the command line.
+func load(containerMemory int64, args, environ []string) (*loader, error) {
+	l, err := loadOver("", args, environ) // the later sources name the file
+	if err == nil && l.c.File != "" && !l.c.Version {
+		l, err = loadOver(l.c.File, args, environ)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if l.c.ContainerMemory = containerMemory; containerMemory > 0 {
+		l.fitMemory()
+	}
+	return l, nil
+}
+
+func loadOver(file string, args, environ []string) (*loader, error) {
+	l, err := newLoader()
+	if err == nil && file != "" {
+		err = l.readFile(file)
+	}
+	if err == nil {
+		err = l.readEnvironment(environ)
+	}
+	if err == nil {
+		err = l.readArgs(args)
+	}
+	return l, err
+}
+
+func (l *loader) readArgs(args []string) error {
+	flags := flag.NewFlagSet("qserver", flag.ContinueOnError)
+	flags.BoolVar(&l.c.Version, "version", false, "")
+	for _, f := range l.specs {
+		set := func(text string) error { return l.set(f, text, "flag") }
+		if f.Unit == "" {
+			flags.BoolFunc(f.Name, "", set)
+		} else {
+			flags.Func(f.Name, "", set)
+		}
+	}
+	kt := newTycoon(l.c, flags)
+	operands, err := ParseArgs(flags, args)
+	if err != nil {
+		return err
+	}
+	return kt.finish(operands)
+}
+
+// ParseHTTPPort reads from a configuration file only what a client needs to reach the server: Admin, AdminCA, TLSCert and TLSPorts.
+// Errors in other keys do not concern it.
+func ParseHTTPPort(file string) (*Config, error) {
+	l, err := newLoader()
+	if err != nil {
+		return nil, err
+	}
+	return l.c, l.readFile(file, "admin", "admin-ca", "tls-cert", "tls-ports")
+}
+
+// Describe is ParseWithin, and also writes the effective values to w as a configuration file, each with its source in a comment.
+func Describe(w io.Writer, containerMemory int64, args, environ []string) (*Config, error) {
+	l, err := load(containerMemory, args, environ)
+	if err != nil {
+		return nil, err
+	}
+	if l.c.TycoonExptime {
+		return nil, errors.New("a configuration file cannot express Kyoto Tycoon's options; use the flags of qserver -help")
+	}
+	if err := l.c.check(); err != nil {
+		return nil, err
+	}
+	var b strings.Builder
+	group := ""
+	for _, f := range l.specs {
+		if f.Name == fileFlag {
+			continue
+		}
+		if f.Group != group {
+			group = f.Group
+			fmt.Fprintf(&b, "\n# %s\n", group)
+		}
+		s := l.settings[f.Name]
+		value, err := yamlValue(f, s.text)
+		if err != nil {
+			return nil, err
+		}
+		fmt.Fprintf(&b, "%-43s # %s\n", f.Name+": "+value, strings.ReplaceAll(s.source, "\n", " "))
+	}
+	_, err = io.WriteString(w, b.String()[1:])
+	return l.c, err
+}
+
+// yamlValue is the inverse of flagText. Its result is one line.
+func yamlValue(f Spec, text string) (value string, err error) {
+	if f.isPath(text) {
+		if text, err = filepath.Abs(text); err != nil {
+			return "", err
+		}
+	}
+	scalar := func(text string) *yaml.Node {
+		node := &yaml.Node{Kind: yaml.ScalarNode, Value: text}
+		if node.ShortTag() == "!!null" || strings.Contains(text, "\n") {
+			node.Style = yaml.DoubleQuotedStyle
+		}
+		return node
+	}
+	node := scalar(text)
+	switch {
+	case text == "":
+		return "", nil
+	case f.isList():
+		node = &yaml.Node{Kind: yaml.SequenceNode, Style: yaml.FlowStyle}
+		for item := range strings.SplitSeq(text, ",") {
+			node.Content = append(node.Content, scalar(item))
+		}
+	}
+	encoded, err := yaml.Marshal(node)
+	return strings.TrimSpace(string(encoded)), err
+}

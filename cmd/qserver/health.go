@@ -1,0 +1,63 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"time"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
+)
+
+const healthTimeout = 10 * time.Second
+
+func healthCommand() cli.Command {
+	return cli.Command{
+		Name:  "health",
+		Usage: "[flags]",
+		Short: "check that a server is ready, for container probes",
+		Help: `Exits with 0 if the server is ready (GET /readyz). Otherwise it prints the reason and exits
+with 1. It needs no credentials.
+
+  -live            check only that the process responds (GET /healthz). A slave, a recovering
+                   server and a cluster node without a leader are live, but not ready
+  -admin ADDRESS   HTTP address or URL of the server (QSERVER_ADMIN, or 127.0.0.1:1978)
+  -server NAME     use a saved server; see qserver help servers
+  -admin-ca FILE   use TLS, and verify the server against this CA certificate
+`,
+		Run: health,
+	}
+}
+
+func health(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
+	flags := cli.NewFlags("health")
+	r := remote.NewServer(flags, environ)
+	live := flags.Bool("live", false, "")
+	if _, err := cli.Parse(flags, args); err != nil {
+		return err
+	}
+	port, err := r.Port("")
+	if err != nil {
+		return err
+	}
+	path, state := "/readyz", "ready"
+	if *live {
+		path, state = "/healthz", "live"
+	}
+	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
+	defer cancel()
+	code, body, err := port.Ask(ctx, http.MethodGet, path, nil, 4096)
+	if err == nil {
+		var response struct{ Status, Error string }
+		if json.Unmarshal(body, &response) == nil && code == http.StatusOK && response.Status == "ok" {
+			_, err = fmt.Fprintln(stdout, state)
+			return err
+		}
+		err = fmt.Errorf("%s", cli.Printable(cmp.Or(response.Error, fmt.Sprintf("unexpected response with HTTP status %d", code))))
+	}
+	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s is not %s: %w", port.Address, state, err))
+}

@@ -1,0 +1,69 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/config"
+)
+
+// systemFile is the configuration file of the system packages. Subcommands default to it. The server does not, so that one started by hand
+// never opens the service's data.
+const systemFile = "/etc/qserver/qserver.yaml"
+
+// defaultFile returns the configuration file that subcommands read, or "".
+func defaultFile(environ []string, system string) string {
+	if _, err := os.Stat(system); err != nil {
+		system = ""
+	}
+	return cmp.Or(cli.Getenv(environ, "QSERVER_CONFIG"), system)
+}
+
+// onLocalServer makes commands default to the server that the configuration file describes.
+func onLocalServer(commands ...cli.Command) []cli.Command {
+	for i, c := range commands {
+		commands[i].Run = func(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
+			environ, err := withLocalServer(args, environ, systemFile)
+			if err != nil {
+				return err
+			}
+			return c.Run(ctx, args, environ, stdout, stderr)
+		}
+	}
+	return commands
+}
+
+// withLocalServer adds the address and CA from the configuration file to environ, unless the user has chosen a server.
+func withLocalServer(args, environ []string, system string) ([]string, error) {
+	file := defaultFile(environ, system)
+	if file == "" || cli.Getenv(environ, "QSERVER_ADMIN") != "" || hasFlag(args, "admin", "server", "help", "h") {
+		return environ, nil
+	}
+	c, err := config.ParseHTTPPort(file)
+	if err != nil {
+		return nil, cli.WithCode(cli.ExitConfig, fmt.Errorf("%w; fix the file, or choose a server with -admin", err))
+	}
+	environ = append(slices.Clone(environ), "QSERVER_ADMIN="+c.Admin)
+	if c.AdminTLS() && cli.Getenv(environ, "QSERVER_ADMIN_CA") == "" {
+		environ = append(environ, "QSERVER_ADMIN_CA="+cmp.Or(c.AdminCA, c.TLSCert))
+	}
+	return environ, nil
+}
+
+func hasFlag(args []string, names ...string) bool {
+	for _, arg := range args {
+		if arg == "--" {
+			break
+		}
+		if name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "="); strings.HasPrefix(arg, "-") && slices.Contains(names, name) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,62 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/internal/harness"
+)
+
+func writeText(t *testing.T, path, text string) string {
+	t.Helper()
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func TestLocalServer(t *testing.T) {
+	t.Chdir(t.TempDir())
+	writeText(t, "tls", "admin: :1\ntls-cert: /cert\ntls-ports: both\nmisspelt: 1\n")
+	writeText(t, "plain", "admin: :2\ntls-cert: /cert\nadmin-ca: /ca\n")
+	writeText(t, "broken", "admin: 3\n")
+	for _, tt := range []struct{ system, environ, args, want string }{
+		{"none", "", "", " "},
+		{"tls", "", "", ":1 /cert"},
+		{"tls", "QSERVER_ADMIN_CA=/mine", "", ":1 /mine"},
+		{"tls", "QSERVER_CONFIG=plain", "", ":2 "},
+		{"tls", "QSERVER_ADMIN=:4", "", ":4 "},
+		{"tls", "", "mail --admin=:4", " "},
+		{"tls", "", "admin -- -server", ":1 /cert"},
+		{"broken", "", "-server prod", " "},
+		{"broken", "", "", "broken:1: admin 3: want host:port, without http://; fix the file, or choose a server with -admin"},
+	} {
+		environ, err := withLocalServer(strings.Fields(tt.args), strings.Fields(tt.environ), tt.system)
+		got := cli.Getenv(environ, "QSERVER_ADMIN") + " " + cli.Getenv(environ, "QSERVER_ADMIN_CA")
+		if err != nil {
+			got = err.Error()
+		}
+		if got != tt.want {
+			t.Errorf("%+v: got %q", tt, got)
+		}
+	}
+}
+
+func TestCommandsFindTheConfiguredServer(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	cert, key := harness.NewAuthority(t, dir, "ca").Issue(t, dir, "server", 2)
+	harness.WriteAccounts(t, filepath.Join(dir, "users"), "ann", "secret")
+	file := writeText(t, filepath.Join(dir, "q.yaml"), "data: data\nauth-file: users\nlisten: "+harness.AnyPort+"\nadmin: "+harness.FreeAddress(t)+
+		"\ntls-ports: both\ntls-cert: "+cert+"\ntls-key: "+key+"\n")
+	startNotifying(t, "-config", file).await("READY=1")
+	for command, want := range map[string]string{"status": filepath.Join(dir, "data"), "health": "ready"} {
+		got, err := harness.Command{Args: []string{command}, Env: []string{"QSERVER_CONFIG=" + file}}.Run(t)
+		if err != nil || !strings.Contains(got, want) {
+			t.Errorf("%s: got %q (%v), want %q", command, got, err, want)
+		}
+	}
+}
