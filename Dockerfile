@@ -1,0 +1,18 @@
+# See docs/install.md.
+FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+WORKDIR /src
+COPY go.mod go.sum ./
+RUN go mod download
+COPY . .
+ARG TARGETARCH
+RUN GOARCH=$TARGETARCH packaging/image-root /image && mkdir /volume
+
+FROM scratch
+COPY --from=build /image /
+COPY --from=build --chown=65532:65532 /volume /var/lib/qserver
+USER 65532:65532
+ENV QSERVER_CONFIG=/etc/qserver/qserver.yaml
+VOLUME /var/lib/qserver
+EXPOSE 11211 1978
+HEALTHCHECK --interval=10s --timeout=15s --start-period=10m CMD ["/usr/bin/qserver", "health"]
+ENTRYPOINT ["/usr/bin/qserver"]

@@ -1,0 +1,7 @@
+// Package install tests the ways to install qserver: the release files, the system packages, the container image, the Kubernetes
+// manifest and a source checkout. Tests that use chroot need root.
+//
+//	go test -tags e2e -count=1 ./e2e/install
+//
+// They build only the host's target. With QSERVER_TEST_RELEASE=all, TestRelease builds every target, once with an empty build cache.
+package install

@@ -1,0 +1,190 @@
+//go:build e2e
+
+package install
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+
+	"qserver/internal/harness"
+)
+
+type nameValue struct {
+	Name, Value string
+	ValueFrom   struct {
+		FieldRef struct {
+			FieldPath string `yaml:"fieldPath"`
+		} `yaml:"fieldRef"`
+	} `yaml:"valueFrom"`
+}
+
+type probe struct {
+	HTTPGet struct {
+		Path, Port string
+		Headers    []nameValue `yaml:"httpHeaders"`
+	} `yaml:"httpGet"`
+}
+
+type container struct {
+	Args  []string
+	Env   []nameValue
+	Ports []struct {
+		Name   string
+		Number string `yaml:"containerPort"`
+	}
+	Liveness  probe `yaml:"livenessProbe"`
+	Readiness probe `yaml:"readinessProbe"`
+	Mounts    []struct {
+		Name string
+		Path string `yaml:"mountPath"`
+	} `yaml:"volumeMounts"`
+}
+
+type resource struct {
+	Kind     string
+	Metadata struct{ Name string }
+	Spec     struct {
+		ServiceName     string `yaml:"serviceName"`
+		Policy          string `yaml:"podManagementPolicy"`
+		PublishNotReady bool   `yaml:"publishNotReadyAddresses"`
+		MaxUnavailable  int    `yaml:"maxUnavailable"`
+		Replicas        int
+		Template        struct {
+			Spec struct{ Containers []container }
+		}
+	}
+}
+
+// readManifest returns the resources by KIND/NAME.
+func readManifest(t *testing.T) map[string]resource {
+	resources := make(map[string]resource)
+	for decoder := yaml.NewDecoder(strings.NewReader(read(t, checkout, "packaging/kubernetes.yaml"))); ; {
+		var r resource
+		err := decoder.Decode(&r)
+		if err == io.EOF {
+			return resources
+		}
+		must(t, err)
+		resources[r.Kind+"/"+r.Metadata.Name] = r
+	}
+}
+
+// pod is a container's command line, with its ports and volumes moved to free ports and temporary directories.
+type pod struct {
+	*harness.Process
+	t         *testing.T
+	args, env []string
+	ports     map[string]string // by name
+}
+
+// newPod takes the loopback address of each DNS name and port from dns.
+func newPod(t *testing.T, c container, name string, dns *strings.Replacer) *pod {
+	p := &pod{t: t, ports: make(map[string]string)}
+	root, ports := t.TempDir(), onFreePorts(t)
+	var mounts, variables []string
+	for _, m := range c.Mounts {
+		mounts = append(mounts, m.Path, filepath.Join(root, m.Name))
+	}
+	paths := strings.NewReplacer(mounts...)
+	write(t, filepath.Join(root, "secrets/cluster-secret"), "0123456789abcdef\n")
+	harness.WriteAccounts(t, filepath.Join(root, "secrets/users"), "ann", "secret")
+	write(t, filepath.Join(root, "qserver.yaml"), paths.Replace(ports.Replace(read(t, checkout, "packaging/container.yaml"))))
+	p.env = []string{"QSERVER_CONFIG=" + filepath.Join(root, "qserver.yaml")}
+	fields := map[string]string{"metadata.name": name, "metadata.namespace": "shop"}
+	for _, e := range c.Env {
+		value := paths.Replace(e.Value) + fields[e.ValueFrom.FieldRef.FieldPath]
+		p.env, variables = append(p.env, e.Name+"="+value), append(variables, "$("+e.Name+")", value)
+	}
+	for _, arg := range c.Args {
+		p.args = append(p.args, paths.Replace(dns.Replace(strings.NewReplacer(variables...).Replace(arg))))
+	}
+	for _, port := range c.Ports {
+		p.ports[port.Name] = ports.Replace(port.Number)
+	}
+	return p
+}
+
+func (p *pod) start() {
+	cmd := exec.Command(harness.Binary(p.t), p.args...)
+	cmd.Env = p.env
+	p.Process = start(p.t, cmd)
+}
+
+// exec is kubectl exec.
+func (p *pod) exec(args ...string) (string, error) {
+	return harness.Command{Args: args, Env: p.env}.Run(p.t)
+}
+
+func (p *pod) passes(probe probe) bool {
+	request, err := http.NewRequest(http.MethodGet, "http://127.0.0.1:"+p.ports[probe.HTTPGet.Port]+probe.HTTPGet.Path, nil)
+	must(p.t, err)
+	request.Host, request.Close = "pod-ip", true
+	for _, header := range probe.HTTPGet.Headers {
+		if header.Name == "Host" {
+			request.Host = header.Value
+		}
+	}
+	response, err := http.DefaultClient.Do(request)
+	must(p.t, err)
+	response.Body.Close()
+	return response.StatusCode == http.StatusOK
+}
+
+func TestStatefulSet(t *testing.T) {
+	resources := readManifest(t)
+	set := resources["StatefulSet/qserver"].Spec
+	if set.Replicas != 3 || set.Policy != "Parallel" || !resources["Service/"+set.ServiceName].Spec.PublishNotReady {
+		t.Fatal("three pods must start in parallel, and resolve before they are ready")
+	}
+	if n := resources["PodDisruptionBudget/qserver"].Spec.MaxUnavailable; n != 1 {
+		t.Errorf("the disruption budget is %d pods, want 1", n)
+	}
+	c := set.Template.Spec.Containers[0]
+	var names []string
+	for i := range set.Replicas {
+		names = append(names, fmt.Sprintf("qserver-%d.%s:7001", i, set.ServiceName), harness.FreeAddress(t))
+	}
+	var pods []*pod
+	for i := range set.Replicas {
+		pods = append(pods, newPod(t, c, fmt.Sprint("qserver-", i), strings.NewReplacer(names...)))
+	}
+	awaitCluster := func() {
+		for _, p := range pods {
+			harness.Eventually(t, "a ready pod in a healthy cluster", func() bool {
+				_, err := p.exec("cluster")
+				return err == nil && p.passes(c.Readiness)
+			})
+		}
+	}
+
+	pods[0].start()
+	if !pods[0].passes(c.Liveness) || pods[0].passes(c.Readiness) {
+		t.Error("a pod without peers must be live, but not ready")
+	}
+	pods[1].start()
+	pods[2].start()
+	awaitCluster()
+	_, err := pods[1].exec("put", "mail", "hello")
+	must(t, err)
+	viaService := c.Liveness
+	viaService.HTTPGet.Headers = []nameValue{{Name: "Host", Value: "qserver.shop.svc:1978"}}
+	if !pods[0].passes(viaService) {
+		t.Error("the HTTP port rejects the name of the Service")
+	}
+
+	for _, p := range pods { // a rolling update
+		p.Stop()
+		p.start()
+		awaitCluster()
+	}
+	got, err := pods[2].exec("peek", "mail")
+	must(t, err)
+	contains(t, got, "hello")
+}

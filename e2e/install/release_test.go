@@ -1,0 +1,100 @@
+//go:build e2e
+
+package install
+
+import (
+	"debug/buildinfo"
+	"debug/elf"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+	"testing"
+)
+
+var allTargets = os.Getenv("QSERVER_TEST_RELEASE") == "all"
+
+func targets() []string {
+	if allTargets {
+		return []string{"linux/amd64", "linux/arm64", "darwin/amd64", "darwin/arm64", "clients"}
+	}
+	return []string{runtime.GOOS + "/" + runtime.GOARCH}
+}
+
+var releasing sync.Mutex
+
+// released returns the one file of the shared release that matches a pattern.
+func released(t *testing.T, pattern string) string {
+	t.Helper()
+	releasing.Lock()
+	defer releasing.Unlock()
+	dist := filepath.Join(scratch, "dist")
+	if _, err := os.Stat(filepath.Join(dist, "SHA256SUMS")); err != nil {
+		output(t, shell(clone(t, t.TempDir()), `scripts/release "$@"`, append([]string{dist}, targets()...)...))
+	}
+	files, err := filepath.Glob(filepath.Join(dist, pattern))
+	if len(files) != 1 {
+		t.Fatalf("%s matches %q (%v), want one file", pattern, files, err)
+	}
+	return files[0]
+}
+
+func TestReleaseIsReproducible(t *testing.T) {
+	t.Parallel()
+	sums := released(t, "SHA256SUMS")
+	output(t, shell(filepath.Dir(sums), "sha256sum -c SHA256SUMS"))
+
+	source := clone(t, filepath.Join(t.TempDir(), "another place"))
+	again := shell(source, `umask 077; scripts/release dist "$@"`, targets()...)
+	again.Env = append(again.Env, "TZ=Asia/Tokyo", "GOFLAGS=-tags=other", "CGO_ENABLED=1")
+	if allTargets {
+		again.Env = append(again.Env, "GOCACHE="+t.TempDir())
+	}
+	output(t, again)
+	if first, second := read(t, sums), read(t, source, "dist/SHA256SUMS"); first != second {
+		t.Errorf("two builds differ:\n%s\n%s", first, second)
+	}
+}
+
+func TestReleaseRefuses(t *testing.T) {
+	t.Parallel()
+	source := clone(t, t.TempDir())
+	write(t, filepath.Join(source, "new.go"), "")
+	contains(t, output(t, shell(source, `for args in dist docs 'dist linux'; do scripts/release $args || echo "exit $?"; done; test ! -e dist`)),
+		"changes first:\n?? new.go\nexit 1", "docs is not empty\nexit 1", "clients\nexit 64")
+}
+
+func TestReleaseArchives(t *testing.T) {
+	t.Parallel()
+	for _, target := range targets() {
+		goos, goarch, ok := strings.Cut(target, "/")
+		if !ok {
+			for _, pattern := range []string{"*.whl", "*.gem", "*.tgz", "qserver-php-*.zip", "qserver-go-*.zip"} {
+				released(t, pattern)
+			}
+			continue
+		}
+		dir := t.TempDir()
+		output(t, exec.Command("tar", "-xzf", released(t, "*-"+goos+"-"+goarch+".tar.gz"), "-C", dir, "--strip-components=1"))
+		info, err := buildinfo.ReadFile(filepath.Join(dir, "qserver"))
+		must(t, err)
+		contains(t, info.String(), "GOOS="+goos, "GOARCH="+goarch, "CGO_ENABLED=0", "vcs.modified=false")
+		licenses := read(t, dir, "THIRD-PARTY-LICENSES")
+		contains(t, licenses, "Go "+info.GoVersion+": LICENSE", "Mozilla Public License")
+		for _, module := range info.Deps {
+			if !strings.Contains(licenses, "= "+module.Path+"@"+module.Version+": ") {
+				t.Errorf("%s: no license of %s", target, module.Path)
+			}
+		}
+		if goos == "linux" {
+			file, err := elf.Open(filepath.Join(dir, "qserver"))
+			must(t, err)
+			if file.Close(); file.Section(".interp") != nil {
+				t.Errorf("%s is linked dynamically", target)
+			}
+			released(t, "*_"+goarch+".deb")
+		}
+	}
+}

@@ -1,0 +1,15 @@
+# The keys are the server's flags: see man qserver. Everyone can read this file, so keep secrets in the files that it names.
+# After a change: sudo -u qserver qserver config && sudo systemctl restart qserver
+
+# The service can write only to /var/lib/qserver, /var/log/qserver and /run/qserver.
+data: /var/lib/qserver
+
+# Addresses other than loopback require auth-file.
+listen: 127.0.0.1:11211
+admin: 127.0.0.1:1978
+
+# Create it with: qserver passwd /etc/qserver/users NAME && chown qserver /etc/qserver/users
+#auth-file: /etc/qserver/users
+
+#memory: 256MiB
+#drain: 30s
