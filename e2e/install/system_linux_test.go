@@ -91,7 +91,8 @@ func TestDeb(t *testing.T) {
 
 	unit := read(t, j.path("usr/lib/systemd/system/qserver.service"))
 	owner := j.sh(t, "echo $(id -u "+unitValue(t, unit, "User")+"):$(getent group "+unitValue(t, unit, "Group")+" | cut -d: -f3)")
-	contains(t, output(t, j.command(t, owner, "/usr/bin/qserver", "config")), "data: /var/lib/qserver ", conffile+":")
+	contains(t, output(t, j.command(t, owner, "/usr/bin/qserver", "config", "-log", "/var/log/qserver/log", "-socket", "/run/qserver/socket")),
+		"data: /var/lib/qserver ", conffile+":")
 	startService := func() *harness.Process {
 		return start(t, j.command(t, owner, strings.Fields(unitValue(t, unit, "ExecStart"))...))
 	}

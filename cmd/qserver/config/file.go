@@ -34,6 +34,9 @@ func (e *FileError) Unwrap() error { return e.Err }
 // needsQuotes matches the flag values that are invalid YAML unless quoted: "-" and IPv6 addresses such as [::1]:11211.
 var needsQuotes = regexp.MustCompile(`(?m)^([ \t]*(?:[\w-]+:|-)[ \t]+)(-|\[[\w:.%]+\]:\d+(?:, ?[^\s'#]+)*)([ \t]+#.*|[ \t\r]*)$`)
 
+// keyPrefix matches a line up to its value. Text pasted from a web page has no-break spaces there.
+var keyPrefix = regexp.MustCompile(`(?m)^[ \x{a0}]*(?:(?:[\w-]+[ \x{a0}]*:|-)[ \x{a0}]*)?`)
+
 // readMapping returns the alternating keys and values of a YAML file.
 func readMapping(path string) ([]*yaml.Node, error) {
 	text, err := textfile.Read(path)
@@ -43,6 +46,7 @@ func readMapping(path string) ([]*yaml.Node, error) {
 		}
 		return nil, &FileError{path, 0, fmt.Errorf("cannot read the configuration file: %w", err)}
 	}
+	text = keyPrefix.ReplaceAllFunc(text, func(prefix []byte) []byte { return bytes.ReplaceAll(prefix, []byte("\u00a0"), []byte(" ")) })
 	decoder := yaml.NewDecoder(bytes.NewReader(needsQuotes.ReplaceAll(text, []byte("$1'$2'$3"))))
 	var pairs []*yaml.Node
 	for {
@@ -50,7 +54,11 @@ func readMapping(path string) ([]*yaml.Node, error) {
 		if err := decoder.Decode(&document); err == io.EOF {
 			return pairs, nil
 		} else if err != nil {
-			return nil, &FileError{path, 0, fmt.Errorf("invalid YAML: %s", strings.TrimPrefix(err.Error(), "yaml: "))}
+			reason := strings.TrimPrefix(err.Error(), "yaml: ")
+			if bytes.HasPrefix(text, []byte("```")) {
+				reason = "remove the Markdown code fence"
+			}
+			return nil, &FileError{path, 0, errors.New("invalid YAML: " + reason)}
 		}
 		switch root := document.Content[0]; {
 		case root.ShortTag() == "!!null":
