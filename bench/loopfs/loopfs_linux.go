@@ -1,0 +1,251 @@
+package loopfs
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	loopControl = "/dev/loop-control"
+	loopMajor   = 7
+	rootInode   = 2 // of every ext4
+)
+
+// Available returns an error that says what this machine lacks for power cuts, or nil.
+func Available() error {
+	if os.Geteuid() != 0 {
+		return errors.New("power cuts need root, to mount loop devices")
+	}
+	for _, tool := range [][2]string{{"mkfs.ext4", "e2fsprogs"}, {"xfs_io", "xfsprogs"}} {
+		if _, err := exec.LookPath(tool[0]); err != nil {
+			return fmt.Errorf("power cuts need the package %s: %w", tool[1], err)
+		}
+	}
+	control, err := os.OpenFile(loopControl, os.O_RDWR, 0)
+	if err != nil {
+		return fmt.Errorf("power cuts need loop devices (in a container: --privileged): %w", err)
+	}
+	return control.Close()
+}
+
+// A Disk is a mounted ext4 in a sparse image file. It is not safe for concurrent use.
+type Disk struct {
+	dir     string   // holds the image and the mount point
+	device  *os.File // the kernel detaches it once it is closed and unmounted
+	mounted bool
+}
+
+// New creates a disk of size bytes in a new subdirectory of parent, and mounts it.
+func New(parent string, size int64) (*Disk, error) {
+	if err := Available(); err != nil {
+		return nil, err
+	}
+	dir, err := os.MkdirTemp(parent, "disk-")
+	if err != nil {
+		return nil, err
+	}
+	d := &Disk{dir: dir}
+	if err := d.create(size); err != nil {
+		return nil, errors.Join(err, d.Close())
+	}
+	return d, nil
+}
+
+// Path returns the mount point.
+func (d *Disk) Path() string { return filepath.Join(d.dir, "mnt") }
+
+func (d *Disk) image() string { return filepath.Join(d.dir, "image") }
+
+func (d *Disk) create(size int64) error {
+	image, err := os.OpenFile(d.image(), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	defer image.Close()
+	if err := errors.Join(image.Truncate(size), os.Mkdir(d.Path(), 0o700)); err != nil {
+		return err
+	}
+	// A new image reads as zeros, so its journal needs no clearing.
+	if err := run(exec.Command("mkfs.ext4", "-q", "-b", "4096", "-E", "lazy_journal_init=1", d.image())); err != nil {
+		return err
+	}
+	if d.device, err = attach(image); err != nil {
+		return fmt.Errorf("attach a loop device: %w", err)
+	}
+	return d.mount()
+}
+
+// attach binds a free loop device to the image.
+func attach(image *os.File) (device *os.File, err error) {
+	control, err := os.OpenFile(loopControl, os.O_RDWR, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer control.Close()
+	config := unix.LoopConfig{Fd: uint32(image.Fd()), Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR}}
+	err = whileBusy(func() error { // another process can take the free device first
+		n, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
+		if err != nil {
+			return err
+		}
+		free, err := os.OpenFile(fmt.Sprint("/dev/loop", n), os.O_RDWR, 0)
+		if errors.Is(err, unix.ENXIO) { // it is still being detached
+			return unix.EBUSY
+		} else if err != nil {
+			return err
+		}
+		if err := unix.IoctlLoopConfigure(int(free.Fd()), &config); err != nil {
+			free.Close()
+			return err
+		}
+		device = free
+		return nil
+	})
+	return device, err
+}
+
+func (d *Disk) mount() error {
+	if err := unix.Mount(d.device.Name(), d.Path(), "ext4", 0, ""); err != nil {
+		return fmt.Errorf("mount %s on %s: %w", d.device.Name(), d.Path(), err)
+	}
+	d.mounted = true
+	return nil
+}
+
+func (d *Disk) unmount() error {
+	if err := whileBusy(func() error { return unix.Unmount(d.Path(), unix.UMOUNT_NOFOLLOW) }); err != nil {
+		return fmt.Errorf("unmount %s: %w", d.Path(), err)
+	}
+	d.mounted = false
+	return nil
+}
+
+// identity is what the kernel reports about a disk's mount point, loop device and image.
+type identity struct {
+	path, image fileID
+	device      uint64 // number of the loop device
+	backing     fileID // of the file behind it
+}
+
+type fileID struct{ device, inode uint64 }
+
+// verify returns nil only if the path is the root of the file system in the image.
+func (id identity) verify() error {
+	switch {
+	case unix.Major(id.device) != loopMajor:
+		return errors.New("its device is not a loop device")
+	case id.backing != id.image:
+		return errors.New("its loop device has another image")
+	case id.path.device != id.device:
+		return errors.New("it is on another device")
+	case id.path.inode != rootInode:
+		return errors.New("it is not the root of its file system")
+	}
+	return nil
+}
+
+// openRoot opens the mount point and verifies the descriptor, which later mounts and renames cannot redirect.
+func (d *Disk) openRoot() (*os.File, error) {
+	root, err := os.OpenFile(d.Path(), os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return nil, err
+	}
+	var path, image, device unix.Stat_t
+	loop, err := unix.IoctlLoopGetStatus64(int(d.device.Fd()))
+	err = errors.Join(err, unix.Fstat(int(root.Fd()), &path), unix.Stat(d.image(), &image), unix.Fstat(int(d.device.Fd()), &device))
+	if err == nil {
+		err = identity{
+			path: fileID{uint64(path.Dev), path.Ino}, image: fileID{uint64(image.Dev), image.Ino},
+			device: uint64(device.Rdev), backing: fileID{loop.Device, loop.Inode},
+		}.verify()
+	}
+	if err != nil {
+		root.Close()
+		return nil, fmt.Errorf("refusing to touch %s: %w", d.Path(), err)
+	}
+	return root, nil
+}
+
+// Sync makes all writes so far durable.
+func (d *Disk) Sync() error {
+	root, err := d.openRoot()
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	return unix.Syncfs(int(root.Fd()))
+}
+
+// Cut discards every write that has not reached the device. All I/O fails until Remount.
+func (d *Disk) Cut() error {
+	root, err := d.openRoot()
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	cmd := exec.Command("xfs_io", "-x", "-c", "shutdown", "/proc/self/fd/3")
+	cmd.ExtraFiles = []*os.File{root}
+	if err := run(cmd); err != nil {
+		return err
+	}
+	// xfs_io can exit with 0 after a command has failed.
+	if err := os.Mkdir(filepath.Join(d.Path(), "after-the-cut"), 0o700); !errors.Is(err, unix.EIO) && !errors.Is(err, unix.EROFS) {
+		return fmt.Errorf("xfs_io did not shut down %s: a write returned %v", d.Path(), err)
+	}
+	return nil
+}
+
+// Remount mounts the disk again, as after a reboot. No process may have files open on it.
+func (d *Disk) Remount() error {
+	if err := d.unmount(); err != nil {
+		return err
+	}
+	// A mount namespace that was created meanwhile has a copy of the mount, which keeps the old page cache alive.
+	err := whileBusy(func() error {
+		exclusive, err := os.OpenFile(d.device.Name(), os.O_RDONLY|os.O_EXCL, 0)
+		if err != nil {
+			return err
+		}
+		return exclusive.Close()
+	})
+	if err != nil {
+		return fmt.Errorf("the disk is still mounted elsewhere: %w", err)
+	}
+	return whileBusy(d.mount)
+}
+
+// Close unmounts and deletes the disk.
+func (d *Disk) Close() error {
+	if d.mounted {
+		if err := d.unmount(); err != nil {
+			return err
+		}
+	}
+	if d.device != nil {
+		d.device.Close()
+	}
+	return os.RemoveAll(d.dir)
+}
+
+// whileBusy retries on EBUSY for up to a minute.
+func whileBusy(do func() error) error {
+	for limit := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
+		if err := do(); !errors.Is(err, unix.EBUSY) || time.Now().After(limit) {
+			return err
+		}
+	}
+}
+
+func run(cmd *exec.Cmd) error {
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", cmd, err, bytes.TrimSpace(out))
+	}
+	return nil
+}

@@ -1,0 +1,119 @@
+// Package tally counts lost, repeated and corrupt messages in runs where servers fail, so that some enqueues have an unknown outcome.
+package tally
+
+import (
+	"bytes"
+	"encoding/hex"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"sync"
+	"time"
+)
+
+const (
+	digits   = 16
+	bodySize = 200
+)
+
+// A Tally issues numbered messages and records what becomes of them. It is safe for concurrent use, and its zero value is ready.
+type Tally struct {
+	mu           sync.Mutex
+	messages     []message // by number
+	acknowledged int
+	corrupt      int
+}
+
+type message struct {
+	acknowledged time.Time // zero if the enqueue's outcome is unknown
+	finished     int
+}
+
+// body returns a message's number followed by text that depends on it, so that a mix of two messages is detected.
+func body(n int) []byte {
+	var seed [32]byte
+	var noise [(bodySize - digits) / 2]byte
+	number := fmt.Appendf(make([]byte, 0, bodySize), "%0*d", digits, n)
+	copy(seed[:], number)
+	rand.NewChaCha8(seed).Read(noise[:])
+	return hex.AppendEncode(number, noise[:])
+}
+
+// Next returns the number and the body of a new message.
+func (t *Tally) Next() (int, []byte) {
+	t.mu.Lock()
+	n := len(t.messages)
+	t.messages = append(t.messages, message{})
+	t.mu.Unlock()
+	return n, body(n)
+}
+
+// Acknowledge records that the server has confirmed the enqueue of message n.
+func (t *Tally) Acknowledge(n int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.messages[n].acknowledged = time.Now()
+	t.acknowledged++
+}
+
+// Acknowledged returns the number of confirmed enqueues.
+func (t *Tally) Acknowledged() int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.acknowledged
+}
+
+// Identify returns the number of a delivered message. A body that Next has not returned counts as corrupt.
+func (t *Tally) Identify(delivered []byte) (n int, ok bool) {
+	n, err := strconv.Atoi(string(delivered[:min(digits, len(delivered))]))
+	intact := err == nil && n >= 0 && bytes.Equal(delivered, body(n))
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !intact || n >= len(t.messages) {
+		t.corrupt++
+		return 0, false
+	}
+	return n, true
+}
+
+// Finish records that a worker has processed a delivered message.
+func (t *Tally) Finish(delivered []byte) {
+	if n, ok := t.Identify(delivered); ok {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.messages[n].finished++
+	}
+}
+
+// Counts are the outcome of a run.
+type Counts struct {
+	Acknowledged int
+	Lost         int // acknowledged, but never finished
+	Repeated     int // finishes after a message's first
+	Corrupt      int
+	OldestLoss   time.Duration // how long before the end of the run the first lost message was acknowledged
+}
+
+// Counts returns the outcome of a run that ended at the given time.
+func (t *Tally) Counts(end time.Time) Counts {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	c := Counts{Acknowledged: t.acknowledged, Corrupt: t.corrupt}
+	for _, m := range t.messages {
+		c.Repeated += max(0, m.finished-1)
+		if m.finished == 0 && !m.acknowledged.IsZero() {
+			c.Lost++
+			c.OldestLoss = max(c.OldestLoss, end.Sub(m.acknowledged))
+		}
+	}
+	return c
+}
+
+// Add adds the outcome of another run.
+func (c *Counts) Add(other Counts) {
+	c.Acknowledged += other.Acknowledged
+	c.Lost += other.Lost
+	c.Repeated += other.Repeated
+	c.Corrupt += other.Corrupt
+	c.OldestLoss = max(c.OldestLoss, other.OldestLoss)
+}
