@@ -79,8 +79,8 @@ func (f *fleet) locked(do func()) {
 
 // produce keeps nine tenths of the workers busy, so that a restart also meets waiting gets, and a lost lease is redelivered at once.
 func (f *fleet) produce(ctx context.Context, enough *atomic.Bool) {
-	c, msg := &roamingConn{addresses: f.addresses}, newMessage(200)
-	defer c.close()
+	c, msg := &client.Roaming{Addresses: f.addresses}, newMessage(200)
+	defer c.Disconnect()
 	for ctx.Err() == nil && !enough.Load() {
 		id := -1
 		f.locked(func() {
@@ -90,25 +90,25 @@ func (f *fleet) produce(ctx context.Context, enough *atomic.Bool) {
 		})
 		if id < 0 {
 			time.Sleep(5 * time.Millisecond)
-		} else if c.try(ctx, func() error { return c.Set([]byte(fleetQueue), msg.flags, msg.number(int64(id))) }) {
+		} else if c.Try(ctx, func() error { return c.Set([]byte(fleetQueue), msg.flags, msg.number(int64(id))) }) {
 			f.locked(func() { f.jobs[id].stored, f.pending = true, f.pending+1 })
 		}
 	}
 }
 
 func (f *fleet) work(ctx context.Context, worker int) {
-	c, msg := &roamingConn{addresses: f.addresses, next: worker}, newMessage(200)
-	defer c.close()
+	c, msg := &client.Roaming{Addresses: f.addresses, Next: worker}, newMessage(200)
+	defer c.Disconnect()
 	random := rand.New(rand.NewPCG(1, uint64(worker)))
 	for generation := int64(0); ctx.Err() == nil; {
 		if now := f.generation.Load(); now != generation {
 			generation = now
-			c.close()
+			c.Disconnect()
 		}
 		var job client.Leased
 		asked := time.Now()
-		if !c.try(ctx, func() (err error) {
-			job, err = c.Protocol.(*client.Memcache).Lease([]byte(fleetQueue), time.Second, f.lease)
+		if !c.Try(ctx, func() (err error) {
+			job, err = c.Memcache().Lease([]byte(fleetQueue), time.Second, f.lease)
 			return err
 		}) || job.Body == nil {
 			continue
@@ -130,7 +130,7 @@ func (f *fleet) work(ctx context.Context, worker int) {
 		if err != nil || sleep(ctx, time.Duration(duration)) != nil {
 			return
 		}
-		reconnected := c.ack(ctx, job.Receipt)
+		reconnected := c.Ack(ctx, []byte(fleetQueue), job.Receipt)
 		f.locked(func() {
 			j := &f.jobs[id]
 			j.reconnected = j.reconnected || reconnected
@@ -138,46 +138,5 @@ func (f *fleet) work(ctx context.Context, worker int) {
 				f.pending--
 			}
 		})
-	}
-}
-
-// A roamingConn is a connection that moves to the next server after an error.
-type roamingConn struct {
-	client.Conn
-	addresses []string
-	next      int
-}
-
-// try connects if necessary, and reports whether the request succeeded.
-func (c *roamingConn) try(ctx context.Context, request func() error) bool {
-	var err error
-	if c.Protocol == nil {
-		c.next++
-		c.Conn, err = client.Dial(ctx, "queue", c.addresses[c.next%len(c.addresses)])
-	}
-	if err == nil && request() == nil {
-		return true
-	}
-	c.close()
-	time.Sleep(20 * time.Millisecond)
-	return false
-}
-
-// ack repeats an ack until a server answers it, and reports whether it deleted the job on a new connection.
-func (c *roamingConn) ack(ctx context.Context, receipt int64) (reconnected bool) {
-	var deleted bool
-	for ctx.Err() == nil && !c.try(ctx, func() (err error) {
-		deleted, err = c.Protocol.(*client.Memcache).Ack([]byte(fleetQueue), receipt)
-		return err
-	}) {
-		reconnected = true
-	}
-	return reconnected && deleted
-}
-
-func (c *roamingConn) close() {
-	if c.Protocol != nil {
-		c.Close()
-		c.Protocol = nil
 	}
 }

@@ -55,6 +55,7 @@ type scenario struct {
 // scenarios are in the order in which they are listed.
 var scenarios = []scenario{
 	blog, scale, noreply, pipeline, flow, jobs, claim, payload, ab, grow, backlog, shapes, dead, queues, idle, replicate, cluster, deploy,
+	powercut, soakScenario,
 }
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
@@ -117,19 +118,23 @@ func runScenario(ctx context.Context, s scenario, args []string, stdout, stderr 
 func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	fs := flag.NewFlagSet("bench report", flag.ContinueOnError)
 	fs.SetOutput(stderr)
-	file := fs.String("markdown", "bench/RESULTS.md", "`file` with the sections, which are replaced")
+	files := fs.String("markdown", "bench/RESULTS.md,docs/durability.md", "`files` with the sections to replace, comma separated")
 	only := fs.String("only", "", "`names` of sections, comma separated; all if empty")
 	if err := fs.Parse(args); err != nil {
 		return err
 	}
-	sections, err := readSections(*file)
-	if err != nil {
-		return err
+	var sections []section
+	for file := range strings.SplitSeq(*files, ",") {
+		found, err := readSections(file)
+		if err != nil {
+			return err
+		}
+		sections = append(sections, found...)
 	}
 	wanted := strings.FieldsFunc(*only, func(r rune) bool { return r == ',' })
 	for _, name := range wanted {
 		if !slices.ContainsFunc(sections, func(s section) bool { return s.name == name }) {
-			return fmt.Errorf("-only: %s has no section %q", *file, name)
+			return fmt.Errorf("-only: no section %q in %s", name, *files)
 		}
 	}
 	var errs []error
@@ -138,7 +143,7 @@ func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) err
 			continue
 		}
 		began := time.Now()
-		args := slices.Concat(s.args, fs.Args(), []string{"-markdown", *file, "-section", s.name})
+		args := slices.Concat(s.args, fs.Args(), []string{"-markdown", s.file, "-section", s.name})
 		if err := run(ctx, args, stdout, stderr); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", s.name, err))
 		}

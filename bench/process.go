@@ -92,6 +92,31 @@ func (p *process) kill() {
 	<-p.done
 }
 
+// freeze stops processes with SIGSTOP, and waits until they run no more code. Without /proc it does not wait.
+func freeze(ctx context.Context, all []*process) error {
+	for _, p := range all {
+		p.cmd.Process.Signal(syscall.SIGSTOP)
+	}
+	return together(all, func(p *process) error {
+		return eventually(ctx, p.cmd.Path+" stops", func() bool {
+			stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.cmd.Process.Pid))
+			return err != nil || bytes.Contains(stat, []byte(") T "))
+		})
+	})
+}
+
+// exited reports whether the process has ended.
+func (p *process) exited() bool { return isClosed(p.done) }
+
+func isClosed(done <-chan struct{}) bool {
+	select {
+	case <-done:
+		return true
+	default:
+		return false
+	}
+}
+
 // tail returns the last 1,000 bytes of what the process printed.
 func (p *process) tail() string {
 	b, err := os.ReadFile(p.log)
@@ -320,9 +345,12 @@ func (w *watch) settle(ctx context.Context, want size, limit time.Duration) (u u
 	return u, nil
 }
 
+// checkpointNow is answered once the server has checkpointed all its records.
+const checkpointNow = "/rpc/synchronize?hard=1"
+
 // checkpoint asks the server to write what it has to its files, and waits until the folder has settled.
 func (w *watch) checkpoint(ctx context.Context, limit time.Duration) (usage, error) {
-	if _, err := w.http(ctx, http.MethodPost, "/rpc/synchronize?hard=1"); err != nil {
+	if _, err := w.http(ctx, http.MethodPost, checkpointNow); err != nil {
 		return usage{}, err
 	}
 	return w.settle(ctx, 0, limit)

@@ -143,6 +143,7 @@ func (r *report) markdown() string {
 
 // A section of a Markdown file lies between the lines "<!-- begin NAME: SCENARIO FLAGS -->" and "<!-- end NAME -->".
 type section struct {
+	file string
 	name string
 	args []string // scenario and flags that wrote it
 	from int      // where its text begins
@@ -161,7 +162,7 @@ func readSections(file string) (all []section, err error) {
 		}
 		head, _, _ := bytes.Cut(rest, []byte(" -->\n"))
 		name, args, _ := strings.Cut(string(head), ": ")
-		s := section{name: name, args: strings.Fields(args), from: len(text) - len(rest) + len(head) + len(" -->\n")}
+		s := section{file: file, name: name, args: strings.Fields(args), from: len(text) - len(rest) + len(head) + len(" -->\n")}
 		end := bytes.Index(text[s.from:], []byte("<!-- end "+name+" -->\n"))
 		if end < 0 {
 			return nil, fmt.Errorf("%s: section %q has no end", file, name)

@@ -30,6 +30,7 @@ type target struct {
 	binary     string // of a build of qserver; empty: that of the run
 	flags      []string
 	args       func(e *env, host, port, data string) []string // of a peer's program
+	newData    func() (string, error)                         // returns an empty data directory; nil: one in the run's directory
 
 	running     string // the -target of a running one, and its addresses
 	addr, admin string // admin is empty if it has no HTTP port
@@ -143,7 +144,12 @@ func (t target) start(ctx context.Context, e *env, flags ...string) (s *server, 
 	if t.clustered {
 		return t.startCluster(ctx, e, flags...)
 	}
-	if s.data, err = os.MkdirTemp(e.dir, "data-"); err != nil || t.protocol == "append" {
+	if t.newData != nil {
+		s.data, err = t.newData()
+	} else {
+		s.data, err = os.MkdirTemp(e.dir, "data-")
+	}
+	if err != nil || t.protocol == "append" {
 		return s, err
 	}
 	if t.ours {
@@ -151,16 +157,17 @@ func (t target) start(ctx context.Context, e *env, flags ...string) (s *server, 
 			s.binary, err = e.qserver(ctx)
 		}
 		s.flags = slices.Concat(t.flags, strings.Fields(e.serverFlags), flags)
-		if err == nil {
-			err = s.run(ctx, e)
-		}
-		return s, err
 	}
-	if s.addr, err = freePort(); err != nil {
-		return nil, err
+	if err == nil {
+		err = s.run(ctx, e)
 	}
+	return s, err
+}
+
+// runPeer starts a peer on its data directory.
+func (s *server) runPeer(ctx context.Context, e *env) error {
 	host, port, _ := net.SplitHostPort(s.addr)
-	return s, s.exec(ctx, e, programs[t.protocol].path, slices.Concat(t.args(e, host, port, s.data), t.flags), func() bool {
+	return s.exec(ctx, e, programs[s.protocol].path, slices.Concat(s.args(e, host, port, s.data), s.flags), func() bool {
 		conn, err := net.Dial("tcp", s.addr)
 		if err == nil {
 			conn.Close()
@@ -169,11 +176,26 @@ func (t target) start(ctx context.Context, e *env, flags ...string) (s *server, 
 	})
 }
 
-// run starts a server of this project on its data folder.
+// run starts a server on its data directory, and waits until it is ready.
 func (s *server) run(ctx context.Context, e *env) (err error) {
 	if err := s.choosePorts(); err != nil {
 		return err
 	}
+	if !s.ours {
+		return s.runPeer(ctx, e)
+	}
+	ready := "/readyz"
+	if slices.Contains(s.flags, "-mhost") { // a slave is ready for its master only
+		ready = "/healthz"
+	}
+	return s.exec(ctx, e, s.binary, s.commandLine(), func() bool {
+		_, err := s.http(ctx, "GET", ready)
+		return err == nil
+	})
+}
+
+// commandLine returns the arguments of a qserver.
+func (s *server) commandLine() []string {
 	args := []string{"-listen", s.addr, "-admin", s.admin, "-data", s.data}
 	if s.waits {
 		host, port, _ := net.SplitHostPort(s.addr)
@@ -181,14 +203,7 @@ func (s *server) run(ctx context.Context, e *env) (err error) {
 		args = []string{"-host", host, "-port", admin, "-plsv", "ktplugservmemc.so",
 			"-plex", fmt.Sprintf("host=%s#port=%s#opts=fq", host, port), s.data + "#ktopts=p"}
 	}
-	ready := "/readyz"
-	if slices.Contains(s.flags, "-mhost") { // a slave is ready for its master only
-		ready = "/healthz"
-	}
-	return s.exec(ctx, e, s.binary, slices.Concat(args, s.flags), func() bool {
-		_, err := s.http(ctx, "GET", ready)
-		return err == nil
-	})
+	return slices.Concat(args, s.flags)
 }
 
 func (s *server) choosePorts() (err error) {
@@ -199,7 +214,7 @@ func (s *server) choosePorts() (err error) {
 		}
 		choose = func() (string, error) { return lastingPort([]string{s.addr}) }
 	}
-	if s.addr, err = choose(); err == nil {
+	if s.addr, err = choose(); err == nil && s.ours {
 		s.admin, err = choose()
 	}
 	return err
@@ -265,7 +280,8 @@ func freePort() (string, error) {
 const serverWords = `what to start and measure, comma separated:
 qserver/MODE with a mode of -sync; tycoon/MODE (qserver by Kyoto Tycoon's command line, where a get may wait 10 s);
 memcached (sets overwrite one key a connection), memcached/each (a key for each message);
-beanstalkd/each, /50ms (any interval), /never; redis/always, /everysec, /no; jetstream/always, /default, /INTERVAL;
+beanstalkd/each, /50ms (any interval), /never, /default (no log); redis/always, /everysec, /no, /default (snapshots only);
+jetstream/always, /default, /INTERVAL;
 append (appends and syncs the same bytes, without a server);
 3xqserver/MODE, 3xjetstream/SETTING (a cluster of three, where each message is on two disks before it is answered);
 peers: all that are installed, each beside ours with the same promise about syncing`
@@ -301,10 +317,15 @@ func (e *env) noteProgram(t target) {
 	if !ok || t.running != "" {
 		return
 	}
-	out, _ := exec.Command(p.path, p.version).Output()
+	e.note("%s: %s", peerVersion(t.protocol), p.about)
+}
+
+// peerVersion returns the version that a peer's program prints, or "" if it is not installed.
+func peerVersion(protocol string) string {
+	out, _ := exec.Command(programs[protocol].path, programs[protocol].version).Output()
 	version, _, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
 	version, _, _ = strings.Cut(version, " sha=") // what follows Redis's
-	e.note("%s: %s", version, p.about)
+	return version
 }
 
 // parsePeer returns a server of others. ok is false if there is none of that kind and setting.
@@ -331,8 +352,11 @@ func parsePeer(kind, setting string) (t target, ok bool) {
 		if setting == "never" {
 			sync = "-F"
 		}
-		ok = isInterval || setting == "each" || setting == "never"
+		ok = isInterval || setting == "each" || setting == "never" || setting == "default"
 		t.args = func(e *env, host, port, data string) []string {
+			if setting == "default" {
+				return []string{"-l", host, "-p", port}
+			}
 			args := []string{"-l", host, "-p", port, "-b", data, "-z", "268435456", sync}
 			if e.large {
 				args = append(args, "-s", "536870912") // a job must fit into a file
@@ -340,8 +364,11 @@ func parsePeer(kind, setting string) (t target, ok bool) {
 			return args
 		}
 	case "redis":
-		ok = slices.Contains([]string{"always", "everysec", "no"}, setting)
+		ok = slices.Contains([]string{"always", "everysec", "no", "default"}, setting)
 		t.args = func(_ *env, host, port, data string) []string {
+			if setting == "default" {
+				return []string{"--bind", host, "--port", port, "--dir", data}
+			}
 			return []string{"--bind", host, "--port", port, "--dir", data, "--save", "", "--appendonly", "yes",
 				"--appendfsync", setting, "--maxclients", "16000", "--loglevel", "warning"}
 		}

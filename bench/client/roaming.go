@@ -1,0 +1,51 @@
+package client
+
+import (
+	"context"
+	"time"
+)
+
+// Roaming is a connection to qserver that moves to the next address after an error.
+type Roaming struct {
+	Conn
+	Addresses []string
+	Next      int // rotates through Addresses
+}
+
+// Try connects if necessary, and reports whether the request succeeded.
+func (c *Roaming) Try(ctx context.Context, request func() error) bool {
+	var err error
+	if c.Protocol == nil {
+		c.Next++
+		c.Conn, err = Dial(ctx, "queue", c.Addresses[c.Next%len(c.Addresses)])
+	}
+	if err == nil && request() == nil {
+		return true
+	}
+	c.Disconnect()
+	time.Sleep(20 * time.Millisecond)
+	return false
+}
+
+// Memcache returns the current connection, for a request passed to Try.
+func (c *Roaming) Memcache() *Memcache { return c.Protocol.(*Memcache) }
+
+// Ack repeats an ack until a server answers it, and reports whether it deleted the job on a new connection.
+func (c *Roaming) Ack(ctx context.Context, key []byte, receipt int64) (reconnected bool) {
+	var deleted bool
+	for ctx.Err() == nil && !c.Try(ctx, func() (err error) {
+		deleted, err = c.Memcache().Ack(key, receipt)
+		return err
+	}) {
+		reconnected = true
+	}
+	return reconnected && deleted
+}
+
+// Disconnect closes the current connection, if any.
+func (c *Roaming) Disconnect() {
+	if c.Protocol != nil {
+		c.Close()
+		c.Protocol = nil
+	}
+}

@@ -1,0 +1,64 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"qserver/bench/tally"
+)
+
+func mustParseServer(t *testing.T, word string) target {
+	t.Helper()
+	server, err := parseServer(word)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return server
+}
+
+func TestCutRows(t *testing.T) {
+	for _, tt := range []struct{ servers, parts, want string }{
+		{"redis/always", "load backup", "[redis/always, load qserver/never, load]"},
+		{"qserver/never 3xqserver/enqueue qserver/always qserver/enqueue", "load backup",
+			"[qserver/never, load 3xqserver/enqueue, load qserver/always, load qserver/always, backup qserver/enqueue, load]"},
+		{"qserver/enqueue qserver/never", "migration", "[qserver/enqueue, migration qserver/never, load]"},
+		{"redis/always", "backup", "[]"},
+	} {
+		var servers []target
+		for word := range strings.FieldsSeq(tt.servers) {
+			servers = append(servers, mustParseServer(t, word))
+		}
+		rows, err := cutRows(servers, strings.Fields(tt.parts))
+		if got := fmt.Sprint(rows); got != tt.want || (err != nil) != (len(rows) == 0) {
+			t.Errorf("%s with %s: got %s, %v; want %s", tt.servers, tt.parts, got, err, tt.want)
+		}
+	}
+}
+
+func TestCutVerdict(t *testing.T) {
+	lost, failed := tally.Counts{Lost: 1}, []error{errors.New("does not start")}
+	for _, tt := range []struct {
+		server string
+		row    cutRow
+		want   string // in the error
+	}{
+		{"qserver/enqueue", cutRow{part: "load"}, ""},
+		{"qserver/enqueue", cutRow{part: "load", Counts: lost}, "1 acknowledged messages are lost"},
+		{"3xqserver/always", cutRow{part: "load", Counts: lost}, "1 acknowledged messages are lost"},
+		{"qserver/enqueue", cutRow{part: "load", failures: failed}, "does not start"},
+		{"qserver/enqueue", cutRow{part: "checkpoint"}, "no cut fell inside"},
+		{"qserver/enqueue", cutRow{part: "checkpoint", inside: 1}, ""},
+		{"qserver/interval=1s", cutRow{part: "load", Counts: lost}, ""},
+		{"qserver/never", cutRow{part: "load", Counts: lost}, ""},
+		{"qserver/never", cutRow{part: "load"}, "the control lost nothing"},
+		{"qserver/never", cutRow{part: "load", Counts: tally.Counts{Lost: 1, Corrupt: 1}}, "1 delivered ones are corrupt"},
+		{"redis/always", cutRow{part: "load", Counts: lost, failures: failed}, ""},
+	} {
+		tt.row.target = mustParseServer(t, tt.server)
+		if err := tt.row.verdict(); (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%v: got %v, want %q", &tt.row, err, tt.want)
+		}
+	}
+}

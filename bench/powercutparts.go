@@ -1,0 +1,237 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"time"
+)
+
+// A cutPart decides what a server is doing when the power fails.
+type cutPart struct {
+	flags        []string                             // of qserver
+	approach     func(*cutRun, context.Context) error // starts the load, and returns at the moment of the cut
+	hasActivity  bool                                 // approach sets cutRun.inside
+	keepsRunning bool                                 // the server is not stopped first, so the cut can fall inside a write or an fsync
+}
+
+var cutPartNames = []string{"load", "running", "checkpoint", "migration", "backup"}
+
+var cutParts = map[string]cutPart{
+	"load":       {approach: (*cutRun).underLoad},
+	"running":    {approach: (*cutRun).underLoad, keepsRunning: true},
+	"checkpoint": {approach: (*cutRun).duringCheckpoint, hasActivity: true, flags: []string{"-ulim", "1MiB"}}, // so that it releases segments
+	"migration":  {approach: (*cutRun).duringMigration, hasActivity: true, flags: []string{"-max-format", "2"}},
+	"backup":     {approach: (*cutRun).duringBackup, hasActivity: true},
+}
+
+// cutBacklog is the number of messages that an activity works on.
+const cutBacklog = 10_000
+
+// sleepUpTo waits for a random part of d.
+func (r *cutRun) sleepUpTo(ctx context.Context, d time.Duration) error {
+	return sleep(ctx, time.Duration(r.random.Float64()*float64(d)))
+}
+
+// poll returns within about a millisecond after a condition becomes true.
+func poll(ctx context.Context, what string, so func() bool) error {
+	for !so() {
+		if err := sleep(ctx, 200*time.Microsecond); err != nil {
+			return fmt.Errorf("waiting until %s: %w", what, err)
+		}
+	}
+	return nil
+}
+
+// fill enqueues a backlog of n messages.
+func (r *cutRun) fill(ctx context.Context, n int, key func(i int) []byte) error {
+	c, err := r.connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	numbers := make([]int, n)
+	return pipelined(c, n, func(i int) {
+		var body []byte
+		numbers[i], body = r.tally.Next()
+		c.AppendSet(key(i), 0, body)
+	}, func(i int) error {
+		err := c.ReadStored()
+		if err == nil {
+			r.tally.Acknowledge(numbers[i])
+		}
+		return err
+	})
+}
+
+func plainKey(int) []byte { return []byte(cutQueue) }
+
+func (r *cutRun) underLoad(ctx context.Context) error {
+	r.startLoad(ctx)
+	if err := eventually(ctx, "the server acknowledges enqueues", func() bool { return r.tally.Acknowledged() >= 2*cutProducers }); err != nil {
+		return err
+	}
+	return r.sleepUpTo(ctx, r.e.window)
+}
+
+// during runs an activity twice under load, each time on a new backlog. It times the first, and returns at a random moment of the
+// second. begin returns once the activity has written something, with a function that reports whether it has ended.
+func (r *cutRun) during(ctx context.Context, begin func() (ended func() bool, err error)) error {
+	r.startLoad(ctx)
+	var took time.Duration
+	for _, rehearsal := range []bool{true, false} {
+		if err := r.fill(ctx, cutBacklog, plainKey); err != nil {
+			return err
+		}
+		ended, err := begin()
+		if err != nil {
+			return err
+		}
+		if began := time.Now(); rehearsal {
+			if err := poll(ctx, "the first run ends", ended); err != nil {
+				return err
+			}
+			took = time.Since(began)
+		}
+	}
+	return r.sleepUpTo(ctx, took)
+}
+
+// treeWatcher returns a function that reports whether the server has written to its tree since this call.
+func (s *server) treeWatcher() func() bool {
+	modified := func() time.Time {
+		info, err := os.Stat(filepath.Join(s.data, "tree"))
+		if err != nil {
+			return time.Time{}
+		}
+		return info.ModTime()
+	}
+	before := modified()
+	return func() bool { return !modified().Equal(before) }
+}
+
+// duringCheckpoint counts a cut as inside if the server has written to its tree, and has not answered the request for a checkpoint.
+func (r *cutRun) duringCheckpoint(ctx context.Context) error {
+	s := r.members[0]
+	return r.during(ctx, func() (func() bool, error) {
+		var err error
+		written, done := s.treeWatcher(), make(chan struct{})
+		r.clients.Go(func() {
+			_, err = s.http(ctx, http.MethodPost, checkpointNow)
+			close(done)
+		})
+		r.inside = func() bool {
+			_, unanswered := errors.AsType[*url.Error](err)
+			return unanswered
+		}
+		ended := func() bool { return isClosed(done) }
+		return ended, poll(ctx, "the checkpoint writes", func() bool { return written() || ended() })
+	})
+}
+
+// duringMigration starts the server on data in format 2, with enough dedup IDs for several steps of their migration. It cuts soon after
+// the switch of the format, or during those steps. A cut is inside if the server has logged the switch, but not the last step.
+func (r *cutRun) duringMigration(ctx context.Context) error {
+	s := r.members[0]
+	const ids = 2 * cutBacklog
+	key := func(i int) []byte { return fmt.Appendf(nil, "%s/dedup=%0128d", cutQueue, i) }
+	if err := s.command(ctx, "set", cutQueue, "dedup_window=1h"); err != nil {
+		return err
+	}
+	if err := r.fill(ctx, ids, key); err != nil {
+		return err
+	}
+	if err := s.proc.stop(); err != nil {
+		return err
+	}
+	s.flags = slices.Concat(s.flags, []string{"-max-format", "3"})
+	log := filepath.Join(filepath.Dir(r.disks[0].Path()), "migration.log") // beside the disk, so that it survives
+	logged := func(text string) bool {
+		b, _ := os.ReadFile(log)
+		return bytes.Contains(b, []byte(text))
+	}
+	const switched, step, lastStep = "data format upgraded", "migrating dedup IDs", "remaining=0"
+	r.inside = func() bool { return logged(switched) && !logged(lastStep) }
+	r.check = func(ctx context.Context) error { // drain counts these bodies as corrupt if the server has forgotten their IDs
+		c, err := r.connect(ctx)
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		return pipelined(c, ids, func(i int) { c.AppendSet(key(i), 0, []byte("duplicate")) }, func(int) error { return c.ReadStored() })
+	}
+	proc, err := startProcess(ctx, log, s.binary, s.commandLine()...)
+	if err != nil {
+		return err
+	}
+	s.proc = proc
+	r.startLoad(ctx)
+	await := func(what string, so func() bool) error {
+		err := poll(ctx, what, func() bool { return so() || proc.exited() })
+		if err == nil && proc.exited() {
+			err = fmt.Errorf("the server exited: %s", proc.tail())
+		}
+		return err
+	}
+	if err := await("the format switches", func() bool { return logged(switched) }); err != nil {
+		return err
+	}
+	if r.random.IntN(3) == 0 {
+		return r.sleepUpTo(ctx, 5*time.Millisecond)
+	}
+	if err := await("the server is ready", func() bool { _, err := s.http(ctx, http.MethodGet, "/readyz"); return err == nil }); err != nil {
+		return err
+	}
+	r.clients.Go(func() { s.http(ctx, http.MethodPost, checkpointNow) }) // the IDs are migrated from the first checkpoint on
+	if err := await("dedup IDs are migrated", func() bool { return logged(step) }); err != nil {
+		return err
+	}
+	return r.sleepUpTo(ctx, 20*time.Millisecond)
+}
+
+// duringBackup runs qserver backup onto the server's disk. A cut is inside if the command has written output, and has not exited.
+// Afterwards, every backup that has succeeded must exist, and every one that exists must pass qserver check.
+func (r *cutRun) duringBackup(ctx context.Context) error {
+	s := r.members[0]
+	var files []string
+	r.check = func(ctx context.Context) error {
+		for i, file := range files {
+			backup := r.others[i]
+			if backup.cmd.ProcessState.ExitCode() > 0 {
+				return fmt.Errorf("backup %d failed before the cut: %s", i+1, backup.tail())
+			}
+			if _, err := os.Stat(file); errors.Is(err, os.ErrNotExist) && backup.err != nil {
+				continue
+			}
+			if out, err := exec.CommandContext(ctx, s.binary, "check", file).CombinedOutput(); err != nil {
+				return fmt.Errorf("backup %d: qserver check: %w: %s", i+1, err, out)
+			}
+		}
+		return nil
+	}
+	return r.during(ctx, func() (func() bool, error) {
+		dir, err := os.MkdirTemp(r.disks[0].Path(), "backup-")
+		if err != nil {
+			return nil, err
+		}
+		files = append(files, filepath.Join(dir, "queues.backup"))
+		log := filepath.Join(filepath.Dir(r.disks[0].Path()), "backup.log")
+		backup, err := startProcess(ctx, log, s.binary, "backup", files[len(files)-1], "-admin", s.admin)
+		if err != nil {
+			return nil, err
+		}
+		r.others = append(r.others, backup)
+		r.inside = func() bool { return backup.cmd.ProcessState.ExitCode() < 0 } // killed by the cut
+		return backup.exited, poll(ctx, "the backup writes", func() bool {
+			written, _ := (&server{data: dir}).disk()
+			return written.total() > 0 || backup.exited()
+		})
+	})
+}

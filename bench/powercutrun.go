@@ -1,0 +1,295 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"qserver/bench/client"
+	"qserver/bench/loopfs"
+	"qserver/bench/tally"
+)
+
+const (
+	cutQueue     = "jobs"
+	cutDiskSize  = 2 << 30
+	cutProducers = 4
+	cutPause     = 4 * time.Millisecond // between a producer's enqueues
+	cutBatch     = 250                  // requests in a pipeline
+)
+
+// A cutRun is one power cut, with its own servers and disks.
+type cutRun struct {
+	e       *env
+	random  *rand.Rand
+	members members
+	others  []*process // that lose power with the servers
+	tally   tally.Tally
+
+	disksMu sync.Mutex // the nodes of a cluster start concurrently
+	disks   []*loopfs.Disk
+
+	stopLoad context.CancelFunc
+	clients  sync.WaitGroup
+
+	// A part with an activity sets these.
+	inside func() bool                 // called after the cut: whether it interrupted the activity
+	check  func(context.Context) error // called after the restart
+}
+
+// cut runs one power cut and adds its outcome to the row. It returns an error only if the experiment itself fails.
+func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err error) {
+	part := cutParts[row.part]
+	// A generator of its own keeps the later cuts of a seed independent of this one's course.
+	r := &cutRun{e: e, random: rand.New(rand.NewPCG(random.Uint64(), 0)), stopLoad: func() {}}
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute+e.window)
+	defer func() {
+		r.kill()
+		cancel()
+		err = errors.Join(err, together(r.disks, (*loopfs.Disk).Close))
+	}()
+	if err := r.start(ctx, row.target, part.flags); err != nil {
+		return err
+	}
+	if err := part.approach(r, ctx); err != nil {
+		return err
+	}
+	// A server that outlived its disk could acknowledge messages that no real power cut would let it receive.
+	if !part.keepsRunning {
+		if err := freeze(ctx, r.processes()); err != nil {
+			return err
+		}
+	}
+	at := time.Now()
+	if err := together(r.disks, (*loopfs.Disk).Cut); err != nil {
+		return err
+	}
+	if part.keepsRunning {
+		time.Sleep(100 * time.Millisecond)
+	}
+	r.kill()
+	inside := part.hasActivity && r.inside()
+	if err := together(r.disks, (*loopfs.Disk).Remount); err != nil {
+		return err
+	}
+	failure := r.recover(ctx)
+	if errors.Is(ctx.Err(), context.Canceled) {
+		return context.Cause(ctx)
+	}
+	row.cuts++
+	if inside {
+		row.inside++
+	}
+	if failure != nil {
+		row.failures = append(row.failures, fmt.Errorf("cut %d: %w", row.cuts, failure))
+		return nil
+	}
+	counts := r.tally.Counts(at)
+	row.Add(counts)
+	row.lossy += min(counts.Lost, 1)
+	return nil
+}
+
+// start starts the servers on new disks, and makes their initial state durable, as it would be on a server that has run for a while.
+func (r *cutRun) start(ctx context.Context, t target, flags []string) error {
+	t.keepsPorts = true
+	t.newData = func() (string, error) {
+		r.disksMu.Lock()
+		defer r.disksMu.Unlock()
+		disk, err := loopfs.New(r.e.dir, cutDiskSize)
+		if err != nil {
+			return "", err
+		}
+		r.disks = append(r.disks, disk)
+		data := filepath.Join(disk.Path(), "data")
+		return data, os.Mkdir(data, 0o700)
+	}
+	s, err := t.start(ctx, r.e, flags...)
+	if s != nil {
+		r.members = append(members{s}, s.others...)
+	}
+	if err != nil {
+		return err
+	}
+	c, err := r.connect(ctx)
+	if err != nil {
+		return err
+	}
+	c.Close()
+	return together(r.disks, (*loopfs.Disk).Sync)
+}
+
+// connect waits until the server has loaded its data, and creates the queue if the server needs that.
+func (r *cutRun) connect(ctx context.Context) (c client.Conn, err error) {
+	timeout := eventually(ctx, "the server answers", func() bool {
+		if c, err = r.members[0].dial(ctx); err != nil {
+			return r.members[0].proc.exited()
+		}
+		if p, ok := c.Protocol.(interface{ Prepare([]byte, int) error }); ok {
+			err = p.Prepare([]byte(cutQueue), 1)
+		} else {
+			_, err = c.Count()
+		}
+		if err != nil {
+			c.Close()
+		}
+		return err == nil
+	})
+	if err != nil {
+		err = fmt.Errorf("%w: %s", err, r.members[0].proc.tail())
+	}
+	return c, errors.Join(timeout, err)
+}
+
+func (r *cutRun) processes() []*process {
+	all := slices.Clone(r.others)
+	for _, s := range r.members {
+		if s.proc != nil {
+			all = append(all, s.proc)
+		}
+	}
+	return all
+}
+
+// kill ends all processes, and then the clients, so that these still read every acknowledgment that was sent.
+func (r *cutRun) kill() {
+	for _, p := range r.processes() {
+		p.kill()
+	}
+	r.stopLoad()
+	r.clients.Wait()
+}
+
+// startLoad starts the producers and, for qserver, a worker that takes up to half of their messages. The peers get no worker: they keep
+// a delivery that the cut interrupts where drain would not find it.
+func (r *cutRun) startLoad(ctx context.Context) {
+	var loading context.Context
+	loading, r.stopLoad = context.WithCancel(ctx)
+	repeat := func(s *server, pause time.Duration, request func(client.Conn) error) {
+		r.clients.Go(func() {
+			for sleep(loading, pause) == nil {
+				if c, err := s.dial(ctx); err == nil {
+					for request(c) == nil && sleep(loading, pause) == nil {
+					}
+					c.Close()
+				}
+			}
+		})
+	}
+	for i := range cutProducers {
+		repeat(r.members[i%len(r.members)], cutPause, func(c client.Conn) error {
+			n, body := r.tally.Next()
+			err := c.Set([]byte(cutQueue), 0, body)
+			if err == nil {
+				r.tally.Acknowledge(n)
+			}
+			return err
+		})
+	}
+	if !r.members[0].ours {
+		return
+	}
+	taken := 0
+	repeat(r.members[0], cutPause, func(c client.Conn) error {
+		if 2*taken >= r.tally.Acknowledged() {
+			return nil
+		}
+		body, _, err := c.Get([]byte(cutQueue), 0)
+		if body != nil {
+			taken++
+			r.tally.Finish(body)
+			_, err = c.Delete([]byte(cutQueue))
+		}
+		return err
+	})
+}
+
+// recover restarts the servers, runs the part's check, and takes all messages.
+func (r *cutRun) recover(ctx context.Context) error {
+	if err := together(r.members, func(s *server) error { return s.run(ctx, r.e) }); err != nil {
+		return err
+	}
+	if len(r.members) > 1 {
+		leader, err := r.members.awaitLeader(ctx)
+		if err != nil {
+			return err
+		}
+		if err := together(r.members, func(s *server) error { return s.caughtUp(ctx, leader) }); err != nil {
+			return err
+		}
+	}
+	if r.check != nil {
+		if err := r.check(ctx); err != nil {
+			return err
+		}
+	}
+	return r.drain(ctx)
+}
+
+// drain takes messages until none is left. Only qserver limits what a connection holds, so only its messages are acked.
+func (r *cutRun) drain(ctx context.Context) error {
+	c, err := r.connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	s, key := r.members[0], []byte(cutQueue)
+	// A miss in a pipeline is confirmed by a single get that waits.
+	for gets, wait := cutBatch, time.Duration(0); ; {
+		for range gets {
+			c.AppendGet(key, wait)
+		}
+		if err := c.Flush(); err != nil {
+			return err
+		}
+		got := 0
+		for range gets {
+			body, _, err := c.ReadValue()
+			if err != nil {
+				return err
+			}
+			if body != nil {
+				r.tally.Finish(body)
+				got++
+			}
+		}
+		if s.ours {
+			if err := pipelined(c, got, func(int) { c.AppendDelete(key) }, func(int) error { _, err := c.ReadDeleted(); return err }); err != nil {
+				return err
+			}
+		}
+		switch {
+		case got > 0:
+			gets, wait = cutBatch, 0
+		case gets > 1:
+			gets, wait = 1, s.wait(true)
+		default:
+			return nil
+		}
+	}
+}
+
+// pipelined sends n requests in batches, and reads their replies.
+func pipelined(c client.Conn, n int, request func(i int), reply func(i int) error) error {
+	for from := 0; from < n; from += cutBatch {
+		to := min(from+cutBatch, n)
+		for i := from; i < to; i++ {
+			request(i)
+		}
+		if err := c.Flush(); err != nil {
+			return err
+		}
+		for i := from; i < to; i++ {
+			if err := reply(i); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,233 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"log"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"qserver/bench/soak"
+)
+
+var soakScenario = scenario{
+	name:    "soak",
+	title:   "lost jobs and resource leaks under all features and restarts",
+	servers: "qserver/enqueue",
+	seconds: 1800,
+	turns:   20,
+	about: `Needs Linux. For -seconds, three deployments each get -rate jobs a second, and every other feature in proportion.
+steady: a single server that stays up. restarted: one that restarts -turns times, alternating SIGTERM and kill -9. cluster: three nodes,
+of which one stays up; the others take the lead and restart in the same way. The run fails if a job is lost or corrupt, or if memory,
+descriptors, goroutines or disk usage keep growing after the first third.`,
+	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
+		var rate int
+		positiveVar(fs, &rate, "rate", 20, "jobs per second in each deployment")
+		return func(ctx context.Context, e *env) error {
+			all, err := e.targets(func(t target) bool { return fsyncs(t) && !t.clustered && !t.waits })
+			for _, t := range all {
+				err = errors.Join(err, runSoak(ctx, e, t, rate))
+			}
+			return err
+		}
+	},
+}
+
+const soakSamples = 90
+
+// soakResources are sampled on the first server of each deployment. slack is the growth that counts as noise.
+var soakResources = []struct {
+	name, metric string // read from /metrics, or measured here
+	slack        int64
+	bytes        bool
+}{
+	{"live heap", "go_memstats_heap_alloc_bytes", 1 << 20, true},
+	{"anonymous memory", "anon", 8 << 20, true},
+	{"descriptors", "process_open_fds", 5, false},
+	{"goroutines", "go_goroutines", 5, false},
+	{"disk", "disk", 16 << 20, true},
+}
+
+// A soakPart is one deployment.
+type soakPart struct {
+	name      string
+	members   members
+	restarted members
+	samples   map[string][]int64 // by metric
+	outcome   soak.Outcome
+}
+
+func runSoak(ctx context.Context, e *env, single target, rate int) error {
+	single.keepsPorts = true
+	clustered := single
+	clustered.clustered = true
+	return e.started(ctx, []target{single, single, clustered}, func(s []*server) error {
+		parts := []*soakPart{
+			{name: "steady", members: s[:1]},
+			{name: "restarted", members: s[1:2], restarted: s[1:2]},
+			{name: "cluster", members: append(members{s[2]}, s[2].others...), restarted: s[2].others},
+		}
+		progress := log.New(e.stderr, "soak: ", 0).Printf
+		err := together(parts, func(p *soakPart) error {
+			if err := p.run(ctx, e, rate, progress); err != nil {
+				progress("%s has failed: %v", p.name, err) // the others may run for a long time yet
+				return fmt.Errorf("%s: %w", p.name, err)
+			}
+			return nil
+		})
+		return errors.Join(err, reportSoak(e, single, parts, float64(rate)*e.window.Seconds() >= soak.SteadyJobs))
+	}, "-pprof")
+}
+
+func (p *soakPart) run(ctx context.Context, e *env, rate int, progress func(string, ...any)) error {
+	first := p.members[0]
+	admin, binary, file := first.admin, first.binary, filepath.Join(e.dir, p.name+".backup")
+	o := soak.Options{Admin: admin, Rate: rate, Restarts: len(p.restarted) > 0, Backup: func(ctx context.Context) error {
+		defer os.Remove(file)
+		if out, err := exec.CommandContext(ctx, binary, "backup", file, "-admin", admin).CombinedOutput(); err != nil {
+			return fmt.Errorf("qserver backup: %w: %s", err, out)
+		}
+		if out, err := exec.CommandContext(ctx, binary, "check", file).CombinedOutput(); err != nil {
+			return fmt.Errorf("%w: qserver check: %w: %s", soak.ErrCorrupt, err, out)
+		}
+		return nil
+	}}
+	for _, s := range p.members {
+		o.Addresses = append(o.Addresses, s.addr)
+	}
+	work, err := soak.Start(ctx, o)
+	if err != nil {
+		return err
+	}
+	defer work.Stop()
+	p.samples = make(map[string][]int64)
+	began, restarts := time.Now(), 0
+	for i := 1; i <= soakSamples; i++ {
+		if err := sleep(ctx, time.Until(began.Add(e.window*time.Duration(i)/soakSamples))); err != nil {
+			return err
+		}
+		if err := p.sample(ctx); err != nil {
+			return err
+		}
+		for ; len(p.restarted) > 0 && restarts < i*e.turns/soakSamples; restarts++ {
+			if err := p.restart(ctx, e, restarts); err != nil {
+				return fmt.Errorf("restart %d: %w", restarts+1, err)
+			}
+		}
+		if len(p.restarted) == 0 && i%3 == 0 {
+			progress("%v of %v", time.Since(began).Round(time.Second), e.window)
+		}
+	}
+	p.outcome, err = work.Finish(ctx)
+	return err
+}
+
+// restart restarts one server. A cluster node leads at that moment; afterwards the first node does, so that all its samples have one role.
+func (p *soakPart) restart(ctx context.Context, e *env, turn int) error {
+	s := p.restarted[turn/2%len(p.restarted)]
+	if err := p.lead(ctx, s); err != nil {
+		return err
+	}
+	if s.proc.exited() {
+		return fmt.Errorf("the server has exited: %s", s.proc.tail())
+	}
+	if err := s.restart(ctx, e, turn%2 == 1); err != nil {
+		return err
+	}
+	return p.lead(ctx, p.members[0])
+}
+
+func (p *soakPart) lead(ctx context.Context, s *server) (err error) {
+	if len(p.members) == 1 {
+		return nil
+	}
+	timeout := eventually(ctx, "the leadership is transferred", func() bool {
+		var leader *server
+		if leader, err = p.members.awaitLeader(ctx); err == nil && leader != s {
+			err = leader.command(ctx, "cluster", "lead", s.address)
+		}
+		return err == nil && leader == s
+	})
+	return errors.Join(timeout, err)
+}
+
+func (p *soakPart) sample(ctx context.Context) error {
+	s := p.members[0]
+	_, gcErr := s.http(ctx, http.MethodGet, "/debug/pprof/heap?gc=1") // so that the heap holds only live objects
+	metrics, metricsErr := s.http(ctx, http.MethodGet, "/metrics")
+	memory, memoryErr := s.proc.memory()
+	disk, diskErr := s.disk()
+	if err := errors.Join(gcErr, metricsErr, memoryErr, diskErr); err != nil {
+		return err
+	}
+	text := fmt.Sprintf("%s\nanon %d\ndisk %d\n", metrics, int64(memory.Anon), int64(disk.total()))
+	for _, r := range soakResources {
+		_, rest, _ := strings.Cut(text, "\n"+r.metric+" ")
+		line, _, _ := strings.Cut(rest, "\n")
+		value, err := strconv.ParseFloat(line, 64)
+		if err != nil {
+			return fmt.Errorf("metric %s: %w", r.metric, err)
+		}
+		p.samples[r.metric] = append(p.samples[r.metric], int64(value))
+	}
+	return nil
+}
+
+// reportSoak adds the tables. If the run is long enough to judge, it returns an error for each resource that keeps growing.
+func reportSoak(e *env, t target, parts []*soakPart, judged bool) (err error) {
+	columns := []string{"count"}
+	for _, p := range parts {
+		columns = append(columns, p.name)
+	}
+	work := e.table(fmt.Sprintf("%v, %v, %d restarts", t, e.window, e.turns), columns...)
+	row := func(name string, value func(soak.Outcome) int) {
+		cells := []any{name}
+		for _, p := range parts {
+			cells = append(cells, count(value(p.outcome)))
+		}
+		work.row(cells...)
+	}
+	row("acknowledged jobs", func(o soak.Outcome) int { return o.Acknowledged })
+	row("lost", func(o soak.Outcome) int { return o.Lost })
+	row("corrupt", func(o soak.Outcome) int { return o.Corrupt })
+	row("run twice", func(o soak.Outcome) int { return o.Repeated })
+	for _, feature := range soak.Features {
+		row(string(feature), func(o soak.Outcome) int { return o.Used[feature] })
+	}
+
+	resources := e.table("Median in each third of the run", "deployment", "resource", "first", "second", "last", "limit")
+	for _, p := range parts {
+		for _, r := range soakResources {
+			// A restart resets everything but the disk usage.
+			if len(p.samples[r.metric]) < soakSamples || p.name == "restarted" && r.metric != "disk" {
+				continue
+			}
+			value := func(n int64) any {
+				if r.bytes {
+					return size(n)
+				}
+				return count(n)
+			}
+			trend := soak.TrendOf(p.samples[r.metric], r.slack, r.metric == "disk")
+			medians := trend.Medians
+			resources.row(p.name, r.name, value(medians[0]), value(medians[1]), value(medians[2]), value(trend.Limit))
+			if judged && !trend.Flat() {
+				err = errors.Join(err, fmt.Errorf("%s: %s grows from %v to %v", p.name, r.name, value(medians[1]), value(medians[2])))
+			}
+		}
+		if n := p.outcome.Acknowledged; judged && n > 0 && n < soak.SteadyJobs {
+			err = errors.Join(err, fmt.Errorf("%s: %d jobs are too few to judge leaks: the machine did not keep up with -rate", p.name, n))
+		}
+	}
+	if !judged {
+		e.note("the limits do not apply: with fewer than %v jobs, the servers are still warming up", count(soak.SteadyJobs))
+	}
+	return err
+}

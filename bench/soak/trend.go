@@ -1,0 +1,33 @@
+package soak
+
+import "slices"
+
+// SteadyJobs is the number of jobs from which the first third of a run fills the server's logs and caches.
+const SteadyJobs = 18_000
+
+// A Trend summarizes the samples of a resource.
+type Trend struct {
+	Medians [3]int64 // of each third of the run; the first is the warm-up
+	Limit   int64    // of the last median
+}
+
+// TrendOf needs at least three samples, in the order in which they were taken. The limit is a tenth above the median of the second
+// third, plus slack for noise. For a cyclic resource, whose median can jump between levels, that third's peak replaces its median.
+func TrendOf(samples []int64, slack int64, cyclic bool) (t Trend) {
+	third := func(i int) []int64 {
+		return slices.Sorted(slices.Values(samples[i*len(samples)/3 : (i+1)*len(samples)/3]))
+	}
+	for i := range t.Medians {
+		sorted := third(i)
+		t.Medians[i] = sorted[len(sorted)/2]
+	}
+	base := t.Medians[1]
+	if cyclic {
+		base = slices.Max(third(1))
+	}
+	t.Limit = base + base/10 + slack
+	return t
+}
+
+// Flat reports whether the resource has stopped growing after the warm-up.
+func (t Trend) Flat() bool { return t.Medians[2] <= t.Limit }

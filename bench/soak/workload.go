@@ -1,0 +1,234 @@
+// Package soak has a workload that uses every feature of qserver at a fixed rate, and a test for resources that keep growing.
+package soak
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"qserver/bench/client"
+	"qserver/bench/tally"
+)
+
+const (
+	jobs          = "jobs"
+	workers       = 4
+	lease         = 20 * time.Second
+	maxDeliveries = 3
+	jobsPerConn   = 25 // a worker then reconnects
+)
+
+// ErrCorrupt marks an error of Options.Backup that no restart excuses.
+var ErrCorrupt = errors.New("corrupt backup")
+
+// Options describe a single server or a cluster.
+type Options struct {
+	Addresses []string // memcached protocol
+	Admin     string   // HTTP address of one server
+	Rate      int      // jobs per second; all other work scales with it
+	Restarts  bool     // requests may fail
+	Backup    func(context.Context) error
+}
+
+// A Workload is producers, workers and an operator that run until Finish or Stop.
+type Workload struct {
+	Options
+	tally tally.Tally
+
+	stopProducing, stopWorking context.CancelFunc
+	producers, workers         sync.WaitGroup
+
+	mu       sync.Mutex // guards the fields below
+	used     map[Feature]int
+	failures map[int]int // by job
+	err      error       // of the first request that must not have failed
+}
+
+// Start configures the queues and starts the work.
+func Start(ctx context.Context, o Options) (*Workload, error) {
+	w := &Workload{Options: o, used: make(map[Feature]int), failures: make(map[int]int)}
+	settings := fmt.Sprintf(`{"max_deliveries": %d, "backoff": "fixed:200ms", "dedup_window": "1m"}`, maxDeliveries)
+	err := errors.Join(
+		w.http(ctx, "PATCH", jobsAPI+"/settings", settings, nil),
+		w.http(ctx, "PUT", "/api/v1/cron/tick", `{"queue": "ticks", "line": "every 1s", "body": "tick"}`, nil))
+	if err != nil {
+		return nil, err
+	}
+	ctx, w.stopWorking = context.WithCancel(ctx)
+	var producing context.Context
+	producing, w.stopProducing = context.WithCancel(ctx)
+	w.producers.Go(func() { w.produce(ctx, producing) })
+	w.producers.Go(func() { w.operate(ctx, producing) })
+	w.producers.Go(func() {
+		w.every(producing, jobsPerBackup, func(int) { w.record(ctx, Backups, 1, w.Backup(ctx)) })
+	})
+	for i := range workers {
+		w.workers.Go(func() { w.work(ctx, i) })
+	}
+	return w, nil
+}
+
+// every calls do at once, and then each time that n more jobs are due, until ctx ends.
+func (w *Workload) every(ctx context.Context, n int, do func(i int)) {
+	tick := time.NewTicker(time.Duration(n) * time.Second / time.Duration(w.Rate))
+	defer tick.Stop()
+	for i := 0; ctx.Err() == nil; i++ {
+		do(i)
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// record counts n uses of a feature, or keeps the error if the server had no reason to fail.
+func (w *Workload) record(ctx context.Context, feature Feature, n int, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if err == nil {
+		w.used[feature] += n
+	} else if (!w.Restarts || errors.Is(err, ErrCorrupt)) && w.err == nil && ctx.Err() == nil {
+		w.err = fmt.Errorf("%s: %w", feature, err)
+	}
+}
+
+// try sends requests that use a feature once.
+func (w *Workload) try(ctx context.Context, c *client.Roaming, feature Feature, request func() error) {
+	err := errors.New("cannot connect")
+	c.Try(ctx, func() error {
+		err = request()
+		return err
+	})
+	w.record(ctx, feature, 1, err)
+}
+
+func (w *Workload) produce(ctx, producing context.Context) {
+	c := &client.Roaming{Addresses: w.Addresses}
+	defer c.Disconnect()
+	w.every(producing, 1, func(i int) {
+		n, body := w.tally.Next()
+		feature, option := Priorities, fmt.Sprint("/pri=", i%7)
+		switch i % 4 {
+		case 1:
+			feature, option = Delays, fmt.Sprintf("/delay=%dms", 100+i%3000)
+		case 2:
+			feature, option = Duplicates, fmt.Sprint("/dedup=", n)
+		}
+		key := []byte(jobs + option)
+		w.try(ctx, c, feature, func() error {
+			if err := c.Set(key, 0, body); err != nil {
+				return err
+			}
+			w.tally.Acknowledge(n)
+			if feature != Duplicates {
+				return nil
+			}
+			return c.Set(key, 0, []byte("counts as corrupt if it is delivered"))
+		})
+	})
+}
+
+func (w *Workload) work(ctx context.Context, worker int) {
+	c := &client.Roaming{Addresses: w.Addresses, Next: worker}
+	defer c.Disconnect()
+	for i := 1; ctx.Err() == nil; i++ {
+		if i%jobsPerConn == 0 {
+			c.Disconnect()
+			w.record(ctx, Reconnects, 1, nil)
+		}
+		var job client.Leased
+		if !c.Try(ctx, func() (err error) {
+			job, err = c.Memcache().Lease([]byte(jobs), time.Second, lease)
+			w.record(ctx, Leases, min(1, len(job.Body)), err)
+			return err
+		}) || job.Body == nil {
+			continue
+		}
+		n, intact := w.tally.Identify(job.Body)
+		if intact && w.fails(n) {
+			w.try(ctx, c, Failures, func() error {
+				return c.Set(fmt.Appendf(nil, "%s/fail/id=%d", jobs, job.Receipt), 0, fmt.Append(nil, "no user ", n))
+			})
+			continue
+		}
+		if intact {
+			w.tally.Finish(job.Body)
+		}
+		c.Ack(ctx, []byte(jobs), job.Receipt)
+	}
+}
+
+// fails decides the outcome of an attempt: a tenth of the jobs fail once, and a fiftieth until they are dead letters.
+func (w *Workload) fails(job int) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if failed := w.failures[job]; job%10 == 1 && failed < 1 || job%50 == 2 && failed < maxDeliveries {
+		w.failures[job]++
+		return true
+	}
+	return false
+}
+
+// Stop ends the work at once.
+func (w *Workload) Stop() {
+	w.stopWorking()
+	w.producers.Wait()
+	w.workers.Wait()
+}
+
+// Outcome is what became of the jobs, and how often each feature was used.
+type Outcome struct {
+	tally.Counts
+	Used map[Feature]int
+}
+
+// Finish stops the producers, and waits until all jobs are done and all TTLs have expired. The outcome is valid even with an error.
+func (w *Workload) Finish(ctx context.Context) (Outcome, error) {
+	w.stopProducing()
+	w.producers.Wait()
+	err := w.awaitEmpty(ctx)
+	w.Stop()
+	o := Outcome{w.tally.Counts(time.Now()), w.used}
+	return o, errors.Join(err, w.err, o.verdict(w.Restarts))
+}
+
+func (w *Workload) awaitEmpty(ctx context.Context) error {
+	for limit := time.Now().Add(lease + time.Minute); ; time.Sleep(200 * time.Millisecond) {
+		var page struct {
+			Queues []struct {
+				Name        string
+				Items, Dead int
+			}
+		}
+		err := w.http(ctx, "GET", "/api/v1/queues", "", &page)
+		for _, q := range page.Queues {
+			if q.Dead > 0 {
+				n, err := w.redrive(ctx, nil, 0)
+				w.record(ctx, Redrives, n, err)
+			}
+			if (q.Name == jobs || q.Name == expiring) && q.Items+q.Dead > 0 {
+				err = errors.Join(err, fmt.Errorf("%d messages remain in the queue %s", q.Items+q.Dead, q.Name))
+			}
+		}
+		if err == nil || ctx.Err() != nil || time.Now().After(limit) {
+			return err
+		}
+	}
+}
+
+func (o Outcome) verdict(restarts bool) (err error) {
+	if o.Lost+o.Corrupt > 0 {
+		err = fmt.Errorf("%d jobs are lost and %d corrupt", o.Lost, o.Corrupt)
+	}
+	if o.Repeated > 0 && !restarts {
+		err = errors.Join(err, fmt.Errorf("%d jobs ran twice without a restart", o.Repeated))
+	}
+	for _, feature := range Features {
+		if o.Used[feature] == 0 {
+			err = errors.Join(err, fmt.Errorf("the run used no %s", feature))
+		}
+	}
+	return err
+}
