@@ -2,14 +2,17 @@ package cluster
 
 import (
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/hashicorp/raft"
 
 	"qserver/storage"
 	"qserver/storage/folder"
+	"qserver/storage/replica"
 	"qserver/storage/ulog"
 )
 
@@ -44,15 +47,32 @@ type stopped struct {
 	last Position
 }
 
-func openStopped(dir string) (*stopped, error) {
+// ErrLogCorrupt is wrapped by errors of LastEntry and Recover that RecoverStore can get around.
+var ErrLogCorrupt = errors.New("the Raft log is corrupt")
+
+// logError marks corruption as that of the Raft log.
+func logError(err error) error {
+	if err = folder.Classify(err); errors.Is(err, folder.ErrDamaged) {
+		return fmt.Errorf("%w: %w", ErrLogCorrupt, err)
+	}
+	return err
+}
+
+// lockStopped locks the cluster files of a node that is not running.
+func lockStopped(dir string) (files, *folder.Lock, error) {
 	f := files{ulog.OS{}, filepath.Join(dir, folderName)}
 	var self identity
 	if found, err := f.read(identityFile, &self); errors.Is(err, folder.ErrNewerFormat) {
-		return nil, err
+		return f, nil, err
 	} else if err == nil && (!found || self.Cluster == "") {
-		return nil, errors.New("it belongs to no cluster")
+		return f, nil, errors.New("it belongs to no cluster")
 	}
 	lock, err := folder.Acquire(f.dir)
+	return f, lock, err
+}
+
+func openStopped(dir string) (*stopped, error) {
+	f, lock, err := lockStopped(dir)
 	if err != nil {
 		return nil, err
 	}
@@ -60,10 +80,10 @@ func openStopped(dir string) (*stopped, error) {
 	m.log, err = openEntryLog(filepath.Join(f.dir, logFolder), logOptions{fs: f.fs, keepBytes: 1 << 62, log: slog.New(slog.DiscardHandler),
 		leads: func() bool { return false }})
 	if err != nil {
-		return nil, errors.Join(folder.Classify(err), lock.Close())
+		return nil, errors.Join(logError(err), lock.Close())
 	}
 	if err := m.findLast(f); err != nil {
-		return nil, errors.Join(err, m.close())
+		return nil, errors.Join(logError(err), m.close())
 	}
 	return m, nil
 }
@@ -116,14 +136,54 @@ func Recover(dir string, progress func(step string, done, total int64)) (r Recov
 
 // completeStore gives the store the entries that it lacks.
 func (m *stopped) completeStore(dir string, progress func(step string, done, total int64)) (messages int64, err error) {
-	store, err := storage.OpenPassive(dir, storage.Options{Master: "cluster", Progress: progress})
+	store, err := openFollower(dir, progress)
 	if err != nil {
 		return 0, err
 	}
 	last, _ := m.log.LastIndex()
 	if err = catchUp(m.log, store, last); errors.Is(err, errForked) {
 		err = nil // a leader of the other history has replaced the end of the log; the store has this node's records
+	} else if errors.Is(err, replica.ErrStream) { // the log lacks the entries that follow the store
+		err = fmt.Errorf("%w: %w", folder.ErrDamaged, err)
 	}
 	messages = store.Stats().Items
-	return messages, errors.Join(err, store.Close())
+	return messages, errors.Join(logError(err), store.Close())
+}
+
+// openFollower opens the store as a follower's, so that its next master begins an epoch and skips the receipts of any missing records.
+func openFollower(dir string, progress func(step string, done, total int64)) (*storage.Store, error) {
+	return storage.OpenPassive(dir, storage.Options{Master: "cluster", Progress: progress})
+}
+
+// RecoveredStore is what RecoverStore has found.
+type RecoveredStore struct {
+	LSN      uint64
+	Messages int64
+	Kept     string // where the cluster's files are now
+}
+
+// RecoverStore is Recover without the Raft log. Records that had not reached the store are lost, even acknowledged ones. With look, the
+// node remains a member.
+func RecoverStore(dir string, look bool, progress func(step string, done, total int64)) (r RecoveredStore, err error) {
+	f, lock, err := lockStopped(dir)
+	if err != nil {
+		return r, err
+	}
+	defer func() { err = errors.Join(err, lock.Close()) }()
+	if _, err := os.Stat(folder.TreePath(dir)); err != nil { // opening would create an empty store
+		return r, err
+	}
+	store, err := openFollower(dir, progress)
+	if err != nil {
+		return r, err
+	}
+	r.LSN, r.Messages = store.AppliedLSN(), store.Stats().Items
+	if err := store.Close(); err != nil || look {
+		return r, err
+	}
+	r.Kept = filepath.Join(dir, folder.CorruptClusterPrefix+time.Now().UTC().Format("-20060102-150405"))
+	if err := os.Rename(f.dir, r.Kept); err != nil {
+		return r, err
+	}
+	return r, ulog.OS{}.SyncDir(dir)
 }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -16,8 +17,8 @@ import (
 //
 //   - One of them belongs to a cluster. If that has had another server at this one's address, this one takes its place. A server with a new address
 //     waits until somebody adds it (Node.Add).
-//   - All of them have answered, none belongs to a cluster, and at most one has messages. That one founds the cluster, or else the one whose address
-//     comes first. All of them are members then.
+//   - All of them have answered, none belongs to a cluster, and at most one has messages. That one founds the cluster, or else that of
+//     emptyFounder. All of them are members then.
 //
 // So no cluster begins while a server is missing that could have messages, or know of a cluster.
 
@@ -79,7 +80,6 @@ func (n *Node) tryJoin() (reason string, err error) {
 // tryFound founds a cluster, if that is this server's part.
 func (n *Node) tryFound(peers []Peer) (reason string, err error) {
 	var full, missing []string
-	founder := ""
 	for _, p := range peers {
 		switch {
 		case p.Err != nil:
@@ -94,15 +94,14 @@ func (n *Node) tryFound(peers []Peer) (reason string, err error) {
 		case !p.Info.Empty:
 			full = append(full, p.Address)
 		}
-		if founder == "" || p.Address < founder {
-			founder = p.Address
-		}
 	}
 	if len(missing) > 0 {
 		return "waiting for " + strings.Join(missing, " and ") + ": a cluster begins when all servers of -cluster have answered", nil
 	}
+	var founder string
 	switch len(full) {
 	case 0:
+		founder = emptyFounder(peers)
 	case 1:
 		founder = full[0]
 	default:
@@ -117,6 +116,18 @@ func (n *Node) tryFound(peers []Peer) (reason string, err error) {
 		}
 	}
 	return "", n.found(peers)
+}
+
+// emptyFounder chooses among servers without messages. That with the most records may have dedup IDs, as after a restore. Otherwise, and
+// to agree with releases that report no Reads, it is the one whose address comes first.
+func emptyFounder(peers []Peer) string {
+	older := slices.ContainsFunc(peers, func(p Peer) bool { return p.Info.Reads == 0 })
+	return slices.MinFunc(peers, func(a, b Peer) int {
+		if !older && a.Info.LSN != b.Info.LSN {
+			return cmp.Compare(b.Info.LSN, a.Info.LSN)
+		}
+		return cmp.Compare(a.Address, b.Address)
+	}).Address
 }
 
 func sameList(a, b []string) bool {

@@ -29,6 +29,8 @@ const (
 	OwnRecordsPrefix = "own-records" // -FROM-TO: records exported by qserver rejoin
 	AsidePrefix      = "aside"       // -TIME or .part: a cluster node's unusable data
 	DivergedPrefix   = "diverged"    // -TIME or .part: a node's data with records that its cluster lacks
+
+	CorruptClusterPrefix = "cluster-corrupt" // -TIME: the Raft log that qserver cluster recover -from-store could not read
 )
 
 // discardedNames lists what Discard deletes. Installing a snapshot (Prepare) replaces only the tree, the log and the slaves' positions.

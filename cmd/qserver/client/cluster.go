@@ -43,6 +43,8 @@ ADDRESS is the node's -cluster-listen address.
 
 ` + serverHelp + `  -json            print JSON, as in /api/v1/cluster
   -look            with recover: print the last log position without changing anything
+  -from-store      with recover: if the Raft log is corrupt, continue from the node's store;
+                   acknowledged messages that were only in that log are lost
 `,
 		Run: runCluster,
 	}
@@ -50,7 +52,9 @@ ADDRESS is the node's -cluster-listen address.
 
 func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("cluster", environ)
-	look := flags.Bool("look", false, "")
+	var recovery maintenance.RecoverOptions
+	flags.BoolVar(&recovery.Look, "look", false, "")
+	flags.BoolVar(&recovery.FromStore, "from-store", false, "")
 	operands, err := cli.ParseOperands(flags, args)
 	if err != nil {
 		return err
@@ -71,7 +75,7 @@ func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.W
 	change, known := changes[action]
 	switch {
 	case action == "recover" && len(operands) == 2:
-		return maintenance.RecoverMember(operands[1], *look, stdout, stderr)
+		return maintenance.RecoverNode(operands[1], recovery, stdout, stderr)
 	case !known && action != "recover":
 		return cli.UsageError("cluster %s: want add, remove, lead or recover (qserver cluster -help)", action)
 	case len(operands) != 2:

@@ -9,6 +9,7 @@ import (
 	"syscall"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/replication/cluster"
 	"qserver/storage"
 	"qserver/storage/folder"
 )
@@ -78,7 +79,7 @@ func folderError(command, dir string, err error) error {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return cli.WithCode(cli.ExitNoInput, err)
-	case errors.Is(err, storage.ErrDamaged) && command != "repair":
+	case errors.Is(err, storage.ErrDamaged) && command != "repair" && !errors.Is(err, cluster.ErrLogCorrupt):
 		return fmt.Errorf("%w; nothing was changed; qserver repair %s makes the folder usable again", err, dir)
 	}
 	return err

@@ -1,6 +1,7 @@
 package maintenance
 
 import (
+	"errors"
 	"fmt"
 	"io"
 
@@ -10,10 +11,43 @@ import (
 
 // RecoverMember makes a data folder that of a single server.
 func RecoverMember(dir string, look bool, stdout, stderr io.Writer) error {
+	return RecoverNode(dir, RecoverOptions{Look: look}, stdout, stderr)
+}
+
+// RecoverOptions are the flags of qserver cluster recover.
+type RecoverOptions struct {
+	Look      bool // only print the position
+	FromStore bool // continue without a corrupt Raft log
+}
+
+// RecoverNode is RecoverMember with all its options.
+func RecoverNode(dir string, o RecoverOptions, stdout, stderr io.Writer) error {
 	dir, err := useFolder(dir)
 	if err != nil {
 		return err
 	}
+	if err = recoverWithLog(dir, o.Look, stdout, stderr); !errors.Is(err, cluster.ErrLogCorrupt) {
+		return err
+	}
+	if !o.FromStore {
+		return fmt.Errorf("%w; prefer a node with an intact log, or add -from-store to continue without it, which may lose acknowledged messages", err)
+	}
+	fmt.Fprintf(stderr, "qserver: %v\n", err)
+	r, err := cluster.RecoverStore(dir, o.Look, cli.NewProgress(stderr).Report)
+	if err != nil {
+		return folderError("cluster recover", dir, err)
+	}
+	_, err = fmt.Fprintf(stdout, "%s: its store has %d %s, up to LSN %d. Records that were only in the Raft log are missing, even acknowledged ones.\n",
+		dir, r.Messages, cli.Plural(int(r.Messages), "message"), r.LSN)
+	if err == nil && !o.Look {
+		_, err = fmt.Fprintf(stdout, "It belongs to no cluster any more. The corrupt log is kept in %s.\n%s", r.Kept, startRecovered)
+	}
+	return err
+}
+
+const startRecovered = "Start it without -cluster; or with -cluster, and the other servers with empty data folders.\n"
+
+func recoverWithLog(dir string, look bool, stdout, stderr io.Writer) error {
 	if look {
 		at, err := cluster.LastEntry(dir)
 		if err != nil {
@@ -30,7 +64,6 @@ func RecoverMember(dir string, look bool, stdout, stderr io.Writer) error {
 	}
 	_, err = fmt.Fprintf(stdout, `%s belongs to no cluster any more. It has %d %s, up to entry %d of term %d.
 If another server of the cluster, even a lost one, had a later entry (qserver cluster recover -look DIR), messages may be missing here.
-Start it without -cluster; or with -cluster, and the other servers with empty data folders.
-`, dir, r.Messages, cli.Plural(int(r.Messages), "message"), r.Last.Index, r.Last.Term)
+`+startRecovered, dir, r.Messages, cli.Plural(int(r.Messages), "message"), r.Last.Index, r.Last.Term)
 	return err
 }

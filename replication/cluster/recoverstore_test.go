@@ -1,0 +1,49 @@
+package cluster_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"qserver/replication/cluster"
+	"qserver/storage"
+)
+
+func TestRecoverStore(t *testing.T) {
+	for _, pattern := range []string{"log/*.ulog", "snapshot"} {
+		dir := t.TempDir()
+		runAlone(t, dir, "a", "b")
+		paths, _ := filepath.Glob(filepath.Join(dir, "cluster", pattern))
+		for _, path := range paths {
+			b, err := os.ReadFile(path)
+			for i := range min(len(b), 8192) {
+				b[i] ^= 0x55
+			}
+			if err := errors.Join(err, os.WriteFile(path, b, 0o600)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if _, err := cluster.Recover(dir, nil); !errors.Is(err, cluster.ErrLogCorrupt) {
+			t.Fatalf("Recover with a corrupt %s: got %v", pattern, err)
+		}
+		for _, look := range []bool{true, false} {
+			r, err := cluster.RecoverStore(dir, look, nil)
+			if _, kept := os.Stat(r.Kept); err != nil || r.Messages != 2 || cluster.IsMember(dir) != look || (kept == nil) == look {
+				t.Fatalf("%s, look=%v: got %+v, %v", pattern, look, r, err)
+			}
+		}
+		store, err := storage.Open(dir, storage.Options{MinFreeDisk: 1})
+		if err != nil {
+			t.Fatal(err)
+		}
+		c := store.NewSession()
+		if d, _, err := c.Reserve([]byte("q"), storage.ReserveOptions{}); err != nil || string(d.Body) != "a" || d.Receipt < 1<<32 {
+			t.Errorf("%s: got %q with receipt %d, %v, want a with one that no lost record has issued", pattern, d.Body, d.Receipt, err)
+		}
+		c.Close()
+		if err := store.Close(); err != nil {
+			t.Error(err)
+		}
+	}
+}
