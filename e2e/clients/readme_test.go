@@ -20,7 +20,7 @@ import (
 func TestExamples(t *testing.T) {
 	t.Parallel()
 	program := harness.Binary(t)
-	for _, page := range []string{"README.md", "docs/clients.md", "docs/commands.md", "docs/concepts.md", "docs/protocol.md",
+	for _, page := range []string{"README.md", "docs/backup.md", "docs/clients.md", "docs/commands.md", "docs/concepts.md", "docs/protocol.md",
 		"docs/http.md", "docs/operations.md", "docs/recurring.md", "docs/queues.md", "docs/workers.md"} {
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()

@@ -6,7 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
+	"strings"
 	"syscall"
 
 	"qserver/storage/ulog"
@@ -76,16 +76,27 @@ func (r *Restore) begin() error {
 func (r *Restore) wantEmpty() error {
 	entries, err := os.ReadDir(r.dir)
 	for _, e := range entries {
-		if !slices.Contains([]string{"lost+found", lockFile, restoring}, e.Name()) {
+		if name := e.Name(); name != "lost+found" && name != lockFile && !strings.HasPrefix(name, restoring) {
 			return fmt.Errorf("%w: it contains %q", ErrNotEmpty, e.Name())
 		}
 	}
 	return err
 }
 
-// Commit makes File the directory's tree.
+// removeScratch removes the files that were made from File, such as by a repair.
+func (r *Restore) removeScratch() error {
+	entries, err := os.ReadDir(r.dir)
+	for _, e := range entries {
+		if strings.HasPrefix(e.Name(), restoring+".") {
+			err = errors.Join(err, os.Remove(filepath.Join(r.dir, e.Name())))
+		}
+	}
+	return err
+}
+
+// Commit makes the file with File's name the directory's tree.
 func (r *Restore) Commit() error {
-	if err := r.File.Sync(); err != nil {
+	if err := errors.Join(r.File.Sync(), r.removeScratch()); err != nil {
 		return err
 	}
 	err := Install(r.File.Name(), TreePath(r.dir))
@@ -100,7 +111,7 @@ func (r *Restore) Close() (err error) {
 	}
 	if r.lock != nil {
 		if !r.committed {
-			err = errors.Join(err, removeAll(r.dir, treeFile, restoring, lockFile))
+			err = errors.Join(err, r.removeScratch(), removeAll(r.dir, treeFile, restoring, lockFile))
 		}
 		err = errors.Join(err, r.lock.Close())
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/schema"
 )
@@ -46,4 +47,15 @@ func CheckSnapshot(ctx context.Context, path string, progress Progress) (Snapsho
 	c.list()
 	r.CheckReport, r.Problems = c.report, nil
 	return r, nil
+}
+
+// PrepareSnapshot turns the snapshot that CheckSnapshot has verified into the tree of a new data directory: see storage.RenewSnapshot.
+// A lossy one is repaired first, which leaves other files whose names begin with path.
+func PrepareSnapshot(path string, r SnapshotReport, progress Progress) error {
+	if r.Lossy {
+		if _, err := new(RepairReport).tree(path, progress); err != nil {
+			return folder.Classify(err)
+		}
+	}
+	return storage.RenewSnapshot(path, r.Recount || r.Lossy)
 }

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/offline"
 )
@@ -79,7 +78,7 @@ func restoreInto(ctx context.Context, source *backupSource, dir string, progress
 	if err = errors.Join(err, synced()); err != nil {
 		return report, err
 	}
-	if err := storage.RenewSnapshot(target.File.Name(), report.Recount); err != nil {
+	if err := offline.PrepareSnapshot(target.File.Name(), report, progress); err != nil {
 		return report, err
 	}
 	if err := context.Cause(ctx); err != nil {

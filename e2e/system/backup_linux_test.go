@@ -1,0 +1,167 @@
+//go:build e2e
+
+package system
+
+import (
+	"bytes"
+	"context"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"qserver/internal/harness"
+)
+
+var backupMessages = flag.Int("backup.messages", 10_000_000, "messages that BenchmarkTargetBackup saves, a multiple of 1,000")
+
+// BenchmarkTargetBackup backs up a backlog of 100-byte messages while clients are working, and restores it.
+func BenchmarkTargetBackup(b *testing.B) {
+	s := harness.StartNode(b, append(defaultSizes, "-drain", "0s")...)
+	fillBacklog(b, s, *backupMessages)
+	scratch := b.TempDir()
+	file, restored := filepath.Join(scratch, "backup"), filepath.Join(scratch, "restored")
+	harness.MustRun(b, "backup", file, "-admin", s.HTTP) // includes the backlog's last checkpoint
+	syscall.Sync()
+
+	// Rounds alternate, so that a change in the machine's speed affects both sides.
+	var without, with []time.Duration
+	var backup commandCost
+	var serverMiB float64
+	for range 2 {
+		without = append(without, enqueueLatencies(b, s, func() { time.Sleep(5 * time.Second) })...)
+		with = append(with, enqueueLatencies(b, s, func() {
+			peak := peakMemory(s)
+			backup = measureCommand(b, harness.Binary(b), "backup", file, "-admin", s.HTTP)
+			serverMiB = max(serverMiB, peak())
+		})...)
+	}
+	s.Stop()
+	syscall.Sync()
+	copied := measureCommand(b, "sh", "-c", `cp -r "$0" "$1" && sync`, s.Dir, restored)
+	noError(b, os.RemoveAll(restored))
+	syscall.Sync()
+	restore := measureCommand(b, harness.Binary(b), "restore", file, restored)
+	r := harness.NewNode(b, restored, harness.FreeAddress(b))
+	if r.Start(); r.Stat("backlog_items") != *backupMessages {
+		b.Errorf("restored %d messages, want %d", r.Stat("backlog_items"), *backupMessages)
+	}
+
+	p99 := func(all []time.Duration) float64 {
+		slices.Sort(all)
+		return all[len(all)*99/100].Seconds() * 1000
+	}
+	slowdown, restoreRatio := p99(with)/p99(without), restore.seconds/copied.seconds
+	metrics := map[string]float64{
+		"ns/op": 0, "p99-ms-without": p99(without), "p99-ms-with": p99(with), "p99-ratio": slowdown,
+		"backup-s": backup.seconds, "restore-s": restore.seconds, "cp-s": copied.seconds, "restore-ratio": restoreRatio,
+		"server-anon-MiB": serverMiB, "backup-anon-MiB": backup.mib, "restore-anon-MiB": restore.mib,
+		"directory-MiB": float64(directoryBytes(s.Dir)) / (1 << 20), "file-MiB": float64(directoryBytes(file)) / (1 << 20),
+	}
+	for unit, value := range metrics {
+		b.ReportMetric(value, unit)
+	}
+	if slowdown > 2 || restoreRatio > 3 || serverMiB > 160 || max(backup.mib, restore.mib) > 64 {
+		b.Errorf("got %v, want at most a p99 ratio of 2, a restore ratio of 3, 160 MiB for the server and 64 MiB for a command", metrics)
+	}
+}
+
+// fillBacklog enqueues JSON bodies, of which 32 hexadecimal digits are random.
+func fillBacklog(b *testing.B, s *harness.Process, messages int) {
+	const batch, producers = 1000, 4
+	var wg sync.WaitGroup
+	for p := range producers {
+		c := harness.MustDial(b, s.Addr)
+		wg.Go(func() {
+			defer c.Close()
+			var sets bytes.Buffer
+			for first := p * batch; first < messages; first += producers * batch {
+				for i := range batch {
+					fmt.Fprintf(&sets, "set backlog 0 0 100\r\n"+`{"job":"SendInvoice","to":"ann@example.com","n":"%08d","key":"%016x%016x"}`+"\r\n",
+						(first+i)%1e8, rand.Uint64(), rand.Uint64())
+				}
+				if _, err := sets.WriteTo(c); err != nil || !gotLines(b, c, "STORED", batch) {
+					b.Error("the backlog is incomplete: ", err)
+					return
+				}
+			}
+		})
+	}
+	if wg.Wait(); b.Failed() {
+		b.FailNow()
+	}
+}
+
+func gotLines(b *testing.B, c *harness.Conn, want string, n int) bool {
+	for range n {
+		if line, err := c.Line(); line != want {
+			b.Errorf("got %q, %v, want %s", line, err, want)
+			return false
+		}
+	}
+	return true
+}
+
+// enqueueLatencies times fsynced enqueues while during runs. Each of four clients enqueues, takes and acks a job, and pauses for 1 ms.
+func enqueueLatencies(b *testing.B, s *harness.Process, during func()) []time.Duration {
+	ctx, stop := context.WithCancel(b.Context())
+	var wg sync.WaitGroup
+	took, body := make([][]time.Duration, 4), strings.Repeat("x", 100)
+	for i := range took {
+		c := harness.MustDial(b, s.Addr)
+		wg.Go(func() {
+			defer c.Close()
+			for ok := true; ok && ctx.Err() == nil; time.Sleep(time.Millisecond) {
+				start := time.Now()
+				fmt.Fprintf(c, "set live%d 0 0 100\r\n%s\r\n", i, body)
+				ok = gotLines(b, c, "STORED", 1)
+				took[i] = append(took[i], time.Since(start))
+				fmt.Fprintf(c, "get live%d\r\ndelete live%d\r\n", i, i)
+				_, _, _, _ = c.Value() // the ack fails too
+				ok = ok && gotLines(b, c, "DELETED", 1)
+			}
+		})
+	}
+	func() {
+		defer wg.Wait()
+		defer stop()
+		during()
+	}()
+	return slices.Concat(took...)
+}
+
+type commandCost struct{ seconds, mib float64 }
+
+func measureCommand(b *testing.B, program string, args ...string) commandCost {
+	start := time.Now()
+	p := harness.Spawn(b, exec.Command(program, args...))
+	peak := peakMemory(p)
+	<-p.Ended
+	cost := commandCost{time.Since(start).Seconds(), peak()}
+	p.WantExit(0)
+	return cost
+}
+
+// peakMemory samples the anonymous memory of p until stop is called.
+func peakMemory(p *harness.Process) (stop func() (mib float64)) {
+	peak := make(chan float64)
+	go func() {
+		for most := 0.0; ; {
+			most = max(most, anonymousMiB(p))
+			select {
+			case peak <- most:
+				return
+			case <-time.After(20 * time.Millisecond):
+			}
+		}
+	}()
+	return func() float64 { return <-peak }
+}

@@ -1,0 +1,136 @@
+package storage_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"qserver/storage"
+	"qserver/storage/offline"
+)
+
+func writeSnapshot(ctx context.Context, s *storage.Store, path string) error {
+	return s.Snapshot(ctx, func(p *storage.Snapshot) error {
+		var tree bytes.Buffer
+		if err := p.Verify(func(_, _ int64) error { return nil }); err != nil {
+			return err
+		}
+		if n, err := p.WriteTo(&tree); err != nil || n != p.Size {
+			return errors.Join(err, errors.New("the size differs"))
+		}
+		return os.WriteFile(path, tree.Bytes(), 0o600)
+	})
+}
+
+// Each job enqueues its successor before it is acked, so at any moment a chain has one or two messages.
+func TestSnapshotIsOneMoment(t *testing.T) {
+	s := open(t, t.TempDir(), storage.Options{Sync: storage.SyncNever})
+	ctx, stop := context.WithCancel(t.Context())
+	var workers sync.WaitGroup
+	defer workers.Wait()
+	defer stop()
+	chains := []string{"a", "b", "c"}
+	for _, name := range chains {
+		c, queue := s.NewSession(), []byte(name)
+		put(t, c, name, "job")
+		workers.Go(func() {
+			defer c.Close()
+			for ctx.Err() == nil {
+				_, _, err := c.Reserve(queue, storage.ReserveOptions{})
+				_, putErr := c.Enqueue(queue, storage.PutRequest{Body: []byte("job")})
+				if err := errors.Join(err, putErr, c.Ack(queue, storage.Pick{}), c.Commit()); err != nil {
+					t.Error(err)
+					return
+				}
+			}
+		})
+	}
+	for i := range 20 {
+		path := filepath.Join(t.TempDir(), "tree")
+		var err error
+		if i%2 == 0 {
+			err = writeSnapshot(ctx, s, path)
+		} else {
+			err = s.CopyTo(ctx, path)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		r, err := offline.CheckSnapshot(ctx, path, nil)
+		if err != nil || r.Recount || len(r.Queues) != len(chains) {
+			t.Fatalf("snapshot %d: %+v, %v", i, r, err)
+		}
+		for _, q := range r.Queues {
+			if q.Items != 1 && q.Items != 2 {
+				t.Fatalf("snapshot %d has %d messages in %s", i, q.Items, q.Name)
+			}
+		}
+	}
+}
+
+// Older releases took snapshots under load that count messages without having their rows.
+func TestRenewSnapshotRecounts(t *testing.T) {
+	restored := t.TempDir()
+	s, err := storage.OpenPassive(t.TempDir(), storage.Options{MinFreeDisk: 1, SegmentBytes: 1 << 20})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.Close()
+	c := s.NewSession()
+	defer c.Close()
+	put(t, c, "q", "acked later")
+	put(t, c, "q", "kept")
+	lsn := s.AppliedLSN()
+	get(t, c, "q")
+	ack(t, c, "q")
+	path := filepath.Join(restored, "tree")
+	if err := storage.CopyAt(s, lsn, path); err != nil {
+		t.Fatal(err)
+	}
+	r, err := offline.CheckSnapshot(t.Context(), path, nil)
+	if err != nil || !r.Recount {
+		t.Fatalf("got %+v, %v, want a recount", r, err)
+	}
+	if err := storage.RenewSnapshot(path, r.Recount); err != nil {
+		t.Fatal(err)
+	}
+	wantCounts(t, open(t, restored, storage.Options{}), "q", 1, 1, 0)
+}
+
+func TestSnapshotOmitsFreePages(t *testing.T) {
+	s := open(t, t.TempDir(), storage.Options{})
+	c := s.NewSession()
+	defer c.Close()
+	put(t, c, "q", strings.Repeat("secret", 200_000))
+	if err := s.Checkpoint(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	get(t, c, "q")
+	ack(t, c, "q")
+	path := filepath.Join(t.TempDir(), "tree")
+	if err := writeSnapshot(t.Context(), s, path); err != nil {
+		t.Fatal(err)
+	}
+	if tree, err := os.ReadFile(path); err != nil || bytes.Contains(tree, []byte("secretsecret")) {
+		t.Errorf("the snapshot has the body of an acked message, or %v", err)
+	}
+}
+
+func TestCloseEndsSnapshot(t *testing.T) {
+	s := open(t, t.TempDir(), storage.Options{})
+	closed := make(chan error)
+	err := s.Snapshot(t.Context(), func(p *storage.Snapshot) error {
+		go func() { closed <- s.Close() }()
+		waitFor(t, "the store refuses writes", func() bool { return s.Writable() != nil })
+		_, err := p.WriteTo(new(bytes.Buffer))
+		return err
+	})
+	if closeErr := <-closed; !errors.Is(err, storage.ErrClosed) || closeErr != nil {
+		t.Errorf("got %v, and %v from Close", err, closeErr)
+	}
+}
