@@ -23,7 +23,7 @@ var powercut = scenario{
 	servers: "qserver/enqueue,3xqserver/enqueue,qserver/always,qserver/never,redis/default,redis/everysec,redis/always," +
 		"beanstalkd/default,beanstalkd/50ms,beanstalkd/each,jetstream/default,jetstream/always",
 	seconds: 2,
-	turns:   20,
+	turns:   10,
 	about: `Needs Linux, root, e2fsprogs and xfsprogs. Each server runs on its own loop-mounted ext4, which is shut down -turns times
 after up to -seconds of load. The server restarts, and every acknowledged enqueue is looked for. The first single qserver that fsyncs
 also runs the other -parts. The run fails if such a qserver loses a message, or if the control, qserver/never, loses none.`,

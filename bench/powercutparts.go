@@ -57,21 +57,8 @@ func (r *cutRun) fill(ctx context.Context, n int, key func(i int) []byte) error 
 		return err
 	}
 	defer c.Close()
-	numbers := make([]int, n)
-	return pipelined(c, n, func(i int) {
-		var body []byte
-		numbers[i], body = r.tally.Next()
-		c.AppendSet(key(i), 0, body)
-	}, func(i int) error {
-		err := c.ReadStored()
-		if err == nil {
-			r.tally.Acknowledge(numbers[i])
-		}
-		return err
-	})
+	return r.enqueue(c, n, key)
 }
-
-func plainKey(int) []byte { return []byte(cutQueue) }
 
 func (r *cutRun) underLoad(ctx context.Context) error {
 	r.startLoad(ctx)

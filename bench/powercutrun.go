@@ -21,6 +21,7 @@ const (
 	cutDiskSize  = 2 << 30
 	cutProducers = 4
 	cutPause     = 4 * time.Millisecond // between a producer's enqueues
+	cutBurst     = 32                   // enqueues with which a producer catches up after a slow reply
 	cutBatch     = 250                  // requests in a pipeline
 )
 
@@ -171,11 +172,11 @@ func (r *cutRun) kill() {
 func (r *cutRun) startLoad(ctx context.Context) {
 	var loading context.Context
 	loading, r.stopLoad = context.WithCancel(ctx)
-	repeat := func(s *server, pause time.Duration, request func(client.Conn) error) {
+	repeat := func(s *server, request func(client.Conn) error) {
 		r.clients.Go(func() {
-			for sleep(loading, pause) == nil {
+			for sleep(loading, cutPause) == nil {
 				if c, err := s.dial(ctx); err == nil {
-					for request(c) == nil && sleep(loading, pause) == nil {
+					for request(c) == nil && sleep(loading, cutPause) == nil {
 					}
 					c.Close()
 				}
@@ -183,20 +184,18 @@ func (r *cutRun) startLoad(ctx context.Context) {
 		})
 	}
 	for i := range cutProducers {
-		repeat(r.members[i%len(r.members)], cutPause, func(c client.Conn) error {
-			n, body := r.tally.Next()
-			err := c.Set([]byte(cutQueue), 0, body)
-			if err == nil {
-				r.tally.Acknowledge(n)
-			}
-			return err
+		last := time.Now()
+		repeat(r.members[i%len(r.members)], func(c client.Conn) error {
+			due := min(max(1, int(time.Since(last)/cutPause)), cutBurst)
+			last = time.Now()
+			return r.enqueue(c, due, plainKey)
 		})
 	}
 	if !r.members[0].ours {
 		return
 	}
 	taken := 0
-	repeat(r.members[0], cutPause, func(c client.Conn) error {
+	repeat(r.members[0], func(c client.Conn) error {
 		if 2*taken >= r.tally.Acknowledged() {
 			return nil
 		}
@@ -209,6 +208,24 @@ func (r *cutRun) startLoad(ctx context.Context) {
 		return err
 	})
 }
+
+// enqueue stores n new messages in pipelines.
+func (r *cutRun) enqueue(c client.Conn, n int, key func(i int) []byte) error {
+	numbers := make([]int, n)
+	return pipelined(c, n, func(i int) {
+		var body []byte
+		numbers[i], body = r.tally.Next()
+		c.AppendSet(key(i), 0, body)
+	}, func(i int) error {
+		err := c.ReadStored()
+		if err == nil {
+			r.tally.Acknowledge(numbers[i])
+		}
+		return err
+	})
+}
+
+func plainKey(int) []byte { return []byte(cutQueue) }
 
 // recover restarts the servers, runs the part's check, and takes all messages.
 func (r *cutRun) recover(ctx context.Context) error {

@@ -207,7 +207,11 @@ func (d *Disk) Remount() error {
 	if err := d.unmount(); err != nil {
 		return err
 	}
-	// A mount namespace that was created meanwhile has a copy of the mount, which keeps the old page cache alive.
+	// A mount namespace that was created meanwhile has a copy of the mount, which would keep the old page cache alive. Removing the
+	// mount point detaches such copies, and an exclusive open proves that none is left.
+	if err := errors.Join(os.Remove(d.Path()), os.Mkdir(d.Path(), 0o700)); err != nil {
+		return err
+	}
 	err := whileBusy(func() error {
 		exclusive, err := os.OpenFile(d.device.Name(), os.O_RDONLY|os.O_EXCL, 0)
 		if err != nil {

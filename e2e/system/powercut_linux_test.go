@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -62,6 +63,25 @@ func TestPowerCutLosesMessagesOnlyWithoutFsync(t *testing.T) {
 	}
 	if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
 		t.Errorf("the run left %v, %v", left, err)
+	}
+}
+
+func TestPowerCutDiscardsUnsyncedFilesDespiteAnotherMountNamespace(t *testing.T) {
+	t.Parallel()
+	disk := loopDisk(t)
+	holder := exec.Command("sleep", "600")
+	holder.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
+	harness.Spawn(t, holder)
+	synced, unsynced := filepath.Join(disk.Path(), "synced"), filepath.Join(disk.Path(), "unsynced")
+	err := errors.Join(os.WriteFile(synced, []byte("text"), 0o600), disk.Sync(), os.WriteFile(unsynced, []byte("text"), 0o600),
+		disk.Cut(), disk.Remount())
+	if err != nil {
+		t.Fatal(err)
+	}
+	for file, want := range map[string]bool{synced: true, unsynced: false} {
+		if got, _ := os.ReadFile(file); (string(got) == "text") != want {
+			t.Errorf("%s has %q after the cut", file, got)
+		}
 	}
 }
 
