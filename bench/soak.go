@@ -29,7 +29,7 @@ of which one stays up; the others take the lead and restart in the same way. The
 descriptors, goroutines or disk usage keep growing after the first third.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		var rate int
-		positiveVar(fs, &rate, "rate", 20, "jobs per second in each deployment")
+		positiveVar(fs, &rate, "rate", 15, "jobs per second in each deployment")
 		return func(ctx context.Context, e *env) error {
 			all, err := e.targets(func(t target) bool { return fsyncs(t) && !t.clustered && !t.waits })
 			for _, t := range all {
