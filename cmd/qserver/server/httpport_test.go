@@ -71,13 +71,13 @@ func TestHTTPServedOnceMemcachedPortOpens(t *testing.T) {
 	}, "-data", data)
 }
 
-// TestBackupRecipe runs the curl command of docs/operations.md.
+// TestBackupRecipe runs the curl command of docs/backup.md.
 func TestBackupRecipe(t *testing.T) {
 	if _, err := exec.LookPath("curl"); err != nil {
 		t.Skip("curl is not installed")
 	}
 	const documentedAddress = "127.0.0.1:1978"
-	doc, err := os.ReadFile("../../../docs/operations.md")
+	doc, err := os.ReadFile("../../../docs/backup.md")
 	recipe := string(regexp.MustCompile(`(?m)^curl .*/rpc/synchronize.*$`).Find(doc))
 	if !strings.Contains(recipe, documentedAddress) {
 		t.Fatalf("recipe %q, error %v", recipe, err)
