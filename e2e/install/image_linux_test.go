@@ -38,6 +38,7 @@ func TestImage(t *testing.T) {
 	}
 	contains(t, read(t, checkout, "go.mod"), "\ngo "+instruction(`FROM .*golang:(\S+) AS build`))
 
+	released(t, "SHA256SUMS") // fills the build cache; building at the same time would compile everything twice
 	build := strings.NewReplacer(" /image", ` "$1"`, "mkdir /volume", `mkdir -p "$2"`).Replace(instruction("RUN (.*image-root.*)"))
 	output(t, shell(clone(t, t.TempDir()), build, string(j), j.path(volume)))
 	output(t, exec.Command("chown", instruction(`COPY .*--chown=(\S+) /volume `+volume), j.path(volume)))
