@@ -175,6 +175,8 @@ func TestCommandsInTerminal(t *testing.T) {
 		{"workers", "", "nobody takes messages"},
 		{"audit", "", ": purge mail"},
 		{"cluster", "", "This server runs alone"},
+		{"health", "", "ready"},
+		{"backup - >/dev/null", "", "backup complete"},
 		{"top", "", "q quit"},
 	} {
 		name, _, _ := strings.Cut(tt.line, " ")
