@@ -267,7 +267,7 @@ paths:
     post: {summary: "Resume a recurring job (requires manage)", responses: {"200": {$ref: "#/components/responses/Schedule"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/backup:
     post:
-      summary: "Stream a backup (requires see on all queues)"
+      summary: "Stream a backup (requires manage on all queues)"
       responses:
         "200": {description: "a file for qserver restore; the connection is aborted if the backup fails midway", content: {application/octet-stream: {schema: {type: string}}}}
         default: {$ref: "#/components/responses/Error"}

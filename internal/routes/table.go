@@ -101,7 +101,7 @@ var Table = []Route{
 	{post, "/api/v1/marks", API, access.Put, Mutates | Leader, "mark"},
 	{get, "/api/v1/workers", API, access.Count, Leader, ""},
 	{get, "/api/v1/connections", API, access.Count, Leader, ""},
-	{post, "/api/v1/backup", Backup, access.See, ShowsMessages | Leader, "backup"},
+	{post, "/api/v1/backup", Backup, access.Manage, ShowsMessages | Leader, "backup"},
 	{get, "/api/v1/audit", API, access.Manage, ShowsMessages | Leader, ""},
 
 	{get, "/api/v1/cron", API, access.See, ShowsMessages | Leader, ""},
