@@ -88,11 +88,11 @@ func (p *Snapshot) Verify(progress func(done, total int64) error) error {
 		return err
 	}
 	_ = p.store.noteDamage(err)
-	return p.salvage(func(done, total int64) { _ = step(done, total) }) // WriteTo meets the error again
+	return p.salvage(step)
 }
 
 // salvage copies the intact rows to a file.
-func (p *Snapshot) salvage(progress func(done, total int64)) error {
+func (p *Snapshot) salvage(progress func(done, total int64) error) error {
 	dir := folder.OutgoingPath(p.store.dir)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err

@@ -134,3 +134,28 @@ func TestCloseEndsSnapshot(t *testing.T) {
 		t.Errorf("got %v, and %v from Close", err, closeErr)
 	}
 }
+
+// Close waits for a snapshot, so copying the intact rows of a corrupt tree must stop early too.
+func TestSalvageOfSnapshotStops(t *testing.T) {
+	dir := t.TempDir()
+	s := open(t, dir, storage.Options{})
+	c := s.NewSession()
+	put(t, c, "q", "to be corrupted")
+	put(t, c, "q", "intact")
+	c.Close()
+	path := filepath.Join(dir, "tree")
+	closeErr := s.Close()
+	tree, err := os.ReadFile(path)
+	if err := errors.Join(closeErr, err, os.WriteFile(path, bytes.ReplaceAll(tree, []byte("corrupted"), []byte("corruptee")), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	s = open(t, dir, storage.Options{})
+	stop := errors.New("stop")
+	err = s.Snapshot(t.Context(), func(p *storage.Snapshot) error {
+		return p.Verify(func(_, _ int64) error { return stop })
+	})
+	left, _ := os.ReadDir(filepath.Join(dir, "outgoing"))
+	if !errors.Is(err, stop) || !s.Damaged() || len(left) > 0 {
+		t.Errorf("got %v, damaged %v, and the files %v", err, s.Damaged(), left)
+	}
+}

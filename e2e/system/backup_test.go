@@ -178,7 +178,7 @@ func TestBackupOfCluster(t *testing.T) {
 func TestBackupAccess(t *testing.T) {
 	t.Parallel()
 	users, tokens := filepath.Join(t.TempDir(), "users"), map[string]string{}
-	for user, rights := range map[string]string{"reader": "see=*", "mailer": "all=mail*"} {
+	for user, rights := range map[string]string{"operator": "manage=*", "reader": "see=*", "mailer": "all=mail*"} {
 		tokens[user] = strings.TrimSpace(harness.MustRun(t, "passwd", "-token", "-rights", rights, users, user))
 	}
 	s := harness.StartNode(t, "-auth-file", users)
@@ -187,13 +187,15 @@ func TestBackupAccess(t *testing.T) {
 	as := func(user string) (string, error) {
 		return harness.Command{Args: []string{"backup", "-", "-admin", proxy.URL + "/ops"}, Env: []string{"QSERVER_TOKEN=" + tokens[user]}}.Run(t)
 	}
-	if out, err := as("mailer"); out != "" || !strings.Contains(harness.ErrText(err), "no right to see all queues") {
-		t.Errorf("got %d bytes and %v", len(out), err)
+	for _, user := range []string{"reader", "mailer"} {
+		if out, err := as(user); out != "" || !strings.Contains(harness.ErrText(err), "no right to manage all queues") {
+			t.Errorf("%s got %d bytes and %v", user, len(out), err)
+		}
 	}
-	backup, err := as("reader")
+	backup, err := as("operator")
 	noError(t, err)
 	harness.PipeTo(t, backup, "check", "-")
-	if out := harness.MustRun(t, "audit", "-admin", s.HTTP); !strings.Contains(out, "reader") || !strings.Contains(out, fmt.Sprint("backup ", len(backup))) {
+	if out := harness.MustRun(t, "audit", "-admin", s.HTTP); !strings.Contains(out, "operator") || !strings.Contains(out, fmt.Sprint("backup ", len(backup))) {
 		t.Errorf("the audit log lacks the backup:\n%s", out)
 	}
 
@@ -206,7 +208,14 @@ func TestBackupOfCorruptServer(t *testing.T) {
 	s := harness.NewNode(t, stoppedFolder(t), harness.FreeAddress(t))
 	damageTree(t, s.Dir)
 	s.Start()
-	file := backUp(t, s.HTTP)
+	previous := filepath.Join(t.TempDir(), "backup")
+	file := previous + ".salvaged"
+	noError(t, os.WriteFile(previous, []byte("complete"), 0o600))
+	failsWith(t, cli.ExitData, "all other messages are in", "backup", previous, "-admin", s.HTTP)
+	failsWith(t, cli.ExitData, "omits corrupt messages", "backup", "-", "-admin", s.HTTP)
+	if got, err := os.ReadFile(previous); string(got) != "complete" {
+		t.Errorf("the previous backup was replaced: %v", err)
+	}
 	printsText(t, "the backup omits the affected messages", "check", file)
 	restored := startRestored(t, file)
 	if n, got := restored.Stat("mail_items"), drainQueue(t, restored.Addr, "mail"); n != 2 || !slices.Equal(got, []string{"first", "third"}) {
@@ -370,6 +379,9 @@ func TestInterruptedRestore(t *testing.T) {
 	s := harness.NewNode(t, dir, harness.FreeAddress(t))
 	s.Launch()
 	s.WantExit(cli.ExitData)
+	node := newMembers(t).add(harness.FreeAddress(t), harness.FreeAddress(t), harness.FreeAddress(t), nil)
+	failsWith(t, cli.ExitData, "has not finished", "-data", dir, "-listen", node.Addr, "-admin", node.admin,
+		"-cluster", node.name, "-cluster-listen", node.name, "-cluster-secret-file", node.c.secret)
 	harness.MustRun(t, "restore", file, dir)
 	if s.Start(); s.Stat("noise_items") != 2 {
 		t.Errorf("got %d messages, want 2", s.Stat("noise_items"))

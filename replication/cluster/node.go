@@ -158,6 +158,9 @@ func Open(o Options) (*Node, error) {
 	if n.key, err = newKey(o.Secret); err != nil {
 		return nil, err
 	}
+	if err := folder.RefuseUnfinishedRestore(o.Dir); err != nil { // the next restore would refuse a directory with this node's files
+		return nil, err
+	}
 	if err := errors.Join(finishSetAside(o.Dir), (ulog.OS{}).MkdirAll(n.files.dir)); err != nil {
 		return nil, err
 	}

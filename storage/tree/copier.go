@@ -22,7 +22,7 @@ type copier struct {
 	skipped   uint64             // corrupt rows that no group record of a packed table has accounted for yet
 	corrupt   *CorruptError      // the first corrupt row
 
-	progress    func(done, total int64)
+	progress    func(done, total int64) error
 	done, total int64
 }
 
@@ -59,8 +59,8 @@ func (c *copier) repeat(batch func() (more bool, err error)) (err error) {
 	for more := true; more && err == nil; {
 		more, err = batch()
 		c.t.step("copied")
-		if c.progress != nil {
-			c.progress(min(c.done, c.total), c.total)
+		if err == nil && c.progress != nil {
+			err = c.progress(min(c.done, c.total), c.total)
 		}
 	}
 	return err

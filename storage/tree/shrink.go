@@ -13,7 +13,7 @@ import (
 // the tree goes on with the old file, but for one of the last sync, after which it must be opened again.
 func (t *Tree) Shrink() error { return t.shrink(nil) }
 
-func (t *Tree) shrink(progress func(done, total int64)) error {
+func (t *Tree) shrink(progress func(done, total int64) error) error {
 	t.writer.Lock()
 	defer t.writer.Unlock()
 	if t.failed != nil {
@@ -62,7 +62,7 @@ func (t *Tree) retire(old *handle) error {
 }
 
 // copyTo writes the rows, verified, into a new synced file and returns it open. Nothing is left of it after an error.
-func (t *Tree) copyTo(view Viewer, temp string, progress func(done, total int64)) (*handle, error) {
+func (t *Tree) copyTo(view Viewer, temp string, progress func(done, total int64) error) (*handle, error) {
 	if err := os.RemoveAll(temp); err != nil {
 		return nil, err
 	}
@@ -143,8 +143,8 @@ func (t *Tree) CopyFile(path string) error { return t.CopyFileAt(t.View, path, n
 // Viewer is Tree.View, or a function that calls it at a moment of its choice.
 type Viewer = func(func(*View) error) error
 
-// CopyFileAt is CopyFile for the state that view selects. progress is as for Defrag.
-func (t *Tree) CopyFileAt(view Viewer, path string, progress func(done, total int64)) error {
+// CopyFileAt is CopyFile for the state that view selects. progress, unless nil, is as for VerifyRows.
+func (t *Tree) CopyFileAt(view Viewer, path string, progress func(done, total int64) error) error {
 	temp := path + newSuffix
 	h, err := t.copyTo(view, temp, progress)
 	if err == nil {
@@ -168,7 +168,12 @@ func Defrag(path string, o Options, progress func(done, total int64)) (before, a
 		return 0, 0, err
 	}
 	before, _ = t.Size()
-	err = t.shrink(progress)
+	err = t.shrink(func(done, total int64) error {
+		if progress != nil {
+			progress(done, total)
+		}
+		return nil
+	})
 	after, _ = t.Size()
 	return before, after, errors.Join(err, t.Close())
 }

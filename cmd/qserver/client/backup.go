@@ -24,7 +24,8 @@ func backupCommand() cli.Command {
 It contains every message, setting, recurring job and dedup ID acknowledged before it began.
 Any cluster node returns the leader's data. For a slave, the command prints its lag.
 
-FILE gets mode 0600, and is replaced only once the new backup is complete. Requires the see
+FILE gets mode 0600, and is replaced only once the new backup is complete. If the server has
+corrupt messages, the others go to FILE.salvaged, and the exit status is 65. Requires the manage
 permission on all queues.
 
   qserver backup queues.qbak
@@ -49,6 +50,9 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	var file *backupfile.Reader
 	err = writeOutput(ctx, operands[0], stdout, func(ctx context.Context, w io.Writer) (err error) {
 		file, err = download(ctx, server, w, cli.NewProgress(stderr).Report)
+		if err == nil && file.Tree.Salvaged {
+			return errSalvaged
+		}
 		return err
 	})
 	if err != nil {

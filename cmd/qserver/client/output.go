@@ -3,6 +3,7 @@ package client
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -12,6 +13,9 @@ import (
 	"qserver/storage"
 	"qserver/storage/ulog"
 )
+
+// errSalvaged means that the output is usable, but must not replace a complete backup.
+var errSalvaged = cli.WithCode(cli.ExitData, errors.New("the backup omits corrupt messages: stop the server and run qserver check"))
 
 // writeOutput passes write the destination of binary data: standard output for "-", a device or pipe, or a file that is replaced on success.
 func writeOutput(ctx context.Context, name string, stdout io.Writer, write func(context.Context, io.Writer) error) (err error) {
@@ -37,7 +41,7 @@ func writeOutput(ctx context.Context, name string, stdout io.Writer, write func(
 }
 
 // replacePrivately replaces the file at path, or the target of a link there, by one with mode 0600. After an error or a signal, the old file
-// is unchanged and the new one is gone.
+// is unchanged and the new one is gone; after errSalvaged it is kept under another name.
 func replacePrivately(ctx context.Context, path string, write func(context.Context, io.Writer) error) error {
 	ctx, stop := cli.Interruptible(ctx)
 	defer stop()
@@ -48,7 +52,12 @@ func replacePrivately(ctx context.Context, path string, write func(context.Conte
 	if err != nil {
 		return cli.WithCode(cli.ExitCreate, err)
 	}
-	if err = write(ctx, &syncingFile{f: f}); err == nil {
+	var salvaged error
+	if err = write(ctx, &syncingFile{f: f}); errors.Is(err, errSalvaged) {
+		path += ".salvaged"
+		salvaged, err = fmt.Errorf("%w; all other messages are in %s", err, path), nil
+	}
+	if err == nil {
 		err = f.Sync()
 	}
 	if err = errors.Join(err, f.Close()); err == nil {
@@ -58,9 +67,9 @@ func replacePrivately(ctx context.Context, path string, write func(context.Conte
 		return errors.Join(err, os.Remove(f.Name()))
 	}
 	if err := (ulog.OS{}).SyncDir(filepath.Dir(path)); !errors.Is(err, os.ErrPermission) { // a drop box can't be opened
-		return err
+		return errors.Join(salvaged, err)
 	}
-	return nil
+	return salvaged
 }
 
 // syncingFile syncs as it goes: one large sync at the end would delay a server that shares the disk.

@@ -115,8 +115,12 @@ func DescribeBackup(file *backupfile.Reader) string {
 
 func (s *backupSource) describe(r offline.SnapshotReport) string {
 	text := DescribeBackup(s.file)
-	if r.Lossy && (s.file == nil || !s.file.Tree.Salvaged) {
+	switch {
+	case s.file != nil && s.file.Tree.Salvaged: // DescribeBackup has warned
+	case r.Lossy:
 		text += "warning: its server had lost some rows to corruption before the backup\n"
+	case r.Recount:
+		text += "warning: its counters disagree with its messages; it may lack jobs that finished while it was taken, and the jobs that they enqueued\n"
 	}
 	return text
 }
