@@ -45,12 +45,12 @@ func withLocalServer(args, environ []string, system string) ([]string, error) {
 	if file == "" || cli.Getenv(environ, "QSERVER_ADMIN") != "" || hasFlag(args, "admin", "server", "help", "h") {
 		return environ, nil
 	}
-	c, err := config.ParseHTTPPort(file)
+	c, err := config.ParseHTTPPort(file, environ)
 	if err != nil {
-		return nil, cli.WithCode(cli.ExitConfig, fmt.Errorf("%w; fix the file, or choose a server with -admin", err))
+		return nil, settingsError(fmt.Errorf("%w; correct it, or choose a server with -admin", err))
 	}
 	environ = append(slices.Clone(environ), "QSERVER_ADMIN="+c.Admin)
-	if c.AdminTLS() && cli.Getenv(environ, "QSERVER_ADMIN_CA") == "" {
+	if c.AdminTLS() {
 		environ = append(environ, "QSERVER_ADMIN_CA="+cmp.Or(c.AdminCA, c.TLSCert))
 	}
 	return environ, nil

@@ -28,11 +28,15 @@ func TestLocalServer(t *testing.T) {
 		{"tls", "", "", ":1 /cert"},
 		{"tls", "QSERVER_ADMIN_CA=/mine", "", ":1 /mine"},
 		{"tls", "QSERVER_CONFIG=plain", "", ":2 "},
+		{"plain", "QSERVER_TLS_PORTS=both QSERVER_MEMORY=invalid", "", ":2 /ca"},
+		{"tls", "QSERVER_TLS_CERT=/other", "", ":1 /other"},
+		{"tls", "QSERVER_TLS_PORTS=listen", "", ":1 "},
+		{"broken", "QSERVER_CONFIG=" + os.DevNull, "", "127.0.0.1:1978 "},
 		{"tls", "QSERVER_ADMIN=:4", "", ":4 "},
 		{"tls", "", "mail --admin=:4", " "},
 		{"tls", "", "admin -- -server", ":1 /cert"},
 		{"broken", "", "-server prod", " "},
-		{"broken", "", "", "broken:1: admin 3: want host:port, without http://; fix the file, or choose a server with -admin"},
+		{"broken", "", "", "broken:1: admin 3: want host:port, without http://; correct it, or choose a server with -admin"},
 	} {
 		environ, err := withLocalServer(strings.Fields(tt.args), strings.Fields(tt.environ), tt.system)
 		got := cli.Getenv(environ, "QSERVER_ADMIN") + " " + cli.Getenv(environ, "QSERVER_ADMIN_CA")

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -95,14 +96,19 @@ func (l *loader) readArgs(args []string) error {
 	return kt.finish(operands)
 }
 
-// ParseHTTPPort reads from a configuration file only what a client needs to reach the server: Admin, AdminCA, TLSCert and TLSPorts.
-// Errors in other keys do not concern it.
-func ParseHTTPPort(file string) (*Config, error) {
+// ParseHTTPPort reads from a configuration file and the environment only what a client needs to reach the server: Admin, AdminCA, TLSCert
+// and TLSPorts. Errors in other settings do not concern it.
+func ParseHTTPPort(file string, environ []string) (*Config, error) {
 	l, err := newLoader()
 	if err != nil {
 		return nil, err
 	}
-	return l.c, l.readFile(file, "admin", "admin-ca", "tls-cert", "tls-ports")
+	needed := []string{"admin", "admin-ca", "tls-cert", "tls-ports"}
+	l.specs = slices.DeleteFunc(l.specs, func(f Spec) bool { return !slices.Contains(needed, f.Name) })
+	if err := l.readFile(file, needed...); err != nil {
+		return nil, err
+	}
+	return l.c, l.readEnvironment(environ)
 }
 
 // Describe is ParseWithin, and also writes the effective values to w as a configuration file, each with its source in a comment.
