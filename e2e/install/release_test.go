@@ -63,7 +63,7 @@ func TestReleaseRefuses(t *testing.T) {
 	source := clone(t, t.TempDir())
 	write(t, filepath.Join(source, "new.go"), "")
 	contains(t, output(t, shell(source, `for args in dist docs 'dist linux'; do scripts/release $args || echo "exit $?"; done; test ! -e dist`)),
-		"changes first:\n?? new.go\nexit 1", "docs is not empty\nexit 1", "clients\nexit 64")
+		"changes first:\n?? new.go\nexit 1", "docs is not empty\nexit 1", "darwin/arm64\nexit 64")
 }
 
 func TestReleaseArchives(t *testing.T) {
