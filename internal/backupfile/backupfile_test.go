@@ -118,3 +118,9 @@ func TestFailure(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestGzipHint(t *testing.T) {
+	if _, err := copyOf([]byte("\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\x03")); !errors.Is(err, ErrNoBackup) || !strings.Contains(err.Error(), "gunzip") {
+		t.Errorf("got %v, want a hint to run gunzip", err)
+	}
+}

@@ -2,6 +2,7 @@ package backupfile
 
 import (
 	"bufio"
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -43,6 +44,12 @@ type Reader struct {
 	buf    []byte // the last frame, with its checksum
 }
 
+// MagicLen is how many bytes identify a backup.
+const MagicLen = int64(len(magic))
+
+// HasMagic reports whether a file is a backup, possibly truncated. head is its first MagicLen bytes, or all of a shorter file.
+func HasMagic(head []byte) bool { return bytes.HasPrefix([]byte(magic), head) }
+
 // NewReader reads the preamble and the header.
 func NewReader(from io.Reader) (*Reader, error) {
 	r := &Reader{r: bufio.NewReaderSize(from, 64<<10)}
@@ -52,7 +59,9 @@ func NewReader(from io.Reader) (*Reader, error) {
 		return nil, err
 	case len(start) == 0:
 		return nil, fmt.Errorf("%w: it is empty", ErrNoBackup)
-	case string(start) != magic[:len(start)]:
+	case bytes.HasPrefix(start, []byte("\x1f\x8b")):
+		return nil, fmt.Errorf("%w: it is compressed with gzip; run gunzip first", ErrNoBackup)
+	case !HasMagic(start):
 		return nil, ErrNoBackup
 	}
 	if err := r.readSealed(len(magic) + 4); err != nil {

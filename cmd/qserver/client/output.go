@@ -45,17 +45,21 @@ func writeOutput(ctx context.Context, name string, stdout io.Writer, write func(
 func replacePrivately(ctx context.Context, path string, write func(context.Context, io.Writer) error) error {
 	ctx, stop := cli.Interruptible(ctx)
 	defer stop()
-	if target, err := filepath.EvalSymlinks(path); err == nil {
-		path = target
-	}
-	f, err := os.CreateTemp(filepath.Dir(path), ".qserver-partial-")
+	path, err := destination(path)
 	if err != nil {
 		return cli.WithCode(cli.ExitCreate, err)
 	}
+	f, err := os.CreateTemp(filepath.Dir(path), ".qserver-partial-")
+	if err != nil {
+		return cli.WithCode(cli.ExitCreate, directoryError(filepath.Dir(path), err))
+	}
 	var salvaged error
 	if err = write(ctx, &syncingFile{f: f}); errors.Is(err, errSalvaged) {
-		path += ".salvaged"
-		salvaged, err = fmt.Errorf("%w; all other messages are in %s", err, path), nil
+		if other, refused := destination(path + ".salvaged"); refused != nil {
+			err = fmt.Errorf("%w; nothing was saved: %v", err, refused)
+		} else {
+			path, salvaged, err = other, fmt.Errorf("%w; all other messages are in %s", err, other), nil
+		}
 	}
 	if err == nil {
 		err = f.Sync()

@@ -1,0 +1,70 @@
+package client
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"qserver/internal/backupfile"
+	"qserver/storage/folder"
+)
+
+// destination resolves the symbolic links in a backup's file name. It returns an error if writing there could destroy other data.
+func destination(name string) (string, error) {
+	path, err := filepath.EvalSymlinks(name)
+	if err != nil {
+		dir, base := filepath.Split(name)
+		if path, err = filepath.EvalSymlinks(cmp.Or(dir, ".")); err != nil {
+			return "", directoryError(filepath.Dir(name), err)
+		}
+		path = filepath.Join(path, base)
+	}
+	absolute := path
+	if !filepath.IsAbs(path) {
+		cwd, _ := os.Getwd() // may contain links; empty if a parent is inaccessible
+		if resolved, err := filepath.EvalSymlinks(cwd); err == nil {
+			absolute = filepath.Join(resolved, path)
+		}
+	}
+	if dir := folder.Owner(absolute); dir != "" {
+		return "", fmt.Errorf("%s belongs to the data directory %s: choose a file outside it", name, dir)
+	}
+	if ok, err := replaceable(path); err != nil {
+		return "", fmt.Errorf("cannot check whether %s is a backup: %w", name, err)
+	} else if !ok {
+		return "", fmt.Errorf("%s exists and is not a backup: choose another name, or delete it first", name)
+	}
+	return path, nil
+}
+
+// replaceable reports whether path is missing, an empty file or a backup, even an incomplete one.
+func replaceable(path string) (bool, error) {
+	info, err := os.Stat(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return true, nil
+	case err != nil || !info.Mode().IsRegular():
+		return false, err
+	case info.Size() == 0:
+		return true, nil
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return false, err
+	}
+	defer f.Close()
+	head, err := io.ReadAll(io.LimitReader(f, backupfile.MagicLen))
+	return backupfile.HasMagic(head), err
+}
+
+// directoryError names dir in place of the path in err, which may be that of a temporary file.
+func directoryError(dir string, err error) error {
+	if inner, ok := errors.AsType[*fs.PathError](err); ok {
+		err = inner.Err
+	}
+	return fmt.Errorf("cannot create a file in %s: %w", dir, err)
+}

@@ -1,0 +1,29 @@
+package folder
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+)
+
+// reservedNames are the entries that a server reads, replaces or deletes in its data directory.
+var reservedNames = append([]string{lockFile, discarded, restoring, ClusterName, TokenName, AuditName, HistoryName, BackupName}, discardedNames...)
+
+// Owner returns the data directory whose server uses path, or "" if there is none. path is absolute, contains no symbolic link, and need
+// not exist.
+func Owner(path string) string {
+	for dir := filepath.Dir(path); dir != path; path, dir = dir, filepath.Dir(dir) {
+		if slices.Contains(reservedNames, filepath.Base(path)) && isDataDir(dir) {
+			return dir
+		}
+	}
+	return ""
+}
+
+func isDataDir(dir string) bool {
+	isFile := func(name string) bool {
+		info, err := os.Lstat(filepath.Join(dir, name))
+		return err == nil && info.Mode().IsRegular()
+	}
+	return isFile(lockFile) && (isFile(treeFile) || isFile(restoring))
+}
