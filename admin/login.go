@@ -137,10 +137,15 @@ func (s *Server) renew() func(access.User) (access.User, bool) {
 }
 
 // allowed says whether the sender has a right for all queues. If not it has answered the request.
-func (s *Server) allowed(w http.ResponseWriter, r *http.Request, from sender, need access.Right) bool {
+func (s *Server) allowed(w http.ResponseWriter, r *http.Request, from sender, e endpoint) bool {
+	need := e.Permission
 	if need == 0 || from.Rights.MayAll(need, "") {
 		return true
 	}
-	fail(w, r, http.StatusForbidden, "user "+from.Name+" has no right to "+need.String()+" all queues, only: "+from.Rights.String())
+	why := "user " + from.Name + " has no right to " + need.String() + " all queues, only: " + from.Rights.String()
+	if e.Audit != "" {
+		s.audit().Denied(e.Audit, from.Name, r, why)
+	}
+	fail(w, r, http.StatusForbidden, why)
 	return false
 }

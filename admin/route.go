@@ -59,7 +59,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, e endpoint, from 
 	case e.Has(routes.Leader) && s.handedOn(w, r, from):
 	case e.Handler == routes.API: // it applies the row's permission and audit name per queue
 		h.ServeHTTP(w, r)
-	case !s.allowed(w, r, from, e.Permission):
+	case !s.allowed(w, r, from, e):
 	case e.Handler == routes.Backup: // it audits by itself, because a backup can fail after its status is sent
 		h.ServeHTTP(w, r)
 	case e.Audit != "":

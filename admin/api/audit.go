@@ -292,6 +292,13 @@ func (a *Audit) Recorded(do, who string, h http.Handler) http.Handler {
 	})
 }
 
+// Denied records that who lacks the permission for the action do, at most once a minute per user.
+func (a *Audit) Denied(do, who string, r *http.Request, why string) {
+	if a.refusalDue(who) {
+		a.add(Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: why}, who == "")
+	}
+}
+
 // statusWriter remembers the status of an answer.
 type statusWriter struct {
 	http.ResponseWriter

@@ -95,6 +95,7 @@ func TestRestoreIssuesFreshReceipts(t *testing.T) {
 	before := c.Receipt
 	s.Stop() // logs the lease
 	s.Start()
+	failsWith(t, cli.ExitCreate, "belongs to the data directory", "backup", filepath.Join(s.Dir, "tree"), "-admin", s.HTTP)
 	file := backUp(t, s.HTTP)
 	c = harness.MustDial(t, s.Addr)
 	c.WantTaken("q/lease=3600", "2")
@@ -199,6 +200,10 @@ func TestBackupAccess(t *testing.T) {
 		t.Errorf("the audit log lacks the backup:\n%s", out)
 	}
 
+	for _, user := range []string{"reader", "mailer"} {
+		printsText(t, "user "+user+" has no right to manage", "audit", "-admin", s.HTTP)
+	}
+
 	tls := newSecured(t, "admin")
 	harness.MustRun(t, "check", backUp(t, harness.StartNode(t, tls.args...).HTTP, "-admin-ca", tls.authority.File))
 }
@@ -210,10 +215,10 @@ func TestBackupOfCorruptServer(t *testing.T) {
 	s.Start()
 	previous := filepath.Join(t.TempDir(), "backup")
 	file := previous + ".salvaged"
-	noError(t, os.WriteFile(previous, []byte("complete"), 0o600))
+	noError(t, os.WriteFile(previous, []byte("QSBACKUP complete"), 0o600))
 	failsWith(t, cli.ExitData, "all other messages are in", "backup", previous, "-admin", s.HTTP)
 	failsWith(t, cli.ExitData, "omits corrupt messages", "backup", "-", "-admin", s.HTTP)
-	if got, err := os.ReadFile(previous); string(got) != "complete" {
+	if got, err := os.ReadFile(previous); string(got) != "QSBACKUP complete" {
 		t.Errorf("the previous backup was replaced: %v", err)
 	}
 	printsText(t, "the backup omits the affected messages", "check", file)
