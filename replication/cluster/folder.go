@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -76,6 +77,9 @@ func openStopped(dir string) (*stopped, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := requireSegment(filepath.Join(f.dir, logFolder)); err != nil {
+		return nil, errors.Join(logError(err), lock.Close())
+	}
 	m := &stopped{dir: f.dir, lock: lock}
 	m.log, err = openEntryLog(filepath.Join(f.dir, logFolder), logOptions{fs: f.fs, keepBytes: 1 << 62, log: slog.New(slog.DiscardHandler),
 		leads: func() bool { return false }})
@@ -86,6 +90,18 @@ func openStopped(dir string) (*stopped, error) {
 		return nil, errors.Join(logError(err), m.close())
 	}
 	return m, nil
+}
+
+// requireSegment fails if a member's Raft log has been deleted. Opening it would create an empty one.
+func requireSegment(dir string) error {
+	entries, err := os.ReadDir(dir)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	if !slices.ContainsFunc(entries, func(e os.DirEntry) bool { return filepath.Ext(e.Name()) == ".ulog" }) {
+		return fmt.Errorf("%w: %s is missing or has no segments", folder.ErrDamaged, dir)
+	}
+	return nil
 }
 
 func (m *stopped) findLast(f files) error {

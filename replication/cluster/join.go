@@ -64,7 +64,8 @@ func (n *Node) tryJoin() (reason string, err error) {
 		}
 		switch self := n.info(); {
 		case !self.Empty:
-			return fmt.Sprintf("%s belongs to a cluster, and this server has messages of its own: move its data folder away, or enqueue them there", p.Address), nil
+			return fmt.Sprintf("%s belongs to a cluster, and this server has messages of its own: move its data folder away, or enqueue them there; "+
+				"to replace the cluster's messages with these, as after a restore, stop all other nodes and empty their data directories", p.Address), nil
 		default:
 			ctx, cancel := context.WithTimeout(n.ctx, 2*changeTimeout)
 			defer cancel()

@@ -214,6 +214,9 @@ func (n *Node) openFiles() error {
 		}
 		return info.Size()
 	}})
+	if n.self.Cluster != "" && errors.Is(folder.Classify(err), folder.ErrDamaged) {
+		return fmt.Errorf("%w (if no other node survives, run qserver cluster recover -from-store %s)", err, n.Dir)
+	}
 	return err
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"qserver/replication/cluster"
@@ -45,5 +46,35 @@ func TestRecoverStore(t *testing.T) {
 		if err := store.Close(); err != nil {
 			t.Error(err)
 		}
+	}
+}
+
+func TestRecoverWithoutLog(t *testing.T) {
+	dir := t.TempDir()
+	runAlone(t, dir, "a", "b")
+	log := filepath.Join(dir, "cluster", "log")
+	segments, _ := filepath.Glob(filepath.Join(log, "*.ulog"))
+	for _, path := range segments {
+		if err := os.WriteFile(path, []byte(strings.Repeat("corrupt", 1000)), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	_, err := cluster.Open(cluster.Options{Dir: dir, Address: "server1:7001", Peers: []string{"server1:7001"}, Secret: []byte("secret")})
+	if !errors.Is(err, storage.ErrDamaged) || !strings.Contains(err.Error(), "cluster recover -from-store") {
+		t.Fatalf("Open with a corrupt log: got %v", err)
+	}
+	for _, paths := range [][]string{segments, {log}} {
+		for _, path := range paths {
+			if err := os.RemoveAll(path); err != nil {
+				t.Fatal(err)
+			}
+		}
+		_, look := cluster.LastEntry(dir)
+		if _, err := cluster.Recover(dir, nil); !errors.Is(look, cluster.ErrLogCorrupt) || !errors.Is(err, cluster.ErrLogCorrupt) {
+			t.Fatalf("without %q: got %v from LastEntry and %v from Recover", paths, look, err)
+		}
+	}
+	if r, err := cluster.RecoverStore(dir, false, nil); err != nil || r.Messages != 2 {
+		t.Errorf("RecoverStore: got %+v, %v, want 2 messages", r, err)
 	}
 }
