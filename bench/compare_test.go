@@ -97,11 +97,15 @@ func TestParseServer(t *testing.T) {
 	}
 }
 
-// TestREADME checks that each section of RESULTS.md can be regenerated, and that each scenario has one.
+// TestREADME checks that each published section can be regenerated, and that each scenario has one.
 func TestREADME(t *testing.T) {
-	sections, err := readSections("RESULTS.md")
-	if err != nil {
-		t.Fatal(err)
+	var sections []section
+	for file := range strings.SplitSeq(resultFiles, ",") {
+		more, err := readSections("../" + file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		sections = append(sections, more...)
 	}
 	there := make(map[string]bool)
 	for _, s := range sections {
@@ -118,7 +122,7 @@ func TestREADME(t *testing.T) {
 	}
 	for _, s := range scenarios {
 		if !there[s.name] {
-			t.Errorf("RESULTS.md has no section of %s", s.name)
+			t.Errorf("%s have no section of %s", resultFiles, s.name)
 		}
 	}
 }

@@ -113,12 +113,15 @@ func runScenario(ctx context.Context, s scenario, args []string, stdout, stderr 
 	return errors.Join(err, e.write(stdout, err == nil))
 }
 
+// resultFiles hold the published results.
+const resultFiles = "bench/RESULTS.md,docs/durability.md"
+
 // runReport runs sections of a Markdown file again. A section begins with the line "<!-- begin NAME: SCENARIO FLAGS -->".
 // One that fails does not keep the others from being measured.
 func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	fs := flag.NewFlagSet("bench report", flag.ContinueOnError)
 	fs.SetOutput(stderr)
-	files := fs.String("markdown", "bench/RESULTS.md,docs/durability.md", "`files` with the sections to replace, comma separated")
+	files := fs.String("markdown", resultFiles, "`files` with the sections to replace, comma separated")
 	only := fs.String("only", "", "`names` of sections, comma separated; all if empty")
 	if err := fs.Parse(args); err != nil {
 		return err
