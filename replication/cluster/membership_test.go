@@ -184,7 +184,7 @@ func TestConcurrentRemovals(t *testing.T) {
 func TestPromotionWithNodeDown(t *testing.T) {
 	simulateMembers(t, 4, func(g *group, leader *member, followers []*member) {
 		spare := followers[0]
-		for voter := true; voter; _, voter = g.membership(spare) { // until it is caught before its promotion
+		for voter := true; voter; { // until it is caught before its promotion
 			spare.makeSpare()
 			g.pause(time.Second)
 			g.require(leader.addMember(spare))
@@ -194,9 +194,14 @@ func TestPromotionWithNodeDown(t *testing.T) {
 					applied++
 				}
 			}
+			node, _ := leader.now()
+			node.BetweenChanges(func() { // a promotion that has already checked the voters cannot foresee their failure
+				if _, voter = g.membership(spare); !voter {
+					spare.end(true)
+					followers[1].end(true)
+				}
+			})
 		}
-		spare.end(true)
-		followers[1].end(true)
 		time.Sleep(5 * time.Second)
 		g.require(g.leader().storeMessage(1))
 		spare.start()
