@@ -48,7 +48,7 @@ func (s *secured) ask(t *testing.T, admin string) (a replicationAnswer, err erro
 	return a, remote.Ask(t.Context(), replication.Client{Address: admin, TLS: ca.Config()}, http.MethodGet, "/api/v1/replication", nil, &a)
 }
 
-func (s *secured) follows(t *testing.T, slave, master string) {
+func (s *secured) follows(t *testing.T, slave, master string) (lsn uint64) {
 	t.Helper()
 	var a, m replicationAnswer
 	var err error
@@ -57,10 +57,11 @@ func (s *secured) follows(t *testing.T, slave, master string) {
 			t.Fatal(err)
 		}
 		if a, err = s.ask(t, slave); err == nil && a.Master != nil && a.Master.State == "following" && a.LSN == m.LSN && a.Chain == m.Chain {
-			return
+			return a.LSN
 		}
 	}
 	t.Fatalf("it does not follow: it stands at %+v (%v), the master at %+v", a, err, m)
+	return 0
 }
 
 // TestAdminTLS: replication and every command over an HTTP port that speaks TLS, while the memcached port does not.
@@ -106,8 +107,7 @@ func TestAdminTLS(t *testing.T) {
 	harness.MustRun(t, command("follow", slaveAdmin, masterAdmin)...)
 	s.follows(t, slaveAdmin, masterAdmin)
 	enqueueRange(t, master.Addr, "jobs", 101, 120)
-	s.follows(t, slaveAdmin, masterAdmin)
-	master.Kill()
+	killReplicated(t, master, func() uint64 { return s.follows(t, slaveAdmin, masterAdmin) })
 	if out := harness.MustRun(t, command("promote", slaveAdmin, "-force")...); !strings.Contains(out, "leads from record") {
 		t.Errorf("promote printed %q", out)
 	}

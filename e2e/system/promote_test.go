@@ -33,7 +33,7 @@ func masterAndSlave(t testing.TB, more ...string) (master, slave *harness.Proces
 }
 
 // follows waits until the server at slave follows the one at master and stands where it does.
-func follows(t testing.TB, slave, master string) {
+func follows(t testing.TB, slave, master string) (lsn uint64) {
 	t.Helper()
 	var s, m replicationAnswer
 	for late := time.Now().Add(harness.Timeout); time.Now().Before(late); time.Sleep(5 * time.Millisecond) {
@@ -42,10 +42,11 @@ func follows(t testing.TB, slave, master string) {
 			t.Fatal(err)
 		}
 		if s, err = askReplication(slave); err == nil && s.Master != nil && s.Master.State == "following" && s.LSN == m.LSN && s.Chain == m.Chain {
-			return
+			return s.LSN
 		}
 	}
 	t.Fatalf("it does not follow: it stands at %+v, the master at %+v", s, m)
+	return 0
 }
 
 // enqueueRange enqueues the numbers from first up to last in a queue; each must be stored.

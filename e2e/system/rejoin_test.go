@@ -12,6 +12,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/internal/harness"
+	"qserver/storage/offline"
 )
 
 // TestRejoin: the slave is cut off, clients stay on the old master, the slave is promoted; the old master is refused as a slave,
@@ -117,13 +118,28 @@ func TestRejoin(t *testing.T) {
 	}
 }
 
+// killReplicated kills a master at a moment when its slave has all its records. replicated waits for the slave and returns its last record.
+// A master also writes without a request, such as the audit entries from its time as a slave. If it has done so, it is started again.
+func killReplicated(t *testing.T, master *harness.Process, replicated func() uint64) {
+	t.Helper()
+	for range 10 {
+		last := replicated()
+		master.Kill()
+		state, err := offline.ReadState(master.Dir, master.Addr, nil) // as a slave, which writes no record
+		if noError(t, err); state.Position.LSN == last {
+			return
+		}
+		master.Start()
+	}
+	t.Fatal("the master keeps writing records")
+}
+
 // TestRejoinWithout: a folder without records of its own is left as it is, and so is one of another history.
 func TestRejoinWithout(t *testing.T) {
 	t.Parallel()
 	master, slave, masterAdmin, slaveAdmin := masterAndSlave(t)
 	enqueueRange(t, master.Addr, "jobs", 1, 20)
-	follows(t, slaveAdmin, masterAdmin)
-	master.Kill()
+	killReplicated(t, master, func() uint64 { return follows(t, slaveAdmin, masterAdmin) })
 	harness.MustRun(t, "promote", "-admin", slaveAdmin)
 	if out := harness.MustRun(t, "rejoin", master.Dir, slaveAdmin); !strings.Contains(out, "has no records of its own") {
 		t.Errorf("rejoin printed %q", out)
@@ -150,8 +166,7 @@ func TestRejoinAfterPromotion(t *testing.T) {
 	enqueueRange(t, first.Addr, "jobs", 1, 20)
 	follows(t, secondAdmin, firstAdmin)
 	harness.MustRun(t, "follow", "-admin", firstAdmin, secondAdmin)
-	follows(t, firstAdmin, secondAdmin)
-	second.Kill()
+	killReplicated(t, second, func() uint64 { return follows(t, firstAdmin, secondAdmin) })
 	harness.MustRun(t, "promote", "-admin", firstAdmin)
 
 	if out := harness.MustRun(t, "rejoin", second.Dir, firstAdmin); !strings.Contains(out, "has no records of its own") {
