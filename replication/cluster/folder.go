@@ -77,7 +77,7 @@ func openStopped(dir string) (*stopped, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := requireSegment(filepath.Join(f.dir, logFolder)); err != nil {
+	if err := requireSegment(f); err != nil {
 		return nil, errors.Join(logError(err), lock.Close())
 	}
 	m := &stopped{dir: f.dir, lock: lock}
@@ -92,14 +92,19 @@ func openStopped(dir string) (*stopped, error) {
 	return m, nil
 }
 
-// requireSegment fails if a member's Raft log has been deleted. Opening it would create an empty one.
-func requireSegment(dir string) error {
-	entries, err := os.ReadDir(dir)
+// ErrLogMissing is wrapped, together with storage.ErrDamaged, by the error for a member whose Raft log has been deleted.
+var ErrLogMissing = errors.New("the Raft log is missing")
+
+// requireSegment fails if a member's Raft log has been deleted. Opening it would create an empty one, and the node would vote for
+// candidates that lack entries it has confirmed. A node's first segment is durable before it joins a cluster, and its last is never removed.
+func requireSegment(f files) error {
+	dir := filepath.Join(f.dir, logFolder)
+	names, err := f.fs.ReadDir(dir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	if !slices.ContainsFunc(entries, func(e os.DirEntry) bool { return filepath.Ext(e.Name()) == ".ulog" }) {
-		return fmt.Errorf("%w: %s is missing or has no segments", folder.ErrDamaged, dir)
+	if !slices.ContainsFunc(names, func(name string) bool { return filepath.Ext(name) == ".ulog" }) {
+		return fmt.Errorf("%w: %w: no segments in %s", folder.ErrDamaged, ErrLogMissing, dir)
 	}
 	return nil
 }

@@ -194,6 +194,11 @@ func (n *Node) openFiles() error {
 		if err := errors.Join(n.files.remove(votesFile), n.files.remove(snapshotFile)); err != nil {
 			return err
 		}
+	} else if err := requireSegment(n.files); errors.Is(err, ErrLogMissing) {
+		return fmt.Errorf("%w; once the other nodes have a leader, start this one with an empty data directory; "+
+			"if a majority is lost, see qserver help cluster (recovering this node requires -from-store)", err)
+	} else if err != nil {
+		return err
 	}
 	n.votes, err = openVotes(n.files, n.self.Cluster == "", func(err error) {
 		n.end(fmt.Errorf("%w: a vote was not written: %w", ErrDisk, err))

@@ -69,6 +69,10 @@ func TestRecoverWithoutLog(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+		_, err := cluster.Open(cluster.Options{Dir: dir, Address: "server1:7001", Peers: []string{"server1:7001"}, Secret: []byte("secret")})
+		if !errors.Is(err, cluster.ErrLogMissing) || !errors.Is(err, storage.ErrDamaged) {
+			t.Fatalf("Open without %q: got %v", paths, err)
+		}
 		_, look := cluster.LastEntry(dir)
 		if _, err := cluster.Recover(dir, nil); !errors.Is(look, cluster.ErrLogCorrupt) || !errors.Is(err, cluster.ErrLogCorrupt) {
 			t.Fatalf("without %q: got %v from LastEntry and %v from Recover", paths, look, err)
@@ -76,5 +80,17 @@ func TestRecoverWithoutLog(t *testing.T) {
 	}
 	if r, err := cluster.RecoverStore(dir, false, nil); err != nil || r.Messages != 2 {
 		t.Errorf("RecoverStore: got %+v, %v, want 2 messages", r, err)
+	}
+}
+
+// A crash during the first start can leave an identity without a log.
+func TestOpenWithoutLogBeforeJoining(t *testing.T) {
+	dir := t.TempDir()
+	if err := errors.Join(openAlone(t, dir).Close(), os.RemoveAll(filepath.Join(dir, "cluster", "log"))); err != nil {
+		t.Fatal(err)
+	}
+	runAlone(t, dir, "a")
+	if !cluster.IsMember(dir) {
+		t.Error("the node has founded no cluster")
 	}
 }

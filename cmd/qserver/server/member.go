@@ -29,7 +29,7 @@ func (s *Server) openCluster(ctx context.Context) error {
 		return nil
 	}
 	n, err := cluster.Open(s.clusterOptions())
-	if errors.Is(err, storage.ErrDamaged) {
+	if errors.Is(err, storage.ErrDamaged) && !errors.Is(err, cluster.ErrLogMissing) { // a missing log may only be moved or unmounted
 		return s.startAnew(ctx, err)
 	}
 	if err != nil {
