@@ -90,7 +90,9 @@ func checkPaths(c *config.Config) error {
 	for missing(parent) && parent != filepath.Dir(parent) {
 		parent = filepath.Dir(parent)
 	}
-	check("data", c.Data, checkDirectory(parent, unix.W_OK))
+	if c.CheckData() == nil { // server.New reports a regular file
+		check("data", c.Data, checkDirectory(parent, unix.W_OK))
+	}
 	if c.Log != "" && c.Log != "-" {
 		check("log", c.Log, checkWritable(c.Log))
 	}

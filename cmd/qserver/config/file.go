@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"sort"
+	"strconv"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -47,7 +49,8 @@ func readMapping(path string) ([]*yaml.Node, error) {
 		return nil, &FileError{path, 0, fmt.Errorf("cannot read the configuration file: %w", err)}
 	}
 	text = keyPrefix.ReplaceAllFunc(text, func(prefix []byte) []byte { return bytes.ReplaceAll(prefix, []byte("\u00a0"), []byte(" ")) })
-	decoder := yaml.NewDecoder(bytes.NewReader(needsQuotes.ReplaceAll(text, []byte("$1'$2'$3"))))
+	text = needsQuotes.ReplaceAll(text, []byte("$1'$2'$3"))
+	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	var pairs []*yaml.Node
 	for {
 		var document yaml.Node
@@ -57,6 +60,8 @@ func readMapping(path string) ([]*yaml.Node, error) {
 			reason := strings.TrimPrefix(err.Error(), "yaml: ")
 			if bytes.HasPrefix(text, []byte("```")) {
 				reason = "remove the Markdown code fence"
+			} else if !strings.HasPrefix(reason, "line ") {
+				reason = fmt.Sprintf("line %d: %s", errorLine(text, err), reason)
 			}
 			return nil, &FileError{path, 0, errors.New("invalid YAML: " + reason)}
 		}
@@ -70,6 +75,31 @@ func readMapping(path string) ([]*yaml.Node, error) {
 			pairs = root.Content
 		}
 	}
+}
+
+// errorLine returns the line at which text begins to fail with want. The YAML library omits it for the first line, aliases and invalid characters.
+func errorLine(text []byte, want error) int {
+	lines := slices.Collect(bytes.Lines(text))
+	return sort.Search(len(lines), func(n int) bool {
+		decoder := yaml.NewDecoder(bytes.NewReader(bytes.Join(lines[:n], nil)))
+		for {
+			if err := decoder.Decode(new(yaml.Node)); err != nil {
+				return err.Error() == want.Error()
+			}
+		}
+	})
+}
+
+// conflict returns an error about the space-separated flags, at the line of the first one whose value comes from the configuration file.
+func (l *loader) conflict(flags, format string, args ...any) error {
+	err := fmt.Errorf(format, args...)
+	for name := range strings.FieldsSeq(flags) {
+		if number, ok := strings.CutPrefix(l.settings[name].source, l.c.File+":"); ok {
+			line, _ := strconv.Atoi(number)
+			return &FileError{l.c.File, line, err}
+		}
+	}
+	return err
 }
 
 // flagName returns the flag that a key stands for.
@@ -134,6 +164,9 @@ func (l *loader) unknownKey(key *yaml.Node) error {
 		}
 	}
 	name := flagName(key)
+	if name == "port" || name == "host" { // the nearest keys, mport and mhost, name a slave's master
+		return fmt.Errorf("unknown key %q; set listen (memcached) or admin (HTTP) to host:port", key.Value)
+	}
 	near := Nearest(name, names)
 	if i := slices.IndexFunc(names, func(known string) bool { // tls for tls-cert, data-dir for data
 		return strings.HasPrefix(known, name+"-") || strings.HasPrefix(name, known+"-")

@@ -83,6 +83,15 @@ func TestFileErrors(t *testing.T) {
 		"data: ~/q\n":                  "F:1: data ~/q: ~ and variables are not expanded; write the full path",
 		"data: !env DATA\n":            "F:1: data DATA: the YAML tag !env is not supported",
 		"ttl: on\n  wait: 1s\n":        "F: invalid YAML: line 2: mapping values are not allowed in this context",
+
+		"port: 11211\n":               `F:1: unknown key "port"; set listen (memcached) or admin (HTTP) to host:port`,
+		"host: a\n":                   `F:1: unknown key "host"; set listen (memcached) or admin (HTTP) to host:port`,
+		"admin-hosts: *.x\nttl: on\n": "F: invalid YAML: line 1: did not find expected alphabetic or numeric character",
+		"ttl: on\nlog: *x\nsid: 1\n":  "F: invalid YAML: line 2: unknown anchor 'x' referenced",
+		"ttl: on\n\nlog: \x01":        "F: invalid YAML: line 3: control characters are not allowed",
+		"ttl: on\ncluster: [a:1]\n":   "F:2: -cluster needs -cluster-listen ADDRESS: this server's own address in -cluster",
+		"cluster-listen: a:1\n":       "F:1: -cluster is missing: the addresses of all servers of the cluster, separated by commas",
+		"tls-key: k\n":                "F:1: -tls-cert and -tls-key go together: give both",
 	} {
 		path := writeFile(t, text)
 		_, err := Parse(nil, []string{"QSERVER_CONFIG=" + path})
@@ -92,6 +101,13 @@ func TestFileErrors(t *testing.T) {
 	}
 	if _, err := Parse([]string{"-config", filepath.Join(t.TempDir(), "none")}, nil); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("a missing file: got %v", err)
+	}
+}
+
+func TestConflictOfFlagsDoesNotBlameTheFile(t *testing.T) {
+	_, err := Parse([]string{"-config", writeFile(t, "tls-key: overridden\n"), "-tls-key", "k"}, nil)
+	if want := "-tls-cert and -tls-key go together: give both"; errText(err) != want {
+		t.Errorf("got %v, want %q", err, want)
 	}
 }
 

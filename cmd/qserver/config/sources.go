@@ -120,7 +120,7 @@ func Describe(w io.Writer, containerMemory int64, args, environ []string) (*Conf
 	if l.c.TycoonExptime {
 		return nil, errors.New("a configuration file cannot express Kyoto Tycoon's options; use the flags of qserver -help")
 	}
-	if err := l.c.check(); err != nil {
+	if err := l.check(); err != nil {
 		return nil, err
 	}
 	var b strings.Builder
