@@ -184,22 +184,38 @@ func (b *browser) reads(text string) {
 }
 
 // click finds a button, a link or a box by its text or name, in the dialog if there is one, and clicks where people would.
+// A live update can move or replace the element before the click arrives. Such a click is discarded and repeated.
 func (b *browser) click(name string) {
 	b.t.Helper()
-	find := `(() => {
+	aim := `(() => {
 		const all = [...(document.querySelector('dialog[open]') || document).querySelectorAll('a, button, input[type=checkbox], input[type=search], summary')];
 		const e = all.find(e => e.checkVisibility() && !e.disabled && (e.getAttribute('aria-label') || e.textContent).trim().startsWith(` + strconv.Quote(name) + `));
 		if (!e) return null;
 		e.scrollIntoView({block: 'center'});
 		const r = e.getClientRects()[0], x = r.x + r.width / 2, y = r.y + r.height / 2, top = document.elementFromPoint(x, y);
-		return e === top || e.contains(top) || top?.contains(e) ? [x, y] : null;
+		if (!e.contains(top) && !top?.contains(e)) return null;
+		window.aim?.guard.abort();
+		const aim = window.aim = {at: [x, y], missed: true, guard: new AbortController()};
+		for (const type of ['pointerdown', 'click']) addEventListener(type, event => {
+			if (event.target !== top && !e.contains(event.target)) {
+				event.preventDefault();
+				event.stopImmediatePropagation();
+			} else if (type === 'click') aim.missed = false;
+		}, {capture: true, once: true, signal: aim.guard.signal});
+		return true;
 	})()`
-	b.until(find)
-	at, err := chromedp.Run(b.ctx, chromedp.Evaluate[[]float64](find))
-	if err != nil || len(at) != 2 {
-		b.t.Fatalf("%s: %s is not there any more: %v", b.at, name, err)
+	for missed, late := true, time.Now().Add(b.patience); missed; {
+		if time.Now().After(late) {
+			b.t.Fatalf("%s: every click missed %s", b.at, name)
+		}
+		b.until(aim)
+		at, err := chromedp.Run(b.ctx, chromedp.Evaluate[[]float64]("window.aim?.at ?? []"))
+		if err != nil || len(at) != 2 { // another page is loading
+			continue
+		}
+		b.do(chromedp.MouseClickXY(at[0], at[1]))
+		missed, _ = chromedp.Run(b.ctx, chromedp.Evaluate[bool]("window.aim?.missed === true")) // fails if the click left the page
 	}
-	b.do(chromedp.MouseClickXY(at[0], at[1]))
 	if strings.HasSuffix(name, "…") { // a question follows: the next click is for it
 		b.until(`document.querySelector('dialog[open]')`)
 	}
