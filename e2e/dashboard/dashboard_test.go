@@ -156,8 +156,7 @@ func TestDashboardActions(t *testing.T) {
 	b.click("Resume…")
 	b.click("Resume")
 	b.click("Done")
-	// If the test is slow, the queue has a problem by now: first the buried messages, then the missing worker.
-	b.until(`/1 message waiting, (the oldest|none processed) for|Most attempts have been failing/.test(document.querySelector('p.state').innerText)`)
+	b.until(`/1 message waiting, (the oldest|none processed) for/.test(document.body.innerText)`) // stalled, if the test is slow
 
 	b.click("Enqueue…")
 	b.write("<b>new</b>")
