@@ -4,8 +4,10 @@ import (
 	"errors"
 	"qserver/storage"
 	"qserver/storage/ulog"
+	"runtime"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -91,6 +93,68 @@ func TestWritableWhileTheDiskHangs(t *testing.T) {
 		}
 		if err := s.Close(); err != nil {
 			t.Error(err)
+		}
+	})
+}
+
+// yieldingDisk is a disk whose fsync only lets other goroutines run, and fails once failing is set.
+type yieldingDisk struct {
+	ulog.FS
+	failing atomic.Bool
+}
+
+func (d *yieldingDisk) OpenFile(name string, flag int) (ulog.File, error) {
+	f, err := d.FS.OpenFile(name, flag)
+	return &yieldingFile{f, d}, err
+}
+
+type yieldingFile struct {
+	ulog.File
+	disk *yieldingDisk
+}
+
+func (f *yieldingFile) Sync() error {
+	runtime.Gosched()
+	if f.disk.failing.Load() {
+		return syscall.EIO
+	}
+	return nil
+}
+
+// The waiter that was woken to run the next fsync may find that a background fsync has covered its record, or that the log has failed.
+// The waiters behind it must be answered even if no other client commits.
+func TestEveryCommitReturnsBesideBackgroundSyncs(t *testing.T) {
+	const clients, rounds = 8, 300
+	synctest.Test(t, func(t *testing.T) {
+		disk := &yieldingDisk{FS: ulog.OS{}}
+		s, err := storage.Open(t.TempDir(), storage.Options{FS: disk, Sync: storage.SyncEnqueue})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		for round := range rounds {
+			disk.failing.Store(round == rounds-1)
+			results := make(chan error, clients)
+			for i := range clients {
+				go func() {
+					c := s.NewSession()
+					defer c.Close()
+					_, err := c.Enqueue([]byte("jobs"), storage.PutRequest{Body: []byte("x")})
+					if i%2 == 1 { // as a checkpoint does
+						go func() { _ = storage.WriteAndSync(s) }()
+					}
+					results <- errors.Join(err, c.Commit())
+				}()
+			}
+			synctest.Wait()
+			if len(results) != clients {
+				t.Fatalf("round %d: %d of %d commits returned", round, len(results), clients)
+			}
+			for range clients {
+				if err := <-results; (err != nil) != disk.failing.Load() {
+					t.Fatalf("round %d: %v", round, err)
+				}
+			}
 		}
 	})
 }
