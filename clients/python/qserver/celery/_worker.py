@@ -5,6 +5,7 @@ from typing import Any
 
 from billiard.einfo import ExceptionInfo
 from celery.exceptions import WorkerLostError
+from celery.platforms import EX_FAILURE
 from celery.worker import consumer, state
 
 from .._commands import describe
@@ -68,6 +69,11 @@ class Consumer(consumer.Consumer):
     def on_invalid_task(self, body: object, message: Delivery, exc: Exception) -> None:
         message.failure = f"InvalidTaskError: {describe(exc)}"
         super().on_invalid_task(body, message, exc)
+
+    def cancel_all_unacked_requests(self) -> None:
+        # Celery 5.5 sets this only at the end of its signal handler, which gevent may run in a greenlet that is about to be killed.
+        state.should_terminate = EX_FAILURE
+        super().cancel_all_unacked_requests()
 
     def close(self) -> None:
         """Runs before the prefork pool closes, which would hang on a task that is only partly written to a child."""

@@ -1,6 +1,7 @@
 """A Celery application."""
 import json
 import os
+import signal
 import time
 
 import qserver.celery  # noqa: F401
@@ -45,6 +46,12 @@ class LoggedRequest(Request):
 
 @app.task(acks_on_failure_or_timeout=False, Request=LoggedRequest)
 def hangs():
+    time.sleep(3600)
+
+
+@app.task(Request=LoggedRequest)
+def quits():
+    signal.raise_signal(signal.SIGQUIT)
     time.sleep(3600)
 
 

@@ -146,6 +146,13 @@ class Pool(Case):
         worker.wait(120)
         self.wait_counts(ready=5, dead=1)
 
+    @unittest.skipUnless(POOL == "gevent", "the signal handler does not run in a task's greenlet")
+    def test_cold_shutdown_signal_interrupts_a_task(self):
+        self.send(tasks.quits)
+        self.start().wait(120)
+        self.wait_counts(ready=1)
+        self.assertEqual(self.runs(), 1)
+
     @unittest.skipUnless(POOL == "prefork", "the pool has no children")
     def test_shutdown_while_a_large_task_is_sent_to_a_child(self):
         for fate in signal.SIGCONT, signal.SIGKILL:
