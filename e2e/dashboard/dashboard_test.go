@@ -148,6 +148,7 @@ func TestDashboardActions(t *testing.T) {
 	count("mail.old", "ready", 2)
 	count("mail", "ready", 1)
 
+	b.open("queue?name=mail.old") // mail is failing, which its page would show instead
 	b.click("Pause…")
 	b.write("deploy")
 	b.click("Pause")
@@ -156,8 +157,9 @@ func TestDashboardActions(t *testing.T) {
 	b.click("Resume…")
 	b.click("Resume")
 	b.click("Done")
-	b.until(`/1 message waiting, (the oldest|none processed) for/.test(document.body.innerText)`) // stalled, if the test is slow
+	b.until(`/2 messages waiting, (the oldest|none processed) for/.test(document.body.innerText)`) // stalled, if the test is slow
 
+	b.open("queue?name=mail")
 	b.click("Enqueue…")
 	b.write("<b>new</b>")
 	b.click("Enqueue")
