@@ -70,10 +70,12 @@ class Consumer(consumer.Consumer):
         message.failure = f"InvalidTaskError: {describe(exc)}"
         super().on_invalid_task(body, message, exc)
 
-    def cancel_all_unacked_requests(self) -> None:
-        # Celery 5.5 sets this only at the end of its signal handler, which gevent may run in a greenlet that is about to be killed.
+    def cancel_active_requests(self) -> None:
+        # Celery sets this only later in its signal handler, which gevent may run in a greenlet that is about to be killed.
         state.should_terminate = EX_FAILURE
-        super().cancel_all_unacked_requests()
+        (getattr(super(), "cancel_active_requests", None) or super().cancel_all_unacked_requests)()
+
+    cancel_all_unacked_requests = cancel_active_requests  # its name in Celery 5.5
 
     def close(self) -> None:
         """Runs before the prefork pool closes, which would hang on a task that is only partly written to a child."""

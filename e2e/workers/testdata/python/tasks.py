@@ -49,7 +49,12 @@ def hangs():
     time.sleep(3600)
 
 
-@app.task(Request=LoggedRequest)
+class YieldingRequest(LoggedRequest):
+    def send_event(self, *args, **kwargs):
+        time.sleep(0.01)  # as a worker with -E does
+
+
+@app.task(Request=YieldingRequest)
 def quits():
     signal.raise_signal(signal.SIGQUIT)
     time.sleep(3600)
