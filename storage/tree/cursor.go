@@ -302,6 +302,15 @@ func (c *cursor) goesOnBefore(end []byte) bool {
 	return ok && bytes.Compare(key, end) < 0
 }
 
+// withinLeaf returns an error if key belongs to a later leaf. A misdirected write can put a row with a valid checksum there.
+func (c *cursor) withinLeaf(key []byte) error {
+	if _, to := c.bounds(); to != nil && bytes.Compare(key, to) >= 0 {
+		id := c.leaf().page.id
+		return c.s.corrupt(id, "page %d reaches into the keys of the next page", id)
+	}
+	return nil
+}
+
 // badSeal is the error for row i of the leaf.
 func (c *cursor) badSeal(i int) *CorruptError {
 	l := c.leaf()

@@ -187,7 +187,7 @@ func (c *cursor) endsScan(table byte, end []byte) error {
 	suspect := false
 	if len(stored) <= maxNeighbourCheck {
 		if _, _, ok := unseal(key, stored); ok {
-			return nil
+			return c.withinLeaf(key)
 		}
 		suspect = c.damaged == nil && maybeOf(table, key, stored)
 	}
