@@ -204,8 +204,8 @@ func (n *Node) lead(r *raft.Raft, store *storage.Store, term uint64) error {
 	if len(store.Epochs()) == 1 { // a new cluster: its first clients get the newest format
 		n.upgradeFormat()
 	}
+	n.Log.Info("this server leads the cluster", "term", term, "lsn", store.AppliedLSN()) // before the redeliveries that it explains
 	n.setLeading(true)
-	n.Log.Info("this server leads the cluster", "term", term, "lsn", store.AppliedLSN())
 	return nil
 }
 
