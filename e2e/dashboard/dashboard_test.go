@@ -505,7 +505,7 @@ func TestDashboardWithoutScripts(t *testing.T) {
 	b.at = "queues"
 	b.do(chromedp.Navigate(b.base + "queues"))
 	b.reads("{queue}")
-	b.click("{queue}")
+	b.do(chromedp.Click(chromedp.Search(`//a[starts-with(., "{queue}")]`))) // b.click needs event listeners, which do not run here
 	b.until(`location.pathname === '/queue'`)
 	b.reads(hostileBodies[0])
 }
