@@ -180,6 +180,7 @@ type keptSummary struct {
 	making  sync.Mutex // held by who makes a new one
 	summary *summaryJSON
 	until   time.Time
+	took    time.Duration // to make summary
 }
 
 // summary returns one that is at most about a second old; with very many queues it may be older: making it takes 2 % of a core at most.
@@ -204,9 +205,16 @@ func (h *Handler) summary(rights *access.Rights) *summaryJSON {
 		problems := h.summaries.ofServer(h.Problems)
 		begun := time.Now()
 		kept.summary = h.summarize(rights, problems)
-		kept.until = begun.Add(max(900*time.Millisecond, 50*time.Since(begun)))
+		kept.until = begun.Add(kept.lifetime(time.Since(begun)))
 	}
 	return kept.summary
+}
+
+// lifetime returns how long a summary that took this long is reused. The faster of the last two counts, so that one stall does not freeze the dashboard.
+func (k *keptSummary) lifetime(took time.Duration) time.Duration {
+	cost := min(took, k.took)
+	k.took = took
+	return max(900*time.Millisecond, 50*cost)
 }
 
 // ofServer returns the problems of the server itself. It may have to ask others for them: if these take long, the answer is that of the last time.
