@@ -198,7 +198,7 @@ func TestDashboardActions(t *testing.T) {
 	b.click("Done")
 	b.until(`location.pathname === '/queue' && document.body.innerText.includes('price')`)
 	count("bills", "ready", 1)
-	count("bills", "dead", 0)
+	s.WaitDead(t, "bills", 0)
 	if got := s.Talk(t, "get bills\r\nquit\r\n"); !strings.Contains(got, `{"id":9007199254740993,"price":5}`) {
 		t.Errorf("the mended message is %q", got)
 	}
@@ -299,6 +299,10 @@ func TestDashboardLive(t *testing.T) {
 	b.do(chromedp.KeyEvent(kb.Escape)) // does what the button does
 	b.until(`!document.querySelector('dialog') && !document.querySelector('main').innerText.includes('paused')`)
 
+	// An update keeps the focus on a link that it replaces.
+	b.until(`(window.home = document.querySelector('#rail a:not(.skip)')).focus() || true`)
+	b.until(`!home.isConnected && document.activeElement === document.querySelector('#rail a:not(.skip)')`)
+
 	// Boxes work in rows that an update has brought, too.
 	for range 3 {
 		s.API(t, "POST queues/three/messages", map[string]any{"body": "x"})
@@ -320,7 +324,7 @@ func TestDashboardLive(t *testing.T) {
 	}
 	b.open("queue?name=many")
 	b.click("Next page")
-	b.until(`location.search.includes('after=')`)
+	b.until(`location.search.includes('after=') && document.querySelectorAll('tbody a.row').length === 5`)
 	b.click("Search bodies")
 	b.write("message 3")
 	b.until(`document.querySelectorAll('tbody a.row').length === 1 && document.body.innerText.includes('message 3')`)
@@ -356,6 +360,7 @@ func TestDashboardKeys(t *testing.T) {
 			b.do(chromedp.KeyEvent(string(key)))
 		}
 	}
+	b.until(`(t => Date.now = () => t)(Date.now())`) // the second key has a time limit; the next page has a running clock again
 	keys("gq")
 	b.until(`location.pathname === '/queues' && document.querySelector('a.row')`)
 	keys("jj")
