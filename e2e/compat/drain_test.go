@@ -18,7 +18,7 @@ func TestDrainInMixedCluster(t *testing.T) {
 		addresses := []string{harness.FreeAddress(t), harness.FreeAddress(t), harness.FreeAddress(t)}
 		nodes := newCluster(t, t.TempDir(), addresses)
 		for _, n := range nodes {
-			n.Args = append(n.Args, "-drain", "10m", "-cluster-timeout", "3s")
+			n.Args = append(n.Args, "-drain", "10m")
 		}
 		upgraded := nodes[0]
 		nodes[1].start(old)

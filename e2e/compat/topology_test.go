@@ -23,11 +23,12 @@ func newSlave(t *testing.T, dir string, master *server) *server {
 }
 
 // newCluster returns one server for each address. Their data directories are dir/0, dir/1 and so on.
+// The timeout is long because the clients do not retry, and a busy machine must not cause an election.
 func newCluster(t *testing.T, dir string, addresses []string) (nodes []*server) {
 	secretFile := tempFile(t, "secret", secret)
 	for i, address := range addresses {
 		nodes = append(nodes, newServer(t, filepath.Join(dir, strconv.Itoa(i)), "-cluster", strings.Join(addresses, ","),
-			"-cluster-listen", address, "-cluster-secret-file", secretFile, "-cluster-timeout", "1s", "-sync", "always"))
+			"-cluster-listen", address, "-cluster-secret-file", secretFile, "-cluster-timeout", "3s", "-sync", "always"))
 	}
 	return nodes
 }
