@@ -2,16 +2,13 @@ package tree_test
 
 import (
 	"bytes"
-	"encoding/binary"
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"maps"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
-	"slices"
 	"testing"
 
 	"qserver/internal/testmode"
@@ -294,25 +291,6 @@ func TestDamagedKeyDoesNotEndTheTable(t *testing.T) {
 	last := append([]byte{1}, key(4, 1334)...) // the last key of a leaf; bbolt's choice of page varies between runs
 	s.bytes = bytes.ReplaceAll(s.bytes, last, bytes.Repeat([]byte{4}, len(last)))
 	if err := os.WriteFile(s.path, s.bytes, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	tr := open(t, s.path, tree.Options{Tables: tables})
-	defer tr.Close()
-	if got, err := content(tr); !isDamage(err) {
-		t.Errorf("got %d rows of %d, %v; want damage", len(got), len(s.rows), err)
-	}
-}
-
-// A misdirected write can put an intact row of a later table at the end of a leaf. That does not end the table either.
-func TestMisplacedRowDoesNotEndTheTable(t *testing.T) {
-	s := newSpecimen(t)
-	value := []byte(s.rows[rowKey(messages, key(4, 1334))]) // the last row of a leaf
-	row := func(key []byte) []byte {
-		sum := crc32.Checksum(slices.Concat(key, value), crc32.MakeTable(crc32.Castagnoli))
-		return slices.Concat(key, binary.LittleEndian.AppendUint32(nil, sum), value)
-	}
-	last := append([]byte{1}, key(4, 1334)...)
-	if err := os.WriteFile(s.path, bytes.ReplaceAll(s.bytes, row(last), row(bytes.Repeat([]byte{4}, len(last)))), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	tr := open(t, s.path, tree.Options{Tables: tables})

@@ -92,10 +92,11 @@ func (c *runCursor) load(err error) error {
 		}
 		c.stored, c.page = key, c.pages.leaf().page.id
 		c.block, c.lost, ok = openBlock(key, value)
-		if ok && !bytes.HasPrefix(key, c.prefix) {
+		inRun := bytes.HasPrefix(key, c.prefix)
+		if ok && !inRun && c.pages.withinLeaf(key) == nil {
 			return nil
 		}
-		if ok && (c.previous == nil || bytes.Compare(c.previous, firstEntry(c.block).key()) < 0) {
+		if ok && inRun && (c.previous == nil || bytes.Compare(c.previous, firstEntry(c.block).key()) < 0) {
 			break
 		}
 		if err := c.tolerate(c.misplaced(c.page)); err != nil {

@@ -88,7 +88,7 @@ func (v *View) mayHavePlainRows(table int) bool {
 	first, _ := scanRange(table, make([]byte, v.tables[table].GroupLen), nil)
 	for err := v.cur.seek(first); err == nil; err = v.cur.next() {
 		if key, _, ok := v.cur.row(); !ok || key[0] != first[0] {
-			return false
+			return ok && v.cur.withinLeaf(key) != nil
 		} else if !isSpacer(v.tables, key) {
 			break
 		}
