@@ -1,6 +1,6 @@
 """Importing this module lets Celery use qserver:// and qservers:// broker URLs."""
 
-from celery.signals import beat_init, worker_init
+from celery.signals import beat_init, worker_init, worker_shutting_down
 from kombu.transport import TRANSPORT_ALIASES
 
 from ._bulk import bulk
@@ -15,10 +15,17 @@ def _on_worker_init(sender: object, **_: object) -> None:
     adapt(sender)
 
 
+def _on_shutdown(**_: object) -> None:
+    from ._worker import Consumer
+
+    Consumer.shutting_down = True
+
+
 def _on_beat_init(**_: object) -> None:
     Transport.check_connection = False
 
 
 TRANSPORT_ALIASES["qserver"] = TRANSPORT_ALIASES["qservers"] = "qserver.celery:Transport"
 worker_init.connect(_on_worker_init)
+worker_shutting_down.connect(_on_shutdown)  # at import, to precede the application's receivers
 beat_init.connect(_on_beat_init)

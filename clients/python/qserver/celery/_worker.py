@@ -25,10 +25,13 @@ def adapt(worker: Any) -> None:
 
 
 def _stopping() -> bool:
-    return any(flag is not None and flag is not False for flag in (state.should_stop, state.should_terminate))  # 0 is an exit code
+    flags = (Consumer.shutting_down, state.should_stop, state.should_terminate)
+    return any(flag is not None and flag is not False for flag in flags)  # 0 is an exit code
 
 
 class Consumer(consumer.Consumer):
+    shutting_down = False  # Celery sets its own flags only after the receivers of worker_shutting_down have returned
+
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         for task in self.app.tasks.values():  # before the pool forks

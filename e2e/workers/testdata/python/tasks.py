@@ -91,3 +91,5 @@ def announce_task(**_):
 @signals.worker_shutting_down.connect
 def announce_shutdown(**_):
     open(os.environ["TEST_LOG"] + ".stopping", "w").close()
+    if os.environ.get("TEST_POOL") == "threads":
+        time.sleep(0.5)  # the pool keeps running during a slow receiver
