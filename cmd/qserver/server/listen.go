@@ -244,7 +244,7 @@ func (s *instance) closeListeners() {
 // data folder: most often somebody has started the same server twice.
 func (s *instance) explainInUse(ctx context.Context, listenErr error) error {
 	at := s.adminAt
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	var other struct {
 		PID  int
