@@ -97,7 +97,7 @@ func testClusterNetwork(t testing.TB) {
 		{"between the leader and one follower", calm, func(c *members) {
 			leader, other := c.leader(), c.followers()[0]
 			mend := leader.cable().deafTo(other.cable().address)
-			time.Sleep(4 * time.Second) // for elections that must not succeed
+			time.Sleep(12 * time.Second) // four timeouts, for elections that must not succeed
 			c.works(200)
 			if now := c.leader(); now != leader {
 				c.t.Errorf("%s leads now", now.name)

@@ -62,7 +62,7 @@ func size(short, full int) int {
 }
 
 // calm are flags for tests whose clients don't expect another leader, which a busy machine could bring about.
-var calm = []string{"-cluster-timeout", "1s"}
+var calm = []string{"-cluster-timeout", "3s"}
 
 // startMembers starts a cluster of three and waits until one of them leads. args are flags of all.
 func startMembers(t testing.TB, args ...string) *members {

@@ -272,6 +272,7 @@ func (l *clusterLoad) take(c *clusterClient, queue string) {
 
 // ack acks a message by its receipt, and now and then once more.
 func (l *clusterLoad) ack(c *clusterClient, d *handout, queue string) error {
+	d.acking = time.Now()
 	err := c.send("delete %s/id=%d\r\n", queue, d.receipt)
 	answer := ""
 	if err == nil {

@@ -30,8 +30,11 @@ func TestClusterDamage(t *testing.T) {
 		{"tree", 0, false}, {"tree", 65536, true}, {"ulog/*.ulog", 5000, true}, {"cluster/log/*.ulog", 5000, true}, {"cluster/votes", 0, true},
 		{"cluster/identity", 20, true}, {"cluster/snapshot", 20, true},
 	} {
-		c.works(50)
 		m := c.followers()[0]
+		for range 2 { // its logs are new after a copy, and must reach beyond the damage
+			c.works(100)
+			c.follows(m)
+		}
 		m.Kill()
 		files, err := filepath.Glob(filepath.Join(m.Dir, tt.files))
 		if err != nil || len(files) == 0 {

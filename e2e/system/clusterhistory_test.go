@@ -36,6 +36,7 @@ type sentMessage struct {
 type handout struct {
 	receipt       uint64
 	called, taken time.Time // when the get was sent, and answered
+	acking        time.Time // when the ack was sent
 	over          time.Time // when the client knew that it had the message no longer
 	how           handoutEnd
 }
@@ -172,7 +173,7 @@ func (h *history) twice(first, again *handout, stored []*sentMessage, leads []ti
 	}
 	since := first.taken
 	if first.how == done {
-		since = first.over
+		since = first.acking // its reply may be read after the next election
 		h.again++
 	}
 	next := slices.IndexFunc(leads, func(at time.Time) bool { return at.Add(logMargin).After(since) })
@@ -236,7 +237,7 @@ func TestHistory(t *testing.T) {
 		return m
 	}
 	take := func(called, taken, over int, how handoutEnd) *handout {
-		return &handout{called: at(called), taken: at(taken), over: at(over), how: how}
+		return &handout{called: at(called), taken: at(taken), acking: at(taken), over: at(over), how: how}
 	}
 	for _, tt := range []struct {
 		name     string
@@ -252,6 +253,7 @@ func TestHistory(t *testing.T) {
 		{"held twice", nil, false, []*sentMessage{message(1, 1, 2, take(3, 4, 9, done), take(5, 6, 7, lost))}, "no other server"},
 		{"held twice by an old leader", []int{500}, false, []*sentMessage{message(1, 1, 2, take(3, 1000, 1009, done), take(5, 1005, 1007, lost))}, "no other server"},
 		{"again after a failover", []int{500}, false, []*sentMessage{message(1, 1, 2, take(3, 4, 5, done), take(600, 601, 602, done))}, ""},
+		{"the reply to the ack is read after the failover", []int{500}, false, []*sentMessage{message(1, 1, 2, take(3, 4, 700, done), take(600, 601, 602, done))}, ""},
 		{"again with -sync always", []int{500}, true, []*sentMessage{message(1, 1, 2, take(3, 4, 5, done), take(600, 601, 602, done))}, "-sync always"},
 		{"again although a majority had the ack", []int{500}, false, []*sentMessage{message(1, 1, 2, take(3, 4, 5, done), take(600, 601, 602, done)),
 			message(2, 6, 7, take(603, 604, 605, done))}, "a later message"},

@@ -39,9 +39,10 @@ func BenchmarkTargetClusterMembers(b *testing.B) { testClusterMembers(b) }
 func testClusterMembers(t testing.TB) {
 	for _, tt := range []struct {
 		name string
+		args []string
 		do   func(*members)
 	}{
-		{"each is replaced by an empty one", func(c *members) {
+		{"each is replaced by an empty one", nil, func(c *members) {
 			for _, m := range c.list[:3] {
 				m.Stop()
 				c.works(100)
@@ -50,14 +51,14 @@ func testClusterMembers(t testing.TB) {
 				c.follows(m)
 			}
 		}},
-		{"each is restarted", func(c *members) {
+		{"each is restarted", nil, func(c *members) {
 			for _, m := range c.list[:3] {
 				m.Stop()
 				m.start()
 				c.follows(m)
 			}
 		}},
-		{"all lose power at once", func(c *members) {
+		{"all lose power at once", nil, func(c *members) {
 			for range 2 {
 				for _, m := range c.list[:3] {
 					m.Signal(9)
@@ -71,7 +72,7 @@ func testClusterMembers(t testing.TB) {
 				c.works(100)
 			}
 		}},
-		{"one is removed, and another added", func(c *members) {
+		{"one is removed, and another added", calm, func(c *members) {
 			m := c.followers()[0]
 			c.t.Log(c.leader().qserver("cluster", "remove", m.name))
 			m.WantExit(cli.ExitNotDone)
@@ -84,7 +85,7 @@ func testClusterMembers(t testing.TB) {
 			c.t.Log(c.leader().qserver("cluster", "add", fourth.name))
 			c.follows(fourth)
 		}},
-		{"one comes back with another address", func(c *members) {
+		{"one comes back with another address", nil, func(c *members) {
 			for _, m := range c.list[:3] {
 				m.Kill()
 				m.name = harness.FreeAddress(c.t)
@@ -92,7 +93,7 @@ func testClusterMembers(t testing.TB) {
 				c.follows(m)
 			}
 		}},
-		{"another one is told to lead", func(c *members) {
+		{"another one is told to lead", calm, func(c *members) {
 			for range 5 {
 				begin, next := time.Now(), c.followers()[0]
 				next.qserver("cluster", "lead", next.name)
@@ -100,7 +101,7 @@ func testClusterMembers(t testing.TB) {
 				c.t.Logf("%s leads after %v", next.name, time.Since(begin).Round(time.Millisecond))
 			}
 		}},
-		{"one is removed while it is off", func(c *members) {
+		{"one is removed while it is off", calm, func(c *members) {
 			m := c.followers()[0]
 			m.Kill()
 			c.t.Log(c.leader().qserver("cluster", "remove", m.name))
@@ -110,7 +111,7 @@ func testClusterMembers(t testing.TB) {
 		}},
 	} {
 		scenario(t, tt.name, func(t testing.TB) {
-			c := startMembers(t)
+			c := startMembers(t, tt.args...)
 			c.add(harness.FreeAddress(t), harness.FreeAddress(t), harness.FreeAddress(t), nil) // it is not running yet
 			c.work(clusterProducers, 4)
 			c.works(100)

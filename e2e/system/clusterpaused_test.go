@@ -21,7 +21,7 @@ func TestClusterPausedLeader(t *testing.T) {
 func BenchmarkTargetClusterPausedLeader(b *testing.B) { repeat(b, testClusterPausedLeader) }
 
 func testClusterPausedLeader(t testing.TB) {
-	c := startMembers(t, calm...)
+	c := startMembers(t, "-cluster-timeout", "1s") // the election must end while a request waits for a leader
 	old := c.leader()
 	connect := func(m *member) *harness.Conn {
 		w, err := harness.Dial(m.Addr)

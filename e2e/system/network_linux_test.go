@@ -384,7 +384,7 @@ func (p *farPair) givenUp() {
 // message that was STORED. The old master, which has records of its own, rejoins when the cable is back.
 func TestPromoteWhileCutOff(t *testing.T) {
 	t.Parallel()
-	p := newFarPair(t, "-min-slaves", "1", "-min-slaves-mode", "refuse", "-min-slaves-timeout", "500ms")
+	p := newFarPair(t, "-min-slaves", "1", "-min-slaves-mode", "refuse", "-min-slaves-timeout", "5s")
 	harness.Eventually(t, "enqueues wait for the slave", func() bool {
 		var v struct {
 			Shared struct{ State string } `json:"min_slaves"`

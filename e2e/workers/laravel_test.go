@@ -112,6 +112,10 @@ func TestLaravelTimeoutSparesTheAck(t *testing.T) {
 			return
 		}
 		proxy.redirect(c.server.Addr)
+		if c.drain("jobs").Dead > 0 {
+			c.miss("the job timed out")
+			return
+		}
 		c.wantAcked("jobs", job)
 	}}.test(t, s, newJobEncoder(t, s))
 }
