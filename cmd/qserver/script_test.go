@@ -66,6 +66,7 @@ func TestScripts(t *testing.T) {
 			s := &scene{servers: make(map[string]*scriptServer), conns: make(map[string]*harness.Conn)}
 			e.Values[sceneKey{}] = s
 			e.Defer(s.close)
+			e.Setenv("UNUSED_ADDR", harness.FreeAddress(t)) // the port of a stopped server can go to another script
 			return nil
 		},
 		Cmds: map[string]func(ts *testscript.TestScript, neg bool, args []string){
