@@ -50,16 +50,10 @@ func mixedSpecimen(t *testing.T) *specimen {
 	err := changeRows(tr, []int{100, 101, 102, 103, 104, 105}, func(x *tree.Tx, key []byte) error {
 		return x.Insert(messages, key, make([]byte, 100<<10))
 	})
-	if err == nil {
-		s.rows, err = content(tr)
-	}
-	if err = errors.Join(err, tr.Close()); err != nil {
+	if err != nil {
 		t.Fatal(err)
 	}
-	if s.bytes, err = os.ReadFile(s.path); err != nil {
-		t.Fatal(err)
-	}
-	return s
+	return s.capture(t, tr)
 }
 
 // misplacedRows yields copies of a file in which the first, middle or last row of a bbolt leaf has the lowest or highest key, and a matching checksum.

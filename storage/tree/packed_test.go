@@ -100,6 +100,13 @@ func packedSpecimen(t *testing.T) *specimen {
 	if stats := tr.RunStats(messages); stats.Runs < 3 || stats.Tombstones < 5 {
 		t.Fatalf("the specimen has only %+v", stats)
 	}
+	return s.capture(t, tr)
+}
+
+// capture closes tr, and records its rows and the specimen's file.
+func (s *specimen) capture(t *testing.T, tr *tree.Tree) *specimen {
+	t.Helper()
+	var err error
 	s.rows, err = content(tr)
 	if err = errors.Join(err, tr.Close()); err != nil {
 		t.Fatal(err)
