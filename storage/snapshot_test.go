@@ -159,3 +159,31 @@ func TestSalvageOfSnapshotStops(t *testing.T) {
 		t.Errorf("got %v, damaged %v, and the files %v", err, s.Damaged(), left)
 	}
 }
+
+// The Pacer can pause only between steps, and clients may have to wait for the end of one.
+func TestCopiesTakeShortSteps(t *testing.T) {
+	const messages, size, longest = 3000, 1000, 128 << 10
+	s := open(t, t.TempDir(), storage.Options{Sync: storage.SyncNever})
+	putMany(t, s, "q", messages, size)
+	if err := s.Checkpoint(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	for name, run := range map[string]func(progress func(done, total int64) error) error{
+		"verifying a snapshot": func(progress func(done, total int64) error) error {
+			return s.Snapshot(t.Context(), func(p *storage.Snapshot) error { return p.Verify(progress) })
+		},
+		"copying for a slave": func(progress func(done, total int64) error) error {
+			_, err := s.WriteCopy("", progress)
+			return err
+		},
+	} {
+		var reached, step int64
+		err := run(func(done, _ int64) error {
+			reached, step = done, max(step, done-reached)
+			return nil
+		})
+		if err != nil || step > longest || reached < messages*size-longest {
+			t.Errorf("%s: %d bytes in steps of up to %d, and %v; want steps of up to %d", name, reached, step, err, longest)
+		}
+	}
+}

@@ -46,7 +46,7 @@ func (f memoryFile) WriteAt(p []byte, at int64) (int, error) { return copy(f[at:
 func quiet(string, int64, int64) {}
 
 func TestRoundTrip(t *testing.T) {
-	for _, size := range []int{1, chunkSize, chunkSize + 1, 9 * chunkSize} {
+	for _, size := range []int{1, chunkSize / 4, chunkSize - 1, chunkSize, chunkSize + 1, 9 * chunkSize} {
 		tree, got := make([]byte, size), make(memoryFile, size)
 		rand.NewChaCha8([32]byte{}).Read(tree)
 		frames := write(t, tree)
@@ -55,6 +55,21 @@ func TestRoundTrip(t *testing.T) {
 		must(t, r.Unpack(got, quiet))
 		if !bytes.Equal(got, tree) || r.Header.LSN != 7 {
 			t.Errorf("%d bytes: got other data, or the header %+v", size, r.Header)
+		}
+	}
+}
+
+// Compressing a whole chunk in one call takes long enough to delay the server's clients.
+func TestChunkIsCompressedInSteps(t *testing.T) {
+	w, err := NewWriter(new(frameList), Header{})
+	must(t, err)
+	random, part := rand.NewChaCha8([32]byte{}), make([]byte, chunkSize/4)
+	for i := 1; i < 4; i++ {
+		random.Read(part)
+		_, err := w.Write(part)
+		must(t, err)
+		if w.packed.Len() < i*len(part) {
+			t.Errorf("%d incompressible bytes have yielded only %d", i*len(part), w.packed.Len())
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package backupfile
 
 import (
+	"bytes"
 	"encoding/json"
 	"hash/crc32"
 	"io"
@@ -8,13 +9,14 @@ import (
 	"github.com/klauspost/compress/zstd"
 )
 
-// Writer writes a backup. It does all its work in the calling goroutine, so that the caller can pace it.
+// Writer writes a backup. It does all its work in the calling goroutine, and compresses block by block rather than a chunk at once, so
+// that the caller can pace it in short steps.
 type Writer struct {
 	w       io.Writer
 	encoder *zstd.Encoder
 	sum     uint32
-	chunk   []byte // not compressed yet
-	packed  []byte
+	filled  int          // bytes of the current chunk
+	packed  bytes.Buffer // the encoder's output for that chunk
 	frame   []byte
 }
 
@@ -24,11 +26,11 @@ func NewWriter(w io.Writer, h Header) (*Writer, error) {
 	if err != nil {
 		return nil, err
 	}
-	encoder, err := zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(chunkSize))
+	b := &Writer{w: w}
+	b.encoder, err = zstd.NewWriter(&b.packed, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(chunkSize))
 	if err != nil {
 		return nil, err
 	}
-	b := &Writer{w: w, encoder: encoder, chunk: make([]byte, 0, chunkSize)}
 	if err := b.seal(le.AppendUint32([]byte(magic), version)); err != nil {
 		return nil, err
 	}
@@ -52,21 +54,29 @@ func (w *Writer) BeginTree(t Tree) error {
 // Write appends bytes of the tree.
 func (w *Writer) Write(p []byte) (written int, err error) {
 	for written < len(p) && err == nil {
-		n := min(len(p)-written, chunkSize-len(w.chunk))
-		w.chunk, written = append(w.chunk, p[written:written+n]...), written+n
-		if len(w.chunk) == chunkSize {
+		var n int
+		n, err = w.encoder.Write(p[written:min(len(p), written+chunkSize-w.filled)])
+		written, w.filled = written+n, w.filled+n
+		if err == nil && w.filled == chunkSize {
 			err = w.flush()
 		}
 	}
 	return written, err
 }
 
+// flush ends the current chunk.
 func (w *Writer) flush() error {
-	if len(w.chunk) == 0 {
+	if w.filled == 0 {
 		return nil
 	}
-	w.packed, w.chunk = w.encoder.EncodeAll(w.chunk, w.packed[:0]), w.chunk[:0]
-	return w.writeFrame(kindData, w.packed)
+	if err := w.encoder.Close(); err != nil {
+		return err
+	}
+	err := w.writeFrame(kindData, w.packed.Bytes())
+	w.filled = 0
+	w.packed.Reset()
+	w.encoder.Reset(&w.packed)
+	return err
 }
 
 // Finish completes the backup.

@@ -106,7 +106,7 @@ func (t *Tree) Copy(w io.Writer) error {
 }
 
 // VerifyRows returns a *CorruptError for the first corrupt page or row. It is cheaper than Check, because it neither decodes
-// blocks nor compares groups. progress is called with bytes after each megabyte, and its error ends the call.
+// blocks nor compares groups. progress is called with bytes after every 64 KiB, and its error ends the call.
 func (t *Tree) VerifyRows(progress func(done, total int64) error) error {
 	return t.View(func(v *View) error { return v.VerifyRows(progress) })
 }
@@ -122,7 +122,7 @@ func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
 		if _, _, intact := unseal(key, stored); !intact || v.cur.leaf().page.restored {
 			return v.cur.badSeal(v.cur.leaf().i)
 		}
-		if done += int64(elementLen + len(key) + len(stored)); done>>20 == reported>>20 {
+		if done += int64(elementLen + len(key) + len(stored)); done>>16 == reported>>16 {
 			continue
 		}
 		if done>>24 != reported>>24 {
@@ -143,7 +143,7 @@ func (t *Tree) CopyFile(path string) error { return t.CopyFileAt(t.View, path, n
 // Viewer is Tree.View, or a function that calls it at a moment of its choice.
 type Viewer = func(func(*View) error) error
 
-// CopyFileAt is CopyFile for the state that view selects. progress, unless nil, is as for VerifyRows.
+// CopyFileAt is CopyFile for the state that view selects. progress, unless nil, is called with bytes, and its error ends the call.
 func (t *Tree) CopyFileAt(view Viewer, path string, progress func(done, total int64) error) error {
 	temp := path + newSuffix
 	h, err := t.copyTo(view, temp, progress)
