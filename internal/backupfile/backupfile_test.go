@@ -46,15 +46,18 @@ func (f memoryFile) WriteAt(p []byte, at int64) (int, error) { return copy(f[at:
 func quiet(string, int64, int64) {}
 
 func TestRoundTrip(t *testing.T) {
-	for _, size := range []int{1, chunkSize / 4, chunkSize - 1, chunkSize, chunkSize + 1, 9 * chunkSize} {
-		tree, got := make([]byte, size), make(memoryFile, size)
-		rand.NewChaCha8([32]byte{}).Read(tree)
-		frames := write(t, tree)
-		r, err := NewReader(bytes.NewReader(slices.Concat(frames...)))
-		must(t, err)
-		must(t, r.Unpack(got, quiet))
-		if !bytes.Equal(got, tree) || r.Header.LSN != 7 {
-			t.Errorf("%d bytes: got other data, or the header %+v", size, r.Header)
+	const longest = 9 * chunkSize
+	random := make([]byte, longest)
+	rand.NewChaCha8([32]byte{}).Read(random)
+	for name, data := range map[string][]byte{"random": random, "zero": make([]byte, longest), "repeated": bytes.Repeat(random[:1000], longest/1000+1)} {
+		for _, size := range []int{1, chunkSize / 4, chunkSize / 2, chunkSize - 1, chunkSize, chunkSize + 1, longest} {
+			tree, got := data[:size], bytes.Repeat([]byte("?"), size)
+			r, err := NewReader(bytes.NewReader(slices.Concat(write(t, tree)...)))
+			must(t, err)
+			must(t, r.Unpack(memoryFile(got), quiet))
+			if !bytes.Equal(got, tree) || r.Header.LSN != 7 {
+				t.Errorf("%d %s bytes: got other data, or the header %+v", size, name, r.Header)
+			}
 		}
 	}
 }

@@ -174,6 +174,9 @@ func (r *Reader) Copy(w io.Writer, progress Progress) error {
 // unpackers is how many chunks Unpack decompresses and writes at once.
 const unpackers = 4
 
+// decoderSlack keeps the decoder on its fast path, which needs room for another whole block unless the frame states its size.
+const decoderSlack = 128<<10 + 64
+
 // Unpack writes the tree to w. No write is in progress when it returns.
 func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 	decoder, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(unpackers), zstd.WithDecoderMaxMemory(maxPayload))
@@ -187,7 +190,7 @@ func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 	}
 	idle := make(chan *slot, unpackers)
 	for range unpackers {
-		idle <- &slot{chunk: make([]byte, 0, chunkSize+64)} // the decoder is faster with some slack
+		idle <- &slot{chunk: make([]byte, 0, chunkSize+decoderSlack)}
 	}
 	var offset int64
 	err = r.frames("unpacking", progress, func(payload []byte, size int) error {
