@@ -76,6 +76,8 @@ class Transport(virtual.Transport):
         loop.add_reader(self._readable, self._dispatch)
 
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:
+        if self.stopping():  # nothing below blocks now, and a shutdown receiver may be waiting in another greenlet
+            time.sleep(0.01)
         start = time.monotonic()
         while not self._dispatch():
             with selectors.DefaultSelector() as selector:

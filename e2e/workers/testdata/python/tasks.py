@@ -60,6 +60,14 @@ def quits():
     time.sleep(3600)
 
 
+@app.task
+def terminates():
+    """Runs a slow shutdown receiver in this task's greenlet, for longer than the consumer waits for a message."""
+    signals.worker_shutting_down.connect(lambda **_: time.sleep(3), weak=False)
+    handler.log("start terminates")
+    signal.raise_signal(signal.SIGTERM)
+
+
 @app.task(bind=True)
 def continued_in_bulk(self):
     with qserver.celery.bulk():

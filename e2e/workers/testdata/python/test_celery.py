@@ -153,6 +153,13 @@ class Pool(Case):
         self.wait_counts(ready=1)
         self.assertEqual(self.runs(), 1)
 
+    @unittest.skipUnless(POOL == "gevent", "the signal handler does not run in a task's greenlet")
+    def test_slow_shutdown_receiver_in_a_task(self):
+        self.send(tasks.terminates)
+        self.assertEqual(self.start().wait(120), 0)
+        self.wait_counts()
+        self.assertEqual(self.runs(), 1)
+
     @unittest.skipUnless(POOL == "prefork", "the pool has no children")
     def test_shutdown_while_a_large_task_is_sent_to_a_child(self):
         for fate in signal.SIGCONT, signal.SIGKILL:
