@@ -18,7 +18,7 @@ def _on_worker_init(sender: object, **_: object) -> None:
 def _on_shutdown(**_: object) -> None:
     from ._worker import Consumer
 
-    Consumer.shutting_down = True
+    Consumer.note_shutdown()
 
 
 def _on_beat_init(**_: object) -> None:

@@ -11,6 +11,7 @@ from celery.worker import consumer, state
 from .._commands import describe
 from .._forks import call_job
 from ._channel import Delivery
+from ._signals import defer_shutdown_handlers
 from ._tasks import adapt_task, mix_in
 from ._transport import Transport
 
@@ -38,6 +39,15 @@ class Consumer(consumer.Consumer):
             adapt_task(task, standard_pool=type(self.pool).__module__.startswith("celery."))
         if type(self.pool).__module__ in _IN_PROCESS_POOLS:
             self.pool.on_apply = _guarded(self.pool.on_apply)
+
+    @staticmethod
+    def note_shutdown() -> None:
+        Consumer.shutting_down = True
+
+    def start(self) -> None:
+        if type(self.pool).__module__ == "celery.concurrency.gevent":
+            defer_shutdown_handlers(self.note_shutdown)
+        super().start()
 
     def connect(self) -> Any:
         connection = super().connect()

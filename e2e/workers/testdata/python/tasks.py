@@ -2,6 +2,7 @@
 import json
 import os
 import signal
+import threading
 import time
 
 import qserver.celery  # noqa: F401
@@ -58,6 +59,41 @@ class YieldingRequest(LoggedRequest):
 def quits():
     signal.raise_signal(signal.SIGQUIT)
     time.sleep(3600)
+
+
+class InterruptedRequest(LoggedRequest):
+    def on_accepted(self, *args, **kwargs):
+        signal.raise_signal(signal.SIGQUIT)
+        super().on_accepted(*args, **kwargs)
+
+
+@app.task(Request=InterruptedRequest)
+def quits_while_starting():
+    time.sleep(3600)
+
+
+@app.task
+def quits_in_a_thread():
+    """The interrupted thread holds a lock that this task needs in order to end."""
+    lock = threading.Lock()
+
+    def interrupt():
+        with lock:
+            signal.raise_signal(signal.SIGQUIT)
+
+    try:
+        threading.Thread(target=interrupt, daemon=True).start()
+        time.sleep(3600)
+    finally:
+        with lock:
+            handler.log("start of the cleanup")
+
+
+@app.task(Request=LoggedRequest)
+def quits_without_yielding():
+    signal.raise_signal(signal.SIGQUIT)
+    while True:
+        pass
 
 
 @app.task

@@ -148,10 +148,15 @@ class Pool(Case):
 
     @unittest.skipUnless(POOL == "gevent", "the signal handler does not run in a task's greenlet")
     def test_cold_shutdown_signal_interrupts_a_task(self):
-        self.send(tasks.quits)
-        self.start().wait(120)
-        self.wait_counts(ready=1)
-        self.assertEqual(self.runs(), 1)
+        for task in tasks.quits, tasks.quits_while_starting, tasks.quits_in_a_thread, tasks.quits_without_yielding:
+            with self.subTest(task.name):
+                self.queue = task.name + self.dir.name
+                self.api("settings", "PATCH", {"max_deliveries": 1})
+                self.log.write_text("")
+                self.send(task)
+                self.start().wait(120)
+                self.wait_counts(ready=1)
+                self.assertEqual(self.runs(), 1)
 
     @unittest.skipUnless(POOL == "gevent", "the signal handler does not run in a task's greenlet")
     def test_slow_shutdown_receiver_in_a_task(self):

@@ -1,0 +1,36 @@
+"""Keeps Celery's shutdown handlers from blocking an arbitrary greenlet."""
+
+import signal
+import traceback
+from collections.abc import Callable
+from types import FrameType
+from typing import Any
+
+from .._forks import call_job
+
+
+def defer_shutdown_handlers(on_signal: Callable[[], None]) -> None:
+    """Runs the handlers in a greenlet of their own, and calls on_signal at once.
+
+    A cold shutdown waits for the tasks that it kills. That never ends if the interrupted greenlet holds a lock that they need, or is
+    starting a task. A running task is still interrupted, because it might never yield.
+    """
+    import gevent
+
+    def wrap(handler: Callable[[int, FrameType | None], Any]) -> Callable[[int, FrameType | None], None]:
+        def run(number: int) -> None:
+            handler(number, None)
+            defer_shutdown_handlers(on_signal)  # a handler may install others, for a repeated signal
+
+        def handle(number: int, frame: FrameType | None) -> None:
+            on_signal()
+            if frame and any(caller.f_code is call_job.__code__ for caller, _ in traceback.walk_stack(frame)):
+                run(number)
+            else:
+                gevent.get_hub().loop.run_callback_threadsafe(gevent.spawn, run, number)
+
+        return handle
+
+    for number in signal.SIGTERM, signal.SIGINT, signal.SIGQUIT:
+        if callable(handler := signal.getsignal(number)) and getattr(handler, "__module__", "") == "celery.apps.worker":
+            signal.signal(number, wrap(handler))
