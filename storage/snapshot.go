@@ -60,7 +60,11 @@ func (s *Store) viewWhole(ctx context.Context, use func(v *tree.View, lsn uint64
 	if err := s.Checkpoint(ctx); err != nil {
 		return err
 	}
-	c := s.checkpointer
+	return s.checkpointer.viewWhole(use)
+}
+
+// viewWhole calls use with a tree that needs no log. It blocks other checkpoints while it catches up, so the tree should be nearly current.
+func (c *checkpointer) viewWhole(use func(v *tree.View, lsn uint64) error) error {
 	c.treeMu.Lock()
 	unlock := sync.OnceFunc(c.treeMu.Unlock)
 	defer unlock()

@@ -50,13 +50,18 @@ func TestSnapshotIsOneMoment(t *testing.T) {
 			}
 		})
 	}
-	for i := range 20 {
+	for i := range 30 {
 		path := filepath.Join(t.TempDir(), "tree")
 		var err error
-		if i%2 == 0 {
+		switch i % 3 {
+		case 0:
 			err = writeSnapshot(ctx, s, path)
-		} else {
+		case 1:
 			err = s.CopyTo(ctx, path)
+		case 2: // a slave can be backed up or promoted before it gets another record
+			if err = s.Checkpoint(ctx); err == nil {
+				path, err = s.WriteCopy("", func(_, _ int64) error { return nil })
+			}
 		}
 		if err != nil {
 			t.Fatal(err)
