@@ -67,7 +67,7 @@ func (m *Master) serveStream(st *storage.Store, sl *connectedSlave, records *rep
 
 // sendRecords sends records and heartbeats until the connection ends, or until listen puts its error into failed. It leaves the error there.
 func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *replica.Stream, failed chan error) error {
-	beat := time.NewTimer(heartbeatEvery)
+	beat := time.NewTimer(0) // the slave reports that it follows only after the first frame
 	defer beat.Stop()
 	pause := time.NewTimer(0)
 	defer pause.Stop()

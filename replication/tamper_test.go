@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"io"
 	"net"
 	"testing"
@@ -77,4 +78,26 @@ func TestChangedRecords(t *testing.T) {
 	refuse("none", 0, func(p []byte) []byte { return p[:head] })
 	_ = conversation(t, m, s)
 	agree(t, m.store, s.store)
+}
+
+// Before the first frame, a slave does not know its lag, and would report none.
+func TestSlaveFollowsOnceItKnowsItsLag(t *testing.T) {
+	m, s := pair(t, quick())
+	put(t, m.store, "q", 5, 2)
+	if err := m.store.Sync(); err != nil {
+		t.Fatal(err)
+	}
+	var before replication.State
+	restarted := &replication.Slave{SID: s.sid, Address: s.in.Address, Store: s.store, Dir: s.dir}
+	restarted.Dial = func(context.Context) (net.Conn, error) {
+		a, b := net.Pipe()
+		go m.out.ServeConn(b)
+		return &tampered{Conn: a, change: func([]byte) []byte {
+			before = restarted.Status().State
+			return nil // ends the connection
+		}}, nil
+	}
+	if err := replication.Once(restarted, t.Context()); !errors.Is(err, replication.ErrFrame) || before == replication.StateFollowing {
+		t.Errorf("before the first frame, the state is %q; the connection ended with %v", before, err)
+	}
 }
