@@ -99,9 +99,16 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 
 // writeBackup returns a nil file if it fails before the header is written.
 func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (file *backupfile.Writer, err error) {
-	header := backupfile.Header{Created: time.Now().UTC().Truncate(time.Second), Version: s.Version, Slave: s.slaveLag()}
+	header := backupfile.Header{Created: time.Now().UTC().Truncate(time.Second), Version: s.Version}
+	var master Master
+	var isSlave bool
+	if s.Master != nil {
+		master, isSlave = s.Master()
+	}
 	err = st.Snapshot(ctx, func(snapshot *storage.Snapshot) (err error) {
-		header.LSN = snapshot.LSN
+		if header.LSN = snapshot.LSN; isSlave {
+			header.Slave = slaveLag(master, snapshot.LSN)
+		}
 		if file, err = backupfile.NewWriter(w, header); err != nil {
 			return err
 		}
@@ -129,17 +136,16 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 	return file, err
 }
 
-// slaveLag returns nil unless this server is a slave.
-func (s *Server) slaveLag() *backupfile.Slave {
-	if s.Master == nil {
-		return nil
+// slaveLag describes what a snapshot at lsn lacks of the master's records. m was read before the snapshot, which may have caught up since.
+func slaveLag(m Master, lsn uint64) *backupfile.Slave {
+	lag := &backupfile.Slave{Master: net.JoinHostPort(m.Host, strconv.Itoa(m.Port)), Connected: m.Connected}
+	if m.LSN > lsn {
+		lag.RecordsBehind = m.LSN - lsn
 	}
-	m, ok := s.Master()
-	if !ok {
-		return nil
+	if m.LSN > lsn || !m.Connected {
+		lag.BehindMS = m.Delay.Milliseconds()
 	}
-	return &backupfile.Slave{Master: net.JoinHostPort(m.Host, strconv.Itoa(m.Port)), Connected: m.Connected, RecordsBehind: m.Behind,
-		BehindMS: m.Delay.Milliseconds()}
+	return lag
 }
 
 // flushed sends each write at once.

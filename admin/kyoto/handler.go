@@ -54,7 +54,7 @@ type Master struct {
 	Delay    time.Duration // how far behind this server is
 
 	Connected bool   // this server is receiving its records
-	Behind    uint64 // records that this server is known to lack
+	LSN       uint64 // of its last durable record, as of the last contact
 }
 
 // Handler answers below Prefix. It is made by New.

@@ -233,5 +233,5 @@ func (s *instance) masterView() (admin.Master, bool) {
 	host, portText, _ := net.SplitHostPort(st.Address)
 	port, _ := strconv.Atoi(portText)
 	return admin.Master{Host: host, Port: port, Position: time.Now().Add(-st.Lag.Time), Interval: s.config.RecordPause, Delay: st.Lag.Time,
-		Connected: st.State == replication.StateFollowing, Behind: st.Lag.Records}, true
+		Connected: st.State == replication.StateFollowing, LSN: st.LSN}, true
 }
