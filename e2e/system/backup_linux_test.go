@@ -4,7 +4,6 @@ package system
 
 import (
 	"bytes"
-	"context"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -12,7 +11,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -32,17 +30,17 @@ func BenchmarkTargetBackup(b *testing.B) {
 	harness.MustRun(b, "backup", file, "-admin", s.HTTP) // includes the backlog's last checkpoint
 	syscall.Sync()
 
-	// Rounds alternate, so that a change in the machine's speed affects both sides.
-	var without, with []time.Duration
+	// Backups alternate with equally long baselines, so that a change in the machine's speed affects both sides.
+	var without, with latencies
 	var backup commandCost
 	var serverMiB float64
 	for range 2 {
-		without = append(without, enqueueLatencies(b, s, func() { time.Sleep(5 * time.Second) })...)
-		with = append(with, enqueueLatencies(b, s, func() {
+		with.measure(b, s, func() {
 			peak := peakMemory(s)
 			backup = measureCommand(b, harness.Binary(b), "backup", file, "-admin", s.HTTP)
 			serverMiB = max(serverMiB, peak())
-		})...)
+		})
+		without.measure(b, s, func() { time.Sleep(time.Duration(backup.seconds * float64(time.Second))) })
 	}
 	s.Stop()
 	syscall.Sync()
@@ -55,19 +53,21 @@ func BenchmarkTargetBackup(b *testing.B) {
 		b.Errorf("restored %d messages, want %d", r.Stat("backlog_items"), *backupMessages)
 	}
 
-	p99 := func(all []time.Duration) float64 {
-		slices.Sort(all)
-		return all[len(all)*99/100].Seconds() * 1000
-	}
-	slowdown, restoreRatio := p99(with)/p99(without), restore.seconds/copied.seconds
+	slowdown, restoreRatio := p99(with.quiet)/p99(without.quiet), restore.seconds/copied.seconds
 	metrics := map[string]float64{
-		"ns/op": 0, "p99-ms-without": p99(without), "p99-ms-with": p99(with), "p99-ratio": slowdown,
+		"ns/op": 0, "p99-ms-without": p99(without.quiet), "p99-ms-with": p99(with.quiet), "p99-ratio": slowdown,
+		"all-p99-ms-without": p99(without.all), "all-p99-ms-with": p99(with.all),
+		"max-ms-without": slices.Max(without.all).Seconds() * 1000, "max-ms-with": slices.Max(with.all).Seconds() * 1000,
+		"quiet-%-without": without.quietPercent(), "quiet-%-with": with.quietPercent(),
 		"backup-s": backup.seconds, "restore-s": restore.seconds, "cp-s": copied.seconds, "restore-ratio": restoreRatio,
 		"server-anon-MiB": serverMiB, "backup-anon-MiB": backup.mib, "restore-anon-MiB": restore.mib,
 		"directory-MiB": float64(directoryBytes(s.Dir)) / (1 << 20), "file-MiB": float64(directoryBytes(file)) / (1 << 20),
 	}
 	for unit, value := range metrics {
 		b.ReportMetric(value, unit)
+	}
+	if min(with.quietPercent(), without.quietPercent()) < 50 { // fewer seconds could all precede the compression
+		b.Errorf("inconclusive: the host stole CPU time in most seconds: %v", metrics)
 	}
 	if slowdown > 2 || restoreRatio > 3 || serverMiB > 160 || max(backup.mib, restore.mib) > 64 {
 		b.Errorf("got %v, want at most a p99 ratio of 2, a restore ratio of 3, 160 MiB for the server and 64 MiB for a command", metrics)
@@ -108,34 +108,6 @@ func gotLines(b *testing.B, c *harness.Conn, want string, n int) bool {
 		}
 	}
 	return true
-}
-
-// enqueueLatencies times fsynced enqueues while during runs. Each of four clients enqueues, takes and acks a job, and pauses for 1 ms.
-func enqueueLatencies(b *testing.B, s *harness.Process, during func()) []time.Duration {
-	ctx, stop := context.WithCancel(b.Context())
-	var wg sync.WaitGroup
-	took, body := make([][]time.Duration, 4), strings.Repeat("x", 100)
-	for i := range took {
-		c := harness.MustDial(b, s.Addr)
-		wg.Go(func() {
-			defer c.Close()
-			for ok := true; ok && ctx.Err() == nil; time.Sleep(time.Millisecond) {
-				start := time.Now()
-				fmt.Fprintf(c, "set live%d 0 0 100\r\n%s\r\n", i, body)
-				ok = gotLines(b, c, "STORED", 1)
-				took[i] = append(took[i], time.Since(start))
-				fmt.Fprintf(c, "get live%d\r\ndelete live%d\r\n", i, i)
-				_, _, _, _ = c.Value() // the ack fails too
-				ok = ok && gotLines(b, c, "DELETED", 1)
-			}
-		})
-	}
-	func() {
-		defer wg.Wait()
-		defer stop()
-		during()
-	}()
-	return slices.Concat(took...)
 }
 
 type commandCost struct{ seconds, mib float64 }
