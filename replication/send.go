@@ -1,6 +1,7 @@
 package replication
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -172,8 +173,10 @@ func (m *Master) listen(st *storage.Store, sl *connectedSlave, records *replica.
 // sendCopy sends a copy of the tree. The slave installs it and connects again.
 func (m *Master) sendCopy(st *storage.Store, sl *connectedSlave, log *slog.Logger) error {
 	sl.set(func() { sl.state = StateCopying })
-	var told, beaten time.Time
+	var told time.Time
 	begin := time.Now()
+	stopBeating, beatErr := beatWhileCopying(st, sl.conn)
+	defer stopBeating()
 	progress := func(step string, done, total int64) error {
 		sl.set(func() { sl.copied, sl.copySize = done, total })
 		now := time.Now()
@@ -181,12 +184,7 @@ func (m *Master) sendCopy(st *storage.Store, sl *connectedSlave, log *slog.Logge
 			told = now
 			log.Info("copy for the slave", "step", step, "bytes", done, "of", total)
 		}
-		if now.Sub(beaten) < heartbeatEvery {
-			return nil
-		}
-		beaten = now
-		h := heartbeat{st.SyncedLSN(), 0, uint64(now.UnixMilli())}
-		return sl.conn.send(h.append(nil))
+		return beatErr()
 	}
 	for !m.copies.TryLock() {
 		if err := progress("waiting for another slave's", 0, 0); err != nil {
@@ -196,6 +194,7 @@ func (m *Master) sendCopy(st *storage.Store, sl *connectedSlave, log *slog.Logge
 	}
 	defer m.copies.Unlock()
 	path, err := st.WriteCopy(sl.name, func(done, total int64) error { return progress("writing", done, total) })
+	stopBeating()
 	if err != nil {
 		if ended(err) || errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
@@ -210,6 +209,29 @@ func (m *Master) sendCopy(st *storage.Store, sl *connectedSlave, log *slog.Logge
 	log.Info("copy for the slave is sent", "bytes", size, "seconds", time.Since(begin).Seconds())
 	drainBeforeClose(sl.conn)
 	return nil
+}
+
+// beatWhileCopying sends heartbeats until stop is called: a copy reports no progress while it waits for a checkpoint. failure returns the
+// error that has ended the heartbeats, if any.
+func beatWhileCopying(st *storage.Store, c *connection) (stop func(), failure func() error) {
+	failed, fail := context.WithCancelCause(context.Background())
+	stopped := make(chan struct{})
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for tick := time.Tick(heartbeatEvery); ; {
+			select {
+			case <-stopped:
+				return
+			case now := <-tick:
+				h := heartbeat{st.SyncedLSN(), 0, uint64(now.UnixMilli())}
+				if err := c.send(h.append(nil)); err != nil {
+					fail(err)
+					return
+				}
+			}
+		}
+	})
+	return sync.OnceFunc(func() { close(stopped); wg.Wait() }), func() error { return context.Cause(failed) }
 }
 
 const (

@@ -47,20 +47,31 @@ func (s *Store) Snapshot(ctx context.Context, use func(*Snapshot) error) error {
 
 // viewWhole calls use with a tree that has every record so far and needs no log. Close waits for it.
 func (s *Store) viewWhole(ctx context.Context, use func(v *tree.View, lsn uint64) error) error {
-	s.mu.Lock()
-	err := s.endedLocked()
-	if err == nil {
-		s.wg.Add(1)
-		defer s.wg.Done()
-	}
-	s.mu.Unlock()
-	if err != nil {
+	if err := s.delayClose(); err != nil {
 		return err
 	}
+	defer s.wg.Done()
 	if err := s.Checkpoint(ctx); err != nil {
 		return err
 	}
 	return s.checkpointer.viewWhole(use)
+}
+
+// delayClose makes Close wait until the caller calls s.wg.Done. It fails if the store has already ended.
+func (s *Store) delayClose() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	err := s.endedLocked()
+	if err == nil {
+		s.wg.Add(1)
+	}
+	return err
+}
+
+func (s *Store) ended() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.endedLocked()
 }
 
 // viewWhole calls use with a tree that needs no log. It blocks other checkpoints while it catches up, so the tree should be nearly current.
@@ -131,9 +142,7 @@ func (p *Snapshot) pause() error {
 	if err := context.Cause(p.ctx); err != nil {
 		return err
 	}
-	p.store.mu.Lock()
-	defer p.store.mu.Unlock()
-	return p.store.endedLocked()
+	return p.store.ended()
 }
 
 type pacedSnapshot struct {

@@ -140,6 +140,30 @@ func TestCloseEndsSnapshot(t *testing.T) {
 	}
 }
 
+func TestCloseEndsCopyForSlave(t *testing.T) {
+	s := open(t, t.TempDir(), storage.Options{})
+	put(t, s.NewSession(), "q", "job")
+	closed := make(chan error)
+	_, err := s.WriteCopy("2", func(_, _ int64) error {
+		go func() { closed <- s.Close() }()
+		waitFor(t, "the store refuses writes", func() bool { return s.Writable() != nil })
+		return nil
+	})
+	if closeErr := <-closed; !errors.Is(err, storage.ErrClosed) || closeErr != nil {
+		t.Errorf("got %v, and %v from Close", err, closeErr)
+	}
+}
+
+func TestLogIsRetainedFromTheCopy(t *testing.T) {
+	s := open(t, t.TempDir(), storage.Options{})
+	putMany(t, s, "q", 10, 1)
+	end := s.AppliedLSN()
+	_, err := s.WriteCopy("2", func(_, _ int64) error { return nil })
+	if slaves := s.Retention().Slaves(); err != nil || len(slaves) != 1 || slaves[0].LSN < end {
+		t.Errorf("got %+v, %v, want the log after LSN %d", slaves, err, end)
+	}
+}
+
 // Close waits for a snapshot, so copying the intact rows of a corrupt tree must stop early too.
 func TestSalvageOfSnapshotStops(t *testing.T) {
 	dir := t.TempDir()

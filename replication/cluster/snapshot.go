@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -170,11 +169,7 @@ func (n *Node) copyStore() (*treeCopy, error) {
 		time.AfterFunc(copiedTime, release)
 		n.copies.Unlock()
 	}, pace: store.NewPacer()}
-	err := store.Checkpoint(context.Background())
-	if err == nil {
-		err = c.open(n, store)
-	}
-	if err != nil {
+	if err := c.open(n, store); err != nil {
 		c.release()
 		return nil, err
 	}
