@@ -6,6 +6,9 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
+from celery.platforms import EX_FAILURE
+from celery.worker import state
+
 from .._forks import call_job
 
 
@@ -13,21 +16,31 @@ def defer_shutdown_handlers(on_signal: Callable[[], None]) -> None:
     """Runs the handlers in a greenlet of their own, and calls on_signal at once.
 
     A cold shutdown waits for the tasks that it kills. That never ends if the interrupted greenlet holds a lock that they need, or is
-    starting a task. A running task is still interrupted, because it might never yield.
+    starting a task. A handler still runs at once inside a task, or if an earlier signal is waiting: that greenlet might never yield.
     """
     import gevent
 
+    loop, waiting = gevent.get_hub().loop, False
+
     def wrap(handler: Callable[[int, FrameType | None], Any]) -> Callable[[int, FrameType | None], None]:
         def run(number: int) -> None:
-            handler(number, None)
-            defer_shutdown_handlers(on_signal)  # a handler may install others, for a repeated signal
+            nonlocal waiting
+            waiting = False
+            loop.run_callback_threadsafe(defer_shutdown_handlers, on_signal)  # the handler may install others, for a repeated signal
+            try:
+                handler(number, None)
+            except Exception:  # a closed standard output, say: Celery has not recorded the shutdown yet
+                state.should_stop = EX_FAILURE
+                raise
 
         def handle(number: int, frame: FrameType | None) -> None:
+            nonlocal waiting
             on_signal()
-            if frame and any(caller.f_code is call_job.__code__ for caller, _ in traceback.walk_stack(frame)):
+            if waiting or frame and any(caller.f_code is call_job.__code__ for caller, _ in traceback.walk_stack(frame)):
                 run(number)
             else:
-                gevent.get_hub().loop.run_callback_threadsafe(gevent.spawn, run, number)
+                waiting = True
+                loop.run_callback_threadsafe(gevent.spawn, run, number)
 
         return handle
 

@@ -7,6 +7,7 @@ from billiard.einfo import ExceptionInfo
 from celery.exceptions import WorkerLostError
 from celery.platforms import EX_FAILURE
 from celery.worker import consumer, state
+from kombu.utils.compat import detect_environment
 
 from .._commands import describe
 from .._forks import call_job
@@ -45,7 +46,7 @@ class Consumer(consumer.Consumer):
         Consumer.shutting_down = True
 
     def start(self) -> None:
-        if type(self.pool).__module__ == "celery.concurrency.gevent":
+        if type(self.pool).__module__ == "celery.concurrency.gevent" and detect_environment() == "gevent":
             defer_shutdown_handlers(self.note_shutdown)
         super().start()
 

@@ -30,8 +30,8 @@ class Case(unittest.TestCase):
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
             return json.load(response)
 
-    def spawn(self, *args, **variables):
-        process = subprocess.Popen([sys.executable, *args], env={**os.environ, "TEST_LOG": str(self.log), **variables})
+    def spawn(self, *args, stdout=None, **variables):
+        process = subprocess.Popen([sys.executable, *args], stdout=stdout, env={**os.environ, "TEST_LOG": str(self.log), **variables})
         self.addCleanup(process.wait)
         self.addCleanup(process.kill)
         return process

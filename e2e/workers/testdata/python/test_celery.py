@@ -90,9 +90,9 @@ class Producer(Case):
 
 
 class Pool(Case):
-    def start(self):
+    def start(self, stdout=None):
         self.slots = 1 if POOL == "solo" else 2
-        return self.spawn("-m", "celery", "-q", "-A", "tasks", "worker", "-P", POOL, "-c", str(self.slots), "-Q", self.queue)
+        return self.spawn("-m", "celery", "-q", "-A", "tasks", "worker", "-P", POOL, "-c", str(self.slots), "-Q", self.queue, stdout=stdout)
 
     def send(self, task, *args, **options):
         task.apply_async(args, queue=self.queue, **options)
@@ -164,6 +164,16 @@ class Pool(Case):
         self.assertEqual(self.start().wait(120), 0)
         self.wait_counts()
         self.assertEqual(self.runs(), 1)
+
+    @unittest.skipUnless(POOL == "gevent", "the signal handler has no greenlet of its own")
+    def test_shutdown_with_a_closed_output(self):
+        self.send(tasks.perform, "first")
+        worker = self.start(stdout=subprocess.PIPE)
+        self.eventually(self.runs, 1)
+        self.wait_counts()
+        worker.stdout.close()
+        worker.terminate()
+        self.assertGreater(worker.wait(120), 0)
 
     @unittest.skipUnless(POOL == "prefork", "the pool has no children")
     def test_shutdown_while_a_large_task_is_sent_to_a_child(self):
