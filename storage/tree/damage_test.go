@@ -255,6 +255,27 @@ func TestDamage(t *testing.T) {
 	}
 }
 
+// A meta page that is written over the other one is valid, but may hide the newest transaction.
+func TestDuplicateMetaPage(t *testing.T) {
+	s := newSpecimen(t)
+	for to := range 2 {
+		b := bytes.Clone(s.bytes)
+		copy(b[to*damagePage:][:damagePage], s.bytes[(1-to)*damagePage:])
+		if err := os.WriteFile(s.path, b, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		report, err := tree.Check(s.path, tree.Options{Tables: tables}, nil, nil)
+		if err != nil || len(report.Problems) != 1 || report.Problems[0].Offset != int64(to*damagePage) {
+			t.Errorf("page %d is overwritten: got %v, %v", to, report.Problems, err)
+		}
+		for _, read := range []bool{true, false} {
+			if _, err := s.judge(t, b, read); err != nil {
+				t.Errorf("page %d is overwritten: %v", to, err)
+			}
+		}
+	}
+}
+
 // A row whose key was damaged is damage, not absent: also for a transaction that looks for it before it has read anything.
 func TestDamagedKeyIsNotAbsent(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "tree")

@@ -55,6 +55,10 @@ func (m *image) findMeta(size int64) error {
 			m.metas[1] = m.metas[1] && int64(found[1].pageSize) == at
 		}
 	}
+	if m.metas[0] && m.metas[1] && found[0] == found[1] { // a misdirected write: both headers have the number of the original
+		original := order.Uint64(m.data)
+		m.metas = [2]bool{original == 0, original != 0}
+	}
 	switch {
 	case m.metas[0] && (!m.metas[1] || found[0].txid >= found[1].txid):
 		m.meta = found[0]
