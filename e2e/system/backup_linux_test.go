@@ -54,9 +54,10 @@ func BenchmarkTargetBackup(b *testing.B) {
 	}
 
 	slowdown, restoreRatio := p99(with.quiet)/p99(without.quiet), restore.seconds/copied.seconds
+	allSlowdown := p99(with.all) / p99(without.all)
 	metrics := map[string]float64{
 		"ns/op": 0, "p99-ms-without": p99(without.quiet), "p99-ms-with": p99(with.quiet), "p99-ratio": slowdown,
-		"all-p99-ms-without": p99(without.all), "all-p99-ms-with": p99(with.all),
+		"all-p99-ms-without": p99(without.all), "all-p99-ms-with": p99(with.all), "all-p99-ratio": allSlowdown,
 		"max-ms-without": slices.Max(without.all).Seconds() * 1000, "max-ms-with": slices.Max(with.all).Seconds() * 1000,
 		"quiet-%-without": without.quietPercent(), "quiet-%-with": with.quietPercent(),
 		"backup-s": backup.seconds, "restore-s": restore.seconds, "cp-s": copied.seconds, "restore-ratio": restoreRatio,
@@ -69,7 +70,7 @@ func BenchmarkTargetBackup(b *testing.B) {
 	if min(with.quietPercent(), without.quietPercent()) < 50 { // fewer seconds could all precede the compression
 		b.Errorf("inconclusive: the host stole CPU time in most seconds: %v", metrics)
 	}
-	if slowdown > 2 || restoreRatio > 3 || serverMiB > 160 || max(backup.mib, restore.mib) > 64 {
+	if slowdown > 2 || allSlowdown > 2 || restoreRatio > 3 || serverMiB > 160 || max(backup.mib, restore.mib) > 64 {
 		b.Errorf("got %v, want at most a p99 ratio of 2, a restore ratio of 3, 160 MiB for the server and 64 MiB for a command", metrics)
 	}
 }
