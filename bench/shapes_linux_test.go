@@ -18,7 +18,7 @@ func TestShapes(t *testing.T) {
 	} {
 		t.Run(flags, func(t *testing.T) {
 			if testing.Short() {
-				t.Skip("starts real servers")
+				t.Skip("it starts real servers: run it without -short")
 			}
 			if _, err := exec.LookPath("redis-server"); err != nil && strings.Contains(flags, "redis") {
 				t.Skip(err)

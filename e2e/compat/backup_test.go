@@ -15,7 +15,7 @@ import (
 
 func TestDocumentedBackupRequest(t *testing.T) {
 	if _, err := exec.LookPath("curl"); err != nil {
-		t.Skip("curl is not installed")
+		t.Skip("curl is not installed: scripts/test clients installs it")
 	}
 	users := filepath.Join(t.TempDir(), "users")
 	passwd := exec.Command(harness.Binary(t), "passwd", users, "ann")

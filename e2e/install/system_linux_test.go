@@ -23,7 +23,7 @@ type jail string
 
 func newJail(t *testing.T) jail {
 	if os.Geteuid() != 0 {
-		t.Skip("chroot needs root")
+		t.Skip("chroot needs root: run the test as root")
 	}
 	dir := t.TempDir()
 	must(t, os.Chmod(dir, 0o755))

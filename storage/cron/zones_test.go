@@ -41,7 +41,7 @@ func TestEveryZoneUntil2100(t *testing.T) {
 				checkZone(t, zone, r)
 			}
 			if len(seen) == 0 {
-				t.Skip("no time zones are installed")
+				t.Skip("no time zones are installed: install tzdata")
 			}
 		})
 	}

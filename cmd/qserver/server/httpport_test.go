@@ -74,7 +74,7 @@ func TestHTTPServedOnceMemcachedPortOpens(t *testing.T) {
 // TestBackupRecipe runs the curl command of docs/backup.md.
 func TestBackupRecipe(t *testing.T) {
 	if _, err := exec.LookPath("curl"); err != nil {
-		t.Skip("curl is not installed")
+		t.Skip("curl is not installed: scripts/test clients installs it")
 	}
 	const documentedAddress = "127.0.0.1:1978"
 	doc, err := os.ReadFile("../../../docs/backup.md")
