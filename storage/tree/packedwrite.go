@@ -17,23 +17,28 @@ type packedTx struct {
 }
 
 // Pack makes all Packable tables store their small rows in sorted runs, from this transaction on. Existing rows stay as they
-// are. It also lists the Lazy tables, which locks out the versions that cannot read runs.
+// are. It also lists the Lazy tables of stage 0, which locks out the versions that cannot read runs.
 func (x *Tx) Pack() error {
 	for table, spec := range x.t.tables {
 		p, err := x.packed(table)
 		if err != nil {
 			return err
 		}
-		if p != nil || !spec.Packable {
+		if p != nil || !spec.Packable || spec.Stage > 0 {
 			continue
 		}
-		p = x.newPackedTx(x.view.newPackedTable(table, &manifest{runs: []runInfo{{}}}))
-		p.changed = true
-		if err := cmp.Or(x.listLazyTables(), x.putSpacers(table)); err != nil {
+		if _, err := x.pack(table); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// pack gives a table its first, empty run.
+func (x *Tx) pack(table int) (*packedTx, error) {
+	p := x.newPackedTx(x.view.newPackedTable(table, &manifest{runs: []runInfo{{}}}))
+	p.changed = true
+	return p, cmp.Or(x.listLazyTables(x.t.tables[table].Stage), x.putSpacers(table))
 }
 
 // packed returns nil for a table that is not packed.

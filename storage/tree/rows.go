@@ -21,11 +21,17 @@ func (x *Tx) store(table int, key, value []byte, isNew bool) error {
 	if isSpacer(x.t.tables, x.key) {
 		return fmt.Errorf("table %s: key %x is reserved for spacers", x.t.tables[table].Name, key)
 	}
+	spec := &x.t.tables[table]
+	if p == nil && spec.Packable && spec.Stage > 0 {
+		if p, err = x.pack(table); err != nil {
+			return err
+		}
+	}
 	if p != nil {
 		return p.put(x.key, value, isNew)
 	}
-	if x.t.tables[table].Lazy {
-		if err := x.listLazyTables(); err != nil {
+	if spec.Lazy {
+		if err := x.listLazyTables(spec.Stage); err != nil {
 			return err
 		}
 	}
@@ -40,12 +46,25 @@ func (x *Tx) address(table int, key []byte) (p *packedTx, err error) {
 	return x.packed(table)
 }
 
-func (x *Tx) listLazyTables() error {
-	if x.listed {
+// listLazyTables adds the tables up to a stage to the format row. It never shortens the list.
+func (x *Tx) listLazyTables(stage int) error {
+	tables := x.t.tables
+	for tables[len(tables)-1].Stage > stage {
+		tables = tables[:len(tables)-1]
+	}
+	if x.listed == 0 {
+		if value, found, err := x.view.getRaw(formatKey); found && err == nil {
+			stored, _ := parseFormat(value)
+			x.listed = len(stored)
+		} else {
+			tables = x.t.tables // the row is corrupt, and may have listed them all
+		}
+	}
+	if x.listed >= len(tables) {
 		return nil
 	}
-	x.listed = true
-	return x.putRaw(formatKey, appendFormat(nil, x.t.tables))
+	x.listed = len(tables)
+	return x.putRaw(formatKey, appendFormat(nil, tables))
 }
 
 // Delete removes a row and returns its value, which is unverified and valid inside the transaction.

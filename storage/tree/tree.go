@@ -21,6 +21,9 @@ type TableSpec struct {
 	// Lazy tables come last. The file lists them only after the first Put into one of them, so that until then a version that does not
 	// know them can open it.
 	Lazy bool
+	// Stage orders the Lazy tables by the version that added them, and must not decrease. A Put lists only the tables up to its own
+	// stage. Tx.Pack leaves out those after stage 0: if they are Packable, their first Put packs them.
+	Stage int
 	// Packable tables keep small rows in sorted runs once Tx.Pack was called. Without a GroupLen they keep no row count, so
 	// that Put and Discard need not look for the old row. A table that was packed must stay Packable.
 	Packable bool
