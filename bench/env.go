@@ -32,7 +32,8 @@ type env struct {
 	binary       string // of qserver
 	before       string // of another build of it
 	serverFlags  string
-	large        bool // the peers are to take bodies of more than a mebibyte
+	fsyncDelay   time.Duration // added to each fsync of the servers that are started from now on
+	large        bool          // the peers are to take bodies of more than a mebibyte
 	turns        int
 	window, warm time.Duration
 	idleCheck    time.Duration
@@ -59,6 +60,7 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 	fs.StringVar(&e.before, "before", "", "`path` of another build of qserver, which is measured beside this one")
 	fs.StringVar(&e.serverFlags, "server-flags", "", "more `flags` for each qserver, separated by spaces")
 	fs.StringVar(&e.dir, "dir", os.TempDir(), "`directory` for the servers' data; its file system is measured")
+	parsedVar(fs, &e.fsyncDelay, "fsync-delay", s.fsyncDelay.String(), "`time` added to every fsync of every server, as on network block storage; needs strace", parseFsyncDelay)
 	seconds := func(p *time.Duration, name string, value float64, usage string) {
 		parsedVar(fs, p, name, fmt.Sprint(value), usage, func(s string) (time.Duration, error) {
 			f, err := strconv.ParseFloat(s, 64)
@@ -77,6 +79,9 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 
 // open makes the folder, and notes what is run where.
 func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
+	if err := e.checkFsyncDelay(); err != nil {
+		return err
+	}
 	if e.dir, err = os.MkdirTemp(e.dir, "bench-"); err != nil {
 		return err
 	}

@@ -30,6 +30,8 @@ func TestMain(m *testing.M) {
 		flag.Parse()
 		flag.Set("test.parallel", "16") // most tests wait for a window to end
 		os.Exit(m.Run())
+	case len(os.Args) > 1 && os.Args[1] == baselineCommand:
+		main()
 	default:
 		err = fakeCommand(os.Args[1:])
 	}

@@ -166,6 +166,13 @@ func (l *load) finish(ctx context.Context) error {
 	if l.protocol == "append" {
 		return nil
 	}
+	if l.protocol == "baseline" { // it only counts its messages
+		var sent int64
+		for _, s := range l.sessions {
+			sent += s.sent
+		}
+		return l.checkCount(ctx, sent)
+	}
 	if err := l.each((*session).drain); err != nil {
 		return err
 	}
@@ -230,6 +237,9 @@ func (s *server) queueItems(ctx context.Context, queue string) (int64, error) {
 func (s *server) dial(ctx context.Context) (client.Conn, error) {
 	if s.protocol == "append" {
 		return client.OpenAppend(s.data)
+	}
+	if s.protocol == "baseline" {
+		return client.Dial(ctx, "queue", s.addr)
 	}
 	return client.Dial(ctx, s.protocol, s.addr)
 }

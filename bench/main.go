@@ -9,6 +9,7 @@
 //
 //	env.go                      common flags; starts servers, and measures them in turns
 //	target.go, process.go       the servers, their processes, and what these use
+//	baseline.go, slowdisk.go    a server that only appends and syncs; a delay for every fsync
 //	load.go, session.go         connections to a server, and the messages that they store and take
 //	closedloop.go, openloop.go  requests as fast as they are answered, or at a given rate
 //	message.go                  numbers each message, and checks that each arrives once
@@ -45,16 +46,17 @@ type scenario struct {
 	name  string
 	title string // one line
 	about string // what is done, for -list
-	// servers, seconds and turns are the defaults of the flags of that name.
-	servers string
-	seconds float64
-	turns   int
-	prepare func(fs *flag.FlagSet) func(ctx context.Context, e *env) error
+	// servers, seconds, turns and fsyncDelay are the defaults of the flags of that name.
+	servers    string
+	seconds    float64
+	turns      int
+	fsyncDelay time.Duration
+	prepare    func(fs *flag.FlagSet) func(ctx context.Context, e *env) error
 }
 
 // scenarios are in the order in which they are listed.
 var scenarios = []scenario{
-	blog, scale, noreply, pipeline, flow, jobs, claim, payload, ab, grow, backlog, shapes, dead, queues, idle, replicate, cluster, deploy,
+	blog, scale, commit, noreply, pipeline, flow, jobs, claim, payload, ab, grow, backlog, shapes, dead, queues, idle, replicate, cluster, deploy,
 	powercut, soakScenario,
 }
 
@@ -67,6 +69,8 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	case "list", "help", "h":
 		list(stdout)
 		return nil
+	case baselineCommand:
+		return runBaseline(ctx, args)
 	case "report":
 		return runReport(ctx, args, stdout, stderr)
 	}

@@ -41,7 +41,7 @@ func (t target) String() string { return t.name }
 // can says whether the server knows an operation.
 func (t target) can(operation string) bool {
 	known := map[string]string{"queue": "take lease chain noreply meta", "kestrel": "take chain", "memcached": "take noreply meta",
-		"tycoon": "take noreply", "append": ""}
+		"tycoon": "take noreply", "append": "", "baseline": ""}
 	operations, ok := known[t.protocol]
 	return operation == "set" || !ok && operation == "take" || strings.Contains(operations, operation)
 }
@@ -82,7 +82,11 @@ func (e *env) targets(may func(t target) bool) (all []target, err error) {
 		}
 	}
 	for _, t := range found {
-		if may != nil && !may(t) {
+		if t.protocol == "append" && e.fsyncDelay > 0 {
+			e.note("append is left out: it is no server, so -fsync-delay does not apply to it")
+			continue
+		}
+		if may != nil && !may(t) || t.protocol == "baseline" && e.Scenario != "commit" && e.Scenario != "scale" {
 			e.note("%s is left out: it does not support this scenario", t.name)
 			continue
 		}
@@ -167,19 +171,25 @@ func (t target) start(ctx context.Context, e *env, flags ...string) (s *server, 
 // runPeer starts a peer on its data directory.
 func (s *server) runPeer(ctx context.Context, e *env) error {
 	host, port, _ := net.SplitHostPort(s.addr)
-	return s.exec(ctx, e, programs[s.protocol].path, slices.Concat(s.args(e, host, port, s.data), s.flags), func() bool {
-		conn, err := net.Dial("tcp", s.addr)
-		if err == nil {
-			conn.Close()
-		}
-		return err == nil
-	})
+	return s.exec(ctx, e, programs[s.protocol].path, slices.Concat(s.args(e, host, port, s.data), s.flags), s.accepts)
+}
+
+// accepts reports whether the server accepts connections.
+func (s *server) accepts() bool {
+	conn, err := net.Dial("tcp", s.addr)
+	if err == nil {
+		conn.Close()
+	}
+	return err == nil
 }
 
 // run starts a server on its data directory, and waits until it is ready.
 func (s *server) run(ctx context.Context, e *env) (err error) {
 	if err := s.choosePorts(); err != nil {
 		return err
+	}
+	if s.protocol == "baseline" {
+		return s.startBaseline(ctx, e)
 	}
 	if !s.ours {
 		return s.runPeer(ctx, e)
@@ -224,7 +234,7 @@ func (s *server) choosePorts() (err error) {
 func (s *server) exec(ctx context.Context, e *env, path string, args []string, ready func() bool) (err error) {
 	began := time.Now()
 	log := filepath.Join(e.dir, filepath.Base(path)+".log")
-	if s.proc, err = startProcess(ctx, log, path, args...); err == nil {
+	if s.proc, err = e.startServer(ctx, log, path, args...); err == nil {
 		err = s.proc.await(ctx, ready)
 	}
 	if err != nil {
@@ -282,7 +292,7 @@ qserver/MODE with a mode of -sync; tycoon/MODE (qserver by Kyoto Tycoon's comman
 memcached (sets overwrite one key a connection), memcached/each (a key for each message);
 beanstalkd/each, /50ms (any interval), /never, /default (no log); redis/always, /everysec, /no, /default (snapshots only);
 jetstream/always, /default, /INTERVAL;
-append (appends and syncs the same bytes, without a server);
+append (appends and syncs the same bytes, without a server); baseline (a server that only appends, syncs and replies);
 3xqserver/MODE, 3xjetstream/SETTING (a cluster of three, where each message is on two disks before it is answered);
 peers: all that are installed, each beside a qserver with the same fsync guarantee`
 
@@ -333,7 +343,7 @@ func parsePeer(kind, setting string) (t target, ok bool) {
 	interval, err := time.ParseDuration(setting)
 	isInterval := err == nil && interval > 0
 	switch kind {
-	case "append":
+	case "append", "baseline":
 		ok = setting == ""
 	case "memcached":
 		t.cache, t.overwrites, ok = true, setting == "", setting == "" || setting == "each"

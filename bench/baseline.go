@@ -1,0 +1,68 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"strconv"
+)
+
+// The baseline server does the least that a durable enqueue over the network needs. It keeps no queue: one thread reads all ready
+// sockets, appends the bodies to a file, calls fdatasync and replies. It speaks just enough of the memcached protocol for bench.
+
+// baselineCommand is the argument with which bench runs itself as the baseline server. The address and the data directory follow.
+const baselineCommand = "baseline-server"
+
+func runBaseline(ctx context.Context, args []string) error {
+	if len(args) != 2 {
+		return fmt.Errorf("%s: expected an address and a data directory", baselineCommand)
+	}
+	return serveBaseline(ctx, args[0], args[1])
+}
+
+// startBaseline starts this program as the baseline server.
+func (s *server) startBaseline(ctx context.Context, e *env) error {
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	return s.exec(ctx, e, self, []string{baselineCommand, s.addr, s.data}, s.accepts)
+}
+
+// baselineBatch collects what the next fsync covers.
+type baselineBatch struct {
+	bodies []byte
+	stored int64 // messages since the start
+}
+
+// baselineConn holds a connection's incomplete request, and the replies that wait for the fsync.
+type baselineConn struct{ in, out []byte }
+
+// receive handles the requests that input completes.
+func (c *baselineConn) receive(input []byte, b *baselineBatch) error {
+	c.in = append(c.in, input...)
+	rest := c.in
+	for {
+		line, after, ok := bytes.Cut(rest, []byte("\r\n"))
+		if !ok {
+			break
+		}
+		if string(bytes.TrimSpace(line)) == "stats" {
+			c.out, rest = fmt.Appendf(c.out, "STAT curr_items %d\r\nEND\r\n", b.stored), after
+			continue
+		}
+		n, err := strconv.Atoi(string(line[bytes.LastIndexByte(line, ' ')+1:]))
+		if !bytes.HasPrefix(line, []byte("set ")) || err != nil || n < 0 {
+			return fmt.Errorf("expected set or stats, got %.80q", line)
+		}
+		if len(after)-2 < n {
+			break
+		}
+		b.bodies = append(b.bodies, after[:n]...)
+		b.stored++
+		c.out, rest = append(c.out, "STORED\r\n"...), after[n+2:]
+	}
+	c.in = append(c.in[:0], rest...)
+	return nil
+}

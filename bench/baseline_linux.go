@@ -1,0 +1,131 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+)
+
+// baselineFileBytes is the size of the baseline's file, which is written once in advance and then overwritten in a circle. As in
+// qserver's log, an fsync then has no metadata to write.
+const baselineFileBytes = 16 << 20
+
+type baselineServer struct {
+	epoll, listener int
+	file            *os.File
+	offset          int64
+	conns           map[int]*baselineConn
+	batch           baselineBatch
+}
+
+// serveBaseline serves until ctx ends.
+func serveBaseline(ctx context.Context, addr, dir string) error {
+	file, err := os.Create(filepath.Join(dir, "appended"))
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	page := make([]byte, os.Getpagesize()) // larger writes would make larger pages in the cache, which each fsync writes whole
+	for range baselineFileBytes / len(page) {
+		if _, err := file.Write(page); err != nil {
+			return err
+		}
+	}
+	if err := file.Sync(); err != nil {
+		return err
+	}
+	ln, err := net.Listen("tcp", addr)
+	if err != nil {
+		return err
+	}
+	socket, err := ln.(*net.TCPListener).File()
+	if err := errors.Join(err, ln.Close()); err != nil {
+		return err
+	}
+	defer socket.Close()
+	s := &baselineServer{listener: int(socket.Fd()), file: file, conns: make(map[int]*baselineConn)}
+	if s.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
+		return os.NewSyscallError("epoll_create1", err)
+	}
+	defer unix.Close(s.epoll)
+	if err := s.watch(s.listener); err != nil {
+		return err
+	}
+	return s.serve(ctx)
+}
+
+func (s *baselineServer) watch(fd int) error {
+	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(s.epoll, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(fd)}))
+}
+
+func (s *baselineServer) serve(ctx context.Context) error {
+	events, input := make([]unix.EpollEvent, 1024), make([]byte, 64<<10)
+	for ctx.Err() == nil {
+		n, err := unix.EpollWait(s.epoll, events, 100)
+		if errors.Is(err, unix.EINTR) {
+			continue
+		} else if err != nil {
+			return os.NewSyscallError("epoll_wait", err)
+		}
+		for _, e := range events[:n] {
+			if err := s.read(int(e.Fd), input); err != nil {
+				return err
+			}
+		}
+		if err := s.sync(); err != nil {
+			return err
+		}
+		for _, e := range events[:n] {
+			s.reply(int(e.Fd))
+		}
+	}
+	return nil
+}
+
+// read accepts a connection, or reads from one that is ready.
+func (s *baselineServer) read(fd int, input []byte) error {
+	if fd == s.listener {
+		fd, _, err := unix.Accept4(fd, unix.SOCK_CLOEXEC)
+		if err != nil {
+			return os.NewSyscallError("accept", err)
+		}
+		s.conns[fd] = &baselineConn{}
+		return errors.Join(unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1), s.watch(fd))
+	}
+	n, _ := unix.Read(fd, input)
+	if n <= 0 {
+		delete(s.conns, fd)
+		return unix.Close(fd)
+	}
+	return s.conns[fd].receive(input[:n], &s.batch)
+}
+
+func (s *baselineServer) sync() error {
+	bodies := s.batch.bodies
+	if len(bodies) == 0 {
+		return nil
+	}
+	if s.offset+int64(len(bodies)) > baselineFileBytes {
+		s.offset = 0
+	}
+	if _, err := s.file.WriteAt(bodies, s.offset); err != nil {
+		return err
+	}
+	s.offset, s.batch.bodies = s.offset+int64(len(bodies)), bodies[:0]
+	if err := unix.Fdatasync(int(s.file.Fd())); err != nil {
+		return fmt.Errorf("fdatasync %s: %w", s.file.Name(), err)
+	}
+	return nil
+}
+
+func (s *baselineServer) reply(fd int) {
+	if c := s.conns[fd]; c != nil && len(c.out) > 0 {
+		unix.Write(fd, c.out) // it blocks until all is sent; if the client has left, the next read tells
+		c.out = c.out[:0]
+	}
+}

@@ -1,0 +1,118 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"flag"
+	"fmt"
+	"slices"
+	"time"
+)
+
+var commit = scenario{
+	name:       "commit",
+	title:      "durable enqueues by connections and fsync time, as ratios to Redis",
+	servers:    "qserver/enqueue,baseline,redis/always",
+	seconds:    0.2,
+	turns:      9,
+	fsyncDelay: 2 * time.Millisecond,
+	about: `Each connection enqueues 200 bytes as fast as the server responds: with -local connections on the disk as it is, and with -slow
+connections when -fsync-delay is added to every fsync, as on network block storage. The baseline server keeps no queue: it reads all
+ready sockets, appends, calls fdatasync and replies. Ratios are to -against, by default the last server. For a cluster against
+another build: -servers 3xqserver/enqueue -before PATH -local= -slow 8.`,
+	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
+		var local, slow []int
+		parsedVar(fs, &local, "local", "8,64", "numbers of connections without a delay; empty: none", listOf(positive))
+		parsedVar(fs, &slow, "slow", "2,8,64", "numbers of connections with -fsync-delay; empty: none", listOf(positive))
+		return func(ctx context.Context, e *env) error {
+			all, err := e.targets(func(t target) bool { return t.protocol != "append" })
+			if err != nil {
+				return err
+			}
+			c, err := newCommitTables(e, all)
+			if err != nil {
+				return err
+			}
+			for _, disk := range []struct {
+				delay       time.Duration
+				connections []int
+			}{{0, local}, {e.fsyncDelay, slow}} {
+				e.fsyncDelay = disk.delay
+				for _, n := range disk.connections {
+					if err := c.measure(ctx, e, n); err != nil {
+						return fmt.Errorf("%d connections, %s disk: %w", n, diskName(disk.delay), err)
+					}
+				}
+			}
+			return nil
+		}
+	},
+}
+
+// commitAims are the targets for the ratio of one server to another, by connections and disk.
+var commitAims = map[[2]string]map[string]string{
+	{"qserver/enqueue", "redis/always"}:                     {"8 local": "1.3", "64 local": "1.15", "2 +2ms": "1.6", "8 +2ms": "1.6", "64 +2ms": "1.25"},
+	{"3xqserver/enqueue", beforeName + "3xqserver/enqueue"}: {"8 +2ms": "1.4 (against d15a7e8)"},
+}
+
+func diskName(delay time.Duration) string {
+	if delay == 0 {
+		return "local"
+	}
+	return "+" + delay.String()
+}
+
+// commitTables have a row for each number of connections and disk, and a column for each server.
+type commitTables struct {
+	all           []target
+	against       int // index in all
+	ratios, rates *table
+}
+
+func newCommitTables(e *env, all []target) (*commitTables, error) {
+	var names []string
+	for _, t := range all {
+		names = append(names, t.name)
+	}
+	against := slices.Index(names, cmp.Or(e.against, names[len(names)-1]))
+	if against < 0 {
+		return nil, fmt.Errorf("-against %s: expected one of %q", e.against, names)
+	}
+	row := []string{"connections", "disk"}
+	return &commitTables{all: all, against: against,
+		ratios: e.table(fmt.Sprintf("enqueues of 200 bytes, as a ratio to %s in %d rounds", names[against], e.turns),
+			slices.Concat(row, names[:against], names[against+1:], []string{"aim"})...),
+		rates: e.table("enqueues a second", slices.Concat(row, names)...)}, nil
+}
+
+func (c *commitTables) measure(ctx context.Context, e *env, connections int) error {
+	found := make([][]rate, len(c.all))
+	err := e.sideBySide(ctx, c.all, connections, loadOptions{queue: "bench", msg: newMessage(200)}, func(loads []*load) error {
+		return inTurns(e.turns, loads, func(i int, l *load) error {
+			perSecond, _, err := l.rate(ctx, e, l.sessions, set)
+			found[i] = append(found[i], perSecond)
+			return err
+		})
+	})
+	if err == nil {
+		c.add(connections, diskName(e.fsyncDelay), found)
+	}
+	return err
+}
+
+// add writes the rows for the rates that each server reached, round by round.
+func (c *commitTables) add(connections int, disk string, found [][]rate) {
+	ratioRow, rateRow := []any{count(connections), disk}, []any{count(connections), disk}
+	var aim any
+	for i, turns := range found {
+		rateRow = append(rateRow, spreadOf(turns).Median)
+		if i != c.against {
+			ratioRow = append(ratioRow, ratios(turns, found[c.against]))
+		}
+		if text := commitAims[[2]string{c.all[i].name, c.all[c.against].name}][fmt.Sprint(connections, " ", disk)]; text != "" {
+			aim = text
+		}
+	}
+	c.ratios.row(append(ratioRow, aim)...)
+	c.rates.row(rateRow...)
+}

@@ -1,0 +1,122 @@
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"qserver/internal/testmode"
+)
+
+func TestCommitTables(t *testing.T) {
+	e := &env{turns: 2}
+	all := []target{{name: "qserver/enqueue"}, {name: "baseline"}, {name: "redis/always"}}
+	c, err := newCommitTables(e, all)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.add(8, diskName(2*time.Millisecond), [][]rate{{300, 800}, {100, 200}, {100, 200}})
+	got := strings.Join(strings.Fields(e.text()), " ")
+	for _, want := range []string{"ratio to redis/always", "disk qserver/enqueue baseline aim 8 +2ms 3.50 (3.00..4.00) 1.00 (1.00..1.00) 1.6", "8 +2ms 550 150 150"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("no %q in the report:\n%s", want, e.text())
+		}
+	}
+	if _, err := newCommitTables(&env{against: "mysql"}, all); err == nil {
+		t.Error("-against names no server, and there is no error")
+	}
+}
+
+func TestBaselineParsesRequestsInAnyPieces(t *testing.T) {
+	const input = "set a 0 0 4\r\nx\r\ny\r\nset b 7 0 0\r\n\r\nstats\r\n"
+	for cut := range len(input) {
+		var c baselineConn
+		var b baselineBatch
+		for _, piece := range []string{input[:cut], input[cut:]} {
+			if err := c.receive([]byte(piece), &b); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if want := "STORED\r\nSTORED\r\nSTAT curr_items 2\r\nEND\r\n"; string(c.out) != want || string(b.bodies) != "x\r\ny" || len(c.in) > 0 {
+			t.Fatalf("cut at %d: got replies %q, bodies %q and the rest %q", cut, c.out, b.bodies, c.in)
+		}
+	}
+	for _, bad := range []string{"get 1\r\n", "set a 0 0 -1\r\n", "set a 0 0 1 noreply\r\n"} {
+		if err := new(baselineConn).receive([]byte(bad), &baselineBatch{}); err == nil {
+			t.Errorf("%q: no error", bad)
+		}
+	}
+}
+
+func TestCommitScenarioWithBaseline(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("not applicable: the baseline server needs epoll")
+	}
+	var out bytes.Buffer
+	err := run(t.Context(), []string{"commit", "-server", os.Args[0], "-servers", "qserver/never,baseline", "-fsync-delay", "0", "-local", "3", "-slow", "",
+		"-turns", "1", "-seconds", "0.02", "-dir", t.TempDir(), "-idle-check", "0"}, &out, io.Discard)
+	if err != nil || !strings.Contains(out.String(), "ratio to baseline") {
+		t.Errorf("got %v and the report:\n%s", err, &out)
+	}
+}
+
+// The delay holds back the baseline's reply, which also shows that the baseline syncs first.
+func TestFsyncDelay(t *testing.T) {
+	testmode.NeedProgram(t, "strace")
+	e := &env{dir: t.TempDir(), fsyncDelay: 100 * time.Millisecond}
+	if err := e.checkFsyncDelay(); err != nil {
+		t.Skip(err)
+	}
+	baseline, err := parseServer("baseline")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := baseline.start(t.Context(), e)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer s.proc.kill()
+	c, err := s.dial(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	began := time.Now()
+	if err := c.Set([]byte("q"), 0, []byte("body")); err != nil {
+		t.Fatal(err)
+	}
+	if took := time.Since(began); took < e.fsyncDelay {
+		t.Errorf("the enqueue took %v, want at least %v", took, e.fsyncDelay)
+	}
+	if data, err := os.ReadFile(filepath.Join(s.data, "appended")); !bytes.HasPrefix(data, []byte("body")) {
+		t.Errorf("the file does not begin with the body: %v", err)
+	}
+	self, _ := os.Executable()
+	if exe, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", s.proc.cmd.Process.Pid)); exe != self || s.proc.cmd.Path != self {
+		t.Errorf("the measured process is %s (%v), known as %s; want the server %s", exe, err, s.proc.cmd.Path, self)
+	}
+	s.proc.kill()
+	if s.accepts() {
+		t.Error("the server survived its kill")
+	}
+}
+
+func TestFsyncDelayErrors(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+	for want, args := range map[string][]string{
+		"needs strace":    {"-fsync-delay", "2ms"},
+		"already running": {"-fsync-delay", "2ms", "-target", "mine=queue@127.0.0.1:0"},
+		"expected 0, or":  {"-fsync-delay", "-2ms"},
+	} {
+		err := run(t.Context(), append([]string{"scale", "-dir", t.TempDir(), "-idle-check", "0"}, args...), io.Discard, io.Discard)
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want an error with %q", args, err, want)
+		}
+	}
+}

@@ -1,0 +1,63 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"slices"
+	"time"
+)
+
+// slowDisk returns the command that runs a program with a delay added to each of its fsyncs; nil for no delay.
+//
+// With -D, strace traces from a grandchild and replaces itself with the program. The process that was started is therefore the server
+// itself, and signals, exit codes and /proc refer to it.
+func slowDisk(delay time.Duration) []string {
+	if delay == 0 {
+		return nil
+	}
+	return []string{"strace", "-D", "-f", "-qq", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fdatasync,fsync",
+		"-e", fmt.Sprintf("inject=fdatasync,fsync:delay_exit=%d", delay.Microseconds())}
+}
+
+// startServer is startProcess with the delay of -fsync-delay.
+func (e *env) startServer(ctx context.Context, log, path string, args ...string) (*process, error) {
+	wrapper := slowDisk(e.fsyncDelay)
+	line := slices.Concat(wrapper, []string{path}, args)
+	p, err := startProcess(ctx, log, line[0], line[1:]...)
+	if err == nil {
+		p.cmd.Path, p.cmd.Args = path, line[len(wrapper):] // for messages and restarts
+	}
+	return p, err
+}
+
+// parseFsyncDelay reads the value of -fsync-delay.
+func parseFsyncDelay(s string) (time.Duration, error) {
+	d, err := time.ParseDuration(s)
+	if err != nil || d != 0 && d < time.Microsecond {
+		return 0, errors.New("expected 0, or a duration of at least 1us such as 2ms")
+	}
+	return d, nil
+}
+
+// checkFsyncDelay returns an error unless the delay can be added to the fsyncs of every server.
+func (e *env) checkFsyncDelay() error {
+	wrapper := slowDisk(e.fsyncDelay)
+	if wrapper == nil {
+		return nil
+	}
+	if len(e.running) > 0 {
+		return fmt.Errorf("-fsync-delay cannot slow down %s, which is already running: name it in -servers, or pass -fsync-delay 0", e.running[0].name)
+	}
+	if _, err := exec.LookPath(wrapper[0]); err != nil {
+		return fmt.Errorf("-fsync-delay needs strace, on Linux: install it, or pass -fsync-delay 0 (%w)", err)
+	}
+	// strace only warns if it cannot filter, and then slows down every system call.
+	if out, err := exec.Command(wrapper[0], slices.Concat(wrapper[1:], []string{"true"})...).CombinedOutput(); err != nil || len(out) > 0 {
+		return fmt.Errorf("-fsync-delay needs strace 5.3 or later and permission to trace (in a container: --cap-add SYS_PTRACE): %w",
+			errors.Join(err, errors.New(string(bytes.TrimSpace(out)))))
+	}
+	return nil
+}
