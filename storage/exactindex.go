@@ -32,10 +32,17 @@ func (c *checkpointer) unloadIndex() error {
 	if err != nil {
 		return err
 	}
+	holds, err := c.file.Holds()
+	if err != nil {
+		return err
+	}
 	c.lockIndex()
 	defer c.unlockIndex()
 	if c.ix.Approximate() && c.ix.Following() && c.tree.lsn == c.staged {
 		c.ix.Unload(rows)
+		for _, h := range holds {
+			c.ix.RestoreHold(h)
+		}
 		c.tree.generation++ // reads in progress are for the old windows
 		c.countMemoryLocked()
 	}

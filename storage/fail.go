@@ -139,6 +139,10 @@ type Info struct {
 	Trace, Error []byte        // the producer's trace, and why the last delivery failed
 
 	MaxDeliveries uint32 // of its queue; 0: no limit
+
+	Group      string              // its message group; "": none
+	GroupLimit settings.GroupLimit // that applies: its own, or its queue's; zero without a group
+	Key        string              // its job key; "": none
 }
 
 // Info describes the picked message. The zero Pick is the one that the session reserved last. ErrNotFound: there is none.
@@ -162,6 +166,9 @@ func (c *Session) Info(name []byte, p Pick) (Info, error) {
 	m := r.Msg
 	i := Info{ID: m.ID, Receipt: r.Receipt, Deliveries: r.Earlier(), Priority: m.Pri, Enqueued: time.UnixMilli(m.Enqueued)}
 	i.Trace, i.Error = m.Told()
+	if f := m.Row().More; f != nil {
+		i.Group, i.GroupLimit, i.Key = f.GroupName, s.ix.GroupLimitOf(m), f.Key
+	}
 	if rules := s.ix.RulesOf(q); rules != nil {
 		i.MaxDeliveries = rules.MaxDeliveries
 	}

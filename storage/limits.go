@@ -34,6 +34,29 @@ func (s *Store) checkMessage(name []byte, p *PutRequest) error {
 	return s.checkSize(int64(len(p.Body)))
 }
 
+// ErrBadOption is wrapped by the error for an invalid message group or job key, or for an option that cannot be combined with one.
+var ErrBadOption = errors.New("invalid option")
+
+// checkGroupLocked returns an error if p, with the settings of its queue filled in, cannot have its group or limit.
+func (s *Store) checkGroupLocked(p *PutRequest) error {
+	switch {
+	case p.Group == "" && p.GroupLimit == 0:
+		return nil
+	case p.Group == "":
+		return fmt.Errorf("%w: group_limit needs a group", ErrBadOption)
+	case len(p.Group) > queue.MaxGroupName:
+		return fmt.Errorf("%w: group has %d bytes; it may have %d", ErrBadOption, len(p.Group), queue.MaxGroupName)
+	case !p.GroupLimit.Valid():
+		return fmt.Errorf("%w: group_limit is %d; it may be at most %d", ErrBadOption, p.GroupLimit, settings.MaxGroupLimit)
+	case p.Priority > queue.MaxGroupPriority:
+		return fmt.Errorf("%w: the priority is %d; in a group it may be at most %d", ErrBadOption, p.Priority, queue.MaxGroupPriority)
+	}
+	if err := s.mayWriteLocked(queue.Format4); err != nil {
+		return fmt.Errorf("group is %w", err)
+	}
+	return nil
+}
+
 func (s *Store) checkSize(n int64) error {
 	if n > s.opts.MaxItemSize {
 		return fmt.Errorf("%w: the body has more than the %d bytes that -max-item-size allows", ErrTooLarge, s.opts.MaxItemSize)

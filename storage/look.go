@@ -173,6 +173,7 @@ func messageOf(state MessageState, row *queue.Row) Message {
 	if f := row.More; f != nil {
 		m.First, m.Last, m.Died = timeOf(int64(f.First)*1000), timeOf(int64(f.Last)*1000), timeOf(f.Died)
 		m.Group, m.Trace, m.Error, m.LastWorker = f.Group, f.Trace, f.Error, string(f.Worker)
+		m.GroupName, m.GroupLimit, m.Key = f.GroupName, f.GroupLimit, f.Key
 	}
 	return m
 }

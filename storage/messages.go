@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"qserver/storage/queue"
+	"qserver/storage/settings"
 )
 
 // MessageState says where a message stands.
@@ -54,6 +55,10 @@ type Message struct {
 	Died       time.Time // of a dead one
 	Group      uint64    // of errors
 	LastWorker string    // of a dead one: the name of the worker that held it last, if any
+
+	GroupName  string              // of its message group; "": none
+	GroupLimit settings.GroupLimit // its own; zero: the queue's setting applies
+	Key        string              // its job key; "": none
 }
 
 // Holder is who has reserved a message.

@@ -11,6 +11,9 @@ type readAhead struct {
 // rowMemory is what a message in a window takes beside its body, in bytes, about.
 const rowMemory = 200
 
+// groupedRowMemory is the same for a message of a group, which has fields.
+const groupedRowMemory = rowMemory + 300
+
 // rows counts a refill of a queue, and returns how many of its messages with bodies of bodyBytes fit its share of memory.
 func (r *readAhead) rows(queue uint32, bodyBytes, memory int64) int64 {
 	if r.refills++; r.queues == nil || r.refills > 4*len(r.queues)+64 {

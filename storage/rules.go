@@ -142,8 +142,12 @@ func (c *Session) storeSettings(of settings.Scope, old, v settings.Values) (stor
 	if err := s.refusedLocked(); err != nil {
 		return false, err
 	}
-	if err := s.mayWriteLocked(queue.Format4); err != nil && v.Has&settings.HasRetryPosition != 0 {
-		return false, fmt.Errorf("retry_position is %w", err)
+	if err := s.mayWriteLocked(queue.Format4); err != nil && v.Has&queue.Format4Settings != 0 {
+		name := "retry_position"
+		if v.Has&settings.HasGroupLimit != 0 {
+			name = "group_limit"
+		}
+		return false, fmt.Errorf("%s is %w", name, err)
 	}
 	switch {
 	case s.ix.OwnSettings(of) != old:

@@ -13,7 +13,7 @@ func keysOf(op *queue.Op) [][]byte {
 	if op.DiedAt != 0 {
 		return [][]byte{schema.DeadKey(op.Source(), op.DiedAt, op.ID)}
 	}
-	return schema.PossibleKeys(op.Source(), op.Pri, op.Position, op.Due, op.ID)
+	return schema.PossibleKeys(op.Source(), op.Order(), op.Position, op.Due, op.ID)
 }
 
 // changeDead applies a record that makes a message a dead letter, or ends that. The groups of errors are counted also where the message

@@ -50,7 +50,7 @@ func (b *batch) change(op *queue.Op) error {
 	}
 	row := &r.Row
 	r.value = nil
-	row.Deliveries, row.More = op.Count, row.More.With(op.More)
+	row.Deliveries, row.More = op.Count, row.More.After(op)
 	switch op.Kind {
 	case queue.KindRelease:
 		row.Due = op.NewDue
@@ -132,7 +132,7 @@ func (b *batch) damagedRow(op *queue.Op, key []byte) *newRow {
 func (b *batch) encode(row *queue.Row) []byte {
 	n := len(row.Body) + schema.MaxMessageOverhead
 	if row.More != nil {
-		n += queue.MaxFieldsLen + len(row.More.Worker) + 1 + binary.MaxVarintLen64
+		n += queue.MaxFieldsLen + len(row.More.Worker) + len(row.More.GroupName) + len(row.More.Key) + 3*binary.MaxVarintLen64
 	}
 	return b.cut(schema.AppendMessage(b.room(n), row))
 }
@@ -142,8 +142,8 @@ func (b *batch) messageKey(row *queue.Row) []byte {
 	return b.cut(schema.AppendMessageKey(b.smallRoom(), row))
 }
 
-func (b *batch) readyKey(q, pri uint32, position, id uint64) []byte {
-	return b.cut(schema.AppendReadyKey(b.smallRoom(), q, pri, position, id))
+func (b *batch) readyKey(q uint32, order, position, id uint64) []byte {
+	return b.cut(schema.AppendReadyKey(b.smallRoom(), q, order, position, id))
 }
 
 func (b *batch) timeKey(k queue.TimeKey) []byte { return b.cut(schema.AppendTimeKey(b.smallRoom(), k)) }
@@ -166,6 +166,7 @@ func (b *batch) putMessage(row *queue.Row, value []byte, isNew bool) {
 	}
 	key := b.messageKey(row)
 	b.writes[schema.Messages] = append(b.writes[schema.Messages], treeWrite{key: key, value: value, isNew: isNew})
+	b.putHold(key, row)
 	if schema.NeedsIDRow(key) {
 		b.put(schema.IDs, b.idKey(row), b.cut(schema.AppendID(b.smallRoom(), key)))
 	}
@@ -188,6 +189,9 @@ func (b *batch) putChanged(r *changedRow) {
 	}
 	if schema.NeedsIDRow(r.oldKey) && (r.removed || !schema.NeedsIDRow(key) || r.Queue != r.old.Queue) {
 		b.del(schema.IDs, b.idKey(&r.old))
+	}
+	if r.removed || !schema.HasHold(key, &r.Row) || r.Queue != r.old.Queue {
+		b.deleteHold(r.oldKey, &r.old)
 	}
 	if r.removed {
 		return
@@ -232,7 +236,10 @@ func (b *batch) moveRows(maxBytes int64) error {
 		if err := b.execute(schema.Messages, &treeWrite{key: old, del: true}); err != nil {
 			return err
 		}
-		key := b.readyKey(m.Queue, m.Pri, m.Position, m.ID)
+		key := b.readyKey(m.Queue, queue.OrderOf(m.GroupHash, m.Pri), m.Position, m.ID)
+		if m.Holds {
+			b.del(schema.Holds, b.idKey(&delayed))
+		}
 		b.del(schema.Times, b.timeKey(queue.TimeKey{At: m.Due, ID: m.ID, Kind: queue.TimeDue}))
 		if schema.NeedsIDRow(key) {
 			b.put(schema.IDs, b.idKey(&delayed), b.cut(schema.AppendID(b.smallRoom(), key)))

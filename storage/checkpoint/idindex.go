@@ -90,7 +90,7 @@ func (f *File) putIDRows(rows []idRow) (n int, err error) {
 			r := rows[n]
 			key := schema.MessageKey(r.queue, r.lane, r.order, r.id)
 			if r.lane == queue.LaneReady {
-				key = schema.AppendReadyKey(nil, r.queue, uint32(r.order), r.position, r.id)
+				key = schema.AppendReadyKey(nil, r.queue, r.order, r.position, r.id)
 			}
 			err = tx.Put(schema.IDs, schema.IDKey(r.queue, r.id), schema.AppendID(nil, key))
 		}

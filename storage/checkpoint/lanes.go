@@ -31,6 +31,9 @@ func (f *File) readLanes(v *tree.View, r *schema.Queue) (err error) {
 	if r.Delayed, err = f.delayedRows(v, r); err == nil {
 		r.Since, err = f.oldestSince(v, r)
 	}
+	if err == nil && r.Totals.Live > r.Delayed {
+		r.Grouped, err = f.mayHaveGroups(v, r.Num)
+	}
 	if err == nil && r.Delayed > 0 {
 		r.FirstDue, err = f.firstDue(v, r.Num)
 	}

@@ -88,7 +88,7 @@ func (f *File) LeasedRows(leases []*queue.Lease) (map[uint64]queue.LeasedRow, er
 }
 
 func (f *File) leasedRow(v *tree.View, l *queue.Lease) (queue.LeasedRow, error) {
-	for _, key := range schema.PossibleKeys(l.Queue, l.Pri, l.Position, l.Due, l.ID) {
+	for _, key := range schema.PossibleKeys(l.Queue, queue.OrderOf(l.GroupHash, l.Pri), l.Position, l.Due, l.ID) {
 		value, found, err := v.Get(schema.Messages, key)
 		if err == nil && found {
 			var row queue.Row

@@ -12,10 +12,10 @@ import (
 // removal is an acked or expired message that the tree may have. No later record needs its row, so a batch looks all of them
 // up at its end, in key order, whatever order they were acked in.
 type removal struct {
-	key          []byte
-	id, position uint64
-	queue, pri   uint32
-	due, expire  int64
+	key                 []byte
+	id, position, order uint64
+	queue               uint32
+	due, expire         int64
 }
 
 func (b *batch) removeLater(op *queue.Op) {
@@ -23,8 +23,8 @@ func (b *batch) removeLater(op *queue.Op) {
 		changed.removed = true
 		return
 	}
-	key := b.messageKey(&queue.Row{ID: op.ID, Queue: op.Source(), Pri: op.Pri, Due: op.Due, Died: op.DiedAt, More: &queue.Fields{Position: op.Position}})
-	b.removals = append(b.removals, removal{key, op.ID, op.Position, op.Source(), op.Pri, op.Due, op.Expire})
+	key := b.messageKey(&queue.Row{ID: op.ID, Queue: op.Source(), Pri: op.Pri, Due: op.Due, Died: op.DiedAt, More: &queue.Fields{Position: op.Position, GroupHash: op.GroupHash}})
+	b.removals = append(b.removals, removal{key, op.ID, op.Position, op.Order(), op.Source(), op.Due, op.Expire})
 }
 
 // deleteRemoved deletes the rows of b.removals. A message that is not in the delayed lane is then looked for in the ready lane.
@@ -37,7 +37,7 @@ func (b *batch) deleteRemoved() error {
 				return err
 			}
 			if !found && schema.LaneOf(r.key) == queue.LaneDelayed {
-				r.key = b.readyKey(r.queue, r.pri, r.position, r.id)
+				r.key = b.readyKey(r.queue, r.order, r.position, r.id)
 			} else {
 				r.key = nil
 			}
@@ -51,7 +51,8 @@ func (b *batch) deleteMessage(r *removal) (found bool, err error) {
 	row := queue.Row{ID: r.id, Queue: r.queue, Due: r.due, Expire: r.expire} // all that is known of a corrupt row
 	value, found, err := b.tx.Get(schema.Messages, r.key)
 	if isCorrupt(err) {
-		err = nil
+		group, _ := queue.SplitOrder(r.order)
+		row.More, err = &queue.Fields{Holds: group != 0}, nil
 	} else if found {
 		row, err = schema.DecodeMessage(r.key, value)
 	}
@@ -63,9 +64,10 @@ func (b *batch) deleteMessage(r *removal) (found bool, err error) {
 	return true, b.execute(schema.Messages, &treeWrite{key: r.key, del: true})
 }
 
-// deleteReferences deletes the rows of the tables Times and IDs that refer to the message under key.
+// deleteReferences deletes the rows of the other tables that refer to the message under key.
 func (b *batch) deleteReferences(key []byte, row *queue.Row) {
 	ready := schema.LaneOf(key) == queue.LaneReady
+	b.deleteHold(key, row)
 	if schema.NeedsIDRow(key) {
 		b.del(schema.IDs, b.idKey(row))
 	}

@@ -15,7 +15,7 @@ const (
 	SearchBytes = 64 << 20
 )
 
-// Place is where a message lies in its lane. The lane is ordered by Order, then by ID. Order is the priority in the ready lane, the due time
+// Place is where a message lies in its lane. The lane is ordered by Order, then by ID. Order is that of queue.OrderOf in the ready lane, the due time
 // in the delayed lane, Unix ms, and in that of the dead letters the LSN at which they died. A ready message that has a position lies
 // there instead of at its ID.
 type Place struct{ Order, ID uint64 }
@@ -147,7 +147,7 @@ func (f *File) Reread(r LaneRange, rows []queue.Row) (now []queue.Row, err error
 func keyIn(q uint32, lane queue.TreeLane, row *queue.Row) []byte {
 	switch lane {
 	case queue.LaneReady:
-		return schema.AppendReadyKey(nil, q, row.Pri, row.Position(), row.ID)
+		return schema.AppendReadyKey(nil, q, row.Order(), row.Position(), row.ID)
 	case queue.LaneDelayed:
 		return schema.MessageKey(q, lane, uint64(row.Due), row.ID)
 	}

@@ -12,7 +12,7 @@ import (
 // skipOverhead is the cost of skipping a row beside reading its bytes, in bytes.
 const skipOverhead = 128
 
-// WindowRange selects messages from the ready lane of a queue.
+// WindowRange selects messages without a group from the ready lane of a queue.
 type WindowRange struct {
 	Queue, Pri uint32
 	ID         uint64 // with Pri, the first key
@@ -59,14 +59,19 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 		if row.Stamp() <= r.PurgedID {
 			return skip(key, len(value))
 		}
-		r.Bytes -= int64(len(row.Body)) + row.More.Bytes()
-		row.Body = bulk.Append(make([]byte, 0, len(row.Body)), row.Body)
-		w.Rows = append(w.Rows, row)
+		w.Rows = append(w.Rows, r.keep(row))
 		return nil
 	}
-	from, to := schema.MessageKey(r.Queue, queue.LaneReady, uint64(r.Pri), r.ID), schema.LaneGroup(r.Queue, queue.LaneReady+1)
+	from, to := schema.MessageKey(r.Queue, queue.LaneReady, uint64(r.Pri), r.ID), groupStart(r.Queue, queue.FirstGroupHash)
 	err := f.View(func(v *tree.View) error { return v.ScanWithDeleted(schema.Messages, from, to, take, skip, f.damaged) })
 	return w, err
+}
+
+// keep returns row with a copy of its body, and subtracts both from r.Bytes.
+func (r *WindowRange) keep(row queue.Row) queue.Row {
+	r.Bytes -= int64(len(row.Body)) + row.More.Bytes()
+	row.Body = bulk.Append(make([]byte, 0, len(row.Body)), row.Body)
+	return row
 }
 
 // Window is ReadWindow that includes purged messages, and skips any number of deleted ones.

@@ -15,12 +15,15 @@ func (ix *Index) noteLoaded(n int) {
 }
 
 // Unload makes all messages of a replica cold, as after a restart. The tree must have every applied record, and rows must be its queues.
+// RestoreHold must follow for its holds.
 func (ix *Index) Unload(rows map[uint32]QueueRow) {
 	for num, q := range ix.nums {
 		ix.dropDelayed(q, ix.memory.drop)
-		q.ready.scan(func(m *Message) bool { ix.memory.drop(m); return true })
-		ix.resetLanes(q, rows[num].Delayed, rows[num].FirstDue)
-		q.coldSince = rows[num].Since
+		q.scanReady(func(m *Message) bool { ix.memory.drop(m); return true })
+		row := rows[num]
+		ix.resetLanes(q, row.Delayed, row.FirstDue)
+		ix.restoreRing(q, &row)
+		q.coldSince = row.Since
 	}
 	ix.timers.Clear()
 	ix.laneMoves, ix.timesLoaded, ix.approximate = nil, TimeKey{}, false
@@ -32,6 +35,7 @@ func (ix *Index) resetLanes(q *Queue, delayed, firstDue int64) {
 	ix.addCold(q, delayed-q.coldDelayed())
 	ix.unloadDelayed(q, TimeKey{At: firstDue})
 	ix.unreadable -= q.unreadable
+	ix.dropRing(q)
 	q.ready, q.coldFrom = lane{}, laneKey{}
 	q.warm, q.unreadable = 0, 0
 }

@@ -6,8 +6,8 @@ package queue
 func (ix *Index) proposeDelay(m *Message, count uint32, due int64, f *Fields) Op {
 	m.state = Leaving
 	m.queue.unapplied++
-	return Op{Kind: KindRelease, Staged: true, Msg: m, Queue: m.queue.Num, ID: m.ID, Pri: m.Pri, Position: m.more.position(), Count: count,
-		Due: m.Due, NewDue: due, More: f}
+	return Op{Kind: KindRelease, Staged: true, Msg: m, Queue: m.queue.Num, ID: m.ID, Pri: m.Pri, Position: m.more.position(), GroupHash: m.more.groupHash(),
+		Count: count, Due: m.Due, NewDue: due, More: ix.holding(m, f)}
 }
 
 // ProposeOutcome returns the Op that delays d's message for its backoff, or else that of ProposeBury.

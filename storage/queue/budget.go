@@ -45,19 +45,20 @@ func (ix *Index) RetryBytes() int64 { return ix.retryBytes }
 // AwaitedBytes is the memory of the queues that have waiters but do not exist yet.
 func (ix *Index) AwaitedBytes() int64 { return ix.awaitedBytes }
 
-// QueueBytes is CatalogBytes, AwaitedBytes and the memory of the queues' statistics.
+// QueueBytes is CatalogBytes, AwaitedBytes and the memory of the queues' statistics and idle message groups.
 func (ix *Index) QueueBytes() int64 {
-	return ix.CatalogBytes() + ix.awaitedBytes + ix.queueBytes + ix.streakTextBytes
+	return ix.CatalogBytes() + ix.awaitedBytes + ix.queueBytes + ix.streakTextBytes + ix.groups.bare*messageGroupCost
 }
 
-// ReservedBytes is the memory of reservations and their messages, without the bodies.
+// ReservedBytes is the memory of reservations and their messages, without the bodies, and of holds.
 func (ix *Index) ReservedBytes() int64 {
-	return int64(len(ix.held))*(messageCost+reservationCost) + ix.memory.heldFields + ix.limit.extraBytes + ix.leaseLog.bytes
+	return int64(len(ix.held))*(messageCost+reservationCost) + ix.memory.heldFields + ix.limit.extraBytes + ix.leaseLog.bytes +
+		ix.groups.slots*slotCost
 }
 
 // messageBytes is the memory of messages, except what ReservedBytes counts.
 func (ix *Index) messageBytes() int64 {
-	return ix.memory.bytes() + ix.due.setBytes - int64(len(ix.held))*messageCost
+	return ix.memory.bytes() + ix.due.setBytes + ix.groups.readyBytes - int64(len(ix.held))*messageCost
 }
 
 // reservationLimit bounds the reservations of all queues. Leases outlive their connections, so a limit per connection does not.
@@ -115,13 +116,16 @@ func (ix *Index) LimitReservations(total int64) { ix.limit.total = total }
 // RefusedReservations returns how many gets that limit has refused, and the Unix ms of the last one.
 func (ix *Index) RefusedReservations() (n, last int64) { return ix.limit.refused, ix.limit.lastRefused }
 
-// hasFullShare reports whether q may have no further reservation.
+// hasFullShare reports whether q may have no further reservation. A hold counts as one.
 func (ix *Index) hasFullShare(q *Queue) bool {
 	own := int64(q.reserved)
 	if own > 0 {
 		own += q.consumers.extraSlots
 	}
-	return ix.limit.total > 0 && own >= queueShare*(ix.limit.total-int64(len(ix.held))-ix.limit.extraSlots)
+	if q.ring != nil {
+		own += q.ring.holds
+	}
+	return ix.limit.total > 0 && own >= queueShare*(ix.limit.total-int64(len(ix.held))-ix.limit.extraSlots-ix.groups.holds)
 }
 
 func (l *reservationLimit) block(q *Queue) {

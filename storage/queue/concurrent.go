@@ -1,5 +1,11 @@
 package queue
 
+import (
+	"cmp"
+
+	"qserver/storage/settings"
+)
+
 // A concurrent holder runs its messages in several slots, and would waste all but one on a suspect that is delivered alone. It gets one
 // suspect at a time beside other messages instead, and meanwhile skips the other suspects. If it crashes, its suspect may still be
 // innocent. That delivery is not counted either, and the message is from then on delivered alone, as suspect.go describes.
@@ -44,20 +50,37 @@ func (ix *Index) skips(h *Holder, m *Message) bool {
 }
 
 // firstUnsuspected is like first, but passes over suspects. If there are too many, it finds nothing.
+// It searches other message groups only as far as they are in memory.
 func (q *Queue) firstUnsuspected() (m *Message, refill bool) {
-	var cost uint32
-	q.ready.scan(func(next *Message) bool {
-		if !next.Suspect() {
-			m = next
-		}
-		cost += 1 + next.Size/skipUnit
-		return m == nil && cost < maxSuspectCost
-	})
-	if m == nil && cost >= maxSuspectCost {
-		return nil, false
+	if m, refill = q.first(); m == nil || !m.Suspect() {
+		return m, refill
 	}
-	if q.ColdReady() > 0 && (m == nil || !m.key().less(q.coldFrom)) {
+	var cost uint32
+	search := func(l *lane, most int) (found *Message) {
+		l.scan(func(next *Message) bool {
+			if most--; !next.Suspect() {
+				found = next
+			}
+			cost += 1 + next.Size/skipUnit
+			return found == nil && cost < maxSuspectCost && most != 0
+		})
+		return found
+	}
+	if m = search(&q.ready, -1); (m != nil || cost < maxSuspectCost) && q.coldBefore(m) {
 		return nil, true
+	}
+	if r := q.ring; r != nil && (m == nil || !r.ungroupedNext) {
+		r.eachInTurn(func(g *group) bool {
+			most := -1
+			if head := g.ready.head; head != nil && cmp.Or(head.more.GroupLimit, r.limit) == settings.GroupOrdered {
+				most = 1
+			}
+			found := search(&g.ready, most)
+			if g.coldFrom.follows(found) {
+				m = found
+			}
+			return !g.coldFrom.follows(found) && cost < maxSuspectCost
+		})
 	}
 	return m, false
 }

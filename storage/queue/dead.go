@@ -96,7 +96,7 @@ func (ix *Index) ProposeBury(d Dying) Op {
 	q.consumers.Died++
 	ix.activity.Died++
 	return Op{Kind: KindBury, Staged: true, Msg: m, Queue: q.Num, ID: m.ID, Pri: m.Pri, Size: m.Size, Count: m.Deliveries,
-		Position: m.more.position(), Due: m.Due, Expire: m.Expire, More: f}
+		Position: m.more.position(), GroupHash: m.more.groupHash(), Due: m.Due, Expire: m.Expire, More: f}
 }
 
 // LastDeath is the LSN of the last record that made a message a dead letter, as far as this run knows: a tree that stands there has all of them.
@@ -136,11 +136,12 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	f := Fields{Stamp: ix.nextID}
 	if row.More != nil {
 		f.Lease, f.Trace, f.Error, f.First, f.Last, f.Back = row.More.Lease, row.More.Trace, row.More.Error, row.More.First, row.More.Last, row.More.Back
+		f.GroupName, f.GroupHash, f.GroupLimit, f.Key = row.More.GroupName, row.More.GroupHash, row.More.GroupLimit, row.More.Key
 	}
 	m := &Message{ID: row.ID, Pri: row.Pri, Flags: row.Flags, Size: row.Size, Enqueued: row.Enqueued, Expire: row.Expire, Body: row.Body, BodySum: row.BodySum,
 		queue: to, more: &f, state: Staged}
-	op = Op{Kind: KindRedrive, Staged: true, Msg: m, Old: old, Queue: to.Num, From: from.Num, ID: m.ID, Pri: m.Pri, Flags: m.Flags, Size: m.Size,
-		Enqueued: m.Enqueued, Expire: m.Expire, Due: row.Due, DiedAt: row.Died, BodySum: m.BodySum, More: &f}
+	op = Op{Kind: KindRedrive, Staged: true, Msg: m, Old: old, Queue: to.Num, From: from.Num, ID: m.ID, Pri: m.Pri, GroupHash: f.GroupHash, Flags: m.Flags,
+		Size: m.Size, Enqueued: m.Enqueued, Expire: m.Expire, Due: row.Due, DiedAt: row.Died, BodySum: m.BodySum, More: &f}
 	switch {
 	case old == nil:
 		f.Back = ix.now
@@ -167,7 +168,8 @@ func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 	m := redrive.Msg
 	m.state = Leaving
 	m.queue.unapplied++
-	return Op{Kind: KindRelease, Staged: true, Msg: m, Queue: m.queue.Num, ID: m.ID, Pri: m.Pri, Count: m.Deliveries, NewDue: redrive.Due}
+	return Op{Kind: KindRelease, Staged: true, Msg: m, Queue: m.queue.Num, ID: m.ID, Pri: m.Pri, GroupHash: redrive.GroupHash, Count: m.Deliveries,
+		NewDue: redrive.Due}
 }
 
 // takeOut takes a live message of q, which the tree has as row in this lane, out of everybody's reach. It returns nil if the message does not stand
@@ -203,7 +205,7 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 		ix.nextID = max(ix.nextID, m.stamp()+1)
 		if from := ix.nums[op.From]; from != nil && op.DiedAt == 0 {
 			from.stage(-1, m.Size)
-			if old = ix.find(from, op.key(), op.Due, op.ID); old == nil {
+			if old = ix.find(from, op.address(), op.Due, op.ID); old == nil {
 				ix.leaveCold(from, op.Due, op.ID)
 			}
 		}
@@ -219,7 +221,7 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 		q.leaving++
 		return
 	}
-	q.put(m)
+	ix.put(m)
 	ix.serve(q)
 }
 

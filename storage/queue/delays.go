@@ -185,7 +185,7 @@ func (ix *Index) DueTurns(n int) (turns []DueTurn) {
 			return false
 		}
 		q := d.queue
-		turns = append(turns, DueTurn{q, d.cold > 0 && d.from.At <= ix.now && !d.firstInMemory().less(d.from), d.from, q.purgedID, q.ready.len()})
+		turns = append(turns, DueTurn{q, d.cold > 0 && d.from.At <= ix.now && !d.firstInMemory().less(d.from), d.from, q.purgedID, q.readyInMemory()})
 		return true
 	})
 	return turns
@@ -215,7 +215,7 @@ func (ix *Index) FillDelayed(turn *DueTurn, rows []Row, next TimeKey) {
 
 // loadDelayed takes a row of the delayed lane into memory, unless it is there or out of date.
 func (ix *Index) loadDelayed(q *Queue, row *Row) {
-	if row.Stamp() <= q.purgedID || ix.memory.isStale(row.ID) || ix.find(q, row.key(), row.Due, row.ID) != nil {
+	if row.Stamp() <= q.purgedID || ix.memory.isStale(row.ID) || ix.find(q, row.address(), row.Due, row.ID) != nil {
 		return
 	}
 	m := q.message(row, LaneDelayed)
@@ -249,7 +249,7 @@ func (ix *Index) makeReady(m *Message) {
 	q := m.queue
 	ix.takeDelayed(m)
 	ix.untrackRetry(q, m.Due, m.ID)
-	q.put(m)
+	ix.put(m)
 	ix.noteLaneMove(m)
 	ix.serve(q)
 }

@@ -82,7 +82,8 @@ func (ix *Index) abandon(r *Reservation, cause Cause) {
 
 // judge decides the outcome of r, which is current, and counts it. The caller moves the message.
 func (ix *Index) judge(r *Reservation, e *Report) outcome {
-	d := delivery{attempt: r.deliveries(), suspect: r.Msg.Suspect() && !r.beside, excused: r.excused, sharesBlame: ix.sharesBlame(r, e.Cause)}
+	d := delivery{attempt: r.deliveries(), suspect: r.Msg.Suspect() && !r.beside, excused: r.excused, sharesBlame: ix.sharesBlame(r, e.Cause),
+		ordered: ix.GroupLimitOf(r.Msg) == settings.GroupOrdered}
 	o := decide(e, ix.settingsOf(r.Msg.queue), d, rand.Float64())
 	ix.tally(r, e, o)
 	return o
@@ -160,7 +161,8 @@ func (ix *Index) proposeCount(m *Message, f *Fields) Op {
 	m.countUnsaved = false
 	m.countsStaged++
 	m.queue.unapplied++
-	return Op{Kind: KindCount, Staged: true, Msg: m, Queue: m.queue.Num, ID: m.ID, Pri: m.Pri, Position: m.more.position(), Due: m.Due, Count: m.Deliveries, More: f}
+	return Op{Kind: KindCount, Staged: true, Msg: m, Queue: m.queue.Num, ID: m.ID, Pri: m.Pri, Position: m.more.position(), GroupHash: m.more.groupHash(),
+		Due: m.Due, Count: m.Deliveries, More: f}
 }
 
 // times returns what a record says of m's deliveries beside their count, the last of which was made at last, Unix s. It is nil where nothing
@@ -204,7 +206,7 @@ func (ix *Index) returnToLane(r *Reservation) {
 
 // putBack makes m, which is nowhere, ready in its old place; if its time is over, it expires.
 func (ix *Index) putBack(m *Message) {
-	m.queue.put(m)
+	ix.put(m)
 	if m.Expire != 0 && m.Expire <= ix.now {
 		ix.expire(m)
 		return

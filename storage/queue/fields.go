@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"unsafe"
+
+	"qserver/storage/settings"
 )
 
 // Fields is what few messages have and few records say. In a record and in a message's row it is a block of fields that may be missing.
@@ -28,14 +30,24 @@ type Fields struct {
 	Schedule  []byte // KindEnqueue: name of the schedule that enqueues the message
 	Worker    []byte // of a dead letter: the name of the worker that held it last; since Format3
 	Class     []byte // KindRemove: the job class of a handled failure; format 4
+
+	// Since format 4. Group and GroupText above are about errors; these are about the message group.
+	GroupName  string
+	GroupHash  uint64              // of GroupName; not encoded
+	GroupLimit settings.GroupLimit // the message's own
+	Holds      bool                // the message keeps its slot while it is delayed; each KindRelease replaces it
+	Key        string              // the job key
 }
 
-// The longest byte strings of Fields, and the longest encoding of what a message keeps of them, apart from Worker's bytes and Position.
+// The longest byte strings of Fields, and the longest encoding of what a message keeps of them, apart from Worker's bytes and the fields of format 4.
 const (
 	MaxTrace     = 128
 	MaxError     = 4096
 	MaxFieldsLen = MaxTrace + MaxError + 10*(1+binary.MaxVarintLen64)
 )
+
+// MaxKey is the longest job key, in bytes.
+const MaxKey = 128
 
 const maxClass = 300
 
@@ -52,6 +64,8 @@ const (
 	tagBack
 	tagSuspect
 	tagPosition
+	tagGroupLimit
+	tagHolds
 
 	tagBytes = 0x20
 )
@@ -63,6 +77,8 @@ const (
 	tagSchedule
 	tagWorker
 	tagClass
+	tagGroupName
+	tagJobKey
 )
 
 // AppendFields appends f to b: for each field its tag and its value, in the order of the tags. It appends nothing if f is nil.
@@ -81,9 +97,20 @@ func AppendFields(b []byte, f *Fields) []byte {
 	if f.Position != 0 {
 		b = binary.AppendUvarint(append(b, tagPosition), f.Position)
 	}
+	if f.GroupLimit != 0 {
+		b = binary.AppendUvarint(append(b, tagGroupLimit), f.GroupLimit.Number())
+	}
+	if f.Holds {
+		b = append(b, tagHolds, 1)
+	}
 	for i, s := range [...][]byte{f.Trace, f.Error, f.GroupText, f.Schedule, f.Worker, f.Class} {
 		if len(s) > 0 {
 			b = appendBytes(append(b, byte(tagTrace+i)), s)
+		}
+	}
+	for i, s := range [...]string{f.GroupName, f.Key} {
+		if s != "" {
+			b = append(binary.AppendUvarint(append(b, byte(tagGroupName+i)), uint64(len(s))), s...)
 		}
 	}
 	return b
@@ -103,6 +130,8 @@ func (f *Fields) With(change *Fields) *Fields {
 	g.Lease, g.Died, g.Back = cmp.Or(change.Lease, g.Lease), cmp.Or(change.Died, g.Died), cmp.Or(change.Back, g.Back)
 	g.First, g.Last = cmp.Or(change.First, g.First), cmp.Or(change.Last, g.Last)
 	g.Suspect, g.Position = g.Suspect || change.Suspect, cmp.Or(change.Position, g.Position)
+	g.GroupName, g.GroupHash = cmp.Or(change.GroupName, g.GroupName), cmp.Or(change.GroupHash, g.GroupHash)
+	g.GroupLimit, g.Key = cmp.Or(change.GroupLimit, g.GroupLimit), cmp.Or(change.Key, g.Key)
 	if len(change.Trace) > 0 {
 		g.Trace = change.Trace
 	}
@@ -118,12 +147,22 @@ func (f *Fields) With(change *Fields) *Fields {
 	return &g
 }
 
+// After is With for the fields of op, which changes the message.
+func (f *Fields) After(op *Op) *Fields {
+	if f = f.With(op.More); op.Kind != KindRelease || f == nil || f.Holds == op.More.holds() {
+		return f
+	}
+	g := *f
+	g.Holds = !f.Holds
+	return &g
+}
+
 // Bytes is what f costs in memory, about.
 func (f *Fields) Bytes() int64 {
 	if f == nil {
 		return 0
 	}
-	return int64(unsafe.Sizeof(*f)) + int64(len(f.Trace)+len(f.Error)+len(f.Worker)+len(f.Class))
+	return int64(unsafe.Sizeof(*f)) + int64(len(f.Trace)+len(f.Error)+len(f.Worker)+len(f.Class)+len(f.GroupName)+len(f.Key))
 }
 
 func (f *Fields) stamp() uint64 {
@@ -140,9 +179,18 @@ func (f *Fields) position() uint64 {
 	return f.Position
 }
 
+func (f *Fields) groupHash() uint64 {
+	if f == nil {
+		return 0
+	}
+	return f.GroupHash
+}
+
+func (f *Fields) holds() bool { return f != nil && f.Holds }
+
 func (f *Fields) empty() bool {
-	return f.Stamp|f.Group|f.Position == 0 && f.Lease|f.Died|f.Next|f.Back == 0 && f.First|f.Last == 0 && !f.Suspect &&
-		len(f.Trace)+len(f.Error)+len(f.GroupText)+len(f.Schedule)+len(f.Worker)+len(f.Class) == 0
+	return f.Stamp|f.Group|f.Position|f.GroupHash == 0 && f.Lease|f.Died|f.Next|f.Back == 0 && f.First|f.Last == 0 && !f.Suspect &&
+		len(f.Trace)+len(f.Error)+len(f.GroupText)+len(f.Schedule)+len(f.Worker)+len(f.Class)+len(f.Key) == 0
 }
 
 // KeptFields returns what a message keeps of the fields of the record that made it.
@@ -183,6 +231,18 @@ func DecodeFields(b []byte) (*Fields, error) {
 			f.Suspect = d.u64() != 0
 		case tagPosition:
 			f.Position = d.u64()
+		case tagGroupLimit:
+			var err error
+			if f.GroupLimit, err = settings.GroupLimitOf(d.u64()); err != nil {
+				d.fail(err)
+			}
+		case tagHolds:
+			f.Holds = d.u64() != 0
+		case tagGroupName:
+			f.GroupName = string(d.bytes())
+			f.GroupHash = HashGroup(f.GroupName)
+		case tagJobKey:
+			f.Key = string(d.bytes())
 		case tagTrace:
 			f.Trace = slices.Clone(d.bytes())
 		case tagError:
@@ -199,7 +259,8 @@ func DecodeFields(b []byte) (*Fields, error) {
 			return nil, fmt.Errorf("unknown field %d", tag)
 		}
 	}
-	if len(f.Trace) > MaxTrace || len(f.Error) > MaxError || len(f.Worker) > MaxWorkerName || len(f.Class) > maxClass {
+	if len(f.Trace) > MaxTrace || len(f.Error) > MaxError || len(f.Worker) > MaxWorkerName || len(f.Class) > maxClass ||
+		len(f.GroupName) > MaxGroupName || len(f.Key) > MaxKey {
 		d.fail(errors.New("field too long"))
 	}
 	if d.err != nil {

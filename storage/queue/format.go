@@ -8,7 +8,7 @@ const (
 	RecordFormat = 2
 	// Format3 may be written, to the log or the tree, only after a KindFormat record has activated it.
 	Format3 = 3
-	// Format4 is activated likewise. It has positions at the back of a queue, handled failures and the setting retry_position.
+	// Format4 is activated likewise. It has positions at the back of a queue, handled failures, message groups, job keys and their settings.
 	Format4 = 4
 	// NewestFormat is the newest format that this version reads and writes.
 	NewestFormat = Format4
@@ -19,7 +19,8 @@ func (op *Op) Format() int {
 	switch {
 	case op.Kind == KindFormat:
 		return int(op.ID)
-	case op.Position != 0, op.More.position() != 0, op.Reason == Failed, op.Kind == KindSettings && setsPosition(op.Value):
+	case op.Position != 0, op.More.position() != 0, op.Reason == Failed, op.GroupHash != 0, op.More != nil && op.More.Key != "",
+		op.Kind == KindSettings && setsFormat4(op.Value):
 		return Format4
 	case op.More != nil && (op.More.Suspect || len(op.More.Worker) > 0), op.Kind > KindEpoch:
 		return Format3
@@ -29,9 +30,12 @@ func (op *Op) Format() int {
 	return 1
 }
 
-func setsPosition(encoded []byte) bool {
+// Format4Settings are the settings that need Format4.
+const Format4Settings = settings.HasRetryPosition | settings.HasGroupLimit
+
+func setsFormat4(encoded []byte) bool {
 	v, err := settings.Decode(encoded)
-	return err == nil && v.Has&settings.HasRetryPosition != 0
+	return err == nil && v.Has&Format4Settings != 0
 }
 
 // Format is the active format as of the last applied record. It is at least RecordFormat and never decreases.

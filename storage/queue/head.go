@@ -11,6 +11,9 @@ const (
 func (ix *Index) Head(q *Queue) (m *Message, refill bool) { return ix.head(q, false) }
 
 func (ix *Index) head(q *Queue, skipSuspects bool) (m *Message, refill bool) {
+	if q.ring != nil {
+		q.ring.setLimit(ix.settingsOf(q).GroupLimit)
+	}
 	for {
 		if skipSuspects {
 			m, refill = q.firstUnsuspected()
@@ -25,6 +28,7 @@ func (ix *Index) head(q *Queue, skipSuspects bool) (m *Message, refill bool) {
 		}
 		ix.addConsumers(q)
 		q.consumers.skipCost += min(1+m.Size/skipUnit, maxSkipCost/4)
+		q.ring.pass(m.more.groupHash()) // one group's expired messages must not hold up the others
 		ix.expire(m)
 	}
 }

@@ -25,7 +25,7 @@ func (ix *Index) SuspendLeases() {
 		if r := m.res; r.log.logged && r.leased() {
 			r.log = leaseState{}
 			ix.endReservation(m)
-			m.queue.put(m)
+			ix.put(m)
 		}
 	}
 }
@@ -80,7 +80,7 @@ func (lr *LeaseResumer) Cold(n int) (cold []*Lease) {
 
 func (lr *LeaseResumer) inMemory(l *Lease) *Message {
 	if q := lr.ix.nums[l.Queue]; q != nil {
-		return lr.ix.find(q, keyOf(l.Pri, l.ID, l.Position), l.Due, l.ID)
+		return lr.ix.find(q, l.address(), l.Due, l.ID)
 	}
 	return nil
 }
@@ -136,6 +136,7 @@ func (lr *LeaseResumer) reserve(m *Message, l *Lease) {
 	if m.Deliveries < l.Earlier {
 		m.Deliveries, m.countUnsaved = l.Earlier, true
 	}
+	ix.occupy(m)
 	ix.hold(r)
 	if first {
 		ix.chargeHolder(r)

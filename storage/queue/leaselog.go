@@ -107,8 +107,9 @@ func (ix *Index) ProposeLease() Op {
 	r := m.res
 	if r.log.changed, r.log.logged = false, r.log.aged && r.leased(); r.log.logged {
 		op.Kind = KindLease
-		op.Value = AppendLease(make([]byte, 0, 64), &Lease{Queue: m.queue.Num, Pri: m.Pri, Position: m.more.position(), Due: m.Due, Receipt: r.Receipt,
-			Earlier: r.Earlier(), Clock: ix.leaseClock(), Deadline: r.deadlineOn(ll.offset), Taken: max(0, ix.Since(r).UnixMilli()), Tag: r.Tag, Client: r.Client()})
+		op.Value = AppendLease(make([]byte, 0, 64), &Lease{Queue: m.queue.Num, Pri: m.Pri, Position: m.more.position(), GroupHash: m.more.groupHash(),
+			Due: m.Due, Receipt: r.Receipt, Earlier: r.Earlier(), Clock: ix.leaseClock(), Deadline: r.deadlineOn(ll.offset),
+			Taken: max(0, ix.Since(r).UnixMilli()), Tag: r.Tag, Client: r.Client()})
 	}
 	return op
 }

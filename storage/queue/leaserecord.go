@@ -10,9 +10,10 @@ import (
 // Clock and Deadline are milliseconds on the lease clock. That clock runs only on a master, which resumes it from the last logged value.
 // It never runs ahead of real time, so neither downtime nor a wrong wall clock can shorten a lease.
 type Lease struct {
-	ID         uint64 // of the message; Queue, Pri, Position and Due locate its row
+	ID         uint64 // of the message; the fields up to Due locate its row
 	Queue, Pri uint32
 	Position   uint64 // encoded last, and only if it is not 0
+	GroupHash  uint64 // encoded together with Pri: see OrderOf
 	Due        int64
 
 	Receipt  uint64
@@ -27,7 +28,7 @@ type Lease struct {
 // AppendLease appends the encoding of l, without its ID.
 func AppendLease(b []byte, l *Lease) []byte {
 	u := binary.AppendUvarint
-	b = u(u(u(u(u(b, uint64(l.Queue)), uint64(l.Pri)), uint64(l.Due)), l.Receipt), uint64(l.Earlier))
+	b = u(u(u(u(u(b, uint64(l.Queue)), OrderOf(l.GroupHash, l.Pri)), uint64(l.Due)), l.Receipt), uint64(l.Earlier))
 	b = u(u(u(b, uint64(l.Clock)), uint64(l.Deadline)), uint64(l.Taken))
 	for _, s := range [...]string{l.Tag, l.Client.Address, l.Client.User, l.Client.Name} {
 		b = appendBytes(b, []byte(s))
@@ -41,8 +42,10 @@ func AppendLease(b []byte, l *Lease) []byte {
 // DecodeLease decodes the lease on message id. The result does not refer to b.
 func DecodeLease(id uint64, b []byte) (*Lease, error) {
 	d := decoder{b: b}
-	l := &Lease{ID: id, Queue: d.u32(), Pri: d.u32(), Due: d.time(), Receipt: d.u64(), Earlier: d.u32(),
+	var hash uint64
+	l := &Lease{ID: id, Queue: d.u32(), Pri: d.order(&hash), Due: d.time(), Receipt: d.u64(), Earlier: d.u32(),
 		Clock: d.time(), Deadline: d.time(), Taken: d.time()}
+	l.GroupHash = hash
 	for _, s := range [...]*string{&l.Tag, &l.Client.Address, &l.Client.User, &l.Client.Name} {
 		*s = string(d.bytes())
 	}

@@ -26,7 +26,7 @@ func (ix *Index) locate(q *Queue, lane TreeLane, row *Row) (m *Message, now Tree
 	if row.Stamp() <= q.stagedPurgeID {
 		return nil, lane, false
 	}
-	m = ix.find(q, row.key(), row.Due, row.ID)
+	m = ix.find(q, row.address(), row.Due, row.ID)
 	if m == nil {
 		return nil, lane, true
 	}

@@ -54,6 +54,7 @@ type delivery struct {
 	suspect     bool   // and delivered alone
 	sharesBlame bool   // its worker was lost while it held other messages too
 	excused     bool   // a server has interrupted it, so its worker may have been unable to ack
+	ordered     bool   // its message group is, so it never goes to the back
 }
 
 // outcome is what happens to the message. Unless it is dead, it is ready after delay.
@@ -69,14 +70,14 @@ type outcome struct {
 // decide is the rule. random is from 0 to 1, and spreads the backoff.
 func decide(e *Report, set *settings.Values, d delivery, random float64) (o outcome) {
 	backoff := set.Backoff.Delay(d.attempt, random)
-	back := e.Position == settings.PositionBack || e.Position == 0 && set.RetryPosition == settings.PositionBack
+	back := !d.ordered && (e.Position == settings.PositionBack || e.Position == 0 && set.RetryPosition == settings.PositionBack)
 	switch e.Cause {
 	case CauseFailed:
 		o = outcome{counts: true, dead: e.Retry == RetryNever, back: back, delay: retryDelay(e, set, d.attempt, backoff)}
 	case CauseReleased:
 		o = outcome{counts: true, back: back}
 	case CauseRequeued:
-		return outcome{back: e.Position == settings.PositionBack, delay: e.Delay}
+		return outcome{back: back && e.Position == settings.PositionBack, delay: e.Delay}
 	case CauseReopened, CauseLapsed, CauseDisconnected:
 		if e.Cause == CauseLapsed && d.excused {
 			return outcome{}

@@ -19,7 +19,7 @@ func (ix *Index) applyPurge(q *Queue, op *Op) {
 		q.stagedLive, q.stagedBytes, q.stagedPurgeID = 0, 0, q.purgedID
 	}
 	ix.dropDelayed(q, ix.purgeMessage)
-	q.ready.scan(func(m *Message) bool { ix.purgeMessage(m); return true })
+	q.scanReady(func(m *Message) bool { ix.purgeMessage(m); return true })
 	ix.resetLanes(q, 0, 0)
 	q.leaving = 0
 }

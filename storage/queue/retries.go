@@ -79,7 +79,7 @@ func (ix *Index) trackOutcome(q *Queue, op *Op) {
 		if !op.Staged && len(text) > 0 {
 			ix.replayFailure(q, text)
 		}
-		if m := ix.find(q, op.key(), op.NewDue, op.ID); m != nil {
+		if m := ix.find(q, op.address(), op.NewDue, op.ID); m != nil {
 			_, text = m.Told()
 		}
 		ix.trackRetry(q, retry{due: op.NewDue, id: op.ID, failed: op.Count}, text)

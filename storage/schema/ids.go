@@ -42,7 +42,7 @@ func DecodeID(key, b []byte) (message []byte, err error) {
 	}
 	d := fields{b: b[1:]}
 	if lane, order := queue.TreeLane(b[0]), d.u(); lane == queue.LaneReady && len(d.b) > 0 {
-		message = AppendReadyKey(nil, q, uint32(order), d.u(), id)
+		message = AppendReadyKey(nil, q, order, d.u(), id)
 	} else {
 		message = MessageKey(q, lane, order, id)
 	}

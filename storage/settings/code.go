@@ -32,6 +32,8 @@ func Append(b []byte, v *Values) []byte {
 			b = appendBytes(b, appendNumbers(nil, uint64(p.Kind), uint64(p.From.Milliseconds()), uint64(p.To.Milliseconds())))
 		case *Position:
 			b = appendBytes(b, appendNumbers(nil, uint64(*p)))
+		case *GroupLimit:
+			b = appendBytes(b, appendNumbers(nil, p.Number()))
 		case *Pause:
 			what := uint64(0)
 			if p.Enqueue {
@@ -112,6 +114,13 @@ func (d *decoder) value(at any) {
 	case *Position:
 		in := decoder{b: d.bytes(), err: d.err}
 		*p = Position(in.number(uint64(PositionBack)))
+		d.end(in)
+	case *GroupLimit:
+		in := decoder{b: d.bytes(), err: d.err}
+		var err error
+		if *p, err = GroupLimitOf(in.number(math.MaxUint64)); err != nil {
+			in.fail(err)
+		}
 		d.end(in)
 	case *Pause:
 		in := decoder{b: d.bytes(), err: d.err}

@@ -74,7 +74,8 @@ type Values struct {
 	Rate    float64 // deliveries a second
 	Pause   Pause   // has no name among the settings: Store.ChangeSettings sets it
 
-	RetryPosition Position // of a message after a failure or release
+	RetryPosition Position   // of a message after a failure or release
+	GroupLimit    GroupLimit // of a message group whose latest delivery had none of its own
 }
 
 // Position says where a released message goes among those of its priority. The zero value is no choice. The values are part of the
@@ -124,8 +125,9 @@ const (
 	HasBackoff
 	HasPause
 	HasRetryPosition
+	HasGroupLimit
 
-	All = HasRetryPosition<<1 - 1
+	All = HasGroupLimit<<1 - 1
 )
 
 // table has every setting at the place of its bit. The tags are part of the log's format.
@@ -149,6 +151,7 @@ var table = [...]struct {
 	{"backoff", 0x20, func(v *Values) any { return &v.Backoff }},
 	{"", 0x21, func(v *Values) any { return &v.Pause }},
 	{"retry_position", 0x22, func(v *Values) any { return &v.RetryPosition }},
+	{"group_limit", 0x23, func(v *Values) any { return &v.GroupLimit }},
 }
 
 // Names returns the names of all settings.
@@ -222,6 +225,8 @@ func (v *Values) Parse(name, text string) error {
 		*p, err = parseBackoff(text)
 	case *Position:
 		*p, err = ParsePosition(text)
+	case *GroupLimit:
+		*p, err = ParseGroupLimit(text)
 	}
 	if err != nil {
 		return fmt.Errorf("%s=%s: %w", name, text, err)
@@ -262,6 +267,8 @@ func (v *Values) Text(name string) string {
 		return p.String()
 	case *Position:
 		return positionNames[max(*p, PositionKeep)]
+	case *GroupLimit:
+		return p.String()
 	}
 	return ""
 }
@@ -294,6 +301,8 @@ func assign(to, from any) {
 		*to = *from.(*Pause)
 	case *Position:
 		*to = *from.(*Position)
+	case *GroupLimit:
+		*to = *from.(*GroupLimit)
 	}
 }
 

@@ -1,0 +1,141 @@
+package checkpoint
+
+import (
+	"qserver/storage/queue"
+	"qserver/storage/schema"
+	"qserver/storage/tree"
+)
+
+// ReadGroups carries out a read of message groups. r gives the queue and the limits; its Pri and ID are not used.
+func (f *File) ReadGroups(r WindowRange, read *queue.GroupRead) error {
+	return f.View(func(v *tree.View) error {
+		g := groupReader{f: f, v: v, left: r, read: read}
+		if read.Sweep {
+			return g.sweep()
+		}
+		return g.refill()
+	})
+}
+
+// groupReader is one call of ReadGroups. Its first group always makes progress.
+type groupReader struct {
+	f    *File
+	v    *tree.View
+	left WindowRange // what is left of the limits
+	read *queue.GroupRead
+}
+
+func (g *groupReader) spent() bool {
+	return g.left.Rows <= 0 || g.left.Bytes <= 0 || g.left.SkipBytes <= 0
+}
+
+// scan visits the keys from a place up to the group with the hash end. value is nil for a deleted row.
+func (g *groupReader) scan(from queue.ReadyPlace, end uint64, visit func(at queue.ReadyPlace, key, value []byte, size int) error) error {
+	each := func(key, value []byte, size int) error {
+		order, _, err := schema.DecodeMessageKey(key)
+		if err != nil {
+			return g.f.corrupt("message row", err)
+		}
+		return visit(queue.ReadyPlace{Order: order, ID: schema.PlaceInOrder(key)}, key, value, size)
+	}
+	return g.v.ScanWithDeleted(schema.Messages, schema.MessageKey(g.left.Queue, queue.LaneReady, from.Order, from.ID), groupStart(g.left.Queue, end),
+		func(key, value []byte) error { return each(key, value, len(value)) },
+		func(key []byte, size int) error { return each(key, nil, size) }, g.f.damaged)
+}
+
+// groupStart precedes the keys of the group with this hash.
+func groupStart(q uint32, hash uint64) []byte {
+	return schema.MessageKey(q, queue.LaneReady, queue.OrderOf(hash, 0), 0)
+}
+
+// take adds a row to those of its group or skips it. It sets rows.Next instead once the group has had its share.
+func (g *groupReader) take(rows *queue.GroupRows, at queue.ReadyPlace, key, value []byte, size int) error {
+	if value != nil {
+		if len(rows.Rows) == g.read.Each || len(rows.Rows) > 0 && g.left.Bytes <= 0 {
+			rows.Next = at
+			return nil
+		}
+		row, err := schema.DecodeMessage(key, value)
+		if err != nil {
+			return g.f.corrupt("message row", err)
+		}
+		if row.Stamp() > g.left.PurgedID {
+			g.left.Rows--
+			rows.Rows = append(rows.Rows, g.left.keep(row))
+			return nil
+		}
+	}
+	if g.left.SkipBytes -= int64(skipOverhead + size); g.left.SkipBytes <= 0 {
+		rows.Next = queue.ReadyPlace{Order: at.Order, ID: at.ID + 1}
+	}
+	return nil
+}
+
+func ended(rows *queue.GroupRows) bool { return rows.Next != queue.ReadyPlace{} }
+
+func (g *groupReader) refill() error {
+	for i := range g.read.Groups {
+		if i > 0 && g.spent() {
+			g.read.Groups = g.read.Groups[:i]
+			break
+		}
+		rows := &g.read.Groups[i]
+		hash, _ := queue.SplitOrder(rows.From.Order)
+		err := g.scan(rows.From, hash+1, func(at queue.ReadyPlace, key, value []byte, size int) error {
+			if err := g.take(rows, at, key, value, size); err != nil || !ended(rows) {
+				return err
+			}
+			return tree.ErrStop
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// sweep reads the head of each group in one scan, which seeks past the rest of a long group.
+func (g *groupReader) sweep() error {
+	var rows queue.GroupRows
+	var current uint64 // the hash of rows
+	finish := func() {
+		if len(rows.Rows) > 0 || ended(&rows) {
+			g.read.Groups = append(g.read.Groups, rows)
+		}
+	}
+	for from, more := max(g.read.From, queue.FirstGroupHash), true; more && from < g.read.To; {
+		more = false
+		passed := 0
+		err := g.scan(queue.ReadyPlace{Order: queue.OrderOf(from, 0)}, g.read.To, func(at queue.ReadyPlace, key, value []byte, size int) error {
+			if hash, _ := queue.SplitOrder(at.Order); hash != current {
+				if current != 0 && g.spent() {
+					g.read.To = hash
+					return tree.ErrStop
+				}
+				finish()
+				rows, current, passed = queue.GroupRows{From: at}, hash, 0
+			}
+			if !ended(&rows) {
+				return g.take(&rows, at, key, value, size)
+			}
+			if passed++; passed < 2*seekAfter {
+				return nil
+			}
+			from, more = current+1, true
+			return tree.ErrStop
+		})
+		if err != nil {
+			return err
+		}
+	}
+	finish()
+	return nil
+}
+
+// mayHaveGroups reports whether the ready lane of a queue has grouped messages. A deleted one counts, because skipping those can take long.
+func (f *File) mayHaveGroups(v *tree.View, num uint32) (found bool, err error) {
+	stop := func([]byte, int) error { found = true; return tree.ErrStop }
+	err = v.ScanWithDeleted(schema.Messages, groupStart(num, queue.FirstGroupHash), schema.LaneGroup(num, queue.LaneReady+1),
+		func(key, _ []byte) error { return stop(key, 0) }, stop, f.damaged)
+	return found, err
+}

@@ -1,0 +1,40 @@
+package checkpoint
+
+import (
+	"qserver/storage/queue"
+	"qserver/storage/schema"
+	"qserver/storage/tree"
+)
+
+// putHold adds the hold of the message under key, if it has one.
+func (b *batch) putHold(key []byte, row *queue.Row) {
+	if schema.HasHold(key, row) {
+		b.put(schema.Holds, b.idKey(row), b.cut(schema.AppendHold(b.smallRoom(), row)))
+	}
+}
+
+// deleteHold is the reverse of putHold.
+func (b *batch) deleteHold(key []byte, row *queue.Row) {
+	if schema.HasHold(key, row) {
+		b.del(schema.Holds, b.idKey(row))
+	}
+}
+
+// Holds returns the intact holds of all queues. A corrupt one lets the next message of its group overtake a retry.
+func (f *File) Holds() (holds []queue.Hold, err error) {
+	err = f.View(func(v *tree.View) error {
+		return f.eachHold(v, func(h queue.Hold) { holds = append(holds, h) })
+	})
+	return holds, err
+}
+
+func (f *File) eachHold(v *tree.View, use func(queue.Hold)) error {
+	return v.ScanIntact(schema.Holds, nil, nil, func(key, value []byte) error {
+		h, err := schema.DecodeHold(key, value)
+		if err != nil {
+			return f.corrupt("hold row", err)
+		}
+		use(h)
+		return nil
+	}, f.damaged)
+}

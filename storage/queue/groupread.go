@@ -1,0 +1,135 @@
+package queue
+
+// GroupRead is a read of the tree's ready lane that the message groups of a queue need. The index plans it, and the reader fills in the rows.
+type GroupRead struct {
+	// A sweep finds the groups whose hashes are at least From and less than To. The reader lowers To if it ends early.
+	Sweep    bool
+	From, To uint64
+
+	Groups []GroupRows // of a sweep, the reader adds them; otherwise it cuts off those that it has not read
+	Each   int         // rows per group, at most
+}
+
+// GroupRows is the part of a GroupRead that concerns one group.
+type GroupRows struct {
+	From ReadyPlace
+	Rows []Row
+	Next ReadyPlace // where the following read begins; zero: the group has ended
+}
+
+// ReadyPlace is a position in the tree's ready lane: an order, and an ID or a Fields.Position.
+type ReadyPlace struct{ Order, ID uint64 }
+
+func (p ReadyPlace) split() (hash uint64, k laneKey) {
+	hash, pri := SplitOrder(p.Order)
+	return hash, laneKey{pri, p.ID}
+}
+
+const (
+	groupsRead    = 256              // refilled at once, at most
+	groupReadCost = maxSkipCost / 32 // of a read after which the next message is still unknown; see SkipBudget
+)
+
+// PlanGroupRead returns the read that NeedsRefill asks for, or nil if that is one of the ungrouped messages. rows is how many messages one
+// read may bring, and room how many the windows of all groups may have.
+func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
+	r := q.ring
+	if m, refill := q.firstUngrouped(); r == nil || r.ungroupedNext && (m != nil || refill) {
+		return nil
+	}
+	first, sweep := r.next()
+	if sweep {
+		from := (r.cursor + r.ahead) % ringSize
+		return &GroupRead{Sweep: true, From: from, To: min(ringSize-1, from+ringSize-r.ahead-r.behind), Each: 1}
+	}
+	if first == nil || !first.needsRefill() {
+		return nil
+	}
+	read := &GroupRead{Each: 1 << min(2*first.staleReads, 12)}
+	if r.whole() { // otherwise most groups are forgotten before their next turn
+		read.Each = max(read.Each, int(min(room/int64(len(r.groups)), int64(rows))))
+	}
+	add := func(g *group) {
+		read.Groups = append(read.Groups, GroupRows{From: ReadyPlace{OrderOf(g.hash, g.coldFrom.pri), g.coldFrom.id}})
+	}
+	add(first)
+	looked := 0
+	r.eachIdle(func(g *group) bool {
+		if looked++; looked > 2*groupsRead || len(read.Groups) >= min(groupsRead, rows/read.Each) {
+			return false
+		}
+		if g != first && g.needsRefill() {
+			add(g)
+		}
+		return true
+	})
+	return read
+}
+
+// FillGroups takes the result of a GroupRead, as far as it still applies. The tree must stand where it stood when the rows were read.
+func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
+	r := q.ring
+	if r == nil || read.Sweep && (r.whole() || (r.cursor+r.ahead)%ringSize != read.From) {
+		return
+	}
+	if read.Sweep {
+		if r.ahead += read.To - read.From; read.To == ringSize-1 { // no group has the last hash
+			r.ahead++
+		}
+		if len(read.Groups) > 0 {
+			r.coldSince = 0
+		}
+	}
+	for i := range read.Groups {
+		ix.fillGroup(q, &read.Groups[i], read.Sweep)
+	}
+	if _, refill := q.first(); refill {
+		ix.addConsumers(q)
+		q.consumers.skipCost += groupReadCost
+		ix.serveCold(q) // the search goes on after the get has given up
+	}
+	ix.groupsChanged(q)
+}
+
+func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
+	r := q.ring
+	hash, from := read.From.split()
+	g := r.groups[hash]
+	if !sweep && (g == nil || g.coldFrom != from) || g != nil && r.full(g) {
+		return
+	}
+	next := noCold
+	if read.Next != (ReadyPlace{}) {
+		_, next = read.Next.split()
+	}
+	isNew := g == nil
+	if g = r.open(hash); isNew || g.coldFrom.less(next) {
+		g.coldFrom = next
+	}
+	ix.noteLoaded(len(read.Rows))
+	g.staleReads = min(g.staleReads+1, 100)
+	for i := range read.Rows {
+		row := &read.Rows[i]
+		if ix.isLoaded(&g.ready, row) {
+			continue
+		}
+		m := q.message(row, LaneReady)
+		ix.memory.count(m)
+		m.state, g.staleReads, g.coldSince = Ready, 0, m.since()
+		g.ready.put(m)
+		q.warm++
+	}
+	if !g.needsRefill() {
+		g.staleReads = 0
+	}
+	if sweep {
+		r.coldSince = earlier(r.coldSince, g.coldSince)
+	}
+	r.file(g)
+	if len(read.Rows) > 0 || next == noCold {
+		return
+	}
+	if first, _ := r.next(); first == g { // its deleted rows must not hold up the others
+		r.pass(hash)
+	}
+}

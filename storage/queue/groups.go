@@ -1,0 +1,217 @@
+package queue
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+
+	"qserver/storage/settings"
+)
+
+// Message groups share a queue's workers, and may limit how many of their messages are reserved at once. In the tree, a group is a
+// key range of the ready lane. ring.go decides whose turn it is, and groupread.go which rows that needs. This file has the slots.
+//
+// A message takes a slot of its group when it is reserved, and keeps it until it is ready again or the record of its outcome is
+// applied. To free it when the reservation ends would let a successor overtake a retry whose record is not staged yet.
+
+// The limits on a grouped message.
+const (
+	MaxGroupName     = 128 // bytes
+	MaxGroupPriority = 1<<priorityBits - 1
+)
+
+const (
+	priorityBits = 16
+
+	// FirstGroupHash is the least hash of a group, which puts grouped messages behind every priority of the others.
+	FirstGroupHash = 1 << (32 - priorityBits)
+)
+
+// HashGroup returns the number that stands for a group's name in records and keys; 0 for "". It is part of their formats.
+func HashGroup(name string) uint64 {
+	if name == "" {
+		return 0
+	}
+	sum := sha256.Sum256([]byte(name))
+	return min(max(binary.BigEndian.Uint64(sum[:])>>priorityBits, FirstGroupHash), ringSize-2) // the end of its range must be an order too
+}
+
+// OrderOf returns the number that sorts a message in the tree's ready lane. Without a group, that is its priority.
+func OrderOf(groupHash uint64, pri uint32) uint64 { return groupHash<<priorityBits | uint64(pri) }
+
+// SplitOrder is the reverse of OrderOf.
+func SplitOrder(order uint64) (groupHash uint64, pri uint32) {
+	if order>>priorityBits < FirstGroupHash {
+		return 0, uint32(order)
+	}
+	return order >> priorityBits, uint32(order & MaxGroupPriority)
+}
+
+// SetGroup puts m, which is to be enqueued, into a group. It comes after SetFields.
+func (m *Message) SetGroup(name string, limit settings.GroupLimit) {
+	if name != "" {
+		m.more = cmp.Or(m.more, new(Fields))
+		m.more.GroupName, m.more.GroupHash, m.more.GroupLimit = name, HashGroup(name), limit
+	}
+}
+
+// GroupLimitOf returns the limit that applies while m is the latest delivery of its group; 0 if it has no group.
+func (ix *Index) GroupLimitOf(m *Message) settings.GroupLimit {
+	if m.more.groupHash() == 0 {
+		return 0
+	}
+	return cmp.Or(m.more.GroupLimit, ix.settingsOf(m.queue).GroupLimit, settings.GroupUnlimited)
+}
+
+// slot is the part of its group's limit that one message takes.
+type slot struct {
+	group *group
+	held  bool // by a retry, instead of a reservation
+}
+
+// Hold is the slot that the retry of an ordered message keeps until it is due or removed.
+type Hold struct {
+	ID        uint64
+	Stamp     uint64 // see Row.Stamp
+	GroupHash uint64
+	Queue     uint32
+	Limit     settings.GroupLimit // the message's own
+}
+
+// occupy gives m, which is being reserved, a slot if it has a group.
+func (ix *Index) occupy(m *Message) {
+	if hash := m.more.groupHash(); hash != 0 {
+		ix.ringOf(m.queue).occupy(m.ID, hash, false, m.more)
+	}
+}
+
+// occupy gives message id a slot, or changes the kind of the one that it has. f has its limit, and may have its group's name.
+func (r *ring) occupy(id, hash uint64, held bool, f *Fields) {
+	g := r.open(hash)
+	old, had := r.slots[id]
+	if had {
+		r.countSlot(old, -1)
+	}
+	if !had || !held {
+		r.turns++
+		g.limit, g.name, g.turn = f.GroupLimit, cmp.Or(f.GroupName, g.name), r.turns
+	}
+	r.slots[id] = slot{g, held}
+	r.countSlot(slot{g, held}, 1)
+	r.file(g)
+}
+
+// vacate frees the slot of message id, if it has one. r may be nil.
+func (r *ring) vacate(id uint64) {
+	if r == nil {
+		return
+	}
+	if s, had := r.slots[id]; had {
+		delete(r.slots, id)
+		r.open(s.group.hash)
+		r.countSlot(s, -1)
+		r.file(s.group)
+	}
+}
+
+func (r *ring) countSlot(s slot, n int32) {
+	s.group.slots += n
+	r.memory.slots += int64(n)
+	if s.held {
+		r.holds += int64(n)
+		r.memory.holds += int64(n)
+	}
+}
+
+// holding returns the fields f of a record that delays m, with a hold if m's group is ordered.
+func (ix *Index) holding(m *Message, f *Fields) *Fields {
+	if ix.GroupLimitOf(m) != settings.GroupOrdered {
+		return f
+	}
+	f = cmp.Or(f, new(Fields))
+	f.Holds, f.GroupLimit = true, m.more.GroupLimit
+	return f
+}
+
+// applyToSlots updates the slot of op's message, before op changes anything else. It returns the queue that had the slot, if that has
+// groups; the caller must then call groupsChanged.
+func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
+	if op.GroupHash == 0 {
+		return nil
+	}
+	switch {
+	case op.Kind == KindRelease && op.More.holds():
+		ix.ringOf(q).occupy(op.ID, op.GroupHash, true, op.More)
+	case op.Kind == KindRelease, op.Kind == KindRemove, op.Kind == KindBury:
+		q.ring.vacate(op.ID)
+	case op.Kind == KindRedrive && ix.nums[op.From] != nil:
+		q = ix.nums[op.From]
+		q.ring.vacate(op.ID)
+	default:
+		return nil
+	}
+	return q
+}
+
+// groupsChanged serves the waiters of q, whose groups may have a free slot, and forgets its ring once that is empty.
+func (ix *Index) groupsChanged(q *Queue) {
+	ix.serve(q)
+	if r := q.ring; r != nil && len(r.groups) == 0 && r.whole() {
+		ix.dropRing(q)
+	}
+}
+
+// RestoreHold adds a hold that the tree has. It comes after RestoreQueue or Unload.
+func (ix *Index) RestoreHold(h Hold) {
+	if q := ix.nums[h.Queue]; q != nil && h.Stamp > q.purgedID {
+		ix.ringOf(q).occupy(h.ID, h.GroupHash, true, &Fields{GroupLimit: h.Limit})
+		ix.serveCold(q) // finding a free group among many held ones must not be left to the first get
+	}
+}
+
+// BusyGroup is a message group that has reserved messages, or a retry that holds it.
+type BusyGroup struct {
+	Hash     uint64
+	Name     string // "" if this server has not delivered any of its messages; message HeldBy has it
+	Limit    settings.GroupLimit
+	Reserved int64
+	HeldBy   uint64 // ID of a retry that keeps a slot; 0: none
+	Full     bool   // its limit allows no further delivery
+}
+
+// BusyGroups returns the busy groups of q in no particular order. It looks at no more than limit slots, and complete says whether those
+// were all.
+func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete bool) {
+	r := q.ring
+	if r == nil {
+		return nil, true
+	}
+	r.setLimit(ix.settingsOf(q).GroupLimit)
+	at := make(map[*group]int)
+	for id, s := range r.slots {
+		if limit--; limit < 0 {
+			return busy, false
+		}
+		g := s.group
+		i, known := at[g]
+		if !known {
+			i, at[g] = len(busy), len(busy)
+			busy = append(busy, BusyGroup{Hash: g.hash, Name: g.name, Limit: r.limitOf(g), Reserved: int64(g.slots), Full: r.full(g)})
+		}
+		if s.held {
+			busy[i].Reserved--
+			busy[i].HeldBy = min(id, cmp.Or(busy[i].HeldBy, id))
+		}
+	}
+	return busy, true
+}
+
+// GroupsFull reports whether q has ready messages, but only behind the limits of their groups.
+func (ix *Index) GroupsFull(q *Queue) bool {
+	if q.ring == nil || q.ColdReady()+int64(q.readyInMemory()) <= 0 {
+		return false
+	}
+	q.ring.setLimit(ix.settingsOf(q).GroupLimit)
+	m, refill := q.first()
+	return m == nil && !refill
+}

@@ -1,0 +1,319 @@
+package queue
+
+import (
+	"cmp"
+	"container/heap"
+	"maps"
+
+	"github.com/tidwall/btree"
+
+	"qserver/storage/settings"
+)
+
+// ring decides which message group of a queue is served next. Groups without slots take turns in the order of their hashes, which a cursor
+// circles through. Only when there is none do the others follow, those with the fewest slots first.
+//
+// A queue may have millions of groups, so memory has only some. The invariant: within the known arc of hashes around the cursor, every
+// group with cold messages is in memory. A sweep of the tree extends the arc, and forgetting such a group shortens it.
+//
+// Turns are not logged. A follower has only holds.
+type ring struct {
+	groups map[uint64]*group
+	slots  map[uint64]slot // by message ID
+	idle   btree.Map[uint64, *group]
+	busy   busyGroups
+
+	cursor        uint64
+	behind, ahead uint64 // the known arc
+	turns         uint64
+	ungroupedNext bool // groups and the queue's other messages alternate
+
+	limit     settings.GroupLimit // the queue's setting, by which the groups are filed
+	coldSince int64               // like Queue.coldSince, for the groups outside the arc
+
+	messages, bare int // ready messages in memory; groups with neither those nor slots
+	holds          int64
+	mostGroups     int // since the maps were made
+	memory         *groupMemory
+}
+
+const ringSize = 1 << (64 - priorityBits)
+
+// group is a message group in memory.
+type group struct {
+	hash      uint64
+	name      string // while it has slots, if that is known
+	ready     lane
+	coldFrom  laneKey // as in Queue; noCold: it has no cold messages
+	coldSince int64
+	turn      uint64 // of its latest delivery
+
+	slots      int32
+	limit      settings.GroupLimit // the option of its latest delivery
+	inBusy     int32               // its index in ring.busy, plus one
+	isIdle     bool
+	staleReads uint8 // reads in a row that found only rows which are out of date
+}
+
+// groupMemory sums up the rings of all queues.
+type groupMemory struct {
+	readyBytes    int64 // of groups with messages in memory
+	bare, maxBare int64
+	slots, holds  int64
+}
+
+// Costs in bytes, including the entries in the ring.
+const (
+	ringCost         = 900
+	messageGroupCost = 176
+	laneCost         = 200 // of a lane with several messages
+	slotCost         = 56 + messageGroupCost
+)
+
+// LimitGroups sets how much memory the groups of all queues may take that have neither slots nor messages in memory. The others are
+// found again in the tree.
+func (ix *Index) LimitGroups(bytes int64) { ix.groups.maxBare = bytes / messageGroupCost }
+
+// ringOf returns the ring of q. A queue without one has no groups, neither in memory nor in the tree's ready lane.
+func (ix *Index) ringOf(q *Queue) *ring {
+	if q.ring == nil {
+		q.ring = &ring{groups: make(map[uint64]*group), slots: make(map[uint64]slot), ahead: ringSize, ungroupedNext: true, memory: &ix.groups}
+		ix.queueBytes += ringCost
+	}
+	return q.ring
+}
+
+// dropRing forgets the groups of q, with their messages and slots.
+func (ix *Index) dropRing(q *Queue) {
+	r := q.ring
+	if r == nil {
+		return
+	}
+	for _, g := range r.groups {
+		r.account(g, -1)
+	}
+	ix.groups.slots -= int64(len(r.slots))
+	ix.groups.holds -= r.holds
+	ix.queueBytes -= ringCost
+	q.ring = nil
+}
+
+// restoreRing gives q, all of whose messages are cold, a ring that knows nothing yet, if the tree's ready lane may have groups.
+func (ix *Index) restoreRing(q *Queue, row *QueueRow) {
+	if row.Grouped {
+		r := ix.ringOf(q)
+		r.ahead, r.coldSince = 0, row.Since
+	}
+}
+
+func (r *ring) whole() bool                 { return r.behind+r.ahead >= ringSize }
+func (r *ring) distance(hash uint64) uint64 { return (hash - r.cursor) % ringSize }
+
+func (r *ring) knows(hash uint64) bool {
+	d := r.distance(hash)
+	return d < r.ahead || ringSize-d <= r.behind
+}
+
+// open returns a group that the caller may change, and must then pass to file.
+func (r *ring) open(hash uint64) *group {
+	g := r.groups[hash]
+	if g != nil {
+		r.account(g, -1)
+		return g
+	}
+	g = &group{hash: hash}
+	if r.knows(hash) {
+		g.coldFrom = noCold
+	}
+	r.groups[hash] = g
+	r.mostGroups = max(r.mostGroups, len(r.groups))
+	return g
+}
+
+// file puts g among the idle or the busy groups if it can deliver, or forgets it.
+func (r *ring) file(g *group) {
+	bare, cold := g.slots == 0 && g.ready.head == nil, g.coldFrom != noCold
+	crowded := int64(r.bare) >= queueShare*(r.memory.maxBare-r.memory.bare)
+	forget := bare && (!cold || crowded && g.staleReads == 0) // otherwise the same stale rows would be read forever
+	delivers := !forget && (cold || g.ready.head != nil) && !r.full(g)
+
+	if idle := delivers && g.slots == 0; idle && !g.isIdle {
+		r.idle.Set(g.hash, g)
+	} else if !idle && g.isIdle {
+		r.idle.Delete(g.hash)
+	}
+	g.isIdle = delivers && g.slots == 0
+	switch busy := delivers && g.slots > 0; {
+	case busy && g.inBusy == 0:
+		heap.Push(&r.busy, g)
+	case busy:
+		heap.Fix(&r.busy, int(g.inBusy-1))
+	case g.inBusy != 0:
+		heap.Remove(&r.busy, int(g.inBusy-1))
+	}
+	if g.slots == 0 {
+		g.name = ""
+	}
+	if forget {
+		r.forget(g)
+	} else {
+		r.account(g, 1)
+	}
+}
+
+func (r *ring) forget(g *group) {
+	if delete(r.groups, g.hash); len(r.groups) < r.mostGroups/4-16 { // maps don't shrink
+		r.groups, r.slots, r.busy = maps.Collect(maps.All(r.groups)), maps.Collect(maps.All(r.slots)), append(busyGroups(nil), r.busy...)
+		r.mostGroups = len(r.groups)
+	}
+	if g.coldFrom == noCold {
+		return
+	}
+	switch d := r.distance(g.hash); {
+	case r.whole():
+		r.ahead, r.behind, r.coldSince = d, ringSize-d-1, 0
+	case d < r.ahead:
+		r.ahead = d
+	case ringSize-d <= r.behind:
+		r.behind = ringSize - d - 1
+	}
+	r.coldSince = earlier(r.coldSince, g.coldSince)
+}
+
+// account adds (1) or subtracts (-1) the messages and the memory of g. Its slots pay for a group that has nothing else.
+func (r *ring) account(g *group, sign int) {
+	r.messages += sign * g.ready.len()
+	switch {
+	case g.ready.rest != nil:
+		r.memory.readyBytes += int64(sign * (messageGroupCost + laneCost))
+	case g.ready.head != nil:
+		r.memory.readyBytes += int64(sign * messageGroupCost)
+	case g.slots == 0:
+		r.bare += sign
+		r.memory.bare += int64(sign)
+	}
+}
+
+func (r *ring) limitOf(g *group) settings.GroupLimit {
+	return cmp.Or(g.limit, r.limit, settings.GroupUnlimited)
+}
+
+func (r *ring) full(g *group) bool {
+	most := r.limitOf(g).Slots()
+	return most > 0 && g.slots >= most
+}
+
+// setLimit applies the queue's setting, if that has changed.
+func (r *ring) setLimit(limit settings.GroupLimit) {
+	if limit != r.limit {
+		r.limit = limit
+		for _, s := range r.slots {
+			r.file(r.open(s.group.hash))
+		}
+	}
+}
+
+// eachIdle calls use for the idle groups in the order of their turns, until use returns false.
+func (r *ring) eachIdle(use func(*group) bool) {
+	more := true
+	r.idle.Ascend(r.cursor, func(_ uint64, g *group) bool { more = use(g); return more })
+	if more {
+		r.idle.Scan(func(hash uint64, g *group) bool { return hash < r.cursor && use(g) })
+	}
+}
+
+// next returns the group whose turn it is, or nil if none can deliver. With sweep, that is not known until the arc is longer.
+func (r *ring) next() (g *group, sweep bool) {
+	r.eachIdle(func(first *group) bool { g = first; return false })
+	switch {
+	case !r.whole() && (g == nil || r.distance(g.hash) >= r.ahead):
+		return nil, true
+	case g == nil && len(r.busy) > 0:
+		return r.busy[0], false
+	}
+	return g, false
+}
+
+// pass ends the turn of the group with this hash, or with 0 that of the ungrouped messages. r may be nil.
+func (r *ring) pass(hash uint64) {
+	if r == nil {
+		return
+	}
+	r.ungroupedNext = hash != 0
+	if g := r.groups[hash]; g == nil || !g.isIdle {
+		return
+	}
+	if d := r.distance(hash) + 1; !r.whole() {
+		if d > r.ahead { // served out of turn
+			return
+		}
+		r.behind, r.ahead = r.behind+d, r.ahead-d
+	}
+	r.cursor = hash + 1
+}
+
+func (g *group) needsRefill() bool { return g.coldFrom != noCold && !g.coldFrom.follows(g.ready.head) }
+
+// groupsLooked is how many groups one estimate or search looks at.
+const groupsLooked = 64
+
+// eachInTurn calls use for the first groups that can deliver, about in the order of their turns, until use returns false.
+func (r *ring) eachInTurn(use func(*group) bool) {
+	left, more := groupsLooked, true
+	r.eachIdle(func(g *group) bool {
+		left, more = left-1, use(g)
+		return more && left > 0
+	})
+	for i := 0; more && i < min(left, len(r.busy)); i++ {
+		more = use(r.busy[i])
+	}
+}
+
+// oldest is when the oldest ready message of the groups became deliverable, Unix ms; 0: there is none. With many groups, it is an
+// estimate from those that are served next.
+func (r *ring) oldest() (at int64) {
+	look := func(g *group) bool {
+		if at = earlier(at, g.ready.oldest()); g.coldFrom != noCold {
+			at = earlier(at, g.coldSince)
+		}
+		return true
+	}
+	if len(r.groups) > groupsLooked {
+		r.eachInTurn(look)
+	} else {
+		for _, g := range r.groups {
+			look(g)
+		}
+	}
+	if !r.whole() {
+		at = earlier(at, r.coldSince)
+	}
+	return at
+}
+
+// busyGroups is a heap of the groups that have slots and can deliver.
+type busyGroups []*group
+
+func (h busyGroups) Len() int { return len(h) }
+
+func (h busyGroups) Less(i, j int) bool {
+	return cmp.Or(cmp.Compare(h[i].slots, h[j].slots), cmp.Compare(h[i].turn, h[j].turn)) < 0
+}
+
+func (h busyGroups) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].inBusy, h[j].inBusy = int32(i+1), int32(j+1)
+}
+
+func (h *busyGroups) Push(x any) {
+	g := x.(*group)
+	*h = append(*h, g)
+	g.inBusy = int32(len(*h))
+}
+
+func (h *busyGroups) Pop() any {
+	last := len(*h) - 1
+	g := (*h)[last]
+	(*h)[last], g.inBusy, *h = nil, 0, (*h)[:last]
+	return g
+}

@@ -1,0 +1,33 @@
+package schema
+
+import (
+	"cmp"
+	"encoding/binary"
+
+	"qserver/storage/queue"
+	"qserver/storage/settings"
+)
+
+// A start does not read delayed messages, but must know which ordered groups wait for a retry. The table Holds has those, under their IDKey.
+
+// HasHold reports whether the message under key has a row in the table Holds.
+func HasHold(key []byte, row *queue.Row) bool {
+	return row.More != nil && row.More.Holds && LaneOf(key) == queue.LaneDelayed
+}
+
+// AppendHold appends the value of that row.
+func AppendHold(b []byte, row *queue.Row) []byte {
+	u := binary.AppendUvarint
+	return u(u(u(b, row.More.GroupHash), row.Stamp()), row.More.GroupLimit.Number())
+}
+
+// DecodeHold decodes a row of the table Holds.
+func DecodeHold(key, b []byte) (h queue.Hold, err error) {
+	if h.Queue, h.ID, err = DecodeIDKey(key); err != nil {
+		return h, err
+	}
+	d := fields{b: b}
+	h.GroupHash, h.Stamp = d.u(), d.u()
+	h.Limit, err = settings.GroupLimitOf(d.u())
+	return h, cmp.Or(err, d.end("hold row"))
+}

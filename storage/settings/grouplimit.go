@@ -1,0 +1,68 @@
+package settings
+
+import (
+	"fmt"
+	"strconv"
+
+	"qserver/internal/value"
+)
+
+// GroupLimit is how many messages of one message group may be reserved at once: a positive number, or one of the constants. The zero value
+// is no choice. The values are part of the log's format.
+type GroupLimit int32
+
+// The limits that are not numbers, and the highest one that is.
+const (
+	GroupUnlimited GroupLimit = -1
+	GroupOrdered   GroupLimit = -2 // one at a time, and a retry keeps its slot
+	MaxGroupLimit  GroupLimit = 1_000_000
+)
+
+// ParseGroupLimit parses a number, ordered or none.
+func ParseGroupLimit(text string) (GroupLimit, error) {
+	switch {
+	case value.Word(text) == "ordered":
+		return GroupOrdered, nil
+	case value.IsNone(text):
+		return GroupUnlimited, nil
+	}
+	n, err := value.ParseCount(text, 1, uint64(MaxGroupLimit))
+	if err != nil {
+		return 0, fmt.Errorf("expected a number from 1 to %d, ordered or none", MaxGroupLimit)
+	}
+	return GroupLimit(n), nil
+}
+
+// String returns l as ParseGroupLimit accepts it. No choice is none.
+func (l GroupLimit) String() string {
+	switch {
+	case l == GroupOrdered:
+		return "ordered"
+	case l <= 0:
+		return "none"
+	}
+	return strconv.Itoa(int(l))
+}
+
+// Valid reports whether l is the zero value or a result of ParseGroupLimit.
+func (l GroupLimit) Valid() bool { return l >= GroupOrdered && l <= MaxGroupLimit }
+
+// Slots is the number of messages that l allows; 0: any.
+func (l GroupLimit) Slots() int32 {
+	if l == GroupOrdered {
+		return 1
+	}
+	return max(0, int32(l))
+}
+
+// Number encodes l for an unsigned varint. It is 0 only for the zero value.
+func (l GroupLimit) Number() uint64 { return uint64(l<<1 ^ l>>31) }
+
+// GroupLimitOf is the reverse of GroupLimit.Number.
+func GroupLimitOf(number uint64) (GroupLimit, error) {
+	l := GroupLimit(number>>1) ^ -GroupLimit(number&1)
+	if !l.Valid() || l.Number() != number {
+		return 0, fmt.Errorf("unknown group limit %d", number)
+	}
+	return l, nil
+}
