@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"strconv"
 	"sync/atomic"
@@ -41,6 +42,11 @@ const (
 
 var randomPriority = keyOption{name: "/pri=", value: func(w *shapeWorker) int64 { return int64(w.random.Uint32()) }}
 
+// inGroups spreads the messages evenly over n groups.
+func inGroups(n int64) keyOption {
+	return keyOption{name: "/group=tenant", value: func(w *shapeWorker) int64 { return w.id(w.sent) % n }}
+}
+
 var bury = keyOption{name: "/bury"}
 
 var allShapes = []shape{
@@ -60,6 +66,10 @@ var allShapes = []shape{
 		fail: delayOption("/release=", (*shapeWorker).later)},
 	{name: "dead", about: "random priorities; the fill also delivers and buries each message", kicked: true, put: randomPriority, fail: bury},
 	{name: "acks", about: "20,000 reservations, acked in random order", held: 5000},
+	{name: "group", about: "one message group", put: inGroups(1)},
+	{name: "groups1k", about: "1,000 message groups", put: inGroups(1000)},
+	{name: "groups100k", about: "100,000 message groups", put: inGroups(100_000)},
+	{name: "groupeach", about: "a message group for each message", put: inGroups(math.MaxInt64)},
 }
 
 func describeShapes() (text string) {

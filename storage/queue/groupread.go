@@ -129,7 +129,7 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	if len(read.Rows) > 0 || next == noCold {
 		return
 	}
-	if first, _ := r.next(); first == g { // its deleted rows must not hold up the others
-		r.pass(hash)
+	if first, _ := r.next(); first == g {
+		r.skipped(hash, groupReadCost)
 	}
 }

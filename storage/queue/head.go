@@ -27,8 +27,9 @@ func (ix *Index) head(q *Queue, skipSuspects bool) (m *Message, refill bool) {
 			return nil, true
 		}
 		ix.addConsumers(q)
-		q.consumers.skipCost += min(1+m.Size/skipUnit, maxSkipCost/4)
-		q.ring.pass(m.more.groupHash()) // one group's expired messages must not hold up the others
+		cost := min(1+m.Size/skipUnit, maxSkipCost/4)
+		q.consumers.skipCost += cost
+		q.ring.skipped(m.more.groupHash(), cost)
 		ix.expire(m)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"container/heap"
 	"maps"
+	"slices"
 
 	"github.com/tidwall/btree"
 
@@ -27,6 +28,9 @@ type ring struct {
 	behind, ahead uint64 // the known arc
 	turns         uint64
 	ungroupedNext bool // groups and the queue's other messages alternate
+
+	skipCost uint32 // since the last delivery, as in SkipBudget
+	skipping uint64 // hash of the group that has last added to it
 
 	limit     settings.GroupLimit // the queue's setting, by which the groups are filed
 	coldSince int64               // like Queue.coldSince, for the groups outside the arc
@@ -224,6 +228,11 @@ func (r *ring) eachIdle(use func(*group) bool) {
 
 // next returns the group whose turn it is, or nil if none can deliver. With sweep, that is not known until the arc is longer.
 func (r *ring) next() (g *group, sweep bool) {
+	if r.skipCost >= maxSkipCost/2 { // a get is about to give up, although a busy group could deliver
+		if i := slices.IndexFunc(r.busy, func(g *group) bool { return g.hash != r.skipping }); i >= 0 {
+			return r.busy[i], false
+		}
+	}
 	r.eachIdle(func(first *group) bool { g = first; return false })
 	switch {
 	case !r.whole() && (g == nil || r.distance(g.hash) >= r.ahead):
@@ -234,11 +243,23 @@ func (r *ring) next() (g *group, sweep bool) {
 	return g, false
 }
 
-// pass ends the turn of the group with this hash, or with 0 that of the ungrouped messages. r may be nil.
-func (r *ring) pass(hash uint64) {
-	if r == nil {
-		return
+// delivered ends the turn of the group with this hash, or with 0 that of the ungrouped messages. r may be nil.
+func (r *ring) delivered(hash uint64) {
+	if r != nil {
+		r.skipCost = 0
+		r.pass(hash)
 	}
+}
+
+// skipped is delivered for a turn that was spent on expired or deleted messages, which must not hold up the others.
+func (r *ring) skipped(hash uint64, cost uint32) {
+	if r != nil {
+		r.skipCost, r.skipping = min(r.skipCost+cost, maxSkipCost), hash
+		r.pass(hash)
+	}
+}
+
+func (r *ring) pass(hash uint64) {
 	r.ungroupedNext = hash != 0
 	if g := r.groups[hash]; g == nil || !g.isIdle {
 		return

@@ -15,6 +15,7 @@ func (ix *Index) SkipCold(q *Queue, pri uint32, id uint64, last *Row) bool {
 	q.coldFrom = last.key().next()
 	ix.addConsumers(q)
 	q.consumers.skipCost += skipColdCost
+	q.ring.skipped(0, skipColdCost)
 	ix.serve(q)
 	return true
 }
