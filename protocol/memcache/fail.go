@@ -132,6 +132,10 @@ type description struct {
 	Queue      string `json:"queue,omitempty"` // only for a key with or=
 
 	MaxDeliveries uint32 `json:"max_deliveries,omitempty"`
+
+	Group      string `json:"group,omitempty"`
+	GroupLimit string `json:"group_limit,omitempty"` // the one that applies: a number, ordered or none
+	Key        string `json:"key,omitempty"`
 }
 
 // info answers what is known of a message that is held: the one that the key names, else the last one of its queue. Behind a get it is
@@ -151,8 +155,12 @@ func (c *conn) info(g *getLine, k *wire.Key) (d storage.Delivery, found bool, er
 	if i.Lease > 0 {
 		lease = i.Lease.Milliseconds()
 	}
+	limit := ""
+	if i.Group != "" {
+		limit = i.GroupLimit.String()
+	}
 	d = storage.Delivery{ID: i.ID, Receipt: i.Receipt, Deliveries: i.Deliveries, Age: time.Since(i.Enqueued), Lease: i.Lease}
 	d.Body, err = json.Marshal(description{i.ID, i.Receipt, i.Deliveries + 1, i.Enqueued.UnixMilli(), lease, i.Priority, string(i.Trace), string(i.Error),
-		string(queue), i.MaxDeliveries})
+		string(queue), i.MaxDeliveries, i.Group, limit, i.Key})
 	return d, err == nil, err
 }

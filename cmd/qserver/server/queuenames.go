@@ -13,7 +13,7 @@ import (
 var optionFlags = map[string]string{"delay": "delay", "pri": "priority", "lease": "lease", "dedup": "dedup", "trace": "trace"}
 
 // pathOptions are newer than names such as cache/purge, which HTTP clients may rely on.
-const pathOptions = mcwire.OptRequeue | mcwire.OptPurge | mcwire.OptWorker
+const pathOptions = mcwire.OptRequeue | mcwire.OptPurge | mcwire.OptWorker | mcwire.JobOptions
 
 // checkAddressable returns an error if, with key options on, a worker that uses name as its key would not reach the queue of that name.
 // A path such as a/b is accepted: HTTP clients can use it, and a memcached client gets an error for it rather than another queue.

@@ -18,6 +18,9 @@ func InvalidValue(option, want string) error {
 	return valueError("invalid value for queue option " + option + ": " + want)
 }
 
+// OptionError returns the error for a command whose options are refused for the given reason. It matches ErrOption.
+func OptionError(reason string) error { return valueError(reason) }
+
 func badValue(name []byte, want string) error { return InvalidValue(string(name), want) }
 
 // optionCount parses the value of a numeric option.

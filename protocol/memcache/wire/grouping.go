@@ -1,0 +1,100 @@
+package wire
+
+import (
+	"bytes"
+	"encoding/hex"
+	"fmt"
+	"unicode/utf8"
+)
+
+// JobOptions are the options of an enqueue that name its message group and its job key.
+const JobOptions = OptGroup | OptGroupLimit | OptKey
+
+// maxName is the longest value of group= and key=, in bytes after decoding.
+const maxName = 128
+
+// Errors for JobOptions in a command that cannot have them. They match ErrOption.
+var (
+	ErrCancel  error = valueError("queue option key= cancels a waiting job here, so it takes no other option, receipt or release flag")
+	ErrReplace error = valueError("replace takes queue options only together with key=")
+
+	errGroupUse   error = valueError("queue options group= and group_limit= apply only to an enqueue")
+	errKeyUse     error = valueError("queue option key= applies only to an enqueue, a delete or a get with info")
+	errKeyGet     error = valueError("a get cannot select a message by key=; use QUEUE/key=K/info, with no other option, to look it up")
+	errLimitAlone error = valueError("queue option group_limit= needs group=")
+)
+
+// Group returns the decoded value of group=, or "".
+func (k *Key) Group() string { return k.name(OptGroup, "/group=") }
+
+// JobKey returns the decoded value of key=, or "".
+func (k *Key) JobKey() string { return k.name(OptKey, "/key=") }
+
+// GroupLimit returns the value of group_limit=, or "". Parse does not validate it.
+func (k *Key) GroupLimit() string { return string(k.value(OptGroupLimit, "/group_limit=")) }
+
+func (k *Key) name(opt OptionSet, prefix string) string {
+	var buf [maxName]byte
+	return string(appendDecoded(buf[:0], k.value(opt, prefix)))
+}
+
+// value finds an option's value in Raw. Fields for these values would enlarge every connection.
+func (k *Key) value(opt OptionSet, prefix string) []byte {
+	if k.Options&opt == 0 {
+		return nil
+	}
+	_, rest, _ := bytes.Cut(k.Raw, []byte(prefix))
+	value, _ := cutOption(rest)
+	return value
+}
+
+// appendDecoded appends s with its percent escapes decoded. A % that starts no escape stays as it is.
+func appendDecoded(b, s []byte) []byte {
+	for i := 0; i < len(s); i++ {
+		if s[i] == '%' && i+2 < len(s) {
+			var decoded [1]byte
+			if _, err := hex.Decode(decoded[:], s[i+1:i+3]); err == nil {
+				b = append(b, decoded[0])
+				i += 2
+				continue
+			}
+		}
+		b = append(b, s[i])
+	}
+	return b
+}
+
+// checkName validates the value of group= or key=. It must be UTF-8, or JSON could not show it and no filter could match it.
+func checkName(option, value []byte) error {
+	var buf [maxName]byte
+	if name := appendDecoded(buf[:0], value); len(name) == 0 || len(name) > maxName || !utf8.Valid(name) {
+		return badValue(option, fmt.Sprintf("expected 1 to %d bytes of UTF-8 after percent-decoding", maxName))
+	}
+	return nil
+}
+
+// misplaced returns the error for an option that the command does not take, or that is repeated.
+func misplaced(opt, allowed OptionSet) error {
+	switch {
+	case opt&JobOptions&^allowed == 0:
+		return ErrOption
+	case opt == OptKey:
+		return errKeyUse
+	}
+	return errGroupUse
+}
+
+// checkJobOptions returns an error if the key's JobOptions conflict with its other options, for a verb that takes those of allowed.
+func (k *Key) checkJobOptions(allowed OptionSet) error {
+	switch o := k.Options; {
+	case allowed&OptInfo != 0 && o&^OptWait != OptKey|OptInfo:
+		return errKeyGet
+	case allowed&OptRelease != 0 && o != OptKey:
+		return ErrCancel
+	case o&(OptFail|OptWorker) != 0:
+		return misplaced(o&JobOptions, 0)
+	case o&(OptGroup|OptGroupLimit) == OptGroupLimit:
+		return errLimitAlone
+	}
+	return nil
+}
