@@ -86,9 +86,20 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	if _, refill := q.first(); refill {
 		ix.addConsumers(q)
 		q.consumers.skipCost += groupReadCost
-		ix.serveCold(q) // the search goes on after the get has given up
 	}
+	ix.findNextGroup(q)
 	ix.groupsChanged(q)
+}
+
+// findNextGroup has the tree read in the background until the next message of a queue with groups is known. Among many full groups, that
+// takes longer than a get may.
+func (ix *Index) findNextGroup(q *Queue) {
+	if q.ring == nil {
+		return
+	}
+	if _, refill := q.first(); refill {
+		ix.serveCold(q)
+	}
 }
 
 func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {

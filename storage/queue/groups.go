@@ -165,7 +165,7 @@ func (ix *Index) groupsChanged(q *Queue) {
 func (ix *Index) RestoreHold(h Hold) {
 	if q := ix.nums[h.Queue]; q != nil && h.Stamp > q.purgedID {
 		ix.ringOf(q).occupy(h.ID, h.GroupHash, true, &Fields{GroupLimit: h.Limit})
-		ix.serveCold(q) // finding a free group among many held ones must not be left to the first get
+		ix.findNextGroup(q)
 	}
 }
 
