@@ -36,6 +36,9 @@ func (b *batch) enqueue(op *queue.Op) error {
 
 // change applies a record about one message to its row.
 func (b *batch) change(op *queue.Op) error {
+	if len(op.Dedup) > 0 {
+		b.addDedup(op)
+	}
 	if op.Kind == queue.KindRemove && op.ID < b.first {
 		b.removeLater(op)
 		return nil
@@ -167,6 +170,7 @@ func (b *batch) putMessage(row *queue.Row, value []byte, isNew bool) {
 	key := b.messageKey(row)
 	b.writes[schema.Messages] = append(b.writes[schema.Messages], treeWrite{key: key, value: value, isNew: isNew})
 	b.putHold(key, row)
+	b.putKey(row)
 	if schema.NeedsIDRow(key) {
 		b.put(schema.IDs, b.idKey(row), b.cut(schema.AppendID(b.smallRoom(), key)))
 	}
@@ -193,6 +197,7 @@ func (b *batch) putChanged(r *changedRow) {
 	if r.removed || !schema.HasHold(key, &r.Row) || r.Queue != r.old.Queue {
 		b.deleteHold(r.oldKey, &r.old)
 	}
+	b.releaseKey(r)
 	if r.removed {
 		return
 	}

@@ -68,6 +68,7 @@ func (b *batch) deleteMessage(r *removal) (found bool, err error) {
 func (b *batch) deleteReferences(key []byte, row *queue.Row) {
 	ready := schema.LaneOf(key) == queue.LaneReady
 	b.deleteHold(key, row)
+	b.deleteKey(row)
 	if schema.NeedsIDRow(key) {
 		b.del(schema.IDs, b.idKey(row))
 	}

@@ -37,6 +37,8 @@ func (s *salvage) row(table int, key, value []byte) error {
 		return nil
 	case table == schema.IDs || table == schema.Meta && bytes.Equal(key, schema.IDsKey):
 		return nil // the next start makes them from the messages that are left
+	case table == schema.Keys:
+		return nil // see rebuildKey
 	case table == schema.Meta && bytes.Equal(key, schema.RecordsKey):
 		s.format, _ = schema.DecodeRecords(value) // the first pass has decoded it
 	case table == schema.Format && bytes.Equal(key, schema.RecordsKey):
@@ -64,6 +66,7 @@ func (s *salvage) message(key []byte, row *queue.Row) bool {
 			s.put(schema.Times, schema.TimeKey(k), schema.AppendTime(nil, row))
 		}
 	}
+	s.rebuildKey(row)
 	return true
 }
 

@@ -90,6 +90,7 @@ func (ix *Index) ProposeBury(d Dying) Op {
 		f.Error = text
 	}
 	f.GroupText, f.Group = GroupOf(text)
+	ix.memory.keys.remove(m)
 	q.stage(-1, m.Size)
 	q.unapplied++
 	q.lastUsed = ix.now
@@ -154,7 +155,9 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	if old != nil {
 		op.Position = row.Position()
 		from.stage(-1, m.Size)
+		ix.memory.keys.remove(old)
 	}
+	ix.memory.keys.add(m)
 	ix.memory.markLeaving(m.ID)
 	ix.nextID++
 	to.stage(1, m.Size)

@@ -147,8 +147,11 @@ func (f *Fields) With(change *Fields) *Fields {
 	return &g
 }
 
-// After is With for the fields of op, which changes the message.
+// After is With for the fields of op, which changes the message. Those of a KindReplace replace all of f.
 func (f *Fields) After(op *Op) *Fields {
+	if op.Kind == KindReplace && op.More != nil {
+		return op.More
+	}
 	if f = f.With(op.More); op.Kind != KindRelease || f == nil || f.Holds == op.More.holds() {
 		return f
 	}
@@ -162,7 +165,11 @@ func (f *Fields) Bytes() int64 {
 	if f == nil {
 		return 0
 	}
-	return int64(unsafe.Sizeof(*f)) + int64(len(f.Trace)+len(f.Error)+len(f.Worker)+len(f.Class)+len(f.GroupName)+len(f.Key))
+	n := int64(unsafe.Sizeof(*f)) + int64(len(f.Trace)+len(f.Error)+len(f.Worker)+len(f.Class)+len(f.GroupName))
+	if f.Key != "" {
+		n += keyCost + int64(len(f.Key))
+	}
+	return n
 }
 
 func (f *Fields) stamp() uint64 {

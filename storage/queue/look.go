@@ -30,6 +30,9 @@ func (ix *Index) locate(q *Queue, lane TreeLane, row *Row) (m *Message, now Tree
 	if m == nil {
 		return nil, lane, true
 	}
+	if m.BodyLSN > ix.lsn { // an update is staged
+		return m, lane, false
+	}
 	row.Deliveries = m.Deliveries
 	if m.first != 0 {
 		row.More = row.More.With(&Fields{First: m.firstDelivery()})

@@ -1,0 +1,82 @@
+package checkpoint
+
+import (
+	"cmp"
+	"math"
+
+	"qserver/storage/queue"
+	"qserver/storage/schema"
+	"qserver/storage/tree"
+)
+
+// putKey adds the row of a message's job key, if it has one.
+func (b *batch) putKey(row *queue.Row) {
+	if schema.HasKeyRow(row) {
+		b.put(schema.Keys, b.keyRow(row), b.cut(schema.AppendKeyValue(b.smallRoom(), row)))
+	}
+}
+
+// deleteKey is the reverse of putKey.
+func (b *batch) deleteKey(row *queue.Row) {
+	if schema.HasKeyRow(row) {
+		b.del(schema.Keys, b.keyRow(row))
+	}
+}
+
+// releaseKey deletes the job key of a message that is removed, buried or moved to another queue.
+func (b *batch) releaseKey(r *changedRow) {
+	if r.removed || r.Died != 0 || r.Queue != r.old.Queue {
+		b.deleteKey(&r.old)
+	}
+}
+
+func (b *batch) keyRow(row *queue.Row) []byte {
+	return b.cut(schema.AppendKeyRow(b.smallRoom(), row.Queue, row.More.Key, row.ID))
+}
+
+// keyPageRows is how many rows one call of ReadKey looks at.
+const keyPageRows = 64
+
+// ReadKey returns messages of a queue that have a job key, from the ID from down; 0: from the newest on. It may block on the disk.
+// Corrupt rows are logged and left out, because a repeated job is better than a lost one.
+func (f *File) ReadKey(num uint32, jobKey string, from uint64) (*queue.KeyPage, error) {
+	page, looked := new(queue.KeyPage), 0
+	first, end := schema.AppendKeyRow(nil, num, jobKey, cmp.Or(from, math.MaxUint64)), schema.AppendKeyRow(nil, num, jobKey, 0)
+	defer f.dedupRead.Store(true) // so that the mapped pages are dropped
+	return page, f.View(func(v *tree.View) error {
+		return v.ScanIntact(schema.Keys, first, end, func(key, value []byte) error {
+			_, id, order, err := schema.DecodeKeyRow(key, value)
+			if err != nil {
+				return f.passOver(f.corrupt("job key row", err))
+			}
+			if looked++; looked > keyPageRows {
+				page.Next = id
+				return tree.ErrStop
+			}
+			row, err := f.keyedMessage(v, num, id, order)
+			if err == nil && schema.HasKeyRow(&row.Row) && row.More.Key == jobKey {
+				page.Rows = append(page.Rows, row)
+			}
+			return f.passOver(err)
+		}, f.damaged)
+	})
+}
+
+// keyedMessage reads a message without its body. The row is zero if there is none.
+func (f *File) keyedMessage(v *tree.View, num uint32, id, order uint64) (row queue.KeyRow, err error) {
+	key := schema.AppendReadyKey(nil, num, order, 0, id)
+	value, found, err := v.Get(schema.Messages, key)
+	if err = f.passOver(err); err == nil && !found {
+		if key, err = f.keyByID(v, num, id); key != nil {
+			value, found, err = v.Get(schema.Messages, key)
+		}
+	}
+	if err != nil || !found {
+		return row, err
+	}
+	if row.Row, err = schema.DecodeMessage(key, value); err != nil {
+		return row, f.corrupt("message row", err)
+	}
+	row.Lane, row.Body = schema.LaneOf(key), nil
+	return row, nil
+}

@@ -1,0 +1,228 @@
+package storage
+
+import (
+	"fmt"
+	"time"
+
+	"qserver/storage/queue"
+)
+
+// ErrKeyExists is returned by a PutAdd whose job key belongs to a ready, delayed or reserved message. It wraps ErrNotStored.
+var ErrKeyExists = fmt.Errorf("%w: a message with this key is waiting or running", ErrNotStored)
+
+// KeyInfo describes the message that has a job key.
+type KeyInfo struct {
+	ID         uint64
+	State      MessageState // never Dead
+	Due        time.Time    // of a delayed one
+	Deliveries uint32       // that ended without an ack
+}
+
+// KeyInfo describes the newest ready, delayed or reserved message that has a job key. A replica knows no reservations. Commit must
+// precede the answer. Errors: ErrNotFound, ErrBadOption, ErrOldFormat, ErrDamaged, ErrClosed, ErrFailed.
+func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
+	s := c.s
+	var now int64
+	m, err := c.lockForKey(name, &keySearch{KeySearch: queue.KeySearch{Key: key, Use: queue.KeyToShow}}, func() (bool, error) {
+		now = s.lockIndex()
+		if changed := s.ix.ColdChanged(); changed > s.tree.lsn { // a replica has not read the rows that these records change
+			s.unlockIndex()
+			c.willWait()
+			if err := s.checkpointer.catchUpTo(changed); err != nil {
+				return false, err
+			}
+			now = s.lockIndex()
+		}
+		return true, s.unlockOn(s.endedLocked())
+	})
+	if err != nil {
+		return KeyInfo{}, err
+	}
+	defer s.unlockIndex()
+	c.pending.applied = max(c.pending.applied, s.staged)
+	if m.Message == nil {
+		return KeyInfo{}, ErrNotFound
+	}
+	info := KeyInfo{ID: m.ID, Deliveries: m.Deliveries}
+	switch r := s.ix.HeldMessage(m.Queue(), m.ID); {
+	case r != nil:
+		info.State, info.Deliveries = Reserved, r.Earlier()
+	case m.State() != queue.Ready && m.Due > now:
+		info.State, info.Due = Delayed, timeOf(m.Due)
+	}
+	return info, nil
+}
+
+// cancelStep is how many removals Cancel stages before it commits them.
+const cancelStep = 1024
+
+// Cancel removes the ready and delayed messages that have a job key, and returns their number. A reserved one is left to its worker.
+// Once Commit has returned nil, the removals are as durable as an enqueue. Errors: ErrNotFound if none waits, ErrBadOption,
+// ErrOldFormat, ErrDiskFull, ErrDamaged, ErrReadOnly, ErrClosed, ErrFailed.
+func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
+	s, search := c.s, keySearch{KeySearch: queue.KeySearch{Key: key, Use: queue.KeyToRemove}}
+	lock := func() (bool, error) {
+		if err := c.lockForAck(); err != nil {
+			return false, err
+		}
+		return true, s.unlockOn(s.refusedLocked())
+	}
+	for {
+		m, err := c.lockForKey(name, &search, lock)
+		if err != nil {
+			return removed, err
+		}
+		if m.Message == nil {
+			break
+		}
+		search.Below = m.ID
+		c.cancelLocked(m)
+		s.unlockIndex()
+		if removed++; removed%cancelStep == 0 {
+			c.willWait()
+			if err := c.Commit(); err != nil {
+				return removed, err
+			}
+			s.checkpointer.keepAhead()
+		}
+	}
+	defer s.unlockIndex()
+	if removed == 0 {
+		c.dependOnKeyLocked()
+		return 0, ErrNotFound
+	}
+	return removed, nil
+}
+
+// cancelLocked stages the removal of a waiting message. Unlike a lost ack, a lost cancellation would run a job that must not run.
+func (c *Session) cancelLocked(m queue.Keyed) {
+	op := c.s.ix.ProposeCancel(m)
+	c.stageLocked(&op, nil)
+	c.dependOnLocked(op.LSN)
+	c.readAfter = op.LSN
+}
+
+// dependOnKeyLocked is for an answer that stages nothing. It may rest on any staged record, and in a cluster on still being the leader.
+func (c *Session) dependOnKeyLocked() {
+	c.dependOnLocked(c.s.staged)
+	c.unconfirmed = c.s.opts.Consensus != nil
+}
+
+// updateLocked stages the record that gives old the content of job, and returns its ID.
+func (c *Session) updateLocked(old queue.Keyed, job *queue.Message, dedup []byte, until int64) uint64 {
+	op := c.s.ix.ProposeUpdate(old, job, dedup, until)
+	c.stageLocked(&op, op.Body)
+	c.s.ix.UpdateStaged(&op)
+	c.readAfter = op.LSN
+	return op.ID
+}
+
+// lockForPut is lockForEnqueue that also finds the message that has p's job key: any live one for PutAdd, otherwise the one to replace.
+func (c *Session) lockForPut(name []byte, p *PutRequest) (now int64, duplicate bool, old queue.Keyed, err error) {
+	if p.Key == "" {
+		now, duplicate, err = c.lockForEnqueue(name, p)
+		return now, duplicate, old, err
+	}
+	search := keySearch{KeySearch: queue.KeySearch{Key: p.Key, Use: queue.KeyToUpdate}}
+	if p.Mode == PutAdd {
+		search.Use = queue.KeyToAdd
+	} else if p.Delay > 0 {
+		search.Use = queue.KeyToRemove
+	}
+	old, err = c.lockForKey(name, &search, func() (needed bool, err error) {
+		now, duplicate, err = c.lockForEnqueue(name, p)
+		return !duplicate, err
+	})
+	return now, duplicate, old, err
+}
+
+// admitKeyedLocked is admitLocked for a message with a job key. old is what lockForPut has found.
+func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rules, now int64, duplicate bool, old queue.Keyed) (store bool, err error) {
+	q, found := c.s.ix.Lookup(name), old.Message != nil
+	switch {
+	case duplicate: // a request that is sent again must neither replace a newer job nor collide with its own
+	case p.Mode == PutAdd && found:
+		err = ErrKeyExists
+	case p.Mode == PutReplace && !found, rules != nil && rules.Pause(now).Enqueue:
+		err = ErrNotStored
+	case rules != nil && exceeds(rules, q, old, int64(len(p.Body))):
+		c.s.ix.CountRefusal(q)
+		err = ErrNotStored
+	case p.Expire.IsZero() || p.Expire.UnixMilli() > now:
+		return true, nil
+	case found: // as if the replacement had expired at once
+		c.cancelLocked(old)
+	}
+	c.dependOnKeyLocked()
+	return false, err
+}
+
+// exceeds reports whether a body of this size, which replaces old if there is one, is beyond the limits of q. q may be nil.
+func exceeds(rules *queue.Rules, q *queue.Queue, old queue.Keyed, size int64) bool {
+	switch {
+	case q == nil:
+		return rules.Full(1, size)
+	case old.Message == nil:
+		return rules.Full(q.StagedLive()+1, q.StagedBytes()+size)
+	}
+	growth := size - int64(old.Size)
+	return growth > 0 && rules.Full(0, q.StagedBytes()+growth)
+}
+
+// keySearch remembers for which queue, and in which generation of the tree, the page of a search was read.
+type keySearch struct {
+	queue.KeySearch
+	queue      *queue.Queue
+	generation uint64
+}
+
+// lockForKey locks the index by lock and completes the search, unless lock says that it is not needed. It unlocks the index to read the
+// tree or to wait, and then calls lock again. After an error the index is not locked.
+func (c *Session) lockForKey(name []byte, k *keySearch, lock func() (needed bool, err error)) (none queue.Keyed, err error) {
+	s := c.s
+	if n := len(k.Key); n == 0 || n > queue.MaxKey {
+		return none, fmt.Errorf("%w: key has %d bytes; expected 1 to %d", ErrBadOption, n, queue.MaxKey)
+	}
+	for {
+		needed, err := lock()
+		if err != nil {
+			return none, err
+		}
+		if err := s.unlockOn(s.mayWriteLocked(queue.Format4)); err != nil {
+			return none, fmt.Errorf("key is %w", err)
+		}
+		q := s.ix.Created(name)
+		if !needed || q == nil {
+			return none, nil
+		}
+		if q != k.queue {
+			k.Page, k.From, k.queue = nil, 0, q
+		}
+		if s.tree.generation != k.generation {
+			k.Page, k.generation = nil, s.tree.generation
+		}
+		m, step := s.ix.FindKey(q, &k.KeySearch)
+		if step == queue.KeyDone {
+			return m, nil
+		}
+		num := q.Num
+		s.unlockIndex()
+		c.willWait()
+		if step == queue.KeyAwaitStaged {
+			err = s.awaitStaged()
+		} else if k.Page, err = s.checkpointer.file.ReadKey(num, k.Key, k.From); err != nil {
+			err = s.noteDamage(err)
+		}
+		if err != nil {
+			return none, err
+		}
+	}
+}
+
+// unlockOn unlocks the index if err is not nil, and returns err.
+func (c *committer) unlockOn(err error) error {
+	if err != nil {
+		c.unlockIndex()
+	}
+	return err
+}

@@ -1,0 +1,55 @@
+package offline
+
+import (
+	"errors"
+	"fmt"
+
+	"qserver/storage/folder"
+	"qserver/storage/queue"
+	"qserver/storage/schema"
+)
+
+// keyRowOf returns the row that a message must have in the table Keys; nil if it has none.
+func keyRowOf(row *queue.Row) (key, value []byte) {
+	if !schema.HasKeyRow(row) {
+		return nil, nil
+	}
+	return schema.AppendKeyRow(nil, row.Queue, row.More.Key, row.ID), schema.AppendKeyValue(nil, row)
+}
+
+// keySum adds up rows of the table Keys in any order, so that two sets of them can be compared in constant memory.
+type keySum struct{ rows, sum int64 }
+
+func (s *keySum) add(key, value []byte) {
+	if key != nil {
+		s.rows++
+		s.sum += sumOf(append(key[:len(key):len(key)], value...))
+	}
+}
+
+// keyRow checks a row of the table Keys.
+func (c *checker) keyRow(key, value []byte) error {
+	num, _, _, err := schema.DecodeKeyRow(key, value)
+	if err != nil {
+		return err
+	}
+	if c.queues[num] == nil {
+		return errors.New("job key row: its queue does not exist")
+	}
+	c.queues[num].keyRows.add(key, value)
+	return nil
+}
+
+func (c *checker) compareKeys(q *checkedQueue) {
+	if q.keyed != q.keyRows {
+		c.problem(Problem{File: folder.TreePath(c.dir), Offset: -1,
+			What: fmt.Sprintf("queue %q: its %d messages with a job key do not match the %d rows of its key index", q.Name, q.keyed.rows, q.keyRows.rows)})
+	}
+}
+
+// rebuildKey derives a message's row of the table Keys.
+func (s *salvage) rebuildKey(row *queue.Row) {
+	if key, value := keyRowOf(row); key != nil {
+		s.put(schema.Keys, key, value)
+	}
+}

@@ -1,0 +1,255 @@
+package queue
+
+import (
+	"cmp"
+	"hash/maphash"
+	"math"
+
+	"github.com/tidwall/btree"
+)
+
+// A job key has no state of its own: it is taken while a live message of the queue has it. keyIndex finds such messages in memory, and
+// the tree's table of keys finds the cold ones. Several messages may have one key, such as a running job and its successor.
+
+// keyIndex has the keyed messages in memory, from their proposal until their removal is proposed.
+type keyIndex struct {
+	items *btree.BTreeG[keyItem] // nil until the first key
+	seed  maphash.Seed
+}
+
+// keyItem sorts the messages of one key together, newest first.
+type keyItem struct {
+	hash, id uint64
+	m        *Message
+}
+
+// keyCost is the memory of a keyItem in a node that is half empty.
+const keyCost = 56
+
+func (a keyItem) less(b keyItem) bool { return a.hash < b.hash || a.hash == b.hash && a.id > b.id }
+
+func (k *keyIndex) hash(q *Queue, key string) uint64 {
+	return maphash.String(k.seed, key) + uint64(q.Num)
+}
+
+func (k *keyIndex) add(m *Message) {
+	if m.Key() == "" {
+		return
+	}
+	if k.items == nil {
+		k.items, k.seed = btree.NewBTreeGOptions(keyItem.less, btree.Options{NoLocks: true}), maphash.MakeSeed()
+	}
+	k.items.Set(keyItem{k.hash(m.queue, m.Key()), m.ID, m})
+}
+
+func (k *keyIndex) remove(m *Message) {
+	if m.Key() == "" || k.items == nil {
+		return
+	}
+	if it, ok := k.items.Delete(keyItem{hash: k.hash(m.queue, m.Key()), id: m.ID}); ok && it.m != m {
+		k.items.Set(it) // m was redriven within its queue, and this is its new self
+	}
+}
+
+// Key is the job key of m; "": it has none.
+func (m *Message) Key() string {
+	if m.more == nil {
+		return ""
+	}
+	return m.more.Key
+}
+
+// SetKey gives m, which is to be enqueued, a job key. It comes after SetFields.
+func (m *Message) SetKey(key string) {
+	if key != "" {
+		m.more = cmp.Or(m.more, new(Fields))
+		m.more.Key = key
+	}
+}
+
+// KeyUse says what a message is looked up for.
+type KeyUse uint8
+
+// The uses of a KeySearch.
+const (
+	KeyToAdd    KeyUse = iota // any live message
+	KeyToShow                 // the newest live message
+	KeyToRemove               // the newest waiting message
+	KeyToUpdate               // the same, for ProposeUpdate if it is ready
+)
+
+// KeySearch is the state of a search for a job key, which may take several calls of FindKey.
+type KeySearch struct {
+	Key   string
+	Use   KeyUse
+	Below uint64 // only messages with a lower ID count; 0: all
+
+	// The tree's rows, newest first, from the ID From down (0: from the newest on).
+	From uint64
+	Page *KeyPage // nil: not read, or out of date
+}
+
+// KeyPage is a part of the tree's live messages that have one key.
+type KeyPage struct {
+	Rows []KeyRow
+	Next uint64 // the ID at which the next page begins; 0: there is none
+}
+
+// KeyRow is a message without its body, and the lane in which the tree has it.
+type KeyRow struct {
+	Row
+	Lane TreeLane
+}
+
+// Keyed is a message that FindKey has found. It is valid while the index stays locked.
+type Keyed struct {
+	*Message      // nil: there is none
+	cold     bool // it is a copy of the tree's row
+}
+
+// KeyStep is what a caller of FindKey must do before it has a result.
+type KeyStep uint8
+
+// The steps of a search.
+const (
+	KeyDone        KeyStep = iota
+	KeyReadPage            // set KeySearch.Page, and call FindKey while the tree still stands where it stood
+	KeyAwaitStaged         // call FindKey again once the staged records are applied
+)
+
+// FindKey looks for a message of q, as of all staged records.
+func (ix *Index) FindKey(q *Queue, s *KeySearch) (Keyed, KeyStep) {
+	below := cmp.Or(s.Below, math.MaxUint64)
+	m := ix.newestInMemory(q, s, below)
+	sure := m != nil && (s.Use == KeyToAdd || m.ID >= ix.memory.treeIDs)
+	if !sure && (q.ColdReady() > 0 || q.coldDelayed() > 0 || ix.following) {
+		if s.Page == nil {
+			return Keyed{}, KeyReadPage
+		}
+		for i := range s.Page.Rows {
+			if row := &s.Page.Rows[i]; row.ID < below && (m == nil || row.ID > m.ID) && ix.isCold(q, &row.Row) {
+				cold := q.message(&row.Row, row.Lane)
+				if cold.state = Ready; row.Lane == LaneDelayed {
+					cold.state = Delayed
+				}
+				return Keyed{cold, true}, KeyDone
+			}
+		}
+		if next := s.Page.Next; next != 0 && (m == nil || next > m.ID) {
+			s.From, s.Page = next, nil
+			return Keyed{}, KeyReadPage
+		}
+	}
+	if m != nil && m.unsettled(s.Use) {
+		return Keyed{}, KeyAwaitStaged
+	}
+	return Keyed{Message: m}, KeyDone
+}
+
+func (ix *Index) newestInMemory(q *Queue, s *KeySearch, below uint64) (found *Message) {
+	k := &ix.memory.keys
+	if k.items == nil {
+		return nil
+	}
+	hash := k.hash(q, s.Key)
+	k.items.Ascend(keyItem{hash: hash, id: below - 1}, func(it keyItem) bool {
+		switch m := it.m; {
+		case it.hash != hash:
+			return false
+		case m.queue != q || m.Key() != s.Key || m.stamp() <= q.stagedPurgeID:
+		case m.state == Reserved && s.Use <= KeyToShow, m.state != Reserved && !ix.expired(m.Expire):
+			found = m
+		}
+		return found == nil
+	})
+	return found
+}
+
+func (ix *Index) expired(at int64) bool { return at != 0 && at <= ix.now }
+
+// isCold reports whether row is a live message of q that memory does not have.
+func (ix *Index) isCold(q *Queue, row *Row) bool {
+	return row.Stamp() > q.stagedPurgeID && !ix.expired(row.Expire) && !ix.memory.isStale(row.ID) &&
+		ix.find(q, row.address(), row.Due, row.ID) == nil
+}
+
+// unsettled reports whether a staged record must be applied before m can be used.
+func (m *Message) unsettled(use KeyUse) bool {
+	switch {
+	case use == KeyToAdd:
+		return false
+	case m.state == Leaving: // it is on its way back to a lane
+		return true
+	case m.state == Staged:
+		return m.stamp() != m.ID || use == KeyToUpdate && m.Due == 0
+	}
+	return m.countsStaged > math.MaxInt16 // the counter must not wrap
+}
+
+// load brings k into memory if it is cold.
+func (ix *Index) load(k Keyed) *Message {
+	m := k.Message
+	if k.cold {
+		if ix.memory.count(m); m.state == Ready {
+			ix.put(m)
+		} else {
+			ix.addDelayed(m)
+			ix.addCold(m.queue, -1)
+		}
+	}
+	return m
+}
+
+// ProposeCancel returns the Op that removes k, a waiting message.
+func (ix *Index) ProposeCancel(k Keyed) Op {
+	m := ix.load(k)
+	if m.state == Staged {
+		ix.memory.markLeaving(m.ID) // applyEnqueue counts it as leaving
+	} else {
+		ix.detach(m)
+		ix.setLeaving(m)
+	}
+	return ix.ProposeRemove(m, Deleted)
+}
+
+// CanUpdate reports whether job, which is to be enqueued, can take the place of k in its lane.
+func (k Keyed) CanUpdate(job *Message) bool {
+	return k.Message != nil && k.state == Ready && job.Due == 0 && job.Order() == k.Order()
+}
+
+// ProposeUpdate returns the Op that turns k into job, except for its ID, age and place. The arguments are those of ProposeEnqueue.
+// UpdateStaged must follow.
+//
+// The message changes at once and stays in its lane. Hiding it until the record is applied would let a stream of updates starve it.
+// Instead it has no body until then, and whoever reads the body waits for the record.
+func (ix *Index) ProposeUpdate(k Keyed, job *Message, dedup []byte, until int64) Op {
+	m, f := ix.load(k), job.more
+	q := m.queue
+	f.Stamp, f.Position, f.Back, f.Holds = m.more.Stamp, m.more.Position, m.more.Back, m.more.Holds
+	op := Op{Kind: KindReplace, Staged: true, Msg: m, Body: job.Body, BodySum: job.BodySum, Queue: q.Num, ID: m.ID, Pri: m.Pri,
+		Position: f.Position, GroupHash: f.GroupHash, Due: m.Due, Flags: job.Flags, OldSize: m.Size, Size: job.Size,
+		OldExpire: m.Expire, Expire: job.Expire, Dedup: ix.proposeDedup(q, dedup, until), DedupUntil: until, More: f}
+	q.unapplied++
+	q.stagedBytes += int64(op.Size) - int64(op.OldSize)
+	q.lastUsed = ix.now
+	m.countsStaged++ // keeps it in memory
+	ix.replaceContent(m, &op, nil)
+	return op
+}
+
+// UpdateStaged notes where the log will have the body of op, which ProposeUpdate has returned.
+func (ix *Index) UpdateStaged(op *Op) {
+	op.Msg.Segment, op.Msg.Offset, op.Msg.BodyLSN = op.Segment, op.Offset, op.LSN
+}
+
+// applyUpdate completes ProposeUpdate. The message may have been reserved or updated again since.
+func (ix *Index) applyUpdate(q *Queue, op *Op) {
+	m := op.Msg
+	if ix.applyCount(q, op); m.state == Dropped {
+		return
+	}
+	if ix.setTimer(m); m.BodyLSN == op.LSN {
+		ix.memory.setBody(m, op.Body)
+	}
+	ix.serve(q)
+}

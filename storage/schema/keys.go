@@ -1,0 +1,40 @@
+package schema
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+
+	"qserver/storage/queue"
+)
+
+// The table Keys has a row for each live message that has a job key. The row leaves out what changes while a message stays in its queue,
+// such as its lane, which the table IDs has. The hash may collide, because a reader compares the key in the message.
+
+const (
+	keyPrefixLen = 4 + 8
+	keyRowLen    = keyPrefixLen + 8
+)
+
+// HasKeyRow reports whether a message has a row in the table Keys.
+func HasKeyRow(row *queue.Row) bool { return row.More != nil && row.More.Key != "" && row.Died == 0 }
+
+// AppendKeyRow appends the key of such a row. The rows of one job key are sorted by descending ID.
+func AppendKeyRow(b []byte, q uint32, jobKey string, id uint64) []byte {
+	sum := sha256.Sum256([]byte(jobKey))
+	b = append(binary.BigEndian.AppendUint32(b, q), sum[:8]...)
+	return binary.BigEndian.AppendUint64(b, ^id)
+}
+
+// AppendKeyValue appends its value.
+func AppendKeyValue(b []byte, row *queue.Row) []byte { return binary.AppendUvarint(b, row.Order()) }
+
+// DecodeKeyRow returns the queue, ID and order of the message that a row of the table Keys refers to.
+func DecodeKeyRow(key, b []byte) (q uint32, id, order uint64, err error) {
+	if len(key) != keyRowLen {
+		return 0, 0, 0, errors.New("job key row: wrong key length")
+	}
+	d := fields{b: b}
+	order = d.u()
+	return binary.BigEndian.Uint32(key), ^binary.BigEndian.Uint64(key[keyPrefixLen:]), order, d.end("job key row")
+}
