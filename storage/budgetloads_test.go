@@ -128,6 +128,31 @@ var loads = []load{
 			return storage.ReserveOptions{}
 		})
 	}},
+	{"groups with one message", ofMessages, nil, groups(smallJobs, 1)},
+	{"groups with two messages", ofMessages, nil, groups(smallJobs/2, 2)},
+	{"groups without messages in memory", ofMessages, groups(smallJobs/2, 2), func(w *loadClient) {
+		w.each(smallJobs/2, func(_ int, p storage.Pick) error { return w.c.Ack(q, p) })
+	}},
+	{"groups with leases", ofReservations, groups(smallJobs/2, 2), func(w *loadClient) {
+		w.leaseAll(func(int) storage.ReserveOptions { return storage.ReserveOptions{} })
+	}},
+	{"groups with holds", ofReservations, groups(smallJobs/2, 2), func(w *loadClient) {
+		for i := 0; w.s.Stats().LastReservationLimit.IsZero(); i++ {
+			_, ok, err := w.c.Reserve(q, storage.ReserveOptions{})
+			if ok {
+				err = w.c.Release(q, storage.Pick{}, time.Hour)
+			}
+			if w.must(i, err); i > smallJobs {
+				w.t.Fatal("the holds have no limit")
+			}
+		}
+	}},
+	{"queues with groups", ofUsedQueues, nil, func(w *loadClient) {
+		w.untilRefused(func(i int) error {
+			_, err := w.c.Enqueue(distinct(i, 250), storage.PutRequest{Group: "g"})
+			return err
+		})
+	}},
 	{"queue names", ofQueues, nil, func(w *loadClient) {
 		w.untilRefused(func(i int) error {
 			_, err := w.c.Enqueue(distinct(i, 250), storage.PutRequest{})
@@ -176,6 +201,15 @@ func emptyJob(int) storage.PutRequest { return storage.PutRequest{} }
 
 func backlog(n int) func(*loadClient) {
 	return func(w *loadClient) { w.enqueue(n, emptyJob) }
+}
+
+// groups enqueues each messages in each of n ordered groups with long names.
+func groups(n, each int) func(*loadClient) {
+	return func(w *loadClient) {
+		w.enqueue(n*each, func(i int) storage.PutRequest {
+			return storage.PutRequest{Group: string(distinct(i/each, queue.MaxGroupName)), GroupLimit: settings.GroupOrdered}
+		})
+	}
 }
 
 // failedBacklog leaves ready messages that have a long error.

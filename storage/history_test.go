@@ -24,6 +24,7 @@ type message struct {
 	body  string
 	pri   uint32
 	dedup string
+	group string
 	died  uint64 // LSN of the record that made it a dead letter; 0: it is none
 }
 
@@ -43,7 +44,7 @@ var hashSeed = maphash.MakeSeed()
 func (m *message) hash() uint64 {
 	var h maphash.Hash
 	h.SetSeed(hashSeed)
-	fmt.Fprintf(&h, "%d %s %d %d ", m.id, m.queue, m.pri, m.died)
+	fmt.Fprintf(&h, "%d %s %d %d %s ", m.id, m.queue, m.pri, m.died, m.group)
 	h.WriteString(m.body)
 	return h.Sum64()
 }
@@ -237,8 +238,7 @@ func takeAll(s *storage.Store) ([]message, error) {
 	c := s.NewSession()
 	defer c.Close()
 	for _, q := range s.Queues("", 0) {
-		var last message
-		var lastOrder uint64
+		lasts, lastOrders := map[string]message{}, map[string]uint64{} // by group
 		for n := q.Items; ; n-- {
 			d, ok, err := c.Reserve([]byte(q.Name), storage.ReserveOptions{})
 			if err != nil {
@@ -250,12 +250,17 @@ func takeAll(s *storage.Store) ([]message, error) {
 			if n == 0 {
 				return nil, fmt.Errorf("queue %s has more messages than its count of %d", q.Name, q.Items)
 			}
-			m := message{id: d.ID, queue: q.Name, body: string(d.Body), pri: priOf(string(d.Body))}
+			info, err := c.Info([]byte(q.Name), storage.Pick{})
+			if err != nil {
+				return nil, err
+			}
+			m := message{id: d.ID, queue: q.Name, body: string(d.Body), pri: priOf(string(d.Body)), group: info.Group}
+			last, lastOrder := lasts[m.group], lastOrders[m.group]
 			order := max(m.id, storage.PositionOf(s, q.Name, m.id))
 			if last.id != 0 && (m.pri < last.pri || m.pri == last.pri && order <= lastOrder) {
 				return nil, fmt.Errorf("queue %s: message %d (priority %d) after %d (priority %d)", q.Name, m.id, m.pri, last.id, last.pri)
 			}
-			last, lastOrder = m, order
+			lasts[m.group], lastOrders[m.group] = m, order
 			live = append(live, m)
 		}
 	}
@@ -271,7 +276,7 @@ func allDead(s *storage.Store) (dead []message, err error) {
 		}
 		for i := range rows {
 			d := &rows[i]
-			dead = append(dead, message{id: d.ID, queue: q.Name, body: string(d.Body), pri: priOf(string(d.Body)), died: d.Died})
+			dead = append(dead, message{id: d.ID, queue: q.Name, body: string(d.Body), pri: priOf(string(d.Body)), died: d.Died, group: d.More.GroupName})
 		}
 	}
 	return dead, nil

@@ -2,16 +2,19 @@ package storage_test
 
 import (
 	"errors"
+	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"qserver/internal/testdisk"
 	"qserver/storage"
 	"qserver/storage/offline"
+	"qserver/storage/settings"
 )
 
 // TestAnyFileCanBeMissing removes files of a data directory, or replaces them with older copies. The server then has all messages,
@@ -51,7 +54,8 @@ func TestAnyFileCanBeMissing(t *testing.T) {
 					}
 				default:
 					for range step.(int) / 10 {
-						putMany(t, s, "q", 10, 1000)
+						putMany(t, s, "q", 8, 1000)
+						putGrouped(t, s)
 					}
 					total += step.(int)
 				}
@@ -71,12 +75,27 @@ func TestAnyFileCanBeMissing(t *testing.T) {
 	}
 }
 
+// putGrouped enqueues two messages with groups. One is a retry that holds an ordered group for an instant.
+func putGrouped(t *testing.T, s *storage.Store) {
+	c := s.NewSession()
+	defer c.Close()
+	body := make([]byte, 1000)
+	putReq(t, c, "q", storage.PutRequest{Body: body, Group: "shared"})
+	name := fmt.Sprint("ordered", s.AppliedLSN())
+	putReq(t, c, name, storage.PutRequest{Body: body, Group: name, GroupLimit: settings.GroupOrdered})
+	get(t, c, name)
+	if err := errors.Join(c.Release([]byte(name), storage.Pick{}, time.Millisecond), c.Commit()); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func wholeOrRefused(t *testing.T, image testdisk.Image, options storage.Options, total int) {
 	serve := func(dir string) (int, error) {
 		s, err := storage.OpenPassive(dir, options)
 		if err != nil {
 			return 0, err
 		}
+		waitFor(t, "the retries", func() bool { return storage.RunTimers(s) != nil || s.Stats().Delayed == 0 })
 		live, err := takeAll(s)
 		return len(live), errors.Join(err, storage.Abandon(s))
 	}

@@ -16,6 +16,7 @@ import (
 	"qserver/internal/testmode"
 	"qserver/storage"
 	"qserver/storage/offline"
+	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
 
@@ -39,11 +40,16 @@ type modelMessage struct {
 
 	owner                     *modelOwner
 	suspect, joint, overtaken bool
+
+	group string
+	limit settings.GroupLimit // its own
+	holds bool                // its slot, until it is due
 }
 
 // compare orders ready messages.
 func (m *modelMessage) compare(o *modelMessage) int {
-	return cmp.Or(cmp.Compare(m.pri, o.pri), cmp.Compare(cmp.Or(m.after, m.id), cmp.Or(o.after, o.id)), cmp.Compare(m.position, o.position))
+	return cmp.Or(cmp.Compare(queue.HashGroup(m.group), queue.HashGroup(o.group)), cmp.Compare(m.pri, o.pri),
+		cmp.Compare(cmp.Or(m.after, m.id), cmp.Or(o.after, o.id)), cmp.Compare(m.position, o.position))
 }
 
 func (m *modelMessage) state(now time.Time) string {
@@ -65,16 +71,19 @@ type model struct {
 	dead   map[string][]*modelMessage // in the order in which they died
 	limits map[string]uint32          // deliveries; 0: none
 	toBack map[string]bool            // retry_position
+	groups map[string]*modelGroups
 
 	lastID, positions uint64
 }
 
+// modelSessions are those that a step can name. One more does the waiting gets.
 const modelSessions = 3
 
 func newModel() *model {
 	m := &model{queues: map[string][]*modelMessage{}, dedup: map[string]time.Time{}, counts: map[string]*storage.QueueStats{},
-		dead: map[string][]*modelMessage{}, limits: map[string]uint32{}, toBack: map[string]bool{}}
-	for range modelSessions {
+		dead: map[string][]*modelMessage{}, limits: map[string]uint32{}, toBack: map[string]bool{},
+		groups: map[string]*modelGroups{"a": newModelGroups(), "b": newModelGroups()}}
+	for range modelSessions + 1 {
 		m.lists = append(m.lists, map[string][]uint64{})
 		m.owners = append(m.owners, new(modelOwner))
 	}
@@ -88,8 +97,8 @@ func (m *model) stats(q string) *storage.QueueStats {
 	return m.counts[q]
 }
 
-// tick lets leases lapse and messages expire.
-func (m *model) tick(now time.Time) {
+// lapse ends the leases that have expired.
+func (m *model) lapse(now time.Time) {
 	var lapsed []*modelMessage
 	queueOf := map[*modelMessage]string{}
 	for q, all := range m.queues {
@@ -109,6 +118,11 @@ func (m *model) tick(now time.Time) {
 		}
 		m.abandon(queueOf[x], x, "lease ended")
 	}
+}
+
+// tick lets leases lapse and messages expire.
+func (m *model) tick(now time.Time) {
+	m.lapse(now)
 	for q := range m.queues {
 		m.queues[q] = slices.DeleteFunc(m.queues[q], func(x *modelMessage) bool {
 			dead := x.receipt == 0 && !x.expire.IsZero() && !x.expire.After(now)
@@ -135,9 +149,14 @@ func (m *model) giveBack(q string, x *modelMessage, why string) (lives bool) {
 	return lives
 }
 
+// retry delays x, whose delivery has just ended.
+func (m *model) retry(q string, x *modelMessage, due time.Time) {
+	x.due, x.holds = due, m.ordered(q, x)
+}
+
 // place sends x, which was released, to the back if the command or else the given default says so.
-func (m *model) place(x *modelMessage, asked settings.Position, backByDefault bool) {
-	if x != nil && (asked == settings.PositionBack || asked == 0 && backByDefault) {
+func (m *model) place(q string, x *modelMessage, asked settings.Position, backByDefault bool) {
+	if x != nil && !m.ordered(q, x) && (asked == settings.PositionBack || asked == 0 && backByDefault) {
 		m.positions++
 		x.after, x.position = m.lastID, m.positions
 	}
@@ -167,16 +186,6 @@ func (m *model) kick(q, to string, n int, now time.Time) int {
 		x.due, x.after, x.position = time.Time{}, 0, 0
 	}
 	return len(delayed)
-}
-
-func (m *model) head(q string, now time.Time) *modelMessage {
-	var first *modelMessage
-	for _, x := range m.queues[q] {
-		if x.state(now) == "ready" && (first == nil || x.compare(first) < 0) {
-			first = x
-		}
-	}
-	return first
 }
 
 func (m *model) byReceipt(q string, r uint64) *modelMessage {
@@ -231,7 +240,8 @@ func (m *model) closeSession(c int) {
 
 // restart follows the end of all sessions, so only leases are left.
 func (m *model) restart() {
-	for _, all := range m.queues {
+	for q, all := range m.queues {
+		m.groups[q].restart(all)
 		for _, x := range all {
 			x.restored = x.receipt != 0
 		}
@@ -252,6 +262,9 @@ type modelOp struct {
 	Records int
 
 	Position settings.Position // of a release
+
+	Group string // of an enqueue
+	Limit settings.GroupLimit
 }
 
 // modelVerbs are chosen at random.
@@ -280,8 +293,8 @@ func genModelOps(seed uint64) []modelOp {
 	}
 	ops := make([]modelOp, 60+rng.IntN(40))
 	for i := range ops {
-		ops[i] = modelOp{pick(verbs), pick(queues), rng.IntN(modelSessions), rng.IntN(6), pick(replicaVerbs), rng.IntN(6),
-			settings.Position(rng.IntN(3))}
+		ops[i] = modelOp{Verb: pick(verbs), Queue: pick(queues), Session: rng.IntN(modelSessions), N: rng.IntN(6), Replica: pick(replicaVerbs),
+			Records: rng.IntN(6), Position: settings.Position(rng.IntN(3))}
 	}
 	return ops
 }

@@ -6,6 +6,13 @@ import (
 	"qserver/storage/checkpoint"
 )
 
+// LimitGroups sets the memory for message groups that have neither slots nor messages in memory.
+func LimitGroups(s *Store, bytes int64) {
+	s.lockIndex()
+	defer s.unlockIndex()
+	s.ix.LimitGroups(bytes)
+}
+
 // CheckpointAround is checkpointer.advance with a pause. It checkpoints all but the last `behind` records, and calls during when the
 // tree has them and the index does not know that yet.
 func CheckpointAround(s *Store, behind uint64, during func() error) error {

@@ -66,7 +66,8 @@ func (r *modelRun) look(q string, limit int) error {
 
 func (m *modelMessage) differs(got *storage.Message, state storage.MessageState) error {
 	same := got.ID == m.id && got.State == state && string(got.Body) == m.body && got.Size == len(m.body) && got.Flags == m.flags && got.Priority == m.pri &&
-		got.Deliveries == m.deliveries && string(got.Error) == m.err && (got.Holder != nil) == (state == storage.Reserved)
+		got.Deliveries == m.deliveries && string(got.Error) == m.err && (got.Holder != nil) == (state == storage.Reserved) &&
+		got.GroupName == m.group && got.GroupLimit == m.limit
 	if h := got.Holder; h != nil {
 		same = same && h.Receipt == m.receipt && (h.Lease == 0) == m.leaseEnd.IsZero()
 	}
@@ -125,7 +126,7 @@ func (r *modelRun) run(op modelOp) error {
 	for _, x := range some {
 		m.remove(q, x)
 		if run.Do == storage.Redrive {
-			x.deliveries, x.suspect, x.after, x.position = 0, false, 0, 0
+			x.deliveries, x.suspect, x.after, x.position, x.holds = 0, false, 0, 0, false
 			if !run.KeepDue || run.State != storage.Delayed {
 				x.due = time.Time{}
 			}

@@ -93,7 +93,7 @@ func (r *modelRun) openReplica() (err error) {
 	s, err := storage.Open(r.replica.dir, o)
 	if err == nil {
 		r.replica.s = s
-		storage.StressRuns(s)
+		r.stress(s)
 	}
 	return err
 }

@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,6 +27,9 @@ type modelRun struct {
 	replica  *modelReplica
 
 	repeaters map[uint64]bool // see modelOwner
+
+	variant modelVariant
+	waiter  *modelWaiter // nil: no get waits
 }
 
 func modelOptions() storage.Options {
@@ -35,7 +39,7 @@ func modelOptions() storage.Options {
 
 func (r *modelRun) options() storage.Options {
 	o := modelOptions()
-	o.Sync = r.sync
+	o.Sync, o.Window = r.sync, cmp.Or(r.variant.window, o.Window)
 	if r.cluster != nil {
 		o.Consensus = r.cluster
 	}
@@ -48,7 +52,7 @@ func (r *modelRun) open() error {
 		return err
 	}
 	r.s = s
-	storage.StressRuns(r.s)
+	r.stress(s)
 	return r.lead()
 }
 
@@ -60,7 +64,7 @@ func (r *modelRun) lead() error {
 		r.s.Retention().Retain("2", r.replica.end.LSN)
 	}
 	r.sessions = nil
-	for range modelSessions {
+	for range modelSessions + 1 {
 		r.sessions = append(r.sessions, r.s.NewSession())
 	}
 	return nil
@@ -88,8 +92,7 @@ func runModel(r *modelRun, dir string, ops []modelOp) (err error) {
 			return fmt.Errorf("replica's step %d %+v: %w", i, op, err)
 		}
 		synctest.Wait()
-		r.m.tick(time.Now())
-		if err := errors.Join(r.compare(), r.compareReplica()); err != nil {
+		if err := errors.Join(r.settle(), r.compare(), r.compareReplica()); err != nil {
 			return fmt.Errorf("after step %d %+v: %w", i, op, err)
 		}
 	}
@@ -120,7 +123,7 @@ func (r *modelRun) compare() error {
 				want.Reserved++
 			}
 		}
-		want.Dead = int64(len(r.m.dead[q]))
+		want.Dead, want.Pause.Reserve = int64(len(r.m.dead[q])), r.m.groups[q].paused && got.Name != ""
 		got.Name, got.Age, got.Activity, got.Health = "", 0, storage.Activity{}, storage.Health{}
 		if got != want {
 			return fmt.Errorf("queue %s:\n got %+v\nwant %+v", q, got, want)
@@ -131,7 +134,16 @@ func (r *modelRun) compare() error {
 
 func (r *modelRun) step(op modelOp) error {
 	c, q, m := r.sessions[op.Session], []byte(op.Queue), r.m
+	if slices.Contains([]string{"return", "drain", "restart", "crash", "handover", "switchover", "failover"}, op.Verb) {
+		if err := r.endWait(); err != nil {
+			return err
+		}
+	}
 	switch op.Verb {
+	case "wait":
+		return r.wait(op)
+	case "grouplimit", "backoff", "pause", "maxreserved":
+		return r.set(op)
 	case "put", "putpri", "putbig", "add", "replace", "delay", "ttl", "dedup":
 		return r.enqueue(op)
 	case "get", "lease":
@@ -149,7 +161,7 @@ func (r *modelRun) step(op modelOp) error {
 			}
 			return r.same(c.AckFailed(q, pick, []byte("handled")), want != nil)
 		}
-		return r.same(c.Ack(q, pick), want != nil)
+		return errors.Join(r.same(c.Ack(q, pick), want != nil), r.awaitAck(op.Queue, want))
 	case "ackreceipt":
 		var want *modelMessage
 		for _, x := range m.queues[op.Queue] {
@@ -164,13 +176,13 @@ func (r *modelRun) step(op modelOp) error {
 		m.leave(op.Queue, receipt)
 		m.remove(op.Queue, want)
 		m.stats(op.Queue).TotalAcked++
-		return r.same(c.Ack(q, storage.Pick{Receipt: receipt}), true)
+		return errors.Join(r.same(c.Ack(q, storage.Pick{Receipt: receipt}), true), r.awaitAck(op.Queue, want))
 	case "release", "releaselater", "touch", "cas", "fail", "faillater", "requeue", "bury":
 		return r.change(op)
-	case "get+release", "get+faillater", "get+requeue", "get+cas", "get+fail", "get+bury", "get+ack", "get+ackfailed":
+	case "get+close", "get+release", "get+faillater", "get+requeue", "get+cas", "get+fail", "get+bury", "get+ack", "get+ackfailed":
 		for verb := range strings.SplitSeq(op.Verb, "+") {
 			op.Verb = verb
-			if err := r.step(op); err != nil {
+			if err := errors.Join(r.step(op), r.serveWaiter()); err != nil {
 				return err
 			}
 		}
@@ -198,10 +210,10 @@ func (r *modelRun) step(op modelOp) error {
 		return err
 	case "peek":
 		d, ok, err := c.Peek(q)
-		want := m.head(op.Queue, time.Now())
-		if err != nil || ok != (want != nil) || ok && (d.ID != want.id || string(d.Body) != want.body) {
-			return fmt.Errorf("peek: got %d %v %v, want %+v", d.ID, ok, err, want)
+		if err == nil {
+			_, err = r.turn(op.Queue, false).check(d, ok)
 		}
+		return err
 	case "giveback":
 		c.ReleaseUnleased(q)
 		for _, receipt := range m.lists[op.Session][op.Queue] {
@@ -218,9 +230,9 @@ func (r *modelRun) step(op modelOp) error {
 		m.closeSession(op.Session)
 		r.sessions[op.Session] = r.s.NewSession()
 	case "sleep":
-		time.Sleep(time.Duration(op.N*op.N) * 700 * time.Millisecond)
+		return r.sleep(time.Duration(op.N*op.N) * 700 * time.Millisecond)
 	case "nap":
-		time.Sleep(modelDelay(op.N % 3))
+		return r.sleep(modelDelay(op.N % 3))
 	case "checkpoint":
 		return r.s.Checkpoint(context.Background())
 	case "restart", "crash", "handover", "switchover", "failover":
@@ -285,7 +297,7 @@ func (r *modelRun) same(err error, want bool) error {
 
 func (r *modelRun) enqueue(op modelOp) error {
 	m, now := r.m, time.Now()
-	p := storage.PutRequest{Priority: storage.DefaultPriority, Flags: uint32(op.N)}
+	p := storage.PutRequest{Priority: storage.DefaultPriority, Flags: uint32(op.N), Group: op.Group, GroupLimit: op.Limit}
 	body := fmt.Sprintf("%s-%d-%d", op.Queue, op.N, m.stats(op.Queue).TotalItems)
 	want := true
 	switch op.Verb {
@@ -320,7 +332,7 @@ func (r *modelRun) enqueue(op modelOp) error {
 	if err != nil || !want {
 		return fmt.Errorf("enqueue: got %v, want stored: %v", err, want)
 	}
-	x := &modelMessage{id: id, body: body, flags: p.Flags, pri: p.Priority, holder: -1}
+	x := &modelMessage{id: id, body: body, flags: p.Flags, pri: p.Priority, holder: -1, group: p.Group, limit: p.GroupLimit}
 	if p.Delay > 0 {
 		x.due = now.Add(p.Delay)
 	}
@@ -337,25 +349,39 @@ func (r *modelRun) reserve(op modelOp) error {
 		o.Lease = time.Duration(op.N+1) * time.Second
 	}
 	r.prepareOwner(op.Session)
+	peeked, err := r.peekBefore(op)
+	if err != nil {
+		return err
+	}
 	d, ok, err := r.sessions[op.Session].Reserve([]byte(op.Queue), o)
-	want := m.next(op.Session, op.Queue, time.Now())
-	if !ok && m.mayWithhold(op.Session, op.Queue) {
-		want = nil
+	if err != nil {
+		return err
 	}
-	if err != nil || ok != (want != nil) {
-		return fmt.Errorf("reserve: got %v %v, want %+v", ok, err, want)
+	if ok && peeked != 0 && d.ID != peeked {
+		return fmt.Errorf("got message %d after a peek at %d", d.ID, peeked)
 	}
-	if !ok {
-		return nil
+	t := r.turn(op.Queue, m.skips(op.Session, op.Queue))
+	t.mayMiss = t.mayMiss || m.mayWithhold(op.Session, op.Queue)
+	return r.deliver(op, o, m.gate(op.Queue, t), d, ok)
+}
+
+// deliver checks the result of a get, and gives the message to its session.
+func (r *modelRun) deliver(op modelOp, o storage.ReserveOptions, t modelTurn, d storage.Delivery, ok bool) error {
+	m := r.m
+	want, err := t.check(d, ok)
+	if want == nil {
+		return err
 	}
-	if d.ID != want.id || string(d.Body) != want.body || d.Flags != want.flags || d.Deliveries != want.deliveries || d.Suspect != want.suspect {
+	if d.Flags != want.flags || d.Deliveries != want.deliveries || d.Suspect != want.suspect {
 		return fmt.Errorf("reserve: got id %d, %d bytes, flags %d, deliveries %d, want %+v", d.ID, len(d.Body), d.Flags, d.Deliveries, want)
 	}
 	i, err := r.sessions[op.Session].Info([]byte(op.Queue), storage.Pick{})
-	if err != nil || i.Receipt != d.Receipt || i.Deliveries != want.deliveries || string(i.Error) != want.err {
+	if err != nil || i.Receipt != d.Receipt || i.Deliveries != want.deliveries || string(i.Error) != want.err ||
+		i.Group != want.group || i.GroupLimit != m.limitOf(op.Queue, want) {
 		return fmt.Errorf("info: got %+v, %v, want %+v", i, err, want)
 	}
-	want.receipt, want.holder, want.restored = d.Receipt, op.Session, false
+	m.groups[op.Queue].served(t, want)
+	want.receipt, want.holder, want.restored, want.holds = d.Receipt, op.Session, false, false
 	m.own(op.Session, op.Queue, want)
 	if o.Lease > 0 {
 		want.leaseEnd = time.Now().Add(o.Lease)
@@ -373,7 +399,7 @@ func (r *modelRun) change(op modelOp) error {
 	now := time.Now()
 	end := func(e queue.Report) error {
 		e.Position = op.Position
-		m.place(want, op.Position, m.toBack[op.Queue] && op.Verb != "requeue")
+		m.place(op.Queue, want, op.Position, m.toBack[op.Queue] && op.Verb != "requeue")
 		return r.same(c.End(q, pick, e), want != nil)
 	}
 	switch op.Verb {
@@ -388,7 +414,9 @@ func (r *modelRun) change(op modelOp) error {
 		if want != nil {
 			m.leave(op.Queue, want.receipt)
 			want.err = text
-			m.giveBack(op.Queue, want, "")
+			if backoff := m.groups[op.Queue].backoff; m.giveBack(op.Queue, want, "") && backoff > 0 {
+				m.retry(op.Queue, want, now.Add(backoff))
+			}
 		}
 		return end(queue.Report{Cause: queue.CauseFailed, Error: []byte(text)})
 	case "bury":
@@ -403,7 +431,7 @@ func (r *modelRun) change(op modelOp) error {
 		if want != nil {
 			m.leave(op.Queue, want.receipt)
 			if m.giveBack(op.Queue, want, "buried") {
-				want.due = now.Add(delay)
+				m.retry(op.Queue, want, now.Add(delay))
 			}
 		}
 		return end(storage.ReleaseAfter(delay))
@@ -412,14 +440,15 @@ func (r *modelRun) change(op modelOp) error {
 		if want != nil {
 			m.leave(op.Queue, want.receipt)
 			if want.err = text; m.giveBack(op.Queue, want, "") {
-				want.due = now.Add(delay)
+				m.retry(op.Queue, want, now.Add(delay))
 			}
 		}
 		return end(queue.Report{Cause: queue.CauseFailed, Error: []byte(text), Retry: queue.RetryAfterDelay, Delay: delay})
 	case "requeue":
 		if want != nil {
 			m.leave(op.Queue, want.receipt)
-			want.receipt, want.leaseEnd, want.holder, want.due = 0, time.Time{}, -1, now.Add(modelDelay(op.N))
+			want.receipt, want.leaseEnd, want.holder = 0, time.Time{}, -1
+			m.retry(op.Queue, want, now.Add(modelDelay(op.N)))
 		}
 		return end(queue.Report{Cause: queue.CauseRequeued, Delay: modelDelay(op.N)})
 	case "touch":

@@ -51,12 +51,19 @@ func (m *model) abandon(q string, x *modelMessage, why string) {
 			y.joint = true
 		}
 	}
+	ended := cmp.Or(x.leaseEnd, time.Now())
 	if own || !x.joint || x.heldAlone() || m.limits[q] == 0 {
-		m.giveBack(q, x, why)
-		return
+		if !m.giveBack(q, x, why) {
+			return
+		}
+	} else {
+		x.owner.repeaters[x.id] = x.suspect
+		x.receipt, x.leaseEnd, x.holder, x.suspect = 0, time.Time{}, -1, true
 	}
-	x.owner.repeaters[x.id] = x.suspect
-	x.receipt, x.leaseEnd, x.holder, x.suspect = 0, time.Time{}, -1, true
+	if backoff := m.groups[q].backoff; backoff > 0 && why != "released" {
+		x.err = cmp.Or(x.err, why)
+		m.retry(q, x, ended.Add(backoff))
+	}
 }
 
 func (x *modelMessage) runsAlone(o *modelOwner) bool {
@@ -66,22 +73,17 @@ func (x *modelMessage) runsAlone(o *modelOwner) bool {
 func (x *modelMessage) heldBeside() bool { return x.receipt == x.owner.beside }
 func (x *modelMessage) heldAlone() bool  { return x.suspect && !x.heldBeside() }
 
-// next returns the message of q that is due to session c: one that holds a suspect beside others skips the suspects.
-func (m *model) next(c int, q string, now time.Time) (first *modelMessage) {
-	skips := m.limits[q] > 0 && slices.ContainsFunc(m.heldBy(m.owners[c]), (*modelMessage).heldBeside)
-	for _, x := range m.queues[q] {
-		if x.state(now) == "ready" && !(skips && x.suspect) && (first == nil || x.compare(first) < 0) {
-			first = x
-		}
-	}
-	return first
+// skips reports whether session c passes over the suspects of q, because it holds one beside other messages.
+func (m *model) skips(c int, q string) bool {
+	return m.limits[q] > 0 && slices.ContainsFunc(m.heldBy(m.owners[c]), (*modelMessage).heldBeside)
 }
 
 // mayWithhold reports whether a suspect can explain that session c gets nothing from q.
 func (m *model) mayWithhold(c int, q string) bool {
 	held := m.heldBy(m.owners[c])
+	runsAlone := func(x *modelMessage) bool { return x.runsAlone(m.owners[c]) }
 	for name := range m.queues {
-		if x := m.head(name, time.Now()); x != nil && x.runsAlone(m.owners[c]) && m.limits[name] > 0 && (name == q) == (len(held) > 0) {
+		if slices.ContainsFunc(m.turn(name, false).allowed, runsAlone) && m.limits[name] > 0 && (name == q) == (len(held) > 0) {
 			return true
 		}
 	}
