@@ -35,6 +35,7 @@ const ackGather = 2 * time.Millisecond
 
 // ackLoop commits the acks that were answered early.
 func (c *committer) ackLoop(ctx context.Context) {
+	w := commitWaiter{patient: true, wake: make(chan struct{}, 1)}
 	for {
 		select {
 		case <-ctx.Done():
@@ -44,7 +45,7 @@ func (c *committer) ackLoop(ctx context.Context) {
 		case <-c.wakeAcks:
 		}
 		time.Sleep(ackGather)
-		if c.awaitStaged() != nil {
+		if c.awaitStagedAs(&w) != nil {
 			return
 		}
 	}

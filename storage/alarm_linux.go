@@ -1,0 +1,39 @@
+package storage
+
+import (
+	"os"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// An alarm makes a Go timer punctual. An idle Go process sleeps in epoll with a timeout in whole milliseconds, which is longer than
+// a local fsync. The alarm is a timerfd in the runtime's poller. Nobody reads it: its expiry ends that sleep, and the runtime then runs
+// the timers that are due. If there is no descriptor to spare, timers are merely late.
+type alarm struct {
+	once sync.Once
+	file *os.File // nil if it could not be opened
+}
+
+// set makes the alarm go off after d, or cancels it if d is 0.
+func (a *alarm) set(d time.Duration) {
+	a.once.Do(func() {
+		if fd, err := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_NONBLOCK|unix.TFD_CLOEXEC); err == nil {
+			a.file = os.NewFile(uintptr(fd), "timerfd")
+		}
+	})
+	if raw, err := a.file.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			_ = unix.TimerfdSettime(int(fd), 0, &unix.ItimerSpec{Value: unix.NsecToTimespec(int64(d))}, nil)
+		})
+	}
+}
+
+// close may run concurrently with set, which does nothing afterwards.
+func (a *alarm) close() {
+	a.once.Do(func() {})
+	if a.file != nil {
+		a.file.Close()
+	}
+}
