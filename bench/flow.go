@@ -16,8 +16,9 @@ var flow = scenario{
 	turns:   3,
 	about: `Producers and consumers share one queue. First, producers enqueue as fast as the server responds, at most -outstanding
 messages ahead of the consumers. Then, at each of -rates (a number a second, or a share of the highest rate such as 25%),
-latency counts from a message's intended time until a consumer has it, and until its set is acknowledged. Finally, -many
-consumers each wait on their own queue. Targets with close/open: 40,000 a second, p99 under 2 ms at a quarter of the highest rate.`,
+latency counts from a message's intended time until a consumer has it, and until its set is acknowledged; the last table has the
+server's CPU time per message. Finally, -many consumers each wait on their own queue. Targets with close/open: 40,000 a second,
+p99 under 2 ms at a quarter of the highest rate.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		f := &flowRun{}
 		positiveVar(fs, &f.producers, "producers", 16, "connections that store")
@@ -103,7 +104,45 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 	if f.many > 0 {
 		f.latencies(e, fmt.Sprintf("%d producers, %d consumers (%s) on as many queues", f.producers, f.many, f.how.mode), all, loops, []string{"many"})
 	}
+	f.cpu(e, who, table, loops)
 	return nil
+}
+
+// cpuTime is in seconds.
+type cpuTime float64
+
+func (t cpuTime) String() string { return span(t * cpuTime(time.Second)).String() }
+
+// cpu writes a table of the servers' CPU time per message at each rate, with the ratios of the pairs that c compares.
+func (f *flowRun) cpu(e *env, who string, c *comparison, loops []map[string][]*openLoop) {
+	var rows [][]any
+	for _, word := range f.rates {
+		costs := make(map[string][]cpuTime) // by server, turn by turn
+		for i, s := range c.all {
+			for _, o := range loops[i][word] {
+				if through := o.through.Load(); o.cpuTime > 0 && through > 0 {
+					costs[s.name] = append(costs[s.name], cpuTime(o.cpuTime.Seconds()/float64(through)))
+				}
+			}
+		}
+		for _, s := range c.all {
+			cost, before := costs[s.name], len(rows)
+			if len(cost) < e.turns {
+				continue
+			}
+			for _, p := range c.pairs {
+				if p.ours == s.name && len(costs[p.theirs]) == e.turns {
+					rows = append(rows, []any{word, s.name, spreadOf(cost), p.theirs, ratios(cost, costs[p.theirs])})
+				}
+			}
+			if len(rows) == before {
+				rows = append(rows, []any{word, s.name, spreadOf(cost), nil, nil})
+			}
+		}
+	}
+	if len(rows) > 0 {
+		e.table(who+": server CPU time per message", "rate", "server", "CPU time", "against", "ratio").Rows = rows
+	}
 }
 
 // highest returns how many messages a second come through while producers store as fast as they can.

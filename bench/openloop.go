@@ -20,15 +20,16 @@ type openLoop struct {
 	rest         time.Duration          // time to take what is left when the last message was stored
 
 	begin    time.Time
-	stored   *latencies   // until the set was answered
-	started  *latencies   // until somebody had the message
-	frames   []*latencies // the same, by frame
-	finished *latencies   // of jobs: from there until they were done
-	through  atomic.Int64 // messages that were finished within the window
-	asked    atomic.Int64 // gets within the window
-	cpu      any          // the server's share of a core within the window, nil if it is not known
-	stop     atomic.Bool  // nothing more is to be stored
-	quit     atomic.Bool  // nothing more is to be taken
+	stored   *latencies    // until the set was answered
+	started  *latencies    // until somebody had the message
+	frames   []*latencies  // the same, by frame
+	finished *latencies    // of jobs: from there until they were done
+	through  atomic.Int64  // messages that were finished within the window
+	asked    atomic.Int64  // gets within the window
+	cpuTime  time.Duration // the server's within the window, 0 if it is not known
+	cpu      any           // the server's share of a core within the window, nil if it is not known
+	stop     atomic.Bool   // nothing more is to be stored
+	quit     atomic.Bool   // nothing more is to be taken
 }
 
 // taking says how messages are taken.
@@ -156,7 +157,8 @@ func (o *openLoop) watch(ctx context.Context) {
 	after, asked2, err2 := look(o.warm + o.window)
 	o.asked.Store(asked2 - asked)
 	if errors.Join(err, err2) == nil && o.proc != nil {
-		o.cpu = share((after - before).Seconds() / o.window.Seconds())
+		o.cpuTime = after - before
+		o.cpu = share(o.cpuTime.Seconds() / o.window.Seconds())
 	}
 }
 

@@ -126,24 +126,6 @@ func (p *process) tail() string {
 	return string(bytes.TrimSpace(b[max(0, len(b)-1000):]))
 }
 
-// cpu returns the CPU time of the process so far. It is an error elsewhere than on Linux.
-func (p *process) cpu() (time.Duration, error) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.cmd.Process.Pid))
-	if err != nil {
-		return 0, fmt.Errorf("CPU time: %w", err)
-	}
-	var ticks int64
-	_, rest, _ := strings.Cut(string(b), ") ")          // the program's name may hold blanks
-	for _, field := range strings.Fields(rest)[11:13] { // of the program, of the kernel for it
-		n, err := strconv.ParseInt(field, 10, 64)
-		if err != nil {
-			return 0, fmt.Errorf("CPU time: %w", err)
-		}
-		ticks += n
-	}
-	return time.Duration(ticks) * time.Second / 100, nil // Linux tells all programs of 100 ticks a second
-}
-
 // memory is what a process occupies: resident, anonymous, and the highest resident since the last resetPeak.
 type memory struct{ RSS, Anon, Peak size }
 

@@ -1,0 +1,18 @@
+package main
+
+import (
+	"fmt"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// cpu returns the CPU time of the process so far. It reads the process's clock, because /proc rounds to 10 ms.
+func (p *process) cpu() (time.Duration, error) {
+	clock := ^int32(p.cmd.Process.Pid)<<3 | 2 // as clock_getcpuclockid computes it
+	var t unix.Timespec
+	if err := unix.ClockGettime(clock, &t); err != nil {
+		return 0, fmt.Errorf("CPU time: %w", err)
+	}
+	return time.Duration(t.Nano()), nil
+}
