@@ -1,0 +1,125 @@
+package memcache_test
+
+import (
+	"errors"
+	"fmt"
+	"runtime"
+	"runtime/metrics"
+	"testing"
+	"time"
+
+	"qserver/protocol/memcache"
+	"qserver/storage"
+)
+
+func goroutinesStarted() uint64 {
+	sample := []metrics.Sample{{Name: "/sched/goroutines-created:goroutines"}}
+	metrics.Read(sample)
+	return sample[0].Value.Uint64()
+}
+
+// resting returns a client whose connection has been left to its dispatcher.
+func (s *server) resting() *client {
+	c := s.dial()
+	c.wantOpen()
+	c.wantOpen()
+	return c
+}
+
+func (s *server) awaitWaiters(n int64) {
+	s.t.Helper()
+	eventually(s.t, fmt.Sprint("expected ", n, " waiters"), func() bool { return s.store.Stats().Waiters == n })
+}
+
+// A get begins its wait and receives its message without a goroutine of its own, as do the commands that are pipelined around it.
+func TestWaitingGetsStartNoGoroutines(t *testing.T) {
+	const jobs = 100
+	for _, tt := range []struct{ name, ask, before, behind string }{
+		{"alone", "get q/t=600000\r\n", "", ""},
+		{"pipelined", "version\r\nget q/t=600000\r\ndelete q\r\n", version, "DELETED\r\n"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			s := start(t, tcp, func(_ *memcache.Server, o *storage.Options) { o.Sync = storage.SyncNever })
+			p, consumers := s.resting(), []*client{s.resting(), s.resting()} // on the producer's dispatcher, and on another
+			before := goroutinesStarted()
+			for i := range jobs {
+				c := consumers[i%2]
+				c.do(tt.ask, tt.before)
+				s.awaitWaiters(1)
+				p.do(fmt.Sprintf("set q 0 0 3\r\n%03d\r\n", i), "STORED\r\n")
+				c.want(fmt.Sprintf("VALUE q/t=600000 0 3\r\n%03d\r\nEND\r\n%s", i, tt.behind))
+			}
+			if n := goroutinesStarted() - before; n > jobs/2 { // background work starts a few
+				t.Errorf("%d jobs started %d goroutines", jobs, n)
+			}
+		})
+	}
+}
+
+// A wait begins only after the commands before it are committed. A message that becomes ready meanwhile ends it at once.
+func TestMessageBeforeTheWaitBegins(t *testing.T) {
+	disk := new(badDisk)
+	s := start(t, tcp, func(_ *memcache.Server, o *storage.Options) { o.FS = disk })
+	holder, c := s.resting(), s.resting()
+	holder.do("set q 0 0 1\r\nx\r\nget q\r\n", "STORED\r\nVALUE q 0 1\r\nx\r\nEND\r\n")
+	func() {
+		disk.slow.Lock()
+		defer disk.slow.Unlock()
+		c.send("set other 0 0 1\r\ny\r\nget q/t=600000\r\n")
+		eventually(t, "the set was not written", func() bool { return s.store.Stats().Items == 2 })
+		holder.close()
+		eventually(t, "the message was not released", func() bool { return s.queue("q").Reserved == 0 })
+	}()
+	c.want("STORED\r\nVALUE q/t=600000 0 1\r\nx\r\nEND\r\n")
+}
+
+func TestIdleTimeoutAppliesAfterAWait(t *testing.T) {
+	s := start(t, tcp, func(m *memcache.Server, _ *storage.Options) { m.IdleTimeout = 200 * time.Millisecond })
+	c := s.dial()
+	c.send("get q/t=600000\r\n")
+	s.awaitWaiters(1)
+	s.dial().do("set q 0 0 1\r\nx\r\n", "STORED\r\n")
+	c.want("VALUE q/t=600000 0 1\r\nx\r\nEND\r\n")
+	c.wantEnd()
+}
+
+func TestOnlyRunningCommandsCountAsBusy(t *testing.T) {
+	s := start(t, tcp, nil)
+	wantBusy := func(n int64) {
+		t.Helper()
+		eventually(t, fmt.Sprint("expected ", n, " busy connections"), func() bool { return s.Stats().Busy == n })
+	}
+	c, p := s.resting(), s.resting()
+	c.send("get q/t=600000\r\n")
+	s.awaitWaiters(1)
+	wantBusy(1)
+	p.do("set q 0 0 1\r\nx\r\n", "STORED\r\n")
+	c.want("VALUE q/t=600000 0 1\r\nx\r\nEND\r\n")
+	wantBusy(0)
+}
+
+// A client hangs up and its message arrives while its dispatcher is busy, which therefore learns of both at once.
+func TestResumedGetNoticesHangUp(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // one dispatcher
+	work := make(chan func(), 1)
+	s := start(t, tcp, func(m *memcache.Server, o *storage.Options) {
+		o.Sync = storage.SyncNever
+		m.ExtraStats = func(func(name, value string)) { (<-work)() }
+	})
+	c, busy := s.resting(), s.resting()
+	c.send("get q/t=600000/lease=600\r\n")
+	s.awaitWaiters(1)
+	enqueued := make(chan error, 1)
+	work <- func() {
+		c.hangUp()
+		session := s.store.NewSession()
+		defer session.Close()
+		_, err := session.Enqueue([]byte("q"), storage.PutRequest{})
+		enqueued <- errors.Join(err, session.Commit())
+	}
+	busy.send("stats\r\n")
+	if err := <-enqueued; err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the closed connection has kept the message", func() bool { return s.queue("q").Ready == 1 })
+}
