@@ -50,6 +50,7 @@ func Check(path string, o Options, progress func(done, total int64), fn func(tab
 type checker struct {
 	path     string
 	image    *image
+	view     *View
 	tally    tally
 	packed   packedRows
 	uses     []byte
@@ -96,6 +97,7 @@ func (c *checker) all() error {
 	if err := c.format(); err != nil {
 		return err
 	}
+	c.view = newView(c.tally.tables, &m.source)
 	if err := c.account(); err != nil {
 		return err
 	}
@@ -223,6 +225,10 @@ func (c *checker) rows(p *page) error {
 		if err := c.found(c.packed.until(key)); err != nil {
 			return err
 		}
+		if c.view.hides(key) {
+			c.tally.rows[key[0]]--
+			continue
+		}
 		if err := c.deliver(int(key[0]-prefixTable), key[1:], value); err != nil {
 			return err
 		}
@@ -252,6 +258,7 @@ type tally struct {
 // tallied is a group: what its rows say and what its record says.
 type tallied struct {
 	rows, record group
+	hidden       group  // rows that a copy omits, because they are marked as deleted
 	listed       uint64 // blocks of a run, according to the manifest
 }
 

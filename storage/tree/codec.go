@@ -49,6 +49,14 @@ func unseal(key, stored []byte) (value []byte, sum uint32, ok bool) {
 	return value, sum, seal(key, value) == sum
 }
 
+// splitSeal is unseal without the verification, which would read the whole value.
+func splitSeal(stored []byte) (value []byte, sum uint32) {
+	if len(stored) < sealLen {
+		return nil, 0
+	}
+	return stored[sealLen:], binary.LittleEndian.Uint32(stored)
+}
+
 // rowHash is what a row adds to the digest of its group: its seal and its value's length, spread over 64 bits by the
 // finaliser of SplitMix64, so that a sum over rows tells any two sets of rows apart.
 func rowHash(sum uint32, valueLen int) uint64 {

@@ -134,6 +134,9 @@ func (c *copier) verify(cur *cursor) []byte {
 		return nil
 	case key[0] == prefixGroup && c.manifests[key[1]] != nil:
 		return c.groupRecord(key)
+	case c.v.hides(key):
+		c.tally.group(key[:1+c.v.tables[key[0]-prefixTable].GroupLen]).hidden.add(rowHash(sum, len(value)))
+		return nil
 	}
 	return stored
 }
@@ -147,10 +150,11 @@ func (c *copier) groupRecord(key []byte) []byte {
 		c.manifests[key[1]].lossy += missing
 		g.record = g.rows
 	}
-	if g.record.count == 0 {
+	copied := group{g.record.count - g.hidden.count, g.record.digest - g.hidden.digest}
+	if copied.count == 0 {
 		return nil
 	}
-	return withSeal(key, g.record.append(nil))
+	return withSeal(key, copied.append(nil))
 }
 
 func withSeal(key, value []byte) []byte {
@@ -180,7 +184,7 @@ func (c *copier) runBatch(p *packedTx, scan *packedScan) error {
 	w := p.newRunWriter(0)
 	for end := c.done + copyBatch/2; c.done < end && len(scan.heads) > 0; {
 		e := scan.heads[0].entry
-		if e.live() {
+		if e.live() && !p.deferred {
 			if err := w.write(e); err != nil {
 				return err
 			}

@@ -38,12 +38,15 @@ func (r *packedRows) until(stored []byte) (err error) {
 
 func (r *packedRows) row(key, value []byte) error {
 	t := &r.c.tally
-	t.rows[prefixTable+r.table]++
 	if n := t.tables[r.table].GroupLen; n > 0 {
 		r.group = append(append(r.group[:0], prefixCount, byte(prefixTable+r.table)), key[:n]...)
 		t.group(r.group).rows.count++
 	}
 	r.c.touch(len(key) + len(value))
+	if t.tables[r.table].DeferDeletes { // a mark
+		return nil
+	}
+	t.rows[prefixTable+r.table]++
 	r.c.image.outside = true
 	err := r.c.deliver(r.table, key, value)
 	r.c.image.outside = false

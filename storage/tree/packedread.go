@@ -8,6 +8,7 @@ type packedTable struct {
 	table    int
 	groupLen int
 	hasPlain bool // the table may also have plain rows
+	deferred bool // see TableSpec.DeferDeletes
 	*manifest
 
 	// Lookups tend to ascend within a group while they alternate between groups, so each group has its own cursors.
@@ -84,7 +85,7 @@ func (v *View) seekPrefix(prefix []byte) (bool, error) {
 }
 
 func (v *View) newPackedTable(table int, m *manifest) *packedTable {
-	return &packedTable{src: v.src, hasPlain: true, table: table, groupLen: v.tables[table].GroupLen, manifest: m}
+	return &packedTable{src: v.src, hasPlain: true, table: table, groupLen: v.tables[table].GroupLen, deferred: v.tables[table].DeferDeletes, manifest: m}
 }
 
 func (p *packedTable) cursor(age int) *runCursor {

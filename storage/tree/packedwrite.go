@@ -14,6 +14,8 @@ type packedTx struct {
 	changed  bool // the manifest must be written
 	written  int  // bytes of blocks, plus a page for each place where some were written
 	countKey []byte
+	probe    *run // of reclaim
+	visits   int  // calls of reclaim
 }
 
 // Pack makes all Packable tables store their small rows in sorted runs, from this transaction on. Existing rows stay as they
@@ -88,6 +90,14 @@ func (p *packedTx) count(key []byte) *group {
 // put stores a row under its stored key. isNew means that the key is known not to exist.
 func (p *packedTx) put(stored, value []byte, isNew bool) (err error) {
 	x, key := p.x, stored[1:]
+	if p.deferred {
+		p.unmark(key)
+		if _, _, err := x.removePlain(p.table, stored); err != nil {
+			return err
+		}
+		p.hasPlain = true
+		return x.insertPlain(p.table, stored, value)
+	}
 	size := entryHeaderLen + len(key) + len(value)
 	if p.hasPlain && !isNew {
 		if _, _, err := x.removePlain(p.table, stored); err != nil {
@@ -147,6 +157,11 @@ func (p *packedTx) flush() (err error) {
 			return err
 		}
 		p.changed = true
+	}
+	if p.deferred {
+		if err := p.sweepMarks(); err != nil {
+			return err
+		}
 	}
 	if edits := p.buffer.sorted(); len(edits) > 0 {
 		if err := p.writeEdits(edits); err != nil {

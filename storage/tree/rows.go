@@ -80,6 +80,12 @@ func (x *Tx) Discard(table int, key []byte) error {
 
 func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, err error) {
 	p, err := x.address(table, key)
+	if err == nil && p != nil && p.deferred {
+		if !blind {
+			return nil, false, fmt.Errorf("table %s defers deletes: expected Discard", x.t.tables[table].Name)
+		}
+		return nil, false, p.discardLater(x.key)
+	}
 	if err == nil && (p == nil || p.hasPlain) {
 		old, found, err = x.removePlain(table, x.key)
 	}
@@ -100,8 +106,10 @@ func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
 	if err != nil {
 		return nil, false, err
 	}
-	if p == nil {
+	if p == nil || p.deferred && !p.marked(key) {
 		return x.getPlain()
+	} else if p.deferred {
+		return nil, false, nil
 	}
 	e, corrupt, err := p.find(key)
 	switch {

@@ -27,6 +27,9 @@ type TableSpec struct {
 	// Packable tables keep small rows in sorted runs once Tx.Pack was called. Without a GroupLen they keep no row count, so
 	// that Put and Discard need not look for the old row. A table that was packed must stay Packable.
 	Packable bool
+	// DeferDeletes is for large rows that are deleted in any order: see deferred.go. The table must be Packable, with a GroupLen, and
+	// have a Stage above 0. It supports neither Delete, only Discard, nor Count.
+	DeferDeletes bool
 }
 
 // Options configures Open, Check and Defrag.
@@ -48,11 +51,12 @@ type Tree struct {
 	tables []TableSpec
 	opts   Options
 
-	writer  sync.Mutex // held by Update, Shrink and Close; guards failed, packing and buffers
+	writer  sync.Mutex // held by Update, Shrink and Close; guards failed, packing, buffers and sweptTo
 	packing packing
 	buffers buffers
-	failed  error        // why Update is refused until the file is opened again
-	mu      sync.RWMutex // guards h and closed
+	sweptTo [maxTables][]byte // see sweepMarks
+	failed  error             // why Update is refused until the file is opened again
+	mu      sync.RWMutex      // guards h and closed
 	h       *handle
 	closed  bool
 	stuck   atomic.Bool // bbolt panicked with its locks held

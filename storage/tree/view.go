@@ -21,7 +21,8 @@ type View struct {
 	key    []byte
 	runs   map[int]*packedTable // by table, loaded on first use
 
-	deleted *deletedRanges // may be nil
+	deleted  *deletedRanges // may be nil
+	lastLeaf uint64         // see readAhead
 }
 
 func newView(tables []TableSpec, src *source) *View {
@@ -77,7 +78,15 @@ func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) 
 	if err != nil {
 		return nil, false, err
 	}
-	if p == nil {
+	if p.hides(key) {
+		return nil, false, nil
+	}
+	if p != nil && p.deferred {
+		if err := v.readAhead(v.key); err != nil {
+			return nil, false, err
+		}
+	}
+	if p == nil || p.deferred {
 		return v.getRaw(v.key)
 	}
 	e, corrupt, err := p.get(key)
@@ -132,7 +141,11 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 		return err
 	}
 	defer v.src.rescue(&err, v.src.enter())
-	packed, err := p.scan(from, damaged)
+	runs := p
+	if p != nil && p.deferred {
+		runs = nil // they have only marks
+	}
+	packed, err := runs.scan(from, damaged)
 	if err != nil {
 		return err
 	}
@@ -160,7 +173,7 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 			}
 			break
 		}
-		if isSpacer(v.tables, key) {
+		if isSpacer(v.tables, key) || len(key) > v.tables[table].GroupLen && p.hides(key[1:]) {
 			continue
 		}
 		if err = packed.until(key[1:], yield); err != nil {
@@ -226,6 +239,8 @@ func countedGroups(tables []TableSpec, table int, prefix []byte) ([][]byte, erro
 		return nil, fmt.Errorf("table %s: a group of %d bytes; its groups have %d", spec.Name, len(prefix), spec.GroupLen)
 	case !spec.Packable:
 		return [][]byte{packed[1:]}, nil
+	case spec.DeferDeletes:
+		return nil, fmt.Errorf("table %s: a table that defers deletes keeps no row count", spec.Name)
 	case spec.GroupLen == 0:
 		return nil, fmt.Errorf("table %s: a packable table without groups keeps no row count", spec.Name)
 	}

@@ -1,0 +1,172 @@
+package tree
+
+import (
+	"bytes"
+	"slices"
+)
+
+// Deleting a plain row rewrites its leaf, and often the next one too. Large rows that leave in random order would thus be
+// written several times. A table with DeferDeletes therefore only marks a deleted row, with an empty entry of the same key in
+// its runs, and removes the marked rows of a leaf together. A leaf that loses all its rows is freed without a write.
+const (
+	deadPerLive = 7   // a leaf is rewritten once it has this many times as many deleted bytes as live ones
+	sweptMarks  = 16  // marks whose leaves a transaction revisits
+	dropAfter   = 128 // leaves that a transaction visits before it unmaps their pages
+)
+
+// hides reports whether the plain row with this key is marked as deleted. If the mark is corrupt, the row reappears.
+func (p *packedTable) hides(key []byte) bool {
+	if p == nil || !p.deferred {
+		return false
+	}
+	e, corrupt, _ := p.get(key)
+	return e.live() && corrupt == nil
+}
+
+// hides is packedTable.hides for a stored key of any kind.
+func (v *View) hides(stored []byte) bool {
+	p, _ := v.packed(int(stored[0]) - prefixTable)
+	return p.hides(stored[1:])
+}
+
+// marked is packedTable.hides including the transaction's own edits.
+func (p *packedTx) marked(key []byte) bool {
+	if e := p.buffer.get(key); e != nil {
+		return e.live()
+	}
+	return p.hides(key)
+}
+
+// discardLater deletes a row of a table with DeferDeletes.
+func (p *packedTx) discardLater(stored []byte) error {
+	key := stored[1:]
+	if gone, err := p.reclaim(stored); gone || err != nil || p.marked(key) {
+		return err
+	}
+	p.count(key).count++
+	p.buffer.add(edit{entry: appendEntry(p.x.buffers.take(entryHeaderLen + len(key))[:0], kindValue, key, nil)})
+	return nil
+}
+
+// reclaim removes a deleted row and the marked rows of its leaf, if that is cheap enough. gone is also true if there is no such
+// row. A corrupt leaf is left alone.
+func (p *packedTx) reclaim(stored []byte) (gone bool, err error) {
+	x := p.x
+	if p.visits++; p.visits%dropAfter == 0 {
+		drop(x.src.data)
+	}
+	if p.probe == nil {
+		p.probe = &run{cur: cursor{s: &x.src}}
+	}
+	if p.probe.place(stored) != nil {
+		return false, nil
+	}
+	leaf := &p.probe.cur.leaf().page
+	dead := [][]byte{stored}
+	var deadBytes, liveBytes int
+	_, due := x.dirty[leaf.id]
+	found := false
+	for i := range leaf.count {
+		switch key, size := leaf.key(i), len(leaf.value(i)); {
+		case bytes.Equal(key, stored):
+			found, deadBytes = true, deadBytes+size
+		case key[0] != stored[0] || isSpacer(x.t.tables, key):
+		case len(key) > p.groupLen && p.marked(key[1:]):
+			dead, deadBytes = append(dead, key), deadBytes+size
+		default:
+			liveBytes += size
+		}
+	}
+	switch {
+	case due: // the leaf is rewritten anyway
+	case !found:
+		dead = dead[:1]
+	case deadBytes < deadPerLive*liveBytes:
+		return false, nil
+	case len(dead) == leaf.count:
+		x.willFree(&p.probe.cur)
+	}
+	for _, key := range dead {
+		if _, _, err := x.removePlain(p.table, key); err != nil {
+			return false, err
+		}
+		p.unmark(key[1:])
+	}
+	return true, nil
+}
+
+func (p *packedTx) unmark(key []byte) {
+	if p.marked(key) {
+		p.count(key).count--
+		p.addTombstone(key, entryHeaderLen+len(key))
+	}
+}
+
+// willFree keeps the cursor's leaf out of DirtyPages, and counts its parent instead.
+func (x *Tx) willFree(c *cursor) {
+	x.dirty[c.leaf().page.id] = struct{}{}
+	parent := c.parentID()
+	if _, known := x.dirty[parent]; !known {
+		x.dirty[parent] = struct{}{}
+		x.dirtyPages++
+	}
+}
+
+// sweepMarks revisits the leaves of a few marks, in rotation. When bbolt splits or joins leaves, it can form one that has only
+// marked rows, which no later delete would reach.
+func (p *packedTx) sweepMarks() (err error) {
+	defer p.src.rescue(&err, p.src.enter())
+	from := &p.x.t.sweptTo[p.table]
+	var keys [][]byte
+	scan, err := p.scan(*from, func(*CorruptError) {})
+	if *from = nil; err != nil {
+		return nil // whoever needs these marks reports it
+	}
+	looked := 0
+	next := func(key []byte, _ int) error {
+		if looked++; len(keys) < sweptMarks && looked < 64*sweptMarks {
+			return nil
+		}
+		*from = bytes.Clone(key)
+		return ErrStop
+	}
+	scan.deleted = next
+	_ = scan.until(nil, func(key, _ []byte) error {
+		err := next(key, 0)
+		if err == nil {
+			keys = append(keys, slices.Concat([]byte{byte(prefixTable + p.table)}, key))
+		}
+		return err
+	})
+	for _, stored := range keys {
+		if !p.marked(stored[1:]) {
+			continue
+		}
+		if _, err := p.reclaim(stored); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// parentID returns the page above the cursor's leaf, or the leaf if it is the root.
+func (c *cursor) parentID() uint64 { return c.path[max(c.depth-2, 0)].page.id }
+
+// readAhead has the system read the leaf of a row in one piece, and the following leaves too while lookups ascend. bbolt has
+// turned off its own read-ahead.
+func (v *View) readAhead(stored []byte) (err error) {
+	defer v.src.rescue(&err, v.src.enter())
+	c := &v.cur
+	if err := c.descend(stored); err != nil || c.depth < 2 || c.leaf().page.id == v.lastLeaf {
+		return err
+	}
+	leaf, parent := &c.leaf().page, &c.path[c.depth-2]
+	ascends := parent.i > 0 && parent.page.child(parent.i-1) == v.lastLeaf
+	if v.lastLeaf = leaf.id; ascends {
+		c.ahead.next(v.src, parent)
+	}
+	if pages := len(leaf.buf) / v.src.pageSize; pages > 1 || !ascends {
+		v.src.willNeed(leaf.id, uint64(pages))
+	}
+	return nil
+}
