@@ -105,3 +105,34 @@ func TestZeroAheadFails(t *testing.T) {
 		})
 	}
 }
+
+// TestLargeWritesGetNoZerosAhead: zeros would double the bytes written. They resume when the writes are small again.
+func TestLargeWritesGetNoZerosAhead(t *testing.T) {
+	fs := faultfs.New()
+	l, _, err := ulog.Open(crashDir, ulog.Position{}, ulog.Place{}, ulog.Options{FS: fs, ZeroAhead: 1 << 20}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	written := func(writes, size int) (total int64) {
+		from := fs.Len()
+		for range writes {
+			l.Stage([]byte("head"), make([]byte, size), 0)
+			if err := l.Write(l.Take(), true); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, o := range fs.Ops()[from:] {
+			if o.Kind == faultfs.Write {
+				total += int64(o.Len)
+			}
+		}
+		return total
+	}
+	if got := written(40, 200<<10); got > 10<<20 {
+		t.Errorf("8,000 KiB of records wrote %d KiB", got>>10)
+	}
+	if got := written(100, 10); got < 1<<20 {
+		t.Errorf("small records wrote %d bytes, expected a MiB of zeros ahead", got)
+	}
+}
