@@ -111,6 +111,7 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 
 // admitChunk waits until memory and log have room for records that take n bytes in the log.
 func (s *Store) admitChunk(n int64) error {
+	s.awaitCheckpoint(n)
 	if s.admission.spendDisk(n) {
 		s.admission.watchDisk()
 	}
