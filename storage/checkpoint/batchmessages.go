@@ -28,8 +28,12 @@ func (b *batch) enqueue(op *queue.Op) error {
 	b.bytes += int64(len(op.Body))
 	r := newRow{Row: queue.Row{ID: op.ID, Queue: op.Queue, Pri: op.Pri, Flags: op.Flags,
 		Size: op.Size, Enqueued: op.Enqueued, Due: op.Due, Expire: op.Expire, Body: op.Body, More: queue.KeptFields(op.More)}}
-	r.value = b.encode(&r.Row)
-	r.Body = r.value[len(r.value)-len(op.Body):]
+	r.Apart = b.storesApart(op.Body)
+	if r.value = b.encode(&r.Row); r.Apart {
+		r.Body = b.keep(op.Body)
+	} else {
+		r.Body = r.value[len(r.value)-len(op.Body):]
+	}
 	b.news = append(b.news, r)
 	return nil
 }
@@ -56,7 +60,7 @@ func (b *batch) change(op *queue.Op) error {
 		row.Due = op.NewDue
 	case queue.KindReplace:
 		row.Flags, row.Expire = op.Flags, op.Expire
-		row.Body, row.Size = b.keep(op.Body), op.Size
+		row.Body, row.Size, row.Apart = b.keep(op.Body), op.Size, false
 		b.bytes += int64(len(op.Body))
 	}
 	return nil
@@ -114,6 +118,7 @@ func (b *batch) damagedRow(op *queue.Op, key []byte) *newRow {
 	r.Row, _ = schema.DecodeMessage(key, schema.NoMessage)
 	r.Pri, r.Enqueued, r.Due = op.Pri, b.now, op.Due
 	r.old = r.Row
+	r.old.Apart = true // it may be
 	switch op.Kind {
 	case queue.KindRedrive, queue.KindDiscard:
 	case queue.KindReplace:
@@ -130,7 +135,10 @@ func (b *batch) damagedRow(op *queue.Op, key []byte) *newRow {
 
 // encode returns row as it is written.
 func (b *batch) encode(row *queue.Row) []byte {
-	n := len(row.Body) + schema.MaxMessageOverhead
+	n := schema.MaxMessageOverhead
+	if !row.Apart {
+		n += len(row.Body)
+	}
 	if row.More != nil {
 		n += queue.MaxFieldsLen + len(row.More.Worker) + 1 + binary.MaxVarintLen64
 	}
@@ -173,6 +181,7 @@ func (b *batch) putMessage(row *queue.Row, value []byte, isNew bool) {
 
 // putChanged replaces or removes a message's rows.
 func (b *batch) putChanged(r *changedRow) {
+	b.putChangedBody(r)
 	var keep []queue.TimeKey
 	if !r.removed {
 		keep = schema.TimeKeys(&r.Row)

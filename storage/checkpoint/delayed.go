@@ -45,7 +45,7 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 		if row.Stamp() <= r.PurgedID {
 			return nil
 		}
-		if r.Bodies && len(row.Body) < smallBody {
+		if r.Bodies && len(row.Body) < smallBody && !row.Apart {
 			row.Body = append([]byte{}, row.Body...)
 		} else {
 			row.Body = nil

@@ -48,7 +48,7 @@ func (b *batch) deleteRemoved() error {
 }
 
 func (b *batch) deleteMessage(r *removal) (found bool, err error) {
-	row := queue.Row{ID: r.id, Queue: r.queue, Due: r.due, Expire: r.expire} // all that is known of a corrupt row
+	row := queue.Row{ID: r.id, Queue: r.queue, Due: r.due, Expire: r.expire, Apart: true} // all that is known of a corrupt row
 	value, found, err := b.tx.Get(schema.Messages, r.key)
 	if isCorrupt(err) {
 		err = nil
@@ -59,6 +59,7 @@ func (b *batch) deleteMessage(r *removal) (found bool, err error) {
 		return false, err
 	}
 	b.volume += len(value)
+	b.deleteBody(&row)
 	b.deleteReferences(r.key, &row)
 	return true, b.execute(schema.Messages, &treeWrite{key: r.key, del: true})
 }

@@ -86,8 +86,8 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 				at, more = next(Place{order, schema.PlaceInOrder(key)})
 				return tree.ErrStop
 			}
-			found.Looked += int64(len(value))
-			row, chosen, err := f.choose(&r, key, value)
+			row, chosen, err := f.choose(v, &r, key, value)
+			found.Looked += max(int64(len(value)), int64(row.Size))
 			if chosen {
 				r.Bytes -= int64(len(row.Body))
 				if found.Rows == nil {
@@ -108,9 +108,12 @@ const usualRows = 256
 const seekAfter = 8
 
 // choose decodes a message, and copies its body if r chooses it.
-func (f *File) choose(r *LaneRange, key, value []byte) (row queue.Row, chosen bool, err error) {
+func (f *File) choose(v *tree.View, r *LaneRange, key, value []byte) (row queue.Row, chosen bool, err error) {
 	if row, err = schema.DecodeMessage(key, value); err != nil {
 		return row, false, f.corrupt("message row", err)
+	}
+	if err := f.attachBody(v, &row); err != nil {
+		return row, false, f.passOver(err)
 	}
 	if r.Match != nil && !r.Match(&row) {
 		return row, false, nil
@@ -131,7 +134,7 @@ func (f *File) Reread(r LaneRange, rows []queue.Row) (now []queue.Row, err error
 			if !found {
 				continue
 			}
-			row, chosen, err := f.choose(&r, key, value)
+			row, chosen, err := f.choose(v, &r, key, value)
 			if err != nil {
 				return err
 			}

@@ -47,6 +47,7 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 		}
 		return tree.ErrStop
 	}
+	var view *tree.View
 	take := func(key, value []byte) error {
 		if len(w.Rows) == r.Rows || r.Bytes <= 0 {
 			w.Complete = false
@@ -59,13 +60,19 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 		if row.Stamp() <= r.PurgedID {
 			return skip(key, len(value))
 		}
+		if err := f.attachBody(view, &row); err != nil {
+			return f.passOver(err)
+		}
 		r.Bytes -= int64(len(row.Body)) + row.More.Bytes()
 		row.Body = bulk.Append(make([]byte, 0, len(row.Body)), row.Body)
 		w.Rows = append(w.Rows, row)
 		return nil
 	}
 	from, to := schema.MessageKey(r.Queue, queue.LaneReady, uint64(r.Pri), r.ID), schema.LaneGroup(r.Queue, queue.LaneReady+1)
-	err := f.View(func(v *tree.View) error { return v.ScanWithDeleted(schema.Messages, from, to, take, skip, f.damaged) })
+	err := f.View(func(v *tree.View) error {
+		view = v
+		return v.ScanWithDeleted(schema.Messages, from, to, take, skip, f.damaged)
+	})
 	return w, err
 }
 

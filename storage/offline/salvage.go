@@ -14,6 +14,7 @@ type salvage struct {
 	to       *tree.Tree
 	base     schema.Base
 	versions *versions
+	bodies   *bodyLedger
 	format   int
 	written  int64 // rows
 
@@ -33,6 +34,8 @@ func (s *salvage) row(table int, key, value []byte) error {
 		if row, err := schema.DecodeMessage(key, value); err == nil && !s.message(key, &row) {
 			return nil
 		}
+	case table == schema.Bodies && !s.bodies.keepsBody(key, value):
+		return nil
 	case table == schema.Times && s.rebuildsTimes():
 		return nil
 	case table == schema.IDs || table == schema.Meta && bytes.Equal(key, schema.IDsKey):
@@ -55,7 +58,7 @@ func (s *salvage) rebuildsTimes() bool { return s.format >= queue.Format3 }
 // message reports whether a row of the table Messages is kept, and adds what depends on it.
 func (s *salvage) message(key []byte, row *queue.Row) bool {
 	s.base.NextID, s.base.NextQueue = max(s.base.NextID, row.ID+1, row.Stamp()+1, row.Position()+1), max(s.base.NextQueue, row.Queue+1)
-	if s.versions.outdated(key, row) {
+	if s.versions.outdated(key, row) || !s.bodies.keepMessage(row) {
 		return false
 	}
 	lane := schema.LaneOf(key)

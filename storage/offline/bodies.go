@@ -1,0 +1,115 @@
+package offline
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"qserver/storage/queue"
+	"qserver/storage/schema"
+)
+
+// bodyLedger matches the messages whose bodies are stored apart with the table Bodies, in one pass over the tree. It takes 24 bytes
+// for each, which is under 1% of their size.
+type bodyLedger struct {
+	refs    []bodyRef // sorted by ID from the first body on
+	sorted  bool
+	orphans int64
+	orphan  uint64 // ID of the first one
+}
+
+// bodyRef is a message's claim to a body.
+type bodyRef struct {
+	id          uint64
+	size, queue uint32
+	dead, live  bool // how Check has counted it; neither: it is purged
+	found, kept bool // the body exists; a repair has kept the message
+}
+
+func (l *bodyLedger) message(row *queue.Row, purgedID uint64) {
+	if dead := row.Died != 0; row.Apart {
+		l.refs = append(l.refs, bodyRef{id: row.ID, size: row.Size, queue: row.Queue, dead: dead, live: !dead && row.Stamp() > purgedID})
+	}
+}
+
+// ref returns the first claim to this body, or nil. Only corruption leaves several, and they then share the result.
+func (l *bodyLedger) ref(id uint64, size uint32) *bodyRef {
+	compare := func(a, b bodyRef) int { return cmp.Or(cmp.Compare(a.id, b.id), cmp.Compare(a.size, b.size)) }
+	if !l.sorted {
+		slices.SortFunc(l.refs, compare)
+		l.sorted = true
+	}
+	if i, ok := slices.BinarySearchFunc(l.refs, bodyRef{id: id, size: size}, compare); ok {
+		return &l.refs[i]
+	}
+	return nil
+}
+
+// body notes a row of the table Bodies. All messages come before it.
+func (l *bodyLedger) body(key, value []byte) error {
+	id, err := schema.DecodeBodyKey(key)
+	if r := l.ref(id, uint32(len(value))); r != nil {
+		r.found = true
+	} else if l.orphans++; l.orphans == 1 {
+		l.orphan = id
+	}
+	return err
+}
+
+// missing returns the messages that lack their bodies.
+func (l *bodyLedger) missing() (refs []bodyRef) {
+	l.ref(0, 0) // sorts
+	for _, r := range l.refs {
+		if !r.found && !l.ref(r.id, r.size).found {
+			refs = append(refs, r)
+		}
+	}
+	return refs
+}
+
+// problems describes missing and orphaned bodies.
+func (l *bodyLedger) problems() (found []Problem) {
+	if missing := l.missing(); len(missing) > 0 {
+		found = append(found, Problem{Offset: -1, Messages: int64(len(missing)),
+			What: fmt.Sprintf("the bodies of %d messages are missing, starting with message %d", len(missing), missing[0].id)})
+	}
+	if l.orphans > 0 {
+		found = append(found, Problem{Offset: -1,
+			What: fmt.Sprintf("%d bodies belong to no message, starting with that of message %d", l.orphans, l.orphan)})
+	}
+	return found
+}
+
+// keepMessage reports whether a repair can keep a message, and then has it keep the body too.
+func (l *bodyLedger) keepMessage(row *queue.Row) bool {
+	if !row.Apart {
+		return true
+	}
+	r := l.ref(row.ID, row.Size)
+	if r != nil {
+		r.kept = r.found
+	}
+	return r != nil && r.kept
+}
+
+func (l *bodyLedger) keepsBody(key, value []byte) bool {
+	id, _ := schema.DecodeBodyKey(key)
+	r := l.ref(id, uint32(len(value)))
+	return r != nil && r.kept
+}
+
+// compareBodies reports missing and orphaned bodies. A message without its body then counts as a lost row.
+func (c *checker) compareBodies(path string) {
+	for _, p := range c.bodies.problems() {
+		p.File = path
+		c.problem(p)
+		c.lost++
+	}
+	for _, r := range c.bodies.missing() {
+		if q := c.queues[r.queue]; r.dead {
+			q.dead--
+		} else if r.live {
+			q.rows, q.bytes = q.rows-1, q.bytes-int64(r.size)
+		}
+	}
+}
