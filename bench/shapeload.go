@@ -151,9 +151,9 @@ func (w *shapeWorker) later() time.Duration {
 	return 24*time.Hour + time.Duration(w.random.Int64N(int64(12*24*time.Hour)))
 }
 
-// soon returns a random delay that ends shortly after the restart, which it expects after 8 µs per message.
+// soon returns a random delay that ends shortly after the restart, which it expects after 8 µs per message, or per KB of large ones.
 func (w *shapeWorker) soon() time.Duration {
-	now, window := time.Now(), time.Duration(w.of.n)*4*time.Microsecond
+	now, window := time.Now(), time.Duration(w.of.n)*time.Duration(max(1000, len(w.msg.body)))*4
 	start := max(0, 2*window-now.Sub(w.of.began))
 	w.lastDue = now.Add(start + window)
 	return start + time.Duration(w.random.Int64N(int64(window)))

@@ -24,10 +24,12 @@ commands. Delayed messages that do not come due, and dead letters, are kicked du
 			names = append(names, s.name)
 		}
 		var sizes []int
-		var bytes int
+		var bytes, maxBytes int
 		parsedVar(fs, &selected, "shapes", strings.Join(names, ","), "shapes to measure", listOf(oneOf(names...)))
 		parsedVar(fs, &sizes, "n", "1000000", "numbers of messages, comma separated", listOf(positive))
 		parsedVar(fs, &bytes, "size", "100", "bytes of a body", bodySize)
+		fs.IntVar(&maxBytes, "max-size", 0, "if above -size, bodies have random sizes up to this many bytes")
+		settle := fs.Duration("settle", 0, "time to wait after the drain, so that the bytes written include the last checkpoint")
 		return func(ctx context.Context, e *env) error {
 			targets, err := e.targets(func(t target) bool { return isStarted(t) && (t.ours && !t.waits || t.protocol == "redis") })
 			if err != nil {
@@ -41,7 +43,7 @@ commands. Delayed messages that do not come due, and dead letters, are kicked du
 					}
 					for _, t := range targets {
 						if t.ours || s.redis != "" {
-							cells = append(cells, &shapeCell{target: t, shape: s, n: int64(n)})
+							cells = append(cells, &shapeCell{target: t, shape: s, n: int64(n), settle: *settle})
 						}
 					}
 				}
@@ -49,7 +51,7 @@ commands. Delayed messages that do not come due, and dead letters, are kicked du
 			if len(cells) == 0 {
 				return errors.New("nothing to measure: no server supports these shapes and sizes")
 			}
-			err = inTurns(e.turns, cells, func(_ int, c *shapeCell) error { return c.measure(ctx, e, newMessage(bytes)) })
+			err = inTurns(e.turns, cells, func(_ int, c *shapeCell) error { return c.measure(ctx, e, mixedMessage(bytes, maxBytes)) })
 			reportShapes(e, slices.DeleteFunc(cells, func(c *shapeCell) bool { return len(c.drain) == 0 }))
 			return err
 		}
@@ -61,11 +63,13 @@ type shapeCell struct {
 	target target
 	shape  shape
 	n      int64
+	settle time.Duration
 
 	fill, drain []ratio // µs of CPU time per message, by round
 	restart     []ratio // seconds of CPU time
 	peak        size
 	stall       time.Duration
+	writes      shapeWrites // of the last round
 }
 
 func (c *shapeCell) String() string {
@@ -97,7 +101,14 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 	if err != nil {
 		return err
 	}
+	w := shapeWrites{payload: msg.payload(c.n)}
+	if w.filled, err = s.proc.fileIO(); err != nil {
+		return err
+	}
 	if err := crashAndRestart(ctx, e, s); err != nil {
+		return err
+	}
+	if w.restarted, err = s.proc.fileIO(); err != nil {
 		return err
 	}
 	restart, err := s.proc.cpu()
@@ -111,6 +122,11 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 	if err := errors.Join(l.complete(), l.checkCount(ctx, 0)); err != nil {
 		return err
 	}
+	time.Sleep(c.settle)
+	if w.drained, err = s.proc.fileIO(); err != nil {
+		return err
+	}
+	c.writes = w
 	c.fill, c.drain, c.restart = append(c.fill, fill), append(c.drain, drain), append(c.restart, ratio(restart.Seconds()))
 	for _, w := range l.workers {
 		c.stall = max(c.stall, w.stall)
@@ -183,6 +199,7 @@ func reportShapes(e *env, cells []*shapeCell) {
 		compare(byShape, "ready", c.n, "3 at most for restarts and random delays")
 		compare(bySize, c.shape.name, cells[0].n, "1.5 at most")
 	}
+	reportWrites(e, cells)
 	e.Tables = slices.DeleteFunc(e.Tables, func(t *table) bool { return len(t.Rows) == 0 })
 }
 

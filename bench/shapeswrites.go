@@ -1,0 +1,69 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+)
+
+// fileIO is what a process has caused to be written to disks, and what it has read from files and sockets without mapping them.
+type fileIO struct{ written, read size }
+
+// fileIO reads /proc: an error elsewhere than on Linux.
+func (p *process) fileIO() (io fileIO, err error) {
+	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", p.cmd.Process.Pid))
+	if err != nil {
+		return io, fmt.Errorf("bytes written: %w", err)
+	}
+	for line := range strings.Lines(string(b)) {
+		name, rest, _ := strings.Cut(line, ":")
+		if field := map[string]*size{"write_bytes": &io.written, "rchar": &io.read}[name]; field != nil {
+			n, _ := strconv.ParseInt(strings.TrimSpace(rest), 10, 64)
+			*field = size(n)
+		}
+	}
+	return io, nil
+}
+
+// shapeWrites are the counters of one round, each since the start of its process.
+type shapeWrites struct {
+	payload                    size
+	filled, restarted, drained fileIO
+}
+
+// mixedMessage returns a message whose lengths are spread evenly from least to most bytes, in random order.
+func mixedMessage(least, most int) *message {
+	m := newMessage(max(least, most))
+	if most > least {
+		m.length = func(n int64) int64 {
+			h := uint64(n) * 0x9e3779b97f4a7c15
+			h = (h ^ h>>30) * 0xbf58476d1ce4e5b9
+			return int64(least) + int64((h^h>>27)>>8%uint64(most-least+1))
+		}
+	}
+	return m
+}
+
+// payload returns the total size of the first n bodies.
+func (m *message) payload(n int64) (total size) {
+	if m.length == nil {
+		return size(n) * size(len(m.body))
+	}
+	for i := range n {
+		total += size(m.length(i))
+	}
+	return total
+}
+
+func reportWrites(e *env, cells []*shapeCell) {
+	t := e.table("Bytes written per payload byte, and the work of the restart", "shape", "messages", "server", "payload",
+		"fill", "restart", "drain", "total", "restart reads", "restart writes")
+	for _, c := range cells {
+		if w := c.writes; w.payload > 0 && c.target.ours {
+			per := func(written size) ratio { return ratio(written) / ratio(w.payload) }
+			t.row(c.shape.name, count(c.n), c.target.name, w.payload, per(w.filled.written), per(w.restarted.written),
+				per(w.drained.written-w.restarted.written), per(w.filled.written+w.drained.written), w.restarted.read, w.restarted.written)
+		}
+	}
+}
