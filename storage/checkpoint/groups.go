@@ -60,6 +60,9 @@ func (g *groupReader) take(rows *queue.GroupRows, at queue.ReadyPlace, key, valu
 			return g.f.corrupt("message row", err)
 		}
 		if row.Stamp() > g.left.PurgedID {
+			if err := g.f.attachBody(g.v, &row); err != nil {
+				return g.f.passOver(err)
+			}
 			g.left.Rows--
 			rows.Rows = append(rows.Rows, g.left.keep(row))
 			return nil

@@ -47,6 +47,7 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 		}
 		return tree.ErrStop
 	}
+	var view *tree.View
 	take := func(key, value []byte) error {
 		if len(w.Rows) == r.Rows || r.Bytes <= 0 {
 			w.Complete = false
@@ -59,11 +60,17 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 		if row.Stamp() <= r.PurgedID {
 			return skip(key, len(value))
 		}
+		if err := f.attachBody(view, &row); err != nil {
+			return f.passOver(err)
+		}
 		w.Rows = append(w.Rows, r.keep(row))
 		return nil
 	}
 	from, to := schema.MessageKey(r.Queue, queue.LaneReady, uint64(r.Pri), r.ID), groupStart(r.Queue, queue.FirstGroupHash)
-	err := f.View(func(v *tree.View) error { return v.ScanWithDeleted(schema.Messages, from, to, take, skip, f.damaged) })
+	err := f.View(func(v *tree.View) error {
+		view = v
+		return v.ScanWithDeleted(schema.Messages, from, to, take, skip, f.damaged)
+	})
 	return w, err
 }
 
