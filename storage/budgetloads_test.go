@@ -115,6 +115,13 @@ var loads = []load{
 			return w.c.ReplaceBody(q, p.Receipt, make([]byte, 4<<10), 0, time.Time{})
 		})
 	}},
+	{"job keys", ofMessages, nil, jobKeys(smallJobs, smallJobs, 0)},
+	{"updates of cold job keys", ofMessages, jobKeys(smallJobs, smallJobs, 0), jobKeys(smallJobs, smallJobs, 0)},
+	{"updates of one job key", ofMessages, nil, jobKeys(5*smallJobs, 1, 0)},
+	{"one debounced job key", ofMessages, nil, jobKeys(2*smallJobs, 1, time.Hour)},
+	{"job keys with leases", ofReservations, jobKeys(smallJobs/2, smallJobs, 0), func(w *loadClient) {
+		w.leaseAll(func(int) storage.ReserveOptions { return storage.ReserveOptions{} })
+	}},
 	{"leases", ofReservations, backlog(smallJobs / 2), func(w *loadClient) {
 		w.leaseAll(func(int) storage.ReserveOptions { return storage.ReserveOptions{} })
 	}},
@@ -201,6 +208,15 @@ func emptyJob(int) storage.PutRequest { return storage.PutRequest{} }
 
 func backlog(n int) func(*loadClient) {
 	return func(w *loadClient) { w.enqueue(n, emptyJob) }
+}
+
+// jobKeys sets so many long keys in turn, n times in all.
+func jobKeys(n, keys int, delay time.Duration) func(*loadClient) {
+	return func(w *loadClient) {
+		w.enqueue(n, func(i int) storage.PutRequest {
+			return storage.PutRequest{Key: string(distinct(i%keys, queue.MaxKey)), Delay: delay}
+		})
+	}
 }
 
 // groups enqueues each messages in each of n ordered groups with long names.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/maphash"
+	"iter"
 	"slices"
 
 	"qserver/storage"
@@ -25,6 +26,7 @@ type message struct {
 	pri   uint32
 	dedup string
 	group string
+	key   string
 	died  uint64 // LSN of the record that made it a dead letter; 0: it is none
 }
 
@@ -44,7 +46,7 @@ var hashSeed = maphash.MakeSeed()
 func (m *message) hash() uint64 {
 	var h maphash.Hash
 	h.SetSeed(hashSeed)
-	fmt.Fprintf(&h, "%d %s %d %d %s ", m.id, m.queue, m.pri, m.died, m.group)
+	fmt.Fprintf(&h, "%d %s %d %d %s %s ", m.id, m.queue, m.pri, m.died, m.group, m.key)
 	h.WriteString(m.body)
 	return h.Sum64()
 }
@@ -239,6 +241,12 @@ func takeAll(s *storage.Store) ([]message, error) {
 	defer c.Close()
 	for _, q := range s.Queues("", 0) {
 		lasts, lastOrders := map[string]message{}, map[string]uint64{} // by group
+		byKey := map[string]uint64{}                                   // asked before the messages are in memory
+		for _, key := range modelKeys {
+			if info, err := c.KeyInfo([]byte(q.Name), key); err == nil {
+				byKey[key] = info.ID
+			}
+		}
 		for n := q.Items; ; n-- {
 			d, ok, err := c.Reserve([]byte(q.Name), storage.ReserveOptions{})
 			if err != nil {
@@ -254,7 +262,7 @@ func takeAll(s *storage.Store) ([]message, error) {
 			if err != nil {
 				return nil, err
 			}
-			m := message{id: d.ID, queue: q.Name, body: string(d.Body), pri: priOf(string(d.Body)), group: info.Group}
+			m := message{id: d.ID, queue: q.Name, body: string(d.Body), pri: priOf(string(d.Body)), group: info.Group, key: info.Key}
 			last, lastOrder := lasts[m.group], lastOrders[m.group]
 			order := max(m.id, storage.PositionOf(s, q.Name, m.id))
 			if last.id != 0 && (m.pri < last.pri || m.pri == last.pri && order <= lastOrder) {
@@ -263,8 +271,23 @@ func takeAll(s *storage.Store) ([]message, error) {
 			lasts[m.group], lastOrders[m.group] = m, order
 			live = append(live, m)
 		}
+		for _, key := range modelKeys {
+			if want := newestWithKey(slices.Values(live), q.Name, key); byKey[key] != want {
+				return nil, fmt.Errorf("queue %s: key %s leads to message %d, want %d", q.Name, key, byKey[key], want)
+			}
+		}
 	}
 	return live, nil
+}
+
+// newestWithKey returns an ID, or 0.
+func newestWithKey(live iter.Seq[message], queue, key string) (id uint64) {
+	for m := range live {
+		if m.queue == queue && m.key == key {
+			id = max(id, m.id)
+		}
+	}
+	return id
 }
 
 // allDead returns the dead letters of the store.
@@ -276,7 +299,8 @@ func allDead(s *storage.Store) (dead []message, err error) {
 		}
 		for i := range rows {
 			d := &rows[i]
-			dead = append(dead, message{id: d.ID, queue: q.Name, body: string(d.Body), pri: priOf(string(d.Body)), died: d.Died, group: d.More.GroupName})
+			dead = append(dead, message{id: d.ID, queue: q.Name, body: string(d.Body), pri: priOf(string(d.Body)), died: d.Died, group: d.More.GroupName,
+				key: d.More.Key})
 		}
 	}
 	return dead, nil

@@ -44,6 +44,8 @@ type modelMessage struct {
 	group string
 	limit settings.GroupLimit // its own
 	holds bool                // its slot, until it is due
+
+	key string
 }
 
 // compare orders ready messages.
@@ -73,7 +75,7 @@ type model struct {
 	toBack map[string]bool            // retry_position
 	groups map[string]*modelGroups
 
-	lastID, positions uint64
+	lastID, positions, versions uint64
 }
 
 // modelSessions are those that a step can name. One more does the waiting gets.
@@ -265,6 +267,7 @@ type modelOp struct {
 
 	Group string // of an enqueue
 	Limit settings.GroupLimit
+	Key   string
 }
 
 // modelVerbs are chosen at random.

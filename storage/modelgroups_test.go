@@ -22,6 +22,7 @@ type modelVariant struct {
 	groupBytes int64 // for groups without slots or messages in memory; 0: the default; negative: none
 	longSkips  bool  // no read ends among deleted rows, which would cost their group its turn
 	grouped    bool
+	keyed      bool
 }
 
 func (r *modelRun) stress(s *storage.Store) {

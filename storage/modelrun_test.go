@@ -92,7 +92,7 @@ func runModel(r *modelRun, dir string, ops []modelOp) (err error) {
 			return fmt.Errorf("replica's step %d %+v: %w", i, op, err)
 		}
 		synctest.Wait()
-		if err := errors.Join(r.settle(), r.compare(), r.compareReplica()); err != nil {
+		if err := errors.Join(r.settle(), r.compare(), r.compareKeys(), r.compareReplica()); err != nil {
 			return fmt.Errorf("after step %d %+v: %w", i, op, err)
 		}
 	}
@@ -146,6 +146,10 @@ func (r *modelRun) step(op modelOp) error {
 		return r.set(op)
 	case "put", "putpri", "putbig", "add", "replace", "delay", "ttl", "dedup":
 		return r.enqueue(op)
+	case "cancel":
+		return errors.Join(r.cancel(op), c.Commit())
+	case "burst":
+		return r.burst(op)
 	case "get", "lease":
 		return r.reserve(op)
 	case "ack", "ackfailed":
@@ -319,12 +323,15 @@ func (r *modelRun) enqueue(op modelOp) error {
 	case "dedup":
 		p.Mode, p.Dedup = storage.PutAdd, []byte{byte('0' + op.N%2)}
 		key := op.Queue + string(p.Dedup)
-		if want = !m.dedup[key].After(now); want {
+		if want = !m.dedup[key].After(now); want && op.Key == "" {
 			m.dedup[key] = now.Add(modelOptions().DedupWindow)
 		}
 	}
 	p.Body = []byte(body)
 	c := r.sessions[op.Session]
+	if op.Key != "" {
+		return errors.Join(r.enqueueKeyed(op, p), c.Commit())
+	}
 	id, err := c.Enqueue([]byte(op.Queue), p)
 	if errors.Is(err, storage.ErrNotStored) && !want {
 		return c.Commit()
@@ -377,7 +384,7 @@ func (r *modelRun) deliver(op modelOp, o storage.ReserveOptions, t modelTurn, d 
 	}
 	i, err := r.sessions[op.Session].Info([]byte(op.Queue), storage.Pick{})
 	if err != nil || i.Receipt != d.Receipt || i.Deliveries != want.deliveries || string(i.Error) != want.err ||
-		i.Group != want.group || i.GroupLimit != m.limitOf(op.Queue, want) {
+		i.Group != want.group || i.GroupLimit != m.limitOf(op.Queue, want) || i.Key != want.key {
 		return fmt.Errorf("info: got %+v, %v, want %+v", i, err, want)
 	}
 	m.groups[op.Queue].served(t, want)

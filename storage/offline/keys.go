@@ -7,6 +7,7 @@ import (
 	"qserver/storage/folder"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
+	"qserver/storage/tree"
 )
 
 // keyRowOf returns the row that a message must have in the table Keys; nil if it has none.
@@ -51,5 +52,26 @@ func (c *checker) compareKeys(q *checkedQueue) {
 func (s *salvage) rebuildKey(row *queue.Row) {
 	if key, value := keyRowOf(row); key != nil {
 		s.put(schema.Keys, key, value)
+	}
+}
+
+// keyLedger compares the whole table Keys with the messages, so that a repair knows whether to rebuild it.
+type keyLedger struct{ want, have keySum }
+
+func (l *keyLedger) row(table int, key, value []byte) {
+	switch table {
+	case schema.Keys:
+		l.have.add(key, value)
+	case schema.Messages:
+		if row, err := schema.DecodeMessage(key, value); err == nil {
+			l.want.add(keyRowOf(&row))
+		}
+	}
+}
+
+// report adds a mismatch to rep, unless that has other damage to explain it.
+func (l *keyLedger) report(rep *tree.Report, path string) {
+	if l.want != l.have && len(rep.Problems) == 0 {
+		rep.Problems = append(rep.Problems, &tree.CorruptError{File: path, Offset: -1, What: "the index of job keys does not match the messages"})
 	}
 }
