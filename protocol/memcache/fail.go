@@ -141,6 +141,9 @@ type description struct {
 // info answers what is known of a message that is held: the one that the key names, else the last one of its queue. Behind a get it is
 // about a message of that get only: else it would be taken for one, and keep the get from waiting.
 func (c *conn) info(g *getLine, k *wire.Key) (d storage.Delivery, found bool, err error) {
+	if k.Options&wire.OptKey != 0 {
+		return c.keyInfo(k)
+	}
 	queue, i, err := c.latestInfo(k)
 	switch {
 	case queue == nil:

@@ -79,6 +79,7 @@ func FuzzStream(f *testing.F) {
 		"set q 0 0 3\r\nabc\r\nget q\r\ndelete q\r\n", "get q/close/open q/peek\r\n", "set q/delay=1 0 0 3 noreply\r\nab", "\x80\x0b", "gat 5 q q\r\ntouch q 5\r\n",
 		"cas q 0 0 1 5\r\nx\r\n", "flush_all\r\nstats\r\n", "GET / HTTP/1.1\r\n\r\n",
 		"set q/lease=5/trace=T 0 0 3\r\nabc\r\nget q q/info\r\nset q/fail/bury 0 0 3\r\nabc\r\nincr q/kick 5\r\n",
+		"add q/group=%41%/group_limit=ordered/key=k 0 0 1\r\na\r\nms q 1 MR Lkey=k,delay=1\r\nb\r\nget q/key=k/info\r\ndelete q/key=k\r\n",
 	} {
 		f.Add([]byte(s), byte(3))
 	}

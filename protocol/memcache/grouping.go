@@ -1,6 +1,10 @@
 package memcache
 
 import (
+	"encoding/json"
+	"errors"
+
+	"qserver/access"
 	"qserver/protocol/memcache/wire"
 	"qserver/storage"
 	"qserver/storage/settings"
@@ -16,4 +20,55 @@ func setJobOptions(p *storage.PutRequest, k *wire.Key) (err error) {
 		return wire.InvalidValue("group_limit", err.Error())
 	}
 	return nil
+}
+
+// checkReplace returns an error if the key of a replace has options, but no job key.
+func checkReplace(k *wire.Key) error {
+	switch {
+	case k.Options == 0, k.Options&wire.OptKey != 0:
+		return nil
+	case k.Options&wire.JobOptions != 0:
+		return wire.ErrReplace
+	}
+	return wire.ErrOption
+}
+
+// cancel runs `delete QUEUE/key=K`. If it returns false, it has sent the error.
+func (c *conn) cancel() bool {
+	if err := c.allowed(access.Put); err != nil {
+		c.fail(err)
+		return false
+	}
+	if _, err := c.session.Cancel(c.cmd.Key.Name, c.cmd.Key.JobKey()); err != nil {
+		c.counts[deleteMisses]++
+		c.storeError(err)
+		return false
+	}
+	c.counts[deleteHits]++
+	return true
+}
+
+// keyDescription is the response to `get QUEUE/key=K/info`.
+type keyDescription struct {
+	ID    uint64 `json:"id"`
+	Key   string `json:"key"`
+	State string `json:"state"`
+	Due   int64  `json:"due_ms,omitempty"` // only of a delayed message
+}
+
+// keyInfo describes the message that has k's job key. The result has no receipt, since the message may be another worker's.
+func (c *conn) keyInfo(k *wire.Key) (d storage.Delivery, found bool, err error) {
+	key := k.JobKey()
+	i, err := c.session.KeyInfo(k.Name, key)
+	if errors.Is(err, storage.ErrNotFound) {
+		return d, false, nil
+	} else if err != nil {
+		return d, false, err
+	}
+	about := keyDescription{ID: i.ID, Key: key, State: i.State.String()}
+	if i.State == storage.Delayed {
+		about.Due = i.Due.UnixMilli()
+	}
+	d.Body, err = json.Marshal(about)
+	return d, err == nil, err
 }

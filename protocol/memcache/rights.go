@@ -71,6 +71,12 @@ func (c *conn) rightToGet() access.Right {
 	if c.cmd.Key.Options&wire.OptPeek != 0 {
 		return access.See
 	}
+	if c.cmd.Key.Options&wire.OptKey != 0 { // it shows no content, so a producer may ask too
+		if c.allowed(access.See) == nil {
+			return access.See
+		}
+		return access.Put
+	}
 	return access.Take
 }
 

@@ -186,7 +186,7 @@ func (c *Command) ParseDelete(plain bool) error {
 	if !c.atEnd(word, rest) {
 		return ErrDeleteUsage
 	}
-	return c.Key.Parse(key, DeleteOptions|ReturnOptions|OptDead, plain)
+	return c.Key.Parse(key, DeleteOptions|ReturnOptions|OptDead|OptKey, plain)
 }
 
 // ParseTouch parses `<key> <seconds> [noreply]`.

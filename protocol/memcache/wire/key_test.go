@@ -132,6 +132,15 @@ func TestKeyErrors(t *testing.T) {
 		{"trace that is no text", "q/trace=\xe9", wire.SetOptions, wire.ErrOption},
 		{"release on touch", "q/release=0", wire.TouchOptions, wire.ErrOption},
 		{"kick", "q/kick", 0, wire.ErrOption},
+		{"empty job key", "q/key=", wire.JobOptions, wire.ErrOption},
+		{"job key of 129 bytes", "q/key=" + strings.Repeat("a", 129), wire.JobOptions, wire.ErrOption},
+		{"half a character", "q/group=%c3", wire.JobOptions, wire.ErrOption},
+		{"two job keys", "q/key=a/key=b", wire.JobOptions, wire.ErrOption},
+		{"limit without a group", "q/key=a/group_limit=1", wire.JobOptions, wire.ErrOption},
+		{"empty limit", "q/group=a/group_limit=", wire.JobOptions, wire.ErrOption},
+		{"job key of a worker's name", "q/setname/key=a", wire.JobOptions | wire.OptWorker, wire.ErrOption},
+		{"job key and a list", "q/key=a/info/or=r", wire.GetOptions, wire.ErrOption},
+		{"job key and a dead letter", "q/key=a/dead=1", wire.DeleteOptions | wire.OptDead | wire.OptKey, wire.ErrCancel},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			var k wire.Key
