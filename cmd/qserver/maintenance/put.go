@@ -2,6 +2,7 @@ package maintenance
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -10,6 +11,7 @@ import (
 	"io"
 	"io/fs"
 	"net"
+	"net/url"
 	"strings"
 	"time"
 
@@ -113,13 +115,15 @@ func (l *leftovers) each(from uint64, fn func(*leftover) error) (expired, shared
 		case op.Kind == queue.KindEnqueue || op.Kind == queue.KindRedrive:
 		case op.Kind == queue.KindReplace && last == rec.LSN:
 			first, ok := waiting[op.ID]
-			if !ok {
+			switch {
+			case ok:
+				delete(waiting, op.ID)
+				first.Flags, first.Expire, first.More = op.Flags, op.Expire, cmp.Or(op.More, first.More)
+				op = first
+			case op.More == nil || op.More.Key == "": // with a key, the record is a producer's new job
 				shared++
 				return nil
 			}
-			delete(waiting, op.ID)
-			first.Flags, first.Expire = op.Flags, op.Expire
-			op = first
 		default:
 			return nil
 		}
@@ -177,6 +181,9 @@ func putBack(ctx context.Context, path string, from uint64, again bool, to targe
 	if expired > 0 {
 		fmt.Fprintf(stdout, "%d skipped: already expired\n", expired)
 	}
+	if p.keyless > 0 {
+		fmt.Fprintf(stdout, "%d enqueued without a job key: another message has that key\n", p.keyless)
+	}
 	if shared > 0 {
 		fmt.Fprintf(stdout, "%d skipped: only updates the body of a message that both servers had\n", shared)
 	}
@@ -188,6 +195,7 @@ type putter struct {
 	conn    net.Conn
 	in      *bufio.Reader
 	options bool // the server reads options in keys
+	keyless int  // messages that lost their job key
 }
 
 const putTimeout = 30 * time.Second // for each message
@@ -242,6 +250,8 @@ func (p *putter) key(m *leftover) (string, error) {
 		return "", fmt.Errorf("%q is not a valid queue name", key)
 	case !p.options && !plain:
 		return "", fmt.Errorf("queue %s: priority and delay need a server with -key-options on", key)
+	case !p.options && len(m.jobOptions()) > 0:
+		return "", fmt.Errorf("queue %s: groups and job keys need a server with -key-options on", key)
 	case !p.options:
 	case strings.Contains(key, "/"):
 		return "", fmt.Errorf("queue %s: a name with a slash needs a server with -key-options off", key)
@@ -260,25 +270,68 @@ func (p *putter) key(m *leftover) (string, error) {
 	return key, nil
 }
 
-// put enqueues a message with its priority, delay, flags and expiry time.
+// jobOptions returns the key options for the message's group, its limit and, last, its job key.
+func (m *leftover) jobOptions() (options []string) {
+	f := m.op.More
+	if f == nil {
+		return nil
+	}
+	if f.GroupName != "" {
+		options = append(options, "group="+url.PathEscape(f.GroupName))
+		if f.GroupLimit != 0 {
+			options = append(options, "group_limit="+f.GroupLimit.String())
+		}
+	}
+	if f.Key != "" {
+		options = append(options, "key="+url.PathEscape(f.Key))
+	}
+	return options
+}
+
+// put enqueues a message with its priority, delay, flags, expiry time, group and job key. If another message has the key, either may be the
+// newer one, so put keeps both and enqueues this one without the key.
 func (p *putter) put(m *leftover) error {
 	key, err := p.key(m)
 	if err != nil {
 		return err
 	}
-	return p.set(key, m.op.Flags, (m.op.Expire+999)/1000, m.body)
+	expire, options := (m.op.Expire+999)/1000, m.jobOptions()
+	metaSet := func(mode byte) (string, error) { // the flag L holds options that are too long for a key
+		return p.request(fmt.Appendf(nil, "ms %s %d F%d T%d M%c L%s\r\n", key, len(m.body), m.op.Flags, expire, mode, strings.Join(options, ",")), m.body)
+	}
+	var answer string
+	switch {
+	case len(options) == 0:
+		return p.set(key, m.op.Flags, expire, m.body)
+	case m.op.More.Key == "":
+		answer, err = metaSet('S')
+	default:
+		if answer, err = metaSet('E'); answer == "EX" {
+			p.keyless++
+			options = options[:len(options)-1]
+			answer, err = metaSet('S')
+		}
+	}
+	if err == nil && answer != "HD" {
+		err = fmt.Errorf("ms %s: the server responded with %q", key, answer)
+	}
+	return err
 }
 
 func (p *putter) set(key string, flags uint32, expire int64, body []byte) error {
-	line := fmt.Appendf(nil, "set %s %d %d %d\r\n", key, flags, expire, len(body))
-	if err := p.send(append(append(line, body...), "\r\n"...)); err != nil {
-		return err
-	}
-	answer, err := p.line()
+	answer, err := p.request(fmt.Appendf(nil, "set %s %d %d %d\r\n", key, flags, expire, len(body)), body)
 	if err == nil && answer != "STORED" {
 		err = fmt.Errorf("set %s: the server responded with %q", key, answer)
 	}
 	return err
+}
+
+// request sends a command with a body, and returns the response.
+func (p *putter) request(line, body []byte) (string, error) {
+	if err := p.send(append(append(line, body...), "\r\n"...)); err != nil {
+		return "", err
+	}
+	return p.line()
 }
 
 func (p *putter) send(b []byte) error {

@@ -17,8 +17,8 @@ import (
 	"qserver/storage/ulog"
 )
 
-// deadLettersFile makes a file as qserver rejoin does, with records of dead letters, settings and schedules.
-func deadLettersFile(t *testing.T) string {
+// divergedFile makes a file as qserver rejoin does, with the records that fill writes. Queue 1 is mail, and 2 is again.
+func divergedFile(t *testing.T, fill func(write func(op queue.Op, body string) (lsn uint64))) string {
 	t.Helper()
 	dir := t.TempDir()
 	l, _, err := ulog.Open(folder.LogPath(dir), ulog.Position{}, ulog.Place{}, ulog.Options{}, nil)
@@ -29,6 +29,28 @@ func deadLettersFile(t *testing.T) string {
 		pos, _ := l.Stage(queue.AppendHead(nil, &op), []byte(body), crc32.Checksum([]byte(body), crc32.MakeTable(crc32.Castagnoli)))
 		return pos.LSN
 	}
+	fill(write)
+	end := l.Staged()
+	if err := l.Write(l.Take(), true); err != nil {
+		t.Fatal(err)
+	}
+	if err := l.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile(folder.TreePath(dir), nil, 0o600); err != nil { // a data folder has one
+		t.Fatal(err)
+	}
+	path := filepath.Join(dir, "own-records")
+	if err := offline.ExportDiverged(dir, path, [16]byte{}, 0, end, map[uint32]string{1: "mail", 2: "again"}); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// deadLettersFile has records of dead letters, settings and schedules.
+func deadLettersFile(t *testing.T) string { return divergedFile(t, writeDeadLetters) }
+
+func writeDeadLetters(write func(queue.Op, string) uint64) {
 	const at = 1_700_000_000_000
 	enqueue := func(id uint64, body string) {
 		write(queue.Op{Kind: queue.KindEnqueue, Queue: 1, ID: id, Pri: 1024, Enqueued: at, More: &queue.Fields{Trace: []byte("t1")}}, body)
@@ -57,21 +79,6 @@ func deadLettersFile(t *testing.T) string {
 	write(queue.Op{Kind: queue.KindSettings, Name: []byte("mail")}, "")
 	write(queue.Op{Kind: queue.KindSchedule, Name: []byte("report"), Value: queue.AppendSchedule(nil, &queue.Schedule{Queue: "mail", Line: "@daily"})}, "")
 	write(queue.Op{Kind: queue.KindSchedule, Name: []byte("report")}, "")
-	end := l.Staged()
-	if err := l.Write(l.Take(), true); err != nil {
-		t.Fatal(err)
-	}
-	if err := l.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(folder.TreePath(dir), nil, 0o600); err != nil { // a data folder has one
-		t.Fatal(err)
-	}
-	path := filepath.Join(dir, "own-records")
-	if err := offline.ExportDiverged(dir, path, [16]byte{}, 0, end, map[uint32]string{1: "mail", 2: "again"}); err != nil {
-		t.Fatal(err)
-	}
-	return path
 }
 
 func TestUlogOutputOfDeadLetters(t *testing.T) {

@@ -210,6 +210,7 @@ func writeRecord(w io.Writer, rec *offline.LogRecord) error {
 			b.WriteString(" at the back")
 		}
 	}
+	writeGroup(&b, op.More)
 	if op.Kind == queue.KindRelease || op.Kind == queue.KindCount || op.Kind == queue.KindBury {
 		fmt.Fprintf(&b, " delivered %d %s", op.Count, cli.Plural(int(op.Count), "time"))
 	}
@@ -222,6 +223,25 @@ func writeRecord(w io.Writer, rec *offline.LogRecord) error {
 	b.WriteByte('\n')
 	_, err := io.WriteString(w, b.String())
 	return err
+}
+
+// writeGroup writes what a record's fields say about its message group and job key. f may be nil.
+func writeGroup(b *strings.Builder, f *queue.Fields) {
+	if f == nil {
+		return
+	}
+	if f.GroupName != "" {
+		fmt.Fprintf(b, " group %q", f.GroupName)
+	}
+	if f.Holds {
+		b.WriteString(" holds its group")
+	}
+	if f.GroupLimit != 0 {
+		fmt.Fprintf(b, " limit %s", f.GroupLimit)
+	}
+	if f.Key != "" {
+		fmt.Fprintf(b, " key %q", f.Key)
+	}
 }
 
 // beginning returns the first bytes of text in quotes.
@@ -281,6 +301,10 @@ type recordJSON struct {
 	From      string   `json:"from_queue,omitempty"` // of a message that is redriven from another queue
 	Worker    string   `json:"worker,omitempty"`
 	Trace     string   `json:"trace,omitempty"`
+	Group     string   `json:"group,omitempty"`
+	Limit     string   `json:"group_limit,omitempty"` // the message's own
+	Holds     bool     `json:"holds_group,omitempty"` // the retry keeps the slot of its ordered group
+	Key       string   `json:"key,omitempty"`
 	Error     string   `json:"error,omitempty"`
 	Scope     string   `json:"scope,omitempty"` // of settings: a queue, or "mail.*"
 	Settings  []string `json:"settings,omitempty"`
@@ -303,6 +327,10 @@ func writeRecordJSON(w io.Writer, rec *offline.LogRecord) error {
 	}
 	if f := op.More; f != nil {
 		out.Trace, out.Error, out.Schedule, out.Worker = string(f.Trace), string(f.Error), string(f.Schedule), string(f.Worker)
+		out.Group, out.Holds, out.Key = f.GroupName, f.Holds, f.Key
+		if f.GroupLimit != 0 {
+			out.Limit = f.GroupLimit.String()
+		}
 	}
 	switch op.Kind {
 	case queue.KindSettings:

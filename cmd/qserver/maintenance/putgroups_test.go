@@ -1,0 +1,100 @@
+package maintenance
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/bradfitz/gomemcache/memcache"
+
+	"qserver/cmd/qserver/servertest"
+	"qserver/internal/golden"
+	"qserver/storage/queue"
+	"qserver/storage/settings"
+)
+
+// oddName needs escapes in a key, in the meta flag L and on a terminal. With them it is longer than a key may be.
+var oddName = "a/b,c d%41+\x1b" + strings.Repeat("é", 58)
+
+// groupsFile has records of message groups and job keys.
+func groupsFile(t *testing.T) string {
+	return divergedFile(t, func(write func(queue.Op, string) uint64) {
+		message := func(kind queue.Kind, id uint64, f queue.Fields) queue.Op {
+			return queue.Op{Kind: kind, Queue: 1, ID: id, Pri: 1024, GroupHash: queue.HashGroup(f.GroupName), Enqueued: 1_700_000_000_000, More: &f}
+		}
+		write(queue.Op{Kind: queue.KindCreate, Queue: 1, Name: []byte("mail")}, "")
+		write(message(queue.KindEnqueue, 2, queue.Fields{GroupName: "order7", GroupLimit: settings.GroupOrdered}), "ordered")
+		retry := message(queue.KindRelease, 2, queue.Fields{Holds: true, GroupLimit: settings.GroupOrdered})
+		retry.GroupHash, retry.NewDue, retry.Count = queue.HashGroup("order7"), 1_700_000_060_000, 1
+		write(retry, "")
+		write(message(queue.KindEnqueue, 3, queue.Fields{GroupName: oddName, GroupLimit: 3, Key: oddName}), "odd")
+		write(message(queue.KindEnqueue, 4, queue.Fields{GroupName: "tenant", Key: "taken"}), "loses its key")
+		write(message(queue.KindEnqueue, 5, queue.Fields{Key: "taken-too"}), "loses all options")
+		write(message(queue.KindReplace, 1, queue.Fields{Key: "shared"}), "replaces an older message")
+		v := settings.Values{Has: settings.HasGroupLimit, GroupLimit: 2}
+		write(queue.Op{Kind: queue.KindSettings, Name: []byte("mail"), Value: settings.Append(nil, &v)}, "")
+	})
+}
+
+func TestUlogOutputOfGroups(t *testing.T) {
+	path := groupsFile(t)
+	for file, args := range map[string][]string{"ulog-groups.txt": {path}, "ulog-groups.json": {"-json", path}} {
+		var out bytes.Buffer
+		if err := printLog(t.Context(), args, nil, &out, io.Discard); err != nil {
+			t.Fatal(err)
+		}
+		golden.Equal(t, file, chainJSON.ReplaceAll(out.Bytes(), []byte(`"chain":SUM`)))
+	}
+}
+
+func TestPutKeepsGroupsAndKeys(t *testing.T) {
+	s := servertest.Start(t, "-sync", "never")
+	c := memcache.New(s.Addr())
+	c.Timeout = putTimeout
+	defer c.Close()
+	for _, key := range []string{"taken", "taken-too"} {
+		if err := c.Set(&memcache.Item{Key: "mail/key=" + key, Value: []byte("newer")}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	var out bytes.Buffer
+	err := putBack(t.Context(), groupsFile(t), 0, false, target{address: s.Addr()}, &out)
+	if want := "5 messages enqueued\n2 enqueued without a job key: another message has that key\n"; err != nil || out.String() != want {
+		t.Fatalf("got %q, %v, want %q", &out, err, want)
+	}
+	want := []string{
+		"loses all options {  }", "loses its key {tenant none }", "newer {  taken-too}", "newer {  taken}",
+		"odd {" + oddName + " 3 " + oddName + "}", "ordered {order7 ordered }", "replaces an older message {  shared}",
+	}
+	var got []string
+	for range want {
+		items, err := c.GetMulti([]string{"mail", "mail/info"})
+		if err != nil || len(items) != 2 {
+			t.Fatalf("after %q: got %v, %v", got, items, err)
+		}
+		var info struct {
+			Group string
+			Limit string `json:"group_limit"`
+			Key   string
+		}
+		if err := json.Unmarshal(items["mail/info"].Value, &info); err != nil {
+			t.Fatal(err)
+		}
+		got = append(got, fmt.Sprintf("%s %v", items["mail"].Value, info))
+	}
+	if slices.Sort(got); !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestPutRefusesGroupsWithoutKeyOptions(t *testing.T) {
+	s := servertest.Start(t, "-key-options", "off")
+	err := putBack(t.Context(), groupsFile(t), 0, false, target{address: s.Addr()}, io.Discard)
+	if want := "groups and job keys need a server with -key-options on; nothing was enqueued"; err == nil || !strings.HasSuffix(err.Error(), want) {
+		t.Errorf("got %v, want %q", err, want)
+	}
+}
