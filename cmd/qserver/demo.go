@@ -22,8 +22,9 @@ func demoCommand() cli.Command {
 	return cli.Command{
 		Name: "demo", Usage: "[flags]", Short: "try the dashboard with simulated traffic",
 		Help: `Starts a temporary server that simulates a small shop. Some jobs fail, and a deploy takes down the
-workers of the mail queue; the dashboard reports the outage about a minute later. Ctrl-C stops
-the server and deletes its data.
+workers of the mail queue; the dashboard reports the outage about a minute later. One seller floods
+the queue product.import, where groups let the other sellers' jobs pass. Ctrl-C stops the server
+and deletes its data.
 
 flags:
   -admin ADDRESS   dashboard address (default 127.0.0.1:1978, or a free port if that is in use)

@@ -1,5 +1,5 @@
 // Package demo is a shop whose queues live, for people who want to see what a server looks like at work: producers, workers, jobs that fail, a
-// newsletter, and a deploy after which the workers of the queue mail are gone.
+// newsletter, a seller whose import floods a queue, and a deploy after which the workers of the queue mail are gone.
 package demo
 
 import (
@@ -33,6 +33,21 @@ type queue struct {
 
 	retries float64 // part of the attempts that fails and waits for the queue's backoff
 	handled bool    // its framework stores failed jobs itself, so they do not become dead letters
+	sellers bool    // each job is in the message group of one of the marketplace's sellers
+}
+
+// The seller whose import floods the queue product.import, and the number of its jobs.
+const (
+	floodKey  = "product.import/group=seller-megamart/group_limit=3"
+	floodJobs = 5000
+)
+
+// enqueueKey is the key for the queue's next job.
+func (q *queue) enqueueKey() string {
+	if q.sellers {
+		return fmt.Sprintf("%s/group=seller-%d", q.name, 101+rand.IntN(12))
+	}
+	return q.name
 }
 
 // giveUp is the key that fails a job for good.
@@ -44,6 +59,8 @@ func (q *queue) giveUp() string {
 }
 
 const order = `{"order_id":ID,"customer":"NAME 様","total":N,"currency":"JPY"}`
+
+const product = `{"sku":"KB-N","price":N,"currency":"JPY"}`
 
 // railsJob is the body of an ActiveJob job.
 func railsJob(class, arguments string) string {
@@ -63,6 +80,7 @@ var shop = []queue{
 	{name: "order.created", perS: 1.8, work: 120 * time.Millisecond, workers: 2, body: order},
 	{name: "order.paid", perS: 1.6, work: 240 * time.Millisecond, workers: 2, body: order},
 	{name: "payment.capture", perS: 1.5, work: 820 * time.Millisecond, workers: 3, body: order, fails: 0.02, dead: 8, reason: `KeyError: "tracking_url" in capture.py, line N`},
+	{name: "product.import", perS: 2, work: 700 * time.Millisecond, workers: 6, body: product, sellers: true},
 	{name: "search.index", perS: 9, work: 14 * time.Millisecond, workers: 2, body: `a:2:{s:3:"sku";s:6:"KB-204";s:2:"id";i:ID;}`},
 	{name: "shipping.label", perS: 2, work: 150 * time.Millisecond, workers: 2, body: railsJob("PrintLabelJob", order), retries: 0.4,
 		reason: "Faraday::ServerError: HTTP 503 from https://api.carrier.example/labels/N"},
@@ -99,6 +117,7 @@ func Run(ctx context.Context, memcached, http string) error {
 			all.Go(func() { r.keep(employed, func(c *memcache.Client) error { return r.work(employed, c, q) }) })
 		}
 	}
+	all.Go(func() { r.flood(ctx) })
 	mail := &shop[slices.IndexFunc(shop, func(q queue) bool { return q.name == "mail" })]
 	newsletter := *mail
 	newsletter.perS = 27
@@ -213,12 +232,23 @@ func (r *run) keep(ctx context.Context, use func(*memcache.Client) error) {
 
 func (r *run) produce(ctx context.Context, c *memcache.Client, q *queue) error {
 	for ctx.Err() == nil {
-		if err := r.set(c, q.name, q.body); err != nil {
+		if err := r.set(c, q.enqueueKey(), q.body); err != nil {
 			return err
 		}
 		wait(ctx, time.Duration(rand.ExpFloat64()/q.perS*float64(time.Second)))
 	}
 	return nil
+}
+
+// flood enqueues one seller's whole catalog. The other sellers' jobs do not wait for it.
+func (r *run) flood(ctx context.Context) {
+	c := r.connect(ctx)
+	defer c.Close()
+	for range floodJobs {
+		if r.set(c, floodKey, product) != nil {
+			return
+		}
+	}
 }
 
 func (r *run) work(ctx context.Context, c *memcache.Client, q *queue) error {

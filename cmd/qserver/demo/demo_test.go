@@ -1,0 +1,40 @@
+package demo
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/bradfitz/gomemcache/memcache"
+
+	"qserver/cmd/qserver/servertest"
+	"qserver/internal/harness"
+)
+
+func TestOtherSellersPassTheFlood(t *testing.T) {
+	s := servertest.Start(t, "-sync", "never")
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := make(chan error)
+	go func() { ended <- Run(ctx, s.Addr(), s.AdminAddr()) }()
+	defer func() {
+		cancel()
+		if err := <-ended; err != nil {
+			t.Error(err)
+		}
+	}()
+	p := &harness.Process{Addr: s.Addr(), HTTP: s.AdminAddr()}
+	flooded := func() bool { return p.State(t, "product.import").Ready > floodJobs/2 }
+	harness.Eventually(t, "the queue is flooded", flooded)
+
+	c := (&run{memcached: s.Addr()}).connect(ctx)
+	if err := c.Set(&memcache.Item{Key: "product.import/group=newcomer/key=probe"}); err != nil {
+		t.Fatal(err)
+	}
+	harness.Eventually(t, "another seller's job is done", func() bool {
+		_, err := c.Get("product.import/key=probe/info")
+		return errors.Is(err, memcache.ErrCacheMiss)
+	})
+	if !flooded() {
+		t.Error("the job waited for the flood")
+	}
+}
