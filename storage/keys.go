@@ -22,17 +22,18 @@ type KeyInfo struct {
 // precede the answer. Errors: ErrNotFound, ErrBadOption, ErrOldFormat, ErrDamaged, ErrClosed, ErrFailed.
 func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	s := c.s
+	s.mu.Lock()
+	changed, behind := s.ix.ColdChanged(), s.ix.ColdChanged() > s.tree.lsn
+	s.mu.Unlock()
+	if behind { // a replica applies records to cold messages without reading their rows
+		c.willWait()
+		if err := s.checkpointer.catchUpTo(changed); err != nil {
+			return KeyInfo{}, err
+		}
+	}
 	var now int64
 	m, err := c.lockForKey(name, &keySearch{KeySearch: queue.KeySearch{Key: key, Use: queue.KeyToShow}}, func() (bool, error) {
 		now = s.lockIndex()
-		if changed := s.ix.ColdChanged(); changed > s.tree.lsn { // a replica has not read the rows that these records change
-			s.unlockIndex()
-			c.willWait()
-			if err := s.checkpointer.catchUpTo(changed); err != nil {
-				return false, err
-			}
-			now = s.lockIndex()
-		}
 		return true, s.unlockOn(s.endedLocked())
 	})
 	if err != nil {

@@ -248,6 +248,7 @@ func (ix *Index) applyUpdate(q *Queue, op *Op) {
 	if ix.applyCount(q, op); m.state == Dropped {
 		return
 	}
+	ix.memory.markReplaced(m.ID, op.LSN)
 	if ix.setTimer(m); m.BodyLSN == op.LSN {
 		ix.memory.setBody(m, op.Body)
 	}
