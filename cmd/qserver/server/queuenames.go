@@ -10,7 +10,7 @@ import (
 )
 
 // optionFlags maps key options to the flags, and JSON fields, that have the same meaning.
-var optionFlags = map[string]string{"delay": "delay", "pri": "priority", "lease": "lease", "dedup": "dedup", "trace": "trace"}
+var optionFlags = map[string]string{"delay": "delay", "pri": "priority", "lease": "lease", "dedup": "dedup", "trace": "trace", "group": "group", "key": "key"}
 
 // pathOptions are newer than names such as cache/purge, which HTTP clients may rely on.
 const pathOptions = mcwire.OptRequeue | mcwire.OptPurge | mcwire.OptWorker | mcwire.JobOptions
