@@ -10,6 +10,7 @@ import (
 
 	"qserver/internal/golden"
 	"qserver/storage/queue"
+	"qserver/storage/settings"
 )
 
 // opCases are one op of each kind, with fields at their edges.
@@ -55,7 +56,21 @@ var opCases = []struct {
 	{"remove failed", queue.Op{Kind: queue.KindRemove, Reason: queue.Failed, Queue: 7, ID: 2, Size: 200,
 		More: &queue.Fields{Died: 1700000061000, Error: []byte("e"), Class: []byte("Mail")}}},
 	{"lease back", queue.Op{Kind: queue.KindLease, ID: 3, Value: queue.AppendLease(nil, &queue.Lease{Queue: 7, Pri: 1, Position: 300, Due: 6, Receipt: 9})}},
+
+	{"enqueue group", queue.Op{Kind: queue.KindEnqueue, Queue: 7, ID: 1, Pri: queue.MaxGroupPriority, GroupHash: tenant, Size: 3, Enqueued: 1700000000000,
+		More: &queue.Fields{GroupName: "tenant", GroupHash: tenant, GroupLimit: settings.MaxGroupLimit}}},
+	{"release hold", queue.Op{Kind: queue.KindRelease, Queue: 7, ID: 3, Pri: 1, GroupHash: tenant, Count: 2, NewDue: 6,
+		More: &queue.Fields{GroupLimit: settings.GroupOrdered, Holds: true}}},
+	{"remove group", queue.Op{Kind: queue.KindRemove, Queue: 7, ID: 3, Pri: 1, GroupHash: tenant, Size: 200}},
+	{"replace group", queue.Op{Kind: queue.KindReplace, Queue: 7, ID: 3, Pri: 1, GroupHash: tenant, Size: 3, OldSize: 300}},
+	{"count group", queue.Op{Kind: queue.KindCount, Queue: 7, ID: 3, Pri: 1, GroupHash: tenant, Count: 4}},
+	{"bury group", queue.Op{Kind: queue.KindBury, Queue: 7, ID: 3, Pri: 1, GroupHash: tenant, Size: 200, Count: 4, More: failed}},
+	{"redrive group", queue.Op{Kind: queue.KindRedrive, Queue: 8, ID: 3, Pri: 1, GroupHash: tenant, Size: 3, Enqueued: 5, From: 7, DiedAt: 99,
+		More: &queue.Fields{Stamp: 9, GroupName: "tenant", GroupHash: tenant, GroupLimit: settings.GroupUnlimited}}},
+	{"lease group", queue.Op{Kind: queue.KindLease, ID: 3, Value: queue.AppendLease(nil, &queue.Lease{Queue: 7, Pri: 1, GroupHash: tenant, Receipt: 9})}},
 }
+
+var tenant = queue.HashGroup("tenant")
 
 var daily = &queue.Schedule{Name: "daily", Next: 1700000000000, Last: 1699913600000, LastID: 9, SkipMissed: true, Paused: true,
 	Queue: "mail", Line: "@daily", Flags: 4, Pri: 1024, TTL: 60000, Body: []byte("report")}

@@ -1,0 +1,210 @@
+package cluster_test
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"qserver/internal/testmode"
+	"qserver/storage"
+	"qserver/storage/queue"
+	"qserver/storage/settings"
+)
+
+var orderedQueue = []byte("hooks")
+
+// orderedJobs is what the workers of ordered message groups have seen.
+type orderedJobs struct {
+	t *testing.T
+
+	mu                     sync.Mutex
+	groups                 []orderedGroup
+	started, repeated, due int // first deliveries; further ones; all messages
+}
+
+type orderedGroup struct {
+	next     int      // the number of the first message that was never delivered
+	running  bool     // no worker has asked to ack or bury the one before it
+	receipts []uint64 // of that one
+}
+
+// delivered checks a delivery against the earlier ones of its group.
+func (o *orderedJobs) delivered(c *storage.Session, d storage.Delivery) (g *orderedGroup, n int) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	var group int
+	fmt.Sscan(string(d.Body), &group, &n)
+	g = &o.groups[group]
+	for _, receipt := range g.receipts {
+		if _, err := c.Info(orderedQueue, storage.Pick{Receipt: receipt}); err == nil {
+			o.t.Errorf("group %d has the valid receipts %d and %d", group, receipt, d.Receipt)
+		}
+	}
+	switch {
+	case n == g.next-1:
+		o.repeated++
+	case n == g.next && !g.running:
+		o.started++
+		g.next, g.receipts = n+1, nil
+	default:
+		o.t.Errorf("group %d: message %d follows message %d, which is running: %v", group, n, g.next-1, g.running)
+	}
+	g.running, g.receipts = true, append(g.receipts, d.Receipt)
+	return g, n
+}
+
+// work takes jobs of the given mean duration, and ends them on whichever node leads then. One in ten fails.
+func (o *orderedJobs) work(l *load, rng *rand.Rand, mean time.Duration) {
+	var end func(*storage.Session) error
+	l.until(func(_ *storage.Store, c *storage.Session) error {
+		if end != nil {
+			err := end(c)
+			if err != nil && !errors.Is(err, storage.ErrNotFound) {
+				return err
+			}
+			end = nil
+			return c.Commit()
+		}
+		d, ok, err := c.Reserve(orderedQueue, storage.ReserveOptions{Lease: 3 * time.Second})
+		if err = errors.Join(err, c.Commit()); err != nil || !ok {
+			time.Sleep(50 * time.Millisecond)
+			return err
+		}
+		g, n := o.delivered(c, d)
+		time.Sleep(time.Duration(rng.ExpFloat64() * float64(mean)))
+		pick, outcome := storage.Pick{Receipt: d.Receipt}, rng.IntN(50)
+		end = func(c *storage.Session) error {
+			switch outcome {
+			case 0: // the worker has crashed
+				return nil
+			case 1:
+				return c.Release(orderedQueue, pick, 0)
+			case 2, 3:
+				return c.End(orderedQueue, pick, queue.Report{Cause: queue.CauseFailed, Position: settings.PositionBack})
+			}
+			o.mu.Lock()
+			defer o.mu.Unlock()
+			var err error
+			if outcome == 4 {
+				err = c.Fail(orderedQueue, pick, storage.Failure{How: storage.Bury})
+			} else {
+				err = c.Ack(orderedQueue, pick)
+			}
+			g.running = g.running && (err != nil || n != g.next-1)
+			return err
+		}
+		return nil
+	})
+}
+
+// TestOrderedGroupsThroughLeaderChanges has 50 groups, one kill and one transfer for each of -cluster.rounds.
+func TestOrderedGroupsThroughLeaderChanges(t *testing.T) {
+	const each, workers = 8, 10
+	n := testmode.Size(*rounds, (*rounds+1)/2)
+	synctest.Test(t, func(t *testing.T) {
+		g := newGroup(t, 3, storage.SyncEnqueue, *seed)
+		g.agree()
+		o := &orderedJobs{t: t, groups: make([]orderedGroup, 50*n), due: 50 * n * each}
+		_, s := g.leader().now()
+		g.require(s.ChangeSettings(settings.Scope{Name: string(orderedQueue)}, func(v *settings.Values) error { return v.Parse("backoff", "fixed:2s") }))
+		c := s.NewSession()
+		for i := range o.due {
+			_, err := c.Enqueue(orderedQueue, storage.PutRequest{Body: fmt.Append(nil, i/each, i%each), Group: fmt.Sprint(i / each), GroupLimit: settings.GroupOrdered})
+			g.require(err)
+		}
+		g.require(c.Commit())
+		c.Close()
+
+		l := &load{g: g, stop: make(chan struct{})}
+		t.Cleanup(l.halt)
+		for i := range uint64(workers) {
+			l.wg.Go(func() { o.work(l, rand.New(rand.NewPCG(*seed, i)), 300*time.Millisecond) })
+		}
+		await := func(what string, done func() bool) {
+			for begin := time.Now(); !done(); time.Sleep(20 * time.Millisecond) {
+				if time.Since(begin) > 5*time.Minute {
+					t.Fatalf("waiting in vain for %s", what)
+				}
+			}
+		}
+		for i := range 2 * n {
+			await("deliveries", func() bool {
+				o.mu.Lock()
+				defer o.mu.Unlock()
+				return o.started > (i+1)*o.due/(2*n+1)
+			})
+			if m := g.leader(); i%2 == 0 {
+				m.end(true)
+				g.pause(2 * time.Second)
+				m.start()
+			} else {
+				node, _ := m.now()
+				g.require(node.HandOver(""))
+			}
+			g.whole()
+		}
+		await("the last acks", func() bool {
+			_, s := g.leader().now()
+			return s.Stats().Items == 0
+		})
+		l.halt()
+		if t.Logf("%d messages, %d repeated deliveries", o.started, o.repeated); o.started != o.due || o.repeated == 0 {
+			t.Errorf("want %d messages, and some repeats", o.due)
+		}
+		g.agree()
+	})
+}
+
+func TestGroupsBeginAfterARollingUpgrade(t *testing.T) {
+	for _, old := range []int{2, 3} {
+		t.Run(fmt.Sprint("format ", old), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				g := newGroup(t, 3, storage.SyncAlways, *seed, func(m *member) { m.maxFormat = old })
+				useGroups := func() (enqueue, setting error) {
+					_, s := g.leader().now()
+					c := s.NewSession()
+					defer c.Close()
+					_, err := c.Enqueue(orderedQueue, storage.PutRequest{Body: []byte("grouped"), Group: "g"})
+					return errors.Join(err, c.Commit()),
+						s.ChangeSettings(settings.Scope{Name: "other"}, func(v *settings.Values) error { return v.Parse("group_limit", "1") })
+				}
+				for _, m := range g.all {
+					g.agree()
+					if enqueue, setting := useGroups(); !errors.Is(enqueue, storage.ErrOldFormat) || !errors.Is(setting, storage.ErrOldFormat) {
+						t.Fatalf("before the upgrade of %s: the enqueue returns %v, and the setting %v", m.at, enqueue, setting)
+					}
+					g.onLeader("enqueue", func(_ *storage.Store, c *storage.Session) error {
+						_, err := c.Enqueue(orderedQueue, storage.PutRequest{Body: []byte(m.at)})
+						return err
+					})
+					m.end(false)
+					m.maxFormat = 0
+					m.start()
+					time.Sleep(5 * time.Second)
+				}
+				g.require(errors.Join(useGroups()))
+
+				node, _ := g.leader().now()
+				g.require(node.HandOver(""))
+				g.agree()
+				_, s := g.leader().now()
+				c := s.NewSession()
+				defer c.Close()
+				var got []string
+				for range 5 {
+					d, _, err := c.Reserve(orderedQueue, storage.ReserveOptions{})
+					g.require(err)
+					got = append(got, string(d.Body))
+				}
+				if want := slices.Insert(append(g.addresses(), ""), 1, "grouped"); !slices.Equal(got, want) {
+					t.Errorf("got %q, want %q", got, want)
+				}
+			})
+		})
+	}
+}
