@@ -1,6 +1,8 @@
 package checkpoint
 
 import (
+	"fmt"
+
 	"qserver/storage/queue"
 	"qserver/storage/schema"
 	"qserver/storage/tree"
@@ -58,6 +60,9 @@ func (g *groupReader) take(rows *queue.GroupRows, at queue.ReadyPlace, key, valu
 		row, err := schema.DecodeMessage(key, value)
 		if err != nil {
 			return g.f.corrupt("message row", err)
+		}
+		if row.Order() != at.Order { // the index would put it into one group, and take it out of another
+			return g.f.passOver(g.f.corrupt("message row", fmt.Errorf("message %d is stored outside its group or priority", row.ID)))
 		}
 		if row.Stamp() > g.left.PurgedID {
 			if err := g.f.attachBody(g.v, &row); err != nil {

@@ -13,9 +13,9 @@ func (b *batch) putHold(key []byte, row *queue.Row) {
 	}
 }
 
-// deleteHold is the reverse of putHold.
+// deleteHold is the reverse of putHold. Of a corrupt row, neither the time of its enqueue nor its fields are known.
 func (b *batch) deleteHold(key []byte, row *queue.Row) {
-	if schema.HasHold(key, row) {
+	if schema.HasHold(key, row) || row.Enqueued == 0 && schema.LaneOf(key) == queue.LaneDelayed {
 		b.del(schema.Holds, b.idKey(row))
 	}
 }

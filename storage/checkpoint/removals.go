@@ -51,8 +51,7 @@ func (b *batch) deleteMessage(r *removal) (found bool, err error) {
 	row := queue.Row{ID: r.id, Queue: r.queue, Due: r.due, Expire: r.expire, Apart: true} // all that is known of a corrupt row
 	value, found, err := b.tx.Get(schema.Messages, r.key)
 	if isCorrupt(err) {
-		group, _ := queue.SplitOrder(r.order)
-		row.More, err = &queue.Fields{Holds: group != 0}, nil
+		err = nil
 	} else if found {
 		row, err = schema.DecodeMessage(r.key, value)
 	}

@@ -33,6 +33,8 @@ func (s *salvage) row(table int, key, value []byte) error {
 	case table == schema.Messages:
 		if row, err := schema.DecodeMessage(key, value); err == nil && !s.message(key, &row) {
 			return nil
+		} else if err == nil {
+			key = rightKey(key, &row)
 		}
 	case table == schema.Bodies && !s.bodies.keepsBody(key, value):
 		return nil
@@ -40,8 +42,8 @@ func (s *salvage) row(table int, key, value []byte) error {
 		return nil
 	case table == schema.IDs || table == schema.Meta && bytes.Equal(key, schema.IDsKey):
 		return nil // the next start makes them from the messages that are left
-	case table == schema.Keys:
-		return nil // see rebuildKey
+	case table == schema.Keys || table == schema.Holds:
+		return nil // see rebuildKey and rebuildHold
 	case table == schema.Meta && bytes.Equal(key, schema.RecordsKey):
 		s.format, _ = schema.DecodeRecords(value) // the first pass has decoded it
 	case table == schema.Format && bytes.Equal(key, schema.RecordsKey):
@@ -70,6 +72,7 @@ func (s *salvage) message(key []byte, row *queue.Row) bool {
 		}
 	}
 	s.rebuildKey(row)
+	s.rebuildHold(key, row)
 	return true
 }
 

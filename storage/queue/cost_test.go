@@ -58,3 +58,42 @@ func testPatternOverManyQueues(t testing.TB) {
 		t.Errorf("rules of one of them: %+v", r)
 	}
 }
+
+func TestGroupBytesAreWhatGroupsTake(t *testing.T) {
+	const n = 20_000
+	grouped := func(ix *Index, num uint32, hash, id uint64) {
+		ix.ringOf(ix.nums[num])
+		m := &Message{ID: id, queue: ix.nums[num], more: &Fields{GroupHash: FirstGroupHash + hash}}
+		ix.memory.count(m)
+		ix.put(m)
+	}
+	for name, add := range map[string]func(ix *Index, i uint64){
+		"one message":  func(ix *Index, i uint64) { grouped(ix, 1, i, i) },
+		"two messages": func(ix *Index, i uint64) { grouped(ix, 1, i, 2*i); grouped(ix, 1, i, 2*i+1) },
+		"only cold messages": func(ix *Index, i uint64) {
+			r := ix.ringOf(ix.nums[1])
+			g := r.open(FirstGroupHash + i)
+			g.coldFrom = laneKey{}
+			r.file(g)
+		},
+		"a hold": func(ix *Index, i uint64) {
+			ix.RestoreHold(Hold{ID: i, Stamp: 1, GroupHash: FirstGroupHash + i, Due: 1, Queue: 1})
+		},
+		"a ring": func(ix *Index, i uint64) { grouped(ix, uint32(i+1), 0, i) },
+	} {
+		ix := NewIndex()
+		ix.LimitGroups(1 << 30)
+		for i := range uint32(n) {
+			ix.RestoreQueue(QueueRow{Num: i + 1, Name: fmt.Sprint(i)}, 1)
+		}
+		count := func() int64 { return ix.Bytes() + ix.QueueBytes() + ix.ReservedBytes() }
+		took, counted := heapBytes(), count()
+		for i := range uint64(n) {
+			add(ix, i)
+		}
+		took, counted = (heapBytes()-took)/n, (count()-counted)/n
+		if t.Logf("a group with %s takes %d bytes, %d are counted", name, took, counted); counted < took*9/10 || counted > took*3/2 {
+			t.Errorf("the count for %s is wrong", name)
+		}
+	}
+}

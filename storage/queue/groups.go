@@ -66,14 +66,17 @@ func (ix *Index) GroupLimitOf(m *Message) settings.GroupLimit {
 // slot is the part of its group's limit that one message takes.
 type slot struct {
 	group *group
-	held  bool // by a retry, instead of a reservation
+	due   int64 // of the retry that holds it, Unix ms; 0: a reservation has it
 }
+
+func (s slot) held() bool { return s.due != 0 }
 
 // Hold is the slot that the retry of an ordered message keeps until it is due or removed.
 type Hold struct {
 	ID        uint64
 	Stamp     uint64 // see Row.Stamp
 	GroupHash uint64
+	Due       int64
 	Queue     uint32
 	Limit     settings.GroupLimit // the message's own
 }
@@ -81,23 +84,23 @@ type Hold struct {
 // occupy gives m, which is being reserved, a slot if it has a group.
 func (ix *Index) occupy(m *Message) {
 	if hash := m.more.groupHash(); hash != 0 {
-		ix.ringOf(m.queue).occupy(m.ID, hash, false, m.more)
+		ix.ringOf(m.queue).occupy(m.ID, hash, 0, m.more)
 	}
 }
 
 // occupy gives message id a slot, or changes the kind of the one that it has. f has its limit, and may have its group's name.
-func (r *ring) occupy(id, hash uint64, held bool, f *Fields) {
+func (r *ring) occupy(id, hash uint64, due int64, f *Fields) {
 	g := r.open(hash)
 	old, had := r.slots[id]
 	if had {
 		r.countSlot(old, -1)
 	}
-	if !had || !held {
+	if !had || due == 0 {
 		r.turns++
 		g.limit, g.name, g.turn = f.GroupLimit, cmp.Or(f.GroupName, g.name), r.turns
 	}
-	r.slots[id] = slot{g, held}
-	r.countSlot(slot{g, held}, 1)
+	r.slots[id] = slot{g, due}
+	r.countSlot(slot{g, due}, 1)
 	r.file(g)
 }
 
@@ -117,7 +120,7 @@ func (r *ring) vacate(id uint64) {
 func (r *ring) countSlot(s slot, n int32) {
 	s.group.slots += n
 	r.memory.slots += int64(n)
-	if s.held {
+	if s.held() {
 		r.holds += int64(n)
 		r.memory.holds += int64(n)
 	}
@@ -141,7 +144,7 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 	}
 	switch {
 	case op.Kind == KindRelease && op.More.holds():
-		ix.ringOf(q).occupy(op.ID, op.GroupHash, true, op.More)
+		ix.ringOf(q).occupy(op.ID, op.GroupHash, op.NewDue, op.More)
 	case op.Kind == KindRelease, op.Kind == KindRemove, op.Kind == KindBury:
 		q.ring.vacate(op.ID)
 	case op.Kind == KindRedrive && ix.nums[op.From] != nil:
@@ -164,9 +167,42 @@ func (ix *Index) groupsChanged(q *Queue) {
 // RestoreHold adds a hold that the tree has. It comes after RestoreQueue or Unload.
 func (ix *Index) RestoreHold(h Hold) {
 	if q := ix.nums[h.Queue]; q != nil && h.Stamp > q.purgedID {
-		ix.ringOf(q).occupy(h.ID, h.GroupHash, true, &Fields{GroupLimit: h.Limit})
+		ix.ringOf(q).occupy(h.ID, h.GroupHash, h.Due, &Fields{GroupLimit: h.Limit})
 		ix.findNextGroup(q)
 	}
+}
+
+// holdsLooked is how many queues and slots one call of FreeLostHolds looks at. The order of a map makes them a random sample.
+const holdsLooked = 2048
+
+// FreeLostHolds frees slots whose retries are due, but were not found in the tree. Only damage causes that, and it would otherwise block
+// their groups until a repair. It returns how many it has freed.
+func (ix *Index) FreeLostHolds() (freed int) {
+	left := holdsLooked
+	for _, q := range ix.nums {
+		if left--; left < 0 || ix.groups.holds == 0 {
+			break
+		}
+		if q.ring == nil || q.ring.holds == 0 {
+			continue
+		}
+		var lost []uint64
+		for id, s := range q.ring.slots {
+			if s.held() && s.due <= ix.now && ix.timeLoaded(q, s.due, id) && q.findDelayed(s.due, id) == nil && !ix.memory.isStale(id) {
+				lost = append(lost, id)
+			}
+			if left--; left < 0 {
+				break
+			}
+		}
+		for _, id := range lost {
+			q.ring.vacate(id)
+		}
+		if freed += len(lost); lost != nil {
+			ix.groupsChanged(q)
+		}
+	}
+	return freed
 }
 
 // BusyGroup is a message group that has reserved messages, or a retry that holds it.
@@ -198,7 +234,7 @@ func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete boo
 			i, at[g] = len(busy), len(busy)
 			busy = append(busy, BusyGroup{Hash: g.hash, Name: g.name, Limit: r.limitOf(g), Reserved: int64(g.slots), Full: r.full(g)})
 		}
-		if s.held {
+		if s.held() {
 			busy[i].Reserved--
 			busy[i].HeldBy = min(id, cmp.Or(busy[i].HeldBy, id))
 		}

@@ -68,7 +68,7 @@ type groupMemory struct {
 
 // Costs in bytes, including the entries in the ring.
 const (
-	ringCost         = 900
+	ringCost         = 680 // with its first slot
 	messageGroupCost = 176
 	laneCost         = 200 // of a lane with several messages
 	slotCost         = 56 + messageGroupCost

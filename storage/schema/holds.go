@@ -18,7 +18,7 @@ func HasHold(key []byte, row *queue.Row) bool {
 // AppendHold appends the value of that row.
 func AppendHold(b []byte, row *queue.Row) []byte {
 	u := binary.AppendUvarint
-	return u(u(u(b, row.More.GroupHash), row.Stamp()), row.More.GroupLimit.Number())
+	return u(u(u(u(b, row.More.GroupHash), row.Stamp()), uint64(row.Due)), row.More.GroupLimit.Number())
 }
 
 // DecodeHold decodes a row of the table Holds.
@@ -27,7 +27,7 @@ func DecodeHold(key, b []byte) (h queue.Hold, err error) {
 		return h, err
 	}
 	d := fields{b: b}
-	h.GroupHash, h.Stamp = d.u(), d.u()
+	h.GroupHash, h.Stamp, h.Due = d.u(), d.u(), int64(d.u())
 	h.Limit, err = settings.GroupLimitOf(d.u())
 	return h, cmp.Or(err, d.end("hold row"))
 }

@@ -10,6 +10,7 @@ import (
 	"qserver/internal/golden"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
+	"qserver/storage/settings"
 	"qserver/storage/ulog"
 )
 
@@ -32,6 +33,9 @@ var messages = []struct {
 	{"came back", message(queue.Row{Expire: 1700000060000, More: &queue.Fields{Stamp: 99, Back: 1700000050000, First: 1, Last: 2}})},
 	{"dead", message(queue.Row{Deliveries: 5, Died: 17, More: &queue.Fields{Died: 1700000061000, Group: 1<<64 - 1, Error: []byte("no route")}})},
 	{"at the back", message(queue.Row{Expire: 1700000060000, More: &queue.Fields{Position: 300}})},
+	{"in a group", message(queue.Row{More: &queue.Fields{GroupName: "tenant", GroupHash: queue.HashGroup("tenant"), GroupLimit: 3}})},
+	{"holding", message(queue.Row{Due: 1700000005000,
+		More: &queue.Fields{GroupName: "tenant", GroupHash: queue.HashGroup("tenant"), GroupLimit: settings.GroupOrdered, Holds: true}})},
 }
 
 func TestRowsGolden(t *testing.T) {
@@ -44,6 +48,9 @@ func TestRowsGolden(t *testing.T) {
 		}
 		if key := schema.AppendMessageKey(nil, &m.row); schema.NeedsIDRow(key) {
 			add(m.name+", id", schema.IDKey(m.row.Queue, m.row.ID), schema.AppendID(nil, key))
+		}
+		if schema.HasHold(schema.AppendMessageKey(nil, &m.row), &m.row) {
+			add(m.name+", hold", schema.IDKey(m.row.Queue, m.row.ID), schema.AppendHold(nil, &m.row))
 		}
 	}
 	q := schema.Queue{QueueRow: queue.QueueRow{Num: 7, Name: "mail", PurgedID: 2, Totals: queue.Totals{Enqueued: 10, Acked: 1, Purged: 2, Expired: 3,

@@ -1,0 +1,109 @@
+package offline
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"slices"
+
+	"qserver/storage/queue"
+	"qserver/storage/schema"
+	"qserver/storage/tree"
+)
+
+// groupCheck verifies what message groups add to the tree: the keys of ready messages, and the table Holds.
+type groupCheck struct {
+	holds     map[uint32]holdSums // by queue
+	misplaced []string
+}
+
+// holdSums are the rows that the table Holds must have, and has.
+type holdSums struct{ want, have keySum }
+
+const maxMisplaced = 100 // that are reported
+
+// holdOf returns the row that the message under key must have in the table Holds; nil if it has none.
+func holdOf(key []byte, row *queue.Row) (holdKey, value []byte) {
+	if !schema.HasHold(key, row) {
+		return nil, nil
+	}
+	return schema.IDKey(row.Queue, row.ID), schema.AppendHold(nil, row)
+}
+
+// rightKey returns the key under which the index looks for a row that the tree has under key.
+func rightKey(key []byte, row *queue.Row) []byte {
+	if order, _, _ := schema.DecodeMessageKey(key); schema.LaneOf(key) != queue.LaneReady || order == row.Order() {
+		return key
+	}
+	return schema.AppendReadyKey(nil, row.Queue, row.Order(), row.Position(), row.ID)
+}
+
+// message takes a row of the table Messages.
+func (g *groupCheck) message(key []byte, row *queue.Row) {
+	if !bytes.Equal(key, rightKey(key, row)) && len(g.misplaced) < maxMisplaced {
+		g.misplaced = append(g.misplaced, fmt.Sprintf("message %d is stored outside its group or priority", row.ID))
+	}
+	if key, value := holdOf(key, row); key != nil {
+		g.count(row.Queue, func(s *holdSums) { s.want.add(key, value) })
+	}
+}
+
+// hold takes a row of the table Holds.
+func (g *groupCheck) hold(key, value []byte) error {
+	h, err := schema.DecodeHold(key, value)
+	g.count(h.Queue, func(s *holdSums) { s.have.add(key, value) })
+	return err
+}
+
+// row takes any row, for a caller that does not decode them.
+func (g *groupCheck) row(table int, key, value []byte) {
+	switch table {
+	case schema.Holds:
+		_ = g.hold(key, value) // an invalid row matches no message
+	case schema.Messages:
+		if row, err := schema.DecodeMessage(key, value); err == nil {
+			g.message(key, &row)
+		}
+	}
+}
+
+func (g *groupCheck) count(num uint32, add func(*holdSums)) {
+	if g.holds == nil {
+		g.holds = make(map[uint32]holdSums)
+	}
+	s := g.holds[num]
+	add(&s)
+	g.holds[num] = s
+}
+
+// problems describes what is wrong, after all rows. queues may lack any name.
+func (g *groupCheck) problems(queues map[uint32]*checkedQueue) []string {
+	found := slices.Clone(g.misplaced)
+	for _, num := range slices.Sorted(maps.Keys(g.holds)) {
+		name := fmt.Sprint("number ", num)
+		if q := queues[num]; q != nil {
+			name = fmt.Sprintf("%q", q.Name)
+		}
+		if s := g.holds[num]; s.want != s.have {
+			found = append(found, fmt.Sprintf("queue %s: its %d retries that hold an ordered group do not match its %d holds", name, s.want.rows, s.have.rows))
+		}
+	}
+	return found
+}
+
+// report adds the problems to rep, unless that has other damage to explain them.
+func (g *groupCheck) report(rep *tree.Report, path string) {
+	if len(rep.Problems) > 0 {
+		return
+	}
+	for _, what := range g.problems(nil) {
+		rep.Problems = append(rep.Problems, &tree.CorruptError{File: path, Offset: -1, What: what})
+	}
+}
+
+// rebuildHold derives a message's row of the table Holds.
+func (s *salvage) rebuildHold(key []byte, row *queue.Row) {
+	if key, value := holdOf(key, row); key != nil {
+		s.put(schema.Holds, key, value)
+	}
+}
