@@ -78,11 +78,11 @@ func (e *ChangedError) Error() string {
 	return fmt.Sprintf("the messages have changed: %d match now", e.Now)
 }
 
-// StartAction begins to do what r says with those messages that match its filter now. Errors: ErrBadAction, ErrNotFound if there is no such queue,
+// StartAction begins to do what r says with those messages that match its filter now. Errors: ErrBadAction, ErrBadOption, ErrOldFormat, ErrNotFound if there is no such queue,
 // settings.ErrName if there can't be a queue named r.To, a *ChangedError, and those of Kick. Nothing begins if ctx is over before
 // the messages are counted: whoever asked has given up.
 func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Action, err error) {
-	if err := r.check(); err != nil {
+	if err := cmp.Or(r.check(), s.checkFilter(&r.Filter)); err != nil {
 		return Action{}, err
 	}
 	mv := r.move()
@@ -115,12 +115,15 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 // move is what the steps of the action do.
 func (r *ActionRequest) move() move {
 	return move{from: r.Queue, to: cmp.Or(r.To, r.Queue), do: r.Do, reason: queue.Deleted, state: r.State, ids: r.Filter.ids(), match: r.Filter.match(),
-		bodies: r.Filter.Text != "", retries: r.Filter.Retrying, keepDue: r.keepsDue()}
+		bodies: r.Filter.Text != "", retries: r.Filter.Retrying, group: r.Filter.GroupName, keepDue: r.keepsDue()}
 }
 
 // CountMessages returns how many messages of a state match now: an action would be for so many. Errors: ErrNotFound if there is no such queue, and
 // those of reading.
 func (s *Store) CountMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter) (int64, error) {
+	if err := s.checkFilter(&f); err != nil {
+		return 0, err
+	}
 	r := ActionRequest{Queue: string(name), State: state, Filter: f}
 	mv := r.move()
 	return s.choose(ctx, &mv)

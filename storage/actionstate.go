@@ -26,7 +26,7 @@ type storedRequest struct {
 }
 
 func (r *storedRequest) strings() []*string {
-	return []*string{&r.Queue, &r.To, &r.Filter.Text, &r.Filter.Error}
+	return []*string{&r.Queue, &r.To, &r.Filter.Text, &r.Filter.Error, &r.Filter.GroupName}
 }
 
 func encodeRequest(request ActionRequest) ([]byte, error) {

@@ -34,8 +34,11 @@ var lanes = [...]queue.TreeLane{Ready: queue.LaneReady, Delayed: queue.LaneDelay
 // Messages returns up to limit messages of a queue that have this state and match f, from the place after on, which is "" or the Next of the page
 // before. Ready ones come in the order of their delivery, delayed ones in that in which they are due, reserved ones begin with the one that is held
 // longest, dead ones with the one that died first. A page ends early after about 100,000 messages or 64 MiB that were looked at, maybe without having
-// found any: Next then leads on. Errors: ErrNotFound, there is no such queue; ErrBadPage; and damage.
+// found any: Next then leads on. Errors: ErrNotFound, there is no such queue; ErrBadPage; ErrBadOption; ErrOldFormat; and damage.
 func (s *Store) Messages(name []byte, state MessageState, f MessageFilter, after string, limit int) (page MessagePage, err error) {
+	if err := s.checkFilter(&f); err != nil {
+		return page, err
+	}
 	var from checkpoint.Place
 	if after != "" {
 		if _, err := fmt.Sscanf(after, "%d.%d", &from.Order, &from.ID); err != nil {
@@ -61,6 +64,7 @@ func (s *Store) listLane(page *MessagePage, name []byte, state MessageState, f *
 		return next, err
 	}
 	r := checkpoint.LaneRange{Queue: num, Lane: lane, From: from, Until: math.MaxUint64, IDs: f.ids(), Match: f.match(), Bytes: pageBytes, Cut: shownBytes}
+	r = narrow(r, f.GroupName)
 	for looked := int64(0); ; {
 		r.Rows = limit - len(page.Messages)
 		found, generation, err := s.searchQueue(name, r, f.Retrying)
@@ -183,7 +187,7 @@ const findTries = 4
 
 // Message returns the message of a queue with this id, whatever its state, with up to most bytes of its body. ErrNotFound: there is none.
 func (s *Store) Message(name []byte, id uint64, most int) (Message, error) {
-	return s.message(name, id, most, false)
+	return s.message(name, id, most, false, checkpoint.AllOrders)
 }
 
 // MessageID names a message.
@@ -192,14 +196,15 @@ type MessageID struct {
 	ID    uint64
 }
 
-// States returns the states of those messages that are still there. The tree is brought up to date once for all of them.
+// States returns the states of those messages that are still there. The tree is brought up to date once for all of them. They must have no
+// message group, like those of recurring jobs: each one that is gone would otherwise cost a look into every group.
 func (s *Store) States(of []MessageID) (map[MessageID]MessageState, error) {
 	if _, err := s.bringUp(nil, queue.LaneReady); err != nil {
 		return nil, err
 	}
 	states := make(map[MessageID]MessageState, len(of))
 	for _, m := range of {
-		found, err := s.message([]byte(m.Queue), m.ID, 0, true)
+		found, err := s.message([]byte(m.Queue), m.ID, 0, true, groupOrders(0))
 		switch {
 		case err == nil:
 			states[m] = found.State
@@ -210,8 +215,8 @@ func (s *Store) States(of []MessageID) (map[MessageID]MessageState, error) {
 	return states, nil
 }
 
-// message finds a message. upToDate: the tree has it, if it is there, so that it need not be brought up first.
-func (s *Store) message(name []byte, id uint64, most int, upToDate bool) (Message, error) {
+// message finds a message. upToDate: the tree has it, if it is there, so that it need not be brought up first. in is where it lies if it is ready.
+func (s *Store) message(name []byte, id uint64, most int, upToDate bool, in checkpoint.Orders) (Message, error) {
 	for range findTries {
 		s.lockIndex()
 		var h held
@@ -224,7 +229,7 @@ func (s *Store) message(name []byte, id uint64, most int, upToDate bool) (Messag
 		if h.msg != nil && h.load(s.loader, most) {
 			return h.message(), nil
 		}
-		m, there, err := s.findInTree(name, id, most, upToDate)
+		m, there, err := s.findInTree(name, id, most, upToDate, in)
 		if err != nil || m.ID != 0 {
 			return m, err
 		}
@@ -237,7 +242,7 @@ func (s *Store) message(name []byte, id uint64, most int, upToDate bool) (Messag
 }
 
 // findInTree finds a message that nobody holds. If it finds none, there says that the tree has the message: then its state has just changed.
-func (s *Store) findInTree(name []byte, id uint64, most int, upToDate bool) (m Message, there bool, err error) {
+func (s *Store) findInTree(name []byte, id uint64, most int, upToDate bool, in checkpoint.Orders) (m Message, there bool, err error) {
 	if !upToDate {
 		if _, err := s.bringUp(name, queue.LaneReady); err != nil {
 			return m, false, err
@@ -254,7 +259,7 @@ func (s *Store) findInTree(name []byte, id uint64, most int, upToDate bool) (m M
 	if num == 0 {
 		return m, false, ErrNotFound
 	}
-	row, lane, found, err := s.checkpointer.file.Find(num, id, most)
+	row, lane, found, err := s.checkpointer.file.FindIn(num, id, most, in)
 	if err != nil {
 		return m, false, s.noteDamage(err)
 	}

@@ -80,6 +80,8 @@ type MessageFilter struct {
 
 	MoreGroups []uint64 // with HasGroup: alternatives to Group
 	Retrying   bool     // at least one attempt has failed; for delayed ones
+
+	GroupName string `json:",omitempty"` // of their message group; needs format 4
 }
 
 // ids returns the ids that f chooses; nil: all.
@@ -96,7 +98,7 @@ func (f *MessageFilter) ids() map[uint64]bool {
 
 // match returns a function that says whether f chooses a message, but for its id; nil: it chooses all.
 func (f *MessageFilter) match() func(row *queue.Row) bool {
-	if !f.HasGroup && !f.Retrying && f.Text == "" && f.Error == "" && f.Until.IsZero() {
+	if !f.HasGroup && !f.Retrying && f.Text == "" && f.Error == "" && f.Until.IsZero() && f.GroupName == "" {
 		return nil
 	}
 	text, failure, until := []byte(f.Text), []byte(f.Error), f.Until.UnixMilli()
@@ -105,7 +107,7 @@ func (f *MessageFilter) match() func(row *queue.Row) bool {
 		if row.More != nil {
 			m = *row.More
 		}
-		if f.Retrying && row.Deliveries == 0 {
+		if f.Retrying && row.Deliveries == 0 || f.GroupName != "" && m.GroupName != f.GroupName {
 			return false
 		}
 		if f.Retrying && f.HasGroup {

@@ -31,6 +31,7 @@ type move struct {
 	match      func(row *queue.Row) bool // chooses them, too; nil: all
 	bodies     bool                      // match looks at bodies
 	retries    bool                      // match accepts only retries
+	group      string                    // match accepts only this message group
 	keepDue    bool                      // the messages are delayed, and stay so
 	diedBefore int64                     // Unix ms: it ends at the first one that died later; 0: it does not
 }
@@ -48,7 +49,7 @@ func (mv *move) lane(num uint32) checkpoint.LaneRange {
 	r.Match = func(row *queue.Row) bool { // a message that has gone to the back since has arrived anew
 		return max(row.Stamp(), row.Position()) <= mv.until && (mv.match == nil || mv.match(row))
 	}
-	return r
+	return narrow(r, mv.group)
 }
 
 // moveSome moves up to n messages from the place at on, the zero one for the first step, and waits until that is committed. next is where the following

@@ -3,12 +3,50 @@ package checkpoint
 import (
 	"cmp"
 	"maps"
+	"math"
 	"slices"
 
 	"qserver/storage/queue"
 	"qserver/storage/schema"
 	"qserver/storage/tree"
 )
+
+// Orders is a part of a ready lane: the orders from From to Until, inclusive.
+type Orders struct{ From, Until uint64 }
+
+// AllOrders is a whole lane.
+var AllOrders = Orders{0, math.MaxUint64}
+
+// FindIn is Find that looks for a ready message only in a part of the lane. That takes a seek for each priority of each group, so it uses
+// many short transactions. Each consults the table IDs first, since the message may have left the ready lane.
+func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
+	ready := LaneRange{Queue: num, From: Place{Order: in.From}, Until: in.Until, IDs: map[uint64]bool{id: true}, Rows: 1, Bytes: math.MaxInt64, Cut: cut}
+	for {
+		var found Found
+		err := f.View(func(v *tree.View) error {
+			key, err := f.keyByID(v, num, id)
+			if order, _, bad := schema.DecodeMessageKey(key); bad == nil {
+				r := ready
+				r.Lane, r.From, r.Until = schema.LaneOf(key), Place{order, schema.PlaceInOrder(key)}, order
+				found, err = f.search(v, r)
+				lane = r.Lane
+			}
+			if err == nil && len(found.Rows) == 0 {
+				found, err = f.search(v, ready)
+				lane = queue.LaneReady
+			}
+			return err
+		})
+		switch {
+		case err == nil && len(found.Rows) > 0:
+			return found.Rows[0], lane, true, nil
+		case err != nil || found.Done:
+			return row, lane, false, f.passOver(err)
+		}
+		ready.From = found.Next
+		f.DropPages()
+	}
+}
 
 // nextPlace returns the first place from at on where a message with one of some ids may lie; false: there is none.
 type nextPlace func(at Place) (next Place, ok bool)

@@ -63,16 +63,17 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 		at, more = next(at)
 	}
 	found.Done = true
-	for end := schema.LaneGroup(r.Queue, r.Lane+1); more && err == nil; {
+	end := schema.LaneGroup(r.Queue, r.Lane+1)
+	if r.Until < math.MaxUint64 { // the next row may be behind many deleted ones
+		end = schema.MessageKey(r.Queue, r.Lane, r.Until+1, 0)
+	}
+	for more && err == nil && at.Order <= r.Until {
 		more = false
 		passed := 0
 		err = v.ScanIntact(schema.Messages, schema.MessageKey(r.Queue, r.Lane, at.Order, at.ID), end, func(key, value []byte) error {
 			order, id, err := schema.DecodeMessageKey(key)
 			if err != nil {
 				return f.corrupt("message row", err)
-			}
-			if order > r.Until {
-				return tree.ErrStop
 			}
 			if len(found.Rows) == r.Rows || r.Bytes <= 0 || found.Searched == SearchRows || found.Looked >= SearchBytes {
 				found.Next, found.Done = Place{order, schema.PlaceInOrder(key)}, false
@@ -159,27 +160,7 @@ func keyIn(q uint32, lane queue.TreeLane, row *queue.Row) []byte {
 
 // Find reads the message of a queue with this id, and its body up to the length cut.
 func (f *File) Find(num uint32, id uint64, cut int) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
-	r := LaneRange{Queue: num, Until: math.MaxUint64, IDs: map[uint64]bool{id: true}, Rows: 1, Bytes: math.MaxInt64, Cut: cut}
-	err = f.View(func(v *tree.View) error {
-		for _, r.Lane = range [...]queue.TreeLane{queue.LaneDelayed, queue.LaneDead, queue.LaneReady} { // the last one has no table of places
-			for r.From = (Place{}); ; {
-				found, err := f.search(v, r)
-				if err != nil {
-					return err
-				}
-				if len(found.Rows) > 0 {
-					row, lane, ok = found.Rows[0], r.Lane, true
-					return nil
-				}
-				if found.Done {
-					break
-				}
-				r.From = found.Next
-			}
-		}
-		return nil
-	})
-	return row, lane, ok, f.passOver(err)
+	return f.FindIn(num, id, cut, AllOrders)
 }
 
 // ErrorGroups calls each for every group of errors of a queue's dead letters; 0: of all queues, which may have millions.

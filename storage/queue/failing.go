@@ -59,11 +59,17 @@ type Health struct {
 
 	FailureRate float64 // the failed share of recent attempts, 0 to 1; 0 for an idle queue that is not failing
 	RateWeight  float64 // the weight of FailureRate in a mean over queues: about the attempts of the last minutes
+
+	GroupsFull bool  // see Index.GroupsFull
+	HeldGroups int64 // retries that hold an ordered group
 }
 
 // HealthOf returns the health of q at now, Unix ms.
 func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	h := Health{Unreadable: q.unreadable}
+	if q.ring != nil {
+		h.GroupsFull, h.HeldGroups = ix.GroupsFull(q), q.ring.holds
+	}
 	use := q.consumers
 	if use == nil {
 		return h

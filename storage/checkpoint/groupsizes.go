@@ -1,0 +1,175 @@
+package checkpoint
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"qserver/storage/queue"
+	"qserver/storage/schema"
+	"qserver/storage/settings"
+	"qserver/storage/tree"
+)
+
+// No row counts the messages of a group, so their sizes are found by reading key ranges, within a budget. A sample of the tree's keys says
+// which ranges are long, however many short ones lie between them.
+
+// GroupCount says which groups GroupSizes counts.
+type GroupCount struct {
+	Queue    uint32
+	PurgedID uint64          // messages with a stamp up to this one are purged
+	Reserved map[uint64]bool // IDs of the messages that are not ready, although their rows may say so
+	Wanted   []uint64        // hashes of groups that are counted in any case
+	Largest  int             // how many of the groups that seem largest are counted too; the others follow if the budget allows
+	Budget   int64           // bytes to read, about
+}
+
+// GroupSize is the backlog of a message group.
+type GroupSize struct {
+	Name    string              // "" if no message was found
+	Limit   settings.GroupLimit // of the first message
+	Ready   int64
+	Partial bool    // Ready is a lower bound
+	Share   float64 // of the space of all grouped messages, estimated; 0 for a small group
+}
+
+const (
+	groupSamples = 2048
+
+	// What the budget is charged beside the bytes of rows.
+	countedRowCost = 64
+	countSeekCost  = 8 << 10
+)
+
+// GroupSizes counts the ready messages of groups, by their hashes. If complete is set, the other groups have none.
+func (f *File) GroupSizes(c GroupCount) (sizes map[uint64]*GroupSize, complete bool, err error) {
+	g := groupCounter{GroupCount: c, f: f, sizes: make(map[uint64]*GroupSize)}
+	err = f.View(func(v *tree.View) (err error) {
+		g.v = v
+		if err = g.countChosen(c.Budget / 4 * 3); err == nil {
+			complete, err = g.countOthers(c.Budget / 4)
+		}
+		return err
+	})
+	if g.spent > c.Budget/8 {
+		f.DropPages()
+	}
+	return g.sizes, complete, err
+}
+
+// groupCounter is one call of GroupSizes.
+type groupCounter struct {
+	GroupCount
+	f     *File
+	v     *tree.View
+	sizes map[uint64]*GroupSize
+	spent int64
+}
+
+// countChosen counts the wanted and the largest groups. The small ones come first, and leave the rest of their share to the others.
+func (g *groupCounter) countChosen(budget int64) error {
+	hits, last, total := make(map[uint64]int), make(map[uint64][]byte), 0
+	err := g.v.Sample(schema.Messages, groupStart(g.Queue, queue.FirstGroupHash), schema.LaneGroup(g.Queue, queue.LaneReady+1), groupSamples, func(key []byte) {
+		if order, _, err := schema.DecodeMessageKey(key); err == nil {
+			hash, _ := queue.SplitOrder(order)
+			if hits[hash], total = hits[hash]+1, total+1; slices.Compare(key, last[hash]) > 0 {
+				last[hash] = key
+			}
+		}
+	})
+	if err != nil {
+		return err
+	}
+	maps.DeleteFunc(hits, func(_ uint64, n int) bool { return n == 1 }) // chance
+	smaller := func(a, b uint64) int { return cmp.Or(cmp.Compare(hits[a], hits[b]), cmp.Compare(a, b)) }
+	chosen := slices.SortedFunc(maps.Keys(hits), smaller)
+	chosen = append(chosen[max(0, len(chosen)-g.Largest):], g.Wanted...)
+	slices.SortFunc(chosen, smaller)
+	chosen = slices.Compact(chosen)
+	for i, hash := range chosen {
+		size := &GroupSize{Share: float64(hits[hash]) / float64(max(1, total))}
+		g.sizes[hash] = size
+		share := max(0, budget-g.spent) / int64(len(chosen)-i)
+		count := func(from []byte) (ended bool, err error) {
+			return g.scan(from, groupStart(g.Queue, hash+1), g.spent+share, func(uint64) *GroupSize { return size })
+		}
+		ended, err := count(groupStart(g.Queue, hash))
+		if size.Partial = !ended; err == nil && size.Partial && size.Ready == 0 && last[hash] != nil { // its head is deleted rows
+			_, err = count(last[hash])
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// countOthers counts the remaining groups in the order of their hashes, and reports whether it has reached the last.
+func (g *groupCounter) countOthers(budget int64) (complete bool, err error) {
+	until, from := g.spent+budget, groupStart(g.Queue, queue.FirstGroupHash)
+	var current *GroupSize
+	sizeOf := func(hash uint64) *GroupSize {
+		if current = g.sizes[hash]; current == nil {
+			current = new(GroupSize)
+			g.sizes[hash] = current
+		}
+		return current
+	}
+	for _, counted := range append(slices.Sorted(maps.Keys(g.sizes)), 0) {
+		to := groupStart(g.Queue, counted)
+		if counted == 0 {
+			to = schema.LaneGroup(g.Queue, queue.LaneReady+1)
+		}
+		current = nil
+		if ended, err := g.scan(from, to, until, sizeOf); !ended || err != nil {
+			if current != nil {
+				current.Partial = true
+			}
+			return false, err
+		}
+		from = groupStart(g.Queue, counted+1)
+	}
+	return true, nil
+}
+
+// scan adds the ready messages of a key range to the sizes of their groups. ended is false if it stopped because g.spent reached until.
+func (g *groupCounter) scan(from, to []byte, until int64, sizeOf func(hash uint64) *GroupSize) (ended bool, err error) {
+	ended = true
+	charge := func(_ []byte, size int) error {
+		if g.spent > until {
+			ended = false
+			return tree.ErrStop
+		}
+		g.spent += int64(countedRowCost + size)
+		return nil
+	}
+	err = g.v.ScanWithDeleted(schema.Messages, from, to, func(key, value []byte) error {
+		if err := charge(key, len(value)); err != nil {
+			return err
+		}
+		order, id, err := schema.DecodeMessageKey(key)
+		if err != nil {
+			return g.f.corrupt("message row", err)
+		}
+		hash, _ := queue.SplitOrder(order)
+		size := sizeOf(hash)
+		if size.Name == "" || id <= g.PurgedID { // a stamp is at least the ID
+			row, err := schema.DecodeMessage(key, value)
+			if err != nil {
+				return g.f.corrupt("message row", err)
+			}
+			if row.Stamp() <= g.PurgedID || row.More == nil {
+				return nil
+			}
+			if size.Name == "" {
+				size.Name, size.Limit = row.More.GroupName, row.More.GroupLimit
+			}
+		}
+		if !g.Reserved[id] {
+			size.Ready++
+		}
+		return nil
+	}, charge, g.f.damaged)
+	g.spent += countSeekCost
+	return ended, err
+}

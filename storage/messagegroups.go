@@ -1,0 +1,187 @@
+package storage
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+
+	"qserver/storage/checkpoint"
+	"qserver/storage/queue"
+	"qserver/storage/settings"
+)
+
+// MessageGroup is the state of one message group.
+type MessageGroup struct {
+	Name     string
+	Limit    settings.GroupLimit // that applies
+	Ready    int64
+	Partial  bool // Ready is a lower bound
+	Reserved int64
+	Full     bool     // its limit allows no further delivery
+	HeldBy   *Message // the retry that holds an ordered group, without its body; nil: none
+}
+
+const (
+	groupCountBytes = 128 << 20 // read by one call of MessageGroups, about
+	busySlots       = 5000      // looked at under one lock
+)
+
+// groupReading is a MessageGroup that is being put together.
+type groupReading struct {
+	MessageGroup
+	hash, heldBy uint64
+	weight       int64 // its messages, or an estimate if there are too many to count
+}
+
+// MessageGroups returns up to limit groups of a queue, those with the most ready and reserved messages first. Held groups get half of
+// the places, however small they are. complete says that no other group has a ready or reserved message, or is held. The work does not
+// grow with the backlog. Errors: ErrNotFound, there is no such queue; and damage.
+func (s *Store) MessageGroups(name []byte, limit int) (groups []MessageGroup, complete bool, err error) {
+	return s.messageGroups(name, limit, groupCountBytes)
+}
+
+func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []MessageGroup, complete bool, err error) {
+	all, complete, err := s.readGroups(name, limit, budget)
+	if err != nil {
+		return nil, false, err
+	}
+	held := 0
+	for _, g := range all {
+		if g.heldBy != 0 {
+			held++
+		}
+	}
+	for held = min(held, (limit+1)/2); len(all) > 0 && len(groups) < limit; all = all[1:] {
+		g := all[0]
+		if g.heldBy != 0 {
+			held--
+			m, err := s.message(name, g.heldBy, 0, true, groupOrders(g.hash))
+			if err != nil && !errors.Is(err, ErrNotFound) {
+				return nil, false, err
+			}
+			if err == nil {
+				g.Name, g.HeldBy = m.GroupName, &m
+			}
+		} else if len(groups)+held >= limit {
+			complete = false
+			continue
+		}
+		if g.Name != "" { // otherwise its last message has just gone
+			groups = append(groups, g.MessageGroup)
+		}
+	}
+	return groups, complete && len(all) == 0, nil
+}
+
+// readGroups returns the busy groups and those whose messages it finds in the tree, the largest first.
+func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*groupReading, complete bool, err error) {
+	s.mu.Lock()
+	q := s.ix.Created(name)
+	grouped := q != nil && s.ix.MayHaveGroups(q)
+	s.mu.Unlock()
+	if q == nil {
+		return nil, false, ErrNotFound
+	}
+	if !grouped {
+		return nil, true, nil
+	}
+	if _, err := s.bringUp(name, queue.LaneReady); err != nil {
+		return nil, false, err
+	}
+	count := checkpoint.GroupCount{Queue: q.Num, Reserved: s.reservedIDs(q), Largest: limit, Budget: budget}
+	s.lockIndex()
+	busy, allBusy := s.ix.BusyGroups(q, busySlots)
+	ready, setting := q.Counts().Ready, settings.GroupLimit(0)
+	if rules := s.ix.RulesOf(q); rules != nil {
+		setting = rules.GroupLimit
+	}
+	count.PurgedID = q.PurgedID()
+	s.unlockIndex()
+
+	slices.SortFunc(busy, func(a, b queue.BusyGroup) int { // the oldest holds, then the most reservations
+		return cmp.Or(cmp.Compare(a.HeldBy-1, b.HeldBy-1), cmp.Compare(b.Reserved, a.Reserved), cmp.Compare(a.Hash, b.Hash))
+	})
+	for _, b := range busy[:min(len(busy), 2*limit)] {
+		count.Wanted = append(count.Wanted, b.Hash)
+	}
+	s.searching.Lock()
+	sizes, allSizes, err := s.checkpointer.file.GroupSizes(count)
+	s.searching.Unlock()
+	if err != nil {
+		return nil, false, s.noteDamage(err)
+	}
+
+	add := func(b queue.BusyGroup, size *checkpoint.GroupSize) {
+		g := &groupReading{hash: b.Hash, heldBy: b.HeldBy, weight: size.Ready + b.Reserved, MessageGroup: MessageGroup{Name: cmp.Or(b.Name, size.Name),
+			Limit: cmp.Or(b.Limit, size.Limit, setting, settings.GroupUnlimited), Ready: size.Ready, Partial: size.Partial, Reserved: b.Reserved, Full: b.Full}}
+		if size.Partial {
+			g.weight = max(g.weight, int64(size.Share*float64(ready)))
+		}
+		all = append(all, g)
+	}
+	for _, b := range busy {
+		add(b, cmp.Or(sizes[b.Hash], &checkpoint.GroupSize{Partial: !allSizes}))
+		delete(sizes, b.Hash)
+	}
+	for hash, size := range sizes {
+		if allSizes = allSizes && (size.Ready > 0 || !size.Partial); size.Ready > 0 {
+			add(queue.BusyGroup{Hash: hash}, size)
+		}
+	}
+	slices.SortFunc(all, func(a, b *groupReading) int {
+		return cmp.Or(cmp.Compare(b.weight, a.weight), cmp.Compare(a.heldBy-1, b.heldBy-1), cmp.Compare(a.Name, b.Name))
+	})
+	return all, allBusy && allSizes, nil
+}
+
+// reservedIDs returns the IDs of the reserved messages of q, a few under each lock.
+func (s *Store) reservedIDs(q *queue.Queue) map[uint64]bool {
+	ids := make(map[uint64]bool)
+	s.mu.Lock()
+	_, last := s.ix.Latest()
+	s.mu.Unlock()
+	for from, more := uint64(0), true; more; {
+		more = false
+		left := busySlots
+		s.lockIndex()
+		s.ix.Reservations(q, from, func(r *queue.Reservation) bool {
+			ids[r.Msg.ID], left = true, left-1
+			from, more = r.Receipt, left == 0 && r.Receipt < last
+			return left > 0
+		})
+		s.unlockIndex()
+	}
+	return ids
+}
+
+// MessageInGroup is Message for a message of a known group. Message has to look into every group for a ready one.
+func (s *Store) MessageInGroup(name []byte, group string, id uint64, most int) (Message, error) {
+	m, err := s.message(name, id, most, false, groupOrders(queue.HashGroup(group)))
+	if err == nil && m.GroupName != group {
+		return Message{}, ErrNotFound
+	}
+	return m, err
+}
+
+// groupOrders returns the part of the ready lane that has the group with this hash, or with 0 the ungrouped messages.
+func groupOrders(hash uint64) checkpoint.Orders {
+	return checkpoint.Orders{From: queue.OrderOf(hash, 0), Until: queue.OrderOf(max(hash+1, queue.FirstGroupHash), 0) - 1}
+}
+
+// narrow limits r to the key range of a group, if it is in the ready lane and group is not "".
+func narrow(r checkpoint.LaneRange, group string) checkpoint.LaneRange {
+	if group != "" && r.Lane == queue.LaneReady {
+		orders := groupOrders(queue.HashGroup(group))
+		if r.Until = orders.Until; r.From.Order < orders.From {
+			r.From = checkpoint.Place{Order: orders.From}
+		}
+	}
+	return r
+}
+
+// checkFilter refuses an invalid group, and any before format 4: an older master would resume an action without that part of its filter.
+func (s *Store) checkFilter(f *MessageFilter) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.checkGroupLocked(&PutRequest{Group: f.GroupName})
+}

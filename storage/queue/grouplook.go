@@ -1,0 +1,6 @@
+package queue
+
+// MayHaveGroups is false if q has no grouped message that is ready or has a slot. A follower does not know its cold messages.
+func (ix *Index) MayHaveGroups(q *Queue) bool {
+	return q.ring != nil || ix.Following() && ix.Format() >= Format4
+}

@@ -1,0 +1,77 @@
+package tree
+
+import (
+	"bytes"
+	"slices"
+)
+
+// storedRange is the stored keys from first to before end. The key of a row follows their first prefix bytes.
+type storedRange struct {
+	first, end []byte
+	prefix     int
+}
+
+// Sample calls fn for at most n keys of a table from key from to before key to, which must not be nil. They are spread evenly over the
+// space that those rows take, so a prefix with a tenth of the bytes gets about a tenth of the keys. It reads fewer than n pages per level
+// of the tree. The keys are hints in no order: a row may be deleted, and a key need not be well-formed.
+func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) error {
+	p, err := v.packed(table)
+	if err != nil {
+		return err
+	}
+	first, end := scanRange(table, from, to)
+	ranges := []storedRange{{first, end, 1}}
+	if p != nil {
+		for _, run := range p.runs {
+			prefix := runPrefix(table, run.id)
+			ranges = append(ranges, storedRange{slices.Concat(prefix, from), slices.Concat(prefix, to), len(prefix)})
+		}
+	}
+	keys, err := v.spreadKeys(ranges, n)
+	for i := range min(n, len(keys)) {
+		key := keys[i*len(keys)/min(n, len(keys))]
+		for _, r := range ranges {
+			if r.overlaps(key, key) {
+				fn(key[r.prefix:])
+			}
+		}
+	}
+	return err
+}
+
+// overlaps reports whether r has a key from low to high. A nil high has no end.
+func (r storedRange) overlaps(low, high []byte) bool {
+	return bytes.Compare(low, r.end) < 0 && (high == nil || bytes.Compare(high, r.first) >= 0)
+}
+
+// spreadKeys returns the keys for ranges of the highest level of pages that has n of them, or else of the leaves.
+func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error) {
+	defer v.src.rescue(&err, v.src.enter())
+	pages := []uint64{v.src.root}
+	for depth := 0; len(pages) > 0 && len(keys) < n && depth < maxDepth; depth++ {
+		var below []uint64
+		keys = keys[:0]
+		for _, id := range pages {
+			p, err := v.src.load(id, nil)
+			if err != nil {
+				continue // a scan reports the damage
+			}
+			for i := range p.count {
+				var high []byte
+				if p.leaf {
+					high = p.key(i)
+				} else if i+1 < p.count {
+					high = p.key(i + 1)
+				}
+				if !slices.ContainsFunc(ranges, func(r storedRange) bool { return r.overlaps(p.key(i), high) }) {
+					continue
+				}
+				if keys = append(keys, p.key(i)); !p.leaf {
+					below = append(below, p.child(i))
+				}
+			}
+		}
+		pages = below
+	}
+	return keys, nil
+}
