@@ -179,6 +179,15 @@ func TestDescription(t *testing.T) {
 	for _, list := range []string{"retries", "errors", "failures?limit=1", "queues/rails/failures"} {
 		ask(200, "GET /api/v1/"+list, "")
 	}
+	for _, key := range []string{"paid", "sent"} {
+		ask(200, "POST /api/v1/queues/hooks/messages", `{"group": "order7", "group_limit": "ordered", "key": "`+key+`"}`)
+	}
+	receipt, _ = json.Marshal(ask(200, "POST /api/v1/queues/hooks/take", "")["messages"].([]any)[0].(map[string]any)["receipt"])
+	ask(200, "POST /api/v1/queues/hooks/fail", `{"receipts": [`+string(receipt)+`], "error": "HTTP 503", "delay": "1h"}`)
+	for _, path := range []string{"", "/groups", "/messages?group=order7", "/keys?key=paid"} {
+		ask(200, "GET /api/v1/queues/hooks"+path, "")
+	}
+	ask(200, "DELETE /api/v1/queues/hooks/keys?key=paid", "")
 	ask(200, "POST /api/v1/marks", `{"text": "shop 2026.51.3"}`)
 	ask(200, "GET /api/v1/marks", "")
 	ask(200, "GET /api/v1/history?range=day", "")
@@ -229,7 +238,7 @@ var parts = []string{"/api/v1/replication", "/api/v1/promote", "/api/v1/follow",
 
 // elsewhere are properties that other tests show, or that only requests have.
 var elsewhere = []string{"schemas/Summary/master", "schemas/Queue/expired_early_total", "schemas/Schedule/legacy_days", "schemas/Status/format_held_by",
-	"schemas/RetryGroup/partial", "schemas/Queue/handled_per_s",
+	"schemas/RetryGroup/partial", "schemas/MessageGroup/partial", "schemas/Queue/handled_per_s",
 	"schemas/NewMessage/", "schemas/NewAction/", "schemas/Take/", "schemas/Ack/", "schemas/Requeue/", "schemas/Fail/", "schemas/Problem/", "schemas/Error/ids",
 	"schemas/Replication/", "schemas/Role/", "schemas/Cluster/", "schemas/Mark/by", "schemas/Mark/kind", "schemas/Mark/server", "schemas/Queue/hour", "schemas/Action/error", "schemas/Workers/need/items/paused",
 }

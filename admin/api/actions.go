@@ -18,7 +18,7 @@ import (
 type actionRequest apitypes.ActionRequest
 
 func (a *actionRequest) filtered() bool {
-	return a.Filter.Error != nil || a.Filter.Text != "" || a.Filter.FailedUntil != 0
+	return a.Filter.Error != nil || a.Filter.Text != "" || a.Filter.FailedUntil != 0 || a.Filter.Group != nil
 }
 
 // read reads the request's body into a. It refuses ids or a filter that would select all messages: that is what an unset variable in a script sends.
@@ -82,13 +82,16 @@ func (a *actionRequest) request(st Store, queue string) (request storage.ActionR
 		err = errors.New("error and failed_until_ms apply only to dead messages")
 	case a.IDs != nil && len(a.IDs) == 0: // not all of them
 		err = errors.New("ids is empty")
-	case a.IDs != nil && a.filtered():
+	case a.IDs != nil && (a.Filter.Error != nil || a.Filter.Text != "" || a.Filter.FailedUntil != 0): // a group says where they lie
 		err = errors.New("give ids or a filter, not both")
 	case a.Rate != 0 && (a.Rate < 0.001 || a.Rate > 1e6):
 		err = errors.New("rate must be 0.001 to 1000000 messages a second")
 	}
 	if err != nil {
 		return request, badRequest{err}
+	}
+	if request.Filter.GroupName, err = optionalName("group", a.Filter.Group); err != nil {
+		return request, err
 	}
 	if a.Expect != nil {
 		request.Expect = *a.Expect
@@ -113,6 +116,9 @@ func (a *actionRequest) String() string {
 	b.WriteString(a.state())
 	if a.To != "" {
 		fmt.Fprintf(&b, " to %s", text(a.To))
+	}
+	if a.Filter.Group != nil {
+		fmt.Fprintf(&b, " of group %q", *a.Filter.Group)
 	}
 	if a.Filter.Error != nil {
 		fmt.Fprintf(&b, " with error %q", *a.Filter.Error)

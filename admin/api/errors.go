@@ -51,7 +51,7 @@ func statusOf(err error) int {
 	switch {
 	case right:
 		return http.StatusForbidden
-	case bad || is(storage.ErrBadSchedule, settings.ErrName, storage.ErrBadReason, storage.ErrBadPage, storage.ErrBadAction):
+	case bad || is(storage.ErrBadSchedule, settings.ErrName, storage.ErrBadReason, storage.ErrBadPage, storage.ErrBadAction, storage.ErrBadOption):
 		return http.StatusBadRequest
 	case none || is(storage.ErrNotFound):
 		return http.StatusNotFound

@@ -22,6 +22,7 @@ func messageOf(m *storage.Message) apitypes.Message {
 		ID: m.ID, State: m.State.String(), Priority: m.Priority, Flags: m.Flags, Deliveries: m.Deliveries,
 		Enqueued: m.Enqueued.UTC(), Due: m.Due.UTC(), Expires: m.Expires.UTC(), First: m.First.UTC(), Last: m.Last.UTC(), Died: m.Died.UTC(),
 		Trace: text(string(m.Trace)), Error: text(string(m.Error)), LastWorker: text(m.LastWorker),
+		Group: text(m.GroupName), GroupLimit: limitText(m.GroupLimit), Key: text(m.Key),
 		Size: m.Size, Job: jobinfo.Describe(m.Body), Preview: preview(m.Body), Body: bodyText(m.Body), Base64: nonNil(m.Body),
 	}
 	if h := m.Holder; h != nil {
@@ -104,6 +105,9 @@ func (r *request) matching(query url.Values, turn *turns.Turns, look func(storag
 	if f.IDs, err = parseIDs(query.Get("id")); err != nil {
 		return badRequest{err}
 	}
+	if f.GroupName, err = queriedName(query, "group"); err != nil {
+		return err
+	}
 	if f.HasGroup = query.Has("error"); f.HasGroup && state != storage.Dead && !f.Retrying {
 		return badRequest{errors.New("error applies only to dead messages and retries: add state=dead or state=retrying")}
 	}
@@ -142,10 +146,14 @@ func (r *request) withMessage(whole bool, use func(*storage.Message)) error {
 	if err != nil {
 		return badRequest{errors.New("the message ID must be a number")}
 	}
+	group, err := queriedName(r.URL.Query(), "group")
+	if err != nil {
+		return err
+	}
 	var m storage.Message
 	load := func(most int) error {
 		return r.inTurn(r.h.reads, func() (err error) {
-			m, err = r.store.Message([]byte(r.of.Name), id, most)
+			m, err = r.message(group, id, most)
 			return err
 		})
 	}
@@ -156,6 +164,9 @@ func (r *request) withMessage(whole bool, use func(*storage.Message)) error {
 		}
 		err = load(math.MaxInt)
 		r.answerSoon(m.Size)
+	}
+	if errors.Is(err, storage.ErrNotFound) && group != "" {
+		return notFound{fmt.Errorf("there is no message %d in group %q of queue %q", id, group, r.of.Name)}
 	}
 	if errors.Is(err, storage.ErrNotFound) {
 		return notFound{fmt.Errorf("there is no message %d in queue %q: it was acked, deleted or moved, or never existed", id, r.of.Name)}

@@ -91,6 +91,7 @@ paths:
         - {$ref: "#/components/parameters/text"}
         - {$ref: "#/components/parameters/error"}
         - {$ref: "#/components/parameters/ids"}
+        - {$ref: "#/components/parameters/group"}
       responses: {"200": {$ref: "#/components/responses/Messages"}, default: {$ref: "#/components/responses/Error"}}
     post:
       summary: "Enqueue a message or a stream of messages (requires put)"
@@ -112,12 +113,13 @@ paths:
         - {$ref: "#/components/parameters/text"}
         - {$ref: "#/components/parameters/error"}
         - {$ref: "#/components/parameters/ids"}
+        - {$ref: "#/components/parameters/group"}
       responses: {"200": {$ref: "#/components/responses/Count"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/queues/{name}/messages/{id}:
-    parameters: [{$ref: "#/components/parameters/name"}, {$ref: "#/components/parameters/id"}]
+    parameters: [{$ref: "#/components/parameters/name"}, {$ref: "#/components/parameters/id"}, {$ref: "#/components/parameters/group"}]
     get: {summary: "Get a message in any state (requires see)", responses: {"200": {$ref: "#/components/responses/Message"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/queues/{name}/messages/{id}/body:
-    parameters: [{$ref: "#/components/parameters/name"}, {$ref: "#/components/parameters/id"}]
+    parameters: [{$ref: "#/components/parameters/name"}, {$ref: "#/components/parameters/id"}, {$ref: "#/components/parameters/group"}]
     get:
       summary: "Download the raw message body (requires see)"
       responses: {"200": {description: the body, content: {application/octet-stream: {}}}, default: {$ref: "#/components/responses/Error"}}
@@ -146,6 +148,22 @@ paths:
       summary: "Report that the jobs of reserved messages have failed (requires take)"
       requestBody: {required: true, content: {application/json: {schema: {$ref: "#/components/schemas/Fail"}}}}
       responses: {"200": {$ref: "#/components/responses/Failed"}, default: {$ref: "#/components/responses/Error"}}
+  /api/v1/queues/{name}/groups:
+    parameters: [{$ref: "#/components/parameters/name"}]
+    get:
+      summary: "List a queue's busiest message groups (requires see)"
+      description: |
+        Groups with the most ready and reserved messages come first. Up to half of the list is kept for held groups, however small they are.
+        The server reads a bounded part of the backlog, so the count of a large group is a lower bound; /count returns the exact number.
+      parameters: [{$ref: "#/components/parameters/limit"}]
+      responses: {"200": {$ref: "#/components/responses/MessageGroups"}, default: {$ref: "#/components/responses/Error"}}
+  /api/v1/queues/{name}/keys:
+    parameters: [{$ref: "#/components/parameters/name"}, {name: key, in: query, required: true, schema: {type: string}, description: "a job key"}]
+    get: {summary: "Get the newest live message with a job key (requires see)", responses: {"200": {$ref: "#/components/responses/KeyedJob"}, default: {$ref: "#/components/responses/Error"}}}
+    delete:
+      summary: "Cancel the ready and delayed messages with a job key (requires put)"
+      description: "A running job is never canceled. The status is 404 if no message with the key is waiting."
+      responses: {"200": {$ref: "#/components/responses/Canceled"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/queues/{name}/retries:
     parameters: [{$ref: "#/components/parameters/name"}]
     get:
@@ -321,6 +339,7 @@ components:
     text: {name: filter, in: query, schema: {type: string}, description: "substring of the body, error or trace"}
     error: {name: error, in: query, schema: {type: string}, description: "dead letters and retries only: an error as listed by /errors or /retries"}
     ids: {name: id, in: query, schema: {type: string}, description: "comma-separated message IDs, such as 17,18"}
+    group: {name: group, in: query, schema: {type: string}, description: "only messages of this message group; it also spares a search by ID from looking into every group"}
     range: {name: range, in: query, schema: {enum: [hour, day, week], default: hour}}
   requestBodies:
     Settings:
@@ -385,6 +404,27 @@ components:
     Acked: {description: "the number of messages acknowledged, excluding stale receipts", content: {application/json: {schema: {type: object, additionalProperties: false, required: [acked], properties: {acked: {type: integer}}}}}}
     Requeued: {description: "the number of messages released, excluding stale receipts", content: {application/json: {schema: {type: object, additionalProperties: false, required: [requeued], properties: {requeued: {type: integer}}}}}}
     Failed: {description: "the number of failures recorded, excluding stale receipts", content: {application/json: {schema: {type: object, additionalProperties: false, required: [failed], properties: {failed: {type: integer}}}}}}
+    MessageGroups:
+      description: message groups
+      content:
+        application/json:
+          schema:
+            type: object
+            additionalProperties: false
+            required: [groups, complete]
+            properties:
+              groups: {type: array, items: {$ref: "#/components/schemas/MessageGroup"}}
+              complete: {type: boolean, description: "no other group has ready or reserved messages, or is held"}
+    KeyedJob:
+      description: a message
+      content:
+        application/json:
+          schema:
+            type: object
+            additionalProperties: false
+            required: [id, state, deliveries]
+            properties: {id: {type: integer}, state: {enum: [ready, delayed, reserved]}, deliveries: {type: integer}, due: {type: string, description: "of a delayed message"}}
+    Canceled: {description: "the number of messages removed", content: {application/json: {schema: {type: object, additionalProperties: false, required: [canceled], properties: {canceled: {type: integer}}}}}}
     Retries: {description: "a page of groups, largest first", content: {application/json: {schema: {type: object, additionalProperties: false, required: [retries], properties: {retries: {type: array, items: {$ref: "#/components/schemas/RetryGroup"}}, next: {$ref: "#/components/schemas/Next"}}}}}}
     Failures: {description: "a page of groups, largest first", content: {application/json: {schema: {type: object, additionalProperties: false, required: [failures], properties: {failures: {type: array, items: {$ref: "#/components/schemas/FailureGroup"}}, next: {$ref: "#/components/schemas/Next"}}}}}}
     Errors: {description: a page of errors, content: {application/json: {schema: {type: object, additionalProperties: false, required: [errors], properties: {errors: {type: array, items: {$ref: "#/components/schemas/ErrorGroup"}}, next: {$ref: "#/components/schemas/Next"}}}}}}
@@ -477,6 +517,8 @@ components:
         mean_ms: {type: number, description: "mean processing time"}
         expired_early: {type: integer, description: "messages that expired before they were due, since startup"}
         held_ms: {type: integer, description: "age of the oldest reservation in a stuck queue"}
+        groups_full: {type: boolean, description: "of a stuck queue, as in Queue"}
+        held_groups: {type: integer, description: "of a stuck queue, as in Queue"}
         retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0"}
         failure_rate: {type: number, description: "of a failing queue, as in Queue"}
         handled_per_s: {type: number}
@@ -516,6 +558,8 @@ components:
         paused: {$ref: "#/components/schemas/Paused"}
         problem: {enum: [no_worker, failing, stuck, refused, corrupt, growing, expired_early, expired, overdue, paused, dead], description: "the problem reported by /summary, if any"}
         retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0"}
+        groups_full: {type: boolean, description: "all ready messages wait behind the limits of their groups"}
+        held_groups: {type: integer, description: "ordered groups that wait for a retry; omitted if 0"}
         problem_since_ms: {type: integer, description: "Unix ms; omitted if unknown"}
         age_ms: {type: integer, description: the same as oldest_ms}
         oldest_ms: {type: integer, description: "time since the oldest ready or reserved message first became deliverable; 0 if none"}
@@ -574,6 +618,9 @@ components:
         first_delivery: {type: string}
         last_delivery: {type: string}
         trace: {type: string}
+        group: {type: string, description: "the message group"}
+        group_limit: {type: string, description: "the message's own limit: a number, ordered or none; omitted if the queue's setting applies"}
+        key: {type: string, description: "the job key"}
         error: {type: string, description: why the last delivery failed}
         died: {type: string, description: "when the message became a dead letter"}
         last_worker: {type: string, description: "the name of the worker that held a dead letter last, if it had one"}
@@ -627,6 +674,10 @@ components:
         lease: {type: string, description: "lease duration for each delivery"}
         trace: {type: string}
         dedup: {type: string, description: "deduplication key"}
+        group: {type: string, description: "the message group, 1 to 128 bytes; needs data format 4"}
+        group_limit: {type: [integer, string], description: "how many messages of the group may be reserved at once: a number, ordered or none; by default, the queue's setting"}
+        key: {type: string, description: "a job key, 1 to 128 bytes: the message replaces a waiting one with this key; needs data format 4"}
+        unique: {type: boolean, description: "with key: store nothing, and return the ID 0, while a ready, delayed or reserved message has the key"}
     Take:
       type: object
       additionalProperties: false
@@ -646,6 +697,9 @@ components:
         deliveries: {type: integer, description: "earlier deliveries that ended without an ack"}
         age_ms: {type: integer}
         lease_ms: {type: integer}
+        group: {type: string}
+        group_limit: {type: string, description: "the limit that applies: a number, ordered or none"}
+        key: {type: string}
         size: {type: integer}
         body: {type: string, description: "present if the body is valid UTF-8"}
         body_base64: {type: string}
@@ -689,6 +743,27 @@ components:
         count: {type: integer}
         first: {type: string}
         last: {type: string}
+    MessageGroup:
+      type: object
+      additionalProperties: false
+      required: [group, group_limit, ready, reserved]
+      properties:
+        group: {type: string}
+        group_limit: {type: string, description: "the limit that applies: a number, ordered or none"}
+        ready: {type: integer}
+        partial: {type: boolean, description: "ready is a lower bound"}
+        reserved: {type: integer}
+        full: {type: boolean, description: "the limit allows no further delivery"}
+        held_by:
+          description: "the retry that holds an ordered group until it is due or removed"
+          type: object
+          additionalProperties: false
+          required: [id, deliveries, due]
+          properties:
+            id: {type: integer}
+            deliveries: {type: integer}
+            due: {type: string}
+            error: {type: string}
     RetryGroup:
       type: object
       additionalProperties: false
@@ -722,6 +797,7 @@ components:
             text: {type: string, description: "substring of the body, error or trace"}
             error: {type: string, description: "dead letters and retries only: a complete error, as listed by /errors or /retries, or sent by the worker; use text to match a substring"}
             failed_until_ms: {type: integer, description: "only messages that died at or before this time, Unix ms"}
+            group: {type: string, description: "only messages of this message group; the only condition that may accompany ids"}
         ids: {type: array, items: {type: integer}}
         expect: {type: integer, minimum: 0, description: "required number of matches"}
         rate: {type: number, description: "maximum messages per second"}

@@ -30,7 +30,7 @@ func (h *Handler) problemKind(q *storage.QueueStats, now time.Time, leads bool) 
 	waiting := leads && q.Ready > 0 && !q.Pause.Reserve
 	deliverable := now.Add(-q.Age) // when the oldest message was
 	switch {
-	case waiting && q.Waiters+q.Working == 0 && q.Age > aloneFor && now.Sub(q.LastTaken) > aloneFor:
+	case waiting && !q.GroupsFull && q.Waiters+q.Working == 0 && q.Age > aloneFor && now.Sub(q.LastTaken) > aloneFor: // workers that poll full groups take nothing
 		return "no_worker", later(deliverable, q.LastAcked) // a stray get that was given back ends no standstill
 	case q.FailingSince != 0 && !q.Pause.Reserve:
 		return "failing", time.UnixMilli(q.FailingSince)
@@ -106,6 +106,7 @@ func (h *Handler) problemOf(q *storage.QueueStats, now time.Time, leads bool) *P
 		p.Level = "stop"
 	case "stuck":
 		p.Level, p.HeldMS = "stop", q.OldestReserved.Milliseconds()
+		p.GroupsFull, p.HeldGroups = q.GroupsFull, q.HeldGroups
 	case "failing":
 		p.Level, p.Failures, p.Retrying, p.Error = "stop", q.Failures, q.Retrying, text(q.TopError)
 		p.FailureRate, p.Handled = rounded(q.FailureRate), q.TotalHandled

@@ -39,6 +39,7 @@ func (h *Handler) queue(q *storage.QueueStats, leads bool) apitypes.Queue {
 		InPerS: rounded(recent.In), OutPerS: rounded(recent.Out), MeanMS: inMS(recent.Work), Hour: recent.Ready,
 		Delivered: q.Gets, Redelivered: q.Redelivered, Failed: q.Failed, Lapsed: q.Lapsed, Disconnected: q.Disconnected, Died: q.Died,
 		ExpiredEarly: q.ExpiredEarly, Retrying: q.Retrying, FailureRate: rounded(q.FailureRate), HandledPerS: rounded(recent.Handled),
+		GroupsFull: q.GroupsFull, HeldGroups: q.HeldGroups,
 	}
 	kind, since := h.problemKind(q, time.Now(), leads)
 	j.Problem, j.ProblemSinceMS = kind, milliseconds(since)

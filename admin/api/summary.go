@@ -47,6 +47,9 @@ type Problem struct {
 	Refused       int64  `json:"refused,omitempty"`
 	Corrupt       int64  `json:"corrupt,omitempty"`
 	LastExpiredMS int64  `json:"last_expired_ms,omitempty"`
+
+	GroupsFull bool  `json:"groups_full,omitempty"` // the limits of message groups are why a queue is stuck
+	HeldGroups int64 `json:"held_groups,omitempty"`
 }
 
 // pausedJSON is declared here because the type of an exported field must stay in its package.

@@ -41,7 +41,7 @@ func (m *newMessage) put(now time.Time) (p storage.PutRequest, err error) {
 	if m.Body != nil && m.Base64 != nil {
 		return p, badRequest{errors.New("give body or body_base64, not both")}
 	}
-	if err := cmp.Or(delay, ttl, lease); err != nil {
+	if err := cmp.Or(delay, ttl, lease, m.setNames(&p)); err != nil {
 		return p, err
 	}
 	if m.Priority != nil {
@@ -82,7 +82,8 @@ func enqueue(r *request) error {
 			var p storage.PutRequest
 			if p, err = m.put(time.Now()); err == nil {
 				var id uint64
-				if id, err = s.Enqueue([]byte(r.of.Name), p); err == nil {
+				if id, err = s.Enqueue([]byte(r.of.Name), p); err == nil || errors.Is(err, storage.ErrKeyExists) {
+					err = nil // a taken key gives the ID 0, like a known dedup ID, so that a stream goes on
 					ids = append(ids, id)
 					staged, bytes = staged+1, bytes+len(p.Body)
 				}
@@ -153,6 +154,7 @@ func reserve(r *request) error {
 	}
 	name, o := []byte(r.of.Name), storage.ReserveOptions{Lease: lease}
 	found, size := []storage.Delivery{}, 0
+	infos := make(map[uint64]storage.Info)
 	for len(found) < body.Count && size < maxTaken {
 		d, ok, err := s.Reserve(name, o)
 		if err == nil && !ok && len(found) == 0 && wait > 0 {
@@ -164,6 +166,7 @@ func reserve(r *request) error {
 		if err != nil || !ok { // the client gets what there is
 			break
 		}
+		infos[d.Receipt], _ = s.Info(name, storage.Pick{Receipt: d.Receipt}) // an error means that the delivery has ended already
 		found, size = append(found, d), size+len(d.Body)
 	}
 	if follower, ok := relay.From(r.Context()); ok && len(found) > 0 {
@@ -175,7 +178,9 @@ func reserve(r *request) error {
 	}
 	r.answerSoon(3 * size) // each body is there as text and as base64
 	writeList(r.w, "messages", found, func(d *storage.Delivery) any {
+		i := infos[d.Receipt]
 		return apitypes.TakenMessage{ID: d.ID, Receipt: d.Receipt, Flags: d.Flags, Deliveries: d.Deliveries,
+			Group: text(i.Group), GroupLimit: limitText(i.GroupLimit), Key: text(i.Key),
 			AgeMS: d.Age.Milliseconds(), LeaseMS: d.Lease.Milliseconds(), Size: len(d.Body), Body: bodyText(d.Body), Base64: nonNil(d.Body)}
 	}, "")
 	return nil

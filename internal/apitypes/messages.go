@@ -1,6 +1,9 @@
 package apitypes
 
-import "time"
+import (
+	"encoding/json"
+	"time"
+)
 
 // Message is a message: see schemas/Message of the description.
 type Message struct {
@@ -15,6 +18,9 @@ type Message struct {
 	First      time.Time `json:"first_delivery,omitzero"`
 	Last       time.Time `json:"last_delivery,omitzero"`
 	Trace      string    `json:"trace,omitempty"`
+	Group      string    `json:"group,omitempty"`
+	GroupLimit string    `json:"group_limit,omitempty"` // its own
+	Key        string    `json:"key,omitempty"`
 	Error      string    `json:"error,omitempty"`
 	Died       time.Time `json:"died,omitzero"`
 	LastWorker string    `json:"last_worker,omitempty"`
@@ -47,6 +53,11 @@ type NewMessage struct {
 	Lease    string  `json:"lease,omitempty"`
 	Trace    string  `json:"trace,omitempty"`
 	Dedup    string  `json:"dedup,omitempty"`
+
+	Group      *string         `json:"group,omitempty"`
+	GroupLimit json.RawMessage `json:"group_limit,omitempty"` // a number or a string, like a setting
+	Key        *string         `json:"key,omitempty"`
+	Unique     bool            `json:"unique,omitempty"` // a message that has the key stays, instead of being replaced
 }
 
 // Enqueued is the response to an enqueue.
@@ -106,6 +117,9 @@ type TakenMessage struct {
 	Deliveries uint32 `json:"deliveries"`
 	AgeMS      int64  `json:"age_ms"`
 	LeaseMS    int64  `json:"lease_ms"`
+	Group      string `json:"group,omitempty"`
+	GroupLimit string `json:"group_limit,omitempty"` // that applies
+	Key        string `json:"key,omitempty"`
 	Size       int    `json:"size"`
 	Body       string `json:"body,omitempty"`
 	Base64     []byte `json:"body_base64"`
@@ -133,6 +147,7 @@ type ActionRequest struct {
 		Error       *string `json:"error,omitempty"`           // of dead ones, as the list of errors has it
 		Text        string  `json:"text,omitempty"`            // a part of the body, the error or the trace
 		FailedUntil int64   `json:"failed_until_ms,omitempty"` // of dead ones: they died not later
+		Group       *string `json:"group,omitempty"`           // their message group
 	} `json:"filter,omitzero"`
 	IDs    []uint64 `json:"ids,omitempty"`
 	Expect *int64   `json:"expect,omitempty"` // how many there must be, else nothing is done

@@ -1,0 +1,50 @@
+package api
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+
+	"qserver/internal/apitypes"
+	"qserver/storage"
+)
+
+// withKey answers with what do returns for the job key in the query. A path could not carry every key, such as "..". missing names what
+// there is none of, if do returns storage.ErrNotFound.
+func (r *request) withKey(missing string, do func(s *storage.Session, key string) (any, error)) error {
+	query, err := r.query()
+	if err != nil {
+		return err
+	}
+	key, err := optionalName("key", new(query.Get("key")))
+	if err != nil {
+		return err
+	}
+	s := r.store.NewSession()
+	defer s.Close()
+	answer, err := do(s, key)
+	if err := s.Commit(); err != nil {
+		return err
+	}
+	if errors.Is(err, storage.ErrNotFound) {
+		return notFound{fmt.Errorf("there is no %s with the key %q in queue %q", missing, key, r.of.Name)}
+	}
+	if err == nil {
+		WriteJSON(r.w, http.StatusOK, answer)
+	}
+	return err
+}
+
+func showKeyedJob(r *request) error {
+	return r.withKey("message", func(s *storage.Session, key string) (any, error) {
+		i, err := s.KeyInfo([]byte(r.of.Name), key)
+		return apitypes.KeyedJob{ID: i.ID, State: i.State.String(), Deliveries: i.Deliveries, Due: i.Due.UTC()}, err
+	})
+}
+
+func cancelKeyedJob(r *request) error {
+	return r.withKey("waiting message", func(s *storage.Session, key string) (any, error) {
+		n, err := s.Cancel([]byte(r.of.Name), key)
+		return apitypes.Canceled{Canceled: n}, err
+	})
+}

@@ -1,0 +1,114 @@
+package api
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"unicode/utf8"
+
+	"qserver/internal/apitypes"
+	"qserver/storage"
+	"qserver/storage/queue"
+	"qserver/storage/settings"
+)
+
+// groupStore is a Store that has message groups.
+type groupStore interface {
+	MessageGroups(name []byte, limit int) (groups []storage.MessageGroup, complete bool, err error)
+	MessageInGroup(name []byte, group string, id uint64, most int) (storage.Message, error)
+}
+
+var _ groupStore = (*storage.Store)(nil)
+
+// listMessageGroups answers {"groups": […], "complete": …}.
+func listMessageGroups(r *request) error {
+	if err := r.known(); err != nil {
+		return err
+	}
+	_, limit, err := r.list()
+	if err != nil {
+		return err
+	}
+	var groups []storage.MessageGroup
+	list := apitypes.MessageGroups{Groups: []apitypes.MessageGroup{}}
+	if st, ok := r.store.(groupStore); ok {
+		err = r.inTurn(r.h.reads, func() (err error) {
+			groups, list.Complete, err = st.MessageGroups([]byte(r.of.Name), limit)
+			return err
+		})
+	}
+	if orEmpty(err) != nil {
+		return err
+	}
+	list.Complete = list.Complete || err != nil
+	for _, g := range groups {
+		j := apitypes.MessageGroup{Group: text(g.Name), GroupLimit: g.Limit.String(), Ready: g.Ready, Partial: g.Partial, Reserved: g.Reserved, Full: g.Full}
+		if m := g.HeldBy; m != nil {
+			j.HeldBy = &apitypes.Hold{ID: m.ID, Deliveries: m.Deliveries, Due: m.Due.UTC(), Error: text(string(m.Error))}
+		}
+		list.Groups = append(list.Groups, j)
+	}
+	WriteJSON(r.w, http.StatusOK, list)
+	return nil
+}
+
+// message finds a message of the queue in the path. group is "" if it is not known.
+func (r *request) message(group string, id uint64, most int) (storage.Message, error) {
+	if st, ok := r.store.(groupStore); ok && group != "" {
+		return st.MessageInGroup([]byte(r.of.Name), group, id, most)
+	}
+	return r.store.Message([]byte(r.of.Name), id, most)
+}
+
+// optionalName returns the group or the job key that a request gives, or "". An empty one is refused: that is what an unset variable in
+// a script sends.
+func optionalName(field string, given *string) (string, error) {
+	switch {
+	case given == nil:
+		return "", nil
+	case *given == "" || len(*given) > queue.MaxGroupName || !utf8.ValidString(*given):
+		return "", badRequest{fmt.Errorf("%s: expected 1 to %d bytes of UTF-8", field, queue.MaxGroupName)}
+	}
+	return *given, nil
+}
+
+// queriedName is optionalName for a parameter of the query.
+func queriedName(query url.Values, field string) (string, error) {
+	if !query.Has(field) {
+		return "", nil
+	}
+	return optionalName(field, new(query.Get(field)))
+}
+
+// setNames copies the group of m, its limit and its job key to p.
+func (m *newMessage) setNames(p *storage.PutRequest) (err error) {
+	if p.Group, err = optionalName("group", m.Group); err != nil {
+		return err
+	}
+	if p.Key, err = optionalName("key", m.Key); err != nil {
+		return err
+	}
+	if m.Unique && p.Key == "" {
+		return badRequest{errors.New("unique needs a key")}
+	}
+	if m.Unique {
+		p.Mode = storage.PutAdd
+	}
+	if m.GroupLimit == nil || string(m.GroupLimit) == "null" {
+		return nil
+	}
+	limit, _ := settingText(m.GroupLimit) // "" for a value of another type
+	if p.GroupLimit, err = settings.ParseGroupLimit(limit); err != nil {
+		return badRequest{fmt.Errorf("group_limit: %w", err)}
+	}
+	return nil
+}
+
+// limitText is "" if no limit was chosen.
+func limitText(l settings.GroupLimit) string {
+	if l == 0 {
+		return ""
+	}
+	return l.String()
+}
