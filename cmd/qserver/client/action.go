@@ -30,6 +30,7 @@ type actionBody apitypes.ActionRequest
 const selectionHelp = `  -error TEXT      only dead letters with this complete error, as sent by the worker or listed by
                    qserver dead QUEUE; use -filter to match part of an error
   -filter TEXT     only messages whose body, error or trace contains TEXT
+  -group NAME      only messages of this message group
   -id ID,ID…       only these messages
   -rate NUMBER     maximum messages per second (unlimited)
 `
@@ -43,6 +44,7 @@ func (b *actionBody) declare(flags *flag.FlagSet) {
 		}
 		return nil
 	})
+	flags.Func("group", "", nameFlag(&b.Filter.Group))
 	flags.Func("id", "", messageIDs(&b.IDs))
 	flags.Func("rate", "", value.Rate(&b.Rate))
 }
@@ -61,7 +63,11 @@ func (b *actionBody) what(queue string, n int64) string {
 
 // counted is "312 dead messages in mail".
 func (b *actionBody) counted(queue string, n int64) string {
-	return fmt.Sprintf("%d %s %s in %s", n, b.State, cli.Plural(int(n), "message"), cli.Quoted(queue))
+	text := fmt.Sprintf("%d %s %s", n, b.State, cli.Plural(int(n), "message"))
+	if b.Filter.Group != nil {
+		text += " of group " + cli.Quoted(*b.Filter.Group)
+	}
+	return text + " in " + cli.Quoted(queue)
 }
 
 // countTimeout is how long a server may take to count the messages that match: it may have to read all of a queue.
@@ -72,7 +78,7 @@ func (b *actionBody) count(ctx context.Context, r *remote.Server, queue string) 
 	if len(b.IDs) > 0 {
 		return int64(len(b.IDs)), nil
 	}
-	if b.Filter.Error == nil && b.Filter.Text == "" && b.State != apitypes.Retrying {
+	if b.Filter.Error == nil && b.Filter.Text == "" && b.Filter.Group == nil && b.State != apitypes.Retrying {
 		var q apitypes.Queue
 		err := r.Send(ctx, http.MethodGet, queuePath(queue, ""), nil, &q)
 		n, ok := map[string]int64{"ready": q.Ready, "delayed": q.Delayed, "reserved": q.Reserved, "dead": q.Dead}[b.State]

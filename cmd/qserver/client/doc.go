@@ -9,7 +9,7 @@ func Commands() []cli.Command {
 	return cli.Escaping(
 		topCommand(), statusCommand(), queuesCommand(), queueCommand(), workersCommand(), auditCommand(),
 		peekCommand(), putCommand(), takeCommand(), retriesCommand(), failuresCommand(), deadCommand(), redriveCommand(),
-		moveCommand(), purgeCommand(),
+		moveCommand(), cancelCommand(), purgeCommand(),
 		pauseCommand(), resumeCommand(), setCommand(), applyCommand(), cronCommand(), markCommand(),
 		backupCommand(), clusterCommand(), promoteCommand(), followCommand(),
 	)

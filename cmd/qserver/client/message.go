@@ -62,6 +62,16 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 	if m.State != "" && m.State != "dead" {
 		row("state", m.State)
 	}
+	if m.Group != "" {
+		limit := ""
+		if m.GroupLimit != "" {
+			limit = " (limit: " + cli.Printable(m.GroupLimit) + ")"
+		}
+		row("group", cli.Quoted(m.Group)+limit)
+	}
+	if m.Key != "" {
+		row("key", cli.Quoted(m.Key))
+	}
 	if m.Job != nil {
 		writeJob(m.Job, row)
 	}

@@ -20,6 +20,7 @@ func moveCommand() cli.Command {
 asks for confirmation first.
 
   qserver move mail mail.slow -filter newsletter
+  qserver move mail mail.slow -group tenant42
 
   -state ready|delayed|dead
                    select messages in this state (ready)
@@ -53,7 +54,10 @@ func purgeCommand() cli.Command {
 confirmation first. To delete dead letters, use qserver redrive QUEUE -delete.
 
   qserver purge mail
+  qserver purge mail -group tenant42
 
+  -group NAME      delete only the ready and then the delayed messages of this message group;
+                   its running jobs continue
   -yes             skip confirmation and the check of the message count
 ` + serverHelp + `  -json            print JSON, as in /api/v1
 `,
@@ -64,9 +68,14 @@ confirmation first. To delete dead letters, use qserver redrive QUEUE -delete.
 func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("purge", environ)
 	yes := flags.Bool("yes", false, "")
+	var group *string
+	flags.Func("group", "", nameFlag(&group))
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
 		return err
+	}
+	if group != nil {
+		return purgeGroup(ctx, r, operands[0], group, !*yes, *asJSON, stdout, stderr)
 	}
 	queue, body := operands[0], actionBody{Do: "purge"}
 	if !*yes {

@@ -31,6 +31,8 @@ func peekCommand() cli.Command {
   -state ready|reserved|delayed|dead|all
                    select messages in this state (ready)
   -filter TEXT     only messages whose body, error or trace contains TEXT
+  -group NAME      only messages of this message group
+  -key KEY         instead of ID: the newest live message with this job key
   -n NUMBER        maximum number of messages per state; 0 for all (10)
   -raw             print only the exact body; without ID, use the first match
 ` + serverHelp + `  -json            print JSON, one message per line, as in /api/v1
@@ -43,6 +45,9 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	flags, r, asJSON := commonFlags("peek", environ)
 	raw := flags.Bool("raw", false, "")
 	state, filter := flags.String("state", "ready", ""), flags.String("filter", "", "")
+	var group, key *string
+	flags.Func("key", "", nameFlag(&key))
+	flags.Func("group", "", nameFlag(&group))
 	n := 10
 	flags.Func("n", "", cli.Number(&n, 0))
 	operands, err := cli.Parse(flags, args, "QUEUE", "[ID]")
@@ -50,16 +55,30 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		return err
 	}
 	queue := operands[0]
+	var name string
+	if group != nil {
+		name = *group
+	}
+	if key != nil {
+		if len(operands) == 2 {
+			return cli.UsageError("peek: give ID or -key, not both")
+		}
+		var job apitypes.KeyedJob
+		if err := r.Send(ctx, http.MethodGet, keyPath(queue, *key), nil, &job); err != nil {
+			return err
+		}
+		operands = append(operands, strconv.FormatUint(job.ID, 10))
+	}
 	if len(operands) == 2 {
 		var ids []uint64
 		if err := messageIDs(&ids)(operands[1]); err != nil || len(ids) != 1 {
 			return cli.UsageError("peek: expected the ID of one message, not %q (qserver peek -help)", operands[1])
 		}
 		if *raw {
-			return writeBody(ctx, r, queue, ids[0], stdout)
+			return writeBody(ctx, r, queue, name, ids[0], stdout)
 		}
 		var m apitypes.Message
-		if err := decodeOrPrint(ctx, r, http.MethodGet, queuePath(queue, "messages/"+operands[1]), nil, &m, *asJSON, stdout); err != nil || *asJSON {
+		if err := decodeOrPrint(ctx, r, http.MethodGet, messagePath(queue, name, ids[0], ""), nil, &m, *asJSON, stdout); err != nil || *asJSON {
 			return err
 		}
 		return writeMessage(stdout, &m)
@@ -67,6 +86,9 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	query := url.Values{"state": {*state}}
 	if *filter != "" {
 		query.Set("filter", *filter)
+	}
+	if name != "" {
+		query.Set("group", name)
 	}
 	states := []string{*state}
 	if *state == "all" {
@@ -106,13 +128,22 @@ func writeFirstBody(ctx context.Context, r *remote.Server, queue string, query u
 		return err
 	})
 	if len(first) == 1 {
-		return true, writeBody(ctx, r, queue, first[0].ID, stdout)
+		return true, writeBody(ctx, r, queue, first[0].Group, first[0].ID, stdout)
 	}
 	return false, err
 }
 
-func writeBody(ctx context.Context, r *remote.Server, queue string, id uint64, stdout io.Writer) error {
-	answer, err := r.Open(ctx, http.MethodGet, queuePath(queue, "messages/"+strconv.FormatUint(id, 10)+"/body"), "", nil)
+// messagePath is the URL of a message, or of a part of it. group is "" if it is not known.
+func messagePath(queue, group string, id uint64, part string) string {
+	uri := queuePath(queue, "messages/"+strconv.FormatUint(id, 10)+part)
+	if group == "" {
+		return uri
+	}
+	return withQuery(uri, url.Values{"group": {group}})
+}
+
+func writeBody(ctx context.Context, r *remote.Server, queue, group string, id uint64, stdout io.Writer) error {
+	answer, err := r.Open(ctx, http.MethodGet, messagePath(queue, group, id, "/body"), "", nil)
 	if err != nil {
 		return err
 	}

@@ -11,12 +11,14 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"strconv"
 	"strings"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/internal/textfile"
+	"qserver/storage/settings"
 )
 
 func putCommand() cli.Command {
@@ -40,6 +42,11 @@ func putCommand() cli.Command {
   -lease DURATION  lease duration for each delivery
   -trace TEXT      correlation ID to show with the message
   -dedup ID        ignore repeats of this ID within the queue's dedup_window
+  -group NAME      message group; groups share the queue's workers fairly
+  -group-limit NUMBER|ordered|none
+                   how many of the group's messages may be reserved at once
+  -key KEY         job key: replace the waiting message that has it, if any
+  -unique          with -key: enqueue nothing while a waiting or running message has the key
   -flags NUMBER    memcached client flags, which describe the body's encoding
 ` + serverHelp + `  -json            print JSON: {"ids": [17]}; with -lines, one object per batch
 `,
@@ -53,6 +60,14 @@ type newMessage apitypes.NewMessage
 func (m *newMessage) declare(flags *flag.FlagSet) {
 	flags.Func("priority", "", optional(&m.Priority))
 	flags.Func("flags", "", cli.Number(&m.Flags, 0))
+	flags.Func("group", "", nameFlag(&m.Group))
+	flags.Func("key", "", nameFlag(&m.Key))
+	flags.BoolVar(&m.Unique, "unique", false, "")
+	flags.Func("group-limit", "", func(text string) error {
+		limit, err := settings.ParseGroupLimit(text)
+		m.GroupLimit = json.RawMessage(strconv.Quote(limit.String()))
+		return err
+	})
 	for name, value := range map[string]*string{"delay": &m.Delay, "ttl": &m.TTL, "lease": &m.Lease, "trace": &m.Trace, "dedup": &m.Dedup} {
 		flags.StringVar(value, name, "", "")
 	}
@@ -80,6 +95,8 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 		return cli.UsageError("put: give BODY or -lines, not both")
 	case *lines && m.Dedup != "":
 		return cli.UsageError("put: -dedup with -lines would keep only the first line")
+	case *lines && m.Key != nil:
+		return cli.UsageError("put: -key with -lines would keep only one line")
 	case *lines:
 		return putLines(ctx, r, operands[0], m, os.Stdin, *raw, *asJSON, stdout, stderr)
 	case len(operands) == 2:
@@ -97,6 +114,11 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 		return json.NewEncoder(stdout).Encode(answer)
 	}
 	text := cli.Quoted(operands[0]) + " already received a message with this -dedup ID: nothing was enqueued"
+	if m.Unique && m.Dedup == "" {
+		text = cli.Quoted(operands[0]) + " already has a message with this -key: nothing was enqueued"
+	} else if m.Unique {
+		text = cli.Quoted(operands[0]) + " already has a message with this -key, or received this -dedup ID: nothing was enqueued"
+	}
 	if len(answer.IDs) == 1 && answer.IDs[0] != 0 {
 		text = fmt.Sprintf("message %d enqueued in %s", answer.IDs[0], cli.Quoted(operands[0]))
 	}

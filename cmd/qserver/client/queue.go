@@ -26,11 +26,13 @@ func queueCommand() cli.Command {
 		Usage: "QUEUE [flags]",
 		Short: "show one queue: counts, settings, workers, errors",
 		Help: `Shows a queue's message counts, throughput, pause state and settings, the messages that workers
-hold, and the most frequent dead-letter errors.
+hold, the busiest message groups, and the most frequent dead-letter errors. A group's count that
+ends in + is a lower bound.
 
   qserver queue mail
 
-` + serverHelp + `  -json            print JSON: {"queue": {…}, "settings": {…}, "errors": […], "reserved": […]}
+` + serverHelp + `  -json            print JSON: {"queue": {…}, "settings": {…}, "errors": […], "reserved": […]},
+                   and "groups": […] if it has any
 `,
 		Run: showQueue,
 	}
@@ -42,6 +44,7 @@ type queueAnswer struct {
 	Settings json.RawMessage   `json:"settings"`
 	Errors   []json.RawMessage `json:"errors"`
 	Reserved []json.RawMessage `json:"reserved"`
+	Groups   []json.RawMessage `json:"groups,omitempty"`
 }
 
 // shownRows is how many errors and reserved messages of a queue are shown, and workers that have left.
@@ -65,6 +68,10 @@ func showQueue(ctx context.Context, args, environ []string, stdout, _ io.Writer)
 		return err
 	}
 	if a.Reserved, err = firstPage(ctx, r, queuePath(name, "messages"), url.Values{"state": {"reserved"}}, "messages"); err != nil {
+		return err
+	}
+	a.Groups, err = firstPage(ctx, r, queuePath(name, "groups"), url.Values{}, "groups")
+	if refused, ok := errors.AsType[*remote.RefusedError](err); err != nil && (!ok || refused.Status != http.StatusNotFound) { // an older server
 		return err
 	}
 	if *asJSON {
@@ -106,6 +113,9 @@ func writeQueue(s cli.Screen, name string, a *queueAnswer) error {
 		row("paused", "since %s, until %s", p.Since.Local().Format(time.DateTime), ends)
 	}
 	row("messages", "%d ready, %d reserved, %d delayed, %d dead; %s", q.Ready, q.Reserved, q.Delayed, q.Dead, config.RoundSize(q.Bytes))
+	if q.GroupsFull {
+		row("groups", "%d ready, %s", q.Ready, groupsFullText(q.HeldGroups))
+	}
 	if q.Retrying > 0 {
 		row("retries", "%d of the delayed messages; qserver retries lists their errors", q.Retrying)
 	}
@@ -135,6 +145,9 @@ func writeQueue(s cli.Screen, name string, a *queueAnswer) error {
 	}
 	if len(set) > 0 {
 		row("settings", "%s", strings.Join(set, ", "))
+	}
+	if err := writeGroups(s, a.Groups); err != nil {
+		return err
 	}
 	if len(reserved) > 0 {
 		fmt.Fprintln(s)

@@ -33,6 +33,7 @@ highest upcoming attempt and the next due time. A count that ends in + is a lowe
   -yes             skip confirmation
   -error TEXT      only messages with this complete error, as sent by the worker or as listed
   -filter TEXT     only messages whose body, error or trace contains TEXT
+  -group NAME      only messages of this message group
   -id ID,ID…       only these messages
   -rate NUMBER     maximum messages per second (unlimited)
   -n NUMBER        maximum number of errors or messages to list; 0 for all (0)
@@ -94,6 +95,9 @@ func (b *actionBody) query() url.Values {
 	}
 	if b.Filter.Text != "" {
 		query.Set("filter", b.Filter.Text)
+	}
+	if b.Filter.Group != nil {
+		query.Set("group", *b.Filter.Group)
 	}
 	var ids []string
 	for _, id := range b.IDs {

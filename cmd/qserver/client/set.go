@@ -50,6 +50,7 @@ Limits (when one is reached, set returns NOT_STORED or get returns nothing):
   max_items=100000     messages in the queue
   max_bytes=1GiB       total size of their bodies
   max_reserved=10      concurrent reservations
+  group_limit=3        concurrent reservations in each message group; also ordered
   rate=50              deliveries per second
 
 Use "none" to disable a limit or default inherited from a pattern.

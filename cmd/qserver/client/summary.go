@@ -21,6 +21,9 @@ func problemText(p *api.Problem) string {
 		}
 	case "stuck":
 		text = fmt.Sprintf("%s: %d ready, but its workers are not finishing any", queue, p.Ready)
+		if p.GroupsFull {
+			text = fmt.Sprintf("%s: %d ready, %s", queue, p.Ready, groupsFullText(p.HeldGroups))
+		}
 		if p.HeldMS > 0 {
 			text += ", one has held a message for " + ageText(p.HeldMS)
 		}

@@ -20,6 +20,8 @@ func troubleOf(q *apitypes.Queue) (string, cli.Style) {
 		return pauseText(q.Paused), cli.Yellow
 	case q.Problem == "no_worker":
 		return "no worker", cli.Red
+	case q.Problem == "stuck" && q.GroupsFull:
+		return "groups blocked", cli.Red
 	case q.Problem == "stuck":
 		return "none done", cli.Red
 	case q.Problem == "failing":

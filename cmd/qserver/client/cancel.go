@@ -1,0 +1,51 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/internal/apitypes"
+)
+
+func cancelCommand() cli.Command {
+	return cli.Command{
+		Name:  "cancel",
+		Usage: "QUEUE KEY [flags]",
+		Short: "delete the waiting message with a job key",
+		Help: `Deletes the ready and delayed messages that were enqueued with a job key. A running job continues.
+Fails if no message with the key is waiting.
+
+  qserver put sync '{"user": 9}' -key user9 -delay 30s
+  qserver cancel sync user9
+
+` + serverHelp + `  -json            print JSON: {"canceled": 1}
+`,
+		Run: cancelJob,
+	}
+}
+
+func cancelJob(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
+	flags, r, asJSON := commonFlags("cancel", environ)
+	operands, err := cli.Parse(flags, args, "QUEUE", "KEY")
+	if err != nil {
+		return err
+	}
+	var key *string
+	if err := nameFlag(&key)(operands[1]); err != nil {
+		return cli.UsageError("cancel: KEY: %w", err)
+	}
+	var answer apitypes.Canceled
+	if err := decodeOrPrint(ctx, r, http.MethodDelete, keyPath(operands[0], *key), nil, &answer, *asJSON, stdout); err != nil || *asJSON {
+		return err
+	}
+	_, err = fmt.Fprintf(stdout, "%d %s canceled in %s\n", answer.Canceled, cli.Plural(answer.Canceled, "message"), cli.Quoted(operands[0]))
+	return err
+}
+
+func keyPath(queue, key string) string {
+	return withQuery(queuePath(queue, "keys"), url.Values{"key": {key}})
+}
