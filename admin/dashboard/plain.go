@@ -143,9 +143,9 @@ var plainPages = map[string]plainPage{
 		return "/queues?sort=" + cmp.Or(q.Get("sort"), "trouble") + "&" + pick(q, "filter", "order", "after")
 	}, queueColumns},
 	"/queue": {"q.messages", "messages", func(q url.Values) string {
-		return "/queue/messages?limit=50&state=" + cmp.Or(q.Get("show"), "ready") + "&" + pick(q, "name", "filter", "after")
+		return "/queue/messages?limit=50&state=" + cmp.Or(q.Get("show"), "ready") + "&" + pick(q, "name", "filter", "group", "after")
 	}, []column{field("msg.id", "id"), {label: "msg.body", show: jobOrPreview}, moment("msg.since", "enqueued"), field("d.error", "error"),
-		number("msg.size", "size", "")}},
+		number("msg.size", "size", ""), field("g.group", "group")}},
 	"/retries": {"nav.retries", "retries", func(q url.Values) string { return "/retries?" + pick(q, "filter", "after") },
 		[]column{number("nav.retries", "count", ""), field("d.error", "error"), field("job.class", "class"), {"q.name", "", false, func(r row) (string, string) {
 			return r.text("queue"), "queue?show=retrying&name=" + r.text("queue_escaped")
@@ -200,7 +200,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	if r.URL.Path == "/" {
 		data.Form = "queues" // has all of them
 	}
-	for _, name := range []string{"name", "show", "sort", "order", "lang"} {
+	for _, name := range []string{"name", "show", "group", "sort", "order", "lang"} {
 		if q.Has(name) {
 			data.Keep[name] = q.Get(name)
 		}

@@ -14,7 +14,7 @@ const address = (path, query = {}) => {
   return BASE + path + (q && (path.includes('?') ? '&' : '?') + q);
 };
 /** Where a browser finds the exact bytes of a message's body */
-export const bodyAddress = (name, id) => address(of(name, `/messages/${encodeURIComponent(id)}/body`));
+export const bodyAddress = (name, id, group) => address(of(name, `/messages/${encodeURIComponent(id)}/body`), { group });
 
 /** Answers as JSON. An error has the status, the server's own words, and count: how many messages match by now. */
 export async function send(method, path, body, query) {
@@ -57,6 +57,8 @@ export const after = list => list.next && new URL(list.next, location.href).sear
 
 /** Messages that match, as they were some seconds ago: the server has to write what is new to its disk before it can list them */
 export const recentMessages = (name, query) => keep(`${name} ${JSON.stringify(query)}`, 11e3, () => messages(name, query));
+/** The busiest message groups, as old as recentMessages */
+export const recentGroups = name => keep(`groups ${name}`, 11e3, () => get(of(name, '/groups'), { limit: 10 }));
 /** Messages that match. The server looks at so many at a time, so that a page may be empty and others follow. */
 export async function messages(name, query) {
   const all = { messages: [], searched: 0 },

@@ -39,7 +39,7 @@ function top(problems) {
           p.last_worker && [t('fact.last'), a('workers', {}, p.last_worker)],
           grows > 0 && [t('fact.grows'), h('b', rate(grows))],
           p.retrying > 0 && [t('nav.retries'), h('b', num(p.retrying)), ' ', onward(p)],
-          p.kind !== 'failing' && catchUp(p) && [t('fact.catch'), catchUp(p)],
+          p.kind !== 'failing' && !p.groups_full && catchUp(p) && [t('fact.catch'), catchUp(p)],
         ])
       : h('p.after', onward(p)),
     others.length
