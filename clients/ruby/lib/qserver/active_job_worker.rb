@@ -8,8 +8,8 @@ module Qserver
   # A worker for the jobs of QserverAdapter. It uses the adapter's servers unless it is given a URL.
   class ActiveJobWorker < Worker
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
-    # What ActiveJob has reported about the current thread's job.
-    Execution = Struct.new(:job_id, :exhausted, :refusal)
+    # The current thread's job, and what ActiveJob has reported about it.
+    Execution = Struct.new(:job_id, :queue, :grouping, :exhausted, :refusal)
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|perform_start|retry_stopped)\.active_job\z/
     private_constant :Adapter, :Execution, :EVENTS
 
@@ -45,7 +45,8 @@ module Qserver
 
     def execute(job)
       data = decode(job.body).merge("provider_job_id" => job.id.to_s)
-      execution = Thread.current.thread_variable_set(:qserver_execution, Execution.new(data["job_id"]))
+      execution = Execution.new(data["job_id"], job.queue, data[JobGrouping::FIELD])
+      Thread.current.thread_variable_set(:qserver_execution, execution)
       result = ActiveJob::Base.execute(data)
       raise execution.refusal if execution.refusal
     rescue Exception # rubocop:disable Lint/RescueException -- retry_on accepts any exception class

@@ -6,7 +6,7 @@ require_relative "url"
 
 module Qserver
   # One delivery of a message. The body is tagged as UTF-8 if it is valid UTF-8, and as binary otherwise.
-  Job = Struct.new(:body, :queue, :id, :receipt, :attempt, :trace, :previous_error, :flags, keyword_init: true)
+  Job = Struct.new(:body, :queue, :id, :receipt, :attempt, :trace, :previous_error, :flags, :group, :key, keyword_init: true)
 
   # Enqueues and reserves messages. It connects lazily, and is safe across threads, fibers and fork. Durations are in seconds.
   class Client
@@ -24,7 +24,9 @@ module Qserver
       @pool = Pool.new(@url, worker && Protocol.command("ms", worker.first, ["setname"], body: worker.last))
     end
 
-    # Returns the message ID, or nil if the message was already stored. Options: delay, priority, ttl, dedup, trace.
+    # Returns the message ID, or nil if the message was already stored. Options: delay, priority, ttl, dedup, trace, group,
+    # group_limit, key, unique. A key replaces the waiting message that has it. With unique, the result is instead false, and
+    # nothing is stored, while any unfinished message has the key.
     def enqueue(queue, body, **options)
       store([[queue, Protocol.enqueue(queue: queue, body: body, **options)]], results = [])
       results.first.tap { |result| raise result if result.is_a?(Error) }
@@ -42,6 +44,12 @@ module Qserver
       end
       results.any?(Error) ? raise(BulkError, results) : results
     end
+
+    # Enqueues a message unless an unfinished one has its key, and returns whether it is stored.
+    def add(queue, body, key:, **options) = enqueue(queue, body, **options, key: key, unique: true) != false
+
+    # Like enqueue_all, but returns what add would for each message.
+    def add_all(messages) = enqueue_all(messages.map { |message| { **message, unique: true } }).map { |id| id != false }
 
     # Leases a job from the first queue that has one. Returns nil if none arrives within wait.
     def reserve(queues, wait: 0, lease: 30)
@@ -93,18 +101,11 @@ module Qserver
     end
 
     # Removes all but dead letters, and returns their number. It is never resent, as that could remove newer messages.
-    def purge(queue)
-      command = Protocol.command("ma", queue, ["purge"], flags: "v")
-      sent = false
-      @pool.with do |connection|
-        break if sent
+    def purge(queue) = once("purge", queue, Protocol.command("ma", queue, ["purge"], flags: "v"), "VA", "NF").last.to_i
 
-        sent = true
-        connection.write(command)
-        response = connection.read
-        sent = false if response.first.start_with?("SERVER_ERROR no leader", "SERVER_ERROR read-only")
-        check(response, queue, "VA", "NF").last.to_i
-      end || raise(UnavailableError, "queue #{queue}: the purge was interrupted, outcome unknown")
+    # Removes the waiting message that has this key, and returns whether there was one. Like a purge, it is never resent.
+    def cancel(queue, key)
+      once("cancellation", queue, Protocol.command("md", queue, [Protocol.name_option("key", key)]), "HD", "NF").first == "HD"
     end
 
     # Closes idle connections. The client remains usable.
@@ -113,6 +114,20 @@ module Qserver
     def inspect = "#<#{self.class} #{url}>"
 
     private
+
+    # Like request, but does not resend a command that may have taken effect.
+    def once(action, queue, command, *codes)
+      sent = false
+      @pool.with do |connection|
+        break if sent
+
+        sent = true
+        connection.write(command)
+        response = connection.read
+        sent = false if response.first.start_with?("SERVER_ERROR no leader", "SERVER_ERROR read-only")
+        check(response, queue, *codes)
+      end || raise(UnavailableError, "queue #{queue}: the #{action} was interrupted, outcome unknown")
+    end
 
     # Sends the next batch of [queue, command] pairs that have no result yet, and appends their results.
     def store(commands, results)
@@ -126,6 +141,7 @@ module Qserver
 
     def enqueue_result(line, queue)
       return line[4..].to_i.nonzero? if line.start_with?("HD c")
+      return false if line.split.first == "EX"
 
       error = Protocol.error(line, "queue #{queue}")
       error.is_a?(UnavailableError) || error.is_a?(AuthenticationError) ? raise(error) : error
@@ -135,9 +151,9 @@ module Qserver
       return unless info["receipt"] == line[/ c(\d+)/, 1].to_i # otherwise the lease has already ended
 
       body.force_encoding(Encoding::BINARY) unless body.force_encoding(Encoding::UTF_8).valid_encoding?
-      trace, error = info.values_at("trace", "error").map { |text| text unless text.empty? }
+      trace, error, group, key = info.values_at("trace", "error", "group", "key").map { |text| text unless text == "" }
       Job.new(body: body, queue: info.fetch("queue", queue), id: info["id"], receipt: info["receipt"], attempt: info["deliveries"],
-              trace: trace, previous_error: error, flags: line[/ f(\d+)/, 1].to_i)
+              trace: trace, previous_error: error, flags: line[/ f(\d+)/, 1].to_i, group: group, key: key)
     end
 
     def job_command(verb, job, *options, **rest) = Protocol.command(verb, job.queue, [Protocol.option("id", job.receipt), *options], **rest)

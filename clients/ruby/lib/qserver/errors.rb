@@ -24,7 +24,7 @@ module Qserver
 
   # Some messages of a bulk enqueue failed.
   class BulkError < Error
-    # For each message in order: its ID, nil for a duplicate, or its Error.
+    # For each message in order: its ID, nil for a duplicate, false if its key was taken, or its Error.
     attr_reader :results
 
     def initialize(results)

@@ -1,5 +1,6 @@
 # frozen_string_literal: true
 
+require "digest/sha2"
 require "securerandom"
 require_relative "errors"
 
@@ -8,6 +9,7 @@ module Qserver
   module Protocol
     MAX_KEY = 250
     MAX_LINE = 8192
+    MAX_NAME = 80 # encoded bytes of a group name or job key
     MAX_REASON = 4096
     MAX_RELATIVE_TTL = 30 * 86_400 # the server reads larger values as Unix times
     WORD = %r{\A[^\x00-\x20\x7f/]+\z}
@@ -21,6 +23,7 @@ module Qserver
     HINTS = {
       /\ACLIENT_ERROR (unauthenticated|bad authentication)/ => "the user name or password is wrong or missing",
       /\ACLIENT_ERROR flush_all/ => "a purge requires -allow-flush-all or, on a server with users, the manage permission",
+      /\ACLIENT_ERROR unknown queue option/ => "groups and job keys require a newer server",
       /\AERROR\z/ => "the server is not qserver; a cache such as memcached would lose the jobs",
       %r{\AHTTP/} => "is this qserver's memcached port?"
     }.freeze
@@ -40,15 +43,31 @@ module Qserver
         body ? "#{line}\r\n#{body.b}\r\n" : "#{line}\r\n"
       end
 
-      def enqueue(queue:, body:, delay: nil, priority: nil, ttl: nil, dedup: nil, trace: nil)
+      def enqueue(queue:, body:, delay: nil, priority: nil, ttl: nil, dedup: nil, trace: nil, group: nil, group_limit: nil, key: nil,
+                  unique: false)
         raise ArgumentError, "the body must be a String, not #{body.class}" unless body.is_a?(String)
+        raise ArgumentError, "a unique message has no key: expected a key that identifies its job" if unique && key.nil?
 
-        options = []
+        options = { "group" => group, "key" => key }.compact.map { |name, value| name_option(name, value) }
         options << option("trace", trace) if trace
         options << option("dedup", dedup || SecureRandom.urlsafe_base64(16))
         options << option("pri", priority) if priority
         options << duration("delay", delay) if delay
-        command("ms", queue, options, flags: ttl ? "c T#{expiry(ttl, delay)}" : "c", body: body)
+        options << limit_option(group_limit) if group_limit
+        command("ms", queue, options, flags: ["c", ("T#{expiry(ttl, delay)}" if ttl), ("ME" if unique)].compact.join(" "), body: body)
+      end
+
+      # Percent-encodes a group name or job key, and shortens a long one. All packages agree on the result.
+      def name_option(name, value)
+        text = value.to_s
+        text = [Encoding::BINARY, Encoding::US_ASCII].include?(text.encoding) ? utf8(text) : text.encode(Encoding::UTF_8)
+        raise ArgumentError, "#{name}: expected UTF-8 text of at least one character" if text.empty? || !text.valid_encoding?
+
+        parts = text.chars.map { |char| char.match?(/[A-Za-z0-9_.:@,-]/) ? char : char.bytes.map { |byte| format("%%%02X", byte) }.join }
+        return "#{name}=#{parts.join}" if parts.sum(&:size) <= MAX_NAME
+
+        size = 0
+        "#{name}=#{parts.take_while { |part| (size += part.size) <= MAX_NAME / 2 }.join}~#{Digest::SHA256.hexdigest(text)[0, 32]}"
       end
 
       def queue_name(queue)
@@ -93,6 +112,12 @@ module Qserver
       end
 
       private
+
+      def limit_option(limit)
+        return "group_limit=#{limit}" if limit.to_s.match?(/\A([1-9]\d*|ordered|none)\z/)
+
+        raise ArgumentError, "group_limit: expected a positive integer, :ordered or :none"
+      end
 
       def expiry(ttl, delay)
         ttl = seconds("ttl", ttl)

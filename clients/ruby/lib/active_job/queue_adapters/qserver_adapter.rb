@@ -2,6 +2,7 @@
 
 require "active_job"
 require_relative "../../qserver/client"
+require_relative "../../qserver/job_grouping"
 
 module ActiveJob
   module QueueAdapters
@@ -43,7 +44,7 @@ module ActiveJob
 
       def enqueue_at(job, timestamp)
         fields = message(job, timestamp)
-        job.provider_job_id = client.enqueue(fields[:queue], fields[:body], **fields.slice(:delay, :priority))&.to_s
+        identify(job, client.enqueue(fields[:queue], fields[:body], **fields.except(:queue, :body)))
       rescue Qserver::Error => e
         # After a commit, perform_later has already returned and ActiveJob reports nothing.
         job.logger&.error("qserver: #{job.class} #{job.job_id} was not enqueued: #{e.message}") if quiet?(e)
@@ -66,7 +67,14 @@ module ActiveJob
 
       def message(job, timestamp)
         delay = timestamp.to_f - Time.now.to_f
-        { queue: queue(job), body: JSON.generate(job.serialize), priority: priority(job), delay: (delay if delay.positive?) }
+        grouping = Qserver::JobGrouping.options(job, delayed: delay.positive?)
+        data = grouping.empty? ? job.serialize : job.serialize.merge(Qserver::JobGrouping::FIELD => grouping)
+        { queue: queue(job), body: JSON.generate(data), priority: priority(job), delay: (delay if delay.positive?), **grouping }
+      end
+
+      def identify(job, id)
+        job.logger&.info("qserver: #{job.class} #{job.job_id} was discarded: an unfinished job has its concurrency key") if id == false
+        job.provider_job_id = (id.to_s if id)
       end
 
       def queue(job)
@@ -89,10 +97,11 @@ module ActiveJob
       def record(jobs, results)
         jobs.zip(results).count do |job, result|
           error = translate(result) if result.is_a?(Qserver::Error)
-          job.provider_job_id = result&.to_s unless error
+          identify(job, result) unless error
+          stored = error.nil? && result != false
           job.try(:enqueue_error=, error)
-          job.try(:successfully_enqueued=, error.nil?)
-          error.nil?
+          job.try(:successfully_enqueued=, stored)
+          stored
         end
       end
 
