@@ -2,11 +2,11 @@
 
 from .client import Client
 from .errors import AuthenticationFailed, BulkError, Error, NotStored, OutcomeUnknown, PermissionDenied, Refused, TooLarge, Unavailable
-from .records import Counts, Job, Message
+from .records import Counts, GroupedMessage, Job, Message
 from .url import URL
 from .worker import Worker
 
 __all__ = [
-    "URL", "AuthenticationFailed", "BulkError", "Client", "Counts", "Error", "Job", "Message", "NotStored", "OutcomeUnknown",
-    "PermissionDenied", "Refused", "TooLarge", "Unavailable", "Worker",
+    "URL", "AuthenticationFailed", "BulkError", "Client", "Counts", "Error", "GroupedMessage", "Job", "Message", "NotStored",
+    "OutcomeUnknown", "PermissionDenied", "Refused", "TooLarge", "Unavailable", "Worker",
 ]

@@ -1,5 +1,6 @@
 """Validates arguments and encodes them as meta commands. Each command has exactly one reply."""
 
+import hashlib
 import math
 import os
 import re
@@ -8,15 +9,18 @@ import traceback
 from collections.abc import Sequence
 from datetime import timedelta
 from functools import lru_cache
+from itertools import accumulate
 from typing import NamedTuple
+from urllib.parse import quote
 
-from .records import Job, Message
+from .records import GroupedMessage, Job, Message
 
 MAX_DELAY = 10 * 365 * 86400
 MAX_RELATIVE_TIME = 30 * 86400  # the protocol reads larger numbers as Unix times
 MAX_REASON = 4096
 PING = b"version\r\n"
 _MAX_LIST = 8000  # bytes of queue names and separators; a line has at most 8 KiB
+_MAX_NAME = 80  # encoded bytes of a group name or job key
 _WORD = re.compile(r"[^\x00-\x20\x7f/]+")
 
 
@@ -34,6 +38,26 @@ def word(what: str, value: str, limit: int = 250) -> str:
     if not _WORD.fullmatch(value) or len(value.encode()) > limit:
         raise ValueError(f"invalid {what} {value!r}: expected 1 to {limit} bytes without slashes, spaces or control characters")
     return value
+
+
+def _name_option(option: str, value: str | int) -> str:
+    """Percent-encodes a group name or job key, and shortens a long one. All packages agree on the result."""
+    if isinstance(value, bytes) or not (text := str(value)):
+        raise ValueError(f"invalid {option} {value!r}: expected text of at least one character")
+    parts = ["%7E" if char == "~" else quote(char, safe=":@,") for char in text[:_MAX_NAME + 1]]
+    if len(encoded := "".join(parts)) > _MAX_NAME:
+        end = max(size for size in accumulate(map(len, parts)) if size <= _MAX_NAME // 2)
+        encoded = f"{encoded[:end]}~{hashlib.sha256(text.encode()).hexdigest()[:32]}"
+    return f"{option}={encoded}"
+
+
+def _group_options(message: GroupedMessage) -> list[str]:
+    options = [_name_option(option, value) for option, value in (("group", message.group), ("key", message.key)) if value is not None]
+    if message.group_limit is not None:
+        if not re.fullmatch("[1-9][0-9]*|ordered|none", str(message.group_limit)):
+            raise ValueError(f"invalid group_limit {message.group_limit!r}: expected a positive integer, 'ordered' or 'none'")
+        options.append(f"group_limit={message.group_limit}")
+    return options
 
 
 def duration(what: str, seconds: float) -> str:
@@ -57,11 +81,17 @@ def _target(queue: str, options: list[str]) -> tuple[str, str]:
     return key, " L" + ",".join(options[split:]) if options[split:] else ""
 
 
-def enqueue(message: Message) -> bytes:
+def enqueue(message: Message | GroupedMessage, unique: bool = False) -> bytes:
+    if not isinstance(message, GroupedMessage):
+        message = GroupedMessage(*message)
+    if unique and message.key is None:
+        raise ValueError("a unique message has no key: expected a key that identifies its job")
     body = message.body.encode() if isinstance(message.body, str) else message.body
     if not isinstance(body, (bytes, bytearray)):
         raise TypeError(f"the body must be bytes or str, not {type(body).__name__}")
-    options = ["trace=" + word("trace", message.trace, 128)] if message.trace else []
+    options = _group_options(message)
+    if message.trace:
+        options.append("trace=" + word("trace", message.trace, 128))
     options.append("dedup=" + (os.urandom(16).hex() if message.dedup is None else word("dedup ID", str(message.dedup), 4096)))
     delay, ttl = (span.total_seconds() if isinstance(span, timedelta) else span or 0 for span in (message.delay, message.ttl))
     if delay:
@@ -76,7 +106,14 @@ def enqueue(message: Message) -> bytes:
         if ttl <= delay:
             raise ValueError("ttl must exceed the delay, because it starts at enqueue")
         flags += f" T{math.ceil(ttl if ttl <= MAX_RELATIVE_TIME else time.time() + ttl)}"
+    if unique:
+        flags += " ME"
     return b"%b\r\n%b\r\n" % (f"ms {key} {len(body)} c{flags}".encode(), body)
+
+
+def cancel(queue: str, key: str | int) -> bytes:
+    target, flags = _target(queue, [_name_option("key", key)])
+    return f"md {target}{flags}\r\n".encode()
 
 
 def _get(queues: Sequence[str], *options: str) -> bytes:

@@ -98,6 +98,8 @@ def _error(line: str) -> Error:
         raise ConnectionError(f"unexpected reply {line[:80]!r}; is this qserver's memcached port?")
     if text.startswith("flush_all not allowed"):
         return PermissionDenied("a purge requires -allow-flush-all or, on a server with users, the manage permission")
+    if text.startswith("unknown queue option"):
+        return Refused(f"{text}: groups and job keys require a newer server")
     if text.startswith(("unauthenticated", "bad authentication")):
         return AuthenticationFailed("authentication failed: the user name or password is wrong or missing")
     return PermissionDenied(f"permission denied: {text}") if "lacks the right" in text or "not allowed" in text else Refused(text)

@@ -8,17 +8,15 @@ from . import _commands as commands
 from ._connection import checked
 from ._pool import Pool
 from .errors import Error
-from .records import Job
+from .records import Job, Reserved
 
 Queues = tuple[str, ...]  # in priority order
 _MAX_REQUEST = 32 << 10  # gets must fit in the socket buffers, because their replies need not
 _POLL = 0.2  # seconds between rounds through a list of queues that is too long for one waiting get
 
 
-class LastAttempt(Job):
+class LastAttempt(Reserved):
     """A job that the queue's max_deliveries makes a dead letter if it fails. Older servers do not tell."""
-
-    __slots__ = ()
 
 
 def reserve_batch(pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool = False) -> list[Job]:
@@ -45,7 +43,7 @@ def _pipeline(pool: Pool, orders: Sequence[Queues], wait: float, lease: float, c
         request += commands.reserve(queues, 0, lease, concurrent)
     replies = pool.once(request, wait)
     checked(replies[0])
-    jobs = []
+    jobs: list[Job] = []
     for queues, reply, details in zip(orders, replies[::2], replies[1::2]):
         if isinstance(reply, Error) or reply[0][0] != b"VA":
             continue
@@ -54,6 +52,8 @@ def _pipeline(pool: Pool, orders: Sequence[Queues], wait: float, lease: float, c
             details = pool.call(commands.info(queues, receipt))
         info = json.loads(details[1].decode() or "{}")
         if info.get("receipt") == receipt:  # otherwise the reservation has already ended
-            kind = LastAttempt if 0 < info.get("max_deliveries", 0) <= info["deliveries"] else Job
-            jobs.append(kind(info.get("queue", queues[0]), reply[1], info["id"], receipt, info["deliveries"], info["trace"], info["error"]))
+            kind = LastAttempt if 0 < info.get("max_deliveries", 0) <= info["deliveries"] else Reserved
+            job = kind(info.get("queue", queues[0]), reply[1], info["id"], receipt, info["deliveries"], info["trace"], info["error"])
+            job.names = info.get("group", ""), info.get("key", "")
+            jobs.append(job)
     return jobs

@@ -2,14 +2,14 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import timedelta
-from typing import Self
+from typing import Any, Self
 
 from . import _commands as commands
 from ._connection import Reply, checked
 from ._pool import MAX_PIPELINE, Pool
 from ._reserve import reserve_batch
 from .errors import BulkError, Error, NotStored, OutcomeUnknown, Unavailable
-from .records import Counts, Job, Message
+from .records import Counts, GroupedMessage, Job, Message, public
 from .url import URL
 
 _CHUNK_BYTES = 1 << 20
@@ -25,31 +25,39 @@ class Client:
     def enqueue(
         self, queue: str, body: bytes | str, *, delay: float | timedelta | None = None, priority: int | None = None,
         ttl: float | timedelta | None = None, dedup: str | int | None = None, trace: str | None = None,
+        group: str | int | None = None, group_limit: int | str | None = None, key: str | int | None = None,
     ) -> int | None:
-        """Returns the message ID, or None if the message was already stored, possibly by an earlier try of this call."""
-        [reply] = self._pool.retrying([commands.enqueue(Message(queue, body, delay, priority, ttl, dedup, trace))])
+        """Returns the message ID, or None if the message was already stored, possibly by an earlier try of this call.
+
+        A message with a key replaces the waiting one that has it.
+        """
+        message = GroupedMessage(queue, body, delay, priority, ttl, dedup, trace, group=group, group_limit=group_limit, key=key)
+        [reply] = self._pool.retrying([commands.enqueue(message)])
         return _message_id(queue, reply)
 
-    def enqueue_many(self, messages: Iterable[Message]) -> list[int | None]:
+    def enqueue_many(self, messages: Iterable[Message] | Iterable[Message | GroupedMessage]) -> list[int | None]:
         """Validates all messages, then pipelines them and returns their IDs. Raises BulkError unless all are stored."""
-        messages = list(messages)
-        stored: dict[int, int | None] = {}
-        errors: dict[int, Error] = {}
-        for chunk in _chunks([commands.enqueue(message) for message in messages]):
-            for index, reply in enumerate(self._pool.retrying(chunk), len(stored)):
-                try:
-                    stored[index] = _message_id(messages[index].queue, reply)
-                except Error as error:
-                    errors[index] = error
-            if errors:
-                raise BulkError(stored, errors) from errors[min(errors)]
-        return list(stored.values())
+        return list(self._store([(message, False) for message in messages]).values())
+
+    def add(self, queue: str, body: bytes | str, *, key: str | int, **options: Any) -> bool:
+        """Enqueues a message unless an unfinished one has its key, and returns whether it is stored. The options are enqueue's."""
+        [reply] = self._pool.retrying([commands.enqueue(GroupedMessage(queue, body, key=key, **options), unique=True)])
+        if _is_taken(reply):
+            return False
+        _message_id(queue, reply)
+        return True
+
+    def add_many(self, messages: Iterable[GroupedMessage]) -> list[bool]:
+        """Like enqueue_many, but returns what add would for each message."""
+        entries = [(message, True) for message in messages]
+        stored = self._store(entries)
+        return [index in stored for index in range(len(entries))]
 
     def reserve(self, queues: str | Sequence[str], *, wait: float = 0, lease: float = 30) -> Job | None:
         """Reserves a message from the first of the queues that has one."""
         for _ in self._pool.tries(wait):
             try:
-                return next((Job(*job) for job in reserve_batch(self._pool, [queue_tuple(queues)], wait, lease)), None)
+                return next(map(public, reserve_batch(self._pool, [queue_tuple(queues)], wait, lease)), None)
             except Unavailable as error:
                 last = error
         raise last
@@ -87,11 +95,11 @@ class Client:
     def purge(self, queue: str) -> int:
         """Deletes all messages except dead letters, and returns their number. A purge is never repeated."""
         command = f"ma {commands.word('queue name', queue)} v Lpurge\r\n".encode()
-        self.ping()
-        try:
-            return int(checked(*self._pool.once([command]))[1] or 0)
-        except Unavailable as error:
-            raise OutcomeUnknown(f"the outcome of purging {queue} is unknown: {error}") from error
+        return int(self._once(command, f"purging {queue}")[1] or 0)
+
+    def cancel(self, queue: str, key: str | int) -> bool:
+        """Deletes the waiting message that has this key, and returns whether there was one. It is never repeated."""
+        return self._once(commands.cancel(queue, key), f"canceling {key!r} in {queue}")[0][0] == b"HD"
 
     def ping(self) -> None:
         """Raises unless a server accepts the connection and the credentials."""
@@ -107,12 +115,41 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _store(self, entries: Sequence[tuple[Message | GroupedMessage, bool]]) -> dict[int, int | None]:
+        """Pipelines messages, each with whether it is unique. Returns the IDs of the stored ones by position."""
+        stored: dict[int, int | None] = {}
+        errors: dict[int, Error] = {}
+        start = 0
+        for chunk in _chunks([commands.enqueue(*entry) for entry in entries]):
+            for index, reply in enumerate(self._pool.retrying(chunk), start):
+                try:
+                    if not _is_taken(reply):
+                        stored[index] = _message_id(entries[index][0].queue, reply)
+                except Error as error:
+                    errors[index] = error
+            if errors:
+                raise BulkError(stored, errors) from errors[min(errors)]
+            start += len(chunk)
+        return stored
+
+    def _once(self, command: bytes, action: str) -> Reply:
+        """Sends a command whose repetition could delete newer messages."""
+        self.ping()
+        try:
+            return checked(*self._pool.once([command]))
+        except Unavailable as error:
+            raise OutcomeUnknown(f"the outcome of {action} is unknown: {error}") from error
+
     def _succeeds(self, command: commands.Command) -> bool:
         return self._pool.call(command)[0][0] == b"HD"
 
 
 def queue_tuple(queues: str | Sequence[str]) -> tuple[str, ...]:
     return (queues,) if isinstance(queues, str) else tuple(queues)
+
+
+def _is_taken(reply: Reply | Error) -> bool:
+    return not isinstance(reply, Error) and reply[0][0] == b"EX"
 
 
 def _message_id(queue: str, reply: Reply | Error) -> int | None:

@@ -10,7 +10,7 @@ class Unavailable(Error):
 
 
 class OutcomeUnknown(Unavailable):
-    """An enqueue or a purge was not confirmed, but may have taken effect."""
+    """An enqueue, a cancellation or a purge was not confirmed, but may have taken effect."""
 
 
 class Refused(Error):
@@ -34,7 +34,10 @@ class AuthenticationFailed(Refused):
 
 
 class BulkError(Error):
-    """Not all messages were confirmed. stored and errors are keyed by input position; a message in neither was not sent."""
+    """Not all messages were confirmed. stored and errors are keyed by input position.
+
+    A message in neither was not sent or, in add_many, found its key taken.
+    """
 
     def __init__(self, stored: dict[int, int | None], errors: dict[int, Error]) -> None:
         super().__init__(stored, errors)

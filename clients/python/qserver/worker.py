@@ -11,7 +11,7 @@ from ._consumer import Consumer
 from ._forks import STOP_SIGNALS, stop_handler
 from ._keeper import log
 from .client import queue_tuple
-from .records import Job
+from .records import Job, public
 from .url import URL
 
 _Runner = AbstractContextManager[Callable[[Job], str | None]]
@@ -109,7 +109,7 @@ class Worker:
                 self._reserved.extend(self._consumer.reserve([self._queues] * min(len(self._idle), self._batch)))
                 self._batch = 2 * len(self._reserved) + 1
             self._idle.discard(threading.get_ident())
-            return Job(*self._reserved.popleft()) if self._reserved else None
+            return public(self._reserved.popleft()) if self._reserved else None
 
     def _outcome(self, job: Job, reason: str | None) -> commands.Command:
         if reason is None:

@@ -8,13 +8,13 @@ from dataclasses import dataclass, field
 from celery.exceptions import Ignore, Retry
 
 from ..client import Client
-from ..records import Message
+from ..records import GroupedMessage
 
 
 @dataclass
 class _Batch:
     client: Client | None = None
-    messages: list[Message] = field(default_factory=list)
+    messages: list[tuple[GroupedMessage, bool]] = field(default_factory=list)  # each with whether it is unique
     open: bool = True  # an asyncio task can inherit the batch and outlive the block
 
 
@@ -45,18 +45,18 @@ def _send(batch: _Batch) -> None:
     if not batch.client:
         return
     if (outer := _current.get()) and outer.open:
-        for message in batch.messages:
-            publish(batch.client, message)
+        for message, unique in batch.messages:
+            publish(batch.client, message, unique)
     else:
-        batch.client.enqueue_many(batch.messages)
+        batch.client._store(batch.messages)
 
 
-def publish(client: Client, message: Message) -> None:
+def publish(client: Client, message: GroupedMessage, unique: bool) -> None:
     batch = _current.get()
     if not batch or not batch.open:
-        client.enqueue(**message._asdict())
+        (client.add if unique else client.enqueue)(**vars(message))
     elif batch.client and batch.client.url != client.url:
         raise ValueError("all tasks in a bulk() block must use the same broker")
     else:
         batch.client = client
-        batch.messages.append(message)
+        batch.messages.append((message, unique))

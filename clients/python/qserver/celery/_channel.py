@@ -22,6 +22,7 @@ from .._consumer import Consumer
 from .._keeper import log
 from ..errors import PermissionDenied, Unavailable
 from ._bulk import publish
+from ._groups import take_options
 from ._options import HONORED, check_transport_options
 from ._order import QueueOrder
 from ._prefetch import Prefetcher
@@ -125,10 +126,12 @@ class Channel(virtual.Channel):
 
     def _put(self, queue: str, message: dict[str, Any], **_: Any) -> None:
         priority = _DEFAULT_PRIORITY + self.priority_steps[bisect(self.priority_steps, self._get_message_priority(message)) - 1]
+        message = {**message, "properties": dict(message["properties"])}  # an exchange passes one message to several queues
+        options, unique = take_options(message)
         body = json.dumps({"headers": message["headers"], **message})  # the dashboard reads only the start of a large message
         try:
             delay = _delay(message["headers"].get("eta"))
-            publish(self.connection.qserver, records.Message(self._stored_name(queue), body, delay, priority))
+            publish(self.connection.qserver, records.GroupedMessage(self._stored_name(queue), body, delay, priority, **options), unique)
         except Unavailable as error:  # kombu would repeat a connection error, with a new dedup ID
             raise OperationalError(str(error)) from error
 
