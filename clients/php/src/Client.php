@@ -44,8 +44,13 @@ final class Client
         ?int $ttl = null,
         ?string $dedup = null,
         ?string $trace = null,
+        string|int|null $group = null,
+        int|string|null $groupLimit = null,
+        string|int|null $key = null,
     ): ?int {
-        $command = Command::enqueue(new Message($queue, $body, $delay, $priority, $ttl, $dedup, $trace));
+        $command = Command::enqueue(
+            new Message($queue, $body, $delay, $priority, $ttl, $dedup, $trace, $group, $groupLimit, $key),
+        );
         return $this->session->call($command)->expect($queue, 'HD')->messageId();
     }
 
@@ -57,6 +62,29 @@ final class Client
     public function enqueueMany(iterable $messages): array
     {
         return BulkEnqueue::run($this->session, $messages);
+    }
+
+    /**
+     * Enqueues a message unless an unfinished one has its key, and returns whether it is stored.
+     *
+     * @param mixed ...$options the other arguments of enqueue(), by name
+     * @throws Exception\RefusedException|Exception\OutcomeUnknownException
+     */
+    public function add(string $queue, string $body, string|int $key, mixed ...$options): bool
+    {
+        $command = Command::enqueue(new Message($queue, $body, ...$options, ...['key' => $key]), unique: true);
+        return $this->session->call($command)->expect($queue, 'HD', 'EX')->code === 'HD';
+    }
+
+    /**
+     * @param iterable<Message> $messages each with a key
+     * @return list<bool> what add() would return for each
+     * @throws Exception\BulkException
+     */
+    public function addMany(iterable $messages): array
+    {
+        $results = BulkEnqueue::run($this->session, $messages, unique: true);
+        return array_map(static fn (mixed $result): bool => $result !== false, $results);
     }
 
     /**
@@ -181,6 +209,13 @@ final class Client
         return (int) $reply->expect($queue, 'VA', 'NF')->value;
     }
 
+    /** Deletes the waiting message that has this key, and returns whether there was one. It is never repeated. */
+    public function cancel(string $queue, string|int $key): bool
+    {
+        $command = new Command('md', $queue, [Command::nameOption('key', $key)]);
+        return $this->session->call($command, repeatable: false)->expect($queue, 'HD', 'NF')->code === 'HD';
+    }
+
     /** Deletes a dead letter by message ID, and returns whether it existed. */
     public function deleteDead(string $queue, int $id): bool
     {
@@ -233,7 +268,10 @@ final class Client
 
     private static function job(string $queue, Reply $message, Reply $info): Job
     {
-        /** @var array{id: int, deliveries: int, trace: string, error: string, queue?: string} $details */
+        /**
+         * @var array{id: int, deliveries: int, trace: string, error: string, queue?: string, group?: string,
+         *     key?: string} $details
+         */
         $details = json_decode($info->value, true, flags: JSON_THROW_ON_ERROR);
         return new Job(
             $message->value,
@@ -244,6 +282,8 @@ final class Client
             $details['trace'] === '' ? null : $details['trace'],
             $details['error'] === '' ? null : $details['error'],
             (int) $message->number('f'),
+            $details['group'] ?? null,
+            $details['key'] ?? null,
         );
     }
 }

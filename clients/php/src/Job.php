@@ -20,6 +20,8 @@ final class Job
         public readonly ?string $trace = null,
         public readonly ?string $previousError = null,
         public readonly int $flags = 0,
+        public readonly ?string $group = null,
+        public readonly ?string $key = null,
     ) {
     }
 }

@@ -13,6 +13,9 @@ final class Message
      * @param ?int $ttl seconds until it expires
      * @param ?string $dedup discards the message if this ID repeats within the queue's dedup_window
      * @param ?string $trace up to 128 ASCII characters, such as a request ID
+     * @param string|int|null $group shares the workers fairly with the queue's other groups
+     * @param int|string|null $groupLimit the group's jobs that may run at once: a number, "ordered" or "none"
+     * @param string|int|null $key identifies the job; an enqueue replaces the waiting message that has it
      */
     public function __construct(
         public readonly string $queue,
@@ -22,6 +25,9 @@ final class Message
         public readonly ?int $ttl = null,
         public readonly ?string $dedup = null,
         public readonly ?string $trace = null,
+        public readonly string|int|null $group = null,
+        public readonly int|string|null $groupLimit = null,
+        public readonly string|int|null $key = null,
     ) {
     }
 }

@@ -23,39 +23,42 @@ final class BulkEnqueue
 
     /**
      * @param iterable<Message> $messages
-     * @return list<?int>
+     * @return list<int|false|null> false for a unique message whose key is taken
      */
-    public static function run(Session $session, iterable $messages): array
+    public static function run(Session $session, iterable $messages, bool $unique = false): array
     {
-        $stored = [];
+        $results = [];
         try {
-            foreach (self::chunks($messages) as $chunk) {
+            foreach (self::chunks($messages, $unique) as $chunk) {
                 $replies = [];
                 try {
                     $session->pipeline($chunk, $replies);
                 } finally {
-                    $confirmed = array_filter($replies, static fn (Reply $reply): bool => $reply->code === 'HD');
-                    $stored += array_map(static fn (Reply $reply): ?int => $reply->messageId(), $confirmed);
+                    foreach ($replies as $index => $reply) {
+                        if ($reply->code === 'HD' || $reply->code === 'EX') {
+                            $results[$index] = $reply->code === 'EX' ? false : $reply->messageId();
+                        }
+                    }
                 }
                 foreach ($replies as $index => $reply) {
-                    $reply->expect($chunk[$index]->queue, 'HD');
+                    $reply->expect($chunk[$index]->queue, 'HD', 'EX');
                 }
             }
         } catch (QserverException | InvalidArgumentException $error) {
-            throw new BulkException($stored, $error);
+            throw new BulkException(array_filter($results, static fn (mixed $id): bool => $id !== false), $error);
         }
-        return array_values($stored);
+        return array_values($results);
     }
 
     /**
      * @param iterable<Message> $messages
      * @return Generator<array<int, Command>> commands by position in the input
      */
-    private static function chunks(iterable $messages): Generator
+    private static function chunks(iterable $messages, bool $unique): Generator
     {
         [$chunk, $bytes, $index] = [[], 0, 0];
         foreach ($messages as $message) {
-            $chunk[$index++] = Command::enqueue($message);
+            $chunk[$index++] = Command::enqueue($message, $unique);
             $bytes += strlen($message->body);
             if (count($chunk) === self::CHUNK_MESSAGES || $bytes >= self::CHUNK_BYTES) {
                 yield $chunk;

@@ -16,6 +16,7 @@ final class Command
 {
     private const MAX_KEY = 250;
     private const MAX_LINE = 8190;
+    private const MAX_NAME = 80;
     private const MAX_QUEUE_LIST = 8000;
     private const MAX_RELATIVE_TTL = 30 * 86400;
 
@@ -39,14 +40,22 @@ final class Command
             . ($flags === '' ? '' : " $flags")
             . ($list === '' ? '' : ' L' . strtr($list, '/', ','));
         if (strlen($key) > self::MAX_KEY || strlen($this->line) > self::MAX_LINE) {
-            throw new InvalidArgumentException("$queue: the options are too long");
+            throw new InvalidArgumentException(
+                "$queue: the options are too long; with a comma, they and the queue name must fit in 250 bytes",
+            );
         }
     }
 
     /** Returns an enqueue that is safe to repeat, because it always has a dedup ID. */
-    public static function enqueue(Message $message): self
+    public static function enqueue(Message $message, bool $unique = false): self
     {
-        $options = $message->trace === null ? [] : ['trace=' . self::word('trace', $message->trace)];
+        if ($unique && $message->key === null) {
+            throw new InvalidArgumentException('a unique message has no key: expected a key that identifies its job');
+        }
+        $options = self::groupOptions($message);
+        if ($message->trace !== null) {
+            $options[] = 'trace=' . self::word('trace', $message->trace);
+        }
         $options[] = 'dedup=' . self::word('dedup ID', $message->dedup ?? bin2hex(random_bytes(12)));
         if ($message->delay !== null) {
             $options[] = 'delay=' . self::duration($message->delay);
@@ -62,7 +71,40 @@ final class Command
             $message->ttl > self::MAX_RELATIVE_TTL => 'c T' . (time() + $message->ttl), // read as a Unix time
             default => "c T$message->ttl",
         };
-        return new self('ms', $message->queue, $options, $flags, $message->body);
+        return new self('ms', $message->queue, $options, $unique ? "$flags ME" : $flags, $message->body);
+    }
+
+    /** @return list<string> */
+    private static function groupOptions(Message $message): array
+    {
+        $options = $message->group === null ? [] : [self::nameOption('group', $message->group)];
+        if ($message->key !== null) {
+            $options[] = self::nameOption('key', $message->key);
+        }
+        if ($message->groupLimit !== null) {
+            if (!preg_match('/^([1-9]\d*|ordered|none)$/D', (string) $message->groupLimit)) {
+                throw new InvalidArgumentException('groupLimit: expected a positive integer, "ordered" or "none"');
+            }
+            $options[] = "group_limit=$message->groupLimit";
+        }
+        return $options;
+    }
+
+    /** Percent-encodes a group name or job key, and shortens a long one. All packages agree on the result. */
+    public static function nameOption(string $option, string|int $name): string
+    {
+        $characters = preg_split('//u', (string) $name, flags: PREG_SPLIT_NO_EMPTY)
+            ?: throw new InvalidArgumentException("$option: expected UTF-8 text of at least one character");
+        $encoded = $prefix = '';
+        foreach ($characters as $character) {
+            $encoded .= strtr(rawurlencode($character), ['~' => '%7E', '%3A' => ':', '%40' => '@', '%2C' => ',']);
+            if (strlen($encoded) <= self::MAX_NAME / 2) {
+                $prefix = $encoded;
+            } elseif (strlen($encoded) > self::MAX_NAME) {
+                return "$option=$prefix~" . substr(hash('sha256', (string) $name), 0, 32);
+            }
+        }
+        return "$option=$encoded";
     }
 
     /**

@@ -56,6 +56,9 @@ final class Reply
             str_starts_with($this->line, 'HTTP/') => new Exception\RefusedException(
                 "$message; is this qserver's memcached port?",
             ),
+            str_contains($this->line, 'unknown queue option') => new Exception\RefusedException(
+                "$message; groups and job keys require a newer server",
+            ),
             str_contains($this->line, 'flush_all not allowed') => new Exception\PermissionException(
                 "$subject: a purge requires -allow-flush-all or, on a server with users, the manage permission",
             ),

@@ -69,7 +69,8 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     public function pushRaw(mixed $payload, mixed $queue = null, array $options = []): ?string
     {
         $client = $this->hasFallback() ? $this->impatientClient() : $this->client;
-        $id = $client->enqueue($this->getQueue($queue), $payload, $this->seconds($options['delay'] ?? null));
+        $delay = $this->seconds($options['delay'] ?? null);
+        $id = $client->enqueue($this->getQueue($queue), $payload, $delay, ...MessageGroup::fromPayload($payload));
         return $id === null ? null : (string) $id;
     }
 
@@ -214,6 +215,12 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         );
     }
 
+    /** @return array<string, mixed> */
+    protected function createObjectPayload(mixed $job, mixed $queue): array
+    {
+        return parent::createObjectPayload($job, $queue) + MessageGroup::forPayload($job);
+    }
+
     /** @param list<array{mixed, string, mixed}> $entries each job with its payload and delay */
     private function pipeline(array $entries, mixed $queue): void
     {
@@ -222,7 +229,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         $messages = $ids = [];
         foreach ($entries as [$job, $payload, $delay]) {
             $this->raiseJobQueueingEvent(...($detailed ? [$queue, $job, $payload, $delay] : [$job, $payload]));
-            $messages[] = new Message($name, $payload, $this->seconds($delay));
+            $messages[] = new Message($name, $payload, $this->seconds($delay), ...MessageGroup::fromPayload($payload));
         }
         try {
             $ids = $this->client->enqueueMany($messages);

@@ -45,21 +45,27 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
         $body = $this->codec->encode($envelope);
         $stamp = $envelope->last(DelayStamp::class);
         $delay = $stamp === null ? null : $stamp->getDelay() / 1000;
-        $options = $envelope->last(QserverStamp::class) ?? new QserverStamp();
+        // A stamp that an older release serialized lacks some properties.
+        $options = new QserverStamp(...get_object_vars($envelope->last(QserverStamp::class) ?? new QserverStamp()));
         $delivery = $envelope->last(DeliveryStamp::class);
+        $arguments = [
+            'delay' => $delay,
+            'priority' => $options->priority,
+            'trace' => $options->trace,
+            'group' => $options->group,
+            'groupLimit' => $options->groupLimit,
+        ];
+        if ($delivery === null) { // a received message would be its own duplicate, or would replace a newer one
+            $arguments += ['ttl' => $options->ttl, 'dedup' => $options->dedup, 'key' => $options->key];
+        }
         if ($delivery?->error !== null) {
             $isRetry = RedeliveryStamp::getRetryCountFromEnvelope($envelope) > 0;
-            $id = $this->sendFailed($delivery, $isRetry, $body, $delay, $options);
+            $id = $this->sendFailed($delivery, $isRetry, $body, $arguments);
+        } elseif ($delivery === null && $options->unique) {
+            $stored = self::translateErrors(fn (): bool => $this->client->add($this->queue, $body, ...$arguments));
+            return $stored ? $envelope : $envelope->with(new KeyTakenStamp());
         } else {
-            $id = self::translateErrors(fn (): ?int => $this->client->enqueue(
-                $this->queue,
-                $body,
-                $delay,
-                $options->priority,
-                $delivery === null ? $options->ttl : null,
-                $delivery === null ? $options->dedup : null, // a received message would be its own duplicate
-                $options->trace,
-            ));
+            $id = self::translateErrors(fn (): ?int => $this->client->enqueue($this->queue, $body, ...$arguments));
         }
         return $id === null ? $envelope : $envelope->with(new TransportMessageIdStamp($id));
     }
@@ -140,26 +146,23 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
     /**
      * Sends the copy of a failed message, as a retry or to the failure transport. An exception would end the worker,
      * so it waits out an outage, and releases or buries the original if the copy cannot be stored.
+     *
+     * @param array<string, mixed> $arguments for Client::enqueue()
      */
-    private function sendFailed(
-        DeliveryStamp $delivery,
-        bool $isRetry,
-        string $body,
-        ?float $delay,
-        QserverStamp $options,
-    ): ?int {
+    private function sendFailed(DeliveryStamp $delivery, bool $isRetry, string $body, array $arguments): ?int
+    {
         $delivery->consumer->cancelTimeout($delivery->job);
         $queue = $delivery->consumer === $this->consumer ? $delivery->job->queue : $this->queue;
-        $dedup = bin2hex(random_bytes(12));
+        $arguments['dedup'] = bin2hex(random_bytes(12));
         for ($failures = 1;; Clock::backOff($failures++)) {
             try {
-                return $this->client->enqueue($queue, $body, $delay, $options->priority, null, $dedup, $options->trace);
+                return $this->client->enqueue($queue, $body, ...$arguments);
             } catch (QserverException $error) {
                 ($this->log)("$queue: cannot store a copy of message {$delivery->job->id}: {$error->getMessage()}");
                 if (!$error instanceof ConnectionException || $this->worker->isStopping()) {
                     $this->worker->close($delivery);
                     $isRetry
-                        ? $delivery->consumer->fail($delivery->job, $delivery->error ?? $error, $delay ?: null)
+                        ? $delivery->consumer->fail($delivery->job, $delivery->error ?? $error, $arguments['delay'] ?: null)
                         : $delivery->consumer->bury($delivery->job, $delivery->error ?? $error);
                     return null;
                 }
