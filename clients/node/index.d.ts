@@ -12,6 +12,12 @@ export interface EnqueueOptions {
   /** Discards the message if this ID repeats within the queue's dedup window. */
   dedup?: string;
   trace?: string;
+  /** Shares the workers fairly with the queue's other groups. */
+  group?: string | number;
+  /** The group's jobs that may run at once. Default: the queue's setting. */
+  groupLimit?: number | 'ordered' | 'none';
+  /** Identifies the job. An enqueue replaces the waiting message that has this key. */
+  key?: string | number;
 }
 
 export interface Message extends EnqueueOptions {
@@ -34,6 +40,8 @@ export interface Job extends Reservation {
   readonly error: string | null;
   /** The memcached client flags; 0 unless another library enqueued the message. */
   readonly flags: number;
+  readonly group?: string;
+  readonly key?: string;
 }
 
 /** Where a failed message goes: behind the other messages of its priority, or to its old position. */
@@ -54,6 +62,12 @@ export class Client {
   enqueue(queue: string, body: Body, options?: EnqueueOptions): Promise<number | null>;
   /** A message's options override the shared ones. After a failure, see {@link QserverError.stored}. */
   enqueueMany(queue: string, messages: Iterable<Body | Message>, options?: Omit<EnqueueOptions, 'dedup'>): Promise<(number | null)[]>;
+  /** Enqueues a message unless an unfinished one has its key, and returns whether it is stored. */
+  add(queue: string, body: Body, options: EnqueueOptions & { key: string | number }): Promise<boolean>;
+  /** Like enqueueMany, but returns what add would for each message. */
+  addMany(queue: string, messages: Iterable<Message & { key: string | number }>, options?: Omit<EnqueueOptions, 'dedup' | 'key'>): Promise<boolean[]>;
+  /** Deletes the waiting message that has this key, and returns whether there was one. It is never repeated. */
+  cancel(queue: string, key: string | number): Promise<boolean>;
   /** Reserves from the first queue that has a message. Defaults: no wait, and a lease of 30. */
   reserve(queues: string | readonly string[], options?: { wait?: number; lease?: number }): Promise<Job | null>;
   ack(job: Reservation): Promise<boolean>;

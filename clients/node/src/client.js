@@ -17,14 +17,15 @@ const CHUNK_BYTES = 1 << 20;
  * @param {string} queue
  * @param {Iterable<api.Body | api.Message>} messages
  * @param {api.EnqueueOptions} options
+ * @param {boolean} unique
  */
-function* chunks(queue, messages, options) {
+function* chunks(queue, messages, options, unique) {
   /** @type {Map<number, protocol.Command>} */
   let chunk = new Map();
   let [index, bytes] = [0, 0];
   for (const item of messages) {
     const message = typeof item === 'string' || ArrayBuffer.isView(item) ? { body: item } : item;
-    const command = protocol.enqueue(queue, { ...options, ...message });
+    const command = protocol.enqueue(queue, { ...options, ...message }, unique);
     chunk.set(index++, command);
     bytes += command.body?.length ?? 0;
     if (chunk.size === CHUNK_MESSAGES || bytes >= CHUNK_BYTES) {
@@ -61,18 +62,17 @@ class Client {
 
   /** @type {api.Client['enqueueMany']} */
   async enqueueMany(queue, messages, options = {}) {
-    if (typeof messages === 'string') throw new TypeError('messages must be a list, not a string');
-    if ('dedup' in options && options.dedup != null) throw new TypeError('a shared dedup ID would discard all messages but one; set it per message');
-    /** @type {Map<number, number | null>} */
-    const stored = new Map();
-    return this.#track(async () => {
-      try {
-        for (const chunk of chunks(queue, messages, options)) await retrying(this.#config, () => this.#store(queue, chunk, stored));
-      } catch (error) {
-        throw error instanceof Error ? Object.assign(error, { stored }) : error;
-      }
-      return Array.from({ length: stored.size }, (_, index) => stored.get(index) ?? null);
-    });
+    return (await this.#storeAll(queue, messages, options, false)).map((id) => id ?? null);
+  }
+
+  /** @type {api.Client['add']} */
+  async add(queue, body, options) {
+    return (await this.addMany(queue, [{ ...options, body }]))[0];
+  }
+
+  /** @type {api.Client['addMany']} */
+  async addMany(queue, messages, options = {}) {
+    return (await this.#storeAll(queue, messages, options, true)).map((id) => id !== undefined);
   }
 
   /** @type {api.Client['reserve']} */
@@ -123,17 +123,45 @@ class Client {
 
   /** @type {api.Client['purge']} */
   async purge(queue) {
-    return this.#track(async () => {
-      await this.counts(queue); // finds a live host; a repeated purge could delete newer messages
-      const once = { retry: 0, hosts: this.#config.hosts.slice(0, 1) };
-      const { body } = await retrying(once, () => this.#session.send(protocol.command('ma', queue, ['purge'], ['v'])));
-      return Number(body.toString());
-    });
+    const { body } = await this.#sendOnce(protocol.command('me', queue), protocol.command('ma', queue, ['purge'], ['v']));
+    return Number(body.toString());
+  }
+
+  /** @type {api.Client['cancel']} */
+  async cancel(queue, key) {
+    return (await this.#sendOnce({ line: 'stats qserver' }, protocol.cancel(queue, key))).status === 'HD'; // a producer may not count
   }
 
   async close() {
     await Promise.allSettled(this.#calls);
     for (const session of [this.#session, ...this.#spare]) session.close();
+  }
+
+  /**
+   * Returns each message's ID, null for a duplicate, or undefined for a unique message whose key is taken.
+   * @param {string} queue
+   * @param {Iterable<api.Body | api.Message>} messages
+   * @param {api.EnqueueOptions} options
+   * @param {boolean} unique
+   */
+  #storeAll(queue, messages, options, unique) {
+    if (typeof messages === 'string') throw new TypeError('messages must be a list, not a string');
+    if (options.dedup != null) throw new TypeError('a shared dedup ID would discard all messages but one; set it per message');
+    if (options.key != null) throw new TypeError('a shared key would keep only one message; set it per message');
+    /** @type {Map<number, number | null>} */
+    const stored = new Map();
+    return this.#track(async () => {
+      let length = 0;
+      try {
+        for (const chunk of chunks(queue, messages, options, unique)) {
+          length += chunk.size;
+          await retrying(this.#config, () => this.#store(queue, chunk, stored));
+        }
+      } catch (error) {
+        throw error instanceof Error ? Object.assign(error, { stored }) : error;
+      }
+      return Array.from({ length }, (_, index) => stored.get(index));
+    });
   }
 
   /**
@@ -144,7 +172,8 @@ class Client {
    */
   async #store(queue, chunk, stored) {
     const results = await Promise.allSettled([...chunk].map(async ([index, command]) => {
-      stored.set(index, protocol.parseId(queue, await this.#session.send(command)));
+      const response = await this.#session.send(command);
+      if (response.status !== 'EX') stored.set(index, protocol.parseId(queue, response));
       chunk.delete(index);
     }));
     const errors = results.filter((result) => result.status === 'rejected').map((result) => result.reason);
@@ -160,6 +189,18 @@ class Client {
   /** @param {protocol.Command} command */
   #send(command) {
     return this.#track(() => retrying(this.#config, () => this.#session.send(command)));
+  }
+
+  /**
+   * Sends a command whose repetition could delete newer messages.
+   * @param {protocol.Command} probe finds a live host
+   * @param {protocol.Command} command
+   */
+  #sendOnce(probe, command) {
+    return this.#track(async () => {
+      await this.#send(probe);
+      return retrying({ retry: 0, hosts: this.#config.hosts.slice(0, 1) }, () => this.#session.send(command));
+    });
   }
 
   /**

@@ -21,6 +21,7 @@ class AuthenticationError extends RefusedError {}
 function responseError(line) {
   if (/^CLIENT_ERROR (unauthenticated|bad authentication)/.test(line)) return new AuthenticationError(`the user name or password is wrong or missing (${line})`);
   if (line.includes('flush_all not allowed')) return new PermissionError('a purge requires -allow-flush-all or, on a server with users, the manage permission');
+  if (line.startsWith('CLIENT_ERROR unknown queue option')) return new RefusedError(`${line}; groups and job keys require a newer server`);
   if (line === 'ERROR') return new RefusedError('the server is not qserver; a cache such as memcached would lose the jobs');
   if (/^CLIENT_ERROR .*(lacks the right|not allowed|allow-flush-all)/.test(line)) return new PermissionError(line);
   if (line.startsWith('SERVER_ERROR object too large')) return new TooLargeError(line);

@@ -1,18 +1,19 @@
 // @ts-check
 'use strict';
 // Builds meta commands from unchecked arguments, and interprets their responses.
-const { randomBytes } = require('node:crypto');
+const { createHash, randomBytes } = require('node:crypto');
 const { NotStoredError, describe } = require('./errors');
 const { refuseUnknown } = require('./options');
 const { seconds } = require('./seconds');
 
 /**
- * @import { Counts, Job, Message, Position, Reservation } from '../index'
+ * @import { Counts, EnqueueOptions, Job, Message, Position, Reservation } from '../index'
  * @typedef {{line: string, body?: Uint8Array, fallback?: Command}} Command fallback is for a server that lacks one of its options
  * @typedef {{status: string, fields: string[], body: Buffer}} Response
  */
 
 const MAX_KEY = 250;
+const MAX_NAME = 80; // encoded bytes of a group name or job key
 const MAX_REASON = 4096;
 const MAX_RELATIVE_TIME = 30 * 86400;
 
@@ -64,12 +65,39 @@ function encodeReason(reason) {
   return bytes.subarray(0, bytes.write(describe(reason))); // writes whole characters only
 }
 
-/** @type {(queue: string, message: Message) => Command} */
-function enqueue(queue, { body, delay, priority, ttl, dedup, trace, ...rest }) {
+/**
+ * Percent-encodes a group name or job key, and shortens a long one. All packages agree on the result.
+ * @param {string} option
+ * @param {unknown} value
+ */
+function nameOption(option, value) {
+  const name = Number.isSafeInteger(value) ? String(value) : value;
+  if (typeof name !== 'string' || !name || /\p{Cs}/u.test(name)) throw new TypeError(`${option}: expected an integer, or text of at least one character`);
+  let [encoded, prefix] = ['', ''];
+  for (const character of name) {
+    encoded += /[\w.:@,-]/.test(character) ? character : Buffer.from(character).toString('hex').toUpperCase().replace(/../g, '%$&');
+    if (encoded.length <= MAX_NAME / 2) prefix = encoded;
+    if (encoded.length > MAX_NAME) return `${option}=${prefix}~${createHash('sha256').update(name).digest('hex').slice(0, 32)}`;
+  }
+  return `${option}=${encoded}`;
+}
+
+/** @param {EnqueueOptions} options */
+function groupOptions({ group, groupLimit, key }) {
+  const options = Object.entries({ group, key }).filter(([, value]) => value != null).map(([option, value]) => nameOption(option, value));
+  if (groupLimit == null) return options;
+  if (!/^([1-9]\d*|ordered|none)$/.test(String(groupLimit))) throw new RangeError("groupLimit: expected a positive integer, 'ordered' or 'none'");
+  return [...options, `group_limit=${groupLimit}`];
+}
+
+/** @type {(queue: string, message: Message, unique?: boolean) => Command} */
+function enqueue(queue, { body, delay, priority, ttl, dedup, trace, group, groupLimit, key, ...rest }, unique) {
   refuseUnknown(rest);
+  if (unique && key == null) throw new TypeError('a unique message has no key: expected a key that identifies its job');
   if (typeof body === 'string') body = Buffer.from(body);
   if (!ArrayBuffer.isView(body) || body.length !== body.byteLength) throw new TypeError('body must be a string, Buffer or Uint8Array');
-  const options = trace == null ? [] : [`trace=${token('trace', trace, 128)}`];
+  const options = groupOptions({ group, groupLimit, key });
+  if (trace != null) options.push(`trace=${token('trace', trace, 128)}`);
   options.push(`dedup=${token('dedup', dedup ?? randomBytes(16).toString('base64url'), 4096)}`);
   if (delay != null) options.push(`delay=${duration('delay', delay)}`);
   if (ttl && delay && ttl <= delay) throw new RangeError('ttl must exceed the delay, because it starts at enqueue');
@@ -77,8 +105,12 @@ function enqueue(queue, { body, delay, priority, ttl, dedup, trace, ...rest }) {
     if (priority !== priority >>> 0) throw new RangeError('priority must be an integer from 0 to 4294967295');
     options.push(`pri=${priority}`);
   }
-  return command('ms', queue, options, ttl == null ? ['c'] : ['c', expiry(seconds('ttl', ttl))], body);
+  const flags = ttl == null ? ['c'] : ['c', expiry(seconds('ttl', ttl))];
+  return command('ms', queue, options, unique ? [...flags, 'ME'] : flags, body);
 }
+
+/** @type {(queue: string, key: string | number) => Command} */
+const cancel = (queue, key) => command('md', queue, [nameOption('key', key)]);
 
 /** @type {(queue: string, response: Response) => number | null} */
 function parseId(queue, response) {
@@ -109,6 +141,8 @@ function parseJob(queues, message, description) {
     error: details.error || null,
     receipt: field(message, 'c'),
     flags: Number(field(message, 'f')),
+    ...(details.group && { group: details.group }),
+    ...(details.key && { key: details.key }),
   };
 }
 
@@ -149,4 +183,4 @@ function requeue(job, delay = 0) {
 /** @type {(job: Reservation, lease: number) => Command} */
 const extend = (job, lease) => command('mg', job.queue, [receipt(job)], [expiry(seconds('lease', lease, 0.001))]);
 
-module.exports = { command, enqueue, reserve, info, ack, ackFailed, fail, bury, requeue, extend, parseId, parseJob, parseCounts };
+module.exports = { command, enqueue, cancel, reserve, info, ack, ackFailed, fail, bury, requeue, extend, parseId, parseJob, parseCounts };
