@@ -25,10 +25,20 @@ type Message struct {
 	TTL      time.Duration // until it expires, rounded up to seconds; 0 means the queue's setting
 	Dedup    string        // the message is discarded if this ID repeats within the queue's dedup_window
 	Trace    string        // up to 128 ASCII characters, such as a request ID
+
+	Group      string     // shares the workers fairly with the queue's other groups
+	GroupLimit GroupLimit // the group's jobs that may run at once
+	Key        string     // identifies the job; an enqueue replaces the waiting message that has it
 }
 
-func (m Message) request() (request, error) {
-	var options []string
+func (m Message) request(unique bool) (request, error) {
+	if unique && m.Key == "" {
+		return request{}, invalid("a unique message has no key: expected a key that identifies its job")
+	}
+	options, err := m.groupOptions()
+	if err != nil {
+		return request{}, err
+	}
 	if m.Trace != "" {
 		options = append(options, "trace="+m.Trace)
 	}
@@ -50,6 +60,9 @@ func (m Message) request() (request, error) {
 	case m.TTL > 0:
 		flags = fmt.Sprint("c T", ttl)
 	}
+	if unique {
+		flags += " ME"
+	}
 	return newRequest("ms", m.Queue, flags, m.Body, options...)
 }
 
@@ -68,13 +81,19 @@ func (c *Client) Enqueue(ctx context.Context, m Message) (uint64, error) {
 // EnqueueMany pipelines messages in order, and returns their IDs as [Client.Enqueue] does. It is not atomic:
 // an error is a [*BulkError] that tells which messages are stored.
 func (c *Client) EnqueueMany(ctx context.Context, messages []Message) ([]uint64, error) {
+	ids, errs := c.store(ctx, messages, false)
+	return ids, bulkError(errs)
+}
+
+// store returns each message's ID and error. It stops after the first chunk with an error other than ErrKeyTaken.
+func (c *Client) store(ctx context.Context, messages []Message, unique bool) ([]uint64, []error) {
 	ids, errs := make([]uint64, len(messages)), slices.Repeat([]error{ErrNotSent}, len(messages))
 	requests := make([]request, len(messages))
 	for i, m := range messages {
 		var err error
-		if requests[i], err = m.request(); err != nil {
+		if requests[i], err = m.request(unique); err != nil {
 			errs[i] = err
-			return ids, &BulkError{errs}
+			return ids, errs
 		}
 	}
 	for from, to := 0, 0; from < len(requests); from = to {
@@ -82,11 +101,18 @@ func (c *Client) EnqueueMany(ctx context.Context, messages []Message) ([]uint64,
 			size += len(requests[to].body)
 		}
 		c.enqueueChunk(ctx, requests[from:to], ids[from:to], errs[from:to])
-		if cmp.Or(errs[from:to]...) != nil {
-			return ids, &BulkError{errs}
+		if bulkError(errs[from:to]) != nil {
+			break
 		}
 	}
-	return ids, nil
+	return ids, errs
+}
+
+func bulkError(errs []error) error {
+	if slices.ContainsFunc(errs, func(err error) bool { return err != nil && !errors.Is(err, ErrKeyTaken) }) {
+		return &BulkError{errs}
+	}
+	return nil
 }
 
 // enqueueChunk fills in ids and errs. After a temporary error it resends the rest, which their dedup IDs make safe.
@@ -104,6 +130,9 @@ func (c *Client) enqueueChunk(ctx context.Context, requests []request, ids []uin
 				r.err = cmp.Or(r.err, ErrNotStored)
 			}
 			ids[next], errs[next] = r.cas, unknownIf(uncertain, r.err)
+			if r.code == "EX" { // certain: the server would have recognized the dedup ID of an earlier attempt
+				errs[next] = ErrKeyTaken
+			}
 			next++
 			if errors.Is(r.err, ErrAuth) { // so are all others, and the server disconnects
 				return r.err
@@ -119,7 +148,7 @@ func (c *Client) enqueueChunk(ctx context.Context, requests []request, ids []uin
 
 // BulkError reports that [Client.EnqueueMany] did not store every message.
 type BulkError struct {
-	Errors []error // one for each message: nil if it is stored, ErrNotSent, or an error as from Enqueue
+	Errors []error // one for each message: nil if it is stored, ErrNotSent, ErrKeyTaken, or an error as from Enqueue
 }
 
 func (e *BulkError) Error() string {
@@ -132,7 +161,9 @@ func (e *BulkError) Error() string {
 	return fmt.Sprintf("enqueued %d of %d messages: %v", stored, len(e.Errors), cmp.Or(e.Unwrap()...))
 }
 
-// Unwrap returns the errors other than ErrNotSent.
+// Unwrap returns the errors other than ErrNotSent and ErrKeyTaken.
 func (e *BulkError) Unwrap() []error {
-	return slices.DeleteFunc(slices.Clone(e.Errors), func(err error) bool { return err == nil || errors.Is(err, ErrNotSent) })
+	return slices.DeleteFunc(slices.Clone(e.Errors), func(err error) bool {
+		return err == nil || errors.Is(err, ErrNotSent) || errors.Is(err, ErrKeyTaken)
+	})
 }

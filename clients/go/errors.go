@@ -26,6 +26,8 @@ var (
 	ErrLeaseLost = errors.New("lease lost")
 	// ErrNotSent marks the messages of a [BulkError] that were skipped because of another message's error.
 	ErrNotSent = errors.New("not sent")
+	// ErrKeyTaken marks the messages of a [BulkError] that [Client.AddMany] skipped because an unfinished message has their key.
+	ErrKeyTaken = errors.New("key taken")
 	// ErrClosed reports a call after [Client.Close].
 	ErrClosed = errors.New("client closed")
 )
@@ -55,6 +57,8 @@ func responseError(line string) error {
 		kind, text = ErrRefused, "the server is not qserver; a cache such as memcached would lose the jobs"
 	case strings.HasPrefix(text, "flush_all not allowed"):
 		kind, text = ErrPermission, "a purge requires -allow-flush-all or, on a server with users, the manage permission"
+	case strings.HasPrefix(text, "unknown queue option"):
+		kind, text = ErrRefused, text+"; groups and job keys require a newer server"
 	case strings.Contains(text, "lacks the right"):
 		kind = ErrPermission
 	case strings.HasPrefix(text, "object too large"):

@@ -22,6 +22,7 @@ type Job struct {
 	Attempt       int    // starts at 1
 	Trace         string
 	PreviousError string
+	Group, Key    string
 }
 
 // Ack deletes a finished job.

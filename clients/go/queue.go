@@ -36,10 +36,21 @@ func (c *Client) Purge(ctx context.Context, queue string) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	c.closeIdle() // a stale connection would make the outcome unknown
+	r, err := c.askOnce(ctx, req)
+	if err != nil {
+		return 0, fmt.Errorf("purge %q: %w", queue, err)
+	}
+	return strconv.ParseInt(string(r.body), 10, 64)
+}
+
+// askOnce runs a request, and does not repeat it once it may have taken effect.
+func (c *Client) askOnce(ctx context.Context, req request) (response, error) {
 	var r response
 	var unknown error
-	err = c.retry(ctx, func(cn *conn) (err error) {
+	err := c.retry(ctx, func(cn *conn) (err error) {
+		if _, err := cn.ask(ctx, request{line: "stats qserver"}); err != nil { // a stale connection would make the outcome unknown
+			return err
+		}
 		r, err = cn.ask(ctx, req)
 		if err == nil || errors.Is(err, ErrRefused) || strings.HasPrefix(r.rest, "no leader") || strings.HasPrefix(r.rest, "read-only") {
 			return err
@@ -48,8 +59,5 @@ func (c *Client) Purge(ctx context.Context, queue string) (int64, error) {
 		c.leave(cn.host)
 		return nil
 	})
-	if err = errors.Join(err, unknown); err != nil {
-		return 0, fmt.Errorf("purge %q: %w", queue, err)
-	}
-	return strconv.ParseInt(string(r.body), 10, 64)
+	return r, errors.Join(err, unknown)
 }

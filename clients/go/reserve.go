@@ -66,12 +66,13 @@ func (c *Client) poll(ctx context.Context, queues []string, wait, lease time.Dur
 		ID                  uint64
 		Deliveries          int
 		Queue, Trace, Error string
+		Group, Key          string
 	}
 	if err := json.Unmarshal(details.body, &d); err != nil {
 		return nil, fmt.Errorf("delivery details: %w", err)
 	}
 	return &Job{Body: message.body, Queue: cmp.Or(d.Queue, queues[0]), ID: d.ID, Receipt: message.cas,
-		Attempt: d.Deliveries, Trace: d.Trace, PreviousError: d.Error}, nil
+		Attempt: d.Deliveries, Trace: d.Trace, PreviousError: d.Error, Group: d.Group, Key: d.Key}, nil
 }
 
 func getRequest(queues []string, options ...string) (request, error) {

@@ -1,0 +1,115 @@
+package qserver
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+)
+
+// maxName is the length of an encoded group name or job key beyond which it is shortened.
+const maxName = 80
+
+// GroupLimit is how many of a group's messages may be reserved at once: a positive number, or one of the constants.
+// The zero value selects the queue's setting.
+type GroupLimit int
+
+// The limits that are not numbers.
+const (
+	Unlimited GroupLimit = -1
+	Ordered   GroupLimit = -2 // one at a time and in order, also across retries
+)
+
+// String returns the limit as the server names it.
+func (l GroupLimit) String() string {
+	switch l {
+	case Unlimited:
+		return "none"
+	case Ordered:
+		return "ordered"
+	}
+	return strconv.Itoa(int(l))
+}
+
+// groupOptions returns the options for m's group and key.
+func (m Message) groupOptions() ([]string, error) {
+	switch {
+	case !utf8.ValidString(m.Group), !utf8.ValidString(m.Key):
+		return nil, invalid("group %q, key %q: expected UTF-8 text", m.Group, m.Key)
+	case m.GroupLimit < Ordered:
+		return nil, invalid("group limit %d: expected a positive number, Ordered or Unlimited", m.GroupLimit)
+	}
+	var options []string
+	if m.Group != "" {
+		options = append(options, "group="+encodeName(m.Group))
+	}
+	if m.Key != "" {
+		options = append(options, "key="+encodeName(m.Key))
+	}
+	if m.GroupLimit != 0 {
+		options = append(options, "group_limit="+m.GroupLimit.String())
+	}
+	return options, nil
+}
+
+// encodeName percent-encodes a group name or job key, and shortens a long one. All packages agree on the result.
+func encodeName(name string) string {
+	var encoded []byte
+	prefix := 0
+	for _, r := range name {
+		if 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("-_.:@,", r) {
+			encoded = append(encoded, byte(r))
+		} else {
+			for _, b := range utf8.AppendRune(nil, r) {
+				encoded = fmt.Appendf(encoded, "%%%02X", b)
+			}
+		}
+		if len(encoded) <= maxName/2 {
+			prefix = len(encoded)
+		} else if len(encoded) > maxName {
+			sum := sha256.Sum256([]byte(name))
+			return fmt.Sprintf("%s~%x", encoded[:prefix], sum[:16])
+		}
+	}
+	return string(encoded)
+}
+
+// Add enqueues a message unless an unfinished one has its key, and reports whether it is stored.
+func (c *Client) Add(ctx context.Context, m Message) (bool, error) {
+	stored, err := c.AddMany(ctx, []Message{m})
+	if bulk, ok := errors.AsType[*BulkError](err); ok {
+		return false, fmt.Errorf("add to %q: %w", m.Queue, bulk.Errors[0])
+	}
+	return stored[0], err
+}
+
+// AddMany is like [Client.EnqueueMany], but reports what [Client.Add] would for each message. A taken key is no error, but
+// appears as [ErrKeyTaken] in a [*BulkError] that has another cause.
+func (c *Client) AddMany(ctx context.Context, messages []Message) ([]bool, error) {
+	_, errs := c.store(ctx, messages, true)
+	stored := make([]bool, len(errs))
+	for i, err := range errs {
+		stored[i] = err == nil
+	}
+	return stored, bulkError(errs)
+}
+
+// Cancel deletes the waiting message that has this key, and reports whether there was one. It is never repeated once it
+// may have taken effect, because that could delete a newer message.
+func (c *Client) Cancel(ctx context.Context, queue, key string) (bool, error) {
+	if key == "" || !utf8.ValidString(key) {
+		return false, invalid("key %q: expected UTF-8 text of at least one character", key)
+	}
+	req, err := newRequest("md", queue, "", nil, "key="+encodeName(key))
+	if err != nil {
+		return false, err
+	}
+	r, err := c.askOnce(ctx, req)
+	if err != nil {
+		return false, fmt.Errorf("cancel %q in %q: %w", key, queue, err)
+	}
+	return r.code == "HD", nil
+}
