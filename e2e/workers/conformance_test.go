@@ -57,6 +57,13 @@ var scenarios = []scenario{
 	{name: "enqueue options", run: (*trial).optionsOfEnqueue, only: isLanguage},
 	{name: "bodies and queue names", run: (*trial).anyBody},
 	{name: "other languages", run: (*trial).otherLanguages, only: isLanguage},
+
+	{name: "limited group", run: (*trial).limitedGroup},
+	{name: "group names", run: (*trial).groupNames, only: isLanguage},
+	{name: "group options", run: (*trial).groupOptions, only: isLanguage},
+	{name: "groups on an old server", run: (*trial).groupsOnOldServer, only: runsTransport},
+	{name: "job keys", run: (*trial).jobKeys, only: isLanguage},
+	{name: "repeated keyed calls", run: (*trial).repeatedKeyedCalls, only: isLanguage},
 }
 
 func TestConformance(t *testing.T) {

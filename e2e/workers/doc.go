@@ -9,7 +9,7 @@
 // A job is a byte string. For a framework it is valid UTF-8, and the only argument of a job class or task. The handler:
 //
 //  1. Appends "start HASH DETAILS\n" to the file $TEST_LOG, in one write. HASH is the job's SHA-256 in hex. DETAILS is
-//     the JSON {"queue", "id", "attempt", "trace", "error"} of the job object; frameworks omit it.
+//     the JSON {"queue", "id", "attempt", "trace", "error", "group", "key"} of the job object; frameworks omit it.
 //  2. Acts on the job's prefix, as listed below. Any other job does nothing.
 //  3. Appends "end HASH\n".
 //
@@ -27,6 +27,8 @@
 //	{"queue": "jobs", "bodies": [BASE64, …], "bulk": false, "options": {}}
 //	{"ids": ["12", null, …]}  or  {"error": "Class: message"}
 //
-// Without bulk, there is one body. The options are delay and ttl in whole seconds, priority, dedup and trace; frameworks
-// get only delay. An ID is a string or number, or null for a duplicate; frameworks may omit the IDs.
+// Without bulk, there is one body. The options are delay and ttl in whole seconds, priority, dedup, trace, group,
+// group_limit, key and unique; frameworks get only delay, and group with a limit of 1. A framework retries a job with a group in its
+// own way. An ID is a string or number, or null for a duplicate; frameworks may omit the IDs. With unique, the producer adds the
+// jobs, and with cancel it cancels the key's job; the IDs are then the boolean results.
 package workers

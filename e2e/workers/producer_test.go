@@ -26,6 +26,12 @@ type enqueueOptions struct {
 	Priority *int   `json:"priority,omitempty"`
 	Dedup    string `json:"dedup,omitempty"`
 	Trace    string `json:"trace,omitempty"`
+
+	Group      string `json:"group,omitempty"`
+	GroupLimit any    `json:"group_limit,omitempty"`
+	Key        string `json:"key,omitempty"`
+	Unique     bool   `json:"unique,omitempty"`
+	Cancel     bool   `json:"cancel,omitempty"`
 }
 
 type enqueueResult struct {

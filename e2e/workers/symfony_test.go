@@ -111,6 +111,36 @@ func TestSymfony(t *testing.T) {
 				a.want(phpReasons(a.T, a.server, "low", "dead"), "RuntimeException: twice")
 				a.want(string(a.server.Fetch(a, "/api/v1/queues/low/messages?state=dead")), `"request-7"`)
 			},
+			"a retry keeps its group, and neither replaces nor yields to a newer message": func(a symfonyApp) {
+				a.dispatch("jobs", "replaced", `"key": "k"`)
+				job, finish := a.blockingJob()
+				a.dispatch("jobs", job, `"key": "k"`)
+				a.want(a.run("app:produce", `{"queue": "jobs", "bodies": [""], "bulk": false, "options": {"key": "k", "unique": true}}`), "[false]")
+				finish()
+				a.run("messenger:consume jobs --limit=1", "")
+				a.wantOrder(job)
+
+				a.dispatch("json", "fail twice", `"group": "g", "group_limit": 2, "key": "k", "unique": true`)
+				a.run("messenger:consume json --limit=1", "")
+				a.dispatch("json", "newer", `"key": "k", "unique": true, "priority": 2000, "group": "g"`)
+				a.want(a.server.Talk(a, "get json\r\nget json/info\r\ndelete json/requeue\r\nquit\r\n"), `"group":"g","group_limit":"2"}`)
+				a.run("messenger:consume json --limit=2", "")
+				a.wantOrder(job, "fail twice", "fail twice", "newer")
+				a.want(a.server.Talk(a, "get failed\r\nget failed/info\r\nquit\r\n"), `"group":"g","group_limit":"2"}`)
+			},
+			"an ordered group is refused": func(a symfonyApp) {
+				const request = `{"queue": "jobs", "bodies": [""], "bulk": false, "options": {"group": "g", "group_limit": "ordered"}}`
+				a.want(a.run("app:produce", request), "cannot keep a group ordered")
+			},
+			"a stamp of an older release is retried": func(a symfonyApp) {
+				a.dispatch("jobs", "fail twice", `"trace": "request-7"`)
+				body := a.take().Body
+				const added = `s:5:\"group\";N;s:10:\"groupLimit\";N;s:3:\"key\";N;s:6:\"unique\";b:0;`
+				a.want(body, added)
+				a.putRaw("jobs", strings.NewReplacer(added, "", `QserverStamp\":8:`, `QserverStamp\":4:`).Replace(body))
+				a.run("messenger:consume jobs --limit=2", "")
+				a.wantOrder("fail twice", "fail twice")
+			},
 			"a refused retry releases the original": func(a symfonyApp) {
 				a.dispatch("jobs", "fail once", "")
 				a.server.API(a, "PATCH queues/jobs/settings", map[string]any{"max_items": 1, "backoff": "fixed:1h"})

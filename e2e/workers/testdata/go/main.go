@@ -49,7 +49,8 @@ func handle(ctx context.Context, job *qserver.Job) error {
 	check(err)
 	defer file.Close()
 	hash := sha256.Sum256(job.Body)
-	details, err := json.Marshal(map[string]any{"queue": job.Queue, "id": job.ID, "attempt": job.Attempt, "trace": job.Trace, "error": job.PreviousError})
+	details, err := json.Marshal(map[string]any{"queue": job.Queue, "id": job.ID, "attempt": job.Attempt, "trace": job.Trace, "error": job.PreviousError,
+		"group": job.Group, "key": job.Key})
 	check(err)
 	fmt.Fprintf(file, "start %x %s\n", hash, details)
 	switch action, rest, _ := strings.Cut(string(job.Body), " "); {
@@ -82,13 +83,7 @@ func produce(client *qserver.Client) {
 			check(out.Encode(map[string]any{"error": err.Error()}))
 			continue
 		}
-		nullable := make([]any, len(ids))
-		for i, id := range ids {
-			if id != 0 {
-				nullable[i] = id
-			}
-		}
-		check(out.Encode(map[string]any{"ids": nullable}))
+		check(out.Encode(map[string]any{"ids": ids}))
 	}
 }
 
@@ -96,21 +91,50 @@ type request struct {
 	Queue   string
 	Bodies  [][]byte
 	Bulk    bool
-	Options qserver.Message // with durations in seconds
+	Options struct {
+		qserver.Message     // with durations in seconds
+		Limit           any `json:"group_limit"`
+		Unique, Cancel  bool
+	}
 }
 
-func (r request) enqueue(client *qserver.Client) ([]uint64, error) {
+func (r request) enqueue(client *qserver.Client) (any, error) {
+	ctx, m := context.Background(), r.Options.Message
+	if r.Options.Cancel {
+		found, err := client.Cancel(ctx, r.Queue, m.Key)
+		return []any{found}, err
+	}
+	m.Queue, m.Delay, m.TTL = r.Queue, m.Delay*time.Second, m.TTL*time.Second
+	m.GroupLimit = map[any]qserver.GroupLimit{"ordered": qserver.Ordered, "none": qserver.Unlimited}[r.Options.Limit]
+	if n, ok := r.Options.Limit.(float64); ok {
+		m.GroupLimit = qserver.GroupLimit(n)
+	}
 	var messages []qserver.Message
-	for _, body := range r.Bodies {
-		m := r.Options
-		m.Queue, m.Body, m.Delay, m.TTL = r.Queue, body, m.Delay*time.Second, m.TTL*time.Second
+	for _, m.Body = range r.Bodies {
 		messages = append(messages, m)
 	}
-	if r.Bulk {
-		return client.EnqueueMany(context.Background(), messages)
+	switch {
+	case r.Options.Unique && r.Bulk:
+		return client.AddMany(ctx, messages)
+	case r.Options.Unique:
+		stored, err := client.Add(ctx, m)
+		return []bool{stored}, err
+	case r.Bulk:
+		ids, err := client.EnqueueMany(ctx, messages)
+		return nullable(ids...), err
 	}
-	id, err := client.Enqueue(context.Background(), messages[0])
-	return []uint64{id}, err
+	id, err := client.Enqueue(ctx, m)
+	return nullable(id), err
+}
+
+func nullable(ids ...uint64) []any {
+	results := make([]any, len(ids))
+	for i, id := range ids {
+		if id != 0 {
+			results[i] = id
+		}
+	}
+	return results
 }
 
 func check(err error) {

@@ -5,7 +5,7 @@
 use App\InterruptibleScript;
 use App\Script;
 use Illuminate\Queue\Events;
-use Illuminate\Support\Facades\{Artisan, Bus, DB, Event, Queue};
+use Illuminate\Support\Facades\{Artisan, Bus, DB, Event, Notification, Queue};
 use Symfony\Component\Process\Process;
 
 $tests['failed job store'] = function (): void {
@@ -282,6 +282,34 @@ $tests['commands'] = function (): void {
     matches('cached successfully', artisan('config:cache', $cached + ['QSERVER_QUEUE' => 'mail']));
     artisan('queue:work --once', $cached + ['QSERVER_URL' => getenv('TEST_LOG') . '.no-socket']);
     same('cached', notes());
+};
+
+$tests['groups'] = function (): void {
+    createTables();
+    Bus::batch([new App\GroupedScript(), new Script()])->dispatch();
+    same([':', 'mail:2'], takeGroups());
+
+    Bus::chain([new Script(), new App\GroupedScript()])->dispatch();
+    Queue::push(new App\GroupedScript('$this->delete(); $this->release();'));
+    artisan('queue:work --sleep=0 --max-jobs=2');
+    same(['mail:2', 'mail:2'], takeGroups());
+
+    Queue::push(new App\GroupedScript('throw new Exception("no paper");'));
+    work();
+    artisan('queue:retry all');
+    same(['mail:2'], takeGroups());
+
+    if (method_exists(Script::class, 'onGroup')) {
+        dispatch(new Script())->onGroup(0);
+        dispatch(new App\GroupedScript())->onGroup('tenant/7');
+        same(['0:none', 'tenant/7:2'], takeGroups());
+
+        Event::listen('ordered', App\GroupedListener::class);
+        event('ordered', ['order-7']);
+        (new App\GroupedMail())->queue(app('queue'));
+        Notification::route('mail', 'ann@example.com')->notify(new App\GroupedNotification());
+        same(['mail:2', 'mail:2', 'order-7:ordered'], takeGroups());
+    }
 };
 
 $tests[$case]();

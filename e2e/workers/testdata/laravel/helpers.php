@@ -73,6 +73,19 @@ function messages(string $state, string $field = 'error'): array
     return array_map(fn (array $message) => $message[$field] ?? '', $messages);
 }
 
+/** Removes the default queue's ready messages, and returns "group:limit" for each, sorted. */
+function takeGroups(): array
+{
+    $socket = stream_socket_client('tcp://' . parse_url(getenv('QSERVER_URL'), PHP_URL_HOST) . ':'
+        . parse_url(getenv('QSERVER_URL'), PHP_URL_PORT));
+    for ($groups = []; api('queues/default')['ready'] > 0; sort($groups)) {
+        fwrite($socket, "mg default v\r\nmg default/info v\r\nmd default\r\n");
+        $info = json_decode(array_map(fn () => fgets($socket), range(0, 4))[3], true);
+        $groups[] = ($info['group'] ?? '') . ':' . ($info['group_limit'] ?? '');
+    }
+    return $groups;
+}
+
 /** Returns the hours until each delayed message is due, in ascending order. */
 function delays(): array
 {

@@ -2,9 +2,9 @@
 const { createHash } = require('node:crypto');
 const fs = require('node:fs');
 
-exports.work = ({ body, queue, id, attempt, trace, error }) => {
+exports.work = ({ body, queue, id, attempt, trace, error, group, key }) => {
   const hash = createHash('sha256').update(body).digest('hex');
-  fs.appendFileSync(process.env.TEST_LOG, `start ${hash} ${JSON.stringify({ queue, id, attempt, trace, error })}\n`);
+  fs.appendFileSync(process.env.TEST_LOG, `start ${hash} ${JSON.stringify({ queue, id, attempt, trace, error, group, key })}\n`);
   const [action, rest] = [body.toString('utf8', 0, 5), body.toString('utf8', 5)];
   while (action === 'wait ' && !fs.existsSync(rest)) {
     const began = performance.now();

@@ -4,10 +4,15 @@ import { Client } from 'qserver';
 
 const client = new Client(process.argv[2]);
 for await (const line of createInterface({ input: process.stdin })) {
-  const { queue, bodies: encoded, bulk, options } = JSON.parse(line);
+  const { queue, bodies: encoded, bulk, options: { cancel, unique, group_limit: groupLimit, ...options } } = JSON.parse(line);
+  if (groupLimit) options.groupLimit = groupLimit;
   const bodies = encoded.map((body) => Buffer.from(body, 'base64'));
   try {
-    const ids = bulk ? await client.enqueueMany(queue, bodies, { ...options }) : [await client.enqueue(queue, bodies[0], options)];
+    let ids;
+    if (cancel) ids = [await client.cancel(queue, options.key)];
+    else if (!bulk) ids = [await client[unique ? 'add' : 'enqueue'](queue, bodies[0], options)];
+    else if (!unique && !options.key) ids = await client.enqueueMany(queue, bodies, options);
+    else ids = await client[unique ? 'addMany' : 'enqueueMany'](queue, bodies.map((body) => ({ body, ...options })));
     console.log(JSON.stringify({ ids }));
   } catch (error) {
     console.log(JSON.stringify({ error: String(error) }));

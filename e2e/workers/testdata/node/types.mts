@@ -5,6 +5,8 @@ export async function example(client: Client): Promise<number | null | undefined
   await new Worker((job: Job) => job.body.toString('hex'), { queues: ['high', 'low'] }).run();
   // @ts-expect-error Bodies are not serialized.
   await client.enqueue('mail', { to: 'ann' });
+  // @ts-expect-error add requires a key.
+  await client.add('mail', 'a', { group: 7, groupLimit: 'ordered' });
   try {
     return (await client.enqueueMany('mail', ['a', { body: Buffer.of(1), dedup: 'b' }]))[0];
   } catch (error) {

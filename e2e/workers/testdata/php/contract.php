@@ -23,6 +23,10 @@ function serveRequests(Closure $enqueue): void
     while ($line = fgets(STDIN)) {
         $request = json_decode($line, true);
         $bodies = array_map(base64_decode(...), $request['bodies']);
+        if (isset($request['options']['group_limit'])) {
+            $request['options']['groupLimit'] = $request['options']['group_limit'];
+            unset($request['options']['group_limit']);
+        }
         try {
             $response = ['ids' => $enqueue($request['queue'], $bodies, $request['options'] ?? [], $request['bulk'])];
         } catch (Exception $error) {

@@ -8,4 +8,6 @@ return fn (Qserver\Job $job) => runJob($job->body, json_encode([
     'attempt' => $job->attempt,
     'trace' => $job->trace,
     'error' => $job->previousError,
+    'group' => $job->group,
+    'key' => $job->key,
 ]));

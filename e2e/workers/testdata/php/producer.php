@@ -4,6 +4,15 @@ require __DIR__ . '/vendor/autoload.php';
 require __DIR__ . '/contract.php';
 
 $client = new Qserver\Client($argv[1]);
-serveRequests(fn (string $queue, array $bodies, array $options, bool $bulk): array => $bulk
-    ? $client->enqueueMany(array_map(fn ($body) => new Qserver\Message($queue, $body, ...$options), $bodies))
-    : [$client->enqueue($queue, $bodies[0], ...$options)]);
+serveRequests(function (string $queue, array $bodies, array $options, bool $bulk) use ($client): array {
+    if (isset($options['cancel'])) {
+        return [$client->cancel($queue, $options['key'])];
+    }
+    $unique = $options['unique'] ?? false;
+    unset($options['unique']);
+    if ($bulk) {
+        $messages = array_map(fn ($body) => new Qserver\Message($queue, $body, ...$options), $bodies);
+        return $unique ? $client->addMany($messages) : $client->enqueueMany($messages);
+    }
+    return [($unique ? $client->add(...) : $client->enqueue(...))($queue, $bodies[0], ...$options)];
+});

@@ -50,4 +50,5 @@ def kills(job):
 
 
 def work(job):
-    perform(job.body, json.dumps(dict(queue=job.queue, id=job.id, attempt=job.attempt, trace=job.trace, error=job.previous_error)))
+    details = dict(queue=job.queue, id=job.id, attempt=job.attempt, trace=job.trace, error=job.previous_error)
+    perform(job.body, json.dumps(details | dict(group=job.group, key=job.key)))

@@ -10,17 +10,25 @@ client = qserver.Client()
 
 
 def enqueue(queue, bodies, bulk, options):
+    if options.get("cancel"):
+        return [client.cancel(queue, options["key"])]
+    unique = options.pop("unique", False)
     if bulk:
-        return client.enqueue_many(qserver.Message(queue, body, **options) for body in bodies)
+        kind = qserver.GroupedMessage if options.keys() & {"group", "key"} else qserver.Message
+        return (client.add_many if unique else client.enqueue_many)(kind(queue, body, **options) for body in bodies)
+    if unique:
+        return [client.add(queue, bodies[0], **options)]
     return [client.enqueue(queue, bodies[0], **options)]
 
 
 def send_tasks(queue, bodies, bulk, options):
     import tasks
 
+    grouping = {"qserver_" + name: value for name, value in options.items() if name.startswith("group")}
+    task = tasks.persistent if grouping else tasks.perform
     with qserver.celery.bulk() if bulk else nullcontext():
         for body in bodies:
-            tasks.perform.apply_async([body.decode()], queue=queue, countdown=options.get("delay"))
+            task.apply_async([body.decode()], queue=queue, countdown=options.get("delay"), **grouping)
     return []
 
 

@@ -38,6 +38,19 @@ def retried(self, body):
     raise RuntimeError(f"try {self.request.retries + 1}")
 
 
+@app.task(autoretry_for=[RuntimeError], max_retries=100, default_retry_delay=1)
+def persistent(body):
+    handler.perform(body.encode())
+
+
+@app.task(bind=True)
+def superseded(self, body):
+    """Sends a newer task with its own key, and then retries with that key, as task_routes would, and without its headers."""
+    handler.perform(body.encode())
+    perform.apply_async(["newer"], queue=body, countdown=3600, qserver_key="k")
+    raise self.retry(countdown=3600, headers={}, qserver_key="k", qserver_group="other")
+
+
 class LoggedRequest(Request):
     """Logs a start once the main process knows of it. Until then, a cold shutdown would wait for the task."""
 

@@ -35,6 +35,22 @@ class Producer(Case):
         with tasks.app.connection() as connection:
             self.assertEqual(connection.default_channel.queue_purge(self.queue), 3)
 
+    def test_groups_and_keys(self):
+        def send(body, **options):
+            tasks.perform.apply_async([body], queue=self.queue, **options)
+
+        send("replaced", qserver_key="k")
+        with qserver.celery.bulk():
+            send("kept", qserver_key="k", qserver_group=42, qserver_group_limit=2)
+            send("dropped", qserver_key="k", qserver_unique=True)
+        self.assertRaisesRegex(ValueError, "ordered", send, "", qserver_group="g", qserver_group_limit="ordered")
+        self.assertRaisesRegex(ValueError, "unknown task options", send, "", qserver_limit=1)
+        self.wait_counts(ready=1)
+        job = self.client.reserve(self.queue)
+        self.assertEqual((job.group, job.key, json.loads(job.body)["headers"]["argsrepr"]), ("42", "k", "['kept']"))
+        self.app(task_routes={"task": {"queue": self.queue, "qserver_group": "routed"}}).send_task("task")
+        self.assertEqual(self.client.reserve(self.queue).group, "routed")
+
     def test_transport_options(self):
         def send(**options):
             app = Celery(broker=os.environ["QSERVER_URL"], broker_transport_options=options, set_as_current=False)
@@ -177,6 +193,18 @@ class Pool(Case):
 
     def send(self, task, *args, **options):
         task.apply_async(args, queue=self.queue, **options)
+
+    @unittest.skipUnless(POOL in ("prefork", "threads"), "one pool of each kind is enough")
+    def test_retry_keeps_the_group_but_not_the_key(self):
+        self.send(tasks.superseded, self.queue, qserver_group="g", qserver_group_limit=2, qserver_key="k")
+        worker = self.start()
+        self.wait_counts(delayed=2)
+        worker.terminate()
+        worker.wait(120)
+        self.assertTrue(self.client.cancel(self.queue, "k"))
+        self.api("actions", "POST", {"do": "redrive", "state": "delayed"})
+        job = self.client.reserve(self.queue, wait=50)
+        self.assertEqual((job.group, job.key, json.loads(job.body)["headers"]["qserver_group_limit"]), ("g", "", "2"))
 
     def test_outcomes_and_shutdown(self):
         for body in "fail boom", "exit":

@@ -22,6 +22,19 @@ class ImmediateJob < ProbeJob
   self.enqueue_after_transaction_commit = ActiveJob::VERSION::MAJOR >= 8 ? false : :never
 end
 
+class LimitedJob < ProbeJob
+  limits_concurrency key: ->(order) { order }, to: 2, duration: 1.minute
+end
+
+class UniqueJob < ProbeJob
+  limits_concurrency key: :sync, group: "Shop", on_conflict: :discard
+end
+
+class TenantJob < ProbeJob
+  def qserver_group = Basket.owner
+  def qserver_group_limit = arguments.first
+end
+
 class Basket < ActiveSupport::CurrentAttributes
   attribute :owner
 end
@@ -151,6 +164,63 @@ class ActiveJobTest < Minitest::Test
     assert_equal([id], messages("delayed").map { |message| message.fetch("id").to_s })
   end
 
+  def test_group_names
+    order = Order.create!
+    shared = Class.new(LimitedJob) { limits_concurrency key: "all", group: ->(number) { "shard #{number}" } }
+    Basket.set(owner: order) { [job(order, type: LimitedJob), job(7, type: shared), job(3, type: TenantJob)].each(&:enqueue) }
+    job(3, type: TenantJob).enqueue
+    assert_equal [[], ["LimitedJob/Order/#{order.id}", "2"], ["Order/#{order.id}", "3"], ["shard 7/all", "1"]], take_groups.sort
+  end
+
+  def test_unsupported_limits
+    Basket.set(owner: "ann") { assert_match(/ordered/, assert_raises(ArgumentError) { job(:ordered, type: TenantJob).enqueue }.message) }
+    several = Class.new(ProbeJob) { limits_concurrency key: :a, to: 2, on_conflict: :discard }
+    assert_match(/expected to: 1/, assert_raises(ArgumentError) { job(type: several).enqueue }.message)
+    assert_empty counts
+  end
+
+  def test_retry_keeps_a_group_that_cannot_be_computed_again
+    Basket.set(owner: "ann") { job(3, type: TenantJob).enqueue }
+    work do
+      @worker.stop
+      raise ProbeJob::Transient
+    end
+    assert_equal [%w[ann 3]], take_groups
+  end
+
+  def test_discard_on_conflict
+    jobs = %w[first second third].map { |argument| job(argument, type: UniqueJob) }
+    ActiveJob.perform_all_later(jobs.first(2))
+    assert_equal [true, false], jobs.first(2).map(&:successfully_enqueued?)
+    assert_nil jobs.last.enqueue.provider_job_id
+    assert_includes @log.string, "UniqueJob #{jobs.last.job_id} was discarded"
+    seen = []
+    work do |running|
+      seen << running.arguments.first
+      job("during try #{running.executions}", type: UniqueJob).enqueue
+      raise ProbeJob::Transient if running.executions < 3
+
+      job("next run", type: UniqueJob, wait: 1.hour).enqueue
+    end
+    assert_equal [%w[first first first], { delayed: 1 }], [seen, counts]
+    assert job("again", type: UniqueJob).enqueue.provider_job_id
+  end
+
+  def test_retry_of_a_scheduled_job_replaces_no_other
+    job("scheduled", type: UniqueJob, wait: 1.hour).enqueue
+    api("POST", "queues/#{queue}/actions", { do: "redrive", state: "delayed" })
+    await("the redrive") { counts == { ready: 1 } }
+    seen = []
+    work do |running|
+      seen << running.arguments.first
+      next unless seen.size == 1
+
+      job("newer", type: UniqueJob).enqueue
+      raise ProbeJob::Transient
+    end
+    assert_equal %w[scheduled newer scheduled], seen
+  end
+
   def test_unknown_class_is_retried_and_a_malformed_job_is_not
     ["FutureJob", nil].each { |type| client.enqueue(queue, JSON.generate(job.serialize.merge("job_class" => type))) }
     work
@@ -226,6 +296,16 @@ class ActiveJobTest < Minitest::Test
   end
 
   private
+
+  # Removes the ready jobs, and returns the group and limit of each.
+  def take_groups
+    Socket.tcp(*client.url.hosts.first) do |socket|
+      Array.new(counts.fetch(:ready)) do
+        socket.write("mg #{queue} v\r\nmg #{queue}/info v\r\nmd #{queue}\r\n")
+        JSON.parse(Array.new(5) { socket.gets }[3]).values_at("group", "group_limit").compact
+      end
+    end
+  end
 
   def assert_difference_of_orders(difference)
     before = Order.count

@@ -3,13 +3,17 @@ require "qserver"
 
 def enqueue_messages(queue, bodies, bulk, options)
   @client ||= Qserver::Client.new
-  return [@client.enqueue(queue, bodies.first, **options)] unless bulk
+  return [@client.cancel(queue, options[:key])] if options[:cancel]
 
-  @client.enqueue_all(bodies.map { |body| { queue: queue, body: body, **options } })
+  unique = options.delete(:unique)
+  return @client.public_send(unique ? :add_all : :enqueue_all, bodies.map { |body| { queue: queue, body: body, **options } }) if bulk
+
+  [unique ? @client.add(queue, bodies.first, **options) : @client.enqueue(queue, bodies.first, **options)]
 end
 
 def enqueue_jobs(queue, bodies, bulk, options)
-  jobs = bodies.map { |body| ConformanceJob.new(body.force_encoding("UTF-8")).set(queue: queue, wait: options[:delay]) }
+  type = options[:group] ? ConformanceJob::Limited : ConformanceJob
+  jobs = bodies.map { |body| type.new(body.force_encoding("UTF-8"), *options[:group]).set(queue: queue, wait: options[:delay]) }
   bulk ? ActiveJob.perform_all_later(jobs) : jobs.first.enqueue
   jobs.map(&:provider_job_id)
 end

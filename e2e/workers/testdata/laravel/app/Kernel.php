@@ -10,10 +10,11 @@ final class Kernel extends \Illuminate\Foundation\Console\Kernel
     {
         $this->command('app:produce', function (): void {
             serveRequests(function (string $queue, array $bodies, array $options, bool $bulk): array {
+                $group = [$options['group'] ?? null, $options['groupLimit'] ?? null];
                 if ($bulk) {
-                    Queue::bulk(array_map(fn (string $body) => new Task($body), $bodies), queue: $queue);
+                    Queue::bulk(array_map(fn (string $body) => new Task($body, ...$group), $bodies), queue: $queue);
                 } else {
-                    Task::dispatch($bodies[0])->onQueue($queue)->delay($options['delay'] ?? null);
+                    Task::dispatch($bodies[0], ...$group)->onQueue($queue)->delay($options['delay'] ?? null);
                 }
                 return [];
             });

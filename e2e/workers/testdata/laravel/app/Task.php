@@ -13,8 +13,13 @@ final class Task implements ShouldQueue
     use InteractsWithQueue;
     use Queueable;
 
-    public function __construct(public string $text)
+    public function __construct(public string $text, private ?string $group = null, public ?int $messageGroupLimit = null)
     {
+    }
+
+    public function messageGroup(): ?string
+    {
+        return $this->group;
     }
 
     public function handle(): void

@@ -2,6 +2,7 @@
 
 namespace App;
 
+use Qserver\Symfony\KeyTakenStamp;
 use Qserver\Symfony\QserverStamp;
 use Symfony\Component\Console\Attribute\AsCommand;
 use Symfony\Component\Console\Command\Command;
@@ -29,6 +30,9 @@ final class ProduceCommand extends Command
             }
             $task = $queue === 'batch' ? new BatchTask($bodies[0]) : new Task($bodies[0]);
             $envelope = $this->bus->dispatch($task, $stamps);
+            if ($envelope->last(KeyTakenStamp::class) !== null) {
+                return [false];
+            }
             return [$envelope->last(Stamp\TransportMessageIdStamp::class)?->getId()];
         });
         return self::SUCCESS;

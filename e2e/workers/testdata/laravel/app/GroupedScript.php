@@ -1,0 +1,8 @@
+<?php
+
+namespace App;
+
+final class GroupedScript extends Script
+{
+    use Grouped;
+}
