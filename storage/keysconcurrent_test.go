@@ -231,9 +231,29 @@ func TestOnlyColdKeysReadTheTree(t *testing.T) {
 		put(k.T, k.c, "other", "")
 		waits(true, func() { k.wantTaken("cold") })
 		waits(true, func() { k.add("fresh", "") })
+		waits(true, func() { k.set("cold", ""); k.set("cold", "") })
+		waits(false, func() { k.set("cold", "") })
 		waits(false, func() { k.wantTaken("fresh") })
 		waits(false, func() { k.set("fresh", "") })
 		waits(false, func() { k.setLater("fresh", "", time.Hour); k.setLater("fresh", "", time.Hour) })
+	})
+}
+
+func TestSetFindsASuccessorThatWasEvicted(t *testing.T) {
+	withKeys(t, func(k *keyTest) {
+		k.ok(k.s.Close())
+		k.open(storage.Options{Window: 1})
+		first := k.set("a", "first")
+		p := k.lease()
+		k.set("", "fills the window")
+		k.set("", "cold")
+		k.ok(k.c.Commit(), k.s.Checkpoint(k.Context()))
+		k.wantInfo("a", first, storage.Reserved) // the tree has no other message with this key yet
+		second := k.set("a", "second")
+		k.ok(k.c.Commit(), k.s.Checkpoint(k.Context()), k.c.Release(q, p, 0))
+		if id := k.set("a", "third"); id != second {
+			k.Fatalf("set has replaced message %d, want %d", id, second)
+		}
 	})
 }
 

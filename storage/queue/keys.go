@@ -15,16 +15,19 @@ import (
 type keyIndex struct {
 	items *btree.BTreeG[keyItem] // nil until the first key
 	seed  maphash.Seed
+
+	evictions uint64 // of keyed messages: nothing else makes one cold
 }
 
 // keyItem sorts the messages of one key together, newest first.
 type keyItem struct {
 	hash, id uint64
 	m        *Message
+	checked  uint64 // evictions + 1 when the tree was seen to have no newer cold message with this key
 }
 
 // keyCost is the memory of a keyItem in a node that is half empty.
-const keyCost = 56
+const keyCost = 72
 
 func (a keyItem) less(b keyItem) bool { return a.hash < b.hash || a.hash == b.hash && a.id > b.id }
 
@@ -39,7 +42,7 @@ func (k *keyIndex) add(m *Message) {
 	if k.items == nil {
 		k.items, k.seed = btree.NewBTreeGOptions(keyItem.less, btree.Options{NoLocks: true}), maphash.MakeSeed()
 	}
-	k.items.Set(keyItem{k.hash(m.queue, m.Key()), m.ID, m})
+	k.items.Set(keyItem{k.hash(m.queue, m.Key()), m.ID, m, 0})
 }
 
 func (k *keyIndex) remove(m *Message) {
@@ -120,8 +123,9 @@ const (
 // FindKey looks for a message of q, as of all staged records.
 func (ix *Index) FindKey(q *Queue, s *KeySearch) (Keyed, KeyStep) {
 	below := cmp.Or(s.Below, math.MaxUint64)
-	m := ix.newestInMemory(q, s, below)
-	sure := m != nil && (s.Use == KeyToAdd || m.ID >= ix.memory.treeIDs)
+	keys, it := &ix.memory.keys, ix.newestInMemory(q, s, below)
+	m := it.m
+	sure := m != nil && (s.Use == KeyToAdd || m.ID >= ix.memory.treeIDs || it.checked > keys.evictions)
 	if !sure && (q.ColdReady() > 0 || q.coldDelayed() > 0 || ix.following) {
 		if s.Page == nil {
 			return Keyed{}, KeyReadPage
@@ -139,6 +143,10 @@ func (ix *Index) FindKey(q *Queue, s *KeySearch) (Keyed, KeyStep) {
 			s.From, s.Page = next, nil
 			return Keyed{}, KeyReadPage
 		}
+		if m != nil && s.Below|s.From == 0 { // a busy key then costs one read per checkpoint
+			it.checked = keys.evictions + 1
+			keys.items.Set(it)
+		}
 	}
 	if m != nil && m.unsettled(s.Use) {
 		return Keyed{}, KeyAwaitStaged
@@ -146,10 +154,10 @@ func (ix *Index) FindKey(q *Queue, s *KeySearch) (Keyed, KeyStep) {
 	return Keyed{Message: m}, KeyDone
 }
 
-func (ix *Index) newestInMemory(q *Queue, s *KeySearch, below uint64) (found *Message) {
+func (ix *Index) newestInMemory(q *Queue, s *KeySearch, below uint64) (found keyItem) {
 	k := &ix.memory.keys
 	if k.items == nil {
-		return nil
+		return found
 	}
 	hash := k.hash(q, s.Key)
 	k.items.Ascend(keyItem{hash: hash, id: below - 1}, func(it keyItem) bool {
@@ -158,9 +166,9 @@ func (ix *Index) newestInMemory(q *Queue, s *KeySearch, below uint64) (found *Me
 			return false
 		case m.queue != q || m.Key() != s.Key || m.stamp() <= q.stagedPurgeID:
 		case m.state == Reserved && s.Use <= KeyToShow, m.state != Reserved && !ix.expired(m.Expire):
-			found = m
+			found = it
 		}
-		return found == nil
+		return found.m == nil
 	})
 	return found
 }
