@@ -37,8 +37,9 @@ const (
 	groupSamples = 2048
 
 	// What the budget is charged beside the bytes of rows.
-	countedRowCost = 64
-	countSeekCost  = 8 << 10
+	countedRowCost   = 64
+	countedGroupCost = 2 << 10 // limits their number, and with it the memory
+	countSeekCost    = 8 << 10
 )
 
 // GroupSizes counts the ready messages of groups, by their hashes. If complete is set, the other groups have none.
@@ -112,6 +113,7 @@ func (g *groupCounter) countOthers(budget int64) (complete bool, err error) {
 		if current = g.sizes[hash]; current == nil {
 			current = new(GroupSize)
 			g.sizes[hash] = current
+			g.spent += countedGroupCost
 		}
 		return current
 	}

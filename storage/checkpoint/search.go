@@ -81,6 +81,9 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 			}
 			found.Searched++
 			if r.IDs != nil && !r.IDs[id] {
+				if r.Lane == queue.LaneReady && order != at.Order { // a seek cannot skip a whole priority or group
+					passed, at.Order = 0, order
+				}
 				if passed++; passed < seekAfter {
 					return nil
 				}
