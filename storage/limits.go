@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"unicode/utf8"
 
 	"qserver/storage/queue"
 	"qserver/storage/settings"
@@ -46,6 +47,8 @@ func (s *Store) checkGroupLocked(p *PutRequest) error {
 		return fmt.Errorf("%w: group_limit needs a group", ErrBadOption)
 	case len(p.Group) > queue.MaxGroupName:
 		return fmt.Errorf("%w: group has %d bytes; it may have %d", ErrBadOption, len(p.Group), queue.MaxGroupName)
+	case !utf8.ValidString(p.Group):
+		return fmt.Errorf("%w: group is %q; expected UTF-8", ErrBadOption, p.Group)
 	case !p.GroupLimit.Valid():
 		return fmt.Errorf("%w: group_limit is %d; it may be at most %d", ErrBadOption, p.GroupLimit, settings.MaxGroupLimit)
 	case p.Priority > queue.MaxGroupPriority:
