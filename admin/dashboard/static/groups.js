@@ -37,10 +37,11 @@ export function groupSection(name, { groups, complete }, chosen) {
     { key: 'limit', label: t('g.limit'), kind: 'n', cell: g => limitText(g.group_limit) },
     { key: 'state', label: t('c.state'), kind: 'wide', cell: g => state(name, g) },
   ];
+  const options = { key: (/** @type {Group} */ g) => g.group, label: t('g.title'), stack: true };
   return h(
     'section.groups',
     h('div.bar', h('h2', t('g.title')), h('form.search', { role: 'search', 'aria-label': t('g.title'), onsubmit: () => location.assign(only(field.value)) }, field)),
     !complete && h('p.under', t('g.more')),
-    table(columns, groups, { key: (/** @type {Group} */ g) => g.group, label: t('g.title'), stack: true }),
+    table(columns, groups, options),
   );
 }
