@@ -262,3 +262,15 @@ func TestModelOfHolds(t *testing.T) {
 		}
 	}
 }
+
+// A concurrent worker that passes over suspects stops at an ordered one, also if that is not the first of its group.
+func TestModelOfOrderedSuspect(t *testing.T) {
+	ops := []modelOp{{Verb: "limit", N: 1}, {Verb: "put"}, {Verb: "put", Group: "g"}, {Verb: "put", Group: "g", Limit: settings.GroupOrdered},
+		{Verb: "put", Group: "g", Limit: settings.GroupOrdered}, {Verb: "get"}, {Verb: "get"}, {Verb: "get"}, {Verb: "close"}, {Verb: "get"}, {Verb: "get"}}
+	for i := range ops {
+		ops[i].Queue = "a"
+	}
+	if err := playModel(t, modelRun{variant: modelVariant{grouped: true}}, ops); err != nil {
+		t.Error(err)
+	}
+}

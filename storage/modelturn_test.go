@@ -146,7 +146,7 @@ func (g *modelGroups) served(t modelTurn, x *modelMessage) {
 			}
 		}
 		delete(g.passedBy, x.group)
-	} else if !t.waiting {
+	} else if !t.waiting || t.unfair {
 		g.owed = ""
 	}
 	if t.unfair {

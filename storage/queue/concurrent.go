@@ -56,26 +56,24 @@ func (q *Queue) firstUnsuspected() (m *Message, refill bool) {
 		return m, refill
 	}
 	var cost uint32
-	search := func(l *lane, most int) (found *Message) {
+	search := func(l *lane) (found *Message) {
 		l.scan(func(next *Message) bool {
-			if most--; !next.Suspect() {
+			if !next.Suspect() {
 				found = next
+			} else if next.more.GroupHash != 0 && cmp.Or(next.more.GroupLimit, q.ring.limit) == settings.GroupOrdered {
+				return false // nothing may overtake it
 			}
 			cost += 1 + next.Size/skipUnit
-			return found == nil && cost < maxSuspectCost && most != 0
+			return found == nil && cost < maxSuspectCost
 		})
 		return found
 	}
-	if m = search(&q.ready, -1); (m != nil || cost < maxSuspectCost) && q.coldBefore(m) {
+	if m = search(&q.ready); (m != nil || cost < maxSuspectCost) && q.coldBefore(m) {
 		return nil, true
 	}
 	if r := q.ring; r != nil && (m == nil || !r.ungroupedNext) {
 		r.eachInTurn(func(g *group) bool {
-			most := -1
-			if head := g.ready.head; head != nil && cmp.Or(head.more.GroupLimit, r.limit) == settings.GroupOrdered {
-				most = 1
-			}
-			found := search(&g.ready, most)
+			found := search(&g.ready)
 			if g.coldFrom.follows(found) {
 				m = found
 			}
