@@ -39,7 +39,7 @@ func (c *committer) joinLocked(w *commitWaiter, lsn uint64, synced bool) {
 	} else if !synced {
 		return
 	}
-	if w.patient && previous <= c.durable() && c.gather.policy.join(lsn, c.ix.Mono()) {
+	if w.patient && previous <= c.durable() && c.gather.policy.join(lsn, previous, c.ix.Mono()) {
 		c.gather.wake()
 	}
 }

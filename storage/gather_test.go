@@ -178,7 +178,7 @@ func openLoop(t *testing.T, gaps []time.Duration, gathers bool) []time.Duration 
 }
 
 func TestIndependentArrivalsKeepTheirLatency(t *testing.T) {
-	for _, perSecond := range []int{450, 530, 800, 2000, 10_000} {
+	for _, perSecond := range []int{450, 505, 530, 800, 2000, 10_000} {
 		for _, random := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%d a second, random %v", perSecond, random), func(t *testing.T) {
 				rng := testmode.Rand(t)
@@ -256,13 +256,13 @@ func gatherTwoOfThree(t *testing.T, s *storage.Store) (first <-chan error, secon
 	return result, sessions[1]
 }
 
-func TestAMissingClientCostsHalfARoundOnce(t *testing.T) {
+func TestAMissingClientCostsOneRoundOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, _ := openOnCloudDisk(t, storage.Options{})
 		first, second := gatherTwoOfThree(t, s)
 		began := time.Now()
-		if err := <-first; err != nil || time.Since(began) != simulatedFsync*3/2 {
-			t.Errorf("the commit returned %v after %v, want nil after 1.5 rounds", err, time.Since(began))
+		if err := <-first; err != nil || time.Since(began) != 2*simulatedFsync {
+			t.Errorf("the commit returned %v after %v, want nil after two rounds", err, time.Since(began))
 		}
 		enqueueAndCommit(t, second) // the other one of the two is expected once more
 		began = time.Now()

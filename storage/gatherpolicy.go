@@ -12,16 +12,19 @@ import (
 // rounds. A round that waits for the clients that the last one answered merges the groups.
 //
 // Each round that could wait is a trial, which is scored whether or not the round really waits: the sessions that arrive after its
-// start show what a wait would have gained. So traffic that gains nothing is never delayed to find that out.
+// start show what a wait would have gained. So traffic that gains nothing is rarely delayed to find that out: see probe.
 type gatherPolicy struct {
-	pending []uint64 // for each session that needs a round, the LSN of its first such record; ascending
-	score   int      // 0 to gatherScoreMax: how well waiting has paid recently
-	trial   gatherTrial
+	pending      []uint64 // for each session that needs a round, the LSN of its first such record; ascending
+	score        int      // 0 to gatherScoreMax: how well waiting has paid recently
+	trial        gatherTrial
+	slow, probes int // see probe: trials since the last one, and how many have failed in a row
 
-	took     [3]time.Duration // how long the last rounds took
-	ended    time.Duration    // when the last round ended
-	answered int              // sessions that it covered
-	target   int              // pending sessions that make the next group complete
+	took            [3]time.Duration // how long the last rounds took
+	ended           time.Duration    // when the last round ended
+	before, durable uint64           // it covered the records after the first LSN, up to the second
+	answered        int              // sessions that it covered
+	back            int              // those of them that are pending again
+	target          int              // pending sessions that make the next group complete
 }
 
 const (
@@ -32,6 +35,9 @@ const (
 	gatherScoreOn  = 8
 	gatherPenalty  = 2
 
+	gatherProbeAfter     = 16 // trials before the first probe; each further one takes twice as many
+	gatherProbeDoublings = 6
+
 	gatherStale = 4 // after a pause of this many rounds, the sessions of the last round are no longer expected
 )
 
@@ -39,9 +45,8 @@ const (
 type gatherTrial struct {
 	open            bool
 	begin, deadline time.Duration
-	last            time.Duration // up to when cost is counted
-	count, joined   int           // sessions in the group, and those of them that arrived after begin
-	cost            time.Duration // the sum of their waits
+	present, joined int // sessions that were pending at begin, and those that arrived afterwards
+	returned        int // of the latter, those that the last round had covered
 }
 
 // roundTime is the median of the last three rounds, so a single stall does not change it.
@@ -50,18 +55,24 @@ func (p *gatherPolicy) roundTime() time.Duration {
 	return max(min(a, b), min(max(a, b), c))
 }
 
-// join notes a session that needs a round for the record at lsn. It reports whether that ends the wait.
-func (p *gatherPolicy) join(lsn uint64, now time.Duration) (over bool) {
+// join notes a session that needs a round for the record at lsn. previous is the last record for which it needed one, or 0.
+// It reports whether that ends the wait.
+func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (over bool) {
 	p.pending = append(p.pending, lsn)
+	returns := previous > p.before && previous <= p.durable
+	if returns {
+		p.back++
+	}
 	t := &p.trial
 	if !t.open {
 		return false
 	}
 	if now <= t.deadline {
-		t.advance(now)
-		t.count++
 		t.joined++
-		if t.count < p.target {
+		if returns {
+			t.returned++
+		}
+		if t.present+t.joined < p.target {
 			return false
 		}
 	}
@@ -76,8 +87,8 @@ func (p *gatherPolicy) begin(durable uint64, now time.Duration) (wait time.Durat
 	if len(p.pending) >= p.target || now-p.ended > gatherStale*round {
 		return 0
 	}
-	wait = min(round/2, gatherMax)
-	p.trial = gatherTrial{open: true, begin: now, last: now, deadline: now + wait, count: len(p.pending)}
+	wait = min(round, gatherMax)
+	p.trial = gatherTrial{open: true, begin: now, deadline: now + wait, present: len(p.pending)}
 	if p.score < gatherScoreOn {
 		return 0
 	}
@@ -93,12 +104,13 @@ func (p *gatherPolicy) end(durable uint64, began, now time.Duration, lagging boo
 	covered := p.drop(durable)
 	returning := covered
 	if lagging {
-		returning = p.answered
+		returning = max(p.answered-p.back, 0)
 	}
 	group := len(p.pending) + returning
 	p.target = group - group/8 // a few slow clients must not hold up the others
 	p.took = [3]time.Duration{now - began, p.took[0], p.took[1]}
-	p.ended, p.answered = now, covered
+	p.ended, p.answered, p.before, p.durable = now, covered, p.durable, durable
+	p.back = 0
 }
 
 // drop removes and counts the sessions whose records are durable.
@@ -108,23 +120,31 @@ func (p *gatherPolicy) drop(durable uint64) int {
 	return n
 }
 
-// judge ends the trial and scores it. A session that joined would otherwise have waited for the end of this round, and then for its
-// own. With arrivals that do not depend on replies, gain and cost are about equal, so the gain must be clearly higher.
+// judge ends the trial and scores it. A wait pays if it completes the group, and the sessions join clearly faster than a round would
+// have served those that were there. Arrivals that do not depend on replies join about equally fast.
 func (p *gatherPolicy) judge(now time.Duration) {
 	t := &p.trial
 	t.open = false
-	t.advance(min(now, t.deadline))
-	gain := time.Duration(t.joined) * (p.roundTime() - (t.last - t.begin))
-	if gain > t.cost+t.cost/4 {
-		p.score = min(p.score+1, gatherScoreMax)
-	} else {
-		p.score = max(p.score-gatherPenalty, 0)
+	complete := t.present+t.joined >= p.target
+	if complete && time.Duration(t.joined)*p.roundTime() > 2*time.Duration(t.present)*(now-t.begin) {
+		if p.score = min(p.score+1, gatherScoreMax); p.score == gatherScoreMax {
+			p.probes = 0
+		}
+		return
+	}
+	if complete && t.joined < t.present/2 { // waiting for a few stragglers says nothing about waiting for a group
+		return
+	}
+	p.score = max(p.score-gatherPenalty, 0)
+	if complete && t.returned == t.joined && p.score < gatherScoreOn {
+		p.probe()
 	}
 }
 
-func (t *gatherTrial) advance(now time.Duration) {
-	if now > t.last {
-		t.cost += time.Duration(t.count) * (now - t.last)
-		t.last = now
+// probe counts a trial in which the same clients returned, but too slowly, and now and then lets a few rounds wait anyway. Where an
+// fsync competes with the clients for CPU time, only a real wait shows how quickly they can return.
+func (p *gatherPolicy) probe() {
+	if p.slow++; p.slow >= gatherProbeAfter<<p.probes {
+		p.score, p.slow, p.probes = gatherScoreOn+gatherPenalty, 0, min(p.probes+1, gatherProbeDoublings)
 	}
 }
