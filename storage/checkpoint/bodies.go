@@ -2,7 +2,9 @@ package checkpoint
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
+	"syscall"
 
 	"qserver/storage/queue"
 	"qserver/storage/schema"
@@ -59,6 +61,13 @@ func (b *batch) putChangedBody(r *changedRow) {
 func (b *batch) deleteBody(row *queue.Row) {
 	if row.Apart {
 		b.del(schema.Bodies, b.bodyKey(row.ID))
+	}
+}
+
+// removeDeletedBodies frees some of the space that deleted bodies keep beside live ones. A failure loses nothing.
+func (f *File) removeDeletedBodies() {
+	if err := f.passOver(f.RemoveDeleted()); err != nil && !errors.Is(err, syscall.ENOSPC) {
+		f.log.Warn("deleted bodies were not removed from the tree; will retry", "err", err)
 	}
 }
 

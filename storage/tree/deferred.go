@@ -2,6 +2,7 @@ package tree
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 )
 
@@ -11,6 +12,7 @@ import (
 const (
 	deadPerLive = 7   // a leaf is rewritten once it has this many times as many deleted bytes as live ones
 	sweptMarks  = 16  // marks whose leaves a transaction revisits
+	forcedMarks = 256 // marks that RemoveDeleted removes
 	dropAfter   = 128 // leaves that a transaction visits before it unmaps their pages
 )
 
@@ -81,7 +83,7 @@ func (p *packedTx) reclaim(stored []byte) (gone bool, err error) {
 	case due: // the leaf is rewritten anyway
 	case !found:
 		dead = dead[:1]
-	case deadBytes < deadPerLive*liveBytes:
+	case deadBytes < deadPerLive*liveBytes && !p.forced:
 		return false, nil
 	case len(dead) == leaf.count:
 		x.willFree(&p.probe.cur)
@@ -122,9 +124,12 @@ func (p *packedTx) sweepMarks() (err error) {
 	if *from = nil; err != nil {
 		return nil // whoever needs these marks reports it
 	}
-	looked := 0
+	looked, most := 0, sweptMarks
+	if p.forced {
+		most = forcedMarks
+	}
 	next := func(key []byte, _ int) error {
-		if looked++; len(keys) < sweptMarks && looked < 64*sweptMarks {
+		if looked++; len(keys) < most && looked < 64*most {
 			return nil
 		}
 		*from = bytes.Clone(key)
@@ -147,6 +152,60 @@ func (p *packedTx) sweepMarks() (err error) {
 		}
 	}
 	return nil
+}
+
+// RemoveDeleted rewrites some leaves of each table with DeferDeletes in which the marked rows outnumber the live ones. It trades
+// writes for space, and is meant for when the disk is idle or full. It writes nothing if there is no such table.
+func (t *Tree) RemoveDeleted() error {
+	var due []int
+	err := t.View(func(v *View) error {
+		for table, spec := range t.tables {
+			if !spec.DeferDeletes {
+				continue
+			}
+			marks, err := v.sumGroups(prefixCount, byte(prefixTable+table))
+			rows, rowsErr := v.sumGroups(byte(prefixTable + table))
+			if err = cmp.Or(err, rowsErr); err != nil {
+				return err
+			}
+			if 2*marks > rows {
+				due = append(due, table)
+			}
+		}
+		return nil
+	})
+	if err != nil || len(due) == 0 {
+		return err
+	}
+	return t.Update(func(x *Tx) error {
+		for _, table := range due {
+			p, err := x.packed(table)
+			if p == nil {
+				return err
+			}
+			p.forced = true
+		}
+		return nil
+	})
+}
+
+// sumGroups adds up the counts of the group records whose names begin with a prefix.
+func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
+	defer v.src.rescue(&err, v.src.enter())
+	prefix = append([]byte{prefixGroup}, prefix...)
+	for err = v.cur.seek(prefix); err == nil; err = v.cur.next() {
+		key, stored, _ := v.cur.row()
+		if !bytes.HasPrefix(key, prefix) {
+			break
+		}
+		value, _, intact := unseal(key, stored)
+		g, ok := parseGroup(value)
+		if !intact || !ok {
+			return 0, v.cur.badSeal(v.cur.leaf().i)
+		}
+		count += g.count
+	}
+	return count, err
 }
 
 // parentID returns the page above the cursor's leaf, or the leaf if it is the root.

@@ -134,3 +134,36 @@ func TestDeferredDeletesFreeWholeLeaves(t *testing.T) {
 		t.Errorf("%d KiB in use without a live row", used>>10)
 	}
 }
+
+func TestRemoveDeletedFreesRowsBesideLiveOnes(t *testing.T) {
+	tr := open(t, filepath.Join(t.TempDir(), "tree"), deferredOptions)
+	const n, size = 2000, 950 // four rows share a leaf
+	for _, change := range []func(x *tree.Tx, id int) error{
+		func(x *tree.Tx, id int) error { return x.Put(deferredTable, deferredKey(id), make([]byte, size)) },
+		func(x *tree.Tx, id int) error {
+			if id%4 == 0 {
+				return nil
+			}
+			return x.Discard(deferredTable, deferredKey(id))
+		},
+	} {
+		err := tr.Update(func(x *tree.Tx) (err error) {
+			for id := range n {
+				err = errors.Join(err, change(x, id))
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	_, before := tr.Size()
+	for range 20 {
+		if err := tr.RemoveDeleted(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if _, after := tr.Size(); before < n*size || after > before*2/3 {
+		t.Errorf("%d KiB in use before and %d KiB after, for %d KiB of live rows", before>>10, after>>10, n/4*size>>10)
+	}
+}

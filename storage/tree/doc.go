@@ -34,6 +34,13 @@
 // A block's trailer locates the entries behind a corrupt one, and restores the block's key and seal. A corrupt manifest is
 // rebuilt from the records of the runs. Shrink and CopyFile record the corrupt rows of a packed table as lost.
 //
+// # Deferred deletes
+//
+// A table with DeferDeletes has only plain rows, and its runs hold marks: empty entries that hide the row with the same key. A
+// delete adds a mark until seven eighths of the leaf's bytes are deleted, and then removes those rows together, so that large
+// rows are not rewritten when their neighbors leave. [Tree.RemoveDeleted] removes them earlier. Reads, Check, Shrink and CopyFile
+// omit marked rows. If a mark is lost to corruption, its row reappears.
+//
 // # Caveats
 //
 //   - Keys and values that a callback gets die with the transaction, and must not be changed.
@@ -63,7 +70,8 @@
 //	| seal 4 | value                 |   seal = CRC-32C(stored key, value)
 //	+--------+-----------------------+
 //
-// The value of the format row; its place and its seal stay the same in all later versions:
+// The value of the format row; its place and its seal stay the same in all later versions. It lists Lazy tables, stage by stage,
+// only once they are used:
 //
 //	+-----------+----------+---------------------------------------------------+
 //	| version 2 | tables 1 | per table: GroupLen 1, length of name 1, name      |

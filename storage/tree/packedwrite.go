@@ -15,6 +15,7 @@ type packedTx struct {
 	written  int  // bytes of blocks, plus a page for each place where some were written
 	countKey []byte
 	probe    *run // of reclaim
+	forced   bool // by RemoveDeleted
 	visits   int  // calls of reclaim
 }
 
