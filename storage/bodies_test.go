@@ -3,7 +3,9 @@ package storage_test
 import (
 	"bytes"
 	"errors"
+	"maps"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -96,10 +98,7 @@ func testLargeBodyFollowsItsMessage(t *testing.T) {
 		noErrors(t, tt.do(s, c), c.Commit())
 		c.Close()
 		noErrors(t, s.Close())
-		var bodies string
-		for _, body := range storedRows(t, dir, schema.Bodies) {
-			bodies += body
-		}
+		bodies := strings.Join(slices.Collect(maps.Values(storedRows(t, dir, schema.Bodies))), "")
 		if bodies != tt.body {
 			t.Fatalf("%s: the table has %d bytes, %.10q; expected %.10q", tt.name, len(bodies), bodies, tt.body)
 		}
