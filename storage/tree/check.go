@@ -145,7 +145,7 @@ func (c *checker) account() error {
 	for id := uint64(2); id < m.pages && free == nil; id++ {
 		if c.uses[id] == useNone && c.uses[id-1] == useLeaf {
 			p, err := m.load(id-1, nil)
-			if err == nil {
+			if c.touch(len(p.buf)); err == nil {
 				err = m.claim(c.uses, id, uint64(len(p.buf)/m.pageSize)-1, useSome)
 			}
 			if err := c.found(err); err != nil {

@@ -211,8 +211,8 @@ func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
 // parentID returns the page above the cursor's leaf, or the leaf if it is the root.
 func (c *cursor) parentID() uint64 { return c.path[max(c.depth-2, 0)].page.id }
 
-// readAhead has the system read the leaf of a row in one piece, and the following leaves too while lookups ascend. bbolt has
-// turned off its own read-ahead.
+// readAhead has the system read a row in one piece or, while lookups ascend, its leaf and the following ones. bbolt has
+// turned off the system's own read-ahead.
 func (v *View) readAhead(stored []byte) (err error) {
 	defer v.src.rescue(&err, v.src.enter())
 	c := &v.cur
@@ -221,11 +221,15 @@ func (v *View) readAhead(stored []byte) (err error) {
 	}
 	leaf, parent := &c.leaf().page, &c.path[c.depth-2]
 	ascends := parent.i > 0 && parent.page.child(parent.i-1) == v.lastLeaf
-	if v.lastLeaf = leaf.id; ascends {
-		c.ahead.next(v.src, parent)
-	}
-	if pages := len(leaf.buf) / v.src.pageSize; pages > 1 || !ascends {
-		v.src.willNeed(leaf.id, uint64(pages))
+	v.lastLeaf = leaf.id
+	size := v.src.pageSize
+	if _, value, ok := c.row(); ok && !ascends {
+		start := cap(leaf.buf) - cap(value)
+		v.src.willNeed(leaf.id+uint64(start/size), uint64((start%size+len(value))/size+1))
+	} else if ascends {
+		if c.ahead.next(v.src, parent); len(leaf.buf) > size {
+			v.src.willNeed(leaf.id, uint64(len(leaf.buf)/size))
+		}
 	}
 	return nil
 }
