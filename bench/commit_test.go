@@ -73,6 +73,8 @@ func TestFsyncDelay(t *testing.T) {
 	if err := e.checkFsyncDelay(); err != nil {
 		t.Skip(err)
 	}
+	t.Run("other calls", testOtherCallsAreNotStopped)
+	t.Run("freeze", testFreezeUnderStrace)
 	baseline, err := parseServer("baseline")
 	if err != nil {
 		t.Fatal(err)

@@ -32,6 +32,8 @@ func TestMain(m *testing.M) {
 		os.Exit(m.Run())
 	case len(os.Args) > 1 && os.Args[1] == baselineCommand:
 		main()
+	case len(os.Args) > 1 && os.Args[1] == countStopsCommand:
+		err = countStops()
 	default:
 		err = fakeCommand(os.Args[1:])
 	}

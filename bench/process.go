@@ -100,8 +100,18 @@ func freeze(ctx context.Context, all []*process) error {
 	return together(all, func(p *process) error {
 		return eventually(ctx, p.cmd.Path+" stops", func() bool {
 			stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.cmd.Process.Pid))
-			return err != nil || bytes.Contains(stat, []byte(") T "))
+			return err != nil || bytes.Contains(stat, []byte(") T ")) || bytes.Contains(stat, []byte(") t ")) && !p.hasActiveThread()
 		})
+	})
+}
+
+// hasActiveThread reports whether a thread runs, or sleeps interruptibly. Under strace a stopped process has the state "t", but so has
+// a single thread whose fsync is being delayed.
+func (p *process) hasActiveThread() bool {
+	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", p.cmd.Process.Pid))
+	return slices.ContainsFunc(threads, func(path string) bool {
+		stat, _ := os.ReadFile(path)
+		return bytes.Contains(stat, []byte(") R ")) || bytes.Contains(stat, []byte(") S "))
 	})
 }
 

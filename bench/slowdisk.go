@@ -14,11 +14,14 @@ import (
 //
 // With -D, strace traces from a grandchild and replaces itself with the program. The process that was started is therefore the server
 // itself, and signals, exit codes and /proc refer to it.
+//
+// Despite --seccomp-bpf, strace stops a new thread at every system call until that thread makes a traced one, which would slow only the
+// servers that use threads. So it also traces a call with which every thread starts: sigaltstack in Go, set_robust_list in glibc.
 func slowDisk(delay time.Duration) []string {
 	if delay == 0 {
 		return nil
 	}
-	return []string{"strace", "-D", "-f", "-qq", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fdatasync,fsync",
+	return []string{"strace", "-D", "-f", "-qq", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fdatasync,fsync,sigaltstack,set_robust_list",
 		"-e", fmt.Sprintf("inject=fdatasync,fsync:delay_exit=%d", delay.Microseconds())}
 }
 
