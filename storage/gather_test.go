@@ -3,6 +3,7 @@ package storage_test
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -271,4 +272,52 @@ func TestAMissingClientCostsOneRoundOnce(t *testing.T) {
 			t.Errorf("the last client's enqueue took %v, want one round", took)
 		}
 	})
+}
+
+// In a cluster, a read behind the session's own enqueue waits for a round. Its caller must learn of that first: a dispatcher would
+// otherwise hold up its other clients, even those that the round waits for.
+func TestReadBehindOwnEnqueueAnnouncesItsRound(t *testing.T) {
+	for kind, open := range roundKinds {
+		for name, read := range map[string]func(*storage.Session) (storage.Delivery, bool, error){
+			"Reserve": func(c *storage.Session) (storage.Delivery, bool, error) {
+				return c.Reserve(q, storage.ReserveOptions{})
+			},
+			"Peek": func(c *storage.Session) (storage.Delivery, bool, error) { return c.Peek(q) },
+		} {
+			t.Run(kind+" "+name, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					s, _ := open(t)
+					c := s.NewSession()
+					defer c.Close()
+					_, err := c.Enqueue(q, storage.PutRequest{Body: []byte("x")})
+					noErrors(t, err)
+					began, announced := time.Now(), false
+					c.OnWait = func() { announced = announced || time.Since(began) == 0 }
+					if _, ok, err := read(c); !ok || err != nil {
+						t.Fatalf("found a message: %v, %v", ok, err)
+					}
+					if took := time.Since(began); announced != (took > 0) {
+						t.Errorf("the read took %v; OnWait was called first: %v", took, announced)
+					}
+				})
+			})
+		}
+	}
+}
+
+// The commit time is meant to show a slow disk, so it excludes the wait for the group.
+func TestCommitTimeExcludesTheWaitForAGroup(t *testing.T) {
+	for kind, open := range roundKinds {
+		t.Run(kind, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, _ := open(t)
+				first, _ := gatherTwoOfThree(t, s)
+				before := s.Stats().Commit.Sum
+				noErrors(t, <-first)
+				if took := s.Stats().Commit.Sum - before; math.Abs(took-simulatedFsync.Seconds()) > 1e-6 {
+					t.Errorf("the commit counts as %v s, want one round", took)
+				}
+			})
+		})
+	}
 }
