@@ -3,6 +3,7 @@ package storage_test
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -178,7 +179,7 @@ func openLoop(t *testing.T, gaps []time.Duration, gathers bool) []time.Duration 
 }
 
 func TestIndependentArrivalsKeepTheirLatency(t *testing.T) {
-	for _, perSecond := range []int{450, 530, 800, 2000, 10_000} {
+	for _, perSecond := range []int{450, 505, 530, 800, 2000, 10_000} {
 		for _, random := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%d a second, random %v", perSecond, random), func(t *testing.T) {
 				rng := testmode.Rand(t)
@@ -256,13 +257,13 @@ func gatherTwoOfThree(t *testing.T, s *storage.Store) (first <-chan error, secon
 	return result, sessions[1]
 }
 
-func TestAMissingClientCostsHalfARoundOnce(t *testing.T) {
+func TestAMissingClientCostsOneRoundOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, _ := openOnCloudDisk(t, storage.Options{})
 		first, second := gatherTwoOfThree(t, s)
 		began := time.Now()
-		if err := <-first; err != nil || time.Since(began) != simulatedFsync*3/2 {
-			t.Errorf("the commit returned %v after %v, want nil after 1.5 rounds", err, time.Since(began))
+		if err := <-first; err != nil || time.Since(began) != 2*simulatedFsync {
+			t.Errorf("the commit returned %v after %v, want nil after two rounds", err, time.Since(began))
 		}
 		enqueueAndCommit(t, second) // the other one of the two is expected once more
 		began = time.Now()
@@ -271,4 +272,52 @@ func TestAMissingClientCostsHalfARoundOnce(t *testing.T) {
 			t.Errorf("the last client's enqueue took %v, want one round", took)
 		}
 	})
+}
+
+// In a cluster, a read behind the session's own enqueue waits for a round. Its caller must learn of that first: a dispatcher would
+// otherwise hold up its other clients, even those that the round waits for.
+func TestReadBehindOwnEnqueueAnnouncesItsRound(t *testing.T) {
+	for kind, open := range roundKinds {
+		for name, read := range map[string]func(*storage.Session) (storage.Delivery, bool, error){
+			"Reserve": func(c *storage.Session) (storage.Delivery, bool, error) {
+				return c.Reserve(q, storage.ReserveOptions{})
+			},
+			"Peek": func(c *storage.Session) (storage.Delivery, bool, error) { return c.Peek(q) },
+		} {
+			t.Run(kind+" "+name, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					s, _ := open(t)
+					c := s.NewSession()
+					defer c.Close()
+					_, err := c.Enqueue(q, storage.PutRequest{Body: []byte("x")})
+					noErrors(t, err)
+					began, announced := time.Now(), false
+					c.OnWait = func() { announced = announced || time.Since(began) == 0 }
+					if _, ok, err := read(c); !ok || err != nil {
+						t.Fatalf("found a message: %v, %v", ok, err)
+					}
+					if took := time.Since(began); announced != (took > 0) {
+						t.Errorf("the read took %v; OnWait was called first: %v", took, announced)
+					}
+				})
+			})
+		}
+	}
+}
+
+// The commit time is meant to show a slow disk, so it excludes the wait for the group.
+func TestCommitTimeExcludesTheWaitForAGroup(t *testing.T) {
+	for kind, open := range roundKinds {
+		t.Run(kind, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, _ := open(t)
+				first, _ := gatherTwoOfThree(t, s)
+				before := s.Stats().Commit.Sum
+				noErrors(t, <-first)
+				if took := s.Stats().Commit.Sum - before; math.Abs(took-simulatedFsync.Seconds()) > 1e-6 {
+					t.Errorf("the commit counts as %v s, want one round", took)
+				}
+			})
+		})
+	}
 }
