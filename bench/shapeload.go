@@ -93,13 +93,14 @@ type shapeLoad struct {
 // A shapeWorker is one connection of a shapeLoad.
 type shapeWorker struct {
 	*session
-	of      *shapeLoad
-	random  *rand.Rand
-	buffer  []byte  // for keys with options
-	gets    int64   // the number of the next get
-	held    []int64 // the gets whose messages are still reserved
-	lastDue time.Time
-	stall   time.Duration // the longest round trip
+	of       *shapeLoad
+	random   *rand.Rand
+	buffer   []byte  // for keys with options
+	gets     int64   // the number of the next get
+	held     []int64 // the gets whose messages are still reserved
+	lastDue  time.Time
+	stall    time.Duration // the longest round trip
+	getStall time.Duration // the longest one of gets
 }
 
 func openShape(ctx context.Context, s *server, connections int, shape shape, n int64, msg *message) (*shapeLoad, error) {
@@ -221,7 +222,7 @@ func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
 	for i := range int64(shapeBatch) {
 		w.AppendGet(w.reservation(w.gets+i), 0)
 	}
-	keep := 0
+	keep, began := 0, time.Now()
 	err = w.exchange(shapeBatch, func() error {
 		body, flags, err := w.ReadValue()
 		if err == nil && body != nil {
@@ -231,6 +232,7 @@ func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
 		w.gets++
 		return err
 	})
+	w.getStall = max(w.getStall, time.Since(began))
 	n := len(w.held) - keep
 	if err != nil || n <= 0 {
 		return more, err

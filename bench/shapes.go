@@ -69,6 +69,7 @@ type shapeCell struct {
 	restart     []ratio // seconds of CPU time
 	peak        size
 	stall       time.Duration
+	getStall    time.Duration
 	writes      shapeWrites // of the last round
 }
 
@@ -129,7 +130,7 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 	c.writes = w
 	c.fill, c.drain, c.restart = append(c.fill, fill), append(c.drain, drain), append(c.restart, ratio(restart.Seconds()))
 	for _, w := range l.workers {
-		c.stall = max(c.stall, w.stall)
+		c.stall, c.getStall = max(c.stall, w.stall), max(c.getStall, w.getStall)
 	}
 	return nil
 }
@@ -180,7 +181,7 @@ func crashAndRestart(ctx context.Context, e *env, s *server) error {
 
 func reportShapes(e *env, cells []*shapeCell) {
 	costs := e.table("Server CPU time, peak anonymous memory and the slowest round trip", "shape", "messages", "server",
-		"fill, µs each", "drain, µs each", "restart, s", "memory", "longest stall")
+		"fill, µs each", "drain, µs each", "restart, s", "memory", "longest stall", "of 100 gets")
 	byShape := e.table("CPU time relative to ready", "shape", "messages", "server", "fill", "drain", "restart", "aim")
 	bySize := e.table("CPU time relative to the first size", byShape.Columns...)
 	for _, c := range cells {
@@ -188,7 +189,11 @@ func reportShapes(e *env, cells []*shapeCell) {
 		if !c.target.ours {
 			name += ", " + c.shape.redis
 		}
-		costs.row(c.shape.name, count(c.n), name, spreadOf(c.fill), spreadOf(c.drain), spreadOf(c.restart), c.peak, span(c.stall))
+		var gets any // a sorted set has none
+		if c.getStall > 0 {
+			gets = span(c.getStall)
+		}
+		costs.row(c.shape.name, count(c.n), name, spreadOf(c.fill), spreadOf(c.drain), spreadOf(c.restart), c.peak, span(c.stall), gets)
 		compare := func(t *table, shape string, n int64, aim string) {
 			for _, base := range cells {
 				if base != c && c.target.ours && base.target.name == name && base.shape.name == shape && base.n == n {

@@ -235,6 +235,8 @@ func TestBadGroupIsRefused(t *testing.T) {
 		want error
 	}{
 		{s, storage.PutRequest{Group: strings.Repeat("g", queue.MaxGroupName+1)}, storage.ErrBadOption},
+		{s, storage.PutRequest{Group: "\xff"}, storage.ErrBadOption},
+		{s, storage.PutRequest{Key: "\xff"}, storage.ErrBadOption},
 		{s, storage.PutRequest{GroupLimit: 1}, storage.ErrBadOption},
 		{s, storage.PutRequest{Group: "g", GroupLimit: settings.MaxGroupLimit + 1}, storage.ErrBadOption},
 		{s, storage.PutRequest{Group: "g", Priority: queue.MaxGroupPriority + 1}, storage.ErrBadOption},

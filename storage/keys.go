@@ -3,6 +3,7 @@ package storage
 import (
 	"fmt"
 	"time"
+	"unicode/utf8"
 
 	"qserver/storage/queue"
 )
@@ -183,6 +184,9 @@ func (c *Session) lockForKey(name []byte, k *keySearch, lock func() (needed bool
 	s := c.s
 	if n := len(k.Key); n == 0 || n > queue.MaxKey {
 		return none, fmt.Errorf("%w: key has %d bytes; expected 1 to %d", ErrBadOption, n, queue.MaxKey)
+	}
+	if !utf8.ValidString(k.Key) {
+		return none, fmt.Errorf("%w: key is %q; expected UTF-8", ErrBadOption, k.Key)
 	}
 	for {
 		needed, err := lock()
