@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"slices"
@@ -25,6 +26,16 @@ another build: -servers 3xqserver/enqueue -before PATH -local= -slow 8.`,
 		parsedVar(fs, &local, "local", "8,64", "numbers of connections without a delay; empty: none", listOf(positive))
 		parsedVar(fs, &slow, "slow", "2,8,64", "numbers of connections with -fsync-delay; empty: none", listOf(positive))
 		return func(ctx context.Context, e *env) error {
+			if e.fsyncDelay == 0 { // both lists are then for the same disk
+				slow = slices.DeleteFunc(slow, func(n int) bool { return slices.Contains(local, n) })
+			}
+			if len(slow) > 0 {
+				if err := e.checkFsyncDelay(); err != nil {
+					return err
+				}
+			} else if len(local) == 0 {
+				return errors.New("nothing to measure: expected a number of connections in -local or -slow")
+			}
 			all, err := e.targets(func(t target) bool { return t.protocol != "append" })
 			if err != nil {
 				return err

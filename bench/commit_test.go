@@ -122,3 +122,27 @@ func TestFsyncDelayErrors(t *testing.T) {
 		}
 	}
 }
+
+func TestCommitWithoutADelay(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("not applicable: the baseline server needs epoll")
+	}
+	t.Setenv("PATH", t.TempDir()) // no strace
+	for _, c := range []struct {
+		args []string
+		rows int // in each of the two tables
+		err  string
+	}{
+		{args: []string{"-local", "1", "-slow", ""}, rows: 1},
+		{args: []string{"-local", "1", "-slow", "1,2", "-fsync-delay", "0"}, rows: 2},
+		{args: []string{"-local", "1", "-slow", "1"}, err: "needs strace"},
+		{args: []string{"-local", "", "-slow", "", "-fsync-delay", "0"}, err: "nothing to measure"},
+	} {
+		var out bytes.Buffer
+		err := run(t.Context(), append([]string{"commit", "-servers", "baseline", "-turns", "1", "-seconds", "0.02", "-dir", t.TempDir(), "-idle-check", "0"},
+			c.args...), &out, io.Discard)
+		if (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) || strings.Count(out.String(), " local ") != 2*c.rows {
+			t.Errorf("%q: want %d rows and the error %q, got %v and the report:\n%s", c.args, c.rows, c.err, err, &out)
+		}
+	}
+}

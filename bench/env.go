@@ -79,8 +79,11 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 
 // open makes the folder, and notes what is run where.
 func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
-	if err := e.checkFsyncDelay(); err != nil {
-		return err
+	// A scenario with a delay of its own applies it to only some rows, and checks it if it has any.
+	if s.fsyncDelay == 0 {
+		if err := e.checkFsyncDelay(); err != nil {
+			return err
+		}
 	}
 	if e.dir, err = os.MkdirTemp(e.dir, "bench-"); err != nil {
 		return err
