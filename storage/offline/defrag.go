@@ -21,6 +21,11 @@ import (
 // Defrag checkpoints the update log, deletes the segments that neither a slave nor a rejoin needs, and compacts the tree.
 // It returns the size of the tree and the log before and after. An interruption loses nothing. It refuses a folder in use.
 func Defrag(dir string, progress Progress) (before, after int64, err error) {
+	return DefragWithLog(dir, progress, slog.New(slog.DiscardHandler))
+}
+
+// DefragWithLog is Defrag with a logger, which gets an error if the compacted tree omits corrupt rows.
+func DefragWithLog(dir string, progress Progress, log *slog.Logger) (before, after int64, err error) {
 	lock, err := folder.AcquireExisting(dir)
 	if err != nil {
 		return 0, 0, err
@@ -36,7 +41,7 @@ func Defrag(dir string, progress Progress) (before, after int64, err error) {
 		err = trimLog(dir, progress)
 	}
 	if err == nil {
-		_, _, err = tree.Defrag(folder.TreePath(dir), tree.Options{Tables: schema.Specs()}, stepOf(progress, "defrag"))
+		_, _, err = tree.Defrag(folder.TreePath(dir), tree.Options{Tables: schema.Specs(), Log: log}, stepOf(progress, "defrag"))
 	}
 	if err == nil {
 		treeBytes, logBytes, err = sizes(dir)

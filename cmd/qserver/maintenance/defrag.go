@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"log/slog"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
@@ -35,7 +36,8 @@ func defrag(_ context.Context, args, _ []string, stdout, stderr io.Writer) error
 	if err != nil {
 		return err
 	}
-	before, after, err := offline.Defrag(dir, cli.NewProgress(stderr).Report)
+	log := slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: slog.LevelError}))
+	before, after, err := offline.DefragWithLog(dir, cli.NewProgress(stderr).Report, log)
 	if err != nil {
 		return folderError("defrag", operands[0], err)
 	}

@@ -1,0 +1,52 @@
+package maintenance
+
+import (
+	"bytes"
+	"io"
+	"os"
+	"strings"
+	"testing"
+
+	"qserver/storage"
+	"qserver/storage/folder"
+)
+
+func TestDefragReportsCorruptMessages(t *testing.T) {
+	dir, body := t.TempDir(), bytes.Repeat([]byte("body"), 2000)
+	s, err := storage.Open(dir, storage.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := s.NewSession()
+	if _, err := c.Enqueue([]byte("mail"), storage.PutRequest{Body: body}); err != nil {
+		t.Fatal(err)
+	}
+	if err := c.Commit(); err != nil {
+		t.Fatal(err)
+	}
+	c.Close()
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+	warns := func() bool {
+		var stderr strings.Builder
+		if err := defrag(t.Context(), []string{dir}, nil, io.Discard, &stderr); err != nil {
+			t.Fatal(err)
+		}
+		return strings.Contains(stderr.String(), "omits corrupt data: run qserver check")
+	}
+	if warns() {
+		t.Error("defrag warns of an intact directory")
+	}
+	tree, err := os.ReadFile(folder.TreePath(dir))
+	if err != nil {
+		t.Fatal(err)
+	}
+	tree[bytes.Index(tree, body)+len(body)/2] ^= 1
+	if err := os.WriteFile(folder.TreePath(dir), tree, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if !warns() {
+		t.Error("defrag dropped a corrupt message without a warning")
+	}
+}
