@@ -154,7 +154,7 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 		defer c.Close()
 		return pipelined(c, ids, func(i int) { c.AppendSet(key(i), 0, []byte("duplicate")) }, func(int) error { return c.ReadStored() })
 	}
-	proc, err := startProcess(ctx, log, s.binary, s.commandLine()...)
+	proc, err := r.e.startServer(ctx, log, s.binary, s.commandLine()...)
 	if err != nil {
 		return err
 	}

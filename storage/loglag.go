@@ -1,6 +1,9 @@
 package storage
 
-import "sync/atomic"
+import (
+	"sync/atomic"
+	"time"
+)
 
 // A restart replays the log behind the tree. Memory does not bound that, because large bodies leave memory before they are
 // checkpointed. Records with a body therefore wait while the checkpoint is too far behind. It starts at three segments. Large
@@ -9,6 +12,7 @@ const (
 	largeLagEighths = 28 // of Options.SegmentBytes
 	smallLagEighths = 32
 	largeBodyBytes  = 4 << 10
+	largeBodyYields = time.Second // after that it counts as small, or a flood of small ones could starve it
 )
 
 // logLag is the state of that backpressure.
@@ -18,15 +22,15 @@ type logLag struct {
 }
 
 // laggingLocked reports whether a record with a body of n bytes must wait for the checkpoint, and if so returns what to wait for.
-// Nothing waits for a checkpoint that fails, or that has no record left to write.
-func (c *committer) laggingLocked(n int64) (advanced <-chan struct{}) {
+// Nothing waits for a checkpoint that fails, or that has no record left to write. waited says that awaitCheckpoint has let it pass.
+func (c *committer) laggingLocked(n int64, waited bool) (advanced <-chan struct{}) {
 	a := c.admission
 	if a.lag.credit -= n + messageCost; a.lag.credit >= 0 {
 		return nil
 	}
 	eighth, behind := c.opts.SegmentBytes/8, c.ulog.Behind(c.tree.place)
 	a.lag.credit = min(largeLagEighths*eighth-behind, eighth/8) // records without a body are not charged
-	if behind <= largeLagEighths*eighth || n < largeBodyBytes && behind <= smallLagEighths*eighth {
+	if behind <= largeLagEighths*eighth || (n < largeBodyBytes || waited) && behind <= smallLagEighths*eighth {
 		return nil
 	}
 	advanced, _ = a.room()
@@ -39,9 +43,9 @@ func (c *committer) laggingLocked(n int64) (advanced <-chan struct{}) {
 
 // awaitCheckpoint waits until a record with a body of n bytes need not wait for the checkpoint.
 func (c *committer) awaitCheckpoint(n int64) {
-	for {
+	for began := time.Now(); ; {
 		c.mu.Lock()
-		advanced := c.laggingLocked(n)
+		advanced := c.laggingLocked(n, time.Since(began) >= largeBodyYields)
 		c.mu.Unlock()
 		if advanced == nil {
 			return

@@ -84,3 +84,21 @@ func TestSlaveWaitsForItsCheckpoint(t *testing.T) {
 		}
 	}
 }
+
+// Small enqueues keep the log just beyond the limit for large ones, however often the checkpoint advances.
+func TestSmallEnqueuesDoNotStarveALargeOne(t *testing.T) {
+	s, lag, _ := openLagging(t, storage.Options{})
+	for lag() <= lagLimit {
+		putMany(t, s, "flood", 10, 3000)
+	}
+	stored := make(chan error, 1)
+	go func() {
+		_, err := s.NewSession().Enqueue(q, storage.PutRequest{Body: make([]byte, lagBody)})
+		stored <- err
+	}()
+	waitFor(t, "the large enqueue", func() bool {
+		storage.WakeAdmission(s)
+		return len(stored) > 0
+	})
+	noErrors(t, <-stored)
+}

@@ -14,3 +14,6 @@ func LogLag(s *Store) (bytes int64, relieved bool) {
 	defer s.mu.Unlock()
 	return s.ulog.Behind(s.tree.place), s.admission.lag.relieved.Load()
 }
+
+// WakeAdmission wakes those who wait for room, as a checkpoint does.
+func WakeAdmission(s *Store) { s.admission.wake() }
