@@ -66,6 +66,10 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 	return read
 }
 
+// NothingCold reports whether a GroupRead of q would find no message, so that FillGroups may take it unread. Groups do not notice when
+// their cold messages expire or are moved, and would search through the deleted rows. A follower's count may be inexact.
+func (ix *Index) NothingCold(q *Queue) bool { return q.ColdReady() == 0 && !ix.following }
+
 // FillGroups takes the result of a GroupRead, as far as it still applies. The tree must stand where it stood when the rows were read.
 func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	r := q.ring
@@ -83,7 +87,7 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	for i := range read.Groups {
 		ix.fillGroup(q, &read.Groups[i], read.Sweep)
 	}
-	if _, refill := q.first(); refill {
+	if _, refill := q.first(); refill && !ix.NothingCold(q) {
 		ix.addConsumers(q)
 		q.consumers.skipCost += groupReadCost
 	}
@@ -106,7 +110,13 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	r := q.ring
 	hash, from := read.From.split()
 	g := r.groups[hash]
-	if !sweep && (g == nil || g.coldFrom != from) || g != nil && r.full(g) {
+	if !sweep && (g == nil || g.coldFrom != from) {
+		return
+	}
+	if g != nil && r.full(g) {
+		if g.coldSince == 0 && len(read.Rows) > 0 { // after a start, nothing else tells how long its messages have waited
+			g.coldSince = read.Rows[0].Since()
+		}
 		return
 	}
 	next := noCold

@@ -111,6 +111,7 @@ func (r *ring) vacate(id uint64) {
 	}
 	if s, had := r.slots[id]; had {
 		delete(r.slots, id)
+		r.shrink()
 		r.open(s.group.hash)
 		r.countSlot(s, -1)
 		r.file(s.group)
@@ -222,7 +223,7 @@ func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete boo
 	if r == nil {
 		return nil, true
 	}
-	r.setLimit(ix.settingsOf(q).GroupLimit)
+	ix.updateGroupLimit(q)
 	at := make(map[*group]int)
 	for id, s := range r.slots {
 		if limit--; limit < 0 {
@@ -247,7 +248,7 @@ func (ix *Index) GroupsFull(q *Queue) bool {
 	if q.ring == nil || q.ColdReady()+int64(q.readyInMemory()) <= 0 {
 		return false
 	}
-	q.ring.setLimit(ix.settingsOf(q).GroupLimit)
+	ix.updateGroupLimit(q)
 	m, refill := q.first()
 	return m == nil && !refill
 }

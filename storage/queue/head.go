@@ -12,7 +12,7 @@ func (ix *Index) Head(q *Queue) (m *Message, refill bool) { return ix.head(q, fa
 
 func (ix *Index) head(q *Queue, skipSuspects bool) (m *Message, refill bool) {
 	if q.ring != nil {
-		q.ring.setLimit(ix.settingsOf(q).GroupLimit)
+		ix.updateGroupLimit(q)
 	}
 	for {
 		if skipSuspects {

@@ -37,7 +37,7 @@ type ring struct {
 
 	messages, bare int // ready messages in memory; groups with neither those nor slots
 	holds          int64
-	mostGroups     int // since the maps were made
+	mostEntries    int // of groups and slots together, since they were made
 	memory         *groupMemory
 }
 
@@ -84,6 +84,7 @@ func (ix *Index) ringOf(q *Queue) *ring {
 		q.ring = &ring{groups: make(map[uint64]*group), slots: make(map[uint64]slot), ahead: ringSize, ungroupedNext: true, memory: &ix.groups}
 		ix.queueBytes += ringCost
 	}
+	ix.updateGroupLimit(q)
 	return q.ring
 }
 
@@ -130,7 +131,6 @@ func (r *ring) open(hash uint64) *group {
 		g.coldFrom = noCold
 	}
 	r.groups[hash] = g
-	r.mostGroups = max(r.mostGroups, len(r.groups))
 	return g
 }
 
@@ -165,11 +165,18 @@ func (r *ring) file(g *group) {
 	}
 }
 
-func (r *ring) forget(g *group) {
-	if delete(r.groups, g.hash); len(r.groups) < r.mostGroups/4-16 { // maps don't shrink
+// shrink follows each deletion of a group or a slot. Maps keep their memory, so it copies them once they are mostly empty.
+func (r *ring) shrink() {
+	n := len(r.groups) + len(r.slots)
+	if r.mostEntries = max(r.mostEntries, n); n < r.mostEntries/4-16 {
 		r.groups, r.slots, r.busy = maps.Collect(maps.All(r.groups)), maps.Collect(maps.All(r.slots)), append(busyGroups(nil), r.busy...)
-		r.mostGroups = len(r.groups)
+		r.mostEntries = n
 	}
+}
+
+func (r *ring) forget(g *group) {
+	delete(r.groups, g.hash)
+	r.shrink()
 	if g.coldFrom == noCold {
 		return
 	}
@@ -207,9 +214,9 @@ func (r *ring) full(g *group) bool {
 	return most > 0 && g.slots >= most
 }
 
-// setLimit applies the queue's setting, if that has changed.
-func (r *ring) setLimit(limit settings.GroupLimit) {
-	if limit != r.limit {
+// updateGroupLimit applies the setting of q, which has a ring, if that has changed.
+func (ix *Index) updateGroupLimit(q *Queue) {
+	if r, limit := q.ring, ix.settingsOf(q).GroupLimit; limit != r.limit {
 		r.limit = limit
 		for _, s := range r.slots {
 			r.file(r.open(s.group.hash))
@@ -291,22 +298,30 @@ func (r *ring) eachInTurn(use func(*group) bool) {
 }
 
 // oldest is when the oldest ready message of the groups became deliverable, Unix ms; 0: there is none. With many groups, it is an
-// estimate from those that are served next.
-func (r *ring) oldest() (at int64) {
+// estimate from those that are served next, and from a sample of those with slots, which may be full. cold says whether the queue has cold
+// messages: a group does not notice when its own are removed.
+func (r *ring) oldest(cold bool) (at int64) {
 	look := func(g *group) bool {
-		if at = earlier(at, g.ready.oldest()); g.coldFrom != noCold {
+		if at = earlier(at, g.ready.oldest()); cold && g.coldFrom != noCold {
 			at = earlier(at, g.coldSince)
 		}
 		return true
 	}
 	if len(r.groups) > groupsLooked {
 		r.eachInTurn(look)
+		left := groupsLooked
+		for _, s := range r.slots {
+			if left--; left < 0 {
+				break
+			}
+			look(s.group)
+		}
 	} else {
 		for _, g := range r.groups {
 			look(g)
 		}
 	}
-	if !r.whole() {
+	if cold && !r.whole() {
 		at = earlier(at, r.coldSince)
 	}
 	return at

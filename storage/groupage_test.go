@@ -1,0 +1,59 @@
+package storage_test
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"qserver/storage"
+	"qserver/storage/settings"
+)
+
+// Cold messages expire without their groups being told. Those groups must neither use up the reads of a get nor count for the queue's age.
+func TestGroupsWhoseColdMessagesAreGone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, err := storage.OpenPassive(t.TempDir(), storage.Options{Window: 4, Sync: storage.SyncNever, MinFreeDisk: 1})
+		noErrors(t, err)
+		defer s.Close()
+		c := s.NewSession()
+		for i := range 2000 {
+			_, err := c.Enqueue(q, storage.PutRequest{Group: fmt.Sprint(i), Expire: time.Now().Add(time.Hour)})
+			noErrors(t, err)
+		}
+		noErrors(t, c.Commit(), s.Checkpoint(t.Context()))
+		time.Sleep(2 * time.Hour)
+		noErrors(t, storage.RunTimers(s))
+		putReq(t, c, "q", inGroup("late", 0, "late"))
+		time.Sleep(time.Second)
+		if st, _ := s.Queue(q); st.Ready != 1 || st.Age > time.Second {
+			t.Errorf("%d ready messages of age %v, want 1 of at most 1s", st.Ready, st.Age)
+		}
+		wantReserved(t, c, 1, "late")
+	})
+}
+
+// The age is what reports a queue as stuck.
+func TestAgeBehindHeldGroups(t *testing.T) {
+	for _, groups := range []int{1, 100} {
+		t.Run(fmt.Sprint(groups), func(t *testing.T) {
+			groupStates(t, func(t *testing.T, s *storage.Store, settle func() *storage.Store) {
+				c := s.NewSession()
+				for i := range 2 * groups {
+					putReq(t, c, "q", inGroup(fmt.Sprint(i/2), settings.GroupOrdered, ""))
+				}
+				reserveBodies(t, c, groups)
+				for range groups {
+					noErrors(t, c.Release(q, storage.Pick{}, 24*time.Hour), c.Commit())
+				}
+				time.Sleep(time.Hour)
+				s = settle()
+				synctest.Wait()
+				wantReserved(t, s.NewSession(), 1, "")
+				if st, _ := s.Queue(q); !st.GroupsFull || st.Age != time.Hour {
+					t.Errorf("GroupsFull is %v and the age %v, want true and 1h", st.GroupsFull, st.Age)
+				}
+			})
+		})
+	}
+}
