@@ -16,13 +16,18 @@ func TestRails(t *testing.T) {
 	t.Parallel()
 	suites := map[string][]string{
 		"active job":  {"bin/rails", "runner", "../active_job_test.rb"},
+		"format 3":    {"bin/rails", "runner", "../old_format_test.rb"},
 		"application": {"ruby", "../application_test.rb"},
 	}
 	for _, env := range railsEnvironments {
 		for name, argv := range suites {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
 				t.Parallel()
-				s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
+				flags := []string{"-sync", "never"}
+				if name == "format 3" {
+					flags = append(flags, "-max-format", "3")
+				}
+				s := harness.StartProgram(t, harness.Binary(t), flags...)
 				cmd := railsCommand(t, env, patientURL(s.Addr), argv[0], argv[1:]...)
 				cmd.Env = append(cmd.Env, "TEST_HTTP="+s.HTTP, "DATABASE_URL=sqlite3:"+filepath.Join(t.TempDir(), "shop.db"))
 				runMinitest(t, cmd)

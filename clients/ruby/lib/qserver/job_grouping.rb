@@ -1,5 +1,6 @@
 # frozen_string_literal: true
 
+require "concurrent/set"
 require_relative "concurrency_controls"
 
 module Qserver
@@ -7,6 +8,10 @@ module Qserver
   module JobGrouping
     # The field of a job's body that holds these options for its retries.
     FIELD = "qserver"
+    NO_GROUPS = /unknown queue option|needs data format/
+    private_constant :NO_GROUPS
+
+    @warnings = Concurrent::Set.new
 
     class << self
       # Returns options for Client#enqueue.
@@ -14,7 +19,9 @@ module Qserver
         running = Thread.current.thread_variable_get(:qserver_execution)
         return of_retry(job, running) if running&.job_id == job.job_id && running.grouping
 
-        name = job.concurrency_key if job.class.try(:concurrency_key)
+        return {} unless (limited?(job) || job.respond_to?(:qserver_group)) && load_arguments(job)
+
+        name = job.concurrency_key if limited?(job)
         options = name.present? ? limited(job, name, delayed) : shared(job)
         return options unless options[:group_limit].to_s == "ordered"
 
@@ -22,7 +29,34 @@ module Qserver
                              "cannot keep a group ordered"
       end
 
+      # Returns whether a job that the server has refused may be enqueued without its group. Older releases ignore the limits
+      # of the Solid Queue gem, and an application may be upgraded before its servers.
+      def omit?(job, result)
+        return false unless result.is_a?(RefusedError) && NO_GROUPS.match?(result.message) && solid_queue? && limited?(job)
+
+        warn_once(job, "limits_concurrency has no effect until the server has data format 4")
+        true
+      end
+
       private
+
+      def solid_queue? = !!defined?(::SolidQueue::Engine)
+
+      # Without Solid Queue, a class may have a concurrency_key for its own purposes.
+      def limited?(job) = !!((solid_queue? || job.class.try(:concurrency_on_conflict)) && job.class.try(:concurrency_key))
+
+      # A job from ActiveJob::Base.deserialize has no arguments until it runs. If they are gone, it needs no group to fail.
+      def load_arguments(job)
+        job.send(:deserialize_arguments_if_needed)
+        true
+      rescue ActiveJob::DeserializationError
+        false
+      end
+
+      def warn_once(job, text)
+        message = "qserver: #{job.class}: #{text}"
+        job.logger&.warn(message) if @warnings.add?(message)
+      end
 
       # The failing job still holds its key, so a unique retry would be dropped. In another queue, the key may be another job's.
       def of_retry(job, running)
@@ -33,8 +67,11 @@ module Qserver
       def limited(job, name, delayed)
         options = { group: name, group_limit: job.concurrency_limit || 1 }
         return options unless job.try(:concurrency_on_conflict).to_s == "discard"
-        raise ArgumentError, "#{job.class}: expected to: 1 with on_conflict: :discard" unless options[:group_limit] == 1
 
+        unless options[:group_limit] == 1 # only the Solid Queue gem accepts this declaration
+          warn_once(job, "on_conflict: :discard requires to: 1, so jobs over the limit wait instead")
+          return options
+        end
         delayed || job.executions.positive? ? options : { **options, key: name, unique: true }
       end
 

@@ -174,9 +174,34 @@ class ActiveJobTest < Minitest::Test
 
   def test_unsupported_limits
     Basket.set(owner: "ann") { assert_match(/ordered/, assert_raises(ArgumentError) { job(:ordered, type: TenantJob).enqueue }.message) }
-    several = Class.new(ProbeJob) { limits_concurrency key: :a, to: 2, on_conflict: :discard }
-    assert_match(/expected to: 1/, assert_raises(ArgumentError) { job(type: several).enqueue }.message)
+    error = assert_raises(ArgumentError) { Class.new(ProbeJob) { limits_concurrency key: :a, to: 2, on_conflict: :discard } }
+    assert_match(/expected to: 1/, error.message)
     assert_empty counts
+  end
+
+  def test_discard_with_a_higher_limit_blocks_if_solid_queue_declares_it
+    several = Class.new(UniqueJob) { self.concurrency_limit = 2 }
+    3.times { job(type: several).enqueue }
+    assert_equal [["Shop/sync", "2"]] * 3, take_groups
+    assert_equal 1, @log.string.scan("on_conflict: :discard requires to: 1").size
+  end
+
+  def test_priority_in_a_group_is_clamped
+    job(1, type: LimitedJob, priority: 100_000).enqueue
+    assert_equal([65_535], messages("ready").map { |message| message.fetch("priority") })
+  end
+
+  def test_own_concurrency_key_is_not_a_limit
+    job(type: Class.new(ProbeJob) { def self.concurrency_key(account) = "lock/#{account}" }).enqueue
+    assert_equal [[]], take_groups
+  end
+
+  def test_deserialized_job_gets_the_group_of_its_arguments
+    kept, deleted = Array.new(2) { Order.create! }
+    stored = [kept, deleted].map { |order| job(order, type: LimitedJob).serialize }
+    deleted.destroy!
+    stored.each { |data| ActiveJob::Base.deserialize(data).enqueue }
+    assert_equal [[], ["LimitedJob/Order/#{kept.id}", "2"]], take_groups.sort
   end
 
   def test_retry_keeps_a_group_that_cannot_be_computed_again

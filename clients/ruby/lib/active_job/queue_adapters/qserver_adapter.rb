@@ -11,7 +11,8 @@ module ActiveJob
       Config = Struct.new(:url, :priority_offset, :raise_on_refusal, keyword_init: true)
       DEFAULT_PRIORITY = 1024
       PRIORITIES = (0..0xffff_ffff)
-      private_constant :DEFAULT_PRIORITY, :PRIORITIES
+      MAX_GROUP_PRIORITY = 0xffff
+      private_constant :DEFAULT_PRIORITY, :PRIORITIES, :MAX_GROUP_PRIORITY
 
       @config = Config.new(priority_offset: 0, raise_on_refusal: true)
 
@@ -43,8 +44,7 @@ module ActiveJob
       def enqueue(job) = enqueue_at(job, nil)
 
       def enqueue_at(job, timestamp)
-        fields = message(job, timestamp)
-        identify(job, client.enqueue(fields[:queue], fields[:body], **fields.except(:queue, :body)))
+        identify(job, store(job, timestamp, grouped: true))
       rescue Qserver::Error => e
         # After a commit, perform_later has already returned and ActiveJob reports nothing.
         job.logger&.error("qserver: #{job.class} #{job.job_id} was not enqueued: #{e.message}") if quiet?(e)
@@ -53,9 +53,10 @@ module ActiveJob
 
       # Returns the number of stored jobs. Each job records its own result, even if this raises.
       def enqueue_all(jobs)
-        record(jobs, client.enqueue_all(jobs.map { |job| message(job, job.scheduled_at) }))
-      rescue Qserver::BulkError => e
-        record(jobs, e.results).tap { raise e unless e.results.grep(Qserver::Error).all? { |error| quiet?(error) } }
+        results = store_all(jobs, grouped: true)
+        again = jobs.each_index.select { |index| Qserver::JobGrouping.omit?(jobs[index], results[index]) }
+        again.zip(store_all(again.map { |index| jobs[index] }, grouped: false)) { |index, result| results[index] = result }
+        record(jobs, results).tap { raise Qserver::BulkError, results unless results.grep(Qserver::Error).all? { |error| quiet?(error) } }
       end
 
       # Hides the password.
@@ -65,11 +66,25 @@ module ActiveJob
 
       def config = QserverAdapter.config
 
-      def message(job, timestamp)
+      def store(job, timestamp, grouped:)
+        fields = message(job, timestamp, grouped: grouped)
+        client.enqueue(fields[:queue], fields[:body], **fields.except(:queue, :body))
+      rescue Qserver::Error => e
+        grouped && Qserver::JobGrouping.omit?(job, e) ? store(job, timestamp, grouped: false) : raise
+      end
+
+      def store_all(jobs, grouped:)
+        client.enqueue_all(jobs.map { |job| message(job, job.scheduled_at, grouped: grouped) })
+      rescue Qserver::BulkError => e
+        e.results.dup
+      end
+
+      def message(job, timestamp, grouped:)
         delay = timestamp.to_f - Time.now.to_f
-        grouping = Qserver::JobGrouping.options(job, delayed: delay.positive?)
+        grouping = grouped ? Qserver::JobGrouping.options(job, delayed: delay.positive?) : {}
         data = grouping.empty? ? job.serialize : job.serialize.merge(Qserver::JobGrouping::FIELD => grouping)
-        { queue: queue(job), body: JSON.generate(data), priority: priority(job), delay: (delay if delay.positive?), **grouping }
+        priority = grouping.empty? ? priority(job) : [priority(job), MAX_GROUP_PRIORITY].min
+        { queue: queue(job), body: JSON.generate(data), priority: priority, delay: (delay if delay.positive?), **grouping }
       end
 
       def identify(job, id)

@@ -1,0 +1,38 @@
+# The adapter with a server that has no groups yet. Run it in the generated application with bin/rails runner.
+require_relative "support"
+
+class PlainJob < ApplicationJob; end
+
+class LimitedJob < ApplicationJob
+  limits_concurrency key: :sync, on_conflict: :discard
+end
+
+class TenantJob < ApplicationJob
+  def qserver_group = "tenant"
+end
+
+class OldFormatTest < Minitest::Test
+  include Support
+
+  def setup = ActiveJob::Base.logger = ActiveSupport::TaggedLogging.new(Logger.new(@log = StringIO.new))
+  def job(type) = type.new.set(queue: queue)
+
+  def test_limit_of_solid_queue_is_ignored_as_in_older_releases
+    Object.const_set(:SolidQueue, Module.new).const_set(:Engine, Class.new)
+    assert job(LimitedJob).enqueue.provider_job_id
+    jobs = [LimitedJob, PlainJob, TenantJob, LimitedJob].map { |type| job(type) }
+    assert_raises(Qserver::BulkError) { ActiveJob.perform_all_later(jobs) }
+    assert_equal [[true, true, false, true], { ready: 4 }], [jobs.map(&:successfully_enqueued?), counts]
+    assert_equal 1, @log.string.scan("limits_concurrency has no effect").size
+  ensure
+    Object.send(:remove_const, :SolidQueue)
+  end
+
+  def test_other_groups_are_refused
+    [LimitedJob, TenantJob].each do |type|
+      assert_match(/format 4|newer server/, assert_raises(Qserver::RefusedError) { job(type).enqueue }.message)
+    end
+  end
+end
+
+exit Minitest.run(ARGV)
