@@ -76,11 +76,16 @@ func TestLaravel(t *testing.T) {
 	t.Parallel()
 	for _, env := range laravelEnvironments {
 		for _, name := range []string{"failed job store", "failure statistics", "dead letters", "crashes", "delays and backoff", "unsettled job",
-			"transactions and batches", "several queues", "idle worker", "pauses during a long poll", "failover", "signals", "commands", "groups"} {
+			"transactions and batches", "several queues", "idle worker", "pauses during a long poll", "failover", "signals", "commands", "groups",
+			"groups in format 3"} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				cmd, dir := artisan(t, env, "app:test", name), t.TempDir()
-				s := harness.StartProgram(t, harness.Binary(t), "-allow-flush-all")
+				flags := []string{"-allow-flush-all"}
+				if strings.HasSuffix(name, "format 3") {
+					flags = append(flags, "-max-format", "3")
+				}
+				s := harness.StartProgram(t, harness.Binary(t), flags...)
 				database := filepath.Join(dir, "database")
 				if err := os.WriteFile(database, nil, 0o600); err != nil {
 					t.Fatal(err)

@@ -5,10 +5,13 @@ declare(strict_types=1);
 namespace Qserver\Laravel;
 
 use BackedEnum;
+use Illuminate\Contracts\Support\Arrayable;
 use Illuminate\Events\CallQueuedListener;
 use Illuminate\Mail\SendQueuedMailable;
 use Illuminate\Notifications\SendQueuedNotifications;
 use ReflectionClass;
+use ReflectionMethod;
+use Stringable;
 use UnitEnum;
 
 /**
@@ -23,7 +26,10 @@ final class MessageGroup
     /** @return array<string, array{group: string, groupLimit: mixed}> what to add to the job's payload */
     public static function forPayload(object $job): array
     {
-        $group = (string) self::read($job, 'messageGroup');
+        // A job may use the name for something else, such as a model or a list of recipients.
+        $value = isset($job->messageGroup) || self::hasGroupMethod($job) ? self::read($job, 'messageGroup') : null;
+        $isName = is_scalar($value) || ($value instanceof Stringable && !$value instanceof Arrayable);
+        $group = $isName ? (string) $value : '';
         if ($group === '') {
             return [];
         }
@@ -61,5 +67,11 @@ final class MessageGroup
             $value instanceof UnitEnum => $value->name,
             default => $value,
         };
+    }
+
+    private static function hasGroupMethod(object $job): bool
+    {
+        $method = method_exists($job, 'messageGroup') ? new ReflectionMethod($job, 'messageGroup') : null;
+        return $method !== null && $method->isPublic() && $method->getNumberOfRequiredParameters() === 0;
     }
 }

@@ -17,9 +17,11 @@ use Qserver\Counts;
 use Qserver\Exception\AuthenticationException;
 use Qserver\Exception\BulkException;
 use Qserver\Exception\PermissionException;
+use Qserver\Exception\RefusedException;
 use Qserver\Internal\Watchdog;
 use Qserver\Job;
 use Qserver\Message;
+use Throwable;
 use UnitEnum;
 
 /** A queue connection. The methods that enqueue return the message ID, or null if a retry found the job stored. */
@@ -31,6 +33,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
 
     private ?Consumer $consumer = null;
     private ?Client $impatientClient = null;
+    private bool $warnedOfGroups = false;
 
     /**
      * @param array<string, string> $ignored the configured options that have no effect, each with what replaces it
@@ -70,7 +73,13 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     {
         $client = $this->hasFallback() ? $this->impatientClient() : $this->client;
         $delay = $this->seconds($options['delay'] ?? null);
-        $id = $client->enqueue($this->getQueue($queue), $payload, $delay, ...MessageGroup::fromPayload($payload));
+        $group = MessageGroup::fromPayload($payload);
+        try {
+            $id = $client->enqueue($this->getQueue($queue), $payload, $delay, ...$group);
+        } catch (RefusedException $error) {
+            $this->mayOmitGroups($error, [$group['groupLimit'] ?? null]) or throw $error;
+            $id = $client->enqueue($this->getQueue($queue), $payload, $delay);
+        }
         return $id === null ? null : (string) $id;
     }
 
@@ -232,7 +241,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
             $messages[] = new Message($name, $payload, $this->seconds($delay), ...MessageGroup::fromPayload($payload));
         }
         try {
-            $ids = $this->client->enqueueMany($messages);
+            $ids = $this->enqueueMany($messages);
         } catch (BulkException $error) {
             $ids = $error->stored;
             throw $error;
@@ -243,6 +252,47 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
                 $this->raiseJobQueuedEvent(...($detailed ? [$queue, ...$event, $delay] : $event));
             }
         }
+    }
+
+    /**
+     * @param list<Message> $messages
+     * @return array<int, ?int> the IDs by position
+     */
+    private function enqueueMany(array $messages): array
+    {
+        try {
+            return $this->client->enqueueMany($messages);
+        } catch (BulkException $error) {
+            $ids = $error->stored;
+            $rest = array_diff_key($messages, $ids);
+            $this->mayOmitGroups($error, array_column($rest, 'groupLimit')) or throw $error;
+        }
+        $positions = array_keys($rest);
+        $ungrouped = array_map(static fn (Message $m): Message => new Message($m->queue, $m->body, $m->delay), $rest);
+        try {
+            return $ids + array_combine($positions, $this->client->enqueueMany($ungrouped));
+        } catch (BulkException $error) {
+            $ids += array_combine(array_intersect_key($positions, $error->stored), $error->stored);
+            throw new BulkException($ids, $error->getPrevious() ?? $error);
+        }
+    }
+
+    /**
+     * Reports whether the server has no groups yet, and the refused jobs can do without. Older releases of this driver
+     * ignore onGroup(), and an application may be upgraded before its servers.
+     *
+     * @param list<mixed> $limits of the refused jobs
+     */
+    private function mayOmitGroups(Throwable $error, array $limits): bool
+    {
+        if (array_filter($limits) || !preg_match('/unknown queue option|needs data format/', $error->getMessage())) {
+            return false;
+        }
+        if (!$this->warnedOfGroups) {
+            $this->warnedOfGroups = true;
+            $this->log('message groups have no effect until the server has data format 4');
+        }
+        return true;
     }
 
     /**

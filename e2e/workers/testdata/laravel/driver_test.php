@@ -299,6 +299,14 @@ $tests['groups'] = function (): void {
     artisan('queue:retry all');
     same(['mail:2'], takeGroups());
 
+    // An application can have members of this name for its own purposes.
+    foreach ([['a', 'b'], new stdClass(), collect(['a']), str('text')] as $value) {
+        Queue::push(new App\Announcement($value));
+    }
+    Queue::push(new App\Announcement(null));
+    Queue::push(new App\Digest());
+    same([':', ':', ':', ':', ':', 'text:none'], takeGroups());
+
     if (method_exists(Script::class, 'onGroup')) {
         dispatch(new Script())->onGroup(0);
         dispatch(new App\GroupedScript())->onGroup('tenant/7');
@@ -310,6 +318,24 @@ $tests['groups'] = function (): void {
         Notification::route('mail', 'ann@example.com')->notify(new App\GroupedNotification());
         same(['mail:2', 'mail:2', 'order-7:ordered'], takeGroups());
     }
+};
+
+$tests['groups in format 3'] = function (): void {
+    config(['logging.default' => 'silent']);
+    config(['logging.channels.silent' => ['driver' => 'monolog', 'handler' => Monolog\Handler\NullHandler::class]]);
+    Event::listen(fn (Illuminate\Log\Events\MessageLogged $event) => note($event->message));
+    $queued = [];
+    Event::listen(function (Events\JobQueued $event) use (&$queued): void {
+        $queued[$event->id] = $event->job->text;
+    });
+    Queue::push(new App\Task('a', 'tenant'));
+    Queue::bulk([new App\Task('b', 'tenant'), new App\Task('c'), new App\Task('d', 'tenant')]);
+    ksort($queued);
+    same(['a', 'c', 'b', 'd'], array_values($queued));
+    same('qserver: message groups have no effect until the server has data format 4', notes());
+    matches('format 4|newer server', raised(fn () => Queue::push(new App\Task('limited', 'tenant', 1))));
+    matches('format 4|newer server', raised(fn () => Queue::bulk([new App\Task('limited', 'tenant', 1)])));
+    same([':', ':', ':', ':'], takeGroups());
 };
 
 $tests[$case]();
