@@ -128,6 +128,12 @@ func TestSymfony(t *testing.T) {
 				a.wantOrder(job, "fail twice", "fail twice", "newer")
 				a.want(a.server.Talk(a, "get failed\r\nget failed/info\r\nquit\r\n"), `"group":"g","group_limit":"2"}`)
 			},
+			"a failed message from another kind of transport has no key": func(a symfonyApp) {
+				a.dispatch("jobs", "newer", `"key": "k"`)
+				a.dispatch("jobs", "failed", `"key": "k", "redelivered": true`)
+				a.dispatch("jobs", "failed too", `"key": "k", "unique": true, "redelivered": true`)
+				a.want(a.counts("jobs"), "ready=3 ")
+			},
 			"an ordered group is refused": func(a symfonyApp) {
 				const request = `{"queue": "jobs", "bodies": [""], "bulk": false, "options": {"group": "g", "group_limit": "ordered"}}`
 				a.want(a.run("app:produce", request), "cannot keep a group ordered")

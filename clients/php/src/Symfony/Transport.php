@@ -56,12 +56,13 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
             'groupLimit' => $options->groupLimit,
         ];
         if ($delivery === null) { // a received message would be its own duplicate, or would replace a newer one
-            $arguments += ['ttl' => $options->ttl, 'dedup' => $options->dedup, 'key' => $options->key];
+            $key = $envelope->last(RedeliveryStamp::class) === null ? $options->key : null; // from any transport
+            $arguments += ['ttl' => $options->ttl, 'dedup' => $options->dedup, 'key' => $key];
         }
         if ($delivery?->error !== null) {
             $isRetry = RedeliveryStamp::getRetryCountFromEnvelope($envelope) > 0;
             $id = $this->sendFailed($delivery, $isRetry, $body, $arguments);
-        } elseif ($delivery === null && $options->unique) {
+        } elseif (isset($arguments['key']) && $options->unique) {
             $stored = self::translateErrors(fn (): bool => $this->client->add($this->queue, $body, ...$arguments));
             return $stored ? $envelope : $envelope->with(new KeyTakenStamp());
         } else {

@@ -23,6 +23,10 @@ final class ProduceCommand extends Command
     {
         serveRequests(function (string $queue, array $bodies, array $options): array {
             $stamps = [new Stamp\TransportNamesStamp([$queue])];
+            if (isset($options['redelivered'])) {
+                $stamps[] = new Stamp\RedeliveryStamp(0); // as a copy for the failure transport has
+                unset($options['redelivered']);
+            }
             if (isset($options['delay'])) {
                 $stamps[] = new Stamp\DelayStamp($options['delay'] * 1000);
             } elseif ($options !== []) {
