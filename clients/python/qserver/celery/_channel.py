@@ -126,7 +126,8 @@ class Channel(virtual.Channel):
 
     def _put(self, queue: str, message: dict[str, Any], **_: Any) -> None:
         priority = _DEFAULT_PRIORITY + self.priority_steps[bisect(self.priority_steps, self._get_message_priority(message)) - 1]
-        message = {**message, "properties": dict(message["properties"])}  # an exchange passes one message to several queues
+        # An exchange passes one message to several queues, and a producer may reuse its headers.
+        message = {**message, "headers": dict(message["headers"]), "properties": dict(message["properties"])}
         options, unique = take_options(message)
         body = json.dumps({"headers": message["headers"], **message})  # the dashboard reads only the start of a large message
         try:

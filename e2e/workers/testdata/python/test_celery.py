@@ -51,6 +51,13 @@ class Producer(Case):
         self.app(task_routes={"task": {"queue": self.queue, "qserver_group": "routed"}}).send_task("task")
         self.assertEqual(self.client.reserve(self.queue).group, "routed")
 
+    def test_group_does_not_stick_to_reused_headers(self):
+        headers = {"source": "shop"}
+        with tasks.app.connection() as connection:
+            for options in {"qserver_group": "g"}, {}:
+                connection.Producer().publish("body", routing_key=self.queue, headers=headers, **options)
+        self.assertEqual(sorted(self.client.reserve(self.queue).group for _ in range(2)), ["", "g"])
+
     def test_transport_options(self):
         def send(**options):
             app = Celery(broker=os.environ["QSERVER_URL"], broker_transport_options=options, set_as_current=False)
