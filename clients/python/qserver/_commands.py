@@ -42,7 +42,7 @@ def word(what: str, value: str, limit: int = 250) -> str:
 
 def _name_option(option: str, value: str | int) -> str:
     """Percent-encodes a group name or job key, and shortens a long one. All packages agree on the result."""
-    if isinstance(value, bytes) or not (text := str(value)):
+    if isinstance(value, bytes | None) or not (text := str(value)):
         raise ValueError(f"invalid {option} {value!r}: expected text of at least one character")
     parts = ["%7E" if char == "~" else quote(char, safe=":@,") for char in text[:_MAX_NAME + 1]]
     if len(encoded := "".join(parts)) > _MAX_NAME:
