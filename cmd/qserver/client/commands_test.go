@@ -165,6 +165,8 @@ func TestCommands(t *testing.T) {
 		{"put", "mail", "hello", "-group", "a b", "-group-limit", "0"},
 		{"move", "hooks", "slow", "-group", "a b"},
 		{"move", "hooks", "slow", "-group", ""},
+		{"dead", "hooks", "-group", "a b"},
+		{"dead", "-group", "a b"},
 		{"redrive", "hooks", "-group", "a b"},
 		{"retries", "hooks", "-group", "a b", "-now"},
 		{"purge", "hooks", "-group", "a b", "-yes"},

@@ -29,6 +29,7 @@ Use qserver redrive QUEUE to retry them.
 
   -messages        print messages instead of error groups
   -error TEXT      only messages with this complete error
+  -group NAME      only messages of this message group
   -id ID,ID…       only these messages
   -n NUMBER        maximum number of errors or messages; 0 for all (0)
 ` + serverHelp + `  -json            print JSON, as in /api/v1; messages are printed one per line
@@ -42,6 +43,8 @@ func dead(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 	messages := flags.Bool("messages", false, "")
 	query := url.Values{"state": {"dead"}}
 	flags.Func("error", "", func(text string) error { query.Set("error", text); return nil })
+	var group *string
+	flags.Func("group", "", nameFlag(&group))
 	var ids []uint64
 	flags.Func("id", "", func(list string) error { query.Set("id", list); return messageIDs(&ids)(list) })
 	n := 0
@@ -50,9 +53,12 @@ func dead(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 	if err != nil {
 		return err
 	}
+	if group != nil {
+		query.Set("group", *group)
+	}
 	if *messages || len(query) > 1 {
 		if len(operands) != 1 {
-			return cli.UsageError("dead: expected one QUEUE with -messages, -error or -id (qserver dead -help)")
+			return cli.UsageError("dead: expected one QUEUE with -messages, -error, -group or -id (qserver dead -help)")
 		}
 		found, err := writeMessages(ctx, r, operands[0], query, n, *asJSON, stdout)
 		if err == nil && found == 0 && !*asJSON {
