@@ -57,3 +57,29 @@ func TestAgeBehindHeldGroups(t *testing.T) {
 		})
 	}
 }
+
+// When an endpoint is down, most held groups have nothing behind their retry. The age must not depend on which of them are sampled.
+func TestAgeBehindFewOfManyHeldGroups(t *testing.T) {
+	groupStates(t, func(t *testing.T, s *storage.Store, settle func() *storage.Store) {
+		const groups = 500
+		c := s.NewSession()
+		for i := range groups + 1 {
+			_, err := c.Enqueue(q, inGroup(fmt.Sprint(i%groups), settings.GroupOrdered, ""))
+			noErrors(t, err)
+		}
+		noErrors(t, c.Commit())
+		reserveBodies(t, c, groups)
+		for range groups {
+			noErrors(t, c.Release(q, storage.Pick{}, 24*time.Hour))
+		}
+		noErrors(t, c.Commit())
+		time.Sleep(time.Hour)
+		s = settle()
+		synctest.Wait()
+		for range 20 {
+			if st, _ := s.Queue(q); st.Ready != 1 || st.Age != time.Hour {
+				t.Fatalf("%d ready messages of age %v, want 1 of 1h", st.Ready, st.Age)
+			}
+		}
+	})
+}

@@ -309,9 +309,9 @@ func (r *ring) oldest(cold bool) (at int64) {
 	}
 	if len(r.groups) > groupsLooked {
 		r.eachInTurn(look)
-		left := groupsLooked
-		for _, s := range r.slots {
-			if left--; left < 0 {
+		looked := 0
+		for _, s := range r.slots { // many held groups have no ready message, so the sample grows until it has one
+			if looked++; looked > holdsLooked || looked > groupsLooked && at != 0 {
 				break
 			}
 			look(s.group)
