@@ -5,13 +5,15 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"net/url"
 	"strconv"
-	"strings"
 	"unicode/utf8"
 )
 
-// maxName is the length of an encoded group name or job key beyond which it is shortened.
-const maxName = 80
+const (
+	maxName    = 128 // bytes of a group name or job key
+	namePrefix = 23  // characters that a longer one keeps
+)
 
 // GroupLimit is how many of a group's messages may be reserved at once: a positive number, or one of the constants.
 // The zero value selects the queue's setting.
@@ -57,24 +59,11 @@ func (m Message) groupOptions() ([]string, error) {
 
 // encodeName percent-encodes a group name or job key, and shortens a long one. All packages agree on the result.
 func encodeName(name string) string {
-	var encoded []byte
-	prefix := 0
-	for _, r := range name {
-		if 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || strings.ContainsRune("-_.:@,", r) {
-			encoded = append(encoded, byte(r))
-		} else {
-			for _, b := range utf8.AppendRune(nil, r) {
-				encoded = fmt.Appendf(encoded, "%%%02X", b)
-			}
-		}
-		if len(encoded) <= maxName/2 {
-			prefix = len(encoded)
-		} else if len(encoded) > maxName {
-			sum := sha256.Sum256([]byte(name))
-			return fmt.Sprintf("%s~%x", encoded[:prefix], sum[:16])
-		}
+	if len(name) > maxName {
+		sum := sha256.Sum256([]byte(name))
+		name = fmt.Sprintf("%s~%x", string([]rune(name)[:namePrefix]), sum[:16])
 	}
-	return string(encoded)
+	return url.PathEscape(name)
 }
 
 // Add enqueues a message unless an unfinished one has its key, and reports whether it is stored.

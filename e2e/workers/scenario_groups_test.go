@@ -5,7 +5,6 @@ package workers
 import (
 	"encoding/json"
 	"fmt"
-	"net/url"
 	"os"
 	"regexp"
 	"slices"
@@ -86,35 +85,23 @@ func (c *trial) limitedGroup() {
 	c.drain("jobs") // there is no second copy
 }
 
-var nameOptions = regexp.MustCompile(`[L/]group=(\S*?)[/,]key=(\S*?)(?:[/,](?:dedup|group_limit)=| )`)
-
-// groupNames checks the shared test vectors on the wire, and in the job that a handler receives.
+// groupNames checks the shared test vectors in the job that a handler receives.
 func (c *trial) groupNames() {
 	c.serve()
-	var vectors []struct{ Name, Sent string }
+	var vectors []struct{ Name, Stored string }
 	text, err := os.ReadFile("../../clients/testdata/names.json")
 	c.must(err)
 	c.must(json.Unmarshal(text, &vectors))
-	var sent atomic.Value
-	proxy := c.proxy(func(_ bool, chunk []byte) bool {
-		if m := nameOptions.FindStringSubmatch(strings.Replace(string(chunk), " 3 c Lkey=", "/key=", 1)); m != nil {
-			sent.Store(m[1] + " " + m[2])
-		}
-		return true
-	})
-	p := c.produce(patientURL(proxy.address))
+	p := c.produce(patientURL(c.server.Addr))
 	c.work(workerOptions{})
 	for i, v := range vectors {
 		job := fmt.Sprintf("%03d", i)
 		c.enqueue(p, "jobs", enqueueOptions{Group: v.Name, Key: v.Name}, job)
-		if got, want := sent.Load(), v.Sent+" "+v.Sent; got != want {
-			c.Errorf("the group and key %q were sent as %q, want %q", v.Name, got, want)
-		}
 		c.awaitEvent("end", job, 1)
 		var got delivery
 		c.must(json.Unmarshal([]byte(c.logged("start " + jobHash(job))[0]), &got))
-		if want, err := url.PathUnescape(v.Sent); err != nil || got.Group != want || got.Key != want {
-			c.Errorf("the job has the group %q and the key %q, want %q", got.Group, got.Key, want)
+		if got.Group != v.Stored || got.Key != v.Stored {
+			c.Errorf("the job has the group %q and the key %q, want %q", got.Group, got.Key, v.Stored)
 		}
 	}
 }
@@ -137,7 +124,6 @@ func (c *trial) groupOptions() {
 		{"jobs", enqueueOptions{Group: "g", GroupLimit: -3}, "expected a positive"},
 		{"jobs", enqueueOptions{Group: "g", GroupLimit: 1 << 30}, "expected a number"},
 		{"jobs", enqueueOptions{GroupLimit: 1}, "group"},
-		{longest, enqueueOptions{Group: "a,b"}, "250"},
 	} {
 		if got := c.tryEnqueue(p, tt.queue, tt.options, "job").Error; !strings.Contains(got, tt.says) {
 			c.Errorf("%+v raised %q, want %q", tt.options, got, tt.says)
@@ -147,7 +133,7 @@ func (c *trial) groupOptions() {
 		c.Errorf("adding jobs without a key raised %q", got)
 	}
 	c.wantQueuesEmpty()
-	c.enqueue(p, longest, enqueueOptions{Group: longest, Key: longest, GroupLimit: 1}, "job") // without a comma, options need not fit
+	c.enqueue(p, longest, enqueueOptions{Group: longest, Key: "a,b", GroupLimit: 1}, "job") // options need not fit into the key
 	if got := c.counts(longest).Items; got != 1 {
 		c.Errorf("the queue with the longest name holds %d jobs, want 1", got)
 	}

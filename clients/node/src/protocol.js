@@ -13,7 +13,8 @@ const { seconds } = require('./seconds');
  */
 
 const MAX_KEY = 250;
-const MAX_NAME = 80; // encoded bytes of a group name or job key
+const MAX_NAME = 128; // bytes of a group name or job key
+const NAME_PREFIX = 23; // characters that a longer one keeps
 const MAX_REASON = 4096;
 const MAX_RELATIVE_TIME = 30 * 86400;
 
@@ -73,13 +74,9 @@ function encodeReason(reason) {
 function nameOption(option, value) {
   const name = Number.isSafeInteger(value) ? String(value) : value;
   if (typeof name !== 'string' || !name || /\p{Cs}/u.test(name)) throw new TypeError(`${option}: expected an integer, or text of at least one character`);
-  let [encoded, prefix] = ['', ''];
-  for (const character of name) {
-    encoded += /[\w.:@,-]/.test(character) ? character : Buffer.from(character).toString('hex').toUpperCase().replace(/../g, '%$&');
-    if (encoded.length <= MAX_NAME / 2) prefix = encoded;
-    if (encoded.length > MAX_NAME) return `${option}=${prefix}~${createHash('sha256').update(name).digest('hex').slice(0, 32)}`;
-  }
-  return `${option}=${encoded}`;
+  if (Buffer.byteLength(name) <= MAX_NAME) return `${option}=${encodeURIComponent(name)}`;
+  const prefix = [...name].slice(0, NAME_PREFIX).join('');
+  return `${option}=${encodeURIComponent(prefix)}~${createHash('sha256').update(name).digest('hex').slice(0, 32)}`;
 }
 
 /** @param {EnqueueOptions} options */

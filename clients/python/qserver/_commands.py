@@ -9,7 +9,6 @@ import traceback
 from collections.abc import Sequence
 from datetime import timedelta
 from functools import lru_cache
-from itertools import accumulate
 from typing import NamedTuple
 from urllib.parse import quote
 
@@ -20,7 +19,8 @@ MAX_RELATIVE_TIME = 30 * 86400  # the protocol reads larger numbers as Unix time
 MAX_REASON = 4096
 PING = b"version\r\n"
 _MAX_LIST = 8000  # bytes of queue names and separators; a line has at most 8 KiB
-_MAX_NAME = 80  # encoded bytes of a group name or job key
+_MAX_NAME = 128  # bytes of a group name or job key
+_NAME_PREFIX = 23  # characters that a longer one keeps
 _WORD = re.compile(r"[^\x00-\x20\x7f/]+")
 
 
@@ -44,11 +44,9 @@ def _name_option(option: str, value: str | int) -> str:
     """Percent-encodes a group name or job key, and shortens a long one. All packages agree on the result."""
     if isinstance(value, bytes | None) or not (text := str(value)):
         raise ValueError(f"invalid {option} {value!r}: expected text of at least one character")
-    parts = ["%7E" if char == "~" else quote(char, safe=":@,") for char in text[:_MAX_NAME + 1]]
-    if len(encoded := "".join(parts)) > _MAX_NAME:
-        end = max(size for size in accumulate(map(len, parts)) if size <= _MAX_NAME // 2)
-        encoded = f"{encoded[:end]}~{hashlib.sha256(text.encode()).hexdigest()[:32]}"
-    return f"{option}={encoded}"
+    if len(text.encode()) > _MAX_NAME:
+        text = f"{text[:_NAME_PREFIX]}~{hashlib.sha256(text.encode()).hexdigest()[:32]}"
+    return f"{option}={quote(text, safe='')}"
 
 
 def _group_options(message: GroupedMessage) -> list[str]:

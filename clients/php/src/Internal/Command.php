@@ -16,7 +16,8 @@ final class Command
 {
     private const MAX_KEY = 250;
     private const MAX_LINE = 8190;
-    private const MAX_NAME = 80;
+    private const MAX_NAME = 128; // bytes of a group name or job key
+    private const NAME_PREFIX = 23; // characters that a longer one keeps
     private const MAX_QUEUE_LIST = 8000;
     private const MAX_RELATIVE_TTL = 30 * 86400;
 
@@ -95,16 +96,12 @@ final class Command
     {
         $characters = preg_split('//u', (string) $name, flags: PREG_SPLIT_NO_EMPTY)
             ?: throw new InvalidArgumentException("$option: expected UTF-8 text of at least one character");
-        $encoded = $prefix = '';
-        foreach ($characters as $character) {
-            $encoded .= strtr(rawurlencode($character), ['~' => '%7E', '%3A' => ':', '%40' => '@', '%2C' => ',']);
-            if (strlen($encoded) <= self::MAX_NAME / 2) {
-                $prefix = $encoded;
-            } elseif (strlen($encoded) > self::MAX_NAME) {
-                return "$option=$prefix~" . substr(hash('sha256', (string) $name), 0, 32);
-            }
+        $text = (string) $name;
+        if (strlen($text) > self::MAX_NAME) {
+            $prefix = implode('', array_slice($characters, 0, self::NAME_PREFIX));
+            $text = "$prefix~" . substr(hash('sha256', $text), 0, 32);
         }
-        return "$option=$encoded";
+        return "$option=" . rawurlencode($text);
     }
 
     /**

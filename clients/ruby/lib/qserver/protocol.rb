@@ -9,7 +9,8 @@ module Qserver
   module Protocol
     MAX_KEY = 250
     MAX_LINE = 8192
-    MAX_NAME = 80 # encoded bytes of a group name or job key
+    MAX_NAME = 128 # bytes of a group name or job key
+    NAME_PREFIX = 23 # characters that a longer one keeps
     MAX_REASON = 4096
     MAX_RELATIVE_TTL = 30 * 86_400 # the server reads larger values as Unix times
     WORD = %r{\A[^\x00-\x20\x7f/]+\z}
@@ -63,11 +64,8 @@ module Qserver
         text = [Encoding::BINARY, Encoding::US_ASCII].include?(text.encoding) ? utf8(text) : text.encode(Encoding::UTF_8)
         raise ArgumentError, "#{name}: expected UTF-8 text of at least one character" if text.empty? || !text.valid_encoding?
 
-        parts = text.chars.map { |char| char.match?(/[A-Za-z0-9_.:@,-]/) ? char : char.bytes.map { |byte| format("%%%02X", byte) }.join }
-        return "#{name}=#{parts.join}" if parts.sum(&:size) <= MAX_NAME
-
-        size = 0
-        "#{name}=#{parts.take_while { |part| (size += part.size) <= MAX_NAME / 2 }.join}~#{Digest::SHA256.hexdigest(text)[0, 32]}"
+        text = "#{text[0, NAME_PREFIX]}~#{Digest::SHA256.hexdigest(text)[0, 32]}" if text.bytesize > MAX_NAME
+        "#{name}=#{text.b.gsub(/[^A-Za-z0-9_.~-]/) { |byte| format("%%%02X", byte.ord) }}"
       end
 
       def queue_name(queue)
