@@ -1,6 +1,11 @@
 package storage
 
-import "qserver/storage/ulog"
+import (
+	"math"
+
+	"qserver/storage/folder"
+	"qserver/storage/ulog"
+)
 
 const (
 	// idleTreeBytes is the size from which an idle server compacts a mostly empty tree.
@@ -8,16 +13,49 @@ const (
 	// largeTreeBytes is the amount of data from which the log keeps its preallocated segments. They are small by comparison,
 	// and leave room for the backlog's acks if the disk fills up.
 	largeTreeBytes = 256 << 20
+	// freeingSteps is how many transactions may free deleted bodies before the checkpoint gets its turn.
+	freeingSteps = 32
 )
 
 // reclaim frees the disk space that only a busy server needs.
 func (c *checkpointer) reclaim() {
 	c.treeMu.Lock()
 	defer c.treeMu.Unlock()
-	c.file.Compact(idleTreeBytes)
+	c.compactFrom(idleTreeBytes)
 	if err := c.reclaimLog(); err != nil {
 		c.log.Warn("segment of the update log not released", "err", err)
 	}
+}
+
+// freeDeletedBodies frees the space of deleted bodies while the disk is full or nearly so. If it is not done, the loop calls it again.
+func (c *checkpointer) freeDeletedBodies() {
+	a := c.admission
+	for range freeingSteps {
+		if !a.tight.Load() && !a.full.Load() {
+			return
+		}
+		c.treeMu.Lock()
+		more := c.file.FreeDeletedBodies()
+		c.treeMu.Unlock()
+		if !more {
+			return
+		}
+		c.file.DropPages()
+		a.watchDisk()
+	}
+	a.short.set()
+}
+
+// compactFrom is File.Compact, but does not rewrite the file if the disk lacks room even for the live bodies: the attempt would
+// fill it. The caller holds treeMu.
+func (c *checkpointer) compactFrom(least int64) {
+	c.mu.Lock()
+	bodies := c.ix.Summary().Bytes - c.ix.FreshBytes()
+	c.mu.Unlock()
+	if free, _, err := folder.Space(c.admission.dir); err == nil && free < bodies {
+		least = math.MaxInt64
+	}
+	c.file.Compact(least)
 }
 
 // reclaimLog releases the segments of Options.LogSegments, and ends a large current segment. That one is released in a later

@@ -64,9 +64,17 @@ func (b *batch) deleteBody(row *queue.Row) {
 	}
 }
 
-// removeDeletedBodies frees some of the space that deleted bodies keep beside live ones. A failure loses nothing.
-func (f *File) removeDeletedBodies() {
-	if err := f.passOver(f.RemoveDeleted()); err != nil && !errors.Is(err, syscall.ENOSPC) {
+// FreeDeletedBodies frees some of the space that deleted bodies keep beside live ones, however few they are. It reports whether
+// another call may free more.
+func (f *File) FreeDeletedBodies() (more bool) {
+	more, err := f.RemoveAnyDeleted()
+	f.noteUnremoved(err)
+	return more
+}
+
+// noteUnremoved logs why deleted bodies were not removed. A failure loses nothing.
+func (f *File) noteUnremoved(err error) {
+	if err := f.passOver(err); err != nil && !errors.Is(err, syscall.ENOSPC) {
 		f.log.Warn("deleted bodies were not removed from the tree; will retry", "err", err)
 	}
 }

@@ -3,17 +3,21 @@ package tree
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"slices"
+	"syscall"
 )
 
 // Deleting a plain row rewrites its leaf, and often the next one too. Large rows that leave in random order would thus be
 // written several times. A table with DeferDeletes therefore only marks a deleted row, with an empty entry of the same key in
 // its runs, and removes the marked rows of a leaf together. A leaf that loses all its rows is freed without a write.
 const (
-	deadPerLive = 7   // a leaf is rewritten once it has this many times as many deleted bytes as live ones
-	sweptMarks  = 16  // marks whose leaves a transaction revisits
-	forcedMarks = 256 // marks that RemoveDeleted removes
-	dropAfter   = 128 // leaves that a transaction visits before it unmaps their pages
+	deadPerLive = 7       // a leaf is rewritten once it has this many times as many deleted bytes as live ones
+	sweptMarks  = 16      // marks whose leaves a transaction revisits
+	forcedMarks = 256     // marks that RemoveDeleted removes
+	forcedBytes = 1 << 20 // of leaves that it rewrites; their copies need room before the old ones are freed
+	joinedPages = 8       // size up to which it joins leaves
+	dropAfter   = 128     // leaves that a transaction visits before it unmaps their pages
 )
 
 // hides reports whether the plain row with this key is marked as deleted. If the mark is corrupt, the row reappears.
@@ -83,7 +87,7 @@ func (p *packedTx) reclaim(stored []byte) (gone bool, err error) {
 	case due: // the leaf is rewritten anyway
 	case !found:
 		dead = dead[:1]
-	case deadBytes < deadPerLive*liveBytes && !p.forced:
+	case deadBytes < deadPerLive*liveBytes && p.forced == 0:
 		return false, nil
 	case len(dead) == leaf.count:
 		x.willFree(&p.probe.cur)
@@ -116,16 +120,16 @@ func (x *Tx) willFree(c *cursor) {
 
 // sweepMarks revisits the leaves of a few marks, in rotation. When bbolt splits or joins leaves, it can form one that has only
 // marked rows, which no later delete would reach.
-func (p *packedTx) sweepMarks() (err error) {
+func (p *packedTx) sweepMarks() (removed bool, err error) {
 	defer p.src.rescue(&err, p.src.enter())
 	from := &p.x.t.sweptTo[p.table]
 	var keys [][]byte
 	scan, err := p.scan(*from, func(*CorruptError) {})
 	if *from = nil; err != nil {
-		return nil // whoever needs these marks reports it
+		return false, nil // whoever needs these marks reports it
 	}
 	looked, most := 0, sweptMarks
-	if p.forced {
+	if p.forced > 0 {
 		most = forcedMarks
 	}
 	next := func(key []byte, _ int) error {
@@ -147,46 +151,106 @@ func (p *packedTx) sweepMarks() (err error) {
 		if !p.marked(stored[1:]) {
 			continue
 		}
-		if _, err := p.reclaim(stored); err != nil {
-			return err
+		if p.forced > 0 && p.x.dirtyPages*p.src.pageSize >= p.forced {
+			*from = stored[1:]
+			break
 		}
+		gone, err := p.reclaim(stored)
+		if err != nil {
+			return false, err
+		}
+		removed = removed || gone
 	}
-	return nil
+	return removed, nil
 }
 
 // RemoveDeleted rewrites some leaves of each table with DeferDeletes in which the marked rows outnumber the live ones. It trades
-// writes for space, and is meant for when the disk is idle or full. It writes nothing if there is no such table.
+// writes for space, and is meant for when the disk is idle. It writes nothing if no row can be removed.
 func (t *Tree) RemoveDeleted() error {
-	var due []int
-	err := t.View(func(v *View) error {
-		for table, spec := range t.tables {
-			if !spec.DeferDeletes {
-				continue
-			}
-			marks, err := v.sumGroups(prefixCount, byte(prefixTable+table))
-			rows, rowsErr := v.sumGroups(byte(prefixTable + table))
-			if err = cmp.Or(err, rowsErr); err != nil {
-				return err
-			}
-			if 2*marks > rows {
-				due = append(due, table)
-			}
+	_, err := t.removeDeleted(func(marks, rows uint64) bool { return 2*marks > rows })
+	return err
+}
+
+// RemoveAnyDeleted is RemoveDeleted for a disk that is nearly full: the share of marked rows does not matter. It reports whether
+// another call may remove more.
+func (t *Tree) RemoveAnyDeleted() (more bool, err error) {
+	return t.removeDeleted(func(marks, _ uint64) bool { return marks > 0 })
+}
+
+func (t *Tree) removeDeleted(due func(marks, rows uint64) bool) (more bool, err error) {
+	t.merging.Lock()
+	defer t.merging.Unlock()
+	for table, spec := range t.tables {
+		if !spec.DeferDeletes {
+			continue
 		}
-		return nil
-	})
-	if err != nil || len(due) == 0 {
-		return err
+		var marks, rows uint64
+		err := t.View(func(v *View) error {
+			var marksErr, rowsErr error
+			marks, marksErr = v.sumGroups(prefixCount, byte(prefixTable+table))
+			rows, rowsErr = v.sumGroups(byte(prefixTable + table))
+			return cmp.Or(marksErr, rowsErr)
+		})
+		if err != nil {
+			return false, err
+		}
+		futile := &t.futile[table]
+		if futile.marks != marks {
+			*futile = futileSweeps{marks: marks}
+		}
+		if !due(marks, rows) || futile.ends >= 2 {
+			continue
+		}
+		removed, ended, err := t.forceSweep(table, forcedBytes)
+		if errors.Is(err, syscall.ENOSPC) { // a single leaf may still fit, and frees pages for the next ones
+			removed, ended, err = t.forceSweep(table, 1)
+		}
+		if _, corrupt := errors.AsType[*CorruptError](err); corrupt || ended && !removed {
+			futile.ends++
+		} else if removed && err == nil {
+			futile.ends = 0
+		}
+		if err != nil {
+			return false, err
+		}
+		more = true
 	}
-	return t.Update(func(x *Tx) error {
-		for _, table := range due {
-			p, err := x.packed(table)
-			if p == nil {
-				return err
-			}
-			p.forced = true
+	return more, nil
+}
+
+// futileSweeps ends the search for marks that cannot be removed, because their leaves are corrupt, until their number changes.
+type futileSweeps struct {
+	marks uint64
+	ends  int // sweeps that reached the last mark since a row was removed; after two, every mark has been tried
+}
+
+// forceSweep removes the next marked rows, and rewrites about so many bytes of leaves at most. ended means that it reached the last mark.
+func (t *Tree) forceSweep(table, maxBytes int) (removed, ended bool, err error) {
+	err = t.Update(func(x *Tx) error {
+		p, err := x.packed(table)
+		if p != nil {
+			p.forced = maxBytes
+			x.join = true
+			removed, err = p.sweepMarks()
 		}
-		return nil
+		if ended = t.sweptTo[table] == nil; err == nil && !removed {
+			return ErrStop // even an empty commit writes and syncs
+		}
+		return err
 	})
+	if errors.Is(err, ErrStop) {
+		err = nil
+	}
+	return removed, ended, err
+}
+
+// joinLeaves makes the commit pack the leaves that lost rows, if Tx.join is set. bbolt joins such a leaf with its neighbor if it has
+// less than FillPercent/2 pages, and splits the result into pages. Its usual threshold leaves a quarter of the space unused. A higher
+// one overrides the spacers, so it is not used beside a huge row.
+func (x *Tx) joinLeaves() {
+	if x.join && x.src.large == 0 {
+		x.b.FillPercent = 2 * joinedPages
+	}
 }
 
 // sumGroups adds up the counts of the group records whose names begin with a prefix.

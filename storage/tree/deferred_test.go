@@ -167,3 +167,46 @@ func TestRemoveDeletedFreesRowsBesideLiveOnes(t *testing.T) {
 		t.Errorf("%d KiB in use before and %d KiB after, for %d KiB of live rows", before>>10, after>>10, n/4*size>>10)
 	}
 }
+
+func TestRemoveDeletedGivesUpOnCorruptLeaves(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "tree")
+	tr := open(t, path, deferredOptions)
+	const n = 1600
+	must(t, tr.Update(func(x *tree.Tx) (err error) {
+		for id := range n {
+			value := make([]byte, 950)
+			if id >= 100 && id < n-100 {
+				copy(value, "to be corrupted")
+			}
+			err = errors.Join(err, x.Put(deferredTable, deferredKey(id), value))
+		}
+		return err
+	}), tr.Update(func(x *tree.Tx) (err error) {
+		for id := range n {
+			if id%4 != 0 {
+				err = errors.Join(err, x.Discard(deferredTable, deferredKey(id)))
+			}
+		}
+		return err
+	}), tr.Close())
+	file, err := os.ReadFile(path)
+	for page := range slices.Chunk(file, 4096) {
+		if bytes.Contains(page, []byte("to be corrupted")) {
+			copy(page[16:], bytes.Repeat([]byte{0xff}, 16)) // the first element
+		}
+	}
+	must(t, err, os.WriteFile(path, file, 0o600))
+	tr = open(t, path, deferredOptions)
+	_, before := tr.Size()
+	for range 30 {
+		must(t, tr.RemoveDeleted())
+	}
+	if _, after := tr.Size(); after >= before {
+		t.Errorf("%d bytes in use before and %d after, expected the intact leaves to shrink", before, after)
+	}
+	file, err = os.ReadFile(path)
+	must(t, err, tr.RemoveDeleted())
+	if again, err := os.ReadFile(path); err != nil || !bytes.Equal(again, file) {
+		t.Errorf("the file is still written: %v", err)
+	}
+}

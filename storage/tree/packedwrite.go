@@ -15,7 +15,7 @@ type packedTx struct {
 	written  int  // bytes of blocks, plus a page for each place where some were written
 	countKey []byte
 	probe    *run // of reclaim
-	forced   bool // by RemoveDeleted
+	forced   int  // bytes of leaves that forceSweep may rewrite; 0 in other transactions
 	visits   int  // calls of reclaim
 }
 
@@ -159,8 +159,8 @@ func (p *packedTx) flush() (err error) {
 		}
 		p.changed = true
 	}
-	if p.deferred {
-		if err := p.sweepMarks(); err != nil {
+	if p.deferred && p.forced == 0 {
+		if _, err := p.sweepMarks(); err != nil {
 			return err
 		}
 	}

@@ -61,8 +61,9 @@ type Tree struct {
 	closed  bool
 	stuck   atomic.Bool // bbolt panicked with its locks held
 
-	merging       sync.Mutex      // held by Merge, before writer; guards mergeFailures
+	merging       sync.Mutex      // held by Merge and removeDeleted, before writer; guards mergeFailures and futile
 	mergeFailures map[mergeID]int // consecutive steps that failed on corruption
+	futile        [maxTables]futileSweeps
 	deleted       deletedRanges
 
 	retired sync.WaitGroup // files that Shrink replaced and that still have readers
