@@ -73,7 +73,6 @@ func refusedSet(rng *rand.Rand, limit int) (in, answer string) {
 	case 2:
 		key, answer = pick("q/bogus", "q/t=5", "q/delay=x", "q/", "q/pri=4294967296", "q/id=3"), option
 		switch {
-		case verb == "replace": // takes no options
 		case key == "q/delay=x":
 			answer = "CLIENT_ERROR invalid value for queue option delay: expected 0 to 315360000 seconds, or a duration such as 5m, up to 3650d\r\n"
 		case key == "q/pri=4294967296":
