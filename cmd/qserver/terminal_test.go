@@ -167,6 +167,8 @@ func TestCommandsInTerminal(t *testing.T) {
 		{"mark 'shop 4.2'", "", "marked: shop 4.2"},
 		{"resume mail", "", "mail is resumed"},
 		{"purge mail", "remove 1 message from mail: 1 ready, 0 delayed, 0 reserved?", "1 message removed from mail"},
+		{"put mail remind -key cart5", "", "enqueued in mail"},
+		{"cancel mail cart5", "", "canceled"},
 		{"dead", "", "no dead messages"},
 		{"retries mail", "", "no retries found"},
 		{"failures mail", "", "no handled failures"},
