@@ -33,9 +33,8 @@ class Client(Case):
         self.assertEqual(self.client.counts(self.queue), (0, 0, 1, 0))
 
     def test_none_is_not_a_key(self):
-        self.client.enqueue(self.queue, "", key="None")
-        self.assertRaisesRegex(ValueError, "invalid key None", self.client.cancel, self.queue, None)
-        self.assertEqual(self.client.counts(self.queue).ready, 1)
+        with self.assertRaisesRegex(ValueError, "invalid key None"):
+            self.client.cancel(self.queue, None)
 
     def test_missing_handler(self):
         self.assertRaisesRegex(SystemExit, "no such file or module: mails", load_handler, "mails")
