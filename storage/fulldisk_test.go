@@ -23,6 +23,9 @@ func putUntilFull(t testing.TB, s *storage.Store, from, size int) (n int) {
 	c := s.NewSession()
 	defer c.Close()
 	for ; ; n++ {
+		if n*size > 1<<30 {
+			t.Fatalf("the disk is not full after %d messages", n)
+		}
 		_, err := c.Enqueue(q, storage.PutRequest{Body: fmt.Appendf(nil, "m%d %*d", from+n, size, 0), Priority: storage.DefaultPriority})
 		if err == nil {
 			err = c.Commit()
@@ -65,8 +68,8 @@ func BenchmarkTargetFullLog(b *testing.B) {
 
 func testFullLog(t testing.TB) {
 	disk := faultfs.New()
-	s := open(t, t.TempDir(), storage.Options{FS: disk, SegmentBytes: 64 << 10})
-	disk.SetSpace(500 << 10)
+	s := open(t, t.TempDir(), storage.Options{FS: disk, SegmentBytes: 128 << 10})
+	disk.SetSpace(500 << 10) // three segments: full before enqueues would wait for the checkpoint, whose tree is on another disk
 	n := putUntilFull(t, s, 0, 1000)
 	if n < 100 {
 		t.Errorf("only %d messages in 500 KiB", n)
@@ -155,8 +158,8 @@ func takesAgain(t *testing.T, s *storage.Store, size, n int) {
 func TestParallelSetsOnFullDisk(t *testing.T) {
 	for round := range 12 {
 		disk := faultfs.New()
-		s := open(t, t.TempDir(), storage.Options{FS: disk, SegmentBytes: 1 << 20, Sync: storage.SyncNever})
-		disk.SetSpace(5 << 20)
+		s := open(t, t.TempDir(), storage.Options{FS: disk, SegmentBytes: 2 << 20, Sync: storage.SyncNever})
+		disk.SetSpace(7 << 20) // as in testFullLog
 		var sessions sync.WaitGroup
 		var stored atomic.Int64
 		start := make(chan struct{})
