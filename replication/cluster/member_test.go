@@ -117,7 +117,7 @@ func (m *member) serve() error {
 		return err
 	}
 	fs := disk{m.fs, m}
-	log := slog.New(slog.NewTextHandler(testLog{m}, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	log := slog.New(slog.NewTextHandler(testLog{m.g, m.at}, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	node, err := cluster.Open(cluster.Options{Dir: m.dir, Address: m.at, Peers: m.g.addresses(), Secret: []byte("secret"), KeepLog: 512 << 10, FS: fs, Log: log,
 		Timeout: m.timeout, Dial: m.g.wires.dialer(m.at)})
 	if err != nil {
@@ -250,14 +250,17 @@ func (g *group) leader() *member {
 	return nil
 }
 
-// testLog shows a server's log if the test fails.
-type testLog struct{ m *member }
+// testLog shows a server's log if the test fails. It does not refer to the member, which a test may change once it has
+// ended: Raft's transport does not wait for the goroutines of its connections, so they can still log after Close.
+type testLog struct {
+	g  *group
+	at string
+}
 
 func (l testLog) Write(b []byte) (int, error) {
-	g := l.m.g
-	g.logMu.Lock()
-	defer g.logMu.Unlock()
-	fmt.Fprintf(&g.log, "%s %s", l.m.at, b)
+	l.g.logMu.Lock()
+	defer l.g.logMu.Unlock()
+	fmt.Fprintf(&l.g.log, "%s %s", l.at, b)
 	return len(b), nil
 }
 
