@@ -19,7 +19,7 @@ class Consumer:
         """queue is any queue from which the user may take. concurrent says that the worker holds several jobs at once."""
         self._concurrent = concurrent
         self._lease = commands.lease_seconds(lease)
-        self._pool = Pool(url, commands.set_name(queue, name or f"{socket.gethostname()}:{os.getpid()}"))
+        self._pool = Pool(url, commands.set_name(url.stored_name(queue), name or f"{socket.gethostname()}:{os.getpid()}"))
         self._keeper = Keeper(url, self._lease)
         self.settle = self._keeper.settle
         self._started = False
@@ -53,7 +53,7 @@ class Consumer:
         return jobs
 
     def _still_leased(self, job: Job) -> bool:
-        [reply] = self._pool.once([commands.extend(job.queue, job.receipt, self._lease)])
+        [reply] = self._pool.once([commands.extend(self._pool.url.stored_name(job.queue), job.receipt, self._lease)])
         if isinstance(reply, Error) or reply[0][0] != b"HD":
             self.settle(job, commands.requeue(job))
             return False

@@ -24,6 +24,9 @@ def reserve_batch(pool: Pool, orders: Sequence[Queues], wait: float, lease: floa
 
     concurrent tells the server that the connection's jobs run in several slots, of which a suspect may occupy only one.
     """
+    if pool.url.prefix:
+        stored = {queues: tuple(map(pool.url.stored_name, queues)) for queues in set(orders)}
+        orders = [stored[queues] for queues in orders]
     groups = commands.groups(orders[0])
     if len(groups) == 1:
         return _pipeline(pool, orders, wait, lease, concurrent)
@@ -53,7 +56,8 @@ def _pipeline(pool: Pool, orders: Sequence[Queues], wait: float, lease: float, c
         info = json.loads(details[1].decode() or "{}")
         if info.get("receipt") == receipt:  # otherwise the reservation has already ended
             kind = LastAttempt if 0 < info.get("max_deliveries", 0) <= info["deliveries"] else Reserved
-            job = kind(info.get("queue", queues[0]), reply[1], info["id"], receipt, info["deliveries"], info["trace"], info["error"])
+            queue = info.get("queue", queues[0]).removeprefix(pool.url.prefix)
+            job = kind(queue, reply[1], info["id"], receipt, info["deliveries"], info["trace"], info["error"])
             job.names = info.get("group", ""), info.get("key", "")
             jobs.append(job)
     return jobs

@@ -21,21 +21,21 @@ module Qserver
     # options override those of the URL. worker is [queue, name], which names the connections on the dashboard.
     def initialize(url = nil, worker: nil, **options)
       @url = URL.from(url).with(**options)
-      @pool = Pool.new(@url, worker && Protocol.command("ms", worker.first, ["setname"], body: worker.last))
+      @pool = Pool.new(@url, worker && command("ms", worker.first, ["setname"], body: worker.last))
     end
 
     # Returns the message ID, or nil if the message was already stored. Options: delay, priority, ttl, dedup, trace, group,
     # group_limit, key, unique. A key replaces the waiting message that has it. With unique, the result is instead false, and
     # nothing is stored, while any unfinished message has the key.
     def enqueue(queue, body, **options)
-      store([[queue, Protocol.enqueue(queue: queue, body: body, **options)]], results = [])
+      store([[queue, Protocol.enqueue(queue: url.stored_name(queue), body: body, **options)]], results = [])
       results.first.tap { |result| raise result if result.is_a?(Error) }
     end
 
     # Pipelines hashes of queue, body and enqueue's options. Returns their IDs, or raises BulkError with each one's result.
     # If any message is invalid, it raises ArgumentError and sends nothing.
     def enqueue_all(messages)
-      commands = messages.to_a.map { |message| [message[:queue], Protocol.enqueue(**message)] }
+      commands = messages.to_a.map { |message| [message[:queue], Protocol.enqueue(**message, queue: url.stored_name(message[:queue]))] }
       results = []
       begin
         store(commands, results) while results.size < commands.size
@@ -54,10 +54,10 @@ module Qserver
     # Leases a job from the first queue that has one. Returns nil if none arrives within wait.
     def reserve(queues, wait: 0, lease: 30)
       queues = Array(queues).map { |queue| Protocol.queue_name(queue) }
-      others = queues.drop(1).map { |queue| "or=#{queue}" }
+      others = queues.drop(1).map { |queue| "or=#{url.stored_name(queue)}" }
       timing = [Protocol.duration("t", wait), Protocol.duration("lease", Protocol.seconds("lease", lease, positive: true))]
-      get = Protocol.command("mg", queues.first, others + timing, flags: "v c f")
-      describe = Protocol.command("mg", queues.first, others + ["info"], flags: "v")
+      get = command("mg", queues.first, others + timing, flags: "v c f")
+      describe = command("mg", queues.first, others + ["info"], flags: "v")
       @pool.with do |connection|
         connection.write(get + describe)
         line, body = check(connection.read(wait.to_f), queues.first, "VA", "EN")
@@ -95,17 +95,17 @@ module Qserver
 
     # Returns the numbers of :ready, :reserved, :delayed and :dead messages.
     def counts(queue)
-      line, = request(queue, Protocol.command("me", queue), "ME", "EN")
+      line, = request(queue, command("me", queue), "ME", "EN")
       fields = line.split.drop(2).to_h { |field| field.split("=", 2) }
       %i[ready reserved delayed dead].to_h { |state| [state, fields[state.name].to_i] }
     end
 
     # Removes all but dead letters, and returns their number. It is never resent, as that could remove newer messages.
-    def purge(queue) = once("purge", queue, Protocol.command("ma", queue, ["purge"], flags: "v"), "VA", "NF").last.to_i
+    def purge(queue) = once("purge", queue, command("ma", queue, ["purge"], flags: "v"), "VA", "NF").last.to_i
 
     # Removes the waiting message that has this key, and returns whether there was one. Like a purge, it is never resent.
     def cancel(queue, key)
-      once("cancellation", queue, Protocol.command("md", queue, [Protocol.name_option("key", key)]), "HD", "NF").first == "HD"
+      once("cancellation", queue, command("md", queue, [Protocol.name_option("key", key)]), "HD", "NF").first == "HD"
     end
 
     # Closes idle connections. The client remains usable.
@@ -114,6 +114,8 @@ module Qserver
     def inspect = "#<#{self.class} #{url}>"
 
     private
+
+    def command(verb, queue, options = [], **rest) = Protocol.command(verb, url.stored_name(queue), options, **rest)
 
     # Like request, but does not resend a command that may have taken effect.
     def once(action, queue, command, *codes)
@@ -152,11 +154,12 @@ module Qserver
 
       body.force_encoding(Encoding::BINARY) unless body.force_encoding(Encoding::UTF_8).valid_encoding?
       trace, error, group, key = info.values_at("trace", "error", "group", "key").map { |text| text unless text == "" }
-      Job.new(body: body, queue: info.fetch("queue", queue), id: info["id"], receipt: info["receipt"], attempt: info["deliveries"],
+      queue = url.unprefixed(info["queue"]) if info.key?("queue")
+      Job.new(body: body, queue: queue, id: info["id"], receipt: info["receipt"], attempt: info["deliveries"],
               trace: trace, previous_error: error, flags: line[/ f(\d+)/, 1].to_i, group: group, key: key)
     end
 
-    def job_command(verb, job, *options, **rest) = Protocol.command(verb, job.queue, [Protocol.option("id", job.receipt), *options], **rest)
+    def job_command(verb, job, *options, **rest) = command(verb, job.queue, [Protocol.option("id", job.receipt), *options], **rest)
 
     def by_receipt(verb, job, *options, **rest)
       request(job.queue, job_command(verb, job, *options, **rest), *RECEIPT_CODES).first == "HD"
