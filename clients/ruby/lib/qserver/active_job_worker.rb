@@ -28,6 +28,7 @@ module Qserver
       # Without this, the gem job-iteration would not interrupt its jobs when the worker stops.
       ::JobIteration::InterruptionAdapters.register(:qserver, -> { stopping? }) if defined?(::JobIteration::InterruptionAdapters)
       subscription = ActiveSupport::Notifications.subscribe(EVENTS) { |event, _start, _finish, _id, payload| observe(event, payload) }
+      ActiveSupport.run_load_hooks(:qserver_worker, self)
       super
     ensure
       ActiveSupport::Notifications.unsubscribe(subscription)
@@ -76,7 +77,7 @@ module Qserver
       data = JSON.parse(body)
       data.is_a?(Hash) && data["job_class"].is_a?(String) ? data : raise(TypeError, "the body is not an ActiveJob job")
     rescue JSON::ParserError, EncodingError, TypeError
-      raise PermanentError
+      raise ForeignMessage
     end
 
     def observe(event, payload)

@@ -4,7 +4,11 @@ require_relative "client"
 
 module Qserver
   # The process that extends a worker's leases. It reads them from the worker's Heartbeat, and ends with the worker.
+  # Under a Supervisor, it also enforces the end of the worker, which may be stuck in native code, and then releases its jobs.
   class LeaseExtender
+    GRACE = 2 # seconds that interrupted jobs have for their ensure clauses
+    RELEASE_TIME = 3 # seconds for which it tries to release them
+
     def self.main
       %w[TERM INT HUP].each { |signal| trap(signal, "IGNORE") }
       extender = new(*receive)
@@ -14,7 +18,7 @@ module Qserver
 
     def self.receive = Marshal.load($stdin.binmode) # rubocop:disable Security/MarshalLoad -- a private pipe
 
-    def initialize(url, lease, backoff, worker_pid)
+    def initialize(url, lease, backoff, worker_pid, supervised)
       @interval = lease / 3.0
       # A host that hangs must leave time to try the next one.
       @client = Client.new(url, retry: 0, timeout: [url[:timeout], [@interval / 2, 1].max].min)
@@ -22,20 +26,58 @@ module Qserver
       @backoff = backoff
       @worker_pid = worker_pid
       @jobs = []
+      return unless supervised
+
+      @lifeline = IO.for_fd(3)
+      %w[TSTP QUIT].each { |signal| trap(signal, "IGNORE") }
     end
 
     def run
       Process.setproctitle("qserver lease extender for #{@worker_pid}")
       reader = Thread.new { read_leases }
-      delay = @interval
-      delay = extend_leases ? @interval : [@interval, 0.25].min until reader.join(delay) || !worker_alive?
-      report_crash
+      @lifeline ? guard(reader) : extend_while_alive(reader)
+      @lifeline&.wait_readable(0) ? release_jobs : report_crash
     end
 
     private
 
+    def extend_while_alive(reader)
+      delay = @interval
+      delay = extend_leases ? @interval : [@interval, 0.25].min until reader.join(delay) || !worker_alive?
+    end
+
+    # Returns once neither the worker nor a program that its unfinished jobs started is running.
+    def guard(reader)
+      Process.setpgid(0, 0) # leaves the worker's group
+      extender = Thread.new { extend_while_alive(reader) }
+      Thread.new do
+        @lifeline.wait_readable
+        extender.kill unless reader.join(GRACE)
+      end
+      extender.join
+      kill_group if reader.alive? || @jobs.any?
+      reader.join(0.5)
+    end
+
+    def kill_group
+      Process.kill("KILL", -@worker_pid)
+    rescue Errno::ESRCH, Errno::EPERM
+      nil # it is empty
+    end
+
+    def release_jobs
+      client = Client.new(@client.url, retry: RELEASE_TIME, timeout: 1)
+      @jobs.uniq.each do |job|
+        warn "qserver: a job of queue #{job.queue} was interrupted, and goes back without using an attempt" if client.requeue(job)
+      end
+    rescue Error => e
+      warn "qserver: cannot release the interrupted jobs, so their leases will expire: #{e.message}"
+    end
+
     def read_leases
       @jobs = LeaseExtender.receive.map { |queue, receipt| Job.new(queue: queue, receipt: receipt) } until $stdin.eof?
+    rescue ArgumentError, EOFError
+      nil # the worker was killed while it wrote
     end
 
     # A process that a job forked can keep the pipe open after the worker's death.
