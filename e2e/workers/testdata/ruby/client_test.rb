@@ -44,6 +44,19 @@ class ClientTest < Minitest::Test
     assert_equal 1, client.purge(queue)
   end
 
+  def test_prefix
+    shop = Qserver::Client.new(prefix: "shop.")
+    reserve = -> { shop.reserve(%w[other shop.a], wait: 50, lease: 600) }
+    shop.enqueue("shop.a", "")
+    assert_equal [1, 1], [shop.counts("shop.a")[:ready], client.counts("shop.shop.a")[:ready]]
+    assert shop.requeue(reserve.call)
+    assert shop.fail(reserve.call, "no", backoff: 0.001)
+    job = reserve.call
+    assert_equal ["shop.a", true, true], [job.queue, shop.extend_lease(job, 600), shop.bury(job, "no")]
+    shop.enqueue_all([{ queue: job.queue, body: "" }] * 3)
+    assert_equal [true, true, 1], [shop.ack(shop.reserve("shop.a")), shop.ack_failed(reserve.call, "no"), shop.purge("shop.a")]
+  end
+
   def test_embedded_worker
     client.enqueue_all(%w[good bad].map { |body| { queue: queue, body: body } })
     worker = Qserver::Worker.new(queue, timeout: 600, logger: Logger.new(File::NULL)) do |job|
