@@ -12,6 +12,7 @@ module Qserver
 
       HANDLER is a Ruby file that defines work(job), or a Rails application's config/environment.rb.
       Queues are in priority order, separated by spaces or commas. A trailing * matches any suffix.
+      Without queues, a Rails application's config/queue.yml or sidekiq.yml applies, and its config/recurring.yml.
 
     TEXT
     SUPERVISOR_OPTIONS = %i[queue processes shutdown_timeout max_jobs max_memory].freeze
@@ -22,12 +23,16 @@ module Qserver
         options = {}
         file, *queues = parser.parse(argv, into: options)
         options.transform_keys! { |name| name.to_s.tr("-", "_").to_sym }
-        usage_error("a handler and a queue are required") unless file && (queues.any? || options[:queue])
+        named = queues.any? || options[:queue]
+        usage_error("a handler and a queue are required") unless file && (named || File.basename(file, ".rb") == "environment")
+        usage_error("expected either queues or --file, not both") if named && options[:file]
         usage_error("expected queues either as arguments or with -q, not both") if queues.any? && options[:queue]
         path = [file, "#{file}.rb"].find { |name| File.file?(name) } or usage_error("no such file: #{file}")
         ENV["QSERVER_URL"] = options[:url] if options[:url] # for the clients that jobs create
         require File.expand_path(path)
-        start { build(file, queues, options) }
+        config, skip = %i[file skip_recurring].map { |name| options.delete(name) }
+        mention_recurring if named && !skip
+        start { named ? build(file, queues, options) : build_from_files(file, config, options, recurring: !skip) }
       rescue OptionParser::ParseError => e
         usage_error("#{e.reason}: #{e.args.first.to_s[/\A[^=]*/]}") # the value may hold a password
       end
@@ -63,6 +68,9 @@ module Qserver
           flags.on("--max-jobs N", Integer, "replace a process after this many jobs (default: none)")
           flags.on("--max-memory MIB", Integer, "replace a process that uses more memory after a job (default: none)")
           flags.on("-q", "--queue NAME[,WEIGHT]", "a queue, as in Sidekiq; repeatable") { |queue| queues << queue }
+          flags.separator("\nFor Rails:")
+          flags.on("--file FILE", "a queue.yml or sidekiq.yml (default: the one in config)")
+          flags.on("--skip-recurring", "leave the server's recurring jobs as they are")
         end
       end
 
@@ -72,6 +80,32 @@ module Qserver
         return build_worker(file, QueueSelection.new(spec[:queues]), options) if supervision.empty?
 
         build_supervisor(file, { workers: [spec] }, options)
+      end
+
+      def build_from_files(file, path, options, recurring:)
+        raise ArgumentError, "expected a queue, because #{file} does not load a Rails application" unless defined?(::Rails.application)
+
+        require_relative "worker_config"
+        require_relative "recurring"
+        log = ->(line) { $stderr.write("qserver: #{line}\n") }
+        config = WorkerConfig.load(path, &log)
+        supervisor = build_supervisor(file, { workers: config.workers, shutdown_timeout: config.shutdown_timeout }, options)
+        # Usually the thread ends before the first fork. If the HTTP port is down, jobs must not wait for it.
+        Recurring.prepare(queues: config.workers.flat_map { |spec| spec[:queues] }, &log)&.start&.join(2) if recurring
+        supervisor
+      end
+
+      # Another scheduler may still run these tasks, so a worker that is given its queues does not store them.
+      def mention_recurring
+        return unless defined?(::Rails.application) && ::Rails.application
+
+        require_relative "recurring_task"
+        return if RecurringTask.skip? || RecurringTask.load.empty?
+
+        warn "qserver: a worker with named queues does not schedule #{RecurringTask.path.basename}: " \
+             "run bin/rails qserver:recurring, and pass --skip-recurring"
+      rescue ArgumentError => e
+        warn "qserver: #{e.message}"
       end
 
       # config has :workers, which are hashes of :queues, :weights, :threads and :processes, and perhaps :shutdown_timeout.
