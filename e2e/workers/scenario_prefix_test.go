@@ -64,8 +64,14 @@ func (c *trial) prefixedWorker() {
 	c.awaitEvent("start", job, 1)
 	c.await("an extension of the lease", extended.Load)
 	finish()
-	c.enqueue(p, "high", enqueueOptions{}, "first", "second")
-	c.awaitEvent("end", "second", 1)
+	urgent := []string{"urgent"}
+	if c.has(bulkEnqueue) {
+		urgent = append(urgent, "another")
+	}
+	c.enqueue(p, "high", enqueueOptions{}, urgent...)
+	for _, job := range urgent {
+		c.awaitEvent("end", job, 1)
+	}
 	c.drain("shop.high")
 	c.drain("shop.jobs")
 
