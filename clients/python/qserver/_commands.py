@@ -116,6 +116,10 @@ def cancel(queue: str, key: str | int) -> bytes:
     return f"md {target}{flags}\r\n".encode()
 
 
+def key_info(queue: str, key: str) -> bytes:
+    return _get([queue], _name_option("key", key), "info")
+
+
 def _get(queues: Sequence[str], *options: str) -> bytes:
     key, flags = _target(queues[0], [*("or=" + word("queue name", queue) for queue in queues[1:]), *options])
     return f"mg {key} v c{flags}\r\n".encode()

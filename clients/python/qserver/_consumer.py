@@ -26,14 +26,14 @@ class Consumer:
         self._logged: set[str] = set()
         self._pauses = pauses()
 
-    def reserve(self, orders: Sequence[Queues], wait: float = 1) -> list[Job]:
+    def reserve(self, orders: Sequence[Queues], wait: float = 1, probe: bytes = b"") -> list[Job]:
         """Returns jobs that the caller must settle, or none during an outage. Raises Refused only before the first success.
 
         Calls must not overlap: the server finds the job that crashes a worker only if one connection holds them all.
         """
         start = time.monotonic()
         try:
-            jobs = reserve_batch(self._pool, orders, wait, self._lease, self._concurrent)
+            jobs = reserve_batch(self._pool, orders, wait, self._lease, self._concurrent, probe)
         except Error as error:
             if isinstance(error, Refused) and not self._started:
                 raise
