@@ -171,6 +171,9 @@ func (c *trial) interruptJobs(signal syscall.Signal, timeout, kind string) {
 		w.WantExit(0)
 	}
 	c.wantStopped(3, 2)
+	if strings.Contains(w.Output(), "died") {
+		c.Errorf("the interruption was logged as a crash:\n%s", w.Output())
+	}
 	if kind == "program" && len(c.logged("ensure ")) != 2 {
 		c.miss(stalls.Over(time.Second/2), "the ensure clauses did not run")
 	}

@@ -116,7 +116,7 @@ module Qserver
         slot = @slots.find { |candidate| candidate.pids.delete(pid) } or next
         next postpone(slot, "a worker process died (#{status})") if slot.active == pid && !@quiet
 
-        log("a worker process died (#{status})") unless status.success? || @fatal
+        log("a worker process died (#{status})") unless status.success? || @fatal || @lifeline.closed? # then killing is routine
       end
     end
 
