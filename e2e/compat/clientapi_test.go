@@ -66,7 +66,7 @@ func describeClient(t *testing.T, root, language string) names {
 	if language == "python" {
 		worker = []string{"-c", "from qserver.cli import main; main()"}
 	}
-	api.addMatches("qserver-worker", `^ +(--[a-z-]+)`, output(append(worker, "--help")...))
+	api.addMatches("qserver-worker", `^ +(?:-\w, )?(--[a-z-]+)`, output(append(worker, "--help")...))
 	return api
 }
 
