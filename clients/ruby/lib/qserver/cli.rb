@@ -57,7 +57,7 @@ module Qserver
         queues = []
         OptionParser.new(USAGE, 26, "  ") do |flags|
           flags.on("--url URL", "servers (default: QSERVER_URL, or 127.0.0.1:11211)")
-          flags.on("-c", "--concurrency N", Integer, "jobs to run at once, in threads (default: 1)")
+          flags.on("--concurrency N", Integer, "jobs to run at once, in threads (default: 1)")
           flags.on("--lease S", Float, "seconds until a lost worker's job is released (default: 30)")
           flags.on("--timeout S", Float, "fail a job after this many seconds (default: none)")
           flags.on("--backoff S", Float, "first retry delay, doubling (default: the queue's backoff, or 5)")
