@@ -53,8 +53,8 @@ $same($admin->act('..', ['do' => 'delete', 'state' => 'ready', 'ids' => [$first]
 $same($admin->message('..', $first), null);
 $refused(Exception\RefusedException::class, 'do', fn () => $admin->act('..', ['do' => 'nothing']));
 $refused(Exception\ConnectionException::class, "$closed.*check QSERVER_ADMIN", fn () => $bodies($url, $closed));
-$refused(Exception\RefusedException::class, 'QSERVER_ADMIN', fn () => $bodies($url, $plain));
-$refused(Exception\RefusedException::class, '', fn () => $bodies($url, "http://$plainHttp/wrong"));
+$refused(Exception\ConnectionException::class, 'QSERVER_ADMIN', fn () => $bodies($url, $plain));
+$refused(Exception\RefusedException::class, $plainHttp, fn () => $bodies($url, "http://$plainHttp/wrong"));
 
 $url = fn (string $login): string => "qserver://$login$secure?retry=0&timeout=60&ca=$ca";
 $ann = 'ann:p%40ss%3Aword@';
