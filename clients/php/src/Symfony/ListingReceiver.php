@@ -25,6 +25,7 @@ final class ListingReceiver implements ListableReceiverInterface, MessageCountAw
 {
     /** A request costs a commit and an audit entry, so the messages of a listing are removed in batches. */
     private const BATCH = 1000;
+    private const PROGRESS_STEP = 10_000;
 
     private bool $listing = false;
     /** @var array<non-empty-list<int>> the IDs to remove, by queue */
@@ -38,12 +39,15 @@ final class ListingReceiver implements ListableReceiverInterface, MessageCountAw
     /** @return Generator<int, Envelope> no more than were waiting at the start, so that it ends while others arrive */
     public function all(?int $limit = null): Generator
     {
-        $left = min($limit ?? PHP_INT_MAX, $this->queue->count());
+        [$read, $total] = [0, min($limit ?? PHP_INT_MAX, $this->queue->count())];
         [$this->listing, $this->missed] = [true, 0];
         try {
             foreach ($this->queue->messages() as $message) {
-                if ($left-- <= 0) {
+                if (++$read > $total) {
                     break;
+                }
+                if ($read % self::PROGRESS_STEP === 0 && defined('STDERR') && stream_isatty(STDERR)) {
+                    fwrite(STDERR, "Read $read of $total messages.\n"); // the commands print nothing until the end
                 }
                 yield $this->envelope($message);
             }
