@@ -64,12 +64,13 @@ var symfonyScenarios = []scenario{
 		play: func(r *run) {
 			symfonyPlay(`foreach (['a', 'b', 'c'] as $name) {
 				$this->send(new Task($name), 'failed', new Stamp\SentToFailureTransportStamp('async'));
-			}`)(r)
+			}
+			$this->backlog();`)(r)
 			r.finish(symfonyConsole(r, "messenger:failed:retry", "--force", "--transport=failed"))
-			symfonyPlay("")(r)
+			symfonyPlay("", "async --limit=20")(r)
 		},
-		want:        []string{"0 left, 3 in the failure transport", "a", "0 left, 2 in the failure transport"},
-		qserver:     []string{"0 left, 3 in the failure transport", "a", "b", "c", symfonyEmpty},
+		want:        []string{"20 left, 3 in the failure transport", "a", "backlog x20", "exit 0", "0 left, 2 in the failure transport"},
+		qserver:     []string{"20 left, 3 in the failure transport", "a", "b", "c", "backlog x20", "exit 0", symfonyEmpty},
 		improvement: "the command retries every message, where it stops after one on Redis before Symfony 8.1",
 	},
 	{
