@@ -8,6 +8,7 @@ require "active_job/railtie"
 require "active_record/railtie"
 
 ADAPTER = ENV.fetch("BENCH_ADAPTER").to_sym
+LOG_LEVEL = ENV.fetch("RAILS_LOG_LEVEL", "warn").to_sym
 case ADAPTER
 when :qserver then require "qserver"
 when :solid_queue then require "solid_queue"
@@ -15,7 +16,7 @@ when :delayed_job then require "delayed_job_active_record"
 when :sidekiq
   require "sidekiq/api"
   require "sidekiq/rails"
-  Sidekiq.logger.level = :warn
+  Sidekiq.logger.level = LOG_LEVEL
 end
 
 module Bench
@@ -26,7 +27,7 @@ module Bench
     config.enable_reloading = false
     config.secret_key_base = "bench"
     config.logger = ActiveSupport::TaggedLogging.new(ActiveSupport::Logger.new($stdout))
-    config.log_level = :warn
+    config.log_level = LOG_LEVEL
     config.active_job.queue_adapter = ADAPTER
   end
 end
