@@ -31,7 +31,7 @@ module Qserver
     def publish
       @mutex.synchronize do
         yield if block_given?
-        @pipe.write(Marshal.dump(@leases))
+        send_leases
       rescue Errno::EPIPE
         close
         start
@@ -42,9 +42,21 @@ module Qserver
 
     private
 
+    # IO#write would pass the global VM lock to another thread, which costs more than the write itself.
+    def send_leases
+      data = frame(@leases)
+      written = @pipe.write_nonblock(data, exception: false)
+      @pipe.write(written == :wait_writable ? data : data.byteslice(written..)) unless written == data.bytesize
+    end
+
+    def frame(value)
+      data = Marshal.dump(value)
+      [data.bytesize, data].pack("Na*")
+    end
+
     def start
       input, @pipe = IO.pipe(binmode: true)
-      @pipe.write(Marshal.dump(@settings), Marshal.dump(@leases)) # arguments would expose the password
+      @pipe.write(frame(@settings), frame(@leases)) # arguments would expose the password
       command = [RbConfig.ruby, "-r", File.join(__dir__, "lease_extender"), "-e", "Qserver::LeaseExtender.main"]
       redirections = { in: input, out: File::NULL }.merge(@descriptors)
       _, status = Process.wait2(Process.spawn({ "RUBYOPT" => nil, "BUNDLER_SETUP" => nil }, *command, redirections))

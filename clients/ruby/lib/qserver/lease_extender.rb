@@ -8,15 +8,23 @@ module Qserver
   class LeaseExtender
     GRACE = 2 # seconds that interrupted jobs have for their ensure clauses
     RELEASE_TIME = 3 # seconds for which it tries to release them
+    PAUSE = 0.005 # seconds for which updates may collect in the pipe; waking this process for each would slow the worker
 
     def self.main
       %w[TERM INT HUP].each { |signal| trap(signal, "IGNORE") }
-      extender = new(*receive)
+      extender = new(*decode(receive))
       exit!(true) if fork # a job that waits for all its child processes must not wait for this one
       extender.run
     end
 
-    def self.receive = Marshal.load($stdin.binmode) # rubocop:disable Security/MarshalLoad -- a private pipe
+    # Returns the next frame, or nil if the worker has exited, even while it wrote one.
+    def self.receive
+      size = $stdin.binmode.read(4)&.unpack1("N") or return
+      data = $stdin.read(size)
+      data if data&.bytesize == size
+    end
+
+    def self.decode(frame) = Marshal.load(frame) # rubocop:disable Security/MarshalLoad -- a private pipe
 
     def initialize(url, lease, backoff, worker_pid, supervised)
       @interval = lease / 3.0
@@ -25,7 +33,6 @@ module Qserver
       @lease = lease
       @backoff = backoff
       @worker_pid = worker_pid
-      @jobs = []
       return unless supervised
 
       @lifeline = IO.for_fd(3)
@@ -44,6 +51,7 @@ module Qserver
     def extend_while_alive(reader)
       delay = @interval
       delay = extend_leases ? @interval : [@interval, 0.25].min until reader.join(delay) || !worker_alive?
+      reader.join(0.5) # it may not have read the last updates
     end
 
     # Returns once neither the worker nor a program that its unfinished jobs started is running.
@@ -55,7 +63,7 @@ module Qserver
         extender.kill unless reader.join(GRACE)
       end
       extender.join
-      kill_group if reader.alive? || @jobs.any?
+      kill_group if reader.alive? || jobs.any?
       reader.join(0.5)
     end
 
@@ -67,7 +75,7 @@ module Qserver
 
     def release_jobs
       client = Client.new(@client.url, retry: RELEASE_TIME, timeout: 1)
-      @jobs.uniq.each do |job|
+      jobs.uniq.each do |job|
         warn "qserver: a job of queue #{job.queue} was interrupted, and goes back without using an attempt" if client.requeue(job)
       end
     rescue Error => e
@@ -75,10 +83,13 @@ module Qserver
     end
 
     def read_leases
-      @jobs = LeaseExtender.receive.map { |queue, receipt| Job.new(queue: queue, receipt: receipt) } until $stdin.eof?
-    rescue ArgumentError, EOFError
-      nil # the worker was killed while it wrote
+      while (frame = LeaseExtender.receive)
+        @leases = frame
+        sleep PAUSE unless $stdin.wait_readable(0)
+      end
     end
+
+    def jobs = @leases ? LeaseExtender.decode(@leases).map { |queue, receipt| Job.new(queue: queue, receipt: receipt) } : []
 
     # A process that a job forked can keep the pipe open after the worker's death.
     def worker_alive?
@@ -88,7 +99,7 @@ module Qserver
     end
 
     def extend_leases
-      @jobs.each { |job| @client.extend_lease(job, @lease) }
+      jobs.each { |job| @client.extend_lease(job, @lease) }
       @failing = false
       true
     rescue Error => e
@@ -100,7 +111,7 @@ module Qserver
     # Of several jobs, any could be the cause, so their leases are left to expire.
     def report_crash
       reason = "WorkerLost: the worker process exited or was killed during the job"
-      @client.fail(@jobs.first, reason, backoff: @backoff, position: :keep) if @jobs.one?
+      @client.fail(jobs.first, reason, backoff: @backoff, position: :keep) if jobs.one?
     rescue Error => e
       warn "qserver: cannot report the worker's crash: #{e.message}"
     end

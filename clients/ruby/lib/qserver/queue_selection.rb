@@ -56,6 +56,7 @@ module Qserver
     # Makes the next refresh check the permissions again.
     def forget_permissions = @mutex.synchronize { @permitted = {} }
 
+    def wildcards? = @patterns.any?
     def close = @listing&.close
     def to_s = @entries.join(",")
 

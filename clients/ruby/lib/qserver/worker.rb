@@ -112,9 +112,8 @@ module Qserver
     def consume(client)
       @runners << (runner = Runner.new(@handler, @timeout))
       until stopping?
-        job = reserve(client) or next
-        @heartbeat.during(job) { process(client, runner, job) }
-        @supervised&.job_finished
+        job = reserve(client)
+        job = @heartbeat.during(job) { process(client, runner, job) } while job
       end
     rescue StandardError => e
       @fatal ||= e
@@ -146,11 +145,31 @@ module Qserver
       raise
     end
 
+    # Returns the next job if it has reserved one.
     def process(client, runner, job)
       return settle(job) { client.requeue(job) } if stopping?
 
       error = @inline ? runner.perform(job.dup) : runner.call(job.dup)
-      return settle(job) { client.ack(job) } unless error
+      @supervised&.job_finished
+      return ack(client, job) unless error
+
+      report_failure(client, job, error)
+      nil
+    end
+
+    # Reserving with the ack saves a round trip and a thread switch. Wildcards are left out, as listing them could delay the ack.
+    def ack(client, job)
+      following = nil
+      settle(job) do
+        next client.ack(job) if stopping? || @queues.wildcards?
+
+        acked, following = client.ack_and_reserve(job, queue_lists.first, lease: @lease)
+        acked
+      end
+      following
+    end
+
+    def report_failure(client, job, error)
       return @heartbeat.abandon(job) if @interrupted
       return leave(client, job) if error.is_a?(ForeignMessage) && @queues.skip(job.queue)
       return settle(job) { client.ack_failed(job, describe(error.cause || error)) } if error.is_a?(HandledError)
@@ -173,6 +192,7 @@ module Qserver
       when false then log("#{label(job)}: lease lost, the job may run again")
       when nil then log("#{label(job)}: stopping without having reported its result, the job may run again")
       end
+      nil
     end
 
     # Repeats the block through an outage. Returns nil once it has failed for grace seconds while the worker is stopping.

@@ -27,6 +27,26 @@ class ClientTest < Minitest::Test
     assert_equal({ dead: 1 }, counts)
   end
 
+  def test_ack_and_reserve
+    queues = ["#{queue}é", queue]
+    client.enqueue_all([{ queue: queues.first, body: "a" }, { queue: queue, body: "\xFF".b }, { queue: queue, body: "é" }])
+    first = client.reserve(queues, lease: 600)
+    acked, second = client.ack_and_reserve(first, queues, lease: 600)
+    assert_equal [true, "\xFF".b, queue], [acked, second.body, second.queue]
+    acked, third = client.ack_and_reserve(first, queues, lease: 600)
+    assert_equal [false, "é"], [acked, third.body]
+    assert_equal [true, nil], client.ack_and_reserve(second, queues, lease: 600)
+    assert_equal({ reserved: 1 }, counts)
+  end
+
+  def test_reserve_sees_a_changed_list
+    client.enqueue(queue, "job")
+    queues = [+"#{queue}-other"]
+    assert_nil client.reserve(queues)
+    queues.first.replace(queue)
+    assert_equal "job", client.reserve(queues).body
+  end
+
   def test_ack_failed_and_delayed_requeue
     client.enqueue(queue, "job")
     assert client.requeue(client.reserve(queue, lease: 600), delay: 0.001)

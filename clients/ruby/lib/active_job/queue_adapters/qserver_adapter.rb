@@ -58,6 +58,8 @@ module ActiveJob
       # Returns the number of stored jobs. Each job records its own result, even if this raises.
       def enqueue_all(jobs)
         results = store_all(jobs, grouped: true)
+        return record(jobs, results) if results.none?(Qserver::Error)
+
         again = jobs.each_index.select { |index| Qserver::JobGrouping.omit?(jobs[index], results[index]) }
         again.zip(store_all(again.map { |index| jobs[index] }, grouped: false)) { |index, result| results[index] = result }
         record(jobs, results).tap { raise Qserver::BulkError, results unless results.grep(Qserver::Error).all? { |error| quiet?(error) } }
@@ -91,12 +93,13 @@ module ActiveJob
       end
 
       def message(job, timestamp, grouped:, data: nil)
-        delay = timestamp.to_f - Time.now.to_f
+        delay = timestamp ? timestamp.to_f - Time.now.to_f : 0
         grouping = grouped ? Qserver::JobGrouping.options(job, delayed: delay.positive?) : {}
         data ||= job.serialize
         data = data.merge(Qserver::JobGrouping::FIELD => grouping) unless grouping.empty?
         priority = grouping.empty? ? priority(job) : [priority(job), MAX_GROUP_PRIORITY].min
-        { queue: queue(job), body: JSON.generate(data), priority: priority, delay: (delay if delay.positive?), **grouping }
+        fields = { queue: queue(job), body: JSON.generate(data), priority: priority, delay: (delay if delay.positive?) }
+        fields.update(grouping)
       end
 
       def identify(job, id)
@@ -105,9 +108,13 @@ module ActiveJob
       end
 
       def queue(job)
+        name = job.queue_name.to_s
+        return name if name == @valid_queue
+
         url = client.url
         begin
-          job.queue_name.to_s.tap { |name| url.stored_name(name) }
+          url.stored_name(name)
+          @valid_queue = -name
         rescue ArgumentError => e
           raise translate(Qserver::RefusedError.new(e.message))
         end
@@ -116,6 +123,8 @@ module ActiveJob
       # Priorities are not shifted by default, so that they keep their order with stored jobs and other producers' messages.
       def priority(job)
         offset = Integer(config.priority_offset || 0)
+        return DEFAULT_PRIORITY if offset.zero? && job.priority.nil?
+
         zero = job.priority ? zero_priority(job) : DEFAULT_PRIORITY
         wanted = zero + Integer(job.priority || 0) + offset
         if wanted.negative? && !@warned
@@ -149,8 +158,8 @@ module ActiveJob
           error = translate(result) if result.is_a?(Qserver::Error)
           identify(job, result) unless error
           stored = error.nil? && result != false
-          job.try(:enqueue_error=, error)
-          job.try(:successfully_enqueued=, stored)
+          job.enqueue_error = error if job.respond_to?(:enqueue_error=)
+          job.successfully_enqueued = stored if job.respond_to?(:successfully_enqueued=)
           stored
         end
       end
