@@ -85,6 +85,7 @@ func (r *railsBench) warmUp(k *railsBackend) {
 			pids[job.pid] = true
 		}
 	}
+	k.pace("IoJob", 200, 6*r.processes*r.threads) // threads open their connections on first use
 }
 
 // tryRate runs one step of a ramp. A backlog grows steadily, so a short probe that stays within its part of the limit passes the step.

@@ -50,11 +50,15 @@ func BenchmarkTargetRails(b *testing.B) {
 	r.progress = func(format string, args ...any) {
 		fmt.Fprintf(os.Stderr, "%3.0f s: %s\n", time.Since(start).Seconds(), fmt.Sprintf(format, args...))
 	}
-	tables, misses := r.run(b, *railsKeys)
-	fmt.Print(tables)
-	for _, miss := range misses {
-		b.Error(miss)
-	}
+	var tables string
+	var misses []string
+	b.Cleanup(func() { // after those of the processes, which would add their output to a failure
+		fmt.Print(tables)
+		for _, miss := range misses {
+			b.Error(miss)
+		}
+	})
+	tables, misses = r.run(b, *railsKeys)
 }
 
 // TestRailsBenchmark runs every part of the benchmark briefly, on the backends that Debian has.
@@ -146,7 +150,7 @@ func (r *railsBench) reportRounds(out io.Writer) (misses []string) {
 		byKey[k.key] = k
 		fmt.Fprintf(out, "| %s | %s | %s | %s |\n", k.name, benchSpread(k.worked, 0), benchSpread(k.single, 0), benchSpread(k.bulk, 0))
 	}
-	fmt.Fprintln(out, "\n| qserver's | relative to | ratio | target |\n| --- | --- | ---: | ---: |")
+	header := "\n| qserver's | relative to | ratio | target |\n| --- | --- | ---: | ---: |\n"
 	for _, c := range []struct {
 		what, baseline string
 		rates          func(*railsBackend) []float64
@@ -164,7 +168,8 @@ func (r *railsBench) reportRounds(out io.Writer) (misses []string) {
 		for round, rate := range c.rates(ours) {
 			ratios = append(ratios, rate/c.rates(theirs)[round])
 		}
-		fmt.Fprintf(out, "| %s | %s | %s | %v |\n", c.what, theirs.name, benchSpread(ratios, 2), c.target)
+		fmt.Fprintf(out, "%s| %s | %s | %s | %v |\n", header, c.what, theirs.name, benchSpread(ratios, 2), c.target)
+		header = ""
 		if got := benchMedian(ratios); got < c.target {
 			misses = append(misses, fmt.Sprintf("%s: %.2f times %s, want at least %v", c.what, got, theirs.name, c.target))
 		}
