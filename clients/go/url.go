@@ -106,7 +106,7 @@ var prefixPattern = regexp.MustCompile(`^[A-Za-z0-9._:-]{1,100}$`)
 func (c *config) setOption(name, value string) error {
 	if name == "prefix" {
 		if !prefixPattern.MatchString(value) {
-			return errors.New("bad prefix: expected 1 to 100 ASCII letters, digits or the characters . _ - :")
+			return errors.New("bad prefix: expected 1 to 100 ASCII letters, digits or the characters . : _ -")
 		}
 		c.prefix = value
 		return nil
