@@ -35,7 +35,7 @@ func withPackage(t *testing.T, language string) string {
 }
 
 // The old and the new distribution own the same files, so their order of removal and installation matters.
-func TestPythonUpgradeFromTheOldName(t *testing.T) {
+func TestWheelUpgradeFromTheOldName(t *testing.T) {
 	t.Parallel()
 	dir := withPackage(t, "python")
 	python := harness.Need(t, "pip and venv", "-c", "import pip, venv", "/usr/bin/python3", "python3")
