@@ -10,21 +10,19 @@ import (
 	"net/http"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
+	"qserver/internal/value"
 	"qserver/storage/queue"
 )
 
 // nameFlag reads a message group or a job key. An empty one is refused, since it may be a script's unset variable.
 func nameFlag(to **string) func(string) error {
 	return func(text string) error {
-		if *to = &text; text == "" || len(text) > queue.MaxGroupName || !utf8.ValidString(text) {
-			return fmt.Errorf("expected 1 to %d bytes of UTF-8", queue.MaxGroupName)
-		}
-		return nil
+		*to = &text
+		return value.CheckName([]byte(text))
 	}
 }
 
