@@ -230,8 +230,11 @@ var celeryScenarios = []scenario{
 		play: func(r *run) {
 			a := celerySend(r, "chord_with_a_group_body", `{}`)
 			a.end(a.worker())
+			if r.backend == qserver && r.count("first: FAILURE")+r.count("second: FAILURE") != 2 {
+				r.Error("the body's tasks have not failed")
+			}
 		},
-		normalize: func(events []string) []string { // Celery both revokes and fails the body's tasks, and the last write wins
+		normalize: func(events []string) []string { // on Redis, Celery both revokes and fails the body's tasks, and the last write wins
 			for i, event := range events {
 				if name, state, _ := strings.Cut(event, ": "); strings.HasPrefix(state, "REVOKED") || strings.HasPrefix(state, "FAILURE") {
 					events[i] = name + " has ended"

@@ -1,11 +1,13 @@
 """The caller's side of remote control: puts a command into each worker's mailbox, and collects the replies."""
 
+import inspect
 import json
 import time
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import wraps
+from itertools import pairwise
 from typing import Any
 from uuid import uuid4
 
@@ -68,6 +70,8 @@ def _broadcast(
 ) -> list[Any] | None:
     if destination is not None and not isinstance(destination, (list, tuple)):
         raise ValueError(f"invalid destination {destination!r}: expected a list or tuple of node names")
+    if command == "revoke" and _revokes_a_chord_body():
+        return None
     directory = mailbox.connection.default_channel.directory(mailbox.namespace)
     body = {"method": command, "arguments": arguments or {}, "destination": destination, "pattern": pattern, "matcher": matcher}
     try:
@@ -81,9 +85,16 @@ def _broadcast(
     except Unavailable as error:
         raise OperationalError(str(error)) from error
     except Refused as error:
-        if not any(frame.f_code.co_name == "_handle_group_chord_error" for frame, _ in traceback.walk_stack(None)):
-            raise ControlUnavailable(explain(directory, error)) from error
-        return None  # Celery revokes a failed chord's body, which was never sent. An error would leave its results pending
+        raise ControlUnavailable(explain(directory, error)) from error
+
+
+def _revokes_a_chord_body() -> bool:
+    """Reports whether Celery is revoking the group that a failed chord will never send, just before it fails the group's results.
+
+    The workers would overwrite those failures with REVOKED, and an error here would leave them pending.
+    """
+    names = (frame.f_code.co_name for frame, _ in traceback.walk_stack(inspect.currentframe()))
+    return ("revoke", "_handle_group_chord_error") in pairwise(names)
 
 
 class _Call:

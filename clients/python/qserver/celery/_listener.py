@@ -43,13 +43,14 @@ class Control(bootsteps.StartStopStep):
     def start(self, consumer: Any) -> None:
         channel = consumer.connection.default_channel
         url = channel.connection.qserver.url
-        # The event loop sends replies and stops the listener, so it must not wait out an outage.
-        pool = Pool(url._replace(retry=min(url.retry, 1)))
         try:
-            directory = Directory(pool, channel.directory(consumer.app.control.mailbox.namespace).name)
+            name = channel.directory(consumer.app.control.mailbox.namespace).name
+            greeting = commands.set_name(url.stored_name(name), f"{consumer.hostname:.160} (remote control)")
         except ValueError as error:
-            log.warning("remote control is unavailable; change control_exchange or the prefix: %s", error)
+            log.warning("remote control is unavailable; change control_exchange, the prefix or the node name: %s", error)
             return
+        # The event loop sends replies and stops the listener, so it must not wait out an outage.
+        directory = Directory(Pool(url._replace(retry=min(url.retry, 1)), greeting), name)
         channel.revocations = Revocations(directory, state.REVOKE_EXPIRES)
         self._listener = _Listener(consumer, directory, channel.revocations, channel.connection.call_soon)
 
@@ -159,6 +160,7 @@ class _Listener:
 
     def _handle(self, body: dict[str, Any], ticket: str, caller: Entry | None) -> None:
         node = copy(self._node)
+        node.state.app.clock.forward()
         node.reply = lambda data, **_: self._reply(data, ticket, caller) if caller else None
         try:
             node.handle_message({**body, "reply_to": {"exchange": "", "routing_key": ""}})

@@ -114,6 +114,7 @@ class Control(Base):
         self.client.enqueue(self.prefix + "celery.pidbox.worker.0", "not a command", key="k")
         self.control.revoke("id", **options)
         self.assertEqual(self.control.inspect(["a@test"], PATIENT).revoked(), {"a@test": ["id"]})
+        self.assertGreater(self.control.inspect(["a@test"], PATIENT).clock()["a@test"]["clock"], 0)
         status = subprocess.run(
             [sys.executable, "-m", "celery", "-A", "tasks", "-b", self.url, "status", "-t", str(PATIENT)], capture_output=True, text=True)
         self.assertEqual((status.returncode, status.stdout.count("OK")), (0, 3), status.stderr)
