@@ -54,8 +54,8 @@ module Qserver
 
     def read
       text = File.read(@path, mode: "rb:bom|utf-8").scrub.encode(Encoding::UTF_8, universal_newline: true)
-      line = text.lines.index { |candidate| candidate.match?(/\A *\u00a0/) } # YAML would take it as part of a key
-      line ? invalid("line #{line + 1}: expected ordinary spaces as indentation, not non-breaking ones") : text
+      line = text.lines.index { |candidate| candidate.match?(/\A[ -]*(:?\w+:)?\u00a0/) } # YAML would take it as part of a key
+      line ? invalid("line #{line + 1}: expected ordinary spaces, not non-breaking ones") : text
     rescue SystemCallError => e
       invalid("cannot read it: #{e.class.new.message}")
     end

@@ -116,6 +116,7 @@ class WorkerConfigTest < FilesCase
       "dispatchers: []" => "expected at least one worker process",
       "workers: <%= missing %>" => "its ERB failed: NameError",
       "production: *missing" => "invalid YAML",
+      "workers:\n  - queues:\u00a0mail" => "line 2: expected ordinary spaces",
       "workers:\n\u00a0 - queues: mail" => "line 2: expected ordinary spaces"
     }.each { |text, problem| assert_refused(problem) { read("queue.yml", text) } }
   end
