@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"strings"
 	"time"
 	"unicode/utf8"
 )
@@ -36,8 +35,8 @@ func (c *Client) Reserve(ctx context.Context, queues []string, wait, lease time.
 
 // poll reserves a job and fetches its details, normally in one round trip.
 func (c *Client) poll(ctx context.Context, queues []string, wait, lease time.Duration) (*Job, error) {
-	get, getErr := c.getRequest(queues, durationOption("t", wait), fmt.Sprint("lease=", roundUp(lease, time.Second)))
-	info, infoErr := c.getRequest(queues, "info")
+	get, getErr := getRequest(queues, durationOption("t", wait), fmt.Sprint("lease=", roundUp(lease, time.Second)))
+	info, infoErr := getRequest(queues, "info")
 	if err := cmp.Or(getErr, infoErr); err != nil {
 		return nil, err
 	}
@@ -56,7 +55,7 @@ func (c *Client) poll(ctx context.Context, queues []string, wait, lease time.Dur
 	}
 	message, details := responses[0], responses[len(responses)-1]
 	if len(responses) == 1 || details.cas != message.cas { // the lease outlives a server that stopped between the two
-		if info, err = c.getRequest(queues, "info", fmt.Sprint("id=", message.cas)); err != nil {
+		if info, err = getRequest(queues, "info", fmt.Sprint("id=", message.cas)); err != nil {
 			return nil, err
 		}
 		if details, _, err = c.ask(context.WithoutCancel(ctx), info); err != nil || details.code != "VA" {
@@ -72,21 +71,16 @@ func (c *Client) poll(ctx context.Context, queues []string, wait, lease time.Dur
 	if err := json.Unmarshal(details.body, &d); err != nil {
 		return nil, fmt.Errorf("delivery details: %w", err)
 	}
-	queue := cmp.Or(strings.TrimPrefix(d.Queue, c.config.prefix), queues[0])
-	return &Job{Body: message.body, Queue: queue, ID: d.ID, Receipt: message.cas,
+	return &Job{Body: message.body, Queue: cmp.Or(d.Queue, queues[0]), ID: d.ID, Receipt: message.cas,
 		Attempt: d.Deliveries, Trace: d.Trace, PreviousError: d.Error, Group: d.Group, Key: d.Key}, nil
 }
 
-func (c *Client) getRequest(queues []string, options ...string) (request, error) {
+func getRequest(queues []string, options ...string) (request, error) {
 	var others []string
 	for _, queue := range queues[1:] {
-		name, err := c.config.storedName(queue)
-		if err != nil {
-			return request{}, err
-		}
-		others = append(others, "or="+name)
+		others = append(others, "or="+queue)
 	}
-	return c.config.newRequest("mg", queues[0], "v c", nil, append(others, options...)...)
+	return newRequest("mg", queues[0], "v c", nil, append(others, options...)...)
 }
 
 func checkQueues(queues []string) error {

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"unsafe"
 
-	"qserver/internal/value"
 	"qserver/storage/settings"
 )
 
@@ -48,7 +47,7 @@ const (
 )
 
 // MaxKey is the longest job key, in bytes.
-const MaxKey = value.MaxName
+const MaxKey = 128
 
 const maxClass = 300
 

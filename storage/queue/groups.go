@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 
-	"qserver/internal/value"
 	"qserver/storage/settings"
 )
 
@@ -17,7 +16,7 @@ import (
 
 // The limits on a grouped message.
 const (
-	MaxGroupName     = value.MaxName // bytes
+	MaxGroupName     = 128 // bytes
 	MaxGroupPriority = 1<<priorityBits - 1
 )
 

@@ -74,13 +74,11 @@ class Session {
   }
 
   /**
-   * @param {string[]} names without the prefix
+   * @param {string[]} queues
    * @param {number} wait
    * @param {number} lease
    */
-  async reserve(names, wait, lease) {
-    const { prefix } = this.#config;
-    const queues = names.map((name) => protocol.storedName(prefix, name));
+  async reserve(queues, wait, lease) {
     const start = performance.now();
     const commands = [protocol.reserve(queues, wait, lease), protocol.info(queues)];
     const [get, info] = commands.map((command) => this.send(command, wait + this.#config.timeout));
@@ -90,7 +88,7 @@ class Session {
       return null;
     }
     // The lease outlives a connection that broke between the two responses.
-    return protocol.parseJob(prefix, queues, message, details ?? await retrying(this.#config, () => this.send(protocol.info(queues, message))));
+    return protocol.parseJob(queues, message, details ?? await retrying(this.#config, () => this.send(protocol.info(queues, message))));
   }
 
   close() {

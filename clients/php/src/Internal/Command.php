@@ -6,7 +6,6 @@ namespace Qserver\Internal;
 
 use InvalidArgumentException;
 use Qserver\Message;
-use Qserver\Url;
 
 /**
  * A validated command of the meta protocol.
@@ -15,7 +14,7 @@ use Qserver\Url;
  */
 final class Command
 {
-    public const MAX_KEY = 250;
+    private const MAX_KEY = 250;
     private const MAX_LINE = 8190;
     private const MAX_NAME = 128; // bytes of a group name or job key
     private const NAME_PREFIX = 23; // characters that a longer one keeps
@@ -24,10 +23,7 @@ final class Command
 
     public readonly string $line;
 
-    /**
-     * @param string $queue its name on the server
-     * @param list<string> $options
-     */
+    /** @param list<string> $options */
     public function __construct(
         string $verb,
         public readonly string $queue,
@@ -52,7 +48,7 @@ final class Command
     }
 
     /** Returns an enqueue that is safe to repeat, because it always has a dedup ID. */
-    public static function enqueue(Url $url, Message $message, bool $unique = false): self
+    public static function enqueue(Message $message, bool $unique = false): self
     {
         if ($unique && $message->key === null) {
             throw new InvalidArgumentException('a unique message has no key: expected a key that identifies its job');
@@ -76,8 +72,7 @@ final class Command
             $message->ttl > self::MAX_RELATIVE_TTL => 'c T' . (time() + $message->ttl), // read as a Unix time
             default => "c T$message->ttl",
         };
-        $queue = $url->storedName($message->queue);
-        return new self('ms', $queue, $options, $unique ? "$flags ME" : $flags, $message->body);
+        return new self('ms', $message->queue, $options, $unique ? "$flags ME" : $flags, $message->body);
     }
 
     /** @return list<string> */
@@ -115,11 +110,11 @@ final class Command
      * @param list<string> $queues
      * @return non-empty-list<list<string>>
      */
-    public static function groupQueues(Url $url, array $queues): array
+    public static function groupQueues(array $queues): array
     {
         [$groups, $group, $bytes] = [[], [], 0];
         foreach ($queues as $queue) {
-            $size = strlen(',or=' . $url->storedName($queue));
+            $size = strlen(',or=' . self::queueName($queue));
             if (($bytes += $size) > self::MAX_QUEUE_LIST) {
                 [$groups[], $group, $bytes] = [$group, [], $size];
             }

@@ -7,7 +7,6 @@ namespace Qserver\Symfony;
 use Psr\Log\LoggerInterface;
 use Qserver\Client;
 use Qserver\Consumer;
-use Qserver\Internal\Admin;
 use Qserver\Internal\Command;
 use Qserver\Internal\Process;
 use Qserver\Internal\Watchdog;
@@ -22,14 +21,10 @@ use Symfony\Component\Messenger\Transport\TransportInterface;
  */
 final class TransportFactory implements TransportFactoryInterface
 {
-    private const OPTIONS = ['queue', 'lease', 'timeout', 'name', 'admin', 'admin_ca'];
+    private const OPTIONS = ['queue', 'lease', 'timeout', 'name'];
 
-    /** @param list<string|int> $failureTransports their names */
-    public function __construct(
-        private readonly WorkerListener $worker,
-        private readonly ?LoggerInterface $logger,
-        private readonly array $failureTransports = [],
-    ) {
+    public function __construct(private readonly WorkerListener $worker, private readonly ?LoggerInterface $logger)
+    {
     }
 
     /** @param array<mixed> $options */
@@ -48,21 +43,15 @@ final class TransportFactory implements TransportFactoryInterface
         $queue = Command::queueName($options['queue'] ?? $options['transport_name'] ?? 'messages');
         $log = $this->logger === null ? error_log(...) : $this->logger->error(...);
         $client = new Client($dsn);
-        $lease = (int) ($options['lease'] ?? 30);
         $consumer = new Consumer(
             $client,
-            $lease,
+            (int) ($options['lease'] ?? 30),
             $options['name'] ?? null,
             $log,
             $this->worker->isStopping(...),
             new Watchdog(isset($options['timeout']) ? (float) $options['timeout'] : null),
         );
-        $failures = null;
-        if (in_array($options['transport_name'] ?? null, array_map(strval(...), $this->failureTransports), true)) {
-            $admin = new Admin($client->url, $options['admin'] ?? null, $options['admin_ca'] ?? null);
-            $failures = new FailureQueue($client, $consumer, $admin, $queue, $lease);
-        }
-        return new Transport($client, $consumer, $queue, new Codec($serializer), $this->worker, $log, $failures);
+        return new Transport($client, $consumer, $queue, new Codec($serializer), $this->worker, $log);
     }
 
     /**

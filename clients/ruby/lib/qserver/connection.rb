@@ -70,9 +70,7 @@ module Qserver
     private
 
     def consume(length)
-      text = @buffer.byteslice(0, length)
-      @buffer = @buffer.byteslice(length + 2, @buffer.bytesize)
-      text
+      @buffer.byteslice(0, length).tap { @buffer = @buffer.byteslice((length + 2)..) }
     end
 
     # Returns nil after reading, or else the event to wait for.

@@ -1,6 +1,3 @@
-parameters:
-  env(FAILED_DELAY): '1000'
-
 framework:
   secret: test
   serializer: true
@@ -26,6 +23,4 @@ framework:
       batch: *transport
       chained: {<<: *transport, failure_transport: json}
       own: {<<: *transport, failure_transport: own}
-      failed:
-        dsn: '%env(QSERVER_URL)%'
-        retry_strategy: {delay: '%env(int:FAILED_DELAY)%'}
+      failed: '%env(QSERVER_URL)%'
