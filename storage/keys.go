@@ -3,8 +3,8 @@ package storage
 import (
 	"fmt"
 	"time"
-	"unicode/utf8"
 
+	"qserver/internal/value"
 	"qserver/storage/queue"
 )
 
@@ -182,11 +182,8 @@ type keySearch struct {
 // tree or to wait, and then calls lock again. After an error the index is not locked.
 func (c *Session) lockForKey(name []byte, k *keySearch, lock func() (needed bool, err error)) (none queue.Keyed, err error) {
 	s := c.s
-	if n := len(k.Key); n == 0 || n > queue.MaxKey {
-		return none, fmt.Errorf("%w: key has %d bytes; expected 1 to %d", ErrBadOption, n, queue.MaxKey)
-	}
-	if !utf8.ValidString(k.Key) {
-		return none, fmt.Errorf("%w: key is %q; expected UTF-8", ErrBadOption, k.Key)
+	if err := value.CheckName([]byte(k.Key)); err != nil {
+		return none, fmt.Errorf("%w: key: %w", ErrBadOption, err)
 	}
 	for {
 		needed, err := lock()

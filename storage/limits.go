@@ -4,8 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"unicode/utf8"
 
+	"qserver/internal/value"
 	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
@@ -45,14 +45,13 @@ func (s *Store) checkGroupLocked(p *PutRequest) error {
 		return nil
 	case p.Group == "":
 		return fmt.Errorf("%w: group_limit needs a group", ErrBadOption)
-	case len(p.Group) > queue.MaxGroupName:
-		return fmt.Errorf("%w: group has %d bytes; it may have %d", ErrBadOption, len(p.Group), queue.MaxGroupName)
-	case !utf8.ValidString(p.Group):
-		return fmt.Errorf("%w: group is %q; expected UTF-8", ErrBadOption, p.Group)
 	case !p.GroupLimit.Valid():
 		return fmt.Errorf("%w: group_limit is %d; it may be at most %d", ErrBadOption, p.GroupLimit, settings.MaxGroupLimit)
 	case p.Priority > queue.MaxGroupPriority:
 		return fmt.Errorf("%w: the priority is %d; in a group it may be at most %d", ErrBadOption, p.Priority, queue.MaxGroupPriority)
+	}
+	if err := value.CheckName([]byte(p.Group)); err != nil {
+		return fmt.Errorf("%w: group: %w", ErrBadOption, err)
 	}
 	if err := s.mayWriteLocked(queue.Format4); err != nil {
 		return fmt.Errorf("group is %w", err)

@@ -5,11 +5,10 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"unicode/utf8"
 
 	"qserver/internal/apitypes"
+	"qserver/internal/value"
 	"qserver/storage"
-	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
 
@@ -64,11 +63,11 @@ func (r *request) message(group string, id uint64, most int) (storage.Message, e
 // optionalName returns the group or the job key that a request gives, or "". An empty one is refused: that is what an unset variable in
 // a script sends.
 func optionalName(field string, given *string) (string, error) {
-	switch {
-	case given == nil:
+	if given == nil {
 		return "", nil
-	case *given == "" || len(*given) > queue.MaxGroupName || !utf8.ValidString(*given):
-		return "", badRequest{fmt.Errorf("%s: expected 1 to %d bytes of UTF-8", field, queue.MaxGroupName)}
+	}
+	if err := value.CheckName([]byte(*given)); err != nil {
+		return "", badRequest{fmt.Errorf("%s: %w", field, err)}
 	}
 	return *given, nil
 }

@@ -44,6 +44,7 @@ type Client struct {
 //	qserver[s]://[user:password@]host[:port][,host[:port]…][?option=value&…]
 //
 // The options are the TLS files ca, cert and key, and timeout (default 10) and retry (default 15) in seconds.
+// The option prefix precedes every queue name on the server; callers pass and receive names without it.
 // An empty URL means $QSERVER_URL, or else 127.0.0.1:11211.
 func NewClient(url string) (*Client, error) {
 	config, err := parseURL(cmp.Or(url, os.Getenv("QSERVER_URL"), "127.0.0.1"))

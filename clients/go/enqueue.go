@@ -31,7 +31,7 @@ type Message struct {
 	Key        string     // identifies the job; an enqueue replaces the waiting message that has it
 }
 
-func (m Message) request(unique bool) (request, error) {
+func (c *Client) enqueueRequest(m Message, unique bool) (request, error) {
 	if unique && m.Key == "" {
 		return request{}, invalid("a unique message has no key: expected a key that identifies its job")
 	}
@@ -63,7 +63,7 @@ func (m Message) request(unique bool) (request, error) {
 	if unique {
 		flags += " ME"
 	}
-	return newRequest("ms", m.Queue, flags, m.Body, options...)
+	return c.config.newRequest("ms", m.Queue, flags, m.Body, options...)
 }
 
 // Enqueue stores a message and returns its ID. The ID is 0 if the message was already stored, either under the same
@@ -91,7 +91,7 @@ func (c *Client) store(ctx context.Context, messages []Message, unique bool) ([]
 	requests := make([]request, len(messages))
 	for i, m := range messages {
 		var err error
-		if requests[i], err = m.request(unique); err != nil {
+		if requests[i], err = c.enqueueRequest(m, unique); err != nil {
 			errs[i] = err
 			return ids, errs
 		}

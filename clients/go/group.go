@@ -92,7 +92,7 @@ func (c *Client) Cancel(ctx context.Context, queue, key string) (bool, error) {
 	if key == "" || !utf8.ValidString(key) {
 		return false, invalid("key %q: expected UTF-8 text of at least one character", key)
 	}
-	req, err := newRequest("md", queue, "", nil, "key="+encodeName(key))
+	req, err := c.config.newRequest("md", queue, "", nil, "key="+encodeName(key))
 	if err != nil {
 		return false, err
 	}

@@ -32,8 +32,8 @@ func (c *Client) Ack(ctx context.Context, job *Job) error {
 
 // AckFailed deletes a job whose failure the application has dealt with, and records that failure.
 func (c *Client) AckFailed(ctx context.Context, job *Job, reason string) error {
-	req, err := job.request("ms", "", []byte(shorten(reason)), "fail", "ack")
-	ack, ackErr := job.request("md", "", nil)
+	req, err := c.jobRequest(job, "ms", "", []byte(shorten(reason)), "fail", "ack")
+	ack, ackErr := c.jobRequest(job, "md", "", nil)
 	if err := cmp.Or(err, ackErr); err != nil {
 		return err
 	}
@@ -76,13 +76,13 @@ func (c *Client) Extend(ctx context.Context, job *Job, lease time.Duration) erro
 	return c.onJob(ctx, job, "mg", fmt.Sprint("T", roundUp(lease, time.Second)), nil)
 }
 
-func (j *Job) request(verb, flags string, body []byte, options ...string) (request, error) {
-	return newRequest(verb, j.Queue, flags, body, append(options, fmt.Sprint("id=", j.Receipt))...)
+func (c *Client) jobRequest(j *Job, verb, flags string, body []byte, options ...string) (request, error) {
+	return c.config.newRequest(verb, j.Queue, flags, body, append(options, fmt.Sprint("id=", j.Receipt))...)
 }
 
 func (c *Client) releaseToBack(ctx context.Context, job *Job, verb string, body []byte, options ...string) error {
-	inPlace, inPlaceErr := job.request(verb, "", body, options...)
-	req, err := job.request(verb, "", body, append(options, "position=back")...)
+	inPlace, inPlaceErr := c.jobRequest(job, verb, "", body, options...)
+	req, err := c.jobRequest(job, verb, "", body, append(options, "position=back")...)
 	if err := cmp.Or(err, inPlaceErr); err != nil {
 		return err
 	}
@@ -91,7 +91,7 @@ func (c *Client) releaseToBack(ctx context.Context, job *Job, verb string, body 
 }
 
 func (c *Client) onJob(ctx context.Context, job *Job, verb, flags string, body []byte, options ...string) error {
-	req, err := job.request(verb, flags, body, options...)
+	req, err := c.jobRequest(job, verb, flags, body, options...)
 	if err != nil {
 		return err
 	}

@@ -14,7 +14,7 @@ type Counts struct{ Ready, Reserved, Delayed, Dead int64 }
 // Counts returns a queue's counts, which are zero if it does not exist.
 func (c *Client) Counts(ctx context.Context, queue string) (Counts, error) {
 	var n Counts
-	req, err := newRequest("me", queue, "", nil)
+	req, err := c.config.newRequest("me", queue, "", nil)
 	if err != nil {
 		return n, err
 	}
@@ -32,7 +32,7 @@ func (c *Client) Counts(ctx context.Context, queue string) (Counts, error) {
 // Purge deletes all of a queue's messages except dead letters, and returns their number. It is never repeated once it
 // may have taken effect, because that would delete newer messages.
 func (c *Client) Purge(ctx context.Context, queue string) (int64, error) {
-	req, err := newRequest("ma", queue, "v", nil, "purge")
+	req, err := c.config.newRequest("ma", queue, "v", nil, "purge")
 	if err != nil {
 		return 0, err
 	}

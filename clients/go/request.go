@@ -25,8 +25,9 @@ type request struct {
 }
 
 // newRequest validates and formats a command. Only the verb "ms" has a body.
-func newRequest(verb, queue, flags string, body []byte, options ...string) (request, error) {
-	if err := checkQueue(queue); err != nil {
+func (c *config) newRequest(verb, queue, flags string, body []byte, options ...string) (request, error) {
+	queue, err := c.storedName(queue)
+	if err != nil {
 		return request{}, err
 	}
 	// The flag L has more room for options than the key, but splits them at commas.
@@ -57,6 +58,20 @@ func newRequest(verb, queue, flags string, body []byte, options ...string) (requ
 		return request{}, invalid("the command with its names and options exceeds %d bytes", maxLine)
 	}
 	return r, nil
+}
+
+// storedName returns a queue's name on the server.
+func (c *config) storedName(queue string) (string, error) {
+	if err := checkQueue(queue); err != nil || c.prefix == "" {
+		return queue, err
+	}
+	if n := len(queue); n > 2 && queue[0] == '{' && queue[n-1] == '}' { // the server reads {mail} as mail, but not after a prefix
+		queue = queue[1 : n-1]
+	}
+	if room := maxKey - len(c.prefix); len(queue) > room {
+		return "", invalid("queue name %q: expected at most %d bytes after the prefix %s", queue, room, c.prefix)
+	}
+	return c.prefix + queue, nil
 }
 
 func checkQueue(name string) error {

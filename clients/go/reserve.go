@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"strings"
 	"time"
 	"unicode/utf8"
 )
@@ -35,8 +36,8 @@ func (c *Client) Reserve(ctx context.Context, queues []string, wait, lease time.
 
 // poll reserves a job and fetches its details, normally in one round trip.
 func (c *Client) poll(ctx context.Context, queues []string, wait, lease time.Duration) (*Job, error) {
-	get, getErr := getRequest(queues, durationOption("t", wait), fmt.Sprint("lease=", roundUp(lease, time.Second)))
-	info, infoErr := getRequest(queues, "info")
+	get, getErr := c.getRequest(queues, durationOption("t", wait), fmt.Sprint("lease=", roundUp(lease, time.Second)))
+	info, infoErr := c.getRequest(queues, "info")
 	if err := cmp.Or(getErr, infoErr); err != nil {
 		return nil, err
 	}
@@ -55,7 +56,7 @@ func (c *Client) poll(ctx context.Context, queues []string, wait, lease time.Dur
 	}
 	message, details := responses[0], responses[len(responses)-1]
 	if len(responses) == 1 || details.cas != message.cas { // the lease outlives a server that stopped between the two
-		if info, err = getRequest(queues, "info", fmt.Sprint("id=", message.cas)); err != nil {
+		if info, err = c.getRequest(queues, "info", fmt.Sprint("id=", message.cas)); err != nil {
 			return nil, err
 		}
 		if details, _, err = c.ask(context.WithoutCancel(ctx), info); err != nil || details.code != "VA" {
@@ -71,16 +72,21 @@ func (c *Client) poll(ctx context.Context, queues []string, wait, lease time.Dur
 	if err := json.Unmarshal(details.body, &d); err != nil {
 		return nil, fmt.Errorf("delivery details: %w", err)
 	}
-	return &Job{Body: message.body, Queue: cmp.Or(d.Queue, queues[0]), ID: d.ID, Receipt: message.cas,
+	queue := cmp.Or(strings.TrimPrefix(d.Queue, c.config.prefix), queues[0])
+	return &Job{Body: message.body, Queue: queue, ID: d.ID, Receipt: message.cas,
 		Attempt: d.Deliveries, Trace: d.Trace, PreviousError: d.Error, Group: d.Group, Key: d.Key}, nil
 }
 
-func getRequest(queues []string, options ...string) (request, error) {
+func (c *Client) getRequest(queues []string, options ...string) (request, error) {
 	var others []string
 	for _, queue := range queues[1:] {
-		others = append(others, "or="+queue)
+		name, err := c.config.storedName(queue)
+		if err != nil {
+			return request{}, err
+		}
+		others = append(others, "or="+name)
 	}
-	return newRequest("mg", queues[0], "v c", nil, append(others, options...)...)
+	return c.config.newRequest("mg", queues[0], "v c", nil, append(others, options...)...)
 }
 
 func checkQueues(queues []string) error {

@@ -22,6 +22,7 @@ type config struct {
 	secure         bool
 	ca, cert, key  string
 	timeout, retry time.Duration
+	prefix         string // of every queue name
 }
 
 // parseURL quotes only option names in its errors, because any other part of a malformed URL can be the password.
@@ -70,7 +71,7 @@ func parseURL(raw string) (*config, error) {
 	return c, nil
 }
 
-var queryStart = regexp.MustCompile(`^/?\?(ca|cert|key|timeout|retry)=`)
+var queryStart = regexp.MustCompile(`^/?\?(ca|cert|key|timeout|retry|prefix)=`)
 
 // unescape decodes part of a URL whose percent-encoding has been validated.
 func unescape(s string) string {
@@ -100,7 +101,16 @@ func (c *config) addHost(host string) error {
 	return nil
 }
 
+var prefixPattern = regexp.MustCompile(`^[A-Za-z0-9._:-]{1,100}$`)
+
 func (c *config) setOption(name, value string) error {
+	if name == "prefix" {
+		if !prefixPattern.MatchString(value) {
+			return errors.New("bad prefix: expected 1 to 100 ASCII letters, digits or the characters . : _ -")
+		}
+		c.prefix = value
+		return nil
+	}
 	if file, ok := map[string]*string{"ca": &c.ca, "cert": &c.cert, "key": &c.key}[name]; ok {
 		if value == "" {
 			return fmt.Errorf("%s must name a file", name)
@@ -110,7 +120,7 @@ func (c *config) setOption(name, value string) error {
 	}
 	duration, ok := map[string]*time.Duration{"timeout": &c.timeout, "retry": &c.retry}[name]
 	if !ok {
-		return fmt.Errorf("unknown option %s; use ca, cert, key, timeout or retry", name)
+		return fmt.Errorf("unknown option %s; use ca, cert, key, timeout, retry or prefix", name)
 	}
 	seconds, err := strconv.ParseFloat(value, 64)
 	*duration = time.Duration(seconds * float64(time.Second))

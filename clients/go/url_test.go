@@ -16,10 +16,10 @@ import (
 func TestURLs(t *testing.T) {
 	var vectors struct {
 		Valid, Invalid []struct {
-			URL, User, Password, CA, Cert, Key, Says string
-			TLS                                      bool
-			Timeout, Retry                           float64
-			Hosts                                    []struct {
+			URL, User, Password, CA, Cert, Key, Prefix, Says string
+			TLS                                              bool
+			Timeout, Retry                                   float64
+			Hosts                                            []struct {
 				Host, Path string
 				Port       json.Number
 			}
@@ -29,7 +29,7 @@ func TestURLs(t *testing.T) {
 		t.Fatalf("no vectors: %v", err)
 	}
 	for _, v := range vectors.Valid {
-		want := &config{nil, v.User, v.Password, v.TLS, v.CA, v.Cert, v.Key, time.Duration(v.Timeout * 1e9), time.Duration(v.Retry * 1e9)}
+		want := &config{nil, v.User, v.Password, v.TLS, v.CA, v.Cert, v.Key, time.Duration(v.Timeout * 1e9), time.Duration(v.Retry * 1e9), v.Prefix}
 		for _, h := range v.Hosts {
 			want.hosts = append(want.hosts, cmp.Or(h.Path, net.JoinHostPort(h.Host, h.Port.String())))
 		}

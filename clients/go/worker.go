@@ -37,7 +37,7 @@ func (w Worker) Run(ctx context.Context) error {
 	if err := w.check(); err != nil {
 		return err
 	}
-	greeting, err := newRequest("ms", w.Queues[0], "", []byte(w.Name), "setname")
+	greeting, err := w.Client.config.newRequest("ms", w.Queues[0], "", []byte(w.Name), "setname")
 	if err != nil {
 		return err
 	}

@@ -6,7 +6,7 @@ Gem::Specification.new do |spec|
   spec.summary = "Client, worker and ActiveJob adapter for the qserver message queue"
   spec.authors = ["qserver"] # RubyGems requires this field
   spec.required_ruby_version = ">= 3.0"
-  spec.files = Dir.glob(%w[README.md lib/**/*.rb sig/*], base: __dir__)
+  spec.files = Dir.glob(%w[README.md qserver.gemspec lib/**/*.rb sig/*], base: __dir__)
   spec.bindir = "exe"
   spec.executables = ["qserver-worker"]
 end

@@ -66,7 +66,7 @@ func describeClient(t *testing.T, root, language string) names {
 	if language == "python" {
 		worker = []string{"-c", "from qserver.cli import main; main()"}
 	}
-	api.addMatches("qserver-worker", `^ +(--[a-z-]+)`, output(append(worker, "--help")...))
+	api.addMatches("qserver-worker", `^ +(?:-\w, )?(--[a-z-]+)`, output(append(worker, "--help")...))
 	return api
 }
 
@@ -93,6 +93,9 @@ func (n names) breaks(recording string) (changes []string) {
 	return changes
 }
 
+// renamedDistribution is the one intended break: that name is taken on PyPI. docs/upgrading.md has the step that it requires.
+const renamedDistribution = "pyproject.toml has lost name:qserver"
+
 func TestClientAPIsAreCompatible(t *testing.T) {
 	forEach(t, recentReleases, func(t *testing.T, release string) {
 		forEach(t, slices.Sorted(maps.Keys(clientLanguages)), func(t *testing.T, language string) {
@@ -101,7 +104,9 @@ func TestClientAPIsAreCompatible(t *testing.T) {
 				record(t, release, file, describeClient(t, releaseSource(t, release), language).text())
 			}
 			for _, change := range describeClient(t, moduleRoot, language).breaks(string(recorded(t, release, file))) {
-				t.Error(change)
+				if change != renamedDistribution {
+					t.Error(change)
+				}
 			}
 		})
 	})

@@ -198,6 +198,54 @@ var celeryScenarios = []scenario{
 		limit:   "orders the tasks of one queue, not those of different queues",
 	},
 	{
+		name: "inspect, revoke and terminate",
+		play: func(r *run) {
+			a := celerySend(r, "revoked_while_running", `{}`)
+			worker := a.gatedWorker()
+			r.open("revoke")
+			a.end(worker)
+		},
+		normalize: anyOrder,
+		want: celeryEvents(`active ['shop.gated']; add 4 4; add 5 5; backlog x20; elsewhere: SUCCESS 10; exit 0; gated starts; kept: SUCCESS 8; left: 0
+			listed: REVOKED TaskRevokedError; ping [{'ok': 'pong'}]; prefetched: REVOKED TaskRevokedError; running: REVOKED TaskRevokedError
+			stamped: REVOKED TaskRevokedError; task_revoked shop.add x3; task_revoked shop.gated; task_success shop.add x2`),
+	},
+	{
+		name: "revoke while no worker is up",
+		play: func(r *run) {
+			a := celerySend(r, "revoked_without_a_worker", `{}`)
+			worker := a.worker("-P", "solo")
+			r.await("task_", 3)
+			a.end(worker)
+		},
+		normalize: anyOrder,
+		want: celeryEvents(`add 1 1; add 2 2; add 3 3; backlog x20; delayed: SUCCESS 4; exit 0; left: 0; ready: SUCCESS 2; stamped: SUCCESS 6
+			task_success shop.add x3`),
+		qserver: celeryEvents(`backlog x20; delayed: REVOKED TaskRevokedError; exit 0; left: 0; ready: REVOKED TaskRevokedError
+			stamped: REVOKED TaskRevokedError; task_revoked shop.add x3`),
+		improvement: "the revocation is not lost",
+	},
+	{
+		name: "failed chord with a group as its body",
+		play: func(r *run) {
+			a := celerySend(r, "chord_with_a_group_body", `{}`)
+			a.end(a.worker())
+			if r.backend == qserver && r.count("first: FAILURE")+r.count("second: FAILURE") != 2 {
+				r.Error("the body's tasks have not failed")
+			}
+		},
+		normalize: func(events []string) []string { // on Redis, Celery both revokes and fails the body's tasks, and the last write wins
+			for i, event := range events {
+				if name, state, _ := strings.Cut(event, ": "); strings.HasPrefix(state, "REVOKED") || strings.HasPrefix(state, "FAILURE") {
+					events[i] = name + " has ended"
+				}
+			}
+			return events
+		},
+		want: celeryEvents(`raises unexpected; task_failure shop.raises; add 0 0; task_success shop.add; backlog x20; exit 0
+			first has ended; second has ended; left: 0`),
+	},
+	{
 		name: "warm shutdown",
 		play: func(r *run) {
 			a := celerySend(r, "gated", `{}`)

@@ -16,7 +16,9 @@ func TestLaravel(t *testing.T) {
 }
 
 func laravelArtisan(r *run, args ...string) *exec.Cmd {
-	return phpCommand(r, "laravel", []string{"artisan", "package:discover"}, append([]string{"artisan"}, args...)...)
+	cmd := phpCommand(r, "laravel", []string{"artisan", "package:discover"}, append([]string{"artisan"}, args...)...)
+	cmd.Env = append(cmd.Env, "QSERVER_ADMIN="+r.server.HTTP)
+	return cmd
 }
 
 // laravelRun runs PHP code in the application. It can use the names in testdata/laravel/helpers.php.
@@ -168,6 +170,39 @@ var laravelJobScenarios = []scenario{
 				DB::$end();
 			}`),
 		want: []string{"closure failed", "secret 1", "before rollBack 1", "before commit 1", "commit 1", "backlog 1 x20", "0 left, 1 in failed_jobs"},
+	},
+	{
+		// The jobs then run in their order, and on their first attempt.
+		name: "counting and listing jobs",
+		play: func(r *run) {
+			laravelRun(r, `
+				dispatch(new Job('released'));
+				Queue::pop()->release(1800);
+				dispatch(new Job('held'))->onQueue('high');
+				$held = Queue::pop('high');
+				dispatch(new Job('large', '/*' . str_repeat('é', 50_000) . '*/'))->onQueue('high');
+				dispatch(new Job('tomorrow'))->delay(86400);
+				dispatch(new Job('later'))->onQueue('high')->delay(3600);
+				dispatch(new Job('first'));
+				dispatch(new Job('second'));
+				$describe = fn ($job) => unserialize($job->payload['data']['command'])->name . " $job->queue $job->attempts";
+				foreach (['pending', 'delayed', 'reserved'] as $state) {
+					$list = fn ($queue) => Queue::{$state . 'Jobs'}($queue)->map($describe)->implode(', ');
+					note("$state: [{$list(null)}] [{$list('high')}] [{$list('unknown')}]");
+					$all = Queue::{'all' . ucfirst($state) . 'Jobs'}();
+					note(Queue::{'total' . ucfirst($state) . 'Size'}() . ' in all: ' . $all->map($describe)->sort()->implode(', '));
+				}
+				$job = Queue::reservedJobs('high')[0];
+				note(json_encode([Queue::totalSize(), $job->name, $job->uuid === $held->uuid(), $job->createdAt->isPast()]));
+				$held->delete();
+				backlog();`)
+			r.awaitExit(laravelWork(r, "--queue=high,default --max-jobs=23"))
+		},
+		want: []string{
+			"pending: [first default 0, second default 0] [large high 0] []", "3 in all: first default 0, large high 0, second default 0",
+			"delayed: [released default 1, tomorrow default 0] [later high 0] []", "3 in all: later high 0, released default 1, tomorrow default 0",
+			"reserved: [] [held high 1] []", "1 in all: held high 1", `[7,"App\\Job",true,true]`,
+			"large 1", "first 1", "second 1", "backlog 1 x20"},
 	},
 	{
 		name: "delays",

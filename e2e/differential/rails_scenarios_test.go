@@ -2,10 +2,7 @@
 
 package differential
 
-import (
-	"strings"
-	"testing"
-)
+import "testing"
 
 func TestRails(t *testing.T) { compare(t, "rails.md", railsScenarios) }
 
@@ -40,17 +37,8 @@ var railsScenarios = []scenario{{
 	want: []string{"job", "backlog x20", "job", railsNothingLeft},
 }, {
 	name: "sidekiq_options",
-	play: func(r *run) {
-		w := railsDrain(r, "3600", `OnceJob.perform_later; backlog`)
-		if r.backend == qserver {
-			if out, ok := w.Line("OnceJob: sidekiq_options"); !ok || !strings.Contains(out, "retry has no effect") {
-				r.Errorf("the worker does not warn about the option:\n%s", out)
-			}
-		}
-	},
-	want:    []string{"once", "backlog x20", "left: 0 delayed, 1 dead"},
-	qserver: []string{"once", "backlog x20", "left: 1 delayed, 0 dead"},
-	limit:   "`sidekiq_options` has no effect",
+	play: railsJobs(`OnceJob.perform_later`),
+	want: []string{"once", "backlog x20", "left: 0 delayed, 1 dead"},
 }, {
 	name: "deleted records",
 	play: railsJobs(`order = Order.create!; FailingJob.perform_later(order); CodeJob.perform_later('event "ran"', order); order.destroy`),

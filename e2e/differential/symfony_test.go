@@ -60,6 +60,20 @@ var symfonyScenarios = []scenario{
 			"exit 0", "0 left, 1 in the failure transport", "flaky", "exit 0", symfonyEmpty},
 	},
 	{
+		name: "retrying all failed messages",
+		play: func(r *run) {
+			symfonyPlay(`foreach (['a', 'b', 'c'] as $name) {
+				$this->send(new Task($name), 'failed', new Stamp\SentToFailureTransportStamp('async'));
+			}
+			$this->backlog();`)(r)
+			r.finish(symfonyConsole(r, "messenger:failed:retry", "--force", "--transport=failed"))
+			symfonyPlay("", "async --limit=20")(r)
+		},
+		want:        []string{"20 left, 3 in the failure transport", "a", "backlog x20", "exit 0", "0 left, 2 in the failure transport"},
+		qserver:     []string{"20 left, 3 in the failure transport", "a", "b", "c", "backlog x20", "exit 0", symfonyEmpty},
+		improvement: "the command retries every message, where it stops after one on Redis before Symfony 8.1",
+	},
+	{
 		name: "unrecoverable and recoverable exceptions",
 		play: symfonyPlay(`
 			$this->send(new Task('hopeless', 'throw new Errors\UnrecoverableMessageHandlingException;'));

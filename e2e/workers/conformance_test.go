@@ -64,6 +64,9 @@ var scenarios = []scenario{
 	{name: "groups on an old server", run: (*trial).groupsOnOldServer, only: runsTransport},
 	{name: "job keys", run: (*trial).jobKeys, only: isLanguage},
 	{name: "repeated keyed calls", run: (*trial).repeatedKeyedCalls, only: isLanguage},
+
+	{name: "prefixed worker", run: (*trial).prefixedWorker, only: runsTransport},
+	{name: "prefixed names", run: (*trial).prefixedNames, only: isLanguage},
 }
 
 func TestConformance(t *testing.T) {

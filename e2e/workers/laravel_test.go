@@ -77,7 +77,7 @@ func TestLaravel(t *testing.T) {
 	for _, env := range laravelEnvironments {
 		for _, name := range []string{"failed job store", "failure statistics", "dead letters", "crashes", "delays and backoff", "unsettled job",
 			"transactions and batches", "several queues", "idle worker", "pauses during a long poll", "failover", "signals", "commands", "groups",
-			"groups in format 3"} {
+			"groups in format 3", "totals", "listing", "horizon", "moving over"} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				cmd, dir := artisan(t, env, "app:test", name), t.TempDir()
@@ -90,14 +90,28 @@ func TestLaravel(t *testing.T) {
 				if err := os.WriteFile(database, nil, 0o600); err != nil {
 					t.Fatal(err)
 				}
-				cmd.Env = append(cmd.Env, "QSERVER_URL=qserver://"+s.Addr+"?timeout=60", "QSERVER_HTTP="+s.HTTP,
+				cmd.Env = append(cmd.Env, "QSERVER_URL=qserver://"+s.Addr+"?timeout=60", "QSERVER_HTTP="+s.HTTP, "QSERVER_ADMIN="+s.HTTP,
 					"QUEUE_FAILED_DRIVER=database-uuids", "DB_DATABASE="+database, "TEST_LOG="+filepath.Join(dir, "log"))
+				if name == "moving over" {
+					redis := harness.StartRedis(t, harness.FreeAddress(t), t.TempDir())
+					cmd.Env = append(cmd.Env, "REDIS_URL=redis://"+redis.Addr, "RECIPES="+laravelRecipes(t))
+				}
 				if out := phpRun(t, cmd, 0); out != "passed\n" {
 					t.Error(out)
 				}
 			})
 		}
 	}
+}
+
+// laravelRecipes returns the code with which the manual moves jobs from other drivers.
+func laravelRecipes(t *testing.T) (code string) {
+	for _, block := range harness.CodeBlocks(t, "../../docs/laravel.md") {
+		if strings.Contains(block.Text, "pushRaw") {
+			code += block.Text
+		}
+	}
+	return code
 }
 
 // The outage outlasts the timeout of a job that has finished.

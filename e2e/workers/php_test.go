@@ -67,7 +67,7 @@ func TestPHPClient(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := harness.StartProgram(t, harness.Binary(t), "-allow-flush-all", "-max-item-size", "512KiB")
-	for _, name := range []string{"urls", "settling", "bulk", "fork", "init", "memcached"} {
+	for _, name := range []string{"urls", "prefix", "settling", "bulk", "fork", "init", "memcached"} {
 		t.Run(name, func(t *testing.T) {
 			if name == "memcached" {
 				harness.Need(t, "PHP Memcached (php-memcached on Debian)", "-r", "new Memcached;", "php")

@@ -19,7 +19,7 @@ $stop = false; // the handler may set this global
 })(__DIR__ . '/../../clients/php/autoload.php', __DIR__ . '/vendor/autoload.php', './vendor/autoload.php');
 require $handler;
 if (!class_exists(Qserver\Worker::class)) {
-    fwrite(STDERR, "worker.php: install the Composer package qserver/qserver\n");
+    fwrite(STDERR, "worker.php: install the PHP package as clients/php/README.md describes\n");
     exit(1);
 }
 

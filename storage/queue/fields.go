@@ -8,6 +8,7 @@ import (
 	"slices"
 	"unsafe"
 
+	"qserver/internal/value"
 	"qserver/storage/settings"
 )
 
@@ -47,7 +48,7 @@ const (
 )
 
 // MaxKey is the longest job key, in bytes.
-const MaxKey = 128
+const MaxKey = value.MaxName
 
 const maxClass = 300
 

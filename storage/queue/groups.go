@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 
+	"qserver/internal/value"
 	"qserver/storage/settings"
 )
 
@@ -16,7 +17,7 @@ import (
 
 // The limits on a grouped message.
 const (
-	MaxGroupName     = 128 // bytes
+	MaxGroupName     = value.MaxName // bytes
 	MaxGroupPriority = 1<<priorityBits - 1
 )
 

@@ -14,6 +14,9 @@ type packedTable struct {
 	// Lookups tend to ascend within a group while they alternate between groups, so each group has its own cursors.
 	shared  []*runCursor
 	lookups map[string][]runCursor
+
+	// The cursors of the last scan. A scan that begins shortly behind it finds most of them in the right block already.
+	resting []*runCursor
 }
 
 // maxLookupCursors bounds the memory of packedTable.lookups.
@@ -140,6 +143,7 @@ func (p *packedTable) lookupCursors(group []byte) []runCursor {
 
 // packedScan yields the rows of a table's runs in key order. The caller interleaves them with the table's plain rows.
 type packedScan struct {
+	cursors []*runCursor // by age
 	heads   merger
 	damaged func(*CorruptError)              // nil: corruption is an error
 	deleted func(key []byte, size int) error // may be nil
@@ -161,9 +165,12 @@ func (p *packedTable) scan(from []byte, damaged func(*CorruptError)) (*packedSca
 }
 
 func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptError) error) error {
-	for age := range p.runs {
-		c := p.cursor(age)
-		c.pages.damaged, c.onLoss = s.damaged, onLoss
+	s.cursors, p.resting, s.heads = p.resting, nil, make(merger, 0, len(p.runs))
+	for age := len(s.cursors); age < len(p.runs); age++ {
+		s.cursors = append(s.cursors, p.cursor(age))
+	}
+	for _, c := range s.cursors {
+		c.pages.damaged, c.pages.ahead, c.onLoss = s.damaged, ahead{}, onLoss
 		if err := c.seek(from); err != nil {
 			return err
 		}

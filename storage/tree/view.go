@@ -140,13 +140,22 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 	if err != nil {
 		return err
 	}
-	defer v.src.rescue(&err, v.src.enter())
 	runs := p
 	if p != nil && p.deferred {
 		runs = nil // they have only marks
 	}
-	packed, err := runs.scan(from, damaged)
-	if err != nil {
+	var packed *packedScan
+	reusable := runs != nil && !v.src.writing
+	if report := damaged; report != nil { // a cursor reports corruption only when it gets there, and the next scan must report it too
+		damaged = func(damage *CorruptError) { reusable = false; report(damage) }
+	}
+	defer func() {
+		if reusable && err == nil && packed != nil {
+			runs.resting = packed.cursors
+		}
+	}()
+	defer v.src.rescue(&err, v.src.enter())
+	if packed, err = runs.scan(from, damaged); err != nil {
 		return err
 	}
 	packed.deleted = deleted

@@ -86,50 +86,52 @@ class Client {
 
   /** @type {api.Client['ack']} */
   async ack(job) {
-    return this.#update(protocol.ack(job));
+    return this.#update(protocol.ack(this.#storedJob(job)));
   }
 
   /** @type {api.Client['ackFailed']} */
   async ackFailed(job, reason) {
-    return this.#update(protocol.ackFailed(job, reason));
+    return this.#update(protocol.ackFailed(this.#storedJob(job), reason));
   }
 
   /** @type {api.Client['fail']} */
   async fail(job, reason, { backoff, position, ...rest } = {}) {
     refuseUnknown(rest);
-    return this.#update(protocol.fail(job, reason, backoff, position));
+    return this.#update(protocol.fail(this.#storedJob(job), reason, backoff, position));
   }
 
   /** @type {api.Client['bury']} */
   async bury(job, reason) {
-    return this.#update(protocol.bury(job, reason));
+    return this.#update(protocol.bury(this.#storedJob(job), reason));
   }
 
   /** @type {api.Client['requeue']} */
   async requeue(job, { delay, ...rest } = {}) {
     refuseUnknown(rest);
-    return this.#update(protocol.requeue(job, delay));
+    return this.#update(protocol.requeue(this.#storedJob(job), delay));
   }
 
   /** @type {api.Client['extend']} */
   async extend(job, lease) {
-    return this.#update(protocol.extend(job, lease));
+    return this.#update(protocol.extend(this.#storedJob(job), lease));
   }
 
   /** @type {api.Client['counts']} */
   async counts(queue) {
-    return protocol.parseCounts(await this.#send(protocol.command('me', queue)));
+    return protocol.parseCounts(await this.#send(protocol.command('me', this.#storedName(queue))));
   }
 
   /** @type {api.Client['purge']} */
   async purge(queue) {
-    const { body } = await this.#sendOnce(protocol.command('me', queue), protocol.command('ma', queue, ['purge'], ['v']));
+    const name = this.#storedName(queue);
+    const { body } = await this.#sendOnce(protocol.command('me', name), protocol.command('ma', name, ['purge'], ['v']));
     return Number(body.toString());
   }
 
   /** @type {api.Client['cancel']} */
   async cancel(queue, key) {
-    return (await this.#sendOnce({ line: 'stats qserver' }, protocol.cancel(queue, key))).status === 'HD'; // a producer may not count
+    const command = protocol.cancel(this.#storedName(queue), key);
+    return (await this.#sendOnce({ line: 'stats qserver' }, command)).status === 'HD'; // a producer may not count
   }
 
   async close() {
@@ -153,7 +155,7 @@ class Client {
     return this.#track(async () => {
       let length = 0;
       try {
-        for (const chunk of chunks(queue, messages, options, unique)) {
+        for (const chunk of chunks(this.#storedName(queue), messages, options, unique)) {
           length += chunk.size;
           await retrying(this.#config, () => this.#store(queue, chunk, stored));
         }
@@ -179,6 +181,16 @@ class Client {
     const errors = results.filter((result) => result.status === 'rejected').map((result) => result.reason);
     // Unknown outcomes are resolved first, so that stored is complete after a refusal.
     if (errors.length > 0) throw errors.find((error) => error instanceof UnavailableError) ?? errors[0];
+  }
+
+  /** @param {string} queue */
+  #storedName(queue) {
+    return protocol.storedName(this.#config.prefix, queue);
+  }
+
+  /** @param {api.Reservation} job */
+  #storedJob(job) {
+    return protocol.storedJob(this.#config.prefix, job);
   }
 
   /** @param {protocol.Command} command */

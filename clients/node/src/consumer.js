@@ -29,7 +29,8 @@ class Consumer {
    */
   constructor(settings, log) {
     this.#settings = settings;
-    this.#session = new Session(settings.config, protocol.command('ms', settings.queues[0], ['setname'], [], Buffer.from(settings.name)));
+    const queue = protocol.storedName(settings.config.prefix, settings.queues[0]);
+    this.#session = new Session(settings.config, protocol.command('ms', queue, ['setname'], [], Buffer.from(settings.name)));
     this.#log = log;
   }
 
@@ -67,11 +68,11 @@ class Consumer {
    * @param {AbortSignal} signal
    */
   async #keepLease(job, signal) {
-    const { lease } = this.#settings;
+    const { lease, config } = this.#settings;
     while (!signal.aborted) {
       try {
         if (this.#failures === 0) await sleep(timerDelay(lease / 3), null, { signal });
-        const { status } = await this.#send(protocol.extend(job, lease));
+        const { status } = await this.#send(protocol.extend(protocol.storedJob(config.prefix, job), lease));
         this.#failures = 0;
         if (status !== 'HD') return this.#logJob(job, 'lease lost while running; the job may run again');
       } catch (error) {
@@ -85,8 +86,9 @@ class Consumer {
    * @param {Outcome} outcome
    */
   async #report(job, outcome) {
-    const { lease, backoff } = this.#settings;
-    const command = typeof outcome === 'string' ? protocol[outcome](job) : protocol.fail(job, outcome.reason, backoff, outcome.position);
+    const { lease, backoff, config } = this.#settings;
+    const stored = protocol.storedJob(config.prefix, job);
+    const command = typeof outcome === 'string' ? protocol[outcome](stored) : protocol.fail(stored, outcome.reason, backoff, outcome.position);
     if (command.body) this.#logJob(job, `attempt ${job.attempt} failed: ${command.body}`);
     const finishedAt = performance.now();
     for (let doubt = ''; ; doubt = ', unless the outcome was recorded before the connection broke') {

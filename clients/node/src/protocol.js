@@ -1,6 +1,6 @@
 // @ts-check
 'use strict';
-// Builds meta commands from unchecked arguments, and interprets their responses.
+// Builds meta commands from unchecked arguments, and interprets their responses. Commands take the names of storedName.
 const { createHash, randomBytes } = require('node:crypto');
 const { NotStoredError, describe } = require('./errors');
 const { refuseUnknown } = require('./options');
@@ -28,6 +28,22 @@ function token(name, value, max = MAX_KEY) {
   }
   return value;
 }
+
+/**
+ * Returns a queue's name on the server.
+ * @param {string} prefix
+ * @param {string} queue
+ */
+function storedName(prefix, queue) {
+  if (!prefix) return queue;
+  const name = token('queue', queue).replace(/^\{(.+)\}$/s, '$1'); // the server reads {mail} as mail, but not after a prefix
+  const room = MAX_KEY - prefix.length;
+  if (Buffer.byteLength(name) > room) throw new TypeError(`queue ${name}: expected at most ${room} bytes after the prefix ${prefix}`);
+  return prefix + name;
+}
+
+/** @type {(prefix: string, job: Reservation) => Reservation} */
+const storedJob = (prefix, job) => ({ queue: storedName(prefix, job.queue), receipt: job.receipt });
 
 /**
  * Options go in the L flag, which leaves the whole key to the queue name. L is comma-separated, so options up to the last
@@ -124,14 +140,14 @@ const reserve = (queues, wait, lease) => get(queues, [`t=${duration('wait', wait
 /** @type {(queues: string[], message?: Response) => Command} describes that delivery, or else the connection's latest */
 const info = (queues, message) => get(queues, message ? ['info', `id=${field(message, 'c')}`] : ['info'], ['v']);
 
-/** @type {(queues: string[], message: Response, description: Response) => Job | null} */
-function parseJob(queues, message, description) {
+/** @type {(prefix: string, queues: string[], message: Response, description: Response) => Job | null} */
+function parseJob(prefix, queues, message, description) {
   if (description.status !== 'VA') return null;
   const details = JSON.parse(description.body.toString());
   if (details.receipt !== Number(field(message, 'c'))) return null; // the reservation has already ended
   return {
     body: message.body,
-    queue: details.queue ?? queues[0],
+    queue: (details.queue ?? queues[0]).slice(prefix.length),
     id: details.id,
     attempt: details.deliveries,
     trace: details.trace || null,
@@ -180,4 +196,6 @@ function requeue(job, delay = 0) {
 /** @type {(job: Reservation, lease: number) => Command} */
 const extend = (job, lease) => command('mg', job.queue, [receipt(job)], [expiry(seconds('lease', lease, 0.001))]);
 
-module.exports = { command, enqueue, cancel, reserve, info, ack, ackFailed, fail, bury, requeue, extend, parseId, parseJob, parseCounts };
+module.exports = {
+  storedName, storedJob, command, enqueue, cancel, reserve, info, ack, ackFailed, fail, bury, requeue, extend, parseId, parseJob, parseCounts,
+};

@@ -74,11 +74,13 @@ class Session {
   }
 
   /**
-   * @param {string[]} queues
+   * @param {string[]} names without the prefix
    * @param {number} wait
    * @param {number} lease
    */
-  async reserve(queues, wait, lease) {
+  async reserve(names, wait, lease) {
+    const { prefix } = this.#config;
+    const queues = names.map((name) => protocol.storedName(prefix, name));
     const start = performance.now();
     const commands = [protocol.reserve(queues, wait, lease), protocol.info(queues)];
     const [get, info] = commands.map((command) => this.send(command, wait + this.#config.timeout));
@@ -88,7 +90,7 @@ class Session {
       return null;
     }
     // The lease outlives a connection that broke between the two responses.
-    return protocol.parseJob(queues, message, details ?? await retrying(this.#config, () => this.send(protocol.info(queues, message))));
+    return protocol.parseJob(prefix, queues, message, details ?? await retrying(this.#config, () => this.send(protocol.info(queues, message))));
   }
 
   close() {

@@ -4,7 +4,7 @@ const { isIPv6 } = require('node:net');
 
 /**
  * @typedef {{host: string, port: number} | {path: string}} Address
- * @typedef {{hosts: Address[], tls: boolean, timeout: number, retry: number}
+ * @typedef {{hosts: Address[], tls: boolean, timeout: number, retry: number, prefix: string}
  *   & Record<'user' | 'password' | 'ca' | 'cert' | 'key', string | null>} Config
  */
 
@@ -47,8 +47,11 @@ function setOption(config, option) {
     if (!/^\d*\.?\d+$/.test(value)) throw invalid(`${name} must be a number of seconds`);
     config[name] = Number(value);
     if (!config.timeout) throw invalid('timeout must be positive');
+  } else if (name === 'prefix') {
+    if (!/^[A-Za-z0-9._:-]{1,100}$/.test(value)) throw invalid('bad prefix: expected 1 to 100 ASCII letters, digits or the characters . _ - :');
+    config.prefix = value;
   } else {
-    throw invalid(`unknown option ${name}; expected ca, cert, key, timeout or retry`);
+    throw invalid(`unknown option ${name}; expected ca, cert, key, timeout, retry or prefix`);
   }
 }
 
@@ -57,7 +60,7 @@ function parseUrl(url = process.env.QSERVER_URL || '127.0.0.1:11211') {
   if (typeof url !== 'string') throw invalid('expected a string');
   if (url.startsWith('/')) url = encodeURIComponent(url);
   const rest = url.replace(/^\w+:\/\//, '');
-  if (/^[^/?]*(?!\/?\?(ca|cert|key|timeout|retry)=)[/?].*@/s.test(rest)) throw invalid('percent-encode any / or ? in the password, as %2F or %3F');
+  if (/^[^/?]*(?!\/?\?(ca|cert|key|timeout|retry|prefix)=)[/?].*@/s.test(rest)) throw invalid('percent-encode any / or ? in the password, as %2F or %3F');
   if (/^[^?]*\/[^?]/.test(rest)) throw invalid('a path such as /0 is not allowed');
   const parts = /^(?:(qservers?):\/\/)?(?:([^:/?]+):([^/?]+)@)?([^/?@]+)\/?(?:\?(.*))?$/.exec(url);
   if (!parts) throw invalid('expected qserver[s]://[USER:PASSWORD@]HOST[:PORT][,HOST...][?OPTIONS]');
@@ -67,7 +70,7 @@ function parseUrl(url = process.env.QSERVER_URL || '127.0.0.1:11211') {
     user: user ? decode(user) : null,
     password: user ? decode(password) : null,
     tls: scheme === 'qservers',
-    ca: null, cert: null, key: null, timeout: 10, retry: 15,
+    ca: null, cert: null, key: null, timeout: 10, retry: 15, prefix: '',
   };
   for (const option of query ? query.split('&') : []) setOption(config, option);
   return config;

@@ -23,10 +23,11 @@ const { parseUrl } = require('./url');
 function settingsOf({ url, queues: names, concurrency = 1, lease = 30, backoff, name = `${hostname()}:${process.pid}`, ...rest }) {
   refuseUnknown(rest);
   const queues = [...new Set([names].flat())];
-  protocol.reserve(queues, 0, lease); // validates both
+  const config = parseUrl(url);
+  protocol.reserve(queues.map((queue) => protocol.storedName(config.prefix, queue)), 0, lease); // validates both
   if (!Number.isInteger(concurrency) || concurrency < 1) throw new RangeError('concurrency must be a positive integer');
   if (backoff != null) seconds('backoff', backoff);
-  return { config: parseUrl(url), queues, concurrency, lease, backoff, name };
+  return { config, queues, concurrency, lease, backoff, name };
 }
 
 /**

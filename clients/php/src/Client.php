@@ -49,6 +49,7 @@ final class Client
         string|int|null $key = null,
     ): ?int {
         $command = Command::enqueue(
+            $this->url,
             new Message($queue, $body, $delay, $priority, $ttl, $dedup, $trace, $group, $groupLimit, $key),
         );
         return $this->session->call($command)->expect($queue, 'HD')->messageId();
@@ -61,7 +62,7 @@ final class Client
      */
     public function enqueueMany(iterable $messages): array
     {
-        return BulkEnqueue::run($this->session, $messages);
+        return BulkEnqueue::run($this->url, $this->session, $messages);
     }
 
     /**
@@ -72,7 +73,8 @@ final class Client
      */
     public function add(string $queue, string $body, string|int $key, mixed ...$options): bool
     {
-        $command = Command::enqueue(new Message($queue, $body, ...$options, ...['key' => $key]), unique: true);
+        $message = new Message($queue, $body, ...$options, ...['key' => $key]);
+        $command = Command::enqueue($this->url, $message, unique: true);
         return $this->session->call($command)->expect($queue, 'HD', 'EX')->code === 'HD';
     }
 
@@ -83,7 +85,7 @@ final class Client
      */
     public function addMany(iterable $messages): array
     {
-        $results = BulkEnqueue::run($this->session, $messages, unique: true);
+        $results = BulkEnqueue::run($this->url, $this->session, $messages, unique: true);
         return array_map(static fn (mixed $result): bool => $result !== false, $results);
     }
 
@@ -96,7 +98,7 @@ final class Client
      */
     public function reserve(string|array $queues, float $wait = 0, int $lease = 30): ?Job
     {
-        $groups = Command::groupQueues((array) $queues);
+        $groups = Command::groupQueues($this->url, (array) $queues);
         foreach (count($groups) > 1 ? $groups : [] as $group) {
             if ($job = $this->reserveFrom($group, 0, $lease)) {
                 return $job;
@@ -109,11 +111,11 @@ final class Client
     private function reserveFrom(array $queues, float $wait, int $lease): ?Job
     {
         $first = array_shift($queues) ?? throw new InvalidArgumentException('no queue to reserve from');
-        $others = array_map(static fn (string $queue): string => 'or=' . Command::queueName($queue), $queues);
+        $others = array_map(fn (string $queue): string => 'or=' . $this->url->storedName($queue), $queues);
         $replies = [];
         $this->session->pipeline([
-            new Command('mg', $first, [...$others, 't=' . (int) ceil($wait * 1000), "lease=$lease"], 'v c f'),
-            new Command('mg', $first, [...$others, 'info'], 'v c'),
+            $this->command('mg', $first, [...$others, 't=' . (int) ceil($wait * 1000), "lease=$lease"], 'v c f'),
+            $this->command('mg', $first, [...$others, 'info'], 'v c'),
         ], $replies, $wait);
         [$message, $info] = $replies;
         if ($message->expect($first, 'VA', 'EN')->code === 'EN') {
@@ -121,9 +123,9 @@ final class Client
         }
         $receipt = $message->number('c');
         if ($info->number('c') !== $receipt) { // the connection broke between the two replies
-            $info = $this->session->call(new Command('mg', $first, [...$others, 'info', "id=$receipt"], 'v'));
+            $info = $this->session->call($this->command('mg', $first, [...$others, 'info', "id=$receipt"], 'v'));
         }
-        return $info->expect($first, 'VA', 'EN')->code === 'VA' ? self::job($first, $message, $info) : null;
+        return $info->expect($first, 'VA', 'EN')->code === 'VA' ? $this->job($first, $message, $info) : null;
     }
 
     public function ack(Job $job): bool
@@ -134,8 +136,8 @@ final class Client
     /** Removes the job like ack(), and records a failure. Use it if the job is retried or kept elsewhere. */
     public function ackFailed(Job $job, Throwable|string $reason): bool
     {
-        $command = self::onJob('ms', $job, ['fail', 'ack'], body: Reason::of($reason));
-        return self::wasReserved($job, $this->session->callOrFallBack($command, self::onJob('md', $job)));
+        $command = $this->onJob('ms', $job, ['fail', 'ack'], body: Reason::of($reason));
+        return self::wasReserved($job, $this->session->callOrFallBack($command, $this->onJob('md', $job)));
     }
 
     /**
@@ -192,12 +194,12 @@ final class Client
     /** Gives the job a new lease, starting now. */
     public function extend(Job $job, int $lease): bool
     {
-        return self::wasReserved($job, $this->session->call(self::onJob('mg', $job, flags: "T$lease")));
+        return self::wasReserved($job, $this->session->call($this->onJob('mg', $job, flags: "T$lease")));
     }
 
     public function counts(string $queue): Counts
     {
-        $reply = $this->session->call(new Command('me', $queue))->expect($queue, 'ME', 'EN');
+        $reply = $this->session->call($this->command('me', $queue))->expect($queue, 'ME', 'EN');
         $count = static fn (string $name): int => (int) $reply->number("$name=");
         return new Counts($count('ready'), $count('reserved'), $count('delayed'), $count('dead'), $count('age_ms'));
     }
@@ -205,21 +207,22 @@ final class Client
     /** Deletes all messages but dead letters, and returns their number. It is never repeated. */
     public function purge(string $queue): int
     {
-        $reply = $this->session->call(new Command('ma', $queue, ['purge'], 'v'), repeatable: false);
+        $reply = $this->session->call($this->command('ma', $queue, ['purge'], 'v'), repeatable: false);
         return (int) $reply->expect($queue, 'VA', 'NF')->value;
     }
 
     /** Deletes the waiting message that has this key, and returns whether there was one. It is never repeated. */
     public function cancel(string $queue, string|int $key): bool
     {
-        $command = new Command('md', $queue, [Command::nameOption('key', $key)]);
+        $command = $this->command('md', $queue, [Command::nameOption('key', $key)]);
         return $this->session->call($command, repeatable: false)->expect($queue, 'HD', 'NF')->code === 'HD';
     }
 
     /** Deletes a dead letter by message ID, and returns whether it existed. */
     public function deleteDead(string $queue, int $id): bool
     {
-        return $this->session->call(new Command('md', $queue, ["dead=$id"]))->expect($queue, 'HD', 'NF')->code === 'HD';
+        $command = $this->command('md', $queue, ["dead=$id"]);
+        return $this->session->call($command)->expect($queue, 'HD', 'NF')->code === 'HD';
     }
 
     /** Names this client on the dashboard. $queue is any queue from which it may reserve. */
@@ -228,7 +231,7 @@ final class Client
         if (strlen($name) > 200 || !preg_match('/^\P{C}*$/Du', $name)) {
             throw new InvalidArgumentException('a worker name must be at most 200 bytes of printable UTF-8');
         }
-        $this->session->greetWith(new Command('ms', $queue, ['setname'], body: $name));
+        $this->session->greetWith($this->command('ms', $queue, ['setname'], body: $name));
     }
 
     /** Closes the connection. The next call opens another. */
@@ -243,14 +246,14 @@ final class Client
      */
     private function settle(string $verb, Job $job, array $options = [], array $hints = [], ?string $body = null): bool
     {
-        $plain = self::onJob($verb, $job, $options, body: $body);
-        return self::wasReserved($job, $hints === []
-            ? $this->session->call($plain)
-            : $this->session->callOrFallBack(self::onJob($verb, $job, [...$options, ...$hints], body: $body), $plain));
+        $plain = $this->onJob($verb, $job, $options, body: $body);
+        $hinted = $hints === [] ? null : $this->onJob($verb, $job, [...$options, ...$hints], body: $body);
+        $reply = $hinted === null ? $this->session->call($plain) : $this->session->callOrFallBack($hinted, $plain);
+        return self::wasReserved($job, $reply);
     }
 
     /** @param list<string> $options */
-    private static function onJob(
+    private function onJob(
         string $verb,
         Job $job,
         array $options = [],
@@ -258,7 +261,18 @@ final class Client
         ?string $body = null,
     ): Command {
         $options[] = 'id=' . Command::word('receipt', $job->receipt);
-        return new Command($verb, $job->queue, $options, $flags, $body);
+        return $this->command($verb, $job->queue, $options, $flags, $body);
+    }
+
+    /** @param list<string> $options */
+    private function command(
+        string $verb,
+        string $queue,
+        array $options = [],
+        string $flags = '',
+        ?string $body = null,
+    ): Command {
+        return new Command($verb, $this->url->storedName($queue), $options, $flags, $body);
     }
 
     private static function wasReserved(Job $job, Reply $reply): bool
@@ -266,7 +280,7 @@ final class Client
         return $reply->expect($job->queue, 'HD', 'NF', 'EX', 'NS', 'EN')->code === 'HD';
     }
 
-    private static function job(string $queue, Reply $message, Reply $info): Job
+    private function job(string $queue, Reply $message, Reply $info): Job
     {
         /**
          * @var array{id: int, deliveries: int, trace: string, error: string, queue?: string, group?: string,
@@ -275,7 +289,7 @@ final class Client
         $details = json_decode($info->value, true, flags: JSON_THROW_ON_ERROR);
         return new Job(
             $message->value,
-            $details['queue'] ?? $queue,
+            $this->url->unprefixed($details['queue'] ?? '') ?? $queue,
             $details['id'],
             $message->number('c'),
             $details['deliveries'],

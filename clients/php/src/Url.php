@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace Qserver;
 
 use InvalidArgumentException;
+use Qserver\Internal\Command;
 
 /** Connection settings: qserver[s]://[user:password@]host[:port][,host[:port]...][?option=value&...] */
 final class Url
@@ -14,6 +15,7 @@ final class Url
      * @param float $timeout seconds per connect or reply
      * @param float $retry seconds for which a call keeps trying
      * @param ?float $connectTimeout seconds until a new connection's first reply, in place of $timeout
+     * @param string $prefix precedes every queue name on the server
      */
     private function __construct(
         public readonly array $hosts,
@@ -27,6 +29,7 @@ final class Url
         public readonly float $retry = 15,
         /** @internal */
         public readonly ?float $connectTimeout = null,
+        public readonly string $prefix = '',
     ) {
     }
 
@@ -38,7 +41,7 @@ final class Url
             return new self([$url]);
         }
         $rest = (string) preg_replace('~^\w+://~', '', $url);
-        if (preg_match('~^[^/?]*(?!/?\?(ca|cert|key|timeout|retry)=)[/?].*@~s', $rest)) {
+        if (preg_match('~^[^/?]*(?!/?\?(ca|cert|key|timeout|retry|prefix)=)[/?].*@~s', $rest)) {
             throw self::invalid('percent-encode any / or ? in the password, as %2F or %3F');
         }
         if (preg_match('~^[^?]*/[^?]~', $rest)) {
@@ -60,6 +63,7 @@ final class Url
             $options['key'] ?? null,
             (float) ($options['timeout'] ?? 10),
             (float) ($options['retry'] ?? 15),
+            prefix: $options['prefix'] ?? '',
         );
     }
 
@@ -82,13 +86,36 @@ final class Url
             $timeout,
             $retry,
             $connectTimeout,
+            $this->prefix,
         );
+    }
+
+    /** Returns a queue's name on the server. Client, Consumer and Worker call this themselves. */
+    public function storedName(string $queue): string
+    {
+        Command::queueName($queue);
+        if ($this->prefix === '') {
+            return $queue;
+        }
+        // The server reads {mail} as mail, but not after a prefix.
+        $name = preg_match('/^\{(.+)\}$/', $queue, $parts) ? $parts[1] : $queue;
+        $room = Command::MAX_KEY - strlen($this->prefix);
+        return strlen($name) <= $room ? $this->prefix . $name : throw new InvalidArgumentException(
+            "invalid queue name \"$queue\": expected at most $room bytes after the prefix $this->prefix",
+        );
+    }
+
+    /** Reverses storedName(). Returns null for a queue outside the prefix. */
+    public function unprefixed(string $stored): ?string
+    {
+        $inside = str_starts_with($stored, $this->prefix) && $stored !== $this->prefix;
+        return $inside ? substr($stored, strlen($this->prefix)) : null;
     }
 
     /** @return array<string, mixed> */
     public function __debugInfo(): array
     {
-        return ['hosts' => $this->hosts, 'user' => $this->user, 'tls' => $this->tls];
+        return ['hosts' => $this->hosts, 'user' => $this->user, 'tls' => $this->tls, 'prefix' => $this->prefix];
     }
 
     /** @return non-empty-list<string> */
@@ -120,7 +147,12 @@ final class Url
                 'ca', 'cert', 'key' => $value !== '' ? $value : throw self::invalid("$name must name a file"),
                 'timeout' => $seconds > 0 ? $value : throw self::invalid('timeout must be more than 0 seconds'),
                 'retry' => $seconds >= 0 ? $value : throw self::invalid('retry must be 0 or more seconds'),
-                default => throw self::invalid("unknown option $name; expected ca, cert, key, timeout or retry"),
+                'prefix' => preg_match('/^[A-Za-z0-9._:-]{1,100}$/D', $value) ? $value : throw self::invalid(
+                    'bad prefix: expected 1 to 100 ASCII letters, digits or the characters . _ - :',
+                ),
+                default => throw self::invalid(
+                    "unknown option $name; expected ca, cert, key, timeout, retry or prefix",
+                ),
             };
         }
         return $options;

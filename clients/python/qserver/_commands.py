@@ -1,4 +1,7 @@
-"""Validates arguments and encodes them as meta commands. Each command has exactly one reply."""
+"""Validates arguments and encodes them as meta commands. Each command has exactly one reply.
+
+Queue names are those on the server: see URL.stored_name. A command about a job gets that name from addressed.
+"""
 
 import hashlib
 import math
@@ -12,9 +15,10 @@ from functools import lru_cache
 from typing import NamedTuple
 from urllib.parse import quote
 
-from .records import GroupedMessage, Job, Message
+from .records import GroupedMessage, Job
 
 MAX_DELAY = 10 * 365 * 86400
+MAX_KEY = 250
 MAX_RELATIVE_TIME = 30 * 86400  # the protocol reads larger numbers as Unix times
 MAX_REASON = 4096
 PING = b"version\r\n"
@@ -34,7 +38,7 @@ class Versioned(NamedTuple):
 Command = bytes | Versioned
 
 
-def word(what: str, value: str, limit: int = 250) -> str:
+def word(what: str, value: str, limit: int = MAX_KEY) -> str:
     if not _WORD.fullmatch(value) or len(value.encode()) > limit:
         raise ValueError(f"invalid {what} {value!r}: expected 1 to {limit} bytes without slashes, spaces or control characters")
     return value
@@ -74,14 +78,12 @@ def _target(queue: str, options: list[str]) -> tuple[str, str]:
     """Returns a key and an L flag. The flag has no length limit but cannot hold a comma, so options with one go in the key."""
     split = max((i + 1 for i, option in enumerate(options) if "," in option), default=0)
     key = "/".join([word("queue name", queue), *options[:split]])
-    if len(key.encode()) > 250:
+    if len(key.encode()) > MAX_KEY:
         raise ValueError("the queue name and options exceed 250 bytes, which is the limit if an option contains a comma")
     return key, " L" + ",".join(options[split:]) if options[split:] else ""
 
 
-def enqueue(message: Message | GroupedMessage, unique: bool = False) -> bytes:
-    if not isinstance(message, GroupedMessage):
-        message = GroupedMessage(*message)
+def enqueue(queue: str, message: GroupedMessage, unique: bool) -> bytes:
     if unique and message.key is None:
         raise ValueError("a unique message has no key: expected a key that identifies its job")
     body = message.body.encode() if isinstance(message.body, str) else message.body
@@ -98,7 +100,7 @@ def enqueue(message: Message | GroupedMessage, unique: bool = False) -> bytes:
         if not 0 <= message.priority < 2**32:
             raise ValueError("priority must be between 0 and 4294967295")
         options.append(f"pri={message.priority:d}")
-    key, flags = _target(message.queue, options)
+    key, flags = _target(queue, options)
     if ttl:
         duration("ttl", ttl)
         if ttl <= delay:
@@ -112,6 +114,10 @@ def enqueue(message: Message | GroupedMessage, unique: bool = False) -> bytes:
 def cancel(queue: str, key: str | int) -> bytes:
     target, flags = _target(queue, [_name_option("key", key)])
     return f"md {target}{flags}\r\n".encode()
+
+
+def key_info(queue: str, key: str) -> bytes:
+    return _get([queue], _name_option("key", key), "info")
 
 
 def _get(queues: Sequence[str], *options: str) -> bytes:
@@ -129,7 +135,7 @@ def groups(queues: tuple[str, ...]) -> list[tuple[str, ...]]:
     for queue in queues:
         size = len(word("queue name", queue).encode())
         used += len(",or=") + size
-        if not runs or used > (250 if "," in queue else _MAX_LIST):  # see _target
+        if not runs or used > (MAX_KEY if "," in queue else _MAX_LIST):  # see _target
             runs.append([])
             used = size
         runs[-1].append(queue)
@@ -146,6 +152,15 @@ def reserve(queues: tuple[str, ...], wait: float, lease: float, concurrent: bool
 
 def info(queues: Sequence[str], receipt: int) -> bytes:
     return _get(queues, "info", f"id={receipt}")
+
+
+def addressed(command: Command, queue: str) -> Command:
+    """Replaces the queue name in one of the following commands about a job. Their options are in flags, so the name is the whole key."""
+    def replace(line: bytes) -> bytes:
+        verb, _, rest = line.split(b" ", 2)
+        return b" ".join((verb, queue.encode(), rest))
+
+    return replace(command) if isinstance(command, bytes) else Versioned(*map(replace, command))
 
 
 def ack(job: Job) -> bytes:

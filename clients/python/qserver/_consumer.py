@@ -19,21 +19,21 @@ class Consumer:
         """queue is any queue from which the user may take. concurrent says that the worker holds several jobs at once."""
         self._concurrent = concurrent
         self._lease = commands.lease_seconds(lease)
-        self._pool = Pool(url, commands.set_name(queue, name or f"{socket.gethostname()}:{os.getpid()}"))
+        self._pool = Pool(url, commands.set_name(url.stored_name(queue), name or f"{socket.gethostname()}:{os.getpid()}"))
         self._keeper = Keeper(url, self._lease)
         self.settle = self._keeper.settle
         self._started = False
         self._logged: set[str] = set()
         self._pauses = pauses()
 
-    def reserve(self, orders: Sequence[Queues], wait: float = 1) -> list[Job]:
+    def reserve(self, orders: Sequence[Queues], wait: float = 1, probe: bytes = b"") -> list[Job]:
         """Returns jobs that the caller must settle, or none during an outage. Raises Refused only before the first success.
 
         Calls must not overlap: the server finds the job that crashes a worker only if one connection holds them all.
         """
         start = time.monotonic()
         try:
-            jobs = reserve_batch(self._pool, orders, wait, self._lease, self._concurrent)
+            jobs = reserve_batch(self._pool, orders, wait, self._lease, self._concurrent, probe)
         except Error as error:
             if isinstance(error, Refused) and not self._started:
                 raise
@@ -53,7 +53,7 @@ class Consumer:
         return jobs
 
     def _still_leased(self, job: Job) -> bool:
-        [reply] = self._pool.once([commands.extend(job.queue, job.receipt, self._lease)])
+        [reply] = self._pool.once([commands.extend(self._pool.url.stored_name(job.queue), job.receipt, self._lease)])
         if isinstance(reply, Error) or reply[0][0] != b"HD":
             self.settle(job, commands.requeue(job))
             return False

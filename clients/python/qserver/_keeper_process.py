@@ -84,7 +84,8 @@ class _Leases:
         if not (keys := list(islice(pending, MAX_PIPELINE))):
             return
         failure = None
-        for key, reply in zip(keys, self._pool.once([pending[key] for key in keys])):
+        request = [commands.addressed(pending[key], self._pool.url.stored_name(key[0])) for key in keys]
+        for key, reply in zip(keys, self._pool.once(request)):
             if isinstance(reply, PermissionDenied):
                 _log(f"{key[0]}: message {key[2]} will run again when its lease expires: {reply}")
             elif isinstance(reply, Error):

@@ -19,29 +19,36 @@ class LastAttempt(Reserved):
     """A job that the queue's max_deliveries makes a dead letter if it fails. Older servers do not tell."""
 
 
-def reserve_batch(pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool = False) -> list[Job]:
+def reserve_batch(
+    pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool = False, probe: bytes = b"",
+) -> list[Job]:
     """Reserves up to one job for each ordering of the same queues, and waits only for the first.
 
     concurrent tells the server that the connection's jobs run in several slots, of which a suspect may occupy only one.
+    probe is a command to run after the gets, in the same round trip.
     """
+    if pool.url.prefix:
+        stored = {queues: tuple(map(pool.url.stored_name, queues)) for queues in set(orders)}
+        orders = [stored[queues] for queues in orders]
     groups = commands.groups(orders[0])
     if len(groups) == 1:
-        return _pipeline(pool, orders, wait, lease, concurrent)
+        return _pipeline(pool, orders, wait, lease, concurrent, probe)
     deadline = time.monotonic() + wait
     while True:
         for group in groups:
-            if jobs := _pipeline(pool, [group] * len(orders), 0, lease, concurrent):
+            if jobs := _pipeline(pool, [group] * len(orders), 0, lease, concurrent, probe):
                 return jobs
         if (left := deadline - time.monotonic()) <= 0:
             return []
         time.sleep(min(left, _POLL))
 
 
-def _pipeline(pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool) -> list[Job]:
+def _pipeline(pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool, probe: bytes) -> list[Job]:
     request = list(commands.reserve(orders[0], wait, lease, concurrent))
     for queues in orders[1:_MAX_REQUEST // sum(len(command.new) for command in request)]:
         request += commands.reserve(queues, 0, lease, concurrent)
-    replies = pool.once(request, wait)
+    replies = pool.once([*request, probe] if probe else request, wait)
+    probed = replies.pop() if probe else None
     checked(replies[0])
     jobs: list[Job] = []
     for queues, reply, details in zip(orders, replies[::2], replies[1::2]):
@@ -53,7 +60,9 @@ def _pipeline(pool: Pool, orders: Sequence[Queues], wait: float, lease: float, c
         info = json.loads(details[1].decode() or "{}")
         if info.get("receipt") == receipt:  # otherwise the reservation has already ended
             kind = LastAttempt if 0 < info.get("max_deliveries", 0) <= info["deliveries"] else Reserved
-            job = kind(info.get("queue", queues[0]), reply[1], info["id"], receipt, info["deliveries"], info["trace"], info["error"])
+            queue = info.get("queue", queues[0]).removeprefix(pool.url.prefix)
+            job = kind(queue, reply[1], info["id"], receipt, info["deliveries"], info["trace"], info["error"])
             job.names = info.get("group", ""), info.get("key", "")
+            job.enqueued_ms, job.probed = info["enqueued_ms"], probed
             jobs.append(job)
     return jobs

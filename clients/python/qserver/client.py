@@ -32,7 +32,7 @@ class Client:
         A message with a key replaces the waiting one that has it.
         """
         message = GroupedMessage(queue, body, delay, priority, ttl, dedup, trace, group=group, group_limit=group_limit, key=key)
-        [reply] = self._pool.retrying([commands.enqueue(message)])
+        [reply] = self._pool.retrying([self._enqueue_command(message)])
         return _message_id(queue, reply)
 
     def enqueue_many(self, messages: Iterable[Message] | Iterable[Message | GroupedMessage]) -> list[int | None]:
@@ -41,7 +41,7 @@ class Client:
 
     def add(self, queue: str, body: bytes | str, *, key: str | int, **options: Any) -> bool:
         """Enqueues a message unless an unfinished one has its key, and returns whether it is stored. The options are enqueue's."""
-        [reply] = self._pool.retrying([commands.enqueue(GroupedMessage(queue, body, key=key, **options), unique=True)])
+        [reply] = self._pool.retrying([self._enqueue_command(GroupedMessage(queue, body, key=key, **options), unique=True)])
         if _is_taken(reply):
             return False
         _message_id(queue, reply)
@@ -64,42 +64,42 @@ class Client:
 
     def ack(self, job: Job) -> bool:
         """Deletes a finished job."""
-        return self._succeeds(commands.ack(job))
+        return self._succeeds(job, commands.ack(job))
 
     def ack_failed(self, job: Job, reason: str | BaseException) -> bool:
         """Deletes a job that failed and is handled elsewhere, and records the failure. An older server only deletes it."""
-        return self._succeeds(commands.ack_failed(job, reason))
+        return self._succeeds(job, commands.ack_failed(job, reason))
 
     def fail(self, job: Job, reason: str | BaseException, *, backoff: float | None = None) -> bool:
         """Counts a failed attempt, and moves the job to the back. The backoff defaults to the queue's, or else to 5 seconds, doubling."""
-        return self._succeeds(commands.fail(job.queue, job.receipt, reason, commands.backoff(backoff)))
+        return self._succeeds(job, commands.fail(job.queue, job.receipt, reason, commands.backoff(backoff)))
 
     def bury(self, job: Job, reason: str | BaseException) -> bool:
         """Makes the job a dead letter."""
-        return self._succeeds(commands.bury(job, reason))
+        return self._succeeds(job, commands.bury(job, reason))
 
     def requeue(self, job: Job, *, delay: float = 0) -> bool:
         """Releases the job without counting an attempt. With a delay it moves to the back, and otherwise keeps its position."""
-        return self._succeeds(commands.requeue(job, delay))
+        return self._succeeds(job, commands.requeue(job, delay))
 
     def extend(self, job: Job, lease: float = 30) -> bool:
         """Gives the job a new lease, starting now."""
-        return self._succeeds(commands.extend(job.queue, job.receipt, lease))
+        return self._succeeds(job, commands.extend(job.queue, job.receipt, lease))
 
     def counts(self, queue: str) -> Counts:
         """Returns zeros for an unknown queue."""
-        words, _ = self._pool.call(f"me {commands.word('queue name', queue)}\r\n".encode())
+        words, _ = self._pool.call(f"me {self.url.stored_name(queue)}\r\n".encode())
         fields = dict(word.decode().split("=") for word in words[2:])
         return Counts(*(int(fields.get(name, 0)) for name in Counts._fields))
 
     def purge(self, queue: str) -> int:
         """Deletes all messages except dead letters, and returns their number. A purge is never repeated."""
-        command = f"ma {commands.word('queue name', queue)} v Lpurge\r\n".encode()
+        command = f"ma {self.url.stored_name(queue)} v Lpurge\r\n".encode()
         return int(self._once(command, f"purging {queue}")[1] or 0)
 
     def cancel(self, queue: str, key: str | int) -> bool:
         """Deletes the waiting message that has this key, and returns whether there was one. It is never repeated."""
-        return self._once(commands.cancel(queue, key), f"canceling {key!r} in {queue}")[0][0] == b"HD"
+        return self._once(commands.cancel(self.url.stored_name(queue), key), f"canceling {key!r} in {queue}")[0][0] == b"HD"
 
     def ping(self) -> None:
         """Raises unless a server accepts the connection and the credentials."""
@@ -115,12 +115,17 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
+    def _enqueue_command(self, message: Message | GroupedMessage, unique: bool = False) -> bytes:
+        if not isinstance(message, GroupedMessage):
+            message = GroupedMessage(*message)
+        return commands.enqueue(self.url.stored_name(message.queue), message, unique)
+
     def _store(self, entries: Sequence[tuple[Message | GroupedMessage, bool]]) -> dict[int, int | None]:
         """Pipelines messages, each with whether it is unique. Returns the IDs of the stored ones by position."""
         stored: dict[int, int | None] = {}
         errors: dict[int, Error] = {}
         start = 0
-        for chunk in _chunks([commands.enqueue(*entry) for entry in entries]):
+        for chunk in _chunks([self._enqueue_command(*entry) for entry in entries]):
             for index, reply in enumerate(self._pool.retrying(chunk), start):
                 try:
                     if not _is_taken(reply):
@@ -140,8 +145,8 @@ class Client:
         except Unavailable as error:
             raise OutcomeUnknown(f"the outcome of {action} is unknown: {error}") from error
 
-    def _succeeds(self, command: commands.Command) -> bool:
-        return self._pool.call(command)[0][0] == b"HD"
+    def _succeeds(self, job: Job, command: commands.Command) -> bool:
+        return self._pool.call(commands.addressed(command, self.url.stored_name(job.queue)))[0][0] == b"HD"
 
 
 def queue_tuple(queues: str | Sequence[str]) -> tuple[str, ...]:

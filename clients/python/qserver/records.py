@@ -2,7 +2,7 @@
 
 from dataclasses import KW_ONLY, dataclass
 from datetime import timedelta
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 
 class Message(NamedTuple):
@@ -61,6 +61,9 @@ class Reserved(Job):
     """A job with the details that are not among its fields."""
 
     names = "", ""  # group and key
+    enqueued_ms = 0  # Unix time, by the server's clock
+    probed: Any = None  # the reply to reserve_batch's probe
+    revoked_id = ""  # the ID of a Celery task that must not run
 
 
 def public(job: Job) -> Job:

@@ -5,6 +5,8 @@ import re
 from typing import Any, NamedTuple
 from urllib.parse import quote, unquote
 
+from ._commands import MAX_KEY, word
+
 Address = tuple[str, int] | str  # host and port, or the path of a Unix socket
 
 
@@ -28,7 +30,7 @@ class URL(NamedTuple):
         if text.startswith("/"):
             return cls((text,))
         rest = re.sub(r"^\w+://", "", text)
-        if re.match(r"(?s)[^/?]*(?!/?\?(ca|cert|key|timeout|retry)=)[/?].*@", rest):
+        if re.match(r"(?s)[^/?]*(?!/?\?(ca|cert|key|timeout|retry|prefix)=)[/?].*@", rest):
             raise ValueError("invalid qserver URL: percent-encode any / or ? in the password, as %2F or %3F")
         if re.match(r"[^?]*/[^?]", rest):
             raise ValueError("invalid qserver URL: a path such as /0 is not allowed")
@@ -40,11 +42,62 @@ class URL(NamedTuple):
         if "key" in options and "cert" not in options:
             raise ValueError("invalid qserver URL: key requires cert")
         tls = scheme == "qservers" or "ca" in options or "cert" in options
-        return cls(tuple(map(_address, hosts.split(","))), user and unquote(user), password and unquote(password), tls, **options)
+        prefix = options.pop("prefix", "")
+        url = cls(tuple(map(_address, hosts.split(","))), user and unquote(user), password and unquote(password), tls, **options)
+        return _Prefixed.of(url, prefix) if prefix else url
+
+    # Programs unpack this tuple, so this is not a field.
+    @property
+    def prefix(self) -> str:
+        """The text that precedes every queue name on the server. It is empty by default."""
+        return self._prefix if isinstance(self, _Prefixed) else ""
+
+    def stored_name(self, queue: str) -> str:
+        """Returns a queue's name on the server. Client and Worker call this themselves."""
+        word("queue name", queue)
+        if not (prefix := self.prefix):
+            return queue
+        if len(queue) > 2 and queue[0] == "{" and queue[-1] == "}":  # the server reads {mail} as mail, but not after a prefix
+            queue = queue[1:-1]
+        if len(queue.encode()) > (room := MAX_KEY - len(prefix)):
+            raise ValueError(f"invalid queue name {queue!r}: expected at most {room} bytes after the prefix {prefix}")
+        return prefix + queue
+
+    def unprefixed(self, stored: str) -> str | None:
+        """Reverses stored_name. Returns None for a queue outside the prefix."""
+        return stored.removeprefix(self.prefix) if stored.startswith(self.prefix) and stored != self.prefix else None
 
     def __repr__(self) -> str:
         login = f"{quote(self.user)}:**@" if self.user else ""
-        return f"{'qservers' if self.tls else 'qserver'}://{login}{','.join(map(format_address, self.hosts))}"
+        query = f"?prefix={self.prefix}" if self.prefix else ""
+        return f"{'qservers' if self.tls else 'qserver'}://{login}{','.join(map(format_address, self.hosts))}{query}"
+
+
+class _Prefixed(URL):
+    """A URL with a prefix, which copies keep and comparisons include."""
+
+    _prefix: str
+
+    @classmethod
+    def of(cls, url: URL, prefix: str) -> "_Prefixed":
+        prefixed = cls(*url)
+        prefixed._prefix = prefix
+        return prefixed
+
+    def _replace(self, /, **changes: Any) -> "_Prefixed":
+        return self.of(super()._replace(**changes), self._prefix)
+
+    def __replace__(self, /, **changes: Any) -> "_Prefixed":
+        return self._replace(**changes)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, URL) and (*self, self.prefix) == (*other, other.prefix)
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
+
+    def __hash__(self) -> int:
+        return hash((*self, self.prefix))
 
 
 def format_address(address: Address) -> str:
@@ -65,11 +118,15 @@ def _address(text: str) -> Address:
 
 def _option(pair: str) -> tuple[str, Any]:
     name, _, value = map(unquote, pair.partition("="))
+    if name == "prefix":
+        if not re.fullmatch(r"[A-Za-z0-9._:-]{1,100}", value):
+            raise ValueError("invalid qserver URL: bad prefix: expected 1 to 100 ASCII letters, digits or the characters . _ - :")
+        return name, value
     if name in ("ca", "cert", "key"):
         if value:
             return name, value
     elif name not in ("timeout", "retry"):
-        raise ValueError(f"invalid qserver URL: unknown option {name}; expected ca, cert, key, timeout or retry")
+        raise ValueError(f"invalid qserver URL: unknown option {name}; expected ca, cert, key, timeout, retry or prefix")
     elif re.fullmatch(r"[0-9]{1,9}(\.[0-9]+)?", value) and (float(value) or name == "retry"):
         return name, float(value)
     raise ValueError(f"invalid qserver URL: bad value for {name}")

@@ -140,11 +140,20 @@ func (b *actionBody) checkDestination(queue string) error {
 	return nil
 }
 
+// errSkipped is wrapped by the error of an action that ran to its end, but left out some messages.
+var errSkipped = errors.New("skipped")
+
 // run does it, and says what it has done. With ask it first says what it would do, and with how many messages, and asks whether that is meant. The
 // server does nothing if by then the number is another.
 func (b *actionBody) run(ctx context.Context, r *remote.Server, queue string, ask, asJSON bool, stdout, stderr io.Writer) error {
 	if strings.Contains(b.To, "*") {
 		return cli.UsageError("%s: expected the name of a single destination queue, without *", cli.Quoted(b.To))
+	}
+	if err := checkGroupFilter(ctx, r, b.Filter.Group); err != nil {
+		return err
+	}
+	if err := b.warnOfDelayed(ctx, r, queue, stderr); err != nil {
+		return err
 	}
 	action := apitypes.Action{Queue: queue, Do: b.Do, State: b.State, Ended: true}
 	n, err := int64(-1), error(nil)
@@ -185,8 +194,8 @@ func (b *actionBody) run(ctx context.Context, r *remote.Server, queue string, as
 	case action.Error != "":
 		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s; %d %s still %s", action.Error, action.Left, cli.Plural(int(action.Left), "message"), b.State))
 	case others > 0:
-		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%d %s skipped: no longer %s, or unreadable; qserver peek %s -state %s lists the remaining ones", others,
-			cli.Plural(int(others), "message"), b.State, cli.Quoted(queue), b.State))
+		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%d %s %w: no longer %s, or unreadable; qserver peek %s -state %s lists the remaining ones", others,
+			cli.Plural(int(others), "message"), errSkipped, b.State, cli.Quoted(queue), b.State))
 	}
 	return err
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -84,7 +85,14 @@ func startFake(t *testing.T) (*fakeServer, string) {
 // runCommand returns what a command prints, what it asks to change, and its error.
 func runCommand(t *testing.T, line ...string) string {
 	t.Helper()
+	return runWithAnswers(t, nil, line...)
+}
+
+// runWithAnswers is runCommand with answers that take precedence over those of testdata/answers.json.
+func runWithAnswers(t *testing.T, answers map[string]json.RawMessage, line ...string) string {
+	t.Helper()
 	f, address := startFake(t)
+	maps.Copy(f.answers, answers)
 	all := Commands()
 	c := all[slices.IndexFunc(all, func(c cli.Command) bool { return c.Name == line[0] })]
 	var out bytes.Buffer

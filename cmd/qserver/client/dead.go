@@ -60,6 +60,9 @@ func dead(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 		if len(operands) != 1 {
 			return cli.UsageError("dead: expected one QUEUE with -messages, -error, -group or -id (qserver dead -help)")
 		}
+		if err := checkGroupFilter(ctx, r, group); err != nil {
+			return err
+		}
 		found, err := writeMessages(ctx, r, operands[0], query, n, *asJSON, stdout)
 		if err == nil && found == 0 && !*asJSON {
 			_, err = fmt.Fprintf(stdout, "no dead message in %s matches\n", cli.Quoted(operands[0]))

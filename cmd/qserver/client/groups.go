@@ -1,28 +1,44 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
+	"qserver/internal/value"
 	"qserver/storage/queue"
 )
 
 // nameFlag reads a message group or a job key. An empty one is refused, since it may be a script's unset variable.
 func nameFlag(to **string) func(string) error {
 	return func(text string) error {
-		if *to = &text; text == "" || len(text) > queue.MaxGroupName || !utf8.ValidString(text) {
-			return fmt.Errorf("expected 1 to %d bytes of UTF-8", queue.MaxGroupName)
-		}
+		*to = &text
+		return value.CheckName([]byte(text))
+	}
+}
+
+// checkGroupFilter returns an error if a group is given and the server cannot select by it. An older server would ignore the filter of a list
+// or a count.
+func checkGroupFilter(ctx context.Context, r *remote.Server, group *string) error {
+	if group == nil {
 		return nil
 	}
+	var s apitypes.Status
+	err := r.Send(ctx, http.MethodGet, "/api/v1/status", nil, &s)
+	if recovered := s.Messages != nil; err != nil || !recovered || s.Format >= queue.Format4 {
+		return err
+	}
+	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("-group needs data format %d, which is not active on this server; "+
+		"upgrade it, or see qserver status for what holds the format back", queue.Format4))
 }
 
 // groupsFullText says why no ready message is delivered.
@@ -58,12 +74,29 @@ func writeGroups(s cli.Screen, rows []json.RawMessage) error {
 
 // purgeGroup deletes the waiting messages of a group. The ready ones go first, since deleting a retry that holds the group would let them run.
 func purgeGroup(ctx context.Context, r *remote.Server, queue string, group *string, ask, asJSON bool, stdout, stderr io.Writer) error {
+	var skipped error
 	for _, state := range []string{"ready", "delayed"} {
 		body := actionBody{Do: "delete", State: state}
 		body.Filter.Group = group
-		if err := body.run(ctx, r, queue, ask, asJSON, stdout, stderr); err != nil {
+		if err := body.run(ctx, r, queue, ask, asJSON, stdout, stderr); errors.Is(err, errSkipped) { // a worker took some meanwhile
+			skipped = cmp.Or(skipped, err)
+		} else if err != nil {
 			return err
 		}
 	}
-	return nil
+	return skipped
+}
+
+// warnOfDelayed says which messages stay behind if b moves all ready messages of a group.
+func (b *actionBody) warnOfDelayed(ctx context.Context, r *remote.Server, queue string, stderr io.Writer) error {
+	if b.Do != "move" || b.State != "ready" || b.Filter.Group == nil || b.Filter.Text != "" || b.IDs != nil {
+		return nil
+	}
+	delayed := actionBody{State: "delayed"}
+	delayed.Filter.Group = b.Filter.Group
+	n, err := delayed.count(ctx, r, queue)
+	if n > 0 {
+		fmt.Fprintf(stderr, "%s will stay, including any retry that holds the group; use -state delayed to move those\n", delayed.counted(queue, n))
+	}
+	return err
 }

@@ -54,6 +54,9 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	if err != nil {
 		return err
 	}
+	if err := checkGroupFilter(ctx, r, group); err != nil {
+		return err
+	}
 	queue := operands[0]
 	var name string
 	if group != nil {

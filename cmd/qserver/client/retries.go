@@ -79,6 +79,9 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	case body.Do != "":
 		return body.run(ctx, r, operands[0], body.Do != "redrive" && !*yes, *asJSON, stdout, stderr)
 	default:
+		if err := checkGroupFilter(ctx, r, body.Filter.Group); err != nil {
+			return err
+		}
 		found, err = writeMessages(ctx, r, operands[0], query, n, *asJSON, stdout)
 	}
 	if err == nil && found == 0 && !*asJSON {

@@ -3,15 +3,12 @@ package wire
 import (
 	"bytes"
 	"encoding/hex"
-	"fmt"
-	"unicode/utf8"
+
+	"qserver/internal/value"
 )
 
 // JobOptions are the options of an enqueue that name its message group and its job key.
 const JobOptions = OptGroup | OptGroupLimit | OptKey
-
-// maxName is the longest value of group= and key=, in bytes after decoding.
-const maxName = 128
 
 // Errors for JobOptions in a command that cannot have them. They match ErrOption.
 var (
@@ -34,7 +31,7 @@ func (k *Key) JobKey() string { return k.name(OptKey, "/key=") }
 func (k *Key) GroupLimit() string { return string(k.value(OptGroupLimit, "/group_limit=")) }
 
 func (k *Key) name(opt OptionSet, prefix string) string {
-	var buf [maxName]byte
+	var buf [value.MaxName]byte
 	return string(appendDecoded(buf[:0], k.value(opt, prefix)))
 }
 
@@ -64,11 +61,11 @@ func appendDecoded(b, s []byte) []byte {
 	return b
 }
 
-// checkName validates the value of group= or key=. It must be UTF-8, or JSON could not show it and no filter could match it.
-func checkName(option, value []byte) error {
-	var buf [maxName]byte
-	if name := appendDecoded(buf[:0], value); len(name) == 0 || len(name) > maxName || !utf8.Valid(name) {
-		return badValue(option, fmt.Sprintf("expected 1 to %d bytes of UTF-8 after percent-decoding", maxName))
+// checkName validates the value of group= or key=.
+func checkName(option, encoded []byte) error {
+	var buf [value.MaxName]byte
+	if err := value.CheckName(appendDecoded(buf[:0], encoded)); err != nil {
+		return badValue(option, err.Error()+" after percent-decoding")
 	}
 	return nil
 }

@@ -9,6 +9,7 @@ use InvalidArgumentException;
 use Qserver\Exception\BulkException;
 use Qserver\Exception\QserverException;
 use Qserver\Message;
+use Qserver\Url;
 
 /**
  * Enqueues messages in pipelined chunks.
@@ -25,11 +26,11 @@ final class BulkEnqueue
      * @param iterable<Message> $messages
      * @return list<int|false|null> false for a unique message whose key is taken
      */
-    public static function run(Session $session, iterable $messages, bool $unique = false): array
+    public static function run(Url $url, Session $session, iterable $messages, bool $unique = false): array
     {
         $results = [];
         try {
-            foreach (self::chunks($messages, $unique) as $chunk) {
+            foreach (self::chunks($url, $messages, $unique) as $chunk) {
                 $replies = [];
                 try {
                     $session->pipeline($chunk, $replies);
@@ -41,7 +42,7 @@ final class BulkEnqueue
                     }
                 }
                 foreach ($replies as $index => $reply) {
-                    $reply->expect($chunk[$index]->queue, 'HD', 'EX');
+                    $reply->expect((string) $url->unprefixed($chunk[$index]->queue), 'HD', 'EX');
                 }
             }
         } catch (QserverException | InvalidArgumentException $error) {
@@ -54,11 +55,11 @@ final class BulkEnqueue
      * @param iterable<Message> $messages
      * @return Generator<array<int, Command>> commands by position in the input
      */
-    private static function chunks(iterable $messages, bool $unique): Generator
+    private static function chunks(Url $url, iterable $messages, bool $unique): Generator
     {
         [$chunk, $bytes, $index] = [[], 0, 0];
         foreach ($messages as $message) {
-            $chunk[$index++] = Command::enqueue($message, $unique);
+            $chunk[$index++] = Command::enqueue($url, $message, $unique);
             $bytes += strlen($message->body);
             if (count($chunk) === self::CHUNK_MESSAGES || $bytes >= self::CHUNK_BYTES) {
                 yield $chunk;

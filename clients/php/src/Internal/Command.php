@@ -6,6 +6,7 @@ namespace Qserver\Internal;
 
 use InvalidArgumentException;
 use Qserver\Message;
+use Qserver\Url;
 
 /**
  * A validated command of the meta protocol.
@@ -14,7 +15,7 @@ use Qserver\Message;
  */
 final class Command
 {
-    private const MAX_KEY = 250;
+    public const MAX_KEY = 250;
     private const MAX_LINE = 8190;
     private const MAX_NAME = 128; // bytes of a group name or job key
     private const NAME_PREFIX = 23; // characters that a longer one keeps
@@ -23,7 +24,10 @@ final class Command
 
     public readonly string $line;
 
-    /** @param list<string> $options */
+    /**
+     * @param string $queue its name on the server
+     * @param list<string> $options
+     */
     public function __construct(
         string $verb,
         public readonly string $queue,
@@ -48,7 +52,7 @@ final class Command
     }
 
     /** Returns an enqueue that is safe to repeat, because it always has a dedup ID. */
-    public static function enqueue(Message $message, bool $unique = false): self
+    public static function enqueue(Url $url, Message $message, bool $unique = false): self
     {
         if ($unique && $message->key === null) {
             throw new InvalidArgumentException('a unique message has no key: expected a key that identifies its job');
@@ -72,7 +76,8 @@ final class Command
             $message->ttl > self::MAX_RELATIVE_TTL => 'c T' . (time() + $message->ttl), // read as a Unix time
             default => "c T$message->ttl",
         };
-        return new self('ms', $message->queue, $options, $unique ? "$flags ME" : $flags, $message->body);
+        $queue = $url->storedName($message->queue);
+        return new self('ms', $queue, $options, $unique ? "$flags ME" : $flags, $message->body);
     }
 
     /** @return list<string> */
@@ -110,11 +115,11 @@ final class Command
      * @param list<string> $queues
      * @return non-empty-list<list<string>>
      */
-    public static function groupQueues(array $queues): array
+    public static function groupQueues(Url $url, array $queues): array
     {
         [$groups, $group, $bytes] = [[], [], 0];
         foreach ($queues as $queue) {
-            $size = strlen(',or=' . self::queueName($queue));
+            $size = strlen(',or=' . $url->storedName($queue));
             if (($bytes += $size) > self::MAX_QUEUE_LIST) {
                 [$groups[], $group, $bytes] = [$group, [], $size];
             }

@@ -25,7 +25,8 @@ final class Connection
     public function __construct(private readonly Url $url, private readonly string $host)
     {
         $this->timeout = $url->connectTimeout ?? $url->timeout;
-        $this->stream = $this->open();
+        $tls = $url->tls ? ['cafile' => $url->ca, 'local_cert' => $url->cert, 'local_pk' => $url->key] : null;
+        $this->stream = Socket::open($host, $tls, $this->timeout);
         // A server that requires no login would enqueue the credentials as a message, so ask first.
         // qserver answers an unknown stats group with END, and memcached with ERROR.
         $reply = $this->handshake("stats qserver\r\n");
@@ -51,43 +52,17 @@ final class Connection
     public function receive(float $wait = 0): Reply
     {
         $this->setTimeout($this->timeout + $wait);
-        $line = (string) @fgets($this->stream, 16384);
-        if (!str_ends_with($line, "\r\n")) {
-            throw $this->broken();
+        $line = $this->line();
+        // Of statistics, only the queues' names are kept: there are some twenty lines for each.
+        for ($value = ''; str_starts_with($line, 'STAT '); $line = $this->line()) {
+            $value .= preg_match('/^STAT queue_(\S+)_ready \d+\r$/', $line, $name) ? "$name[1]\n" : '';
         }
-        $value = '';
         if (str_starts_with($line, 'VA ')) {
             $value = $this->read((int) substr($line, 3));
             $this->read(2);
         }
         $reply = new Reply(substr($line, 0, -2), $value);
         return $reply->isUnavailable() ? throw new ConnectionException("$this->host: $reply->line") : $reply;
-    }
-
-    /** @return resource */
-    private function open()
-    {
-        $scheme = str_starts_with($this->host, '/') ? 'unix' : ($this->url->tls ? 'tls' : 'tcp');
-        $context = stream_context_create([
-            'socket' => ['tcp_nodelay' => true],
-            'ssl' => array_filter([
-                'peer_name' => trim(substr($this->host, 0, (int) strrpos($this->host, ':')), '[]'),
-                'cafile' => $this->url->ca,
-                'local_cert' => $this->url->cert,
-                'local_pk' => $this->url->key,
-            ]),
-        ]);
-        $warning = null; // PHP reports the cause of a TLS failure only in its first warning
-        set_error_handler(static function (int $level, string $message) use (&$warning): bool {
-            $warning ??= strtr($message, ['stream_socket_client(): ' => '', "\n" => ' ']);
-            return true;
-        });
-        try {
-            return stream_socket_client("$scheme://$this->host", timeout: $this->timeout, context: $context)
-                ?: throw new ConnectionException("$this->host: $warning");
-        } finally {
-            restore_error_handler();
-        }
     }
 
     private function handshake(#[\SensitiveParameter] string $data): Reply
@@ -110,6 +85,12 @@ final class Connection
                 return;
             }
         }
+    }
+
+    private function line(): string
+    {
+        $line = (string) @fgets($this->stream, 16384);
+        return str_ends_with($line, "\r\n") ? $line : throw $this->broken();
     }
 
     private function read(int $length): string

@@ -7,6 +7,7 @@ namespace Qserver\Laravel;
 use Illuminate\Queue\Connectors\ConnectorInterface;
 use InvalidArgumentException;
 use Qserver\Client;
+use Qserver\Internal\Admin;
 
 /**
  * Validates a connection's configuration, whose values may be strings from the environment.
@@ -15,10 +16,12 @@ use Qserver\Client;
  */
 final class Connector implements ConnectorInterface
 {
-    private const OPTIONS = ['driver', 'url', 'queue', 'lease', 'block_for', 'after_commit', 'defer_signals'];
+    private const OPTIONS = [
+        'driver', 'url', 'queue', 'lease', 'block_for', 'after_commit', 'defer_signals', 'admin', 'admin_ca', 'horizon',
+    ];
     /** The Redis driver's options, each with what replaces it if ignoring it could do harm. */
     private const REDIS_OPTIONS = [
-        'connection' => '[url] selects the server, and applications that share one need different queue names',
+        'connection' => '[url] selects the server, and its option prefix separates applications that share one',
         'retry_after' => "[lease] limits the wait for an unreachable worker, and --timeout a job's duration",
         'migration_batch_size' => null,
     ];
@@ -39,8 +42,9 @@ final class Connector implements ConnectorInterface
         $option = static fn (string $name, mixed $default, int $filter, string $expected, array $range = []): mixed
             => filter_var($config[$name] ?? $default, $filter, ['options' => $range, 'flags' => FILTER_NULL_ON_FAILURE])
             ?? throw new InvalidArgumentException("The qserver connection's option [$name] must be $expected.");
+        $client = new Client($config['url'] ?? null);
         return new QserverQueue(
-            new Client($config['url'] ?? null),
+            $client,
             $this->worker,
             $config['queue'] ?? 'default',
             $option('lease', 30, FILTER_VALIDATE_INT, 'a positive whole number of seconds', ['min_range' => 1]),
@@ -48,6 +52,8 @@ final class Connector implements ConnectorInterface
             $option('after_commit', false, FILTER_VALIDATE_BOOL, 'true or false'),
             $option('defer_signals', false, FILTER_VALIDATE_BOOL, 'true or false'),
             array_filter(array_intersect_key(self::REDIS_OPTIONS, $config)),
+            new Admin($client->url, $config['admin'] ?? null, $config['admin_ca'] ?? null),
+            $option('horizon', true, FILTER_VALIDATE_BOOL, 'true or false'),
         );
     }
 }

@@ -10,6 +10,7 @@ use Illuminate\Container\Container;
 use Illuminate\Contracts\Queue\Job as JobContract;
 use Illuminate\Queue\Failed\NullFailedJobProvider;
 use Illuminate\Queue\Jobs\Job;
+use Illuminate\Queue\ManuallyFailedException;
 use Illuminate\Queue\MaxAttemptsExceededException;
 use Illuminate\Queue\TimeoutExceededException;
 use Qserver\Consumer;
@@ -40,6 +41,7 @@ final class QserverJob extends Job implements JobContract
         public readonly Delivery $delivery,
         ?string $connectionName,
         private readonly bool $deferSignals,
+        private readonly ?HorizonRecorder $horizon,
     ) {
         $this->container = $container;
         $this->connectionName = $connectionName;
@@ -117,7 +119,7 @@ final class QserverJob extends Job implements JobContract
             $seconds > 0 || $this->backoff() !== null
                 => $this->consumer->fail($this->delivery, $this->exception, $seconds),
             default => $this->consumer->fail($this->delivery, $this->exception, backoff: 0), // the queue's, if any
-        });
+        }, $seconds);
     }
 
     /**
@@ -148,13 +150,20 @@ final class QserverJob extends Job implements JobContract
             $this->settle(fn (): bool => $stored
                 ? $this->consumer->ackFailed($this->delivery, $reason)
                 : $this->consumer->bury($this->delivery, $reason));
+            $this->horizon?->failed($this, $e instanceof Throwable ? $e : new ManuallyFailedException());
         }
     }
 
     /** @internal */
     public function isValid(): bool
     {
-        return is_string($this->decoded['job'] ?? null) && array_key_exists('data', $this->decoded);
+        return self::isPayload($this->decoded);
+    }
+
+    /** @internal */
+    public static function isPayload(mixed $decoded): bool
+    {
+        return is_string($decoded['job'] ?? null) && array_key_exists('data', $decoded);
     }
 
     /** @internal */
@@ -246,8 +255,9 @@ final class QserverJob extends Job implements JobContract
      * Suspends the job's timeout meanwhile, so that waiting out an outage does not repeat a finished job.
      *
      * @param Closure(): bool $request
+     * @param int $delay of a release, in seconds
      */
-    private function settle(Closure $request): void
+    private function settle(Closure $request, int $delay = 0): void
     {
         if ($this->settled) {
             return;
@@ -256,6 +266,7 @@ final class QserverJob extends Job implements JobContract
         $alarm = function_exists('pcntl_alarm') ? pcntl_alarm(0) : 0;
         try {
             $request();
+            $this->horizon?->settled($this, $delay);
         } finally {
             if ($alarm > 0) {
                 pcntl_alarm($alarm);

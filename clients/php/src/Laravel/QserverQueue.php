@@ -13,11 +13,11 @@ use Illuminate\Queue\Queue;
 use InvalidArgumentException;
 use Qserver\Client;
 use Qserver\Consumer;
-use Qserver\Counts;
 use Qserver\Exception\AuthenticationException;
 use Qserver\Exception\BulkException;
 use Qserver\Exception\PermissionException;
 use Qserver\Exception\RefusedException;
+use Qserver\Internal\Admin;
 use Qserver\Internal\Watchdog;
 use Qserver\Job;
 use Qserver\Message;
@@ -27,6 +27,8 @@ use UnitEnum;
 /** A queue connection. The methods that enqueue return the message ID, or null if a retry found the job stored. */
 final class QserverQueue extends Queue implements QueueContract, ClearableQueue
 {
+    use InspectsJobs;
+
     private const DELAY_ATTRIBUTE = 'Illuminate\Queue\Attributes\Delay';
     private const FAILOVER_QUEUE = 'Illuminate\Queue\FailoverQueue';
     private const FAILOVER_SECONDS = 0.9;
@@ -37,6 +39,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
 
     /**
      * @param array<string, string> $ignored the configured options that have no effect, each with what replaces it
+     * @param HorizonRecorder|bool $horizon true until the first use, when the connection's name is known
      * @internal
      */
     public function __construct(
@@ -48,6 +51,8 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         bool $afterCommit,
         private readonly bool $deferSignals,
         private readonly array $ignored,
+        private readonly Admin $admin,
+        private HorizonRecorder|bool $horizon,
     ) {
         $this->dispatchAfterCommit = $afterCommit;
     }
@@ -61,25 +66,33 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     {
         return $this->enqueueUsing(
             $job,
-            $this->createPayload($job, $this->getQueue($queue), $data, $delay),
+            $this->payloadOf($job, $this->getQueue($queue), $data, $delay),
             $queue,
             $delay,
-            fn (string $payload): ?string => $this->pushRaw($payload, $queue, ['delay' => $delay]),
+            fn (string $payload): ?string => $this->enqueue($payload, $this->getQueue($queue), $delay),
         );
     }
 
     /** @param array<string, mixed> $options only "delay" is used */
     public function pushRaw(mixed $payload, mixed $queue = null, array $options = []): ?string
     {
+        $payload = $this->horizon()?->prepare($payload, null) ?? $payload;
+        return $this->enqueue($payload, $this->getQueue($queue), $options['delay'] ?? null);
+    }
+
+    private function enqueue(string $payload, string $queue, mixed $delay): ?string
+    {
         $client = $this->hasFallback() ? $this->impatientClient() : $this->client;
-        $delay = $this->seconds($options['delay'] ?? null);
+        $seconds = $this->seconds($delay);
         $group = MessageGroup::fromPayload($payload);
+        $this->horizon()?->enqueueing($queue, $payload);
         try {
-            $id = $client->enqueue($this->getQueue($queue), $payload, $delay, ...$group);
+            $id = $client->enqueue($queue, $payload, $seconds, ...$group);
         } catch (RefusedException $error) {
             $this->mayOmitGroups($error, [$group['groupLimit'] ?? null]) or throw $error;
-            $id = $client->enqueue($this->getQueue($queue), $payload, $delay);
+            $id = $client->enqueue($queue, $payload, $seconds);
         }
+        $this->horizon()?->enqueued($queue, $payload);
         return $id === null ? null : (string) $id;
     }
 
@@ -90,7 +103,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         $now = $afterCommit = [];
         foreach ((array) $jobs as $job) {
             $delay = $this->delayOf($job);
-            $entry = [$job, $this->createPayload($job, $name, $data, $delay), $delay];
+            $entry = [$job, $this->payloadOf($job, $name, $data, $delay), $delay];
             if ($this->shouldDispatchAfterCommit($job) && $this->container->bound('db.transactions')) {
                 $afterCommit[] = $entry;
                 if (method_exists($this, 'registerRollbackCallbacksForJobsThatDispatchAfterCommit')) {
@@ -128,8 +141,10 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
                 $delivery,
                 $this->connectionName,
                 $this->deferSignals,
+                $this->horizon(),
             );
             if ($job->isValid()) {
+                $this->horizon()?->reserved($job);
                 return $job;
             }
             $this->log("$delivery->queue: message $delivery->id is not a Laravel job, burying it");
@@ -168,33 +183,6 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         return new Consumer($this->client, $this->lease, $this->worker->name(), $this->log(...), $stopping, $watchdog);
     }
 
-    public function size(mixed $queue = null): int
-    {
-        $counts = $this->counts($queue);
-        return $counts->ready + $counts->delayed + $counts->reserved;
-    }
-
-    public function pendingSize(mixed $queue = null): int
-    {
-        return $this->counts($queue)->ready;
-    }
-
-    public function delayedSize(mixed $queue = null): int
-    {
-        return $this->counts($queue)->delayed;
-    }
-
-    public function reservedSize(mixed $queue = null): int
-    {
-        return $this->counts($queue)->reserved;
-    }
-
-    public function creationTimeOfOldestPendingJob(mixed $queue = null): ?int
-    {
-        $counts = $this->counts($queue);
-        return $counts->ready === 0 ? null : (int) (microtime(true) - $counts->ageMs / 1000);
-    }
-
     public function clear(mixed $queue = null): int
     {
         return $this->client->purge($this->getQueue($queue));
@@ -213,21 +201,25 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     }
 
     /**
-     * Refuses the methods that Laravel's own drivers have beyond the contract, such as pendingJobs() and totalSize().
+     * Refuses the methods that expose another driver's storage, such as getRedis().
      *
      * @param array<mixed> $arguments
      */
     public function __call(string $method, array $arguments): never
     {
-        throw new BadMethodCallException(
-            "The qserver queue driver does not support $method(). To list jobs or queues, use qserver's HTTP API.",
-        );
+        throw new BadMethodCallException("The qserver queue driver does not support $method().");
     }
 
     /** @return array<string, mixed> */
     protected function createObjectPayload(mixed $job, mixed $queue): array
     {
         return parent::createObjectPayload($job, $queue) + MessageGroup::forPayload($job);
+    }
+
+    private function payloadOf(mixed $job, string $queue, mixed $data, mixed $delay): string
+    {
+        $payload = $this->createPayload($job, $queue, $data, $delay);
+        return $this->horizon()?->prepare($payload, $job) ?? $payload;
     }
 
     /** @param list<array{mixed, string, mixed}> $entries each job with its payload and delay */
@@ -239,6 +231,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         foreach ($entries as [$job, $payload, $delay]) {
             $this->raiseJobQueueingEvent(...($detailed ? [$queue, $job, $payload, $delay] : [$job, $payload]));
             $messages[] = new Message($name, $payload, $this->seconds($delay), ...MessageGroup::fromPayload($payload));
+            $this->horizon()?->enqueueing($name, $payload);
         }
         try {
             $ids = $this->enqueueMany($messages);
@@ -248,6 +241,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         } finally {
             foreach ($ids as $index => $id) {
                 [$job, $payload, $delay] = $entries[$index];
+                $this->horizon()?->enqueued($name, $payload);
                 $event = [$id === null ? null : (string) $id, $job, $payload];
                 $this->raiseJobQueuedEvent(...($detailed ? [$queue, ...$event, $delay] : $event));
             }
@@ -330,9 +324,12 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         return $delay === null ? null : (float) $this->secondsUntil($delay);
     }
 
-    private function counts(mixed $queue): Counts
+    private function horizon(): ?HorizonRecorder
     {
-        return $this->client->counts($this->getQueue($queue));
+        if ($this->horizon === true) {
+            $this->horizon = HorizonRecorder::for($this->container, (string) $this->connectionName) ?? false;
+        }
+        return $this->horizon ?: null;
     }
 
     private function log(string $message): void

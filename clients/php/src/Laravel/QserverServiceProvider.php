@@ -23,6 +23,8 @@ final class QserverServiceProvider extends ServiceProvider
                 'driver' => 'qserver',
                 'url' => Env::get('QSERVER_URL'),
                 'queue' => Env::get('QSERVER_QUEUE', 'default'),
+                'admin' => Env::get('QSERVER_ADMIN'),
+                'admin_ca' => Env::get('QSERVER_ADMIN_CA'),
             ]);
         }
         $this->app->singleton(WorkerListener::class, fn (): WorkerListener => new WorkerListener($this->app));

@@ -49,6 +49,12 @@ final class Codec
         ]);
     }
 
+    /** Reports a missing message class, which the messenger:failed commands make the serializer accept. */
+    public static function isIncomplete(Envelope $envelope): bool
+    {
+        return $envelope->getMessage() instanceof \__PHP_Incomplete_Class;
+    }
+
     /** Messenger marks a message as handled when it joins a batch. If the batch then throws, a retry would skip it. */
     private static function withoutPendingHandlers(Envelope $envelope): Envelope
     {

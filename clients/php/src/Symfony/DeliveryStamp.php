@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Qserver\Symfony;
 
+use Closure;
 use Qserver\Consumer;
 use Qserver\Job;
 use Symfony\Component\Messenger\Stamp\NonSendableStampInterface;
@@ -20,6 +21,12 @@ final class DeliveryStamp implements NonSendableStampInterface
     /** Messenger has sent a copy, as a retry or to the failure transport. */
     public bool $copied = false;
     public bool $settled = false;
+    /** The message has been passed to its handlers. */
+    public bool $started = false;
+    /** An operator has answered "skip" in messenger:failed:retry. */
+    public bool $skipped = false;
+    /** @var ?Closure(Job): void runs before an operator's answer takes effect */
+    public ?Closure $checkLease = null;
 
     public function __construct(public readonly Job $job, public readonly Consumer $consumer)
     {

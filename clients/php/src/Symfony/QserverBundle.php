@@ -24,6 +24,6 @@ final class QserverBundle extends Bundle
             ->addArgument(new Reference('logger', ContainerInterface::NULL_ON_INVALID_REFERENCE))
             ->addTag('messenger.transport_factory')
             ->addTag('monolog.logger', ['channel' => 'messenger']);
-        $container->addCompilerPass(new FailureTransportPass());
+        $container->addCompilerPass(new FailureTransportPass(), priority: -32); // after Messenger's
     }
 }

@@ -13,6 +13,7 @@ use Qserver\Internal\Clock;
 use Qserver\Job;
 use Symfony\Component\Messenger\Envelope;
 use Symfony\Component\Messenger\Exception\LogicException;
+use Symfony\Component\Messenger\Exception\MessageDecodingFailedException;
 use Symfony\Component\Messenger\Exception\TransportException;
 use Symfony\Component\Messenger\Stamp\DelayStamp;
 use Symfony\Component\Messenger\Stamp\RedeliveryStamp;
@@ -20,15 +21,21 @@ use Symfony\Component\Messenger\Stamp\SentToFailureTransportStamp;
 use Symfony\Component\Messenger\Stamp\TransportMessageIdStamp;
 use Symfony\Component\Messenger\Transport\Receiver\MessageCountAwareInterface;
 use Symfony\Component\Messenger\Transport\Receiver\QueueReceiverInterface;
+use Symfony\Component\Messenger\Transport\Receiver\ReceiverInterface;
 use Symfony\Component\Messenger\Transport\TransportInterface;
 use Throwable;
 
 /** The Messenger transport for one queue. */
 final class Transport implements TransportInterface, QueueReceiverInterface, MessageCountAwareInterface
 {
+    private const LOWEST_PRIORITY = 4294967295;
+
     private bool $idle = false;
 
-    /** @param Closure(string): mixed $log */
+    /**
+     * @param Closure(string): mixed $log
+     * @param ?FailureQueue $failures null unless this is a failure transport
+     */
     public function __construct(
         private readonly Client $client,
         private readonly Consumer $consumer,
@@ -36,6 +43,7 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
         private readonly Codec $codec,
         private readonly WorkerListener $worker,
         private readonly Closure $log,
+        private readonly ?FailureQueue $failures = null,
     ) {
     }
 
@@ -59,6 +67,9 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
             $key = $envelope->last(RedeliveryStamp::class) === null ? $options->key : null; // from any transport
             $arguments += ['ttl' => $options->ttl, 'dedup' => $options->dedup, 'key' => $key];
         }
+        if ($delivery?->skipped) { // with its own priority, it could come next again, and hide the other messages
+            $arguments = ['priority' => self::LOWEST_PRIORITY, 'group' => null, 'groupLimit' => null] + $arguments;
+        }
         if ($delivery?->error !== null) {
             $isRetry = RedeliveryStamp::getRetryCountFromEnvelope($envelope) > 0;
             $id = $this->sendFailed($delivery, $isRetry, $body, $arguments);
@@ -74,7 +85,9 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
     /** @return list<Envelope> at most one, whatever the fetch size */
     public function get(int $fetchSize = 1): array
     {
-        return $this->getFromQueues([$this->queue]);
+        return $this->failures === null
+            ? $this->getFromQueues([$this->queue])
+            : $this->next($this->failures->reserve(...));
     }
 
     /**
@@ -83,17 +96,43 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
      */
     public function getFromQueues(array $queueNames, int $fetchSize = 1): array
     {
-        while ($job = self::translateErrors(fn (): ?Job => $this->reserve(array_values($queueNames)))) {
-            try {
-                $envelope = $this->codec->decode($job->body);
-                $this->worker->track($delivery = new DeliveryStamp($job, $this->consumer));
-                return [$envelope->with($delivery, new TransportMessageIdStamp($job->id))];
-            } catch (Throwable $error) {
-                ($this->log)("$job->queue: cannot decode message $job->id, burying it: {$error->getMessage()}");
-                $this->consumer->bury($job, $error);
+        return $this->next(fn (float $wait): ?Job => $this->consumer->reserve(array_values($queueNames), $wait));
+    }
+
+    /**
+     * Returns the envelope of a reserved job, or buries the job if it cannot be decoded.
+     *
+     * @internal
+     */
+    public function receive(Job $job): ?Envelope
+    {
+        try {
+            $envelope = $this->codec->decode($job->body);
+            if (Codec::isIncomplete($envelope)) {
+                $class = ((array) $envelope->getMessage())['__PHP_Incomplete_Class_Name'];
+                throw new MessageDecodingFailedException("the message class $class does not exist");
             }
+            $this->worker->track($delivery = new DeliveryStamp($job, $this->consumer));
+            return $envelope->with($delivery, new TransportMessageIdStamp($job->id));
+        } catch (Throwable $error) {
+            ($this->log)("$job->queue: cannot decode message $job->id, burying it: {$error->getMessage()}");
+            $this->consumer->bury($job, $error);
+            return null;
         }
-        return [];
+    }
+
+    /**
+     * Returns the receiver for messenger:failed:retry, or for the two other commands.
+     *
+     * @internal
+     */
+    public function forCommand(bool $retry): ReceiverInterface
+    {
+        if ($this->failures === null) {
+            return $this;
+        }
+        $listing = new ListingReceiver($this->failures, $this->codec);
+        return $retry ? new RetryReceiver($this, $listing, $this->failures) : $listing;
     }
 
     /** Records a failure if the handler threw, and a retry or the failure transport has a copy of the message. */
@@ -121,21 +160,37 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
 
     public function getMessageCount(): int
     {
-        return self::translateErrors(fn (): int => $this->client->counts($this->queue)->ready);
+        return self::translateErrors(
+            fn (): int => $this->failures?->count() ?? $this->client->counts($this->queue)->ready,
+        );
+    }
+
+    /**
+     * @param Closure(float): ?Job $take reserves a job, waiting for up to that many seconds
+     * @return list<Envelope>
+     */
+    private function next(Closure $take): array
+    {
+        while ($job = self::translateErrors(fn (): ?Job => $this->reserve($take))) {
+            if ($envelope = $this->receive($job)) {
+                return [$envelope];
+            }
+        }
+        return [];
     }
 
     /**
      * Messenger looks for messenger:stop-workers only between requests, so an idle worker looks again when a message
      * arrives. Otherwise, a message that is dispatched after a deploy could run on the old code.
      *
-     * @param list<string> $queues
+     * @param Closure(float): ?Job $take
      */
-    private function reserve(array $queues): ?Job
+    private function reserve(Closure $take): ?Job
     {
         $mayWait = $this->worker->mayWait();
-        $job = $this->consumer->reserve($queues);
+        $job = $take(0);
         $wasIdle = $this->idle || $job === null;
-        $job ??= $mayWait ? $this->consumer->reserve($queues, 1) : null;
+        $job ??= $mayWait ? $take(1) : null;
         $this->idle = $job === null;
         if ($job !== null && $wasIdle && $this->worker->mustRestart()) {
             $this->consumer->requeue($job);
@@ -154,6 +209,7 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
     {
         $delivery->consumer->cancelTimeout($delivery->job);
         $queue = $delivery->consumer === $this->consumer ? $delivery->job->queue : $this->queue;
+        $queue = $queue === $this->failures?->second ? $this->queue : $queue;
         $arguments['dedup'] = bin2hex(random_bytes(12));
         for ($failures = 1;; Clock::backOff($failures++)) {
             try {

@@ -7,6 +7,7 @@ namespace Qserver\Symfony;
 use Psr\Log\LoggerInterface;
 use Qserver\Client;
 use Qserver\Consumer;
+use Qserver\Internal\Admin;
 use Qserver\Internal\Command;
 use Qserver\Internal\Process;
 use Qserver\Internal\Watchdog;
@@ -21,10 +22,14 @@ use Symfony\Component\Messenger\Transport\TransportInterface;
  */
 final class TransportFactory implements TransportFactoryInterface
 {
-    private const OPTIONS = ['queue', 'lease', 'timeout', 'name'];
+    private const OPTIONS = ['queue', 'lease', 'timeout', 'name', 'admin', 'admin_ca'];
 
-    public function __construct(private readonly WorkerListener $worker, private readonly ?LoggerInterface $logger)
-    {
+    /** @param list<string|int> $failureTransports their names */
+    public function __construct(
+        private readonly WorkerListener $worker,
+        private readonly ?LoggerInterface $logger,
+        private readonly array $failureTransports = [],
+    ) {
     }
 
     /** @param array<mixed> $options */
@@ -43,15 +48,21 @@ final class TransportFactory implements TransportFactoryInterface
         $queue = Command::queueName($options['queue'] ?? $options['transport_name'] ?? 'messages');
         $log = $this->logger === null ? error_log(...) : $this->logger->error(...);
         $client = new Client($dsn);
+        $lease = (int) ($options['lease'] ?? 30);
         $consumer = new Consumer(
             $client,
-            (int) ($options['lease'] ?? 30),
+            $lease,
             $options['name'] ?? null,
             $log,
             $this->worker->isStopping(...),
             new Watchdog(isset($options['timeout']) ? (float) $options['timeout'] : null),
         );
-        return new Transport($client, $consumer, $queue, new Codec($serializer), $this->worker, $log);
+        $failures = null;
+        if (in_array($options['transport_name'] ?? null, array_map(strval(...), $this->failureTransports), true)) {
+            $admin = new Admin($client->url, $options['admin'] ?? null, $options['admin_ca'] ?? null);
+            $failures = new FailureQueue($client, $consumer, $admin, $queue, $lease);
+        }
+        return new Transport($client, $consumer, $queue, new Codec($serializer), $this->worker, $log, $failures);
     }
 
     /**

@@ -40,6 +40,7 @@ final class WorkerListener implements EventSubscriberInterface
             Event\WorkerRateLimitedEvent::class => 'onRateLimited',
             Event\WorkerMessageReceivedEvent::class => ['onReceived', self::LAST],
             Event\WorkerMessageFailedEvent::class => [['beforeFailure', self::FIRST], ['afterFailure', self::LAST]],
+            'Symfony\Component\Messenger\Event\WorkerMessageSkipEvent' => ['onSkip', self::FIRST], // since 7.2
             Event\WorkerRunningEvent::class => ['onRunning', self::FIRST],
             Event\WorkerStoppedEvent::class => 'onStopped',
         ];
@@ -112,7 +113,18 @@ final class WorkerListener implements EventSubscriberInterface
             unset($this->deliveries[spl_object_id($delivery->job)]);
             $delivery->consumer->forget($delivery->job); // Messenger will not settle it, so let its lease expire
         } else {
+            $delivery->checkLease?->__invoke($delivery->job);
+            $delivery->started = true;
             $delivery->consumer->startTimeout($delivery->job);
+        }
+    }
+
+    public function onSkip(Event\AbstractWorkerMessageEvent $event): void
+    {
+        $delivery = $event->getEnvelope()->last(DeliveryStamp::class);
+        if ($delivery !== null) {
+            $delivery->checkLease?->__invoke($delivery->job);
+            $delivery->skipped = true;
         }
     }
 

@@ -1,9 +1,11 @@
 """Importing this module lets Celery use qserver:// and qservers:// broker URLs."""
 
 from celery.signals import beat_init, worker_init, worker_shutting_down
+from kombu.pidbox import Mailbox
 from kombu.transport import TRANSPORT_ALIASES
 
 from ._bulk import bulk
+from ._control import through_qserver
 from ._transport import Transport
 
 __all__ = ["Transport", "bulk"]
@@ -26,6 +28,7 @@ def _on_beat_init(**_: object) -> None:
 
 
 TRANSPORT_ALIASES["qserver"] = TRANSPORT_ALIASES["qservers"] = "qserver.celery:Transport"
+Mailbox._broadcast = through_qserver(Mailbox._broadcast)
 worker_init.connect(_on_worker_init)
 worker_shutting_down.connect(_on_shutdown)  # at import, to precede the application's receivers
 beat_init.connect(_on_beat_init)

@@ -22,15 +22,15 @@ from .._consumer import Consumer
 from .._keeper import log
 from ..errors import PermissionDenied, Unavailable
 from ._bulk import publish
+from ._directory import Directory
 from ._groups import take_options
 from ._options import HONORED, check_transport_options
 from ._order import QueueOrder
 from ._prefetch import Prefetcher
+from ._revocations import Revocations
 
 _DEFAULT_PRIORITY = 1024
-_UNSUPPORTED = (
-    "not supported by qserver: remote control (revoke, inspect, ping), broadcast and auto-delete queues, events and rpc:// results"
-)
+_UNSUPPORTED = "not supported by qserver: broadcast and auto-delete queues, events and rpc:// results"
 
 
 class _PurgeDenied(PermissionDenied, ClickException):
@@ -58,6 +58,7 @@ class Channel(virtual.Channel):
     queue_order_strategy: str | type = "round_robin"
     global_keyprefix: str | None = None
     priority_steps: Sequence[int] = range(10)
+    revocations: Revocations | None = None  # set by a worker
 
     def __init__(self, connection: Any, **kwargs: Any) -> None:
         super().__init__(connection, **kwargs)
@@ -92,6 +93,9 @@ class Channel(virtual.Channel):
         name = commands.word("queue name", (self.global_keyprefix or "") + queue)
         alias = re.fullmatch(r"\{(.+)\}|(.+)\|#\|", name)
         return alias[1] or alias[2] if alias else name
+
+    def directory(self, namespace: str) -> Directory:
+        return Directory(self.connection.qserver._pool, self._stored_name(f"{namespace}.pidbox"))
 
     def _size(self, queue: str) -> int:
         return int(self.connection.qserver.counts(self._stored_name(queue)).ready)
@@ -170,6 +174,7 @@ class Channel(virtual.Channel):
             self._settle(lost, commands.fail(lost.queue, lost.receipt, reason, self._backoff))
         count = len(prefetcher.arrived)
         for _ in range(count):
+            self.connection.run_calls()  # a solo task may have blocked a revocation of the next one
             if stopping() or not (job := prefetcher.take()):
                 break
             if job.queue not in self._subscribers:
@@ -222,7 +227,7 @@ class Channel(virtual.Channel):
     def _start(self, queue: str) -> Prefetcher:
         if not self._prefetcher:
             consumer = Consumer(self.connection.qserver.url, queue, self.lease, self.name, concurrent=True)
-            self._prefetcher = Prefetcher(consumer, self._order, self.connection.wake)
+            self._prefetcher = Prefetcher(consumer, self._order, self.connection.wake, self.revocations)
         return self._prefetcher
 
     def _reconfigure(self) -> None:

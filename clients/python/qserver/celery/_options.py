@@ -50,7 +50,7 @@ def broker_url(settings: Any) -> URL:
         raise ValueError("all qserver broker URLs must have the same credentials and options")
     url = urls[0]._replace(hosts=tuple(dict.fromkeys(host for url in urls for host in url.hosts)))
     if settings.virtual_host not in (None, "", "/", 0, "0"):
-        raise ValueError("qserver does not support broker_vhost: separate applications with the transport option global_keyprefix")
+        raise ValueError("qserver does not support broker_vhost: separate applications with the URL option prefix")
     if settings.port and all(isinstance(host, str) or host[1] != int(settings.port) for host in url.hosts):
         _warn_once("broker_port", "put the port into the URL")
     if settings.userid and settings.password and not url.user:

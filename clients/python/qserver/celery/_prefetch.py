@@ -1,24 +1,29 @@
 """Prefetches jobs in a thread, so that neither a waiting get nor an outage blocks Celery's event loop."""
 
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 
 from .. import _commands as commands
 from .._consumer import Consumer
+from .._pool import pauses
 from .._reserve import Queues
+from ..errors import Unavailable
 from ..records import Job
 from ._order import QueueOrder
+from ._revocations import Revocations
 
 _MAX_BATCH = 64
 _LINGER = 0.005  # how long to wait for capacity for a larger batch
 
 
 class Prefetcher:
-    def __init__(self, consumer: Consumer, order: QueueOrder, wake: Callable[[], None]) -> None:
+    def __init__(self, consumer: Consumer, order: QueueOrder, wake: Callable[[], None], revocations: Revocations | None) -> None:
         self.arrived: deque[Job] = deque()
         self.error: Exception | None = None
         self._consumer, self._order, self._wake = consumer, order, wake
+        self._revocations = revocations
         self._held: dict[tuple[str, int], Job] = {}
         self._limit = 0
         self._wanted = 1
@@ -36,7 +41,7 @@ class Prefetcher:
             self._changed.notify()
 
     def reserve(self, orders: list[Queues], wait: float) -> list[Job]:
-        jobs = self._consumer.reserve(orders, wait)
+        jobs = self._consumer.reserve(orders, wait, self._revocations.probe() if self._revocations else b"")
         self._held.update({(job.queue, job.receipt): job for job in jobs})
         return jobs
 
@@ -95,8 +100,18 @@ class Prefetcher:
                     return
                 orders = self._order.plan(min(self._capacity(), 2 * len(jobs) + 1))
             if jobs := self.reserve(orders, wait=1):
+                self._mark_revoked(jobs)
                 self.arrived.extend(jobs)
                 self._requeue_unwanted()
                 self._wake()
                 with self._changed:
                     self._order.record(orders, jobs)
+
+    def _mark_revoked(self, jobs: list[Job]) -> None:
+        """Waits out an outage, because no job may start unchecked."""
+        delays = pauses()
+        while self._revocations and not self._closed:
+            try:
+                return self._revocations.mark(jobs)
+            except Unavailable:
+                time.sleep(next(delays))

@@ -61,6 +61,7 @@ def _chose_acks_late(task: Any) -> bool:
 
 class Request(request.Request):
     cancelled = False  # by a cold shutdown
+    terminated = False  # by a revocation
     _out_of_attempts = False
 
     def on_accepted(self, *args: Any, **kwargs: Any) -> None:
@@ -79,6 +80,14 @@ class Request(request.Request):
     def cancel(self, *args: Any, **kwargs: Any) -> None:
         self.cancelled = True
         super().cancel(*args, **kwargs)
+
+    def terminate(self, *args: Any, **kwargs: Any) -> None:
+        self.terminated = True
+        super().terminate(*args, **kwargs)
+
+    def _announce_revoked(self, *args: Any, **kwargs: Any) -> None:
+        self.message.failure = None  # a terminated task is no dead letter
+        super()._announce_revoked(*args, **kwargs)
 
     def reject(self, requeue: bool = False) -> None:
         if requeue and not self.acknowledged and isinstance(self.message.job, LastAttempt):

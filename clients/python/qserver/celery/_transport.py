@@ -4,6 +4,7 @@ import os
 import selectors
 import socket
 import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cached_property
@@ -31,6 +32,7 @@ class Transport(virtual.Transport):
         self.stopping: Callable[[], bool] = lambda: False
         self._pid = os.getpid()
         self._loop: Any = None
+        self._calls: deque[Callable[[], None]] = deque()
 
     @cached_property
     def qserver(self) -> Client:
@@ -67,6 +69,17 @@ class Transport(virtual.Transport):
         with suppress(OSError):  # a full buffer wakes the loop as well
             self._writable.send(b".")
 
+    def call_soon(self, function: Callable[[], None]) -> None:
+        """Has the consumer's loop call a function before the next task. Any thread may ask."""
+        self._calls.append(function)
+        self.wake()
+
+    def run_calls(self) -> bool:
+        ran = bool(self._calls)
+        while self._calls:
+            self._calls.popleft()()
+        return ran
+
     def register_with_event_loop(self, connection: Any, loop: Any) -> None:
         self._loop = loop
         loop.add_reader(self._readable, self._dispatch)
@@ -84,4 +97,4 @@ class Transport(virtual.Transport):
     def _dispatch(self) -> bool:
         with suppress(BlockingIOError):
             self._readable.recv(4096)
-        return any([channel.dispatch(self.stopping) for channel in self.channels])
+        return any([self.run_calls(), *(channel.dispatch(self.stopping) for channel in self.channels)])

@@ -15,6 +15,7 @@ from kombu.utils.compat import detect_environment
 from .._commands import describe
 from .._forks import call_job
 from ._channel import Delivery
+from ._listener import Control
 from ._signals import defer_shutdown_handlers
 from ._tasks import adapt_task, has_own_strategy, mix_in
 from ._transport import Transport
@@ -35,9 +36,11 @@ def _stopping() -> bool:
 
 
 class Consumer(consumer.Consumer):
+    Blueprint: Any
     shutting_down = False  # Celery sets its own flags only after the receivers of worker_shutting_down have returned
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
+        self.Blueprint = type("Blueprint", (self.Blueprint,), {"default_steps": [*self.Blueprint.default_steps, Control]})
         super().__init__(*args, **kwargs)
         if self.app.conf.get("worker_disable_prefetch"):  # Celery implements it only for Redis; with late acks, this is equivalent
             self.app.conf.worker_disable_prefetch = False
@@ -81,6 +84,8 @@ class Consumer(consumer.Consumer):
 
         def on_message(message: Delivery) -> None:
             try:
+                if task := getattr(message.job, "revoked_id", ""):
+                    state.revoked.add(task)
                 handle(message)
             except (LookupError, TypeError, ValueError, AttributeError) as error:  # a malformed task would crash every worker in turn
                 if message.acknowledged:
@@ -173,6 +178,8 @@ def _guarded(on_apply: Callable[..., Any]) -> Callable[..., Any]:
             message.started = True  # before the check, so that on_close cannot requeue a task that passes it
             if _stopping():
                 requeue()
+            elif (state.revoked_stamps or request.id in state.revoked) and request.revoked():  # while it waited in the pool
+                message.started = False
             else:
                 options["accept_callback"](*details)
 
@@ -185,6 +192,8 @@ def _guarded(on_apply: Callable[..., Any]) -> Callable[..., Any]:
                     raise
                 if killed and request.cancelled:
                     requeue()
+                elif killed and request.terminated:  # the revocation settles it
+                    message.started = False
                 return ExceptionInfo((WorkerLostError, WorkerLostError(repr(error)), error.__traceback__))
 
         def finish(result: object) -> None:

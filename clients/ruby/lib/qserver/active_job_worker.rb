@@ -9,7 +9,7 @@ module Qserver
   class ActiveJobWorker < Worker
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
     # The current thread's job, and what ActiveJob has reported about it.
-    Execution = Struct.new(:job_id, :queue, :grouping, :exhausted, :refusal)
+    Execution = Struct.new(:job_id, :queue, :grouping, :exhausted, :refusal, :type)
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|perform_start|retry_stopped)\.active_job\z/
     private_constant :Adapter, :Execution, :EVENTS
 
@@ -28,6 +28,7 @@ module Qserver
       # Without this, the gem job-iteration would not interrupt its jobs when the worker stops.
       ::JobIteration::InterruptionAdapters.register(:qserver, -> { stopping? }) if defined?(::JobIteration::InterruptionAdapters)
       subscription = ActiveSupport::Notifications.subscribe(EVENTS) { |event, _start, _finish, _id, payload| observe(event, payload) }
+      ActiveSupport.run_load_hooks(:qserver_worker, self)
       super
     ensure
       ActiveSupport::Notifications.unsubscribe(subscription)
@@ -50,7 +51,7 @@ module Qserver
       result = ActiveJob::Base.execute(data)
       raise execution.refusal if execution.refusal
     rescue Exception # rubocop:disable Lint/RescueException -- retry_on accepts any exception class
-      execution&.exhausted ? raise(PermanentError) : raise
+      execution && (execution.exhausted || out_of_retries?(job, execution.type)) ? raise(PermanentError) : raise
     else
       interpret(result)
     end
@@ -63,26 +64,27 @@ module Qserver
       (Array === result ? result : [result]).reject { |part| Fiber === part || (Enumerator === part && !(Enumerator::Lazy === part)) }
     end
 
-    # While the Sidekiq gem is loaded, a job can declare that it must not be retried, and nothing else would say that it is.
-    def check_sidekiq_options(type)
-      options = type.try(:sidekiq_options_hash)
-      return unless options && @checked.add?(type.name)
+    def out_of_retries?(job, type) = job.attempt > (SidekiqOptions.retries(type) || job.attempt)
 
-      ignored = (options.to_a - ::Sidekiq.try(:default_job_options).to_a).map(&:first)
-      log("#{type}: sidekiq_options #{ignored.join(", ")} has no effect; use retry_on, discard_on or queue_as") if ignored.any?
+    def check_sidekiq_options(type)
+      return unless @checked.add?(type.name)
+
+      ignored = SidekiqOptions.ignored(type)
+      log("#{type}: #{ignored.join(" and ")}: no effect with qserver; use retry_on, discard_on or queue_as") if ignored.any?
     end
 
     def decode(body)
       data = JSON.parse(body)
       data.is_a?(Hash) && data["job_class"].is_a?(String) ? data : raise(TypeError, "the body is not an ActiveJob job")
     rescue JSON::ParserError, EncodingError, TypeError
-      raise PermanentError
+      raise ForeignMessage
     end
 
     def observe(event, payload)
       execution = Thread.current.thread_variable_get(:qserver_execution) or return
       job = payload[:job]
       if event == "perform_start.active_job"
+        execution.type ||= job.class
         check_sidekiq_options(job.class)
       elsif event == "retry_stopped.active_job"
         execution.exhausted ||= job.job_id == execution.job_id

@@ -1,6 +1,7 @@
 # frozen_string_literal: true
 
 require "optparse"
+require_relative "supervisor"
 require_relative "worker"
 
 module Qserver
@@ -10,19 +11,28 @@ module Qserver
       usage: qserver-worker [options] HANDLER QUEUE...
 
       HANDLER is a Ruby file that defines work(job), or a Rails application's config/environment.rb.
-      Queues are in priority order, separated by spaces or commas.
+      Queues are in priority order, separated by spaces or commas. A trailing * matches any suffix.
+      Without queues, a Rails application's config/queue.yml or sidekiq.yml applies, and its config/recurring.yml.
 
     TEXT
+    SUPERVISOR_OPTIONS = %i[queue processes shutdown_timeout max_jobs max_memory].freeze
+    private_constant :SUPERVISOR_OPTIONS
 
     class << self
       def run(argv)
         options = {}
         file, *queues = parser.parse(argv, into: options)
-        usage_error("a handler and a queue are required") if queues.empty?
+        options.transform_keys! { |name| name.to_s.tr("-", "_").to_sym }
+        named = queues.any? || options[:queue]
+        usage_error("a handler and a queue are required") unless file && (named || File.basename(file, ".rb") == "environment")
+        usage_error("expected either queues or --file, not both") if named && options[:file]
+        usage_error("expected queues either as arguments or with -q, not both") if queues.any? && options[:queue]
         path = [file, "#{file}.rb"].find { |name| File.file?(name) } or usage_error("no such file: #{file}")
         ENV["QSERVER_URL"] = options[:url] if options[:url] # for the clients that jobs create
         require File.expand_path(path)
-        start { build_worker(file, queues.join(",").split(",", -1), options) }
+        config, skip = %i[file skip_recurring].map { |name| options.delete(name) }
+        mention_recurring if named && !skip
+        start { named ? build(file, queues, options) : build_from_files(file, config, options, recurring: !skip) }
       rescue OptionParser::ParseError => e
         usage_error("#{e.reason}: #{e.args.first.to_s[/\A[^=]*/]}") # the value may hold a password
       end
@@ -44,14 +54,88 @@ module Qserver
       private
 
       def parser
-        OptionParser.new(USAGE, 18, "  ") do |flags|
+        queues = []
+        OptionParser.new(USAGE, 26, "  ") do |flags|
           flags.on("--url URL", "servers (default: QSERVER_URL, or 127.0.0.1:11211)")
           flags.on("--concurrency N", Integer, "jobs to run at once, in threads (default: 1)")
           flags.on("--lease S", Float, "seconds until a lost worker's job is released (default: 30)")
           flags.on("--timeout S", Float, "fail a job after this many seconds (default: none)")
           flags.on("--backoff S", Float, "first retry delay, doubling (default: the queue's backoff, or 5)")
           flags.on("--name NAME", "name on the dashboard (default: HOST:PID)")
+          flags.separator("\nAny of these starts a supervisor, which forks the workers:")
+          flags.on("--processes N", Integer, "processes, each with --concurrency threads (default: 1)")
+          flags.on("--shutdown-timeout S", Float, "seconds after SIGTERM until running jobs go back (default: 25)")
+          flags.on("--max-jobs N", Integer, "replace a process after this many jobs (default: none)")
+          flags.on("--max-memory MIB", Integer, "replace a process that uses more memory after a job (default: none)")
+          flags.on("-q", "--queue NAME[,WEIGHT]", "a queue, as in Sidekiq; repeatable") { |queue| queues << queue }
+          flags.separator("\nFor Rails:")
+          flags.on("--file FILE", "a queue.yml or sidekiq.yml (default: the one in config)")
+          flags.on("--skip-recurring", "leave the server's recurring jobs as they are")
         end
+      end
+
+      def build(file, queues, options)
+        supervision = options.slice(*SUPERVISOR_OPTIONS)
+        spec = options[:queue] ? weighted_queues(options[:queue]) : listed_queues(queues)
+        return build_worker(file, QueueSelection.new(spec[:queues]), options) if supervision.empty?
+
+        build_supervisor(file, { workers: [spec] }, options)
+      end
+
+      def build_from_files(file, path, options, recurring:)
+        raise ArgumentError, "expected a queue, because #{file} does not load a Rails application" unless defined?(::Rails.application)
+
+        require_relative "worker_config"
+        require_relative "recurring"
+        log = ->(line) { $stderr.write("qserver: #{line}\n") }
+        config = WorkerConfig.load(path, &log)
+        supervisor = build_supervisor(file, { workers: config.workers, shutdown_timeout: config.shutdown_timeout }, options)
+        # Usually the thread ends before the first fork. If the HTTP port is down, jobs must not wait for it.
+        Recurring.prepare(queues: config.workers.flat_map { |spec| spec[:queues] }, &log)&.start&.join(2) if recurring
+        supervisor
+      end
+
+      # Another scheduler may still run these tasks, so a worker that is given its queues does not store them.
+      def mention_recurring
+        return unless defined?(::Rails.application) && ::Rails.application
+
+        require_relative "recurring_task"
+        return if RecurringTask.skip? || RecurringTask.load.empty?
+
+        warn "qserver: a worker with named queues does not schedule #{RecurringTask.path.basename}: " \
+             "run bin/rails qserver:recurring, and pass --skip-recurring"
+      rescue ArgumentError => e
+        warn "qserver: #{e.message}"
+      end
+
+      # config has :workers, which are hashes of :queues, :weights, :threads and :processes, and perhaps :shutdown_timeout.
+      def build_supervisor(file, config, options)
+        workers = config[:workers].flat_map do |spec|
+          processes = options[:processes] || spec[:processes] || 1
+          raise ArgumentError, "processes: expected a positive integer" unless processes.is_a?(Integer) && processes.positive?
+
+          queues = QueueSelection.new(spec[:queues], weights: spec[:weights])
+          [build_worker(file, queues, { concurrency: spec[:threads] || 1 }.merge(options.except(*SUPERVISOR_OPTIONS)))] * processes
+        end
+        # The supervisor needs no database, and SQLite's connections do not survive a fork.
+        ::ActiveRecord::Base.connection_handler.connection_pool_list(:all).each(&:disconnect!) if defined?(::ActiveRecord::Base)
+        Supervisor.new(workers, **config.slice(:shutdown_timeout).compact, **options.slice(:shutdown_timeout, :max_jobs, :max_memory))
+      end
+
+      def listed_queues(arguments)
+        arguments.map(&:b).grep(/\A[^,]*[^,\d],\d+\z/).each do |text|
+          warn "qserver-worker: #{text} names two queues. For a weight, write -q #{text}"
+        end
+        { queues: arguments.join(",").split(",", -1) }
+      end
+
+      # As in Sidekiq, a weight of 0 is none.
+      def weighted_queues(arguments)
+        pairs = arguments.map do |text|
+          match = /\A([^,]+)(?:,(\d+))?\z/.match(text) or raise ArgumentError, "-q #{text}: expected NAME or NAME,WEIGHT"
+          [match[1], match[2].to_i]
+        end
+        { queues: pairs.map(&:first), weights: pairs.to_h.select { |_, weight| weight.positive? } }
       end
 
       def build_worker(file, queues, options)

@@ -21,21 +21,21 @@ module Qserver
     # options override those of the URL. worker is [queue, name], which names the connections on the dashboard.
     def initialize(url = nil, worker: nil, **options)
       @url = URL.from(url).with(**options)
-      @pool = Pool.new(@url, worker && Protocol.command("ms", worker.first, ["setname"], body: worker.last))
+      @pool = Pool.new(@url, worker && command("ms", worker.first, ["setname"], body: worker.last))
     end
 
     # Returns the message ID, or nil if the message was already stored. Options: delay, priority, ttl, dedup, trace, group,
     # group_limit, key, unique. A key replaces the waiting message that has it. With unique, the result is instead false, and
     # nothing is stored, while any unfinished message has the key.
     def enqueue(queue, body, **options)
-      store([[queue, Protocol.enqueue(queue: queue, body: body, **options)]], results = [])
+      store([[queue, Protocol.enqueue(queue: url.stored_name(queue), body: body, **options)]], results = [])
       results.first.tap { |result| raise result if result.is_a?(Error) }
     end
 
     # Pipelines hashes of queue, body and enqueue's options. Returns their IDs, or raises BulkError with each one's result.
     # If any message is invalid, it raises ArgumentError and sends nothing.
     def enqueue_all(messages)
-      commands = messages.to_a.map { |message| [message[:queue], Protocol.enqueue(**message)] }
+      commands = enqueue_commands(messages.to_a)
       results = []
       begin
         store(commands, results) while results.size < commands.size
@@ -53,21 +53,32 @@ module Qserver
 
     # Leases a job from the first queue that has one. Returns nil if none arrives within wait.
     def reserve(queues, wait: 0, lease: 30)
-      queues = Array(queues).map { |queue| Protocol.queue_name(queue) }
-      others = queues.drop(1).map { |queue| "or=#{queue}" }
-      timing = [Protocol.duration("t", wait), Protocol.duration("lease", Protocol.seconds("lease", lease, positive: true))]
-      get = Protocol.command("mg", queues.first, others + timing, flags: "v c f")
-      describe = Protocol.command("mg", queues.first, others + ["info"], flags: "v")
+      queue, get = get_command(queues, wait, lease)
       @pool.with do |connection|
-        connection.write(get + describe)
-        line, body = check(connection.read(wait.to_f), queues.first, "VA", "EN")
-        _, info = check(connection.read, queues.first, "VA", "EN")
-        build_job(queues.first, line, body, JSON.parse(info)) if body && info
+        connection.write(get)
+        read_job(connection, queue, wait.to_f)
       end
     end
 
     # Removes a finished job. Like the other methods that take a job, it returns false if the lease has already ended.
     def ack(job) = by_receipt("md", job)
+
+    # Acks a job and reserves the next without waiting, in one round trip. Returns the results of both.
+    # If only the reservation fails, its result is nil, and the next reserve reports the cause.
+    def ack_and_reserve(job, queues, lease: 30)
+      queue, get = get_command(queues, 0, lease)
+      commands = job_command("md", job) + get
+      acked = nil
+      @pool.with do |connection|
+        break unless acked.nil?
+
+        connection.write(commands)
+        acked = check(connection.read, job.queue, *RECEIPT_CODES).first == "HD"
+        [acked, read_job(connection, queue, 0)]
+      end || [acked, nil]
+    rescue Error
+      acked.nil? ? raise : [acked, nil]
+    end
 
     # Removes a job whose failure the application has dealt with, and records that failure.
     def ack_failed(job, reason)
@@ -95,17 +106,17 @@ module Qserver
 
     # Returns the numbers of :ready, :reserved, :delayed and :dead messages.
     def counts(queue)
-      line, = request(queue, Protocol.command("me", queue), "ME", "EN")
+      line, = request(queue, command("me", queue), "ME", "EN")
       fields = line.split.drop(2).to_h { |field| field.split("=", 2) }
       %i[ready reserved delayed dead].to_h { |state| [state, fields[state.name].to_i] }
     end
 
     # Removes all but dead letters, and returns their number. It is never resent, as that could remove newer messages.
-    def purge(queue) = once("purge", queue, Protocol.command("ma", queue, ["purge"], flags: "v"), "VA", "NF").last.to_i
+    def purge(queue) = once("purge", queue, command("ma", queue, ["purge"], flags: "v"), "VA", "NF").last.to_i
 
     # Removes the waiting message that has this key, and returns whether there was one. Like a purge, it is never resent.
     def cancel(queue, key)
-      once("cancellation", queue, Protocol.command("md", queue, [Protocol.name_option("key", key)]), "HD", "NF").first == "HD"
+      once("cancellation", queue, command("md", queue, [Protocol.name_option("key", key)]), "HD", "NF").first == "HD"
     end
 
     # Closes idle connections. The client remains usable.
@@ -114,6 +125,8 @@ module Qserver
     def inspect = "#<#{self.class} #{url}>"
 
     private
+
+    def command(verb, queue, options = [], **rest) = Protocol.command(verb, url.stored_name(queue), options, **rest)
 
     # Like request, but does not resend a command that may have taken effect.
     def once(action, queue, command, *codes)
@@ -129,6 +142,17 @@ module Qserver
       end || raise(UnavailableError, "queue #{queue}: the #{action} was interrupted, outcome unknown")
     end
 
+    # Returns [queue, command] pairs. Numbering one random ID is cheaper than drawing one for each message.
+    def enqueue_commands(messages)
+      names = Hash.new { |known, queue| known[queue] = url.stored_name(queue) }
+      random = SecureRandom.urlsafe_base64(16)
+      Array.new(messages.size) do |index|
+        message = messages[index]
+        queue = message[:queue]
+        [queue, Protocol.enqueue(**message, queue: names[queue], dedup: message[:dedup] || "#{random}#{index}")]
+      end
+    end
+
     # Sends the next batch of [queue, command] pairs that have no result yet, and appends their results.
     def store(commands, results)
       @pool.with do |connection|
@@ -140,11 +164,29 @@ module Qserver
     end
 
     def enqueue_result(line, queue)
-      return line[4..].to_i.nonzero? if line.start_with?("HD c")
+      return line.byteslice(4, 20).to_i.nonzero? if line.start_with?("HD c")
       return false if line.split.first == "EX"
 
       error = Protocol.error(line, "queue #{queue}")
       error.is_a?(UnavailableError) || error.is_a?(AuthenticationError) ? raise(error) : error
+    end
+
+    # Returns the first queue's name, and the commands that reserve a job and describe it. A worker repeats the same ones.
+    def get_command(queues, wait, lease)
+      arguments, result = @last_get
+      return result if arguments == [queues, wait, lease]
+
+      names = Array(queues).map { |queue| Protocol.queue_name(queue).freeze }
+      others = names.drop(1).map { |queue| "or=#{url.stored_name(queue)}" }
+      timing = [Protocol.duration("t", wait), Protocol.duration("lease", Protocol.seconds("lease", lease, positive: true))]
+      get = command("mg", names.first, others + timing, flags: "v c f") + command("mg", names.first, others + ["info"], flags: "v")
+      [names.first, get].tap { |pair| @last_get = [[names, wait, lease], pair] }
+    end
+
+    def read_job(connection, queue, wait)
+      line, body = check(connection.read(wait), queue, "VA", "EN")
+      _, info = check(connection.read, queue, "VA", "EN")
+      build_job(queue.dup, line, body, JSON.parse(info)) if body && info
     end
 
     def build_job(queue, line, body, info)
@@ -152,11 +194,12 @@ module Qserver
 
       body.force_encoding(Encoding::BINARY) unless body.force_encoding(Encoding::UTF_8).valid_encoding?
       trace, error, group, key = info.values_at("trace", "error", "group", "key").map { |text| text unless text == "" }
-      Job.new(body: body, queue: info.fetch("queue", queue), id: info["id"], receipt: info["receipt"], attempt: info["deliveries"],
+      queue = url.unprefixed(info["queue"]) if info.key?("queue")
+      Job.new(body: body, queue: queue, id: info["id"], receipt: info["receipt"], attempt: info["deliveries"],
               trace: trace, previous_error: error, flags: line[/ f(\d+)/, 1].to_i, group: group, key: key)
     end
 
-    def job_command(verb, job, *options, **rest) = Protocol.command(verb, job.queue, [Protocol.option("id", job.receipt), *options], **rest)
+    def job_command(verb, job, *options, **rest) = command(verb, job.queue, [Protocol.option("id", job.receipt), *options], **rest)
 
     def by_receipt(verb, job, *options, **rest)
       request(job.queue, job_command(verb, job, *options, **rest), *RECEIPT_CODES).first == "HD"

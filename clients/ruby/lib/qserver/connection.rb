@@ -70,7 +70,9 @@ module Qserver
     private
 
     def consume(length)
-      @buffer.byteslice(0, length).tap { @buffer = @buffer.byteslice((length + 2)..) }
+      text = @buffer.byteslice(0, length)
+      @buffer = @buffer.byteslice(length + 2, @buffer.bytesize)
+      text
     end
 
     # Returns nil after reading, or else the event to wait for.

@@ -38,7 +38,10 @@ module ActiveJob
       # One connection that takes raw keys and never resends.
       class Connection
         def initialize(server:, **options)
-          @connection = Qserver::Pool.new(Qserver::URL.from(server).with(**options, retry: 0)).with(&:itself)
+          url = Qserver::URL.from(server).with(**options, retry: 0)
+          raise ArgumentError, "this worker script would ignore the URL's prefix; use qserver-worker instead" if url[:prefix]
+
+          @connection = Qserver::Pool.new(url).with(&:itself)
         end
 
         def usable? = @connection.reusable?

@@ -38,7 +38,9 @@ module Qserver
           overflow.unshift(words.pop)
           raise ArgumentError, "a name or option with a comma must fit in a key of #{MAX_KEY} bytes" if overflow.first.include?(",")
         end
-        line = [verb, key, body&.bytesize, flags, ("L#{overflow.join(",")}" if overflow.any?)].compact.join(" ")
+        line = body ? "#{verb} #{key} #{body.bytesize}" : "#{verb} #{key}"
+        line << " " << flags if flags
+        line << " L" << overflow.join(",") if overflow.any?
         raise ArgumentError, "the queue names and options exceed #{MAX_LINE} bytes" if line.bytesize > MAX_LINE
 
         body ? "#{line}\r\n#{body.b}\r\n" : "#{line}\r\n"
@@ -49,13 +51,16 @@ module Qserver
         raise ArgumentError, "the body must be a String, not #{body.class}" unless body.is_a?(String)
         raise ArgumentError, "a unique message has no key: expected a key that identifies its job" if unique && key.nil?
 
-        options = { "group" => group, "key" => key }.compact.map { |name, value| name_option(name, value) }
+        options = []
+        options << name_option("group", group) unless group.nil?
+        options << name_option("key", key) unless key.nil?
         options << option("trace", trace) if trace
         options << option("dedup", dedup || SecureRandom.urlsafe_base64(16))
         options << option("pri", priority) if priority
         options << duration("delay", delay) if delay
         options << limit_option(group_limit) if group_limit
-        command("ms", queue, options, flags: ["c", ("T#{expiry(ttl, delay)}" if ttl), ("ME" if unique)].compact.join(" "), body: body)
+        flags = ttl ? "c T#{expiry(ttl, delay)}" : "c"
+        command("ms", queue, options, flags: unique ? "#{flags} ME" : flags, body: body)
       end
 
       # Percent-encodes a group name or job key, and shortens a long one. All packages agree on the result.
@@ -77,6 +82,7 @@ module Qserver
       end
 
       def option(name, value)
+        return "#{name}=#{value}" if value.is_a?(Integer)
         raise ArgumentError, "#{name} must not be empty or contain a slash, blank or control character" unless WORD.match?(value.to_s.b)
 
         "#{name}=#{value}"
@@ -98,7 +104,7 @@ module Qserver
         utf8(text).scrub.byteslice(0, MAX_REASON).scrub("")
       end
 
-      def utf8(bytes) = String.new(bytes, encoding: Encoding::UTF_8)
+      def utf8(bytes) = bytes.b.force_encoding(Encoding::UTF_8)
 
       # Returns the error for an unexpected response. Whatever is not a refusal is worth a retry on another connection.
       def error(line, subject)

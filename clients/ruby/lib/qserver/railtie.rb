@@ -13,6 +13,19 @@ module Qserver
 
     config.qserver = ActiveJob::QueueAdapters::QserverAdapter.config
 
+    rake_tasks do
+      namespace :qserver do
+        desc "Make the server's recurring jobs match config/recurring.yml"
+        task recurring: :environment do
+          require_relative "recurring"
+          Recurring.new { |line| puts line }.update
+          puts "The server's recurring jobs are up to date."
+        rescue ArgumentError, Error => e
+          abort "qserver: #{e.message}"
+        end
+      end
+    end
+
     if ActiveJob::VERSION::MAJOR >= 8
       ActiveSupport.on_load(:active_job) do
         self.enqueue_after_transaction_commit ||= nil # tells Rails' default apart from an explicit false

@@ -40,6 +40,9 @@ module Qserver
       @thread&.kill&.join
     end
 
+    # Like stop, but from any thread and without waiting. The call in progress returns an error once the job has ended.
+    def interrupt = @thread&.kill
+
     private
 
     def start

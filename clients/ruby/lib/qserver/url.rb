@@ -1,15 +1,19 @@
 # frozen_string_literal: true
 
+require_relative "protocol"
+
 module Qserver
   # Connection settings: qserver[s]://[user:password@]host[:port][,host[:port]...][/][?option=value&...]
   # Errors quote only option names, because any other part of a malformed URL can be the password.
   class URL
-    DEFAULTS = { user: nil, password: nil, ca: nil, cert: nil, key: nil, timeout: 10, retry: 15 }.freeze
-    OPTIONS = %w[ca cert key timeout retry].freeze
+    DEFAULTS = { user: nil, password: nil, ca: nil, cert: nil, key: nil, timeout: 10, retry: 15, prefix: nil }.freeze
+    OPTIONS = %w[ca cert key timeout retry prefix].freeze
     SYNTAX = %r{\A(?:(?<scheme>qservers?)://)?(?:(?<login>[^/?]*)@)?(?<hosts>[^/?@]+)/?(?:\?(?<query>.*))?\z}i
     HOST = /\A(?:\[(?<name>[\h:.]+(?:%[\w.-]+)?)\]|(?<name>[[:word:].-]+))(?::(?<port>\d+))?\z/
     UNENCODED = %r{\A[^/?]*(?!/?\?(#{OPTIONS.join("|")})=)[/?].*@}m
-    private_constant :DEFAULTS, :OPTIONS, :SYNTAX, :HOST, :UNENCODED
+    PREFIX = /\A[A-Za-z0-9._:-]{1,100}\z/
+    BAD_PREFIX = "bad prefix: expected 1 to 100 ASCII letters, digits or the characters . _ - :"
+    private_constant :DEFAULTS, :OPTIONS, :SYNTAX, :HOST, :UNENCODED, :PREFIX, :BAD_PREFIX
 
     # Each is [host, port], or [path] for a Unix socket.
     attr_reader :hosts
@@ -36,6 +40,24 @@ module Qserver
     # Returns a copy with other credentials or options. Nil values are ignored.
     def with(**options) = dup.update(options)
 
+    # The text that precedes every queue name on the server. It is empty by default.
+    def prefix = self[:prefix] || ""
+
+    # Returns a queue's name on the server. Client and Worker call this themselves.
+    def stored_name(queue)
+      name = Protocol.queue_name(queue)
+      return name unless self[:prefix]
+
+      name = name.byteslice(1..-2) if name.b.match?(/\A\{.+\}\z/) # the server reads {mail} as mail, but not after a prefix
+      room = Protocol::MAX_KEY - prefix.bytesize
+      raise ArgumentError, "queue #{name.inspect}: expected at most #{room} bytes after the prefix #{prefix}" if name.bytesize > room
+
+      prefix + name
+    end
+
+    # Reverses stored_name. Returns nil for a queue outside the prefix.
+    def unprefixed(stored) = (stored.delete_prefix(prefix) if stored.start_with?(prefix) && stored != prefix)
+
     def tls? = @tls || @options.values_at(:ca, :cert, :key).any?
     def to_s = hosts.map { |host| host.join(":") }.join(",")
     def inspect = "#<#{self.class} #{self}>"
@@ -45,12 +67,13 @@ module Qserver
     def update(options)
       @options = @options.merge(options.compact)
       invalid("unknown option #{@options.keys.last}") unless @options.size == DEFAULTS.size
-      %i[user password ca cert key].each { |name| @options[name] &&= String.new(@options[name].to_s) } # such as a Pathname
+      %i[user password ca cert key prefix].each { |name| @options[name] &&= String.new(@options[name].to_s) } # such as a Pathname
       %i[timeout retry].each do |name|
         seconds = @options[name] = Float(@options[name], exception: false)
         invalid("#{name} must be a number of seconds") unless seconds&.between?(0, Float::MAX)
       end
       invalid("timeout must be positive") if self[:timeout].zero?
+      invalid(BAD_PREFIX) if self[:prefix] && !PREFIX.match?(prefix.b)
       self
     end
 
@@ -83,7 +106,7 @@ module Qserver
     def parse_option(pair)
       name, _, value = pair.partition("=")
       invalid("unknown option #{name}; use #{OPTIONS.join(", ")}") unless OPTIONS.include?(name)
-      invalid("#{name} needs a value") if value.empty?
+      invalid("#{name} needs a value") if value.empty? && name != "prefix"
       [name.to_sym, decode(value)]
     end
 

@@ -2,19 +2,24 @@
 
 require_relative "client"
 require_relative "heartbeat"
+require_relative "queue_selection"
 require_relative "runner"
 
 module Qserver
   # Runs a block for each job of the queues, which are in priority order. A job is acked when the block returns, and fails when it raises.
   class Worker
     WAIT = 1 # seconds per get; an abandoned get could take a lease, so stopping waits for it
-    private_constant :WAIT
+    # A body in a format that the worker does not know. It is a dead letter, unless only a wildcard matched its queue.
+    class ForeignMessage < PermanentError; end
+    private_constant :WAIT, :ForeignMessage
 
+    attr_reader :queues
+
+    # Queue names are literal. For wildcards or weights, pass a QueueSelection.
     # With inline, jobs run on the thread that calls run, and so see its thread-local state.
     def initialize(queues, url: nil, concurrency: 1, lease: 30, timeout: nil, backoff: nil, name: nil, logger: nil, inline: false, &handler)
       @handler = handler or raise ArgumentError, "a worker needs a block"
-      @queues = Array(queues).map { |queue| Protocol.queue_name(queue) }
-      raise ArgumentError, "a worker needs a queue" if @queues.empty?
+      @queues = queues.is_a?(QueueSelection) ? queues : QueueSelection.new(queues, wildcards: false)
       raise ArgumentError, "concurrency must be a positive integer" unless concurrency.is_a?(Integer) && concurrency.positive?
 
       @url = URL.from(url)
@@ -25,20 +30,27 @@ module Qserver
       @name = name
       @logger = logger
       @inline = inline
+      @runners = []
       raise ArgumentError, "inline allows neither concurrency nor a timeout" if inline && (concurrency > 1 || @timeout)
+
+      stars = Array(queues).map(&:to_s).select { |queue| queue.end_with?("*") } unless queues.is_a?(QueueSelection)
+      stars&.each { |queue| log("#{queue} is read as a queue's name. For a wildcard, use qserver-worker or a Qserver::QueueSelection") }
     end
 
     # Works until stop is called or one of the signals arrives, then finishes the running jobs.
-    # Raises RefusedError if the server rejects the worker at the start.
-    def run(signals: %w[TERM INT])
+    # Raises RefusedError if the server rejects the worker at the start. supervised is for Supervisor.
+    def run(signals: %w[TERM INT], supervised: nil)
       traps = signals.to_h { |signal| [signal, stop_on(signal)] }
-      identity = [@queues.first, @name || "#{Socket.gethostname}:#{Process.pid}"]
+      (@supervised = supervised)&.started
+      queue = first_queue or return
+      identity = [queue, @name || "#{Socket.gethostname}:#{Process.pid}"]
       clients = Array.new(@concurrency) { Client.new(@url, retry: 0, worker: identity) }
-      @heartbeat = Heartbeat.new(@url, @lease, @backoff)
+      @heartbeat = Heartbeat.new(@url, @lease, @backoff, supervised&.lifeline)
       @inline ? consume_inline(clients.first) : supervise(clients.map { |client| Thread.new { consume(client) } })
       raise @fatal if @fatal
     ensure
-      @heartbeat&.close
+      @heartbeat&.close unless supervised # there it must last until the process has exited
+      @queues.close
       traps&.each { |signal, previous| trap(signal, previous) }
     end
 
@@ -49,7 +61,26 @@ module Qserver
 
     def stopping? = !@stopped_at.nil?
 
+    # Stops, and kills the threads of the running jobs. It is for Supervisor, whose lease extenders release those jobs.
+    def interrupt
+      @interrupted = true
+      stop
+      @runners.dup.each(&:interrupt)
+    end
+
     private
+
+    # Returns a queue on which the worker can name its connections. Wildcards may match no permitted queue yet.
+    def first_queue
+      loop do
+        queue = retrying("cannot list the queues", grace: 0) { queue_lists }&.dig(0, 0)
+        return queue if queue || stopping?
+
+        sleep WAIT
+      end
+    end
+
+    def queue_lists = @queues.lists(@url) { |warning| log(warning) }
 
     # Returns the signal's previous handler. A process that a job forks inherits the new one, and must not ignore the signal.
     def stop_on(signal)
@@ -79,10 +110,10 @@ module Qserver
     end
 
     def consume(client)
-      runner = Runner.new(@handler, @timeout)
+      @runners << (runner = Runner.new(@handler, @timeout))
       until stopping?
         job = reserve(client)
-        @heartbeat.during(job) { process(client, runner, job) } if job
+        job = @heartbeat.during(job) { process(client, runner, job) } while job
       end
     rescue StandardError => e
       @fatal ||= e
@@ -94,16 +125,53 @@ module Qserver
 
     def reserve(client)
       backoff = Backoff.new
-      job = retrying("cannot reserve", grace: 0) { client.reserve(@queues, wait: WAIT, lease: @lease).tap { @accepted = true } }
+      job = retrying("cannot reserve", grace: 0) { next_job(client).tap { @accepted = true } }
       backoff.pause if job.nil? && backoff.elapsed < WAIT / 2.0 # a server that is shutting down does not wait
       job
     end
 
+    # A get can wait on only one list.
+    def next_job(client)
+      lists = queue_lists
+      if lists.size > 1
+        lists.each do |queues|
+          job = client.reserve(queues, lease: @lease)
+          return job if job || stopping?
+        end
+      end
+      client.reserve(lists.first, wait: WAIT, lease: @lease) if lists.any?
+    rescue PermissionError
+      @queues.forget_permissions
+      raise
+    end
+
+    # Returns the next job if it has reserved one.
     def process(client, runner, job)
       return settle(job) { client.requeue(job) } if stopping?
 
       error = @inline ? runner.perform(job.dup) : runner.call(job.dup)
-      return settle(job) { client.ack(job) } unless error
+      @supervised&.job_finished
+      return ack(client, job) unless error
+
+      report_failure(client, job, error)
+      nil
+    end
+
+    # Reserving with the ack saves a round trip and a thread switch. Wildcards are left out, as listing them could delay the ack.
+    def ack(client, job)
+      following = nil
+      settle(job) do
+        next client.ack(job) if stopping? || @queues.wildcards?
+
+        acked, following = client.ack_and_reserve(job, queue_lists.first, lease: @lease)
+        acked
+      end
+      following
+    end
+
+    def report_failure(client, job, error)
+      return @heartbeat.abandon(job) if @interrupted
+      return leave(client, job) if error.is_a?(ForeignMessage) && @queues.skip(job.queue)
       return settle(job) { client.ack_failed(job, describe(error.cause || error)) } if error.is_a?(HandledError)
 
       permanent = error.is_a?(PermanentError)
@@ -113,11 +181,18 @@ module Qserver
       settle(job) { permanent ? client.bury(job, reason) : client.fail(job, reason, backoff: @backoff) }
     end
 
+    def leave(client, job)
+      log("#{label(job)} is not a job of this application, so the wildcard skips that queue for now. " \
+          "To make such messages dead letters, name the queue")
+      settle(job) { client.requeue(job) }
+    end
+
     def settle(job, &request)
       case retrying("#{label(job)}: cannot report its result", grace: @lease, &request)
       when false then log("#{label(job)}: lease lost, the job may run again")
       when nil then log("#{label(job)}: stopping without having reported its result, the job may run again")
       end
+      nil
     end
 
     # Repeats the block through an outage. Returns nil once it has failed for grace seconds while the worker is stopping.

@@ -1,5 +1,6 @@
 """produce.py SCENARIO sends the scenario's tasks and a backlog. After the gate "report", it logs their results and what is left."""
 import sys
+import threading
 import time
 from datetime import datetime, timezone
 
@@ -67,6 +68,45 @@ def options():
 
 def gated():
     return {"gated": shop.gated.delay()}
+
+
+def revoked_while_running():
+    results = {
+        "running": shop.gated.delay(),
+        "prefetched": add.delay(1, 1),
+        "listed": add.delay(2, 2),
+        "stamped": add.s(3, 3).stamp(batch="a").delay(),
+        "kept": add.s(4, 4).stamp(batch="b").delay(),
+        "elsewhere": add.delay(5, 5),
+    }
+    threading.Thread(target=revoke, args=[results]).start()
+    return results
+
+
+def revoke(results):
+    shop.wait_for("revoke")
+    control, answered = shop.app.control, {"reply": True, "timeout": 100, "limit": 1}
+    inspect = control.inspect(timeout=100, limit=1)
+    shop.log(f"ping {list(inspect.ping().values())}")
+    shop.log(f"active {[task['name'] for tasks in inspect.active().values() for task in tasks]}")
+    control.revoke(results["elsewhere"].id, destination=["other@host"])
+    control.revoke([results[name].id for name in ("prefetched", "listed")], **answered)
+    control.revoke_by_stamped_headers({"batch": "a"}, **answered)
+    results["running"].revoke(terminate=True)
+
+
+def revoked_without_a_worker():
+    results = {"ready": add.delay(1, 1), "delayed": add.apply_async((2, 2), countdown=0.5), "stamped": add.s(3, 3).stamp(batch="a").delay()}
+    shop.app.control.revoke([results["ready"].id, results["delayed"].id])
+    shop.app.control.revoke_by_stamped_headers({"batch": "a"})
+    return results
+
+
+def chord_with_a_group_body():
+    body = group(add.si(1, 1), add.si(2, 2))
+    results = body.freeze().results
+    chord([raises.s("unexpected"), add.s(0, 0)], body).delay()
+    return {"first": results[0], "second": results[1]}
 
 
 def configured_kills():

@@ -261,7 +261,7 @@ $tests['commands'] = function (): void {
     }
     $queue->pushOn(App\QueueName::Mail, new Script('note("cached");'));
 
-    matches('does not support pendingJobs', raised(fn () => Queue::pendingJobs()));
+    matches('does not support getRedis', raised(fn () => Queue::getRedis()));
     matches('invalid queue name', raised(fn () => Queue::pushOn('mail/pri=1', new Script())));
     matches('\[lease\] must be', work('custom', ['LEASE' => 'soon']));
     config(['queue.connections.typo' => ['driver' => 'qserver', 'after_comit' => true]]);
@@ -337,6 +337,8 @@ $tests['groups in format 3'] = function (): void {
     matches('format 4|newer server', raised(fn () => Queue::bulk([new App\Task('limited', 'tenant', 1)])));
     same([':', ':', ':', ':'], takeGroups());
 };
+
+require __DIR__ . '/tools_test.php';
 
 $tests[$case]();
 echo "passed\n";

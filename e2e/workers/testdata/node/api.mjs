@@ -41,6 +41,19 @@ for (const queues of [['plain'], ['a', 'b', 'c,d', 'e'], ['x'.repeat(250), 'é'.
   });
 }
 
+test('every operation with a prefix', async () => {
+  const shop = new Client(`${url}&prefix=shop.`);
+  const reserve = () => shop.reserve(['other', 'shop.a'], { wait: 60, lease: 600 });
+  await shop.enqueue('shop.a', '');
+  assert.deepEqual([(await shop.counts('shop.a')).ready, (await client.counts('shop.shop.a')).ready], [1, 1]);
+  assert.ok(await shop.requeue(await shop.reserve('shop.a')));
+  assert.ok(await shop.fail(await reserve(), 'no', { backoff: 0.001 }));
+  const job = await reserve();
+  assert.deepEqual([job.queue, await shop.extend(job, 600), await shop.bury(job, 'no')], ['shop.a', true, true]);
+  await shop.enqueueMany(job.queue, ['a', 'b', 'c']);
+  assert.deepEqual([await shop.ack(await reserve()), await shop.ackFailed(await reserve(), 'no'), await shop.purge('shop.a')], [true, true, 1]);
+});
+
 test('values cannot alter a command', async () => {
   for (const queue of ['', 'a/b', 'a b', 'a\r\n', 'x'.repeat(251), undefined]) await assert.rejects(client.enqueue(queue, 'x'), TypeError);
   for (const options of [{ delay: '1/bury' }, { ttl: -1 }, { priority: 1.5 }, { dedup: 'a b' }, { trace: 'a/fail' }]) {

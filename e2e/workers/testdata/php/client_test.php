@@ -30,7 +30,7 @@ $tests['urls'] = function () use ($same, $thrown, $argv): void {
         $url = Url::parse($want['url']);
         $same($url->hosts, array_map($address, $want['hosts']));
         $same($url->password(), $want['password']);
-        foreach (['user', 'tls', 'ca', 'cert', 'key', 'timeout', 'retry'] as $field) {
+        foreach (['user', 'tls', 'ca', 'cert', 'key', 'timeout', 'retry', 'prefix'] as $field) {
             $same($url->$field, is_int($want[$field]) ? (float) $want[$field] : $want[$field]);
         }
         $same(str_contains(print_r(new Client($url), true), 's3cret'), false);
@@ -40,6 +40,20 @@ $tests['urls'] = function () use ($same, $thrown, $argv): void {
         $same(str_contains("$error", 's3cret'), false);
         $same(str_contains($error->getMessage(), $vector['says'] ?? ''), true);
     }
+};
+
+$tests['prefix'] = function () use ($same, $client): void {
+    $shop = new Client(getenv('QSERVER_URL') . '&prefix=shop.');
+    $queues = array_map(fn (int $i): string => str_pad("$i", 5, 'q'), range(1, 800)); // one reserve only without the prefix
+    $reserve = fn () => $shop->reserve([...$queues, 'shop.a'], lease: 600);
+    $id = $shop->enqueue('shop.a', '');
+    $same([$shop->counts('shop.a')->ready, $client->counts('shop.shop.a')->ready], [1, 1]);
+    $same([$shop->requeue($reserve()), $shop->release($reserve()), $shop->fail($reserve(), 'x', 0)], [true, true, true]);
+    $same(($job = $reserve())->queue, 'shop.a');
+    $same([$shop->extend($job, 600), $shop->bury($job, 'x'), $shop->deleteDead('shop.a', $id)], [true, true, true]);
+    $shop->enqueueMany(array_fill(0, 3, new Message($job->queue, '')));
+    $same([$shop->ack($reserve()), $shop->ackFailed($reserve(), 'x'), $shop->purge('shop.a')], [true, true, 1]);
+    $same(array_map($shop->url->unprefixed(...), ['shop.a', 'blog.a', 'shop.']), ['a', null, null]);
 };
 
 $tests['settling'] = function () use ($same, $client): void {

@@ -11,6 +11,7 @@ from pathlib import Path
 import qserver.celery
 from celery import Celery
 from kombu import Exchange, Queue
+from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 
 import tasks
@@ -22,7 +23,9 @@ POOL = os.environ["TEST_POOL"]
 class Producer(Case):
     def test_unsupported(self):
         rpc = Celery(broker=os.environ["QSERVER_URL"], backend="rpc://", set_as_current=False)
-        for call in lambda: tasks.app.control.revoke("id"), tasks.app.control.ping, lambda: rpc.send_task("task"):
+        connection = self.enterContext(tasks.app.connection())
+        events = tasks.app.events.Receiver(connection, handlers={})
+        for call in lambda: events.capture(timeout=1), lambda: Broadcast("all")(connection).declare(), lambda: rpc.send_task("task"):
             self.assertRaisesRegex(NotImplementedError, "not supported by qserver", call)
 
     def test_priority_eta_and_purge(self):

@@ -1,6 +1,8 @@
 import asyncio
+import copy
 import json
 import os
+import pickle
 import sys
 import threading
 import time
@@ -19,13 +21,35 @@ class Client(Case):
         for want in vectors["valid"]:
             url = qserver.URL.parse(want.pop("url"))
             want["hosts"] = tuple(host.get("path") or (host["host"], host["port"]) for host in want["hosts"])
-            self.assertEqual(url._asdict(), want)
+            self.assertEqual({**url._asdict(), "prefix": url.prefix}, want)
             self.assertNotIn("s3cret", f"{url} {url!r}")
         for vector in vectors["invalid"]:
             with self.assertRaises(ValueError, msg=vector["why"]) as caught:
                 qserver.URL.parse(vector["url"])
             self.assertNotIn("s3cret", str(caught.exception))
             self.assertIn(vector.get("says", ""), str(caught.exception))
+
+    def test_copies_of_a_url_keep_the_prefix(self):
+        plain, url = qserver.URL.parse("a"), qserver.URL.parse("a?prefix=shop.")
+        for other in copy.deepcopy(url), pickle.loads(pickle.dumps(url)), url._replace(retry=15), qserver.URL.parse(repr(url)):
+            self.assertEqual((other, other.prefix), (url, "shop."))
+        for other in plain, qserver.URL.parse("a?prefix=blog."):
+            self.assertEqual([url == other, other == url, url != other, other != url], [False, False, True, True])
+            self.assertEqual(len({url, other, url._replace()}), 2)
+        self.assertEqual([url.unprefixed(name) for name in ("shop.a", "blog.a", "shop.")], ["a", None, None])
+
+    def test_prefix(self):
+        shop = self.enterContext(qserver.Client(os.environ["QSERVER_URL"] + "?prefix=shop."))
+        queue = "shop." + self.queue
+        queues = [*(f"{i:q<5}" for i in range(800)), queue]  # one get only without the prefix
+        shop.enqueue(queue, "")
+        self.assertEqual([shop.counts(queue).ready, self.client.counts("shop." + queue).ready], [1, 1])
+        self.assertTrue(shop.requeue(shop.reserve(queue)))
+        self.assertTrue(shop.fail(shop.reserve(queues), "no", backoff=0.001))
+        job = shop.reserve(queue, wait=60)
+        self.assertEqual([job.queue, shop.extend(job), shop.bury(job, "no")], [queue, True, True])
+        shop.enqueue_many([qserver.Message(job.queue, "")] * 3)
+        self.assertEqual([shop.ack(shop.reserve(queue)), shop.ack_failed(shop.reserve(queues), "no"), shop.purge(queue)], [True, True, 1])
 
     def test_timedelta_and_numeric_dedup(self):
         self.assertTrue(self.client.enqueue(self.queue, "", delay=timedelta(days=1), ttl=timedelta(days=2), dedup=7))

@@ -27,6 +27,26 @@ class ClientTest < Minitest::Test
     assert_equal({ dead: 1 }, counts)
   end
 
+  def test_ack_and_reserve
+    queues = ["#{queue}é", queue]
+    client.enqueue_all([{ queue: queues.first, body: "a" }, { queue: queue, body: "\xFF".b }, { queue: queue, body: "é" }])
+    first = client.reserve(queues, lease: 600)
+    acked, second = client.ack_and_reserve(first, queues, lease: 600)
+    assert_equal [true, "\xFF".b, queue], [acked, second.body, second.queue]
+    acked, third = client.ack_and_reserve(first, queues, lease: 600)
+    assert_equal [false, "é"], [acked, third.body]
+    assert_equal [true, nil], client.ack_and_reserve(second, queues, lease: 600)
+    assert_equal({ reserved: 1 }, counts)
+  end
+
+  def test_reserve_sees_a_changed_list
+    client.enqueue(queue, "job")
+    queues = [+"#{queue}-other"]
+    assert_nil client.reserve(queues)
+    queues.first.replace(queue)
+    assert_equal "job", client.reserve(queues).body
+  end
+
   def test_ack_failed_and_delayed_requeue
     client.enqueue(queue, "job")
     assert client.requeue(client.reserve(queue, lease: 600), delay: 0.001)
@@ -42,6 +62,19 @@ class ClientTest < Minitest::Test
     error = assert_raises(Qserver::BulkError) { client.enqueue_all([{ queue: queue, body: "a", delay: 3600 }, { queue: queue, body: "b" }]) }
     assert_equal [Integer, Qserver::QueueFullError], error.results.map(&:class)
     assert_equal 1, client.purge(queue)
+  end
+
+  def test_prefix
+    shop = Qserver::Client.new(prefix: "shop.")
+    reserve = -> { shop.reserve(%w[other shop.a], wait: 50, lease: 600) }
+    shop.enqueue("shop.a", "")
+    assert_equal [1, 1], [shop.counts("shop.a")[:ready], client.counts("shop.shop.a")[:ready]]
+    assert shop.requeue(reserve.call)
+    assert shop.fail(reserve.call, "no", backoff: 0.001)
+    job = reserve.call
+    assert_equal ["shop.a", true, true], [job.queue, shop.extend_lease(job, 600), shop.bury(job, "no")]
+    shop.enqueue_all([{ queue: job.queue, body: "" }] * 3)
+    assert_equal [true, true, 1], [shop.ack(shop.reserve("shop.a")), shop.ack_failed(reserve.call, "no"), shop.purge("shop.a")]
   end
 
   def test_embedded_worker

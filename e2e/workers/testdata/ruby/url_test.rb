@@ -10,9 +10,15 @@ class URLTest < Minitest::Test
       url = Qserver::URL.new(vector[:url])
       hosts = url.hosts.map { |host, port| port ? { host: host, port: port } : { path: host } }
       options = %i[user password ca cert key timeout retry].to_h { |name| [name, url[name]] }
-      assert_equal vector.except(:url), { hosts: hosts, tls: url.tls?, **options }
+      assert_equal vector.except(:url), { hosts: hosts, tls: url.tls?, prefix: url.prefix, **options }
       refute_includes url.inspect, "s3cret"
     end
+  end
+
+  def test_unprefixed
+    url = Qserver::URL.new("a?prefix=shop.").with(retry: 0)
+    assert_equal ["mail", "shop.mail", nil, nil], %w[shop.mail shop.shop.mail blog.mail shop.].map(&url.method(:unprefixed))
+    assert_raises(ArgumentError) { url.with(prefix: "a/b") }
   end
 
   VECTORS.fetch(:invalid).each do |vector|

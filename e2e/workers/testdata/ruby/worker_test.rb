@@ -70,6 +70,29 @@ class WorkerTest < Minitest::Test
     assert_match(/nothing was sent/, error.message)
   end
 
+  # A repeated ack would report a lost lease.
+  def test_ack_stands_if_its_reservation_fails
+    ["", "CLIENT_ERROR user shop lacks take\r\n", "SERVER_ERROR no leader\r\n"].product([0, 60]) do |response, seconds|
+      server = TCPServer.new("127.0.0.1", 0)
+      acks = 0
+      thread = Thread.new do
+        while (socket = server.accept)
+          socket.write("END\r\n") if socket.gets
+          next socket.close unless socket.gets&.start_with?("md ")
+
+          2.times { socket.gets }
+          socket.write("#{(acks += 1) == 1 ? "HD" : "NF"}\r\n#{response}")
+          socket.close
+        end
+      end
+      client = Qserver::Client.new("127.0.0.1:#{server.addr[1]}", timeout: 60, retry: seconds)
+      assert_equal [[true, nil], 1], [client.ack_and_reserve(Qserver::Job.new(queue: queue, receipt: 1), queue), acks]
+    ensure
+      thread.kill.join
+      server.close
+    end
+  end
+
   # A server that is shutting down answers a get at once.
   def test_worker_pauses_between_empty_gets
     server = TCPServer.new("127.0.0.1", 0)

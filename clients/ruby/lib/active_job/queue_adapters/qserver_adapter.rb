@@ -3,12 +3,16 @@
 require "active_job"
 require_relative "../../qserver/client"
 require_relative "../../qserver/job_grouping"
+require_relative "../../qserver/sidekiq_options"
+
+# These inherit from ActiveJob::Base, which must not load before the application is configured.
+%i[RecurringJob RecurringCommandJob].each { |name| Qserver.autoload(name, File.expand_path("../../qserver/recurring_job", __dir__)) }
 
 module ActiveJob
   module QueueAdapters
     # Stores ActiveJob's jobs in qserver: config.active_job.queue_adapter = :qserver
     class QserverAdapter < (defined?(AbstractAdapter) ? AbstractAdapter : Object)
-      Config = Struct.new(:url, :priority_offset, :raise_on_refusal, keyword_init: true)
+      Config = Struct.new(:url, :priority_offset, :raise_on_refusal, :priority_order, :admin, :admin_ca, keyword_init: true)
       DEFAULT_PRIORITY = 1024
       PRIORITIES = (0..0xffff_ffff)
       MAX_GROUP_PRIORITY = 0xffff
@@ -54,9 +58,18 @@ module ActiveJob
       # Returns the number of stored jobs. Each job records its own result, even if this raises.
       def enqueue_all(jobs)
         results = store_all(jobs, grouped: true)
+        return record(jobs, results) if results.none?(Qserver::Error)
+
         again = jobs.each_index.select { |index| Qserver::JobGrouping.omit?(jobs[index], results[index]) }
         again.zip(store_all(again.map { |index| jobs[index] }, grouped: false)) { |index, result| results[index] = result }
         record(jobs, results).tap { raise Qserver::BulkError, results unless results.grep(Qserver::Error).all? { |error| quiet?(error) } }
+      end
+
+      # Stores a job that another backend has serialized, unchanged and without callbacks. Repeating the call with the same id stores
+      # nothing within the queue's deduplication window. It always raises on a refusal, so that the caller keeps the original.
+      def import(data, id:, at: nil)
+        fields = message(ActiveJob::Base.deserialize(data), at, grouped: true, data: data)
+        client.enqueue(fields[:queue], fields[:body], **fields.except(:queue, :body), dedup: "import-#{id}")
       end
 
       # Hides the password.
@@ -79,12 +92,14 @@ module ActiveJob
         e.results.dup
       end
 
-      def message(job, timestamp, grouped:)
-        delay = timestamp.to_f - Time.now.to_f
+      def message(job, timestamp, grouped:, data: nil)
+        delay = timestamp ? timestamp.to_f - Time.now.to_f : 0
         grouping = grouped ? Qserver::JobGrouping.options(job, delayed: delay.positive?) : {}
-        data = grouping.empty? ? job.serialize : job.serialize.merge(Qserver::JobGrouping::FIELD => grouping)
+        data ||= job.serialize
+        data = data.merge(Qserver::JobGrouping::FIELD => grouping) unless grouping.empty?
         priority = grouping.empty? ? priority(job) : [priority(job), MAX_GROUP_PRIORITY].min
-        { queue: queue(job), body: JSON.generate(data), priority: priority, delay: (delay if delay.positive?), **grouping }
+        fields = { queue: queue(job), body: JSON.generate(data), priority: priority, delay: (delay if delay.positive?) }
+        fields.update(grouping)
       end
 
       def identify(job, id)
@@ -93,20 +108,49 @@ module ActiveJob
       end
 
       def queue(job)
-        Qserver::Protocol.queue_name(job.queue_name)
-      rescue ArgumentError => e
-        raise translate(Qserver::RefusedError.new(e.message))
+        name = job.queue_name.to_s
+        return name if name == @valid_queue
+
+        url = client.url
+        begin
+          url.stored_name(name)
+          @valid_queue = -name
+        rescue ArgumentError => e
+          raise translate(Qserver::RefusedError.new(e.message))
+        end
       end
 
       # Priorities are not shifted by default, so that they keep their order with stored jobs and other producers' messages.
       def priority(job)
         offset = Integer(config.priority_offset || 0)
-        wanted = Integer(job.priority || DEFAULT_PRIORITY) + offset
+        return DEFAULT_PRIORITY if offset.zero? && job.priority.nil?
+
+        zero = job.priority ? zero_priority(job) : DEFAULT_PRIORITY
+        wanted = zero + Integer(job.priority || 0) + offset
         if wanted.negative? && !@warned
           @warned = true
-          job.logger&.warn("qserver: priorities below #{-offset} are equal; raise config.qserver.priority_offset")
+          job.logger&.warn("qserver: priorities below #{-zero - offset} are equal; raise config.qserver.priority_offset")
         end
         wanted.clamp(PRIORITIES)
+      end
+
+      # Returns the server's priority for a job with priority 0. In Solid Queue, that is a job without a priority.
+      def zero_priority(job)
+        case config.priority_order.to_s
+        when "solid_queue" then return DEFAULT_PRIORITY
+        when "" then warn_of_inversion(job) if Integer(job.priority).between?(0, DEFAULT_PRIORITY - 1)
+        when "qserver" then nil
+        else raise ArgumentError, "config.qserver.priority_order: expected :qserver or :solid_queue, not #{config.priority_order.inspect}"
+        end
+        0
+      end
+
+      def warn_of_inversion(job)
+        return if @warned_of_inversion
+
+        @warned_of_inversion = true
+        job.logger&.warn("qserver: #{job.class} has priority #{job.priority}, so unlike in Solid Queue it overtakes jobs without a " \
+                         "priority; set config.qserver.priority_order to :solid_queue, or to :qserver to keep this order")
       end
 
       def record(jobs, results)
@@ -114,8 +158,8 @@ module ActiveJob
           error = translate(result) if result.is_a?(Qserver::Error)
           identify(job, result) unless error
           stored = error.nil? && result != false
-          job.try(:enqueue_error=, error)
-          job.try(:successfully_enqueued=, stored)
+          job.enqueue_error = error if job.respond_to?(:enqueue_error=)
+          job.successfully_enqueued = stored if job.respond_to?(:successfully_enqueued=)
           stored
         end
       end

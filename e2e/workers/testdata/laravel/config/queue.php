@@ -13,6 +13,7 @@ return [
             'defer_signals' => env('DEFER_SIGNALS'),
         ],
         'redis' => ['driver' => 'redis', 'connection' => 'default', 'queue' => 'default', 'retry_after' => 90],
+        'database' => ['driver' => 'database', 'table' => 'jobs', 'queue' => 'default'],
     ],
     'batching' => ['database' => 'sqlite', 'table' => 'job_batches'],
     'failed' => ['driver' => env('QUEUE_FAILED_DRIVER'), 'database' => 'sqlite', 'table' => 'failed_jobs'],

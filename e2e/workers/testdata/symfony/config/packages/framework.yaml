@@ -1,3 +1,6 @@
+parameters:
+  env(FAILED_DELAY): '1000'
+
 framework:
   secret: test
   serializer: true
@@ -23,4 +26,6 @@ framework:
       batch: *transport
       chained: {<<: *transport, failure_transport: json}
       own: {<<: *transport, failure_transport: own}
-      failed: '%env(QSERVER_URL)%'
+      failed:
+        dsn: '%env(QSERVER_URL)%'
+        retry_strategy: {delay: '%env(int:FAILED_DELAY)%'}

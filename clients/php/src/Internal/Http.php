@@ -1,0 +1,157 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Internal;
+
+use Qserver\Exception\AuthenticationException;
+use Qserver\Exception\ConnectionException;
+use Qserver\Exception\OutcomeUnknownException;
+use Qserver\Exception\PermissionException;
+use Qserver\Exception\RefusedException;
+use Qserver\Url;
+
+/**
+ * Sends requests to the first HTTP port that serves them, with the URL's login and time limits. It uses sockets,
+ * because PHP's HTTP streams need allow_url_fopen.
+ *
+ * @internal
+ */
+final class Http
+{
+    private const ADVICE = "this call uses the server's -admin port, so check QSERVER_ADMIN (https:// for TLS)";
+
+    /** @var ?non-empty-list<HttpAddress> parsed on first use, because most programs never need the HTTP port */
+    private ?array $addresses = null;
+    private int $current = 0;
+    private readonly ?string $list;
+    private readonly ?string $ca;
+
+    /**
+     * @param ?string $addresses see HttpAddress; by default QSERVER_ADMIN
+     * @param ?string $ca by default QSERVER_ADMIN_CA, or else the URL's
+     */
+    public function __construct(private readonly Url $url, ?string $addresses = null, ?string $ca = null)
+    {
+        $this->list = $addresses ?: self::env('QSERVER_ADMIN');
+        $this->ca = $ca ?: self::env('QSERVER_ADMIN_CA') ?? $url->ca;
+    }
+
+    /**
+     * Returns the response's body, or null if the queue or message does not exist. A GET is repeated until the
+     * retry time is over; another request only while it cannot have had an effect.
+     *
+     * @param string $path after /api/v1/
+     * @param ?array<string, mixed> $json
+     */
+    public function request(string $method, string $path, ?array $json = null): ?string
+    {
+        $this->addresses ??= HttpAddress::list($this->list, $this->url, $this->url->tls || $this->ca !== null);
+        $deadline = Clock::now() + $this->url->retry;
+        $count = count($this->addresses);
+        $body = $json === null ? '' : json_encode($json, JSON_THROW_ON_ERROR);
+        for ($attempt = 1;; $attempt++) {
+            $address = $this->addresses[$this->current];
+            $mayHaveRun = false;
+            try {
+                $tls = $address->tls ? ['cafile' => $this->ca] : null;
+                $stream = Socket::open($address->host, $tls, $this->url->timeout);
+                $mayHaveRun = $method !== 'GET';
+                [$status, $text] = $this->exchange($stream, $address, $method, $path, $body);
+                $mayHaveRun = $mayHaveRun && $status !== 421;
+                return self::result($address->host, $status, $text);
+            } catch (ConnectionException $error) {
+                $this->current = ($this->current + 1) % $count;
+                if ($mayHaveRun) {
+                    throw new OutcomeUnknownException("{$error->getMessage()}; the outcome is unknown", 0, $error);
+                }
+                if ($attempt >= $count && Clock::now() >= $deadline) {
+                    throw new ConnectionException("{$error->getMessage()}; " . self::ADVICE, 0, $error);
+                }
+            }
+            if ($attempt % $count === 0) {
+                Clock::backOff(intdiv($attempt, $count), $deadline - Clock::now());
+            }
+        }
+    }
+
+    /**
+     * @param resource $stream
+     * @return array{int, string} the status and the body
+     */
+    private function exchange($stream, HttpAddress $address, string $method, string $path, string $body): array
+    {
+        stream_set_timeout($stream, (int) $this->url->timeout, (int) (fmod($this->url->timeout, 1) * 1e6));
+        $login = base64_encode("{$this->url->user}:{$this->url->password()}");
+        @fwrite($stream, "$method $address->path/api/v1/$path HTTP/1.1\r\nHost: $address->host\r\n"
+            . ($this->url->user === null ? '' : "Authorization: Basic $login\r\n")
+            . "User-Agent: qserver-php\r\nConnection: close\r\nContent-Type: application/json\r\n"
+            . 'Content-Length: ' . strlen($body) . "\r\n\r\n$body");
+        $head = self::line($stream, $address);
+        if (!preg_match('~^HTTP/1\.\d (\d{3})~', $head, $status)) {
+            throw new RefusedException("$address->host: expected an HTTP response; " . self::ADVICE);
+        }
+        while (($line = self::line($stream, $address)) !== "\r\n") {
+            $head .= $line;
+        }
+        if (preg_match('/^content-length: *(\d+)/mi', $head, $length)) {
+            return [(int) $status[1], self::read($stream, $address, (int) $length[1])];
+        }
+        if (!preg_match('/^transfer-encoding: *chunked/mi', $head)) {
+            return [(int) $status[1], (string) @stream_get_contents($stream)];
+        }
+        for ($text = ''; $size = intval(self::line($stream, $address), 16); self::line($stream, $address)) {
+            $text .= self::read($stream, $address, $size);
+        }
+        return [(int) $status[1], $text];
+    }
+
+    private static function result(string $host, int $status, string $text): ?string
+    {
+        if ($status >= 200 && $status < 300) {
+            return $text;
+        }
+        $json = json_decode($text, true);
+        $reason = is_array($json) && is_string($json['error'] ?? null) ? $json['error'] : null;
+        $message = "$host: " . ($reason ?? "HTTP $status: " . trim(substr(strtok($text, "\n") ?: '', 0, 200)));
+        return match (true) {
+            $status === 404 && preg_match('/^there is no (queue|message) /', $reason ?? '') === 1 => null,
+            $status === 401 => throw new AuthenticationException(
+                "$message; the HTTP port gets the user and password of the qserver URL",
+            ),
+            $status === 403 => throw new PermissionException($message),
+            $status === 421 && !str_contains($message, '-admin-hosts'), // a slave
+            $status >= 500 => throw new ConnectionException($message),
+            $reason === null => throw new RefusedException("$message; " . self::ADVICE),
+            default => throw new RefusedException($message),
+        };
+    }
+
+    /** @param resource $stream */
+    private static function line($stream, HttpAddress $address): string
+    {
+        $line = (string) @fgets($stream, 16384);
+        return str_ends_with($line, "\n") ? $line : throw self::broken($stream, $address);
+    }
+
+    /** @param resource $stream */
+    private static function read($stream, HttpAddress $address, int $length): string
+    {
+        $data = (string) @stream_get_contents($stream, $length);
+        return strlen($data) === $length ? $data : throw self::broken($stream, $address);
+    }
+
+    /** @param resource $stream */
+    private static function broken($stream, HttpAddress $address): ConnectionException
+    {
+        $timedOut = stream_get_meta_data($stream)['timed_out'];
+        return new ConnectionException("$address->host: " . ($timedOut ? 'timed out' : 'connection closed'));
+    }
+
+    /** Symfony loads .env files only into $_SERVER and $_ENV. */
+    private static function env(string $name): ?string
+    {
+        $value = $_SERVER[$name] ?? getenv($name);
+        return is_string($value) && $value !== '' ? $value : null;
+    }
+}

@@ -1,0 +1,65 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Internal;
+
+use InvalidArgumentException;
+use Qserver\Url;
+
+/**
+ * A server's HTTP port, written as for the CLI's -admin.
+ *
+ * @internal
+ */
+final class HttpAddress
+{
+    private const PORT = 1978;
+    private const MEMCACHED_PORT = ':11211';
+
+    /** @param string $path of a reverse proxy, or empty */
+    private function __construct(public readonly string $host, public readonly bool $tls, public readonly string $path)
+    {
+    }
+
+    /**
+     * Parses a comma-separated list. Without one, a host on the default memcached port has the default HTTP port.
+     * Nothing is assumed of other hosts: their port 1978 probably belongs to another server, with other messages.
+     *
+     * @param bool $tls applies to addresses without a scheme
+     * @return non-empty-list<self>
+     */
+    public static function list(#[\SensitiveParameter] ?string $list, Url $url, bool $tls): array
+    {
+        $addresses = $list === null ? array_map(self::beside(...), $url->hosts) : explode(',', $list);
+        return array_map(static fn (string $address): self => self::parse(trim($address), $tls), $addresses);
+    }
+
+    private static function beside(string $host): string
+    {
+        return str_ends_with($host, self::MEMCACHED_PORT)
+            ? substr($host, 0, -strlen(self::MEMCACHED_PORT)) . ':' . self::PORT
+            : throw new InvalidArgumentException(
+                "this call uses qserver's HTTP port, whose address is unknown for $host: "
+                . "set QSERVER_ADMIN to the server's -admin address",
+            );
+    }
+
+    private static function parse(#[\SensitiveParameter] string $address, bool $tls): self
+    {
+        $pattern = '~^(?:(https?)://)?([\w.-]*|\[[\w:.%]+\])(?::(\d{1,5}))?(/[\w.%\~/-]*)?$~D';
+        $valid = preg_match($pattern, $address, $parts, PREG_UNMATCHED_AS_NULL);
+        [, $scheme, $name, $port, $path] = $parts + [null, null, null, null, null];
+        if (!$valid || ($scheme === null ? $port === null || $path !== null : $name === '') || $port > 65535) {
+            throw new InvalidArgumentException(
+                "invalid address of qserver's HTTP port: expected host:port, or a URL without credentials, "
+                . 'such as https://10.0.0.5:1978 or https://example.com/qserver',
+            );
+        }
+        $tls = $scheme === null ? $tls : $scheme === 'https';
+        $path = rtrim($path ?? '', '/');
+        $port ??= $path === '' ? self::PORT : ($tls ? 443 : 80);
+        $name = in_array($name, ['', '0.0.0.0', '[::]'], true) ? '127.0.0.1' : $name; // the server's own setting
+        return new self("$name:$port", $tls, $path);
+    }
+}

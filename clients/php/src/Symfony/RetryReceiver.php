@@ -1,0 +1,108 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Symfony;
+
+use Qserver\Internal\Clock;
+use Qserver\Job;
+use Symfony\Component\Messenger\Envelope;
+use Symfony\Component\Messenger\Exception\TransportException;
+use Symfony\Component\Messenger\Stamp\DelayStamp;
+use Symfony\Component\Messenger\Transport\Receiver\ListableReceiverInterface;
+use Symfony\Component\Messenger\Transport\Receiver\MessageCountAwareInterface;
+
+/**
+ * A failure transport as messenger:failed:retry sees it.
+ *
+ * That command stops after one message unless its receiver is listable. It runs whatever all(1) and find() return, so
+ * these reserve the message: otherwise two commands, or a command and a worker, could both run it.
+ *
+ * @internal
+ */
+final class RetryReceiver implements ListableReceiverInterface, MessageCountAwareInterface
+{
+    private const ATTEMPTS = 7;
+
+    public function __construct(
+        private readonly Transport $transport,
+        private readonly ListingReceiver $listing,
+        private readonly FailureQueue $queue,
+    ) {
+    }
+
+    /** Only shell completion asks for several messages. */
+    public function all(?int $limit = null): iterable
+    {
+        return $limit === 1 ? $this->get() : $this->listing->all($limit);
+    }
+
+    /** @return list<Envelope> empty only if no message is ready, because the command then reports that it is done */
+    public function get(int $fetchSize = 1): array
+    {
+        for ($attempt = 1; !$envelopes = $this->transport->get(); Clock::backOff($attempt++)) {
+            $left = $this->getMessageCount();
+            if ($left === 0) {
+                return [];
+            }
+            if ($attempt === self::ATTEMPTS) {
+                throw new TransportException(
+                    "{$this->queue->name} delivers none of its $left messages: "
+                    . 'check that it is neither paused nor at a limit.',
+                );
+            }
+        }
+        return [$this->offer($envelopes[0])];
+    }
+
+    public function find(mixed $id): ?Envelope
+    {
+        $listed = $this->listing->find($id);
+        if ($listed === null) {
+            return null;
+        }
+        if ($listed->getMessage() instanceof UndecodableMessage || Codec::isIncomplete($listed)) {
+            throw new TransportException("Message $id cannot be decoded, so it can only be shown or removed.");
+        }
+        $job = $this->queue->claim((int) $id);
+        $envelope = $job === null ? null : $this->transport->receive($job);
+        return $envelope === null ? null : $this->offer($envelope);
+    }
+
+    public function ack(Envelope $envelope): void
+    {
+        $this->transport->ack($envelope);
+    }
+
+    /** Follows a failure, or the answer "delete" or "skip". */
+    public function reject(Envelope $envelope): void
+    {
+        $delivery = $envelope->last(DeliveryStamp::class);
+        if ($delivery === null || $delivery->started) {
+            $this->transport->reject($envelope);
+            return;
+        }
+        if ($delivery->skipped && !$delivery->copied) { // Messenger sends no copy if the original transport is gone
+            $this->transport->send($envelope->with(new DelayStamp(0)));
+        }
+        $this->transport->ack($envelope);
+    }
+
+    public function getMessageCount(): int
+    {
+        return $this->transport->getMessageCount();
+    }
+
+    /** Prepares for the command's question, which may take any time and may be answered with Ctrl-C. */
+    private function offer(Envelope $envelope): Envelope
+    {
+        $delivery = $envelope->last(DeliveryStamp::class);
+        $consumer = $delivery->consumer;
+        $consumer->cancelTimeout($delivery->job);
+        $consumer->onExit(static fn (Job $job, string $reason): bool => $job === $delivery->job && !$delivery->started
+            ? $consumer->requeue($job)
+            : $consumer->fail($job, $reason));
+        $delivery->checkLease = $this->queue->checkLease(...);
+        return $envelope;
+    }
+}

@@ -1,0 +1,13 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Symfony;
+
+/** Stands for a message that the serializer rejects, so that messenger:failed:show and remove can still handle it. */
+final class UndecodableMessage
+{
+    public function __construct(public readonly string $error, public readonly string $body)
+    {
+    }
+}

@@ -1,0 +1,103 @@
+# frozen_string_literal: true
+
+require "json"
+require "net/http"
+require "openssl"
+require_relative "url"
+
+module Qserver
+  # Calls the JSON API on the HTTP port of a URL's servers, with that URL's login. It is for one thread, and never resends.
+  class Admin
+    PORT = 1978
+    ERRORS = { 401 => AuthenticationError, 403 => PermissionError, 400 => RefusedError, 404 => RefusedError, 409 => RefusedError }.freeze
+    NETWORK_ERRORS = [IOError, SystemCallError, SocketError, Timeout::Error, Net::ProtocolError, Net::HTTPBadResponse].freeze
+    private_constant :PORT, :ERRORS, :NETWORK_ERRORS
+
+    # addresses are HOST:PORT or HTTP URLs, separated by commas. The defaults are QSERVER_ADMIN and QSERVER_ADMIN_CA.
+    def initialize(url, addresses = nil, ca: nil) # rubocop:disable Naming/MethodParameterName
+      @url = url
+      addresses, @ca = [[addresses, ENV.fetch("QSERVER_ADMIN", nil)], [ca, ENV.fetch("QSERVER_ADMIN_CA", nil), url[:ca]]].map do |values|
+        values.map(&:to_s).find { |value| !value.empty? }
+      end
+      @servers = (addresses&.split(",") || default_addresses).map { |address| parse(address.strip) }
+    end
+
+    # Returns the parsed response. Deleting what does not exist is no error.
+    def request(method, path, body = nil) = exchange(@server ||= ready_server, method, "/api/v1/#{path}", body)
+
+    # Returns the entries that all pages of a listing have in the field.
+    def list(path, field)
+      page = request("GET", "#{path}?limit=1000")
+      entries = page[field].to_a
+      entries += (page = request("GET", "#{path}?#{URI(page["next"]).query}"))[field].to_a while page["next"]
+      entries
+    end
+
+    def inspect = "#<#{self.class} #{@servers.join(",")}>"
+
+    private
+
+    # If the memcached port is not the default one, the default HTTP port may belong to another server.
+    def default_addresses
+      @url.hosts.map do |host, port|
+        raise ArgumentError, "the HTTP port of #{@url} is unknown: set QSERVER_ADMIN to its HOST:PORT" unless port == 11_211
+
+        host.include?(":") ? "[#{host}]" : host
+      end
+    end
+
+    # Only an explicit http:// sends the password unencrypted if the URL has TLS.
+    def parse(address)
+      address = "#{@url.tls? || @ca ? "https" : "http"}://#{address}" unless address.include?("://")
+      uri = URI(address.sub(%r{/+\z}, ""))
+      raise URI::InvalidURIError unless uri.is_a?(URI::HTTP) && !uri.host.to_s.empty? && !uri.userinfo && !uri.query
+
+      uri.port = PORT if uri.path.empty? && !address.match?(%r{:\d+/*\z})
+      uri
+    rescue URI::InvalidURIError
+      raise ArgumentError, "QSERVER_ADMIN: expected HOST:PORT or a URL without a login, such as https://q1:1978", cause: nil
+    end
+
+    # A slave is never ready, so its possibly outdated data is not read. Cluster nodes forward requests to their leader.
+    def ready_server
+      errors = []
+      found = @servers.find do |server|
+        exchange(server, "GET", "/readyz?for=workers", nil)
+      rescue Error => e
+        errors << e
+        false
+      end
+      found or raise errors.all?(RefusedError) ? RefusedError : UnavailableError, errors.map(&:message).join("; ")
+    end
+
+    def exchange(server, method, path, body)
+      response = transmit(server, method, path, body)
+      data = decode(response.body)
+      return data if data && (response.code == "200" || (response.code == "404" && method == "DELETE"))
+
+      problem = data&.fetch("error", nil) || "HTTP status #{response.code}; is this qserver's HTTP port, and does it expect TLS?"
+      type = problem.to_s.include?("-admin-hosts") ? RefusedError : ERRORS.fetch(response.code.to_i, UnavailableError)
+      raise type, "#{server}: #{problem}#{"; the login is that of the qserver URL" if type == AuthenticationError}"
+    end
+
+    def transmit(server, method, path, body)
+      headers = { "Content-Type" => "application/json", "User-Agent" => "qserver-ruby" }
+      headers["Authorization"] = "Basic #{["#{@url[:user].b}:#{@url[:password]&.b}"].pack("m0")}" if @url[:user]
+      options = { use_ssl: server.scheme == "https", ca_file: @ca, max_retries: 0,
+                  **%i[open_timeout read_timeout write_timeout].to_h { |name| [name, @url[:timeout]] } }
+      Net::HTTP.start(server.hostname, server.port, nil, nil, nil, nil, options) do |http|
+        http.send_request(method, server.path + path, body && JSON.generate(body), headers)
+      end
+    rescue OpenSSL::OpenSSLError => e
+      raise UnavailableError, "#{server}: #{e.message}; check QSERVER_ADMIN_CA, or start QSERVER_ADMIN with http:// if this port has no TLS"
+    rescue *NETWORK_ERRORS => e
+      raise UnavailableError, "#{server}: #{e.message}; check QSERVER_ADMIN and the server's -admin"
+    end
+
+    def decode(text)
+      JSON.parse(text.to_s).then { |data| data if data.is_a?(Hash) }
+    rescue JSON::ParserError
+      nil
+    end
+  end
+end

@@ -1,0 +1,112 @@
+# frozen_string_literal: true
+
+require_relative "../active_job/queue_adapters/qserver_adapter"
+require_relative "admin"
+require_relative "recurring_job"
+
+module Qserver
+  # Makes the server's recurring jobs match config/recurring.yml. Any number of processes can do so at once.
+  class Recurring
+    Adapter = ActiveJob::QueueAdapters::QserverAdapter
+    # The field of a body that names the application and environment. Jobs with another value, or none, are never removed.
+    OWNER = "qserver_recurring"
+    MAX_PAUSE = 60
+    private_constant :Adapter, :OWNER, :MAX_PAUSE
+
+    # Returns nil if a worker has nothing to do. queues are its names and patterns. The block receives warnings and progress.
+    def self.prepare(queues:, &log)
+      return if RecurringTask.skip? || !RecurringTask.file?
+
+      new(&log).tap { |recurring| recurring.check_queues(queues) }
+    end
+
+    # Reads the file without contacting the server. Raises ArgumentError with a line for each invalid task.
+    def initialize(&log)
+      @log = log
+      adapter = ActiveJob::Base.queue_adapter
+      @url = (adapter.is_a?(Adapter) ? adapter : Adapter.new).client.url
+      application = ::Rails.application.class.module_parent_name.to_s.underscore
+      @owner = [@url.prefix + application, ::Rails.env, *ActiveJob::Base.queue_name_prefix.presence].join(":")
+      problems = []
+      @wanted = RecurringTask.load(&log).each_with_object({}) do |task, wanted|
+        wanted[name(task)] = definition(task)
+      rescue ArgumentError => e
+        problems << task.explain(e.message)
+      end
+      raise ArgumentError, problems.join("\n") if problems.any?
+    end
+
+    # Warns about the tasks' queues that match none of the names and patterns.
+    def check_queues(patterns)
+      @wanted.values.map { |job| @url.unprefixed(job["queue"]) }.uniq.each do |queue|
+        next if patterns.any? { |pattern| pattern.end_with?("*") ? queue.start_with?(pattern.chop) : pattern == queue }
+
+        @log.call("recurring tasks use the queue #{queue}, which this worker does not read")
+      end
+    end
+
+    # Updates the server in a thread, which it returns. The thread logs errors, and keeps trying while the server is unavailable.
+    def start
+      Thread.new do
+        pause = 0.5
+        begin
+          update
+        rescue StandardError => e
+          # The file that Rails generates has no task to store, and should work without access to the HTTP port.
+          next if @wanted.empty? && !@listed
+
+          again = e.is_a?(UnavailableError)
+          report(e, again)
+          retry if again && sleep(pause = [pause * 2, MAX_PAUSE].min)
+        end
+      end
+    end
+
+    # Stores the tasks that differ, and removes those that the file no longer has. One refused change does not prevent the others.
+    def update
+      admin = Admin.new(@url, Adapter.config.admin, ca: Adapter.config.admin_ca)
+      stored = admin.list("cron", "schedules").select { |job| ours?(job) }.to_h { |job| [job["name"], job] }
+      @listed = true
+      changes = @wanted.reject { |name, job| stored[name]&.slice(*job.keys) == job }.to_a + (stored.keys - @wanted.keys).product([nil])
+      refusals = changes.filter_map { |name, job| change(admin, name, job) }
+      raise refusals.first.class, refusals.map(&:message).join("\n") if refusals.any?
+    end
+
+    private
+
+    def name(task) = "#{@owner}:#{task.key}".gsub(/[\x00-\x20\x7f%]/) { |character| format("%%%02X", character.ord) }
+
+    # With priority 0, the message does not wait for the backlog, behind which its job will wait anyway.
+    def definition(task)
+      queue = task.job.queue_name
+      body = { job_class: RecurringJob.name, job_id: name(task), queue_name: queue, arguments: [task.key], executions: 0,
+               exception_executions: {}, OWNER => @owner }
+      { "queue" => @url.stored_name(queue), "line" => task.line, "body" => JSON.generate(body), "priority" => 0 }
+    end
+
+    def ours?(job)
+      body = JSON.parse(job["body"].to_s)
+      body.is_a?(Hash) && body[OWNER] == @owner
+    rescue JSON::ParserError
+      false
+    end
+
+    # Stores the job, or removes it if it is nil. Returns the server's refusal, if any.
+    def change(admin, name, job)
+      admin.request(job ? "PUT" : "DELETE", "cron/#{ERB::Util.url_encode(name)}", job)
+      @log.call(job ? "recurring job #{name} is scheduled: #{job["line"]}" : "recurring job #{name} is removed")
+      nil
+    rescue RefusedError => e
+      e.exception("#{name}: #{e.message}")
+    end
+
+    def report(error, again)
+      return if @reported == error.message
+
+      @reported = error.message
+      advice = again ? "retrying" : "fix this and restart, or run bin/rails qserver:recurring and pass --skip-recurring"
+      @log.call("the server's recurring jobs are NOT updated (#{advice}): #{error.message}")
+      ::Rails.error.report(error, handled: true) if ::Rails.respond_to?(:error)
+    end
+  end
+end

@@ -1,0 +1,181 @@
+# frozen_string_literal: true
+
+require "socket"
+require_relative "backoff"
+require_relative "lease_extender"
+require_relative "supervised_process"
+
+module Qserver
+  # Runs each worker in a forked process, and replaces those that die or retire.
+  #
+  # The processes and their lease extenders share one end of a socket pair, the lifeline. They send reports over it, and the
+  # supervisor sends nothing: it closes its end when their jobs must stop. So its death has the same effect as the shutdown timeout.
+  class Supervisor
+    # One worker's processes: the active one, and all that are alive, which includes one that is finishing its last jobs.
+    Slot = Struct.new(:worker, :active, :pids, :start_at, :pause)
+    SIGNALS = %w[TERM INT QUIT TSTP CHLD].freeze
+    PAUSES = (0.25..10.0) # seconds before a process that died is replaced. It doubles until one outlives the longest pause
+    private_constant :Slot, :SIGNALS, :PAUSES
+
+    # A worker that is listed several times gets as many processes. max_memory is in MiB.
+    def initialize(workers, shutdown_timeout: 25, max_jobs: nil, max_memory: nil)
+      raise ArgumentError, "no workers are configured: expected at least one process" if workers.empty?
+
+      @limits = { max_jobs: max_jobs, max_memory: max_memory }.each do |name, limit|
+        raise ArgumentError, "#{name}: expected a positive integer" unless limit.nil? || (limit.is_a?(Integer) && limit.positive?)
+      end
+      @shutdown_timeout = Protocol.seconds("shutdown_timeout", shutdown_timeout)
+      @slots = workers.map { |worker| Slot.new(worker, nil, [], 0, 0) }
+      @signals = []
+      @reports = String.new
+    end
+
+    # Returns after SIGTERM, SIGINT or SIGQUIT, once the processes have exited. Raises Error if one reports a configuration error.
+    def run
+      @socket, @lifeline = UNIXSocket.pair
+      @wakeups, @waker = IO.pipe
+      @traps = SIGNALS.to_h { |signal| [signal, trap(signal) { receive(signal) }] }
+      log("supervisor #{Process.pid} is starting #{@slots.size} process(es)")
+      step until @deadline && (pids.empty? || Backoff.now >= @deadline)
+      raise Error, @fatal if @fatal
+    ensure
+      finish if @traps
+    end
+
+    private
+
+    def pids = @slots.flat_map(&:pids)
+
+    def receive(signal)
+      @signals << signal
+      @waker.write_nonblock(".", exception: false) unless @waker.closed?
+    end
+
+    def step
+      handle_signal(@signals.shift) until @signals.empty?
+      reap
+      vacant = @quiet ? [] : @slots.select { |slot| slot.active.nil? && slot.pids.size < 2 }
+      due = vacant.find { |slot| slot.start_at <= Backoff.now }
+      return start(due) if due
+
+      wait(@deadline || vacant.map(&:start_at).min) unless @deadline && pids.empty?
+    end
+
+    def wait(time)
+      IO.select([@wakeups, @socket], nil, nil, time && (time - Backoff.now).clamp(0, 60))
+      @wakeups.read_nonblock(4096, exception: false)
+    end
+
+    def handle_signal(signal)
+      case signal
+      when "TERM", "INT" then stop(@shutdown_timeout)
+      when "QUIT" then stop(0)
+      when "TSTP"
+        log("quiet: running jobs finish, and no others start") unless @quiet
+        quiet
+      end
+    end
+
+    def stop(timeout)
+      log("stopping: running jobs have #{format("%g", timeout)} s to finish") unless @deadline
+      @deadline = [@deadline, Backoff.now + timeout].compact.min
+      quiet
+    end
+
+    def quiet
+      pids.each { |pid| kill("TERM", pid) } unless @quiet
+      @quiet = true
+    end
+
+    def start(slot)
+      slot.start_at = Backoff.now
+      slot.active = fork do
+        @traps.each { |signal, previous| trap(signal, previous) }
+        [@socket, @wakeups, @waker].each(&:close)
+        SupervisedProcess.new(@lifeline, **@limits).run(slot.worker)
+      end
+      slot.pids << slot.active
+    rescue SystemCallError => e
+      postpone(slot, "cannot fork: #{e.message}")
+    end
+
+    def postpone(slot, problem)
+      slot.active = nil
+      slot.pause = (Backoff.now - slot.start_at > PAUSES.end ? 0 : slot.pause * 2).clamp(PAUSES)
+      slot.start_at = Backoff.now + slot.pause
+      log("#{problem}; starting another process in #{format("%g", slot.pause)} s")
+    end
+
+    # Waits for any child, because a container's process 1 inherits all orphans.
+    def reap
+      loop do
+        pid, status = next_exit
+        read_reports # a process reports before it exits
+        break unless pid
+
+        slot = @slots.find { |candidate| candidate.pids.delete(pid) } or next
+        next postpone(slot, "a worker process died (#{status})") if slot.active == pid && !@quiet
+
+        log("a worker process died (#{status})") unless status.success? || @fatal || @lifeline.closed? # then killing is routine
+      end
+    end
+
+    def next_exit
+      Process.wait2(-1, Process::WNOHANG)
+    rescue Errno::ECHILD
+      nil
+    end
+
+    def read_reports
+      while (data = @socket.read_nonblock(4096, exception: false)).is_a?(String)
+        @reports << data
+      end
+      @released = data.nil?
+      while (line = @reports.slice!(/\A.*\n/))
+        pid, event, text = Protocol.reason(line.chomp).split(" ", 3)
+        handle_report(pid.to_i, event, text)
+      end
+    end
+
+    def handle_report(pid, event, text)
+      case event
+      when "started" then kill("TERM", pid) if @quiet && pids.include?(pid) # it may have missed the signal
+      when "retiring"
+        log("replacing process #{pid}: #{text}") unless @quiet
+        @slots.find { |slot| slot.active == pid }&.active = nil
+      when "failed"
+        @fatal ||= text
+        stop(@shutdown_timeout)
+      end
+    end
+
+    # Stops the remaining jobs, and waits for the lease extenders to release them: a container or service ends with this process.
+    def finish
+      @quiet = true
+      @lifeline.close
+      @socket.close_write
+      deadline = Backoff.now + LeaseExtender::GRACE + LeaseExtender::RELEASE_TIME
+      until Backoff.now >= deadline
+        reap
+        break if @released && pids.empty?
+
+        @released ? sleep(0.01) : wait(deadline)
+      end
+      pids.each { |pid| kill("KILL", pid) }
+      @traps.each { |signal, previous| trap(signal, previous) }
+      [@socket, @wakeups, @waker].each(&:close)
+    end
+
+    def kill(signal, pid)
+      Process.kill(signal, pid)
+    rescue Errno::ESRCH
+      nil # the application has reaped it
+    end
+
+    def log(text)
+      $stderr.write("qserver: #{text}\n")
+    rescue IOError, SystemCallError
+      nil
+    end
+  end
+end

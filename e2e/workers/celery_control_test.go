@@ -1,0 +1,147 @@
+//go:build e2e
+
+package workers
+
+import (
+	"bufio"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"qserver/internal/harness"
+)
+
+// TestCeleryControl runs the suites of testdata/python/test_control.py.
+func TestCeleryControl(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		env         harness.Environment
+		suite, pool string
+	}{
+		{harness.Stable, "Control", "threads"},
+		{harness.Stable, "Pool", "prefork"},
+		{harness.Newest, "Pool", "prefork"},
+		{harness.Newest, "Pool", "solo"},
+		{harness.Newest, "Pool", "threads"},
+		{harness.Newest, "Pool", "gevent"},
+	} {
+		t.Run(fmt.Sprintf("%s/%s/%s", tt.env, tt.suite, tt.pool), func(t *testing.T) {
+			t.Parallel()
+			s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
+			runControlSuite(t, tt.env, "qserver://"+s.Addr, tt.suite, "TEST_HTTP="+s.HTTP, "TEST_POOL="+tt.pool)
+		})
+	}
+}
+
+func runControlSuite(t *testing.T, env harness.Environment, url, suite string, variables ...string) {
+	t.Helper()
+	cmd := pythonCommand(t, env, url, "-m", "unittest", "test_control."+suite)
+	cmd.Env = append(cmd.Env, variables...)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("%v\n%s", err, out)
+	}
+}
+
+// startCeleryWorker returns a worker that has run a task.
+func startCeleryWorker(t *testing.T, url string) *harness.Process {
+	t.Helper()
+	cmd := pythonCommand(t, harness.Newest, url, "-m", "celery", "-A", "tasks", "worker", "-P", "solo", "-l", "info")
+	cmd.Env = append(cmd.Env, "TEST_LOG="+filepath.Join(t.TempDir(), "log"))
+	worker := harness.SpawnGroup(t, cmd)
+	runCelery(t, url, "call", "tasks.perform", "--args", `["job"]`)
+	harness.Eventually(t, "the task", func() bool { return strings.Contains(worker.Output(), "succeeded in") })
+	return worker
+}
+
+func runCelery(t *testing.T, url string, args ...string) {
+	t.Helper()
+	if out, err := pythonCommand(t, harness.Newest, url, append([]string{"-m", "celery", "-A", "tasks"}, args...)...).CombinedOutput(); err != nil {
+		t.Fatalf("celery %v: %v\n%s", args, err, out)
+	}
+}
+
+func TestCeleryControlSurvivesRestart(t *testing.T) {
+	t.Parallel()
+	s := harness.StartNode(t)
+	url := patientURL(s.Addr)
+	startCeleryWorker(t, url)
+	s.Kill()
+	s.Start()
+	runCelery(t, url, "status", "-t", "50")
+}
+
+func TestCeleryControlSurvivesFailover(t *testing.T) {
+	t.Parallel()
+	cluster := harness.NewCluster(t, 3)
+	var nodes []*harness.Process
+	for _, peer := range cluster.Peers {
+		nodes = append(nodes, harness.StartNode(t, cluster.Flags(peer)...))
+	}
+	leader := harness.AwaitLeader(t, nodes...)
+	url := patientURL(leader.Addr, nodes[0].Addr, nodes[1].Addr, nodes[2].Addr)
+	startCeleryWorker(t, url)
+	leader.Kill()
+	runCelery(t, url, "status", "-t", "50")
+}
+
+// TestCeleryWithoutControl checks that tasks still run, with one warning, where the server refuses the control queues.
+func TestCeleryWithoutControl(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct {
+		reason string
+		serve  func(t *testing.T) (address string)
+	}{
+		"permissions": {"the user needs the permissions put,take=celery.pidbox", func(t *testing.T) string {
+			users := filepath.Join(t.TempDir(), "users")
+			harness.WriteAccounts(t, users, "ann", "s3cret")
+			harness.MustRun(t, "passwd", "-rights", "put,take=celery", users, "ann")
+			return withLogin("ann", "s3cret", harness.StartProgram(t, harness.Binary(t), "-auth-file", users).Addr)
+		}},
+		"queue limit": {"out of memory", func(t *testing.T) string {
+			s := harness.StartProgram(t, harness.Binary(t), "-memory", "8MiB", "-sync", "never")
+			exhaustQueues(t, s)
+			return s.Addr
+		}},
+		"old server": {"require a newer server", func(t *testing.T) string {
+			return harness.StartProgram(t, harness.ReleaseBinary(t, firstWithPackages)).Addr
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			url := patientURL(tt.serve(t))
+			worker := startCeleryWorker(t, url)
+			runControlSuite(t, harness.Newest, url, "Unavailable", "TEST_POOL=", "TEST_REASON="+tt.reason)
+			harness.Eventually(t, "the warning", func() bool { return strings.Contains(worker.Output(), tt.reason) })
+			worker.Signal(syscall.SIGTERM)
+			worker.WantExit(0)
+			if n := strings.Count(worker.Output(), "remote control"); n != 1 {
+				t.Errorf("got %d warnings, want 1:\n%s", n, worker.Output())
+			}
+		})
+	}
+}
+
+// exhaustQueues creates the queue "celery", and then others until not even a short name fits.
+func exhaustQueues(t *testing.T, s *harness.Process) {
+	c := harness.MustDial(t, s.Addr)
+	c.Do("set celery 0 0 1\r\nx\r\n", "STORED")
+	c.WantTaken("celery", "x")
+	c.Do("delete celery\r\n", "DELETED")
+	const batch = 500
+	for start, full := 0, false; !full; start += batch {
+		w := bufio.NewWriter(c)
+		for i := range batch {
+			fmt.Fprintf(w, "set q%d 0 0 0\r\n\r\n", start+i)
+		}
+		w.Flush()
+		for range batch {
+			line, err := c.Line()
+			if err != nil {
+				t.Fatal(err)
+			}
+			full = line != "STORED"
+		}
+	}
+}

@@ -1,0 +1,66 @@
+//go:build e2e
+
+package workers
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"qserver/internal/harness"
+)
+
+// fugit returns a variable that lets an environment load the host's Fugit, because Debian's newer releases do not package it.
+// The files are copied, since an environment hides the host's /usr.
+func fugit(t *testing.T) string {
+	t.Helper()
+	ruby, dir := harness.Need(t, "Fugit", "-e", `require "fugit"`, "ruby"), t.TempDir()
+	const script = `%w[fugit et-orbi raabro].each { |name| FileUtils.cp_r(Dir["#{$".grep(%r{/#{name}\.rb\z})[0][..-4]}{,.rb}"], ARGV[0]) }`
+	if out, err := exec.Command(ruby, "-rfugit", "-rfileutils", "-e", script, dir).CombinedOutput(); err != nil {
+		t.Fatalf("copying Fugit: %v\n%s", err, out)
+	}
+	return "RUBYLIB=" + dir
+}
+
+// TestRailsFiles covers the configuration files and declarations of Solid Queue and Sidekiq.
+func TestRailsFiles(t *testing.T) {
+	t.Parallel()
+	for _, env := range railsEnvironments {
+		t.Run(string(env), func(t *testing.T) {
+			t.Parallel()
+			dir := t.TempDir()
+			ca := harness.NewAuthority(t, dir, "ca")
+			cert, key := ca.Issue(t, dir, "node", 2)
+			users := filepath.Join(dir, "users")
+			harness.WriteAccounts(t, users, "ann", annPassword, "bob", "s3cret")
+			harness.MustRun(t, "passwd", "-rights", "put,take,see=* manage=open", users, "bob")
+			secure := harness.StartProgram(t, harness.Binary(t), "-sync", "never",
+				"-auth-file", users, "-tls-cert", cert, "-tls-key", key, "-tls-ports", "both")
+			s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
+
+			cmd := rubyCommand(t, env, patientURL(s.Addr), "ruby", "rails_files_test.rb")
+			cmd.Env = append(cmd.Env, "TEST_HTTP="+s.HTTP, "QSERVER_ADMIN="+s.HTTP, "TEST_UNUSED="+harness.FreeAddress(t),
+				"TEST_SECURE_URL="+patientURL(withLogin("ann", annPassword, secure.Addr))+"&ca="+ca.File, "TEST_SECURE_HTTP="+secure.HTTP, fugit(t))
+			runMinitest(t, cmd)
+		})
+	}
+}
+
+// TestRailsMigration follows docs/rails-migration.md, with the page's script for Sidekiq.
+func TestRailsMigration(t *testing.T) {
+	t.Parallel()
+	script := filepath.Join(t.TempDir(), "move_sidekiq.rb")
+	for _, block := range harness.CodeBlocks(t, "../../docs/rails-migration.md") {
+		if block.File == filepath.Base(script) {
+			if err := os.WriteFile(script, []byte(block.Text), 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	redis := harness.StartRedis(t, harness.FreeAddress(t), t.TempDir())
+	s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
+	cmd := rubyCommand(t, harness.Stable, patientURL(s.Addr), "ruby", "rails_migration_test.rb")
+	cmd.Env = append(cmd.Env, "TEST_HTTP="+s.HTTP, "QSERVER_ADMIN="+s.HTTP, "REDIS_URL=redis://"+redis.Addr, "TEST_MOVE="+script, fugit(t))
+	runMinitest(t, cmd)
+}

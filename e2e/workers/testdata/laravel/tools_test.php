@@ -1,0 +1,129 @@
+<?php
+
+// More tests for driver_test.php: what a team's tools ask of the driver.
+
+use App\Script;
+use Illuminate\Queue\{DatabaseQueue, Jobs\InspectedJob, RedisQueue};
+use Illuminate\Support\Facades\{Artisan, DB, Event, Queue};
+use Laravel\Horizon\Events\JobPushed;
+
+$connect = function (string $name, array $options): Qserver\Laravel\QserverQueue {
+    config(["queue.connections.$name" => $options + config('queue.connections.qserver')]);
+    return Queue::connection($name);
+};
+
+$tests['totals'] = function () use ($connect): void {
+    $shared = array_intersect(get_class_methods(RedisQueue::class), get_class_methods(DatabaseQueue::class));
+    $forTheirJobClasses = ['deleteReserved', 'deleteAndRelease'];
+    same([], array_values(array_diff($shared, get_class_methods(Queue::connection()), $forTheirJobClasses)));
+
+    $totals = fn ($q) => [$q->totalSize(), $q->totalPendingSize(), $q->totalDelayedSize(), $q->totalReservedSize()];
+    $shop = $connect('shop', ['url' => getenv('QSERVER_URL') . '&prefix=shop.', 'admin' => 'not needed']);
+    same([0, 0, 0, 0], $totals($shop));
+    foreach (['mail', 'mail_ready', 'mail_total', '0', '7', ...array_map(fn ($n) => "q$n", range(1, 120))] as $name) {
+        $shop->pushOn($name, new Script());
+    }
+    $shop->laterOn('mail', 3600, new Script());
+    $shop->laterOn('7', 3600, new Script());
+    $running = $shop->pop('mail');
+    Queue::pushOn('shopping', new Script());
+    same([[127, 124, 2, 1], [128, 125, 2, 1]], [$totals($shop), $totals(Queue::connection())]);
+
+    await(fn () => api('queues/shop.mail')['oldest_ms'] >= 2100);
+    $start = time();
+    $shop->pushOn('mail', new Script());
+    same(true, $shop->creationTimeOfOldestPendingJob('mail') >= $start - 1); // not that of the running job
+};
+
+$tests['listing'] = function () use ($connect): void {
+    if (!class_exists(InspectedJob::class)) {
+        matches('version of Laravel cannot list jobs', raised(fn () => Queue::pendingJobs()));
+        return;
+    }
+    $code = fn (InspectedJob $job): string => unserialize($job->payload['data']['command'])->code;
+    $numbers = array_map(strval(...), range(1, 2100));
+    Queue::pushRaw('not a job');
+    Queue::bulk(array_map(fn (string $n) => new Script($n), $numbers));
+    same($numbers, Queue::pendingJobs()->map($code)->all());
+    same(['1', '2'], Queue::lazyPendingJobs()->take(2)->map($code)->all());
+    $queue = api('queues/default');
+    same([2101, 0, 0], [$queue['ready'], $queue['delivered_total'], $queue['gets_total']]);
+
+    $shop = $connect('shop', ['url' => getenv('QSERVER_URL') . '&prefix=shop.']);
+    $large = str_repeat('x', 200_000);
+    $shop->pushOn('7', (new Script($large))->onGroup('a b&c'));
+    $shop->laterOn('{a%b?}', 3600, new Script('later'));
+    same([['7', $large]], $shop->allPendingJobs()->map(fn ($job) => [$job->queue, $code($job)])->all());
+    same(['a%b?'], $shop->allDelayedJobs()->pluck('queue')->all());
+    same(['later'], $shop->lazyDelayedJobs('{a%b?}')->map($code)->all());
+
+    Queue::bulk(array_fill(0, 400, new Script($large)), queue: 'backlog');
+    ini_set('memory_limit', (memory_get_usage(true) >> 20) + 48 . 'M');
+    matches('do not fit.*lazyPendingJobs', raised(fn () => Queue::pendingJobs('backlog')));
+    same(400, Queue::lazyPendingJobs('backlog')->count());
+
+    matches('expected host:port', raised(fn () => $connect('typo', ['admin' => 'q1'])->pendingJobs()));
+};
+
+$tests['horizon'] = function () use ($connect): void {
+    require __DIR__ . '/horizon_contract.php';
+    ini_set('error_log', '/dev/null');
+    createTables();
+    config(['horizon.environments.production.mail.connection' => 'qserver', 'horizon.defaults' => []]);
+    $events = [];
+    Event::listen('Laravel\Horizon\Events\*', function (string $name, array $data) use (&$events): void {
+        $events[] = $data[0];
+        $data[0] instanceof JobPushed and note(Queue::size($data[0]->queue));
+    });
+    $seen = function () use (&$events): string {
+        return implode(', ', array_map(fn (object $event) => $event->describe(), array_splice($events, 0)));
+    };
+
+    Queue::pushOn('mail', new Script('$this->attempts() > 1 or $this->release();', tries: 2));
+    Queue::bulk([new Script('throw new Exception("no paper");', tries: 2)], queue: 'mail');
+    Queue::laterOn('mail', 3600, new Script());
+    same('Pushed qserver:mail, Pushed qserver:mail, Pushed qserver:mail', $seen());
+    same('0 1 2', notes()); // each before its enqueue
+    same([2, 0], [Queue::readyNow('mail'), Queue::readyNow()]);
+
+    Artisan::call('queue:work --queue=mail --sleep=0 --stop-when-empty --timeout=0 --memory=1000');
+    $failed = end($events);
+    same('Reserved 1, Released 1, Reserved 1, Released 1, Reserved 2, Deleted 2, Reserved 2, Deleted 2, Failed 2', $seen());
+    same(['no paper', true, [Script::class]], [$failed->error->getMessage(), $failed->job->hasFailed(), $failed->payload['tags']]);
+
+    Queue::pushRaw(json_encode(['attempts' => 0] + $failed->payload), $failed->queue); // the Retry button
+    Queue::pushRaw('{"job": "Other", "data": []}', 'mail');
+    same('Pushed qserver:mail', $seen());
+    $job = Queue::pop('mail');
+    same([1, 1], [$job->attempts(), Queue::readyNow('mail')]);
+    $job->release(60);
+    same([60, 'Reserved 1, Released 1'], [end($events)->delay, $seen()]);
+    same([3, 0], [Queue::clear('mail'), Queue::readyNow('mail')]);
+
+    config(['horizon.defaults.quiet.connection' => 'quiet']);
+    $connect('quiet', ['horizon' => false])->push(new Script());
+    Queue::connection('custom')->push(new Script());
+    same('', $seen());
+
+    Event::listen(JobPushed::class, fn () => throw new Exception('Redis is down'));
+    Event::listen(function (Illuminate\Log\Events\MessageLogged $event) use (&$warning): void {
+        $warning = $event->message;
+    });
+    Queue::pushOn('mail', new Script());
+    same(1, Queue::readyNow('mail'));
+    matches('reports no jobs to Horizon.*Redis is down', $warning);
+};
+
+$tests['moving over'] = function (): void {
+    createTables();
+    DB::unprepared('create table jobs (id integer primary key, queue, payload, attempts, reserved_at, available_at, created_at)');
+    foreach (['redis', 'database'] as $old) {
+        Queue::connection($old)->push(new Script("note('$old');"));
+        Queue::connection($old)->later(($old === 'redis' ? 2 : 5) * 3600, new Script());
+    }
+    eval('use Illuminate\Support\Facades\{DB, Queue};' . getenv('RECIPES'));
+    work('redis');
+    work();
+    same([0, 0], [Queue::connection('redis')->size(), Queue::connection('database')->size()]);
+    same(['redis database', [2, 5]], [notes(), delays()]);
+};

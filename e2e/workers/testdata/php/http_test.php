@@ -1,0 +1,69 @@
+<?php
+
+// Prints only failures.
+
+use Qserver\{Client, Exception, Url};
+use Qserver\Internal\{Admin, HttpAddress};
+
+require __DIR__ . '/vendor/autoload.php';
+
+[, $plain, $plainHttp, $secure, $secureHttp, $ca, $closed] = $argv;
+$same = function (mixed $got, mixed $want): void {
+    if ($got !== $want) {
+        printf("line %d: got %.300s, want %.300s\n", debug_backtrace()[0]['line'], serialize($got), serialize($want));
+    }
+};
+$refused = function (string $class, string $pattern, Closure $call): void {
+    try {
+        [$error, $got] = [null, serialize($call())];
+    } catch (Throwable $error) {
+        $got = $error::class . ": {$error->getMessage()}";
+    }
+    if (!$error instanceof $class || !preg_match("~$pattern~", $got)) {
+        printf("line %d: got %.300s\n", debug_backtrace()[0]['line'], $got);
+    }
+};
+
+// These addresses are only parsed.
+$addresses = fn (?string $list, string $url = 'q1', bool $tls = false): string => implode(' ', array_map(
+    fn (HttpAddress $address): string => ($address->tls ? 'tls:' : '') . $address->host . $address->path,
+    HttpAddress::list($list, Url::parse($url), $tls),
+));
+$same($addresses(null, 'q1,[::1]:11211'), 'q1:1978 [::1]:1978');
+$same($addresses('q1:80, http://q2,https://q3/', tls: true), 'tls:q1:80 q2:1978 tls:q3:1978');
+$same($addresses('https://ops/a/b/,http://ops/a,:2978'), 'tls:ops:443/a/b ops:80/a 127.0.0.1:2978');
+foreach (['q1:21211', '/run/qserver.sock'] as $url) {
+    $refused(InvalidArgumentException::class, 'set QSERVER_ADMIN', fn () => $addresses(null, $url));
+}
+foreach (['q1', 'q1:70000', 'q1:1/a', 'ftp://q1', 'http://', 'http://ann:secret@q1', "q1:1\r\nX: y"] as $list) {
+    $refused(InvalidArgumentException::class, '^(?!.*secret).*expected host:port', fn () => $addresses($list));
+}
+
+$bodies = fn (string $url, string $http, ?string $ca = null): array
+    => array_column([...(new Admin(Url::parse($url), $http, $ca))->messages('..', 'ready')], 'body');
+$url = "$plain?retry=0&timeout=60";
+$client = new Client($url);
+$same($bodies($url, $plainHttp), []);
+$large = random_bytes(100_000);
+[$first, $second] = [$client->enqueue('..', "\xff"), $client->enqueue('..', $large)];
+$same($bodies($url, "$closed,$plainHttp"), ["\xff", $large]);
+$admin = new Admin($client->url, $plainHttp);
+$same($admin->message('..', $second)->body, $large);
+$same($admin->act('..', ['do' => 'delete', 'state' => 'ready', 'ids' => [$first]]), 1);
+$same($admin->message('..', $first), null);
+$refused(Exception\RefusedException::class, 'do', fn () => $admin->act('..', ['do' => 'nothing']));
+$refused(Exception\ConnectionException::class, "$closed.*check QSERVER_ADMIN", fn () => $bodies($url, $closed));
+$refused(Exception\ConnectionException::class, 'QSERVER_ADMIN', fn () => $bodies($url, $plain));
+$refused(Exception\RefusedException::class, $plainHttp, fn () => $bodies($url, "http://$plainHttp/wrong"));
+
+$url = fn (string $login): string => "qserver://$login$secure?retry=0&timeout=60&ca=$ca";
+$ann = 'ann:p%40ss%3Aword@';
+(new Client($url($ann)))->enqueue('..', 'secret');
+$same($bodies($url($ann), $secureHttp), ['secret']);
+$same($bodies("qserver://$ann$plain?timeout=60", $secureHttp, $ca), ['secret']);
+$refused(Exception\AuthenticationException::class, 'password', fn () => $bodies($url(''), $secureHttp));
+$refused(Exception\PermissionException::class, 'see', fn () => $bodies($url('bob:producer@'), $secureHttp));
+$refused(Exception\QserverException::class, 'https://', fn () => $bodies($url($ann), "http://$secureHttp"));
+$refused(Exception\ConnectionException::class, 'verify', fn () => $bodies("$plain?retry=0", "https://$secureHttp"));
+// TLS in the URL applies to the HTTP port too, so that the password is never sent in the clear by accident.
+$refused(Exception\ConnectionException::class, 'SSL', fn () => $bodies($url($ann), $plainHttp));

@@ -1,0 +1,209 @@
+"""Celery's remote control. Each test has a prefix of its own, so it sees only its own workers."""
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+import unittest
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+
+import qserver.celery
+from celery import Celery, group
+from celery.exceptions import ChordError
+
+from support import Case
+
+POOL = os.environ["TEST_POOL"]
+PATIENT = 100  # a call returns as soon as every worker has replied
+
+
+def http(path, body=None):
+    url = f"http://{os.environ['TEST_HTTP']}/api/v1/{path}"
+    request = urllib.request.Request(url, body and json.dumps(body).encode(), {"Content-Type": "application/json"})
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
+        return json.load(response)
+
+
+class Base(Case):
+    def setUp(self):
+        super().setUp()
+        self.prefix = self.queue + "."
+        self.url = f"{os.environ['QSERVER_URL']}?prefix={self.prefix}"
+        self.queue = self.prefix + "celery"
+        self.api("settings", "PATCH", {"max_deliveries": 1})
+        self.app = self.enterContext(Celery(broker=self.url, set_as_current=False))
+        self.control = self.app.control
+
+    def start(self, name="w@test", **variables):
+        self.slots = 1 if POOL == "solo" else 2
+        args = "-m", "celery", "-q", "-A", "tasks", "worker", "-P", POOL, "-c", str(self.slots), "-n", name
+        return self.spawn(*args, QSERVER_URL=self.url, **variables)
+
+    def ping(self, **options):
+        return sorted(name for reply in self.control.ping(**{"timeout": PATIENT, **options}) for name in reply)
+
+    def await_workers(self, *names):
+        self.eventually(lambda: self.left().get("celery.pidbox"), 2 * len(names))  # a slot and a name for each
+        self.assertEqual(self.ping(), sorted(names))
+
+    def send(self, body, stamp=None, **options):
+        signature = self.app.signature("tasks.perform", [body], **options)
+        return (signature.stamp(batch=stamp) if stamp else signature).delay().id
+
+    def queues(self):
+        names = (queue["name"] for queue in http("queues?limit=1000")["queues"])
+        return [name.removeprefix(self.prefix) for name in names if name.startswith(self.prefix + "celery.pidbox")]
+
+    def left(self):
+        """Returns the numbers of messages in the control queues. The server removes those that are empty."""
+        return {name: total for name in self.queues() if (total := sum(self.client.counts(self.prefix + name)))}
+
+    def make_due(self, queue):
+        http(f"queues/{self.prefix}{queue}/actions", {"do": "redrive", "state": "delayed"})
+        self.eventually(lambda: self.client.counts(self.prefix + queue).delayed, 0)
+
+
+class Pool(Base):
+    def test_busy_worker(self):
+        blocked = f"wait {self.dir}/done"
+        running = [self.send(blocked) for _ in range(1 if POOL == "solo" else 2)]
+        prefetched = self.send("revoked")
+        with qserver.celery.bulk():
+            for _ in range(50):
+                self.send("backlog")
+        worker = self.start()
+        self.eventually(self.runs, self.slots)
+        self.eventually(lambda: self.client.counts(self.queue).reserved, 4 * self.slots)
+        self.control.revoke(prefetched)
+        self.assertEqual(self.ping(destination=["w@test"]), ["w@test"])  # behind the revocation in the worker's mailbox
+        inspect = self.control.inspect(timeout=PATIENT)
+        if POOL != "solo":
+            self.eventually(lambda: sorted(task["id"] for task in inspect.active()["w@test"]), sorted(running))
+        if POOL in ("prefork", "gevent"):
+            self.control.revoke(running, terminate=True)
+        else:
+            (self.dir / "done").touch()
+        self.wait_counts()
+        self.assertEqual([self.runs(body) for body in (blocked, "revoked", "backlog")], [self.slots, 0, 50])
+        self.control.shutdown()
+        self.assertEqual(worker.wait(120), 0)
+        self.assertEqual(list(self.left()), ["celery.pidbox.revoked"])
+
+
+class Control(Base):
+    def test_destinations_and_commands(self):
+        workers = [self.start(name) for name in ("a@test", "b@test", "b@test")]
+        self.await_workers("a@test", "b@test", "b@test")
+        self.assertEqual(self.ping(destination=["b@test"]), ["b@test", "b@test"])
+        self.assertEqual(self.ping(destination=["a@test", "gone@test"]), ["a@test"])
+        self.assertEqual(self.ping(pattern="a@*", matcher="glob", limit=1), ["a@test"])
+        self.assertEqual(len(self.ping(limit=1)), 1)
+        with Celery(broker=self.url + "other.", set_as_current=False) as other:
+            self.assertEqual(other.control.ping(timeout=0.01), [])
+        with ThreadPoolExecutor(4) as threads:
+            self.assertEqual(set(threads.map(lambda _: len(self.ping()), range(20))), {3})
+        self.assertLessEqual(len(self.queues()), 1 + 3 + 4)
+
+        options = {"destination": ["a@test"], "reply": True, "timeout": PATIENT}
+        self.assertEqual(self.control.add_consumer("extra", **options), [{"a@test": {"ok": "add consumer extra"}}])
+        self.send("extra", queue="extra")
+        self.eventually(self.runs, 1)
+        self.assertIn("KeyError", self.control.broadcast("missing", **options)[0]["a@test"]["error"])
+        self.client.enqueue(self.prefix + "celery.pidbox.worker.0", "not a command", key="k")
+        self.control.revoke("id", **options)
+        self.assertEqual(self.control.inspect(["a@test"], PATIENT).revoked(), {"a@test": ["id"]})
+        self.assertGreater(self.control.inspect(["a@test"], PATIENT).clock()["a@test"]["clock"], 0)
+        status = subprocess.run(
+            [sys.executable, "-m", "celery", "-A", "tasks", "-b", self.url, "status", "-t", str(PATIENT)], capture_output=True, text=True)
+        self.assertEqual((status.returncode, status.stdout.count("OK")), (0, 3), status.stderr)
+        for worker in workers:
+            worker.terminate()
+        self.assertEqual([worker.wait(120) for worker in workers], [0, 0, 0])
+        self.assertEqual(self.left(), {})
+
+    def test_dead_and_late_participants(self):
+        worker = self.start()
+        self.await_workers("w@test")
+        worker.send_signal(signal.SIGSTOP)
+        os.waitpid(worker.pid, os.WUNTRACED)
+        self.assertEqual(self.ping(timeout=0.01), [])
+        worker.send_signal(signal.SIGCONT)
+        self.assertEqual(self.ping(), ["w@test"])
+        self.eventually(self.left, {"celery.pidbox": 2})  # the late reply is gone
+
+        worker.send_signal(signal.SIGSTOP)
+        os.waitpid(worker.pid, os.WUNTRACED)
+        caller = self.spawn("-m", "celery", "-A", "tasks", "-b", self.url, "status", "-t", str(PATIENT))
+        self.eventually(lambda: self.left().get("celery.pidbox.worker.0"), 1)
+        caller.kill()
+        caller.wait()
+        worker.send_signal(signal.SIGCONT)
+        self.eventually(self.left, {"celery.pidbox": 3, "celery.pidbox.reply.0": 1})
+        worker.kill()
+        worker.wait()
+        self.control.shutdown()
+        self.eventually(lambda: self.client.counts(self.prefix + "celery.pidbox.worker.0").ready, 1)
+        self.make_due("celery.pidbox")
+        self.start("next@test")
+        self.eventually(self.left, {"celery.pidbox": 2})
+        self.assertEqual(self.ping(), ["next@test"])
+
+    def test_slot_is_reused_without_its_commands(self):
+        key = "worker.0"
+        self.client.enqueue(self.prefix + "celery.pidbox", key, key=key, delay=3600)
+        self.control.shutdown()
+        self.client.cancel(self.prefix + "celery.pidbox", key)
+        worker = self.start()
+        self.await_workers("w@test")
+        self.send("still working")
+        self.eventually(self.runs, 1)
+        self.assertIsNone(worker.poll())
+
+    def test_worker_beyond_empty_pages(self):
+        directory, keys = self.prefix + "celery.pidbox", [f"worker.{number}" for number in range(260)]
+        self.client.enqueue_many(qserver.GroupedMessage(directory, key, 3600, key=key) for key in keys)
+        self.start()
+        self.send("started")
+        self.eventually(self.runs, 1)
+        for key in keys:
+            self.client.cancel(directory, key)
+        self.assertEqual(self.ping(), ["w@test"])
+
+    def test_revocation_without_a_worker(self):
+        ready, delayed = self.send("revoked"), self.send("revoked", countdown=86400)
+        self.send("revoked", stamp=["x", "a/b, c"])
+        self.send("kept", stamp="x")
+        self.send("revoked", stamp=7)
+        self.control.revoke([ready, delayed, "reused", *map(str, range(600))])
+        self.control.revoke_by_stamped_headers({"batch": ["a/b, c", 7]})
+        self.control.revoke(self.send("kept"), destination=["gone@test"])
+        time.sleep(0.002)  # the server's clock counts milliseconds
+        self.send("kept", task_id="reused")
+        self.control.revoke("later")
+        self.send("kept", task_id="\ud800", ignore_result=True)
+        self.make_due("celery")
+        self.start(CELERY_WORKER_REVOKE_EXPIRES="0")
+        self.wait_counts()
+        self.assertEqual((self.runs("kept"), self.runs("revoked")), (4, 0))
+
+
+class Unavailable(unittest.TestCase):
+    """celery_control_test.go supplies a server that refuses remote control, and the reason as TEST_REASON."""
+
+    def test_commands_raise(self):
+        app = self.enterContext(Celery(broker=os.environ["QSERVER_URL"], backend="cache+memory://", set_as_current=False))
+        for call in app.control.ping, lambda: app.control.revoke("id"):
+            self.assertRaisesRegex(NotImplementedError, "remote control .* is unavailable: .*" + os.environ["TEST_REASON"], call)
+        status = subprocess.run([sys.executable, "-m", "celery", "-A", "tasks", "status"], capture_output=True, text=True)
+        self.assertEqual(status.returncode, 1)
+        self.assertRegex(status.stderr, "^Error: remote control .*\n$")
+        if hasattr(app.backend, "_handle_group_chord_error"):  # since Celery 5.6
+            body = group([app.signature("task"), app.signature("task")], app=app)
+            results = body.freeze().results
+            try:
+                raise ChordError("failed")
+            except ChordError as error:
+                app.backend.chord_error_from_stack(body, error)
+            self.assertEqual([result.state for result in results], ["FAILURE"] * 2)

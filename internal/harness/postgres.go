@@ -1,0 +1,92 @@
+package harness
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+// Postgres is a private PostgreSQL server. It listens only on a Unix socket, and trusts the user postgres.
+type Postgres struct {
+	Dir string // of its socket and data
+
+	t      testing.TB
+	bin    string
+	asUser *syscall.SysProcAttr // it refuses to run as root
+	cmd    *exec.Cmd
+}
+
+// StartPostgres creates a database cluster with the programs in the directory bin, and serves it until the end of the test.
+func StartPostgres(t testing.TB, bin string) *Postgres {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "qserver-postgres") // t.TempDir is closed to other users
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	p := &Postgres{Dir: dir, t: t, bin: bin, asUser: &syscall.SysProcAttr{}}
+	if os.Getuid() == 0 {
+		account, err := user.Lookup("postgres")
+		if err != nil {
+			t.Skip("PostgreSQL refuses to run as root, and there is no user postgres: install it from the system's package, which makes one")
+		}
+		uid, uidErr := strconv.Atoi(account.Uid)
+		gid, gidErr := strconv.Atoi(account.Gid)
+		if err := errors.Join(uidErr, gidErr, os.Chown(dir, uid, gid)); err != nil {
+			t.Fatal(err)
+		}
+		p.asUser.Credential = &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}
+	}
+	initdb := p.command("initdb", "-D", "data", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync")
+	if out, err := initdb.CombinedOutput(); err != nil {
+		t.Fatalf("initdb: %v\n%s", err, out)
+	}
+	p.Start()
+	t.Cleanup(func() { p.Stop(syscall.SIGINT) })
+	return p
+}
+
+func (p *Postgres) command(program string, args ...string) *exec.Cmd {
+	cmd := exec.Command(filepath.Join(p.bin, program), args...)
+	cmd.Dir, cmd.SysProcAttr = p.Dir, p.asUser
+	return cmd
+}
+
+// Start starts a stopped server, and waits until it accepts connections.
+func (p *Postgres) Start() {
+	p.t.Helper()
+	p.cmd = p.command("postgres", "-D", "data", "-k", p.Dir, "-c", "listen_addresses=")
+	if err := p.cmd.Start(); err != nil {
+		p.t.Fatal(err)
+	}
+	Eventually(p.t, "start of PostgreSQL", func() bool { return p.command("pg_isready", "-q", "-h", p.Dir).Run() == nil })
+}
+
+// Stop signals the server and waits until it exits. SIGQUIT is a crash: it writes nothing more, and the next start recovers.
+func (p *Postgres) Stop(signal syscall.Signal) {
+	p.cmd.Process.Signal(signal)
+	p.cmd.Wait()
+}
+
+// PSQL returns a command that runs each statement in its own transaction, and prints the values that they return.
+func (p *Postgres) PSQL(database, statements string) *exec.Cmd {
+	cmd := p.command("psql", "-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-h", p.Dir, "-U", "postgres", "-d", database)
+	cmd.Stdin = strings.NewReader(statements)
+	return cmd
+}
+
+// Do runs statements that must succeed, and returns their output.
+func (p *Postgres) Do(database, statements string) string {
+	p.t.Helper()
+	out, err := p.PSQL(database, statements).CombinedOutput()
+	if err != nil {
+		p.t.Fatalf("%s: %v\n%s", statements, err, out)
+	}
+	return strings.TrimSpace(string(out))
+}

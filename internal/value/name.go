@@ -1,0 +1,20 @@
+package value
+
+import (
+	"fmt"
+	"unicode/utf8"
+)
+
+// MaxName is the longest name of a message group, and the longest job key, in bytes. It is part of the data format.
+const MaxName = 128
+
+var errName = fmt.Errorf("expected 1 to %d bytes of UTF-8", MaxName)
+
+// CheckName validates the name of a message group or a job key, in which case and white space count. It must be UTF-8, or JSON could not
+// show it and no filter could match it.
+func CheckName(name []byte) error {
+	if len(name) == 0 || len(name) > MaxName || !utf8.Valid(name) {
+		return errName
+	}
+	return nil
+}
