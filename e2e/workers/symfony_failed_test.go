@@ -64,11 +64,11 @@ func (o symfonyOperator) ask(command, question string) (*harness.Process, func(a
 // fail sends jobs through a broken handler into the failure transport.
 func (o symfonyOperator) fail(options string, jobs ...string) {
 	o.Helper()
-	var requests string
+	var requests strings.Builder
 	for _, job := range jobs {
-		requests += fmt.Sprintf(`{"queue": "json", "bodies": [%q], "bulk": false, "options": {%s}}`+"\n", base64.StdEncoding.EncodeToString([]byte(job)), options)
+		requests.WriteString(fmt.Sprintf(`{"queue": "json", "bodies": [%q], "bulk": false, "options": {%s}}`+"\n", base64.StdEncoding.EncodeToString([]byte(job)), options))
 	}
-	o.run("app:produce", requests, 0)
+	o.run("app:produce", requests.String(), 0)
 	o.with("BROKEN=1").run(fmt.Sprint("messenger:consume json --limit=", len(jobs)), "", 0)
 }
 
