@@ -9,9 +9,10 @@ module Qserver
   # Calls the JSON API on the HTTP port of a URL's servers, with that URL's login. It is for one thread, and never resends.
   class Admin
     PORT = 1978
+    ADDRESS = %r{\A(?:(https?)://)?([\w.-]*|\[[\h:.]+\])(?::(\d{1,5}))?(/(?:[\w.~/-]|%\h\h)*)?\z}
     ERRORS = { 401 => AuthenticationError, 403 => PermissionError, 400 => RefusedError, 404 => RefusedError, 409 => RefusedError }.freeze
     NETWORK_ERRORS = [IOError, SystemCallError, SocketError, Timeout::Error, Net::ProtocolError, Net::HTTPBadResponse].freeze
-    private_constant :PORT, :ERRORS, :NETWORK_ERRORS
+    private_constant :PORT, :ADDRESS, :ERRORS, :NETWORK_ERRORS
 
     # addresses are HOST:PORT or HTTP URLs, separated by commas. The defaults are QSERVER_ADMIN and QSERVER_ADMIN_CA.
     def initialize(url, addresses = nil, ca: nil) # rubocop:disable Naming/MethodParameterName
@@ -42,18 +43,18 @@ module Qserver
       @url.hosts.map do |host, port|
         raise ArgumentError, "the HTTP port of #{@url} is unknown: set QSERVER_ADMIN to its HOST:PORT" unless port == 11_211
 
-        host.include?(":") ? "[#{host}]" : host
+        host.include?(":") ? "[#{host}]:#{PORT}" : "#{host}:#{PORT}"
       end
     end
 
     # Only an explicit http:// sends the password unencrypted if the URL has TLS.
     def parse(address)
-      address = "#{@url.tls? || @ca ? "https" : "http"}://#{address}" unless address.include?("://")
-      uri = URI(address.sub(%r{/+\z}, ""))
-      raise URI::InvalidURIError unless uri.is_a?(URI::HTTP) && !uri.host.to_s.empty? && !uri.userinfo && !uri.query
+      scheme, host, port, path = ADDRESS.match(address.b)&.captures
+      raise URI::InvalidURIError unless (scheme ? !host.empty? : port && !path) && port.to_i <= 65_535
 
-      uri.port = PORT if uri.path.empty? && !address.match?(%r{:\d+/*\z})
-      uri
+      host = "127.0.0.1" if ["", "0.0.0.0", "[::]"].include?(host) # the server's own setting
+      path = path.to_s.sub(%r{/+\z}, "")
+      URI("#{scheme || (@url.tls? || @ca ? "https" : "http")}://#{host}:#{port || (PORT if path.empty?)}#{path}")
     rescue URI::InvalidURIError
       raise ArgumentError, "QSERVER_ADMIN: expected HOST:PORT or a URL without a login, such as https://q1:1978", cause: nil
     end
