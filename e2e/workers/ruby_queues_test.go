@@ -40,6 +40,7 @@ func (c *trial) awaitQueues(n int) []string {
 func (c *trial) wildcardOrder() {
 	c.serve()
 	c.fill("job", 1, "shop.low", "shop.mail_b", "shop.mail_a", "shop.urgent", "shop.other", "mail_c", "blog.mail_d")
+	c.fill("job", 1, "shop.mail_\xff") // JSON cannot report this name, so the job could never be acked
 	w := c.startWorker(c.rubyWorker("--url", patientURL(c.server.Addr)+"&prefix=shop.", "urgent,mail*", "low", "later*"))
 	w.awaitOutput("no queue matches later* yet")
 	c.awaitQueues(4)

@@ -11,7 +11,10 @@ module Qserver
     # The current thread's job, and what ActiveJob has reported about it.
     Execution = Struct.new(:job_id, :queue, :grouping, :exhausted, :refusal, :type)
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|perform_start|retry_stopped)\.active_job\z/
-    private_constant :Adapter, :Execution, :EVENTS
+    LOOKAHEAD = 10 # messages
+    # A body that is not an ActiveJob job.
+    class ForeignMessage < PermanentError; end
+    private_constant :Adapter, :Execution, :EVENTS, :LOOKAHEAD, :ForeignMessage
 
     def initialize(queues, url: nil, **options)
       Adapter.config.url = url if url # retries must reach the same servers
@@ -62,6 +65,36 @@ module Qserver
       raise HandledError, cause: result if Exception === result && result.backtrace
 
       (Array === result ? result : [result]).reject { |part| Fiber === part || (Enumerator === part && !(Enumerator::Lazy === part)) }
+    end
+
+    # A wildcard can match another application's queue, whose messages must not become dead letters.
+    def report_failure(client, job, error)
+      return super if !error.is_a?(ForeignMessage) || @queues.named?(job.queue) || job_waiting?(client, job.queue)
+
+      @queues.skip(job.queue)
+      log("#{label(job)} is not a job of this application, so the wildcard skips that queue for now. " \
+          "To make such messages dead letters, name the queue")
+      settle(job) { client.requeue(job) }
+    end
+
+    # Reports whether one of the queue's next messages is an ActiveJob job, which a stray message would block forever.
+    def job_waiting?(client, queue)
+      held = []
+      while held.size < LOOKAHEAD && (message = client.reserve(queue, lease: @lease))
+        held << message
+        return true if job?(message.body)
+      end
+      false
+    rescue Error
+      false
+    ensure
+      held.each { |job| settle(job) { client.requeue(job) } }
+    end
+
+    def job?(body)
+      decode(body).any?
+    rescue ForeignMessage
+      false
     end
 
     def out_of_retries?(job, type) = job.attempt > (SidekiqOptions.retries(type) || job.attempt)

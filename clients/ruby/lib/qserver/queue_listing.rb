@@ -15,6 +15,7 @@ module Qserver
     end
 
     # Returns the number of ready jobs by queue. The server omits the queues on which the user lacks the permission count.
+    # Names that are not UTF-8 are omitted too: a job reports its queue in JSON, so its ack would go to another queue.
     def ready_counts
       @pool.with do |connection|
         connection.write("stats queues\r\n")
@@ -24,7 +25,7 @@ module Qserver
 
           match = READY.match(line) or next
           name = @url.unprefixed(Protocol.utf8(match[1]))
-          counts[name] = match[2].to_i if name && Protocol::WORD.match?(name.b)
+          counts[name] = match[2].to_i if name&.valid_encoding? && Protocol::WORD.match?(name.b)
         end
         counts
       end

@@ -21,7 +21,7 @@ module Qserver
       raise ArgumentError, "a worker needs a queue" if @entries.empty?
 
       @weights = weights.to_h.to_h { |queue, weight| [Protocol.queue_name(queue), check_weight(queue, weight)] }
-      @patterns, @names = @entries.partition { |entry| wildcards && entry.end_with?("*") }
+      @patterns = @entries.select { |entry| wildcards && entry.end_with?("*") }
       @mutex = Mutex.new # lets one thread refresh; the hashes are replaced, not modified
       @matches = {} # by pattern
       @permitted = {}
@@ -42,15 +42,14 @@ module Qserver
       split(queues.uniq, url.prefix.bytesize)
     end
 
-    # Leaves a queue out for a while. Returns false, and does nothing, if the queue is named rather than matched.
-    def skip(queue)
-      return false if @entries.include?(queue)
+    def named?(queue) = @entries.include?(queue)
 
+    # Leaves a queue out of the wildcards' matches for a while.
+    def skip(queue)
       @mutex.synchronize do
         @skipped = @skipped.merge(queue => Backoff.now + SKIP)
         @matches = @matches.transform_values { |queues| queues - [queue] }
       end
-      true
     end
 
     # Makes the next refresh check the permissions again.
@@ -92,7 +91,7 @@ module Qserver
       fresh = @listing.permissions(queues - @permitted.keys)
       denied = fresh.reject { |_, allowed| allowed }.keys - @patterns
       yield "ignoring #{denied.size} queue(s) without the permission take: #{denied.first(10).join(", ")}" if denied.any?
-      @permitted = @permitted.slice(*queues).merge(fresh)
+      @permitted = queues.to_h { |queue| [queue, fresh.fetch(queue) { @permitted[queue] }] }
       queues.select { |queue| @permitted[queue] }
     end
 

@@ -9,9 +9,7 @@ module Qserver
   # Runs a block for each job of the queues, which are in priority order. A job is acked when the block returns, and fails when it raises.
   class Worker
     WAIT = 1 # seconds per get; an abandoned get could take a lease, so stopping waits for it
-    # A body in a format that the worker does not know. It is a dead letter, unless only a wildcard matched its queue.
-    class ForeignMessage < PermanentError; end
-    private_constant :WAIT, :ForeignMessage
+    private_constant :WAIT
 
     attr_reader :queues
 
@@ -171,7 +169,6 @@ module Qserver
 
     def report_failure(client, job, error)
       return @heartbeat.abandon(job) if @interrupted
-      return leave(client, job) if error.is_a?(ForeignMessage) && @queues.skip(job.queue)
       return settle(job) { client.ack_failed(job, describe(error.cause || error)) } if error.is_a?(HandledError)
 
       permanent = error.is_a?(PermanentError)
@@ -179,12 +176,6 @@ module Qserver
       reason = describe(error)
       log("#{label(job)} failed on attempt #{job.attempt}: #{reason}", *error.backtrace&.drop(1))
       settle(job) { permanent ? client.bury(job, reason) : client.fail(job, reason, backoff: @backoff) }
-    end
-
-    def leave(client, job)
-      log("#{label(job)} is not a job of this application, so the wildcard skips that queue for now. " \
-          "To make such messages dead letters, name the queue")
-      settle(job) { client.requeue(job) }
     end
 
     def settle(job, &request)

@@ -52,14 +52,22 @@ class ActiveJobTest < Minitest::Test
   def job(argument = nil, type: ProbeJob, **options) = type.new(argument).set(queue: queue, **options)
 
   # Runs a worker until no job is ready or reserved. The block is the body of ProbeJob.
-  def work(**options, &action)
+  def work(queues = queue, **options, &action)
     ProbeJob.action = action
-    @worker = Qserver::ActiveJobWorker.new(queue, logger: ActiveJob::Base.logger, backoff: 3600, **options)
+    @worker = Qserver::ActiveJobWorker.new(queues, logger: ActiveJob::Base.logger, backoff: 3600, **options)
     thread = Thread.new { @worker.run(signals: []) }
     await("the jobs") { !thread.alive? || counts.slice(:ready, :reserved).empty? }
   ensure
     @worker&.stop
     thread&.join
+  end
+
+  def test_stray_messages_do_not_block_a_wildcard
+    2.times { client.enqueue(queue, "stray") }
+    %w[first second].each { |argument| job(argument).enqueue }
+    runs = []
+    work(Qserver::QueueSelection.new("#{queue}*")) { |running| runs << running.arguments.first }
+    assert_equal [%w[first second], { dead: 2 }, %w[stray stray]], [runs, counts, messages("dead").map { |message| message["body"] }]
   end
 
   def test_enqueue_waits_for_the_outermost_commit
