@@ -57,6 +57,8 @@ func (f *fakeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case json.Unmarshal(answer, &refused) == nil && refused.Count != nil && json.Unmarshal(body, &action) == nil && action.Expect != nil && *action.Expect != *refused.Count:
 		w.WriteHeader(http.StatusConflict)
 		answer = fmt.Appendf(nil, `{"error": "%d messages match, not %d", "count": %d}`, *refused.Count, *action.Expect, *refused.Count)
+	case bytes.HasPrefix(answer, []byte(`{"error": "user `)):
+		w.WriteHeader(http.StatusForbidden)
 	case answer[0] == '"': // no JSON, but text
 		var text string
 		if err := json.Unmarshal(answer, &text); err != nil {

@@ -34,6 +34,9 @@ func checkGroupFilter(ctx context.Context, r *remote.Server, group *string) erro
 	}
 	var s apitypes.Status
 	err := r.Send(ctx, http.MethodGet, "/api/v1/status", nil, &s)
+	if refused, ok := errors.AsType[*remote.RefusedError](err); ok && refused.Status == http.StatusForbidden {
+		return nil // the user may see only some queues. An older server still refuses to change a group's messages
+	}
 	if recovered := s.Messages != nil; err != nil || !recovered || s.Format >= queue.Format4 {
 		return err
 	}

@@ -20,6 +20,15 @@ func TestGroupFilterOnAnOlderServer(t *testing.T) {
 	}
 }
 
+// The status needs the permission count on all queues, which a user who manages one queue may lack.
+func TestGroupFilterWithoutTheStatus(t *testing.T) {
+	denied := map[string]json.RawMessage{"GET /api/v1/status": []byte(`{"error": "user bob has no right to count all queues, only: all=hooks"}`)}
+	line := []string{"purge", "hooks", "-group", "a b", "-yes"}
+	if got, want := runWithAnswers(t, denied, line...), runCommand(t, line...); got != want || !strings.Contains(got, "deleted") {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestPurgeOfGroupContinuesAfterSkippedMessages(t *testing.T) {
 	for _, tt := range []struct {
 		action  string
