@@ -42,6 +42,9 @@ final class Connector implements ConnectorInterface
         $option = static fn (string $name, mixed $default, int $filter, string $expected, array $range = []): mixed
             => filter_var($config[$name] ?? $default, $filter, ['options' => $range, 'flags' => FILTER_NULL_ON_FAILURE])
             ?? throw new InvalidArgumentException("The qserver connection's option [$name] must be $expected.");
+        $text = static fn (string $name, string $expected): ?string => is_string($config[$name] ?? '')
+            ? $config[$name] ?? null
+            : throw new InvalidArgumentException("The qserver connection's option [$name] must be $expected.");
         $client = new Client($config['url'] ?? null);
         return new QserverQueue(
             $client,
@@ -52,7 +55,7 @@ final class Connector implements ConnectorInterface
             $option('after_commit', false, FILTER_VALIDATE_BOOL, 'true or false'),
             $option('defer_signals', false, FILTER_VALIDATE_BOOL, 'true or false'),
             array_filter(array_intersect_key(self::REDIS_OPTIONS, $config)),
-            new Admin($client->url, $config['admin'] ?? null, $config['admin_ca'] ?? null),
+            new Admin($client->url, $text('admin', 'an address, such as q1:1978'), $text('admin_ca', 'a file name')),
             $option('horizon', true, FILTER_VALIDATE_BOOL, 'true or false'),
         );
     }

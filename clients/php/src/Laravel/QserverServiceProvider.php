@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Qserver\Laravel;
 
+use Illuminate\Contracts\Config\Repository;
 use Illuminate\Contracts\Events\Dispatcher;
 use Illuminate\Contracts\Foundation\CachesConfiguration;
 use Illuminate\Queue\QueueManager;
@@ -13,19 +14,12 @@ use Illuminate\Support\ServiceProvider;
 /** Adds the queue driver "qserver", and a connection of that name. */
 final class QserverServiceProvider extends ServiceProvider
 {
-    private const CONNECTION = 'queue.connections.qserver';
+    private const VARIABLES = ['url' => 'QSERVER_URL', 'admin' => 'QSERVER_ADMIN', 'admin_ca' => 'QSERVER_ADMIN_CA'];
 
     public function register(): void
     {
         if (!($this->app instanceof CachesConfiguration && $this->app->configurationIsCached())) {
-            $config = $this->app->make('config');
-            $config->set(self::CONNECTION, $config->get(self::CONNECTION, []) + [
-                'driver' => 'qserver',
-                'url' => Env::get('QSERVER_URL'),
-                'queue' => Env::get('QSERVER_QUEUE', 'default'),
-                'admin' => Env::get('QSERVER_ADMIN'),
-                'admin_ca' => Env::get('QSERVER_ADMIN_CA'),
-            ]);
+            $this->configure($this->app->make('config'));
         }
         $this->app->singleton(WorkerListener::class, fn (): WorkerListener => new WorkerListener($this->app));
         $this->callAfterResolving('queue', function (QueueManager $manager): void {
@@ -36,5 +30,21 @@ final class QserverServiceProvider extends ServiceProvider
     public function boot(Dispatcher $events): void
     {
         $events->subscribe(WorkerListener::class);
+    }
+
+    /** Copies the variables into every connection, because Laravel does not load .env after config:cache. */
+    private function configure(Repository $config): void
+    {
+        $connections = $config->get('queue.connections', []);
+        $defaults = ['driver' => 'qserver', 'queue' => Env::get('QSERVER_QUEUE', 'default')];
+        $connections['qserver'] = ($connections['qserver'] ?? []) + $defaults;
+        foreach ($connections as $name => $connection) {
+            foreach (($connection['driver'] ?? null) === 'qserver' ? self::VARIABLES : [] as $option => $variable) {
+                if (($connection[$option] ?? '') === '') {
+                    $connections[$name][$option] = Env::get($variable);
+                }
+            }
+        }
+        $config->set('queue.connections', $connections);
     }
 }

@@ -266,6 +266,8 @@ $tests['commands'] = function (): void {
     matches('\[lease\] must be', work('custom', ['LEASE' => 'soon']));
     config(['queue.connections.typo' => ['driver' => 'qserver', 'after_comit' => true]]);
     matches('no option \[after_comit\]', raised(fn () => Queue::connection('typo')));
+    config(['queue.connections.port' => ['driver' => 'qserver', 'admin' => 1978]]);
+    matches('\[admin\] must be an address', raised(fn () => Queue::connection('port')));
     config(['queue.connections.moved' => ['driver' => 'qserver'] + config('queue.connections.redis')]);
     same(0, Queue::connection('moved')->size());
     $warnings = '';
@@ -282,6 +284,11 @@ $tests['commands'] = function (): void {
     matches('cached successfully', artisan('config:cache', $cached + ['QSERVER_QUEUE' => 'mail']));
     artisan('queue:work --once', $cached + ['QSERVER_URL' => getenv('TEST_LOG') . '.no-socket']);
     same('cached', notes());
+
+    // With a cached configuration, Laravel does not load .env.
+    $second = (require $cached['APP_CONFIG_CACHE'])['queue']['connections']['second'];
+    same([getenv('QSERVER_URL'), getenv('QSERVER_ADMIN')], [$second['url'] ?? null, $second['admin'] ?? null]);
+    same(false, isset($second['queue']));
 };
 
 $tests['groups'] = function (): void {

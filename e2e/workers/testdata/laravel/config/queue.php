@@ -12,6 +12,7 @@ return [
             'after_commit' => env('AFTER_COMMIT'),
             'defer_signals' => env('DEFER_SIGNALS'),
         ],
+        'second' => ['driver' => 'qserver', 'admin' => env('UNSET')],
         'redis' => ['driver' => 'redis', 'connection' => 'default', 'queue' => 'default', 'retry_after' => 90],
         'database' => ['driver' => 'database', 'table' => 'jobs', 'queue' => 'default'],
     ],
