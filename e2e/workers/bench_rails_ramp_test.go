@@ -17,11 +17,12 @@ const (
 	railsProbes     = 4                     // a probe has this fraction of a step's length, and of its delay limit
 )
 
-// railsWorkloads are the job classes of the ramps. A ramp starts at its increment, in jobs per second.
+// railsWorkloads are the job classes of the ramps. A ramp starts at its increment, in jobs per second. Delays are
+// compared at that rate, so it must overload no backend.
 var railsWorkloads = []struct {
 	name, class string
 	increment   int
-}{{"I/O-bound", "IoJob", 100}, {"mixed", "MixedJob", 25}}
+}{{"I/O-bound", "IoJob", 50}, {"mixed", "MixedJob", 25}}
 
 // railsRamp is the result of one workload on one backend.
 type railsRamp struct {

@@ -50,22 +50,24 @@ func BenchmarkTargetRails(b *testing.B) {
 	r.progress = func(format string, args ...any) {
 		fmt.Fprintf(os.Stderr, "%3.0f s: %s\n", time.Since(start).Seconds(), fmt.Sprintf(format, args...))
 	}
-	var tables string
+	var tables strings.Builder // also printed if a later part fails
 	var misses []string
 	b.Cleanup(func() { // after those of the processes, which would add their output to a failure
-		fmt.Print(tables)
+		fmt.Print(tables.String())
 		for _, miss := range misses {
 			b.Error(miss)
 		}
 	})
-	tables, misses = r.run(b, *railsKeys)
+	misses = r.run(b, &tables, *railsKeys)
 }
 
 // TestRailsBenchmark runs every part of the benchmark briefly, on the backends that Debian has.
 func TestRailsBenchmark(t *testing.T) {
 	t.Parallel()
 	r := &railsBench{rounds: 1, steps: 1, rows: 100, processes: 1, threads: 2, step: 100 * time.Millisecond, scale: 0.02, progress: t.Logf}
-	tables, _ := r.run(t, "qserver,sidekiq,delayed_job")
+	var out strings.Builder
+	r.run(t, &out, "qserver,sidekiq,delayed_job")
+	tables := out.String()
 	if len(r.missing) > 0 {
 		t.Skipf("scripts/install-test-tools installs what is missing: %s", strings.Join(r.missing, ", "))
 	}
@@ -76,7 +78,7 @@ func TestRailsBenchmark(t *testing.T) {
 	}
 }
 
-func (r *railsBench) run(t testing.TB, keys string) (tables string, misses []string) {
+func (r *railsBench) run(t testing.TB, out io.Writer, keys string) (misses []string) {
 	site := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { time.Sleep(railsSiteDelay) }))
 	t.Cleanup(site.Close)
 	r.backends, r.missing = startRailsBackends(t, strings.Split(keys, ","), site.URL)
@@ -84,7 +86,6 @@ func (r *railsBench) run(t testing.TB, keys string) (tables string, misses []str
 	for _, k := range r.backends {
 		versions = append(versions, k.versions)
 	}
-	out := &strings.Builder{}
 	fmt.Fprintf(out, "\n%s.\n", strings.Join(slices.Compact(versions), "; "))
 	if len(r.missing) > 0 {
 		fmt.Fprintf(out, "Not measured: %s.\n", strings.Join(r.missing, "; "))
@@ -99,7 +100,7 @@ func (r *railsBench) run(t testing.TB, keys string) (tables string, misses []str
 	if r.rows > 0 { // last, because these jobs stay in the queues
 		r.payloads(out)
 	}
-	return out.String(), misses
+	return misses
 }
 
 func (r *railsBench) noopRounds() {
