@@ -9,16 +9,21 @@ import (
 )
 
 // scanResult describes up to n rows from a number on, and whether the scan met corruption. It calls nested for each row.
+// If n is odd, corruption ends the scan.
 func scanResult(v *tree.View, from, n int, nested func()) string {
 	var keys []string
 	corrupt := false
+	damaged := func(*tree.CorruptError) { corrupt = true }
+	if n%2 == 1 {
+		damaged = nil
+	}
 	err := v.ScanIntact(messages, key(1, from), nil, func(k, _ []byte) error {
 		nested()
 		if keys = append(keys, string(k)); len(keys) == n {
 			return tree.ErrStop
 		}
 		return nil
-	}, func(*tree.CorruptError) { corrupt = true })
+	}, damaged)
 	return fmt.Sprintf("%q, corrupt: %v, error: %v", keys, corrupt, err)
 }
 
