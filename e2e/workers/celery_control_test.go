@@ -55,10 +55,31 @@ func startCeleryWorker(t *testing.T, url string) *harness.Process {
 	return worker
 }
 
-func runCelery(t *testing.T, url string, args ...string) {
+func runCelery(t *testing.T, url string, args ...string) (output string) {
 	t.Helper()
-	if out, err := pythonCommand(t, harness.Newest, url, append([]string{"-m", "celery", "-A", "tasks"}, args...)...).CombinedOutput(); err != nil {
+	out, err := pythonCommand(t, harness.Newest, url, append([]string{"-m", "celery", "-A", "tasks"}, args...)...).CombinedOutput()
+	if err != nil {
 		t.Fatalf("celery %v: %v\n%s", args, err, out)
+	}
+	return string(out)
+}
+
+// startRestricted returns the address and login of a server whose only user has these permissions.
+func startRestricted(t *testing.T, rights string) string {
+	t.Helper()
+	users := filepath.Join(t.TempDir(), "users")
+	harness.WriteAccounts(t, users, "ann", "s3cret")
+	harness.MustRun(t, "passwd", "-rights", rights, users, "ann")
+	return withLogin("ann", "s3cret", harness.StartProgram(t, harness.Binary(t), "-auth-file", users).Addr)
+}
+
+// One get lists all of a worker's queues, so a forbidden one would cut it off from the others.
+func TestCeleryControlRefusesAForbiddenQueue(t *testing.T) {
+	t.Parallel()
+	url := patientURL(startRestricted(t, "put,take=celery,celery.pidbox*"))
+	startCeleryWorker(t, url)
+	if out := runCelery(t, url, "control", "-t", "100", "add_consumer", "payments"); !strings.Contains(out, "permission denied") {
+		t.Errorf("add_consumer printed %q, want a refusal", out)
 	}
 }
 
@@ -94,10 +115,7 @@ func TestCeleryWithoutControl(t *testing.T) {
 		serve  func(t *testing.T) (address string)
 	}{
 		"permissions": {"the user needs the permissions put,take=celery.pidbox", func(t *testing.T) string {
-			users := filepath.Join(t.TempDir(), "users")
-			harness.WriteAccounts(t, users, "ann", "s3cret")
-			harness.MustRun(t, "passwd", "-rights", "put,take=celery", users, "ann")
-			return withLogin("ann", "s3cret", harness.StartProgram(t, harness.Binary(t), "-auth-file", users).Addr)
+			return startRestricted(t, "put,take=celery")
 		}},
 		"queue limit": {"out of memory", func(t *testing.T) string {
 			s := harness.StartProgram(t, harness.Binary(t), "-memory", "8MiB", "-sync", "never")

@@ -6,6 +6,7 @@ import weakref
 from bisect import bisect
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from datetime import datetime
 from typing import Any
 
@@ -20,6 +21,7 @@ from .. import _commands as commands
 from .. import records
 from .._consumer import Consumer
 from .._keeper import log
+from .._pool import Pool
 from ..errors import PermissionDenied, Unavailable
 from ._bulk import publish
 from ._directory import Directory
@@ -96,6 +98,18 @@ class Channel(virtual.Channel):
 
     def directory(self, namespace: str) -> Directory:
         return Directory(self.connection.qserver._pool, self._stored_name(f"{namespace}.pidbox"))
+
+    def check_permission(self, queue: str) -> None:
+        """Raises if the user may not take from the queue. The server requires that permission to name a connection."""
+        url = self.connection.qserver.url
+        with closing(Pool(url)) as pool:
+            [reply] = pool.once([commands.set_name(url.stored_name(self._stored_name(queue)), "permission check")])
+        if isinstance(reply, PermissionDenied):
+            raise reply
+
+    def held(self) -> list[records.Job]:
+        """Returns the jobs that are reserved and not settled."""
+        return prefetcher.held() if (prefetcher := self._prefetcher) else []
 
     def _size(self, queue: str) -> int:
         return int(self.connection.qserver.counts(self._stored_name(queue)).ready)

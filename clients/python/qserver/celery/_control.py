@@ -70,6 +70,10 @@ def _broadcast(
 ) -> list[Any] | None:
     if destination is not None and not isinstance(destination, (list, tuple)):
         raise ValueError(f"invalid destination {destination!r}: expected a list or tuple of node names")
+    if command == "election":  # Signature.election would otherwise lose its task
+        raise ControlUnavailable("not supported by qserver: elections, because workers skip gossip")
+    if limit is None and destination:
+        limit = len(destination)
     if command == "revoke" and _revokes_a_chord_body():
         return None
     directory = mailbox.connection.default_channel.directory(mailbox.namespace)

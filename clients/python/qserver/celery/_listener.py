@@ -3,6 +3,7 @@
 import math
 import threading
 import time
+from collections import ChainMap
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
@@ -12,7 +13,9 @@ from typing import Any
 from celery import bootsteps
 from celery.exceptions import WorkerShutdown
 from celery.worker import state
+from celery.worker.control import Panel
 from celery.worker.pidbox import Pidbox
+from kombu import Queue
 from kombu.utils.compat import detect_environment
 
 from .. import _commands as commands
@@ -21,6 +24,7 @@ from .._keeper import log
 from .._pool import Pool, pauses
 from ..errors import Error, PermissionDenied, Refused
 from ..records import Job
+from ._channel import Channel
 from ._control import explain, pack, unpack
 from ._directory import Directory, Entry
 from ._revocations import RETRY_REFUSED, Revocations
@@ -52,7 +56,7 @@ class Control(bootsteps.StartStopStep):
         # The event loop sends replies and stops the listener, so it must not wait out an outage.
         directory = Directory(Pool(url._replace(retry=min(url.retry, 1)), greeting), name)
         channel.revocations = Revocations(directory, state.REVOKE_EXPIRES)
-        self._listener = _Listener(consumer, directory, channel.revocations, channel.connection.call_soon)
+        self._listener = _Listener(consumer, directory, channel.revocations, channel)
 
     def stop(self, consumer: Any) -> None:
         if listener := self._listener:
@@ -61,17 +65,38 @@ class Control(bootsteps.StartStopStep):
 
     shutdown = stop
 
+    def info(self, consumer: Any) -> dict[str, Any]:
+        """Replaces the broker's details in `inspect stats`. Celery removes the password field, but our host name is the whole URL."""
+        if not (connection := consumer.connection):
+            return {}
+        details, mask = connection.info(), connection.transport.as_uri
+        del details["password"]
+        return {"broker": {**details, "hostname": mask(connection.hostname), "alternates": list(map(mask, connection.alt))}}
+
+
+def _add_consumer(
+    state: Any, queue: str, exchange: str | None = None, exchange_type: str | None = None, routing_key: str | None = None, **options: Any,
+) -> Any:
+    """Replies with an error for an unusable queue. Celery adds the queue after its reply, where an exception stops the worker."""
+    channel, known = state.consumer.task_consumer.channel, state.app.amqp.queues
+    route = {"exchange": queue if exchange is None else exchange, "exchange_type": exchange_type or "direct"}
+    wanted = known[queue] if queue in known else Queue.from_dict(queue, routing_key=routing_key or queue, **route, **options)
+    wanted(channel).declare()
+    channel.check_permission(queue)  # one get lists all queues, so a forbidden one would block the others
+    return Panel.data["add_consumer"](state, queue, exchange, exchange_type, routing_key, **options)
+
 
 class _Listener:
-    def __init__(
-        self, consumer: Any, directory: Directory, revocations: Revocations, call_soon: Callable[[Callable[[], None]], None],
-    ) -> None:
-        self._directory, self._revocations, self._call_soon = directory, revocations, call_soon
+    def __init__(self, consumer: Any, directory: Directory, revocations: Revocations, channel: Channel) -> None:
+        self._directory, self._revocations, self._held = directory, revocations, channel.held
+        self._call_soon: Callable[[Callable[[], None]], None] = channel.connection.call_soon
         self._node = Pidbox(consumer).node
+        self._node.handlers = ChainMap({"add_consumer": _add_consumer}, Panel.data)
         self._solo = type(consumer.pool).__module__ == "celery.concurrency.solo"
         self._lock = threading.Lock()  # guards _entry against close
         self._entry: Entry | None = None
         self._first_id = 0  # of the entry. A command for a lower one was meant for the slot's previous owner
+        self._caught_up = 0  # the _first_id for which _catch_up has run
         self._renew_at = -math.inf
         self._last_ticket = ""
         self._closed = self._warned = False
@@ -92,6 +117,7 @@ class _Listener:
         while not self._closed:
             try:
                 if entry := self._register():
+                    self._catch_up()
                     for job in directory.take((directory.mailbox(entry.slot), directory.name, directory.revoked), _WAIT):
                         self._receive(job)
                 delays = pauses()
@@ -127,6 +153,19 @@ class _Listener:
                 self._renew_at = time.monotonic() + _RENEWAL
             return self._entry
 
+    def _catch_up(self) -> None:
+        """Applies the revocations that the worker missed while it had no entry, for example because it was frozen."""
+        if self._caught_up != self._first_id:
+            if tasks := self._revocations.catch_up(self._held()):
+                self._in_event_loop(partial(state.revoked.update, tasks))
+            self._caught_up = self._first_id
+
+    def _in_event_loop(self, function: Callable[[], None]) -> None:
+        if detect_environment() == "default":
+            self._call_soon(function)
+        else:  # a full pool of greenlets blocks the event loop, and among greenlets no command needs it
+            function()
+
     def _receive(self, job: Job) -> None:
         directory = self._directory
         if self._closed:  # the slot may have a new owner
@@ -148,15 +187,14 @@ class _Listener:
             if header["to"] < self._first_id:
                 return
             handle = partial(self._handle, body, job.key, header["caller"] and Entry(*header["caller"]))
-            # A solo task blocks the event loop, and so does a full pool of greenlets. Among greenlets, no command needs that loop.
-            direct = detect_environment() != "default" or self._solo and body["method"] == "ping"
+            direct = self._solo and body["method"] == "ping"  # a solo task blocks the event loop
         except Exception as error:
             log.error("ignoring an invalid control command: %r", error)
         else:
             if direct:
                 handle()
             else:
-                self._call_soon(handle)
+                self._in_event_loop(handle)
 
     def _handle(self, body: dict[str, Any], ticket: str, caller: Entry | None) -> None:
         node = copy(self._node)

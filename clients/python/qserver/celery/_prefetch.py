@@ -45,6 +45,9 @@ class Prefetcher:
         self._held.update({(job.queue, job.receipt): job for job in jobs})
         return jobs
 
+    def held(self) -> list[Job]:
+        return list(self._held.values())
+
     def holds(self, job: Job) -> bool:
         return (job.queue, job.receipt) in self._held
 
@@ -61,7 +64,7 @@ class Prefetcher:
         self._closed = True
         self.configure([], 0)
         self._thread.join()
-        for job in list(self._held.values()):
+        for job in self.held():
             self.settle(job, commands.requeue(job))
         self._consumer.close()
 

@@ -27,7 +27,7 @@ def store(directory: Directory, method: str, arguments: dict[str, Any]) -> None:
     if method in ("revoke", "terminate"):
         keys = [f"task:{task}" for task in maybe_list(arguments.get("task_id")) or ()]
     elif method == "revoke_by_stamped_headers":
-        stamps = arguments.get("headers") or {}
+        stamps = json.loads(json.dumps(arguments.get("headers") or {}))  # as a task carries them: an enum becomes its value
         keys = list(_stamp_keys((text.split("=")[:2] for text in stamps) if isinstance(stamps, list) else stamps.items()))
     if keys:
         directory.run([directory.put(directory.revoked, key, key, _KEPT) for key in keys])
@@ -60,19 +60,26 @@ class Revocations:
         if not reserved or not (probed := reserved[0].probed):
             return
         try:
-            if not (latest := self._latest(probed)):
-                return
-            tasks = [(job, *_identify(job)) for job in reserved if self._covers(latest, job)]
-            found = self._directory.look_up(self._directory.revoked, {key for _, _, keys in tasks for key in keys})
+            self._mark(reserved, self._latest(probed))
         except Refused:  # the listener has warned that remote control is unavailable
             self.suspend()
-            return
+
+    def catch_up(self, jobs: list[Job]) -> list[str]:
+        """Ends a suspension, and returns the IDs of the revoked tasks among jobs that were reserved earlier."""
+        self._resume = 0.0
+        if reserved := [job for job in jobs if isinstance(job, Reserved)]:
+            self._mark(reserved, self._latest(None))
+        return [job.revoked_id for job in reserved if job.revoked_id]
+
+    def _mark(self, jobs: list[Reserved], latest: Any) -> None:
+        tasks = [(job, *_identify(job)) for job in jobs if latest and self._covers(latest, job)]
+        found = self._directory.look_up(self._directory.revoked, {key for _, _, keys in tasks for key in keys})
         for job, task, keys in tasks:
             if any(key in found and self._covers(found[key], job) for key in keys):
                 job.revoked_id = task
 
-    def _latest(self, probed: Reply | Error) -> Any:
-        if isinstance(probed, Error) and not isinstance(probed, Refused):
+    def _latest(self, probed: Reply | Error | None) -> Any:
+        if probed is None or isinstance(probed, Error) and not isinstance(probed, Refused):
             return self._directory.look_up(self._directory.revoked, [_LATEST]).get(_LATEST)
         return (body := checked(probed)[1]) and json.loads(body)
 

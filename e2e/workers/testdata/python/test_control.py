@@ -8,6 +8,7 @@ import time
 import unittest
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from http import HTTPMethod
 
 import qserver.celery
 from celery import Celery, group
@@ -96,7 +97,8 @@ class Control(Base):
     def test_destinations_and_commands(self):
         workers = [self.start(name) for name in ("a@test", "b@test", "b@test")]
         self.await_workers("a@test", "b@test", "b@test")
-        self.assertEqual(self.ping(destination=["b@test"]), ["b@test", "b@test"])
+        self.assertEqual(self.ping(destination=["b@test"], limit=3), ["b@test", "b@test"])
+        self.assertEqual(self.ping(destination=["b@test"]), ["b@test"])  # kombu's default limit, so a killed namesake delays nothing
         self.assertEqual(self.ping(destination=["a@test", "gone@test"]), ["a@test"])
         self.assertEqual(self.ping(pattern="a@*", matcher="glob", limit=1), ["a@test"])
         self.assertEqual(len(self.ping(limit=1)), 1)
@@ -122,6 +124,47 @@ class Control(Base):
             worker.terminate()
         self.assertEqual([worker.wait(120) for worker in workers], [0, 0, 0])
         self.assertEqual(self.left(), {})
+
+    def test_stats_hide_the_password(self):
+        url = self.url.replace("://", "://ann:s3cret@")
+        self.url = f"{url};{url}"
+        self.start()
+        self.await_workers("w@test")
+        inspect = self.control.inspect(timeout=PATIENT)
+        self.assertIn("ann:**@", inspect.stats()["w@test"]["broker"]["hostname"])
+        self.assertNotIn("s3cret", str([inspect.stats(), inspect.conf(), inspect.report()]))
+
+    def test_unusable_queue_stops_no_worker(self):
+        self.start()
+        self.await_workers("w@test")
+        for queue, options, error in (
+            ("a b", {}, "invalid queue name"),
+            ("all", {"exchange_type": "fanout"}, "not supported by qserver"),
+            ("temporary", {"options": {"auto_delete": True}}, "not supported by qserver"),
+        ):
+            [reply] = self.control.add_consumer(queue, reply=True, timeout=PATIENT, **options)
+            self.assertIn(error, reply["w@test"].get("error", ""))
+        self.assertEqual([queue["name"] for queue in self.control.inspect(timeout=PATIENT).active_queues()["w@test"]], ["celery"])
+
+    def test_election_is_refused(self):
+        self.assertRaisesRegex(NotImplementedError, "not supported by qserver", self.control.election, "id", "task")
+
+    def test_revocation_while_a_worker_counts_as_dead(self):
+        for _ in range(2):
+            self.send(f"wait {self.dir}/done")
+        prefetched = self.send("revoked")
+        self.start()
+        self.eventually(self.runs, 2)
+        self.eventually(lambda: self.client.counts(self.queue).reserved, 3)
+        directory = self.prefix + "celery.pidbox"
+        self.client.cancel(directory, "worker.0")
+        self.control.revoke(prefetched)
+        self.client.enqueue(directory, "worker.1", key="worker.1")  # an entry that is due makes the worker check its own
+        self.await_workers("w@test")
+        self.assertEqual(self.control.inspect(timeout=PATIENT).revoked(), {"w@test": [prefetched]})
+        (self.dir / "done").touch()
+        self.wait_counts()
+        self.assertEqual(self.runs("revoked"), 0)
 
     def test_dead_and_late_participants(self):
         worker = self.start()
@@ -176,8 +219,9 @@ class Control(Base):
         self.send("revoked", stamp=["x", "a/b, c"])
         self.send("kept", stamp="x")
         self.send("revoked", stamp=7)
+        self.send("revoked", stamp=HTTPMethod.GET)  # an enum, which arrives as a string
         self.control.revoke([ready, delayed, "reused", *map(str, range(600))])
-        self.control.revoke_by_stamped_headers({"batch": ["a/b, c", 7]})
+        self.control.revoke_by_stamped_headers({"batch": ["a/b, c", 7, HTTPMethod.GET]})
         self.control.revoke(self.send("kept"), destination=["gone@test"])
         time.sleep(0.002)  # the server's clock counts milliseconds
         self.send("kept", task_id="reused")
