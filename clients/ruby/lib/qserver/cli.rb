@@ -88,7 +88,7 @@ module Qserver
         require_relative "worker_config"
         require_relative "recurring"
         log = ->(line) { $stderr.write("qserver: #{line}\n") }
-        config = WorkerConfig.load(path, &log)
+        config = WorkerConfig.load(path, threads: options.delete(:concurrency), &log)
         supervisor = build_supervisor(file, { workers: config.workers, shutdown_timeout: config.shutdown_timeout }, options)
         # Usually the thread ends before the first fork. If the HTTP port is down, jobs must not wait for it.
         Recurring.prepare(queues: config.workers.flat_map { |spec| spec[:queues] }, &log)&.start&.join(2) if recurring

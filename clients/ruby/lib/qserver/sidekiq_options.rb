@@ -19,7 +19,8 @@ module Qserver
 
       # Returns how often a job of this class may be retried after an unhandled exception, or nil to leave that to the queue.
       def retries(type)
-        limit = type.try(:sidekiq_options_hash)&.fetch("retry", nil)
+        options = type.try(:get_sidekiq_options) || type.try(:sidekiq_options_hash) # the gem's method adds its default_job_options
+        limit = options&.fetch("retry", nil)
         limit == false ? 0 : Integer(limit, exception: false)
       end
 

@@ -20,7 +20,8 @@ module Qserver
 
     class << self
       # Reads the given file, or else the one that the application has. The block receives warnings.
-      def load(path = nil, &log) = new(ConfigFile.new(path ? File.expand_path(path) : find, &log))
+      # threads overrides the file, but as in Sidekiq not a capsule's own concurrency, which may keep its jobs serial.
+      def load(path = nil, threads: nil, &log) = new(ConfigFile.new(path ? File.expand_path(path) : find, &log), threads)
 
       private
 
@@ -34,8 +35,9 @@ module Qserver
       end
     end
 
-    def initialize(file)
+    def initialize(file, threads)
       @file = file
+      @threads = threads
       @workers = sidekiq? ? read_sidekiq : read_solid_queue
     end
 
@@ -73,7 +75,7 @@ module Qserver
     def solid_queue_worker(worker)
       @file.check_keys(worker, %i[queues threads processes polling_interval], "workers")
       { queues: solid_queue_queues(worker[:queues]), weights: nil,
-        threads: @file.integer(worker.fetch(:threads, 3), "threads", min: 1),
+        threads: @threads || @file.integer(worker.fetch(:threads, 3), "threads", min: 1),
         processes: @file.integer(worker.fetch(:processes, 1), "processes", min: 0) }
     end
 
@@ -90,13 +92,13 @@ module Qserver
       settings = @file.content.merge(@file.section.to_h)
       @file.check_keys(settings.reject { |key, value| environment?(key, value) }, SIDEKIQ_KEYS + IDLE_SIDEKIQ_KEYS)
       @shutdown_timeout = @file.integer(settings[:timeout] || 25, "timeout", min: 0)
-      threads = settings[:concurrency] || ENV.fetch("RAILS_MAX_THREADS", 5)
+      threads = @threads || @file.integer(settings[:concurrency] || ENV.fetch("RAILS_MAX_THREADS", 5), "concurrency", min: 1)
       capsules = @file.mapping(settings[:capsules], "capsules").to_h do |key, capsule|
         @file.check_keys(@file.mapping(capsule, "capsule #{key}"), %i[queues concurrency], "capsule #{key}")
         [key, capsule.to_h]
       end
-      { default: settings, **capsules }.values.map do |capsule|
-        count = @file.integer(capsule[:concurrency] || threads, "concurrency", min: 1)
+      { default: settings.slice(:queues), **capsules }.values.map do |capsule|
+        count = capsule[:concurrency] ? @file.integer(capsule[:concurrency], "concurrency", min: 1) : threads
         { **sidekiq_queues(capsule[:queues]), threads: count, processes: 1 }
       end
     end

@@ -89,6 +89,25 @@ class MigrationTest < Minitest::Test
     Process.kill("KILL", -run.pid) if run&.alive?
   end
 
+  def test_capsules_and_default_options_of_sidekiq
+    write("config/sidekiq.yml", ":queues: [#{queue}]\n:capsules: { serial: { concurrency: 1, queues: [ledger] } }\n")
+    write("config/environment.rb", <<~RUBY)
+      require #{File.expand_path("small_application").inspect}
+      $stdout.sync = true
+      Sidekiq.default_job_options = { retry: 0 }
+      class BrokenJob < ActiveJob::Base
+        def perform = raise("broken")
+      end
+      BrokenJob.set(queue: :#{queue}).perform_later
+      ActiveSupport.on_load(:qserver_worker) { print "\#{queues} has \#{@concurrency} thread(s)\\n" }
+    RUBY
+    start(*WORKER, "--concurrency", "3", TEST_SIDEKIQ: "1")
+    await("both processes") { output.scan("thread(s)").size == 2 }
+    await_output("failed on attempt 1")
+    stop
+    assert_equal [["ledger has 1", "#{queue} has 3"], { dead: 1 }], [output.scan(/\w+ has \d/).sort, counts]
+  end
+
   def test_from_solid_queue
     write("config/queue.yml", "production:\n  workers:\n    - queues: solid*\n      processes: 2\n")
     write("config/recurring.yml", "production:\n  tick: { class: PrintJob, args: tick, queue: solid_ticks, schedule: every second }\n")
