@@ -9,7 +9,7 @@ module Qserver
   class ActiveJobWorker < Worker
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
     # The current thread's job, and what ActiveJob has reported about it.
-    Execution = Struct.new(:job_id, :queue, :grouping, :exhausted, :refusal, :type)
+    Execution = Struct.new(:job_id, :queue, :grouping, :exhausted, :refusal)
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|perform_start|retry_stopped)\.active_job\z/
     LOOKAHEAD = 10 # messages
     # A body that is not an ActiveJob job.
@@ -54,7 +54,7 @@ module Qserver
       result = ActiveJob::Base.execute(data)
       raise execution.refusal if execution.refusal
     rescue Exception # rubocop:disable Lint/RescueException -- retry_on accepts any exception class
-      execution && (execution.exhausted || out_of_retries?(job, execution.type)) ? raise(PermanentError) : raise
+      execution&.exhausted ? raise(PermanentError) : raise
     else
       interpret(result)
     end
@@ -97,7 +97,13 @@ module Qserver
       false
     end
 
-    def out_of_retries?(job, type) = job.attempt > (SidekiqOptions.retries(type) || job.attempt)
+    # The class comes from the body, because a job can fail before it starts, or be killed by the timeout.
+    def out_of_retries?(job)
+      retries = SidekiqOptions.retries(decode(job.body)["job_class"].safe_constantize)
+      !retries.nil? && job.attempt > retries
+    rescue StandardError, ScriptError
+      false # the class cannot be loaded, which a deploy may fix
+    end
 
     def check_sidekiq_options(type)
       return unless @checked.add?(type.name)
@@ -117,7 +123,6 @@ module Qserver
       execution = Thread.current.thread_variable_get(:qserver_execution) or return
       job = payload[:job]
       if event == "perform_start.active_job"
-        execution.type ||= job.class
         check_sidekiq_options(job.class)
       elsif event == "retry_stopped.active_job"
         execution.exhausted ||= job.job_id == execution.job_id

@@ -175,8 +175,11 @@ module Qserver
       error = error.cause if permanent && error.cause
       reason = describe(error)
       log("#{label(job)} failed on attempt #{job.attempt}: #{reason}", *error.backtrace&.drop(1))
-      settle(job) { permanent ? client.bury(job, reason) : client.fail(job, reason, backoff: @backoff) }
+      settle(job) { permanent || out_of_retries?(job) ? client.bury(job, reason) : client.fail(job, reason, backoff: @backoff) }
     end
+
+    # A framework's job can have a lower limit than its queue.
+    def out_of_retries?(_job) = false
 
     def settle(job, &request)
       case retrying("#{label(job)}: cannot report its result", grace: @lease, &request)

@@ -49,8 +49,8 @@ class FilesCase < Minitest::Test
   def assert_refused(text, type = ArgumentError, &block) = assert_includes(assert_raises(type, &block).message, text)
 
   # Runs a worker until the block returns true.
-  def work(queues = queue, &done)
-    worker = Qserver::ActiveJobWorker.new(queues, logger: ActiveJob::Base.logger, backoff: 0.001)
+  def work(queues = queue, **options, &done)
+    worker = Qserver::ActiveJobWorker.new(queues, logger: ActiveJob::Base.logger, backoff: 0.001, **options)
     thread = Thread.new { worker.run(signals: []) }
     await("the jobs", &done)
   ensure
@@ -358,6 +358,10 @@ class NoRetriesJob < LimitedRetriesJob
   sidekiq_options "retry" => false
 end
 
+class HangingJob < NoRetriesJob
+  def perform = sleep
+end
+
 class DeclarationsTest < FilesCase
   def enqueue_priorities = [10, nil, 0, -5].each { |priority| ReportJob.set(queue: queue, priority: priority).perform_later(priority) }
 
@@ -368,6 +372,19 @@ class DeclarationsTest < FilesCase
     assert_equal({ LimitedRetriesJob => 3, NoRetriesJob => 1 }, ReportJob.runs.tally)
     assert_includes messages("dead").first["error"], "RuntimeError: broken"
     assert_equal 1, @log.string.scan("LimitedRetriesJob: sidekiq_options backtrace and sidekiq_retry_in: no effect").size
+  end
+
+  def test_retry_limit_applies_if_the_arguments_are_gone
+    client.enqueue(queue, JSON.generate(LimitedRetriesJob.new.serialize.merge("arguments" => [{ "_aj_serialized" => "Gone" }])))
+    work { counts == { dead: 1 } || failed_attempts > 3 }
+    assert_equal [{ dead: 1 }, 3], [counts, failed_attempts]
+    assert_includes messages("dead").first["error"], "ActiveJob::DeserializationError"
+  end
+
+  def test_retry_limit_applies_after_a_timeout
+    HangingJob.set(queue: queue).perform_later
+    work(timeout: 0.05) { failed_attempts.positive? }
+    assert_equal [{ dead: 1 }, 1], [counts, failed_attempts]
   end
 
   def test_default_priority_order_warns_once
