@@ -24,6 +24,7 @@ func TestRubySupervisor(t *testing.T) {
 		{name: "processes and threads", run: (*trial).processesAndThreads},
 		{name: "crashes", run: (*trial).crashingProcesses},
 		{name: "job limit", run: (*trial).jobLimit},
+		{name: "two retiring processes", run: (*trial).twoRetiringProcesses},
 		{name: "memory limit", run: (*trial).memoryLimit},
 		{name: "shutdown timeout", run: func(c *trial) { c.interruptJobs(syscall.SIGTERM, "0.2", "program") }},
 		{name: "unkillable thread", run: func(c *trial) { c.interruptJobs(syscall.SIGTERM, "0.2", "unkillable") }},
@@ -136,6 +137,24 @@ func (c *trial) jobLimit() {
 	}
 	finish()
 	c.wantAcked("jobs", append(short, long)...)
+}
+
+// twoRetiringProcesses checks that the supervisor says why no job starts while two processes are finishing long jobs.
+func (c *trial) twoRetiringProcesses() {
+	c.serve()
+	w := c.startWorker(c.rubyWorker("--max-jobs", "1", "-c", "2", "jobs"))
+	var finish func()
+	for _, short := range []string{"a", "b"} {
+		_, finish = c.startJob()
+		c.put("jobs", short)
+		w.awaitOutput("replacing process " + c.logged("process ")[len(c.logged("process "))-1])
+	}
+	w.awaitOutput("the replacement waits until one of them has exited")
+	c.put("jobs", "c")
+	finish()
+	c.awaitEvent("end", "c", 1)
+	w.signal(syscall.SIGQUIT, false)
+	w.WantExit(0)
 }
 
 func (c *trial) memoryLimit() {

@@ -140,13 +140,23 @@ module Qserver
     def handle_report(pid, event, text)
       case event
       when "started" then kill("TERM", pid) if @quiet && pids.include?(pid) # it may have missed the signal
-      when "retiring"
-        log("replacing process #{pid}: #{text}") unless @quiet
-        @slots.find { |slot| slot.active == pid }&.active = nil
+      when "retiring" then retire(pid, text)
       when "failed"
         @fatal ||= text
         stop(@shutdown_timeout)
       end
+    end
+
+    # A third process could exhaust the memory that the limits are meant to protect.
+    def retire(pid, reason)
+      slot = @slots.find { |candidate| candidate.active == pid }
+      slot&.active = nil
+      return if @quiet
+
+      log("replacing process #{pid}: #{reason}")
+      return unless slot && slot.pids.size > 1
+
+      log("processes #{slot.pids.join(" and ")} are both finishing jobs, so the replacement waits until one of them has exited")
     end
 
     # Stops the remaining jobs, and waits for the lease extenders to release them: a container or service ends with this process.
