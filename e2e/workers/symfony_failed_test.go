@@ -128,6 +128,21 @@ func TestSymfonyFailedMessages(t *testing.T) {
 				o.server.API(o, "POST queues/failed/pause", map[string]any{})
 				o.want(o.run("retry --force", "", 1), "failed delivers none of its 1 messages")
 			},
+			"retry reports no success after an undecodable message": func(o symfonyOperator) {
+				o.fail("", "a")
+				o.putMissingClass(0)
+				o.fail("", "b")
+				ids := o.ids("failed")
+				out := o.run("retry --force", "", 1)
+				o.want(out, "1 message(s) could not be decoded, and became dead letters: "+ids[1]+".")
+				if strings.Contains(out, "All failed messages have been handled") {
+					o.Errorf("got %q, want no report of success", out)
+				}
+				o.wantOrder("a", "b")
+				o.want(o.run("show "+ids[1], "", 0), "broken: a")
+				o.run("remove --force "+ids[1], "", 0)
+				o.wantEmpty()
+			},
 			"show changes nothing, and passes undecodable messages": func(o symfonyOperator) {
 				o.putRaw("failed", "garbage")
 				o.fail("", "first", "large"+strings.Repeat("x", 100_000))
@@ -163,7 +178,7 @@ func TestSymfonyFailedMessages(t *testing.T) {
 				if o.env == harness.Stable { // it cannot skip
 					answers, order = "retry\ndelete\nretry\nretry\n", []string{"urgent", "fail again", "last"}
 				}
-				o.want(o.with("FAILED_DELAY=3600000").run("retry", answers, 0), `the message class App\Gone does not exist`)
+				o.want(o.with("FAILED_DELAY=3600000").run("retry", answers, 1), `the message class App\Gone does not exist`)
 				o.wantOrder(order...)
 				o.want(o.counts("failed"), "ready=0 reserved=0 delayed=1 dead=1")
 			},
@@ -233,6 +248,15 @@ func TestSymfonyFailedMessages(t *testing.T) {
 				o.run("retry --force", "", 0)
 				o.want(answer("retry"), "is no longer reserved for this command")
 				o.wantOnce("a")
+			},
+			"delete reports no success after a lost lease": func(o symfonyOperator) {
+				o.fail("", "a")
+				ids := o.ids("failed")
+				_, answer := o.ask("retry "+ids[0], symfonyQuestion)
+				o.server.API(o, "POST queues/failed.retry-by-id/actions", map[string]any{"do": "release"})
+				o.await("the release", func() bool { return len(o.ids("failed.retry-by-id")) == 1 })
+				o.want(answer("delete"), "is no longer reserved for this command")
+				o.wantIDs("failed.retry-by-id", ids[0])
 			},
 			"a user with permissions on one queue cannot retry by ID": func(o symfonyOperator) {
 				users := o.authFile()

@@ -23,6 +23,10 @@ use Symfony\Component\Messenger\Transport\Receiver\MessageCountAwareInterface;
 final class RetryReceiver implements ListableReceiverInterface, MessageCountAwareInterface
 {
     private const ATTEMPTS = 7;
+    private const NAMED_IDS = 20;
+
+    /** @var list<int> the IDs of the messages that get() could not decode */
+    private array $buried = [];
 
     public function __construct(
         private readonly Transport $transport,
@@ -37,13 +41,13 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
         return $limit === 1 ? $this->get() : $this->listing->all($limit);
     }
 
-    /** @return list<Envelope> empty only if no message is ready, because the command then reports that it is done */
+    /** @return list<Envelope> empty only if every message was offered, because the command then reports success */
     public function get(int $fetchSize = 1): array
     {
-        for ($attempt = 1; !$envelopes = $this->transport->get(); Clock::backOff($attempt++)) {
+        for ($attempt = 1; !$envelope = $this->next(); Clock::backOff($attempt++)) {
             $left = $this->getMessageCount();
             if ($left === 0) {
-                return [];
+                return $this->buried === [] ? [] : throw $this->undecodable();
             }
             if ($attempt === self::ATTEMPTS) {
                 throw new TransportException(
@@ -52,7 +56,7 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
                 );
             }
         }
-        return [$this->offer($envelopes[0])];
+        return [$this->offer($envelope)];
     }
 
     public function find(mixed $id): ?Envelope
@@ -82,7 +86,9 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
             $this->transport->reject($envelope);
             return;
         }
-        if ($delivery->skipped && !$delivery->copied) { // Messenger sends no copy if the original transport is gone
+        if (!$delivery->skipped) {
+            $this->queue->checkLease($delivery->job);
+        } elseif (!$delivery->copied) { // Messenger sends no copy if the original transport is gone
             $this->transport->send($envelope->with(new DelayStamp(0)));
         }
         $this->transport->ack($envelope);
@@ -91,6 +97,28 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
     public function getMessageCount(): int
     {
         return $this->transport->getMessageCount();
+    }
+
+    /** Reserves the next message that can be decoded. */
+    private function next(): ?Envelope
+    {
+        while ($job = $this->queue->reserve(0)) {
+            if ($envelope = $this->transport->receive($job)) {
+                return $envelope;
+            }
+            $this->buried[] = $job->id;
+        }
+        return null;
+    }
+
+    private function undecodable(): TransportException
+    {
+        $count = count($this->buried);
+        $ids = implode(', ', array_slice($this->buried, 0, self::NAMED_IDS)) . ($count > self::NAMED_IDS ? ', ..' : '');
+        return new TransportException(
+            "$count message(s) could not be decoded, and became dead letters: $ids. Restore their classes and retry "
+            . "them by ID, or redrive them in qserver's dashboard. No other message is waiting.",
+        );
     }
 
     /** Prepares for the command's question, which may take any time and may be answered with Ctrl-C. */
