@@ -3,7 +3,11 @@
 package workers
 
 import (
+	"io"
+	"net/http"
+	"net/http/httptest"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"qserver/internal/harness"
@@ -22,8 +26,44 @@ func TestPHPHTTPPort(t *testing.T) {
 		Args: []string{"-auth-file", users, "-tls-cert", cert, "-tls-key", key, "-tls-ports", "both"}}
 	secure.Start()
 	t.Cleanup(secure.Stop)
-	cmd := phpCommand(t, "http_test.php", plain.Addr, plain.HTTP, secure.Addr, secure.HTTP, ca.File, harness.FreeAddress(t))
+	cmd := phpCommand(t, "http_test.php", plain.Addr, plain.HTTP, secure.Addr, secure.HTTP, ca.File, harness.FreeAddress(t), startOddProxy(t))
 	if out := phpRun(t, cmd, 0); out != "" {
 		t.Error(out)
 	}
+}
+
+// startOddProxy returns the address of a server that lists one message, in the manner that the path starts with.
+func startOddProxy(t *testing.T) string {
+	const start, end = `{"messages":[{"id":1,"state":"ready",`, `"deliveries":0,"size":1,"body_base64":"YQ=="}]}`
+	const ok = "HTTP/1.1 200 OK\r\n"
+	raw := map[string]string{
+		"unframed":     ok + "\r\n" + start + end,
+		"chunked-cut":  ok + "Transfer-Encoding: chunked\r\n\r\n2\r\n{}\r\n",
+		"length-cut":   ok + "Content-Length: 100\r\n\r\n" + start,
+		"unframed-cut": ok + "\r\n" + start + `"deliveries":0,"size":100000,"body_base64":""}]}`, // also as the body
+		"stall":        ok + "\r\n" + start,
+	}
+	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch manner := strings.Split(r.URL.Path, "/")[1]; manner {
+		case "chunked":
+			io.WriteString(w, start)
+			w.(http.Flusher).Flush()
+			io.WriteString(w, end)
+		case "redirect":
+			http.Redirect(w, r, "/chunked", http.StatusTemporaryRedirect)
+		default:
+			conn, _, err := w.(http.Hijacker).Hijack()
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			defer conn.Close()
+			io.WriteString(conn, raw[manner])
+			if manner == "stall" {
+				io.Copy(io.Discard, conn)
+			}
+		}
+	}))
+	t.Cleanup(s.Close)
+	return s.Listener.Addr().String()
 }

@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace Qserver\Internal;
 
 use Generator;
+use Qserver\Exception\ConnectionException;
 use Qserver\Exception\RefusedException;
 use Qserver\Url;
 
@@ -82,6 +83,9 @@ final class Admin
         if (strlen($body) < $row['size']) {
             $query = http_build_query(['group' => $group]);
             $body = $this->http->request('GET', $this->path($queue, "messages/{$row['id']}/body?$query"));
+            if ($body !== null && strlen($body) !== $row['size']) { // a proxy's response may have no length
+                throw new ConnectionException("$queue: connection closed in the body of message {$row['id']}");
+            }
         }
         $error = $row['error'] ?? null;
         return $body === null

@@ -24,17 +24,16 @@ final class Http
     /** @var ?non-empty-list<HttpAddress> parsed on first use, because most programs never need the HTTP port */
     private ?array $addresses = null;
     private int $current = 0;
-    private readonly ?string $list;
-    private readonly ?string $ca;
 
     /**
-     * @param ?string $addresses see HttpAddress; by default QSERVER_ADMIN
+     * @param ?string $list see HttpAddress; by default QSERVER_ADMIN
      * @param ?string $ca by default QSERVER_ADMIN_CA, or else the URL's
      */
-    public function __construct(private readonly Url $url, ?string $addresses = null, ?string $ca = null)
-    {
-        $this->list = $addresses ?: self::env('QSERVER_ADMIN');
-        $this->ca = $ca ?: self::env('QSERVER_ADMIN_CA') ?? $url->ca;
+    public function __construct(
+        private readonly Url $url,
+        private readonly ?string $list = null,
+        private ?string $ca = null,
+    ) {
     }
 
     /**
@@ -46,7 +45,11 @@ final class Http
      */
     public function request(string $method, string $path, ?array $json = null): ?string
     {
-        $this->addresses ??= HttpAddress::list($this->list, $this->url, $this->url->tls || $this->ca !== null);
+        if ($this->addresses === null) {
+            $this->ca = $this->ca ?: $this->setting('QSERVER_ADMIN_CA') ?? $this->url->ca;
+            $list = $this->list ?: $this->setting('QSERVER_ADMIN');
+            $this->addresses = HttpAddress::list($list, $this->url, $this->url->tls || $this->ca !== null);
+        }
         $deadline = Clock::now() + $this->url->retry;
         $count = count($this->addresses);
         $body = $json === null ? '' : json_encode($json, JSON_THROW_ON_ERROR);
@@ -98,7 +101,8 @@ final class Http
             return [(int) $status[1], self::read($stream, $address, (int) $length[1])];
         }
         if (!preg_match('/^transfer-encoding: *chunked/mi', $head)) {
-            return [(int) $status[1], (string) @stream_get_contents($stream)];
+            $text = (string) @stream_get_contents($stream);
+            return feof($stream) ? [(int) $status[1], $text] : throw self::broken($stream, $address);
         }
         for ($text = ''; $size = intval(self::line($stream, $address), 16); self::line($stream, $address)) {
             $text .= self::read($stream, $address, $size);
@@ -146,6 +150,14 @@ final class Http
     {
         $timedOut = stream_get_meta_data($stream)['timed_out'];
         return new ConnectionException("$address->host: " . ($timedOut ? 'timed out' : 'connection closed'));
+    }
+
+    /** Ignores the variable if QSERVER_URL names other servers: they must get neither this login nor its actions. */
+    private function setting(string $name): ?string
+    {
+        [$value, $url] = [self::env($name), self::env('QSERVER_URL')];
+        $isForeign = $value !== null && $url !== null && !array_intersect(Url::parse($url)->hosts, $this->url->hosts);
+        return $isForeign ? null : $value;
     }
 
     /** Symfony loads .env files only into $_SERVER and $_ENV. */

@@ -32,7 +32,8 @@ final class HttpAddress
     public static function list(#[\SensitiveParameter] ?string $list, Url $url, bool $tls): array
     {
         $addresses = $list === null ? array_map(self::beside(...), $url->hosts) : explode(',', $list);
-        return array_map(static fn (string $address): self => self::parse(trim($address), $tls), $addresses);
+        $parse = static fn (string $address): array => self::parse(trim($address), $url, $tls);
+        return array_merge(...array_map($parse, $addresses));
     }
 
     private static function beside(string $host): string
@@ -41,11 +42,12 @@ final class HttpAddress
             ? substr($host, 0, -strlen(self::MEMCACHED_PORT)) . ':' . self::PORT
             : throw new InvalidArgumentException(
                 "this call uses qserver's HTTP port, whose address is unknown for $host: "
-                . "set QSERVER_ADMIN to the server's -admin address",
+                . "set QSERVER_ADMIN to the server's -admin address, or the option admin if QSERVER_URL names another",
             );
     }
 
-    private static function parse(#[\SensitiveParameter] string $address, bool $tls): self
+    /** @return non-empty-list<self> the URL's hosts, if the address is the server's own setting, such as ":1978" */
+    private static function parse(#[\SensitiveParameter] string $address, Url $url, bool $tls): array
     {
         $pattern = '~^(?:(https?)://)?([\w.-]*|\[[\w:.%]+\])(?::(\d{1,5}))?(/[\w.%\~/-]*)?$~D';
         $valid = preg_match($pattern, $address, $parts, PREG_UNMATCHED_AS_NULL);
@@ -59,7 +61,9 @@ final class HttpAddress
         $tls = $scheme === null ? $tls : $scheme === 'https';
         $path = rtrim($path ?? '', '/');
         $port ??= $path === '' ? self::PORT : ($tls ? 443 : 80);
-        $name = in_array($name, ['', '0.0.0.0', '[::]'], true) ? '127.0.0.1' : $name; // the server's own setting
-        return new self("$name:$port", $tls, $path);
+        $names = in_array($name, ['', '0.0.0.0', '[::]'], true)
+            ? preg_replace(['~^/.*~s', '~:\d+$~'], ['127.0.0.1', ''], $url->hosts)
+            : [$name];
+        return array_map(static fn (string $name): self => new self("$name:$port", $tls, $path), $names);
     }
 }

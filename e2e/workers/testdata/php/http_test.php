@@ -7,7 +7,7 @@ use Qserver\Internal\{Admin, HttpAddress};
 
 require __DIR__ . '/vendor/autoload.php';
 
-[, $plain, $plainHttp, $secure, $secureHttp, $ca, $closed] = $argv;
+[, $plain, $plainHttp, $secure, $secureHttp, $ca, $closed, $proxy] = $argv;
 $same = function (mixed $got, mixed $want): void {
     if ($got !== $want) {
         printf("line %d: got %.300s, want %.300s\n", debug_backtrace()[0]['line'], serialize($got), serialize($want));
@@ -31,7 +31,11 @@ $addresses = fn (?string $list, string $url = 'q1', bool $tls = false): string =
 ));
 $same($addresses(null, 'q1,[::1]:11211'), 'q1:1978 [::1]:1978');
 $same($addresses('q1:80, http://q2,https://q3/', tls: true), 'tls:q1:80 q2:1978 tls:q3:1978');
-$same($addresses('https://ops/a/b/,http://ops/a,:2978'), 'tls:ops:443/a/b ops:80/a 127.0.0.1:2978');
+$same($addresses('https://ops/a/b/,http://ops/a'), 'tls:ops:443/a/b ops:80/a');
+// A listener's address means the server's host, which is not the application's.
+$same($addresses(':2978', 'q1:21211,[::1]'), 'q1:2978 [::1]:2978');
+$same($addresses('https://0.0.0.0,[::]:2978'), 'tls:q1:1978 q1:2978');
+$same($addresses('0.0.0.0:2978', '/run/qserver.sock'), '127.0.0.1:2978');
 foreach (['q1:21211', '/run/qserver.sock'] as $url) {
     $refused(InvalidArgumentException::class, 'set QSERVER_ADMIN', fn () => $addresses(null, $url));
 }
@@ -55,6 +59,22 @@ $refused(Exception\RefusedException::class, 'do', fn () => $admin->act('..', ['d
 $refused(Exception\ConnectionException::class, "$closed.*check QSERVER_ADMIN", fn () => $bodies($url, $closed));
 $refused(Exception\ConnectionException::class, 'QSERVER_ADMIN', fn () => $bodies($url, $plain));
 $refused(Exception\RefusedException::class, $plainHttp, fn () => $bodies($url, "http://$plainHttp/wrong"));
+
+// What a reverse proxy may answer.
+$same($bodies($url, "http://$proxy/chunked"), ['a']);
+$same($bodies($url, "http://$proxy/unframed"), ['a']);
+foreach (['chunked-cut', 'length-cut', 'unframed-cut'] as $path) {
+    $refused(Exception\ConnectionException::class, 'connection closed', fn () => $bodies($url, "http://$proxy/$path"));
+}
+$refused(Exception\ConnectionException::class, 'timed out', fn () => $bodies("$plain?retry=0&timeout=0.2", "http://$proxy/stall"));
+$refused(Exception\RefusedException::class, 'HTTP 307', fn () => $bodies($url, "http://$proxy/redirect"));
+
+// QSERVER_ADMIN belongs to the servers of QSERVER_URL. Another server's password and deletions must not go there.
+$_SERVER['QSERVER_ADMIN'] = $plainHttp;
+$same($bodies($url, ''), [$large]);
+$_SERVER['QSERVER_URL'] = "$closed,$plain";
+$same($bodies($url, ''), [$large]);
+$refused(InvalidArgumentException::class, "unknown for $secure.*option admin", fn () => $bodies("qserver://ann:other@$secure", ''));
 
 $url = fn (string $login): string => "qserver://$login$secure?retry=0&timeout=60&ca=$ca";
 $ann = 'ann:p%40ss%3Aword@';
