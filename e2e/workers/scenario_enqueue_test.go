@@ -3,6 +3,7 @@
 package workers
 
 import (
+	"bufio"
 	"fmt"
 	"net"
 	"os/exec"
@@ -78,7 +79,7 @@ func (c *trial) refusedEnqueue() {
 	}
 }
 
-// wrongServer enqueues to the HTTP port, and to memcached, which would confirm the command.
+// wrongServer enqueues to the HTTP port, and to memcached and another cache, which would confirm the command.
 func (c *trial) wrongServer() {
 	c.serve()
 	c.wantRaised(c.produce("qserver://"+c.server.HTTP+"?timeout=50&retry=0"), "memcached port", "job")
@@ -87,6 +88,22 @@ func (c *trial) wrongServer() {
 	host, port, _ := net.SplitHostPort(address)
 	c.spawn(exec.Command(harness.Need(c.T, "memcached", "-V", "", "memcached"), "-u", "nobody", "-l", host, "-p", port))
 	c.wantRaised(c.produce(patientURL(address)), "not qserver", "job")
+
+	cache, err := net.Listen("tcp", "127.0.0.1:0") // it ignores the argument of stats
+	c.must(err)
+	defer cache.Close()
+	go func() {
+		for conn, err := cache.Accept(); err == nil; conn, err = cache.Accept() {
+			go func() {
+				defer conn.Close()
+				for lines := bufio.NewScanner(conn); lines.Scan(); {
+					verb, _, _ := strings.Cut(lines.Text(), " ")
+					fmt.Fprint(conn, map[string]string{"stats": "STAT pid 1\r\nEND\r\n", "ms": "HD c1\r\n"}[verb])
+				}
+			}()
+		}
+	}()
+	c.wantRaised(c.produce("qserver://"+cache.Addr().String()+"?timeout=50&retry=0"), "STAT pid|not qserver", "job")
 }
 
 // pipelinedBulk delays each chunk of responses. A client that awaits each response gets one chunk per job.

@@ -61,14 +61,22 @@ final class Connection
             $value = $this->read((int) substr($line, 3));
             $this->read(2);
         }
-        $reply = new Reply(substr($line, 0, -2), $value);
-        return $reply->isUnavailable() ? throw new ConnectionException("$this->host: $reply->line") : $reply;
+        return $this->reply($line, $value);
     }
 
+    /** Reads only one line, so that another server's statistics do not pass for END. */
     private function handshake(#[\SensitiveParameter] string $data): Reply
     {
         $this->write($data);
-        return $this->receive(str_starts_with($data, 'set') ? 1 : 0); // a wrong password is answered a second late
+        $wait = str_starts_with($data, 'set') ? 1 : 0; // a wrong password is answered a second late
+        $this->setTimeout($this->timeout + $wait);
+        return $this->reply($this->line());
+    }
+
+    private function reply(string $line, string $value = ''): Reply
+    {
+        $reply = new Reply(substr($line, 0, -2), $value);
+        return $reply->isUnavailable() ? throw new ConnectionException("$this->host: $reply->line") : $reply;
     }
 
     /** Returns early if the server closed the connection, since its reply may give the reason. */
