@@ -15,7 +15,7 @@ type packedTable struct {
 	shared  []*runCursor
 	lookups map[string][]runCursor
 
-	// The cursors of the last scan. A scan that begins shortly behind it finds most of them in the right block already.
+	// The cursors of the last scan. A scan that begins shortly after it finds most of them in the right block already.
 	resting []*runCursor
 }
 

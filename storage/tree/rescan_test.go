@@ -60,7 +60,7 @@ func TestScansOfOneViewAreIndependent(t *testing.T) {
 	}
 }
 
-// A scan that goes on behind the last one needs no new cursors, however many runs there are.
+// A scan that continues after the last one needs no new cursors, however many runs there are.
 func TestFollowingScanAllocatesNoCursors(t *testing.T) {
 	tr := open(t, packedSpecimen(t).path, tree.Options{})
 	from := key(1, 10)

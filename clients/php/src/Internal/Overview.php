@@ -8,7 +8,7 @@ use Qserver\Exception\PermissionException;
 use Qserver\Url;
 
 /**
- * Questions about queues that only monitoring asks, on a connection of its own.
+ * Queries that only monitoring needs, on a separate connection.
  *
  * @internal
  */

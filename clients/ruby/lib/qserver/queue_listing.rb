@@ -4,7 +4,7 @@ require_relative "pool"
 require_relative "url"
 
 module Qserver
-  # Asks the server which queues exist, and which of them the user may work on. Names are without the URL's prefix.
+  # Lists the server's queues, and checks which of them the user may work on. Names are without the URL's prefix.
   class QueueListing
     READY = /\ASTAT queue_(\S+)_ready (\d+)\z/
     private_constant :READY

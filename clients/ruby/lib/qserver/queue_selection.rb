@@ -4,7 +4,7 @@ require_relative "backoff"
 require_relative "queue_listing"
 
 module Qserver
-  # Decides which queues a worker asks for its next job, and in which order. Each selection belongs to one worker.
+  # Decides which queues a worker reads, and in which order. Each selection belongs to one worker.
   class QueueSelection
     REFRESH = 1 # seconds between listings, at least
     REFRESH_COST = 30 # times the duration of a listing, so that thousands of queues are listed less often
