@@ -29,6 +29,10 @@ type config struct {
 // net/url cannot parse a list of hosts.
 func parseURL(raw string) (*config, error) {
 	c := &config{timeout: 10 * time.Second, retry: 15 * time.Second}
+	raw = strings.TrimSpace(raw) // a secret from a file often ends in a line break
+	if strings.IndexAny(raw, `"'`) == 0 {
+		return nil, errors.New("expected no quotes around it")
+	}
 	if strings.HasPrefix(raw, "/") {
 		c.hosts = []string{raw}
 		return c, nil

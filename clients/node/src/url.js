@@ -58,6 +58,8 @@ function setOption(config, option) {
 /** @returns {Config} */
 function parseUrl(url = process.env.QSERVER_URL || '127.0.0.1:11211') {
   if (typeof url !== 'string') throw invalid('expected a string');
+  url = url.trim(); // a secret from a file often ends in a line break
+  if (/^["']/.test(url)) throw invalid('expected no quotes around it');
   if (url.startsWith('/')) url = encodeURIComponent(url);
   const rest = url.replace(/^\w+:\/\//, '');
   if (/^[^/?]*(?!\/?\?(ca|cert|key|timeout|retry|prefix)=)[/?].*@/s.test(rest)) throw invalid('percent-encode any / or ? in the password, as %2F or %3F');
@@ -72,7 +74,7 @@ function parseUrl(url = process.env.QSERVER_URL || '127.0.0.1:11211') {
     tls: scheme === 'qservers',
     ca: null, cert: null, key: null, timeout: 10, retry: 15, prefix: '',
   };
-  for (const option of query ? query.split('&') : []) setOption(config, option);
+  for (const option of query?.match(/[^&]+/g) ?? []) setOption(config, option);
   return config;
 }
 

@@ -37,6 +37,10 @@ final class Url
     public static function parse(#[\SensitiveParameter] ?string $url = null): self
     {
         $url ??= getenv('QSERVER_URL') ?: '127.0.0.1';
+        $url = trim($url); // a secret from a file often ends in a line break
+        if (preg_match('/^["\']/', $url)) {
+            throw self::invalid('expected no quotes around it');
+        }
         if (str_starts_with($url, '/')) {
             return new self([$url]);
         }
@@ -140,7 +144,7 @@ final class Url
     private static function options(#[\SensitiveParameter] string $query): array
     {
         $options = [];
-        foreach ($query === '' ? [] : explode('&', $query) as $option) {
+        foreach (array_diff(explode('&', $query), ['']) as $option) {
             [$name, $value] = array_map(rawurldecode(...), explode('=', $option, 2)) + [1 => ''];
             $seconds = is_numeric($value) && is_finite((float) $value) ? (float) $value : -1;
             $options[$name] = match ($name) {

@@ -26,7 +26,9 @@ class URL(NamedTuple):
     @classmethod
     def parse(cls, text: str | None = None) -> "URL":
         """Parses text, which defaults to QSERVER_URL and then to the local server."""
-        text = text or os.environ.get("QSERVER_URL") or "127.0.0.1"
+        text = (text or os.environ.get("QSERVER_URL") or "127.0.0.1").strip()  # a secret from a file often ends in a line break
+        if text.startswith(("'", '"')):
+            raise ValueError("invalid qserver URL: expected no quotes around it")
         if text.startswith("/"):
             return cls((text,))
         rest = re.sub(r"^\w+://", "", text)

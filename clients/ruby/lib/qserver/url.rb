@@ -29,6 +29,7 @@ module Qserver
 
     def initialize(text = nil)
       text = [text, ENV.fetch("QSERVER_URL", nil), "127.0.0.1"].map(&:to_s).find { |candidate| !candidate.empty? }
+      text = text.strip # a secret from a file often ends in a line break
       @options = DEFAULTS
       @tls = false
       text.start_with?("/") ? @hosts = [[text]] : parse(text)
@@ -90,6 +91,7 @@ module Qserver
     end
 
     def check_delimiters(text)
+      invalid("expected no quotes around it") if text.start_with?("'", '"')
       invalid("percent-encode any / or ? in the password, as %2F or %3F") if UNENCODED.match?(text)
       invalid("a path such as /0 is not allowed") if text.match?(%r{\A[^?]*/[^?]})
     end
