@@ -36,6 +36,12 @@ final class Http
     ) {
     }
 
+    /** QSERVER_ADMIN belongs to QSERVER_URL's servers, which must get neither the login nor the actions for others. */
+    public static function variablesApply(Url $url, #[\SensitiveParameter] ?string $qserverUrl): bool
+    {
+        return $qserverUrl === null || array_intersect(Url::parse($qserverUrl)->hosts, $url->hosts) !== [];
+    }
+
     /**
      * Returns the response's body, or null if the queue or message does not exist. A GET is repeated until the
      * retry time is over; another request only while it cannot have had an effect.
@@ -152,12 +158,10 @@ final class Http
         return new ConnectionException("$address->host: " . ($timedOut ? 'timed out' : 'connection closed'));
     }
 
-    /** Ignores the variable if QSERVER_URL names other servers: they must get neither this login nor its actions. */
     private function setting(string $name): ?string
     {
-        [$value, $url] = [self::env($name), self::env('QSERVER_URL')];
-        $isForeign = $value !== null && $url !== null && !array_intersect(Url::parse($url)->hosts, $this->url->hosts);
-        return $isForeign ? null : $value;
+        $value = self::env($name);
+        return $value !== null && self::variablesApply($this->url, self::env('QSERVER_URL')) ? $value : null;
     }
 
     /** Symfony loads .env files only into $_SERVER and $_ENV. */

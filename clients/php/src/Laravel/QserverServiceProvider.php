@@ -10,12 +10,13 @@ use Illuminate\Contracts\Foundation\CachesConfiguration;
 use Illuminate\Queue\QueueManager;
 use Illuminate\Support\Env;
 use Illuminate\Support\ServiceProvider;
+use InvalidArgumentException;
+use Qserver\Internal\Http;
+use Qserver\Url;
 
 /** Adds the queue driver "qserver", and a connection of that name. */
 final class QserverServiceProvider extends ServiceProvider
 {
-    private const VARIABLES = ['url' => 'QSERVER_URL', 'admin' => 'QSERVER_ADMIN', 'admin_ca' => 'QSERVER_ADMIN_CA'];
-
     public function register(): void
     {
         if (!($this->app instanceof CachesConfiguration && $this->app->configurationIsCached())) {
@@ -39,12 +40,25 @@ final class QserverServiceProvider extends ServiceProvider
         $defaults = ['driver' => 'qserver', 'queue' => Env::get('QSERVER_QUEUE', 'default')];
         $connections['qserver'] = ($connections['qserver'] ?? []) + $defaults;
         foreach ($connections as $name => $connection) {
-            foreach (($connection['driver'] ?? null) === 'qserver' ? self::VARIABLES : [] as $option => $variable) {
-                if (($connection[$option] ?? '') === '') {
-                    $connections[$name][$option] = Env::get($variable);
-                }
+            if (($connection['driver'] ?? null) === 'qserver') {
+                $set = array_filter($connection, static fn (mixed $value): bool => $value !== null && $value !== '');
+                $connections[$name] = $set + self::variables($set['url'] ?? null) + $connection;
             }
         }
         $config->set('queue.connections', $connections);
+    }
+
+    /** @return array<string, mixed> the defaults for a connection with this URL */
+    private static function variables(#[\SensitiveParameter] mixed $url): array
+    {
+        $default = Env::get('QSERVER_URL') ?: null;
+        try {
+            if (is_string($url) && !Http::variablesApply(Url::parse($url), $default)) {
+                return [];
+            }
+        } catch (InvalidArgumentException) { // reported when the connection is used
+            return [];
+        }
+        return ['url' => $default, 'admin' => Env::get('QSERVER_ADMIN'), 'admin_ca' => Env::get('QSERVER_ADMIN_CA')];
     }
 }

@@ -289,6 +289,8 @@ $tests['commands'] = function (): void {
     $second = (require $cached['APP_CONFIG_CACHE'])['queue']['connections']['second'];
     same([getenv('QSERVER_URL'), getenv('QSERVER_ADMIN')], [$second['url'] ?? null, $second['admin'] ?? null]);
     same(false, isset($second['queue']));
+    same(getenv('QSERVER_ADMIN'), config('queue.connections.custom.admin'));
+    same(null, config('queue.connections.elsewhere.admin'));
 };
 
 $tests['groups'] = function (): void {

@@ -13,6 +13,8 @@ return [
             'defer_signals' => env('DEFER_SIGNALS'),
         ],
         'second' => ['driver' => 'qserver', 'admin' => env('UNSET')],
+        'elsewhere' => ['driver' => 'qserver', 'url' => '/no/such/socket'],
+        'malformed' => ['driver' => 'qserver', 'url' => 'redis://'], // an error only when it is used
         'redis' => ['driver' => 'redis', 'connection' => 'default', 'queue' => 'default', 'retry_after' => 90],
         'database' => ['driver' => 'database', 'table' => 'jobs', 'queue' => 'default'],
     ],
