@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace Qserver\Internal;
 
 use Generator;
+use Qserver\Client;
 use Qserver\Exception\ConnectionException;
 use Qserver\Exception\RefusedException;
 use Qserver\Url;
@@ -20,6 +21,7 @@ final class Admin
     private const PAGE = 1000;
 
     private readonly Http $http;
+    private ?Client $client = null;
 
     /** See Http for the arguments. Nothing is checked or opened until the first call. */
     public function __construct(private readonly Url $url, ?string $addresses = null, ?string $ca = null)
@@ -35,14 +37,23 @@ final class Admin
      */
     public function messages(string $queue, string $state): Generator
     {
+        $read = fn (string $query): ?array => $this->json('GET', $this->path($queue, "messages?$query"));
         $query = "state=$state&limit=" . self::PAGE;
-        while ($query && $page = $this->json('GET', $this->path($queue, "messages?$query"))) {
+        $page = $read($query);
+        if ($page === null && $this->count($queue, $state) > 0) { // the queue may be new, so look once more
+            $page = $read($query) ?? ($this->count($queue, $state) === 0 ? null : throw new RefusedException(
+                "$queue has messages, but the HTTP port does not know it, so it belongs to another server: "
+                . 'check QSERVER_ADMIN',
+            ));
+        }
+        while ($page !== null) {
             foreach ($page['messages'] as $row) {
                 if ($message = $this->whole($queue, $row)) {
                     yield $message;
                 }
             }
             $query = parse_url($page['next'] ?? '', PHP_URL_QUERY); // its path may lack that of a reverse proxy
+            $page = $query ? $read($query) : null;
         }
     }
 
@@ -69,6 +80,12 @@ final class Admin
         return isset($status['error'])
             ? throw new RefusedException("$queue: {$status['error']}")
             : $status['done'] ?? 0;
+    }
+
+    /** Asks the memcached port. */
+    private function count(string $queue, string $state): int
+    {
+        return ($this->client ??= new Client($this->url))->counts($queue)->$state;
     }
 
     /**

@@ -80,6 +80,10 @@ $url = fn (string $login): string => "qserver://$login$secure?retry=0&timeout=60
 $ann = 'ann:p%40ss%3Aword@';
 (new Client($url($ann)))->enqueue('..', 'secret');
 $same($bodies($url($ann), $secureHttp), ['secret']);
+(new Client($url($ann)))->enqueue('only-here', 'secret');
+$astray = new Admin(Url::parse($url($ann)), "http://$plainHttp");
+$refused(Exception\RefusedException::class, 'another server.*QSERVER_ADMIN', fn () => [...$astray->messages('only-here', 'ready')]);
+$same([...$astray->messages('nowhere', 'ready')], []);
 $same($bodies("qserver://$ann$plain?timeout=60", $secureHttp, $ca), ['secret']);
 $refused(Exception\AuthenticationException::class, 'password', fn () => $bodies($url(''), $secureHttp));
 $refused(Exception\PermissionException::class, 'see', fn () => $bodies($url('bob:producer@'), $secureHttp));
