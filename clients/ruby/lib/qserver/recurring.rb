@@ -8,10 +8,8 @@ module Qserver
   # Makes the server's recurring jobs match config/recurring.yml. Any number of processes can do so at once.
   class Recurring
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
-    # The field of a body that names the application and environment. Jobs with another value, or none, are never removed.
-    OWNER = "qserver_recurring"
     MAX_PAUSE = 60
-    private_constant :Adapter, :OWNER, :MAX_PAUSE
+    private_constant :Adapter, :MAX_PAUSE
 
     # Returns nil if a worker has nothing to do. queues are its names and patterns. The block receives warnings and progress.
     def self.prepare(queues:, &log)
@@ -23,10 +21,8 @@ module Qserver
     # Reads the file without contacting the server. Raises ArgumentError with a line for each invalid task.
     def initialize(&log)
       @log = log
-      adapter = ActiveJob::Base.queue_adapter
-      @url = (adapter.is_a?(Adapter) ? adapter : Adapter.new).client.url
-      application = ::Rails.application.class.module_parent_name.to_s.underscore
-      @owner = [@url.prefix + application, ::Rails.env, *ActiveJob::Base.queue_name_prefix.presence].join(":")
+      @url = RecurringJob.url
+      @owner = RecurringJob.owner
       problems = []
       @wanted = RecurringTask.load(&log).each_with_object({}) do |task, wanted|
         wanted[name(task)] = definition(task)
@@ -51,6 +47,7 @@ module Qserver
         pause = 0.5
         begin
           update
+          @log.call("the server's recurring jobs are now up to date") if @reported
         rescue StandardError => e
           # The file that Rails generates has no task to store, and should work without access to the HTTP port.
           next if @wanted.empty? && !@listed
@@ -65,8 +62,10 @@ module Qserver
     # Stores the tasks that differ, and removes those that the file no longer has. One refused change does not prevent the others.
     def update
       admin = Admin.new(@url, Adapter.config.admin, ca: Adapter.config.admin_ca)
-      stored = admin.list("cron", "schedules").select { |job| ours?(job) }.to_h { |job| [job["name"], job] }
+      listed = admin.list("cron", "schedules").to_h { |job| [job["name"], job] }
+      stored = listed.select { |_, job| ours?(job) }
       @listed = true
+      mention_unprefixed(listed.keys) unless @url.prefix.empty?
       changes = @wanted.reject { |name, job| stored[name]&.slice(*job.keys) == job }.to_a + (stored.keys - @wanted.keys).product([nil])
       refusals = changes.filter_map { |name, job| change(admin, name, job) }
       raise refusals.first.class, refusals.map(&:message).join("\n") if refusals.any?
@@ -80,13 +79,22 @@ module Qserver
     def definition(task)
       queue = task.job.queue_name
       body = { job_class: RecurringJob.name, job_id: name(task), queue_name: queue, arguments: [task.key], executions: 0,
-               exception_executions: {}, OWNER => @owner }
+               exception_executions: {}, RecurringJob::OWNER => @owner }
       { "queue" => @url.stored_name(queue), "line" => task.line, "body" => JSON.generate(body), "priority" => 0 }
     end
 
+    # They may instead belong to another deployment of the application, so they are not removed.
+    def mention_unprefixed(names)
+      (@wanted.keys.map { |name| name.delete_prefix(@url.prefix) } & names).each do |name|
+        @log.call("recurring job #{name} also exists, without the prefix: if this application stored it, remove it with " \
+                  "qserver cron remove, or the task runs twice")
+      end
+    end
+
+    # Jobs with another owner, or none, are never removed.
     def ours?(job)
       body = JSON.parse(job["body"].to_s)
-      body.is_a?(Hash) && body[OWNER] == @owner
+      body.is_a?(Hash) && body[RecurringJob::OWNER] == @owner
     rescue JSON::ParserError
       false
     end

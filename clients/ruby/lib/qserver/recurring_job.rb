@@ -1,6 +1,7 @@
 # frozen_string_literal: true
 
 require "active_job"
+require_relative "../active_job/queue_adapters/qserver_adapter"
 require_relative "recurring_task"
 
 module Qserver
@@ -10,8 +11,36 @@ module Qserver
     # This worker's file lacks the task.
     class UnknownTaskError < StandardError; end
 
+    # The task is another application's. This is not retried with a new message, which would get this application's prefix.
+    class ForeignTaskError < StandardError; end
+
+    # The field of a body that holds its owner.
+    OWNER = "qserver_recurring"
+
     # During a deploy, a worker of the previous version can receive a new task.
     retry_on UnknownTaskError, wait: 30, attempts: 30
+
+    class << self
+      # Returns the URL of the application's servers.
+      def url
+        adapter = ActiveJob::Base.queue_adapter
+        type = ActiveJob::QueueAdapters::QserverAdapter
+        (adapter.is_a?(type) ? adapter : type.new).client.url
+      end
+
+      # Returns the name of this application and environment, such as shop:production.
+      def owner
+        application = ::Rails.application.class.module_parent_name.to_s.underscore
+        [url.prefix + application, ::Rails.env, *ActiveJob::Base.queue_name_prefix.presence].join(":")
+      end
+    end
+
+    def serialize = super.merge(OWNER => @owner || RecurringJob.owner)
+
+    def deserialize(data)
+      super
+      @owner = data[OWNER]
+    end
 
     def perform(key)
       job = task(key).job
@@ -21,7 +50,14 @@ module Qserver
 
     private
 
-    def task(key) = RecurringTask[key] || raise(UnknownTaskError, "#{RecurringTask.path} has no task #{key} for #{::Rails.env}")
+    # Applications often use the same keys, so a wildcard that matches another's queue could run the wrong task.
+    def task(key)
+      if @owner && @owner != RecurringJob.owner
+        raise ForeignTaskError, "the task #{key} belongs to #{@owner}, not to #{RecurringJob.owner}: give each application its own " \
+                                "prefix, or after a rename, remove the old recurring job with qserver cron remove"
+      end
+      RecurringTask[key] || raise(UnknownTaskError, "#{RecurringTask.path} has no task #{key} for #{::Rails.env}")
+    end
   end
 
   # Runs a task's command, in the same queue as Solid Queue does.

@@ -244,6 +244,28 @@ class RecurringTest < FilesCase
     assert_includes @log.string, "has no task added for production"
   end
 
+  def test_task_of_another_application_does_not_run_ours
+    tasks = { report: task, code: { command: "ReportJob.runs << :ran", queue: queue, schedule: "0 0 29 2 *" } }
+    configure(max_deliveries: 1)
+    Rails.application.class.stub(:module_parent_name, "Blog") do
+      update(**tasks)
+      Qserver::RecurringTask["code"].job.enqueue
+    end
+    api("POST", "cron/blog:production:report/run")
+    update(**tasks)
+    work { counts == { dead: 2 } || ReportJob.runs.any? }
+    assert_empty ReportJob.runs
+    messages("dead").each { |message| assert_includes message["error"], "belongs to blog:production, not to shop:production" }
+  end
+
+  def test_new_prefix_warns_about_the_old_names
+    update(report: task, other: task)
+    connect(ENV.fetch("QSERVER_URL"), prefix: "eu.")
+    update(report: task)
+    assert_equal ["shop:production:report"], @lines.join("\n").scan(/(\S+) also exists, without the prefix/).flatten
+    assert_equal 3, stored.size
+  end
+
   def test_default_time_zone_and_queue
     update("daily report": { class: "ReportJob", schedule: "every day at 3am" })
     assert_equal ["reports", "0 3 * * * Asia/Tokyo"], stored.fetch("shop:production:daily%20report").values_at("queue", "line")
@@ -312,6 +334,7 @@ class RecurringTest < FilesCase
     CONFIG.admin = "#{ENV.fetch("TEST_UNUSED")}, http://#{ENV.fetch("TEST_HTTP")}/"
     thread.join
     assert_equal ["shop:production:report"], stored.keys
+    assert_equal "the server's recurring jobs are now up to date", @lines.last
   end
 
   def test_tls_and_permissions
