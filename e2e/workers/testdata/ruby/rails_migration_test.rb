@@ -65,6 +65,9 @@ class MigrationTest < Minitest::Test
       I18n.with_locale(:de) { %w[first second].each { |text| PrintJob.set(queue: :urgent).perform_later(text) } }
       PrintJob.set(queue: :#{queue}, wait: 30.days).perform_later("scheduled")
       Sidekiq::Client.push("class" => "NativeJob", "args" => [])
+      Sidekiq::Client.push("class" => "PrintJob", "queue" => "urgent", "args" => ["converted"]) # from when it included Sidekiq::Job
+      class DeletedJob < ActiveJob::Base; end
+      DeletedJob.set(wait: 1.hour).perform_later
     RUBY
 
     # The first run is interrupted between storing a job and deleting it.
@@ -75,14 +78,15 @@ class MigrationTest < Minitest::Test
       2.times { catch(:interrupt) { load ENV.fetch("TEST_MOVE") } }
       puts "left: \#{Sidekiq::Stats.new.then { |stats| [stats.enqueued, stats.scheduled_size, stats.retry_size] }}"
     RUBY
-    assert_includes output, "left: [1, 0, 0]"
-    assert_equal 2, client.counts("urgent")[:ready]
+    assert_includes output, "left: [1, 1, 0]"
+    assert_match(/^left DeletedJob \h+: uninitialized constant/, output)
+    assert_equal 3, client.counts("urgent")[:ready]
     assert_equal([1, 30], messages("delayed").map { |message| ((Time.iso8601(message.fetch("due")) - Time.now) / 86_400).round }.sort)
 
     api("POST", "queues/#{queue}/actions", { do: "redrive", state: "delayed" })
     write("config/environment.rb", "#{File.read("#{@dir}/config/environment.rb")}I18n.available_locales = %i[en de]\n")
     start(*WORKER)
-    ["> first de\n", "> second de\n", "> failing en\n", "> scheduled en\n"].each { |text| await_output(text) }
+    ["> first de\n", "> second de\n", "> converted en\n", "> failing en\n", "> scheduled en\n"].each { |text| await_output(text) }
     assert_operator output.index("> first"), :<, output.index("> second")
     stop
   ensure
