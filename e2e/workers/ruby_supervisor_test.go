@@ -232,6 +232,8 @@ func (c *trial) wrongSettings() {
 		{"--max-jobs 0 jobs", "max_jobs: expected a positive integer", 1},
 		{"-q jobs,high", "expected NAME or NAME,WEIGHT", 1},
 		{"-q jobs other", "not both", 64},
+		{"-t 8 -q jobs", "-t is ambiguous", 64},
+		{"--max-memory 512M jobs", "invalid argument: --max-memory: expected a number without a unit", 64},
 	} {
 		w := c.spawn(c.rubyWorker(strings.Fields(tt.args)...))
 		w.WantExit(tt.status)

@@ -27,6 +27,7 @@ module Qserver
         usage_error("a handler and a queue are required") unless file && (named || File.basename(file, ".rb") == "environment")
         usage_error("expected either queues or --file, not both") if named && options[:file]
         usage_error("expected queues either as arguments or with -q, not both") if queues.any? && options[:queue]
+        check_short_timeout(argv) if queues.empty?
         path = [file, "#{file}.rb"].find { |name| File.file?(name) } or usage_error("no such file: #{file}")
         ENV["QSERVER_URL"] = options[:url] if options[:url] # for the clients that jobs create
         require File.expand_path(path)
@@ -34,7 +35,8 @@ module Qserver
         mention_recurring if named && !skip
         start { named ? build(file, queues, options) : build_from_files(file, config, options, recurring: !skip) }
       rescue OptionParser::ParseError => e
-        usage_error("#{e.reason}: #{e.args.first.to_s[/\A[^=]*/]}") # the value may hold a password
+        expected = ": expected a number without a unit (N and MIB are integers)" if e.is_a?(OptionParser::InvalidArgument)
+        usage_error("#{e.reason}: #{e.args.first.to_s[/\A[^=]*/]}#{expected}") # the value may hold a password
       end
 
       # Runs the worker that the block returns. Wrong settings end the process with a message.
@@ -72,6 +74,13 @@ module Qserver
           flags.on("--file FILE", "a queue.yml or sidekiq.yml (default: the one in config)")
           flags.on("--skip-recurring", "leave the server's recurring jobs as they are")
         end
+      end
+
+      # A command without queue arguments may be copied from Sidekiq's. Read as --timeout, its -t would fail every longer job.
+      def check_short_timeout(argv)
+        return unless argv.any? { |argument| argument.start_with?("-t") }
+
+        usage_error("-t is ambiguous: expected --shutdown-timeout, which is Sidekiq's -t, or --timeout, which limits every job")
       end
 
       def build(file, queues, options)
