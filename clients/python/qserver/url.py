@@ -65,10 +65,6 @@ class URL(NamedTuple):
             raise ValueError(f"invalid queue name {queue!r}: expected at most {room} bytes after the prefix {prefix}")
         return prefix + queue
 
-    def unprefixed(self, stored: str) -> str | None:
-        """Reverses stored_name. Returns None for a queue outside the prefix."""
-        return stored.removeprefix(self.prefix) if stored.startswith(self.prefix) and stored != self.prefix else None
-
     def __repr__(self) -> str:
         login = f"{quote(self.user)}:**@" if self.user else ""
         query = f"?prefix={self.prefix}" if self.prefix else ""

@@ -36,7 +36,6 @@ class Client(Case):
         for other in plain, qserver.URL.parse("a?prefix=blog."):
             self.assertEqual([url == other, other == url, url != other, other != url], [False, False, True, True])
             self.assertEqual(len({url, other, url._replace()}), 2)
-        self.assertEqual([url.unprefixed(name) for name in ("shop.a", "blog.a", "shop.")], ["a", None, None])
 
     def test_prefix(self):
         shop = self.enterContext(qserver.Client(os.environ["QSERVER_URL"] + "?prefix=shop."))
