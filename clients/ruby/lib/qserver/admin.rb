@@ -17,10 +17,8 @@ module Qserver
     # addresses are HOST:PORT or HTTP URLs, separated by commas. The defaults are QSERVER_ADMIN and QSERVER_ADMIN_CA.
     def initialize(url, addresses = nil, ca: nil) # rubocop:disable Naming/MethodParameterName
       @url = url
-      addresses, @ca = [[addresses, ENV.fetch("QSERVER_ADMIN", nil)], [ca, ENV.fetch("QSERVER_ADMIN_CA", nil), url[:ca]]].map do |values|
-        values.map(&:to_s).find { |value| !value.empty? }
-      end
-      @servers = (addresses&.split(",") || default_addresses).map { |address| parse(address.strip) }
+      @ca = setting(ca, "QSERVER_ADMIN_CA") || url[:ca]
+      @servers = (setting(addresses, "QSERVER_ADMIN")&.split(",") || default_addresses).flat_map { |address| parse(address.strip) }
     end
 
     # Returns the parsed response. Deleting what does not exist is no error.
@@ -38,13 +36,27 @@ module Qserver
 
     private
 
+    # The variable is ignored if QSERVER_URL names other servers, which must get neither this login nor its changes.
+    def setting(value, variable)
+      return value.to_s unless value.to_s.empty?
+
+      value = ENV.fetch(variable, "")
+      value unless value.empty? || (!ENV.fetch("QSERVER_URL", "").empty? && (URL.new.hosts & @url.hosts).empty?)
+    end
+
     # If the memcached port is not the default one, the default HTTP port may belong to another server.
     def default_addresses
-      @url.hosts.map do |host, port|
-        raise ArgumentError, "the HTTP port of #{@url} is unknown: set QSERVER_ADMIN to its HOST:PORT" unless port == 11_211
+      return [":#{PORT}"] if @url.hosts.all? { |_, port| port == 11_211 }
 
-        host.include?(":") ? "[#{host}]:#{PORT}" : "#{host}:#{PORT}"
-      end
+      raise ArgumentError, "the HTTP port of #{@url} is unknown: set QSERVER_ADMIN to its HOST:PORT, " \
+                           "or config.qserver.admin if QSERVER_URL names another server"
+    end
+
+    # A listener's address, as in the server's own -admin :1978, stands for the URL's hosts.
+    def hosts(name)
+      return [name] unless ["", "0.0.0.0", "[::]"].include?(name)
+
+      @url.hosts.map { |host, port| port ? host.sub(/.*:.*/) { |ipv6| "[#{ipv6}]" } : "127.0.0.1" }
     end
 
     # Only an explicit http:// sends the password unencrypted if the URL has TLS.
@@ -52,9 +64,9 @@ module Qserver
       scheme, host, port, path = ADDRESS.match(address.b)&.captures
       raise URI::InvalidURIError unless (scheme ? !host.empty? : port && !path) && port.to_i <= 65_535
 
-      host = "127.0.0.1" if ["", "0.0.0.0", "[::]"].include?(host) # the server's own setting
+      scheme ||= @url.tls? || @ca ? "https" : "http"
       path = path.to_s.sub(%r{/+\z}, "")
-      URI("#{scheme || (@url.tls? || @ca ? "https" : "http")}://#{host}:#{port || (PORT if path.empty?)}#{path}")
+      hosts(host).map { |name| URI("#{scheme}://#{name}:#{port || (PORT if path.empty?)}#{path}") }
     rescue URI::InvalidURIError
       raise ArgumentError, "QSERVER_ADMIN: expected HOST:PORT or a URL without a login, such as https://q1:1978", cause: nil
     end
