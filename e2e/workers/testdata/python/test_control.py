@@ -155,13 +155,14 @@ class Control(Base):
         prefetched = self.send("revoked")
         self.start()
         self.eventually(self.runs, 2)
-        self.eventually(lambda: self.client.counts(self.queue).reserved, 3)
+        inspect = self.control.inspect(timeout=PATIENT)
+        self.eventually(lambda: [task["id"] for task in inspect.reserved()["w@test"]], [prefetched])
         directory = self.prefix + "celery.pidbox"
         self.client.cancel(directory, "worker.0")
         self.control.revoke(prefetched)
         self.client.enqueue(directory, "worker.1", key="worker.1")  # an entry that is due makes the worker check its own
-        self.await_workers("w@test")
-        self.assertEqual(self.control.inspect(timeout=PATIENT).revoked(), {"w@test": [prefetched]})
+        self.eventually(lambda: self.client.counts(directory), (0, 0, 2, 0))
+        self.assertEqual(inspect.revoked(), {"w@test": [prefetched]})
         (self.dir / "done").touch()
         self.wait_counts()
         self.assertEqual(self.runs("revoked"), 0)
