@@ -19,6 +19,7 @@ use Qserver\Internal\Overview;
 trait InspectsJobs
 {
     private ?Overview $overview = null;
+    private ?ReadyCounts $readyCounts = null;
 
     public function size(mixed $queue = null): int
     {
@@ -31,10 +32,11 @@ trait InspectsJobs
         return $this->counts($queue)->ready;
     }
 
-    /** Horizon's name for pendingSize(). */
+    /** Horizon's pendingSize(), which does not wait out an outage. */
     public function readyNow(mixed $queue = null): int
     {
-        return $this->pendingSize($queue);
+        $this->readyCounts ??= new ReadyCounts($this->client->url, $this->log(...));
+        return $this->readyCounts->of($this->getQueue($queue));
     }
 
     public function delayedSize(mixed $queue = null): int

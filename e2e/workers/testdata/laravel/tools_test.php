@@ -114,6 +114,23 @@ $tests['horizon'] = function () use ($connect): void {
     matches('reports no jobs to Horizon.*Redis is down', $warning);
 };
 
+$tests['horizon in an outage'] = function () use ($connect): void {
+    ini_set('error_log', '/dev/null');
+    $warnings = [];
+    Event::listen(function (Illuminate\Log\Events\MessageLogged $event) use (&$warnings): void {
+        $warnings[] = $event->message;
+    });
+    $queue = $connect('patient', ['url' => getenv('QSERVER_URL') . '&retry=600']); // longer than a test may take
+    $queue->bulk([new Script(), new Script()]);
+    same([2, 0], [$queue->readyNow(), $queue->readyNow('mail')]);
+
+    posix_kill($server = api('status')['pid'], SIGTERM);
+    await(fn () => !posix_kill($server, 0));
+    same([2, 0, 2], [$queue->readyNow(), $queue->readyNow('mail'), $queue->readyNow('default')]);
+    matches('Horizon gets the last known queue sizes', $warnings[0]);
+    matches('127.0.0.1', raised(fn () => $queue->readyNow('new'))); // a dashboard must not show 0
+};
+
 $tests['moving over'] = function (): void {
     createTables();
     DB::unprepared('create table jobs (id integer primary key, queue, payload, attempts, reserved_at, available_at, created_at)');
