@@ -60,13 +60,16 @@ module Qserver
     end
   end
 
-  # Runs a task's command, in the same queue as Solid Queue does.
+  # Runs a task's command. As in Solid Queue, it can use the job's methods and return. Its constants are looked up at the top level,
+  # so that this gem's Client or Worker do not hide the application's.
   class RecurringCommandJob < RecurringJob
     queue_as { "solid_queue_recurring" }
 
     def perform(key)
       command = task(key).command or raise UnknownTaskError, "the task #{key} no longer has a command"
-      eval(command, TOPLEVEL_BINDING.dup, "#{RecurringTask.path}:#{key}") # rubocop:disable Security/Eval -- from the application's file
+      source = "-> { #{command}\n}"
+      body = eval(source, TOPLEVEL_BINDING.dup, "#{RecurringTask.path}:#{key}") # rubocop:disable Security/Eval -- the application's code
+      instance_exec(&body)
       nil
     end
   end

@@ -236,6 +236,15 @@ class RecurringTest < FilesCase
     work("solid_queue_recurring") { ReportJob.runs == [:ran] }
   end
 
+  # Qserver::Worker must not hide the application's Worker.
+  def test_command_runs_as_the_body_of_a_job
+    update(code: { command: "logger.info([queue_name, defined?(Worker)]); return; raise # end", queue: queue, schedule: "0 0 29 2 *" })
+    trigger(:code)
+    work { counts.empty? || failed_attempts.positive? }
+    assert_equal 0, failed_attempts
+    assert_includes @log.string, [queue, nil].inspect
+  end
+
   def test_task_that_this_worker_lacks_is_retried
     update(added: task)
     trigger(:added)
