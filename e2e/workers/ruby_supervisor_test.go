@@ -146,8 +146,9 @@ func (c *trial) twoRetiringProcesses() {
 	var finish func()
 	for _, short := range []string{"a", "b"} {
 		_, finish = c.startJob()
+		pids := c.logged("process ")
 		c.put("jobs", short)
-		w.awaitOutput("replacing process " + c.logged("process ")[len(c.logged("process "))-1])
+		w.awaitOutput("replacing process " + pids[len(pids)-1])
 	}
 	w.awaitOutput("the replacement waits until one of them has exited")
 	c.put("jobs", "c")
