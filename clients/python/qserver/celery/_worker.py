@@ -16,6 +16,7 @@ from .._commands import describe
 from .._forks import call_job
 from ._channel import Delivery
 from ._listener import Control
+from ._results import ResultReads
 from ._signals import defer_shutdown_handlers
 from ._tasks import adapt_task, has_own_strategy, mix_in
 from ._transport import Transport
@@ -42,6 +43,7 @@ class Consumer(consumer.Consumer):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         self.Blueprint = type("Blueprint", (self.Blueprint,), {"default_steps": [*self.Blueprint.default_steps, Control]})
         super().__init__(*args, **kwargs)
+        self._result_reads = ResultReads()
         if self.app.conf.get("worker_disable_prefetch"):  # Celery implements it only for Redis; with late acks, this is equivalent
             self.app.conf.worker_disable_prefetch = False
             self.prefetch_multiplier, self.initial_prefetch_count = 1, self.controller.max_concurrency or self.controller.concurrency
@@ -60,6 +62,7 @@ class Consumer(consumer.Consumer):
     def start(self) -> None:
         if type(self.pool).__module__ == "celery.concurrency.gevent" and detect_environment() == "gevent":
             defer_shutdown_handlers(self.note_shutdown)
+        self._result_reads.watch(getattr(self.pool, "_pool", None))
         super().start()
 
     def connect(self) -> Any:
@@ -119,6 +122,7 @@ class Consumer(consumer.Consumer):
 
     def close(self) -> None:
         """Runs before the prefork pool closes, which would hang on a task that is only partly written to a child."""
+        self._result_reads.finish()
         for result in self._sent_to_children():
             pool = self.pool._pool
             if (writer := result._writer()) in pool._active_writers:

@@ -14,6 +14,7 @@ from kombu import Exchange, Queue
 from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
 
+import split_result
 import tasks
 from support import Case
 
@@ -197,9 +198,10 @@ class Denied(Case):
 
 
 class Pool(Case):
-    def start(self, **options):
+    def start(self, *flags, **options):
         self.slots = 1 if POOL == "solo" else 2
-        return self.spawn("-m", "celery", "-q", "-A", "tasks", "worker", "-P", POOL, "-c", str(self.slots), "-Q", self.queue, **options)
+        flags = "-P", POOL, "-c", str(self.slots), "-Q", self.queue, *flags
+        return self.spawn("-m", "celery", "-q", "-A", "tasks", "worker", *flags, **options)
 
     def send(self, task, *args, **options):
         task.apply_async(args, queue=self.queue, **options)
@@ -362,6 +364,13 @@ class Pool(Case):
         worker.stdout.close()
         worker.terminate()
         self.assertGreater(worker.wait(120), 0)
+
+    @unittest.skipUnless(POOL == "prefork", "the pool has no children")
+    def test_shutdown_while_a_result_is_read(self):
+        for fate, left in (signal.SIGCONT, 0), (signal.SIGKILL, 1):
+            self.send(split_result.split, int(fate))
+            self.assertEqual(self.start("-I", "split_result").wait(120), 0)
+            self.eventually(lambda: sum(self.client.counts(self.queue)), left)
 
     @unittest.skipUnless(POOL == "prefork", "the pool has no children")
     def test_shutdown_while_a_large_task_is_sent_to_a_child(self):
