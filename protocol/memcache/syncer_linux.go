@@ -21,7 +21,11 @@ func (s *syncer) add(c *conn) {
 	}
 }
 
-// run commits until no connection is waiting. It starts the next fsync while another goroutine sends the responses of the last.
+// smallGroup is the most connections that the syncer responds to before its next commit. That is quicker than waking another thread,
+// and lets them join that commit. The responses to a larger group overlap the next fsync.
+const smallGroup = 16
+
+// run commits until no connection is waiting.
 func (s *syncer) run(first *conn) {
 	growStack()
 	for {
@@ -31,7 +35,11 @@ func (s *syncer) run(first *conn) {
 			respond(done)
 			return
 		}
-		go respond(done)
+		if len(done) <= smallGroup {
+			respond(done)
+		} else {
+			go respond(done)
+		}
 	}
 }
 
