@@ -60,7 +60,7 @@ func (m *bodyMemory) take(c bodyPeer, n int64) (waited time.Duration, ok bool) {
 	m.serveLocked()
 	if len(m.waiting) > 0 && !m.watching {
 		m.watching = true
-		time.AfterFunc(0, m.watch)
+		go m.watch()
 	}
 	m.mu.Unlock()
 	c.mayWait()
