@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"net"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -20,9 +21,9 @@ func enqueueExample(t *testing.T, page, language string, replacements ...string)
 	t.Helper()
 	blocks := harness.CodeBlocks(t, "../../"+page)
 	b := blocks[slices.IndexFunc(blocks, func(b harness.CodeBlock) bool { return b.Language == language })]
-	program, _, _ := strings.Cut(b.Text, "\nwhile ")
+	program := regexp.MustCompile(`\n(while|def) `).Split(b.Text, 2)[0]
 	cmd := exec.CommandContext(t.Context(), exampleCommand(t, b)[0])
-	cmd.Stdin = strings.NewReader(strings.NewReplacer(replacements...).Replace(program))
+	cmd.Stdin = strings.NewReader(rewrite(t, program, replacements...))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
@@ -30,11 +31,11 @@ func enqueueExample(t *testing.T, page, language string, replacements ...string)
 
 func TestPHPExampleStoresPlainJSON(t *testing.T) {
 	t.Parallel()
-	s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
 	const option = "$queue->setOption(Memcached::OPT_COMPRESSION, false);"
 	for line, readable := range map[string]bool{option: true, "": false} {
-		enqueueExample(t, "README.md", "php", "11211", s.Port(), "testname", strings.Repeat("x", 2000), option, line)
-		if body, ok := harness.MustDial(t, s.Addr).Take("testkey/t=50000"); !ok || json.Valid([]byte(body)) != readable {
+		s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
+		enqueueExample(t, "README.md", "php", "11211", s.Port(), "nobody", strings.Repeat("x", 2000), option, line)
+		if body, ok := harness.MustDial(t, s.Addr).Take("mail/t=50000"); !ok || json.Valid([]byte(body)) != readable {
 			t.Errorf("with %q, got the body %.40q", line, body)
 		}
 	}
@@ -46,9 +47,10 @@ func TestDalliExampleSurvivesStall(t *testing.T) {
 	for suffix, want := range map[string]int{option: 1, "": 2} {
 		s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
 		// A loaded machine adds stalls of its own, so Dalli must not give up.
-		enqueueExample(t, "docs/clients.md", "ruby", `127.0.0.1:11211"`, stallingProxy(t, s.Addr, "testkey")+`", socket_max_failures: 60`, option, suffix)
-		harness.Eventually(t, "the enqueues", func() bool { return s.State(t, "testkey").Items >= want })
-		if got := s.State(t, "testkey").Items; suffix == option && got != 1 {
+		enqueueExample(t, "docs/clients.md", "ruby", "127.0.0.1:11211", stallingProxy(t, s.Addr, "mail"),
+			"socket_timeout: 10", "socket_max_failures: 60", option, suffix)
+		harness.Eventually(t, "the enqueues", func() bool { return s.State(t, "mail").Items >= want })
+		if got := s.State(t, "mail").Items; suffix == option && got != 1 {
 			t.Errorf("the example stored %d jobs", got)
 		}
 	}

@@ -21,7 +21,7 @@ import (
 func TestExamples(t *testing.T) {
 	t.Parallel()
 	program := harness.Binary(t)
-	for _, page := range []string{"README.md", "docs/backup.md", "docs/clients.md", "docs/commands.md", "docs/concepts.md", "docs/protocol.md",
+	for _, page := range []string{"docs/backup.md", "docs/clients.md", "docs/commands.md", "docs/concepts.md", "docs/protocol.md",
 		"docs/groups.md", "docs/http.md", "docs/operations.md", "docs/recurring.md", "docs/queues.md", "docs/tutorial.md", "docs/workers.md"} {
 		t.Run(page, func(t *testing.T) {
 			t.Parallel()
@@ -31,11 +31,45 @@ func TestExamples(t *testing.T) {
 	}
 }
 
+// TestReadme runs the README's examples. Those after the command lines of the master and the slave run when the master has stopped.
+func TestReadme(t *testing.T) {
+	t.Parallel()
+	needPHP(t) // the counts include the PHP example's failed job
+	dir, blocks := t.TempDir(), harness.CodeBlocks(t, "../../README.md")
+	pair := blockIndex(t, blocks, "-mhost")
+	runBlocks(t, harness.StartProgram(t, harness.Binary(t), "-sync", "never"), dir, blocks[:pair], exampleLanguages)
+
+	var ports []string
+	for _, port := range []string{"11311", "11312", "10001", "10002"} {
+		ports = append(ports, port, harness.PortOf(harness.FreeAddress(t)))
+	}
+	start := func(line string) *harness.Process {
+		cmd := exec.Command(harness.Binary(t), strings.Fields(line)[1:]...)
+		cmd.Dir, cmd.Env = dir, harness.Environ()
+		s := harness.Spawn(t, cmd)
+		if !s.Ready() {
+			t.Fatalf("%s:\n%s", line, s.Output())
+		}
+		return s
+	}
+	first, second, _ := strings.Cut(rewrite(t, blocks[pair].Text, ports...), "\n")
+	master, slave := start(first), start(second)
+	enqueueAll(t, master, "mail", 0, "hello")
+	waitCounts(t, slave, "mail", counts{ready: 1})
+	master.Stop()
+	runBlocks(t, slave, dir, blocks[pair+1:], exampleLanguages, ports...)
+	harness.MustDial(t, slave.Addr).WantTaken("mail", "hello")
+	wantCounts(t, start(first), "mail", counts{ready: 1}) // defrag has kept it
+}
+
+// exampleLanguages are those of the blocks that can be run.
+var exampleLanguages = []string{"console", "php", "perl", "ruby", "python", "go", "js"}
+
 // runExamples runs the examples of a page in their order, with one server, and compares what they print:
 //
-//	php, perl, ruby, python, go    is a program; the text block that follows is its output
-//	console                        is lines of $ COMMAND, each with its output below; ^C at its end interrupts it
-//	others                         are not run
+//	php, perl, ruby, python, go, js    is a program; the text block that follows is its output
+//	console                            is lines of $ COMMAND, each with its output below; ^C at its end interrupts it
+//	others                             are not run
 //
 // A block behind a line that ends with `FILE`: is that file, for the commands. The programs of docs/tutorial.md are handlers, which its
 // commands run.
@@ -44,7 +78,21 @@ func TestExamples(t *testing.T) {
 // ports take the place of the default ones, and likewise with ports, which are pairs of old and new.
 func runExamples(t *testing.T, s *harness.Process, page string, ports ...string) {
 	t.Helper()
-	dir := t.TempDir()
+	dir, languages := t.TempDir(), exampleLanguages
+	if filepath.Base(page) == "tutorial.md" {
+		needPHP(t)
+		languages = []string{"console"}
+		// This provides vendor/autoload.php and vendor/bin/qserver-worker, as Composer would.
+		if err := os.CopyFS(filepath.Join(dir, "vendor"), os.DirFS("../../clients/php")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	runBlocks(t, s, dir, harness.CodeBlocks(t, page), languages, ports...)
+}
+
+// runBlocks is runExamples for the given blocks and languages. Commands run in dir.
+func runBlocks(t *testing.T, s *harness.Process, dir string, blocks []harness.CodeBlock, languages []string, ports ...string) {
+	t.Helper()
 	replace := strings.NewReplacer(append(ports, "11211", s.Port(), "1978", s.HTTPPort())...).Replace
 	run := func(t *testing.T, want string, command ...string) {
 		t.Helper()
@@ -65,16 +113,6 @@ func runExamples(t *testing.T, s *harness.Process, page string, ports ...string)
 		}
 	}
 
-	languages := []string{"console", "php", "perl", "ruby", "python", "go"}
-	if filepath.Base(page) == "tutorial.md" {
-		needPHP(t)
-		languages = languages[:1]
-		// This provides vendor/autoload.php and vendor/bin/qserver-worker, as Composer would.
-		if err := os.CopyFS(filepath.Join(dir, "vendor"), os.DirFS("../../clients/php")); err != nil {
-			t.Fatal(err)
-		}
-	}
-	blocks := harness.CodeBlocks(t, page)
 	for i, b := range blocks {
 		if b.File != "" {
 			if err := os.WriteFile(filepath.Join(dir, b.File), []byte(replace(b.Text)), 0o600); err != nil {
@@ -144,6 +182,8 @@ func exampleCommand(t *testing.T, b harness.CodeBlock) []string {
 		return []string{harness.Need(t, "Dalli (ruby-dalli on Debian)", "-e", "require 'dalli'", "ruby")}
 	case "python":
 		return []string{needPython(t, "pymemcache")}
+	case "js":
+		return needNode(t, "memjs")
 	default:
 		return []string{"go", "run"}
 	}

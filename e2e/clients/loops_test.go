@@ -1,0 +1,153 @@
+//go:build e2e
+
+package clients
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"qserver/internal/harness"
+)
+
+// exampleJob is the job that each worker example enqueues and completes itself.
+const exampleJob = "ann@example.com"
+
+// TestLoopsSurviveFailingJobs runs the manual's worker loops on a queue in which every other job throws.
+func TestLoopsSurviveFailingJobs(t *testing.T) {
+	t.Parallel()
+	// The errors quote these jobs: one is not ASCII, and one exceeds the size limit of an error. "0" is false in PHP and Perl.
+	failing := []string{"bob", "Zoë 山田", strings.Repeat("x", 70_000), "0"}
+	const phpJSONFlags = 6
+	for _, tt := range []struct {
+		name, page, marker string
+		json               bool // jobs are JSON objects
+		ownFailures        int  // failing jobs that the example enqueues
+		noError            bool // it reports failures without their errors
+		excerpt            bool // it lacks the function work, and names two servers
+	}{
+		{name: "PHP Memcached", page: "README.md", marker: "new Memcached(", json: true, ownFailures: 1},
+		{name: "PHP Memcached sharded", page: "docs/proxies.md", marker: "new Memcached(", excerpt: true},
+		{name: "PHP Memcache", page: "docs/clients.md", marker: "new Memcache("},
+		{name: "pymemcache", page: "docs/clients.md", marker: "pymemcache"},
+		{name: "gomemcache", page: "docs/clients.md", marker: "gomemcache"},
+		{name: "Dalli", page: "docs/clients.md", marker: "Dalli"},
+		{name: "memjs", page: "docs/clients.md", marker: "memjs"},
+		{name: "Cache::Memcached", page: "docs/clients.md", marker: "use Cache::Memcached;", noError: true},
+		{name: "Cache::Memcached::Fast", page: "docs/clients.md", marker: "use Cache::Memcached::Fast;", noError: true},
+		{name: "Memcached::libmemcached", page: "docs/clients.md", marker: "use Memcached::libmemcached;", noError: true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			t.Parallel()
+			s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
+			want := []string{exampleJob}
+			for i, bad := range failing {
+				good := fmt.Sprintf("user%d@example.com", i)
+				want = append(want, good)
+				if tt.json {
+					enqueueAll(t, s, "mail", phpJSONFlags, `{"to":"`+bad+`"}`, `{"to":"`+good+`"}`)
+				} else {
+					enqueueAll(t, s, "mail", 0, bad, good)
+				}
+			}
+			var changes []string
+			if tt.excerpt {
+				const work = `<?php function work($to) { str_contains($to, '@') or throw new Exception("no address: $to"); echo "mail to $to\n"; }`
+				changes = []string{"$queue = ", work + "$queue = ", "10.0.0.1", "127.0.0.1", "10.0.0.2", "127.0.0.1"}
+			}
+
+			if done := runLoop(t, s, tt.page, tt.marker, changes...); !slices.Equal(done, want) {
+				t.Errorf("completed %q, want %q", done, want)
+			}
+			wantCounts(t, s, "mail", counts{delayed: len(failing) + tt.ownFailures})
+			retries := listMessages(t, s, "mail", "retrying")
+			if len(retries) < len(failing) {
+				t.Fatalf("got %d retries, want one for each of %d failing jobs", len(retries), len(failing))
+			}
+			for i, bad := range failing {
+				start, m := fmt.Sprintf("%.20s", bad), retries[i]
+				readable := strings.HasPrefix(strings.TrimPrefix(m.Error, "Error: "), "no address: "+start)
+				if !strings.Contains(m.Body, start) || !readable && !tt.noError {
+					t.Errorf("got the retry %.40q with the error %.40q, want %q with its own error", m.Body, m.Error, start)
+				}
+			}
+		})
+	}
+}
+
+// runLoop runs the page's first example that contains marker, after these changes. It returns the completed jobs, sorted.
+func runLoop(t *testing.T, s *harness.Process, page, marker string, changes ...string) (done []string) {
+	t.Helper()
+	blocks := harness.CodeBlocks(t, "../../"+page)
+	b := blocks[blockIndex(t, blocks, marker)]
+	file := filepath.Join(t.TempDir(), "example."+b.Language)
+	if err := os.WriteFile(file, []byte(rewrite(t, b.Text, append(changes, "11211", s.Port())...)), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	printed := output(t, append(exampleCommand(t, b), file)...)
+	done = regexp.MustCompile(`\w+@example\.com`).FindAllString(printed, -1) // threads may share a line
+	slices.Sort(done)
+	return done
+}
+
+// blockIndex returns the index of the first block that contains text.
+func blockIndex(t *testing.T, blocks []harness.CodeBlock, text string) int {
+	t.Helper()
+	i := slices.IndexFunc(blocks, func(b harness.CodeBlock) bool { return strings.Contains(b.Text, text) })
+	if i < 0 {
+		t.Fatalf("no example contains %q", text)
+	}
+	return i
+}
+
+// rewrite applies pairs of old and new text to an example. Each must apply, so that an edit of the manual cannot disable a test.
+func rewrite(t *testing.T, example string, pairs ...string) string {
+	t.Helper()
+	for pair := range slices.Chunk(pairs, 2) {
+		if !strings.Contains(example, pair[0]) {
+			t.Fatalf("%q is not in the example\n%s", pair[0], example)
+		}
+	}
+	return strings.NewReplacer(pairs...).Replace(example)
+}
+
+// enqueueAll enqueues the bodies in one pipeline.
+func enqueueAll(t *testing.T, s *harness.Process, queue string, flags int, bodies ...string) {
+	t.Helper()
+	var commands strings.Builder
+	for _, body := range bodies {
+		fmt.Fprintf(&commands, "set %s %d 0 %d\r\n%s\r\n", queue, flags, len(body), body)
+	}
+	if got := s.Talk(t, commands.String()+"quit\r\n"); got != strings.Repeat("STORED\r\n", len(bodies)) {
+		t.Fatalf("enqueueing %d jobs: got %q", len(bodies), got)
+	}
+}
+
+type listedMessage struct {
+	ID          int
+	Body, Error string
+}
+
+// listMessages returns a queue's messages in these states, in the order of their IDs.
+func listMessages(t *testing.T, s *harness.Process, queue string, states ...string) (messages []listedMessage) {
+	t.Helper()
+	for _, state := range states {
+		for path := "/api/v1/queues/" + queue + "/messages?limit=1000&state=" + state; path != ""; {
+			var page struct {
+				Messages []listedMessage
+				Next     string
+			}
+			if err := json.Unmarshal(s.Fetch(t, path), &page); err != nil {
+				t.Fatal(err)
+			}
+			messages, path = append(messages, page.Messages...), page.Next
+		}
+	}
+	slices.SortFunc(messages, func(a, b listedMessage) int { return a.ID - b.ID })
+	return messages
+}
