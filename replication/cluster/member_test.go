@@ -23,6 +23,7 @@ import (
 
 func TestMain(m *testing.M) {
 	testdisk.UseMemory()
+	testmode.SerializeTimers()
 	os.Exit(m.Run())
 }
 

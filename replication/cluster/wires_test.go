@@ -228,11 +228,11 @@ func (d *deadline) setLocked(waiting *sync.Cond, t time.Time) {
 	if d.timer != nil {
 		d.timer.Stop()
 	}
-	// A past deadline gets no timer: Go 1.26's race detector can crash if two goroutines of a synctest bubble run expired timers.
-	if d.at = t; d.passed() {
-		waiting.Broadcast()
-	} else if !t.IsZero() {
+	if d.at = t; !t.IsZero() {
 		d.timer = time.AfterFunc(time.Until(t), func() { wake(waiting) })
+	}
+	if d.passed() {
+		waiting.Broadcast()
 	}
 }
 
