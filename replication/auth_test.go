@@ -82,6 +82,7 @@ func TestWhoGetsACopy(t *testing.T) {
 			if err := os.Chmod(token, tt.mode); err != nil {
 				t.Fatal(err)
 			}
+			s.attach(s.store) // a new Slave, without the status of the previous case
 			s.in.Address, s.in.Secret, s.in.Dial = tt.address, []byte(tt.secret), nil
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()

@@ -120,10 +120,11 @@ func TestSlaveSetBackGoesOn(t *testing.T) {
 	}
 	for name, from := range map[string]string{"set back": backup, "emptied": ""} {
 		set(from)
-		s.follow(pipe(m))
+		s.openAsSlave()
 		if from != "" && s.current().Position().LSN >= end.LSN {
 			t.Errorf("%s: it stands at %+v already", name, s.current().Position())
 		}
+		s.run()
 		caughtUp(t, m, s)
 		if st, _ := s.current().Queue([]byte("q")); st.Items != 1000 || st.TotalPurged != 500 {
 			t.Errorf("%s: %+v", name, st)

@@ -125,9 +125,7 @@ func TestRefusals(t *testing.T) {
 	_ = conversation(t, m, s)
 	old := newNode(t, 9, quick()).follow(pipe(m))
 	caughtUp(t, m, old)
-	old.cancel()
-	old.running.Wait()
-	old.cancel = nil
+	old.halt()
 	old.out.Attach(old.store)
 	put(t, m.store, "q", 6, 4)
 	_ = conversation(t, m, s)
@@ -150,9 +148,7 @@ func TestRefusals(t *testing.T) {
 func TestHTTP(t *testing.T) {
 	m := newNode(t, 1, quick()).lead()
 	web := m.serveHTTP()
-	s := newNode(t, 2, quick()).follow(nil)
-	s.cancel()
-	s.running.Wait()
+	s := newNode(t, 2, quick()).openAsSlave()
 	s.in.Address, s.in.Dial = web.Listener.Addr().String(), nil
 	put(t, m.store, "q", 0, 100)
 	if err := replication.Once(s.in, t.Context()); !errors.Is(err, replication.ErrCopyReady) {

@@ -14,9 +14,7 @@ import (
 // slowLine connects to m over a line that carries so many bytes per second to the slave.
 func slowLine(m *node, rate int) func(context.Context) (net.Conn, error) {
 	return func(context.Context) (net.Conn, error) {
-		slave, master := net.Pipe()
-		go m.out.ServeConn(master)
-		return slowConn{slave, rate}, nil
+		return slowConn{m.accept(), rate}, nil
 	}
 }
 

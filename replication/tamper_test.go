@@ -54,9 +54,7 @@ func TestChangedRecords(t *testing.T) {
 	refuse := func(what string, at int, change func([]byte) []byte) {
 		t.Helper()
 		s.in.Dial = func(context.Context) (net.Conn, error) {
-			a, b := net.Pipe()
-			go m.out.ServeConn(b)
-			return &tampered{Conn: a, change: change}, nil
+			return &tampered{Conn: m.accept(), change: change}, nil
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -90,9 +88,7 @@ func TestSlaveFollowsOnceItKnowsItsLag(t *testing.T) {
 	var before replication.State
 	restarted := &replication.Slave{SID: s.sid, Address: s.in.Address, Store: s.store, Dir: s.dir}
 	restarted.Dial = func(context.Context) (net.Conn, error) {
-		a, b := net.Pipe()
-		go m.out.ServeConn(b)
-		return &tampered{Conn: a, change: func([]byte) []byte {
+		return &tampered{Conn: m.accept(), change: func([]byte) []byte {
 			before = restarted.Status().State
 			return nil // ends the connection
 		}}, nil

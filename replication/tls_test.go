@@ -28,10 +28,7 @@ func TestTLS(t *testing.T) {
 	address := overTLS.Listener.Addr().String()
 	_, port, _ := strings.Cut(address, ":")
 
-	s := newNode(t, 2, quick()).follow(nil)
-	s.cancel()
-	s.running.Wait()
-	s.in.Dial = nil
+	s := newNode(t, 2, quick()).openAsSlave()
 	for _, tt := range []struct {
 		name, address string
 		tls           func() *tls.Config

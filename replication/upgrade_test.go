@@ -24,8 +24,7 @@ func TestSlaveMustAnnounceItsFormat(t *testing.T) {
 	web.Config.ConnContext = replication.ConnContext
 	web.Start()
 	defer web.Close()
-	s := newNode(t, 2, quick()).follow(nil)
-	s.halt()
+	s := newNode(t, 2, quick()).openAsSlave()
 	s.in.Address = web.Listener.Addr().String()
 	err := replication.Once(s.in, t.Context())
 	if refused, ok := errors.AsType[*replication.Refused](err); !ok || refused.Code != replication.CodeProtocol || !strings.Contains(refused.Text, "upgrade the slave") {
