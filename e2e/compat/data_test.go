@@ -76,6 +76,11 @@ func TestDataOpensWhole(t *testing.T) {
 		forEach(t, []string{"stopped", "killed"}, func(t *testing.T, name string) {
 			opensWhole(t, recordedDir(t, release, name), release)
 		})
+		t.Run("defragmented", func(t *testing.T) {
+			dir := recordedDir(t, release, "killed")
+			mustRun(t, harness.Binary(t), "defrag", dir)
+			opensWhole(t, dir, release)
+		})
 		t.Run("backup", func(t *testing.T) { backupOpensWhole(t, recordedDir(t, release, "backup"), release, fromSnapshot) })
 		t.Run("slave promoted", func(t *testing.T) {
 			lostMaster := newServer(t, t.TempDir())

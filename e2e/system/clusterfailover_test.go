@@ -30,6 +30,8 @@ func testClusterFailovers(t testing.TB) {
 			rounds := tt.rounds
 			if *killRounds > 0 {
 				rounds = *killRounds
+			} else if testing.Short() {
+				rounds = 1
 			}
 			c := startMembers(t)
 			c.rest = 5 * time.Millisecond

@@ -8,9 +8,7 @@ import (
 	"testing"
 )
 
-// scripts/test passes one pattern of names to all e2e packages, and one to all others. It runs the integration tests only in the
-// listed packages, so a test of the same name in another package would run in neither command.
-func TestIntegrationListNamesExactlyItsTests(t *testing.T) {
+func testsByPackage(t *testing.T) map[string][]string {
 	testFunction := regexp.MustCompile(`(?m)^func (Test\w+)\(\w+ \*testing\.T\)`)
 	tests := make(map[string][]string)
 	for name, source := range goFiles(t) {
@@ -18,6 +16,13 @@ func TestIntegrationListNamesExactlyItsTests(t *testing.T) {
 			tests[path.Dir(name)] = append(tests[path.Dir(name)], m[1])
 		}
 	}
+	return tests
+}
+
+// scripts/test passes one pattern of names to all e2e packages, and one to all others. It runs the integration tests only in the
+// listed packages, so a test of the same name in another package would run in neither command.
+func TestIntegrationListNamesExactlyItsTests(t *testing.T) {
+	tests := testsByPackage(t)
 	listed := make(map[string][]string)
 	for line := range strings.Lines(read(t, "scripts/integration-tests")) {
 		fields := strings.Fields(line)

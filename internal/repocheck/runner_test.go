@@ -5,11 +5,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
 
-// stubGo records each run of tests, leaves a file behind, and reports $EVENTS as the result of the run under the race detector.
+// stubGo records each run of tests, leaves a file behind, and reports $EVENTS as the result of the run under the race detector,
+// or with -short.
 const stubGo = `#!/bin/sh
 case "$1 $2 $3" in
 'env GOCACHE '*) echo "$PWD/cache" ;;
@@ -17,7 +19,7 @@ case "$1 $2 $3" in
 	echo "go-only=$QSERVER_TEST_GO_ONLY $*" | sed 's/ tool .* -timeout 60m//' >>calls
 	touch "$TMPDIR/leftover"
 	while [ "$1" != --jsonfile ]; do shift; done
-	case "$*" in *-race*) printf %s "$EVENTS" >"$2" ;; esac ;;
+	case "$*" in *-race* | *-short*./...) printf %s "$EVENTS" >"$2" ;; esac ;;
 esac`
 
 // stubInstaller lacks $ABSENT, and cannot install it.
@@ -82,12 +84,54 @@ func wantParts(t *testing.T, text string, parts ...string) {
 	}
 }
 
+func TestRunnerDefaultsToReducedTests(t *testing.T) {
+	out, calls := runStubbed(t, "scripts/test", "CI=true", "ABSENT=php", events("skip", "a_test.go:1: it is slow: run without -short"))
+	wantParts(t, calls, "go-only=1 -skip ^(TestA|TestB)$ -short", "|TestKill|", "-tags e2e -short")
+	wantParts(t, out, "(scripts/test all)", " 0 failed, 1 skipped\nexit 0")
+	if strings.Count(calls, "\n") != 2 || strings.Contains(calls, "-race") {
+		t.Errorf("want two runs without the race detector, got:\n%s", calls)
+	}
+	for _, command := range []string{"scripts/test", "scripts/test all"} {
+		out, _ = runStubbed(t, command, "CI=true", events("skip", "a_test.go:1: no git history"))
+		wantParts(t, out, " 1 failed, 0 skipped\nexit 1")
+	}
+}
+
+func TestRunnerArguments(t *testing.T) {
+	for _, tt := range []struct{ args, output, calls string }{
+		{"-short", "ok    staticcheck", " -short "},
+		{"-short e2e", "SKIP  e2e: run without -short", ""},
+		{"tests", "exit 0", " -race "},
+		{"all e2e", "exit 0", " ./e2e/..."},
+		{"smoke", "exit 0", " ./e2e/system"},
+		{"all integration", "exit 64", ""},
+		{"-short integration", "exit 64", ""},
+		{"everything", "exit 64", ""},
+	} {
+		out, calls := runStubbed(t, "scripts/test "+tt.args)
+		wantParts(t, out, tt.output)
+		wantParts(t, calls, tt.calls)
+	}
+}
+
+// go test passes if its pattern matches nothing, so a renamed test would silently leave the smoke layer.
+func TestSmokeTestsExist(t *testing.T) {
+	_, list, _ := strings.Cut(read(t, "scripts/test"), "smoke_tests='")
+	list, _, _ = strings.Cut(list, "'")
+	tests := testsByPackage(t)
+	for line := range strings.SplitSeq(list, "\n") {
+		if pkg, name, _ := strings.Cut(strings.TrimPrefix(line, "./"), " "); !slices.Contains(tests[pkg], name) {
+			t.Errorf("%q is not a test: update smoke_tests in scripts/test", line)
+		}
+	}
+}
+
 func TestRunnerSplitsTheTests(t *testing.T) {
-	out, calls := runStubbed(t, "scripts/test", "CI=true", "ABSENT=php", events("pass", "testmode: reduced TestModel"))
+	out, calls := runStubbed(t, "scripts/test all", "CI=true", "ABSENT=php", events("pass", "testmode: reduced TestModel"))
 	wantParts(t, calls, "go-only=1 -skip ^(TestA|TestB)$ -race", "-run ^(TestModel)$ -shuffle=on ./storage\n", "go-only=1 -skip ^(TestW)$ -tags e2e")
 	wantParts(t, out, "3 tests that need other programs or root: run scripts/test integration\n", " 0 failed, 0 skipped\nexit 0")
 	if strings.Contains(calls, "install") {
-		t.Error("the default command installs tools")
+		t.Error("scripts/test all installs tools")
 	}
 	_, calls = runStubbed(t, "scripts/test integration", events("pass", "testmode: reduced Test.*"))
 	wantParts(t, calls, "go-only= -run ^(TestA|TestB)$ -race", "-run ^(TestA|TestB)$ ./storage\n", "go-only= -run ^(TestW)$ -tags e2e", " ./e2e/workers\n")
@@ -127,9 +171,9 @@ func TestRunnerReportsSkipsAndRetries(t *testing.T) {
 	}
 }
 
-func TestRunnerInCIRunsAndCountsBothCommands(t *testing.T) {
+func TestRunnerInCIRunsAndCountsAllCommands(t *testing.T) {
 	out, _ := runStubbed(t, ".ci/run", events("fail"))
-	wantParts(t, out, "10 passed, 1 failed", "12 passed, 1 failed", "--- both commands\nFAIL  storage TestA\n", "\n22 passed, 2 failed, 0 skipped\nexit 1")
+	wantParts(t, out, "\n4 passed, 1 failed", "10 passed, 1 failed", "12 passed, 1 failed", "--- all commands\nFAIL  storage TestA\n", "\n26 passed, 3 failed, 0 skipped\nexit 1")
 }
 
 func TestRunnerCleansUpWhenItsReaderIsGone(t *testing.T) {

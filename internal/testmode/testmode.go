@@ -12,7 +12,7 @@ import (
 
 // Reduced reports whether simulations should run fewer rounds on less data: with -short, and under the race detector.
 //
-// Under the race detector, with -v or -json, it prints "testmode: reduced TestName" once for each test that asks. scripts/test
+// Under the race detector, with -v or -json, it prints "testmode: reduced TestName" once for each test that asks. scripts/test all
 // repeats those tests at full size.
 func Reduced() bool {
 	if Race && testing.Verbose() {
