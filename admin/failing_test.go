@@ -101,6 +101,12 @@ func (s *scenario) succeed(n int) {
 	}
 }
 
+func (s *scenario) ackSkipped() {
+	s.take(storage.ReserveOptions{Request: 1})
+	s.take(storage.ReserveOptions{Request: 2})
+	s.must(errors.Join(s.worker.Ack([]byte("q"), storage.Pick{}), s.worker.Commit()))
+}
+
 func (s *scenario) crash() {
 	s.worker.Close()
 	s.worker = s.store.NewSession()
@@ -168,6 +174,20 @@ func TestWorkThatIsNotDoneIsAProblem(t *testing.T) {
 			}
 		}},
 		{"a worker hangs on the last job", "overdue", func(s *scenario) { s.take(storage.ReserveOptions{}); time.Sleep(time.Hour) }},
+		{"a worker skips a job and exits", "dead", func(s *scenario) { s.ackSkipped(); s.crash() }},
+		{"a worker skips a job and runs out of work", "unsafe_acks", func(s *scenario) {
+			s.ackSkipped()
+			s.worker.Reserve([]byte("q"), storage.ReserveOptions{Request: 3})
+			s.crash()
+		}},
+		{"healthy: a worker may be prefetching", "", func(s *scenario) {
+			s.ackSkipped()
+			for path, want := range map[string]string{"/metrics": "qserver_provisional_dead_letters 1", "/metrics/queues": `state="dead"} 0`} {
+				if got := ask(s, s.server, "GET", path).Body.String(); !strings.Contains(got, want) || strings.Contains(got, `died_total{queue="q"} 1`) {
+					s.Errorf("%s lacks %q, or counts a death:\n%s", path, want, got)
+				}
+			}
+		}},
 		{"the queue is full", "refused", func(s *scenario) {
 			s.call("PATCH", "settings", `{"max_items": 1}`)
 			for s.put(storage.PutRequest{}) == nil {

@@ -15,8 +15,11 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	if err := c.lockForAcks(failedRecords); err != nil {
 		return err
 	}
-	r, err := c.pickLocked(queue.ToAck, name, p)
-	if err != nil {
+	r, err := c.pickForAckLocked(queue.ToAck, name, p)
+	if r == nil {
+		if err == nil { // the message was kept, but some job has failed
+			s.ix.CountUnloggedFailure(s.ix.Lookup(name), s.keptErrorLocked(reason))
+		}
 		s.unlockIndex()
 		return err
 	}
@@ -29,7 +32,7 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 		return err
 	}
 	defer s.unlockIndex()
-	if r, err = c.pickLocked(queue.ToAck, name, Pick{Receipt: h.holder.Receipt}); err != nil {
+	if r, err = c.pickLocked(queue.ToTouch, name, Pick{Receipt: h.holder.Receipt}); err != nil { // ToAck would count as a second reply
 		return err
 	}
 	if !s.admission.acksFitLocked(failedRecords + int64(len(class))/ackBytes + int64(len(reason))/ackBytes) {
@@ -37,6 +40,7 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	}
 	s.ix.CountWork(r)
 	c.stageAckLocked(r, s.ix.ProposeAckFailed(r, s.keptErrorLocked(reason), class))
+	s.stageProvenAcksLocked(&c.pending)
 	return nil
 }
 

@@ -117,7 +117,7 @@ func (c *committer) stageDeathsLocked(w *commitWaiter) (some bool) {
 		c.stageForLocked(w, &op, nil)
 		some = true
 	}
-	return some
+	return c.stageProvenAcksLocked(w) || some
 }
 
 // Undeliver gives back a message whose client never got it: the delivery is not counted.

@@ -46,6 +46,8 @@ type modelMessage struct {
 	holds bool                // its slot, until it is due
 
 	key string
+
+	provisional *modelOwner // that has skipped it, if it is a dead letter
 }
 
 // compare orders ready messages.
@@ -78,14 +80,14 @@ type model struct {
 	lastID, positions, versions uint64
 }
 
-// modelSessions are those that a step can name. One more does the waiting gets.
+// modelSessions are those that a step can name. One more does the waiting gets, and the last one skips jobs.
 const modelSessions = 3
 
 func newModel() *model {
 	m := &model{queues: map[string][]*modelMessage{}, dedup: map[string]time.Time{}, counts: map[string]*storage.QueueStats{},
 		dead: map[string][]*modelMessage{}, limits: map[string]uint32{}, toBack: map[string]bool{},
 		groups: map[string]*modelGroups{"a": newModelGroups(), "b": newModelGroups()}}
-	for range modelSessions + 1 {
+	for range modelSessions + 2 {
 		m.lists = append(m.lists, map[string][]uint64{})
 		m.owners = append(m.owners, new(modelOwner))
 	}
@@ -167,7 +169,7 @@ func (m *model) place(q string, x *modelMessage, asked settings.Position, backBy
 func (m *model) die(q string, x *modelMessage, why string) {
 	m.remove(q, x)
 	x.due, x.expire, x.err = time.Time{}, time.Time{}, cmp.Or(x.err, why)
-	m.dead[q] = append(m.dead[q], x)
+	m.dead[q], x.provisional = append(m.dead[q], x), nil
 }
 
 // kick makes up to n dead letters of a queue ready in another, or its delayed messages, and returns how many.
@@ -275,7 +277,7 @@ var modelVerbs = strings.Fields("put put put put putpri putpri putbig add replac
 	"release releaselater touch cas purge peek giveback close sleep sleep checkpoint checkpoint checkpoint restart " +
 	"lease lease lease crash handover handover limit fail fail fail bury bury kick kick redrive redrive redrive discard discard return return look look " +
 	"get+faillater get+faillater get+cas get+requeue faillater requeue markdead nap nap ballast switchover failover " +
-	"retryposition ackfailed get+ackfailed get+fail get+release")
+	"retryposition ackfailed get+ackfailed get+fail get+release skip skip skip prove prove prove")
 
 // retryVerbs keep a few messages failing, so that one message gets many records between two checkpoints of the replica.
 var retryVerbs = strings.Fields("put put put delay ttl ballast get+faillater get+faillater get+faillater get+faillater get+faillater " +

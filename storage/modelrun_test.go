@@ -64,7 +64,7 @@ func (r *modelRun) lead() error {
 		r.s.Retention().Retain("2", r.replica.end.LSN)
 	}
 	r.sessions = nil
-	for range modelSessions + 1 {
+	for range modelSessions + 2 {
 		r.sessions = append(r.sessions, r.s.NewSession())
 	}
 	return nil
@@ -124,6 +124,9 @@ func (r *modelRun) compare() error {
 			}
 		}
 		want.Dead, want.Pause.Reserve = int64(len(r.m.dead[q])), r.m.groups[q].paused && got.Name != ""
+		if want := r.m.provisional(q); got.Provisional != want {
+			return fmt.Errorf("queue %s has %d provisional dead letters, want %d", q, got.Provisional, want)
+		}
 		got.Name, got.Age, got.Activity, got.Health = "", 0, storage.Activity{}, storage.Health{}
 		if got != want {
 			return fmt.Errorf("queue %s:\n got %+v\nwant %+v", q, got, want)
@@ -148,6 +151,10 @@ func (r *modelRun) step(op modelOp) error {
 		return r.enqueue(op)
 	case "cancel":
 		return errors.Join(r.cancel(op), c.Commit())
+	case "skip":
+		return r.skip(op)
+	case "prove":
+		return r.prove(op)
 	case "burst":
 		return r.burst(op)
 	case "get", "lease":
@@ -352,6 +359,9 @@ func (r *modelRun) enqueue(op modelOp) error {
 func (r *modelRun) reserve(op modelOp) error {
 	m := r.m
 	var o storage.ReserveOptions
+	if op.Session == skippingSession {
+		o.Request = uint64(len(m.lists[op.Session][op.Queue]))
+	}
 	if op.Verb == "lease" {
 		o.Lease = time.Duration(op.N+1) * time.Second
 	}

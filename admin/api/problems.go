@@ -16,11 +16,12 @@ const (
 	overdueFor = time.Hour       // a message is reserved for so long, and for ten times the usual time
 	pausedLong = time.Hour
 	expiredFor = time.Hour       // after the last message that expired
+	unsafeFor  = time.Hour       // after the last sign of unsafe acks
 	refusedFor = 5 * time.Minute // after the last refused enqueue
 )
 
 // The kinds of problems that queues have, the gravest first.
-var kindsOfProblems = []string{"no_worker", "failing", "stuck", "refused", "corrupt", "growing", "expired_early", "expired", "overdue", "paused", "dead"}
+var kindsOfProblems = []string{"no_worker", "failing", "stuck", "unsafe_acks", "refused", "corrupt", "growing", "expired_early", "expired", "overdue", "paused", "dead"}
 
 // leads says whether this server delivers messages. Only such a server knows of workers.
 func (h *Handler) leads() bool { return !errors.Is(h.Store.Writable(), storage.ErrReadOnly) }
@@ -36,6 +37,8 @@ func (h *Handler) problemKind(q *storage.QueueStats, now time.Time, leads bool) 
 		return "failing", time.UnixMilli(q.FailingSince)
 	case waiting && h.stuck(q.Name, now.Sub(later(deliverable, q.LastAcked))):
 		return "stuck", later(deliverable, q.LastAcked)
+	case q.LastUnsafeAck != nil && now.Sub(time.UnixMilli(q.LastUnsafeAck.At)) < unsafeFor:
+		return "unsafe_acks", since
 	case q.Refused > 0 && now.Sub(q.LastRefused) < refusedFor:
 		return "refused", since
 	case q.Unreadable > 0:
@@ -50,7 +53,7 @@ func (h *Handler) problemKind(q *storage.QueueStats, now time.Time, leads bool) 
 		return "overdue", now.Add(-q.OldestReserved)
 	case q.Pause.Reserve && q.Ready+q.Retrying+q.Dead > 0, q.Pause.Enqueue:
 		return "paused", time.UnixMilli(q.Pause.Since)
-	case q.Dead > 0:
+	case q.Dead > q.Provisional:
 		return "dead", since
 	}
 	return "", since
@@ -110,6 +113,10 @@ func (h *Handler) problemOf(q *storage.QueueStats, now time.Time, leads bool) *P
 	case "failing":
 		p.Level, p.Failures, p.Retrying, p.Error = "stop", q.Failures, q.Retrying, text(q.TopError)
 		p.FailureRate, p.Handled = rounded(q.FailureRate), q.TotalHandled
+	case "unsafe_acks":
+		p.UnsafeAcks, p.Client = q.UnsafeAcks, text(q.LastUnsafeAck.Client.Label())
+		p.Text = fmt.Sprintf("%s: acks without a receipt can delete the wrong job, and client %s %s; reserve with gets and a lease, and ack with id=RECEIPT",
+			p.Queue, p.Client, q.LastUnsafeAck.Sign)
 	case "refused":
 		p.Refused = q.Refused
 	case "corrupt":

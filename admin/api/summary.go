@@ -50,6 +50,9 @@ type Problem struct {
 
 	GroupsFull bool  `json:"groups_full,omitempty"` // the limits of message groups are why a queue is stuck
 	HeldGroups int64 `json:"held_groups,omitempty"`
+
+	UnsafeAcks int64  `json:"unsafe_acks,omitempty"`
+	Client     string `json:"client,omitempty"` // that showed the last sign of unsafe acks
 }
 
 // pausedJSON is declared here because the type of an exported field must stay in its package.
@@ -163,13 +166,7 @@ func (h *Handler) explain(p *Problem, gone []storage.Departure) {
 		g := &gone[i]
 		here := slices.ContainsFunc(g.Queues, func(name string) bool { return escape(name) == p.QueueEscaped })
 		if here && p.Kind == "no_worker" && g.At.After(last) {
-			last, p.LastWorker = g.At, text(g.Address)
-			if g.User != "" {
-				p.LastWorker = text(g.User) + "@" + p.LastWorker
-			}
-			if g.Name != "" {
-				p.LastWorker = text(g.Name) + " (" + p.LastWorker + ")"
-			}
+			last, p.LastWorker = g.At, text(g.Label())
 		}
 	}
 	if h.History == nil {

@@ -81,7 +81,7 @@ var messagesByState = []series[storage.QueueStats]{
 	{"ready", func(q *storage.QueueStats) float64 { return float64(q.Ready) }},
 	{"reserved", func(q *storage.QueueStats) float64 { return float64(q.Reserved) }},
 	{"delayed", func(q *storage.QueueStats) float64 { return float64(q.Delayed) }},
-	{"dead", func(q *storage.QueueStats) float64 { return float64(q.Dead) }},
+	{"dead", func(q *storage.QueueStats) float64 { return float64(q.Dead - q.Provisional) }}, // alerts watch it
 }
 
 func truth(is bool) float64 {

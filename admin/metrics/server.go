@@ -69,6 +69,10 @@ var leaderFamilies = []family[storage.Stats]{
 			return float64(max(0, s.LastExpired.Unix(), s.LastExpiredEarly.Unix()))
 		})},
 	{"qserver_died_total", "Messages that became dead letters.", counter, "", one(func(s *storage.Stats) float64 { return float64(s.Died) })},
+	{"qserver_provisional_dead_letters", "Dead letters of skipped jobs whose worker may yet prove that it prefetches. The other metrics of dead letters omit them.",
+		gauge, "", one(func(s *storage.Stats) float64 { return float64(s.Provisional) })},
+	{"qserver_unsafe_acks_total", "Signs that a client's acks without a receipt can delete the wrong job.", counter, "",
+		one(func(s *storage.Stats) float64 { return float64(s.UnsafeAcks) })},
 	{"qserver_enqueues_refused_total", "Enqueues refused, by reason: queue_full (max_items or max_bytes), too_large or memory.", counter, "reason", []series[storage.Stats]{
 		{"queue_full", func(s *storage.Stats) float64 { return float64(s.Refused - s.TooLarge) }},
 		{"too_large", func(s *storage.Stats) float64 { return float64(s.TooLarge) }},

@@ -19,7 +19,7 @@ import (
 // TestTranscripts plays the files of testdata/transcripts. A line is one of
 //
 //	# why                 a comment
-//	server k=v …          options of the server, first thing in a file: wait, get, key-options, flush, ttl, max-item, max-held, dedup, accounts
+//	server k=v …          options of the server, first thing in a file: wait, get, key-options, flush, ttl, max-item, max-held, dedup, accounts, plain-acks
 //	C1> text              connection 1 sends text and CRLF; C1>> sends it without
 //	C1< text              connection 1 receives text and CRLF; C1<< without
 //	C1 close              the client closes
@@ -283,6 +283,8 @@ func serverOptions(t *testing.T, text string) func(*memcache.Server, *storage.Op
 				o.IgnoreTTL = value == "off"
 			case "max-item":
 				s.MaxItemSize = int64(n)
+			case "plain-acks":
+				o.PlainAcks = map[string]storage.PlainAcks{"refuse": storage.RefusePlainAcks}[value]
 			case "max-held":
 				o.MaxHeld = n
 			case "accounts":

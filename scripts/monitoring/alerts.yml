@@ -73,6 +73,13 @@ groups:
           summary: 'Messages at {{ $labels.instance }} are expiring unprocessed'
           runbook: docs/alerts.md#qserverexpiring
 
+      - alert: QserverUnsafeAcks
+        expr: increase(qserver_unsafe_acks_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'A client of {{ $labels.instance }} sends acks that can delete the wrong job'
+          runbook: docs/alerts.md#qserverunsafeacks
+
       - alert: QserverDamaged
         expr: qserver_damaged == 1
         labels: {severity: warning}

@@ -96,6 +96,19 @@ tests:
             exp_annotations: {summary: 'Messages at a are expiring unprocessed', runbook: 'docs/alerts.md#qserverexpiring'}
       - {eval_time: 30m, alertname: QserverExpiring}
 
+  - name: a client showed unsafe acks in the last 15 minutes
+    interval: 1m
+    input_series:
+      - {series: 'qserver_unsafe_acks_total{instance="a"}', values: '0 0 1x40'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: QserverUnsafeAcks}
+      - eval_time: 2m
+        alertname: QserverUnsafeAcks
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a}
+            exp_annotations: {summary: 'A client of a sends acks that can delete the wrong job', runbook: 'docs/alerts.md#qserverunsafeacks'}
+      - {eval_time: 30m, alertname: QserverUnsafeAcks}
+
   - name: stored data could not be read
     interval: 1m
     input_series:

@@ -50,9 +50,6 @@ func (b *batch) changeDead(op *queue.Op) (err error) {
 	return nil
 }
 
-// maxErrorGroups is how many groups of errors a queue has. Dead letters with other errors are counted in group 0.
-const maxErrorGroups = 256
-
 type groupKey struct {
 	queue uint32
 	group uint64
@@ -100,7 +97,7 @@ func (c *groupCounts) join(op *queue.Op) (group uint64, err error) {
 		f = *op.More
 	}
 	g, err := c.get(op.Queue, f.Group)
-	if err == nil && g.Count == 0 && g.Group != 0 && c.rows[op.Queue] >= maxErrorGroups {
+	if err == nil && g.Count == 0 && g.Group != 0 && c.rows[op.Queue] >= queue.MaxErrorGroups {
 		g, err = c.get(op.Queue, 0)
 	}
 	if err != nil {

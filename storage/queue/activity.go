@@ -22,6 +22,10 @@ type Activity struct {
 	LastExpired                  int64 // Unix ms when a message last expired after it was due
 	Refused, LastRefused         int64 // enqueues that a size limit refused, and the Unix ms of the last one
 	Working                      int64 // now: sessions that hold messages
+
+	Provisional   int64      // now: dead letters that are provisional, which Died does not count yet
+	UnsafeAcks    int64      // signs that plain acks may delete the wrong jobs
+	LastUnsafeAck *UnsafeAck // nil: there was none
 }
 
 // Returned is how many deliveries ended without an ack.

@@ -25,7 +25,7 @@ func (ix *Index) account(q *Queue, sign int64) {
 		ix.catalogBytes += n
 	}
 	if q.consumers != nil {
-		ix.queueBytes += sign * consumersCost
+		ix.queueBytes += sign * (consumersCost + q.consumers.LastUnsafeAck.bytes())
 	}
 	if s := q.streak(); s != nil {
 		ix.queueBytes += sign * streakCost
@@ -50,10 +50,10 @@ func (ix *Index) QueueBytes() int64 {
 	return ix.CatalogBytes() + ix.awaitedBytes + ix.queueBytes + ix.streakTextBytes + ix.groups.bare*messageGroupCost
 }
 
-// ReservedBytes is the memory of reservations and their messages, without the bodies, and of holds.
+// ReservedBytes is the memory of reservations and their messages, without the bodies, of holds, and of provisional dead letters.
 func (ix *Index) ReservedBytes() int64 {
 	return int64(len(ix.held))*(messageCost+reservationCost) + ix.memory.heldFields + ix.limit.extraBytes + ix.leaseLog.bytes +
-		ix.groups.slots*slotCost
+		ix.groups.slots*slotCost + ix.provisional.owned*provisionalCost
 }
 
 // messageBytes is the memory of messages, except what ReservedBytes counts.

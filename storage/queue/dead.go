@@ -76,6 +76,16 @@ func (ix *Index) Spare(d Dying) {
 
 // ProposeBury returns the Op that makes d's message a dead letter.
 func (ix *Index) ProposeBury(d Dying) Op {
+	ix.countDeath(d.m.queue)
+	return ix.proposeBury(d)
+}
+
+func (ix *Index) countDeath(q *Queue) {
+	q.consumers.Died++
+	ix.activity.Died++
+}
+
+func (ix *Index) proposeBury(d Dying) Op {
 	m, q := d.m, d.m.queue
 	f := &Fields{First: cmp.Or(m.firstDelivery(), d.last), Last: d.last, Died: ix.now, Error: d.error}
 	if d.worker != "" && ix.Format() >= Format3 {
@@ -94,8 +104,6 @@ func (ix *Index) ProposeBury(d Dying) Op {
 	q.stage(-1, m.Size)
 	q.unapplied++
 	q.lastUsed = ix.now
-	q.consumers.Died++
-	ix.activity.Died++
 	return Op{Kind: KindBury, Staged: true, Msg: m, Queue: q.Num, ID: m.ID, Pri: m.Pri, Size: m.Size, Count: m.Deliveries,
 		Position: m.more.position(), GroupHash: m.more.groupHash(), Due: m.Due, Expire: m.Expire, More: f}
 }
@@ -115,6 +123,7 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 		q.stage(-1, op.Size)
 	}
 	ix.memory.markMoved(op.ID, op.LSN)
+	ix.applyProvisional(op.ID)
 	if m == nil {
 		ix.leaveCold(q, op.Due, op.ID)
 		return
@@ -202,6 +211,7 @@ func (ix *Index) takeOut(q *Queue, lane TreeLane, row *Row) *Message {
 func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	m, old := op.Msg, op.Old
 	ix.undied = op.LSN
+	ix.forgetProvisional(op.ID)
 	if !op.Staged {
 		m = q.newMessage(op)
 		q.stage(1, m.Size)
@@ -241,17 +251,23 @@ func (ix *Index) ProposeDiscard(q *Queue, lane TreeLane, row *Row, why Reason) (
 	if ix.memory.isStale(row.ID) {
 		return Op{}, false
 	}
-	op = Op{Kind: KindDiscard, Reason: why, Staged: true, Queue: q.Num, ID: row.ID, DiedAt: row.Died}
+	var group uint64
 	if row.More != nil {
-		op.Group = row.More.Group
+		group = row.More.Group
 	}
-	ix.memory.markLeaving(row.ID)
+	return ix.proposeDiscardDead(q, row.ID, row.Died, group, why), true
+}
+
+// proposeDiscardDead returns the Op that removes a dead letter of this error group, which the record at LSN died has made.
+func (ix *Index) proposeDiscardDead(q *Queue, id, died, group uint64, why Reason) Op {
+	ix.memory.markLeaving(id)
 	q.unapplied++
-	return op, true
+	return Op{Kind: KindDiscard, Reason: why, Staged: true, Queue: q.Num, ID: id, DiedAt: died, Group: group}
 }
 
 func (ix *Index) applyDiscard(q *Queue, op *Op) {
 	ix.undied = op.LSN
+	ix.forgetProvisional(op.ID)
 	ix.count(q, op)
 	ix.memory.markMoved(op.ID, op.LSN)
 }

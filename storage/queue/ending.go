@@ -241,7 +241,14 @@ func (ix *Index) CloseHolder(h *Holder) {
 	}
 	returned := int64(0)
 	for i := range h.lists {
-		for _, r := range h.lists[i].items {
+		l := &h.lists[i]
+		if why == CauseDisconnected {
+			ix.watchClose(h, l)
+		}
+		if ix.finalizeProvisional(l); len(l.items) > 0 {
+			l.queue.consumers.orphaned = ix.now
+		}
+		for _, r := range l.items {
 			if r.current() && r.deadline == 0 {
 				ix.abandon(r, why)
 				returned++

@@ -91,6 +91,11 @@ func (ix *Index) countHandled(q *Queue, op *Op) {
 	}
 }
 
+// CountUnloggedFailure counts a handled failure that no record carries, because its ack has landed on a skipped delivery.
+func (ix *Index) CountUnloggedFailure(q *Queue, reason []byte) {
+	ix.countFailure(q, reason).finishes = true
+}
+
 // RestoreFailureGroup adds a group that the tree has.
 func (ix *Index) RestoreFailureGroup(slot int, g FailureGroup) { ix.failureGroups.Restore(slot, g) }
 

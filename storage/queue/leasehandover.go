@@ -53,6 +53,9 @@ type leaseOwner struct {
 
 // ResumeLeases starts the lease clock at its last logged value.
 func (ix *Index) ResumeLeases() *LeaseResumer {
+	if ix.all.Live > 0 {
+		ix.tookOver = ix.now
+	}
 	ll := &ix.leaseLog
 	ll.offset, ll.changed, ll.stopped = time.Duration(ll.clock)*time.Millisecond-ix.mono, fifo[uint64]{}, false
 	rest := slices.SortedFunc(maps.Values(ll.applied), func(a, b *Lease) int { return cmp.Compare(a.Receipt, b.Receipt) })
@@ -137,7 +140,7 @@ func (lr *LeaseResumer) reserve(m *Message, l *Lease) {
 		m.Deliveries, m.countUnsaved = l.Earlier, true
 	}
 	ix.occupy(m)
-	ix.hold(r)
+	ix.hold(r, 0)
 	if first {
 		ix.chargeHolder(r)
 	}

@@ -5,13 +5,38 @@ import "slices"
 // A command without a receipt or tag refers to a position in its holder's list. A delivery that ends without the client's doing, such as
 // an expired lease, stays in that list as a placeholder, which absorbs the client's late reply.
 //
-// The client may instead have abandoned that delivery. If it reserves again while it has only placeholders, each reply therefore has two
-// readings: strict, for the first entry, and skipping, for the first entry from heldList.skipTo on. A reply follows the strict reading,
-// but a message that has failed in the skipping reading is redelivered, so that no later ack deletes it. The ambiguity ends when
-//   - the client sends more replies than the skipping reading allows, or
-//   - a client that has never been seen to prefetch replies once and reserves again.
+// A client that reserves again before it replies may prefetch, or may have given up on the earlier job. On the wire both look the same,
+// so each further reply has two readings: strict, for the first entry, and skipping, for the delivery to which the client has moved on.
+// A reply follows the strict reading, but no ack deletes a message that is unfinished in the skipping reading:
 //
-// A client prefetches if it holds two messages of the queue, or asks for another one before it replies, even in vain.
+//   - If the earlier delivery is still reserved, it is marked as skipped, and so is each later one that fails in the skipping reading.
+//     An ack that lands on it makes it a dead letter: see skipped.go. Tagged deliveries, and several of one request, are never marked.
+//   - If the client had only placeholders, the skipping reading continues at heldList.skipTo, and a message that fails in it is
+//     redelivered. A client whose deliveries have never overlapped is back in step once it has replied and reserves again.
+//
+// The ambiguity ends when the client sends more replies than the skipping reading allows.
+
+// style is what a client has shown of the way it works. It only ever rises.
+type style uint8
+
+const (
+	oneAtATime style = iota
+	overlaps         // it has held two messages of the queue, or has used one after asking for another in vain
+	prefetches       // it has sent more replies than its last request had deliveries
+)
+
+// readings is what a heldList needs to read replies without a receipt or tag.
+type readings struct {
+	request uint64 // the client's last one that asked for a message: see ReserveOpts.Request
+	single  uint64 // the receipt of that request's only delivery, if that is untagged and has had no reply; otherwise 0
+	skipTo  uint64 // the client may have abandoned the items before this receipt
+	due     int32  // replies to that request that the skipping reading still allows
+
+	style      style
+	behind     bool // a delivery was skipped since the list was last empty
+	askedAhead bool // since the last delivery, it has asked for a message while a reply was outstanding
+	unsure     bool // a command was ambiguous
+}
 
 // Intent is what a command will do with the reservation that it picks.
 type Intent uint8
@@ -21,6 +46,7 @@ const (
 	ToAck Intent = iota
 	ToRelease
 	ToTouch
+	ToClose // ToAck by a client that need not hold a message
 )
 
 // Limits of what a holder remembers about deliveries that have ended.
@@ -32,10 +58,14 @@ const (
 // PickFor is Pick for a command with the given intent. Unless that is ToTouch, the caller must end the reservation.
 func (ix *Index) PickFor(intent Intent, h *Holder, q *Queue, receipt uint64, tag []byte) *Reservation {
 	if receipt == 0 && tag == nil {
-		return ix.pickOldest(intent, h.list(q))
+		return ix.pickOldest(intent, h, q)
 	}
 	r := ix.Pick(h, q, receipt, tag)
-	if receipt != 0 || intent == ToTouch || r != nil && r.holder == h {
+	own := r != nil && r.holder == h
+	if own && intent != ToTouch {
+		ix.replied(h.list(q))
+	}
+	if own || receipt != 0 || intent == ToTouch {
 		return r
 	}
 	if late := h.list(q).placeholder(tag); late != nil {
@@ -61,11 +91,15 @@ func (l *heldList) placeholder(tag []byte) *Reservation {
 }
 
 // pickOldest resolves a command without a receipt or tag.
-func (ix *Index) pickOldest(intent Intent, l *heldList) *Reservation {
-	if l == nil {
-		return nil
+func (ix *Index) pickOldest(intent Intent, h *Holder, q *Queue) *Reservation {
+	l := h.list(q)
+	if l != nil && l.askedAhead {
+		l.style = max(l.style, overlaps)
 	}
-	if l.prefetches = l.prefetches || l.askedAhead; len(l.items) == 0 {
+	if l == nil || len(l.items) == 0 {
+		if intent == ToAck {
+			ix.watchStray(h, q)
+		}
 		return nil
 	}
 	strict, skipping := l.items[0], l.skipping()
@@ -80,17 +114,23 @@ func (ix *Index) pickOldest(intent Intent, l *heldList) *Reservation {
 		l.skipTo, l.unsure = max(l.skipTo, strict.Receipt+1), true // the client may give up on it, or still reply
 		return nil
 	}
+	if intent == ToRelease && l.behind {
+		l.markSkipped()
+	}
+	took := ix.mono - l.watch.active
+	if ix.replied(l); intent != ToRelease {
+		ix.watchAck(h, l, took)
+	}
 	switch skipping {
 	case strict:
 	case nil:
-		l.skipTo, l.prefetches = 0, l.prefetches || l.replied
+		l.skipTo = 0
 	default:
 		l.skipTo, l.unsure = skipping.Receipt+1, true
 		if intent == ToRelease && !redelivered && skipping.current() {
 			defer ix.abandon(skipping, CauseAmbiguous)
 		}
 	}
-	l.replied = true
 	if strict.current() {
 		return strict
 	}
@@ -113,12 +153,45 @@ func (l *heldList) skipping() *Reservation {
 	return nil
 }
 
-// resync notes that the client asks for a message. After an ambiguous reply, it empties the list of a one-at-a-time client.
-func (ix *Index) resync(l *heldList) {
+// replied notes that the client has acked or released one of l's deliveries.
+func (ix *Index) replied(l *heldList) {
+	l.single, l.watch.active = 0, ix.mono
+	if l.due > 0 {
+		l.due--
+	} else if l.style != prefetches {
+		l.style = prefetches
+		ix.ackProvisional(l)
+	}
+}
+
+// beginRequest notes that the client asks for a message in this request. If that is a new one, the skipping reading expects no more replies
+// to the last.
+func (l *heldList) beginRequest(request uint64) {
+	if request != l.request {
+		l.markSkipped()
+		l.request, l.single, l.due = request, 0, 0
+	}
+}
+
+// markSkipped marks the delivery on which the client works in the skipping reading, if there is exactly one.
+func (l *heldList) markSkipped() {
+	if n := len(l.items); n > 0 && l.items[n-1].Receipt == l.single {
+		l.items[n-1].skipped, l.behind = true, true
+	}
+}
+
+// skips reports whether the client may be one that has given up on a job.
+func (l *heldList) skips() bool { return l.behind && l.style != prefetches }
+
+// asked notes that h asks q for a message. After an ambiguous reply, it empties the list of a one-at-a-time client.
+func (ix *Index) asked(h *Holder, q *Queue, request uint64) {
+	l := h.list(q)
 	if l == nil {
 		return
 	}
-	if l.askedAhead = l.askedAhead || len(l.items) > 0; !l.unsure || l.prefetches {
+	l.beginRequest(request)
+	ix.watchGet(h, l)
+	if l.askedAhead = l.askedAhead || len(l.items) > 0; !l.unsure || l.style != oneAtATime {
 		return
 	}
 	l.unsure = false
@@ -136,17 +209,23 @@ func (ix *Index) unlistAll(r *Reservation) {
 	ix.unlist(r)
 }
 
-// add appends r, a new reservation.
-func (l *heldList) add(r *Reservation) {
+// add appends r, a new reservation for this request.
+func (l *heldList) add(r *Reservation, request uint64) {
+	l.beginRequest(request)
+	if l.single = 0; l.due == 0 && r.Tag == "" {
+		l.single = r.Receipt
+	}
+	l.due, l.behind = min(l.due, int32(len(l.items)))+1, l.behind && len(l.items) > 0
 	if l.working == 0 {
 		l.skipTo = r.Receipt
 	} else {
-		l.prefetches = true
+		l.style = max(l.style, overlaps)
 	}
 	if len(l.items) > 3*l.working+placeholdersKept {
 		l.mergePlaceholders()
 	}
-	l.items, l.replied, l.askedAhead = append(l.items, r), false, false
+	l.items, l.askedAhead = append(l.items, r), false
+	l.watch.delivered(len(l.items), r.since)
 }
 
 // mergePlaceholders replaces each run of placeholders by one that absorbs as many replies.

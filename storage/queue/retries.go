@@ -60,7 +60,8 @@ func (ix *Index) trackOutcome(q *Queue, op *Op) {
 			ix.countFailure(q, op.More.Error)
 		}
 	case KindBury:
-		if ix.following && !op.Staged && op.More != nil && op.Due <= op.More.Died { // not by an operator, who buries delayed messages
+		// Neither an operator, who buries delayed messages, nor the ack of a skipped delivery reports a failure.
+		if ix.following && !op.Staged && op.More != nil && op.Due <= op.More.Died && string(op.More.Error) != skippedError {
 			ix.countFailure(q, op.More.GroupText)
 		}
 		ix.dropRetry(q, op)

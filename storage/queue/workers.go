@@ -8,6 +8,18 @@ import (
 // MaxWorkerName is the maximum length of Client.Name in bytes.
 const MaxWorkerName = 200
 
+// Label describes c for an operator, as in "web-1 (app@10.0.0.7:51234)".
+func (c Client) Label() string {
+	label := c.Address
+	if c.User != "" {
+		label = c.User + "@" + label
+	}
+	if c.Name != "" {
+		label = c.Name + " (" + label + ")"
+	}
+	return label
+}
+
 // Worker is a connection that takes messages.
 type Worker struct {
 	Client

@@ -24,6 +24,7 @@ func newStorageOptions(s *instance) storage.Options {
 		MaxItemSize:  c.MaxItemSize,
 		MaxHeld:      c.MaxHeld,
 		IgnoreTTL:    !c.TTL,
+		PlainAcks:    map[string]storage.PlainAcks{"delete": storage.DeleteSkipped, "refuse": storage.RefusePlainAcks}[c.PlainAcks],
 		Wait:         c.Wait,
 		Master:       s.replica.address,
 		MaxFormat:    c.MaxFormat,

@@ -1,0 +1,138 @@
+package queue
+
+import "unsafe"
+
+// An ack that lands on a skipped delivery (see position.go) makes its message a dead letter. The client may yet prove that it prefetches,
+// and so had meant that message. Until then the dead letter is provisional: it is stored like any other, but raises no alert.
+//
+//   - The proof removes it, and counts it as acked.
+//   - It becomes final when its connection closes, or shows that its acks are unsafe.
+//
+// Only the master's memory knows which dead letters are provisional, so a restart or failover makes them final too.
+
+// skippedError is the error of such a dead letter. The first line names its error group.
+const skippedError = "skipped: the worker went on to another job without acking this one\n" +
+	"A later ack without a receipt would have deleted it. The job probably failed, unless the worker prefetches. Ack by receipt to avoid this."
+
+// SkippedTextBytes bounds the error texts in the record of ProposeSkipped.
+const SkippedTextBytes = 2 * len(skippedError)
+
+// MaxErrorGroups is how many error groups the dead letters of a queue have. Those with further errors are counted in group 0.
+const MaxErrorGroups = 256
+
+// provisionalLetter has what the record that removes a dead letter needs, so that the tree need not be read.
+type provisionalLetter struct {
+	queue    *Queue
+	id       uint64
+	lsn      uint64 // of the record that makes it a dead letter
+	group    uint64 // of errors
+	applied  bool   // that record is
+	removing bool   // the record that removes it is staged
+}
+
+// provisionalCost includes a letter's entries in provisionalLetters.byID and in one slice.
+const provisionalCost = int64(unsafe.Sizeof(provisionalLetter{})) + 64
+
+// provisionalShare limits the provisional dead letters to this fraction of the limit on reservations. Further ones are final at once.
+const provisionalShare = 4
+
+// provisionalLetters tracks the provisional dead letters. Each belongs to a heldList, or else is in acked.
+type provisionalLetters struct {
+	byID  map[uint64]*provisionalLetter // without those that an operator has redriven or deleted
+	acked []*provisionalLetter          // their removal is to be staged
+	owned int64                         // in heldLists and acked
+}
+
+// Skipped reports whether r's client may have given up on the job, so that an ack without a receipt or tag must not delete it.
+func (r *Reservation) Skipped() bool {
+	return r.skipped && r.holder.list(r.Msg.queue).style != prefetches
+}
+
+// ProposeSkipped is ProposeAck for a skipped delivery. It calls stage with the Op that makes the message a dead letter; stage must set the LSN.
+func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
+	m, q, all := r.Msg, r.Msg.queue, &ix.provisional
+	l := r.holder.list(q)
+	m.state = Leaving
+	op := ix.proposeBury(Dying{m: m, last: r.taken, error: []byte(skippedError), worker: r.Client().Name})
+	if l.watch.unsafe || ix.limit.total > 0 && all.owned >= ix.limit.total/provisionalShare {
+		ix.countDeath(q)
+		stage(&op)
+	} else {
+		if q.totals.Dead+int64(q.unapplied) > MaxErrorGroups { // the tree might choose group 0, and the removal must name the same group
+			op.More.Group, op.More.GroupText = 0, nil
+		}
+		stage(&op)
+		p := &provisionalLetter{queue: q, id: m.ID, lsn: op.LSN, group: op.More.Group}
+		if all.byID == nil {
+			all.byID = make(map[uint64]*provisionalLetter)
+		}
+		all.byID[p.id], l.provisional = p, append(l.provisional, p)
+		all.owned++
+	}
+	ix.unlist(r)
+}
+
+// ackProvisional schedules the removal of l's provisional dead letters.
+func (ix *Index) ackProvisional(l *heldList) {
+	ix.provisional.acked, l.provisional = append(ix.provisional.acked, l.provisional...), nil
+}
+
+// finalizeProvisional makes ordinary dead letters of l's provisional ones.
+func (ix *Index) finalizeProvisional(l *heldList) {
+	for _, p := range l.provisional {
+		if ix.provisional.byID[p.id] == p {
+			ix.forgetProvisional(p.id)
+			ix.countDeath(p.queue)
+		}
+	}
+	ix.provisional.owned -= int64(len(l.provisional))
+	l.provisional = nil
+}
+
+// HasProvenAcks reports whether ProposeProvenAck has work.
+func (ix *Index) HasProvenAcks() bool { return len(ix.provisional.acked) > 0 }
+
+// ProposeProvenAck returns the Op that removes one provisional dead letter of a client that prefetches. ok is false if an operator was faster.
+func (ix *Index) ProposeProvenAck() (op Op, ok bool) {
+	all := &ix.provisional
+	p := all.acked[0]
+	if all.acked[0], all.acked = nil, all.acked[1:]; len(all.acked) == 0 {
+		all.acked = nil
+	}
+	all.owned--
+	if all.byID[p.id] != p || p.applied && ix.memory.stale[p.id] == leaves {
+		return Op{}, false
+	}
+	p.removing = true
+	return ix.proposeDiscardDead(p.queue, p.id, p.lsn, p.group, Acked), true
+}
+
+// applyProvisional is called when message id has become a dead letter.
+func (ix *Index) applyProvisional(id uint64) {
+	p := ix.provisional.byID[id]
+	if p == nil {
+		return
+	}
+	p.applied = true
+	p.queue.consumers.Provisional++
+	ix.activity.Provisional++
+	if p.removing { // applyBury has overwritten the mark that keeps operators from it
+		ix.memory.markLeaving(id)
+	}
+}
+
+// forgetProvisional is called when the dead letter id, provisional or not, is gone or final.
+func (ix *Index) forgetProvisional(id uint64) {
+	all := &ix.provisional
+	p := all.byID[id]
+	if p == nil {
+		return
+	}
+	if delete(all.byID, id); len(all.byID) == 0 {
+		all.byID = nil // a map never shrinks
+	}
+	if p.applied {
+		p.queue.consumers.Provisional--
+		ix.activity.Provisional--
+	}
+}

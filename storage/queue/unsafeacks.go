@@ -1,0 +1,158 @@
+package queue
+
+import (
+	"time"
+	"unsafe"
+)
+
+// This file looks for signs that a client's plain acks, those without a receipt or tag, do not mean the deliveries that they land on. A sign
+// changes no reply and no delivery: it is counted, logged and shown as a problem.
+//
+// Unanswered deliveries alone are no sign, because a client that prefetches has them too, also when a deploy stops it. But such a client has
+// a fixed depth, and catches up when the queue is empty. One that skips jobs falls further behind with each, and never catches up.
+
+// The signs, as an operator reads them.
+const (
+	signStray   = "acked on a connection that held no job"
+	signGrowing = "leaves more and more jobs unanswered"
+	signIdle    = "waits for work while it has unanswered jobs"
+	signClosed  = "ran out of work and disconnected with unanswered jobs"
+	signRefused = "sent an ack that -plain-acks refuses"
+)
+
+const (
+	levelAcks = 4 // a client that acks this often without going deeper, although it finds messages, has settled on a level
+
+	// The levels that are a sign. The depth of a connection that threads share also rises by chance, so it is allowed more.
+	skipperLevels = 2
+	sharedLevels  = 5
+
+	idleFor    = time.Minute // a client is idle if it has asked in vain for this long,
+	idleFactor = 10          // and for this many times as long as its slowest ack took
+
+	lateAckFor = 3_600_000 // ms after a lost connection in which its client may still send the ack on a new one
+
+	unsafeReportEvery = 60_000 // ms: a queue is logged once per interval
+	maxUnsafeReports  = 100    // queues between two calls of TakeUnsafeAcks
+)
+
+// ackWatch is what a heldList remembers to find the signs.
+type ackWatch struct {
+	active  time.Duration // monotonic: the last delivery or reply
+	slowest time.Duration // the longest time from active to a plain ack
+
+	depth  int32 // the most unanswered deliveries so far
+	acks   uint8 // since depth last rose, up to levelAcks
+	levels uint8 // the depths on which the client has settled since it last caught up, up to sharedLevels
+
+	plain  bool // the client uses plain acks
+	missed bool // its last get found nothing
+	unsafe bool // it has shown a sign
+}
+
+// delivered notes a delivery, with which the client has n unanswered ones.
+func (w *ackWatch) delivered(n int, now time.Duration) {
+	w.active, w.missed = now, false
+	if n == 1 && w.depth > 1 {
+		w.levels, w.acks = 0, 0
+	}
+	if n > int(w.depth) {
+		w.depth, w.acks = int32(n), 0
+	}
+}
+
+// watchAck examines a plain ack for a delivery in l. took is the time since the delivery or reply before it.
+func (ix *Index) watchAck(h *Holder, l *heldList, took time.Duration) {
+	w := &l.watch
+	w.plain, w.slowest = true, max(w.slowest, took)
+	if w.missed || w.acks == levelAcks {
+		return
+	}
+	if w.acks++; w.acks < levelAcks {
+		return
+	}
+	w.levels = min(w.levels+1, sharedLevels)
+	if levels := min(int(w.levels), len(l.items)); levels == sharedLevels || levels >= skipperLevels && l.skips() {
+		ix.noteUnsafe(h, l.queue, signGrowing)
+	}
+}
+
+// watchGet examines a get, before its result is known.
+func (ix *Index) watchGet(h *Holder, l *heldList) {
+	w := &l.watch
+	if l.stranded() && ix.mono-w.active > max(idleFor, idleFactor*w.slowest) {
+		w.active = ix.mono
+		ix.noteUnsafe(h, l.queue, signIdle)
+	}
+	w.missed = true
+}
+
+// watchClose examines a connection that its client closes.
+func (ix *Index) watchClose(h *Holder, l *heldList) {
+	if l.stranded() && (l.skips() || l.watch.levels >= skipperLevels) {
+		ix.noteUnsafe(h, l.queue, signClosed)
+	}
+}
+
+// stranded reports whether a client with plain acks and overlapping deliveries has unanswered ones, although the queue has no more work for it.
+func (l *heldList) stranded() bool {
+	return l.watch.plain && l.watch.missed && l.working > 0 && l.style != oneAtATime
+}
+
+// watchStray examines a plain ack of a holder that has no delivery from q. That happens in a connection pool. It is harmless if no job is
+// running, and expected from a client that has just reconnected.
+func (ix *Index) watchStray(h *Holder, q *Queue) {
+	if q.consumers == nil || q.consumers.Working == 0 {
+		return
+	}
+	if h.list(q) != nil || ix.now-max(q.consumers.orphaned, ix.tookOver) > lateAckFor {
+		ix.noteUnsafe(h, q, signStray)
+	}
+}
+
+// CountRefusedAck counts a plain ack that the server refuses. With noreply, nothing else would reveal it.
+func (ix *Index) CountRefusedAck(h *Holder, q *Queue) { ix.noteUnsafe(h, q, signRefused) }
+
+// UnsafeAck is a sign that a client's plain acks may delete the wrong jobs. It is immutable.
+type UnsafeAck struct {
+	Queue  string
+	Client Client
+	Sign   string // what the client did, as in "acked on a connection that held no job"
+	At     int64  // Unix ms
+}
+
+func (u *UnsafeAck) bytes() int64 {
+	if u == nil {
+		return 0
+	}
+	return int64(unsafe.Sizeof(*u)) + u.Client.textBytes()
+}
+
+func (ix *Index) noteUnsafe(h *Holder, q *Queue, sign string) {
+	if l := h.list(q); l != nil {
+		l.watch.unsafe = true
+		ix.finalizeProvisional(l)
+	}
+	u := &UnsafeAck{Queue: q.Name, Sign: sign, At: ix.now}
+	if h.Client != nil {
+		u.Client = *h.Client
+	}
+	ix.addConsumers(q)
+	last := q.consumers.LastUnsafeAck
+	if (last == nil || last.At/unsafeReportEvery != ix.now/unsafeReportEvery) && len(ix.unsafeAcks) < maxUnsafeReports {
+		ix.unsafeAcks = append(ix.unsafeAcks, u)
+	}
+	if ix.names[q.Name] == q { // a forgotten queue is no longer accounted for
+		ix.queueBytes += u.bytes() - last.bytes()
+	}
+	for _, a := range [...]*Activity{&q.consumers.Activity, &ix.activity} {
+		a.UnsafeAcks++
+		a.LastUnsafeAck = u
+	}
+}
+
+// TakeUnsafeAcks returns the signs that are to be logged since the last call.
+func (ix *Index) TakeUnsafeAcks() (found []*UnsafeAck) {
+	found, ix.unsafeAcks = ix.unsafeAcks, nil
+	return found
+}
