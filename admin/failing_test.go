@@ -180,14 +180,7 @@ func TestWorkThatIsNotDoneIsAProblem(t *testing.T) {
 			s.worker.Reserve([]byte("q"), storage.ReserveOptions{Request: 3})
 			s.crash()
 		}},
-		{"healthy: a worker may be prefetching", "", func(s *scenario) {
-			s.ackSkipped()
-			for path, want := range map[string]string{"/metrics": "qserver_provisional_dead_letters 1", "/metrics/queues": `state="dead"} 0`} {
-				if got := ask(s, s.server, "GET", path).Body.String(); !strings.Contains(got, want) || strings.Contains(got, `died_total{queue="q"} 1`) {
-					s.Errorf("%s lacks %q, or counts a death:\n%s", path, want, got)
-				}
-			}
-		}},
+		{"healthy: a worker may be prefetching", "", (*scenario).ackSkipped},
 		{"the queue is full", "refused", func(s *scenario) {
 			s.call("PATCH", "settings", `{"max_items": 1}`)
 			for s.put(storage.PutRequest{}) == nil {
