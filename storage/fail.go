@@ -57,7 +57,7 @@ func (c *Session) Requeue(name []byte, p Pick, delay time.Duration) error {
 func (c *Session) End(name []byte, p Pick, e queue.Report) error {
 	s := c.s
 	if (e.Cause == queue.CauseFailed || e.Delay > 0 || e.Position == settings.PositionBack) && !s.admission.paceRetry(c.willWait) {
-		e.Error = e.Error[:min(len(e.Error), ackBytes)]
+		e.Error = shortened(e.Error, ackBytes)
 	}
 	if e.Cause == queue.CauseReleased {
 		if s.lockIndex(); !s.admission.acksFitLocked(1) {
@@ -89,11 +89,21 @@ func (c *Session) End(name []byte, p Pick, e queue.Report) error {
 
 // keptErrorLocked returns a copy of as much of an error as its record has room for.
 func (c *committer) keptErrorLocked(text []byte) []byte {
-	text = text[:min(len(text), queue.MaxError)]
-	if !c.admission.acksFitLocked(deathRecords + int64(len(text))/ackBytes) {
-		text = text[:min(len(text), ackBytes)]
+	n := min(len(text), queue.MaxError)
+	if !c.admission.acksFitLocked(deathRecords + int64(n)/ackBytes) {
+		n = ackBytes
 	}
-	return bytes.Clone(text)
+	return shortened(text, n)
+}
+
+// shortened returns a copy of text that has at most n bytes. An ellipsis marks a cut.
+func shortened(text []byte, n int) []byte {
+	const ellipsis = "..."
+	kept := bytes.Clone(text[:min(len(text), n)])
+	if n < len(text) {
+		copy(kept[n-len(ellipsis):], ellipsis)
+	}
+	return kept
 }
 
 // deathRecords is the room that the record of a dead letter needs in the log, in acks.

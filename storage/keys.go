@@ -150,10 +150,8 @@ func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rule
 	case rules != nil && exceeds(rules, q, old, int64(len(p.Body))):
 		c.s.ix.CountRefusal(q)
 		err = ErrNotStored
-	case p.Expire.IsZero() || p.Expire.UnixMilli() > now:
+	default:
 		return true, nil
-	case found: // as if the replacement had expired at once
-		c.cancelLocked(old)
 	}
 	c.dependOnKeyLocked()
 	return false, err

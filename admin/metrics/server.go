@@ -18,6 +18,7 @@ type Clients struct {
 	ProtocolErrors                 uint64
 	RefusedLogins, RefusedCommands uint64
 	Commands                       map[string]histogram.Counts[uint64] // how long they took, by kind
+	NoreplyErrors                  uint64
 }
 
 // Replica is a server that has, or gets, what another one has.
@@ -73,6 +74,8 @@ var leaderFamilies = []family[storage.Stats]{
 		gauge, "", one(func(s *storage.Stats) float64 { return float64(s.Provisional) })},
 	{"qserver_unsafe_acks_total", "Signs that a client's acks without a receipt can delete the wrong job.", counter, "",
 		one(func(s *storage.Stats) float64 { return float64(s.UnsafeAcks) })},
+	{"qserver_enqueues_deduplicated_total", "Enqueues discarded because their dedup ID was known.", counter, "",
+		one(func(s *storage.Stats) float64 { return float64(s.Deduplicated) })},
 	{"qserver_enqueues_refused_total", "Enqueues refused, by reason: queue_full (max_items or max_bytes), too_large or memory.", counter, "reason", []series[storage.Stats]{
 		{"queue_full", func(s *storage.Stats) float64 { return float64(s.Refused - s.TooLarge) }},
 		{"too_large", func(s *storage.Stats) float64 { return float64(s.TooLarge) }},
@@ -120,6 +123,8 @@ var clientFamilies = []family[Clients]{
 	{"qserver_sent_bytes_total", "Bytes sent on the memcached port.", counter, "", one(func(c *Clients) float64 { return float64(c.BytesWritten) })},
 	{"qserver_protocol_errors_total", "Malformed memcached commands.", counter, "",
 		one(func(c *Clients) float64 { return float64(c.ProtocolErrors) })},
+	{"qserver_noreply_errors_total", "Commands with noreply that were rejected or had no effect. Their clients were not told.", counter, "",
+		one(func(c *Clients) float64 { return float64(c.NoreplyErrors) })},
 	{"qserver_refused_total", "Failed logins and denied commands on the memcached port.",
 		counter, "what", []series[Clients]{
 			{"login", func(c *Clients) float64 { return float64(c.RefusedLogins) }},

@@ -48,6 +48,7 @@ var scenarios = []scenario{
 		return !s.framework || strings.HasPrefix(s.name, "laravel") && runsTransport(s)
 	}},
 	{name: "wrong server", run: (*trial).wrongServer, only: isLanguage},
+	{name: "no key options", run: (*trial).noKeyOptions, only: isLanguage},
 	{name: "wrong certificate", run: (*trial).wrongCertificate, only: isLanguage},
 
 	{name: "repeated enqueue", run: (*trial).repeatedEnqueue},

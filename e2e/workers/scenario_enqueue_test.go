@@ -106,6 +106,21 @@ func (c *trial) wrongServer() {
 	c.wantRaised(c.produce("qserver://"+cache.Addr().String()+"?timeout=50&retry=0"), "STAT pid|not qserver", "job")
 }
 
+// noKeyOptions uses a server that would take options for a part of the queue's name.
+func (c *trial) noKeyOptions() {
+	for _, flags := range [][]string{nil, {"-auth-file", c.authFile()}} {
+		c.serve(append(flags, "-key-options", "off")...)
+		address := patientURL(withLogin("ann", "s3cret", c.server.Addr))
+		w := c.work(workerOptions{url: address})
+		w.stopping = true
+		c.wantRaised(c.produce(address), "-key-options off", "job")
+		c.await("the worker's exit", func() bool { return !w.Running() || c.Failed() })
+		if !strings.Contains(w.Output(), "-key-options off") {
+			c.Fatalf("the worker printed %q, want the flag", w.Output())
+		}
+	}
+}
+
 // pipelinedBulk delays each chunk of responses. A client that awaits each response gets one chunk per job.
 func (c *trial) pipelinedBulk() {
 	c.serve()

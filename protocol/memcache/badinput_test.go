@@ -122,7 +122,7 @@ func TestBadInput(t *testing.T) {
 		{"OPTIONS", "OPTIONS * HTTP/1.1\r\n", "", true},
 		{"DELETE", "DELETE /x HTTP/1.1\r\n", "", true},
 		{"HTTP/2 preface", "PRI * HTTP/2.0\r\n", "", true},
-		{"lower-case get is unaffected", "get a HTTP/1.1\r\n", "CLIENT_ERROR unknown queue option (see -key-options)\r\n", false},
+		{"lower-case get is unaffected", "get a HTTP/1.1\r\n", "CLIENT_ERROR unknown queue option (see -key-options): \"1.1\" is not an option\r\n", false},
 		{"POST with a set", "POST /x HTTP/1.1\r\nHost: a\r\n\r\nset pwned 0 0 1\r\nx\r\n", "", true},
 		{"POST", "POST\r\n", "", true},
 		{"Host", "Host: a\r\n", "", true},

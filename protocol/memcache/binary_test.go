@@ -227,7 +227,7 @@ func TestBinaryLimits(t *testing.T) {
 		{"key of 250", set(repeat("k", 250), "x"), "SET 0000 opaque=1"},
 		{"key with a blank", set("a b", inner), "SET 0004 opaque=1 value=Invalid arguments"},
 		{"no key", set("", inner), "SET 0004 opaque=1 value=Invalid arguments"},
-		{"bad option", set("q/bogus", inner), "SET 0004 opaque=1 value=unknown queue option (see -key-options)"},
+		{"bad option", set("q/bogus", inner), "SET 0004 opaque=1 value=unknown queue option (see -key-options): \"bogus\" is not an option"},
 		{"no extras", binaryRequest(0x01, nil, "q", inner, 1, 0), "SET 0004 opaque=1 value=Invalid arguments"},
 		{"get with a value", binaryRequest(0x00, nil, "q", inner, 1, 0), "GET 0004 opaque=1 value=Invalid arguments"},
 		{"key longer than the body", "\x80\x01\x00\x09\x08\x00\x00\x00\x00\x00\x00\x04\x00\x00\x00\x01" + repeat("\x00", 8) + "abcd", "SET 0004 opaque=1 value=Invalid arguments"},

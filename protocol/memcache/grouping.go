@@ -30,7 +30,7 @@ func checkReplace(k *wire.Key) error {
 	case k.Options&wire.JobOptions != 0:
 		return wire.ErrReplace
 	}
-	return wire.ErrOption
+	return k.Refuse(k.Options, "needs key= in a replace")
 }
 
 // cancel runs `delete QUEUE/key=K`. If it returns false, it has sent the error.

@@ -42,7 +42,7 @@ func TestEveryVerbAndOption(t *testing.T) {
 					c.do("set q 0 0 1\r\nx\r\n", "STORED\r\n")
 					c.send(fmt.Sprintf(tt.line, "q/"+option))
 					got, want := c.line(), slices.Contains(tt.takes, option)
-					if (got != refused) != want || strings.Contains(got, "ERROR") && want {
+					if strings.HasPrefix(got, refused) == want || strings.Contains(got, "ERROR") && want {
 						t.Errorf("%s: got %q, want taken %v", option, got, want)
 					}
 					if !want {
@@ -50,7 +50,7 @@ func TestEveryVerbAndOption(t *testing.T) {
 						if q := s.queue("q"); q.Reserved != 0 {
 							t.Errorf("%s: refused, and %d messages reserved", option, q.Reserved)
 						}
-						c.do(strings.Replace(fmt.Sprintf(tt.line, "q/"+option), "\r\n", " noreply\r\n", 1), noreplyAnswer(tt.verb, refused))
+						c.do(strings.Replace(fmt.Sprintf(tt.line, "q/"+option), "\r\n", " noreply\r\n", 1), noreplyAnswer(tt.verb, got))
 						c.wantOpen()
 					}
 					c.nc.Close()

@@ -105,7 +105,7 @@ func (c *conn) deleteDead() bool {
 	k := &c.cmd.Key
 	err := c.allowed(access.Manage)
 	if err == nil && (k.Options != wire.OptDead || k.Receipt != 0) { // from meta flags or the binary CAS
-		err = wire.ErrOption
+		err = k.Refuse(wire.OptDead, "cannot be combined with a receipt or the flag I")
 	}
 	if err != nil {
 		c.fail(err)

@@ -64,7 +64,7 @@ func refusedSet(rng *rand.Rand, limit int) (in, answer string) {
 	effect := pick("flush_all\r\n", "set pwned 0 0 1\r\nx\r\n", "delete victim\r\n", "get victim\r\n", "quit\r\n", "version\r\n")
 	body := pick("", "\r\n", "x\r\n", "\n") + strings.Repeat(effect, 1+rng.IntN(20))
 	verb, key, flags, exptime, tail := pick("set", "add", "replace", "SET"), "q", "0", "0", ""
-	const option = "CLIENT_ERROR unknown queue option (see -key-options)\r\n"
+	const option = "CLIENT_ERROR unknown queue option (see -key-options): "
 	switch answer = format; rng.IntN(11) {
 	case 0:
 		key = strings.Repeat("k", 251+rng.IntN(2000))
@@ -77,6 +77,9 @@ func refusedSet(rng *rand.Rand, limit int) (in, answer string) {
 			answer = "CLIENT_ERROR invalid value for queue option delay: expected 0 to 315360000 seconds, or a duration such as 5m, up to 3650d\r\n"
 		case key == "q/pri=4294967296":
 			answer = "CLIENT_ERROR invalid value for queue option pri: expected a number from 0 to 4294967295\r\n"
+		default:
+			answer += map[string]string{"q/bogus": `"bogus" is not an option`, "q/": `"" is not an option`,
+				"q/t=5": "t does not apply to this command", "q/id=3": "id needs fail"}[key] + "\r\n"
 		}
 	case 3:
 		flags = pick("-1", "4294967296", "x", "1.5", "+1")
@@ -93,7 +96,7 @@ func refusedSet(rng *rand.Rand, limit int) (in, answer string) {
 	case 9:
 		body, answer = strings.Repeat(effect, 1+limit/len(effect)), large
 	case 10:
-		verb, key, answer = "cas", "q/delay=5", option
+		verb, key, answer = "cas", "q/delay=5", option+"delay does not apply to this command\r\n"
 		tail = " 1"
 	}
 	if rng.IntN(3) == 0 && !strings.Contains(tail, "noreply") {

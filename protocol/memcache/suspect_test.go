@@ -50,7 +50,7 @@ func TestConcurrentOption(t *testing.T) {
 		crashing.do("mg q v\r\nmg q v\r\n", "VA 1\r\n1\r\nVA 1\r\n2\r\n")
 		crashing.close()
 		sleep(1)
-		c.do("get q/peek/concurrent\r\n", "CLIENT_ERROR unknown queue option (see -key-options)\r\n")
+		c.do("get q/peek/concurrent\r\n", "CLIENT_ERROR unknown queue option (see -key-options): peek cannot be combined with concurrent\r\n")
 		c.do(strings.Repeat("mg r v h Lor=q,concurrent\r\n", 3), "VA 1 h1\r\n1\r\nVA 1 h0\r\n3\r\nEN\r\n")
 		c.do("md q\r\nget q/concurrent\r\n", "HD\r\nVALUE q/concurrent 0 1\r\n2\r\nEND\r\n")
 	})

@@ -54,6 +54,7 @@ func clientMetrics(st memcache.Stats) metrics.Clients {
 		BytesRead:       st.BytesRead,
 		BytesWritten:    st.BytesWritten,
 		ProtocolErrors:  st.ProtocolErrors,
+		NoreplyErrors:   st.NoreplyErrors,
 		RefusedLogins:   st.AuthErrors,
 		RefusedCommands: st.Denied,
 		Commands:        st.Times,

@@ -262,12 +262,15 @@ func (c *Command) ParseVerbosity() error {
 // ParseFlushAll parses `[0] [noreply]`. A purge can't be delayed.
 func (c *Command) ParseFlushAll() error {
 	c.takeNoReply()
-	word, _ := CutWord(c.Args)
-	if len(word) == 0 || string(word) == "noreply" {
-		return nil
+	word, rest := CutWord(c.Args)
+	if len(word) > 0 && string(word) != "noreply" {
+		if delay, ok := parseExptime(word); !ok || delay != 0 {
+			return ErrExptime
+		}
+		word, rest = CutWord(rest)
 	}
-	if delay, ok := parseExptime(word); !ok || delay != 0 {
-		return ErrExptime
+	if !c.atEnd(word, rest) {
+		return ErrFormat
 	}
 	return nil
 }
@@ -275,9 +278,12 @@ func (c *Command) ParseFlushAll() error {
 // ParseFlush parses Kestrel's `<key> [noreply]`.
 func (c *Command) ParseFlush(plain bool) error {
 	c.takeNoReply()
-	key, _ := CutWord(c.Args)
+	key, rest := CutWord(c.Args)
 	if len(key) == 0 {
 		return ErrUnknown
+	}
+	if !c.atEnd(CutWord(rest)) {
+		return ErrFormat
 	}
 	return c.Key.Parse(key, 0, plain)
 }

@@ -7,7 +7,7 @@ var (
 	ErrUnknown     = errors.New("ERROR")
 	ErrFormat      = errors.New("CLIENT_ERROR bad command line format")
 	ErrLength      = errors.New("CLIENT_ERROR bad command line format") // the end of the command's body is unknown
-	ErrOption      = errors.New("CLIENT_ERROR unknown queue option (see -key-options)")
+	ErrOption      = errors.New("CLIENT_ERROR " + unknownOption)
 	ErrDeleteUsage = errors.New("CLIENT_ERROR bad command line format.  Usage: delete <key> [noreply]")
 	ErrExptime     = errors.New("CLIENT_ERROR invalid exptime argument")
 	ErrDelta       = errors.New("CLIENT_ERROR invalid numeric delta argument")
@@ -36,7 +36,7 @@ func BinaryError(err error) (Status, string) {
 	case errors.Is(err, ErrTooLarge):
 		return StatusTooLarge, "Too large."
 	case errors.Is(err, ErrOption):
-		return StatusInvalid, "unknown queue option (see -key-options)"
+		return StatusInvalid, unknownOption
 	}
 	return StatusInvalid, "Invalid arguments"
 }

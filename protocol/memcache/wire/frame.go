@@ -51,7 +51,7 @@ type Frame struct {
 	Opaque       uint32
 	CAS          uint64
 	Flags        uint32 // of the extras
-	Exptime      int64  // of the extras, as sent: a signed number
+	Exptime      int64  // of the extras, as sent; it can be negative
 	Delta        uint64 // of the extras of incr and decr
 }
 
@@ -152,14 +152,24 @@ func (f *Frame) ParseExtras(b []byte) {
 	switch f.Verb {
 	case VerbSet, VerbAdd, VerbReplace:
 		f.Flags = binary.BigEndian.Uint32(b)
-		f.Exptime = int64(int32(binary.BigEndian.Uint32(b[4:])))
+		f.Exptime = frameExptime(b[4:])
 	case VerbIncr, VerbDecr:
 		f.Delta = binary.BigEndian.Uint64(b)
 	case VerbTouch, VerbGat, VerbFlushAll:
 		if len(b) == 4 {
-			f.Exptime = int64(int32(binary.BigEndian.Uint32(b)))
+			f.Exptime = frameExptime(b)
 		}
 	}
+}
+
+// frameExptime reads an expiration. Its 32 bits carry both negative durations and Unix times after January 2038, so only the last ten
+// years of their range, from 2096, are negative.
+func frameExptime(b []byte) int64 {
+	n := int64(binary.BigEndian.Uint32(b))
+	if n >= 1<<32-maxDelay {
+		n -= 1 << 32
+	}
+	return n
 }
 
 // AppendGet appends a get as a request that Parse and ParseExtras read back.

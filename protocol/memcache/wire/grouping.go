@@ -70,11 +70,11 @@ func checkName(option, encoded []byte) error {
 	return nil
 }
 
-// misplaced returns the error for an option that the command does not take, or that is repeated.
-func misplaced(opt, allowed OptionSet) error {
+// misplaced returns the error for an option that the command does not take.
+func (k *Key) misplaced(opt OptionSet) error {
 	switch {
-	case opt&JobOptions&^allowed == 0:
-		return ErrOption
+	case opt&JobOptions == 0:
+		return k.Refuse(opt, "does not apply to this command")
 	case opt == OptKey:
 		return errKeyUse
 	}
@@ -89,7 +89,7 @@ func (k *Key) checkJobOptions(allowed OptionSet) error {
 	case allowed&OptRelease != 0 && o != OptKey:
 		return ErrCancel
 	case o&(OptFail|OptWorker) != 0:
-		return misplaced(o&JobOptions, 0)
+		return k.misplaced(o & JobOptions)
 	case o&(OptGroup|OptGroupLimit) == OptGroupLimit:
 		return errLimitAlone
 	}

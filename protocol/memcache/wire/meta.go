@@ -118,6 +118,9 @@ func (m *Meta) parseFlag(verb Verb, flag byte, value []byte) error {
 			return m.parseMode(value, "EAPRS", ErrSetMode)
 		}
 		return m.parseMode(value, "ID+-", ErrArithmeticMode)
+	case 'P': // for proxies
+	default: // t60 for T60, or I60 for I T60, would lose its time
+		ok = len(value) == 0
 	}
 	if !ok {
 		return ErrToken
@@ -146,6 +149,10 @@ func (m *Meta) parseMode(value []byte, modes string, wrong error) error {
 func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 	if m.Has('I') && allowed&OptRelease != 0 && m.Exptime != -1 {
 		allowed |= impliedRelease
+	}
+	if plain && firstOption(m.options, ^OptionSet(0)) != "" { // any other L is a hint for a proxy
+		*k = Key{Raw: m.Key, Name: m.Key}
+		return ErrOptionsOff
 	}
 	if len(m.options) == 0 && !m.Has('b') || plain && !m.Has('b') {
 		return k.Parse(m.Key, allowed, plain)

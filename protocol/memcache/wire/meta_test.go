@@ -53,7 +53,7 @@ func TestMetaKey(t *testing.T) {
 		{"base64 and L", "cQ== b Ldelay=5", false, "q", nil},
 		{"not base64", "c b", false, "", wire.ErrKeyEncoding},
 		{"base64 of a blank", "IA== b", false, "", wire.ErrFormat},
-		{"L is for proxies only where keys are plain", "q/x Ldelay=5", true, "q/x", nil},
+		{"L is for proxies only where keys are plain", "q/x Lpath", true, "q/x", nil},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			var m wire.Meta

@@ -7,7 +7,7 @@ import (
 	"qserver/internal/value"
 )
 
-// valueError reports a known key option with an invalid value. It matches ErrOption.
+// valueError says why the options of a command are refused. It matches ErrOption.
 type valueError string
 
 func (e valueError) Error() string { return "CLIENT_ERROR " + string(e) }

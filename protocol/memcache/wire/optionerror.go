@@ -1,0 +1,54 @@
+package wire
+
+import (
+	"bytes"
+	"fmt"
+)
+
+// ErrOptionsOff refuses a client that relies on options where keys are plain. It matches ErrOption.
+var ErrOptionsOff error = valueError("this client needs queue options, but the server runs with -key-options off")
+
+// unknownOption begins the error for an option that a command cannot have. The client packages match these words.
+const unknownOption = "unknown queue option (see -key-options)"
+
+// Refuse returns the error for the first of the key's options that is in set. reason follows its name. The error matches ErrOption.
+func (k *Key) Refuse(set OptionSet, reason string) error {
+	return valueError(unknownOption + ": " + k.optionName(set) + " " + reason)
+}
+
+// optionName returns the name, as sent, of the first of the key's options that is in set.
+func (k *Key) optionName(set OptionSet) string {
+	_, options := cutOption(k.Raw)
+	return firstOption(options, set)
+}
+
+// firstOption is optionName for a list that slashes or, as in the flag L, commas separate. It returns "" if there is none.
+func firstOption(list []byte, set OptionSet) string {
+	for word := range bytes.FieldsFuncSeq(list, func(r rune) bool { return r == '/' || r == ',' }) {
+		if name, _, valued := bytes.Cut(word, []byte{'='}); optionNamed(name, valued)&set != 0 {
+			return string(name)
+		}
+	}
+	return ""
+}
+
+// misspelled returns the error for a word that optionNamed does not know.
+func misspelled(name []byte, valued bool) error {
+	format := "%s needs a value"
+	if optionNamed(name, !valued) == 0 {
+		format = "%+.32q is not an option" // some libraries have a small buffer for a response line
+	} else if valued {
+		format = "%s takes no value"
+	}
+	return valueError(unknownOption + ": " + fmt.Sprintf(format, string(name)))
+}
+
+// excludes returns an error if the key has one of others beside opt.
+func (k *Key) excludes(opt, others OptionSet) error {
+	opt &= k.Options
+	opt &= -opt // of several, one is enough
+	if others &= k.Options &^ opt; opt == 0 || others == 0 {
+		return nil
+	}
+	return k.Refuse(opt, "cannot be combined with "+k.optionName(others))
+}
