@@ -244,7 +244,11 @@ func TestWhatFewRightsTell(t *testing.T) {
 	id, _, _ = strings.Cut(id, `"`)
 	for _, request := range []string{"GET /api/v1/cron/daily", "POST /api/v1/cron/daily/run", "DELETE /api/v1/cron/daily", "PUT /api/v1/cron/daily",
 		"GET /api/v1/actions/" + id, "DELETE /api/v1/actions/" + id} {
-		w := as(t, s, "shop", request, `{"queue": "mail.new", "line": "@daily"}`)
+		body := ""
+		if strings.HasPrefix(request, "PUT") {
+			body = `{"queue": "mail.new", "line": "@daily"}`
+		}
+		w := as(t, s, "shop", request, body)
 		if w.Code != 403 || strings.Contains(w.Body.String(), "hidden") {
 			t.Errorf("%s: %d %s, want 403 without the queue's name", request, w.Code, w.Body)
 		}

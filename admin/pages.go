@@ -24,7 +24,7 @@ func (s *Server) serveDashboard(w http.ResponseWriter, r *http.Request) {
 	}
 	r = r.Clone(r.Context())
 	r.URL = to
-	s.route(w, r)
+	s.routeTo(s.serve, w, r) // the query may have parameters that only the page uses
 }
 
 // servePlain answers a request for a page without JavaScript, with what the API tells its sender. It returns false for all other requests.

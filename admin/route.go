@@ -11,15 +11,27 @@ import (
 )
 
 // route finds the handler by the path as it was sent. A ServeMux would redirect queue names such as ".." and "a//b".
-func (s *Server) route(w http.ResponseWriter, r *http.Request) {
+func (s *Server) route(w http.ResponseWriter, r *http.Request) { s.routeTo(s.serveChecked, w, r) }
+
+// routeTo authenticates a request and passes it to serve.
+func (s *Server) routeTo(serve func(http.ResponseWriter, *http.Request, endpoint, sender), w http.ResponseWriter, r *http.Request) {
 	r.URL.RawPath = escapeRest(r.URL.RawPath)
 	e := s.find(r)
 	if e.Handler != routes.Health {
 		s.awaitRelease(r.Context())
 	}
 	if from, ok := s.authenticate(w, r, e.Flags); ok {
-		s.serve(w, r, e, from)
+		serve(w, r, e, from)
 	}
+}
+
+// serveChecked is serve for a request as its client sent it.
+func (s *Server) serveChecked(w http.ResponseWriter, r *http.Request, e endpoint, from sender) {
+	if err := checkInput(r, e.Route); err != nil {
+		fail(w, r, http.StatusBadRequest, err.Error())
+		return
+	}
+	s.serve(w, r, e, from)
 }
 
 // escapeRest escapes what a client has sent as it is in the path, but should have escaped. Otherwise EscapedPath would write the path anew, and forget

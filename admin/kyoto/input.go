@@ -33,6 +33,10 @@ func (c *call) readInput() (map[string]string, error) {
 		decodeForm(in, body)
 	case tsvType:
 		decodeTSV(in, body, codec)
+	default:
+		if Changes(c.r.URL.Path) && strings.Trim(body, "{} \r\n") != "" { // some HTTP clients send {} for no parameters
+			return nil, &rpcError{http.StatusBadRequest, "the body would be ignored: its Content-Type must be " + formType + " or " + tsvType}
+		}
 	}
 	return in, nil
 }

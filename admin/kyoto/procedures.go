@@ -126,6 +126,13 @@ func (c *call) prepare(p procedure, name string) error {
 			return &rpcError{http.StatusNotImplemented, "not implemented: " + key}
 		}
 	}
+	if Changes(name) {
+		for key := range c.in {
+			if key == "name" || routes.IsInstruction(key) {
+				return &rpcError{http.StatusBadRequest, fmt.Sprintf("parameter %s would be ignored: %s applies to the whole server", key, name)}
+			}
+		}
+	}
 	if !p.store {
 		return nil
 	}
