@@ -184,6 +184,9 @@ func putBack(ctx context.Context, path string, from uint64, again bool, to targe
 	if p.keyless > 0 {
 		fmt.Fprintf(stdout, "%d enqueued without a job key: another message has that key\n", p.keyless)
 	}
+	if p.stripped > 0 {
+		fmt.Fprintf(stdout, "%d enqueued without a trace or lease that cannot be sent to this server as a key option\n", p.stripped)
+	}
 	if shared > 0 {
 		fmt.Fprintf(stdout, "%d skipped: only updates the body of a message that both servers had\n", shared)
 	}
@@ -192,10 +195,11 @@ func putBack(ctx context.Context, path string, from uint64, again bool, to targe
 
 // putter speaks to a memcached port.
 type putter struct {
-	conn    net.Conn
-	in      *bufio.Reader
-	options bool // the server reads options in keys
-	keyless int  // messages that lost their job key
+	conn     net.Conn
+	in       *bufio.Reader
+	options  bool // the server reads options in keys
+	keyless  int  // messages that lost their job key
+	stripped int  // messages that lost their trace or lease
 }
 
 const putTimeout = 30 * time.Second // for each message
@@ -288,14 +292,32 @@ func (m *leftover) jobOptions() (options []string) {
 	return options
 }
 
-// put enqueues a message with its priority, delay, flags, expiry time, group and job key. If another message has the key, either may be the
+// deliveryOptions returns the key options for the message's lease and trace. It counts a message that loses either.
+func (p *putter) deliveryOptions(m *leftover) (options []string) {
+	f := m.op.More
+	if f == nil || f.Lease == 0 && len(f.Trace) == 0 {
+		return nil
+	}
+	if p.options && f.Lease > 0 {
+		options = append(options, fmt.Sprintf("lease=%dms", f.Lease))
+	}
+	trace := string(f.Trace) // the HTTP API accepts any text
+	if !p.options || strings.ContainsFunc(trace, func(r rune) bool { return r <= ' ' || r > '~' || r == '/' || r == ',' }) {
+		p.stripped++
+	} else if trace != "" {
+		options = append(options, "trace="+trace)
+	}
+	return options
+}
+
+// put enqueues a message with its options, flags and expiry time. If another message has its job key, either may be the
 // newer one, so put keeps both and enqueues this one without the key.
 func (p *putter) put(m *leftover) error {
 	key, err := p.key(m)
 	if err != nil {
 		return err
 	}
-	expire, options := (m.op.Expire+999)/1000, m.jobOptions()
+	expire, options := (m.op.Expire+999)/1000, append(p.deliveryOptions(m), m.jobOptions()...)
 	metaSet := func(mode byte) (string, error) { // the flag L holds options that are too long for a key
 		return p.request(fmt.Appendf(nil, "ms %s %d F%d T%d M%c L%s\r\n", key, len(m.body), m.op.Flags, expire, mode, strings.Join(options, ",")), m.body)
 	}

@@ -98,3 +98,27 @@ func TestPutRefusesGroupsWithoutKeyOptions(t *testing.T) {
 		t.Errorf("got %v, want %q", err, want)
 	}
 }
+
+func TestPutKeepsLeaseAndTrace(t *testing.T) {
+	path := divergedFile(t, func(write func(queue.Op, string) uint64) {
+		write(queue.Op{Kind: queue.KindCreate, Queue: 1, Name: []byte("mail")}, "")
+		for i, trace := range []string{"r7", "a,b c"} {
+			write(queue.Op{Kind: queue.KindEnqueue, Queue: 1, ID: uint64(2 + i), Pri: 1024, More: &queue.Fields{Lease: 3_600_000, Trace: []byte(trace)}}, "job")
+		}
+	})
+	s := servertest.Start(t, "-sync", "never")
+	var out bytes.Buffer
+	if err := putBack(t.Context(), path, 0, false, target{address: s.Addr()}, &out); err != nil || !strings.Contains(out.String(), "1 enqueued without a trace or lease") {
+		t.Errorf("got %q, %v, want one lost trace", &out, err)
+	}
+	c := memcache.New(s.Addr())
+	c.Timeout = putTimeout
+	defer c.Close()
+	items, err := c.GetMulti([]string{"mail", "mail/info"})
+	if err != nil || len(items) != 2 {
+		t.Fatalf("got %v, %v", items, err)
+	}
+	if info := string(items["mail/info"].Value); !strings.Contains(info, `"trace":"r7"`) || !strings.Contains(info, `"lease_ms":3`) {
+		t.Errorf("got %s, want the trace and the lease", info)
+	}
+}
