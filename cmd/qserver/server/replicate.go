@@ -50,7 +50,7 @@ func newReplica(s *instance, address string) *replica {
 func (s *instance) newSlave() *replication.Slave {
 	c := s.config
 	return &replication.Slave{SID: c.SID, Address: s.replica.address, Store: s.store, Dir: s.data, Secret: s.secret, Interval: c.RecordPause,
-		TLS: s.credentials.peers.Config, Version: version, Log: s.log}
+		TLS: s.credentials.peers.Config, Version: version, Log: s.log, Serves: s.replica.master}
 }
 
 // firstCopy gets a copy of the master's messages for a slave with an empty folder. The memcached port opens afterwards.
@@ -81,7 +81,7 @@ func (s *instance) firstCopy(ctx context.Context) error {
 			s.recovery.now.Store(&text)
 		}
 	}()
-	err := slave.Run(ctx)
+	err := s.runFirstSlave(ctx, slave)
 	cancel()
 	<-told
 	if !errors.Is(err, replication.ErrCopyReady) {
@@ -96,6 +96,22 @@ func (s *instance) firstCopy(ctx context.Context) error {
 	}
 	s.store = st
 	return nil
+}
+
+// runFirstSlave runs the slave of firstCopy. Meanwhile the server responds to other slaves, because its master may be one of them.
+func (s *instance) runFirstSlave(ctx context.Context, slave *replication.Slave) error {
+	r := s.replica
+	publish := func(slave *replication.Slave) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.slave = slave
+	}
+	publish(slave)
+	defer publish(nil)
+	s.writeToken()
+	r.master.Attach(s.store)
+	defer r.master.Detach()
+	return slave.Run(ctx)
 }
 
 // writeToken stores the password with which commands and slaves on this machine authenticate.

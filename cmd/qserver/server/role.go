@@ -101,7 +101,13 @@ func (r *replica) beginChange(ctx context.Context) (st *storage.Store, changing 
 	defer r.mu.Unlock()
 	if r.store == nil {
 		r.change.Unlock()
-		return nil, nil, nil, refusal(http.StatusServiceUnavailable, "this server is not ready: it is recovering, waiting for its first snapshot, or shutting down")
+		why := "it is recovering, waiting for its first snapshot, or shutting down"
+		if r.slave != nil {
+			if failure := r.slave.Status().Error; failure != "" {
+				why += "; " + failure
+			}
+		}
+		return nil, nil, nil, refusal(http.StatusServiceUnavailable, "this server is not ready: %s", why)
 	}
 	changing, r.cancelChange = context.WithCancel(ctx)
 	return r.store, changing, func() { r.cancelChange(); r.change.Unlock() }, nil

@@ -1,0 +1,51 @@
+package replication
+
+import (
+	"crypto/rand"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// upstreamHeader is part of the response to an upgrade. It lists the slaves from the responding server up to the master, as far as that server
+// knows them, each as "ID ADDRESS": a random ID, and the address that it follows. A slave that finds its own ID there is part of a cycle.
+const upstreamHeader = "Qserver-Upstream"
+
+// maxUpstream limits that list.
+const maxUpstream = 16
+
+// noteUpstream records the list that the master has sent, for this server's own slaves. It returns an error if the list shows a cycle.
+func (s *Slave) noteUpstream(list []string) error {
+	if s.Serves == nil {
+		return nil
+	}
+	if s.id == "" {
+		s.id = rand.Text()
+	}
+	own := slices.IndexFunc(list, func(hop string) bool { return strings.HasPrefix(hop, s.id) })
+	if own >= 0 {
+		list = list[:own]
+	}
+	list = append([]string{s.id + " " + s.address()}, list[:min(len(list), maxUpstream)]...)
+	s.Serves.upstream.Store(&list)
+	if own < 0 {
+		return nil
+	}
+	addresses := make([]string, len(list))
+	for i, hop := range list {
+		_, addresses[i], _ = strings.Cut(hop, " ")
+	}
+	return fmt.Errorf("replication cycle: this server follows %s, which is this server, so there is no master; dual masters are not supported: "+
+		"start one server without -mhost, or promote it if it has data", strings.Join(addresses, ", which follows "))
+}
+
+// upstreamLines returns the lines of upstreamHeader. A server that follows none has none.
+func (m *Master) upstreamLines() string {
+	var lines strings.Builder
+	if list := m.upstream.Load(); list != nil {
+		for _, hop := range *list {
+			fmt.Fprintf(&lines, "%s: %s\r\n", upstreamHeader, hop)
+		}
+	}
+	return lines.String()
+}
