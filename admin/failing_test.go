@@ -176,6 +176,8 @@ func TestWorkThatIsNotDoneIsAProblem(t *testing.T) {
 		{"a worker hangs on the last job", "overdue", func(s *scenario) { s.take(storage.ReserveOptions{}); time.Sleep(time.Hour) }},
 		{"a worker skips a job and exits", "dead", func(s *scenario) { s.ackSkipped(); s.crash() }},
 		{"a worker skips a job and runs out of work", "unsafe_acks", func(s *scenario) {
+			s.take(storage.ReserveOptions{})
+			s.must(s.worker.Ack([]byte("q"), storage.Pick{}))
 			s.ackSkipped()
 			s.worker.Reserve([]byte("q"), storage.ReserveOptions{Request: 3})
 			s.crash()

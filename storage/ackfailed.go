@@ -12,16 +12,15 @@ const maxClassRead = 1 << 20
 // is removed, and the failure is counted with its reason and its job class.
 func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	s := c.s
-	if err := c.lockForAcks(failedRecords); err != nil {
+	r, skipped, err := c.lockAndPickForAck(failedRecords, queue.ToAck, name, p)
+	if err != nil {
 		return err
 	}
-	r, err := c.pickForAckLocked(queue.ToAck, name, p)
-	if r == nil {
-		if err == nil { // the message was kept, but some job has failed
-			s.ix.CountUnloggedFailure(s.ix.Lookup(name), s.keptErrorLocked(reason))
-		}
+	if skipped {
+		s.ix.CountUnloggedFailure(r.Msg.Queue(), s.keptErrorLocked(reason))
+		c.keepSkippedLocked(r)
 		s.unlockIndex()
-		return err
+		return nil
 	}
 	h := s.heldLocked(r)
 	s.unlockIndex()

@@ -25,27 +25,46 @@ const skippedRecords = deathRecords + int64(queue.SkippedTextBytes)/ackBytes
 // provenAcksAtOnce is how many provisional dead letters are removed under one lock. The timekeeper continues with the rest.
 const provenAcksAtOnce = 1000
 
-// pickForAckLocked returns the reservation that an ack is to remove. It returns neither that nor an error if it has kept a skipped message.
-func (c *Session) pickForAckLocked(intent queue.Intent, name []byte, p Pick) (*queue.Reservation, error) {
+// lockAndPickForAck locks the index once the log has room for n acks, and finds the reservation that an ack selects. If skipped is true, the
+// caller must keep its message. After an error, the index is not locked.
+func (c *Session) lockAndPickForAck(n int64, intent queue.Intent, name []byte, p Pick) (r *queue.Reservation, skipped bool, err error) {
 	s, plain := c.s, p.Receipt == 0 && p.Tag == nil
+	keeps := plain && s.opts.PlainAcks == KeepSkipped
+	err = c.lockForAcks(n)
+	if err == nil && keeps && c.held.MaySkip(s.ix.Lookup(name)) && !s.admission.acksFitLocked(skippedRecords) {
+		s.unlockIndex()
+		c.willWait()
+		_ = s.makeRoom(skippedRecords * ackBytes) // on a full disk, acks must go on
+		err = c.lockForAcks(n)
+	}
+	if err != nil {
+		return nil, false, err
+	}
 	if plain && s.opts.PlainAcks == RefusePlainAcks && s.refusedLocked() == nil {
 		if q := s.ix.Created(name); q != nil {
 			s.ix.CountRefusedAck(&c.held, q)
 		}
-		return nil, ErrPlainAck
+		err = ErrPlainAck
+	} else {
+		r, err = c.pickLocked(intent, name, p)
 	}
-	r, err := c.pickLocked(intent, name, p)
-	if err != nil || !plain || s.opts.PlainAcks != KeepSkipped || !r.Skipped() {
-		return r, err
+	if err != nil {
+		s.unlockIndex()
+		return nil, false, err
 	}
+	return r, keeps && r.Skipped(), nil
+}
+
+// keepSkippedLocked makes a dead letter of a skipped delivery. If the disk has no room for that, the message is ready again.
+func (c *Session) keepSkippedLocked(r *queue.Reservation) {
+	s := c.s
 	if !s.admission.acksFitLocked(skippedRecords) {
-		s.ix.End(r, queue.Report{Cause: queue.CauseAmbiguous}) // ready again, which needs no record
-		return nil, nil
+		s.ix.End(r, queue.Report{Cause: queue.CauseAmbiguous})
+		return
 	}
 	s.ix.CountWork(r)
 	s.ix.ProposeSkipped(r, func(op *queue.Op) { c.stageLocked(op, nil) })
 	c.readAfter = c.pending.applied // as after an ack, the session's next get finds the message's slot free
-	return nil, nil
 }
 
 // stageProvenAcksLocked stages the removal of provisional dead letters, and reports whether there are any. w will wait for them.

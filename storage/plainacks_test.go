@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -202,6 +203,8 @@ func TestPrefetchingRaisesNoAlarm(t *testing.T) {
 				w.finish(id)
 			}
 			allowed = 0
+		} else if w.rng.IntN(2) == 0 {
+			fill() // it is stopped during a job
 		}
 		w.reconnect()
 		if st := w.stats(); st.UnsafeAcks > 0 || st.Dead > allowed || batches && st.Dead > 0 || st.Items != int64(len(w.unfinished)) {
@@ -247,7 +250,10 @@ func TestSkippedDeliveries(t *testing.T) {
 		{"a redrive before the proof", "gga k a", 2, result{acked: 1}},
 		{"a deploy before the proof", "gga c", 3, result{final: 1}},
 		{"a deploy on an empty queue", "ggg a g c", 2, result{acked: 1}},
-		{"a loop that exits on an empty queue", "gga g c", 2, result{final: 1, signs: 1}},
+		{"a loop that exits on an empty queue", "ga gga g c", 3, result{acked: 1, final: 1, signs: 1}},
+		{"a deploy right after the first miss", "ggga ga g c", 4, result{final: 2}},
+		{"a buffer that fills slowly", "gga ga ga ga gga ga ga ga aa", 11, result{acked: 10}},
+		{"a loop whose jobs throw often", "gga ga w gga", 6, result{acked: 2, final: 1, signs: 1}},
 		{"a loop that polls an empty queue", "gga g w g", 2, result{final: 1, signs: 1}},
 		{"polling beside slow jobs", "ggwa g w g", 2, result{provisional: 1}},
 		{"a busy loop falls behind", "ga ga ga ga gga ga ga ga", 9, result{acked: 7, final: 1, signs: 1}},
@@ -257,8 +263,8 @@ func TestSkippedDeliveries(t *testing.T) {
 			runPlainWorkers(t, storage.KeepSkipped, 1, func(w *plainWorker) {
 				w.put(tt.jobs)
 				w.play(tt.steps)
-				st := w.stats()
-				if got := (result{st.TotalAcked, st.Provisional, st.Dead - st.Provisional, st.UnsafeAcks}); got != tt.want || st.Died != got.final {
+				st, kicked := w.stats(), int64(strings.Count(tt.steps, "k"))
+				if got := (result{st.TotalAcked, st.Provisional, st.Dead - st.Provisional, st.UnsafeAcks}); got != tt.want || st.Died != got.final+kicked {
 					w.Errorf("got %+v and %d deaths, want %+v", got, st.Died, tt.want)
 				}
 			})
@@ -295,6 +301,23 @@ func TestRemovedDeadLetterLeavesItsErrorGroup(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestSkippedJobHasItsErrorGroupInABusyQueue(t *testing.T) {
+	runPlainWorkers(t, storage.KeepSkipped, 1, func(w *plainWorker) {
+		w.put(2)
+		w.play("gg")
+		for range 2 * queue.MaxErrorGroups {
+			if _, err := w.c.Enqueue(w.queue, storage.PutRequest{}); err != nil {
+				w.Fatal(err)
+			}
+		}
+		w.play("a")
+		var text string
+		if w.commit(w.s.ErrorGroups(w.queue, func(g storage.ErrorGroup) { text += g.Text })); !strings.HasPrefix(text, "skipped: ") {
+			w.Errorf("got the group %q", text)
+		}
+	})
 }
 
 // The acks arrive in one pipeline, so the removals are staged before the dead letters are applied.

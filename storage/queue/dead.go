@@ -103,6 +103,7 @@ func (ix *Index) proposeBury(d Dying) Op {
 	ix.memory.keys.remove(m)
 	q.stage(-1, m.Size)
 	q.unapplied++
+	q.consumers.burying++
 	q.lastUsed = ix.now
 	return Op{Kind: KindBury, Staged: true, Msg: m, Queue: q.Num, ID: m.ID, Pri: m.Pri, Size: m.Size, Count: m.Deliveries,
 		Position: m.more.position(), GroupHash: m.more.groupHash(), Due: m.Due, Expire: m.Expire, More: f}
@@ -119,7 +120,9 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 		ix.timers.Delete(Timer{At: op.Expire, ID: op.ID})
 	}
 	m := ix.lookup(q, op)
-	if !op.Staged {
+	if op.Staged {
+		q.consumers.burying--
+	} else {
 		q.stage(-1, op.Size)
 	}
 	ix.memory.markMoved(op.ID, op.LSN)

@@ -1,6 +1,10 @@
 package queue
 
-import "github.com/tidwall/btree"
+import (
+	"bytes"
+
+	"github.com/tidwall/btree"
+)
 
 // A retry is a delayed message with at least one failed attempt. The tree stores retries among all other delayed messages, so the index
 // tracks their positions and error groups. This state is derived: applied records maintain it, and RestoreRetry rebuilds it after a start.
@@ -61,7 +65,7 @@ func (ix *Index) trackOutcome(q *Queue, op *Op) {
 		}
 	case KindBury:
 		// Neither an operator, who buries delayed messages, nor the ack of a skipped delivery reports a failure.
-		if ix.following && !op.Staged && op.More != nil && op.Due <= op.More.Died && string(op.More.Error) != skippedError {
+		if ix.following && !op.Staged && op.More != nil && op.Due <= op.More.Died && !bytes.HasPrefix(op.More.Error, []byte(skippedPrefix)) {
 			ix.countFailure(q, op.More.GroupText)
 		}
 		ix.dropRetry(q, op)

@@ -10,8 +10,11 @@ import "unsafe"
 //
 // Only the master's memory knows which dead letters are provisional, so a restart or failover makes them final too.
 
+// skippedPrefix is how a replica recognizes such a dead letter. It must not change between releases.
+const skippedPrefix = "skipped: the worker "
+
 // skippedError is the error of such a dead letter. The first line names its error group.
-const skippedError = "skipped: the worker went on to another job without acking this one\n" +
+const skippedError = skippedPrefix + "went on to another job without acking this one\n" +
 	"A later ack without a receipt would have deleted it. The job probably failed, unless the worker prefetches. Ack by receipt to avoid this."
 
 // SkippedTextBytes bounds the error texts in the record of ProposeSkipped.
@@ -48,6 +51,12 @@ func (r *Reservation) Skipped() bool {
 	return r.skipped && r.holder.list(r.Msg.queue).style != prefetches
 }
 
+// MaySkip reports whether h may have a skipped delivery from q.
+func (h *Holder) MaySkip(q *Queue) bool {
+	l := h.list(q)
+	return l != nil && l.skips()
+}
+
 // ProposeSkipped is ProposeAck for a skipped delivery. It calls stage with the Op that makes the message a dead letter; stage must set the LSN.
 func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 	m, q, all := r.Msg, r.Msg.queue, &ix.provisional
@@ -58,7 +67,7 @@ func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 		ix.countDeath(q)
 		stage(&op)
 	} else {
-		if q.totals.Dead+int64(q.unapplied) > MaxErrorGroups { // the tree might choose group 0, and the removal must name the same group
+		if q.totals.Dead+q.consumers.burying > MaxErrorGroups { // the tree might choose group 0, and the removal must name the same group
 			op.More.Group, op.More.GroupText = 0, nil
 		}
 		stage(&op)
@@ -82,7 +91,6 @@ func (ix *Index) finalizeProvisional(l *heldList) {
 	for _, p := range l.provisional {
 		if ix.provisional.byID[p.id] == p {
 			ix.forgetProvisional(p.id)
-			ix.countDeath(p.queue)
 		}
 	}
 	ix.provisional.owned -= int64(len(l.provisional))
@@ -121,7 +129,7 @@ func (ix *Index) applyProvisional(id uint64) {
 	}
 }
 
-// forgetProvisional is called when the dead letter id, provisional or not, is gone or final.
+// forgetProvisional is called when the dead letter id, provisional or not, is gone or final. Unless it was acked, its death counts now.
 func (ix *Index) forgetProvisional(id uint64) {
 	all := &ix.provisional
 	p := all.byID[id]
@@ -130,6 +138,9 @@ func (ix *Index) forgetProvisional(id uint64) {
 	}
 	if delete(all.byID, id); len(all.byID) == 0 {
 		all.byID = nil // a map never shrinks
+	}
+	if !p.removing {
+		ix.countDeath(p.queue)
 	}
 	if p.applied {
 		p.queue.consumers.Provisional--

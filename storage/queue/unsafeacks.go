@@ -23,9 +23,11 @@ const (
 const (
 	levelAcks = 4 // a client that acks this often without going deeper, although it finds messages, has settled on a level
 
-	// The levels that are a sign. The depth of a connection that threads share also rises by chance, so it is allowed more.
-	skipperLevels = 2
-	sharedLevels  = 5
+	// The levels that are a sign. A buffer that fills slowly passes through a few, so fewer count only together with running out of work.
+	growingLevels  = 5
+	strandedLevels = 2
+
+	fillTime = 10 * time.Second // a client that prefetches from a backlog reaches its depth within this time of its first ack
 
 	idleFor    = time.Minute // a client is idle if it has asked in vain for this long,
 	idleFactor = 10          // and for this many times as long as its slowest ack took
@@ -40,12 +42,14 @@ const (
 type ackWatch struct {
 	active  time.Duration // monotonic: the last delivery or reply
 	slowest time.Duration // the longest time from active to a plain ack
+	filled  time.Duration // monotonic: the end of fillTime; 0 unless the client skips
 
 	depth  int32 // the most unanswered deliveries so far
 	acks   uint8 // since depth last rose, up to levelAcks
-	levels uint8 // the depths on which the client has settled since it last caught up, up to sharedLevels
+	levels uint8 // the depths on which the client has settled since it last caught up, up to growingLevels
 
 	plain  bool // the client uses plain acks
+	serial bool // it has acked its only delivery without asking for another, which a client that prefetches does not
 	missed bool // its last get found nothing
 	unsafe bool // it has shown a sign
 }
@@ -65,14 +69,24 @@ func (w *ackWatch) delivered(n int, now time.Duration) {
 func (ix *Index) watchAck(h *Holder, l *heldList, took time.Duration) {
 	w := &l.watch
 	w.plain, w.slowest = true, max(w.slowest, took)
+	if !l.skips() {
+		w.filled = 0
+	} else if w.filled == 0 {
+		w.filled = ix.mono + fillTime
+	}
 	if w.missed || w.acks == levelAcks {
 		return
 	}
-	if w.acks++; w.acks < levelAcks {
-		return
+	w.serial = w.serial || w.depth == 1
+	growing := false
+	switch w.acks++; w.acks {
+	case 1: // the depth has just risen
+		growing = l.skips() && ix.mono > w.filled
+	case levelAcks:
+		w.levels = min(w.levels+1, growingLevels)
+		growing = w.serial && l.skips() && l.working > 1 || min(int(w.levels), len(l.items)) == growingLevels
 	}
-	w.levels = min(w.levels+1, sharedLevels)
-	if levels := min(int(w.levels), len(l.items)); levels == sharedLevels || levels >= skipperLevels && l.skips() {
+	if growing {
 		ix.noteUnsafe(h, l.queue, signGrowing)
 	}
 }
@@ -89,7 +103,7 @@ func (ix *Index) watchGet(h *Holder, l *heldList) {
 
 // watchClose examines a connection that its client closes.
 func (ix *Index) watchClose(h *Holder, l *heldList) {
-	if l.stranded() && (l.skips() || l.watch.levels >= skipperLevels) {
+	if l.stranded() && (l.watch.serial && l.skips() || l.watch.levels >= strandedLevels) {
 		ix.noteUnsafe(h, l.queue, signClosed)
 	}
 }
