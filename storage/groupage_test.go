@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"qserver/internal/testmode"
 	"qserver/storage"
 	"qserver/storage/settings"
 )
@@ -33,6 +34,8 @@ func TestGroupsWhoseColdMessagesAreGone(t *testing.T) {
 	})
 }
 
+func heldAge() time.Duration { return testmode.Short(time.Hour, 2*time.Minute) }
+
 // The age is what reports a queue as stuck.
 func TestAgeBehindHeldGroups(t *testing.T) {
 	for _, groups := range []int{1, 100} {
@@ -46,12 +49,12 @@ func TestAgeBehindHeldGroups(t *testing.T) {
 				for range groups {
 					noErrors(t, c.Release(q, storage.Pick{}, 24*time.Hour), c.Commit())
 				}
-				time.Sleep(time.Hour)
+				time.Sleep(heldAge())
 				s = settle()
 				synctest.Wait()
 				wantReserved(t, s.NewSession(), 1, "")
-				if st, _ := s.Queue(q); !st.GroupsFull || st.Age != time.Hour {
-					t.Errorf("GroupsFull is %v and the age %v, want true and 1h", st.GroupsFull, st.Age)
+				if st, _ := s.Queue(q); !st.GroupsFull || st.Age != heldAge() {
+					t.Errorf("GroupsFull is %v and the age %v, want true and %v", st.GroupsFull, st.Age, heldAge())
 				}
 			})
 		})
@@ -73,12 +76,12 @@ func TestAgeBehindFewOfManyHeldGroups(t *testing.T) {
 			noErrors(t, c.Release(q, storage.Pick{}, 24*time.Hour))
 		}
 		noErrors(t, c.Commit())
-		time.Sleep(time.Hour)
+		time.Sleep(heldAge())
 		s = settle()
 		synctest.Wait()
 		for range 20 {
-			if st, _ := s.Queue(q); st.Ready != 1 || st.Age != time.Hour {
-				t.Fatalf("%d ready messages of age %v, want 1 of 1h", st.Ready, st.Age)
+			if st, _ := s.Queue(q); st.Ready != 1 || st.Age != heldAge() {
+				t.Fatalf("%d ready messages of age %v, want 1 of %v", st.Ready, st.Age, heldAge())
 			}
 		}
 	})

@@ -182,7 +182,7 @@ func TestModelOfKeys(t *testing.T) {
 				gen = genGroupOps
 			}
 			first, own := testmode.Seed(t), 1000*uint64(len(name))
-			for i := range cmp.Or(*modelRuns, testmode.Size[uint64](20, 3)) {
+			for i := range cmp.Or(*modelRuns, testmode.Short(testmode.Size[uint64](20, 3), 1)) {
 				if ops := genKeyOps(first+i, gen(first+i+own)); playModel(t, setup, ops) != nil {
 					ops, err := shrinkModel(t, setup, ops)
 					t.Fatalf("-model.seed %d: %v\nafter %v", first+i, err, ops)

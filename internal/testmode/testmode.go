@@ -52,6 +52,14 @@ func Size[T any](full, reduced T) T {
 	return full
 }
 
+// Short returns short with -short, and normal otherwise. Unlike [Size], it does not shrink the run under the race detector.
+func Short[T any](normal, short T) T {
+	if testing.Short() {
+		return short
+	}
+	return normal
+}
+
 // Target fails a benchmark if took exceeds limit. It does nothing in a test, which must pass on a loaded machine,
 // so a test and a BenchmarkTarget function can share one scenario.
 func Target(tb testing.TB, what string, took, limit time.Duration) {

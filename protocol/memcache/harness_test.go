@@ -344,11 +344,15 @@ func (pipeAddr) String() string  { return "pipe" }
 // splits are the ways in which a stream reaches the server.
 func splits(seed uint64) map[string]func() int {
 	rng := rand.New(rand.NewPCG(seed, 1))
-	return map[string]func() int{
+	ways := map[string]func() int{
 		"whole":  func() int { return 1 << 30 },
 		"bytes":  func() int { return 1 },
 		"random": func() int { return 1 + rng.IntN(40) },
 	}
+	if testing.Short() {
+		delete(ways, "bytes")
+	}
+	return ways
 }
 
 func repeat(s string, n int) string { return strings.Repeat(s, n) }
