@@ -152,11 +152,14 @@ func TestForkedClients(t *testing.T) {
 			t.Errorf("got %q, want ok", got)
 		}
 		released(n, "fork")
-		acked, ready := n.Stat("fork_total_acked")-before, n.Stat("fork_ready")
-		t.Logf("%d acked, %d back", acked, ready)
-		if acked+ready != jobs || ready == 0 {
-			t.Errorf("%d acked and %d ready of %d", acked, ready, jobs)
-		}
+		// The processes' gets overlap, so an ack can land on a skipped job, which becomes a dead letter.
+		harness.Await(t, "each job is acked, ready or dead", func() error {
+			acked, q := n.Stat("fork_total_acked")-before, n.State(t, "fork")
+			if acked+q.Ready+q.Dead != jobs || q.Ready == 0 {
+				return fmt.Errorf("%d acked, %d ready and %d dead of %d", acked, q.Ready, q.Dead, jobs)
+			}
+			return nil
+		})
 	})
 }
 
