@@ -1,57 +1,72 @@
 package admin
 
 import (
+	"bytes"
 	"encoding/json"
-	"fmt"
 	"io"
-	"maps"
 	"net/http"
 	"net/url"
-	"slices"
 	"strings"
+	"sync"
 
 	"qserver/internal/routes"
 )
 
-// maxUnusedBody is how much is examined of a body that its endpoint does not read.
-const maxUnusedBody = 16 << 10
+// maxPeek is how much of a body peekFields examines.
+const maxPeek = 16 << 10
 
 // checkInput returns an error if an endpoint of the API would ignore a meaningful part of the request.
-func checkInput(r *http.Request, route routes.Route) error {
-	if !strings.HasPrefix(route.Path, routes.APIPrefix) {
+func checkInput(r *http.Request, m routes.Match) error {
+	if !strings.HasPrefix(m.Path, routes.APIPrefix) {
 		return nil
 	}
-	if err := route.CheckQuery(parseForm(r.URL.RawQuery)); err != nil {
-		return err
+	query, fields := parseForm(r.URL.RawQuery), sync.OnceValue(func() url.Values { return peekFields(r) })
+	err := m.CheckQuery(query, func(name string) string { return fields().Get(name) })
+	if err == nil && m.Has(routes.Mutates) && !m.TakesBody() {
+		err = m.CheckUnusedBody(fields(), query)
 	}
-	if !route.Has(routes.Mutates) || route.TakesBody() || r.ContentLength == 0 {
-		return nil
-	}
-	body, err := io.ReadAll(io.LimitReader(r.Body, maxUnusedBody+1))
-	if err != nil {
-		return fmt.Errorf("invalid body: %w", err)
-	} else if len(body) > maxUnusedBody {
-		return route.Ignores("the body")
-	}
-	r.Body = io.NopCloser(strings.NewReader(string(body))) // a follower forwards it
-	names := maps.Keys(parseForm(string(body)))
-	var fields map[string]json.RawMessage
-	if json.Unmarshal(body, &fields) == nil {
-		names = maps.Keys(fields)
-	}
-	for _, name := range slices.Sorted(names) {
-		if routes.IsInstruction(name) {
-			return route.Ignores("body field " + name)
-		}
-	}
-	return nil
+	return err
 }
 
-// parseForm is url.ParseQuery, except that it neither decodes values nor drops malformed ones.
+// peekFields returns the fields of a small JSON object or form in the body, which it leaves for the handler or the leader to read.
+func peekFields(r *http.Request) url.Values {
+	if r.ContentLength == 0 {
+		return nil
+	}
+	body, err := io.ReadAll(io.LimitReader(r.Body, maxPeek))
+	if err != nil {
+		return nil
+	}
+	r.Body = struct {
+		io.Reader
+		io.Closer
+	}{io.MultiReader(bytes.NewReader(body), r.Body), r.Body}
+	var object map[string]json.RawMessage
+	if json.Unmarshal(body, &object) != nil {
+		if bytes.HasPrefix(bytes.TrimSpace(body), []byte("{")) { // cut off, or several lines
+			return nil
+		}
+		return parseForm(string(body))
+	}
+	fields := url.Values{}
+	for name, raw := range object {
+		var text string
+		if json.Unmarshal(raw, &text) != nil {
+			text = string(raw)
+		}
+		fields.Set(name, text)
+	}
+	return fields
+}
+
+// parseForm is url.ParseQuery, except that it keeps malformed values.
 func parseForm(form string) url.Values {
 	values := url.Values{}
 	for pair := range strings.SplitSeq(form, "&") {
 		name, value, _ := strings.Cut(pair, "=")
+		if decoded, err := url.QueryUnescape(value); err == nil {
+			value = decoded
+		}
 		if name, _ = url.QueryUnescape(name); name != "" {
 			values.Add(name, value)
 		}

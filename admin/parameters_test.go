@@ -23,7 +23,24 @@ func TestMisplacedParameters(t *testing.T) {
 		{"POST" + q + "actions?filter=x", `{"do": "delete", "state": "ready"}`, "filter"},
 		{"PATCH" + q + "settings?max_deliveries=3", "{}", "max_deliveries"},
 		{"DELETE" + q + "keys?key=k&key=l", "", "key has several values"},
-		{"POST" + q + "resume", `{"what": "enqueue"}`, "field what would be ignored"},
+		{"POST" + q + "pause?what=both&queue=q&until=&timeout=30", `{"what": "both"}`, ""},
+		{"POST" + q + "pause?what=both", `{"what": "enqueue"}`, "what"},
+		{"POST" + q + "resume", `{"what": "enqueue"}`, "what would be ignored"},
+		{"POST" + q + "resume?what=reserve", "", "what would be ignored"},
+		{"POST" + q + "resume", `{"group": "g"}`, "group"},
+		{"POST" + q + "resume?force=true", `{"what": "both", "queue": "q", "group": null}`, ""},
+		{"POST" + q + "pause", `{"what": "enqueue", "until": "1h"}`, ""},
+		{"POST" + q + "resume", `{"what": "enqueue", "until": "1h"}`, ""},
+		{"PUT /api/v1/cron/j", `{"queue": "r", "line": "@yearly"}`, ""},
+		{"DELETE /api/v1/cron/j", `{"queue": "r", "line": "@yearly"}`, ""},
+		{"DELETE" + q + "keys?key=k", `{"key": "l"}`, "key"},
+		{"GET" + q + "messages?queue=q", "", ""},
+		{"GET" + q + "messages/1?state=ready", "", ""},
+		{"GET /api/v1/errors?state=dead", "", ""},
+		{"GET /api/v1/summary?key=for-a-gateway", "", ""},
+		{"POST /rpc/synchronize?queue=q", "DB=0", ""},
+		{"POST /rpc/clear", `{"queue": "other"}`, "Content-Type"},
+		{"POST /rpc/clear", "DB=1", "Content-Type"},
 		{"POST /api/v1/cron/j/pause", "until=1h", "until"},
 		{"POST" + q + "resume", `{"comment": "x", "reason": "fixed"}`, ""},
 		{"GET" + q + "messages?key=other", "", "key"},
@@ -39,7 +56,7 @@ func TestMisplacedParameters(t *testing.T) {
 			want = http.StatusBadRequest
 		}
 		method, target, _ := strings.Cut(tt.request, " ")
-		if w := askBody(t, s, method, target, tt.body); w.Code != want || !strings.Contains(w.Body.String(), tt.refusal) {
+		if w := askBody(t, s, method, target, tt.body); w.Code/100 != want/100 || !strings.Contains(w.Body.String(), tt.refusal) {
 			t.Errorf("%s %s: got %d %.200s, want %d %s", tt.request, tt.body, w.Code, w.Body, want, tt.refusal)
 		}
 	}

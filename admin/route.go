@@ -27,7 +27,7 @@ func (s *Server) routeTo(serve func(http.ResponseWriter, *http.Request, endpoint
 
 // serveChecked is serve for a request as its client sent it.
 func (s *Server) serveChecked(w http.ResponseWriter, r *http.Request, e endpoint, from sender) {
-	if err := checkInput(r, e.Route); err != nil {
+	if err := checkInput(r, e.Match); err != nil {
 		fail(w, r, http.StatusBadRequest, err.Error())
 		return
 	}

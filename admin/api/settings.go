@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"io"
 	"maps"
 	"net/http"
 	"slices"
@@ -208,8 +209,16 @@ func pausedPatterns(all map[settings.Scope]settings.Values, of settings.Scope) (
 
 // resume refuses what would have no effect: the queue is paused by a pattern as well.
 func resume(r *request) error {
-	if above := pausedPatterns(r.h.lookups().SettingsFor(r.of), r.of); len(above) > 0 {
+	all := r.h.lookups().SettingsFor(r.of)
+	if above := pausedPatterns(all, r.of); len(above) > 0 {
 		return conflict{fmt.Errorf("%s is paused by the pattern %s: resume the pattern instead", r.of, above[0])}
+	}
+	body := struct{ What string }{r.URL.Query().Get("what")}
+	if r.ContentLength != 0 {
+		_ = json.NewDecoder(io.LimitReader(r.Body, smallBody)).Decode(&body) // any other body is ignored
+	}
+	if p := pausedOf(all[r.of].Pause); p != nil && p.What != body.What && (body.What == "enqueue" || body.What == "reserve") {
+		return badRequest{fmt.Errorf("what would be ignored: resume ends the whole pause (%s); to keep a part, pause again with that part", p.What)}
 	}
 	return changePause(r, settings.Pause{})
 }

@@ -34,7 +34,7 @@ func (c *call) readInput() (map[string]string, error) {
 	case tsvType:
 		decodeTSV(in, body, codec)
 	default:
-		if Changes(c.r.URL.Path) && strings.Trim(body, "{} \r\n") != "" { // some HTTP clients send {} for no parameters
+		if Changes(c.r.URL.Path) && hasInstruction(body) {
 			return nil, &rpcError{http.StatusBadRequest, "the body would be ignored: its Content-Type must be " + formType + " or " + tsvType}
 		}
 	}
@@ -80,4 +80,16 @@ func (s *slot) release() {
 	if s.held {
 		<-s.pool
 	}
+}
+
+// hasInstruction reports whether a body of unknown format names a parameter that changes what a procedure does.
+func hasInstruction(body string) bool {
+	last := ""
+	for word := range strings.FieldsFuncSeq(body, func(r rune) bool { return strings.ContainsRune("{}\":,=& \t\r\n", r) }) {
+		if word == "command" || word == "hard" || word == "ts" || narrows(word) || last == "DB" && word != "0" {
+			return true
+		}
+		last = word
+	}
+	return false
 }

@@ -3,6 +3,7 @@ package routes
 import (
 	"fmt"
 	"maps"
+	"net/http"
 	"net/url"
 	"slices"
 	"strings"
@@ -10,13 +11,13 @@ import (
 	"qserver/storage/settings"
 )
 
-// selectors are the parameters that select queues or messages. A read that ignored one would return the wrong rows.
+// selectors are the parameters that select queues or messages. A list that ignored one would return the wrong rows.
 var selectors = strings.Fields("error filter group id key prefix queue state")
 
 // instructions are the names that say what a write does: as a parameter, a JSON field, a key option or a queue setting.
 var instructions = slices.Concat(selectors, settings.Names(), strings.Fields(`
-	ack address batch body body_base64 bury count dedup defaultbackoff delay do expect expected fail failed_until_ms flags force ids lease limit
-	line master missed or paused peek position pri priority queue_escaped rate receipts release requeue text timeout to to_escaped trace
+	ack address batch body body_base64 bury count dedup defaultbackoff delay do expect expected fail failed_until_ms flags ids lease limit
+	line master missed or paused peek position pri priority queue_escaped rate receipts release requeue text to to_escaped trace
 	ttl ttl_ms unique until wait what worker`))
 
 // jsonBody stands in inputs for a request body, whose fields the handler checks.
@@ -69,29 +70,61 @@ func (r Route) input() string { return inputs[r.Methods[0]+" "+strings.TrimPrefi
 // TakesBody reports whether an endpoint of the API reads the request's body.
 func (r Route) TakesBody() bool { return r.input() == jsonBody }
 
-// CheckQuery returns an error if the endpoint would ignore a parameter that means something to qserver. Any other parameter may be
-// meant for a cache or a proxy.
-func (r Route) CheckQuery(query url.Values) error {
-	taken := strings.Fields(r.input())
+// CheckQuery returns an error if the endpoint would ignore a parameter that changes the meaning of the request. Any other parameter may be
+// meant for a cache or a proxy. inBody returns a field of the request's body, which a parameter may repeat.
+func (m Match) CheckQuery(query url.Values, inBody func(name string) string) error {
 	for _, name := range slices.Sorted(maps.Keys(query)) {
-		values := query[name]
-		switch {
-		case slices.Contains(taken, name), name == "name" && strings.Contains(r.Path, "{name"):
-			if slices.Min(values) != slices.Max(values) {
-				return fmt.Errorf("query parameter %s has several values: give one", name)
+		for _, value := range query[name] {
+			switch {
+			case m.takes(name):
+				if value != "" && value != query.Get(name) {
+					return fmt.Errorf("query parameter %s has several values: give one", name)
+				}
+			case m.matters(name, value) && (!m.TakesBody() || inBody(name) != value):
+				return m.ignores("query parameter " + name)
 			}
-		case r.Has(Mutates) && IsInstruction(name), slices.Contains(selectors, name) && slices.Max(values) != "":
-			return r.Ignores("query parameter " + name)
 		}
 	}
 	return nil
 }
 
+// CheckUnusedBody is CheckQuery for the fields of a body that the endpoint does not read.
+func (m Match) CheckUnusedBody(fields, query url.Values) error {
+	for _, name := range slices.Sorted(maps.Keys(fields)) {
+		if value := fields.Get(name); m.matters(name, value) && value != query.Get(name) {
+			return m.ignores("body field " + name)
+		}
+	}
+	return nil
+}
+
+// takes reports whether the endpoint reads this query parameter.
+func (r Route) takes(name string) bool {
+	return slices.Contains(strings.Fields(r.input()), name) || name == "name" && strings.Contains(r.Path, "{name")
+}
+
+// matters reports whether the result could be wrong if the endpoint ignored this parameter or field.
+func (m Match) matters(name, value string) bool {
+	switch {
+	case value == "", name == "id" && value == m.ID, name == "queue" && m.Scoped && value == m.Scope.String():
+		return false
+	case !m.Has(Mutates): // a list that does not take a state implies it
+		return m.takes("filter") && name != "state" && slices.Contains(selectors, name)
+	case strings.HasSuffix(m.Path, "/resume"): // a client may repeat the options of its pause
+		return m.Scoped && slices.Contains(selectors, name)
+	case m.Methods[0] == http.MethodDelete && m.ID != "": // a client may send the object that it deletes
+		return false
+	case strings.HasSuffix(m.Path, "{job}/pause"):
+		return name == "until"
+	}
+	return IsInstruction(name)
+}
+
 // IsInstruction reports whether a write must not ignore a parameter or field of this name.
 func IsInstruction(name string) bool { return slices.Contains(instructions, name) }
 
-// Ignores returns the error for a part of a request that the endpoint does not read.
-func (r Route) Ignores(part string) error {
+// ignores returns the error for a part of a request that the endpoint does not read.
+func (r Route) ignores(part string) error {
 	takes := "no options"
 	if r.TakesBody() {
 		takes = "its options in a JSON body"
