@@ -106,19 +106,20 @@ func (c *trial) wrongServer() {
 	c.wantRaised(c.produce("qserver://"+cache.Addr().String()+"?timeout=50&retry=0"), "STAT pid|not qserver", "job")
 }
 
-// noKeyOptions uses a server that would take options for a part of the queue's name.
+// noKeyOptions uses a server that takes options only in the flag L. Ruby puts them in the key, where they would be a part of the queue's name.
 func (c *trial) noKeyOptions() {
-	for _, flags := range [][]string{nil, {"-auth-file", c.authFile()}} {
-		c.serve(append(flags, "-key-options", "off")...)
-		address := patientURL(withLogin("ann", "s3cret", c.server.Addr))
-		w := c.work(workerOptions{url: address})
+	c.serve("-key-options", "off")
+	w, p := c.work(workerOptions{}), c.produce(patientURL(c.server.Addr))
+	if strings.HasPrefix(c.subject.name, "ruby") {
 		w.stopping = true
-		c.wantRaised(c.produce(address), "-key-options off", "job")
-		c.await("the worker's exit", func() bool { return !w.Running() || c.Failed() })
-		if !strings.Contains(w.Output(), "-key-options off") {
-			c.Fatalf("the worker printed %q, want the flag", w.Output())
-		}
+		c.wantRaised(p, "-key-options off", "job")
+		c.await("the worker's error", func() bool { return strings.Contains(w.Output(), "-key-options off") && !w.Running() })
+		return
 	}
+	c.enqueue(p, "jobs", enqueueOptions{Delay: 1}, "job")
+	c.wantAcked("jobs", "job")
+	c.enqueue(p, "jobs", enqueueOptions{Delay: 3600}, "later")
+	c.wantDelayed(time.Hour)
 }
 
 // pipelinedBulk delays each chunk of responses. A client that awaits each response gets one chunk per job.

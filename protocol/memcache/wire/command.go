@@ -267,10 +267,16 @@ func (c *Command) ParseFlushAll() error {
 		if delay, ok := parseExptime(word); !ok || delay != 0 {
 			return ErrExptime
 		}
-		word, rest = CutWord(rest)
 	}
-	if !c.atEnd(word, rest) {
-		return ErrFormat
+	return checkFlushRest(rest)
+}
+
+// checkFlushRest refuses further arguments that ask for something, such as a delay or another queue.
+func checkFlushRest(args []byte) error {
+	for word, rest := CutWord(args); len(word) > 0; word, rest = CutWord(rest) {
+		if string(word) != "0" && string(word) != "noreply" {
+			return ErrFormat
+		}
 	}
 	return nil
 }
@@ -282,8 +288,8 @@ func (c *Command) ParseFlush(plain bool) error {
 	if len(key) == 0 {
 		return ErrUnknown
 	}
-	if !c.atEnd(CutWord(rest)) {
-		return ErrFormat
+	if err := checkFlushRest(rest); err != nil {
+		return err
 	}
 	return c.Key.Parse(key, 0, plain)
 }

@@ -205,3 +205,12 @@ func FuzzKey(f *testing.F) {
 		}
 	})
 }
+
+func TestErrOptionIsComparable(t *testing.T) {
+	for _, key := range []string{"q/bogus", "q/delay=1", "q/open/open", "q/peek/open"} {
+		var k wire.Key
+		if err := k.Parse([]byte(key), wire.GetOptions, false); err != wire.ErrOption {
+			t.Errorf("%s: got %v, want ErrOption itself", key, err)
+		}
+	}
+}

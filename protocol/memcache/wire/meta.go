@@ -118,9 +118,10 @@ func (m *Meta) parseFlag(verb Verb, flag byte, value []byte) error {
 			return m.parseMode(value, "EAPRS", ErrSetMode)
 		}
 		return m.parseMode(value, "ID+-", ErrArithmeticMode)
-	case 'P': // for proxies
-	default: // t60 for T60, or I60 for I T60, would lose its time
+	case 't', 'l', 'I': // t60 for T60, or I60 for I T60, would lose its value
 		ok = len(value) == 0
+	case 'c': // for C, which makes ms replace a message
+		ok = len(value) == 0 || verb != VerbMetaSet
 	}
 	if !ok {
 		return ErrToken
@@ -150,11 +151,8 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 	if m.Has('I') && allowed&OptRelease != 0 && m.Exptime != -1 {
 		allowed |= impliedRelease
 	}
-	if plain && firstOption(m.options, ^OptionSet(0)) != "" { // any other L is a hint for a proxy
-		*k = Key{Raw: m.Key, Name: m.Key}
-		return ErrOptionsOff
-	}
-	if len(m.options) == 0 && !m.Has('b') || plain && !m.Has('b') {
+	listed := len(m.options) > 0 && (!plain || firstOption(m.options, ^OptionSet(0)) != "") // any other L is a hint for a proxy
+	if !listed && !plain && !m.Has('b') {
 		return k.Parse(m.Key, allowed, plain)
 	}
 	key := m.assembled[:0]
@@ -171,7 +169,12 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 	if len(key) == 0 || len(key) > maxKey {
 		return ErrFormat
 	}
-	if len(m.options) > 0 && !plain {
+	nameLength := len(key)
+	if plain && needsKeyOptions(key, m.options, listed) {
+		*k = Key{Raw: key, Name: key}
+		return ErrOptionsOff
+	}
+	if listed {
 		key = append(key, '/')
 		for _, b := range m.options {
 			if b == ',' {
@@ -181,7 +184,26 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 		}
 		m.assembled = key
 	}
-	return k.parseLong(key[:len(key):len(key)], allowed, plain)
+	err := k.parseLong(key[:len(key):len(key)], allowed, plain && !listed)
+	if plain {
+		k.Name = k.Raw[:nameLength] // {NAME} is no alias
+	}
+	return err
+}
+
+// needsKeyOptions reports whether a meta command would use the wrong queue if its key were plain. listed means that list, the value of L,
+// has options.
+func needsKeyOptions(key, list []byte, listed bool) bool {
+	_, inKey := cutOption(key)
+	if !listed {
+		return firstOption(inKey, OptDedup|OptLease|OptWorker) != "" // a client package's enqueue, get and greeting
+	}
+	for word := range bytes.SplitSeq(list, []byte{','}) {
+		if name, ok := bytes.CutPrefix(word, []byte("or=")); ok && len(unwrapName(name)) != len(name) {
+			return true
+		}
+	}
+	return len(inKey) > 0
 }
 
 // Item is what the flags of a meta command can ask about a message.

@@ -11,9 +11,23 @@ var ErrOptionsOff error = valueError("this client needs queue options, but the s
 // unknownOption begins the error for an option that a command cannot have. The client packages match these words.
 const unknownOption = "unknown queue option (see -key-options)"
 
-// Refuse returns the error for the first of the key's options that is in set. reason follows its name. The error matches ErrOption.
+// Refuse returns ErrOption for the first of the key's options that is in set. In Explain, reason follows its name.
 func (k *Key) Refuse(set OptionSet, reason string) error {
-	return valueError(unknownOption + ": " + k.optionName(set) + " " + reason)
+	return k.refuse(k.optionName(set) + " " + reason)
+}
+
+// refuse returns ErrOption itself, which callers may compare with ==.
+func (k *Key) refuse(why string) error {
+	k.refusal = valueError(unknownOption + ": " + why)
+	return ErrOption
+}
+
+// Explain adds the option and the reason to an ErrOption of this key. It returns any other error unchanged.
+func (k *Key) Explain(err error) error {
+	if err == ErrOption && k.refusal != nil {
+		return k.refusal
+	}
+	return err
 }
 
 // optionName returns the name, as sent, of the first of the key's options that is in set.
@@ -33,14 +47,14 @@ func firstOption(list []byte, set OptionSet) string {
 }
 
 // misspelled returns the error for a word that optionNamed does not know.
-func misspelled(name []byte, valued bool) error {
+func (k *Key) misspelled(name []byte, valued bool) error {
 	format := "%s needs a value"
 	if optionNamed(name, !valued) == 0 {
 		format = "%+.32q is not an option" // some libraries have a small buffer for a response line
 	} else if valued {
 		format = "%s takes no value"
 	}
-	return valueError(unknownOption + ": " + fmt.Sprintf(format, string(name)))
+	return k.refuse(fmt.Sprintf(format, string(name)))
 }
 
 // excludes returns an error if the key has one of others beside opt.
