@@ -273,7 +273,7 @@ func TestSkippedDeliveries(t *testing.T) {
 }
 
 func TestAckThatFindsNothing(t *testing.T) {
-	for steps, want := range map[string]int64{"a": 1, "gaa": 1, "bc aa": 0} {
+	for steps, want := range map[string]int64{"a": 1, "gaa": 1, "bc aa": 0, "gc a gwc": 0, "gc a gc": 1} {
 		runPlainWorkers(t, storage.KeepSkipped, 1, func(w *plainWorker) {
 			w.put(3)
 			get(w, w.s.NewSession(), string(w.queue))

@@ -34,6 +34,9 @@ const (
 
 	lateAckFor = 3_600_000 // ms after a lost connection in which its client may still send the ack on a new one
 
+	// A pool that closes its surplus connections looks like clients that reconnect, but closes the new one too, right after a delivery.
+	droppedWithin = 100 * time.Millisecond
+
 	unsafeReportEvery = 60_000 // ms: a queue is logged once per interval
 	maxUnsafeReports  = 100    // queues between two calls of TakeUnsafeAcks
 )
@@ -105,6 +108,8 @@ func (ix *Index) watchGet(h *Holder, l *heldList) {
 func (ix *Index) watchClose(h *Holder, l *heldList) {
 	if l.stranded() && (l.watch.serial && l.skips() || l.watch.levels >= strandedLevels) {
 		ix.noteUnsafe(h, l.queue, signClosed)
+	} else if h.lateAck && !l.watch.plain && l.working > 0 && ix.mono-l.watch.active < droppedWithin {
+		ix.noteUnsafe(h, l.queue, signStray)
 	}
 }
 
@@ -121,6 +126,8 @@ func (ix *Index) watchStray(h *Holder, q *Queue) {
 	}
 	if h.list(q) != nil || ix.now-max(q.consumers.orphaned, ix.tookOver) > lateAckFor {
 		ix.noteUnsafe(h, q, signStray)
+	} else {
+		h.lateAck = true
 	}
 }
 
