@@ -5,7 +5,9 @@ package clients
 import (
 	"encoding/json"
 	"fmt"
+	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -80,19 +82,85 @@ func TestLoopsSurviveFailingJobs(t *testing.T) {
 	}
 }
 
+// TestLoopsSurviveUndecodableJobs puts a job that the library cannot decode ahead of the example's own.
+func TestLoopsSurviveUndecodableJobs(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		name, page, marker, body string
+		flags                    int // the library's flag for a serialized value
+		failedRuns               int // runs that fail before max_deliveries removes the job
+		want                     counts
+	}{
+		// Memcached 3.2.0 often crashes if the body does not even start like a serialized value.
+		{"PHP Memcached", "README.md", "new Memcached(", "a:1:{junk", 4, 3, counts{delayed: 4}}, // each run adds a failing job
+		{"PHP Memcache", "docs/clients.md", "new Memcache(", "junk", 1, 0, counts{delayed: 1}},
+		{"Dalli", "docs/clients.md", "Dalli", "\x04\x08o:\x0cUnknown\x00", 1, 0, counts{reserved: 1}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			t.Parallel()
+			s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
+			enqueueAll(t, s, "mail", tt.flags, tt.body)
+			output(t, harness.Binary(t), "set", "mail", "max_deliveries=3", "-admin", s.HTTP)
+			for range tt.failedRuns {
+				wantLoudFailure(t, "Uncaught Exception", loopCommand(t, s.Port(), tt.page, tt.marker))
+				harness.Eventually(t, "the job's release", func() bool { return s.State(t, "mail").Reserved == 0 })
+			}
+			if done := runLoop(t, s, tt.page, tt.marker); len(done) != tt.failedRuns+1 {
+				t.Errorf("completed %q, want one job for each of %d runs", done, tt.failedRuns+1)
+			}
+			waitCounts(t, s, "mail", tt.want)
+			if got := unsafeAckSigns(t, s, "mail"); got != (ackSigns{}) {
+				t.Errorf("got %+v, want no sign of unsafe acks", got)
+			}
+		})
+	}
+}
+
+// TestLoopsSurviveOrReportClosedConnection checks that the memjs example fails if the server closes instead of responding.
+func TestLoopsSurviveOrReportClosedConnection(t *testing.T) {
+	t.Parallel()
+	l, err := net.Listen("tcp", harness.AnyPort)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	go func() {
+		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+			c.Read(make([]byte, 4096)) // unread data would cause a reset, which memjs does report
+			c.Close()
+		}
+	}()
+	wantLoudFailure(t, "no response to set", loopCommand(t, harness.PortOf(l.Addr().String()), "docs/clients.md", "memjs", "15_000", "1000"))
+}
+
 // runLoop runs the page's first example that contains marker, after these changes. It returns the completed jobs, sorted.
 func runLoop(t *testing.T, s *harness.Process, page, marker string, changes ...string) (done []string) {
+	t.Helper()
+	printed := output(t, loopCommand(t, s.Port(), page, marker, changes...)...)
+	done = regexp.MustCompile(`\w+@example\.com`).FindAllString(printed, -1) // threads may share a line
+	slices.Sort(done)
+	return done
+}
+
+// wantLoudFailure checks that a command prints text and exits with a nonzero status.
+func wantLoudFailure(t *testing.T, text string, command []string) {
+	t.Helper()
+	out, err := exec.CommandContext(t.Context(), command[0], command[1:]...).CombinedOutput()
+	if err == nil || !strings.Contains(string(out), text) {
+		t.Fatalf("got the error %v, want a failure with %q in\n%s", err, text, out)
+	}
+}
+
+// loopCommand returns the command that runs runLoop's example against a port.
+func loopCommand(t *testing.T, port, page, marker string, changes ...string) []string {
 	t.Helper()
 	blocks := harness.CodeBlocks(t, "../../"+page)
 	b := blocks[blockIndex(t, blocks, marker)]
 	file := filepath.Join(t.TempDir(), "example."+b.Language)
-	if err := os.WriteFile(file, []byte(rewrite(t, b.Text, append(changes, "11211", s.Port())...)), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte(rewrite(t, b.Text, append(changes, "11211", port)...)), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	printed := output(t, append(exampleCommand(t, b), file)...)
-	done = regexp.MustCompile(`\w+@example\.com`).FindAllString(printed, -1) // threads may share a line
-	slices.Sort(done)
-	return done
+	return append(exampleCommand(t, b), file)
 }
 
 // blockIndex returns the index of the first block that contains text.
