@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"qserver/internal/testdisk"
+	"qserver/internal/testmode"
 	"qserver/storage"
 	"slices"
 	"strings"
@@ -14,6 +15,7 @@ import (
 
 func TestMain(m *testing.M) {
 	testdisk.UseMemory()
+	testmode.SerializeTimers()
 	os.Exit(m.Run())
 }
 

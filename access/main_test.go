@@ -1,0 +1,12 @@
+package access_test
+
+import (
+	"testing"
+
+	"qserver/internal/testmode"
+)
+
+func TestMain(m *testing.M) {
+	testmode.SerializeTimers()
+	m.Run()
+}
