@@ -150,7 +150,7 @@ func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rule
 	case rules != nil && exceeds(rules, q, old, int64(len(p.Body))):
 		c.s.ix.CountRefusal(q)
 		err = ErrNotStored
-	default:
+	case !p.probes(now):
 		return true, nil
 	}
 	c.dependOnKeyLocked()

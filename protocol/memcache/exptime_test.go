@@ -16,7 +16,7 @@ func TestExptimeRules(t *testing.T) {
 		memcached, tycoon bool // the message is there after two seconds
 	}{
 		{0, true, true}, {1, false, false}, {-1, false, true}, {2592000, true, true}, {2592001, true, true}, {7776000, true, true},
-		{1<<24 + 1, true, true}, {315360000, true, true}, {315360001, false, false}, {inFiveSeconds, true, true},
+		{1<<24 + 1, true, true}, {315619200, true, true}, {315619201, false, false}, {inFiveSeconds, true, true},
 	} {
 		for tycoon, kept := range map[bool]bool{false: tt.memcached, true: tt.tycoon} {
 			t.Run(fmt.Sprintf("%d,tycoon=%v", tt.exptime, tycoon), func(t *testing.T) {
