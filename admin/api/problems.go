@@ -115,7 +115,7 @@ func (h *Handler) problemOf(q *storage.QueueStats, now time.Time, leads bool) *P
 		p.FailureRate, p.Handled = rounded(q.FailureRate), q.TotalHandled
 	case "unsafe_acks":
 		p.UnsafeAcks, p.Client = q.UnsafeAcks, text(q.LastUnsafeAck.Client.Label())
-		p.Text = fmt.Sprintf("%s: acks without a receipt can delete the wrong job, and client %s %s; reserve with gets and a lease, and ack with id=RECEIPT",
+		p.Text = fmt.Sprintf("%s: acks without a receipt can delete the wrong job, and client %s %s; reserve with gets and a lease, then ack or fail each job with id=RECEIPT",
 			p.Queue, p.Client, q.LastUnsafeAck.Sign)
 	case "refused":
 		p.Refused = q.Refused
