@@ -14,7 +14,7 @@
 //	clients.go, forwarders.go          clients that are handed through to the leader
 //	join.go, members.go, status.go     servers that come and go, and what people see of them
 //	check.go, lag.go, foreign.go       whether a node can stop; followers' progress; nodes of another cluster
-//	verify.go                          comparison of a node's files before Raft starts
+//	inbox.go                           incoming requests and heartbeats
 //	disk.go                            full, hanging and damaged disks
 //	verify.go                          detection of missing and outdated files
 //	lineage.go                         detection of nodes whose records have diverged

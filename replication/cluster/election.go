@@ -31,8 +31,7 @@ func (n *Node) electionLoop() {
 			// A leader's heartbeats follow from its own timeout. Two or more within the followers' are enough.
 			n.setTimeout(r, 2*n.Timeout)
 		case address == "":
-			// An election takes up to eight syncs in a row. On slow disks every one would time out, so each failed one doubles the time.
-			n.setTimeouts(r, n.Timeout, n.Timeout<<min(max(elections-1, 0), maxElectionBackoff))
+			n.setTimeouts(r, n.Timeout, electionTimeout(n.Timeout, elections))
 			wait = n.Timeout
 		default:
 			n.setTimeout(r, n.Timeout)
@@ -60,8 +59,18 @@ func (n *Node) electionLoop() {
 // handOverTime is how long a leader that has handed over may take to end its clients' connections.
 const handOverTime = 100 * time.Millisecond
 
-// maxElectionBackoff is how often the time for an election is doubled at most.
-const maxElectionBackoff = 5
+// The time for an election is doubled at most this often, and up to this duration. Raft waits up to twice as long.
+const (
+	maxElectionBackoff = 5
+	maxElectionTimeout = 10 * time.Second
+)
+
+// electionTimeout returns the time for an election. One takes up to eight syncs in a row, so on slow disks every one would time out unless
+// each failure doubled the time.
+func electionTimeout(timeout time.Duration, elections int) time.Duration {
+	doubled := timeout << min(max(elections-1, 0), maxElectionBackoff)
+	return max(timeout, min(doubled, maxElectionTimeout))
+}
 
 func (n *Node) setTimeout(r *raft.Raft, to time.Duration) { n.setTimeouts(r, to, to) }
 

@@ -364,11 +364,13 @@ func (n *Node) startRaft() error {
 	if len(list) > 0 {
 		n.entries.follow(list[0].Index, list[0].Term)
 	}
-	r, err := raft.NewRaft(c, (*applier)(n), n.entries, n.votes, (*snapshots)(n), n.network.startTransport())
+	t := n.network.startTransport()
+	r, err := raft.NewRaft(c, (*applier)(n), n.entries, n.votes, (*snapshots)(n), t)
 	if err != nil {
 		return fmt.Errorf("start the cluster's consensus: %w", err)
 	}
 	n.raft.Store(r)
+	n.wg.Go(func() { t.inbox.run(n.ctx, func() (raft.RaftState, uint64) { return r.State(), r.CurrentTerm() }) })
 	n.wg.Go(n.roleLoop)
 	n.wg.Go(n.electionLoop)
 	n.wg.Go((&feeder{n: n}).loop)

@@ -29,7 +29,7 @@ func TestSuccessMeansThatAllPiecesWereSent(t *testing.T) {
 	port := &dialed{queue: newQueue("follower")}
 	follower := open(port)
 	port.put(far)
-	leader := &transport{open(&dialed{newQueue("leader"), near}), &Node{entries: entries, contacts: make(map[raft.ServerID]contact)}}
+	leader := &transport{NetworkTransport: open(&dialed{newQueue("leader"), near}), n: &Node{entries: entries, contacts: make(map[raft.ServerID]contact)}}
 
 	request := raft.AppendEntriesRequest{Term: 2}
 	for i := range uint64(3) {

@@ -17,7 +17,8 @@ import (
 // another one now, must not reach that.
 type transport struct {
 	*raft.NetworkTransport
-	n *Node
+	n     *Node
+	inbox *inbox
 }
 
 // stallTime is how long a transfer between servers may stand still before it is given up.
@@ -27,6 +28,7 @@ const stallTime = 10 * time.Second
 func (w *network) startTransport() *transport {
 	t := &transport{n: w.n, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: &stream{w.n}, MaxPool: 4,
 		MaxRPCsInFlight: 1, Timeout: stallTime, Logger: newLogger(w.n.Log)})}
+	t.inbox = newInbox(t.NetworkTransport.Consumer())
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.transport = t

@@ -158,7 +158,11 @@ func (v *votes) SetUint64(key []byte, n uint64) error {
 	defer v.mu.Unlock()
 	switch string(key) {
 	case keyTerm:
-		v.now.Term = max(v.now.Term, n) // Raft handles heartbeats concurrently, so a deposed leader's term can come last
+		if n < v.now.Term { // the node would confirm entries against its vote; the inbox prevents the one known cause
+			v.failed(fmt.Errorf("the term fell from %d to %d", v.now.Term, n))
+			return nil
+		}
+		v.now.Term = n
 		return v.keep()
 	case keyVoteTerm:
 		v.now.VoteTerm, v.now.Vote = n, nil

@@ -68,11 +68,10 @@ func TestVoteNotWritten(t *testing.T) {
 	}
 }
 
-// Raft stores terms from its main goroutine and from those that handle heartbeats, so a deposed leader's term can be stored last. A term
-// below that of the log would make the next start refuse the node's files.
+// A node whose term falls must stop. A stored term below that of the log would also make the next start refuse its files.
 func TestStoredTermNeverFalls(t *testing.T) {
-	f := files{faultfs.New(), "/cluster"}
-	v, err := openVotes(f, true, func(err error) { t.Error(err) })
+	f, stopped := files{faultfs.New(), "/cluster"}, false
+	v, err := openVotes(f, true, func(error) { stopped = true })
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +80,7 @@ func TestStoredTermNeverFalls(t *testing.T) {
 	if v, err = openVotes(f, false, nil); err != nil {
 		t.Fatal(err)
 	}
-	if term, _ := v.GetUint64([]byte(keyTerm)); term != 6 {
-		t.Errorf("got term %d, want 6", term)
+	if term, _ := v.GetUint64([]byte(keyTerm)); term != 6 || !stopped {
+		t.Errorf("got term %d, stopped %v; want 6 and true", term, stopped)
 	}
 }

@@ -1,0 +1,133 @@
+package cluster
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// inbox passes the requests of other nodes to Raft, so that only Raft's main goroutine changes the term or the role.
+//
+// Left alone, hashicorp/raft handles a heartbeat on its connection's goroutine. An old leader's heartbeat can then reset the term while the main
+// goroutine stores a vote, and the node confirms entries that the new leader overwrites (hashicorp/raft issue 695). But without that fast
+// path, a follower that is busy with a slow write or a snapshot would look dead.
+//
+// The inbox therefore uses the fast path only while the main goroutine is inside a request that leaves the term and the role as they are.
+// There is no gap between checking that and acting on it: the main goroutine cannot finish the request until the inbox takes its response.
+type inbox struct {
+	state      func() (raft.RaftState, uint64) // the role and the term
+	requests   <-chan raft.RPC                 // from the network
+	heartbeats chan heartbeat                  // likewise
+	main       chan raft.RPC                   // to the main goroutine; unbuffered, like responses
+	responses  chan raft.RPCResponse           // from it
+	waiting    []heartbeat                     // those that could not take the fast path yet
+}
+
+type heartbeat struct {
+	raft.RPC
+	fast func(raft.RPC)
+}
+
+// recheckEvery is how often waiting heartbeats are tried again. A long request may begin by adopting their term.
+const recheckEvery = 10 * time.Millisecond
+
+func newInbox(requests <-chan raft.RPC) *inbox {
+	return &inbox{requests: requests, heartbeats: make(chan heartbeat), main: make(chan raft.RPC), responses: make(chan raft.RPCResponse)}
+}
+
+// run passes on one request at a time, until ctx ends.
+func (in *inbox) run(ctx context.Context, state func() (raft.RaftState, uint64)) {
+	in.state = state
+	for {
+		rpc, ok := in.next(ctx)
+		if !ok {
+			return
+		}
+		// Raft leaves a candidate in its role while it receives a snapshot of the same term, so no heartbeat could be served meanwhile.
+		if s, ok := rpc.Command.(*raft.InstallSnapshotRequest); ok {
+			beat := &raft.AppendEntriesRequest{RPCHeader: s.RPCHeader, Term: s.Term}
+			in.pass(ctx, raft.RPC{Command: beat, RespChan: make(chan raft.RPCResponse, 1)})
+		}
+		in.pass(ctx, rpc)
+	}
+}
+
+// pass has the main goroutine handle rpc, unless ctx ends first.
+func (in *inbox) pass(ctx context.Context, rpc raft.RPC) {
+	sender := rpc.RespChan
+	rpc.RespChan = in.responses
+	select {
+	case in.main <- rpc:
+		sender <- in.awaitResponse(rpc) // the sender's channel has a buffer
+	case <-ctx.Done():
+	}
+}
+
+func (in *inbox) next(ctx context.Context) (rpc raft.RPC, ok bool) {
+	if len(in.waiting) > 0 {
+		rpc, in.waiting = in.waiting[0].RPC, in.waiting[1:]
+		return rpc, true
+	}
+	select {
+	case rpc = <-in.requests:
+		return rpc, true
+	case beat := <-in.heartbeats:
+		return beat.RPC, true
+	case <-ctx.Done():
+		return rpc, false
+	}
+}
+
+// awaitResponse serves heartbeats until the main goroutine has handled running. It must not give up, or that goroutine would block for good.
+func (in *inbox) awaitResponse(running raft.RPC) raft.RPCResponse {
+	for {
+		var recheck <-chan time.Time
+		if len(in.waiting) > 0 {
+			recheck = time.After(recheckEvery)
+		}
+		select {
+		case response := <-in.responses:
+			return response
+		case beat := <-in.heartbeats:
+			in.waiting = append(in.waiting, beat)
+		case <-recheck:
+		}
+		role, term := in.state()
+		if role != raft.Follower || !changesNothing(running, term) {
+			continue
+		}
+		in.waiting = slices.DeleteFunc(in.waiting, func(beat heartbeat) bool {
+			harmless := changesNothing(beat.RPC, term)
+			if harmless {
+				beat.fast(beat.RPC)
+			}
+			return harmless
+		})
+	}
+}
+
+// changesNothing reports whether a follower in this term handles rpc without changing its term, role or vote.
+func changesNothing(rpc raft.RPC, term uint64) bool {
+	switch request := rpc.Command.(type) {
+	case *raft.AppendEntriesRequest:
+		return request.Term <= term
+	case *raft.InstallSnapshotRequest:
+		return request.Term <= term
+	}
+	return false
+}
+
+// Consumer returns the channel from which Raft's main goroutine takes requests.
+func (t *transport) Consumer() <-chan raft.RPC { return t.inbox.main }
+
+// SetHeartbeatHandler sends heartbeats to the inbox, which decides whether they may take Raft's fast path.
+func (t *transport) SetHeartbeatHandler(fast func(raft.RPC)) {
+	t.NetworkTransport.SetHeartbeatHandler(func(rpc raft.RPC) {
+		select {
+		case t.inbox.heartbeats <- heartbeat{rpc, fast}:
+		case <-t.n.ctx.Done():
+		}
+	})
+}
