@@ -46,6 +46,9 @@ func fill(t *testing.T, s *server, release string) {
 			_, err := c.Get(p + "jobs/lease=3600") // still reserved when the server stops
 			must(t, err)
 		}
+		if newestFormat(release) >= 4 {
+			fillFormat4(t, s, p)
+		}
 		set(p+"優先", "second")
 		set(p+"優先/pri=1", "first")
 		set(p+"later/delay=315360000", "delayed") // ten years, the maximum
@@ -91,6 +94,9 @@ func consume(t *testing.T, s *server, release string) {
 	for _, p := range halves {
 		if newestFormat(release) >= 3 {
 			consumeFormat3(t, s, p)
+		}
+		if newestFormat(release) >= 4 {
+			consumeFormat4(t, s, p)
 		}
 		for i := ackedJobs; i < jobs; i++ {
 			if item := take(t, c, p+"jobs", job(i)); item.Flags != uint32(i)<<27 {

@@ -13,7 +13,7 @@ import (
 	"qserver/internal/harness"
 )
 
-// This file has the part of the recorded content that only releases with format 3 write.
+// This file has the part of the recorded content that only releases with format 3 or later write.
 
 // slowMove is the size of a bulk action that moves one message each time it starts or resumes, so it never ends in a test.
 const slowMove = 30

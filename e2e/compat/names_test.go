@@ -176,6 +176,9 @@ GET /api/v1/queues/tree.dead/messages?state=dead
 GET /api/v1/queues/tree.tagged/messages?state=reserved
 GET /api/v1/queues/tree.retried/messages?state=retrying
 GET /api/v1/queues/tree.retried/retries
+GET /api/v1/queues/tree.limited/messages?state=reserved
+GET /api/v1/queues/tree.held/groups
+GET /api/v1/queues/tree.outcomes/failures
 GET /api/v1/retries
 GET /api/v1/errors
 GET /api/v1/settings
@@ -264,7 +267,8 @@ func observe(t *testing.T, binary, release string) names {
 }
 
 // unstable matches "SOURCE NAME" for names whose presence depends on timing or on the operating system.
-var unstable = regexp.MustCompile(`/rpc/report sys_|^master GET \S+(/history \.series|/workers \.(need|gone))|^(master|qserver) .*\.(problem(_since_ms)?:|hour\[)`)
+var unstable = regexp.MustCompile(`/rpc/report sys_|^master GET \S+(/history \.series|/workers \.(need|gone)|/summary \.problems)|` +
+	`^(master|qserver) .*\.((problem(_since_ms)?|groups_full|held_groups|handled_per_s):|hour\[)`)
 
 // redundant matches those that repeat others: the statistics of further queues, and the API's data that dashboard pages serve.
 var redundant = regexp.MustCompile(`^stats queues queue_(log|tree\.[^j])|^master GET /(queues|queue\?\S+|retries|dead|recurring|workers|servers|log) \.`)

@@ -21,7 +21,7 @@ var (
 	releaseSource = harness.ReleaseSource
 )
 
-// recentReleases have data format 3, backup files, a configuration file and client packages.
+// recentReleases have data format 3 or later, backup files, a configuration file and client packages.
 var recentReleases = releases[2:]
 
 // firstRelease has no cluster, settings, dead letters or recurring jobs. It does not replicate with later releases, and its Go API

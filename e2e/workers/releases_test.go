@@ -19,7 +19,7 @@ import (
 const firstWithPackages = "d15a7e8"
 
 // acrossReleases selects the tests that run with packages and a server of different versions. Together they send every command
-// that a package has. They must use no feature that firstWithPackages lacks.
+// that the first packages have. They must use no feature that firstWithPackages lacks.
 var acrossReleases = []string{
 	"TestConformance/^(go|node|php|python|ruby)$/^(failure_reasons|default_backoff_and_job_details|restart|bulk_enqueue|refused_enqueue|enqueue_options)$",
 	"TestConformance/^(celery|laravel|rails|symfony)-stable$/^(ack_after_the_job|failure_reasons)$",
@@ -29,28 +29,38 @@ var acrossReleases = []string{
 	"TestRubyClient",
 }
 
+// sinceGroups selects further tests for the releases after firstWithPackages, which have groups and job keys. Scenarios that
+// need the current server, such as "no key options", belong in neither list.
+var sinceGroups = []string{
+	"TestConformance/^(go|node|php|python|ruby)$/^(group_options|job_keys)$",
+}
+
 func TestAcrossReleases(t *testing.T) {
 	t.Parallel()
 	for _, release := range harness.Releases[slices.Index(harness.Releases, firstWithPackages):] {
+		selection := acrossReleases
+		if release != firstWithPackages {
+			selection = slices.Concat(acrossReleases, sinceGroups)
+		}
 		t.Run("packages of "+release, func(t *testing.T) {
 			t.Parallel()
-			runSelection(t, filepath.Join(harness.ReleaseSource(t, release), "e2e", "workers"), harness.Binary(t))
+			runSelection(t, selection, filepath.Join(harness.ReleaseSource(t, release), "e2e", "workers"), harness.Binary(t))
 		})
 		t.Run("server of "+release, func(t *testing.T) {
 			t.Parallel()
-			runSelection(t, ".", harness.ReleaseBinary(t, release))
+			runSelection(t, selection, ".", harness.ReleaseBinary(t, release))
 		})
 	}
 }
 
-// runSelection runs acrossReleases against a server, in a copy of this test program. That takes the applications in testdata and
+// runSelection runs some tests against a server, in a copy of this test program. That takes the applications in testdata and
 // the packages from the source tree around dir.
-func runSelection(t *testing.T, dir, server string) {
+func runSelection(t *testing.T, selection []string, dir, server string) {
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(self, "-test.v", "-test.timeout=20m", "-test.run="+strings.Join(acrossReleases, "|"))
+	cmd := exec.Command(self, "-test.v", "-test.timeout=20m", "-test.run="+strings.Join(selection, "|"))
 	cmd.Dir, cmd.Env = dir, append(os.Environ(), "QSERVER_TEST_BINARY="+server)
 	out, err := cmd.CombinedOutput()
 	for _, retry := range regexp.MustCompile(`(?m)^RETRY: (.*)`).FindAllSubmatch(out, -1) {
@@ -60,7 +70,7 @@ func runSelection(t *testing.T, dir, server string) {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	results := regexp.MustCompile(`--- (PASS|SKIP): (\S+)`).FindAllStringSubmatch(string(out), -1)
-	for _, pattern := range acrossReleases {
+	for _, pattern := range selection {
 		selected := regexp.MustCompile(strings.NewReplacer("^", "", "$", "").Replace(pattern))
 		test, _, _ := strings.Cut(pattern, "/")
 		ran := func(r []string) bool {
