@@ -27,8 +27,8 @@ func apidiff(t *testing.T, dir string, args ...string) string {
 // keptOfFirstRelease matches the packages in which that release's names are kept, except those in its file api-breaks.txt.
 var keptOfFirstRelease = regexp.MustCompile(`^qserver/(storage|protocol/memcache|admin|replication)$`)
 
-// growingConstant matches a change of the constants that mean "the newest format" and "all settings".
-var growingConstant = regexp.MustCompile(`^- \./storage/(queue\.NewestFormat|settings\.All): value changed`)
+// changingConstant matches a change of the constants that mean "the newest format" and "all settings", or that are text for operators.
+var changingConstant = regexp.MustCompile(`^- \./(storage/queue\.NewestFormat|storage/settings\.All|replication/cluster\.Advice): value changed`)
 
 // recordAPI stores apidiff's export data, without source positions: they hold paths of the recording machine.
 func recordAPI(t *testing.T, release string) {
@@ -69,7 +69,7 @@ func TestGoAPIIsCompatible(t *testing.T) {
 			known = strings.Split(string(recorded(t, release, "api-breaks.txt")), "\n")
 		}
 		for line := range strings.Lines(apidiff(t, ".", "-incompatible", filepath.Join("testdata", release, "api.zip"), api)) {
-			if change := strings.TrimSpace(line); !slices.Contains(known, change) && !growingConstant.MatchString(change) {
+			if change := strings.TrimSpace(line); !slices.Contains(known, change) && !changingConstant.MatchString(change) {
 				t.Error(change)
 			}
 		}
