@@ -18,8 +18,8 @@ import (
 type asideKind string
 
 const (
-	unusable asideKind = folder.AsidePrefix    // the cluster has the same records, so only one such directory is kept
-	diverged asideKind = folder.DivergedPrefix // the cluster lacks some of the records, so it is never deleted
+	unusable asideKind = folder.AsidePrefix    // nothing suggests that the cluster lacks any of the records
+	diverged asideKind = folder.DivergedPrefix // the cluster may lack some of the records
 )
 
 func (k asideKind) part(dir string) string { return filepath.Join(dir, string(k)+".part") }
@@ -82,28 +82,22 @@ func setAsideLately(dir string) bool {
 	return false
 }
 
-// SetAside moves the data of a server, which must not be running, into a folder within its data folder, and returns that folder's path. It removes what
-// it has set aside more than an hour ago. The next start begins with nothing, as another server.
+// maxUnusable bounds the directories of unusable data, so that a recurring fault does not add them forever.
+const maxUnusable = 8
+
+// SetAside moves the data of a server, which must not be running, into a new directory within its data directory, and returns that path.
+// The next start begins with nothing, as another server. Nothing is ever deleted: unreadable data cannot be compared with the cluster's.
 func SetAside(dir string) (aside string, err error) {
-	old := unusable.list(dir)
-	if len(old) > 0 && setAsideLately(dir) { // what was set aside first is the server's own; this is only a copy of the others' messages
-		if err := unusable.gather(dir); err != nil {
-			return "", err
-		}
-		return old[0], os.RemoveAll(unusable.part(dir))
-	}
-	for _, path := range old {
-		if err := os.RemoveAll(path); err != nil {
-			return "", err
-		}
+	if old := unusable.list(dir); len(old) >= maxUnusable {
+		return "", fmt.Errorf("data was already set aside %d times: check the disk, and move %s-* elsewhere", len(old), filepath.Join(dir, string(unusable)))
 	}
 	return unusable.keep(dir)
 }
 
-// SetAsideFor is SetAside for a node that has ended with the error why. If the node has records that the cluster lacks, its data is kept,
-// and reported by Node.Status, until an operator removes it.
+// SetAsideFor is SetAside for a node that has ended with the error why. If the node may have records that the cluster lacks,
+// Node.Status reports a fault until an operator removes the directory.
 func SetAsideFor(dir string, why error) (aside string, err error) {
-	if errors.Is(why, errForked) {
+	if errors.Is(why, errForked) || errors.Is(why, errStoreAhead) {
 		return diverged.keep(dir)
 	}
 	return SetAside(dir)
@@ -115,7 +109,7 @@ func finishSetAside(dir string) (err error) {
 	case diverged.unfinished(dir):
 		_, err = diverged.keep(dir)
 	case unusable.unfinished(dir):
-		_, err = SetAside(dir)
+		_, err = unusable.keep(dir)
 	}
 	return err
 }

@@ -29,7 +29,7 @@ func TestDivergedDataIsKept(t *testing.T) {
 		t.Error("after a crash the directory is taken for a single server's")
 	}
 	must(finishSetAside(dir))
-	for kind, want := range map[asideKind][]byte{unusable: {0}, diverged: {1, 2, 4}} {
+	for kind, want := range map[asideKind][]byte{unusable: {0, 3}, diverged: {1, 2, 4}} {
 		var got []byte
 		for _, path := range kind.list(dir) {
 			b, err := os.ReadFile(filepath.Join(path, "tree"))
@@ -39,5 +39,21 @@ func TestDivergedDataIsKept(t *testing.T) {
 		if !slices.Equal(got, want) {
 			t.Errorf("%s: got the trees %v, want %v", kind, got, want)
 		}
+	}
+}
+
+func TestSetAsideIsBounded(t *testing.T) {
+	dir := t.TempDir()
+	tree := filepath.Join(dir, "tree")
+	for i := range maxUnusable + 1 {
+		if err := os.WriteFile(tree, nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := SetAside(dir); (err != nil) != (i == maxUnusable) {
+			t.Fatalf("call %d: %v", i+1, err)
+		}
+	}
+	if _, err := os.Stat(tree); err != nil || len(unusable.list(dir)) != maxUnusable {
+		t.Errorf("data was deleted: %v, %q", err, unusable.list(dir))
 	}
 }

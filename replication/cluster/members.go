@@ -40,6 +40,7 @@ type Info struct {
 	Members []Member `json:"members,omitempty"`
 
 	Diverged []string `json:"diverged,omitempty"` // directories in which it keeps records that the cluster lacks
+	Aside    []string `json:"aside,omitempty"`    // directories in which it keeps unusable data
 
 	Reads        int    `json:"reads,omitempty"`          // newest record format that it and its slaves accept
 	FormatHeldBy string `json:"format_held_by,omitempty"` // why that is not the newest one of its version
@@ -62,7 +63,7 @@ func (n *Node) info() Info {
 	store, last := n.store, n.server.Store
 	n.mu.Unlock()
 	i.Leader = n.leading.Load() && n.Confirmed()
-	i.Members, i.Diverged = n.members(), diverged.list(n.Dir)
+	i.Members, i.Diverged, i.Aside = n.members(), diverged.list(n.Dir), unusable.list(n.Dir)
 	if problem := problemOf(store); problem != nil {
 		i.Problem = problem.Error()
 	}
@@ -311,7 +312,7 @@ func (n *Node) Add(ctx context.Context, address string) error {
 	case p.Info.Cluster != "":
 		return fmt.Errorf("%s belongs to another cluster", address)
 	case !p.Info.Empty:
-		return fmt.Errorf("%s has messages of its own: start it with an empty data directory", address)
+		return fmt.Errorf("%s has messages of its own: %s", address, startEmpty)
 	}
 	return n.addPeer(&p)
 }

@@ -134,7 +134,7 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 		m.Error = "it belongs to another cluster"
 	case p.Info.Cluster == "" && !p.Info.Empty && p.Info.LSN > 0:
 		m.Error = "it is not in a cluster, and has messages of its own"
-		m.Advice = "to complete a restore, stop the other nodes and empty their data directories; to keep the cluster's messages instead, " + startEmpty
+		m.Advice = "to complete a restore, stop the other nodes and move their data away; to keep the cluster's messages instead, " + startEmpty
 	default:
 		m.Error = "it has lost its data"
 		if led {
@@ -145,7 +145,7 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 		m.Error = err.Error()
 	}
 	if m.Error == "" && len(p.Info.Diverged) > 0 {
-		m.Error = "it had records that the cluster lacks, so acknowledged messages may be missing; they are kept in " + strings.Join(p.Info.Diverged, " and ")
+		m.Error = "it had records that the cluster may lack, so acknowledged messages may be missing; they are kept in " + strings.Join(p.Info.Diverged, " and ")
 		m.Advice = "recover the messages, then move or delete what was kept. " + seeDiverged
 	}
 	switch {
@@ -161,6 +161,9 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 		m.State = StateElecting
 	default:
 		m.State = StateOK
+		if len(p.Info.Aside) > 0 {
+			m.Advice = m.Address + " keeps unusable data in " + strings.Join(p.Info.Aside, " and ") + ": check its disk, and archive that data elsewhere"
+		}
 	}
 	return m
 }

@@ -50,6 +50,14 @@ func mismatch(path, format string, args ...any) error {
 	return fmt.Errorf("%w: %s: %s", folder.ErrDamaged, path, fmt.Sprintf(format, args...))
 }
 
+// errStoreAhead marks a store with records that its Raft log lacks. Lost segments cause that, but so does a leader that lacks committed
+// records and truncates the log (see errForked). The files do not show which.
+var errStoreAhead = errors.New("the store may have the only copy of some messages")
+
+func storeAhead(log, format string, args ...any) error {
+	return fmt.Errorf("%w, or a leader has truncated it; %w", mismatch(log, format, args...), errStoreAhead)
+}
+
 // verify returns the first contradiction. store is nil if its extent is unknown.
 func (v *inventory) verify(store *folder.Extent) error {
 	if _, err := v.read(snapshotFile, &v.snapshot); err != nil {
@@ -94,7 +102,7 @@ func (v *inventory) verifyStore(store folder.Extent) error {
 	}
 	if !v.log.entries.continues(index, v.snapshot.Term) {
 		if store.Written && index > foundingIndex {
-			return mismatch(log, "it ends before entry %d, which the store has: its last segments are lost or outdated", index)
+			return storeAhead(log, "it ends before entry %d, which the store has: its last segments are lost or outdated", index)
 		}
 		return nil
 	}
@@ -113,13 +121,13 @@ func (v *inventory) verifyStore(store folder.Extent) error {
 	case store.LSN < needed:
 		return mismatch(folder.LogPath(data), "it ends at LSN %d, but had reached LSN %d: its last segments are lost or outdated", store.LSN, needed)
 	case store.Written && logged > 0 && store.LSN > logged:
-		return mismatch(log, "it ends at LSN %d, but the store has LSN %d: its last segments are lost or outdated", logged, store.LSN)
+		return storeAhead(log, "it ends at LSN %d, but the store has LSN %d: its last segments are lost or outdated", logged, store.LSN)
 	}
 	return nil
 }
 
 // Advice says what to do with a node whose files are missing or corrupt.
-const Advice = "once the other nodes have a leader, start this one with an empty data directory; if a majority is lost, see qserver help cluster"
+const Advice = "once the other nodes have a leader, move the data away and start this one with an empty data directory; if a majority is lost, see qserver help cluster"
 
 // VerifyStore is called by storage.Open. Its error wraps storage.ErrDamaged if the node's files contradict the store or each other.
 // Only the first call checks anything: later the files are in use.
