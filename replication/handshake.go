@@ -24,7 +24,8 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, ask AskSums
 		return modeCopy, nil, nil
 	case h.history != st.History():
 		return 0, nil, &Refused{Code: CodeHistory, Own: h.position.LSN,
-			Text: fmt.Sprintf("the slave's data directory has %d records from an unrelated history: it was never a replica of this master", h.position.LSN)}
+			Text: fmt.Sprintf("the slave's data directory has %d records from an unrelated history: it was never a replica of this master; "+
+				"if the master has lost its data, the slave may have the only copy: stop the master and run qserver promote -force on the slave", h.position.LSN)}
 	}
 	own, common := OwnRecords(st.Epochs(), h.epochs, h.position.LSN)
 	if own > 0 || h.position.LSN > mine.LSN {

@@ -65,7 +65,7 @@ func (n *Node) tryJoin() (reason string, err error) {
 		switch self := n.info(); {
 		case !self.Empty:
 			return fmt.Sprintf("%s belongs to a cluster, and this server has messages of its own: move its data directory away, or enqueue them in the cluster; "+
-				"to replace the cluster's messages with these, as after a restore, stop all other nodes and empty their data directories", p.Address), nil
+				"to replace the cluster's messages with these, as after a restore, stop all other nodes and move their data away", p.Address), nil
 		default:
 			ctx, cancel := context.WithTimeout(n.ctx, 2*changeTimeout)
 			defer cancel()
@@ -106,7 +106,7 @@ func (n *Node) tryFound(peers []Peer) (reason string, err error) {
 	case 1:
 		founder = full[0]
 	default:
-		return fmt.Sprintf("%s have messages, but only one server may; start the others with empty data directories", strings.Join(full, " and ")), nil
+		return fmt.Sprintf("%s have messages, but only one server may; move the data of the others away, and start them with empty data directories", strings.Join(full, " and ")), nil
 	}
 	if founder != n.Address {
 		return "waiting for " + founder + ", which will create the cluster", nil

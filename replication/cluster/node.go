@@ -202,7 +202,7 @@ func (n *Node) openFiles() error {
 			return err
 		}
 	} else if err := requireSegment(n.files); errors.Is(err, ErrLogMissing) {
-		return fmt.Errorf("%w; once the other nodes have a leader, start this one with an empty data directory; "+
+		return fmt.Errorf("%w; once the other nodes have a leader, move the data away and start this one with an empty data directory; "+
 			"if a majority is lost, see qserver help cluster (recovering this node requires -from-store)", err)
 	} else if err != nil {
 		return err

@@ -34,7 +34,8 @@ To recover after permanently losing a majority, or to return to a single server:
      the highest entry. If a majority is lost, acknowledged messages that reached only the lost
      nodes are missing, and finished jobs may run again.
   3. Run qserver cluster recover DIR on that node.
-  4. Empty the other nodes' data directories. Otherwise they could form a second cluster.
+  4. Move the other nodes' data away, or they could form a second cluster. Keep it: it may
+     have messages that the chosen node lacks.
   5. Start the recovered node without -cluster, or with only its own address in -cluster.
      Then start the other nodes and add each with qserver cluster add.
 

@@ -45,7 +45,8 @@ func RecoverNode(dir string, o RecoverOptions, stdout, stderr io.Writer) error {
 	return err
 }
 
-const startRecovered = "Start it without -cluster, or start it with -cluster and the other servers with empty data directories.\n"
+const startRecovered = "Start it without -cluster, or start it with -cluster and the other servers with empty data directories.\n" +
+	"Move their old data away and keep it: it may have messages that are missing here.\n"
 
 func recoverWithLog(dir string, look bool, stdout, stderr io.Writer) error {
 	if look {
@@ -54,7 +55,7 @@ func recoverWithLog(dir string, look bool, stdout, stderr io.Writer) error {
 			return folderError("cluster recover", dir, err)
 		}
 		_, err = fmt.Fprintf(stdout, "%s: its log ends with entry %d of term %d\nThe server with the highest term, and among these the highest entry, is the most up to date.\n"+
-			"If a majority is lost, acknowledged messages may be missing even there.\n",
+			"If a majority is lost, acknowledged messages may be missing even there, so keep the data of the other servers.\n",
 			dir, at.Index, at.Term)
 		return err
 	}

@@ -137,7 +137,7 @@ func clusterError(err error) error {
 	case errors.Is(err, cluster.ErrReopen):
 		return errReopen
 	case errors.Is(err, cluster.ErrRemoved):
-		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%w; its messages remain in its data directory; to rejoin, start it with an empty one", err))
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%w; its messages remain in its data directory; to rejoin, move that away and start it with an empty one", err))
 	case errors.Is(err, cluster.ErrDisk):
 		return cli.WithCode(cli.ExitIO, err)
 	}
