@@ -32,6 +32,9 @@ type spool struct {
 
 func newSpool(data string) (*spool, error) {
 	s := &spool{dir: folder.OutgoingPath(data), space: folder.Space}
+	if _, err := os.Stat(data); errors.Is(err, os.ErrNotExist) { // the server may lack the permission to recreate it
+		s.dir = os.TempDir()
+	}
 	s.changed.L = &s.mu
 	err := os.MkdirAll(s.dir, 0o700)
 	if err == nil {

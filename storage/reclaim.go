@@ -49,6 +49,9 @@ func (c *checkpointer) freeDeletedBodies() {
 // compactFrom is File.Compact, but does not rewrite the file if the disk lacks room even for the live bodies: the attempt would
 // fill it. The caller holds treeMu.
 func (c *checkpointer) compactFrom(least int64) {
+	if c.admission.removed.Load() {
+		return
+	}
 	c.mu.Lock()
 	bodies := c.ix.Summary().Bytes - c.ix.FreshBytes()
 	c.mu.Unlock()
@@ -73,7 +76,7 @@ func (c *checkpointer) reclaimLog() error {
 }
 
 func (c *checkpointer) mayReclaimLog() bool {
-	if _, used := c.file.Size(); used >= largeTreeBytes || c.opts.RetainAll {
+	if _, used := c.file.Size(); used >= largeTreeBytes || c.opts.RetainAll || c.admission.removed.Load() {
 		return false
 	}
 	if c.admission.full.Load() {

@@ -46,6 +46,9 @@ func (s *Store) MakeDurable() (uint64, error) {
 // applied. The batch must follow Position. Calls take turns. Errors: ErrNotFollowing, replica.ErrStream for a batch that doesn't
 // follow, ErrDiskFull, ErrNoMemory, ErrClosed, and the log's failure. It may block while memory waits for a checkpoint.
 func (s *Store) ApplyMaster(b *replica.Batch) error {
+	if s.admission.removed.Load() && s.opts.Consensus == nil { // in a cluster, the Raft log has already confirmed the records
+		return ErrFilesRemoved
+	}
 	s.roleMu.Lock()
 	defer s.roleMu.Unlock()
 	s.checkpointer.rotateMu.Lock()

@@ -29,6 +29,10 @@ type instance struct {
 	mc       *memcache.Server
 	replica  *replica
 
+	// What commitStart has to do.
+	passive   bool // start the store
+	staleRole bool // remove the role file
+
 	listeners []net.Listener
 	served    chan error // errors of listeners
 	followed  chan error // why it can't follow its master any more, or errReopen
@@ -67,7 +71,11 @@ func (s *instance) run(ctx context.Context, again bool) error {
 	defer s.web.Close()
 
 	restarted := !again && s.hasData()
-	if s.store, err = storage.Open(s.data, newStorageOptions(s)); err != nil {
+	open := storage.Open
+	if s.passive = master == "" && s.cluster == nil; s.passive { // the others get their format from a master or leader, later
+		open = storage.OpenPassive
+	}
+	if s.store, err = open(s.data, newStorageOptions(s)); err != nil {
 		return s.openError(err)
 	}
 	if err := s.firstCopy(ctx); err != nil || ctx.Err() != nil {
@@ -138,6 +146,19 @@ func (s *instance) startServing() error {
 	return nil
 }
 
+// commitStart makes the changes that cannot be undone. It runs once all ports are bound, and before any client is served.
+func (s *instance) commitStart() error {
+	if s.staleRole {
+		if err := folder.RemoveRole(s.data); err != nil {
+			return err
+		}
+	}
+	if s.passive {
+		return s.store.Start()
+	}
+	return nil
+}
+
 // openError adds what to do about damage, and about files of another user.
 func (s *Server) openError(err error) error {
 	err = fmt.Errorf("open %s: %w", s.data, folder.ExplainPermission(s.data, err))
@@ -174,6 +195,9 @@ func (s *instance) wait(ctx context.Context) error {
 }
 
 func (s *instance) failure() error {
+	if err := s.store.Health(); errors.Is(err, storage.ErrFilesRemoved) {
+		return cli.WithCode(cli.ExitIO, fmt.Errorf("%w: %w", err, s.store.Err()))
+	}
 	return cli.WithCode(cli.ExitIO, fmt.Errorf("%w: no more writes are accepted; a restart keeps all acknowledged writes", s.store.Err()))
 }
 

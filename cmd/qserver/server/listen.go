@@ -193,6 +193,7 @@ func (s *instance) openAdmin(ctx context.Context) error {
 	if s.config.AdminTLS() {
 		ln = tls.NewListener(ln, s.credentials.certificates.adminConfig())
 	}
+	s.listeners = append(s.listeners, ln)
 	s.serveListener("admin", ln, s.web.Serve)
 	return nil
 }
@@ -204,6 +205,17 @@ func (s *instance) openMemcached() error {
 	if err != nil {
 		return err
 	}
+	s.listeners = append(s.listeners, ln)
+	var socket net.Listener
+	if s.config.Socket != "" {
+		if socket, err = listenSocket(s.config.Socket, s.config.SocketMode); err != nil {
+			return err
+		}
+		s.listeners = append(s.listeners, socket)
+	}
+	if err := s.commitStart(); err != nil {
+		return s.openError(err)
+	}
 	serve := s.mc.Serve
 	if s.config.ListenTLS() {
 		serve = func(ln net.Listener) error { return s.mc.ServeTLS(ln, s.credentials.certificates.config()) }
@@ -211,20 +223,16 @@ func (s *instance) openMemcached() error {
 	s.log.Info("memcached port open", "address", ln.Addr().String())
 	s.warnOfCredentials()
 	s.serveListener("memcached", ln, serve)
-	if s.config.Socket == "" {
+	if socket == nil {
 		return nil
 	}
-	if ln, err = listenSocket(s.config.Socket, s.config.SocketMode); err != nil {
-		return err
-	}
 	s.log.Info("memcached socket open", "file", s.config.Socket)
-	s.serveListener("memcached", ln, s.mc.Serve)
+	s.serveListener("memcached", socket, s.mc.Serve)
 	return nil
 }
 
 // serveListener runs serve in the background until its part is shut down. If serve ends earlier the server ends, too.
 func (s *instance) serveListener(name string, ln net.Listener, serve func(net.Listener) error) {
-	s.listeners = append(s.listeners, ln)
 	go func() {
 		err := serve(ln)
 		if !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, memcache.ErrServerClosed) {

@@ -43,7 +43,8 @@ func (s *instance) readRole() (string, error) {
 	}
 	if r.Configured != configured {
 		s.log.Info("the command line has changed: using the role that it specifies", "master", configured)
-		return configured, folder.RemoveRole(s.data)
+		s.staleRole = true
+		return configured, nil
 	}
 	if r.Master == "" {
 		s.log.Warn("this server was promoted: it remains the master, although the command line names another", "master", configured)

@@ -124,7 +124,9 @@ func (s *instance) problems() (all []api.Problem) {
 		return nil
 	}
 	stats := store.Stats()
-	if err := store.Writable(); err != nil && !errors.Is(err, storage.ErrReadOnly) {
+	if err := s.store.Health(); errors.Is(err, storage.ErrFilesRemoved) { // also on a replica
+		all = append(all, api.Problem{Kind: "disk", Level: "stop", Text: err.Error() + "; " + storage.SaveBacklog})
+	} else if err := store.Writable(); err != nil && !errors.Is(err, storage.ErrReadOnly) {
 		all = append(all, api.Problem{Kind: "disk", Level: "stop", Text: "nothing can be enqueued: " + err.Error()})
 	} else if free, size, err := folder.Space(stats.Path); err == nil && free < size/freeLeast {
 		all = append(all, api.Problem{Kind: "disk", Level: "warn", FreeBytes: free})

@@ -1,0 +1,58 @@
+package storage
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+
+	"qserver/storage/folder"
+)
+
+// Writes and fsyncs of an open file still succeed after it is deleted, so the store checks every second that its files have their names.
+// If they do not, it refuses enqueues but keeps running: its descriptors may be the only way left to read the messages. It also stops
+// rewriting and releasing files, because their paths may now belong to other data.
+
+// ErrFilesRemoved is returned by enqueues while the data directory, the tree or the update log is not at its path.
+var ErrFilesRemoved = errors.New("the data files were removed or moved")
+
+// SaveBacklog is the advice for ErrFilesRemoved.
+const SaveBacklog = "do not stop this server, which may have the only copy of its messages: first run qserver backup FILE, " +
+	"then restore that into a new directory"
+
+// rememberFiles enables watchFiles, unless the log is on a simulated file system.
+func (a *admission) rememberFiles() {
+	if _, err := os.Stat(a.ulog.ActivePath()); err == nil {
+		a.logDir, _ = os.Stat(folder.LogPath(a.dir))
+	}
+}
+
+// missingFile returns a path that no longer leads to the store's data, or "". Other errors, such as EIO, prove nothing.
+func (a *admission) missingFile() string {
+	if folder.TreeMissing(a.dir) {
+		return folder.TreePath(a.dir)
+	}
+	if now, err := os.Stat(folder.LogPath(a.dir)); err == nil && !os.SameFile(now, a.logDir) {
+		return folder.LogPath(a.dir)
+	}
+	segment := a.ulog.ActivePath()
+	if _, err := os.Stat(segment); errors.Is(err, fs.ErrNotExist) && segment == a.ulog.ActivePath() { // otherwise it was just released
+		return segment
+	}
+	return ""
+}
+
+// watchFiles updates a.removed. It may wait for the disk.
+func (a *admission) watchFiles() {
+	if a.logDir == nil {
+		return
+	}
+	path := a.missingFile()
+	switch removed := path != ""; {
+	case a.removed.Swap(removed) == removed:
+	case removed:
+		a.log.Error("the data files were removed or moved: enqueues are refused", "file", path, "advice", SaveBacklog)
+		a.wake()
+	default:
+		a.log.Info("the data files are back: accepting enqueues", "dir", a.dir)
+	}
+}
