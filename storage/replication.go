@@ -1,9 +1,11 @@
 package storage
 
 import (
+	"errors"
 	"fmt"
 
 	"qserver/storage/folder"
+	"qserver/storage/queue"
 	"qserver/storage/replica"
 	"qserver/storage/ulog"
 )
@@ -55,7 +57,7 @@ func (s *Store) ApplyMaster(b *replica.Batch) error {
 	defer s.checkpointer.rotateMu.Unlock()
 	for from := 0; from < len(b.Ops); {
 		to, n := s.chunk(b, from)
-		if err := s.admitChunk(n); err != nil {
+		if err := s.admitChunk(n, addedBytes(b, from, to)); err != nil {
 			return err
 		}
 		if err := s.applyChunk(b, from, to); err != nil {
@@ -112,28 +114,70 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 	return s.awaitApplied(&f)
 }
 
-// admitChunk waits until memory and log have room for records that take n bytes in the log.
-func (s *Store) admitChunk(n int64) error {
-	s.awaitCheckpoint(n)
-	if s.admission.spendDisk(n) {
-		s.admission.watchDisk()
-	}
-	s.mu.Lock()
-	fits := s.admission.bodyFitsLocked(n) // and goes on to fit: nobody else stages records on a slave
-	s.mu.Unlock()
-	if !fits {
-		if err := s.makeRoom(n); err != nil {
-			return err
+// addedBytes estimates how much these records add to the backlog. It is 0 for acks, leases and the like.
+func addedBytes(b *replica.Batch, from, to int) (n int64) {
+	for i := from; i < to; i++ {
+		if body := len(b.Records[i].Body); body > 0 || b.Ops[i].Kind == queue.KindEnqueue {
+			n += int64(body) + messageCost
 		}
 	}
-	return s.admission.awaitMemory(func() error {
+	return n
+}
+
+// admitChunk waits until there is capacity for records that take n bytes in the log, and add `added` bytes to the backlog.
+//
+// The threshold for enqueues does not apply. A replica cannot skip a record, so refusing one also blocks the acks after it, which would free
+// the disk. It refuses messages only to keep the space that it needs for a restart or a promotion.
+func (s *Store) admitChunk(n, added int64) error {
+	a := s.admission
+	s.awaitCheckpoint(n)
+	if a.spendDisk(n) && !a.full.Load() { // the timekeeper watches a full disk
+		a.watchDisk()
+	}
+	usesAckSpace, err := s.makeRoomForChunk(n)
+	if err != nil {
+		return err
+	}
+	err = a.awaitMemory(func() error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if err := s.endedLocked(); err != nil || !s.admission.full.Load() {
-			return err
+		err := s.endedLocked()
+		if err == nil && a.full.Load() && a.checkpointFailed.Load() {
+			return ErrDiskFull // waiting frees no memory
 		}
-		return ErrDiskFull
+		return err
 	})
+	switch {
+	case err != nil && !errors.Is(err, ErrDiskFull):
+		return err
+	case added == 0:
+	case err == nil && !usesAckSpace && (!a.full.Load() || a.checkpointFits(added)):
+		a.overdraft = 0
+	case a.overdraft+added > min(maxOverdraft, s.opts.SegmentBytes/4):
+		return ErrDiskFull
+	default:
+		a.overdraft += added
+	}
+	return nil
+}
+
+// maxOverdraft is how many bytes of messages a replica accepts although its disk is exhausted. It covers those that were in flight
+// when another program filled the disk.
+const maxOverdraft = 4 << 20
+
+// makeRoomForChunk makes sure that the log can take n bytes, and reports whether they need the space that enqueues leave to acks. The
+// result stays valid, because nobody else stages records on a replica.
+func (s *Store) makeRoomForChunk(n int64) (usesAckSpace bool, err error) {
+	s.mu.Lock()
+	fits, fitsAsAcks := s.admission.bodyFitsLocked(n), s.admission.acksFitLocked(n/ackBytes+1)
+	s.mu.Unlock()
+	if fits {
+		return false, nil
+	}
+	if err = s.makeRoom(n); errors.Is(err, ErrDiskFull) && fitsAsAcks {
+		return true, nil
+	}
+	return false, err
 }
 
 // AppliedLSN is the LSN of the last record that is applied.
