@@ -53,6 +53,11 @@ type catchUpReporter interface {
 	CaughtUp(context.Context) error // nil: this node leads, or can stand in for another
 }
 
+// stallReporter is an optional part of Cluster.
+type stallReporter interface {
+	Stalled() error // why writes may hang although there is a leader
+}
+
 // notReadyForRestart says why a rolling restart must not proceed past this node.
 func (s *Server) notReadyForRestart(ctx context.Context) string {
 	reason := s.notReadyForWorkers()
@@ -71,6 +76,11 @@ func (s *Server) notReadyExcept(tolerated ...error) string {
 	st := s.attached.Load()
 	if st == nil {
 		return s.recovering()
+	}
+	if c, ok := s.Cluster.(stallReporter); ok {
+		if err := c.Stalled(); err != nil {
+			return err.Error()
+		}
 	}
 	switch err := st.Writable(); {
 	case err == nil, slices.ContainsFunc(tolerated, func(e error) bool { return errors.Is(err, e) }):

@@ -17,6 +17,10 @@ type laggingCluster struct {
 
 func (c *laggingCluster) CaughtUp(context.Context) error { return c.err }
 
+type stalledCluster struct{ fakeCluster }
+
+func (*stalledCluster) Stalled() error { return errors.New("no majority") }
+
 func TestReadyForEachPurpose(t *testing.T) {
 	for _, tt := range []struct {
 		name     string
@@ -31,6 +35,7 @@ func TestReadyForEachPurpose(t *testing.T) {
 		{name: "disk hangs", writable: storage.ErrDiskHangs, want: "503 503 503"},
 		{name: "slave", writable: storage.ErrReadOnly, want: "503 503 503"},
 		{name: "draining", cluster: &laggingCluster{}, draining: true, want: "503 503 503"},
+		{name: "writes hang", cluster: &stalledCluster{}, want: "503 503 503"},
 		{name: "follower", writable: storage.ErrReadOnly, cluster: &laggingCluster{}, want: "200 200 200"},
 		{name: "follower behind", writable: storage.ErrReadOnly, cluster: &laggingCluster{err: errors.New("catching up")}, want: "200 200 503"},
 	} {

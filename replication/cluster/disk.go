@@ -1,11 +1,15 @@
 package cluster
 
 import (
+	"errors"
 	"fmt"
-	"qserver/storage"
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"qserver/storage"
+	"qserver/storage/folder"
+	"qserver/storage/ulog"
 )
 
 // hangsAfter is how long a leader waits for its disk before it gives way. Large commits get time for their bytes in addition: the next leader's disk
@@ -69,6 +73,34 @@ func (n *Node) watchDisk() {
 			return
 		}
 	}
+}
+
+// diskBytes is the size of the Raft log's file system; 0: unknown.
+func (n *Node) diskBytes() int64 {
+	_, total, err := folder.Space(n.files.dir)
+	if _, onDisk := n.FS.(ulog.OS); err != nil || !onDisk {
+		return 0
+	}
+	return total
+}
+
+// diskFull reports whether the store or the Raft log is short of disk space.
+func (n *Node) diskFull() bool {
+	store := n.attachedStore()
+	return n.entries.full.Load() || store != nil && errors.Is(store.Health(), storage.ErrDiskFull)
+}
+
+// Stalled returns why writes through this node may hang although the cluster has a leader, or nil. Followers that cannot store entries
+// still respond to heartbeats, so the leader does not step down.
+func (n *Node) Stalled() error {
+	if n.entries.full.Load() {
+		return errLogFull
+	}
+	now := time.Since(n.began)
+	if since := time.Duration(n.committing.Load()); since != 0 && now-since > n.diskPatience() {
+		return fmt.Errorf("a write has been waiting for a majority of nodes for %v: run qserver cluster", (now - since).Truncate(time.Second))
+	}
+	return nil
 }
 
 // errDamaged is the reason of a server some of whose messages could not be read.

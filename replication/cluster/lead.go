@@ -26,6 +26,8 @@ func (n *Node) Commit(runs []replica.Run) error {
 	if r.CurrentTerm() != term {
 		return storage.ErrDeposed
 	}
+	n.committing.Store(int64(time.Since(n.began)))
+	defer n.committing.Store(0)
 	futures := make([]raft.ApplyFuture, 0, len(runs))
 	for i := range runs {
 		for _, data := range splitRun(&runs[i], term) {

@@ -31,6 +31,7 @@ type entryLog struct {
 	ulog      *ulog.Log
 	segment   uint64        // in which StoreLogs has written last
 	preparing atomic.Bool   // the next file is being made
+	full      atomic.Bool   // the last entries were refused with errLogFull
 	unsynced  chan struct{} // has a token when syncLoop has something to do
 	wg        sync.WaitGroup
 	runs      []loggedRun // found at the start, and kept until verified
@@ -55,10 +56,19 @@ type baseEntry struct{ index, term uint64 }
 type logOptions struct {
 	fs         ulog.FS
 	keepBytes  int64        // at most so much is kept for followers that are behind
+	diskBytes  int64        // size of the file system; 0: unknown
 	copyBytes  func() int64 // how large a copy of all messages would be; nil: keepBytes are kept
 	cacheBytes int64        // of entries in memory: followers that keep up get these; 8 MiB if 0
 	log        *slog.Logger
 	leads      func() bool // raft's state is that of a leader
+}
+
+// scaled reduces a size of the log in proportion on a disk below 1 GiB, where the store keeps less space free for the log to grow into.
+func (o *logOptions) scaled(bytes int64) int64 {
+	if o.diskBytes == 0 {
+		return bytes
+	}
+	return bytes / 16 * min(16, max(1, o.diskBytes/(64<<20)))
 }
 
 const (
@@ -80,7 +90,7 @@ func openEntryLog(dir string, o logOptions) (*entryLog, error) {
 	l.changed = sync.NewCond(&l.mu)
 	var err error
 	l.ulog, _, err = ulog.Open(dir, ulog.Position{}, ulog.Place{},
-		ulog.Options{FS: o.fs, SegmentBytes: min(segmentBytes, o.keepBytes/4), ZeroAhead: 1 << 20, AnyStart: true, Log: o.log}, l.replay)
+		ulog.Options{FS: o.fs, SegmentBytes: min(o.scaled(segmentBytes), o.keepBytes/4), ZeroAhead: 1 << 20, AnyStart: true, Log: o.log}, l.replay)
 	if err != nil {
 		return nil, err
 	}
@@ -117,6 +127,7 @@ func (l *entryLog) follow(index, term uint64) {
 	if !t.continues(index, term) {
 		l.dropped = max(l.dropped, l.lastLocked())
 		t.clear()
+		l.full.Store(false)
 	}
 }
 
@@ -204,7 +215,9 @@ func (l *entryLog) StoreLogs(logs []*raft.Log) error {
 			return fmt.Errorf("entry %d of term %d has records of term %d: %w", e.Index, e.Term, p.term, errors.Join(errStale, err))
 		}
 	}
-	if err := l.makeRoom(logs); err != nil {
+	err := l.makeRoom(logs)
+	l.full.Store(errors.Is(err, errLogFull))
+	if err != nil {
 		return err
 	}
 	anew := l.beginsAnew(logs[0].Index)
@@ -355,7 +368,7 @@ func (l *entryLog) worthKeeping(least int64) int64 {
 	if l.copyBytes == nil {
 		return l.keepBytes
 	}
-	return min(l.keepBytes, max(least, l.copyBytes()/4))
+	return min(l.keepBytes, max(l.scaled(least), l.copyBytes()/4))
 }
 
 // release gives up entries that raft needs no more, but for so many bytes.

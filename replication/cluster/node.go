@@ -128,6 +128,8 @@ type Node struct {
 	changing  lock                      // held during a change of the role
 	attached  chan struct{}             // has a token when there is a new store
 
+	committing atomic.Int64 // when the pending Commit began, ns since began; 0: there is none
+
 	stopping atomic.Bool                    // see AnnounceStop
 	lags     atomic.Pointer[map[string]lag] // see Info.Lags
 
@@ -225,7 +227,7 @@ func (n *Node) openFiles() error {
 			return 0
 		}
 		return info.Size()
-	}})
+	}, diskBytes: n.diskBytes()})
 	if n.self.Cluster != "" && errors.Is(folder.Classify(err), folder.ErrDamaged) {
 		return fmt.Errorf("%w (if no other node survives, run qserver cluster recover -from-store %s)", err, n.Dir)
 	}
@@ -391,10 +393,14 @@ const snapshotEvery = 64 << 20
 // snapshotLoop lets raft forget entries that the store has on disk.
 func (n *Node) snapshotLoop() {
 	for n.tick() {
-		if err := n.entries.releaseDeferred(); err != nil {
+		every, err := int64(snapshotEvery), n.entries.releaseDeferred()
+		if n.diskFull() { // acks must reuse the log's space, because the store needs the rest to drain
+			every, err = segmentBytes/4, errors.Join(err, n.entries.release(n.entries.worthKeeping(segmentBytes)))
+		}
+		if err != nil {
 			n.Log.Warn("cannot compact the Raft log", "error", err)
 		}
-		if n.entries.grown(snapshotEvery, maxEntries/8) {
+		if n.entries.grown(n.entries.scaled(every), maxEntries/8) {
 			if err := n.raft.Load().Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
 				n.Log.Debug("cannot truncate the Raft log; retrying", "error", err)
 				continue
