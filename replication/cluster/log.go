@@ -205,7 +205,7 @@ func (l *entryLog) GetLog(index uint64, out *raft.Log) error {
 // StoreLog is StoreLogs for one entry.
 func (l *entryLog) StoreLog(e *raft.Log) error { return l.StoreLogs([]*raft.Log{e}) }
 
-// StoreLogs writes entries. It syncs them, too, but for a leader's records. After errLogFull nothing has changed; any other error is final, as the update log's is.
+// StoreLogs writes entries. It syncs them, too, but for a leader's records. If no room could be made, nothing has changed; a failed write is final, as the update log's is.
 func (l *entryLog) StoreLogs(logs []*raft.Log) error {
 	for _, e := range logs {
 		if e.Type != raft.LogCommand {
@@ -331,10 +331,12 @@ func (l *entryLog) makeRoom(logs []*raft.Log) error {
 			err = l.ulog.PrepareFor(n)
 		}
 	}
-	if errors.Is(err, syscall.ENOSPC) {
+	if err != nil {
 		l.mu.Lock()
 		l.cut = 0 // what raft has deleted is there still
 		l.mu.Unlock()
+	}
+	if errors.Is(err, syscall.ENOSPC) {
 		return fmt.Errorf("%w: %w", errLogFull, err)
 	}
 	return err

@@ -420,6 +420,18 @@ func TestLogFull(t *testing.T) {
 		}
 	}
 	fs.SetSpace(-1)
+	// The same holds without file descriptors. Raft keeps its last index, so its next entry would otherwise replace the whole log.
+	fs.Inject(func(op faultfs.Op) error {
+		if op.Kind == faultfs.Create || op.Kind == faultfs.Open {
+			return syscall.EMFILE
+		}
+		return nil
+	})
+	err := errors.Join(l.DeleteRange(last-1, last), l.StoreLog(&raft.Log{Index: last - 1, Term: 2, Data: testRun(make([]byte, 200<<10), 2)}))
+	fs.Inject(nil)
+	if now, _ := l.LastIndex(); !errors.Is(err, syscall.EMFILE) || now != last {
+		t.Errorf("got %v and the last entry %d, want EMFILE and %d", err, now, last)
+	}
 	if err := fill(10); err != nil {
 		t.Errorf("with room again: %v", err)
 	}
