@@ -51,7 +51,7 @@ func (c *checkpointer) diskReserveLoop(ctx context.Context) {
 			if c.drained() && c.admission.fresh.Load() <= size/2 { // a checkpoint of more would use up the reserve
 				release()
 			}
-		case reserve == nil && c.admission.budget.Load() > 2*size:
+		case reserve == nil && !c.admission.removed.Load() && c.admission.budget.Load() > 2*size:
 			reserve, _ = allocateUnlinked(folder.OutgoingPath(c.admission.dir), size) // retried at the next tick
 		}
 	}

@@ -92,6 +92,7 @@ func (f *feeder) mayGoOn(err error) bool {
 	n.mu.Unlock()
 	switch {
 	case replaced || errors.Is(err, storage.ErrClosed) || f.store != nil && f.store.Err() != nil: // another store comes, and gets what it lacks
+	case errors.Is(err, storage.ErrFilesRemoved): // the store has reported it, and must stay open
 	case errors.Is(err, storage.ErrDiskFull) || errors.Is(err, storage.ErrNoMemory) || errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE):
 		if !f.told {
 			n.Log.Error("this server falls behind until there is free disk space", "error", err)

@@ -91,6 +91,12 @@ func SetAside(dir string) (aside string, err error) {
 	if old := unusable.list(dir); len(old) >= maxUnusable {
 		return "", fmt.Errorf("data was already set aside %d times: check the disk, and move %s-* elsewhere", len(old), filepath.Join(dir, string(unusable)))
 	}
+	if tree, err := os.Stat(folder.TreePath(dir)); err == nil && setAsideLately(dir) {
+		if free, _, err := folder.Space(dir); err == nil && free < 2*tree.Size() {
+			return "", fmt.Errorf("data was set aside recently, and another copy would fill the disk: check the disk, and move %s-* elsewhere",
+				filepath.Join(dir, string(unusable)))
+		}
+	}
 	return unusable.keep(dir)
 }
 

@@ -394,7 +394,7 @@ const snapshotEvery = 64 << 20
 func (n *Node) snapshotLoop() {
 	for n.tick() {
 		every, err := int64(snapshotEvery), n.entries.releaseDeferred()
-		if n.diskFull() { // acks must reuse the log's space, because the store needs the rest to drain
+		if n.diskFull() && !n.followerCatchesUp() { // acks must reuse the log's space, because the store needs the rest to drain
 			every, err = segmentBytes/4, errors.Join(err, n.entries.release(n.entries.worthKeeping(segmentBytes)))
 		}
 		if err != nil {

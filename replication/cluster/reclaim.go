@@ -41,6 +41,15 @@ func (n *Node) followerLags() bool {
 	})
 }
 
+// followerCatchesUp reports whether this node is the leader, and a voter responds but is behind. If its entries were released, it would
+// need disk space for a snapshot.
+func (n *Node) followerCatchesUp() bool {
+	const inFlight = 8 // entries
+	return n.raft.Load().State() == raft.Leader && slices.ContainsFunc(n.otherVoters(), func(s raft.Server) bool {
+		return n.keepsUp(s.ID, maxEntries) && !n.keepsUp(s.ID, inFlight)
+	})
+}
+
 // idleRetention returns the bytes of entries that an idle node keeps, and whether it has older segments.
 func (l *entryLog) idleRetention() (keepBytes int64, excess bool) {
 	first := l.ulog.Last(math.MaxInt, l.worthKeeping(segmentBytes)).Segment
