@@ -75,6 +75,8 @@ func refusedSet(rng *rand.Rand, limit int) (in, answer string) {
 		switch {
 		case key == "q/delay=x":
 			answer = "CLIENT_ERROR invalid value for queue option delay: expected 0 to 315360000 seconds, or a duration such as 5m, up to 3650d\r\n"
+		case key == "q/id=3" && (verb == "add" || verb == "replace"):
+			answer += "id does not apply to this command\r\n"
 		case key == "q/pri=4294967296":
 			answer = "CLIENT_ERROR invalid value for queue option pri: expected a number from 0 to 4294967295\r\n"
 		default:

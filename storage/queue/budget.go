@@ -102,7 +102,8 @@ func (ix *Index) chargeTexts(r *Reservation) {
 
 // chargeHolder charges r for the memory of its holder, which outlives its session because of r.
 func (ix *Index) chargeHolder(r *Reservation) {
-	ix.setSurcharge(r, int64(r.surcharge.slots), int64(r.surcharge.bytes)+holderCost+r.Client().textBytes())
+	slots := (int64(unsafe.Sizeof(heldList{})) + r.Client().textBytes()) / SlotBytes // 0 unless the client has a long name
+	ix.setSurcharge(r, int64(r.surcharge.slots)+slots, int64(r.surcharge.bytes)+holderCost+r.Client().textBytes())
 }
 
 func (c Client) textBytes() int64 { return int64(len(c.Address) + len(c.User) + len(c.Name)) }

@@ -246,7 +246,7 @@ func (ix *Index) CloseHolder(h *Holder) {
 			ix.watchClose(h, l)
 		}
 		if ix.finalizeProvisional(l); len(l.items) > 0 {
-			l.queue.consumers.orphaned = ix.now
+			l.queue.consumers.orphaned = uint32(ix.now / 1000)
 		}
 		for _, r := range l.items {
 			if r.current() && r.deadline == 0 {

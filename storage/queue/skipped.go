@@ -67,7 +67,7 @@ func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 		ix.countDeath(q)
 		stage(&op)
 	} else {
-		if q.totals.Dead+q.consumers.burying > MaxErrorGroups { // the tree might choose group 0, and the removal must name the same group
+		if q.totals.Dead+int64(q.consumers.burying) > MaxErrorGroups { // the tree might choose group 0, and the removal must name the same group
 			op.More.Group, op.More.GroupText = 0, nil
 		}
 		stage(&op)

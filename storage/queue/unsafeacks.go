@@ -124,7 +124,7 @@ func (ix *Index) watchStray(h *Holder, q *Queue) {
 	if q.consumers == nil || q.consumers.Working == 0 {
 		return
 	}
-	if h.list(q) != nil || ix.now-max(q.consumers.orphaned, ix.tookOver) > lateAckFor {
+	if h.list(q) != nil || ix.now-max(1000*int64(q.consumers.orphaned), ix.tookOver) > lateAckFor {
 		ix.noteUnsafe(h, q, signStray)
 	} else {
 		h.lateAck = true
