@@ -28,7 +28,7 @@ const (
 	stragglers = 100 // old retries that a healthy queue may have; see isStraggler
 
 	streakCost       = int64(unsafe.Sizeof(streak{})) // without its error texts
-	streakTextBudget = 2 << 20                        // bytes of the error texts of all streaks; further errors are not named
+	streakTextBudget = 3 << 19                        // bytes of the error texts of all streaks; further errors are not named
 )
 
 // streak is a period in which a queue has a score, or a failure rate of at least lowRate. Times are Unix ms.
