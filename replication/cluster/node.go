@@ -387,29 +387,6 @@ func (n *Node) startRaft() error {
 	return nil
 }
 
-// snapshotEvery is after how many bytes of entries the store syncs its log, so that raft needs less of its own.
-const snapshotEvery = 64 << 20
-
-// snapshotLoop lets raft forget entries that the store has on disk.
-func (n *Node) snapshotLoop() {
-	for n.tick() {
-		every, err := int64(snapshotEvery), n.entries.releaseDeferred()
-		if n.diskFull() && !n.followerCatchesUp() { // acks must reuse the log's space, because the store needs the rest to drain
-			every, err = segmentBytes/4, errors.Join(err, n.entries.release(n.entries.worthKeeping(segmentBytes)))
-		}
-		if err != nil {
-			n.Log.Warn("cannot compact the Raft log", "error", err)
-		}
-		if n.entries.grown(n.entries.scaled(every), maxEntries/8) {
-			if err := n.raft.Load().Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
-				n.Log.Debug("cannot truncate the Raft log; retrying", "error", err)
-				continue
-			}
-			n.entries.mark()
-		}
-	}
-}
-
 // newLogger returns a logger for raft. What matters to people is logged by this package, so raft's lines are for debugging.
 func newLogger(log *slog.Logger) hclog.Logger {
 	return hclog.New(&hclog.LoggerOptions{Name: "raft", Level: hclog.Info, Output: lines{log}, DisableTime: true})
