@@ -92,7 +92,10 @@ func (n *Node) diskFull() bool {
 
 // Stalled returns why writes through this node may hang although the cluster has a leader, or nil. Followers that cannot store entries
 // still respond to heartbeats, so the leader does not step down.
-func (n *Node) Stalled() error {
+func (n *Node) Stalled() error { return n.stalledHere() }
+
+// stalledHere is Stalled without asking the leader.
+func (n *Node) stalledHere() error {
 	if n.entries.full.Load() {
 		return errLogFull
 	}
