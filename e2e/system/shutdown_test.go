@@ -67,14 +67,22 @@ func TestStopDuringHandOver(t *testing.T) {
 	t.Parallel()
 	masterAdmin, slaveAdmin := harness.FreeAddress(t), harness.FreeAddress(t)
 	master := harness.StartNode(t, "-sid", "1", "-admin", masterAdmin, "-drain", "0s")
-	harness.StartNode(t, "-sid", "2", "-admin", slaveAdmin, "-mhost", "127.0.0.1", "-mport", harness.PortOf(masterAdmin), "-riv", "600000") // stalls after one record
+	slave := harness.StartNode(t, "-sid", "2", "-admin", slaveAdmin, "-mhost", "127.0.0.1", "-mport", harness.PortOf(masterAdmin), "-riv", "600000")
 	follows(t, slaveAdmin, masterAdmin)
-	answered := make(chan error, 1)
-	harness.Eventually(t, "the slave is behind", func() bool {
-		enqueueRange(t, master.Addr, "jobs", 1, 1)
+	// With -riv, the slave stalls after its first batch, however many records that has. Only a job stored after that batch is sure to be missing.
+	slave.Stop()
+	enqueueRange(t, master.Addr, "jobs", 1, 1)
+	first, err := askReplication(masterAdmin)
+	if err != nil {
+		t.Fatal(err)
+	}
+	slave.Start()
+	harness.Eventually(t, "the slave applies its first batch", func() bool {
 		a, err := askReplication(slaveAdmin)
-		return err == nil && a.Master != nil && a.Master.Records > 1
+		return err == nil && a.LSN >= first.LSN
 	})
+	enqueueRange(t, master.Addr, "jobs", 2, 2)
+	answered := make(chan error, 1)
 	began := time.Now()
 	go func() {
 		_, err := harness.Run(t, "follow", "-admin", masterAdmin, "-timeout", "1m", slaveAdmin)
