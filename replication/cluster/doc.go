@@ -14,7 +14,7 @@
 //	clients.go, forwarders.go          clients that are handed through to the leader
 //	join.go, members.go, status.go     servers that come and go, and what people see of them
 //	check.go, lag.go, foreign.go       whether a node can stop; followers' progress; nodes of another cluster
-//	inbox.go                           incoming requests and heartbeats
+//	inbox.go, stale.go                 incoming requests and heartbeats; requests that are out of date
 //	disk.go                            full, hanging and damaged disks
 //	verify.go                          detection of missing and outdated files
 //	lineage.go                         detection of nodes whose records have diverged

@@ -37,8 +37,8 @@ func newInbox(requests <-chan raft.RPC) *inbox {
 	return &inbox{requests: requests, heartbeats: make(chan heartbeat), main: make(chan raft.RPC), responses: make(chan raft.RPCResponse)}
 }
 
-// run passes on one request at a time, until ctx ends.
-func (in *inbox) run(ctx context.Context, state func() (raft.RaftState, uint64)) {
+// run passes on one request at a time, until ctx ends. It omits those that screen has responded to.
+func (in *inbox) run(ctx context.Context, state func() (raft.RaftState, uint64), screen func(*raft.RPC) bool) {
 	in.state = state
 	for {
 		rpc, ok := in.next(ctx)
@@ -50,7 +50,9 @@ func (in *inbox) run(ctx context.Context, state func() (raft.RaftState, uint64))
 			beat := &raft.AppendEntriesRequest{RPCHeader: s.RPCHeader, Term: s.Term}
 			in.pass(ctx, raft.RPC{Command: beat, RespChan: make(chan raft.RPCResponse, 1)})
 		}
-		in.pass(ctx, rpc)
+		if !screen(&rpc) {
+			in.pass(ctx, rpc)
+		}
 	}
 }
 
@@ -61,6 +63,20 @@ func (in *inbox) pass(ctx context.Context, rpc raft.RPC) {
 	select {
 	case in.main <- rpc:
 		sender <- in.awaitResponse(rpc) // the sender's channel has a buffer
+	case <-ctx.Done():
+	}
+}
+
+// resign makes this node a follower if it leads in term. Raft has no call for that, but a leader yields to any heartbeat of its own term.
+func (in *inbox) resign(ctx context.Context, term uint64) {
+	done := make(chan raft.RPCResponse, 1)
+	beat := &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}, Term: term}
+	select {
+	case in.heartbeats <- heartbeat{raft.RPC{Command: beat, RespChan: done}, func(rpc raft.RPC) { rpc.Respond(nil, nil) }}:
+	case <-ctx.Done():
+	}
+	select {
+	case <-done:
 	case <-ctx.Done():
 	}
 }

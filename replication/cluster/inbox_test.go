@@ -33,7 +33,7 @@ func TestHeartbeatFastPath(t *testing.T) {
 				term.Store(3)
 				requests, responses := make(chan raft.RPC), make(chan raft.RPCResponse, 2)
 				in := newInbox(requests)
-				go in.run(t.Context(), func() (raft.RaftState, uint64) { return tt.role, term.Load() })
+				go in.run(t.Context(), func() (raft.RaftState, uint64) { return tt.role, term.Load() }, func(*raft.RPC) bool { return false })
 				requests <- raft.RPC{Command: tt.running, RespChan: responses}
 				rpc := <-in.main
 				if snapshot, ok := tt.running.(*raft.InstallSnapshotRequest); ok {

@@ -295,7 +295,7 @@ func (n *Node) successor(address string) (to raft.Server, err error) {
 	return to, err
 }
 
-// HandOver makes another member the leader: the one at address, or any if that is empty. If that fails this server leads again a moment later.
+// HandOver makes another member the leader: the one at address, or any if that is empty. If that fails, this server leads again or an election follows.
 func (n *Node) HandOver(address string) error {
 	if n.raft.Load() == nil {
 		return ErrNotLeader

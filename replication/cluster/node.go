@@ -128,13 +128,15 @@ type Node struct {
 	changing  lock                      // held during a change of the role
 	attached  chan struct{}             // has a token when there is a new store
 
-	committing atomic.Int64 // when the pending Commit began, ns since began; 0: there is none
+	committing atomic.Int64  // when the pending Commit began, ns since began; 0: there is none
+	yielded    atomic.Uint64 // the term of the last leadership transfer that this node began
 
 	stopping atomic.Bool                    // see AnnounceStop
 	lags     atomic.Pointer[map[string]lag] // see Info.Lags
 
 	reconfiguring lock // held during a membership change
 	upgrading     lock // held while a format is activated or a node is added; taken before reconfiguring
+	marking       lock // held while snapshotFile is compared and replaced
 
 	mu         sync.Mutex // guards all below
 	changed    *sync.Cond // a store was attached, a majority has more, the role has changed, or the node closes
@@ -159,7 +161,7 @@ func Open(o Options) (*Node, error) {
 	o.setDefaults()
 	n := &Node{Options: o, files: files{o.FS, filepath.Join(o.Dir, folderName)}, began: time.Now(), events: make(chan error, 1),
 		attached: make(chan struct{}, 1), copies: make(lock, 1), changing: make(lock, 1), reconfiguring: make(lock, 1),
-		upgrading: make(lock, 1), forwarders: make(map[string]forwarder), reason: "it starts"}
+		upgrading: make(lock, 1), marking: make(lock, 1), forwarders: make(map[string]forwarder), reason: "it starts"}
 	n.changed, n.contacts, n.handedOn = sync.NewCond(&n.mu), make(map[raft.ServerID]contact), make(map[*handedOn]string)
 	n.elected, n.lost = make(chan struct{}), n.began
 	n.ctx, n.cancel = context.WithCancel(context.Background())
@@ -372,7 +374,9 @@ func (n *Node) startRaft() error {
 		return fmt.Errorf("start the cluster's consensus: %w", err)
 	}
 	n.raft.Store(r)
-	n.wg.Go(func() { t.inbox.run(n.ctx, func() (raft.RaftState, uint64) { return r.State(), r.CurrentTerm() }) })
+	n.wg.Go(func() {
+		t.inbox.run(n.ctx, func() (raft.RaftState, uint64) { return r.State(), r.CurrentTerm() }, n.screen)
+	})
 	n.wg.Go(n.roleLoop)
 	n.wg.Go(n.electionLoop)
 	n.wg.Go((&feeder{n: n}).loop)

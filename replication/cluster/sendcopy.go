@@ -17,6 +17,9 @@ const (
 func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, _ io.Reader) error {
 	n := t.n
 	t.awaitPeer(id, target, args.Term)
+	if err := n.requireTerm(args.Term); err != nil {
+		return err
+	}
 	if err := n.mayOverwrite(hostPort(target)); err != nil {
 		return err
 	}

@@ -53,17 +53,11 @@ type sink struct {
 	file    *os.File
 	synced  int64
 	size    int64
-	stalled *time.Timer // ends the connection from which nothing comes: raft waits for it, and does nothing else meanwhile
 }
 
 func (s *sink) ID() string { return s.meta.ID }
 
 func (s *sink) Write(b []byte) (int, error) {
-	if s.stalled == nil {
-		s.stalled = time.AfterFunc(stallTime, s.n.network.drop)
-	}
-	s.stalled.Stop() // the time that this server needs is not the sender's fault
-	defer s.stalled.Reset(stallTime)
 	head := min(historyLen-len(s.history), len(b))
 	s.history = append(s.history, b[:head]...)
 	if head == len(b) {
@@ -94,8 +88,7 @@ func (s *sink) Write(b []byte) (int, error) {
 
 // Cancel gives up.
 func (s *sink) Cancel() error {
-	if s.stalled != nil { // raft reads the rest of the copy, and does nothing else meanwhile
-		s.stalled.Stop()
+	if len(s.history) > 0 { // raft reads the rest of the copy, and does nothing else meanwhile
 		s.n.network.drop()
 	}
 	if s.file == nil {
@@ -107,7 +100,6 @@ func (s *sink) Cancel() error {
 // Close makes the snapshot count.
 func (s *sink) Close() error {
 	if s.file != nil {
-		s.stalled.Stop()
 		if err := errors.Join(s.file.Sync(), s.file.Close()); err != nil {
 			return err
 		}
@@ -119,12 +111,17 @@ func (s *sink) Close() error {
 		s.n.mu.Lock()
 		s.n.appliedLSN = max(s.n.appliedLSN, at.LSN) // without that much this server must not lead
 		s.n.mu.Unlock()
-		s.n.entries.follow(s.meta.Index, s.meta.Term)
 	}
+	s.n.marking.Lock()
+	defer s.n.marking.Unlock()
 	if list, err := (*snapshots)(s.n).List(); err != nil || len(list) > 0 && list[0].Index > s.meta.Index {
 		return err // a copy has arrived while this one was made
 	}
-	return s.n.files.write(snapshotFile, &s.meta)
+	err := s.n.files.write(snapshotFile, &s.meta)
+	if err == nil && s.file != nil { // after an error, Raft still relies on its old entries
+		s.n.entries.follow(s.meta.Index, s.meta.Term)
+	}
+	return err
 }
 
 // Open returns nothing to read. A copy for a follower is made when that is there: see transport.InstallSnapshot. The copy that has arrived here is taken

@@ -4,13 +4,18 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
 )
 
-// Raft rejects all entries until the goroutine of a leadership transfer returns, even after the transfer has timed out. Heartbeats continue, so
-// no other leader is elected either. That goroutine must therefore never block for long.
+// The target of a transfer is elected without waiting for the leader's lease to expire (see Confirmed), and the request that tells it to
+// campaign can arrive at any later time. That request is therefore valid only in its term, and the leader gives up the term even if the transfer fails.
+//
+// Raft also rejects all entries until the goroutine of a transfer returns, and that of a second transfer in one term can block forever
+// (hashicorp/raft issue 696).
 
 // transferTimeout limits each step of a transfer. It equals raft's own limit, the leader's election timeout.
 func (n *Node) transferTimeout() time.Duration { return 2 * n.Timeout }
@@ -50,8 +55,7 @@ func (n *Node) awaitCatchUp(address string) error {
 	return nil
 }
 
-// transferTo transfers leadership once the target has the whole log. Raft would wait for that too, but its second attempt blocks for as long as
-// replication to the target does.
+// transferTo transfers leadership once the target has the whole log. Raft would wait for that too, but a failure would then cost an election.
 func (n *Node) transferTo(to raft.Server) error {
 	r := n.raft.Load()
 	for begin := time.Now(); r.State() == raft.Leader && n.contactWith(to.ID).index < r.LastIndex(); {
@@ -59,11 +63,31 @@ func (n *Node) transferTo(to raft.Server) error {
 			return fmt.Errorf("%s did not catch up in time", hostPort(to.Address))
 		}
 	}
-	return awaitFuture(n.ctx, r.LeadershipTransferToServer(to.ID, to.Address))
+	term := r.CurrentTerm()
+	if r.State() != raft.Leader || r.CurrentTerm() != term {
+		return raft.ErrNotLeader
+	}
+	n.yielded.Store(term)
+	err := awaitFuture(n.ctx, r.LeadershipTransferToServer(to.ID, to.Address))
+	if err != nil {
+		n.network.transport.inbox.resign(n.ctx, term)
+	}
+	return err
+}
+
+// termSuffix adds the term to the sender's ID in a TimeoutNowRequest, which has no field for it. Raft ignores that ID.
+const termSuffix = " in term "
+
+// transferTerm returns the term in which a request was sent. Releases up to 1.2.0 send none.
+func transferTerm(request *raft.TimeoutNowRequest) (term uint64, known bool) {
+	_, text, _ := strings.Cut(string(request.ID), termSuffix)
+	term, err := strconv.ParseUint(text, 10, 64)
+	return term, err == nil
 }
 
 // TimeoutNow tells the target of a transfer to start an election. It gives up sooner than other requests. Raft ignores the response.
 func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) error {
+	args.ID = fmt.Append(nil, t.n.self.ID, termSuffix, t.n.yielded.Load())
 	done := make(chan error, 1)
 	go func() { done <- t.NetworkTransport.TimeoutNow(id, target, args, new(raft.TimeoutNowResponse)) }() // ends when the network closes, at the latest
 	select {

@@ -37,6 +37,9 @@ func (w *network) startTransport() *transport {
 
 // AppendEntries sends a follower entries, the commit index, or a heartbeat.
 func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (err error) {
+	if err := t.n.requireTerm(args.Term); err != nil {
+		return err
+	}
 	if len(args.Entries) > 0 {
 		err = t.sendPieces(id, target, args, resp)
 	} else {

@@ -1,0 +1,49 @@
+package cluster
+
+import (
+	"bytes"
+	"io"
+	"slices"
+
+	"github.com/hashicorp/raft"
+)
+
+// CurrentTerm returns Raft's term.
+func (n *Node) CurrentTerm() uint64 { return n.raft.Load().CurrentTerm() }
+
+func (n *Node) serverAt(address string) raft.Server {
+	all := n.servers()
+	return all[slices.IndexFunc(all, func(s raft.Server) bool { return hostPort(s.Address) == address })]
+}
+
+func (n *Node) requestHeader() raft.RPCHeader {
+	return raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(n.self.ID), Addr: []byte(peerAddress(n.self.ID, n.Address))}
+}
+
+// RepeatTransfer delivers the request of this node's last leadership transfer.
+func (n *Node) RepeatTransfer(address string) error {
+	to := n.serverAt(address)
+	return n.network.transport.TimeoutNow(to.ID, to.Address, &raft.TimeoutNowRequest{RPCHeader: n.requestHeader()}, nil)
+}
+
+// DelaySnapshot prepares a snapshot request, and returns a function that delivers it without its last missing bytes.
+func (n *Node) DelaySnapshot() (deliver func(address string, missing int) (accepted bool), err error) {
+	meta, _, err := (*snapshots)(n).Open("")
+	if err != nil {
+		return nil, err
+	}
+	c, err := n.copyStore(func() {})
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	data, err := io.ReadAll(c)
+	request := raft.InstallSnapshotRequest{RPCHeader: n.requestHeader(), SnapshotVersion: meta.Version, Term: n.CurrentTerm(), LastLogIndex: meta.Index,
+		LastLogTerm: meta.Term, Configuration: raft.EncodeConfiguration(meta.Configuration), ConfigurationIndex: meta.ConfigurationIndex, Size: c.size}
+	return func(address string, missing int) bool {
+		var response raft.InstallSnapshotResponse
+		to := n.serverAt(address)
+		err := n.network.transport.NetworkTransport.InstallSnapshot(to.ID, to.Address, &request, &response, bytes.NewReader(data[:len(data)-missing]))
+		return err == nil && response.Success
+	}, err
+}

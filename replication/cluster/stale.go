@@ -1,0 +1,64 @@
+package cluster
+
+import (
+	"io"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// A request can arrive long after its sender has given up on it, or be sent after its sender's term has ended. hashicorp/raft acts on some
+// of these as if they were current.
+
+// requireTerm must pass before a leader's request is sent. Raft's replication goroutines outlive their term and then read the log that the
+// next leader is rewriting, so a follower that is still in the old term would accept the new term's entries.
+func (n *Node) requireTerm(term uint64) error {
+	if r := n.raft.Load(); r != nil && r.CurrentTerm() != term {
+		return ErrNotLeader
+	}
+	return nil
+}
+
+// screen responds to a stale request in Raft's place. It returns false if Raft must handle the request.
+func (n *Node) screen(rpc *raft.RPC) (stale bool) {
+	r := n.raft.Load()
+	switch request := rpc.Command.(type) {
+	case *raft.TimeoutNowRequest:
+		if term, known := transferTerm(request); known && term != r.CurrentTerm() {
+			rpc.Respond(&raft.TimeoutNowResponse{}, ErrNotLeader)
+			return true
+		}
+	case *raft.InstallSnapshotRequest:
+		// Raft would install a snapshot that this node has passed, and drop the entries that it has confirmed since.
+		if term := r.CurrentTerm(); request.Term < term || n.hasEntry(request.LastLogIndex, request.LastLogTerm) {
+			go func(rpc raft.RPC) { // ends with its connection, at the latest
+				_, err := io.Copy(io.Discard, rpc.Reader)
+				rpc.Respond(&raft.InstallSnapshotResponse{Term: term, Success: request.Term == term}, err)
+			}(*rpc)
+			return true
+		}
+		rpc.Reader = stallGuard{rpc.Reader, n.network.drop}
+	}
+	return false
+}
+
+// hasEntry reports whether this node has passed a committed entry, or has it in its log.
+func (n *Node) hasEntry(index, term uint64) bool {
+	if index < n.raft.Load().AppliedIndex() {
+		return true
+	}
+	var e raft.Log
+	first, _ := n.entries.FirstIndex()
+	return first != 0 && first <= index && n.entries.GetLog(index, &e) == nil && e.Term == term
+}
+
+// stallGuard aborts a read that gets nothing for stallTime. Raft's main goroutine does nothing else while it reads a snapshot.
+type stallGuard struct {
+	io.Reader
+	abort func()
+}
+
+func (g stallGuard) Read(b []byte) (int, error) {
+	defer time.AfterFunc(stallTime, g.abort).Stop()
+	return g.Reader.Read(b)
+}
