@@ -47,6 +47,8 @@ type Info struct {
 
 	HasLeader *bool          `json:"has_leader,omitempty"` // nil: its release does not report that
 	Lags      map[string]lag `json:"lags,omitempty"`       // of a leader: the followers that do not keep up, by ID
+
+	Stalled string `json:"stalled,omitempty"` // why its writes hang
 }
 
 // Member is a server of the cluster, as its configuration has it.
@@ -66,6 +68,9 @@ func (n *Node) info() Info {
 	i.Members, i.Diverged, i.Aside = n.members(), diverged.list(n.Dir), unusable.list(n.Dir)
 	if problem := problemOf(store); problem != nil {
 		i.Problem = problem.Error()
+	}
+	if err := n.stalledHere(); err != nil {
+		i.Stalled = err.Error()
 	}
 	if n.stopping.Load() {
 		i.Problem = shuttingDown
