@@ -45,6 +45,7 @@ func showKeyedJob(r *request) error {
 func cancelKeyedJob(r *request) error {
 	return r.withKey("waiting message", func(s *storage.Session, key string) (any, error) {
 		n, err := s.Cancel([]byte(r.of.Name), key)
+		r.change.Text = fmt.Sprintf("%d with key %q", n, key)
 		return apitypes.Canceled{Canceled: n}, err
 	})
 }

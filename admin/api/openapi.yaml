@@ -537,6 +537,7 @@ components:
         paused: {$ref: "#/components/schemas/Paused"}
         server: {type: string, description: "a slave or follower that is lagging, faulty or unreachable"}
         lag_ms: {type: integer}
+        disconnected: {type: boolean, description: "the server of a follower problem is unreachable, not merely behind"}
         free_bytes: {type: integer}
         more: {type: integer, description: "number of additional queues with the same problem"}
     Paused:
@@ -562,6 +563,7 @@ components:
         retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0"}
         groups_full: {type: boolean, description: "all ready messages wait behind the limits of their groups"}
         held_groups: {type: integer, description: "ordered groups that wait for a retry; omitted if 0"}
+        problem_text: {type: string, description: "for unsafe_acks: the client and the fix"}
         problem_since_ms: {type: integer, description: "Unix ms; omitted if unknown"}
         age_ms: {type: integer, description: the same as oldest_ms}
         oldest_ms: {type: integer, description: "time since the oldest ready or reserved message first became deliverable; 0 if none"}

@@ -115,8 +115,7 @@ func (h *Handler) problemOf(q *storage.QueueStats, now time.Time, leads bool) *P
 		p.FailureRate, p.Handled = rounded(q.FailureRate), q.TotalHandled
 	case "unsafe_acks":
 		p.UnsafeAcks, p.Client = q.UnsafeAcks, text(q.LastUnsafeAck.Client.Label())
-		p.Text = fmt.Sprintf("%s: acks without a receipt can delete the wrong job, and client %s %s; reserve with gets and a lease, then ack or fail each job with id=RECEIPT",
-			p.Queue, p.Client, q.LastUnsafeAck.Sign)
+		p.Text = p.Queue + ": " + unsafeAcksText(q)
 	case "refused":
 		p.Refused = q.Refused
 	case "corrupt":
@@ -129,6 +128,11 @@ func (h *Handler) problemOf(q *storage.QueueStats, now time.Time, leads bool) *P
 		p.ExpiredEarly = q.ExpiredEarly
 	}
 	return p
+}
+
+func unsafeAcksText(q *storage.QueueStats) string {
+	return fmt.Sprintf("acks without a receipt can delete the wrong job, and client %s %s; reserve with gets and a lease, then ack or fail each job with id=RECEIPT",
+		text(q.LastUnsafeAck.Client.Label()), q.LastUnsafeAck.Sign)
 }
 
 // pauseLevel is the level of a pause of this age.

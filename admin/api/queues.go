@@ -43,6 +43,9 @@ func (h *Handler) queue(q *storage.QueueStats, leads bool) apitypes.Queue {
 	}
 	kind, since := h.problemKind(q, time.Now(), leads)
 	j.Problem, j.ProblemSinceMS = kind, milliseconds(since)
+	if kind == "unsafe_acks" {
+		j.ProblemText = unsafeAcksText(q)
+	}
 	return j
 }
 

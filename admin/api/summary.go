@@ -53,6 +53,8 @@ type Problem struct {
 
 	UnsafeAcks int64  `json:"unsafe_acks,omitempty"`
 	Client     string `json:"client,omitempty"` // that showed the last sign of unsafe acks
+
+	Disconnected bool `json:"disconnected,omitempty"` // Server is unreachable, not merely behind
 }
 
 // pausedJSON is declared here because the type of an exported field must stay in its package.

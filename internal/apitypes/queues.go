@@ -35,6 +35,7 @@ type Queue struct {
 	Paused           *Paused `json:"paused,omitempty"`
 	Problem          string  `json:"problem,omitempty"` // the kind of a Problem
 	ProblemSinceMS   int64   `json:"problem_since_ms,omitempty"`
+	ProblemText      string  `json:"problem_text,omitempty"`
 }
 
 // Counts are the counters of one queue, or their sums over all. Those of the last block count since the server's start, the other totals since

@@ -83,7 +83,7 @@ var Table = []Route{
 	{post, "/api/v1/queues/{name}/fail", API, access.Take, Mutates | Leader, ""},
 	{get, "/api/v1/queues/{name}/groups", API, access.See, ShowsMessages | Leader, ""},
 	{get, "/api/v1/queues/{name}/keys", API, access.See, ShowsMessages | Leader, ""},
-	{remove, "/api/v1/queues/{name}/keys", API, access.Put, Mutates | Leader, ""},
+	{remove, "/api/v1/queues/{name}/keys", API, access.Put, Mutates | Leader, "cancel"},
 	{get, "/api/v1/queues/{name}/retries", API, access.See, ShowsMessages | Leader, ""},
 	{get, "/api/v1/queues/{name}/failures", API, access.See, ShowsMessages | Leader, ""},
 	{get, "/api/v1/queues/{name}/errors", API, access.See, ShowsMessages | Leader, ""},

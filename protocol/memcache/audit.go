@@ -1,6 +1,6 @@
 package memcache
 
-// Change describes a command that removes messages on an operator's behalf, for the audit log.
+// Change describes a command that removes or redrives messages on an operator's behalf, for the audit log.
 type Change struct {
 	User, Address string
 	Action        string // "purge" or "delete"

@@ -3,6 +3,7 @@ package memcache
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"math"
 	"strconv"
 	"time"
@@ -80,6 +81,9 @@ func (c *conn) kick() (n int, ok bool) {
 	err := storage.ErrNotFound
 	if k.Options&wire.OptKick != 0 {
 		n, err = c.session.Kick(k.Name, int(min(c.cmd.Delta, math.MaxInt32)))
+		if n > 0 && !c.audited("redrive", k.Name, fmt.Sprintf("%d dead", n), err) {
+			return 0, false
+		}
 	}
 	switch {
 	case err == nil:

@@ -105,6 +105,9 @@ func writeQueue(s cli.Screen, name string, a *queueAnswer) error {
 	}
 	trouble, style := troubleOf(&q)
 	fmt.Fprintln(s, s.Paint(cli.Bold, cli.Quoted(name))+strings.TrimRight("  "+s.Paint(style, trouble), " "))
+	if q.ProblemText != "" {
+		row("problem", "%s", cli.Printable(q.ProblemText))
+	}
 	if p := q.Paused; p != nil {
 		ends := "it is resumed"
 		if !p.Until.IsZero() {

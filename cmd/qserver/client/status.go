@@ -1,17 +1,21 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/url"
+	"strings"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
+	"qserver/replication"
 )
 
 func statusCommand() cli.Command {
@@ -19,9 +23,10 @@ func statusCommand() cli.Command {
 		Name:  "status",
 		Usage: "[flags]",
 		Short: "show the status and queues of a running server",
-		Help: `Prints the status of a running server, followed by the output of qserver queues.
+		Help: `Prints the status of a running server, with the state and lag of its master or slaves, followed by
+the output of qserver queues. For the nodes of a cluster, use qserver cluster.
 
-` + serverHelp + `  -json            print JSON: {"status": {…}, "queues": [{…}, …]}, as in /api/v1
+` + serverHelp + `  -json            print JSON: {"status": {…}, "queues": […], "replication": {…}}, as in /api/v1
 `,
 		Run: status,
 	}
@@ -44,9 +49,10 @@ func status(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 
 // statusAnswer is what a server says of itself, as it says it.
 type statusAnswer struct {
-	Status json.RawMessage   `json:"status"`
-	Queues []json.RawMessage `json:"queues"`
-	about  apitypes.QueueList
+	Status      json.RawMessage   `json:"status"`
+	Queues      []json.RawMessage `json:"queues"`
+	Replication json.RawMessage   `json:"replication,omitempty"`
+	about       apitypes.QueueList
 }
 
 // askStatus reads the state and all queues. While a server recovers it has no queues to tell.
@@ -57,6 +63,12 @@ func askStatus(ctx context.Context, r *remote.Server) (statusAnswer, error) {
 	}
 	var state apitypes.Status
 	err := json.Unmarshal(answer.Status, &state)
+	if err == nil {
+		err = r.Send(ctx, http.MethodGet, replication.StatusPath, nil, &answer.Replication)
+		if _, refused := errors.AsType[*remote.RefusedError](err); refused { // not every server has this endpoint
+			err = nil
+		}
+	}
 	if err == nil && state.Messages != nil {
 		var rows []json.RawMessage
 		rows, answer.about, err = askQueues(ctx, r, url.Values{}, 0)
@@ -76,6 +88,7 @@ func writeStatus(w cli.Screen, a statusAnswer, failed error) error {
 		state = "not ready: " + s.Reason
 	}
 	fmt.Fprintf(w, "qserver %s, process %d, up %v, %s\n", s.Version, s.PID, milliseconds(s.UptimeMS), state)
+	failed = cmp.Or(failed, writeReplication(w, a.Replication))
 	if s.Log == nil || s.Tree == nil || s.Memory == nil {
 		return failed
 	}
@@ -100,4 +113,40 @@ func writeStatus(w cli.Screen, a statusAnswer, failed error) error {
 		return err
 	}
 	return writeQueues(w, all, a.about)
+}
+
+// peer is a master or slave in /api/v1/replication.
+type peer struct {
+	SID                   json.RawMessage // a string for a slave, a number for a master
+	Address, State, Error string
+	SinceMS               int64   `json:"since_ms"`
+	Records               int     `json:"lag_records"`
+	Seconds               float64 `json:"lag_seconds"`
+}
+
+func (p peer) String() string {
+	state := p.State + map[string]string{"gone": " (disconnected)", "lost": " (disconnected, needs a new snapshot)"}[p.State]
+	lag := fmt.Sprintf("%d %s (%v)", p.Records, cli.Plural(p.Records, "record"), milliseconds(int64(p.Seconds*1000)))
+	if p.State == "connecting" || p.State == "refused" {
+		lag = "unknown"
+	}
+	return cli.Printable(strings.TrimSuffix(fmt.Sprintf("%s for %v, lag %s; %s", state, milliseconds(p.SinceMS), lag, p.Error), "; "))
+}
+
+func writeReplication(w io.Writer, response json.RawMessage) error {
+	if response == nil {
+		return nil
+	}
+	var r struct {
+		Master *peer
+		Slaves []peer
+	}
+	err := json.Unmarshal(response, &r)
+	if r.Master != nil {
+		fmt.Fprintf(w, "master       %s: %v\n", cli.Printable(r.Master.Address), r.Master)
+	}
+	for _, p := range r.Slaves {
+		fmt.Fprintf(w, "slave        %s: %v\n", cli.Printable(strings.TrimSuffix(strings.Trim(string(p.SID), `"`)+" at "+p.Address, " at ")), p)
+	}
+	return err
 }

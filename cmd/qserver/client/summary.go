@@ -58,7 +58,7 @@ func problemText(p *api.Problem) string {
 		text = "the memory budget for messages is used up: raise -memory"
 	case "follower":
 		text = fmt.Sprintf("the server %s is unreachable", p.Server)
-		if p.LagMS > 0 {
+		if p.LagMS > 0 && !p.Disconnected {
 			text = fmt.Sprintf("the server %s is %v behind", p.Server, milliseconds(p.LagMS))
 		}
 	default: // of a newer server

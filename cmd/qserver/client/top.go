@@ -197,9 +197,9 @@ func writeTop(s cli.Screen, address string, a *topAnswer) error {
 	if sum.FailureRate > 0 {
 		failed = "; " + percentText(sum.FailureRate) + " failed"
 	}
-	line(cli.Bold, fmt.Sprintf("%s at %s: %d queues, %d ready, %d reserved, %d delayed, %d dead; %d workers; %.1f/s in, %.1f/s out%s",
-		address, time.UnixMilli(sum.NowMS).Local().Format(time.TimeOnly), sum.Queues, sum.Ready, sum.Reserved, sum.Delayed, sum.Dead,
-		sum.Workers, sum.InPerS, sum.OutPerS, failed))
+	line(cli.Bold, fmt.Sprintf("%s at %s: %d %s, %d ready, %d reserved, %d delayed, %d dead; %d %s; %.1f/s in, %.1f/s out%s",
+		address, time.UnixMilli(sum.NowMS).Local().Format(time.TimeOnly), sum.Queues, cli.Plural(int(sum.Queues), "queue"), sum.Ready, sum.Reserved,
+		sum.Delayed, sum.Dead, sum.Workers, cli.Plural(sum.Workers, "worker"), sum.InPerS, sum.OutPerS, failed))
 	if a.err != nil {
 		line(cli.Red, "cannot refresh: "+a.err.Error())
 	}

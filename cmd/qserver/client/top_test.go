@@ -15,7 +15,7 @@ func TestTopShowsAWorkerThatHoldsNothing(t *testing.T) {
 		err := writeTop(cli.NewScreen(&out, nil), "server", &topAnswer{Summary: []byte(`{"now_ms": 100000}`),
 			Queues: []json.RawMessage{fmt.Appendf(nil, `{"name_escaped": "q", "last_taken_ms": %d}`, lastTaken)}})
 		got := strings.TrimSpace(out.String())
-		if err != nil || strings.Contains(got, "; 1 workers") != want || strings.HasSuffix(got, " 1") != want {
+		if err != nil || strings.Contains(got, "; 1 worker;") != want || strings.HasSuffix(got, " 1") != want {
 			t.Errorf("last taken at %d: %v\n%s", lastTaken, err, got)
 		}
 	}

@@ -138,7 +138,7 @@ func (s *instance) problems() (all []api.Problem) {
 		all = append(all, api.Problem{Kind: "connections", Level: "warn", Text: fmt.Sprintf("new clients are refused: all %d connections are in use", c.MaxConnections)})
 	}
 	if m, ok := s.behindMaster(); ok && (!m.Connected || m.Lag > behindLong) {
-		p := api.Problem{Kind: "follower", Level: "warn", Server: m.Name, LagMS: m.Lag.Milliseconds(), Text: "this server cannot reach its master " + m.Name}
+		p := api.Problem{Kind: "follower", Level: "warn", Server: m.Name, Disconnected: !m.Connected, LagMS: m.Lag.Milliseconds(), Text: "this server cannot reach its master " + m.Name}
 		if m.Connected {
 			p.Text = fmt.Sprintf("this server is %v behind its master %s", m.Lag.Round(time.Second), m.Name)
 		}
@@ -146,7 +146,7 @@ func (s *instance) problems() (all []api.Problem) {
 	}
 	for _, r := range s.replicaHealths() {
 		if !r.Connected || r.Lag > behindLong || r.fault != "" {
-			all = append(all, api.Problem{Kind: "follower", Level: "warn", Server: r.Name, LagMS: max(0, r.Lag.Milliseconds()), Text: r.fault})
+			all = append(all, api.Problem{Kind: "follower", Level: "warn", Server: r.Name, LagMS: max(0, r.Lag.Milliseconds()), Text: r.fault, Disconnected: !r.Connected})
 		}
 	}
 	return all
