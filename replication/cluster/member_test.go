@@ -2,6 +2,7 @@ package cluster_test
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -35,6 +36,8 @@ type group struct {
 	all   []*member
 	sync  storage.SyncMode
 
+	invariants cluster.Invariants
+
 	logMu sync.Mutex
 	log   strings.Builder // of all servers
 }
@@ -48,9 +51,11 @@ type member struct {
 	stop chan bool // true: it is killed
 	done chan struct{}
 
-	maxFormat int
-	timeout   time.Duration
-	forwarded forwarded
+	maxFormat  int
+	timeout    time.Duration
+	forwarded  forwarded
+	keepLog    int64
+	supervisor *supervisor // nil outside TestScheduler
 
 	mu    sync.Mutex // guards all below
 	node  *cluster.Node
@@ -118,13 +123,15 @@ func (m *member) serve() error {
 		return err
 	}
 	fs := disk{m.fs, m}
-	log := slog.New(slog.NewTextHandler(testLog{m.g, m.at}, &slog.HandlerOptions{Level: slog.LevelDebug}))
-	node, err := cluster.Open(cluster.Options{Dir: m.dir, Address: m.at, Peers: m.g.addresses(), Secret: []byte("secret"), KeepLog: 512 << 10, FS: fs, Log: log,
-		Timeout: m.timeout, Dial: m.g.wires.dialer(m.at)})
+	log := slog.New(slog.NewTextHandler(testLog{m.g, m.at, m.supervisor}, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	node, err := cluster.Open(cluster.Options{Dir: m.dir, Address: m.at, Peers: m.g.addresses(), Secret: []byte("secret"), FS: fs, Log: log,
+		KeepLog: cmp.Or(m.keepLog, 512<<10), Timeout: m.timeout, Dial: m.g.wires.dialer(m.at)})
 	if err != nil {
 		return err
 	}
-	go func() { _ = node.Serve(m.g.wires.listen(m.at)) }()
+	defer m.watch(node)()
+	listener := m.g.wires.listen(m.at)
+	go func() { _ = node.Serve(listener) }()
 	for {
 		store, err := storage.Open(m.dir, storage.Options{FS: fs, Sync: m.g.sync, SegmentBytes: 64 << 10, MinFreeDisk: 1, Consensus: node, Log: log,
 			MaxFormat: m.maxFormat})
@@ -136,6 +143,7 @@ func (m *member) serve() error {
 		}
 		m.set(node, store)
 		reason := m.wait(node, store)
+		m.g.invariants.Check()
 		m.set(nil, nil)
 		killed := errors.Is(reason, errKilled)
 		if killed || errors.Is(reason, cluster.ErrDisk) {
@@ -157,6 +165,18 @@ func (m *member) serve() error {
 		}
 		return reason
 	}
+}
+
+// watch checks Raft's invariants on a node, and lets the scheduler delay its messages.
+func (m *member) watch(node *cluster.Node) (stop func()) {
+	g, hold := m.g, func(cluster.Message) <-chan struct{} { return nil }
+	if m.supervisor != nil {
+		hold = m.supervisor.hold
+	}
+	return g.invariants.Watch(node, func(violation string) {
+		g.note("%s violates an invariant", node.Address)
+		g.t.Errorf("%s violates an invariant: %s", node.Address, violation)
+	}, hold)
 }
 
 var errKilled = errors.New("killed")
@@ -254,15 +274,24 @@ func (g *group) leader() *member {
 // testLog shows a server's log if the test fails. It does not refer to the member, which a test may change once it has
 // ended: Raft's transport does not wait for the goroutines of its connections, so they can still log after Close.
 type testLog struct {
-	g  *group
-	at string
+	g          *group
+	at         string
+	supervisor *supervisor
 }
 
 func (l testLog) Write(b []byte) (int, error) {
+	if l.supervisor != nil {
+		l.supervisor.logs(b)
+	}
 	l.g.logMu.Lock()
 	defer l.g.logMu.Unlock()
 	fmt.Fprintf(&l.g.log, "%s %s", l.at, b)
 	return len(b), nil
+}
+
+// note adds a line to the servers' log.
+func (g *group) note(format string, args ...any) {
+	fmt.Fprintf(testLog{g: g, at: "simulation"}, "time=%s %s\n", time.Now().Format("15:04:05.000"), fmt.Sprintf(format, args...))
 }
 
 // hang lets the disk answer no more until free is closed.
@@ -326,9 +355,10 @@ type file struct {
 // WriteAt takes the time that a slow disk needs for entries of the Raft log, including their sync. Syncs, and writes of segment headers and zeros, run under
 // mutexes and must not sleep: simulated time stands still while a goroutine waits for a mutex.
 func (f file) WriteAt(b []byte, off int64) (int, error) {
+	const segmentHeader = 4096 // includes the link to the next segment
 	var delay time.Duration
 	f.m.mu.Lock()
-	if speed := f.m.speed; speed != (diskSpeed{}) && strings.HasPrefix(f.name, "/cluster/log/") && off > 0 && bytes.Count(b, []byte{0}) < len(b) {
+	if speed := f.m.speed; speed != (diskSpeed{}) && strings.HasPrefix(f.name, "/cluster/log/") && off >= segmentHeader && bytes.Count(b, []byte{0}) < len(b) {
 		if !f.m.dirty {
 			delay = speed.latency
 		}
@@ -337,11 +367,21 @@ func (f file) WriteAt(b []byte, off int64) (int, error) {
 		}
 	}
 	f.m.mu.Unlock()
+	if delay > 0 {
+		f.beginSync()
+	}
 	time.Sleep(delay)
 	return f.File.WriteAt(b, off)
 }
 
+func (f file) beginSync() {
+	if v := f.m.supervisor; v != nil {
+		v.inSync(f.m.at, f.name)
+	}
+}
+
 func (f file) Sync() error {
+	f.beginSync()
 	f.m.mu.Lock()
 	hangs, node, latency := f.m.hangs, f.m.node, f.m.speed.latency
 	f.m.dirty = f.m.dirty && !strings.HasPrefix(f.name, "/cluster/log/")

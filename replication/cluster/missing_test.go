@@ -41,6 +41,7 @@ func (m *member) image() testdisk.Image {
 
 // install gives a stopped node these files.
 func (m *member) install(image testdisk.Image) {
+	m.g.invariants.Forget(m.at)
 	m.dir, m.fs = image.Replace(nil, "ulog/", "cluster/").Write(m.g.t), faultfs.New()
 	for _, name := range image.Names("ulog/", "cluster/") {
 		m.fs.WriteFile("/"+name, image[name])

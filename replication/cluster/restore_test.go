@@ -25,6 +25,7 @@ func (m *member) backUp() (restore func()) {
 	}
 	m.start()
 	return func() {
+		m.g.invariants.Forget(m.at)
 		m.fs = fs
 		if err := errors.Join(os.RemoveAll(m.dir), os.CopyFS(m.dir, os.DirFS(dir))); err != nil {
 			t.Fatal(err)
@@ -124,6 +125,7 @@ func TestRestoredNode(t *testing.T) {
 				if !tt.partitioned {
 					a.end(false)
 				}
+				g.invariants.AllowFork()
 				restore()
 				b.start()
 				c.start()

@@ -137,8 +137,17 @@ func (n *Node) checkTarget(c net.Conn) error {
 	return err
 }
 
+// tapRaft lets the simulation inspect and delay the decrypted messages of an incoming connection. It is nil outside tests.
+var tapRaft func(*Node, net.Conn) net.Conn
+
 // Accept is a raft.StreamLayer's.
-func (s *stream) Accept() (net.Conn, error) { return s.n.network.raftConns.Accept() }
+func (s *stream) Accept() (net.Conn, error) {
+	c, err := s.n.network.raftConns.Accept()
+	if err == nil && tapRaft != nil {
+		c = tapRaft(s.n, c)
+	}
+	return c, err
+}
 
 // Close is a raft.StreamLayer's.
 func (s *stream) Close() error { return s.n.network.raftConns.Close() }

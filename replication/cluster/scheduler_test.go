@@ -1,0 +1,127 @@
+package cluster_test
+
+import (
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"qserver/replication/cluster"
+)
+
+// scheduler holds Raft messages back, and releases them inside their receiver's fsyncs. It knows no particular bug: its rules are random.
+type scheduler struct {
+	g *group
+
+	mu     sync.Mutex
+	rng    *rand.Rand
+	rules  []holdRule
+	held   []*heldMessage
+	counts map[string]int // of the events that a run has reached
+}
+
+// holdRule selects messages to hold.
+type holdRule struct {
+	links               []link
+	kinds               []cluster.MessageKind
+	requests, responses bool
+	share               float64       // of those messages
+	file                string        // an fsync of a file with this prefix may release them
+	limit               time.Duration // after which each is released anyway
+	until               time.Time
+}
+
+type heldMessage struct {
+	cluster.Message
+	file     string
+	released chan struct{}
+}
+
+func oneOf[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }
+
+// anyDuration returns a duration in which each order of magnitude is equally likely.
+func anyDuration(rng *rand.Rand, least, most time.Duration) time.Duration {
+	return time.Duration(float64(least) * math.Pow(float64(most)/float64(least), rng.Float64()))
+}
+
+// holdOn adds a random rule for these links.
+func (s *scheduler) holdOn(rng *rand.Rand, links []link) {
+	lasts, direction, allKinds := anyDuration(rng, 200*time.Millisecond, 4*time.Second), rng.IntN(4), rng.IntN(3) == 0
+	r := holdRule{links: links, requests: direction != 0, responses: direction < 2, share: oneOf(rng, 1, 1, 0.3), until: time.Now().Add(lasts),
+		file: oneOf(rng, "/cluster/votes", "/cluster/votes", "/cluster/log/", "/cluster/snapshot", "/"), limit: anyDuration(rng, 100*time.Millisecond, 15*time.Second)}
+	for kind := range cluster.MessageKinds {
+		if rng.IntN(2) == 0 || allKinds {
+			r.kinds = append(r.kinds, kind)
+		}
+	}
+	s.add(r)
+}
+
+func (s *scheduler) add(r holdRule) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.rules = append(slices.DeleteFunc(s.rules, func(r holdRule) bool { return time.Now().After(r.until) }), r)
+}
+
+// hold returns a channel that is closed when the message may go on, or nil if it may now.
+func (s *scheduler) hold(m cluster.Message) <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, r := range s.rules {
+		if time.Now().Before(r.until) && (m.Response && r.responses || !m.Response && r.requests) && slices.Contains(r.kinds, m.Kind) &&
+			slices.Contains(r.links, link{m.From, m.To}) && s.rng.Float64() < r.share {
+			h := &heldMessage{m, r.file, make(chan struct{})}
+			s.held = append(s.held, h)
+			s.g.note("holding %+v", m)
+			time.AfterFunc(r.limit, func() { s.release("late", func(o *heldMessage) bool { return o == h }) })
+			return h.released
+		}
+	}
+	return nil
+}
+
+func (s *scheduler) release(when string, selected func(*heldMessage) bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.held = slices.DeleteFunc(s.held, func(h *heldMessage) bool {
+		if !selected(h) {
+			return false
+		}
+		s.g.note("releasing %+v %s", h.Message, when)
+		s.counts["released "+when]++
+		close(h.released)
+		return true
+	})
+}
+
+// inSync is called when a node begins an fsync. Those of the votes and the Raft log then take simulated time; the others only yield.
+func (s *scheduler) inSync(at, file string) {
+	s.release("in an fsync", func(h *heldMessage) bool { return h.To == at && strings.HasPrefix(file, h.file) && s.rng.IntN(2) == 0 })
+	runtime.Gosched()
+}
+
+// stop releases all messages, and holds no more.
+func (s *scheduler) stop() {
+	s.mu.Lock()
+	s.rules = nil
+	s.mu.Unlock()
+	s.release("late", func(*heldMessage) bool { return true })
+}
+
+// count logs and counts an event of a node.
+func (s *scheduler) count(at, event string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.counts[event]++
+	s.g.note("%s: %s", at, event)
+}
+
+func (s *scheduler) String() string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return fmt.Sprint(s.counts)
+}
