@@ -78,6 +78,7 @@ func TestApplyIsRetried(t *testing.T) {
 					}
 					t.Logf("point %d", point)
 					g.agree()
+					time.Sleep(2 * time.Second) // the leader learns that the followers have space again
 				}
 				if behind == 0 {
 					t.Error("no apply has failed")
