@@ -113,8 +113,8 @@
 //   - Update: pages that are free or new are written and synced, then one meta page. A crash before that leaves the state
 //     before; a torn meta page does not hold, and the other one has the state before. That one also counts if the newest
 //     meta page is damaged later: Open warns, and the caller, who keeps its log's position among the rows, sees an older one.
-//   - A failed sync: the cache may show a meta page that the disk never got. It is written and synced again before the
-//     next Update and by Open; if that fails the tree takes no Update any more.
+//   - A failed sync: the cache may show a meta page that the disk never got. It is written and synced again by Open, and at
+//     once by Update, which has then succeeded. If that fails too, the tree refuses every further Update.
 //   - Shrink, Defrag: NAME.shrink is written, synced, and renamed over NAME. Open removes a leftover.
 //   - CopyFile: NAME.new is written, synced, and renamed to NAME.
 package tree

@@ -3,6 +3,8 @@ package tree
 import (
 	"bytes"
 	"errors"
+	"reflect"
+	"syscall"
 
 	"go.etcd.io/bbolt"
 )
@@ -86,4 +88,21 @@ func EncodeTombstone(key []byte) []byte { return appendEntry(nil, kindTombstone,
 func (t *Tree) BytesWritten() int64 {
 	stats := t.h.db.Stats()
 	return stats.TxStats.GetPageAlloc()
+}
+
+// FailNextMeta makes the next commit fail at its meta page. If the page is written first, bbolt takes the same path as after a failed
+// fdatasync, for which it has no hook.
+func (t *Tree) FailNextMeta(written bool) {
+	field := reflect.ValueOf(t.h.db).Elem().FieldByName("ops").FieldByName("writeAt")
+	hook := reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Interface().(*func([]byte, int64) (int, error))
+	write := *hook
+	*hook = func(b []byte, at int64) (n int, err error) {
+		if at >= 2*int64(t.h.pageSize) {
+			return write(b, at)
+		}
+		if *hook = write; written {
+			n, err = write(b, at)
+		}
+		return n, errors.Join(err, syscall.EIO)
+	}
 }

@@ -1,0 +1,61 @@
+package tree
+
+import (
+	"errors"
+	"fmt"
+	"syscall"
+	"time"
+
+	"go.etcd.io/bbolt"
+	bolterrors "go.etcd.io/bbolt/errors"
+)
+
+func (t *Tree) commit(tx *bbolt.Tx) error {
+	id := tx.ID()
+	err := guarded(t.path, "commit", tx.Commit)
+	if err == nil {
+		return nil
+	}
+	if errors.Is(err, bolterrors.ErrMaxSizeReached) { // nothing was written
+		return fmt.Errorf("update %s: %w: %w", t.path, errTooLarge, syscall.ENOSPC)
+	}
+	if damage, ok := errors.AsType[*CorruptError](err); ok {
+		// bbolt panicked half-way: its lists in memory can't be trusted. The file can: its meta page was not written.
+		t.failed = damage
+		_ = guarded(t.path, "roll back", tx.Rollback)
+	} else if committed, again := t.settle(id); again != nil {
+		t.failed = fmt.Errorf("the tree must be reopened: %w", again)
+	} else if committed {
+		t.h.readersExposed = true
+		t.opts.Log.Warn("the tree's meta page was written again after a disk error", "file", t.path, "err", err)
+		return nil
+	}
+	return fmt.Errorf("update %s: %w", t.path, err)
+}
+
+// settle makes the visible state durable after transaction id has failed to commit, and reports whether that state includes it. bbolt's
+// rollback does not undo a meta page that it has written. All other pages were synced before that one.
+func (t *Tree) settle(id int) (committed bool, err error) {
+	if err := guarded(t.path, "settle", func() error { return rewriteMeta(t.h.file) }); err != nil {
+		return false, err
+	}
+	tx, err := t.begin(false)
+	if err != nil {
+		return false, err
+	}
+	committed = tx.ID() == id
+	return committed, tx.Rollback()
+}
+
+// awaitExposedReaders protects the readers from before a transaction that took effect despite its rollback. bbolt would reuse the pages
+// which that transaction freed, without waiting for them. The wait is short, because a reader may be waiting for the writer.
+func (h *handle) awaitExposedReaders() error {
+	for waits := 0; h.readersExposed && h.db.Stats().OpenTxN > 0; waits++ {
+		if waits == 1000 {
+			return errors.New("running reads must finish first, because a sync has failed")
+		}
+		time.Sleep(time.Millisecond)
+	}
+	h.readersExposed = false
+	return nil
+}
