@@ -24,6 +24,7 @@ type load struct {
 const (
 	ofMessages     = 1.3
 	ofReservations = 2.5
+	ofClosedLeases = 4 // in one queue, which gets 80% of the limit
 	ofQueues       = 1.6
 	ofUsedQueues   = 3.5
 )
@@ -142,13 +143,8 @@ var loads = []load{
 	{"tags", ofReservations, backlog(smallJobs / 2), func(w *loadClient) {
 		w.leaseAll(func(i int) storage.ReserveOptions { return storage.ReserveOptions{Tag: distinct(i, 240)} })
 	}},
-	{"worker names", ofReservations, backlog(smallJobs / 2), func(w *loadClient) {
-		w.leaseAll(func(i int) storage.ReserveOptions {
-			w.reconnect()
-			w.c.SetClient(storage.Client{Address: fmt.Sprint("192.0.2.1:", i), Name: string(distinct(i, queue.MaxWorkerName))})
-			return storage.ReserveOptions{}
-		})
-	}},
+	{"worker names", ofReservations, backlog(smallJobs / 2), leasePerConnection(queue.MaxWorkerName)},
+	{"worker names that take no extra slot", ofClosedLeases, backlog(smallJobs / 2), leasePerConnection(95)},
 	{"groups with one message", ofMessages, nil, groups(smallJobs, 1)},
 	{"groups with two messages", ofMessages, nil, groups(smallJobs/2, 2)},
 	{"groups without messages in memory", ofMessages, groups(smallJobs/2, 2), func(w *loadClient) {
@@ -222,6 +218,17 @@ func emptyJob(int) storage.PutRequest { return storage.PutRequest{} }
 
 func backlog(n int) func(*loadClient) {
 	return func(w *loadClient) { w.enqueue(n, emptyJob) }
+}
+
+// leasePerConnection leaves leases whose connections have closed.
+func leasePerConnection(nameBytes int) func(*loadClient) {
+	return func(w *loadClient) {
+		w.leaseAll(func(i int) storage.ReserveOptions {
+			w.reconnect()
+			w.c.SetClient(storage.Client{Address: fmt.Sprint("192.0.2.1:", i), Name: string(distinct(i, nameBytes))})
+			return storage.ReserveOptions{}
+		})
+	}
 }
 
 // jobKeys sets so many long keys in turn, n times in all.

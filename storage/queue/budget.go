@@ -100,9 +100,10 @@ func (ix *Index) chargeTexts(r *Reservation) {
 	ix.setSurcharge(r, texts/SlotBytes, tag)
 }
 
-// chargeHolder charges r for the memory of its holder, which outlives its session because of r.
+// chargeHolder charges r for the memory of its holder, which outlives its session because of r. Only a client with a long name
+// takes further slots: charging all of holderCost would at least halve the number of leases that HTTP workers can hold.
 func (ix *Index) chargeHolder(r *Reservation) {
-	slots := (int64(unsafe.Sizeof(heldList{})) + r.Client().textBytes()) / SlotBytes // 0 unless the client has a long name
+	slots := (int64(unsafe.Sizeof(heldList{})) + r.Client().textBytes()) / SlotBytes
 	ix.setSurcharge(r, int64(r.surcharge.slots)+slots, int64(r.surcharge.bytes)+holderCost+r.Client().textBytes())
 }
 
