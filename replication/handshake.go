@@ -35,16 +35,26 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, ask AskSums
 	gap := m.gap
 	m.mu.Unlock()
 	if h.position.LSN < gap {
-		return modeCopy, nil, nil
+		return modeCopy, nil, checkReplaceable(st, h, name)
 	}
 	records, err = st.OpenStream(name, h.position)
 	switch {
 	case errors.Is(err, replica.ErrPositionGone):
-		return modeCopy, nil, nil
+		return modeCopy, nil, checkReplaceable(st, h, name)
 	case errors.Is(err, replica.ErrDiverged):
 		return 0, nil, m.refuse(st, h, h.position.LSN, true, ask)
 	}
 	return modeStream, records, err
+}
+
+// checkReplaceable returns a *Refused if a snapshot could destroy records that only the slave has.
+func checkReplaceable(st *storage.Store, h *hello, name string) error {
+	if !st.MayLackRecordsOf(name, h.position.LSN) {
+		return nil
+	}
+	return &Refused{Code: CodeDiverged, Text: "the slave has records that this master does not remember sending, and the update log is too short" +
+		" to compare them; if the master was started on old data, the slave may have the only copy: move the slave's data directory aside," +
+		" keep it, and start the slave empty"}
 }
 
 // refuse finds out how many records only the slave has, and returns the *Refused that says so. By their epochs both servers have the same

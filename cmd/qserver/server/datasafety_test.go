@@ -19,6 +19,7 @@ import (
 	"qserver/internal/harness"
 	"qserver/storage"
 	"qserver/storage/folder"
+	"qserver/storage/offline"
 )
 
 func TestFailedStartKeepsFormatAndRole(t *testing.T) {
@@ -132,6 +133,34 @@ func TestSlaveOfEmptyMasterIsToldToPromote(t *testing.T) {
 	slave.Stop()
 	slave = servertest.Start(t, append(slaveOf(servertest.Start(t, "-sid", "1")), "-data", slave.Dir)...)
 	awaitText(t, slave, "/api/v1/replication", "qserver promote -force")
+	awaitText(t, slave, "/api/v1/summary", "only copy")
 	runCommand(t, "promote", "-force", "-admin", slave.AdminAddr())
 	consume(t, connect(t, slave), "only copy")
+}
+
+func TestFailedStartDoesNotPromoteSlave(t *testing.T) {
+	t.Parallel()
+	master := servertest.Start(t, "-sid", "1")
+	must(t, connect(t, master).Set(job("a")))
+	slave := servertest.Start(t, slaveOf(master)...)
+	awaitText(t, slave, "/api/v1/queues", "jobs")
+	slave.Stop()
+	state := func() offline.State {
+		st, err := offline.ReadState(slave.Dir, master.AdminAddr(), nil)
+		must(t, err)
+		return st
+	}
+	before := state()
+	if newServer(t, server.Options{}, "-data", slave.Dir, "-listen", master.AdminAddr()).Run(t.Context()) == nil {
+		t.Fatal("the server started")
+	}
+	if after := state(); after.Position != before.Position {
+		t.Fatalf("a failed start changed %+v to %+v", before, after)
+	}
+	promoted := servertest.Start(t, "-data", slave.Dir)
+	consume(t, connect(t, promoted), "a")
+	promoted.Stop()
+	if after := state(); len(after.Epochs) != 1 || after.Epochs[0].LSN != before.Position.LSN+1 {
+		t.Errorf("a successful start changed %+v to %+v, want a new epoch", before, after)
+	}
 }

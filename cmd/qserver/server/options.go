@@ -31,6 +31,8 @@ func newStorageOptions(s *instance) storage.Options {
 		LogKeep:      c.LogKeep,
 		LogSegments:  segments,
 
+		PromoteOnStart: true, // see commitStart
+
 		MinSlaves:        c.MinSlaves,
 		MinSlavesTimeout: c.MinSlavesTimeout,
 		RefuseDegraded:   c.MinSlavesMode == "refuse",

@@ -141,6 +141,10 @@ func (s *instance) problems() (all []api.Problem) {
 		p := api.Problem{Kind: "follower", Level: "warn", Server: m.Name, Disconnected: !m.Connected, LagMS: m.Lag.Milliseconds(), Text: "this server cannot reach its master " + m.Name}
 		if m.Connected {
 			p.Text = fmt.Sprintf("this server is %v behind its master %s", m.Lag.Round(time.Second), m.Name)
+		} else if slave := s.replica.following(); slave != nil {
+			if refused := slave.Status().Refused; refused != nil {
+				p.Text = fmt.Sprintf("the master %s refuses this server: %s", m.Name, refused.Text)
+			}
 		}
 		all = append(all, p)
 	}
