@@ -26,7 +26,8 @@ var powercut = scenario{
 	turns:   10,
 	about: `Needs Linux, root, e2fsprogs and xfsprogs. Each server runs on its own loop-mounted ext4, which is shut down -turns times
 after up to -seconds of load. The server restarts, and every acknowledged enqueue is looked for. The first single qserver that fsyncs
-also runs the other -parts. The run fails if such a qserver loses a message, or if the control, qserver/never, loses none.`,
+also runs the other -parts. qserver's load includes message groups and job keys. The run fails if such a qserver loses a message, the
+order of a group or the last version of a key, or if the control, qserver/never, loses no message.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		var parts []string
 		var parallel int
@@ -59,6 +60,7 @@ type cutRow struct {
 	part string
 
 	tally.Counts
+	groups      groupCounts
 	cuts, lossy int
 	inside      int     // cuts that interrupted the part's activity
 	failures    []error // of restarts, and of the part's check
@@ -67,6 +69,8 @@ type cutRow struct {
 func (r *cutRow) String() string { return r.name + ", " + r.part }
 
 func (r *cutRow) hasActivity() bool { return cutParts[r.part].hasActivity }
+
+func (r *cutRow) hasGroups() bool { return r.ours && !cutParts[r.part].oldFormat }
 
 // fsyncs reports whether t is a qserver that guarantees to keep every acknowledged enqueue.
 func fsyncs(t target) bool {
@@ -80,6 +84,8 @@ func (r *cutRow) inconclusive() error {
 		return errors.New("the control lost nothing, so the cuts do not discard unsynced writes")
 	case r.hasActivity() && r.inside == 0:
 		return errors.New("no cut fell inside the activity")
+	case r.hasGroups() && fsyncs(r.target) && r.Acknowledged > 0 && min(r.groups.ordered, r.groups.keyChanges) == 0:
+		return errors.New("the server acknowledged messages, but no ordered ones or no job keys")
 	}
 	return nil
 }
@@ -92,6 +98,9 @@ func (r *cutRow) verdict() error {
 	err := errors.Join(r.inconclusive(), errors.Join(r.failures...))
 	if r.Corrupt > 0 || r.Lost > 0 && fsyncs(r.target) {
 		err = errors.Join(err, fmt.Errorf("%d acknowledged messages are lost, and %d delivered ones are corrupt", r.Lost, r.Corrupt))
+	}
+	if g := r.groups; g.misordered+g.wrongKeys > 0 && fsyncs(r.target) {
+		err = errors.Join(err, fmt.Errorf("%d deliveries are out of order, and %d job keys are wrong", g.misordered, g.wrongKeys))
 	}
 	if err != nil {
 		return fmt.Errorf("%v: %w", r, err)
@@ -190,6 +199,12 @@ func reportCuts(e *env, rows []*cutRow) {
 			count(r.Corrupt), count(len(r.failures)))
 		if len(r.failures) > 0 && !r.ours {
 			e.note("%s: first failed recovery, whose messages are not counted: %s", r.name, strings.Join(strings.Fields(r.failures[0].Error()), " "))
+		}
+	}
+	table = e.table("Ordered groups and job keys after the same cuts", "server", "part", "ordered deliveries", "out of order", "key changes", "wrong keys")
+	for _, r := range rows {
+		if g := r.groups; r.hasGroups() {
+			table.row(r.name, r.part, count(g.ordered), count(g.misordered), count(g.keyChanges), count(g.wrongKeys))
 		}
 	}
 }

@@ -19,6 +19,7 @@ type cutPart struct {
 	flags        []string                             // of qserver
 	approach     func(*cutRun, context.Context) error // starts the load, and returns at the moment of the cut
 	hasActivity  bool                                 // approach sets cutRun.inside
+	oldFormat    bool                                 // the data format has no groups or job keys
 	keepsRunning bool                                 // the server is not stopped first, so the cut can fall inside a write or an fsync
 }
 
@@ -28,7 +29,7 @@ var cutParts = map[string]cutPart{
 	"load":       {approach: (*cutRun).underLoad},
 	"running":    {approach: (*cutRun).underLoad, keepsRunning: true},
 	"checkpoint": {approach: (*cutRun).duringCheckpoint, hasActivity: true, flags: []string{"-ulim", "1MiB"}}, // so that it releases segments
-	"migration":  {approach: (*cutRun).duringMigration, hasActivity: true, flags: []string{"-max-format", "2"}},
+	"migration":  {approach: (*cutRun).duringMigration, hasActivity: true, oldFormat: true, flags: []string{"-max-format", "2"}},
 	"backup":     {approach: (*cutRun).duringBackup, hasActivity: true},
 }
 
@@ -51,7 +52,7 @@ func poll(ctx context.Context, what string, so func() bool) error {
 }
 
 // fill enqueues a backlog of n messages.
-func (r *cutRun) fill(ctx context.Context, n int, key func(i int) []byte) error {
+func (r *cutRun) fill(ctx context.Context, n int, key func(i, number int) []byte) error {
 	c, err := r.connect(ctx)
 	if err != nil {
 		return err
@@ -74,7 +75,7 @@ func (r *cutRun) during(ctx context.Context, begin func() (ended func() bool, er
 	r.startLoad(ctx)
 	var took time.Duration
 	for _, rehearsal := range []bool{true, false} {
-		if err := r.fill(ctx, cutBacklog, plainKey); err != nil {
+		if err := r.fill(ctx, cutBacklog, r.tenantKey); err != nil {
 			return err
 		}
 		ended, err := begin()
@@ -128,7 +129,7 @@ func (r *cutRun) duringCheckpoint(ctx context.Context) error {
 func (r *cutRun) duringMigration(ctx context.Context) error {
 	s := r.members[0]
 	const ids = 2 * cutBacklog
-	key := func(i int) []byte { return fmt.Appendf(nil, "%s/dedup=%0128d", cutQueue, i) }
+	key := func(i, _ int) []byte { return fmt.Appendf(nil, "%s/dedup=%0128d", cutQueue, i) }
 	if err := s.command(ctx, "set", cutQueue, "dedup_window=1h"); err != nil {
 		return err
 	}
@@ -152,7 +153,7 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 			return err
 		}
 		defer c.Close()
-		return pipelined(c, ids, func(i int) { c.AppendSet(key(i), 0, []byte("duplicate")) }, func(int) error { return c.ReadStored() })
+		return pipelined(c, ids, func(i int) { c.AppendSet(key(i, 0), 0, []byte("duplicate")) }, func(int) error { return c.ReadStored() })
 	}
 	proc, err := r.e.startServer(ctx, log, s.binary, s.commandLine()...)
 	if err != nil {

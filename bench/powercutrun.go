@@ -33,6 +33,11 @@ type cutRun struct {
 	others  []*process // that lose power with the servers
 	tally   tally.Tally
 
+	hasGroups bool // the load includes message groups and job keys
+	order     tally.Order
+	keys      [cutKeys]tally.Key
+	groups    groupCounts
+
 	disksMu sync.Mutex // the nodes of a cluster start concurrently
 	disks   []*loopfs.Disk
 
@@ -48,7 +53,7 @@ type cutRun struct {
 func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err error) {
 	part := cutParts[row.part]
 	// A generator of its own keeps the later cuts of a seed independent of this one's course.
-	r := &cutRun{e: e, random: rand.New(rand.NewPCG(random.Uint64(), 0)), stopLoad: func() {}}
+	r := &cutRun{e: e, random: rand.New(rand.NewPCG(random.Uint64(), 0)), stopLoad: func() {}, hasGroups: row.hasGroups()}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute+e.window)
 	defer func() {
 		r.kill()
@@ -93,6 +98,8 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 	}
 	counts := r.tally.Counts(at)
 	row.Add(counts)
+	r.groups.ordered, r.groups.misordered = r.order.Check(&r.tally)
+	row.groups.add(r.groups)
 	row.lossy += min(counts.Lost, 1)
 	return nil
 }
@@ -188,11 +195,15 @@ func (r *cutRun) startLoad(ctx context.Context) {
 		repeat(r.members[i%len(r.members)], func(c client.Conn) error {
 			due := min(max(1, int(time.Since(last)/cutPause)), cutBurst)
 			last = time.Now()
-			return r.enqueue(c, due, plainKey)
+			return r.enqueue(c, due, r.tenantKey)
 		})
 	}
 	if !r.members[0].ours {
 		return
+	}
+	if r.hasGroups {
+		repeat(r.members[1%len(r.members)], r.orderedProducer())
+		repeat(r.members[2%len(r.members)], r.keyProducer())
 	}
 	taken := 0
 	repeat(r.members[0], func(c client.Conn) error {
@@ -200,22 +211,42 @@ func (r *cutRun) startLoad(ctx context.Context) {
 			return nil
 		}
 		body, _, err := c.Get([]byte(cutQueue), 0)
-		if body != nil {
-			taken++
-			r.tally.Finish(body)
-			_, err = c.Delete([]byte(cutQueue))
+		if body == nil {
+			return err
 		}
+		if taken++; r.hasGroups && taken%cutRetryEvery == 0 {
+			r.deliver(body)
+			return c.Set([]byte(cutQueue+"/fail/delay=300ms"), 0, []byte("failed"))
+		}
+		r.finish(body)
+		_, err = c.Delete([]byte(cutQueue))
 		return err
 	})
 }
 
-// enqueue stores n new messages in pipelines.
-func (r *cutRun) enqueue(c client.Conn, n int, key func(i int) []byte) error {
+// deliver records a delivery, and reports whether its body is intact.
+func (r *cutRun) deliver(body []byte) bool {
+	n, intact := r.tally.Identify(body)
+	if intact {
+		r.order.Deliver(n)
+	}
+	return intact
+}
+
+// finish records a delivery that will be acked.
+func (r *cutRun) finish(body []byte) {
+	if r.deliver(body) {
+		r.tally.Finish(body)
+	}
+}
+
+// enqueue stores n new messages in pipelines. key gets the index of each, and its number in the tally.
+func (r *cutRun) enqueue(c client.Conn, n int, key func(i, number int) []byte) error {
 	numbers := make([]int, n)
 	return pipelined(c, n, func(i int) {
 		var body []byte
 		numbers[i], body = r.tally.Next()
-		c.AppendSet(key(i), 0, body)
+		c.AppendSet(key(i, numbers[i]), 0, body)
 	}, func(i int) error {
 		err := c.ReadStored()
 		if err == nil {
@@ -224,8 +255,6 @@ func (r *cutRun) enqueue(c client.Conn, n int, key func(i int) []byte) error {
 		return err
 	})
 }
-
-func plainKey(int) []byte { return []byte(cutQueue) }
 
 // recover restarts the servers, runs the part's check, and takes all messages.
 func (r *cutRun) recover(ctx context.Context) error {
@@ -246,17 +275,23 @@ func (r *cutRun) recover(ctx context.Context) error {
 			return err
 		}
 	}
-	return r.drain(ctx)
+	if r.hasGroups {
+		if err := r.checkKeys(ctx); err != nil {
+			return err
+		}
+	}
+	r.order.Restart()
+	return r.drain(ctx, cutQueue, r.finish)
 }
 
 // drain takes messages until none is left. Only qserver limits what a connection holds, so only its messages are acked.
-func (r *cutRun) drain(ctx context.Context) error {
+func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byte)) error {
 	c, err := r.connect(ctx)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	s, key := r.members[0], []byte(cutQueue)
+	s, key := r.members[0], []byte(queue)
 	// A miss in a pipeline is confirmed by a single get that waits.
 	for gets, wait := cutBatch, time.Duration(0); ; {
 		for range gets {
@@ -272,7 +307,7 @@ func (r *cutRun) drain(ctx context.Context) error {
 				return err
 			}
 			if body != nil {
-				r.tally.Finish(body)
+				finish(body)
 				got++
 			}
 		}
@@ -284,6 +319,8 @@ func (r *cutRun) drain(ctx context.Context) error {
 		switch {
 		case got > 0:
 			gets, wait = cutBatch, 0
+		case gets > 1 && r.hasGroups && queue == cutQueue:
+			gets, wait = 1, time.Second // outlasts the delay of a retry
 		case gets > 1:
 			gets, wait = 1, s.wait(true)
 		default:

@@ -1,0 +1,111 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+
+	"qserver/bench/client"
+	"qserver/bench/tally"
+)
+
+// The message groups and job keys in qserver's load during a power cut.
+
+const (
+	cutTenants       = 4
+	cutOrderedGroups = 8 // few, so that the next turn of a group comes while a retry holds it
+	cutRetryEvery    = 7 // deliveries, of which the worker fails one; odd, because only every second one is from a group
+
+	cutKeyQueue = "keyed" // has no worker, so that each key's last version must be waiting
+	cutKeys     = 64
+	cutKeyBody  = "key %d version %d"
+)
+
+// groupCounts are the outcome for ordered groups and job keys.
+type groupCounts struct {
+	ordered, misordered   int // deliveries
+	keyChanges, wrongKeys int
+}
+
+func (c *groupCounts) add(other groupCounts) {
+	c.ordered += other.ordered
+	c.misordered += other.misordered
+	c.keyChanges += other.keyChanges
+	c.wrongKeys += other.wrongKeys
+}
+
+// tenantKey puts every second message into a group without a limit, if the load has groups.
+func (r *cutRun) tenantKey(_, n int) []byte {
+	if !r.hasGroups || n%2 == 0 {
+		return []byte(cutQueue)
+	}
+	return fmt.Appendf(nil, "%s/group=tenant%d", cutQueue, n/2%cutTenants)
+}
+
+// orderedProducer returns the request of the only client that enqueues into ordered groups.
+func (r *cutRun) orderedProducer() func(client.Conn) error {
+	random := rand.New(rand.NewPCG(r.random.Uint64(), 0))
+	return func(c client.Conn) error {
+		return r.enqueue(c, 2, func(_, n int) []byte {
+			group := random.IntN(cutOrderedGroups)
+			r.order.Assign(n, group)
+			return fmt.Appendf(nil, "%s/group=order%d/group_limit=ordered", cutQueue, group)
+		})
+	}
+}
+
+func jobKey(k int) []byte { return fmt.Appendf(nil, "%s/key=%d", cutKeyQueue, k) }
+
+// keyProducer returns the request of the only client that changes job keys. A set updates the job in place if it names the same group, and
+// otherwise replaces it.
+func (r *cutRun) keyProducer() func(client.Conn) error {
+	random, version := rand.New(rand.NewPCG(r.random.Uint64(), 0)), tally.Canceled
+	return func(c client.Conn) (err error) {
+		k := random.IntN(cutKeys)
+		if random.IntN(8) == 0 {
+			r.keys[k].Send(tally.Canceled)
+			_, err = c.Delete(jobKey(k))
+		} else {
+			version++
+			r.keys[k].Send(version)
+			err = c.Set(fmt.Appendf(jobKey(k), "/group=%d", random.IntN(2)), 0, fmt.Appendf(nil, cutKeyBody, k, version))
+		}
+		if err == nil {
+			r.keys[k].Confirm()
+			r.groups.keyChanges++
+		}
+		return err
+	}
+}
+
+// checkKeys counts the keys whose waiting jobs are not the confirmed ones, or that the server cannot look up.
+func (r *cutRun) checkKeys(ctx context.Context) error {
+	c, err := r.connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	var found [cutKeys]bool
+	for k := range found {
+		info, _, err := c.Get(append(jobKey(k), "/info"...), 0)
+		if err != nil {
+			return err
+		}
+		found[k] = info != nil
+	}
+	var waiting [cutKeys][]int
+	err = r.drain(ctx, cutKeyQueue, func(body []byte) {
+		var k, version int
+		if _, err := fmt.Sscanf(string(body), cutKeyBody, &k, &version); err != nil || k < 0 || k >= cutKeys {
+			r.groups.wrongKeys++
+			return
+		}
+		waiting[k] = append(waiting[k], version)
+	})
+	for k, versions := range waiting {
+		if !r.keys[k].Allows(versions) || found[k] != (len(versions) > 0) {
+			r.groups.wrongKeys++
+		}
+	}
+	return err
+}

@@ -1,0 +1,34 @@
+package tally
+
+import "slices"
+
+// Canceled is the version of a job key that has no job.
+const Canceled = 0
+
+// A Key tracks which versions of a job key may be waiting after a crash, if no worker takes them. Its zero value has no job.
+type Key struct {
+	confirmed int
+	unknown   []int // sent without a reply; a cluster may apply these even after later ones
+}
+
+// Send records a request that sets the key to a new version, or cancels it.
+func (k *Key) Send(version int) { k.unknown = append(k.unknown, version) }
+
+// Confirm records the success of the last request.
+func (k *Key) Confirm() {
+	last := len(k.unknown) - 1
+	k.confirmed, k.unknown = k.unknown[last], k.unknown[:last]
+}
+
+// Allows reports whether exactly these versions may be waiting. An unconfirmed replacement may leave both its job and the old one.
+func (k *Key) Allows(waiting []int) bool {
+	if len(waiting) == 0 {
+		waiting = []int{Canceled}
+	}
+	for i, version := range waiting {
+		if version != k.confirmed && !slices.Contains(k.unknown, version) || slices.Contains(waiting[:i], version) {
+			return false
+		}
+	}
+	return true
+}

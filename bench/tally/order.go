@@ -1,0 +1,53 @@
+package tally
+
+// An Order checks the deliveries of ordered message groups, each of which has one producer. Its zero value is ready.
+// One goroutine may call Assign while another calls Deliver.
+type Order struct {
+	groups     map[int]int // by message
+	deliveries []delivery
+	restarts   int
+}
+
+type delivery struct{ n, restarts int }
+
+// Assign puts the Tally's message n into a group.
+func (o *Order) Assign(n, group int) {
+	if o.groups == nil {
+		o.groups = make(map[int]int)
+	}
+	o.groups[n] = group
+}
+
+// Deliver records a delivery of any message.
+func (o *Order) Deliver(n int) { o.deliveries = append(o.deliveries, delivery{n, o.restarts}) }
+
+// Restart records a crash. It may undo the last acks, so each group may resume at an earlier message.
+func (o *Order) Restart() { o.restarts++ }
+
+// Check counts the deliveries of acknowledged messages, and those that are out of order: they skip a message of their group, or go back without
+// a restart.
+func (o *Order) Check(t *Tally) (checked, wrong int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	places, sizes := make(map[int]int), make(map[int]int) // places count from 1 in each group
+	for n, m := range t.messages {
+		if group, ok := o.groups[n]; ok && !m.acknowledged.IsZero() {
+			sizes[group]++
+			places[n] = sizes[group]
+		}
+	}
+	type progress struct{ place, restarts int }
+	reached := make(map[int]progress)
+	for _, d := range o.deliveries {
+		place, last := places[d.n], reached[o.groups[d.n]]
+		if place == 0 {
+			continue
+		}
+		checked++
+		if place > last.place+1 || place < last.place && d.restarts == last.restarts {
+			wrong++
+		}
+		reached[o.groups[d.n]] = progress{place, d.restarts}
+	}
+	return checked, wrong
+}
