@@ -143,7 +143,7 @@ func (s *instance) problems() (all []api.Problem) {
 			p.Text = fmt.Sprintf("this server is %v behind its master %s", m.Lag.Round(time.Second), m.Name)
 		} else if slave := s.replica.following(); slave != nil {
 			if refused := slave.Status().Refused; refused != nil {
-				p.Text = fmt.Sprintf("the master %s refuses this server: %s", m.Name, refused.Text)
+				p.Text = fmt.Sprintf("%s: %v", m.Name, refused)
 			}
 		}
 		all = append(all, p)
