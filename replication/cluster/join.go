@@ -67,15 +67,20 @@ func (n *Node) tryJoin() (reason string, err error) {
 			return fmt.Sprintf("%s belongs to a cluster, and this server has messages of its own: move its data directory away, or enqueue them in the cluster; "+
 				"to replace the cluster's messages with these, as after a restore, stop all other nodes and move their data away", p.Address), nil
 		default:
-			ctx, cancel := context.WithTimeout(n.ctx, 2*changeTimeout)
-			defer cancel()
-			if err := n.ask(ctx, http.MethodPost, p.Address, joinPath, Member{ID: self.ID, Address: n.Address}, &struct{}{}); err != nil {
+			if err := n.requestAdmission(p.Address); err != nil {
 				return err.Error(), nil
 			}
 			return "the leader is adding this server", nil
 		}
 	}
 	return n.tryFound(peers)
+}
+
+// requestAdmission asks the leader to admit this node at its current address.
+func (n *Node) requestAdmission(leader string) error {
+	ctx, cancel := context.WithTimeout(n.ctx, 2*changeTimeout)
+	defer cancel()
+	return n.ask(ctx, http.MethodPost, leader, joinPath, Member{ID: n.self.ID, Address: n.Address}, &struct{}{})
 }
 
 // tryFound founds a cluster, if that is this server's part.

@@ -267,17 +267,21 @@ func (n *Node) askMembers(ctx context.Context) ([]Member, []Peer) {
 	return members, n.askAll(ctx, addresses)
 }
 
-// admit takes a server in that has started with an empty folder. Its address must be that of a member, whose place it takes.
+// admit records a member's new address, or lets an empty node replace the member whose address it has.
 func (n *Node) admit(m Member) error {
 	if !n.leading.Load() {
 		return ErrNotLeader
 	}
 	known, moved, has := false, false, false
-	for _, s := range n.servers() {
-		same := string(s.ID) == m.ID
-		known = known || hostPort(s.Address) == m.Address
-		has = has || same
-		moved = moved || same && hostPort(s.Address) != m.Address
+	for _, old := range n.members() {
+		known = known || old.Address == m.Address
+		has = has || old.ID == m.ID
+		if old.ID == m.ID && old.Address != m.Address {
+			if err := n.requireVacated(old); err != nil {
+				return err
+			}
+			moved = true
+		}
 	}
 	if !has && !known {
 		return fmt.Errorf("%s is not a member's address: add it with qserver cluster add %s", m.Address, m.Address)
@@ -328,21 +332,26 @@ func (n *Node) Remove(address string) error {
 	if !n.leading.Load() {
 		return ErrNotLeader
 	}
-	for _, s := range n.servers() {
-		switch {
-		case hostPort(s.Address) != address:
-		case string(s.ID) == n.self.ID:
-			return fmt.Errorf("%s is the leader: transfer leadership first (qserver cluster lead ADDRESS)", address)
-		default:
-			return n.removeServer(s.ID)
-		}
+	members := n.membersAt(address)
+	if len(members) > 1 { // keep the one that runs there
+		p := n.askAll(n.ctx, []string{address})[0]
+		members = slices.DeleteFunc(members, func(m Member) bool { return m.ID == p.Info.ID })
 	}
-	return fmt.Errorf("%s is not a member", address)
+	switch {
+	case len(members) == 0:
+		return fmt.Errorf("%s is not a member", address)
+	case members[0].ID == n.self.ID:
+		return fmt.Errorf("%s is the leader: transfer leadership first (qserver cluster lead ADDRESS)", address)
+	}
+	return n.removeServer(raft.ServerID(members[0].ID))
 }
 
 // memberLoop looks after the members: the leader gives new ones a vote once they have caught up. The others notice when they were removed, and when
 // clients are still connected to an old leader, or to none for too long.
 func (n *Node) memberLoop() {
+	if n.moved() {
+		n.Log.Warn("this server's address has changed", "advice", "if no leader is elected, see "+seeMoved)
+	}
 	heard, last := time.Now(), "" // of a leader, and its address then
 	for n.tick() {
 		if leader := n.leaderAddress(); leader != "" {
@@ -355,11 +364,16 @@ func (n *Node) memberLoop() {
 		}
 		switch {
 		case n.leading.Load():
+			if n.moved() { // followers forward their clients to the recorded address
+				if err := n.admit(Member{ID: n.self.ID, Address: n.Address}); err != nil {
+					n.Log.Warn("cannot record this server's new address; retrying", "error", err)
+				}
+			}
 			if err := n.removeReplaced(); err != nil {
 				n.Log.Warn("a replaced member was not removed; retrying", "error", err)
 			}
 			n.promoteMembers()
-		case time.Since(heard) > 2*time.Second && n.removed():
+		case (time.Since(heard) > 2*time.Second || n.moved()) && n.removed(): // the old address may be another name of this node
 			n.end(ErrRemoved)
 			return
 		}
@@ -378,11 +392,11 @@ func (n *Node) removed() bool {
 			i := slices.IndexFunc(p.Info.Members, func(m Member) bool { return m.ID == n.self.ID })
 			if i < 0 && len(n.servers()) == 0 {
 				// The change that added this node was lost with its leader. Like any new node, it replaces a member or waits for Add.
-				_ = n.ask(n.ctx, http.MethodPost, p.Address, joinPath, Member{ID: n.self.ID, Address: n.Address}, &struct{}{})
+				_ = n.requestAdmission(p.Address)
 				return false
 			}
 			if i >= 0 && p.Info.Members[i].Address != n.Address {
-				if err := n.ask(n.ctx, http.MethodPost, p.Address, joinPath, Member{ID: n.self.ID, Address: n.Address}, &struct{}{}); err != nil {
+				if err := n.requestAdmission(p.Address); err != nil {
 					n.Log.Warn("cannot tell the leader this server's new address", "error", err)
 				}
 			}

@@ -99,18 +99,19 @@ const nearEntries = 100
 // promoteMembers gives a vote to new members that are reachable and have caught up.
 func (n *Node) promoteMembers() {
 	for _, s := range n.servers() {
-		if s.Suffrage != raft.Voter && n.keepsUp(s.ID, nearEntries) && n.promoteServer(s) == nil {
+		if s.Suffrage != raft.Voter && len(n.membersAt(hostPort(s.Address))) == 1 && n.keepsUp(s.ID, nearEntries) && n.promoteServer(s) == nil {
 			n.Log.Info("a new member has caught up and is now a voter", "address", hostPort(s.Address))
 		}
 	}
 }
 
 // removeReplaced removes members at whose address another member responds. A replacement takes two changes, and the leader may be lost between them.
+// A replacement gets its vote afterwards, so a voter at another member's address has merely moved there.
 func (n *Node) removeReplaced() error {
 	members := n.members()
 	for _, old := range members {
 		for _, m := range members {
-			if m.Address != old.Address || m.ID == old.ID || old.ID == n.self.ID {
+			if m.Voter || m.Address != old.Address || m.ID == old.ID || old.ID == n.self.ID {
 				continue
 			}
 			if p := n.askAll(n.ctx, []string{m.Address})[0]; p.Err == nil && p.Info.ID == m.ID {

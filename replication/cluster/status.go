@@ -100,7 +100,8 @@ func (n *Node) Status(ctx context.Context) Status {
 	}
 	if needed := voters/2 + 1; s.Leader == "" && present < needed {
 		s.Advice = fmt.Sprintf("%d of %d servers are reachable, and %d are needed. Nothing is stored or delivered until more of them are back with their data. "+
-			"If their disks are lost for good: qserver cluster recover -help", present, voters, needed)
+			"If their addresses have changed, or their disks are lost for good: qserver cluster recover -help", present, voters, needed)
+		n.adviseOnMoved(ctx, &s)
 	}
 	for i := range s.Members {
 		if m := &s.Members[i]; m.LSN < leader.LSN {
@@ -130,6 +131,8 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 			m.Advice += "; if its disk is lost, use an empty data directory, and it will fetch a snapshot. If the machine is permanently lost, run qserver cluster remove " + member.Address
 		}
 	case m.Reachable:
+	case slices.ContainsFunc(n.members(), func(other Member) bool { return other.Voter && other.ID == p.Info.ID }):
+		m.Error, m.Advice = "another member now has its address", "start it at a new address, or remove it. See "+seeMoved
 	case n.foreign(p):
 		m.Error = "it belongs to another cluster"
 	case p.Info.Cluster == "" && !p.Info.Empty && p.Info.LSN > 0:

@@ -39,6 +39,9 @@ To recover after permanently losing a majority, or to return to a single server:
   5. Start the recovered node without -cluster, or with only its own address in -cluster.
      Then start the other nodes and add each with qserver cluster add.
 
+If nodes have changed address and elect no leader, follow the same steps with the new addresses.
+No acknowledged message is lost if step 2 compares all nodes.
+
 Never restore a single node from a backup or a disk snapshot: the cluster can lose acknowledged
 messages. Start it with an empty data directory instead.
 

@@ -1,0 +1,56 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"slices"
+)
+
+// Raft dials the addresses in its configuration, and only a leader can change those. A node that starts at a new address can still dial the
+// others, so it either finds a leader and reports the address, or is elected and records it itself. If too many have moved for an
+// election, the operator founds the cluster again from its most up-to-date node.
+
+const seeMoved = `"Changing addresses" in docs/cluster.md`
+
+// moved reports whether the configuration has another address for this node.
+func (n *Node) moved() bool {
+	return slices.ContainsFunc(n.members(), func(m Member) bool { return m.ID == n.self.ID && m.Address != n.Address })
+}
+
+// membersAt returns the members with this recorded address. There are two while one replaces the other, or has moved to its address.
+func (n *Node) membersAt(address string) []Member {
+	return slices.DeleteFunc(n.members(), func(m Member) bool { return m.Address != address })
+}
+
+// locate returns the current addresses, by ID, of the nodes in Options.Peers that respond.
+func (n *Node) locate(ctx context.Context) map[string]string {
+	found := make(map[string]string)
+	for _, p := range n.askAll(ctx, n.Peers) {
+		if p.Err == nil {
+			found[p.Info.ID] = p.Info.Address
+		}
+	}
+	return found
+}
+
+// requireVacated fails if a member still runs at its recorded address. A node that claims its ID is then a copy, which lacks the entries and
+// votes that the member has confirmed since.
+func (n *Node) requireVacated(old Member) error {
+	if p := n.askAll(n.ctx, []string{old.Address})[0]; p.Err == nil && p.Info.ID == old.ID && p.Info.Address == old.Address {
+		return fmt.Errorf("this server is a copy of a node that still runs at %s: stop the copy, and see %s", old.Address, seeMoved)
+	}
+	return nil
+}
+
+// adviseOnMoved corrects the status of a cluster without a majority if members that seem to be down run at other addresses.
+func (n *Node) adviseOnMoved(ctx context.Context, s *Status) {
+	found := n.locate(ctx)
+	for i := range s.Members {
+		m := &s.Members[i]
+		if at, ok := found[m.ID]; ok && at != m.Address && !m.Reachable {
+			m.State, m.Error, m.Advice = StateUnreachable, "it now runs at "+at, ""
+			s.Advice = "nodes have changed address. Delete nothing. If all nodes are running and still elect no leader, follow " + seeMoved +
+				", or qserver cluster recover -help"
+		}
+	}
+}
