@@ -136,8 +136,7 @@ func TestSlaveSetBackGoesOn(t *testing.T) {
 	}
 }
 
-// The file in which a master remembers its slaves may be lost, empty, or nonsense: at worst they must start empty. Without its line, a
-// slave cannot be told from one that joined after the master's data was copied.
+// The file in which a master remembers its slaves may be lost, empty, or nonsense: at worst they get a copy.
 func TestSlavesFileIsLost(t *testing.T) {
 	m := newNode(t, 1, quick()).lead()
 	s := newNode(t, 2, quick()).follow(pipe(m))
@@ -153,10 +152,6 @@ func TestSlavesFileIsLost(t *testing.T) {
 		}
 		m.lead()
 		churn(t, m.store, "gone", 100)
-		if text == "" {
-			refusal(t, m, s)
-			s = newNode(t, 2, quick()).openAsSlave()
-		}
 		s.turn(pipe(m))
 		caughtUp(t, m, s)
 	}

@@ -1,9 +1,12 @@
 package replication_test
 
 import (
+	"context"
 	"errors"
+	"net"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -74,10 +77,20 @@ func TestOldCopyOfMasterDoesNotOverwriteSlave(t *testing.T) {
 				s.halt()
 
 				outrun(t, old.lead(), s)
-				caughtUp(t, old, newNode(t, 3, quick()).follow(pipe(old))) // says nothing about the first slave
-				for _, master := range []*node{old, copyOf(t, old).lead()} {
-					if r := refusal(t, master, s); r.Code != replication.CodeDiverged || !strings.Contains(r.Text, "only copy") {
-						t.Errorf("got %+v", r)
+				at := s.store.Position()
+				var master atomic.Pointer[node]
+				master.Store(old)
+				s.turn(func(context.Context) (net.Conn, error) { return master.Load().accept(), nil })
+				defer s.halt()
+				for _, event := range []func(){
+					func() {},
+					func() { caughtUp(t, old, newNode(t, 3, quick()).follow(pipe(old))) },
+					func() { master.Store(copyOf(t, old).lead()) }, // a restart
+				} {
+					event()
+					time.Sleep(time.Minute)
+					if r := s.slave().Status().Refused; r == nil || !strings.Contains(r.Text, "only copy") || s.store.Position() != at {
+						t.Fatalf("the slave went from %v to %v, with the refusal %+v", at, s.store.Position(), r)
 					}
 				}
 			})
