@@ -91,6 +91,7 @@ func (r *Recorder) sample(s Source, now time.Time, passed time.Duration) {
 		times, _ := s.QueueTimes([]byte(r.tracked[place].name)) // a queue that is forgotten has none
 		r.tracked[place].time(times)
 	}
+	r.boundWaits(s)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -98,6 +99,28 @@ func (r *Recorder) sample(s Source, now time.Time, passed time.Duration) {
 	r.last = now.Add(-passed)
 	for over := range r.rings {
 		r.record(Range(over), float32(passed.Seconds()))
+	}
+}
+
+// maxSource is an optional part of Source.
+type maxSource interface {
+	TakeLongest(queues []string) (commit, wait time.Duration, waits []time.Duration)
+}
+
+// boundWaits replaces the maxima since the start with those of this sample, so that one old outlier does not raise later quantiles.
+func (r *Recorder) boundWaits(s Source) {
+	source, ok := s.(maxSource)
+	if !ok {
+		return
+	}
+	names := make([]string, len(r.tracked))
+	for place := firstQueue; place < len(names); place++ {
+		names[place] = r.tracked[place].name
+	}
+	commit, wait, longest := source.TakeLongest(names)
+	longest[server], longest[total] = commit, wait
+	for place, d := range longest {
+		r.tracked[place].waited.Max = max(d, 2) // a maximum or median of 0 ns would mean unknown
 	}
 }
 
@@ -141,7 +164,7 @@ func (t *tracker) time(times storage.QueueTimes) {
 
 // since returns what was counted between two moments.
 func since(now, before *histogram.Counts[uint32]) histogram.Counts[uint32] {
-	d := histogram.Counts[uint32]{Sum: now.Sum - before.Sum}
+	d := histogram.Counts[uint32]{Sum: now.Sum - before.Sum, Max: now.Max}
 	for i, n := range now.Buckets {
 		if d.Buckets[i] = n - before.Buckets[i]; int32(d.Buckets[i]) < 0 {
 			return *now // the queue was removed and made again
@@ -151,7 +174,7 @@ func since(now, before *histogram.Counts[uint32]) histogram.Counts[uint32] {
 }
 
 func narrow(c *histogram.Counts[uint64]) (n histogram.Counts[uint32]) {
-	n.Sum = c.Sum
+	n.Sum, n.Max = c.Sum, c.Max
 	for i, v := range c.Buckets {
 		n.Buckets[i] = uint32(v)
 	}
@@ -238,6 +261,7 @@ func (r *Recorder) record(over Range, seconds float32) {
 		t.peak = max(t.peak, t.now.score(seconds))
 		if t.waited.Total() > 0 {
 			waited := &t.recent[over]
+			waited.Max = max(waited.Max, t.waited.Max)
 			for b, n := range t.waited.Buckets {
 				waited.Buckets[b] += n
 			}

@@ -39,12 +39,16 @@ func bucket(d time.Duration) int {
 type Counts[T uint32 | uint64] struct {
 	Sum     float64 // seconds: nanoseconds in an int64 end after 292 years, which a few thousand messages of some weeks have together
 	Buckets [Buckets]T
+
+	Max       time.Duration // the longest duration; 0 if unknown
+	RecentMax time.Duration // the same since its reader last reset it
 }
 
 // Add counts d.
 func (c *Counts[T]) Add(d time.Duration) {
 	c.Sum += d.Seconds()
 	c.Buckets[bucket(d)]++
+	c.Max, c.RecentMax = max(c.Max, d), max(c.RecentMax, d)
 }
 
 // Total is how many durations were counted.
@@ -55,7 +59,8 @@ func (c *Counts[T]) Total() (n uint64) {
 	return n
 }
 
-// Quantile estimates the duration that a share q of all is not longer than, within its bucket in proportion. It is 0 if there are none.
+// Quantile estimates the duration that a share q of all is not longer than, within its bucket in proportion. It is 0 if there are none,
+// and never above Max.
 func (c *Counts[T]) Quantile(q float64) time.Duration {
 	rank := q * float64(c.Total())
 	below := 0.0
@@ -67,11 +72,14 @@ func (c *Counts[T]) Quantile(q float64) time.Duration {
 		if i == len(Bounds) {
 			return Bounds[i-1]
 		}
-		low := time.Duration(0)
+		low, high := time.Duration(0), Bounds[i]
 		if i > 0 {
 			low = Bounds[i-1]
 		}
-		return low + time.Duration((rank-below)/float64(n)*float64(Bounds[i]-low))
+		if c.Max > 0 || i == 0 {
+			high = min(high, max(low, c.Max))
+		}
+		return low + time.Duration((rank-below)/float64(n)*float64(high-low))
 	}
 	return 0
 }

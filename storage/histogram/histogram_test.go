@@ -48,7 +48,7 @@ func TestQuantile(t *testing.T) {
 	for _, tt := range []struct {
 		q    float64
 		want time.Duration
-	}{{0.45, 7500 * time.Microsecond}, {0.9, 10 * time.Millisecond}, {0.95, 45 * time.Second}, {1, time.Minute}} {
+	}{{0.45, 7500 * time.Microsecond}, {0.9, 10 * time.Millisecond}, {0.95, 35 * time.Second}, {1, 40 * time.Second}} {
 		if got := c.Quantile(tt.q); got < tt.want-time.Microsecond || got > tt.want+time.Microsecond {
 			t.Errorf("quantile %v: got %v, want %v", tt.q, got, tt.want)
 		}
