@@ -100,6 +100,7 @@ type Server struct {
 
 	Folder   string                  // where the history of queues and the audit log are kept; empty: there is no history, and the log is in memory
 	Problems func() []api.Problem    // of the server itself, for the summary; may be nil
+	Warnings func() []string         // for the status, which each cluster node serves itself; may be nil
 	Clients  func() []api.Connection // of the memcached port; may be nil
 
 	BodyMemory api.BodyMemory // accounts for large messages while they arrive; nil: their JSON may have 2 MiB

@@ -23,6 +23,9 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 			Open: traffic.Connections, Total: traffic.ConnectionsTotal, Busy: traffic.Busy, HTTP: s.conns.count(),
 		},
 	}
+	if s.Warnings != nil {
+		a.Warnings = s.Warnings()
+	}
 	if st := s.attached.Load(); st != nil {
 		v := st.Stats()
 		a.Path = strings.ToValidUTF8(v.Path, "\uFFFD")

@@ -38,6 +38,7 @@ type Options struct {
 	Store           func() Source // nil while the server recovers: then only the process's own metrics are there
 	Clients         func() Clients
 	HTTPConnections func() int64
+	Certificates    func() map[string]time.Time // the earliest expiry in each file, by its flag
 
 	Replicas  func() []Replica       // of this server: slaves, or the other members if it leads a cluster
 	Master    func() (Replica, bool) // how far this server is behind its master; false: it has none

@@ -145,6 +145,12 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 	if s.HTTPConnections != nil {
 		e.number("qserver_http_connections", "Open HTTP connections.", gauge, float64(s.HTTPConnections()))
 	}
+	if s.Certificates != nil {
+		for flag, at := range s.Certificates() {
+			e.number("qserver_certificate_expiry_timestamp_seconds", "Earliest expiry of the certificates loaded from tls-cert, tls-ca or admin-ca.",
+				gauge, float64(at.Unix()), "flag", flag)
+		}
+	}
 	if s.Clients != nil {
 		c := s.Clients()
 		e.number("qserver_connections", "Open memcached connections.", gauge, float64(c.Connections))

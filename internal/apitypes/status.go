@@ -39,6 +39,8 @@ type Status struct {
 
 	Format       int    `json:"format,omitempty"`         // the active data format
 	FormatHeldBy string `json:"format_held_by,omitempty"` // what on this server holds back a newer one
+
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 type Connections struct {

@@ -88,6 +88,9 @@ func writeStatus(w cli.Screen, a statusAnswer, failed error) error {
 		state = "not ready: " + s.Reason
 	}
 	fmt.Fprintf(w, "qserver %s, process %d, up %v, %s\n", s.Version, s.PID, milliseconds(s.UptimeMS), state)
+	for _, text := range s.Warnings {
+		fmt.Fprintf(w, "warning      %s\n", cli.Printable(text))
+	}
 	failed = cmp.Or(failed, writeReplication(w, a.Replication))
 	if s.Log == nil || s.Tree == nil || s.Memory == nil {
 		return failed

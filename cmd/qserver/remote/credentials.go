@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/pem"
 	"fmt"
 	"os"
 	"sync/atomic"
@@ -14,8 +15,9 @@ import (
 
 // Authorities has the authorities of -admin-ca. One of them must have signed the certificate of a master's or slave's HTTP port.
 type Authorities struct {
-	File string
-	pool atomic.Pointer[x509.CertPool]
+	File  string
+	pool  atomic.Pointer[x509.CertPool]
+	first atomic.Pointer[x509.Certificate]
 }
 
 // OpenAuthorities reads the file. It returns nil for the name "".
@@ -32,9 +34,10 @@ func OpenAuthorities(file string) (*Authorities, error) {
 
 // Reload reads the file again. After an error the old authorities stay in use.
 func (p *Authorities) Reload() error {
-	pool, err := ReadAuthorities(p.File)
+	pool, first, err := ReadCertificates(p.File)
 	if err == nil {
 		p.pool.Store(pool)
+		p.first.Store(first)
 	}
 	return err
 }
@@ -47,16 +50,35 @@ func (p *Authorities) Config() *tls.Config {
 	return &tls.Config{RootCAs: p.pool.Load(), MinVersion: tls.VersionTLS12, NextProtos: []string{"http/1.1"}}
 }
 
+// FirstToExpire returns the loaded CA that expires first, as ReadCertificates does.
+func (p *Authorities) FirstToExpire() *x509.Certificate { return p.first.Load() }
+
 func ReadAuthorities(file string) (*x509.CertPool, error) {
+	pool, _, err := ReadCertificates(file)
+	return pool, err
+}
+
+// maxOwnCAs is the most certificates in a file that is not a system bundle.
+const maxOwnCAs = 20
+
+// ReadCertificates reads a file of CAs. first is the one that expires first, or nil for a system bundle, in which unused CAs expire all the time.
+func ReadCertificates(file string) (pool *x509.CertPool, first *x509.Certificate, err error) {
 	text, err := textfile.Read(file)
 	if err != nil {
-		return nil, fmt.Errorf("certificate authority: %w", err)
+		return nil, nil, fmt.Errorf("certificate authority: %w", err)
 	}
-	pool := x509.NewCertPool()
-	if !pool.AppendCertsFromPEM(text) {
-		return nil, fmt.Errorf("certificate authority %s: the file contains no PEM certificate", file)
+	if pool = x509.NewCertPool(); !pool.AppendCertsFromPEM(text) {
+		return nil, nil, fmt.Errorf("certificate authority %s: the file contains no PEM certificate", file)
 	}
-	return pool, nil
+	if bytes.Count(text, []byte("BEGIN CERTIFICATE")) > maxOwnCAs {
+		return pool, nil, nil
+	}
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil && (first == nil || c.NotAfter.Before(first.NotAfter)) {
+			first = c
+		}
+	}
+	return pool, first, nil
 }
 
 // secretLeast is the least length of a secret, bytes.

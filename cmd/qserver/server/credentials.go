@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -20,6 +21,7 @@ import (
 type certificates struct {
 	cert, key, ca string
 	current       atomic.Pointer[tls.Config]
+	expiries      atomic.Pointer[[]expiry]
 }
 
 func openCertificates(cert, key, ca string) (*certificates, error) {
@@ -34,14 +36,21 @@ func (c *certificates) reload() error {
 		return fmt.Errorf("certificate %s with key %s: %w", c.cert, c.key, err)
 	}
 	config := &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12}
+	own, ca := expiry{"tls-cert", c.cert, pair.Leaf}, expiry{"tls-ca", c.ca, nil}
+	for _, der := range pair.Certificate[1:] {
+		if issuer, err := x509.ParseCertificate(der); err == nil && issuer.NotAfter.Before(own.NotAfter) {
+			own.Certificate = issuer
+		}
+	}
 	if c.ca != "" {
-		if config.ClientCAs, err = remote.ReadAuthorities(c.ca); err != nil {
+		if config.ClientCAs, ca.Certificate, err = remote.ReadCertificates(c.ca); err != nil {
 			return err
 		}
 		config.ClientAuth = tls.RequireAndVerifyClientCert
 		config.SessionTicketsDisabled = true // each connection shows its certificate
 	}
 	c.current.Store(config)
+	c.expiries.Store(&[]expiry{own, ca})
 	return nil
 }
 
@@ -98,18 +107,9 @@ func openCredentials(c *config.Config) (g credentials, err error) {
 
 // warnOfCredentials logs what an operator should change: a certificate that expires, passwords that are sent without TLS.
 func (s *instance) warnOfCredentials() {
-	if s.credentials.certificates != nil {
-		s.warnOfExpiry()
-	}
+	s.warnOfExpiry()
 	if !s.config.ListenTLS() && s.credentials.accounts != nil && !s.listenAt.addr.IP.IsLoopback() {
 		s.log.Warn("passwords are sent unencrypted: -listen is not a loopback address and does not use TLS (-tls-cert)")
-	}
-}
-
-func (s *Server) warnOfExpiry() {
-	ends := s.credentials.certificates.expires()
-	if left := time.Until(ends); left < 14*24*time.Hour {
-		s.log.Warn("the certificate expires soon or has expired", "file", s.config.TLSCert, "ends", ends)
 	}
 }
 
@@ -121,7 +121,6 @@ func (s *Server) reloadCredentials() (failed error) {
 			failed = err
 		} else {
 			s.log.Info("certificate reloaded", "file", t.cert, "ends", t.expires())
-			s.warnOfExpiry()
 		}
 	}
 	if p := s.credentials.peers; p != nil {
@@ -132,6 +131,7 @@ func (s *Server) reloadCredentials() (failed error) {
 			s.log.Info("-admin-ca reloaded", "file", p.File)
 		}
 	}
+	s.warnOfExpiry()
 	if a := s.credentials.accounts; a != nil {
 		if err := a.Reload(); err != nil {
 			s.log.Error("cannot reload the auth file; still using the old accounts", "error", err)

@@ -9,6 +9,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/client"
 	"qserver/cmd/qserver/servertest"
+	"qserver/internal/harness"
 )
 
 // wantOutput runs a subcommand against s and matches its output with a regular expression.
@@ -70,4 +71,15 @@ func TestOperatorCommandsAreAudited(t *testing.T) {
 	_, err = c.Increment("jobs/kick", 5)
 	must(t, err)
 	wantOutput(t, s, "audit jobs", `redrive .*1 dead`)
+}
+
+func TestExpiringCertificateIsReported(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	cert, key := harness.NewAuthority(t, dir, "ca").Issue(t, dir, "server", 2) // valid for an hour
+	s := servertest.Start(t, "-tls-cert", cert, "-tls-key", key)
+	for _, command := range []string{"status", "top"} {
+		wantOutput(t, s, command, `the certificate "CN=server" in -tls-cert .*server.pem expires at .*SIGHUP`)
+	}
+	awaitText(t, s, "/metrics", `qserver_certificate_expiry_timestamp_seconds{flag="tls-cert"}`)
 }

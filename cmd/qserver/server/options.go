@@ -81,6 +81,7 @@ func newAdmin(s *instance) *admin.Server {
 		LoginToChange: c.Authenticates(),
 		Folder:        s.data,
 		Problems:      s.problems,
+		Warnings:      s.credentials.warnings,
 		Clients:       s.clients,
 		Master:        s.masterView,
 		BodyMemory:    func(peer string, abort func()) api.BodyShare { return s.mc.ShareBodyMemory(peer, abort) },

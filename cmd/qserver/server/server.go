@@ -99,6 +99,9 @@ func (s *Server) Run(ctx context.Context) error {
 	}
 	defer s.stopped.Store(true)
 	defer s.ports.close()
+	watching, stop := context.WithCancel(ctx)
+	defer stop()
+	go s.watchExpiry(watching)
 	s.maxConns, s.maxAdminConns = boundConnections(s.config, s.log)
 	err := cmp.Or(s.openCluster(ctx), errReopen)
 	for again := false; errors.Is(err, errReopen); again = true { // after a new snapshot, or the loss of cluster leadership

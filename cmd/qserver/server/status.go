@@ -28,6 +28,7 @@ func newMetrics(s *instance) http.Handler {
 		Clients:         func() metrics.Clients { return clientMetrics(s.mc.Stats()) },
 		Replicas:        s.replicas,
 		Master:          s.behindMaster,
+		Certificates:    s.credentials.expiryByFlag,
 	}
 	if s.cluster != nil {
 		o.HasLeader = s.cluster.HasLeader
@@ -130,6 +131,9 @@ func (s *instance) problems() (all []api.Problem) {
 		all = append(all, api.Problem{Kind: "disk", Level: "stop", Text: "nothing can be enqueued: " + err.Error()})
 	} else if free, size, err := folder.Space(stats.Path); err == nil && free < size/freeLeast {
 		all = append(all, api.Problem{Kind: "disk", Level: "warn", FreeBytes: free})
+	}
+	for _, text := range s.credentials.warnings() {
+		all = append(all, api.Problem{Kind: "certificate", Level: "warn", Text: text})
 	}
 	if stats.MessagesFull {
 		all = append(all, api.Problem{Kind: "memory", Level: "warn"})
