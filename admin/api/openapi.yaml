@@ -474,6 +474,7 @@ components:
         reason: {type: string, description: why it is not ready}
         path: {type: string, description: "the data directory"}
         format: {type: integer, description: "the active data format"}
+        warnings: {type: array, items: {type: string}, description: "certificates of this server that expire within 14 days"}
         format_held_by: {type: string, description: "the flag or slaves of this server that hold back a newer format"}
         connections: {type: object}
         messages: {type: object}
@@ -505,7 +506,7 @@ components:
       additionalProperties: false
       required: [kind, level]
       properties:
-        kind: {enum: [no_worker, failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, dead, paused, disk, memory, out_of_memory, damaged, connections, follower]}
+        kind: {enum: [no_worker, failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, dead, paused, disk, memory, out_of_memory, damaged, connections, follower, certificate]}
         level: {enum: [stop, warn, note], description: "stop: processing has stalled; warn: needs attention soon; note: informational"}
         queue: {type: string, description: "a queue, or a paused pattern such as mail*"}
         queue_escaped: {type: string}

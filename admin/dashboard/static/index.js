@@ -16,7 +16,7 @@ function onward(p) {
 }
 /** The failure rate and the top error of a failing queue, as far as they are known */
 function details(p) {
-  const parts = [p.failure_rate && `${t('m.failures')} ${percent(p.failure_rate)}`, p.error && t('retry.top', p)].filter(Boolean);
+  const parts = [p.failure_rate && `${t('m.failures')} ${percent(p.failure_rate)}`, p.error && t('retry.top', p), p.kind === 'certificate' && p.text].filter(Boolean);
   return parts.length > 0 && h('small.error', parts.join(' · '));
 }
 function top(problems) {
@@ -69,7 +69,7 @@ page({
         label: t('m.ready'),
         href: link('queues', { sort: 'ready' }),
         fmt: v => num(v),
-        note: bad && t('m.mostly', { queue: summary.problems[0].queue }),
+        note: bad && 2 * summary.problems[0].ready > summary.ready && t('m.mostly', { queue: summary.problems[0].queue }),
         series: [{ of: 'ready', kind: tone, since_ms }],
       },
       {

@@ -16,6 +16,8 @@
     const name = e.getAttribute('aria-label') || e.textContent.trim() || e.labels?.[0]?.textContent || e.title;
     if (visible(e) && !name) found.add(`no name: ${named(e)}`);
   }
+  for (const e of document.querySelectorAll('.strip .values'))
+    if (e.getBoundingClientRect().bottom > e.closest('.strip').getBoundingClientRect().bottom + 1) found.add(`overlaps the next row: ${named(e)}`);
 
   // Contrast as WCAG 2 computes it. All our colours are opaque, or in front of one that is.
   const parse = color => color.match(/[\d.]+/g).map(Number),
