@@ -45,7 +45,7 @@ func (s *Server) notReady() string { return s.notReadyExcept() }
 
 // notReadyForWorkers ignores what stops only enqueues.
 func (s *Server) notReadyForWorkers() string {
-	return s.notReadyExcept(storage.ErrDiskFull, storage.ErrFewSlaves)
+	return s.notReadyExcept(storage.ErrDiskFull, storage.ErrNoMemory, storage.ErrFewSlaves)
 }
 
 // catchUpReporter is an optional part of Cluster.

@@ -72,3 +72,16 @@ func (s *Store) Empty() bool {
 	st := s.Stats()
 	return st.Items == 0 && st.Dead == 0 && len(s.AllSettings()) == 0 && len(s.Schedules()) == 0
 }
+
+var errFollowersFull = fmt.Errorf("%w on too many followers", ErrDiskFull)
+
+// SetFollowersFull sets whether a leader refuses enqueues with ErrDiskFull because no majority has space for them.
+func (s *Store) SetFollowersFull(full bool) {
+	switch {
+	case s.admission.followersFull.Swap(full) == full:
+	case full:
+		s.log.Error("disk full on too many followers: enqueues are refused until a majority has space")
+	default:
+		s.log.Info("the followers' disks no longer block enqueues")
+	}
+}

@@ -46,7 +46,7 @@ func (s *Store) MakeDurable() (uint64, error) {
 
 // ApplyMaster takes a run of the master's records: when it returns nil they are in the log (written; MakeDurable syncs) and
 // applied. The batch must follow Position. Calls take turns. Errors: ErrNotFollowing, replica.ErrStream for a batch that doesn't
-// follow, ErrDiskFull, ErrNoMemory, ErrClosed, and the log's failure. It may block while memory waits for a checkpoint.
+// follow, ErrDiskFull, ErrClosed, and the log's failure. It may block while memory waits for a checkpoint.
 func (s *Store) ApplyMaster(b *replica.Batch) error {
 	if s.admission.removed.Load() && s.opts.Consensus == nil { // in a cluster, the Raft log has already confirmed the records
 		return ErrFilesRemoved
@@ -147,6 +147,11 @@ func (s *Store) admitChunk(n, added int64) error {
 		}
 		return err
 	})
+	if errors.Is(err, ErrNoMemory) { // only later records can free it, and the master's limits bound it
+		if err = nil; a.fresh.Load() > chunkBytes {
+			s.checkpointer.keepAhead()
+		}
+	}
 	switch {
 	case err != nil && !errors.Is(err, ErrDiskFull):
 		return err
