@@ -53,6 +53,7 @@ func (f *feeder) loop() {
 		}
 		err := error(nil)
 		if store != f.store {
+			f.n.entries.blocked.Store(0)
 			f.store, f.told, f.reader = store, false, reader{log: f.n.entries}
 			if f.next, err = firstMissing(f.n.entries, store, to); err != nil {
 				f.store = nil
@@ -62,6 +63,9 @@ func (f *feeder) loop() {
 		for f.next = max(f.next, first); err == nil && f.next <= to; {
 			if err = f.give(store, f.next); err == nil {
 				f.next++
+				f.n.entries.blocked.Store(0)
+			} else if errors.Is(err, storage.ErrDiskFull) {
+				f.n.entries.blocked.Store(f.next)
 			}
 		}
 		if err != nil && !f.mayGoOn(err) {
@@ -93,7 +97,7 @@ func (f *feeder) mayGoOn(err error) bool {
 	switch {
 	case replaced || errors.Is(err, storage.ErrClosed) || f.store != nil && f.store.Err() != nil: // another store comes, and gets what it lacks
 	case errors.Is(err, storage.ErrFilesRemoved): // the store has reported it, and must stay open
-	case errors.Is(err, storage.ErrDiskFull) || errors.Is(err, storage.ErrNoMemory) || errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE):
+	case errors.Is(err, storage.ErrDiskFull) || errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE):
 		if !f.told {
 			n.Log.Error("this server falls behind until there is free disk space", "error", err)
 			f.told = true
@@ -211,6 +215,8 @@ func (m *mark) Persist(sink raft.SnapshotSink) error {
 				return err
 			}
 			return sink.Close()
+		case m.n.entries.blocked.Load() != 0:
+			return errors.Join(storage.ErrDiskFull, m.n.releaseApplied(store, sink))
 		case m.n.leading.Load() && time.Since(begin) > m.n.Timeout: // the rest of the batch may need the follower that waits for this snapshot
 			return errors.New("a commit is in progress")
 		}

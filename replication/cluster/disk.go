@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -41,6 +42,7 @@ func (n *Node) diskPatience() time.Duration {
 // watchDisk ends this server when its log has failed, or when it leads and its disk hangs: raft itself would go on. A leader whose disk is full, or
 // whose data is damaged, lets another server lead. If it is damaged, it then begins anew with a copy.
 func (n *Node) watchDisk() {
+	n.wg.Go(n.watchFollowerDisks)
 	last := time.Now()
 	running := last // since when this process has run without a pause: while it is paused no disk can answer it
 	for n.tick() {
@@ -92,12 +94,28 @@ func (n *Node) diskFull() bool {
 
 // Stalled returns why writes through this node may hang although the cluster has a leader, or nil. Followers that cannot store entries
 // still respond to heartbeats, so the leader does not step down.
-func (n *Node) Stalled() error { return n.stalledHere() }
+func (n *Node) Stalled() error {
+	if err := n.stalledHere(); err != nil {
+		return err
+	}
+	if at := n.leaderAddress(); at != "" && at != n.Address {
+		ctx, cancel := context.WithTimeout(n.ctx, ticks) // a silent leader is replaced, and must not make probes time out
+		defer cancel()
+		if why := n.askAll(ctx, []string{at})[0].Info.Stalled; why != "" {
+			return errors.New("the leader is stalled: " + why)
+		}
+	}
+	return nil
+}
 
 // stalledHere is Stalled without asking the leader.
 func (n *Node) stalledHere() error {
 	if n.entries.full.Load() {
 		return errLogFull
+	}
+	if r := n.raft.Load(); r != nil && r.State() == raft.Leader && !n.leading.Load() && time.Since(r.LastContact()) > hangsAfter &&
+		(r.CommitIndex() < r.LastIndex() || n.entries.blocked.Load() != 0) {
+		return errors.New("elected, but unable to lead: run qserver cluster")
 	}
 	now := time.Since(n.began)
 	if since := time.Duration(n.committing.Load()); since != 0 && now-since > n.diskPatience() {
@@ -120,13 +138,52 @@ func problemOf(store *storage.Store) error {
 	return store.Health()
 }
 
-// giveWay hands over to the most advanced member that has no problem, if there is one.
-func (n *Node) giveWay(why error) {
+// askVoters asks the other voters, the most advanced first. It counts those that have disk space, and those that report a full disk.
+func (n *Node) askVoters() (peers []Peer, free, full int) {
+	voters := n.otherVoters()
 	var addresses []string
-	for _, s := range n.otherVoters() {
+	for _, s := range voters {
 		addresses = append(addresses, hostPort(s.Address))
 	}
-	for _, p := range n.askAll(n.ctx, addresses) {
+	peers = n.askAll(n.ctx, addresses)
+	for i, p := range peers {
+		if p.Info.Problem == storage.ErrDiskFull.Error() {
+			full++
+		} else if p.Err == nil || n.keepsUp(voters[i].ID, maxEntries) {
+			free++
+		}
+	}
+	return peers, free, full
+}
+
+// watchFollowerDisks makes a leader refuse enqueues while no majority has space for them. They would use up the space that the followers
+// need to commit acks. An idle leader sends no requests.
+func (n *Node) watchFollowerDisks() {
+	var lsn uint64
+	for refuses := false; n.tick(); {
+		store := n.attachedStore()
+		switch {
+		case store == nil:
+			continue
+		case !n.leading.Load():
+			refuses = false
+		case refuses || store.AppliedLSN() != lsn:
+			lsn = store.AppliedLSN()
+			peers, free, full := n.askVoters()
+			refuses = full > 0 && free < (len(peers)+1)/2
+		}
+		store.SetFollowersFull(refuses)
+	}
+}
+
+// giveWay hands over to the most advanced member that has no problem, if there is one. A full disk is a reason only if a majority has
+// space: otherwise the next leader would refuse enqueues too.
+func (n *Node) giveWay(why error) {
+	peers, free, _ := n.askVoters()
+	if errors.Is(why, storage.ErrDiskFull) && free <= (len(peers)+1)/2 {
+		return
+	}
+	for _, p := range peers {
 		if p.Err == nil && p.Info.Problem == "" {
 			n.Log.Warn("transferring leadership to another server", "server", p.Address, "reason", why)
 			if err := n.HandOver(p.Address); err != nil {

@@ -32,6 +32,7 @@ type entryLog struct {
 	segment   uint64        // in which StoreLogs has written last
 	preparing atomic.Bool   // the next file is being made
 	full      atomic.Bool   // the last entries were refused with errLogFull
+	blocked   atomic.Uint64 // index of the entry for which the store has no disk space; 0: none
 	unsynced  chan struct{} // has a token when syncLoop has something to do
 	wg        sync.WaitGroup
 	runs      []loggedRun // found at the start, and kept until verified
@@ -303,43 +304,6 @@ func (l *entryLog) syncedIndex() uint64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	return l.entries.syncedTo(l.ulog.Synced())
-}
-
-// prepareAhead makes the log's next file beside all else, as soon as a new one is begun.
-func (l *entryLog) prepareAhead() {
-	if now := l.ulog.End().Segment; now != l.segment && l.preparing.CompareAndSwap(false, true) {
-		l.segment = now
-		l.wg.Go(func() {
-			_ = l.ulog.Prepare() // makeRoom finds the same error
-			l.preparing.Store(false)
-		})
-	}
-}
-
-// makeRoom makes sure that the entries can be written. On a full disk it gives up what is kept for followers.
-func (l *entryLog) makeRoom(logs []*raft.Log) error {
-	n := int64(0)
-	for _, e := range logs {
-		n += int64(len(e.Data)) + entryCost
-	}
-	if l.ulog.Fits(n, 0) {
-		return nil
-	}
-	err := l.ulog.PrepareFor(n)
-	if errors.Is(err, syscall.ENOSPC) {
-		if err = l.release(0); err == nil {
-			err = l.ulog.PrepareFor(n)
-		}
-	}
-	if err != nil {
-		l.mu.Lock()
-		l.cut = 0 // what raft has deleted is there still
-		l.mu.Unlock()
-	}
-	if errors.Is(err, syscall.ENOSPC) {
-		return fmt.Errorf("%w: %w", errLogFull, err)
-	}
-	return err
 }
 
 // DeleteRange is called for the end of the log, when a new leader has other entries there; for its beginning, when a snapshot has these; and for

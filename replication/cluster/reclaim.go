@@ -7,6 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"qserver/storage"
 	"qserver/storage/ulog"
 )
 
@@ -20,7 +21,9 @@ const snapshotEvery = 64 << 20
 func (n *Node) snapshotLoop() {
 	for n.tick() {
 		every, err := int64(snapshotEvery), n.entries.releaseDeferred()
-		if n.diskFull() && !n.followerCatchesUp() { // acks must reuse the log's space, because the store needs the rest to drain
+		if n.entries.blocked.Load() != 0 { // the store needs the space more than a future follower does
+			every, err = 0, errors.Join(err, n.entries.release(0))
+		} else if n.diskFull() && !n.followerCatchesUp() { // acks must reuse the log's space, because the store needs the rest to drain
 			every, err = segmentBytes/4, errors.Join(err, n.entries.release(n.entries.worthKeeping(segmentBytes)))
 		}
 		if err != nil {
@@ -34,6 +37,28 @@ func (n *Node) snapshotLoop() {
 			n.entries.mark()
 		}
 	}
+}
+
+// releaseApplied releases the entries that a store without disk space has applied. Raft takes snapshots only at its commit index, which
+// the store may not reach without that space. So this saves the pending snapshot with an earlier index, which only Raft's next start needs.
+func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) error {
+	s, l := pending.(*sink), n.entries
+	next, err := firstMissing(l, store, min(l.blocked.Load(), s.meta.Index))
+	if first, _ := l.FirstIndex(); err != nil || next <= first+1 || next <= s.meta.ConfigurationIndex {
+		return err
+	}
+	var last raft.Log
+	if err := errors.Join(l.GetLog(next-1, &last), store.Sync()); err != nil || last.Type != raft.LogCommand { // see GetLog's placeholders
+		return err
+	}
+	s.meta.Index, s.meta.Term = last.Index, last.Term
+	if err := s.Close(); err != nil {
+		return err
+	}
+	l.mu.Lock()
+	l.needless = max(l.needless, last.Index-1)
+	l.mu.Unlock()
+	return l.release(0)
 }
 
 // reclaimLoop shortens the Raft log while the node is idle.

@@ -1,0 +1,66 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"syscall"
+
+	"github.com/hashicorp/raft"
+)
+
+// prepareAhead makes the log's next file beside all else, as soon as a new one is begun.
+func (l *entryLog) prepareAhead() {
+	if now := l.ulog.End().Segment; now != l.segment && l.preparing.CompareAndSwap(false, true) {
+		l.segment = now
+		l.wg.Go(func() {
+			_ = l.ulog.Prepare() // makeRoom finds the same error
+			l.preparing.Store(false)
+		})
+	}
+}
+
+// controlBytes is the space that records leave in the log for elections and membership changes.
+const controlBytes = 4 << 10
+
+// makeRoom makes sure that the entries can be written. On a full disk it gives up what is kept for followers.
+//
+// It never refuses entries that change the membership, because Raft would use a membership that differs from its log's. If their write
+// fails, that is final: the node exits, and its next start reads the membership from the log.
+func (l *entryLog) makeRoom(logs []*raft.Log) error {
+	var n, rest int64
+	for _, e := range logs {
+		if n += int64(len(e.Data)) + entryCost; e.Type == raft.LogCommand {
+			rest = controlBytes
+		}
+	}
+	if l.ulog.Fits(n, rest) {
+		return nil
+	}
+	err := l.ulog.PrepareFor(n + rest)
+	if errors.Is(err, syscall.ENOSPC) {
+		if err = l.release(0); err == nil {
+			err = l.ulog.PrepareFor(n + rest)
+		}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err == nil || l.membershipChangedLocked(logs) {
+		return nil
+	}
+	l.cut = 0 // what raft has deleted is there still
+	if errors.Is(err, syscall.ENOSPC) {
+		return fmt.Errorf("%w: %w", errLogFull, err)
+	}
+	return err
+}
+
+// membershipChangedLocked reports whether Raft changes its membership even if logs are not stored. A leader adopts its own entry, and a
+// follower forgets one that it has deleted.
+func (l *entryLog) membershipChangedLocked(logs []*raft.Log) bool {
+	if l.leads() {
+		return logs[0].Type == raft.LogConfiguration
+	}
+	t := &l.entries
+	return t.has(l.cut) && slices.ContainsFunc(t.list[l.cut-t.first:], func(e entry) bool { return e.kind == raft.LogConfiguration })
+}
