@@ -51,11 +51,11 @@ type watchedNode struct {
 	facts    *nodeFacts
 	compared uint64 // index up to which this run's log has been checked
 	report   func(string)
-	hold     func(Message) <-chan struct{}
+	hold     func(Message) Delay
 }
 
-// Watch checks a node that has just been opened, until stop is called. hold may delay a message by returning a channel.
-func (v *Invariants) Watch(n *Node, report func(string), hold func(Message) <-chan struct{}) (stop func()) {
+// Watch checks a node that has just been opened, until stop is called. hold decides on each request to the node, and on its response.
+func (v *Invariants) Watch(n *Node, report func(string), hold func(Message) Delay) (stop func()) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.running == nil {

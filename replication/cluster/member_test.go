@@ -169,7 +169,7 @@ func (m *member) serve() error {
 
 // watch checks Raft's invariants on a node, and lets the scheduler delay its messages.
 func (m *member) watch(node *cluster.Node) (stop func()) {
-	g, hold := m.g, func(cluster.Message) <-chan struct{} { return nil }
+	g, hold := m.g, func(cluster.Message) cluster.Delay { return cluster.Delay{} }
 	if m.supervisor != nil {
 		hold = m.supervisor.hold
 	}
@@ -391,6 +391,9 @@ func (f file) Sync() error {
 	}
 	if node != nil && latency > 0 && f.name == "/cluster/votes" {
 		node.SleepInVote(latency)
+	}
+	if f.m.supervisor != nil && f.name == "/cluster/snapshot" {
+		time.Sleep(latency)
 	}
 	return f.File.Sync()
 }

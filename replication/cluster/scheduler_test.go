@@ -30,6 +30,7 @@ type holdRule struct {
 	kinds               []cluster.MessageKind
 	requests, responses bool
 	share               float64       // of those messages
+	resets              float64       // the share of the held ones whose connection breaks
 	file                string        // an fsync of a file with this prefix may release them
 	limit               time.Duration // after which each is released anyway
 	until               time.Time
@@ -52,7 +53,8 @@ func anyDuration(rng *rand.Rand, least, most time.Duration) time.Duration {
 func (s *scheduler) holdOn(rng *rand.Rand, links []link) {
 	lasts, direction, allKinds := anyDuration(rng, 200*time.Millisecond, 4*time.Second), rng.IntN(4), rng.IntN(3) == 0
 	r := holdRule{links: links, requests: direction != 0, responses: direction < 2, share: oneOf(rng, 1, 1, 0.3), until: time.Now().Add(lasts),
-		file: oneOf(rng, "/cluster/votes", "/cluster/votes", "/cluster/log/", "/cluster/snapshot", "/"), limit: anyDuration(rng, 100*time.Millisecond, 15*time.Second)}
+		file: oneOf(rng, "/cluster/votes", "/cluster/votes", "/cluster/log/", "/cluster/snapshot", "/"), limit: anyDuration(rng, 100*time.Millisecond, 15*time.Second),
+		resets: oneOf(rng, 0, 0, 0.5)}
 	for kind := range cluster.MessageKinds {
 		if rng.IntN(2) == 0 || allKinds {
 			r.kinds = append(r.kinds, kind)
@@ -67,8 +69,8 @@ func (s *scheduler) add(r holdRule) {
 	s.rules = append(slices.DeleteFunc(s.rules, func(r holdRule) bool { return time.Now().After(r.until) }), r)
 }
 
-// hold returns a channel that is closed when the message may go on, or nil if it may now.
-func (s *scheduler) hold(m cluster.Message) <-chan struct{} {
+// hold applies the first rule that selects the message.
+func (s *scheduler) hold(m cluster.Message) cluster.Delay {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range s.rules {
@@ -76,12 +78,13 @@ func (s *scheduler) hold(m cluster.Message) <-chan struct{} {
 			slices.Contains(r.links, link{m.From, m.To}) && s.rng.Float64() < r.share {
 			h := &heldMessage{m, r.file, make(chan struct{})}
 			s.held = append(s.held, h)
-			s.g.note("holding %+v", m)
+			reset := s.rng.Float64() < r.resets
+			s.g.note("holding %+v; reset: %v", m, reset)
 			time.AfterFunc(r.limit, func() { s.release("late", func(o *heldMessage) bool { return o == h }) })
-			return h.released
+			return cluster.Delay{Until: h.released, Reset: reset}
 		}
 	}
-	return nil
+	return cluster.Delay{}
 }
 
 func (s *scheduler) release(when string, selected func(*heldMessage) bool) {
@@ -98,7 +101,7 @@ func (s *scheduler) release(when string, selected func(*heldMessage) bool) {
 	})
 }
 
-// inSync is called when a node begins an fsync. Those of the votes and the Raft log then take simulated time; the others only yield.
+// inSync is called when a node begins an fsync. Those of the votes, the Raft log and the snapshot's metadata then take simulated time; the others only yield.
 func (s *scheduler) inSync(at, file string) {
 	s.release("in an fsync", func(h *heldMessage) bool { return h.To == at && strings.HasPrefix(file, h.file) && s.rng.IntN(2) == 0 })
 	runtime.Gosched()

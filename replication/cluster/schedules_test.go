@@ -62,20 +62,23 @@ func runSchedule(t *testing.T, seed uint64, steps int) {
 	time.Sleep(11 * time.Second) // the log is retained for a while after the first snapshots
 	checkJobs := g.mixedLoad(fork)
 
-	crashRate := oneOf(seeds, 0, 0.1, 0.3)
+	crashRate := oneOf(seeds, 0, 0.05, 0.15)
 	for _, m := range g.all {
 		v, rng := m.supervisor, fork()
 		m.slowDisk(diskSpeed{latency: anyDuration(rng, time.Millisecond, 40*time.Millisecond)})
 		v.locked(func() { v.crashRate = crashRate })
 		s.tasks.Go(func() { v.run(rng) })
 	}
-	// One type of request is often late throughout the run. Otherwise the rare ones would hardly ever meet a rule.
-	s.messages.add(holdRule{links: g.allLinks(), requests: true, share: 0.5, until: time.Now().Add(time.Hour), file: "/cluster/snapshot",
-		kinds: []cluster.MessageKind{oneOf(seeds, cluster.InstallSnapshot, cluster.TimeoutNow, cluster.RequestVote, cluster.RequestPreVote)},
-		limit: anyDuration(seeds, 500*time.Millisecond, 20*time.Second)})
+	// The rare requests have rules for the whole run, because they would hardly ever meet a short one.
+	for _, kind := range []cluster.MessageKind{cluster.InstallSnapshot, cluster.TimeoutNow, cluster.RequestVote} {
+		s.messages.add(holdRule{links: g.allLinks(), kinds: []cluster.MessageKind{kind}, requests: true, until: time.Now().Add(time.Hour),
+			share: oneOf(seeds, 0, 0.2, 0.5), resets: oneOf(seeds, 0.0, 1), file: oneOf(seeds, "/cluster/votes", "/cluster/snapshot", "no file"),
+			limit: anyDuration(seeds, 500*time.Millisecond, 12*time.Second)})
+	}
+	longestPause := oneOf(seeds, time.Second, 2*time.Second, 3*time.Second)
 	for i := 0; i < steps && !t.Failed(); i++ {
 		s.step(fork())
-		time.Sleep(anyDuration(seeds, 20*time.Millisecond, 2*time.Second))
+		time.Sleep(anyDuration(seeds, 20*time.Millisecond, longestPause))
 	}
 
 	g.note("the faults end")

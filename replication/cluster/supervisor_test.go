@@ -24,7 +24,7 @@ type supervisor struct {
 
 	powerMu   sync.Mutex // guards all below
 	dice      *rand.Rand
-	crashRate float64 // the share of recoveries that a crash interrupts
+	crashRate float64 // the share of recoveries that a crash interrupts, at weight 1
 	recovery  string  // the one in which the node is about to crash
 	stepsLeft int     // disk operations until then; 0: no crash is planned
 	off       bool
@@ -42,12 +42,14 @@ type outage struct {
 var recoveries = []struct {
 	name, logs string
 	steps      int
+	weight     float64 // the rare ones are interrupted more often
 }{
-	{"snapshot installation", "receiving a snapshot from the leader", 40},
-	{"log truncation", "clearing log suffix", 6},
-	{"log compaction", "starting snapshot up to", 20},
-	{"reopening", "this server no longer leads", 20},
-	{"promotion", "election won", 10},
+	{"snapshot installation", "receiving a snapshot from the leader", 40, 4},
+	{"log truncation", "clearing log suffix", 6, 4},
+	{"log compaction", "starting snapshot up to", 20, 1},
+	{"reopening", "this server no longer leads", 20, 2},
+	{"promotion", "election won", 10, 1},
+	{"membership change", "updating configuration", 6, 2},
 }
 
 const startupSteps = 40
@@ -55,16 +57,16 @@ const startupSteps = 40
 func (v *supervisor) logs(line []byte) {
 	for _, r := range recoveries {
 		if bytes.Contains(line, []byte(r.logs)) {
-			v.mayCrashIn(r.name, r.steps)
+			v.mayCrashIn(r.name, r.steps, r.weight)
 		}
 	}
 }
 
-func (v *supervisor) mayCrashIn(recovery string, steps int) {
+func (v *supervisor) mayCrashIn(recovery string, steps int, weight float64) {
 	v.count(v.m.at, recovery)
 	v.powerMu.Lock()
 	defer v.powerMu.Unlock()
-	if v.stepsLeft == 0 && v.dice.Float64() < v.crashRate {
+	if v.stepsLeft == 0 && v.dice.Float64() < v.crashRate*weight {
 		v.recovery, v.stepsLeft = recovery, 1+v.dice.IntN(steps)
 	}
 }
@@ -94,7 +96,8 @@ func (v *supervisor) diskStep(o faultfs.Op) error {
 	if v.off {
 		return errKilled
 	}
-	if o.Kind == faultfs.Allocate && strings.HasPrefix(o.Name, "/cluster/log/") && time.Now().Before(v.fullUntil) {
+	if (o.Kind == faultfs.Allocate || o.Kind == faultfs.Rename) && strings.HasPrefix(o.Name, "/cluster/log/") && time.Now().Before(v.fullUntil) {
+		v.count(v.m.at, "no space")
 		return syscall.ENOSPC
 	}
 	return nil
@@ -145,7 +148,7 @@ func (v *supervisor) run(rng *rand.Rand) {
 		time.Sleep(o.lasts)
 		v.locked(func() { v.fullUntil = time.Time{} })
 		m.fs.Inject(v.diskStep)
-		v.mayCrashIn("startup", startupSteps)
+		v.mayCrashIn("startup", startupSteps, 3)
 		m.start()
 	}
 }

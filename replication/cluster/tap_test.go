@@ -37,11 +37,18 @@ type Message struct {
 	Term     uint64
 }
 
-// rpcFields has the fields of Raft's requests and responses that the invariants need.
+// Delay is what happens to a message. The zero value delivers it at once.
+type Delay struct {
+	Until <-chan struct{}
+	Reset bool // the connection breaks: a response is lost, and a request arrives after its sender has given up
+}
+
+// rpcFields has the fields of Raft's requests and responses that the simulation needs.
 type rpcFields struct {
 	ID                 []byte // of the sender
 	Term, PrevLogEntry uint64
 	Entries            []struct{ Term uint64 }
+	Size               int64 // of a snapshot
 	Success, Granted   bool
 }
 
@@ -120,9 +127,16 @@ func (t *tap) Write(b []byte) (int, error) {
 }
 
 func (t *tap) delay(m Message) error {
-	if released := t.node.hold(m); released != nil {
+	d := t.node.hold(m)
+	if d.Reset {
+		if !m.Response {
+			_, _ = io.CopyN(&t.unread, t.in, t.request.Size) // Raft notices if the snapshot is incomplete
+		}
+		t.Close()
+	}
+	if d.Until != nil {
 		select {
-		case <-released:
+		case <-d.Until:
 		case <-t.node.network.closedAll:
 			return net.ErrClosed
 		}
