@@ -36,6 +36,8 @@ type holdRule struct {
 	until               time.Time
 }
 
+const noFile = "none" // for a rule whose messages no fsync releases
+
 type heldMessage struct {
 	cluster.Message
 	file     string
@@ -96,9 +98,23 @@ func (s *scheduler) release(when string, selected func(*heldMessage) bool) {
 		}
 		s.g.note("releasing %+v %s", h.Message, when)
 		s.counts["released "+when]++
+		if !h.Response && h.Kind != cluster.Heartbeat && h.Kind != cluster.AppendEntries && s.rng.IntN(3) == 0 {
+			s.keepUnawareLocked(h.From)
+		}
 		close(h.released)
 		return true
 	})
+}
+
+// keepUnawareLocked briefly holds all messages to a node, so that it does not learn what its late request has caused.
+func (s *scheduler) keepUnawareLocked(at string) {
+	const lasts = 300 * time.Millisecond
+	r := holdRule{requests: true, responses: true, share: 1, file: noFile, limit: lasts, until: time.Now().Add(lasts)}
+	r.links = slices.DeleteFunc(s.g.allLinks(), func(l link) bool { return l.to != at })
+	for kind := range cluster.MessageKinds {
+		r.kinds = append(r.kinds, kind)
+	}
+	s.rules = append(s.rules, r)
 }
 
 // inSync is called when a node begins an fsync. Those of the votes, the Raft log and the snapshot's metadata then take simulated time; the others only yield.
@@ -110,9 +126,11 @@ func (s *scheduler) inSync(at, file string) {
 // stop releases all messages, and holds no more.
 func (s *scheduler) stop() {
 	s.mu.Lock()
-	s.rules = nil
-	s.mu.Unlock()
-	s.release("late", func(*heldMessage) bool { return true })
+	defer s.mu.Unlock()
+	for _, h := range s.held {
+		close(h.released)
+	}
+	s.rules, s.held = nil, nil
 }
 
 // count logs and counts an event of a node.

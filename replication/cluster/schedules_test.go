@@ -72,7 +72,7 @@ func runSchedule(t *testing.T, seed uint64, steps int) {
 	// The rare requests have rules for the whole run, because they would hardly ever meet a short one.
 	for _, kind := range []cluster.MessageKind{cluster.InstallSnapshot, cluster.TimeoutNow, cluster.RequestVote} {
 		s.messages.add(holdRule{links: g.allLinks(), kinds: []cluster.MessageKind{kind}, requests: true, until: time.Now().Add(time.Hour),
-			share: oneOf(seeds, 0, 0.2, 0.5), resets: oneOf(seeds, 0.0, 1), file: oneOf(seeds, "/cluster/votes", "/cluster/snapshot", "no file"),
+			share: oneOf(seeds, 0, 0.2, 0.5), resets: oneOf(seeds, 0.0, 1), file: oneOf(seeds, "/cluster/votes", "/cluster/snapshot", noFile),
 			limit: anyDuration(seeds, 500*time.Millisecond, 12*time.Second)})
 	}
 	longestPause := oneOf(seeds, time.Second, 2*time.Second, 3*time.Second)
