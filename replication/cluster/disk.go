@@ -43,6 +43,7 @@ func (n *Node) diskPatience() time.Duration {
 // whose data is damaged, lets another server lead. If it is damaged, it then begins anew with a copy.
 func (n *Node) watchDisk() {
 	n.wg.Go(n.watchFollowerDisks)
+	n.wg.Go(n.giveWayLoop)
 	last := time.Now()
 	running := last // since when this process has run without a pause: while it is paused no disk can answer it
 	for n.tick() {
@@ -65,10 +66,6 @@ func (n *Node) watchDisk() {
 		case waiting > n.diskPatience():
 			n.end(fmt.Errorf("%w: a write has been pending for %v, and this server leads the cluster", ErrDisk, waiting.Truncate(time.Second)))
 			return
-		case n.leading.Load():
-			if problem := problemOf(store); problem != nil {
-				n.giveWay(problem)
-			}
 		}
 		if store != nil && store.Damaged() && !n.leading.Load() && n.HasLeader() && !setAsideLately(n.Dir) {
 			n.end(errDamaged)
@@ -173,6 +170,18 @@ func (n *Node) watchFollowerDisks() {
 			refuses = full > 0 && free < (len(peers)+1)/2
 		}
 		store.SetFollowersFull(refuses)
+	}
+}
+
+// giveWayLoop is separate from watchDisk, which must not wait for other nodes or for the disk.
+func (n *Node) giveWayLoop() {
+	for n.tick() {
+		if !n.leading.Load() {
+			continue
+		}
+		if problem := problemOf(n.attachedStore()); problem != nil {
+			n.giveWay(problem)
+		}
 	}
 }
 

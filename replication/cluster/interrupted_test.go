@@ -11,7 +11,6 @@ import (
 
 	"qserver/internal/faultfs"
 	"qserver/storage"
-	"qserver/storage/folder"
 )
 
 // TestSnapshotForNodeAheadOfLeader: C stops after it has received A's snapshot, but before Raft has recorded that. Then A is lost. B is elected with
@@ -35,7 +34,7 @@ func TestSnapshotForNodeAheadOfLeader(t *testing.T) {
 			}
 			return nil
 		})
-		for begin := time.Now(); !folder.CopyReady(c.dir); time.Sleep(time.Millisecond) {
+		for begin := time.Now(); g.logged("failed to finalize snapshot") == 0; time.Sleep(time.Millisecond) {
 			if time.Since(begin) > time.Minute {
 				t.Fatal("C has received no snapshot")
 			}

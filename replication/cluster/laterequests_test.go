@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"slices"
 
@@ -45,5 +46,19 @@ func (n *Node) DelaySnapshot() (deliver func(address string, missing int) (accep
 		to := n.serverAt(address)
 		err := n.network.transport.NetworkTransport.InstallSnapshot(to.ID, to.Address, &request, &response, bytes.NewReader(data[:len(data)-missing]))
 		return err == nil && response.Success
+	}, err
+}
+
+// DelayEntries prepares a request with the leader's last entry, and returns a function that delivers it.
+func (n *Node) DelayEntries() (deliver func(address string) (accepted bool), err error) {
+	var previous, last raft.Log
+	index := n.raft.Load().LastIndex()
+	err = errors.Join(n.entries.GetLog(index-1, &previous), n.entries.GetLog(index, &last))
+	request := raft.AppendEntriesRequest{RPCHeader: n.requestHeader(), Term: n.CurrentTerm(), PrevLogEntry: previous.Index,
+		PrevLogTerm: previous.Term, Entries: []*raft.Log{&last}}
+	return func(address string) bool {
+		var response raft.AppendEntriesResponse
+		to := n.serverAt(address)
+		return n.network.transport.NetworkTransport.AppendEntries(to.ID, to.Address, &request, &response) == nil && response.Success
 	}, err
 }

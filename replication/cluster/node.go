@@ -263,13 +263,18 @@ func (n *Node) signal(err error) {
 	}
 }
 
-// end tells the server to end.
+// end tells the server to end. It replaces a pending ErrReopen but no other reason, because the first one decides what happens to the data.
 func (n *Node) end(err error) {
-	select { // a reopening that nobody has begun yet matters no more
-	case <-n.events:
-	default:
+	for {
+		select {
+		case n.events <- err:
+			return
+		case pending := <-n.events:
+			if !errors.Is(pending, ErrReopen) {
+				err = pending
+			}
+		}
 	}
-	n.signal(err)
 }
 
 // Attach gives the node the server's store, which must have the node as its Consensus. The store gets all records that the cluster has agreed on. The

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"errors"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -62,6 +63,9 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 		if p.slow = took > 2*pieceTime; err != nil {
 			p.bytes = 0
 			return err
+		}
+		if !resp.Success && !resp.NoRetryBackoff && resp.Term == piece.Term && resp.LastLog == piece.PrevLogEntry {
+			return errors.New("the follower could not store the entries") // Raft would take it for a conflict, and go back until it sends a snapshot
 		}
 		if !resp.Success { // whatever its term: Raft takes a success to cover the whole request
 			p.resume = 0

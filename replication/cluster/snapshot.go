@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"qserver/storage"
+	"qserver/storage/folder"
 	"qserver/storage/ulog"
 )
 
@@ -99,6 +100,14 @@ func (s *sink) Cancel() error {
 
 // Close makes the snapshot count.
 func (s *sink) Close() error {
+	err := s.commit()
+	if err != nil && s.file != nil && folder.CopyReady(s.n.Dir) { // install it now, as after a crash: later it would replace newer records
+		err = errors.Join(err, (*applier)(s.n).Restore(nil))
+	}
+	return err
+}
+
+func (s *sink) commit() error {
 	if s.file != nil {
 		if err := errors.Join(s.file.Sync(), s.file.Close()); err != nil {
 			return err

@@ -23,6 +23,8 @@ func (n *Node) requireTerm(term uint64) error {
 func (n *Node) screen(rpc *raft.RPC) (stale bool) {
 	r := n.raft.Load()
 	switch request := rpc.Command.(type) {
+	case *raft.AppendEntriesRequest:
+		n.skipCompacted(request)
 	case *raft.TimeoutNowRequest:
 		if term, known := transferTerm(request); known && term != r.CurrentTerm() {
 			rpc.Respond(&raft.TimeoutNowResponse{}, ErrNotLeader)
@@ -40,6 +42,19 @@ func (n *Node) screen(rpc *raft.RPC) (stale bool) {
 		rpc.Reader = stallGuard{rpc.Reader, n.network.drop}
 	}
 	return false
+}
+
+// skipCompacted removes from a request what this node has committed and no longer has in its log. That is the same on every leader, but Raft
+// would reject what it cannot compare, and the leader would go back further and further.
+func (n *Node) skipCompacted(request *raft.AppendEntriesRequest) {
+	compacted := n.raft.Load().AppliedIndex()
+	if first, _ := n.entries.FirstIndex(); first != 0 {
+		compacted = min(compacted, first-1)
+	}
+	if previous := request.PrevLogEntry; previous != 0 && previous <= compacted {
+		request.Entries = request.Entries[min(compacted-previous, uint64(len(request.Entries))):]
+		request.PrevLogEntry, request.PrevLogTerm = 0, 0
+	}
 }
 
 // hasEntry reports whether this node has passed a committed entry, or has it in its log.

@@ -3,12 +3,16 @@ package cluster_test
 import (
 	"slices"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"qserver/internal/faultfs"
 	"qserver/internal/testmode"
 	"qserver/storage"
+	"qserver/storage/folder"
 )
 
 // settledGroup returns a cluster of three, its leader and its followers.
@@ -22,6 +26,61 @@ func settledGroup(t *testing.T) (g *group, leader, first, second *member) {
 	return g, g.all[i], g.all[(i+1)%3], g.all[(i+2)%3]
 }
 
+// outgrowLog stores 20 jobs, which is more than a Raft log keeps, and compacts the log of m.
+func (g *group) outgrowLog(m *member) {
+	for range 20 {
+		g.store(strings.Repeat("x", 50<<10))
+	}
+	time.Sleep(time.Second)
+	node, _ := m.now()
+	g.require(node.CompactLog())
+}
+
+// After a rejection, the leader would go back further, where the follower can compare nothing either.
+func TestFollowerAcceptsEntriesThatItHasCompacted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, leader, follower, _ := settledGroup(t)
+		node, _ := leader.now()
+		deliver, err := node.DelayEntries()
+		g.require(err)
+		if g.outgrowLog(follower); !deliver(follower.at) {
+			t.Error("the request was rejected")
+		}
+		g.store("last")
+		g.agree()
+	})
+}
+
+// The next start would install it, over whatever the node has confirmed by then.
+func TestFailedSnapshotIsNotLeftForLater(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, leader, follower, _ := settledGroup(t)
+		follower.end(false)
+		g.outgrowLog(leader)
+		failed := make(chan struct{})
+		fail := sync.OnceFunc(func() {
+			cut(g, follower.links(true, true))
+			close(failed)
+		})
+		follower.fs.Inject(func(o faultfs.Op) error {
+			if o.Kind != faultfs.Rename || !strings.HasPrefix(o.Name, "/cluster/snapshot") {
+				return nil
+			}
+			fail()
+			return syscall.ENOSPC
+		})
+		follower.start()
+		<-failed
+		if time.Sleep(5 * time.Second); folder.CopyReady(follower.dir) {
+			t.Error("the snapshot still waits to be installed")
+		}
+		follower.fs.Inject(nil)
+		g.heal()
+		g.store("last")
+		g.agree()
+	})
+}
+
 func TestLateSnapshotDropsNoEntries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, leader, follower, absent := settledGroup(t)
@@ -29,12 +88,7 @@ func TestLateSnapshotDropsNoEntries(t *testing.T) {
 		deliver, err := node.DelaySnapshot()
 		g.require(err)
 		absent.end(false)
-		for range 20 { // more than the follower's log keeps
-			g.store(strings.Repeat("x", 50<<10))
-		}
-		time.Sleep(time.Second)
-		node, _ = follower.now()
-		g.require(node.CompactLog())
+		g.outgrowLog(follower)
 		if !deliver(follower.at, 0) {
 			t.Error("the snapshot was rejected, so a leader would send it again")
 		}

@@ -17,9 +17,7 @@ func TestStalledWhileFollowersCannotStore(t *testing.T) {
 		g := newGroup(t, 3, storage.SyncEnqueue, *seed)
 		g.agree()
 		time.Sleep(5 * time.Second) // the followers finish reopening after their first snapshots
-		for range 50 {              // Raft goes back one entry after each refusal, and sends a snapshot once it runs out
-			g.store("x")
-		}
+		snapshots := g.logged("sending a snapshot")
 		wantStalled := func(want bool) {
 			t.Helper()
 			for i, m := range g.all {
@@ -50,5 +48,8 @@ func TestStalledWhileFollowersCannotStore(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		g.agree()
 		wantStalled(false)
+		if g.logged("sending a snapshot") > snapshots {
+			t.Error("the leader sent a snapshot to a full disk")
+		}
 	})
 }

@@ -1,0 +1,13 @@
+package cluster
+
+import "testing"
+
+func TestFirstReasonToEndIsKept(t *testing.T) {
+	n := &Node{events: make(chan error, 1)}
+	n.signal(ErrReopen)
+	n.end(errForked)
+	n.end(errDamaged)
+	if got := <-n.Events(); got != errForked {
+		t.Errorf("got %v", got)
+	}
+}
