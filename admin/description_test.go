@@ -124,7 +124,7 @@ func TestDescription(t *testing.T) {
 		ask(200, "GET"+q+"/messages/"+string(id)+"/body", "")
 	}
 	ask(200, "GET"+q+"/messages?state=dead&limit=1", "")
-	if n := ask(200, "GET"+q+"/count?state=dead&filter=421", "")["count"]; n != 2.0 {
+	if n := ask(200, "GET"+q+"/count?state=dead&filter=421&select=true", "")["count"]; n != 2.0 {
 		t.Errorf("%v dead messages have the text 421, want 2", n)
 	}
 	ask(404, "GET"+q+"/messages/999", "")

@@ -13,8 +13,8 @@ func TestEmptySelectionIsRefused(t *testing.T) {
 	requests := []request{{"POST", mail + "/messages", `{"body":"x"}`, 200, `.*`}}
 	for _, do := range []string{`"delete","state":"ready"`, `"move","state":"ready","to":"b"`, `"redrive"`, `"release"`, `"purge"`} {
 		for _, selection := range []string{`"ids":[]`, `"ids":null`, `"filter":null`, `"filter":{}`, `"filter":{"text":""}`,
-			`"filter":{"text":null}`, `"filter":{"error":null}`, `"filter":{"failed_until_ms":0}`, `"expect":-1`} {
-			requests = append(requests, request{"POST", mail + "/actions", `{"do":` + do + `,` + selection + `}`, 400, `{"error":"(ids|filter|expect|purge) .*`})
+			`"filter":{"text":null}`, `"filter":{"error":null}`, `"filter":{"failed_until_ms":0}`, `"expect":-1`, `"selection":""`, `"selection":null`} {
+			requests = append(requests, request{"POST", mail + "/actions", `{"do":` + do + `,` + selection + `}`, 400, `{"error":"(ids|filter|expect|purge|selection) .*`})
 		}
 	}
 	talk(t, s, append(requests,

@@ -28,6 +28,8 @@ type actions struct {
 	running  map[string]context.CancelFunc // by id
 	counting int                           // requests that have a slot, but have not started
 	resume   bool                          // false during recovery, and in a passive store
+
+	selections []selection // newest first
 }
 
 func newActions() actions {

@@ -30,6 +30,9 @@ type ActionRequest struct {
 	Expect    int64   // how many they must be for the action to begin; -1: any number
 	Rate      float64 // messages a second; 0: as fast as it goes
 	KeepDue   bool    // delayed messages that a Redrive moves to another queue keep their due time
+
+	Selection  string `json:"-"`          // from SelectMessages with the same queue, state and filter: only the messages that it counted
+	SelectedMS int64  `json:",omitempty"` // when it did, in Unix ms; set by StartAction
 }
 
 // ErrBadAction is wrapped by the errors of requests that make no sense.
@@ -85,7 +88,11 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 	if err := cmp.Or(r.check(), s.checkFilter(&r.Filter)); err != nil {
 		return Action{}, err
 	}
-	mv := r.move()
+	r.SelectedMS = 0
+	mv, err := s.selectedMove(&r)
+	if err != nil {
+		return Action{}, err
+	}
 	if err := (settings.Scope{Name: mv.to}).Check(); err != nil {
 		return Action{}, err
 	}
@@ -115,7 +122,7 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 // move is what the steps of the action do.
 func (r *ActionRequest) move() move {
 	return move{from: r.Queue, to: cmp.Or(r.To, r.Queue), do: r.Do, reason: queue.Deleted, state: r.State, ids: r.Filter.ids(), match: r.Filter.match(),
-		bodies: r.Filter.Text != "", retries: r.Filter.Retrying, group: r.Filter.GroupName, keepDue: r.keepsDue()}
+		bodies: r.Filter.Text != "", retries: r.Filter.Retrying, group: r.Filter.GroupName, keepDue: r.keepsDue(), selectedMS: r.SelectedMS}
 }
 
 // CountMessages returns how many messages of a state match now: an action would be for so many. Errors: ErrNotFound if there is no such queue, and
@@ -140,10 +147,11 @@ func (s *Store) choose(ctx context.Context, mv *move) (n int64, err error) {
 			return 0, err
 		}
 	}
-	switch mv.state {
-	case Dead:
+	switch {
+	case mv.selectedMS != 0: // it has its bound
+	case mv.state == Dead:
 		mv.until = s.checkpointer.treeLSN()
-	case Reserved:
+	case mv.state == Reserved:
 		mv.until = receipt
 	default:
 		mv.until = stamp

@@ -34,6 +34,8 @@ type move struct {
 	group      string                    // match accepts only this message group
 	keepDue    bool                      // the messages are delayed, and stay so
 	diedBefore int64                     // Unix ms: it ends at the first one that died later; 0: it does not
+	selectedMS int64                     // see ActionRequest.SelectedMS
+	counted    []uint64                  // unless nil, count adds up to maxSelectedIDs ids
 }
 
 // lane names the messages that mv moves, unless they are reserved. A message that is due belongs to the ready ones, wherever its row is.
@@ -46,10 +48,26 @@ func (mv *move) lane(num uint32) checkpoint.LaneRange {
 	case Delayed:
 		r.From.Order = uint64(time.Now().UnixMilli()) + 1
 	}
+	if mv.selectedMS != 0 && len(mv.ids) > moveStep { // each step would look up all of them
+		r.IDs = nil
+	}
 	r.Match = func(row *queue.Row) bool { // a message that has gone to the back since has arrived anew
-		return max(row.Stamp(), row.Position()) <= mv.until && (mv.match == nil || mv.match(row))
+		return max(row.Stamp(), row.Position()) <= mv.until && mv.selected(row) && (mv.match == nil || mv.match(row))
 	}
 	return narrow(r, mv.group)
+}
+
+// selected reports whether a ready or delayed message is in the move's selection, if it has one.
+func (mv *move) selected(row *queue.Row) bool {
+	switch {
+	case mv.selectedMS == 0:
+		return true
+	case mv.ids != nil:
+		return mv.ids[row.ID]
+	case mv.state == Ready:
+		return row.Due <= mv.selectedMS
+	}
+	return row.More == nil || int64(row.More.Last)*1000 <= mv.selectedMS
 }
 
 // moveSome moves up to n messages from the place at on, the zero one for the first step, and waits until that is committed. next is where the following
@@ -208,7 +226,11 @@ func (s *Store) count(ctx context.Context, num uint32, mv *move) (n int64, err e
 		if err != nil {
 			return 0, err
 		}
-		err = s.eachCurrent([]byte(mv.from), r, found, generation, func(*queue.Row) { n++ })
+		err = s.eachCurrent([]byte(mv.from), r, found, generation, func(row *queue.Row) {
+			if n++; mv.counted != nil && n <= maxSelectedIDs {
+				mv.counted = append(mv.counted, row.ID)
+			}
+		})
 		if err = cmp.Or(err, ctx.Err()); err != nil || found.Done {
 			return n, err
 		}

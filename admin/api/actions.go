@@ -27,13 +27,15 @@ func (a *actionRequest) read(r *request) error {
 	if err := r.read(maxBodyBytes, &raw); err != nil {
 		return err
 	}
-	var given struct{ IDs, Filter json.RawMessage }
+	var given struct{ IDs, Filter, Selection json.RawMessage }
 	if err := cmp.Or(decode(raw, a), json.Unmarshal(raw, &given)); err != nil {
 		return badRequest{fmt.Errorf("invalid body: %w", err)}
 	}
 	switch {
 	case a.Expect != nil && *a.Expect < 0:
 		return badRequest{errors.New("expect must not be negative")}
+	case given.Selection != nil && a.Selection == "":
+		return badRequest{errors.New("selection is empty; to select all messages, leave it out")}
 	case a.IDs != nil || a.filtered():
 	case given.IDs != nil:
 		return badRequest{errors.New("ids is null; to select all messages, leave it out")}
@@ -59,7 +61,7 @@ func (a *actionRequest) request(st Store, queue string) (request storage.ActionR
 	}
 	request = storage.ActionRequest{
 		Queue: queue, Do: kinds[a.Do], State: state, To: a.To, Expect: -1, Rate: a.Rate, Filter: storage.MessageFilter{Text: a.Filter.Text, IDs: a.IDs, Retrying: retrying},
-		KeepDue: a.Do == "move" && state == storage.Delayed,
+		KeepDue: a.Do == "move" && state == storage.Delayed, Selection: a.Selection,
 	}
 	ofDead := a.Filter.Error != nil && !retrying || a.Filter.FailedUntil != 0
 	_, known := kinds[a.Do]
@@ -103,7 +105,7 @@ func (a *actionRequest) request(st Store, queue string) (request storage.ActionR
 		return request, nil
 	}
 	err = chooseError(st, queue, *a.Filter.Error, &request.Filter)
-	if a.Expect != nil && errors.Is(err, errNoError) {
+	if (a.Expect != nil || a.Selection != "") && errors.Is(err, errNoError) {
 		err = &storage.ChangedError{Now: 0}
 	}
 	request.Filter.HasGroup = true
@@ -187,7 +189,7 @@ func startAction(r *request) error {
 
 // purge removes all live messages of a queue.
 func purge(r *request, body *actionRequest) error {
-	if body.State != "" || body.IDs != nil || body.filtered() || body.To != "" || body.Rate != 0 {
+	if body.State != "" || body.IDs != nil || body.filtered() || body.To != "" || body.Rate != 0 || body.Selection != "" {
 		return badRequest{errors.New("purge deletes all live messages in a queue and accepts only expect and reason; to select messages, use delete")}
 	}
 	expect := int64(-1)

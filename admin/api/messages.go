@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -74,6 +75,11 @@ func listMessages(r *request) error {
 	return nil
 }
 
+// selector is an optional part of Store.
+type selector interface {
+	SelectMessages(context.Context, []byte, storage.MessageState, storage.MessageFilter) (int64, string, error)
+}
+
 // countMessages answers {"count": …}.
 func countMessages(r *request) error {
 	if err := r.known(); err != nil {
@@ -83,13 +89,17 @@ func countMessages(r *request) error {
 	if err != nil {
 		return err
 	}
-	count := int64(0)
+	var count apitypes.Count
 	err = r.matching(query, r.h.counts, func(state storage.MessageState, f storage.MessageFilter) (err error) {
-		count, err = r.store.CountMessages(r.Context(), []byte(r.of.Name), state, f)
+		if st, ok := r.store.(selector); ok && query.Get("select") == "true" {
+			count.Count, count.Selection, err = st.SelectMessages(r.Context(), []byte(r.of.Name), state, f)
+		} else {
+			count.Count, err = r.store.CountMessages(r.Context(), []byte(r.of.Name), state, f)
+		}
 		return err
 	})
 	if err == nil {
-		WriteJSON(r.w, http.StatusOK, apitypes.Count{Count: count})
+		WriteJSON(r.w, http.StatusOK, count)
 	}
 	return err
 }

@@ -114,6 +114,7 @@ paths:
         - {$ref: "#/components/parameters/error"}
         - {$ref: "#/components/parameters/ids"}
         - {$ref: "#/components/parameters/group"}
+        - {name: select, in: query, description: "true: also return a selection for an action", schema: {type: boolean}}
       responses: {"200": {$ref: "#/components/responses/Count"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/queues/{name}/messages/{id}:
     parameters: [{$ref: "#/components/parameters/name"}, {$ref: "#/components/parameters/id"}, {$ref: "#/components/parameters/group"}]
@@ -396,7 +397,7 @@ components:
               messages: {type: array, items: {$ref: "#/components/schemas/Message"}}
               searched: {type: integer, description: "number of messages scanned for this page"}
               next: {$ref: "#/components/schemas/Next"}
-    Count: {description: "the number of matching messages", content: {application/json: {schema: {type: object, additionalProperties: false, required: [count], properties: {count: {type: integer}}}}}}
+    Count: {description: "the number of matching messages", content: {application/json: {schema: {type: object, additionalProperties: false, required: [count], properties: {count: {type: integer}, selection: {type: string}}}}}}
     Message: {description: a message, content: {application/json: {schema: {$ref: "#/components/schemas/Message"}}}}
     IDs: {description: "message IDs, in request order", content: {application/json: {schema: {type: object, additionalProperties: false, required: [ids], properties: {ids: {type: array, items: {type: integer}}}}}}}
     ID: {description: "the message's id", content: {application/json: {schema: {type: object, additionalProperties: false, required: [id], properties: {id: {type: integer}}}}}}
@@ -804,6 +805,7 @@ components:
             failed_until_ms: {type: integer, description: "only messages that died at or before this time, Unix ms"}
             group: {type: string, description: "only messages of this message group; the only condition that may accompany ids"}
         ids: {type: array, items: {type: integer}}
+        selection: {type: string, description: "from a count with the same state and filter: act only on the messages that it found"}
         expect: {type: integer, minimum: 0, description: "required number of matches"}
         rate: {type: number, description: "maximum messages per second"}
         reason: {type: string, description: "recorded in the audit log"}

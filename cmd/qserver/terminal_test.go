@@ -150,7 +150,8 @@ func TestTerminal(t *testing.T) {
 func TestCommandsInTerminal(t *testing.T) {
 	needTerminal(t)
 	t.Parallel()
-	x := openTerminal(t, harness.StartProgram(t, harness.Binary(t)).HTTP, "bash", "--norc", "--noprofile")
+	s := harness.StartProgram(t, harness.Binary(t))
+	x := openTerminal(t, s.HTTP, "bash", "--norc", "--noprofile")
 	x.shows("$")
 	run := make(map[string]bool)
 	for _, tt := range []struct{ line, question, want string }{
@@ -195,6 +196,12 @@ func TestCommandsInTerminal(t *testing.T) {
 		}
 		x.shows("code 0")
 	}
+	x.types("clear; qserver put busy counted; qserver move busy slow; echo code $?", "Enter")
+	x.shows("move 1 ready message in busy to slow?")
+	s.API(t, "POST queues/busy/messages", map[string]any{"body": "later"})
+	x.types("y", "Enter")
+	x.shows("1 ready message in busy moved to slow", "code 0")
+
 	for _, c := range client.Commands() {
 		if !run[c.Name] && c.Name != "promote" && c.Name != "follow" { // these need two servers
 			t.Errorf("qserver %s is not run", c.Name)

@@ -214,7 +214,7 @@ func (b *browser) click(name string) {
 		missed, _ = chromedp.Run(b.ctx, chromedp.Evaluate[bool]("window.aim?.missed === true")) // fails if the click left the page
 	}
 	if strings.HasSuffix(name, "…") { // a question follows: the next click is for it
-		b.until(`document.querySelector('dialog[open]')`)
+		b.until(`document.querySelector('dialog[open]') && !document.querySelector('dialog [aria-busy]')`)
 	}
 }
 
@@ -265,6 +265,7 @@ func (b *browser) faultsOfDialogs() (found []string) {
 	for i := 0; i < n && err == nil; i++ {
 		var what string
 		what, err = chromedp.Run(b.ctx, chromedp.Evaluate[string](fmt.Sprintf(`(e => (e?.click(), document.querySelector('dialog h2')?.textContent || ''))(%s[%d])`, buttons, i)))
+		b.until(`!document.querySelector('dialog [aria-busy]')`)
 		for _, fault := range b.faults() {
 			found = append(found, fmt.Sprintf("dialog %q: %s", what, fault))
 		}

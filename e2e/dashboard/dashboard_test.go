@@ -120,18 +120,12 @@ func TestDashboardActions(t *testing.T) {
 	count("mail", "dead", 1)
 	count("mail", "ready", 3)
 
-	// One more has come since the page was drawn: nothing is done, and that is said.
+	// One more has come since the question: it stays.
 	b.click("Delete 1…")
 	bury(t, s, "mail", "hello", "no such user")
 	b.click("Delete 1 message")
-	b.reads("The match count changed from 1 to 2. No action was taken.")
-	count("mail", "dead", 2)
-	b.refused = []string{"409"}
-	b.click("Only the 1 shown")
 	b.reads("1 of 1 done.")
 	b.click("Done")
-	b.check()
-	b.refused = nil
 	count("mail", "dead", 1)
 
 	// Some messages are chosen, all others stay.

@@ -87,6 +87,7 @@ func TestDemo(t *testing.T) {
 		b.open(tt.path)
 		if tt.click != "" {
 			b.click(tt.click)
+			b.until(`!document.querySelector('dialog [aria-busy]')`)
 		}
 		for _, fault := range b.faults() {
 			t.Errorf("%s: %s", tt.file, fault)

@@ -14,5 +14,6 @@ type MessageList struct {
 
 // Count is the number of messages that match a filter.
 type Count struct {
-	Count int64 `json:"count"`
+	Count     int64  `json:"count"`
+	Selection string `json:"selection,omitempty"`
 }

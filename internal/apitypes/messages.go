@@ -153,6 +153,8 @@ type ActionRequest struct {
 	Expect *int64   `json:"expect,omitempty"` // how many there must be, else nothing is done
 	Rate   float64  `json:"rate,omitempty"`   // messages a second; 0: as fast as it goes
 	Reason string   `json:"reason,omitempty"` // for the audit log
+
+	Selection string `json:"selection,omitempty"` // of a Count: only the messages that it found
 }
 
 // Action is an action's progress.

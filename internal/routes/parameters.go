@@ -17,7 +17,7 @@ var selectors = strings.Fields("error filter group id key prefix queue state")
 // instructions are the names that say what a write does: as a parameter, a JSON field, a key option or a queue setting.
 var instructions = slices.Concat(selectors, settings.Names(), strings.Fields(`
 	ack address batch body body_base64 bury count dedup defaultbackoff delay do expect expected fail failed_until_ms flags ids lease limit
-	line master missed or paused peek position pri priority queue_escaped rate receipts release requeue text to to_escaped trace
+	line master missed or paused peek position pri priority queue_escaped rate receipts release requeue selection text to to_escaped trace
 	ttl ttl_ms unique until wait what worker`))
 
 // jsonBody stands in inputs for a request body, whose fields the handler checks.
@@ -30,7 +30,7 @@ var inputs = map[string]string{
 	"POST /queues/{name}/pause":             jsonBody,
 	"GET /queues/{name}/messages":           "after error filter group id limit state",
 	"POST /queues/{name}/messages":          jsonBody,
-	"GET /queues/{name}/count":              "error filter group id state",
+	"GET /queues/{name}/count":              "error filter group id select state",
 	"GET /queues/{name}/messages/{id}":      "group",
 	"GET /queues/{name}/messages/{id}/body": "group",
 	"POST /queues/{name}/take":              jsonBody,

@@ -73,24 +73,19 @@ func (b *actionBody) counted(queue string, n int64) string {
 // countTimeout is how long a server may take to count the messages that match: it may have to read all of a queue.
 const countTimeout = 10 * time.Minute
 
-// count asks how many messages the action is for.
+// count asks how many messages the action is for, and limits it to those.
 func (b *actionBody) count(ctx context.Context, r *remote.Server, queue string) (int64, error) {
 	if len(b.IDs) > 0 {
 		return int64(len(b.IDs)), nil
 	}
-	if b.Filter.Error == nil && b.Filter.Text == "" && b.Filter.Group == nil && b.State != apitypes.Retrying {
-		var q apitypes.Queue
-		err := r.Send(ctx, http.MethodGet, queuePath(queue, ""), nil, &q)
-		n, ok := map[string]int64{"ready": q.Ready, "delayed": q.Delayed, "reserved": q.Reserved, "dead": q.Dead}[b.State]
-		if err == nil && !ok {
-			err = cli.UsageError("%s: unknown state %q; use ready, delayed, reserved or dead", b.Do, b.State)
-		}
-		return n, err
+	if !slices.Contains([]string{"ready", "delayed", "reserved", "dead", apitypes.Retrying}, b.State) {
+		return 0, cli.UsageError("%s: unknown state %q; use ready, delayed, reserved or dead", b.Do, b.State)
 	}
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
 	var matching apitypes.Count
-	err := r.Send(ctx, http.MethodGet, withQuery(queuePath(queue, "count"), b.query()), nil, &matching)
+	err := r.Send(ctx, http.MethodGet, withQuery(queuePath(queue, "count"), b.query())+"&select=true", nil, &matching)
+	b.Selection = matching.Selection
 	return matching.Count, err
 }
 
@@ -144,7 +139,7 @@ func (b *actionBody) checkDestination(queue string) error {
 var errSkipped = errors.New("skipped")
 
 // run does it, and says what it has done. With ask it first says what it would do, and with how many messages, and asks whether that is meant. The
-// server does nothing if by then the number is another.
+// action then applies to those of them that are still there.
 func (b *actionBody) run(ctx context.Context, r *remote.Server, queue string, ask, asJSON bool, stdout, stderr io.Writer) error {
 	if strings.Contains(b.To, "*") {
 		return cli.UsageError("%s: expected the name of a single destination queue, without *", cli.Quoted(b.To))
@@ -173,7 +168,9 @@ func (b *actionBody) run(ctx context.Context, r *remote.Server, queue string, as
 		if err := cli.Confirm(what, os.Stdin, stderr); err != nil {
 			return err
 		}
-		b.Expect = &n
+		if b.Selection == "" && b.IDs == nil { // an older server
+			b.Expect = &n
+		}
 	}
 	if n != 0 {
 		if action, err = runAction(ctx, r, queuePath(queue, "actions"), b, cli.NewProgress(stderr)); err != nil {
@@ -188,6 +185,9 @@ func (b *actionBody) run(ctx context.Context, r *remote.Server, queue string, as
 			done = "moved to " + cli.Quoted(b.To)
 		}
 		_, err = fmt.Fprintf(stdout, "%s %s\n", b.counted(queue, action.Done), done)
+	}
+	if gone := n - action.Done - action.Left - action.Failed; b.Selection != "" && gone > 0 {
+		fmt.Fprintf(stderr, "%d of the %d had left that state before you confirmed\n", gone, n)
 	}
 	others := max(action.Failed, int64(len(b.IDs))-action.Done)
 	switch {

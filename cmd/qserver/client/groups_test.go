@@ -50,7 +50,7 @@ func TestMoveOfGroupReportsWhatStays(t *testing.T) {
 		delayed, flags string
 		reported       bool
 	}{{"1", "", true}, {"0", "", false}, {"1", "-state delayed", false}, {"1", "-filter news", false}} {
-		answers := map[string]json.RawMessage{"GET /api/v1/queues/hooks/count?group=a+b&state=delayed": []byte(`{"count": ` + tt.delayed + `}`)}
+		answers := map[string]json.RawMessage{"GET /api/v1/queues/hooks/count?group=a+b&state=delayed&select=true": []byte(`{"count": ` + tt.delayed + `}`)}
 		got := runWithAnswers(t, answers, append([]string{"move", "hooks", "slow", "-group", "a b", "-yes"}, strings.Fields(tt.flags)...)...)
 		if strings.Contains(got, "1 delayed message of group a b in hooks will stay") != tt.reported || !strings.HasSuffix(got, "moved to slow\n") {
 			t.Errorf("%+v: got:\n%s", tt, got)
