@@ -35,11 +35,15 @@ func (r *Retention) formatLocked(name string) int {
 }
 
 // NoteMaster records the name of this server's master. If that was its slave before a switchover, it no longer counts as outdated here:
-// otherwise each would wait for the other.
+// otherwise each would wait for the other. Nor is it a missing slave for which the log is retained.
 func (r *Retention) NoteMaster(name string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.master = name
+	if r.slaves[name] != nil {
+		delete(r.slaves, name)
+		r.changed = true
+	}
 }
 
 // UnnamedMaster is the name of a former master whose server ID is unknown.
