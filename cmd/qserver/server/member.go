@@ -164,6 +164,7 @@ func (s *Server) startAnew(ctx context.Context, why error) error {
 	if err != nil {
 		return errors.Join(why, err)
 	}
+	s.setAside.Store(true)
 	s.log.Error("this server's data is unusable: fetching a snapshot from the other servers; the old data is kept", "error", why, "kept_in", aside)
 	if err := s.openCluster(ctx); err != nil {
 		return err

@@ -50,6 +50,7 @@ type Server struct {
 	ports    *ports
 	cluster  *cluster.Node   // nil outside a cluster
 	sessions *admin.Sessions // of a cluster node; they outlive its instances, and so do logouts that are not yet replicated
+	setAside atomic.Bool     // this cluster node has set its data aside since it started
 
 	ran     atomic.Bool
 	ready   sync.Once

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,10 +32,34 @@ func newMetrics(s *instance) http.Handler {
 		Certificates:    s.credentials.expiryByFlag,
 	}
 	if s.cluster != nil {
-		o.HasLeader = s.cluster.HasLeader
+		node := s.cluster
+		o.HasLeader = node.HasLeader
+		o.Store = func() metrics.Source {
+			if store := s.replica.source(); store != nil {
+				return nodeSource{store, node, s.setAside.Load()}
+			}
+			return nil
+		}
 	}
 	return metrics.Handler(o)
 }
+
+// nodeSource adds the faults of a cluster node that its store does not know of.
+type nodeSource struct {
+	metrics.Source
+	node     *cluster.Node
+	setAside bool
+}
+
+// Stats also reports the corruption of an earlier store, which the node replaces sooner than Prometheus would see it.
+func (s nodeSource) Stats() storage.Stats {
+	stats := s.Source.Stats()
+	stats.Damaged = stats.Damaged || s.setAside
+	return stats
+}
+
+// Writable also fails while the cluster cannot commit.
+func (s nodeSource) Writable() error { return cmp.Or(s.Source.Writable(), s.node.Stalled()) }
 
 // source is the store, or nil while there is none to ask.
 func (r *replica) source() metrics.Source {
