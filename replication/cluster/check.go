@@ -105,7 +105,7 @@ var errAlone = errors.New("this server is not in a cluster")
 
 // CaughtUp returns nil if this node leads, or can stand in for another node. It takes up to a few election timeouts.
 //
-// A leader passes even with a full disk: it keeps leading only if no other node has space, and workers need one node through which to drain the queues.
+// A leader passes even with a full disk: it keeps leading only if no majority has space, and workers need one node through which to drain the queues.
 func (n *Node) CaughtUp(ctx context.Context) error {
 	if n.leading.Load() {
 		return nil
