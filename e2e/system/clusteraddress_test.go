@@ -108,6 +108,7 @@ func TestClusterRecoversAtNewAddresses(t *testing.T) {
 			slices.Sort(free)
 			behind.name, a.name, b.name = free[0], free[1], free[2]
 		},
+		"two move":     func(_, b, behind *member) { b.name, behind.name = harness.FreeAddress(b.T), harness.FreeAddress(b.T) },
 		"three rotate": func(a, b, behind *member) { a.name, b.name, behind.name = b.name, behind.name, a.name },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -118,6 +119,9 @@ func TestClusterRecoversAtNewAddresses(t *testing.T) {
 				m.start()
 			}
 			for _, m := range c.list {
+				if name == "two move" {
+					break // these may elect a leader; the procedure must work either way
+				}
 				c.await("the command and the log name the procedure", func() error {
 					const section = "Changing addresses"
 					out, err := harness.Run(t, "cluster", "-admin", m.admin)

@@ -34,10 +34,14 @@ groups:
           summary: 'Queue {{ $labels.queue }} has {{ $value }} messages and no worker'
           runbook: docs/alerts.md#qservernoworker
 
+      # A worker that polls and returns each job at once shows only in the deliveries.
       - alert: QserverStuck
         expr: |
           qserver_queue_messages{state="ready"} > 0
-            and ignoring (state) qserver_queue_waiting_consumers + qserver_queue_working_consumers > 0
+            and ignoring (state) (
+              qserver_queue_waiting_consumers + qserver_queue_working_consumers > 0
+              or increase(qserver_queue_delivered_total[5m]) > 0
+            )
             unless ignoring (state) increase(qserver_queue_acked_total[15m]) > 0
             unless ignoring (state) max_over_time(qserver_queue_paused[15m]) == 1
             and ignoring (state) qserver_queue_oldest_age_seconds > 900
@@ -153,3 +157,10 @@ groups:
         annotations:
           summary: 'Replica {{ $labels.replica }} of qserver at {{ $labels.instance }} has been behind for {{ $value | humanizeDuration }}'
           runbook: docs/alerts.md#qserverreplicadelayed
+
+      - alert: QserverCertificateExpiring
+        expr: qserver_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: 'A certificate in -{{ $labels.flag }} of qserver at {{ $labels.instance }} expires within 14 days, or has expired'
+          runbook: docs/alerts.md#qservercertificateexpiring

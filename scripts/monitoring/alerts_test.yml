@@ -568,3 +568,17 @@ tests:
       - {series: 'qserver_replica_lag_records{instance="a", job="qserver", replica="2"}', values: '50000x20'}
     alert_rule_test:
       - {eval_time: 10m, alertname: QserverReplicaBehind}
+
+  - name: a certificate with 14 days and 5 minutes left
+    interval: 1m
+    input_series:
+      - {series: 'qserver_certificate_expiry_timestamp_seconds{instance="a", job="qserver", flag="tls-cert"}', values: '1209900x10'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: QserverCertificateExpiring}
+      - eval_time: 6m
+        alertname: QserverCertificateExpiring
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, job: qserver, flag: tls-cert}
+            exp_annotations:
+              summary: 'A certificate in -tls-cert of qserver at a expires within 14 days, or has expired'
+              runbook: 'docs/alerts.md#qservercertificateexpiring'

@@ -1,0 +1,203 @@
+//go:build e2e
+
+package system
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"qserver/internal/harness"
+)
+
+// drill takes a server through one alert and its runbook. Its queue is called NAME, as in the runbooks.
+type drill struct {
+	*harness.Process
+	t      *testing.T
+	alert  string
+	before samples  // from before the fault
+	values []string // pairs of a runbook's placeholder and its value
+}
+
+// samples are the values of one scrape, by series.
+type samples map[string]float64
+
+func (d *drill) watch(p *harness.Process) {
+	d.Process = p
+	d.before = d.scrape()
+}
+
+// node starts a server that keeps its addresses across restarts.
+func (d *drill) node(args ...string) *harness.Process {
+	return harness.StartNode(d.t, append(args, "-admin", harness.FreeAddress(d.t), "-drain", "0s")...)
+}
+
+// pair watches a new master, and returns its slave.
+func (d *drill) pair(slaveArgs ...string) *harness.Process {
+	master := d.node("-sid", "1")
+	slave := d.node(append(slaveArgs, "-sid", "2", "-mhost", "127.0.0.1", "-mport", master.HTTPPort())...)
+	d.watch(master)
+	d.shows("qserver status", `slave +2.*following`)
+	return slave
+}
+
+// replicated waits until another server has the watched one's records.
+func (d *drill) replicated(to *harness.Process) {
+	const lsn = `qserver_log_lsn{job="qserver",}`
+	want, other := d.scrape()[lsn], drill{Process: to, t: d.t}
+	harness.Eventually(d.t, "the replica has caught up", func() bool { return other.scrape()[lsn] >= want })
+}
+
+func (d *drill) send(lines ...string) { d.Talk(d.t, strings.Join(lines, "\r\n")+"\r\nquit\r\n") }
+
+func (d *drill) put(jobs ...string) {
+	harness.PipeTo(d.t, strings.Join(jobs, "\n"), "put", "NAME", "-lines", "-admin", d.HTTP)
+}
+
+// delivers takes and acks exactly these jobs.
+func (d *drill) delivers(jobs ...string) {
+	d.t.Helper()
+	c := harness.MustDial(d.t, d.Addr)
+	defer c.Close()
+	for _, job := range jobs {
+		c.WantSoon("NAME", job)
+		c.Do("delete NAME\r\n", "DELETED")
+	}
+}
+
+// run runs a command line of qserver against the watched server, and returns all that it prints.
+func (d *drill) run(command string) (string, error) {
+	args := strings.Fields(command)[1:]
+	for i, arg := range args {
+		args[i] = strings.NewReplacer(d.values...).Replace(arg)
+	}
+	out, err := harness.Command{Args: args, Env: []string{"QSERVER_ADMIN=" + d.HTTP}}.Run(d.t)
+	return out + harness.ErrText(err), err
+}
+
+func (d *drill) do(command string) {
+	d.t.Helper()
+	if out, err := d.run(command); err != nil {
+		d.t.Fatalf("%s: %s", command, out)
+	}
+}
+
+// shows waits until the output of a command matches a pattern.
+func (d *drill) shows(command, pattern string) {
+	d.t.Helper()
+	harness.Await(d.t, command+" shows "+pattern, func() error {
+		if out, _ := d.run(command); !regexp.MustCompile(pattern).MatchString(out) {
+			time.Sleep(200 * time.Millisecond) // each try starts a process
+			return fmt.Errorf("it printed:\n%s", out)
+		}
+		return nil
+	})
+}
+
+// quoted returns a command that the alert's runbook must contain.
+func (d *drill) quoted(command string) string {
+	d.t.Helper()
+	_, runbook, _ := strings.Cut(runbooks(d.t), "\n## "+d.alert+"\n")
+	if runbook, _, _ = strings.Cut(runbook, "\n## "); !strings.Contains(runbook, "`"+command+"`") {
+		d.t.Errorf("the runbook does not have %q", command)
+	}
+	return command
+}
+
+func (d *drill) check(command, pattern string) {
+	d.t.Helper()
+	d.shows(d.quoted(command), pattern)
+}
+
+func (d *drill) fix(command string) {
+	d.t.Helper()
+	d.do(d.quoted(command))
+}
+
+func runbooks(t *testing.T) string {
+	page, err := os.ReadFile("../../docs/alerts.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(page)
+}
+
+var sampleLine = regexp.MustCompile(`(?m)^(qserver_\w+)(?:\{(.*)\})? (\S+)$`)
+
+func (d *drill) scrape() samples {
+	if !d.Running() {
+		return samples{`up{job="qserver"}`: 0}
+	}
+	s := samples{`up{job="qserver"}`: 1}
+	for _, m := range sampleLine.FindAllStringSubmatch(string(d.Fetch(d.t, "/metrics?queue=NAME")), -1) {
+		if !strings.HasSuffix(m[1], "_bucket") {
+			s[m[1]+`{job="qserver",`+m[2]+"}"], _ = strconv.ParseFloat(m[3], 64)
+		}
+	}
+	return s
+}
+
+// fires waits until the alert would fire if the server stayed as it is.
+func (d *drill) fires() {
+	d.t.Helper()
+	harness.Await(d.t, "the alert fires", func() error { return d.evaluate(d.before, d.scrape(), "70m", 1) })
+}
+
+// clears waits until the alert would end if nothing more happened.
+func (d *drill) clears() {
+	d.t.Helper()
+	harness.Await(d.t, "the alert clears", func() error {
+		now := d.scrape()
+		return d.evaluate(now, now, "1m", 0)
+	})
+}
+
+// evaluate runs the shipped rules over two scrapes, stretched to 20 and 70 minutes. In the second period ages grow with the clock,
+// and counters keep rising if they have risen. want is 1 if the alert must have fired within the final window, and otherwise 0.
+func (d *drill) evaluate(before, now samples, window string, want int) error {
+	type object = map[string]any
+	var input []object
+	for series, v := range now {
+		first, step := "_x20", 0.0
+		if old, ok := before[series]; ok {
+			first = fmt.Sprintf("%fx19", old)
+		}
+		switch name, _, _ := strings.Cut(series, "{"); {
+		case v == 0:
+		case strings.HasSuffix(name, "_timestamp_seconds"):
+			v += float64(20*60 - time.Now().Unix())
+		case strings.HasSuffix(name, "_seconds"):
+			step = 60
+		case strings.HasSuffix(name, "_total"):
+			step = max(0, v-before[series])
+		}
+		input = append(input, object{"series": series, "values": fmt.Sprintf("%s %f+%fx70", first, v, step)})
+	}
+	rules, err := filepath.Abs("../../scripts/monitoring/alerts.yml")
+	if err != nil {
+		return err
+	}
+	query := object{"eval_time": "90m", "exp_samples": []object{{"labels": "{}", "value": want}},
+		"expr": fmt.Sprintf(`max(max_over_time(ALERTS{alertname=%q,alertstate="firing"}[%s])) or vector(0)`, d.alert, window)}
+	text, err := json.Marshal(object{"rule_files": []string{rules},
+		"tests": []object{{"interval": "1m", "input_series": input, "promql_expr_test": []object{query}}}})
+	if err != nil {
+		return err
+	}
+	file := filepath.Join(d.t.TempDir(), "test.yml")
+	if err := os.WriteFile(file, text, 0o600); err != nil {
+		return err
+	}
+	if out, err := exec.CommandContext(d.t.Context(), "promtool", "test", "rules", file).CombinedOutput(); err != nil {
+		time.Sleep(time.Second) // each try starts a process
+		return fmt.Errorf("%w: %s", err, out)
+	}
+	return nil
+}

@@ -1,0 +1,407 @@
+//go:build e2e
+
+package system
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"qserver/internal/harness"
+	"qserver/internal/testdisk"
+	"qserver/internal/testmode"
+)
+
+// TestRunbooks produces the condition of each alert, and follows its section of docs/alerts.md until the alert clears.
+func TestRunbooks(t *testing.T) {
+	t.Parallel()
+	testmode.NeedProgram(t, "promtool")
+	for _, section := range regexp.MustCompile(`(?m)^## Qserver(\w+)`).FindAllStringSubmatch(runbooks(t), -1) {
+		if drills[section[1]] == nil {
+			t.Errorf("Qserver%s has no drill", section[1])
+		}
+	}
+	for name, run := range drills {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			d := &drill{t: t, alert: "Qserver" + strings.Fields(name)[0]}
+			run(d)
+			d.clears()
+		})
+	}
+}
+
+// drills are named after their alert, and then their cause if it has several.
+var drills = map[string]func(*drill){
+	"Down": func(d *drill) {
+		d.watch(d.node())
+		d.put("a")
+		d.Kill()
+		d.fires()
+		d.Start()
+		d.delivers("a")
+	},
+	"NotWritable": func(d *drill) {
+		grow := d.fillDisk()
+		d.check("qserver status", "not ready: disk full")
+		d.fires()
+		d.delivers("a")
+		grow()
+	},
+	"NotWritable without slaves": func(d *drill) {
+		d.watch(d.node("-sid", "1", "-min-slaves", "1", "-min-slaves-mode", "refuse"))
+		d.check("qserver status", "too few slaves")
+		d.fires()
+		d.node("-sid", "2", "-mhost", "127.0.0.1", "-mport", d.HTTPPort())
+	},
+	"NotWritable without a leader": func(d *drill) {
+		c := startMembers(d.t)
+		d.watch(c.list[0].Process)
+		c.list[1].Kill()
+		c.list[2].Kill()
+		d.check("qserver status", "no leader")
+		d.check("qserver cluster", "1 of 3 servers are reachable")
+		d.fires()
+		c.list[1].start()
+	},
+	"NotWritable with full followers": func(d *drill) {
+		const size = 64 << 20
+		c, resize := newMembers(d.t, calm...), make(map[*member]func(int64))
+		for range 3 {
+			m := c.add(harness.FreeAddress(d.t), harness.FreeAddress(d.t), harness.FreeAddress(d.t), nil)
+			m.Dir, resize[m] = testdisk.Small(d.t, size)
+		}
+		c.startAll()
+		leader, followers := c.leader(), c.followers()
+		resize[leader](8 * size)
+		d.watch(leader.Process)
+		for _, m := range followers {
+			d.fill(m.Dir, size)
+		}
+		producer := harness.MustDial(d.t, d.Addr)
+		go func() { // its writes hang if the followers run out of space before the leader refuses them
+			for range 40 {
+				fmt.Fprintf(producer.Conn, "set NAME 0 0 1000000\r\n%s\r\n", strings.Repeat("a", 1000000))
+			}
+		}()
+		d.check("qserver status", "not ready")
+		d.check("qserver cluster", "disk full")
+		d.fires()
+		producer.Close()
+		for _, m := range followers {
+			resize[m](8 * size)
+		}
+	},
+	"NoWorker": func(d *drill) {
+		d.watch(d.node())
+		d.put("a", "b")
+		d.delivers("a")
+		d.watch(d.Process)
+		d.check("qserver queue NAME", `(?s)oldest .*0 working, 0 waiting; a message was last taken at`)
+		d.check("qserver workers", `has left.*\n127.*NAME`)
+		d.fires()
+		d.do(d.quoted("qserver move NAME TO") + " -yes")
+		d.shows("qserver peek TO", "\nb\n")
+	},
+	"Stuck": func(d *drill) {
+		d.watch(d.node())
+		d.put("a", "b")
+		d.send("get NAME/lease=3600")
+		d.watch(d.Process)
+		d.check("qserver queue NAME", `held by.*\n +1 +127`)
+		d.check("qserver peek NAME -state all", `state +reserved`)
+		d.fires()
+		d.fix("qserver pause NAME")
+		d.clears()
+		d.do("qserver redrive NAME -state reserved -id 1")
+		d.fix("qserver resume NAME")
+		d.delivers("a", "b")
+	},
+	"Stuck with a polling worker that returns every job": func(d *drill) {
+		d.watch(d.node())
+		d.put("a")
+		d.send("get NAME", "delete NAME/requeue")
+		d.fires()
+		d.delivers("a")
+	},
+	"Stuck behind a group": func(d *drill) {
+		d.watch(d.node())
+		const set = "set NAME/group=g/group_limit=ordered 0 0 1"
+		d.send(set, "a", set, "b", "get NAME", "set NAME/fail/delay=3600 0 0 4", "boom")
+		worker := harness.MustDial(d.t, d.Addr)
+		fmt.Fprint(worker, "get NAME/t=3600000\r\n")
+		d.watch(d.Process)
+		d.check("qserver queue NAME", "(?s)1 waiting.*held by 1 until")
+		d.check("qserver peek NAME -state all", `(?s)boom.*1 time`)
+		d.fires()
+		worker.Close()
+		d.shows("qserver queue NAME", "0 waiting")
+		d.fix("qserver retries NAME -now")
+		d.delivers("a", "b")
+	},
+	"Failing": func(d *drill) {
+		d.watch(d.node())
+		d.put("handled", "a", "a", "a", "a", "a", "a")
+		d.send("get NAME", "set NAME/fail/ack 0 0 4", "oops")
+		d.send(slices.Repeat([]string{"get NAME", "set NAME/fail/delay=3600 0 0 4", "boom"}, 6)...)
+		d.check("qserver top", "NAME: jobs are failing with boom")
+		d.check("qserver retries NAME", "boom")
+		d.check("qserver failures NAME", "oops")
+		d.fires()
+		d.fix("qserver set NAME retry_position=back")
+		d.fix("qserver retries NAME -now")
+		d.delivers("a", "a", "a", "a", "a", "a")
+	},
+	"EnqueuesRefused": func(d *drill) {
+		d.watch(d.node())
+		d.do("qserver set NAME max_items=1")
+		d.send("set NAME 0 0 1", "a", "set NAME 0 0 1", "b")
+		d.check("qserver top", "NAME: 1 enqueue refused")
+		d.fires()
+		d.do("qserver set NAME max_items=2")
+		d.put("b")
+		d.delivers("a", "b")
+	},
+	"Expiring": func(d *drill) {
+		d.watch(d.node())
+		d.send("set NAME 0 1 1", "a")
+		d.check("qserver top", "NAME: messages expired")
+		d.fires()
+	},
+	"UnsafeAcks": func(d *drill) {
+		d.watch(d.node())
+		d.put("a", "skipped", "c")
+		worker := harness.MustDial(d.t, d.Addr)
+		for job, ok := worker.Take("NAME"); ok; job, ok = worker.Take("NAME") {
+			if job != "skipped" {
+				worker.Do("delete NAME\r\n", "DELETED")
+			}
+		}
+		worker.Close()
+		d.check("qserver top", "NAME: .*"+worker.LocalAddr().String())
+		d.check("qserver dead NAME", "skipped")
+		d.fires()
+		d.fix("qserver redrive NAME")
+		d.shows("qserver peek NAME", "\nskipped\n")
+	},
+	"Damaged": func(d *drill) {
+		d.watch(d.node())
+		d.put(fragileJob, "intact")
+		d.corrupt()
+		d.shows("qserver take NAME -keep -lease 1s", "intact")
+		d.fires()
+		d.Stop()
+		d.values = []string{"DIR", d.Dir}
+		d.shows("qserver check DIR", "NAME")
+		d.do("qserver repair DIR")
+		d.Start()
+		d.delivers("intact")
+	},
+	"Damaged master": func(d *drill) {
+		slave := d.pair()
+		d.put(fragileJob, "intact")
+		d.replicated(slave)
+		d.corrupt()
+		d.shows("qserver take NAME", "intact")
+		d.fires()
+		d.shows("qserver status", `slave +2.*following`)
+		d.values = []string{"SLAVE:1978", slave.HTTP}
+		d.fix("qserver follow SLAVE:1978")
+		d.Stop()
+		d.watch(d.node("-sid", "1", "-mhost", "127.0.0.1", "-mport", slave.HTTPPort()))
+		d.shows("qserver peek NAME", fragileJob)
+	},
+	"Damaged cluster node": func(d *drill) {
+		c := startMembers(d.t)
+		d.watch(c.list[0].Process)
+		d.shows("qserver put NAME "+fragileJob, "enqueued")
+		c.whole()
+		d.Stop()
+		if err := os.Truncate(filepath.Join(d.Dir, "tree"), 100); err != nil {
+			d.t.Fatal(err)
+		}
+		d.Start()
+		d.check("qserver cluster", "keeps unusable data in")
+		d.fires()
+		d.shows("qserver peek NAME", fragileJob)
+		d.Stop()
+		d.Start()
+	},
+	"OldMessages": func(d *drill) {
+		d.watch(d.node())
+		d.put("poison")
+		fail := []string{"get NAME", "set NAME/fail 0 0 4", "boom"}
+		d.send(slices.Repeat(fail, 5)...)
+		d.check("qserver queue NAME", "100% of recent attempts")
+		d.fires()
+		d.fix("qserver set NAME max_deliveries=5")
+		d.send(fail...)
+		d.shows("qserver dead NAME -messages", "poison")
+	},
+	"DeadLetters": func(d *drill) {
+		d.watch(d.node())
+		d.put("a")
+		d.send("get NAME", "set NAME/fail/bury 0 0 4", "boom")
+		d.check("qserver dead NAME", "boom")
+		d.fires()
+		d.fix("qserver redrive NAME")
+		d.delivers("a")
+	},
+	"Paused": func(d *drill) {
+		d.watch(d.node())
+		d.put("a")
+		d.do("qserver pause NAME -reason deploy")
+		d.check("qserver queue NAME", `(?s)deploy.*until it is resumed`)
+		d.fires()
+		d.fix("qserver resume NAME")
+		d.delivers("a")
+	},
+	"Paused by a pattern": func(d *drill) {
+		d.watch(d.node())
+		d.put("a")
+		d.do("qserver pause NA*")
+		d.check("qserver queue NAME", `NA\*`)
+		d.fires()
+		d.values = []string{"'PATTERN'", "NA*"}
+		d.fix("qserver resume 'PATTERN'")
+		d.delivers("a")
+	},
+	"DiskFull": func(d *drill) {
+		grow := d.fillDisk()
+		d.check("qserver queues", `NAME +1`)
+		d.fires()
+		grow()
+		d.delivers("a")
+	},
+	"ReplicaGone": func(d *drill) {
+		slave := d.pair()
+		slave.Kill()
+		d.put("a")
+		d.check("qserver status", `slave +2.*gone`)
+		d.fires()
+		slave.Start()
+		d.replicated(slave)
+	},
+	"ReplicaGone for good": func(d *drill) {
+		d.pair().Kill()
+		d.put("a")
+		d.Stop()
+		d.Start()
+		d.fires()
+		d.Stop()
+		if err := os.Truncate(filepath.Join(d.Dir, d.quoted("slaves")), 0); err != nil {
+			d.t.Fatal(err)
+		}
+		d.Start()
+		d.delivers("a")
+	},
+	"ReplicaGone with an empty master": func(d *drill) {
+		slave := d.pair()
+		master := d.Process
+		d.put("a")
+		d.replicated(slave)
+		master.Kill()
+		master.Dir = d.t.TempDir()
+		master.Start()
+		d.watch(slave)
+		d.check("qserver status", `master .*refused`)
+		d.fires()
+		master.Stop()
+		d.do("qserver promote -force")
+		d.delivers("a")
+	},
+	"ReplicaGone is silent after a switchover": func(d *drill) {
+		d.do("qserver follow " + d.pair().HTTP)
+	},
+	"ReplicaBehind": func(d *drill) {
+		d.lag(10001)
+	},
+	"ReplicaDelayed": func(d *drill) {
+		d.lag(1)
+	},
+	"CertificateExpiring": func(d *drill) {
+		file := filepath.Join(d.t.TempDir(), "ca.pem")
+		d.writeCA(file, 13)
+		d.watch(d.node("-admin-ca", file))
+		d.check("qserver status", `ca\.pem.*drill-ca|drill-ca.*ca\.pem`)
+		d.fires()
+		d.writeCA(file, 15)
+		d.Signal(syscall.SIGHUP)
+	},
+}
+
+// lag slows a slave down until it lacks about so many jobs, and then restarts it at full speed.
+func (d *drill) lag(jobs int) {
+	slave := d.pair("-riv", "60000")
+	d.put("first")
+	harness.Await(d.t, "the alert fires", func() error { // the slave pauses only after its first batch, which can have any size
+		d.put(slices.Repeat([]string{"a"}, jobs)...)
+		if out, _ := d.run(d.quoted("qserver status")); !regexp.MustCompile(`slave +2.*following.*lag [1-9]`).MatchString(out) {
+			return fmt.Errorf("qserver status printed:\n%s", out)
+		}
+		return d.evaluate(d.before, d.scrape(), "70m", 1)
+	})
+	slave.Kill()
+	slave.Args = slave.Args[2:]
+	slave.Start()
+	d.replicated(slave)
+}
+
+// fillDisk watches a server that has one job, and lets another program fill its disk. It returns what adds space.
+func (d *drill) fillDisk() (grow func()) {
+	const size = 16 << 20
+	disk, resize := testdisk.Small(d.t, size)
+	p := harness.NewNode(d.t, filepath.Join(disk, "data"), harness.AnyPort)
+	p.Start()
+	d.watch(p)
+	d.put("a")
+	d.fill(disk, size)
+	return func() { resize(4 * size) }
+}
+
+func (d *drill) fill(disk string, size int) {
+	if os.WriteFile(filepath.Join(disk, "other"), make([]byte, size), 0o600) == nil {
+		d.t.Fatal("the disk is not full")
+	}
+}
+
+// writeCA writes a certificate that expires in so many days.
+func (d *drill) writeCA(file string, days int) {
+	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	ca := &x509.Certificate{Subject: pkix.Name{CommonName: "drill-ca"}, NotAfter: time.Now().AddDate(0, 0, days), IsCA: true, BasicConstraintsValid: true}
+	der, err := x509.CreateCertificate(rand.Reader, ca, ca, key.Public(), key)
+	if err == nil {
+		err = os.WriteFile(file, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600)
+	}
+	if err != nil {
+		d.t.Fatal(err)
+	}
+}
+
+const fragileJob = "this-job-gets-corrupted"
+
+// corrupt restarts the server with other bytes in the place of fragileJob.
+func (d *drill) corrupt() {
+	d.Stop()
+	path := filepath.Join(d.Dir, "tree")
+	tree, err := os.ReadFile(path)
+	if err == nil {
+		err = os.WriteFile(path, bytes.ReplaceAll(tree, []byte(fragileJob), bytes.ToUpper([]byte(fragileJob))), 0o600)
+	}
+	if err != nil {
+		d.t.Fatal(err)
+	}
+	d.Start()
+}
