@@ -182,6 +182,26 @@ func TestLaggingReplicaOnFullDisks(t *testing.T) {
 	}
 }
 
+// A follower must save a small file before it can shorten its Raft log, even if its disk has no free block.
+func TestFollowerWithNoFreeBlock(t *testing.T) {
+	t.Parallel()
+	d := deploy(t, 3, 1<<30, nil, "-ulim", "64KiB", "-memory", "64MiB")
+	d.backlog(4000, 2000) // the Raft log has two full segments, and space in its third
+	follower := d.nodes[(slices.Index(d.nodes, d.entry)+1)%3]
+	d.awaitReplicas(0)
+	exists := func(name string) bool {
+		_, err := os.Stat(filepath.Join(follower.Dir, "cluster", name))
+		return err == nil
+	}
+	harness.Eventually(t, "the reserve exists", func() bool { return exists("reserve.tmp") })
+	harness.Await(t, "the disk shrinks to what is used", func() error {
+		free, total, _ := folder.Space(follower.Dir)
+		return unix.Mount("none", filepath.Dir(follower.Dir), "tmpfs", unix.MS_REMOUNT, fmt.Sprint("size=", total-free))
+	})
+	d.backlog(7000, 2000)
+	harness.Eventually(t, "the Raft log shrinks", func() bool { return !exists("log/0000000000000001.ulog") })
+}
+
 // A leader with a larger disk must not fill those of the others, because it needs one of them to commit acks.
 func TestLeaderKeepsSpaceOnAMajority(t *testing.T) {
 	t.Parallel()

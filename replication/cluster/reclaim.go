@@ -3,6 +3,8 @@ package cluster
 import (
 	"errors"
 	"math"
+	"os"
+	"path/filepath"
 	"slices"
 
 	"github.com/hashicorp/raft"
@@ -20,6 +22,7 @@ const snapshotEvery = 64 << 20
 // snapshotLoop lets raft forget entries that the store has on disk.
 func (n *Node) snapshotLoop() {
 	for n.tick() {
+		n.keepReserve()
 		every, err := int64(snapshotEvery), n.entries.releaseDeferred()
 		if n.entries.blocked.Load() != 0 { // the store needs the space more than a future follower does
 			every, err = 0, errors.Join(err, n.entries.release(0))
@@ -39,6 +42,23 @@ func (n *Node) snapshotLoop() {
 	}
 }
 
+// reserveFile holds the space that releaseApplied needs to replace snapshotFile. It has no data.
+const (
+	reserveFile  = "reserve.tmp"
+	reserveBytes = 64 << 10
+)
+
+// keepReserve creates reserveFile if it is missing and the log is on a real disk.
+func (n *Node) keepReserve() {
+	if n.entries.diskBytes == 0 {
+		return
+	}
+	path := filepath.Join(n.files.dir, reserveFile)
+	if info, err := os.Stat(path); err != nil || info.Size() < reserveBytes {
+		_ = os.WriteFile(path, make([]byte, reserveBytes), 0o600) // retried at the next tick
+	}
+}
+
 // releaseApplied releases the entries that a store without disk space has applied. Raft takes snapshots only at its commit index, which
 // the store may not reach without that space. So this saves the pending snapshot with an earlier index, which only Raft's next start needs.
 func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) error {
@@ -52,6 +72,7 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 		return err
 	}
 	s.meta.Index, s.meta.Term = last.Index, last.Term
+	_ = n.FS.Remove(filepath.Join(n.files.dir, reserveFile)) // it may be missing
 	if err := s.Close(); err != nil {
 		return err
 	}
