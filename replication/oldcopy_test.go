@@ -109,6 +109,7 @@ func TestRefusalOutlastsTheLog(t *testing.T) {
 		deadEnd.stop()
 		refusal(t, old, s)
 		outrun(t, old, s)
+		s.reopen("master:1978") // only the master remembers the refusal now
 		refusal(t, old, s)
 	})
 }
@@ -141,4 +142,30 @@ func TestSlaveThatIsOnlyBehindGetsSnapshot(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A slave in the middle of a chain refuses a slave of a later epoch only until it has caught up itself.
+func TestRefusalEndsWhenMasterLearnsEpoch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, middle := pairOf(t, quick(), quick())
+		if err := errors.Join(m.store.StepDown("other:1978"), m.store.Promote()); err != nil {
+			t.Fatal(err)
+		}
+		s := newNode(t, 3, quick()).follow(pipe(m))
+		caughtUp(t, m, s)
+		s.halt()
+		middle.reopen("master:1978")
+		refusal(t, middle, s)
+
+		put(t, m.store, "q", 5, 10)
+		if err := m.store.Checkpoint(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		middle = newNode(t, 4, quick()).follow(pipe(m)) // its log begins after its snapshot
+		caughtUp(t, m, middle)
+		synctest.Wait()
+		if err := once(t, middle, s, &badLine{readLeft: -1, toSend: -1, flip: -1}); !errors.Is(err, replication.ErrCopyReady) {
+			t.Errorf("got %v, want a snapshot", err)
+		}
+	})
 }

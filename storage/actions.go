@@ -148,7 +148,7 @@ func (s *Store) choose(ctx context.Context, mv *move) (n int64, err error) {
 		}
 	}
 	switch {
-	case mv.selectedMS != 0: // it has its bound
+	case mv.selectedMS != 0: // selectedMove has set until
 	case mv.state == Dead:
 		mv.until = s.checkpointer.treeLSN()
 	case mv.state == Reserved:

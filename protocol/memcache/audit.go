@@ -3,7 +3,7 @@ package memcache
 // Change describes a command that removes or redrives messages on an operator's behalf, for the audit log.
 type Change struct {
 	User, Address string
-	Action        string // "purge" or "delete"
+	Action        string // "purge", "delete" or "redrive"
 	Queue         string // "": all queues
 	Detail        string
 	Err           error // nil: it succeeded
