@@ -189,16 +189,14 @@ func (a *applier) Snapshot() (raft.FSMSnapshot, error) {
 	n := (*Node)(a)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.partial {
-		return nil, errors.New("the Raft log has only some parts of a batch of records")
-	}
-	return &mark{n, n.appliedLSN}, nil
+	return &mark{n, n.appliedLSN, n.partial}, nil
 }
 
 // mark is a moment in the history, up to which raft's log will not be needed.
 type mark struct {
-	n   *Node
-	lsn uint64
+	n       *Node
+	lsn     uint64
+	partial bool // see Node.partial
 }
 
 // Persist waits until the store has everything up to the mark on disk.
@@ -210,13 +208,15 @@ func (m *mark) Persist(sink raft.SnapshotSink) error {
 			return errNoStore
 		case store.Err() != nil:
 			return store.Err()
+		case m.n.entries.starved():
+			return errors.Join(storage.ErrDiskFull, m.n.releaseApplied(store, sink))
+		case m.partial:
+			return errors.New("the Raft log has only some parts of a batch of records")
 		case store.AppliedLSN() >= m.lsn: // the leader's is a moment behind raft
 			if err := store.Sync(); err != nil {
 				return err
 			}
 			return sink.Close()
-		case m.n.entries.blocked.Load() != 0:
-			return errors.Join(storage.ErrDiskFull, m.n.releaseApplied(store, sink))
 		case m.n.leading.Load() && time.Since(begin) > m.n.Timeout: // the rest of the batch may need the follower that waits for this snapshot
 			return errors.New("a commit is in progress")
 		}

@@ -67,7 +67,7 @@ func (n *Node) watchDisk() {
 			n.end(fmt.Errorf("%w: a write has been pending for %v, and this server leads the cluster", ErrDisk, waiting.Truncate(time.Second)))
 			return
 		}
-		if store != nil && store.Damaged() && !n.leading.Load() && n.HasLeader() && !setAsideLately(n.Dir) {
+		if store != nil && store.Damaged() && !n.leading.Load() && n.raft.Load().State() != raft.Leader && n.HasLeader() && !setAsideLately(n.Dir) {
 			n.end(errDamaged)
 			return
 		}

@@ -35,9 +35,6 @@ func TestBlockedFollowerReleasesAppliedEntries(t *testing.T) {
 func TestFollowerReportsStalledLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, _, _, _ := settledGroup(t)
-		for range 50 { // Raft goes back one entry after each refusal, and sends a snapshot once it runs out
-			g.store("x")
-		}
 		for _, m := range g.all {
 			if m != g.leader() {
 				m.failRaftSegments()
@@ -91,9 +88,6 @@ func TestStalledWhileElectedNodeCannotCommit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, _, _, _ := settledGroup(t)
 		leader, behind := g.leader(), g.follower()
-		for range 50 {
-			g.store("x")
-		}
 		behind.failRaftSegments()
 		for range 40 {
 			g.store(strings.Repeat("x", 10_000))

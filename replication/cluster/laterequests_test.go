@@ -49,14 +49,19 @@ func (n *Node) DelaySnapshot() (deliver func(address string, missing int) (accep
 	}, err
 }
 
-// DelayEntries prepares a request with the leader's last entry, and returns a function that delivers it.
-func (n *Node) DelayEntries() (deliver func(address string) (accepted bool), err error) {
+// DelayEntries prepares a request with the leader's last entry, and returns a function that delivers it. If forked, it is from a
+// later leader that has another entry there.
+func (n *Node) DelayEntries() (deliver func(address string, forked bool) (accepted bool), err error) {
 	var previous, last raft.Log
 	index := n.raft.Load().LastIndex()
 	err = errors.Join(n.entries.GetLog(index-1, &previous), n.entries.GetLog(index, &last))
 	request := raft.AppendEntriesRequest{RPCHeader: n.requestHeader(), Term: n.CurrentTerm(), PrevLogEntry: previous.Index,
 		PrevLogTerm: previous.Term, Entries: []*raft.Log{&last}}
-	return func(address string) bool {
+	return func(address string, forked bool) bool {
+		if forked {
+			request.Term++
+			last.Term++
+		}
 		var response raft.AppendEntriesResponse
 		to := n.serverAt(address)
 		return n.network.transport.NetworkTransport.AppendEntries(to.ID, to.Address, &request, &response) == nil && response.Success

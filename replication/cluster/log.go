@@ -123,7 +123,7 @@ func (t *entries) continues(index, term uint64) bool {
 func (l *entryLog) follow(index, term uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.base = baseEntry{index, term}
+	l.base, l.needless = baseEntry{index, term}, max(l.needless, index)
 	t := &l.entries
 	if !t.continues(index, term) {
 		l.dropped = max(l.dropped, l.lastLocked())

@@ -120,6 +120,7 @@ type Node struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 	events chan error
+	ending sync.Mutex // held while an event is replaced
 
 	raft      atomic.Pointer[raft.Raft] // nil: it belongs to no cluster yet
 	leading   atomic.Bool               // this server takes clients' commands
@@ -265,6 +266,8 @@ func (n *Node) signal(err error) {
 
 // end tells the server to end. It replaces a pending ErrReopen but no other reason, because the first one decides what happens to the data.
 func (n *Node) end(err error) {
+	n.ending.Lock()
+	defer n.ending.Unlock()
 	for {
 		select {
 		case n.events <- err:

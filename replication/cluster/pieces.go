@@ -65,7 +65,10 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 			return err
 		}
 		if !resp.Success && !resp.NoRetryBackoff && resp.Term == piece.Term && resp.LastLog == piece.PrevLogEntry {
-			return errors.New("the follower could not store the entries") // Raft would take it for a conflict, and go back until it sends a snapshot
+			// Raft would take this for a conflict, and go back until it sends a snapshot. The follower has also ignored the commit index,
+			// which it needs to free its log.
+			piece.Entries = nil
+			return errors.Join(errors.New("the follower could not store the entries"), t.sendPiece(id, target, piece, resp, false))
 		}
 		if !resp.Success { // whatever its term: Raft takes a success to cover the whole request
 			p.resume = 0

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"errors"
 	"math"
 	"os"
@@ -24,7 +25,7 @@ func (n *Node) snapshotLoop() {
 	for n.tick() {
 		n.keepReserve()
 		every, err := int64(snapshotEvery), n.entries.releaseDeferred()
-		if n.entries.blocked.Load() != 0 { // the store needs the space more than a future follower does
+		if n.entries.starved() { // this node needs the space more than a future follower does
 			every, err = 0, errors.Join(err, n.entries.release(0))
 		} else if n.diskFull() && !n.followerCatchesUp() { // acks must reuse the log's space, because the store needs the rest to drain
 			every, err = segmentBytes/4, errors.Join(err, n.entries.release(n.entries.worthKeeping(segmentBytes)))
@@ -63,7 +64,7 @@ func (n *Node) keepReserve() {
 // the store may not reach without that space. So this saves the pending snapshot with an earlier index, which only Raft's next start needs.
 func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) error {
 	s, l := pending.(*sink), n.entries
-	next, err := firstMissing(l, store, min(l.blocked.Load(), s.meta.Index))
+	next, err := firstMissing(l, store, min(cmp.Or(l.blocked.Load(), s.meta.Index), s.meta.Index))
 	if first, _ := l.FirstIndex(); err != nil || next <= first+1 || next <= s.meta.ConfigurationIndex {
 		return err
 	}

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"io"
 	"time"
 
@@ -48,12 +49,20 @@ func (n *Node) screen(rpc *raft.RPC) (stale bool) {
 // would reject what it cannot compare, and the leader would go back further and further.
 func (n *Node) skipCompacted(request *raft.AppendEntriesRequest) {
 	compacted := n.raft.Load().AppliedIndex()
-	if first, _ := n.entries.FirstIndex(); first != 0 {
+	first, _ := n.entries.FirstIndex()
+	if first != 0 {
 		compacted = min(compacted, first-1)
 	}
-	if previous := request.PrevLogEntry; previous != 0 && previous <= compacted {
-		request.Entries = request.Entries[min(compacted-previous, uint64(len(request.Entries))):]
-		request.PrevLogEntry, request.PrevLogTerm = 0, 0
+	if request.PrevLogEntry == 0 || request.PrevLogEntry > compacted {
+		return
+	}
+	skipped, term := min(compacted-request.PrevLogEntry, uint64(len(request.Entries))), request.PrevLogTerm
+	if skipped > 0 {
+		term = request.Entries[skipped-1].Term
+	}
+	var oldest raft.Log // the first entry, or the snapshot's last. Only a leader that has forked has a later term before it.
+	if n.entries.GetLog(cmp.Or(first, compacted), &oldest) == nil && term <= oldest.Term {
+		request.PrevLogEntry, request.PrevLogTerm, request.Entries = 0, 0, request.Entries[skipped:]
 	}
 }
 

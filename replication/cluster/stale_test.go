@@ -43,11 +43,15 @@ func TestFollowerAcceptsEntriesThatItHasCompacted(t *testing.T) {
 		node, _ := leader.now()
 		deliver, err := node.DelayEntries()
 		g.require(err)
-		if g.outgrowLog(follower); !deliver(follower.at) {
+		if g.outgrowLog(follower); !deliver(follower.at, false) {
 			t.Error("the request was rejected")
 		}
 		g.store("last")
 		g.agree()
+		g.invariants.AllowFork()
+		if deliver(follower.at, true) {
+			t.Error("the follower confirmed an entry that it never had")
+		}
 	})
 }
 
