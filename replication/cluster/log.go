@@ -47,7 +47,7 @@ type entryLog struct {
 	fresh    int64      // bytes that StoreLogs has written since mark
 	count    int        // and entries
 	changed  *sync.Cond // more is synced, or the log has failed
-	held     int        // copies under way: nothing is deleted, or they would be out of date on arrival
+	held     int        // copies under way: nothing is deleted unless blocked, or they would be out of date on arrival
 	deferred bool       // a compaction was skipped because of held
 }
 
@@ -341,7 +341,7 @@ func (l *entryLog) worthKeeping(least int64) int64 {
 func (l *entryLog) release(keepBytes int64) error {
 	l.mu.Lock()
 	t := &l.entries
-	if l.deferred = l.held > 0; l.deferred || len(t.list) == 0 {
+	if l.deferred = l.held > 0 && l.blocked.Load() == 0; l.deferred || len(t.list) == 0 {
 		l.mu.Unlock()
 		return nil
 	}

@@ -74,13 +74,14 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 	}
 	s.meta.Index, s.meta.Term = last.Index, last.Term
 	_ = n.FS.Remove(filepath.Join(n.files.dir, reserveFile)) // it may be missing
-	if err := s.Close(); err != nil {
-		return err
+	defer n.keepReserve()
+	err = s.Close()
+	if saved, _ := (*snapshots)(n).List(); len(saved) > 0 { // after an error, one from before the last start may help
+		l.mu.Lock()
+		l.needless = max(l.needless, min(saved[0].Index, last.Index)-1)
+		l.mu.Unlock()
 	}
-	l.mu.Lock()
-	l.needless = max(l.needless, last.Index-1)
-	l.mu.Unlock()
-	return l.release(0)
+	return errors.Join(err, l.release(0))
 }
 
 // reclaimLoop shortens the Raft log while the node is idle.
