@@ -42,7 +42,7 @@ func TestFollowerReportsStalledLeader(t *testing.T) {
 		}
 		time.AfterFunc(5*time.Second, func() {
 			for _, m := range g.all {
-				if node, _ := m.now(); node.Stalled() == nil {
+				if node, _ := m.now(); node == nil || node.Stalled() == nil {
 					t.Errorf("%s reports no stall", m.at)
 				}
 			}

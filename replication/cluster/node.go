@@ -215,6 +215,7 @@ func (n *Node) openFiles() error {
 	n.votes, err = openVotes(n.files, n.self.Cluster == "", func(err error) {
 		n.end(fmt.Errorf("%w: a vote was not written: %w", ErrDisk, err))
 		if n.raft.Load() != nil { // before that nobody can hear of it
+			go n.Abandon() // the server may be in Detach, waiting for Raft
 			<-n.network.closedAll
 		}
 	})

@@ -2,10 +2,13 @@ package cluster_test
 
 import (
 	"slices"
+	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"qserver/internal/faultfs"
 	"qserver/storage"
 )
 
@@ -50,4 +53,24 @@ func TestLeaderResumesAfterFailedTransfer(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The server that should react to the failed vote is itself waiting for Raft.
+func TestDiskFailsWhileLeaderStops(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, leader, _, _ := settledGroup(t)
+		node, _ := leader.now()
+		leader.fs.Inject(func(o faultfs.Op) error {
+			if strings.HasPrefix(o.Name, "/cluster/votes") && o.Kind == faultfs.Sync {
+				return syscall.EIO
+			}
+			return nil
+		})
+		defer time.AfterFunc(time.Minute, func() {
+			t.Error("the leader does not stop")
+			node.Abandon()
+		}).Stop()
+		leader.end(false)
+		g.store("second")
+	})
 }
