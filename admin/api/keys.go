@@ -45,7 +45,7 @@ func showKeyedJob(r *request) error {
 func cancelKeyedJob(r *request) error {
 	return r.withKey("waiting message", func(s *storage.Session, key string) (any, error) {
 		n, err := s.Cancel([]byte(r.of.Name), key)
-		r.change.Text = fmt.Sprintf("%d with key %q", n, key)
+		r.change.Text = fmt.Sprintf("key %q, %d canceled", key, n)
 		return apitypes.Canceled{Canceled: n}, err
 	})
 }

@@ -960,6 +960,7 @@ components:
               since_ms: {type: integer, description: "time spent in this state"}
               applied_lsn: {type: integer}
               durable_lsn: {type: integer}
+              error: {type: string, description: "why a slave that is gone or lost was last refused"}
               lag_records: {type: integer}
               lag_bytes: {type: integer}
               lag_seconds: {type: number}

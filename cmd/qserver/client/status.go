@@ -130,7 +130,7 @@ type peer struct {
 func (p peer) String() string {
 	state := p.State + map[string]string{"gone": " (disconnected)", "lost": " (disconnected, needs a new snapshot)"}[p.State]
 	lag := fmt.Sprintf("%d %s (%v)", p.Records, cli.Plural(p.Records, "record"), milliseconds(int64(p.Seconds*1000)))
-	if p.State == "connecting" || p.State == "refused" {
+	if p.State == "connecting" || p.Error != "" {
 		lag = "unknown"
 	}
 	return cli.Printable(strings.TrimSuffix(fmt.Sprintf("%s for %v, lag %s; %s", state, milliseconds(p.SinceMS), lag, p.Error), "; "))

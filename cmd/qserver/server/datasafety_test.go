@@ -164,3 +164,17 @@ func TestFailedStartDoesNotPromoteSlave(t *testing.T) {
 		t.Errorf("a successful start changed %+v to %+v, want a new epoch", before, after)
 	}
 }
+
+func TestMasterReportsThatItRefusesASlave(t *testing.T) {
+	t.Parallel()
+	master := servertest.Start(t, "-sid", "1")
+	slave := servertest.Start(t, slaveOf(master)...)
+	awaitText(t, slave, "/api/v1/replication", `"following"`)
+	slave.Stop()
+	alone := servertest.Start(t, "-data", slave.Dir)
+	must(t, connect(t, alone).Set(job("only copy")))
+	alone.Stop()
+	servertest.Start(t, append(slaveOf(master), "-data", slave.Dir)...)
+	awaitText(t, master, "/api/v1/summary", "that this master lacks")
+	wantOutput(t, master, "status", "lag unknown; .*that this master lacks")
+}

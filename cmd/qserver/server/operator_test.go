@@ -59,7 +59,7 @@ func TestOperatorCommandsAreAudited(t *testing.T) {
 	s := servertest.Start(t)
 	wantOutput(t, s, "put jobs a -key user9", "")
 	wantOutput(t, s, "cancel jobs user9", "1 message canceled")
-	wantOutput(t, s, "audit jobs", `cancel .*1 with key "user9"`)
+	wantOutput(t, s, "audit jobs", `cancel .*key "user9", 1 canceled`)
 
 	c, failure := connect(t, s), job("why")
 	wantOutput(t, s, "set jobs max_deliveries=1", "")

@@ -97,7 +97,11 @@ type replicaHealth struct {
 func (s *instance) replicaHealths() (all []replicaHealth) {
 	for _, sl := range s.replica.master.Slaves() {
 		there := sl.State != replication.StateGone && sl.State != replication.StateLost
-		all = append(all, replicaHealth{Replica: metrics.Replica{Name: sl.Name, Connected: there, Records: int64(sl.Lag.Records), Lag: sl.Lag.Time}})
+		r := replicaHealth{Replica: metrics.Replica{Name: sl.Name, Connected: there, Records: int64(sl.Lag.Records), Lag: sl.Lag.Time}}
+		if sl.Error != "" {
+			r.fault = "slave " + sl.Name + ": " + sl.Error
+		}
+		all = append(all, r)
 	}
 	if store := s.replica.source(); s.cluster == nil || store == nil || store.Master() != "" {
 		return all
