@@ -51,7 +51,7 @@ func (f *feeder) loop() {
 		if !ok {
 			return
 		}
-		err := error(nil)
+		first, err := f.n.entries.FirstIndex()
 		if store != f.store {
 			f.n.entries.blocked.Store(0)
 			f.store, f.told, f.reader = store, false, reader{log: f.n.entries}
@@ -59,7 +59,6 @@ func (f *feeder) loop() {
 				f.store = nil
 			}
 		}
-		first, _ := f.n.entries.FirstIndex()
 		for f.next = max(f.next, first); err == nil && f.next <= to; {
 			if err = f.give(store, f.next); err == nil {
 				f.next++
@@ -68,7 +67,9 @@ func (f *feeder) loop() {
 				f.n.entries.blocked.Store(f.next)
 			}
 		}
-		if err != nil && !f.mayGoOn(err) {
+		if now, _ := f.n.entries.FirstIndex(); now != first && errors.Is(err, raft.ErrLogNotFound) {
+			f.store = nil // entries that the store already has were released meanwhile
+		} else if err != nil && !f.mayGoOn(err) {
 			return
 		}
 	}

@@ -13,12 +13,16 @@ import (
 
 // A restarted follower knows no commit index, and Raft passes on none with entries that cannot be stored.
 func TestRestartedFollowerFreesItsFullLog(t *testing.T) {
-	for name, allocations := range map[string]int64{"between batches": 0, "within a batch": 2} {
+	for name, allocations := range map[string]int64{"between batches": 0, "within a batch": 2, "after a membership change": 0} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				g, _, m, _ := settledGroup(t)
+				g, leader, m, _ := settledGroup(t)
 				for range 50 {
 					g.store(strings.Repeat("x", 25_000))
+				}
+				if node, _ := leader.now(); name == "after a membership change" {
+					g.require(node.RepeatMembership())
+					time.Sleep(time.Second)
 				}
 				g.agree()
 				m.end(false)

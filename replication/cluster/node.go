@@ -213,6 +213,7 @@ func (n *Node) openFiles() error {
 		return err
 	}
 	n.votes, err = openVotes(n.files, n.self.Cluster == "", func(err error) {
+		n.Log.Error("cannot store a vote", "error", err) // a server that is stopping reads no more events
 		n.end(fmt.Errorf("%w: a vote was not written: %w", ErrDisk, err))
 		if n.raft.Load() != nil { // before that nobody can hear of it
 			go n.Abandon() // the server may be in Detach, waiting for Raft

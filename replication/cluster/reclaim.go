@@ -65,20 +65,24 @@ func (n *Node) keepReserve() {
 func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) error {
 	s, l := pending.(*sink), n.entries
 	next, err := firstMissing(l, store, min(cmp.Or(l.blocked.Load(), s.meta.Index), s.meta.Index))
+	for ; err == nil && next <= s.meta.Index; next++ { // entries without records need no space in the store
+		if _, records, err := readPart(l, next); records || err != nil {
+			break
+		}
+	}
 	if first, _ := l.FirstIndex(); err != nil || next <= first+1 || next <= s.meta.ConfigurationIndex {
 		return err
 	}
 	var last raft.Log
-	if err := errors.Join(l.GetLog(next-1, &last), store.Sync()); err != nil || last.Type != raft.LogCommand { // see GetLog's placeholders
+	if err := errors.Join(l.GetLog(next-1, &last), store.Sync()); err != nil || last.Term == 0 { // see GetLog's placeholders
 		return err
 	}
 	s.meta.Index, s.meta.Term = last.Index, last.Term
 	_ = n.FS.Remove(filepath.Join(n.files.dir, reserveFile)) // it may be missing
 	defer n.keepReserve()
-	err = s.Close()
-	if saved, _ := (*snapshots)(n).List(); len(saved) > 0 { // after an error, one from before the last start may help
+	if err = s.Close(); err == nil {
 		l.mu.Lock()
-		l.needless = max(l.needless, min(saved[0].Index, last.Index)-1)
+		l.needless = max(l.needless, last.Index-1)
 		l.mu.Unlock()
 	}
 	return errors.Join(err, l.release(0))
