@@ -6,8 +6,9 @@ package queue
 func (ix *Index) proposeDelay(m *Message, count uint32, due int64, f *Fields) Op {
 	m.state = Leaving
 	m.queue.unapplied++
-	return Op{Kind: KindRelease, Staged: true, Msg: m, Queue: m.queue.Num, ID: m.ID, Pri: m.Pri, Position: m.more.position(), GroupHash: m.more.groupHash(),
-		Count: count, Due: m.Due, NewDue: due, More: ix.holding(m, f)}
+	op := m.op(KindRelease)
+	op.Count, op.NewDue, op.More = count, due, ix.holding(m, f)
+	return op
 }
 
 // ProposeOutcome returns the Op that delays d's message for its backoff, or else that of ProposeBury.

@@ -105,8 +105,9 @@ func (ix *Index) proposeBury(d Dying) Op {
 	q.unapplied++
 	q.consumers.burying++
 	q.lastUsed = ix.now
-	return Op{Kind: KindBury, Staged: true, Msg: m, Queue: q.Num, ID: m.ID, Pri: m.Pri, Size: m.Size, Count: m.Deliveries,
-		Position: m.more.position(), GroupHash: m.more.groupHash(), Due: m.Due, Expire: m.Expire, More: f}
+	op := m.op(KindBury)
+	op.Size, op.Count, op.Expire, op.More = m.Size, m.Deliveries, m.Expire, f
+	return op
 }
 
 // LastDeath is the LSN of the last record that made a message a dead letter, as far as this run knows: a tree that stands there has all of them.
@@ -153,8 +154,9 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	}
 	m := &Message{ID: row.ID, Pri: row.Pri, Flags: row.Flags, Size: row.Size, Enqueued: row.Enqueued, Expire: row.Expire, Body: row.Body, BodySum: row.BodySum,
 		queue: to, more: &f, state: Staged}
-	op = Op{Kind: KindRedrive, Staged: true, Msg: m, Old: old, Queue: to.Num, From: from.Num, ID: m.ID, Pri: m.Pri, GroupHash: f.GroupHash, Flags: m.Flags,
-		Size: m.Size, Enqueued: m.Enqueued, Expire: m.Expire, Due: row.Due, DiedAt: row.Died, BodySum: m.BodySum, More: &f}
+	op = m.op(KindRedrive)
+	op.Old, op.From, op.Due, op.DiedAt = old, from.Num, row.Due, row.Died
+	op.setContent(m)
 	switch {
 	case old == nil:
 		f.Back = ix.now
@@ -183,8 +185,9 @@ func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 	m := redrive.Msg
 	m.state = Leaving
 	m.queue.unapplied++
-	return Op{Kind: KindRelease, Staged: true, Msg: m, Queue: m.queue.Num, ID: m.ID, Pri: m.Pri, GroupHash: redrive.GroupHash, Count: m.Deliveries,
-		NewDue: redrive.Due}
+	op := m.op(KindRelease)
+	op.Count, op.NewDue = m.Deliveries, redrive.Due
+	return op
 }
 
 // takeOut takes a live message of q, which the tree has as row in this lane, out of everybody's reach. It returns nil if the message does not stand

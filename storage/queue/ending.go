@@ -161,8 +161,9 @@ func (ix *Index) proposeCount(m *Message, f *Fields) Op {
 	m.countUnsaved = false
 	m.countsStaged++
 	m.queue.unapplied++
-	return Op{Kind: KindCount, Staged: true, Msg: m, Queue: m.queue.Num, ID: m.ID, Pri: m.Pri, Position: m.more.position(), GroupHash: m.more.groupHash(),
-		Due: m.Due, Count: m.Deliveries, More: f}
+	op := m.op(KindCount)
+	op.Count, op.More = m.Deliveries, f
+	return op
 }
 
 // times returns what a record says of m's deliveries beside their count, the last of which was made at last, Unix s. It is nil where nothing

@@ -234,9 +234,11 @@ func (ix *Index) ProposeUpdate(k Keyed, job *Message, dedup []byte, until int64)
 	m, f := ix.load(k), job.more
 	q := m.queue
 	f.Stamp, f.Position, f.Back, f.Holds = m.more.Stamp, m.more.Position, m.more.Back, m.more.Holds
-	op := Op{Kind: KindReplace, Staged: true, Msg: m, Body: job.Body, BodySum: job.BodySum, Queue: q.Num, ID: m.ID, Pri: m.Pri,
-		Position: f.Position, GroupHash: f.GroupHash, Due: m.Due, Flags: job.Flags, OldSize: m.Size, Size: job.Size,
-		OldExpire: m.Expire, Expire: job.Expire, Dedup: ix.proposeDedup(q, dedup, until), DedupUntil: until, More: f}
+	op := m.op(KindReplace)
+	op.OldSize, op.OldExpire = m.Size, m.Expire
+	op.Body, op.BodySum, op.Size = job.Body, job.BodySum, job.Size
+	op.Flags, op.Expire, op.More = job.Flags, job.Expire, f
+	op.Dedup, op.DedupUntil = ix.proposeDedup(q, dedup, until), until
 	q.unapplied++
 	q.stagedBytes += int64(op.Size) - int64(op.OldSize)
 	q.lastUsed = ix.now
