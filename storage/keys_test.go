@@ -34,7 +34,9 @@ var keyPlaces = map[string]func(k *keyTest){
 		synctest.Wait()
 	},
 	"promoted": func(k *keyTest) {
-		k.ok(k.c.Commit(), storage.LogLeases(k.s))
+		k.ok(k.c.Commit())
+		synctest.Wait() // the timekeeper must not write while the log is shipped
+		k.ok(storage.LogLeases(k.s))
 		master := k.s
 		k.dir = k.TempDir()
 		k.open(storage.Options{Master: testMaster})
