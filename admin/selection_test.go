@@ -21,3 +21,17 @@ func TestEmptySelectionIsRefused(t *testing.T) {
 		request{"POST", mail + "/actions", `{"do":"delete","state":"ready","ids":null,"filter":{"text":"y"}}`, 202, `.*"left":0,.*`},
 		request{"POST", mail + "/actions", `{"do":"delete","state":"ready"}`, 202, `.*"left":1,.*`}))
 }
+
+func TestWaitingMessages(t *testing.T) {
+	s := &admin.Server{}
+	s.Attach(openStore(t))
+	const mail = "/api/v1/queues/mail"
+	talk(t, s, []request{
+		{"POST", mail + "/messages", `{"body":"x"}`, 200, `.*`},
+		{"POST", mail + "/messages", `{"body":"x","delay":"1h"}`, 200, `.*`},
+		{"GET", mail + "/count?state=waiting", "", 200, `{"count":2}`},
+		{"GET", mail + "/messages?state=waiting", "", 400, `.*cannot be listed.*`},
+		{"POST", mail + "/actions", `{"do":"move","state":"waiting","to":"b"}`, 400, `.*only a delete.*`},
+		{"POST", mail + "/actions", `{"do":"delete","state":"waiting"}`, 202, `.*"left":2,.*"states":.*`},
+	})
+}

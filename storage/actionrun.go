@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -24,25 +25,31 @@ const (
 // actions tracks the goroutines that run actions on the master. The committer's lock guards it.
 type actions struct {
 	ctx      context.Context
-	stop     context.CancelFunc            // interrupts all
-	running  map[string]context.CancelFunc // by id
-	counting int                           // requests that have a slot, but have not started
-	resume   bool                          // false during recovery, and in a passive store
+	stop     context.CancelFunc    // interrupts all
+	running  map[string]*actionRun // by id
+	counting int                   // requests that have a slot, but have not started
+	resume   bool                  // false during recovery, and in a passive store
 
-	selections []selection // newest first
+	confirmations []*confirmation // newest first
+	deletes       []*move         // from their decision to their end; see admitUpdateLocked
 }
 
 func newActions() actions {
 	ctx, stop := context.WithCancel(context.Background())
-	return actions{ctx: ctx, stop: stop, running: make(map[string]context.CancelFunc)}
+	return actions{ctx: ctx, stop: stop, running: make(map[string]*actionRun)}
 }
 
 // interruptLocked ensures that the goroutine of an action stages nothing more.
 func (as *actions) interruptLocked(id string) {
-	if interrupt := as.running[id]; interrupt != nil {
-		interrupt()
+	if r := as.running[id]; r != nil {
+		r.interrupt()
+		as.forgetDeleteLocked(r.mv)
 		delete(as.running, id)
 	}
+}
+
+func (as *actions) forgetDeleteLocked(mv *move) {
+	as.deletes = slices.DeleteFunc(as.deletes, func(other *move) bool { return other == mv })
 }
 
 // reserveActionSlot fails if no action can start now. Otherwise the caller must decrement actions.counting.
@@ -63,18 +70,27 @@ func (s *Store) reserveActionSlot() error {
 	return nil
 }
 
-// beginAction records and starts an action for the n messages up to until.
-func (s *Store) beginAction(r ActionRequest, until uint64, n int64) (Action, error) {
+// beginAction records and starts an action for the n messages of mv.
+func (s *Store) beginAction(r ActionRequest, mv *move, n int64) (Action, error) {
 	request, err := encodeRequest(r)
 	if err != nil {
 		return Action{}, fmt.Errorf("%w: %w", ErrBadAction, err)
 	}
-	ids, _ := json.Marshal(r.Filter.IDs) // numbers cannot fail
-	size := len(request) + len(ids)
+	run := &actionRun{s: s, mv: mv, rate: r.Rate, request: request}
+	if r.Filter.IDs != nil {
+		r.Filter.IDs = slices.DeleteFunc(slices.Clone(r.Filter.IDs), func(id uint64) bool { return mv.spared[id] })
+	} else if len(mv.spared) > 0 {
+		run.spared, _ = json.Marshal(slices.Collect(maps.Keys(mv.spared)))
+	}
+	run.ids, _ = json.Marshal(r.Filter.IDs) // numbers cannot fail
+	size := run.size()
 	if err := s.ownSession().lockForAcks(requestRecords(size)); err != nil {
 		return Action{}, err
 	}
 	err = s.refusedLocked()
+	if err == nil && mv.deletesWaiting() && !slices.Contains(s.actions.deletes, mv) {
+		err = errSelectionExpired // the master changed during the count
+	}
 	if err == nil && r.Do == Redrive && n > 0 && s.quorum.refuses() {
 		err = ErrFewSlaves // a running action would wait for them
 	}
@@ -82,15 +98,16 @@ func (s *Store) beginAction(r ActionRequest, until uint64, n int64) (Action, err
 		s.unlockIndex()
 		return Action{}, err
 	}
-	p := actionProgress{Number: 1, Until: until, Total: n, Volatile: !s.canLogActionLocked(size)}
+	p := actionProgress{Number: 1, Until: mv.until, Total: n, Volatile: !s.canLogActionLocked(size)}
 	all := s.allProgressLocked()
 	if len(all) > 0 {
 		p.Number += all[len(all)-1].Number
 	}
 	p.id = strconv.FormatInt(time.Now().UnixMilli(), 36) + "-" + strconv.FormatInt(p.Number, 10)
 	s.pruneActionsLocked(all)
-	s.saveActionLocked(&p, request, ids)
-	s.launchLocked(p, false)
+	run.actionProgress = p
+	run.saveLocked()
+	run.launchLocked(func() error { return run.passes(false) })
 	s.unlockIndex()
 	r.Filter.IDs = nil
 	return p.action(r), s.commitAdmin()
@@ -105,9 +122,15 @@ func (s *Store) canLogActionLocked(size int) bool {
 	return s.ix.Format() >= queue.Format3 && size <= maxActionBytes
 }
 
-func (s *Store) saveActionLocked(p *actionProgress, request, ids []byte) {
-	s.setActionLocked(p, requestPrefix, request)
-	s.setActionLocked(p, idsPrefix, ids)
+func (r *actionRun) size() int { return len(r.request) + len(r.ids) + len(r.spared) }
+
+func (r *actionRun) saveLocked() {
+	s, p := r.s, &r.actionProgress
+	s.setActionLocked(p, requestPrefix, r.request)
+	s.setActionLocked(p, idsPrefix, r.ids)
+	if r.spared != nil {
+		s.setActionLocked(p, sparedPrefix, r.spared)
+	}
 	s.saveProgressLocked(p)
 }
 
@@ -120,6 +143,10 @@ func (s *Store) resumeActions() {
 }
 
 func (s *Store) resumeActionsLocked() {
+	for _, c := range s.actions.confirmations {
+		c.updated = nil // another master may have updated its messages
+	}
+	s.actions.deletes = nil
 	if !s.actions.resume || s.refusedLocked() != nil {
 		return
 	}
@@ -128,7 +155,7 @@ func (s *Store) resumeActionsLocked() {
 	}
 	for _, p := range s.allProgressLocked() {
 		if !p.Ended {
-			s.launchLocked(p, true)
+			s.resumeLocked(p)
 		}
 	}
 }
@@ -136,53 +163,87 @@ func (s *Store) resumeActionsLocked() {
 // actionRun is the state of the goroutine that runs an action.
 type actionRun struct {
 	actionProgress
-	s            *Store
-	ctx          context.Context
-	request, ids []byte
+	s         *Store
+	ctx       context.Context
+	interrupt context.CancelFunc
+	mv        *move // constant once the action runs
+	rate      float64
+
+	request, ids, spared []byte // as stored
 }
 
-func (s *Store) launchLocked(p actionProgress, resumed bool) {
-	r := &actionRun{actionProgress: p, s: s, request: s.ix.Admin(requestPrefix + p.id), ids: s.ix.Admin(idsPrefix + p.id)}
-	r.ctx, s.actions.running[p.id] = context.WithCancel(s.actions.ctx)
-	s.wg.Go(func() { r.finish(r.steps(resumed)) })
-}
-
-// steps moves the remaining messages.
-func (r *actionRun) steps(resumed bool) error {
-	s := r.s
+// resumeLocked continues a stored action. It decodes the request under the lock, because the next update by job key depends on it.
+func (s *Store) resumeLocked(p actionProgress) {
+	r := &actionRun{actionProgress: p, s: s, request: s.ix.Admin(requestPrefix + p.id), ids: s.ix.Admin(idsPrefix + p.id), spared: s.ix.Admin(sparedPrefix + p.id)}
 	request, err := decodeRequest(r.request)
-	if err = cmp.Or(err, json.Unmarshal(r.ids, &request.Filter.IDs), request.check()); err != nil {
-		return fmt.Errorf("cannot read the stored request: %w", err)
+	var spared MessageFilter
+	if err = cmp.Or(err, json.Unmarshal(r.ids, &request.Filter.IDs), request.check()); err == nil && r.spared != nil {
+		err = json.Unmarshal(r.spared, &spared.IDs)
 	}
-	mv := request.move()
-	mv.until, mv.run = r.Until, r
-	if resumed {
+	r.mv, r.rate = request.move(), request.Rate
+	r.mv.until, r.mv.spared = p.Until, spared.ids()
+	if r.mv.deletesWaiting() {
+		s.actions.deletes = append(s.actions.deletes, r.mv)
+	}
+	r.launchLocked(func() error {
+		if err != nil {
+			return fmt.Errorf("cannot read the stored request: %w", err)
+		}
 		s.log.Info("resuming an action", "id", r.id, "queue", request.Queue, "done", r.Done, "total", r.Total)
-		if mv.state != Reserved {
-			if _, err := s.bringUp([]byte(mv.from), lanes[mv.state]); err != nil && !errors.Is(err, ErrNotFound) {
-				return err
-			}
+		return r.passes(true)
+	})
+}
+
+func (r *actionRun) launchLocked(run func() error) {
+	r.ctx, r.interrupt = context.WithCancel(r.s.actions.ctx)
+	r.s.actions.running[r.id], r.mv.run = r, r
+	r.s.wg.Go(func() { r.finish(run()) })
+}
+
+// passes moves the remaining messages. Most actions take one pass.
+func (r *actionRun) passes(resumed bool) (err error) {
+	for ; ; r.Pass, r.At = r.Pass+1, (checkpoint.Place{}) {
+		mv := *r.mv
+		if r.Pass == passDelayed {
+			mv.state = Delayed
+		}
+		switch {
+		case r.Pass == passCameDue:
+			err = r.s.awaitDue(r.ctx, mv.selection)
+		case r.Pass == passDelayed, resumed && mv.state != Reserved:
+			_, err = r.s.bringUp([]byte(mv.queue), lanes[mv.state])
+		}
+		if err == nil || errors.Is(err, ErrNotFound) {
+			err = r.steps(&mv)
+		}
+		if err != nil || !mv.filter.AndDelayed || r.Pass >= passCameDue {
+			return err
 		}
 	}
+}
+
+// steps moves the remaining messages of one pass.
+func (r *actionRun) steps(mv *move) error {
+	s := r.s
 	step := moveStep
-	if request.Rate > 0 {
-		step = int(max(1, min(moveStep, request.Rate/10)))
+	if r.rate > 0 {
+		step = int(max(1, min(moveStep, r.rate/10)))
 	}
 	for c, due := s.ownSession(), time.Now(); r.ctx.Err() == nil; {
-		if mv.state == Delayed { // old messages that fail meanwhile join this state, and were not counted
+		if mv.state == Delayed && !mv.filter.AndDelayed { // old messages that fail meanwhile join this state, and were not counted
 			if step = int(min(int64(step), r.Total-r.Done)); step <= 0 {
 				return nil
 			}
 		}
 		s.checkpointer.keepAhead()
-		moved, _, done, err := c.moveSome(&mv, r.At, step)
+		moved, _, done, err := c.moveSome(mv, r.At, step)
 		switch {
 		case errors.Is(err, ErrFewSlaves): // normal around a restart or a promotion
 			due = time.Now().Add(time.Second)
 		case err != nil || done:
 			return err
-		case request.Rate > 0:
-			due = due.Add(time.Duration(float64(moved) / request.Rate * float64(time.Second)))
+		case r.rate > 0:
+			due = due.Add(time.Duration(float64(moved) / r.rate * float64(time.Second)))
 		}
 		select {
 		case <-r.ctx.Done():
@@ -217,10 +278,11 @@ func (r *actionRun) endStepLocked(c *Session, moved int, next checkpoint.Place) 
 		next.Order = math.MaxUint64
 	}
 	s := r.s
-	r.Done, r.At, r.StepLSN = r.Done+int64(moved), next, 0
-	if size := len(r.request) + len(r.ids); r.Volatile && s.canLogActionLocked(size) && s.admission.acksFitLocked(requestRecords(size)) {
+	r.addDone(int64(moved))
+	r.At, r.StepLSN = next, 0
+	if size := r.size(); r.Volatile && s.canLogActionLocked(size) && s.admission.acksFitLocked(requestRecords(size)) {
 		r.Volatile = false // the format was upgraded
-		s.saveActionLocked(&r.actionProgress, r.request, r.ids)
+		r.saveLocked()
 	} else {
 		s.saveProgressLocked(&r.actionProgress)
 	}

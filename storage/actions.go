@@ -44,6 +44,8 @@ func (r *ActionRequest) check() error {
 	switch {
 	case r.Do > MarkDead || r.State > Dead:
 		return ErrBadAction
+	case r.Filter.AndDelayed && (r.Do != Delete || r.State != Ready):
+		return fmt.Errorf("%w: only a delete can cover both ready and delayed messages", ErrBadAction)
 	case r.Do == MarkDead && r.State != Delayed:
 		return fmt.Errorf("%w: only delayed messages can be buried", ErrBadAction)
 	case r.Do == Release && r.State != Reserved:
@@ -71,6 +73,8 @@ type Action struct {
 	Failed int64 // were chosen and are somewhere else by now, have changed, or can't be read
 	Ended  bool
 	Error  string // why it ended early
+
+	DoneDelayed int64 // with Filter.AndDelayed: the part of Done that was still delayed
 }
 
 // ChangedError is returned by StartAction when another number of messages matches than the request expects, and by PurgeExpected.
@@ -88,15 +92,15 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 	if err := cmp.Or(r.check(), s.checkFilter(&r.Filter)); err != nil {
 		return Action{}, err
 	}
-	r.SelectedMS = 0
-	mv, err := s.selectedMove(&r)
+	mv, c, err := s.confirmedMove(&r)
 	if err != nil {
 		return Action{}, err
 	}
+	defer s.endConfirmation(c)
 	if err := (settings.Scope{Name: mv.to}).Check(); err != nil {
 		return Action{}, err
 	}
-	if mv.to != mv.from {
+	if mv.to != mv.queue {
 		if err := s.checkTarget([]byte(mv.to)); err != nil {
 			return Action{}, err
 		}
@@ -107,22 +111,35 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 	defer func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.actions.counting--
+		if s.actions.counting--; mv.run == nil {
+			s.actions.forgetDeleteLocked(mv)
+		}
 	}()
-	n, err := s.choose(ctx, &mv)
+	if r.Expect < 0 {
+		if err := s.decide(mv, c); err != nil {
+			return Action{}, err
+		}
+	}
+	n, err := s.count(ctx, &mv.selection, nil)
 	if err != nil {
 		return Action{}, err
 	}
-	if r.Expect >= 0 && r.Expect != n {
-		return Action{}, &ChangedError{n}
+	if r.Expect >= 0 {
+		if r.Expect != n {
+			return Action{}, &ChangedError{n}
+		}
+		if err := s.decide(mv, c); err != nil {
+			return Action{}, err
+		}
 	}
-	return s.beginAction(r, mv.until, n)
+	return s.beginAction(r, mv, n)
 }
 
 // move is what the steps of the action do.
-func (r *ActionRequest) move() move {
-	return move{from: r.Queue, to: cmp.Or(r.To, r.Queue), do: r.Do, reason: queue.Deleted, state: r.State, ids: r.Filter.ids(), match: r.Filter.match(),
-		bodies: r.Filter.Text != "", retries: r.Filter.Retrying, group: r.Filter.GroupName, keepDue: r.keepsDue(), selectedMS: r.SelectedMS}
+func (r *ActionRequest) move() *move {
+	mv := &move{selection: newSelection(r.Queue, r.State, r.Filter), to: cmp.Or(r.To, r.Queue), do: r.Do, reason: queue.Deleted, keepDue: r.keepsDue()}
+	mv.selectedMS = r.SelectedMS
+	return mv
 }
 
 // CountMessages returns how many messages of a state match now: an action would be for so many. Errors: ErrNotFound if there is no such queue, and
@@ -131,30 +148,9 @@ func (s *Store) CountMessages(ctx context.Context, name []byte, state MessageSta
 	if err := s.checkFilter(&f); err != nil {
 		return 0, err
 	}
-	r := ActionRequest{Queue: string(name), State: state, Filter: f}
-	mv := r.move()
-	return s.choose(ctx, &mv)
-}
-
-// choose says which messages mv is for, those that match now, and returns their number.
-func (s *Store) choose(ctx context.Context, mv *move) (n int64, err error) {
+	sel := newSelection(string(name), state, f)
 	s.mu.Lock()
-	stamp, receipt := s.ix.Latest()
+	s.excludeLaterLocked(&sel)
 	s.mu.Unlock()
-	num := uint32(0)
-	if mv.state != Reserved {
-		if num, err = s.bringUp([]byte(mv.from), lanes[mv.state]); err != nil {
-			return 0, err
-		}
-	}
-	switch {
-	case mv.selectedMS != 0: // selectedMove has set until
-	case mv.state == Dead:
-		mv.until = s.checkpointer.treeLSN()
-	case mv.state == Reserved:
-		mv.until = receipt
-	default:
-		mv.until = stamp
-	}
-	return s.count(ctx, num, mv)
+	return s.count(ctx, &sel, nil)
 }

@@ -11,11 +11,12 @@ import (
 	"qserver/storage/checkpoint"
 )
 
-// An action is three JSON values in the admin state. It exists only if it has both a request and progress, since a crash can separate them.
+// An action is up to four JSON values in the admin state. It exists only if it has both a request and progress, since a crash can separate them.
 const (
 	actionPrefix   = "action/"
 	requestPrefix  = actionPrefix + "request/"  // a storedRequest
 	idsPrefix      = actionPrefix + "ids/"      // the filter's ids, until the action ends
+	sparedPrefix   = actionPrefix + "spared/"   // selection.spared, if there are any, until the action ends
 	progressPrefix = actionPrefix + "progress/" // an actionProgress
 )
 
@@ -61,7 +62,7 @@ type actionProgress struct {
 	id string
 
 	Number   int64            // orders the actions
-	Until    uint64           // see move.until
+	Until    uint64           // see selection.until
 	Total    int64            // matched at the start
 	Done     int64            `json:",omitempty"`
 	At       checkpoint.Place `json:",omitzero"`  // where the next step starts
@@ -69,6 +70,23 @@ type actionProgress struct {
 	Ended    bool             `json:",omitempty"`
 	Error    string           `json:",omitempty"`
 	Volatile bool             `json:",omitempty"` // the request is only in this server's memory
+
+	// With Filter.AndDelayed. A release that does not know these deletes only ready messages, and reports the rest as failed.
+	Pass        int   `json:",omitempty"`
+	DoneDelayed int64 `json:",omitempty"`
+}
+
+// The passes of a delete of ready and delayed messages.
+const (
+	passReady = iota // first, because deleting a retry that holds a group lets the group's ready messages run
+	passDelayed
+	passCameDue // ready messages again
+)
+
+func (p *actionProgress) addDone(n int64) {
+	if p.Done += n; p.Pass == passDelayed {
+		p.DoneDelayed += n
+	}
 }
 
 // progressRecords is the log space for the progress of one step, in units of ackBytes.
@@ -80,7 +98,7 @@ func (p *actionProgress) encode() []byte {
 }
 
 func (p *actionProgress) action(r ActionRequest) Action {
-	a := Action{ID: p.id, ActionRequest: r, Done: p.Done, Left: max(0, p.Total-p.Done), Ended: p.Ended, Error: p.Error}
+	a := Action{ID: p.id, ActionRequest: r, Done: p.Done, DoneDelayed: p.DoneDelayed, Left: max(0, p.Total-p.Done), Ended: p.Ended, Error: p.Error}
 	if a.Ended && a.Error == "" {
 		a.Failed, a.Left = a.Left, 0
 	}
@@ -124,6 +142,9 @@ func (s *Store) endActionLocked(p *actionProgress, err error) {
 	}
 	s.saveProgressLocked(p)
 	s.setActionLocked(p, idsPrefix, nil)
+	if s.ix.Admin(sparedPrefix+p.id) != nil {
+		s.setActionLocked(p, sparedPrefix, nil)
+	}
 	s.actions.interruptLocked(p.id)
 }
 
@@ -178,7 +199,8 @@ func (s *Store) settleActionsLocked(last uint64) {
 		if r, err := decodeRequest(s.ix.Admin(requestPrefix + p.id)); err == nil && r.keepsDue() {
 			moved = (moved + 1) / 2
 		}
-		p.Done, p.StepLSN = p.Done+min(moved, moveStep), 0
+		p.addDone(min(moved, moveStep))
+		p.StepLSN = 0
 		s.saveProgressLocked(&p)
 	}
 }

@@ -2,7 +2,6 @@ package storage
 
 import (
 	"context"
-	"math"
 	"time"
 
 	"qserver/storage/checkpoint"
@@ -54,7 +53,7 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 	if dead+delayed == 0 {
 		return 0, nil
 	}
-	mv := move{from: string(name), to: string(name), state: Dead, until: math.MaxUint64}
+	mv := move{selection: newSelection(string(name), Dead, MessageFilter{}), to: string(name)}
 	if dead == 0 {
 		mv.state, until = Delayed, c.s.applied.Load()
 	}
@@ -93,7 +92,7 @@ func (c *Session) DeleteDead(name []byte, id uint64) error {
 	if err == nil {
 		err = c.s.checkpointer.catchUpTo(died) // not bringUp, which would run a checkpoint for each deletion of a series
 	}
-	mv := move{from: string(name), do: Delete, state: Dead, reason: queue.Deleted, until: math.MaxUint64, ids: map[uint64]bool{id: true}}
+	mv := move{selection: newSelection(string(name), Dead, MessageFilter{IDs: []uint64{id}}), do: Delete, reason: queue.Deleted}
 	for n, at, done := 0, (checkpoint.Place{}), false; n == 0 && err == nil; {
 		if done {
 			return ErrNotFound
@@ -164,7 +163,7 @@ func (s *Store) expireDead(ctx context.Context) error {
 		}
 		s.unlockIndex()
 		for _, o := range old {
-			mv := move{from: o.Queue, do: Delete, state: Dead, reason: queue.Expired, until: math.MaxUint64, diedBefore: now - o.TTL.Milliseconds()}
+			mv := move{selection: newSelection(o.Queue, Dead, MessageFilter{}), do: Delete, reason: queue.Expired, diedBefore: now - o.TTL.Milliseconds()}
 			for done, at := false, (checkpoint.Place{}); !done; {
 				if ctx.Err() != nil {
 					return ctx.Err()

@@ -3,7 +3,6 @@ package storage
 import (
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 
 	"qserver/storage/checkpoint"
@@ -45,11 +44,13 @@ func (s *Store) Messages(name []byte, state MessageState, f MessageFilter, after
 			return page, ErrBadPage
 		}
 	}
+	sel := newSelection(string(name), state, f)
+	sel.overdue = true
 	var next checkpoint.Place
 	if state == Reserved {
-		next.Order, err = s.listReserved(&page, name, &f, from.Order, limit)
+		next.Order, err = s.listReserved(&page, &sel, from.Order, limit)
 	} else {
-		next, err = s.listLane(&page, name, state, &f, from, limit)
+		next, err = s.listLane(&page, &sel, from, limit)
 	}
 	if next != (checkpoint.Place{}) {
 		page.Next = fmt.Sprintf("%d.%d", next.Order, next.ID)
@@ -57,23 +58,23 @@ func (s *Store) Messages(name []byte, state MessageState, f MessageFilter, after
 	return page, err
 }
 
-func (s *Store) listLane(page *MessagePage, name []byte, state MessageState, f *MessageFilter, from checkpoint.Place, limit int) (next checkpoint.Place, err error) {
-	lane := lanes[state]
-	num, err := s.bringUp(name, lane)
+func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Place, limit int) (next checkpoint.Place, err error) {
+	name := []byte(sel.queue)
+	num, err := s.bringUp(name, lanes[sel.state])
 	if err != nil {
 		return next, err
 	}
-	r := checkpoint.LaneRange{Queue: num, Lane: lane, From: from, Until: math.MaxUint64, IDs: f.ids(), Match: f.match(), Bytes: pageBytes, Cut: shownBytes}
-	r = narrow(r, f.GroupName)
+	r := sel.laneRange(num, from)
+	r.Bytes, r.Cut = pageBytes, shownBytes
 	for looked := int64(0); ; {
 		r.Rows = limit - len(page.Messages)
-		found, generation, err := s.searchQueue(name, r, f.Retrying)
+		found, generation, err := s.searchQueue(name, r, sel.filter.Retrying)
 		if err != nil {
 			return next, err
 		}
 		page.Searched, looked = page.Searched+found.Searched, looked+found.Looked
 		err = s.eachCurrent(name, r, found, generation, func(row *queue.Row) {
-			page.Messages = append(page.Messages, messageOf(state, row))
+			page.Messages = append(page.Messages, messageOf(sel.state, row))
 			r.Bytes -= int64(len(row.Body))
 		})
 		switch {

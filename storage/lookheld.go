@@ -141,9 +141,10 @@ func (s *Store) heldFrom(some []held, name []byte, r *heldRange) ([]held, error)
 	return some, nil
 }
 
-func (s *Store) listReserved(page *MessagePage, name []byte, f *MessageFilter, from uint64, limit int) (next uint64, err error) {
-	found, err := s.searchHeld(name, heldRange{from: from, until: math.MaxUint64, ids: f.ids(), match: f.match(), bodies: true, rows: limit, bytes: pageBytes,
-		cut: shownBytes})
+func (s *Store) listReserved(page *MessagePage, sel *selection, from uint64, limit int) (next uint64, err error) {
+	r := sel.heldRange(from, limit)
+	r.bodies, r.bytes, r.cut = true, pageBytes, shownBytes
+	found, err := s.searchHeld([]byte(sel.queue), r)
 	for i := range found.held {
 		page.Messages = append(page.Messages, found.held[i].message())
 	}

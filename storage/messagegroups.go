@@ -168,17 +168,6 @@ func groupOrders(hash uint64) checkpoint.Orders {
 	return checkpoint.Orders{From: queue.OrderOf(hash, 0), Until: queue.OrderOf(max(hash+1, queue.FirstGroupHash), 0) - 1}
 }
 
-// narrow limits r to the key range of a group, if it is in the ready lane and group is not "".
-func narrow(r checkpoint.LaneRange, group string) checkpoint.LaneRange {
-	if group != "" && r.Lane == queue.LaneReady {
-		orders := groupOrders(queue.HashGroup(group))
-		if r.Until = orders.Until; r.From.Order < orders.From {
-			r.From = checkpoint.Place{Order: orders.From}
-		}
-	}
-	return r
-}
-
 // checkFilter refuses an invalid group, and any before format 4: an older master would resume an action without that part of its filter.
 func (s *Store) checkFilter(f *MessageFilter) error {
 	s.mu.Lock()

@@ -82,6 +82,9 @@ type MessageFilter struct {
 	Retrying   bool     // at least one attempt has failed; for delayed ones
 
 	GroupName string `json:",omitempty"` // of their message group; needs format 4
+
+	// AndDelayed extends a count or a Delete of ready messages to the delayed ones, even if they come due meanwhile. Listings ignore it.
+	AndDelayed bool `json:",omitempty"`
 }
 
 // ids returns the ids that f chooses; nil: all.

@@ -2,12 +2,10 @@ package storage
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"hash/crc32"
 	"math"
 	"slices"
-	"time"
 
 	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
@@ -19,55 +17,15 @@ const (
 	moveStepBytes = 1 << 20 // of their bodies, about
 )
 
-// move says which messages of a queue are moved, deleted or released.
+// move says what is done with the selected messages.
 type move struct {
+	selection
 	run        *actionRun // nil unless the move belongs to an action
-	from, to   string
+	to         string
 	do         ActionKind
 	reason     queue.Reason // of a Delete
-	state      MessageState
-	until      uint64                    // of dead ones the last LSN at which they died, of reserved ones the last receipt, of others the last stamp or position
-	ids        map[uint64]bool           // chooses them; nil: all
-	match      func(row *queue.Row) bool // chooses them, too; nil: all
-	bodies     bool                      // match looks at bodies
-	retries    bool                      // match accepts only retries
-	group      string                    // match accepts only this message group
-	keepDue    bool                      // the messages are delayed, and stay so
-	diedBefore int64                     // Unix ms: it ends at the first one that died later; 0: it does not
-	selectedMS int64                     // see ActionRequest.SelectedMS
-	counted    []uint64                  // unless nil, count adds up to maxSelectedIDs ids
-}
-
-// lane names the messages that mv moves, unless they are reserved. A message that is due belongs to the ready ones, wherever its row is.
-func (mv *move) lane(num uint32) checkpoint.LaneRange {
-	r := checkpoint.LaneRange{Queue: num, Lane: lanes[mv.state], Until: math.MaxUint64, IDs: mv.ids, Match: mv.match}
-	switch mv.state {
-	case Dead:
-		r.Until = mv.until
-		return r
-	case Delayed:
-		r.From.Order = uint64(time.Now().UnixMilli()) + 1
-	}
-	if mv.selectedMS != 0 && len(mv.ids) > moveStep { // each step would look up all of them
-		r.IDs = nil
-	}
-	r.Match = func(row *queue.Row) bool { // a message that has gone to the back since has arrived anew
-		return max(row.Stamp(), row.Position()) <= mv.until && mv.selected(row) && (mv.match == nil || mv.match(row))
-	}
-	return narrow(r, mv.group)
-}
-
-// selected reports whether a ready or delayed message is in the move's selection, if it has one.
-func (mv *move) selected(row *queue.Row) bool {
-	switch {
-	case mv.selectedMS == 0:
-		return true
-	case mv.ids != nil:
-		return mv.ids[row.ID]
-	case mv.state == Ready:
-		return row.Due <= mv.selectedMS
-	}
-	return row.More == nil || int64(row.More.Last)*1000 <= mv.selectedMS
+	keepDue    bool         // the messages are delayed, and stay so
+	diedBefore int64        // Unix ms: it ends at the first one that died later; 0: it does not
 }
 
 // moveSome moves up to n messages from the place at on, the zero one for the first step, and waits until that is committed. next is where the following
@@ -78,17 +36,14 @@ func (c *Session) moveSome(mv *move, at checkpoint.Place, n int) (moved int, nex
 		return c.releaseSome(mv, at, n)
 	}
 	s.mu.Lock()
-	from, segment := s.ix.Created([]byte(mv.from)), s.ulog.SegmentBytes()
+	from, segment := s.ix.Created([]byte(mv.queue)), s.ulog.SegmentBytes()
 	s.mu.Unlock()
 	if from == nil {
 		return 0, at, true, nil
 	}
-	r := mv.lane(from.Num)
-	if at != (checkpoint.Place{}) {
-		r.From = at
-	}
+	r := mv.laneRange(from.Num, at)
 	r.Rows, r.Bytes, r.Cut = n, min(moveStepBytes, segment/4), math.MaxInt
-	found, generation, err := s.searchQueue([]byte(mv.from), r, mv.retries)
+	found, generation, err := s.searchQueue([]byte(mv.queue), r, mv.filter.Retrying)
 	if err != nil {
 		return 0, at, false, err
 	}
@@ -101,7 +56,7 @@ func (c *Session) moveSome(mv *move, at checkpoint.Place, n int) (moved int, nex
 	if err != nil {
 		return 0, at, false, err
 	}
-	if err = mv.run.interrupted(); err == nil && s.ix.Created([]byte(mv.from)) == from {
+	if err = mv.run.interrupted(); err == nil && s.ix.Created([]byte(mv.queue)) == from {
 		moved, err = c.moveRowsLocked(mv, from, r.Lane, rows)
 	}
 	if err == nil {
@@ -141,7 +96,7 @@ func (c *Session) lockForMove(mv *move, rows []queue.Row) error {
 // moveRowsLocked stages the records for those rows that are still in this lane. It returns how many they are.
 func (c *Session) moveRowsLocked(mv *move, from *queue.Queue, lane queue.TreeLane, rows []queue.Row) (moved int, err error) {
 	s, to := c.s, from
-	if mv.do == Redrive && mv.to != mv.from && len(rows) > 0 {
+	if mv.do == Redrive && mv.to != mv.queue && len(rows) > 0 {
 		if to, err = c.targetLocked([]byte(mv.to)); err != nil {
 			return 0, err
 		}
@@ -182,7 +137,7 @@ func (c *Session) moveRowsLocked(mv *move, from *queue.Queue, lane queue.TreeLan
 // releaseSome is moveSome for reserved messages: the place at has the receipt at which it begins.
 func (c *Session) releaseSome(mv *move, at checkpoint.Place, n int) (released int, next checkpoint.Place, done bool, err error) {
 	s := c.s
-	found, err := s.searchHeld([]byte(mv.from), heldRange{from: at.Order, until: mv.until, ids: mv.ids, match: mv.match, bodies: mv.bodies, rows: n, bytes: math.MaxInt})
+	found, err := s.searchHeld([]byte(mv.queue), mv.heldRange(at.Order, n))
 	if err != nil {
 		return 0, at, false, err
 	}
@@ -193,7 +148,7 @@ func (c *Session) releaseSome(mv *move, at checkpoint.Place, n int) (released in
 		s.unlockIndex()
 		return 0, at, false, err
 	}
-	q := s.ix.Created([]byte(mv.from))
+	q := s.ix.Created([]byte(mv.queue))
 	for i := range found.held {
 		if q != nil && s.ix.Return(q, found.held[i].holder.Receipt) {
 			released++
@@ -204,36 +159,4 @@ func (c *Session) releaseSome(mv *move, at checkpoint.Place, n int) (released in
 	mv.run.endStepLocked(c, released, next)
 	s.unlockIndex()
 	return released, next, found.next == 0, c.Commit()
-}
-
-// count counts the messages that mv moves, as they stand now.
-func (s *Store) count(ctx context.Context, num uint32, mv *move) (n int64, err error) {
-	if mv.state == Reserved {
-		r := heldRange{until: mv.until, ids: mv.ids, match: mv.match, bodies: mv.bodies, rows: moveStep, bytes: math.MaxInt}
-		for {
-			found, err := s.searchHeld([]byte(mv.from), r)
-			n += int64(len(found.held))
-			if err = cmp.Or(err, ctx.Err()); err != nil || found.next == 0 {
-				return n, err
-			}
-			r.from = found.next
-		}
-	}
-	r := mv.lane(num)
-	r.Rows, r.Bytes = moveStep, math.MaxInt64
-	for {
-		found, generation, err := s.searchQueue([]byte(mv.from), r, mv.retries)
-		if err != nil {
-			return 0, err
-		}
-		err = s.eachCurrent([]byte(mv.from), r, found, generation, func(row *queue.Row) {
-			if n++; mv.counted != nil && n <= maxSelectedIDs {
-				mv.counted = append(mv.counted, row.ID)
-			}
-		})
-		if err = cmp.Or(err, ctx.Err()); err != nil || found.Done {
-			return n, err
-		}
-		r.From = found.Next
-	}
 }

@@ -1,79 +1,168 @@
 package storage
 
 import (
+	"cmp"
 	"context"
-	"crypto/rand"
-	"fmt"
-	"reflect"
-	"slices"
+	"math"
 	"time"
+
+	"qserver/storage/checkpoint"
+	"qserver/storage/queue"
 )
 
-const (
-	selectionsKept  = 100
-	maxSelectedIDs  = 50_000  // of one selection; as JSON they fit in maxActionBytes
-	selectedIDsKept = 250_000 // of all selections
-)
-
-// selection is the messages that a count has found, kept in memory while an operator decides on an action.
-//
-// until alone identifies dead letters and reservations. It does not exclude an old message that comes due or fails later, so ready and
-// delayed ones are listed in ids. If they are too many, their times stand in: see move.selected.
+// selection says which messages a listing, a count or a bulk action is for.
 type selection struct {
-	token string
-	of    ActionRequest // its queue, state and filter
-	until uint64        // see move.until
-	atMS  int64
-	ids   []uint64 // nil: not listed
+	queue  string
+	state  MessageState
+	filter MessageFilter
+	ids    map[uint64]bool           // of the filter; nil: all
+	match  func(row *queue.Row) bool // the rest of the filter; nil: all
+
+	until      uint64          // the last LSN at which dead ones died, the last receipt of reserved ones, or the last arrival of others
+	selectedMS int64           // see ActionRequest.SelectedMS
+	spared     map[uint64]bool // IDs that were updated by job key before a delete was decided
+	overdue    bool            // include delayed messages that are due, but not ready yet
 }
 
-// SelectMessages is CountMessages that also returns a token for ActionRequest.Selection. Only this Store knows the token, and newer
-// selections eventually displace it.
-func (s *Store) SelectMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter) (n int64, token string, err error) {
-	if err := s.checkFilter(&f); err != nil {
-		return 0, "", err
+// newSelection selects the messages that match f, whenever they arrive.
+func newSelection(name string, state MessageState, f MessageFilter) selection {
+	return selection{queue: name, state: state, filter: f, ids: f.ids(), match: f.match(), until: math.MaxUint64}
+}
+
+func (sel *selection) waits() bool { return sel.state == Ready || sel.state == Delayed }
+
+// arrival orders waiting messages by when they were enqueued, redriven or sent to the back.
+func arrival(row *queue.Row) uint64 { return max(row.Stamp(), row.Position()) }
+
+// excludeLaterLocked limits sel to the messages or reservations that exist now. For dead letters, count does that.
+func (s *Store) excludeLaterLocked(sel *selection) {
+	if stamp, receipt := s.ix.Latest(); sel.waits() {
+		sel.until = stamp
+	} else if sel.state == Reserved {
+		sel.until = receipt
 	}
-	sel := selection{token: rand.Text(), of: ActionRequest{Queue: string(name), State: state, Filter: f}}
-	mv := sel.of.move()
-	if state == Ready || state == Delayed {
-		mv.counted = []uint64{}
+}
+
+// covers reports whether a waiting message in the selection's queue and state is selected.
+func (sel *selection) covers(row *queue.Row) bool {
+	switch {
+	case arrival(row) > sel.until, sel.spared[row.ID], sel.ids != nil && !sel.ids[row.ID], sel.match != nil && !sel.match(row):
+		return false
+	case sel.selectedMS == 0, sel.ids != nil, sel.filter.AndDelayed:
+		return true
+	case sel.state == Ready:
+		return row.Due <= sel.selectedMS
 	}
-	if n, err = s.choose(ctx, &mv); err != nil {
-		return 0, "", err
-	}
-	if sel.until, sel.atMS = mv.until, time.Now().UnixMilli(); n <= maxSelectedIDs {
-		sel.ids = mv.counted
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	all, ids := slices.Insert(s.actions.selections, 0, sel), 0
-	for i := range all {
-		if ids += len(all[i].ids) + len(all[i].of.Filter.IDs); i == selectionsKept || i > 0 && ids > selectedIDsKept {
-			all = slices.Delete(all, i, len(all))
-			break
+	return row.More == nil || int64(row.More.Last)*1000 <= sel.selectedMS
+}
+
+// laneRange returns the selected rows of queue num, starting at from. The caller sets its limits.
+func (sel *selection) laneRange(num uint32, from checkpoint.Place) checkpoint.LaneRange {
+	r := checkpoint.LaneRange{Queue: num, Lane: lanes[sel.state], From: from, Until: math.MaxUint64, IDs: sel.ids, Match: sel.covers}
+	switch {
+	case sel.state == Dead:
+		r.Until, r.Match = sel.until, sel.match
+		return r
+	case sel.state == Delayed && !sel.overdue && from == checkpoint.Place{}:
+		r.From.Order = uint64(time.Now().UnixMilli()) + 1
+	case sel.state == Ready && sel.filter.GroupName != "":
+		orders := groupOrders(queue.HashGroup(sel.filter.GroupName))
+		if r.Until = orders.Until; from.Order < orders.From {
+			r.From = checkpoint.Place{Order: orders.From}
 		}
 	}
-	s.actions.selections = all
-	return n, sel.token, nil
+	if sel.selectedMS != 0 && len(sel.ids) > moveStep { // each step would look up all of them
+		r.IDs = nil
+	}
+	return r
 }
 
-// selectedMove narrows r to its selection, if it has one, and returns its move.
-func (s *Store) selectedMove(r *ActionRequest) (move, error) {
-	if r.Selection == "" {
-		return r.move(), nil
+// heldRange returns up to rows selected reservations, starting at the receipt from.
+func (sel *selection) heldRange(from uint64, rows int) heldRange {
+	return heldRange{from: from, until: sel.until, ids: sel.ids, match: sel.match, bodies: sel.filter.Text != "", rows: rows, bytes: math.MaxInt}
+}
+
+// count returns the number of selected messages. Unless they are reserved, it passes their IDs to each, which may be nil.
+func (s *Store) count(ctx context.Context, sel *selection, each func(id uint64)) (n int64, err error) {
+	if sel.state == Reserved {
+		for from := uint64(0); ; {
+			found, err := s.searchHeld([]byte(sel.queue), sel.heldRange(from, moveStep))
+			n, from = n+int64(len(found.held)), found.next
+			if err = cmp.Or(err, ctx.Err()); err != nil || from == 0 {
+				return n, err
+			}
+		}
 	}
-	s.mu.Lock()
-	all := slices.Clone(s.actions.selections)
-	s.mu.Unlock()
-	i := slices.IndexFunc(all, func(sel selection) bool { return sel.token == r.Selection })
-	if i < 0 || !reflect.DeepEqual(all[i].of, ActionRequest{Queue: r.Queue, State: r.State, Filter: r.Filter}) {
-		return move{}, fmt.Errorf("%w: the selection has expired, or is for another queue, state or filter; select the messages again", ErrBadAction)
+	num, err := s.bringUp([]byte(sel.queue), lanes[sel.state])
+	if err != nil {
+		return 0, err
 	}
-	if all[i].ids != nil {
-		r.Filter.IDs = all[i].ids
+	if sel.state == Dead && sel.until == math.MaxUint64 {
+		sel.until = s.checkpointer.treeLSN()
 	}
-	r.SelectedMS = all[i].atMS
-	mv := r.move()
-	mv.until = all[i].until
-	return mv, nil
+	dueBefore := int64(math.MaxInt64)
+	add := func(row *queue.Row) {
+		if row.Due >= dueBefore {
+			return // counted while it was delayed
+		}
+		if n++; each != nil {
+			each(row.ID)
+		}
+	}
+	if sel.filter.AndDelayed && sel.state == Ready {
+		delayed := *sel
+		delayed.state = Delayed
+		r := delayed.laneRange(num, checkpoint.Place{})
+		if err := s.scan(ctx, sel, r, add); err != nil {
+			return 0, err
+		}
+		dueBefore = int64(r.From.Order)
+		if _, err := s.bringUp([]byte(sel.queue), queue.LaneReady); err != nil { // some came due during the first checkpoint
+			return 0, err
+		}
+	}
+	err = s.scan(ctx, sel, sel.laneRange(num, checkpoint.Place{}), add)
+	return n, err
+}
+
+// scan calls use, with the index locked, for each message in r, which is a range of sel.
+func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange, use func(row *queue.Row)) error {
+	r.Rows, r.Bytes = moveStep, math.MaxInt64
+	for {
+		found, generation, err := s.searchQueue([]byte(sel.queue), r, sel.filter.Retrying)
+		if err == nil {
+			err = s.eachCurrent([]byte(sel.queue), r, found, generation, use)
+		}
+		if err = cmp.Or(err, ctx.Err()); err != nil || found.Done {
+			return err
+		}
+		r.From = found.Next
+	}
+}
+
+// awaitDue returns when the selected messages that are due now have their rows in the ready lane.
+func (s *Store) awaitDue(ctx context.Context, sel selection) error {
+	num, err := s.bringUp([]byte(sel.queue), queue.LaneDelayed)
+	if err != nil {
+		return err
+	}
+	sel.state, sel.overdue = Delayed, true
+	r := sel.laneRange(num, checkpoint.Place{})
+	r.Until = uint64(time.Now().UnixMilli())
+	for {
+		s.mu.Lock()
+		refused, delayed := s.refusedLocked(), false
+		s.mu.Unlock()
+		if err := cmp.Or(refused, s.scan(ctx, &sel, r, func(*queue.Row) { delayed = true })); err != nil {
+			return err
+		}
+		if !delayed {
+			break
+		}
+		time.Sleep(50 * time.Millisecond) // the timekeeper is behind
+	}
+	if _, err = s.bringUp([]byte(sel.queue), queue.LaneReady); err == nil {
+		_, err = s.checkpointer.advance(0) // waits for a checkpoint that is moving some of the rows
+	}
+	return err
 }

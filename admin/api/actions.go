@@ -63,6 +63,7 @@ func (a *actionRequest) request(st Store, queue string) (request storage.ActionR
 		Queue: queue, Do: kinds[a.Do], State: state, To: a.To, Expect: -1, Rate: a.Rate, Filter: storage.MessageFilter{Text: a.Filter.Text, IDs: a.IDs, Retrying: retrying},
 		KeepDue: a.Do == "move" && state == storage.Delayed, Selection: a.Selection,
 	}
+	request.Filter.AndDelayed = a.State == apitypes.Waiting
 	ofDead := a.Filter.Error != nil && !retrying || a.Filter.FailedUntil != 0
 	_, known := kinds[a.Do]
 	switch {
@@ -149,7 +150,11 @@ func actionOf(r *storage.Action) apitypes.Action {
 	case r.To != "" && r.To != r.Queue:
 		do = "move"
 	}
-	return apitypes.Action{ID: r.ID, Queue: text(r.Queue), Escaped: escape(r.Queue), Do: do, State: r.State.String(), Done: r.Done, Left: r.Left, Failed: r.Failed, Ended: r.Ended, Error: r.Error}
+	a := apitypes.Action{ID: r.ID, Queue: text(r.Queue), Escaped: escape(r.Queue), Do: do, State: r.State.String(), Done: r.Done, Left: r.Left, Failed: r.Failed, Ended: r.Ended, Error: r.Error}
+	if r.Filter.AndDelayed {
+		a.States = map[string]int64{"ready": r.Done - r.DoneDelayed, "delayed": r.DoneDelayed}
+	}
+	return a
 }
 
 func startAction(r *request) error {

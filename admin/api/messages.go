@@ -59,6 +59,9 @@ func listMessages(r *request) error {
 	if err != nil {
 		return err
 	}
+	if query.Get("state") == apitypes.Waiting {
+		return badRequest{errors.New("waiting messages cannot be listed together; use state=ready or state=delayed")}
+	}
 	var page storage.MessagePage
 	err = r.matching(query, r.h.reads, func(state storage.MessageState, f storage.MessageFilter) (err error) {
 		page, err = r.store.Messages([]byte(r.of.Name), state, f, query.Get("after"), limit)
@@ -106,7 +109,7 @@ func countMessages(r *request) error {
 
 // matching calls look with the messages that a query chooses, when it is the request's turn.
 func (r *request) matching(query url.Values, turn *turns.Turns, look func(storage.MessageState, storage.MessageFilter) error) (err error) {
-	state, f := storage.Ready, storage.MessageFilter{Text: query.Get("filter")}
+	state, f := storage.Ready, storage.MessageFilter{Text: query.Get("filter"), AndDelayed: query.Get("state") == apitypes.Waiting}
 	if v := query.Get("state"); v != "" {
 		if state, f.Retrying, err = parseState(v); err != nil {
 			return err

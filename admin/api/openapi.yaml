@@ -336,7 +336,7 @@ components:
     id: {name: id, in: path, required: true, schema: {type: integer}}
     limit: {name: limit, in: query, schema: {type: integer, minimum: 1, maximum: 1000, default: 100}}
     after: {name: after, in: query, schema: {type: string}, description: "pagination cursor from the `next` link of the previous response"}
-    state: {name: state, in: query, schema: {enum: [ready, delayed, retrying, reserved, dead], default: ready}}
+    state: {name: state, in: query, schema: {enum: [ready, delayed, retrying, waiting, reserved, dead], default: ready}, description: "waiting is ready or delayed, and applies only to a count"}
     text: {name: filter, in: query, schema: {type: string}, description: "substring of the body, error or trace"}
     error: {name: error, in: query, schema: {type: string}, description: "dead letters and retries only: an error as listed by /errors or /retries"}
     ids: {name: id, in: query, schema: {type: string}, description: "comma-separated message IDs, such as 17,18"}
@@ -792,7 +792,7 @@ components:
         do:
           enum: [redrive, move, delete, release, bury, purge]
           description: "redrive makes dead or delayed messages ready; move transfers messages to the queue `to`, preserving due times; release requeues reserved messages; bury makes delayed messages dead letters"
-        state: {enum: [ready, delayed, retrying, reserved, dead], description: "retrying selects delayed messages with a failed attempt. Defaults to dead, to reserved for release, and to retrying for bury"}
+        state: {enum: [ready, delayed, retrying, waiting, reserved, dead], description: "retrying selects delayed messages with a failed attempt. waiting selects ready and delayed ones, for delete only. Defaults to dead, to reserved for release, and to retrying for bury"}
         to: {type: string, description: "destination queue"}
         to_escaped: {type: string, description: "percent-encoded alternative to `to`, for names with arbitrary bytes"}
         filter:
@@ -822,7 +822,7 @@ components:
         done: {type: integer}
         left: {type: integer}
         failed: {type: integer, description: "selected messages that were reserved or changed before the action reached them"}
-        states: {type: object, additionalProperties: {type: integer}, description: "purge only: number of messages deleted in each state"}
+        states: {type: object, additionalProperties: {type: integer}, description: "for purge, and for delete of waiting messages (whose state is ready): number of messages deleted in each state"}
         ended: {type: boolean}
         error: {type: string, description: "why the action stopped early"}
     History:

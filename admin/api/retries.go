@@ -66,10 +66,13 @@ func listRetries(r *request) error {
 	return err
 }
 
-// parseState parses a state or apitypes.Retrying.
+// parseState parses a state, apitypes.Retrying or apitypes.Waiting, which needs MessageFilter.AndDelayed.
 func parseState(name string) (state storage.MessageState, retrying bool, err error) {
-	if name == apitypes.Retrying {
+	switch name {
+	case apitypes.Retrying:
 		return storage.Delayed, true, nil
+	case apitypes.Waiting:
+		return storage.Ready, false, nil
 	}
 	if state, err = storage.ParseMessageState(name); err != nil {
 		err = badRequest{err}

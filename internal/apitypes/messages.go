@@ -137,6 +137,9 @@ type ErrorGroup struct {
 	Class        string    `json:"class,omitempty"` // the job class of one of them
 }
 
+// Waiting stands for the states ready and delayed together, in a count or a delete.
+const Waiting = "waiting"
+
 // ActionRequest says what to do with messages of a state: with all of them, with those that match Filter, or with those of IDs.
 type ActionRequest struct {
 	Do        string `json:"do"`
@@ -167,7 +170,7 @@ type Action struct {
 	Done    int64            `json:"done"`
 	Left    int64            `json:"left"`
 	Failed  int64            `json:"failed"`
-	States  map[string]int64 `json:"states,omitempty"` // of a purge
+	States  map[string]int64 `json:"states,omitempty"` // of a purge, or a delete of waiting messages
 	Ended   bool             `json:"ended"`
 	Error   string           `json:"error,omitempty"` // why it ended early
 }

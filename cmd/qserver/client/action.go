@@ -78,7 +78,7 @@ func (b *actionBody) count(ctx context.Context, r *remote.Server, queue string) 
 	if len(b.IDs) > 0 {
 		return int64(len(b.IDs)), nil
 	}
-	if !slices.Contains([]string{"ready", "delayed", "reserved", "dead", apitypes.Retrying}, b.State) {
+	if !slices.Contains([]string{"ready", "delayed", "reserved", "dead", apitypes.Retrying, apitypes.Waiting}, b.State) {
 		return 0, cli.UsageError("%s: unknown state %q; use ready, delayed, reserved or dead", b.Do, b.State)
 	}
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
@@ -177,26 +177,41 @@ func (b *actionBody) run(ctx context.Context, r *remote.Server, queue string, as
 			return changed(err)
 		}
 	}
-	if asJSON {
-		err = writeAction(stdout, action)
-	} else {
-		done := map[string]string{"redrive": "redriven", "release": "released", "delete": "deleted", "bury": "buried"}[b.Do]
-		if b.To != "" {
-			done = "moved to " + cli.Quoted(b.To)
-		}
-		_, err = fmt.Fprintf(stdout, "%s %s\n", b.counted(queue, action.Done), done)
-	}
+	err = b.report(stdout, queue, action, asJSON)
 	if gone := n - action.Done - action.Left - action.Failed; b.Selection != "" && gone > 0 {
 		fmt.Fprintf(stderr, "%d of the %d had left that state before you confirmed\n", gone, n)
 	}
+	listed := strings.Replace(b.State, apitypes.Waiting, "ready", 1)
 	others := max(action.Failed, int64(len(b.IDs))-action.Done)
 	switch {
 	case action.Error != "":
 		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s; %d %s still %s", action.Error, action.Left, cli.Plural(int(action.Left), "message"), b.State))
 	case others > 0:
 		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%d %s %w: no longer %s, or unreadable; qserver peek %s -state %s lists the remaining ones", others,
-			cli.Plural(int(others), "message"), errSkipped, b.State, cli.Quoted(queue), b.State))
+			cli.Plural(int(others), "message"), errSkipped, b.State, cli.Quoted(queue), listed))
 	}
+	return err
+}
+
+// report prints the result of an action, one line for each state.
+func (b *actionBody) report(w io.Writer, queue string, a apitypes.Action, asJSON bool) error {
+	if b.State == apitypes.Waiting {
+		part, delayed := *b, a.States["delayed"]
+		part.State, a.State, a.Done, a.States = "ready", "ready", a.Done-delayed, nil
+		if err := part.report(w, queue, a, asJSON); err != nil {
+			return err
+		}
+		part.State, a.State, a.Done, a.Left, a.Failed = "delayed", "delayed", delayed, 0, 0
+		return part.report(w, queue, a, asJSON)
+	}
+	if asJSON {
+		return writeAction(w, a)
+	}
+	done := map[string]string{"redrive": "redriven", "release": "released", "delete": "deleted", "bury": "buried"}[b.Do]
+	if b.To != "" {
+		done = "moved to " + cli.Quoted(b.To)
+	}
+	_, err := fmt.Fprintf(w, "%s %s\n", b.counted(queue, a.Done), done)
 	return err
 }
 

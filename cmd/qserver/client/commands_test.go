@@ -26,7 +26,7 @@ func TestMain(m *testing.M) {
 }
 
 // fakeServer answers as admin/api/openapi.yaml describes, from testdata/answers.json: the answer to a request has its method and address as key. A
-// key ends before the query if any will do.
+// key ends before the query if any will do. With the key "older", it does not know the state waiting.
 type fakeServer struct {
 	t       *testing.T
 	answers map[string]json.RawMessage
@@ -57,6 +57,9 @@ func (f *fakeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case json.Unmarshal(answer, &refused) == nil && refused.Count != nil && json.Unmarshal(body, &action) == nil && action.Expect != nil && *action.Expect != *refused.Count:
 		w.WriteHeader(http.StatusConflict)
 		answer = fmt.Appendf(nil, `{"error": "%d messages match, not %d", "count": %d}`, *refused.Count, *action.Expect, *refused.Count)
+	case f.answers["older"] != nil && bytes.Contains(body, []byte(`"state":"waiting"`)):
+		w.WriteHeader(http.StatusBadRequest)
+		answer = []byte(`{"error": "unknown state \"waiting\"; use ready, delayed, reserved or dead"}`)
 	case bytes.HasPrefix(answer, []byte(`{"error": "user `)):
 		w.WriteHeader(http.StatusForbidden)
 	case answer[0] == '"': // no JSON, but text

@@ -75,19 +75,22 @@ func writeGroups(s cli.Screen, rows []json.RawMessage) error {
 	return t.Write(s)
 }
 
-// purgeGroup deletes the waiting messages of a group. The ready ones go first, since deleting a retry that holds the group would let them run.
+// purgeGroup deletes the waiting messages of a group.
 func purgeGroup(ctx context.Context, r *remote.Server, queue string, group *string, ask, asJSON bool, stdout, stderr io.Writer) error {
-	var skipped error
-	for _, state := range []string{"ready", "delayed"} {
+	purge := func(state string) error {
 		body := actionBody{Do: "delete", State: state}
 		body.Filter.Group = group
-		if err := body.run(ctx, r, queue, ask, asJSON, stdout, stderr); errors.Is(err, errSkipped) { // a worker took some meanwhile
-			skipped = cmp.Or(skipped, err)
-		} else if err != nil {
-			return err
-		}
+		return body.run(ctx, r, queue, ask, asJSON, stdout, stderr)
 	}
-	return skipped
+	err := purge(apitypes.Waiting)
+	if refused, ok := errors.AsType[*remote.RefusedError](err); !ok || !strings.Contains(refused.Text, "unknown state") {
+		return err
+	}
+	fmt.Fprintln(stderr, "this server is older and misses messages that come due during the purge; check the group afterwards")
+	if err = purge("ready"); err != nil && !errors.Is(err, errSkipped) { // first, since deleting a retry that holds the group would let them run
+		return err
+	}
+	return cmp.Or(purge("delayed"), err)
 }
 
 // warnOfDelayed says which messages stay behind if b moves all ready messages of a group.

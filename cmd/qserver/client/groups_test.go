@@ -29,16 +29,16 @@ func TestGroupFilterWithoutTheStatus(t *testing.T) {
 	}
 }
 
-func TestPurgeOfGroupContinuesAfterSkippedMessages(t *testing.T) {
+func TestPurgeOfGroupOnOlderServer(t *testing.T) {
 	for _, tt := range []struct {
 		action  string
 		deletes int
 		want    string
 	}{
-		{`{"done": 3, "failed": 1, "ended": true}`, 2, "exit code 1: 1 message skipped: no longer ready"},
-		{`{"done": 3, "left": 5, "ended": true, "error": "canceled"}`, 1, "exit code 1: canceled; 5 messages still ready"},
+		{`{"done": 3, "failed": 1, "ended": true}`, 3, "exit code 1: 1 message skipped"},
+		{`{"done": 3, "left": 5, "ended": true, "error": "canceled"}`, 2, "exit code 1: canceled; 5 messages still ready"},
 	} {
-		got := runWithAnswers(t, map[string]json.RawMessage{"POST /api/v1/queues/hooks/actions": []byte(tt.action)}, "purge", "hooks", "-group", "a b", "-yes")
+		got := runWithAnswers(t, map[string]json.RawMessage{"POST /api/v1/queues/hooks/actions": []byte(tt.action), "older": {}}, "purge", "hooks", "-group", "a b", "-yes")
 		if strings.Count(got, "> POST") != tt.deletes || !strings.Contains(got, tt.want) {
 			t.Errorf("after %s, want %d requests and %q; got:\n%s", tt.action, tt.deletes, tt.want, got)
 		}

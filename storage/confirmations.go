@@ -1,0 +1,157 @@
+package storage
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"time"
+
+	"qserver/storage/queue"
+)
+
+// An update by job key keeps its message's stamp, so a selection cannot tell the new job from the old one. A delete must spare it:
+//
+//   - While the delete may still be declined, the update stays in place, and the confirmation notes its ID.
+//   - Once the delete is decided, the job is enqueued as a new message instead. That needs no state that a restart could lose.
+
+const (
+	confirmationsKept = 100
+	maxSelectedIDs    = 50_000  // of one confirmation; as JSON they fit in maxActionBytes
+	selectedIDsKept   = 250_000 // of all confirmations
+	updatedIDsKept    = 50_000  // of all confirmations
+)
+
+var errSelectionExpired = fmt.Errorf("%w: the selection has expired, or is for another queue, state or filter; select the messages again", ErrBadAction)
+
+// confirmation is the result of a count, kept in memory until an action is decided. The committer's lock guards it.
+//
+// until alone identifies dead letters and reservations. It does not exclude an old message that comes due or fails later, so ready and
+// delayed ones are listed in ids. If they are too many, their times stand in: see selection.covers.
+type confirmation struct {
+	token   string        // "" during the count
+	of      ActionRequest // its queue, state and filter
+	until   uint64        // see selection.until
+	atMS    int64
+	ids     []uint64        // nil: not listed
+	updated map[uint64]bool // by job key since the count began; nil: unknown
+}
+
+// SelectMessages is CountMessages that also returns a token for ActionRequest.Selection. Only this Store knows the token, and newer
+// selections eventually displace it.
+func (s *Store) SelectMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter) (n int64, token string, err error) {
+	if err := s.checkFilter(&f); err != nil {
+		return 0, "", err
+	}
+	sel := newSelection(string(name), state, f)
+	c := s.beginConfirmation(&sel)
+	defer s.endConfirmation(c)
+	var ids []uint64
+	if sel.waits() && !f.AndDelayed {
+		ids = []uint64{}
+	}
+	n, err = s.count(ctx, &sel, func(id uint64) {
+		if ids == nil || len(ids) == maxSelectedIDs {
+			ids = nil
+		} else {
+			ids = append(ids, id)
+		}
+	})
+	if err != nil {
+		return 0, "", err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	c.token, c.until, c.atMS, c.ids = rand.Text(), sel.until, time.Now().UnixMilli(), ids
+	kept, listed := 0, 0
+	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool {
+		kept, listed = kept+1, listed+len(other.ids)+len(other.of.Filter.IDs)
+		return other != c && other.token != "" && (kept > confirmationsKept || listed > selectedIDsKept)
+	})
+	return n, c.token, nil
+}
+
+// beginConfirmation limits sel to the messages that exist now, and starts to note their updates. endConfirmation must follow.
+func (s *Store) beginConfirmation(sel *selection) *confirmation {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.excludeLaterLocked(sel)
+	c := &confirmation{of: ActionRequest{Queue: sel.queue, State: sel.state, Filter: sel.filter}, until: sel.until, updated: map[uint64]bool{}}
+	s.actions.confirmations = slices.Insert(s.actions.confirmations, 0, c)
+	return c
+}
+
+// endConfirmation forgets c unless it has a token.
+func (s *Store) endConfirmation(c *confirmation) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool { return other == c && c.token == "" })
+}
+
+// confirmedMove narrows r to the confirmation of its token, or begins one if it has none, and returns its move.
+func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
+	if r.SelectedMS = 0; r.Selection == "" {
+		mv := r.move()
+		return mv, s.beginConfirmation(&mv.selection), nil
+	}
+	var c *confirmation
+	s.mu.Lock()
+	if i := slices.IndexFunc(s.actions.confirmations, func(c *confirmation) bool { return c.token == r.Selection }); i >= 0 {
+		c = s.actions.confirmations[i]
+	}
+	s.mu.Unlock()
+	if c == nil || !reflect.DeepEqual(c.of, ActionRequest{Queue: r.Queue, State: r.State, Filter: r.Filter}) {
+		return nil, nil, errSelectionExpired
+	}
+	if c.ids != nil {
+		r.Filter.IDs = c.ids
+	}
+	r.SelectedMS = c.atMS
+	mv := r.move()
+	mv.until = c.until
+	return mv, c, nil
+}
+
+func (mv *move) deletesWaiting() bool { return mv.do == Delete && mv.waits() }
+
+// decide makes a delete spare the updates that c has noted, and all later ones. The caller must remove mv from actions.deletes.
+func (s *Store) decide(mv *move, c *confirmation) error {
+	if !mv.deletesWaiting() {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if c.updated == nil || !slices.Contains(s.actions.confirmations, c) {
+		return errSelectionExpired
+	}
+	mv.spared = maps.Clone(c.updated)
+	s.actions.deletes = append(s.actions.deletes, mv)
+	return nil
+}
+
+// admitUpdateLocked reports whether the ready message old may be updated in place by p, and if so notes the update.
+func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
+	if len(as.deletes)+len(as.confirmations) == 0 {
+		return true
+	}
+	name, row := old.Queue().Name, old.Row()
+	row.More = new(*row.More)
+	row.Body, row.Deliveries, row.More.Trace, row.More.Error = p.Body, 0, p.Trace, nil
+	if slices.ContainsFunc(as.deletes, func(mv *move) bool { return mv.queue == name && mv.state == Ready && mv.covers(&row) }) {
+		return false
+	}
+	noted := 0
+	for _, c := range as.confirmations {
+		group := c.of.Filter.GroupName
+		if c.updated != nil && c.of.Queue == name && c.of.State <= Delayed && arrival(&row) <= c.until && (group == "" || group == p.Group) {
+			c.updated[row.ID] = true
+		}
+		if noted+len(c.updated) > updatedIDsKept {
+			c.updated = nil
+		}
+		noted += len(c.updated)
+	}
+	return true
+}
