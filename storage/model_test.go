@@ -67,6 +67,8 @@ func (m *modelMessage) state(now time.Time) string {
 }
 
 type model struct {
+	bulk modelBulk
+
 	queues map[string][]*modelMessage
 	lists  []map[string][]uint64 // per session and queue: receipts in order
 	owners []*modelOwner         // per session

@@ -124,15 +124,19 @@ func (r *modelRun) run(op modelOp) error {
 		m.dead[q] = nil
 	}
 	for _, x := range some {
-		m.remove(q, x)
-		if run.Do == storage.Redrive {
-			x.deliveries, x.suspect, x.after, x.position, x.holds = 0, false, 0, 0, false
-			if !run.KeepDue || run.State != storage.Delayed {
-				x.due = time.Time{}
-			}
-			m.queues[run.To] = append(m.queues[run.To], x)
-			m.stats(run.To).TotalItems++
-		}
+		m.deleteOrMove(run, x)
 	}
 	return nil
+}
+
+func (m *model) deleteOrMove(run storage.ActionRequest, x *modelMessage) {
+	m.remove(run.Queue, x)
+	if run.Do == storage.Redrive {
+		x.deliveries, x.suspect, x.after, x.position, x.holds = 0, false, 0, 0, false
+		if !run.KeepDue || run.State != storage.Delayed {
+			x.due = time.Time{}
+		}
+		m.queues[run.To] = append(m.queues[run.To], x)
+		m.stats(run.To).TotalItems++
+	}
 }

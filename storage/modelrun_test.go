@@ -209,6 +209,8 @@ func (r *modelRun) step(op modelOp) error {
 		return r.dead(op)
 	case "redrive", "discard", "return", "markdead":
 		return r.run(op)
+	case "bulk":
+		return r.stepBulk(op)
 	case "look":
 		return r.look(op.Queue, op.N+1)
 	case "purge":
@@ -247,6 +249,9 @@ func (r *modelRun) step(op modelOp) error {
 	case "checkpoint":
 		return r.s.Checkpoint(context.Background())
 	case "restart", "crash", "handover", "switchover", "failover":
+		if err := r.endBulk(); err != nil { // it would resume at a time that the model cannot know
+			return err
+		}
 		for _, c := range r.sessions {
 			c.Close()
 		}
