@@ -28,6 +28,8 @@ func troubleOf(q *apitypes.Queue) (string, cli.Style) {
 		return "failing", cli.Red
 	case q.Problem == "unsafe_acks":
 		return "unsafe acks", cli.Yellow
+	case q.Problem == "held":
+		return "groups held", cli.Yellow
 	case q.Problem == "refused":
 		return "enqueues refused", cli.Yellow
 	case q.Problem == "growing", q.Problem == "corrupt", q.Problem == "expired", q.Problem == "overdue":
