@@ -61,8 +61,8 @@ func appendDecoded(b, s []byte) []byte {
 	return b
 }
 
-// checkName validates the value of group= or key=.
-func checkName(option, encoded []byte) error {
+// parseName validates the value of group= or key=.
+func parseName(_ *Key, option, encoded []byte) error {
 	var buf [value.MaxName]byte
 	if err := value.CheckName(appendDecoded(buf[:0], encoded)); err != nil {
 		return badValue(option, err.Error()+" after percent-decoding")
@@ -71,11 +71,11 @@ func checkName(option, encoded []byte) error {
 }
 
 // misplaced returns the error for an option that the command does not take.
-func (k *Key) misplaced(opt OptionSet) error {
+func (k *Key) misplaced(opt optionBits) error {
 	switch {
-	case opt&JobOptions == 0:
-		return k.Refuse(opt, "does not apply to this command")
-	case opt == OptKey:
+	case OptionSet(opt)&JobOptions == 0:
+		return k.refuse(k.optionName(opt) + " does not apply to this command")
+	case OptionSet(opt) == OptKey:
 		return errKeyUse
 	}
 	return errGroupUse
@@ -84,12 +84,12 @@ func (k *Key) misplaced(opt OptionSet) error {
 // checkJobOptions returns an error if the key's JobOptions conflict with its other options, for a verb that takes those of allowed.
 func (k *Key) checkJobOptions(allowed OptionSet) error {
 	switch o := k.Options; {
-	case allowed&OptInfo != 0 && o&^OptWait != OptKey|OptInfo:
+	case allowed&OptInfo != 0 && k.bits()&^optionBits(OptWait) != optionBits(OptKey|OptInfo):
 		return errKeyGet
-	case allowed&OptRelease != 0 && o != OptKey:
+	case allowed&OptRelease != 0 && k.bits() != optionBits(OptKey):
 		return ErrCancel
 	case o&(OptFail|OptWorker) != 0:
-		return k.misplaced(o & JobOptions)
+		return k.misplaced(optionBits(o & JobOptions))
 	case o&(OptGroup|OptGroupLimit) == OptGroupLimit:
 		return errLimitAlone
 	}

@@ -151,7 +151,7 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 	if m.Has('I') && allowed&OptRelease != 0 && m.Exptime != -1 {
 		allowed |= impliedRelease
 	}
-	listed := len(m.options) > 0 && (!plain || firstOption(m.options, ^OptionSet(0)) != "") // any other L is a hint for a proxy
+	listed := len(m.options) > 0 && (!plain || firstOption(m.options, ^optionBits(0)) != "") // any other L is a hint for a proxy
 	if !listed && !plain && !m.Has('b') {
 		return k.Parse(m.Key, allowed, plain)
 	}
@@ -196,7 +196,7 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 func needsKeyOptions(key, list []byte, listed bool) bool {
 	_, inKey := cutOption(key)
 	if !listed {
-		return firstOption(inKey, OptDedup|OptLease|OptWorker) != "" // a client package's enqueue, get and greeting
+		return firstOption(inKey, optionBits(OptDedup|OptLease|OptWorker)) != "" // a client package's enqueue, get and greeting
 	}
 	for word := range bytes.SplitSeq(list, []byte{','}) {
 		if name, ok := bytes.CutPrefix(word, []byte("or=")); ok && len(unwrapName(name)) != len(name) {

@@ -13,7 +13,7 @@ const unknownOption = "unknown queue option (see -key-options)"
 
 // Refuse returns ErrOption for the first of the key's options that is in set. In Explain, reason follows its name.
 func (k *Key) Refuse(set OptionSet, reason string) error {
-	return k.refuse(k.optionName(set) + " " + reason)
+	return k.refuse(k.optionName(optionBits(set)) + " " + reason)
 }
 
 // refuse returns ErrOption itself, which callers may compare with ==.
@@ -31,25 +31,26 @@ func (k *Key) Explain(err error) error {
 }
 
 // optionName returns the name, as sent, of the first of the key's options that is in set.
-func (k *Key) optionName(set OptionSet) string {
+func (k *Key) optionName(set optionBits) string {
 	_, options := cutOption(k.Raw)
 	return firstOption(options, set)
 }
 
 // firstOption is optionName for a list that slashes or, as in the flag L, commas separate. It returns "" if there is none.
-func firstOption(list []byte, set OptionSet) string {
+func firstOption(list []byte, set optionBits) string {
 	for word := range bytes.FieldsFuncSeq(list, func(r rune) bool { return r == '/' || r == ',' }) {
-		if name, _, valued := bytes.Cut(word, []byte{'='}); optionNamed(name, valued)&set != 0 {
+		name, _, valued := bytes.Cut(word, []byte{'='})
+		if o := findOption(name, valued); o != nil && o.bit&set != 0 {
 			return string(name)
 		}
 	}
 	return ""
 }
 
-// misspelled returns the error for a word that optionNamed does not know.
+// misspelled returns the error for a word that findOption does not know.
 func (k *Key) misspelled(name []byte, valued bool) error {
 	format := "%s needs a value"
-	if optionNamed(name, !valued) == 0 {
+	if findOption(name, !valued) == nil {
 		format = "%+.32q is not an option" // some libraries have a small buffer for a response line
 	} else if valued {
 		format = "%s takes no value"
@@ -58,10 +59,15 @@ func (k *Key) misspelled(name []byte, valued bool) error {
 }
 
 // excludes returns an error if the key has one of others beside opt.
-func (k *Key) excludes(opt, others OptionSet) error {
+func (k *Key) excludes(opt, others OptionSet) error { return k.conflict(opt, optionBits(others)) }
+
+// allowsOnly returns an error if the key has anything but others beside opt.
+func (k *Key) allowsOnly(opt, others OptionSet) error { return k.conflict(opt, ^optionBits(others)) }
+
+func (k *Key) conflict(opt OptionSet, others optionBits) error {
 	opt &= k.Options
 	opt &= -opt // of several, one is enough
-	if others &= k.Options &^ opt; opt == 0 || others == 0 {
+	if others &= k.bits() &^ optionBits(opt); opt == 0 || others == 0 {
 		return nil
 	}
 	return k.Refuse(opt, "cannot be combined with "+k.optionName(others))

@@ -1,0 +1,179 @@
+package wire
+
+import (
+	"bytes"
+	"fmt"
+	"math"
+	"time"
+)
+
+// optionBits is a set of key options. Its lower half is an OptionSet; new options take the bits from 1<<32 on.
+type optionBits uint64
+
+// bits returns all of the key's options.
+func (k *Key) bits() optionBits { return optionBits(k.high)<<32 | optionBits(k.Options) }
+
+// optionSpec describes one spelling of a key option. An option whose value is optional has two.
+type optionSpec struct {
+	name     string
+	bit      optionBits
+	commands OptionSet                              // a command accepts the option if it allows any of these
+	parse    func(k *Key, name, value []byte) error // nil if it takes no value
+}
+
+var optionTable = []optionSpec{
+	{"t", optionBits(OptWait), OptWait, parseWait},
+	{"open", optionBits(OptOpen), OptOpen, nil},
+	{"close", optionBits(OptClose), OptClose, nil},
+	{"abort", optionBits(OptAbort), OptAbort, nil},
+	{"peek", optionBits(OptPeek), OptPeek, nil},
+	{"lease", optionBits(OptLease), OptLease, parseLease},
+	{"n", optionBits(OptTag), OptTag, parseTag},
+	{"batch", optionBits(OptBatch), OptBatch, parseBatch},
+	{"delay", optionBits(OptDelay), OptDelay, parseDelay},
+	{"pri", optionBits(OptPriority), OptPriority, parsePriority},
+	{"dedup", optionBits(OptDedup), OptDedup, parseDedup},
+	{"id", optionBits(OptReceipt), OptReceipt, parseReceipt},
+	{"release", optionBits(OptRelease), OptRelease, parseDelay},
+	{"kick", optionBits(OptKick), OptKick, nil},
+	{"backoff", optionBits(OptBackoff), OptBackoff, parseDelay},
+	{"defaultbackoff", optionBits(OptBackoff), OptBackoff, parseDelay},
+	{"bury", optionBits(OptBury), OptBury, nil},
+	{"fail", optionBits(OptFail), OptFail, nil},
+	{"info", optionBits(OptInfo), OptInfo, nil},
+	{"trace", optionBits(OptTrace), OptTrace, parseTrace},
+	{"requeue", optionBits(OptRequeue), OptRequeue, nil},
+	{"requeue", optionBits(OptRequeue), OptRequeue, parseDelay},
+	{"or", optionBits(OptOr), OptOr | OptReceipt, parseOr},
+	{"dead", optionBits(OptDead), OptDead, parseDead},
+	{"purge", optionBits(OptPurge), OptPurge, nil},
+	{"setname", optionBits(OptWorker), OptWorker, nil},
+	{"setname", optionBits(OptWorker), OptWorker, parseText},
+	{"position", optionBits(OptPosition), OptPosition | OptBury, parsePosition},
+	{"expected", optionBits(OptExpected), OptExpected | OptRelease, nil}, // not with fail: replicas treat a record with an error as a failure
+	{"ack", optionBits(OptAck), OptAck | OptFail, nil},
+	{"concurrent", optionBits(OptConcurrent), OptConcurrent | OptOpen, nil},
+	{"group", optionBits(OptGroup), OptGroup, parseName},
+	{"group_limit", optionBits(OptGroupLimit), OptGroupLimit, parseText},
+	{"key", optionBits(OptKey), OptKey | OptInfo, parseName},
+}
+
+// optionsByInitial indexes optionTable by the first byte of the name.
+var optionsByInitial = func() (index [256][]*optionSpec) {
+	for i, o := range optionTable {
+		index[o.name[0]] = append(index[o.name[0]], &optionTable[i])
+	}
+	return index
+}()
+
+// findOption returns the option that has this name, with or without a value, or nil.
+func findOption(name []byte, valued bool) *optionSpec {
+	if len(name) == 0 {
+		return nil
+	}
+	for _, o := range optionsByInitial[name[0]] {
+		if o.name == string(name) && valued == (o.parse != nil) {
+			return o
+		}
+	}
+	return nil
+}
+
+// option parses one word, such as "t=500" or "open".
+func (k *Key) option(word []byte, allowed OptionSet) error {
+	const repeatable = optionBits(OptWait | OptOr)
+	name, value, valued := bytes.Cut(word, []byte{'='})
+	o := findOption(name, valued)
+	switch {
+	case o == nil:
+		return k.misspelled(name, valued)
+	case o.commands&allowed == 0:
+		return k.misplaced(o.bit)
+	case k.bits()&o.bit&^repeatable != 0:
+		return k.refuse(k.optionName(o.bit) + " is repeated")
+	}
+	k.Options |= OptionSet(o.bit)
+	k.high |= uint32(o.bit >> 32)
+	if !valued {
+		return nil
+	}
+	err := o.parse(k, name, value)
+	if err == nil && len(value) == 0 {
+		return badValue(name, "expected at least one character")
+	}
+	return err
+}
+
+func parseWait(k *Key, name, value []byte) error {
+	wait, err := optionDuration(name, value, time.Millisecond, maxWaitMS)
+	k.Wait = max(k.Wait, wait) // the largest of several counts
+	return err
+}
+
+func parseLease(k *Key, name, value []byte) (err error) {
+	k.Lease, err = optionDuration(name, value, time.Second, maxLease)
+	return err
+}
+
+func parseDelay(k *Key, name, value []byte) (err error) {
+	k.Delay, err = optionDuration(name, value, time.Second, maxDelay)
+	k.DefaultBackoff = string(name) == "defaultbackoff"
+	return err
+}
+
+func parsePriority(k *Key, name, value []byte) error {
+	n, err := optionCount(name, value, 0, math.MaxUint32)
+	k.Priority = uint32(n)
+	return err
+}
+
+func parseBatch(k *Key, name, value []byte) error {
+	n, err := optionCount(name, value, 1, maxBatch)
+	k.Batch = int(n)
+	return err
+}
+
+func parseReceipt(k *Key, name, value []byte) (err error) {
+	k.Receipt, err = optionCount(name, value, 1, MaxReceipt)
+	return err
+}
+
+func parseDead(k *Key, name, value []byte) (err error) {
+	k.DeadID, err = optionCount(name, value, 1, math.MaxUint64)
+	return err
+}
+
+func parseOr(_ *Key, name, value []byte) error {
+	if len(value) > maxKey { // the meta flag L can be longer than a key
+		return badValue(name, fmt.Sprintf("expected a queue name of at most %d bytes", maxKey))
+	}
+	return nil
+}
+
+func parsePosition(k *Key, name, value []byte) error {
+	if k.Back = string(value) == "back"; !k.Back && string(value) != "keep" {
+		return badValue(name, "must be keep or back")
+	}
+	return nil
+}
+
+func parseTag(k *Key, _, value []byte) error {
+	k.Tag = value
+	return nil
+}
+
+func parseDedup(k *Key, _, value []byte) error {
+	k.Dedup = value
+	return nil
+}
+
+func parseTrace(k *Key, name, value []byte) error {
+	k.Trace = value
+	if len(value) > maxTrace || bytes.ContainsFunc(value, func(r rune) bool { return r >= 0x80 }) {
+		return badValue(name, fmt.Sprintf("expected 1 to %d ASCII characters", maxTrace))
+	}
+	return nil
+}
+
+// parseText accepts any value, and leaves it in Key.Raw.
+func parseText(_ *Key, _, _ []byte) error { return nil }
