@@ -19,8 +19,6 @@ import (
 	"qserver/internal/textfile"
 	"qserver/storage"
 	"qserver/storage/folder"
-	"qserver/storage/offline"
-	"qserver/storage/queue"
 )
 
 // qserver ulog FILE -put enqueues the messages that only an old master had at the new master, as any client would.
@@ -30,113 +28,6 @@ type target struct {
 	address        string
 	user, password string // "": no login
 	tls            *tls.Config
-}
-
-// leftover is a message that was enqueued in a log, or came back from its dead letters, and was neither acked, expired, purged nor deleted
-// there. A dead letter is one, too.
-type leftover struct {
-	lsn   uint64 // of the record with its body
-	queue string
-	op    queue.Op
-	body  []byte
-}
-
-// leftovers finds the leftover messages in the file at path.
-type leftovers struct {
-	path     string
-	removed  map[uint64]bool   // by id
-	purged   map[uint32]uint64 // by queue: up to this id
-	buried   map[uint64]uint32 // by id: 0 while the message is a dead letter, which no purge removes; then the queue where it came back
-	replaced map[uint64]uint64 // by id: LSN of the last body
-}
-
-// findLeftovers reads the whole file. This also verifies it, before anything is enqueued.
-func findLeftovers(path string) (*leftovers, error) {
-	l := &leftovers{path, make(map[uint64]bool), make(map[uint32]uint64), make(map[uint64]uint32), make(map[uint64]uint64)}
-	return l, l.records(func(rec *offline.LogRecord) error {
-		switch op := &rec.Op; op.Kind {
-		case queue.KindRemove, queue.KindDiscard:
-			l.removed[op.ID] = true
-		case queue.KindPurge:
-			l.purged[op.Queue] = max(l.purged[op.Queue], op.ID)
-			for id, back := range l.buried {
-				l.removed[id] = l.removed[id] || back == op.Queue
-			}
-		case queue.KindReplace:
-			l.replaced[op.ID] = rec.LSN
-		case queue.KindBury:
-			l.buried[op.ID] = 0
-		case queue.KindRedrive:
-			l.buried[op.ID], l.replaced[op.ID] = op.Queue, rec.LSN
-		}
-		return nil
-	})
-}
-
-func (l *leftovers) records(fn func(*offline.LogRecord) error) error {
-	r, err := openLogFiles(l.path, 0)
-	if err != nil {
-		return err
-	}
-	defer r.Close()
-	if !r.Diverged() {
-		return cli.UsageError("ulog: -put takes a file saved by qserver rejoin, but %s is a directory", l.path)
-	}
-	for {
-		rec, err := r.Next()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return fmt.Errorf("ulog %s: %w", l.path, err)
-		}
-		if err := fn(rec); err != nil {
-			return err
-		}
-	}
-}
-
-// each calls fn for the leftover messages from an LSN on. It returns how many it left out: messages that have expired since, and new bodies
-// for messages that both servers have.
-func (l *leftovers) each(from uint64, fn func(*leftover) error) (expired, shared int, err error) {
-	waiting := make(map[uint64]queue.Op) // enqueued, but the last body comes later
-	err = l.records(func(rec *offline.LogRecord) error {
-		op := rec.Op
-		if _, buried := l.buried[op.ID]; l.removed[op.ID] || op.ID <= l.purged[op.Queue] && !buried {
-			return nil
-		}
-		if op.Kind == queue.KindRedrive {
-			op.Due = 0 // it was due in the queue that it left
-		}
-		switch last := l.replaced[op.ID]; {
-		case (op.Kind == queue.KindEnqueue || op.Kind == queue.KindRedrive) && last > rec.LSN:
-			waiting[op.ID] = op
-			return nil
-		case op.Kind == queue.KindEnqueue || op.Kind == queue.KindRedrive:
-		case op.Kind == queue.KindReplace && last == rec.LSN:
-			first, ok := waiting[op.ID]
-			switch {
-			case ok:
-				delete(waiting, op.ID)
-				first.Flags, first.Expire, first.More = op.Flags, op.Expire, cmp.Or(op.More, first.More)
-				op = first
-			case op.More == nil || op.More.Key == "": // with a key, the record is a producer's new job
-				shared++
-				return nil
-			}
-		default:
-			return nil
-		}
-		switch {
-		case rec.LSN < from:
-			return nil
-		case op.Expire != 0 && op.Expire <= time.Now().UnixMilli():
-			expired++
-			return nil
-		}
-		return fn(&leftover{rec.LSN, rec.Name, op, rec.Body})
-	})
-	return expired, shared, err
 }
 
 // putBack enqueues the leftover messages of the file at path, from an LSN on. If the server would refuse one it enqueues none. With again
@@ -152,6 +43,7 @@ func putBack(ctx context.Context, path string, from uint64, again bool, to targe
 	}
 	defer p.conn.Close()
 	defer context.AfterFunc(ctx, func() { p.conn.Close() })()
+	l.start = max(from, 1)
 	_, _, err = l.each(from, func(m *leftover) error {
 		if _, err := p.key(m); err != nil {
 			return cli.WithCode(cli.ExitNotDone, fmt.Errorf("ulog -put: cannot enqueue the message at LSN %d: %w; nothing was enqueued", m.lsn, err))
@@ -165,13 +57,16 @@ func putBack(ctx context.Context, path string, from uint64, again bool, to targe
 	if err != nil {
 		return err
 	}
+	l.start = mark.Start
 	n := 0
 	expired, shared, err := l.each(from, func(m *leftover) error {
 		if err := p.put(m); err != nil {
 			return cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%d enqueued; the message at LSN %d failed or its outcome is unknown: %w; resume with -from %d",
 				n, m.lsn, err, m.lsn))
 		}
-		n++
+		if n++; m.early {
+			return nil
+		}
 		return mark.passed(m.lsn)
 	})
 	if err = mark.end(err); err != nil {
@@ -373,6 +268,7 @@ func (p *putter) line() (string, error) {
 // before the first message, once a second, and at the end. After a crash up to a second is missing in it.
 type putMark struct {
 	Server  string    `json:"put_to"`      // host:port
+	Start   uint64    `json:"start_lsn"`   // see leftovers.start; 0 from releases that replayed a message at its last update
 	Through uint64    `json:"through_lsn"` // what is left of the records up to it was put back
 	Whole   bool      `json:"whole"`       // all of the file was
 	At      time.Time `json:"at"`
@@ -384,7 +280,7 @@ const putMarkEvery = time.Second
 
 // openPutMark writes the first putMark for the file at path. Without again it refuses records that were put back before.
 func openPutMark(path, server string, from uint64, again bool) (*putMark, error) {
-	m := &putMark{Server: server, path: path + ".put"}
+	m := &putMark{Server: server, Start: max(from, 1), path: path + ".put"}
 	b, err := textfile.Read(m.path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -396,6 +292,7 @@ func openPutMark(path, server string, from uint64, again bool) (*putMark, error)
 		if err := json.Unmarshal(b, &before); err != nil {
 			return nil, cli.WithCode(cli.ExitData, fmt.Errorf("cannot read %s: %w; it records how much of %s was enqueued; to enqueue all of it, pass -again", m.path, err, path))
 		}
+		m.Start = cmp.Or(before.Start, m.Start)
 		when := before.At.Format(time.DateTime)
 		switch {
 		case before.Whole:

@@ -3,8 +3,11 @@ package maintenance
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -66,12 +69,14 @@ func TestPutKeepsGroupsAndKeys(t *testing.T) {
 	if want := "5 messages enqueued\n2 enqueued without a job key: another message has that key\n"; err != nil || out.String() != want {
 		t.Fatalf("got %q, %v, want %q", &out, err, want)
 	}
-	want := []string{
-		"loses all options {  }", "loses its key {tenant none }", "newer {  taken-too}", "newer {  taken}",
-		"odd {" + oddName + " 3 " + oddName + "}", "ordered {order7 ordered }", "replaces an older message {  shared}",
+	want := map[string][]string{ // by group, since groups take turns
+		"":       {"newer {  taken}", "newer {  taken-too}", "replaces an older message {  shared}", "loses all options {  }"},
+		"tenant": {"loses its key {tenant none }"},
+		oddName:  {"odd {" + oddName + " 3 " + oddName + "}"},
+		"order7": {"ordered {order7 ordered }"},
 	}
-	var got []string
-	for range want {
+	got := map[string][]string{}
+	for range 7 {
 		items, err := c.GetMulti([]string{"mail", "mail/info"})
 		if err != nil || len(items) != 2 {
 			t.Fatalf("after %q: got %v, %v", got, items, err)
@@ -84,10 +89,62 @@ func TestPutKeepsGroupsAndKeys(t *testing.T) {
 		if err := json.Unmarshal(items["mail/info"].Value, &info); err != nil {
 			t.Fatal(err)
 		}
-		got = append(got, fmt.Sprintf("%s %v", items["mail"].Value, info))
+		got[info.Group] = append(got[info.Group], fmt.Sprintf("%s %v", items["mail"].Value, info))
 	}
-	if slices.Sort(got); !slices.Equal(got, want) {
+	if !maps.EqualFunc(got, want, slices.Equal) {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+// An update keeps its message's position, wherever a replay starts or resumes.
+func TestPutKeepsOrderOfUpdatedJobs(t *testing.T) {
+	for _, tt := range []struct {
+		name, mark string
+		from       uint64
+		want       string
+	}{
+		{"whole file", "", 0, "created2 billed2 paid3 shipped"},
+		{"resumed before the job", `{"start_lsn":1}`, 2, "paid3 shipped"},
+		{"resumed after the job", `{"start_lsn":1,"through_lsn":2}`, 3, "shipped"},
+		{"begun by an older release", `{"through_lsn":3}`, 4, "created2 billed2 paid3"},
+		{"from an update", "", 7, "paid3"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			path := divergedFile(t, func(write func(queue.Op, string) uint64) {
+				job := func(kind queue.Kind, id uint64, body string) {
+					f := queue.Fields{GroupName: "order7", GroupLimit: settings.GroupOrdered, Key: fmt.Sprint(id)}
+					write(queue.Op{Kind: kind, Queue: 1, ID: id, Pri: 1024, GroupHash: queue.HashGroup(f.GroupName), More: &f}, body)
+				}
+				write(queue.Op{Kind: queue.KindCreate, Queue: 1, Name: []byte("mail")}, "")
+				job(queue.KindEnqueue, 3, "paid")
+				job(queue.KindEnqueue, 4, "shipped")
+				job(queue.KindReplace, 3, "paid2")
+				job(queue.KindReplace, 2, "billed2") // both servers had messages 1 and 2
+				job(queue.KindReplace, 1, "created2")
+				job(queue.KindReplace, 3, "paid3")
+			})
+			if tt.mark != "" {
+				if err := os.WriteFile(path+".put", []byte(tt.mark), 0o600); err != nil {
+					t.Fatal(err)
+				}
+			}
+			s := servertest.Start(t, "-sync", "never")
+			if err := putBack(t.Context(), path, tt.from, false, target{address: s.Addr()}, io.Discard); err != nil {
+				t.Fatal(err)
+			}
+			c := memcache.New(s.Addr())
+			c.Timeout = putTimeout
+			defer c.Close()
+			var got []string
+			const next = "mail/close/open/t=0"
+			item, err := c.Get(next)
+			for ; err == nil; item, err = c.Get(next) {
+				got = append(got, string(item.Value))
+			}
+			if strings.Join(got, " ") != tt.want || !errors.Is(err, memcache.ErrCacheMiss) {
+				t.Errorf("got %q, %v, want %q", got, err, tt.want)
+			}
+		})
 	}
 }
 

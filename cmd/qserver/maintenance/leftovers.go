@@ -1,0 +1,162 @@
+package maintenance
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/storage/offline"
+	"qserver/storage/queue"
+)
+
+// leftover is a message that was enqueued in a log, or came back from its dead letters, and was neither acked, expired, purged nor deleted
+// there. A dead letter is one, too.
+type leftover struct {
+	lsn   uint64 // from which a replay must resume to include it
+	early bool   // it was enqueued before leftovers.start, so others may have the same lsn
+	queue string
+	op    queue.Op
+	body  []byte
+}
+
+// leftovers finds the leftover messages in the file at path.
+type leftovers struct {
+	path    string
+	start   uint64               // the LSN at which the replay first began, before any interruption
+	removed map[uint64]bool      // by id
+	purged  map[uint32]uint64    // by queue: up to this id
+	buried  map[uint64]uint32    // by id: 0 while the message is a dead letter, which no purge removes; then the queue where it came back
+	placed  map[uint64]uint64    // by id: LSN of the enqueue or of the last redrive
+	updates map[uint64]*leftover // by id: the last update since then
+}
+
+// findLeftovers reads the whole file. This also verifies it, before anything is enqueued.
+func findLeftovers(path string) (*leftovers, error) {
+	l := &leftovers{path: path, removed: map[uint64]bool{}, purged: map[uint32]uint64{}, buried: map[uint64]uint32{},
+		placed: map[uint64]uint64{}, updates: map[uint64]*leftover{}}
+	return l, l.records(func(rec *offline.LogRecord) error {
+		switch op := &rec.Op; op.Kind {
+		case queue.KindEnqueue:
+			l.placed[op.ID] = rec.LSN
+		case queue.KindRemove, queue.KindDiscard:
+			l.removed[op.ID] = true
+			delete(l.placed, op.ID)
+			delete(l.updates, op.ID)
+		case queue.KindPurge:
+			l.purged[op.Queue] = max(l.purged[op.Queue], op.ID)
+			for id, back := range l.buried {
+				l.removed[id] = l.removed[id] || back == op.Queue
+			}
+		case queue.KindReplace:
+			l.keepUpdate(rec)
+		case queue.KindBury:
+			l.buried[op.ID] = 0
+		case queue.KindRedrive:
+			l.buried[op.ID], l.placed[op.ID] = op.Queue, rec.LSN
+			delete(l.updates, op.ID)
+		}
+		return nil
+	})
+}
+
+func (l *leftovers) records(fn func(*offline.LogRecord) error) error {
+	r, err := openLogFiles(l.path, 0)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	if !r.Diverged() {
+		return cli.UsageError("ulog: -put takes a file saved by qserver rejoin, but %s is a directory", l.path)
+	}
+	for {
+		rec, err := r.Next()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("ulog %s: %w", l.path, err)
+		}
+		if err := fn(rec); err != nil {
+			return err
+		}
+	}
+}
+
+// keepUpdate copies what a replay needs of rec, whose buffer the reader reuses.
+func (l *leftovers) keepUpdate(rec *offline.LogRecord) {
+	u := &leftover{lsn: rec.LSN, queue: rec.Name, op: rec.Op, body: bytes.Clone(rec.Body)}
+	if f := rec.Op.More; f != nil {
+		u.op.More = new(*f)
+		u.op.More.Trace = bytes.Clone(f.Trace)
+	} else if earlier := l.updates[u.op.ID]; earlier != nil {
+		u.op.More = earlier.op.More
+	}
+	l.updates[u.op.ID] = u
+}
+
+// gone reports whether the file removes the message of op.
+func (l *leftovers) gone(op *queue.Op) bool {
+	_, buried := l.buried[op.ID]
+	return l.removed[op.ID] || op.ID <= l.purged[op.Queue] && !buried
+}
+
+// sharedJobs returns, in queue order, the updates by job key of messages that both servers have. Each is a producer's new job.
+// It counts the other updates of such messages.
+func (l *leftovers) sharedJobs() (jobs []*leftover, others int) {
+	for id, u := range l.updates {
+		switch {
+		case l.placed[id] != 0 || l.gone(&u.op):
+		case u.op.More == nil || u.op.More.Key == "":
+			others++
+		default:
+			jobs = append(jobs, u)
+		}
+	}
+	slices.SortFunc(jobs, func(a, b *leftover) int {
+		return cmp.Compare(cmp.Or(a.op.Position, a.op.ID), cmp.Or(b.op.Position, b.op.ID))
+	})
+	return jobs, others
+}
+
+// each calls fn for the leftover messages from an LSN on, in the order of their enqueues and with their last content. It returns how many
+// it left out: messages that have expired since, and new bodies for messages that both servers have.
+func (l *leftovers) each(from uint64, fn func(*leftover) error) (expired, shared int, err error) {
+	emit := func(m leftover) error {
+		if u := l.updates[m.op.ID]; u != nil {
+			m.op.Flags, m.op.Expire, m.op.More, m.body = u.op.Flags, u.op.Expire, cmp.Or(u.op.More, m.op.More), u.body
+			if m.lsn < l.start && l.start <= u.lsn {
+				m.lsn, m.early = l.start, true
+			}
+		}
+		switch {
+		case m.lsn < from:
+			return nil
+		case m.op.Expire != 0 && m.op.Expire <= time.Now().UnixMilli():
+			expired++
+			return nil
+		}
+		return fn(&m)
+	}
+	jobs, shared := l.sharedJobs()
+	for _, job := range jobs {
+		if err := emit(leftover{queue: job.queue, op: job.op}); err != nil {
+			return expired, shared, err
+		}
+	}
+	err = l.records(func(rec *offline.LogRecord) error {
+		op := rec.Op
+		if l.placed[op.ID] != rec.LSN || l.gone(&op) {
+			return nil
+		}
+		if op.Kind == queue.KindRedrive {
+			op.Due = 0 // it was due in the queue that it left
+		}
+		return emit(leftover{lsn: rec.LSN, queue: rec.Name, op: op, body: rec.Body})
+	})
+	return expired, shared, err
+}
