@@ -1,8 +1,6 @@
 package checkpoint
 
 import (
-	"math"
-
 	"qserver/internal/bulk"
 	"qserver/storage/queue"
 	"qserver/storage/schema"
@@ -79,10 +77,4 @@ func (r *WindowRange) keep(row queue.Row) queue.Row {
 	r.Bytes -= int64(len(row.Body)) + row.More.Bytes()
 	row.Body = bulk.Append(make([]byte, 0, len(row.Body)), row.Body)
 	return row
-}
-
-// Window is ReadWindow that includes purged messages, and skips any number of deleted ones.
-func (f *File) Window(q, pri uint32, id uint64, maxRows int, maxBytes int64) (rows []queue.Row, complete bool, err error) {
-	w, err := f.ReadWindow(WindowRange{Queue: q, Pri: pri, ID: id, Rows: maxRows, Bytes: maxBytes, SkipBytes: math.MaxInt64})
-	return w.Rows, w.Complete, err
 }

@@ -1,0 +1,81 @@
+package checkpoint
+
+import (
+	"math"
+
+	"qserver/storage/queue"
+	"qserver/storage/schema"
+	"qserver/storage/tree"
+)
+
+// Times reads what is due or expires up to horizon, Unix ms, from the key `from` on, at most max rows. next is where the following
+// read begins; more says that there are rows up to horizon behind it.
+//
+// Deprecated: use Expiries and ReadDelayed.
+func (f *File) Times(from queue.TimeKey, horizon int64, max int) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
+	return f.TimesAndBodies(from, horizon, max, new(int64))
+}
+
+// TimesAndBodies is Times that also reads the small bodies of due messages, which saves a lookup for each delivery. It subtracts
+// their sizes from budget and does not exceed it.
+//
+// Deprecated: use Expiries and ReadDelayed.
+func (f *File) TimesAndBodies(from queue.TimeKey, horizon int64, max int, budget *int64) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
+	return f.ReadTimes(from, horizon, max, math.MaxInt64, budget)
+}
+
+// ReadTimes is TimesAndBodies that also stops after about fieldBytes of errors and traces.
+//
+// Deprecated: use Expiries and ReadDelayed.
+func (f *File) ReadTimes(from queue.TimeKey, horizon int64, max int, fieldBytes int64, budget *int64) (rows []queue.TimeRow, next queue.TimeKey, more bool, err error) {
+	err = f.View(func(v *tree.View) (err error) {
+		rows, next, more, err = f.scanTimes(v, from, horizon, max)
+		for i := range rows {
+			if fieldBytes < 0 {
+				rows, next, more = rows[:i], rows[i].TimeKey, true
+				break
+			}
+			if err == nil && rows[i].Kind == queue.TimeDue {
+				err = f.passOver(readDelayed(v, &rows[i], budget))
+			}
+			if row := rows[i].Row; row != nil {
+				fieldBytes -= row.More.Bytes()
+			}
+		}
+		return err
+	})
+	return rows, next, more, err
+}
+
+// readDelayed reads the message of a due row.
+func readDelayed(v *tree.View, t *queue.TimeRow, budget *int64) error {
+	key := schema.MessageKey(t.Queue, queue.LaneDelayed, uint64(t.At), t.ID)
+	value, found, err := v.Get(schema.Messages, key)
+	if err != nil || !found {
+		return err
+	}
+	row, err := schema.DecodeMessage(key, value)
+	if size := int64(len(row.Body)); size < min(smallBody, *budget) && !row.Apart {
+		row.Body = append([]byte{}, row.Body...)
+		*budget -= size
+	} else {
+		row.Body = nil
+	}
+	t.Row = &row
+	return err
+}
+
+// Body is BodyAt for a message without a group.
+//
+// Deprecated: use BodyAt.
+func (f *File) Body(q, pri uint32, id uint64, dues ...int64) (body []byte, err error) {
+	return f.BodyAt(q, uint64(pri), id, dues...)
+}
+
+// Window is ReadWindow that includes purged messages, and skips any number of deleted ones.
+//
+// Deprecated: use ReadWindow.
+func (f *File) Window(q, pri uint32, id uint64, maxRows int, maxBytes int64) (rows []queue.Row, complete bool, err error) {
+	w, err := f.ReadWindow(WindowRange{Queue: q, Pri: pri, ID: id, Rows: maxRows, Bytes: maxBytes, SkipBytes: math.MaxInt64})
+	return w.Rows, w.Complete, err
+}
