@@ -30,3 +30,10 @@ func CheckpointAround(s *Store, behind uint64, during func() error) error {
 	defer c.advanced(moves)
 	return during()
 }
+
+// CheckIndex recounts the structures of the index.
+func CheckIndex(s *Store) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.ix.Check()
+}

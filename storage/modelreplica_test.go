@@ -160,7 +160,7 @@ func (r *modelRun) promote(failover bool) error {
 // compareReplica holds the counts of a replica that has every record against its master's.
 func (r *modelRun) compareReplica() error {
 	p := r.replica
-	if err := countsError(p.s); err != nil || p.s.Position() != r.s.Position() {
+	if err := errors.Join(countsError(p.s), storage.CheckIndex(p.s)); err != nil || p.s.Position() != r.s.Position() {
 		return err
 	}
 	for _, q := range []string{"a", "b"} {

@@ -105,7 +105,7 @@ var modelEnding = []modelOp{{Verb: "switchover"}, {Verb: "drain", Queue: "a"}, {
 // compare holds counts and invariants against the model.
 func (r *modelRun) compare() error {
 	now := time.Now()
-	if err := countsError(r.s); err != nil {
+	if err := errors.Join(countsError(r.s), storage.CheckIndex(r.s)); err != nil {
 		return err
 	}
 	for _, q := range []string{"a", "b"} {

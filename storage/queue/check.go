@@ -1,0 +1,124 @@
+package queue
+
+import (
+	"errors"
+	"fmt"
+)
+
+// Check recounts the structures of the index, and reports each counter or lookup table that disagrees with them. It visits every message
+// in memory, so it is meant for tests. Records may be staged.
+func (ix *Index) Check() error {
+	c := checker{ix: ix, reserved: make(map[*Queue]int)}
+	for id, m := range ix.held {
+		c.reserved[m.queue]++
+		if m.ID != id || m.res == nil || ix.receipts[m.res.Receipt] != m.res {
+			c.fail("message %d is held without its receipt", id)
+		}
+		if m.state != Leaving {
+			c.message(m, Reserved)
+		}
+	}
+	for _, q := range ix.nums {
+		c.queue(q)
+	}
+	c.count("receipts", len(ix.receipts), len(ix.held))
+	c.count("delayed messages", ix.due.inMemory, c.delayed)
+	if c.groups.maxBare = ix.groups.maxBare; c.groups != ix.groups {
+		c.fail("groups: counted %+v, found %+v", ix.groups, c.groups)
+	}
+	if keys := ix.memory.keys.items; keys != nil {
+		keys.Scan(func(it keyItem) bool {
+			if it.m.state == Dropped || it.m.Key() == "" {
+				c.fail("the key index has message %d, which is gone", it.id)
+			}
+			return true
+		})
+	}
+	return c.err
+}
+
+// checker has what Index.Check has found so far.
+type checker struct {
+	ix       *Index
+	reserved map[*Queue]int
+	delayed  int
+	groups   groupMemory
+	err      error
+}
+
+func (c *checker) fail(format string, args ...any) {
+	c.err = errors.Join(c.err, fmt.Errorf("index: "+format, args...))
+}
+
+func (c *checker) count(what string, counted, found int) {
+	if counted != found {
+		c.fail("%s: counted %d, found %d", what, counted, found)
+	}
+}
+
+// message checks m, which was found among the messages of this state.
+func (c *checker) message(m *Message, state State) {
+	if m.state != state {
+		c.fail("message %d has state %d among those of state %d", m.ID, m.state, state)
+	}
+	if m.more.groupHash() != 0 && state != Delayed {
+		if r := m.queue.ring; r == nil || (r.slots[m.ID].group != nil) != (state == Reserved) {
+			c.fail("the slot of message %d does not match its state %d", m.ID, state)
+		}
+	}
+	if keys := &c.ix.memory.keys; m.Key() != "" {
+		if it, _ := keys.items.Get(keyItem{hash: keys.hash(m.queue, m.Key()), id: m.ID}); it.m != m {
+			c.fail("the key index lacks message %d", m.ID)
+		}
+	}
+}
+
+func (c *checker) queue(q *Queue) {
+	var ready, warm int
+	q.scanReady(func(m *Message) bool {
+		c.message(m, Ready)
+		if ready++; m.LSN == 0 {
+			warm++
+		}
+		return true
+	})
+	if q.memDelayed() > 0 {
+		q.delays.set.each(func(m *Message) {
+			c.message(m, Delayed)
+			c.delayed++
+		})
+	}
+	c.count("ready messages", q.readyInMemory(), ready)
+	c.count("warm messages", int(q.warm), warm)
+	c.count("reserved messages", int(q.reserved), c.reserved[q])
+	if q.ring != nil {
+		c.ring(q.ring)
+	}
+}
+
+func (c *checker) ring(r *ring) {
+	found, copies := ring{memory: &c.groups}, make(map[*group]group)
+	for id, s := range r.slots {
+		if r.groups[s.group.hash] != s.group {
+			c.fail("message %d has a slot in a forgotten group", id)
+		}
+		recounted := copies[s.group]
+		found.countSlot(slot{&recounted, s.due}, 1)
+		copies[s.group] = recounted
+	}
+	delivering := 0
+	for hash, g := range r.groups {
+		found.account(g, 1)
+		c.count("slots of a group", int(g.slots), int(copies[g].slots))
+		if r.full(g) || g.ready.head == nil && g.coldFrom == noCold {
+			continue
+		}
+		delivering++
+		if idle, _ := r.idle.Get(hash); idle != g && (g.inBusy == 0 || r.busy[g.inBusy-1] != g) {
+			c.fail("group %x can deliver, but gets no turn", hash)
+		}
+	}
+	c.count("groups that can deliver", r.idle.Len()+len(r.busy), delivering)
+	c.count("bare groups", r.bare, found.bare)
+	c.count("holds", int(r.holds), int(found.holds))
+}
