@@ -44,3 +44,10 @@ func EvictableAndReservedBytes(s *Store) (messages, reservations int64) {
 	defer s.mu.Unlock()
 	return s.ix.Bytes(), s.ix.ReservedBytes()
 }
+
+// LimitReservations sets the limit on all reservations.
+func LimitReservations(s *Store, total int64) {
+	s.lockIndex()
+	defer s.unlockIndex()
+	s.ix.LimitReservations(total)
+}

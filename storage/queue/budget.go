@@ -3,6 +3,8 @@ package queue
 import (
 	"math"
 	"unsafe"
+
+	"qserver/storage/settings"
 )
 
 // Queues and reservations cannot be evicted. Each kind of them has its own budget, so that none can use up the memory of the others or
@@ -69,6 +71,8 @@ type reservationLimit struct {
 	blocked     map[*Queue]struct{} // queues whose waiters were not served
 	refused     int64               // gets
 	lastRefused int64               // Unix ms
+
+	lastHoldsFull int64 // see Index.Holds
 }
 
 // SlotBytes is the unit of the limit on reservations. Each takes one slot, and another for every SlotBytes that its texts take in memory.
@@ -118,16 +122,27 @@ func (ix *Index) LimitReservations(total int64) { ix.limit.total = total }
 // RefusedReservations returns how many gets that limit has refused, and the Unix ms of the last one.
 func (ix *Index) RefusedReservations() (n, last int64) { return ix.limit.refused, ix.limit.lastRefused }
 
-// hasFullShare reports whether q may have no further reservation. A hold counts as one.
-func (ix *Index) hasFullShare(q *Queue) bool {
-	own := int64(q.reserved)
+// Holds returns how many retries hold a group, and the Unix ms when their number last kept a message from being delivered.
+func (ix *Index) Holds() (n, lastFull int64) { return ix.groups.holds, ix.limit.lastHoldsFull }
+
+// hasFullShare reports whether the queue of m may not reserve it. Holds count as reservations only if m could become one.
+func (ix *Index) hasFullShare(m *Message) bool {
+	if ix.limit.total <= 0 {
+		return false
+	}
+	q := m.queue
+	own, free := int64(q.reserved), ix.limit.total-int64(len(ix.held))-ix.limit.extraSlots
 	if own > 0 {
 		own += q.consumers.extraSlots
 	}
-	if q.ring != nil {
-		own += q.ring.holds
+	if own >= queueShare*free {
+		return true
 	}
-	return ix.limit.total > 0 && own >= queueShare*(ix.limit.total-int64(len(ix.held))-ix.limit.extraSlots-ix.groups.holds)
+	full := q.ring != nil && own+q.ring.holds >= queueShare*(free-ix.groups.holds) && ix.GroupLimitOf(m) == settings.GroupOrdered
+	if full {
+		ix.limit.lastHoldsFull = ix.now
+	}
+	return full
 }
 
 func (l *reservationLimit) block(q *Queue) {

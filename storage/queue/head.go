@@ -20,6 +20,10 @@ func (ix *Index) head(q *Queue, skipSuspects bool) (m *Message, refill bool) {
 		} else {
 			m, refill = q.first()
 		}
+		if r := q.ring; r != nil && !r.ungroupedNext && m != nil && ix.hasFullShare(m) {
+			r.ungroupedNext = true // those messages need no room for a hold
+			continue
+		}
 		if m == nil || m.Expire == 0 || m.Expire > ix.now || ix.following {
 			return m, refill
 		}
