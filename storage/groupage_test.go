@@ -86,3 +86,32 @@ func TestAgeBehindFewOfManyHeldGroups(t *testing.T) {
 		}
 	})
 }
+
+func TestAgeOfOneBlockedGroupAmongMany(t *testing.T) {
+	for _, held := range []bool{true, false} {
+		t.Run(fmt.Sprint("held=", held), func(t *testing.T) {
+			groupStates(t, func(t *testing.T, s *storage.Store, settle func() *storage.Store) {
+				const running, age = 300, 10 * time.Second
+				c := s.NewSession()
+				putOrdered(t, c, "old", 1, 2)
+				var heldFor time.Duration
+				if held {
+					heldFor = age
+					reserveBodies(t, c, 1)
+					noErrors(t, c.Release(q, storage.Pick{}, time.Hour), c.Commit())
+				}
+				time.Sleep(age)
+				putOrdered(t, c, "new", running, 2)
+				s = settle()
+				reserveBodies(t, s.NewSession(), running+1)
+				synctest.Wait()
+				for range 20 {
+					if st, _ := s.Queue(q); st.Age != age || st.HeldAge != heldFor {
+						t.Fatalf("the age is %v, and %v in held groups; want %v and %v", st.Age, st.HeldAge, age, heldFor)
+					}
+				}
+				noErrors(t, storage.CheckIndex(s))
+			})
+		})
+	}
+}

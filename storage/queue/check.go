@@ -97,7 +97,7 @@ func (c *checker) queue(q *Queue) {
 }
 
 func (c *checker) ring(r *ring) {
-	found, copies := ring{memory: &c.groups}, make(map[*group]group)
+	found, copies := ring{memory: &c.groups, limit: r.limit}, make(map[*group]group)
 	for id, s := range r.slots {
 		if r.groups[s.group.hash] != s.group {
 			c.fail("message %d has a slot in a forgotten group", id)
@@ -110,6 +110,15 @@ func (c *checker) ring(r *ring) {
 	for hash, g := range r.groups {
 		found.account(g, 1)
 		c.count("slots of a group", int(g.slots), int(copies[g].slots))
+		c.count("holds of a group", int(g.holds), int(copies[g].holds))
+		refiled := *g
+		refiled.inAges = 0
+		if found.fileAge(&refiled); refiled.inAges != 0 {
+			want := groupAge{(*found.agesOf(&refiled))[refiled.inAges-1].since, g}
+			if g.inAges == 0 || (*r.agesOf(g))[g.inAges-1] != want {
+				c.fail("the age of group %x is out of date", hash)
+			}
+		}
 		if r.full(g) || g.ready.head == nil && g.coldFrom == noCold {
 			continue
 		}
@@ -119,6 +128,8 @@ func (c *checker) ring(r *ring) {
 		}
 	}
 	c.count("groups that can deliver", r.idle.Len()+len(r.busy), delivering)
+	c.count("ages of held groups", len(r.heldAges), len(found.heldAges))
+	c.count("ages of running groups", len(r.runningAges), len(found.runningAges))
 	c.count("bare groups", r.bare, found.bare)
 	c.count("holds", int(r.holds), int(found.holds))
 }

@@ -1,6 +1,9 @@
 package queue
 
-import "unsafe"
+import (
+	"time"
+	"unsafe"
+)
 
 // This file decides when a queue is failing; problems, metrics and alerts report its verdict. Either of two signs suffices, once it has
 // lasted failingAfter:
@@ -60,8 +63,9 @@ type Health struct {
 	FailureRate float64 // the failed share of recent attempts, 0 to 1; 0 for an idle queue that is not failing
 	RateWeight  float64 // the weight of FailureRate in a mean over queues: about the attempts of the last minutes
 
-	GroupsFull bool  // see Index.GroupsFull
-	HeldGroups int64 // retries that hold an ordered group
+	GroupsFull bool          // see Index.GroupsFull
+	HeldGroups int64         // retries that hold an ordered group
+	HeldAge    time.Duration // of the oldest ready message behind such a retry
 }
 
 // HealthOf returns the health of q at now, Unix ms.
@@ -69,6 +73,9 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	h := Health{Unreadable: q.unreadable}
 	if q.ring != nil {
 		h.GroupsFull, h.HeldGroups = ix.GroupsFull(q), q.ring.holds
+		if at := q.ring.heldAges.oldest(q.ColdReady() > 0); at != 0 {
+			h.HeldAge = time.Duration(max(0, now-at)) * time.Millisecond
+		}
 	}
 	use := q.consumers
 	if use == nil {

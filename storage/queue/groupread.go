@@ -116,6 +116,7 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	if g != nil && r.full(g) {
 		if g.coldSince == 0 && len(read.Rows) > 0 { // after a start, nothing else tells how long its messages have waited
 			g.coldSince = read.Rows[0].Since()
+			r.fileAge(g)
 		}
 		return
 	}

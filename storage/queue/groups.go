@@ -123,6 +123,7 @@ func (r *ring) countSlot(s slot, n int32) {
 	s.group.slots += n
 	r.memory.slots += int64(n)
 	if s.held() {
+		s.group.holds += n
 		r.holds += int64(n)
 		r.memory.holds += int64(n)
 	}

@@ -24,6 +24,8 @@ type ring struct {
 	idle   btree.Map[uint64, *group]
 	busy   busyGroups
 
+	heldAges, runningAges groupAges
+
 	cursor        uint64
 	behind, ahead uint64 // the known arc
 	turns         uint64
@@ -53,9 +55,12 @@ type group struct {
 	turn      uint64 // of its latest delivery
 
 	slots      int32
+	holds      int32               // of its slots
 	limit      settings.GroupLimit // the option of its latest delivery
 	inBusy     int32               // its index in ring.busy, plus one
+	inAges     int32               // the same in ring.agesOf
 	isIdle     bool
+	isHeld     bool
 	staleReads uint8 // reads in a row that found only rows which are out of date
 }
 
@@ -68,10 +73,10 @@ type groupMemory struct {
 
 // Costs in bytes, including the entries in the ring.
 const (
-	ringCost         = 680 // with its first slot
+	ringCost         = 744 // with its first slot
 	messageGroupCost = 176
 	laneCost         = 200 // of a lane with several messages
-	slotCost         = 56 + messageGroupCost
+	slotCost         = 72 + messageGroupCost
 )
 
 // LimitGroups sets how much memory the groups of all queues may take that have neither slots nor messages in memory. The others are
@@ -155,6 +160,7 @@ func (r *ring) file(g *group) {
 	case g.inBusy != 0:
 		heap.Remove(&r.busy, int(g.inBusy-1))
 	}
+	r.fileAge(g)
 	if g.slots == 0 {
 		g.name = ""
 	}
@@ -170,6 +176,7 @@ func (r *ring) shrink() {
 	n := len(r.groups) + len(r.slots)
 	if r.mostEntries = max(r.mostEntries, n); n < r.mostEntries/4-16 {
 		r.groups, r.slots, r.busy = maps.Collect(maps.All(r.groups)), maps.Collect(maps.All(r.slots)), append(busyGroups(nil), r.busy...)
+		r.heldAges, r.runningAges = append(groupAges(nil), r.heldAges...), append(groupAges(nil), r.runningAges...)
 		r.mostEntries = n
 	}
 }
@@ -295,36 +302,6 @@ func (r *ring) eachInTurn(use func(*group) bool) {
 	for i := 0; more && i < min(left, len(r.busy)); i++ {
 		more = use(r.busy[i])
 	}
-}
-
-// oldest is when the oldest ready message of the groups became deliverable, Unix ms; 0: there is none. With many groups, it is an
-// estimate from those that are served next, and from a sample of those with slots, which may be full. cold says whether the queue has cold
-// messages: a group does not notice when its own are removed.
-func (r *ring) oldest(cold bool) (at int64) {
-	look := func(g *group) bool {
-		if at = earlier(at, g.ready.oldest()); cold && g.coldFrom != noCold {
-			at = earlier(at, g.coldSince)
-		}
-		return true
-	}
-	if len(r.groups) > groupsLooked {
-		r.eachInTurn(look)
-		looked := 0
-		for _, s := range r.slots { // many held groups have no ready message, so the sample grows until it has one
-			if looked++; looked > holdsLooked || looked > groupsLooked && at != 0 {
-				break
-			}
-			look(s.group)
-		}
-	} else {
-		for _, g := range r.groups {
-			look(g)
-		}
-	}
-	if cold && !r.whole() {
-		at = earlier(at, r.coldSince)
-	}
-	return at
 }
 
 // busyGroups is a heap of the groups that have slots and can deliver.

@@ -1,0 +1,104 @@
+package queue
+
+import "container/heap"
+
+// A group at its limit gets no turns, so its messages can grow old unseen. The groups that have slots and ready messages are therefore kept
+// in order of age: in ring.heldAges if a retry blocks them, and otherwise in ring.runningAges.
+
+// groupAges is a heap of groups, oldest first.
+type groupAges []groupAge
+
+type groupAge struct {
+	since int64 // Unix ms
+	group *group
+}
+
+func (r *ring) agesOf(g *group) *groupAges {
+	if g.isHeld {
+		return &r.heldAges
+	}
+	return &r.runningAges
+}
+
+// fileAge updates the entry of g.
+func (r *ring) fileAge(g *group) {
+	var since int64
+	if g.slots > 0 {
+		if since = g.oldestCold(); g.ready.head != nil {
+			since = earlier(since, g.ready.head.since())
+		}
+	}
+	held := g.holds > 0 && r.full(g)
+	if g.inAges != 0 && (since == 0 || held != g.isHeld) {
+		heap.Remove(r.agesOf(g), int(g.inAges-1))
+	}
+	if g.isHeld = held; since == 0 {
+		return
+	}
+	ages := r.agesOf(g)
+	if g.inAges == 0 {
+		ages.Push(g)
+	}
+	(*ages)[g.inAges-1].since = since
+	heap.Fix(ages, int(g.inAges-1))
+}
+
+func (g *group) oldestCold() int64 {
+	if g.coldFrom == noCold {
+		return 0
+	}
+	return g.coldSince
+}
+
+// oldest is when the oldest ready message of g became deliverable, Unix ms; 0: there is none. cold says whether the queue has cold
+// messages: a group does not notice when its own are removed.
+func (g *group) oldest(cold bool) int64 {
+	if cold {
+		return earlier(g.ready.oldest(), g.oldestCold())
+	}
+	return g.ready.oldest()
+}
+
+// oldest is group.oldest for all groups. For many groups without slots, it is an estimate from those that are served next.
+func (r *ring) oldest(cold bool) int64 {
+	at := earlier(r.heldAges.oldest(cold), r.runningAges.oldest(cold))
+	r.eachInTurn(func(g *group) bool {
+		at = earlier(at, g.oldest(cold))
+		return true
+	})
+	if cold && !r.whole() {
+		at = earlier(at, r.coldSince)
+	}
+	return at
+}
+
+// oldest looks beyond the first group, whose cold messages may be gone.
+func (h groupAges) oldest(cold bool) (at int64) {
+	for i, age := range h[:min(len(h), holdsLooked)] {
+		if at = earlier(at, age.group.oldest(cold)); at != 0 && i >= groupsLooked {
+			break
+		}
+	}
+	return at
+}
+
+func (h groupAges) Len() int           { return len(h) }
+func (h groupAges) Less(i, j int) bool { return h[i].since < h[j].since }
+
+func (h groupAges) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].group.inAges, h[j].group.inAges = int32(i+1), int32(j+1)
+}
+
+func (h *groupAges) Push(x any) {
+	g := x.(*group)
+	*h = append(*h, groupAge{group: g})
+	g.inAges = int32(len(*h))
+}
+
+func (h *groupAges) Pop() any {
+	last := len(*h) - 1
+	g := (*h)[last].group
+	(*h)[last], g.inAges, *h = groupAge{}, 0, (*h)[:last]
+	return g
+}
