@@ -111,6 +111,23 @@ func TestStuckQueueBlamesItsGroups(t *testing.T) {
 	})
 }
 
+func TestHeldGroupInAWorkingQueue(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.succeed(50)
+		for range 2 {
+			s.call("POST", "messages", `{"group": "a", "group_limit": "ordered"}`)
+		}
+		s.fail(1, "boom", time.Hour)
+		for _, want := range []string{"", "held"} {
+			time.Sleep(200 * time.Second)
+			s.succeed(50)
+			if got := s.problems(); got != want {
+				s.Errorf("the problems are %q, want %q", got, want)
+			}
+		}
+	})
+}
+
 func TestJobKeys(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.want("GET keys?key=a", "", 404, `no message with the key \"a\"`)

@@ -507,7 +507,7 @@ components:
       additionalProperties: false
       required: [kind, level]
       properties:
-        kind: {enum: [no_worker, failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, dead, paused, disk, memory, out_of_memory, damaged, connections, follower, certificate]}
+        kind: {enum: [no_worker, failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, held, dead, paused, disk, memory, out_of_memory, damaged, connections, follower, certificate]}
         level: {enum: [stop, warn, note], description: "stop: processing has stalled; warn: needs attention soon; note: informational"}
         queue: {type: string, description: "a queue, or a paused pattern such as mail*"}
         queue_escaped: {type: string}
@@ -522,7 +522,7 @@ components:
         client: {type: string, description: "the client that showed the last such sign"}
         held_ms: {type: integer, description: "age of the oldest reservation in a stuck queue"}
         groups_full: {type: boolean, description: "of a stuck queue, as in Queue"}
-        held_groups: {type: integer, description: "of a stuck queue, as in Queue"}
+        held_groups: {type: integer, description: "of a stuck or held queue, as in Queue; of all queues if they cause a memory problem"}
         retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0"}
         failure_rate: {type: number, description: "of a failing queue, as in Queue"}
         handled_per_s: {type: number}
@@ -561,7 +561,7 @@ components:
         dead: {type: integer}
         bytes: {type: integer, description: "total body size of live messages"}
         paused: {$ref: "#/components/schemas/Paused"}
-        problem: {enum: [no_worker, failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, paused, dead], description: "the problem reported by /summary, if any"}
+        problem: {enum: [no_worker, failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, held, paused, dead], description: "the problem reported by /summary, if any"}
         retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0"}
         groups_full: {type: boolean, description: "all ready messages wait behind the limits of their groups"}
         held_groups: {type: integer, description: "ordered groups that wait for a retry; omitted if 0"}

@@ -13,6 +13,7 @@ const (
 	aloneFor   = time.Minute     // messages wait, and nobody has taken one for so long
 	stuckFor   = 5 * time.Minute // messages wait, and none has been done for so long, and for three times the usual time
 	growingFor = 5 * time.Minute // the oldest message waits for so long, and more arrive than leave
+	heldFor    = 5 * time.Minute // a message in a held group has waited for so long
 	overdueFor = time.Hour       // a message is reserved for so long, and for ten times the usual time
 	pausedLong = time.Hour
 	expiredFor = time.Hour       // after the last message that expired
@@ -21,7 +22,7 @@ const (
 )
 
 // The kinds of problems that queues have, the gravest first.
-var kindsOfProblems = []string{"no_worker", "failing", "stuck", "unsafe_acks", "refused", "corrupt", "growing", "expired_early", "expired", "overdue", "paused", "dead"}
+var kindsOfProblems = []string{"no_worker", "failing", "stuck", "unsafe_acks", "refused", "corrupt", "growing", "expired_early", "expired", "overdue", "held", "paused", "dead"}
 
 // leads says whether this server delivers messages. Only such a server knows of workers.
 func (h *Handler) leads() bool { return !errors.Is(h.Store.Writable(), storage.ErrReadOnly) }
@@ -51,6 +52,8 @@ func (h *Handler) problemKind(q *storage.QueueStats, now time.Time, leads bool) 
 		return "expired", since
 	case q.OldestReserved > overdueFor && q.OldestReserved > 10*h.usualWork(q.Name):
 		return "overdue", now.Add(-q.OldestReserved)
+	case waiting && q.HeldAge > heldFor:
+		return "held", now.Add(-q.HeldAge)
 	case q.Pause.Reserve && q.Ready+q.Retrying+q.Dead > 0, q.Pause.Enqueue:
 		return "paused", time.UnixMilli(q.Pause.Since)
 	case q.Dead > q.Provisional:
@@ -73,7 +76,12 @@ func storeProblems(st *storage.Stats, lastRefused, now time.Time) (problems []Pr
 	if st.QueuesFull && now.Sub(st.LastNoMemory) >= refusedFor {
 		problems = append(problems, Problem{Kind: "memory", Level: "warn", Text: queuesFull})
 	}
-	if now.Sub(st.LastReservationLimit) < refusedFor {
+	if now.Sub(st.LastHoldLimit) < refusedFor {
+		problems = append(problems, Problem{Kind: "memory", Level: "warn", HeldGroups: st.Holds,
+			Text: fmt.Sprintf("ordered jobs wait because too many groups are held by retries (%d now, and %d reservations): "+
+				"fix the failures and run qserver retries QUEUE -now, or raise -memory", st.Holds, st.Reserved)})
+	}
+	if now.Sub(st.LastReservationLimit) < refusedFor && st.LastReservationLimit.After(st.LastHoldLimit) {
 		problems = append(problems, Problem{Kind: "memory", Level: "warn",
 			Text: fmt.Sprintf("gets refused because too many messages are reserved (%d now): ack or release them, or raise -memory", st.Reserved)})
 	}
@@ -110,6 +118,9 @@ func (h *Handler) problemOf(q *storage.QueueStats, now time.Time, leads bool) *P
 	case "stuck":
 		p.Level, p.HeldMS = "stop", q.OldestReserved.Milliseconds()
 		p.GroupsFull, p.HeldGroups = q.GroupsFull, q.HeldGroups
+	case "held":
+		p.HeldGroups = q.HeldGroups
+		p.Text = fmt.Sprintf("%s: messages wait in groups that are held by a retry (%d held)", p.Queue, q.HeldGroups)
 	case "failing":
 		p.Level, p.Failures, p.Retrying, p.Error = "stop", q.Failures, q.Retrying, text(q.TopError)
 		p.FailureRate, p.Handled = rounded(q.FailureRate), q.TotalHandled

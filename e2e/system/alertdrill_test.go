@@ -61,6 +61,13 @@ func (d *drill) put(jobs ...string) {
 	harness.PipeTo(d.t, strings.Join(jobs, "\n"), "put", "NAME", "-lines", "-admin", d.HTTP)
 }
 
+// holdGroup watches a new server, on which job b of the ordered group g waits for the retry of job a.
+func (d *drill) holdGroup() {
+	d.watch(d.node())
+	const set = "set NAME/group=g/group_limit=ordered 0 0 1"
+	d.send(set, "a", set, "b", "get NAME", "set NAME/fail/delay=3600 0 0 4", "boom")
+}
+
 // delivers takes and acks exactly these jobs.
 func (d *drill) delivers(jobs ...string) {
 	d.t.Helper()

@@ -137,9 +137,7 @@ var drills = map[string]func(*drill){
 		d.delivers("a")
 	},
 	"Stuck behind a group": func(d *drill) {
-		d.watch(d.node())
-		const set = "set NAME/group=g/group_limit=ordered 0 0 1"
-		d.send(set, "a", set, "b", "get NAME", "set NAME/fail/delay=3600 0 0 4", "boom")
+		d.holdGroup()
 		worker := harness.MustDial(d.t, d.Addr)
 		fmt.Fprint(worker, "get NAME/t=3600000\r\n")
 		d.watch(d.Process)
@@ -149,6 +147,26 @@ var drills = map[string]func(*drill){
 		worker.Close()
 		d.shows("qserver queue NAME", "0 waiting")
 		d.fix("qserver retries NAME -now")
+		d.delivers("a", "b")
+	},
+	"Stuck behind a group with polling workers": func(d *drill) {
+		d.holdGroup()
+		d.watch(d.Process)
+		d.send("get NAME")
+		d.fires()
+		(&drill{Process: d.Process, t: d.t, alert: "QserverNoWorker"}).clears()
+		d.fix("qserver retries NAME -now")
+		d.delivers("a", "b")
+	},
+	"GroupsHeld": func(d *drill) {
+		d.holdGroup()
+		d.put("other")
+		d.delivers("other")
+		d.check("qserver queue NAME", "held by 1 until")
+		d.check("qserver retries NAME", "boom")
+		d.fires()
+		d.values = []string{"GROUP", "g"}
+		d.fix("qserver retries NAME -group GROUP -now")
 		d.delivers("a", "b")
 	},
 	"Failing": func(d *drill) {

@@ -24,6 +24,7 @@ groups:
           qserver_queue_messages{state="ready"} > 0
             unless ignoring (state) qserver_queue_waiting_consumers > 0
             unless ignoring (state) qserver_queue_working_consumers > 0
+            unless ignoring (state) qserver_queue_groups_full == 1
             unless ignoring (state) increase(qserver_queue_delivered_total[5m]) > 0
             unless ignoring (state) max_over_time(qserver_queue_paused[5m]) == 1
             and ignoring (state) qserver_queue_oldest_age_seconds > 300
@@ -34,13 +35,14 @@ groups:
           summary: 'Queue {{ $labels.queue }} has {{ $value }} messages and no worker'
           runbook: docs/alerts.md#qservernoworker
 
-      # A worker that polls and returns each job at once shows only in the deliveries.
+      # A worker that polls and returns each job at once shows only in the deliveries. One that polls full groups does not show at all.
       - alert: QserverStuck
         expr: |
           qserver_queue_messages{state="ready"} > 0
             and ignoring (state) (
               qserver_queue_waiting_consumers + qserver_queue_working_consumers > 0
               or increase(qserver_queue_delivered_total[5m]) > 0
+              or qserver_queue_groups_full == 1
             )
             unless ignoring (state) increase(qserver_queue_acked_total[15m]) > 0
             unless ignoring (state) max_over_time(qserver_queue_paused[15m]) == 1
@@ -62,6 +64,15 @@ groups:
         annotations:
           summary: 'Jobs in queue {{ $labels.queue }} are failing{{ if $value }}: {{ $value | humanizePercentage }} of recent attempts{{ end }}'
           runbook: docs/alerts.md#qserverfailing
+
+      # The window bridges the attempts, during which a group is not held. "for" is longer, so one short backoff in an old backlog does not count.
+      - alert: QserverGroupsHeld
+        expr: max_over_time(qserver_queue_oldest_held_seconds[5m]) > 300 unless qserver_queue_paused == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A message in a held group of queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}'
+          runbook: docs/alerts.md#qservergroupsheld
 
       - alert: QserverEnqueuesRefused
         expr: increase(qserver_enqueues_refused_total[5m]) > 0

@@ -175,6 +175,42 @@ tests:
           - exp_labels: {state: ready, severity: critical, instance: a, job: qserver, queue: mail}
             exp_annotations: {summary: 'Queue mail has 5 messages and no worker', runbook: 'docs/alerts.md#qservernoworker'}
 
+  - name: workers that poll full groups
+    interval: 1m
+    input_series:
+      - {series: 'qserver_queue_messages{instance="a", job="qserver", queue="mail", state="ready"}', values: '5x30'}
+      - {series: 'qserver_queue_groups_full{instance="a", job="qserver", queue="mail"}', values: '1x30'}
+      - {series: 'qserver_queue_delivered_total{instance="a", job="qserver", queue="mail"}', values: '1x30'}
+      - {series: 'qserver_queue_acked_total{instance="a", job="qserver", queue="mail"}', values: '0x30'}
+      - {series: 'qserver_queue_oldest_age_seconds{instance="a", job="qserver", queue="mail"}', values: '0+60x30'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: QserverNoWorker}
+      - eval_time: 20m
+        alertname: QserverStuck
+        exp_alerts:
+          - exp_labels: {state: ready, severity: critical, instance: a, job: qserver, queue: mail}
+            exp_annotations: {summary: 'Queue mail has 5 messages, but its workers ack none', runbook: 'docs/alerts.md#qserverstuck'}
+
+  - name: a held group whose retry runs and fails again
+    interval: 1m
+    input_series:
+      - {series: 'qserver_queue_oldest_held_seconds{instance="a", job="qserver", queue="mail"}', values: '0+60x11 0 780+60x10'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: QserverGroupsHeld}
+      - eval_time: 20m
+        alertname: QserverGroupsHeld
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, job: qserver, queue: mail}
+            exp_annotations: {summary: 'A message in a held group of queue mail has waited for 20m 0s', runbook: 'docs/alerts.md#qservergroupsheld'}
+
+  - name: one short backoff in an old backlog
+    interval: 1m
+    input_series:
+      - {series: 'qserver_queue_oldest_held_seconds{instance="a", job="qserver", queue="mail"}', values: '0 3600 0x20'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: QserverGroupsHeld}
+      - {eval_time: 12m, alertname: QserverGroupsHeld}
+
   - name: a worker that is busy with one long job
     interval: 1m
     input_series:
