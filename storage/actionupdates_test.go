@@ -189,3 +189,18 @@ func TestDeleteOfGroupThatComesDue(t *testing.T) {
 		k.wantAfterAction(a.ID, "other")
 	})
 }
+
+func TestDeleteOfDelayedSparesUpdateThatFails(t *testing.T) {
+	withKeys(t, func(k *keyTest) {
+		k.setLater("a", "old-a", time.Second)
+		k.setLater("b", "old-b", 2*time.Second)
+		k.setLater("c", "old-c", time.Hour)
+		k.ok(k.c.Commit())
+		id := k.startSlowly(storage.ActionRequest{Do: storage.Delete, State: storage.Delayed, Expect: 3})
+		time.Sleep(3 * time.Second)
+		k.set("b", "new-b")
+		k.ok(k.c.Commit())
+		k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: storage.ByDelay, Delay: 5 * time.Minute}))
+		k.wantAfterAction(id, "new-b")
+	})
+}

@@ -131,18 +131,28 @@ func (s *Store) decide(mv *move, c *confirmation) error {
 	return nil
 }
 
-// admitUpdateLocked reports whether the ready message old may be updated in place by p, and if so notes the update.
-func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
-	if len(as.deletes)+len(as.confirmations) == 0 {
-		return true
-	}
-	name, row := old.Queue().Name, old.Row()
-	row.More = new(*row.More)
-	row.Body, row.Deliveries, row.More.Trace, row.More.Error = p.Body, 0, p.Trace, nil
-	if slices.ContainsFunc(as.deletes, func(mv *move) bool { return mv.queue == name && mv.state == Ready && mv.covers(&row) }) {
+// mayDeleteUpdate reports whether this delete could remove old after p has updated it in place.
+func (mv *move) mayDeleteUpdate(old *queue.Message, p *PutRequest) bool {
+	sel, row := mv.selection, old.Row()
+	if sel.filter.GroupName != "" && sel.filter.GroupName != p.Group || sel.state == Delayed && row.Due == 0 {
 		return false
 	}
-	noted := 0
+	// A job that has come due is delayed again if it fails, with an error that is not known yet. A large body is not searched under the lock.
+	if sel.state == Delayed || len(p.Body) > 64<<10 {
+		sel.match = nil
+	}
+	row.More = new(*row.More)
+	row.Body, row.Deliveries, row.More.Trace, row.More.Error = p.Body, 0, p.Trace, nil
+	return sel.covers(&row)
+}
+
+// admitUpdateLocked reports whether the ready message old may be updated in place by p, and if so notes the update.
+func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
+	name := old.Queue().Name
+	if slices.ContainsFunc(as.deletes, func(mv *move) bool { return mv.queue == name && mv.mayDeleteUpdate(old, p) }) {
+		return false
+	}
+	noted, row := 0, old.Row()
 	for _, c := range as.confirmations {
 		group := c.of.Filter.GroupName
 		if c.updated != nil && c.of.Queue == name && c.of.State <= Delayed && arrival(&row) <= c.until && (group == "" || group == p.Group) {
