@@ -65,6 +65,7 @@ func TestClusterLocal(t *testing.T) {
 			if err := tt.end(in, script.Process); err != nil {
 				t.Fatal(err)
 			}
+			defer time.AfterFunc(harness.Timeout, func() { syscall.Kill(group, syscall.SIGKILL) }).Stop()
 			if script.Wait(); script.ProcessState.ExitCode() != tt.code {
 				t.Errorf("%v, want exit code %d\n%s", script.ProcessState, tt.code, out)
 			}
