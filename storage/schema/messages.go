@@ -1,0 +1,195 @@
+package schema
+
+import (
+	"encoding/binary"
+	"errors"
+
+	"qserver/internal/bulk"
+	"qserver/storage/queue"
+)
+
+// MessageKey is a message's key: queue, lane, order (priority or due time), id.
+func MessageKey(q uint32, lane queue.TreeLane, order, id uint64) []byte {
+	b := make([]byte, 0, 21)
+	b = append(binary.BigEndian.AppendUint32(b, q), byte(lane))
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, order), id)
+}
+
+// The key of a ready message that has a position has it before its ID.
+const (
+	messageKeyLen    = 21
+	positionedKeyLen = messageKeyLen + 8
+)
+
+// DecodeMessageKey returns the order and the ID of a message. See also PlaceInOrder.
+func DecodeMessageKey(key []byte) (order, id uint64, err error) {
+	if len(key) != messageKeyLen && len(key) != positionedKeyLen {
+		return 0, 0, errMessageKey
+	}
+	return binary.BigEndian.Uint64(key[5:]), binary.BigEndian.Uint64(key[len(key)-8:]), nil
+}
+
+// PlaceInOrder returns the number that sorts a valid key among those of the same order: the position if it has one, otherwise the ID.
+func PlaceInOrder(key []byte) uint64 { return binary.BigEndian.Uint64(key[13:]) }
+
+// NeedsIDRow reports whether the message with this key has a row in the table IDs, because its ID does not tell where it lies.
+func NeedsIDRow(key []byte) bool {
+	return LaneOf(key) != queue.LaneReady || len(key) == positionedKeyLen
+}
+
+// AppendReadyKey appends the key of a message in the ready lane. position is 0 if it has none.
+func AppendReadyKey(b []byte, q uint32, order, position, id uint64) []byte {
+	b = append(binary.BigEndian.AppendUint32(b, q), byte(queue.LaneReady))
+	if b = binary.BigEndian.AppendUint64(b, order); position != 0 {
+		b = binary.BigEndian.AppendUint64(b, position)
+	}
+	return binary.BigEndian.AppendUint64(b, id)
+}
+
+var errMessageKey = errors.New("message row: wrong key length")
+
+// LaneOf returns the lane in which a message's key lies.
+func LaneOf(key []byte) queue.TreeLane { return queue.TreeLane(key[4]) }
+
+// MaxMessageOverhead is what a message's key and value have beside its body and its fields at most, bytes.
+const MaxMessageOverhead = 21 + 6*10
+
+// hasFields is the bit of a message's flags that says that its fields lie in front of its body. The client's flags have 32 bits.
+const hasFields = 1 << 32
+
+// AppendMessageKey appends the key under which row belongs: in the delayed lane while it has a due time, past or not.
+func AppendMessageKey(b []byte, row *queue.Row) []byte {
+	lane, order := queue.LaneDelayed, uint64(row.Due)
+	if row.Died != 0 {
+		lane, order = queue.LaneDead, row.Died
+	} else if row.Due == 0 {
+		return AppendReadyKey(b, row.Queue, row.Order(), row.Position(), row.ID)
+	}
+	b = append(binary.BigEndian.AppendUint32(b, row.Queue), byte(lane))
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(b, order), row.ID)
+}
+
+// TimeKeys are the keys of a message's rows in the time table.
+func TimeKeys(row *queue.Row) (keys []queue.TimeKey) {
+	if row.Due != 0 {
+		keys = append(keys, queue.TimeKey{At: row.Due, ID: row.ID, Kind: queue.TimeDue})
+	}
+	if row.Expire != 0 {
+		keys = append(keys, queue.TimeKey{At: row.Expire, ID: row.ID, Kind: queue.TimeExpire})
+	}
+	return keys
+}
+
+// LaneGroup is what the keys of all messages in a lane of a queue begin with.
+func LaneGroup(q uint32, lane queue.TreeLane) []byte {
+	return append(binary.BigEndian.AppendUint32(make([]byte, 0, 5), q), byte(lane))
+}
+
+// MessageKeys is PossibleKeys for a message without a position or a group.
+func MessageKeys(q, pri uint32, due int64, id uint64) [][]byte {
+	return PossibleKeys(q, uint64(pri), 0, due, id)
+}
+
+// PossibleKeys are the keys under which a message's row may lie, the likelier one first.
+func PossibleKeys(q uint32, order, position uint64, due int64, id uint64) [][]byte {
+	ready := AppendReadyKey(make([]byte, 0, positionedKeyLen), q, order, position, id)
+	if due == 0 {
+		return [][]byte{ready}
+	}
+	return [][]byte{MessageKey(q, queue.LaneDelayed, uint64(due), id), ready}
+}
+
+// AppendMessage appends the value of a message's row.
+func AppendMessage(b []byte, r *queue.Row) []byte {
+	u := binary.AppendUvarint
+	flags := uint64(r.Flags)
+	if r.More != nil {
+		flags |= hasFields
+	}
+	if r.Apart {
+		flags |= bodyApart
+	}
+	b = u(u(u(b, r.Order()), flags), uint64(r.Deliveries))
+	b = u(u(u(b, uint64(r.Enqueued)), uint64(r.Due)), uint64(r.Expire))
+	if r.More != nil {
+		more := queue.AppendFields(make([]byte, 0, 128), r.More)
+		b = append(u(b, uint64(len(more))), more...)
+	}
+	if r.Apart {
+		return u(b, uint64(r.Size))
+	}
+	return bulk.Append(b, r.Body)
+}
+
+// NoMessage is a value for DecodeMessage where only the key is of interest.
+var NoMessage = make([]byte, 6)
+
+// DecodeMessage decodes a message; Body points into b, or is nil if it is stored apart.
+func DecodeMessage(key, b []byte) (queue.Row, error) {
+	order, id, err := DecodeMessageKey(key)
+	if err != nil {
+		return queue.Row{}, err
+	}
+	r := queue.Row{ID: id, Queue: binary.BigEndian.Uint32(key)}
+	d := fields{b: b}
+	if LaneOf(key) == queue.LaneDead {
+		r.Died = order
+	}
+	_, r.Pri = queue.SplitOrder(d.u())
+	flags := d.u()
+	r.Flags, r.Deliveries = uint32(flags), uint32(d.u())
+	r.Enqueued, r.Due, r.Expire = int64(d.u()), int64(d.u()), int64(d.u())
+	if flags&hasFields != 0 {
+		r.More = d.more()
+	} else if len(key) == positionedKeyLen { // NoMessage
+		r.More = &queue.Fields{Position: PlaceInOrder(key)}
+	}
+	if r.Apart = flags&bodyApart != 0; r.Apart {
+		r.Size = uint32(d.u())
+		return r, d.end("message row")
+	}
+	r.Body, r.Size = d.b, uint32(len(d.b))
+	d.b = nil
+	return r, d.end("message row")
+}
+
+// TimeKey is the key of a row in the table Times.
+func TimeKey(k queue.TimeKey) []byte { return AppendTimeKey(make([]byte, 0, 17), k) }
+
+// AppendTimeKey appends a TimeKey.
+func AppendTimeKey(b []byte, k queue.TimeKey) []byte {
+	b = binary.BigEndian.AppendUint64(b, uint64(k.At))
+	return append(binary.BigEndian.AppendUint64(b, k.ID), byte(k.Kind))
+}
+
+// AppendTime appends the value of a row in the table Times.
+func AppendTime(b []byte, row *queue.Row) []byte {
+	u := binary.AppendUvarint
+	b = u(u(u(u(b, uint64(row.Queue)), row.Order()), uint64(row.Size)), uint64(row.Due))
+	if stamp := row.Stamp(); row.Position() != 0 {
+		b = u(u(b, stamp), row.Position())
+	} else if stamp != row.ID {
+		b = u(b, stamp)
+	}
+	return b
+}
+
+// DecodeTime decodes a row of the table Times.
+func DecodeTime(key, b []byte) (queue.TimeRow, error) {
+	if len(key) != 17 {
+		return queue.TimeRow{}, errors.New("time row: wrong key length")
+	}
+	t := queue.TimeRow{TimeKey: queue.TimeKey{At: int64(binary.BigEndian.Uint64(key)),
+		ID: binary.BigEndian.Uint64(key[8:]), Kind: queue.TimeKind(key[16])}}
+	d := fields{b: b}
+	t.Queue = uint32(d.u())
+	t.GroupHash, t.Pri = queue.SplitOrder(d.u())
+	t.Size, t.Due = uint32(d.u()), int64(d.u())
+	if t.Stamp = t.ID; len(d.b) > 0 {
+		t.Stamp = d.u()
+	}
+	if len(d.b) > 0 {
+		t.Position = d.u()
+	}
+	return t, d.end("time row")
+}
