@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -28,6 +29,7 @@ type openLoop struct {
 	asked    atomic.Int64  // gets within the window
 	cpuTime  time.Duration // the server's within the window, 0 if it is not known
 	cpu      any           // the server's share of a core within the window, nil if it is not known
+	cutoff   atomic.Int64  // the first message that was not due at endWindow; 0 until then
 	stop     atomic.Bool   // nothing more is to be stored
 	quit     atomic.Bool   // nothing more is to be taken
 }
@@ -57,8 +59,19 @@ func (o *openLoop) counts(id int64) bool { return id >= o.messages(o.warm) }
 // messages is how many there are within a time.
 func (o *openLoop) messages(d time.Duration) int64 { return int64(d.Seconds() * o.perSecond) }
 
-// run stores all messages, waits until they were taken, and checks them.
+// endWindow ends the window early. Unlike with stop, overdue messages are still stored, so a stall at the end is measured.
+func (o *openLoop) endWindow() { o.cutoff.Store(o.messages(time.Since(o.begin)) + 1) }
+
+// run delivers all messages and checks them.
 func (o *openLoop) run(ctx context.Context) error {
+	if err := o.deliver(ctx, func() { o.watch(ctx) }); err != nil {
+		return err
+	}
+	return errors.Join(context.Cause(ctx), o.finish(ctx))
+}
+
+// deliver stores all messages, and waits until they were taken and watch has returned.
+func (o *openLoop) deliver(ctx context.Context, watch func()) error {
 	var once sync.Once
 	var first error
 	fail := func(err error) {
@@ -68,7 +81,7 @@ func (o *openLoop) run(ctx context.Context) error {
 		}
 	}
 	var others sync.WaitGroup
-	others.Go(func() { o.watch(ctx) })
+	others.Go(watch)
 	for i, s := range o.sessions[o.senders:] {
 		others.Go(func() { fail(o.take(s, i)) })
 	}
@@ -85,17 +98,14 @@ func (o *openLoop) run(ctx context.Context) error {
 	}
 	o.quit.Store(true)
 	others.Wait()
-	if first != nil {
-		return first
-	}
-	return errors.Join(context.Cause(ctx), o.finish(ctx))
+	return first
 }
 
 // store stores a sender's messages, each at its intended time, or at once if it is late.
 func (o *openLoop) store(ctx context.Context, s *session) error {
 	return paced(ctx, o.due(s.id(0)), time.Duration(float64(o.senders)/o.perSecond*float64(time.Second)), func() (more bool, err error) {
 		id := s.id(s.sent)
-		if id >= o.messages(o.warm+o.window) || o.stop.Load() {
+		if id >= cmp.Or(o.cutoff.Load(), o.messages(o.warm+o.window)) || o.stop.Load() {
 			return false, nil
 		}
 		_, err = set(s)

@@ -17,7 +17,8 @@ var shapes = scenario{
 	seconds: 1,
 	turns:   1,
 	about: `For each shape and size, fills a new server, restarts it after kill -9 and drains it, on 4 connections that pipeline 100
-commands. Delayed messages that do not come due, and dead letters, are kicked during the drain. The shapes:` + describeShapes(),
+commands. Delayed messages that do not come due, and dead letters, are kicked during the drain. During the fill and the drain, a
+bystander sends 200 jobs a second through another queue, each timed from when it was due until a worker has it. The shapes:` + describeShapes(),
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		var names, selected []string
 		for _, s := range allShapes {
@@ -43,7 +44,7 @@ commands. Delayed messages that do not come due, and dead letters, are kicked du
 					}
 					for _, t := range targets {
 						if t.ours || s.redis != "" {
-							cells = append(cells, &shapeCell{target: t, shape: s, n: int64(n), settle: *settle})
+							cells = append(cells, &shapeCell{target: t, shape: s, n: int64(n), settle: *settle, bystander: newLatencies()})
 						}
 					}
 				}
@@ -70,6 +71,7 @@ type shapeCell struct {
 	peak        size
 	stall       time.Duration
 	getStall    time.Duration
+	bystander   *latencies  // of all rounds
 	writes      shapeWrites // of the last round
 }
 
@@ -97,8 +99,20 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 		return err
 	}
 	defer l.close()
+	b, err := openBystander(ctx, s, c.bystander)
+	if err != nil {
+		return err
+	}
+	defer b.close()
+	phase := func(name string, do func() error) (cpu ratio, err error) {
+		err = b.during(ctx, e, func() (err error) {
+			cpu, err = c.phase(e, name, l, do)
+			return err
+		})
+		return cpu, err
+	}
 
-	fill, err := c.phase(e, "fill", l, l.fill)
+	fill, err := phase("fill", l.fill)
 	if err != nil {
 		return err
 	}
@@ -113,10 +127,10 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 		return err
 	}
 	restart, err := s.proc.cpu()
-	if err := errors.Join(err, l.reconnect(ctx)); err != nil {
+	if err := errors.Join(err, l.reconnect(ctx), b.reconnect(ctx)); err != nil {
 		return err
 	}
-	drain, err := c.phase(e, "drain", l, l.drain)
+	drain, err := phase("drain", l.drain)
 	if err != nil {
 		return err
 	}
@@ -179,30 +193,47 @@ func crashAndRestart(ctx context.Context, e *env, s *server) error {
 	})
 }
 
+// cpu returns the CPU time of the fill and the drain together, by round.
+func (c *shapeCell) cpu() []ratio {
+	sum := slices.Clone(c.fill)
+	for i := range sum {
+		sum[i] += c.drain[i]
+	}
+	return sum
+}
+
 func reportShapes(e *env, cells []*shapeCell) {
-	costs := e.table("Server CPU time, peak anonymous memory and the slowest round trip", "shape", "messages", "server",
-		"fill, µs each", "drain, µs each", "restart, s", "memory", "longest stall", "of 100 gets")
-	byShape := e.table("CPU time relative to ready", "shape", "messages", "server", "fill", "drain", "restart", "aim")
-	bySize := e.table("CPU time relative to the first size", byShape.Columns...)
+	newTable := func(name string, columns ...string) *table {
+		return e.table(name, append([]string{"shape", "messages", "server"}, columns...)...)
+	}
+	costs := newTable("Server CPU time and peak anonymous memory", "fill, µs each", "drain, µs each", "restart, s", "memory")
+	pauses := newTable("Pauses", "slowest round trip", "of 100 gets", "bystander p99.9", "bystander max", "bystander jobs")
+	relative := []string{"slowest round trip", "bystander p99.9", "CPU, fill + drain", "fill", "drain", "restart"}
+	byShape, bySize := newTable("Relative to ready", relative...), newTable("Relative to the first size", relative...)
 	for _, c := range cells {
 		name := c.target.name
 		if !c.target.ours {
 			name += ", " + c.shape.redis
 		}
+		row := func(t *table, values ...any) { t.row(append([]any{c.shape.name, count(c.n), name}, values...)...) }
 		var gets any // a sorted set has none
 		if c.getStall > 0 {
 			gets = span(c.getStall)
 		}
-		costs.row(c.shape.name, count(c.n), name, spreadOf(c.fill), spreadOf(c.drain), spreadOf(c.restart), c.peak, span(c.stall), gets)
-		compare := func(t *table, shape string, n int64, aim string) {
+		tail := c.bystander.at(99.9)
+		row(costs, spreadOf(c.fill), spreadOf(c.drain), spreadOf(c.restart), c.peak)
+		row(pauses, span(c.stall), gets, span(tail), span(c.bystander.at(100)), count(c.bystander.count()))
+		compare := func(t *table, shape string, n int64, targets string) {
 			for _, base := range cells {
-				if base != c && c.target.ours && base.target.name == name && base.shape.name == shape && base.n == n {
-					t.row(c.shape.name, count(c.n), name, cpuRatios(c.fill, base.fill), cpuRatios(c.drain, base.drain), cpuRatios(c.restart, base.restart), aim)
+				if base != c && base.target.name == c.target.name && base.shape.name == shape && base.n == n {
+					row(t, ratio(c.stall)/ratio(base.stall), ratio(tail)/ratio(base.bystander.at(99.9)), cpuRatios(c.cpu(), base.cpu()),
+						cpuRatios(c.fill, base.fill), cpuRatios(c.drain, base.drain), cpuRatios(c.restart, base.restart))
+					e.note("%s, qserver's targets are at most %s", t.Name, targets)
 				}
 			}
 		}
-		compare(byShape, "ready", c.n, "3 at most for restarts and random delays")
-		compare(bySize, c.shape.name, cells[0].n, "1.5 at most")
+		compare(byShape, "ready", c.n, "4 for the slowest round trip, 2 for the bystander, and in CPU time 4 for groups100k and 3 for delays and restarts")
+		compare(bySize, c.shape.name, cells[0].n, "1.5 in CPU time")
 	}
 	reportWrites(e, cells)
 	e.Tables = slices.DeleteFunc(e.Tables, func(t *table) bool { return len(t.Rows) == 0 })

@@ -1,0 +1,47 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+const (
+	bystanderRate    = 200 // jobs a second
+	bystanderWorkers = 8   // and as many producers, so that they keep up with slow round trips
+)
+
+// A bystander sends jobs through its own queue at a fixed rate, to show how much another load delays them.
+type bystander struct {
+	*load
+	waits *latencies // from when a job was due until a worker had it
+}
+
+func openBystander(ctx context.Context, s *server, waits *latencies) (bystander, error) {
+	l, err := s.open(ctx, 2*bystanderWorkers, loadOptions{layout: oneQueue, queue: "bystander", msg: newMessage(100), senders: bystanderWorkers})
+	return bystander{l, waits}, err
+}
+
+// during runs do, and measures and verifies every job that comes due meanwhile.
+func (b bystander) during(ctx context.Context, e *env, do func() error) error {
+	b.seen = newLedger(b.senders)
+	for _, s := range b.sessions {
+		s.sent = 0
+	}
+	o := b.newOpenLoop(e, taking{mode: "wait", wait: 50 * time.Millisecond}, bystanderRate)
+	o.begin, o.warm, o.window, o.started = time.Now(), 0, 365*24*time.Hour, b.waits
+	done := make(chan error, 1)
+	go func() {
+		defer o.endWindow()
+		done <- do()
+	}()
+	err := o.deliver(ctx, func() {})
+	if err == nil {
+		err = b.complete()
+	}
+	if err != nil {
+		err = fmt.Errorf("bystander: %w", err)
+	}
+	return errors.Join(<-done, err)
+}
