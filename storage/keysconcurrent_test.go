@@ -183,20 +183,22 @@ func TestKeyAnswersWaitForStagedRecords(t *testing.T) {
 		"info":   func(c *storage.Session) bool { _, err := c.KeyInfo(q, "added"); return err == nil },
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := &fakeConsensus{}
-			s := lead(t, f, storage.Options{})
-			noErrors(t, s.UpgradeFormat())
-			first, second := s.NewSession(), s.NewSession()
-			putReq(t, first, "q", keyed(storage.PutAdd, "canceled", ""))
-			f.set(func() { f.deposed = true })
-			_, addErr := first.Enqueue(q, keyed(storage.PutAdd, "added", ""))
-			_, cancelErr := first.Cancel(q, "canceled")
-			if noErrors(t, addErr, cancelErr); !ask(second) {
-				t.Fatal("the answer ignores the staged records")
-			}
-			if err := second.Commit(); !errors.Is(err, storage.ErrUnknownOutcome) {
-				t.Fatalf("Commit: %v, want ErrUnknownOutcome", err)
-			}
+			synctest.Test(t, func(t *testing.T) {
+				f := &fakeConsensus{delay: time.Millisecond} // or a background commit could fail before the request
+				s := lead(t, f, storage.Options{})
+				noErrors(t, s.UpgradeFormat())
+				first, second := s.NewSession(), s.NewSession()
+				putReq(t, first, "q", keyed(storage.PutAdd, "canceled", ""))
+				f.set(func() { f.deposed = true })
+				_, addErr := first.Enqueue(q, keyed(storage.PutAdd, "added", ""))
+				_, cancelErr := first.Cancel(q, "canceled")
+				if noErrors(t, addErr, cancelErr); !ask(second) {
+					t.Fatal("the answer ignores the staged records")
+				}
+				if err := second.Commit(); !errors.Is(err, storage.ErrUnknownOutcome) {
+					t.Fatalf("Commit: %v, want ErrUnknownOutcome", err)
+				}
+			})
 		})
 	}
 }
