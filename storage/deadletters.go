@@ -24,61 +24,6 @@ func ErrorText(message string) string {
 	return string(text)
 }
 
-// emptySteps is how many steps a kick takes in vain until it brings the tree up.
-const emptySteps = 32
-
-// Kick makes up to n dead letters of the queue ready again, those that died first; if it has none, up to n delayed messages. It returns how
-// many. ErrNotFound: there is no such queue. Other errors are as for Enqueue.
-func (c *Session) Kick(name []byte, n int) (moved int, err error) {
-	c.willWait()
-	if err := c.s.awaitStaged(); err != nil {
-		return 0, err
-	}
-	c.s.mu.Lock()
-	refused := c.s.refusedLocked()
-	q := c.s.ix.Created(name)
-	until, _ := c.s.ix.LastDeath()
-	dead, delayed := int64(0), int64(0)
-	if q != nil {
-		counts := q.Counts()
-		dead, delayed = counts.Dead, counts.Delayed
-	}
-	c.s.mu.Unlock()
-	if refused != nil {
-		return 0, refused
-	}
-	if q == nil {
-		return 0, ErrNotFound
-	}
-	if dead+delayed == 0 {
-		return 0, nil
-	}
-	mv := move{selection: newSelection(string(name), Dead, MessageFilter{}), to: string(name)}
-	if dead == 0 {
-		mv.state, until = Delayed, c.s.applied.Load()
-	}
-	if err := c.s.checkpointer.catchUpTo(until); err != nil {
-		return 0, err
-	}
-	empty := 0 // steps that found only what others have moved already
-	for done, at := false, (checkpoint.Place{}); !done && moved < n; {
-		var step int
-		if step, at, done, err = c.moveSome(&mv, at, min(n-moved, moveStep)); err != nil {
-			break
-		}
-		if moved += step; step > 0 {
-			continue
-		}
-		if empty++; empty%emptySteps == 0 && !done {
-			if _, err = c.s.bringUp(name, queue.LaneDead); err != nil { // the tree still has them all: now it forgets them
-				break
-			}
-			at = checkpoint.Place{}
-		}
-	}
-	return moved, err
-}
-
 // DeleteDead removes the dead letter with this ID and commits. It returns ErrNotFound if the queue has none, even if a live message has the ID.
 func (c *Session) DeleteDead(name []byte, id uint64) error {
 	c.willWait()

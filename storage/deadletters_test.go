@@ -209,6 +209,7 @@ func TestKickOneByOne(t *testing.T) {
 		bury(t, c, "m", "no")
 	}
 	for range 150 {
+		storage.ForgetLastKick(s)
 		kick(t, c, 1, 1)
 	}
 	if n := storage.DeadInTree(s, "q"); n < 50 || n > 100 {

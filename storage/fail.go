@@ -56,7 +56,7 @@ func (c *Session) Requeue(name []byte, p Pick, delay time.Duration) error {
 // for memory. Without room in memory or in the log, only the start of the error is kept.
 func (c *Session) End(name []byte, p Pick, e queue.Report) error {
 	s := c.s
-	if (e.Cause == queue.CauseFailed || e.Delay > 0 || e.Position == settings.PositionBack) && !s.admission.paceRetry(c.willWait) {
+	if (e.Cause == queue.CauseFailed || e.Delay > 0 || e.Position == settings.PositionBack) && !c.paceRetry() {
 		e.Error = shortened(e.Error, ackBytes)
 	}
 	if e.Cause == queue.CauseReleased {

@@ -52,11 +52,11 @@ func groupStart(q uint32, hash uint64) []byte {
 
 // take adds a row to those of its group or skips it. It sets rows.Next instead once the group has had its share.
 func (g *groupReader) take(rows *queue.GroupRows, at queue.ReadyPlace, key, value []byte, size int) error {
-	if value != nil {
-		if len(rows.Rows) == g.read.Each || len(rows.Rows) > 0 && g.left.Bytes <= 0 {
-			rows.Next = at
-			return nil
-		}
+	if value != nil && (len(rows.Rows) == g.read.Each || len(rows.Rows) > 0 && g.left.Bytes <= 0) {
+		rows.Next = at
+		return nil
+	}
+	if value != nil && !g.removed(key) {
 		row, err := schema.DecodeMessage(key, value)
 		if err != nil {
 			return g.f.corrupt("message row", err)
@@ -77,6 +77,11 @@ func (g *groupReader) take(rows *queue.GroupRows, at queue.ReadyPlace, key, valu
 		rows.Next = queue.ReadyPlace{Order: at.Order, ID: at.ID + 1}
 	}
 	return nil
+}
+
+func (g *groupReader) removed(key []byte) bool {
+	_, id, _ := schema.DecodeMessageKey(key) // scan has checked it
+	return g.read.Removed != nil && g.read.Removed(id)
 }
 
 func ended(rows *queue.GroupRows) bool { return rows.Next != queue.ReadyPlace{} }
@@ -102,10 +107,14 @@ func (g *groupReader) refill() error {
 	return nil
 }
 
+// longNeighbors is how many groups behind a long one a sweep assumes to be long too.
+const longNeighbors = 7
+
 // sweep reads the head of each group in one scan, which seeks past the rest of a long group.
 func (g *groupReader) sweep() error {
 	var rows queue.GroupRows
 	var current uint64 // the hash of rows
+	assumedLong := 0
 	finish := func() {
 		if len(rows.Rows) > 0 || ended(&rows) {
 			g.read.Groups = append(g.read.Groups, rows)
@@ -126,8 +135,13 @@ func (g *groupReader) sweep() error {
 			if !ended(&rows) {
 				return g.take(&rows, at, key, value, size)
 			}
-			if passed++; passed < 2*seekAfter {
+			switch passed++; {
+			case assumedLong > 0:
+				assumedLong--
+			case passed < 2*seekAfter:
 				return nil
+			default:
+				assumedLong = longNeighbors
 			}
 			from, more = current+1, true
 			return tree.ErrStop

@@ -8,6 +8,8 @@ type GroupRead struct {
 
 	Groups []GroupRows // of a sweep, the reader adds them; otherwise it cuts off those that it has not read
 	Each   int         // rows per group, at most
+
+	Removed func(id uint64) bool // rows that the reader skips like deleted ones; may be nil
 }
 
 // GroupRows is the part of a GroupRead that concerns one group.
@@ -47,7 +49,7 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 	}
 	read := &GroupRead{Each: 1 << min(2*first.staleReads, 12)}
 	if r.whole() { // otherwise most groups are forgotten before their next turn
-		read.Each = max(read.Each, int(min(room/int64(len(r.groups)), int64(rows))))
+		read.Each = max(read.Each, r.window(rows, room))
 	}
 	add := func(g *group) {
 		read.Groups = append(read.Groups, GroupRows{From: ReadyPlace{OrderOf(g.hash, g.coldFrom.pri), g.coldFrom.id}})
@@ -64,6 +66,17 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 		return true
 	})
 	return read
+}
+
+// window returns how many rows the next read brings per group. Groups with equal windows run dry in the same round, and a few gets would
+// then have to read the windows of all. So a read that soon follows a full one spreads its rows over many groups, which staggers them.
+func (r *ring) window(rows int, room int64) int {
+	share := int(min(room/int64(len(r.groups)), int64(rows)))
+	if r.turns < r.nextFullRead {
+		return min(share, rows/min(len(r.groups), groupsRead))
+	}
+	r.nextFullRead = r.turns + uint64(rows/4)
+	return share
 }
 
 // NothingCold reports whether a GroupRead of q would find no message, so that FillGroups may take it unread. Groups do not notice when

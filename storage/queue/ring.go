@@ -29,7 +29,8 @@ type ring struct {
 	cursor        uint64
 	behind, ahead uint64 // the known arc
 	turns         uint64
-	ungroupedNext bool // groups and the queue's other messages alternate
+	nextFullRead  uint64 // in turns; see window
+	ungroupedNext bool   // groups and the queue's other messages alternate
 
 	skipCost uint32 // since the last delivery, as in SkipBudget
 	skipping uint64 // hash of the group that has last added to it
@@ -73,7 +74,7 @@ type groupMemory struct {
 
 // Costs in bytes, including the entries in the ring.
 const (
-	ringCost         = 744 // with its first slot
+	ringCost         = 760 // with its first slot
 	messageGroupCost = 176
 	laneCost         = 200 // of a lane with several messages
 	slotCost         = 72 + messageGroupCost

@@ -1,0 +1,82 @@
+package storage
+
+import (
+	"time"
+
+	"qserver/storage/checkpoint"
+)
+
+// kickPlace is where a kick has ended. The tree keeps the kicked rows until a checkpoint, so the next kick continues behind them, unless the
+// lane may have gained a message.
+type kickPlace struct {
+	queue uint32
+	state MessageState
+	until uint64 // LSN of the last record that may have added one
+	at    checkpoint.Place
+}
+
+// emptySteps is how many steps a kick takes in vain until it brings the tree up.
+const emptySteps = 32
+
+// Kick makes up to n dead letters of the queue ready again, those that died first; if it has none, up to n delayed messages. It returns how
+// many. ErrNotFound: there is no such queue. Other errors are as for Enqueue.
+func (c *Session) Kick(name []byte, n int) (moved int, err error) {
+	c.willWait()
+	if err := c.s.awaitStaged(); err != nil {
+		return 0, err
+	}
+	c.s.mu.Lock()
+	refused := c.s.refusedLocked()
+	q := c.s.ix.Created(name)
+	until, _ := c.s.ix.LastDeath()
+	last, lastDelay := c.s.lastKick, min(c.s.delayed, c.s.applied.Load())
+	var num uint32
+	var dead, delayed int64
+	if q != nil {
+		counts := q.Counts()
+		num, dead, delayed = q.Num, counts.Dead, counts.Delayed
+	}
+	c.s.mu.Unlock()
+	if refused != nil {
+		return 0, refused
+	}
+	if q == nil {
+		return 0, ErrNotFound
+	}
+	if dead+delayed == 0 {
+		return 0, nil
+	}
+	mv := move{selection: newSelection(string(name), Dead, MessageFilter{}), to: string(name)}
+	if dead == 0 {
+		mv.state, until = Delayed, lastDelay
+	}
+	if err := c.s.checkpointer.catchUpTo(until); err != nil {
+		return 0, err
+	}
+	var at checkpoint.Place
+	if last == (kickPlace{num, mv.state, until, last.at}) {
+		at = last.at
+	}
+	empty := 0 // steps that found only what others have moved already
+	for done := false; !done && moved < n; {
+		if mv.state == Delayed && at.Order <= uint64(time.Now().UnixMilli()) {
+			at = checkpoint.Place{} // begins behind the rows that are due
+		}
+		var step int
+		if step, at, done, err = c.moveSome(&mv, at, min(n-moved, moveStep)); err != nil {
+			return moved, err
+		}
+		if moved += step; step > 0 {
+			continue
+		}
+		if empty++; empty%emptySteps == 0 && !done {
+			if _, err = c.s.bringUp(name, lanes[mv.state]); err != nil { // the tree still has them all: now it forgets them
+				return moved, err
+			}
+		}
+	}
+	c.s.mu.Lock()
+	defer c.s.mu.Unlock()
+	c.s.lastKick = kickPlace{num, mv.state, until, at}
+	return moved, nil
+}

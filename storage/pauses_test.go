@@ -1,0 +1,197 @@
+package storage
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+)
+
+// These tests count the work that one request does or waits for. The benchmark shapes measures its time.
+
+// backlog is a store without background work, and a session for its queue.
+type backlog struct {
+	*Store
+	t    *testing.T
+	c    *Session
+	name []byte
+}
+
+func newBacklog(t *testing.T, o Options) *backlog {
+	o.Sync, o.MinFreeDisk = SyncNever, 1
+	s, err := OpenPassive(t.TempDir(), o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	b := &backlog{s, t, s.NewSession(), []byte("q")}
+	t.Cleanup(func() { b.must(Abandon(s)) })
+	b.must(s.UpgradeFormat())
+	return b
+}
+
+func (b *backlog) must(err error) {
+	b.t.Helper()
+	if err != nil {
+		b.t.Fatal(err)
+	}
+}
+
+func (b *backlog) put(n int, p func(i int) PutRequest) {
+	for i := range n {
+		_, err := b.c.Enqueue(b.name, p(i))
+		b.must(err)
+	}
+	b.must(b.c.Commit())
+}
+
+// putCold leaves each messages per group in the tree only.
+func (b *backlog) putCold(groups, each int) {
+	b.put(groups*each, func(i int) PutRequest { return PutRequest{Group: fmt.Sprint(i % groups)} })
+	b.must(b.Checkpoint(b.t.Context()))
+	b.ix.EvictWarm(0, b.checkpointer.limitsLocked())
+}
+
+// work gets and acks n messages, and returns how many that has read into memory.
+func (b *backlog) work(n int) (loaded int64) {
+	q := b.ix.Lookup(b.name)
+	cold := q.ColdReady()
+	for range n {
+		_, _, err := b.c.Reserve(b.name, ReserveOptions{})
+		b.must(errors.Join(err, b.c.Ack(b.name, Pick{})))
+	}
+	b.must(b.c.Commit())
+	return cold - q.ColdReady()
+}
+
+func (b *backlog) kick(n, want int) {
+	b.t.Helper()
+	if got, err := b.c.Kick(b.name, n); got != want || err != nil {
+		b.t.Fatalf("kicked %d, %v; want %d", got, err, want)
+	}
+}
+
+func inAnHour(int) PutRequest { return PutRequest{Delay: time.Hour} }
+
+func TestGroupsDoNotRunDryTogether(t *testing.T) {
+	const groups, each, window = 100, 80, 256
+	b := newBacklog(t, Options{Window: window})
+	b.putCold(groups, each)
+	for i := range groups * each / 50 {
+		if loaded := b.work(50); loaded > 2*window {
+			t.Fatalf("batch %d of 50 gets read %d messages", i, loaded)
+		}
+	}
+}
+
+// A sweep that took an acked row for the head of its group would have to read the group again, with a longer window.
+func TestSweepSkipsAckedRows(t *testing.T) {
+	const groups, each, window = 500, 6, 16
+	b := newBacklog(t, Options{Window: window})
+	b.ix.LimitGroups(0)
+	b.putCold(groups, each)
+	for round := range each {
+		if loaded := b.work(groups); loaded > groups+2*window {
+			t.Fatalf("round %d read %d messages for %d gets", round, loaded, groups)
+		}
+	}
+}
+
+func TestRefillDoesNotWaitForAnotherQueue(t *testing.T) {
+	b := newBacklog(t, Options{})
+	b.putCold(1, 1)
+	busy := b.loader.readingOf(b.ix.Lookup(b.name))
+	busy.Lock()
+	timeout := time.AfterFunc(time.Minute, busy.Unlock)
+	b.name = []byte("other")
+	b.putCold(1, 1)
+	if b.work(1) != 1 || !timeout.Stop() {
+		t.Error("the get did not read its message beside the other refill")
+	}
+}
+
+func TestSeriesOfKicksNeedsOneCheckpoint(t *testing.T) {
+	const n = (emptySteps + 1) * moveStep
+	b := newBacklog(t, Options{})
+	b.put(n+3, inAnHour)
+	b.kick(1, 1)
+	before := Advances(b.Store)
+	b.work(1)
+	b.kick(n, n)
+	b.kick(1, 1)
+	if more := Advances(b.Store) - before; more != 0 {
+		t.Errorf("later kicks wrote %d checkpoints", more)
+	}
+	b.put(1, func(int) PutRequest { return PutRequest{Delay: time.Hour / 2} }) // before the place of the last kick
+	b.kick(3, 2)
+}
+
+func TestKickPassesRemovedRows(t *testing.T) {
+	const n = (emptySteps + 1) * moveStep
+	b := newBacklog(t, Options{})
+	b.put(n+1, inAnHour)
+	b.must(b.Checkpoint(t.Context()))
+	_, err := Move(b.Store, Delayed, "q", "", nil, n)
+	b.must(err)
+	b.kick(2, 1)
+}
+
+func TestThrottleGrowsWithMemory(t *testing.T) {
+	a := newAdmission("", &Options{Memory: 64 << 20})
+	a.setRelieving(true)
+	delayAt := func(percent int64) time.Duration {
+		a.wake()
+		a.memory.Store(64 << 20 * percent / 100)
+		delay, _ := a.chargeBurst(burstRecords, time.Hour)
+		return delay
+	}
+	if first, last := delayAt(75), delayAt(200); first != 0 || last != maxThrottle {
+		t.Errorf("the delay ranges from %v to %v", first, last)
+	}
+	for percent := int64(75); percent < 100; percent++ {
+		if delayAt(percent) >= delayAt(percent+1) {
+			t.Errorf("the delay does not grow at %d%%", percent)
+		}
+	}
+	alone := delayAt(90)
+	if second, _ := a.chargeBurst(burstRecords, time.Hour); second != 2*alone {
+		t.Errorf("two sessions wait %v and %v", alone, second)
+	}
+	if a.checkpointFailed.Store(true); delayAt(99) != 0 {
+		t.Error("a session waits for a checkpoint that fails")
+	}
+}
+
+func TestThrottleDelaysOnlyItsCause(t *testing.T) {
+	enqueue := func(b *backlog) error { _, err := b.c.Enqueue(b.name, PutRequest{}); return err }
+	get := func(b *backlog) error { _, _, err := b.c.Reserve(b.name, ReserveOptions{}); return err }
+	for _, tt := range []struct {
+		name             string
+		request          func(*backlog) error
+		fast, acks, want bool
+	}{
+		{"fast producer", enqueue, true, false, true},
+		{"slow producer", enqueue, false, false, false},
+		{"fast worker beside producers", get, true, false, false},
+		{"fast worker whose acks fill memory", get, true, true, true},
+		{"slow worker", get, false, true, false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			b := newBacklog(t, Options{})
+			b.put(burstRecords, inAnHour)
+			a, waited := b.admission, false
+			a.setRelieving(true)
+			a.memory.Store(a.most.Load() - 1)
+			if tt.acks {
+				a.stale.Store(a.most.Load() / 2)
+			}
+			b.c.burst = burst{records: 1000, spent: -time.Second}
+			if tt.fast {
+				b.c.burst.records++
+			}
+			b.c.OnWait = func() { waited = true }
+			if b.must(tt.request(b)); waited != tt.want {
+				t.Errorf("waited: %v", waited)
+			}
+		})
+	}
+}

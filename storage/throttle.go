@@ -1,0 +1,71 @@
+package storage
+
+import "time"
+
+// At the memory limit, every enqueue waits for the checkpoint, which can take hundreds of milliseconds. The throttle keeps memory from
+// getting there. In its last quarter, the sessions that write fast share a rate that falls with the remaining room. Others are not delayed.
+const (
+	burstRecords = 32                // of a session, between two checks
+	slowRecord   = time.Millisecond  // every session is allowed one record in this time, and may save up for a second
+	recordDelay  = 256 * time.Second // divided by the free bytes. Records of 512 bytes then take half a second to use two thirds of them
+
+	minThrottle = time.Millisecond // shorter delays add up
+	maxThrottle = 50 * time.Millisecond
+)
+
+// burst is a session's side of the throttle.
+type burst struct {
+	records int64         // staged since the last check
+	spent   time.Duration // since the store's start: the time up to which its earlier records have used the allowance
+}
+
+// throttle comes before a request that takes memory.
+func (c *Session) throttle() {
+	records := c.burst.records
+	if records < burstRecords {
+		return
+	}
+	now := time.Since(c.s.start)
+	spent := max(c.burst.spent, now-time.Second) + time.Duration(records)*slowRecord
+	if c.burst = (burst{spent: min(spent, now)}); spent <= now {
+		return
+	}
+	delay, freed := c.s.admission.chargeBurst(records, now)
+	if delay < minThrottle {
+		return
+	}
+	c.willWait()
+	if c.s.awaitApplied(&c.pending) != nil { // others may wait for these records; the request meets the error next
+		return
+	}
+	select {
+	case <-freed:
+	case <-time.After(delay):
+	}
+}
+
+// throttleGet is throttle for a worker, whose acks take memory until the tree has them. It applies only while those take much of it, so that
+// producers do not slow down workers.
+func (c *Session) throttleGet() {
+	if a := c.s.admission; a.stale.Load() > a.most.Load()/4 {
+		c.throttle()
+	}
+}
+
+// chargeBurst returns how long a session should wait after so many records, unless freed is closed earlier.
+func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Duration, freed <-chan struct{}) {
+	most := a.most.Load()
+	free := max(1, most-a.memory.Load())
+	if free >= most/4 || a.checkpointFailed.Load() || !a.lag.relieved.Load() {
+		return 0, nil
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.exhausted {
+		return 0, nil
+	}
+	a.short.set()
+	each := min(recordDelay/time.Duration(free)-recordDelay/time.Duration(most/4), maxThrottle)
+	a.throttledUntil = min(max(a.throttledUntil, now)+time.Duration(min(records, moveStep))*each, now+maxThrottle)
+	return a.throttledUntil - now, a.freed
+}
