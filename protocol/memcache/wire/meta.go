@@ -19,6 +19,7 @@ type Meta struct {
 	Receipt   uint64 // of C
 	Delta     uint64 // of D; 1 if it isn't given
 	options   []byte // of L
+	hint      []byte // of P
 	words     []byte // the line from its first flag on
 	given     letters
 	assembled []byte // the key where it isn't as sent: decoded, or with the options of L
@@ -56,6 +57,9 @@ var metaFlags = [...]letters{
 
 // Has says whether a flag was given.
 func (m *Meta) Has(flag byte) bool { return m.given&letter(flag) != 0 }
+
+// Hint returns the value of the flag P.
+func (m *Meta) Hint() []byte { return m.hint }
 
 // HasAny says whether one of the flags was given.
 func (m *Meta) HasAny(flags string) bool { return m.given&lettersOf(flags) != 0 }
@@ -109,6 +113,8 @@ func (m *Meta) parseFlag(verb Verb, flag byte, value []byte) error {
 		_, ok = parseUint(value)
 	case 'L':
 		m.options = value
+	case 'P':
+		m.hint = value
 	case 'O':
 		if len(value) > maxOpaque {
 			return ErrOpaque
