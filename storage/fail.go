@@ -71,7 +71,12 @@ func (c *Session) End(name []byte, p Pick, e queue.Report) error {
 	if err != nil {
 		return err
 	}
-	before := c.pending.applied
+	c.endLocked(r, e)
+	return nil
+}
+
+func (c *Session) endLocked(r *queue.Reservation, e queue.Report) {
+	s, before := c.s, c.pending.applied
 	e.Error = s.keptErrorLocked(e.Error)
 	if op, ok := s.ix.End(r, e); ok {
 		c.stageLocked(&op, nil)
@@ -84,7 +89,6 @@ func (c *Session) End(name []byte, p Pick, e queue.Report) error {
 	if s.stageDeathsLocked(&c.pending); c.pending.applied != before {
 		c.readAfter = c.pending.applied
 	}
-	return nil
 }
 
 // keptErrorLocked returns a copy of as much of an error as its record has room for.
@@ -109,7 +113,7 @@ func shortened(text []byte, n int) []byte {
 // deathRecords is the room that the record of a dead letter needs in the log, in acks.
 const deathRecords = 2 + queue.MaxWorkerName/ackBytes
 
-// stageDeathsLocked stages the deaths, backoffs and failed attempts of deliveries that have ended, and says whether there are any. w will
+// stageDeathsLocked stages the deaths, removals, backoffs and failed attempts of deliveries that have ended, and says whether there are any. w will
 // wait for them. Without room in the log such a message is ready again.
 func (c *committer) stageDeathsLocked(w *commitWaiter) (some bool) {
 	for c.ix.HasAttempts() {

@@ -119,6 +119,14 @@ func (c *Session) updateLocked(old queue.Keyed, job *queue.Message, dedup []byte
 	return op.ID
 }
 
+// supersedeLocked follows the records that store a job with this key. The reply waits for the leases of the versions that are running.
+func (c *Session) supersedeLocked(q *queue.Queue, key string) {
+	if c.s.ix.Supersede(q, key) {
+		c.s.stageLeasesLocked(&c.pending, leaseBatch)
+		c.dependOnLocked(c.s.staged)
+	}
+}
+
 // lockForPut is lockForEnqueue that also finds the message that has p's job key: any live one for PutAdd, otherwise the one to replace.
 func (c *Session) lockForPut(name []byte, p *PutRequest) (now int64, duplicate bool, old queue.Keyed, err error) {
 	if p.Key == "" {
@@ -176,6 +184,15 @@ type keySearch struct {
 	generation uint64
 }
 
+func (k *keySearch) dropOutdated(q *queue.Queue, generation uint64) {
+	if q != k.queue {
+		k.Page, k.From, k.queue = nil, 0, q
+	}
+	if generation != k.generation {
+		k.Page, k.generation = nil, generation
+	}
+}
+
 // lockForKey locks the index by lock and completes the search, unless lock says that it is not needed. It unlocks the index to read the
 // tree or to wait, and then calls lock again. After an error the index is not locked.
 func (c *Session) lockForKey(name []byte, k *keySearch, lock func() (needed bool, err error)) (none queue.Keyed, err error) {
@@ -195,12 +212,7 @@ func (c *Session) lockForKey(name []byte, k *keySearch, lock func() (needed bool
 		if !needed || q == nil {
 			return none, nil
 		}
-		if q != k.queue {
-			k.Page, k.From, k.queue = nil, 0, q
-		}
-		if s.tree.generation != k.generation {
-			k.Page, k.generation = nil, s.tree.generation
-		}
+		k.dropOutdated(q, s.tree.generation)
 		m, step := s.ix.FindKey(q, &k.KeySearch)
 		if step == queue.KeyDone {
 			return m, nil

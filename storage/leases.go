@@ -87,8 +87,12 @@ func (c *committer) logLeases(age, clockAge time.Duration) error {
 	}
 }
 
-// stageLeasesLocked stages up to limit pending lease records for w. It returns false if the log ran out of room.
+// stageLeasesLocked stages up to limit pending lease records for w. It returns false if the log ran out of room. Outcomes come first,
+// or a crash could leave a superseded message without its lease.
 func (c *committer) stageLeasesLocked(w *commitWaiter, limit int) (fits bool) {
+	if c.leadsLocked() {
+		c.stageDeathsLocked(w)
+	}
 	for ; limit > 0 && c.ix.LeaseChanges() > 0 && c.leadsLocked(); limit-- {
 		if !c.admission.acksFitLocked(leaseBytes / ackBytes) {
 			return false
@@ -117,9 +121,6 @@ func (c *committer) stageLeaseClockLocked(w *commitWaiter, age time.Duration) {
 // unlockIndex is committer.unlockIndex for a command that may have changed a logged lease or failed an attempt: its response waits for the records.
 func (c *Session) unlockIndex() {
 	c.s.stageLeasesLocked(&c.pending, leaseBatch)
-	if c.s.leadsLocked() {
-		c.s.stageDeathsLocked(&c.pending)
-	}
 	c.s.unlockIndex()
 }
 
@@ -218,7 +219,27 @@ func (s *Store) resumeLeases() {
 		leases.Resume(leaseBatch, rows)
 		s.mu.Unlock() // not unlockIndex: no record may precede that of a new epoch
 	}
+	for _, r := range leases.Keyed() {
+		if err := s.findSuccessor(leases, r); err != nil {
+			_ = s.noteDamage(err)
+		}
+	}
 	s.checkpointer.file.DropPages()
+}
+
+// findSuccessor finds out whether a resumed reservation is superseded. Unlike lockForKey, it stages no record.
+func (s *Store) findSuccessor(leases *queue.LeaseResumer, r *queue.Reservation) (err error) {
+	for k := new(keySearch); err == nil; {
+		s.lockIndex()
+		k.dropOutdated(r.Msg.Queue(), s.tree.generation)
+		step, num := leases.FindSuccessor(r, &k.KeySearch), k.queue.Num
+		s.mu.Unlock()
+		if step != queue.KeyReadPage {
+			break
+		}
+		k.Page, err = s.checkpointer.file.ReadKey(num, k.Key, k.From)
+	}
+	return err
 }
 
 // receiptGap returns how many receipts to skip when the log may lack its last records, and with them receipts that workers hold. It is random

@@ -45,7 +45,9 @@ type modelMessage struct {
 	limit settings.GroupLimit // its own
 	holds bool                // its slot, until it is due
 
-	key string
+	key        string
+	superseded bool   // while it is reserved
+	redriven   uint64 // 0, or the last ID before its latest redrive or move
 
 	provisional *modelOwner // that has skipped it, if it is a dead letter
 }
@@ -119,7 +121,7 @@ func (m *model) lapse(now time.Time) {
 	})
 	for _, x := range lapsed {
 		if x.restored { // no attempt
-			x.receipt, x.leaseEnd, x.holder = 0, time.Time{}, -1
+			m.interrupt(queueOf[x], x)
 			continue
 		}
 		m.abandon(queueOf[x], x, "lease ended")
@@ -146,13 +148,21 @@ func (m *model) count(x *modelMessage) {
 	x.deliveries++
 }
 
+// interrupt ends x's delivery without an attempt.
+func (m *model) interrupt(q string, x *modelMessage) {
+	x.receipt, x.leaseEnd, x.holder = 0, time.Time{}, -1
+	m.removeSuperseded(q, x, false)
+}
+
 // giveBack ends x's delivery, which is maybe its last. why is what is said of a dead letter that has no error.
 func (m *model) giveBack(q string, x *modelMessage, why string) (lives bool) {
 	m.count(x)
-	if lives = m.limits[q] == 0 || x.deliveries < m.limits[q]; !lives {
+	if m.limits[q] > 0 && x.deliveries >= m.limits[q] {
 		m.die(q, x, why)
+		return false
 	}
-	return lives
+	reported, backsOff := why == "" || why == "buried", why != "released" && m.groups[q].backoff > 0
+	return !m.removeSuperseded(q, x, reported || backsOff || x.deliveries > 1)
 }
 
 // retry delays x, whose delivery has just ended.
@@ -180,7 +190,7 @@ func (m *model) kick(q, to string, n int, now time.Time) int {
 		some := m.dead[q][:min(n, len(m.dead[q]))]
 		m.dead[q] = slices.Clone(m.dead[q][len(some):])
 		for _, x := range some {
-			x.deliveries, x.suspect, x.after, x.position = 0, false, 0, 0
+			x.deliveries, x.suspect, x.after, x.position, x.redriven = 0, false, 0, 0, m.lastID
 			m.queues[to] = append(m.queues[to], x)
 		}
 		return len(some)
@@ -189,7 +199,7 @@ func (m *model) kick(q, to string, n int, now time.Time) int {
 	slices.SortFunc(delayed, func(a, b *modelMessage) int { return cmp.Or(a.due.Compare(b.due), cmp.Compare(a.id, b.id)) })
 	delayed = delayed[:min(n, len(delayed))]
 	for _, x := range delayed {
-		x.due, x.after, x.position = time.Time{}, 0, 0
+		x.due, x.after, x.position, x.redriven = time.Time{}, 0, 0, m.lastID
 	}
 	return len(delayed)
 }
@@ -249,7 +259,7 @@ func (m *model) restart() {
 	for q, all := range m.queues {
 		m.groups[q].restart(all)
 		for _, x := range all {
-			x.restored = x.receipt != 0
+			x.restored, x.superseded = x.receipt != 0, m.hasSuccessor(q, x)
 		}
 	}
 	for c := range m.lists {

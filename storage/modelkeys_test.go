@@ -23,6 +23,27 @@ func (m *model) withKey(q, key string, waiting bool) []*modelMessage {
 	return some
 }
 
+// removeSuperseded removes x, whose delivery has ended, if it is superseded.
+func (m *model) removeSuperseded(q string, x *modelMessage, failed bool) (removed bool) {
+	if !x.superseded {
+		return false
+	}
+	if m.remove(q, x); failed {
+		m.stats(q).TotalAcked++
+		m.stats(q).TotalHandled++
+	} else {
+		m.stats(q).TotalPurged++
+	}
+	return true
+}
+
+// hasSuccessor reports whether x counts as superseded after a restart.
+func (m *model) hasSuccessor(q string, x *modelMessage) bool {
+	some := m.withKey(q, x.key, false)
+	newest := some[len(some)-1]
+	return x.key != "" && newest.redriven == 0 && newest.id > max(x.id, x.redriven)
+}
+
 // enqueueKeyed is enqueue for a request with a job key. It does not commit.
 func (r *modelRun) enqueueKeyed(op modelOp, p storage.PutRequest) error {
 	m, q, now := r.m, op.Queue, time.Now()
@@ -61,12 +82,15 @@ func (r *modelRun) enqueueKeyed(op modelOp, p storage.PutRequest) error {
 func (m *model) replace(q string, old *modelMessage, id uint64, p storage.PutRequest) error {
 	x := &modelMessage{id: id, body: string(p.Body), flags: p.Flags, pri: p.Priority, expire: p.Expire, holder: -1, group: p.Group,
 		limit: p.GroupLimit, key: p.Key}
+	for _, y := range m.withKey(q, p.Key, false) {
+		y.superseded = y.receipt != 0
+	}
 	displaced := old != nil && m.bulk.noteUpdate(old.id) && id != old.id
 	if old != nil && !displaced && old.state(time.Now()) == "ready" && p.Delay == 0 && old.pri == x.pri && old.group == x.group {
 		if id != old.id {
 			return fmt.Errorf("got message %d, want an update of %d", id, old.id)
 		}
-		x.after, x.position, x.due = old.after, old.position, old.due
+		x.after, x.position, x.due, x.redriven = old.after, old.position, old.due, old.redriven
 		*old = *x
 		return nil
 	}
@@ -190,5 +214,22 @@ func TestModelOfKeys(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// TestModelOfSuccessors sets the keys of running jobs far more often than the other models.
+func TestModelOfSuccessors(t *testing.T) {
+	verbs := strings.Fields("put put put put put put delay ttl lease lease lease lease get get get ack fail faillater release requeue cas bury " +
+		"close giveback return cancel kick redrive limit backoff sleep checkpoint restart crash handover switchover failover")
+	setup, first := modelRun{variant: modelVariant{keyed: true, grouped: true, longSkips: true, window: 1}}, testmode.Seed(t)
+	for i := range cmp.Or(*modelRuns, testmode.Short(testmode.Size[uint64](10, 2), 1)) {
+		rng, ops := rand.New(rand.NewPCG(first+i, 3)), genGroupOps(first+i)
+		for j := range ops {
+			ops[j].Verb, ops[j].Key, ops[j].Session = verbs[rng.IntN(len(verbs))], modelKeys[rng.IntN(2)], rng.IntN(2)
+		}
+		if playModel(t, setup, ops) != nil {
+			ops, err := shrinkModel(t, setup, ops)
+			t.Fatalf("-model.seed %d: %v\nafter %v", first+i, err, ops)
+		}
 	}
 }

@@ -109,7 +109,7 @@ func (r *modelRun) run(op modelOp) error {
 	}
 	if run.Do == storage.Release {
 		for _, x := range some {
-			x.receipt, x.leaseEnd, x.holder = 0, time.Time{}, -1
+			m.interrupt(q, x)
 		}
 		return nil
 	}
@@ -132,7 +132,7 @@ func (r *modelRun) run(op modelOp) error {
 func (m *model) deleteOrMove(run storage.ActionRequest, x *modelMessage) {
 	m.remove(run.Queue, x)
 	if run.Do == storage.Redrive {
-		x.deliveries, x.suspect, x.after, x.position, x.holds = 0, false, 0, 0, false
+		x.deliveries, x.suspect, x.after, x.position, x.holds, x.redriven = 0, false, 0, 0, false, m.lastID
 		if !run.KeepDue || run.State != storage.Delayed {
 			x.due = time.Time{}
 		}

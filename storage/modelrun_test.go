@@ -258,6 +258,7 @@ func (r *modelRun) step(op modelOp) error {
 		for i := range r.sessions {
 			m.closeSession(i)
 		}
+		m.tick(time.Now())
 		m.restart()
 		clear(r.repeaters)
 		return r.restart(op.Verb)
@@ -403,7 +404,7 @@ func (r *modelRun) deliver(op modelOp, o storage.ReserveOptions, t modelTurn, d 
 		return fmt.Errorf("info: got %+v, %v, want %+v", i, err, want)
 	}
 	m.groups[op.Queue].served(t, want)
-	want.receipt, want.holder, want.restored, want.holds = d.Receipt, op.Session, false, false
+	want.receipt, want.holder, want.restored, want.holds, want.superseded = d.Receipt, op.Session, false, false, false
 	m.own(op.Session, op.Queue, want)
 	if o.Lease > 0 {
 		want.leaseEnd = time.Now().Add(o.Lease)
@@ -469,7 +470,7 @@ func (r *modelRun) change(op modelOp) error {
 	case "requeue":
 		if want != nil {
 			m.leave(op.Queue, want.receipt)
-			want.receipt, want.leaseEnd, want.holder = 0, time.Time{}, -1
+			m.interrupt(op.Queue, want)
 			m.retry(op.Queue, want, now.Add(modelDelay(op.N)))
 		}
 		return end(queue.Report{Cause: queue.CauseRequeued, Delay: modelDelay(op.N)})
@@ -500,7 +501,7 @@ func (r *modelRun) cas(op modelOp) error {
 	}
 	err := r.sessions[op.Session].ReplaceBody([]byte(op.Queue), want.receipt, []byte(body), 9, expire)
 	m.leave(op.Queue, want.receipt)
-	want.receipt, want.leaseEnd, want.holder = 0, time.Time{}, -1
+	m.interrupt(op.Queue, want)
 	want.body, want.flags = body, 9
 	return r.same(err, true)
 }

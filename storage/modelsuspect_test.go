@@ -58,7 +58,8 @@ func (m *model) abandon(q string, x *modelMessage, why string) {
 		}
 	} else {
 		x.owner.repeaters[x.id] = x.suspect
-		x.receipt, x.leaseEnd, x.holder, x.suspect = 0, time.Time{}, -1, true
+		x.suspect = true
+		m.interrupt(q, x)
 	}
 	if backoff := m.groups[q].backoff; backoff > 0 && why != "released" {
 		x.err = cmp.Or(x.err, why)

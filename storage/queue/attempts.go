@@ -11,10 +11,13 @@ func (ix *Index) proposeDelay(m *Message, count uint32, due int64, f *Fields) Op
 	return op
 }
 
-// ProposeOutcome returns the Op that delays d's message for its backoff, or else that of ProposeBury.
+// ProposeOutcome returns the Op that delays d's message for its backoff, buries it, or removes it as superseded.
 func (ix *Index) ProposeOutcome(d Dying) Op {
-	if d.retryAt == 0 {
+	switch d.retryAt {
+	case 0:
 		return ix.ProposeBury(d)
+	case neverRetried:
+		return ix.proposeSuperseded(d)
 	}
 	var text []byte
 	if _, reported := d.m.Told(); len(reported) == 0 {

@@ -38,14 +38,17 @@ var causes = [...]struct {
 	CauseServer:       {ending: EndedByServer},
 }
 
-// End ends r as its worker has asked, and removes it from its holder's list. If ok is true, op must be staged. A dead letter is left
-// for TakeDying.
+// End ends r as its worker has asked, and removes it from its holder's list. If ok is true, op must be staged. A dead letter or a
+// removal is left for TakeDying.
 func (ix *Index) End(r *Reservation, e Report) (op Op, ok bool) {
 	defer ix.unlist(r)
 	m, o := r.Msg, ix.judge(r, &e)
 	switch {
 	case o.dead:
 		ix.die(r, e.Error, causes[e.Cause].text)
+		return Op{}, false
+	case o.removed:
+		ix.retireSuperseded(r, &e, o)
 		return Op{}, false
 	case o.delay > 0 || o.back && ix.Format() >= Format4:
 		count, last := r.Earlier(), uint32(0)
@@ -67,12 +70,14 @@ func (ix *Index) End(r *Reservation, e Report) (op Op, ok bool) {
 	return op, ok
 }
 
-// abandon ends r, for which its worker has reported no outcome. r stays in its holder's list as a placeholder. A dead letter or a
-// backoff is left for TakeDying.
+// abandon ends r, for which its worker has reported no outcome. r stays in its holder's list as a placeholder. A dead letter, a
+// removal or a backoff is left for TakeDying.
 func (ix *Index) abandon(r *Reservation, cause Cause) {
 	switch o, why := ix.judge(r, &Report{Cause: cause}), causes[cause].text; {
 	case o.dead:
 		ix.die(r, nil, why)
+	case o.removed:
+		ix.retireSuperseded(r, &Report{Cause: cause}, o)
 	case o.delay > 0:
 		ix.retire(Dying{m: r.Msg, last: r.taken, why: why, retryAt: ix.now + o.delay.Milliseconds()})
 	default:
@@ -83,7 +88,7 @@ func (ix *Index) abandon(r *Reservation, cause Cause) {
 // judge decides the outcome of r, which is current, and counts it. The caller moves the message.
 func (ix *Index) judge(r *Reservation, e *Report) outcome {
 	d := delivery{attempt: r.deliveries(), suspect: r.Msg.Suspect() && !r.beside, excused: r.excused, sharesBlame: ix.sharesBlame(r, e.Cause),
-		ordered: ix.GroupLimitOf(r.Msg) == settings.GroupOrdered}
+		ordered: ix.GroupLimitOf(r.Msg) == settings.GroupOrdered, superseded: r.superseded}
 	o := decide(e, ix.settingsOf(r.Msg.queue), d, rand.Float64())
 	ix.tally(r, e, o)
 	return o
@@ -92,7 +97,7 @@ func (ix *Index) judge(r *Reservation, e *Report) outcome {
 // tally records an outcome in r's message and in the statistics.
 func (ix *Index) tally(r *Reservation, e *Report, o outcome) {
 	m := r.Msg
-	if o.failure {
+	if o.failure && !o.removed { // countHandled counts that of a removal
 		text := e.Error
 		if e.Cause != CauseFailed {
 			text = []byte(causes[e.Cause].text)

@@ -2,57 +2,11 @@ package queue
 
 import (
 	"cmp"
-	"hash/maphash"
 	"math"
-
-	"github.com/tidwall/btree"
 )
 
 // A job key has no state of its own: it is taken while a live message of the queue has it. keyIndex finds such messages in memory, and
 // the tree's table of keys finds the cold ones. Several messages may have one key, such as a running job and its successor.
-
-// keyIndex has the keyed messages in memory, from their proposal until their removal is proposed.
-type keyIndex struct {
-	items *btree.BTreeG[keyItem] // nil until the first key
-	seed  maphash.Seed
-
-	evictions uint64 // of keyed messages: nothing else makes one cold
-}
-
-// keyItem sorts the messages of one key together, newest first.
-type keyItem struct {
-	hash, id uint64
-	m        *Message
-	checked  uint64 // evictions + 1 when the tree was seen to have no newer cold message with this key
-}
-
-// keyCost is the memory of a keyItem in a node that is half empty.
-const keyCost = 72
-
-func (a keyItem) less(b keyItem) bool { return a.hash < b.hash || a.hash == b.hash && a.id > b.id }
-
-func (k *keyIndex) hash(q *Queue, key string) uint64 {
-	return maphash.String(k.seed, key) + uint64(q.Num)
-}
-
-func (k *keyIndex) add(m *Message) {
-	if m.Key() == "" {
-		return
-	}
-	if k.items == nil {
-		k.items, k.seed = btree.NewBTreeGOptions(keyItem.less, btree.Options{NoLocks: true}), maphash.MakeSeed()
-	}
-	k.items.Set(keyItem{k.hash(m.queue, m.Key()), m.ID, m, 0})
-}
-
-func (k *keyIndex) remove(m *Message) {
-	if m.Key() == "" || k.items == nil {
-		return
-	}
-	if it, ok := k.items.Delete(keyItem{hash: k.hash(m.queue, m.Key()), id: m.ID}); ok && it.m != m {
-		k.items.Set(it) // m was redriven within its queue, and this is its new self
-	}
-}
 
 // Key is the job key of m; "": it has none.
 func (m *Message) Key() string {
@@ -123,9 +77,10 @@ const (
 // FindKey looks for a message of q, as of all staged records.
 func (ix *Index) FindKey(q *Queue, s *KeySearch) (Keyed, KeyStep) {
 	below := cmp.Or(s.Below, math.MaxUint64)
-	keys, it := &ix.memory.keys, ix.newestInMemory(q, s, below)
+	keys := &ix.memory.keys
+	it := keys.newest(q, s, below, ix.now)
 	m := it.m
-	sure := m != nil && (s.Use == KeyToAdd || m.ID >= ix.memory.treeIDs || it.checked > keys.evictions)
+	sure := m != nil && (s.Use == KeyToAdd || m.ID >= ix.memory.treeIDs || keys.isChecked(it))
 	if !sure && (q.ColdReady() > 0 || q.coldDelayed() > 0 || ix.following) {
 		if s.Page == nil {
 			return Keyed{}, KeyReadPage
@@ -144,33 +99,13 @@ func (ix *Index) FindKey(q *Queue, s *KeySearch) (Keyed, KeyStep) {
 			return Keyed{}, KeyReadPage
 		}
 		if m != nil && s.Below|s.From == 0 { // a busy key then costs one read per checkpoint
-			it.checked = keys.evictions + 1
-			keys.items.Set(it)
+			keys.markChecked(it)
 		}
 	}
 	if m != nil && m.unsettled(s.Use) {
 		return Keyed{}, KeyAwaitStaged
 	}
 	return Keyed{Message: m}, KeyDone
-}
-
-func (ix *Index) newestInMemory(q *Queue, s *KeySearch, below uint64) (found keyItem) {
-	k := &ix.memory.keys
-	if k.items == nil {
-		return found
-	}
-	hash := k.hash(q, s.Key)
-	k.items.Ascend(keyItem{hash: hash, id: below - 1}, func(it keyItem) bool {
-		switch m := it.m; {
-		case it.hash != hash:
-			return false
-		case m.queue != q || m.Key() != s.Key || m.stamp() <= q.stagedPurgeID:
-		case m.state == Reserved && s.Use <= KeyToShow, m.state != Reserved && !ix.expired(m.Expire):
-			found = it
-		}
-		return found.m == nil
-	})
-	return found
 }
 
 func (ix *Index) expired(at int64) bool { return at != 0 && at <= ix.now }

@@ -8,12 +8,16 @@ import (
 )
 
 // BeginHandover ends all waits, so that nothing more is reserved while the caller holds its lock. It returns the leases that no client has
-// received, which must not be handed over.
+// received, which must not be handed over. It also ends the superseded reservations without a lease.
 func (ix *Index) BeginHandover() (unsent []*Reservation) {
 	ix.endWaits()
-	for r := ix.working.first; r != nil; r = r.links[ofAll].next {
+	for next := ix.working.first; next != nil; {
+		r := next
+		next = r.links[ofAll].next
 		if r.log.unsent && r.leased() {
 			unsent = append(unsent, r)
+		} else if r.superseded && r.deadline == 0 && r.current() {
+			ix.abandon(r, CauseServer)
 		}
 	}
 	return unsent
@@ -44,6 +48,7 @@ type LeaseResumer struct {
 	ix      *Index
 	rest    []*Lease // ordered by receipt
 	holders map[leaseOwner]*Holder
+	keyed   []*Reservation
 }
 
 type leaseOwner struct {
@@ -146,6 +151,9 @@ func (lr *LeaseResumer) reserve(m *Message, l *Lease) {
 	}
 	ix.lease(r, max(1, time.Duration(l.Deadline)*time.Millisecond-ix.leaseLog.offset-ix.mono))
 	r.log = leaseState{aged: true, logged: true}
+	if m.Key() != "" {
+		lr.keyed = append(lr.keyed, r)
+	}
 }
 
 // SkipReceipts leaves out the next n receipts. The record of ProposeReceipts must follow.

@@ -26,7 +26,7 @@ func (l *Lease) bytes() int64 {
 
 // leaseState is a reservation's part of the leaseLog.
 type leaseState struct {
-	aged    bool // it is old enough for its lease to be logged
+	aged    bool // it is old enough for its lease to be logged, or superseded
 	changed bool // it is in leaseLog.changed
 	logged  bool // its last staged record is a KindLease
 	unsent  bool // its client can't have it yet
@@ -38,7 +38,12 @@ func (r *Reservation) Logged() bool { return r.log.logged }
 // MarkSent records that r is being sent to its client. Only then is its lease handed over to the next master.
 func (r *Reservation) MarkSent() { r.log.unsent = false }
 
-func (r *Reservation) leased() bool { return r.deadline != 0 && !r.apart && r.current() }
+func (r *Reservation) leased() bool { return r.deadline != 0 && r.belongsInLog() }
+
+// belongsInLog reports whether r is logged once it has aged. Without a lease, its deadline has passed, so the next master ends it at once.
+func (r *Reservation) belongsInLog() bool {
+	return (r.deadline != 0 || r.superseded) && !r.apart && r.current()
+}
 
 func (ll *leaseLog) apply(op *Op) {
 	switch {
@@ -67,7 +72,7 @@ func (ll *leaseLog) add(l *Lease) {
 
 // note schedules a record for r, whose lease has aged, changed or ended, if it needs one.
 func (ll *leaseLog) note(r *Reservation) {
-	if r.log.aged && !r.log.changed && (r.log.logged || r.leased()) {
+	if r.log.aged && !r.log.changed && (r.log.logged || r.belongsInLog()) {
 		r.log.changed = true
 		ll.changed.push(r.Msg.ID)
 	}
@@ -105,7 +110,7 @@ func (ix *Index) ProposeLease() Op {
 		return op
 	}
 	r := m.res
-	if r.log.changed, r.log.logged = false, r.log.aged && r.leased(); r.log.logged {
+	if r.log.changed, r.log.logged = false, r.log.aged && r.belongsInLog(); r.log.logged {
 		op.Kind = KindLease
 		op.Value = AppendLease(make([]byte, 0, 64), &Lease{Queue: m.queue.Num, Pri: m.Pri, Position: m.more.position(), GroupHash: m.more.groupHash(),
 			Due: m.Due, Receipt: r.Receipt, Earlier: r.Earlier(), Clock: ix.leaseClock(), Deadline: r.deadlineOn(ll.offset),

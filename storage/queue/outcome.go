@@ -55,14 +55,16 @@ type delivery struct {
 	sharesBlame bool   // its worker was lost while it held other messages too
 	excused     bool   // a server has interrupted it, so its worker may have been unable to ack
 	ordered     bool   // its message group is, so it never goes to the back
+	superseded  bool   // a set with its job key was stored while it ran
 }
 
-// outcome is what happens to the message. Unless it is dead, it is ready after delay.
+// outcome is what happens to the message. Unless it is dead or removed, it is ready after delay.
 type outcome struct {
 	counts  bool // as an attempt
 	failure bool // in failure rates and problems
 	suspect bool // it becomes one
 	dead    bool
+	removed bool
 	back    bool // of its priority, instead of its old position
 	delay   time.Duration
 }
@@ -77,10 +79,10 @@ func decide(e *Report, set *settings.Values, d delivery, random float64) (o outc
 	case CauseReleased:
 		o = outcome{counts: true, back: back}
 	case CauseRequeued:
-		return outcome{back: back && e.Position == settings.PositionBack, delay: e.Delay}
+		o = outcome{back: back && e.Position == settings.PositionBack, delay: e.Delay}
 	case CauseReopened, CauseLapsed, CauseDisconnected:
 		if e.Cause == CauseLapsed && d.excused {
-			return outcome{}
+			break
 		}
 		o.suspect = d.sharesBlame && !d.suspect && set.MaxDeliveries > 0
 		o.counts = !o.suspect
@@ -93,6 +95,9 @@ func decide(e *Report, set *settings.Values, d delivery, random float64) (o outc
 	}
 	// Restarting workers causes many first attempts that are repeated at once, without an error. These are no failures.
 	o.failure = o.counts && !e.Expected && (e.Cause == CauseFailed || d.attempt > 1 || o.delay > 0)
+	if d.superseded {
+		return outcome{counts: o.counts, failure: o.failure, removed: true}
+	}
 	return o
 }
 

@@ -47,6 +47,10 @@ func TestDecide(t *testing.T) {
 		{"second crash", "", Report{Cause: CauseDisconnected}, delivery{attempt: 2}, failed(0)},
 		{"expected", "", Report{Cause: CauseFailed, Retry: RetryAfterDelay, Delay: second, Expected: true}, third, outcome{counts: true, delay: second}},
 
+		{"superseded", limit + " " + back, Report{Cause: CauseFailed}, delivery{attempt: 1, superseded: true}, outcome{counts: true, failure: true, removed: true}},
+		{"superseded requeue", "", Report{Cause: CauseRequeued, Delay: second}, delivery{attempt: 1, superseded: true}, outcome{removed: true}},
+		{"superseded last fail", limit, Report{Cause: CauseFailed}, delivery{attempt: 3, superseded: true}, dead},
+
 		{"backoff= doubles", "backoff=fixed:60s", Report{Retry: RetryBackoff, Delay: second}, third, failed(4 * second)},
 		{"backoff= is capped", "", Report{Retry: RetryBackoff, Delay: 20 * minute}, third, failed(time.Hour)},
 		{"backoff=0", "backoff=fixed:60s", Report{Retry: RetryBackoff}, third, failed(minute)},

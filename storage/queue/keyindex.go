@@ -1,0 +1,86 @@
+package queue
+
+import (
+	"hash/maphash"
+
+	"github.com/tidwall/btree"
+)
+
+// keyIndex has the keyed messages in memory, from their proposal until their removal is proposed.
+type keyIndex struct {
+	items *btree.BTreeG[keyItem] // nil until the first key
+	seed  maphash.Seed
+
+	evictions uint64 // of keyed messages: nothing else makes one cold
+}
+
+// keyItem sorts the messages of one key together, newest first.
+type keyItem struct {
+	hash, id uint64
+	m        *Message
+	checked  uint64 // evictions + 1 when the tree was seen to have no newer cold message with this key
+}
+
+// keyCost is the memory of a keyItem in a node that is half empty.
+const keyCost = 72
+
+func (a keyItem) less(b keyItem) bool { return a.hash < b.hash || a.hash == b.hash && a.id > b.id }
+
+func (k *keyIndex) hash(q *Queue, key string) uint64 {
+	return maphash.String(k.seed, key) + uint64(q.Num)
+}
+
+func (k *keyIndex) add(m *Message) {
+	if m.Key() == "" {
+		return
+	}
+	if k.items == nil {
+		k.items, k.seed = btree.NewBTreeGOptions(keyItem.less, btree.Options{NoLocks: true}), maphash.MakeSeed()
+	}
+	k.items.Set(keyItem{k.hash(m.queue, m.Key()), m.ID, m, 0})
+}
+
+func (k *keyIndex) remove(m *Message) {
+	if m.Key() == "" || k.items == nil {
+		return
+	}
+	if it, ok := k.items.Delete(keyItem{hash: k.hash(m.queue, m.Key()), id: m.ID}); ok && it.m != m {
+		k.items.Set(it) // m was redriven within its queue, and this is its new self
+	}
+}
+
+// each calls use for the messages of q that have a key and an ID less than below, newest first, until use returns false.
+func (k *keyIndex) each(q *Queue, key string, below uint64, use func(keyItem) bool) {
+	if k.items == nil {
+		return
+	}
+	hash := k.hash(q, key)
+	k.items.Ascend(keyItem{hash: hash, id: below - 1}, func(it keyItem) bool {
+		if it.hash != hash {
+			return false
+		}
+		return it.m.queue != q || it.m.Key() != key || it.m.stamp() <= q.stagedPurgeID || use(it)
+	})
+}
+
+// newest returns the first item of each that suits the search at now, Unix ms, or the zero item.
+func (k *keyIndex) newest(q *Queue, s *KeySearch, below uint64, now int64) (found keyItem) {
+	k.each(q, s.Key, below, func(it keyItem) bool {
+		suits := it.m.Expire == 0 || it.m.Expire > now
+		if it.m.state == Reserved {
+			suits = s.Use <= KeyToShow
+		}
+		if suits {
+			found = it
+		}
+		return !suits
+	})
+	return found
+}
+
+func (k *keyIndex) isChecked(it keyItem) bool { return it.checked > k.evictions }
+
+func (k *keyIndex) markChecked(it keyItem) {
+	it.checked = k.evictions + 1
+	k.items.Set(it)
+}

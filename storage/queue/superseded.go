@@ -1,0 +1,66 @@
+package queue
+
+// A set replaces the waiting message that has its job key, but cannot change a running one. It supersedes that one instead: the message is
+// removed when it would wait again.
+//
+// The mark is not stored. A superseded reservation is logged as a lease, and the next master marks it again if its successor is still live.
+
+// Supersede marks the reservations of q that have a job key, and reports whether any is new. The record of their successor must be staged,
+// so that no log has a removal without it.
+func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
+	if q.reserved == 0 {
+		return false
+	}
+	ix.memory.keys.each(q, key, ix.nextID, func(it keyItem) bool {
+		if r := it.m.res; it.m.state == Reserved && !r.superseded {
+			r.superseded, r.log.aged, marked = true, true, true
+			if !r.log.logged {
+				ix.leaseLog.note(r)
+			}
+		}
+		return true
+	})
+	return marked
+}
+
+// Superseded reports whether r's message is removed instead of being delivered again.
+func (r *Reservation) Superseded() bool { return r.superseded }
+
+// Keyed returns the resumed reservations that have a job key. Each needs FindSuccessor.
+func (lr *LeaseResumer) Keyed() []*Reservation { return lr.keyed }
+
+// FindSuccessor is FindKey for the newest message with the key of r. Only a set or replace can have enqueued that one while r's message was
+// live, so it then supersedes r. A message that was redriven or moved here proves nothing.
+func (lr *LeaseResumer) FindSuccessor(r *Reservation, s *KeySearch) KeyStep {
+	s.Key, s.Use = r.Msg.Key(), KeyToShow
+	newest, step := lr.ix.FindKey(r.Msg.queue, s)
+	r.superseded = newest.Message != nil && newest.stamp() == newest.ID && newest.ID > r.Msg.stamp()
+	return step
+}
+
+// neverRetried is the Dying.retryAt of a superseded message.
+const neverRetried = -1
+
+// retireSuperseded ends r, and leaves the removal of its message for TakeDying.
+func (ix *Index) retireSuperseded(r *Reservation, e *Report, o outcome) {
+	d := Dying{m: r.Msg, retryAt: neverRetried}
+	switch {
+	case !o.failure:
+	case len(e.Error) > 0:
+		d.error = e.Error
+	case e.Cause == CauseFailed:
+		d.error = []byte(causes[CauseReleased].text)
+	default:
+		d.error = []byte(causes[e.Cause].text)
+	}
+	ix.retire(d)
+}
+
+// proposeSuperseded returns the Op that removes d's message: as a handled failure if it has failed, otherwise like any replaced message.
+func (ix *Index) proposeSuperseded(d Dying) Op {
+	op := ix.ProposeRemove(d.m, Deleted)
+	if d.error != nil {
+		op.Reason, op.More = Failed, &Fields{Died: ix.now, Error: d.error}
+	}
+	return op
+}
