@@ -153,6 +153,12 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 	case op.Kind == KindRedrive && ix.nums[op.From] != nil:
 		q = ix.nums[op.From]
 		q.ring.vacate(op.ID)
+	case op.Kind == KindCount && op.More != nil && op.More.GroupLimit != 0 && q.ring != nil:
+		if _, has := q.ring.slots[op.ID]; has {
+			g := q.ring.open(op.GroupHash)
+			g.limit = op.More.GroupLimit
+			q.ring.file(g)
+		}
 	default:
 		return nil
 	}
