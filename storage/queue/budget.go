@@ -125,24 +125,55 @@ func (ix *Index) RefusedReservations() (n, last int64) { return ix.limit.refused
 // Holds returns how many retries hold a group, and the Unix ms when their number last kept a message from being delivered.
 func (ix *Index) Holds() (n, lastFull int64) { return ix.groups.holds, ix.limit.lastHoldsFull }
 
-// hasFullShare reports whether the queue of m may not reserve it. Holds count as reservations only if m could become one.
+// hasFullShare reports whether the queue of m may not reserve it.
 func (ix *Index) hasFullShare(m *Message) bool {
-	if ix.limit.total <= 0 {
-		return false
-	}
-	q := m.queue
+	return ix.exceedsShare(m.queue, 0, 0) || ix.holdsBlock(m)
+}
+
+// exceedsShare reports whether q is at its limit if so many holds, of its own and in all, count as reservations.
+func (ix *Index) exceedsShare(q *Queue, ownHolds, allHolds int64) bool {
 	own, free := int64(q.reserved), ix.limit.total-int64(len(ix.held))-ix.limit.extraSlots
 	if own > 0 {
 		own += q.consumers.extraSlots
 	}
-	if own >= queueShare*free {
-		return true
-	}
-	full := q.ring != nil && own+q.ring.holds >= queueShare*(free-ix.groups.holds) && ix.GroupLimitOf(m) == settings.GroupOrdered
-	if full {
+	return ix.limit.total > 0 && own+ownHolds >= queueShare*(free-allHolds)
+}
+
+// holdsBlock reports whether only the number of holds keeps m from being reserved, and notes the time. They count only if m could become one.
+func (ix *Index) holdsBlock(m *Message) bool {
+	q := m.queue
+	blocked := q.ring != nil && ix.exceedsShare(q, q.ring.holds, ix.groups.holds) && !ix.exceedsShare(q, 0, 0) &&
+		ix.GroupLimitOf(m) == settings.GroupOrdered
+	if blocked {
 		ix.limit.lastHoldsFull = ix.now
 	}
-	return full
+	return blocked
+}
+
+// passBlocked ends the turn of m, which the holds block, and reports whether to look for another message. The search spends
+// ring.skipCost. It goes on after a delivery, resumeSearch or ServeBlocked.
+func (ix *Index) passBlocked(m *Message) (again bool) {
+	r, cost := m.queue.ring, 1
+	ix.limit.block(m.queue)
+	if r.skipCost >= maxSkipCost {
+		again, r.ungroupedNext = !r.ungroupedNext, true
+		return again
+	}
+	if r.whole() { // ring.next turns to the busy groups after one round of the idle ones
+		cost = max(1, maxSkipCost/2/(r.idle.Len()+1))
+	}
+	r.skipped(m.more.groupHash(), uint32(cost))
+	return true
+}
+
+// resumeSearch is called when m, a grouped message, becomes ready or frees its slot. m may be nil.
+func (ix *Index) resumeSearch(m *Message) {
+	if m == nil || m.queue.ring == nil {
+		return
+	}
+	if _, blocked := ix.limit.blocked[m.queue]; blocked && ix.GroupLimitOf(m) != settings.GroupOrdered {
+		m.queue.ring.skipCost = 0
+	}
 }
 
 func (l *reservationLimit) block(q *Queue) {
@@ -157,6 +188,9 @@ func (ix *Index) ServeBlocked() {
 	blocked := ix.limit.blocked
 	ix.limit.blocked = nil
 	for q := range blocked {
+		if q.ring != nil {
+			q.ring.skipCost = 0
+		}
 		ix.serve(q)
 	}
 }

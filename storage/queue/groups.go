@@ -162,6 +162,7 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 	default:
 		return nil
 	}
+	ix.resumeSearch(op.Msg)
 	return q
 }
 

@@ -8,7 +8,12 @@ const (
 
 // Head returns the first ready message of q without taking it. With refill, the head is not known yet: call TakeExpired, refill the
 // window if NeedsRefill says so, and try again.
-func (ix *Index) Head(q *Queue) (m *Message, refill bool) { return ix.head(q, false) }
+func (ix *Index) Head(q *Queue) (m *Message, refill bool) {
+	last := ix.limit.lastHoldsFull // only a get counts as refused
+	m, refill = ix.head(q, false)
+	ix.limit.lastHoldsFull = last
+	return m, refill
+}
 
 func (ix *Index) head(q *Queue, skipSuspects bool) (m *Message, refill bool) {
 	if q.ring != nil {
@@ -20,8 +25,7 @@ func (ix *Index) head(q *Queue, skipSuspects bool) (m *Message, refill bool) {
 		} else {
 			m, refill = q.first()
 		}
-		if r := q.ring; r != nil && !r.ungroupedNext && m != nil && ix.hasFullShare(m) {
-			r.ungroupedNext = true // those messages need no room for a hold
+		if m != nil && ix.holdsBlock(m) && ix.passBlocked(m) {
 			continue
 		}
 		if m == nil || m.Expire == 0 || m.Expire > ix.now || ix.following {
