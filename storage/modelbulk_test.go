@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,101 +16,171 @@ import (
 	"qserver/storage"
 )
 
-// modelBulk is a delete or a move of ready messages, with other commands between its count, its start and its steps. The model does not
-// predict which messages a step takes, since that depends on checkpoints. It checks that the step was allowed to take them.
+// modelBulk is a bulk action, with other commands and restarts between its count, its start and its steps. The model does not predict
+// which messages a step takes, since that depends on checkpoints. It checks that the step was allowed to take them, and that the action
+// leaves none that stayed as they were.
 type modelBulk struct {
 	request storage.ActionRequest
-	id      string          // "": not started
-	allowed map[uint64]bool // nil: there is no action
+	id      string                  // "": not started
+	allowed map[uint64]bool         // nil: there is no action
+	owed    map[uint64]modelMessage // as they were counted
 	done    int64
+}
+
+var modelActions = []storage.ActionRequest{
+	{State: storage.Ready, Do: storage.Delete},
+	{State: storage.Ready, Do: storage.Delete, Filter: storage.MessageFilter{AndDelayed: true}},
+	{State: storage.Ready, Do: storage.Redrive},
+	{State: storage.Delayed, Do: storage.Delete},
+	{State: storage.Delayed, Do: storage.Redrive},
+	{State: storage.Delayed, Do: storage.Redrive, KeepDue: true},
+	{State: storage.Delayed, Do: storage.MarkDead},
+	{State: storage.Dead, Do: storage.Delete},
+	{State: storage.Dead, Do: storage.Redrive},
+	{State: storage.Reserved, Do: storage.Release},
 }
 
 // noteUpdate records an update by job key, and reports whether the store may give the job a new ID.
 func (b *modelBulk) noteUpdate(id uint64) bool {
-	if b.request.Do != storage.Delete || !b.allowed[id] {
+	if b.request.Do != storage.Delete || b.request.State == storage.Dead || !b.allowed[id] {
 		return false
 	}
-	delete(b.allowed, id)
+	// A running delete of delayed messages also takes older ones that fail meanwhile, and an update in place keeps the age.
+	b.allowed[id] = b.id != "" && b.request.State == storage.Delayed && b.request.Selection == ""
 	return b.id != ""
+}
+
+// noteTaken records a delivery or a move. A later reservation or death of that message is not the selected one.
+func (b *modelBulk) noteTaken(id uint64) {
+	if delete(b.owed, id); b.request.State == storage.Reserved || b.request.State == storage.Dead {
+		delete(b.allowed, id)
+	}
+}
+
+// candidates returns the messages that are in a state of the request now.
+func (m *model) candidates(r storage.ActionRequest) []*modelMessage {
+	some := slices.Clone(m.inState(r.Queue, r.State, time.Now()))
+	if r.Filter.AndDelayed {
+		some = append(some, m.inState(r.Queue, storage.Delayed, time.Now())...)
+	}
+	return some
+}
+
+// chooseBulk chooses an action that needs several steps, if there is one, and may count its messages.
+func (r *modelRun) chooseBulk(op modelOp) (err error) {
+	var possible []storage.ActionRequest
+	for _, a := range modelActions {
+		if a.Queue, a.Expect, a.Rate = op.Queue, -1, 1e-7; a.Do == storage.Redrive {
+			a.To = map[string]string{"a": "b", "b": "a"}[op.Queue]
+		}
+		if len(r.m.candidates(a)) >= 2 {
+			possible = append(possible, a)
+		}
+	}
+	if possible == nil {
+		return nil
+	}
+	a, confirm := possible[(6*op.Records+op.N)/2%len(possible)], op.N%2 == 0
+	if confirm {
+		_, a.Selection, err = r.s.SelectMessages(context.Background(), []byte(a.Queue), a.State, a.Filter)
+	}
+	b := modelBulk{request: a, allowed: map[uint64]bool{}, owed: map[uint64]modelMessage{}}
+	for _, x := range r.m.queues[a.Queue] {
+		b.allowed[x.id] = a.Filter.AndDelayed || !confirm && a.State <= storage.Delayed
+	}
+	for _, x := range r.m.candidates(a) {
+		if b.allowed[x.id] = true; a.State != storage.Ready || a.Filter.AndDelayed || x.due.IsZero() { // a new master may see a due time late
+			b.owed[x.id] = *x
+		}
+	}
+	r.m.bulk = b
+	return err
 }
 
 // stepBulk counts, starts or continues the action.
 func (r *modelRun) stepBulk(op modelOp) (err error) {
-	b, ctx := &r.m.bulk, context.Background()
+	b := &r.m.bulk
 	if b.allowed == nil {
-		some := r.m.queues[op.Queue]
-		if len(some) < 2 {
-			return nil
-		}
-		b.request, b.allowed = storage.ActionRequest{Queue: op.Queue, Do: storage.Delete, Expect: -1, Rate: 1e-7}, map[uint64]bool{}
-		if op.N > 3 {
-			b.request.Do, b.request.To = storage.Redrive, map[string]string{"a": "b", "b": "a"}[op.Queue]
-		}
-		confirm := op.N%2 == 0
-		for _, x := range some {
-			b.allowed[x.id] = !confirm || x.state(time.Now()) == "ready"
-		}
-		if confirm {
-			_, b.request.Selection, err = r.s.SelectMessages(ctx, []byte(op.Queue), storage.Ready, storage.MessageFilter{})
+		if err := r.chooseBulk(op); err != nil || b.allowed == nil || b.request.Selection != "" {
 			return err
 		}
 	}
 	if err := r.endWait(); err != nil {
 		return err
 	}
-	var a storage.Action
-	var done bool
-	if b.id == "" {
-		a, err = r.s.StartAction(ctx, b.request)
+	resume := false // only the action's own goroutine ends a pass
+	switch {
+	case b.id == "":
+		var a storage.Action
+		a, err = r.s.StartAction(context.Background(), b.request)
 		b.id = a.ID
-	} else {
-		done, err = storage.StepAction(r.s, b.id, 1+op.N/2)
+	case b.request.Filter.AndDelayed:
+		resume = true
+	default:
+		resume, err = storage.StepAction(r.s, b.id, 1+op.N/2)
 	}
-	synctest.Wait()
-	if err = cmp.Or(err, r.followBulk()); err != nil || !done {
-		return err
+	if resume {
+		storage.ResumeActionsNow(r.s)
 	}
-	return r.endBulk()
+	return cmp.Or(err, r.followBulk())
+}
+
+// resumeBulk follows a restart, which forgets a count, and makes a running action take a step.
+func (r *modelRun) resumeBulk() error {
+	if r.m.bulk.id == "" {
+		r.m.bulk = modelBulk{}
+		return nil
+	}
+	if r.m.bulk.request.Filter.AndDelayed { // it may wait 50 ms for the timekeeper; the model's times are multiples of 100 ms
+		time.Sleep(90 * time.Millisecond)
+		defer time.Sleep(10 * time.Millisecond)
+	}
+	return r.followBulk()
 }
 
 // followBulk applies the action's last step to the model.
 func (r *modelRun) followBulk() error {
-	b, q := &r.m.bulk, r.m.bulk.request.Queue
-	for _, x := range r.m.inState(q, storage.Ready, time.Now()) {
-		if _, err := r.s.Message([]byte(q), x.id, 0); err == nil {
+	synctest.Wait()
+	m, b, q := r.m, &r.m.bulk, r.m.bulk.request.Queue
+	a, _ := r.s.ActionByID(b.id)
+	for _, x := range m.candidates(b.request) {
+		got, err := r.s.Message([]byte(q), x.id, 0)
+		if err != nil && !errors.Is(err, storage.ErrNotFound) {
+			return err
+		}
+		if err == nil && (got.State == b.request.State || b.request.Filter.AndDelayed) {
+			replaced := b.request.State == storage.Delayed && a.Failed == 0 // by retries, since it takes no more than it has counted
+			if a.Ended && b.owed[x.id] == *x && !replaced {
+				return fmt.Errorf("%+v has left message %d", a, x.id)
+			}
 			continue
-		} else if !errors.Is(err, storage.ErrNotFound) || !b.allowed[x.id] {
-			return fmt.Errorf("the action must spare message %d: %w", x.id, err)
+		}
+		if !b.allowed[x.id] {
+			return fmt.Errorf("%+v must spare message %d", a, x.id)
 		}
 		b.done++
-		r.m.stats(q).TotalPurged++
-		r.m.deleteOrMove(b.request, x)
+		m.act(b.request, x)
 	}
-	if a, _ := r.s.ActionByID(b.id); a.Done != b.done || a.Error != "" {
+	if a.Done != b.done || a.Error != "" {
 		return fmt.Errorf("got %+v, want %d done", a, b.done)
+	}
+	if a.Ended {
+		m.bulk = modelBulk{}
 	}
 	return nil
 }
 
-func (r *modelRun) endBulk() error {
-	id := r.m.bulk.id
-	if r.m.bulk = (modelBulk{}); id == "" {
-		return nil
-	}
-	return r.s.CancelAction(id)
-}
-
-// genBulkOps adds the steps of bulk actions to ops, and enqueues for them to meet.
+// genBulkOps adds the steps of bulk actions to ops, and messages in every state for them to meet.
 func genBulkOps(seed uint64, ops []modelOp) (all []modelOp) {
 	rng := rand.New(rand.NewPCG(seed, 2))
+	verbs := strings.Fields("bulk bulk bulk put put put delay delay lease get+bury")
 	for _, op := range ops {
 		more := op
 		more.N, more.Key = rng.IntN(6), modelKeys[rng.IntN(len(modelKeys))]
-		more.Verb = []string{"bulk", "put", "put", "", ""}[rng.IntN(5)]
-		if more.Verb != "" {
-			all = append(all, more)
+		if more.Verb = verbs[rng.IntN(len(verbs))]; rng.IntN(3) == 0 {
+			more.Key = ""
 		}
-		all = append(all, op)
+		all = append(all, more, op)
 	}
 	return all
 }

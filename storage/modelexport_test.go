@@ -37,3 +37,6 @@ func CheckIndex(s *Store) error {
 	defer s.mu.Unlock()
 	return s.ix.Check()
 }
+
+// ResumeActionsNow continues the running actions from their stored progress, without waiting for their rate limit.
+func ResumeActionsNow(s *Store) { s.resumeActions() }

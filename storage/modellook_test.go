@@ -107,30 +107,26 @@ func (r *modelRun) run(op modelOp) error {
 	if got, _ = r.s.ActionByID(got.ID); got.Done != run.Expect || !got.Ended || got.Error != "" || got.Failed != 0 || got.Left != 0 {
 		return fmt.Errorf("got %+v, want %d", got, run.Expect)
 	}
-	if run.Do == storage.Release {
-		for _, x := range some {
-			m.interrupt(q, x)
-		}
-		return nil
-	}
-	if run.Do == storage.MarkDead {
-		for _, x := range some {
-			m.die(q, x, "buried")
-		}
-		return nil
-	}
-	m.stats(q).TotalPurged += run.Expect
-	if run.State == storage.Dead {
-		m.dead[q] = nil
-	}
 	for _, x := range some {
-		m.deleteOrMove(run, x)
+		m.act(run, x)
 	}
 	return nil
 }
 
-func (m *model) deleteOrMove(run storage.ActionRequest, x *modelMessage) {
-	m.remove(run.Queue, x)
+// act applies an action to one message.
+func (m *model) act(run storage.ActionRequest, x *modelMessage) {
+	q := run.Queue
+	switch m.bulk.noteTaken(x.id); run.Do {
+	case storage.Release:
+		m.interrupt(q, x)
+		return
+	case storage.MarkDead:
+		m.die(q, x, "buried")
+		return
+	}
+	m.stats(q).TotalPurged++
+	m.remove(q, x)
+	m.dead[q] = slices.DeleteFunc(m.dead[q], func(o *modelMessage) bool { return o == x })
 	if run.Do == storage.Redrive {
 		x.deliveries, x.suspect, x.after, x.position, x.holds, x.redriven = 0, false, 0, 0, false, m.lastID
 		if !run.KeepDue || run.State != storage.Delayed {

@@ -52,6 +52,7 @@ func (r *modelRun) open() error {
 		return err
 	}
 	r.s = s
+	synctest.Wait() // for an action that resumes
 	r.stress(s)
 	return r.lead()
 }
@@ -249,9 +250,6 @@ func (r *modelRun) step(op modelOp) error {
 	case "checkpoint":
 		return r.s.Checkpoint(context.Background())
 	case "restart", "crash", "handover", "switchover", "failover":
-		if err := r.endBulk(); err != nil { // it would resume at a time that the model cannot know
-			return err
-		}
 		for _, c := range r.sessions {
 			c.Close()
 		}
@@ -261,7 +259,10 @@ func (r *modelRun) step(op modelOp) error {
 		m.tick(time.Now())
 		m.restart()
 		clear(r.repeaters)
-		return r.restart(op.Verb)
+		if err := r.restart(op.Verb); err != nil {
+			return err
+		}
+		return r.resumeBulk()
 	}
 	return nil
 }
@@ -404,6 +405,7 @@ func (r *modelRun) deliver(op modelOp, o storage.ReserveOptions, t modelTurn, d 
 		return fmt.Errorf("info: got %+v, %v, want %+v", i, err, want)
 	}
 	m.groups[op.Queue].served(t, want)
+	m.bulk.noteTaken(want.id)
 	want.receipt, want.holder, want.restored, want.holds, want.superseded = d.Receipt, op.Session, false, false, false
 	m.own(op.Session, op.Queue, want)
 	if o.Lease > 0 {
