@@ -137,6 +137,10 @@ var loads = []load{
 	{"job keys with leases", ofReservations, jobKeys(smallJobs/2, smallJobs, 0), func(w *loadClient) {
 		w.leaseAll(func(int) storage.ReserveOptions { return storage.ReserveOptions{} })
 	}},
+	{"superseded jobs", ofReservations, jobKeys(smallJobs/2, smallJobs, 0), func(w *loadClient) {
+		w.leaseAll(func(int) storage.ReserveOptions { return storage.ReserveOptions{} })
+		jobKeys(smallJobs/2, smallJobs, 0)(w)
+	}},
 	{"leases", ofReservations, backlog(smallJobs / 2), func(w *loadClient) {
 		w.leaseAll(func(int) storage.ReserveOptions { return storage.ReserveOptions{} })
 	}},

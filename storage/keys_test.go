@@ -334,14 +334,14 @@ func TestSetNeverChangesARunningJob(t *testing.T) {
 		k.settle()
 		k.wantInfo("a", second, storage.Ready)
 
-		k.ok(k.c.Release(q, p, time.Second)) // now two wait
+		k.ok(k.c.Release(q, p, time.Second))
 		k.settle()
 		if id := k.set("a", "third"); id != second || id == first {
 			k.Fatalf("set has replaced message %d, want the newest, %d", id, second)
 		}
 		k.ok(k.c.Commit())
 		time.Sleep(2 * time.Second)
-		k.wantJobs("first", "third")
+		k.wantJobs("third")
 	})
 }
 
@@ -357,11 +357,12 @@ func TestGroupLimitKeepsASuccessorApart(t *testing.T) {
 		job("a", "second")
 		k.settle()
 		k.wantJobs()
-		k.ok(k.c.Fail(q, p, storage.Failure{How: storage.ByDelay, Delay: time.Hour}))
+		k.ok(k.c.Ack(q, p), k.c.Commit())
+		k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: storage.ByDelay, Delay: time.Hour}))
 		job("b", "third")
 		k.settle()
 		k.wantJobs()
-		k.wantCancel("a", 2) // also frees the slot that the retry holds
+		k.wantCancel("a", 1) // also frees the slot that the retry holds
 		k.settle()
 		k.wantJobs("third")
 	})
