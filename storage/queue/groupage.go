@@ -1,6 +1,9 @@
 package queue
 
-import "container/heap"
+import (
+	"container/heap"
+	"slices"
+)
 
 // A group at its limit gets no turns, so its messages can grow old unseen. The groups that have slots and ready messages are therefore kept
 // in order of age: in ring.heldAges if a retry blocks them, and otherwise in ring.runningAges.
@@ -80,6 +83,64 @@ func (h groupAges) oldest(cold bool) (at int64) {
 		}
 	}
 	return at
+}
+
+// doubtAge is called before op takes a message out of its group. One without a slot may be the oldest cold one. r may be nil.
+func (r *ring) doubtAge(op *Op) {
+	if r == nil || r.slots[op.ID].group != nil {
+		return
+	}
+	if g := r.groups[op.GroupHash]; g != nil && g.coldFrom != noCold {
+		g.ageUnsure = true
+	}
+}
+
+// PlanAgeRead returns a read of the oldest groups with slots whose age is in doubt, for one random queue that has some; or nil.
+func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
+	left := holdsLooked
+	for _, q := range ix.nums {
+		if left--; left < 0 || ix.groups.slots == 0 {
+			break
+		}
+		if q.ring == nil {
+			continue
+		}
+		read := GroupRead{Each: groupsLooked} // the tree may still have the removed rows
+		for _, ages := range [...]groupAges{q.ring.heldAges, q.ring.runningAges} {
+			for _, age := range ages[:min(len(ages), holdsLooked)] {
+				if g := age.group; g.ageUnsure && g.coldFrom != noCold && len(read.Groups) < groupsRead {
+					read.Groups = append(read.Groups, GroupRows{From: ReadyPlace{OrderOf(g.hash, g.coldFrom.pri), g.coldFrom.id}})
+				}
+				left--
+			}
+		}
+		if read.Groups != nil {
+			return q, new(read)
+		}
+	}
+	return nil, nil
+}
+
+// FillAges takes the result of PlanAgeRead, and loads no message. The tree must stand where it stood when the rows were read.
+func (ix *Index) FillAges(q *Queue, read *GroupRead) {
+	r := q.ring
+	for _, found := range read.Groups {
+		hash, from := found.From.split()
+		if r == nil || r.groups[hash] == nil || r.groups[hash].coldFrom != from {
+			continue
+		}
+		g := r.open(hash)
+		switch i := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoaded(&g.ready, &row) }); {
+		case i >= 0:
+			g.coldSince, g.ageUnsure = found.Rows[i].Since(), false
+		case found.Next == ReadyPlace{}:
+			g.coldFrom, g.ageUnsure = noCold, false
+		default:
+			_, g.coldFrom = found.Next.split()
+		}
+		r.file(g)
+	}
+	ix.groupsChanged(q)
 }
 
 func (h groupAges) Len() int           { return len(h) }

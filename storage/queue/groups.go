@@ -149,9 +149,11 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 	case op.Kind == KindRelease && op.More.holds():
 		ix.ringOf(q).occupy(op.ID, op.GroupHash, op.NewDue, op.More)
 	case op.Kind == KindRelease, op.Kind == KindRemove, op.Kind == KindBury:
+		q.ring.doubtAge(op)
 		q.ring.vacate(op.ID)
 	case op.Kind == KindRedrive && ix.nums[op.From] != nil:
 		q = ix.nums[op.From]
+		q.ring.doubtAge(op)
 		q.ring.vacate(op.ID)
 	case op.Kind == KindCount && op.More != nil && op.More.GroupLimit != 0 && q.ring != nil:
 		if _, has := q.ring.slots[op.ID]; has {

@@ -62,6 +62,7 @@ type group struct {
 	inAges     int32               // the same in ring.agesOf
 	isIdle     bool
 	isHeld     bool
+	ageUnsure  bool  // coldSince may be that of a removed message
 	staleReads uint8 // reads in a row that found only rows which are out of date
 }
 
