@@ -10,9 +10,24 @@ import (
 )
 
 // lockForEnqueue is lockForBody that also reports whether p repeats a dedup ID. The answer holds for as long as the index stays locked.
+// A duplicate needs no space: a refusal would tell a client that resends a stored job that it is not stored.
 func (c *Session) lockForEnqueue(name []byte, p *PutRequest) (now int64, duplicate bool, err error) {
+	now, duplicate, err = c.lockForDedup(name, p, func() (int64, error) { return c.lockForBody(len(p.Body)) })
+	if len(p.Dedup) == 0 || !errors.Is(err, ErrDiskFull) && !errors.Is(err, ErrNoMemory) {
+		return now, duplicate, err
+	}
+	s, noSpace := c.s, err
+	now, duplicate, err = c.lockForDedup(name, p, func() (int64, error) { return s.lockIndex(), s.unlockOn(s.refusedLocked()) })
+	if err == nil && !duplicate {
+		err = s.unlockOn(noSpace)
+	}
+	return now, duplicate, err
+}
+
+// lockForDedup looks up p's dedup ID. lock locks the index, unless it fails, and returns the time.
+func (c *Session) lockForDedup(name []byte, p *PutRequest, lock func() (int64, error)) (now int64, duplicate bool, err error) {
 	s, file := c.s, c.s.checkpointer.file
-	if now, err = c.lockForBody(len(p.Body)); err != nil || len(p.Dedup) == 0 {
+	if now, err = lock(); err != nil || len(p.Dedup) == 0 {
 		return now, false, err
 	}
 	h := queue.HashDedup(string(name), p.Dedup)
@@ -30,7 +45,7 @@ func (c *Session) lockForEnqueue(name []byte, p *PutRequest) (now int64, duplica
 	if err != nil {
 		err = s.noteDamage(err)
 	} else {
-		now, err = c.lockForBody(len(p.Body))
+		now, err = lock()
 	}
 	if err != nil {
 		s.lockIndex()
