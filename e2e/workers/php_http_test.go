@@ -26,7 +26,8 @@ func TestPHPHTTPPort(t *testing.T) {
 		Args: []string{"-auth-file", users, "-tls-cert", cert, "-tls-key", key, "-tls-ports", "both"}}
 	secure.Start()
 	t.Cleanup(secure.Stop)
-	cmd := phpCommand(t, "http_test.php", plain.Addr, plain.HTTP, secure.Addr, secure.HTTP, ca.File, harness.FreeAddress(t), startOddProxy(t))
+	slave := harness.StartProgram(t, harness.Binary(t), "-sid", "2", "-mhost", "127.0.0.1", "-mport", plain.HTTPPort())
+	cmd := phpCommand(t, "http_test.php", plain.Addr, plain.HTTP, secure.Addr, secure.HTTP, ca.File, harness.FreeAddress(t), startOddProxy(t), slave.HTTP)
 	if out := phpRun(t, cmd, 0); out != "" {
 		t.Error(out)
 	}

@@ -63,10 +63,12 @@ final class Http
             $address = $this->addresses[$this->current];
             $mayHaveRun = false;
             try {
-                $tls = $address->tls ? ['cafile' => $this->ca] : null;
-                $stream = Socket::open($address->host, $tls, $this->url->timeout);
+                if ($method === 'GET') { // a slave refuses the others itself
+                    $this->checkReady($address);
+                }
+                $stream = $this->open($address);
                 $mayHaveRun = $method !== 'GET';
-                [$status, $text] = $this->exchange($stream, $address, $method, $path, $body);
+                [$status, $text] = $this->exchange($stream, $address, $method, "api/v1/$path", $body);
                 $mayHaveRun = $mayHaveRun && $status !== 421;
                 return self::result($address->host, $status, $text);
             } catch (ConnectionException $error) {
@@ -84,6 +86,21 @@ final class Http
         }
     }
 
+    /** A slave is never ready, so its possibly outdated data is not read. A reverse proxy may lack this endpoint. */
+    private function checkReady(HttpAddress $address): void
+    {
+        [$status, $text] = $this->exchange($this->open($address), $address, 'GET', 'readyz?for=workers', '');
+        if ($status === 503) {
+            self::result($address->host, $status, $text); // throws
+        }
+    }
+
+    /** @return resource */
+    private function open(HttpAddress $address)
+    {
+        return Socket::open($address->host, $address->tls ? ['cafile' => $this->ca] : null, $this->url->timeout);
+    }
+
     /**
      * @param resource $stream
      * @return array{int, string} the status and the body
@@ -92,7 +109,7 @@ final class Http
     {
         stream_set_timeout($stream, (int) $this->url->timeout, (int) (fmod($this->url->timeout, 1) * 1e6));
         $login = base64_encode("{$this->url->user}:{$this->url->password()}");
-        @fwrite($stream, "$method $address->path/api/v1/$path HTTP/1.1\r\nHost: $address->host\r\n"
+        @fwrite($stream, "$method $address->path/$path HTTP/1.1\r\nHost: $address->host\r\n"
             . ($this->url->user === null ? '' : "Authorization: Basic $login\r\n")
             . "User-Agent: qserver-php\r\nConnection: close\r\nContent-Type: application/json\r\n"
             . 'Content-Length: ' . strlen($body) . "\r\n\r\n$body");

@@ -7,7 +7,7 @@ use Qserver\Internal\{Admin, HttpAddress};
 
 require __DIR__ . '/vendor/autoload.php';
 
-[, $plain, $plainHttp, $secure, $secureHttp, $ca, $closed, $proxy] = $argv;
+[, $plain, $plainHttp, $secure, $secureHttp, $ca, $closed, $proxy, $slave] = $argv;
 $same = function (mixed $got, mixed $want): void {
     if ($got !== $want) {
         printf("line %d: got %.300s, want %.300s\n", debug_backtrace()[0]['line'], serialize($got), serialize($want));
@@ -51,6 +51,8 @@ $same($bodies($url, $plainHttp), []);
 $large = random_bytes(100_000);
 [$first, $second] = [$client->enqueue('..', "\xff"), $client->enqueue('..', $large)];
 $same($bodies($url, "$closed,$plainHttp"), ["\xff", $large]);
+$same($bodies($url, "$slave,$plainHttp"), ["\xff", $large]);
+$refused(Exception\ConnectionException::class, 'read-only', fn () => $bodies($url, $slave));
 $admin = new Admin($client->url, $plainHttp);
 $same($admin->message('..', $second)->body, $large);
 $same($admin->act('..', ['do' => 'delete', 'state' => 'ready', 'ids' => [$first]]), 1);
