@@ -78,7 +78,7 @@ func (c *conn) ask(ctx context.Context, r request) (response, error) {
 	if err != nil {
 		return response{}, err
 	}
-	if r.fallback != nil && strings.HasPrefix(responses[0].rest, "unknown queue option") {
+	if r.fallback != nil && lacksOption(responses[0].rest) {
 		c.old = true
 		return c.ask(ctx, r)
 	}

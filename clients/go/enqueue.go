@@ -31,7 +31,8 @@ type Message struct {
 	Key        string     // identifies the job; an enqueue replaces the waiting message that has it
 }
 
-func (c *Client) enqueueRequest(m Message, unique bool) (request, error) {
+// enqueueRequest formats m. Among the requests with one bulk ID, the server lets no job of a group or key overtake a refused one.
+func (c *Client) enqueueRequest(m Message, unique bool, bulk string) (request, error) {
 	if unique && m.Key == "" {
 		return request{}, invalid("a unique message has no key: expected a key that identifies its job")
 	}
@@ -63,6 +64,9 @@ func (c *Client) enqueueRequest(m Message, unique bool) (request, error) {
 	if unique {
 		flags += " ME"
 	}
+	if bulk != "" && (m.Group != "" || m.Key != "") {
+		flags += " Pbulk=" + bulk
+	}
 	return c.config.newRequest("ms", m.Queue, flags, m.Body, options...)
 }
 
@@ -89,9 +93,13 @@ func (c *Client) EnqueueMany(ctx context.Context, messages []Message) ([]uint64,
 func (c *Client) store(ctx context.Context, messages []Message, unique bool) ([]uint64, []error) {
 	ids, errs := make([]uint64, len(messages)), slices.Repeat([]error{ErrNotSent}, len(messages))
 	requests := make([]request, len(messages))
+	var bulk string
+	if len(messages) > 1 {
+		bulk = rand.Text()
+	}
 	for i, m := range messages {
 		var err error
-		if requests[i], err = c.enqueueRequest(m, unique); err != nil {
+		if requests[i], err = c.enqueueRequest(m, unique, bulk); err != nil {
 			errs[i] = err
 			return ids, errs
 		}

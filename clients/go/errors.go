@@ -44,6 +44,9 @@ func unknownIf(uncertain bool, err error) error {
 	return fmt.Errorf("%w: %w", ErrUnknownOutcome, err)
 }
 
+// lacksOption reports whether an error text means that the server's release does not have one of the request's options.
+func lacksOption(text string) bool { return strings.HasPrefix(text, "unknown queue option") }
+
 // responseError returns the error that a response line reports, if any.
 func responseError(line string) error {
 	code, text, _ := strings.Cut(line, " ")
@@ -57,7 +60,7 @@ func responseError(line string) error {
 		kind, text = ErrRefused, "the server is not qserver; a cache such as memcached would lose the jobs"
 	case strings.HasPrefix(text, "flush_all not allowed"):
 		kind, text = ErrPermission, "a purge requires -allow-flush-all or, on a server with users, the manage permission"
-	case strings.HasPrefix(text, "unknown queue option"):
+	case lacksOption(text):
 		kind, text = ErrRefused, text+"; groups and job keys require a newer server"
 	case strings.Contains(text, "lacks the right"):
 		kind = ErrPermission

@@ -12,6 +12,8 @@ const { parseUrl } = require('./url');
 const CHUNK_MESSAGES = 1000;
 const CHUNK_BYTES = 1 << 20;
 
+let lastBulk = 0;
+
 /**
  * Yields enqueue commands in bounded groups, keyed by the index of their message.
  * @param {string} queue
@@ -23,9 +25,10 @@ function* chunks(queue, messages, options, unique) {
   /** @type {Map<number, protocol.Command>} */
   let chunk = new Map();
   let [index, bytes] = [0, 0];
+  const bulk = ++lastBulk;
   for (const item of messages) {
     const message = typeof item === 'string' || ArrayBuffer.isView(item) ? { body: item } : item;
-    const command = protocol.enqueue(queue, { ...options, ...message }, unique);
+    const command = protocol.enqueue(queue, { ...options, ...message }, unique, bulk);
     chunk.set(index++, command);
     bytes += command.body?.length ?? 0;
     if (chunk.size === CHUNK_MESSAGES || bytes >= CHUNK_BYTES) {
@@ -157,7 +160,7 @@ class Client {
       try {
         for (const chunk of chunks(this.#storedName(queue), messages, options, unique)) {
           length += chunk.size;
-          await retrying(this.#config, () => this.#store(queue, chunk, stored));
+          await this.#store(queue, chunk, stored);
         }
       } catch (error) {
         throw error instanceof Error ? Object.assign(error, { stored }) : error;
@@ -167,20 +170,33 @@ class Client {
   }
 
   /**
-   * Sends a chunk, and moves the messages that the server accepts to stored.
+   * Sends a chunk, and adds the accepted messages to stored. It resends only unanswered ones: a refused one would follow its successors.
    * @param {string} queue
    * @param {Map<number, protocol.Command>} chunk
    * @param {Map<number, number | null>} stored
    */
   async #store(queue, chunk, stored) {
-    const results = await Promise.allSettled([...chunk].map(async ([index, command]) => {
-      const response = await this.#session.send(command);
-      if (response.status !== 'EX') stored.set(index, protocol.parseId(queue, response));
-      chunk.delete(index);
-    }));
-    const errors = results.filter((result) => result.status === 'rejected').map((result) => result.reason);
-    // Unknown outcomes are resolved first, so that stored is complete after a refusal.
-    if (errors.length > 0) throw errors.find((error) => error instanceof UnavailableError) ?? errors[0];
+    /** @type {unknown} */
+    let refusal;
+    await retrying(this.#config, async () => {
+      /** @type {Error | undefined} */
+      let outage;
+      await Promise.all([...chunk].map(async ([index, command]) => {
+        try {
+          const response = await this.#session.send(command);
+          if (response.status !== 'EX') stored.set(index, protocol.parseId(queue, response));
+        } catch (error) {
+          if (error instanceof UnavailableError) {
+            outage ??= error;
+            return;
+          }
+          refusal ??= error;
+        }
+        chunk.delete(index);
+      }));
+      if (outage) throw outage;
+    });
+    if (refusal) throw refusal;
   }
 
   /** @param {string} queue */

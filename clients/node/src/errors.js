@@ -17,11 +17,17 @@ class TooLargeError extends RefusedError {}
 class PermissionError extends RefusedError {}
 class AuthenticationError extends RefusedError {}
 
+/**
+ * Reports whether the server's release does not have one of a command's options.
+ * @param {string} text a response, or the message of its error
+ */
+const lacksOption = (text) => text.startsWith('CLIENT_ERROR unknown queue option');
+
 /** @param {string} line an error response of the server */
 function responseError(line) {
   if (/^CLIENT_ERROR (unauthenticated|bad authentication)/.test(line)) return new AuthenticationError(`the user name or password is wrong or missing (${line})`);
   if (line.includes('flush_all not allowed')) return new PermissionError('a purge requires -allow-flush-all or, on a server with users, the manage permission');
-  if (line.startsWith('CLIENT_ERROR unknown queue option')) return new RefusedError(`${line}; groups and job keys require a newer server`);
+  if (lacksOption(line)) return new RefusedError(`${line}; groups and job keys require a newer server`);
   if (line === 'ERROR') return new RefusedError('the server is not qserver; a cache such as memcached would lose the jobs');
   if (/^CLIENT_ERROR .*(lacks the right|not allowed|allow-flush-all)/.test(line)) return new PermissionError(line);
   if (line.startsWith('SERVER_ERROR object too large')) return new TooLargeError(line);
@@ -43,5 +49,5 @@ function describe(error) {
 
 module.exports = {
   QserverError, UnavailableError, ConnectError, RefusedError, NotStoredError, TooLargeError, PermissionError, AuthenticationError,
-  responseError, describe,
+  lacksOption, responseError, describe,
 };

@@ -103,8 +103,11 @@ function groupOptions({ group, groupLimit, key }) {
   return [...options, `group_limit=${groupLimit}`];
 }
 
-/** @type {(queue: string, message: Message, unique?: boolean) => Command} */
-function enqueue(queue, { body, delay, priority, ttl, dedup, trace, group, groupLimit, key, ...rest }, unique) {
+/**
+ * Among the commands with one bulk ID, the server lets no job of a group or key overtake a refused one.
+ * @type {(queue: string, message: Message, unique: boolean, bulk: number) => Command}
+ */
+function enqueue(queue, { body, delay, priority, ttl, dedup, trace, group, groupLimit, key, ...rest }, unique, bulk) {
   refuseUnknown(rest);
   if (unique && key == null) throw new TypeError('a unique message has no key: expected a key that identifies its job');
   if (typeof body === 'string') body = Buffer.from(body);
@@ -119,6 +122,7 @@ function enqueue(queue, { body, delay, priority, ttl, dedup, trace, group, group
     options.push(`pri=${priority}`);
   }
   const flags = ttl == null ? ['c'] : ['c', expiry(seconds('ttl', ttl))];
+  if ((group ?? key) != null) flags.push(`Pbulk=${bulk}`);
   return command('ms', queue, options, unique ? [...flags, 'ME'] : flags, body);
 }
 

@@ -2,7 +2,7 @@
 'use strict';
 const { setTimeout: sleep } = require('node:timers/promises');
 const { Connection } = require('./connection');
-const { AuthenticationError, ConnectError, RefusedError, UnavailableError } = require('./errors');
+const { AuthenticationError, ConnectError, RefusedError, UnavailableError, lacksOption } = require('./errors');
 const protocol = require('./protocol');
 
 /** @param {number} failures consecutive ones, before this one */
@@ -67,7 +67,7 @@ class Session {
     try {
       if (!connection.oldServer) return await connection.send(command, timeout);
     } catch (error) {
-      if (!(error instanceof RefusedError && error.message.startsWith('CLIENT_ERROR unknown queue option'))) throw error;
+      if (!(error instanceof RefusedError && lacksOption(error.message))) throw error;
       connection.oldServer = true;
     }
     return connection.send(fallback, timeout);

@@ -162,7 +162,7 @@ final class Client
             $position = $keepPosition ? 'position=keep' : 'position=back';
             return $this->settle('ms', $job, ['fail', $retry], [$position], Reason::of($reason));
         } catch (Exception\RefusedException $error) {
-            $olderServer = ($delay ?? $backoff) === null && str_contains($error->getMessage(), 'unknown queue option');
+            $olderServer = ($delay ?? $backoff) === null && Reply::lacksOption($error->getMessage());
             return $olderServer ? $this->fail($job, $reason, null, self::DEFAULT_BACKOFF, $keepPosition) : throw $error;
         }
     }
@@ -201,7 +201,8 @@ final class Client
     {
         $reply = $this->session->call($this->command('me', $queue))->expect($queue, 'ME', 'EN');
         $count = static fn (string $name): int => (int) $reply->number("$name=");
-        return new Counts($count('ready'), $count('reserved'), $count('delayed'), $count('dead'), $count('age_ms'));
+        $numbers = array_map($count, ['ready', 'reserved', 'delayed', 'dead', 'age_ms']);
+        return new Counts(...$numbers, blocked: str_ends_with($reply->line, ' blocked=1'));
     }
 
     /** Deletes all messages but dead letters, and returns their number. It is never repeated. */
@@ -284,7 +285,7 @@ final class Client
     {
         /**
          * @var array{id: int, deliveries: int, trace: string, error: string, queue?: string, group?: string,
-         *     key?: string} $details
+         *     key?: string, group_limit?: string} $details
          */
         $details = json_decode($info->value, true, flags: JSON_THROW_ON_ERROR);
         return new Job(
@@ -298,6 +299,7 @@ final class Client
             (int) $message->number('f'),
             $details['group'] ?? null,
             $details['key'] ?? null,
+            $details['group_limit'] ?? null,
         );
     }
 }

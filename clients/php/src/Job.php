@@ -10,6 +10,7 @@ final class Job
     /**
      * @param int $attempt starts at 1
      * @param int $flags the producer's memcached flags; see MemcachedValue
+     * @param ?string $groupLimit the one that applies to its group: a number, "ordered" or "none"
      */
     public function __construct(
         public readonly string $body,
@@ -22,6 +23,7 @@ final class Job
         public readonly int $flags = 0,
         public readonly ?string $group = null,
         public readonly ?string $key = null,
+        public readonly ?string $groupLimit = null,
     ) {
     }
 }

@@ -83,7 +83,8 @@ def _target(queue: str, options: list[str]) -> tuple[str, str]:
     return key, " L" + ",".join(options[split:]) if options[split:] else ""
 
 
-def enqueue(queue: str, message: GroupedMessage, unique: bool) -> bytes:
+def enqueue(queue: str, message: GroupedMessage, unique: bool, bulk: str = "") -> bytes:
+    """Among the commands with one bulk ID, the server lets no job of a group or key overtake a refused one."""
     if unique and message.key is None:
         raise ValueError("a unique message has no key: expected a key that identifies its job")
     body = message.body.encode() if isinstance(message.body, str) else message.body
@@ -108,6 +109,8 @@ def enqueue(queue: str, message: GroupedMessage, unique: bool) -> bytes:
         flags += f" T{math.ceil(ttl if ttl <= MAX_RELATIVE_TIME else time.time() + ttl)}"
     if unique:
         flags += " ME"
+    if bulk and (message.group is not None or message.key is not None):
+        flags += f" Pbulk={bulk}"
     return b"%b\r\n%b\r\n" % (f"ms {key} {len(body)} c{flags}".encode(), body)
 
 

@@ -48,7 +48,7 @@ class Connection:
         self._write(commands, wait)
         for index, command in enumerate(commands):
             reply = self._read()
-            if isinstance(command, Versioned) and not self._old_server and _is_unknown_option(reply):
+            if isinstance(command, Versioned) and not self._old_server and lacks_option(reply):
                 rest = commands[index:]
                 replies = [reply, *(self._read() for _ in rest[1:])]
                 self._old_server = True
@@ -82,7 +82,8 @@ class Connection:
         self._socket.close()
 
 
-def _is_unknown_option(reply: Reply | Error) -> bool:
+def lacks_option(reply: Reply | Error) -> bool:
+    """Reports whether the server's release does not have one of the command's options."""
     return isinstance(reply, Refused) and str(reply).startswith("unknown queue option")
 
 
@@ -98,7 +99,7 @@ def _error(line: str) -> Error:
         raise ConnectionError(f"unexpected reply {line[:80]!r}; is this qserver's memcached port?")
     if text.startswith("flush_all not allowed"):
         return PermissionDenied("a purge requires -allow-flush-all or, on a server with users, the manage permission")
-    if text.startswith("unknown queue option"):
+    if lacks_option(Refused(text)):
         return Refused(f"{text}: groups and job keys require a newer server")
     if text.startswith(("unauthenticated", "bad authentication")):
         return AuthenticationFailed("authentication failed: the user name or password is wrong or missing")

@@ -63,6 +63,7 @@ def _pipeline(pool: Pool, orders: Sequence[Queues], wait: float, lease: float, c
             queue = info.get("queue", queues[0]).removeprefix(pool.url.prefix)
             job = kind(queue, reply[1], info["id"], receipt, info["deliveries"], info["trace"], info["error"])
             job.names = info.get("group", ""), info.get("key", "")
+            job.ordered = info.get("group_limit") == "ordered"
             job.enqueued_ms, job.probed = info["enqueued_ms"], probed
             jobs.append(job)
     return jobs

@@ -1,5 +1,6 @@
 """The client. Times are in seconds."""
 
+import os
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import timedelta
 from typing import Any, Self
@@ -115,17 +116,17 @@ class Client:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _enqueue_command(self, message: Message | GroupedMessage, unique: bool = False) -> bytes:
+    def _enqueue_command(self, message: Message | GroupedMessage, unique: bool = False, bulk: str = "") -> bytes:
         if not isinstance(message, GroupedMessage):
             message = GroupedMessage(*message)
-        return commands.enqueue(self.url.stored_name(message.queue), message, unique)
+        return commands.enqueue(self.url.stored_name(message.queue), message, unique, bulk)
 
     def _store(self, entries: Sequence[tuple[Message | GroupedMessage, bool]]) -> dict[int, int | None]:
         """Pipelines messages, each with whether it is unique. Returns the IDs of the stored ones by position."""
         stored: dict[int, int | None] = {}
         errors: dict[int, Error] = {}
-        start = 0
-        for chunk in _chunks([self._enqueue_command(*entry) for entry in entries]):
+        start, bulk = 0, os.urandom(8).hex()
+        for chunk in _chunks([self._enqueue_command(*entry, bulk) for entry in entries]):
             for index, reply in enumerate(self._pool.retrying(chunk), start):
                 try:
                     if not _is_taken(reply):

@@ -61,6 +61,7 @@ class Reserved(Job):
     """A job with the details that are not among its fields."""
 
     names = "", ""  # group and key
+    ordered = False  # by its own group_limit, or its queue's
     enqueued_ms = 0  # Unix time, by the server's clock
     probed: Any = None  # the reply to reserve_batch's probe
     revoked_id = ""  # the ID of a Celery task that must not run

@@ -51,8 +51,11 @@ final class Command
         }
     }
 
-    /** Returns an enqueue that is safe to repeat, because it always has a dedup ID. */
-    public static function enqueue(Url $url, Message $message, bool $unique = false): self
+    /**
+     * Returns an enqueue that is safe to repeat, because it always has a dedup ID. Among the commands with one bulk ID,
+     * the server lets no job of a group or key overtake a refused one.
+     */
+    public static function enqueue(Url $url, Message $message, bool $unique = false, ?string $bulk = null): self
     {
         if ($unique && $message->key === null) {
             throw new InvalidArgumentException('a unique message has no key: expected a key that identifies its job');
@@ -76,6 +79,9 @@ final class Command
             $message->ttl > self::MAX_RELATIVE_TTL => 'c T' . (time() + $message->ttl), // read as a Unix time
             default => "c T$message->ttl",
         };
+        if ($bulk !== null && ($message->group ?? $message->key) !== null) {
+            $flags .= " Pbulk=$bulk";
+        }
         $queue = $url->storedName($message->queue);
         return new self('ms', $queue, $options, $unique ? "$flags ME" : $flags, $message->body);
     }

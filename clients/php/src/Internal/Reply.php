@@ -38,6 +38,16 @@ final class Reply
         return $this->code === 'SERVER_ERROR' && !preg_match('/too large|out of memory/', $this->line);
     }
 
+    /**
+     * Reports whether a reply, or its exception's message, means that the server's release lacks an option.
+     *
+     * @param bool $orFormat a data format that lacks it counts too
+     */
+    public static function lacksOption(string $text, bool $orFormat = false): bool
+    {
+        return str_contains($text, 'unknown queue option') || ($orFormat && str_contains($text, 'needs data format'));
+    }
+
     /** Throws unless the reply has one of these codes. */
     public function expect(string $subject, string ...$codes): self
     {
@@ -56,7 +66,7 @@ final class Reply
             str_starts_with($this->line, 'HTTP/') => new Exception\RefusedException(
                 "$message; is this qserver's memcached port?",
             ),
-            str_contains($this->line, 'unknown queue option') => new Exception\RefusedException(
+            self::lacksOption($this->line) => new Exception\RefusedException(
                 "$message; groups and job keys require a newer server",
             ),
             str_contains($this->line, 'flush_all not allowed') => new Exception\PermissionException(

@@ -19,7 +19,7 @@ from kombu import Queue
 from kombu.utils.compat import detect_environment
 
 from .. import _commands as commands
-from .._connection import _is_unknown_option
+from .._connection import lacks_option
 from .._keeper import log
 from .._pool import Pool, pauses
 from ..errors import Error, PermissionDenied, Refused
@@ -131,7 +131,7 @@ class _Listener:
         if not self._warned:
             self._warned = True
             log.warning("%s. Tasks run as usual; worker_enable_remote_control=False silences this", explain(self._directory, error))
-        if not isinstance(error, PermissionDenied) and not _is_unknown_option(error):
+        if not isinstance(error, PermissionDenied) and not lacks_option(error):
             return _RENEWAL
         self._revocations.suspend()
         with self._lock, suppress(Error):

@@ -6,15 +6,17 @@ require_relative "url"
 
 module Qserver
   # One delivery of a message. The body is tagged as UTF-8 if it is valid UTF-8, and as binary otherwise.
-  Job = Struct.new(:body, :queue, :id, :receipt, :attempt, :trace, :previous_error, :flags, :group, :key, keyword_init: true)
+  Job = Struct.new(:body, :queue, :id, :receipt, :attempt, :trace, :previous_error, :flags, :group, :key, keyword_init: true) do
+    # The limit that applies to its group: a number as text, "ordered" or "none".
+    attr_accessor :group_limit
+  end
 
   # Enqueues and reserves messages. It connects lazily, and is safe across threads, fibers and fork. Durations are in seconds.
   class Client
     BATCH_MESSAGES = 1000
     BATCH_BYTES = 1 << 20
     RECEIPT_CODES = %w[HD NF NS EX EN].freeze
-    UNKNOWN_OPTION = "CLIENT_ERROR unknown queue option"
-    private_constant :BATCH_MESSAGES, :BATCH_BYTES, :RECEIPT_CODES, :UNKNOWN_OPTION
+    private_constant :BATCH_MESSAGES, :BATCH_BYTES, :RECEIPT_CODES
 
     attr_reader :url
 
@@ -37,8 +39,9 @@ module Qserver
     def enqueue_all(messages)
       commands = enqueue_commands(messages.to_a)
       results = []
+      refused = {}
       begin
-        store(commands, results) while results.size < commands.size
+        store(commands, results, refused) while results.size < commands.size
       rescue Error => e
         results.fill(e, results.size...commands.size)
       end
@@ -142,24 +145,34 @@ module Qserver
       end || raise(UnavailableError, "queue #{queue}: the #{action} was interrupted, outcome unknown")
     end
 
-    # Returns [queue, command] pairs. Numbering one random ID is cheaper than drawing one for each message.
+    # Returns [queue, command, order] for each message. Those with the same order must not overtake each other.
+    # Numbering one random ID is cheaper than drawing one for each message.
     def enqueue_commands(messages)
       names = Hash.new { |known, queue| known[queue] = url.stored_name(queue) }
       random = SecureRandom.urlsafe_base64(16)
       Array.new(messages.size) do |index|
         message = messages[index]
         queue = message[:queue]
-        [queue, Protocol.enqueue(**message, queue: names[queue], dedup: message[:dedup] || "#{random}#{index}")]
+        order = [names[queue], message[:group].nil?, (message[:group] || message[:key]).to_s] if message[:group] || message[:key]
+        dedup = message[:dedup] || "#{random}#{index}"
+        [queue, Protocol.enqueue(**message, queue: names[queue], dedup: dedup, bulk: order && random), order]
       end
     end
 
-    # Sends the next batch of [queue, command] pairs that have no result yet, and appends their results.
-    def store(commands, results)
+    # Sends the next batch of commands that have no result yet, and appends their results. refused has the error of each order that
+    # has found no space. The server remembers that only for one connection, and the next batch may use another.
+    def store(commands, results, refused = {})
+      skipped = refused.dup
       @pool.with do |connection|
         data = String.new
-        batch = commands[results.size, BATCH_MESSAGES].take_while { |_, command| data.bytesize < BATCH_BYTES && (data << command) }
+        batch = commands[results.size, BATCH_MESSAGES].take_while do |_, command, order|
+          data.bytesize < BATCH_BYTES && (skipped[order] || (data << command))
+        end
         connection.write(data)
-        batch.each { |queue, _| results << enqueue_result(connection.read.first, queue) }
+        batch.each do |queue, _, order|
+          results << (skipped[order] || enqueue_result(connection.read.first, queue))
+          refused[order] = results.last if order && results.last.is_a?(QueueFullError)
+        end
       end
     end
 
@@ -197,6 +210,7 @@ module Qserver
       queue = url.unprefixed(info["queue"]) if info.key?("queue")
       Job.new(body: body, queue: queue, id: info["id"], receipt: info["receipt"], attempt: info["deliveries"],
               trace: trace, previous_error: error, flags: line[/ f(\d+)/, 1].to_i, group: group, key: key)
+         .tap { |job| job.group_limit = info["group_limit"] }
     end
 
     def job_command(verb, job, *options, **rest) = command(verb, job.queue, [Protocol.option("id", job.receipt), *options], **rest)
@@ -216,7 +230,7 @@ module Qserver
       @pool.with do |connection|
         connection.write(connection.old_server ? old_command : command)
         response = connection.read
-        if response.first.start_with?(UNKNOWN_OPTION)
+        if Protocol.lacks_option?(response.first)
           connection.old_server = true
           connection.write(old_command)
           response = connection.read

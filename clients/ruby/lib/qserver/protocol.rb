@@ -14,6 +14,7 @@ module Qserver
     MAX_REASON = 4096
     MAX_RELATIVE_TTL = 30 * 86_400 # the server reads larger values as Unix times
     WORD = %r{\A[^\x00-\x20\x7f/]+\z}
+    UNKNOWN_OPTION = /CLIENT_ERROR unknown queue option/
     ERRORS = {
       /\ASERVER_ERROR object too large/ => TooLargeError,
       /\ASERVER_ERROR out of memory/ => QueueFullError,
@@ -24,7 +25,7 @@ module Qserver
     HINTS = {
       /\ACLIENT_ERROR (unauthenticated|bad authentication)/ => "the user name or password is wrong or missing",
       /\ACLIENT_ERROR flush_all/ => "a purge requires -allow-flush-all or, on a server with users, the manage permission",
-      /\ACLIENT_ERROR unknown queue option/ => "groups and job keys require a newer server",
+      UNKNOWN_OPTION => "groups and job keys require a newer server",
       /\AERROR\z/ => "the server is not qserver; a cache such as memcached would lose the jobs",
       %r{\AHTTP/} => "is this qserver's memcached port?"
     }.freeze
@@ -46,8 +47,9 @@ module Qserver
         body ? "#{line}\r\n#{body.b}\r\n" : "#{line}\r\n"
       end
 
+      # Among the commands with one bulk ID, the server lets no job of a group or key overtake a refused one.
       def enqueue(queue:, body:, delay: nil, priority: nil, ttl: nil, dedup: nil, trace: nil, group: nil, group_limit: nil, key: nil,
-                  unique: false)
+                  unique: false, bulk: nil)
         raise ArgumentError, "the body must be a String, not #{body.class}" unless body.is_a?(String)
         raise ArgumentError, "a unique message has no key: expected a key that identifies its job" if unique && key.nil?
 
@@ -59,8 +61,7 @@ module Qserver
         options << option("pri", priority) if priority
         options << duration("delay", delay) if delay
         options << limit_option(group_limit) if group_limit
-        flags = ttl ? "c T#{expiry(ttl, delay)}" : "c"
-        command("ms", queue, options, flags: unique ? "#{flags} ME" : flags, body: body)
+        command("ms", queue, options, flags: enqueue_flags(ttl && expiry(ttl, delay), unique, bulk), body: body)
       end
 
       # Percent-encodes a group name or job key, and shortens a long one. All packages agree on the result.
@@ -106,6 +107,10 @@ module Qserver
 
       def utf8(bytes) = bytes.b.force_encoding(Encoding::UTF_8)
 
+      # Reports whether a response, or the message of its error, means that the server's release lacks one of the command's options.
+      # With or_format, a data format that lacks it counts too.
+      def lacks_option?(text, or_format: false) = UNKNOWN_OPTION.match?(text.b) || (or_format && text.include?("needs data format"))
+
       # Returns the error for an unexpected response. Whatever is not a refusal is worth a retry on another connection.
       def error(line, subject)
         return QueueFullError.new("#{utf8(subject)}: it is full or paused") if line.split.first == "NS"
@@ -116,6 +121,8 @@ module Qserver
       end
 
       private
+
+      def enqueue_flags(expiry, unique, bulk) = "c#{" T#{expiry}" if expiry}#{" ME" if unique}#{" Pbulk=#{bulk}" if bulk}"
 
       def limit_option(limit)
         return "group_limit=#{limit}" if limit.to_s.match?(/\A([1-9]\d*|ordered|none)\z/)

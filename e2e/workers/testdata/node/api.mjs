@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { createRequire } from 'node:module';
 import net from 'node:net';
+import { createInterface } from 'node:readline';
 import test from 'node:test';
 import { inspect } from 'node:util';
 import * as qserver from 'qserver';
@@ -105,6 +106,20 @@ test('a refused bulk enqueue reports what was stored', async () => {
   const error = await client.enqueueMany('partial', ['a', Buffer.alloc(100_000), 'c']).catch((error) => error);
   assert.ok(error instanceof qserver.TooLargeError, error);
   assert.deepEqual([...error.stored.keys()], [0, 2]);
+});
+
+test('a refused job is not resent after a later one was stored', async (t) => {
+  const responses = ['NS', 'HD c1', 'SERVER_ERROR no leader', 'HD c2', 'HD c3'];
+  const server = net.createServer((socket) => createInterface({ input: socket }).on('error', () => {}).on('line', (line) => {
+    if (line.startsWith('stats ')) socket.write('END\r\n');
+    if (line.startsWith('ms ')) socket.write(`${responses.shift()}\r\n`);
+  }));
+  await new Promise((resolve) => server.listen(0, '127.0.0.1', resolve));
+  const producer = new qserver.Client(`127.0.0.1:${server.address().port}?timeout=50&retry=50`);
+  t.after(() => producer.close().then(() => server.close()));
+  const error = await producer.enqueueMany('q', ['a', 'b', 'c']).catch((error) => error);
+  assert.ok(error instanceof qserver.NotStoredError, String(error));
+  assert.deepEqual([...error.stored.keys()], [1, 2]);
 });
 
 test('an unanswered purge is not repeated', async (t) => {
