@@ -68,7 +68,7 @@ final class HorizonRecorder
 
     public function settled(QserverJob $job, int $delay): void
     {
-        $job->isDeleted()
+        $job->isDeleted() && !$job->isReleased()
             ? $this->raise('JobDeleted', $job->getQueue(), self::payloadOf($job), before: [$job])
             : $this->raise('JobReleased', $job->getQueue(), self::payloadOf($job), after: [$delay]);
     }

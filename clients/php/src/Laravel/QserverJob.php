@@ -30,6 +30,7 @@ final class QserverJob extends Job implements JobContract
     private bool $running = false;
     private bool $settled = false;
     private bool $failing = false;
+    private bool $ackDeferred = false;
     private ?Throwable $exception = null;
     private ?Throwable $hookError = null;
 
@@ -94,13 +95,19 @@ final class QserverJob extends Job implements JobContract
             }
         } finally {
             $this->running = false;
+            $this->sendDeferredAck();
         }
     }
 
     public function delete(): void
     {
         parent::delete();
-        if (!$this->failing) {
+        if ($this->failing || $this->ackDeferred) {
+            return;
+        }
+        if ($this->running && !$this->hasFailed() && ($this->delivery->groupLimit ?? 'none') !== 'none') {
+            $this->deferAck();
+        } else {
             $this->settle(fn (): bool => $this->hasFailed()
                 ? $this->consumer->bury($this->delivery, 'ManuallyFailed: the job called markAsFailed()')
                 : $this->consumer->ack($this->delivery));
@@ -189,6 +196,7 @@ final class QserverJob extends Job implements JobContract
      */
     public function abandon(string $reason): void
     {
+        $this->sendDeferredAck();
         $this->settle(fn (): bool => $this->consumer->fail($this->delivery, $reason));
     }
 
@@ -221,9 +229,29 @@ final class QserverJob extends Job implements JobContract
             && str_starts_with($this->delivery->previousError ?? '', LeaseKeeper::TIMED_OUT);
     }
 
+    /** A running job keeps its group's slot, so that the next one does not start, and release() keeps its place. */
+    private function deferAck(): void
+    {
+        $this->ackDeferred = true;
+        $this->consumer->onExit(fn (Delivery $held, string $reason) => $held === $this->delivery
+            ? $this->sendDeferredAck()
+            : $this->consumer->fail($held, $reason));
+    }
+
+    private function sendDeferredAck(): void
+    {
+        if ($this->ackDeferred) {
+            $this->settle(fn (): bool => $this->consumer->ack($this->delivery));
+        }
+    }
+
     /** As on Redis, releasing a deleted job brings it back. Its message is gone, so a new one replaces it. */
     private function enqueueCopy(mixed $delay): void
     {
+        if ($this->delivery->groupLimit === 'ordered') {
+            $effect = 'so it loses its place in an ordered group';
+            $this->connection->warnOnce("{$this->resolveName()} was released after it had ended, $effect");
+        }
         $payload = json_decode($this->delivery->body);
         $payload->attempts = $this->attempts();
         $body = json_encode($payload, JSON_THROW_ON_ERROR | JSON_UNESCAPED_UNICODE | JSON_PRESERVE_ZERO_FRACTION);

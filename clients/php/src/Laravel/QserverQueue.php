@@ -18,6 +18,7 @@ use Qserver\Exception\BulkException;
 use Qserver\Exception\PermissionException;
 use Qserver\Exception\RefusedException;
 use Qserver\Internal\Admin;
+use Qserver\Internal\Reply;
 use Qserver\Internal\Watchdog;
 use Qserver\Job;
 use Qserver\Message;
@@ -35,7 +36,8 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
 
     private ?Consumer $consumer = null;
     private ?Client $impatientClient = null;
-    private bool $warnedOfGroups = false;
+    /** @var array<string, true> by message */
+    private array $warned = [];
 
     /**
      * @param array<string, string> $ignored the configured options that have no effect, each with what replaces it
@@ -213,7 +215,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     /** @return array<string, mixed> */
     protected function createObjectPayload(mixed $job, mixed $queue): array
     {
-        return parent::createObjectPayload($job, $queue) + MessageGroup::forPayload($job);
+        return parent::createObjectPayload($job, $queue) + MessageGroup::forPayload($job, $this->warnOnce(...));
     }
 
     private function payloadOf(mixed $job, string $queue, mixed $data, mixed $delay): string
@@ -279,13 +281,10 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
      */
     private function mayOmitGroups(Throwable $error, array $limits): bool
     {
-        if (array_filter($limits) || !preg_match('/unknown queue option|needs data format/', $error->getMessage())) {
+        if (array_filter($limits) || !Reply::lacksOption($error->getMessage(), orFormat: true)) {
             return false;
         }
-        if (!$this->warnedOfGroups) {
-            $this->warnedOfGroups = true;
-            $this->log('message groups have no effect until the server has data format 4');
-        }
+        $this->warnOnce('message groups have no effect until the server has data format 4');
         return true;
     }
 
@@ -330,6 +329,15 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
             $this->horizon = HorizonRecorder::for($this->container, (string) $this->connectionName) ?? false;
         }
         return $this->horizon ?: null;
+    }
+
+    /** @internal */
+    public function warnOnce(string $message): void
+    {
+        if (!isset($this->warned[$message])) {
+            $this->warned[$message] = true;
+            $this->log($message);
+        }
     }
 
     private function log(string $message): void

@@ -320,19 +320,44 @@ $tests['groups'] = function (): void {
         dispatch(new Script())->onGroup(0);
         dispatch(new App\GroupedScript())->onGroup('tenant/7');
         same(['0:none', 'tenant/7:2'], takeGroups());
-
-        Event::listen('ordered', App\GroupedListener::class);
-        event('ordered', ['order-7']);
-        (new App\GroupedMail())->queue(app('queue'));
-        Notification::route('mail', 'ann@example.com')->notify(new App\GroupedNotification());
-        same(['mail:2', 'mail:2', 'order-7:ordered'], takeGroups());
     }
 };
 
+$tests['group limits'] = function (): void {
+    noteWarnings();
+    Queue::bulk([new App\Discreet('a'), new App\Discreet(null), new App\Discreet(['a'])]);
+    same([':', ':', 'a:ordered'], takeGroups());
+    matches('^qserver: App.Discreet has a messageGroupLimit but no group(?!.*qserver)', notes());
+
+    Event::listen('ordered', App\GroupedListener::class);
+    event('ordered', ['order-7']);
+    (new App\GroupedMail())->queue(app('queue'));
+    Notification::route('mail', 'ann@example.com')->notify(new App\GroupedNotification());
+    same(['mail:2', 'mail:2', 'order-7:ordered'], takeGroups());
+};
+
+$tests['delete in a group'] = function (): void {
+    api('queues/default/settings', 'PATCH', ['group_limit' => 'ordered']);
+    $push = fn (string $code) => Queue::push(new App\TenantScript($code, tries: 3));
+    $push('note("a" . $this->attempts()); $this->delete(); $this->attempts() > 1 or $this->release();');
+    $push('note("b"); $this->delete(); $this->fail(); throw new Exception();');
+    $push('note("c"); $this->delete(); exit;');
+    work();
+    $push('note("d"); $this->delete(); posix_kill(getmypid(), SIGALRM); sleep(100);');
+    work();
+    same(['a1 a2 b c d', 0, []], [notes(), Queue::size(), messages('dead')]);
+
+    noteWarnings();
+    $push('');
+    $job = Queue::pop();
+    $job->delete();
+    $job->release();
+    matches('loses its place', notes());
+    same(['tenant:ordered'], takeGroups());
+};
+
 $tests['groups in format 3'] = function (): void {
-    config(['logging.default' => 'silent']);
-    config(['logging.channels.silent' => ['driver' => 'monolog', 'handler' => Monolog\Handler\NullHandler::class]]);
-    Event::listen(fn (Illuminate\Log\Events\MessageLogged $event) => note($event->message));
+    noteWarnings();
     $queued = [];
     Event::listen(function (Events\JobQueued $event) use (&$queued): void {
         $queued[$event->id] = $event->job->text;

@@ -37,6 +37,13 @@ function note(string $text): void
     file_put_contents(getenv('TEST_LOG'), "$text ", FILE_APPEND);
 }
 
+function noteWarnings(): void
+{
+    config(['logging.default' => 'silent']);
+    config(['logging.channels.silent' => ['driver' => 'monolog', 'handler' => Monolog\Handler\NullHandler::class]]);
+    app('events')->listen(fn (Illuminate\Log\Events\MessageLogged $event) => note($event->message));
+}
+
 function notes(): string
 {
     return trim((string) @file_get_contents(getenv('TEST_LOG')));

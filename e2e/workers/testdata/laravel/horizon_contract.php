@@ -4,6 +4,14 @@
 // phpcs:disable PSR1.Classes.ClassDeclaration.MultipleClasses
 
 namespace Laravel\Horizon {
+    final class AutoScaler
+    {
+        public function sizes(string ...$queues): array
+        {
+            return collect($queues)->map(fn (string $name) => app('queue')->connection()->readyNow($name))->all();
+        }
+    }
+
     final class JobPayload
     {
         public function __construct(public string $value)

@@ -114,6 +114,20 @@ $tests['horizon'] = function () use ($connect): void {
     matches('reports no jobs to Horizon.*Redis is down', $warning);
 };
 
+$tests['horizon balance'] = function (): void {
+    require __DIR__ . '/horizon_contract.php';
+    $sizes = fn (): array => (new Laravel\Horizon\AutoScaler())->sizes('default', 'mail');
+    api('queues/default/settings', 'PATCH', ['group_limit' => 'ordered']);
+    Queue::bulk(array_fill(0, 20, new App\TenantScript()));
+    Queue::bulk(array_fill(0, 5, new Script()), queue: 'mail');
+    same([20, 5], $sizes());
+    $job = Queue::pop();
+    same([[1, 5], 19], [$sizes(), Queue::readyNow()]); // the dashboard shows the whole backlog
+    $job->release(3600);
+    api('queues/mail/pause', 'POST', ['reason' => 'deploy']);
+    same([0, 0], $sizes());
+};
+
 $tests['horizon in an outage'] = function () use ($connect): void {
     ini_set('error_log', '/dev/null');
     $warnings = [];
