@@ -60,6 +60,11 @@ var scenarios = []scenario{
 	{name: "other languages", run: (*trial).otherLanguages, only: isLanguage},
 
 	{name: "limited group", run: (*trial).limitedGroup},
+	{name: "bulk order in an outage", run: (*trial).bulkOrderInOutage, only: isLanguage},
+	{name: "bulk order in a full queue", run: (*trial).bulkOrderInFullQueue, only: isLanguage},
+	{name: "retry in an ordered queue", run: (*trial).retryInOrderedQueue, only: func(s subject) bool {
+		return s.framework && !strings.HasPrefix(s.name, "laravel")
+	}},
 	{name: "group names", run: (*trial).groupNames, only: isLanguage},
 	{name: "group options", run: (*trial).groupOptions, only: isLanguage},
 	{name: "groups on an old server", run: (*trial).groupsOnOldServer, only: runsTransport},

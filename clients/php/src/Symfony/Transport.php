@@ -31,6 +31,7 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
     private const LOWEST_PRIORITY = 4294967295;
 
     private bool $idle = false;
+    private bool $warnedOfOrder = false;
 
     /**
      * @param Closure(string): mixed $log
@@ -210,6 +211,10 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
         $delivery->consumer->cancelTimeout($delivery->job);
         $queue = $delivery->consumer === $this->consumer ? $delivery->job->queue : $this->queue;
         $queue = $queue === $this->failures?->second ? $this->queue : $queue;
+        if ($isRetry && $delivery->job->groupLimit === 'ordered' && !$this->warnedOfOrder) {
+            $this->warnedOfOrder = true;
+            ($this->log)("$queue: a retry is a new message, so it loses its place in an ordered group");
+        }
         $arguments['dedup'] = bin2hex(random_bytes(12));
         for ($failures = 1;; Clock::backOff($failures++)) {
             try {

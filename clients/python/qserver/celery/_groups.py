@@ -4,6 +4,9 @@ from typing import Any
 
 from celery._state import get_current_worker_task
 
+from ..records import Job, Reserved
+from ._options import warn_ignored
+
 _KEPT = "qserver_group", "qserver_group_limit"
 _OPTIONS = (*_KEPT, "qserver_key", "qserver_unique")
 
@@ -27,3 +30,16 @@ def take_options(message: dict[str, Any]) -> tuple[dict[str, Any], bool]:
     if retry or successor:  # with a key from task_routes, it would be dropped, or would replace a newer task
         return {"group": group, "group_limit": limit}, False
     return {"group": group, "group_limit": limit, "key": given.get("qserver_key")}, bool(given.get("qserver_unique"))
+
+
+def check_task(task: Any) -> None:
+    """Reports options in a task's decorator or class, which Celery does not pass to the transport."""
+    for name in _OPTIONS:
+        if getattr(task, name, None) is not None:
+            warn_ignored(f"{name} on the task {task.name}", "pass it to apply_async, or set it in task_routes")
+
+
+def check_retry(job: Job) -> None:
+    if isinstance(job, Reserved) and job.ordered:
+        reason = "a retry is a new message, so it loses its place in an ordered group"
+        warn_ignored(f"group_limit=ordered for retries in {job.queue}", reason)

@@ -31,7 +31,7 @@ def check_transport_options(options: dict[str, Any]) -> None:
     if (unknown := others - _REPLACED.keys()) and (unknown := unknown - _redis_options()):
         raise ValueError(f"unknown broker_transport_options {sorted(unknown)}; use {', '.join(HONORED)}")
     for name in sorted(others):
-        _warn_once(f"the transport option {name}", _REPLACED.get(name, "it applies only to Redis"))
+        warn_ignored(f"the transport option {name}", _REPLACED.get(name, "it applies only to Redis"))
 
 
 def _redis_options() -> set[str]:
@@ -52,19 +52,19 @@ def broker_url(settings: Any) -> URL:
     if settings.virtual_host not in (None, "", "/", 0, "0"):
         raise ValueError("qserver does not support broker_vhost: separate applications with the URL option prefix")
     if settings.port and all(isinstance(host, str) or host[1] != int(settings.port) for host in url.hosts):
-        _warn_once("broker_port", "put the port into the URL")
+        warn_ignored("broker_port", "put the port into the URL")
     if settings.userid and settings.password and not url.user:
         url = url._replace(user=settings.userid, password=settings.password)
     if settings.ssl and not url.tls:
         raise ValueError("broker_use_ssl requires a qservers:// URL")
     for name, value in settings.ssl.items() if isinstance(settings.ssl, dict) else ():
         if not (field := _TLS_FILES.get(name.removeprefix("ssl_"))):
-            _warn_once(f"{name} in broker_use_ssl", "it always verifies the server's certificate and host name")
+            warn_ignored(f"{name} in broker_use_ssl", "it always verifies the server's certificate and host name")
         elif value and not getattr(url, field):
             url = url._replace(**{field: value})
     return url
 
 
 @cache
-def _warn_once(setting: str, advice: str) -> None:
+def warn_ignored(setting: str, advice: str) -> None:
     log.warning("qserver ignores %s: %s", setting, advice)

@@ -14,6 +14,7 @@ from kombu.utils.imports import symbol_by_name
 from .._commands import MAX_REASON, describe
 from .._reserve import LastAttempt
 from ..errors import Error
+from ._groups import check_retry, check_task
 
 _CONTEXT = re.compile(r"(?m)^(.*)\n\nDuring handling of the above exception")
 
@@ -25,6 +26,7 @@ def mix_in(ours: type, configured: type | str) -> type:
 
 
 def adapt_task(task: Any, standard_pool: bool) -> None:
+    check_task(task)
     if not _chose_acks_late(task):
         task.acks_late = True
     if task.reject_on_worker_lost is None:
@@ -99,6 +101,7 @@ class Request(request.Request):
         if type(error).__name__ == "ExceptionWithTraceback":  # billiard's wrapper, unless the error was pickled
             error = error.exc
         if isinstance(error, Retry):
+            check_retry(self.message.job)
             self.message.has_successor = True
             self.message.failure = self._reason_for_retry(error, exc_info.traceback)
         elif kwargs.get("return_ok") and not exc_info.internal and self._expects(error):  # raised by the task; its result is stored

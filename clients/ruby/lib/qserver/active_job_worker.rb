@@ -9,7 +9,7 @@ module Qserver
   class ActiveJobWorker < Worker
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
     # The current thread's job, and what ActiveJob has reported about it.
-    Execution = Struct.new(:job_id, :queue, :grouping, :exhausted, :refusal)
+    Execution = Struct.new(:job_id, :queue, :grouping, :ordered, :exhausted, :refusal)
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|perform_start|retry_stopped)\.active_job\z/
     LOOKAHEAD = 10 # messages
     # A body that is not an ActiveJob job.
@@ -49,7 +49,7 @@ module Qserver
 
     def execute(job)
       data = decode(job.body).merge("provider_job_id" => job.id.to_s)
-      execution = Execution.new(data["job_id"], job.queue, data[JobGrouping::FIELD])
+      execution = Execution.new(data["job_id"], job.queue, data[JobGrouping::FIELD], job.group_limit == "ordered")
       Thread.current.thread_variable_set(:qserver_execution, execution)
       result = ActiveJob::Base.execute(data)
       raise execution.refusal if execution.refusal

@@ -1,17 +1,18 @@
 # frozen_string_literal: true
 
+require "concurrent/map"
 require "concurrent/set"
 require_relative "concurrency_controls"
+require_relative "protocol"
 
 module Qserver
   # Chooses the group, limit and key of an ActiveJob job.
   module JobGrouping
     # The field of a job's body that holds these options for its retries.
     FIELD = "qserver"
-    NO_GROUPS = /unknown queue option|needs data format/
-    private_constant :NO_GROUPS
 
     @warnings = Concurrent::Set.new
+    @first_queues = Concurrent::Map.new # by the group of limits_concurrency, or else by class name
 
     class << self
       # Returns options for Client#enqueue.
@@ -19,10 +20,11 @@ module Qserver
         running = Thread.current.thread_variable_get(:qserver_execution)
         return of_retry(job, running) if running&.job_id == job.job_id && running.grouping
 
-        return {} unless (limited?(job) || job.respond_to?(:qserver_group)) && load_arguments(job)
+        return {} unless grouped?(job) && load_arguments(job)
 
         name = job.concurrency_key if limited?(job)
         options = name.present? ? limited(job, name, delayed) : shared(job)
+        check_priority(job) unless options.empty?
         return options unless options[:group_limit].to_s == "ordered"
 
         raise ArgumentError, "#{job.class}: expected a number as the group's limit: ActiveJob retries with a new message, so it " \
@@ -32,7 +34,8 @@ module Qserver
       # Returns whether a job that the server has refused may be enqueued without its group. Older releases ignore the limits
       # of the Solid Queue gem, and an application may be upgraded before its servers.
       def omit?(job, result)
-        return false unless result.is_a?(RefusedError) && NO_GROUPS.match?(result.message) && solid_queue? && limited?(job)
+        return false unless result.is_a?(RefusedError) && Protocol.lacks_option?(result.message, or_format: true)
+        return false unless solid_queue? && limited?(job)
 
         warn_once(job, "limits_concurrency has no effect until the server has data format 4")
         true
@@ -44,6 +47,13 @@ module Qserver
 
       # Without Solid Queue, a class may have a concurrency_key for its own purposes.
       def limited?(job) = !!((solid_queue? || job.class.try(:concurrency_on_conflict)) && job.class.try(:concurrency_key))
+
+      def grouped?(job)
+        return true if limited?(job) || job.respond_to?(:qserver_group, true)
+
+        warn_once(job, "qserver_group_limit has no effect without qserver_group") if job.respond_to?(:qserver_group_limit, true)
+        false
+      end
 
       # A job from ActiveJob::Base.deserialize has no arguments until it runs. If they are gone, it needs no group to fail.
       def load_arguments(job)
@@ -58,13 +68,27 @@ module Qserver
         job.logger&.warn(message) if @warnings.add?(message)
       end
 
+      def check_priority(job)
+        return unless job.priority
+
+        warn_once(job, "priority orders only the jobs with the same concurrency key or group; give urgent jobs their own queue")
+      end
+
+      def check_queue(job)
+        group = job.class.concurrency_group
+        first = @first_queues.compute_if_absent((group.nil? || group.is_a?(Proc) ? job.class : group).to_s) { job.queue_name }
+        warn_once(job, "unlike in Solid Queue, limits_concurrency applies in each queue separately") if first != job.queue_name
+      end
+
       # The failing job still holds its key, so a unique retry would be dropped. In another queue, the key may be another job's.
       def of_retry(job, running)
+        warn_once(job, "a retry is a new message, so it loses its place in an ordered group") if running.ordered
         running.grouping.transform_keys(&:to_sym).slice(:group, :group_limit, *(:key if job.queue_name == running.queue))
       end
 
       # As in Solid Queue, a job that is scheduled for later displaces no other, so a job can schedule its own next run.
       def limited(job, name, delayed)
+        check_queue(job)
         options = { group: name, group_limit: job.concurrency_limit || 1 }
         return options unless job.try(:concurrency_on_conflict).to_s == "discard"
 
@@ -72,14 +96,18 @@ module Qserver
           warn_once(job, "on_conflict: :discard requires to: 1, so jobs over the limit wait instead")
           return options
         end
+        warn_once(job, "unlike in Solid Queue, a job with wait: is never discarded") if delayed
         delayed || job.executions.positive? ? options : { **options, key: name, unique: true }
       end
 
       def shared(job)
-        name = job.try(:qserver_group)
+        name = hook(job, :qserver_group)
         name = "#{name.class.name}/#{name.id}" if defined?(::ActiveRecord::Base) && name.is_a?(::ActiveRecord::Base)
-        name.to_s.empty? ? {} : { group: name.to_s, group_limit: job.try(:qserver_group_limit) }.compact
+        name.to_s.empty? ? {} : { group: name.to_s, group_limit: hook(job, :qserver_group_limit) }.compact
       end
+
+      # Unlike try, this calls private methods too.
+      def hook(job, name) = (job.send(name) if job.respond_to?(name, true))
     end
   end
 end

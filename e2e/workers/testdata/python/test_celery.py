@@ -13,6 +13,7 @@ from celery import Celery
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
 from kombu.exceptions import OperationalError
+from qserver.celery._tasks import adapt_task
 
 import split_result
 import tasks
@@ -54,6 +55,15 @@ class Producer(Case):
         self.assertEqual((job.group, job.key, json.loads(job.body)["headers"]["argsrepr"]), ("42", "k", "['kept']"))
         self.app(task_routes={"task": {"queue": self.queue, "qserver_group": "routed"}}).send_task("task")
         self.assertEqual(self.client.reserve(self.queue).group, "routed")
+
+    def test_options_on_a_task_are_reported(self):
+        @self.app().task(name="limited", qserver_group_limit=1, lazy=False, shared=False)
+        def task():
+            pass
+
+        with self.assertLogs("qserver") as logs:
+            adapt_task(task, standard_pool=True)
+        self.assertIn("ignores qserver_group_limit on the task limited", logs.output[0])
 
     def test_group_does_not_stick_to_reused_headers(self):
         headers = {"source": "shop"}

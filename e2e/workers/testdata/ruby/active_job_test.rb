@@ -31,6 +31,8 @@ class UniqueJob < ProbeJob
 end
 
 class TenantJob < ProbeJob
+  private
+
   def qserver_group = Basket.owner
   def qserver_group_limit = arguments.first
 end
@@ -197,6 +199,17 @@ class ActiveJobTest < Minitest::Test
   def test_priority_in_a_group_is_clamped
     job(1, type: LimitedJob, priority: 100_000).enqueue
     assert_equal([65_535], messages("ready").map { |message| message.fetch("priority") })
+  end
+
+  def test_differences_from_solid_queue_are_logged_once
+    type = Class.new(ProbeJob) { limits_concurrency key: ->(id) { id }, group: "Differences", on_conflict: :discard }
+    job(0, type: type).enqueue
+    refute_includes @log.string, "qserver:"
+    (1..2).each { |id| job(id, type: type, priority: 10, wait: 1.hour, queue: "#{queue}_other").enqueue }
+    2.times.with_object(Class.new(ProbeJob) { def qserver_group_limit = 1 }) { |_, groupless| job(type: groupless).enqueue }
+    ["priority orders only", "each queue separately", "never discarded", "without qserver_group"].each do |text|
+      assert_equal 1, @log.string.scan(text).size, text
+    end
   end
 
   def test_own_concurrency_key_is_not_a_limit
