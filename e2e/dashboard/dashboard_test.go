@@ -323,21 +323,16 @@ func TestDashboardLive(t *testing.T) {
 	b.write("message 3")
 	b.until(`document.querySelectorAll('tbody a.row').length === 1 && document.body.innerText.includes('message 3')`)
 
-	// What has come since it was asked is not deleted without a new number.
+	// A purge spares what has arrived since its dialog opened.
 	b.open("queue?name=many")
 	b.click("Purge…")
 	b.write("25")
 	s.API(t, "POST queues/many/messages", map[string]any{"body": "new"})
 	b.click("Purge")
-	b.reads("The match count changed from 25 to 26. No action was taken.")
-	b.refused = []string{"409"}
-	b.click("All 26 matching now")
-	b.reads("all messages that match when it runs.")
-	b.write("25")
-	b.until(`document.querySelector('button.danger').disabled`)
-	b.write("26")
-	b.click("Purge")
-	b.reads("26 of 26 done.")
+	b.reads("25 of 25 done.")
+	if n := s.API(t, "GET queues/many", nil)["items"]; n != 1.0 {
+		t.Errorf("%v messages are left, want 1", n)
+	}
 }
 
 // TestDashboardKeys goes through the pages without a mouse.
