@@ -68,6 +68,13 @@ var opCases = []struct {
 	{"redrive group", queue.Op{Kind: queue.KindRedrive, Queue: 8, ID: 3, Pri: 1, GroupHash: tenant, Size: 3, Enqueued: 5, From: 7, DiedAt: 99,
 		More: &queue.Fields{Stamp: 9, GroupName: "tenant", GroupHash: tenant, GroupLimit: settings.GroupUnlimited}}},
 	{"lease group", queue.Op{Kind: queue.KindLease, ID: 3, Value: queue.AppendLease(nil, &queue.Lease{Queue: 7, Pri: 1, GroupHash: tenant, Receipt: 9})}},
+
+	{"enqueue key", queue.Op{Kind: queue.KindEnqueue, Queue: 7, ID: 1, Pri: 1024, Size: 3, Enqueued: 1700000000000, More: &queue.Fields{Key: "user9"}}},
+	{"replace key", queue.Op{Kind: queue.KindReplace, Queue: 7, ID: 3, Pri: 1, Size: 3, OldSize: 300, More: &queue.Fields{Key: "user9"}}},
+	{"replace key all", queue.Op{Kind: queue.KindReplace, Queue: 7, ID: 3, Pri: 1, GroupHash: tenant, Position: 300, Due: 6, Flags: 8, Size: 3,
+		OldSize: 300, OldExpire: 1, Expire: 2, Dedup: []byte("k"), DedupUntil: 1700000120000, More: &queue.Fields{Stamp: 9, Lease: 60000, Position: 300,
+			Trace: []byte("t1"), GroupName: "tenant", GroupHash: tenant, GroupLimit: settings.GroupOrdered, Key: "user9"}}},
+	{"remove canceled", queue.Op{Kind: queue.KindRemove, Reason: queue.Deleted, Queue: 7, ID: 3, Pri: 1, Size: 200}},
 }
 
 var tenant = queue.HashGroup("tenant")

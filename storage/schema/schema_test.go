@@ -17,8 +17,10 @@ import (
 // message returns a row without what its key and its body say.
 func message(r queue.Row) queue.Row {
 	r.ID, r.Queue, r.Pri, r.Enqueued = 3, 7, 1024, 1700000000000
-	r.Body = []byte("body")
-	r.Size = uint32(len(r.Body))
+	if !r.Apart {
+		r.Body = []byte("body")
+		r.Size = uint32(len(r.Body))
+	}
 	return r
 }
 
@@ -36,6 +38,10 @@ var messages = []struct {
 	{"in a group", message(queue.Row{More: &queue.Fields{GroupName: "tenant", GroupHash: queue.HashGroup("tenant"), GroupLimit: 3}})},
 	{"holding", message(queue.Row{Due: 1700000005000,
 		More: &queue.Fields{GroupName: "tenant", GroupHash: queue.HashGroup("tenant"), GroupLimit: settings.GroupOrdered, Holds: true}})},
+	{"keyed", message(queue.Row{More: &queue.Fields{Key: "user9"}})},
+	{"keyed group", message(queue.Row{More: &queue.Fields{GroupName: "tenant", GroupHash: queue.HashGroup("tenant"), Key: "user9"}})},
+	{"keyed dead", message(queue.Row{Died: 17, More: &queue.Fields{Key: "user9"}})},
+	{"apart", message(queue.Row{Apart: true, Size: 1 << 20})},
 }
 
 func TestRowsGolden(t *testing.T) {
@@ -52,6 +58,12 @@ func TestRowsGolden(t *testing.T) {
 		if schema.HasHold(schema.AppendMessageKey(nil, &m.row), &m.row) {
 			add(m.name+", hold", schema.IDKey(m.row.Queue, m.row.ID), schema.AppendHold(nil, &m.row))
 		}
+		if schema.HasKeyRow(&m.row) {
+			add(m.name+", key", schema.AppendKeyRow(nil, m.row.Queue, m.row.More.Key, m.row.ID), schema.AppendKeyValue(nil, &m.row))
+		}
+		if m.row.Apart {
+			add(m.name+", body", schema.AppendBodyKey(nil, m.row.ID), nil)
+		}
 	}
 	q := schema.Queue{QueueRow: queue.QueueRow{Num: 7, Name: "mail", PurgedID: 2, Totals: queue.Totals{Enqueued: 10, Acked: 1, Purged: 2, Expired: 3,
 		Live: 3, Dead: 1, Bytes: 300}}, Sweep: true}
@@ -61,6 +73,9 @@ func TestRowsGolden(t *testing.T) {
 	add("settings, prefix", schema.SettingsKey(true, []byte("mail.")), nil)
 	add("base", schema.BaseKey, schema.AppendBase(nil, &schema.Base{Base: queue.Base{NextID: 5, NextQueue: 6, Receipts: 7, Epochs: []queue.Epoch{{Number: 2, Nonce: 3, LSN: 4}}},
 		Position: ulog.Position{LSN: 8, Chain: 9}, Place: ulog.Place{Segment: 10, Offset: 11}}))
+	for i, table := range schema.Specs() {
+		fmt.Fprintf(&b, "table %-14d %q, prefix %d, stage %d\n", i, table.Name, table.GroupLen, table.Stage)
+	}
 	golden.Equal(t, "rows.golden", []byte(b.String()))
 }
 
@@ -111,6 +126,8 @@ func FuzzDecodeRows(f *testing.F) {
 		_, _ = schema.DecodeErrorGroup(key, value)
 		_, _ = schema.DecodeTime(key, value)
 		_, _ = schema.DecodeID(key, value)
+		_, _ = schema.DecodeHold(key, value)
+		_, _, _, _ = schema.DecodeKeyRow(key, value)
 		_, _ = schema.DecodeQueue(key, value)
 		_, _ = schema.DecodeBase(value)
 		_, _, _ = schema.DecodeSettingsKey(key)
