@@ -33,7 +33,7 @@ func TestQueueBytesAreWhatQueuesTake(t *testing.T) {
 	runtime.KeepAlive(ix)
 }
 
-// A setting for a pattern does not look at the queues that it is about: with very many it would stop the server for a second.
+// Queues resolve a pattern's new setting lazily. Updating all of them at once would stall the server.
 func TestPatternOverManyQueues(t *testing.T) { testPatternOverManyQueues(t) }
 
 func BenchmarkTargetPatternOverManyQueues(b *testing.B) {
@@ -54,6 +54,11 @@ func testPatternOverManyQueues(t testing.TB) {
 		fastest = min(fastest, time.Since(begin))
 	}
 	testmode.Target(t, "a setting for 100,000 queues", fastest, time.Millisecond)
+	for _, q := range ix.nums {
+		if q.ruled != 0 {
+			t.Fatalf("the rules of %s were resolved before its next use", q.Name)
+		}
+	}
 	if r := ix.RulesOf(ix.Lookup([]byte("mail.77"))); r == nil || r.MaxItems != 10 {
 		t.Errorf("rules of one of them: %+v", r)
 	}

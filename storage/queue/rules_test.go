@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"qserver/internal/testmode"
 	"qserver/storage/queue"
@@ -52,24 +51,18 @@ func TestLongestPatternCounts(t *testing.T) {
 	}
 }
 
-// A start with many patterns takes no longer for each than one with few.
-func TestManyPatterns(t *testing.T) { testManyPatterns(t) }
-
-func BenchmarkTargetManyPatterns(b *testing.B) {
-	for b.Loop() {
-		testManyPatterns(b)
+// Restoring a pattern does not rebuild the rules of the others, which would make a start take quadratic time.
+func TestManyPatterns(t *testing.T) {
+	b, n := newBench(t), 0
+	restore := func() {
+		b.ix.RestoreSettings(settings.Scope{Name: fmt.Sprintf("tenant%d.", n), Prefix: true}, items(1))
+		n++
 	}
-}
-
-func testManyPatterns(t testing.TB) {
-	b := newBench(t)
-	began := time.Now()
-	for i := range 20_000 {
-		b.ix.RestoreSettings(settings.Scope{Name: fmt.Sprintf("tenant%d.", i), Prefix: true}, items(1))
+	if each := testing.AllocsPerRun(2000, restore); each > 20 {
+		t.Errorf("each of %d patterns takes %v allocations, want at most 20", n, each)
 	}
-	testmode.Target(t, "restoring 20,000 patterns", time.Since(began), 20*time.Second)
-	b.ix.RestoreQueue(queue.QueueRow{Num: 1, Name: "tenant19999.mail"}, 0)
-	if r := b.ix.RulesOf(b.ix.Lookup([]byte("tenant19999.mail"))); r == nil || r.MaxItems != 1 {
+	b.ix.RestoreQueue(queue.QueueRow{Num: 1, Name: "tenant2000.mail"}, 0)
+	if r := b.ix.RulesOf(b.ix.Lookup([]byte("tenant2000.mail"))); r == nil || r.MaxItems != 1 {
 		t.Errorf("got rules %+v, want those of the last pattern", r)
 	}
 }
