@@ -210,7 +210,11 @@ func (l *clusterLoad) produce(c *clusterClient, producer int) {
 		}
 		m := l.c.h.sends(queueOf(producer%clusterQueues), producer, seq)
 		seq++
-		err := c.send("set %s 0 0 %d\r\n%s\r\n", m.queue, len(m.body), m.body)
+		key := m.queue
+		if producer%clusterQueues == 1 { // one queue has plain jobs, and the other a group for each producer
+			key += fmt.Sprintf("/group=%d/key=%[1]d-%d", producer, m.seq)
+		}
+		err := c.send("set %s 0 0 %d\r\n%s\r\n", key, len(m.body), m.body)
 		answer := ""
 		if err == nil {
 			answer, err = c.Line()

@@ -36,6 +36,28 @@ type entry struct {
 	held   bool
 }
 
+// The ledger's three queues have plain jobs, keyed jobs in a few groups, and keyed jobs in an ordered group each.
+const plainQueue, fewGroupsQueue = "a", "b"
+
+// group returns the options that put e into its group.
+func (e *entry) group() string {
+	switch e.queue {
+	case plainQueue:
+		return ""
+	case fewGroupsQueue:
+		return fmt.Sprintf("/group=%d", e.seq%3)
+	}
+	return fmt.Sprintf("/group=%d/group_limit=ordered", e.seq)
+}
+
+// key returns the queue of e with its job key.
+func (e *entry) key() string {
+	if e.queue == plainQueue {
+		return e.queue
+	}
+	return fmt.Sprintf("%s/key=%d", e.queue, e.seq)
+}
+
 type entryState int
 
 const (
@@ -167,7 +189,7 @@ func (c *killClient) enqueue(q, n int) error {
 		c.l.all[body] = e
 		c.l.mu.Unlock()
 		sends = append(sends, e)
-		fmt.Fprintf(&b, "set %s 0 0 %d\r\n%s\r\n", e.queue, len(body), body)
+		fmt.Fprintf(&b, "set %s 0 0 %d\r\n%s\r\n", e.key()+e.group(), len(body), body)
 	}
 	if _, err := io.WriteString(c, b.String()); err != nil {
 		return err
@@ -269,6 +291,10 @@ func (l *ledger) verify(address string, checked map[string]int) error {
 	defer c.Close()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	keyTaken, err := l.readKeys(c) // first, while the messages are only on disk
+	if err != nil {
+		return err
+	}
 	there := make(map[string]bool)
 	for q := range 3 {
 		count, err := c.Count(queueOf(q))
@@ -278,7 +304,7 @@ func (l *ledger) verify(address string, checked map[string]int) error {
 		if checked != nil && checked[queueOf(q)] != count {
 			return fmt.Errorf("queue %s counts %d messages, the check before the start %d", queueOf(q), count, checked[queueOf(q)])
 		}
-		last := make(map[int]int) // by client
+		last := make(map[string]int) // by client and group
 		n := 0
 		go io.WriteString(c, strings.Repeat("get "+queueOf(q)+"\r\n", count+1)) // reading goes on beside it
 		for ; n <= count; n++ {
@@ -290,17 +316,19 @@ func (l *ledger) verify(address string, checked map[string]int) error {
 				break
 			}
 			e := l.all[body]
-			switch {
-			case e == nil:
+			if e == nil {
 				return fmt.Errorf("invented or altered: a body of %d bytes in %s, %.40q", len(body), queueOf(q), body)
+			}
+			source := fmt.Sprint(e.client, e.group())
+			switch {
 			case there[body]:
 				return fmt.Errorf("message %d of %s is there twice", e.seq, e.queue)
 			case e.state == acked:
 				return fmt.Errorf("message %d of %s has come back after its ack", e.seq, e.queue)
-			case e.seq < last[e.client]:
-				return fmt.Errorf("message %d of client %d comes behind its %d", e.seq, e.client, last[e.client])
+			case e.seq < last[source]:
+				return fmt.Errorf("message %d of client %d comes behind its %d", e.seq, e.client, last[source])
 			}
-			there[body], last[e.client] = true, e.seq
+			there[body], last[source] = true, e.seq
 		}
 		for range count - n {
 			if _, _, _, err := c.Value(); err != nil {
@@ -311,7 +339,34 @@ func (l *ledger) verify(address string, checked map[string]int) error {
 			return fmt.Errorf("queue %s counts %d messages and has %d", queueOf(q), count, n)
 		}
 	}
+	for body, taken := range keyTaken {
+		if taken != there[body] {
+			return fmt.Errorf("%s is taken: %v, but its message exists: %v", l.all[body].key(), taken, there[body])
+		}
+	}
 	return l.settle(there)
+}
+
+// readKeys returns, by body, whether the job keys of the latest messages are taken.
+func (l *ledger) readKeys(c *harness.Conn) (map[string]bool, error) {
+	var bodies []string
+	var gets strings.Builder
+	for body, e := range l.all {
+		if e.queue != plainQueue && e.seq > l.next-5000 {
+			bodies = append(bodies, body)
+			fmt.Fprintf(&gets, "get %s/info\r\n", e.key())
+		}
+	}
+	go io.WriteString(c, gets.String())
+	taken := make(map[string]bool)
+	for _, body := range bodies {
+		_, _, ok, err := c.Value()
+		if err != nil {
+			return nil, err
+		}
+		taken[body] = ok
+	}
+	return taken, nil
 }
 
 // settle finds what is lost, and forgets what is over: what was of unknown outcome is known now.

@@ -125,7 +125,8 @@ func (p *promotedPair) loadOn(address string) (end func() []string) {
 			defer c.Close()
 			for i := 0; ; i++ {
 				body := fmt.Sprintf("%x-%d-%d", round, client, i)
-				fmt.Fprintf(c, "set q%d 0 0 %d\r\n%s\r\n", client%2, len(body), body)
+				options := [clients]string{2: "/key=" + body, 3: fmt.Sprintf("/key=%s/group=%d", body, i%100)}[client]
+				fmt.Fprintf(c, "set q%d%s 0 0 %d\r\n%s\r\n", client%2, options, len(body), body)
 				got, err := c.Line()
 				if err != nil {
 					return

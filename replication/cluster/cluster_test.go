@@ -4,6 +4,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"slices"
 	"syscall"
@@ -165,14 +166,15 @@ func TestFaults(t *testing.T) {
 		if (uint64(i)+*seed)%2 == 0 {
 			mode, name = storage.SyncAlways, "always"
 		}
-		if testing.Short() && i > 0 {
-			break
+		if testing.Short() && i%3 != 0 { // these include a crash, partitions, disk faults, a slow link and a frozen node
+			continue
 		}
 		t.Run(f.name+"/"+name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				g := newGroup(t, 3, mode, *seed+uint64(i)<<32)
 				finishJob := g.holdLease()
-				l := g.load()
+				fork := func() *rand.Rand { return rand.New(rand.NewPCG(g.rng.Uint64(), 0)) }
+				checkJobs := g.load().addGroupsAndKeys(testmode.Size(200*time.Millisecond, 60*time.Millisecond), fork)
 				for range testmode.Size(*rounds, (*rounds+1)/2) {
 					g.pause(time.Second)
 					mend := f.do(g)
@@ -180,7 +182,7 @@ func TestFaults(t *testing.T) {
 					mend()
 					g.whole() // a second disk lost before that is a lost majority
 				}
-				l.end()
+				checkJobs()
 				finishJob()
 				g.agree()
 			})

@@ -152,7 +152,20 @@ func (s *schedule) step(rng *rand.Rand) {
 
 // mixedLoad starts clients with plain jobs, ordered groups and job keys. check requires a healthy cluster, and stops them.
 func (g *group) mixedLoad(fork func() *rand.Rand) (check func()) {
+	l := &load{history: newHistory(g.t, g.sync == storage.SyncAlways), g: g, stop: make(chan struct{})}
+	g.t.Cleanup(l.halt)
+	l.wg.Go(func() { l.enqueue(0, 100*time.Millisecond, 4, 20<<10) })
+	l.wg.Go(func() { l.enqueue(1, 200*time.Millisecond, 20, 150<<10) })
+	for i := range 2 {
+		l.wg.Go(func() { l.take(i, 50*time.Millisecond) })
+	}
+	return l.addGroupsAndKeys(300*time.Millisecond, fork)
+}
+
+// addGroupsAndKeys adds clients with ordered groups and job keys. check replaces l.end.
+func (l *load) addGroupsAndKeys(meanJob time.Duration, fork func() *rand.Rand) (check func()) {
 	const groups, each = 4, 10
+	g := l.g
 	ordered := &orderedJobs{t: g.t, groups: make([]orderedGroup, groups), due: groups * each}
 	g.onLeader("enqueue the groups", func(_ *storage.Store, c *storage.Session) (err error) {
 		for i := 0; i < ordered.due && err == nil; i++ {
@@ -160,14 +173,9 @@ func (g *group) mixedLoad(fork func() *rand.Rand) (check func()) {
 		}
 		return err
 	})
-	l := &load{history: newHistory(g.t, g.sync == storage.SyncAlways), g: g, stop: make(chan struct{})}
-	g.t.Cleanup(l.halt)
-	l.wg.Go(func() { l.enqueue(0, 100*time.Millisecond, 4, 20<<10) })
-	l.wg.Go(func() { l.enqueue(1, 200*time.Millisecond, 20, 150<<10) })
-	for i := range 2 {
+	for range 2 {
 		rng := fork()
-		l.wg.Go(func() { l.take(i, 50*time.Millisecond) })
-		l.wg.Go(func() { ordered.work(l, rng, 300*time.Millisecond) })
+		l.wg.Go(func() { ordered.work(l, rng, meanJob) })
 	}
 	var keyed keyedJobs
 	l.wg.Go(func() { keyed.update(l) })
