@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"qserver/internal/testmode"
+	"qserver/internal/testshape"
 	"qserver/storage"
 	"qserver/storage/offline"
 	"qserver/storage/queue"
@@ -38,7 +39,7 @@ func offerIDs(t *testing.T, s *storage.Store, format string, n int) (stored int)
 	c := s.NewSession()
 	defer c.Close()
 	for i := range n {
-		id, err := c.Enqueue(q, storage.PutRequest{Dedup: fmt.Appendf(nil, format, i)})
+		id, err := c.Enqueue(q, testshape.Apply(storage.PutRequest{Dedup: fmt.Appendf(nil, format, i)}))
 		if i%50 == 0 {
 			err = errors.Join(err, c.Commit())
 		}
@@ -99,7 +100,7 @@ func TestDedupCheckpointDuringLookup(t *testing.T) {
 			}
 			storage.ExhaustDiskBudget(s)
 		}
-		if id, err := c.Enqueue(q, storage.PutRequest{Dedup: []byte("0")}); id != 0 || err != nil || waits != 2 {
+		if id, err := c.Enqueue(q, testshape.Apply(storage.PutRequest{Dedup: []byte("0")})); id != 0 || err != nil || waits != 2 {
 			t.Errorf("intrusion at wait %d of %d: message %d, %v; want a duplicate", intrudeAt, waits, id, err)
 		}
 	}
@@ -143,7 +144,7 @@ func TestDedupModel(t *testing.T) {
 					c := s.NewSession()
 					for range 15 {
 						key := [2]string{name, fmt.Sprint(rng.IntN(40))}
-						id, err := c.Enqueue([]byte(name), storage.PutRequest{Dedup: []byte(key[1])})
+						id, err := c.Enqueue([]byte(name), testshape.Apply(storage.PutRequest{Dedup: []byte(key[1])}))
 						if err != nil || (id == 0) != until[key].After(time.Now()) {
 							t.Fatalf("seed %d, step %d, %v: message %d, %v; the window ends in %v", seed, step, key, id, err, time.Until(until[key]))
 						}
@@ -272,7 +273,7 @@ func TestDedupIDInReusedBuffer(t *testing.T) {
 	c := s.NewSession()
 	defer c.Close()
 	buffer := []byte("a0")
-	_, err := c.Enqueue(q, storage.PutRequest{Dedup: buffer})
+	_, err := c.Enqueue(q, testshape.Apply(storage.PutRequest{Dedup: buffer}))
 	copy(buffer, "b0")
 	noErrors(t, errors.Join(err, c.Commit()))
 	wantNewIDs(t, s, "b%d", 1, 1)

@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"qserver/internal/testshape"
 	"qserver/storage"
 )
 
@@ -63,7 +64,7 @@ func behindExpired(t *testing.T, n, size int64, cold bool) *storage.Store {
 	s := openManual(t, dir, o)
 	c, p := s.NewSession(), storage.PutRequest{Body: make([]byte, size), Expire: time.Now().Add(time.Second)}
 	for range n {
-		_, err := c.Enqueue(q, p)
+		_, err := c.Enqueue(q, testshape.Apply(p))
 		noErrors(t, err)
 	}
 	put(t, c, "q", "live")

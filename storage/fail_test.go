@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"qserver/internal/testshape"
 	"qserver/storage"
 	"qserver/storage/settings"
 )
@@ -29,7 +30,7 @@ func TestFailUntilDead(t *testing.T) {
 		setting(t, s, "q", "backoff", "double:10s..1h")
 		c := s.NewSession()
 		defer c.Close()
-		_, err := c.Enqueue(q, storage.PutRequest{Body: []byte("poison"), Trace: []byte("t-1")})
+		_, err := c.Enqueue(q, testshape.Apply(storage.PutRequest{Body: []byte("poison"), Trace: []byte("t-1")}))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -112,7 +113,7 @@ func TestUndelivered(t *testing.T) {
 	setting(t, s, "q", "max_deliveries", "1")
 	c := s.NewSession()
 	defer c.Close()
-	if _, err := c.Enqueue(q, storage.PutRequest{Body: []byte("x")}); err != nil {
+	if _, err := c.Enqueue(q, testshape.Apply(storage.PutRequest{Body: []byte("x")})); err != nil {
 		t.Fatal(err)
 	}
 	for range 3 {

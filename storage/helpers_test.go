@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"qserver/internal/testdisk"
 	"qserver/internal/testmode"
+	"qserver/internal/testshape"
 	"qserver/storage"
 	"slices"
 	"strings"
@@ -50,7 +51,7 @@ func put(t testing.TB, c *storage.Session, q, body string) uint64 {
 
 func putReq(t testing.TB, c *storage.Session, q string, p storage.PutRequest) uint64 {
 	t.Helper()
-	id, err := c.Enqueue([]byte(q), p)
+	id, err := c.Enqueue([]byte(q), testshape.Apply(p))
 	if err != nil {
 		t.Fatalf("Enqueue: %v", err)
 	}
@@ -67,7 +68,7 @@ func putMany(t testing.TB, s *storage.Store, q string, n, size int) {
 	defer c.Close()
 	pad := strings.Repeat("x", size)
 	for i := range n {
-		if _, err := c.Enqueue([]byte(q), storage.PutRequest{Body: fmt.Appendf(nil, "m%d %s", i, pad), Priority: storage.DefaultPriority}); err != nil {
+		if _, err := c.Enqueue([]byte(q), testshape.Apply(storage.PutRequest{Body: fmt.Appendf(nil, "m%d %s", i, pad), Priority: storage.DefaultPriority})); err != nil {
 			t.Fatalf("Enqueue: %v", err)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"qserver/internal/testmode"
+	"qserver/internal/testshape"
 	"qserver/storage"
 	"runtime"
 	"testing"
@@ -20,7 +21,7 @@ func TestDueBacklogStaysOnDisk(t *testing.T) {
 		c := s.NewSession()
 		defer c.Close()
 		for i := range n {
-			if _, err := c.Enqueue([]byte("q"), storage.PutRequest{Body: fmt.Appendf(nil, "m%d", i), Delay: time.Minute}); err != nil {
+			if _, err := c.Enqueue([]byte("q"), testshape.Apply(storage.PutRequest{Body: fmt.Appendf(nil, "m%d", i), Delay: time.Minute})); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -159,7 +160,7 @@ func TestDeadLettersCostNoMemory(t *testing.T) {
 	c := s.NewSession()
 	began := time.Now()
 	for i := range n {
-		if _, err := c.Enqueue(q, storage.PutRequest{Body: fmt.Appendf(nil, "m%d %0100d", i, i)}); err != nil {
+		if _, err := c.Enqueue(q, testshape.Apply(storage.PutRequest{Body: fmt.Appendf(nil, "m%d %0100d", i, i)})); err != nil {
 			t.Fatal(err)
 		}
 		d := reserve(t, c, storage.ReserveOptions{})

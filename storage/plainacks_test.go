@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"qserver/internal/testmode"
+	"qserver/internal/testshape"
 	"qserver/storage"
 	"qserver/storage/offline"
 	"qserver/storage/queue"
@@ -54,7 +55,7 @@ func (w *plainWorker) commit(err error) {
 
 func (w *plainWorker) put(n int) {
 	for range n {
-		id, err := w.c.Enqueue(w.queue, storage.PutRequest{})
+		id, err := w.c.Enqueue(w.queue, testshape.Apply(storage.PutRequest{}))
 		w.unfinished[id] = true
 		w.commit(err)
 	}
@@ -308,7 +309,7 @@ func TestSkippedJobHasItsErrorGroupInABusyQueue(t *testing.T) {
 		w.put(2)
 		w.play("gg")
 		for range 2 * queue.MaxErrorGroups {
-			if _, err := w.c.Enqueue(w.queue, storage.PutRequest{}); err != nil {
+			if _, err := w.c.Enqueue(w.queue, testshape.Apply(storage.PutRequest{})); err != nil {
 				w.Fatal(err)
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"qserver/internal/testmode"
+	"qserver/internal/testshape"
 	"qserver/storage"
 	"qserver/storage/settings"
 	"slices"
@@ -286,7 +287,7 @@ func TestFullQueue(t *testing.T) {
 	set(t, s, "b*", "max_bytes=10")
 	try := func(name, body, dedup string, want error) {
 		t.Helper()
-		if _, err := c.Enqueue([]byte(name), storage.PutRequest{Body: []byte(body), Dedup: []byte(dedup)}); !errors.Is(err, want) {
+		if _, err := c.Enqueue([]byte(name), testshape.Apply(storage.PutRequest{Body: []byte(body), Dedup: []byte(dedup)})); !errors.Is(err, want) {
 			t.Fatalf("%s: %v, want %v", body, err, want)
 		}
 	}
@@ -333,7 +334,7 @@ func TestPausedForEnqueue(t *testing.T) {
 		put(t, c, "mail.a", "before")
 		pause(t, s, "mail.*", settings.Pause{Enqueue: true, Reason: "deploy", By: "ann", Until: time.Now().Add(time.Minute).UnixMilli()})
 		for _, name := range []string{"mail.a", "mail.new"} {
-			if _, err := c.Enqueue([]byte(name), storage.PutRequest{Body: []byte("x")}); !errors.Is(err, storage.ErrNotStored) {
+			if _, err := c.Enqueue([]byte(name), testshape.Apply(storage.PutRequest{Body: []byte("x")})); !errors.Is(err, storage.ErrNotStored) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}

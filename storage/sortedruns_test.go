@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"qserver/internal/testshape"
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/offline"
@@ -72,7 +73,7 @@ func TestRepairKeepsTheLatestRowOfAMessage(t *testing.T) {
 	dir, history := t.TempDir(), make(map[string]string)
 	for i, step := range []step{
 		func(_ *storage.Store, c *storage.Session) error {
-			_, err := c.Enqueue(q, storage.PutRequest{Body: []byte("job"), Expire: time.Now().Add(9 * time.Hour)})
+			_, err := c.Enqueue(q, testshape.Apply(storage.PutRequest{Body: []byte("job"), Expire: time.Now().Add(9 * time.Hour)}))
 			return err
 		},
 		func(_ *storage.Store, c *storage.Session) error {

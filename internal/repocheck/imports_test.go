@@ -34,7 +34,7 @@ var layers = []string{
 
 // testSupport lists the packages that only tests may import.
 var testSupport = []string{"e2e", "internal/faultfs", "internal/golden", "internal/openapi", "internal/testdisk", "internal/testmode",
-	"internal/harness", "cmd/qserver/servertest"}
+	"internal/testshape", "internal/harness", "cmd/qserver/servertest"}
 
 // owners names the only package that may import a library.
 var owners = []struct {

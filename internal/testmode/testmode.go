@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -15,6 +16,9 @@ import (
 // Under the race detector, with -v or -json, it prints "testmode: reduced TestName" once for each test that asks. scripts/test all
 // repeats those tests at full size.
 func Reduced() bool {
+	if shrunk.Load() {
+		return true
+	}
 	if Race && testing.Verbose() {
 		test := callingTest()
 		if _, done := reported.LoadOrStore(test, true); !done {
@@ -24,7 +28,14 @@ func Reduced() bool {
 	return Race || testing.Short()
 }
 
+// Shrink gives simulations the sizes of -short until t ends. No other test may run meanwhile.
+func Shrink(t *testing.T) {
+	shrunk.Store(true)
+	t.Cleanup(func() { shrunk.Store(false) })
+}
+
 var (
+	shrunk       atomic.Bool
 	reported     sync.Map
 	testFunction = regexp.MustCompile(`^[^.]+\.((?:Test|Fuzz)\w+)`)
 )
@@ -54,7 +65,7 @@ func Size[T any](full, reduced T) T {
 
 // Short returns short with -short, and normal otherwise. Unlike [Size], it does not shrink the run under the race detector.
 func Short[T any](normal, short T) T {
-	if testing.Short() {
+	if testing.Short() || shrunk.Load() {
 		return short
 	}
 	return normal

@@ -157,7 +157,7 @@ func (c *client) receive() {
 }
 
 // send writes s; a server that closes meanwhile is no failure.
-func (c *client) send(s string) { io.WriteString(c.nc, s) }
+func (c *client) send(s string) { io.WriteString(c.nc, shaped(s)) }
 
 // sendSplit sends s in pieces whose sizes size gives. Within a long run of one byte, such as a large body, the pieces are larger.
 func (c *client) sendSplit(s string, size func() int) {

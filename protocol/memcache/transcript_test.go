@@ -140,7 +140,7 @@ func (p *player) step(line string) bool {
 	}
 	switch m[2] {
 	case ">":
-		p.unsent[m[1]] += p.expand(m[3]) + "\r\n"
+		p.unsent[m[1]] += shaped(p.expand(m[3])) + "\r\n"
 		return true
 	case ">>":
 		p.unsent[m[1]] += p.expand(m[3])
@@ -194,7 +194,7 @@ func (p *player) expect(c *client, text string) bool {
 		news = append(news, strings.Trim(s, `\{}`))
 		return `(\d+)`
 	})
-	got := c.line()
+	got := unshaped(c.line())
 	m := regexp.MustCompile("^" + form + "$").FindStringSubmatch(got)
 	if m == nil {
 		p.t.Errorf("got  %q\nwant %q", got, text)

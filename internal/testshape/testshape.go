@@ -1,0 +1,131 @@
+// Package testshape repeats tests that were written for plain jobs with grouped, ordered and keyed jobs.
+//
+// A package's fixtures pass each enqueue through [Apply] or [Options], which change nothing outside of [Run]. The shape is global, so
+// neither Run's caller nor the repeated test may be parallel. Their subtests may.
+package testshape
+
+import (
+	"fmt"
+	"maps"
+	"path"
+	"reflect"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"qserver/internal/testmode"
+	"qserver/storage"
+	"qserver/storage/queue"
+	"qserver/storage/settings"
+)
+
+// Shape says how jobs are grouped and keyed. No two jobs get the same key.
+type Shape string
+
+// The shapes. Groups are assigned in the order of their turns, which keeps a test's first backlog in FIFO order.
+const (
+	Keyed   Shape = "keyed"   // keys and no group
+	Grouped Shape = "grouped" // one group without a limit, and keys
+	Ordered Shape = "ordered" // one ordered group, so a queue has at most one reservation
+	Few     Shape = "few"     // three groups without a limit, in turn
+	Many    Shape = "many"    // an ordered group for each job, and keys
+)
+
+// The sets of shapes, by what a test expects.
+var (
+	All        = []Shape{Many, Ordered, Grouped, Few, Keyed}
+	Concurrent = []Shape{Many, Grouped, Few, Keyed} // several reservations in one queue
+	FIFO       = []Shape{Grouped, Keyed}            // that too, and one order across priorities and redeliveries
+)
+
+type run struct {
+	shape Shape
+	jobs  atomic.Int64
+}
+
+var current atomic.Pointer[run]
+
+// Active reports whether a test is running with a shape.
+func Active() bool { return current.Load() != nil }
+
+// Run runs f as a subtest, at its smallest size, in which jobs have this shape. It fails if f has shaped no job.
+func (s Shape) Run(t *testing.T, name string, f func(*testing.T)) {
+	r := &run{shape: s}
+	current.Store(r)
+	defer current.Store(nil)
+	t.Run(name+"/"+string(s), func(t *testing.T) {
+		t.Cleanup(func() {
+			if r.jobs.Load() == 0 && !t.Skipped() {
+				t.Error("no enqueue has passed through testshape")
+			}
+		})
+		testmode.Shrink(t)
+		f(t)
+	})
+}
+
+// Run runs each test with each shape. With -short, it runs each with only one, and the shapes take turns.
+func Run(t *testing.T, shapes []Shape, tests ...func(*testing.T)) {
+	for i, test := range tests {
+		name := strings.TrimPrefix(path.Ext(runtime.FuncForPC(reflect.ValueOf(test).Pointer()).Name()), ".Test")
+		for j, shape := range shapes {
+			if !testing.Short() || j == i%len(shapes) {
+				shape.Run(t, name, test)
+			}
+		}
+	}
+}
+
+// groupNames returns names in the order in which their groups take turns.
+var groupNames = sync.OnceValue(func() (names []string) {
+	byHash := make(map[uint64]string)
+	for i := range 50_000 {
+		name := strconv.Itoa(i)
+		byHash[queue.HashGroup(name)] = name
+	}
+	for _, hash := range slices.Sorted(maps.Keys(byHash)) {
+		names = append(names, byHash[hash])
+	}
+	return names
+})
+
+// Apply returns p in the current shape. It keeps a request that has a group or key, or whose mode or priority rules one out.
+func Apply(p storage.PutRequest) storage.PutRequest {
+	r := current.Load()
+	if r == nil || p.Group != "" || p.Key != "" || p.Mode != storage.PutSet || p.Priority > queue.MaxGroupPriority {
+		return p
+	}
+	n, names := int(r.jobs.Add(1)-1), groupNames()
+	switch key := strconv.Itoa(n); r.shape {
+	case Keyed:
+		p.Key = key
+	case Grouped:
+		p.Group, p.Key = names[0], key
+	case Ordered:
+		p.Group, p.GroupLimit = names[0], settings.GroupOrdered
+	case Few:
+		p.Group = names[n%3]
+	case Many:
+		p.Group, p.GroupLimit, p.Key = names[n%len(names)], settings.GroupOrdered, key
+	}
+	return p
+}
+
+// Options is Apply for the memcached protocol. It returns what follows the queue's name in a set.
+func Options() (options string) {
+	p := Apply(storage.PutRequest{})
+	if p.Group != "" {
+		options += "/group=" + p.Group
+	}
+	if p.GroupLimit != 0 {
+		options += fmt.Sprint("/group_limit=", p.GroupLimit)
+	}
+	if p.Key != "" {
+		options += "/key=" + p.Key
+	}
+	return options
+}

@@ -1,0 +1,47 @@
+package storage_test
+
+import (
+	"testing"
+
+	"qserver/internal/testshape"
+)
+
+// TestShapes checks that the guarantees for plain jobs hold for groups and job keys too.
+func TestShapes(t *testing.T) {
+	testshape.Run(t, testshape.All,
+		TestExpiresOnce, TestExpiresOnceAtTheHead, TestExpiredOnArrivalIsCounted, TestExpiryBeforeDueIsReported, TestMovedMessageExpires,
+		TestFewExpiredMessagesCauseNoMiss,
+		TestDelayedMessageServesWaiter, TestBackoff, TestDueMessageStaysReady, TestCrashWaitsForBackoff,
+		TestEnqueueReserveAck, TestLateAck, TestServedWaiterHangsUp, TestClosedWaitersEatNothing,
+		TestFailUntilDead, TestRequeueCountsNoAttempt, TestSavingProgressIsNoAttempt, TestConfirmedReleaseCountsOverACrash,
+		TestKickBringsBackWhatDiedFirst, TestKickMakesDelayedMessagesReady, TestDeadLettersAndTheirGroups, TestActionsRedriveAndDelete,
+		TestDedupIDInReusedBuffer, TestFullQueue, TestPausedForEnqueue, TestMaxReservedInAPipeline,
+		TestPurgeExpected, TestPurgeSparesWhatComesBackLater, TestPurgeTakesWhatHasComeBack,
+		TestMessageByItsID, TestAgeOfQueue, TestAgeBehindUrgentMessages,
+		TestRenewSnapshotRecounts, TestDefragDropsDeletedBodies, TestDamagedBodyInTheLog,
+		TestCopyInstalls, TestSlaveNeverExpires, TestPromotedSlaveExpires,
+	)
+	testshape.Run(t, testshape.Concurrent,
+		TestTTLOutlivesReturn, TestMoveKeepsDueTime, TestHeldLimit, TestDefaultsOfAQueue, TestWaitingOverAPause,
+	)
+	testshape.Run(t, testshape.FIFO,
+		TestHeldComesBackAtItsPlace, TestReleasedMessageKeepsItsPlace, TestPositionsSurviveMaintenance, TestFailingJobsDoNotStarveOthers,
+		TestSuspectsAndWaiters, TestSuspectOccupiesOneSlot, TestMessagesOfEveryState, TestActionsOfEveryState, TestCounters, TestStepDown,
+	)
+}
+
+func TestShapesOfSlowTests(t *testing.T) {
+	if testing.Short() {
+		t.Skip("run without -short")
+	}
+	testshape.Run(t, []testshape.Shape{testshape.Grouped, testshape.Many},
+		TestReadsBehindExpiredMessages, TestDueBacklogStaysOnDisk, TestEmptyStoreCountsNoMessages,
+		TestLeasesSurvive, TestKilledWhileHeld, TestRestartKeepsOrderAndReserved, TestPromotedBeforeItsCheckpoint,
+		TestOneAtATimeWorkersLoseNoJob, TestGateServesWaiters, TestGateServesFromTheTree,
+	)
+	testshape.Run(t, []testshape.Shape{testshape.Ordered, testshape.Many},
+		TestExpiredRetryLeavesNoRow, TestLeaseExpiresDespiteCrashes, TestOnlyPoisonJobsDieInConcurrentWorkers, TestPrefetchingRaisesNoAlarm,
+		TestRate, TestActionResumes, TestDedupCheckpointDuringLookup,
+		TestSnapshotAndDefragOmitOnlyTheCorruptMessage, TestRepairKeepsTheLatestRowOfAMessage,
+	)
+}
