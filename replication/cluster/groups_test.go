@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -22,10 +21,16 @@ var orderedQueue = []byte("hooks")
 type orderedJobs struct {
 	t *testing.T
 
-	mu                     sync.Mutex
+	mu                     simulatedMutex // held during an ack, which may wait for the cluster
 	groups                 []orderedGroup
 	started, repeated, due int // first deliveries; further ones; all messages
 }
+
+// simulatedMutex has a capacity of one. Unlike a sync.Mutex, it lets simulated time advance while a goroutine waits for it.
+type simulatedMutex chan struct{}
+
+func (m simulatedMutex) Lock()   { m <- struct{}{} }
+func (m simulatedMutex) Unlock() { <-m }
 
 type orderedGroup struct {
 	next     int      // the number of the first message that was never delivered
@@ -109,7 +114,7 @@ func TestOrderedGroupsThroughLeaderChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 3, storage.SyncEnqueue, *seed)
 		g.agree()
-		o := &orderedJobs{t: t, groups: make([]orderedGroup, 50*n), due: 50 * n * each}
+		o := &orderedJobs{t: t, mu: make(simulatedMutex, 1), groups: make([]orderedGroup, 50*n), due: 50 * n * each}
 		_, s := g.leader().now()
 		g.require(s.ChangeSettings(settings.Scope{Name: string(orderedQueue)}, func(v *settings.Values) error { return v.Parse("backoff", "fixed:2s") }))
 		c := s.NewSession()

@@ -166,7 +166,7 @@ func (g *group) mixedLoad(fork func() *rand.Rand) (check func()) {
 func (l *load) addGroupsAndKeys(meanJob time.Duration, fork func() *rand.Rand) (check func()) {
 	const groups, each = 4, 10
 	g := l.g
-	ordered := &orderedJobs{t: g.t, groups: make([]orderedGroup, groups), due: groups * each}
+	ordered := &orderedJobs{t: g.t, mu: make(simulatedMutex, 1), groups: make([]orderedGroup, groups), due: groups * each}
 	g.onLeader("enqueue the groups", func(_ *storage.Store, c *storage.Session) (err error) {
 		for i := 0; i < ordered.due && err == nil; i++ {
 			_, err = c.Enqueue(orderedQueue, storage.PutRequest{Body: fmt.Append(nil, i/each, i%each), Group: fmt.Sprint(i / each), GroupLimit: settings.GroupOrdered})
