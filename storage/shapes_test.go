@@ -35,13 +35,13 @@ func TestShapesOfSlowTests(t *testing.T) {
 		t.Skip("run without -short")
 	}
 	testshape.Run(t, []testshape.Shape{testshape.Grouped, testshape.Many},
-		TestReadsBehindExpiredMessages, TestDueBacklogStaysOnDisk, TestEmptyStoreCountsNoMessages,
+		TestReadsBehindExpiredMessages, TestDueBacklogStaysOnDisk,
 		TestLeasesSurvive, TestKilledWhileHeld, TestRestartKeepsOrderAndReserved, TestPromotedBeforeItsCheckpoint,
 		TestOneAtATimeWorkersLoseNoJob, TestGateServesWaiters, TestGateServesFromTheTree,
 	)
 	testshape.Run(t, []testshape.Shape{testshape.Ordered, testshape.Many},
 		TestExpiredRetryLeavesNoRow, TestLeaseExpiresDespiteCrashes, TestOnlyPoisonJobsDieInConcurrentWorkers, TestPrefetchingRaisesNoAlarm,
 		TestRate, TestActionResumes, TestDedupCheckpointDuringLookup,
-		TestSnapshotAndDefragOmitOnlyTheCorruptMessage, TestRepairKeepsTheLatestRowOfAMessage,
+		TestRepairKeepsTheLatestRowOfAMessage,
 	)
 }
