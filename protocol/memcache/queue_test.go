@@ -245,7 +245,7 @@ func TestPausedQueue(t *testing.T) {
 		}
 		c.do("set q 0 0 1\r\nd\r\n", "NOT_STORED\r\n")
 		c.do("delete q/n=a\r\nset q/fail/n=b 0 0 4\r\nOops\r\ndelete q/n=c/bury\r\nget q\r\n", "DELETED\r\nSTORED\r\nDELETED\r\nEND\r\n")
-		c.do("me q\r\n", "ME q ready=1 reserved=0 delayed=0 dead=1 age_ms=0\r\n")
+		c.do("me q\r\n", "ME q ready=1 reserved=0 delayed=0 dead=1 age_ms=0 blocked=1\r\n")
 		s.change("q", func(v *settings.Values) error {
 			v.Pause = settings.Pause{}
 			return nil
