@@ -230,7 +230,7 @@ func (r *actionRun) steps(mv *move) error {
 		step = int(max(1, min(moveStep, r.rate/10)))
 	}
 	for c, due := s.ownSession(), time.Now(); r.ctx.Err() == nil; {
-		if mv.state == Delayed && !mv.filter.AndDelayed { // old messages that fail meanwhile join this state, and were not counted
+		if mv.state == Delayed && !mv.filter.AndDelayed { // a selection by times can include a message that has failed since the count
 			if step = int(min(int64(step), r.Total-r.Done)); step <= 0 {
 				return nil
 			}

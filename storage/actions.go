@@ -115,24 +115,36 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 			s.actions.forgetDeleteLocked(mv)
 		}
 	}()
-	if r.Expect < 0 {
-		if err := s.decide(mv, c); err != nil {
-			return Action{}, err
-		}
-	}
-	n, err := s.count(ctx, &mv.selection, nil)
+	n, err := s.countAndDecide(ctx, &r, mv, c)
 	if err != nil {
 		return Action{}, err
 	}
-	if r.Expect >= 0 {
-		if r.Expect != n {
-			return Action{}, &ChangedError{n}
-		}
-		if err := s.decide(mv, c); err != nil {
-			return Action{}, err
-		}
-	}
 	return s.beginAction(r, mv, n)
+}
+
+// countAndDecide counts the messages of an action, and adds to r what identifies them after a restart.
+func (s *Store) countAndDecide(ctx context.Context, r *ActionRequest, mv *move, c *confirmation) (n int64, err error) {
+	switch {
+	case r.Selection == "" && mv.ids == nil && (mv.state == Delayed || mv.deletesWaiting() && mv.filter.Text != ""):
+		n, err = s.countAndList(ctx, &mv.selection)
+		if r.SelectedMS = mv.selectedMS; !s.admission.full.Load() { // otherwise the removals need the space
+			r.Filter.IDs = mv.counted.list(maxStoredIDs)
+		}
+	case r.Expect < 0: // c need not note the updates during a long count
+		if err := s.decide(mv, c); err != nil {
+			return 0, err
+		}
+		return s.count(ctx, &mv.selection, nil)
+	default:
+		n, err = s.count(ctx, &mv.selection, nil)
+	}
+	if err != nil {
+		return 0, err
+	}
+	if r.Expect >= 0 && r.Expect != n {
+		return 0, &ChangedError{n}
+	}
+	return n, s.decide(mv, c)
 }
 
 // move is what the steps of the action do.

@@ -204,3 +204,46 @@ func TestDeleteOfDelayedSparesUpdateThatFails(t *testing.T) {
 		k.wantAfterAction(id, "new-b")
 	})
 }
+
+// The delete has not selected a, so its update must not fall behind b, whatever the new body is.
+func TestUnselectedUpdateKeepsItsPlace(t *testing.T) {
+	inEveryPlace(t, func(k *keyTest) {
+		k.setOld("wxyz")
+		k.set("a", "a")
+		k.set("b", "b")
+		id := k.startSlowly(storage.ActionRequest{Do: storage.Delete, Expect: -1, Filter: storage.MessageFilter{Text: "old"}})
+		k.settle()
+		k.set("a", "bold-a")
+		k.wantAfterAction(id, "bold-a b")
+	})
+}
+
+func TestDeleteOfDelayedSparesLaterFailure(t *testing.T) {
+	test := func(k *keyTest, n int) {
+		k.set("a", "running")
+		running := k.lease()
+		for i := range n {
+			k.try(storage.PutRequest{Delay: time.Duration(3+i*2/n*60) * time.Minute}, nil)
+		}
+		a, err := k.s.StartAction(k.Context(), storage.ActionRequest{Queue: "q", Do: storage.Delete, State: storage.Delayed, Expect: -1, Rate: float64(n) / 60})
+		synctest.Wait()
+		k.ok(err, k.c.Fail(q, running, storage.Failure{How: storage.ByDelay, Delay: 5 * time.Minute}))
+		k.settle()
+		k.wantAfterAction(a.ID, "running")
+	}
+	inEveryPlace(t, func(k *keyTest) { test(k, 4) })
+	if !testing.Short() { // too many IDs to store
+		withKeys(t, func(k *keyTest) { k.rest = keyPlaces["warm"]; test(k, 50_001) })
+	}
+}
+
+func TestSelectionExpires(t *testing.T) {
+	withKeys(t, func(k *keyTest) {
+		k.setOld("a")
+		r := selectAll(k.T, k.s, storage.Ready, 1)
+		time.Sleep(61 * time.Minute)
+		if _, err := k.s.StartAction(k.Context(), r); !errors.Is(err, storage.ErrBadAction) {
+			k.Errorf("got %v", err)
+		}
+	})
+}

@@ -15,32 +15,30 @@ import (
 // An update by job key keeps its message's stamp, so a selection cannot tell the new job from the old one. A delete must spare it:
 //
 //   - While the delete may still be declined, the update stays in place, and the confirmation notes its ID.
-//   - Once the delete is decided, the job is enqueued as a new message instead. That needs no state that a restart could lose.
+//   - Once the delete is decided, the job is enqueued as a new message instead, just as it would be after the delete.
 
 const (
 	confirmationsKept = 100
-	maxSelectedIDs    = 50_000  // of one confirmation; as JSON they fit in maxActionBytes
-	selectedIDsKept   = 250_000 // of all confirmations
+	confirmationLife  = time.Hour
+	maxStoredIDs      = 50_000  // of one action; as JSON they fit in maxActionBytes
+	listedWordsKept   = 250_000 // in the idSets of all confirmations: about 6 MiB
 	updatedIDsKept    = 50_000  // of all confirmations
 )
 
 var errSelectionExpired = fmt.Errorf("%w: the selection has expired, or is for another queue, state or filter; select the messages again", ErrBadAction)
 
 // confirmation is the result of a count, kept in memory until an action is decided. The committer's lock guards it.
-//
-// until alone identifies dead letters and reservations. It does not exclude an old message that comes due or fails later, so ready and
-// delayed ones are listed in ids. If they are too many, their times stand in: see selection.covers.
 type confirmation struct {
 	token   string        // "" during the count
 	of      ActionRequest // its queue, state and filter
 	until   uint64        // see selection.until
 	atMS    int64
-	ids     []uint64        // nil: not listed
+	counted idSet           // see selection.counted
 	updated map[uint64]bool // by job key since the count began; nil: unknown
 }
 
-// SelectMessages is CountMessages that also returns a token for ActionRequest.Selection. Only this Store knows the token, and newer
-// selections eventually displace it.
+// SelectMessages is CountMessages that also returns a token for ActionRequest.Selection. Only this Store knows the token. It expires
+// after an hour, or when newer selections displace it.
 func (s *Store) SelectMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter) (n int64, token string, err error) {
 	if err := s.checkFilter(&f); err != nil {
 		return 0, "", err
@@ -48,27 +46,16 @@ func (s *Store) SelectMessages(ctx context.Context, name []byte, state MessageSt
 	sel := newSelection(string(name), state, f)
 	c := s.beginConfirmation(&sel)
 	defer s.endConfirmation(c)
-	var ids []uint64
-	if sel.waits() && !f.AndDelayed {
-		ids = []uint64{}
-	}
-	n, err = s.count(ctx, &sel, func(id uint64) {
-		if ids == nil || len(ids) == maxSelectedIDs {
-			ids = nil
-		} else {
-			ids = append(ids, id)
-		}
-	})
-	if err != nil {
+	if n, err = s.countAndList(ctx, &sel); err != nil {
 		return 0, "", err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c.token, c.until, c.atMS, c.ids = rand.Text(), sel.until, time.Now().UnixMilli(), ids
+	c.token, c.until, c.atMS, c.counted = rand.Text(), sel.until, sel.selectedMS, sel.counted
 	kept, listed := 0, 0
 	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool {
-		kept, listed = kept+1, listed+len(other.ids)+len(other.of.Filter.IDs)
-		return other != c && other.token != "" && (kept > confirmationsKept || listed > selectedIDsKept)
+		kept, listed = kept+1, listed+len(other.counted)+len(other.of.Filter.IDs)
+		return other != c && other.token != "" && (kept > confirmationsKept || listed > listedWordsKept)
 	})
 	return n, c.token, nil
 }
@@ -77,6 +64,7 @@ func (s *Store) SelectMessages(ctx context.Context, name []byte, state MessageSt
 func (s *Store) beginConfirmation(sel *selection) *confirmation {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.actions.expireConfirmationsLocked()
 	s.excludeLaterLocked(sel)
 	c := &confirmation{of: ActionRequest{Queue: sel.queue, State: sel.state, Filter: sel.filter}, until: sel.until, updated: map[uint64]bool{}}
 	s.actions.confirmations = slices.Insert(s.actions.confirmations, 0, c)
@@ -90,27 +78,42 @@ func (s *Store) endConfirmation(c *confirmation) {
 	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool { return other == c && c.token == "" })
 }
 
+func (as *actions) expireConfirmationsLocked() {
+	if len(as.confirmations) > 0 {
+		oldest := time.Now().Add(-confirmationLife).UnixMilli()
+		as.confirmations = slices.DeleteFunc(as.confirmations, func(c *confirmation) bool { return c.token != "" && c.atMS < oldest })
+	}
+}
+
+// confirmationLocked returns the confirmation of r's token.
+func (as *actions) confirmationLocked(r *ActionRequest) (*confirmation, error) {
+	as.expireConfirmationsLocked()
+	for _, c := range as.confirmations {
+		if c.token != "" && c.token == r.Selection && reflect.DeepEqual(c.of, ActionRequest{Queue: r.Queue, State: r.State, Filter: r.Filter}) {
+			return c, nil
+		}
+	}
+	return nil, errSelectionExpired
+}
+
 // confirmedMove narrows r to the confirmation of its token, or begins one if it has none, and returns its move.
 func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
 	if r.SelectedMS = 0; r.Selection == "" {
 		mv := r.move()
 		return mv, s.beginConfirmation(&mv.selection), nil
 	}
-	var c *confirmation
 	s.mu.Lock()
-	if i := slices.IndexFunc(s.actions.confirmations, func(c *confirmation) bool { return c.token == r.Selection }); i >= 0 {
-		c = s.actions.confirmations[i]
-	}
+	c, err := s.actions.confirmationLocked(r)
 	s.mu.Unlock()
-	if c == nil || !reflect.DeepEqual(c.of, ActionRequest{Queue: r.Queue, State: r.State, Filter: r.Filter}) {
-		return nil, nil, errSelectionExpired
+	if err != nil {
+		return nil, nil, err
 	}
-	if c.ids != nil {
-		r.Filter.IDs = c.ids
+	if ids := c.counted.list(maxStoredIDs); ids != nil {
+		r.Filter.IDs = ids
 	}
 	r.SelectedMS = c.atMS
 	mv := r.move()
-	mv.until = c.until
+	mv.until, mv.counted = c.until, c.counted
 	return mv, c, nil
 }
 
@@ -152,6 +155,7 @@ func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
 	if slices.ContainsFunc(as.deletes, func(mv *move) bool { return mv.queue == name && mv.mayDeleteUpdate(old, p) }) {
 		return false
 	}
+	as.expireConfirmationsLocked()
 	noted, row := 0, old.Row()
 	for _, c := range as.confirmations {
 		group := c.of.Filter.GroupName

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"math"
+	"math/bits"
 	"time"
 
 	"qserver/storage/checkpoint"
@@ -20,8 +21,31 @@ type selection struct {
 
 	until      uint64          // the last LSN at which dead ones died, the last receipt of reserved ones, or the last arrival of others
 	selectedMS int64           // see ActionRequest.SelectedMS
+	counted    idSet           // nil: not listed. Unlike ids, it is not stored
 	spared     map[uint64]bool // IDs that were updated by job key before a delete was decided
 	overdue    bool            // include delayed messages that are due, but not ready yet
+}
+
+// idSet is a sparse bitmap, with one word for 64 consecutive IDs.
+type idSet map[uint64]uint64
+
+func (s idSet) add(id uint64)      { s[id/64] |= 1 << (id % 64) }
+func (s idSet) has(id uint64) bool { return s[id/64]&(1<<(id%64)) != 0 }
+
+// list returns the IDs in no order, or nil if s is nil or has more than limit.
+func (s idSet) list(limit int) (ids []uint64) {
+	if s != nil {
+		ids = []uint64{}
+	}
+	for at, word := range s {
+		for ; word != 0; word &= word - 1 {
+			ids = append(ids, at*64+uint64(bits.TrailingZeros64(word)))
+		}
+		if len(ids) > limit {
+			return nil
+		}
+	}
+	return ids
 }
 
 // newSelection selects the messages that match f, whenever they arrive.
@@ -48,6 +72,8 @@ func (sel *selection) covers(row *queue.Row) bool {
 	switch {
 	case arrival(row) > sel.until, sel.spared[row.ID], sel.ids != nil && !sel.ids[row.ID], sel.match != nil && !sel.match(row):
 		return false
+	case sel.counted != nil:
+		return sel.counted.has(row.ID)
 	case sel.selectedMS == 0, sel.ids != nil, sel.filter.AndDelayed:
 		return true
 	case sel.state == Ready:
@@ -123,6 +149,28 @@ func (s *Store) count(ctx context.Context, sel *selection, each func(id uint64))
 	}
 	err = s.scan(ctx, sel, sel.laneRange(num, checkpoint.Place{}), add)
 	return n, err
+}
+
+// countAndList is count that also limits sel to the counted messages, if sel.needsList. Beyond listedWordsKept, their times stand in.
+func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error) {
+	var counted idSet
+	if sel.needsList() {
+		counted = idSet{}
+	}
+	n, err := s.count(ctx, sel, func(id uint64) {
+		if counted == nil || len(counted) == listedWordsKept {
+			counted = nil
+		} else {
+			counted.add(id)
+		}
+	})
+	sel.counted, sel.selectedMS = counted, time.Now().UnixMilli()
+	return n, err
+}
+
+// needsList reports whether an old message can begin to match, because it comes due, fails or is updated by job key.
+func (sel *selection) needsList() bool {
+	return sel.waits() && (!sel.filter.AndDelayed || sel.filter.Text != "")
 }
 
 // scan calls use, with the index locked, for each message in r, which is a range of sel.
