@@ -249,9 +249,7 @@ func stopAction(r *request) error {
 	if _, err := r.action(access.Manage); err != nil {
 		return err
 	}
-	if st, ok := r.store.(interface{ CancelAction(id string) error }); !ok {
-		r.store.StopAction(r.id)
-	} else if err := st.CancelAction(r.id); err != nil {
+	if err := full(r.store).CancelAction(r.id); err != nil {
 		return err
 	}
 	return showAction(r)

@@ -74,7 +74,7 @@ func (j *scheduleJSON) schedule(name string) (storage.Schedule, error) {
 
 // job returns the recurring job that the path names, if the sender has the right for its queue.
 func (r *request) job(need access.Right) (storage.Schedule, error) {
-	v, ok := r.h.lookups().ScheduleByName(r.id)
+	v, ok := full(r.store).ScheduleByName(r.id)
 	if !ok {
 		return v, notFound{fmt.Errorf("there is no recurring job %q", r.id)}
 	}

@@ -9,20 +9,6 @@ import (
 	"qserver/storage"
 )
 
-// failureStore is a Store that groups handled failures.
-type failureStore interface {
-	FailureGroups() []storage.FailureGroup
-}
-
-var _ failureStore = (*storage.Store)(nil)
-
-func failureGroups(st Store) []storage.FailureGroup {
-	if st, ok := st.(failureStore); ok {
-		return st.FailureGroups()
-	}
-	return nil
-}
-
 // listFailures answers {"failures": […], "next": "…"}, for the queue in the path or for all queues.
 func listFailures(r *request) error {
 	p, err := newPager(r, func(g *storage.FailureGroup) string { return groupKey(g.Count, "", g.Key) })
@@ -30,7 +16,7 @@ func listFailures(r *request) error {
 		return err
 	}
 	all, filter, listed := r.URL.Path == Prefix+"/failures", p.query.Get("filter"), false
-	for _, g := range failureGroups(r.store) {
+	for _, g := range full(r.store).FailureGroups() {
 		if all && r.sees(g.Queue) || !all && g.Queue == r.of.Name {
 			if listed = true; strings.Contains(g.Text, filter) || strings.Contains(g.Class, filter) {
 				p.add(g)

@@ -12,14 +12,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// groupStore is a Store that has message groups.
-type groupStore interface {
-	MessageGroups(name []byte, limit int) (groups []storage.MessageGroup, complete bool, err error)
-	MessageInGroup(name []byte, group string, id uint64, most int) (storage.Message, error)
-}
-
-var _ groupStore = (*storage.Store)(nil)
-
 // listMessageGroups answers {"groups": […], "complete": …}.
 func listMessageGroups(r *request) error {
 	if err := r.known(); err != nil {
@@ -31,12 +23,10 @@ func listMessageGroups(r *request) error {
 	}
 	var groups []storage.MessageGroup
 	list := apitypes.MessageGroups{Groups: []apitypes.MessageGroup{}}
-	if st, ok := r.store.(groupStore); ok {
-		err = r.inTurn(r.h.reads, func() (err error) {
-			groups, list.Complete, err = st.MessageGroups([]byte(r.of.Name), limit)
-			return err
-		})
-	}
+	err = r.inTurn(r.h.reads, func() (err error) {
+		groups, list.Complete, err = full(r.store).MessageGroups([]byte(r.of.Name), limit)
+		return err
+	})
 	if orEmpty(err) != nil {
 		return err
 	}
@@ -54,8 +44,8 @@ func listMessageGroups(r *request) error {
 
 // message finds a message of the queue in the path. group is "" if it is not known.
 func (r *request) message(group string, id uint64, most int) (storage.Message, error) {
-	if st, ok := r.store.(groupStore); ok && group != "" {
-		return st.MessageInGroup([]byte(r.of.Name), group, id, most)
+	if group != "" {
+		return full(r.store).MessageInGroup([]byte(r.of.Name), group, id, most)
 	}
 	return r.store.Message([]byte(r.of.Name), id, most)
 }

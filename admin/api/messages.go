@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -78,11 +77,6 @@ func listMessages(r *request) error {
 	return nil
 }
 
-// selector is an optional part of Store.
-type selector interface {
-	SelectMessages(context.Context, []byte, storage.MessageState, storage.MessageFilter) (int64, string, error)
-}
-
 // countMessages answers {"count": …}.
 func countMessages(r *request) error {
 	if err := r.known(); err != nil {
@@ -94,8 +88,8 @@ func countMessages(r *request) error {
 	}
 	var count apitypes.Count
 	err = r.matching(query, r.h.counts, func(state storage.MessageState, f storage.MessageFilter) (err error) {
-		if st, ok := r.store.(selector); ok && query.Get("select") == "true" {
-			count.Count, count.Selection, err = st.SelectMessages(r.Context(), []byte(r.of.Name), state, f)
+		if query.Get("select") == "true" {
+			count.Count, count.Selection, err = full(r.store).SelectMessages(r.Context(), []byte(r.of.Name), state, f)
 		} else {
 			count.Count, err = r.store.CountMessages(r.Context(), []byte(r.of.Name), state, f)
 		}

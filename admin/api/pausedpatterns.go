@@ -11,30 +11,18 @@ import (
 
 // A paused pattern also covers queues that do not exist yet, so its pause has to be visible without them.
 
-// patternStore is a Store that reports the pauses of patterns.
-type patternStore interface {
-	PausedPatterns() []storage.PausedPattern
-	PausedQueue(name []byte) (storage.QueueStats, bool)
-}
-
-var _ patternStore = (*storage.Store)(nil)
-
 // queueStats returns the queue in the path. One that does not exist is shown as empty while a pattern pauses it.
 func (r *request) queueStats() (storage.QueueStats, bool) {
 	q, ok := r.store.Queue([]byte(r.of.Name))
-	if st, can := r.store.(patternStore); !ok && can && r.of.Check() == nil {
-		return st.PausedQueue([]byte(r.of.Name))
+	if !ok && r.of.Check() == nil {
+		return full(r.store).PausedQueue([]byte(r.of.Name))
 	}
 	return q, ok
 }
 
 // pausedPatterns returns the paused patterns that rights permit to see.
 func (h *Handler) pausedPatterns(rights *access.Rights) []storage.PausedPattern {
-	st, ok := h.Store.(patternStore)
-	if !ok {
-		return nil
-	}
-	return slices.DeleteFunc(st.PausedPatterns(), func(p storage.PausedPattern) bool { return !rights.MayAll(access.Count, p.Scope.Name) })
+	return slices.DeleteFunc(full(h.Store).PausedPatterns(), func(p storage.PausedPattern) bool { return !rights.MayAll(access.Count, p.Scope.Name) })
 }
 
 // patternPause returns nil if the pause has ended.

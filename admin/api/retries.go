@@ -8,20 +8,6 @@ import (
 	"qserver/storage"
 )
 
-// retryStore is a Store that groups its retries by error.
-type retryStore interface {
-	RetryGroups(name []byte) (groups []storage.RetryGroup, complete bool)
-}
-
-var _ retryStore = (*storage.Store)(nil)
-
-func retryGroups(st Store, queue string) (groups []storage.RetryGroup, complete bool) {
-	if st, ok := st.(retryStore); ok {
-		return st.RetryGroups([]byte(queue))
-	}
-	return nil, false
-}
-
 type retryGroupJSON struct {
 	apitypes.RetryGroup
 	id groupID
@@ -35,7 +21,7 @@ func listRetries(r *request) error {
 	}
 	filter := p.query.Get("filter")
 	add := func(queue string) {
-		groups, complete := retryGroups(r.store, queue)
+		groups, complete := full(r.store).RetryGroups([]byte(queue))
 		for _, g := range groups {
 			if strings.Contains(g.Text, filter) {
 				p.add(retryGroupJSON{apitypes.RetryGroup{Queue: text(queue), QueueEscaped: escape(queue), Error: text(g.Text), Count: g.Count,
@@ -84,7 +70,7 @@ func parseState(name string) (state storage.MessageState, retrying bool, err err
 // groups come and go as their messages are delivered.
 func chooseRetryError(st Store, queue, message string, f *storage.MessageFilter) {
 	f.HasGroup = true
-	groups, _ := retryGroups(st, queue)
+	groups, _ := full(st).RetryGroups([]byte(queue))
 	var hosts []uint64 // the groups that an earlier release listed as one, with this text
 	for _, g := range groups {
 		if text(g.Text) == message {

@@ -89,7 +89,7 @@ func listSettings(r *request) error {
 	if err != nil {
 		return err
 	}
-	for of, v := range r.h.lookups().EachSettings() {
+	for of, v := range full(r.store).EachSettings() {
 		if !r.sees(of.Name) && !of.Prefix || of.Prefix && !r.user.Rights.MayAll(access.Count, of.Name) {
 			continue
 		}
@@ -132,7 +132,7 @@ func pausedOf(p settings.Pause) *apitypes.Paused {
 // namePattern adds the pattern that a queue is paused by, if it is not paused by itself.
 func (h *Handler) namePattern(j *apitypes.Paused, queue string) {
 	of := settings.Scope{Name: queue}
-	all := h.lookups().SettingsFor(of)
+	all := full(h.Store).SettingsFor(of)
 	if above := pausedPatterns(all, of); len(above) > 0 && pausedOf(all[of].Pause) == nil {
 		j.Pattern = text(above[0].String())
 	}
@@ -209,7 +209,7 @@ func pausedPatterns(all map[settings.Scope]settings.Values, of settings.Scope) (
 
 // resume refuses what would have no effect: the queue is paused by a pattern as well.
 func resume(r *request) error {
-	all := r.h.lookups().SettingsFor(r.of)
+	all := full(r.store).SettingsFor(r.of)
 	if above := pausedPatterns(all, r.of); len(above) > 0 {
 		return conflict{fmt.Errorf("%s is paused by the pattern %s: resume the pattern instead", r.of, above[0])}
 	}

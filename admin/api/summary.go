@@ -114,7 +114,7 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 	if attempts > 0 {
 		s.FailureRate = rounded(failed / attempts)
 	}
-	for _, g := range failureGroups(st) {
+	for _, g := range full(st).FailureGroups() {
 		if all || rights.May(access.Count, g.Queue) {
 			s.HandledFailures += g.Count
 		}

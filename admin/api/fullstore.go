@@ -1,0 +1,134 @@
+package api
+
+import (
+	"context"
+	"iter"
+	"maps"
+
+	"qserver/storage"
+	"qserver/storage/settings"
+)
+
+// fullStore has the methods that were added after Store was released.
+type fullStore interface {
+	EachSettings() iter.Seq2[settings.Scope, settings.Values]
+	SettingsFor(of settings.Scope) map[settings.Scope]settings.Values
+	ScheduleByName(name string) (storage.Schedule, bool)
+	PausedPatterns() []storage.PausedPattern
+	PausedQueue(name []byte) (storage.QueueStats, bool)
+	RetryGroups(name []byte) (groups []storage.RetryGroup, complete bool)
+	FailureGroups() []storage.FailureGroup
+	MessageGroups(name []byte, limit int) (groups []storage.MessageGroup, complete bool, err error)
+	MessageInGroup(name []byte, group string, id uint64, most int) (storage.Message, error)
+	CancelAction(id string) error
+	SelectMessages(ctx context.Context, name []byte, state storage.MessageState, f storage.MessageFilter) (int64, string, error)
+}
+
+var _ fullStore = (*storage.Store)(nil)
+
+func full(st Store) fullStore {
+	if f, ok := st.(fullStore); ok {
+		return f
+	}
+	return partialStore{st}
+}
+
+// partialStore completes a user's own Store. One that was written for an earlier release keeps the methods that it has.
+type partialStore struct{ Store }
+
+func (s partialStore) EachSettings() iter.Seq2[settings.Scope, settings.Values] {
+	if st, ok := s.Store.(interface {
+		EachSettings() iter.Seq2[settings.Scope, settings.Values]
+	}); ok {
+		return st.EachSettings()
+	}
+	return maps.All(s.AllSettings())
+}
+
+func (s partialStore) SettingsFor(of settings.Scope) map[settings.Scope]settings.Values {
+	if st, ok := s.Store.(interface {
+		SettingsFor(settings.Scope) map[settings.Scope]settings.Values
+	}); ok {
+		return st.SettingsFor(of)
+	}
+	return s.AllSettings()
+}
+
+func (s partialStore) ScheduleByName(name string) (storage.Schedule, bool) {
+	if st, ok := s.Store.(interface {
+		ScheduleByName(string) (storage.Schedule, bool)
+	}); ok {
+		return st.ScheduleByName(name)
+	}
+	for _, v := range s.Schedules() {
+		if v.Name == name {
+			return v, true
+		}
+	}
+	return storage.Schedule{}, false
+}
+
+func (s partialStore) PausedPatterns() []storage.PausedPattern {
+	if st, ok := s.Store.(interface {
+		PausedPatterns() []storage.PausedPattern
+	}); ok {
+		return st.PausedPatterns()
+	}
+	return nil
+}
+
+func (s partialStore) PausedQueue(name []byte) (storage.QueueStats, bool) {
+	if st, ok := s.Store.(interface {
+		PausedQueue([]byte) (storage.QueueStats, bool)
+	}); ok {
+		return st.PausedQueue(name)
+	}
+	return storage.QueueStats{}, false
+}
+
+func (s partialStore) RetryGroups(name []byte) ([]storage.RetryGroup, bool) {
+	if st, ok := s.Store.(interface {
+		RetryGroups([]byte) ([]storage.RetryGroup, bool)
+	}); ok {
+		return st.RetryGroups(name)
+	}
+	return nil, false
+}
+
+func (s partialStore) FailureGroups() []storage.FailureGroup {
+	if st, ok := s.Store.(interface{ FailureGroups() []storage.FailureGroup }); ok {
+		return st.FailureGroups()
+	}
+	return nil
+}
+
+func (s partialStore) MessageGroups(name []byte, limit int) ([]storage.MessageGroup, bool, error) {
+	if st, ok := s.Store.(interface {
+		MessageGroups([]byte, int) ([]storage.MessageGroup, bool, error)
+	}); ok {
+		return st.MessageGroups(name, limit)
+	}
+	return nil, false, nil
+}
+
+func (s partialStore) MessageInGroup(name []byte, group string, id uint64, most int) (storage.Message, error) {
+	if st, ok := s.Store.(interface {
+		MessageInGroup([]byte, string, uint64, int) (storage.Message, error)
+	}); ok {
+		return st.MessageInGroup(name, group, id, most)
+	}
+	return s.Message(name, id, most)
+}
+
+func (s partialStore) CancelAction(id string) error {
+	if st, ok := s.Store.(interface{ CancelAction(string) error }); ok {
+		return st.CancelAction(id)
+	}
+	s.StopAction(id)
+	return nil
+}
+
+func (s partialStore) SelectMessages(ctx context.Context, name []byte, state storage.MessageState, f storage.MessageFilter) (int64, string, error) {
+	n, err := s.CountMessages(ctx, name, state, f)
+	return n, "", err
+}
