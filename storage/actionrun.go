@@ -203,23 +203,41 @@ func (r *actionRun) launchLocked(run func() error) {
 // passes moves the remaining messages. Most actions take one pass.
 func (r *actionRun) passes(resumed bool) (err error) {
 	for ; ; r.Pass, r.At = r.Pass+1, (checkpoint.Place{}) {
-		mv := *r.mv
-		if r.Pass == passDelayed {
+		mv, pass := *r.mv, r.Pass%passesPerRound
+		if mv.skipReserved = r.Pass == passReady && mv.do == Delete; pass == passDelayed {
 			mv.state = Delayed
 		}
 		switch {
-		case r.Pass == passCameDue:
+		case pass == passCameDue && !mv.filter.Live:
 			err = r.s.awaitDue(r.ctx, mv.selection)
-		case r.Pass == passDelayed, resumed && mv.state != Reserved:
+		case pass != passReady, resumed && mv.state != Reserved:
 			_, err = r.s.bringUp([]byte(mv.queue), lanes[mv.state])
 		}
 		if err == nil || errors.Is(err, ErrNotFound) {
 			err = r.steps(&mv)
 		}
-		if err != nil || !mv.filter.AndDelayed || r.Pass >= passCameDue {
+		if err != nil || !mv.spansStates() {
 			return err
 		}
+		if pass == passCameDue {
+			if again, err := r.endRound(); !again {
+				return err
+			}
+		}
 	}
+}
+
+// endRound reports whether live messages remain for another round. Those that workers have finished no longer count.
+func (r *actionRun) endRound() (again bool, err error) {
+	if !r.mv.filter.Live {
+		return false, nil
+	}
+	left, err := r.s.count(r.ctx, &r.mv.selection, nil)
+	if err != nil && !errors.Is(err, ErrNotFound) {
+		return false, err
+	}
+	r.Total = r.Done + left
+	return left > 0 && r.Pass+1 < liveRounds*passesPerRound, nil
 }
 
 // steps moves the remaining messages of one pass.
@@ -230,7 +248,7 @@ func (r *actionRun) steps(mv *move) error {
 		step = int(max(1, min(moveStep, r.rate/10)))
 	}
 	for c, due := s.ownSession(), time.Now(); r.ctx.Err() == nil; {
-		if mv.state == Delayed && !mv.filter.AndDelayed { // a selection by times can include a message that has failed since the count
+		if mv.state == Delayed && !mv.spansStates() { // a selection by times can include a message that has failed since the count
 			if step = int(min(int64(step), r.Total-r.Done)); step <= 0 {
 				return nil
 			}

@@ -31,6 +31,9 @@ type ActionRequest struct {
 	Rate      float64 // messages a second; 0: as fast as it goes
 	KeepDue   bool    // delayed messages that a Redrive moves to another queue keep their due time
 
+	// GroupLimit, if set, is the new limit of the grouped messages of a Redrive. With Filter.Live, nothing else about them changes.
+	GroupLimit settings.GroupLimit `json:",omitempty"`
+
 	Selection  string `json:"-"`          // from SelectMessages with the same queue, state and filter: only the messages that it counted
 	SelectedMS int64  `json:",omitempty"` // when it did, in Unix ms; set by StartAction
 }
@@ -42,8 +45,14 @@ var ErrBadAction = errors.New("invalid action")
 func (r *ActionRequest) check() error {
 	elsewhere := r.To != "" && r.To != r.Queue
 	switch {
-	case r.Do > MarkDead || r.State > Dead:
+	case r.Do > MarkDead || r.State > Dead || !r.GroupLimit.Valid():
 		return ErrBadAction
+	case r.GroupLimit != 0 && r.Do != Redrive:
+		return fmt.Errorf("%w: only a move or a redrive can change the group limit", ErrBadAction)
+	case r.GroupLimit != 0 && !elsewhere && !r.Filter.Live && r.State != Dead:
+		return fmt.Errorf("%w: to change the group limit within a queue, select the state live", ErrBadAction)
+	case r.Filter.Live && (r.State != Ready || elsewhere || r.Do != Delete && r.GroupLimit == 0):
+		return fmt.Errorf("%w: the state live applies only to a delete, or to a change of the group limit within a queue", ErrBadAction)
 	case r.Filter.AndDelayed && (r.Do != Delete || r.State != Ready):
 		return fmt.Errorf("%w: only a delete can cover both ready and delayed messages", ErrBadAction)
 	case r.Do == MarkDead && r.State != Delayed:
@@ -54,7 +63,7 @@ func (r *ActionRequest) check() error {
 		return fmt.Errorf("%w: reserved messages can only be released; do that first", ErrBadAction)
 	case r.Do != Redrive && elsewhere:
 		return fmt.Errorf("%w: only a redrive can have a destination queue", ErrBadAction)
-	case r.Do == Redrive && r.State == Ready && !elsewhere:
+	case r.Do == Redrive && r.State == Ready && !elsewhere && !r.Filter.Live:
 		return fmt.Errorf("%w: these messages are already ready; the destination must be another queue", ErrBadAction)
 	}
 	return nil
@@ -70,7 +79,7 @@ type Action struct {
 	ActionRequest
 	Done   int64 // moved or deleted
 	Left   int64 // to be done
-	Failed int64 // were chosen and are somewhere else by now, have changed, or can't be read
+	Failed int64 // were chosen and are somewhere else by now, have changed, or can't be read; with Filter.Live, those that remain to be done
 	Ended  bool
 	Error  string // why it ended early
 
@@ -150,7 +159,9 @@ func (s *Store) countAndDecide(ctx context.Context, r *ActionRequest, mv *move, 
 // move is what the steps of the action do.
 func (r *ActionRequest) move() *move {
 	mv := &move{selection: newSelection(r.Queue, r.State, r.Filter), to: cmp.Or(r.To, r.Queue), do: r.Do, reason: queue.Deleted, keepDue: r.keepsDue()}
-	mv.selectedMS = r.SelectedMS
+	if mv.selectedMS, mv.limit = r.SelectedMS, r.GroupLimit; r.Filter.Live {
+		mv.newLimit = r.GroupLimit
+	}
 	return mv
 }
 

@@ -71,16 +71,19 @@ type actionProgress struct {
 	Error    string           `json:",omitempty"`
 	Volatile bool             `json:",omitempty"` // the request is only in this server's memory
 
-	// With Filter.AndDelayed. A release that does not know these deletes only ready messages, and reports the rest as failed.
+	// With Filter.AndDelayed or Live. A release that does not know these deletes only ready messages, and reports the rest as failed.
 	Pass        int   `json:",omitempty"`
 	DoneDelayed int64 `json:",omitempty"`
 }
 
-// The passes of a delete of ready and delayed messages.
+// The passes of an action on several states.
 const (
-	passReady = iota // first, because deleting a retry that holds a group lets the group's ready messages run
+	passReady = iota // first, because deleting a retry or a running job lets the group's ready messages run
 	passDelayed
 	passCameDue // ready messages again
+	passesPerRound
+
+	liveRounds = 5 // at most. A job that fails or comes due between the passes escapes a round
 )
 
 func (p *actionProgress) addDone(n int64) {

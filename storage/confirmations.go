@@ -46,7 +46,9 @@ func (s *Store) SelectMessages(ctx context.Context, name []byte, state MessageSt
 	sel := newSelection(string(name), state, f)
 	c := s.beginConfirmation(&sel)
 	defer s.endConfirmation(c)
-	if n, err = s.countAndList(ctx, &sel); err != nil {
+	if q, ok := s.Queue(name); ok && f.Live && sel.match == nil && sel.ids == nil { // a purge need not read the backlog
+		n, sel.selectedMS = q.Items, time.Now().UnixMilli()
+	} else if n, err = s.countAndList(ctx, &sel); err != nil {
 		return 0, "", err
 	}
 	s.mu.Lock()
@@ -159,7 +161,7 @@ func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
 	noted, row := 0, old.Row()
 	for _, c := range as.confirmations {
 		group := c.of.Filter.GroupName
-		if c.updated != nil && c.of.Queue == name && c.of.State <= Delayed && arrival(&row) <= c.until && (group == "" || group == p.Group) {
+		if c.updated != nil && c.of.Queue == name && c.of.State <= Delayed && row.Stamp() <= c.until && (group == "" || group == p.Group) {
 			c.updated[row.ID] = true
 		}
 		if noted+len(c.updated) > updatedIDsKept {

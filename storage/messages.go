@@ -85,6 +85,9 @@ type MessageFilter struct {
 
 	// AndDelayed extends a count or a Delete of ready messages to the delayed ones, even if they come due meanwhile. Listings ignore it.
 	AndDelayed bool `json:",omitempty"`
+
+	// Live is AndDelayed that also covers reserved messages, and also applies to a change of ActionRequest.GroupLimit in place.
+	Live bool `json:",omitempty"`
 }
 
 // ids returns the ids that f chooses; nil: all.

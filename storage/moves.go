@@ -9,6 +9,7 @@ import (
 
 	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
+	"qserver/storage/settings"
 )
 
 // One step of a move is one write of the log. The index is locked for less than a millisecond.
@@ -20,12 +21,14 @@ const (
 // move says what is done with the selected messages.
 type move struct {
 	selection
-	run        *actionRun // nil unless the move belongs to an action
-	to         string
-	do         ActionKind
-	reason     queue.Reason // of a Delete
-	keepDue    bool         // the messages are delayed, and stay so
-	diedBefore int64        // Unix ms: it ends at the first one that died later; 0: it does not
+	run          *actionRun // nil unless the move belongs to an action
+	to           string
+	do           ActionKind
+	reason       queue.Reason        // of a Delete
+	keepDue      bool                // the messages are delayed, and stay so
+	limit        settings.GroupLimit // see ActionRequest.GroupLimit
+	skipReserved bool                // see passReady
+	diedBefore   int64               // Unix ms: it ends at the first one that died later; 0: it does not
 }
 
 // moveSome moves up to n messages from the place at on, the zero one for the first step, and waits until that is committed. next is where the following
@@ -43,6 +46,9 @@ func (c *Session) moveSome(mv *move, at checkpoint.Place, n int) (moved int, nex
 	}
 	r := mv.laneRange(from.Num, at)
 	r.Rows, r.Bytes, r.Cut = n, min(moveStepBytes, segment/4), math.MaxInt
+	if mv.filter.Live {
+		r.Cut = 0
+	}
 	found, generation, err := s.searchQueue([]byte(mv.queue), r, mv.filter.Retrying)
 	if err != nil {
 		return 0, at, false, err
@@ -106,14 +112,20 @@ func (c *Session) moveRowsLocked(mv *move, from *queue.Queue, lane queue.TreeLan
 		row := &rows[i]
 		var op queue.Op
 		var ok bool
-		switch mv.do {
-		case Delete:
+		switch {
+		case mv.filter.Live:
+			op, ok = mv.proposeLive(s.ix, s.ix.LoadLive(from, lane, row))
+			row.Body = nil
+		case mv.do == Delete:
 			op, ok = s.ix.ProposeDiscard(from, lane, row, mv.reason)
 			row.Body = nil
-		case MarkDead:
+		case mv.do == MarkDead:
 			op, ok = s.ix.ProposeBuryDelayed(from, row)
 			row.Body = nil
 		default:
+			if mv.limit != 0 && row.More != nil && row.More.GroupName != "" {
+				row.More = row.More.With(&queue.Fields{GroupLimit: mv.limit})
+			}
 			op, ok = s.ix.ProposeRedrive(from, to, lane, row)
 			if op.Expire != 0 {
 				s.timekeeper.wakeAtLocked(op.Expire)
@@ -132,6 +144,17 @@ func (c *Session) moveRowsLocked(mv *move, from *queue.Queue, lane queue.TreeLan
 	}
 	c.readAfter = c.s.staged
 	return moved, nil
+}
+
+// proposeLive returns the record for m, which may be nil.
+func (mv *move) proposeLive(ix *queue.Index, m *queue.Message) (op queue.Op, ok bool) {
+	switch {
+	case m == nil, mv.skipReserved && m.State() == queue.Reserved:
+		return op, false
+	case mv.do == Delete:
+		return ix.ProposeDelete(m), true
+	}
+	return ix.ProposeGroupLimit(m, mv.limit), true
 }
 
 // releaseSome is moveSome for reserved messages: the place at has the receipt at which it begins.

@@ -53,17 +53,38 @@ type Purged struct{ Ready, Delayed, Reserved int64 }
 // PurgeExpected is Purge if the queue has exactly expect live messages, or any number if that is -1. Errors: a *ChangedError, and ErrNotFound if there
 // is no such queue.
 func (s *Store) PurgeExpected(name []byte, expect int64) (Purged, error) {
+	return s.purgeChecked(name, func(q *queue.Queue) error {
+		if n := q.StagedLive(); expect >= 0 && n != expect {
+			return &ChangedError{n}
+		}
+		return nil
+	})
+}
+
+// PurgeSelected is PurgeExpected for the token of a selection of all live messages. One record cannot spare any, so it returns a
+// *ChangedError if a message has arrived or was updated since. A Delete with the same token then removes the selected ones.
+func (s *Store) PurgeSelected(name []byte, token string) (Purged, error) {
+	return s.purgeChecked(name, func(q *queue.Queue) error {
+		c, err := s.actions.confirmationLocked(&ActionRequest{Queue: q.Name, Filter: MessageFilter{Live: true}, Selection: token})
+		if err == nil && (q.GrewSince(c.until) || c.updated == nil || len(c.updated) > 0) {
+			return &ChangedError{q.StagedLive()}
+		}
+		return err
+	})
+}
+
+func (s *Store) purgeChecked(name []byte, checkLocked func(*queue.Queue) error) (Purged, error) {
 	if err := s.awaitStaged(); err != nil {
 		return Purged{}, err
 	}
-	p, err := s.proposePurge(name, expect)
+	p, err := s.proposePurge(name, checkLocked)
 	if err != nil {
 		return Purged{}, err
 	}
 	return p, s.flush()
 }
 
-func (s *Store) proposePurge(name []byte, expect int64) (p Purged, err error) {
+func (s *Store) proposePurge(name []byte, checkLocked func(*queue.Queue) error) (p Purged, err error) {
 	s.lockIndex()
 	defer s.unlockIndex()
 	if err := s.refusedLocked(); err != nil {
@@ -73,8 +94,8 @@ func (s *Store) proposePurge(name []byte, expect int64) (p Purged, err error) {
 	if q == nil {
 		return p, ErrNotFound
 	}
-	if n := q.StagedLive(); expect >= 0 && n != expect {
-		return p, &ChangedError{n}
+	if err := checkLocked(q); err != nil {
+		return p, err
 	}
 	counts := q.Counts()
 	op, n := s.ix.ProposePurge(q)

@@ -9,6 +9,7 @@ import (
 
 	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
+	"qserver/storage/settings"
 )
 
 // selection says which messages a listing, a count or a bulk action is for.
@@ -19,11 +20,12 @@ type selection struct {
 	ids    map[uint64]bool           // of the filter; nil: all
 	match  func(row *queue.Row) bool // the rest of the filter; nil: all
 
-	until      uint64          // the last LSN at which dead ones died, the last receipt of reserved ones, or the last arrival of others
-	selectedMS int64           // see ActionRequest.SelectedMS
-	counted    idSet           // nil: not listed. Unlike ids, it is not stored
-	spared     map[uint64]bool // IDs that were updated by job key before a delete was decided
-	overdue    bool            // include delayed messages that are due, but not ready yet
+	until      uint64              // the last LSN at which dead ones died, the last receipt of reserved ones, or the last arrival of others
+	selectedMS int64               // see ActionRequest.SelectedMS
+	counted    idSet               // nil: not listed. Unlike ids, it is not stored
+	spared     map[uint64]bool     // IDs that were updated by job key before a delete was decided
+	overdue    bool                // include delayed messages that are due, but not ready yet
+	newLimit   settings.GroupLimit // if set, only grouped messages that do not have it
 }
 
 // idSet is a sparse bitmap, with one word for 64 consecutive IDs.
@@ -50,13 +52,20 @@ func (s idSet) list(limit int) (ids []uint64) {
 
 // newSelection selects the messages that match f, whenever they arrive.
 func newSelection(name string, state MessageState, f MessageFilter) selection {
-	return selection{queue: name, state: state, filter: f, ids: f.ids(), match: f.match(), until: math.MaxUint64}
+	return selection{queue: name, state: state, filter: f, ids: f.ids(), match: f.match(), until: math.MaxUint64, overdue: f.Live}
 }
 
 func (sel *selection) waits() bool { return sel.state == Ready || sel.state == Delayed }
 
-// arrival orders waiting messages by when they were enqueued, redriven or sent to the back.
-func arrival(row *queue.Row) uint64 { return max(row.Stamp(), row.Position()) }
+// arrival orders waiting messages by when they were enqueued, redriven or sent to the back. A message stays live when it goes to the back.
+func (sel *selection) arrival(row *queue.Row) uint64 {
+	if sel.filter.Live {
+		return row.Stamp()
+	}
+	return max(row.Stamp(), row.Position())
+}
+
+func (sel *selection) spansStates() bool { return sel.filter.AndDelayed || sel.filter.Live }
 
 // excludeLaterLocked limits sel to the messages or reservations that exist now. For dead letters, count does that.
 func (s *Store) excludeLaterLocked(sel *selection) {
@@ -70,11 +79,13 @@ func (s *Store) excludeLaterLocked(sel *selection) {
 // covers reports whether a waiting message in the selection's queue and state is selected.
 func (sel *selection) covers(row *queue.Row) bool {
 	switch {
-	case arrival(row) > sel.until, sel.spared[row.ID], sel.ids != nil && !sel.ids[row.ID], sel.match != nil && !sel.match(row):
+	case sel.newLimit != 0 && (row.More == nil || row.More.GroupName == "" || row.More.GroupLimit == sel.newLimit):
+		return false
+	case sel.arrival(row) > sel.until, sel.spared[row.ID], sel.ids != nil && !sel.ids[row.ID], sel.match != nil && !sel.match(row):
 		return false
 	case sel.counted != nil:
 		return sel.counted.has(row.ID)
-	case sel.selectedMS == 0, sel.ids != nil, sel.filter.AndDelayed:
+	case sel.selectedMS == 0, sel.ids != nil, sel.spansStates():
 		return true
 	case sel.state == Ready:
 		return row.Due <= sel.selectedMS
@@ -135,16 +146,18 @@ func (s *Store) count(ctx context.Context, sel *selection, each func(id uint64))
 			each(row.ID)
 		}
 	}
-	if sel.filter.AndDelayed && sel.state == Ready {
+	if sel.spansStates() && sel.state == Ready {
 		delayed := *sel
 		delayed.state = Delayed
 		r := delayed.laneRange(num, checkpoint.Place{})
 		if err := s.scan(ctx, sel, r, add); err != nil {
 			return 0, err
 		}
-		dueBefore = int64(r.From.Order)
-		if _, err := s.bringUp([]byte(sel.queue), queue.LaneReady); err != nil { // some came due during the first checkpoint
-			return 0, err
+		if !sel.filter.Live {
+			dueBefore = int64(r.From.Order)
+			if _, err := s.bringUp([]byte(sel.queue), queue.LaneReady); err != nil { // some came due during the first checkpoint
+				return 0, err
+			}
 		}
 	}
 	err = s.scan(ctx, sel, sel.laneRange(num, checkpoint.Place{}), add)
@@ -170,7 +183,7 @@ func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error)
 
 // needsList reports whether an old message can begin to match, because it comes due, fails or is updated by job key.
 func (sel *selection) needsList() bool {
-	return sel.waits() && (!sel.filter.AndDelayed || sel.filter.Text != "")
+	return sel.waits() && (!sel.spansStates() || sel.filter.Text != "")
 }
 
 // scan calls use, with the index locked, for each message in r, which is a range of sel.
@@ -178,13 +191,27 @@ func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange
 	r.Rows, r.Bytes = moveStep, math.MaxInt64
 	for {
 		found, generation, err := s.searchQueue([]byte(sel.queue), r, sel.filter.Retrying)
-		if err == nil {
+		if err == nil && sel.filter.Live {
+			s.eachUnpurged(sel.queue, found.Rows, use)
+		} else if err == nil {
 			err = s.eachCurrent([]byte(sel.queue), r, found, generation, use)
 		}
 		if err = cmp.Or(err, ctx.Err()); err != nil || found.Done {
 			return err
 		}
 		r.From = found.Next
+	}
+}
+
+// eachUnpurged is eachCurrent for live messages. It takes the tree's word for them, so that a count includes those that workers keep changing.
+func (s *Store) eachUnpurged(name string, rows []queue.Row, use func(row *queue.Row)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	q := s.ix.Created([]byte(name))
+	for i := range rows {
+		if q != nil && rows[i].Stamp() > q.PurgedID() {
+			use(&rows[i])
+		}
 	}
 }
 

@@ -55,16 +55,19 @@ func (a *actionRequest) state() string {
 
 // request returns what the storage is asked for.
 func (a *actionRequest) request(st Store, queue string) (request storage.ActionRequest, err error) {
-	state, retrying, err := parseState(a.state())
+	f := storage.MessageFilter{Text: a.Filter.Text, IDs: a.IDs}
+	state, err := parseState(a.state(), &f)
 	if err != nil {
 		return request, err
 	}
 	request = storage.ActionRequest{
-		Queue: queue, Do: kinds[a.Do], State: state, To: a.To, Expect: -1, Rate: a.Rate, Filter: storage.MessageFilter{Text: a.Filter.Text, IDs: a.IDs, Retrying: retrying},
+		Queue: queue, Do: kinds[a.Do], State: state, To: a.To, Expect: -1, Rate: a.Rate, Filter: f,
 		KeepDue: a.Do == "move" && state == storage.Delayed, Selection: a.Selection,
 	}
-	request.Filter.AndDelayed = a.State == apitypes.Waiting
-	ofDead := a.Filter.Error != nil && !retrying || a.Filter.FailedUntil != 0
+	if request.GroupLimit, err = optionalLimit(a.GroupLimit); err != nil {
+		return request, err
+	}
+	ofDead := a.Filter.Error != nil && !f.Retrying || a.Filter.FailedUntil != 0
 	_, known := kinds[a.Do]
 	switch {
 	case !known:
@@ -120,6 +123,9 @@ func (a *actionRequest) String() string {
 	if a.To != "" {
 		fmt.Fprintf(&b, " to %s", text(a.To))
 	}
+	if limit, _ := optionalLimit(a.GroupLimit); limit != 0 {
+		fmt.Fprintf(&b, " (group_limit=%s)", limit)
+	}
 	if a.Filter.Group != nil {
 		fmt.Fprintf(&b, " of group %q", *a.Filter.Group)
 	}
@@ -147,11 +153,13 @@ func actionOf(r *storage.Action) apitypes.Action {
 		do = "release"
 	case r.Do == storage.MarkDead:
 		do = "bury"
-	case r.To != "" && r.To != r.Queue:
+	case r.To != "" && r.To != r.Queue, r.Filter.Live:
 		do = "move"
 	}
 	a := apitypes.Action{ID: r.ID, Queue: text(r.Queue), Escaped: escape(r.Queue), Do: do, State: r.State.String(), Done: r.Done, Left: r.Left, Failed: r.Failed, Ended: r.Ended, Error: r.Error}
-	if r.Filter.AndDelayed {
+	if r.Filter.Live {
+		a.State = apitypes.Live
+	} else if r.Filter.AndDelayed {
 		a.States = map[string]int64{"ready": r.Done - r.DoneDelayed, "delayed": r.DoneDelayed}
 	}
 	return a
@@ -171,7 +179,11 @@ func startAction(r *request) error {
 		return r.noQueue()
 	}
 	if body.Do == "purge" {
-		return purge(r, &body)
+		err := purge(r, &body)
+		if _, grew := errors.AsType[*storage.ChangedError](err); !grew || body.Selection == "" {
+			return err
+		}
+		body.Do, body.State = "delete", apitypes.Live
 	}
 	request, err := body.request(r.store, r.of.Name)
 	if err != nil {
@@ -193,15 +205,16 @@ func startAction(r *request) error {
 }
 
 // purge removes all live messages of a queue.
-func purge(r *request, body *actionRequest) error {
-	if body.State != "" || body.IDs != nil || body.filtered() || body.To != "" || body.Rate != 0 || body.Selection != "" {
-		return badRequest{errors.New("purge deletes all live messages in a queue and accepts only expect and reason; to select messages, use delete")}
+func purge(r *request, body *actionRequest) (err error) {
+	if body.State != "" || body.IDs != nil || body.filtered() || body.To != "" || body.Rate != 0 || body.GroupLimit != nil || body.Selection != "" && body.Expect != nil {
+		return badRequest{errors.New("purge deletes all live messages in a queue and accepts only reason, and expect or selection; to filter messages, use delete")}
 	}
-	expect := int64(-1)
-	if body.Expect != nil {
-		expect = *body.Expect
+	var n storage.Purged
+	if body.Selection != "" {
+		n, err = full(r.store).PurgeSelected([]byte(r.of.Name), body.Selection)
+	} else {
+		n, err = r.store.PurgeExpected([]byte(r.of.Name), *cmp.Or(body.Expect, new(int64(-1))))
 	}
-	n, err := r.store.PurgeExpected([]byte(r.of.Name), expect)
 	if err != nil {
 		return err
 	}

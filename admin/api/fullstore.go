@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"errors"
 	"iter"
 	"maps"
 
@@ -22,6 +23,7 @@ type fullStore interface {
 	MessageInGroup(name []byte, group string, id uint64, most int) (storage.Message, error)
 	CancelAction(id string) error
 	SelectMessages(ctx context.Context, name []byte, state storage.MessageState, f storage.MessageFilter) (int64, string, error)
+	PurgeSelected(name []byte, token string) (storage.Purged, error)
 }
 
 var _ fullStore = (*storage.Store)(nil)
@@ -131,4 +133,8 @@ func (s partialStore) CancelAction(id string) error {
 func (s partialStore) SelectMessages(ctx context.Context, name []byte, state storage.MessageState, f storage.MessageFilter) (int64, string, error) {
 	n, err := s.CountMessages(ctx, name, state, f)
 	return n, "", err
+}
+
+func (s partialStore) PurgeSelected([]byte, string) (storage.Purged, error) {
+	return storage.Purged{}, badRequest{errors.New("this server has no selections: use expect")}
 }

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -84,14 +85,21 @@ func (m *newMessage) setNames(p *storage.PutRequest) (err error) {
 	if m.Unique {
 		p.Mode = storage.PutAdd
 	}
-	if m.GroupLimit == nil || string(m.GroupLimit) == "null" {
-		return nil
+	p.GroupLimit, err = optionalLimit(m.GroupLimit)
+	return err
+}
+
+// optionalLimit returns the group_limit that a request gives, or 0.
+func optionalLimit(given json.RawMessage) (settings.GroupLimit, error) {
+	if given == nil || string(given) == "null" {
+		return 0, nil
 	}
-	limit, _ := settingText(m.GroupLimit) // "" for a value of another type
-	if p.GroupLimit, err = settings.ParseGroupLimit(limit); err != nil {
-		return badRequest{fmt.Errorf("group_limit: %w", err)}
+	text, _ := settingText(given) // "" for a value of another type
+	limit, err := settings.ParseGroupLimit(text)
+	if err != nil {
+		return 0, badRequest{fmt.Errorf("group_limit: %w", err)}
 	}
-	return nil
+	return limit, nil
 }
 
 // limitText is "" if no limit was chosen.

@@ -58,8 +58,8 @@ func listMessages(r *request) error {
 	if err != nil {
 		return err
 	}
-	if query.Get("state") == apitypes.Waiting {
-		return badRequest{errors.New("waiting messages cannot be listed together; use state=ready or state=delayed")}
+	if state := query.Get("state"); state == apitypes.Waiting || state == apitypes.Live {
+		return badRequest{fmt.Errorf("%s messages cannot be listed together; use state=ready, delayed or reserved", state)}
 	}
 	var page storage.MessagePage
 	err = r.matching(query, r.h.reads, func(state storage.MessageState, f storage.MessageFilter) (err error) {
@@ -103,9 +103,9 @@ func countMessages(r *request) error {
 
 // matching calls look with the messages that a query chooses, when it is the request's turn.
 func (r *request) matching(query url.Values, turn *turns.Turns, look func(storage.MessageState, storage.MessageFilter) error) (err error) {
-	state, f := storage.Ready, storage.MessageFilter{Text: query.Get("filter"), AndDelayed: query.Get("state") == apitypes.Waiting}
+	state, f := storage.Ready, storage.MessageFilter{Text: query.Get("filter")}
 	if v := query.Get("state"); v != "" {
-		if state, f.Retrying, err = parseState(v); err != nil {
+		if state, err = parseState(v, &f); err != nil {
 			return err
 		}
 	}

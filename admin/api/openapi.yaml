@@ -190,6 +190,7 @@ paths:
       description: |
         Without `filter` or `ids`, the action applies to every message in the given state. If the number of matches differs from `expect`,
         nothing changes and the response is 409 with the current `count`. `purge` deletes all live messages and completes synchronously.
+        If messages have arrived since its `selection`, it starts a `delete` of the selected ones instead.
       requestBody: {required: true, content: {application/json: {schema: {$ref: "#/components/schemas/NewAction"}}}}
       responses: {"202": {$ref: "#/components/responses/Action"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/queues/{name}/history:
@@ -336,7 +337,7 @@ components:
     id: {name: id, in: path, required: true, schema: {type: integer}}
     limit: {name: limit, in: query, schema: {type: integer, minimum: 1, maximum: 1000, default: 100}}
     after: {name: after, in: query, schema: {type: string}, description: "pagination cursor from the `next` link of the previous response"}
-    state: {name: state, in: query, schema: {enum: [ready, delayed, retrying, waiting, reserved, dead], default: ready}, description: "waiting is ready or delayed, and applies only to a count"}
+    state: {name: state, in: query, schema: {enum: [ready, delayed, retrying, waiting, live, reserved, dead], default: ready}, description: "waiting is ready or delayed, and live also reserved; both apply only to a count"}
     text: {name: filter, in: query, schema: {type: string}, description: "substring of the body, error or trace"}
     error: {name: error, in: query, schema: {type: string}, description: "dead letters and retries only: an error as listed by /errors or /retries"}
     ids: {name: id, in: query, schema: {type: string}, description: "comma-separated message IDs, such as 17,18"}
@@ -792,7 +793,7 @@ components:
         do:
           enum: [redrive, move, delete, release, bury, purge]
           description: "redrive makes dead or delayed messages ready; move transfers messages to the queue `to`, preserving due times; release requeues reserved messages; bury makes delayed messages dead letters"
-        state: {enum: [ready, delayed, retrying, waiting, reserved, dead], description: "retrying selects delayed messages with a failed attempt. waiting selects ready and delayed ones, for delete only. Defaults to dead, to reserved for release, and to retrying for bury"}
+        state: {enum: [ready, delayed, retrying, waiting, live, reserved, dead], description: "retrying selects delayed messages with a failed attempt. waiting selects ready and delayed ones, for delete only. live adds reserved ones, for delete and for a change of group_limit in place. Defaults to dead, to reserved for release, and to retrying for bury"}
         to: {type: string, description: "destination queue"}
         to_escaped: {type: string, description: "percent-encoded alternative to `to`, for names with arbitrary bytes"}
         filter:
@@ -805,7 +806,8 @@ components:
             failed_until_ms: {type: integer, description: "only messages that died at or before this time, Unix ms"}
             group: {type: string, description: "only messages of this message group; the only condition that may accompany ids"}
         ids: {type: array, items: {type: integer}}
-        selection: {type: string, description: "from a count with the same state and filter: act only on the messages that it found"}
+        group_limit: {type: [integer, string], description: "for move and redrive: the new limit of grouped messages, a number, ordered or none. A move of the state live to its own queue changes nothing else"}
+        selection: {type: string, description: "from a count with the same state (live for purge) and filter: act only on the messages that it found"}
         expect: {type: integer, minimum: 0, description: "required number of matches"}
         rate: {type: number, description: "maximum messages per second"}
         reason: {type: string, description: "recorded in the audit log"}
@@ -818,10 +820,10 @@ components:
         queue: {type: string}
         queue_escaped: {type: string}
         do: {enum: [redrive, move, delete, release, bury, purge]}
-        state: {enum: [ready, delayed, reserved, dead]}
+        state: {enum: [ready, delayed, reserved, dead, live]}
         done: {type: integer}
         left: {type: integer}
-        failed: {type: integer, description: "selected messages that were reserved or changed before the action reached them"}
+        failed: {type: integer, description: "selected messages that were reserved or changed before the action reached them; for the state live, those that remain unchanged"}
         states: {type: object, additionalProperties: {type: integer}, description: "for purge, and for delete of waiting messages (whose state is ready): number of messages deleted in each state"}
         ended: {type: boolean}
         error: {type: string, description: "why the action stopped early"}

@@ -52,18 +52,19 @@ func listRetries(r *request) error {
 	return err
 }
 
-// parseState parses a state, apitypes.Retrying or apitypes.Waiting, which needs MessageFilter.AndDelayed.
-func parseState(name string) (state storage.MessageState, retrying bool, err error) {
-	switch name {
-	case apitypes.Retrying:
-		return storage.Delayed, true, nil
-	case apitypes.Waiting:
-		return storage.Ready, false, nil
+// parseState parses a state. For apitypes.Retrying, Waiting and Live, it also sets their flag in f.
+func parseState(name string, f *storage.MessageFilter) (state storage.MessageState, err error) {
+	f.Retrying, f.AndDelayed, f.Live = name == apitypes.Retrying, name == apitypes.Waiting, name == apitypes.Live
+	switch {
+	case f.Retrying:
+		return storage.Delayed, nil
+	case f.AndDelayed, f.Live:
+		return storage.Ready, nil
 	}
 	if state, err = storage.ParseMessageState(name); err != nil {
 		err = badRequest{err}
 	}
-	return state, false, err
+	return state, err
 }
 
 // chooseRetryError makes f select the retries of a group, or those that have a literal error. The group need not be listed, because

@@ -140,6 +140,9 @@ type ErrorGroup struct {
 // Waiting stands for the states ready and delayed together, in a count or a delete.
 const Waiting = "waiting"
 
+// Live stands for the states ready, delayed and reserved together, in a count, a delete or a change of the group limit.
+const Live = "live"
+
 // ActionRequest says what to do with messages of a state: with all of them, with those that match Filter, or with those of IDs.
 type ActionRequest struct {
 	Do        string `json:"do"`
@@ -158,6 +161,8 @@ type ActionRequest struct {
 	Reason string   `json:"reason,omitempty"` // for the audit log
 
 	Selection string `json:"selection,omitempty"` // of a Count: only the messages that it found
+
+	GroupLimit json.RawMessage `json:"group_limit,omitempty"` // the new one: a number or a string
 }
 
 // Action is an action's progress.

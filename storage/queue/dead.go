@@ -174,6 +174,7 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	ix.memory.keys.add(m)
 	ix.memory.markLeaving(m.ID)
 	ix.nextID++
+	to.stagedStamp = f.Stamp
 	to.stage(1, m.Size)
 	to.unapplied++
 	return op, true

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -70,6 +71,20 @@ func (b *actionBody) counted(queue string, n int64) string {
 	return text + " in " + cli.Quoted(queue)
 }
 
+// inPlace reports whether b only changes group limits.
+func (b *actionBody) inPlace() bool { return b.GroupLimit != nil && b.State == apitypes.Live }
+
+func (b *actionBody) newLimit() string {
+	return "group_limit=" + strings.Trim(string(b.GroupLimit), `"`)
+}
+
+func (b *actionBody) target() string {
+	if b.GroupLimit == nil {
+		return cli.Quoted(b.To)
+	}
+	return cli.Quoted(b.To) + " with " + b.newLimit()
+}
+
 // countTimeout is how long a server may take to count the messages that match: it may have to read all of a queue.
 const countTimeout = 10 * time.Minute
 
@@ -78,7 +93,7 @@ func (b *actionBody) count(ctx context.Context, r *remote.Server, queue string) 
 	if len(b.IDs) > 0 {
 		return int64(len(b.IDs)), nil
 	}
-	if !slices.Contains([]string{"ready", "delayed", "reserved", "dead", apitypes.Retrying, apitypes.Waiting}, b.State) {
+	if !slices.Contains([]string{"ready", "delayed", "reserved", "dead", apitypes.Retrying, apitypes.Waiting, apitypes.Live}, b.State) {
 		return 0, cli.UsageError("%s: unknown state %q; use ready, delayed, reserved or dead", b.Do, b.State)
 	}
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
@@ -129,6 +144,8 @@ func (b *actionBody) checkDestination(queue string) error {
 	switch {
 	case b.Do == "delete" && b.To != "":
 		return cli.UsageError("-delete and -to cannot be combined: omit one of them")
+	case b.GroupLimit != nil && b.To == queue && b.State != apitypes.Live && b.State != "dead":
+		return cli.UsageError("within a queue, -group-limit applies to ready, delayed and reserved messages together: omit -state")
 	case b.State == "ready" && b.To == queue:
 		return cli.UsageError("these messages are already ready in %s: the destination must be another queue", cli.Quoted(queue))
 	}
@@ -162,13 +179,15 @@ func (b *actionBody) run(ctx context.Context, r *remote.Server, queue string, as
 	}
 	if n > 0 {
 		what := b.Do + " " + b.what(queue, n)
-		if b.To != "" {
-			what += " to " + cli.Quoted(b.To)
+		if b.inPlace() {
+			what = "set " + b.newLimit() + " on up to " + b.what(queue, n)
+		} else if b.To != "" {
+			what += " to " + b.target()
 		}
 		if err := cli.Confirm(what, os.Stdin, stderr); err != nil {
 			return err
 		}
-		if b.Selection == "" && b.IDs == nil { // an older server
+		if b.Selection == "" && b.IDs == nil && !b.inPlace() { // an older server
 			b.Expect = &n
 		}
 	}
@@ -178,15 +197,23 @@ func (b *actionBody) run(ctx context.Context, r *remote.Server, queue string, as
 		}
 	}
 	err = b.report(stdout, queue, action, asJSON)
-	if gone := n - action.Done - action.Left - action.Failed; b.Selection != "" && gone > 0 {
+	if gone := n - action.Done - action.Left - action.Failed; b.Selection != "" && gone > 0 && b.State != apitypes.Live {
 		fmt.Fprintf(stderr, "%d of the %d had left that state before you confirmed\n", gone, n)
 	}
+	return cmp.Or(b.shortfall(queue, action), err)
+}
+
+// shortfall returns an error if an action has left out some of its messages.
+func (b *actionBody) shortfall(queue string, action apitypes.Action) (err error) {
 	listed := strings.Replace(b.State, apitypes.Waiting, "ready", 1)
 	others := max(action.Failed, int64(len(b.IDs))-action.Done)
 	switch {
 	case action.Error != "":
 		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s; %d %s still %s", action.Error, action.Left, cli.Plural(int(action.Left), "message"), b.State))
-	case others > 0:
+	case b.State == apitypes.Live && action.Failed > 0:
+		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%d %s %w while workers were retrying them; pause the queue and run the command again",
+			action.Failed, cli.Plural(int(action.Failed), "message"), errSkipped))
+	case others > 0 && !b.inPlace():
 		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%d %s %w: no longer %s, or unreadable; qserver peek %s -state %s lists the remaining ones", others,
 			cli.Plural(int(others), "message"), errSkipped, b.State, cli.Quoted(queue), listed))
 	}
@@ -208,8 +235,10 @@ func (b *actionBody) report(w io.Writer, queue string, a apitypes.Action, asJSON
 		return writeAction(w, a)
 	}
 	done := map[string]string{"redrive": "redriven", "release": "released", "delete": "deleted", "bury": "buried"}[b.Do]
-	if b.To != "" {
-		done = "moved to " + cli.Quoted(b.To)
+	if b.inPlace() {
+		done = "changed to " + b.newLimit()
+	} else if b.To != "" {
+		done = "moved to " + b.target()
 	}
 	_, err := fmt.Fprintf(w, "%s %s\n", b.counted(queue, a.Done), done)
 	return err

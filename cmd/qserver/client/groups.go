@@ -16,6 +16,7 @@ import (
 	"qserver/internal/apitypes"
 	"qserver/internal/value"
 	"qserver/storage/queue"
+	"qserver/storage/settings"
 )
 
 // nameFlag reads a message group or a job key. An empty one is refused, since it may be a script's unset variable.
@@ -24,6 +25,20 @@ func nameFlag(to **string) func(string) error {
 		*to = &text
 		return value.CheckName([]byte(text))
 	}
+}
+
+func limitFlag(to *json.RawMessage) func(string) error {
+	return func(text string) error {
+		limit, err := settings.ParseGroupLimit(text)
+		*to = fmt.Appendf(nil, "%q", limit)
+		return err
+	}
+}
+
+// unknownState reports whether err is an older server's refusal of the state waiting or live.
+func unknownState(err error) bool {
+	refused, ok := errors.AsType[*remote.RefusedError](err)
+	return ok && strings.Contains(refused.Text, "unknown state")
 }
 
 // checkGroupFilter returns an error if a group is given and the server cannot select by it. An older server would ignore the filter of a list
@@ -83,7 +98,7 @@ func purgeGroup(ctx context.Context, r *remote.Server, queue string, group *stri
 		return body.run(ctx, r, queue, ask, asJSON, stdout, stderr)
 	}
 	err := purge(apitypes.Waiting)
-	if refused, ok := errors.AsType[*remote.RefusedError](err); !ok || !strings.Contains(refused.Text, "unknown state") {
+	if !unknownState(err) {
 		return err
 	}
 	fmt.Fprintln(stderr, "this server is older and misses messages that come due during the purge; check the group afterwards")

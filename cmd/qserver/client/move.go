@@ -1,7 +1,9 @@
 package client
 
 import (
+	"cmp"
 	"context"
+	"flag"
 	"fmt"
 	"io"
 	"net/http"
@@ -17,14 +19,18 @@ func moveCommand() cli.Command {
 		Usage: "QUEUE TO [flags]",
 		Short: "move messages to another queue",
 		Help: `Moves ready messages from QUEUE to the queue TO, preserving their order. Shows the message count and
-asks for confirmation first.
+asks for confirmation first. With -group-limit, TO may be QUEUE itself: its ready, delayed and
+reserved messages then get the new limit in place.
 
   qserver move mail mail.slow -filter newsletter
   qserver move mail mail.slow -group tenant42
+  qserver move billing billing -group-limit 1
 
   -state ready|delayed|dead
                    select messages in this state (ready)
-` + selectionHelp + `  -yes             skip confirmation
+` + selectionHelp + `  -group-limit N|ordered|none
+                   give the messages that have a group this limit
+  -yes             skip confirmation
 ` + serverHelp + `  -json            print JSON, as in /api/v1
 `,
 		Run: move,
@@ -36,12 +42,18 @@ func move(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	body := actionBody{Do: "move"}
 	body.declare(flags)
 	flags.StringVar(&body.State, "state", "ready", "")
+	flags.Func("group-limit", "", limitFlag(&body.GroupLimit))
 	yes := flags.Bool("yes", false, "")
 	operands, err := cli.Parse(flags, args, "QUEUE", "TO")
 	if err != nil {
 		return err
 	}
 	body.To = operands[1]
+	hasState := false
+	flags.Visit(func(f *flag.Flag) { hasState = hasState || f.Name == "state" })
+	if body.GroupLimit != nil && body.To == operands[0] && !hasState {
+		body.State = apitypes.Live
+	}
 	return body.run(ctx, r, operands[0], !*yes, *asJSON, stdout, stderr)
 }
 
@@ -51,14 +63,15 @@ func purgeCommand() cli.Command {
 		Usage: "QUEUE [flags]",
 		Short: "delete a queue's messages, except dead letters",
 		Help: `Deletes all ready, delayed and reserved messages in a queue. Shows the message count and asks for
-confirmation first. To delete dead letters, use qserver redrive QUEUE -delete.
+confirmation first; messages that arrive after the question stay. To delete dead letters, use
+qserver redrive QUEUE -delete.
 
   qserver purge mail
   qserver purge mail -group tenant42
 
   -group NAME      delete only the ready and then the delayed messages of this message group;
                    its running jobs continue
-  -yes             skip confirmation and the check of the message count
+  -yes             skip confirmation
 ` + serverHelp + `  -json            print JSON, as in /api/v1
 `,
 		Run: purge,
@@ -78,7 +91,11 @@ func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 		return purgeGroup(ctx, r, operands[0], group, !*yes, *asJSON, stdout, stderr)
 	}
 	queue, body := operands[0], actionBody{Do: "purge"}
+	live := actionBody{Do: "delete", State: apitypes.Live}
 	if !*yes {
+		if _, err := live.count(ctx, r, queue); err != nil && !unknownState(err) {
+			return err
+		}
 		var q apitypes.Queue
 		if err := r.Send(ctx, http.MethodGet, queuePath(queue, ""), nil, &q); err != nil {
 			return err
@@ -87,11 +104,17 @@ func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 		if err := cli.Confirm(what, os.Stdin, stderr); err != nil {
 			return err
 		}
-		body.Expect = &q.Items
+		if body.Selection = live.Selection; body.Selection == "" { // an older server
+			body.Expect = &q.Items
+		}
 	}
-	var a apitypes.Action
-	if err := r.Send(ctx, http.MethodPost, queuePath(queue, "actions"), &body, &a); err != nil {
+	a, err := runAction(ctx, r, queuePath(queue, "actions"), &body, cli.NewProgress(stderr))
+	if err != nil {
 		return changed(err)
+	}
+	if a.Do == live.Do {
+		fmt.Fprintln(stderr, "messages that arrived after the question were kept")
+		return cmp.Or(live.shortfall(queue, a), live.report(stdout, queue, a, *asJSON))
 	}
 	if *asJSON {
 		return writeAction(stdout, a)

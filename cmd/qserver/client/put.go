@@ -11,14 +11,12 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"strconv"
 	"strings"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/internal/textfile"
-	"qserver/storage/settings"
 )
 
 func putCommand() cli.Command {
@@ -63,11 +61,7 @@ func (m *newMessage) declare(flags *flag.FlagSet) {
 	flags.Func("group", "", nameFlag(&m.Group))
 	flags.Func("key", "", nameFlag(&m.Key))
 	flags.BoolVar(&m.Unique, "unique", false, "")
-	flags.Func("group-limit", "", func(text string) error {
-		limit, err := settings.ParseGroupLimit(text)
-		m.GroupLimit = json.RawMessage(strconv.Quote(limit.String()))
-		return err
-	})
+	flags.Func("group-limit", "", limitFlag(&m.GroupLimit))
 	for name, value := range map[string]*string{"delay": &m.Delay, "ttl": &m.TTL, "lease": &m.Lease, "trace": &m.Trace, "dedup": &m.Dedup} {
 		flags.StringVar(value, name, "", "")
 	}

@@ -12,6 +12,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/storage/offline"
 	"qserver/storage/queue"
+	"qserver/storage/settings"
 )
 
 // leftover is a message that was enqueued in a log, or came back from its dead letters, and was neither acked, expired, purged nor deleted
@@ -27,18 +28,19 @@ type leftover struct {
 // leftovers finds the leftover messages in the file at path.
 type leftovers struct {
 	path    string
-	start   uint64               // the LSN at which the replay first began, before any interruption
-	removed map[uint64]bool      // by id
-	purged  map[uint32]uint64    // by queue: up to this id
-	buried  map[uint64]uint32    // by id: 0 while the message is a dead letter, which no purge removes; then the queue where it came back
-	placed  map[uint64]uint64    // by id: LSN of the enqueue or of the last redrive
-	updates map[uint64]*leftover // by id: the last update since then
+	start   uint64                         // the LSN at which the replay first began, before any interruption
+	removed map[uint64]bool                // by id
+	purged  map[uint32]uint64              // by queue: up to this id
+	buried  map[uint64]uint32              // by id: 0 while the message is a dead letter, which no purge removes; then the queue where it came back
+	placed  map[uint64]uint64              // by id: LSN of the enqueue or of the last redrive
+	updates map[uint64]*leftover           // by id: the last update since then
+	limits  map[uint64]settings.GroupLimit // by id: the correction of its limit since both
 }
 
 // findLeftovers reads the whole file. This also verifies it, before anything is enqueued.
 func findLeftovers(path string) (*leftovers, error) {
 	l := &leftovers{path: path, removed: map[uint64]bool{}, purged: map[uint32]uint64{}, buried: map[uint64]uint32{},
-		placed: map[uint64]uint64{}, updates: map[uint64]*leftover{}}
+		placed: map[uint64]uint64{}, updates: map[uint64]*leftover{}, limits: map[uint64]settings.GroupLimit{}}
 	return l, l.records(func(rec *offline.LogRecord) error {
 		switch op := &rec.Op; op.Kind {
 		case queue.KindEnqueue:
@@ -54,10 +56,15 @@ func findLeftovers(path string) (*leftovers, error) {
 			}
 		case queue.KindReplace:
 			l.keepUpdate(rec)
+		case queue.KindCount:
+			if op.More != nil && op.More.GroupLimit != 0 {
+				l.limits[op.ID] = op.More.GroupLimit
+			}
 		case queue.KindBury:
 			l.buried[op.ID] = 0
 		case queue.KindRedrive:
 			l.buried[op.ID], l.placed[op.ID] = op.Queue, rec.LSN
+			delete(l.limits, op.ID)
 			delete(l.updates, op.ID)
 		}
 		return nil
@@ -91,6 +98,7 @@ func (l *leftovers) records(fn func(*offline.LogRecord) error) error {
 func (l *leftovers) keepUpdate(rec *offline.LogRecord) {
 	u := &leftover{lsn: rec.LSN, queue: rec.Name, op: rec.Op, body: bytes.Clone(rec.Body)}
 	if f := rec.Op.More; f != nil {
+		delete(l.limits, u.op.ID)
 		u.op.More = new(*f)
 		u.op.More.Trace = bytes.Clone(f.Trace)
 	} else if earlier := l.updates[u.op.ID]; earlier != nil {
@@ -132,6 +140,9 @@ func (l *leftovers) each(from uint64, fn func(*leftover) error) (expired, shared
 			if m.lsn < l.start && l.start <= u.lsn {
 				m.lsn, m.early = l.start, true
 			}
+		}
+		if limit := l.limits[m.op.ID]; limit != 0 {
+			m.op.More = m.op.More.With(&queue.Fields{GroupLimit: limit})
 		}
 		switch {
 		case m.lsn < from:

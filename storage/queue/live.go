@@ -1,0 +1,45 @@
+package queue
+
+import (
+	"cmp"
+
+	"qserver/storage/settings"
+)
+
+// An operator's changes to a message that may be ready, delayed or reserved.
+
+// LoadLive returns the message that the tree has as row in this lane, and brings it into memory if it is cold. It returns nil if the
+// message is leaving, has moved, or has another body by now.
+func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
+	switch m := ix.find(q, row.address(), row.Due, row.ID); {
+	case row.Stamp() <= q.stagedPurgeID:
+	case m == nil && !ix.memory.isStale(row.ID):
+		m = q.message(row, lane)
+		if m.Body, m.state = nil, Ready; lane == LaneDelayed {
+			m.state = Delayed
+		}
+		return ix.load(Keyed{Message: m, cold: true})
+	case m != nil && m.state != Leaving && ix.BodyInTree(m):
+		return m
+	}
+	return nil
+}
+
+// ProposeDelete returns the Op that removes m, a result of LoadLive. As after a purge, its worker's ack finds nothing.
+func (ix *Index) ProposeDelete(m *Message) Op {
+	ix.detach(m)
+	ix.setLeaving(m)
+	return ix.ProposeRemove(m, Deleted)
+}
+
+// ProposeGroupLimit returns the Op that gives m, a grouped result of LoadLive, another limit. The fields of a KindCount are merged into
+// the message's, so it keeps everything else. It also stays in its lane, where no successor can overtake it.
+func (ix *Index) ProposeGroupLimit(m *Message, limit settings.GroupLimit) Op {
+	f := cmp.Or(ix.times(m, 0, nil), new(Fields))
+	f.GroupLimit = limit
+	ix.memory.setMore(m, m.more.With(f))
+	return ix.proposeCount(m, f)
+}
+
+// GrewSince reports whether this server has enqueued or redriven a message into q since Latest returned stamp.
+func (q *Queue) GrewSince(stamp uint64) bool { return q.stagedStamp > stamp }
