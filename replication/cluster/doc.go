@@ -13,11 +13,14 @@
 //	network.go, secret.go, transport.go  the port for other servers, and raft's requests
 //	clients.go, forwarders.go          clients that are handed through to the leader
 //	join.go, members.go, status.go     servers that come and go, and what people see of them
+//	reconfigure.go, moved.go           membership changes that keep a majority; nodes with a new address
+//	format.go, drain.go                activation of a data format; draining a node
 //	check.go, lag.go, foreign.go       whether a node can stop; followers' progress; nodes of another cluster
 //	inbox.go, stale.go                 incoming requests and heartbeats; requests that are out of date
-//	disk.go                            full, hanging and damaged disks
+//	disk.go, logspace.go               full, hanging and damaged disks
 //	verify.go                          detection of missing and outdated files
 //	lineage.go                         detection of nodes whose records have diverged
 //	aside.go                           data that a node keeps when it rejoins with an empty store
+//	future.go, sessionkey.go           waiting for raft; the key that signs dashboard logins
 //	folder.go                          data folders of servers that are not running
 package cluster
