@@ -93,7 +93,8 @@ func (b *actionBody) count(ctx context.Context, r *remote.Server, queue string) 
 	if len(b.IDs) > 0 {
 		return int64(len(b.IDs)), nil
 	}
-	if !slices.Contains([]string{"ready", "delayed", "reserved", "dead", apitypes.Retrying, apitypes.Waiting, apitypes.Live}, b.State) {
+	live := b.State == apitypes.Live && (b.Do == "delete" || b.inPlace() && b.To == queue)
+	if !slices.Contains([]string{"ready", "delayed", "reserved", "dead", apitypes.Retrying, apitypes.Waiting}, b.State) && !live {
 		return 0, cli.UsageError("%s: unknown state %q; use ready, delayed, reserved or dead", b.Do, b.State)
 	}
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)

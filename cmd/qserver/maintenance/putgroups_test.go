@@ -38,6 +38,9 @@ func groupsFile(t *testing.T) string {
 		write(message(queue.KindEnqueue, 4, queue.Fields{GroupName: "tenant", Key: "taken"}), "loses its key")
 		write(message(queue.KindEnqueue, 5, queue.Fields{Key: "taken-too"}), "loses all options")
 		write(message(queue.KindReplace, 1, queue.Fields{Key: "shared"}), "replaces an older message")
+		corrected := message(queue.KindCount, 4, queue.Fields{GroupLimit: 5})
+		corrected.GroupHash = queue.HashGroup("tenant")
+		write(corrected, "")
 		v := settings.Values{Has: settings.HasGroupLimit, GroupLimit: 2}
 		write(queue.Op{Kind: queue.KindSettings, Name: []byte("mail"), Value: settings.Append(nil, &v)}, "")
 	})
@@ -71,7 +74,7 @@ func TestPutKeepsGroupsAndKeys(t *testing.T) {
 	}
 	want := map[string][]string{ // by group, since groups take turns
 		"":       {"newer {  taken}", "newer {  taken-too}", "replaces an older message {  shared}", "loses all options {  }"},
-		"tenant": {"loses its key {tenant none }"},
+		"tenant": {"loses its key {tenant 5 }"},
 		oddName:  {"odd {" + oddName + " 3 " + oddName + "}"},
 		"order7": {"ordered {order7 ordered }"},
 	}
