@@ -41,9 +41,6 @@ func (ix *Index) account(q *Queue, sign int64) {
 // CatalogBytes is the memory of the queues, settings and schedules that exist. Neither traffic nor a restart changes it.
 func (ix *Index) CatalogBytes() int64 { return ix.catalogBytes + ix.ScheduleBytes() }
 
-// RetryBytes is the memory for tracking retries. It has a fixed budget, and no other sum includes it.
-func (ix *Index) RetryBytes() int64 { return ix.retryBytes }
-
 // AwaitedBytes is the memory of the queues that have waiters but do not exist yet.
 func (ix *Index) AwaitedBytes() int64 { return ix.awaitedBytes }
 

@@ -2,6 +2,7 @@ package queue
 
 import (
 	"time"
+	"unsafe"
 
 	"qserver/storage/settings"
 )
@@ -77,4 +78,16 @@ func (ix *Index) MakeDueReady(limit int) (more bool) {
 		limit -= ix.MakeReady(turn.Queue, limit)
 	}
 	return limit <= 0
+}
+
+// RetryBytes is the memory for tracking retries. It has a fixed budget, and no other sum includes it. Only tests use it.
+func (ix *Index) RetryBytes() int64 { return ix.retryBytes }
+
+// FailureGroupBytes is the memory of the failure groups. Their number limits it, and no other sum includes it. Only tests use it.
+func (ix *Index) FailureGroupBytes() int64 {
+	n := int64(cap(ix.failureGroups)) * int64(unsafe.Sizeof(FailureGroup{}))
+	for _, g := range ix.failureGroups {
+		n += int64(len(g.Queue) + len(g.Class) + len(g.Text) + len(g.Error))
+	}
+	return n
 }

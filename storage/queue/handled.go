@@ -2,7 +2,6 @@ package queue
 
 import (
 	"slices"
-	"unsafe"
 )
 
 // A handled failure is an ack that reports an error. Its message is gone, so only its group remains. The index and the tree derive the same
@@ -102,13 +101,4 @@ func (ix *Index) RestoreFailureGroup(slot int, g FailureGroup) { ix.failureGroup
 // FailureGroups returns a copy of the groups that have not expired at now, Unix ms.
 func (ix *Index) FailureGroups(now int64) []FailureGroup {
 	return slices.DeleteFunc(slices.Clone(ix.failureGroups), func(g FailureGroup) bool { return g.Key == 0 || now-g.Last > failureGroupTTL })
-}
-
-// FailureGroupBytes is the memory of the groups. Their number limits it, and no other sum includes it.
-func (ix *Index) FailureGroupBytes() int64 {
-	n := int64(cap(ix.failureGroups)) * int64(unsafe.Sizeof(FailureGroup{}))
-	for _, g := range ix.failureGroups {
-		n += int64(len(g.Queue) + len(g.Class) + len(g.Text) + len(g.Error))
-	}
-	return n
 }
