@@ -45,8 +45,7 @@ func (b *modelBulk) noteUpdate(id uint64) bool {
 	if b.request.Do != storage.Delete || b.request.State == storage.Dead || !b.allowed[id] {
 		return false
 	}
-	// A running delete of delayed messages also takes older ones that fail meanwhile, and an update in place keeps the age.
-	b.allowed[id] = b.id != "" && b.request.State == storage.Delayed && b.request.Selection == ""
+	delete(b.allowed, id)
 	return b.id != ""
 }
 
@@ -86,7 +85,7 @@ func (r *modelRun) chooseBulk(op modelOp) (err error) {
 	}
 	b := modelBulk{request: a, allowed: map[uint64]bool{}, owed: map[uint64]modelMessage{}}
 	for _, x := range r.m.queues[a.Queue] {
-		b.allowed[x.id] = a.Filter.AndDelayed || !confirm && a.State <= storage.Delayed
+		b.allowed[x.id] = a.Filter.AndDelayed || !confirm && a.State == storage.Ready
 	}
 	for _, x := range r.m.candidates(a) {
 		if b.allowed[x.id] = true; a.State != storage.Ready || a.Filter.AndDelayed || x.due.IsZero() { // a new master may see a due time late
@@ -100,6 +99,9 @@ func (r *modelRun) chooseBulk(op modelOp) (err error) {
 // stepBulk counts, starts or continues the action.
 func (r *modelRun) stepBulk(op modelOp) (err error) {
 	b := &r.m.bulk
+	if b.allowed == nil && op.Limit != 0 && op.N%3 == 1 && len(r.m.queues[op.Queue]) > 0 {
+		return r.changeLimits(op)
+	}
 	if b.allowed == nil {
 		if err := r.chooseBulk(op); err != nil || b.allowed == nil || b.request.Selection != "" {
 			return err
@@ -136,6 +138,21 @@ func (r *modelRun) resumeBulk() error {
 		defer time.Sleep(10 * time.Millisecond)
 	}
 	return r.followBulk()
+}
+
+// changeLimits gives all grouped messages of a queue the limit of op.
+func (r *modelRun) changeLimits(op modelOp) error {
+	if err := r.endWait(); err != nil {
+		return err
+	}
+	for _, x := range r.m.queues[op.Queue] {
+		if options := r.m.groups[op.Queue].options; x.group != "" && x.limit != op.Limit {
+			x.limit, options[x.group] = op.Limit, append(options[x.group], op.Limit)
+		}
+	}
+	_, err := r.s.StartAction(context.Background(), storage.ActionRequest{Queue: op.Queue, Filter: liveFilter, GroupLimit: op.Limit, Expect: -1})
+	synctest.Wait()
+	return err
 }
 
 // followBulk applies the action's last step to the model.
