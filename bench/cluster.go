@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 )
@@ -17,22 +18,28 @@ var cluster = scenario{
 	turns:   50,
 	about: `-parts selects the measurements. idle: each node's CPU time without traffic. handover: how long clients get no response during
 -turns leadership transfers. failover: the time from killing the leader, -turns times, until the next acknowledged enqueue, for clients
-of the other nodes. catchup: how long a follower needs to get the -n messages that were enqueued while it was stopped, and the
+of the other nodes. retrying: the same on an idle cluster, and then while workers keep failing -jobs jobs, for -seconds before each kill.
+catchup: how long a follower needs to get the -n messages that were enqueued while it was stopped, and the
 enqueue latency meanwhile. Every acknowledged message must survive. To measure a cluster's throughput, run scale with -servers
 qserver/enqueue,3xqserver/enqueue,3xjetstream/always -shared -connections 64,256 -ops set,take.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		var parts []string
 		var n int
-		parsedVar(fs, &parts, "parts", "idle,handover,failover,catchup", "what to measure", listOf(oneOf("idle", "handover", "failover", "catchup")))
+		parsedVar(fs, &parts, "parts", "idle,handover,failover,catchup", "what to measure", listOf(oneOf("idle", "handover", "failover", "retrying", "catchup")))
 		positiveVar(fs, &n, "n", 1_000_000, "messages that the follower misses")
+		var retries retryOptions
+		parsedVar(fs, &retries.kinds, "retries", "plain,grouped,ordered", "kinds of retrying jobs: without groups, in 1,000 groups, or each in an ordered group",
+			listOf(oneOf(slices.Sorted(maps.Keys(retryShapes))...)))
+		positiveVar(fs, &retries.jobs, "jobs", 100_000, "jobs that retry")
+		positiveVar(fs, &retries.backoffMS, "backoff-ms", 10_000, "longest random delay of a retry, in milliseconds")
 		return func(ctx context.Context, e *env) error {
 			return e.oneByOne(ctx, func(t target) bool { return t.ours && t.clustered }, func(s *server) error {
-				r := &clusterRun{env: e, members: append(members{s}, s.others...), n: int64(n), msg: newMessage(200)}
+				r := &clusterRun{env: e, members: append(members{s}, s.others...), n: int64(n), retries: retries, msg: newMessage(200)}
 				r.figures = e.table(fmt.Sprintf("%v, bodies of 200 bytes", s), "what", "figure", "aim")
 				for _, part := range []struct {
 					name string
 					run  func(context.Context) error
-				}{{"idle", r.idle}, {"handover", r.handover}, {"failover", r.failover}, {"catchup", r.catchUp}} {
+				}{{"idle", r.idle}, {"handover", r.handover}, {"failover", r.failover}, {"retrying", r.retrying}, {"catchup", r.catchUp}} {
 					if !slices.Contains(parts, part.name) {
 						continue
 					}
@@ -41,6 +48,7 @@ qserver/enqueue,3xqserver/enqueue,3xjetstream/always -shared -connections 64,256
 						return fmt.Errorf("%s: %w", part.name, err)
 					}
 				}
+				e.Tables = slices.DeleteFunc(e.Tables, func(t *table) bool { return len(t.Rows) == 0 })
 				return nil
 			})
 		}
@@ -51,6 +59,7 @@ type clusterRun struct {
 	*env
 	members members
 	n       int64 // messages that a follower catches up by
+	retries retryOptions
 	msg     *message
 	figures *table
 }
@@ -107,14 +116,33 @@ func (r *clusterRun) handover(ctx context.Context) error {
 	return err
 }
 
-// failover kills the leader, in turns. Each of the other servers has a client.
 func (r *clusterRun) failover(ctx context.Context) error {
+	times, err := r.failovers(ctx, killAtOnce)
+	r.times(times, "kill -9 of the leader to the next answered enqueue", "under 0.8 s", "at most 1.2 s")
+	return err
+}
+
+func killAtOnce(_ context.Context, _ members, kill func() time.Time) error {
+	kill()
+	return nil
+}
+
+// failovers kills the leader in each round, and returns how long a client of each other server waited. around must call kill, which
+// returns the time of the signal.
+func (r *clusterRun) failovers(ctx context.Context, around func(ctx context.Context, survivors members, kill func() time.Time) error) (*latencies, error) {
 	times := newLatencies()
-	err := r.disturb(ctx, "failover", len(r.members)-1, func(leader *server, c *callers) error {
+	return times, r.disturb(ctx, "failover", len(r.members)-1, func(leader *server, c *callers) error {
 		others := slices.DeleteFunc(slices.Clone(r.members), func(s *server) bool { return s == leader })
 		return c.during(ctx, others, func() error {
-			killed := time.Now()
-			leader.proc.kill()
+			var killed time.Time
+			err := around(ctx, others, func() time.Time {
+				killed = time.Now()
+				leader.proc.kill()
+				return killed
+			})
+			if err != nil {
+				return err
+			}
 			answers, err := c.answered(ctx, killed)
 			if err != nil {
 				return err
@@ -132,8 +160,6 @@ func (r *clusterRun) failover(ctx context.Context) error {
 			return leader.caughtUp(ctx, now)
 		})
 	})
-	r.times(times, "kill -9 of the leader to the next answered enqueue", "under 0.8 s", "at most 1.2 s")
-	return err
 }
 
 // times adds rows with the median and the highest.

@@ -1,0 +1,158 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// retryShapes are the kinds of jobs that retry during a failover.
+var retryShapes = map[string]keyOption{
+	"plain":   {},
+	"grouped": inGroups(1000),
+	"ordered": {name: "/group_limit=ordered/group=order", value: inGroups(math.MaxInt64).value},
+}
+
+type retryOptions struct {
+	kinds     []string // keys of retryShapes
+	jobs      int
+	backoffMS int // the longest
+}
+
+// retrying compares failovers of an idle cluster with those during which workers keep failing a backlog of jobs.
+func (r *clusterRun) retrying(ctx context.Context) error {
+	idle, err := r.failovers(ctx, killAtOnce)
+	if err != nil {
+		return err
+	}
+	t := r.table(fmt.Sprintf("%v: from kill -9 of the leader, with %v jobs retrying", r.members[0], count(r.retries.jobs)),
+		"jobs", "next enqueue, median", "max", "median to idle", "next retry, median", "aim")
+	t.row("none", span(idle.at(50)), span(idle.at(100)), nil, nil, nil)
+	for _, kind := range r.retries.kinds {
+		fmt.Fprintf(r.stderr, "cluster: %s retries\n", kind)
+		w := &retryLoad{clusterRun: r, resumed: newLatencies()}
+		if err := w.fill(ctx, retryShapes[kind]); err != nil {
+			return fmt.Errorf("%s: %w", kind, err)
+		}
+		times, err := r.failovers(ctx, w.around)
+		if err == nil {
+			err = w.finish(ctx)
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", kind, err)
+		}
+		t.row(kind, span(times.at(50)), span(times.at(100)), ratio(times.at(50))/ratio(idle.at(50)), span(w.resumed.at(50)), "2 at most")
+	}
+	return nil
+}
+
+// A retryLoad is a backlog of jobs that always fail.
+type retryLoad struct {
+	*clusterRun
+	queue   string
+	resumed *latencies // from a kill until the next retry was delivered and released
+}
+
+// fill enqueues the jobs, and fails as many deliveries.
+func (w *retryLoad) fill(ctx context.Context, put keyOption) error {
+	leader, err := w.members.awaitLeader(ctx)
+	if err != nil {
+		return err
+	}
+	l, err := openShape(ctx, leader, shapeConnections, shape{put: put}, int64(w.retries.jobs), w.msg)
+	if err != nil {
+		return err
+	}
+	defer l.close()
+	w.queue = l.queue
+	if err := l.fill(); err != nil {
+		return err
+	}
+	var failed atomic.Int64
+	return together(slices.Repeat(members{leader}, shapeConnections), func(s *server) error {
+		return w.work(ctx, s, func(_ time.Time, n int) bool { return failed.Add(int64(n)) < l.n })
+	})
+}
+
+// work takes batches of jobs and releases each with a random delay. After each batch it calls more with its start and size.
+func (w *retryLoad) work(ctx context.Context, s *server, more func(began time.Time, n int) bool) error {
+	c, err := s.dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	worker := shapeWorker{session: &session{Conn: c}}
+	release := keyOption{"/release=", "ms", func(*shapeWorker) int64 { return 1 + rand.Int64N(int64(w.retries.backoffMS)) }}
+	for key := []byte(w.queue); ; {
+		began, n := time.Now(), 0
+		for range shapeBatch {
+			c.AppendGet(key, 0)
+		}
+		err := worker.exchange(shapeBatch, func() error {
+			body, _, err := c.ReadValue()
+			if body != nil {
+				n++
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		for range n {
+			c.AppendDelete(worker.withOption(key, release))
+		}
+		if err := worker.exchange(n, func() error { _, err := c.ReadDeleted(); return err }); err != nil || !more(began, n) {
+			return err
+		}
+		if n < shapeBatch {
+			time.Sleep(5 * time.Millisecond)
+		}
+	}
+}
+
+// around runs a worker on each survivor, from one window before the kill until a job is retried after it.
+func (w *retryLoad) around(ctx context.Context, survivors members, kill func() time.Time) error {
+	working, stop := context.WithTimeout(ctx, w.window+time.Minute)
+	defer stop()
+	var killed time.Time
+	var down, resumed atomic.Bool
+	more := func(began time.Time, n int) bool {
+		if n > 0 && down.Load() && began.After(killed) && !resumed.Swap(true) {
+			w.resumed.add(time.Since(killed))
+			stop()
+		}
+		return working.Err() == nil
+	}
+	var workers sync.WaitGroup
+	for _, s := range survivors {
+		workers.Go(func() {
+			for w.work(ctx, s, more) != nil && sleep(working, callPause) == nil { // the kill closes the connection
+			}
+		})
+	}
+	err := sleep(ctx, w.window)
+	killed = kill()
+	down.Store(true)
+	if workers.Wait(); err == nil && !resumed.Load() {
+		err = errors.New("no job was retried within a minute of the kill")
+	}
+	return err
+}
+
+// finish checks that the leader counts every job, and purges them.
+func (w *retryLoad) finish(ctx context.Context) error {
+	leader, err := w.members.awaitLeader(ctx)
+	if err != nil {
+		return err
+	}
+	if got, err := leader.queueItems(ctx, w.queue); err != nil || got != int64(w.retries.jobs) {
+		return errors.Join(err, fmt.Errorf("the leader counts %d jobs of %d", got, w.retries.jobs))
+	}
+	return leader.command(ctx, "purge", "-yes", w.queue)
+}
