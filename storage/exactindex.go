@@ -1,5 +1,40 @@
 package storage
 
+import "qserver/storage/queue"
+
+// preloadRecords bounds the memory of one preload.
+const preloadRecords = 1024
+
+// preloads reports whether this replica reads cold messages before it applies their records. A cluster's follower does, so that
+// prepareToLead has nothing to do after an election. It stops while checkpoints fail, because only they free that memory.
+func (c *checkpointer) preloads() bool {
+	return c.opts.Consensus != nil && !c.admission.checkpointFailed.Load()
+}
+
+// preload keeps the messages of a replica's next records in memory until release is called. The caller holds Store.roleMu.
+func (c *checkpointer) preload(ops []queue.Op) (release func()) {
+	c.lockIndex()
+	defer c.unlockIndex()
+	if c.master == "" || c.endedLocked() != nil {
+		return func() {}
+	}
+	p := c.ix.BeginPreload(ops)
+	for try := 0; len(p.Cold) > 0 && try < loadTries; try++ {
+		generation := c.tree.generation
+		c.unlockIndex()
+		rows, err := c.file.RowsOf(p.Cold) // the checkpoint reads the same rows, and reports an error
+		c.lockIndex()
+		if err == nil && c.tree.generation == generation {
+			c.ix.FillPreload(&p, rows)
+		}
+	}
+	return func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.ix.EndPreload(&p)
+	}
+}
+
 // prepareToLead makes the index of a replica exact. No record may be applied meanwhile. The tree gets only as many records as that needs,
 // because clients are waiting for a master.
 func (c *checkpointer) prepareToLead() error {

@@ -74,7 +74,7 @@ func (s *Store) chunk(b *replica.Batch, from int) (to int, bytes int64) {
 	for to = from; to < len(b.Records); to++ {
 		r := &b.Records[to]
 		n := int64(len(r.Head) + len(r.Body) + recordCost)
-		if to > from && bytes+n > most {
+		if to > from && bytes+n > most || to-from == preloadRecords && s.opts.Consensus != nil {
 			break
 		}
 		bytes += n
@@ -88,6 +88,10 @@ const (
 )
 
 func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
+	if s.checkpointer.preloads() {
+		release := s.checkpointer.preload(b.Ops[from:to])
+		defer release()
+	}
 	s.lockIndex()
 	err := s.endedLocked()
 	switch {

@@ -79,7 +79,8 @@ func (f *File) LeasedRows(leases []*queue.Lease) (map[uint64]queue.LeasedRow, er
 	}
 	return rows, f.View(func(v *tree.View) (err error) {
 		for _, l := range leases {
-			if rows[l.ID], err = f.leasedRow(v, l); err != nil {
+			keys := schema.PossibleKeys(l.Queue, queue.OrderOf(l.GroupHash, l.Pri), l.Position, l.Due, l.ID)
+			if rows[l.ID], err = f.firstRow(v, keys); err != nil {
 				return err
 			}
 		}
@@ -87,8 +88,20 @@ func (f *File) LeasedRows(leases []*queue.Lease) (map[uint64]queue.LeasedRow, er
 	})
 }
 
-func (f *File) leasedRow(v *tree.View, l *queue.Lease) (queue.LeasedRow, error) {
-	for _, key := range schema.PossibleKeys(l.Queue, queue.OrderOf(l.GroupHash, l.Pri), l.Position, l.Due, l.ID) {
+// RowsOf looks up the messages of records, in their order.
+func (f *File) RowsOf(ops []*queue.Op) ([]queue.LeasedRow, error) {
+	rows := make([]queue.LeasedRow, len(ops))
+	return rows, f.View(func(v *tree.View) (err error) {
+		for i := 0; i < len(ops) && err == nil; i++ {
+			rows[i], err = f.firstRow(v, keysOf(ops[i]))
+		}
+		return err
+	})
+}
+
+// firstRow returns the first intact message under one of keys.
+func (f *File) firstRow(v *tree.View, keys [][]byte) (queue.LeasedRow, error) {
+	for _, key := range keys {
 		value, found, err := v.Get(schema.Messages, key)
 		if err == nil && found {
 			var row queue.Row

@@ -1,0 +1,66 @@
+package queue
+
+// A Preload keeps the messages of a replica's next records in memory until those are applied, so that its index stays exact. A
+// message that it misses only makes the index approximate.
+type Preload struct {
+	Cold   []*Op // records whose rows FillPreload needs
+	pinned []*Message
+}
+
+// BeginPreload pins the messages of ops that are in memory, and lists the others. EndPreload must follow.
+func (ix *Index) BeginPreload(ops []Op) (p Preload) {
+	seen := make(map[uint64]bool) // only the first record of a message says where it is now
+	for i := range ops {
+		op := &ops[i]
+		changes := op.Kind == KindRelease || op.Kind == KindReplace || op.Kind == KindCount
+		leaves := op.Kind == KindBury || op.Kind == KindRedrive || op.Kind == KindRemove && op.Due != 0
+		if !changes && !leaves || op.ID >= ix.nextID || seen[op.ID] {
+			continue
+		}
+		seen[op.ID] = true
+		q := ix.nums[op.Source()]
+		if q == nil || op.DiedAt != 0 || p.pin(ix.lookup(q, op)) {
+			continue
+		}
+		if changes || op.Due != 0 && !ix.timeLoaded(q, op.Due, op.ID) { // leaveCold would have to guess its lane
+			p.Cold = append(p.Cold, op)
+		}
+	}
+	return p
+}
+
+// pin reports false if m is nil.
+func (p *Preload) pin(m *Message) bool {
+	if m != nil {
+		m.countsStaged++
+		p.pinned = append(p.pinned, m)
+	}
+	return m != nil
+}
+
+// FillPreload takes the rows of p.Cold, in the same order. The tree must stand where it stood when they were read.
+func (ix *Index) FillPreload(p *Preload, rows []LeasedRow) {
+	ix.noteLoaded(len(rows))
+	for i, found := range rows {
+		op := p.Cold[i]
+		q := ix.nums[op.Source()]
+		switch {
+		case found.Row == nil || ix.lookup(q, op) != nil:
+		case found.Lane == LaneDelayed:
+			ix.loadDelayed(q, found.Row)
+		default:
+			if m := ix.loadLeased(q, found); m != nil {
+				ix.put(m)
+			}
+		}
+		p.pin(ix.lookup(q, op))
+	}
+	p.Cold = nil
+}
+
+// EndPreload allows the messages of p to be evicted again.
+func (ix *Index) EndPreload(p *Preload) {
+	for _, m := range p.pinned {
+		m.countsStaged--
+	}
+}
