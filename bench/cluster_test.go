@@ -77,7 +77,7 @@ func TestAnswers(t *testing.T) {
 // TestCluster measures real clusters for a moment.
 func TestCluster(t *testing.T) {
 	if testing.Short() {
-		t.Skip("it builds the server and starts six of them: run it without -short")
+		t.Skip("it builds the server and starts clusters: run it without -short")
 	}
 	t.Setenv(actAsServer, "")
 	for _, tt := range []struct {
@@ -86,6 +86,8 @@ func TestCluster(t *testing.T) {
 	}{
 		{[]string{"cluster", "-turns", "2", "-n", "2000", "-seconds", "0.2"},
 			[]string{"CPU time of the leader", "hand-over: time without answers, median of 6", "next answered enqueue, median of 4", "a follower that 2,000 messages are missing on"}},
+		{[]string{"cluster", "-parts", "retrying", "-retries", "ordered", "-turns", "1", "-jobs", "300", "-backoff-ms", "100", "-seconds", "0.1"},
+			[]string{"with 300 jobs retrying", "median to idle"}},
 		{[]string{"scale", "-servers", "3xqserver/enqueue,3xjetstream/default", "-shared", "-connections", "3", "-turns", "1", "-ops", "set,take"},
 			[]string{"get+delete 200 3 3xqserver/enqueue", "get+delete 200 3 3xjetstream/default"}},
 	} {

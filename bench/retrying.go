@@ -32,8 +32,8 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 		return err
 	}
 	t := r.table(fmt.Sprintf("%v: from kill -9 of the leader, with %v jobs retrying", r.members[0], count(r.retries.jobs)),
-		"jobs", "next enqueue, median", "max", "median to idle", "next retry, median", "aim")
-	t.row("none", span(idle.at(50)), span(idle.at(100)), nil, nil, nil)
+		"jobs", "retries/s", "next enqueue, median", "max", "median to idle", "next retry, median", "aim")
+	t.row("none", nil, span(idle.at(50)), span(idle.at(100)), nil, nil, nil)
 	for _, kind := range r.retries.kinds {
 		fmt.Fprintf(r.stderr, "cluster: %s retries\n", kind)
 		w := &retryLoad{clusterRun: r, resumed: newLatencies()}
@@ -47,7 +47,8 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", kind, err)
 		}
-		t.row(kind, span(times.at(50)), span(times.at(100)), ratio(times.at(50))/ratio(idle.at(50)), span(w.resumed.at(50)), "2 at most")
+		perSecond := rate(float64(w.retried.Load()) / r.window.Seconds() / float64(r.turns))
+		t.row(kind, perSecond, span(times.at(50)), span(times.at(100)), ratio(times.at(50))/ratio(idle.at(50)), span(w.resumed.at(50)), "2 at most")
 	}
 	return nil
 }
@@ -56,7 +57,8 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 type retryLoad struct {
 	*clusterRun
 	queue   string
-	resumed *latencies // from a kill until the next retry was delivered and released
+	retried atomic.Int64 // in all rounds
+	resumed *latencies   // from a kill until the next retry was delivered and released
 }
 
 // fill enqueues the jobs, and fails as many deliveries.
@@ -123,6 +125,7 @@ func (w *retryLoad) around(ctx context.Context, survivors members, kill func() t
 	var killed time.Time
 	var down, resumed atomic.Bool
 	more := func(began time.Time, n int) bool {
+		w.retried.Add(int64(n))
 		if n > 0 && down.Load() && began.After(killed) && !resumed.Swap(true) {
 			w.resumed.add(time.Since(killed))
 			stop()
