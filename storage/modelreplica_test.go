@@ -203,14 +203,15 @@ func TestModelOfColdMessages(t *testing.T) {
 			if testmode.Reduced() && j%len(starts) != i { // each change with one of the starts
 				continue
 			}
-			for range cmp.Or(*modelRuns, testmode.Size[uint64](3, 1)) {
+			for run := range cmp.Or(*modelRuns, testmode.Size[uint64](3, 1)) {
 				ops := slices.Clone(starts[name])
 				for _, change := range []modelOp{first, changes[rng.IntN(len(changes))]} {
 					change.Replica = "all"
 					ops = append(ops, change, op("nap", rng.IntN(3), []string{"peek", "peek", "partial", "during", "lag"}[rng.IntN(5)]))
 				}
-				if err := playModel(t, modelRun{}, ops); err != nil {
-					t.Fatalf("%s: %v\nafter %v", name, err, ops)
+				cluster := []*fakeConsensus{nil, {}}[(j+int(run))%2] // a follower reads cold messages, and a slave does not
+				if err := playModel(t, modelRun{cluster: cluster}, ops); err != nil {
+					t.Fatalf("%s, in a cluster %v: %v\nafter %v", name, cluster != nil, err, ops)
 				}
 			}
 		}

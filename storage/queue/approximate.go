@@ -1,6 +1,6 @@
 package queue
 
-// A replica applies records to cold messages without reading their rows. Its tree is always right, but its index becomes approximate when it
+// Without a Preload, a replica applies records to cold messages unread. Its tree is always right, but its index becomes approximate when it
 // loads a row that such a record has outdated, or has to guess the lane of a cold message. An approximate index must not lead: it would deliver
 // old bodies and attempt counts, or look for messages in the wrong lane. Unload makes it exact again.
 
