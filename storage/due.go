@@ -23,7 +23,7 @@ func (t *timekeeper) runDue(logFull bool) (more, short bool) {
 	reads := make([]checkpoint.DelayedRange, len(turns))
 	for i, turn := range turns {
 		r := checkpoint.DelayedRange{Queue: turn.Queue.Num, From: turn.From, Horizon: now + timesAhead.Milliseconds(), PurgedID: turn.PurgedID,
-			Rows: timeBatch / len(turns), Bytes: most / 64 / int64(len(turns)), ReadBytes: skipBytes / int64(len(turns)), Bodies: true}
+			Rows: timeBatch / max(len(turns), 4), Bytes: most / 64 / int64(len(turns)), ReadBytes: skipBytes / int64(len(turns)), Bodies: true}
 		if used > most/8*5 {
 			r.Horizon, r.Bodies = now, false
 		}
@@ -49,15 +49,15 @@ func (t *timekeeper) runDue(logFull bool) (more, short bool) {
 		}
 	}
 
-	t.lockIndex()
-	defer t.unlockIndex()
-	for i := range turns {
-		if turns[i].Cold && t.tree.generation == generation {
-			t.ix.FillDelayed(&turns[i], rows[i], next[i])
+	t.inTurn(func() {
+		for i := range turns {
+			if turns[i].Cold && t.tree.generation == generation {
+				t.ix.FillDelayed(&turns[i], rows[i], next[i])
+			}
+			t.ix.MakeReady(turns[i].Queue, reads[i].Rows)
+			more = more || reads[i].Rows > shortBatch
 		}
-		t.ix.MakeReady(turns[i].Queue, reads[i].Rows)
-		more = more || reads[i].Rows > shortBatch
-	}
-	t.pressureLocked()
+		t.pressureLocked()
+	})
 	return more, short
 }

@@ -69,3 +69,17 @@ func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Du
 	a.throttledUntil = min(max(a.throttledUntil, now)+time.Duration(min(records, moveStep))*each, now+maxThrottle)
 	return a.throttledUntil - now, a.freed
 }
+
+// inTurn runs one batch of background work with the index locked. After a long one, it leaves the lock to the clients for a while.
+// Otherwise each command of a pipeline would wait for a whole batch.
+func (c *committer) inTurn(work func()) {
+	c.lockIndex()
+	began := time.Now()
+	work()
+	c.unlockIndex()
+	if held := time.Since(began); held > minTurn && c.admission.lag.relieved.Load() {
+		time.Sleep(min(held, maxTurn))
+	}
+}
+
+const minTurn, maxTurn = 500 * time.Microsecond, 2 * time.Millisecond
