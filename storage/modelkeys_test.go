@@ -82,11 +82,12 @@ func (r *modelRun) enqueueKeyed(op modelOp, p storage.PutRequest) error {
 func (m *model) replace(q string, old *modelMessage, id uint64, p storage.PutRequest) error {
 	x := &modelMessage{id: id, body: string(p.Body), flags: p.Flags, pri: p.Priority, expire: p.Expire, holder: -1, group: p.Group,
 		limit: p.GroupLimit, key: p.Key}
-	for _, y := range m.withKey(q, p.Key, false) {
+	some := m.withKey(q, p.Key, false)
+	for _, y := range some {
 		y.superseded = y.receipt != 0
 	}
 	displaced := old != nil && m.bulk.noteUpdate(old.id) && id != old.id
-	if old != nil && !displaced && old.state(time.Now()) == "ready" && p.Delay == 0 && old.pri == x.pri && old.group == x.group {
+	if old != nil && !displaced && old == some[len(some)-1] && old.state(time.Now()) == "ready" && p.Delay == 0 && old.pri == x.pri && old.group == x.group {
 		if id != old.id {
 			return fmt.Errorf("got message %d, want an update of %d", id, old.id)
 		}

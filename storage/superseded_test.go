@@ -128,6 +128,26 @@ func TestStopRemovesASupersededVersion(t *testing.T) {
 	}
 }
 
+func TestLatestVersionSurvivesBesideRedrivenOnes(t *testing.T) {
+	inEveryPlace(t, func(k *keyTest) {
+		for range 2 {
+			k.add("a", "dead")
+			buryFirst(k.T, k.c, "no")
+		}
+		kick(k.T, k.c, 2, 2)
+		urgent := version("v2", 0)
+		urgent.Priority = 1
+		k.try(urgent, nil)
+		v2 := k.lease()
+		k.set("a", "v3")
+		v3 := k.lease()
+		k.sleep(storage.LeaseWindow)
+		k.settle()
+		k.ok(k.c.Release(q, v2, 0), k.c.Release(q, v3, 0))
+		k.wantJobs("v3")
+	})
+}
+
 func TestOnlyAStoredSetSupersedes(t *testing.T) {
 	inEveryPlace(t, func(k *keyTest) {
 		first := version("v1", 0)
@@ -135,6 +155,9 @@ func TestOnlyAStoredSetSupersedes(t *testing.T) {
 		k.try(first, nil)
 		p := k.lease()
 		k.try(first, nil)
+		expired := version("expired", 0)
+		expired.Expire = time.Now()
+		k.try(expired, nil)
 		k.wantTaken("a")
 		k.try(keyed(storage.PutReplace, "a", "refused"), storage.ErrNotStored)
 		putReq(k.T, k.c, "other", version("moved", 0))

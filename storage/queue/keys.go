@@ -44,6 +44,8 @@ type KeySearch struct {
 	// The tree's rows, newest first, from the ID From down (0: from the newest on).
 	From uint64
 	Page *KeyPage // nil: not read, or out of date
+
+	promoting bool // the index still follows, but its counts are exact
 }
 
 // KeyPage is a part of the tree's live messages that have one key.
@@ -81,7 +83,7 @@ func (ix *Index) FindKey(q *Queue, s *KeySearch) (Keyed, KeyStep) {
 	it := keys.newest(q, s, below, ix.now)
 	m := it.m
 	sure := m != nil && (s.Use == KeyToAdd || m.ID >= ix.memory.treeIDs || keys.isChecked(it))
-	if !sure && (q.ColdReady() > 0 || q.coldDelayed() > 0 || ix.following) {
+	if !sure && (q.ColdReady() > 0 || q.coldDelayed() > 0 || ix.following && !s.promoting) {
 		if s.Page == nil {
 			return Keyed{}, KeyReadPage
 		}

@@ -23,6 +23,16 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 	return marked
 }
 
+// HasNewer reports whether a message with the key of k and a higher ID is reserved. An update must then not reuse k, because FindSuccessor
+// takes the highest ID for the latest version.
+func (ix *Index) HasNewer(k Keyed) (found bool) {
+	ix.memory.keys.each(k.queue, k.Key(), ix.nextID, func(it keyItem) bool {
+		found = it.id > k.ID && it.m.state == Reserved
+		return !found && it.id > k.ID
+	})
+	return found
+}
+
 // Superseded reports whether r's message is removed instead of being delivered again.
 func (r *Reservation) Superseded() bool { return r.superseded }
 
@@ -32,7 +42,7 @@ func (lr *LeaseResumer) Keyed() []*Reservation { return lr.keyed }
 // FindSuccessor is FindKey for the newest message with the key of r. Only a set or replace can have enqueued that one while r's message was
 // live, so it then supersedes r. A message that was redriven or moved here proves nothing.
 func (lr *LeaseResumer) FindSuccessor(r *Reservation, s *KeySearch) KeyStep {
-	s.Key, s.Use = r.Msg.Key(), KeyToShow
+	s.Key, s.Use, s.promoting = r.Msg.Key(), KeyToShow, true
 	newest, step := lr.ix.FindKey(r.Msg.queue, s)
 	r.superseded = newest.Message != nil && newest.stamp() == newest.ID && newest.ID > r.Msg.stamp()
 	return step
