@@ -65,6 +65,32 @@ func TestSkippingColdSuspects(t *testing.T) {
 	}
 }
 
+func TestSkippingManySuspects(t *testing.T) {
+	for _, restart := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			const suspects, others = 100, 50
+			dir, o := t.TempDir(), storage.Options{Window: 32}
+			s := open(t, dir, o)
+			set(t, s, "q", "max_deliveries=1")
+			putMany(t, s, "q", suspects+others, 1)
+			c := s.NewSession()
+			for range suspects {
+				reserve(t, c, storage.ReserveOptions{})
+			}
+			c.Close()
+			if synctest.Wait(); restart {
+				noErrors(t, s.Close())
+				s = open(t, dir, o)
+			}
+			c = concurrentSession(s)
+			for range others + 1 {
+				reserve(t, c, storage.ReserveOptions{})
+			}
+			wantGet(t, c, "q", "")
+		})
+	}
+}
+
 // A worker keeps eight slots full and finishes its oldest job first, so a poison job also crashes it while it holds an innocent suspect.
 func TestOnlyPoisonJobsDieInConcurrentWorkers(t *testing.T) {
 	for limit, backoff := range map[int]string{1: "none", 3: "fixed:1s"} {

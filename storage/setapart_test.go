@@ -113,6 +113,20 @@ func TestDamagedMessageStopsNoOther(t *testing.T) {
 	}
 }
 
+func TestDamagedMessageIsReportedInABusyQueue(t *testing.T) {
+	dir := t.TempDir()
+	s := open(t, dir, storage.Options{})
+	putMany(t, s, "q", 10, 3500) // each in a block of its own
+	noErrors(t, s.Close())
+	flip(t, filepath.Join(dir, "tree"), "m5 ")
+	s = openManual(t, dir, storage.Options{Window: 2, SegmentBytes: 1 << 20, MinFreeDisk: 1})
+	reserve(t, s.NewSession(), storage.ReserveOptions{})
+	if got, damaged := drainPast(t, s); got != 8 || damaged != 1 {
+		t.Errorf("%d messages and %d errors, want 8 and 1", got, damaged)
+	}
+	wantCounts(t, s, "q", 2, 0, 2)
+}
+
 // A purge gets rid of a damaged message.
 func TestPurgeOfDamagedMessage(t *testing.T) {
 	dir := t.TempDir()

@@ -23,10 +23,12 @@ func TestShapes(t *testing.T) {
 	)
 	testshape.Run(t, testshape.Concurrent,
 		TestTTLOutlivesReturn, TestMoveKeepsDueTime, TestHeldLimit, TestDefaultsOfAQueue, TestWaitingOverAPause,
+		TestSkippingManySuspects, TestDamagedMessageIsReportedInABusyQueue,
 	)
 	testshape.Run(t, testshape.FIFO,
 		TestHeldComesBackAtItsPlace, TestReleasedMessageKeepsItsPlace, TestPositionsSurviveMaintenance, TestFailingJobsDoNotStarveOthers,
 		TestSuspectsAndWaiters, TestSuspectOccupiesOneSlot, TestMessagesOfEveryState, TestActionsOfEveryState, TestCounters, TestStepDown,
+		TestSkippingColdSuspects,
 	)
 }
 

@@ -131,5 +131,6 @@ func (c *checker) ring(r *ring) {
 	c.count("ages of held groups", len(r.heldAges), len(found.heldAges))
 	c.count("ages of running groups", len(r.runningAges), len(found.runningAges))
 	c.count("bare groups", r.bare, found.bare)
+	c.count("cold groups", r.cold, found.cold)
 	c.count("holds", int(r.holds), int(found.holds))
 }

@@ -50,37 +50,50 @@ func (ix *Index) skips(h *Holder, m *Message) bool {
 }
 
 // firstUnsuspected is like first, but passes over suspects. If there are too many, it finds nothing.
-// It searches other message groups only as far as they are in memory.
 func (q *Queue) firstUnsuspected() (m *Message, refill bool) {
 	if m, refill = q.first(); m == nil || !m.Suspect() {
 		return m, refill
 	}
+	m, refill, cold, sweep := q.searchUnsuspected()
+	return m, refill || cold != nil || sweep
+}
+
+// searchUnsuspected returns the first message that is no suspect, or else what must be read to find it: the ungrouped messages
+// (refill), a group (cold), or further groups (sweep).
+func (q *Queue) searchUnsuspected() (m *Message, refill bool, cold *group, sweep bool) {
 	var cost uint32
-	search := func(l *lane) (found *Message) {
+	search := func(l *lane) (found *Message, blocked bool) {
 		l.scan(func(next *Message) bool {
 			if !next.Suspect() {
 				found = next
 			} else if next.more.GroupHash != 0 && cmp.Or(next.more.GroupLimit, q.ring.limit) == settings.GroupOrdered {
-				return false // nothing may overtake it
+				blocked = true // nothing may overtake it
 			}
 			cost += 1 + next.Size/skipUnit
-			return found == nil && cost < maxSuspectCost
+			return found == nil && !blocked && cost < maxSuspectCost
 		})
-		return found
+		return found, blocked || found == nil && cost >= maxSuspectCost
 	}
-	if m = search(&q.ready); (m != nil || cost < maxSuspectCost) && q.coldBefore(m) {
-		return nil, true
+	m, blocked := search(&q.ready)
+	if !blocked && q.coldBefore(m) {
+		return nil, true, nil, false
 	}
-	if r := q.ring; r != nil && (m == nil || !r.ungroupedNext) {
-		r.eachInTurn(func(g *group) bool {
-			found := search(&g.ready)
-			if g.coldFrom.follows(found) {
-				m = found
-			}
-			return !g.coldFrom.follows(found) && cost < maxSuspectCost
-		})
+	r := q.ring
+	if r == nil || m != nil && r.ungroupedNext {
+		return m, false, nil, false
 	}
-	return m, false
+	r.eachInTurn(maxSuspectCost, func(g *group) bool {
+		switch found, blocked := search(&g.ready); {
+		case g.coldFrom.follows(found):
+			m = found
+		case !blocked && g.coldFrom != noCold:
+			m, cold = nil, g
+		default:
+			return cost < maxSuspectCost
+		}
+		return false
+	})
+	return m, false, cold, m == nil && cold == nil && cost < maxSuspectCost && !r.whole()
 }
 
 // behindSuspects is like Head, but passes over suspects.

@@ -65,7 +65,7 @@ func (g *group) oldest(cold bool) int64 {
 // oldest is group.oldest for all groups. For many groups without slots, it is an estimate from those that are served next.
 func (r *ring) oldest(cold bool) int64 {
 	at := earlier(r.heldAges.oldest(cold), r.runningAges.oldest(cold))
-	r.eachInTurn(func(g *group) bool {
+	r.eachInTurn(groupsLooked, func(g *group) bool {
 		at = earlier(at, g.oldest(cold))
 		return true
 	})

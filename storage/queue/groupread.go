@@ -36,15 +36,12 @@ const (
 // read may bring, and room how many the windows of all groups may have.
 func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 	r := q.ring
-	if m, refill := q.firstUngrouped(); r == nil || r.ungroupedNext && (m != nil || refill) {
-		return nil
-	}
-	first, sweep := r.next()
+	first, sweep := q.groupToRead()
 	if sweep {
 		from := (r.cursor + r.ahead) % ringSize
 		return &GroupRead{Sweep: true, From: from, To: min(ringSize-1, from+ringSize-r.ahead-r.behind), Each: 1}
 	}
-	if first == nil || !first.needsRefill() {
+	if first == nil {
 		return nil
 	}
 	read := &GroupRead{Each: 1 << min(2*first.staleReads, 12)}
@@ -77,6 +74,21 @@ func (r *ring) window(rows int, room int64) int {
 	}
 	r.nextFullRead = r.turns + uint64(rows/4)
 	return share
+}
+
+// groupToRead returns the group that NeedsRefill asks for, or sweep if that is not known yet.
+func (q *Queue) groupToRead() (g *group, sweep bool) {
+	if q.ring == nil {
+		return nil, false
+	}
+	if m, _ := q.first(); m != nil { // a suspect
+		_, _, g, sweep = q.searchUnsuspected()
+		return g, sweep
+	}
+	if _, refill := q.firstUngrouped(); refill && q.ring.ungroupedNext {
+		return nil, false
+	}
+	return q.ring.next()
 }
 
 // NothingCold reports whether a GroupRead of q would find no message, so that FillGroups may take it unread. Groups do not notice when

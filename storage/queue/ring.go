@@ -39,6 +39,7 @@ type ring struct {
 	coldSince int64               // like Queue.coldSince, for the groups outside the arc
 
 	messages, bare int // ready messages in memory; groups with neither those nor slots
+	cold           int // groups that may have cold messages
 	holds          int64
 	mostEntries    int // of groups and slots together, since they were made
 	memory         *groupMemory
@@ -203,6 +204,9 @@ func (r *ring) forget(g *group) {
 // account adds (1) or subtracts (-1) the messages and the memory of g. Its slots pay for a group that has nothing else.
 func (r *ring) account(g *group, sign int) {
 	r.messages += sign * g.ready.len()
+	if g.coldFrom != noCold {
+		r.cold += sign
+	}
 	switch {
 	case g.ready.rest != nil:
 		r.memory.readyBytes += int64(sign * (messageGroupCost + laneCost))
@@ -291,12 +295,12 @@ func (r *ring) pass(hash uint64) {
 
 func (g *group) needsRefill() bool { return g.coldFrom != noCold && !g.coldFrom.follows(g.ready.head) }
 
-// groupsLooked is how many groups one estimate or search looks at.
+// groupsLooked is how many groups one estimate looks at.
 const groupsLooked = 64
 
-// eachInTurn calls use for the first groups that can deliver, about in the order of their turns, until use returns false.
-func (r *ring) eachInTurn(use func(*group) bool) {
-	left, more := groupsLooked, true
+// eachInTurn calls use for the first n groups that can deliver, about in the order of their turns, until use returns false.
+func (r *ring) eachInTurn(n int, use func(*group) bool) {
+	left, more := n, true
 	r.eachIdle(func(g *group) bool {
 		left, more = left-1, use(g)
 		return more && left > 0
