@@ -31,6 +31,7 @@ func (b bystander) during(ctx context.Context, e *env, do func() error) error {
 	}
 	o := b.newOpenLoop(e, taking{mode: "wait", wait: 50 * time.Millisecond}, bystanderRate)
 	o.begin, o.warm, o.window, o.started = time.Now(), 0, 365*24*time.Hour, b.waits
+	o.rest = time.Minute
 	done := make(chan error, 1)
 	go func() {
 		defer o.endWindow()

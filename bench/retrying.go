@@ -2,10 +2,12 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"net/http"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -27,6 +29,14 @@ type retryOptions struct {
 
 // retrying compares failovers of an idle cluster with those during which workers keep failing a backlog of jobs.
 func (r *clusterRun) retrying(ctx context.Context) error {
+	err := eventually(ctx, "the cluster accepts groups", func() bool {
+		var status struct{ Format int }
+		body, err := r.members[0].http(ctx, http.MethodGet, "/api/v1/status")
+		return err == nil && json.Unmarshal(body, &status) == nil && status.Format >= 4
+	})
+	if err != nil {
+		return err
+	}
 	idle, err := r.failovers(ctx, killAtOnce)
 	if err != nil {
 		return err
