@@ -3,10 +3,8 @@ package storage
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -76,13 +74,7 @@ func (s *Store) beginAction(r ActionRequest, mv *move, n int64) (Action, error) 
 	if err != nil {
 		return Action{}, fmt.Errorf("%w: %w", ErrBadAction, err)
 	}
-	run := &actionRun{s: s, mv: mv, rate: r.Rate, request: request}
-	if r.Filter.IDs != nil {
-		r.Filter.IDs = slices.DeleteFunc(slices.Clone(r.Filter.IDs), func(id uint64) bool { return mv.spared[id] })
-	} else if len(mv.spared) > 0 {
-		run.spared, _ = json.Marshal(slices.Collect(maps.Keys(mv.spared)))
-	}
-	run.ids, _ = json.Marshal(r.Filter.IDs) // numbers cannot fail
+	run := &actionRun{s: s, mv: mv, rate: r.Rate, request: request, ids: encodeIDs(&r, mv.spared)}
 	size := run.size()
 	if err := s.ownSession().lockForAcks(requestRecords(size)); err != nil {
 		return Action{}, err
@@ -122,15 +114,12 @@ func (s *Store) canLogActionLocked(size int) bool {
 	return s.ix.Format() >= queue.Format3 && size <= maxActionBytes
 }
 
-func (r *actionRun) size() int { return len(r.request) + len(r.ids) + len(r.spared) }
+func (r *actionRun) size() int { return len(r.request) + len(r.ids) }
 
 func (r *actionRun) saveLocked() {
 	s, p := r.s, &r.actionProgress
 	s.setActionLocked(p, requestPrefix, r.request)
 	s.setActionLocked(p, idsPrefix, r.ids)
-	if r.spared != nil {
-		s.setActionLocked(p, sparedPrefix, r.spared)
-	}
 	s.saveProgressLocked(p)
 }
 
@@ -169,19 +158,17 @@ type actionRun struct {
 	mv        *move // constant once the action runs
 	rate      float64
 
-	request, ids, spared []byte // as stored
+	request, ids []byte // as stored
 }
 
 // resumeLocked continues a stored action. It decodes the request under the lock, because the next update by job key depends on it.
 func (s *Store) resumeLocked(p actionProgress) {
-	r := &actionRun{actionProgress: p, s: s, request: s.ix.Admin(requestPrefix + p.id), ids: s.ix.Admin(idsPrefix + p.id), spared: s.ix.Admin(sparedPrefix + p.id)}
+	r := &actionRun{actionProgress: p, s: s, request: s.ix.Admin(requestPrefix + p.id), ids: s.ix.Admin(idsPrefix + p.id)}
 	request, err := decodeRequest(r.request)
-	var spared MessageFilter
-	if err = cmp.Or(err, json.Unmarshal(r.ids, &request.Filter.IDs), request.check()); err == nil && r.spared != nil {
-		err = json.Unmarshal(r.spared, &spared.IDs)
-	}
+	spared, idsErr := decodeIDs(r.ids, &request)
+	err = cmp.Or(err, idsErr, request.check())
 	r.mv, r.rate = request.move(), request.Rate
-	r.mv.until, r.mv.spared = p.Until, spared.ids()
+	r.mv.until, r.mv.spared = p.Until, spared
 	if r.mv.deletesWaiting() {
 		s.actions.deletes = append(s.actions.deletes, r.mv)
 	}

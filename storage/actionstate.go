@@ -3,6 +3,7 @@ package storage
 import (
 	"cmp"
 	"encoding/json"
+	"maps"
 	"net/url"
 	"slices"
 	"strings"
@@ -11,12 +12,11 @@ import (
 	"qserver/storage/checkpoint"
 )
 
-// An action is up to four JSON values in the admin state. It exists only if it has both a request and progress, since a crash can separate them.
+// An action is three JSON values in the admin state. It exists only if it has both a request and progress, since a crash can separate them.
 const (
 	actionPrefix   = "action/"
 	requestPrefix  = actionPrefix + "request/"  // a storedRequest
-	idsPrefix      = actionPrefix + "ids/"      // the filter's ids, until the action ends
-	sparedPrefix   = actionPrefix + "spared/"   // selection.spared, if there are any, until the action ends
+	idsPrefix      = actionPrefix + "ids/"      // see encodeIDs; until the action ends
 	progressPrefix = actionPrefix + "progress/" // an actionProgress
 )
 
@@ -55,6 +55,31 @@ func decodeRequest(value []byte) (ActionRequest, error) {
 		r.Filter.Until = time.UnixMilli(*r.UntilMS)
 	}
 	return r.ActionRequest, err
+}
+
+// storedIDs has the IDs of a filter, and selection.spared.
+type storedIDs struct{ Selected, Spared []uint64 }
+
+// encodeIDs returns a plain list if every release can carry out r. Otherwise it returns a storedIDs, which makes an older master end the
+// action with an error, instead of deleting spared jobs or ignoring the group limit.
+func encodeIDs(r *ActionRequest, spared map[uint64]bool) []byte {
+	selected := slices.DeleteFunc(slices.Clone(r.Filter.IDs), func(id uint64) bool { return spared[id] })
+	var ids any = selected
+	if selected == nil && len(spared) > 0 || r.GroupLimit != 0 {
+		ids = storedIDs{selected, slices.Sorted(maps.Keys(spared))}
+	}
+	value, _ := json.Marshal(ids) // numbers cannot fail
+	return value
+}
+
+// decodeIDs is the reverse of encodeIDs.
+func decodeIDs(value []byte, r *ActionRequest) (spared map[uint64]bool, err error) {
+	var ids storedIDs
+	if json.Unmarshal(value, &ids.Selected) != nil {
+		err = json.Unmarshal(value, &ids)
+	}
+	r.Filter.IDs = ids.Selected
+	return (&MessageFilter{IDs: ids.Spared}).ids(), err
 }
 
 // actionProgress is the part of an action that is rewritten before and after each step.
@@ -145,9 +170,6 @@ func (s *Store) endActionLocked(p *actionProgress, err error) {
 	}
 	s.saveProgressLocked(p)
 	s.setActionLocked(p, idsPrefix, nil)
-	if s.ix.Admin(sparedPrefix+p.id) != nil {
-		s.setActionLocked(p, sparedPrefix, nil)
-	}
 	s.actions.interruptLocked(p.id)
 }
 

@@ -1,0 +1,32 @@
+package storage
+
+import (
+	"encoding/json"
+	"maps"
+	"reflect"
+	"testing"
+)
+
+func TestOlderMastersResumeOnlyActionsThatTheyKnow(t *testing.T) {
+	some := MessageFilter{IDs: []uint64{1, 2}}
+	for name, tt := range map[string]struct {
+		request ActionRequest
+		spared  map[uint64]bool
+		known   bool
+	}{
+		"all":         {known: true},
+		"none":        {request: ActionRequest{Filter: MessageFilter{IDs: []uint64{}}}, known: true},
+		"some":        {request: ActionRequest{Filter: some}, known: true},
+		"spared":      {spared: map[uint64]bool{7: true}},
+		"group limit": {request: ActionRequest{Filter: some, GroupLimit: 1}},
+	} {
+		value := encodeIDs(&tt.request, tt.spared)
+		if err := json.Unmarshal(value, new([]uint64)); (err == nil) != tt.known { // as 19dd4a1a does
+			t.Errorf("%s: an older master reads %s with the error %v", name, value, err)
+		}
+		var got ActionRequest
+		if spared, err := decodeIDs(value, &got); err != nil || !maps.Equal(spared, tt.spared) || !reflect.DeepEqual(got.Filter, tt.request.Filter) {
+			t.Errorf("%s: %s is read as %v, sparing %v, %v", name, value, got.Filter.IDs, spared, err)
+		}
+	}
+}
