@@ -61,3 +61,24 @@ func TestFollowerLeadsWithoutWritingItsTree(t *testing.T) {
 		})
 	}
 }
+
+func TestFollowerMovesADelayedRowThatIsReplaced(t *testing.T) {
+	follower := &modelReplica{dir: t.TempDir()}
+	o := storage.Options{Consensus: &fakeConsensus{}, SegmentBytes: 1 << 20, MinFreeDisk: 1}
+	var err error
+	follower.s, err = storage.OpenPassive(follower.dir, o) // nothing comes due there
+	noErrors(t, err)
+	defer follower.s.Close()
+	leader := lead(t, &fakeConsensus{committed: follower.add}, o)
+	noErrors(t, leader.UpgradeFormat())
+	c := leader.NewSession()
+	defer c.Close()
+	putReq(t, c, "q", storage.PutRequest{Key: "k", Delay: 200 * time.Millisecond})
+	noErrors(t, follower.deliver(math.MaxInt), follower.s.Checkpoint(t.Context()))
+	waitFor(t, "the job to come due", func() bool { _, ok, _ := c.Peek(q); return ok })
+	putReq(t, c, "q", storage.PutRequest{Key: "k"})
+	noErrors(t, follower.deliver(math.MaxInt))
+	if page, err := follower.s.Messages(q, storage.Ready, storage.MessageFilter{}, "", 10); len(page.Messages) != 1 || err != nil {
+		t.Errorf("the follower lists %d ready messages, %v", len(page.Messages), err)
+	}
+}

@@ -268,6 +268,9 @@ func (ix *Index) applyReplace(q *Queue, op *Op) {
 	ix.changed(m, op)
 	ix.memory.markReplaced(m.ID, op.LSN)
 	m.Segment, m.Offset, m.BodyLSN = op.Segment, op.Offset, op.LSN
+	if m.lane == LaneDelayed { // a replica may not have made it ready yet
+		ix.noteLaneMove(m)
+	}
 	ix.put(m)
 	ix.serve(q)
 }

@@ -148,7 +148,7 @@ func (ix *Index) holdsBlock(m *Message) bool {
 }
 
 // passBlocked ends the turn of m, which the holds block, and reports whether to look for another message. The search spends
-// ring.skipCost. It goes on after a delivery, resumeSearch or ServeBlocked.
+// ring.skipCost. It goes on after a delivery from a group, resumeSearch or ServeBlocked.
 func (ix *Index) passBlocked(m *Message) (again bool) {
 	r, cost := m.queue.ring, 1
 	ix.limit.block(m.queue)
@@ -168,9 +168,14 @@ func (ix *Index) resumeSearch(m *Message) {
 	if m == nil || m.queue.ring == nil {
 		return
 	}
-	if _, blocked := ix.limit.blocked[m.queue]; blocked && ix.GroupLimitOf(m) != settings.GroupOrdered {
+	if ix.limit.blocks(m.queue) && ix.GroupLimitOf(m) != settings.GroupOrdered {
 		m.queue.ring.skipCost = 0
 	}
+}
+
+func (l *reservationLimit) blocks(q *Queue) bool {
+	_, blocked := l.blocked[q]
+	return blocked
 }
 
 func (l *reservationLimit) block(q *Queue) {

@@ -4,6 +4,8 @@ const (
 	maxExpiring = 1024    // messages that Head skips between two calls of TakeExpired, so that the owner's lock is held briefly
 	maxSkipCost = 2048    // of the expired messages that one read skips
 	skipUnit    = 4 << 10 // a skipped message costs 1, plus 1 per so many bytes of its body
+
+	maxSuspectSearches = 8 // that one call of head spends on groups which the holds block
 )
 
 // Head returns the first ready message of q without taking it. With refill, the head is not known yet: call TakeExpired, refill the
@@ -19,13 +21,14 @@ func (ix *Index) head(q *Queue, skipSuspects bool) (m *Message, refill bool) {
 	if q.ring != nil {
 		ix.updateGroupLimit(q)
 	}
-	for {
+	for searches := 0; ; {
 		if skipSuspects {
+			searches++
 			m, refill = q.firstUnsuspected()
 		} else {
 			m, refill = q.first()
 		}
-		if m != nil && ix.holdsBlock(m) && ix.passBlocked(m) {
+		if m != nil && ix.holdsBlock(m) && ix.passBlocked(m) && searches < maxSuspectSearches {
 			continue
 		}
 		if m == nil || m.Expire == 0 || m.Expire > ix.now || ix.following {
