@@ -64,7 +64,7 @@ final class Http
             $mayHaveRun = false;
             try {
                 if ($method === 'GET') { // a slave refuses the others itself
-                    $this->checkReady($address);
+                    $this->rejectSlave($address);
                 }
                 $stream = $this->open($address);
                 $mayHaveRun = $method !== 'GET';
@@ -86,13 +86,20 @@ final class Http
         }
     }
 
-    /** A slave is never ready, so its possibly outdated data is not read. A reverse proxy may lack this endpoint. */
-    private function checkReady(HttpAddress $address): void
+    /** A slave's data may be outdated. A reverse proxy may lack these endpoints. */
+    private function rejectSlave(HttpAddress $address): void
     {
         [$status, $text] = $this->exchange($this->open($address), $address, 'GET', 'readyz?for=workers', '');
-        if ($status === 503) {
+        if ($status === 503 && (str_contains($text, '"read-only') || $this->role($address) === 'slave')) {
             self::result($address->host, $status, $text); // throws
         }
+    }
+
+    /** Tells a slave from a master when either could be unready for the same reason, such as a shutdown. */
+    private function role(HttpAddress $address): mixed
+    {
+        [, $text] = $this->exchange($this->open($address), $address, 'GET', 'api/v1/replication', '');
+        return json_decode($text, true)['role'] ?? null;
     }
 
     /** @return resource */

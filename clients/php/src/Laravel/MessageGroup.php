@@ -26,6 +26,7 @@ final class MessageGroup
 {
     private const FIELD = 'qserverGroup';
     private const GROUP = 'messageGroup';
+    private const GROUPS = 'withMessageGroups';
     private const LIMIT = 'messageGroupLimit';
 
     /**
@@ -48,6 +49,12 @@ final class MessageGroup
             [$source, $arguments] = is_string($source)
                 ? [(new ReflectionClass($source))->newInstanceWithoutConstructor(), array_values($job->data)]
                 : [$source, []];
+            if ($group === '' && $job instanceof SendQueuedNotifications && method_exists($source, self::GROUPS)) {
+                $group = self::groupOf($source, [$job->notifiables->first(), $job->channels[0] ?? ''], self::GROUPS);
+                if ($group === '') {
+                    return []; // this channel is meant to have no group
+                }
+            }
             $group = $group === '' ? self::groupOf($source, $arguments) : $group;
             if ($group === '') {
                 $warn($source::class . ' has a messageGroupLimit but no group, so it runs without a limit: '
@@ -71,9 +78,9 @@ final class MessageGroup
      *
      * @param list<mixed> $arguments
      */
-    private static function groupOf(object $source, array $arguments = []): string
+    private static function groupOf(object $source, array $arguments = [], string $name = self::GROUP): string
     {
-        $value = self::read($source, self::GROUP, $arguments);
+        $value = self::read($source, $name, $arguments);
         $isName = is_scalar($value) || ($value instanceof Stringable && !$value instanceof Arrayable);
         return $isName ? (string) $value : '';
     }

@@ -87,15 +87,18 @@ final class QserverJob extends Job implements JobContract
         $command = $this->decoded['data']['commandName'] ?? null;
         $this->running = true;
         $this->backUpTimeout();
-        try {
-            if ($this->deferSignals && !is_a($command, self::INTERRUPTIBLE, true)) {
-                Signals::defer(parent::fire(...));
-            } else {
+        $run = function (): void {
+            try {
                 parent::fire();
+            } finally {
+                $this->running = false;
+                $this->sendDeferredAck(); // before a deferred signal can end the process
             }
-        } finally {
-            $this->running = false;
-            $this->sendDeferredAck();
+        };
+        if ($this->deferSignals && !is_a($command, self::INTERRUPTIBLE, true)) {
+            Signals::defer($run);
+        } else {
+            $run();
         }
     }
 

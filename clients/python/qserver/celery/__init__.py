@@ -12,9 +12,12 @@ __all__ = ["Transport", "bulk"]
 
 
 def _on_worker_init(sender: object, **_: object) -> None:
-    from ._worker import adapt  # producers need not import Celery's worker
+    try:
+        from ._worker import adapt  # producers need not import Celery's worker
 
-    adapt(sender)
+        adapt(sender)
+    except Exception as error:  # Celery would only log it, and run the worker without late acks
+        raise SystemExit(f"qserver: cannot set up the worker: {type(error).__name__}: {error}") from error
 
 
 def _on_shutdown(**_: object) -> None:

@@ -162,8 +162,8 @@ module Qserver
     # Sends the next batch of commands that have no result yet, and appends their results. refused has the error of each order that
     # has found no space. The server remembers that only for one connection, and the next batch may use another.
     def store(commands, results, refused = {})
-      skipped = refused.dup
       @pool.with do |connection|
+        skipped = refused.dup
         data = String.new
         batch = commands[results.size, BATCH_MESSAGES].take_while do |_, command, order|
           data.bytesize < BATCH_BYTES && (skipped[order] || (data << command))

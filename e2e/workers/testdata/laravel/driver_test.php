@@ -334,6 +334,9 @@ $tests['group limits'] = function (): void {
     (new App\GroupedMail())->queue(app('queue'));
     Notification::route('mail', 'ann@example.com')->notify(new App\GroupedNotification());
     same(['mail:2', 'mail:2', 'order-7:ordered'], takeGroups());
+
+    Notification::route('mail', 'ann@example.com')->notify(new App\ChannelNotification());
+    same([':', 'letters:2'], takeGroups());
 };
 
 $tests['delete in a group'] = function (): void {
@@ -345,7 +348,9 @@ $tests['delete in a group'] = function (): void {
     work();
     $push('note("d"); $this->delete(); posix_kill(getmypid(), SIGALRM); sleep(100);');
     work();
-    same(['a1 a2 b c d', 0, []], [notes(), Queue::size(), messages('dead')]);
+    $push('note("e"); pcntl_signal(SIGTERM, SIG_DFL); Qserver\Signals::block(); posix_kill(getmypid(), SIGTERM);');
+    same('killed', work('custom', ['DEFER_SIGNALS' => 'true']));
+    same(['a1 a2 b c d e', 0, []], [notes(), Queue::size(), messages('dead')]);
 
     noteWarnings();
     $push('');

@@ -206,6 +206,12 @@ class Denied(Case):
         self.assertRegex(purge.stderr, "^Error: cannot purge celery: a purge requires -allow-flush-all.*\n$")
         self.assertRaises(qserver.PermissionDenied, tasks.app.control.purge)
 
+    def test_worker_exits_if_it_cannot_be_adapted(self):
+        code = "import tasks, qserver.celery._worker as w; w.mix_in = None; tasks.app.worker_main(['worker', '-P', 'solo'])"
+        worker = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=150)
+        self.assertEqual(worker.returncode, 1)
+        self.assertIn("qserver: cannot set up the worker: TypeError", worker.stderr)
+
 
 class Pool(Case):
     def start(self, *flags, **options):

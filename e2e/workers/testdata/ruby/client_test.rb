@@ -27,6 +27,27 @@ class ClientTest < Minitest::Test
     assert_equal({ dead: 1 }, counts)
   end
 
+  def test_refusal_outlasts_a_lost_connection
+    listener = TCPServer.new("127.0.0.1", 0)
+    server = Thread.new do
+      ["NS\r\n", "HD c1\r\nHD c2\r\n"].each do |responses|
+        socket = listener.accept
+        socket.gets
+        socket.write("END\r\n")
+        socket.gets("last\r\n")
+        socket.write(responses)
+        socket.close
+      end
+    end
+    producer = Qserver::Client.new("qserver://127.0.0.1:#{listener.addr[1]}?timeout=60&retry=60")
+    messages = { "first" => "a", "second" => "a", "last" => "b" }.map { |body, group| { queue: queue, body: body, group: group } }
+    error = assert_raises(Qserver::BulkError) { producer.enqueue_all(messages) }
+    assert_equal [Qserver::QueueFullError, Qserver::QueueFullError, Integer], error.results.map(&:class)
+  ensure
+    server&.kill&.join
+    listener&.close
+  end
+
   def test_ack_and_reserve
     queues = ["#{queue}é", queue]
     client.enqueue_all([{ queue: queues.first, body: "a" }, { queue: queue, body: "\xFF".b }, { queue: queue, body: "é" }])
