@@ -6,8 +6,8 @@ import (
 	"qserver/internal/testshape"
 )
 
-// TestShapes checks that the guarantees for plain jobs hold for groups and job keys too.
-func TestShapes(t *testing.T) {
+// TestJobShapes checks that the guarantees for plain jobs hold for groups and job keys too.
+func TestJobShapes(t *testing.T) {
 	testshape.Run(t, testshape.All,
 		TestExpiresOnce, TestExpiresOnceAtTheHead, TestExpiredOnArrivalIsCounted, TestExpiryBeforeDueIsReported, TestMovedMessageExpires,
 		TestFewExpiredMessagesCauseNoMiss,
@@ -32,7 +32,7 @@ func TestShapes(t *testing.T) {
 	)
 }
 
-func TestShapesOfSlowTests(t *testing.T) {
+func TestJobShapesOfSlowTests(t *testing.T) {
 	if testing.Short() {
 		t.Skip("run without -short")
 	}

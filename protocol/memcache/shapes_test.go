@@ -30,11 +30,11 @@ func unshaped(line string) string {
 	return shapeFields.ReplaceAllString(line, "")
 }
 
-func TestShapes(t *testing.T) {
+func TestJobShapes(t *testing.T) {
 	testshape.Run(t, testshape.Concurrent, TestDrainLeader, TestDrainFollower, TestFollowerLost, TestLostFollowerCountsNoAttempt, TestPausedQueue, TestTTL)
 }
 
-func TestShapesOfTranscripts(t *testing.T) {
+func TestJobShapesOfTranscripts(t *testing.T) {
 	for _, tt := range []struct {
 		shapes []testshape.Shape
 		files  string
