@@ -1,0 +1,51 @@
+//go:build e2e
+
+package compat
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"qserver/internal/harness"
+)
+
+// 19dd4a1a never writes a group limit into a count record, but must apply it to cold and fresh messages.
+func TestOldSlaveFollowsGroupLimitChange(t *testing.T) {
+	parallel(t)
+	const jobs = 600
+	current, old := harness.Binary(t), releaseBinary(t, "19dd4a1a")
+	master := newServer(t, t.TempDir()).start(current)
+	slave := newSlave(t, t.TempDir(), master).start(old)
+	awaitFormat(t, 4, master, slave)
+	h := half{t: t, conn: harness.MustDial(t, master.Addr)}
+	defer h.conn.Close()
+	h.set("q/group=g/group_limit=8/delay=1h", "delayed")
+	for i := range jobs {
+		h.set(fmt.Sprint("q/group=g/group_limit=8/key=", i), strconv.Itoa(i))
+		if i == jobs/2 {
+			awaitSameRecords(t, master, slave)
+			slave.stop(syscall.SIGTERM)
+			slave.start(old)
+		}
+	}
+	out := mustRun(t, current, "move", "q", "q", "-group-limit", "1", "-yes", "-admin", master.HTTP)
+	if want := "601 live messages in q changed to group_limit=1"; !strings.Contains(out, want) {
+		t.Fatalf("got %q, want %q", out, want)
+	}
+	awaitSameRecords(t, master, slave)
+	master.stop(syscall.SIGTERM)
+	mustRun(t, old, "promote", "-force", "-admin", slave.HTTP)
+
+	slave.shows("queues/q/messages?state=delayed", `"group_limit":"1"`)
+	h.conn = harness.MustDial(t, slave.Addr)
+	defer h.conn.Close()
+	h.add("q/key=0", "again", "NOT_STORED")
+	for i := range jobs {
+		h.reserve("q", strconv.Itoa(i))
+		h.misses("q")
+		h.delete("q", "DELETED")
+	}
+}
