@@ -214,17 +214,14 @@ func (r *actionRun) passes(resumed bool) (err error) {
 	}
 }
 
-// endRound reports whether live messages remain for another round. Those that workers have finished no longer count.
+// endRound reports whether messages remain for another round. Those that workers have taken out of the selected states no longer count.
 func (r *actionRun) endRound() (again bool, err error) {
-	if !r.mv.filter.Live {
-		return false, nil
-	}
 	left, err := r.s.count(r.ctx, &r.mv.selection, nil)
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return false, err
 	}
 	r.Total = r.Done + left
-	return left > 0 && r.Pass+1 < liveRounds*passesPerRound, nil
+	return left > 0 && r.Pass+1 < maxRounds*passesPerRound, nil
 }
 
 // steps moves the remaining messages of one pass.

@@ -79,7 +79,7 @@ type Action struct {
 	ActionRequest
 	Done   int64 // moved or deleted
 	Left   int64 // to be done
-	Failed int64 // were chosen and are somewhere else by now, have changed, or can't be read; with Filter.Live, those that remain to be done
+	Failed int64 // were chosen and are somewhere else by now, have changed, or can't be read; with Filter.Live or AndDelayed, those that remain to be done
 	Ended  bool
 	Error  string // why it ended early
 

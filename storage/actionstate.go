@@ -108,11 +108,11 @@ const (
 	passCameDue // ready messages again
 	passesPerRound
 
-	liveRounds = 5 // at most. A job that fails or comes due between the passes escapes a round
+	maxRounds = 5 // a job that fails or comes due between the passes escapes a round
 )
 
 func (p *actionProgress) addDone(n int64) {
-	if p.Done += n; p.Pass == passDelayed {
+	if p.Done += n; p.Pass%passesPerRound == passDelayed {
 		p.DoneDelayed += n
 	}
 }

@@ -190,6 +190,20 @@ func TestDeleteOfGroupThatComesDue(t *testing.T) {
 	})
 }
 
+func TestDeleteOfWaitingFollowsRetries(t *testing.T) {
+	withKeys(t, func(k *keyTest) {
+		k.setOld("abcd")
+		k.ok(k.c.Commit())
+		id := k.startSlowly(storage.ActionRequest{Do: storage.Delete, Expect: 4, Filter: storage.MessageFilter{AndDelayed: true}})
+		k.ok(k.c.Ack(q, k.lease()), k.c.Fail(q, k.lease(), storage.Failure{How: storage.ByDelay, Delay: 24 * time.Hour}))
+		k.sleep(time.Hour)
+		if a, _ := k.s.ActionByID(id); !a.Ended || a.Done != 3 || a.Failed != 0 {
+			k.Errorf("got %+v, want three deleted and none failed", a)
+		}
+		wantCounts(k.T, k.s, "q", 0, 0, 0)
+	})
+}
+
 func TestDeleteOfDelayedSparesUpdateThatFails(t *testing.T) {
 	withKeys(t, func(k *keyTest) {
 		k.setLater("a", "old-a", time.Second)

@@ -57,9 +57,10 @@ func newSelection(name string, state MessageState, f MessageFilter) selection {
 
 func (sel *selection) waits() bool { return sel.state == Ready || sel.state == Delayed }
 
-// arrival orders waiting messages by when they were enqueued, redriven or sent to the back. A message stays live when it goes to the back.
+// arrival orders waiting messages by when they were enqueued, redriven or sent to the back. A selection of several states follows a
+// message through its retries.
 func (sel *selection) arrival(row *queue.Row) uint64 {
-	if sel.filter.Live {
+	if sel.spansStates() {
 		return row.Stamp()
 	}
 	return max(row.Stamp(), row.Position())

@@ -211,7 +211,7 @@ func (b *actionBody) shortfall(queue string, action apitypes.Action) (err error)
 	switch {
 	case action.Error != "":
 		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s; %d %s still %s", action.Error, action.Left, cli.Plural(int(action.Left), "message"), b.State))
-	case b.State == apitypes.Live && action.Failed > 0:
+	case (b.State == apitypes.Live || b.State == apitypes.Waiting) && action.Failed > 0:
 		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%d %s %w while workers were retrying them; pause the queue and run the command again",
 			action.Failed, cli.Plural(int(action.Failed), "message"), errSkipped))
 	case others > 0 && !b.inPlace():
