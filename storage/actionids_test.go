@@ -17,6 +17,7 @@ func TestOlderMastersResumeOnlyActionsThatTheyKnow(t *testing.T) {
 		"all":         {known: true},
 		"none":        {request: ActionRequest{Filter: MessageFilter{IDs: []uint64{}}}, known: true},
 		"some":        {request: ActionRequest{Filter: some}, known: true},
+		"by time":     {request: ActionRequest{SelectedMS: 1}},
 		"spared":      {spared: map[uint64]bool{7: true}},
 		"group limit": {request: ActionRequest{Filter: some, GroupLimit: 1}},
 	} {

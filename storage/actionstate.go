@@ -61,11 +61,12 @@ func decodeRequest(value []byte) (ActionRequest, error) {
 type storedIDs struct{ Selected, Spared []uint64 }
 
 // encodeIDs returns a plain list if every release can carry out r. Otherwise it returns a storedIDs, which makes an older master end the
-// action with an error, instead of deleting spared jobs or ignoring the group limit.
+// action with an error, instead of taking unconfirmed or spared jobs, or ignoring the group limit.
 func encodeIDs(r *ActionRequest, spared map[uint64]bool) []byte {
 	selected := slices.DeleteFunc(slices.Clone(r.Filter.IDs), func(id uint64) bool { return spared[id] })
 	var ids any = selected
-	if selected == nil && len(spared) > 0 || r.GroupLimit != 0 {
+	byTime := r.SelectedMS != 0 && r.State <= Delayed
+	if selected == nil && (byTime || len(spared) > 0) || r.GroupLimit != 0 {
 		ids = storedIDs{selected, slices.Sorted(maps.Keys(spared))}
 	}
 	value, _ := json.Marshal(ids) // numbers cannot fail

@@ -98,6 +98,13 @@ func purgeGroup(ctx context.Context, r *remote.Server, queue string, group *stri
 		return body.run(ctx, r, queue, ask, asJSON, stdout, stderr)
 	}
 	err := purge(apitypes.Waiting)
+	if err == nil {
+		live := actionBody{Do: "delete", State: apitypes.Live}
+		live.Filter.Group = group
+		if n, _ := live.count(ctx, r, queue); n > 0 { // the purge has succeeded even if this count fails
+			fmt.Fprintf(stderr, "the group still has %d %s: running, just retried or newly enqueued\n", n, cli.Plural(int(n), "message"))
+		}
+	}
 	if !unknownState(err) {
 		return err
 	}

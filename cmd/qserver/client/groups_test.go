@@ -57,3 +57,11 @@ func TestMoveOfGroupReportsWhatStays(t *testing.T) {
 		}
 	}
 }
+
+func TestGroupPurgeReportsWhatRemains(t *testing.T) {
+	answers := map[string]json.RawMessage{"GET /api/v1/queues/hooks/count?group=a+b&state=live&select=true": []byte(`{"count": 2}`)}
+	got := runWithAnswers(t, answers, "purge", "hooks", "-group", "a b", "-yes")
+	if !strings.Contains(got, "the group still has 2 messages") || strings.Contains(got, "exit code") {
+		t.Errorf("got %q", got)
+	}
+}
