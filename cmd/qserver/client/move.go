@@ -3,6 +3,7 @@ package client
 import (
 	"cmp"
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -10,6 +11,7 @@ import (
 	"os"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 )
 
@@ -93,7 +95,8 @@ func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	queue, body := operands[0], actionBody{Do: "purge"}
 	live := actionBody{Do: "delete", State: apitypes.Live}
 	if !*yes {
-		if _, err := live.count(ctx, r, queue); err != nil && !unknownState(err) {
+		_, err := live.count(ctx, r, queue)
+		if _, refused := errors.AsType[*remote.RefusedError](err); err != nil && !refused {
 			return err
 		}
 		var q apitypes.Queue
@@ -104,7 +107,7 @@ func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 		if err := cli.Confirm(what, os.Stdin, stderr); err != nil {
 			return err
 		}
-		if body.Selection = live.Selection; body.Selection == "" { // an older server
+		if body.Selection = live.Selection; body.Selection == "" { // an older server, or one that shows this user no messages
 			body.Expect = &q.Items
 		}
 	}
