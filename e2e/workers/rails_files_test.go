@@ -23,30 +23,6 @@ func fugit(t *testing.T) string {
 	return "RUBYLIB=" + dir
 }
 
-// TestRailsFiles covers the configuration files and declarations of Solid Queue and Sidekiq.
-func TestRailsFiles(t *testing.T) {
-	t.Parallel()
-	for _, env := range railsEnvironments {
-		t.Run(string(env), func(t *testing.T) {
-			t.Parallel()
-			dir := t.TempDir()
-			ca := harness.NewAuthority(t, dir, "ca")
-			cert, key := ca.Issue(t, dir, "node", 2)
-			users := filepath.Join(dir, "users")
-			harness.WriteAccounts(t, users, "ann", annPassword, "bob", "s3cret")
-			harness.MustRun(t, "passwd", "-rights", "put,take,see=* manage=open", users, "bob")
-			secure := harness.StartProgram(t, harness.Binary(t), "-sync", "never",
-				"-auth-file", users, "-tls-cert", cert, "-tls-key", key, "-tls-ports", "both")
-			s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
-
-			cmd := rubyCommand(t, env, patientURL(s.Addr), "ruby", "rails_files_test.rb")
-			cmd.Env = append(cmd.Env, "TEST_HTTP="+s.HTTP, "QSERVER_ADMIN="+s.HTTP, "TEST_UNUSED="+harness.FreeAddress(t),
-				"TEST_SECURE_URL="+patientURL(withLogin("ann", annPassword, secure.Addr))+"&ca="+ca.File, "TEST_SECURE_HTTP="+secure.HTTP, fugit(t))
-			runMinitest(t, cmd)
-		})
-	}
-}
-
 // TestRailsMigration follows docs/rails-migration.md, with the page's script for Sidekiq.
 func TestRailsMigration(t *testing.T) {
 	t.Parallel()

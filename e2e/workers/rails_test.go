@@ -3,52 +3,74 @@
 package workers
 
 import (
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"testing"
 
 	"qserver/internal/harness"
 )
 
-// TestRails runs the Minitest suites in testdata/ruby in the generated application.
+const rubyPackage = "../../clients/ruby"
+
+// TestRails runs workers and web servers in the generated application.
 func TestRails(t *testing.T) {
 	t.Parallel()
-	suites := map[string][]string{
-		"active job":  {"bin/rails", "runner", "../active_job_test.rb"},
-		"format 3":    {"bin/rails", "runner", "../old_format_test.rb"},
-		"application": {"ruby", "../application_test.rb"},
-	}
 	for _, env := range railsEnvironments {
-		for name, argv := range suites {
-			t.Run(string(env)+"/"+name, func(t *testing.T) {
-				t.Parallel()
-				flags := []string{"-sync", "never"}
-				if name == "format 3" {
-					flags = append(flags, "-max-format", "3")
-				}
-				s := harness.StartProgram(t, harness.Binary(t), flags...)
-				cmd := railsCommand(t, env, patientURL(s.Addr), argv[0], argv[1:]...)
-				cmd.Env = append(cmd.Env, "TEST_HTTP="+s.HTTP, "DATABASE_URL=sqlite3:"+filepath.Join(t.TempDir(), "shop.db"))
-				runMinitest(t, cmd)
-			})
+		t.Run(string(env), func(t *testing.T) {
+			t.Parallel()
+			s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
+			cmd := railsCommand(t, env, patientURL(s.Addr), "ruby", "../application_test.rb")
+			cmd.Env = append(cmd.Env, "TEST_HTTP="+s.HTTP, "DATABASE_URL=sqlite3:"+filepath.Join(t.TempDir(), "shop.db"))
+			runMinitest(t, cmd)
+		})
+	}
+}
+
+// TestRubyPackage runs the gem's own tests. Those that boot Rails run with each version of it.
+func TestRubyPackage(t *testing.T) {
+	t.Parallel()
+	files, _ := filepath.Glob(rubyPackage + "/test/*_test.rb")
+	if len(files) == 0 {
+		t.Fatal("the gem has no tests")
+	}
+	for _, file := range files {
+		source, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		name := strings.TrimSuffix(filepath.Base(file), "_test.rb")
+		for _, env := range railsEnvironments {
+			if name != "client" && (env == harness.Stable || strings.Contains(string(source), "small_application")) {
+				t.Run(string(env)+"/"+name, func(t *testing.T) {
+					t.Parallel()
+					rakeTest(t, env, name, fugit(t))
+				})
+			}
 		}
 	}
 }
 
-func TestRubyURLs(t *testing.T) {
+// TestRubyClient also runs in the source trees of releases, which may keep the suite in testdata.
+func TestRubyClient(t *testing.T) {
 	t.Parallel()
-	runMinitest(t, rubyCommand(t, harness.Stable, "", "ruby", "url_test.rb"))
+	if _, err := os.Stat("testdata/ruby/client_test.rb"); err != nil {
+		rakeTest(t, harness.Stable, "client")
+		return
+	}
+	s := harness.StartProgram(t, harness.Binary(t), "-sync", "never", "-allow-flush-all")
+	cmd := rubyCommand(t, harness.Stable, patientURL(s.Addr), "ruby", "client_test.rb")
+	cmd.Env = append(cmd.Env, "TEST_HTTP="+s.HTTP)
+	runMinitest(t, cmd)
 }
 
-func TestRubyClient(t *testing.T) { runRubySuite(t, "client_test.rb") }
-func TestRubyWorker(t *testing.T) { runRubySuite(t, "worker_test.rb") }
-
-func runRubySuite(t *testing.T, file string) {
-	t.Parallel()
-	s := harness.StartProgram(t, harness.Binary(t), "-sync", "never", "-allow-flush-all")
-	cmd := rubyCommand(t, harness.Stable, patientURL(s.Addr), "ruby", file)
-	cmd.Env = append(cmd.Env, "TEST_HTTP="+s.HTTP)
+func rakeTest(t *testing.T, env harness.Environment, name string, variables ...string) {
+	t.Helper()
+	argv := env.Argv(t, "rake", "test", "TEST=test/"+name+"_test.rb", "QSERVER_BIN="+harness.Binary(t))
+	cmd := exec.Command(argv[0], argv[1:]...)
+	cmd.Dir, cmd.Env = rubyPackage, append(harness.Environ(), variables...)
 	runMinitest(t, cmd)
 }
 
@@ -60,7 +82,7 @@ func runMinitest(t *testing.T, cmd *exec.Cmd) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd.Env = append(cmd.Env, "TEST_SCRIPTS="+root+"/scripts/clients", "TEST_URLS="+root+"/clients/testdata/urls.json")
+	cmd.Env = append(cmd.Env, "TEST_SCRIPTS="+root+"/scripts/clients", "TEST_HELPERS="+root+"/clients/ruby/test")
 	if out, err := cmd.CombinedOutput(); err != nil || !minitestPassed.Match(out) {
 		t.Errorf("%v\n%s", err, out)
 	} else {

@@ -1,5 +1,5 @@
 # Workers and web servers, each in its own copy of the generated application, which is the working directory.
-require_relative "support"
+require "#{ENV.fetch("TEST_HELPERS")}/support"
 require "fileutils"
 require "tmpdir"
 

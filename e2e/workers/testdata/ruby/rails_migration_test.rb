@@ -1,5 +1,5 @@
 # Applications that move to qserver, as separate processes. TEST_MOVE is the manual's script for Sidekiq's jobs.
-require_relative "support"
+require "#{ENV.fetch("TEST_HELPERS")}/support"
 require "fileutils"
 require "time"
 require "tmpdir"
@@ -7,6 +7,7 @@ require "tmpdir"
 class MigrationTest < Minitest::Test
   include Support
   WORKER = [File.expand_path("gems/bin/qserver-worker"), "config/environment.rb"].freeze
+  APPLICATION = "#{ENV.fetch("TEST_HELPERS")}/small_application".freeze
   JOBS = <<~'RUBY'.freeze
     $stdout.sync = true
     class PrintJob < ActiveJob::Base
@@ -20,7 +21,7 @@ class MigrationTest < Minitest::Test
     @dir = Dir.mktmpdir
     FileUtils.mkdir("#{@dir}/config")
     write("config/application.rb", "") # Sidekiq recognizes a Rails application by this file
-    write("config/environment.rb", "require #{File.expand_path("small_application").inspect}\n#{JOBS}")
+    write("config/environment.rb", "require #{APPLICATION.inspect}\n#{JOBS}")
     write("out", "")
   end
 
@@ -96,7 +97,7 @@ class MigrationTest < Minitest::Test
   def test_capsules_and_default_options_of_sidekiq
     write("config/sidekiq.yml", ":queues: [#{queue}]\n:capsules: { serial: { concurrency: 1, queues: [ledger] } }\n")
     write("config/environment.rb", <<~RUBY)
-      require #{File.expand_path("small_application").inspect}
+      require #{APPLICATION.inspect}
       $stdout.sync = true
       Sidekiq.default_job_options = { retry: 0 }
       class BrokenJob < ActiveJob::Base

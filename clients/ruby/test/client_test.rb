@@ -1,9 +1,12 @@
-# The client and the worker, with every call checked against the installed gem's signatures.
+# The client and the worker, with every call checked against the gem's signatures. It also runs against older servers.
+require_relative "test_helper"
 ENV["RBS_TEST_TARGET"] = "Qserver::*"
-ENV["RBS_TEST_OPT"] = "-ropenssl -roptparse -I #{Gem::Specification.find_by_name("qserver").gem_dir}/sig"
+ENV["RBS_TEST_OPT"] = "-ropenssl -roptparse -I #{__dir__}/../sig"
 ENV["RBS_TEST_LOGLEVEL"] = "error"
 require "rbs/test/setup"
 require_relative "support"
+
+TestServer.start("-allow-flush-all")
 
 class ClientTest < Minitest::Test
   include Support
@@ -110,5 +113,3 @@ class ClientTest < Minitest::Test
     assert_equal({ dead: 1 }, counts)
   end
 end
-
-exit Minitest.run(ARGV)

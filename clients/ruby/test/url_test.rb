@@ -1,9 +1,9 @@
-# The URL parser against the vectors in TEST_URLS.
-require "minitest/autorun"
+# The URL parser against the vectors that all client packages share.
+require_relative "test_helper"
 require "qserver"
 
 class URLTest < Minitest::Test
-  VECTORS = JSON.parse(File.read(ENV.fetch("TEST_URLS")), symbolize_names: true)
+  VECTORS = JSON.parse(File.read("#{__dir__}/../../testdata/urls.json"), symbolize_names: true)
 
   VECTORS.fetch(:valid).each do |vector|
     define_method("test_valid #{vector[:url]}") do

@@ -1,8 +1,11 @@
 # What client_test.rb cannot cover, because that also runs against older servers.
+require_relative "test_helper"
 require_relative "support"
 require "active_support"
 require "active_support/ordered_options"
 require "logger"
+
+TestServer.start
 
 class WorkerTest < Minitest::Test
   include Support
@@ -109,5 +112,3 @@ class WorkerTest < Minitest::Test
     assert_operator times.last - times.first, :>=, 0.2
   end
 end
-
-exit Minitest.run(ARGV)

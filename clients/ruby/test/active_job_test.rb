@@ -1,11 +1,15 @@
-# The adapter and an embedded worker. Run it in the generated application with bin/rails runner.
+# The adapter and an embedded worker.
+require_relative "test_helper"
+TestServer.start
+ENV["TEST_DATABASE"] = "#{SCRATCH}/shop.db"
+require_relative "small_application"
 require_relative "support"
 require "qserver/active_job_worker"
 
 ActiveRecord::Base.with_connection { |connection| connection.create_table(:orders) }
 class Order < ActiveRecord::Base; end
 
-class ProbeJob < ApplicationJob
+class ProbeJob < ActiveJob::Base
   class Transient < StandardError; end
   class Handled < StandardError; end
   class Obsolete < StandardError; end
@@ -359,5 +363,3 @@ class ActiveJobTest < Minitest::Test
     assert_equal before + difference, Order.count
   end
 end
-
-exit Minitest.run(ARGV)

@@ -1,4 +1,4 @@
-# Helpers of the Rails suites. QSERVER_URL and TEST_HTTP are the addresses of a scratch server.
+# Helpers for tests with a server. QSERVER_URL and TEST_HTTP are the addresses of a scratch server.
 require "json"
 require "minitest"
 require "net/http"

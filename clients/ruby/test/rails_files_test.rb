@@ -1,6 +1,6 @@
-# The files and declarations of Solid Queue and Sidekiq, without those gems. TEST_SECURE_URL and TEST_SECURE_HTTP are a second
-# server's, with TLS and users; nothing listens at TEST_UNUSED.
-ENV["RAILS_ENV"] = "production"
+# The files and declarations of Solid Queue and Sidekiq, without those gems.
+require_relative "test_helper"
+TestServer.start
 require_relative "small_application"
 require_relative "support"
 require "fugit"
@@ -8,7 +8,6 @@ require "minitest/mock"
 require "qserver/active_job_worker"
 require "qserver/recurring"
 require "qserver/worker_config"
-require "tmpdir"
 
 class ReportJob < ActiveJob::Base
   cattr_accessor :runs
@@ -206,6 +205,21 @@ class RecurringTest < FilesCase
   def start = Qserver::Recurring.prepare(queues: ["*"], &log).start
   def trigger(*keys) = keys.each { |key| api("POST", "cron/shop:production:#{key}/run") }
 
+  # A port that is bound, so that no other program takes it, but refuses connections.
+  def unused_address = (@unused ||= Socket.new(:INET, :STREAM).tap { _1.bind(Addrinfo.tcp("127.0.0.1", 0)) }).local_address.inspect_sockaddr
+
+  # Starts a server with TLS and users, and returns its URL and HTTP address.
+  def secure_server
+    cert, key, users = %w[cert key users].map { |file| "#{SCRATCH}/#{file}" }
+    system(*%W[openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1
+               -out #{cert} -keyout #{key}], err: File::NULL, exception: true)
+    { "ann" => "all=*", "bob" => "put,take,see=* manage=open" }.each do |user, rights|
+      IO.popen([TestServer::PROGRAM, "passwd", "-rights", rights, users, user], "w", %i[out err] => File::NULL) { _1.puts("s3cret") }
+    end
+    server = TestServer.new(*%W[-auth-file #{users} -tls-cert #{cert} -tls-key #{key} -tls-ports both])
+    ["#{server.url.sub("//", "//ann:s3cret@")}&ca=#{cert}", server.http]
+  end
+
   def test_each_run_is_a_new_job
     update(report: task(args: [7, { format: "short" }], priority: 2000), named: task(args: "one", kwargs: { format: "long" }))
     started = Time.now
@@ -304,7 +318,7 @@ class RecurringTest < FilesCase
   end
 
   def test_generated_file_needs_no_http_port
-    ENV["QSERVER_ADMIN"] = ENV.fetch("TEST_UNUSED")
+    ENV["QSERVER_ADMIN"] = unused_address
     define(clear: CLEANUP)
     start.join
     assert_empty @lines
@@ -336,31 +350,31 @@ class RecurringTest < FilesCase
   end
 
   def test_unreachable_port_is_retried
-    CONFIG.admin = ENV.fetch("TEST_UNUSED")
+    CONFIG.admin = unused_address
     define(report: task)
     thread = start
     await("the error") { @lines.join.include?("NOT updated (retrying)") }
-    CONFIG.admin = "#{ENV.fetch("TEST_UNUSED")}, http://#{ENV.fetch("TEST_HTTP")}/"
+    CONFIG.admin = "#{unused_address}, http://#{ENV.fetch("TEST_HTTP")}/"
     thread.join
     assert_equal ["shop:production:report"], stored.keys
     assert_equal "the server's recurring jobs are now up to date", @lines.last
   end
 
   def test_tls_and_permissions
-    CONFIG.admin = ENV.fetch("TEST_SECURE_HTTP")
-    connect(ENV.fetch("TEST_SECURE_URL"), user: "bob", password: "s3cret")
+    url, CONFIG.admin = secure_server
+    connect(url, user: "bob", password: "s3cret")
     define(closed: task, open: task(queue: "open"))
     start.join
     assert_match(/open is scheduled.*NOT updated \(fix .*shop:production:closed: .*manage/m, @lines.join)
 
-    connect(ENV.fetch("TEST_SECURE_URL"))
+    connect(url)
     start.join
-    connect(ENV.fetch("TEST_SECURE_URL"), user: "bob", password: "s3cret")
+    connect(url, user: "bob", password: "s3cret")
     @lines.clear
     start.join
     assert_empty @lines
 
-    connect(ENV.fetch("TEST_SECURE_URL"), password: "wrong")
+    connect(url, password: "wrong")
     assert_refused("the login is that of the qserver URL", Qserver::AuthenticationError) { update }
     CONFIG.admin = ENV.fetch("TEST_HTTP")
     assert_refused("start QSERVER_ADMIN with http://", Qserver::UnavailableError) { update }
@@ -440,5 +454,3 @@ class DeclarationsTest < FilesCase
     assert_refused("expected :qserver or :solid_queue") { enqueue_priorities }
   end
 end
-
-exit Minitest.run(ARGV)

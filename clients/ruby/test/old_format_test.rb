@@ -1,13 +1,16 @@
-# The adapter with a server that has no groups yet. Run it in the generated application with bin/rails runner.
+# The adapter with a server that has no groups yet.
+require_relative "test_helper"
+TestServer.start("-max-format", "3")
+require_relative "small_application"
 require_relative "support"
 
-class PlainJob < ApplicationJob; end
+class PlainJob < ActiveJob::Base; end
 
-class LimitedJob < ApplicationJob
+class LimitedJob < ActiveJob::Base
   limits_concurrency key: :sync, on_conflict: :discard
 end
 
-class TenantJob < ApplicationJob
+class TenantJob < ActiveJob::Base
   def qserver_group = "tenant"
 end
 
@@ -34,5 +37,3 @@ class OldFormatTest < Minitest::Test
     end
   end
 end
-
-exit Minitest.run(ARGV)
