@@ -20,7 +20,7 @@ type scenario struct {
 func isFramework(s subject) bool { return s.framework }
 func isLanguage(s subject) bool  { return !s.framework }
 
-var scenarios = []scenario{
+var scenarios = append([]scenario{
 	{name: "ack after the job", run: (*trial).ackAfterJob},
 	{name: "failure reasons", run: (*trial).failureReasons},
 	{name: "failing jobs", run: (*trial).failingJobs},
@@ -38,6 +38,7 @@ var scenarios = []scenario{
 	{name: "SIGTERM to the group", run: func(c *trial) { c.stopInJob(true) }, needs: groupSignal},
 	{name: "SIGTERM in a get", run: (*trial).stopInGet},
 	{name: "SIGKILL", run: (*trial).killInJob},
+	{name: "part: a job signals itself", run: (*trial).signalInJob, only: runsTransport},
 
 	{name: "restart", run: (*trial).serverRestart, only: runsTransport},
 	{name: "no leader", run: (*trial).noLeader, only: runsTransport},
@@ -73,7 +74,7 @@ var scenarios = []scenario{
 
 	{name: "prefixed worker", run: (*trial).prefixedWorker, only: runsTransport},
 	{name: "prefixed names", run: (*trial).prefixedNames, only: isLanguage},
-}
+}, partScenarios()...)
 
 func TestConformance(t *testing.T) {
 	t.Parallel()

@@ -15,9 +15,10 @@
 //
 // The prefixes are:
 //
-//	"wait "  block the thread, in sleeps of 50 ms, until the file named by the rest exists; raise if a sleep ends early
-//	"fail "  raise an error whose message is the rest
-//	"exit"   exit with status 0 in the language's usual way
+//	"wait "    block the thread, in sleeps of 50 ms, until the file named by the rest exists; raise if a sleep ends early
+//	"fail "    raise an error whose message is the rest
+//	"signal "  append "signal REST PID\n", and send the signal whose number is the rest to the handler's own process
+//	"exit"     exit with status 0 in the language's usual way
 //
 // # Producer
 //

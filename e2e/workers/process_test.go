@@ -9,6 +9,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 
@@ -126,6 +128,62 @@ func (c *trial) wantOrder(jobs ...string) {
 	for i, job := range jobs {
 		if len(started) != len(jobs) || !strings.HasPrefix(started[i], jobHash(job)) {
 			c.Fatalf("%d jobs started, want %d with %.20q at position %d", len(started), len(jobs), job, i)
+		}
+	}
+}
+
+// procFile returns a file of a process in /proc, or "" if the process has ended.
+func procFile(pid int, name string) string {
+	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/%s", pid, name))
+	return string(text)
+}
+
+// parts lists the worker's other processes. It finds none on a system without /proc.
+func (w *workerProcess) parts() []int {
+	parts := descendants(w.Pid)
+	family := append([]int{w.Pid}, parts...)
+	entries, _ := os.ReadDir("/proc")
+	for _, entry := range entries { // a helper that was forked twice has another parent
+		pid, err := strconv.Atoi(entry.Name())
+		title := procFile(pid, "cmdline")
+		if err != nil || title == "" || slices.Contains(family, pid) {
+			continue
+		}
+		var owner int
+		fmt.Sscanf(title, "qserver lease keeper of %d", &owner)
+		if group, _ := syscall.Getpgid(pid); group == w.Pid || slices.Contains(family, owner) {
+			parts = append(parts, pid)
+		}
+	}
+	return parts
+}
+
+func descendants(pid int) (all []int) {
+	threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", pid))
+	for _, thread := range threads {
+		for field := range strings.FieldsSeq(procFile(pid, "task/"+thread.Name()+"/children")) {
+			if child, err := strconv.Atoi(field); err == nil {
+				all = append(append(all, child), descendants(child)...)
+			}
+		}
+	}
+	return all
+}
+
+// signalDescendant sends SIGKILL or SIGSTOP, and gives it time to take effect. The process does not outlive the test.
+func (c *trial) signalDescendant(pid int, signal syscall.Signal) {
+	process, err := os.FindProcess(pid) // unlike the ID, this cannot come to mean another process
+	c.must(err)
+	c.Cleanup(func() { process.Kill() })
+	process.Signal(signal)
+	c.settle()
+}
+
+// killAll ends the worker and its descendants, including those in other process groups.
+func (w *workerProcess) killAll() {
+	if w.Running() {
+		for _, pid := range append([]int{-w.Pid}, w.parts()...) {
+			syscall.Kill(pid, syscall.SIGKILL)
 		}
 	}
 }

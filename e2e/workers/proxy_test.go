@@ -3,6 +3,8 @@
 package workers
 
 import (
+	"context"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -15,7 +17,7 @@ type faultProxy struct {
 	address  string
 	accepted atomic.Int64
 	target   atomic.Value // string
-	clients  sync.Map     // of *net.TCPConn
+	clients  sync.Map     // from *net.TCPConn to the function that stalls it
 }
 
 // proxyFilter sees each chunk before it is forwarded. It may block, or return false to break the connection instead.
@@ -43,13 +45,16 @@ func (c *trial) proxyOn(l net.Listener, filter proxyFilter) *faultProxy {
 }
 
 func (p *faultProxy) relay(client net.Conn, filter proxyFilter) {
-	p.clients.Store(client, nil)
+	stalled, stall := context.WithCancel(context.Background())
+	defer stall()
+	p.clients.Store(client, stall)
 	defer p.clients.Delete(client)
 	defer client.Close()
 	server, err := net.Dial("tcp", p.target.Load().(string))
 	if err != nil {
 		return
 	}
+	context.AfterFunc(stalled, func() { server.Close() })
 	forward := func(from, to net.Conn) {
 		defer server.Close()
 		for b := make([]byte, 64<<10); ; {
@@ -62,6 +67,9 @@ func (p *faultProxy) relay(client net.Conn, filter proxyFilter) {
 	}
 	go forward(client, server)
 	forward(server, client)
+	if stalled.Err() != nil {
+		io.Copy(io.Discard, client)
+	}
 }
 
 // redirect resets the open connections, and sends new ones to target.
@@ -70,5 +78,12 @@ func (p *faultProxy) redirect(target string) {
 	for client := range p.clients.Range {
 		client.(*net.TCPConn).SetLinger(0)
 		client.(*net.TCPConn).Close()
+	}
+}
+
+// stall silences the open connections, as a firewall does that has forgotten them. New ones work.
+func (p *faultProxy) stall() {
+	for _, stall := range p.clients.Range {
+		stall.(context.CancelFunc)()
 	}
 }

@@ -80,9 +80,15 @@ func (a *Authority) sign(t testing.TB, template *x509.Certificate, file string) 
 // Issue writes a certificate for this machine and its key, or replaces them, and returns their files.
 func (a *Authority) Issue(t testing.TB, dir, name string, serial int64) (certFile, keyFile string) {
 	t.Helper()
+	return a.IssueUntil(t, dir, name, serial, time.Now().Add(time.Hour))
+}
+
+// IssueUntil is like Issue, for a certificate that expires at the given time.
+func (a *Authority) IssueUntil(t testing.TB, dir, name string, serial int64, expiry time.Time) (certFile, keyFile string) {
+	t.Helper()
 	certFile, keyFile = filepath.Join(dir, name+".pem"), filepath.Join(dir, name+"-key.pem")
 	key, _ := a.sign(t, &x509.Certificate{
-		SerialNumber: big.NewInt(serial), Subject: pkix.Name{CommonName: name}, NotAfter: time.Now().Add(time.Hour),
+		SerialNumber: big.NewInt(serial), Subject: pkix.Name{CommonName: name}, NotAfter: expiry,
 		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, DNSNames: []string{"localhost"},
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 	}, certFile)

@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/signal"
 	"runtime"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -60,6 +61,11 @@ func handle(ctx context.Context, job *qserver.Job) error {
 				return ctx.Err()
 			}
 		}
+	case action == "signal":
+		number, err := strconv.Atoi(rest)
+		check(err)
+		fmt.Fprintln(file, action, rest, os.Getpid())
+		check(syscall.Kill(os.Getpid(), syscall.Signal(number)))
 	case action == "fail":
 		return errors.New(rest)
 	case strings.HasPrefix(action, "exit"):

@@ -12,6 +12,10 @@ exports.work = ({ body, queue, id, attempt, trace, error, group, key }) => {
     if (performance.now() - began < 45) throw new Error('the sleep ended early');
   }
   if (action === 'fail ') throw new Error(rest);
+  if (body.toString('utf8', 0, 7) === 'signal ') {
+    fs.appendFileSync(process.env.TEST_LOG, `${body} ${process.pid}\n`);
+    process.kill(process.pid, Number(body.subarray(7)));
+  }
   if (action.startsWith('exit')) process.exit(0);
   fs.appendFileSync(process.env.TEST_LOG, `end ${hash}\n`);
 };

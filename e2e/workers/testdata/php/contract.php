@@ -12,6 +12,10 @@ function runJob(string $body, string $details = ''): void
     if (str_starts_with($body, 'fail ')) {
         throw new RuntimeException(substr($body, 5));
     }
+    if (str_starts_with($body, 'signal ')) {
+        file_put_contents(getenv('TEST_LOG'), "$body " . getmypid() . "\n", FILE_APPEND);
+        posix_kill(getmypid(), (int) substr($body, 7));
+    }
     if (str_starts_with($body, 'exit')) {
         exit(0);
     }

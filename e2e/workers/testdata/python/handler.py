@@ -24,6 +24,9 @@ def perform(body, details=""):
             raise RuntimeError("the sleep ended early")
     if action == b"gil":
         ctypes.PyDLL(None).open(rest, os.O_RDONLY)
+    if action == b"signal":
+        log(f"{body.decode()} {os.getpid()}")
+        os.kill(os.getpid(), int(rest))
     if action == b"fail":
         raise RuntimeError(rest.decode())
     if body.startswith(b"exit"):

@@ -7,6 +7,10 @@ def act(body, details = nil)
   raise body[5..] if body.start_with?("fail ")
 
   exit if body.start_with?("exit")
+  if body.start_with?("signal ")
+    File.write(ENV.fetch("TEST_LOG"), "#{body} #{Process.pid}\n", mode: "a")
+    Process.kill(Integer(body[7..]), Process.pid)
+  end
   while body.start_with?("wait ") && !File.exist?(body[5..])
     started = Process.clock_gettime(Process::CLOCK_MONOTONIC)
     sleep 0.05
