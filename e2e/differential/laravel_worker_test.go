@@ -156,11 +156,9 @@ var laravelWorkerScenarios = []scenario{
 		want: []string{"job 1", "Process::stop sent 15", "proc_terminate sent 15", "backlog 1 x20", "0 left, 0 in failed_jobs"},
 	},
 	{
-		name:    "fork",
-		play:    laravelPlay(`dispatch(new Job('job', 'forkAndWait();'));`),
-		want:    []string{"job 1", "the child exited with 7", "no child is left", "backlog 1 x20", "0 left, 0 in failed_jobs"},
-		qserver: []string{"job 1", "the child exited with 7", "a child is left", "backlog 1 x20", "0 left, 0 in failed_jobs"},
-		limit:   "must wait for each child by its process ID",
+		name: "fork",
+		play: laravelPlay(`dispatch(new Job('job', 'forkAndWait();'));`),
+		want: []string{"job 1", "the child exited with 7", "no child is left", "backlog 1 x20", "0 left, 0 in failed_jobs"},
 	},
 	{
 		name: "queue:restart of an idle worker",

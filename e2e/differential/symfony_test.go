@@ -182,8 +182,8 @@ var symfonyScenarios = []scenario{
 		improvement: "a handler that always exits does not hold up the backlog",
 	},
 	{
-		name: "keepalive",
-		play: symfonyPlay(`$this->send(new Task('long', 'sleep(100); note("finished");')); $this->backlog();`, "async --keepalive=3 --limit=21"),
+		name: "keepalive", // Symfony leaves the next alarm pending, and it would kill a worker that exits slowly
+		play: symfonyPlay(`$this->send(new Task('long', 'sleep(100); pcntl_alarm(0); note("finished");')); $this->backlog();`, "async --keepalive=3 --limit=21"),
 		want: []string{"long", "finished", "backlog x20", "exit 0", symfonyEmpty},
 	},
 	{
@@ -192,11 +192,9 @@ var symfonyScenarios = []scenario{
 		want: []string{"job", "Process::stop sent 15", "proc_terminate sent 15", "backlog x20", "exit 0", symfonyEmpty},
 	},
 	{
-		name:    "fork",
-		play:    symfonyPlay(`$this->send(new Task('job', 'forkAndWait();')); $this->backlog();`, "async --limit=21"),
-		want:    []string{"job", "the child exited with 7", "no child is left", "backlog x20", "exit 0", symfonyEmpty},
-		qserver: []string{"job", "the child exited with 7", "a child is left", "backlog x20", "exit 0", symfonyEmpty},
-		limit:   "must wait for each child by its process ID",
+		name: "fork",
+		play: symfonyPlay(`$this->send(new Task('job', 'forkAndWait();')); $this->backlog();`, "async --limit=21"),
+		want: []string{"job", "the child exited with 7", "no child is left", "backlog x20", "exit 0", symfonyEmpty},
 	},
 	{
 		name: "server restart",

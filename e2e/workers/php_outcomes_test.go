@@ -4,25 +4,12 @@ package workers
 
 import (
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"qserver/internal/harness"
 )
-
-func TestPHPOutcomes(t *testing.T) {
-	t.Parallel()
-	s := harness.StartProgram(t, harness.Binary(t))
-	for _, name := range []string{"positions", "older server", "many queues", "unreachable", "stuck-init"} {
-		t.Run(name, func(t *testing.T) {
-			cmd := phpCommand(t, "client_test.php", name)
-			cmd.Env = append(cmd.Env, "QSERVER_URL=qserver://"+s.Addr+"?timeout=60")
-			if out := phpRun(t, cmd, 0); out != "" {
-				t.Error(out)
-			}
-		})
-	}
-}
 
 func TestPHPJobStopsItsChild(t *testing.T) {
 	t.Parallel()
@@ -67,5 +54,35 @@ func TestPHPInProcessJobDefersSignals(t *testing.T) {
 	}
 	if got := s.State(t, "jobs").Items; got != 0 {
 		t.Errorf("%d jobs were not acked", got)
+	}
+}
+
+// A retry needs another connection. Without it, Messenger cannot count the attempts, so the message would run for ever.
+func TestSymfonyExitsIfItCannotLogInForARetry(t *testing.T) {
+	s := subjects[slices.IndexFunc(subjects, func(s subject) bool { return s.name == "symfony-stable" })]
+	scenario{run: func(parent *trial) {
+		c := &faultTrial{trial: parent}
+		c.users = c.authFile()
+		c.serve("-auth-file", c.users)
+		w := c.work(workerOptions{url: patientURL(withLogin("bob", "s3cret", c.server.Addr)), retry: true})
+		c.warmUp()
+		c.changePassword()
+		w.stopping = true
+		c.put("jobs", "fail always")
+		c.await("the worker's exit", func() bool { return !w.Running() || c.events("start", "fail always") > 1 })
+		if w.Running() || w.Cmd.ProcessState.Success() || c.counts("jobs").Items != 1 {
+			c.Errorf("got %v and %d messages, want an error and the message", w.Cmd.ProcessState, c.counts("jobs").Items)
+		}
+	}}.test(t, s, newJobEncoder(t, s))
+}
+
+// The helper must not stay with a slave, because it may be unable to log in at the master later.
+func TestPHPHelperConnectsToTheMaster(t *testing.T) {
+	t.Parallel()
+	master := harness.StartProgram(t, harness.Binary(t))
+	slave := harness.StartProgram(t, harness.Binary(t), "-sid", "2", "-mhost", "127.0.0.1", "-mport", master.HTTPPort())
+	cmd := phpCommand(t, "-r", `require 'vendor/autoload.php'; (new Qserver\Client($argv[1]))->ping('jobs');`, slave.Addr+"?retry=0&timeout=60")
+	if out := phpRun(t, cmd, 255); !strings.Contains(out, "read-only") {
+		t.Error(out)
 	}
 }

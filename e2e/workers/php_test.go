@@ -60,19 +60,32 @@ func phpReasons(t *testing.T, s *harness.Process, queue, state string) (reasons 
 	return reasons
 }
 
+// TestPHPPackage runs the package's own tests.
+func TestPHPPackage(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "PHP Memcached (php-memcached on Debian)", "-r", "new Memcached;", "php")
+	phpUnit(t)
+}
+
+func phpUnit(t *testing.T, args ...string) {
+	cmd := exec.Command(harness.Need(t, "PHPUnit", "--atleast-version", "9.6", "phpunit"), args...)
+	cmd.Dir, cmd.Env = "../../clients/php", append(harness.Environ(), "QSERVER_BIN="+harness.Binary(t))
+	if out := phpRun(t, cmd, 0); !strings.Contains(out, "OK") {
+		t.Error(out)
+	}
+}
+
+// TestPHPClient is the part of those tests that TestAcrossReleases repeats. Releases up to 19dd4a1a have it in testdata.
 func TestPHPClient(t *testing.T) {
 	t.Parallel()
-	urls, err := filepath.Abs("../../clients/testdata/urls.json")
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := harness.StartProgram(t, harness.Binary(t), "-allow-flush-all", "-max-item-size", "512KiB")
-	for _, name := range []string{"urls", "prefix", "settling", "bulk", "fork", "init", "memcached"} {
+	for _, name := range []string{"settling", "bulk"} {
 		t.Run(name, func(t *testing.T) {
-			if name == "memcached" {
-				harness.Need(t, "PHP Memcached (php-memcached on Debian)", "-r", "new Memcached;", "php")
+			if _, err := os.Stat("testdata/php/client_test.php"); err != nil {
+				phpUnit(t, "--filter", "ClientTest::test"+name)
+				return
 			}
-			cmd := phpCommand(t, "client_test.php", name, urls)
+			s := harness.StartProgram(t, harness.Binary(t), "-allow-flush-all", "-max-item-size", "512KiB")
+			cmd := phpCommand(t, "client_test.php", name)
 			cmd.Env = append(cmd.Env, "QSERVER_URL=qserver://"+s.Addr+"?timeout=60")
 			if out := phpRun(t, cmd, 0); out != "" {
 				t.Error(out)

@@ -235,6 +235,19 @@ final class Client
         $this->session->greetWith($this->command('ms', $queue, ['setname'], body: $name));
     }
 
+    /**
+     * Connects to a host that can extend leases, or checks that connection. Only for a client that reserves nothing.
+     *
+     * @internal
+     */
+    public function ping(string $queue): void
+    {
+        if (!$this->session->hasGreeting()) { // it extends nothing, but a slave refuses it
+            $this->session->greetWith($this->command('mg', $queue, flags: 'T1'));
+        }
+        $this->session->call($this->command('mg', $queue, ['info'], 'v'));
+    }
+
     /** Closes the connection. The next call opens another. */
     public function close(): void
     {

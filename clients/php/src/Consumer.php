@@ -6,13 +6,16 @@ namespace Qserver;
 
 use Closure;
 use InvalidArgumentException;
+use Qserver\Exception\AuthenticationException;
 use Qserver\Exception\ConnectionException;
 use Qserver\Exception\QserverException;
 use Qserver\Exception\RefusedException;
 use Qserver\Internal\Clock;
+use Qserver\Internal\Command;
 use Qserver\Internal\KeeperProcess;
 use Qserver\Internal\Process;
 use Qserver\Internal\Reason;
+use Qserver\Internal\Socket;
 use Qserver\Internal\Watchdog;
 use Throwable;
 
@@ -25,13 +28,18 @@ use Throwable;
  */
 final class Consumer
 {
+    /** @var array<int, self> those that hold jobs, and must last until the shutdown. Others can be collected */
+    private static array $busy = [];
+    /** Lets the shutdown function run after the memory limit was reached. */
+    private static ?string $spareMemory = null;
+
     private readonly Client $client;
     /** @var Closure(string): mixed */
     private readonly Closure $log;
     /** @var Closure(): bool */
     private readonly Closure $stopping;
-    /** @var Closure(Job, string): mixed */
-    private Closure $onExit;
+    /** @var ?Closure(Job, string): mixed */
+    private ?Closure $onExit = null;
     /** @var array<Job> by receipt */
     private array $held = [];
     private ?KeeperProcess $keeper = null;
@@ -57,26 +65,37 @@ final class Consumer
         $this->client = new Client($client->url->withLimits($client->url->timeout, 0));
         $this->log = $log ?? error_log(...);
         $this->stopping = $stopping ?? static fn (): bool => false;
-        $this->onExit = $this->fail(...);
     }
 
     /**
      * Reserves a job, unless the worker is stopping when it arrives. In an outage, it pauses and returns null.
      *
      * @param string|list<string> $queues in priority order
-     * @throws RefusedException
+     * @throws RefusedException also if the helper process is refused, or a certificate on every host
      */
     public function reserve(string|array $queues, float $wait = 0): ?Job
     {
+        $first = Command::queueName(array_values((array) $queues)[0] ?? '');
         if ($this->pid !== getmypid()) {
-            $this->attachToProcess(((array) $queues)[0] ?? '');
+            $this->attachToProcess($first);
         }
+        $job = null;
         try {
-            $this->ensureKeeper();
+            $this->ensureKeeper($first);
             $job = $this->client->reserve($queues, $wait, $this->keeper === null ? 0 : $this->lease);
-        } catch (RefusedException $error) {
-            throw $error;
+            if ($job !== null && $wait > 0) {
+                $this->ensureKeeper($first);
+            }
         } catch (QserverException $error) {
+            if ($job !== null) {
+                $this->requeue($job);
+            }
+            if ($error instanceof RefusedException) {
+                throw $error;
+            }
+            if ($error->getCode() === Socket::BAD_CERTIFICATE) {
+                throw new AuthenticationException(($error->getPrevious() ?? $error)->getMessage());
+            }
             $this->pause('cannot reserve from ' . implode(', ', (array) $queues), $error);
             return null;
         }
@@ -85,6 +104,7 @@ final class Consumer
             return null;
         }
         $this->held[$job->receipt] = $job;
+        self::$busy[spl_object_id($this)] = $this;
         $this->keeper?->hold($job);
         if (($this->stopping)()) {
             $this->requeue($job);
@@ -144,6 +164,9 @@ final class Consumer
     {
         unset($this->held[$job->receipt]);
         $this->keeper?->forget($job);
+        if ($this->held === []) {
+            unset(self::$busy[spl_object_id($this)]);
+        }
     }
 
     /** @return list<Job> the jobs that are not settled yet */
@@ -166,7 +189,6 @@ final class Consumer
     public function close(): void
     {
         $this->client->close();
-        $this->keeper?->stop();
         $this->keeper = null;
     }
 
@@ -182,31 +204,42 @@ final class Consumer
         if (!Process::canFork()) {
             ($this->log)('ext-pcntl or ext-posix is missing: a broken connection will redeliver the running job');
         }
-        $spareMemory = str_repeat(' ', 1 << 16);
-        register_shutdown_function(function () use ($pid, &$spareMemory): void {
-            $spareMemory = null;
-            if ($pid !== getmypid()) {
-                return;
-            }
-            ini_set('memory_limit', '-1');
-            $reason = Reason::ofShutdown();
-            Signals::unblock();
-            foreach ($this->held as $job) {
-                ($this->onExit)($job, $reason);
-            }
-            $this->close();
-        });
+        if (self::$spareMemory === null) {
+            self::$spareMemory = str_repeat(' ', 1 << 16);
+            register_shutdown_function(self::settleAtShutdown(...));
+        }
     }
 
-    private function ensureKeeper(): void
+    private static function settleAtShutdown(): void
     {
-        if ($this->keeper?->isRunning() || !Process::canFork()) {
-            return;
+        self::$spareMemory = null;
+        foreach (self::$busy as $consumer) {
+            if ($consumer->pid !== getmypid()) {
+                continue;
+            }
+            ini_set('memory_limit', '-1');
+            $reason ??= Reason::ofShutdown();
+            Signals::unblock();
+            foreach ($consumer->held as $job) {
+                ($consumer->onExit ?? $consumer->fail(...))($job, $reason);
+            }
+            $consumer->close();
         }
-        $this->keeper = new KeeperProcess($this->client->url, $this->lease, $this->watchdog);
-        foreach ($this->held as $job) {
-            $this->keeper->hold($job);
+    }
+
+    /** Returns only if the helper process is running and connected. */
+    private function ensureKeeper(string $queue): void
+    {
+        if ($this->keeper?->isRunning() === false) {
+            $this->keeper = null;
+            ($this->log)('the helper process has ended, so starting another');
         }
+        if ($this->keeper === null && Process::canFork()) {
+            gc_collect_cycles(); // ends the helpers of discarded applications, as in a test suite
+            $this->keeper = new KeeperProcess($this->client->url, $this->lease, $this->watchdog);
+            array_map($this->keeper->hold(...), $this->held);
+        }
+        $this->keeper?->connect($queue);
     }
 
     /** @param Closure(): bool $request */
@@ -227,7 +260,7 @@ final class Consumer
     }
 
     /**
-     * Repeats a request until it is answered, or for one more lease once the worker is stopping.
+     * Repeats a request until it is answered, or for one more lease once the worker is stopping or a certificate is refused.
      *
      * @param Closure(): bool $request
      */
@@ -238,7 +271,7 @@ final class Consumer
                 return $request();
             } catch (ConnectionException $error) {
                 Signals::unblock(); // a framework may settle before the deferral ends
-                if (($this->stopping)()) {
+                if (($this->stopping)() || $error->getCode() === Socket::BAD_CERTIFICATE) {
                     $deadline = min($deadline, Clock::now() + $this->lease);
                 }
                 if (Clock::now() >= $deadline) {

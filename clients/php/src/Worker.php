@@ -21,6 +21,7 @@ final class Worker
     /** @var Closure(string): mixed */
     private readonly Closure $log;
     private bool $stopped = false;
+    private bool $ranJob = false;
 
     /**
      * @param list<string> $queues in priority order
@@ -76,9 +77,17 @@ final class Worker
     public function runWithFactory(Closure $factory): void
     {
         $name = $this->name ?? gethostname() . ':' . getmypid();
-        $work = fn (Closure $stopping, $lifeline) => $this->loop($factory(), $stopping, $name, $lifeline);
+        $work = function (Closure $stopping, $lifeline) use ($factory, $name): void {
+            $this->ranJob = false;
+            try {
+                $this->loop($factory(), $stopping, $name, $lifeline);
+            } catch (Throwable $error) { // unless a job has caused it, the next process meets it too, and ends the worker
+                $this->ranJob or throw $error;
+                ($this->log)('replacing worker process ' . getmypid() . ' after ' . Reason::of($error));
+            }
+        };
         $this->trapSignals();
-        (new Supervisor($work, $this->isStopped(...), $this->log))->run($this->concurrency);
+        (new Supervisor($work, $this->isStopped(...), $this->log, $this->lease))->run($this->concurrency);
     }
 
     /**
@@ -105,23 +114,28 @@ final class Worker
     {
         $watchdog = new Watchdog($this->timeout, $this->backoff, $lifeline);
         $consumer = new Consumer($this->client, $this->lease, $name, $this->log, $stopping, $watchdog);
-        $fail = function (Job $job, Throwable|string $reason) use ($consumer): void {
-            ($this->log)(Reason::of($reason) . "\n$job->queue: message $job->id failed in attempt $job->attempt");
+        $fail = function (Job $job, string $reason) use ($consumer): void {
+            ($this->log)("$reason\n$job->queue: message $job->id failed in attempt $job->attempt");
             $consumer->fail($job, $reason, backoff: $this->backoff);
         };
         $consumer->onExit($fail);
+        $pid = getmypid();
         while (!$stopping()) {
             $job = $consumer->reserve($this->queues, 1);
             if ($job === null) {
                 continue;
             }
+            [$this->ranJob, $error] = [true, null];
             try {
                 ReturnedWork::finish($handler($job));
-            } catch (Throwable $error) {
-                $fail($job, $error);
-                continue;
+            } catch (Throwable $thrown) {
+                $error = Reason::of($thrown);
             }
-            $consumer->ack($job);
+            if ($pid !== getmypid()) { // a child that the job forked must neither settle it nor become a worker
+                $error === null or ($this->log)($error);
+                exit($error === null ? 0 : 1);
+            }
+            $error === null ? $consumer->ack($job) : $fail($job, $error);
         }
         $consumer->close();
     }

@@ -15,6 +15,7 @@ use Qserver\Url;
 final class Connection
 {
     private const WRITE_SIZE = 1 << 18;
+    private const LINE_SIZE = 16384;
 
     /** The server has refused an option of a later release. */
     public bool $olderServer = false;
@@ -70,7 +71,9 @@ final class Connection
         $this->write($data);
         $wait = str_starts_with($data, 'set') ? 1 : 0; // a wrong password is answered a second late
         $this->setTimeout($this->timeout + $wait);
-        return $this->reply($this->line());
+        // In TLS 1.3, the first read reports that the server has refused the client's certificate.
+        $line = (string) Socket::attempt($this->host, fn () => fgets($this->stream, self::LINE_SIZE));
+        return str_ends_with($line, "\r\n") ? $this->reply($line) : throw $this->broken();
     }
 
     private function reply(string $line, string $value = ''): Reply
@@ -97,7 +100,7 @@ final class Connection
 
     private function line(): string
     {
-        $line = (string) @fgets($this->stream, 16384);
+        $line = (string) @fgets($this->stream, self::LINE_SIZE);
         return str_ends_with($line, "\r\n") ? $line : throw $this->broken();
     }
 

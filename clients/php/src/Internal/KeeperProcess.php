@@ -4,48 +4,81 @@ declare(strict_types=1);
 
 namespace Qserver\Internal;
 
+use Qserver\Exception\QserverException;
 use Qserver\Job;
 use Qserver\Url;
 
 /**
- * The worker's handle on the forked process that runs its LeaseKeeper.
+ * The worker's handle on the forked process that runs its LeaseKeeper. The process ends with this object.
  *
  * @internal
  */
 final class KeeperProcess
 {
-    private readonly int $pid;
-    /** @var resource */
+    private const WAIT_MICROSECONDS = 200_000;
+
+    private readonly int $worker;
+    /** 0 once the process has ended, since its ID may be reused. */
+    private int $pid = 0;
+    /** @var resource only the keeper has the other end, so end-of-file means that it has ended */
     private $channel;
+    private readonly bool $isChild;
+    private bool $connected = false;
     /** @var array<true> the jobs whose timeout is running, by receipt */
     private array $timed = [];
 
     public function __construct(Url $url, int $lease, private readonly Watchdog $watchdog)
     {
-        $worker = posix_getpid();
-        [$this->pid, $this->channel] = Process::fork();
-        if ($this->pid > 0) {
-            return;
+        $this->worker = posix_getpid();
+        [$child, $this->channel] = Process::fork();
+        if ($child === 0) {
+            $this->runKeeper($url, $lease);
         }
-        // None of the application's handlers and destructors may run here: they could close the worker's connections.
-        try {
-            pcntl_async_signals(false);
-            pcntl_sigprocmask(SIG_BLOCK, [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGUSR2]);
-            gc_disable();
-            set_error_handler(null);
-            ini_set('memory_limit', '-1');
-            @cli_set_process_title("qserver lease keeper of $worker");
-            (new LeaseKeeper($url, $lease, $watchdog, $worker, $this->channel))->run();
-        } catch (\Throwable $error) {
-            error_log('the lease keeper crashed: ' . Reason::of($error));
-        } finally {
-            Process::signal(posix_getpid(), SIGKILL);
+        $this->pid = (int) fgets($this->channel);
+        $this->isChild = $this->pid === $child;
+        if (!$this->isChild) {
+            pcntl_waitpid($child, $status);
         }
     }
 
+    public function __destruct()
+    {
+        if ($this->worker === posix_getpid() && $this->isRunning()) {
+            Process::signal($this->pid, SIGKILL);
+            while ($this->pid !== 0) {
+                $this->receive(self::WAIT_MICROSECONDS);
+            }
+        }
+    }
+
+    /** Also continues the process if it is stopped, which is cheaper than finding that out. */
     public function isRunning(): bool
     {
-        return pcntl_waitpid($this->pid, $status, WNOHANG) === 0;
+        while ($this->receive(0) !== null) {
+            $this->connected = false;
+        }
+        return $this->pid !== 0;
+    }
+
+    /** Waits until the keeper is connected, or throws what prevents that. $queue is any of the worker's. */
+    public function connect(string $queue): void
+    {
+        if ($this->connected) {
+            return;
+        }
+        @fwrite($this->channel, "connect $queue\n");
+        do {
+            $answer = $this->receive(self::WAIT_MICROSECONDS);
+            if ($this->pid === 0) {
+                throw new QserverException('the helper process ended while it was connecting');
+            }
+        } while ($answer === null || $answer === LeaseKeeper::DISCONNECTED);
+        if ($answer !== LeaseKeeper::CONNECTED) {
+            /** @var class-string<QserverException> $class */
+            [$class, $code, $message] = explode(' ', $answer);
+            throw new $class(rawurldecode($message), (int) $code);
+        }
+        $this->connected = true;
     }
 
     public function hold(Job $job): void
@@ -77,12 +110,52 @@ final class KeeperProcess
         $this->send('forget', $job);
     }
 
-    public function stop(): void
+    /** None of the application's handlers and destructors may run here: they could close the worker's connections. */
+    private function runKeeper(Url $url, int $lease): void
     {
-        if ($this->isRunning()) {
-            Process::signal($this->pid, SIGKILL);
-            pcntl_waitpid($this->pid, $status);
+        try {
+            pcntl_async_signals(false);
+            pcntl_sigprocmask(SIG_BLOCK, [SIGTERM, SIGINT, SIGQUIT, SIGHUP, SIGUSR1, SIGUSR2, SIGCONT]);
+            gc_disable();
+            set_error_handler(null);
+            ini_set('memory_limit', '-1');
+            // As an orphan, the keeper does not block a job that waits for all its children. But it would become a zombie
+            // under a PHP program that is process 1, such as Horizon. Of those, only the Supervisor reaps orphans.
+            $detach = $this->watchdog->lifeline !== null || !Process::isPhp(1);
+            if ($detach && @pcntl_fork() > 0) {
+                return;
+            }
+            @cli_set_process_title("qserver lease keeper of $this->worker");
+            @fwrite($this->channel, posix_getpid() . "\n");
+            (new LeaseKeeper($url, $lease, $this->watchdog, $this->worker, $this->channel))->run();
+        } catch (\Throwable $error) {
+            error_log('the helper process crashed: ' . Reason::of($error));
+        } finally {
+            Process::signal(posix_getpid(), SIGKILL);
         }
+    }
+
+    /** Returns the keeper's next line, if one arrives in time. */
+    private function receive(int $microseconds): ?string
+    {
+        if ($this->pid === 0) {
+            return null;
+        }
+        stream_set_timeout($this->channel, 0, $microseconds); // stream_select() fails with many open files
+        $line = @fgets($this->channel);
+        stream_set_timeout($this->channel, -1);
+        if ($line !== false) {
+            return substr($line, 0, -1);
+        }
+        if (stream_get_meta_data($this->channel)['eof']) {
+            if ($this->isChild) {
+                pcntl_waitpid($this->pid, $status);
+            }
+            $this->pid = 0;
+        } else {
+            Process::signal($this->pid, SIGCONT);
+        }
+        return null;
     }
 
     private function send(string $event, Job $job, string $details = ''): void

@@ -5,13 +5,14 @@ declare(strict_types=1);
 namespace Qserver\Internal;
 
 use Qserver\Client;
+use Qserver\Exception\ConnectionException;
 use Qserver\Exception\QserverException;
 use Qserver\Job;
 use Qserver\Url;
 
 /**
- * Extends a worker's leases from a child process, which no job can block. It also enforces the timeout, and fails the
- * job of a worker that died. It connects only when one of these is due.
+ * Extends a worker's leases from another process, which no job can block. It also enforces the timeout, and fails the
+ * job of a worker that died. It connects before the first job and stays connected, as a later login may be refused.
  *
  * @internal
  */
@@ -19,7 +20,12 @@ final class LeaseKeeper
 {
     /** Begins the reason that is recorded when a timeout kills the worker. */
     public const TIMED_OUT = 'Timeout: the job timed out after';
+    /** Answers "connect". The other answer is an exception's class, code and percent-encoded message. */
+    public const CONNECTED = 'connected';
+    /** Tells the worker to send "connect" before it takes another job. */
+    public const DISCONNECTED = 'disconnected';
 
+    private const PING_SECONDS = 1;
     private const TICK_MICROSECONDS = 100_000;
     private const BATCH_MICROSECONDS = 5_000;
     // Seconds after a worker's own alarm until the keeper kills the job's subprocesses, and then the worker.
@@ -28,6 +34,10 @@ final class LeaseKeeper
 
     private readonly Client $client;
     private string $input = '';
+    private string $queue = '';
+    /** INF while the worker knows that this process is not connected. */
+    private float $nextPing = INF;
+    private bool $workerStopped = false;
     /** @var array<Job> by receipt */
     private array $jobs = [];
     /** @var array<float> the time of each job's next extension */
@@ -62,6 +72,9 @@ final class LeaseKeeper
                 break;
             }
             $this->extendLeases();
+            if (Clock::now() >= $this->nextPing && ($error = $this->ping())) {
+                $this->reportDisconnection($error);
+            }
             usleep(self::BATCH_MICROSECONDS); // so that short jobs do not each wake this process
             Process::readable([$this->channel, ...$lifeline], self::TICK_MICROSECONDS);
         }
@@ -94,10 +107,14 @@ final class LeaseKeeper
     /** Applies the worker's messages, and returns whether it is alive. */
     private function receive(): bool
     {
-        $alive = posix_getppid() === $this->worker; // its subprocesses can keep the channel open
+        $state = Process::state($this->worker); // its subprocesses can keep the channel open
         $lines = explode("\n", $this->input . stream_get_contents($this->channel));
         $this->input = array_pop($lines);
         foreach ($lines as $line) {
+            if (str_starts_with($line, 'connect ')) {
+                $this->connect(substr($line, strlen('connect ')));
+                continue;
+            }
             [$event, $receipt, $time] = $fields = explode(' ', $line);
             unset($this->timeouts[$receipt], $this->unblocked[$receipt]);
             if ($event === 'hold') {
@@ -110,7 +127,50 @@ final class LeaseKeeper
                 unset($this->jobs[$receipt], $this->extensions[$receipt]);
             }
         }
-        return $alive && !feof($this->channel);
+        [$wasStopped, $this->workerStopped] = [$this->workerStopped, $state === 'stopped' && $this->jobs !== []];
+        if ($this->workerStopped && !$wasStopped) {
+            error_log("worker process $this->worker is stopped, so its leases are not extended");
+        }
+        return $state !== 'ended' && !feof($this->channel);
+    }
+
+    private function connect(string $queue): void
+    {
+        [$this->queue, $this->nextPing] = [$queue, INF];
+        $error = $this->ping();
+        $this->tell($error === null ? self::CONNECTED : implode(' ', [
+            $error::class,
+            $error->getCode(),
+            rawurlencode(($error->getPrevious() ?? $error)->getMessage()),
+        ]));
+    }
+
+    private function ping(): ?QserverException
+    {
+        try {
+            $this->client->ping($this->queue);
+            $this->nextPing = Clock::now() + self::PING_SECONDS;
+            return null;
+        } catch (QserverException $error) {
+            return $error;
+        }
+    }
+
+    private function reportDisconnection(QserverException $error): void
+    {
+        if ($this->nextPing === INF) {
+            return;
+        }
+        $this->nextPing = INF;
+        $this->tell(self::DISCONNECTED);
+        if ($this->jobs !== []) { // otherwise, the worker is free to report it
+            error_log('cannot extend leases, retrying: ' . ($error->getPrevious() ?? $error)->getMessage());
+        }
+    }
+
+    private function tell(string $line): void
+    {
+        @fwrite($this->channel, "$line\n");
     }
 
     /** The worker logs a lost lease when it settles the job; here it looks the same as a concurrent ack. */
@@ -118,13 +178,14 @@ final class LeaseKeeper
     {
         foreach ($this->extensions as $receipt => $due) {
             $now = Clock::now();
-            if ($now < $due) {
+            if ($now < $due || $this->workerStopped) {
                 continue;
             }
             try {
                 $held = $this->client->extend($this->jobs[$receipt], $this->lease);
                 $this->extensions[$receipt] = $held ? $now + $this->lease / 3 : INF;
-            } catch (QserverException) {
+            } catch (QserverException $error) {
+                $this->reportDisconnection($error);
                 $this->extensions[$receipt] = Clock::now() + min(1, $this->lease / 10);
                 return;
             }
@@ -145,11 +206,17 @@ final class LeaseKeeper
 
     private function fail(Job $job, string $reason, ?float $backoff, bool $keepPosition = false): void
     {
-        try {
-            $client = new Client($this->url->withLimits($this->url->timeout, min($this->url->retry, $this->lease)));
-            $client->fail($job, $reason, backoff: $backoff, keepPosition: $keepPosition);
-        } catch (QserverException $error) {
-            $reason .= " (not recorded: {$error->getMessage()})";
+        $deadline = Clock::now() + min($this->url->retry, $this->lease);
+        for ($failures = 1;; Clock::backOff($failures++)) {
+            try {
+                $this->client->fail($job, $reason, backoff: $backoff, keepPosition: $keepPosition);
+                break;
+            } catch (QserverException $error) {
+                if (!$error instanceof ConnectionException || Clock::now() >= $deadline) {
+                    $reason .= " (not recorded: {$error->getMessage()})";
+                    break;
+                }
+            }
         }
         error_log("$job->queue: message $job->id: $reason");
     }

@@ -63,6 +63,22 @@ final class Process
         posix_kill($pid, $signal);
     }
 
+    public static function isPhp(int $pid): bool
+    {
+        return str_starts_with((string) @file_get_contents("/proc/$pid/comm"), 'php');
+    }
+
+    /** @return 'running'|'stopped'|'ended' except on Linux, a stopped process or a zombie counts as running */
+    public static function state(int $pid): string
+    {
+        $afterName = (string) strrchr((string) @file_get_contents("/proc/$pid/stat"), ')');
+        return match (posix_getpgid($pid) === false ? 'Z' : $afterName[2] ?? '') {
+            'Z' => 'ended',
+            'T' => 'stopped',
+            default => 'running',
+        };
+    }
+
     /** Kills a process and, on Linux, its descendants other than the caller. */
     public static function killTree(int $pid): void
     {

@@ -37,6 +37,11 @@ final class Session
         $this->close();
     }
 
+    public function hasGreeting(): bool
+    {
+        return $this->greeting !== null;
+    }
+
     public function call(Command $command, bool $repeatable = true): Reply
     {
         $replies = [];
@@ -76,7 +81,7 @@ final class Session
         // with a command that is sent only once.
         $connection = $repeatable ? $this->idle[$pid] ?? null : null;
         unset($this->idle[$pid]);
-        $sent = false;
+        [$sent, $badCertificates] = [false, 0];
         for ($attempt = $connection === null ? 1 : 0;; $attempt++) {
             try {
                 $connection ??= $this->connect();
@@ -89,12 +94,14 @@ final class Session
                 return;
             } catch (ConnectionException $error) {
                 $this->host = ($this->host + 1) % $hosts;
+                $badCertificates = $error->getCode() === Socket::BAD_CERTIFICATE ? $badCertificates + 1 : 0;
                 $mayHaveRun = $connection !== null && !str_contains($error->getMessage(), 'SERVER_ERROR read-only');
                 [$connection, $sent] = [null, $sent || $connection !== null];
                 if ((!$repeatable && $mayHaveRun) || ($attempt >= $hosts && Clock::now() >= $deadline)) {
+                    $code = $badCertificates >= $hosts ? Socket::BAD_CERTIFICATE : 0;
                     throw $sent
-                        ? new OutcomeUnknownException("{$error->getMessage()}; the outcome is unknown", 0, $error)
-                        : new NotSentException("{$error->getMessage()}; nothing was sent", 0, $error);
+                        ? new OutcomeUnknownException("{$error->getMessage()}; the outcome is unknown", $code, $error)
+                        : new NotSentException("{$error->getMessage()}; nothing was sent", $code, $error);
                 }
             }
             if ($attempt > 0 && $attempt % $hosts === 0) {

@@ -32,11 +32,13 @@ final class Supervisor
      * @param Closure(Closure(): bool, resource): void $work runs in each child, with its stop check and the lifeline
      * @param Closure(): bool $signaled tells whether the calling process received a stop signal
      * @param Closure(string): mixed $log
+     * @param int $patience seconds after which a child stops if it gets no answer, so that it holds no job meanwhile
      */
     public function __construct(
         private readonly Closure $work,
         private readonly Closure $signaled,
         private readonly Closure $log,
+        private readonly int $patience,
     ) {
         $this->lifeline = Process::socketPair();
     }
@@ -54,11 +56,7 @@ final class Supervisor
                     usleep(1000); // the child is exiting
                 }
             }
-            while (($pid = pcntl_waitpid(-1, $status, WNOHANG)) > 0) { // in a container, orphans end up here too
-                if (isset($this->channels[$pid])) {
-                    $this->remove($pid);
-                }
-            }
+            $this->reap();
         }
         if ($this->error !== null) {
             throw new QserverException($this->error);
@@ -69,6 +67,24 @@ final class Supervisor
     private function stopping(): bool
     {
         return $this->error !== null || ($this->signaled)();
+    }
+
+    private function reap(): void
+    {
+        while (($pid = pcntl_waitpid(-1, $status, WNOHANG | WUNTRACED)) > 0) {
+            if (!isset($this->channels[$pid])) { // in a container, orphans end up here too
+                continue;
+            }
+            if (pcntl_wifstopped($status)) {
+                ($this->log)("worker process $pid was stopped by signal " . pcntl_wstopsig($status) . ', continuing it');
+                Process::signal($pid, SIGCONT);
+                continue;
+            }
+            if (pcntl_wifsignaled($status)) {
+                ($this->log)("worker process $pid was killed by signal " . pcntl_wtermsig($status));
+            }
+            $this->remove($pid);
+        }
     }
 
     private function spawn(): void
@@ -93,7 +109,11 @@ final class Supervisor
         $this->channels = [];
         fclose($this->lifeline[0]);
         mt_srand();
-        $stopping = fn (): bool => ($this->signaled)() || !@fwrite($channel, self::ASK) || @fread($channel, 1) !== '0';
+        stream_set_timeout($channel, $this->patience);
+        $stop = false;
+        $stopping = function () use ($channel, &$stop): bool {
+            return $stop = $stop || ($this->signaled)() || !$this->mayContinue($channel);
+        };
         try {
             ($this->work)($stopping, $this->lifeline[1]);
             return 0;
@@ -102,6 +122,16 @@ final class Supervisor
             @fwrite($channel, rawurlencode($text) . "\n");
             return 1;
         }
+    }
+
+    /** @param resource $channel */
+    private function mayContinue($channel): bool
+    {
+        $answer = @fwrite($channel, self::ASK) ? (string) @fread($channel, 1) : '';
+        if ($answer === '') {
+            ($this->log)('the main process does not respond, so worker process ' . getmypid() . ' exits');
+        }
+        return $answer === '0';
     }
 
     /** Handles one line from a child. Returns false at end-of-file. */

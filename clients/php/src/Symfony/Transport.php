@@ -7,9 +7,11 @@ namespace Qserver\Symfony;
 use Closure;
 use Qserver\Client;
 use Qserver\Consumer;
+use Qserver\Exception\AuthenticationException;
 use Qserver\Exception\ConnectionException;
 use Qserver\Exception\QserverException;
 use Qserver\Internal\Clock;
+use Qserver\Internal\Socket;
 use Qserver\Job;
 use Symfony\Component\Messenger\Envelope;
 use Symfony\Component\Messenger\Exception\LogicException;
@@ -202,7 +204,8 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
 
     /**
      * Sends the copy of a failed message, as a retry or to the failure transport. An exception would end the worker,
-     * so it waits out an outage, and releases or buries the original if the copy cannot be stored.
+     * so it waits out an outage, and releases or buries the original if the copy cannot be stored. It throws only
+     * after a refused login, which would prevent every later copy too.
      *
      * @param array<string, mixed> $arguments for Client::enqueue()
      */
@@ -221,12 +224,13 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
                 return $this->client->enqueue($queue, $body, ...$arguments);
             } catch (QserverException $error) {
                 ($this->log)("$queue: cannot store a copy of message {$delivery->job->id}: {$error->getMessage()}");
-                if (!$error instanceof ConnectionException || $this->worker->isStopping()) {
+                $lockedOut = $error instanceof AuthenticationException || $error->getCode() === Socket::BAD_CERTIFICATE;
+                if ($lockedOut || !$error instanceof ConnectionException || $this->worker->isStopping()) {
                     $this->worker->close($delivery);
                     $isRetry
                         ? $delivery->consumer->fail($delivery->job, $delivery->error ?? $error, $arguments['delay'] ?: null)
                         : $delivery->consumer->bury($delivery->job, $delivery->error ?? $error);
-                    return null;
+                    return $lockedOut ? throw new TransportException($error->getMessage(), 0, $error) : null;
                 }
             }
         }

@@ -25,6 +25,7 @@ final class WorkerListener implements EventSubscriberInterface
     private const LAST = -4096;
 
     private ?Worker $worker = null;
+    private bool $rateLimited = false;
     /** @var array<array{WeakReference<DeliveryStamp>, Job, Consumer}> the unsettled ones */
     private array $deliveries = [];
 
@@ -96,15 +97,21 @@ final class WorkerListener implements EventSubscriberInterface
         $this->worker = $event->getWorker();
     }
 
-    /** The message that is about to wait is the latest one. Its timeout starts again in onReceived(). */
+    /** The wait also holds up the messages of a pending batch. All timeouts start again in onReceived(). */
     public function onRateLimited(): void
     {
-        [, $job, $consumer] = end($this->deliveries) ?: [null, null, null];
-        $consumer?->cancelTimeout($job);
+        $this->rateLimited = true;
+        foreach ($this->deliveries as [, $job, $consumer]) {
+            $consumer->cancelTimeout($job);
+        }
     }
 
     public function onReceived(Event\WorkerMessageReceivedEvent $event): void
     {
+        foreach ($this->rateLimited ? $this->deliveries : [] as [, $job, $consumer]) {
+            $consumer->startTimeout($job);
+        }
+        $this->rateLimited = false;
         $delivery = $event->getEnvelope()->last(DeliveryStamp::class);
         if ($delivery === null) {
             return;

@@ -1,0 +1,158 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Tests;
+
+use InvalidArgumentException;
+use Memcached;
+use Qserver\{Client, Exception, Job, MemcachedValue, Message, Url};
+use UnexpectedValueException;
+
+final class ClientTest extends TestCase
+{
+    public function testUrls(): void
+    {
+        $vectors = json_decode(file_get_contents(__DIR__ . '/../../testdata/urls.json'), true);
+        $address = fn ($h) => $h['path'] ?? (str_contains($h['host'], ':') ? "[$h[host]]" : $h['host']) . ":$h[port]";
+        foreach ($vectors['valid'] as $want) {
+            $url = Url::parse($want['url']);
+            self::same($url->hosts, array_map($address, $want['hosts']));
+            self::same($url->password(), $want['password']);
+            foreach (['user', 'tls', 'ca', 'cert', 'key', 'timeout', 'retry', 'prefix'] as $field) {
+                self::same($url->$field, is_int($want[$field]) ? (float) $want[$field] : $want[$field]);
+            }
+            self::same(str_contains(print_r(new Client($url), true), 's3cret'), false);
+        }
+        foreach ($vectors['invalid'] as $vector) {
+            $error = self::thrown(InvalidArgumentException::class, fn () => Url::parse($vector['url']));
+            self::same(str_contains("$error", 's3cret'), false);
+            self::same(str_contains($error->getMessage(), $vector['says'] ?? ''), true);
+        }
+    }
+
+    public function testPrefix(): void
+    {
+        $client = $this->serve('-allow-flush-all');
+        $shop = new Client($this->server->url . '&prefix=shop.');
+        $queues = array_map(fn (int $i): string => str_pad("$i", 5, 'q'), range(1, 800)); // one reserve only without the prefix
+        $reserve = fn () => $shop->reserve([...$queues, 'shop.a'], lease: 600);
+        $id = $shop->enqueue('shop.a', '');
+        self::same([$shop->counts('shop.a')->ready, $client->counts('shop.shop.a')->ready], [1, 1]);
+        self::same([$shop->requeue($reserve()), $shop->release($reserve()), $shop->fail($reserve(), 'x', 0)], [true, true, true]);
+        self::same(($job = $reserve())->queue, 'shop.a');
+        self::same([$shop->extend($job, 600), $shop->bury($job, 'x'), $shop->deleteDead('shop.a', $id)], [true, true, true]);
+        $shop->enqueueMany(array_fill(0, 3, new Message($job->queue, '')));
+        self::same([$shop->ack($reserve()), $shop->ackFailed($reserve(), 'x'), $shop->purge('shop.a')], [true, true, 1]);
+        self::same(array_map($shop->url->unprefixed(...), ['shop.a', 'blog.a', 'shop.']), ['a', null, null]);
+    }
+
+    public function testSettling(): void
+    {
+        $client = $this->serve();
+        foreach (['a,b', str_repeat('q', 250)] as $queue) {
+            $id = $client->enqueue($queue, '', ttl: 40 * 86400);
+            $reserve = fn () => $client->reserve(['empty', $queue], lease: 600);
+            self::same($client->requeue($reserve()), true);
+            self::same($client->release($stale = $reserve()), true);
+            self::same([$client->ack($stale), $client->extend($stale, 9), $client->fail($stale, 'x')], [false, false, false]);
+            self::same($client->fail($reserve(), str_repeat('語', 2000), delay: 0), true);
+            $job = $reserve();
+            self::same([$job->id, $job->queue, $job->attempt, $job->previousError], [$id, $queue, 3, str_repeat('語', 1365)]);
+            self::same([$client->extend($job, 600), $client->bury($job, 'x'), $client->counts($queue)->dead], [true, true, 1]);
+            self::same([$client->deleteDead($queue, $id), $client->deleteDead($queue, $id)], [true, false]);
+            $client->enqueue($queue, '');
+            self::same([$client->release($reserve(), expected: true), $client->ackFailed($job = $reserve(), 'x')], [true, true]);
+            self::same([$job->attempt, $client->ackFailed($job, 'x'), $reserve()], [2, false, null]);
+        }
+    }
+
+    public function testPositions(): void
+    {
+        $client = $this->serve();
+        $client->enqueueMany([new Message('jobs', 'a'), new Message('jobs', 'b')]);
+        $order = '';
+        $next = function () use ($client, &$order): Job {
+            $job = $client->reserve('jobs', lease: 600);
+            $order .= $job->body;
+            return $job;
+        };
+        $client->requeue($next());
+        $client->fail($next(), 'crashed', delay: 0, keepPosition: true);
+        $client->fail($next(), 'failed', delay: 0);
+        $client->release($next());
+        $client->release($next(), expected: true);
+        $next();
+        self::same($order, 'aaabab');
+    }
+
+    public function testManyQueues(): void
+    {
+        $client = $this->serve();
+        $queues = array_map(fn (int $i) => str_pad("$i", 250, 'q'), range(1, 300));
+        $client->enqueueMany([new Message($queues[299], 'last'), new Message($queues[100], 'first')]);
+        self::same(array_map(fn () => $client->reserve($queues, 0.01)?->body, range(1, 3)), ['first', 'last', null]);
+    }
+
+    public function testUnreachable(): void
+    {
+        $client = new Client('qserver://' . rawurlencode(__DIR__ . '/no-socket') . '?retry=0');
+        self::thrown(Exception\NotSentException::class, fn () => $client->enqueue('q', ''));
+    }
+
+    public function testBulk(): void
+    {
+        $client = $this->serve('-allow-flush-all', '-max-item-size', '512KiB');
+        $messages = array_fill(0, 300, new Message('jobs', 'small'));
+        $messages[] = new Message('jobs', str_repeat('x', 600_000));
+        $messages[] = new Message('jobs', 'small');
+        $error = self::thrown(Exception\BulkException::class, fn () => $client->enqueueMany($messages));
+        self::same($error->getPrevious()::class, Exception\TooLargeException::class);
+        self::same(array_keys($error->stored), [...range(0, 299), 301]);
+        self::same($client->purge('jobs'), 301);
+    }
+
+    /** @requires extension memcached */
+    public function testMemcached(): void
+    {
+        $client = $this->serve();
+        mt_srand(1);
+        $words = fn (int $count) => implode(' ', array_map(fn () => md5((string) mt_rand(0, 900)), range(1, $count)));
+        $values = ['', -7, 0.25, -INF, true, false, null, (object) ['to' => $words(900)], $words(1500), $words(9000)];
+        $values = [...$values, str_repeat('ab', 3000), str_repeat('abc', 90_000)];
+        $memcached = new Memcached();
+        $memcached->addServer($client->url->hosts[0], 0);
+        $memcached->setOption(Memcached::OPT_POLL_TIMEOUT, 60_000);
+        foreach (['PHP' => 'FASTLZ', 'IGBINARY' => 'ZLIB', 'JSON' => 'FASTLZ', 'MSGPACK' => 'ZLIB'] as $format => $codec) {
+            @$memcached->setOption(Memcached::OPT_SERIALIZER, constant("Memcached::SERIALIZER_$format"));
+            $memcached->setOption(Memcached::OPT_COMPRESSION_TYPE, constant("Memcached::COMPRESSION_$codec"));
+            foreach ($values as $value) {
+                $memcached->set('jobs', $value);
+                self::same(MemcachedValue::decode($job = $client->reserve('jobs', lease: 600)), $value);
+            }
+            self::same(strlen($job->body) < 9000, true);
+        }
+        foreach ([4, 5, 6, 15, 0x10, 0x30, 0x50] as $flags) {
+            $job = new Job('corrupt body', 'jobs', 1, '1', flags: $flags);
+            self::thrown(UnexpectedValueException::class, fn () => MemcachedValue::decode($job));
+        }
+    }
+
+    public function testOlderServer(): void
+    {
+        $server = stream_socket_server('tcp://127.0.0.1:0');
+        $program = $this->php('
+            $job = new Qserver\Job("", "q", 1, "7");
+            echo $client->release($job), $client->ackFailed($job, "x"), $client->close(), $client->release($job);
+        ', stream_socket_get_name($server, false) . '?timeout=60');
+        $new = 'md q Lrelease=0,position=back,id=7';
+        foreach ([[$new, 'md q Lrelease=0,id=7', 'md q Lid=7'], [$new, 'md q Lrelease=0,id=7']] as $commands) {
+            $peer = stream_socket_accept($server, 60);
+            foreach (['stats qserver', ...$commands] as $i => $command) {
+                self::same(fgets($peer), "$command\r\n");
+                fwrite($peer, (['END', 'CLIENT_ERROR unknown queue option'][$i] ?? 'HD') . "\r\n");
+            }
+        }
+        self::same($program->finish(), '111');
+    }
+}

@@ -1,0 +1,61 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Tests;
+
+use Closure;
+use Qserver\Client;
+use Throwable;
+
+abstract class TestCase extends \PHPUnit\Framework\TestCase
+{
+    protected ?Server $server = null;
+
+    /** Returns whether the condition becomes true within a minute. */
+    public static function poll(Closure $condition): bool
+    {
+        for ($deadline = time() + 60; time() < $deadline; usleep(10_000)) {
+            if ($condition()) {
+                return true;
+            }
+        }
+        return false;
+    }
+
+    protected function tearDown(): void
+    {
+        $this->server = null;
+    }
+
+    protected function serve(string ...$flags): Client
+    {
+        $this->server = new Server(...$flags);
+        return new Client($this->server->url);
+    }
+
+    /** Starts code in its own process, where it can fork and exit. It has the variable $client. */
+    protected function php(string $code, ?string $url = null): Program
+    {
+        $code = 'require $argv[1]; $client = new Qserver\Client($argv[2]);' . $code;
+        $arguments = [__DIR__ . '/../autoload.php', $url ?? $this->server->url];
+        return new Program(PHP_BINARY, '-d', 'error_reporting=-1', '-r', $code, ...$arguments);
+    }
+
+    /** Compares strictly, but objects by value. */
+    protected static function same(mixed $got, mixed $want): void
+    {
+        self::assertSame(var_export($want, true), var_export($got, true));
+    }
+
+    protected static function thrown(string $class, Closure $call): Throwable
+    {
+        try {
+            $call();
+        } catch (Throwable $error) {
+            self::assertSame($class, $error::class, $error->getMessage());
+            return $error;
+        }
+        self::fail("no $class was thrown");
+    }
+}

@@ -1,0 +1,81 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Tests;
+
+final class WorkerTest extends TestCase
+{
+    public function testTimeoutIsRefusedInProcessOne(): void
+    {
+        $client = $this->serve();
+        $client->enqueue('jobs', '');
+        $program = $this->php('
+            eval("namespace Qserver; function getmypid(): int { return 1; }");
+            (new Qserver\Worker($client, ["jobs"], timeout: 600))->runInProcess(fn () => exit("it ran"));
+        ');
+        self::assertStringContainsString('cannot kill process 1', $program->finish());
+        self::same($client->counts('jobs')->ready, 1);
+    }
+
+    /** @return array<string, array{string, string}> a job's code, and the format of the worker's output */
+    public static function unusualJobs(): array
+    {
+        return [
+            'waits for all children' => ['pcntl_fork() or exit; while (pcntl_wait($status) > 0) echo "child ";', 'child '],
+            'its child returns' => ['($pid = pcntl_fork()) and pcntl_waitpid($pid, $status);', ''],
+            'its child throws' => [
+                'pcntl_waitpid(pcntl_fork() ?: throw new Error("oops"), $status); echo pcntl_wexitstatus($status);',
+                "Error: oops%a\n1",
+            ],
+            'stops itself' => ['posix_kill(getmypid(), SIGSTOP);', '%Aworker process %d was stopped%a'],
+            'signals its process group' => ['posix_getpgid(0) === getmypid() and posix_kill(0, SIGTERM);', ''],
+        ];
+    }
+
+    /** @dataProvider unusualJobs */
+    public function testUnusualJobIsAcked(string $code, string $output): void
+    {
+        $client = $this->serve();
+        $client->enqueue('jobs', $code);
+        $client->enqueue('jobs', 'echo "next";');
+        $worker = $this->startWorker();
+        $worker->expect('next');
+        $worker->signal(SIGTERM);
+        self::assertStringMatchesFormat($output, str_replace('next', '', $worker->finish()));
+        $counts = $client->counts('jobs');
+        self::same([$counts->ready, $counts->reserved, $counts->delayed], [0, 0, 0]);
+    }
+
+    public function testExceptionBetweenJobsEndsOnlyItsProcess(): void
+    {
+        $client = $this->serve();
+        $client->enqueue('jobs', 'pcntl_signal(SIGALRM, fn () => throw new Error("late")); echo getmypid(), " set";');
+        $worker = $this->startWorker(lease: 20);
+        self::assertGreaterThan(1, $pid = (int) $worker->expect(' set'));
+        self::poll(fn (): bool => $client->counts('jobs')->reserved === 0);
+        posix_kill($pid, SIGALRM);
+        $worker->expect('late');
+        $client->enqueue('jobs', 'echo "next";');
+        $worker->expect('next');
+    }
+
+    public function testStoppedSupervisorHoldsNoJob(): void
+    {
+        $client = $this->serve();
+        $client->enqueue('jobs', 'echo "first";');
+        $worker = $this->startWorker(lease: 1);
+        $worker->expect('first');
+        $worker->signal(SIGSTOP);
+        $worker->expect('the main process does not respond');
+        $worker->signal(SIGCONT);
+        $client->enqueue('jobs', 'echo "next";');
+        $worker->expect('next');
+    }
+
+    /** Its jobs are PHP code. */
+    private function startWorker(int $lease = 600): Program
+    {
+        return $this->php("(new Qserver\Worker(\$client, ['jobs'], lease: $lease))->run(fn (\$job) => eval(\$job->body));");
+    }
+}

@@ -1,0 +1,6 @@
+<?php
+
+require __DIR__ . '/../autoload.php';
+require __DIR__ . '/Program.php';
+require __DIR__ . '/Server.php';
+require __DIR__ . '/TestCase.php';
