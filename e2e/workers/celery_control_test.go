@@ -13,37 +13,6 @@ import (
 	"qserver/internal/harness"
 )
 
-// TestCeleryControl runs the suites of testdata/python/test_control.py.
-func TestCeleryControl(t *testing.T) {
-	t.Parallel()
-	for _, tt := range []struct {
-		env         harness.Environment
-		suite, pool string
-	}{
-		{harness.Stable, "Control", "threads"},
-		{harness.Stable, "Pool", "prefork"},
-		{harness.Newest, "Pool", "prefork"},
-		{harness.Newest, "Pool", "solo"},
-		{harness.Newest, "Pool", "threads"},
-		{harness.Newest, "Pool", "gevent"},
-	} {
-		t.Run(fmt.Sprintf("%s/%s/%s", tt.env, tt.suite, tt.pool), func(t *testing.T) {
-			t.Parallel()
-			s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
-			runControlSuite(t, tt.env, "qserver://"+s.Addr, tt.suite, "TEST_HTTP="+s.HTTP, "TEST_POOL="+tt.pool)
-		})
-	}
-}
-
-func runControlSuite(t *testing.T, env harness.Environment, url, suite string, variables ...string) {
-	t.Helper()
-	cmd := pythonCommand(t, env, url, "-m", "unittest", "test_control."+suite)
-	cmd.Env = append(cmd.Env, variables...)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, out)
-	}
-}
-
 // startCeleryWorker returns a worker that has run a task.
 func startCeleryWorker(t *testing.T, url string) *harness.Process {
 	t.Helper()
@@ -130,7 +99,7 @@ func TestCeleryWithoutControl(t *testing.T) {
 			t.Parallel()
 			url := patientURL(tt.serve(t))
 			worker := startCeleryWorker(t, url)
-			runControlSuite(t, harness.Newest, url, "Unavailable", "TEST_POOL=", "TEST_REASON="+tt.reason)
+			runUnittest(t, pythonCommand(t, harness.Newest, url, "-m", "unittest", "without_control"), "TEST_REASON="+tt.reason)
 			harness.Eventually(t, "the warning", func() bool { return strings.Contains(worker.Output(), tt.reason) })
 			worker.Signal(syscall.SIGTERM)
 			worker.WantExit(0)

@@ -5,6 +5,7 @@ package workers
 import (
 	"encoding/json"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -63,27 +64,64 @@ func celeryWorker(t *testing.T, env harness.Environment, o workerOptions) *exec.
 	return cmd
 }
 
-// TestPython runs the unittest suites in testdata/python against the installed wheel.
+// TestPython runs each module of the package's unit tests against the installed wheel.
 func TestPython(t *testing.T) {
 	t.Parallel()
+	modules, _ := filepath.Glob("../../clients/python/tests/test_*.py")
+	if len(modules) == 0 {
+		t.Run("stable/client", releasedPythonClient)
+		return
+	}
+	clients := t.TempDir() // a copy without the package's source
+	for _, dir := range []string{"python/tests", "testdata"} {
+		if err := os.CopyFS(filepath.Join(clients, dir), os.DirFS("../../clients/"+dir)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, env := range pythonEnvironments {
+		for _, module := range modules {
+			name := strings.TrimSuffix(strings.TrimPrefix(filepath.Base(module), "test_"), ".py")
+			suites, divided := pythonSuites[name][env]
+			if !divided {
+				suites = []string{name}
+			}
+			for _, suite := range suites {
+				t.Run(string(env)+"/"+suite, func(t *testing.T) {
+					t.Parallel()
+					cmd := pythonCommand(t, env, "", "-m", "unittest", "tests.test_"+suite)
+					cmd.Dir = filepath.Join(clients, "python")
+					runUnittest(t, cmd, "QSERVER_BIN="+harness.Binary(t))
+				})
+			}
+		}
+	}
+}
+
+var celeryPools = []string{"pools.Prefork", "pools.Solo", "pools.Threads", "pools.Gevent"}
+
+// pythonSuites divides the slow modules into classes that run in parallel, or on only one environment.
+var pythonSuites = map[string]map[harness.Environment][]string{
+	"pools": {harness.Stable: celeryPools, harness.Newest: celeryPools},
+	"control": {
+		harness.Stable: {"control.Control", "control.Prefork"},
+		harness.Newest: {"control.Prefork", "control.Solo", "control.Threads", "control.Gevent"},
+	},
+}
+
+// releasedPythonClient serves TestAcrossReleases. Up to 19dd4a1a, the unit tests are in testdata, and start no server.
+func releasedPythonClient(t *testing.T) {
 	urls, err := filepath.Abs("../../clients/testdata/urls.json")
 	if err != nil {
 		t.Fatal(err)
 	}
-	const pool = "test_celery.Pool"
-	suites := map[string]string{"client": "test_client", "outcomes": "test_outcomes", "producer": "test_celery.Producer",
-		"denied": "test_celery.Denied", "prefork": pool, "solo": pool, "threads": pool, "gevent": pool}
-	for _, env := range pythonEnvironments {
-		for name, suite := range suites {
-			t.Run(string(env)+"/"+name, func(t *testing.T) {
-				t.Parallel()
-				s := harness.StartProgram(t, harness.Binary(t), fmt.Sprint("-allow-flush-all=", name != "denied"))
-				cmd := pythonCommand(t, env, "qserver://"+s.Addr, "-m", "unittest", suite)
-				cmd.Env = append(cmd.Env, "TEST_HTTP="+s.HTTP, "TEST_URLS="+urls, "TEST_POOL="+name)
-				if out, err := cmd.CombinedOutput(); err != nil {
-					t.Errorf("%v\n%s", err, out)
-				}
-			})
-		}
+	s := harness.StartProgram(t, harness.Binary(t), "-allow-flush-all")
+	runUnittest(t, pythonCommand(t, harness.Stable, "qserver://"+s.Addr, "-m", "unittest", "test_client"), "TEST_HTTP="+s.HTTP, "TEST_URLS="+urls)
+}
+
+func runUnittest(t *testing.T, cmd *exec.Cmd, variables ...string) {
+	t.Helper()
+	cmd.Env = append(cmd.Env, variables...)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Errorf("%v\n%s", err, out)
 	}
 }

@@ -3,7 +3,6 @@ import ctypes
 import hashlib
 import json
 import os
-import signal
 import sys
 import time
 
@@ -32,24 +31,6 @@ def perform(body, details=""):
     if body.startswith(b"exit"):
         sys.exit(0)
     log(f"end {digest}")
-
-
-def forks(job):
-    """Forks a child that exits, and one that must die of SIGTERM."""
-    if not (child := os.fork()):
-        sys.exit(3)
-    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 3
-    if not (child := os.fork()):
-        signal.raise_signal(signal.SIGTERM)
-        os._exit(0)
-    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == -signal.SIGTERM
-    work(job)
-
-
-def kills(job):
-    if job.body == b"kill":
-        os.kill(os.getpid(), signal.SIGKILL)
-    work(job)
 
 
 def work(job):

@@ -1,20 +1,15 @@
-"""A Celery application."""
+"""The Celery application of the conformance suite."""
 import json
 import os
-import signal
-import threading
-import time
 
 import qserver.celery  # noqa: F401
-from celery import Celery, signals
-from celery.exceptions import Ignore, Reject
-from celery.worker.request import Request
+from celery import Celery
+from celery.exceptions import Reject
 
 import handler
 
 app = Celery("tasks", broker=os.environ["QSERVER_URL"])
 app.conf.broker_transport_options = json.loads(os.environ.get("TEST_OPTIONS", "{}"))
-app.conf.worker_disable_prefetch = "TEST_DISABLE_PREFETCH" in os.environ
 
 
 @app.task
@@ -27,189 +22,6 @@ def perform(body):
         raise
 
 
-@app.task(acks_late=False)
-def at_most_once(body):
-    handler.perform(body.encode())
-
-
-@app.task(bind=True, autoretry_for=[RuntimeError], max_retries=2, default_retry_delay=0.01)
-def retried(self, body):
-    handler.perform(body.encode())
-    raise RuntimeError(f"try {self.request.retries + 1}")
-
-
 @app.task(autoretry_for=[RuntimeError], max_retries=100, default_retry_delay=1)
 def persistent(body):
     handler.perform(body.encode())
-
-
-@app.task(bind=True)
-def superseded(self, body):
-    """Sends a newer task with its own key, and then retries with that key, as task_routes would, and without its headers."""
-    handler.perform(body.encode())
-    perform.apply_async(["newer"], queue=body, countdown=3600, qserver_key="k")
-    raise self.retry(countdown=3600, headers={}, qserver_key="k", qserver_group="other")
-
-
-class LoggedRequest(Request):
-    """Logs a start once the main process knows of it. Until then, a cold shutdown would wait for the task."""
-
-    def on_accepted(self, *args, **kwargs):
-        super().on_accepted(*args, **kwargs)
-        handler.log("start accepted")
-
-
-@app.task(acks_on_failure_or_timeout=False, Request=LoggedRequest)
-def hangs():
-    time.sleep(3600)
-
-
-class YieldingRequest(LoggedRequest):
-    def send_event(self, *args, **kwargs):
-        time.sleep(0.01)  # as a worker with -E does
-
-
-@app.task(Request=YieldingRequest)
-def quits():
-    signal.raise_signal(signal.SIGQUIT)
-    time.sleep(3600)
-
-
-class InterruptedRequest(LoggedRequest):
-    def on_accepted(self, *args, **kwargs):
-        signal.raise_signal(signal.SIGQUIT)
-        super().on_accepted(*args, **kwargs)
-
-
-@app.task(Request=InterruptedRequest)
-def quits_while_starting():
-    time.sleep(3600)
-
-
-@app.task
-def quits_in_a_thread():
-    """The interrupted thread holds a lock that this task needs in order to end."""
-    lock = threading.Lock()
-
-    def interrupt():
-        with lock:
-            signal.raise_signal(signal.SIGQUIT)
-
-    try:
-        threading.Thread(target=interrupt, daemon=True).start()
-        time.sleep(3600)
-    finally:
-        with lock:
-            handler.log("start of the cleanup")
-
-
-@app.task(Request=LoggedRequest)
-def quits_without_yielding():
-    signal.raise_signal(signal.SIGQUIT)
-    while True:
-        pass
-
-
-@app.task
-def terminates():
-    """Runs a slow shutdown receiver in this task's greenlet, for longer than the consumer waits for a message."""
-    signals.worker_shutting_down.connect(lambda **_: time.sleep(3), weak=False)
-    handler.log("start terminates")
-    signal.raise_signal(signal.SIGTERM)
-
-
-@app.task(bind=True)
-def continued_in_bulk(self):
-    with qserver.celery.bulk():
-        if not self.request.retries:
-            raise self.retry(countdown=0)
-        raise self.replace(perform.si("replacement").set(queue=self.request.delivery_info["routing_key"]))
-
-
-@app.task
-def ignored():
-    raise Ignore
-
-
-@app.task(throws=(KeyError,))
-def expected(body):
-    handler.perform(body.encode())
-    raise KeyError(body)
-
-
-@app.task(bind=True, throws=(KeyError,))
-def retried_once(self, cause):
-    handler.perform(b"retried")
-    if self.request.retries:
-        return
-    if cause == "context":
-        try:
-            raise OSError("no route")
-        except OSError:
-            raise self.retry(countdown=0)
-    raise self.retry(countdown=0, exc={"exc": ValueError("busy"), "expected": KeyError("key"), "none": None}[cause])
-
-
-@app.task
-def kills():
-    handler.log("start kills")
-    os.kill(os.getpid(), signal.SIGKILL)
-    time.sleep(3600)
-
-
-@app.task
-def rejects():
-    raise Reject("locked", requeue=True)
-
-
-@app.task
-def errback(request, error, traceback):
-    handler.log(f"errback {request.task} {type(error).__name__}")
-
-
-def in_pairs(task, app, consumer):
-    """A Strategy that calls the pool itself and ignores its errors, as celery-batches does."""
-    waiting = []
-
-    def handle(message, body, ack, reject, callbacks, **_):
-        waiting.append((message.payload[0][0], ack))
-        if len(waiting) == 2:
-            bodies, acks = zip(*waiting)
-            waiting.clear()
-            consumer.pool.apply_async(perform_all, (bodies,), callback=lambda _: [ack(task, ()) for ack in acks])
-
-    return handle
-
-
-def perform_all(bodies):
-    for body in bodies:
-        if body == "kill":
-            os.kill(os.getpid(), signal.SIGKILL)
-        handler.perform(body.encode())
-
-
-@app.task(Strategy="tasks:in_pairs")
-def paired(body):
-    raise NotImplementedError
-
-
-@app.task
-async def coroutine():
-    pass
-
-
-@app.task(autoretry_for=[OSError])
-async def retried_coroutine():
-    pass
-
-
-@signals.task_received.connect
-def announce_task(**_):
-    open(os.environ["TEST_LOG"] + ".received", "w").close()
-
-
-@signals.worker_shutting_down.connect
-def announce_shutdown(**_):
-    open(os.environ["TEST_LOG"] + ".stopping", "w").close()
-    if os.environ.get("TEST_POOL") == "threads":
-        time.sleep(0.5)  # the pool keeps running during a slow receiver

@@ -1,7 +1,7 @@
 """What needs a server newer than the packages' first."""
 import qserver
 
-from support import Case
+from .support import WORKER, Case
 
 
 class Outcomes(Case):
@@ -26,7 +26,7 @@ class Outcomes(Case):
         self.client.enqueue_many(qserver.Message(self.queue, body) for body in (blocked, blocked, blocked, "kill"))
 
         def crash():
-            worker = self.spawn("site/bin/qserver-worker", "--concurrency=4", "handler:kills", self.queue)
+            worker = self.spawn(*WORKER, "--concurrency=4", "handler:kills", self.queue)
             self.eventually(lambda: worker.poll() is not None or self.client.counts(self.queue)[:2] == (0, 0), True)
             return worker.poll() is not None
 

@@ -12,12 +12,12 @@ from pathlib import Path
 import qserver
 from qserver.cli import load_handler
 
-from support import Case
+from .support import WORKER, Case
 
 
 class Client(Case):
     def test_urls(self):
-        vectors = json.loads(Path(os.environ["TEST_URLS"]).read_text())
+        vectors = json.loads((Path(__file__).parents[2] / "testdata" / "urls.json").read_text())
         for want in vectors["valid"]:
             url = qserver.URL.parse(want.pop("url"))
             want["hosts"] = tuple(host.get("path") or (host["host"], host["port"]) for host in want["hosts"])
@@ -146,7 +146,7 @@ class Worker(Case):
 
     def test_killed_worker_releases_its_job(self):
         self.client.enqueue(self.queue, f"wait {self.dir}/never")
-        worker = self.spawn("site/bin/qserver-worker", "--lease=3600", "handler", self.queue)
+        worker = self.spawn(*WORKER, "--lease=3600", "handler", self.queue)
         self.eventually(self.runs, 1)
         worker.kill()
         self.assert_dead("WorkerLost")
@@ -155,7 +155,7 @@ class Worker(Case):
         for options in [], ["--timeout=600"]:
             self.setUp()
             self.client.enqueue(self.queue, "")
-            self.spawn("site/bin/qserver-worker", *options, "handler:forks", self.queue)
+            self.spawn(*WORKER, *options, "handler:forks", self.queue)
             self.eventually(lambda: self.client.counts(self.queue)[:3], (0, 0, 0))
             self.assertEqual((self.client.counts(self.queue).dead, self.runs()), (0, 1))
 
@@ -164,7 +164,7 @@ class Worker(Case):
             self.setUp()
             os.mkfifo(self.dir / "fifo")
             self.client.enqueue(self.queue, f"gil {self.dir}/fifo")
-            self.spawn("site/bin/qserver-worker", f"--lease={lease}", "handler:work", self.queue)
+            self.spawn(*WORKER, f"--lease={lease}", "handler:work", self.queue)
             self.eventually(lambda: bool(self.runs() or self.client.counts(self.queue).dead), True)
             time.sleep(2 * lease)
             if self.client.counts(self.queue).reserved:

@@ -1,30 +1,18 @@
 """Celery's remote control. Each test has a prefix of its own, so it sees only its own workers."""
-import json
 import os
 import signal
 import subprocess
 import sys
 import time
-import unittest
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from http import HTTPMethod
 
 import qserver.celery
-from celery import Celery, group
-from celery.exceptions import ChordError
+from celery import Celery
 
-from support import Case
+from .support import SERVER, Case
 
-POOL = os.environ["TEST_POOL"]
 PATIENT = 100  # a call returns as soon as every worker has replied
-
-
-def http(path, body=None):
-    url = f"http://{os.environ['TEST_HTTP']}/api/v1/{path}"
-    request = urllib.request.Request(url, body and json.dumps(body).encode(), {"Content-Type": "application/json"})
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
-        return json.load(response)
 
 
 class Base(Case):
@@ -38,8 +26,8 @@ class Base(Case):
         self.control = self.app.control
 
     def start(self, name="w@test", **variables):
-        self.slots = 1 if POOL == "solo" else 2
-        args = "-m", "celery", "-q", "-A", "tasks", "worker", "-P", POOL, "-c", str(self.slots), "-n", name
+        self.slots = 1 if self.pool == "solo" else 2
+        args = "-m", "celery", "-q", "-A", "tasks", "worker", "-P", self.pool, "-c", str(self.slots), "-n", name
         return self.spawn(*args, QSERVER_URL=self.url, **variables)
 
     def ping(self, **options):
@@ -54,7 +42,7 @@ class Base(Case):
         return (signature.stamp(batch=stamp) if stamp else signature).delay().id
 
     def queues(self):
-        names = (queue["name"] for queue in http("queues?limit=1000")["queues"])
+        names = (queue["name"] for queue in SERVER.api("queues?limit=1000")["queues"])
         return [name.removeprefix(self.prefix) for name in names if name.startswith(self.prefix + "celery.pidbox")]
 
     def left(self):
@@ -62,14 +50,14 @@ class Base(Case):
         return {name: total for name in self.queues() if (total := sum(self.client.counts(self.prefix + name)))}
 
     def make_due(self, queue):
-        http(f"queues/{self.prefix}{queue}/actions", {"do": "redrive", "state": "delayed"})
+        SERVER.api(f"queues/{self.prefix}{queue}/actions", "POST", {"do": "redrive", "state": "delayed"})
         self.eventually(lambda: self.client.counts(self.prefix + queue).delayed, 0)
 
 
-class Pool(Base):
+class Pool:
     def test_busy_worker(self):
         blocked = f"wait {self.dir}/done"
-        running = [self.send(blocked) for _ in range(1 if POOL == "solo" else 2)]
+        running = [self.send(blocked) for _ in range(1 if self.pool == "solo" else 2)]
         prefetched = self.send("revoked")
         with qserver.celery.bulk():
             for _ in range(50):
@@ -80,9 +68,9 @@ class Pool(Base):
         self.control.revoke(prefetched)
         self.assertEqual(self.ping(destination=["w@test"]), ["w@test"])  # behind the revocation in the worker's mailbox
         inspect = self.control.inspect(timeout=PATIENT)
-        if POOL != "solo":
+        if self.pool != "solo":
             self.eventually(lambda: sorted(task["id"] for task in inspect.active()["w@test"]), sorted(running))
-        if POOL in ("prefork", "gevent"):
+        if self.pool in ("prefork", "gevent"):
             self.control.revoke(running, terminate=True)
         else:
             (self.dir / "done").touch()
@@ -93,7 +81,25 @@ class Pool(Base):
         self.assertEqual(list(self.left()), ["celery.pidbox.revoked"])
 
 
+class Prefork(Pool, Base):
+    pool = "prefork"
+
+
+class Solo(Pool, Base):
+    pool = "solo"
+
+
+class Threads(Pool, Base):
+    pool = "threads"
+
+
+class Gevent(Pool, Base):
+    pool = "gevent"
+
+
 class Control(Base):
+    pool = "threads"
+
     def test_destinations_and_commands(self):
         workers = [self.start(name) for name in ("a@test", "b@test", "b@test")]
         self.await_workers("a@test", "b@test", "b@test")
@@ -232,23 +238,3 @@ class Control(Base):
         self.start(CELERY_WORKER_REVOKE_EXPIRES="0")
         self.wait_counts()
         self.assertEqual((self.runs("kept"), self.runs("revoked")), (4, 0))
-
-
-class Unavailable(unittest.TestCase):
-    """celery_control_test.go supplies a server that refuses remote control, and the reason as TEST_REASON."""
-
-    def test_commands_raise(self):
-        app = self.enterContext(Celery(broker=os.environ["QSERVER_URL"], backend="cache+memory://", set_as_current=False))
-        for call in app.control.ping, lambda: app.control.revoke("id"):
-            self.assertRaisesRegex(NotImplementedError, "remote control .* is unavailable: .*" + os.environ["TEST_REASON"], call)
-        status = subprocess.run([sys.executable, "-m", "celery", "-A", "tasks", "status"], capture_output=True, text=True)
-        self.assertEqual(status.returncode, 1)
-        self.assertRegex(status.stderr, "^Error: remote control .*\n$")
-        if hasattr(app.backend, "_handle_group_chord_error"):  # since Celery 5.6
-            body = group([app.signature("task"), app.signature("task")], app=app)
-            results = body.freeze().results
-            try:
-                raise ChordError("failed")
-            except ChordError as error:
-                app.backend.chord_error_from_stack(body, error)
-            self.assertEqual([result.state for result in results], ["FAILURE"] * 2)

@@ -1,6 +1,6 @@
-"""The base of the unittest suites. python_test.go supplies the server."""
+"""The base of the suites. Importing it starts their server, and makes the modules in app/ importable, also in child processes."""
+import atexit
 import hashlib
-import json
 import os
 import re
 import subprocess
@@ -8,11 +8,18 @@ import sys
 import tempfile
 import time
 import unittest
-import urllib.request
 import uuid
 from pathlib import Path
 
 import qserver
+
+from .server import Server
+
+SERVER = Server("-allow-flush-all")
+atexit.register(SERVER.close)
+WORKER = "-c", "from qserver.cli import main; main()"
+sys.path.insert(0, str(Path(__file__).parent / "app"))
+os.environ.update(QSERVER_URL=SERVER.url, PYTHONPATH=os.pathsep.join(map(os.path.abspath, sys.path)))
 
 
 class Case(unittest.TestCase):
@@ -25,10 +32,7 @@ class Case(unittest.TestCase):
         self.api("settings", "PATCH", {"max_deliveries": 1})
 
     def api(self, path, method="GET", body=None):
-        url = f"http://{os.environ['TEST_HTTP']}/api/v1/queues/{self.queue}/{path}"
-        request = urllib.request.Request(url, body and json.dumps(body).encode(), {"Content-Type": "application/json"}, method=method)
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
-            return json.load(response)
+        return SERVER.api(f"queues/{self.queue}/{path}", method, body)
 
     def spawn(self, *args, stdout=None, **variables):
         process = subprocess.Popen([sys.executable, *args], stdout=stdout, env={**os.environ, "TEST_LOG": str(self.log), **variables})

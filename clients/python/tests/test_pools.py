@@ -1,0 +1,246 @@
+"""A Celery worker with each of the pools."""
+import json
+import os
+import signal
+import subprocess
+import time
+from pathlib import Path
+
+import qserver.celery
+
+from .support import Case
+
+import split_result
+import tasks
+
+
+def only(*pools, reason):
+    return lambda test: lambda self: test(self) if self.pool in pools else self.skipTest(reason)
+
+
+class Pool:
+    def start(self, *flags, **options):
+        self.slots = 1 if self.pool == "solo" else 2
+        flags = "-P", self.pool, "-c", str(self.slots), "-Q", self.queue, *flags
+        return self.spawn("-m", "celery", "-q", "-A", "tasks", "worker", *flags, TEST_POOL=self.pool, **options)
+
+    def send(self, task, *args, **options):
+        task.apply_async(args, queue=self.queue, **options)
+
+    @only("prefork", "threads", reason="one pool of each kind is enough")
+    def test_retry_keeps_the_group_but_not_the_key(self):
+        self.send(tasks.superseded, self.queue, qserver_group="g", qserver_group_limit=2, qserver_key="k")
+        worker = self.start()
+        self.wait_counts(delayed=2)
+        worker.terminate()
+        worker.wait(120)
+        self.assertTrue(self.client.cancel(self.queue, "k"))
+        self.api("actions", "POST", {"do": "redrive", "state": "delayed"})
+        job = self.client.reserve(self.queue, wait=50)
+        self.assertEqual((job.group, job.key, json.loads(job.body)["headers"]["qserver_group_limit"]), ("g", "", "2"))
+
+    def test_outcomes_and_shutdown(self):
+        for body in "fail boom", "exit":
+            self.send(tasks.perform, body)
+        self.send(tasks.perform, "first", link=tasks.perform.si("second").set(queue=self.queue), countdown=0.1)
+        self.send(tasks.at_most_once, "fail but already acked")
+        self.send(tasks.retried, "again")
+        self.send(tasks.ignored)
+        self.send(tasks.coroutine)
+        self.send(tasks.retried_coroutine)
+        self.send(tasks.continued_in_bulk)
+        self.send(tasks.perform, "", serializer="pickle")
+        tasks.app.send_task("missing", queue=self.queue)
+        self.client.enqueue(self.queue, b"\xff")
+        for body in "{", "[]":
+            envelope = {"headers": {"task": "tasks.perform"}, "properties": {"delivery_tag": ""}, "content-type": "application/json"}
+            self.client.enqueue(self.queue, json.dumps({**envelope, "body": body}))
+        worker = self.start()
+        self.assert_dead(
+            "RuntimeError: boom", "RuntimeError: try 3", "(WorkerLostError|SystemExit)",
+            "TypeError: .*unfinished", "TypeError: .*unfinished", "NotRegistered: 'missing'",
+            "DecodeError: Expecting", "DecodeError: not a Celery", "InvalidTaskError: ContentDisallowed", "InvalidTaskError: KeyError",
+        )
+        self.assertEqual([self.runs(body) for body in ("first", "second", "again", "replacement")], [1, 1, 3, 1])
+
+        blocked = f"wait {self.dir}/done"
+        with qserver.celery.bulk():
+            for _ in range(12):
+                self.send(tasks.perform, blocked)
+        self.eventually(lambda: self.runs(blocked), self.slots)
+        worker.terminate()
+        self.eventually(lambda: (self.dir / "log.stopping").exists(), True)
+        (self.dir / "done").touch()
+        self.assertEqual(worker.wait(120), 0)
+        self.wait_counts(ready=12 - self.slots, dead=10)
+        self.assertEqual(self.runs(blocked), self.slots)
+
+    @only("prefork", "threads", reason="one pool of each kind is enough")
+    def test_expected_and_retried_failures(self):
+        self.send(tasks.expected, "expected")
+        for cause in "exc", "context", "expected", "none":
+            self.send(tasks.retried_once, cause)
+        self.start()
+        self.eventually(self.runs, 9)
+        self.wait_counts()
+        failures = self.api("failures")["failures"]
+        self.assertCountEqual([failure["last_error"].split("\n")[0] for failure in failures], ["ValueError: busy", "OSError: no route"])
+
+    @only("prefork", "threads", reason="one pool of each kind is enough")
+    def test_last_attempt_calls_the_errback(self):
+        self.api("settings", "PATCH", {"max_deliveries": 2, "backoff": "fixed:10ms"})
+        want = ["errback tasks.rejects MaxRetriesExceededError"]
+        self.send(tasks.rejects, link_error=tasks.errback.s())
+        if self.pool == "prefork":
+            want += ["errback tasks.kills WorkerLostError"] + ["start kills"] * 2
+            self.send(tasks.kills, link_error=tasks.errback.s())
+        self.start()
+        self.wait_counts(dead=2 if self.pool == "prefork" else 1)
+        self.eventually(lambda: sorted(self.log.read_text().splitlines()), sorted(want))
+
+    def test_own_strategy_runs_each_task_once(self):
+        blocked = f"wait {self.dir}/done"
+        for body in "first", "second", blocked, "fourth", "unpaired":
+            self.send(tasks.paired, body)
+        worker = self.start()
+        self.eventually(lambda: self.runs(blocked) + self.client.counts(self.queue).dead, 1)
+        worker.terminate()
+        self.eventually((self.dir / "log.stopping").exists, True)
+        (self.dir / "done").touch()
+        self.assertEqual(worker.wait(120), 0)
+        self.assertEqual((self.client.counts(self.queue), self.runs()), ((1, 0, 0, 0), 4))
+
+    @only("prefork", reason="the pool has no children")
+    def test_own_strategy_that_loses_a_child(self):
+        for body in "kill", "innocent", "third", "fourth":
+            self.send(tasks.paired, body)
+        self.start()
+        self.assert_dead("WorkerLost: .* Strategy", "WorkerLost: .* Strategy")
+
+    @only("prefork", reason="the pool makes no difference")
+    def test_suspect_occupies_one_slot(self):
+        blocked = f"wait {self.dir}/done"
+        for _ in range(8):
+            self.send(tasks.perform, blocked)
+        worker = self.start()
+        self.wait_counts(reserved=8)
+        self.eventually(self.runs, 2)
+        worker.kill()
+        self.wait_counts(ready=8)
+        for _ in range(20):
+            self.send(tasks.perform, "behind")
+        self.start()
+        self.wait_counts(ready=7, reserved=1)
+        self.assertEqual(self.runs("behind"), 20)
+        (self.dir / "done").touch()
+        self.wait_counts()
+
+    @only("threads", reason="the pool makes no difference")
+    def test_disabled_prefetch(self):
+        blocked = f"wait {self.dir}/done"
+        for _ in range(8):
+            self.send(tasks.perform, blocked)
+        self.start(TEST_DISABLE_PREFETCH="true")
+        self.eventually(self.runs, 2)
+        self.assertEqual(self.client.counts(self.queue), (6, 2, 0, 0))
+
+    @only("prefork", "gevent", reason="the pool cannot stop a task")
+    def test_time_limit_and_cold_shutdown(self):
+        self.send(tasks.hangs, time_limit=0.1)
+        worker = self.start()
+        self.assert_dead("TimeLimitExceeded")
+        for _ in range(5):
+            self.send(tasks.hangs)
+        self.eventually(self.runs, 1 + self.slots)
+        self.wait_counts(reserved=5, dead=1)
+        worker.send_signal(signal.SIGQUIT)
+        worker.wait(120)
+        self.wait_counts(ready=5, dead=1)
+
+    @only("gevent", reason="the signal handler does not run in a task's greenlet")
+    def test_cold_shutdown_signal_interrupts_a_task(self):
+        for task in tasks.quits, tasks.quits_while_starting, tasks.quits_in_a_thread, tasks.quits_without_yielding:
+            with self.subTest(task.name):
+                self.queue = task.name + self.dir.name
+                self.api("settings", "PATCH", {"max_deliveries": 1})
+                self.log.write_text("")
+                self.send(task)
+                self.start().wait(120)
+                self.wait_counts(ready=1)
+                self.assertEqual(self.runs(), 1)
+
+    @only("gevent", reason="the signal handler does not run in a task's greenlet")
+    def test_slow_shutdown_receiver_in_a_task(self):
+        self.send(tasks.terminates)
+        self.assertEqual(self.start().wait(120), 0)
+        self.wait_counts()
+        self.assertEqual(self.runs(), 1)
+
+    @only("gevent", reason="the signal handler has no greenlet of its own")
+    def test_shutdown_with_a_closed_output(self):
+        self.send(tasks.perform, "first")
+        worker = self.start(stdout=subprocess.PIPE)
+        self.eventually(self.runs, 1)
+        self.wait_counts()
+        worker.stdout.close()
+        worker.terminate()
+        self.assertGreater(worker.wait(120), 0)
+
+    @only("prefork", reason="the pool has no children")
+    def test_shutdown_while_a_result_is_read(self):
+        for fate, left in (signal.SIGCONT, 0), (signal.SIGKILL, 1):
+            self.send(split_result.split, int(fate))
+            self.assertEqual(self.start("-I", "split_result").wait(120), 0)
+            self.eventually(lambda: sum(self.client.counts(self.queue)), left)
+
+    @only("prefork", reason="the pool has no children")
+    def test_shutdown_while_a_large_task_is_sent_to_a_child(self):
+        for fate in signal.SIGCONT, signal.SIGKILL:
+            self.setUp()
+            self.shut_down_during_write(fate)
+
+    def shut_down_during_write(self, fate):
+        self.send(tasks.perform, "")
+        worker = self.start()
+        self.wait_counts()
+        (self.dir / "log.received").unlink()
+        children = Path(f"/proc/{worker.pid}/task/{worker.pid}/children").read_text().split()
+        children = [int(pid) for pid in children if "celery" in Path(f"/proc/{pid}/cmdline").read_text()]
+        for pid in children:
+            os.kill(pid, signal.SIGSTOP)
+        self.send(tasks.perform, "x" * 4_000_000)
+        self.eventually((self.dir / "log.received").exists, True)
+        time.sleep(1)  # lets the write begin; the assertions hold either way
+        worker.terminate()
+        self.eventually((self.dir / "log.stopping").exists, True)
+        for pid in children:
+            os.kill(pid, fate)
+        self.assertEqual(worker.wait(120), 0)
+        self.assertEqual(self.client.counts(self.queue), (2 - self.runs(), 0, 0, 0))
+
+    def test_shutdown_amid_short_tasks_repeats_none(self):
+        self.send(tasks.perform, "short")
+        job = self.client.reserve(self.queue)
+        self.client.ack(job)
+        self.client.enqueue_many([qserver.Message(self.queue, job.body)] * 2000)
+        worker = self.start()
+        self.eventually(lambda: self.runs() > 100, True)
+        worker.terminate()
+        self.assertEqual(worker.wait(120), 0)
+        self.assertEqual(self.client.counts(self.queue), (2000 - self.runs(), 0, 0, 0))
+
+
+class Prefork(Pool, Case):
+    pool = "prefork"
+
+
+class Solo(Pool, Case):
+    pool = "solo"
+
+
+class Threads(Pool, Case):
+    pool = "threads"
+
+
+class Gevent(Pool, Case):
+    pool = "gevent"
