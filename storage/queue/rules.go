@@ -90,13 +90,24 @@ func (t *ruleTable) match(name string, below int) (beginning string, p *pattern)
 // rules returns what counts for the queue of this name; nil: nothing is set.
 func (t *ruleTable) rules(name string) *Rules {
 	var under *Rules
-	if _, p := t.match(name, len(name)+1); p != nil {
+	if settings.IsControlQueue(name) {
+		under = t.controlRules(name, len(name)+1)
+	} else if _, p := t.match(name, len(name)+1); p != nil {
 		under = p.rules
 	}
 	if own, ok := t.queues.Get(name); ok {
 		return rulesOver(*own, under)
 	}
 	return under
+}
+
+// controlRules combines the patterns of fewer than `below` bytes that apply to a control queue.
+func (t *ruleTable) controlRules(name string, below int) *Rules {
+	prefix, p := t.match(name, below)
+	if p == nil || (settings.Scope{Name: name}).Exempt(prefix) {
+		return nil
+	}
+	return rulesOver(p.own, t.controlRules(name, len(prefix)))
 }
 
 // set replaces the settings of one scope.
@@ -244,7 +255,7 @@ func (ix *Index) Scopes(of settings.Scope) []settings.Scope {
 	}
 	for {
 		name, p := ix.rules.match(of.Name, below)
-		if p == nil {
+		if p == nil || of.Exempt(name) {
 			return scopes
 		}
 		scopes = append(scopes, settings.Scope{Name: name, Prefix: true})

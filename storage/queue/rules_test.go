@@ -110,3 +110,32 @@ func TestForgetsLateAfterSettings(t *testing.T) {
 		}
 	}
 }
+
+func TestControlQueuesIgnorePatternsForJobs(t *testing.T) {
+	b := newBench(t)
+	b.apply(b.ix.ProposeSettings(settings.ParseScope("*"), settings.Values{Has: settings.HasPause, Pause: settings.Pause{Reserve: true}}))
+	b.apply(b.ix.ProposeSettings(settings.ParseScope("celery*"), items(1)))
+	b.apply(b.ix.ProposeSettings(settings.ParseScope("celery.pidbox.r*"), items(2)))
+	b.apply(b.ix.ProposeSettings(settings.ParseScope("celery.pidbox.reply.1"), items(3)))
+	type outcome struct {
+		maxItems int64
+		paused   bool
+		scopes   int
+	}
+	for name, want := range map[string]outcome{
+		"celery":                  {1, true, 3},
+		"celery.pidbox.reports":   {2, true, 4},
+		"celery.pidbox":           {0, false, 1},
+		"celery.pidbox.worker.12": {0, false, 1},
+		"celery.pidbox.revoked":   {2, false, 2},
+		"celery.pidbox.reply.1":   {3, false, 2},
+	} {
+		got := outcome{scopes: len(b.ix.Scopes(settings.Scope{Name: name}))}
+		if r := b.ix.RulesFor([]byte(name)); r != nil {
+			got.maxItems, got.paused = r.MaxItems, r.Pause(0).Reserve
+		}
+		if got != want {
+			t.Errorf("%s: got %+v, want %+v", name, got, want)
+		}
+	}
+}

@@ -15,6 +15,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
+	"qserver/storage/settings"
 )
 
 func queuesCommand() cli.Command {
@@ -68,7 +69,17 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if err != nil {
 		return err
 	}
-	return writeQueues(cli.NewScreen(stdout, environ), all, about)
+	if len(operands) == 0 && n == 0 {
+		all = slices.DeleteFunc(all, isHealthyControlQueue)
+	}
+	if err = writeQueues(cli.NewScreen(stdout, environ), all, about); err == nil && len(all) < len(rows) {
+		_, err = fmt.Fprintln(stdout, "to list Celery's control queues, run: qserver queues .pidbox")
+	}
+	return err
+}
+
+func isHealthyControlQueue(q apitypes.Queue) bool {
+	return settings.IsControlQueue(q.Name) && q.Problem == "" && q.Paused == nil
 }
 
 // writeQueues writes the table of queues, the number of matching queues, and the paused patterns.
