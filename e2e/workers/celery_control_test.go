@@ -42,6 +42,22 @@ func startRestricted(t *testing.T, rights string) string {
 	return withLogin("ann", "s3cret", harness.StartProgram(t, harness.Binary(t), "-auth-file", users).Addr)
 }
 
+func TestCeleryControlQueuesAreListedOnRequest(t *testing.T) {
+	t.Parallel()
+	s := harness.StartProgram(t, harness.Binary(t))
+	c := harness.MustDial(t, s.Addr)
+	for _, queue := range []string{"celery", "celery.pidbox.revoked", "celery.pidbox.worker.0"} {
+		c.Do("set "+queue+"/delay=3600 0 0 1\r\nx\r\n", "STORED")
+	}
+	harness.MustRun(t, "pause", "-admin", s.HTTP, "celery.pidbox.worker.0")
+	for args, listed := range map[string]bool{"queues": false, "queues pidbox": true, "queues -json": true} {
+		out := harness.MustRun(t, append(strings.Fields(args), "-admin", s.HTTP)...)
+		if strings.Contains(out, "pidbox.revoked") != listed || strings.Contains(out, "2 of 3 queues") == listed || !strings.Contains(out, "worker.0") {
+			t.Errorf("%s: want the paused control queue, and the healthy one only on request:\n%s", args, out)
+		}
+	}
+}
+
 // One get lists all of a worker's queues, so a forbidden one would cut it off from the others.
 func TestCeleryControlRefusesAForbiddenQueue(t *testing.T) {
 	t.Parallel()
@@ -90,6 +106,9 @@ func TestCeleryWithoutControl(t *testing.T) {
 			s := harness.StartProgram(t, harness.Binary(t), "-memory", "8MiB", "-sync", "never")
 			exhaustQueues(t, s)
 			return s.Addr
+		}},
+		"old data format": {"needs data format 4", func(t *testing.T) string {
+			return harness.StartProgram(t, harness.Binary(t), "-max-format", "3").Addr
 		}},
 		"old server": {"require a newer server", func(t *testing.T) string {
 			return harness.StartProgram(t, harness.ReleaseBinary(t, firstWithPackages)).Addr

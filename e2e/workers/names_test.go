@@ -51,7 +51,7 @@ func TestWheelUpgradeFromTheOldName(t *testing.T) {
 		venv/bin/python -c 'import importlib.metadata as m, qserver
 assert qserver.URL.parse("a?prefix=shop.").prefix
 assert [d.name for d in m.distributions() if d.name.startswith("qserver")] == ["qserver-client"]'
-		` + documented(t, "clients/python/README.md", "pip install")
+		` + documented(t, "clients/python/README.md", "pip install dist/")
 	if err := harness.RunIn(dir, []string{"sh", "-ec", script, python}, "PIP_NO_INDEX=1", "PIP_NO_CACHE_DIR=1"); err != nil {
 		t.Error(err)
 	}

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"qserver/internal/harness"
 )
@@ -64,6 +65,22 @@ func celeryWorker(t *testing.T, env harness.Environment, o workerOptions) *exec.
 	return cmd
 }
 
+// With TLS 1.3, the refusal arrives after the handshake, where it resembles a broken connection.
+func TestExpiredClientCertificateStopsPython(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	ca := harness.NewAuthority(t, dir, "ca")
+	cert, key := ca.Issue(t, dir, "node", 2)
+	s := harness.StartProgram(t, harness.Binary(t), "-tls-cert", cert, "-tls-key", key, "-tls-ca", ca.File)
+	cert, key = ca.IssueUntil(t, dir, "client", 3, time.Now().Add(-time.Hour))
+	url := fmt.Sprintf("qserver://%s?ca=%s&cert=%s&key=%s", s.Addr, ca.File, cert, key)
+	worker := harness.SpawnGroup(t, pythonCommand(t, harness.Stable, url, "site/bin/qserver-worker", "handler.py", "jobs"))
+	worker.WantExit(1)
+	if !strings.Contains(worker.Output(), "refused the TLS client certificate") {
+		t.Error("the worker did not give the reason")
+	}
+}
+
 // TestPython runs each module of the package's unit tests against the installed wheel.
 func TestPython(t *testing.T) {
 	t.Parallel()
@@ -102,6 +119,7 @@ var celeryPools = []string{"pools.Prefork", "pools.Solo", "pools.Threads", "pool
 // pythonSuites divides the slow modules into classes that run in parallel, or on only one environment.
 var pythonSuites = map[string]map[harness.Environment][]string{
 	"pools": {harness.Stable: celeryPools, harness.Newest: celeryPools},
+	"parts": {harness.Stable: {"parts.ChangedPassword"}},
 	"control": {
 		harness.Stable: {"control.Control", "control.Prefork"},
 		harness.Newest: {"control.Prefork", "control.Solo", "control.Threads", "control.Gevent"},

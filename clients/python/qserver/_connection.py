@@ -1,5 +1,6 @@
 """One authenticated connection, and the meaning of error replies."""
 
+import re
 import socket
 import ssl
 from collections.abc import Iterator, Sequence
@@ -36,8 +37,10 @@ class Connection:
             checked(reply)
             if greeting:
                 checked(*self.exchange([greeting]))
-        except BaseException:
+        except BaseException as error:
             self.close()
+            if isinstance(error, ssl.SSLError) and re.search("ALERT_.*(CERTIFICATE|UNKNOWN_CA)", str(error)):
+                raise AuthenticationFailed(f"the server refused the TLS client certificate: {error}") from error
             raise
 
     def exchange(self, commands: Sequence[Command], wait: float = 0) -> Iterator[Reply | Error]:
@@ -61,7 +64,7 @@ class Connection:
         if self._socket.gettimeout() != self._timeout + wait:
             self._socket.settimeout(self._timeout + wait)
         data = memoryview(b"".join(c if isinstance(c, bytes) else c.old if self._old_server else c.new for c in commands))
-        with suppress(ConnectionError):  # the server may have sent its reason before it disconnected
+        with suppress(ConnectionError, ssl.SSLEOFError):  # the server may have sent its reason before it disconnected
             for start in range(0, len(data), _WRITE_SIZE):
                 self._socket.sendall(data[start:start + _WRITE_SIZE])
 

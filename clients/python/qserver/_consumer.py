@@ -3,9 +3,10 @@
 import os
 import socket
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from . import _commands as commands
+from ._connection import checked
 from ._keeper import Keeper, log
 from ._pool import Pool, pauses
 from ._reserve import Queues, reserve_batch
@@ -15,27 +16,34 @@ from .url import URL
 
 
 class Consumer:
-    def __init__(self, url: URL, queue: str, lease: float, name: str | None, concurrent: bool) -> None:
-        """queue is any queue from which the user may take. concurrent says that the worker holds several jobs at once."""
+    def __init__(self, url: URL, queue: str, lease: float, name: str | None, concurrent: bool, fail: Callable[[Exception], None]) -> None:
+        """queue is any queue from which the user may take. concurrent says that the worker holds several jobs at once.
+
+        Another thread calls fail if the worker must exit, because it can no longer extend and ack jobs.
+        """
         self._concurrent = concurrent
         self._lease = commands.lease_seconds(lease)
-        self._pool = Pool(url, commands.set_name(url.stored_name(queue), name or f"{socket.gethostname()}:{os.getpid()}"))
-        self._keeper = Keeper(url, self._lease)
+        self.pool = Pool(url, commands.set_name(url.stored_name(queue), name or f"{socket.gethostname()}:{os.getpid()}"))
+        self._keeper = Keeper(url, self._lease, fail)
         self.settle = self._keeper.settle
         self._started = False
         self._logged: set[str] = set()
         self._pauses = pauses()
 
     def reserve(self, orders: Sequence[Queues], wait: float = 1, probe: bytes = b"") -> list[Job]:
-        """Returns jobs that the caller must settle, or none during an outage. Raises Refused only before the first success.
+        """Returns jobs that the caller must settle, or none during an outage. Raises if the worker must exit.
 
         Calls must not overlap: the server finds the job that crashes a worker only if one connection holds them all.
         """
-        start = time.monotonic()
         try:
-            jobs = reserve_batch(self._pool, orders, wait, self._lease, self._concurrent, probe)
+            if not self._started:  # reports a wrong server or a missing permission, whatever the keeper's state
+                checked(*self.pool.once([commands.PING]))
+            if not self._keeper.ready(wait or self.pool.url.timeout):
+                return self._decline([])
+            start = time.monotonic()
+            jobs = reserve_batch(self.pool, orders, wait, self._lease, self._concurrent, probe)
         except Error as error:
-            if isinstance(error, Refused) and not self._started:
+            if error is self._keeper.error or self.pool.locked_out or isinstance(error, Refused) and not self._started:
                 raise
             if str(error) not in self._logged:
                 self._logged.add(str(error))
@@ -46,14 +54,24 @@ class Consumer:
         if self._logged:
             log.warning("reserving jobs again")
             self._logged, self._pauses = set(), pauses()
+        if not self._keeper.ready():
+            return self._decline(jobs)
         if jobs:
             self._keeper.hold(jobs)
             if time.monotonic() - start > self._lease / 2:  # the reply may have gone unread while a handler held the GIL
                 return [job for job in jobs if self._still_leased(job)]
         return jobs
 
+    def _decline(self, jobs: list[Job]) -> list[Job]:
+        """Releases jobs that the keeper could not extend. If that fails too, their leases expire."""
+        if jobs:
+            self.pool.once([commands.addressed(commands.requeue(job), self.pool.url.stored_name(job.queue)) for job in jobs])
+        if self._keeper.error:
+            raise self._keeper.error
+        return []
+
     def _still_leased(self, job: Job) -> bool:
-        [reply] = self._pool.once([commands.extend(self._pool.url.stored_name(job.queue), job.receipt, self._lease)])
+        [reply] = self.pool.once([commands.extend(self.pool.url.stored_name(job.queue), job.receipt, self._lease)])
         if isinstance(reply, Error) or reply[0][0] != b"HD":
             self.settle(job, commands.requeue(job))
             return False
@@ -61,4 +79,4 @@ class Consumer:
 
     def close(self) -> None:
         self._keeper.close()
-        self._pool.close()
+        self.pool.close()

@@ -1,5 +1,6 @@
-"""Keeps the processes that a job forks from acting as the worker."""
+"""Keeps the processes that a job forks from acting as the worker, and the worker's own from staying stopped."""
 
+import logging
 import os
 import signal
 import sys
@@ -24,6 +25,14 @@ def stop_handler(stop: Callable[[], None]) -> Callable[[int, object], None]:
             signal.raise_signal(number)
 
     return handle
+
+
+def resume(child: int, role: str) -> None:
+    """Continues a child process, in case a signal has stopped it. Under gevent, and without waitid, that cannot be seen and logged."""
+    with suppress(ChildProcessError, ProcessLookupError):  # it has exited
+        if hasattr(os, "waitid") and os.waitid(os.P_PID, child, os.WSTOPPED | os.WNOHANG):
+            logging.getLogger("qserver").warning("%s (process %d) was stopped by a signal; resuming it", role, child)
+        os.kill(child, signal.SIGCONT)
 
 
 def call_job(job: Callable[[], _T]) -> _T:

@@ -2,17 +2,18 @@
 
 import logging
 import os
-import pickle
+import selectors
 import signal
 import socket
 import subprocess
 import sys
 import threading
-import time
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from ._commands import Command
-from ._keeper_process import Key, Update, frame
+from ._forks import resume
+from ._keeper_process import Key, Report, Update, frame, unframe
 from .records import Job
 from .url import URL
 
@@ -22,14 +23,21 @@ _ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
 
 class Keeper:
-    def __init__(self, url: URL, lease: float) -> None:
-        self._settings = url, lease, os.getpid()
+    def __init__(self, url: URL, lease: float, fail: Callable[[Exception], None]) -> None:
+        """Another thread calls fail if the keeper cannot be repaired."""
+        self._url, self._lease, self._on_failure = url, lease, fail
         self._held: set[Key] = set()
         self._lock = threading.RLock()
         self._closed = False
+        self.error: Exception | None = None
+        self._decided = threading.Event()  # set while the keeper is connected, and after an error
         self._spawn()
         self._watcher = threading.Thread(target=self._watch, name="qserver-keeper", daemon=True)
         self._watcher.start()
+
+    def ready(self, wait: float = 0) -> bool:
+        """Reports whether the keeper is running and connected."""
+        return self._decided.wait(wait) and not self.error
 
     def hold(self, jobs: list[Job]) -> None:
         """Extends the jobs' leases until they are settled."""
@@ -49,6 +57,7 @@ class Keeper:
             self._closed = True
             self._socket.shutdown(socket.SHUT_WR)
         self._watcher.join()
+        self._socket.close()
 
     def _send(self, updates: list[Update]) -> None:
         with self._lock, suppress(ConnectionError):  # _watch reports a dead keeper
@@ -58,34 +67,64 @@ class Keeper:
     def _spawn(self) -> None:
         self._socket, theirs = socket.socketpair()
         self._socket.settimeout(None)
+        self._socket.sendall(frame((self._url, self._lease, os.getpid())))
         # The keeper inherits the mask, and so outlasts a signal to the process group.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP})
         try:
             self._process = subprocess.Popen([sys.executable, "-SPc", _PROGRAM, _ROOT], stdin=theirs.fileno(), stdout=subprocess.DEVNULL)
+        except OSError as error:
+            raise ChildProcessError(f"cannot start the lease keeper: {error}") from error
         finally:
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
             theirs.close()
-        self._socket.sendall(pickle.dumps(self._settings))
-        self._lines = self._socket.makefile("rb")
-        if not self._lines.readline():
-            raise ChildProcessError(f"the lease keeper exited at startup with status {self._process.wait()}")
 
     def _watch(self) -> None:
-        """Logs the keeper's messages, and replaces it if it is killed."""
-        while True:
-            with suppress(OSError):
-                for line in self._lines:
-                    log.warning("%s", line.decode().rstrip())
-            status = self._process.wait()
-            with self._lock:
-                if self._closed:
-                    self._lines.close()
-                    self._socket.close()
-                    return
-                log.error("the lease keeper exited with status %d; restarting it. Jobs that just finished may run again", status)
-                try:
-                    self._spawn()
+        """Replaces the keeper if it is killed. One that crashes, or never reports, would do so again."""
+        try:
+            while True:
+                report = None
+                for report in self._reports():
+                    self._apply(report)
+                self._apply(False)
+                status = self._process.wait()
+                with self._lock:
+                    if self._closed:
+                        return
+                    if status > 0 or report is None:
+                        raise ChildProcessError(f"the lease keeper exited with status {status}")
+                    log.error("the lease keeper exited with status %d; restarting it. Jobs that just finished may run again", status)
+                    with self._socket:
+                        self._spawn()
                     self._send([(key, None) for key in self._held.copy()])
-                except OSError as error:
-                    log.error("cannot restart the lease keeper: %s", error)
-                    time.sleep(1)
+        except Exception as error:
+            self._apply(error)
+
+    def _reports(self) -> Iterator[Report]:
+        """Ends when the keeper exits. Meanwhile, it resumes a stopped keeper before a lease can expire."""
+        received = bytearray()
+        with selectors.DefaultSelector() as selector, suppress(ConnectionError):
+            selector.register(self._socket, selectors.EVENT_READ)
+            while True:
+                if not selector.select(min(self._lease / 6, 1)):
+                    if self._process.poll() is not None:  # a process that was forked during _spawn keeps the socket open
+                        return
+                    resume(self._process.pid, "the lease keeper")
+                elif data := self._socket.recv(1 << 16):
+                    received += data
+                    yield from unframe(received)
+                else:
+                    return
+
+    def _apply(self, report: Report) -> None:
+        if isinstance(report, str):
+            log.warning("%s", report)
+        elif self.error:
+            return
+        elif isinstance(report, Exception):
+            self.error = report
+            self._decided.set()
+            self._on_failure(report)
+        elif report:
+            self._decided.set()
+        else:
+            self._decided.clear()

@@ -1,6 +1,6 @@
 """The lease keeper's process. It extends leases, and repeats acks and failures until the server answers.
 
-Standard input is a socket. It carries pickled lists of updates from the worker, and log lines back.
+Standard input is a socket. It carries pickled lists of updates from the worker, and reports back.
 """
 
 import math
@@ -8,8 +8,10 @@ import os
 import pickle
 import select
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
+from typing import Any
 
 from . import _commands as commands
 from ._pool import MAX_PIPELINE, Pool, pauses
@@ -18,6 +20,7 @@ from .url import URL
 
 Key = tuple[str, int, int]  # queue, receipt, message ID
 Update = tuple[Key, commands.Command | None]  # the command that settles the job, or None to start extending its lease
+Report = bool | str | Exception  # whether the keeper is connected, a line to log, or why the worker must exit
 _BATCH_TIME = 0.005  # acks that arrive within this time share a round trip
 
 
@@ -26,9 +29,16 @@ def frame(value: object) -> bytes:
     return len(data).to_bytes(4) + data
 
 
-def _log(line: str) -> None:
+def unframe(received: bytearray) -> Iterator[Any]:
+    """Removes the complete frames, and yields their values."""
+    while len(received) >= (end := 4 + int.from_bytes(received[:4])):
+        yield pickle.loads(received[4:end])
+        del received[:end]
+
+
+def _report(report: Report) -> None:
     with suppress(OSError):  # the worker may be gone
-        os.write(0, line.encode() + b"\n")
+        os.write(0, frame(report))
 
 
 class _Leases:
@@ -40,12 +50,14 @@ class _Leases:
         self._extensions: dict[Key, commands.Command] = {}
         self._outcomes: dict[Key, commands.Command] = {}
         self._input = bytearray()
-        self._pauses = pauses()
-        self._failing = False
+        self._pauses: Iterator[float] | None = None  # set while requests fail
+        self._connected = False
 
     def run(self) -> None:
         due = -math.inf
-        while self._read(0 if self._outcomes or self._extensions else 0.1):
+        while self._read(0 if self._outcomes or self._extensions or not self._connected else 0.1):
+            if self._pauses or not self._connected or time.monotonic() >= due and not self._held:
+                self._check_connection()
             if time.monotonic() >= due and not self._extensions:
                 due = time.monotonic() + self._lease / 3
                 self._extensions = {key: commands.extend(key[0], key[1], self._lease) for key in self._held}
@@ -56,8 +68,10 @@ class _Leases:
         deadline = time.monotonic() + self._lease
         while self._outcomes and time.monotonic() < deadline:
             self._send(self._outcomes)
+            if self._pool.locked_out:
+                break
         for queue, _, message in self._outcomes:
-            _log(f"{queue}: could not report message {message} before exiting; it will run again when its lease expires")
+            _report(f"{queue}: could not report message {message} before exiting; it will run again when its lease expires")
 
     def _read(self, timeout: float) -> bool:
         """Applies the worker's updates. Returns False once the worker has ended."""
@@ -69,15 +83,14 @@ class _Leases:
         except ConnectionError:
             return False
         self._input += data
-        while len(self._input) >= (end := 4 + int.from_bytes(self._input[:4])):
-            for key, command in pickle.loads(self._input[4:end]):
+        for updates in unframe(self._input):
+            for key, command in updates:
                 if command is None:
                     self._held.add(key)
                 else:
                     self._held.discard(key)
                     self._extensions.pop(key, None)
                     self._outcomes[key] = command
-            del self._input[:end]
         return bool(data)
 
     def _send(self, pending: dict[Key, commands.Command]) -> None:
@@ -87,20 +100,37 @@ class _Leases:
         request = [commands.addressed(pending[key], self._pool.url.stored_name(key[0])) for key in keys]
         for key, reply in zip(keys, self._pool.once(request)):
             if isinstance(reply, PermissionDenied):
-                _log(f"{key[0]}: message {key[2]} will run again when its lease expires: {reply}")
+                _report(f"{key[0]}: message {key[2]} will run again when its lease expires: {reply}")
             elif isinstance(reply, Error):
                 failure = reply
                 continue
             elif reply[0][0] != b"HD":
                 self._held.discard(key)
-                _log(f"{key[0]}: the lease of message {key[2]} was lost or already settled; the job may run again")
+                _report(f"{key[0]}: the lease of message {key[2]} was lost or already settled; the job may run again")
             del pending[key]
         if failure:
-            if not self._failing:
-                _log(f"cannot ack jobs or extend leases, retrying: {failure}")
-                self._pauses = pauses()
-            time.sleep(min(next(self._pauses), self._lease / 10))
-        self._failing = failure is not None
+            self._back_off(failure)
+        else:
+            self._pauses = None
+
+    def _check_connection(self) -> None:
+        """Connects before a job depends on it: a password that is valid now may not be valid later."""
+        [reply] = self._pool.once([commands.PING])
+        if self._connected != (connected := not isinstance(reply, Error)):
+            self._connected = connected
+            _report(connected)
+        if isinstance(reply, Error):
+            self._back_off(reply)
+        elif not self._outcomes and not self._extensions:
+            self._pauses = None
+
+    def _back_off(self, failure: Error) -> None:
+        if self._pool.locked_out:
+            _report(failure)
+        elif not self._pauses:
+            _report(f"cannot ack jobs or extend leases, retrying: {failure}")
+        self._pauses = self._pauses or pauses()
+        time.sleep(min(next(self._pauses), self._lease / 10))
 
     def _release_abandoned(self) -> None:
         """Fails a dead worker's only job. Several jobs expire instead, so that the server treats them as suspects."""
@@ -114,7 +144,5 @@ class _Leases:
 
 def main() -> None:
     os.set_blocking(0, True)  # gevent's sockets are non-blocking
-    with open(0, "rb", closefd=False) as source:
-        leases = _Leases(*pickle.load(source))
-    _log("ready")
-    leases.run()
+    settings = os.read(0, int.from_bytes(os.read(0, 4)))  # written before this process started
+    _Leases(*pickle.loads(settings)).run()

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from ._commands import Command
 from ._connection import Connection, Reply, checked
-from .errors import Error, Unavailable
+from .errors import AuthenticationFailed, Error, Unavailable
 from .url import URL, format_address
 
 MAX_PIPELINE = 500  # the replies must fit in the socket buffers, because they are read only after the last write
@@ -30,6 +30,7 @@ class Pool:
         self._greeting = greeting
         self._idle: list[tuple[int, Connection]] = []
         self._host = 0
+        self._refused_logins = 0  # in a row, and so by successive hosts
         self._pid = os.getpid()
 
     def once(self, commands: Sequence[Command], wait: float = 0) -> list[Reply | Error]:
@@ -57,10 +58,16 @@ class Pool:
                     self._idle.append((host, connection))
                 else:
                     connection.close()
+        self._refused_logins = self._refused_logins + 1 if replies and isinstance(replies[0], AuthenticationFailed) else 0
         if not healthy:
             self._host = (host + 1) % len(self.url.hosts)
             self.close()
         return replies
+
+    @property
+    def locked_out(self) -> bool:
+        """Whether authentication has just failed on every host. Unlike an outage, waiting does not repair that."""
+        return self._refused_logins >= len(self.url.hosts)
 
     def tries(self, wait: float = 0) -> Iterator[None]:
         """Yields before each try, until the retry time has passed and every host has had one."""

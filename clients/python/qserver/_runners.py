@@ -15,7 +15,7 @@ from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 
 from ._commands import describe
-from ._forks import STOP_SIGNALS, call_job, stop_handler
+from ._forks import STOP_SIGNALS, call_job, resume, stop_handler
 from .records import Job
 
 Handler = Callable[[Job], object]
@@ -95,6 +95,8 @@ class Subprocess:
     def __call__(self, job: Job) -> str | None:
         if not self._process or not self._process.is_alive():
             self._fork()
+        elif self._process.pid:
+            resume(self._process.pid, "a job's process")
         try:
             self._pipe.send(job)
             if self._pipe.poll(self._timeout):

@@ -39,11 +39,11 @@ def load_handler(target: str) -> Callable[[Any], object]:
 
 
 def serve(**options: Any) -> None:
-    """Runs a Worker with these arguments, and exits with a message if it cannot start."""
+    """Runs a Worker with these arguments, and exits with a message if it cannot work."""
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s")
     try:
         Worker(**options).run()
-    except (Error, ValueError) as error:
+    except (Error, ValueError, ChildProcessError) as error:
         sys.exit(f"qserver-worker: {error}")
 
 

@@ -46,12 +46,15 @@ class Worker:
         self._error: BaseException | None = None
 
     def run(self) -> None:
-        """Works until stop is called or, in the main thread, until SIGTERM or SIGINT. Raises Refused for bad credentials."""
+        """Works until stop is called or, in the main thread, until SIGTERM or SIGINT.
+
+        Raises Refused for bad credentials, and ChildProcessError if the process that extends leases cannot run.
+        """
         with ExitStack() as stack:
             if threading.current_thread() is threading.main_thread():
                 for number in STOP_SIGNALS:
                     stack.callback(signal.signal, number, signal.signal(number, stop_handler(self.stop)))
-            self._consumer = Consumer(self._url, self._queues[0], self._lease, self._name, self._concurrency > 1)
+            self._consumer = Consumer(self._url, self._queues[0], self._lease, self._name, self._concurrency > 1, self._fail)
             stack.callback(self._consumer.close)
             self._run_handlers()
         if self._error:
@@ -98,8 +101,11 @@ class Worker:
                 while job := self._next_job():
                     self._consumer.settle(job, commands.requeue(job) if self._stopping else self._outcome(job, run(job)))
         except BaseException as error:
-            self._error = error
-            self.stop()
+            self._fail(error)
+
+    def _fail(self, error: BaseException) -> None:
+        self._error = self._error or error
+        self.stop()
 
     def _next_job(self) -> Job | None:
         """Returns None once the worker is stopping and every reserved job has been handed to a slot."""

@@ -152,6 +152,20 @@ class Control(Base):
             self.assertIn(error, reply["w@test"].get("error", ""))
         self.assertEqual([queue["name"] for queue in self.control.inspect(timeout=PATIENT).active_queues()["w@test"]], ["celery"])
 
+    def test_settings_for_tasks_do_not_affect_control(self):
+        for _ in range(2):
+            self.send(f"wait {self.dir}/done")
+        prefetched = self.send("revoked")
+        self.start()
+        self.eventually(self.runs, 2)
+        self.wait_counts(reserved=3)
+        SERVER.api(f"patterns/{self.prefix}*/settings", "PATCH", {"max_items": 1, "max_bytes": 1, "delay": "1h", "rate": 0.01})
+        SERVER.api(f"patterns/{self.prefix}*/pause", "POST", {"what": "both"})
+        self.assertEqual(len(self.control.revoke(prefetched, reply=True, timeout=PATIENT)), 1)
+        (self.dir / "done").touch()
+        self.wait_counts()
+        self.assertEqual(self.runs("revoked"), 0)
+
     def test_election_is_refused(self):
         self.assertRaisesRegex(NotImplementedError, "not supported by qserver", self.control.election, "id", "task")
 

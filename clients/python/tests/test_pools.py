@@ -98,6 +98,17 @@ class Pool:
         self.wait_counts(dead=2 if self.pool == "prefork" else 1)
         self.eventually(lambda: sorted(self.log.read_text().splitlines()), sorted(want))
 
+    def test_no_exception_ends_the_worker(self):
+        self.api("settings", "PATCH", {"max_deliveries": 2, "backoff": "fixed:10ms"})
+        causes = ["memory", "login"] + ([] if self.pool == "prefork" else ["shutdown", "interrupt"])  # those only end a child
+        for cause in causes:
+            self.send(tasks.fatal, cause, link_error=tasks.errback.s())
+        worker = self.start()
+        self.eventually(lambda: worker.poll() is not None or self.client.counts(self.queue).dead == len(causes), True)
+        self.assertEqual((worker.poll(), self.runs("memory"), self.log.read_text().count("MemoryError")), (None, 1, 1))
+        worker.terminate()
+        self.assertEqual(worker.wait(120), 0)
+
     def test_own_strategy_runs_each_task_once(self):
         blocked = f"wait {self.dir}/done"
         for body in "first", "second", blocked, "fourth", "unpaired":
@@ -201,7 +212,7 @@ class Pool:
 
     def shut_down_during_write(self, fate):
         self.send(tasks.perform, "")
-        worker = self.start()
+        worker = self.start(TEST_OPTIONS='{"lease": 3600}')  # postpones the check for stopped children
         self.wait_counts()
         (self.dir / "log.received").unlink()
         children = Path(f"/proc/{worker.pid}/task/{worker.pid}/children").read_text().split()

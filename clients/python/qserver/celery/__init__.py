@@ -6,6 +6,7 @@ from kombu.transport import TRANSPORT_ALIASES
 
 from ._bulk import bulk
 from ._control import through_qserver
+from ._internals import check_producer
 from ._transport import Transport
 
 __all__ = ["Transport", "bulk"]
@@ -30,6 +31,7 @@ def _on_beat_init(**_: object) -> None:
     Transport.check_connection = False
 
 
+check_producer()
 TRANSPORT_ALIASES["qserver"] = TRANSPORT_ALIASES["qservers"] = "qserver.celery:Transport"
 Mailbox._broadcast = through_qserver(Mailbox._broadcast)
 worker_init.connect(_on_worker_init)

@@ -19,6 +19,7 @@ from kombu.utils import json
 
 from .. import _commands as commands
 from .. import records
+from .._connection import checked
 from .._consumer import Consumer
 from .._keeper import log
 from .._pool import Pool
@@ -100,12 +101,10 @@ class Channel(virtual.Channel):
         return Directory(self.connection.qserver._pool, self._stored_name(f"{namespace}.pidbox"))
 
     def check_permission(self, queue: str) -> None:
-        """Raises if the user may not take from the queue. The server requires that permission to name a connection."""
+        """Raises unless the user may take from the queue. The server requires that permission to name a connection."""
         url = self.connection.qserver.url
         with closing(Pool(url)) as pool:
-            [reply] = pool.once([commands.set_name(url.stored_name(self._stored_name(queue)), "permission check")])
-        if isinstance(reply, PermissionDenied):
-            raise reply
+            checked(*pool.once([commands.set_name(url.stored_name(self._stored_name(queue)), "permission check")]))
 
     def held(self) -> list[records.Job]:
         """Returns the jobs that are reserved and not settled."""
@@ -178,8 +177,6 @@ class Channel(virtual.Channel):
         """Passes prefetched messages to their consumers, and reports whether there were any."""
         if not (prefetcher := self._prefetcher):
             return False
-        if prefetcher.error:
-            raise prefetcher.error
         if self._subscribed:
             self._subscribed = False
             self._reconfigure()
@@ -240,8 +237,8 @@ class Channel(virtual.Channel):
 
     def _start(self, queue: str) -> Prefetcher:
         if not self._prefetcher:
-            consumer = Consumer(self.connection.qserver.url, queue, self.lease, self.name, concurrent=True)
-            self._prefetcher = Prefetcher(consumer, self._order, self.connection.wake, self.revocations)
+            consumer = Consumer(self.connection.qserver.url, queue, self.lease, self.name, concurrent=True, fail=self.connection.fail)
+            self._prefetcher = Prefetcher(consumer, self._order, self.connection.wake, self.connection.fail, self.revocations)
         return self._prefetcher
 
     def _reconfigure(self) -> None:

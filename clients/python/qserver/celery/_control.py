@@ -19,6 +19,7 @@ from .._keeper import log
 from ..errors import Error, PermissionDenied, Refused, Unavailable
 from . import _revocations
 from ._directory import Directory, Entry
+from ._internals import check_replacement
 from ._transport import Transport
 
 _GRACE = 30  # seconds after a caller's timeout until it counts as dead
@@ -55,6 +56,8 @@ def unpack(mailbox: Any, body: bytes) -> tuple[dict[str, Any], Any]:
 
 def through_qserver(original: Callable[..., Any]) -> Callable[..., Any]:
     """Wraps kombu's Mailbox._broadcast, through which Celery sends every control command. Other brokers are unaffected."""
+    check_replacement("Mailbox._broadcast", original, _broadcast)
+
     @wraps(original)
     def broadcast(mailbox: Any, *args: Any, **kwargs: Any) -> Any:
         ours = mailbox.type == "fanout" and isinstance(getattr(mailbox.connection, "transport", None), Transport)

@@ -28,8 +28,9 @@ class Entry(NamedTuple):
 
 
 class Directory:
-    def __init__(self, pool: Pool, name: str) -> None:
+    def __init__(self, pool: Pool, name: str, retry: bool = True) -> None:
         self.pool, self.name = pool, name
+        self._send = pool.retrying if retry else pool.once
         pool.url.stored_name(self.mailbox("worker.99999"))  # raises if the name leaves no room for the slots
         self.revoked = self.mailbox("revoked")
 
@@ -46,7 +47,7 @@ class Directory:
         """Pipelines commands that are safe to repeat, and raises the first error."""
         replies: list[Reply] = []
         for start in range(0, len(request), MAX_PIPELINE):
-            replies += map(checked, self.pool.retrying(request[start:start + MAX_PIPELINE]))
+            replies += map(checked, self._send(request[start:start + MAX_PIPELINE]))
         if any(words[0] == b"NS" for words, _ in replies):
             raise NotStored("one of its queues is full or paused")
         return replies

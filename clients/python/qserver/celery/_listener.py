@@ -19,15 +19,14 @@ from kombu import Queue
 from kombu.utils.compat import detect_environment
 
 from .. import _commands as commands
-from .._connection import lacks_option
 from .._keeper import log
 from .._pool import Pool, pauses
-from ..errors import Error, PermissionDenied, Refused
+from ..errors import AuthenticationFailed, Error, Refused
 from ..records import Job
 from ._channel import Channel
 from ._control import explain, pack, unpack
 from ._directory import Directory, Entry
-from ._revocations import RETRY_REFUSED, Revocations
+from ._revocations import RETRY_REFUSED, Revocations, rules_out_control
 
 _LIFETIME = 60  # seconds after its last renewal until a worker counts as dead
 _RENEWAL = 20
@@ -90,6 +89,8 @@ class _Listener:
     def __init__(self, consumer: Any, directory: Directory, revocations: Revocations, channel: Channel) -> None:
         self._directory, self._revocations, self._held = directory, revocations, channel.held
         self._call_soon: Callable[[Callable[[], None]], None] = channel.connection.call_soon
+        self._fail = channel.connection.fail
+        self._outbox = Directory(Pool(directory.pool.url), directory.name)  # the thread's connection is usually in a get
         self._node = Pidbox(consumer).node
         self._node.handlers = ChainMap({"add_consumer": _add_consumer}, Panel.data)
         self._solo = type(consumer.pool).__module__ == "celery.concurrency.solo"
@@ -102,17 +103,26 @@ class _Listener:
         self._closed = self._warned = False
         with suppress(Error):  # before the first task is reserved, so that no revocation is missed. The thread reports an error
             self._register()
+            self._outbox.run([commands.PING])  # logs in now, because the password may change
         threading.Thread(target=self._run, name="qserver-control", daemon=True).start()
 
     def close(self) -> None:
         """Does not wait for the thread, which may be in a get."""
         with self._lock, suppress(Error):  # then another worker cleans up
             self._closed = True
-            if self._entry and self._directory.holds(self._entry):
-                self._directory.empty(self._entry.slot)
-                self._directory.release(self._entry, self._node.hostname)
+            if self._entry and self._outbox.holds(self._entry):
+                self._outbox.empty(self._entry.slot)
+                self._outbox.release(self._entry, self._node.hostname)
+        self._outbox.pool.close()
 
     def _run(self) -> None:
+        try:
+            self._listen()
+        except Exception as error:  # the worker would miss revocations
+            self._fail(error)
+        self._directory.pool.close()
+
+    def _listen(self) -> None:
         directory, delays = self._directory, pauses()
         while not self._closed:
             try:
@@ -122,18 +132,20 @@ class _Listener:
                         self._receive(job)
                 delays = pauses()
             except Error as error:
+                if directory.pool.locked_out:
+                    raise
                 self._renew_at = -math.inf
-                time.sleep(self._refused(error) if isinstance(error, Refused) else next(delays))
-        directory.pool.close()
+                lasting = isinstance(error, Refused) and not isinstance(error, AuthenticationFailed)  # the next host may accept the login
+                time.sleep(self._refused(error) if lasting else next(delays))
 
-    def _refused(self, error: Refused) -> float:
+    def _refused(self, error: Error) -> float:
         """Warns once, and returns when to try again."""
         if not self._warned:
             self._warned = True
-            log.warning("%s. Tasks run as usual; worker_enable_remote_control=False silences this", explain(self._directory, error))
-        if not isinstance(error, PermissionDenied) and not lacks_option(error):
+            reason = explain(self._directory, error)
+            log.warning("%s. Tasks still run, even revoked ones; worker_enable_remote_control=False silences this", reason)
+        if not rules_out_control(error):
             return _RENEWAL
-        self._revocations.suspend()
         with self._lock, suppress(Error):
             if self._entry:  # the user may put, but not take
                 self._directory.release(self._entry, self._node.hostname)
@@ -209,7 +221,7 @@ class _Listener:
             log.exception("cannot complete the control command %r", body.get("method"))
 
     def _reply(self, data: object, ticket: str, caller: Entry) -> None:
-        directory = self._directory
+        directory = self._outbox
         inbox = directory.mailbox(caller.slot)
         try:
             directory.run([directory.put(inbox, ticket, pack(self._node.mailbox, data))])

@@ -7,9 +7,10 @@ from collections.abc import Callable
 
 from .. import _commands as commands
 from .._consumer import Consumer
+from .._keeper import log
 from .._pool import pauses
 from .._reserve import Queues
-from ..errors import Unavailable
+from ..errors import Error
 from ..records import Job
 from ._order import QueueOrder
 from ._revocations import Revocations
@@ -19,10 +20,12 @@ _LINGER = 0.005  # how long to wait for capacity for a larger batch
 
 
 class Prefetcher:
-    def __init__(self, consumer: Consumer, order: QueueOrder, wake: Callable[[], None], revocations: Revocations | None) -> None:
+    def __init__(
+        self, consumer: Consumer, order: QueueOrder, wake: Callable[[], None], fail: Callable[[Exception], None],
+        revocations: Revocations | None,
+    ) -> None:
         self.arrived: deque[Job] = deque()
-        self.error: Exception | None = None
-        self._consumer, self._order, self._wake = consumer, order, wake
+        self._consumer, self._order, self._wake, self._fail = consumer, order, wake, fail
         self._revocations = revocations
         self._held: dict[tuple[str, int], Job] = {}
         self._limit = 0
@@ -88,8 +91,7 @@ class Prefetcher:
         try:
             self._prefetch()
         except Exception as error:
-            self.error = error
-            self._wake()
+            self._fail(error)
 
     def _prefetch(self) -> None:
         jobs: list[Job] = []
@@ -112,9 +114,14 @@ class Prefetcher:
 
     def _mark_revoked(self, jobs: list[Job]) -> None:
         """Waits out an outage, because no job may start unchecked."""
-        delays = pauses()
+        delays, warned = pauses(), False
         while self._revocations and not self._closed:
             try:
-                return self._revocations.mark(jobs)
-            except Unavailable:
+                return self._revocations.mark(jobs, self._consumer.pool)
+            except Error as error:
+                if self._consumer.pool.locked_out:
+                    raise
+                if not warned:
+                    warned = True
+                    log.warning("cannot check whether tasks are revoked, retrying: %s", error)
                 time.sleep(next(delays))

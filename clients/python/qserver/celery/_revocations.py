@@ -11,14 +11,21 @@ from celery.utils.functional import maybe_list
 from kombu.utils import json
 
 from .. import _commands as commands
-from .._connection import Reply, checked
-from ..errors import Error, Refused
+from .._connection import Reply, lacks_option
+from .._pool import Pool
+from ..errors import Error, PermissionDenied
 from ..records import Job, Reserved
 from ._directory import Directory
 
 _KEPT = 400 * 86400  # seconds. Never change this: workers derive the time of a revocation from when it is due
 _LATEST = "latest"
+_OLD_FORMAT = "it needs data format"  # in the refusal of a server that cannot store revocations yet
 RETRY_REFUSED = 300  # seconds. The server logs each refusal, and its cause rarely ends soon
+
+
+def rules_out_control(error: Error) -> bool:
+    """Reports whether the user or the server has no remote control at all. Workers then run without it."""
+    return isinstance(error, PermissionDenied) or lacks_option(error)
 
 
 def store(directory: Directory, method: str, arguments: dict[str, Any]) -> None:
@@ -51,37 +58,33 @@ class Revocations:
         """Returns the command to send behind the gets, where it costs no round trip."""
         return self._probe if time.monotonic() >= self._resume else b""
 
-    def suspend(self) -> None:
-        self._resume = time.monotonic() + RETRY_REFUSED
-
-    def mark(self, jobs: list[Job]) -> None:
-        """Sets each revoked job's revoked_id. Raises Unavailable if that is unknown."""
+    def mark(self, jobs: list[Job], pool: Pool) -> None:
+        """Sets each revoked job's revoked_id, and raises if that is unknown. pool has reserved the jobs, so it needs no new login."""
         reserved = [job for job in jobs if isinstance(job, Reserved)]
         if not reserved or not (probed := reserved[0].probed):
             return
         try:
-            self._mark(reserved, self._latest(probed))
-        except Refused:  # the listener has warned that remote control is unavailable
-            self.suspend()
+            if isinstance(probed, Error) or probed[1]:
+                self._mark(reserved, Directory(pool, self._directory.name, retry=False), probed)
+        except Error as error:
+            if not rules_out_control(error) and _OLD_FORMAT not in str(error):
+                raise
+            self._resume = time.monotonic() + RETRY_REFUSED  # the listener is refused too, and warns
 
     def catch_up(self, jobs: list[Job]) -> list[str]:
-        """Ends a suspension, and returns the IDs of the revoked tasks among jobs that were reserved earlier."""
+        """Resumes the probes, and returns the IDs of the revoked tasks among jobs that were reserved earlier."""
         self._resume = 0.0
         if reserved := [job for job in jobs if isinstance(job, Reserved)]:
-            self._mark(reserved, self._latest(None))
+            self._mark(reserved, self._directory, None)
         return [job.revoked_id for job in reserved if job.revoked_id]
 
-    def _mark(self, jobs: list[Reserved], latest: Any) -> None:
+    def _mark(self, jobs: list[Reserved], directory: Directory, probed: Reply | Error | None) -> None:
+        latest = json.loads(probed[1]) if isinstance(probed, tuple) else directory.look_up(directory.revoked, [_LATEST]).get(_LATEST)
         tasks = [(job, *_identify(job)) for job in jobs if latest and self._covers(latest, job)]
-        found = self._directory.look_up(self._directory.revoked, {key for _, _, keys in tasks for key in keys})
+        found = directory.look_up(directory.revoked, {key for _, _, keys in tasks for key in keys})
         for job, task, keys in tasks:
             if any(key in found and self._covers(found[key], job) for key in keys):
                 job.revoked_id = task
-
-    def _latest(self, probed: Reply | Error | None) -> Any:
-        if probed is None or isinstance(probed, Error) and not isinstance(probed, Refused):
-            return self._directory.look_up(self._directory.revoked, [_LATEST]).get(_LATEST)
-        return (body := checked(probed)[1]) and json.loads(body)
 
     def _covers(self, revocation: dict[str, Any], job: Reserved) -> bool:
         return bool(job.enqueued_ms <= revocation.get("due_ms", 0) + (self._window - _KEPT) * 1000)

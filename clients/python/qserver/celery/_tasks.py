@@ -13,7 +13,7 @@ from kombu.utils.imports import symbol_by_name
 
 from .._commands import MAX_REASON, describe
 from .._reserve import LastAttempt
-from ..errors import Error
+from ..errors import AuthenticationFailed, Error
 from ._groups import check_retry, check_task
 
 _CONTEXT = re.compile(r"(?m)^(.*)\n\nDuring handling of the above exception")
@@ -110,11 +110,16 @@ class Request(request.Request):
             self.message.failure = _reason(error, exc_info.traceback)
         if isinstance(error, Reject) and isinstance(error.reason, (Error, OperationalError)):
             error.requeue = True  # Task.retry could not enqueue the next try, so this message takes its place
+        if isinstance(error.reason if isinstance(error, Reject) else error, AuthenticationFailed) and self.message.channel.connection:
+            self.message.channel.connection.check_login()  # every retry and chain would fail, unless the task used another login
         try:
             super().on_failure(exc_info, *args, **kwargs)
-        except MemoryError:
-            self.reject(requeue=True)
-            raise
+        except MemoryError:  # Celery raises a task's again to end the worker, and its redelivery would end the next one
+            if not isinstance(error, MemoryError):
+                raise
+            self.reject()
+            if not kwargs.get("return_ok"):
+                self._report_failure(error, exc_info)
         finally:
             if self._out_of_attempts and not isinstance(error, TimeLimitExceeded):  # on_timeout has reported that
                 self._report_failure(error, exc_info)
@@ -130,7 +135,7 @@ class Request(request.Request):
         return f"{handled[-1]}\n{traceback[-MAX_REASON // 2:]}" if handled else None
 
     def _report_failure(self, error: BaseException, exc_info: Any) -> None:
-        """Stores FAILURE, calls the errbacks and fails the chord. Celery does not, because it expects a redelivery."""
+        """Stores FAILURE, calls the errbacks and fails the chord. Celery omits that if it expects a redelivery or an exit."""
         if isinstance(error, Reject):  # whoever gets the result must not reject their own task
             error = MaxRetriesExceededError(f"rejected on the last of the queue's max_deliveries: {error.reason}")
         self.task.backend.mark_as_failure(self.id, error, exc_info.traceback, request=self._context, store_result=self.store_errors)

@@ -6,13 +6,15 @@ import socket
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import cached_property
 from typing import Any
 
 from kombu.exceptions import OperationalError
 from kombu.transport import virtual
 
+from .._commands import PING
+from .._pool import Pool
 from ..client import Client
 from ..errors import Unavailable
 from ..url import URL
@@ -30,6 +32,8 @@ class Transport(virtual.Transport):
     def __init__(self, client: Any, **kwargs: Any) -> None:
         super().__init__(client, **kwargs)
         self.stopping: Callable[[], bool] = lambda: False
+        self.fail: Callable[[Exception], None] = self._raise_in_loop  # any thread calls it for a part that cannot be repaired
+        self._error: Exception | None = None
         self._pid = os.getpid()
         self._loop: Any = None
         self._calls: deque[Callable[[], None]] = deque()
@@ -65,6 +69,14 @@ class Transport(virtual.Transport):
         """Reports whether this process created the transport. A forked child must leave its parent's jobs alone."""
         return self._pid == os.getpid()
 
+    def check_login(self) -> None:
+        """Fails if no host accepts a new connection's credentials."""
+        with closing(Pool(self.qserver.url)) as pool:
+            for _ in pool.url.hosts:
+                [reply] = pool.once([PING])
+                if isinstance(reply, Exception) and pool.locked_out:
+                    self.fail(reply)
+
     def wake(self) -> None:
         with suppress(OSError):  # a full buffer wakes the loop as well
             self._writable.send(b".")
@@ -94,7 +106,13 @@ class Transport(virtual.Transport):
                 if self.stopping() or not selector.select(None if timeout is None else max(0, start + timeout - time.monotonic())):
                     raise TimeoutError
 
+    def _raise_in_loop(self, error: Exception) -> None:
+        self._error = error
+        self.wake()
+
     def _dispatch(self) -> bool:
         with suppress(BlockingIOError):
             self._readable.recv(4096)
+        if self._error:
+            raise self._error
         return any([self.run_calls(), *(channel.dispatch(self.stopping) for channel in self.channels)])

@@ -13,8 +13,11 @@ from celery.worker.request import Request
 from kombu.utils.compat import detect_environment
 
 from .._commands import describe
-from .._forks import call_job
-from ._channel import Delivery
+from .._forks import call_job, resume
+from .._keeper import log
+from ..errors import Error
+from ._channel import Channel, Delivery
+from ._internals import check_worker
 from ._listener import Control
 from ._results import ResultReads
 from ._signals import defer_shutdown_handlers
@@ -27,6 +30,7 @@ _IN_PROCESS_POOLS = {f"celery.concurrency.{name}" for name in ("solo", "thread",
 def adapt(worker: Any) -> None:
     with worker.app.connection_for_read() as connection:
         if isinstance(connection.transport, Transport):
+            check_worker()
             Transport.check_connection = False
             worker.consumer_cls = mix_in(Consumer, worker.consumer_cls)
 
@@ -34,6 +38,14 @@ def adapt(worker: Any) -> None:
 def _stopping() -> bool:
     flags = (Consumer.shutting_down, state.should_stop, state.should_terminate)
     return any(flag is not None and flag is not False for flag in flags)  # 0 is an exit code
+
+
+def _exit_with(transport: Transport, error: Exception) -> None:
+    """Starts a warm shutdown from any thread. An exception in the event loop would let the pool start its backlog."""
+    if not _stopping():
+        state.should_stop = EX_FAILURE
+        log.critical("the worker is stopping: %s", describe(error.with_traceback(None) if isinstance(error, Error) else error))
+        transport.wake()
 
 
 class Consumer(consumer.Consumer):
@@ -63,11 +75,21 @@ class Consumer(consumer.Consumer):
         if type(self.pool).__module__ == "celery.concurrency.gevent" and detect_environment() == "gevent":
             defer_shutdown_handlers(self.note_shutdown)
         self._result_reads.watch(getattr(self.pool, "_pool", None))
+        if type(self.pool).__module__ == "celery.concurrency.prefork":
+            lease = self.app.conf.broker_transport_options.get("lease", Channel.lease)
+            self.timer.call_repeatedly(lease / 3, self._resume_children)
         super().start()
+
+    def _resume_children(self) -> None:
+        """A stopped child would keep its task, whose lease the keeper extends forever."""
+        for child in self.pool._pool._pool:
+            if child.pid:
+                resume(child.pid, "a child of the pool")
 
     def connect(self) -> Any:
         connection = super().connect()
         connection.transport.stopping = _stopping
+        connection.transport.fail = partial(_exit_with, connection.transport)
         return connection
 
     def call_soon(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
@@ -192,7 +214,8 @@ def _guarded(on_apply: Callable[..., Any]) -> Callable[..., Any]:
                 return call_job(lambda: target(*args, **kwargs)) if message.started else None
             except BaseException as error:
                 killed = type(error).__name__ == "GreenletExit"
-                if not killed and not isinstance(error, Exception):  # Celery's tracer lets MemoryError through
+                exited = isinstance(error, SystemExit) and not _stopping()  # a task's WorkerShutdown would end every worker in turn
+                if not killed and not exited and not isinstance(error, Exception):  # Celery's tracer lets MemoryError through
                     raise
                 if killed and request.cancelled:
                     requeue()

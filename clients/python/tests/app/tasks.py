@@ -7,7 +7,7 @@ import time
 
 import qserver.celery  # noqa: F401
 from celery import Celery, signals
-from celery.exceptions import Ignore, Reject
+from celery.exceptions import Ignore, Reject, WorkerShutdown
 from celery.worker.request import Request
 
 import handler
@@ -145,6 +145,12 @@ def kills():
     handler.log("start kills")
     os.kill(os.getpid(), signal.SIGKILL)
     time.sleep(3600)
+
+
+@app.task
+def fatal(cause):
+    handler.perform(cause.encode())
+    raise {"memory": MemoryError, "shutdown": WorkerShutdown, "interrupt": KeyboardInterrupt, "login": qserver.AuthenticationFailed}[cause]
 
 
 @app.task

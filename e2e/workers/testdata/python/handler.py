@@ -1,5 +1,4 @@
-"""The handler that e2e/workers/doc.go specifies. "gil FIFO" also holds the GIL until the FIFO is written."""
-import ctypes
+"""The handler that e2e/workers/doc.go specifies."""
 import hashlib
 import json
 import os
@@ -21,8 +20,6 @@ def perform(body, details=""):
         time.sleep(0.05)
         if time.monotonic() - start < 0.049 and "gevent.monkey" not in sys.modules:  # gevent's timers use a cached clock
             raise RuntimeError("the sleep ended early")
-    if action == b"gil":
-        ctypes.PyDLL(None).open(rest, os.O_RDONLY)
     if action == b"signal":
         log(f"{body.decode()} {os.getpid()}")
         os.kill(os.getpid(), int(rest))
