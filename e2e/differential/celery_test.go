@@ -14,6 +14,7 @@ import (
 	"qserver/internal/harness"
 )
 
+// The expected outcomes on Redis are those of Celery 5.6.3.
 func TestCelery(t *testing.T) { compare(t, "celery.md", celeryScenarios) }
 
 const (
@@ -139,6 +140,9 @@ func celeryOutcomes(pool string) scenario {
 	}
 }
 
+const celeryControlled = `active_queues ['celery', 'extra']; add_consumer ['ok'] x2; backlog x20; cancel_consumer ['ok']; enable_events ['ok']; exit 0
+	from the added queue; gated ends; gated starts; left: 0; pool_grow ['ok']; query_task active; rate_limit ['ok']; registered True;`
+
 var celeryScenarios = []scenario{
 	celeryOutcomes("prefork"),
 	celeryOutcomes("solo"),
@@ -209,6 +213,52 @@ var celeryScenarios = []scenario{
 		want: celeryEvents(`active ['shop.gated']; add 4 4; add 5 5; backlog x20; elsewhere: SUCCESS 10; exit 0; gated starts; kept: SUCCESS 8; left: 0
 			listed: REVOKED TaskRevokedError; ping [{'ok': 'pong'}]; prefetched: REVOKED TaskRevokedError; running: REVOKED TaskRevokedError
 			stamped: REVOKED TaskRevokedError; task_revoked shop.add x3; task_revoked shop.gated; task_success shop.add x2`),
+	},
+	{
+		name: "control of a busy worker with a key prefix",
+		play: func(r *run) {
+			a := celerySend(r, "controlled_while_busy", `{"broker_transport_options": {"global_keyprefix": "staging:"}}`)
+			worker := a.gatedWorker()
+			r.open("control")
+			r.await("active_queues", 1)
+			r.await("from the added queue", 1) // in the added slot
+			r.open("gate")
+			a.end(worker, "task_success shop.gated")
+		},
+		normalize: anyOrder,
+		want:      celeryEvents(celeryControlled + `reserved 4; stats {'shop.gated': 1}; task_success shop.gated; time_limit ['ok']`),
+		qserver:   celeryEvents(celeryControlled + `reserved 3; stats {'shop.gated': 1}; task_success shop.gated; time_limit ['ok']`),
+		limit:     "Running tasks count toward the prefetch limit",
+	},
+	{
+		name: "revocations and retries in a canvas",
+		play: func(r *run) {
+			a := celerySend(r, "pairs_while_busy", `{}`)
+			worker := a.gatedWorker()
+			r.open("revoke")
+			r.await("task_revoked", 3)
+			a.end(worker, "add 5 5")
+		},
+		normalize: anyOrder,
+		want: celeryEvents(`add 2 2; add 3 3; add 5 5; backlog x20; chain: PENDING; chord: FAILURE ChordError; errback ChordError; exit 0
+			expired countdown: REVOKED TaskRevokedError; gated ends; gated starts; left: 0; retry in a chord: SUCCESS 10
+			task_retry shop.retries_with_priority; task_revoked shop.add x2; task_revoked shop.due; task_success shop.add x3
+			task_success shop.gated; task_success shop.retries_with_priority; try 0 has priority 6; try 1 has priority 6`),
+	},
+	{
+		name: "MemoryError",
+		play: func(r *run) {
+			a := celerySend(r, "out_of_memory", `{}`)
+			worker := a.worker("-P", "solo")
+			if r.backend == redis {
+				r.note("exit %d", r.awaitExit(worker))
+				worker = a.worker("-P", "solo")
+			}
+			a.end(worker)
+		},
+		want:        celeryEvents(`raises memory; errback MemoryError; task_failure shop.raises; exit 1; backlog x20; exit 0; memory: FAILURE MemoryError; left: 0`),
+		qserver:     celeryEvents(`raises memory; errback MemoryError; task_failure shop.raises; backlog x20; exit 0; memory: FAILURE MemoryError; left: 0`),
+		improvement: "the worker keeps running",
 	},
 	{
 		name: "revoke while no worker is up",

@@ -95,6 +95,55 @@ def revoke(results):
     results["running"].revoke(terminate=True)
 
 
+def controlled_while_busy():
+    running = shop.gated.delay()
+    threading.Thread(target=control_busy_worker, args=[running]).start()
+
+
+def control_busy_worker(running):
+    def ask(command, **arguments):
+        [reply] = shop.app.control.broadcast(command, arguments, pattern="celery@*", matcher="glob", reply=True, timeout=100, limit=1)
+        return next(iter(reply.values()))
+
+    shop.wait_for("control")
+    shop.log(f"reserved {len(ask('reserved'))}")
+    shop.log(f"query_task {ask('query_task', ids=[running.id])[running.id][0]}")
+    shop.log(f"stats {ask('stats')['total']}")
+    shop.log(f"registered {any(add.name in name for name in ask('registered'))}")
+    for command, arguments in (
+        ("rate_limit", {"task_name": say.name, "rate_limit": "100/s"}), ("time_limit", {"task_name": say.name, "hard": 600}),
+        ("add_consumer", {"queue": "extra"}), ("add_consumer", {"queue": "unused"}), ("cancel_consumer", {"queue": "unused"}),
+        ("enable_events", {}), ("pool_grow", {"n": 1}),
+    ):
+        shop.log(f"{command} {list(ask(command, **arguments))}")
+    say.apply_async(["from the added queue"], queue="extra")
+    shop.log(f"active_queues {sorted(queue['name'] for queue in ask('active_queues'))}")
+
+
+def pairs_while_busy():
+    shop.gated.delay()
+    member, link = add.s(1, 1), add.s(3)
+    revoked = [member.freeze().id, link.freeze().id]
+    results = {
+        "chord": chord([member, add.s(2, 2)], total.s().on_error(errback.s())).delay(),
+        "chain": chain(add.s(3, 3), link, add.s(4)).delay(),
+        "retry in a chord": chord([shop.retries_with_priority.si().set(priority=6)], add.si(5, 5)).delay(),
+    }
+
+    def revoke_parts():
+        shop.wait_for("revoke")
+        shop.app.control.revoke(revoked, reply=True, timeout=100, limit=1)
+        results["expired countdown"] = shop.due.apply_async(("expired", 0), countdown=0.2, expires=0.1)
+        (shop.DIR / "gate").touch()
+
+    threading.Thread(target=revoke_parts).start()
+    return results
+
+
+def out_of_memory():
+    return {"memory": raises.apply_async(["memory"], link_error=errback.s())}
+
+
 def revoked_without_a_worker():
     results = {"ready": add.delay(1, 1), "delayed": add.apply_async((2, 2), countdown=0.5), "stamped": add.s(3, 3).stamp(batch="a").delay()}
     shop.app.control.revoke([results["ready"].id, results["delayed"].id])

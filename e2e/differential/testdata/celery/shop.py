@@ -53,7 +53,7 @@ def total(numbers):
 @app.task(throws=(KeyError,))
 def raises(name):
     log(f"raises {name}")
-    raise {"unexpected": ValueError, "expected": KeyError, "ignore": Ignore}[name]
+    raise {"unexpected": ValueError, "expected": KeyError, "ignore": Ignore, "memory": MemoryError}[name]
 
 
 @app.task
@@ -72,6 +72,13 @@ def retries(self):
 def autoretries(self):
     log(f"autoretries {self.request.retries}")
     raise OSError("busy")
+
+
+@app.task(bind=True)
+def retries_with_priority(self):
+    log(f"try {self.request.retries} has priority {self.request.delivery_info['priority']}")
+    if not self.request.retries:
+        raise self.retry(countdown=0.1)
 
 
 @app.task(bind=True)
