@@ -38,11 +38,13 @@ type railsBackend struct {
 	workers  []*harness.Process
 
 	worked, single, bulk []float64 // rates per second, by round
+	ioBound              []float64 // the highest rate, if a ramp has found it
 }
 
 func railsBackends() []*railsBackend {
 	return []*railsBackend{
 		{key: "qserver", name: "qserver", adapter: "qserver", library: "qserver", size: 1000, bulkSize: 3000},
+		{key: "qserver-wildcard", name: "qserver, queues `*`", adapter: "qserver", library: "qserver", size: 1000, bulkSize: 3000},
 		{key: "sidekiq", name: "Sidekiq, Redis without persistence", adapter: "sidekiq", library: "sidekiq", size: 1000, bulkSize: 3000},
 		{key: "sidekiq-always", name: "Sidekiq, Redis `appendfsync always`", adapter: "sidekiq", library: "sidekiq", size: 1000, bulkSize: 3000},
 		{key: "solid_queue", name: "Solid Queue", adapter: "solid_queue", library: "solid_queue", size: 100, bulkSize: 200},
@@ -160,7 +162,11 @@ func (k *railsBackend) startWorkers(processes, threads int) {
 	copies, argv := 1, []string{"ruby", "worker.rb", p, t}
 	switch k.adapter {
 	case "qserver":
-		copies, argv = processes, []string{"gems/bin/qserver-worker", "--concurrency", t, "environment.rb", "default"}
+		queue := "default"
+		if k.key == "qserver-wildcard" {
+			queue = "*"
+		}
+		copies, argv = processes, []string{"gems/bin/qserver-worker", "--concurrency", t, "environment.rb", queue}
 	case "sidekiq": // its supervisor is not free software
 		copies, argv = processes, []string{"sidekiq", "-r", "./environment.rb", "-c", t}
 	}

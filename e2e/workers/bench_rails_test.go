@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-const allRailsBackends = "qserver,sidekiq,sidekiq-always,solid_queue,delayed_job"
+const allRailsBackends = "qserver,qserver-wildcard,sidekiq,sidekiq-always,solid_queue,delayed_job"
 
 var (
 	railsKeys      = flag.String("rails.backends", allRailsBackends, "backends of the Rails benchmark")
@@ -66,7 +66,7 @@ func TestRailsBenchmark(t *testing.T) {
 	t.Parallel()
 	r := &railsBench{rounds: 1, steps: 1, rows: 100, processes: 1, threads: 2, step: 100 * time.Millisecond, scale: 0.02, progress: t.Logf}
 	var out strings.Builder
-	r.run(t, &out, "qserver,sidekiq,delayed_job")
+	r.run(t, &out, "qserver-wildcard,sidekiq-always,delayed_job")
 	tables := out.String()
 	if len(r.missing) > 0 {
 		t.Skipf("scripts/install-test-tools installs what is missing: %s", strings.Join(r.missing, ", "))
@@ -75,6 +75,9 @@ func TestRailsBenchmark(t *testing.T) {
 		if rows := strings.Count(tables, "\n| "+k.name+" |"); rows != 3 || strings.Contains(tables, "Inf") || strings.Contains(tables, "NaN") {
 			t.Errorf("%s has %d rows, want one with numbers in each of three tables:\n%s", k.name, rows, tables)
 		}
+	}
+	if !strings.Contains(tables, "| no-op jobs worked | qserver") {
+		t.Errorf("the ratios are missing:\n%s", tables)
 	}
 }
 
@@ -92,11 +95,12 @@ func (r *railsBench) run(t testing.TB, out io.Writer, keys string) (misses []str
 	}
 	if r.rounds > 0 {
 		r.noopRounds()
-		misses = r.reportRounds(out)
+		r.reportRounds(out)
 	}
 	if r.steps > 0 {
 		r.ramps(out)
 	}
+	misses = r.reportRatios(out)
 	if r.rows > 0 { // last, because these jobs stay in the queues
 		r.payloads(out)
 	}
@@ -143,36 +147,44 @@ func (k *railsBackend) noopRound(scale float64) {
 	k.worked = append(k.worked, float64(len(starts)-1)/(starts[len(starts)-1]-starts[0]))
 }
 
-func (r *railsBench) reportRounds(out io.Writer) (misses []string) {
+func (r *railsBench) reportRounds(out io.Writer) {
 	fmt.Fprintf(out, "\nNo-op jobs per second, %d rounds:\n\n", r.rounds)
 	fmt.Fprintln(out, "| backend | worked | `perform_later` | `perform_all_later` |\n| --- | ---: | ---: | ---: |")
-	byKey := map[string]*railsBackend{}
 	for _, k := range r.backends {
-		byKey[k.key] = k
 		fmt.Fprintf(out, "| %s | %s | %s | %s |\n", k.name, benchSpread(k.worked, 0), benchSpread(k.single, 0), benchSpread(k.bulk, 0))
 	}
-	header := "\n| qserver's | relative to | ratio | target |\n| --- | --- | ---: | ---: |\n"
+}
+
+// reportRatios compares qserver with Sidekiq at the same durability. The target of each ratio is 1.
+func (r *railsBench) reportRatios(out io.Writer) (misses []string) {
+	i := slices.IndexFunc(r.backends, func(k *railsBackend) bool { return k.key == "sidekiq-always" })
+	if i < 0 {
+		return nil
+	}
+	theirs := r.backends[i]
+	header := fmt.Sprintf("\nRelative to %s, with a target of 1:\n\n| rate | backend | ratio |\n| --- | --- | ---: |\n", theirs.name)
 	for _, c := range []struct {
-		what, baseline string
-		rates          func(*railsBackend) []float64
-		target         float64
+		what  string
+		rates func(*railsBackend) []float64
 	}{
-		{"jobs worked", "sidekiq", func(k *railsBackend) []float64 { return k.worked }, 1.5},
-		{"`perform_later`", "sidekiq-always", func(k *railsBackend) []float64 { return k.single }, 1},
-		{"`perform_all_later`", "sidekiq", func(k *railsBackend) []float64 { return k.bulk }, 1},
+		{"no-op jobs worked", func(k *railsBackend) []float64 { return k.worked }},
+		{"I/O-bound jobs", func(k *railsBackend) []float64 { return k.ioBound }},
+		{"`perform_later`", func(k *railsBackend) []float64 { return k.single }},
+		{"`perform_all_later`", func(k *railsBackend) []float64 { return k.bulk }},
 	} {
-		ours, theirs := byKey["qserver"], byKey[c.baseline]
-		if ours == nil || theirs == nil {
-			continue
-		}
-		var ratios []float64
-		for round, rate := range c.rates(ours) {
-			ratios = append(ratios, rate/c.rates(theirs)[round])
-		}
-		fmt.Fprintf(out, "%s| %s | %s | %s | %v |\n", header, c.what, theirs.name, benchSpread(ratios, 2), c.target)
-		header = ""
-		if got := benchMedian(ratios); got < c.target {
-			misses = append(misses, fmt.Sprintf("%s: %.2f times %s, want at least %v", c.what, got, theirs.name, c.target))
+		for _, ours := range r.backends {
+			if ours.adapter != "qserver" || len(c.rates(ours)) == 0 || len(c.rates(theirs)) == 0 {
+				continue
+			}
+			var ratios []float64
+			for round, rate := range c.rates(ours) {
+				ratios = append(ratios, rate/c.rates(theirs)[round])
+			}
+			fmt.Fprintf(out, "%s| %s | %s | %s |\n", header, c.what, ours.name, benchSpread(ratios, 2))
+			header = ""
+			if got := benchMedian(ratios); got < 1 {
+				misses = append(misses, fmt.Sprintf("%s, %s: %.2f times %s, want at least 1", ours.name, c.what, got, theirs.name))
+			}
 		}
 	}
 	return misses
