@@ -88,6 +88,13 @@ class ClientTest < Minitest::Test
     assert_equal 1, client.purge(queue)
   end
 
+  def test_bulk_enqueue_with_priorities
+    ["é", "é" * 125].product(["紙\r\n", "\xFF", "\xFF".b, "é".encode("UTF-16LE")]) do |name, body|
+      ids = client.enqueue_all([2, 1].map { |priority| { queue: name, body: body, priority: priority } })
+      assert_equal ids.reverse.product([body.b]), Array.new(2) { client.reserve(name, lease: 600).then { |job| [job.id, job.body.b] } }
+    end
+  end
+
   def test_prefix
     shop = Qserver::Client.new(prefix: "shop.")
     reserve = -> { shop.reserve(%w[other shop.a], wait: 50, lease: 600) }

@@ -153,8 +153,11 @@ module Qserver
       Array.new(messages.size) do |index|
         message = messages[index]
         queue = message[:queue]
-        order = [names[queue], message[:group].nil?, (message[:group] || message[:key]).to_s] if message[:group] || message[:key]
         dedup = message[:dedup] || "#{random}#{index}"
+        plain = Protocol.plain_enqueue(message, names[queue], dedup)
+        next [queue, plain, nil] if plain
+
+        order = [names[queue], message[:group].nil?, (message[:group] || message[:key]).to_s] if message[:group] || message[:key]
         [queue, Protocol.enqueue(**message, queue: names[queue], dedup: dedup, bulk: order && random), order]
       end
     end

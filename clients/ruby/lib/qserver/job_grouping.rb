@@ -45,8 +45,13 @@ module Qserver
 
       def solid_queue? = !!defined?(::SolidQueue::Engine)
 
-      # Without Solid Queue, a class may have a concurrency_key for its own purposes.
-      def limited?(job) = !!((solid_queue? || job.class.try(:concurrency_on_conflict)) && job.class.try(:concurrency_key))
+      # Without Solid Queue, a class may have a concurrency_key for its own purposes. This runs for every job, and try is slow.
+      def limited?(job)
+        type = job.class
+        return false unless type.respond_to?(:concurrency_key)
+
+        !!(((type.respond_to?(:concurrency_on_conflict) && type.concurrency_on_conflict) || solid_queue?) && type.concurrency_key)
+      end
 
       def grouped?(job)
         return true if limited?(job) || job.respond_to?(:qserver_group, true)

@@ -64,6 +64,17 @@ module Qserver
         command("ms", queue, options, flags: enqueue_flags(ttl && expiry(ttl, delay), unique, bulk), body: body)
       end
 
+      # Does enqueue's work in a fraction of the time for a message of just a queue, a UTF-8 body and a priority, such as ActiveJob's.
+      # It returns nil for any other. The caller has validated queue and dedup.
+      def plain_enqueue(message, queue, dedup)
+        body = message[:body]
+        priority = message[:priority]
+        return unless message.size == 3 && priority.is_a?(Integer) && body.is_a?(String) && body.encoding == Encoding::UTF_8
+
+        key = "#{queue}/dedup=#{dedup}/pri=#{priority}"
+        "ms #{key} #{body.bytesize} c\r\n#{body}\r\n".force_encoding(Encoding::BINARY) if key.bytesize <= MAX_KEY
+      end
+
       # Percent-encodes a group name or job key, and shortens a long one. All packages agree on the result.
       def name_option(name, value)
         text = value.to_s

@@ -97,9 +97,9 @@ module ActiveJob
         grouping = grouped ? Qserver::JobGrouping.options(job, delayed: delay.positive?) : {}
         data ||= job.serialize
         data = data.merge(Qserver::JobGrouping::FIELD => grouping) unless grouping.empty?
-        priority = grouping.empty? ? priority(job) : [priority(job), MAX_GROUP_PRIORITY].min
-        fields = { queue: queue(job), body: JSON.generate(data), priority: priority, delay: (delay if delay.positive?) }
-        fields.update(grouping)
+        fields = { queue: queue(job), body: JSON.generate(data), priority: priority(job) }
+        fields[:delay] = delay if delay.positive?
+        grouping.empty? ? fields : fields.update(grouping, { priority: [fields[:priority], MAX_GROUP_PRIORITY].min })
       end
 
       def identify(job, id)
