@@ -29,6 +29,8 @@ func TestRails(t *testing.T) {
 	}
 }
 
+var bootsRails = regexp.MustCompile(`small_application|files_case`)
+
 // TestRubyPackage runs the gem's own tests. Those that boot Rails run with each version of it.
 func TestRubyPackage(t *testing.T) {
 	t.Parallel()
@@ -43,7 +45,7 @@ func TestRubyPackage(t *testing.T) {
 		}
 		name := strings.TrimSuffix(filepath.Base(file), "_test.rb")
 		for _, env := range railsEnvironments {
-			if name != "client" && (env == harness.Stable || strings.Contains(string(source), "small_application")) {
+			if name != "client" && (env == harness.Stable || bootsRails.Match(source)) {
 				t.Run(string(env)+"/"+name, func(t *testing.T) {
 					t.Parallel()
 					rakeTest(t, env, name, fugit(t))

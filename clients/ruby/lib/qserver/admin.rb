@@ -3,6 +3,7 @@
 require "json"
 require "net/http"
 require "openssl"
+require_relative "pool"
 require_relative "url"
 
 module Qserver
@@ -32,9 +33,45 @@ module Qserver
       entries
     end
 
+    # Raises UnavailableError if the HTTP port belongs to none of the URL's servers, which a failover can also cause for a moment.
+    # If none of them responds, it yields that error instead.
+    def verify
+      problem = nil
+      pool = Pool.new(@url.with(retry: 0))
+      pool.with do |connection|
+        next if same_server?(connection)
+
+        raise problem = UnavailableError.new("#{@server} is not the HTTP port of #{@url}; check QSERVER_ADMIN or config.qserver.admin")
+      end
+    rescue UnavailableError => e
+      problem ? raise(problem) : yield(e)
+    ensure
+      pool&.close
+    end
+
     def inspect = "#<#{self.class} #{@servers.join(",")}>"
 
     private
+
+    # Servers have no ID. Containers share a process ID, so the numbers of accepted connections must agree too.
+    def same_server?(connection)
+      before = request("GET", "status")
+      stats = read_stats(connection)
+      return request("GET", "cluster")["members"].to_a.any? { |node| node["address"] == stats["cluster_leader"] } if stats["cluster_role"]
+
+      accepted = [before, request("GET", "status")].map { |status| status.dig("connections", "opened_total").to_i }
+      before["pid"] == stats["pid"].to_i && stats["total_connections"].to_i.between?(*accepted)
+    end
+
+    def read_stats(connection)
+      connection.write("stats\r\n")
+      stats = {}
+      until (line = connection.read.first) == "END"
+        word, name, value = line.split
+        word == "STAT" ? stats[name] = value : raise(Protocol.error(line, "stats"))
+      end
+      stats
+    end
 
     # The variable is ignored if QSERVER_URL names other servers, which must get neither this login nor its changes.
     def setting(value, variable)

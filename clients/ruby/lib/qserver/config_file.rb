@@ -10,11 +10,11 @@ module Qserver
     # The file's top level, with symbols as keys.
     attr_reader :content
 
-    # A relative path starts at the application's root. The block receives warnings.
-    def initialize(path, &log)
+    # A relative path starts at the application's root. The block receives warnings. An optional file is empty if it is missing.
+    def initialize(path, optional: false, &log)
       @path = ::Rails.root.join(path)
       @log = log
-      @content = mapping(parse, "the top level").deep_symbolize_keys
+      @content = optional && !@path.exist? ? {} : mapping(parse, "the top level").deep_symbolize_keys
     end
 
     # Returns the section of the current environment, or nil.

@@ -61,10 +61,12 @@ module Qserver
       end
 
       # A job from ActiveJob::Base.deserialize has no arguments until it runs. If they are gone, it needs no group to fail.
+      # The cause can also be temporary, so it is logged.
       def load_arguments(job)
         job.send(:deserialize_arguments_if_needed)
         true
-      rescue ActiveJob::DeserializationError
+      rescue ActiveJob::DeserializationError => e
+        job.logger&.warn("qserver: #{job.class} #{job.job_id} has no group or concurrency limit: #{e.message}")
         false
       end
 

@@ -26,6 +26,14 @@ module Qserver
       end
     end
 
+    # sidekiq-cron and sidekiq-scheduler run inside Sidekiq's process, so their jobs stop with it.
+    ActiveSupport.on_load(:qserver_worker) do
+      sources = Rails.root ? Dir.glob("config/{schedule,sidekiq[-_]{cron,schedule}*}.{yml,yaml}", base: Rails.root) : []
+      sources << "sidekiq-cron" if defined?(::Sidekiq::Cron)
+      sources << "sidekiq-scheduler" if defined?(::SidekiqScheduler)
+      $stderr.write("qserver: the schedules of #{sources.join(" and ")} are ignored; move them to config/recurring.yml\n") if sources.any?
+    end
+
     if ActiveJob::VERSION::MAJOR >= 8
       ActiveSupport.on_load(:active_job) do
         self.enqueue_after_transaction_commit ||= nil # tells Rails' default apart from an explicit false

@@ -46,7 +46,7 @@ module Qserver
       Thread.new do
         pause = 0.5
         begin
-          update
+          update(strict: true)
           @log.call("the server's recurring jobs are now up to date") if @reported
         rescue StandardError => e
           # The file that Rails generates has no task to store, and should work without access to the HTTP port.
@@ -60,9 +60,11 @@ module Qserver
     end
 
     # Stores the tasks that differ, and removes those that the file no longer has. One refused change does not prevent the others.
-    def update
+    # Unless strict, it needs only the HTTP port, which may be all that a deploy can reach.
+    def update(strict: false)
       admin = Admin.new(@url, Adapter.config.admin, ca: Adapter.config.admin_ca)
       listed = admin.list("cron", "schedules").to_h { |job| [job["name"], job] }
+      admin.verify { |error| strict ? raise(error) : @log.call("cannot verify that the HTTP port belongs to #{@url}: #{error.message}") }
       stored = listed.select { |_, job| ours?(job) }
       @listed = true
       mention_unprefixed(listed.keys) unless @url.prefix.empty?

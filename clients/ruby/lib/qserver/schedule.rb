@@ -28,8 +28,8 @@ module Qserver
         return cron if cron.is_a?(::Fugit::Cron)
 
         raise ArgumentError, 'expected a recurring schedule, such as "every day at 3am" or "0 3 * * *"'
-      rescue LoadError
-        raise ArgumentError, 'reading it requires Fugit: add gem "fugit" to the Gemfile'
+      rescue LoadError => e
+        raise ArgumentError, %(reading it requires Fugit: add gem "fugit" to the Gemfile (#{e.message}))
       rescue ArgumentError, RuntimeError => e
         raise ArgumentError, e.message.include?("multiple crons") ? "expected times that fit one cron line: use a task for each" : e.message
       end

@@ -1,6 +1,7 @@
 # frozen_string_literal: true
 
 require_relative "config_file"
+require_relative "recurring_task"
 
 module Qserver
   # The worker processes that Solid Queue's config/queue.yml or Sidekiq's config/sidekiq.yml describes.
@@ -21,13 +22,18 @@ module Qserver
     class << self
       # Reads the given file, or else the one that the application has. The block receives warnings.
       # threads overrides the file, but as in Sidekiq not a capsule's own concurrency, which may keep its jobs serial.
-      def load(path = nil, threads: nil, &log) = new(ConfigFile.new(path ? File.expand_path(path) : find, &log), threads)
+      def load(path = nil, threads: nil, &log)
+        path = path ? File.expand_path(path) : find
+        new(ConfigFile.new(path || FILES.first, optional: !path, &log), threads)
+      end
 
       private
 
+      # Returns nil if only its recurring tasks show that the application comes from Solid Queue, whose defaults then apply.
       def find
         chosen = ENV.fetch("SOLID_QUEUE_CONFIG", "")
         found = chosen.empty? ? FILES.select { |name| ::Rails.root.join(name).exist? } : [chosen]
+        return if found.empty? && RecurringTask.file?
         raise ArgumentError, "expected queues on the command line, or in config/queue.yml or config/sidekiq.yml" if found.empty?
         raise ArgumentError, "the application has #{found.join(" and ")}: choose one with --file" if found.size > 1
 
@@ -54,7 +60,7 @@ module Qserver
       @file.check_keys(settings.compact, %i[workers dispatchers scheduler])
       check_other_processes(settings)
       if (settings.keys & %i[workers dispatchers scheduler]).empty?
-        @file.warn("no workers for the environment #{::Rails.env}, so one process with 3 threads reads every queue")
+        @file.warn("no workers for the environment #{::Rails.env}, so Solid Queue's default worker reads every queue")
         return [solid_queue_worker({})]
       end
       workers = list(settings, :workers).map { |worker| solid_queue_worker(worker) }.reject { |worker| worker[:processes].zero? }

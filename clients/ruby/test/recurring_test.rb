@@ -1,0 +1,274 @@
+# The tasks of config/recurring.yml.
+require_relative "files_case"
+
+class ScheduleTest < FilesCase
+  def line(text) = Qserver::Schedule.line(text, zone: "Asia/Tokyo")
+
+  def test_the_server_agrees_with_fugit
+    ["every day at 3am", "every hour at minute 12", "every 5 minutes", "at 5am every day", "every monday at 9am America/New_York",
+     "every minute", "every hour", "every 60 seconds", "every 7 minutes", "every 2 days", "every 8 hours at minute 16", "every day at 12am",
+     "every day at 6am UTC", "every weekday at 8:30", "every day at 9am and 5pm", "every month on the 1st at noon", "@daily", "@weekly",
+     "0 0 3 * * *", "0 */10 * * * *", "1-59/5 * * * *", "0-58 1-23 * * *", "0 23 L * * America/New_York", "0 4 1,-3 * *", "0 9 * * mon#2",
+     "0 9 * * fri#last,sun", "0 9 */2 * mon", "0 22-2 * nov-feb fri-mon", "0 4 1 1,4,7,10 *", "0 9 * * * +09:00",
+     "0 9 * * 7 -05:00"].each do |text|
+      cron = Fugit.parse(text)
+      cron = Fugit.parse("#{cron.to_cron_s} Asia/Tokyo") unless cron.zone
+      before = Time.now
+      coming = api("PUT", "cron/compared", { queue: queue, line: line(text) }).fetch("coming").first(5).map { |time| Time.iso8601(time) }
+      assert_includes cron.next_time(before - 1).to_t..cron.next_time(Time.now).to_t, coming.first, text
+      assert_equal coming[0..-2].map { |time| cron.next_time(time).to_t }, coming.drop(1), text
+      api("DELETE", "cron/compared")
+    end
+  end
+
+  def test_seconds
+    assert_equal(["every 1s", "every 30s", "every 15s"], ["every second", "every 30 seconds", "*/15 * * * * *"].map { |text| line(text) })
+  end
+
+  def test_missing_dependency_of_fugit_is_named
+    Fugit.stub(:parse, ->(*) { require "missing_dependency" }) { assert_refused("missing_dependency") { line("@daily") } }
+  end
+
+  def test_what_the_server_cannot_express
+    {
+      "30 0 3 * * *" => "seconds only as an even interval", "every 45 seconds" => "seconds only as an even interval",
+      "*/10 * 9-17 * * *" => "seconds only as an even interval", "0 9 * * sun%2" => "cannot count weeks",
+      "0 9 * * fri#-2" => "cannot count weeks", "0 9 * * * +05:30" => "expected a time zone",
+      "every day at 9:15 and 18:30" => "use a task for each", "5m" => "expected a recurring schedule", "" => "expected a recurring schedule"
+    }.each { |text, problem| assert_refused(problem) { line(text) } }
+    assert_raises(ArgumentError) { line("0 9 1-7 * mon&") } # older versions of Fugit reject it themselves
+  end
+end
+
+class RecurringTest < FilesCase
+  CLEANUP = { command: "SolidQueue::Job.clear_finished_in_batches(sleep_between_batches: 0.3)", schedule: "every hour" }.freeze
+
+  def teardown
+    stored.each_key { |name| api("DELETE", "cron/#{ERB::Util.url_encode(name)}") }
+    super
+  end
+
+  def stored = api("GET", "cron").fetch("schedules").to_h { |job| [job["name"], job] }
+  def task(**keys) = { class: "ReportJob", queue: queue, schedule: "0 0 29 2 *", **keys }
+  def define(**tasks) = write("recurring.yml", JSON.generate({ production: tasks }))
+  def update(**tasks) = define(**tasks) && Qserver::Recurring.new(&log).update
+  def start = Qserver::Recurring.prepare(queues: ["*"], &log).start
+  def trigger(*keys) = keys.each { |key| api("POST", "cron/shop:production:#{key}/run") }
+
+  # A port that is bound, so that no other program takes it, but refuses connections.
+  def unused_address = (@unused ||= Socket.new(:INET, :STREAM).tap { _1.bind(Addrinfo.tcp("127.0.0.1", 0)) }).local_address.inspect_sockaddr
+
+  # Starts a server with TLS and users, and returns its URL and HTTP address.
+  def secure_server
+    cert, key, users = %w[cert key users].map { |file| "#{SCRATCH}/#{file}" }
+    system(*%W[openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1
+               -out #{cert} -keyout #{key}], err: File::NULL, exception: true)
+    { "ann" => "all=*", "bob" => "put,take,see=* manage=open" }.each do |user, rights|
+      IO.popen([TestServer::PROGRAM, "passwd", "-rights", rights, users, user], "w", %i[out err] => File::NULL) { _1.puts("s3cret") }
+    end
+    server = TestServer.new(*%W[-auth-file #{users} -tls-cert #{cert} -tls-key #{key} -tls-ports both])
+    ["#{server.url.sub("//", "//ann:s3cret@")}&ca=#{cert}", server.http]
+  end
+
+  def test_each_run_is_a_new_job
+    update(report: task(args: [7, { format: "short" }], priority: 2000), named: task(args: "one", kwargs: { format: "long" }))
+    started = Time.now
+    trigger(:report, :report, :named)
+    work { ReportJob.runs.size == 3 }
+    assert_equal([["one", "long", nil], [7, "short", 2000], [7, "short", 2000]], ReportJob.runs.map { _1.values_at(:first, :format, :priority) })
+    assert_equal 3, ReportJob.runs.map { |run| run[:id] }.uniq.size
+    assert(ReportJob.runs.all? { |run| run[:at] >= started })
+  end
+
+  def test_callbacks_and_limits_apply
+    update(aborted: task(args: "aborted"), single: task(class: "SingleJob", args: "single"))
+    SingleJob.set(queue: queue).perform_later
+    running = client.reserve(queue, lease: 600)
+    trigger(:aborted, :single)
+    work { counts == { reserved: 1 } && @log.string.scan("Performed Qserver::RecurringJob").size == 2 }
+    assert_empty ReportJob.runs
+    client.ack(running)
+    trigger(:single)
+    work { counts.empty? }
+    assert_equal(["single"], ReportJob.runs.map { |run| run[:first] })
+  end
+
+  def test_command
+    update(code: { command: "ReportJob.runs << :ran", schedule: "0 0 29 2 *" })
+    refute_includes stored.values.first["body"], "ReportJob"
+    trigger(:code)
+    work("solid_queue_recurring") { ReportJob.runs == [:ran] }
+  end
+
+  # Qserver::Worker must not hide the application's Worker.
+  def test_command_runs_as_the_body_of_a_job
+    update(code: { command: "logger.info([queue_name, defined?(Worker)]); return; raise # end", queue: queue, schedule: "0 0 29 2 *" })
+    trigger(:code)
+    work { counts.empty? || failed_attempts.positive? }
+    assert_equal 0, failed_attempts
+    assert_includes @log.string, [queue, nil].inspect
+  end
+
+  def test_task_that_this_worker_lacks_is_retried
+    update(added: task)
+    trigger(:added)
+    update
+    work { counts == { delayed: 1 } }
+    assert_includes @log.string, "has no task added for production"
+  end
+
+  def test_task_of_another_application_does_not_run_ours
+    tasks = { report: task, code: { command: "ReportJob.runs << :ran", queue: queue, schedule: "0 0 29 2 *" } }
+    configure(max_deliveries: 1)
+    Rails.application.class.stub(:module_parent_name, "Blog") do
+      update(**tasks)
+      Qserver::RecurringTask["code"].job.enqueue
+    end
+    api("POST", "cron/blog:production:report/run")
+    update(**tasks)
+    work { counts == { dead: 2 } || ReportJob.runs.any? }
+    assert_empty ReportJob.runs
+    messages("dead").each { |message| assert_includes message["error"], "belongs to blog:production, not to shop:production" }
+  end
+
+  def test_new_prefix_warns_about_the_old_names
+    update(report: task, other: task)
+    connect(ENV.fetch("QSERVER_URL"), prefix: "eu.")
+    update(report: task)
+    assert_equal ["shop:production:report"], @lines.join("\n").scan(/(\S+) also exists, without the prefix/).flatten
+    assert_equal 3, stored.size
+  end
+
+  def test_default_time_zone_and_queue
+    update("daily report": { class: "ReportJob", schedule: "every day at 3am" })
+    assert_equal ["reports", "0 3 * * * Asia/Tokyo"], stored.fetch("shop:production:daily%20report").values_at("queue", "line")
+  end
+
+  def test_only_own_tasks_are_removed
+    api("PUT", "cron/shop:production:manual", { queue: queue, line: "0 0 29 2 *", body: "{}" })
+    connect(ENV.fetch("QSERVER_URL"), prefix: "eu.")
+    update(old: task)
+    connect(ENV.fetch("QSERVER_URL"))
+    Rails.stub(:env, "staging") { write("recurring.yml", JSON.generate({ old: task })) && Qserver::Recurring.new(&log).update }
+    update(old: task, kept: task)
+    update(kept: task)
+    assert_equal %w[eu.shop:production:old shop:production:kept shop:production:manual shop:staging:old], stored.keys
+    assert_equal "eu.#{queue}", stored.values.first["queue"]
+  end
+
+  def test_many_workers_start_at_once
+    update(old: task, paused: task)
+    api("POST", "cron/shop:production:paused/pause")
+    define(new: task, paused: task(schedule: "every hour"))
+    Array.new(8) { Qserver::Recurring.new(&log) }.map { |recurring| Thread.new { recurring.update } }.each(&:join)
+    assert_equal({ "shop:production:new" => false, "shop:production:paused" => true }, stored.transform_values { |job| job["paused"] })
+    @lines.clear
+    start.join
+    assert_empty @lines
+  end
+
+  def test_generated_file_needs_no_http_port
+    ENV["QSERVER_ADMIN"] = unused_address
+    define(clear: CLEANUP)
+    start.join
+    assert_empty @lines
+  end
+
+  def test_warnings
+    define(report: task(concurrency: 1), typo: { class: "ReportJob", shedule: "every hour" })
+    Qserver::Recurring.prepare(queues: %w[default mail*], &log)
+    assert_equal ["config/recurring.yml: report: the key concurrency is not supported, and has no effect",
+                  "config/recurring.yml: typo is ignored, because it has no schedule",
+                  "recurring tasks use the queue #{queue}, which this worker does not read"], @lines
+  end
+
+  def test_invalid_tasks_change_nothing
+    update(kept: task)
+    error = assert_raises(ArgumentError) do
+      update(a: task(class: "GoneJob"), b: task(class: nil), c: task(schedule: "soon"), d: task(priority: "high"),
+             e: task(class: nil, command: "SolidQueue::Process.prune"), f: task(queue: "two words"))
+    end
+    assert_equal(%w[a b c d e f], error.message.lines.map { |line| line[%r{\Aconfig/recurring.yml: (\w): }, 1] })
+    assert_equal ["shop:production:kept"], stored.keys
+  end
+
+  def test_skipping
+    assert_nil Qserver::Recurring.prepare(queues: ["*"], &log)
+    define(report: task)
+    ENV["SOLID_QUEUE_SKIP_RECURRING"] = "true"
+    assert_nil Qserver::Recurring.prepare(queues: ["*"], &log)
+  end
+
+  def test_unreachable_port_is_retried
+    CONFIG.admin = unused_address
+    define(report: task)
+    thread = start
+    await("the error") { @lines.join.include?("NOT updated (retrying)") }
+    CONFIG.admin = "#{unused_address}, http://#{ENV.fetch("TEST_HTTP")}/"
+    thread.join
+    assert_equal ["shop:production:report"], stored.keys
+    assert_equal "the server's recurring jobs are now up to date", @lines.last
+  end
+
+  def test_http_port_of_another_server_is_refused
+    update(kept: task)
+    CONFIG.admin = ENV.fetch("TEST_HTTP")
+    other = TestServer.new
+    connect(other.url)
+    assert_refused("is not the HTTP port of #{other.address}", Qserver::Error) { update(added: task) }
+    assert_equal ["shop:production:kept"], stored.keys
+
+    connect(ENV.fetch("QSERVER_URL").sub("//", "//#{unused_address},#{other.address},"))
+    update(added: task)
+    assert_equal ["shop:production:added"], stored.keys
+  end
+
+  def test_only_a_deploy_goes_on_without_the_memcached_port
+    CONFIG.admin = ENV.fetch("TEST_HTTP")
+    connect(unused_address)
+    define(report: task)
+    thread = start
+    await("the first attempt") { @lines.any? }
+    assert_empty stored
+    update(report: task)
+    assert_match(/cannot verify.*is scheduled/, @lines.join)
+  ensure
+    thread&.kill&.join
+  end
+
+  def test_tls_and_permissions
+    url, CONFIG.admin = secure_server
+    connect(url, user: "bob", password: "s3cret")
+    define(closed: task, open: task(queue: "open"))
+    start.join
+    assert_match(/open is scheduled.*NOT updated \(fix .*shop:production:closed: .*manage/m, @lines.join)
+
+    connect(url)
+    start.join
+    connect(url, user: "bob", password: "s3cret")
+    @lines.clear
+    start.join
+    assert_empty @lines
+
+    connect(url, password: "wrong")
+    assert_refused("the login is that of the qserver URL", Qserver::AuthenticationError) { update }
+    CONFIG.admin = ENV.fetch("TEST_HTTP")
+    assert_refused("start QSERVER_ADMIN with http://", Qserver::UnavailableError) { update }
+  end
+
+  def test_addresses
+    ENV.delete("QSERVER_ADMIN")
+    servers = ->(url, addresses = nil) { Qserver::Admin.new(Qserver::URL.new(url), addresses).inspect[/ (.*)>/, 1] }
+    assert_equal "http://q1:1978,http://[::1]:1978", servers.call("q1,[::1]")
+    assert_equal "https://q1:1978", servers.call("qservers://q1")
+    assert_equal "http://a,https://b:1978,https://c/qserver", servers.call("q1", "a:80,https://b,https://c/qserver/")
+    assert_equal "http://q1:1,http://q1:2,http://q1:3", servers.call("q1:11311", ":1,0.0.0.0:2,[::]:3")
+    assert_equal "http://127.0.0.1:1", servers.call("/run/qserver.sock", ":1")
+    %w[q1 q1:70000 q1:1/a http:// ftp://q1].each { |address| assert_refused("expected HOST:PORT") { servers.call("q1", address) } }
+    assert_refused("set QSERVER_ADMIN") { servers.call("q1:11311") }
+    assert_refused("without a login") { servers.call("q1", "http://ann:secret@q1") }
+
+    ENV.update("QSERVER_URL" => "q1,q2", "QSERVER_ADMIN" => "q1:2978", "QSERVER_ADMIN_CA" => "ca.pem")
+    assert_equal ["https://q1:2978", "http://other:1978"], %w[q2 other].map(&servers)
+  end
+end
