@@ -34,7 +34,8 @@ class CompatibilityTest < Minitest::Test
     end
   end
 
-  def stop_workers = @workers&.each_key(&:stop)&.each_value { |thread| await("the worker's exit") { thread.join(1) } }
+  # A worker takes a second to exit, for which the next scenario need not wait.
+  def stop_workers = @workers&.each_key(&:stop)&.each_value { |thread| Minitest.after_run { thread.join(120) or abort "a worker hangs" } }
   def client = ActiveJob::Base.queue_adapter.client
   def make_due = api("POST", "queues/#{@prefix}default/actions", { do: "redrive", state: "delayed" })
   def idle? = @queues.all? { |name| client.counts(name).except(:dead).values.sum.zero? }

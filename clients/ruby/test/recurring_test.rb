@@ -215,10 +215,10 @@ class RecurringTest < FilesCase
     CONFIG.admin = ENV.fetch("TEST_HTTP")
     other = TestServer.new
     connect(other.url)
-    assert_refused("is not the HTTP port of #{other.address}", Qserver::Error) { update(added: task) }
+    assert_refused("is not the HTTP port of #{other.address}", Qserver::RefusedError) { update(added: task) }
     assert_equal ["shop:production:kept"], stored.keys
 
-    connect(ENV.fetch("QSERVER_URL").sub("//", "//#{unused_address},#{other.address},"))
+    connect(ENV.fetch("QSERVER_URL").sub("//", "//#{unused_address},"))
     update(added: task)
     assert_equal ["shop:production:added"], stored.keys
   end

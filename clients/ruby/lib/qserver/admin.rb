@@ -33,44 +33,35 @@ module Qserver
       entries
     end
 
-    # Raises UnavailableError if the HTTP port belongs to none of the URL's servers, which a failover can also cause for a moment.
-    # If none of them responds, it yields that error instead.
+    # Raises RefusedError if the HTTP port belongs to other servers than the URL. Those of one replication history share their data.
+    # An older server does not report it, and passes. If the comparison fails, it yields the error.
     def verify
-      problem = nil
-      pool = Pool.new(@url.with(retry: 0))
-      pool.with do |connection|
-        next if same_server?(connection)
-
-        raise problem = UnavailableError.new("#{@server} is not the HTTP port of #{@url}; check QSERVER_ADMIN or config.qserver.admin")
-      end
-    rescue UnavailableError => e
-      problem ? raise(problem) : yield(e)
-    ensure
-      pool&.close
+      ours = history or return
+      theirs = request("GET", "replication")["history"]
+    rescue Error => e
+      yield e
+    else
+      raise RefusedError, "#{@server} is not the HTTP port of #{@url}; check QSERVER_ADMIN" if theirs && theirs != ours
     end
 
     def inspect = "#<#{self.class} #{@servers.join(",")}>"
 
     private
 
-    # Servers have no ID. Containers share a process ID, so the numbers of accepted connections must agree too.
-    def same_server?(connection)
-      before = request("GET", "status")
-      stats = read_stats(connection)
-      return request("GET", "cluster")["members"].to_a.any? { |node| node["address"] == stats["cluster_leader"] } if stats["cluster_role"]
-
-      accepted = [before, request("GET", "status")].map { |status| status.dig("connections", "opened_total").to_i }
-      before["pid"] == stats["pid"].to_i && stats["total_connections"].to_i.between?(*accepted)
-    end
-
-    def read_stats(connection)
-      connection.write("stats\r\n")
-      stats = {}
-      until (line = connection.read.first) == "END"
-        word, name, value = line.split
-        word == "STAT" ? stats[name] = value : raise(Protocol.error(line, "stats"))
+    # A new slave does not have its master's history yet, so the pool moves on to the next host.
+    def history
+      pool = Pool.new(@url.with(retry: 0))
+      pool.with do |connection|
+        connection.write("stats\r\n")
+        stats = {}
+        until (line = connection.read.first) == "END"
+          word, name, value = line.split
+          word == "STAT" ? stats[name] = value : raise(Protocol.error(line, "stats"))
+        end
+        stats["repl_role"] == "slave" ? raise(UnavailableError, "it is a slave") : stats["repl_history"]
       end
-      stats
+    ensure
+      pool&.close
     end
 
     # The variable is ignored if QSERVER_URL names other servers, which must get neither this login nor its changes.

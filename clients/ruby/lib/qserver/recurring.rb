@@ -64,7 +64,11 @@ module Qserver
     def update(strict: false)
       admin = Admin.new(@url, Adapter.config.admin, ca: Adapter.config.admin_ca)
       listed = admin.list("cron", "schedules").to_h { |job| [job["name"], job] }
-      admin.verify { |error| strict ? raise(error) : @log.call("cannot verify that the HTTP port belongs to #{@url}: #{error.message}") }
+      admin.verify do |error|
+        raise error if strict && error.is_a?(UnavailableError)
+
+        @log.call("cannot verify that the HTTP port belongs to #{@url}: #{error.message}")
+      end
       stored = listed.select { |_, job| ours?(job) }
       @listed = true
       mention_unprefixed(listed.keys) unless @url.prefix.empty?
