@@ -28,7 +28,7 @@ class TestServer
     dir = Dir.mktmpdir
     # The shell cleans up when this process exits, even if it is killed.
     @shell = IO.popen(["sh", "-c", '"$@" 2>&1 & exec >&-; read -r _; kill -9 $! 2>&-; wait 2>&-; rm -r "$0"', dir, PROGRAM,
-                       *%W[-listen 127.0.0.1:0 -admin 127.0.0.1:0 -sync never -data #{dir}], *flags], "r+", pgroup: true)
+                       "-listen", "127.0.0.1:0", "-admin", "127.0.0.1:0", "-sync", "never", "-data", dir, *flags], "r+", pgroup: true)
     output = +""
     Timeout.timeout(120) { output << @shell.readline until READY.match?(output) }
     @http, @address = READY.match(output).captures
