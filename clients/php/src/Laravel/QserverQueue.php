@@ -182,7 +182,9 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         }
         $stopping = $this->worker->isStopping(...);
         $watchdog = new Watchdog(alarm: true);
-        return new Consumer($this->client, $this->lease, $this->worker->name(), $this->log(...), $stopping, $watchdog);
+        $consumer = new Consumer($this->client, $this->lease, $this->worker->name(), $this->log(...), $stopping, $watchdog);
+        $this->container->instance('qserver.consumer.' . spl_object_id($consumer), new ConsumerCloser($consumer));
+        return $consumer;
     }
 
     public function clear(mixed $queue = null): int

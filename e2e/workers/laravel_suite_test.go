@@ -1,0 +1,21 @@
+//go:build e2e
+
+package workers
+
+import (
+	"testing"
+
+	"qserver/internal/harness"
+)
+
+func TestLaravelTestSuiteLeavesNoHelper(t *testing.T) {
+	t.Parallel()
+	s := harness.StartProgram(t, harness.Binary(t))
+	for _, env := range laravelEnvironments {
+		cmd := laravelPHP(t, env, "suite.php")
+		cmd.Env = append(cmd.Env, "QSERVER_URL="+patientURL(s.Addr))
+		if got, want := phpRun(t, cmd, 0), "job job job 0 helpers"; got != want {
+			t.Errorf("%s: got %q, want %q", env, got, want)
+		}
+	}
+}
