@@ -81,11 +81,11 @@ final class Consumer
         }
         $job = null;
         try {
-            $this->ensureKeeper($first);
-            $job = $this->client->reserve($queues, $wait, $this->keeper === null ? 0 : $this->lease);
-            if ($job !== null && $wait > 0) {
+            if (!$this->keeper?->wasConnected()) {
                 $this->ensureKeeper($first);
             }
+            $job = $this->client->reserve($queues, $wait, $this->keeper === null ? 0 : $this->lease);
+            $this->ensureKeeper($first);
         } catch (QserverException $error) {
             if ($job !== null) {
                 $this->requeue($job);

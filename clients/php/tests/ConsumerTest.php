@@ -72,6 +72,14 @@ final class ConsumerTest extends TestCase
         self::assertStringMatchesFormat("cannot reserve from jobs%s\nnull", $program->finish());
     }
 
+    public function testMissingCaFileIsNotRetried(): void
+    {
+        $listener = stream_socket_server('tcp://127.0.0.1:0');
+        $url = stream_socket_get_name($listener, false) . '?ca=missing.pem';
+        $output = $this->php('(new Qserver\Consumer($client))->reserve("jobs");', $url)->finish();
+        self::assertStringMatchesFormat('%aAuthenticationException%smissing.pem%a', $output);
+    }
+
     public function testKilledHelperIsReplaced(): void
     {
         $client = $this->serve();

@@ -60,6 +60,12 @@ final class KeeperProcess
         return $this->pid !== 0;
     }
 
+    /** Tells what the last check found. */
+    public function wasConnected(): bool
+    {
+        return $this->connected;
+    }
+
     /** Waits until the keeper is connected, or throws what prevents that. $queue is any of the worker's. */
     public function connect(string $queue): void
     {

@@ -13,7 +13,8 @@ final class Socket
     /** The code of a ConnectionException if a certificate was refused, so that another attempt is of no use. */
     public const BAD_CERTIFICATE = 1;
 
-    private const CERTIFICATE_ERRORS = '/certificate verify|Peer certificate|alert (\w* ?certificate|unknown ca)|Unable to set (local|priv)/';
+    private const CERTIFICATE_ERRORS
+        = '/loading cafile|certificate verify|Peer certificate|alert (\w* ?certificate|unknown ca)|Unable to set (local|priv)/';
 
     /**
      * @param string $host "host:port" or the path of a Unix socket
