@@ -205,6 +205,32 @@ var laravelJobScenarios = []scenario{
 			"large 1", "first 1", "second 1", "backlog 1 x20"},
 	},
 	{
+		name: "a unique job that retries, and a chain in a batch, on a queue with a hash tag, beside a busy worker",
+		play: func(r *run) {
+			laravelRun(r, `
+				dispatch(new Job('busy', 'gate("done");'))->onQueue('{mail}');
+				dispatch(new App\UniqueJob('unique', 'throw new Exception;', tries: 2))->onQueue('{mail}');
+				Bus::batch([[new Job('a'), new Job('b')]])->onQueue('{mail}')->then(fn () => note('then'))->dispatch();
+				backlog();`)
+			busy := laravelWork(r, "--once --queue={mail}")
+			r.await("busy", 1)
+			laravelRun(r, `note(json_encode([Queue::size('{mail}'), Queue::pendingJobs('{mail}')->count(), Queue::reservedJobs('{mail}')->count()]));`)
+			r.awaitExit(laravelWork(r, "--queue={mail},default --max-jobs=24"))
+			r.open("done")
+			r.awaitExit(busy)
+			laravelRun(r, `note(DB::table('failed_jobs')->value('queue'));`)
+		},
+		want: []string{"busy 1", "[3,2,1]", "unique 1", "a 1", "unique 2", "unique failed: Exception", "b 1", "then", "backlog 1 x20", "{mail}"},
+	},
+	{
+		name: "queue:clear while a job runs",
+		play: laravelPlay(`
+			dispatch(new Job('job', 'if ($this->attempts() === 1) { note(Queue::clear("default") . " cleared"); backlog(); $this->release(); }', tries: 2));`),
+		want:        []string{"job 1", "21 cleared", "backlog 1 x20", "job 2", "0 left, 0 in failed_jobs"},
+		qserver:     []string{"job 1", "21 cleared", "backlog 1 x20", "0 left, 0 in failed_jobs"},
+		improvement: "a job that was cleared does not return",
+	},
+	{
 		name: "delays",
 		play: func(r *run) {
 			laravelRun(r, `

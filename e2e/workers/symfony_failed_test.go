@@ -123,6 +123,37 @@ func TestSymfonyFailedMessages(t *testing.T) {
 				o.wantOrder("a", "b", "c")
 				o.wantEmpty()
 			},
+			// With Symfony 7.4, Doctrine repeats such messages until it discards them, and Redis stops after the first.
+			"retry runs a message that fails again only once": func(o symfonyOperator) {
+				o = o.with("FAILED_DELAY=0")
+				o.fail(`"priority": 0`, "fail urgent")
+				o.fail(`"group": "g", "group_limit": 1`, "fail a", "fail b", "fail c", "fixed")
+				o.fail(`"group": "h"`, "fail d", "fail e", "fail f", "fail g", "fail h", "fail i")
+				o.fail("", "fail plain", "fail interrupted")
+				for _, m := range o.list("failed", "ready") {
+					if strings.Contains(m.Body, "interrupted") {
+						o.server.API(o, "POST queues/failed/actions", map[string]any{"do": "redrive", "state": "ready", "ids": []any{m.ID}, "to": "failed.retry-by-id"})
+					}
+				}
+				o.await("the move", func() bool { return o.trial.counts("failed.retry-by-id").Items == 1 })
+				o.run("retry --force", "", 0)
+				o.want(o.counts("failed"), "ready=12 reserved=0 delayed=0 dead=0")
+				for _, m := range o.list("failed", "ready") {
+					if runs := strings.Count(m.Body, `retryCount`) - 1; runs != 1 || m.Deliveries != 0 {
+						o.Errorf("message %d has %d retries and %d deliveries, want 1 and 0", m.ID, runs, m.Deliveries)
+					}
+				}
+				o.wantOnce("fixed")
+			},
+			"another server's HTTP port is refused": func(o symfonyOperator) {
+				o.fail("", "a")
+				other := harness.StartProgram(o.T, harness.Binary(o.T))
+				other.Talk(o, "set failed 0 0 1\r\nx\r\nquit\r\n")
+				o.want(o.with("QSERVER_ADMIN="+other.HTTP).run("remove --all --force", "", 1), "belongs to another server")
+				if q := other.State(o.T, "failed"); q.Ready != 1 {
+					o.Errorf("the other server has %d messages, want 1", q.Ready)
+				}
+			},
 			"retry reports no success while messages are left": func(o symfonyOperator) {
 				o.fail("", "a")
 				o.server.API(o, "POST queues/failed/pause", map[string]any{})

@@ -109,6 +109,16 @@ final class Url
         );
     }
 
+    /**
+     * Returns the name under which the server lists a queue. Only the memcached port removes a proxy's hash tag.
+     *
+     * @internal
+     */
+    public function listedName(string $queue): string
+    {
+        return (string) preg_replace('/^(?|\{(.+)\}|(.+)\|#\|)$/', '$1', $this->storedName($queue));
+    }
+
     /** Reverses storedName(). Returns null for a queue outside the prefix. */
     public function unprefixed(string $stored): ?string
     {

@@ -82,7 +82,7 @@ final class Admin
             : $status['done'] ?? 0;
     }
 
-    /** Asks the memcached port. */
+    /** Asks the memcached port, for the servers that Http cannot tell apart. */
     private function count(string $queue, string $state): int
     {
         return ($this->client ??= new Client($this->url))->counts($queue)->$state;
@@ -125,6 +125,6 @@ final class Admin
 
     private function path(string $queue, string $rest): string
     {
-        return 'queues/' . strtr(rawurlencode($this->url->storedName($queue)), ['.' => '%2E']) . "/$rest";
+        return 'queues/' . strtr(rawurlencode($this->url->listedName($queue)), ['.' => '%2E']) . "/$rest";
     }
 }

@@ -35,7 +35,7 @@ final class Command
         string $flags = '',
         public readonly ?string $body = null,
     ) {
-        $key = self::queueName($queue);
+        $key = $verb === 'stats' ? $queue : self::queueName($queue);
         // The flag L has room for more options than the key, but cannot hold a comma.
         while (str_contains($list = implode('/', $options), ',')) {
             $key .= '/' . array_shift($options);

@@ -54,9 +54,9 @@ final class Connection
     {
         $this->setTimeout($this->timeout + $wait);
         $line = $this->line();
-        // Of statistics, only the queues' names are kept: there are some twenty lines for each.
+        // Of statistics, only the history and the queues' names are kept: there are some twenty lines for each queue.
         for ($value = ''; str_starts_with($line, 'STAT '); $line = $this->line()) {
-            $value .= preg_match('/^STAT queue_(\S+)_ready \d+\r$/', $line, $name) ? "$name[1]\n" : '';
+            $value .= preg_match('/^STAT (?|queue_(\S+)_ready \d+|repl_history (\w+))\r$/', $line, $m) ? "$m[1]\n" : '';
         }
         if (str_starts_with($line, 'VA ')) {
             $value = $this->read((int) substr($line, 3));

@@ -24,6 +24,8 @@ final class Http
     /** @var ?non-empty-list<HttpAddress> parsed on first use, because most programs never need the HTTP port */
     private ?array $addresses = null;
     private int $current = 0;
+    /** The last history that both ports reported. */
+    private ?string $history = null;
 
     /**
      * @param ?string $list see HttpAddress; by default QSERVER_ADMIN
@@ -66,6 +68,7 @@ final class Http
                 if ($method === 'GET') { // a slave refuses the others itself
                     $this->rejectSlave($address);
                 }
+                $this->rejectOtherServer($address);
                 $stream = $this->open($address);
                 $mayHaveRun = $method !== 'GET';
                 [$status, $text] = $this->exchange($stream, $address, $method, "api/v1/$path", $body);
@@ -90,16 +93,31 @@ final class Http
     private function rejectSlave(HttpAddress $address): void
     {
         [$status, $text] = $this->exchange($this->open($address), $address, 'GET', 'readyz?for=workers', '');
-        if ($status === 503 && (str_contains($text, '"read-only') || $this->role($address) === 'slave')) {
+        // A master may be unready for the same reason as a slave, such as a shutdown.
+        if ($status === 503 && (str_contains($text, '"read-only') || $this->replication($address, 'role') === 'slave')) {
             self::result($address->host, $status, $text); // throws
         }
     }
 
-    /** Tells a slave from a master when either could be unready for the same reason, such as a shutdown. */
-    private function role(HttpAddress $address): mixed
+    /** Another server may have other messages with the same IDs. */
+    private function rejectOtherServer(HttpAddress $address): void
+    {
+        $history = $this->replication($address, 'history');
+        if (!is_string($history) || $history === $this->history) {
+            return;
+        }
+        if (((new Overview($this->url))->history() ?? $history) !== $history) {
+            throw new RefusedException(
+                "$address->host belongs to another server than the qserver URL: check QSERVER_ADMIN or the option admin",
+            );
+        }
+        $this->history = $history;
+    }
+
+    private function replication(HttpAddress $address, string $field): mixed
     {
         [, $text] = $this->exchange($this->open($address), $address, 'GET', 'api/v1/replication', '');
-        return json_decode($text, true)['role'] ?? null;
+        return json_decode($text, true)[$field] ?? null;
     }
 
     /** @return resource */

@@ -8,7 +8,7 @@ use Qserver\Exception\PermissionException;
 use Qserver\Url;
 
 /**
- * Queries that only monitoring needs, on a separate connection.
+ * Queries that only tools need, on a separate connection.
  *
  * @internal
  */
@@ -29,6 +29,12 @@ final class Overview
         $names = array_map($this->url->unprefixed(...), $stored);
         // Other clients can create names that this package cannot address.
         return array_values(preg_grep('~^[^\x00-\x20\x7f/]+$~D', array_filter($names, is_string(...))) ?: []);
+    }
+
+    /** Returns the ID that a server shares with its replicas, or null if its release does not report one. */
+    public function history(): ?string
+    {
+        return trim($this->session->call(new Command('stats', ''))->expect('stats', 'END')->value) ?: null;
     }
 
     /** Returns the age of the next ready message in seconds, or null if there is none or it is not visible. */

@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace Qserver\Laravel;
 
 use Illuminate\Contracts\Container\Container;
+use Illuminate\Contracts\Debug\ExceptionHandler;
 use Qserver\Internal\Clock;
 use Throwable;
 
@@ -18,6 +19,9 @@ final class HorizonRecorder
 {
     private const PAYLOAD = 'Laravel\Horizon\JobPayload';
     private const EVENTS = 'Laravel\Horizon\Events\\';
+    private const STOPWATCH = 'Laravel\Horizon\Stopwatch';
+    /** Matches the exception classes of PhpRedis, Predis and Relay. */
+    private const REDIS_ERROR = '/^(Redis|Predis|Relay)/';
     /** Seconds without events after one has failed, so that an unreachable Redis does not delay every job. */
     private const PAUSE = 10;
 
@@ -71,6 +75,10 @@ final class HorizonRecorder
         $job->isDeleted() && !$job->isReleased()
             ? $this->raise('JobDeleted', $job->getQueue(), self::payloadOf($job), before: [$job])
             : $this->raise('JobReleased', $job->getQueue(), self::payloadOf($job), after: [$delay]);
+        // After a failure, Horizon looks for the timer under getJobId(), so a worker would keep it for ever.
+        if ($this->app->resolved(self::STOPWATCH)) {
+            $this->app->make(self::STOPWATCH)->forget((string) $job->uuid());
+        }
     }
 
     public function failed(QserverJob $job, Throwable $error): void
@@ -90,7 +98,11 @@ final class HorizonRecorder
         try {
             $event = new (self::EVENTS . $name)(...[...$before, $payload, ...$after]);
             $this->app->make('events')->dispatch($event->connection($this->connection)->queue($queue));
-        } catch (Throwable $error) { // the job itself does not depend on Redis
+        } catch (Throwable $error) { // the job itself does not depend on Horizon
+            if (!preg_match(self::REDIS_ERROR, $error::class)) {
+                $this->app->make(ExceptionHandler::class)->report($error);
+                return;
+            }
             $this->pausedUntil = Clock::now() + self::PAUSE;
             $effect = 'this process reports no jobs to Horizon for ' . self::PAUSE . ' seconds';
             $this->app->make('log')->warning("qserver: $effect: {$error->getMessage()}");

@@ -40,13 +40,14 @@ final class QserverJob extends Job implements JobContract
         private readonly QserverQueue $connection,
         private readonly Consumer $consumer,
         public readonly Delivery $delivery,
+        string $queue,
         ?string $connectionName,
         private readonly bool $deferSignals,
         private readonly ?HorizonRecorder $horizon,
     ) {
         $this->container = $container;
         $this->connectionName = $connectionName;
-        $this->queue = $delivery->queue;
+        $this->queue = $queue;
         $this->decoded = json_decode($delivery->body, true);
     }
 
@@ -258,7 +259,7 @@ final class QserverJob extends Job implements JobContract
         $payload = json_decode($this->delivery->body);
         $payload->attempts = $this->attempts();
         $body = json_encode($payload, JSON_THROW_ON_ERROR | JSON_UNESCAPED_UNICODE | JSON_PRESERVE_ZERO_FRACTION);
-        $this->connection->pushRaw($body, $this->queue, ['delay' => $delay]);
+        $this->connection->enqueue($body, $this->queue, $delay);
     }
 
     /** The worker is about to kill itself, which would discard a failed job stored inside the job's transaction. */

@@ -13,9 +13,7 @@ use Illuminate\Queue\Queue;
 use InvalidArgumentException;
 use Qserver\Client;
 use Qserver\Consumer;
-use Qserver\Exception\AuthenticationException;
 use Qserver\Exception\BulkException;
-use Qserver\Exception\PermissionException;
 use Qserver\Exception\RefusedException;
 use Qserver\Internal\Admin;
 use Qserver\Internal\Reply;
@@ -82,7 +80,8 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         return $this->enqueue($payload, $this->getQueue($queue), $options['delay'] ?? null);
     }
 
-    private function enqueue(string $payload, string $queue, mixed $delay): ?string
+    /** @internal */
+    public function enqueue(string $payload, string $queue, mixed $delay): ?string
     {
         $client = $this->hasFallback() ? $this->impatientClient() : $this->client;
         $seconds = $this->seconds($delay);
@@ -125,8 +124,9 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     {
         try {
             return $this->reserve($queue);
-        } catch (AuthenticationException | PermissionException | InvalidArgumentException $error) {
-            throw $this->worker->isPopping() ? new FatalPopException($error) : $error;
+        } catch (RefusedException | InvalidArgumentException $error) {
+            $mayPass = str_contains($error->getMessage(), 'SERVER_ERROR'); // Laravel reports it, and pops again
+            throw $this->worker->isPopping() && !$mayPass ? new FatalPopException($error) : $error;
         }
     }
 
@@ -141,6 +141,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
                 $this,
                 $this->consumer,
                 $delivery,
+                $this->nameOf($delivery, $round ?? [$name]),
                 $this->connectionName,
                 $this->deferSignals,
                 $this->horizon(),
@@ -168,11 +169,22 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         }
         $mayStart = false;
         try {
-            $mayStart = $this->worker->mayStart($delivery->queue);
+            $mayStart = $this->worker->mayStart($this->nameOf($delivery, $round ?? [$queue]));
         } finally { // also if the cache throws, or the job would stay reserved
             $mayStart or $consumer->requeue($delivery);
         }
         return $mayStart ? $delivery : null;
+    }
+
+    /**
+     * Returns the job's queue as the worker spells it, such as {mail}, since pauses and Horizon's metrics go by that.
+     *
+     * @param list<string> $queues
+     */
+    private function nameOf(Job $delivery, array $queues): string
+    {
+        $tagged = '{' . $delivery->queue . '}';
+        return in_array($tagged, $queues, true) ? $tagged : $delivery->queue;
     }
 
     private function newConsumer(): Consumer

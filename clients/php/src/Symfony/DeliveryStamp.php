@@ -20,6 +20,8 @@ final class DeliveryStamp implements NonSendableStampInterface
     public ?Throwable $error = null;
     /** Messenger has sent a copy, as a retry or to the failure transport. */
     public bool $copied = false;
+    /** The ID of the copy that was sent after a failure. */
+    public ?int $copyId = null;
     public bool $settled = false;
     /** The message has been passed to its handlers. */
     public bool $started = false;

@@ -56,11 +56,12 @@ final class FailureQueue
         }
     }
 
-    public function reserve(float $wait): ?Job
+    public function reserve(float $wait, bool $secondFirst = false): ?Job
     {
         if ($this->mayTakeSecond) {
             try {
-                return $this->consumer->reserve([$this->name, $this->second], $wait);
+                $queues = $secondFirst ? [$this->second, $this->name] : [$this->name, $this->second];
+                return $this->consumer->reserve($queues, $wait);
             } catch (PermissionException) {
                 $this->mayTakeSecond = false;
             }
@@ -157,7 +158,7 @@ final class FailureQueue
     /** @param array<string, mixed> $selection */
     private function redrive(string $from, string $to, array $selection): void
     {
-        $target = ['to_escaped' => rawurlencode($this->client->url->storedName($to))];
+        $target = ['to_escaped' => rawurlencode($this->client->url->listedName($to))];
         $this->admin->act($from, ['do' => 'redrive', 'reason' => 'messenger:failed:retry'] + $target + $selection);
     }
 }

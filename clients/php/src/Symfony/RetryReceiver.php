@@ -9,6 +9,7 @@ use Qserver\Job;
 use Symfony\Component\Messenger\Envelope;
 use Symfony\Component\Messenger\Exception\TransportException;
 use Symfony\Component\Messenger\Stamp\DelayStamp;
+use Symfony\Component\Messenger\Stamp\RedeliveryStamp;
 use Symfony\Component\Messenger\Transport\Receiver\ListableReceiverInterface;
 use Symfony\Component\Messenger\Transport\Receiver\MessageCountAwareInterface;
 
@@ -27,6 +28,9 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
 
     /** @var list<int> the IDs of the messages that get() could not decode */
     private array $buried = [];
+    /** The new ID of the first message that failed again. */
+    private ?int $firstCopy = null;
+    private ?DeliveryStamp $offered = null;
 
     public function __construct(
         private readonly Transport $transport,
@@ -44,8 +48,9 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
     /** @return list<Envelope> empty only if every message was offered, because the command then reports success */
     public function get(int $fetchSize = 1): array
     {
-        for ($attempt = 1; !$envelope = $this->next(); Clock::backOff($attempt++)) {
-            $left = $this->getMessageCount();
+        $this->firstCopy ??= $this->offered?->copyId; // the command settles through another instance
+        for ($attempt = 1; !$envelope = $this->next($onlyRepeats); Clock::backOff($attempt++)) {
+            $left = $onlyRepeats ? 0 : $this->getMessageCount();
             if ($left === 0) {
                 return $this->buried === [] ? [] : throw $this->undecodable();
             }
@@ -99,16 +104,34 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
         return $this->transport->getMessageCount();
     }
 
-    /** Reserves the next message that can be decoded. */
-    private function next(): ?Envelope
+    /**
+     * Reserves the next message that can be decoded, and has not failed again during this command. Such a repeat is
+     * last in its group. Groups take turns, and alternate with ungrouped messages, so only repeats are left once two
+     * deliveries in a row have both come up before.
+     */
+    private function next(?bool &$onlyRepeats): ?Envelope
     {
-        while ($job = $this->queue->reserve(0)) {
-            if ($envelope = $this->transport->receive($job)) {
+        [$seen, $streak, $onlyRepeats] = [[], 0, false];
+        while (!$onlyRepeats && $job = $this->queue->reserve(0, secondFirst: true)) {
+            $envelope = $this->transport->receive($job);
+            if ($envelope === null) {
+                [$this->buried[], $seen] = [$job->id, []];
+            } elseif (!$this->isRepeat($job, $envelope)) {
                 return $envelope;
+            } else {
+                $envelope->last(DeliveryStamp::class)->consumer->requeue($job);
+                $streak = isset($seen[$job->id]) ? $streak + 1 : 0;
+                $seen[$job->id] = true;
+                $onlyRepeats = $streak === 2;
             }
-            $this->buried[] = $job->id;
         }
         return null;
+    }
+
+    /** Includes the repeats of other commands, or two of them would use up each other's retries. */
+    private function isRepeat(Job $job, Envelope $envelope): bool
+    {
+        return $job->id >= ($this->firstCopy ?? INF) && RedeliveryStamp::getRetryCountFromEnvelope($envelope) > 0;
     }
 
     private function undecodable(): TransportException
@@ -117,14 +140,14 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
         $ids = implode(', ', array_slice($this->buried, 0, self::NAMED_IDS)) . ($count > self::NAMED_IDS ? ', ..' : '');
         return new TransportException(
             "$count message(s) could not be decoded, and became dead letters: $ids. Restore their classes and retry "
-            . "them by ID, or redrive them in qserver's dashboard. No other message is waiting.",
+            . "them by ID, or redrive them in qserver's dashboard. Every other message was offered.",
         );
     }
 
     /** Prepares for the command's question, which may take any time and may be answered with Ctrl-C. */
     private function offer(Envelope $envelope): Envelope
     {
-        $delivery = $envelope->last(DeliveryStamp::class);
+        $delivery = $this->offered = $envelope->last(DeliveryStamp::class);
         $consumer = $delivery->consumer;
         $consumer->cancelTimeout($delivery->job);
         $consumer->onExit(static fn (Job $job, string $reason): bool => $job === $delivery->job && !$delivery->started

@@ -30,7 +30,8 @@ use Throwable;
 /** The Messenger transport for one queue. */
 final class Transport implements TransportInterface, QueueReceiverInterface, MessageCountAwareInterface
 {
-    private const LOWEST_PRIORITY = 4294967295;
+    private const LAST = ['priority' => 4294967295, 'group' => null, 'groupLimit' => null];
+    private const LAST_IN_GROUP = ['priority' => 65535];
 
     private bool $idle = false;
     private bool $warnedOfOrder = false;
@@ -70,12 +71,13 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
             $key = $envelope->last(RedeliveryStamp::class) === null ? $options->key : null; // from any transport
             $arguments += ['ttl' => $options->ttl, 'dedup' => $options->dedup, 'key' => $key];
         }
-        if ($delivery?->skipped) { // with its own priority, it could come next again, and hide the other messages
-            $arguments = ['priority' => self::LOWEST_PRIORITY, 'group' => null, 'groupLimit' => null] + $arguments;
+        if ($delivery?->checkLease !== null) { // in messenger:failed:retry, a copy must not hide the other messages
+            $isLimited = !$delivery->skipped && ($delivery->job->groupLimit ?? 'none') !== 'none';
+            $arguments = ($isLimited ? self::LAST_IN_GROUP : self::LAST) + $arguments;
         }
         if ($delivery?->error !== null) {
             $isRetry = RedeliveryStamp::getRetryCountFromEnvelope($envelope) > 0;
-            $id = $this->sendFailed($delivery, $isRetry, $body, $arguments);
+            $id = $delivery->copyId = $this->sendFailed($delivery, $isRetry, $body, $arguments);
         } elseif (isset($arguments['key']) && $options->unique) {
             $stored = self::translateErrors(fn (): bool => $this->client->add($this->queue, $body, ...$arguments));
             return $stored ? $envelope : $envelope->with(new KeyTakenStamp());

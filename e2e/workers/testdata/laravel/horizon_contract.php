@@ -12,6 +12,16 @@ namespace Laravel\Horizon {
         }
     }
 
+    final class Stopwatch
+    {
+        public array $timers = [];
+
+        public function forget(string $key): void
+        {
+            unset($this->timers[$key]);
+        }
+    }
+
     final class JobPayload
     {
         public function __construct(public string $value)
@@ -20,7 +30,7 @@ namespace Laravel\Horizon {
 
         public function prepare(?object $job): self
         {
-            $tags = $job === null ? [] : ['tags' => [$job::class]];
+            $tags = $job === null ? ['silenced' => false] : ['silenced' => true, 'tags' => [$job::class]];
             return new self(json_encode($tags + json_decode($this->value, true)));
         }
     }

@@ -46,6 +46,7 @@ $tests['listing'] = function () use ($connect): void {
     Queue::bulk(array_map(fn (string $n) => new Script($n), $numbers));
     same($numbers, Queue::pendingJobs()->map($code)->all());
     same(['1', '2'], Queue::lazyPendingJobs()->take(2)->map($code)->all());
+    same(['1'], Queue::lazyPendingJobs('{default}')->take(1)->map($code)->all());
     $queue = api('queues/default');
     same([2101, 0, 0], [$queue['ready'], $queue['delivered_total'], $queue['gets_total']]);
 
@@ -105,13 +106,55 @@ $tests['horizon'] = function () use ($connect): void {
     Queue::connection('custom')->push(new Script());
     same('', $seen());
 
-    Event::listen(JobPushed::class, fn () => throw new Exception('Redis is down'));
+    Event::listen(JobPushed::class, fn () => throw new RedisException('Redis is down'));
     Event::listen(function (Illuminate\Log\Events\MessageLogged $event) use (&$warning): void {
         $warning = $event->message;
     });
     Queue::pushOn('mail', new Script());
     same(1, Queue::readyNow('mail'));
     matches('reports no jobs to Horizon.*Redis is down', $warning);
+};
+
+// The expected values are those of Horizon 5.29 on Redis, except that a listener's error is thrown there.
+$tests['horizon records'] = function (): void {
+    require __DIR__ . '/horizon_contract.php';
+    createTables();
+    config(['horizon.defaults.all.connection' => 'qserver']);
+    $watch = app()->instance(Laravel\Horizon\Stopwatch::class, new Laravel\Horizon\Stopwatch());
+    Event::listen(fn (Laravel\Horizon\Events\JobReserved $event) => $watch->timers[$event->payload['uuid']] = 1);
+
+    Queue::push(new Script());
+    $job = Queue::pop();
+    $job->delete();
+    $job->release();
+    $copy = Queue::pop();
+    $copy->fail();
+    same([true, 2, []], [$copy->payload()['silenced'], $copy->attempts(), $watch->timers]);
+
+    noteWarnings();
+    Event::listen(fn (JobPushed $event) => $event->queue === 'bad' ? throw new LogicException('bug') : note('pushed'));
+    Queue::pushOn('bad', new Script());
+    Queue::push(new Script());
+    same('bug pushed', notes());
+};
+
+// As on Redis, a job has the queue name that the worker was given. Horizon's metrics and queue:pause go by it.
+$tests['hash tags'] = function (): void {
+    $command = [PHP_BINARY, 'artisan', 'queue:work', 'custom', '--queue={high},{mail}', '--sleep=0', '--max-jobs=1'];
+    api('queues/mail/settings', 'PATCH', ['backoff' => 'fixed:1s']); // creates the queue
+    $worker = new Symfony\Component\Process\Process($command, base_path(), ['BLOCK_FOR' => 600], timeout: 150);
+    $worker->start();
+    await(fn () => api('queues/mail')['waiters'] === 1 || !$worker->isRunning());
+    Queue::pushOn('{mail}', new Script('note($this->job->getQueue());'));
+    $worker->wait();
+    same('{mail}', notes());
+};
+
+$tests['wrong port'] = function (): void {
+    $env = ['QSERVER_URL' => getenv('QSERVER_HTTP') . '?timeout=60'];
+    $worker = new Symfony\Component\Process\Process([PHP_BINARY, 'artisan', 'queue:work', '--once'], base_path(), $env);
+    same(1, $worker->setTimeout(150)->run());
+    matches('memcached port', $worker->getOutput() . $worker->getErrorOutput());
 };
 
 $tests['horizon balance'] = function (): void {

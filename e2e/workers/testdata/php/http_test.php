@@ -85,8 +85,12 @@ $same($bodies($url($ann), $secureHttp), ['secret']);
 (new Client($url($ann)))->enqueue('only-here', 'secret');
 $astray = new Admin(Url::parse($url($ann)), "http://$plainHttp");
 $refused(Exception\RefusedException::class, 'another server.*QSERVER_ADMIN', fn () => [...$astray->messages('only-here', 'ready')]);
-$same([...$astray->messages('nowhere', 'ready')], []);
-$same($bodies("qserver://$ann$plain?timeout=60", $secureHttp, $ca), ['secret']);
+$refused(Exception\RefusedException::class, 'another server', fn () => $astray->message('..', $second));
+$deletion = ['do' => 'delete', 'state' => 'ready', 'ids' => [$second]];
+$refused(Exception\RefusedException::class, 'another server', fn () => $astray->act('..', $deletion));
+$same($admin->message('{..}', $second)?->body, $large);
+// The HTTP port has a CA of its own here, so the request gets as far as the comparison.
+$refused(Exception\RefusedException::class, 'another server', fn () => $bodies("qserver://$ann$plain?timeout=60", $secureHttp, $ca));
 $refused(Exception\AuthenticationException::class, 'password', fn () => $bodies($url(''), $secureHttp));
 $refused(Exception\PermissionException::class, 'see', fn () => $bodies($url('bob:producer@'), $secureHttp));
 $refused(Exception\QserverException::class, 'https://', fn () => $bodies($url($ann), "http://$secureHttp"));
