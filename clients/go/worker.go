@@ -28,7 +28,7 @@ type Worker struct {
 }
 
 // Run works until ctx ends, lets the running jobs finish, and returns nil. It waits through outages, and returns an
-// error only if an option is invalid or the server refuses the worker at the start.
+// error only if an option is invalid or the server refuses the worker: at the start, or later with [ErrAuth] or [ErrPermission].
 func (w Worker) Run(ctx context.Context) error {
 	host, _ := os.Hostname()
 	w.Name = cmp.Or(w.Name, fmt.Sprintf("%s:%d", host, os.Getpid()))
@@ -77,10 +77,12 @@ func (w Worker) loop(ctx context.Context) error {
 		accepted = accepted || err == nil
 		switch {
 		case job != nil && ctx.Err() != nil:
-			w.settle(ctx, job, func(ctx context.Context) error { return w.Client.Requeue(ctx, job, 0) })
+			return w.settle(ctx, job, func(ctx context.Context) error { return w.Client.Requeue(ctx, job, 0) })
 		case job != nil:
-			w.work(ctx, job)
-		case !accepted && (errors.Is(err, ErrRefused) && !errors.Is(err, ErrNotStored) || errors.Is(err, ErrInvalid)):
+			if err := w.work(ctx, job); err != nil {
+				return err
+			}
+		case lockedOut(err), !accepted && (errors.Is(err, ErrRefused) && !errors.Is(err, ErrNotStored) || errors.Is(err, ErrInvalid)):
 			return err
 		case err != nil && ctx.Err() == nil:
 			w.logRetry(err)
@@ -90,7 +92,10 @@ func (w Worker) loop(ctx context.Context) error {
 	return nil
 }
 
-func (w Worker) work(ctx context.Context, job *Job) {
+// lockedOut reports whether an error ends a worker, because a retry would use the same credentials.
+func lockedOut(err error) bool { return errors.Is(err, ErrAuth) || errors.Is(err, ErrPermission) }
+
+func (w Worker) work(ctx context.Context, job *Job) error {
 	running, finish := context.WithCancelCause(context.WithoutCancel(ctx))
 	var extender sync.WaitGroup
 	extender.Go(func() { finish(w.keepLease(running, job)) })
@@ -104,9 +109,10 @@ func (w Worker) work(ctx context.Context, job *Job) {
 		w.jobLogger(job).Warn("job failed", "attempt", job.Attempt, "error", reason)
 		report = func(ctx context.Context) error { return w.Client.Fail(ctx, job, reason, w.Backoff) }
 	}
-	if !errors.Is(context.Cause(running), ErrLeaseLost) {
-		w.settle(ctx, job, report)
+	if errors.Is(context.Cause(running), ErrLeaseLost) {
+		return nil
 	}
+	return w.settle(ctx, job, report)
 }
 
 // keepLease extends a job's lease until ctx ends or the lease is lost.
@@ -117,12 +123,16 @@ func (w Worker) keepLease(ctx context.Context, job *Job) error {
 			w.jobLogger(job).Warn("lease lost while the job was running; it may run again")
 			return err
 		}
+		if lockedOut(err) {
+			w.jobLogger(job).Warn("cannot extend the lease; the job may run again", "error", err)
+		}
 	}
 	return nil
 }
 
 // settle reports a job's outcome. Leases do not run down in an outage, so it gives up only a lease after the worker stops.
-func (w Worker) settle(worker context.Context, job *Job, report func(context.Context) error) {
+// It returns an error only if the worker is locked out.
+func (w Worker) settle(worker context.Context, job *Job, report func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(worker))
 	defer cancel()
 	defer context.AfterFunc(worker, func() {
@@ -134,19 +144,22 @@ func (w Worker) settle(worker context.Context, job *Job, report func(context.Con
 		w.jobLogger(job).Warn("lease lost, unless an unanswered request settled the job; it may run again")
 	case errors.Is(err, ErrLeaseLost):
 		w.jobLogger(job).Warn("lease lost; the job may run again")
+	case lockedOut(err):
+		return fmt.Errorf("cannot report the outcome, so the job may run again: %w", err)
 	case err != nil:
 		w.jobLogger(job).Warn("lease abandoned at shutdown; the job may run again", "error", err)
 	}
+	return nil
 }
 
-// persist repeats a call on a job until it succeeds, the lease is lost or ctx ends. A silent host gets a third of the
-// lease, which leaves time for the next one. The limit grows, in case every host is slow.
+// persist repeats a call on a job until it succeeds, the lease is lost, the worker is locked out or ctx ends. A silent host
+// gets a third of the lease, which leaves time for the next one. The limit grows, in case every host is slow.
 func (w Worker) persist(ctx context.Context, call func(context.Context) error) error {
 	uncertain := false
 	for least := time.Second; ; least += time.Second {
 		attempt, cancel := context.WithTimeout(ctx, max(w.Lease/3, least))
 		err := call(attempt)
-		if err == nil || errors.Is(err, ErrLeaseLost) || ctx.Err() != nil {
+		if err == nil || errors.Is(err, ErrLeaseLost) || lockedOut(err) || ctx.Err() != nil {
 			cancel()
 			return unknownIf(uncertain && !errors.Is(err, ErrUnknownOutcome), err)
 		}
