@@ -114,7 +114,7 @@ export interface WorkerOptions {
 export class Worker {
   /** A function runs in this process. A module, which exports the handler as `work` or default, runs in child processes. */
   constructor(handler: Handler | string | URL, options: WorkerOptions);
-  /** Resolves once the worker has stopped. Rejects if the handler cannot be loaded, or the server refuses the worker at startup. */
+  /** Resolves once the worker has stopped. Rejects if the handler cannot be loaded, or the server refuses the worker. */
   run(): Promise<void>;
   /** Lets running jobs finish and starts no more. */
   stop(): void;

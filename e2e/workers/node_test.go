@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 
@@ -41,7 +42,7 @@ func init() {
 		producer: producer,
 		lacks: map[feature]string{
 			jobTimeout:  "a running function cannot be stopped",
-			concurrency: "the scenario's jobs block the event loop; TestNodeAPI runs asynchronous ones",
+			concurrency: "the scenario's jobs block the event loop; TestNodePackage runs asynchronous ones",
 		},
 	})
 }
@@ -80,30 +81,28 @@ func nodeRun(t *testing.T, cmd *exec.Cmd) {
 	}
 }
 
-func TestNodeURLs(t *testing.T) {
+// TestNodePackage runs the files of "npm test". It also runs in the source trees of releases, which may keep them in testdata.
+func TestNodePackage(t *testing.T) {
 	t.Parallel()
-	nodeRun(t, exec.Command(harness.Need(t, "node", "-e", "", "node"), "../../clients/node/test/url.test.js"))
-}
-
-func TestNodeAPI(t *testing.T) {
-	t.Parallel()
-	s := harness.StartProgram(t, harness.Binary(t), "-allow-flush-all", "-max-item-size", "64KiB")
-	nodeRun(t, nodeCommand(t, "node", "api.mjs", s.Addr))
-}
-
-func TestNodeOutcomes(t *testing.T) {
-	t.Parallel()
-	s := harness.StartProgram(t, harness.Binary(t))
-	nodeRun(t, nodeCommand(t, "node", "outcomes.mjs", s.Addr, s.HTTP))
-}
-
-func TestNodeCertificates(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	ca := harness.NewAuthority(t, t.TempDir(), "ca")
-	cert, key := ca.Issue(t, dir, "node", 2)
-	s := harness.StartProgram(t, harness.Binary(t), "-tls-cert", cert, "-tls-key", key, "-tls-ca", ca.File)
-	nodeRun(t, nodeCommand(t, "node", "certificates.mjs", s.Addr, ca.File, cert, key))
+	node := harness.Need(t, "node", "-e", "", "node")
+	if _, err := os.Stat("testdata/node/api.mjs"); err == nil {
+		s := harness.StartProgram(t, harness.Binary(t), "-allow-flush-all", "-max-item-size", "64KiB")
+		t.Run("api", func(t *testing.T) { nodeRun(t, nodeCommand(t, "node", "api.mjs", s.Addr)) })
+		return
+	}
+	files, _ := filepath.Glob("../../clients/node/test/*.test.*js")
+	if len(files) == 0 {
+		t.Fatal("the package has no tests")
+	}
+	for _, file := range files {
+		name, _, _ := strings.Cut(filepath.Base(file), ".")
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			cmd := exec.Command(node, file) // from the package's directory, the path is the same
+			cmd.Dir, cmd.Env = "../../clients/node", append(harness.Environ(), "QSERVER_BIN="+harness.Binary(t))
+			nodeRun(t, cmd)
+		})
+	}
 }
 
 func TestNodeTypes(t *testing.T) {

@@ -1,7 +1,7 @@
 // @ts-check
 'use strict';
 const { setTimeout: sleep } = require('node:timers/promises');
-const { AuthenticationError, ConnectError, RefusedError, UnavailableError } = require('./errors');
+const { AuthenticationError, ConnectError, PermissionError, RefusedError, UnavailableError } = require('./errors');
 const protocol = require('./protocol');
 const { timerDelay } = require('./seconds');
 const { Session, backOff } = require('./session');
@@ -22,6 +22,8 @@ class Consumer {
   #log;
   #stoppedAt = Infinity;
   #failures = 0;
+  /** How many of the latest failures were rejected certificates. */
+  #untrusted = 0;
 
   /**
    * @param {Settings} settings
@@ -40,8 +42,8 @@ class Consumer {
 
   /** @param {(job: Job) => Promise<Outcome>} execute */
   async run(execute) {
-    const { config, queues, lease } = this.#settings;
-    for (let started = false, untrusted = 0; this.#stoppedAt === Infinity;) {
+    const { queues, lease } = this.#settings;
+    for (let started = false; this.#stoppedAt === Infinity;) {
       let job;
       try {
         job = await this.#session.reserve(queues, WAIT, lease);
@@ -49,8 +51,8 @@ class Consumer {
         this.#failures = 0;
       } catch (error) {
         if (!started && !(error instanceof UnavailableError)) throw error;
-        untrusted = error instanceof ConnectError && error.untrusted ? untrusted + 1 : 0;
-        if (!started && untrusted >= config.hosts.length) throw new AuthenticationError(/** @type {Error} */ (error).message);
+        const refusal = this.#lockout(error);
+        if (refusal) throw refusal;
         await this.#pause(error);
       }
       if (!job) continue;
@@ -99,8 +101,11 @@ class Consumer {
         return;
       } catch (error) {
         const invalid = error?.constructor === RefusedError; // its subclasses can be temporary, like a full disk
-        if (invalid || performance.now() > Math.max(finishedAt, this.#stoppedAt) + lease * 1000) {
-          return this.#logJob(job, `cannot report the outcome; the job may run again when its lease expires: ${error}`);
+        const refusal = this.#lockout(error);
+        if (refusal || invalid || performance.now() > Math.max(finishedAt, this.#stoppedAt) + lease * 1000) {
+          this.#logJob(job, `cannot report the outcome; the job may run again when its lease expires: ${error}`);
+          if (refusal) throw refusal;
+          return;
         }
         await this.#pause(error);
       }
@@ -114,6 +119,16 @@ class Consumer {
   #send(command) {
     const { lease, config } = this.#settings;
     return this.#session.send(command, Math.min(config.timeout, Math.max(lease / 3, 1 + this.#failures)));
+  }
+
+  /**
+   * Returns the error that ends the worker, if its credentials were refused, or a certificate at every host.
+   * @param {unknown} error
+   */
+  #lockout(error) {
+    if (error instanceof AuthenticationError || error instanceof PermissionError) return error;
+    this.#untrusted = error instanceof ConnectError && error.untrusted ? Math.min(this.#untrusted, this.#failures) + 1 : 0;
+    return this.#untrusted >= this.#settings.config.hosts.length ? new AuthenticationError(/** @type {Error} */ (error).message) : undefined;
   }
 
   /** @param {unknown} error */

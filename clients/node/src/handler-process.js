@@ -38,8 +38,11 @@ class HandlerProcess {
       detached: true, serialization: 'advanced', stdio: ['ignore', 'inherit', 'inherit', 'ipc', 'pipe'],
     });
     this.#child = child;
+    // A stopped child would hold its job forever. Node does not report the stop, and a running process ignores this signal.
+    const waker = setInterval(() => process.platform === 'win32' || child.kill('SIGCONT'), 1000).unref();
     /** @param {string} reason */
     const ended = (reason) => {
+      clearInterval(waker);
       if (this.#child !== child) return;
       this.kill(reason); // programs that the job started
       this.#child = undefined;

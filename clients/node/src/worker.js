@@ -30,6 +30,15 @@ function settingsOf({ url, queues: names, concurrency = 1, lease = 30, backoff, 
   return { config, queues, concurrency, lease, backoff, name };
 }
 
+/** @returns {string} the path of thread.js, which bundlers leave out */
+function threadProgram() {
+  try {
+    return require.resolve('./thread');
+  } catch (cause) {
+    throw new QserverError('a worker cannot run from a bundle; mark the package qserver as external (esbuild: --external:qserver)', { cause });
+  }
+}
+
 /**
  * Runs the jobs that thread.js reserves. Each unit of concurrency is a slot, with one connection and at most one job.
  * @implements {api.Worker}
@@ -86,11 +95,12 @@ class Worker {
   }
 
   async #run() {
+    const program = threadProgram();
     const unlisten = this.#listen();
     try {
       await Promise.all(this.#processes.map((child) => this.#start(child)));
       if (!this.#stopping) {
-        this.#thread = new Thread(require.resolve('./thread'), { workerData: { settings: this.#settings, finished: this.#finished }, execArgv: [] });
+        this.#thread = new Thread(program, { workerData: { settings: this.#settings, finished: this.#finished }, execArgv: [] });
         await once(this.#thread.on('message', (message) => this.#receive(message)), 'exit');
       }
       if (this.#fatal) throw this.#fatal;

@@ -1,4 +1,4 @@
-// Tests of the installed package that the conformance suite does not cover. The argument is a server's address.
+// Tests of what the conformance suite does not cover. They also run against older servers.
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { createRequire } from 'node:module';
@@ -7,9 +7,11 @@ import { createInterface } from 'node:readline';
 import test from 'node:test';
 import { inspect } from 'node:util';
 import * as qserver from 'qserver';
+import { startServer } from './server.mjs';
 
+const { address: serverAddress } = await startServer('-allow-flush-all', '-max-item-size', '64KiB');
 const { Client, Worker } = qserver;
-const url = `qserver://ann:s3cret@${process.argv[2]}?timeout=60`;
+const url = `qserver://ann:s3cret@${serverAddress}?timeout=60`;
 const client = new Client(url);
 const empty = { ready: 0, reserved: 0, delayed: 0, dead: 0 };
 
@@ -89,10 +91,10 @@ test('ackFailed removes a job, also after a delayed requeue', async () => {
 test('with retry=0, a call tries each host once', async () => {
   const down = encodeURIComponent('/no/such/socket');
   await assert.rejects(new Client(`qserver://${down}?retry=0`).enqueue('hosts', 'x'), /UnavailableError: nothing was sent/);
-  assert.ok(await new Client(`qserver://${down},${process.argv[2]}?retry=0&timeout=60`).enqueue('hosts', 'x'));
+  assert.ok(await new Client(`qserver://${down},${serverAddress}?retry=0&timeout=60`).enqueue('hosts', 'x'));
 });
 
-test('TLS to a plain port is explained', () => assert.rejects(new Client(`qservers://${process.argv[2]}?retry=0`).counts('a'), /TLS/));
+test('TLS to a plain port is explained', () => assert.rejects(new Client(`qservers://${serverAddress}?retry=0`).counts('a'), /TLS/));
 
 test('concurrent calls keep their order and pass a waiting reserve', async () => {
   const waiting = client.reserve('order', { wait: 600 });
@@ -184,7 +186,7 @@ test('a reason includes the errors of an AggregateError', async () => {
 
 /** Forwards to the server, passing each chunk of its responses to relay. Returns the address. */
 async function proxy(t, relay) {
-  const [host, port] = process.argv[2].split(':');
+  const [host, port] = serverAddress.split(':');
   const server = net.createServer((socket) => {
     const upstream = net.connect(port, host).on('data', (chunk) => relay(chunk, socket));
     socket.pipe(upstream);

@@ -1,10 +1,12 @@
-// What api.mjs cannot cover, because that also runs against older servers. The arguments are a server's two addresses.
+// What api.test.mjs cannot cover, because that also runs against older servers.
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Client } from 'qserver';
+import { startServer } from './server.mjs';
 
-const client = new Client(`${process.argv[2]}?timeout=60`);
+const { address, http } = await startServer();
+const client = new Client(`${address}?timeout=60`);
 const reserve = (queue) => client.reserve(queue, { lease: 600 });
 
 for (const [queue, release, first] of [
@@ -24,6 +26,6 @@ for (const [queue, release, first] of [
 test('ackFailed counts a failure', async () => {
   await client.enqueue('handled', 'x');
   await client.ackFailed(await reserve('handled'), new Error('no'));
-  const queue = await (await fetch(`http://${process.argv[3]}/api/v1/queues/handled`)).json();
+  const queue = await (await fetch(`http://${http}/api/v1/queues/handled`)).json();
   assert.deepEqual([queue.handled_failures_total, queue.items, queue.dead], [1, 0, 0]);
 });

@@ -1,11 +1,16 @@
-// The arguments are the address of a server that requires a client certificate, its private CA, and such a certificate and key.
+// One self-signed certificate serves as the private CA, and identifies both the server and the client.
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { dirname } from 'node:path';
 import test from 'node:test';
 import { Client, Worker } from 'qserver';
+import { startServer, temporaryDirectory } from './server.mjs';
 
-const [address, ca, cert, key] = process.argv.slice(2);
+const [cert, key] = ['cert', 'key'].map((name) => `${temporaryDirectory()}/${name}.pem`);
+const ca = cert;
+execFileSync('openssl', ['req', '-x509', '-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:P-256', '-nodes', '-subj', '/CN=test',
+  '-addext', 'subjectAltName=IP:127.0.0.1', '-out', cert, '-keyout', key], { stdio: 'pipe' });
+const { address } = await startServer('-tls-cert', cert, '-tls-key', key, '-tls-ca', ca);
 const anonymous = `qservers://${address}?timeout=60&retry=30`;
 const url = `${anonymous}&cert=${cert}&key=${key}`;
 
