@@ -16,6 +16,7 @@ func TestRubyQueueSelection(t *testing.T) {
 		{name: "wildcards", run: (*trial).wildcardOrder},
 		{name: "many queues", run: (*trial).wildcardOverManyQueues},
 		{name: "permissions", run: (*trial).wildcardWithPermissions},
+		{name: "lost permission", run: (*trial).wildcardLosesPermission},
 		{name: "weights", run: (*trial).weightedQueues},
 		{name: "a number is a name", run: (*trial).numberAsQueue},
 	})
@@ -76,6 +77,14 @@ func (c *trial) wildcardWithPermissions() {
 	w.awaitOutput("without the permission take: billing")
 	c.put("mail.welcome", "job")
 	c.wantAcked("mail.welcome", "job")
+}
+
+// wildcardLosesPermission withdraws the queue on which the worker names its connections.
+func (c *trial) wildcardLosesPermission() {
+	w := c.startAndRunPasswd([]string{"-rights", "count=* take=mail"}, "*")
+	w.awaitOutput("without the permission take: jobs")
+	c.put("mail", "job")
+	c.wantAcked("mail", "job")
 }
 
 func (c *trial) weightedQueues() {

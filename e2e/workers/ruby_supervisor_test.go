@@ -34,6 +34,9 @@ func TestRubySupervisor(t *testing.T) {
 		{name: "quiet", run: (*trial).quietSignal},
 		{name: "wrong settings", run: (*trial).wrongSettings},
 		{name: "process 1", run: (*trial).asProcessOne},
+		{name: "waitall as process 1", run: (*trial).waitallAsProcessOne},
+		{name: "enqueue with an old password", run: (*trial).enqueueWithOldPassword},
+		{name: "release with an old password", run: (*trial).releaseWithOldPassword},
 	})
 }
 
@@ -244,17 +247,59 @@ func (c *trial) wrongSettings() {
 	}
 }
 
-// asProcessOne runs the supervisor in a PID namespace, where its exit kills all other processes.
-func (c *trial) asProcessOne() {
+// startAndRunPasswd starts a worker as bob, and changes that user's entry in the auth file once it has run a job.
+func (c *trial) startAndRunPasswd(passwd []string, args ...string) *workerProcess {
+	users := c.authFile()
+	c.serve("-auth-file", users)
+	w := c.startWorker(c.rubyWorker(append(args, "--url", patientURL(withLogin("bob", "s3cret", c.server.Addr)))...))
+	c.warmUp()
+	harness.MustRun(c, slices.Concat([]string{"passwd"}, passwd, []string{users, "bob"})...)
+	c.server.Signal(syscall.SIGHUP)
+	if output, ok := c.server.Line("auth file reloaded"); !ok {
+		c.Fatalf("the server did not reload its users:\n%s", output)
+	}
+	return w
+}
+
+func (c *trial) enqueueWithOldPassword() {
+	w := c.startAndRunPasswd([]string{"-token"}, "-q", "jobs")
+	c.put("jobs", "enqueue")
+	w.awaitOutput("jobs cannot connect, so the worker stops")
+	w.WantExit(1)
+}
+
+func (c *trial) releaseWithOldPassword() {
+	w := c.startAndRunPasswd([]string{"-token"}, "-q", "jobs")
+	c.startJob()
+	w.signal(syscall.SIGQUIT, false)
+	w.WantExit(0)
+	c.await("the release", func() bool { return c.counts("jobs").Ready == 1 })
+}
+
+// startAsProcessOne runs a worker in a PID namespace, where its exit kills all other processes.
+func (c *trial) startAsProcessOne(args ...string) *workerProcess {
 	if runtime.GOOS != "linux" {
 		c.Skip("not applicable: PID namespaces need Linux")
 	}
 	c.serve()
 	c.set("max_deliveries", 1)
-	cmd := c.rubyWorker("--shutdown-timeout", "0.2", "jobs")
+	cmd := c.rubyWorker(args...)
 	container := exec.Command("unshare", append([]string{"--map-root-user", "--pid", "--kill-child"}, cmd.Args...)...)
 	container.Dir, container.Env = cmd.Dir, cmd.Env
-	w := c.startWorker(container)
+	return c.startWorker(container)
+}
+
+func (c *trial) waitallAsProcessOne() {
+	w := c.startAsProcessOne("jobs")
+	c.put("jobs", "waitall")
+	c.wantAcked("jobs", "waitall")
+	c.must(syscall.Kill(childProcesses(w.Pid)[0], syscall.SIGTERM))
+	w.awaitOutput("running jobs finish first")
+	w.WantExit(0)
+}
+
+func (c *trial) asProcessOne() {
+	w := c.startAsProcessOne("--shutdown-timeout", "0.2", "jobs")
 	w.awaitOutput("supervisor 1 is starting")
 	supervisor := childProcesses(w.Pid)[0]
 	c.put("jobs", "first orphan", "second orphan")

@@ -11,8 +11,8 @@ class WorkerTest < Minitest::Test
   include Support
 
   # Runs a worker until no job is ready or reserved.
-  def work(signals: [], &handler)
-    worker = Qserver::Worker.new(queue, backoff: 3600, logger: Logger.new(File::NULL), &handler)
+  def work(signals: [], **options, &handler)
+    worker = Qserver::Worker.new(queue, backoff: 3600, logger: Logger.new(File::NULL), **options, &handler)
     thread = Thread.new { worker.run(signals: signals) }
     await("the jobs") { !thread.alive? || counts.slice(:ready, :reserved).empty? }
   ensure
@@ -30,6 +30,44 @@ class WorkerTest < Minitest::Test
       await("the delay") { counts == { ready: 2 } }
       assert_equal order, Array.new(2) { client.reserve(queue, lease: 600).tap { |job| client.ack(job) }.body }.join
     end
+  end
+
+  def test_job_that_ends_its_thread
+    %w[exit exit good].each { |body| client.enqueue(queue, body) }
+    work { |job| Thread.exit if job.body == "exit" }
+    assert_equal [{ delayed: 2 }, 2], [counts, failed_attempts]
+  end
+
+  def test_timeout_that_an_ensure_clause_cancels
+    2.times { client.enqueue(queue, "job") }
+    work(timeout: 0.1) do
+      sleep
+    ensure
+      raise "cleanup"
+    end
+    assert_equal [{ delayed: 2 }, 2], [counts, failed_attempts]
+  end
+
+  def test_forked_child_that_returns_from_the_job
+    client.enqueue(queue, "job")
+    status = nil
+    work(timeout: 60) { (pid = fork) ? status = Process.wait2(pid).last : at_exit { exit!(7) } }
+    assert_equal [{}, 7], [counts, status&.exitstatus]
+  end
+
+  def test_wildcard_reserves_with_the_ack_on_the_thread_of_the_job
+    20.times { client.enqueue(queue, "job") }
+    acking = working = nil
+    worker = Qserver::Worker.new(Qserver::QueueSelection.new("#{queue}*")) { (working = Thread.current) && nil }
+    trace = TracePoint.new(:call) { acking = Thread.current }
+    trace.enable(target: Qserver::Client.instance_method(:ack_and_reserve))
+    thread = Thread.new { worker.run(signals: []) }
+    await("the jobs") { counts.empty? }
+    assert_same working, acking
+  ensure
+    trace.disable
+    worker.stop
+    thread.join
   end
 
   def test_handled_error
@@ -99,16 +137,18 @@ class WorkerTest < Minitest::Test
   # A server that is shutting down answers a get at once.
   def test_worker_pauses_between_empty_gets
     server = TCPServer.new("127.0.0.1", 0)
-    worker = Qserver::Worker.new(queue, url: "127.0.0.1:#{server.addr[1]}?timeout=60") { nil }
-    thread = Thread.new { worker.run(signals: []) }
+    worker = Qserver::Worker.new(queue, url: "127.0.0.1:#{server.addr[1]}?timeout=60", lease: 600) { nil }
     times = []
-    socket = server.accept
-    socket.setsockopt(:TCP, :NODELAY, true)
-    socket.each_line do |line|
-      worker.stop if line.include?("/t=") && (times << Qserver::Backoff.now).size == 11
-      socket.write({ "st" => "END\r\n", "ms" => "HD\r\n", "mg" => "EN\r\n" }[line[/\A(st|ms|mg)(ats)? /, 1]])
+    2.times do # the worker and its lease extender
+      Thread.new do
+        (socket = server.accept).setsockopt(:TCP, :NODELAY, true)
+        socket.each_line do |line|
+          worker.stop if line.include?("/t=") && (times << Qserver::Backoff.now).size == 11
+          socket.write({ "st" => "END\r\n", "ms" => "HD\r\n", "mg" => "EN\r\n" }[line[/\A(st|ms|mg)(ats)? /, 1]])
+        end
+      end
     end
-    thread.join
+    Timeout.timeout(120) { worker.run(signals: []) }
     assert_operator times.last - times.first, :>=, 0.2
   end
 end

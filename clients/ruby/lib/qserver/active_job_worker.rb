@@ -33,6 +33,9 @@ module Qserver
       subscription = ActiveSupport::Notifications.subscribe(EVENTS) { |event, _start, _finish, _id, payload| observe(event, payload) }
       ActiveSupport.run_load_hooks(:qserver_worker, self)
       super
+    rescue StandardError, ScriptError => e
+      ErrorReport.call(e)
+      raise
     ensure
       ActiveSupport::Notifications.unsubscribe(subscription)
       Adapter.worker = nil

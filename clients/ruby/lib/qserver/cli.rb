@@ -16,7 +16,9 @@ module Qserver
 
     TEXT
     SUPERVISOR_OPTIONS = %i[queue processes shutdown_timeout max_jobs max_memory].freeze
-    private_constant :SUPERVISOR_OPTIONS
+    WORKER_OPTIONS = %i[url concurrency lease timeout backoff name].freeze
+    NO_PRELOAD = "QSERVER_INTERNAL_NO_PRELOAD"
+    private_constant :SUPERVISOR_OPTIONS, :WORKER_OPTIONS, :NO_PRELOAD
 
     class << self
       def run(argv)
@@ -30,10 +32,7 @@ module Qserver
         check_short_timeout(argv) if queues.empty?
         path = [file, "#{file}.rb"].find { |name| File.file?(name) } or usage_error("no such file: #{file}")
         ENV["QSERVER_URL"] = options[:url] if options[:url] # for the clients that jobs create
-        require File.expand_path(path)
-        config, skip = %i[file skip_recurring].map { |name| options.delete(name) }
-        mention_recurring if named && !skip
-        start { named ? build(file, queues, options) : build_from_files(file, config, options, recurring: !skip) }
+        launch(File.expand_path(path), queues, options, argv)
       rescue OptionParser::ParseError => e
         expected = ": expected a number without a unit (N and MIB are integers)" if e.is_a?(OptionParser::InvalidArgument)
         usage_error("#{e.reason}: #{e.args.first.to_s[/\A[^=]*/]}#{expected}") # the value may hold a password
@@ -42,6 +41,8 @@ module Qserver
       # Runs the worker that the block returns. Wrong settings end the process with a message.
       def start
         $stdout.flush.sync = true
+        previous = trap("TTIN") { dump_threads }
+        trap("TTIN", previous) if previous.respond_to?(:call) # the application's own
         yield.run
       rescue ArgumentError, Error => e
         abort "qserver-worker: #{e.message}"
@@ -83,25 +84,72 @@ module Qserver
         usage_error("-t is ambiguous: expected --shutdown-timeout, which is Sidekiq's -t, or --timeout, which limits every job")
       end
 
-      def build(file, queues, options)
-        supervision = options.slice(*SUPERVISOR_OPTIONS)
-        spec = options[:queue] ? weighted_queues(options[:queue]) : listed_queues(queues)
-        return build_worker(file, QueueSelection.new(spec[:queues]), options) if supervision.empty?
-
-        build_supervisor(file, { workers: [spec] }, options)
+      def dump_threads
+        Thread.list.each { |thread| $stderr.write("qserver: process #{Process.pid}, #{[thread, *thread.backtrace].join("\n  ")}\n") }
+      rescue IOError, SystemCallError
+        nil # a broken log must not stop the worker
       end
 
-      def build_from_files(file, path, options, recurring:)
-        raise ArgumentError, "expected a queue, because #{file} does not load a Rails application" unless defined?(::Rails.application)
+      # Process 1 adopts the lease extender, so a job there that waits for all its child processes would never return.
+      def launch(path, queues, options, argv)
+        supervised = queues.empty? || options.slice(*SUPERVISOR_OPTIONS).any?
+        if supervised || Process.pid == 1
+          preload(path, argv) if options.fetch(:processes, 1) > 1 && !ENV.delete(NO_PRELOAD)
+          limits = supervised ? options.slice(:shutdown_timeout, :max_jobs, :max_memory) : { shutdown_timeout: nil }
+          start { Supervisor.new([->(*process) { boot(path, queues, options, *process) }], **limits) }
+        else
+          require path
+          mention_recurring unless options[:skip_recurring]
+          start { build_worker(path, listed_queues(queues), options) }
+        end
+      end
+
+      # Loads the application before the fork, so that the processes share its memory. If it starts threads, which a fork would
+      # lose, the command starts over without this step. Libraries mark the threads that they restart as fork_safe.
+      def preload(path, argv)
+        command = [ENV.to_h.merge(NO_PRELOAD => "1"), RbConfig.ruby, "-I", File.dirname(__dir__),
+                   File.expand_path("../../exe/qserver-worker", __dir__), *argv, { chdir: Dir.pwd, unsetenv_others: true }]
+        before = Thread.list
+        require path
+        # The supervisor needs no database, and SQLite's connections do not survive a fork.
+        ::ActiveRecord::Base.connection_handler.connection_pool_list(:all).each(&:disconnect!) if defined?(::ActiveRecord::Base)
+        thread = (Thread.list - before).find { |candidate| !candidate.thread_variable_get(:fork_safe) } or return
+        warn "qserver: each process loads the application itself, because a fork would lose #{thread}"
+        $stdout.flush
+        exec(*command)
+      end
+
+      # Returns the worker of a supervised process.
+      def boot(path, queues, options, process, number, first)
+        require path
+        begin
+          log = ->(line) { $stderr.write("qserver: #{line}\n") if first }
+          config = read_config(path, options, &log) unless queues.any? || options[:queue]
+          specs = expand(config&.workers || [options[:queue] ? weighted_queues(options[:queue]) : listed_queues(queues)], options)
+          spec = specs.fetch(number) { raise ArgumentError, "the configuration has changed since the supervisor started" }
+          worker = build_worker(path, spec, options)
+          (config ? schedule(specs, process, &log) : mention_recurring) if first && !options[:skip_recurring]
+          process.configure(specs.size, options[:shutdown_timeout] || config&.shutdown_timeout)
+          process.prepared if !config || options[:skip_recurring]
+          worker
+        rescue ArgumentError, Error => e
+          process.failed(e.message)
+          raise
+        end
+      end
+
+      def read_config(path, options, &log)
+        raise ArgumentError, "expected a queue, because #{path} does not load a Rails application" unless defined?(::Rails.application)
 
         require_relative "worker_config"
+        WorkerConfig.load(options[:file], threads: options[:concurrency], &log)
+      end
+
+      # If the HTTP port is down, jobs must not wait for it. If this process exits meanwhile, its replacement takes over.
+      def schedule(specs, process, &log)
         require_relative "recurring"
-        log = ->(line) { $stderr.write("qserver: #{line}\n") }
-        config = WorkerConfig.load(path, threads: options.delete(:concurrency), &log)
-        supervisor = build_supervisor(file, { workers: config.workers, shutdown_timeout: config.shutdown_timeout }, options)
-        # Usually the thread ends before the first fork. If the HTTP port is down, jobs must not wait for it.
-        Recurring.prepare(queues: config.workers.flat_map { |spec| spec[:queues] }, &log)&.start&.join(2) if recurring
-        supervisor
+        update = Recurring.prepare(queues: specs.flat_map { |spec| spec[:queues] }, &log)&.start
+        Thread.new { process.prepared if update.nil? || update.join }.join(2)
       end
 
       # Another scheduler may still run these tasks, so a worker that is given its queues does not store them.
@@ -117,18 +165,12 @@ module Qserver
         warn "qserver: #{e.message}"
       end
 
-      # config has :workers, which are hashes of :queues, :weights, :threads and :processes, and perhaps :shutdown_timeout.
-      def build_supervisor(file, config, options)
-        workers = config[:workers].flat_map do |spec|
+      # Repeats each hash of :queues, :weights, :threads and :processes for each of its processes.
+      def expand(specs, options)
+        specs.flat_map do |spec|
           processes = options[:processes] || spec[:processes] || 1
-          raise ArgumentError, "processes: expected a positive integer" unless processes.is_a?(Integer) && processes.positive?
-
-          queues = QueueSelection.new(spec[:queues], weights: spec[:weights])
-          [build_worker(file, queues, { concurrency: spec[:threads] || 1 }.merge(options.except(*SUPERVISOR_OPTIONS)))] * processes
+          processes.positive? ? [spec] * processes : raise(ArgumentError, "processes: expected a positive integer")
         end
-        # The supervisor needs no database, and SQLite's connections do not survive a fork.
-        ::ActiveRecord::Base.connection_handler.connection_pool_list(:all).each(&:disconnect!) if defined?(::ActiveRecord::Base)
-        Supervisor.new(workers, **config.slice(:shutdown_timeout).compact, **options.slice(:shutdown_timeout, :max_jobs, :max_memory))
       end
 
       def listed_queues(arguments)
@@ -147,7 +189,9 @@ module Qserver
         { queues: pairs.map(&:first), weights: pairs.to_h.select { |_, weight| weight.positive? } }
       end
 
-      def build_worker(file, queues, options)
+      def build_worker(file, spec, options)
+        queues = QueueSelection.new(spec[:queues], weights: spec[:weights])
+        options = options.slice(*WORKER_OPTIONS).merge({ concurrency: spec[:threads] }.compact)
         main = TOPLEVEL_BINDING.receiver
         rails = defined?(::Rails.application) && File.basename(file, ".rb") == "environment" # any of its files may define work
         return Worker.new(queues, **options, &main.method(:work)) if !rails && main.respond_to?(:work, true)

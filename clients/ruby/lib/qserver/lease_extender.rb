@@ -3,36 +3,32 @@
 require_relative "client"
 
 module Qserver
-  # The process that extends a worker's leases. It reads them from the worker's Heartbeat, and ends with the worker.
-  # Under a Supervisor, it also enforces the end of the worker, which may be stuck in native code, and then releases its jobs.
+  # The process that extends a worker's leases. It reads them from the worker's Heartbeat, reports its state there, and ends with the
+  # worker. Under a Supervisor, it also enforces the end of the worker, which may be stuck in native code, and then releases its jobs.
   class LeaseExtender
     GRACE = 2 # seconds that interrupted jobs have for their ensure clauses
     RELEASE_TIME = 3 # seconds for which it tries to release them
-    PAUSE = 0.005 # seconds for which updates may collect in the pipe; waking this process for each would slow the worker
+    PAUSE = 0.02 # seconds for which updates may collect in the pipe; waking this process for each would slow the worker
+    UNUSED_RECEIPT = (1 << 53) - 1 # the highest that the server accepts
 
     def self.main
-      %w[TERM INT HUP].each { |signal| trap(signal, "IGNORE") }
-      extender = new(*decode(receive))
+      %w[TERM INT HUP TTIN].each { |signal| trap(signal, "IGNORE") }
+      Thread.abort_on_exception = true
+      extender = new(*Marshal.load($stdin.binmode)) # rubocop:disable Security/MarshalLoad -- a private pipe
       exit!(true) if fork # a job that waits for all its child processes must not wait for this one
       extender.run
     end
 
-    # Returns the next frame, or nil if the worker has exited, even while it wrote one.
-    def self.receive
-      size = $stdin.binmode.read(4)&.unpack1("N") or return
-      data = $stdin.read(size)
-      data if data&.bytesize == size
-    end
-
-    def self.decode(frame) = Marshal.load(frame) # rubocop:disable Security/MarshalLoad -- a private pipe
-
-    def initialize(url, lease, backoff, worker_pid, supervised)
+    def initialize(url, queue, lease, backoff, worker_pid, supervised, leases)
       @interval = lease / 3.0
       # A host that hangs must leave time to try the next one.
       @client = Client.new(url, retry: 0, timeout: [url[:timeout], [@interval / 2, 1].max].min)
+      @probe = Job.new(queue: queue, receipt: UNUSED_RECEIPT)
       @lease = lease
       @backoff = backoff
       @worker_pid = worker_pid
+      @leases = leases
+      @reports = IO.for_fd(4, "wb").tap { |io| io.sync = true }
       return unless supervised
 
       @lifeline = IO.for_fd(3)
@@ -40,31 +36,34 @@ module Qserver
     end
 
     def run
+      report(Process.pid.to_s)
       Process.setproctitle("qserver lease extender for #{@worker_pid}")
+      Process.setpgid(0, 0) if @lifeline # leaves the worker's group, which it may kill
       reader = Thread.new { read_leases }
-      @lifeline ? guard(reader) : extend_while_alive(reader)
+      extender = Thread.new { extend_until(reader) }
+      await_worker(reader)
+      return if jobs.empty?
+
+      extender.join(0.5) # it may be using the connection
       @lifeline&.wait_readable(0) ? release_jobs : report_crash
     end
 
     private
 
-    def extend_while_alive(reader)
-      delay = @interval
-      delay = extend_leases ? @interval : [@interval, 0.25].min until reader.join(delay) || !worker_alive?
-      reader.join(0.5) # it may not have read the last updates
+    # Tells the worker of a new state: first the process ID, then "ready" or an error's class and message.
+    def report(state, message = "")
+      @reports.write("#{state} #{message.tr("\n", " ")}\n") unless state == @state
+      @state = state
+    rescue Errno::EPIPE
+      nil # the worker has exited
     end
 
-    # Returns once neither the worker nor a program that its unfinished jobs started is running.
-    def guard(reader)
-      Process.setpgid(0, 0) # leaves the worker's group
-      extender = Thread.new { extend_while_alive(reader) }
-      Thread.new do
-        @lifeline.wait_readable
-        extender.kill unless reader.join(GRACE)
-      end
-      extender.join
-      kill_group if reader.alive? || jobs.any?
-      reader.join(0.5)
+    # Under a Supervisor, it returns once neither the worker nor a program that its unfinished jobs started is running.
+    def await_worker(reader)
+      nil until reader.join(0.25) || !worker_alive? || @lifeline&.wait_readable(0)
+      reader.join(worker_alive? ? GRACE : 0.5) # it may not have read the last updates
+      kill_group if @lifeline && (reader.alive? || jobs.any?)
+      reader.join(0.5) || reader.kill
     end
 
     def kill_group
@@ -73,23 +72,31 @@ module Qserver
       nil # it is empty
     end
 
+    # The open connection comes first, because the password may have changed. Its host may hang, though.
     def release_jobs
-      client = Client.new(@client.url, retry: RELEASE_TIME, timeout: 1)
-      jobs.uniq.each do |job|
-        warn "qserver: a job of queue #{job.queue} was interrupted, and goes back without using an attempt" if client.requeue(job)
-      end
+      attempt = Thread.new { release_with(@client) }
+      return if attempt.join(1) && attempt.value.nil?
+
+      error = release_with(Client.new(@client.url, retry: RELEASE_TIME - 1, timeout: 1))
+      warn "qserver: cannot release the interrupted jobs, so their leases will expire: #{error.message}" if error
+    end
+
+    # Returns the error, if any.
+    def release_with(client)
+      released = jobs.select { |job| client.requeue(job) }
+      warn(released.map { |job| "qserver: a job of queue #{job.queue} was interrupted, and goes back without using an attempt" })
     rescue Error => e
-      warn "qserver: cannot release the interrupted jobs, so their leases will expire: #{e.message}"
+      e
     end
 
     def read_leases
-      while (frame = LeaseExtender.receive)
-        @leases = frame
+      $stdin.each_line do |line|
+        @leases[line.to_i] = line
         sleep PAUSE unless $stdin.wait_readable(0)
       end
     end
 
-    def jobs = @leases ? LeaseExtender.decode(@leases).map { |queue, receipt| Job.new(queue: queue, receipt: receipt) } : []
+    def jobs = @leases.values.map { |line| line.b.split }.filter_map { |_, id, queue| Job.new(queue: queue, receipt: id.to_i) if id }
 
     # A process that a job forked can keep the pipe open after the worker's death.
     def worker_alive?
@@ -98,13 +105,29 @@ module Qserver
       false
     end
 
-    def extend_leases
-      jobs.each { |job| @client.extend_lease(job, @lease) }
-      @failing = false
+    # Between extensions it probes the server. That keeps a connection open, which outlasts a password or certificate.
+    def extend_until(reader)
+      due = 0
+      loop do
+        now = Backoff.now
+        held = now >= due ? jobs : []
+        extended = extend_leases(held.empty? ? [@probe] : held)
+        due = now + @interval if extended && now >= due
+        break if reader.join(extended ? (due - Backoff.now).clamp(0, 1) : [@interval, 0.25].min)
+      end
+    end
+
+    def extend_leases(held)
+      refusal = nil
+      held.each do |job|
+        @client.extend_lease(job, @lease)
+      rescue PermissionError => e
+        refusal = e unless job.equal?(@probe) # a wildcard can lose one queue and keep the others
+      end
+      refusal ? report(refusal.class.name, refusal.message) : report("ready")
       true
     rescue Error => e
-      warn "qserver: cannot extend leases: #{e.message}" unless @failing
-      @failing = true
+      report(e.class.name, e.message)
       false
     end
 

@@ -83,7 +83,13 @@ module Qserver
         login = "#{@url[:user].b} #{@url[:password]&.b}"
         expect(connection, "set login 0 0 #{login.bytesize}\r\n#{login}\r\n", "STORED", "login of #{@url[:user]}")
       end
-      expect(connection, @greeting, "HD", "worker") if @greeting
+      greet(connection) if @greeting
+    end
+
+    def greet(connection)
+      expect(connection, @greeting, "HD", "worker")
+    rescue PermissionError
+      nil # a wildcard can lose the greeting's queue and keep the others. Otherwise the get is refused too
     end
 
     def expect(connection, command, response, subject)

@@ -31,9 +31,14 @@ module Qserver
 
     # Returns the lists of queues to try in turn, each short enough for one get. It yields warnings.
     def lists(url, &warning)
+      @mutex.synchronize { refresh(url, &warning) if stale? } if stale? && !(@refresh_at && @mutex.locked?)
+      known_lists(url)
+    end
+
+    # Like lists, but never contacts the server.
+    def known_lists(url)
       return [order] if @patterns.empty?
 
-      @mutex.synchronize { refresh(url, &warning) if stale? } if stale? && !(@refresh_at && @mutex.locked?)
       queues = order.flat_map do |entry|
         next entry unless @matches.key?(entry)
 
@@ -41,6 +46,9 @@ module Qserver
       end
       split(queues.uniq, url.prefix.bytesize)
     end
+
+    # Reports whether a listing is due.
+    def stale? = wildcards? && (@refresh_at.nil? || Backoff.now >= @refresh_at)
 
     def named?(queue) = @entries.include?(queue)
 
@@ -67,8 +75,6 @@ module Qserver
 
     # Sorting by exponentially distributed times is a weighted draw without replacement.
     def order = @weights.empty? ? @entries : @entries.sort_by { |entry| -Math.log(1 - rand) / @weights.fetch(entry, 1) }
-
-    def stale? = @refresh_at.nil? || Backoff.now >= @refresh_at
 
     def refresh(url, &warning)
       started = Backoff.now

@@ -5,83 +5,64 @@ require_relative "backoff"
 require_relative "errors"
 
 module Qserver
-  # Calls a handler on a reusable thread, so that a job that times out or ends its thread cannot take the worker with it.
+  # Runs jobs on the thread that reserves them, and watches that thread, which a job or its timeout may end.
   class Runner
     def initialize(handler, timeout)
       @handler = handler
       @timeout = timeout
       @pid = Process.pid
-      @mutex = Mutex.new # guards @running and @error
-      @finished = ConditionVariable.new
+      @mutex = Mutex.new # guards @job, @deadline and @killed, so that the thread is killed only during a job
     end
 
-    # Returns the job's exception, or nil if it succeeded. Either way, the handler is no longer running.
-    def call(job)
-      @running = true
-      start unless @thread&.alive?
-      @jobs << job
-      return time_out unless wait
-
-      stop if @error.is_a?(ThreadError) # it may be exiting, and must not be given the next job
-      @error
+    # Runs the block, which calls perform, on a new thread. If that thread ends during a job, it returns the job and an error.
+    def watch(&block)
+      @job = @killed = @expiry = nil
+      thread = Thread.new do
+        (@thread = Thread.current).report_on_exception = false # join raises it
+        catch(self) { block.call }
+      end
+      nil until thread.join(@timeout && enforce_timeout)
+      [@job, @expiry || ThreadError.new("the job ended its thread")] if @job
     end
 
-    # Like call, but on the current thread and without the timeout.
+    # Returns the job's exception, or nil if it succeeded.
     def perform(job)
-      finish(@handler.call(job))
-      nil
-    rescue Exception => e # rubocop:disable Lint/RescueException -- exit and stack overflows are failures too
-      Process.pid == @pid ? e : raise # the job forked
-    end
-
-    # Unlike an exception, Thread#kill cannot be rescued. The job's ensure clauses still run.
-    def stop
-      @jobs&.close # ends the thread even if an ensure clause cancels the kill by raising
-      @thread&.kill&.join
-    end
-
-    # Like stop, but from any thread and without waiting. The call in progress returns an error once the job has ended.
-    def interrupt = @thread&.kill
-
-    private
-
-    def start
-      @jobs = Thread::Queue.new
-      @thread = Thread.new do
-        while (job = @jobs.pop)
-          perform_and_signal(job)
-        end
-      end
-    end
-
-    def wait
-      deadline = Backoff.now + @timeout if @timeout
       @mutex.synchronize do
-        while @running
-          remaining = deadline - Backoff.now if deadline
-          return false if remaining&.negative?
-
-          @finished.wait(@mutex, remaining)
-        end
+        @job = job
+        @deadline = Backoff.now + @timeout if @timeout
       end
-      true
-    end
+      error = call(job.dup)
+      raise error || SystemExit unless Process.pid == @pid # the job forked, and its child must not go on as a worker
 
-    def time_out
-      error = TimeoutError.new("the job exceeded its timeout of #{@timeout} s")
-      error.set_backtrace(@thread.backtrace)
-      stop
+      @mutex.synchronize { @killed ? throw(self) : @job = nil } # an ensure clause can cancel a kill by raising
       error
     end
 
-    def perform_and_signal(job)
-      error = ThreadError.new("the job ended its thread")
-      error = perform(job)
-    ensure
+    # Ends the running job, if any, without waiting for it.
+    def interrupt = @mutex.synchronize { kill if @job }
+
+    private
+
+    def call(job)
+      finish(@handler.call(job))
+      nil
+    rescue Exception => e # rubocop:disable Lint/RescueException -- exit and stack overflows are failures too
+      e
+    end
+
+    # Unlike an exception, Thread#kill cannot be rescued. The job's ensure clauses still run.
+    def kill = @killed = @thread&.kill
+
+    # Returns the seconds until the next check, or nil if the thread is killed.
+    def enforce_timeout
       @mutex.synchronize do
-        @error = error
-        @running = false
-        @finished.signal
+        remaining = @job ? @deadline - Backoff.now : @timeout
+        return remaining if remaining.positive?
+
+        @expiry = TimeoutError.new("the job exceeded its timeout of #{@timeout} s")
+        @expiry.set_backtrace(@thread.backtrace)
+        kill
+        nil
       end
     end
 

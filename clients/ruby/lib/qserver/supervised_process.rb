@@ -2,6 +2,7 @@
 
 require "etc"
 require "io/wait"
+require_relative "error_report"
 require_relative "lease_extender"
 
 module Qserver
@@ -21,20 +22,41 @@ module Qserver
       @jobs = 0
     end
 
-    def run(worker)
-      @worker = worker
-      Process.setpgid(0, 0) # the lease extender kills the group, which includes the programs that jobs start
-      Process.setproctitle("qserver-worker: #{worker.queues}")
+    # worker may be a proc that receives this object, loads the application and returns the worker.
+    # deaths describes earlier processes: the supervisor has no application to report them to.
+    def run(worker, deaths = [])
+      # The lease extender kills the group, which includes the programs that jobs start. Within the terminal's session,
+      # that group would be stopped as soon as a debugger reads a line.
+      $stdin.tty? ? Process.setsid : Process.setpgid(0, 0)
       trap("TSTP") { nil } # meant for the supervisor, but systemctl kill sends it to every process
       Thread.new { watch_lifeline }
-      worker.run(supervised: self)
-    rescue ArgumentError, RefusedError => e
-      report("failed", e.message)
-      exit false
+      @worker = worker.is_a?(Proc) ? worker.call(self) : worker
+      Process.setproctitle("qserver-worker: #{@worker.queues}")
+      deaths.each { |text| ErrorReport.call(Error.new(text)) }
+      @worker.run(supervised: self)
+    rescue StandardError, ScriptError => e
+      exit false if @failed # the supervisor prints the reason
+      failed("a worker process cannot start: #{e.class}: #{e.message}") unless @started
+      raise
     end
 
+    # Tells the supervisor what the application's configuration asks for. Only the first call among all processes counts.
+    def configure(processes, shutdown_timeout) = report("configure", "#{processes} #{shutdown_timeout}")
+
+    # Tells the supervisor that the work which only one process does is finished.
+    def prepared = report("prepared")
+
     # The worker calls this once it handles signals.
-    def started = report("started")
+    def started
+      @started = true
+      report("started")
+    end
+
+    # Makes the supervisor stop, and exit with the reason.
+    def failed(reason)
+      @failed = true
+      report("failed", reason)
+    end
 
     # The worker calls this after each job.
     def job_finished
@@ -52,7 +74,7 @@ module Qserver
 
     def watch_lifeline
       @lifeline.wait_readable
-      @worker.interrupt
+      @worker&.interrupt
       sleep LeaseExtender::GRACE
       Process.kill("KILL", Process.pid) # in case it has no lease extender to do that
     end
@@ -74,7 +96,7 @@ module Qserver
     end
 
     def report(event, text = "")
-      @lifeline.write("#{Process.pid} #{event} #{text.b.tr("\n", " ")[0, 1000]}\n")
+      @lifeline.write("#{Process.pid} #{event} #{text.b.tr("\n", "\0")[0, 4000]}\n")
     rescue SystemCallError
       nil # the supervisor has died
     end

@@ -12,30 +12,33 @@ module Qserver
   # supervisor sends nothing: it closes its end when their jobs must stop. So its death has the same effect as the shutdown timeout.
   class Supervisor
     # One worker's processes: the active one, and all that are alive, which includes one that is finishing its last jobs.
-    Slot = Struct.new(:worker, :active, :pids, :start_at, :pause)
-    SIGNALS = %w[TERM INT QUIT TSTP CHLD].freeze
+    Slot = Struct.new(:worker, :active, :pids, :start_at, :pause, :started)
+    SIGNALS = %w[TERM INT QUIT TSTP TTIN CHLD].freeze
     PAUSES = (0.25..10.0) # seconds before a process that died is replaced. It doubles until one outlives the longest pause
     private_constant :Slot, :SIGNALS, :PAUSES
 
-    # A worker that is listed several times gets as many processes. max_memory is in MiB.
+    # A worker that is listed several times gets as many processes. max_memory is in MiB, and a shutdown_timeout of nil is none.
+    # To load the application after the fork, pass one proc that returns a worker. It receives the SupervisedProcess, its number,
+    # and whether it has to do what is needed only once.
     def initialize(workers, shutdown_timeout: 25, max_jobs: nil, max_memory: nil)
       raise ArgumentError, "no workers are configured: expected at least one process" if workers.empty?
 
       @limits = { max_jobs: max_jobs, max_memory: max_memory }.each do |name, limit|
         raise ArgumentError, "#{name}: expected a positive integer" unless limit.nil? || (limit.is_a?(Integer) && limit.positive?)
       end
-      @shutdown_timeout = Protocol.seconds("shutdown_timeout", shutdown_timeout)
+      @shutdown_timeout = shutdown_timeout && Protocol.seconds("shutdown_timeout", shutdown_timeout)
       @slots = workers.map { |worker| Slot.new(worker, nil, [], 0, 0) }
       @signals = []
+      @deaths = []
       @reports = String.new
     end
 
-    # Returns after SIGTERM, SIGINT or SIGQUIT, once the processes have exited. Raises Error if one reports a configuration error.
+    # Returns after SIGTERM, SIGINT or SIGQUIT, once the processes have exited. Raises Error if one cannot start or is refused.
     def run
       @socket, @lifeline = UNIXSocket.pair
       @wakeups, @waker = IO.pipe
       @traps = SIGNALS.to_h { |signal| [signal, trap(signal) { receive(signal) }] }
-      log("supervisor #{Process.pid} is starting #{@slots.size} process(es)")
+      log("supervisor #{Process.pid} is starting")
       step until @deadline && (pids.empty? || Backoff.now >= @deadline)
       raise Error, @fatal if @fatal
     ensure
@@ -70,6 +73,7 @@ module Qserver
       case signal
       when "TERM", "INT" then stop(@shutdown_timeout)
       when "QUIT" then stop(0)
+      when "TTIN" then pids.each { |pid| kill("TTIN", pid) }
       when "TSTP"
         log("quiet: running jobs finish, and no others start") unless @quiet
         quiet
@@ -77,8 +81,8 @@ module Qserver
     end
 
     def stop(timeout)
-      log("stopping: running jobs have #{format("%g", timeout)} s to finish") unless @deadline
-      @deadline = [@deadline, Backoff.now + timeout].compact.min
+      log("stopping: running jobs #{timeout ? format("have %g s to finish", timeout) : "finish first"}") unless @deadline
+      @deadline = [@deadline, Backoff.now + (timeout || Float::INFINITY)].compact.min
       quiet
     end
 
@@ -89,14 +93,21 @@ module Qserver
 
     def start(slot)
       slot.start_at = Backoff.now
+      slot.started = false
       slot.active = fork do
         @traps.each { |signal, previous| trap(signal, previous) }
         [@socket, @wakeups, @waker].each(&:close)
-        SupervisedProcess.new(@lifeline, **@limits).run(slot.worker)
+        SupervisedProcess.new(@lifeline, **@limits).run(worker_for(slot), @deaths)
       end
+      @deaths = []
       slot.pids << slot.active
     rescue SystemCallError => e
       postpone(slot, "cannot fork: #{e.message}")
+    end
+
+    def worker_for(slot)
+      number = @slots.index { |candidate| candidate.equal?(slot) }
+      slot.worker.is_a?(Proc) ? ->(process) { slot.worker.call(process, number, number.zero? && !@prepared) } : slot.worker
     end
 
     def postpone(slot, problem)
@@ -113,15 +124,30 @@ module Qserver
         read_reports # a process reports before it exits
         break unless pid
 
-        slot = @slots.find { |candidate| candidate.pids.delete(pid) } or next
-        next postpone(slot, "a worker process died (#{status})") if slot.active == pid && !@quiet
-
-        log("a worker process died (#{status})") unless status.success? || @fatal || @lifeline.closed? # then killing is routine
+        slot = @slots.find { |candidate| candidate.pids.include?(pid) } or next
+        status.stopped? ? resume(status) : handle_exit(slot, status)
       end
     end
 
+    # Its lease extender would keep its jobs reserved forever.
+    def resume(status)
+      log("resuming a worker process (#{status})")
+      kill("CONT", status.pid)
+    end
+
+    def handle_exit(slot, status)
+      slot.pids.delete(status.pid)
+      active = slot.active == status.pid && !@quiet
+      return give_up("a worker process cannot start (#{status})") if active && !slot.started && status.exited?
+      # Killing is routine after the shutdown timeout, and SIGTERM ends a process that is still loading.
+      return if !active && (status.success? || status.termsig == Signal.list["TERM"] || @fatal || @lifeline.closed?)
+
+      @deaths << "a worker process died (#{status})"
+      active ? postpone(slot, @deaths.last) : log(@deaths.last)
+    end
+
     def next_exit
-      Process.wait2(-1, Process::WNOHANG)
+      Process.wait2(-1, Process::WNOHANG | Process::WUNTRACED)
     rescue Errno::ECHILD
       nil
     end
@@ -132,19 +158,32 @@ module Qserver
       end
       @released = data.nil?
       while (line = @reports.slice!(/\A.*\n/))
-        pid, event, text = Protocol.reason(line.chomp).split(" ", 3)
+        pid, event, text = Protocol.reason(line.chomp).tr("\0", "\n").split(" ", 3)
         handle_report(pid.to_i, event, text)
       end
     end
 
     def handle_report(pid, event, text)
       case event
-      when "started" then kill("TERM", pid) if @quiet && pids.include?(pid) # it may have missed the signal
+      when "configure" then configure(*text.split) unless @configured
+      when "prepared" then @prepared = true
+      when "started"
+        @slots.find { |slot| slot.active == pid }&.started = true
+        kill("TERM", pid) if @quiet && pids.include?(pid) # it may have missed the signal
       when "retiring" then retire(pid, text)
-      when "failed"
-        @fatal ||= text
-        stop(@shutdown_timeout)
+      when "failed" then give_up(text)
       end
+    end
+
+    def configure(processes, shutdown_timeout = nil)
+      @configured = true
+      @shutdown_timeout = Float(shutdown_timeout) if shutdown_timeout
+      @slots << Slot.new(@slots.first.worker, nil, [], 0, 0) while @slots.size < Integer(processes)
+    end
+
+    def give_up(reason)
+      @fatal ||= reason
+      stop(@shutdown_timeout)
     end
 
     # A third process could exhaust the memory that the limits are meant to protect.

@@ -1,6 +1,7 @@
 # frozen_string_literal: true
 
 require_relative "client"
+require_relative "error_report"
 require_relative "heartbeat"
 require_relative "queue_selection"
 require_relative "runner"
@@ -28,7 +29,6 @@ module Qserver
       @name = name
       @logger = logger
       @inline = inline
-      @runners = []
       raise ArgumentError, "inline allows neither concurrency nor a timeout" if inline && (concurrency > 1 || @timeout)
 
       stars = Array(queues).map(&:to_s).select { |queue| queue.end_with?("*") } unless queues.is_a?(QueueSelection)
@@ -36,15 +36,12 @@ module Qserver
     end
 
     # Works until stop is called or one of the signals arrives, then finishes the running jobs.
-    # Raises RefusedError if the server rejects the worker at the start. supervised is for Supervisor.
+    # Raises RefusedError once the server rejects its login or permissions. supervised is for Supervisor.
     def run(signals: %w[TERM INT], supervised: nil)
       traps = signals.to_h { |signal| [signal, stop_on(signal)] }
       (@supervised = supervised)&.started
-      queue = first_queue or return
-      identity = [queue, @name || "#{Socket.gethostname}:#{Process.pid}"]
-      clients = Array.new(@concurrency) { Client.new(@url, retry: 0, worker: identity) }
-      @heartbeat = Heartbeat.new(@url, @lease, @backoff, supervised&.lifeline)
-      @inline ? consume_inline(clients.first) : supervise(clients.map { |client| Thread.new { consume(client) } })
+      queue = first_queue
+      work(queue) if queue
       raise @fatal if @fatal
     ensure
       @heartbeat&.close unless supervised # there it must last until the process has exited
@@ -63,7 +60,7 @@ module Qserver
     def interrupt
       @interrupted = true
       stop
-      @runners.dup.each(&:interrupt)
+      @runners&.each(&:interrupt)
     end
 
     private
@@ -91,39 +88,61 @@ module Qserver
       end
     end
 
-    def supervise(threads)
-      threads.each { |thread| @heartbeat.publish until thread.join(publish_interval) }
+    def work(queue)
+      log("as process 1, this worker adopts its lease extender, so Process.waitall would hang: use docker run --init") if Process.pid == 1
+      identity = [queue, @name || "#{Socket.gethostname}:#{Process.pid}"]
+      clients = Array.new(@concurrency) { Client.new(@url, retry: 0, worker: identity) }
+      @runners = clients.map { Runner.new(@handler, @timeout) }
+      @heartbeat = Heartbeat.new(@url, queue, @lease, @backoff, @supervised&.lifeline) do |error, final|
+        final || fatal?(error) ? give_up("cannot extend leases", error) : log("cannot extend leases, retrying: #{error.message}")
+      end
+      return consume(clients.first, 0) if @inline
+
+      threads = clients.map.with_index { |client, slot| Thread.new { keep_consuming(client, slot) } }
+      threads.each(&:join)
+    rescue ArgumentError, Error => e
+      @heartbeat ? raise : give_up("cannot start", e)
     ensure
       stop
-      threads.each(&:join)
+      threads&.each(&:join)
+      clients&.each(&:close)
     end
 
-    def publish_interval = [@lease / 3, WAIT].min
-
-    def consume_inline(client)
-      publisher = Thread.new { @heartbeat.publish while sleep(publish_interval) }
-      consume(client)
-    ensure
-      publisher.kill.join
-    end
-
-    def consume(client)
-      @runners << (runner = Runner.new(@handler, @timeout))
+    # Replaces the slot's thread whenever it ends.
+    def keep_consuming(client, slot)
       until stopping?
-        job = reserve(client)
-        job = @heartbeat.during(job) { process(client, runner, job) } while job
+        job, error = @runners[slot].watch { consume(client, slot) }
+        break if job && @interrupted # the lease extender releases the job once this process has exited
+
+        conclude(client, job, error) if job
+        @heartbeat.hold(slot, nil)
+        ErrorReport.call(error, queue: job.queue, message_id: job.id) if job
       end
     rescue StandardError => e
-      @fatal ||= e
+      give_up("a thread has failed", e)
+      @heartbeat.hold(slot, nil)
     ensure
       stop
-      runner.stop
-      client.close
     end
+
+    def consume(client, slot)
+      until stopping?
+        next sleep(0.05) unless @heartbeat.ready?
+
+        job = reserve(client) or next
+        while job
+          @heartbeat.hold(slot, job)
+          job = taking_jobs? ? conclude(client, job, @runners[slot].perform(job)) : settle(job) { client.requeue(job) }
+        end
+        @heartbeat.hold(slot, nil)
+      end
+    end
+
+    def taking_jobs? = !stopping? && @heartbeat.ready?
 
     def reserve(client)
       backoff = Backoff.new
-      job = retrying("cannot reserve", grace: 0) { next_job(client).tap { @accepted = true } }
+      job = retrying("cannot reserve", grace: 0) { next_job(client).tap { @accepted = true } if taking_jobs? }
       backoff.pause if job.nil? && backoff.elapsed < WAIT / 2.0 # a server that is shutting down does not wait
       job
     end
@@ -138,37 +157,44 @@ module Qserver
         end
       end
       client.reserve(lists.first, wait: WAIT, lease: @lease) if lists.any?
-    rescue PermissionError
+    rescue PermissionError => e
+      raise unless @accepted && @queues.wildcards?
+
       @queues.forget_permissions
-      raise
+      raise Error, e.message # the next listing leaves that queue out
     end
 
-    # Returns the next job if it has reserved one.
-    def process(client, runner, job)
-      return settle(job) { client.requeue(job) } if stopping?
-
-      error = @inline ? runner.perform(job.dup) : runner.call(job.dup)
+    # Reports a job's result. Returns the next job if it has reserved one.
+    def conclude(client, job, error)
       @supervised&.job_finished
       return ack(client, job) unless error
 
       report_failure(client, job, error)
+      check_login if error.is_a?(AuthenticationError)
       nil
     end
 
-    # Reserving with the ack saves a round trip and a thread switch. Wildcards are left out, as listing them could delay the ack.
+    # The worker's connections outlast a changed password, but every job that connects in order to enqueue would fail.
+    def check_login
+      Pool.new(@url.with(retry: 0)).with(&:close)
+    rescue Error => e
+      give_up("jobs cannot connect", e) if fatal?(e)
+    end
+
+    # Reserving with the ack saves a round trip and a thread switch. A listing of the queues must not delay the ack, though.
     def ack(client, job)
       following = nil
       settle(job) do
-        next client.ack(job) if stopping? || @queues.wildcards?
+        queues = @queues.known_lists(@url).first if taking_jobs? && !@queues.stale?
+        next client.ack(job) unless queues
 
-        acked, following = client.ack_and_reserve(job, queue_lists.first, lease: @lease)
+        acked, following = client.ack_and_reserve(job, queues, lease: @lease)
         acked
       end
       following
     end
 
     def report_failure(client, job, error)
-      return @heartbeat.abandon(job) if @interrupted
       return settle(job) { client.ack_failed(job, describe(error.cause || error)) } if error.is_a?(HandledError)
 
       permanent = error.is_a?(PermanentError)
@@ -189,13 +215,13 @@ module Qserver
       nil
     end
 
-    # Repeats the block through an outage. Returns nil once it has failed for grace seconds while the worker is stopping.
+    # Repeats the block through an outage. Returns nil after a fatal error, or once it has failed for grace seconds while stopping.
     def retrying(context, grace:)
       backoff = Backoff.new
       begin
         yield
       rescue Error => e
-        raise if e.is_a?(RefusedError) && !@accepted
+        return give_up(context, e) if fatal?(e)
 
         logged ||= []
         log("#{context}, retrying: #{e.message}") unless logged.include?(e.class)
@@ -203,6 +229,19 @@ module Qserver
         backoff.pause
         retry unless stopping? && [backoff.elapsed, Backoff.now - @stopped_at].min >= grace
       end
+    end
+
+    def fatal?(error) = error.is_a?(AuthenticationError) || error.is_a?(PermissionError) || (error.is_a?(RefusedError) && !@accepted)
+
+    # Stops, and makes run raise the error once the running jobs have finished.
+    def give_up(context, error)
+      return if @fatal
+
+      @fatal = error
+      stop
+      log("#{context}, so the worker stops: #{error.message}") if @accepted
+      @supervised&.failed(error.message) if error.is_a?(Error) || !@accepted # another process would fare no better
+      nil
     end
 
     # Returns the class, the message and the innermost frame outside Ruby and its gems.

@@ -12,11 +12,14 @@ def work(job)
   when "crash" then Process.kill("KILL", Process.pid)
   when "grow" then Thread.current[:ballast] = "x" * (150 << 20)
   when "orphan" then system("sleep 0.1 &")
+  when "waitall" then Process.waitall
+  when "enqueue" then Qserver::Client.new.enqueue("other", "job")
   when "program" then note "process #{spawn("sleep", "600")}"
   when "unkillable" then Thread.handle_interrupt(Object => :never) { act(job.body) }
-  when "frozen" # like native code that holds the global VM lock
+  when "frozen" # native code that holds the global VM lock
+    require "fiddle"
     act("freezing")
-    Process.kill("STOP", Process.pid)
+    Fiddle::Function.new(Fiddle::Handle::DEFAULT["system"], [Fiddle::TYPE_VOIDP], Fiddle::TYPE_INT, need_gvl: true).call("sleep 600")
   end
   act(job.body)
 ensure
