@@ -38,7 +38,7 @@ module Qserver
       @socket, @lifeline = UNIXSocket.pair
       @wakeups, @waker = IO.pipe
       @traps = SIGNALS.to_h { |signal| [signal, trap(signal) { receive(signal) }] }
-      log("supervisor #{Process.pid} is starting")
+      configure(@slots.size.to_s) unless @slots.first.worker.is_a?(Proc)
       step until @deadline && (pids.empty? || Backoff.now >= @deadline)
       raise Error, @fatal if @fatal
     ensure
@@ -179,6 +179,7 @@ module Qserver
       @configured = true
       @shutdown_timeout = Float(shutdown_timeout) if shutdown_timeout
       @slots << Slot.new(@slots.first.worker, nil, [], 0, 0) while @slots.size < Integer(processes)
+      log("supervisor #{Process.pid} is starting #{@slots.size} process(es)")
     end
 
     def give_up(reason)

@@ -103,7 +103,7 @@ class MigrationTest < Minitest::Test
       class BrokenJob < ActiveJob::Base
         def perform = raise("broken")
       end
-      BrokenJob.set(queue: :#{queue}).perform_later
+      ActiveSupport.on_load(:qserver_worker) { BrokenJob.set(queue: :#{queue}).perform_later unless queues.named?("ledger") }
       ActiveSupport.on_load(:qserver_worker) { print "\#{queues} has \#{@concurrency} thread(s)\\n" }
     RUBY
     start(*WORKER, "--concurrency", "3", TEST_SIDEKIQ: "1")
