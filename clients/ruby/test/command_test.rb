@@ -3,12 +3,12 @@
 require_relative "test_helper"
 TestServer.start
 require_relative "support"
+require "open3"
 require "pty"
 
 # Runs qserver-worker with a Rails application whose jobs are Ruby code.
 class CommandTest < Minitest::Test
   include Support
-  parallelize_me!
   COMMAND = [Gem.ruby, "-I", File.expand_path("../lib", __dir__), File.expand_path("../exe/qserver-worker", __dir__)].freeze
   APPLICATION = <<~RUBY.freeze
     require #{File.expand_path("small_application", __dir__).inspect}
@@ -32,12 +32,15 @@ class CommandTest < Minitest::Test
     puts @output unless passed?
   end
 
-  # The command runs in a terminal.
-  def start(*arguments, boot: "")
+  def start(*arguments, boot: "", terminal: false)
     File.write("#{@dir}/config/environment.rb", APPLICATION + boot)
     command = [*COMMAND, "--lease", "600", "--backoff", "3600", "config/environment.rb", *arguments]
-    screen, @keyboard, pid = PTY.spawn({ "TERM" => "dumb", "HOME" => @dir }, *command, chdir: @dir)
-    @process = Process.detach(pid)
+    if terminal
+      screen, @keyboard, pid = PTY.spawn({ "TERM" => "dumb", "HOME" => @dir }, *command, chdir: @dir)
+      @process = Process.detach(pid)
+    else
+      @keyboard, screen, @process = Open3.popen2e(*command, chdir: @dir)
+    end
     Thread.new do
       loop { @output << screen.readpartial(4096) }
     rescue EOFError, Errno::EIO
@@ -63,7 +66,7 @@ class CommandTest < Minitest::Test
   end
 
   def test_debugger_and_signals
-    start("-q", queue)
+    start("-q", queue, terminal: true)
     enqueue("answer = 6; binding.irb; puts %(job \#{Process.pid} waits); def deep_in_a_job = sleep; deep_in_a_job")
     await_output("irb(")
     @keyboard.puts('puts "is " + (answer * 7).to_s')
