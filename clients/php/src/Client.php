@@ -245,7 +245,7 @@ final class Client
         if (!$this->session->hasGreeting()) { // it extends nothing, but a slave refuses it
             $this->session->greetWith($this->command('mg', $queue, flags: 'T1'));
         }
-        $this->session->call($this->command('mg', $queue, ['info'], 'v'));
+        $this->session->call(new Command('stats', 'qserver')); // an empty group, which changes no counter
     }
 
     /** Closes the connection. The next call opens another. */

@@ -41,6 +41,32 @@ final class ConsumerTest extends TestCase
         self::same(self::helpers($program), []);
     }
 
+    /**
+     * @testWith ["init", 3, "orphan"]
+     *           ["php", 0, "child"]
+     *           ["sleep", 100, "child"]
+     */
+    public function testHelperIsAnOrphanOnlyIfProcessOneReaps(string $name, int $zombies, string $want): void
+    {
+        $this->serve();
+        $program = $this->php(self::simulateProcessOne($name, $zombies) . '
+            ($consumer = new Qserver\Consumer($client, 600))->reserve("jobs");
+            echo pcntl_wait($status, WNOHANG) === -1 ? "orphan" : "child";
+            $consumer->close();
+            echo pcntl_wait($status, WNOHANG) === -1 ? "" : " is left";
+        ');
+        self::same($program->finish(), $want);
+    }
+
+    public function testPingIsNotCountedAsAGet(): void
+    {
+        $client = $this->serve();
+        $client->ping('jobs');
+        $socket = stream_socket_client("unix://{$client->url->hosts[0]}");
+        fwrite($socket, "stats\r\nquit\r\n");
+        self::assertStringContainsString("STAT get_misses 0\r", stream_get_contents($socket));
+    }
+
     public function testHelperReportsACrashAfterAPasswordChange(): void
     {
         $client = $this->serve('-auth-file');

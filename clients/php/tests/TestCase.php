@@ -42,6 +42,16 @@ abstract class TestCase extends \PHPUnit\Framework\TestCase
         return new Program(PHP_BINARY, '-d', 'error_reporting=-1', '-r', $code, ...$arguments);
     }
 
+    /** Returns code after which the package sees a process 1 with this name and this many zombies. */
+    protected static function simulateProcessOne(string $name, int $zombies): string
+    {
+        $files = ['/proc/1/comm' => $name, '/proc/1/task/1/children' => str_repeat(' 99999999', $zombies)];
+        $function = 'namespace Qserver\Internal; function file_get_contents(string $path): string|false {
+            return ' . var_export($files, true) . '[$path] ?? \file_get_contents($path);
+        }';
+        return 'eval(' . var_export($function, true) . ');';
+    }
+
     /** Compares strictly, but objects by value. */
     protected static function same(mixed $got, mixed $want): void
     {

@@ -76,6 +76,7 @@ final class WorkerTest extends TestCase
     /** Its jobs are PHP code. */
     private function startWorker(int $lease = 600): Program
     {
-        return $this->php("(new Qserver\Worker(\$client, ['jobs'], lease: $lease))->run(fn (\$job) => eval(\$job->body));");
+        $code = "(new Qserver\Worker(\$client, ['jobs'], lease: $lease))->run(fn (\$job) => eval(\$job->body));";
+        return $this->php(self::simulateProcessOne('init', 0) . $code);
     }
 }

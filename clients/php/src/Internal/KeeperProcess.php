@@ -125,9 +125,9 @@ final class KeeperProcess
             gc_disable();
             set_error_handler(null);
             ini_set('memory_limit', '-1');
-            // As an orphan, the keeper does not block a job that waits for all its children. But it would become a zombie
-            // under a PHP program that is process 1, such as Horizon. Of those, only the Supervisor reaps orphans.
-            $detach = $this->watchdog->lifeline !== null || !Process::isPhp(1);
+            // As an orphan, the keeper does not block a job that waits for all its children. But process 1 must then
+            // reap it. PHP programs such as Horizon do not, except for the Supervisor.
+            $detach = ($this->watchdog->lifeline !== null || !Process::isPhp(1)) && !Process::hasManyZombies(1);
             if ($detach && @pcntl_fork() > 0) {
                 return;
             }

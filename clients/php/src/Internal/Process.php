@@ -13,6 +13,9 @@ use Qserver\Exception\QserverException;
  */
 final class Process
 {
+    /** More than an init process that reaps only now and then would have. */
+    private const MANY_ZOMBIES = 100;
+
     public static function canFork(): bool
     {
         return function_exists('pcntl_fork') && function_exists('posix_kill');
@@ -66,6 +69,12 @@ final class Process
     public static function isPhp(int $pid): bool
     {
         return str_starts_with((string) @file_get_contents("/proc/$pid/comm"), 'php');
+    }
+
+    /** Tells whether a process evidently reaps no orphans, like `sleep infinity` in a container. */
+    public static function hasManyZombies(int $pid): bool
+    {
+        return count(array_keys(array_map(self::state(...), self::children($pid)), 'ended')) >= self::MANY_ZOMBIES;
     }
 
     /** @return 'running'|'stopped'|'ended' except on Linux, a stopped process or a zombie counts as running */
