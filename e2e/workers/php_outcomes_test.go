@@ -73,11 +73,14 @@ func TestSymfonyExitsIfItCannotLogInForARetry(t *testing.T) {
 		if w.Running() || w.Cmd.ProcessState.Success() || c.counts("jobs").Items != 1 {
 			c.Errorf("got %v and %d messages, want an error and the message", w.Cmd.ProcessState, c.counts("jobs").Items)
 		}
+		if !strings.Contains(w.Output(), "authentication failed") {
+			c.Error("the worker did not give the reason")
+		}
 	}}.test(t, s, newJobEncoder(t, s))
 }
 
 // The helper must not stay with a slave, because it may be unable to log in at the master later.
-func TestPHPHelperConnectsToTheMaster(t *testing.T) {
+func TestPHPPingRejectsASlave(t *testing.T) {
 	t.Parallel()
 	master := harness.StartProgram(t, harness.Binary(t))
 	slave := harness.StartProgram(t, harness.Binary(t), "-sid", "2", "-mhost", "127.0.0.1", "-mport", master.HTTPPort())
@@ -85,4 +88,12 @@ func TestPHPHelperConnectsToTheMaster(t *testing.T) {
 	if out := phpRun(t, cmd, 255); !strings.Contains(out, "read-only") {
 		t.Error(out)
 	}
+}
+
+// The first host stands for a new slave, which has its own history until it has copied the master's.
+func TestPHPHTTPPortMayBelongToAnyHost(t *testing.T) {
+	t.Parallel()
+	first, second := harness.StartProgram(t, harness.Binary(t)), harness.StartProgram(t, harness.Binary(t))
+	code := `require 'vendor/autoload.php'; (new Qserver\Internal\Http((new Qserver\Client($argv[1]))->url, $argv[2]))->request('GET', 'queues');`
+	phpRun(t, phpCommand(t, "-r", code, patientURL(first.Addr+","+second.Addr), second.HTTP), 0)
 }

@@ -70,7 +70,7 @@ func TestPHPPackage(t *testing.T) {
 func phpUnit(t *testing.T, args ...string) {
 	cmd := exec.Command(harness.Need(t, "PHPUnit", "--atleast-version", "9.6", "phpunit"), args...)
 	cmd.Dir, cmd.Env = "../../clients/php", append(harness.Environ(), "QSERVER_BIN="+harness.Binary(t))
-	if out := phpRun(t, cmd, 0); !strings.Contains(out, "OK") {
+	if out := phpRun(t, cmd, 0); !strings.Contains(out, "OK (") {
 		t.Error(out)
 	}
 }

@@ -12,6 +12,7 @@ use Qserver\Exception\QserverException;
 use Qserver\Exception\RefusedException;
 use Qserver\Internal\Clock;
 use Qserver\Internal\Command;
+use Qserver\Internal\Connection;
 use Qserver\Internal\KeeperProcess;
 use Qserver\Internal\Process;
 use Qserver\Internal\Reason;
@@ -45,6 +46,7 @@ final class Consumer
     private ?KeeperProcess $keeper = null;
     private ?int $pid = null;
     private int $failures = 0;
+    private int $refusedLogins = 0;
 
     /**
      * @param ?string $name shown on the dashboard; the default is HOST:PID
@@ -78,6 +80,11 @@ final class Consumer
         $first = Command::queueName(array_values((array) $queues)[0] ?? '');
         if ($this->pid !== getmypid()) {
             $this->attachToProcess($first);
+        }
+        // If a job could not log in to enqueue, later ones may fail too. A new login tells whether the password has changed.
+        if ($this->refusedLogins !== Connection::$refusedLogins && $this->held === []) {
+            $this->refusedLogins = Connection::$refusedLogins;
+            $this->client->close();
         }
         $job = null;
         try {

@@ -90,6 +90,25 @@ final class ConsumerTest extends TestCase
         self::same($client->reserve('jobs')->attempt, 1);
     }
 
+    public function testNoJobIsTakenAfterAJobCouldNotLogIn(): void
+    {
+        $client = $this->serve('-auth-file');
+        $client->enqueue('jobs', '');
+        $program = $this->php('
+            $job = ($consumer = new Qserver\Consumer($client, 600))->reserve("jobs");
+            echo "reserved", fgets(STDIN);
+            try {
+                $client->enqueue("jobs", "");
+            } catch (Exception $error) {
+                echo $consumer->fail($job, $error) ? "failed" : "lost";
+            }
+            $consumer->reserve("jobs");
+        ');
+        $program->expect('reserved');
+        $this->server->changePassword();
+        self::assertStringMatchesFormat('reservedfailed%aAuthenticationException%a', $program->finish());
+    }
+
     public function testNoJobIsTakenWithOnlyOneConnection(): void
     {
         $client = $this->serve('-max-conns', '2');

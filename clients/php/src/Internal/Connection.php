@@ -17,6 +17,9 @@ final class Connection
     private const WRITE_SIZE = 1 << 18;
     private const LINE_SIZE = 16384;
 
+    /** Counts those of all clients in this process. */
+    public static int $refusedLogins = 0;
+
     /** The server has refused an option of a later release. */
     public bool $olderServer = false;
     /** @var resource */
@@ -35,6 +38,7 @@ final class Connection
         if ($url->user !== null && str_contains($reply->line, 'unauthenticated')) {
             $token = "$url->user {$url->password()}";
             $reply = $this->handshake('set login 0 0 ' . strlen($token) . "\r\n$token\r\n");
+            self::$refusedLogins += (int) ($reply->code !== 'STORED');
         }
         $reply->expect($host, 'END', 'STORED');
     }

@@ -106,7 +106,7 @@ final class Http
         if (!is_string($history) || $history === $this->history) {
             return;
         }
-        if (((new Overview($this->url))->history() ?? $history) !== $history) {
+        if (!(new Overview($this->url))->mayHaveHistory($history)) {
             throw new RefusedException(
                 "$address->host belongs to another server than the qserver URL: check QSERVER_ADMIN or the option admin",
             );

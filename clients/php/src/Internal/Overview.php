@@ -31,10 +31,17 @@ final class Overview
         return array_values(preg_grep('~^[^\x00-\x20\x7f/]+$~D', array_filter($names, is_string(...))) ?: []);
     }
 
-    /** Returns the ID that a server shares with its replicas, or null if its release does not report one. */
-    public function history(): ?string
+    /** Compares the ID that a server shares with its replicas. Older releases report none. */
+    public function mayHaveHistory(string $history): bool
     {
-        return trim($this->session->call(new Command('stats', ''))->expect('stats', 'END')->value) ?: null;
+        for ($left = count($this->url->hosts); $left > 0; $left--) {
+            $reported = trim($this->session->call(new Command('stats', ''))->expect('stats', 'END')->value);
+            if ($reported === '' || $reported === $history) {
+                return true;
+            }
+            $this->session->skipHost(); // a new slave has its own until it has copied the master's
+        }
+        return false;
     }
 
     /** Returns the age of the next ready message in seconds, or null if there is none or it is not visible. */

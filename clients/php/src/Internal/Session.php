@@ -110,6 +110,12 @@ final class Session
         }
     }
 
+    public function skipHost(): void
+    {
+        $this->host = ($this->host + 1) % count($this->url->hosts);
+        $this->close();
+    }
+
     public function close(): void
     {
         unset($this->idle[(int) getmypid()]);
