@@ -261,6 +261,7 @@ final class Consumer
         $this->failures = 0;
         $this->forget($job);
         if ($problem !== null) {
+            $problem .= $this->keeper?->isStopped() ? '; the helper process was stopped' : '';
             ($this->log)("$job->queue: message $job->id may run again: $problem");
         }
         return $problem === null;

@@ -137,6 +137,22 @@ final class ConsumerTest extends TestCase
         self::assertWorkerLost($client);
     }
 
+    public function testLostLeaseNamesAStoppedHelper(): void
+    {
+        $client = $this->serve();
+        $client->enqueue('jobs', '');
+        $program = $this->php('
+            for ($consumer = new Qserver\Consumer($client, 1); !$job = $consumer->reserve("jobs", 1););
+            echo "reserved", fgets(STDIN), $consumer->ack($job);
+        ');
+        $program->expect('reserved');
+        self::assertCount(1, $helpers = self::helpers($program));
+        posix_kill($helpers[0], SIGSTOP);
+        self::poll(fn (): bool => str_contains(file_get_contents("/proc/$helpers[0]/stat"), ') T'));
+        $client->reserve('jobs', 30);
+        self::assertStringContainsString('the helper process was stopped', $program->finish());
+    }
+
     public function testStoppedWorkerLosesItsLease(): void
     {
         $client = $this->serve();

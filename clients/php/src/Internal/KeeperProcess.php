@@ -60,6 +60,11 @@ final class KeeperProcess
         return $this->pid !== 0;
     }
 
+    public function isStopped(): bool
+    {
+        return Process::state($this->pid) === 'stopped';
+    }
+
     /** Tells what the last check found. */
     public function wasConnected(): bool
     {
