@@ -195,3 +195,24 @@ func TestThrottleDelaysOnlyItsCause(t *testing.T) {
 		})
 	}
 }
+
+func TestEvictionSearchesFewQueuesAtATime(t *testing.T) {
+	const queues, each, batch = 20, 3, 5
+	b := newBacklog(t, Options{})
+	for i := range queues {
+		b.name = fmt.Append(nil, i)
+		b.put(each, func(int) PutRequest { return PutRequest{} })
+	}
+	b.must(b.Checkpoint(t.Context()))
+	evicted := 0
+	for messages := range b.ix.Surplus(0, batch) {
+		if len(messages) >= batch+each {
+			t.Errorf("one search found %d messages", len(messages))
+		}
+		b.checkpointer.evictAll(messages)
+		evicted += len(messages)
+	}
+	if evicted != queues*each || b.ix.HasSurplus(0) {
+		t.Errorf("evicted %d of %d messages", evicted, queues*each)
+	}
+}
