@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"runtime"
 	"time"
 
 	"qserver/storage/checkpoint"
@@ -66,6 +67,7 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 		if step, at, done, err = c.moveSome(&mv, at, min(n-moved, moveStep)); err != nil {
 			return moved, err
 		}
+		runtime.Gosched()
 		if moved += step; step > 0 {
 			continue
 		}

@@ -70,6 +70,7 @@ func (x *Tx) newPackedTx(runs *packedTable) *packedTx {
 
 // find is packedTable.get including the transaction's own edits.
 func (p *packedTx) find(key []byte) (e entry, corrupt, err error) {
+	p.x.yielder.Step()
 	if e := p.buffer.get(key); e != nil || len(key) > maxPackedKey {
 		return e, nil, nil
 	}
@@ -91,6 +92,7 @@ func (p *packedTx) count(key []byte) *group {
 // put stores a row under its stored key. isNew means that the key is known not to exist.
 func (p *packedTx) put(stored, value []byte, isNew bool) (err error) {
 	x, key := p.x, stored[1:]
+	x.yielder.Step()
 	if p.deferred {
 		p.unmark(key)
 		if _, _, err := x.removePlain(p.table, stored); err != nil {

@@ -56,6 +56,7 @@ func (w *runWriter) open() error {
 
 // drop removes the current entry.
 func (w *runWriter) drop() error {
+	w.p.x.yielder.Step()
 	if err := w.open(); err != nil {
 		return err
 	}
@@ -75,6 +76,7 @@ func (w *runWriter) keep() error {
 
 // write adds entries before the cursor, whose block must be open unless the cursor is at its start.
 func (w *runWriter) write(entries []byte) error {
+	w.p.x.yielder.Step()
 	w.out = append(w.out, entries...)
 	for size := w.p.x.t.packing.blockBytes; len(w.out) > size*3/2; {
 		if err := w.writeBlock(size); err != nil {

@@ -1,0 +1,14 @@
+package bulk
+
+import "runtime"
+
+// A Yielder lets other goroutines run during a long computation. The runtime preempts one only after 10 to 20 ms, and on a server with few
+// cores a request would wait that long at each of its steps.
+type Yielder struct{ steps uint8 }
+
+// Step counts a few microseconds of work. The caller must not hold a lock that clients need.
+func (y *Yielder) Step() {
+	if y.steps++; y.steps == 0 {
+		runtime.Gosched()
+	}
+}
