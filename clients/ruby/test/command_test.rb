@@ -32,9 +32,9 @@ class CommandTest < Minitest::Test
     puts @output unless passed?
   end
 
-  def start(*arguments, boot: "", terminal: false)
+  def start(*arguments, program: COMMAND, handler: "config/environment.rb", boot: "", terminal: false)
     File.write("#{@dir}/config/environment.rb", APPLICATION + boot)
-    command = [*COMMAND, "--lease", "600", "--backoff", "3600", "config/environment.rb", *arguments]
+    command = [*program, "--lease", "600", "--backoff", "3600", handler, *arguments]
     if terminal
       screen, @keyboard, pid = PTY.spawn({ "TERM" => "dumb", "HOME" => @dir }, *command, chdir: @dir)
       @process = Process.detach(pid)
@@ -90,6 +90,47 @@ class CommandTest < Minitest::Test
     assert_equal 1, exit_status
     await_output("qserver-worker: a worker process cannot start: RuntimeError: no metrics")
     assert_equal 1, @output.scan("reported: no metrics").size
+  end
+
+  def test_replacement_that_cannot_start_is_tried_again
+    File.write("#{@dir}/handler.rb", <<~RUBY)
+      File.write("boots", ".", mode: "a")
+      raise "no database" unless [1, 3].include?(File.size("boots"))
+      def work(_) = nil
+    RUBY
+    2.times { enqueue("") }
+    start("--max-jobs", "1", queue, handler: "handler.rb")
+    assert_equal [1, {}, 8], [exit_status, counts, File.size("#{@dir}/boots")]
+    await_output("qserver-worker: a worker process cannot start: RuntimeError: no database")
+  end
+
+  # It also covers a Supervisor that is given workers.
+  def test_process_without_a_lease_extender_is_replaced
+    enqueue("")
+    start(program: [*COMMAND[0, 3], "-r", "qserver/cli", "-e", <<~RUBY, "--"])
+      Process.singleton_class.prepend(Module.new { def spawn(*) = File.exist?("tried") ? super : super("touch tried; exit 1") })
+      Qserver::Supervisor.new([Qserver::Worker.new("#{queue}") { Process.kill("TERM", Process.ppid) }]).run
+    RUBY
+    assert_equal [0, {}], [exit_status, counts]
+  end
+
+  def test_script_that_calls_the_command_keeps_its_setup
+    File.write("#{@dir}/handler.rb", "SETUP; Thread.new { sleep }; def work(_) = Process.kill('TERM', Process.ppid)")
+    enqueue("")
+    script = [*COMMAND[0, 3], "-r", "qserver/cli", "-e", "SETUP = 1; Qserver::CLI.run(ARGV)", "--"]
+    start("--processes", "2", queue, program: script, handler: "handler.rb")
+    assert_equal [0, {}], [exit_status, counts]
+  end
+
+  # Sidekiq 7.3 and Solid Queue 1.5 run the handler too.
+  def test_signal_that_the_application_traps
+    File.write("#{@dir}/handler.rb", "trap('USR2') { puts 'trapped' }; def work(_) = puts('working')")
+    enqueue("")
+    start("-q", queue, handler: "handler.rb")
+    await_output("working")
+    Process.kill("USR2", @process.pid)
+    await("the handler") { @output.include?("trapped") || !@process.alive? }
+    assert_predicate @process, :alive?
   end
 
   def test_job_cannot_end_the_supervisor

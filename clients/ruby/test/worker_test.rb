@@ -111,6 +111,17 @@ class WorkerTest < Minitest::Test
     assert_match(/nothing was sent/, error.message)
   end
 
+  # OpenSSL names the step at which a handshake was cut. An AuthenticationError would stop a worker.
+  def test_interrupted_handshake_is_no_refused_certificate
+    { "SSL_connect SYSCALL returned=5 errno=0 state=SSLv3/TLS read server certificate" => Qserver::UnavailableError,
+      "SSL_connect returned=1 errno=0 state=error: certificate verify failed" => Qserver::AuthenticationError,
+      "SSL_read: tlsv13 alert certificate required" => Qserver::AuthenticationError }.each do |message, type|
+      pool = Qserver::Pool.new(client.url.with(retry: 0))
+      pool.define_singleton_method(:handshake) { |_| raise IOError, message }
+      assert_raises(type) { pool.with { nil } }
+    end
+  end
+
   # A repeated ack would report a lost lease.
   def test_ack_stands_if_its_reservation_fails
     ["", "CLIENT_ERROR user shop lacks take\r\n", "SERVER_ERROR no leader\r\n"].product([0, 60]) do |response, seconds|

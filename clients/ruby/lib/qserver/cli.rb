@@ -107,6 +107,8 @@ module Qserver
       # Loads the application before the fork, so that the processes share its memory. If it starts threads, which a fork would
       # lose, the command starts over without this step. Libraries mark the threads that they restart as fork_safe.
       def preload(path, argv)
+        return unless File.basename($PROGRAM_NAME) == "qserver-worker" # starting over would lose what another script has set up
+
         command = [ENV.to_h.merge(NO_PRELOAD => "1"), RbConfig.ruby, "-I", File.dirname(__dir__),
                    File.expand_path("../../exe/qserver-worker", __dir__), *argv, { chdir: Dir.pwd, unsetenv_others: true }]
         before = Thread.list

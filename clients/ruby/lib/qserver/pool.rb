@@ -6,7 +6,7 @@ require_relative "connection"
 module Qserver
   # Lends authenticated connections to one host, and moves on to the next host when that one fails.
   class Pool
-    UNTRUSTED = /\ASSL_.*(certificate|unknown ca)|does not match the server certificate/
+    UNTRUSTED = /\ASSL_.*(certificate verify failed|alert .*certificate|unknown ca)|does not match the server certificate/
     private_constant :UNTRUSTED
 
     # greeting is a meta command to send on every new connection.

@@ -36,7 +36,7 @@ module Qserver
       @worker.run(supervised: self)
     rescue StandardError, ScriptError => e
       exit false if @failed # the supervisor prints the reason
-      failed("a worker process cannot start: #{e.class}: #{e.message}") unless @started
+      report("raised", "#{e.class}: #{e.message}") unless @started
       raise
     end
 

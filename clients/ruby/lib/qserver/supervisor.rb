@@ -12,10 +12,12 @@ module Qserver
   # supervisor sends nothing: it closes its end when their jobs must stop. So its death has the same effect as the shutdown timeout.
   class Supervisor
     # One worker's processes: the active one, and all that are alive, which includes one that is finishing its last jobs.
-    Slot = Struct.new(:worker, :active, :pids, :start_at, :pause, :started)
+    # tries is the number of starts that are left, or nil until one has succeeded. error is what the last one raised.
+    Slot = Struct.new(:worker, :active, :pids, :start_at, :pause, :started, :tries, :error)
     SIGNALS = %w[TERM INT QUIT TSTP TTIN CHLD].freeze
     PAUSES = (0.25..10.0) # seconds before a process that died is replaced. It doubles until one outlives the longest pause
-    private_constant :Slot, :SIGNALS, :PAUSES
+    TRIES = 5 # for a replacement, which may load the application while its database is briefly down
+    private_constant :Slot, :SIGNALS, :PAUSES, :TRIES
 
     # A worker that is listed several times gets as many processes. max_memory is in MiB, and a shutdown_timeout of nil is none.
     # To load the application after the fork, pass one proc that returns a worker. It receives the SupervisedProcess, its number,
@@ -37,7 +39,8 @@ module Qserver
     def run
       @socket, @lifeline = UNIXSocket.pair
       @wakeups, @waker = IO.pipe
-      @traps = SIGNALS.to_h { |signal| [signal, trap(signal) { receive(signal) }] }
+      signals = @slots.first.worker.is_a?(Proc) ? SIGNALS + %w[USR1 USR2] : SIGNALS # the application traps those after the fork
+      @traps = signals.to_h { |signal| [signal, trap(signal) { receive(signal) }] }
       configure(@slots.size.to_s) unless @slots.first.worker.is_a?(Proc)
       step until @deadline && (pids.empty? || Backoff.now >= @deadline)
       raise Error, @fatal if @fatal
@@ -73,7 +76,7 @@ module Qserver
       case signal
       when "TERM", "INT" then stop(@shutdown_timeout)
       when "QUIT" then stop(0)
-      when "TTIN" then pids.each { |pid| kill("TTIN", pid) }
+      when "TTIN", "USR1", "USR2" then pids.each { |pid| kill(signal, pid) }
       when "TSTP"
         log("quiet: running jobs finish, and no others start") unless @quiet
         quiet
@@ -93,7 +96,7 @@ module Qserver
 
     def start(slot)
       slot.start_at = Backoff.now
-      slot.started = false
+      slot.started = slot.error = nil
       slot.active = fork do
         @traps.each { |signal, previous| trap(signal, previous) }
         [@socket, @wakeups, @waker].each(&:close)
@@ -138,12 +141,17 @@ module Qserver
     def handle_exit(slot, status)
       slot.pids.delete(status.pid)
       active = slot.active == status.pid && !@quiet
-      return give_up("a worker process cannot start (#{status})") if active && !slot.started && status.exited?
+      return start_failed(slot, status) if active && !slot.started && (slot.error || status.exited?)
       # Killing is routine after the shutdown timeout, and SIGTERM ends a process that is still loading.
       return if !active && (status.success? || status.termsig == Signal.list["TERM"] || @fatal || @lifeline.closed?)
 
       @deaths << "a worker process died (#{status})"
       active ? postpone(slot, @deaths.last) : log(@deaths.last)
+    end
+
+    def start_failed(slot, status)
+      problem = "a worker process cannot start: #{slot.error || status}"
+      slot.tries && (slot.tries -= 1).positive? ? postpone(slot, problem) : give_up(problem)
     end
 
     def next_exit
@@ -164,13 +172,16 @@ module Qserver
     end
 
     def handle_report(pid, event, text)
+      slot = @slots.find { |candidate| candidate.active == pid }
       case event
       when "configure" then configure(*text.split) unless @configured
       when "prepared" then @prepared = true
       when "started"
-        @slots.find { |slot| slot.active == pid }&.started = true
+        slot&.started = true
+        slot&.tries = TRIES
         kill("TERM", pid) if @quiet && pids.include?(pid) # it may have missed the signal
-      when "retiring" then retire(pid, text)
+      when "raised" then slot&.error = text
+      when "retiring" then retire(slot, pid, text)
       when "failed" then give_up(text)
       end
     end
@@ -188,8 +199,7 @@ module Qserver
     end
 
     # A third process could exhaust the memory that the limits are meant to protect.
-    def retire(pid, reason)
-      slot = @slots.find { |candidate| candidate.active == pid }
+    def retire(slot, pid, reason)
       slot&.active = nil
       return if @quiet
 

@@ -240,7 +240,8 @@ module Qserver
       @fatal = error
       stop
       log("#{context}, so the worker stops: #{error.message}") if @accepted
-      @supervised&.failed(error.message) if error.is_a?(Error) || !@accepted # another process would fare no better
+      # Another process would fare no better with a refusal or a wrong setting.
+      @supervised&.failed(error.message) if error.is_a?(RefusedError) || (error.is_a?(ArgumentError) && !@accepted)
       nil
     end
 

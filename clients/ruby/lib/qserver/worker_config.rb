@@ -14,7 +14,7 @@ module Qserver
     IDLE_DISPATCHER_KEYS = %i[polling_interval batch_size concurrency_maintenance concurrency_maintenance_interval].freeze
     private_constant :FILES, :SIDEKIQ_KEYS, :IDLE_SIDEKIQ_KEYS, :IDLE_DISPATCHER_KEYS
 
-    # Hashes of queues, weights, threads and processes, as Supervisor takes them.
+    # Hashes of queues, weights, threads and processes.
     attr_reader :workers
     # Seconds, or nil if the file's format has no such setting.
     attr_reader :shutdown_timeout
