@@ -231,6 +231,18 @@ var celeryScenarios = []scenario{
 		limit:     "Running tasks count toward the prefetch limit",
 	},
 	{
+		name: "inspection of a countdown",
+		play: func(r *run) {
+			celerySend(r, "inspected_countdown", `{}`).worker("-P", "solo")
+			r.await("backlog", celeryBacklog)
+			r.open("control")
+			r.await("query_task", 1)
+		},
+		want:    celeryEvents(`backlog x20; scheduled 1; query_task 0`),
+		qserver: celeryEvents(`backlog x20; scheduled 0; query_task 0`),
+		limit:   "the tasks that wait on the server",
+	},
+	{
 		name: "revocations and retries in a canvas",
 		play: func(r *run) {
 			a := celerySend(r, "pairs_while_busy", `{}`)

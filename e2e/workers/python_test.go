@@ -72,13 +72,28 @@ func TestExpiredClientCertificateStopsPython(t *testing.T) {
 	ca := harness.NewAuthority(t, dir, "ca")
 	cert, key := ca.Issue(t, dir, "node", 2)
 	s := harness.StartProgram(t, harness.Binary(t), "-tls-cert", cert, "-tls-key", key, "-tls-ca", ca.File)
-	cert, key = ca.IssueUntil(t, dir, "client", 3, time.Now().Add(-time.Hour))
-	url := fmt.Sprintf("qserver://%s?ca=%s&cert=%s&key=%s", s.Addr, ca.File, cert, key)
-	worker := harness.SpawnGroup(t, pythonCommand(t, harness.Stable, url, "site/bin/qserver-worker", "handler.py", "jobs"))
-	worker.WantExit(1)
-	if !strings.Contains(worker.Output(), "refused the TLS client certificate") {
-		t.Error("the worker did not give the reason")
+	lenient := harness.StartProgram(t, harness.Binary(t), "-tls-cert", cert, "-tls-key", key)
+	urlFor := func(hosts string, validity time.Duration) string {
+		cert, key := ca.IssueUntil(t, dir, "client", 3, time.Now().Add(validity))
+		return fmt.Sprintf("qserver://%s?ca=%s&cert=%s&key=%s&retry=0&timeout=100", hosts, ca.File, cert, key)
 	}
+	celery := startCeleryWorker(t, urlFor(s.Addr, time.Hour))
+	url := urlFor(s.Addr, -time.Hour) // replaces Celery's files too
+	caller := fmt.Sprintf("qserver://%s?ca=%s&cert=%s&key=%s", s.Addr, ca.File, cert, key)
+	runCelery(t, caller, "call", "tasks.persistent", "--args", `["fail now"]`) // its retry needs a new connection
+	plain := harness.SpawnGroup(t, pythonCommand(t, harness.Stable, url, "site/bin/qserver-worker", "handler.py", "jobs"))
+	for _, worker := range []*harness.Process{plain, celery} {
+		worker.WantExit(1)
+		if !strings.Contains(worker.Output(), "refused the TLS client certificate") {
+			t.Errorf("the worker did not give the reason:\n%s", worker.Output())
+		}
+	}
+
+	// A producer treats the refusal as an outage, and tries the next host.
+	const producer = `import qserver, sys, unittest
+unittest.TestCase().assertRaisesRegex(qserver.Unavailable, "client certificate", qserver.Client().enqueue, "jobs", "")
+qserver.Client(sys.argv[1]).enqueue("jobs", "")`
+	runUnittest(t, pythonCommand(t, harness.Stable, url, "-c", producer, urlFor(s.Addr+","+lenient.Addr, -time.Hour)))
 }
 
 // TestPython runs each module of the package's unit tests against the installed wheel.

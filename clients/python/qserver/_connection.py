@@ -1,6 +1,5 @@
 """One authenticated connection, and the meaning of error replies."""
 
-import re
 import socket
 import ssl
 from collections.abc import Iterator, Sequence
@@ -37,10 +36,8 @@ class Connection:
             checked(reply)
             if greeting:
                 checked(*self.exchange([greeting]))
-        except BaseException as error:
+        except BaseException:
             self.close()
-            if isinstance(error, ssl.SSLError) and re.search("ALERT_.*(CERTIFICATE|UNKNOWN_CA)", str(error)):
-                raise AuthenticationFailed(f"the server refused the TLS client certificate: {error}") from error
             raise
 
     def exchange(self, commands: Sequence[Command], wait: float = 0) -> Iterator[Reply | Error]:

@@ -2,6 +2,7 @@
 
 import os
 import random
+import re
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -9,9 +10,10 @@ from contextlib import suppress
 from ._commands import Command
 from ._connection import Connection, Reply, checked
 from .errors import AuthenticationFailed, Error, Unavailable
-from .url import URL, format_address
+from .url import URL, Address, format_address
 
 MAX_PIPELINE = 500  # the replies must fit in the socket buffers, because they are read only after the last write
+_BAD_CERTIFICATE = "the server refused the TLS client certificate"
 
 
 def pauses() -> Iterator[float]:
@@ -20,6 +22,16 @@ def pauses() -> Iterator[float]:
     while True:
         yield limit * random.uniform(0.5, 1)
         limit = min(2 * limit, 1)
+
+
+def refuses_login(error: object) -> bool:
+    """Also recognizes a refused client certificate. Callers get that as an outage, in various classes, so only the text tells."""
+    return isinstance(error, AuthenticationFailed) or isinstance(error, Exception) and _BAD_CERTIFICATE in str(error)
+
+
+def _unavailable(address: Address, cause: OSError) -> Unavailable:
+    reason = f"{_BAD_CERTIFICATE}: {cause}" if re.search("ALERT_.*(CERTIFICATE|UNKNOWN_CA)", str(cause)) else cause
+    return Unavailable(f"{format_address(address)}: {reason}")
 
 
 class Pool:
@@ -50,7 +62,7 @@ class Pool:
                 replies.append(reply)
             healthy = Unavailable not in map(type, replies)
         except (OSError, Error) as cause:
-            error = cause if isinstance(cause, Error) else Unavailable(f"{format_address(self.url.hosts[host])}: {cause}")
+            error = cause if isinstance(cause, Error) else _unavailable(self.url.hosts[host], cause)
             replies += [error] * (len(commands) - len(replies))
         finally:
             if connection:
@@ -58,7 +70,7 @@ class Pool:
                     self._idle.append((host, connection))
                 else:
                     connection.close()
-        self._refused_logins = self._refused_logins + 1 if replies and isinstance(replies[0], AuthenticationFailed) else 0
+        self._refused_logins = self._refused_logins + 1 if replies and refuses_login(replies[0]) else 0
         if not healthy:
             self._host = (host + 1) % len(self.url.hosts)
             self.close()

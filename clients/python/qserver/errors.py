@@ -30,7 +30,7 @@ class PermissionDenied(Refused):
 
 
 class AuthenticationFailed(Refused):
-    """The credentials are wrong or missing, or a certificate is not trusted."""
+    """The credentials are wrong or missing, or the server's certificate is not trusted."""
 
 
 class BulkError(Error):

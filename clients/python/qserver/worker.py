@@ -48,7 +48,8 @@ class Worker:
     def run(self) -> None:
         """Works until stop is called or, in the main thread, until SIGTERM or SIGINT.
 
-        Raises Refused for bad credentials, and ChildProcessError if the process that extends leases cannot run.
+        Raises Refused for bad credentials, Unavailable if every host refuses the client certificate, and ChildProcessError if
+        the process that extends leases cannot run.
         """
         with ExitStack() as stack:
             if threading.current_thread() is threading.main_thread():

@@ -166,6 +166,19 @@ class Control(Base):
         self.wait_counts()
         self.assertEqual(self.runs("revoked"), 0)
 
+    def test_revocation_while_control_is_paused(self):
+        for _ in range(2):
+            self.app.send_task("tasks.awaits_a_revocation")
+        prefetched = self.send("revoked")
+        self.start()
+        self.eventually(self.runs, 2)
+        inspect = self.control.inspect(timeout=PATIENT)
+        self.eventually(lambda: [task["id"] for task in inspect.reserved()["w@test"]], [prefetched])
+        SERVER.api(f"patterns/{self.prefix}celery.pidbox*/pause", "POST", {"what": "reserve"})
+        self.control.revoke(prefetched)
+        self.wait_counts()
+        self.assertEqual(self.runs("revoked"), 0)
+
     def test_election_is_refused(self):
         self.assertRaisesRegex(NotImplementedError, "not supported by qserver", self.control.election, "id", "task")
 

@@ -97,7 +97,8 @@ class _Listener:
         self._lock = threading.Lock()  # guards _entry against close
         self._entry: Entry | None = None
         self._first_id = 0  # of the entry. A command for a lower one was meant for the slot's previous owner
-        self._caught_up = 0  # the _first_id for which _catch_up has run
+        self._latest_id = 0  # of the stored revocations, when the mailbox was last silent
+        self._caught_up = 0, 0  # the _first_id and _latest_id for which _catch_up has run
         self._renew_at = -math.inf
         self._last_ticket = ""
         self._closed = self._warned = False
@@ -128,8 +129,10 @@ class _Listener:
             try:
                 if entry := self._register():
                     self._catch_up()
-                    for job in directory.take((directory.mailbox(entry.slot), directory.name, directory.revoked), _WAIT):
-                        self._receive(job)
+                    if jobs := directory.take((directory.mailbox(entry.slot), directory.name, directory.revoked), _WAIT):
+                        self._receive(jobs[0])
+                    else:
+                        self._latest_id = self._revocations.latest_id()
                 delays = pauses()
             except Error as error:
                 if directory.pool.locked_out:
@@ -166,11 +169,11 @@ class _Listener:
             return self._entry
 
     def _catch_up(self) -> None:
-        """Applies the revocations that the worker missed while it had no entry, for example because it was frozen."""
-        if self._caught_up != self._first_id:
+        """Applies the revocations that the worker missed because its mailbox is paused, or because it was frozen and lost its entry."""
+        if self._caught_up != (now := (self._first_id, self._latest_id)):
             if tasks := self._revocations.catch_up(self._held()):
                 self._in_event_loop(partial(state.revoked.update, tasks))
-            self._caught_up = self._first_id
+            self._caught_up = now
 
     def _in_event_loop(self, function: Callable[[], None]) -> None:
         if detect_environment() == "default":

@@ -71,6 +71,10 @@ class Revocations:
                 raise
             self._resume = time.monotonic() + RETRY_REFUSED  # the listener is refused too, and warns
 
+    def latest_id(self) -> int:
+        """Returns a number that changes with every stored revocation."""
+        return int(self._directory.look_up(self._directory.revoked, [_LATEST]).get(_LATEST, {}).get("id", 0))
+
     def catch_up(self, jobs: list[Job]) -> list[str]:
         """Resumes the probes, and returns the IDs of the revoked tasks among jobs that were reserved earlier."""
         self._resume = 0.0

@@ -12,8 +12,9 @@ from kombu.exceptions import OperationalError
 from kombu.utils.imports import symbol_by_name
 
 from .._commands import MAX_REASON, describe
+from .._pool import refuses_login
 from .._reserve import LastAttempt
-from ..errors import AuthenticationFailed, Error
+from ..errors import Error
 from ._groups import check_retry, check_task
 
 _CONTEXT = re.compile(r"(?m)^(.*)\n\nDuring handling of the above exception")
@@ -110,7 +111,8 @@ class Request(request.Request):
             self.message.failure = _reason(error, exc_info.traceback)
         if isinstance(error, Reject) and isinstance(error.reason, (Error, OperationalError)):
             error.requeue = True  # Task.retry could not enqueue the next try, so this message takes its place
-        if isinstance(error.reason if isinstance(error, Reject) else error, AuthenticationFailed) and self.message.channel.connection:
+        cause = error.reason if isinstance(error, Reject) else error
+        if isinstance(cause, (Error, OperationalError)) and refuses_login(cause) and self.message.channel.connection:
             self.message.channel.connection.check_login()  # every retry and chain would fail, unless the task used another login
         try:
             super().on_failure(exc_info, *args, **kwargs)

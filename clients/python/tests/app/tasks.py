@@ -8,6 +8,7 @@ import time
 import qserver.celery  # noqa: F401
 from celery import Celery, signals
 from celery.exceptions import Ignore, Reject, WorkerShutdown
+from celery.worker import state
 from celery.worker.request import Request
 
 import handler
@@ -151,6 +152,13 @@ def kills():
 def fatal(cause):
     handler.perform(cause.encode())
     raise {"memory": MemoryError, "shutdown": WorkerShutdown, "interrupt": KeyboardInterrupt, "login": qserver.AuthenticationFailed}[cause]
+
+
+@app.task
+def awaits_a_revocation():
+    handler.perform(b"waiting")
+    while not state.revoked:
+        time.sleep(0.05)
 
 
 @app.task

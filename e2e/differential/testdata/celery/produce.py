@@ -120,6 +120,18 @@ def control_busy_worker(running):
     shop.log(f"active_queues {sorted(queue['name'] for queue in ask('active_queues'))}")
 
 
+def inspected_countdown():
+    waiting = add.apply_async((1, 1), countdown=3600)
+
+    def inspect():
+        shop.wait_for("control")
+        worker = shop.app.control.inspect(timeout=100, limit=1)
+        for command, replies in ("scheduled", worker.scheduled()), ("query_task", worker.query_task(waiting.id)):
+            shop.log(f"{command} {sum(map(len, replies.values()))}")
+
+    threading.Thread(target=inspect).start()
+
+
 def pairs_while_busy():
     shop.gated.delay()
     member, link = add.s(1, 1), add.s(3)
