@@ -8,6 +8,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -113,6 +115,7 @@ func TestPython(t *testing.T) {
 	for _, env := range pythonEnvironments {
 		for _, module := range modules {
 			name := strings.TrimSuffix(strings.TrimPrefix(filepath.Base(module), "test_"), ".py")
+			requireListedClasses(t, module, name)
 			suites, divided := pythonSuites[name][env]
 			if !divided {
 				suites = []string{name}
@@ -134,11 +137,30 @@ var celeryPools = []string{"pools.Prefork", "pools.Solo", "pools.Threads", "pool
 // pythonSuites divides the slow modules into classes that run in parallel, or on only one environment.
 var pythonSuites = map[string]map[harness.Environment][]string{
 	"pools": {harness.Stable: celeryPools, harness.Newest: celeryPools},
-	"parts": {harness.Stable: {"parts.ChangedPassword"}},
+	"parts": {harness.Newest: {"parts.ChangedPassword"}},
 	"control": {
 		harness.Stable: {"control.Control", "control.Prefork"},
 		harness.Newest: {"control.Prefork", "control.Solo", "control.Threads", "control.Gevent"},
 	},
+}
+
+// requireListedClasses fails if no environment runs one of a divided module's test classes.
+func requireListedClasses(t *testing.T, module, name string) {
+	t.Helper()
+	suites := pythonSuites[name]
+	if len(suites) < len(pythonEnvironments) {
+		return
+	}
+	source, err := os.ReadFile(module)
+	if err != nil {
+		t.Fatal(err)
+	}
+	listed := slices.Concat(suites[harness.Stable], suites[harness.Newest], []string{name + ".Base"})
+	for _, class := range regexp.MustCompile(`(?m)^class (\w+)\(`).FindAllStringSubmatch(string(source), -1) {
+		if !slices.Contains(listed, name+"."+class[1]) {
+			t.Fatalf("add %s.%s to pythonSuites", name, class[1])
+		}
+	}
 }
 
 // releasedPythonClient serves TestAcrossReleases. Up to 19dd4a1a, the unit tests are in testdata, and start no server.

@@ -10,7 +10,7 @@ from ._connection import checked
 from ._keeper import Keeper, log
 from ._pool import Pool, pauses
 from ._reserve import Queues, reserve_batch
-from .errors import Error, Refused
+from .errors import Error, PermissionDenied, Refused
 from .records import Job
 from .url import URL
 
@@ -24,7 +24,7 @@ class Consumer:
         self._concurrent = concurrent
         self._lease = commands.lease_seconds(lease)
         self.pool = Pool(url, commands.set_name(url.stored_name(queue), name or f"{socket.gethostname()}:{os.getpid()}"))
-        self._keeper = Keeper(url, self._lease, fail)
+        self._keeper = Keeper(url, queue, self._lease, fail)
         self.settle = self._keeper.settle
         self._started = False
         self._logged: set[str] = set()
@@ -43,7 +43,7 @@ class Consumer:
             start = time.monotonic()
             jobs = reserve_batch(self.pool, orders, wait, self._lease, self._concurrent, probe)
         except Error as error:
-            if error is self._keeper.error or self.pool.locked_out or isinstance(error, Refused) and not self._started:
+            if error is self._keeper.error or self.pool.locked_out or isinstance(error, PermissionDenied if self._started else Refused):
                 raise
             if str(error) not in self._logged:
                 self._logged.add(str(error))

@@ -23,9 +23,9 @@ _ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 
 
 class Keeper:
-    def __init__(self, url: URL, lease: float, fail: Callable[[Exception], None]) -> None:
+    def __init__(self, url: URL, queue: str, lease: float, fail: Callable[[Exception], None]) -> None:
         """Another thread calls fail if the keeper cannot be repaired."""
-        self._url, self._lease, self._on_failure = url, lease, fail
+        self._url, self._queue, self._lease, self._on_failure = url, queue, lease, fail
         self._held: set[Key] = set()
         self._lock = threading.RLock()
         self._closed = False
@@ -67,7 +67,7 @@ class Keeper:
     def _spawn(self) -> None:
         self._socket, theirs = socket.socketpair()
         self._socket.settimeout(None)
-        self._socket.sendall(frame((self._url, self._lease, os.getpid())))
+        self._socket.sendall(frame((self._url, self._queue, self._lease, os.getpid())))
         # The keeper inherits the mask, and so outlasts a signal to the process group.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP})
         try:

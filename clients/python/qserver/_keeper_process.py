@@ -22,6 +22,7 @@ Key = tuple[str, int, int]  # queue, receipt, message ID
 Update = tuple[Key, commands.Command | None]  # the command that settles the job, or None to start extending its lease
 Report = bool | str | Exception  # whether the keeper is connected, a line to log, or why the worker must exit
 _BATCH_TIME = 0.005  # acks that arrive within this time share a round trip
+_UNUSED_RECEIPT = 2**53 - 1  # the highest that the server accepts
 
 
 def frame(value: object) -> bytes:
@@ -42,10 +43,11 @@ def _report(report: Report) -> None:
 
 
 class _Leases:
-    def __init__(self, url: URL, lease: float, worker: int) -> None:
+    def __init__(self, url: URL, queue: str, lease: float, worker: int) -> None:
         # Leave a silent host while the lease can still be extended through another.
         self._pool = Pool(url._replace(timeout=min(url.timeout, max(lease / 3, 2))))
         self._lease, self._worker = lease, worker
+        self._probe = commands.extend(url.stored_name(queue), _UNUSED_RECEIPT, lease)  # a slave would answer a ping
         self._held: set[Key] = set()
         self._extensions: dict[Key, commands.Command] = {}
         self._outcomes: dict[Key, commands.Command] = {}
@@ -101,6 +103,7 @@ class _Leases:
         for key, reply in zip(keys, self._pool.once(request)):
             if isinstance(reply, PermissionDenied):
                 _report(f"{key[0]}: message {key[2]} will run again when its lease expires: {reply}")
+                _report(reply)
             elif isinstance(reply, Error):
                 failure = reply
                 continue
@@ -115,11 +118,11 @@ class _Leases:
 
     def _check_connection(self) -> None:
         """Connects before a job depends on it: a password that is valid now may not be valid later."""
-        [reply] = self._pool.once([commands.PING])
-        if self._connected != (connected := not isinstance(reply, Error)):
+        [reply] = self._pool.once([self._probe])
+        if self._connected != (connected := isinstance(reply, (tuple, PermissionDenied))):  # the worker may have left that queue
             self._connected = connected
             _report(connected)
-        if isinstance(reply, Error):
+        if isinstance(reply, Error) and not connected:
             self._back_off(reply)
         elif not self._outcomes and not self._extensions:
             self._pauses = None

@@ -4,10 +4,10 @@ import os
 import random
 import re
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, suppress
 
-from ._commands import Command
+from ._commands import PING, Command
 from ._connection import Connection, Reply, checked
 from .errors import AuthenticationFailed, Error, Unavailable
 from .url import URL, Address, format_address
@@ -24,9 +24,18 @@ def pauses() -> Iterator[float]:
         limit = min(2 * limit, 1)
 
 
-def refuses_login(error: object) -> bool:
-    """Also recognizes a refused client certificate. Callers get that as an outage, in various classes, so only the text tells."""
-    return isinstance(error, AuthenticationFailed) or isinstance(error, Exception) and _BAD_CERTIFICATE in str(error)
+def refuses_login(error: Exception | str) -> bool:
+    """Takes an error, or the reason for a job's failure. Callers get a refused client certificate as an outage, so only the text tells."""
+    return isinstance(error, AuthenticationFailed) or str(error).startswith("AuthenticationFailed:") or _BAD_CERTIFICATE in str(error)
+
+
+def check_login(url: URL, fail: Callable[[Exception], None]) -> None:
+    """Calls fail if no host accepts a new connection's credentials."""
+    with closing(Pool(url)) as pool:
+        for _ in url.hosts:
+            [reply] = pool.once([PING])
+            if isinstance(reply, Error) and pool.locked_out:
+                fail(reply)
 
 
 def _unavailable(address: Address, cause: OSError) -> Unavailable:
@@ -70,7 +79,7 @@ class Pool:
                     self._idle.append((host, connection))
                 else:
                     connection.close()
-        self._refused_logins = self._refused_logins + 1 if replies and refuses_login(replies[0]) else 0
+        self._refused_logins = self._refused_logins + 1 if replies and isinstance(replies[0], Error) and refuses_login(replies[0]) else 0
         if not healthy:
             self._host = (host + 1) % len(self.url.hosts)
             self.close()

@@ -10,6 +10,7 @@ from . import _commands as commands
 from ._consumer import Consumer
 from ._forks import STOP_SIGNALS, stop_handler
 from ._keeper import log
+from ._pool import check_login, refuses_login
 from .client import queue_tuple
 from .records import Job, public
 from .url import URL
@@ -48,8 +49,8 @@ class Worker:
     def run(self) -> None:
         """Works until stop is called or, in the main thread, until SIGTERM or SIGINT.
 
-        Raises Refused for bad credentials, Unavailable if every host refuses the client certificate, and ChildProcessError if
-        the process that extends leases cannot run.
+        Raises Refused for bad credentials or permissions, Unavailable if every host refuses the client certificate, and
+        ChildProcessError if the process that extends leases cannot run.
         """
         with ExitStack() as stack:
             if threading.current_thread() is threading.main_thread():
@@ -122,4 +123,6 @@ class Worker:
         if reason is None:
             return commands.ack(job)
         log.error("%s: message %d failed on attempt %d: %s", job.queue, job.id, job.attempt, reason)
+        if refuses_login(reason):  # every job that enqueues would fail, unless this one used another login
+            check_login(self._url, self._fail)
         return commands.fail(job.queue, job.receipt, reason, self._backoff)

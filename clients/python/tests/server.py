@@ -32,7 +32,7 @@ class Server:
         except BaseException:
             self.close()
             raise
-        self.address, self._admin = (self.logged(rf"{port} port open.* address=(\S+)")[1] for port in ("memcached", "admin"))
+        self.address, self.admin = (self.logged(rf"{port} port open.* address=(\S+)")[1] for port in ("memcached", "admin"))
         self.url = f"qserver://{self.address}"
 
     def logged(self, pattern: str) -> re.Match[str]:
@@ -44,7 +44,7 @@ class Server:
         return match
 
     def api(self, path: str, method: str = "GET", body: dict | None = None) -> dict:
-        url = f"http://{self._admin}/api/v1/{path}"
+        url = f"http://{self.admin}/api/v1/{path}"
         request = urllib.request.Request(url, body and json.dumps(body).encode(), {"Content-Type": "application/json"}, method=method)
         with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=120) as response:
             return json.load(response)

@@ -2,11 +2,13 @@
 import signal
 import subprocess
 import sys
+import threading
 from contextlib import closing
 from unittest import mock
 
 import qserver.celery
 from celery import Celery
+from qserver._consumer import Consumer
 from qserver._pool import Pool
 from qserver.celery._directory import Directory
 from qserver.celery._revocations import Revocations
@@ -16,27 +18,64 @@ from .server import Server, binary, environment
 from .support import Case
 
 
-class ChangedPassword(Case):
+class WithUsers(Case):
+    def setUp(self):
+        super().setUp()
+        tokens = {user: self.passwd(user, "-token") for user in ("worker", "caller")}
+        self.server = self.enterContext(closing(Server("-auth-file", self.dir / "users")))
+        self.urls = {user: f"qserver://{user}:{token}@{self.server.address}" for user, token in tokens.items()}
+        self.queue, self.client = "celery", self.enterContext(qserver.Client(self.urls["caller"]))
+
+    def passwd(self, user, *flags):
+        return subprocess.check_output([binary(), "passwd", *flags, self.dir / "users", user], text=True, env=environment()).strip()
+
+    def change_worker(self, *flags):
+        self.passwd("worker", *flags)
+        self.server.process.send_signal(signal.SIGHUP)
+        self.server.logged("auth file reloaded")
+
+
+class ChangedUser(WithUsers):
+    def assert_ends_the_worker(self, error, handler):
+        self.client.enqueue(self.queue, "")
+        worker = qserver.Worker(handler, [self.queue, "other"], url=self.urls["worker"], backoff=3600)
+        limit = threading.Timer(120, worker.stop)
+        limit.start()
+        self.addCleanup(limit.cancel)
+        self.assertRaises(error, worker.run)
+
+    def test_lost_permission(self):
+        self.assert_ends_the_worker(qserver.PermissionDenied, lambda _: self.change_worker("-rights", "all=celery"))
+
+    def test_job_cannot_log_in(self):
+        def enqueue(_):
+            self.change_worker("-token")
+            qserver.Client(self.urls["worker"]).enqueue("next", "")
+
+        self.assert_ends_the_worker(qserver.AuthenticationFailed, enqueue)
+
+    def test_lost_permission_for_revocations(self):
+        pool = self.enterContext(closing(Pool(qserver.URL.parse(self.urls["worker"]))))
+        revocations, job = Revocations(Directory(pool, "celery.pidbox"), 0), Reserved(self.queue, b"", 1, 1, 1, "", "")
+        [job.probed] = pool.once([revocations.probe()])
+        revocations.mark([job], pool)
+        self.change_worker("-rights", "all=celery")
+        [job.probed] = pool.once([revocations.probe()])
+        self.assertRaises(qserver.PermissionDenied, revocations.mark, [job], pool)
+
+
+class ChangedPassword(WithUsers):
     """The server keeps a Celery worker's connections open, but refuses new ones."""
 
     def setUp(self):
         super().setUp()
-        tokens = {user: self.new_token(user) for user in ("worker", "caller")}
-        server = self.enterContext(closing(Server("-auth-file", self.dir / "users")))
-        urls = {user: f"qserver://{user}:{token}@{server.address}" for user, token in tokens.items()}
-        self.queue, self.client = "celery", self.enterContext(qserver.Client(urls["caller"]))
-        self.app = self.enterContext(Celery(broker=urls["caller"], set_as_current=False))
+        self.app = self.enterContext(Celery(broker=self.urls["caller"], set_as_current=False))
         self.app.control.revoke("revoked")
         flags = "-P", "threads", "-f", self.dir / "output"
-        self.worker = self.spawn("-m", "celery", "-q", "-A", "tasks", "worker", *flags, QSERVER_URL=urls["worker"])
+        self.worker = self.spawn("-m", "celery", "-q", "-A", "tasks", "worker", *flags, QSERVER_URL=self.urls["worker"])
         self.client.enqueue(self.queue, "not a task, so no revocation is looked up")
         self.wait_counts(dead=1)
-        self.new_token("worker")
-        server.process.send_signal(signal.SIGHUP)
-        server.logged("auth file reloaded")
-
-    def new_token(self, user):
-        return subprocess.check_output([binary(), "passwd", "-token", self.dir / "users", user], text=True, env=environment()).strip()
+        self.change_worker("-token")
 
     def test_revocations_and_replies_need_no_new_login(self):
         for name in "revoked", "kept":
@@ -76,6 +115,15 @@ class Parts(Case):
         with mock.patch("qserver._keeper._PROGRAM", "raise SystemExit(3)"):
             self.assertRaisesRegex(ChildProcessError, "lease keeper .* status 3", qserver.Worker(print, self.queue).run)
         self.assertEqual(self.client.reserve(self.queue).attempt, 1)
+
+    def test_keeper_does_not_stay_on_a_slave(self):
+        master = self.enterContext(closing(Server()))
+        host, port = master.admin.split(":")
+        slave = self.enterContext(closing(Server("-sid", "2", "-mhost", host, "-mport", port)))
+        url = qserver.URL.parse(f"{slave.url},{master.address}")
+        with self.assertLogs("qserver") as logs, closing(Consumer(url, self.queue, 30, None, False, print)) as consumer:
+            self.assertTrue(consumer._keeper.ready(120))
+        self.assertIn("cannot ack jobs or extend leases, retrying", logs.output[0])
 
     def test_refused_revocation_check_raises(self):
         pool, job = mock.Mock(Pool, url=self.client.url), Reserved(self.queue, b"", 1, 1, 1, "", "")

@@ -103,8 +103,8 @@ class _Listener:
         self._last_ticket = ""
         self._closed = self._warned = False
         with suppress(Error):  # before the first task is reserved, so that no revocation is missed. The thread reports an error
-            self._register()
-            self._outbox.run([commands.PING])  # logs in now, because the password may change
+            if entry := self._register():
+                self._outbox.holds(entry)  # logs in at the master now, because the password may change
         threading.Thread(target=self._run, name="qserver-control", daemon=True).start()
 
     def close(self) -> None:

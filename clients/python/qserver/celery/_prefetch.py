@@ -10,7 +10,7 @@ from .._consumer import Consumer
 from .._keeper import log
 from .._pool import pauses
 from .._reserve import Queues
-from ..errors import Error
+from ..errors import Error, PermissionDenied
 from ..records import Job
 from ._order import QueueOrder
 from ._revocations import Revocations
@@ -119,7 +119,7 @@ class Prefetcher:
             try:
                 return self._revocations.mark(jobs, self._consumer.pool)
             except Error as error:
-                if self._consumer.pool.locked_out:
+                if self._consumer.pool.locked_out or isinstance(error, PermissionDenied):
                     raise
                 if not warned:
                     warned = True

@@ -19,7 +19,7 @@ from ._directory import Directory
 
 _KEPT = 400 * 86400  # seconds. Never change this: workers derive the time of a revocation from when it is due
 _LATEST = "latest"
-_OLD_FORMAT = "it needs data format"  # in the refusal of a server that cannot store revocations yet
+_OLD_FORMAT = "it needs data format"  # in the refusal of a server that cannot store revocations yet. That can end at any time
 RETRY_REFUSED = 300  # seconds. The server logs each refusal, and its cause rarely ends soon
 
 
@@ -53,6 +53,7 @@ class Revocations:
         self._directory, self._window = directory, window
         self._probe = commands.key_info(directory.pool.url.stored_name(directory.revoked), _LATEST)
         self._resume = 0.0
+        self._permitted = False  # a lookup has succeeded, so the application may rely on revocations
 
     def probe(self) -> bytes:
         """Returns the command to send behind the gets, where it costs no round trip."""
@@ -66,14 +67,19 @@ class Revocations:
         try:
             if isinstance(probed, Error) or probed[1]:
                 self._mark(reserved, Directory(pool, self._directory.name, retry=False), probed)
+            self._permitted = True
         except Error as error:
+            if self._permitted and isinstance(error, PermissionDenied):
+                raise
             if not rules_out_control(error) and _OLD_FORMAT not in str(error):
                 raise
             self._resume = time.monotonic() + RETRY_REFUSED  # the listener is refused too, and warns
 
     def latest_id(self) -> int:
         """Returns a number that changes with every stored revocation."""
-        return int(self._directory.look_up(self._directory.revoked, [_LATEST]).get(_LATEST, {}).get("id", 0))
+        found = self._directory.look_up(self._directory.revoked, [_LATEST])
+        self._permitted = True
+        return int(found[_LATEST]["id"]) if found else 0
 
     def catch_up(self, jobs: list[Job]) -> list[str]:
         """Resumes the probes, and returns the IDs of the revoked tasks among jobs that were reserved earlier."""

@@ -12,7 +12,7 @@ from kombu.exceptions import OperationalError
 from kombu.utils.imports import symbol_by_name
 
 from .._commands import MAX_REASON, describe
-from .._pool import refuses_login
+from .._pool import check_login, refuses_login
 from .._reserve import LastAttempt
 from ..errors import Error
 from ._groups import check_retry, check_task
@@ -112,8 +112,8 @@ class Request(request.Request):
         if isinstance(error, Reject) and isinstance(error.reason, (Error, OperationalError)):
             error.requeue = True  # Task.retry could not enqueue the next try, so this message takes its place
         cause = error.reason if isinstance(error, Reject) else error
-        if isinstance(cause, (Error, OperationalError)) and refuses_login(cause) and self.message.channel.connection:
-            self.message.channel.connection.check_login()  # every retry and chain would fail, unless the task used another login
+        if isinstance(cause, (Error, OperationalError)) and refuses_login(cause) and (transport := self.message.channel.connection):
+            check_login(transport.qserver.url, transport.fail)  # every retry and chain would fail, unless the task used another login
         try:
             super().on_failure(exc_info, *args, **kwargs)
         except MemoryError:  # Celery raises a task's again to end the worker, and its redelivery would end the next one

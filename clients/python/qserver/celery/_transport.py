@@ -6,15 +6,13 @@ import socket
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
 from kombu.exceptions import OperationalError
 from kombu.transport import virtual
 
-from .._commands import PING
-from .._pool import Pool
 from ..client import Client
 from ..errors import Unavailable
 from ..url import URL
@@ -68,14 +66,6 @@ class Transport(virtual.Transport):
     def owned(self) -> bool:
         """Reports whether this process created the transport. A forked child must leave its parent's jobs alone."""
         return self._pid == os.getpid()
-
-    def check_login(self) -> None:
-        """Fails if no host accepts a new connection's credentials."""
-        with closing(Pool(self.qserver.url)) as pool:
-            for _ in pool.url.hosts:
-                [reply] = pool.once([PING])
-                if isinstance(reply, Exception) and pool.locked_out:
-                    self.fail(reply)
 
     def wake(self) -> None:
         with suppress(OSError):  # a full buffer wakes the loop as well
