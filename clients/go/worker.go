@@ -56,7 +56,10 @@ func (w Worker) Run(ctx context.Context) error {
 		})
 	}
 	slots.Wait()
-	return cmp.Or(errs...)
+	if err = cmp.Or(errs...); lockedOut(err) {
+		w.Logger.Error("qserver worker stopped", "error", err) // "go worker.Run(ctx)" discards the result
+	}
+	return err
 }
 
 func (w Worker) check() error {
@@ -118,7 +121,13 @@ func (w Worker) work(ctx context.Context, job *Job) error {
 // keepLease extends a job's lease until ctx ends or the lease is lost.
 func (w Worker) keepLease(ctx context.Context, job *Job) error {
 	for sleep(ctx, max(w.Lease, time.Second)/3) {
-		err := w.persist(ctx, func(ctx context.Context) error { return w.Client.Extend(ctx, job, w.Lease) })
+		err := w.persist(ctx, func(ctx context.Context) error {
+			// The job's end must not cancel the request: that would close the connection, and the ack would need a new login.
+			deadline, _ := ctx.Deadline()
+			ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), deadline)
+			defer cancel()
+			return w.Client.Extend(ctx, job, w.Lease)
+		})
 		if errors.Is(err, ErrLeaseLost) {
 			w.jobLogger(job).Warn("lease lost while the job was running; it may run again")
 			return err

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
+	"net"
 	"runtime"
 	"strings"
 	"sync/atomic"
@@ -117,6 +119,39 @@ func TestWorkerLeavesASilentHostWithinTheLease(t *testing.T) {
 			wantError(t, w.Run(ctx), nil)
 			wantError(t, ctx.Err(), context.Canceled)
 		})
+	}
+}
+
+func TestJobThatEndsDuringAnExtensionKeepsTheConnection(t *testing.T) {
+	t.Parallel()
+	addr := servertest.Start(t).Addr()
+	put(t, connect(t, addr+patient), Message{Queue: "q"})
+	running, finish := context.WithTimeout(t.Context(), time.Minute)
+	defer finish()
+	c := connect(t, proxy(t, addr, func(line string) bool {
+		if strings.HasPrefix(line, "HD") {
+			finish()
+		}
+		return true
+	})+patient)
+	w, job, start := Worker{Client: c, Lease: time.Second, Logger: slog.Default()}, take(t, c, "q"), time.Now()
+	w.keepLease(running, job)
+	if len(c.idle) == 0 && time.Since(start) < time.Second { // any later, the extension may have timed out
+		t.Error("the connection was closed")
+	}
+}
+
+func TestLockoutIsLogged(t *testing.T) {
+	addr := listen(t, func(c net.Conn) {
+		io.WriteString(c, "CLIENT_ERROR unauthenticated\r\n")
+		io.Copy(io.Discard, c)
+	})
+	var log strings.Builder
+	w := Worker{Client: connect(t, addr+patient), Queues: []string{"q"}, Logger: slog.New(slog.NewTextHandler(&log, nil))}
+	w.Handler = func(context.Context, *Job) error { return nil }
+	wantError(t, w.Run(t.Context()), ErrAuth)
+	if !strings.Contains(log.String(), ErrAuth.Error()) {
+		t.Errorf("got the log %q, want the error", log.String())
 	}
 }
 
