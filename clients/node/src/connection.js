@@ -91,7 +91,7 @@ class Connection {
     const { timeout } = this.#pending[0];
     // After the event loop was blocked, timers run before input is read. setImmediate lets a waiting response win.
     const timer = setTimeout(() => setImmediate(() => {
-      if (this.#timer === timer) this.close(`no response within ${timeout} s`);
+      if (this.#timer === timer) this.close(`no response within ${Number(timeout.toFixed(3))} s`);
     }), timerDelay(timeout));
     this.#timer = timer;
   }

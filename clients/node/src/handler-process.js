@@ -1,6 +1,7 @@
 // @ts-check
 'use strict';
 const { fork } = require('node:child_process');
+const { readFile } = require('node:fs');
 const { timerDelay } = require('./seconds');
 
 /** @import { Outcome } from './consumer' */
@@ -38,8 +39,7 @@ class HandlerProcess {
       detached: true, serialization: 'advanced', stdio: ['ignore', 'inherit', 'inherit', 'ipc', 'pipe'],
     });
     this.#child = child;
-    // A stopped child would hold its job forever. Node does not report the stop, and a running process ignores this signal.
-    const waker = setInterval(() => process.platform === 'win32' || child.kill('SIGCONT'), 1000).unref();
+    const waker = setInterval(() => this.#wake(child), 1000).unref();
     /** @param {string} reason */
     const ended = (reason) => {
       clearInterval(waker);
@@ -93,6 +93,18 @@ class HandlerProcess {
     } catch {
       this.#child.kill('SIGKILL'); // the group is empty, or the system has no process groups
     }
+  }
+
+  /**
+   * Continues a stopped child, which would hold its job forever. Node does not report a stop, so without /proc it assumes one.
+   * @param {import('node:child_process').ChildProcess} child
+   */
+  #wake(child) {
+    readFile(`/proc/${child.pid}/status`, 'utf8', (error, status) => {
+      if (process.platform === 'win32' || !error && !/^State:\s+T/m.test(status)) return;
+      child.kill('SIGCONT');
+      if (!error) this.#log(`the handler's process ${child.pid} was stopped; continuing it`);
+    });
   }
 
   /** @returns {Promise<Outcome>} */

@@ -165,6 +165,15 @@ for (const [timeout, reasons] of [
   });
 }
 
+test('a stopped process is continued and logged', { timeout: 60_000, skip: process.platform !== 'linux' }, async (t) => {
+  await client.enqueue('suspended', 'stopped');
+  const log = (line) => /was stopped/.test(line) && worker.stop();
+  const worker = new Worker(new URL('faulty.mjs', import.meta.url), { url, queues: 'suspended', timeout: 50, log });
+  t.after(() => worker.stop());
+  await worker.run();
+  assert.deepEqual(await client.counts('suspended'), empty);
+});
+
 test('a handler that cannot be loaded takes no job', async () => {
   await client.enqueue('unloaded', 'x');
   await assert.rejects(new Worker('missing.js', { url, queues: 'unloaded' }).run(), /cannot load the handler .*missing\.js/);

@@ -6,6 +6,7 @@ class MailError extends Error {}
 const jobs = {
   callback: () => new Promise(() => setImmediate(() => { throw new MailError('in a callback'); })),
   killed: () => process.kill(process.pid, 'SIGKILL'),
+  stopped: () => process.kill(process.pid, 'SIGSTOP'),
   program: () => execFileSync('sleep', ['600']),
   message: () => { process.send('ack'); throw new MailError('after a message'); },
 };
