@@ -32,13 +32,7 @@ func TestClusterLocal(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			dir := t.TempDir()
-			script := exec.Command("../../scripts/cluster-local")
-			ports := make([]string, 9)
-			for i := range ports {
-				ports[i] = harness.PortOf(harness.FreeAddress(t))
-			}
-			script.Env = append(harness.Environ(), "TMPDIR="+dir, "CLUSTER_LOCAL_PORTS="+strings.Join(ports, " "))
-			script.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+			script := clusterLocal(t, dir)
 			in, err := script.StdinPipe()
 			if err != nil {
 				t.Fatal(err)
@@ -74,6 +68,51 @@ func TestClusterLocal(t *testing.T) {
 			}
 			if left, err := os.ReadDir(dir); err != nil || len(left) > 0 {
 				t.Errorf("files are left: %v, %v", left, err)
+			}
+		})
+	}
+}
+
+func clusterLocal(t *testing.T, dir string) *exec.Cmd {
+	script := exec.Command("../../scripts/cluster-local")
+	ports := make([]string, 9)
+	for i := range ports {
+		ports[i] = harness.PortOf(harness.FreeAddress(t))
+	}
+	script.Env = append(harness.Environ(), "TMPDIR="+dir, "CLUSTER_LOCAL_PORTS="+strings.Join(ports, " "))
+	script.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	return script
+}
+
+// A stand-in for go build makes a program that runs a command before it starts server 3.
+func TestClusterLocalStart(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct{ command, want string }{
+		"slow":    {"sleep 8", "leads 3 servers"},
+		"failing": {"echo no space; exit 1", "server 3 has exited:\nno space"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			for file, text := range map[string]string{
+				"go":     `cp "$TMPDIR/server" "$3"`,
+				"server": `case $2 in */data3) ` + tt.command + `;; esac; exec "$SERVER" "$@"`,
+			} {
+				syscall.ForkLock.RLock() // a child that inherited the open file would make it busy
+				err := os.WriteFile(dir+"/"+file, []byte("#!/bin/sh\n"+text), 0o755)
+				syscall.ForkLock.RUnlock()
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+			script, out := clusterLocal(t, dir), &typescript{}
+			script.Env = append(script.Env, "PATH="+dir+":"+os.Getenv("PATH"), "SERVER="+harness.Binary(t))
+			script.Stdout, script.Stderr = out, out
+			if err := script.Start(); err != nil {
+				t.Fatal(err)
+			}
+			defer time.AfterFunc(5*harness.Timeout, func() { syscall.Kill(-script.Process.Pid, syscall.SIGKILL) }).Stop()
+			if err := script.Wait(); err != nil || !strings.Contains(out.String(), tt.want) {
+				t.Errorf("%v; want %q in\n%s", err, tt.want, out)
 			}
 		})
 	}
