@@ -12,7 +12,7 @@ import (
 	"qserver/access"
 	"qserver/admin"
 	"qserver/internal/routes"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 )
 
 // accessSpec restates docs/security.md by hand. It must not be generated from routes.Table.

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"qserver/admin"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 )
 

@@ -13,8 +13,8 @@ import (
 
 	"qserver/access"
 	"qserver/admin"
-	"qserver/internal/harness"
 	"qserver/internal/journal"
+	"qserver/internal/testsupport/harness"
 	"qserver/storage"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"qserver/admin"
 	"qserver/admin/api"
-	"qserver/internal/openapi"
+	"qserver/internal/testsupport/openapi"
 	"qserver/storage"
 )
 

@@ -15,7 +15,7 @@ import (
 	"qserver/access"
 	"qserver/admin"
 	"qserver/admin/api"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 	"qserver/storage/folder"
 )

@@ -3,7 +3,7 @@ package admin_test
 import (
 	"testing"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 )
 
 func TestMain(m *testing.M) {

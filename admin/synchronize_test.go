@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"qserver/admin"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 )
 
 // commands makes a folder of programs for synchronize.

@@ -15,7 +15,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/replication"
 )
 

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testdisk"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testdisk"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 )
 

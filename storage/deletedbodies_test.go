@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testdisk"
+	"qserver/internal/testsupport/testdisk"
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/queue"

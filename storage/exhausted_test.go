@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/faultfs"
-	"qserver/internal/testdisk"
+	"qserver/internal/testsupport/faultfs"
+	"qserver/internal/testsupport/testdisk"
 	"qserver/storage"
 	"qserver/storage/folder"
 )

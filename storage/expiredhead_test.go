@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testshape"
+	"qserver/internal/testsupport/testshape"
 	"qserver/storage"
 )
 

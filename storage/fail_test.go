@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testshape"
+	"qserver/internal/testsupport/testshape"
 	"qserver/storage"
 	"qserver/storage/settings"
 )

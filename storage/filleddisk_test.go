@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testdisk"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testdisk"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/offline"

@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/faultfs"
-	"qserver/internal/testdisk"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/faultfs"
+	"qserver/internal/testsupport/testdisk"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 	"qserver/storage/settings"
 )

@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 )
 

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testdisk"
+	"qserver/internal/testsupport/testdisk"
 	"qserver/storage"
 	"qserver/storage/offline"
 	"qserver/storage/settings"

@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 	"qserver/storage/offline"
 	"qserver/storage/queue"

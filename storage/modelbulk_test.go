@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 )
 

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 	"qserver/storage/replica"
 	"qserver/storage/ulog"

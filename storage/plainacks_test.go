@@ -10,8 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testmode"
-	"qserver/internal/testshape"
+	"qserver/internal/testsupport/testmode"
+	"qserver/internal/testsupport/testshape"
 	"qserver/storage"
 	"qserver/storage/offline"
 	"qserver/storage/queue"

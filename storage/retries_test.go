@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 	"qserver/storage/queue"
 )

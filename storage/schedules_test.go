@@ -11,8 +11,8 @@ import (
 	"time"
 	_ "time/tzdata"
 
-	"qserver/internal/faultfs"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/faultfs"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 	"qserver/storage/settings"
 )

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 	"qserver/storage"
 	"qserver/storage/settings"
 )

@@ -2,7 +2,7 @@ package storage_test
 
 import (
 	"errors"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 	"sync/atomic"
 	"testing"

@@ -3,7 +3,7 @@ package storage_test
 import (
 	"testing"
 
-	"qserver/internal/testshape"
+	"qserver/internal/testsupport/testshape"
 )
 
 // TestJobShapes checks that the guarantees for plain jobs hold for groups and job keys too.

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testshape"
+	"qserver/internal/testsupport/testshape"
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/offline"

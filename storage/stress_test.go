@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"path/filepath"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 	"qserver/storage/offline"
 	"slices"

@@ -3,7 +3,7 @@ package storage_test
 import (
 	"context"
 	"errors"
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 	"qserver/storage"
 	"testing"
 	"testing/synctest"

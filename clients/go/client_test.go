@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 func TestJobLifecycle(t *testing.T) {

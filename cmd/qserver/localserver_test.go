@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 func writeText(t *testing.T, path, text string) string {

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/harness"
-	"qserver/internal/testdisk"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testdisk"
 )
 
 // ProtectSystem=strict mounts every path outside the unit's own read-only.

@@ -19,8 +19,8 @@ import (
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"qserver/cmd/qserver/config"
-	"qserver/internal/golden"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/golden"
+	"qserver/internal/testsupport/harness"
 )
 
 func TestMain(m *testing.M) {

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // notifying is a server, and the socket that stands in for systemd.

@@ -13,7 +13,7 @@ import (
 	"unicode/utf8"
 
 	"qserver/cmd/qserver/client"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // terminal is a real one, by tmux.

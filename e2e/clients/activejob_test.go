@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // TestActiveJob runs the adapter and the worker for ActiveJob of scripts/clients against the real program.

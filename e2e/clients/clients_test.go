@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // blogPayload is the value of the blog that this project starts from, as PHP's Memcached sends it: 243 bytes, flags 4.

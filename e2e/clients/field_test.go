@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // What users of other queues have reported as bugs, where it takes real clients, processes or a restart to see it.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/bradfitz/gomemcache/memcache"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // goClient is gomemcache with helpers that end the test. It pools connections and closes those beyond two that are idle, so

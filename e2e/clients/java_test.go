@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // spymemcached is the library's place on Debian.

@@ -17,8 +17,8 @@ import (
 
 	"github.com/bradfitz/gomemcache/memcache"
 
-	"qserver/internal/harness"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // TestLoginClients lets real clients log in, with the right password and a wrong one, over TCP, TLS and a Unix socket.

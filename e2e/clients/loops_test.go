@@ -14,7 +14,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // exampleJob is the job that each worker example enqueues and completes itself.

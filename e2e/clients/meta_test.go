@@ -5,7 +5,7 @@ package clients
 import (
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // TestBinaryClients runs real clients over the binary protocol against the real program.

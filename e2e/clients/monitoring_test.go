@@ -18,8 +18,8 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 const monitoring = "../../scripts/monitoring/"

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"testing"
 
-	"qserver/internal/harness"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // TestNodeClients runs testContract with the clients for Node.

@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // enqueueExample runs a page's first example in a language, up to its worker loop, after these replacements.

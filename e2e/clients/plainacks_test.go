@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // These tests enqueue jobCount jobs, of which one in failEvery throws at each attempt.

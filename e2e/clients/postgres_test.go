@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/harness"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 func startPostgres(t *testing.T) *harness.Postgres {

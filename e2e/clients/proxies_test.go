@@ -18,8 +18,8 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // A proxy shares one connection to the server among all its clients, so the server takes them for one. These tests show what goes

@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/harness"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // TestExamples runs the examples of these pages.

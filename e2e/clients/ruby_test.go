@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // TestRubyClients runs testContract with Dalli, over the binary protocol in Debian's version 3.

@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/harness"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // testTools runs libmemcached's command line tools: what memccp enqueues memccat takes, and gives back when it ends, since it has

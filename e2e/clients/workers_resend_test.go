@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // A get whose response was lost leaves the worker with two leases. It must ack the one that it ran, even on a new connection.

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // worker is a worker of scripts/clients: a program that works on the queue "jobs" with the handler of testdata. A job is

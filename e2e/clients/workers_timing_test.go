@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // leaseExpired reports whether any lease has expired since the server started.

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // TestWorkersUnfinishedWork checks that a job is acked only when the work that its handler returned has succeeded.

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/harness"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 func TestDocumentedBackupRequest(t *testing.T) {

@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/golden"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/golden"
+	"qserver/internal/testsupport/harness"
 )
 
 func restoresWhole(t *testing.T, file, release string) {

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/golden"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/golden"
+	"qserver/internal/testsupport/harness"
 )
 
 // The programs in testdata/clientapi describe a client package with one "SYMBOL\tFACT" per line. A fact is one of:

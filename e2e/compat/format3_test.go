@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // This file has the part of the recorded content that only releases with format 3 or later write.

@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/tools/go/gcexportdata"
 
-	"qserver/internal/golden"
+	"qserver/internal/testsupport/golden"
 )
 
 func apidiff(t *testing.T, dir string, args ...string) string {

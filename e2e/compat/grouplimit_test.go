@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // 19dd4a1a never writes a group limit into a count record, but must apply it to cold and fresh messages.

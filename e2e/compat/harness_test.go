@@ -15,7 +15,7 @@ import (
 	"github.com/bradfitz/gomemcache/memcache"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 func must(t testing.TB, err error) {

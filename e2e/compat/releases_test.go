@@ -11,8 +11,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/golden"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/golden"
+	"qserver/internal/testsupport/harness"
 )
 
 var (

@@ -14,7 +14,7 @@ import (
 
 	"github.com/bradfitz/gomemcache/memcache"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 	"qserver/storage/queue"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"github.com/bradfitz/gomemcache/memcache"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // In these tests a release changes data of this version, which then opens it again. The release leaves the files that it does

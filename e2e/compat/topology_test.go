@@ -10,7 +10,7 @@ import (
 	"strconv"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 const secret = "not a secret, only a test"

@@ -15,7 +15,7 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // bury enqueues a message and lets a worker give it up with this error.

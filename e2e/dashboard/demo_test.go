@@ -14,8 +14,8 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"qserver/internal/golden"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/golden"
+	"qserver/internal/testsupport/harness"
 )
 
 // The demonstration has no users, so it listens on this machine only.

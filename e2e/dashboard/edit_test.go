@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // TestDashboardEditKeepsBytes replaces "old" with "new" in the editor. Bodies without that word are saved unchanged.

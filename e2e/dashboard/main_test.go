@@ -5,7 +5,7 @@ package dashboard
 import (
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }

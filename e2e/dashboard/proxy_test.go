@@ -9,7 +9,7 @@ import (
 
 	"github.com/chromedp/chromedp"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // visitByName opens a page in a browser that reaches a local address by a host name, over plain HTTP.

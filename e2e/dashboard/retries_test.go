@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // TestDashboardRetries follows a failing queue from the overview to its retries, and acts on each group.

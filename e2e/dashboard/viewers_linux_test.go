@@ -17,7 +17,7 @@ import (
 	"github.com/chromedp/chromedp"
 	"golang.org/x/sys/unix"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 var (

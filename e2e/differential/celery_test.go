@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // The expected outcomes on Redis are those of Celery 5.6.3.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"syscall"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 const laravelHoldIdle = `BOOT=Event::listen(Events\WorkerIdle::class, holdIdleRedisWorker(...));`

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // phpCommand returns a command of the application in testdata/name. setup is the command that prepares it, once.

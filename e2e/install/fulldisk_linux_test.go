@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/harness"
-	"qserver/internal/testdisk"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testdisk"
 	"qserver/replication/cluster"
 )
 

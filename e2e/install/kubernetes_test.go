@@ -13,7 +13,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 type nameValue struct {

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/config"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // blockWith returns the first code block of a page that contains text.

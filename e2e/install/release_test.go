@@ -13,7 +13,7 @@ import (
 	"sync"
 	"testing"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 )
 
 var allTargets = os.Getenv("QSERVER_TEST_RELEASE") == "all"

@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/harness"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // jail is the root directory of a chroot.

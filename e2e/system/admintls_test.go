@@ -13,7 +13,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 	"qserver/replication"
 )
 

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // drill takes a server through one alert and its runbook. Its queue is called NAME, as in the runbooks.

@@ -19,9 +19,9 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
-	"qserver/internal/testdisk"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testdisk"
+	"qserver/internal/testsupport/testmode"
 )
 
 // TestRunbooks produces the condition of each alert, and follows its section of docs/alerts.md until the alert clears.

@@ -22,9 +22,9 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/harness"
-	"qserver/internal/testdisk"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testdisk"
+	"qserver/internal/testsupport/testmode"
 )
 
 func noError(t testing.TB, err error) {

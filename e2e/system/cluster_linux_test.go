@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 )
 
 // startFarMembers is startMembers with a network for each server, and one for the clients, that a switch joins.

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 	"qserver/replication/cluster"
 )
 

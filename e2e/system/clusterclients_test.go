@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // clusterLoad are clients that work with any server of a cluster, and connect to another one when a connection ends.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/anishathalye/porcupine"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // countModel is a queue of which only its length is known.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // TestClusterDamage damages files of followers that are off. The others have the same messages, so each starts again, and follows with a copy.

@@ -5,7 +5,7 @@ package system
 import (
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // A stopped follower's sockets stay open, so the leader never sees its workers disconnect.

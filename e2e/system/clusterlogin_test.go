@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // browse sends a browser's request to a node, with the Host of a load balancer. The status is 0 if there is no response, as while

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 	"qserver/replication/cluster"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // TestClusterPausedLeader: commands that a paused leader finds when it goes on, while another one leads, do nothing that it would have

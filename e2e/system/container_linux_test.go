@@ -9,8 +9,8 @@ import (
 	"testing"
 	"testing/fstest"
 
-	"qserver/internal/harness"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // TestContainerMemoryLimit runs a server in a private mount namespace, whose /proc describes a mock cgroup.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 var dedupIDs = flag.Int("dedup.ids", 1_000_000, "dedup IDs in BenchmarkTargetDedup")

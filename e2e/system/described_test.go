@@ -10,7 +10,7 @@ import (
 
 	"qserver/admin/api"
 	"qserver/cmd/qserver/client"
-	"qserver/internal/openapi"
+	"qserver/internal/testsupport/openapi"
 	"qserver/replication"
 )
 

@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // startFragile starts a cluster in which a single counted attempt makes a job dead.

@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 	"qserver/storage/folder"
 )
 

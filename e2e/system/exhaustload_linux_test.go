@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 const (

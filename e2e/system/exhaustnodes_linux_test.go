@@ -11,8 +11,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/harness"
-	"qserver/internal/testdisk"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testdisk"
 	"qserver/replication/cluster"
 )
 

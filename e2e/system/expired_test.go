@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // BenchmarkTargetGetBehindExpired reads from a queue just after its first 500,000 messages have expired.

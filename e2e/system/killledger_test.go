@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // ledger is what the clients were told, kept over all kills.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/remote"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 	"qserver/replication"
 	"qserver/storage/offline"
 	"qserver/storage/queue"

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // TestKillMasterAndSlave kills a master and its slave by SIGKILL, at random moments and under load, and lets the slave's

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 func TestLeasesSurviveRestart(t *testing.T) {

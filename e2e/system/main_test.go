@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }

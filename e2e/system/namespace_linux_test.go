@@ -14,8 +14,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"qserver/internal/harness"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 	"qserver/replication"
 )
 

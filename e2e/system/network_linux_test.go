@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // farPair is a master and a slave, real programs, in two networks with a cable between them, and clients of the master on its

@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/harness"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 )
 

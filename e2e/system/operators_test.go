@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // startMove marks a deploy and starts to move 300 messages with the CLI. The returned function checks the outcome at a server.

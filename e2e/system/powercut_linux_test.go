@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"qserver/bench/loopfs"
-	"qserver/internal/harness"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // loopDisk returns a new disk, and skips the test if this machine cannot mount one.

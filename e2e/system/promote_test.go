@@ -16,7 +16,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/client"
 	"qserver/cmd/qserver/remote"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 	"qserver/replication"
 	"qserver/storage"
 	"qserver/storage/offline"

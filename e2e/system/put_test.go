@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 	"qserver/storage"
 	"qserver/storage/offline"
 )

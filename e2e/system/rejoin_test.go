@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 	"qserver/storage/offline"
 )
 

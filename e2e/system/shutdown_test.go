@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // TestStopWhileReopening shows that a slave which opens its folder again, with a new copy of the master's messages, still obeys SIGTERM.

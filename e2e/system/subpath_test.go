@@ -15,7 +15,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // The proxy decodes and normalizes paths, as nginx does under a sub-path.

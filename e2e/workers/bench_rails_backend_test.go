@@ -18,7 +18,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // railsBackend is an ActiveJob backend with its server, and a producer that runs testdata/bench/rails_bench/producer.rb.

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // startCeleryWorker returns a worker that has run a task.

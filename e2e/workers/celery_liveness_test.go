@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/harness"
-	"qserver/internal/testdisk"
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testdisk"
 )
 
 // TestCeleryLivenessOnFullDisk starts a worker with the manual's probe while the server refuses enqueues.

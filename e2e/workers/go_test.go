@@ -12,7 +12,7 @@ import (
 	"sync"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 func init() {

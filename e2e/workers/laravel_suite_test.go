@@ -5,7 +5,7 @@ package workers
 import (
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 func TestLaravelTestSuiteLeavesNoHelper(t *testing.T) {

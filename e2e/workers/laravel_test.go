@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 var laravelEnvironments = []harness.Environment{harness.Stable, harness.Newest}

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // The second build has another path, umask, time zone and modification times.

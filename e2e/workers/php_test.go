@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 const phpWorker = "vendor/bin/qserver-worker"

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"syscall"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // spawn starts a program in its own process group, which is killed at the end of the test.

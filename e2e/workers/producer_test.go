@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 type producerProcess struct {

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // faultProxy is a TCP proxy that injects network faults.

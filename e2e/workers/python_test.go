@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 var pythonEnvironments = []harness.Environment{harness.Stable, harness.Newest}

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // fugit returns a variable that lets an environment load the host's Fugit, because Debian's newer releases do not package it.

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // TestRailsSupervisor forks an application that has used its database and the adapter, and stops it in a transaction.

@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 func TestRubySupervisor(t *testing.T) {

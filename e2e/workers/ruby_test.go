@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 var railsEnvironments = []harness.Environment{harness.Stable, harness.Newest}

@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 var storedResponse = regexp.MustCompile(`(?m)^HD c\d`)

@@ -13,7 +13,7 @@ import (
 	"syscall"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // delivery is a message that a test has reserved, with its details.

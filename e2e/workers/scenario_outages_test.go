@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // serverRestart ends a job while the server is down, and later restarts the server under an idle worker.

@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // serveShared starts a server on which bob may use only the queues shop.*, and another application has a job in "jobs".

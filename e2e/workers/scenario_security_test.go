@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // annPassword needs percent-encoding in a URL.

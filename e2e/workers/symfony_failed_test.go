@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // symfonyOperator runs the messenger:failed commands on the transport "failed".

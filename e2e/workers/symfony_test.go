@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 func init() {

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"qserver/internal/apitypes"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 // waitLimit bounds every wait. It covers a framework's boot on a loaded machine.

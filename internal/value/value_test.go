@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 )
 
 // check parses each text of good and of bad, which maps texts to a part of their error.

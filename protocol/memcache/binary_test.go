@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 )
 
 // opNames are the opcodes by name, as the binary transcripts write them.

@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/protocol/memcache"
 	"qserver/storage"
 )

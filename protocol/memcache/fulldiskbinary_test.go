@@ -5,7 +5,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 	"qserver/protocol/memcache"
 	"qserver/storage"
 )

@@ -14,7 +14,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 	"qserver/protocol/memcache"
 	"qserver/storage"
 )

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/protocol/memcache"
 	"qserver/storage"
 )

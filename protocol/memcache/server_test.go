@@ -13,7 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 	"qserver/protocol/memcache"
 	"qserver/storage"
 )

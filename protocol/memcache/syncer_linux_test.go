@@ -5,7 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 	"qserver/storage"
 )
 

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/protocol/memcache"
 	"qserver/storage"
 )

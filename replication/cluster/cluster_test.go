@@ -12,8 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/faultfs"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/faultfs"
+	"qserver/internal/testsupport/testmode"
 	"qserver/replication/cluster"
 	"qserver/storage"
 )

@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 	"qserver/storage/folder"
 )
 

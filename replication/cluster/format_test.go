@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 	"qserver/storage"
 )
 

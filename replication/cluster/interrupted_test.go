@@ -9,7 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 	"qserver/storage"
 )
 

@@ -14,8 +14,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"qserver/internal/faultfs"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/faultfs"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage/folder"
 	"qserver/storage/replica"
 	"qserver/storage/ulog"

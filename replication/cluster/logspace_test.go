@@ -7,8 +7,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"qserver/internal/faultfs"
-	"qserver/internal/testdisk"
+	"qserver/internal/testsupport/faultfs"
+	"qserver/internal/testsupport/testdisk"
 	"qserver/storage/folder"
 )
 

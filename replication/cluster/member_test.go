@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/faultfs"
-	"qserver/internal/testdisk"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/faultfs"
+	"qserver/internal/testsupport/testdisk"
+	"qserver/internal/testsupport/testmode"
 	"qserver/replication/cluster"
 	"qserver/storage"
 	"qserver/storage/ulog"

@@ -12,9 +12,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/faultfs"
-	"qserver/internal/testdisk"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/faultfs"
+	"qserver/internal/testsupport/testdisk"
+	"qserver/internal/testsupport/testmode"
 	"qserver/replication/cluster"
 	"qserver/storage"
 	"qserver/storage/offline"

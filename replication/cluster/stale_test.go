@@ -9,8 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/faultfs"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/faultfs"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 	"qserver/storage/folder"
 )

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 	"qserver/storage"
 )
 

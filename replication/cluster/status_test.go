@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"qserver/admin/api"
-	"qserver/internal/openapi"
+	"qserver/internal/testsupport/openapi"
 	"qserver/replication/cluster"
 	"qserver/storage"
 )

@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 	"qserver/storage/folder"
 )
 

@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 )
 
 // TestVotesSurviveCrashes votes in several terms, and loses power at each operation: whatever raft was told is kept, is kept.

@@ -13,8 +13,8 @@ import (
 	"slices"
 	"testing"
 
-	"qserver/internal/testdisk"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testdisk"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
 	"qserver/storage/schema"

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
 	"qserver/storage/schema"

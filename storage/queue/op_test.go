@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/golden"
+	"qserver/internal/testsupport/golden"
 	"qserver/storage/queue"
 	"qserver/storage/settings"
 )

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage/queue"
 	"qserver/storage/settings"
 )

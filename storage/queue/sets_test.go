@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 )
 
 func TestDelayedSetMatchesSortedSlice(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testdisk"
+	"qserver/internal/testsupport/testdisk"
 	"qserver/storage/tree"
 )
 

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"testing"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage/tree"
 )
 

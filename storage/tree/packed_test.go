@@ -11,7 +11,7 @@ import (
 	"slices"
 	"testing"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage/tree"
 )
 

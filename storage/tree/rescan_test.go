@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"testing"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage/tree"
 )
 

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testdisk"
+	"qserver/internal/testsupport/testdisk"
 	"qserver/storage/tree"
 )
 

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/faultfs"
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/faultfs"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage/ulog"
 )
 

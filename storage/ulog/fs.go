@@ -8,7 +8,7 @@ import (
 	"syscall"
 )
 
-// FS is what the log needs of a file system. Names are whole paths. OS is the real one; internal/faultfs is the faulty
+// FS is what the log needs of a file system. Names are whole paths. OS is the real one; internal/testsupport/faultfs is the faulty
 // in-memory one. Its methods may be called from several goroutines at a time.
 type FS interface {
 	MkdirAll(dir string) error                    // MkdirAll makes dir with mode 0700 and is content if it exists.

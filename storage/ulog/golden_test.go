@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 	"qserver/storage/ulog"
 )
 

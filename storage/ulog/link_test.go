@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"testing"
 
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 	"qserver/storage/ulog"
 )
 

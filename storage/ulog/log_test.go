@@ -9,8 +9,8 @@ import (
 	"os"
 	"testing"
 
-	"qserver/internal/faultfs"
-	"qserver/internal/testdisk"
+	"qserver/internal/testsupport/faultfs"
+	"qserver/internal/testsupport/testdisk"
 	"qserver/storage/ulog"
 )
 

@@ -4,7 +4,7 @@ import (
 	"hash/crc32"
 	"testing"
 
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 	"qserver/storage/ulog"
 )
 

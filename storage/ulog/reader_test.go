@@ -10,7 +10,7 @@ import (
 	"sync"
 	"testing"
 
-	"qserver/internal/faultfs"
+	"qserver/internal/testsupport/faultfs"
 	"qserver/storage/ulog"
 )
 

@@ -17,7 +17,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
-	"qserver/internal/golden"
+	"qserver/internal/testsupport/golden"
 )
 
 func TestMain(m *testing.M) {

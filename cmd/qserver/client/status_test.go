@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/golden"
+	"qserver/internal/testsupport/golden"
 )
 
 func TestStatusOutput(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/golden"
+	"qserver/internal/testsupport/golden"
 )
 
 const referenceHead = "# Server flags\n\n" +

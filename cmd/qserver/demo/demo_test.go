@@ -8,7 +8,7 @@ import (
 	"github.com/bradfitz/gomemcache/memcache"
 
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 func TestOtherSellersPassTheFlood(t *testing.T) {

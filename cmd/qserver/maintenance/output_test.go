@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"testing"
 
-	"qserver/internal/golden"
+	"qserver/internal/testsupport/golden"
 	"qserver/storage"
 	"qserver/storage/offline"
 )

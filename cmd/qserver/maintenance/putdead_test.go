@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"qserver/internal/golden"
+	"qserver/internal/testsupport/golden"
 	"qserver/storage/folder"
 	"qserver/storage/offline"
 	"qserver/storage/queue"

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/internal/golden"
+	"qserver/internal/testsupport/golden"
 	"qserver/storage"
 )
 

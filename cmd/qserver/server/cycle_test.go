@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/server"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 	"qserver/replication"
 )
 

@@ -16,7 +16,7 @@ import (
 	"qserver/cmd/qserver/maintenance"
 	"qserver/cmd/qserver/server"
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/offline"

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 	"qserver/replication"
 )
 

@@ -16,7 +16,7 @@ import (
 	"qserver/access"
 	"qserver/cmd/qserver/server"
 	"qserver/cmd/qserver/servertest"
-	"qserver/internal/harness"
+	"qserver/internal/testsupport/harness"
 )
 
 func TestReloadBeforeReady(t *testing.T) {

@@ -17,7 +17,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 	"qserver/storage/queue"
 	"qserver/storage/settings"

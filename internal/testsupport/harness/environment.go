@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 )
 
 // Environment is a set of interpreters and frameworks that scripts/environments/install provides. A program that runs in

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"testing"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 )
 
 // toolMissing is the exit status of a script that lacks a tool.

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 )
 
 // Timeout bounds every wait. Only a failing test reaches it.

@@ -21,7 +21,7 @@ func TestRepeatCommand(t *testing.T) {
 	if got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
-	if own, ok := debug.ReadBuildInfo(); !ok || own.Path != "qserver/internal/testmode.test" {
+	if own, ok := debug.ReadBuildInfo(); !ok || own.Path != "qserver/internal/testsupport/testmode.test" {
 		t.Errorf("the test binary does not name its package: %v", own)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 )
 
 var applications sync.Map // by directory, the func() error that installs it

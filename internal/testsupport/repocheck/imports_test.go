@@ -32,9 +32,8 @@ var layers = []string{
 	"cmd/qserver scripts/clients",
 }
 
-// testSupport lists the packages that only tests may import.
-var testSupport = []string{"e2e", "internal/faultfs", "internal/golden", "internal/openapi", "internal/testdisk", "internal/testmode",
-	"internal/testshape", "internal/harness", "cmd/qserver/servertest"}
+// testSupport lists the directories whose packages only tests may import.
+var testSupport = []string{"e2e", "internal/testsupport", "cmd/qserver/servertest"}
 
 // owners names the only package that may import a library.
 var owners = []struct {
@@ -47,7 +46,7 @@ var owners = []struct {
 	{"github.com/prometheus", "admin/metrics", false},
 }
 
-var repo = os.DirFS("../..")
+var repo = os.DirFS("../../..")
 
 func TestImports(t *testing.T) {
 	for name, source := range goFiles(t) {
@@ -67,7 +66,7 @@ func TestImportRulesRefuse(t *testing.T) {
 	for file, imported := range map[string]string{
 		"storage/up.go":         "qserver/admin",
 		"admin/sibling.go":      "qserver/replication",
-		"admin/support.go":      "qserver/internal/golden",
+		"admin/support.go":      "qserver/internal/testsupport/golden",
 		"admin/library_test.go": "go.etcd.io/bbolt/errors",
 		"bench/inside.go":       "qserver/storage",
 		"unlisted/a.go":         "qserver/storage",

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"qserver/internal/testmode"
+	"qserver/internal/testsupport/testmode"
 )
 
 // UseMemory makes t.TempDir return folders in memory, if the machine has 1 GiB for them. It is for TestMain.
