@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the table of metrics into docs/monitoring.md")
+var update = flag.Bool("update", false, "write the table of metrics into docs/metrics.md")
 
 func readFile(t *testing.T, path string) string {
 	t.Helper()
@@ -22,9 +22,9 @@ func readFile(t *testing.T, path string) string {
 	return string(text)
 }
 
-// TestTable holds the table of docs/monitoring.md against what a server answers. -update writes it.
+// TestTable holds the table of docs/metrics.md against what a server answers. -update writes it.
 func TestTable(t *testing.T) {
-	const page, begin, end = "docs/monitoring.md", "<!-- metrics -->\n", "<!-- end of metrics -->\n"
+	const page, begin, end = "docs/metrics.md", "<!-- metrics -->\n", "<!-- end of metrics -->\n"
 	families := scrape(t, full(t), ".*")
 	lines := []string{"| metric | labels | type | description |", "| --- | --- | --- | --- |"}
 	for _, name := range slices.Sorted(maps.Keys(families)) {
@@ -93,7 +93,7 @@ func TestAlertsHavePages(t *testing.T) {
 			}
 		}
 	}
-	if sections := strings.Count(page, "\n## "); sections != len(alerts) {
+	if sections := strings.Count(page, "\n## Qserver"); sections != len(alerts) {
 		t.Errorf("docs/alerts.md has %d sections for %d alerts", sections, len(alerts))
 	}
 }

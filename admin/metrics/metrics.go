@@ -2,7 +2,7 @@
 //
 // Whole-server metrics are made from the numbers of Source and Options at each request, so counting costs nothing between two
 // requests. Their tables are in server.go. queues.go has the metrics of single queues, and writes them without the client library:
-// 10,000 queues have 210,000 lines. docs/monitoring.md lists all metrics; a test compares it with the tables.
+// 10,000 queues have 210,000 lines. docs/metrics.md lists all metrics; a test compares it with the tables.
 package metrics
 
 import (

@@ -54,7 +54,8 @@ groups:
           summary: 'Queue {{ $labels.queue }} has {{ $value }} messages, but its workers ack none'
           runbook: docs/alerts.md#qserverstuck
 
-      # The server decides whether a queue is failing: see docs/problems.md. The value is the failure rate, or 0 if the server exports none.
+      # The server decides whether a queue is failing: see docs/alerts.md#failing-queues.
+      # The value is the failure rate, or 0 if the server exports none.
       - alert: QserverFailing
         expr: |
           (qserver_queue_failure_ratio or qserver_queue_failing * 0)

@@ -1,0 +1,64 @@
+package repocheck
+
+import (
+	"strings"
+	"testing"
+)
+
+// releasedLinks are the pages and anchors that any release shows to its users: in help texts, errors, client packages, scripts and monitoring
+// files. Installed copies cannot be corrected, so never remove an entry. If its subject moves, leave a pointer in the old place.
+var releasedLinks = map[string][]string{
+	"clients/php/README.md": nil,
+	"docs/alerts.md": {
+		"failing-queues", "qservercertificateexpiring", "qserverdamaged", "qserverdeadletters", "qserverdiskfull", "qserverdown",
+		"qserverenqueuesrefused", "qserverexpiring", "qserverfailing", "qservergroupsheld", "qservernotwritable", "qservernoworker",
+		"qserveroldmessages", "qserverpaused", "qserverreplicabehind", "qserverreplicadelayed", "qserverreplicagone", "qserverstuck",
+		"qserverunsafeacks",
+	},
+	"docs/celery.md":          nil,
+	"docs/cluster.md":         nil,
+	"docs/install.md":         nil,
+	"docs/kyoto-tycoon.md":    nil,
+	"docs/laravel.md":         nil,
+	"docs/metrics.md":         nil,
+	"docs/monitoring.md":      nil,
+	"docs/operations.md":      nil,
+	"docs/problems.md":        nil,
+	"docs/rails-migration.md": {"recurring-tasks"},
+	"docs/rails.md":           nil,
+	"docs/security.md":        nil,
+	"docs/symfony.md":         nil,
+	"docs/testing.md":         nil,
+	"docs/troubleshooting.md": nil,
+	"docs/upgrading.md":       {"package-names"},
+	"docs/workers.md":         {"groups-and-keys", "sharing-a-server", "when-a-part-of-a-worker-fails", "writing-your-own-loop"},
+}
+
+// releasedHeadings are the headings that a release's messages quote.
+var releasedHeadings = map[string][]string{
+	"docs/cluster.md": {"Changing addresses", "Diverged records"},
+}
+
+func TestReleasedLinksExist(t *testing.T) {
+	for page, names := range releasedLinks {
+		if !exists(repo, page, "") {
+			t.Errorf("a release names %s, which does not exist", page)
+		}
+		for _, anchor := range names {
+			if !exists(repo, page, anchor) {
+				t.Errorf("a release links to %s#%s, which does not exist", page, anchor)
+			}
+		}
+	}
+}
+
+func TestReleasedHeadingsExist(t *testing.T) {
+	for page, titles := range releasedHeadings {
+		text := codeBlock.ReplaceAllString(read(t, page), "")
+		for _, title := range titles {
+			if !strings.Contains(text, "# "+title+"\n") {
+				t.Errorf("a release quotes the heading %q, which %s does not have", title, page)
+			}
+		}
+	}
+}
