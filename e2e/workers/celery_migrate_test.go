@@ -16,7 +16,7 @@ func TestCeleryMovingOver(t *testing.T) {
 	redis := "redis://" + harness.StartRedis(t, harness.FreeAddress(t), t.TempDir()).Addr
 	s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
 	var script string
-	for _, block := range harness.CodeBlocks(t, "../../docs/celery.md") {
+	for _, block := range harness.CodeBlocks(t, "../../docs/framework-migration.md") {
 		if strings.Contains(block.Text, "migrate_tasks") {
 			script = strings.NewReplacer("from shop ", "from tasks ", "OPTIONS = {}", "OPTIONS = "+options, "redis://127.0.0.1:6379", redis).Replace(block.Text)
 		}

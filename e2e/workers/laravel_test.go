@@ -107,7 +107,7 @@ func TestLaravel(t *testing.T) {
 
 // laravelRecipes returns the code with which the manual moves jobs from other drivers.
 func laravelRecipes(t *testing.T) (code string) {
-	for _, block := range harness.CodeBlocks(t, "../../docs/laravel.md") {
+	for _, block := range harness.CodeBlocks(t, "../../docs/framework-migration.md") {
 		if strings.Contains(block.Text, "pushRaw") {
 			code += block.Text
 		}
