@@ -21,7 +21,7 @@ func TestDocumentedBackupRequest(t *testing.T) {
 	passwd.Stdin, passwd.Stderr = strings.NewReader(secret+"\n"), t.Output()
 	must(t, passwd.Run())
 
-	forEach(t, []string{"upgrading.md", "backup.md"}, func(t *testing.T, page string) {
+	forEach(t, []string{"upgrading-older.md", "backup.md"}, func(t *testing.T, page string) {
 		text, err := os.ReadFile(filepath.Join(moduleRoot, "docs", page))
 		must(t, err)
 		request := regexp.MustCompile(`(?m)^curl .*http://127\.0\.0\.1:1978/rpc/synchronize.*`).FindString(string(text))

@@ -93,7 +93,7 @@ func (n names) breaks(recording string) (changes []string) {
 	return changes
 }
 
-// renamedDistribution is the one intended break: that name is taken on PyPI. docs/upgrading.md has the step that it requires.
+// renamedDistribution is the one intended break: that name is taken on PyPI. docs/upgrading-older.md has the step that it requires.
 const renamedDistribution = "pyproject.toml has lost name:qserver"
 
 func TestClientAPIsAreCompatible(t *testing.T) {

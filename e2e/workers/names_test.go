@@ -46,7 +46,7 @@ func TestWheelUpgradeFromTheOldName(t *testing.T) {
 	script := `"$0" -m venv --without-pip --system-site-packages venv
 		pip() { venv/bin/python -m pip "$@"; }
 		pip install old/qserver-*.whl
-		` + documented(t, "docs/upgrading.md", "pip uninstall") + `
+		` + documented(t, "docs/upgrading-older.md", "pip uninstall") + `
 		venv/bin/qserver-worker --help
 		venv/bin/python -c 'import importlib.metadata as m, qserver
 assert qserver.URL.parse("a?prefix=shop.").prefix
