@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// clientMatrix returns the calls in docs/clients.md by the client's name, each with a cell for each operation. A variant, such as
-// "pymemcache pooled", follows its library and lists only the calls that differ.
+// clientMatrix returns the calls in docs/clients.md by the library's name, each with a cell for each operation. It applies the table
+// of the libraries' differences to the table of common calls. An unsupported operation is "—".
 func clientMatrix(t *testing.T) map[string][]string {
 	t.Helper()
 	text, err := os.ReadFile("../../docs/clients.md")
@@ -18,22 +18,32 @@ func clientMatrix(t *testing.T) map[string][]string {
 		t.Fatal(err)
 	}
 	operations := []string{"enqueue", "reserve", "ack", "ack by receipt", "wait", "extend", "nack", "batch"}
-	calls, _, _ := strings.Cut(string(text), "\n## Examples")
+	_, section, _ := strings.Cut(string(text), "\n## Calls\n")
+	section, _, _ = strings.Cut(section, "\n#")
+	common := make([]string, len(operations))
 	rows := make(map[string][]string)
-	var previous string
-	for _, block := range strings.Split(calls, "\n### ")[1:] {
-		name, table, _ := strings.Cut(block, "\n")
-		cells := make([]string, len(operations))
-		if strings.HasPrefix(name, previous+" ") {
-			copy(cells, rows[previous])
+	for line := range strings.Lines(section) {
+		row := strings.Split(strings.Trim(line, "|\n"), "|")
+		for i := range row {
+			row[i] = strings.TrimSpace(row[i])
 		}
-		for line := range strings.Lines(table) {
-			operation, call, _ := strings.Cut(strings.Trim(line, "| \n"), " | ")
-			if i := slices.Index(operations, operation); i >= 0 {
-				cells[i] = call
+		if i := slices.Index(operations, row[0]); i >= 0 && len(row) == 2 {
+			common[i] = row[1]
+		}
+		if len(row) != 5 || row[0] == "library" || row[0] == "---" {
+			continue
+		}
+		name, receipt, wait, batch, notes := row[0], row[1], row[2], row[3], row[4]
+		cells := slices.Clone(common)
+		cells[slices.Index(operations, "batch")] = batch
+		for i, operation := range operations {
+			if strings.Contains(notes, "cannot "+operation) ||
+				operation == "ack by receipt" && (receipt == "" || receipt == "none") ||
+				operation == "wait" && (wait == "" || wait == "none") {
+				cells[i] = "—"
 			}
 		}
-		rows[name], previous = cells, name
+		rows[name] = cells
 	}
 	return rows
 }
