@@ -6,7 +6,7 @@ import (
 	"qserver/storage/settings"
 )
 
-// This file has the rule for a delivery that ends without an ack. docs/concepts.md shows it as a table, and Index.End carries it out.
+// This file has the rule for a delivery that ends without an ack. docs/retries.md shows it as a table, and Index.End carries it out.
 
 // Cause is what ends a delivery without an ack.
 type Cause uint8

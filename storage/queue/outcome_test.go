@@ -8,7 +8,7 @@ import (
 	"qserver/storage/settings"
 )
 
-// The first rows are those of the table in docs/concepts.md.
+// The first rows are those of the table in docs/retries.md.
 func TestDecide(t *testing.T) {
 	const limit, back = "max_deliveries=3 backoff=fixed:60s", "retry_position=back"
 	const second, minute = time.Second, time.Minute
