@@ -31,7 +31,7 @@ var releasedLinks = map[string][]string{
 	"docs/testing.md":         nil,
 	"docs/troubleshooting.md": nil,
 	"docs/upgrading.md":       {"package-names"},
-	"docs/workers.md":         {"groups-and-keys", "sharing-a-server", "when-a-part-of-a-worker-fails", "writing-your-own-loop"},
+	"docs/workers.md":         {"groups-and-keys", "sharing-a-server", "url", "when-a-part-of-a-worker-fails", "writing-your-own-loop"},
 }
 
 // releasedHeadings are the headings that a release's messages quote.
