@@ -6,10 +6,12 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"net"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -19,14 +21,14 @@ import (
 
 var soakScenario = scenario{
 	name:    "soak",
-	title:   "lost jobs and resource leaks under all features and restarts",
+	title:   "lost jobs and resource leaks under all queue features and restarts",
 	servers: "qserver/enqueue",
 	seconds: 1800,
 	turns:   20,
-	about: `Needs Linux. For -seconds, three deployments each get -rate jobs a second, and every other feature in proportion.
-steady: a single server that stays up. restarted: one that restarts -turns times, alternating SIGTERM and kill -9. cluster: three nodes,
-of which one stays up; the others take the lead and restart in the same way. The run fails if a job is lost or corrupt, or if memory,
-descriptors, goroutines or disk usage keep growing after the first third.`,
+	about: `Needs Linux. For -seconds, three deployments each get -rate jobs a second, and the other queue features in proportion.
+steady: a master and a slave that stay up. restarted: a server that restarts -turns times, alternating SIGTERM and kill -9. cluster: three nodes,
+of which one stays up; the others take the lead and restart in the same way. The run fails if a job is lost or corrupt, if a result is wrong,
+or if memory, descriptors, goroutines or disk usage keep growing after the first third.`,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		var rate int
 		positiveVar(fs, &rate, "rate", 15, "jobs per second in each deployment")
@@ -60,6 +62,7 @@ type soakPart struct {
 	name      string
 	members   members
 	restarted members
+	slave     *server            // may be nil
 	samples   map[string][]int64 // by metric
 	outcome   soak.Outcome
 }
@@ -68,22 +71,30 @@ func runSoak(ctx context.Context, e *env, single target, rate int) error {
 	single.keepsPorts = true
 	clustered := single
 	clustered.clustered = true
-	return e.started(ctx, []target{single, single, clustered}, func(s []*server) error {
+	master := single
+	master.flags = slices.Concat(single.flags, []string{"-sid", "1"})
+	flags := []string{"-pprof", "-memory", soak.Memory, "-allow-flush-all"}
+	return e.started(ctx, []target{master, single, clustered}, func(s []*server) error {
+		host, port, _ := net.SplitHostPort(s[0].admin)
+		slave, err := single.start(ctx, e, append(flags, "-sid", "2", "-mhost", host, "-mport", port)...)
+		if err != nil {
+			return err
+		}
 		parts := []*soakPart{
-			{name: "steady", members: s[:1]},
+			{name: "steady", members: s[:1], slave: slave},
 			{name: "restarted", members: s[1:2], restarted: s[1:2]},
 			{name: "cluster", members: append(members{s[2]}, s[2].others...), restarted: s[2].others},
 		}
 		progress := log.New(e.stderr, "soak: ", 0).Printf
-		err := together(parts, func(p *soakPart) error {
+		err = together(parts, func(p *soakPart) error {
 			if err := p.run(ctx, e, rate, progress); err != nil {
 				progress("%s has failed: %v", p.name, err) // the others may run for a long time yet
 				return fmt.Errorf("%s: %w", p.name, err)
 			}
 			return nil
 		})
-		return errors.Join(err, reportSoak(e, single, parts, float64(rate)*e.window.Seconds() >= soak.SteadyJobs))
-	}, "-pprof")
+		return errors.Join(err, slave.stop(), reportSoak(e, single, parts, float64(rate)*e.window.Seconds() >= soak.SteadyJobs))
+	}, flags...)
 }
 
 func (p *soakPart) run(ctx context.Context, e *env, rate int, progress func(string, ...any)) error {
@@ -117,7 +128,7 @@ func (p *soakPart) run(ctx context.Context, e *env, rate int, progress func(stri
 			return err
 		}
 		for ; len(p.restarted) > 0 && restarts < i*e.turns/soakSamples; restarts++ {
-			if err := p.restart(ctx, e, restarts); err != nil {
+			if err := work.Disturb(func() error { return p.restart(ctx, e, restarts) }); err != nil {
 				return fmt.Errorf("restart %d: %w", restarts+1, err)
 			}
 		}
@@ -125,7 +136,29 @@ func (p *soakPart) run(ctx context.Context, e *env, rate int, progress func(stri
 			progress("%v of %v", time.Since(began).Round(time.Second), e.window)
 		}
 	}
+	withBacklog := p.checkSlave(ctx)
 	p.outcome, err = work.Finish(ctx)
+	return errors.Join(err, withBacklog, p.checkSlave(ctx))
+}
+
+// checkSlave waits until the slave has had as many messages as its master in each queue.
+func (p *soakPart) checkSlave(ctx context.Context) error {
+	if p.slave == nil {
+		return nil
+	}
+	page, _, err := getJSON[queuesPage](ctx, p.members[0], "/api/v1/queues")
+	for _, q := range page.Queues {
+		var last string
+		if timeout := eventually(ctx, "the slave has its master's count", func() bool {
+			want, masterErr := p.members[0].queueItems(ctx, q.Name)
+			got, slaveErr := p.slave.queueItems(ctx, q.Name)
+			err := errors.Join(masterErr, slaveErr)
+			last = fmt.Sprintf("%d messages instead of %d in %s, error %v", got, want, q.Name, err)
+			return err == nil && got == want
+		}); timeout != nil {
+			return fmt.Errorf("%w: %s", timeout, last)
+		}
+	}
 	return err
 }
 
@@ -198,9 +231,8 @@ func reportSoak(e *env, t target, parts []*soakPart, judged bool) (err error) {
 	row("lost", func(o soak.Outcome) int { return o.Lost })
 	row("corrupt", func(o soak.Outcome) int { return o.Corrupt })
 	row("run twice", func(o soak.Outcome) int { return o.Repeated })
-	for _, feature := range soak.Features {
-		row(string(feature), func(o soak.Outcome) int { return o.Used[feature] })
-	}
+	row("out of order", func(o soak.Outcome) int { return o.Misordered })
+	row("wrong results", func(o soak.Outcome) int { return o.Wrong })
 
 	resources := e.table("Median in each third of the run", "deployment", "resource", "first", "second", "last", "limit")
 	for _, p := range parts {
@@ -222,9 +254,14 @@ func reportSoak(e *env, t target, parts []*soakPart, judged bool) (err error) {
 				err = errors.Join(err, fmt.Errorf("%s: %s grows from %v to %v", p.name, r.name, value(medians[1]), value(medians[2])))
 			}
 		}
-		if n := p.outcome.Acknowledged; judged && n > 0 && n < soak.SteadyJobs {
+		used := p.outcome.Used
+		if n := used[soak.Priorities] + used[soak.Delays] + used[soak.Duplicates]; judged && n > 0 && n < soak.SteadyJobs {
 			err = errors.Join(err, fmt.Errorf("%s: %d jobs are too few to judge leaks: the machine did not keep up with -rate", p.name, n))
 		}
+	}
+	work = e.table("Features used", columns...)
+	for _, feature := range soak.Features {
+		row(string(feature), func(o soak.Outcome) int { return o.Used[feature] })
 	}
 	if !judged {
 		e.note("the limits do not apply: with fewer than %v jobs, the servers are still warming up", count(soak.SteadyJobs))

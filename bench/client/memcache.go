@@ -199,3 +199,22 @@ func (c *Memcache) Count() (int64, error) {
 	}
 	return sum, nil
 }
+
+// Exchange sends text or meta commands, and returns the lines of their responses joined by spaces. A SERVER_ERROR is an error.
+func (c *Memcache) Exchange(request string) (string, error) {
+	c.text(request).text("\r\n")
+	if err := c.FlushMeta(); err != nil {
+		return "", err
+	}
+	var lines []string
+	for {
+		line, err := c.line()
+		if bytes.HasPrefix(line, []byte("SERVER_ERROR")) {
+			err = replyError(request, line)
+		}
+		if err != nil || string(line) == "MN" {
+			return strings.Join(lines, " "), err
+		}
+		lines = append(lines, string(line))
+	}
+}

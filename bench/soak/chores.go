@@ -151,6 +151,9 @@ func (w *Workload) http(ctx context.Context, method, path, body string, v any) e
 		return err
 	}
 	req.Header.Set("Content-Type", "application/json")
+	if strings.HasSuffix(body, "\n") {
+		req.Header.Set("Content-Type", "application/x-ndjson")
+	}
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return err

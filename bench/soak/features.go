@@ -21,8 +21,20 @@ const (
 	Backups       Feature = "verified backups"
 	Reconnects    Feature = "reconnects"
 	Disconnects   Feature = "disconnects with a job"
+
+	groupJobs   Feature = "deliveries under a group limit"
+	orderedJobs Feature = "deliveries in ordered groups"
+	keyChanges  Feature = "commands on job keys"
+	bulkJobs    Feature = "backlog jobs enqueued as NDJSON"
 )
 
 // Features lists them for reports.
-var Features = []Feature{Priorities, Delays, Duplicates, LargeMessages, TTLs, Leases, ExpiredLeases, Failures, Redrives, Recurring,
-	Settings, HTTPJobs, Reads, Backups, Reconnects, Disconnects}
+var Features = append([]Feature{Priorities, Delays, Duplicates, LargeMessages, TTLs, Leases, ExpiredLeases, Failures, Redrives, Recurring,
+	Settings, HTTPJobs, Reads, Backups, Reconnects, Disconnects, groupJobs, orderedJobs, keyChanges, bulkJobs}, scriptFeatures()...)
+
+func scriptFeatures() (all []Feature) {
+	for _, s := range scripts {
+		all = append(all, s.feature)
+	}
+	return all
+}

@@ -45,7 +45,7 @@ func TestVerdict(t *testing.T) {
 		{counts: tally.Counts{Corrupt: 1}, restarts: true, want: "1 corrupt"},
 		{unused: Backups, want: "no verified backups"},
 	} {
-		o := Outcome{tt.counts, make(map[Feature]int)}
+		o := Outcome{Counts: tt.counts, Used: make(map[Feature]int)}
 		for _, feature := range Features {
 			o.Used[feature] = 1
 		}

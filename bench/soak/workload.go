@@ -1,4 +1,4 @@
-// Package soak has a workload that uses every feature of qserver at a fixed rate, and a test for resources that keep growing.
+// Package soak has a workload that uses qserver's queue features at a fixed rate, and a test for resources that keep growing.
 package soak
 
 import (
@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"qserver/bench/client"
@@ -18,6 +19,7 @@ const (
 	lease         = 20 * time.Second
 	maxDeliveries = 3
 	jobsPerConn   = 25 // a worker then reconnects
+	wrongShown    = 10 // wrong results that are reported in full
 )
 
 // ErrCorrupt marks an error of Options.Backup that no restart excuses.
@@ -37,6 +39,9 @@ type Workload struct {
 	Options
 	tally tally.Tally
 
+	disturbances atomic.Int64 // odd during Disturb
+	misordered   int          // written only by runGroups
+
 	stopProducing, stopWorking context.CancelFunc
 	producers, workers         sync.WaitGroup
 
@@ -44,6 +49,7 @@ type Workload struct {
 	used     map[Feature]int
 	failures map[int]int // by job
 	err      error       // of the first request that must not have failed
+	wrong    []error
 }
 
 // Start configures the queues and starts the work.
@@ -52,6 +58,8 @@ func Start(ctx context.Context, o Options) (*Workload, error) {
 	settings := fmt.Sprintf(`{"max_deliveries": %d, "backoff": "fixed:200ms", "dedup_window": "1m"}`, maxDeliveries)
 	err := errors.Join(
 		w.http(ctx, "PATCH", jobsAPI+"/settings", settings, nil),
+		w.http(ctx, "PATCH", "/api/v1/patterns/script-limited-items*/settings", `{"max_items": 2}`, nil),
+		w.http(ctx, "PATCH", "/api/v1/patterns/script-limited-rate*/settings", `{"rate": 0.5}`, nil),
 		w.http(ctx, "PUT", "/api/v1/cron/tick", `{"queue": "ticks", "line": "every 1s", "body": "tick"}`, nil))
 	if err != nil {
 		return nil, err
@@ -61,6 +69,15 @@ func Start(ctx context.Context, o Options) (*Workload, error) {
 	producing, w.stopProducing = context.WithCancel(ctx)
 	w.producers.Go(func() { w.produce(ctx, producing) })
 	w.producers.Go(func() { w.operate(ctx, producing) })
+	w.producers.Go(func() { w.runScripts(ctx, producing) })
+	w.producers.Go(func() { w.keepBacklog(ctx, producing) })
+	for _, round := range []func(context.Context, *client.Roaming, int){w.runGroups, w.runKey} {
+		w.producers.Go(func() {
+			c := &client.Roaming{Addresses: w.Addresses}
+			defer c.Disconnect()
+			w.every(producing, jobsPerChore, func(i int) { round(ctx, c, i) })
+		})
+	}
 	w.producers.Go(func() {
 		w.every(producing, jobsPerBackup, func(int) { w.record(ctx, Backups, 1, w.Backup(ctx)) })
 	})
@@ -89,20 +106,15 @@ func (w *Workload) record(ctx context.Context, feature Feature, n int, err error
 	defer w.mu.Unlock()
 	if err == nil {
 		w.used[feature] += n
+	} else if errors.Is(err, errWrong) {
+		w.wrong = append(w.wrong, fmt.Errorf("%s: %w", feature, err))
 	} else if (!w.Restarts || errors.Is(err, ErrCorrupt)) && w.err == nil && ctx.Err() == nil {
 		w.err = fmt.Errorf("%s: %w", feature, err)
 	}
 }
 
-// try sends requests that use a feature once.
-func (w *Workload) try(ctx context.Context, c *client.Roaming, feature Feature, request func() error) {
-	err := errors.New("cannot connect")
-	c.Try(ctx, func() error {
-		err = request()
-		return err
-	})
-	w.record(ctx, feature, 1, err)
-}
+// pace separates the steps of a round, so that restarts fall between them.
+func (w *Workload) pace() { time.Sleep(jobsPerChore * time.Second / time.Duration(w.Rate)) }
 
 func (w *Workload) produce(ctx, producing context.Context) {
 	c := &client.Roaming{Addresses: w.Addresses}
@@ -181,7 +193,9 @@ func (w *Workload) Stop() {
 // Outcome is what became of the jobs, and how often each feature was used.
 type Outcome struct {
 	tally.Counts
-	Used map[Feature]int
+	Used       map[Feature]int
+	Misordered int // deliveries in ordered groups
+	Wrong      int // failed checks, including those of the order
 }
 
 // Finish stops the producers, and waits until all jobs are done and all TTLs have expired. The outcome is valid even with an error.
@@ -190,8 +204,8 @@ func (w *Workload) Finish(ctx context.Context) (Outcome, error) {
 	w.producers.Wait()
 	err := w.awaitEmpty(ctx)
 	w.Stop()
-	o := Outcome{w.tally.Counts(time.Now()), w.used}
-	return o, errors.Join(err, w.err, o.verdict(w.Restarts))
+	o := Outcome{w.tally.Counts(time.Now()), w.used, w.misordered, len(w.wrong)}
+	return o, errors.Join(err, w.err, errors.Join(w.wrong[:min(o.Wrong, wrongShown)]...), o.verdict(w.Restarts))
 }
 
 func (w *Workload) awaitEmpty(ctx context.Context) error {

@@ -1,0 +1,62 @@
+package soak
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+
+	"qserver/bench/client"
+)
+
+// Memory is a value for the servers' -memory that holds half of the standing backlog.
+const Memory = "8MiB"
+
+const (
+	backlog     = "backlog"
+	backlogJobs = 2100
+	bodyCopies  = 40 // of a Tally's body in a job: 8,000 bytes
+)
+
+// keepBacklog takes jobs from a standing backlog and refills it in bulk. Every job has a key, and every second one a group.
+func (w *Workload) keepBacklog(ctx, producing context.Context) {
+	c := &client.Roaming{Addresses: w.Addresses}
+	defer c.Disconnect()
+	missing := backlogJobs
+	w.every(producing, 4, func(int) {
+		if missing >= 10 {
+			missing -= w.refill(ctx, min(missing, 100))
+		} else if w.consume(ctx, c, backlog, w.finishCopies) {
+			missing++
+		}
+	})
+	w.drain(ctx, c, backlog, w.finishCopies)
+}
+
+// refill returns the number of acknowledged jobs.
+func (w *Workload) refill(ctx context.Context, count int) int {
+	var lines []byte
+	var numbers []int
+	for i := range count {
+		n, body := w.tally.Next()
+		group := []string{"", fmt.Sprintf(`, "group": "%d"`, n/10)}[i%2]
+		lines = fmt.Appendf(lines, `{"body": "%s", "key": "%d"%s}`+"\n", bytes.Repeat(body, bodyCopies), n, group)
+		numbers = append(numbers, n)
+	}
+	err := w.http(ctx, "POST", "/api/v1/queues/"+backlog+"/messages", string(lines), nil)
+	w.record(ctx, bulkJobs, count, err)
+	if err != nil {
+		return 0
+	}
+	for _, n := range numbers {
+		w.tally.Acknowledge(n)
+	}
+	return count
+}
+
+func (w *Workload) finishCopies(body []byte) {
+	first := body[:len(body)/bodyCopies]
+	if !bytes.Equal(body, bytes.Repeat(first, bodyCopies)) {
+		first = nil // counts as corrupt
+	}
+	w.tally.Finish(first)
+}

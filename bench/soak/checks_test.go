@@ -1,0 +1,99 @@
+package soak
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestScriptIsJudgedUnlessInterrupted(t *testing.T) {
+	const empty = "ME q " + noMessages
+	for name, tt := range map[string]struct {
+		responses          []string // then the connection closes
+		restart, ok, wrong bool
+	}{
+		"right":    {responses: []string{"STORED", "7", "7", empty, "STORED"}, ok: true},
+		"mismatch": {responses: []string{"STORED", "7", "77", "STORED"}, wrong: true},
+		"leftover": {responses: []string{"STORED", "7", "7", "ME q ready=1", "STORED"}, wrong: true},
+		"election": {responses: []string{"STORED", "END"}},
+		"restart":  {responses: []string{"STORED", "END", "STORED"}, restart: true},
+	} {
+		var w Workload
+		err := w.judge(func(string) (got string, err error) {
+			if tt.restart {
+				w.Disturb(func() error { return nil })
+			}
+			if len(tt.responses) == 0 {
+				return "", io.EOF
+			}
+			got, tt.responses = tt.responses[0], tt.responses[1:]
+			return got, nil
+		}, []step{{"a", `(\d)`}, {"b", "$R"}}, "q", 0)
+		if (err == nil) != tt.ok || errors.Is(err, errWrong) != tt.wrong {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}
+
+func TestGroupLimit(t *testing.T) {
+	r := groupRound{groups: map[int]int{1: 0, 2: 2, 3: 2, 4: 2}}
+	held := []heldJob{{n: 0}, {n: 1}, {n: 2}, {n: 3}, {n: 4}}
+	if err := errors.Join(r.checkLimits(held[:4], 0), r.checkLimits(held, lease)); err != nil {
+		t.Error(err)
+	}
+	if err := r.checkLimits(held, 0); !errors.Is(err, errWrong) {
+		t.Errorf("three jobs under a limit of two: got %v", err)
+	}
+}
+
+func TestWrongOrderFailsDespiteRestarts(t *testing.T) {
+	w := Workload{Options: Options{Restarts: true}, used: make(map[Feature]int)}
+	var r groupRound
+	for range 2 {
+		n, _ := w.tally.Next()
+		w.tally.Acknowledge(n)
+		r.order.Assign(n, 0)
+	}
+	r.order.Deliver(1)
+	r.add("an event")
+	w.checkOrder(t.Context(), &r)
+	if w.misordered != 1 || len(w.wrong) != 1 || !strings.Contains(w.wrong[0].Error(), "an event") {
+		t.Errorf("got %d, %v", w.misordered, w.wrong)
+	}
+}
+
+func TestJobKey(t *testing.T) {
+	var k jobKey
+	for i, tt := range []struct{ got, want error }{
+		{k.change("replace", 1, "STORED", nil), errWrong},
+		{k.change("add", 1, "STORED", nil), nil},
+		{k.change("add", 2, "STORED", nil), errWrong},
+		{k.change("delete", 2, "NOT_FOUND", nil), errWrong},
+		{k.check(nil), errWrong},
+		{k.change("delete", 2, "DELETED", nil), nil},
+		{k.check([]int{1}), errWrong},
+		{k.change("set", 3, "STORED", nil), nil},
+		{k.change("set", 4, "", io.EOF), io.EOF},
+		{k.check([]int{3, 4}), nil},
+		{k.check(nil), errWrong},
+	} {
+		if !errors.Is(tt.got, tt.want) {
+			t.Errorf("step %d: got %v, want %v", i, tt.got, tt.want)
+		}
+	}
+}
+
+func TestCorruptBacklogJob(t *testing.T) {
+	var w Workload
+	_, body := w.tally.Next()
+	body = bytes.Repeat(body, bodyCopies)
+	w.finishCopies(body)
+	body[len(body)-1]++
+	w.finishCopies(body)
+	if c := w.tally.Counts(time.Time{}); c.Corrupt != 1 {
+		t.Errorf("got %+v", c)
+	}
+}

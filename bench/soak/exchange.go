@@ -1,0 +1,123 @@
+package soak
+
+import (
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"regexp"
+	"strings"
+	"time"
+
+	"qserver/bench/client"
+)
+
+// Disturb calls restart, which may stop servers and transfer the leadership. A script that overlaps it is not judged, because
+// the gets of a draining server miss.
+func (w *Workload) Disturb(restart func() error) error {
+	w.disturbances.Add(1)
+	defer w.disturbances.Add(1)
+	return restart()
+}
+
+func (w *Workload) runScripts(ctx, producing context.Context) {
+	c := &client.Roaming{Addresses: w.Addresses}
+	abandoned := make(map[string]int) // an interrupted script leaves its queue in an unknown state
+	w.every(producing, jobsPerChore, func(i int) {
+		defer c.Disconnect()
+		s := scripts[i%len(scripts)]
+		queue := fmt.Sprint("script-", s.queue, abandoned[s.queue])
+		send := func(request string) (string, error) { return w.send(ctx, c, request) }
+		if !w.try(ctx, c, s.feature, func() error { return w.judge(send, s.steps, queue, i) }) {
+			abandoned[s.queue]++
+		}
+	})
+}
+
+// judge plays a script between two enqueues on one connection. Their success rules out an election, which closes connections,
+// and makes the script's acks durable.
+func (w *Workload) judge(send func(string) (string, error), steps []step, queue string, n int) error {
+	const enqueue = "set " + expiring + " 0 2 1|x"
+	before := w.disturbances.Load()
+	if _, err := send(enqueue); err != nil {
+		return err
+	}
+	result := play(send, append(steps, queueEmpty), queue, n)
+	if result != nil && !errors.Is(result, errWrong) {
+		return result
+	}
+	if _, err := send(enqueue); err != nil {
+		return err
+	}
+	if result != nil && (before%2 == 1 || before != w.disturbances.Load()) {
+		return errors.New("interrupted by a restart")
+	}
+	return result
+}
+
+func play(send func(string) (string, error), steps []step, queue string, n int) error {
+	var submatch string
+	var history trace
+	for _, s := range steps {
+		expand := strings.NewReplacer("$Q", queue, "$N", fmt.Sprintf("%09d", n), "$R", submatch).Replace
+		request, want := expand(s.request), regexp.MustCompile("^"+expand(s.want)+"$")
+		got, err := send(request)
+		for limit := time.Now().Add(patience); err == nil && strings.HasPrefix(request, "GET") && !want.MatchString(got) && time.Now().Before(limit); {
+			time.Sleep(pollEvery)
+			got, err = send(request)
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", request, err)
+		}
+		history.add("%s: %s", request, got)
+		match := want.FindStringSubmatch(got)
+		if match == nil {
+			return history.wrong("the last response does not match %s", want)
+		}
+		if len(match) > 1 {
+			submatch = match[1]
+		}
+	}
+	return nil
+}
+
+// send selects the protocol by the request's first word.
+func (w *Workload) send(ctx context.Context, c *client.Roaming, request string) (string, error) {
+	switch words := append(strings.Fields(request), ""); words[0] {
+	case "GET", "POST":
+		var response json.RawMessage
+		err := w.http(ctx, words[0], "/api/v1/"+words[1], words[2], &response)
+		return string(response), err
+	case "BINARY":
+		return sendBinary(c.Addresses[c.Next%len(c.Addresses)], words[1], words[2], words[3])
+	}
+	return c.Memcache().Exchange(strings.ReplaceAll(request, "|", "\r\n"))
+}
+
+func sendBinary(address, command, key, body string) (string, error) {
+	conn, err := net.Dial("tcp", address)
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	conn.SetDeadline(time.Now().Add(patience))
+	op := map[string]struct{ code, extras byte }{"get": {0, 0}, "set": {1, 8}, "delete": {4, 0}}[command]
+	payload := append(make([]byte, op.extras), key+body...)
+	header := []byte{0x80, op.code, 3: byte(len(key)), 4: op.extras, 11: byte(len(payload)), 23: 0}
+	if _, err := conn.Write(append(header, payload...)); err != nil {
+		return "", err
+	}
+	if _, err := io.ReadFull(conn, header); err != nil {
+		return "", err
+	}
+	payload = make([]byte, binary.BigEndian.Uint32(header[8:]))
+	_, err = io.ReadFull(conn, payload)
+	extras, status := header[4], header[7]
+	if status >= 0x82 {
+		err = fmt.Errorf("server error %#x: %s", status, payload)
+	}
+	return fmt.Sprintf("status %d cas %d %q", status, binary.BigEndian.Uint64(header[16:]), payload[extras:]), err
+}

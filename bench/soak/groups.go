@@ -1,0 +1,114 @@
+package soak
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"qserver/bench/client"
+	"qserver/bench/tally"
+)
+
+const (
+	grouped      = "grouped"
+	jobsPerRound = 16
+)
+
+// groupKinds are the groups of a round. failure is the option with which every third job fails once.
+var groupKinds = []struct {
+	option, failure string
+	limit           int
+}{{"ordered", "delay=200ms", 1}, {"ordered", "position=back", 1}, {"2", "bury", 2}}
+
+// A groupRound enqueues keyed jobs into new groups and runs them, through any restarts.
+type groupRound struct {
+	trace
+	order  tally.Order
+	groups map[int]int // index into groupKinds, by job
+}
+
+type heldJob struct {
+	n       int
+	receipt int64
+	body    string
+}
+
+func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) {
+	r := groupRound{groups: make(map[int]int)}
+	send := func(request string) bool {
+		got, err := w.ask(ctx, c, groupJobs, request)
+		r.add("%.90s: %s, error %v", request, got, err)
+		return err == nil
+	}
+	pending, failing := make(map[int]bool), make(map[int]bool)
+	for i := range jobsPerRound {
+		n, body := w.tally.Next()
+		g := min(i%4, 2)
+		r.groups[n], failing[n] = g, i%3 == 0
+		if groupKinds[g].option == "ordered" {
+			r.order.Assign(n, g)
+		}
+		if send(fmt.Sprintf("set %s/group=%d-%d/group_limit=%s/key=%d 0 0 %d|%s", grouped, round, g, groupKinds[g].option, n, len(body), body)) {
+			w.tally.Acknowledge(n)
+			pending[n] = true
+		}
+	}
+	for progress, connection := time.Now(), c.Next; len(pending) > 0 && ctx.Err() == nil; {
+		began := time.Now()
+		var held []heldJob
+		for job := w.lease(ctx, c, grouped); job.Body != nil; job = w.lease(ctx, c, grouped) {
+			if c.Next != connection && len(w.Addresses) > 1 { // only a failover may undo acks
+				r.order.Restart()
+			}
+			connection = c.Next
+			if n, intact := w.tally.Identify(job.Body); intact {
+				r.add("connection %d leased job %d with receipt %d", connection, n, job.Receipt)
+				r.order.Deliver(n)
+				held, progress = append(held, heldJob{n, job.Receipt, string(job.Body)}), time.Now()
+			}
+		}
+		w.record(ctx, groupJobs, len(held), r.checkLimits(held, time.Since(began)))
+		if began.Sub(progress) > patience {
+			w.record(ctx, groupJobs, 0, r.wrong("jobs are not delivered: %v", pending))
+			break
+		}
+		w.pace()
+		for _, job := range held {
+			if failing[job.n] {
+				for failing[job.n] && ctx.Err() == nil && time.Since(began) < lease {
+					failing[job.n] = !send(fmt.Sprintf("set %s/fail/id=%d/%s 0 0 1|e", grouped, job.receipt, groupKinds[r.groups[job.n]].failure))
+				}
+				continue
+			}
+			w.tally.Finish([]byte(job.body))
+			delete(pending, job.n)
+			c.Ack(ctx, []byte(grouped), job.receipt)
+			r.add("connection %d acked job %d", c.Next, job.n)
+		}
+		if len(held) == 0 {
+			send("incr " + grouped + "/kick 100")
+		}
+	}
+	w.checkOrder(ctx, &r)
+}
+
+// checkLimits checks jobs that one connection has leased within the given time.
+func (r *groupRound) checkLimits(held []heldJob, within time.Duration) error {
+	running := make(map[int]int)
+	for _, job := range held {
+		if g, ok := r.groups[job.n]; ok && within < lease {
+			if running[g]++; running[g] > groupKinds[g].limit {
+				return r.wrong("job %d exceeds the limit of its group", job.n)
+			}
+		}
+	}
+	return nil
+}
+
+func (w *Workload) checkOrder(ctx context.Context, r *groupRound) {
+	checked, wrong := r.order.Check(&w.tally)
+	w.record(ctx, orderedJobs, checked, nil)
+	if w.misordered += wrong; wrong > 0 {
+		w.record(ctx, orderedJobs, 0, r.wrong("%d deliveries are out of order", wrong))
+	}
+}

@@ -1,0 +1,81 @@
+package soak
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+
+	"qserver/bench/client"
+	"qserver/bench/tally"
+)
+
+const (
+	keyed   = "keyed"
+	keyBody = "round %d version %d"
+)
+
+// runKey changes a new job key at random, and then checks which versions are delivered.
+func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
+	var k jobKey
+	for version := 1; version <= 8; version++ {
+		command := []string{"set", "add", "replace", "delete"}[rand.N(4)]
+		request := fmt.Sprintf("%s %s/key=%d", command, keyed, round)
+		if body := fmt.Sprintf(keyBody, round, version); command != "delete" {
+			request += fmt.Sprintf("/group=%d-%d 0 0 %d|%s", round, rand.N(2), len(body), body) // the same group replaces in place
+		}
+		got, err := w.ask(ctx, c, keyChanges, request)
+		k.add("%s: %s, error %v", request, got, err)
+		w.record(ctx, keyChanges, 1, k.change(command, version, got, err))
+		if err != nil {
+			break // the key may have two jobs now, of which a set would replace only one
+		}
+		w.pace()
+	}
+	var versions []int
+	w.drain(ctx, c, keyed, func(body []byte) {
+		var from, version int
+		if _, err := fmt.Sscanf(string(body), keyBody, &from, &version); err != nil {
+			w.tally.Identify(nil) // counts it as corrupt
+		} else if !w.Restarts || from == round && !slices.Contains(versions, version) { // a restart may repeat a delivery
+			versions = append(versions, version)
+		}
+	})
+	w.record(ctx, keyChanges, 0, k.check(versions))
+}
+
+type jobKey struct {
+	trace
+	versions tally.Key
+}
+
+// change records a command and checks its response. After an error, the outcome is unknown.
+func (k *jobKey) change(command string, version int, got string, err error) error {
+	free := k.versions.Allows(nil)
+	want, changes := "STORED", true
+	switch {
+	case command == "delete" && free:
+		want, changes = "NOT_FOUND", false
+	case command == "delete":
+		want, version = "DELETED", tally.Canceled
+	case command == "add" && !free, command == "replace" && free:
+		want, changes = "NOT_STORED", false
+	}
+	if err == nil && got != want {
+		return k.wrong("the last response is not %s", want)
+	}
+	if changes {
+		k.versions.Send(version)
+		if err == nil {
+			k.versions.Confirm()
+		}
+	}
+	return err
+}
+
+func (k *jobKey) check(delivered []int) error {
+	if !k.versions.Allows(delivered) {
+		return k.wrong("the versions %v were delivered", delivered)
+	}
+	return nil
+}

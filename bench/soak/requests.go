@@ -1,0 +1,81 @@
+package soak
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"qserver/bench/client"
+)
+
+const (
+	patience   = lease + 2*time.Minute // without progress
+	pollEvery  = 50 * time.Millisecond
+	noMessages = "ready=0 reserved=0 delayed=0 dead=0"
+)
+
+// attempt connects if necessary, and sends requests without counting a use of the feature.
+func (w *Workload) attempt(ctx context.Context, c *client.Roaming, feature Feature, request func() error) error {
+	err := errors.New("cannot connect")
+	c.Try(ctx, func() error {
+		err = request()
+		return err
+	})
+	w.record(ctx, feature, 0, err)
+	return err
+}
+
+// try sends requests that use a feature once, and reports whether they succeeded.
+func (w *Workload) try(ctx context.Context, c *client.Roaming, feature Feature, request func() error) bool {
+	if w.attempt(ctx, c, feature, request) != nil {
+		return false
+	}
+	w.record(ctx, feature, 1, nil)
+	return true
+}
+
+func (w *Workload) ask(ctx context.Context, c *client.Roaming, feature Feature, request string) (got string, err error) {
+	err = w.attempt(ctx, c, feature, func() error {
+		got, err = w.send(ctx, c, request)
+		return err
+	})
+	return got, err
+}
+
+// lease returns a job without a body after a miss or an error.
+func (w *Workload) lease(ctx context.Context, c *client.Roaming, queue string) (job client.Leased) {
+	w.attempt(ctx, c, Leases, func() (err error) {
+		job, err = c.Memcache().Lease([]byte(queue), 0, lease)
+		return err
+	})
+	return job
+}
+
+// consume runs and acks a job, if it gets one.
+func (w *Workload) consume(ctx context.Context, c *client.Roaming, queue string, run func(body []byte)) bool {
+	job := w.lease(ctx, c, queue)
+	if job.Body != nil {
+		run(job.Body)
+		c.Ack(ctx, []byte(queue), job.Receipt)
+	}
+	return job.Body != nil
+}
+
+// drain consumes jobs until the leader counts none.
+func (w *Workload) drain(ctx context.Context, c *client.Roaming, queue string, run func(body []byte)) {
+	for progress := time.Now(); ctx.Err() == nil; time.Sleep(pollEvery) {
+		for w.consume(ctx, c, queue, run) {
+			progress = time.Now()
+		}
+		got, err := w.ask(ctx, c, Leases, "me "+queue)
+		if err == nil && (got == "EN" || strings.Contains(got, noMessages)) {
+			return
+		}
+		if time.Since(progress) > patience {
+			w.record(ctx, Leases, 0, fmt.Errorf("%w: the queue %s does not drain: %s, error %v", errWrong, queue, got, err))
+			return
+		}
+	}
+}
