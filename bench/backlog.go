@@ -125,7 +125,7 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	}
 	err = inOrder(
 		func() error { return w.fillAndCrash(ctx, l, "filled", b.n, b.n, fill) },
-		w.step("checkpoint, settled", 0, func() (err error) { full, err = w.checkpoint(ctx, b.settle); return err }),
+		w.step("after a checkpoint", 0, func() (err error) { full, err = w.checkpoint(ctx, b.settle); return err }),
 		func() error { return w.restart(ctx, l, false) },
 		func() error { return l.checkCount(ctx, b.n) },
 		func() error {
@@ -138,11 +138,11 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 			}
 			return err
 		},
-		w.step("got at the head", 0, func() error { return b.heads(ctx, e, l, heads) }),
+		w.step("read from the head", 0, func() error { return b.heads(ctx, e, l, heads) }),
 		func() error { // the number of messages left is known only now
 			return w.phase("drained", b.n-l.seen.received(), func() error { return together(workers, (*session).drain) })
 		},
-		w.step("folder settled", 0, func() error { _, err := w.settle(ctx, shrunk, b.settle); return err }),
+		w.step("space reclaimed", 0, func() error { _, err := w.settle(ctx, shrunk, b.settle); return err }),
 		func() error {
 			if !b.hold {
 				return nil

@@ -65,7 +65,7 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 	if err != nil {
 		return err
 	}
-	t := e.table(fmt.Sprintf("%s messages of %d bytes, operations a second", count(n*e.turns), len(blogBody)),
+	t := e.table(fmt.Sprintf("%s messages of %d bytes, operations per second", count(n*e.turns), len(blogBody)),
 		"server", "set", "set, of the blog's", "get+delete", "get+delete, of the blog's")
 	t.row("Kyoto Tycoon, as published", blogSet, nil, blogTake, nil)
 	for i, c := range all {

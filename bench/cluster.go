@@ -88,7 +88,7 @@ func (r *clusterRun) idle(ctx context.Context) error {
 		if s == leader {
 			role = "the leader"
 		}
-		r.figures.row("CPU time of "+role+" that idles, of a core", share(float64(after-before[i])/float64(r.window)), "under 1 %")
+		r.figures.row("CPU time of "+role+" when idle, share of a core", share(float64(after-before[i])/float64(r.window)), "under 1 %")
 	}
 	return nil
 }
@@ -112,13 +112,13 @@ func (r *clusterRun) handover(ctx context.Context) error {
 			return nil
 		})
 	})
-	r.times(gaps, "hand-over: time without answers", "", "under 0.3 s")
+	r.times(gaps, "leadership transfer: time without responses", "", "under 0.3 s")
 	return err
 }
 
 func (r *clusterRun) failover(ctx context.Context) error {
 	times, err := r.failovers(ctx, killAtOnce)
-	r.times(times, "kill -9 of the leader to the next answered enqueue", "under 0.8 s", "at most 1.2 s")
+	r.times(times, "kill -9 of the leader to the next acknowledged enqueue", "under 0.8 s", "at most 1.2 s")
 	return err
 }
 
@@ -166,7 +166,7 @@ func (r *clusterRun) failovers(ctx context.Context, around func(ctx context.Cont
 func (r *clusterRun) times(l *latencies, what string, median, most any) {
 	if n := l.count(); n > 0 {
 		r.figures.row(fmt.Sprintf("%s, median of %v", what, count(n)), span(l.at(50)), median)
-		r.figures.row("the same, most", span(l.at(100)), most)
+		r.figures.row("the same, maximum", span(l.at(100)), most)
 	}
 }
 
@@ -251,7 +251,7 @@ func (r *clusterRun) catchUp(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.figures.row(fmt.Sprintf("a follower that %v messages are missing on: from its start until it has them", count(r.n)), span(took), "under 10 s")
+	r.figures.row(fmt.Sprintf("catch-up of a follower that lacks %v messages", count(r.n)), span(took), "under 10 s")
 	r.figures.row("p99 of an enqueue before", span(before.at(99)), nil)
 	r.figures.row("the same while the follower catches up", fmt.Sprintf("%v, %.2f x", span(meanwhile.at(99)), float64(meanwhile.at(99))/float64(before.at(99))), "1.5 x")
 	// The follower leads now, and counts what it has.

@@ -85,7 +85,7 @@ func TestCluster(t *testing.T) {
 		want []string
 	}{
 		{[]string{"cluster", "-turns", "2", "-n", "2000", "-seconds", "0.2"},
-			[]string{"CPU time of the leader", "hand-over: time without answers, median of 6", "next answered enqueue, median of 4", "a follower that 2,000 messages are missing on"}},
+			[]string{"CPU time of the leader", "leadership transfer: time without responses, median of 6", "next acknowledged enqueue, median of 4", "catch-up of a follower that lacks 2,000 messages"}},
 		{[]string{"cluster", "-parts", "retrying", "-retries", "ordered", "-turns", "1", "-jobs", "300", "-backoff-ms", "100", "-seconds", "0.1"},
 			[]string{"with 300 jobs retrying", "median to idle"}},
 		{[]string{"scale", "-servers", "3xqserver/enqueue,3xjetstream/default", "-shared", "-connections", "3", "-turns", "1", "-ops", "set,take"},

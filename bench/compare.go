@@ -18,7 +18,7 @@ var pairs = []pair{
 	{"qserver/never", "memcached", map[string]string{"set 1": "1.6", "set 8": "0.85", "set 64": "0.85",
 		"get+delete 1": "1.6", "get+delete 8": "0.95", "get+delete 64": "0.95", "noreply set": "none: memcached overwrites one key"}},
 	{"qserver/enqueue", "memcached", map[string]string{"set 64": "0.6", "get+delete 64": "0.9"}},
-	{"qserver/enqueue", "redis/always", map[string]string{"set 1": "1.1", "set 8": "1.3", "set 64": "1.3", "fill 4": "1.4", "drain 4": "2.5", "through 32": "1.6"}},
+	{"qserver/enqueue", "redis/always", map[string]string{"set 1": "1.1", "set 8": "1.3", "set 64": "1.3", "fill 4": "1.4", "drain 4": "2.5", "jobs 32": "1.6"}},
 	{"qserver/never", "memcached/each", map[string]string{"noreply set": "1"}},
 	{"qserver/interval=50ms", "beanstalkd/50ms", map[string]string{"": "above 1"}},
 	{"qserver/interval=1s", "redis/everysec", map[string]string{"": "above 1"}},
@@ -49,6 +49,8 @@ type comparison struct {
 	cells         map[string]ratio // of this build to the one before
 }
 
+var rateColumns = []string{"operation", "bytes", "connections", "server", "a second"}
+
 // compare makes the two tables. All are compared with -against, if that was given; else ours with the peers that promise
 // the same, with the build before, and with every -target.
 func (e *env) compare(all []target, what string) *comparison {
@@ -72,9 +74,9 @@ func (e *env) compare(all []target, what string) *comparison {
 			}
 		}
 	}
-	c.rates = e.table(what+": operations a second", "operation", "bytes", "connections", "server", "a second")
+	c.rates = e.table(what+": operations per second", rateColumns...)
 	if len(c.pairs) > 0 {
-		c.ratios = e.table(what+": ratios, turn by turn", "operation", "bytes", "connections", "server", "against", "ratio", "aim")
+		c.ratios = e.table(what+": ratios by round", "operation", "bytes", "connections", "server", "against", "ratio", "aim")
 	}
 	return c
 }

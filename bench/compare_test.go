@@ -99,7 +99,7 @@ func TestParseServer(t *testing.T) {
 	}
 }
 
-// TestREADME checks that each published section can be regenerated, and that each scenario has one, or a conclusion with its command.
+// TestREADME checks that each published section can be regenerated, and that each scenario has one, or a command in README.md.
 func TestREADME(t *testing.T) {
 	var sections []section
 	for file := range strings.SplitSeq(resultFiles, ",") {
@@ -109,14 +109,14 @@ func TestREADME(t *testing.T) {
 		}
 		sections = append(sections, more...)
 	}
-	results, err := os.ReadFile("RESULTS.md")
+	readme, err := os.ReadFile("README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for line := range strings.Lines(string(results)) {
-		for _, name := range []string{"jobs", "claim", "payload", "ab"} {
-			if flags, ok := strings.CutPrefix(line, "go run ./bench "+name+" "); ok {
-				sections = append(sections, section{name: name, args: append([]string{name}, strings.Fields(flags)...)})
+	for line := range strings.Lines(string(readme)) {
+		for _, name := range []string{"jobs", "claim", "payload", "ab", "noreply", "dead"} {
+			if args := strings.Fields(line); len(args) > 3 && strings.Join(args[:4], " ") == "go run ./bench "+name {
+				sections = append(sections, section{name: name, args: args[3:]})
 			}
 		}
 	}

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"strings"
+	"slices"
 	"sync"
 	"time"
 )
@@ -80,13 +80,13 @@ func runDeploy(ctx context.Context, e *env, t target, names []string, o fleetOpt
 		if err != nil {
 			return err
 		}
-		table := e.table(fmt.Sprintf("%v, %d workers, jobs of %v to %v, %d turns", t, o.workers, span(shortestJob), span(o.longest), e.turns),
+		table := e.table(fmt.Sprintf("%v, %d workers, jobs of %v to %v, %d rounds", t, o.workers, span(shortestJob), span(o.longest), e.turns),
 			"part", "jobs", "acked after a reconnect", "lost", "run twice", "dead", "longest wait for a worker")
 		for _, p := range parts {
 			r := &p.outcome
 			table.row(p.name, count(r.jobs), count(r.reconnected), count(r.lost), count(r.repeats), count(r.dead), span(r.longestWait))
 			if len(r.ages) > 0 {
-				e.note("%s: lease age of each repeated job when its leader was killed: %s", p.name, strings.Trim(fmt.Sprint(r.ages), "[]"))
+				e.note("%s: the leases of repeated jobs were at most %v old when their leader was killed", p.name, slices.Max(r.ages))
 			}
 			if r.lost+r.dead+r.unexplained > 0 {
 				err = errors.Join(err, fmt.Errorf("%s: %d jobs lost, %d dead, %d run twice outside the lease window", p.name, r.lost, r.dead, r.unexplained))

@@ -138,7 +138,7 @@ func TestWatchedScenarios(t *testing.T) {
 	}{
 		{[]string{"queues", "-n", "200", "-connections", "3"}, []string{"stats queues", "one message each", "while somebody asks for", "start after kill -9", "all taken"}},
 		{[]string{"backlog", "-n", "2000", "-turns", "2", "-settle", "100ms"},
-			[]string{"filled", "start after SIGTERM", "got at the head", "drained", "by payload bytes", "folder settled"}},
+			[]string{"filled", "start after SIGTERM", "read from the head", "drained", "by payload bytes", "space reclaimed"}},
 		{[]string{"blog", "-n", "200", "-turns", "1", "-backlog", "500"}, []string{"a backlog of 500 messages", "774.0 MiB", "qserver/never"}},
 		{[]string{"idle", "-n", "30", "-queues", "7", "-seconds", "0.05", "-warmup", "0"}, []string{"30 idle", "30 waiting", "under 80 MB", "under 100 MB"}},
 		{[]string{"payload", "-rows", "300", "-turns", "1", "-rest", "1ms"}, []string{"qserver/never", "path of a file"}},

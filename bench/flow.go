@@ -98,7 +98,7 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 	}
 	who := fmt.Sprintf("%d producers, %d consumers (%s), bodies of %d bytes", f.producers, f.consumers, f.how.mode, f.size)
 	table := e.compare(all, who+": highest rate")
-	table.add("through", f.size, f.producers+f.consumers, highest)
+	table.add("jobs", f.size, f.producers+f.consumers, highest)
 	table.summary(e)
 	f.latencies(e, who, all, loops, f.rates)
 	if f.many > 0 {
@@ -195,7 +195,7 @@ func (f *flowRun) latencies(e *env, who string, all []target, loops []map[string
 				stored.h.Merge(o.stored.h)
 			}
 			t.row(append([]any{c.name, spreadOf(wanted).Median, spreadOf(through).Median, "end to end"}, started.percentiles()...)...)
-			t.row(append([]any{c.name, spreadOf(wanted).Median, spreadOf(through).Median, "set answered"}, stored.percentiles()...)...)
+			t.row(append([]any{c.name, spreadOf(wanted).Median, spreadOf(through).Median, "set response"}, stored.percentiles()...)...)
 		}
 	}
 }

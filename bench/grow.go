@@ -35,8 +35,8 @@ of workers divided by its mean latency. A backlog larger than -drain is only cou
 		axes := []growAxis{
 			{word: "backlog", title: "messages of backlog in the queue", layout: oneQueue, setUp: fill, aims: map[int]string{10_000_000: "get 0.85"}},
 			{word: "queues", title: "queues with a message each", layout: manyQueues, setUp: fill, aims: map[int]string{100_000: "get+delete 0.7"}},
-			{word: "connections", title: "connections, used in turn", layout: oneQueue, setUp: func(*load, *session, int64) error { return nil }},
-			{word: "held", title: "messages that passed one that is held", layout: oneQueue, setUp: hold},
+			{word: "connections", title: "connections, used round-robin", layout: oneQueue, setUp: func(*load, *session, int64) error { return nil }},
+			{word: "held", title: "messages acked behind an unacked one", layout: oneQueue, setUp: hold},
 		}
 		defaults := []string{"10,10000,100000", "1,1000,10000", "1,64,1000", "1000,50000"}
 		for i := range axes {

@@ -14,6 +14,7 @@
 //	closedloop.go, openloop.go  requests as fast as they are answered, or at a given rate
 //	message.go                  numbers each message, and checks that each arrives once
 //	report.go, compare.go       tables, and ratios between servers
+//	markdown.go                 the shorter tables of RESULTS.md
 package main
 
 import (
@@ -24,6 +25,8 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -91,7 +94,7 @@ func list(w io.Writer) {
 		fmt.Fprintf(w, "\n    default: -servers '%s' -seconds %g -turns %d\n\n", s.servers, s.seconds, s.turns)
 	}
 	fmt.Fprint(w, "Every message must be received once with its bytes, and in order from a queue of the connection's own.\n\n")
-	fmt.Fprintln(w, "report: runs the sections of a Markdown file again (-markdown bench/RESULTS.md -only scale,noreply), with the flags given to all")
+	fmt.Fprintln(w, "report: runs the sections of a Markdown file again (-markdown bench/RESULTS.md -only scale,commit), with the flags given to all")
 }
 
 // runScenario runs a scenario and prints its report. What was measured is printed also when it ended with an error.
@@ -118,7 +121,7 @@ func runScenario(ctx context.Context, s scenario, args []string, stdout, stderr 
 }
 
 // resultFiles hold the published results.
-const resultFiles = "bench/RESULTS.md,docs/durability.md"
+const resultFiles = "bench/RESULTS.md"
 
 // runReport runs sections of a Markdown file again. A section begins with the line "<!-- begin NAME: SCENARIO FLAGS -->".
 // One that fails does not keep the others from being measured.
@@ -144,13 +147,25 @@ func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) err
 			return fmt.Errorf("-only: no section %q in %s", name, *files)
 		}
 	}
+	dir, err := os.MkdirTemp("", "bench-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(dir)
+	// Build once: after the first section is written, a build would report uncommitted changes.
+	binary := filepath.Join(dir, "qserver")
+	if !slices.ContainsFunc(fs.Args(), regexp.MustCompile(`^--?server(=|$)`).MatchString) {
+		if err := build(ctx, binary); err != nil {
+			return err
+		}
+	}
 	var errs []error
 	for _, s := range sections {
 		if len(wanted) > 0 && !slices.Contains(wanted, s.name) {
 			continue
 		}
 		began := time.Now()
-		args := slices.Concat(s.args, fs.Args(), []string{"-markdown", s.file, "-section", s.name})
+		args := slices.Concat(s.args, []string{"-server", binary}, fs.Args(), []string{"-markdown", s.file, "-section", s.name})
 		if err := run(ctx, args, stdout, stderr); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", s.name, err))
 		}

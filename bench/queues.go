@@ -66,7 +66,7 @@ func (l *load) measureQueues(ctx context.Context, e *env, n int64) error {
 		}
 	}
 	filled := w.t.Rows[1][slices.Index(w.t.Columns, "anonymous")].(size) - w.empty.Anon
-	e.note("%s: %d bytes of anonymous memory a queue with its message, %d of them its body", l.name, int64(filled)/n, len(l.msg.body))
+	e.note("%s: %d bytes of anonymous memory per queue with its message, %d of them its body", l.name, int64(filled)/n, len(l.msg.body))
 	return nil
 }
 

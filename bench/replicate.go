@@ -118,9 +118,9 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 	if err != nil {
 		return err
 	}
-	t.row("messages a second through the master, alone", alone, nil)
+	t.row("jobs per second without a slave", alone, nil)
 	t.row("the same with a slave", with, nil)
-	t.row("CPU time of the master a message, alone", aloneCPU.String(), nil)
+	t.row("the master's CPU time per job without a slave", aloneCPU.String(), nil)
 	t.row("the same with a slave", fmt.Sprintf("%v, %+.1f %%", withCPU, 100*(float64(withCPU)/float64(max(aloneCPU, 1))-1)), "+10 %")
 
 	applied, durable := newLatencies(), newLatencies()
@@ -143,7 +143,7 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 		return err
 	}
 	lag := func(l *latencies) string {
-		return fmt.Sprintf("p50 %v, p99 %v, most %v", span(l.at(50)), span(l.at(99)), span(l.at(100)))
+		return fmt.Sprintf("p50 %v, p99 %v, max %v", span(l.at(50)), span(l.at(99)), span(l.at(100)))
 	}
 	t.row(fmt.Sprintf("lag at %v messages a second: applied on the slave", half), lag(applied), "10 ms")
 	t.row("the same: durable on the slave and acked", lag(durable), "10 ms")
@@ -155,7 +155,7 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 	if err := s.caughtUp(ctx, master); err != nil {
 		return err
 	}
-	t.row(fmt.Sprintf("records a second caught up by, %v of them", count(r.n)), rate(float64(r.n)/time.Since(began).Seconds()), rate(500_000))
+	t.row(fmt.Sprintf("catch-up in records per second, for %v of them", count(r.n)), rate(float64(r.n)/time.Since(began).Seconds()), rate(500_000))
 	if got, err := s.queueItems(ctx, "backlog"); err != nil || got != r.n {
 		return errors.Join(err, fmt.Errorf("the slave counts %d messages of %d after it has caught up", got, r.n))
 	}
@@ -172,8 +172,8 @@ func (r *replicateRun) run(ctx context.Context, e *env, master *server) (err err
 	if err := errors.Join(err, copyErr); err != nil {
 		return err
 	}
-	t.row("messages a second while a slave gets its first copy", fmt.Sprintf("%v, %.0f %% of %v", with, 100*with/alone, alone), "80 %")
-	t.row(fmt.Sprintf("first copy of %v messages, until it follows", count(r.n)), span(took), nil)
+	t.row("jobs per second while a slave loads its snapshot", fmt.Sprintf("%v, %.0f %% of %v", with, 100*with/alone, alone), "80 %")
+	t.row(fmt.Sprintf("snapshot of %v messages, until the slave follows", count(r.n)), span(took), nil)
 
 	if err := errors.Join(work.complete(), s.caughtUp(ctx, master), master.proc.stop()); err != nil {
 		return err

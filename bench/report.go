@@ -22,6 +22,7 @@ type report struct {
 	Section  string   `json:"section"` // of a Markdown file
 	Title    string   `json:"title"`
 	Command  string   `json:"command"`
+	Commit   string   `json:"commit,omitempty"` // of qserver
 	Machine  string   `json:"machine"`
 	Tables   []*table `json:"tables"`
 	Notes    []string `json:"notes,omitempty"`
@@ -44,22 +45,6 @@ func (r *report) table(name string, columns ...string) *table {
 }
 
 func (t *table) row(values ...any) { t.Rows = append(t.Rows, values) }
-
-// without returns t without the named column. It does not modify t.
-func (t *table) without(column string) *table {
-	at := slices.Index(t.Columns, column)
-	if at < 0 {
-		return t
-	}
-	rest := &table{Name: t.Name, Columns: slices.Concat(t.Columns[:at], t.Columns[at+1:])}
-	for _, row := range t.Rows {
-		if at < len(row) {
-			row = slices.Concat(row[:at], row[at+1:])
-		}
-		rest.row(row...)
-	}
-	return rest
-}
 
 // note adds a remark, once.
 func (r *report) note(format string, args ...any) {
@@ -93,6 +78,7 @@ func cells(row []any) []string {
 
 // write prints the report, and replaces the section of a file unless it is incomplete.
 func (e *env) write(w io.Writer, complete bool) error {
+	e.Commit = commitOf(e.binary)
 	if e.sectionsFile != "" && complete {
 		if err := e.replaceIn(e.sectionsFile); err != nil {
 			return err
@@ -127,23 +113,6 @@ func (r *report) notes() string {
 		return ""
 	}
 	return "- " + strings.Join(r.Notes, "\n- ") + "\n"
-}
-
-// markdown returns the report as a section of RESULTS.md, which holds measurements but no targets.
-func (r *report) markdown() string {
-	var b strings.Builder
-	fmt.Fprintf(&b, "\n`%s` on %s:\n", r.Command, r.Machine)
-	for i, t := range r.Tables {
-		if r.published != nil && !slices.Contains(r.published, i+1) {
-			continue
-		}
-		t = t.without("aim")
-		fmt.Fprintf(&b, "\n%s:\n\n| %s |\n|%s\n", t.Name, strings.Join(t.Columns, " | "), strings.Repeat(" --- |", len(t.Columns)))
-		for _, row := range t.Rows {
-			fmt.Fprintf(&b, "| %s |\n", strings.Join(cells(row), " | "))
-		}
-	}
-	return b.String() + "\n" + r.notes()
 }
 
 // A section of a Markdown file lies between the lines "<!-- begin NAME: SCENARIO FLAGS -->" and "<!-- end NAME -->".
@@ -191,7 +160,8 @@ func (r *report) replaceIn(file string) error {
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(file, slices.Concat(text[:sections[at].from], []byte(r.markdown()), text[sections[at].to:]), 0o644)
+	markdown := r.markdown(string(text[:sections[0].from]))
+	return os.WriteFile(file, slices.Concat(text[:sections[at].from], []byte(markdown), text[sections[at].to:]), 0o644)
 }
 
 // The values that stand in tables. Each prints itself for people, and marshals as a plain number in base units (a second,

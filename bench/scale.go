@@ -54,7 +54,7 @@ commands. To compare with another build: -before PATH -servers qserver/never,qse
 			if err != nil {
 				return err
 			}
-			table := e.compare(all, fmt.Sprintf("%s, %d turns", what, e.turns))
+			table := e.compare(all, fmt.Sprintf("%s, %d rounds", what, e.turns))
 			for _, bytes := range sizes {
 				o.msg = newMessage(bytes)
 				for _, n := range connections {

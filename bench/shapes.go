@@ -202,9 +202,12 @@ func (c *shapeCell) cpu() []ratio {
 	return sum
 }
 
+// shapeColumns identify the rows of every table of shapes.
+var shapeColumns = []string{"shape", "messages", "server"}
+
 func reportShapes(e *env, cells []*shapeCell) {
 	newTable := func(name string, columns ...string) *table {
-		return e.table(name, append([]string{"shape", "messages", "server"}, columns...)...)
+		return e.table(name, slices.Concat(shapeColumns, columns)...)
 	}
 	costs := newTable("Server CPU time and peak anonymous memory", "fill, µs each", "drain, µs each", "restart, s", "memory")
 	pauses := newTable("Pauses", "slowest round trip", "of 100 gets", "bystander p99.9", "bystander max", "bystander jobs")
@@ -228,7 +231,7 @@ func reportShapes(e *env, cells []*shapeCell) {
 				if base != c && base.target.name == c.target.name && base.shape.name == shape && base.n == n {
 					row(t, ratio(c.stall)/ratio(base.stall), ratio(tail)/ratio(base.bystander.at(99.9)), cpuRatios(c.cpu(), base.cpu()),
 						cpuRatios(c.fill, base.fill), cpuRatios(c.drain, base.drain), cpuRatios(c.restart, base.restart))
-					e.note("%s, qserver's targets are at most %s", t.Name, targets)
+					e.note("%s, %s at most %s", t.Name, targetsAre, targets)
 				}
 			}
 		}

@@ -218,7 +218,7 @@ func TestSections(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, err := os.ReadFile(file)
-		if want := before + e.markdown() + after; err != nil || string(got) != want || !strings.Contains(want, "| qserver | 1,000 |\n") {
+		if want := before + e.markdown("") + after; err != nil || string(got) != want || !strings.Contains(want, "| qserver | 1,000 |\n") {
 			t.Errorf("got %v\n%s", err, got)
 		}
 	}

@@ -1,0 +1,170 @@
+package main
+
+import (
+	"debug/buildinfo"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// markdown returns the report as a section of RESULTS.md: fewer and narrower tables than the text, and no targets. It leaves
+// out the machine and the notes if the file's introduction already states them.
+func (r *report) markdown(introduction string) string {
+	var b strings.Builder
+	for _, t := range r.publishedTables() {
+		fmt.Fprintf(&b, "\n%s:\n\n| %s |\n|%s\n", t.Name, strings.Join(t.Columns, " | "), strings.Repeat(" --- |", len(t.Columns)))
+		for _, row := range t.Rows {
+			fmt.Fprintf(&b, "| %s |\n", strings.Join(cells(row), " | "))
+		}
+	}
+	fmt.Fprintf(&b, "\n`%s`", r.Command)
+	if r.Commit != "" {
+		b.WriteString(" at " + r.Commit)
+	}
+	if !strings.Contains(introduction, r.Machine) {
+		b.WriteString(" on " + r.Machine)
+	}
+	b.WriteString("\n\n")
+	for _, note := range r.Notes {
+		if !strings.Contains(introduction, note) && !strings.Contains(note, targetsAre) {
+			fmt.Fprintf(&b, "- %s\n", note)
+		}
+	}
+	return b.String()
+}
+
+// targetsAre marks a note that states targets.
+const targetsAre = "qserver's targets are"
+
+// commitOf returns the commit that a binary was built from, or "" if it does not record one.
+func commitOf(binary string) string {
+	info, err := buildinfo.ReadFile(binary)
+	if err != nil {
+		return ""
+	}
+	var commit, changes string
+	for _, s := range info.Settings {
+		switch {
+		case s.Key == "vcs.revision":
+			commit = fmt.Sprintf("%.8s", s.Value)
+		case s.Key == "vcs.modified" && s.Value == "true":
+			changes = " with uncommitted changes"
+		}
+	}
+	return commit + changes
+}
+
+// Columns are also the field names of -json, so only the Markdown omits or renames them.
+var (
+	unpublished = []string{"aim", "set, of the blog's", "get+delete, of the blog's", "of 100 gets", "bystander max", "bystander jobs",
+		"set a second", "set p99", "get a second", "get p99", "get+delete a second", "get, of the first", "through a second", "p90",
+		"p99.9", "anonymous", "cuts with a loss", "oldest loss"}
+	headings = map[string]string{
+		"a second": "per second", "wanted a second": "jobs per second", "what": "measure", "figure": "result", "answer": "response",
+		"set, of the first": "relative set rate", "get+delete, of the first": "relative get+delete rate", "rest on disk": "other files",
+		"bytes a connection": "bytes per connection", "of a core": "CPU, share of a core", "while somebody asks for": "concurrent request",
+	}
+	// A parameter that is the same in all rows moves to the caption.
+	parameters = []string{"server", "shape", "messages", "bytes", "disk", "cuts"}
+)
+
+func (r *report) publishedTables() (all []*table) {
+	for i, t := range r.Tables {
+		if r.published != nil && !slices.Contains(r.published, i+1) {
+			continue
+		}
+		if last := len(all) - 1; last >= 0 && all[last].ofShapes() && t.ofShapes() && len(all[last].Rows) == len(t.Rows) {
+			all[last] = all[last].joined(t)
+		} else {
+			all = append(all, t)
+		}
+	}
+	for i, t := range all {
+		if slices.Equal(t.Columns, rateColumns) {
+			t = t.byServer()
+		}
+		all[i] = t.narrowed()
+	}
+	return all
+}
+
+// narrowed returns a copy of t with the published columns and headings.
+func (t *table) narrowed() *table {
+	var constants []string
+	narrow := &table{Name: t.Name, Rows: make([][]any, len(t.Rows))}
+	for at, column := range t.Columns {
+		if slices.Contains(unpublished, column) {
+			continue
+		}
+		if values := t.distinct(at); len(t.Rows) > 1 && len(values) == 1 && slices.Contains(parameters, column) {
+			constants = append(constants, column+": "+values[0])
+			continue
+		}
+		if heading, ok := headings[column]; ok {
+			column = heading
+		}
+		narrow.Columns = append(narrow.Columns, column)
+		for i, row := range t.Rows {
+			if at < len(row) {
+				narrow.Rows[i] = append(narrow.Rows[i], row[at])
+			}
+		}
+	}
+	if len(constants) > 0 {
+		narrow.Name += " (" + strings.Join(constants, "; ") + ")"
+	}
+	return narrow
+}
+
+// distinct returns the different texts of a column, in the order of the rows.
+func (t *table) distinct(column int) (texts []string) {
+	for _, row := range t.Rows {
+		if column < len(row) && !slices.Contains(texts, cells(row)[column]) {
+			texts = append(texts, cells(row)[column])
+		}
+	}
+	return texts
+}
+
+// byServer pivots a table with rateColumns, so that it has a row for each server and a column for each workload.
+func (t *table) byServer() *table {
+	const operation, bytes, connections, server, perSecond = 0, 1, 2, 3, 4
+	pivot, servers := &table{Name: t.Name, Columns: []string{"server"}}, t.distinct(server)
+	for _, name := range servers {
+		pivot.row(name)
+	}
+	for _, row := range t.Rows {
+		text := cells(row)
+		workload := text[operation]
+		if len(t.distinct(connections)) > 1 {
+			workload += ", " + text[connections] + " connection"
+			if text[connections] != "1" {
+				workload += "s"
+			}
+		}
+		if len(t.distinct(bytes)) > 1 {
+			workload += ", " + text[bytes] + " bytes"
+		}
+		if !slices.Contains(pivot.Columns, workload) {
+			pivot.Columns = append(pivot.Columns, workload)
+			for i := range pivot.Rows {
+				pivot.Rows[i] = append(pivot.Rows[i], nil)
+			}
+		}
+		pivot.Rows[slices.Index(servers, text[server])][slices.Index(pivot.Columns, workload)] = row[perSecond]
+	}
+	return pivot
+}
+
+func (t *table) ofShapes() bool {
+	return len(t.Columns) > len(shapeColumns) && slices.Equal(t.Columns[:len(shapeColumns)], shapeColumns)
+}
+
+// joined puts two tables of the same shapes side by side.
+func (t *table) joined(other *table) *table {
+	both := &table{Name: t.Name + "; " + strings.ToLower(other.Name), Columns: slices.Concat(t.Columns, other.Columns[len(shapeColumns):])}
+	for i, row := range t.Rows {
+		both.row(slices.Concat(row, other.Rows[i][len(shapeColumns):])...)
+	}
+	return both
+}
