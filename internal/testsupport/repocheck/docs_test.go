@@ -83,11 +83,16 @@ func anchors(text string) map[string]bool {
 	return all
 }
 
-// TestArchitectureNames checks that every Type.method in the request paths of docs/architecture.md exists.
+// TestArchitectureNames checks that every Type.method exists that docs/architecture.md names from its request paths on, or that a
+// package comment names under a heading "Call path: …".
 func TestArchitectureNames(t *testing.T) {
 	methods := map[string]bool{"Type.method": true, "mu.Unlock": true}
 	declaration := regexp.MustCompile(`(?m)^func \((?:\w+ )?\*?(\w+)\) (\w+)`)
+	named := make(map[string][]string)
 	for name, source := range goFiles(t) {
+		if path.Base(name) == "doc.go" {
+			named[name] = callPathNames(source)
+		}
 		if within(name, "storage", "protocol", "replication") && !strings.HasSuffix(name, "_test.go") {
 			for _, m := range declaration.FindAllStringSubmatch(source, -1) {
 				methods[m[1]+"."+m[2]] = true
@@ -95,15 +100,40 @@ func TestArchitectureNames(t *testing.T) {
 		}
 	}
 	_, paths, _ := strings.Cut(read(t, "docs/architecture.md"), "## Request paths")
-	names := regexp.MustCompile("`(\\w+\\.\\w+)`").FindAllStringSubmatch(paths, -1)
-	if len(names) < 30 {
-		t.Errorf("found %d methods in the request paths, want at least 30", len(names))
+	for _, m := range regexp.MustCompile("`(\\w+\\.\\w+)`").FindAllStringSubmatch(paths, -1) {
+		named["docs/architecture.md"] = append(named["docs/architecture.md"], m[1])
 	}
-	for _, name := range names {
-		if !methods[name[1]] {
-			t.Errorf("docs/architecture.md names %s, which does not exist", name[1])
+	for file, want := range map[string]int{
+		"docs/architecture.md": 30, "storage/doc.go": 30, "storage/queue/doc.go": 10,
+		"protocol/memcache/doc.go": 10, "replication/doc.go": 10, "replication/cluster/doc.go": 10,
+	} {
+		if got := len(named[file]); got < want {
+			t.Errorf("found %d methods in %s, want at least %d", got, file, want)
 		}
 	}
+	for file, names := range named {
+		for _, name := range names {
+			if !methods[name] {
+				t.Errorf("%s names %s, which does not exist", file, name)
+			}
+		}
+	}
+}
+
+// callPathNames returns each Type.method in the "Call path" sections of a package comment.
+func callPathNames(source string) (names []string) {
+	dotted := regexp.MustCompile(`\b[A-Za-z]\w*\.\w+`)
+	for section := range strings.SplitSeq(source, "\n// # ") {
+		if !strings.HasPrefix(section, "Call path: ") {
+			continue
+		}
+		for _, name := range dotted.FindAllString(section, -1) {
+			if ext := path.Ext(name); ext != ".go" && ext != ".md" {
+				names = append(names, name)
+			}
+		}
+	}
+	return names
 }
 
 // TestOperationsNamesMessages checks that the messages in the first column of docs/troubleshooting.md occur in the source.
