@@ -10,4 +10,6 @@
 // record it. The data directories contain the host name, so record them in a UTS namespace:
 //
 //	unshare --map-root-user --uts sh -c "hostname localhost && go test -tags e2e ./e2e/compat -run '/RELEASE' -update"
+//
+// Also add the pages and anchors that it shows to users to releasedLinks, in internal/testsupport/repocheck.
 package compat

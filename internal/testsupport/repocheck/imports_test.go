@@ -44,6 +44,7 @@ var owners = []struct {
 	{"github.com/tidwall/btree", "storage/queue", true},
 	{"github.com/hashicorp", "replication/cluster", true},
 	{"github.com/prometheus", "admin/metrics", false},
+	{"github.com/go-analyze", "bench/charts", true},
 }
 
 var repo = os.DirFS("../../..")
