@@ -144,6 +144,9 @@ func (l *leftovers) each(from uint64, fn func(*leftover) error) (expired, shared
 		if limit := l.limits[m.op.ID]; limit != 0 {
 			m.op.More = m.op.More.With(&queue.Fields{GroupLimit: limit})
 		}
+		if back, buried := l.buried[m.op.ID]; buried && back == 0 {
+			m.op.Expire = 0 // a burial ends the TTL, as it does in the store
+		}
 		switch {
 		case m.lsn < from:
 			return nil

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"hash/crc32"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -105,5 +106,30 @@ func TestPutDeadLetters(t *testing.T) {
 	})
 	if want := "mail: enqueued, again: redriven, mail: redriven after the purge"; strings.Join(got, ", ") != want || shared != 0 || err != nil {
 		t.Errorf("got %q, %d shared, %v, want %q", got, shared, err, want)
+	}
+}
+
+func TestPutDeadLettersHaveNoTTL(t *testing.T) {
+	const past, future = 1_700_000_001_000, 9_000_000_000_000
+	l, err := findLeftovers(divergedFile(t, func(write func(queue.Op, string) uint64) {
+		write(queue.Op{Kind: queue.KindCreate, Queue: 1, Name: []byte("mail")}, "")
+		for i, expire := range []int64{past, future, past, future} {
+			id := uint64(i + 1)
+			write(queue.Op{Kind: queue.KindEnqueue, Queue: 1, ID: id, Pri: 1024, Enqueued: past - 1000, Expire: expire}, "x")
+			if id <= 2 {
+				write(queue.Op{Kind: queue.KindBury, Queue: 1, ID: id, Pri: 1024, Size: 1, More: &queue.Fields{Error: []byte("e")}}, "")
+			}
+		}
+	}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := make(map[uint64]int64)
+	expired, _, err := l.each(0, func(m *leftover) error {
+		got[m.op.ID] = m.op.Expire
+		return nil
+	})
+	if want := map[uint64]int64{1: 0, 2: 0, 4: future}; !maps.Equal(got, want) || expired != 1 || err != nil {
+		t.Errorf("got the expiry times %v, %d expired, %v; want %v and 1", got, expired, err, want)
 	}
 }
