@@ -28,7 +28,8 @@ func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
 		advice = startEmpty
 	case theirs:
 		advice = "leave it running"
-		s.Advice = "this node is the stale one: the others serve clients as another cluster, as after a restore. Leave them running"
+		s.Advice = "this node is the stale one: the others serve clients as another cluster, as after a restore. Leave them running. " +
+			"If you restored nothing, they may have started empty: keep this node's data, which may be the only copy of its messages"
 		if self := s.member(n.Address); self != nil {
 			self.State, self.Error, self.Advice = StateFaulty, "it has old data: its cluster has been replaced", startEmpty
 			if !slices.ContainsFunc(peers[i].Info.Members, func(m Member) bool { return m.Address == n.Address }) {

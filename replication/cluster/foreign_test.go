@@ -21,6 +21,7 @@ func TestAdviceSparesTheLiveCluster(t *testing.T) {
 		discarded    int    // nodes that each of them says to empty
 	}{
 		{"one stale node", 1, 2, "this node is the stale one", discard, 1},
+		{"the others started empty", 1, 2, "may be the only copy", discard, 1},
 		{"neither has a leader", 1, 1, "Delete nothing", "Delete nothing", 0},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -38,6 +38,8 @@ To recover after permanently losing a majority, or to return to a single server:
      have messages that the chosen node lacks.
   5. Start the recovered node without -cluster, or with only its own address in -cluster.
      Then start the other nodes and add each with qserver cluster add.
+  6. Once they are added, put the full list back in the recovered node's -cluster. Otherwise it
+     would form a second cluster if it ever started empty.
 
 If nodes have changed address and elect no leader, follow the same steps with the new addresses.
 No acknowledged message is lost if step 2 compares all nodes.
