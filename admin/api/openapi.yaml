@@ -37,7 +37,7 @@ paths:
       parameters: [{name: queue, in: query, schema: {type: string}, description: "a regular expression; adds per-queue metrics for queues whose entire name matches"}]
       responses: {"200": {description: metrics, content: {text/plain: {schema: {type: string}}}}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/openapi.yaml:
-    get: {summary: "Get this OpenAPI spec (no authentication)", security: [], responses: {"200": {description: "OpenAPI 3.1", content: {application/yaml: {schema: {type: string}}}}}}
+    get: {summary: "Get this OpenAPI spec", responses: {"200": {description: "OpenAPI 3.1", content: {application/yaml: {schema: {type: string}}}}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/me:
     get: {summary: "Get the current user and their permissions", responses: {"200": {$ref: "#/components/responses/Me"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/status:
