@@ -25,7 +25,6 @@ import (
 	"io"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -153,19 +152,21 @@ func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	}
 	defer os.RemoveAll(dir)
 	// Build once: after the first section is written, a build would report uncommitted changes.
-	binary := filepath.Join(dir, "qserver")
-	if !slices.ContainsFunc(fs.Args(), regexp.MustCompile(`^--?server(=|$)`).MatchString) {
-		if err := build(ctx, binary); err != nil {
-			return err
-		}
-	}
+	shared, serverFlag := env{dir: dir}, regexp.MustCompile(`^--?server(=|$)`)
 	var errs []error
 	for _, s := range sections {
 		if len(wanted) > 0 && !slices.Contains(wanted, s.name) {
 			continue
 		}
 		began := time.Now()
-		args := slices.Concat(s.args, []string{"-server", binary}, fs.Args(), []string{"-markdown", s.file, "-section", s.name})
+		args := slices.Concat(s.args, fs.Args(), []string{"-markdown", s.file, "-section", s.name})
+		if !slices.ContainsFunc(args, serverFlag.MatchString) {
+			binary, err := shared.qserver(ctx)
+			if err != nil {
+				return err
+			}
+			args = append(args, "-server", binary)
+		}
 		if err := run(ctx, args, stdout, stderr); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", s.name, err))
 		}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"debug/buildinfo"
 	"fmt"
 	"slices"
@@ -17,10 +18,7 @@ func (r *report) markdown(introduction string) string {
 			fmt.Fprintf(&b, "| %s |\n", strings.Join(cells(row), " | "))
 		}
 	}
-	fmt.Fprintf(&b, "\n`%s`", r.Command)
-	if r.Commit != "" {
-		b.WriteString(" at " + r.Commit)
-	}
+	fmt.Fprintf(&b, "\n`%s` at %s", r.Command, cmp.Or(r.Commit, "an unknown commit"))
 	if !strings.Contains(introduction, r.Machine) {
 		b.WriteString(" on " + r.Machine)
 	}
@@ -57,10 +55,10 @@ func commitOf(binary string) string {
 // Columns are also the field names of -json, so only the Markdown omits or renames them.
 var (
 	unpublished = []string{"aim", "set, of the blog's", "get+delete, of the blog's", "of 100 gets", "bystander max", "bystander jobs",
-		"set a second", "set p99", "get a second", "get p99", "get+delete a second", "get, of the first", "through a second", "p90",
-		"p99.9", "anonymous", "cuts with a loss", "oldest loss"}
+		"set p99", "get a second", "get p99", "get, of the first", "p90", "p99.9", "anonymous", "cuts with a loss", "oldest loss"}
 	headings = map[string]string{
-		"a second": "per second", "wanted a second": "jobs per second", "what": "measure", "figure": "result", "answer": "response",
+		"a second": "per second", "wanted a second": "offered/s", "through a second": "completed/s", "set a second": "set/s",
+		"get+delete a second": "get+delete/s", "what": "measure", "figure": "result", "answer": "response",
 		"set, of the first": "relative set rate", "get+delete, of the first": "relative get+delete rate", "rest on disk": "other files",
 		"bytes a connection": "bytes per connection", "of a core": "CPU, share of a core", "while somebody asks for": "concurrent request",
 	}

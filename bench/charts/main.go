@@ -1,0 +1,115 @@
+// Command charts draws the charts of bench/RESULTS.md from its tables. Run it in the repository's root:
+//
+//	go run ./bench/charts
+package main
+
+import (
+	"fmt"
+	"log"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/go-analyze/charts"
+)
+
+func main() {
+	log.SetFlags(0)
+	results, err := os.ReadFile("bench/RESULTS.md")
+	if err != nil {
+		log.Fatal(err)
+	}
+	for file, read := range pictures {
+		c, err := read(string(results))
+		if err != nil {
+			log.Fatalf("%s: %v", file, err)
+		}
+		svg, err := c.draw(charts.ChartOutputSVG)
+		if err != nil {
+			log.Fatalf("%s: %v", file, err)
+		}
+		if err := os.WriteFile(filepath.Join("bench/charts", file), svg, 0o644); err != nil {
+			log.Fatal(err)
+		}
+	}
+}
+
+var pictures = map[string]func(results string) (*chart, error){"throughput.svg": throughput, "memory.svg": memory}
+
+// A chart has one bar for each series in each category.
+type chart struct {
+	title      string
+	format     string // of a bar's label
+	categories []string
+	series     []string
+	values     [][]float64 // by series and category
+}
+
+func throughput(results string) (*chart, error) {
+	t, err := firstTable(results, "scale")
+	if err != nil {
+		return nil, err
+	}
+	c := &chart{title: "Thousand operations per second (higher is better)", format: "%.1f", categories: t.columns[1:],
+		series: []string{"qserver, default", "Redis, appendfsync always", "qserver -sync always"}}
+	for _, server := range []string{"qserver/enqueue", "redis/always", "qserver/always"} {
+		var cells []string
+		for _, column := range c.categories {
+			cells = append(cells, t.cells(server, column)...)
+		}
+		if err := c.add(server, cells, 1000); err != nil {
+			return nil, err
+		}
+	}
+	return c, nil
+}
+
+func memory(results string) (*chart, error) {
+	t, err := firstTable(results, "memory")
+	if err != nil {
+		return nil, err
+	}
+	c := &chart{title: "Peak memory in MiB, by waiting messages (lower is better)", format: "%.0f",
+		categories: t.cells("qserver/enqueue", "messages"), series: []string{"qserver", "Redis"}}
+	for _, server := range []string{"qserver/enqueue", "redis/always, list"} {
+		if err := c.add(server, t.cells(server, "memory"), 1<<20); err != nil {
+			return nil, err
+		}
+	}
+	return c, nil
+}
+
+// add appends the values of the next series, in multiples of unit.
+func (c *chart) add(server string, cells []string, unit float64) error {
+	if len(cells) == 0 || len(cells) != len(c.categories) {
+		return fmt.Errorf("%s has %d results for %d categories", server, len(cells), len(c.categories))
+	}
+	var values []float64
+	for _, cell := range cells {
+		value, err := number(cell)
+		if err != nil {
+			return fmt.Errorf("%s: %w", server, err)
+		}
+		values = append(values, value/unit)
+	}
+	c.values = append(c.values, values)
+	return nil
+}
+
+func (c *chart) label(value float64) string { return fmt.Sprintf(c.format, value) }
+
+func (c *chart) draw(format string) ([]byte, error) {
+	o := charts.NewBarChartOptionWithData(c.values)
+	o.Title.Text = c.title
+	o.Legend = charts.LegendOption{SeriesNames: c.series, Offset: charts.OffsetStr{Left: charts.PositionLeft, Top: "32"}}
+	o.CategoryAxis = charts.CategoryAxisOption{Labels: c.categories, LabelCount: len(c.categories)} // or wide labels are dropped
+	o.ValueAxis = []charts.ValueAxisOption{{Show: new(false), Min: new(0.0), Max: new(1.1 * slices.Max(slices.Concat(c.values...)))}}
+	for i := range o.SeriesList {
+		o.SeriesList[i].Label = charts.SeriesLabel{Show: new(true), ValueFormatter: c.label}
+	}
+	p := charts.NewPainter(charts.PainterOptions{OutputFormat: format, Width: 900, Height: 360})
+	if err := p.BarChart(o); err != nil {
+		return nil, err
+	}
+	return p.Bytes()
+}
