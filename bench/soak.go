@@ -71,6 +71,7 @@ func runSoak(ctx context.Context, e *env, single target, rate int) error {
 	single.keepsPorts = true
 	clustered := single
 	clustered.clustered = true
+	clustered.flags = slices.Concat(single.flags, []string{"-cluster-timeout", "1s"}) // an election changes the sampled node's role
 	master := single
 	master.flags = slices.Concat(single.flags, []string{"-sid", "1"})
 	flags := []string{"-pprof", "-memory", soak.Memory, "-allow-flush-all"}

@@ -65,6 +65,20 @@ func TestWrongOrderFailsDespiteRestarts(t *testing.T) {
 	}
 }
 
+func TestLastingOutageFailsDespiteRestarts(t *testing.T) {
+	for uses := range 2 {
+		w := Workload{Options: Options{Restarts: true}, used: make(map[Feature]int)}
+		w.outages = map[Feature]outage{Leases: {since: time.Now().Add(-2 * patience)}}
+		w.record(t.Context(), Leases, uses, nil)
+		for range outageErrors {
+			w.record(t.Context(), Leases, 0, io.EOF)
+		}
+		if (w.err != nil) != (uses == 0) {
+			t.Errorf("after %d uses: got %v", uses, w.err)
+		}
+	}
+}
+
 func TestJobKey(t *testing.T) {
 	var k jobKey
 	for i, tt := range []struct{ got, want error }{

@@ -3,6 +3,7 @@ package soak
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"qserver/bench/client"
@@ -38,6 +39,9 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 	send := func(request string) bool {
 		got, err := w.ask(ctx, c, groupJobs, request)
 		r.add("%.90s: %s, error %v", request, got, err)
+		if err == nil && !w.Restarts && strings.HasPrefix(request, "set") && got != "STORED" { // a restart may end a lease
+			w.record(ctx, groupJobs, 0, r.wrong("the last response is not STORED"))
+		}
 		return err == nil
 	}
 	pending, failing := make(map[int]bool), make(map[int]bool)

@@ -37,11 +37,14 @@ func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
 		var from, version int
 		if _, err := fmt.Sscanf(string(body), keyBody, &from, &version); err != nil {
 			w.tally.Identify(nil) // counts it as corrupt
-		} else if !w.Restarts || from == round && !slices.Contains(versions, version) { // a restart may repeat a delivery
+		} else if w.Restarts && from >= 0 && from < len(w.pastKeys) { // it may repeat, unless it was replaced or canceled
+			w.record(ctx, keyChanges, 0, w.pastKeys[from].check([]int{version}))
+		} else if !w.Restarts || !slices.Contains(versions, version) { // a restart may repeat a delivery
 			versions = append(versions, version)
 		}
 	})
 	w.record(ctx, keyChanges, 0, k.check(versions))
+	w.pastKeys = append(w.pastKeys, k)
 }
 
 type jobKey struct {

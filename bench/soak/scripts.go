@@ -10,7 +10,7 @@ var (
 	queueEmpty    = step{"me $Q", "ME $Q " + noMessages + ".*"}
 )
 
-// scripts run in rotation. Each leaves its queue empty.
+// scripts run in rotation. Each leaves its queue empty. None uses dead_ttl: its sweep, once a minute, would stall the others.
 var scripts = []struct {
 	feature Feature
 	queue   string
@@ -65,6 +65,34 @@ var scripts = []struct {
 	{"gets limited by rate", "limited-rate", []step{
 		{"set $Q 0 0 1|a|set $Q 0 0 1|b", "STORED STORED"},
 		{"get $Q/batch=2/t=60000|delete $Q", acked("a")}, {"incr $Q/purge 1", "1"}}},
+	{"enqueues refused by max_bytes", "limited-bytes", []step{
+		{"set $Q 0 0 1|a|set $Q 0 0 3|bbb|set $Q 0 0 1|c", "STORED STORED NOT_STORED"},
+		{take, acked("a")}, {"set $Q 0 0 1|d", "STORED"},
+		{"incr $Q/purge 1", "2"}}},
+	{"tags", "tags", []step{
+		{"set $Q 0 0 1|a|set $Q 0 0 1|b", "STORED STORED"},
+		{"get $Q/n=a/t=60000|get $Q/n=b/t=60000", `VALUE \S+ 0 1 a END VALUE \S+ 0 1 b END`},
+		{"delete $Q/n=b|delete $Q/n=b|delete $Q/n=a/release=0", "DELETED NOT_FOUND DELETED"},
+		{take, acked("a")}}},
+	{"suspects", "limited-deliveries", []step{
+		{"set $Q 0 0 1|a|set $Q 0 0 1|b", "STORED STORED"},
+		{"get $Q/t=60000|get $Q/t=60000", `VALUE \S+ 0 1 a END VALUE \S+ 0 1 b END`},
+		{"get $Q/open/t=60000", `VALUE \S+ 0 1 a END`}, // releases both without using their only attempt
+		{"get $Q/t=0|delete $Q", "END DELETED"},
+		{"mg $Q/t=60000 v h|md $Q", "VA 1 h1 b HD"}}},
+	{"skipped jobs", "skipped", []step{
+		{"set $Q 0 0 1|a|set $Q 0 0 1|b|get $Q/t=60000", `STORED STORED VALUE \S+ 0 1 a END`},
+		{take, acked("b")},
+		{"GET queues/$Q/messages?state=dead", `.*"error":"skipped.*`},
+		{"delete $Q", "DELETED"}, // proves that the client prefetches, so the dead letter counts as acked
+		{"GET queues/$Q/messages?state=dead", `\{"messages":\[\].*`},
+		{"GET queues/$Q", `.*"dead":0,.*`}}},
+	{"Kestrel's open, close and abort", "kestrel", []step{
+		{"set $Q 0 0 1|a|set $Q 0 0 1|b|get $Q/open/t=60000", `STORED STORED VALUE \S+ 0 1 a END`},
+		{"get $Q/abort", "END"},
+		{"get $Q/peek", `VALUE \S+ 0 1 a END`}, // an open would release it too
+		{"get $Q/open/t=60000", `VALUE \S+ 0 1 a END`},
+		{"get $Q/close/open/t=60000|get $Q/close", `VALUE \S+ 0 1 b END END`}}},
 }
 
 const take = "get $Q/t=60000|delete $Q"

@@ -20,6 +20,7 @@ const (
 	maxDeliveries = 3
 	jobsPerConn   = 25 // a worker then reconnects
 	wrongShown    = 10 // wrong results that are reported in full
+	outageErrors  = 10 // fewer errors in a row may each have met a restart
 )
 
 // ErrCorrupt marks an error of Options.Backup that no restart excuses.
@@ -41,6 +42,7 @@ type Workload struct {
 
 	disturbances atomic.Int64 // odd during Disturb
 	misordered   int          // written only by runGroups
+	pastKeys     []jobKey     // by round; used only by runKey
 
 	stopProducing, stopWorking context.CancelFunc
 	producers, workers         sync.WaitGroup
@@ -50,16 +52,25 @@ type Workload struct {
 	failures map[int]int // by job
 	err      error       // of the first request that must not have failed
 	wrong    []error
+	outages  map[Feature]outage
+}
+
+// An outage is the failed requests since a feature's last use.
+type outage struct {
+	since    time.Time
+	requests int
 }
 
 // Start configures the queues and starts the work.
 func Start(ctx context.Context, o Options) (*Workload, error) {
-	w := &Workload{Options: o, used: make(map[Feature]int), failures: make(map[int]int)}
+	w := &Workload{Options: o, used: make(map[Feature]int), failures: make(map[int]int), outages: make(map[Feature]outage)}
 	settings := fmt.Sprintf(`{"max_deliveries": %d, "backoff": "fixed:200ms", "dedup_window": "1m"}`, maxDeliveries)
 	err := errors.Join(
 		w.http(ctx, "PATCH", jobsAPI+"/settings", settings, nil),
 		w.http(ctx, "PATCH", "/api/v1/patterns/script-limited-items*/settings", `{"max_items": 2}`, nil),
 		w.http(ctx, "PATCH", "/api/v1/patterns/script-limited-rate*/settings", `{"rate": 0.5}`, nil),
+		w.http(ctx, "PATCH", "/api/v1/patterns/script-limited-bytes*/settings", `{"max_bytes": 4}`, nil),
+		w.http(ctx, "PATCH", "/api/v1/patterns/script-limited-deliveries*/settings", `{"max_deliveries": 1}`, nil),
 		w.http(ctx, "PUT", "/api/v1/cron/tick", `{"queue": "ticks", "line": "every 1s", "body": "tick"}`, nil))
 	if err != nil {
 		return nil, err
@@ -106,11 +117,30 @@ func (w *Workload) record(ctx context.Context, feature Feature, n int, err error
 	defer w.mu.Unlock()
 	if err == nil {
 		w.used[feature] += n
+		if n > 0 {
+			delete(w.outages, feature)
+		}
 	} else if errors.Is(err, errWrong) {
 		w.wrong = append(w.wrong, fmt.Errorf("%s: %w", feature, err))
 	} else if (!w.Restarts || errors.Is(err, ErrCorrupt)) && w.err == nil && ctx.Err() == nil {
 		w.err = fmt.Errorf("%s: %w", feature, err)
+	} else if w.err == nil && ctx.Err() == nil {
+		w.err = w.extendOutageLocked(feature, err)
 	}
+}
+
+// extendOutageLocked returns an error once a feature has failed for longer than a restart explains.
+func (w *Workload) extendOutageLocked(feature Feature, err error) error {
+	o, ok := w.outages[feature]
+	if !ok {
+		o.since = time.Now()
+	}
+	o.requests++
+	w.outages[feature] = o
+	if o.requests < outageErrors || time.Since(o.since) < patience {
+		return nil
+	}
+	return fmt.Errorf("%s: failing since %s: %w", feature, o.since.Format(time.TimeOnly), err)
 }
 
 // pace separates the steps of a round, so that restarts fall between them.
