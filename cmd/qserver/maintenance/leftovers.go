@@ -35,12 +35,13 @@ type leftovers struct {
 	placed  map[uint64]uint64              // by id: LSN of the enqueue or of the last redrive
 	updates map[uint64]*leftover           // by id: the last update since then
 	limits  map[uint64]settings.GroupLimit // by id: the correction of its limit since both
+	due     map[uint64]int64               // by id: the due time, if a record after the enqueue has changed it
 }
 
 // findLeftovers reads the whole file. This also verifies it, before anything is enqueued.
 func findLeftovers(path string) (*leftovers, error) {
 	l := &leftovers{path: path, removed: map[uint64]bool{}, purged: map[uint32]uint64{}, buried: map[uint64]uint32{},
-		placed: map[uint64]uint64{}, updates: map[uint64]*leftover{}, limits: map[uint64]settings.GroupLimit{}}
+		placed: map[uint64]uint64{}, updates: map[uint64]*leftover{}, limits: map[uint64]settings.GroupLimit{}, due: map[uint64]int64{}}
 	return l, l.records(func(rec *offline.LogRecord) error {
 		switch op := &rec.Op; op.Kind {
 		case queue.KindEnqueue:
@@ -48,6 +49,7 @@ func findLeftovers(path string) (*leftovers, error) {
 		case queue.KindRemove, queue.KindDiscard:
 			l.removed[op.ID] = true
 			delete(l.placed, op.ID)
+			delete(l.due, op.ID)
 			delete(l.updates, op.ID)
 		case queue.KindPurge:
 			l.purged[op.Queue] = max(l.purged[op.Queue], op.ID)
@@ -60,10 +62,17 @@ func findLeftovers(path string) (*leftovers, error) {
 			if op.More != nil && op.More.GroupLimit != 0 {
 				l.limits[op.ID] = op.More.GroupLimit
 			}
+		case queue.KindRelease:
+			// A retry becomes ready: as a delayed enqueue, it would let the rest of an ordered group overtake it.
+			l.due[op.ID] = 0
+			if op.Count == 0 && (op.More == nil || !op.More.Holds) {
+				l.due[op.ID] = op.NewDue
+			}
 		case queue.KindBury:
-			l.buried[op.ID] = 0
+			l.buried[op.ID], l.due[op.ID] = 0, 0
 		case queue.KindRedrive:
 			l.buried[op.ID], l.placed[op.ID] = op.Queue, rec.LSN
+			l.due[op.ID] = 0 // op.Due is from the queue that it left; a move keeps it with a KindRelease
 			delete(l.limits, op.ID)
 			delete(l.updates, op.ID)
 		}
@@ -147,6 +156,9 @@ func (l *leftovers) each(from uint64, fn func(*leftover) error) (expired, shared
 		if back, buried := l.buried[m.op.ID]; buried && back == 0 {
 			m.op.Expire = 0 // a burial ends the TTL, as it does in the store
 		}
+		if due, changed := l.due[m.op.ID]; changed {
+			m.op.Due = due
+		}
 		switch {
 		case m.lsn < from:
 			return nil
@@ -166,9 +178,6 @@ func (l *leftovers) each(from uint64, fn func(*leftover) error) (expired, shared
 		op := rec.Op
 		if l.placed[op.ID] != rec.LSN || l.gone(&op) {
 			return nil
-		}
-		if op.Kind == queue.KindRedrive {
-			op.Due = 0 // it was due in the queue that it left
 		}
 		return emit(leftover{lsn: rec.LSN, queue: rec.Name, op: op, body: rec.Body})
 	})

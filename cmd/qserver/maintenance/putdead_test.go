@@ -109,13 +109,13 @@ func TestPutDeadLetters(t *testing.T) {
 	}
 }
 
-func TestPutDeadLettersHaveNoTTL(t *testing.T) {
+func TestPutDeadLettersHaveNoDelayOrTTL(t *testing.T) {
 	const past, future = 1_700_000_001_000, 9_000_000_000_000
 	l, err := findLeftovers(divergedFile(t, func(write func(queue.Op, string) uint64) {
 		write(queue.Op{Kind: queue.KindCreate, Queue: 1, Name: []byte("mail")}, "")
 		for i, expire := range []int64{past, future, past, future} {
 			id := uint64(i + 1)
-			write(queue.Op{Kind: queue.KindEnqueue, Queue: 1, ID: id, Pri: 1024, Enqueued: past - 1000, Expire: expire}, "x")
+			write(queue.Op{Kind: queue.KindEnqueue, Queue: 1, ID: id, Pri: 1024, Enqueued: past - 1000, Due: expire - 1, Expire: expire}, "x")
 			if id <= 2 {
 				write(queue.Op{Kind: queue.KindBury, Queue: 1, ID: id, Pri: 1024, Size: 1, More: &queue.Fields{Error: []byte("e")}}, "")
 			}
@@ -126,10 +126,36 @@ func TestPutDeadLettersHaveNoTTL(t *testing.T) {
 	}
 	got := make(map[uint64]int64)
 	expired, _, err := l.each(0, func(m *leftover) error {
-		got[m.op.ID] = m.op.Expire
+		got[m.op.ID] = max(m.op.Due, m.op.Expire)
 		return nil
 	})
 	if want := map[uint64]int64{1: 0, 2: 0, 4: future}; !maps.Equal(got, want) || expired != 1 || err != nil {
-		t.Errorf("got the expiry times %v, %d expired, %v; want %v and 1", got, expired, err, want)
+		t.Errorf("got the latest times %v, %d expired, %v; want %v and 1", got, expired, err, want)
+	}
+}
+
+func TestPutFollowsChangedDelays(t *testing.T) {
+	const later = 9_000_000_000_000
+	const moved, kicked, retried, holding = 1, 2, 3, 4
+	l, err := findLeftovers(divergedFile(t, func(write func(queue.Op, string) uint64) {
+		for i, due := range []int64{later, later, 0, 0} {
+			write(queue.Op{Kind: queue.KindEnqueue, Queue: 1, ID: uint64(i + 1), Due: due}, "x")
+		}
+		write(queue.Op{Kind: queue.KindRedrive, Queue: 2, From: 1, ID: moved, Due: later, More: &queue.Fields{Stamp: 90}}, "x")
+		write(queue.Op{Kind: queue.KindRelease, Queue: 2, ID: moved, NewDue: later}, "")
+		write(queue.Op{Kind: queue.KindRelease, Queue: 1, ID: kicked, Due: later}, "")
+		write(queue.Op{Kind: queue.KindRelease, Queue: 1, ID: retried, Count: 1, NewDue: later}, "")
+		write(queue.Op{Kind: queue.KindRelease, Queue: 1, ID: holding, NewDue: later, GroupHash: 7, More: &queue.Fields{Holds: true}}, "")
+	}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := make(map[uint64]int64)
+	_, _, err = l.each(0, func(m *leftover) error {
+		got[m.op.ID] = m.op.Due
+		return nil
+	})
+	if want := map[uint64]int64{moved: later, kicked: 0, retried: 0, holding: 0}; !maps.Equal(got, want) || err != nil {
+		t.Errorf("got the due times %v, %v; want %v", got, err, want)
 	}
 }
