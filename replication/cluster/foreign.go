@@ -25,7 +25,7 @@ func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
 	case ours && theirs:
 		advice = "two clusters are serving clients. Delete nothing: stop the nodes of the one that was replaced, and keep their data until its messages are processed"
 	case ours:
-		advice = startEmpty
+		advice = startEmpty + ". Keep that data: it may have messages that this cluster lacks"
 	case theirs:
 		advice = "leave it running"
 		s.Advice = "this node is the stale one: the others serve clients as another cluster, as after a restore. Leave them running. " +
