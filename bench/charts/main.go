@@ -51,7 +51,7 @@ func throughput(results string) (*chart, error) {
 		return nil, err
 	}
 	c := &chart{title: "Thousand operations per second (higher is better)", format: "%.1f", categories: t.columns[1:],
-		series: []string{"qserver, default", "Redis, appendfsync always", "qserver -sync always"}}
+		series: []string{"qserver, default", "Redis with fsync", "qserver -sync always"}}
 	for _, server := range []string{"qserver/enqueue", "redis/always", "qserver/always"} {
 		var cells []string
 		for _, column := range c.categories {
@@ -107,7 +107,7 @@ func (c *chart) draw(format string) ([]byte, error) {
 	for i := range o.SeriesList {
 		o.SeriesList[i].Label = charts.SeriesLabel{Show: new(true), ValueFormatter: c.label}
 	}
-	p := charts.NewPainter(charts.PainterOptions{OutputFormat: format, Width: 900, Height: 360})
+	p := charts.NewPainter(charts.PainterOptions{OutputFormat: format, Width: 1000, Height: 360})
 	if err := p.BarChart(o); err != nil {
 		return nil, err
 	}
