@@ -21,12 +21,16 @@ func newPacer(first time.Time, period time.Duration) (*pacer, error) {
 	if err != nil {
 		return nil, os.NewSyscallError("timerfd_create", err)
 	}
-	var now unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &now); err != nil {
-		unix.Close(fd)
-		return nil, os.NewSyscallError("clock_gettime", err)
+	// A preemption between the two clock readings would make every tick early, so take the latest of several results.
+	at := int64(1) // 0 would be no timer
+	for range 5 {
+		var now unix.Timespec
+		if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &now); err != nil {
+			unix.Close(fd)
+			return nil, os.NewSyscallError("clock_gettime", err)
+		}
+		at = max(at, now.Nano()+int64(time.Until(first)))
 	}
-	at := max(now.Nano()+int64(time.Until(first)), 1) // 0 would be no timer
 	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(at), Interval: unix.NsecToTimespec(int64(period))}
 	if err := unix.TimerfdSettime(fd, unix.TFD_TIMER_ABSTIME, &spec, nil); err != nil {
 		unix.Close(fd)
