@@ -409,3 +409,30 @@ func TestFind(t *testing.T) {
 		}
 	}
 }
+
+// A retry of a stored message needs more of a batch's memory than its enqueue did.
+func TestBatchesHaveFewerRetriesThanEnqueues(t *testing.T) {
+	const n = 15_000
+	h := newHistory(t, 1, 0)
+	f := checkpointOf(t, h, h.lsn)
+	batches := func(op queue.Op) (count int) {
+		for i := range uint64(n) {
+			op.Queue, op.ID = 1, h.nextID+i
+			h.write(op, nil)
+		}
+		if err := h.log.Write(h.log.Take(), true); err != nil {
+			t.Fatal(err)
+		}
+		for ; f.Base().Position.LSN < h.lsn; count++ {
+			if err := f.Advance(h.lsn, queue.IDSet{}, nil); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return count
+	}
+	enqueues := batches(queue.Op{Kind: queue.KindEnqueue, Enqueued: now})
+	retries := batches(queue.Op{Kind: queue.KindRelease, Count: 1, NewDue: now + 1000})
+	if enqueues != 1 || retries != 2 {
+		t.Errorf("%d batches of enqueues and %d of retries, want 1 and 2", enqueues, retries)
+	}
+}

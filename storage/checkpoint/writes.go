@@ -6,7 +6,7 @@ import (
 )
 
 const (
-	maxBatchRows  = 32 << 10 // messages that a batch adds, changes, moves or sweeps
+	maxBatchRows  = 32 << 10 // messages that a batch adds, removes, moves or sweeps; see also changedRowWeight
 	minBatchRows  = 16       // a batch this small is never split
 	maxDirtyPages = 768      // of 16 KiB; bbolt needs up to four times that in memory
 
