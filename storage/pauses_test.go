@@ -4,7 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"qserver/storage/checkpoint"
 )
 
 // These tests count the work that one request does or waits for. The benchmark shapes measures its time.
@@ -73,13 +76,47 @@ func (b *backlog) kick(n, want int) {
 func inAnHour(int) PutRequest { return PutRequest{Delay: time.Hour} }
 
 func TestGroupsDoNotRunDryTogether(t *testing.T) {
-	const groups, each, window = 100, 80, 256
-	b := newBacklog(t, Options{Window: window})
-	b.putCold(groups, each)
-	for i := range groups * each / 50 {
-		if loaded := b.work(50); loaded > 2*window {
-			t.Fatalf("batch %d of 50 gets read %d messages", i, loaded)
+	synctest.Test(t, func(t *testing.T) { // no read runs out of time
+		const groups, each, window = 100, 80, 256
+		b := newBacklog(t, Options{Window: window})
+		b.putCold(groups, each)
+		for i := range groups * each / 50 {
+			if loaded := b.work(50); loaded > 2*window {
+				t.Fatalf("batch %d of 50 gets read %d messages", i, loaded)
+			}
 		}
+	})
+}
+
+// A slow disk ends a read of message groups early, unless the previous read has found nothing to deliver.
+func TestSlowGroupReads(t *testing.T) {
+	const most, inTime = 20, 3
+	for found, second := range map[string]int{"messages": inTime, "suspects": most, "nothing": most} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newBacklog(t, Options{Window: 1})
+			b.ix.LimitGroups(0)
+			b.putCold(500, 1)
+			b.work(1)
+			q := b.ix.Lookup(b.name)
+			for _, want := range []int{inTime, second} {
+				for !q.NeedsRefill() {
+					b.work(1)
+				}
+				read := q.PlanGroupRead(most, most)
+				read.Removed = func(uint64) bool { time.Sleep(8 * time.Millisecond); return false }
+				b.must(b.checkpointer.file.ReadGroups(checkpoint.WindowRange{Queue: q.Num, Rows: most, Bytes: windowBytes, SkipBytes: skipBytes}, read))
+				if len(read.Groups) != want {
+					t.Fatalf("with %s, a read has %d groups, want %d", found, len(read.Groups), want)
+				}
+				for _, g := range read.Groups {
+					g.Rows[0].More.Suspect = found == "suspects"
+				}
+				if found == "nothing" {
+					read.Groups = nil
+				}
+				b.ix.FillGroups(q, read)
+			}
+		})
 	}
 }
 

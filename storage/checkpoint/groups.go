@@ -2,6 +2,7 @@ package checkpoint
 
 import (
 	"fmt"
+	"time"
 
 	"qserver/storage/queue"
 	"qserver/storage/schema"
@@ -11,7 +12,7 @@ import (
 // ReadGroups carries out a read of message groups. r gives the queue and the limits; its Pri and ID are not used.
 func (f *File) ReadGroups(r WindowRange, read *queue.GroupRead) error {
 	return f.View(func(v *tree.View) error {
-		g := groupReader{f: f, v: v, left: r, read: read}
+		g := groupReader{f: f, v: v, left: r, read: read, began: time.Now()}
 		if read.Sweep {
 			return g.sweep()
 		}
@@ -25,10 +26,12 @@ type groupReader struct {
 	v    *tree.View
 	left WindowRange // what is left of the limits
 	read *queue.GroupRead
+
+	began time.Time
 }
 
 func (g *groupReader) spent() bool {
-	return g.left.Rows <= 0 || g.left.Bytes <= 0 || g.left.SkipBytes <= 0
+	return g.left.Rows <= 0 || g.left.Bytes <= 0 || g.left.SkipBytes <= 0 || g.read.MaxTime > 0 && time.Since(g.began) > g.read.MaxTime
 }
 
 // scan visits the keys from a place up to the group with the hash end. value is nil for a deleted row.

@@ -1,5 +1,7 @@
 package queue
 
+import "time"
+
 // GroupRead is a read of the tree's ready lane that the message groups of a queue need. The index plans it, and the reader fills in the rows.
 type GroupRead struct {
 	// A sweep finds the groups whose hashes are at least From and less than To. The reader lowers To if it ends early.
@@ -10,6 +12,7 @@ type GroupRead struct {
 	Each   int         // rows per group, at most
 
 	Removed func(id uint64) bool // rows that the reader skips like deleted ones; may be nil
+	MaxTime time.Duration        // after which the reader starts no further group; 0: no limit
 }
 
 // GroupRows is the part of a GroupRead that concerns one group.
@@ -39,12 +42,12 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 	first, sweep := q.groupToRead()
 	if sweep {
 		from := (r.cursor + r.ahead) % ringSize
-		return &GroupRead{Sweep: true, From: from, To: min(ringSize-1, from+ringSize-r.ahead-r.behind), Each: 1}
+		return &GroupRead{Sweep: true, From: from, To: min(ringSize-1, from+ringSize-r.ahead-r.behind), Each: 1, MaxTime: r.readTime()}
 	}
 	if first == nil {
 		return nil
 	}
-	read := &GroupRead{Each: 1 << min(2*first.staleReads, 12)}
+	read := &GroupRead{Each: 1 << min(2*first.staleReads, 12), MaxTime: r.readTime()}
 	if r.whole() { // otherwise most groups are forgotten before their next turn
 		read.Each = max(read.Each, r.window(rows, room))
 	}
@@ -63,6 +66,15 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 		return true
 	})
 	return read
+}
+
+// readTime limits how long a get waits for groups that it does not need: outside the page cache, each costs several disk reads. A search
+// for a deliverable message has no limit, because a get would otherwise give up sooner on a slow disk; see groupReadCost.
+func (r *ring) readTime() time.Duration {
+	if r.searching {
+		return 0
+	}
+	return 20 * time.Millisecond
 }
 
 // window returns how many rows the next read brings per group. Groups with equal windows run dry in the same round, and a few gets would
@@ -112,7 +124,8 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	for i := range read.Groups {
 		ix.fillGroup(q, &read.Groups[i], read.Sweep)
 	}
-	if _, refill := q.first(); refill && !ix.NothingCold(q) {
+	r.searching = q.NeedsRefill() && !ix.NothingCold(q)
+	if _, refill := q.first(); refill && r.searching {
 		ix.addConsumers(q)
 		q.consumers.skipCost += groupReadCost
 	}

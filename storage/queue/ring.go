@@ -31,6 +31,7 @@ type ring struct {
 	turns         uint64
 	nextFullRead  uint64 // in turns; see window
 	ungroupedNext bool   // groups and the queue's other messages alternate
+	searching     bool   // the last read has left the next message unknown
 
 	skipCost uint32 // since the last delivery, as in SkipBudget
 	skipping uint64 // hash of the group that has last added to it
