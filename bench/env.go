@@ -73,7 +73,7 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 	seconds(&e.window, "seconds", s.seconds, "length of each measured window")
 	seconds(&e.warm, "warmup", s.seconds/5, "seconds of load before each window")
 	parsedVar(fs, &e.turns, "turns", strconv.Itoa(s.turns), "number of rounds in which each server is measured", positive)
-	fs.DurationVar(&e.idleCheck, "idle-check", 300*time.Millisecond, "how long to check that the machine is idle before the run")
+	fs.DurationVar(&e.idleCheck, "idle-check", 300*time.Millisecond, "how long to check that the machine is idle before the run; 0 also ignores steal time")
 	return e
 }
 
@@ -322,29 +322,4 @@ func thisMachine(dir string) string {
 		words = append(words, first("findmnt", "-n", "-o", "FSTYPE", "-T", dir))
 	}
 	return strings.Join(append(words, runtime.Version()), ", ")
-}
-
-// busy is the share of the cores' time that was not idle during d, from 0 to 1; 0 where it is not known.
-func busy(d time.Duration) float64 {
-	idle, total := cpuTimes()
-	time.Sleep(d)
-	idle2, total2 := cpuTimes()
-	if total2 == total {
-		return 0
-	}
-	return 1 - float64(idle2-idle)/float64(total2-total)
-}
-
-// cpuTimes reads the first line of /proc/stat, in ticks: of idling and waiting for disks, and of everything.
-func cpuTimes() (idle, total int64) {
-	b, _ := os.ReadFile("/proc/stat")
-	line, _, _ := strings.Cut(string(b), "\n")
-	for i, word := range strings.Fields(line) {
-		n, _ := strconv.ParseInt(word, 10, 64) // 0 for the name of the line
-		total += n
-		if i == 4 || i == 5 {
-			idle += n
-		}
-	}
-	return idle, total
 }

@@ -112,7 +112,9 @@ func runScenario(ctx context.Context, s scenario, args []string, stdout, stderr 
 		return err
 	}
 	defer os.RemoveAll(e.dir)
+	noteSteal := e.watchSteal(readCPUTimes)
 	err := work(ctx, e)
+	noteSteal()
 	if err != nil {
 		e.Failure = err.Error()
 	}

@@ -1,0 +1,80 @@
+package main
+
+import (
+	"os"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// cpuTimes is the machine's CPU time since boot, in ticks. It is zero without /proc.
+type cpuTimes struct {
+	idle  int64 // including waits for disks
+	steal int64 // that the host of a virtual machine gave to others
+	total int64
+}
+
+func readCPUTimes() cpuTimes {
+	stat, _ := os.ReadFile("/proc/stat")
+	return parseCPUTimes(string(stat))
+}
+
+func parseCPUTimes(stat string) (t cpuTimes) {
+	line, _, _ := strings.Cut(stat, "\n")
+	for i, word := range strings.Fields(line) {
+		n, _ := strconv.ParseInt(word, 10, 64) // 0 for the name of the line
+		t.total += n
+		switch i {
+		case 4, 5:
+			t.idle += n
+		case 8:
+			t.steal = n
+			return t // the guest times that follow are part of the user times
+		}
+	}
+	return t
+}
+
+// since returns the shares of the CPU time after before that were not idle, and that were stolen.
+func (t cpuTimes) since(before cpuTimes) (busy, stolen float64) {
+	total := float64(t.total - before.total)
+	if total == 0 {
+		return 0, 0
+	}
+	return 1 - float64(t.idle-before.idle)/total, float64(t.steal-before.steal) / total
+}
+
+// busy watches the machine for d, and returns the share of its CPU time that was in use.
+func busy(d time.Duration) float64 {
+	before := readCPUTimes()
+	time.Sleep(d)
+	share, _ := readCPUTimes().since(before)
+	return share
+}
+
+// watchSteal samples the steal time until stop is called, which adds a note if it was high enough to distort results.
+func (e *env) watchSteal(read func() cpuTimes) (stop func()) {
+	if e.idleCheck == 0 {
+		return func() {}
+	}
+	first, result := read(), make(chan float64)
+	go func() {
+		last, worst := first, 0.0
+		for {
+			select {
+			case result <- worst:
+				return
+			case <-time.After(time.Second):
+				now := read()
+				_, stolen := now.since(last)
+				last, worst = now, max(worst, stolen)
+			}
+		}
+	}()
+	return func() {
+		if worst := <-result; worst >= 0.25 {
+			_, mean := read().since(first)
+			e.note("steal time was %.0f%% of the run, and %.0f%% of its worst second", 100*mean, 100*worst)
+		}
+	}
+}
