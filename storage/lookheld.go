@@ -28,7 +28,7 @@ func (s *Store) heldLocked(r *queue.Reservation) held {
 func (h *held) load(l *loader, most int) (ok bool) {
 	if h.row.Body == nil && most > 0 {
 		var d Delivery
-		ok, err := l.loadBody(&d, h.msg, h.src)
+		ok, err := l.loadBody(&d, h.msg, h.src, func() {})
 		if !ok && err == nil {
 			return false
 		}

@@ -2,8 +2,6 @@ package storage
 
 import (
 	"errors"
-
-	"qserver/storage/checkpoint"
 )
 
 // LimitGroups sets the memory for message groups that have neither slots nor messages in memory.
@@ -22,7 +20,7 @@ func CheckpointAround(s *Store, behind uint64, during func() error) error {
 	end := s.applied.Load()
 	c.mu.Lock()
 	skip, _ := c.ix.BeginCheckpoint(c.file.Base().NextID)
-	moves := c.ix.TakeLaneMoves(checkpoint.MaxLaneMoves)
+	moves := c.ix.TakeLaneMoves(laneMovesBatch)
 	c.mu.Unlock()
 	if err := errors.Join(c.Sync(), c.file.Advance(end-min(end, behind), skip, moves)); err != nil {
 		return err

@@ -202,34 +202,60 @@ func TestThrottleDelaysOnlyItsCause(t *testing.T) {
 	enqueue := func(b *backlog) error { _, err := b.c.Enqueue(b.name, PutRequest{}); return err }
 	get := func(b *backlog) error { _, _, err := b.c.Reserve(b.name, ReserveOptions{}); return err }
 	for _, tt := range []struct {
-		name             string
-		request          func(*backlog) error
-		fast, acks, want bool
+		name       string
+		request    func(*backlog) error
+		records    int64
+		age        time.Duration
+		acks, want bool
 	}{
-		{"fast producer", enqueue, true, false, true},
-		{"slow producer", enqueue, false, false, false},
-		{"fast worker beside producers", get, true, false, false},
-		{"fast worker whose acks fill memory", get, true, true, true},
-		{"slow worker", get, false, true, false},
+		{"fast producer", enqueue, 1001, time.Second, false, true},
+		{"slow producer", enqueue, 1000, time.Second, false, false},
+		{"large batch in a new session", enqueue, burstRecords, 0, false, true},
+		{"small batch in a new session", enqueue, burstRecords - 1, 0, false, false},
+		{"fast worker beside producers", get, 1001, time.Second, false, false},
+		{"fast worker whose acks fill memory", get, 1001, time.Second, true, true},
+		{"slow worker", get, 1000, time.Second, true, false},
+		{"slow worker that enqueues after many acks", enqueue, 1200, 2 * time.Minute, false, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			b := newBacklog(t, Options{})
-			b.put(burstRecords, inAnHour)
-			a, waited := b.admission, false
-			a.setRelieving(true)
-			a.memory.Store(a.most.Load() - 1)
-			if tt.acks {
-				a.stale.Store(a.most.Load() / 2)
-			}
-			b.c.burst = burst{records: 1000, spent: -time.Second}
-			if tt.fast {
-				b.c.burst.records++
-			}
-			b.c.OnWait = func() { waited = true }
-			if b.must(tt.request(b)); waited != tt.want {
-				t.Errorf("waited: %v", waited)
-			}
+			synctest.Test(t, func(t *testing.T) {
+				b := newBacklog(t, Options{})
+				b.put(1, inAnHour)
+				time.Sleep(time.Minute) // a new session has saved nothing from this time
+				b.c = b.NewSession()
+				time.Sleep(tt.age)
+				b.c.burst.records = tt.records
+				a, waited := b.admission, false
+				a.setRelieving(true)
+				a.memory.Store(a.most.Load() - 1)
+				if tt.acks {
+					a.stale.Store(a.most.Load() / 2)
+				}
+				b.c.OnWait = func() { waited = true }
+				if b.must(tt.request(b)); waited != tt.want {
+					t.Errorf("waited: %v", waited)
+				}
+			})
 		})
+	}
+}
+
+// The last attempt to read a body waits for the checkpoint, so the connection must leave its dispatcher first.
+func TestUnreadableBodyAnnouncesItsWait(t *testing.T) {
+	b := newBacklog(t, Options{})
+	b.put(1, func(int) PutRequest { return PutRequest{Body: []byte("job")} })
+	_, m, _, err := b.c.peekReady(b.name)
+	b.must(err)
+	m.Body = nil
+	m.BodySum++
+	announced := false
+	b.c.OnWait = func() {
+		if announced = b.checkpointer.treeMu.TryLock(); announced {
+			b.checkpointer.treeMu.Unlock()
+		}
+	}
+	if _, _, err := b.c.Peek(b.name); err == nil || !announced {
+		t.Errorf("got %v; announced: %v", err, announced)
 	}
 }
 

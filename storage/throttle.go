@@ -26,7 +26,7 @@ func (c *Session) throttle() {
 		return
 	}
 	now := time.Since(c.s.start)
-	spent := max(c.burst.spent, now-time.Second) + time.Duration(records)*slowRecord
+	spent := max(c.burst.spent+time.Duration(records)*slowRecord, now-time.Second)
 	if c.burst = (burst{spent: min(spent, now)}); spent <= now {
 		return
 	}
