@@ -166,6 +166,7 @@ func (r *clusterRun) failovers(ctx context.Context, around func(ctx context.Cont
 func (r *clusterRun) times(l *latencies, what string, median, most any) {
 	if n := l.count(); n > 0 {
 		r.figures.row(fmt.Sprintf("%s, median of %v", what, count(n)), span(l.at(50)), median)
+		r.figures.row("the same, p90", span(l.at(90)), nil)
 		r.figures.row("the same, maximum", span(l.at(100)), most)
 	}
 }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"math/rand/v2"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -54,6 +55,15 @@ func (n *Node) electionLoop() {
 		case <-time.After(wait):
 		}
 	}
+}
+
+// RequestPreVote waits a random time first. electionLoop makes all followers give up on a leader at once; if they also stood for election
+// at once, the vote would split and cost another timeout. Giving up later would not do, because a node that has a leader refuses pre-votes.
+func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	if !t.n.sleep(rand.N(t.n.Timeout / 5)) {
+		return raft.ErrTransportShutdown
+	}
+	return t.NetworkTransport.RequestPreVote(id, target, args, resp)
 }
 
 // handOverTime is how long a leader that has handed over may take to end its clients' connections.
