@@ -240,6 +240,25 @@ func TestThrottleDelaysOnlyItsCause(t *testing.T) {
 	}
 }
 
+func TestIdleSessionSavesOneSecondOfAllowance(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBacklog(t, Options{})
+		time.Sleep(time.Hour)
+		a, waited := b.admission, false
+		a.setRelieving(true)
+		a.memory.Store(a.most.Load() - 1)
+		b.c.OnWait = func() { waited = true }
+		records := 0
+		for ; !waited && records < 2000; records++ {
+			b.c.burst.records++
+			b.c.throttle()
+		}
+		if records < 1000 || records > 1000+2*burstRecords {
+			t.Errorf("throttled after %d records", records)
+		}
+	})
+}
+
 // The last attempt to read a body waits for the checkpoint, so the connection must leave its dispatcher first.
 func TestUnreadableBodyAnnouncesItsWait(t *testing.T) {
 	b := newBacklog(t, Options{})
