@@ -86,7 +86,10 @@ func (c *Session) endLocked(r *queue.Reservation, e queue.Report) {
 			}
 		}
 	}
-	if s.stageDeathsLocked(&c.pending); c.pending.applied != before {
+	if s.stageDeathsLocked(&c.pending) {
+		c.burst.records++
+	}
+	if c.pending.applied != before {
 		c.readAfter = c.pending.applied
 	}
 }

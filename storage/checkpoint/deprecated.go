@@ -8,6 +8,11 @@ import (
 	"qserver/storage/tree"
 )
 
+// MaxLaneMoves is a number of rows to move to another lane in one batch.
+//
+// Deprecated: Write splits the moves into batches itself.
+const MaxLaneMoves = 50_000
+
 // Times reads what is due or expires up to horizon, Unix ms, from the key `from` on, at most max rows. next is where the following
 // read begins; more says that there are rows up to horizon behind it.
 //

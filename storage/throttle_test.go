@@ -1,0 +1,149 @@
+package storage
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"qserver/storage/replica"
+)
+
+func TestThrottleGrowsWithMemory(t *testing.T) {
+	a := newAdmission("", &Options{Memory: 64 << 20})
+	a.setRelieving(true)
+	delayAt := func(percent int64) time.Duration {
+		a.wake()
+		a.memory.Store(64 << 20 * percent / 100)
+		delay, _ := a.chargeBurst(burstRecords, time.Hour)
+		return delay
+	}
+	if first, last := delayAt(75), delayAt(200); first != 0 || last != maxThrottle {
+		t.Errorf("the delay ranges from %v to %v", first, last)
+	}
+	for percent := int64(75); percent < 100; percent++ {
+		if delayAt(percent) >= delayAt(percent+1) {
+			t.Errorf("the delay does not grow at %d%%", percent)
+		}
+	}
+	alone := delayAt(90)
+	if second, _ := a.chargeBurst(burstRecords, time.Hour); second != 2*alone {
+		t.Errorf("two sessions wait %v and %v", alone, second)
+	}
+	if a.checkpointFailed.Store(true); delayAt(99) != 0 {
+		t.Error("a session waits for a checkpoint that fails")
+	}
+}
+
+func TestThrottleDelaysOnlyItsCause(t *testing.T) {
+	enqueue := func(b *backlog) error { _, err := b.c.Enqueue(b.name, PutRequest{}); return err }
+	get := func(b *backlog) error { _, _, err := b.c.Reserve(b.name, ReserveOptions{}); return err }
+	for _, tt := range []struct {
+		name       string
+		request    func(*backlog) error
+		records    int64
+		age        time.Duration
+		acks, want bool
+	}{
+		{"fast producer", enqueue, 1001, time.Second, false, true},
+		{"slow producer", enqueue, 1000, time.Second, false, false},
+		{"large batch in a new session", enqueue, burstRecords, 0, false, true},
+		{"small batch in a new session", enqueue, burstRecords - 1, 0, false, false},
+		{"fast worker beside producers", get, 1001, time.Second, false, false},
+		{"fast worker whose acks fill memory", get, 1001, time.Second, true, true},
+		{"slow worker", get, 1000, time.Second, true, false},
+		{"slow worker that enqueues after many acks", enqueue, 1200, 2 * time.Minute, false, false},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := newBacklog(t, Options{})
+				b.put(1, inAnHour)
+				time.Sleep(time.Minute) // a new session has saved nothing from this time
+				b.c = b.NewSession()
+				time.Sleep(tt.age)
+				b.c.burst.records = tt.records
+				a, waited := b.admission, false
+				a.setRelieving(true)
+				a.memory.Store(a.most.Load() - 1)
+				if tt.acks {
+					a.stale.Store(a.most.Load() / 2)
+				}
+				b.c.OnWait = func() { waited = true }
+				if b.must(tt.request(b)); waited != tt.want {
+					t.Errorf("waited: %v", waited)
+				}
+			})
+		})
+	}
+}
+
+func TestIdleSessionSavesOneSecondOfAllowance(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newBacklog(t, Options{})
+		time.Sleep(time.Hour)
+		a, waited := b.admission, false
+		a.setRelieving(true)
+		a.memory.Store(a.most.Load() - 1)
+		b.c.OnWait = func() { waited = true }
+		records := 0
+		for ; !waited && records < 2000; records++ {
+			b.c.burst.records++
+			b.c.throttle()
+		}
+		if records < 1000 || records > 1000+2*burstRecords {
+			t.Errorf("throttled after %d records", records)
+		}
+	})
+}
+
+// soleVoter is a cluster that agrees to everything at once.
+type soleVoter struct{}
+
+func (soleVoter) Commit([]replica.Run) error { return nil }
+func (soleVoter) Confirmed() bool            { return true }
+func (soleVoter) AwaitConfirmed() error      { return nil }
+
+func TestThrottleCountsEveryEnding(t *testing.T) {
+	ack := func(b *backlog) error { return b.c.Ack(b.name, Pick{}) }
+	fail := func(f Failure) func(*backlog) error {
+		return func(b *backlog) error { return b.c.Fail(b.name, Pick{}, f) }
+	}
+	for _, tt := range []struct {
+		name    string
+		cluster Consensus
+		end     func(*backlog) error
+	}{
+		{"ack", nil, ack},
+		{"ack in a cluster", soleVoter{}, ack},
+		{"retry", nil, fail(Failure{How: ByDelay, Delay: time.Hour})},
+		{"bury", nil, fail(Failure{How: Bury})},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				const n = 10 * burstRecords
+				s, err := OpenPassive(t.TempDir(), Options{Consensus: tt.cluster, MinFreeDisk: 1, SegmentBytes: 4 << 20})
+				if err != nil {
+					t.Fatal(err)
+				}
+				b := &backlog{s, t, s.NewSession(), []byte("q")}
+				defer func() { b.must(Abandon(s)) }()
+				b.must(s.Promote())
+				b.must(s.UpgradeFormat())
+				b.put(n, func(int) PutRequest { return PutRequest{} })
+				b.c = s.NewSession()
+				a, began := b.admission, time.Now()
+				a.setRelieving(true)
+				fillMemory := func() { a.memory.Store(a.most.Load() - 1000); a.stale.Store(a.most.Load() / 2) }
+				for range n {
+					fillMemory()
+					_, _, err := b.c.Reserve(b.name, ReserveOptions{})
+					b.must(err)
+					fillMemory()
+					b.must(tt.end(b))
+				}
+				if paused := time.Since(began); paused < n*slowRecord/2 {
+					t.Errorf("the worker paused for %v", paused)
+				}
+			})
+		})
+	}
+}
