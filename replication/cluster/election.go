@@ -1,7 +1,7 @@
 package cluster
 
 import (
-	"math/rand/v2"
+	"hash/maphash"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -60,11 +60,23 @@ func (n *Node) electionLoop() {
 // RequestPreVote waits a random time first. electionLoop makes all followers give up on a leader at once; if they also stood for election
 // at once, the vote would split and cost another timeout. Giving up later would not do, because a node that has a leader refuses pre-votes.
 func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	if !t.n.sleep(rand.N(t.n.Timeout / 5)) {
+	if !t.n.sleep(t.n.preVoteDelay(args.Term)) {
 		return raft.ErrTransportShutdown
 	}
 	return t.NetworkTransport.RequestPreVote(id, target, args, resp)
 }
+
+// preVoteDelay is random for each node and term, but the same for all peers. With a delay per peer, each candidate among five nodes would
+// proceed at about the same median.
+func (n *Node) preVoteDelay(term uint64) time.Duration {
+	type candidacy struct {
+		node string
+		term uint64
+	}
+	return time.Duration(maphash.Comparable(preVoteSeed, candidacy{n.self.ID, term}) % uint64(n.Timeout/5+1))
+}
+
+var preVoteSeed = maphash.MakeSeed()
 
 // handOverTime is how long a leader that has handed over may take to end its clients' connections.
 const handOverTime = 100 * time.Millisecond

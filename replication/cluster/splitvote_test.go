@@ -1,41 +1,45 @@
-package cluster_test
+package cluster
 
 import (
+	"log/slog"
+	"net"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"qserver/storage"
+	"github.com/hashicorp/raft"
 )
 
-// Both followers last heard of the leader at the same moment. If both then stand for election, the vote splits.
-func TestFailoversRarelySplitTheVote(t *testing.T) {
-	const failovers, timeout, campaign = 20, 10 * time.Second, "pre-vote successful"
-	split := 0
-	for range failovers {
-		synctest.Test(t, func(t *testing.T) {
-			g := newGroup(t, 3, storage.SyncAlways, 1, func(m *member) { m.timeout = timeout })
-			time.Sleep(6 * timeout)
-			g.agree()
-			old, before := g.leader(), g.logged(campaign)
-			var toFollowers []link
-			for _, to := range g.all {
-				toFollowers = append(toFollowers, link{old.at, to.at})
-				for _, from := range g.all {
-					g.wires.limit(10<<20, link{from.at, to.at}) // adds latency, so that no request overtakes the other node's timer
-				}
+// Followers avoid a split vote only if their delays differ. Within one node, all peers must share a delay: the candidate proceeds at
+// the median of separate ones, which is about the same on every node.
+func TestPreVoteDelays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const timeout, samples = 300 * time.Millisecond, 100
+		closed, _ := net.Pipe()
+		closed.Close()
+		over := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: &dialed{newQueue("node"), closed},
+			Logger: newLogger(slog.New(slog.DiscardHandler))})
+		defer over.Close()
+		delay := func(node string, peer raft.ServerID, term int) time.Duration {
+			n := &Node{ctx: t.Context()}
+			n.Timeout, n.self.ID = timeout, node
+			from, began := &transport{NetworkTransport: over, n: n}, time.Now()
+			if from.RequestPreVote(peer, "peer", &raft.RequestPreVoteRequest{Term: uint64(term)}, new(raft.RequestPreVoteResponse)) == nil {
+				t.Fatal("a closed connection has responded")
 			}
-			deliverHeartbeats := cut(g, toFollowers)
-			time.Sleep(timeout / 2)
-			deliverHeartbeats()
-			synctest.Wait()
-			old.end(true)
-			if time.Sleep(3 * timeout / 2); g.logged(campaign) != before+1 {
-				split++
+			return time.Since(began)
+		}
+		var leads []time.Duration // of node a over node b
+		for term := range samples {
+			first := delay("a", "c", term)
+			if second := delay("a", "d", term); first != second || first > timeout/5 {
+				t.Fatalf("term %d: two peers are asked after %v and %v", term, first, second)
 			}
-		})
-	}
-	if split > failovers/2 {
-		t.Errorf("%d of %d elections did not have exactly one candidate", split, failovers)
-	}
+			leads = append(leads, delay("b", "c", term)-first)
+		}
+		if least, most := slices.Min(leads), slices.Max(leads); least > -timeout/20 || most < timeout/20 {
+			t.Errorf("one node is ahead of the other by %v to %v", least, most)
+		}
+	})
 }
