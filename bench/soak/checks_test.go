@@ -111,3 +111,31 @@ func TestCorruptBacklogJob(t *testing.T) {
 		t.Errorf("got %+v", c)
 	}
 }
+
+func TestRepeatNeedsACause(t *testing.T) {
+	for name, tt := range map[string]struct {
+		nodes                 int
+		restart, acked, wrong bool
+	}{
+		"no restart":                 {nodes: 3, wrong: true},
+		"restart before the ack":     {nodes: 1, restart: true},
+		"restart after the ack":      {nodes: 1, restart: true, acked: true, wrong: true},
+		"failover after a quick ack": {nodes: 3, restart: true, acked: true},
+	} {
+		w := Workload{Options: Options{Addresses: make([]string, tt.nodes)}, runs: make(map[int]*run)}
+		w.Disturb(func() error { return nil }) // explains nothing that happens later
+		first, err := w.beginRun(7, w.disturbances.Load())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if tt.acked {
+			w.confirmAck(first)
+		}
+		if tt.restart {
+			w.Disturb(func() error { return nil })
+		}
+		if _, err := w.beginRun(7, w.disturbances.Load()); errors.Is(err, errWrong) != tt.wrong {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}

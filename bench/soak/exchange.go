@@ -52,7 +52,7 @@ func (w *Workload) judge(send func(string) (string, error), steps []step, queue 
 	if _, err := send(enqueue); err != nil {
 		return err
 	}
-	if result != nil && (before%2 == 1 || before != w.disturbances.Load()) {
+	if result != nil && w.disturbedSince(before) {
 		return errors.New("interrupted by a restart")
 	}
 	return result

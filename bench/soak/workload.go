@@ -49,8 +49,9 @@ type Workload struct {
 
 	mu       sync.Mutex // guards the fields below
 	used     map[Feature]int
-	failures map[int]int // by job
-	err      error       // of the first request that must not have failed
+	failures map[int]int  // by job
+	runs     map[int]*run // the latest, by job
+	err      error        // of the first request that must not have failed
 	wrong    []error
 	outages  map[Feature]outage
 }
@@ -63,7 +64,8 @@ type outage struct {
 
 // Start configures the queues and starts the work.
 func Start(ctx context.Context, o Options) (*Workload, error) {
-	w := &Workload{Options: o, used: make(map[Feature]int), failures: make(map[int]int), outages: make(map[Feature]outage)}
+	w := &Workload{Options: o, used: make(map[Feature]int), failures: make(map[int]int), runs: make(map[int]*run),
+		outages: make(map[Feature]outage)}
 	settings := fmt.Sprintf(`{"max_deliveries": %d, "backoff": "fixed:200ms", "dedup_window": "1m"}`, maxDeliveries)
 	err := errors.Join(
 		w.http(ctx, "PATCH", jobsAPI+"/settings", settings, nil),
@@ -181,6 +183,7 @@ func (w *Workload) work(ctx context.Context, worker int) {
 			w.record(ctx, Reconnects, 1, nil)
 		}
 		var job client.Leased
+		disturbances := w.disturbances.Load()
 		if !c.Try(ctx, func() (err error) {
 			job, err = c.Memcache().Lease([]byte(jobs), time.Second, lease)
 			w.record(ctx, Leases, min(1, len(job.Body)), err)
@@ -196,9 +199,27 @@ func (w *Workload) work(ctx context.Context, worker int) {
 			continue
 		}
 		if intact {
-			w.tally.Finish(job.Body)
+			w.finish(ctx, c, job, n, disturbances)
+		} else {
+			c.Ack(ctx, []byte(jobs), job.Receipt)
 		}
-		c.Ack(ctx, []byte(jobs), job.Receipt)
+	}
+}
+
+// finish counts a run of job n, and acks it.
+func (w *Workload) finish(ctx context.Context, c *client.Roaming, job client.Leased, n int, disturbances int64) {
+	w.tally.Finish(job.Body)
+	r, err := w.beginRun(n, disturbances)
+	w.record(ctx, Leases, 0, err)
+	var deleted bool
+	if !c.Try(ctx, func() (err error) {
+		deleted, err = c.Memcache().Ack([]byte(jobs), job.Receipt)
+		return err
+	}) {
+		deleted = c.Ack(ctx, []byte(jobs), job.Receipt)
+	}
+	if deleted {
+		w.confirmAck(r)
 	}
 }
 

@@ -1,0 +1,38 @@
+package soak
+
+import "fmt"
+
+// A run is a delivery of a job that its worker has finished.
+type run struct {
+	disturbances int64 // when the job was requested
+	acked        bool
+}
+
+// beginRun records a run, and returns an error if it repeats the job without a cause. A restart is a cause, except after an ack
+// that a single server has confirmed: only a cluster confirms acks that a killed process can lose.
+func (w *Workload) beginRun(job int, disturbances int64) (*run, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	previous, next := w.runs[job], &run{disturbances: disturbances}
+	w.runs[job] = next
+	switch {
+	case previous == nil:
+		return next, nil
+	case !w.disturbedSince(previous.disturbances):
+		return next, fmt.Errorf("%w: job %d ran again with no restart since its last run", errWrong, job)
+	case previous.acked && len(w.Addresses) == 1:
+		return next, fmt.Errorf("%w: job %d ran again after its ack was confirmed", errWrong, job)
+	}
+	return next, nil
+}
+
+func (w *Workload) confirmAck(r *run) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	r.acked = true
+}
+
+// disturbedSince reports whether Disturb has been active since the counter had this value.
+func (w *Workload) disturbedSince(before int64) bool {
+	return before%2 == 1 || before != w.disturbances.Load()
+}
