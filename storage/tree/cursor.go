@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 
 	"qserver/internal/bulk"
@@ -20,6 +19,10 @@ type source struct {
 	pageSize int
 	pages    uint64
 	root     uint64
+
+	random  bool // data is bbolt's mapping, in which the kernel does not read ahead
+	fetches int  // how many more pages beginLoad fetches
+	height  int  // levels of the tree; 0 before the first descent
 
 	writing  bool                // the pages will be written to: every page counts as verified, not only branches
 	verified map[uint64]struct{} // pages that need not be verified again
@@ -60,12 +63,17 @@ func (s *source) raw(id uint64) ([]byte, error) {
 
 // load returns page id, verified. first, unless nil, is the key that it must begin with.
 func (s *source) load(id uint64, first []byte) (page, error) {
+	_, verified := s.verified[id]
+	verified = verified || slices.Contains(s.recent[:], id)
+	if s.random && !verified {
+		defer s.endLoad(s.beginLoad(id))
+	}
 	b, err := s.raw(id)
 	if err != nil {
 		return page{}, err
 	}
 	p := page{id: id, buf: b, count: int(order.Uint16(b[10:])), leaf: order.Uint16(b[8:]) == flagLeaf}
-	if _, ok := s.verified[id]; !ok && !slices.Contains(s.recent[:], id) {
+	if !verified {
 		if err := p.verify(s.pageSize, id == s.root, first); err != nil {
 			return page{}, s.corrupt(id, "%v", err)
 		}
@@ -154,7 +162,7 @@ func (c *cursor) descend(key []byte) error {
 			return err
 		}
 		if l.page.leaf {
-			l.i = l.page.search(0, key)
+			l.i, c.s.height = l.page.search(0, key), c.depth
 			return nil
 		}
 		l.i = l.page.searchBranch(key)
@@ -350,45 +358,4 @@ func (c *cursor) bounds() (from, to []byte) {
 		}
 	}
 	return from, to
-}
-
-// maxAhead is how many leaves are read ahead: 1 MiB of pages of 16 KiB.
-const maxAhead = 64
-
-// ahead has the system read the leaves that a walk will come to. It begins with a few, so that a short one costs little.
-type ahead struct {
-	parent uint64 // branch above the leaves
-	to     int    // leaves of it before this one are on their way
-	n      int    // leaves asked for last
-}
-
-// next is called when the walk has moved on to another leaf below the branch l.
-func (a *ahead) next(s *source, l *level) {
-	if a.parent != l.page.id {
-		if a.parent, a.to = l.page.id, l.i; a.n == 0 {
-			return // most short scans end in this leaf
-		}
-	}
-	if l.i < a.to-a.n/2 {
-		return
-	}
-	a.n = min(max(2*a.n, 4), maxAhead)
-	from := max(a.to, l.i)
-	a.to = min(from+a.n, l.page.count)
-	for from < a.to {
-		first, n := l.page.child(from), uint64(1)
-		for from++; from < a.to && l.page.child(from) == first+n; from++ {
-			n++
-		}
-		s.willNeed(first, n)
-	}
-}
-
-// willNeed has n pages from id on read ahead.
-func (s *source) willNeed(id, n uint64) {
-	if id >= s.pages || n > s.pages-id {
-		return // damage, which the walk will come to
-	}
-	start := id * uint64(s.pageSize) &^ uint64(os.Getpagesize()-1)
-	willNeed(s.data[start : (id+n)*uint64(s.pageSize)])
 }

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"reflect"
 	"syscall"
+	"testing"
+	"time"
 
 	"go.etcd.io/bbolt"
 )
@@ -105,4 +107,18 @@ func (t *Tree) FailNextMeta(written bool) {
 		}
 		return n, errors.Join(err, syscall.EIO)
 	}
+}
+
+// SetSlowLoad applies to all trees until the test ends, so that must not be parallel. With 0, every page seems to be uncached.
+func SetSlowLoad(t *testing.T, d time.Duration) {
+	old := slowLoad
+	slowLoad = d
+	t.Cleanup(func() { slowLoad = old })
+}
+
+// ObserveAdvice calls f before each madvise until the test ends, which must not be parallel.
+func ObserveAdvice(t *testing.T, f func(mapped []byte, advice int)) {
+	old := madvise
+	madvise = func(mapped []byte, advice int) error { f(mapped, advice); return old(mapped, advice) }
+	t.Cleanup(func() { madvise = old })
 }

@@ -67,12 +67,21 @@ func drop(mapped []byte) { advise(mapped, unix.MADV_DONTNEED) }
 // willNeed has the system read ahead, which bbolt has told it not to do by itself.
 func willNeed(mapped []byte) { advise(mapped, unix.MADV_WILLNEED) }
 
+// fetch reads a part of a mapping with one request. From Linux 5.14 on, it also waits for the data.
+func fetch(mapped []byte) {
+	const populateRead = 22 // MADV_POPULATE_READ, which package unix defines only for Linux
+	willNeed(mapped)
+	advise(mapped, populateRead)
+}
+
 // advise does nothing on other systems than Linux: there the advice has other meanings.
 func advise(mapped []byte, advice int) {
-	if runtime.GOOS == "linux" {
-		_ = unix.Madvise(mapped, advice)
+	if runtime.GOOS == "linux" && len(mapped) > 0 {
+		_ = madvise(mapped, advice)
 	}
 }
+
+var madvise = unix.Madvise // tests replace it
 
 // syncDir flushes the directory entry of path.
 func syncDir(path string) error {

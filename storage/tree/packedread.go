@@ -169,6 +169,7 @@ func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptErro
 	for age := len(s.cursors); age < len(p.runs); age++ {
 		s.cursors = append(s.cursors, p.cursor(age))
 	}
+	p.src.willSeek(s.cursors, from)
 	for _, c := range s.cursors {
 		c.pages.damaged, c.pages.ahead, c.onLoss = s.damaged, ahead{}, onLoss
 		if err := c.seek(from); err != nil {

@@ -1,0 +1,109 @@
+package tree
+
+import (
+	"bytes"
+	"os"
+	"time"
+)
+
+// slowLoad is the time from which a page is assumed to have come from the disk. Mapping and verifying a cached one takes a fraction of it.
+// mincore would be exact, but systemd's usual system call filter forbids it. Only tests change the value.
+var slowLoad = 50 * time.Microsecond
+
+// fetchesAfterSlow is above one because cached branches and recent runs lie between the uncached leaves.
+const fetchesAfterSlow = 16
+
+// beginLoad precedes the first access to page id, and returns the argument for endLoad.
+//
+// Outside the page cache, a page of 16 KiB costs four page faults, each with its own disk read. The Go scheduler does not see a fault, so
+// other goroutines lose that core meanwhile. Fetching the page with system calls avoids both, but wastes CPU time on a cached one.
+// A transaction therefore fetches pages only after one was slow to load.
+func (s *source) beginLoad(id uint64) time.Time {
+	began := time.Now()
+	if s.fetches > 0 {
+		s.fetches--
+		fetch(s.region(id, 1))
+	}
+	return began
+}
+
+func (s *source) endLoad(began time.Time) {
+	if time.Since(began) >= slowLoad {
+		s.fetches = fetchesAfterSlow
+	}
+}
+
+// willSeek requests the leaves that a seek to key needs from all runs at once, so that their disk reads overlap.
+func (s *source) willSeek(runs []*runCursor, key []byte) {
+	if s.fetches == 0 || s.writing { // a writer may repair the pages that it loads
+		return
+	}
+	stored := make([]byte, 0, 64)
+	for _, c := range runs {
+		if c.entry != nil && bytes.Compare(key, c.stored[runPrefixLen:]) <= 0 {
+			continue // seeks usually ascend, so the current block has the key
+		}
+		stored = append(append(stored[:0], c.prefix...), key...)
+		if id, ok := s.leafOf(stored); ok && id != c.page {
+			s.willNeed(id, 1)
+		}
+	}
+}
+
+// leafOf finds the leaf of a stored key without reading it. It leaves a corrupt branch for the seek to report.
+func (s *source) leafOf(stored []byte) (id uint64, ok bool) {
+	id, first := s.root, []byte(nil)
+	for range s.height - 1 {
+		p, err := s.load(id, first)
+		if err != nil || p.leaf {
+			return 0, false
+		}
+		i := p.searchBranch(stored)
+		id, first = p.child(i), p.key(i)
+	}
+	return id, true
+}
+
+// maxAhead is how many leaves are read ahead: 1 MiB of pages of 16 KiB.
+const maxAhead = 64
+
+// ahead has the system read the leaves that a walk will come to. It begins with a few, so that a short one costs little.
+type ahead struct {
+	parent uint64 // branch above the leaves
+	to     int    // leaves of it before this one are on their way
+	n      int    // leaves asked for last
+}
+
+// next is called when the walk has moved on to another leaf below the branch l.
+func (a *ahead) next(s *source, l *level) {
+	if a.parent != l.page.id {
+		if a.parent, a.to = l.page.id, l.i; a.n == 0 {
+			return // most short scans end in this leaf
+		}
+	}
+	if l.i < a.to-a.n/2 {
+		return
+	}
+	a.n = min(max(2*a.n, 4), maxAhead)
+	from := max(a.to, l.i)
+	a.to = min(from+a.n, l.page.count)
+	for from < a.to {
+		first, n := l.page.child(from), uint64(1)
+		for from++; from < a.to && l.page.child(from) == first+n; from++ {
+			n++
+		}
+		s.willNeed(first, n)
+	}
+}
+
+// willNeed has n pages from id on read ahead.
+func (s *source) willNeed(id, n uint64) { willNeed(s.region(id, n)) }
+
+// region returns n pages from id on, aligned for madvise. It is empty if a corrupt reference points outside the file, which load reports.
+func (s *source) region(id, n uint64) []byte {
+	if id >= s.pages || n > s.pages-id {
+		return nil
+	}
+	start := id * uint64(s.pageSize) &^ uint64(os.Getpagesize()-1)
+	return s.data[start : (id+n)*uint64(s.pageSize)]
+}
