@@ -22,7 +22,7 @@ type source struct {
 
 	random  bool // data is bbolt's mapping, in which the kernel does not read ahead
 	fetches int  // how many more pages beginLoad fetches
-	height  int  // levels of the tree; 0 before the first descent
+	levels  int  // of the tree; 0 before the first descent
 
 	writing  bool                // the pages will be written to: every page counts as verified, not only branches
 	verified map[uint64]struct{} // pages that need not be verified again
@@ -162,7 +162,7 @@ func (c *cursor) descend(key []byte) error {
 			return err
 		}
 		if l.page.leaf {
-			l.i, c.s.height = l.page.search(0, key), c.depth
+			l.i, c.s.levels = l.page.search(0, key), c.depth
 			return nil
 		}
 		l.i = l.page.searchBranch(key)

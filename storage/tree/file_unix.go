@@ -70,7 +70,7 @@ func willNeed(mapped []byte) { advise(mapped, unix.MADV_WILLNEED) }
 // fetch reads a part of a mapping with one request. From Linux 5.14 on, it also waits for the data.
 func fetch(mapped []byte) {
 	const populateRead = 22 // MADV_POPULATE_READ, which package unix defines only for Linux
-	willNeed(mapped)
+	willNeed(mapped)        // without it, the next call would read one system page at a time
 	advise(mapped, populateRead)
 }
 

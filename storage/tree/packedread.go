@@ -169,8 +169,9 @@ func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptErro
 	for age := len(s.cursors); age < len(p.runs); age++ {
 		s.cursors = append(s.cursors, p.cursor(age))
 	}
-	p.src.willSeek(s.cursors, from)
-	for _, c := range s.cursors {
+	requested := false
+	for i, c := range s.cursors {
+		requested = requested || p.src.willSeek(s.cursors[i:], from)
 		c.pages.damaged, c.pages.ahead, c.onLoss = s.damaged, ahead{}, onLoss
 		if err := c.seek(from); err != nil {
 			return err

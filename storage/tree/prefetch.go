@@ -1,12 +1,11 @@
 package tree
 
 import (
-	"bytes"
 	"os"
 	"time"
 )
 
-// slowLoad is the time from which a page is assumed to have come from the disk. Mapping and verifying a cached one takes a fraction of it.
+// A load that takes at least slowLoad is assumed to have read the disk. Mapping and verifying a cached page usually takes far less.
 // mincore would be exact, but systemd's usual system call filter forbids it. Only tests change the value.
 var slowLoad = 50 * time.Microsecond
 
@@ -15,9 +14,9 @@ const fetchesAfterSlow = 16
 
 // beginLoad precedes the first access to page id, and returns the argument for endLoad.
 //
-// Outside the page cache, a page of 16 KiB costs four page faults, each with its own disk read. The Go scheduler does not see a fault, so
-// other goroutines lose that core meanwhile. Fetching the page with system calls avoids both, but wastes CPU time on a cached one.
-// A transaction therefore fetches pages only after one was slow to load.
+// Outside the page cache, a page of 16 KiB usually costs four page faults, each with its own disk read. The Go scheduler does not see a
+// fault, so other goroutines lose that core meanwhile. fetch avoids both, but wastes CPU time on a cached page. A transaction therefore
+// fetches pages only after one was slow to load. It leaves out their overflow pages, which it may not need.
 func (s *source) beginLoad(id uint64) time.Time {
 	began := time.Now()
 	if s.fetches > 0 {
@@ -34,26 +33,28 @@ func (s *source) endLoad(began time.Time) {
 }
 
 // willSeek requests the leaves that a seek to key needs from all runs at once, so that their disk reads overlap.
-func (s *source) willSeek(runs []*runCursor, key []byte) {
-	if s.fetches == 0 || s.writing { // a writer may repair the pages that it loads
-		return
+// It returns false and does nothing while pages seem to be cached, and in a writer, whose loads have side effects.
+func (s *source) willSeek(runs []*runCursor, key []byte) bool {
+	if s.fetches == 0 || s.writing {
+		return false
 	}
 	stored := make([]byte, 0, 64)
 	for _, c := range runs {
-		if c.entry != nil && bytes.Compare(key, c.stored[runPrefixLen:]) <= 0 {
-			continue // seeks usually ascend, so the current block has the key
+		if !c.needsSearch(key) {
+			continue
 		}
 		stored = append(append(stored[:0], c.prefix...), key...)
 		if id, ok := s.leafOf(stored); ok && id != c.page {
 			s.willNeed(id, 1)
 		}
 	}
+	return true
 }
 
 // leafOf finds the leaf of a stored key without reading it. It leaves a corrupt branch for the seek to report.
 func (s *source) leafOf(stored []byte) (id uint64, ok bool) {
 	id, first := s.root, []byte(nil)
-	for range s.height - 1 {
+	for range s.levels - 1 {
 		p, err := s.load(id, first)
 		if err != nil || p.leaf {
 			return 0, false

@@ -12,7 +12,7 @@ import (
 )
 
 func TestSeekReadsUncachedRunsTogether(t *testing.T) {
-	const runs, rows, pageSize = 4, 8000, 64 << 10 // no system has larger pages
+	const runs, rows, pageSize = 4, 16_000, 64 << 10 // no system has larger pages
 	tr := open(t, filepath.Join(t.TempDir(), "tree"), tree.Options{PageSize: pageSize})
 	tr.StressRuns()
 	must(t, tr.Update(func(x *tree.Tx) error { return x.Pack() }))
@@ -37,21 +37,43 @@ func TestSeekReadsUncachedRunsTogether(t *testing.T) {
 		requested[&page[0]] = true
 		together = max(together, len(requested))
 	})
-	seek := func(v *tree.View) error {
-		return v.Scan(messages, key(1, runs*rows/2), nil, func(_, _ []byte) error { return tree.ErrStop })
-	}
+	must(t, tr.View(func(v *tree.View) error {
+		// seek returns how many pages were requested at once.
+		seek := func(row int) int {
+			together = 0
+			must(t, v.Scan(messages, key(1, row), nil, func(_, _ []byte) error { return tree.ErrStop }))
+			return together
+		}
+		const step = runs * rows / 16 // more than a leaf in each run
 
-	tree.SetSlowLoad(t, time.Hour)
-	if must(t, tr.View(seek)); together > 0 {
-		t.Error("cached pages were requested from the disk")
-	}
-	tree.SetSlowLoad(t, 0)
-	if must(t, tr.View(seek)); together < runs {
-		t.Errorf("%d pages were requested at once, want one for each of %d runs", together, runs)
-	}
-	if len(requested) > 0 {
-		t.Errorf("%d pages were requested, but not awaited in a system call", len(requested))
-	}
+		tree.SetSlowLoad(t, time.Hour)
+		if seek(step) > 0 {
+			t.Error("cached pages were requested from the disk")
+		}
+
+		tree.SetSlowLoad(t, 0)
+		if n := seek(2 * step); n < runs-1 {
+			t.Errorf("after the first slow run, %d pages were requested at once, want %d", n, runs-1)
+		}
+		if n := seek(3 * step); n < runs {
+			t.Errorf("%d pages were requested at once, want %d", n, runs)
+		}
+		if len(requested) > 0 {
+			t.Errorf("%d pages were requested, but not awaited in a system call", len(requested))
+		}
+
+		tree.SetSlowLoad(t, time.Hour)
+		if seek(4 * step); seek(5*step) == 0 {
+			t.Error("a few cached pages ended the fetching")
+		}
+		for i := 6; i < 15; i++ {
+			seek(i * step)
+		}
+		if seek(15*step) > 0 {
+			t.Error("pages are still requested, although dozens were cached")
+		}
+		return nil
+	}))
 }
 
 func TestFetchingPagesHidesNoCorruption(t *testing.T) {

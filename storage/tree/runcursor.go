@@ -27,13 +27,7 @@ type runCursor struct {
 
 // seek goes to the first entry whose key is not below key. It is cheap within the current block.
 func (c *runCursor) seek(key []byte) error {
-	ahead := c.previous != nil && bytes.Compare(key, c.previous) > 0 ||
-		c.previous == nil && len(c.sought) > 0 && bytes.Compare(key, c.sought[runPrefixLen:]) >= 0
-	switch {
-	case ahead && (c.entry == nil || bytes.Compare(key, c.entry.key()) <= 0):
-		return nil
-	case ahead && bytes.Compare(key, c.stored[runPrefixLen:]) <= 0:
-	default:
+	if c.needsSearch(key) {
 		if err := c.search(key); err != nil {
 			c.sought, c.previous = nil, nil
 			return err
@@ -45,6 +39,13 @@ func (c *runCursor) seek(key []byte) error {
 		}
 	}
 	return nil
+}
+
+// needsSearch reports whether a seek to key goes backward, or beyond the current block.
+func (c *runCursor) needsSearch(key []byte) bool {
+	ahead := c.previous != nil && bytes.Compare(key, c.previous) > 0 ||
+		c.previous == nil && len(c.sought) > 0 && bytes.Compare(key, c.sought[runPrefixLen:]) >= 0
+	return !ahead || c.entry != nil && bytes.Compare(key, c.entry.key()) > 0 && bytes.Compare(key, c.stored[runPrefixLen:]) > 0
 }
 
 // search goes to the first block whose last key is not below key.
