@@ -171,7 +171,7 @@ func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptErro
 	}
 	requested := false
 	for i, c := range s.cursors {
-		requested = requested || p.src.willSeek(s.cursors[i:], from)
+		requested = requested || p.src.willSeek(s.cursors[i:], from) // any run may be the first with an uncached page
 		c.pages.damaged, c.pages.ahead, c.onLoss = s.damaged, ahead{}, onLoss
 		if err := c.seek(from); err != nil {
 			return err
