@@ -107,6 +107,15 @@ func (s *scenario) ackSkipped() {
 	s.must(errors.Join(s.worker.Ack([]byte("q"), storage.Pick{}), s.worker.Commit()))
 }
 
+// ackUnsafely skips a job, runs out of work and disconnects.
+func (s *scenario) ackUnsafely() {
+	s.take(storage.ReserveOptions{})
+	s.must(s.worker.Ack([]byte("q"), storage.Pick{}))
+	s.ackSkipped()
+	s.worker.Reserve([]byte("q"), storage.ReserveOptions{Request: 3})
+	s.crash()
+}
+
 func (s *scenario) crash() {
 	s.worker.Close()
 	s.worker = s.store.NewSession()
@@ -175,13 +184,9 @@ func TestWorkThatIsNotDoneIsAProblem(t *testing.T) {
 		}},
 		{"a worker hangs on the last job", "overdue", func(s *scenario) { s.take(storage.ReserveOptions{}); time.Sleep(time.Hour) }},
 		{"a worker skips a job and exits", "dead", func(s *scenario) { s.ackSkipped(); s.crash() }},
-		{"a worker skips a job and runs out of work", "unsafe_acks", func(s *scenario) {
-			s.take(storage.ReserveOptions{})
-			s.must(s.worker.Ack([]byte("q"), storage.Pick{}))
-			s.ackSkipped()
-			s.worker.Reserve([]byte("q"), storage.ReserveOptions{Request: 3})
-			s.crash()
-		}},
+		{"a worker skips a job and runs out of work", "unsafe_acks", (*scenario).ackUnsafely},
+		{"unsafe acks while jobs fail", "failing boom, unsafe_acks", func(s *scenario) { s.ackUnsafely(); s.fail(20, "boom", day) }},
+		{"unsafe acks, and then no worker", "no_worker, unsafe_acks", func(s *scenario) { s.ackUnsafely(); time.Sleep(2 * time.Minute) }},
 		{"healthy: a worker may be prefetching", "", (*scenario).ackSkipped},
 		{"the queue is full", "refused", func(s *scenario) {
 			s.call("PATCH", "settings", `{"max_items": 1}`)

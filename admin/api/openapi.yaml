@@ -562,7 +562,7 @@ components:
         dead: {type: integer}
         bytes: {type: integer, description: "total body size of live messages"}
         paused: {$ref: "#/components/schemas/Paused"}
-        problem: {enum: [no_worker, failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, held, paused, dead], description: "the problem reported by /summary, if any"}
+        problem: {enum: [no_worker, failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, held, paused, dead], description: "the first problem reported by /summary, if any"}
         retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0"}
         groups_full: {type: boolean, description: "all ready messages wait behind the limits of their groups"}
         held_groups: {type: integer, description: "ordered groups that wait for a retry; omitted if 0"}

@@ -38,7 +38,7 @@ func (h *Handler) problemKind(q *storage.QueueStats, now time.Time, leads bool) 
 		return "failing", time.UnixMilli(q.FailingSince)
 	case waiting && h.stuck(q.Name, now.Sub(later(deliverable, q.LastAcked))):
 		return "stuck", later(deliverable, q.LastAcked)
-	case q.LastUnsafeAck != nil && now.Sub(time.UnixMilli(q.LastUnsafeAck.At)) < unsafeFor:
+	case hasUnsafeAcks(q, now):
 		return "unsafe_acks", since
 	case q.Refused > 0 && now.Sub(q.LastRefused) < refusedFor:
 		return "refused", since
@@ -105,13 +105,25 @@ func later(a, b time.Time) time.Time {
 	return a
 }
 
-// problemOf returns what is wrong with a queue; nil: nothing that this server knows.
-func (h *Handler) problemOf(q *storage.QueueStats, now time.Time, leads bool) *Problem {
+func hasUnsafeAcks(q *storage.QueueStats, now time.Time) bool {
+	return q.LastUnsafeAck != nil && now.Sub(time.UnixMilli(q.LastUnsafeAck.At)) < unsafeFor
+}
+
+// problemsOf returns the most severe problem of a queue, if any. It always adds unsafe acks, which lose the most jobs while the queue is failing.
+func (h *Handler) problemsOf(q *storage.QueueStats, now time.Time, leads bool) []Problem {
 	kind, since := h.problemKind(q, now, leads)
 	if kind == "" {
 		return nil
 	}
-	p := &Problem{Kind: kind, Level: "warn", SinceMS: milliseconds(since), Queue: text(q.Name), QueueEscaped: escape(q.Name), Ready: q.Ready, Dead: q.Dead}
+	problems := []Problem{queueProblem(q, kind, since, now)}
+	if kind != "unsafe_acks" && hasUnsafeAcks(q, now) {
+		problems = append(problems, queueProblem(q, "unsafe_acks", time.Time{}, now))
+	}
+	return problems
+}
+
+func queueProblem(q *storage.QueueStats, kind string, since, now time.Time) Problem {
+	p := Problem{Kind: kind, Level: "warn", SinceMS: milliseconds(since), Queue: text(q.Name), QueueEscaped: escape(q.Name), Ready: q.Ready, Dead: q.Dead}
 	switch kind {
 	case "no_worker":
 		p.Level = "stop"

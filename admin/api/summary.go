@@ -90,20 +90,18 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 			recent := h.recent(q.Name)
 			s.InPerS, s.OutPerS = s.InPerS+recent.In, s.OutPerS+recent.Out
 		}
-		p := h.problemOf(q, now, leads)
-		if p == nil {
-			return true
+		for _, p := range h.problemsOf(q, now, leads) {
+			if !rights.May(access.See, q.Name) {
+				p.Error = ""
+			}
+			list := append(found[p.Kind], p)
+			if len(list) > problemsEach {
+				slices.SortStableFunc(list, worse)
+				list = list[:problemsEach]
+				more[p.Kind]++
+			}
+			found[p.Kind] = list
 		}
-		if !rights.May(access.See, q.Name) {
-			p.Error = ""
-		}
-		list := append(found[p.Kind], *p)
-		if len(list) > problemsEach {
-			slices.SortStableFunc(list, worse)
-			list = list[:problemsEach]
-			more[p.Kind]++
-		}
-		found[p.Kind] = list
 		return true
 	})
 	if all && h.History != nil {
