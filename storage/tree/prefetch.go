@@ -68,7 +68,8 @@ func (s *source) leafOf(stored []byte) (id uint64, ok bool) {
 // maxAhead is how many leaves are read ahead: 1 MiB of pages of 16 KiB.
 const maxAhead = 64
 
-// ahead has the system read the leaves that a walk will come to. It begins with a few, so that a short one costs little.
+// ahead has the system read the leaves that a walk will come to. It begins with a few, so that a short one costs little. Ascending lookups
+// count as a walk only while they stay among those leaves.
 type ahead struct {
 	parent uint64 // branch above the leaves
 	to     int    // leaves of it before this one are on their way
@@ -77,10 +78,12 @@ type ahead struct {
 
 // next is called when the walk has moved on to another leaf below the branch l.
 func (a *ahead) next(s *source, l *level) {
-	if a.parent != l.page.id {
-		if a.parent, a.to = l.page.id, l.i; a.n == 0 {
-			return // most short scans end in this leaf
-		}
+	if a.parent != l.page.id && a.n > 0 && l.i == 1 { // the walk has entered the next branch
+		a.parent, a.to = l.page.id, l.i
+	}
+	if a.parent != l.page.id || l.i > a.to+1 { // a new walk, or a seek beyond the requested leaves
+		*a = ahead{parent: l.page.id, to: l.i}
+		return // most lookups and short scans end in this leaf
 	}
 	if l.i < a.to-a.n/2 {
 		return

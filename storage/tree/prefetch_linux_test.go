@@ -88,3 +88,46 @@ func TestFetchingPagesAllocatesNoCursors(t *testing.T) {
 	tree.SetSlowLoad(t, 0)
 	TestFollowingScanAllocatesNoCursors(t)
 }
+
+func TestOnlyWalksReadAhead(t *testing.T) {
+	const rows, pageSize = 200_000, 16 << 10
+	tr := open(t, filepath.Join(t.TempDir(), "tree"), tree.Options{PageSize: pageSize})
+	must(t, tr.Update(func(x *tree.Tx) error {
+		must(t, x.Pack())
+		for i := range rows {
+			must(t, x.Insert(messages, key(1, i), make([]byte, 100)))
+		}
+		return nil
+	}))
+	_, used := tr.Size()
+	leaves := int(used / pageSize)
+
+	var requested int
+	tree.SetSlowLoad(t, time.Hour)
+	tree.ObserveAdvice(t, func(pages []byte, _ int) { requested += len(pages) / pageSize })
+	lookUp := func(step int) func(*tree.View) error {
+		return func(v *tree.View) error {
+			for i := 0; i < rows; i += step {
+				if _, found, err := v.Get(messages, key(1, i)); !found {
+					t.Fatalf("row %d is missing: %v", i, err)
+				}
+			}
+			return nil
+		}
+	}
+	for _, c := range []struct {
+		name        string
+		read        func(*tree.View) error
+		least, most int
+	}{
+		{"a scan", func(v *tree.View) error { return v.Scan(messages, nil, nil, func(_, _ []byte) error { return nil }) }, leaves * 9 / 10, leaves},
+		{"lookups of all rows", lookUp(1), leaves * 9 / 10, leaves},
+		{"a lookup in every ninth leaf", lookUp(1009), 0, 0},
+	} {
+		requested = 0
+		must(t, tr.View(c.read))
+		if requested < c.least || requested > c.most {
+			t.Errorf("%s: %d of %d leaves were read ahead, want %d to %d", c.name, requested, leaves, c.least, c.most)
+		}
+	}
+}
