@@ -24,6 +24,8 @@ type source struct {
 	fetches int  // how many more pages beginLoad fetches
 	levels  int  // of the tree; 0 before the first descent
 
+	yielder bulk.Yielder // of scans
+
 	writing  bool                // the pages will be written to: every page counts as verified, not only branches
 	verified map[uint64]struct{} // pages that need not be verified again
 	recent   [16]uint64          // likewise, for a reader: its last leaves, newest first

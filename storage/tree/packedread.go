@@ -171,6 +171,7 @@ func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptErro
 	}
 	requested := false
 	for i, c := range s.cursors {
+		p.src.yielder.Step()
 		requested = requested || p.src.willSeek(s.cursors[i:], from) // any run may be the first with an uncached page
 		c.pages.damaged, c.pages.ahead, c.onLoss = s.damaged, ahead{}, onLoss
 		if err := c.seek(from); err != nil {
@@ -192,6 +193,7 @@ func (s *packedScan) report(damage *CorruptError) error {
 // until calls fn for the rows before the key end (nil: all).
 func (s *packedScan) until(end []byte, fn func(key, value []byte) error) (err error) {
 	for err == nil && len(s.heads) > 0 {
+		s.heads[0].pages.s.yielder.Step()
 		e := s.heads[0].entry
 		switch {
 		case end != nil && bytes.Compare(e.key(), end) >= 0:
