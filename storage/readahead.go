@@ -14,11 +14,20 @@ const rowMemory = 200
 // groupedRowMemory is the same for a message of a group, which has fields.
 const groupedRowMemory = rowMemory + 300
 
+// expectedGrowth divides the first refill of a queue that adds to their number, because more may follow. If the nth queue took an nth
+// of the memory, 5,000 queues would take it several times over.
+const expectedGrowth = 16
+
 // rows counts a refill of a queue, and returns how many of its messages with bodies of bodyBytes fit its share of memory.
 func (r *readAhead) rows(queue uint32, bodyBytes, memory int64) int64 {
 	if r.refills++; r.queues == nil || r.refills > 4*len(r.queues)+64 {
 		*r = readAhead{queues: make(map[uint32]struct{}), before: len(r.queues)}
 	}
+	known := len(r.queues)
 	r.queues[queue] = struct{}{}
-	return max(1, memory/int64(max(len(r.queues), r.before))/(rowMemory+bodyBytes))
+	shares := max(len(r.queues), r.before)
+	if shares > max(known, r.before) {
+		shares *= expectedGrowth
+	}
+	return max(1, memory/int64(shares)/(rowMemory+bodyBytes))
 }

@@ -14,3 +14,19 @@ func TestReadAheadSharesMemory(t *testing.T) {
 		}
 	}
 }
+
+// After a restart, the number of queues that will be read is unknown until each has had its first refill.
+func TestFirstRefillsFitInMemory(t *testing.T) {
+	const memory, body, window = 24 << 20, 100, 1024
+	var r readAhead
+	var taken int64
+	for queue := range uint32(5000) {
+		rows := min(r.rows(queue, body, memory), window)
+		if taken += rows * (rowMemory + body); queue == 0 && rows != window {
+			t.Errorf("the first queue reads %d rows, want a full window", rows)
+		}
+	}
+	if taken > memory {
+		t.Errorf("the first refills take %d bytes, want at most %d", taken, memory)
+	}
+}
