@@ -14,8 +14,8 @@ const rowMemory = 200
 // groupedRowMemory is the same for a message of a group, which has fields.
 const groupedRowMemory = rowMemory + 300
 
-// expectedGrowth divides the first refill of a queue that adds to their number, because more may follow. If the nth queue took an nth
-// of the memory, 5,000 queues would take it several times over.
+// expectedGrowth reduces a queue's first refill while the number of queues is growing. If the nth queue took an nth of the memory,
+// 5,000 queues would take it several times over.
 const expectedGrowth = 16
 
 // rows counts a refill of a queue, and returns how many of its messages with bodies of bodyBytes fit its share of memory.

@@ -230,10 +230,11 @@ func (ix *Index) applyRelease(q *Queue, op *Op) {
 	ix.detach(m)
 	m.Deliveries, m.Due = op.Count, op.NewDue
 	ix.memory.setMore(m, m.more.After(op))
-	ix.addDelayed(m) // first, or changed would list it for a lane move
+	m.lane = LaneDelayed // otherwise Index.changed would list it for a lane move before it is due
 	ix.changed(m, op)
 	ix.memory.markMoved(m.ID, op.LSN)
 	ix.setTimer(m)
+	ix.addDelayed(m)
 	if op.Staged && op.More.position() != 0 && m.Due <= ix.now { // its worker's next get must find it
 		ix.makeReady(m)
 	}

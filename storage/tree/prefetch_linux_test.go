@@ -90,7 +90,10 @@ func TestFetchingPagesAllocatesNoCursors(t *testing.T) {
 }
 
 func TestOnlyWalksReadAhead(t *testing.T) {
-	const rows, pageSize = 200_000, 16 << 10
+	const rows, pageSize = 200_000, 16 << 10 // several branches
+	if unix.Getpagesize() > pageSize {
+		t.Skip("requests are rounded to the system's larger pages")
+	}
 	tr := open(t, filepath.Join(t.TempDir(), "tree"), tree.Options{PageSize: pageSize})
 	must(t, tr.Update(func(x *tree.Tx) error {
 		must(t, x.Pack())
