@@ -17,9 +17,12 @@ import (
 
 const allRailsBackends = "qserver,qserver-wildcard,sidekiq,sidekiq-always,solid_queue,delayed_job"
 
+const minRailsScale = 0.02
+
 var (
 	railsKeys      = flag.String("rails.backends", allRailsBackends, "backends of the Rails benchmark")
 	railsRounds    = flag.Int("rails.rounds", 5, "its rounds of no-op jobs; 0 omits them")
+	railsScale     = flag.Float64("rails.scale", 1, "multiplies the jobs of each round")
 	railsSteps     = flag.Int("rails.steps", 50, "the most rates that it tries with I/O-bound and mixed jobs; 0 omits them")
 	railsStep      = flag.Duration("rails.step", 4*time.Second, "how long it holds each rate")
 	railsProcesses = flag.Int("rails.processes", 2, "worker processes for those jobs")
@@ -43,9 +46,12 @@ type railsBench struct {
 func BenchmarkTargetRails(b *testing.B) {
 	start := time.Now()
 	r := &railsBench{rounds: *railsRounds, steps: *railsSteps, rows: *railsRows, processes: *railsProcesses, threads: *railsThreads,
-		step: *railsStep, scale: 1}
+		step: *railsStep, scale: *railsScale}
 	if r.processes < 1 || r.threads < 1 || r.step <= 0 {
 		b.Fatal("expected positive values for -rails.processes, -rails.threads and -rails.step")
+	}
+	if r.scale < minRailsScale {
+		b.Fatalf("expected at least %v for -rails.scale, or a round has too few jobs to time", minRailsScale)
 	}
 	r.progress = func(format string, args ...any) {
 		fmt.Fprintf(os.Stderr, "%3.0f s: %s\n", time.Since(start).Seconds(), fmt.Sprintf(format, args...))
@@ -64,7 +70,8 @@ func BenchmarkTargetRails(b *testing.B) {
 // TestRailsBenchmark runs every part of the benchmark briefly, on the backends that Debian has.
 func TestRailsBenchmark(t *testing.T) {
 	t.Parallel()
-	r := &railsBench{rounds: 1, steps: 1, rows: 100, processes: 1, threads: 2, step: 100 * time.Millisecond, scale: 0.02, progress: t.Logf}
+	r := &railsBench{rounds: 1, steps: 1, rows: 100, processes: 1, threads: 2, step: 100 * time.Millisecond,
+		scale: minRailsScale, progress: t.Logf}
 	var out strings.Builder
 	r.run(t, &out, "qserver-wildcard,sidekiq-always,delayed_job")
 	tables := out.String()
