@@ -84,7 +84,10 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 	t := c.target
 	if !t.ours {
 		t.flags = []string{"--auto-aof-rewrite-percentage", "0"}
-		e.note("Redis does not rewrite its log, which would take a second process. Sorted sets use ZADD and ZPOPMIN of 100, without acks")
+		e.note("Redis's log rewriting is off, because it takes a second process. That spares Redis memory and pauses, but slows its restart")
+		if c.shape.redis == redisSortedSet {
+			e.note("Sorted sets use ZADD and ZPOPMIN of 100, without acks")
+		}
 	}
 	s, err := t.start(ctx, e)
 	if err != nil {
