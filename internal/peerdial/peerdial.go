@@ -1,0 +1,219 @@
+// Package peerdial connects to other servers by host name, even while DNS is slow or down.
+//
+// Every dial looks the name up, so a changed address takes effect at once. If the lookup fails or is slow, the dial uses the
+// previous result. Another machine may have that address by now, so callers must authenticate the peer.
+package peerdial
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	lookupGrace   = 50 * time.Millisecond  // how long a lookup may delay dials that have a previous result
+	lookupTimeout = 30 * time.Second       // a lookup outlives its dial, so that a late result serves the next one
+	headStart     = 100 * time.Millisecond // of each of a host's addresses over the next
+	warnInterval  = time.Minute
+)
+
+// Dialer remembers the addresses of every host that it has resolved, so it suits a small set of peers. The zero value is ready to use.
+type Dialer struct {
+	Log     *slog.Logger                                                // nil: failed lookups are not logged
+	Lookup  func(ctx context.Context, host string) ([]string, error)    // nil: the system's resolver
+	Connect func(ctx context.Context, address string) (net.Conn, error) // to IP:PORT; nil: TCP
+
+	mu    sync.Mutex
+	hosts map[string]*host
+}
+
+// host is what a Dialer knows about one name.
+type host struct {
+	ips      []string // from the last successful lookup
+	working  string   // the IP address of the last successful dial
+	pending  *lookup  // shared by all dials; nil: none is running
+	warnedAt time.Time
+	warned   bool // a failure has been logged, but not its end
+}
+
+type lookup struct {
+	began time.Time
+	done  chan struct{}
+	err   error // valid once done is closed
+}
+
+// Dial connects to HOST:PORT over TCP. Only ctx limits how long that takes.
+func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
+	name, port, ok := splitName(address)
+	if !ok {
+		return d.connect(ctx, address)
+	}
+	h, l := d.startLookup(name)
+	var graceOver <-chan time.Time
+	if len(d.untried(h, nil)) > 0 {
+		graceOver = time.After(lookupGrace - time.Since(l.began))
+	}
+	select {
+	case <-graceOver:
+	case <-l.done:
+		if len(d.untried(h, nil)) == 0 {
+			return nil, l.err
+		}
+	case <-ctx.Done():
+		return nil, &net.DNSError{Name: name, Err: "DNS did not respond in time", IsTimeout: true}
+	}
+	return d.connectAny(ctx, h, port, l.done)
+}
+
+// Prefetch looks up the host of HOST:PORT in the background, so that even the first dial can do without DNS.
+func (d *Dialer) Prefetch(address string) {
+	if name, _, ok := splitName(address); ok {
+		d.startLookup(name)
+	}
+}
+
+// splitName reports false if address has no host name to look up.
+func splitName(address string) (name, port string, ok bool) {
+	name, port, err := net.SplitHostPort(address)
+	_, notIP := netip.ParseAddr(name)
+	return name, port, err == nil && name != "" && notIP != nil
+}
+
+// startLookup returns the running lookup of a name, and starts one if there is none.
+func (d *Dialer) startLookup(name string) (*host, *lookup) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.hosts == nil {
+		d.hosts = make(map[string]*host)
+	}
+	h := d.hosts[name]
+	if h == nil {
+		h = new(host)
+		d.hosts[name] = h
+	}
+	if h.pending == nil {
+		h.pending = &lookup{began: time.Now(), done: make(chan struct{})}
+		go d.runLookup(name, h, h.pending)
+	}
+	return h, h.pending
+}
+
+func (d *Dialer) runLookup(name string, h *host, l *lookup) {
+	ips, err := d.resolve(name)
+	var failed, recovered bool
+	d.mu.Lock()
+	switch {
+	case err == nil:
+		recovered = h.warned
+		h.ips, h.warned = ips, false
+	case len(h.ips) == 0: // the caller reports the error
+		delete(d.hosts, name)
+	case time.Since(h.warnedAt) >= warnInterval:
+		failed = true
+		h.warnedAt, h.warned = time.Now(), true
+	}
+	ips, h.pending, l.err = h.ips, nil, err
+	d.mu.Unlock()
+	close(l.done)
+	switch {
+	case d.Log == nil:
+	case failed:
+		d.Log.Warn("cannot resolve a peer's host name: using its last known address", "host", name, "addresses", ips, "error", err)
+	case recovered:
+		d.Log.Info("a peer's host name resolves again", "host", name, "addresses", ips)
+	}
+}
+
+// resolve returns at least one address, or an error.
+func (d *Dialer) resolve(name string) ([]string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
+	defer cancel()
+	lookupHost := d.Lookup
+	if lookupHost == nil {
+		lookupHost = net.DefaultResolver.LookupHost
+	}
+	ips, err := lookupHost(ctx, name)
+	if err == nil && len(ips) == 0 {
+		err = &net.DNSError{Name: name, Err: "no such host", IsNotFound: true}
+	}
+	return ips, err
+}
+
+// untried returns the host's addresses that are not in tried, beginning with the one that last worked.
+func (d *Dialer) untried(h *host, tried []string) (ips []string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, ip := range h.ips {
+		switch {
+		case slices.Contains(tried, ip):
+		case ip == h.working:
+			ips = slices.Insert(ips, 0, ip)
+		default:
+			ips = append(ips, ip)
+		}
+	}
+	return ips
+}
+
+// connectAny returns the first connection to any of the host's addresses, including those that arrive when resolved is closed.
+// Attempts overlap, because an address that is out of use may never respond.
+func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved <-chan struct{}) (net.Conn, error) {
+	type result struct {
+		ip   string
+		conn net.Conn
+		err  error
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	results, returned := make(chan result), make(chan struct{})
+	defer close(returned)
+	attempt := func(ip string) {
+		conn, err := d.connect(ctx, net.JoinHostPort(ip, port))
+		select {
+		case results <- result{ip, conn, err}:
+		case <-returned:
+			if err == nil {
+				conn.Close()
+			}
+		}
+	}
+	var tried []string
+	var firstErr error
+	for failures := 0; ; {
+		var next <-chan time.Time
+		var news <-chan struct{}
+		if ips := d.untried(h, tried); len(ips) > 0 {
+			tried, next = append(tried, ips[0]), time.After(headStart)
+			go attempt(ips[0])
+		} else if failures == len(tried) {
+			return nil, firstErr
+		} else {
+			news = resolved
+		}
+		select {
+		case <-next:
+		case <-news:
+			resolved = nil
+		case r := <-results:
+			if r.err == nil {
+				d.mu.Lock()
+				h.working = r.ip
+				d.mu.Unlock()
+				return r.conn, nil
+			}
+			failures, firstErr = failures+1, cmp.Or(firstErr, r.err)
+		}
+	}
+}
+
+func (d *Dialer) connect(ctx context.Context, address string) (net.Conn, error) {
+	if d.Connect != nil {
+		return d.Connect(ctx, address)
+	}
+	return new(net.Dialer).DialContext(ctx, "tcp", address)
+}
