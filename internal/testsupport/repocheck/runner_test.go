@@ -5,13 +5,14 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 )
 
 // stubGo records each run of tests, leaves a file behind, and reports $EVENTS as the result of the run under the race detector,
-// or with -short.
+// or with -short. Like go test, it exits with 1 after a failure. $STATUS is its exit status otherwise.
 const stubGo = `#!/bin/sh
 case "$1 $2 $3" in
 'env GOCACHE '*) echo "$PWD/cache" ;;
@@ -19,7 +20,11 @@ case "$1 $2 $3" in
 	echo "go-only=$QSERVER_TEST_GO_ONLY $*" | sed 's/ tool .* -timeout 60m//' >>calls
 	touch "$TMPDIR/leftover"
 	while [ "$1" != --jsonfile ]; do shift; done
-	case "$*" in *-race* | *-short*./...) printf %s "$EVENTS" >"$2" ;; esac ;;
+	case "$*" in *-race* | *-short*./...)
+		printf %s "$EVENTS" >"$2"
+		echo 'output of go test' >&2
+		case $EVENTS in *'"Action":"fail"'*) exit 1 ;; *) exit "${STATUS:-0}" ;; esac
+	esac ;;
 esac`
 
 // stubInstaller lacks $ABSENT, and cannot install it.
@@ -55,8 +60,14 @@ func runStubbed(t *testing.T, command string, env ...string) (output, calls stri
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	if left, err := os.ReadDir(tmp); len(left) > 0 || err != nil {
-		t.Errorf("%s left %v behind (%v)", command, left, err)
+	left, err := os.ReadDir(tmp)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, entry := range left {
+		if !strings.HasSuffix(string(out), "exit 1\n") || !strings.Contains(string(out), "Full output: "+filepath.Join(tmp, entry.Name())) {
+			t.Errorf("%s left %s behind", command, entry.Name())
+		}
 	}
 	recorded, err := os.ReadFile(filepath.Join(dir, "calls"))
 	if err != nil {
@@ -173,7 +184,41 @@ func TestRunnerReportsSkipsAndRetries(t *testing.T) {
 
 func TestRunnerInCIRunsAndCountsAllCommands(t *testing.T) {
 	out, _ := runStubbed(t, ".ci/run", events("fail"))
-	wantParts(t, out, "\n4 passed, 1 failed", "10 passed, 1 failed", "12 passed, 1 failed", "--- all commands\nFAIL  storage TestA\n", "\n26 passed, 3 failed, 0 skipped\nexit 1")
+	wantParts(t, out, "\n4 passed, 1 failed", "10 passed, 1 failed", "12 passed, 1 failed", "\n26 passed, 3 failed, 0 skipped\nexit 1")
+	if !regexp.MustCompile(`--- all commands\n(FAIL  storage TestA .*\nFull output: .*\n){3}.*\nexit 1\n$`).MatchString(out) {
+		t.Errorf("the run does not end with its failures:\n%s", out)
+	}
+	out, _ = runStubbed(t, "echo 'exit 2' >scripts/test; .ci/run")
+	wantParts(t, out, "FAIL  integration: the command ended without a result\n0 passed, 3 failed, 0 skipped\nexit 1")
+}
+
+// Each file in testdata/failures is the output of go test -json, shortened, for a module whose tests fail in that way.
+func TestRunnerNamesEachFailureOnce(t *testing.T) {
+	for name, failures := range map[string][]string{
+		"subtests":  {"subtests TestA/x/y", "subtests TestA/z", "subtests TestAB"},
+		"panic":     {"panic TestA/x"},
+		"goroutine": {"goroutine TestA/x: panic: oops"},
+		"timeout":   {"timeout TestA", "timeout TestB: panic: test timed out after 2s"},
+		"exit":      {"exit: the test program failed"},
+		"build":     {"build: build failed"},
+		"nothing":   {"go test: exit status 2"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			recorded := read(t, "internal/testsupport/repocheck/testdata/failures/"+name+".jsonl")
+			out, _ := runStubbed(t, "scripts/test short", "EVENTS="+recorded, "STATUS=2")
+			lines := "\nFAIL  " + strings.Join(failures, " [short]\nFAIL  ") + " [short]\n"
+			end := fmt.Sprintf(`%sFull output: (.*)\n\d+ passed, %d failed, 0 skipped\nexit 1\n$`, regexp.QuoteMeta(lines), len(failures))
+			match := regexp.MustCompile(end).FindStringSubmatch(out)
+			if match == nil {
+				t.Fatalf("the output does not end with %s:\n%s", end, out)
+			}
+			for file, want := range map[string]string{"output.txt": strings.TrimSuffix(out, "exit 1\n"), "tests.json": recorded} {
+				if got, err := os.ReadFile(filepath.Join(filepath.Dir(match[1]), file)); err != nil || string(got) != want {
+					t.Errorf("%s: %v\n%s\nwant:\n%s", file, err, got, want)
+				}
+			}
+		})
+	}
 }
 
 func TestRunnerCleansUpWhenItsReaderIsGone(t *testing.T) {
