@@ -249,7 +249,7 @@ func (ix *Index) CloseHolder(h *Holder) {
 	for i := range h.lists {
 		l := &h.lists[i]
 		if why == CauseDisconnected {
-			ix.watchClose(h, l)
+			ix.noteUnsafe(h, l.queue, l.watchClose(ix.mono, h.lateAck))
 		}
 		if ix.finalizeProvisional(l); len(l.items) > 0 {
 			l.queue.consumers.orphaned = uint32(ix.now / 1000)

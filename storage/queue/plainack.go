@@ -2,15 +2,22 @@ package queue
 
 import "slices"
 
-// A command without a receipt or tag refers to a position in its holder's list. A delivery that ends without the client's doing, such as
-// an expired lease, stays in that list as a placeholder, which absorbs the client's late reply.
+// A plain ack, release or touch has no receipt or tag, so the server must work out which delivery it means:
 //
-// A client that reserves again before it replies may prefetch, or may have given up on the earlier job. On the wire both look the same,
-// so each further reply has two readings: strict, for the first entry, and skipping, for the delivery to which the client has moved on.
+//	get    → A
+//	get    → B
+//	delete
+//
+// A client that prefetches means A, its oldest unanswered delivery: the strict reading. A worker whose job A threw means B, to which it has
+// moved on: the skipping reading. On the wire both look the same. This file picks A, plainackdead.go keeps A as a dead letter in case it
+// was unfinished, and plainacksigns.go reports clients that seem to skip jobs.
+//
+// A delivery that ends without a reply, such as an expired lease, stays in its heldList as a placeholder, which absorbs the late reply.
+//
 // A reply follows the strict reading, but no ack deletes a message that is unfinished in the skipping reading:
 //
 //   - If the earlier delivery is still reserved, it is marked as skipped, and so is each later one that fails in the skipping reading.
-//     An ack that lands on it makes it a dead letter: see skipped.go. Tagged deliveries, and several of one request, are never marked.
+//     An ack that lands on it makes it a dead letter. Tagged deliveries, and several of one request, are never marked.
 //   - If the client had only placeholders, the skipping reading continues at heldList.skipTo, and a message that fails in it is
 //     redelivered. A client whose deliveries have never overlapped is back in step once it has replied and reserves again.
 //
@@ -27,10 +34,10 @@ const (
 
 // readings is what a heldList needs to read replies without a receipt or tag.
 type readings struct {
-	request uint64 // the client's last one that asked for a message: see ReserveOpts.Request
-	single  uint64 // the receipt of that request's only delivery, if that is untagged and has had no reply; otherwise 0
+	request uint64 // the client's last request that asked for a message: see ReserveOpts.Request
+	single  uint64 // the receipt of the last request's only delivery, if that is untagged and has had no reply; otherwise 0
 	skipTo  uint64 // the client may have abandoned the items before this receipt
-	due     int32  // replies to that request that the skipping reading still allows
+	owed    int32  // replies to the last request that the skipping reading still allows
 
 	style      style
 	behind     bool // a delivery was skipped since the list was last empty
@@ -119,7 +126,7 @@ func (ix *Index) pickOldest(intent Intent, h *Holder, q *Queue) *Reservation {
 	}
 	took := ix.mono - l.watch.active
 	if ix.replied(l); intent != ToRelease {
-		ix.watchAck(h, l, took)
+		ix.noteUnsafe(h, q, l.watchAck(ix.mono, took))
 	}
 	switch skipping {
 	case strict:
@@ -156,8 +163,8 @@ func (l *heldList) skipping() *Reservation {
 // replied notes that the client has acked or released one of l's deliveries.
 func (ix *Index) replied(l *heldList) {
 	l.single, l.watch.active = 0, ix.mono
-	if l.due > 0 {
-		l.due--
+	if l.owed > 0 {
+		l.owed--
 	} else if l.style != prefetches {
 		l.style = prefetches
 		ix.ackProvisional(l)
@@ -169,7 +176,7 @@ func (ix *Index) replied(l *heldList) {
 func (l *heldList) beginRequest(request uint64) {
 	if request != l.request {
 		l.markSkipped()
-		l.request, l.single, l.due = request, 0, 0
+		l.request, l.single, l.owed = request, 0, 0
 	}
 }
 
@@ -190,7 +197,7 @@ func (ix *Index) asked(h *Holder, q *Queue, request uint64) {
 		return
 	}
 	l.beginRequest(request)
-	ix.watchGet(h, l)
+	ix.noteUnsafe(h, q, l.watchGet(ix.mono))
 	if l.askedAhead = l.askedAhead || len(l.items) > 0; !l.unsure || l.style != oneAtATime {
 		return
 	}
@@ -203,7 +210,7 @@ func (ix *Index) asked(h *Holder, q *Queue, request uint64) {
 	}
 }
 
-// unlistAll is unlist for all positions that r stands for.
+// unlistAll is unlist for all deliveries that r stands for.
 func (ix *Index) unlistAll(r *Reservation) {
 	r.extra = 0
 	ix.unlist(r)
@@ -212,10 +219,10 @@ func (ix *Index) unlistAll(r *Reservation) {
 // add appends r, a new reservation for this request.
 func (l *heldList) add(r *Reservation, request uint64) {
 	l.beginRequest(request)
-	if l.single = 0; l.due == 0 && r.Tag == "" {
+	if l.single = 0; l.owed == 0 && r.Tag == "" {
 		l.single = r.Receipt
 	}
-	l.due, l.behind = min(l.due, int32(len(l.items)))+1, l.behind && len(l.items) > 0
+	l.owed, l.behind = min(l.owed, int32(len(l.items)))+1, l.behind && len(l.items) > 0
 	if l.working == 0 {
 		l.skipTo = r.Receipt
 	} else {

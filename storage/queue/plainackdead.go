@@ -2,7 +2,7 @@ package queue
 
 import "unsafe"
 
-// An ack that lands on a skipped delivery (see position.go) makes its message a dead letter. The client may yet prove that it prefetches,
+// An ack that lands on a skipped delivery (see plainack.go) makes its message a dead letter. The client may yet prove that it prefetches,
 // and so had meant that message. Until then the dead letter is provisional: it is stored like any other, but raises no alert.
 //
 //   - The proof removes it, and counts it as acked.
@@ -28,8 +28,8 @@ type provisionalLetter struct {
 	queue    *Queue
 	id       uint64
 	lsn      uint64 // of the record that makes it a dead letter
-	group    uint64 // of errors
-	applied  bool   // that record is
+	group    uint64 // its error class
+	applied  bool   // the record that makes it a dead letter is applied
 	removing bool   // the record that removes it is staged
 }
 

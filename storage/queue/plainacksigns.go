@@ -13,6 +13,8 @@ import (
 
 // The signs, as an operator reads them.
 const (
+	noSign      = ""
+	signNoAcks  = "takes jobs and never acks them"
 	signStray   = "acked on a connection that held no job"
 	signGrowing = "leaves more and more jobs unanswered"
 	signIdle    = "waits for work while it has unanswered jobs"
@@ -69,48 +71,51 @@ func (w *ackWatch) delivered(n int, now time.Duration) {
 }
 
 // watchAck examines a plain ack for a delivery in l. took is the time since the delivery or reply before it.
-func (ix *Index) watchAck(h *Holder, l *heldList, took time.Duration) {
+func (l *heldList) watchAck(now, took time.Duration) (sign string) {
 	w := &l.watch
 	w.plain, w.slowest = true, max(w.slowest, took)
 	if !l.skips() {
 		w.filled = 0
 	} else if w.filled == 0 {
-		w.filled = ix.mono + fillTime
+		w.filled = now + fillTime
 	}
 	if w.missed || w.acks == levelAcks {
-		return
+		return noSign
 	}
 	w.serial = w.serial || w.depth == 1
 	growing := false
 	switch w.acks++; w.acks {
 	case 1: // the depth has just risen
-		growing = l.skips() && ix.mono > w.filled
+		growing = l.skips() && now > w.filled
 	case levelAcks:
 		w.levels = min(w.levels+1, growingLevels)
 		growing = w.serial && l.skips() && l.working > 1 || min(int(w.levels), len(l.items)) == growingLevels
 	}
 	if growing {
-		ix.noteUnsafe(h, l.queue, signGrowing)
+		return signGrowing
 	}
+	return noSign
 }
 
 // watchGet examines a get, before its result is known.
-func (ix *Index) watchGet(h *Holder, l *heldList) {
+func (l *heldList) watchGet(now time.Duration) (sign string) {
 	w := &l.watch
-	if l.stranded() && ix.mono-w.active > max(idleFor, idleFactor*w.slowest) {
-		w.active = ix.mono
-		ix.noteUnsafe(h, l.queue, signIdle)
+	if l.stranded() && now-w.active > max(idleFor, idleFactor*w.slowest) {
+		w.active, sign = now, signIdle
 	}
 	w.missed = true
+	return sign
 }
 
-// watchClose examines a connection that its client closes.
-func (ix *Index) watchClose(h *Holder, l *heldList) {
+// watchClose examines a connection that its client closes. lateAck is Holder.lateAck.
+func (l *heldList) watchClose(now time.Duration, lateAck bool) (sign string) {
 	if l.stranded() && (l.watch.serial && l.skips() || l.watch.levels >= strandedLevels) {
-		ix.noteUnsafe(h, l.queue, signClosed)
-	} else if h.lateAck && !l.watch.plain && l.working > 0 && ix.mono-l.watch.active < droppedWithin {
-		ix.noteUnsafe(h, l.queue, signStray)
+		return signClosed
 	}
+	if lateAck && !l.watch.plain && l.working > 0 && now-l.watch.active < droppedWithin {
+		return signStray
+	}
+	return noSign
 }
 
 // stranded reports whether a client with plain acks and overlapping deliveries has unanswered ones, although the queue has no more work for it.
@@ -142,6 +147,9 @@ type UnsafeAck struct {
 	At     int64  // Unix ms
 }
 
+// NeverAcks reports whether the client sends no acks at all, as if a get removed its job.
+func (u *UnsafeAck) NeverAcks() bool { return u.Sign == signNoAcks }
+
 func (u *UnsafeAck) bytes() int64 {
 	if u == nil {
 		return 0
@@ -149,7 +157,14 @@ func (u *UnsafeAck) bytes() int64 {
 	return int64(unsafe.Sizeof(*u)) + u.Client.textBytes()
 }
 
+// noteUnsafe reports a sign, if there is one. It is small enough to be inlined into every get and ack.
 func (ix *Index) noteUnsafe(h *Holder, q *Queue, sign string) {
+	if sign != noSign {
+		ix.reportSign(h, q, sign)
+	}
+}
+
+func (ix *Index) reportSign(h *Holder, q *Queue, sign string) {
 	if l := h.list(q); l != nil {
 		l.watch.unsafe = true
 		ix.finalizeProvisional(l)
