@@ -53,7 +53,7 @@ func (h *Handler) patternProblems(rights *access.Rights, shown []Problem, now ti
 		case len(problems) == problemsEach:
 			problems[problemsEach-1].More++
 		default:
-			problems = append(problems, Problem{Kind: "paused", Level: pauseLevel(now.Sub(j.Since)), Queue: j.Pattern,
+			problems = append(problems, Problem{Kind: apitypes.ProblemPaused, Level: pauseLevel(now.Sub(j.Since)), Queue: j.Pattern,
 				QueueEscaped: escape(p.Scope.String()), SinceMS: p.Pause.Since, Paused: (*pausedJSON)(j)})
 		}
 	}

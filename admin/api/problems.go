@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"qserver/internal/apitypes"
 	"qserver/storage"
 )
 
@@ -22,7 +23,7 @@ const (
 )
 
 // The kinds of problems that queues have, the gravest first.
-var kindsOfProblems = []string{"no_worker", "failing", "stuck", "unsafe_acks", "refused", "corrupt", "growing", "expired_early", "expired", "overdue", "held", "paused", "dead"}
+var kindsOfProblems = []string{apitypes.ProblemNoWorker, apitypes.ProblemFailing, apitypes.ProblemStuck, apitypes.ProblemUnsafeAcks, apitypes.ProblemRefused, apitypes.ProblemCorrupt, apitypes.ProblemGrowing, apitypes.ProblemExpiredEarly, apitypes.ProblemExpired, apitypes.ProblemOverdue, apitypes.ProblemHeld, apitypes.ProblemPaused, apitypes.ProblemDead}
 
 // leads says whether this server delivers messages. Only such a server knows of workers.
 func (h *Handler) leads() bool { return !errors.Is(h.Store.Writable(), storage.ErrReadOnly) }
@@ -33,31 +34,31 @@ func (h *Handler) problemKind(q *storage.QueueStats, now time.Time, leads bool) 
 	deliverable := now.Add(-q.Age) // when the oldest message was
 	switch {
 	case waiting && !q.GroupsFull && q.Waiters+q.Working == 0 && q.Age > aloneFor && now.Sub(q.LastTaken) > aloneFor: // workers that poll full groups take nothing
-		return "no_worker", later(deliverable, q.LastAcked) // a stray get that was given back ends no standstill
+		return apitypes.ProblemNoWorker, later(deliverable, q.LastAcked) // a stray get that was given back ends no standstill
 	case q.FailingSince != 0 && !q.Pause.Reserve:
-		return "failing", time.UnixMilli(q.FailingSince)
+		return apitypes.ProblemFailing, time.UnixMilli(q.FailingSince)
 	case waiting && h.stuck(q.Name, now.Sub(later(deliverable, q.LastAcked))):
-		return "stuck", later(deliverable, q.LastAcked)
+		return apitypes.ProblemStuck, later(deliverable, q.LastAcked)
 	case hasUnsafeAcks(q, now):
-		return "unsafe_acks", since
+		return apitypes.ProblemUnsafeAcks, since
 	case q.Refused > 0 && now.Sub(q.LastRefused) < refusedFor:
-		return "refused", since
+		return apitypes.ProblemRefused, since
 	case q.Unreadable > 0:
-		return "corrupt", since
+		return apitypes.ProblemCorrupt, since
 	case waiting && q.Age > growingFor && h.grows(q.Name):
-		return "growing", deliverable
+		return apitypes.ProblemGrowing, deliverable
 	case q.ExpiredEarly > 0 && now.Sub(q.LastExpiredEarly) < expiredFor:
-		return "expired_early", since
+		return apitypes.ProblemExpiredEarly, since
 	case q.TotalExpired > 0 && now.Sub(q.LastExpired) < expiredFor:
-		return "expired", since
+		return apitypes.ProblemExpired, since
 	case q.OldestReserved > overdueFor && q.OldestReserved > 10*h.usualWork(q.Name):
-		return "overdue", now.Add(-q.OldestReserved)
+		return apitypes.ProblemOverdue, now.Add(-q.OldestReserved)
 	case waiting && q.HeldAge > heldFor:
-		return "held", now.Add(-q.HeldAge)
+		return apitypes.ProblemHeld, now.Add(-q.HeldAge)
 	case q.Pause.Reserve && q.Ready+q.Retrying+q.Dead > 0, q.Pause.Enqueue:
-		return "paused", time.UnixMilli(q.Pause.Since)
+		return apitypes.ProblemPaused, time.UnixMilli(q.Pause.Since)
 	case q.Dead > q.Provisional:
-		return "dead", since
+		return apitypes.ProblemDead, since
 	}
 	return "", since
 }
@@ -70,30 +71,30 @@ func storeProblems(st *storage.Stats, lastRefused, now time.Time) (problems []Pr
 		if st.QueuesFull {
 			advice = queuesFull
 		}
-		problems = append(problems, Problem{Kind: "out_of_memory", Level: "stop", Refused: st.NoMemory,
+		problems = append(problems, Problem{Kind: apitypes.ProblemOutOfMemory, Level: apitypes.LevelStop, Refused: st.NoMemory,
 			Text: fmt.Sprintf("enqueues refused for lack of memory: %d; %s", st.NoMemory, advice)})
 	}
 	if st.QueuesFull && now.Sub(st.LastNoMemory) >= refusedFor {
-		problems = append(problems, Problem{Kind: "memory", Level: "warn", Text: queuesFull})
+		problems = append(problems, Problem{Kind: apitypes.ProblemMemory, Level: apitypes.LevelWarn, Text: queuesFull})
 	}
 	if now.Sub(st.LastHoldLimit) < refusedFor {
-		problems = append(problems, Problem{Kind: "memory", Level: "warn", HeldGroups: st.Holds,
+		problems = append(problems, Problem{Kind: apitypes.ProblemMemory, Level: apitypes.LevelWarn, HeldGroups: st.Holds,
 			Text: fmt.Sprintf("ordered jobs wait because too many groups are held by retries (%d now, and %d reservations): "+
 				"fix the failures and run qserver retries QUEUE -now, or raise -memory", st.Holds, st.Reserved)})
 	}
 	if now.Sub(st.LastReservationLimit) < refusedFor && st.LastReservationLimit.After(st.LastHoldLimit) {
-		problems = append(problems, Problem{Kind: "memory", Level: "warn",
+		problems = append(problems, Problem{Kind: apitypes.ProblemMemory, Level: apitypes.LevelWarn,
 			Text: fmt.Sprintf("gets refused because too many messages are reserved (%d now): ack or release them, or raise -memory", st.Reserved)})
 	}
 	if now.Sub(st.LastWaitLimit) < refusedFor {
-		problems = append(problems, Problem{Kind: "memory", Level: "warn",
+		problems = append(problems, Problem{Kind: apitypes.ProblemMemory, Level: apitypes.LevelWarn,
 			Text: "gets wait for too many nonexistent queues, so some are not woken: wait for fewer, or raise -memory"})
 	}
 	if st.Damaged {
-		problems = append(problems, Problem{Kind: "damaged", Level: "warn", Text: "stored data is corrupt: stop the server and run qserver check"})
+		problems = append(problems, Problem{Kind: apitypes.ProblemDamaged, Level: apitypes.LevelWarn, Text: "stored data is corrupt: stop the server and run qserver check"})
 	}
 	if now.Sub(st.LastRefused) < refusedFor && st.LastRefused.After(lastRefused) {
-		problems = append(problems, Problem{Kind: "refused", Level: "warn", Text: "the first message of a new queue was refused: it exceeds max_bytes or -max-item-size"})
+		problems = append(problems, Problem{Kind: apitypes.ProblemRefused, Level: apitypes.LevelWarn, Text: "the first message of a new queue was refused: it exceeds max_bytes or -max-item-size"})
 	}
 	return problems
 }
@@ -116,38 +117,38 @@ func (h *Handler) problemsOf(q *storage.QueueStats, now time.Time, leads bool) [
 		return nil
 	}
 	problems := []Problem{queueProblem(q, kind, since, now)}
-	if kind != "unsafe_acks" && hasUnsafeAcks(q, now) {
-		problems = append(problems, queueProblem(q, "unsafe_acks", time.Time{}, now))
+	if kind != apitypes.ProblemUnsafeAcks && hasUnsafeAcks(q, now) {
+		problems = append(problems, queueProblem(q, apitypes.ProblemUnsafeAcks, time.Time{}, now))
 	}
 	return problems
 }
 
 func queueProblem(q *storage.QueueStats, kind string, since, now time.Time) Problem {
-	p := Problem{Kind: kind, Level: "warn", SinceMS: milliseconds(since), Queue: text(q.Name), QueueEscaped: escape(q.Name), Ready: q.Ready, Dead: q.Dead}
+	p := Problem{Kind: kind, Level: apitypes.LevelWarn, SinceMS: milliseconds(since), Queue: text(q.Name), QueueEscaped: escape(q.Name), Ready: q.Ready, Dead: q.Dead}
 	switch kind {
-	case "no_worker":
-		p.Level = "stop"
-	case "stuck":
-		p.Level, p.HeldMS = "stop", q.OldestReserved.Milliseconds()
+	case apitypes.ProblemNoWorker:
+		p.Level = apitypes.LevelStop
+	case apitypes.ProblemStuck:
+		p.Level, p.HeldMS = apitypes.LevelStop, q.OldestReserved.Milliseconds()
 		p.GroupsFull, p.HeldGroups = q.GroupsFull, q.HeldGroups
-	case "held":
+	case apitypes.ProblemHeld:
 		p.HeldGroups = q.HeldGroups
 		p.Text = fmt.Sprintf("%s: messages wait in groups that are held by a retry (%d held)", p.Queue, q.HeldGroups)
-	case "failing":
-		p.Level, p.Failures, p.Retrying, p.Error = "stop", q.Failures, q.Retrying, text(q.TopError)
+	case apitypes.ProblemFailing:
+		p.Level, p.Failures, p.Retrying, p.Error = apitypes.LevelStop, q.Failures, q.Retrying, text(q.TopError)
 		p.FailureRate, p.Handled = rounded(q.FailureRate), q.TotalHandled
-	case "unsafe_acks":
+	case apitypes.ProblemUnsafeAcks:
 		p.UnsafeAcks, p.Client = q.UnsafeAcks, text(q.LastUnsafeAck.Client.Label())
 		p.Text = p.Queue + ": " + unsafeAcksText(q)
-	case "refused":
+	case apitypes.ProblemRefused:
 		p.Refused = q.Refused
-	case "corrupt":
+	case apitypes.ProblemCorrupt:
 		p.Corrupt = q.Unreadable
-	case "expired":
+	case apitypes.ProblemExpired:
 		p.LastExpiredMS = milliseconds(q.LastExpired)
-	case "paused":
+	case apitypes.ProblemPaused:
 		p.Level, p.Paused = pauseLevel(now.Sub(since)), (*pausedJSON)(pausedOf(q.Pause))
-	case "expired_early":
+	case apitypes.ProblemExpiredEarly:
 		p.ExpiredEarly = q.ExpiredEarly
 	}
 	return p
@@ -161,9 +162,9 @@ func unsafeAcksText(q *storage.QueueStats) string {
 // pauseLevel is the level of a pause of this age.
 func pauseLevel(age time.Duration) string {
 	if age <= pausedLong {
-		return "note"
+		return apitypes.LevelNote
 	}
-	return "warn"
+	return apitypes.LevelWarn
 }
 
 // stuck says whether it is too long that a queue's workers have finished nothing.

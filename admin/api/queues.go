@@ -43,7 +43,7 @@ func (h *Handler) queue(q *storage.QueueStats, leads bool) apitypes.Queue {
 	}
 	kind, since := h.problemKind(q, time.Now(), leads)
 	j.Problem, j.ProblemSinceMS = kind, milliseconds(since)
-	if kind == "unsafe_acks" {
+	if kind == apitypes.ProblemUnsafeAcks {
 		j.ProblemText = unsafeAcksText(q)
 	}
 	return j
@@ -126,7 +126,7 @@ func (h *Handler) trouble() func(q *storage.QueueStats) int64 {
 			return min(q.Ready, grade-1)
 		}
 		messages := q.Ready + q.Retrying
-		if kind == "dead" {
+		if kind == apitypes.ProblemDead {
 			messages = q.Dead
 		}
 		return int64(len(kindsOfProblems)-slices.Index(kindsOfProblems, kind))*grade + min(messages, grade-1)

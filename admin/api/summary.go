@@ -137,7 +137,7 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 		s.Problems = append(s.Problems, list...)
 	}
 	s.Problems = append(s.Problems, h.patternProblems(rights, s.Problems, now)...)
-	levels := []string{"stop", "warn", "note"}
+	levels := []string{apitypes.LevelStop, apitypes.LevelWarn, apitypes.LevelNote}
 	slices.SortStableFunc(s.Problems, func(a, b Problem) int {
 		return cmp.Compare(slices.Index(levels, a.Level), slices.Index(levels, b.Level))
 	})
@@ -158,14 +158,14 @@ func (h *Handler) explain(p *Problem, gone []storage.Departure) {
 	if p.Paused != nil {
 		h.namePattern((*apitypes.Paused)(p.Paused), name)
 	}
-	if p.Kind != "no_worker" && p.Kind != "failing" {
+	if p.Kind != apitypes.ProblemNoWorker && p.Kind != apitypes.ProblemFailing {
 		return
 	}
 	last := time.Time{}
 	for i := range gone {
 		g := &gone[i]
 		here := slices.ContainsFunc(g.Queues, func(name string) bool { return escape(name) == p.QueueEscaped })
-		if here && p.Kind == "no_worker" && g.At.After(last) {
+		if here && p.Kind == apitypes.ProblemNoWorker && g.At.After(last) {
 			last, p.LastWorker = g.At, text(g.Label())
 		}
 	}

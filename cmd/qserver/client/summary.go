@@ -14,12 +14,12 @@ import (
 func problemText(p *api.Problem) string {
 	queue, text := cli.Quoted(p.Queue), ""
 	switch p.Kind {
-	case "no_worker":
+	case apitypes.ProblemNoWorker:
 		text = fmt.Sprintf("%s: %d %s and no worker", queue, p.Ready, cli.Plural(int(p.Ready), "message"))
 		if p.LastWorker != "" {
 			text += ", the last was " + cli.Printable(p.LastWorker)
 		}
-	case "stuck":
+	case apitypes.ProblemStuck:
 		text = fmt.Sprintf("%s: %d ready, but its workers are not finishing any", queue, p.Ready)
 		if p.GroupsFull {
 			text = fmt.Sprintf("%s: %d ready, %s", queue, p.Ready, groupsFullText(p.HeldGroups))
@@ -27,7 +27,7 @@ func problemText(p *api.Problem) string {
 		if p.HeldMS > 0 {
 			text += ", one has held a message for " + ageText(p.HeldMS)
 		}
-	case "failing":
+	case apitypes.ProblemFailing:
 		text = fmt.Sprintf("%s: jobs are failing", queue)
 		if p.Error != "" {
 			text += " with " + cli.Quoted(p.Error)
@@ -36,27 +36,27 @@ func problemText(p *api.Problem) string {
 		if p.FailureRate > 0 {
 			text += ", failure rate " + percentText(p.FailureRate)
 		}
-	case "refused":
+	case apitypes.ProblemRefused:
 		text = fmt.Sprintf("%s: %d %s refused by max_items, max_bytes or -max-item-size", queue, p.Refused, cli.Plural(int(p.Refused), "enqueue"))
-	case "corrupt":
+	case apitypes.ProblemCorrupt:
 		text = fmt.Sprintf("%s: %d corrupt %s cannot be delivered", queue, p.Corrupt, cli.Plural(int(p.Corrupt), "message"))
-	case "expired":
+	case apitypes.ProblemExpired:
 		text = fmt.Sprintf("%s: messages expired unprocessed, most recently at %s", queue, momentText(p.LastExpiredMS))
-	case "overdue":
+	case apitypes.ProblemOverdue:
 		text = queue + ": a job has been running for unusually long"
-	case "growing":
+	case apitypes.ProblemGrowing:
 		text = fmt.Sprintf("%s: backlog growing, %d ready, %.1f/s in, %.1f/s out", queue, p.Ready, p.InPerS, p.OutPerS)
-	case "expired_early":
+	case apitypes.ProblemExpiredEarly:
 		text = fmt.Sprintf("%s: %d %s expired before being due: the TTL is too short", queue, p.ExpiredEarly, cli.Plural(int(p.ExpiredEarly), "message"))
-	case "dead":
+	case apitypes.ProblemDead:
 		text = fmt.Sprintf("%s: %d dead %s", queue, p.Dead, cli.Plural(int(p.Dead), "message"))
-	case "paused":
+	case apitypes.ProblemPaused:
 		text = fmt.Sprintf("%s: %s, %d ready", queue, cmp.Or(pauseText((*apitypes.Paused)(p.Paused)), "paused"), p.Ready)
-	case "disk":
+	case apitypes.ProblemDisk:
 		text = "the disk is nearly full: " + config.RoundSize(p.FreeBytes) + " free"
-	case "memory":
+	case apitypes.ProblemMemory:
 		text = "the memory budget for messages is used up: raise -memory"
-	case "follower":
+	case apitypes.ProblemFollower:
 		text = fmt.Sprintf("the server %s is unreachable", p.Server)
 		if p.LagMS > 0 && !p.Disconnected {
 			text = fmt.Sprintf("the server %s is %v behind", p.Server, milliseconds(p.LagMS))

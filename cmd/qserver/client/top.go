@@ -205,7 +205,7 @@ func writeTop(s cli.Screen, address string, a *topAnswer) error {
 	}
 	for i := range sum.Problems {
 		p := &sum.Problems[i]
-		line(map[string]cli.Style{"stop": cli.Red, "warn": cli.Yellow}[p.Level], problemText(p))
+		line(map[string]cli.Style{apitypes.LevelStop: cli.Red, apitypes.LevelWarn: cli.Yellow}[p.Level], problemText(p))
 	}
 	if len(sum.Problems) == 0 {
 		line("", "no problems")

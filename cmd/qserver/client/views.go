@@ -18,25 +18,25 @@ func troubleOf(q *apitypes.Queue) (string, cli.Style) {
 	switch {
 	case q.Paused != nil:
 		return pauseText(q.Paused), cli.Yellow
-	case q.Problem == "no_worker":
+	case q.Problem == apitypes.ProblemNoWorker:
 		return "no worker", cli.Red
-	case q.Problem == "stuck" && q.GroupsFull:
+	case q.Problem == apitypes.ProblemStuck && q.GroupsFull:
 		return "groups blocked", cli.Red
-	case q.Problem == "stuck":
+	case q.Problem == apitypes.ProblemStuck:
 		return "none done", cli.Red
-	case q.Problem == "failing":
+	case q.Problem == apitypes.ProblemFailing:
 		return "failing", cli.Red
-	case q.Problem == "unsafe_acks":
+	case q.Problem == apitypes.ProblemUnsafeAcks:
 		return "unsafe acks", cli.Yellow
-	case q.Problem == "held":
+	case q.Problem == apitypes.ProblemHeld:
 		return "groups held", cli.Yellow
-	case q.Problem == "refused":
+	case q.Problem == apitypes.ProblemRefused:
 		return "enqueues refused", cli.Yellow
-	case q.Problem == "growing", q.Problem == "corrupt", q.Problem == "expired", q.Problem == "overdue":
+	case q.Problem == apitypes.ProblemGrowing, q.Problem == apitypes.ProblemCorrupt, q.Problem == apitypes.ProblemExpired, q.Problem == apitypes.ProblemOverdue:
 		return q.Problem, cli.Yellow
-	case q.Problem == "expired_early":
+	case q.Problem == apitypes.ProblemExpiredEarly:
 		return "expired before due", cli.Yellow
-	case q.Problem == "dead":
+	case q.Problem == apitypes.ProblemDead:
 		return "dead messages", cli.Yellow
 	}
 	return "", ""

@@ -1,0 +1,36 @@
+package apitypes
+
+// The kinds of problems of a queue. docs/alerts.md explains them.
+const (
+	ProblemNoWorker     = "no_worker"
+	ProblemFailing      = "failing"
+	ProblemStuck        = "stuck"
+	ProblemUnsafeAcks   = "unsafe_acks"
+	ProblemRefused      = "refused" // also of the server, if the queue is unknown
+	ProblemCorrupt      = "corrupt"
+	ProblemGrowing      = "growing"
+	ProblemExpiredEarly = "expired_early"
+	ProblemExpired      = "expired"
+	ProblemOverdue      = "overdue"
+	ProblemHeld         = "held"
+	ProblemPaused       = "paused"
+	ProblemDead         = "dead"
+)
+
+// The kinds of problems of a server.
+const (
+	ProblemDisk        = "disk"
+	ProblemMemory      = "memory"
+	ProblemOutOfMemory = "out_of_memory"
+	ProblemDamaged     = "damaged"
+	ProblemConnections = "connections"
+	ProblemFollower    = "follower"
+	ProblemCertificate = "certificate"
+)
+
+// The levels of problems.
+const (
+	LevelStop = "stop" // processing has stalled
+	LevelWarn = "warn"
+	LevelNote = "note"
+)
