@@ -144,7 +144,7 @@ func (n *Node) askVoters() (peers []Peer, free, full int) {
 	}
 	peers = n.askAll(n.ctx, addresses)
 	for i, p := range peers {
-		if p.Info.Problem == storage.ErrDiskFull.Error() {
+		if p.Info.problem() == problemDiskFull {
 			full++
 		} else if p.Err == nil || n.keepsUp(voters[i].ID, maxEntries) {
 			free++

@@ -85,7 +85,7 @@ func (n *Node) pursue(last map[string]*pursuit, lsn, index uint64) map[string]*p
 	}
 	for i, peer := range n.askAll(n.ctx, addresses) {
 		p, now := pursuits[ids[i]], time.Since(n.began)
-		if peer.Err != nil || peer.Info.ID != ids[i] || peer.Info.Problem == errNoStore.Error() {
+		if peer.Err != nil || peer.Info.ID != ids[i] || peer.Info.problem() == problemOpening {
 			p.advanced = now // Status reports these cases, and the node needs time once it is back
 		} else {
 			p.observe(now, peer.Info.LSN, n.contactWith(raft.ServerID(ids[i])))

@@ -34,9 +34,9 @@ type Info struct {
 	Empty   bool     `json:"empty"`   // it has no messages
 	Peers   []string `json:"peers"`   // its list of addresses
 	Reason  string   `json:"reason,omitempty"`
-	Leader  bool     `json:"leader"` // and a majority has confirmed that a moment ago
-	LSN     uint64   `json:"lsn"`    // of the last record that it has applied
-	Problem string   `json:"problem,omitempty"`
+	Leader  bool     `json:"leader"`            // and a majority has confirmed that a moment ago
+	LSN     uint64   `json:"lsn"`               // of the last record that it has applied
+	Problem string   `json:"problem,omitempty"` // a sentence for people
 	Members []Member `json:"members,omitempty"`
 
 	Diverged []string `json:"diverged,omitempty"` // directories in which it keeps records that the cluster lacks
@@ -49,6 +49,8 @@ type Info struct {
 	Lags      map[string]lag `json:"lags,omitempty"`       // of a leader: the followers that do not keep up, by ID
 
 	Stalled string `json:"stalled,omitempty"` // why its writes hang
+
+	ProblemCode string `json:"problem_code,omitempty"` // the kind of Problem; older releases send none
 }
 
 // Member is a server of the cluster, as its configuration has it.
@@ -67,13 +69,13 @@ func (n *Node) info() Info {
 	i.Leader = n.leading.Load() && n.Confirmed()
 	i.Members, i.Diverged, i.Aside = n.members(), diverged.list(n.Dir), unusable.list(n.Dir)
 	if problem := problemOf(store); problem != nil {
-		i.Problem = problem.Error()
+		i.setProblem(problem)
 	}
 	if err := n.stalledHere(); err != nil {
 		i.Stalled = err.Error()
 	}
 	if n.stopping.Load() {
-		i.Problem = shuttingDown
+		i.setProblem(errors.New(shuttingDown))
 	}
 	if i.HasLeader = new(n.HasLeader()); n.leading.Load() {
 		if lags := n.lags.Load(); lags != nil {
@@ -207,8 +209,8 @@ func (n *Node) ask(ctx context.Context, method, address, path string, request, a
 	if got.StatusCode != http.StatusOK {
 		var refused struct{ Error string }
 		_ = json.Unmarshal(b, &refused)
-		if rest, ok := strings.CutPrefix(refused.Error, storage.ErrUnknownOutcome.Error()); ok {
-			return fmt.Errorf("%w%s", storage.ErrUnknownOutcome, rest)
+		if got.StatusCode == http.StatusGatewayTimeout {
+			return remoteError{refused.Error, storage.ErrUnknownOutcome}
 		}
 		return fmt.Errorf("%s: %s", address, refused.Error)
 	}

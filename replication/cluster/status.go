@@ -154,7 +154,7 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 	switch {
 	case p.Err != nil:
 		m.State = StateUnreachable
-	case m.Reachable && m.Error == errNoStore.Error() && m.Address != leader:
+	case m.Reachable && p.Info.problem() == problemOpening && m.Address != leader:
 		m.State = StateCatchingUp
 	case m.Error != "":
 		m.State = StateFaulty
