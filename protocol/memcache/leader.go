@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"net"
+	"strings"
 	"sync"
 	"time"
 
@@ -80,12 +81,22 @@ func (c *conn) elsewhere(begin int) bool {
 	leader, err := c.srv.Cluster.Connect(c.srv.ctx, Client{Address: c.peer, User: c.user.Name, TLS: secure, Known: c.completed})
 	if leader == nil || err != nil {
 		c.led.Store(err == nil)
+		c.extra().notForwarded = err
 		return false // without a leader the store refuses the command
 	}
 	c.in.r = begin
 	c.leader.Store(&leader)
 	c.end(handOver)
 	return true
+}
+
+// explainNoLeader replaces the store's "no leader" with the error of Cluster.Connect, if that adds a reason. Clients know by the
+// prefix that the command had no effect.
+func (c *conn) explainNoLeader(err error) error {
+	if c.ext != nil && c.ext.notForwarded != nil && strings.HasPrefix(c.ext.notForwarded.Error(), err.Error()) {
+		return c.ext.notForwarded
+	}
+	return err
 }
 
 // forLeader says whether only the leader can run the command. Counts, and looks at the first message, are the same on all servers but for a moment.

@@ -42,17 +42,24 @@ func (n *Node) Connect(ctx context.Context, client Client) (net.Conn, error) {
 		if n.leading.Load() {
 			return nil, nil
 		}
-		if at := n.leaderAddress(); at != "" && at != n.Address {
-			dialing, cancel := context.WithTimeout(ctx, n.Timeout)
+		refusal, wait := ErrNoLeader, n.Wait
+		if at := n.remoteLeader(); at != "" {
+			if n.forwardFault() != nil {
+				wait = 0 // one short attempt, so that clients move on to another node
+			}
+			dialing, cancel := n.untilReplaced(ctx, at, min(max(wait-time.Since(begin), n.Timeout), greetTime))
 			c, err := n.connectClient(dialing, at, client)
 			cancel()
 			if err == nil {
 				return c, nil
 			}
+			if at == n.leaderAddress() {
+				refusal = fmt.Errorf("%w: %w", ErrNoLeader, unreachable(at, err))
+			}
 			pause = min(2*pause, 200*time.Millisecond) // thousands of clients may be waiting
 		}
-		if time.Since(begin) > n.Wait || !lost.IsZero() && time.Since(lost) > n.Wait {
-			return nil, ErrNoLeader
+		if time.Since(begin) >= wait || !lost.IsZero() && time.Since(lost) > n.Wait {
+			return nil, refusal
 		}
 		select {
 		case <-ctx.Done():
@@ -66,35 +73,69 @@ func (n *Node) Connect(ctx context.Context, client Client) (net.Conn, error) {
 	}
 }
 
+// untilReplaced returns a context that ends after timeout, or as soon as a node other than leader is elected.
+func (n *Node) untilReplaced(ctx context.Context, leader string, timeout time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	go func() {
+		defer cancel()
+		for {
+			elected, _ := n.nextLeader()
+			if now := n.leaderAddress(); now != "" && now != leader {
+				return
+			}
+			select {
+			case <-elected:
+			case <-ctx.Done():
+				return
+			case <-n.ctx.Done():
+				return
+			}
+		}
+	}()
+	return ctx, cancel
+}
+
 // HasLeader says whether some server leads the cluster, as far as is known.
 func (n *Node) HasLeader() bool { return n.leading.Load() || n.leaderAddress() != "" }
 
-// handedOn is a connection on which another server serves a client. A server looks at the socket, too.
+// handedOn is a connection on which the leader serves a client.
 type handedOn struct {
+	net.Conn
+	n *Node
+}
+
+func (h *handedOn) Close() error { return h.n.closeHandedOn(h.Conn) }
+
+// handedOnTCP is a handedOn that exposes its socket, which the memcached server reads directly.
+type handedOnTCP struct {
 	*net.TCPConn
 	n *Node
 }
 
-// Close is a net.Conn's.
-func (h *handedOn) Close() error {
-	h.n.mu.Lock()
-	delete(h.n.handedOn, h)
-	h.n.mu.Unlock()
-	return h.TCPConn.Close()
+func (h *handedOnTCP) Close() error { return h.n.closeHandedOn(h.TCPConn) }
+
+func (n *Node) closeHandedOn(c net.Conn) error {
+	n.mu.Lock()
+	delete(n.handedOn, c)
+	n.mu.Unlock()
+	return c.Close()
 }
 
 // dialLeader makes a connection that endHandedOn knows of.
 func (n *Node) dialLeader(ctx context.Context, address string) (net.Conn, error) {
 	c, err := n.Dial(ctx, address)
-	tcp, ok := c.(*net.TCPConn)
-	if err != nil || !ok {
-		return c, err
+	if err != nil {
+		return nil, err
 	}
-	h := &handedOn{tcp, n}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.handedOn[h] = address
-	return h, nil
+	if tcp, ok := c.(*net.TCPConn); ok {
+		n.handedOn[tcp] = address
+		return &handedOnTCP{tcp, n}, nil
+	}
+	c = &struct{ net.Conn }{c} // a map key must be comparable
+	n.handedOn[c] = address
+	return &handedOn{c, n}, nil
 }
 
 // endHandedOn ends the connections of clients to servers other than the one at this address.
@@ -105,8 +146,8 @@ func (n *Node) endHandedOn(leader string) {
 		if at != leader {
 			delete(n.handedOn, h)
 			// Replies that have arrived still reach the client. The reader then sees the end, and closes the connection.
-			if h.CloseRead() != nil {
-				h.TCPConn.Close()
+			if tcp, ok := h.(*net.TCPConn); !ok || tcp.CloseRead() != nil {
+				go h.Close() // it may block
 			}
 		}
 	}

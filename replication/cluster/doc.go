@@ -12,6 +12,7 @@
 //	snapshot.go, sendcopy.go           copies of all messages, for followers that are far behind
 //	network.go, secret.go, transport.go  the port for other servers, and raft's requests
 //	clients.go, forwarders.go          clients that are handed through to the leader
+//	reach.go                           whether followers can connect to the leader
 //	join.go, members.go, status.go     servers that come and go, and what people see of them
 //	reconfigure.go, moved.go           membership changes that keep a majority; nodes with a new address
 //	format.go, drain.go                activation of a data format; draining a node

@@ -19,6 +19,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"qserver/internal/peerdial"
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/ulog"
@@ -48,8 +49,10 @@ type Options struct {
 	Version string
 	FS      ulog.FS      // file system of the log and the votes; the operating system's if nil
 	Log     *slog.Logger // discards if nil
-	// Dial connects to another server; nil: TCP.
+	// Dial connects to another server; nil: TCP, to its last known address if DNS is slow or down.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
+
+	dialer *peerdial.Dialer // provides the default Dial; nil with any other
 }
 
 func (o *Options) setDefaults() {
@@ -61,9 +64,8 @@ func (o *Options) setDefaults() {
 		o.FS = ulog.OS{}
 	}
 	if o.Dial == nil {
-		o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", address)
-		}
+		o.dialer = &peerdial.Dialer{Log: o.Log}
+		o.Dial = o.dialer.Dial
 	}
 }
 
@@ -135,6 +137,9 @@ type Node struct {
 	stopping atomic.Bool                    // see AnnounceStop
 	lags     atomic.Pointer[map[string]lag] // see Info.Lags
 
+	leaderProbes     leaderProbes
+	lastForwardFault atomic.Pointer[forwardFault]
+
 	reconfiguring lock // held during a membership change
 	upgrading     lock // held while a format is activated or a node is added; taken before reconfiguring
 	marking       lock // held while snapshotFile is compared and replaced
@@ -154,7 +159,7 @@ type Node struct {
 	largest    largestCommit
 	contacts   map[raft.ServerID]contact
 	forwarders map[string]forwarder // by Client.Via
-	handedOn   map[*handedOn]string // and the addresses of the other servers
+	handedOn   map[net.Conn]string  // connections to leaders, and their addresses
 }
 
 // Open reads the node's files. Serve and Attach begin its work.
@@ -163,7 +168,7 @@ func Open(o Options) (*Node, error) {
 	n := &Node{Options: o, files: files{o.FS, filepath.Join(o.Dir, folderName)}, began: time.Now(), events: make(chan error, 1),
 		attached: make(chan struct{}, 1), copies: make(lock, 1), changing: make(lock, 1), reconfiguring: make(lock, 1),
 		upgrading: make(lock, 1), marking: make(lock, 1), forwarders: make(map[string]forwarder), reason: "it starts"}
-	n.changed, n.contacts, n.handedOn = sync.NewCond(&n.mu), make(map[raft.ServerID]contact), make(map[*handedOn]string)
+	n.changed, n.contacts, n.handedOn = sync.NewCond(&n.mu), make(map[raft.ServerID]contact), make(map[net.Conn]string)
 	n.elected, n.lost = make(chan struct{}), n.began
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	var err error
@@ -398,6 +403,8 @@ func (n *Node) startRaft() error {
 	n.wg.Go(n.forkLoop)
 	n.wg.Go(n.formatLoop)
 	n.wg.Go(n.lagLoop)
+	n.wg.Go(n.probeLoop)
+	n.wg.Go(n.prefetchLoop)
 	return nil
 }
 

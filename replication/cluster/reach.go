@@ -1,0 +1,223 @@
+package cluster
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+)
+
+// Heartbeats arrive on the leader's connections, so they do not show that a follower can connect to the leader. Nor do pooled
+// connections, which outlive a DNS outage or a new firewall rule. A follower therefore probes its leader on a new connection.
+
+const (
+	probeInterval    = 4 * ticks
+	prefetchInterval = 10 * time.Second
+)
+
+// leaderProbe is one request for the leader's Info.
+type leaderProbe struct {
+	leader string
+	done   chan struct{} // closed once info and err are set
+	info   Info
+	err    error
+}
+
+// leaderProbes lets concurrent callers share a probe.
+type leaderProbes struct {
+	mu            sync.Mutex
+	pending, last *leaderProbe
+}
+
+// forwardFault is the report of a follower that gets heartbeats, but repeatedly fails to connect to its leader.
+type forwardFault struct {
+	Leader  string `json:"leader"`
+	Error   string `json:"error"`
+	CanLead bool   `json:"can_lead,omitempty"` // it reaches a majority without the leader
+}
+
+// unreachable describes a failure to connect to the leader.
+func unreachable(leader string, err error) error {
+	return fmt.Errorf("cannot forward clients to the leader %s: %w", leader, plain(err))
+}
+
+// remoteLeader returns the leader's address, or "" if there is no leader or it is this node.
+func (n *Node) remoteLeader() string {
+	if leader := n.leaderAddress(); leader != n.Address {
+		return leader
+	}
+	return ""
+}
+
+// probe requests a member's Info on a new connection. It waits about as long as a client would.
+func (n *Node) probe(ctx context.Context, address string) (info Info, err error) {
+	ctx, cancel := context.WithTimeout(ctx, min(max(n.Wait, time.Second), greetTime))
+	defer cancel()
+	request, err := http.NewRequest(http.MethodGet, "https://"+address+infoPath, nil)
+	if err != nil {
+		return info, err
+	}
+	c, err := n.dialTLS(ctx, address, protocolHTTP)
+	if err != nil {
+		return info, err
+	}
+	defer c.NetConn().Close()
+	defer context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })()
+	if err := request.Write(c); err != nil {
+		return info, err
+	}
+	response, err := http.ReadResponse(bufio.NewReader(io.LimitReader(c, 1<<20)), request)
+	if err != nil {
+		return info, err
+	}
+	if err := json.NewDecoder(response.Body).Decode(&info); err != nil {
+		return info, err
+	}
+	if !slices.ContainsFunc(n.membersAt(address), func(m Member) bool { return m.ID == info.ID }) {
+		return info, fmt.Errorf("its address leads to another node, %s", info.Address)
+	}
+	return info, nil
+}
+
+// probeLeader returns the running probe of the leader, which it starts if necessary, and the last finished one or nil.
+func (n *Node) probeLeader(leader string) (pending, last *leaderProbe) {
+	probes := &n.leaderProbes
+	probes.mu.Lock()
+	defer probes.mu.Unlock()
+	if probes.last != nil && probes.last.leader != leader {
+		probes.last = nil
+	}
+	if probes.pending == nil || probes.pending.leader != leader {
+		p := &leaderProbe{leader: leader, done: make(chan struct{})}
+		probes.pending = p
+		go func() {
+			defer close(p.done)
+			ctx, cancel := n.untilReplaced(n.ctx, leader, greetTime)
+			defer cancel()
+			p.info, p.err = n.probe(ctx, leader)
+			probes.mu.Lock()
+			defer probes.mu.Unlock()
+			if probes.pending == p {
+				probes.pending, probes.last = nil, p
+			}
+		}()
+	}
+	return probes.pending, probes.last
+}
+
+// checkLeader returns why a follower's leader would not serve a new client, or nil. Health checks must not time out, so it uses
+// the previous probe if the current one is slow.
+func (n *Node) checkLeader() error {
+	leader := n.remoteLeader()
+	if leader == "" {
+		return nil
+	}
+	p, last := n.probeLeader(leader)
+	select {
+	case <-p.done:
+	case <-time.After(ticks):
+		p = last
+	}
+	switch {
+	case p == nil:
+		return unreachable(leader, context.DeadlineExceeded)
+	case p.err != nil:
+		return unreachable(leader, p.err)
+	case p.info.Stalled != "":
+		return errors.New("the leader is stalled: " + p.info.Stalled)
+	}
+	return nil
+}
+
+// forwardFault returns why this node cannot forward clients to the current leader, or nil. It does not block.
+func (n *Node) forwardFault() *forwardFault {
+	if f := n.lastForwardFault.Load(); f != nil && f.Leader == n.leaderAddress() {
+		return f
+	}
+	return nil
+}
+
+// ReachesLeader reports whether this node leads, or has a leader to which it can forward clients. It does not block.
+func (n *Node) ReachesLeader() bool { return n.HasLeader() && n.forwardFault() == nil }
+
+// probeLoop keeps forwardFault current without any client traffic.
+func (n *Node) probeLoop() {
+	var failed string // the leader at the last probe, if that failed
+	for n.sleep(probeInterval - time.Since(n.began)%ticks) {
+		var err error
+		leader := n.remoteLeader()
+		if leader != "" {
+			p, _ := n.probeLeader(leader)
+			<-p.done
+			err = p.err
+		}
+		switch {
+		case err == nil:
+			failed = ""
+			if (leader != "" || n.Leads()) && n.lastForwardFault.Swap(nil) != nil {
+				n.Log.Info("this server serves new clients again")
+			}
+		case failed != leader: // a single failure is normal just before an election
+			failed = leader
+		case n.ctx.Err() == nil && leader == n.leaderAddress():
+			n.noteForwardFault(leader, err)
+		}
+	}
+}
+
+// noteForwardFault reports that new connections to the leader fail. If established ones are silent too, it disconnects their clients.
+func (n *Node) noteForwardFault(leader string, err error) {
+	if n.forwardFault() == nil {
+		n.Log.Warn("cannot forward clients to the leader: check DNS and the network", "leader", leader, "error", plain(err))
+	}
+	n.lastForwardFault.Store(&forwardFault{leader, unreachable(leader, err).Error(), n.reachesMajorityWithout(leader)})
+	ctx, cancel := n.untilReplaced(n.ctx, leader, aliveTime)
+	defer cancel()
+	if n.ask(ctx, http.MethodGet, leader, infoPath, nil, new(Info)) != nil && leader == n.leaderAddress() {
+		n.endHandedOn("")
+	}
+}
+
+// reachesMajorityWithout reports whether this node can connect to enough voters to replace the leader.
+func (n *Node) reachesMajorityWithout(leader string) bool {
+	voters := n.voters()
+	reached := make(chan struct{}, len(voters))
+	var wg sync.WaitGroup
+	for _, v := range voters {
+		switch address := hostPort(v.Address); address {
+		case leader:
+		case n.Address:
+			reached <- struct{}{}
+		default:
+			wg.Go(func() {
+				if _, err := n.probe(n.ctx, address); err == nil {
+					reached <- struct{}{}
+				}
+			})
+		}
+	}
+	wg.Wait()
+	return len(reached) > len(voters)/2
+}
+
+// prefetchLoop keeps every member's name resolved. Followers rarely connect to each other, but one of them may be elected while DNS is down.
+func (n *Node) prefetchLoop() {
+	var known []Member
+	var last time.Time
+	for running := n.dialer != nil; running; running = n.tick() {
+		if members := n.members(); !slices.Equal(members, known) || time.Since(last) >= prefetchInterval {
+			known, last = members, time.Now()
+			for _, m := range members {
+				if m.Address != n.Address {
+					n.dialer.Prefetch(m.Address)
+				}
+			}
+		}
+	}
+}
