@@ -146,6 +146,10 @@ func (a passwords) Remembers(name, password string) bool {
 
 // Verify says whether the password is the user's. It is false if ctx is over before there is a core to find out.
 func (a passwords) Verify(ctx context.Context, name, password string) bool {
+	// After a restart, many clients send the same login at once. Another may have verified it during either wait: for a turn, or for a core.
+	if a.Remembers(name, password) {
+		return true
+	}
 	select {
 	case a.working <- struct{}{}:
 	case <-ctx.Done():
@@ -159,6 +163,9 @@ func (a passwords) Verify(ctx context.Context, name, password string) bool {
 		}
 		time.AfterFunc(time.Since(begun), func() { <-a.working }) // a flood of wrong ones leaves time to the others
 	}()
+	if right = a.Remembers(name, password); right {
+		return true
+	}
 	f := a.file.Load()
 	u := f.accounts[name]
 	if u == nil || u.token || len(password) > MaxPassword {

@@ -350,3 +350,31 @@ func BenchmarkRemembered(b *testing.B) {
 		}
 	}
 }
+
+// A login that was verified while this one waited, for its turn or for a core, is not hashed again.
+func TestWaitingLoginIsNotHashedAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		path := filepath.Join(t.TempDir(), "users")
+		writeAccounts(t, path, "ann", "secret")
+		a, err := Open(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for range cap(a.working) {
+			a.working <- struct{}{}
+		}
+		const password = "one that bcrypt would refuse"
+		var wg sync.WaitGroup
+		for range 100 {
+			wg.Go(func() {
+				if _, err := a.Login(t.Context(), "192.0.2.1", "ann", password); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		synctest.Wait()
+		a.remember(a.file.Load().accounts["ann"], password)
+		<-a.working
+		wg.Wait()
+	})
+}

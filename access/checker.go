@@ -20,14 +20,14 @@ type Passwords interface {
 
 const (
 	maxGuesses = 4           // wrong logins of one name from one address at a time
-	maxWaiting = 64          // logins that wait for those
+	maxWaiting = 64          // logins that wait for those; more may wait unless all of those are wrong
 	maxHashing = 4           // logins from one address whose password is being verified
 	penalty    = time.Second // how long a wrong login takes beyond the verification
 
 	allTurns = maxWaiting / maxGuesses * penalty // how long the last of those that wait does so
 )
 
-// ErrTooManyLogins is returned by Check when too many logins of the same name wait already.
+// ErrTooManyLogins is returned by Check when too many logins of the same name wait behind wrong ones.
 var ErrTooManyLogins = errors.New("too many logins at a time")
 
 // Checker checks logins. From one address each name has four guesses at a time, and each wrong one takes a second. Logins that are
@@ -39,33 +39,37 @@ var ErrTooManyLogins = errors.New("too many logins at a time")
 type Checker struct {
 	Passwords Passwords
 
-	mu     sync.Mutex // guards the map and the users of each queue
+	mu     sync.Mutex // guards the map and the counts of each queue
 	queues map[source]*queue
 }
 
-// source is where logins come from that wait for each other. Without a name it is all those of an address.
-type source struct{ address, user string }
+// source is where logins come from that wait for each other.
+type source struct {
+	address, user string
+	allUsers      bool
+}
 
 type queue struct {
 	running chan struct{} // has an element for each login that runs
 	users   int           // logins that run or wait
 	quit    int           // those whose clients did not wait for the answer, within allTurns
+	wrong   int           // running logins that serve their penalty
+	jammed  chan struct{} // closed while wrong is maxGuesses
 }
 
 // Check says whether a login from an address is right. It returns an error if that could not be found out: because ctx was over,
 // or with ErrTooManyLogins.
 func (c *Checker) Check(ctx context.Context, address, user, password string) (right bool, err error) {
 	address = network(address)
-	from := source{address, user}
-	guesses, ok := c.join(from, maxGuesses)
+	from := source{address: address, user: user}
+	guesses, refused := c.join(from, maxGuesses)
 	defer c.leave(from, guesses)
-	if !ok {
-		return false, ErrTooManyLogins // also for a right password: a quick answer would tell it
-	}
-	if c.patient(guesses) && c.Passwords.Remembers(user, password) {
+	if refused == nil && c.patient(guesses) && c.Passwords.Remembers(user, password) {
 		return true, nil
 	}
-	if err := guesses.begin(ctx); err != nil {
+	if err := guesses.begin(ctx, refused); err == ErrTooManyLogins {
+		return false, err // also for a right password: a quick answer would tell it
+	} else if err != nil {
 		c.noteQuit(from, guesses)
 		return false, err
 	}
@@ -73,7 +77,7 @@ func (c *Checker) Check(ctx context.Context, address, user, password string) (ri
 		guesses.end()
 		return true, nil
 	}
-	time.AfterFunc(penalty, guesses.end)
+	c.penalize(guesses)
 	if err == nil {
 		select {
 		case <-time.After(penalty):
@@ -83,6 +87,24 @@ func (c *Checker) Check(ctx context.Context, address, user, password string) (ri
 	}
 	c.noteQuit(from, guesses)
 	return false, err
+}
+
+// penalize ends the turn of a wrong login after the penalty.
+func (c *Checker) penalize(q *queue) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if q.wrong++; q.wrong == maxGuesses {
+		close(q.jammed)
+	}
+	time.AfterFunc(penalty, func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if q.wrong == maxGuesses {
+			q.jammed = make(chan struct{})
+		}
+		q.wrong--
+		q.end()
+	})
 }
 
 // patient says whether most clients of a queue wait for their answers.
@@ -107,9 +129,10 @@ func (c *Checker) noteQuit(s source, q *queue) {
 
 // verify asks for the password, for a few logins of one address at a time.
 func (c *Checker) verify(ctx context.Context, address, user, password string) (right bool, err error) {
-	hashing, _ := c.join(source{address: address}, maxHashing)
-	defer c.leave(source{address: address}, hashing)
-	if err := hashing.begin(ctx); err != nil {
+	from := source{address: address, allUsers: true}
+	hashing, _ := c.join(from, maxHashing)
+	defer c.leave(from, hashing)
+	if err := hashing.begin(ctx, nil); err != nil {
 		return false, err
 	}
 	defer hashing.end()
@@ -119,8 +142,9 @@ func (c *Checker) verify(ctx context.Context, address, user, password string) (r
 	return false, ctx.Err()
 }
 
-// join enters a queue, of which limit logins run at a time. leave must follow. false: too many wait.
-func (c *Checker) join(s source, limit int) (q *queue, ok bool) {
+// join enters a queue, of which limit logins run at a time. leave must follow. refused is nil unless maxWaiting others wait.
+// It is closed once wrong logins have every turn: until then, the others may all be correct.
+func (c *Checker) join(s source, limit int) (q *queue, refused <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	q = c.queues[s]
@@ -128,11 +152,13 @@ func (c *Checker) join(s source, limit int) (q *queue, ok bool) {
 		if c.queues == nil {
 			c.queues = make(map[source]*queue)
 		}
-		q = &queue{running: make(chan struct{}, limit)}
+		q = &queue{running: make(chan struct{}, limit), jammed: make(chan struct{})}
 		c.queues[s] = q
 	}
-	q.users++
-	return q, q.users <= limit+maxWaiting
+	if q.users++; q.users > limit+maxWaiting {
+		return q, q.jammed
+	}
+	return q, nil
 }
 
 func (c *Checker) leave(s source, q *queue) {
@@ -148,11 +174,13 @@ func (c *Checker) forgetLocked(s source, q *queue) {
 	}
 }
 
-// begin waits for its turn, in order of arrival. end must follow, unless ctx was over first.
-func (q *queue) begin(ctx context.Context) error {
+// begin waits for its turn, in order of arrival. end must follow, unless it fails.
+func (q *queue) begin(ctx context.Context, refused <-chan struct{}) error {
 	select {
 	case q.running <- struct{}{}:
 		return nil
+	case <-refused:
+		return ErrTooManyLogins
 	case <-ctx.Done():
 		return ctx.Err()
 	}

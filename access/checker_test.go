@@ -173,3 +173,42 @@ func TestCheckGivesUp(t *testing.T) {
 		}
 	})
 }
+
+// Correct logins are no flood of guesses, however many wait, and even if a few clients have an old password.
+func TestManyCorrectLoginsAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &access.Checker{Passwords: passwords{}}
+		var wg sync.WaitGroup
+		for i := range 100 {
+			password := "secret"
+			if i%40 == 0 {
+				password = "old"
+			}
+			wg.Go(func() {
+				if right, err := c.Check(t.Context(), "192.0.2.1", "ann", password); right != (password == "secret") || err != nil {
+					t.Errorf("login %d with the password %s: got %v, %v", i, password, right, err)
+				}
+			})
+			synctest.Wait()
+		}
+		wg.Wait()
+	})
+}
+
+func TestEmptyNameHoldsUpNobody(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := &access.Checker{Passwords: passwords{}}
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		var wg sync.WaitGroup
+		for range 12 {
+			wg.Go(func() { c.Check(ctx, "192.0.2.1", "", "wrong") })
+		}
+		synctest.Wait()
+		begun := time.Now()
+		if right, err := c.Check(ctx, "192.0.2.1", "ann", "secret"); !right || time.Since(begun) > time.Second {
+			t.Errorf("got %v, %v after %v", right, err, time.Since(begun))
+		}
+		wg.Wait()
+	})
+}
