@@ -102,6 +102,7 @@ type Server struct {
 	Problems func() []api.Problem    // of the server itself, for the summary; may be nil
 	Warnings func() []string         // for the status, which each cluster node serves itself; may be nil
 	Clients  func() []api.Connection // of the memcached port; may be nil
+	Accepts  func() error            // why the memcached port would refuse a new client, for /readyz; may be nil
 
 	BodyMemory api.BodyMemory // accounts for large messages while they arrive; nil: their JSON may have 2 MiB
 
