@@ -24,7 +24,11 @@ func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 	var reason string
 	switch purpose := r.URL.Query().Get("for"); purpose {
 	case "":
-		reason = s.notReady()
+		if reason = s.notReady(); reason == "" && s.Accepts != nil {
+			if err := s.Accepts(); err != nil {
+				reason = err.Error()
+			}
+		}
 	case "workers":
 		reason = s.notReadyForWorkers()
 	case "restart":
