@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -95,14 +94,7 @@ func (n *Node) Stalled() error {
 	if err := n.stalledHere(); err != nil {
 		return err
 	}
-	if at := n.leaderAddress(); at != "" && at != n.Address {
-		ctx, cancel := context.WithTimeout(n.ctx, ticks) // a silent leader is replaced, and must not make probes time out
-		defer cancel()
-		if why := n.askAll(ctx, []string{at})[0].Info.Stalled; why != "" {
-			return errors.New("the leader is stalled: " + why)
-		}
-	}
-	return nil
+	return n.checkLeader()
 }
 
 // stalledHere is Stalled without asking the leader.

@@ -20,7 +20,7 @@ const (
 	viaHeader = "Qserver-Via" // Client.Via for a forwarded HTTP request
 
 	aliveTime  = 5 * time.Second // a follower that takes longer to respond counts as gone
-	maxProbes  = 16              // concurrent requests of FollowerAlive
+	maxProbes  = 16              // concurrent requests of FollowerAlive to one follower
 	drainSlack = 3 * time.Second // for the leader to close the connections after a drain
 )
 
@@ -43,15 +43,26 @@ func (n *Node) serveVia(w http.ResponseWriter, _ *http.Request) {
 func (n *Node) FollowerAlive(ctx context.Context, via string) bool {
 	ctx, cancel := context.WithTimeout(ctx, aliveTime)
 	defer cancel()
+	address, _, _ := strings.Cut(via, "/")
+	probes := n.network.probesOf(address)
 	select {
-	case n.network.probes <- struct{}{}:
-		defer func() { <-n.network.probes }()
+	case probes <- struct{}{}:
+		defer func() { <-probes }()
 	case <-ctx.Done():
 		return false
 	}
-	address, _, _ := strings.Cut(via, "/")
 	var current string
 	return n.ask(ctx, http.MethodGet, address, viaPath, nil, &current) == nil && current == via
+}
+
+// probesOf returns a follower's semaphore. With a shared one, a frozen follower would make the others look gone.
+func (w *network) probesOf(address string) chan struct{} {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.probes[address] == nil {
+		w.probes[address] = make(chan struct{}, maxProbes)
+	}
+	return w.probes[address]
 }
 
 // memberAlive is FollowerAlive for a viaHeader. An older follower passes on whatever its client sent, so only members are contacted.

@@ -1,5 +1,20 @@
 package cluster
 
+import (
+	"context"
+
+	"qserver/internal/peerdial"
+)
+
+// UseDNS puts the default dialer, with this resolver, in front of o.Dial.
+func (o *Options) UseDNS(lookup func(context.Context, string) ([]string, error)) {
+	o.dialer = &peerdial.Dialer{Log: o.Log, Lookup: lookup, Connect: o.Dial}
+	o.Dial = o.dialer.Dial
+}
+
+// Via is the name under which the node forwards clients.
+func (n *Node) Via() string { return n.via() }
+
 // BetweenChanges calls f while no membership change is in progress.
 func (n *Node) BetweenChanges(f func()) {
 	n.reconfiguring.Lock()

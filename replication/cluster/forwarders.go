@@ -1,6 +1,9 @@
 package cluster
 
 import (
+	"context"
+	"net"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -8,11 +11,14 @@ import (
 
 // A follower that is frozen or cut off does not close the connections that it forwards, so their unleased jobs would stay reserved. The leader closes
 // them when the follower has responded to no heartbeat for aliveTime. By then a follower that still runs has normally closed its clients' side.
+// The same goes for its HTTP requests, which would hold their memory and go on waiting for jobs.
 
 // forwarder is a follower that has forwarded clients to this leader.
 type forwarder struct {
 	heard  time.Duration // contact.sent at the last tick
 	silent time.Duration // counted in ticks, so that a pause of the leader is not held against the follower
+
+	clients bool // it has forwarded memcached connections since this node began to lead
 }
 
 // noteForwarder notes that a follower has forwarded a client. Release d43d003 does not say which follower it is.
@@ -20,8 +26,33 @@ func (n *Node) noteForwarder(via string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if via != "" {
-		n.forwarders[via] = forwarder{}
+		n.forwarders[via] = forwarder{clients: true}
 	}
+}
+
+type connKey struct{}
+
+func withConn(ctx context.Context, c net.Conn) context.Context {
+	return context.WithValue(ctx, connKey{}, c)
+}
+
+// trackRequests notes the connection of each request that a member forwards, while next serves it.
+func (n *Node) trackRequests(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		via := r.Header.Get(viaHeader)
+		if address, _, ok := strings.Cut(via, "/"); ok && len(n.membersAt(address)) > 0 {
+			c := r.Context().Value(connKey{}).(net.Conn)
+			n.mu.Lock()
+			n.requests[c], n.forwarders[via] = via, forwarder{clients: n.forwarders[via].clients}
+			n.mu.Unlock()
+			defer func() {
+				n.mu.Lock()
+				defer n.mu.Unlock()
+				delete(n.requests, c)
+			}()
+		}
+		next.ServeHTTP(w, r)
+	})
 }
 
 // forwarderLoop tells the server of forwarders that have fallen silent.
@@ -38,14 +69,12 @@ func (n *Node) forwarderLoop() {
 	}
 }
 
-// silentForwarders is called once per tick. It returns each lost forwarder once, and Server.FollowerLost.
+// silentForwarders is called once per tick. It aborts the requests of lost forwarders. It returns those that had memcached
+// connections, each once, and Server.FollowerLost.
 func (n *Node) silentForwarders() (lost []string, tell func(string)) {
 	members := n.members()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.leading.Load() {
-		clear(n.forwarders)
-	}
 	for via, f := range n.forwarders {
 		address, _, _ := strings.Cut(via, "/")
 		var heard time.Duration
@@ -55,11 +84,19 @@ func (n *Node) silentForwarders() (lost []string, tell func(string)) {
 			}
 		}
 		if f.silent += ticks; heard != f.heard {
-			f = forwarder{heard: heard}
+			f.heard, f.silent = heard, 0
 		}
+		f.clients = f.clients && n.leading.Load()
 		if n.forwarders[via] = f; f.silent >= aliveTime+n.Timeout {
 			delete(n.forwarders, via)
-			lost = append(lost, via)
+			if f.clients {
+				lost = append(lost, via)
+			}
+			for c, from := range n.requests {
+				if from == via {
+					go c.Close() // it takes the network's lock
+				}
+			}
 		}
 	}
 	return lost, n.server.FollowerLost

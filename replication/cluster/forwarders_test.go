@@ -1,9 +1,12 @@
 package cluster_test
 
 import (
+	"io"
 	"net"
+	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -51,9 +54,26 @@ type forwarded struct {
 	mu   sync.Mutex
 	via  map[string]string // by client
 	gone []string
+
+	requests atomic.Int32 // in progress
 }
 
-func (f *forwarded) serve(_ net.Conn, c cluster.Client) {
+// ServeHTTP reads the request's body. The response to /stream never ends.
+func (f *forwarded) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	f.requests.Add(1)
+	defer f.requests.Add(-1)
+	_, err := io.Copy(io.Discard, r.Body)
+	for ; err == nil && r.URL.Path == "/stream"; time.Sleep(time.Second) {
+		_, err = w.Write(make([]byte, 16<<10))
+	}
+}
+
+// serve echoes what the client sends.
+func (f *forwarded) serve(conn net.Conn, c cluster.Client) {
+	go func() {
+		defer conn.Close()
+		io.Copy(conn, conn)
+	}()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.via == nil {

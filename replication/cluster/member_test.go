@@ -55,6 +55,7 @@ type member struct {
 	timeout    time.Duration
 	forwarded  forwarded
 	keepLog    int64
+	dns        *dns        // nil: addresses need no lookup
 	supervisor *supervisor // nil outside TestScheduler
 
 	mu    sync.Mutex // guards all below
@@ -124,8 +125,12 @@ func (m *member) serve() error {
 	}
 	fs := disk{m.fs, m}
 	log := slog.New(slog.NewTextHandler(testLog{m.g, m.at, m.supervisor}, &slog.HandlerOptions{Level: slog.LevelDebug}))
-	node, err := cluster.Open(cluster.Options{Dir: m.dir, Address: m.at, Peers: m.g.addresses(), Secret: []byte("secret"), FS: fs, Log: log,
-		KeepLog: cmp.Or(m.keepLog, 512<<10), Timeout: m.timeout, Dial: m.g.wires.dialer(m.at)})
+	options := cluster.Options{Dir: m.dir, Address: m.at, Peers: m.g.addresses(), Secret: []byte("secret"), FS: fs, Log: log,
+		KeepLog: cmp.Or(m.keepLog, 512<<10), Timeout: m.timeout, Dial: m.g.wires.dialer(m.at)}
+	if m.dns != nil {
+		options.UseDNS(m.dns.lookup)
+	}
+	node, err := cluster.Open(options)
 	if err != nil {
 		return err
 	}
@@ -138,7 +143,7 @@ func (m *member) serve() error {
 		if err != nil {
 			return errors.Join(err, node.Close())
 		}
-		if err := node.Attach(cluster.Server{Store: store, ServeClient: m.forwarded.serve, FollowerLost: m.forwarded.lose}); err != nil {
+		if err := node.Attach(cluster.Server{Store: store, ServeClient: m.forwarded.serve, FollowerLost: m.forwarded.lose, API: &m.forwarded}); err != nil {
 			return errors.Join(err, store.Close(), node.Close())
 		}
 		m.set(node, store)
@@ -252,6 +257,8 @@ func (g *group) heal() {
 	for _, m := range g.all {
 		g.wires.set(false, m.links(true, true)...)
 		g.wires.limit(0, m.links(true, true)...)
+		g.wires.setDelay(0, m.links(true, true)...)
+		g.wires.filter(dropNothing, m.links(true, true)...)
 		g.wires.freeze(false, m.at)
 		m.slowDisk(diskSpeed{})
 	}

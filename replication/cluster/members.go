@@ -50,6 +50,8 @@ type Info struct {
 
 	Stalled string `json:"stalled,omitempty"` // why its writes hang
 
+	ForwardFault *forwardFault `json:"forward_fault,omitempty"`
+
 	ProblemCode string `json:"problem_code,omitempty"` // the kind of Problem; older releases send none
 }
 
@@ -74,6 +76,7 @@ func (n *Node) info() Info {
 	if err := n.stalledHere(); err != nil {
 		i.Stalled = err.Error()
 	}
+	i.ForwardFault = n.forwardFault()
 	if n.stopping.Load() {
 		i.setProblem(errors.New(shuttingDown))
 	}

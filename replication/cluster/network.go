@@ -35,6 +35,7 @@ const (
 	maxClient    = 4 << 10 // bytes of a client's description
 	greetTime    = 5 * time.Second
 	MaxGreeting  = 512 // connections that have proven nothing yet
+	maxCalls     = 32  // connections of network.client to one node, and pending dials of network.api
 )
 
 // network accepts the connections of other servers, and makes connections to them.
@@ -46,13 +47,14 @@ type network struct {
 	closedAll chan struct{}   // closed when no other server can be reached any more
 	raftConns queue           // for transport
 	httpConns queue           // for http
-	probes    chan struct{}   // a semaphore for FollowerAlive
+	apiDials  chan struct{}   // a semaphore for dialAPI
 
 	mu        sync.Mutex // guards what follows
 	transport *transport // nil: raft has not begun
 	listeners []net.Listener
-	greeting  *list.List            // of connections that have proven nothing yet, the oldest first
-	conns     map[net.Conn]struct{} // but those of clients
+	greeting  *list.List               // of connections that have proven nothing yet, the oldest first
+	conns     map[net.Conn]struct{}    // but those of clients
+	probes    map[string]chan struct{} // a semaphore for FollowerAlive, by address
 	closed    bool
 	told      string // the last refusal that was logged
 	toldAt    time.Time
@@ -61,23 +63,40 @@ type network struct {
 
 func newNetwork(n *Node) *network {
 	w := &network{n: n, conns: make(map[net.Conn]struct{}), greeting: list.New(), closedAll: make(chan struct{}), raftConns: newQueue(n.Address), httpConns: newQueue(n.Address)}
-	w.probes = make(chan struct{}, maxProbes)
-	w.http = &http.Server{Handler: n.handler(), ReadHeaderTimeout: greetTime, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 64 << 10}
-	w.client = &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 64, IdleConnTimeout: time.Minute,
-		DialTLSContext: func(ctx context.Context, _, address string) (net.Conn, error) {
-			return n.dialTLS(ctx, address, protocolHTTP)
-		}}}
-	w.api = &http.Transport{MaxIdleConnsPerHost: 64, IdleConnTimeout: time.Minute, DialTLSContext: func(ctx context.Context, _, address string) (net.Conn, error) {
-		return withEitherKey(&n.key, func(k *key) (net.Conn, error) {
-			c, err := n.dialLeader(ctx, address)
-			if err != nil {
-				return nil, err
-			}
-			return k.encrypt(ctx, c, address, protocolHTTP)
-		})
-	}}
+	w.probes, w.apiDials = make(map[string]chan struct{}), make(chan struct{}, maxCalls)
+	w.http = &http.Server{Handler: n.trackRequests(n.handler()), ConnContext: withConn,
+		ReadHeaderTimeout: greetTime, IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 64 << 10}
+	// net/http lets a dial outlive its request, so both dial functions need a timeout of their own.
+	w.client = &http.Client{Transport: &http.Transport{MaxConnsPerHost: maxCalls, MaxIdleConnsPerHost: maxCalls, IdleConnTimeout: time.Minute,
+		DialTLSContext: w.dialMember}}
+	w.api = &http.Transport{MaxIdleConnsPerHost: 64, IdleConnTimeout: time.Minute, DialTLSContext: w.dialAPI}
 	w.wg.Go(func() { _ = w.http.Serve(&w.httpConns) })
 	return w
+}
+
+func (w *network) dialMember(ctx context.Context, _, address string) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, greetTime)
+	defer cancel()
+	return w.n.dialTLS(ctx, address, protocolHTTP)
+}
+
+// dialAPI limits dials rather than connections, because each forwarded request that waits for a job needs its own.
+func (w *network) dialAPI(ctx context.Context, _, leader string) (net.Conn, error) {
+	ctx, cancel := w.n.untilReplaced(ctx, leader, greetTime)
+	defer cancel()
+	select {
+	case w.apiDials <- struct{}{}:
+		defer func() { <-w.apiDials }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	return withEitherKey(&w.n.key, func(k *key) (net.Conn, error) {
+		c, err := w.n.dialLeader(ctx, leader)
+		if err != nil {
+			return nil, err
+		}
+		return k.encrypt(ctx, c, leader, protocolHTTP)
+	})
 }
 
 // queue is a listener that gets its connections from network.serve.

@@ -159,6 +159,7 @@ type Node struct {
 	largest    largestCommit
 	contacts   map[raft.ServerID]contact
 	forwarders map[string]forwarder // by Client.Via
+	requests   map[net.Conn]string  // forwarded HTTP requests in progress, and their Client.Via
 	handedOn   map[net.Conn]string  // connections to leaders, and their addresses
 }
 
@@ -169,6 +170,7 @@ func Open(o Options) (*Node, error) {
 		attached: make(chan struct{}, 1), copies: make(lock, 1), changing: make(lock, 1), reconfiguring: make(lock, 1),
 		upgrading: make(lock, 1), marking: make(lock, 1), forwarders: make(map[string]forwarder), reason: "it starts"}
 	n.changed, n.contacts, n.handedOn = sync.NewCond(&n.mu), make(map[raft.ServerID]contact), make(map[net.Conn]string)
+	n.requests = make(map[net.Conn]string)
 	n.elected, n.lost = make(chan struct{}), n.began
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	var err error
@@ -404,6 +406,7 @@ func (n *Node) startRaft() error {
 	n.wg.Go(n.formatLoop)
 	n.wg.Go(n.lagLoop)
 	n.wg.Go(n.probeLoop)
+	n.wg.Go(n.unreachableLoop)
 	n.wg.Go(n.prefetchLoop)
 	return nil
 }

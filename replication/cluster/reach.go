@@ -206,6 +206,28 @@ func (n *Node) reachesMajorityWithout(leader string) bool {
 	return len(reached) > len(voters)/2
 }
 
+// unreachableLoop transfers leadership if a majority can connect to each other, but not to this node. Raft would keep it in office,
+// because the connections that it opens itself still work.
+func (n *Node) unreachableLoop() {
+	for n.sleep(probeInterval - time.Since(n.began)%ticks) {
+		if !n.Leads() {
+			continue
+		}
+		peers, _, _ := n.askVoters()
+		voters := len(peers) + 1
+		peers = slices.DeleteFunc(peers, func(p Peer) bool {
+			f := p.Info.ForwardFault
+			return f == nil || f.Leader != n.Address || !f.CanLead || p.Info.problem() != ""
+		})
+		if len(peers) > voters/2 {
+			n.Log.Warn("transferring leadership to another server", "server", peers[0].Address, "reason", "a majority cannot connect to this one")
+			if err := n.HandOver(peers[0].Address); err != nil {
+				n.Log.Warn("leadership transfer failed", "error", err)
+			}
+		}
+	}
+}
+
 // prefetchLoop keeps every member's name resolved. Followers rarely connect to each other, but one of them may be elected while DNS is down.
 func (n *Node) prefetchLoop() {
 	var known []Member

@@ -18,9 +18,9 @@ import (
 // Slow is not dead: whatever advances finishes, and is not sent twice.
 
 // settled runs test on a cluster of three that agrees. followers are in the order of the configuration.
-func settled(t *testing.T, test func(t *testing.T, g *group, leader *member, followers []*member)) {
+func settled(t *testing.T, test func(t *testing.T, g *group, leader *member, followers []*member), configure ...func(*member)) {
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, 3, storage.SyncEnqueue, *seed)
+		g := newGroup(t, 3, storage.SyncEnqueue, *seed, configure...)
 		g.agree()
 		time.Sleep(11 * time.Second) // the log is retained for a while after the first snapshots
 		leader := g.leader()

@@ -147,6 +147,9 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 	if err := n.checkReads(p.Address, p.Info.Reads, p.Info.FormatHeldBy); err != nil && p.Err == nil && p.Info.Problem == "" {
 		m.Error = err.Error()
 	}
+	if f := p.Info.ForwardFault; m.Error == "" && f != nil {
+		m.Error, m.Advice = "it "+f.Error, "check its DNS, and the network from it to the leader"
+	}
 	if m.Error == "" && len(p.Info.Diverged) > 0 {
 		m.Error = "it had records that the cluster may lack, so acknowledged messages may be missing; they are kept in " + strings.Join(p.Info.Diverged, " and ")
 		m.Advice = "recover the messages, then move or delete what was kept. " + seeDiverged
@@ -227,6 +230,8 @@ func (n *Node) ChangeHandler() http.Handler {
 func (n *Node) change(ctx context.Context, c change) error {
 	for begin := time.Now(); !n.leading.Load(); {
 		if at := n.leaderAddress(); at != "" && at != n.Address {
+			ctx, cancel := context.WithTimeout(ctx, catchUpTime+4*changeTimeout) // a frozen leader never responds
+			defer cancel()
 			return n.ask(ctx, http.MethodPost, at, changePath, c, &struct{}{})
 		}
 		if time.Since(begin) > n.Wait || !n.sleep(10*time.Millisecond) {

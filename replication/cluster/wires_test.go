@@ -24,14 +24,27 @@ type wires struct {
 	rate      map[link]int     // bytes per second; 0: no limit
 	busy      map[link][]*pipe // those with queued bytes
 	sent      map[link]int     // bytes
+	delay     map[link]time.Duration
+	filters   map[link]filter
+	dialing   map[string]int // pending dials, by their origin
 }
+
+// filter is a firewall rule for the connections that link.from opens to link.to. Those that link.to opens still work both ways.
+type filter int
+
+const (
+	dropNothing filter = iota
+	dropNew
+	dropAll
+)
 
 // link is a direction between two addresses.
 type link struct{ from, to string }
 
 func newWires() *wires {
 	w := &wires{listeners: make(map[string]*listener), cut: make(map[link]bool), frozen: make(map[string]bool), rate: make(map[link]int),
-		busy: make(map[link][]*pipe), sent: make(map[link]int)}
+		busy: make(map[link][]*pipe), sent: make(map[link]int), delay: make(map[link]time.Duration), filters: make(map[link]filter),
+		dialing: make(map[string]int)}
 	w.changed = sync.NewCond(&w.mu)
 	return w
 }
@@ -61,6 +74,37 @@ func (w *wires) freeze(frozen bool, at string) {
 	w.wakeAllLocked()
 }
 
+func (w *wires) filter(f filter, links ...link) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, l := range links {
+		w.filters[l] = f
+	}
+	w.wakeAllLocked()
+}
+
+// setDelay sets the latency of each link.
+func (w *wires) setDelay(d time.Duration, links ...link) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, l := range links {
+		w.delay[l] = d
+	}
+}
+
+// descriptors counts the open connections and pending dials at an address.
+func (w *wires) descriptors(at string) int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	count := w.dialing[at]
+	for _, p := range w.pipes {
+		if p.from == at && !p.ended {
+			count++
+		}
+	}
+	return count
+}
+
 // mbit is 1 Mbit/s in bytes per second.
 const mbit = 1_000_000 / 8
 
@@ -83,6 +127,15 @@ func (w *wires) bytesSent(l link) int {
 func (w *wires) sendLocked(p *pipe, b []byte) {
 	w.sent[p.link] += len(b)
 	p.data.Write(b)
+	if d, size := w.delay[p.link], len(b); d > 0 {
+		p.delayed += size
+		time.AfterFunc(d, func() {
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			p.delayed -= size
+			p.changed.Broadcast()
+		})
+	}
 	if w.rate[p.link] == 0 && p.queued == 0 {
 		p.changed.Broadcast()
 		return
@@ -132,7 +185,14 @@ func (w *wires) dialer(from string) func(context.Context, string) (net.Conn, err
 		defer stop()
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		for w.cut[link{from, to}] || w.cut[link{to, from}] || w.frozen[from] {
+		w.dialing[from]++
+		defer func() { w.dialing[from]-- }()
+		var roundTrip deadline
+		if d := w.delay[link{from, to}] + w.delay[link{to, from}]; d > 0 {
+			roundTrip.setLocked(w.changed, time.Now().Add(d))
+		}
+		for w.cut[link{from, to}] || w.cut[link{to, from}] || w.frozen[from] || w.filters[link{from, to}] != dropNothing ||
+			time.Now().Before(roundTrip.at) {
 			if ctx.Err() != nil {
 				return nil, ctx.Err()
 			}
@@ -143,6 +203,7 @@ func (w *wires) dialer(from string) func(context.Context, string) (net.Conn, err
 			return nil, syscall.ECONNREFUSED
 		}
 		there, back := &pipe{link: link{from, to}, changed: sync.NewCond(&w.mu)}, &pipe{link: link{to, from}, changed: sync.NewCond(&w.mu)}
+		there.opened, back.opened = there.link, there.link
 		w.pipes = append(slices.DeleteFunc(w.pipes, func(p *pipe) bool { return p.ended && p.gone }), there, back)
 		l.waiting = append(l.waiting, &wire{w: w, in: there, out: back})
 		w.changed.Broadcast()
@@ -211,6 +272,8 @@ type pipe struct {
 	changed     *sync.Cond
 	data        bytes.Buffer
 	queued      int  // bytes at the end of data that have not yet crossed a limited link
+	delayed     int  // or a link with latency
+	opened      link // the direction of the dial
 	ended       bool // the writer has closed it
 	gone        bool // the reader has
 	read, write deadline
@@ -246,19 +309,19 @@ func (c *wire) Read(b []byte) (int, error) {
 	c.w.mu.Lock()
 	defer c.w.mu.Unlock()
 	for {
-		switch arrived := c.in.data.Len() - c.in.queued; {
+		switch arrived := c.in.data.Len() - max(c.in.queued, c.in.delayed); {
 		case c.in.gone:
 			return 0, net.ErrClosed
 		case c.w.frozen[c.in.to]:
 		case c.in.read.passed():
 			return 0, os.ErrDeadlineExceeded
-		case c.w.cut[c.in.link]:
+		case c.w.cut[c.in.link], c.w.filters[c.in.opened] == dropAll:
 		case arrived > 0:
 			if c.in.data.Len() >= socketBuffer {
 				c.in.changed.Broadcast()
 			}
 			return copy(b, c.in.data.Next(min(len(b), arrived))), nil
-		case c.in.ended && c.in.queued == 0 && !c.w.frozen[c.in.from]:
+		case c.in.ended && c.in.data.Len() == 0 && !c.w.frozen[c.in.from]:
 			return 0, io.EOF
 		}
 		c.in.changed.Wait()

@@ -33,7 +33,7 @@ func newMetrics(s *instance) http.Handler {
 	}
 	if s.cluster != nil {
 		node := s.cluster
-		o.HasLeader = node.HasLeader
+		o.HasLeader = node.ReachesLeader
 		o.Store = func() metrics.Source {
 			if store := s.replica.source(); store != nil {
 				return nodeSource{store, node, s.setAside.Load()}
