@@ -26,8 +26,8 @@ type File interface {
 	io.Closer
 	Size() (int64, error)
 	// Allocate reserves blocks up to size bytes and makes the file at least that long; the new bytes read as zero.
-	// Want of space is an error here (ENOSPC) and not at the write that follows. Where the system has no such call the
-	// file is only made longer.
+	// A full disk is an error here (ENOSPC) and not at a later write, except on a copy-on-write file system, where
+	// overwriting takes new blocks.
 	Allocate(size int64) error
 	// Sync makes the file's bytes and length durable (fdatasync).
 	Sync() error
@@ -102,11 +102,38 @@ func (f osFile) Size() (int64, error) {
 	return fi.Size(), nil
 }
 
-// extend makes the file at least size bytes long without reserving blocks.
+// extend makes the file at least size bytes long. It writes zeros, because a hole would reserve no blocks.
 func (f osFile) extend(size int64) error {
 	have, err := f.Size()
 	if err != nil || have >= size {
 		return err
 	}
-	return f.Truncate(size)
+	// Callers retry while the disk is full, and each attempt would briefly take the last free blocks from other writers.
+	if f.lacksSpace(size - have) {
+		return &os.PathError{Op: "allocate", Path: f.Name(), Err: syscall.ENOSPC}
+	}
+	chunk := make([]byte, min(size-have, 256<<10))
+	for at := have; at < size && err == nil; at += int64(len(chunk)) {
+		_, err = f.WriteAt(chunk[:min(int64(len(chunk)), size-at)], at)
+	}
+	if err == nil {
+		err = f.Sync() // a network file system may report a full disk only now
+	}
+	if err != nil {
+		return errors.Join(err, f.Truncate(have))
+	}
+	return nil
+}
+
+// lacksSpace reports whether the file system is known to have fewer than n bytes for this process.
+func (f osFile) lacksSpace(n int64) bool {
+	var st syscall.Statfs_t
+	if syscall.Fstatfs(int(f.Fd()), &st) != nil || st.Blocks == 0 {
+		return false
+	}
+	free := uint64(st.Bavail)
+	if os.Geteuid() == 0 {
+		free = st.Bfree
+	}
+	return free*uint64(st.Bsize) < uint64(n)
 }

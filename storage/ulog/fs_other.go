@@ -1,8 +1,8 @@
-//go:build !linux
+//go:build !linux || portable
 
 package ulog
 
-// Allocate makes the file longer; there is no portable call that reserves blocks.
+// Allocate writes zeros, because there is no portable call that reserves blocks.
 func (f osFile) Allocate(size int64) error { return f.extend(size) }
 
 // Sync is fsync, and F_FULLFSYNC on darwin.
