@@ -1,0 +1,43 @@
+package memcache
+
+import (
+	"crypto/tls"
+	"io"
+	"net"
+	"syscall"
+)
+
+// A socket is a connection's descriptor. It reveals that the peer has hung up. With direct I/O, it is also read and written when the
+// runtime's poller reports it ready, so that an idle connection needs no buffer.
+type socket struct{ syscall.RawConn }
+
+// socketOf returns the socket of nc, or nil if it has none. Unless direct is true, reads and writes must go through nc.
+func socketOf(nc net.Conn) (s *socket, direct bool) {
+	direct = directIO
+	if t, ok := nc.(*tls.Conn); ok {
+		nc, direct = t.NetConn(), false
+		if p, ok := nc.(*patientConn); ok {
+			nc = p.Conn
+		}
+	}
+	if sc, ok := nc.(syscall.Conn); ok {
+		if raw, err := sc.SyscallConn(); err == nil {
+			return &socket{raw}, direct
+		}
+	}
+	return nil, false
+}
+
+// hungUp reports whether the peer has closed its side, even behind unread input.
+func (s *socket) hungUp() (yes bool) {
+	err := s.Control(func(fd uintptr) { yes = ended(fd) })
+	return yes || err != nil
+}
+
+// waitEnd reads nothing and waits for the read deadline or the peer's end.
+func (s *socket) waitEnd() error {
+	if err := s.Read(ended); err != nil {
+		return err
+	}
+	return io.EOF
+}
