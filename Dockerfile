@@ -1,9 +1,12 @@
 # See docs/install.md.
-FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+# Only BuildKit sets BUILDPLATFORM and TARGETARCH. Other builders use their own architecture.
+FROM --platform=${BUILDPLATFORM:-linux} golang:1.26 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download
 COPY . .
+# Go records the commit, but fails if .git refers to files outside the build context.
+RUN git status >/dev/null 2>&1 || rm -rf .git
 ARG TARGETARCH
 RUN GOARCH=$TARGETARCH packaging/image-root /image && mkdir /volume
 

@@ -37,10 +37,15 @@ func TestImage(t *testing.T) {
 		t.Errorf("the image runs as %s", user)
 	}
 	contains(t, read(t, checkout, "go.mod"), "\ngo "+instruction(`FROM .*golang:(\S+) AS build`))
+	contains(t, output(t, shell(checkout, "unset BUILDPLATFORM; echo "+instruction(`FROM --platform=(\S+) .*`))), "linux")
 
 	released(t, "SHA256SUMS") // fills the build cache; building at the same time would compile everything twice
 	build := strings.NewReplacer(" /image", ` "$1"`, "mkdir /volume", `mkdir -p "$2"`).Replace(instruction("RUN (.*image-root.*)"))
-	output(t, shell(clone(t, t.TempDir()), build, string(j), j.path(volume)))
+	source := clone(t, t.TempDir())
+	commit := output(t, shell(source, "git rev-parse HEAD"))[:12]
+	output(t, shell(source, `shopt -s globstar; rm -rf $(sed -n 's|^.|./&|p' .dockerignore); `+instruction("RUN (git .*)")))
+	output(t, shell(source, build, string(j), j.path(volume)))
+	contains(t, output(t, exec.Command(j.path("/usr/bin/qserver"), "version")), "+"+commit+" ")
 	output(t, exec.Command("chown", instruction(`COPY .*--chown=(\S+) /volume `+volume), j.path(volume)))
 
 	check := command(entryPoint)

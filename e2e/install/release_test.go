@@ -50,8 +50,11 @@ func TestReleaseIsReproducible(t *testing.T) {
 	output(t, shell(filepath.Dir(sums), "sha256sum -c SHA256SUMS"))
 
 	source := clone(t, filepath.Join(t.TempDir(), "another place"))
-	again := shell(source, `umask 077; scripts/release dist "$@"`, targets()...)
-	again.Env = append(again.Env, "TZ=Asia/Tokyo", "GOFLAGS=-tags=other", "CGO_ENABLED=1")
+	// Like Debian's, this GOROOT has no license files.
+	goroot := t.TempDir()
+	output(t, shell(source, `ln -s "$(go env GOROOT)"/* "$1"; rm -f "$1"/{LICENSE,PATENTS}`, goroot))
+	again := shell(source, `umask 077; PATH=$GOROOT/bin:$PATH scripts/release dist "$@"`, targets()...)
+	again.Env = append(again.Env, "GOROOT="+goroot, "TZ=Asia/Tokyo", "GOFLAGS=-tags=other", "CGO_ENABLED=1")
 	if allTargets {
 		again.Env = append(again.Env, "GOCACHE="+t.TempDir())
 	}
