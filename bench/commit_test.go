@@ -6,7 +6,6 @@ import (
 	"io"
 	"os"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -55,7 +54,7 @@ func TestBaselineParsesRequestsInAnyPieces(t *testing.T) {
 }
 
 func TestCommitScenarioWithBaseline(t *testing.T) {
-	if runtime.GOOS != "linux" {
+	if !onLinux {
 		t.Skip("not applicable: the baseline server needs epoll")
 	}
 	var out bytes.Buffer
@@ -124,7 +123,7 @@ func TestFsyncDelayErrors(t *testing.T) {
 }
 
 func TestCommitWithoutADelay(t *testing.T) {
-	if runtime.GOOS != "linux" {
+	if !onLinux {
 		t.Skip("not applicable: the baseline server needs epoll")
 	}
 	t.Setenv("PATH", t.TempDir()) // no strace

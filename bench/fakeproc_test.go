@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -129,7 +128,7 @@ func (f *fakeQueue) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 func TestWatchedScenarios(t *testing.T) {
-	if runtime.GOOS != "linux" {
+	if !onLinux {
 		t.Skip("not applicable: only Linux has /proc, from which memory is read")
 	}
 	for _, tt := range []struct {
@@ -173,7 +172,7 @@ func benchFake(t *testing.T, args ...string) (string, error) {
 
 // TestWatchedScenariosCheck shows each scenario that starts its servers one that does wrong with a message.
 func TestWatchedScenariosCheck(t *testing.T) {
-	if runtime.GOOS != "linux" {
+	if !onLinux {
 		t.Skip("not applicable: only Linux has /proc, from which memory is read")
 	}
 	for _, tt := range []struct {

@@ -2,6 +2,7 @@ package repocheck
 
 import (
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,7 +21,7 @@ case "$1 $2 $3" in
 	echo "go-only=$QSERVER_TEST_GO_ONLY $*" | sed 's/ tool .* -timeout 60m//' >>calls
 	touch "$TMPDIR/leftover"
 	while [ "$1" != --jsonfile ]; do shift; done
-	case "$*" in *-race* | *-short*./...)
+	case "$*" in *-race* | *-short*' ./...')
 		printf %s "$EVENTS" >"$2"
 		echo 'output of go test' >&2
 		case $EVENTS in *'"Action":"fail"'*) exit 1 ;; *) exit "${STATUS:-0}" ;; esac
@@ -115,6 +116,7 @@ func TestRunnerArguments(t *testing.T) {
 		{"tests", "exit 0", " -race "},
 		{"all e2e", "exit 0", " ./e2e/..."},
 		{"smoke", "exit 0", " ./e2e/system"},
+		{"portable", "exit 0", "-run ^(TestA|TestB)$ -tags portable"},
 		{"all integration", "exit 64", ""},
 		{"-short integration", "exit 64", ""},
 		{"everything", "exit 64", ""},
@@ -134,6 +136,20 @@ func TestSmokeTestsExist(t *testing.T) {
 		if pkg, name, _ := strings.Cut(strings.TrimPrefix(line, "./"), " "); !slices.Contains(tests[pkg], name) {
 			t.Errorf("%q is not a test: update smoke_tests in scripts/test", line)
 		}
+	}
+}
+
+// The test disks are exempt, because the portable layer needs them.
+func TestPortableTagSelectsEveryOtherFile(t *testing.T) {
+	err := fs.WalkDir(repo, ".", func(name string, _ fs.DirEntry, err error) error {
+		exempt := strings.Contains(name, "/testdisk/") || strings.Contains(name, "/loopfs/")
+		if strings.HasSuffix(name, "_other.go") && !exempt && !strings.HasPrefix(read(t, name), "//go:build !linux || portable\n") {
+			t.Errorf("no test executes %s: give it the constraint !linux || portable", name)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
 	}
 }
 
