@@ -25,7 +25,7 @@ const format2Release = "d43d003"
 
 // newestFormat returns the newest data format that a release reads and writes.
 func newestFormat(release string) int {
-	return map[string]int{firstRelease: 1, format2Release: 2, "d15a7e8": 3, "19dd4a1a": 4}[release]
+	return map[string]int{firstRelease: 1, format2Release: 2, "d15a7e8": 3, "19dd4a1a": 4, "aa84459d": 4}[release]
 }
 
 func awaitFormat(t *testing.T, format int, servers ...*server) {

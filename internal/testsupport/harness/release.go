@@ -13,7 +13,7 @@ import (
 )
 
 // Releases lists the commits of all releases, oldest first.
-var Releases = []string{"ae20f92", "d43d003", "d15a7e8", "19dd4a1a"}
+var Releases = []string{"ae20f92", "d43d003", "d15a7e8", "19dd4a1a", "aa84459d"}
 
 var released struct {
 	mu  sync.Mutex // guards dir and the files in it
