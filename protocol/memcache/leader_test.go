@@ -276,6 +276,26 @@ func TestNoLeader(t *testing.T) {
 	})
 }
 
+// unreachableLeader is a cluster whose leader this server cannot connect to.
+type unreachableLeader struct{}
+
+func (unreachableLeader) Leads() bool { return false }
+
+func (unreachableLeader) Connect(context.Context, memcache.Client) (net.Conn, error) {
+	return nil, errors.New("no leader: DNS\nis down")
+}
+
+func TestFollowerSaysWhyItCannotForward(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t, pipes, func(s *memcache.Server, o *storage.Options) {
+			s.Cluster, o.Consensus = unreachableLeader{}, noLeader{}
+		}).dial()
+		for _, command := range []string{"set q 0 0 1\r\nx", "get q", "delete q", "ms q 1\r\nx", "mg q v"} {
+			c.do(command+"\r\n", "SERVER_ERROR no leader: DNS is down\r\n")
+		}
+	})
+}
+
 // A shutdown does not wait for clients that are handed through, and cuts no answer.
 func TestFollowerShutdown(t *testing.T) {
 	clusterBubble(t, nil, func(t *testing.T, leader, follower *server) {
