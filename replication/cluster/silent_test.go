@@ -155,12 +155,16 @@ func TestDNSOutage(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			names := new(dns)
 			settled(t, func(t *testing.T, g *group, leader *member, followers []*member) {
-				for _, m := range followers { // they forget the addresses from when the cluster formed
+				names.fails.Store(true)
+				for _, m := range followers { // they forget each other's addresses
 					m.end(false)
 					m.start()
 					g.agree()
 					time.Sleep(2 * time.Second)
 				}
+				names.fails.Store(false)
+				time.Sleep(11 * time.Second)
+				warnings := g.logged("using its last known address")
 				names.delay.Store(int64(delay))
 				names.fails.Store(name != "slow")
 				time.Sleep(15 * time.Second)
@@ -168,7 +172,7 @@ func TestDNSOutage(t *testing.T) {
 				leader.freeze()
 				time.Sleep(5 * time.Second)
 				g.wantService(true, followers...)
-				if name != "slow" && g.logged("using its last known address") == 0 {
+				if name != "slow" && g.logged("using its last known address") == warnings {
 					t.Error("the outage was not logged")
 				}
 				names.delay.Store(0)
