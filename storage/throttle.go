@@ -5,9 +5,11 @@ import "time"
 // At the memory limit, every enqueue waits for the checkpoint, which can take hundreds of milliseconds. The throttle keeps memory from
 // getting there. In its last quarter, the sessions that write fast share a rate that falls with the remaining room. Others are not delayed.
 const (
-	burstRecords = 32                // of a session, between two checks
-	slowRecord   = time.Millisecond  // every session is allowed one record in this time, and may save up for a second
-	recordDelay  = 256 * time.Second // divided by the free bytes. Records of 512 bytes then take half a second to use two thirds of them
+	burstRecords = 32               // of a session, between two checks
+	slowRecord   = time.Millisecond // every session is allowed one record in this time, and may save up for a second
+
+	// A record is delayed by about recordDelay / free bytes: 0.25 ms while 1 MB is free, and twice that at half of it.
+	recordDelay = 256 * time.Second
 
 	minThrottle = time.Millisecond // shorter delays add up
 	maxThrottle = 50 * time.Millisecond
@@ -34,6 +36,10 @@ func (c *Session) throttle() {
 	if delay < minThrottle {
 		return
 	}
+	a := c.s.admission
+	a.delays.Add(1)
+	a.throttled.Add(1)
+	defer a.throttled.Add(-1)
 	c.willWait()
 	if c.s.awaitApplied(&c.pending) != nil { // others may wait for these records; the request meets the error next
 		return

@@ -67,9 +67,13 @@ func TestThrottleDelaysOnlyItsCause(t *testing.T) {
 				if tt.acks {
 					a.stale.Store(a.most.Load() / 2)
 				}
-				b.c.OnWait = func() { waited = true }
+				var meanwhile int64
+				b.c.OnWait = func() { waited, meanwhile = true, max(meanwhile, a.throttled.Load()) }
 				if b.must(tt.request(b)); waited != tt.want {
 					t.Errorf("waited: %v", waited)
+				}
+				if st := b.Stats(); (meanwhile == 1) != tt.want || st.ThrottleDelays != meanwhile || st.Throttled != 0 {
+					t.Errorf("%d delays; %d throttled meanwhile, %d afterwards", st.ThrottleDelays, meanwhile, st.Throttled)
 				}
 			})
 		})

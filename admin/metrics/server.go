@@ -76,11 +76,6 @@ var leaderFamilies = []family[storage.Stats]{
 		one(func(s *storage.Stats) float64 { return float64(s.UnsafeAcks) })},
 	{"qserver_enqueues_deduplicated_total", "Enqueues discarded because their dedup ID was known.", counter, "",
 		one(func(s *storage.Stats) float64 { return float64(s.Deduplicated) })},
-	{"qserver_enqueues_refused_total", "Enqueues refused, by reason: queue_full (max_items or max_bytes), too_large or memory.", counter, "reason", []series[storage.Stats]{
-		{"queue_full", func(s *storage.Stats) float64 { return float64(s.Refused - s.TooLarge) }},
-		{"too_large", func(s *storage.Stats) float64 { return float64(s.TooLarge) }},
-		{"memory", func(s *storage.Stats) float64 { return float64(s.NoMemory) }},
-	}},
 	{"qserver_held_limit_total", "Gets rejected by a limit on reservations, typically because a worker never acks.", counter, "",
 		one(func(s *storage.Stats) float64 { return float64(s.HeldLimit) })},
 }
@@ -94,6 +89,17 @@ func ofAll(of []series[storage.QueueStats]) (all []series[storage.Stats]) {
 }
 
 var storageFamilies = []family[storage.Stats]{
+	{"qserver_enqueues_refused_total", "Enqueues refused, by reason: queue_full (max_items or max_bytes), too_large, memory, or " +
+		"noreply (any other cause, if the producer did not wait for the reply).", counter, "reason", []series[storage.Stats]{
+		{"queue_full", func(s *storage.Stats) float64 { return float64(s.Refused - s.TooLarge) }},
+		{"too_large", func(s *storage.Stats) float64 { return float64(s.TooLarge) }},
+		{"memory", func(s *storage.Stats) float64 { return float64(s.NoMemory) }},
+		{"noreply", func(s *storage.Stats) float64 { return float64(s.QuietRefused) }},
+	}},
+	{"qserver_throttled_connections", "Connections that are paused now because they write fast while memory is short.", gauge, "",
+		one(func(s *storage.Stats) float64 { return float64(s.Throttled) })},
+	{"qserver_throttled_total", "Times that a connection was throttled, for up to 50 ms each.", counter, "",
+		one(func(s *storage.Stats) float64 { return float64(s.ThrottleDelays) })},
 	{"qserver_damaged", "1 if corrupt data was found since startup.", gauge, "", one(func(s *storage.Stats) float64 { return truth(s.Damaged) })},
 	{"qserver_log_lsn", "Sequence number of the last applied record. Equal on servers that are in sync.", gauge, "",
 		one(func(s *storage.Stats) float64 { return float64(s.LSN) })},

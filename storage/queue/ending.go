@@ -107,6 +107,7 @@ func (ix *Index) tally(r *Reservation, e *Report, o outcome) {
 	if o.counts {
 		ix.countDelivery(r)
 	}
+	m.queue.streak().noteOutcome(m, o)
 	if o.suspect {
 		ix.noteSuspect(m)
 		ix.memory.setMore(m, m.more.With(&Fields{Suspect: true}))

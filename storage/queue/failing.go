@@ -23,16 +23,20 @@ const (
 	failingScore = 5
 	maxScore     = 20 // six successes bring it below failingScore
 
-	failingAfter = 10_000  // ms: a short burst is not reported
-	streakIdle   = 900_000 // ms without an attempt or a retry after which a streak is over
-	dyingIdle    = 60_000  // the same once only dead letters are left
-	finishedIdle = 300_000 // and once the workers have finished every job
+	failingAfter  = 10_000  // ms: a short burst is not reported
+	spinningAfter = 3_000   // ms: the same while a job spins, because it starves the others
+	streakIdle    = 900_000 // ms without an attempt or a retry after which a streak is over
+	dyingIdle     = 60_000  // the same once only dead letters are left
+	finishedIdle  = 300_000 // and once the workers have finished every job
 
 	stragglers = 100 // old retries that a healthy queue may have; see isStraggler
 
 	streakCost       = int64(unsafe.Sizeof(streak{})) // without its error texts
 	streakTextBudget = 3 << 19                        // bytes of the error texts of all streaks; further errors are not named
 )
+
+// SpinAttempts is the number of attempts from which a job that is retried without a delay is said to spin.
+const SpinAttempts = 5
 
 // streak is a period in which a queue has a score, or a failure rate of at least lowRate. Times are Unix ms.
 // Every queue may have one, so it is kept small.
@@ -50,6 +54,26 @@ type streak struct {
 
 	errors [3]string // the most frequent ones, by the space-saving algorithm
 	counts [3]uint16
+
+	spinAttempts uint32 // of spinID
+	spinID       uint64 // the last job that was seen to spin, or 0
+}
+
+// noteOutcome notes whether m, whose delivery has ended, spins. s may be nil.
+func (s *streak) noteOutcome(m *Message, o outcome) {
+	switch atOnce := o.delay == 0 && !o.dead && !o.removed; {
+	case s == nil:
+	case atOnce && o.failure && m.Deliveries >= SpinAttempts:
+		s.spinID, s.spinAttempts = m.ID, m.Deliveries
+	case !atOnce && s.spinID == m.ID:
+		s.spinID = 0
+	}
+}
+
+// spins reports whether s has a spinning job that is still ready or reserved.
+func (ix *Index) spins(s *streak) bool {
+	_, ready := ix.memory.returned[s.spinID]
+	return ready || ix.held[s.spinID] != nil
 }
 
 // Health describes work that a queue is not getting done.
@@ -59,6 +83,9 @@ type Health struct {
 	FailingSince int64  // Unix ms; 0 unless the queue is failing
 	Failures     int64  // failed attempts that this server has seen since then
 	TopError     string // their most frequent error, as GroupOf returns it
+
+	SpinningJob      uint64 // ID of a job of a failing queue that keeps failing and is retried without a delay, or 0
+	SpinningAttempts int64  // its failed attempts
 
 	FailureRate float64 // the failed share of recent attempts, 0 to 1; 0 for an idle queue that is not failing
 	RateWeight  float64 // the weight of FailureRate in a mean over queues: about the attempts of the last minutes
@@ -87,6 +114,9 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	}
 	if s := use.streak; s != nil && ix.isFailing(q, s, now) {
 		h.FailingSince, h.Failures, h.TopError = s.since, s.failures, s.topError()
+		if ix.spins(s) {
+			h.SpinningJob, h.SpinningAttempts = s.spinID, int64(s.spinAttempts)
+		}
 	}
 	if h.FailingSince != 0 || now-use.rate.at < streakIdle {
 		h.FailureRate, h.RateWeight = use.rate.share(), use.rate.attempts*use.rate.fading(now)
@@ -97,7 +127,8 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 // isFailing reports whether q, whose streak is s, has a sign of failing that still matters at now.
 func (ix *Index) isFailing(q *Queue, s *streak, now int64) bool {
 	evident := s.high || s.score >= failingScore
-	if !evident && q.totals.Acked > 0 || now-s.noticed < failingAfter { // a queue that has never had an ack needs only one failure
+	lasts := now-s.noticed >= failingAfter || now-s.noticed >= spinningAfter && ix.spins(s)
+	if !evident && q.totals.Acked > 0 || !lasts { // a queue that has never had an ack needs only one failure
 		return false
 	}
 	idle, due := now-s.active, q.totals.Live-q.delayedCount()

@@ -1,0 +1,56 @@
+package memcache
+
+import (
+	"errors"
+
+	"qserver/access"
+	"qserver/protocol/memcache/wire"
+)
+
+// A producer that enqueues quietly gets no error (noreply), or may never read it (SETQ, ms with q). The store therefore reports these
+// refusals to the operator. It reports those for size or memory anyway, and a correct client expects an add or replace to miss.
+
+var (
+	errPaused  = errors.New("the queue is paused")
+	errAppend  = errors.New("append and prepend are not supported")
+	errBadBody = errors.New("the body does not have the announced length")
+)
+
+// enqueuesQuietly reports whether the current command is an enqueue that gets no reply if it succeeds.
+func (c *conn) enqueuesQuietly() bool {
+	switch c.cmd.Verb {
+	case wire.VerbSet, wire.VerbAdd, wire.VerbReplace, wire.VerbAppend, wire.VerbPrepend:
+	default:
+		return false
+	}
+	switch {
+	case c.rightToStore(c.cmd.Verb) != access.Put:
+		return false
+	case c.cmd.Protocol == wire.Binary:
+		return c.ext.frame.Quiet && c.ext.frame.CAS == 0
+	case c.cmd.Protocol == wire.MetaText:
+		return c.ext.meta.Has('q')
+	}
+	return c.cmd.NoReply
+}
+
+// reportQuiet reports that the current command was refused, if it is a quiet enqueue.
+func (c *conn) reportQuiet(why error) {
+	if !c.enqueuesQuietly() {
+		return
+	}
+	name := c.cmd.Key.Name
+	if c.allowed(access.Put) != nil { // a user cannot raise a problem in another's queue
+		name = nil
+	}
+	c.srv.Store.CountQuietRefusal(name, c.peer, why.Error())
+}
+
+// reportQuietIfPaused is reportQuiet for storage.ErrNotStored, which has several causes.
+func (c *conn) reportQuietIfPaused() {
+	if c.enqueuesQuietly() {
+		if q, _ := c.srv.Store.PausedQueue(c.cmd.Key.Name); q.Pause.Enqueue {
+			c.reportQuiet(errPaused)
+		}
+	}
+}

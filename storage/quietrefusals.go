@@ -1,0 +1,67 @@
+package storage
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"qserver/storage/settings"
+)
+
+// QuietRefusals describes a queue's refused enqueues whose producer did not wait for a reply, and so may not know of the loss.
+type QuietRefusals struct {
+	Queue  string // need not exist; "" stands for all queues that are not named
+	Count  int64
+	Last   time.Time
+	Reason string // of the last one
+	Client string // that sent the last one
+}
+
+// Clients choose the names and reasons, so these limits keep the table below 64 KiB.
+const (
+	maxQuietQueues = 64
+	maxQuietReason = 300             // bytes
+	quietKept      = 5 * time.Minute // after which a queue's entry can make room for another
+)
+
+// quietRefusals is guarded by the committer's lock. Its entries are replaced, never changed, so readers can keep them.
+type quietRefusals struct {
+	total   int64
+	byQueue map[string]*QuietRefusals
+}
+
+// CountQuietRefusal counts a refused enqueue whose producer does not wait for a reply. It is not for those that a size or memory limit refused,
+// which the store counts for every producer. name may be invalid or empty.
+func (s *Store) CountQuietRefusal(name []byte, client, reason string) {
+	r := &QuietRefusals{Queue: string(name), Count: 1, Last: time.Now(), Client: client, Reason: strings.Clone(reason[:min(len(reason), maxQuietReason)])}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.quiet.byQueue == nil {
+		s.quiet.byQueue = make(map[string]*QuietRefusals)
+	}
+	all := s.quiet.byQueue
+	if all[r.Queue] == nil {
+		maps.DeleteFunc(all, func(_ string, old *QuietRefusals) bool { return r.Last.Sub(old.Last) > quietKept })
+		if len(all) >= maxQuietQueues || (settings.Scope{Name: r.Queue}).Check() != nil {
+			r.Queue = ""
+		}
+	}
+	if old := all[r.Queue]; old != nil {
+		r.Count += old.Count
+	}
+	all[r.Queue] = r
+	s.quiet.total++
+}
+
+// QuietRefusalsWithoutQueue returns, by name, the refusals that no QueueStats has because their queue does not exist.
+func (s *Store) QuietRefusalsWithoutQueue() (list []QuietRefusals) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(s.quiet.byQueue)) {
+		if s.ix.Created([]byte(name)) == nil {
+			list = append(list, *s.quiet.byQueue[name])
+		}
+	}
+	return list
+}
