@@ -238,7 +238,8 @@ var parts = []string{"/api/v1/replication", "/api/v1/promote", "/api/v1/follow",
 
 // elsewhere are properties that other tests show, or that only requests have.
 var elsewhere = []string{"schemas/Summary/master", "schemas/Queue/expired_early_total", "schemas/Schedule/legacy_days", "schemas/Status/format_held_by",
-	"schemas/Queue/problem_text", "schemas/Status/warnings",
+	"schemas/Queue/problem_text",
+	"schemas/Queue/problem_job", "schemas/Queue/problem_attempts", "schemas/Queue/problem_advice", "schemas/Queue/problem_command", "schemas/Status/warnings",
 	"schemas/RetryGroup/partial", "schemas/MessageGroup/partial", "schemas/Queue/handled_per_s",
 	"schemas/NewMessage/", "schemas/NewAction/", "schemas/Take/", "schemas/Ack/", "schemas/Requeue/", "schemas/Fail/", "schemas/Problem/", "schemas/Error/ids",
 	"schemas/Replication/", "schemas/Role/", "schemas/Cluster/", "schemas/Mark/by", "schemas/Mark/kind", "schemas/Mark/server", "schemas/Queue/hour", "schemas/Action/error", "schemas/Workers/need/items/paused",

@@ -19,7 +19,7 @@ func TestPausedPatternIsVisibleWithoutQueues(t *testing.T) {
 		{"GET", queue + "/times", "", 200, `{"bounds_ms".*`},
 		{"GET", "/api/v1/queues/other", "", 404, `.*`},
 		{"GET", "/api/v1/queues", "", 200, `.*"paused_patterns":\[` + pause + `\].*`},
-		{"GET", "/api/v1/summary", "", 200, `.*"problems":\[{"kind":"paused","level":"note","queue":"mail\*",.*` + pause + `}\].*`},
+		{"GET", "/api/v1/summary", "", 200, `.*"problems":\[{"kind":"paused","level":"note","queue":"mail\*",.*` + pause + `,"advice":"[^"]+","command":"qserver resume 'mail\*'"}\].*`},
 		{"POST", "/api/v1/patterns/mail*/resume", "", 200, `.*`},
 		{"GET", queue, "", 404, `.*`},
 		{"GET", "/api/v1/queues", "", 200, `{"queues":\[\],"total":0,"matching":0}`},

@@ -520,7 +520,13 @@ components:
         mean_ms: {type: number, description: "mean processing time"}
         expired_early: {type: integer, description: "messages that expired before they were due, since startup"}
         unsafe_acks: {type: integer, description: "signs that acks without a receipt can delete the wrong job, since startup"}
-        client: {type: string, description: "the client that showed the last such sign"}
+        client: {type: string, description: "the client that showed the last such sign, or sent the last of quiet_refused"}
+        never_acks: {type: boolean, description: "that sign was a client that takes jobs and never acks them"}
+        quiet_refused: {type: integer, description: "the part of refused whose producer did not wait for the reply; the queue need not exist"}
+        job: {type: integer, description: "ID of a job that keeps failing and is retried without a delay"}
+        attempts: {type: integer, description: "failed attempts of that job"}
+        advice: {type: string, description: "what to do about a queue's problem"}
+        command: {type: string, description: "a command for a POSIX shell that fixes the problem or shows its cause"}
         held_ms: {type: integer, description: "age of the oldest reservation in a stuck queue"}
         groups_full: {type: boolean, description: "of a stuck queue, as in Queue"}
         held_groups: {type: integer, description: "of a stuck or held queue, as in Queue; of all queues if they cause a memory problem"}
@@ -529,7 +535,7 @@ components:
         handled_per_s: {type: number}
         handled_failures_total: {type: integer, description: "of a failing queue, as in Queue"}
         failures: {type: integer, description: "failed attempts that this server has seen since since_ms"}
-        error: {type: string, description: "the most frequent error of a failing queue (requires see)"}
+        error: {type: string, description: "the most frequent error of a failing queue, or the reason for the last of quiet_refused (requires see)"}
         refused: {type: integer, description: "enqueues refused since startup"}
         corrupt: {type: integer, description: "messages that cannot be read"}
         last_expired_ms: {type: integer, description: Unix ms}
@@ -566,7 +572,11 @@ components:
         retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0"}
         groups_full: {type: boolean, description: "all ready messages wait behind the limits of their groups"}
         held_groups: {type: integer, description: "ordered groups that wait for a retry; omitted if 0"}
-        problem_text: {type: string, description: "for unsafe_acks: the client and the fix"}
+        problem_text: {type: string, description: "for unsafe_acks and refused enqueues with noreply: what the client did"}
+        problem_job: {type: integer, description: "job, as in Problem"}
+        problem_attempts: {type: integer, description: "with problem_job: attempts, as in Problem"}
+        problem_advice: {type: string, description: "with problem_job: advice, as in Problem"}
+        problem_command: {type: string, description: "with problem_job: command, as in Problem"}
         problem_since_ms: {type: integer, description: "Unix ms; omitted if unknown"}
         age_ms: {type: integer, description: the same as oldest_ms}
         oldest_ms: {type: integer, description: "time since the oldest ready or reserved message first became deliverable; 0 if none"}

@@ -53,9 +53,15 @@ func (h *Handler) patternProblems(rights *access.Rights, shown []Problem, now ti
 		case len(problems) == problemsEach:
 			problems[problemsEach-1].More++
 		default:
-			problems = append(problems, Problem{Kind: apitypes.ProblemPaused, Level: pauseLevel(now.Sub(j.Since)), Queue: j.Pattern,
-				QueueEscaped: escape(p.Scope.String()), SinceMS: p.Pause.Since, Paused: (*pausedJSON)(j)})
+			problems = append(problems, h.patternProblem(p, j, now))
 		}
 	}
 	return problems
+}
+
+func (h *Handler) patternProblem(p storage.PausedPattern, j *apitypes.Paused, now time.Time) Problem {
+	problem := Problem{Kind: apitypes.ProblemPaused, Level: pauseLevel(now.Sub(j.Since)), Queue: j.Pattern,
+		QueueEscaped: escape(p.Scope.String()), SinceMS: p.Pause.Since, Paused: (*pausedJSON)(j)}
+	h.advise(&problem, p.Scope.String())
+	return problem
 }

@@ -23,44 +23,85 @@ const (
 )
 
 // The kinds of problems that queues have, the gravest first.
-var kindsOfProblems = []string{apitypes.ProblemNoWorker, apitypes.ProblemFailing, apitypes.ProblemStuck, apitypes.ProblemUnsafeAcks, apitypes.ProblemRefused, apitypes.ProblemCorrupt, apitypes.ProblemGrowing, apitypes.ProblemExpiredEarly, apitypes.ProblemExpired, apitypes.ProblemOverdue, apitypes.ProblemHeld, apitypes.ProblemPaused, apitypes.ProblemDead}
+var kindsOfProblems = []string{
+	apitypes.ProblemNoWorker, apitypes.ProblemFailing, apitypes.ProblemStuck, apitypes.ProblemUnsafeAcks, apitypes.ProblemRefused,
+	apitypes.ProblemCorrupt, apitypes.ProblemGrowing, apitypes.ProblemExpiredEarly, apitypes.ProblemExpired, apitypes.ProblemOverdue,
+	apitypes.ProblemHeld, apitypes.ProblemPaused, apitypes.ProblemDead,
+}
 
 // leads says whether this server delivers messages. Only such a server knows of workers.
 func (h *Handler) leads() bool { return !errors.Is(h.Store.Writable(), storage.ErrReadOnly) }
 
-// problemKind returns what is wrong with a queue, and since when, if that is known; "": nothing that this server knows. It is asked for every queue.
-func (h *Handler) problemKind(q *storage.QueueStats, now time.Time, leads bool) (kind string, since time.Time) {
-	waiting := leads && q.Ready > 0 && !q.Pause.Reserve
-	deliverable := now.Add(-q.Age) // when the oldest message was
-	switch {
-	case waiting && !q.GroupsFull && q.Waiters+q.Working == 0 && q.Age > aloneFor && now.Sub(q.LastTaken) > aloneFor: // workers that poll full groups take nothing
-		return apitypes.ProblemNoWorker, later(deliverable, q.LastAcked) // a stray get that was given back ends no standstill
-	case q.FailingSince != 0 && !q.Pause.Reserve:
-		return apitypes.ProblemFailing, time.UnixMilli(q.FailingSince)
-	case waiting && h.stuck(q.Name, now.Sub(later(deliverable, q.LastAcked))):
-		return apitypes.ProblemStuck, later(deliverable, q.LastAcked)
-	case hasUnsafeAcks(q, now):
-		return apitypes.ProblemUnsafeAcks, since
-	case q.Refused > 0 && now.Sub(q.LastRefused) < refusedFor:
-		return apitypes.ProblemRefused, since
-	case q.Unreadable > 0:
-		return apitypes.ProblemCorrupt, since
-	case waiting && q.Age > growingFor && h.grows(q.Name):
-		return apitypes.ProblemGrowing, deliverable
-	case q.ExpiredEarly > 0 && now.Sub(q.LastExpiredEarly) < expiredFor:
-		return apitypes.ProblemExpiredEarly, since
-	case q.TotalExpired > 0 && now.Sub(q.LastExpired) < expiredFor:
-		return apitypes.ProblemExpired, since
-	case q.OldestReserved > overdueFor && q.OldestReserved > 10*h.usualWork(q.Name):
-		return apitypes.ProblemOverdue, now.Add(-q.OldestReserved)
-	case waiting && q.HeldAge > heldFor:
-		return apitypes.ProblemHeld, now.Add(-q.HeldAge)
-	case q.Pause.Reserve && q.Ready+q.Retrying+q.Dead > 0, q.Pause.Enqueue:
-		return apitypes.ProblemPaused, time.UnixMilli(q.Pause.Since)
-	case q.Dead > q.Provisional:
-		return apitypes.ProblemDead, since
+// problemKind returns the most severe problem of a queue, or "". It is called for every queue.
+func (h *Handler) problemKind(q *storage.QueueStats, now time.Time, leads bool) string {
+	for _, kind := range kindsOfProblems {
+		if h.hasProblem(q, kind, now, leads) && !hiddenByPause(q, kind) {
+			return kind
+		}
 	}
-	return "", since
+	return ""
+}
+
+// hasProblem reports whether the condition of a problem holds, whatever other problems the queue has.
+func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, leads bool) bool {
+	waiting := leads && q.Ready > 0 && !q.Pause.Reserve
+	switch kind {
+	case apitypes.ProblemNoWorker: // workers that poll full groups take nothing
+		return waiting && !q.GroupsFull && q.Waiters+q.Working == 0 && q.Age > aloneFor && now.Sub(q.LastTaken) > aloneFor
+	case apitypes.ProblemFailing:
+		return q.FailingSince != 0
+	case apitypes.ProblemStuck:
+		return waiting && h.stuck(q.Name, now.Sub(problemSince(q, kind, now)))
+	case apitypes.ProblemUnsafeAcks:
+		return hasUnsafeAcks(q, now)
+	case apitypes.ProblemRefused:
+		return q.Refused > 0 && now.Sub(q.LastRefused) < refusedFor || hasQuietRefusals(q, now)
+	case apitypes.ProblemCorrupt:
+		return q.Unreadable > 0
+	case apitypes.ProblemGrowing:
+		return waiting && q.Age > growingFor && h.grows(q.Name)
+	case apitypes.ProblemExpiredEarly:
+		return q.ExpiredEarly > 0 && now.Sub(q.LastExpiredEarly) < expiredFor
+	case apitypes.ProblemExpired:
+		return q.TotalExpired > 0 && now.Sub(q.LastExpired) < expiredFor
+	case apitypes.ProblemOverdue:
+		return q.OldestReserved > overdueFor && q.OldestReserved > 10*h.usualWork(q.Name)
+	case apitypes.ProblemHeld:
+		return waiting && q.HeldAge > heldFor
+	case apitypes.ProblemPaused:
+		return q.Pause.Reserve && q.Ready+q.Retrying+q.Dead > 0 || q.Pause.Enqueue
+	case apitypes.ProblemDead:
+		return q.Dead > q.Provisional
+	}
+	return false
+}
+
+// hiddenByPause reports whether the queue is paused, and only deliveries could show if it has this problem.
+func hiddenByPause(q *storage.QueueStats, kind string) bool {
+	switch kind {
+	case apitypes.ProblemNoWorker, apitypes.ProblemFailing, apitypes.ProblemStuck, apitypes.ProblemGrowing, apitypes.ProblemHeld:
+		return q.Pause.Reserve
+	}
+	return false
+}
+
+// problemSince returns when a problem of the queue began, or zero if that is unknown.
+func problemSince(q *storage.QueueStats, kind string, now time.Time) time.Time {
+	switch kind {
+	case apitypes.ProblemNoWorker, apitypes.ProblemStuck: // a stray get that was released does not end a stall
+		return later(now.Add(-q.Age), q.LastAcked)
+	case apitypes.ProblemFailing:
+		return time.UnixMilli(q.FailingSince)
+	case apitypes.ProblemGrowing:
+		return now.Add(-q.Age)
+	case apitypes.ProblemOverdue:
+		return now.Add(-q.OldestReserved)
+	case apitypes.ProblemHeld:
+		return now.Add(-q.HeldAge)
+	case apitypes.ProblemPaused:
+		return time.UnixMilli(q.Pause.Since)
+	}
+	return time.Time{}
 }
 
 // storeProblems returns the problems of the store that belong to no queue. lastRefused is the latest refusal by any existing queue.
@@ -110,20 +151,39 @@ func hasUnsafeAcks(q *storage.QueueStats, now time.Time) bool {
 	return q.LastUnsafeAck != nil && now.Sub(time.UnixMilli(q.LastUnsafeAck.At)) < unsafeFor
 }
 
-// problemsOf returns the most severe problem of a queue, if any. It always adds unsafe acks, which lose the most jobs while the queue is failing.
-func (h *Handler) problemsOf(q *storage.QueueStats, now time.Time, leads bool) []Problem {
-	kind, since := h.problemKind(q, now, leads)
-	if kind == "" {
-		return nil
-	}
-	problems := []Problem{queueProblem(q, kind, since, now)}
-	if kind != apitypes.ProblemUnsafeAcks && hasUnsafeAcks(q, now) {
-		problems = append(problems, queueProblem(q, apitypes.ProblemUnsafeAcks, time.Time{}, now))
-	}
-	return problems
+func hasQuietRefusals(q *storage.QueueStats, now time.Time) bool {
+	return q.Quiet != nil && now.Sub(q.Quiet.Last) < refusedFor
 }
 
-func queueProblem(q *storage.QueueStats, kind string, since, now time.Time) Problem {
+// missingQueues returns the queues that can have a problem although they do not exist, because their enqueues were refused.
+func (h *Handler) missingQueues() (queues []storage.QueueStats) {
+	if st, ok := h.Store.(interface {
+		QuietRefusalsWithoutQueue() []storage.QuietRefusals
+	}); ok {
+		for _, r := range st.QuietRefusalsWithoutQueue() {
+			queues = append(queues, storage.QueueStats{Name: r.Queue, Activity: storage.Activity{Quiet: &r}})
+		}
+	}
+	return queues
+}
+
+// appendShownKinds appends the most severe problem of a queue, if any, and always those that lose jobs unnoticed.
+func (h *Handler) appendShownKinds(kinds []string, q *storage.QueueStats, now time.Time, leads bool) []string {
+	kind := h.problemKind(q, now, leads)
+	if kind != "" {
+		kinds = append(kinds, kind)
+	}
+	if kind != apitypes.ProblemUnsafeAcks && hasUnsafeAcks(q, now) {
+		kinds = append(kinds, apitypes.ProblemUnsafeAcks)
+	}
+	if kind != apitypes.ProblemRefused && hasQuietRefusals(q, now) {
+		kinds = append(kinds, apitypes.ProblemRefused)
+	}
+	return kinds
+}
+
+func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
+	since := problemSince(q, kind, now)
 	p := Problem{Kind: kind, Level: apitypes.LevelWarn, SinceMS: milliseconds(since), Queue: text(q.Name), QueueEscaped: escape(q.Name), Ready: q.Ready, Dead: q.Dead}
 	switch kind {
 	case apitypes.ProblemNoWorker:
@@ -137,11 +197,19 @@ func queueProblem(q *storage.QueueStats, kind string, since, now time.Time) Prob
 	case apitypes.ProblemFailing:
 		p.Level, p.Failures, p.Retrying, p.Error = apitypes.LevelStop, q.Failures, q.Retrying, text(q.TopError)
 		p.FailureRate, p.Handled = rounded(q.FailureRate), q.TotalHandled
+		p.Job, p.Attempts = q.SpinningJob, q.SpinningAttempts
 	case apitypes.ProblemUnsafeAcks:
 		p.UnsafeAcks, p.Client = q.UnsafeAcks, text(q.LastUnsafeAck.Client.Label())
-		p.Text = p.Queue + ": " + unsafeAcksText(q)
+		p.Text, p.NeverAcks = p.Queue+": "+unsafeAcksText(q), q.LastUnsafeAck.NeverAcks()
 	case apitypes.ProblemRefused:
 		p.Refused = q.Refused
+		if hasQuietRefusals(q, now) {
+			p.Refused += q.Quiet.Count
+			p.QuietRefused, p.Client, p.Error = q.Quiet.Count, text(q.Quiet.Client), text(q.Quiet.Reason)
+			if p.Text = quietRefusalsText(q); p.Queue != "" {
+				p.Text = p.Queue + ": " + p.Text
+			}
+		}
 	case apitypes.ProblemCorrupt:
 		p.Corrupt = q.Unreadable
 	case apitypes.ProblemExpired:
@@ -154,7 +222,15 @@ func queueProblem(q *storage.QueueStats, kind string, since, now time.Time) Prob
 	return p
 }
 
+func quietRefusalsText(q *storage.QueueStats) string {
+	return fmt.Sprintf("enqueues with noreply were refused, so their jobs may be lost: %d, the last from %s", q.Quiet.Count, text(q.Quiet.Client))
+}
+
 func unsafeAcksText(q *storage.QueueStats) string {
+	if q.LastUnsafeAck.NeverAcks() {
+		return fmt.Sprintf("client %s %s, so they all run again when it disconnects; delete each finished job, or start the server with -get remove",
+			text(q.LastUnsafeAck.Client.Label()), q.LastUnsafeAck.Sign)
+	}
 	return fmt.Sprintf("acks without a receipt can delete the wrong job, and client %s %s; reserve with gets and a lease, then ack or fail each job with id=RECEIPT",
 		text(q.LastUnsafeAck.Client.Label()), q.LastUnsafeAck.Sign)
 }

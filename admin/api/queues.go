@@ -41,10 +41,18 @@ func (h *Handler) queue(q *storage.QueueStats, leads bool) apitypes.Queue {
 		ExpiredEarly: q.ExpiredEarly, Retrying: q.Retrying, FailureRate: rounded(q.FailureRate), HandledPerS: rounded(recent.Handled),
 		GroupsFull: q.GroupsFull, HeldGroups: q.HeldGroups,
 	}
-	kind, since := h.problemKind(q, time.Now(), leads)
-	j.Problem, j.ProblemSinceMS = kind, milliseconds(since)
-	if kind == apitypes.ProblemUnsafeAcks {
+	now := time.Now()
+	j.Problem = h.problemKind(q, now, leads)
+	j.ProblemSinceMS = milliseconds(problemSince(q, j.Problem, now))
+	switch {
+	case j.Problem == apitypes.ProblemUnsafeAcks:
 		j.ProblemText = unsafeAcksText(q)
+	case j.Problem == apitypes.ProblemRefused && hasQuietRefusals(q, now):
+		j.ProblemText = quietRefusalsText(q)
+	case j.Problem == apitypes.ProblemFailing && q.SpinningJob != 0:
+		p := queueProblem(q, j.Problem, now)
+		h.advise(&p, q.Name)
+		j.ProblemJob, j.ProblemAttempts, j.ProblemAdvice, j.ProblemCommand = p.Job, p.Attempts, p.Advice, p.Command
 	}
 	return j
 }
@@ -121,7 +129,7 @@ func (h *Handler) trouble() func(q *storage.QueueStats) int64 {
 	now, leads := time.Now(), h.leads()
 	return func(q *storage.QueueStats) int64 {
 		const grade = int64(1) << 40
-		kind, _ := h.problemKind(q, now, leads)
+		kind := h.problemKind(q, now, leads)
 		if kind == "" {
 			return min(q.Ready, grade-1)
 		}

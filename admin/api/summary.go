@@ -52,9 +52,18 @@ type Problem struct {
 	HeldGroups int64 `json:"held_groups,omitempty"`
 
 	UnsafeAcks int64  `json:"unsafe_acks,omitempty"`
-	Client     string `json:"client,omitempty"` // that showed the last sign of unsafe acks
+	Client     string `json:"client,omitempty"` // that showed the last sign of unsafe acks, or sent the last of QuietRefused
+	NeverAcks  bool   `json:"never_acks,omitempty"`
 
 	Disconnected bool `json:"disconnected,omitempty"` // Server is unreachable, not merely behind
+
+	QuietRefused int64 `json:"quiet_refused,omitempty"` // the part of Refused whose producer did not wait for the reply; Error says why
+
+	Job      uint64 `json:"job,omitempty"`      // ID of a job that keeps failing and is retried without a delay
+	Attempts int64  `json:"attempts,omitempty"` // of Job
+
+	Advice  string `json:"advice,omitempty"`
+	Command string `json:"command,omitempty"` // fixes the problem or shows its cause; for a POSIX shell
 }
 
 // pausedJSON is declared here because the type of an exported field must stay in its package.
@@ -73,6 +82,21 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 	more := make(map[string]int64)
 	all := rights.MayAll(access.Count, "")
 	stats, lastRefused := st.Stats(), time.Time{}
+	addProblems := func(q *storage.QueueStats) {
+		for _, kind := range h.appendShownKinds(nil, q, now, leads) {
+			p := queueProblem(q, kind, now)
+			if !rights.May(access.See, q.Name) {
+				p.Error = ""
+			}
+			list := append(found[kind], p)
+			if len(list) > problemsEach {
+				slices.SortStableFunc(list, worse)
+				list = list[:problemsEach]
+				more[kind]++
+			}
+			found[kind] = list
+		}
+	}
 	var failed, attempts float64
 	st.EachQueue("", func(q *storage.QueueStats) bool {
 		lastRefused = later(lastRefused, q.LastRefused)
@@ -90,20 +114,14 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 			recent := h.recent(q.Name)
 			s.InPerS, s.OutPerS = s.InPerS+recent.In, s.OutPerS+recent.Out
 		}
-		for _, p := range h.problemsOf(q, now, leads) {
-			if !rights.May(access.See, q.Name) {
-				p.Error = ""
-			}
-			list := append(found[p.Kind], p)
-			if len(list) > problemsEach {
-				slices.SortStableFunc(list, worse)
-				list = list[:problemsEach]
-				more[p.Kind]++
-			}
-			found[p.Kind] = list
-		}
+		addProblems(q)
 		return true
 	})
+	for _, q := range h.missingQueues() {
+		if all || rights.May(access.Count, q.Name) {
+			addProblems(&q)
+		}
+	}
 	if all && h.History != nil {
 		total := h.History.Total()
 		s.InPerS, s.OutPerS = total.In, total.Out
@@ -149,7 +167,7 @@ func worse(a, b Problem) int {
 	return cmp.Or(cmp.Compare(b.Ready+b.Retrying, a.Ready+a.Retrying), cmp.Compare(b.Failures, a.Failures), cmp.Compare(b.Dead, a.Dead))
 }
 
-// explain adds how the queue did lately, which pattern has paused it, and what came just before it stood still: who left it last, and a mark.
+// explain adds the advice, how the queue did lately, which pattern has paused it, and what came just before it stood still: who left it last, and a mark.
 func (h *Handler) explain(p *Problem, gone []storage.Departure) {
 	name, _ := url.PathUnescape(p.QueueEscaped) // no error: escape has written it
 	recent := h.recent(name)
@@ -158,6 +176,7 @@ func (h *Handler) explain(p *Problem, gone []storage.Departure) {
 	if p.Paused != nil {
 		h.namePattern((*apitypes.Paused)(p.Paused), name)
 	}
+	h.advise(p, name)
 	if p.Kind != apitypes.ProblemNoWorker && p.Kind != apitypes.ProblemFailing {
 		return
 	}

@@ -36,6 +36,12 @@ type Queue struct {
 	Problem          string  `json:"problem,omitempty"` // the kind of a Problem
 	ProblemSinceMS   int64   `json:"problem_since_ms,omitempty"`
 	ProblemText      string  `json:"problem_text,omitempty"`
+
+	// These are set, as in a Problem, while a job keeps failing and is retried without a delay.
+	ProblemJob      uint64 `json:"problem_job,omitempty"`
+	ProblemAttempts int64  `json:"problem_attempts,omitempty"`
+	ProblemAdvice   string `json:"problem_advice,omitempty"`
+	ProblemCommand  string `json:"problem_command,omitempty"`
 }
 
 // Counts are the counters of one queue, or their sums over all. Those of the last block count since the server's start, the other totals since

@@ -1,6 +1,6 @@
 import { h, t, a, unit, num, rate, percent, dur, time, bytes, link } from './base.js';
 import { get, maybe, seldom } from './api.js';
-import { page, ranges, facts, lamp, sentence, catchUp, copies, now, summary, can, problemLink } from './shell.js';
+import { page, ranges, facts, lamp, sentence, catchUp, copies, now, summary, can, problemLink, errorOf, spinning } from './shell.js';
 import { FLOW, failureRate, present, strips } from './chart.js';
 import { queueTable, severe, stands } from './lists.js';
 import { resume } from './action.js';
@@ -16,7 +16,7 @@ function onward(p) {
 }
 /** The failure rate and the top error of a failing queue, as far as they are known */
 function details(p) {
-  const parts = [p.failure_rate && `${t('m.failures')} ${percent(p.failure_rate)}`, p.error && t('retry.top', p), p.kind === 'certificate' && p.text].filter(Boolean);
+  const parts = [p.failure_rate && `${t('m.failures')} ${percent(p.failure_rate)}`, p.error && errorOf(p), p.kind === 'certificate' && p.text].filter(Boolean);
   return parts.length > 0 && h('small.error', parts.join(' · '));
 }
 function top(problems) {
@@ -29,7 +29,8 @@ function top(problems) {
   return [
     h('h1.say', lamp(p.level), sentence(p)),
     p.text && h('p.under', p.text),
-    p.error && h('p.under.error', t('retry.top', p)),
+    p.error && h('p.under.error', errorOf(p)),
+    spinning(p),
     severe(p.kind) || p.kind === 'growing'
       ? facts([
           [t('fact.since'), h('b', time(p.since_ms, now))],
@@ -45,7 +46,7 @@ function top(problems) {
     others.length
       ? h(
           'ul.also',
-          others.map(o => h('li', lamp(o.level), h('span', sentence(o), details(o)), onward(o))),
+          others.map(o => h('li', lamp(o.level), h('span', sentence(o), details(o), spinning(o)), onward(o))),
         )
       : null,
   ];

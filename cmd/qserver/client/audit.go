@@ -18,6 +18,7 @@ import (
 
 	"qserver/admin/api"
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/remote"
 )
 
@@ -120,7 +121,7 @@ func writeChanges(w io.Writer, rows []json.RawMessage) error {
 		return err
 	}
 	for _, c := range all {
-		words := []string{momentText(c.AtMS), c.who() + ":", c.Do}
+		words := []string{wording.Moment(c.AtMS), c.who() + ":", c.Do}
 		if c.Queue != "" {
 			words = append(words, cli.Quoted(c.Queue))
 		}

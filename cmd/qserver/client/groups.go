@@ -59,14 +59,6 @@ func checkGroupFilter(ctx context.Context, r *remote.Server, group *string) erro
 		"upgrade it, or see qserver status for what holds the format back", queue.Format4))
 }
 
-// groupsFullText says why no ready message is delivered.
-func groupsFullText(held int64) string {
-	if held == 0 {
-		return "all behind group limits"
-	}
-	return fmt.Sprintf("all behind group limits; a retry holds %d %s", held, cli.Plural(int(held), "group"))
-}
-
 func writeGroups(s cli.Screen, rows []json.RawMessage) error {
 	groups, err := remote.Decode[apitypes.MessageGroup](rows)
 	if err != nil || len(groups) == 0 {

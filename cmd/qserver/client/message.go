@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 )
@@ -76,7 +77,7 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 		writeJob(m.Job, row)
 	}
 	if h := m.Holder; h != nil {
-		row("held by", fmt.Sprintf("%s for %v, lease left: %s", workerLabel(h.Name, h.User, h.Address), milliseconds(h.HeldMS), leaseText(h.LeaseMS)))
+		row("held by", fmt.Sprintf("%s for %v, lease left: %s", workerLabel(h.Name, h.User, h.Address), wording.Duration(h.HeldMS), leaseText(h.LeaseMS)))
 	}
 	if m.Error != "" {
 		row("error", strings.ReplaceAll(cli.PrintableLines(m.Error), "\n", "\n            "))

@@ -10,6 +10,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
+	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 )
@@ -87,7 +88,7 @@ func changePause(ctx context.Context, r *remote.Server, queue, what string, body
 	if err := decodeOrPrint(ctx, r, http.MethodPost, scopePath(of, what), body, &q, asJSON, stdout); err != nil || asJSON {
 		return err
 	}
-	text := cli.Quoted(queue) + " is " + cmp.Or(pauseText(q.Paused), "resumed")
+	text := cli.Quoted(queue) + " is " + cmp.Or(wording.Pause(q.Paused), "resumed")
 	switch {
 	case q.Items == nil:
 	case q.EnqueuedTotal == 0: // perhaps the name is wrong

@@ -15,6 +15,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
+	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/storage/settings"
@@ -108,6 +109,10 @@ func writeQueue(s cli.Screen, name string, a *queueAnswer) error {
 	if q.ProblemText != "" {
 		row("problem", "%s", cli.Printable(q.ProblemText))
 	}
+	if q.ProblemJob != 0 {
+		row("problem", "%s", wording.SpinningJob(q.ProblemJob, q.ProblemAttempts))
+		row("", "to %s: %s", cli.Printable(q.ProblemAdvice), cli.Printable(q.ProblemCommand))
+	}
 	if p := q.Paused; p != nil {
 		ends := "it is resumed"
 		if !p.Until.IsZero() {
@@ -117,27 +122,27 @@ func writeQueue(s cli.Screen, name string, a *queueAnswer) error {
 	}
 	row("messages", "%d ready, %d reserved, %d delayed, %d dead; %s", q.Ready, q.Reserved, q.Delayed, q.Dead, config.RoundSize(q.Bytes))
 	if q.GroupsFull {
-		row("groups", "%d ready, %s", q.Ready, groupsFullText(q.HeldGroups))
+		row("groups", "%d ready, %s", q.Ready, wording.GroupsFull(q.HeldGroups))
 	}
 	if q.Retrying > 0 {
 		row("retries", "%d of the delayed messages; qserver retries lists their errors", q.Retrying)
 	}
 	if q.OldestMS > 0 {
-		row("oldest", "%s", ageText(q.OldestMS))
+		row("oldest", "%s", wording.Age(q.OldestMS))
 	}
 	row("rate", "%.1f/s in, %.1f/s out", q.InPerS, q.OutPerS)
 	if q.FailedAttemptsTotal > 0 || q.FailureRate > 0 {
-		row("failures", "%s of recent attempts; %d since the server started", percentText(q.FailureRate), q.FailedAttemptsTotal)
+		row("failures", "%s of recent attempts; %d since the server started", wording.Percent(q.FailureRate), q.FailedAttemptsTotal)
 	}
 	if q.HandledFailuresTotal > 0 {
 		row("handled", "%d of %d acks reported a failure; qserver failures lists their errors", q.HandledFailuresTotal, q.AckedTotal)
 	}
 	if q.AckedTotal > 0 && q.MeanMS > 0 {
-		row("work", "%v per message on average", milliseconds(int64(math.Ceil(q.MeanMS))))
+		row("work", "%v per message on average", wording.Duration(int64(math.Ceil(q.MeanMS))))
 	}
 	workers := fmt.Sprintf("%d working, %d waiting", q.ConsumersWorking, q.ConsumersWaiting)
 	if q.LastTakenMS > 0 {
-		workers += "; a message was last taken at " + momentText(q.LastTakenMS)
+		workers += "; a message was last taken at " + wording.Moment(q.LastTakenMS)
 	}
 	row("workers", "%s", workers)
 	var set []string
@@ -160,7 +165,7 @@ func writeQueue(s cli.Screen, name string, a *queueAnswer) error {
 			if h == nil {
 				h = new(apitypes.Holder)
 			}
-			t.Row(fmt.Sprint(m.ID), workerLabel(h.Name, h.User, h.Address), ageText(h.HeldMS), leaseText(h.LeaseMS), countText(int64(m.Deliveries)), cli.Printable(m.Preview))
+			t.Row(fmt.Sprint(m.ID), workerLabel(h.Name, h.User, h.Address), wording.Age(h.HeldMS), leaseText(h.LeaseMS), countText(int64(m.Deliveries)), cli.Printable(m.Preview))
 		}
 		if err := t.Write(s); err != nil {
 			return err

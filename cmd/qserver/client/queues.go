@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/storage/settings"
@@ -98,7 +99,7 @@ func writeQueues(s cli.Screen, all []apitypes.Queue, about apitypes.QueueList) e
 	for _, p := range about.PausedPatterns {
 		pattern := p.Pattern
 		p.Pattern = ""
-		if _, err := fmt.Fprintf(s, "pattern %s is %s\n", cli.Quoted(pattern), pauseText(&p)); err != nil {
+		if _, err := fmt.Fprintf(s, "pattern %s is %s\n", cli.Quoted(pattern), wording.Pause(&p)); err != nil {
 			return err
 		}
 	}
@@ -136,10 +137,10 @@ func queueTable(all []apitypes.Queue) *cli.Table {
 	t := cli.NewTable(append(head, "trouble")...)
 	for i := range all {
 		q := &all[i]
-		row := []string{queueName(q.NameEscaped), fmt.Sprint(q.Ready), countText(q.Reserved), countText(q.Delayed), countText(q.Dead), ageText(q.OldestMS),
+		row := []string{queueName(q.NameEscaped), fmt.Sprint(q.Ready), countText(q.Reserved), countText(q.Delayed), countText(q.Dead), wording.Age(q.OldestMS),
 			rateText(q.InPerS), rateText(q.OutPerS), countText(q.ConsumersWaiting + q.ConsumersWorking)}
 		if failures {
-			row = append(row, percentText(q.FailureRate), countText(q.Retrying))
+			row = append(row, wording.Percent(q.FailureRate), countText(q.Retrying))
 		}
 		trouble, style := troubleOf(q)
 		t.Row(append(row, trouble)...)
@@ -147,14 +148,6 @@ func queueTable(all []apitypes.Queue) *cli.Table {
 		t.Style(len(row), style)
 	}
 	return t
-}
-
-// percentText is a share of 0 to 1 in percent.
-func percentText(share float64) string {
-	if share > 0 && share < 0.1 {
-		return fmt.Sprintf("%.1f%%", 100*share)
-	}
-	return fmt.Sprintf("%.0f%%", 100*share)
 }
 
 // writeLines writes JSON for programs, one value a line.

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/storage/settings"
@@ -70,7 +71,7 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 	if len(operands) == 0 {
 		return listSettings(ctx, r, *asJSON, cli.NewScreen(stdout, environ))
 	}
-	if name, _, ok := strings.Cut(operands[0], "="); ok && slices.Contains(settings.Names(), name) {
+	if name, _, ok := strings.Cut(operands[0], "="); ok && slices.Contains(settings.Names(), name) && !slices.Contains(args, "--") {
 		return cli.UsageError("set: QUEUE is missing before %s (qserver set -help)", operands[0])
 	}
 	of, err := parseScope(operands[0])
@@ -142,7 +143,7 @@ func listSettings(ctx context.Context, r *remote.Server, asJSON bool, s cli.Scre
 			}
 		}
 		if own.Paused != nil {
-			words = append(words, "("+pauseText(own.Paused)+")")
+			words = append(words, "("+wording.Pause(own.Paused)+")")
 		}
 		t.Row(queueName(own.NameEscaped), strings.Join(words, " "))
 	}

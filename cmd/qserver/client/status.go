@@ -13,6 +13,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
+	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/replication"
@@ -87,7 +88,7 @@ func writeStatus(w cli.Screen, a statusAnswer, failed error) error {
 	if !s.Ready {
 		state = "not ready: " + s.Reason
 	}
-	fmt.Fprintf(w, "qserver %s, process %d, up %v, %s\n", s.Version, s.PID, milliseconds(s.UptimeMS), state)
+	fmt.Fprintf(w, "qserver %s, process %d, up %v, %s\n", s.Version, s.PID, wording.Duration(s.UptimeMS), state)
 	for _, text := range s.Warnings {
 		fmt.Fprintf(w, "warning      %s\n", cli.Printable(text))
 	}
@@ -129,11 +130,11 @@ type peer struct {
 
 func (p peer) String() string {
 	state := p.State + map[string]string{"gone": " (disconnected)", "lost": " (disconnected, needs a new snapshot)"}[p.State]
-	lag := fmt.Sprintf("%d %s (%v)", p.Records, cli.Plural(p.Records, "record"), milliseconds(int64(p.Seconds*1000)))
+	lag := fmt.Sprintf("%d %s (%v)", p.Records, cli.Plural(p.Records, "record"), wording.Duration(int64(p.Seconds*1000)))
 	if p.State == "connecting" || p.Error != "" {
 		lag = "unknown"
 	}
-	return cli.Printable(strings.TrimSuffix(fmt.Sprintf("%s for %v, lag %s; %s", state, milliseconds(p.SinceMS), lag, p.Error), "; "))
+	return cli.Printable(strings.TrimSuffix(fmt.Sprintf("%s for %v, lag %s; %s", state, wording.Duration(p.SinceMS), lag, p.Error), "; "))
 }
 
 func writeReplication(w io.Writer, response json.RawMessage) error {

@@ -18,6 +18,7 @@ import (
 
 	"qserver/admin/api"
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 )
@@ -195,7 +196,7 @@ func writeTop(s cli.Screen, address string, a *topAnswer) error {
 	}
 	failed := ""
 	if sum.FailureRate > 0 {
-		failed = "; " + percentText(sum.FailureRate) + " failed"
+		failed = "; " + wording.Percent(sum.FailureRate) + " failed"
 	}
 	line(cli.Bold, fmt.Sprintf("%s at %s: %d %s, %d ready, %d reserved, %d delayed, %d dead; %d %s; %.1f/s in, %.1f/s out%s",
 		address, time.UnixMilli(sum.NowMS).Local().Format(time.TimeOnly), sum.Queues, cli.Plural(int(sum.Queues), "queue"), sum.Ready, sum.Reserved,
@@ -205,7 +206,11 @@ func writeTop(s cli.Screen, address string, a *topAnswer) error {
 	}
 	for i := range sum.Problems {
 		p := &sum.Problems[i]
-		line(map[string]cli.Style{apitypes.LevelStop: cli.Red, apitypes.LevelWarn: cli.Yellow}[p.Level], problemText(p))
+		line(map[string]cli.Style{apitypes.LevelStop: cli.Red, apitypes.LevelWarn: cli.Yellow}[p.Level], wording.Problem(p))
+		if p.Job != 0 {
+			line("", "  to "+cli.Printable(p.Advice)+":")
+			line("", "    "+cli.Printable(p.Command))
+		}
 	}
 	if len(sum.Problems) == 0 {
 		line("", "no problems")

@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"net/url"
 	"strings"
-	"time"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/internal/wording"
 	"qserver/internal/apitypes"
 	"qserver/storage/settings"
 )
@@ -17,7 +17,7 @@ import (
 func troubleOf(q *apitypes.Queue) (string, cli.Style) {
 	switch {
 	case q.Paused != nil:
-		return pauseText(q.Paused), cli.Yellow
+		return wording.Pause(q.Paused), cli.Yellow
 	case q.Problem == apitypes.ProblemNoWorker:
 		return "no worker", cli.Red
 	case q.Problem == apitypes.ProblemStuck && q.GroupsFull:
@@ -42,37 +42,6 @@ func troubleOf(q *apitypes.Queue) (string, cli.Style) {
 	return "", ""
 }
 
-// pauseText is "paused by pattern b*: deploy 42, by ann"; "" for nil.
-func pauseText(p *apitypes.Paused) string {
-	if p == nil {
-		return ""
-	}
-	text := "paused"
-	if p.Pattern != "" {
-		text += " by pattern " + cli.Quoted(p.Pattern)
-	}
-	var why []string
-	switch p.What {
-	case "enqueue":
-		why = append(why, "nothing is enqueued")
-	case "both":
-		why = append(why, "nothing is enqueued or delivered")
-	}
-	if p.Reason != "" {
-		why = append(why, cli.Quoted(p.Reason))
-	}
-	if p.By != "" {
-		why = append(why, "by "+cli.Quoted(p.By))
-	}
-	if !p.Until.IsZero() {
-		why = append(why, "until "+p.Until.Local().Format(time.DateTime))
-	}
-	if len(why) == 0 {
-		return text
-	}
-	return text + ": " + strings.Join(why, ", ")
-}
-
 // workerName identifies a worker by its user, if any, and its address.
 func workerName(user, address string) string {
 	if user != "" {
@@ -86,7 +55,7 @@ func leaseText(ms int64) string {
 	if ms == 0 {
 		return "none"
 	}
-	return milliseconds(ms).String()
+	return wording.Duration(ms).String()
 }
 
 // queuePath is the address of something about a queue; "": of the queue.
@@ -120,30 +89,6 @@ func queueName(escaped string) string {
 	return cli.Quoted(name)
 }
 
-// milliseconds is a duration for people: whole seconds above one second.
-func milliseconds(n int64) time.Duration {
-	d := time.Duration(n) * time.Millisecond
-	if d > time.Second {
-		d = d.Truncate(time.Second)
-	}
-	return d
-}
-
-// ageText is a duration in its two largest units: 3h12m. "": there is none.
-func ageText(ms int64) string {
-	d := milliseconds(ms)
-	const day = 24 * time.Hour
-	switch {
-	case d <= 0:
-		return ""
-	case d >= day:
-		return fmt.Sprintf("%dd%dh", d/day, d%day/time.Hour)
-	case d >= time.Hour:
-		return fmt.Sprintf("%dh%dm", d/time.Hour, d%time.Hour/time.Minute)
-	}
-	return d.String()
-}
-
 // rateText is a number a second for people; "": none.
 func rateText(perSecond float64) string {
 	switch {
@@ -164,6 +109,3 @@ func countText(n int64) string {
 	}
 	return fmt.Sprint(n)
 }
-
-// momentText is a moment that a server gives in Unix milliseconds.
-func momentText(ms int64) string { return time.UnixMilli(ms).Local().Format(time.DateTime) }

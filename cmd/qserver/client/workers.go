@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/internal/wording"
 	"qserver/internal/apitypes"
 )
 
@@ -52,7 +53,7 @@ func writeWorkers(s cli.Screen, v *apitypes.Workers) error {
 			first, held, lease := "", "", ""
 			if len(w.Held) > 0 {
 				h := slices.MaxFunc(w.Held, func(a, b apitypes.Held) int { return cmp.Compare(a.HeldMS, b.HeldMS) })
-				first, held, lease = fmt.Sprint(h.ID), ageText(h.HeldMS), leaseText(h.LeaseMS)
+				first, held, lease = fmt.Sprint(h.ID), wording.Age(h.HeldMS), leaseText(h.LeaseMS)
 			} else if w.Waiting {
 				held = "waits"
 			}
@@ -67,7 +68,7 @@ func writeWorkers(s cli.Screen, v *apitypes.Workers) error {
 	for _, n := range v.Need {
 		if n.Needed > float64(n.There) && !n.Paused {
 			few = true
-			short.Row(cli.Quoted(n.Queue), fmt.Sprint(n.There), fmt.Sprintf("%.1f", n.Needed), rateText(n.InPerS), milliseconds(int64(n.MeanMS)).String())
+			short.Row(cli.Quoted(n.Queue), fmt.Sprint(n.There), fmt.Sprintf("%.1f", n.Needed), rateText(n.InPerS), wording.Duration(int64(n.MeanMS)).String())
 		}
 	}
 	if few {
@@ -83,7 +84,7 @@ func writeWorkers(s cli.Screen, v *apitypes.Workers) error {
 	fmt.Fprintln(s)
 	gone := cli.NewTable("has left", "at", ">messages that went back", "~queues")
 	for _, g := range v.Gone[:min(len(v.Gone), shownRows)] {
-		gone.Row(workerLabel(g.Name, g.User, g.Address), momentText(g.EndedMS), countText(g.Returned), names(g.Queues))
+		gone.Row(workerLabel(g.Name, g.User, g.Address), wording.Moment(g.EndedMS), countText(g.Returned), names(g.Queues))
 	}
 	err := gone.Write(s)
 	if more := len(v.Gone) - shownRows; more > 0 && err == nil {

@@ -104,7 +104,10 @@ func (s *instance) run(ctx context.Context, again bool) error {
 		s.ready.Do(func() { s.options.OnReady(s.Server) })
 	}
 
+	serving, stopLogging := context.WithCancel(ctx)
+	go s.web.LogProblems(serving, s.describeProblem)
 	err = s.wait(ctx)
+	stopLogging() // a server that stops cannot tell whether a problem has ended
 	drain := s.config.Drain
 	switch {
 	case errors.Is(err, errReopen) || s.replaceable(err):

@@ -26,7 +26,7 @@ var layers = []string{
 	"admin/api",
 	"admin protocol/memcache replication replication/cluster storage/offline cmd/qserver/config",
 	"cmd/qserver/cli",
-	"cmd/qserver/remote",
+	"cmd/qserver/remote cmd/qserver/internal/wording",
 	"cmd/qserver/maintenance cmd/qserver/server",
 	"cmd/qserver/client cmd/qserver/demo",
 	"cmd/qserver scripts/clients",

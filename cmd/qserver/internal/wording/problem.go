@@ -1,4 +1,5 @@
-package client
+// Package wording describes problems and their figures in English, for both the CLI and the server's log.
+package wording
 
 import (
 	"cmp"
@@ -10,8 +11,13 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// problemText is a problem in a sentence.
-func problemText(p *api.Problem) string {
+// SpinningJob describes a job that keeps failing without a backoff.
+func SpinningJob(id uint64, attempts int64) string {
+	return fmt.Sprintf("job %d has failed %d times and is retried without a delay", id, attempts)
+}
+
+// Problem is a problem in a sentence.
+func Problem(p *api.Problem) string {
 	queue, text := cli.Quoted(p.Queue), ""
 	switch p.Kind {
 	case apitypes.ProblemNoWorker:
@@ -22,26 +28,29 @@ func problemText(p *api.Problem) string {
 	case apitypes.ProblemStuck:
 		text = fmt.Sprintf("%s: %d ready, but its workers are not finishing any", queue, p.Ready)
 		if p.GroupsFull {
-			text = fmt.Sprintf("%s: %d ready, %s", queue, p.Ready, groupsFullText(p.HeldGroups))
+			text = fmt.Sprintf("%s: %d ready, %s", queue, p.Ready, GroupsFull(p.HeldGroups))
 		}
 		if p.HeldMS > 0 {
-			text += ", one has held a message for " + ageText(p.HeldMS)
+			text += ", one has held a message for " + Age(p.HeldMS)
 		}
 	case apitypes.ProblemFailing:
 		text = fmt.Sprintf("%s: jobs are failing", queue)
+		if p.Job != 0 {
+			text = fmt.Sprintf("%s: %s; jobs are failing", queue, SpinningJob(p.Job, p.Attempts))
+		}
 		if p.Error != "" {
 			text += " with " + cli.Quoted(p.Error)
 		}
 		text += fmt.Sprintf(", %d failed %s, %d waiting to retry", p.Failures, cli.Plural(int(p.Failures), "attempt"), p.Retrying)
 		if p.FailureRate > 0 {
-			text += ", failure rate " + percentText(p.FailureRate)
+			text += ", failure rate " + Percent(p.FailureRate)
 		}
 	case apitypes.ProblemRefused:
 		text = fmt.Sprintf("%s: %d %s refused by max_items, max_bytes or -max-item-size", queue, p.Refused, cli.Plural(int(p.Refused), "enqueue"))
 	case apitypes.ProblemCorrupt:
 		text = fmt.Sprintf("%s: %d corrupt %s cannot be delivered", queue, p.Corrupt, cli.Plural(int(p.Corrupt), "message"))
 	case apitypes.ProblemExpired:
-		text = fmt.Sprintf("%s: messages expired unprocessed, most recently at %s", queue, momentText(p.LastExpiredMS))
+		text = fmt.Sprintf("%s: messages expired unprocessed, most recently at %s", queue, Moment(p.LastExpiredMS))
 	case apitypes.ProblemOverdue:
 		text = queue + ": a job has been running for unusually long"
 	case apitypes.ProblemGrowing:
@@ -51,7 +60,7 @@ func problemText(p *api.Problem) string {
 	case apitypes.ProblemDead:
 		text = fmt.Sprintf("%s: %d dead %s", queue, p.Dead, cli.Plural(int(p.Dead), "message"))
 	case apitypes.ProblemPaused:
-		text = fmt.Sprintf("%s: %s, %d ready", queue, cmp.Or(pauseText((*apitypes.Paused)(p.Paused)), "paused"), p.Ready)
+		text = fmt.Sprintf("%s: %s, %d ready", queue, cmp.Or(Pause((*apitypes.Paused)(p.Paused)), "paused"), p.Ready)
 	case apitypes.ProblemDisk:
 		text = "the disk is nearly full: " + config.RoundSize(p.FreeBytes) + " free"
 	case apitypes.ProblemMemory:
@@ -59,7 +68,7 @@ func problemText(p *api.Problem) string {
 	case apitypes.ProblemFollower:
 		text = fmt.Sprintf("the server %s is unreachable", p.Server)
 		if p.LagMS > 0 && !p.Disconnected {
-			text = fmt.Sprintf("the server %s is %v behind", p.Server, milliseconds(p.LagMS))
+			text = fmt.Sprintf("the server %s is %v behind", p.Server, Duration(p.LagMS))
 		}
 	default: // of a newer server
 		text = cli.Printable(p.Kind + " " + p.Queue)
@@ -67,8 +76,11 @@ func problemText(p *api.Problem) string {
 	if p.Text != "" {
 		text = cli.Printable(p.Text)
 	}
+	if p.QuietRefused > 0 && p.Error != "" {
+		text += " (" + cli.Printable(p.Error) + ")"
+	}
 	if p.SinceMS > 0 {
-		text += ", since " + momentText(p.SinceMS)
+		text += ", since " + Moment(p.SinceMS)
 	}
 	if p.Mark != nil {
 		text += ", soon after " + cli.Quoted(p.Mark.Text)

@@ -1,0 +1,104 @@
+package api
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"qserver/internal/apitypes"
+	"qserver/storage/queue"
+	"qserver/storage/settings"
+)
+
+// remedy is what to do about a problem. No command deletes a job.
+type remedy struct{ advice, subcommand string }
+
+var queueRemedies = map[string]remedy{
+	apitypes.ProblemNoWorker:     {"start the queue's workers", "queue"},
+	apitypes.ProblemFailing:      {"read the errors and fix their cause", "queue"},
+	apitypes.ProblemStuck:        {"restart the workers that hang", "queue"},
+	apitypes.ProblemUnsafeAcks:   {"fix the worker, and look for skipped jobs", "dead"},
+	apitypes.ProblemRefused:      {"add workers or raise the limit", "queue"},
+	apitypes.ProblemCorrupt:      {"see docs/alerts.md#qserverdamaged before you repair anything", "queue"},
+	apitypes.ProblemGrowing:      {"add workers", "queue"},
+	apitypes.ProblemExpiredEarly: {"make the TTL longer than the delay plus all backoffs", "queue"},
+	apitypes.ProblemExpired:      {"add workers or raise the TTL", "queue"},
+	apitypes.ProblemOverdue:      {"restart its worker if that hangs", "queue"},
+	apitypes.ProblemHeld:         {"fix the cause of these retries, then add -now to run them", "retries"},
+	apitypes.ProblemPaused:       {"resume it once the reason no longer applies", "resume"},
+	apitypes.ProblemDead:         {"fix the errors that qserver dead lists, then run the jobs again", "redrive"},
+}
+
+// serverAdvice is for the kinds whose text does not always say what to do.
+var serverAdvice = map[string]string{
+	apitypes.ProblemDisk:        "see docs/alerts.md#qservernotwritable",
+	apitypes.ProblemConnections: "close unused connections or raise -max-conns",
+	apitypes.ProblemFollower:    "check that server's log, disk and network",
+}
+
+// advise adds the advice and the command to a problem of the named queue.
+func (h *Handler) advise(p *Problem, name string) {
+	r, operands := queueRemedies[p.Kind], []string{name}
+	switch {
+	case p.QuietRefused > 0:
+		p.Advice = "fix the cause, and turn off noreply in the producer"
+		return
+	case p.Paused != nil && p.Paused.Pattern != "":
+		p.Advice, p.Command = r.advice, command(r.subcommand, p.Paused.Pattern)
+		return
+	case p.Job != 0:
+		// No action can catch a job that is reserved again at once, but the limit buries it at its next failure.
+		r = remedy{"bury the job and limit retries", "set"}
+		operands = append(operands, fmt.Sprint("max_deliveries=", queue.SpinAttempts))
+		if !h.hasBackoff(name) { // without one, an outage would bury the whole backlog in a moment
+			operands = append(operands, "backoff=double:10s..1h")
+		}
+	}
+	if (r.subcommand == "set" || r.subcommand == "resume") && strings.Contains(name, "*") { // they would take it for a pattern
+		r, operands = remedy{r.advice + " (over HTTP, because the name contains *)", "queue"}, operands[:1]
+	}
+	p.Advice, p.Command = r.advice, command(r.subcommand, operands...)
+}
+
+func (h *Handler) hasBackoff(name string) bool {
+	for _, v := range full(h.Store).SettingsFor(settings.Scope{Name: name}) {
+		if v.Has&settings.HasBackoff != 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// command returns a command line for a POSIX shell. The first operand is a queue or a pattern.
+func command(subcommand string, operands ...string) string {
+	words := []string{"qserver", subcommand}
+	if setting, _, ok := strings.Cut(operands[0], "="); strings.HasPrefix(operands[0], "-") || ok && slices.Contains(settings.Names(), setting) {
+		words = append(words, "--")
+	}
+	words = append(words, shellWord(operands[0]))
+	return strings.Join(append(words, operands[1:]...), " ")
+}
+
+// shellWord quotes a name, which has no white space. The log escapes double quotes, backslashes and unprintable characters, which would
+// change a pasted command. Those are written as `printf '\042'`, because backquotes read a doubled backslash as a single one.
+func shellWord(name string) string {
+	const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-.:/"
+	if strings.Trim(name, plain) == "" {
+		return name
+	}
+	word := []byte("'")
+	for name != "" {
+		r, size := utf8.DecodeRuneInString(name)
+		if strconv.IsPrint(r) && r != utf8.RuneError && !strings.ContainsRune(`'"\`, r) {
+			word = append(word, name[:size]...)
+		} else {
+			for _, b := range []byte(name[:size]) {
+				word = fmt.Appendf(word, "'`printf '\\%03o'`'", b)
+			}
+		}
+		name = name[size:]
+	}
+	return string(word) + "'"
+}

@@ -1,0 +1,184 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+
+	"qserver/internal/apitypes"
+)
+
+// The limits of the problem log.
+const (
+	endsAfter         = 10 * time.Second // without a sign of the problem
+	flappingEndsAfter = 5 * time.Minute  // the same for a problem that returned within this time of its end
+	logPeriod         = time.Minute
+	beginsPerPeriod   = 20  // of each kind
+	maxTracked        = 500 // problems of each kind
+)
+
+// problemKey identifies a problem over time. queue is the raw name.
+type problemKey struct{ kind, queue, server string }
+
+// loggedProblem is a problem whose beginning is in the log.
+type loggedProblem struct {
+	gist                 string // as last logged
+	began, changed, seen time.Time
+	ended, flapping      bool
+}
+
+// kindLimit is the rate limit of one kind, so that a flood of one hides no other.
+type kindLimit struct {
+	period  time.Time // when it began
+	begins  int       // in this period
+	tracked int
+
+	unnamed   int // queues that were only counted, as last logged
+	unnamedAt time.Time
+}
+
+// problemLog turns repeated observations of problems into log lines. It is not safe for concurrent use.
+type problemLog struct {
+	log      *slog.Logger
+	describe Describer
+	now      time.Time
+	leads    bool
+	problems map[problemKey]*loggedProblem
+	limits   map[string]*kindLimit
+}
+
+func newProblemLog(log *slog.Logger, describe Describer) *problemLog {
+	return &problemLog{log: log, describe: describe, problems: make(map[problemKey]*loggedProblem), limits: make(map[string]*kindLimit)}
+}
+
+// beginRound starts a round of observations. A server in another role sees other things, so it cannot say that a problem has ended.
+func (l *problemLog) beginRound(leads bool) {
+	if leads != l.leads {
+		for _, p := range l.problems {
+			if !p.ended {
+				l.log.Info("the server's role has changed, so its earlier problems are no longer tracked")
+				break
+			}
+		}
+		clear(l.problems)
+		clear(l.limits)
+	}
+	l.now, l.leads = time.Now(), leads
+}
+
+func (l *problemLog) limit(kind string) *kindLimit {
+	k := l.limits[kind]
+	if k == nil {
+		k = new(kindLimit)
+		l.limits[kind] = k
+	}
+	if l.now.Sub(k.period) >= logPeriod {
+		k.period, k.begins = l.now, 0
+	}
+	return k
+}
+
+// room returns how many more problems of a kind may begin now.
+func (l *problemLog) room(kind string) int {
+	k := l.limit(kind)
+	return min(beginsPerPeriod-k.begins, maxTracked-k.tracked)
+}
+
+func (l *problemLog) isOpen(key problemKey) bool {
+	p := l.problems[key]
+	return p != nil && !p.ended
+}
+
+// keep notes that a problem has not ended, although it may be hidden.
+func (l *problemLog) keep(key problemKey) {
+	if l.isOpen(key) {
+		l.problems[key].seen = l.now
+	}
+}
+
+// observe logs the problems that have one key, if they are new or have changed. complete, unless nil, adds costly details first.
+func (l *problemLog) observe(key problemKey, complete func(*Problem), problems ...Problem) {
+	l.keep(key)
+	known, gist, message := l.problems[key], gistOf(problems), "problem began"
+	switch open := l.isOpen(key); {
+	case open && gist != known.gist && l.now.Sub(known.changed) >= logPeriod:
+		known.gist, known.changed, message = gist, l.now, "problem changed"
+	case open || l.room(key.kind) == 0:
+		return
+	default:
+		k := l.limit(key.kind)
+		if k.begins++; known == nil {
+			k.tracked++
+		}
+		l.problems[key] = &loggedProblem{gist: gist, began: l.now, seen: l.now, flapping: known != nil}
+	}
+	for _, p := range problems {
+		if complete != nil {
+			complete(&p)
+		}
+		level := slog.LevelWarn
+		if p.Level == apitypes.LevelNote {
+			level = slog.LevelInfo
+		}
+		text, command := l.describe(&p)
+		l.write(level, message, key, slog.String("problem", text), slog.String("advice", p.Advice), slog.String("command", command))
+	}
+}
+
+// gistOf returns what deserves a new line if it changes. Counts, times and clients do not.
+func gistOf(problems []Problem) string {
+	var gist []byte
+	for _, p := range problems {
+		gist = fmt.Appendln(gist, p.Level, p.Job, p.Disconnected, p.NeverAcks, p.QuietRefused > 0)
+		if p.Queue == "" {
+			gist = fmt.Appendln(gist, slices.DeleteFunc(strings.Fields(p.Text), func(word string) bool { return strings.ContainsFunc(word, unicode.IsDigit) }))
+		}
+	}
+	return string(gist)
+}
+
+// countUnnamed logs how many queues have a problem that the limits keep out of the log.
+func (l *problemLog) countUnnamed(kind string, queues int) {
+	k := l.limit(kind)
+	if queues == k.unnamed || l.now.Sub(k.unnamedAt) < logPeriod {
+		return
+	}
+	k.unnamed, k.unnamedAt = queues, l.now
+	if queues == 0 {
+		l.log.Info("no further queues have this problem", "kind", kind)
+		return
+	}
+	_, command := l.describe(&Problem{Kind: kind, Command: "qserver queues"})
+	l.log.Warn("further queues have this problem", "kind", kind, "queues", queues, "command", command)
+}
+
+// endRound logs the end of the problems that have been neither observed nor kept for a while.
+func (l *problemLog) endRound() {
+	var ended []problemKey
+	for key, p := range l.problems {
+		switch gone := l.now.Sub(p.seen); {
+		case p.ended && gone >= flappingEndsAfter:
+			delete(l.problems, key)
+			l.limit(key.kind).tracked--
+		case !p.ended && (gone >= flappingEndsAfter || gone >= endsAfter && !p.flapping):
+			ended = append(ended, key)
+		}
+	}
+	slices.SortFunc(ended, func(a, b problemKey) int { return cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(a.queue, b.queue)) })
+	for _, key := range ended {
+		p := l.problems[key]
+		l.write(slog.LevelInfo, "problem ended", key, slog.Duration("lasted", p.seen.Sub(p.began).Round(time.Second)))
+		p.ended, p.seen = true, l.now
+	}
+}
+
+// write omits empty attributes.
+func (l *problemLog) write(level slog.Level, message string, key problemKey, more ...slog.Attr) {
+	attrs := append([]slog.Attr{slog.String("kind", key.kind), slog.String("queue", key.queue), slog.String("server", key.server)}, more...)
+	l.log.LogAttrs(context.Background(), level, message, slices.DeleteFunc(attrs, func(a slog.Attr) bool { return a.Value.String() == "" })...)
+}

@@ -1,0 +1,168 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"slices"
+	"time"
+
+	"qserver/internal/apitypes"
+	"qserver/storage"
+)
+
+const (
+	watchQueuesEvery = time.Second     // or less often, so that the scans take at most 1% of a core
+	watchServerEvery = 5 * time.Second // it may query other servers
+)
+
+// Describer returns a problem as a sentence, and its command as the log should show it.
+type Describer = func(*Problem) (text, command string)
+
+// LogProblems logs each problem when it begins and when it ends, until ctx ends. It does not wait for a call of Options.Problems, which
+// silent servers can delay.
+func (h *Handler) LogProblems(ctx context.Context, log *slog.Logger, describe Describer) {
+	if !log.Enabled(ctx, slog.LevelWarn) {
+		return
+	}
+	if h.Problems != nil {
+		go h.watchServer(ctx, newProblemLog(log, describe))
+	}
+	l := newProblemLog(log, describe)
+	var last, previous time.Duration // the faster scan counts, so that one stall does not silence the log
+	for sleepUnlessDone(ctx, max(watchQueuesEvery, 100*min(last, previous))) {
+		l.beginRound(h.leads())
+		lastRefused, took := h.observeQueues(l)
+		last, previous = took, last
+		if ctx.Err() == nil && h.leads() == l.leads {
+			h.observeStore(l, lastRefused)
+			l.endRound()
+		}
+	}
+}
+
+func sleepUnlessDone(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}
+
+// watchServer logs the problems of the server and its replicas.
+func (h *Handler) watchServer(ctx context.Context, l *problemLog) {
+	for sleepUnlessDone(ctx, watchServerEvery) {
+		leads := h.leads()
+		problems := h.Problems()
+		if ctx.Err() == nil && h.leads() == leads {
+			l.beginRound(leads)
+			observeAll(l, problems)
+			l.endRound()
+		}
+	}
+}
+
+// observeAll observes problems that are not those of one queue.
+func observeAll(l *problemLog, problems []Problem) {
+	byKey := make(map[problemKey][]Problem)
+	for _, p := range problems {
+		if advice := serverAdvice[p.Kind]; p.Advice == "" && advice != "" {
+			p.Advice, p.Command = advice, "qserver status"
+		}
+		key := problemKey{p.Kind, p.Queue, p.Server}
+		byKey[key] = append(byKey[key], p)
+	}
+	for key, same := range byKey {
+		l.observe(key, nil, same...)
+	}
+}
+
+// observeStore observes the problems of the store and the paused patterns.
+func (h *Handler) observeStore(l *problemLog, lastRefused time.Time) {
+	stats := h.Store.Stats()
+	problems := storeProblems(&stats, lastRefused, l.now)
+	for _, p := range full(h.Store).PausedPatterns() {
+		if j := patternPause(p); j != nil {
+			problems = append(problems, h.patternProblem(p, j, l.now))
+		}
+	}
+	observeAll(l, problems)
+	if stats.QueuesFull { // out_of_memory can hide it
+		l.keep(problemKey{kind: apitypes.ProblemMemory})
+	}
+	if l.now.Sub(stats.LastRefused) < refusedFor { // a later refusal by an existing queue can hide it
+		l.keep(problemKey{kind: apitypes.ProblemRefused})
+	}
+}
+
+// newcomers are the queues that have a problem of one kind which is not in the log yet.
+type newcomers struct {
+	count, room int
+	largest     []storage.QueueStats // at most room, the most messages first
+}
+
+func (n *newcomers) add(q *storage.QueueStats) {
+	n.count++
+	i := len(n.largest)
+	for i > 0 && cmp.Or(cmp.Compare(q.Items, n.largest[i-1].Items), cmp.Compare(q.Dead, n.largest[i-1].Dead)) > 0 {
+		i--
+	}
+	if i < n.room {
+		n.largest = slices.Insert(n.largest[:min(len(n.largest), n.room-1)], i, *q)
+	}
+}
+
+// observeQueues observes the problems of all queues. It returns the latest refusal by any of them, and how long the scan took.
+func (h *Handler) observeQueues(l *problemLog) (lastRefused time.Time, took time.Duration) {
+	tracked := make(map[string][]string) // kinds by queue
+	for key := range l.problems {
+		tracked[key.queue] = append(tracked[key.queue], key.kind)
+	}
+	fresh := make(map[string]*newcomers)
+	for _, kind := range kindsOfProblems {
+		fresh[kind] = &newcomers{room: l.room(kind)}
+	}
+	var gone []storage.Departure
+	listed := false
+	explain := func(p *Problem) {
+		if !listed && p.Kind == apitypes.ProblemNoWorker {
+			_, gone = h.Store.Workers()
+			listed = true
+		}
+		h.explain(p, gone)
+	}
+	observe := func(kind string, q *storage.QueueStats) {
+		l.observe(problemKey{kind: kind, queue: q.Name}, explain, queueProblem(q, kind, l.now))
+	}
+	var kinds []string
+	visit := func(q *storage.QueueStats) bool {
+		lastRefused = later(lastRefused, q.LastRefused)
+		for _, kind := range tracked[q.Name] {
+			if h.hasProblem(q, kind, l.now, l.leads) || hiddenByPause(q, kind) {
+				l.keep(problemKey{kind: kind, queue: q.Name})
+			}
+		}
+		kinds = h.appendShownKinds(kinds[:0], q, l.now, l.leads)
+		for _, kind := range kinds {
+			if l.isOpen(problemKey{kind: kind, queue: q.Name}) {
+				observe(kind, q)
+			} else {
+				fresh[kind].add(q)
+			}
+		}
+		return true
+	}
+	h.Store.EachQueue("", visit)
+	for _, q := range h.missingQueues() {
+		visit(&q)
+	}
+	took = time.Since(l.now)
+	for _, kind := range kindsOfProblems {
+		n := fresh[kind]
+		for i := range n.largest {
+			observe(kind, &n.largest[i])
+		}
+		l.countUnnamed(kind, n.count-len(n.largest))
+	}
+	return lastRefused, took
+}

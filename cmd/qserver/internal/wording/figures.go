@@ -1,0 +1,84 @@
+package wording
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/internal/apitypes"
+)
+
+// GroupsFull says why no ready message is delivered.
+func GroupsFull(held int64) string {
+	if held == 0 {
+		return "all behind group limits"
+	}
+	return fmt.Sprintf("all behind group limits; a retry holds %d %s", held, cli.Plural(int(held), "group"))
+}
+
+// Percent is a share of 0 to 1 in percent.
+func Percent(share float64) string {
+	if share > 0 && share < 0.1 {
+		return fmt.Sprintf("%.1f%%", 100*share)
+	}
+	return fmt.Sprintf("%.0f%%", 100*share)
+}
+
+// Pause is "paused by pattern b*: deploy 42, by ann"; "" for nil.
+func Pause(p *apitypes.Paused) string {
+	if p == nil {
+		return ""
+	}
+	text := "paused"
+	if p.Pattern != "" {
+		text += " by pattern " + cli.Quoted(p.Pattern)
+	}
+	var why []string
+	switch p.What {
+	case "enqueue":
+		why = append(why, "nothing is enqueued")
+	case "both":
+		why = append(why, "nothing is enqueued or delivered")
+	}
+	if p.Reason != "" {
+		why = append(why, cli.Quoted(p.Reason))
+	}
+	if p.By != "" {
+		why = append(why, "by "+cli.Quoted(p.By))
+	}
+	if !p.Until.IsZero() {
+		why = append(why, "until "+p.Until.Local().Format(time.DateTime))
+	}
+	if len(why) == 0 {
+		return text
+	}
+	return text + ": " + strings.Join(why, ", ")
+}
+
+// Age is a duration in its two largest units: 3h12m. "": there is none.
+func Age(ms int64) string {
+	d := Duration(ms)
+	const day = 24 * time.Hour
+	switch {
+	case d <= 0:
+		return ""
+	case d >= day:
+		return fmt.Sprintf("%dd%dh", d/day, d%day/time.Hour)
+	case d >= time.Hour:
+		return fmt.Sprintf("%dh%dm", d/time.Hour, d%time.Hour/time.Minute)
+	}
+	return d.String()
+}
+
+// Moment is a moment that a server gives in Unix milliseconds.
+func Moment(ms int64) string { return time.UnixMilli(ms).Local().Format(time.DateTime) }
+
+// Duration is a duration for people: whole seconds above one second.
+func Duration(n int64) time.Duration {
+	d := time.Duration(n) * time.Millisecond
+	if d > time.Second {
+		d = d.Truncate(time.Second)
+	}
+	return d
+}
