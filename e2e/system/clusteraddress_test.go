@@ -3,8 +3,10 @@
 package system
 
 import (
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -172,8 +174,52 @@ func TestClusterRefusesCopyOfRunningNode(t *testing.T) {
 	}
 	original.start()
 	c.healthy()
-	twin.start()
-	harness.Eventually(t, "one of the two is refused", func() bool { // an original that stalls counts as stopped
-		return strings.Contains(twin.Output()+original.Output(), "is a copy of a node that still runs")
+	c.leader().confirm("job-on-three")
+	known := harness.Cluster{SecretFile: c.secret, Peers: []string{c.list[0].name, c.list[1].name, c.list[2].name, twin.name}}
+	twin.Args = append(known.Flags(twin.name, "-admin", twin.admin, "-drain", "0s"), c.args...)
+	twin.Launch()
+	harness.Eventually(t, "one of the two exits", func() bool { return !twin.Running() || !original.Running() })
+	if twin.Running() { // an original that stalls counts as stopped
+		original, twin = twin, original
+	}
+	marker := filepath.Join(twin.Dir, "cluster", "refused")
+	wantRefused := func() {
+		t.Helper()
+		twin.WantExit(1)
+		if out := twin.Output(); !strings.Contains(out, "found running at "+original.name) || !strings.Contains(out, marker) {
+			t.Fatalf("the copy printed:\n%s", out)
+		}
+	}
+	wantRefused()
+	c.list = slices.DeleteFunc(c.list, func(m *member) bool { return m == twin })
+	c.await("the leader reports the copy", func() error {
+		leader := c.leader()
+		report := "was started at " + twin.name
+		if out, err := harness.Run(t, "cluster", "-admin", leader.admin); err != nil || !strings.Contains(out, report) {
+			return fmt.Errorf("qserver cluster printed: %s%v", out, err)
+		}
+		var summary struct{ Problems []struct{ Text string } }
+		if err := leader.GetJSON("/api/v1/summary", &summary); err != nil || !strings.Contains(fmt.Sprint(summary), report) {
+			return fmt.Errorf("its problems are %v (%v)", summary, err)
+		}
+		if !strings.Contains(leader.Output(), "a copy of a member was refused") {
+			return errors.New("its log does not")
+		}
+		return nil
 	})
+
+	original.Kill()
+	c.list = slices.DeleteFunc(c.list, func(m *member) bool { return m == original })
+	c.leader().confirm("job-on-two")
+	twin.Launch()
+	wantRefused()
+	harness.MustRun(t, "check", twin.Dir)
+	twin.lastEntry() // it can still be recovered
+
+	if err := os.Remove(marker); err != nil {
+		t.Fatal(err)
+	}
+	c.list = append(c.list, twin)
+	twin.start()
+	c.wantNewAddressesAndAllJobs()
 }

@@ -15,6 +15,7 @@
 //	reach.go                           whether followers can connect to the leader
 //	join.go, members.go, status.go     servers that come and go, and what people see of them
 //	reconfigure.go, moved.go           membership changes that keep a majority; nodes with a new address
+//	copies.go, refusal.go              two processes that run as the same node
 //	format.go, drain.go                activation of a data format; draining a node
 //	check.go, lag.go, foreign.go       whether a node can stop; followers' progress; nodes of another cluster
 //	inbox.go, stale.go                 incoming requests and heartbeats; requests that are out of date

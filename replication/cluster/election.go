@@ -63,6 +63,9 @@ func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, 
 	if !t.n.sleep(t.n.preVoteDelay(args.Term)) {
 		return raft.ErrTransportShutdown
 	}
+	if !t.n.mayVoteFor(args.LastLogTerm, args.LastLogIndex) {
+		return errAbstains
+	}
 	return t.NetworkTransport.RequestPreVote(id, target, args, resp)
 }
 

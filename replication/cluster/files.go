@@ -21,6 +21,7 @@ const (
 	identityFile = "identity"
 	votesFile    = "votes"
 	snapshotFile = "snapshot"
+	refusedFile  = "refused" // only in a copy of another node's directory; older releases ignore it
 	logFolder    = "log"
 )
 

@@ -31,7 +31,8 @@ func runAlone(t *testing.T, dir string, messages ...string) {
 
 func openAlone(t *testing.T, dir string) *cluster.Node {
 	t.Helper()
-	node, err := cluster.Open(cluster.Options{Dir: dir, Address: "server1:7001", Peers: []string{"server1:7001"}, Secret: []byte("secret")})
+	node, err := cluster.Open(cluster.Options{Dir: dir, Address: "server1:7001", Peers: []string{"server1:7001"}, Secret: []byte("secret"),
+		Dial: newWires().dialer("server1:7001")})
 	if err != nil {
 		t.Fatal(err)
 	}

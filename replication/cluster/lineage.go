@@ -34,6 +34,8 @@ type lineage struct {
 	LSN      uint64   `json:"lsn"`
 	Epochs   []epoch  `json:"epochs"`
 	Reads    int      `json:"reads"` // newest record format of its version
+
+	LeaderAt string `json:"leader_at,omitempty"` // the address of its leader
 }
 
 // epoch is the part of a history that one leader has written, from LSN on.
@@ -77,7 +79,7 @@ func (n *Node) lineage() lineage {
 	n.mu.Lock()
 	store := n.server.Store
 	n.mu.Unlock()
-	l := lineage{Cluster: n.cluster(), Leader: n.Confirmed(), Reads: records.NewestFormat}
+	l := lineage{Cluster: n.cluster(), Leader: n.Confirmed(), LeaderAt: n.leaderAddress(), Reads: records.NewestFormat}
 	if seeded {
 		l.History, l.LSN = store.History(), store.AppliedLSN()
 		for _, e := range store.Epochs() { // after the LSN, so that none up to it is missing
@@ -159,7 +161,12 @@ func (n *Node) checkFork() error {
 			continue
 		}
 		wg.Go(func() {
-			if theirs, err := n.lineageOf(n.ctx, m.Address); err == nil && theirs.Leader && theirs.forked(own) {
+			theirs, err := n.lineageOf(n.ctx, m.Address)
+			if err == nil && !theirs.Leader && theirs.LeaderAt != "" && theirs.forked(own) { // that leader may have moved since the fork
+				m.Address = theirs.LeaderAt
+				theirs, err = n.lineageOf(n.ctx, m.Address)
+			}
+			if err == nil && theirs.Leader && theirs.forked(own) {
 				errs[i] = fmt.Errorf("%w: LSN %d differs on the leader %s", errForked, min(own.LSN, theirs.LSN), m.Address)
 			}
 		})

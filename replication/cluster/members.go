@@ -53,6 +53,9 @@ type Info struct {
 	ForwardFault *forwardFault `json:"forward_fault,omitempty"`
 
 	ProblemCode string `json:"problem_code,omitempty"` // the kind of Problem; older releases send none
+
+	Process string    `json:"process,omitempty"` // differs between a node and its copy; older releases send none
+	Last    *Position `json:"last,omitempty"`    // the end of its Raft log; nil: it is starting, or its release does not report that
 }
 
 // Member is a server of the cluster, as its configuration has it.
@@ -69,6 +72,7 @@ func (n *Node) info() Info {
 	store, last := n.store, n.server.Store
 	n.mu.Unlock()
 	i.Leader = n.leading.Load() && n.Confirmed()
+	i.Process, i.Last = n.via(), n.lastEntry()
 	i.Members, i.Diverged, i.Aside = n.members(), diverged.list(n.Dir), unusable.list(n.Dir)
 	if problem := problemOf(store); problem != nil {
 		i.setProblem(problem)
@@ -124,10 +128,11 @@ func (n *Node) members() (list []Member) {
 
 // Paths of the requests between servers.
 const (
-	ownPaths   = "/cluster/v1/"
-	infoPath   = ownPaths + "info"
-	joinPath   = ownPaths + "join"
-	changePath = ownPaths + "change"
+	ownPaths    = "/cluster/v1/"
+	infoPath    = ownPaths + "info"
+	joinPath    = ownPaths + "join"
+	changePath  = ownPaths + "change"
+	refusalPath = ownPaths + "refusal"
 )
 
 // handler answers requests of other servers.
@@ -143,6 +148,7 @@ func (n *Node) handler() http.Handler {
 		answer(w, err)
 	})
 	mux.HandleFunc("POST "+changePath, n.serveChange)
+	mux.HandleFunc("POST "+refusalPath, n.serveRefusal)
 	mux.HandleFunc("POST "+drainPath, n.serveDrain)
 	mux.HandleFunc("GET "+viaPath, n.serveVia)
 	followers := &relay.Prober{Alive: n.memberAlive}
@@ -172,6 +178,8 @@ func answer(w http.ResponseWriter, err error) {
 		httpjson.Write(w, http.StatusOK, struct{}{})
 	case errors.Is(err, storage.ErrUnknownOutcome):
 		httpjson.WriteError(w, http.StatusGatewayTimeout, err.Error())
+	case errors.Is(err, ErrCopy):
+		httpjson.WriteError(w, http.StatusGone, err.Error())
 	case errors.Is(err, ErrNotLeader):
 		httpjson.WriteError(w, http.StatusMisdirectedRequest, err.Error())
 	default:
@@ -212,7 +220,10 @@ func (n *Node) ask(ctx context.Context, method, address, path string, request, a
 	if got.StatusCode != http.StatusOK {
 		var refused struct{ Error string }
 		_ = json.Unmarshal(b, &refused)
-		if got.StatusCode == http.StatusGatewayTimeout {
+		switch got.StatusCode {
+		case http.StatusGone:
+			return remoteError{refused.Error, ErrCopy}
+		case http.StatusGatewayTimeout:
 			return remoteError{refused.Error, storage.ErrUnknownOutcome}
 		}
 		return fmt.Errorf("%s: %s", address, refused.Error)
@@ -244,15 +255,23 @@ type Peer struct {
 	Err     error // it has not answered
 }
 
+// askTime is how long a node may take to say who it is.
+const askTime = time.Second
+
 // askAll asks servers who they are, all at once.
 func (n *Node) askAll(ctx context.Context, addresses []string) []Peer {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	return n.askExcept(ctx, addresses, n.Address)
+}
+
+// askExcept is askAll, in which this node answers for the address own without a request.
+func (n *Node) askExcept(ctx context.Context, addresses []string, own string) []Peer {
+	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
 	peers := make([]Peer, len(addresses))
 	var wg sync.WaitGroup
 	for i, at := range addresses {
 		peers[i].Address = at
-		if at == n.Address {
+		if at == own {
 			peers[i].Info = n.info()
 			continue
 		}
@@ -265,11 +284,15 @@ func (n *Node) askAll(ctx context.Context, addresses []string) []Peer {
 // askMembers returns the members and, in the same order, their responses.
 func (n *Node) askMembers(ctx context.Context) ([]Member, []Peer) {
 	members := n.members()
+	return members, n.askAll(ctx, addressesOf(members))
+}
+
+func addressesOf(members []Member) []string {
 	addresses := make([]string, len(members))
 	for i, m := range members {
 		addresses[i] = m.Address
 	}
-	return members, n.askAll(ctx, addresses)
+	return addresses
 }
 
 // admit records a member's new address, or lets an empty node replace the member whose address it has.
@@ -282,7 +305,7 @@ func (n *Node) admit(m Member) error {
 		known = known || old.Address == m.Address
 		has = has || old.ID == m.ID
 		if old.ID == m.ID && old.Address != m.Address {
-			if err := n.requireVacated(old); err != nil {
+			if err := n.requireVacated(old, m.Address); err != nil {
 				return err
 			}
 			moved = true
@@ -378,19 +401,16 @@ func (n *Node) memberLoop() {
 				n.Log.Warn("a replaced member was not removed; retrying", "error", err)
 			}
 			n.promoteMembers()
-		case (time.Since(heard) > 2*time.Second || n.moved()) && n.removed(): // the old address may be another name of this node
+		case time.Since(heard) > 2*time.Second && n.removed():
 			n.end(ErrRemoved)
 			return
 		}
 	}
 }
 
-// removed asks the others whether this server is still a member. Only the leader knows. If that has another address of this server it gets the new one.
+// removed asks the others whether this server is still a member. Only the leader knows.
 func (n *Node) removed() bool {
-	addresses := slices.Clone(n.Peers)
-	for _, m := range n.members() {
-		addresses = append(addresses, m.Address)
-	}
+	addresses := append(addressesOf(n.members()), n.Peers...)
 	slices.Sort(addresses)
 	for _, p := range n.askAll(n.ctx, slices.Compact(addresses)) {
 		if p.Err == nil && p.Info.Leader && p.Info.Cluster == n.cluster() {
@@ -399,11 +419,6 @@ func (n *Node) removed() bool {
 				// The change that added this node was lost with its leader. Like any new node, it replaces a member or waits for Add.
 				_ = n.requestAdmission(p.Address)
 				return false
-			}
-			if i >= 0 && p.Info.Members[i].Address != n.Address {
-				if err := n.requestAdmission(p.Address); err != nil {
-					n.Log.Warn("cannot tell the leader this server's new address", "error", err)
-				}
 			}
 			return i < 0
 		}

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"fmt"
 	"slices"
 )
 
@@ -31,15 +30,6 @@ func (n *Node) locate(ctx context.Context) map[string]string {
 		}
 	}
 	return found
-}
-
-// requireVacated fails if a member still runs at its recorded address. A node that claims its ID is then a copy, which lacks the entries and
-// votes that the member has confirmed since.
-func (n *Node) requireVacated(old Member) error {
-	if p := n.askAll(n.ctx, []string{old.Address})[0]; p.Err == nil && p.Info.ID == old.ID && p.Info.Address == old.Address {
-		return fmt.Errorf("this server is a copy of a node that still runs at %s: stop the copy, and see %s", old.Address, seeMoved)
-	}
-	return nil
 }
 
 // adviseOnMoved corrects the status of a cluster without a majority if members that seem to be down run at other addresses.

@@ -137,6 +137,8 @@ type Node struct {
 	stopping atomic.Bool                    // see AnnounceStop
 	lags     atomic.Pointer[map[string]lag] // see Info.Lags
 
+	voteFloor atomic.Pointer[Position] // the oldest log for which this node votes; nil: it votes for none, because it may be a copy
+
 	leaderProbes     leaderProbes
 	lastForwardFault atomic.Pointer[forwardFault]
 
@@ -160,6 +162,7 @@ type Node struct {
 	contacts   map[raft.ServerID]contact
 	forwarders map[string]forwarder // by Client.Via
 	requests   map[net.Conn]string  // forwarded HTTP requests in progress, and their Client.Via
+	refusals   map[string]refusal   // by member ID
 	handedOn   map[net.Conn]string  // connections to leaders, and their addresses
 }
 
@@ -171,6 +174,7 @@ func Open(o Options) (*Node, error) {
 		upgrading: make(lock, 1), marking: make(lock, 1), forwarders: make(map[string]forwarder), reason: "it starts"}
 	n.changed, n.contacts, n.handedOn = sync.NewCond(&n.mu), make(map[raft.ServerID]contact), make(map[net.Conn]string)
 	n.requests = make(map[net.Conn]string)
+	n.refusals = make(map[string]refusal)
 	n.elected, n.lost = make(chan struct{}), n.began
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	var err error
@@ -178,6 +182,9 @@ func Open(o Options) (*Node, error) {
 		return nil, err
 	}
 	if err := folder.RefuseUnfinishedRestore(o.Dir); err != nil { // the next restore would refuse a directory with this node's files
+		return nil, err
+	}
+	if err := n.files.requireNotRefused(); err != nil {
 		return nil, err
 	}
 	if err := errors.Join(finishSetAside(o.Dir), (ulog.OS{}).MkdirAll(n.files.dir)); err != nil {
@@ -401,6 +408,7 @@ func (n *Node) startRaft() error {
 	n.wg.Go(n.reclaimLoop)
 	n.wg.Go(n.watchDisk)
 	n.wg.Go(n.memberLoop)
+	n.wg.Go(n.copyLoop)
 	n.wg.Go(n.forwarderLoop)
 	n.wg.Go(n.forkLoop)
 	n.wg.Go(n.formatLoop)

@@ -20,12 +20,22 @@ func (n *Node) requireTerm(term uint64) error {
 	return nil
 }
 
-// screen responds to a stale request in Raft's place. It returns false if Raft must handle the request.
+// screen responds to a stale request or candidate in Raft's place. It returns false if Raft must handle the request.
 func (n *Node) screen(rpc *raft.RPC) (stale bool) {
 	r := n.raft.Load()
 	switch request := rpc.Command.(type) {
 	case *raft.AppendEntriesRequest:
 		n.skipCompacted(request)
+	case *raft.RequestPreVoteRequest:
+		if !n.mayVoteFor(request.LastLogTerm, request.LastLogIndex) {
+			rpc.Respond(&raft.RequestPreVoteResponse{Term: r.CurrentTerm()}, nil)
+			return true
+		}
+	case *raft.RequestVoteRequest:
+		if !n.mayVoteFor(request.LastLogTerm, request.LastLogIndex) {
+			rpc.Respond(&raft.RequestVoteResponse{Term: r.CurrentTerm()}, nil)
+			return true
+		}
 	case *raft.TimeoutNowRequest:
 		if term, known := transferTerm(request); known && term != r.CurrentTerm() {
 			rpc.Respond(&raft.TimeoutNowResponse{}, ErrNotLeader)

@@ -114,6 +114,11 @@ func (n *Node) Status(ctx context.Context) Status {
 		}
 	}
 	n.adviseOnForeign(&s, peers)
+	for address, text := range n.RefusedCopies() {
+		if m := s.member(address); m != nil && m.Advice == "" { // no Error: the member works, and a rolling restart is safe
+			m.Advice = text
+		}
+	}
 	slices.SortFunc(s.Members, func(a, b MemberStatus) int { return strings.Compare(a.Address, b.Address) })
 	return s
 }

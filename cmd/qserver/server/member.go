@@ -33,7 +33,7 @@ func (s *Server) openCluster(ctx context.Context) error {
 		return s.startAnew(ctx, err)
 	}
 	if err != nil {
-		return err
+		return clusterError(err)
 	}
 	ln, err := s.listenCluster()
 	if err != nil {
@@ -138,6 +138,8 @@ func clusterError(err error) error {
 		return errReopen
 	case errors.Is(err, cluster.ErrRemoved):
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%w; its messages remain in its data directory; to rejoin, move that away and start it with an empty one", err))
+	case errors.Is(err, cluster.ErrCopy):
+		return cli.WithCode(cli.ExitNotDone, err)
 	case errors.Is(err, cluster.ErrDisk):
 		return cli.WithCode(cli.ExitIO, err)
 	}

@@ -5,13 +5,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"qserver/admin/api"
 	"qserver/admin/metrics"
 	"qserver/cmd/qserver/cli"
+	"qserver/internal/apitypes"
 	"qserver/protocol/memcache"
 	"qserver/replication"
 	"qserver/replication/cluster"
@@ -155,23 +158,23 @@ func (s *instance) problems() (all []api.Problem) {
 	}
 	stats := store.Stats()
 	if err := s.store.Health(); errors.Is(err, storage.ErrFilesRemoved) { // also on a replica
-		all = append(all, api.Problem{Kind: "disk", Level: "stop", Text: err.Error() + "; " + storage.SaveBacklog})
+		all = append(all, api.Problem{Kind: apitypes.ProblemDisk, Level: apitypes.LevelStop, Text: err.Error() + "; " + storage.SaveBacklog})
 	} else if err := store.Writable(); err != nil && !errors.Is(err, storage.ErrReadOnly) {
-		all = append(all, api.Problem{Kind: "disk", Level: "stop", Text: "nothing can be enqueued: " + err.Error()})
+		all = append(all, api.Problem{Kind: apitypes.ProblemDisk, Level: apitypes.LevelStop, Text: "nothing can be enqueued: " + err.Error()})
 	} else if free, size, err := folder.Space(stats.Path); err == nil && free < size/freeLeast {
-		all = append(all, api.Problem{Kind: "disk", Level: "warn", FreeBytes: free})
+		all = append(all, api.Problem{Kind: apitypes.ProblemDisk, Level: apitypes.LevelWarn, FreeBytes: free})
 	}
 	for _, text := range s.credentials.warnings() {
-		all = append(all, api.Problem{Kind: "certificate", Level: "warn", Text: text})
+		all = append(all, api.Problem{Kind: apitypes.ProblemCertificate, Level: apitypes.LevelWarn, Text: text})
 	}
 	if stats.MessagesFull {
-		all = append(all, api.Problem{Kind: "memory", Level: "warn"})
+		all = append(all, api.Problem{Kind: apitypes.ProblemMemory, Level: apitypes.LevelWarn})
 	}
 	if c := s.mc.Stats(); c.MaxConnections > 0 && c.CurrConnections >= c.MaxConnections {
-		all = append(all, api.Problem{Kind: "connections", Level: "warn", Text: fmt.Sprintf("new clients are refused: all %d connections are in use", c.MaxConnections)})
+		all = append(all, api.Problem{Kind: apitypes.ProblemConnections, Level: apitypes.LevelWarn, Text: fmt.Sprintf("new clients are refused: all %d connections are in use", c.MaxConnections)})
 	}
 	if m, ok := s.behindMaster(); ok && (!m.Connected || m.Lag > behindLong) {
-		p := api.Problem{Kind: "follower", Level: "warn", Server: m.Name, Disconnected: !m.Connected, LagMS: m.Lag.Milliseconds(), Text: "this server cannot reach its master " + m.Name}
+		p := api.Problem{Kind: apitypes.ProblemFollower, Level: apitypes.LevelWarn, Server: m.Name, Disconnected: !m.Connected, LagMS: m.Lag.Milliseconds(), Text: "this server cannot reach its master " + m.Name}
 		if m.Connected {
 			p.Text = fmt.Sprintf("this server is %v behind its master %s", m.Lag.Round(time.Second), m.Name)
 		} else if slave := s.replica.following(); slave != nil {
@@ -183,7 +186,13 @@ func (s *instance) problems() (all []api.Problem) {
 	}
 	for _, r := range s.replicaHealths() {
 		if !r.Connected || r.Lag > behindLong || r.fault != "" {
-			all = append(all, api.Problem{Kind: "follower", Level: "warn", Server: r.Name, LagMS: max(0, r.Lag.Milliseconds()), Text: r.fault, Disconnected: !r.Connected})
+			all = append(all, api.Problem{Kind: apitypes.ProblemFollower, Level: apitypes.LevelWarn, Server: r.Name, LagMS: max(0, r.Lag.Milliseconds()), Text: r.fault, Disconnected: !r.Connected})
+		}
+	}
+	if s.cluster != nil {
+		copies := s.cluster.RefusedCopies()
+		for _, member := range slices.Sorted(maps.Keys(copies)) {
+			all = append(all, api.Problem{Kind: apitypes.ProblemFollower, Level: apitypes.LevelWarn, Server: member, Text: copies[member]})
 		}
 	}
 	return all

@@ -1,0 +1,186 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/hashicorp/raft"
+)
+
+// Raft counts votes by ID, and a candidate votes for itself wherever it runs. A copy of a node's directory therefore doubles that node's vote:
+// the copy and one node are a majority of three, and so are the original and the other node.
+//
+// The files do not show whether a directory was copied or moved, so a node looks for another process with its ID before it takes part in an
+// election, and regularly afterwards. One of the two then exits and stays refused: see refusal.go. If it finds none, the directory has moved.
+// A leader can safely record the new address even if the directory is outdated, because reconfigure first makes a majority store the
+// whole log without it.
+
+// copyCheckEvery is how often a node that has a leader looks for a copy, which a partition may have hidden.
+const copyCheckEvery = 10 * time.Second
+
+// copyLoop ends the node if another process has the better claim to its ID.
+func (n *Node) copyLoop() {
+	limit := askTime
+	if !n.moved() {
+		limit = min(limit, n.Timeout/2) // a silent node must not delay the first election
+	}
+	for ; n.ctx.Err() == nil; limit = askTime {
+		peers := n.survey(limit)
+		if original := n.claimID(peers); original != "" {
+			n.voteFloor.Store(nil)
+			n.end(n.refuseSelf(original, peers))
+			return
+		}
+		floor := n.newestLogElsewhere(peers)
+		n.voteFloor.Store(&floor)
+		for checked := time.Now(); n.tick(); {
+			if !n.HasLeader() || n.moved() || floor != (Position{}) || time.Since(checked) >= copyCheckEvery {
+				break
+			}
+		}
+	}
+}
+
+// survey returns the other processes of this cluster that respond at an address that this node knows, or that one of them knows.
+// That includes this node's own address, which on a cloned machine leads to the original.
+func (n *Node) survey(limit time.Duration) (peers []Peer) {
+	asked := make(map[string]bool)
+	for next := append(addressesOf(n.members()), n.Peers...); len(next) > 0; {
+		var round []string
+		for _, at := range next {
+			if !asked[at] {
+				asked[at], round = true, append(round, at)
+			}
+		}
+		next = nil
+		ctx, cancel := context.WithTimeout(n.ctx, limit)
+		for _, p := range n.askExcept(ctx, round, "") {
+			if p.Err == nil && p.Info.Cluster == n.cluster() && p.Info.Process != n.via() {
+				peers, next = append(peers, p), append(next, addressesOf(p.Info.Members)...)
+			}
+		}
+		cancel()
+	}
+	return peers
+}
+
+// claimID returns the address of a process that has the better claim to this node's ID. If there is none, it has the leader record this
+// node's address. Both processes apply the same rule, so one of them stays: the one that the leader knows, or else the one with the newer
+// log, or else the one that has not moved.
+func (n *Node) claimID(peers []Peer) (original string) {
+	own := n.info()
+	leader, led := newestLeader(append(slices.Clone(peers), Peer{Address: n.Address, Info: own}))
+	recorded := own.addressOf(own.ID)
+	if led {
+		recorded = leader.Info.addressOf(own.ID)
+	}
+	for _, p := range peers {
+		if p.Info.ID != own.ID {
+			continue
+		}
+		newer := 0
+		if !led && p.Info.Last != nil {
+			newer = p.Info.Last.compare(*own.Last)
+		}
+		if newer > 0 || newer == 0 && p.Address == recorded {
+			return p.Address
+		}
+	}
+	if led && recorded != "" && recorded != n.Address {
+		if err := n.requestAdmission(leader.Address); errors.Is(err, ErrCopy) { // only the leader can reach the original
+			return recorded
+		} else if err != nil && n.ctx.Err() == nil {
+			n.Log.Warn("cannot tell the leader this server's new address", "error", err)
+		}
+	}
+	return ""
+}
+
+// newestLeader returns the confirmed leader. If a copy has caused two, all nodes choose the same one.
+func newestLeader(peers []Peer) (leader Peer, found bool) {
+	term := func(p Peer) uint64 { return cmp.Or(p.Info.Last, new(Position)).Term }
+	for _, p := range peers {
+		if p.Info.Leader && (!found || cmp.Or(cmp.Compare(term(p), term(leader)), cmp.Compare(p.Info.Address, leader.Info.Address)) > 0) {
+			leader, found = p, true
+		}
+	}
+	return leader, found
+}
+
+// addressOf returns where this node expects a member, or "". A leader that has moved is about to record its own address.
+func (i *Info) addressOf(id string) string {
+	if i.Leader && i.ID == id {
+		return i.Address
+	}
+	for _, m := range i.Members {
+		if m.ID == id {
+			return m.Address
+		}
+	}
+	return ""
+}
+
+// newestLogElsewhere returns the end of the newest log that has another address for this node. A copy at that address may have confirmed
+// those entries, so this node must not help to elect a leader that lacks them.
+func (n *Node) newestLogElsewhere(peers []Peer) (newest Position) {
+	for _, p := range peers {
+		if at := p.Info.addressOf(n.self.ID); at != "" && at != n.Address && p.Info.Last != nil && p.Info.Last.compare(newest) > 0 {
+			newest = *p.Info.Last
+		}
+	}
+	return newest
+}
+
+// mayVoteFor reports whether this node may vote for a candidate, including itself, whose log ends with this entry.
+func (n *Node) mayVoteFor(term, index uint64) bool {
+	floor := n.voteFloor.Load()
+	return floor != nil && floor.compare(Position{term, index}) <= 0
+}
+
+var errAbstains = errors.New("this node does not stand for election while a copy of it may have a newer log")
+
+// RequestVote asks for no vote unless this node may vote for itself.
+func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	if !t.n.mayVoteFor(args.LastLogTerm, args.LastLogIndex) {
+		return errAbstains
+	}
+	return t.NetworkTransport.RequestVote(id, target, args, resp)
+}
+
+// lastEntry returns the position that Raft compares in elections, or nil before Raft has started. It does not wait for the disk.
+func (n *Node) lastEntry() *Position {
+	r := n.raft.Load()
+	if r == nil {
+		return nil
+	}
+	stats := r.Stats()
+	number := func(name string) uint64 {
+		v, _ := strconv.ParseUint(stats[name], 10, 64)
+		return v
+	}
+	if index := number("last_snapshot_index"); index > number("last_log_index") {
+		return &Position{number("last_snapshot_term"), index}
+	}
+	return &Position{number("last_log_term"), number("last_log_index")}
+}
+
+func (p Position) compare(o Position) int {
+	return cmp.Or(cmp.Compare(p.Term, o.Term), cmp.Compare(p.Index, o.Index))
+}
+
+// requireVacated fails if a member that wants to move to an address still runs at its recorded one. Both may be names of one process.
+func (n *Node) requireVacated(old Member, to string) error {
+	if old.ID == n.self.ID {
+		old.Address = n.Address
+	}
+	if p := n.askAll(n.ctx, []string{old.Address})[0]; p.Err == nil && p.Info.ID == old.ID && p.Info.Address != to {
+		n.noteRefusal(refusal{ID: old.ID, Original: old.Address, Copy: to})
+		return fmt.Errorf("%w, which still runs at %s: stop the copy, and see %s", ErrCopy, old.Address, seeMoved)
+	}
+	return nil
+}

@@ -1,0 +1,100 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+)
+
+// ErrCopy says that another process runs, or ran, as the same node. Node.Events gives it first, and Open from then on.
+var ErrCopy = errors.New("this data directory is a copy of another node's")
+
+// refusal records that a copy was recognized. The copy keeps it in refusedFile, so that it cannot pass for a moved node while the original
+// restarts. The other nodes keep it in memory, only to report it.
+type refusal struct {
+	ID       string `json:"id"`
+	Original string `json:"original"` // address of the process that stays
+	Copy     string `json:"copy"`     // address of the one that exits
+
+	noted time.Time
+}
+
+// refusalReportedFor is how long a node reports a copy. It cannot learn when the operator has dealt with it.
+const refusalReportedFor = time.Hour
+
+// refuseSelf marks this node's directory as a copy and tells the other nodes. It returns the error with which the node ends.
+func (n *Node) refuseSelf(original string, peers []Peer) error {
+	r := refusal{ID: n.self.ID, Original: original, Copy: n.Address}
+	if err := n.files.write(refusedFile, r); err != nil {
+		n.Log.Error("cannot mark this data directory as a copy: do not start it again", "error", err)
+	}
+	ctx, cancel := context.WithTimeout(n.ctx, askTime)
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, p := range peers {
+		wg.Go(func() { _ = n.ask(ctx, http.MethodPost, p.Address, refusalPath, r, &struct{}{}) }) // older releases lack the path
+	}
+	wg.Wait()
+	return n.files.copyError(original)
+}
+
+// requireNotRefused fails if this directory has been recognized as a copy.
+func (f files) requireNotRefused() error {
+	r := refusal{Original: "another address"}
+	found, err := f.read(refusedFile, &r)
+	if found || errors.Is(err, errFileDamaged) {
+		return f.copyError(r.Original)
+	}
+	return err
+}
+
+func (f files) copyError(original string) error {
+	return fmt.Errorf("%w: the same node was found running at %s, and two of them could elect two leaders. Keep this data; to add a node, use "+
+		"an empty data directory. If the other one is gone for good, see %s before you remove the file %s",
+		ErrCopy, original, seeMoved, filepath.Join(f.dir, refusedFile))
+}
+
+func (n *Node) serveRefusal(w http.ResponseWriter, request *http.Request) {
+	var r refusal
+	err := json.NewDecoder(io.LimitReader(request.Body, 64<<10)).Decode(&r)
+	if err == nil {
+		n.noteRefusal(r)
+	}
+	answer(w, err)
+}
+
+// noteRefusal keeps the latest refusal of each member. A copy that runs an older release keeps asking, and is logged once.
+func (n *Node) noteRefusal(r refusal) {
+	if !slices.ContainsFunc(n.members(), func(m Member) bool { return m.ID == r.ID }) {
+		return
+	}
+	r.noted = time.Now()
+	n.mu.Lock()
+	last := n.refusals[r.ID]
+	n.refusals[r.ID] = r
+	n.mu.Unlock()
+	if time.Since(last.noted) > time.Minute {
+		n.Log.Warn("a copy of a member was refused", "member", r.Original, "copy", r.Copy)
+	}
+}
+
+// RefusedCopies describes the copies that were refused in the last hour, by the address of the member. It omits members that have moved since.
+func (n *Node) RefusedCopies() map[string]string {
+	members, texts := n.members(), make(map[string]string)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, m := range members {
+		if r := n.refusals[m.ID]; r.Original == m.Address && time.Since(r.noted) < refusalReportedFor {
+			texts[m.Address] = fmt.Sprintf("%s: a copy of its data directory was started at %s and refused. Keep the copy stopped, and see %s",
+				m.Address, r.Copy, seeMoved)
+		}
+	}
+	return texts
+}
