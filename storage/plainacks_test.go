@@ -95,7 +95,7 @@ func (w *plainWorker) stats() storage.QueueStats {
 	return st
 }
 
-// play runs steps: g is a get, b a batch of two, t a tagged get, a an ack, f a failure, c a reconnect, k a kick, and w two minutes.
+// play runs steps: g is a get, b a batch of two, t a tagged get, a an ack, f a failure, c a reconnect, k a kick, p a put, and w two minutes.
 func (w *plainWorker) play(steps string) {
 	for _, step := range steps {
 		switch step {
@@ -116,6 +116,8 @@ func (w *plainWorker) play(steps string) {
 		case 'k':
 			_, err := w.c.Kick(w.queue, 1000)
 			w.commit(err)
+		case 'p':
+			w.put(1)
 		case 'w':
 			time.Sleep(2 * time.Minute)
 		}
@@ -342,4 +344,53 @@ func TestProofRemovesManyDeadLetters(t *testing.T) {
 			w.Errorf("%+v", st)
 		}
 	})
+}
+
+func TestClientDisprovesItsSign(t *testing.T) {
+	for _, tt := range []struct {
+		name, steps       string
+		jobs              int
+		dead, died, signs int64
+		reported          bool
+	}{
+		{"a prefetcher pauses", "ggga gwg", 3, 1, 1, 1, true},
+		{"and continues", "ggga gwg a", 3, 0, 1, 1, false},
+		{"and gets a job before its proof", "ggga gwg pga a", 3, 0, 2, 1, false},
+		{"and its dead letter is redriven", "ggga gwg k aa", 3, 0, 1, 1, false},
+		{"a batcher pauses", "gggaaa gg gwg aa", 5, 0, 0, 1, false},
+		{"twice", "gggaaa gg gwg aa pp gg gwg", 5, 0, 0, 1, false},
+		{"threads leave a job unanswered", "gggaaa ggg gwg aa", 6, 0, 0, 1, true},
+		{"a buffer grows and drains", "gga w gga aa", 4, 0, 1, 1, false},
+		{"a loop skips jobs and acks one twice", "gga w gga a", 4, 1, 1, 1, true},
+		{"an earlier connection's sign stays", "gga gwg c pp ggga gwg aa", 2, 1, 2, 2, true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			runPlainWorkers(t, storage.KeepSkipped, 1, func(w *plainWorker) {
+				w.put(tt.jobs)
+				w.play(tt.steps)
+				for _, st := range []storage.QueueStats{w.stats(), w.s.Stats().QueueStats} {
+					if st.Dead != tt.dead || st.Provisional != 0 || st.Died != tt.died || st.UnsafeAcks != tt.signs || (st.LastUnsafeAck != nil) != tt.reported {
+						w.Fatalf("%d dead, %d provisional, %d died, %d signs, the last is %v", st.Dead, st.Provisional, st.Died, st.UnsafeAcks, st.LastUnsafeAck)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestWorkerThatNeverAcks(t *testing.T) {
+	for _, lease := range []time.Duration{0, time.Hour} {
+		runPlainWorkers(t, storage.KeepSkipped, 1, func(w *plainWorker) {
+			w.options.Lease = lease
+			w.put(1200)
+			w.play(strings.Repeat("g", 1200))
+			if st := w.stats(); lease == 0 && (st.UnsafeAcks != 1 || !st.LastUnsafeAck.NeverAcks()) || lease > 0 && st.UnsafeAcks > 0 {
+				w.Errorf("lease %v: %d signs, the last is %v", lease, st.UnsafeAcks, st.LastUnsafeAck)
+			}
+			w.play("ag")
+			if st := w.stats(); st.LastUnsafeAck != nil || st.Died > 0 {
+				w.Errorf("lease %v, after an ack: %d deaths and the sign %v", lease, st.Died, st.LastUnsafeAck)
+			}
+		})
+	}
 }

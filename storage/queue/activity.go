@@ -25,7 +25,7 @@ type Activity struct {
 
 	Provisional   int64      // now: dead letters that are provisional, which Died does not count yet
 	UnsafeAcks    int64      // signs that plain acks may delete the wrong jobs
-	LastUnsafeAck *UnsafeAck // nil: there was none
+	LastUnsafeAck *UnsafeAck // the last sign that its client has not disproved, or nil
 }
 
 // Returned is how many deliveries ended without an ack.

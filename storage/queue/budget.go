@@ -27,7 +27,7 @@ func (ix *Index) account(q *Queue, sign int64) {
 		ix.catalogBytes += n
 	}
 	if q.consumers != nil {
-		ix.queueBytes += sign * (consumersCost + q.consumers.LastUnsafeAck.bytes())
+		ix.queueBytes += sign * (consumersCost + q.consumers.signs.bytes())
 	}
 	if s := q.streak(); s != nil {
 		ix.queueBytes += sign * streakCost

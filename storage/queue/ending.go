@@ -292,6 +292,9 @@ func (ix *Index) Lapse(limit int) {
 			ix.unleased++
 			continue
 		}
+		if r.holder != nil {
+			r.holder.list(r.Msg.queue).lapsed(r)
+		}
 		ix.abandon(r, CauseLapsed)
 	}
 }

@@ -22,6 +22,10 @@ import "slices"
 //     redelivered. A client whose deliveries have never overlapped is back in step once it has replied and reserves again.
 //
 // The ambiguity ends when the client sends more replies than the skipping reading allows.
+//
+// Until then, a worker that has skipped a job stays one reply behind. If its leases expire first, placeholders absorb all its acks and its
+// jobs repeat forever. Index.realign ends that, but only for a client that does what a buffer of fixed depth does not, however slow its
+// jobs are: it waits for work while its leases expire, or goes deeper while all its replies are late.
 
 // style is what a client has shown of the way it works. It only ever rises.
 type style uint8
@@ -37,12 +41,15 @@ type readings struct {
 	request uint64 // the client's last request that asked for a message: see ReserveOpts.Request
 	single  uint64 // the receipt of the last request's only delivery, if that is untagged and has had no reply; otherwise 0
 	skipTo  uint64 // the client may have abandoned the items before this receipt
+	lateTo  uint64 // the newest receipt when replies began to land on placeholders; 0: the last reply was in time
 	owed    int32  // replies to the last request that the skipping reading still allows
 
 	style      style
 	behind     bool // a delivery was skipped since the list was last empty
 	askedAhead bool // since the last delivery, it has asked for a message while a reply was outstanding
 	unsure     bool // a command was ambiguous
+	lapsedIdle bool // the last lease that expired did so while the client found no work
+	stuck      bool // its replies will not catch up with its leases: see heldList.lapsed
 }
 
 // Intent is what a command will do with the reservation that it picks.
@@ -139,7 +146,11 @@ func (ix *Index) pickOldest(intent Intent, h *Holder, q *Queue) *Reservation {
 		}
 	}
 	if strict.current() {
+		l.lateTo, l.stuck = 0, false
 		return strict
+	}
+	if l.lateTo == 0 {
+		l.lateTo = l.items[len(l.items)-1].Receipt
 	}
 	ix.unlist(strict)
 	if !redelivered {
@@ -162,11 +173,23 @@ func (l *heldList) skipping() *Reservation {
 
 // replied notes that the client has acked or released one of l's deliveries.
 func (ix *Index) replied(l *heldList) {
-	l.single, l.watch.active = 0, ix.mono
+	l.single, l.watch.active, l.watch.replies = 0, ix.mono, true
+	shown := anyReply
 	if l.owed > 0 {
 		l.owed--
 	} else if l.style != prefetches {
-		l.style = prefetches
+		l.style, shown = prefetches, firstProof
+	}
+	if l.sign != nil {
+		if l.style == prefetches && len(l.items) == 1 && l.items[0].extra == 0 {
+			shown = caughtUp
+		}
+		if shown < l.needs {
+			return
+		}
+		ix.withdrawSign(l)
+	}
+	if l.style == prefetches && l.provisional != nil {
 		ix.ackProvisional(l)
 	}
 }
@@ -176,7 +199,7 @@ func (ix *Index) replied(l *heldList) {
 func (l *heldList) beginRequest(request uint64) {
 	if request != l.request {
 		l.markSkipped()
-		l.request, l.single, l.owed = request, 0, 0
+		l.request, l.single, l.owed, l.watch.waited = request, 0, 0, l.watch.missed
 	}
 }
 
@@ -190,7 +213,18 @@ func (l *heldList) markSkipped() {
 // skips reports whether the client may be one that has given up on a job.
 func (l *heldList) skips() bool { return l.behind && l.style != prefetches }
 
-// asked notes that h asks q for a message. After an ambiguous reply, it empties the list of a one-at-a-time client.
+// lapsed notes that r's lease expires. One slow job makes the replies up to lateTo late, but no further ones.
+func (l *heldList) lapsed(r *Reservation) {
+	l.lapsedIdle = l.watch.missed
+	l.stuck = l.stuck || l.lateTo != 0 && r.Receipt > l.lateTo && (l.lapsedIdle || l.watch.grew)
+}
+
+// idledPastLeases reports whether the client has waited for work while its leases expired, and again after its next reply.
+func (l *heldList) idledPastLeases() bool {
+	return l.lapsedIdle && l.lateTo != 0 && l.watch.waited && l.working == 0 && len(l.items) > 0 && l.skips()
+}
+
+// asked notes that h asks q for a message.
 func (ix *Index) asked(h *Holder, q *Queue, request uint64) {
 	l := h.list(q)
 	if l == nil {
@@ -198,9 +232,17 @@ func (ix *Index) asked(h *Holder, q *Queue, request uint64) {
 	}
 	l.beginRequest(request)
 	ix.noteUnsafe(h, q, l.watchGet(ix.mono))
-	if l.askedAhead = l.askedAhead || len(l.items) > 0; !l.unsure || l.style != oneAtATime {
-		return
+	l.askedAhead = l.askedAhead || len(l.items) > 0
+	if l.unsure && l.style == oneAtATime {
+		ix.realign(h, l, noSign)
+	} else if l.stuck && l.owed == 0 && len(l.items) > 0 && l.skips() {
+		ix.realign(h, l, signLapsed)
 	}
+}
+
+// realign empties l, so that the next reply means the next delivery. The messages that are still reserved are redelivered.
+func (ix *Index) realign(h *Holder, l *heldList, sign string) {
+	ix.noteUnsafe(h, l.queue, sign)
 	l.unsure = false
 	for _, r := range slices.Clone(l.items) {
 		ix.unlistAll(r)
@@ -222,7 +264,10 @@ func (l *heldList) add(r *Reservation, request uint64) {
 	if l.single = 0; l.owed == 0 && r.Tag == "" {
 		l.single = r.Receipt
 	}
-	l.owed, l.behind = min(l.owed, int32(len(l.items)))+1, l.behind && len(l.items) > 0
+	l.owed = min(l.owed, int32(len(l.items))) + 1
+	if len(l.items) == 0 {
+		l.behind, l.lateTo, l.lapsedIdle, l.stuck = false, 0, false, false
+	}
 	if l.working == 0 {
 		l.skipTo = r.Receipt
 	} else {

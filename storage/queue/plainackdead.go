@@ -6,7 +6,8 @@ import "unsafe"
 // and so had meant that message. Until then the dead letter is provisional: it is stored like any other, but raises no alert.
 //
 //   - The proof removes it, and counts it as acked.
-//   - It becomes final when its connection closes, or shows that its acks are unsafe.
+//   - A sign of unsafe acks reveals it: it counts as an ordinary dead letter, but is still removed if the client disproves the sign.
+//   - It becomes final when its connection closes, or shows a sign that nothing disproves.
 //
 // Only the master's memory knows which dead letters are provisional, so a restart or failover makes them final too.
 
@@ -30,6 +31,7 @@ type provisionalLetter struct {
 	lsn      uint64 // of the record that makes it a dead letter
 	group    uint64 // its error class
 	applied  bool   // the record that makes it a dead letter is applied
+	revealed bool   // it is counted in Activity.Died instead of Activity.Provisional
 	removing bool   // the record that removes it is staged
 }
 
@@ -63,11 +65,17 @@ func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 	l := r.holder.list(q)
 	m.state = Leaving
 	op := ix.proposeBury(Dying{m: m, last: r.taken, error: []byte(skippedError), worker: r.Client().Name})
-	if l.watch.unsafe || ix.limit.total > 0 && all.owned >= ix.limit.total/provisionalShare {
+	room := ix.limit.total / provisionalShare
+	if l.sign != nil { // a reported client must leave room for the others
+		room /= 2
+	}
+	// The tree might choose group 0, and the removal must name the same group. An operator needs the error class of a reported client more.
+	crowded := q.totals.Dead+int64(q.consumers.burying) > MaxErrorGroups
+	if l.needs == unattainable || l.sign != nil && crowded || ix.limit.total > 0 && all.owned >= room {
 		ix.countDeath(q)
 		stage(&op)
 	} else {
-		if q.totals.Dead+int64(q.consumers.burying) > MaxErrorGroups { // the tree might choose group 0, and the removal must name the same group
+		if crowded {
 			op.More.Group, op.More.GroupText = 0, nil
 		}
 		stage(&op)
@@ -77,6 +85,9 @@ func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 		}
 		all.byID[p.id], l.provisional = p, append(l.provisional, p)
 		all.owned++
+		if l.sign != nil {
+			ix.reveal(p)
+		}
 	}
 	ix.unlist(r)
 }
@@ -84,6 +95,15 @@ func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 // ackProvisional schedules the removal of l's provisional dead letters.
 func (ix *Index) ackProvisional(l *heldList) {
 	ix.provisional.acked, l.provisional = append(ix.provisional.acked, l.provisional...), nil
+}
+
+// revealProvisional makes l's provisional dead letters count like ordinary ones.
+func (ix *Index) revealProvisional(l *heldList) {
+	for _, p := range l.provisional {
+		if ix.provisional.byID[p.id] == p {
+			ix.reveal(p)
+		}
+	}
 }
 
 // finalizeProvisional makes ordinary dead letters of l's provisional ones.
@@ -121,15 +141,16 @@ func (ix *Index) applyProvisional(id uint64) {
 	if p == nil {
 		return
 	}
-	p.applied = true
-	p.queue.consumers.Provisional++
-	ix.activity.Provisional++
+	if p.applied = true; !p.revealed {
+		p.queue.consumers.Provisional++
+		ix.activity.Provisional++
+	}
 	if p.removing { // applyBury has overwritten the mark that keeps operators from it
 		ix.memory.markLeaving(id)
 	}
 }
 
-// forgetProvisional is called when the dead letter id, provisional or not, is gone or final. Unless it was acked, its death counts now.
+// forgetProvisional is called when the dead letter id, provisional or not, is gone or final.
 func (ix *Index) forgetProvisional(id uint64) {
 	all := &ix.provisional
 	p := all.byID[id]
@@ -139,6 +160,15 @@ func (ix *Index) forgetProvisional(id uint64) {
 	if delete(all.byID, id); len(all.byID) == 0 {
 		all.byID = nil // a map never shrinks
 	}
+	ix.reveal(p)
+}
+
+// reveal stops counting p as provisional. Unless it was acked, its death counts now.
+func (ix *Index) reveal(p *provisionalLetter) {
+	if p.revealed {
+		return
+	}
+	p.revealed = true
 	if !p.removing {
 		ix.countDeath(p.queue)
 	}

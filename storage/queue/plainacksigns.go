@@ -1,9 +1,6 @@
 package queue
 
-import (
-	"time"
-	"unsafe"
-)
+import "time"
 
 // This file looks for signs that a client's plain acks, those without a receipt or tag, do not mean the deliveries that they land on. A sign
 // changes no reply and no delivery: it is counted, logged and shown as a problem.
@@ -19,6 +16,7 @@ const (
 	signGrowing = "leaves more and more jobs unanswered"
 	signIdle    = "waits for work while it has unanswered jobs"
 	signClosed  = "ran out of work and disconnected with unanswered jobs"
+	signLapsed  = "leaves jobs unanswered until their leases expire"
 	signRefused = "sent an ack that -plain-acks refuses"
 )
 
@@ -39,36 +37,40 @@ const (
 	// A pool that closes its surplus connections looks like clients that reconnect, but closes the new one too, right after a delivery.
 	droppedWithin = 100 * time.Millisecond
 
-	unsafeReportEvery = 60_000 // ms: a queue is logged once per interval
-	maxUnsafeReports  = 100    // queues between two calls of TakeUnsafeAcks
+	noAcksDepth = 1000 // deliveries without a lease, and without any reply, that are a sign
 )
 
 // ackWatch is what a heldList remembers to find the signs.
 type ackWatch struct {
 	active  time.Duration // monotonic: the last delivery or reply
 	slowest time.Duration // the longest time from active to a plain ack
+	warnAt  time.Duration // monotonic: signNoAcks is not repeated before
 	filled  time.Duration // monotonic: the end of fillTime; 0 unless the client skips
 
 	depth  int32 // the most unanswered deliveries so far
 	acks   uint8 // since depth last rose, up to levelAcks
 	levels uint8 // the depths on which the client has settled since it last caught up, up to growingLevels
 
-	plain  bool // the client uses plain acks
-	serial bool // it has acked its only delivery without asking for another, which a client that prefetches does not
-	missed bool // its last get found nothing
-	unsafe bool // it has shown a sign
+	plain   bool // the client uses plain acks
+	serial  bool // it has acked its only delivery without asking for another, which a client that prefetches does not
+	missed  bool // its last get found nothing
+	waited  bool // since the last delivery, it has begun to wait for a message, or has asked again after a miss
+	grew    bool // its depth has risen since its first plain ack
+	replies bool // it has acked or released a delivery, in any way
 }
 
 // delivered notes a delivery, with which the client has n unanswered ones.
 func (w *ackWatch) delivered(n int, now time.Duration) {
-	w.active, w.missed = now, false
+	w.active, w.missed, w.waited = now, false, false
 	if n == 1 && w.depth > 1 {
 		w.levels, w.acks = 0, 0
 	}
 	if n > int(w.depth) {
-		w.depth, w.acks = int32(n), 0
+		w.depth, w.acks, w.grew = int32(n), 0, w.plain
 	}
 }
+
+func (w *ackWatch) idleLimit() time.Duration { return max(idleFor, idleFactor*w.slowest) }
 
 // watchAck examines a plain ack for a delivery in l. took is the time since the delivery or reply before it.
 func (l *heldList) watchAck(now, took time.Duration) (sign string) {
@@ -100,8 +102,10 @@ func (l *heldList) watchAck(now, took time.Duration) (sign string) {
 // watchGet examines a get, before its result is known.
 func (l *heldList) watchGet(now time.Duration) (sign string) {
 	w := &l.watch
-	if l.stranded() && now-w.active > max(idleFor, idleFactor*w.slowest) {
+	if l.stranded() && now-w.active > w.idleLimit() {
 		w.active, sign = now, signIdle
+	} else if !w.replies && l.owed == 0 && l.working >= noAcksDepth && l.items[len(l.items)-1].deadline == 0 && now >= w.warnAt {
+		w.warnAt, sign = now+idleFor, signNoAcks
 	}
 	w.missed = true
 	return sign
@@ -134,61 +138,4 @@ func (ix *Index) watchStray(h *Holder, q *Queue) {
 	} else {
 		h.lateAck = true
 	}
-}
-
-// CountRefusedAck counts a plain ack that the server refuses. With noreply, nothing else would reveal it.
-func (ix *Index) CountRefusedAck(h *Holder, q *Queue) { ix.noteUnsafe(h, q, signRefused) }
-
-// UnsafeAck is a sign that a client's plain acks may delete the wrong jobs. It is immutable.
-type UnsafeAck struct {
-	Queue  string
-	Client Client
-	Sign   string // what the client did, as in "acked on a connection that held no job"
-	At     int64  // Unix ms
-}
-
-// NeverAcks reports whether the client sends no acks at all, as if a get removed its job.
-func (u *UnsafeAck) NeverAcks() bool { return u.Sign == signNoAcks }
-
-func (u *UnsafeAck) bytes() int64 {
-	if u == nil {
-		return 0
-	}
-	return int64(unsafe.Sizeof(*u)) + u.Client.textBytes()
-}
-
-// noteUnsafe reports a sign, if there is one. It is small enough to be inlined into every get and ack.
-func (ix *Index) noteUnsafe(h *Holder, q *Queue, sign string) {
-	if sign != noSign {
-		ix.reportSign(h, q, sign)
-	}
-}
-
-func (ix *Index) reportSign(h *Holder, q *Queue, sign string) {
-	if l := h.list(q); l != nil {
-		l.watch.unsafe = true
-		ix.finalizeProvisional(l)
-	}
-	u := &UnsafeAck{Queue: q.Name, Sign: sign, At: ix.now}
-	if h.Client != nil {
-		u.Client = *h.Client
-	}
-	ix.addConsumers(q)
-	last := q.consumers.LastUnsafeAck
-	if (last == nil || last.At/unsafeReportEvery != ix.now/unsafeReportEvery) && len(ix.unsafeAcks) < maxUnsafeReports {
-		ix.unsafeAcks = append(ix.unsafeAcks, u)
-	}
-	if ix.names[q.Name] == q { // a forgotten queue is no longer accounted for
-		ix.queueBytes += u.bytes() - last.bytes()
-	}
-	for _, a := range [...]*Activity{&q.consumers.Activity, &ix.activity} {
-		a.UnsafeAcks++
-		a.LastUnsafeAck = u
-	}
-}
-
-// TakeUnsafeAcks returns the signs that are to be logged since the last call.
-func (ix *Index) TakeUnsafeAcks() (found []*UnsafeAck) {
-	found, ix.unsafeAcks = ix.unsafeAcks, nil
-	return found
 }

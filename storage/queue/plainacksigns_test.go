@@ -53,6 +53,8 @@ func TestSignThresholds(t *testing.T) {
 		{level + level + "c", 0, noSign},
 		{level + level + "m c", 0, signClosed},
 		{"ga gga m c", 0, signClosed},
+		{strings.Repeat("g", 999) + "m", 0, noSign},
+		{strings.Repeat("g", 1000) + "m", 0, signNoAcks},
 		{"g c", 0, noSign},
 		{"g w C", 100 * time.Millisecond, noSign},
 		{"g w C", 100*time.Millisecond - 1, signStray},

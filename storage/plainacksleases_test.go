@@ -1,0 +1,148 @@
+package storage_test
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"qserver/internal/testsupport/testmode"
+	"qserver/internal/testsupport/testshape"
+	"qserver/storage"
+)
+
+// await is a get that waits for up to 10 s.
+func (w *plainWorker) await() []uint64 {
+	if jobs := w.get(1); jobs != nil {
+		return jobs
+	}
+	woken := make(chan struct{})
+	waiter := w.c.Wait([][]byte{w.queue}, []storage.ReserveOptions{w.options}, func() { close(woken) })
+	select {
+	case <-woken:
+	case <-time.After(10 * time.Second):
+	}
+	_, d, ok, err := waiter.Take()
+	if w.commit(err); !ok {
+		return nil
+	}
+	return []uint64{d.ID}
+}
+
+// poll is a get that sleeps after a miss.
+func (w *plainWorker) poll() []uint64 {
+	jobs := w.get(1)
+	if jobs == nil {
+		time.Sleep(210 * time.Millisecond)
+	}
+	return jobs
+}
+
+// loop takes jobs with a lease of 2 s for a time, and sends no reply if one throws. It returns how often each job ran, in their order.
+func (w *plainWorker) loop(get func(*plainWorker) []uint64, total, perJob time.Duration, throws func(job, run int) bool) (runs []int) {
+	w.options.Lease = 2 * time.Second
+	numbers := map[uint64]int{}
+	for begin := time.Now(); time.Since(begin) < total; {
+		for _, id := range get(w) {
+			if _, ok := numbers[id]; !ok {
+				numbers[id], runs = len(runs), append(runs, 0)
+			}
+			time.Sleep(perJob)
+			synctest.Wait()
+			job := numbers[id]
+			if runs[job]++; !throws(job, runs[job]) {
+				w.finish(id)
+			}
+		}
+	}
+	if st := w.stats(); st.Items > 0 || st.LastUnsafeAck == nil || st.Provisional > 0 {
+		w.Errorf("%d jobs ran; %d are left, with %d provisional dead letters and the sign %v", len(runs), st.Items, st.Provisional, st.LastUnsafeAck)
+	}
+	if n := w.lost(); n > 0 {
+		w.Errorf("lost %d jobs", n)
+	}
+	return runs
+}
+
+var plainGets = map[string]func(*plainWorker) []uint64{"polling": (*plainWorker).poll, "waiting": (*plainWorker).await}
+
+func TestRepliesMatchAgainInAQuietQueue(t *testing.T) {
+	for name, get := range plainGets {
+		for _, thrown := range []int{1, 3} {
+			t.Run(fmt.Sprint(name, thrown), func(t *testing.T) {
+				runPlainWorkers(t, storage.KeepSkipped, 1, func(w *plainWorker) {
+					w.put(2 * thrown)
+					go func() {
+						c := w.s.NewSession()
+						defer c.Close()
+						for range 8 {
+							time.Sleep(3500 * time.Millisecond)
+							putReq(w, c, string(w.queue), testshape.Apply(storage.PutRequest{}))
+						}
+					}()
+					runs := w.loop(get, 40*time.Second, 13*time.Millisecond, func(job, run int) bool { return job < thrown && run == 1 })
+					inStep := 2 * thrown
+					if thrown > 1 { // the leases expire in turn, so the first later job finds some still running
+						inStep++
+					}
+					for _, n := range runs[inStep:] {
+						if n != 1 {
+							w.Fatalf("later jobs ran again: %v", runs)
+						}
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestRepliesMatchAgainInABacklog(t *testing.T) {
+	for name, tt := range map[string]struct {
+		jobs   int
+		perJob time.Duration
+		throws func(job, run int) bool
+	}{
+		"some throw once":   {400, 103 * time.Millisecond, func(job, run int) bool { return job%10 == 0 && run == 1 }},
+		"some always throw": {400, 103 * time.Millisecond, func(job, _ int) bool { return job%10 == 0 && job < 300 }},
+		"most throw once":   {100, 103 * time.Millisecond, func(job, run int) bool { return job%3 > 0 && run == 1 }},
+		"long jobs":         {20, 1300 * time.Millisecond, func(job, run int) bool { return job == 3 && run == 1 }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			runPlainWorkers(t, storage.KeepSkipped, 1, func(w *plainWorker) {
+				w.put(tt.jobs)
+				w.loop((*plainWorker).poll, 5*time.Duration(tt.jobs)*tt.perJob, tt.perJob, tt.throws)
+				w.Logf("%d deliveries of %d jobs", w.stats().Gets, tt.jobs)
+			})
+		})
+	}
+}
+
+// A client that refills its buffer before each job has given no proof that it prefetches. However late its acks are, they must not
+// delete the jobs in that buffer.
+func TestSlowPrefetcherLosesNoJob(t *testing.T) {
+	runPlainWorkers(t, storage.KeepSkipped, testmode.Size(200, 20), func(w *plainWorker) {
+		w.options.Lease = time.Second
+		depth := 2 + w.rng.IntN(4)
+		w.put(w.rng.IntN(30))
+		var jobs []uint64
+		for range 1 + w.rng.IntN(30) {
+			w.put(w.rng.IntN(2))
+			for more := true; more && len(jobs) < depth; {
+				got := w.get(1)
+				jobs, more = append(jobs, got...), got != nil
+			}
+			if len(jobs) == 0 {
+				continue
+			}
+			if w.rng.IntN(3) == 0 {
+				time.Sleep(time.Duration(w.rng.IntN(15)) * 100 * time.Millisecond)
+				synctest.Wait()
+			}
+			w.finish(jobs[0])
+			jobs = jobs[1:]
+		}
+		if signs, lost := w.stats().UnsafeAcks, w.lost(); signs > 0 || lost > 0 {
+			w.Fatalf("depth %d: %d signs and %d lost jobs", depth, signs, lost)
+		}
+	})
+}
