@@ -189,8 +189,6 @@ func (c *Session) Info(name []byte, p Pick) (Info, error) {
 	if rules := s.ix.RulesOf(q); rules != nil {
 		i.MaxDeliveries = rules.MaxDeliveries
 	}
-	if at := r.Deadline(); at != 0 {
-		i.Lease = at - time.Since(s.start)
-	}
+	i.Lease = s.ix.LeaseLeft(r)
 	return i, nil
 }

@@ -29,7 +29,7 @@ func (c *committer) leaseLoop(ctx context.Context) {
 			return
 		case <-c.wakeLeases:
 		}
-		for ran := time.Duration(0); c.hasLeases(); ran += leaseLogEvery {
+		for ran := time.Duration(0); c.watchLeases(); ran += leaseLogEvery {
 			select {
 			case <-ctx.Done():
 				return
@@ -41,9 +41,21 @@ func (c *committer) leaseLoop(ctx context.Context) {
 	}
 }
 
+// watchLeases reports whether leaseLoop has work, and so will keep advancing the leaseTime.
+func (c *committer) watchLeases() bool {
+	c.lockIndex()
+	defer c.mu.Unlock()
+	c.leases.watched = c.hasLeasesLocked()
+	return c.leases.watched
+}
+
 func (c *committer) hasLeases() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	return c.hasLeasesLocked()
+}
+
+func (c *committer) hasLeasesLocked() bool {
 	_, some := c.ix.NextLease()
 	return c.leadsLocked() && (some || c.ix.LeaseChanges() > 0)
 }

@@ -283,7 +283,7 @@ func (ix *Index) CloseHolder(h *Holder) {
 func (ix *Index) Lapse(limit int) {
 	for ; limit > 0; limit-- {
 		r, ok := ix.leases.Min()
-		if !ok || r.deadline > ix.mono {
+		if !ok || r.deadline > ix.leaseNow {
 			return
 		}
 		if r.Msg.state != Reserved { // its ack is staged

@@ -62,7 +62,7 @@ func (ix *Index) ResumeLeases() *LeaseResumer {
 		ix.tookOver = ix.now
 	}
 	ll := &ix.leaseLog
-	ll.offset, ll.changed, ll.stopped = time.Duration(ll.clock)*time.Millisecond-ix.mono, fifo[uint64]{}, false
+	ll.offset, ll.changed, ll.stopped = time.Duration(ll.clock)*time.Millisecond-ix.leaseNow, fifo[uint64]{}, false
 	rest := slices.SortedFunc(maps.Values(ll.applied), func(a, b *Lease) int { return cmp.Compare(a.Receipt, b.Receipt) })
 	return &LeaseResumer{ix: ix, rest: rest, holders: make(map[leaseOwner]*Holder)}
 }
@@ -149,7 +149,7 @@ func (lr *LeaseResumer) reserve(m *Message, l *Lease) {
 	if first {
 		ix.chargeHolder(r)
 	}
-	ix.lease(r, max(1, time.Duration(l.Deadline)*time.Millisecond-ix.leaseLog.offset-ix.mono))
+	ix.lease(r, max(1, time.Duration(l.Deadline)*time.Millisecond-ix.leaseLog.offset-ix.leaseNow))
 	r.log = leaseState{aged: true, logged: true}
 	if m.Key() != "" {
 		lr.keyed = append(lr.keyed, r)

@@ -10,7 +10,7 @@ type leaseLog struct {
 	clock   int64             // the last applied value of the lease clock
 
 	// On a master:
-	offset  time.Duration // the lease clock minus the monotonic clock
+	offset  time.Duration // the lease clock minus Index.leaseNow
 	young   *Reservation  // the first one in Index.working that AgeLeases has not visited
 	changed fifo[uint64]  // messages that need a lease record
 	stopped bool          // no more clock records
@@ -119,7 +119,7 @@ func (ix *Index) ProposeLease() Op {
 	return op
 }
 
-func (ix *Index) leaseClock() int64 { return max(0, ix.mono+ix.leaseLog.offset).Milliseconds() }
+func (ix *Index) leaseClock() int64 { return max(0, ix.leaseNow+ix.leaseLog.offset).Milliseconds() }
 
 // deadlineOn returns r's deadline on the lease clock, rounded up.
 func (r *Reservation) deadlineOn(offset time.Duration) int64 {

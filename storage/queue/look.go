@@ -113,7 +113,7 @@ func (ix *Index) LeaseLeft(r *Reservation) time.Duration {
 	if r.deadline == 0 {
 		return 0
 	}
-	return max(1, r.deadline-ix.mono)
+	return max(1, r.deadline-ix.leaseNow)
 }
 
 // Client is who made the reservation, as far as that is known: its session may have ended.

@@ -1,0 +1,63 @@
+package storage
+
+import "time"
+
+const (
+	// stallAfter is how much of a stall counts against leases. Because that much always does, leases expire on the slowest machine.
+	stallAfter = 3 * leaseLogEvery
+
+	stallLoggedFrom = 5 * time.Second
+)
+
+// leaseTime is the time on which leases run: the monotonic clock without the stalls, in which workers could not extend them.
+//
+//   - The process does not run, as in a paused VM. leaseLoop locks the index every leaseLogEvery, so a longer gap reveals that.
+//   - A write or fsync of the log hangs, or a leader waits for its majority. A worker that awaits its reply sends no further extension.
+//
+// Every lockIndex advances it, so it does not matter whether a request or a timer is the first to run after a stall.
+type leaseTime struct {
+	now     time.Duration
+	seen    time.Duration // the latest monotonic time
+	skipped time.Duration // stalls since the last housekeeping
+	watched bool          // leaseLoop is awake; otherwise a gap only means that the store is idle
+
+	write, sync time.Duration // monotonic: when the write or fsync in progress becomes a stall; 0: there is none
+}
+
+// limit returns the monotonic time at which a wait that begins now becomes a stall.
+func (t *leaseTime) limit() time.Duration { return t.seen + stallAfter }
+
+// runsUntil returns the monotonic time at which the lease time stops, or has stopped, unless the store makes progress.
+func (t *leaseTime) runsUntil() time.Duration {
+	until := t.limit()
+	if t.write != 0 {
+		until = min(until, t.write)
+	}
+	if t.sync != 0 {
+		until = min(until, t.sync)
+	}
+	return until
+}
+
+// advance returns the lease time at mono. It never goes back, although callers read the clock before they get the lock.
+func (t *leaseTime) advance(mono time.Duration) time.Duration {
+	if mono > t.seen {
+		to := mono
+		if t.watched {
+			to = min(mono, max(t.seen, t.runsUntil()))
+		}
+		t.now, t.skipped, t.seen = t.now+to-t.seen, t.skipped+mono-to, mono
+	}
+	return t.now
+}
+
+// stalled reports whether a write or fsync has stopped the lease time.
+func (t *leaseTime) stalled() bool { return t.runsUntil() <= t.seen }
+
+// takeSkipped returns how long the stalls since the last call were. It waits for a stall to end.
+func (t *leaseTime) takeSkipped() (d time.Duration) {
+	if !t.stalled() {
+		d, t.skipped = t.skipped, 0
+	}
+	return d
+}
