@@ -13,7 +13,7 @@ import (
 // wantLeaseLeft checks that the only lease expires after about this time.
 func (w *leaseWorld) wantLeaseLeft(d time.Duration) {
 	w.Helper()
-	time.Sleep(d - 500*time.Millisecond)
+	time.Sleep(d - 900*time.Millisecond)
 	if w.s.Stats().Reserved != 1 {
 		w.Fatal("the lease has expired early")
 	}
@@ -24,32 +24,29 @@ func (w *leaseWorld) wantLeaseLeft(d time.Duration) {
 }
 
 func TestFreezeDoesNotCountAgainstLeases(t *testing.T) {
-	for name, wake := range map[string]func(*leaseWorld, storage.Pick){
-		"the timer is first": func(*leaseWorld, storage.Pick) {},
-		"a touch is first":   func(w *leaseWorld, p storage.Pick) { w.must(w.c.Touch(q, p, 10*time.Second), w.c.Commit()) },
-		"a restart":          func(w *leaseWorld, _ storage.Pick) { w.restart((*storage.Store).Close) },
-		"a promotion":        func(w *leaseWorld, _ storage.Pick) { w.must(w.s.SaveLeases()); w.promote(false) },
-		"a second freeze, after a restart": func(w *leaseWorld, _ storage.Pick) {
-			w.restart((*storage.Store).Close)
-			synctest.Wait()
-			storage.Freeze(w.s, time.Hour)
-			p := storage.Pick{Tag: []byte("tag")}
-			if info, err := w.c.Info(q, p); err != nil || info.Lease < 9*time.Second || info.Lease > 10*time.Second {
-				w.Fatalf("%v of the lease is left: %v", info.Lease, err)
-			}
-			w.must(w.c.Touch(q, p, 10*time.Second), w.c.Commit())
+	const frozen, left = 40 * time.Second, 10 * time.Second
+	freeze := func(w *leaseWorld) { synctest.Wait(); storage.Freeze(w.s, frozen, func() {}) }
+	for name, run := range map[string]func(*leaseWorld, storage.Pick){
+		"the timer is first": func(w *leaseWorld, _ storage.Pick) { freeze(w) },
+		"a touch is first": func(w *leaseWorld, p storage.Pick) {
+			storage.Freeze(w.s, frozen, func() {
+				if info, err := w.c.Info(q, p); err != nil || info.Lease.Round(time.Second) != left {
+					w.Errorf("%v of the lease is left: %v", info.Lease, err)
+				}
+				w.must(w.c.Touch(q, p, left), w.c.Commit())
+			})
 		},
+		"around a restart":   func(w *leaseWorld, _ storage.Pick) { freeze(w); w.restart((*storage.Store).Close); freeze(w) },
+		"before a promotion": func(w *leaseWorld, _ storage.Pick) { freeze(w); w.must(w.s.SaveLeases()); w.promote(false) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newLeaseWorld(t)
 				put(t, w.c, "q", "job")
-				p := w.lease(15*time.Second, "tag")
-				time.Sleep(5 * time.Second)
-				synctest.Wait()
-				storage.Freeze(w.s, 40*time.Second)
-				wake(w, p)
-				w.wantLeaseLeft(10 * time.Second)
+				p := w.lease(2*left, "")
+				time.Sleep(left)
+				run(w, p)
+				w.wantLeaseLeft(left)
 			})
 		})
 	}
@@ -62,37 +59,34 @@ func TestStalledCommitDoesNotCountAgainstLeases(t *testing.T) {
 		w := &leaseWorld{T: t, s: lead(t, f, storage.Options{})}
 		w.c = w.s.NewSession()
 		put(t, w.c, "q", "job")
-		p := w.lease(10*time.Second, "")
+		w.lease(10*time.Second, "")
 		w.must(w.c.Commit())
-		time.Sleep(time.Second)
 		synctest.Wait()
 		f.delay = 40 * time.Second
-		go func() {
-			synctest.Wait()
-			f.delay = 0
-			for range 400 {
-				w.s.NewSession().Close()
-				time.Sleep(100 * time.Millisecond)
-			}
-		}()
-		w.must(w.c.Touch(q, p, 10*time.Second), w.c.Commit())
+		var worker sync.WaitGroup
+		worker.Go(func() { enqueueAndCommit(t, w.c) })
+		synctest.Wait()
+		f.delay = 0
+		for range 400 {
+			w.s.NewSession().Close()
+			time.Sleep(100 * time.Millisecond)
+		}
+		worker.Wait()
 		w.wantLeaseLeft(10 * time.Second)
 	})
 }
 
 // A machine that is always late delays the expiry, but cannot prevent it.
 func TestLeasesExpireOnABusyMachine(t *testing.T) {
-	for late, rounds := range map[time.Duration]int{150 * time.Millisecond: 12, 5 * time.Second: 10} {
+	for late, rounds := range map[time.Duration]int{250 * time.Millisecond: 12, 5 * time.Second: 10} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newLeaseWorld(t)
 			put(t, w.c, "q", "job")
 			p := w.lease(3*time.Second, "")
 			for range rounds {
 				synctest.Wait()
-				storage.Freeze(w.s, late)
-				time.Sleep(100 * time.Millisecond)
+				storage.Freeze(w.s, late, func() {})
 			}
-			time.Sleep(time.Second) // Freeze does not advance the timers
 			synctest.Wait()
 			w.wantStale(p)
 		})

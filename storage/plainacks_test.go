@@ -3,6 +3,7 @@ package storage_test
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -376,6 +377,18 @@ func TestClientDisprovesItsSign(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestLogSuggestsGetRemove(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		s := open(t, t.TempDir(), storage.Options{Sync: storage.SyncNever, Log: slog.New(slog.NewTextHandler(&log, nil))})
+		w := &plainWorker{T: t, s: s, c: s.NewSession(), queue: q, unfinished: map[uint64]bool{}}
+		w.play(strings.Repeat("pg", 1200) + "w")
+		if noErrors(t, s.Close()); strings.Count(log.String(), "-get remove") != 1 {
+			t.Errorf("want one warning, got:\n%s", &log)
+		}
+	})
 }
 
 func TestWorkerThatNeverAcks(t *testing.T) {

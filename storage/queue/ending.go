@@ -292,7 +292,7 @@ func (ix *Index) Lapse(limit int) {
 			ix.unleased++
 			continue
 		}
-		if r.holder != nil {
+		if r.working {
 			r.holder.list(r.Msg.queue).lapsed(r)
 		}
 		ix.abandon(r, CauseLapsed)

@@ -24,8 +24,8 @@ import "slices"
 // The ambiguity ends when the client sends more replies than the skipping reading allows.
 //
 // Until then, a worker that has skipped a job stays one reply behind. If its leases expire first, placeholders absorb all its acks and its
-// jobs repeat forever. Index.realign ends that, but only for a client that does what a buffer of fixed depth does not, however slow its
-// jobs are: it waits for work while its leases expire, or goes deeper while all its replies are late.
+// jobs repeat forever. Index.realign ends that if the client waits for work while its leases expire, or has gone deeper and all its replies
+// are late. Late replies alone are not enough: a prefetching client with slow jobs sends them too, and would then ack jobs before they ran.
 
 // style is what a client has shown of the way it works. It only ever rises.
 type style uint8
@@ -41,15 +41,22 @@ type readings struct {
 	request uint64 // the client's last request that asked for a message: see ReserveOpts.Request
 	single  uint64 // the receipt of the last request's only delivery, if that is untagged and has had no reply; otherwise 0
 	skipTo  uint64 // the client may have abandoned the items before this receipt
-	lateTo  uint64 // the newest receipt when replies began to land on placeholders; 0: the last reply was in time
 	owed    int32  // replies to the last request that the skipping reading still allows
 
 	style      style
 	behind     bool // a delivery was skipped since the list was last empty
 	askedAhead bool // since the last delivery, it has asked for a message while a reply was outstanding
 	unsure     bool // a command was ambiguous
-	lapsedIdle bool // the last lease that expired did so while the client found no work
-	stuck      bool // its replies will not catch up with its leases: see heldList.lapsed
+
+	lag
+}
+
+// lag is how a client's replies have fallen behind its leases since its list was last empty.
+type lag struct {
+	lateTo     uint64 // the newest receipt when replies began to land on placeholders; 0: the last reply was in time
+	lapsedIdle bool   // a lease has expired while the client found no work
+	lateIdler  bool   // a reply has been late since lapsedIdle was set
+	stuck      bool   // its replies will not catch up with its leases: see heldList.lapsed
 }
 
 // Intent is what a command will do with the reservation that it picks.
@@ -146,10 +153,10 @@ func (ix *Index) pickOldest(intent Intent, h *Holder, q *Queue) *Reservation {
 		}
 	}
 	if strict.current() {
-		l.lateTo, l.stuck = 0, false
+		l.lateTo = 0
 		return strict
 	}
-	if l.lateTo == 0 {
+	if l.lateIdler = l.lapsedIdle; l.lateTo == 0 {
 		l.lateTo = l.items[len(l.items)-1].Receipt
 	}
 	ix.unlist(strict)
@@ -215,13 +222,13 @@ func (l *heldList) skips() bool { return l.behind && l.style != prefetches }
 
 // lapsed notes that r's lease expires. One slow job makes the replies up to lateTo late, but no further ones.
 func (l *heldList) lapsed(r *Reservation) {
-	l.lapsedIdle = l.watch.missed
-	l.stuck = l.stuck || l.lateTo != 0 && r.Receipt > l.lateTo && (l.lapsedIdle || l.watch.grew)
+	l.lapsedIdle = l.lapsedIdle || l.watch.missed
+	l.stuck = l.stuck || l.lateIdler && l.watch.missed || l.watch.grew && l.lateTo != 0 && r.Receipt > l.lateTo
 }
 
 // idledPastLeases reports whether the client has waited for work while its leases expired, and again after its next reply.
 func (l *heldList) idledPastLeases() bool {
-	return l.lapsedIdle && l.lateTo != 0 && l.watch.waited && l.working == 0 && len(l.items) > 0 && l.skips()
+	return l.lateIdler && l.watch.waited && l.working == 0 && len(l.items) > 0 && l.skips()
 }
 
 // asked notes that h asks q for a message.
@@ -266,7 +273,7 @@ func (l *heldList) add(r *Reservation, request uint64) {
 	}
 	l.owed = min(l.owed, int32(len(l.items))) + 1
 	if len(l.items) == 0 {
-		l.behind, l.lateTo, l.lapsedIdle, l.stuck = false, 0, false, false
+		l.behind, l.lag = false, lag{}
 	}
 	if l.working == 0 {
 		l.skipTo = r.Receipt
