@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -30,6 +31,7 @@ func commands(t testing.TB) string {
 		"copy":  `cp -f "$1" "$1.$2"`, // Kyoto Tycoon's own
 		"show":  `cat "$1" > shown; printf ' %s %s' "$#" "$2" >> shown; env >> shown`,
 		"fail":  `echo no tape in the drive >&2; exit 3`,
+		"leave": `sleep 600 & echo $! > child`,
 		"sleep": `echo started > started; sleep 600 & wait`,
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n"+script+"\n"), 0o700); err != nil {
@@ -146,6 +148,21 @@ func TestCommandCopyFails(t *testing.T) {
 	if !strings.Contains(log.String(), "no space left") {
 		t.Errorf("log: got %q", log.String())
 	}
+}
+
+// A background process that inherits the command's output neither delays the response for long nor makes the command fail.
+func TestCommandLeavesChildBehind(t *testing.T) {
+	s := &admin.Server{CmdDir: commands(t), CopyDir: t.TempDir()}
+	s.Attach(newStore())
+	if w := ask(t, s, "POST", "/rpc/synchronize?command=leave"); w.Code != 200 {
+		t.Errorf("got %d %q", w.Code, w.Body)
+	}
+	text, _ := os.ReadFile(filepath.Join(s.CopyDir, "child"))
+	child, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	syscall.Kill(child, syscall.SIGKILL)
 }
 
 func TestCommandTimeout(t *testing.T) { testCommandTimeout(t) }

@@ -142,6 +142,10 @@ func (h *Handler) execute(ctx context.Context, program, data string) error {
 		err = context.Cause(ctx)
 	}
 	name := filepath.Base(program)
+	if errors.Is(err, exec.ErrWaitDelay) { // the command itself has succeeded
+		h.Log.Warn("command left a background process that can no longer write to its output: redirect that output", "command", name)
+		err = nil
+	}
 	if err != nil {
 		h.Log.Error("command failed", "command", name, "error", err, "output", string(output.kept))
 		return logicError("command failed: " + err.Error())
