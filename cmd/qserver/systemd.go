@@ -23,7 +23,39 @@ type serviceManager struct {
 }
 
 func newServiceManager() *serviceManager {
-	return &serviceManager{send: func(state string) { _, _ = daemon.SdNotify(false, state) }} // systemd itself reports a lost one, as a timeout
+	return &serviceManager{send: inBackground(func(state string) {
+		_, _ = daemon.SdNotify(false, state) // systemd itself reports a lost one, as a timeout
+	})}
+}
+
+const (
+	notifyWait       = time.Second // for a notification to be sent, so that the last one precedes the exit
+	maxNotifications = 64          // that wait for systemd; beyond that, the oldest are dropped
+)
+
+// inBackground wraps send, which blocks while systemd's socket is full, so that a stalled systemd cannot prevent a reload or a shutdown.
+// Notifications keep their order. The result is not safe for concurrent use.
+func inBackground(send func(state string)) func(state string) {
+	pending := make(chan func(), maxNotifications)
+	go func() {
+		for next := range pending {
+			next()
+		}
+	}()
+	return func(state string) {
+		if len(pending) == cap(pending) {
+			select {
+			case <-pending:
+			default:
+			}
+		}
+		sent := make(chan struct{})
+		pending <- func() { send(state); close(sent) }
+		select {
+		case <-sent:
+		case <-time.After(notifyWait):
+		}
+	}
 }
 
 // followStartup keeps the start job alive through a recovery of any length, and completes it once the server is ready or depends on

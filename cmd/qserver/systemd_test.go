@@ -75,6 +75,25 @@ func TestNotifications(t *testing.T) {
 	n.WantExit(0)
 }
 
+func TestStopsWhileSystemdIsStalled(t *testing.T) {
+	t.Parallel()
+	n := startNotifying(t, "-data", t.TempDir(), "-listen", harness.AnyPort, "-admin", harness.AnyPort)
+	n.await("READY=1")
+	for sent := true; sent; { // until the socket's queue is full, and not just one sender's buffer
+		c, err := net.Dial("unixgram", n.socket.LocalAddr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		for sent = false; err == nil; sent = sent || err == nil {
+			c.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
+			_, err = c.Write([]byte("STATUS=another service"))
+		}
+	}
+	n.Cmd.Process.Signal(syscall.SIGTERM)
+	n.WantExit(0)
+}
+
 func TestStartDoesNotWaitForOtherServers(t *testing.T) {
 	t.Parallel()
 	self, absent := harness.FreeAddress(t), harness.FreeAddress(t)
