@@ -2,6 +2,7 @@ package replication
 
 import (
 	"bufio"
+	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -150,6 +151,14 @@ func newConnection(conn net.Conn, r io.Reader) *connection {
 	}
 	flow := &flowReader{r: r, conn: conn}
 	return &connection{Conn: conn, since: time.Now(), in: frameReader{r: flow, max: maxMessage}, flow: flow}
+}
+
+// Close never waits for the peer, as closing a TLS connection can. Frames need no TLS alert to show that they are complete.
+func (c *connection) Close() error {
+	if secure, ok := c.Conn.(*tls.Conn); ok {
+		return secure.NetConn().Close()
+	}
+	return c.Conn.Close()
 }
 
 // flowReader renews a connection's read deadline before each read.

@@ -31,6 +31,7 @@ type connectedSlave struct {
 	mu               sync.Mutex
 	state            State
 	applied, durable uint64
+	lastAck          time.Time
 	lag              lagClock
 	sent             []sentBatch // not acked
 	ackedAt          ulog.Place
