@@ -97,10 +97,10 @@ type putter struct {
 	stripped int  // messages that lost their trace or lease
 }
 
-const putTimeout = 30 * time.Second // for each message
+const putTimeout = 30 * time.Second // to connect, and for each message
 
 func (t target) dial(ctx context.Context) (*putter, error) {
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", t.address)
+	conn, err := (&net.Dialer{Timeout: putTimeout}).DialContext(ctx, "tcp", t.address)
 	if err != nil {
 		return nil, fmt.Errorf("cannot reach the server: %w", err)
 	}

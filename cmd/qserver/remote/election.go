@@ -13,8 +13,8 @@ import (
 // electionWait is how long a request is repeated while a cluster's leader is changing.
 const electionWait = 5 * time.Second
 
-// Open is Ask for responses that are long or not JSON: the caller reads and closes the body. kind is the request's Content-Type.
-func Open(ctx context.Context, port replication.Client, method, uri, kind string, request []byte) (*http.Response, error) {
+// openAtLeader repeats a request while a cluster's leader is changing.
+func openAtLeader(ctx context.Context, port replication.Client, method, uri, kind string, request []byte) (*http.Response, error) {
 	for deadline := time.Now().Add(electionWait); ; {
 		response, err := openOnce(ctx, port, method, uri, kind, request)
 		if !leaderNotReady(err) || time.Now().After(deadline) {

@@ -1,6 +1,7 @@
 package remote
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,6 +48,14 @@ func withDefaultTimeout(ctx context.Context, port replication.Client, method, ur
 	return ctx, cancel
 }
 
+// probe returns nil if the server responds within limit, with any status, and context.DeadlineExceeded itself if the time runs out.
+func probe(ctx context.Context, port replication.Client, limit time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	_, _, err := port.Ask(ctx, http.MethodGet, "/healthz", nil, 4<<10)
+	return cmp.Or(ctx.Err(), err)
+}
+
 // awaitSilence probes the server at this interval, and returns when it does not respond or ctx ends.
 func awaitSilence(ctx context.Context, port replication.Client, every time.Duration, progress func(step string, done, total int64)) {
 	for begun := time.Now(); ; {
@@ -55,10 +64,7 @@ func awaitSilence(ctx context.Context, port replication.Client, every time.Durat
 			return
 		case <-time.After(every):
 		}
-		probe, cancel := context.WithTimeout(ctx, getTimeout)
-		_, _, err := port.Ask(probe, http.MethodGet, "/healthz", nil, 4<<10) // any status will do
-		cancel()
-		if err != nil {
+		if probe(ctx, port, getTimeout) != nil {
 			return
 		}
 		progress("seconds spent waiting for the server's checkpoint and search", int64(time.Since(begun).Seconds()), 0)

@@ -1,0 +1,77 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"time"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/replication"
+)
+
+var errSilent = fmt.Errorf("has not responded for %v", ChangeTimeout)
+
+// Open is Ask for responses that are long or not JSON: the caller reads and closes the body. kind is the request's Content-Type.
+// If ctx has no deadline, the request may take as long as the server responds to other requests.
+func Open(ctx context.Context, port replication.Client, method, uri, kind string, request []byte) (*http.Response, error) {
+	if _, ok := ctx.Deadline(); ok {
+		return openAtLeader(ctx, port, method, uri, kind, request)
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	s := &stream{ctx: ctx, cancel: cancel}
+	go s.watch(port)
+	response, err := openAtLeader(ctx, port, method, uri, kind, request)
+	if err != nil {
+		cancel(nil)
+		return nil, cmp.Or(s.silence(), err)
+	}
+	s.body, response.Body = response.Body, s
+	return response, nil
+}
+
+// stream is a request without a deadline, and the body of its response.
+type stream struct {
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	body   io.ReadCloser
+}
+
+// watch cancels the request if the server is frozen, which TCP keepalives cannot detect. Only a probe that times out counts: other
+// failures, such as those of DNS, say nothing about an open connection.
+func (s *stream) watch(port replication.Client) {
+	for {
+		select {
+		case <-s.ctx.Done():
+			return
+		case <-time.After(getTimeout):
+		}
+		if probe(s.ctx, port, ChangeTimeout) == context.DeadlineExceeded {
+			s.cancel(cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%s %w", port.Address, errSilent)))
+		}
+	}
+}
+
+// silence returns the error with which watch has canceled the request, if it has.
+func (s *stream) silence() error {
+	if err := context.Cause(s.ctx); errors.Is(err, errSilent) {
+		return err
+	}
+	return nil
+}
+
+func (s *stream) Read(p []byte) (int, error) {
+	n, err := s.body.Read(p)
+	if err != nil && err != io.EOF {
+		err = cmp.Or(s.silence(), err)
+	}
+	return n, err
+}
+
+func (s *stream) Close() error {
+	defer s.cancel(nil)
+	return s.body.Close()
+}
