@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"time"
 
@@ -113,23 +114,44 @@ func (s *instance) handOver(ctx context.Context, st *storage.Store, address stri
 	if err != nil {
 		return s.leadAgain(st, err)
 	}
-	var got replication.RoleAnswer
-	err = remote.Ask(ctx, s.port(address), http.MethodPost, replication.PromotePath+"?force=true", nil, &got)
-	if err != nil {
-		// The slave may lead although its answer was lost.
-		now, again := s.askPeer(context.WithoutCancel(ctx), address)
-		switch {
-		case again != nil:
-			return refusal(http.StatusBadGateway, "%s has all records, but may or may not have been promoted: %v. This server is not accepting writes."+
-				" When %s is reachable again: if it is the master, repeat this command; if not, run qserver promote -force on the server that should be the master", address, err, address)
-		case now.Role != "master":
-			return s.leadAgain(st, refusal(http.StatusBadGateway, "%s has all records but was not promoted: %v", address, err))
-		}
-		got.Epoch = now.Epoch
+	if err := ctx.Err(); err != nil {
+		return s.leadAgain(st, err)
 	}
-	a.Epoch = got.Epoch
+	// Canceling the request would leave its outcome unknown.
+	if a.Epoch, err = s.promotePeer(context.WithoutCancel(ctx), st, address, max(timeout, replication.HandOverTimeout)); err != nil {
+		return err
+	}
 	s.log.Info("the slave was promoted", "master", address, "lsn", a.LSN, "seconds_without_writes", time.Since(begin).Seconds())
 	return nil
+}
+
+// promotePeer promotes the slave at address and returns its epoch. This server leads again only if the request was never sent, or was
+// refused. One without a response may still take effect, even after the slave has reported that it is a slave.
+func (s *instance) promotePeer(ctx context.Context, st *storage.Store, address string, timeout time.Duration) (epoch uint64, err error) {
+	port, connected := s.port(address), false
+	port.Connect = func(ctx context.Context, address string) (net.Conn, error) {
+		conn, err := s.dialer.Dial(ctx, address)
+		connected = connected || err == nil
+		return conn, err
+	}
+	asking, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var got replication.RoleAnswer
+	if err = remote.Ask(asking, port, http.MethodPost, replication.PromotePath+"?force=true", nil, &got); err == nil {
+		return got.Epoch, nil
+	}
+	if connected {
+		_, refused := errors.AsType[*remote.RefusedError](err)
+		switch now, again := s.askPeer(ctx, address); {
+		case again == nil && now.Role == "master":
+			return now.Epoch, nil
+		case again != nil || !refused:
+			return 0, refusal(http.StatusBadGateway, "%s has all records, but may or may not have been promoted: %v. This server is not accepting writes."+
+				" When %[1]s is reachable again, run qserver promote -force on it unless it is the master, and repeat this command."+
+				" Or stop it, and promote this server", address, err)
+		}
+	}
+	return 0, s.leadAgain(st, refusal(http.StatusBadGateway, "%s has all records but was not promoted: %v", address, err))
 }
 
 // leadAgain makes this server the master again after StepDown. It returns err, and what fails.

@@ -82,6 +82,7 @@ func newAdmin(s *instance) *admin.Server {
 		Folder:        s.data,
 		Problems:      s.problems,
 		Warnings:      s.credentials.warnings,
+		Accepts:       s.mc.Accepts,
 		Clients:       s.clients,
 		Master:        s.masterView,
 		BodyMemory:    func(peer string, abort func()) api.BodyShare { return s.mc.ShareBodyMemory(peer, abort) },

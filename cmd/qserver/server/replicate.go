@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -49,8 +50,11 @@ func newReplica(s *instance, address string) *replica {
 
 func (s *instance) newSlave() *replication.Slave {
 	c := s.config
+	for address := range strings.SplitSeq(s.replica.address, ",") {
+		s.dialer.Prefetch(address)
+	}
 	return &replication.Slave{SID: c.SID, Address: s.replica.address, Store: s.store, Dir: s.data, Secret: s.secret, Interval: c.RecordPause,
-		TLS: s.credentials.peers.Config, Version: version, Log: s.log, Serves: s.replica.master}
+		TLS: s.credentials.peers.Config, Version: version, Log: s.log, Serves: s.replica.master, Connect: s.dialer.Dial}
 }
 
 // firstCopy gets a copy of the master's messages for a slave with an empty folder. The memcached port opens afterwards.

@@ -138,5 +138,5 @@ func oneLine(err error) string { return strings.ReplaceAll(err.Error(), "\n", ";
 
 // port returns a client for the HTTP port of another server.
 func (s *instance) port(address string) replication.Client {
-	return replication.Client{Address: address, TLS: s.credentials.peers.Config(), Secret: s.secret}
+	return replication.Client{Address: address, TLS: s.credentials.peers.Config(), Secret: s.secret, Connect: s.dialer.Dial}
 }

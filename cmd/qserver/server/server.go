@@ -17,6 +17,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
+	"qserver/internal/peerdial"
 	"qserver/replication/cluster"
 	"qserver/storage/ulog"
 )
@@ -48,6 +49,7 @@ type Server struct {
 	maxConns, maxAdminConns int
 
 	ports    *ports
+	dialer   peerdial.Dialer // to a master or slave; what it knows outlives instances and changes of the role
 	cluster  *cluster.Node   // nil outside a cluster
 	sessions *admin.Sessions // of a cluster node; they outlive its instances, and so do logouts that are not yet replicated
 	setAside atomic.Bool     // this cluster node has set its data aside since it started
@@ -63,6 +65,7 @@ type Server struct {
 // New checks the settings and reads the files that they name. It writes nothing, so a server that is refused leaves no trace.
 func New(c *config.Config, o Options) (s *Server, err error) {
 	s = &Server{config: c, options: o, log: cmp.Or(o.Log, slog.New(slog.DiscardHandler)), ports: newPorts()}
+	s.dialer.Log = s.log
 	if s.adminAt, err = resolve("admin", c.Admin); err != nil {
 		return nil, err
 	}
