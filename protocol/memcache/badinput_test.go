@@ -184,34 +184,27 @@ func TestBadInput(t *testing.T) {
 	}
 }
 
-// The rows in which time passes. A connection that has not completed a command has its deadlines; afterwards it may stall.
-func TestSilentAndSlowPeersAreClosed(t *testing.T) {
-	for _, tt := range []struct {
-		name, in string
-		drip     string // sent once every half second
-		limit    float64
-	}{
-		{"2,047 bytes without newline", repeat("x", 2047), "", 10},
-		{"silent connection", "", "", 10},
-		{"drip of one byte in the line", "x", "x", 10},
-		{"stuck in a body", "set a 0 0 100\r\nabc", "", 10},
-		{"drip in a body", "set a 0 0 131072\r\nabc", "x", 12},
-		{"stuck in a swallowed body", "set a\x01 0 0 131072\r\nabc", "", 12},
+func TestSilentPeersAreClosedAtTheConnectionLimit(t *testing.T) {
+	for _, tt := range []struct{ name, in string }{
+		{"2,047 bytes without newline", repeat("x", 2047)},
+		{"silent connection", ""},
+		{"stuck in a body", "set a 0 0 100\r\nabc"},
+		{"stuck in a swallowed body", "set a\x01 0 0 131072\r\nabc"},
+		{"stuck in a binary header", "\x80\x01"},
+		{"stuck in a binary key", binaryRequest(0x00, nil, "queue", "", 0, 0)[:26]},
+		{"stuck in a binary body", binaryRequest(0x01, make([]byte, 8), "a", "value", 0, 0)[:36]},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			bubble(t, nil, func(t *testing.T, s *server) {
+			bubble(t, func(s *memcache.Server, _ *storage.Options) { s.MaxConns = 1 }, func(t *testing.T, s *server) {
 				c := s.dial()
 				c.send(tt.in)
-				for waited := 0.0; waited < tt.limit-0.5; waited += 0.5 {
-					select {
-					case <-c.done:
-						t.Fatalf("closed after %v s, want %v s", waited, tt.limit)
-					default:
-					}
-					sleep(0.5)
-					c.send(tt.drip)
+				sleep(9.5)
+				select {
+				case <-c.done:
+					t.Fatal("closed within 10 s")
+				default:
 				}
-				sleep(1)
+				sleep(2) // stalls are checked once a second
 				synctest.Wait()
 				c.take(100) // a refused body has had its answer
 				c.wantEnd()

@@ -264,34 +264,6 @@ func TestBinaryLimits(t *testing.T) {
 	}
 }
 
-// A connection that has not completed a command must send a frame and its body in time.
-func TestBinarySilence(t *testing.T) {
-	for _, tt := range []struct{ name, in string }{
-		{"header", "\x80\x01"},
-		{"key", binaryRequest(0x00, nil, "queue", "", 0, 0)[:26]},
-		{"body", binaryRequest(0x01, make([]byte, 8), "queue", "value", 0, 0)[:40]},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			bubble(t, nil, func(t *testing.T, s *server) {
-				c, done := s.dial(), s.dial()
-				done.send(binaryRequest(0x0a, nil, "", "", 0, 0) + tt.in)
-				c.send(tt.in)
-				sleep(11)
-				c.wantEnd()
-				if got, want := readReply(done), "NOOP 0000"; got != want {
-					t.Errorf("got %q, want %q", got, want)
-				}
-				sleep(600)
-				select {
-				case <-done.done:
-					t.Error("a connection with a completed command was closed")
-				default:
-				}
-			})
-		})
-	}
-}
-
 // FuzzBinaryStream plays arbitrary bytes as a stream of the binary protocol, and then as a script of well-formed requests, each followed by
 // NOOP: every NOOP is answered, in order.
 func FuzzBinaryStream(f *testing.F) {

@@ -45,15 +45,14 @@ type bodyWaiter struct {
 }
 
 // take waits until n bytes more are there for the body that arrives on c. false: the server closes.
-func (m *bodyMemory) take(c bodyPeer, n int64) (waited time.Duration, ok bool) {
+func (m *bodyMemory) take(c bodyPeer, n int64) bool {
 	m.mu.Lock()
 	if m.closed || c == m.excess || m.missingLocked(n, m.held[c]+n) <= 0 {
 		defer m.mu.Unlock()
 		m.giveLocked(c, n)
-		return 0, !m.closed
+		return !m.closed
 	}
-	start := time.Now()
-	w := &bodyWaiter{c, n, m.held[c] + n, start, make(chan struct{})}
+	w := &bodyWaiter{c, n, m.held[c] + n, time.Now(), make(chan struct{})}
 	c.due().Store(math.MaxInt64) // it isn't the peer that is slow
 	at, _ := slices.BinarySearchFunc(m.waiting, w.size+1, func(o *bodyWaiter, size int64) int { return cmp.Compare(o.size, size) })
 	m.waiting = slices.Insert(m.waiting, at, w)
@@ -67,7 +66,7 @@ func (m *bodyMemory) take(c bodyPeer, n int64) (waited time.Duration, ok bool) {
 	<-w.ready
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return time.Since(start), !m.closed
+	return !m.closed
 }
 
 // missingLocked is how much must be released before a body may take n bytes and have size then. Large ones leave half of the memory to

@@ -44,8 +44,7 @@ func (s *Server) ShareBodyMemory(peer string, abort func()) *BodyShare {
 
 // Take waits until n more bytes are available. It returns false if the server is closing.
 func (b *BodyShare) Take(n int64) bool {
-	_, ok := b.srv.bodies.take(b, n)
-	return ok
+	return b.srv.bodies.take(b, n)
 }
 
 // Complete says that the whole body has arrived.

@@ -154,10 +154,6 @@ func TestBinaryClientIsServed(t *testing.T) {
 		c := s.dial()
 		c.do("\x80\x0b"+repeat("\x00", 10)+"\x01\x02\x03\x04"+repeat("\x00", 8),
 			"\x81\x0b\x00\x00\x00\x00\x00\x00\x00\x00\x00\x05\x01\x02\x03\x04"+repeat("\x00", 8)+"1.2.3")
-		half := s.dial()
-		half.send("\x80\x07")
-		sleep(11)
-		half.wantEnd()
 		c.do("\x80\x20"+repeat("\x00", 22), "\x81\x20"+repeat("\x00", 5)+"\x81\x00\x00\x00\x0f"+repeat("\x00", 12)+"Unknown command")
 	})
 }

@@ -52,9 +52,6 @@ public class Driver {
             .setMaxReconnectDelay(1)
             .setTranscoder(new SerializingTranscoder(LARGEST));
         client = new MemcachedClient(builder.build(), List.of(new InetSocketAddress("127.0.0.1", port)));
-        // It connects at once, does not notice that a server closes a connection which says nothing for ten seconds, and would lose
-        // its first command to that.
-        client.getVersions();
     }
 
     private static byte[] decode(String text) { return text.equals("-") ? new byte[0] : Base64.getDecoder().decode(text); }
