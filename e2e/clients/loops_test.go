@@ -20,12 +20,14 @@ import (
 // exampleJob is the job that each worker example enqueues and completes itself.
 const exampleJob = "ann@example.com"
 
+// phpJSONFlags marks a value that PHP's Memcached decodes as JSON.
+const phpJSONFlags = 6
+
 // TestLoopsSurviveFailingJobs runs the manual's worker loops on a queue in which every other job throws.
 func TestLoopsSurviveFailingJobs(t *testing.T) {
 	t.Parallel()
 	// The errors quote these jobs: one is not ASCII, and one exceeds the size limit of an error. "0" is false in PHP and Perl.
 	failing := []string{"bob", "Zoë 山田", strings.Repeat("x", 70_000), "0"}
-	const phpJSONFlags = 6
 	for _, tt := range []struct {
 		name, page, marker string
 		json               bool // jobs are JSON objects
@@ -88,11 +90,11 @@ func TestLoopsSurviveUndecodableJobs(t *testing.T) {
 	for _, tt := range []struct {
 		name, page, marker, body string
 		flags                    int // the library's flag for a serialized value
-		failedRuns               int // runs that fail before max_deliveries removes the job
+		failedRuns               int // runs that fail before its lease hides the job
 		want                     counts
 	}{
 		// Memcached 3.2.0 often crashes if the body does not even start like a serialized value.
-		{"PHP Memcached", "README.md", "new Memcached(", "a:1:{junk", 4, 3, counts{delayed: 4}}, // each run adds a failing job
+		{"PHP Memcached", "README.md", "new Memcached(", "a:1:{junk", 4, 1, counts{delayed: 2, reserved: 1}}, // each run adds a failing job
 		{"PHP Memcache", "docs/clients.md", "new Memcache(", "junk", 1, 0, counts{delayed: 1}},
 		{"Dalli", "docs/clients.md", "Dalli", "\x04\x08o:\x0cUnknown\x00", 1, 0, counts{reserved: 1}},
 	} {
@@ -100,10 +102,8 @@ func TestLoopsSurviveUndecodableJobs(t *testing.T) {
 			t.Parallel()
 			s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
 			enqueueAll(t, s, "mail", tt.flags, tt.body)
-			output(t, harness.Binary(t), "set", "mail", "max_deliveries=3", "-admin", s.HTTP)
 			for range tt.failedRuns {
 				wantLoudFailure(t, "Uncaught Exception", loopCommand(t, s.Port(), tt.page, tt.marker))
-				harness.Eventually(t, "the job's release", func() bool { return s.State(t, "mail").Reserved == 0 })
 			}
 			if done := runLoop(t, s, tt.page, tt.marker); len(done) != tt.failedRuns+1 {
 				t.Errorf("completed %q, want one job for each of %d runs", done, tt.failedRuns+1)
@@ -136,8 +136,12 @@ func TestLoopsSurviveOrReportClosedConnection(t *testing.T) {
 // runLoop runs the page's first example that contains marker, after these changes. It returns the completed jobs, sorted.
 func runLoop(t *testing.T, s *harness.Process, page, marker string, changes ...string) (done []string) {
 	t.Helper()
-	printed := output(t, loopCommand(t, s.Port(), page, marker, changes...)...)
-	done = regexp.MustCompile(`\w+@example\.com`).FindAllString(printed, -1) // threads may share a line
+	return completedJobs(output(t, loopCommand(t, s.Port(), page, marker, changes...)...))
+}
+
+// completedJobs returns the jobs in an example's output, sorted.
+func completedJobs(printed string) []string {
+	done := regexp.MustCompile(`\w+@example\.com`).FindAllString(printed, -1) // threads may share a line
 	slices.Sort(done)
 	return done
 }
