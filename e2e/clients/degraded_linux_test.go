@@ -65,9 +65,11 @@ func privateDNS(t *testing.T, name string) (wrapper []string, stop func()) {
 	return []string{"unshare", "--mount", "sh", "-c", script, dir}, func() {
 		write("hosts", "127.0.0.1 localhost")
 		time.Sleep(5 * time.Second) // Go caches the hosts file for this long
-		silent.SetReadDeadline(time.Now().Add(harness.Timeout))
-		if _, _, err := silent.ReadFrom(make([]byte, 512)); err != nil {
-			t.Fatalf("no lookup reached the silent server: %v", err)
-		}
+		t.Cleanup(func() {
+			silent.SetReadDeadline(time.Now().Add(harness.Timeout))
+			if _, _, err := silent.ReadFrom(make([]byte, 512)); err != nil {
+				t.Errorf("no lookup reached the silent server: %v", err)
+			}
+		})
 	}
 }
