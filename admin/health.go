@@ -24,8 +24,8 @@ func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 	var reason string
 	switch purpose := r.URL.Query().Get("for"); purpose {
 	case "":
-		if reason = s.notReady(); reason == "" && s.Accepts != nil {
-			if err := s.Accepts(); err != nil {
+		if reason = s.notReady(); reason == "" {
+			if err := s.acceptsClients(); err != nil {
 				reason = err.Error()
 			}
 		}
@@ -60,6 +60,22 @@ type catchUpReporter interface {
 // stallReporter is an optional part of Cluster.
 type stallReporter interface {
 	Stalled() error // why writes may hang although there is a leader
+}
+
+// limitReporter is an optional part of Cluster.
+type limitReporter interface {
+	LeaderAccepts() error // why the leader would refuse a forwarded client
+}
+
+// acceptsClients returns why this server or its leader would refuse a new memcached client.
+func (s *Server) acceptsClients() (err error) {
+	if s.Accepts != nil {
+		err = s.Accepts()
+	}
+	if c, ok := s.Cluster.(limitReporter); ok && err == nil {
+		err = c.LeaderAccepts()
+	}
+	return err
 }
 
 // notReadyForRestart says why a rolling restart must not proceed past this node.

@@ -21,6 +21,10 @@ type stalledCluster struct{ fakeCluster }
 
 func (*stalledCluster) Stalled() error { return errors.New("no majority") }
 
+type crowdedCluster struct{ fakeCluster }
+
+func (*crowdedCluster) LeaderAccepts() error { return errors.New("too many connections") }
+
 func TestReadyForEachPurpose(t *testing.T) {
 	for _, tt := range []struct {
 		name     string
@@ -37,6 +41,7 @@ func TestReadyForEachPurpose(t *testing.T) {
 		{name: "draining", cluster: &laggingCluster{}, draining: true, want: "503 503 503"},
 		{name: "writes hang", cluster: &stalledCluster{}, want: "503 503 503"},
 		{name: "follower", writable: storage.ErrReadOnly, cluster: &laggingCluster{}, want: "200 200 200"},
+		{name: "leader at its limit", writable: storage.ErrReadOnly, cluster: &crowdedCluster{}, want: "503 200 200"},
 		{name: "follower behind", writable: storage.ErrReadOnly, cluster: &laggingCluster{err: errors.New("catching up")}, want: "200 200 503"},
 	} {
 		st, s := newStore(), &admin.Server{Cluster: tt.cluster}

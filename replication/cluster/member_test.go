@@ -55,6 +55,7 @@ type member struct {
 	timeout    time.Duration
 	forwarded  forwarded
 	keepLog    int64
+	accepts    func() error
 	dns        *dns        // nil: addresses need no lookup
 	supervisor *supervisor // nil outside TestScheduler
 
@@ -143,7 +144,8 @@ func (m *member) serve() error {
 		if err != nil {
 			return errors.Join(err, node.Close())
 		}
-		if err := node.Attach(cluster.Server{Store: store, ServeClient: m.forwarded.serve, FollowerLost: m.forwarded.lose, API: &m.forwarded}); err != nil {
+		if err := node.Attach(cluster.Server{Store: store, ServeClient: m.forwarded.serve, FollowerLost: m.forwarded.lose, API: &m.forwarded,
+			Accepts: m.accepts}); err != nil {
 			return errors.Join(err, store.Close(), node.Close())
 		}
 		m.set(node, store)

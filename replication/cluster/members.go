@@ -49,6 +49,7 @@ type Info struct {
 	Lags      map[string]lag `json:"lags,omitempty"`       // of a leader: the followers that do not keep up, by ID
 
 	Stalled string `json:"stalled,omitempty"` // why its writes hang
+	Refuses string `json:"refuses,omitempty"` // why it accepts no new client
 
 	ForwardFault *forwardFault `json:"forward_fault,omitempty"`
 
@@ -69,7 +70,7 @@ type Member struct {
 func (n *Node) info() Info {
 	n.mu.Lock()
 	i := Info{ID: n.self.ID, Address: n.Address, Version: n.Version, Cluster: n.self.Cluster, Peers: n.Peers, Reason: n.reason}
-	store, last := n.store, n.server.Store
+	store, last, accepts := n.store, n.server.Store, n.server.Accepts
 	n.mu.Unlock()
 	i.Leader = n.leading.Load() && n.Confirmed()
 	i.Process, i.Last = n.via(), n.lastEntry()
@@ -79,6 +80,11 @@ func (n *Node) info() Info {
 	}
 	if err := n.stalledHere(); err != nil {
 		i.Stalled = err.Error()
+	}
+	if accepts != nil {
+		if err := accepts(); err != nil {
+			i.Refuses = err.Error()
+		}
 	}
 	i.ForwardFault = n.forwardFault()
 	if n.stopping.Load() {

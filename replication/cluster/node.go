@@ -91,6 +91,8 @@ type Server struct {
 	DrainFollower func(ctx context.Context, via string) (drained bool)
 	// FollowerLost, if set, closes the connections of a follower that no longer responds, named as in Client.Via. It must not wait.
 	FollowerLost func(via string)
+	// Accepts, if set, returns why ServeClient would refuse a new client. It must not wait.
+	Accepts func() error
 }
 
 // lock is a mutex that may be held for long.

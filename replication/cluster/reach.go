@@ -135,6 +135,17 @@ func (n *Node) checkLeader() error {
 	return nil
 }
 
+// LeaderAccepts returns an error if a follower's leader refused new clients at the last probe, which Stalled renews. It does not block.
+func (n *Node) LeaderAccepts() error {
+	n.leaderProbes.mu.Lock()
+	p := n.leaderProbes.last
+	n.leaderProbes.mu.Unlock()
+	if p != nil && p.leader == n.remoteLeader() && p.info.Refuses != "" {
+		return errors.New("the leader refuses new clients: " + p.info.Refuses)
+	}
+	return nil
+}
+
 // forwardFault returns why this node cannot forward clients to the current leader, or nil. It does not block.
 func (n *Node) forwardFault() *forwardFault {
 	if f := n.lastForwardFault.Load(); f != nil && f.Leader == n.leaderAddress() {

@@ -220,6 +220,31 @@ func TestFollowerSaysWhyItCannotForward(t *testing.T) {
 	}, func(m *member) { m.dns = new(dns) })
 }
 
+func TestFollowerReportsLeaderAtConnectionLimit(t *testing.T) {
+	var crowded atomic.Pointer[member]
+	settled(t, func(t *testing.T, g *group, leader *member, followers []*member) {
+		m := followers[0]
+		for _, limited := range []*member{leader, followers[1], leader} {
+			crowded.Store(limited)
+			time.Sleep(100 * time.Millisecond) // a running probe ends
+			g.require(m.ready())
+			if err := m.running().LeaderAccepts(); (err != nil) != (limited == leader) {
+				t.Errorf("%s is at its limit and %s leads: got %v", limited.at, leader.at, err)
+			}
+		}
+		g.require(leader.running().HandOver(m.at))
+		g.agree()
+		g.require(m.running().LeaderAccepts())
+	}, func(m *member) {
+		m.accepts = func() error {
+			if crowded.Load() == m {
+				return errors.New("too many connections")
+			}
+			return nil
+		}
+	})
+}
+
 func TestLeaderStaysIfNoFollowerCouldLead(t *testing.T) {
 	settled(t, func(t *testing.T, g *group, leader *member, followers []*member) {
 		elections := g.logged("this server leads the cluster")

@@ -85,6 +85,7 @@ func (s *instance) joinCluster() error {
 		FinishLeading: s.mc.FinishLeading,
 		DrainFollower: s.mc.DrainFollower,
 		FollowerLost:  s.mc.FollowerLost,
+		Accepts:       s.mc.Accepts,
 		RoleChanged: func(leads bool) {
 			if leads {
 				s.markElection()
