@@ -97,7 +97,7 @@ func TestProblemLog(t *testing.T) {
 	for name, run := range map[string]func(*loggedScenario){
 		"a more severe problem ends no other": func(s *loggedScenario) {
 			s.bury()
-			s.after(time.Second, "command=qserver redrive q")
+			s.after(time.Second, "command=qserver dead q")
 			s.must(s.put(storage.PutRequest{}))
 			s.after(10*time.Minute, "WARN msg=problem began kind=no_worker queue=q")
 			s.succeed(1)

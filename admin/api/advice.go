@@ -28,7 +28,7 @@ var queueRemedies = map[string]remedy{
 	apitypes.ProblemOverdue:      {"restart its worker if that hangs", "queue"},
 	apitypes.ProblemHeld:         {"fix the cause of these retries, then add -now to run them", "retries"},
 	apitypes.ProblemPaused:       {"resume it once the reason no longer applies", "resume"},
-	apitypes.ProblemDead:         {"fix the errors that qserver dead lists, then run the jobs again", "redrive"},
+	apitypes.ProblemDead:         {"fix these errors, then run the jobs again with qserver redrive", "dead"},
 }
 
 // serverAdvice is for the kinds whose text does not always say what to do.
@@ -48,6 +48,10 @@ func (h *Handler) advise(p *Problem, name string) {
 	case p.Paused != nil && p.Paused.Pattern != "":
 		p.Advice, p.Command = r.advice, command(r.subcommand, p.Paused.Pattern)
 		return
+	case p.NeverAcks:
+		r = remedy{"make the worker ack, or restart the server with -get remove", "queue"}
+	case p.Kind == apitypes.ProblemFailing && p.Job == 0 && !h.hasBackoff(name):
+		r.advice += "; if jobs crash their workers, set the queue's backoff and max_deliveries"
 	case p.Job != 0:
 		// No action can catch a job that is reserved again at once, but the limit buries it at its next failure.
 		r = remedy{"bury the job and limit retries", "set"}

@@ -67,7 +67,7 @@ func observeAll(l *problemLog, problems []Problem) {
 	byKey := make(map[problemKey][]Problem)
 	for _, p := range problems {
 		if advice := serverAdvice[p.Kind]; p.Advice == "" && advice != "" {
-			p.Advice, p.Command = advice, "qserver status"
+			p.Advice, p.Command = advice, cmp.Or(p.Command, "qserver status")
 		}
 		key := problemKey{p.Kind, p.Queue, p.Server}
 		byKey[key] = append(byKey[key], p)

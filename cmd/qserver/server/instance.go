@@ -106,6 +106,9 @@ func (s *instance) run(ctx context.Context, again bool) error {
 
 	serving, stopLogging := context.WithCancel(ctx)
 	go s.web.LogProblems(serving, s.describeProblem)
+	if s.cluster != nil {
+		go logMissingLeader(serving, s.log, s.cluster.HasLeader, s.forThisServer("qserver cluster"))
+	}
 	err = s.wait(ctx)
 	stopLogging() // a server that stops cannot tell whether a problem has ended
 	drain := s.config.Drain

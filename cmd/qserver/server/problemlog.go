@@ -1,9 +1,12 @@
 package server
 
 import (
+	"context"
+	"log/slog"
 	"net"
 	"slices"
 	"strings"
+	"time"
 
 	"qserver/admin/api"
 	"qserver/cmd/qserver/internal/wording"
@@ -11,11 +14,16 @@ import (
 
 // describeProblem words a problem for the log as the CLI does.
 func (s *instance) describeProblem(p *api.Problem) (text, command string) {
-	words := strings.SplitN(p.Command, " ", 3)
+	return wording.Problem(p), s.forThisServer(p.Command)
+}
+
+// forThisServer adds -admin to a command, if that is needed.
+func (s *instance) forThisServer(command string) string {
+	words := strings.SplitN(command, " ", 3)
 	if address := s.addressForCommands(); address != "" && len(words) > 1 {
 		words = slices.Insert(words, 2, "-admin", address)
 	}
-	return wording.Problem(p), strings.Join(words, " ")
+	return strings.Join(words, " ")
 }
 
 // addressForCommands returns the value of -admin with which a command on this machine reaches this server, quoted for a shell. It is ""
@@ -32,5 +40,27 @@ func (s *instance) addressForCommands() string {
 		return "'" + address + "'"
 	default:
 		return address
+	}
+}
+
+// logMissingLeader logs when the cluster loses and regains its leader, until ctx ends. It needs two checks in a row, so that an ordinary
+// election is not reported.
+func logMissingLeader(ctx context.Context, log *slog.Logger, hasLeader func() bool, command string) {
+	const every, reportAt = 5 * time.Second, 2
+	for misses := 0; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(every):
+		}
+		if hasLeader() {
+			if misses >= reportAt {
+				log.Info("problem ended", "kind", "no_leader")
+			}
+			misses = 0
+		} else if misses++; misses == reportAt {
+			log.Warn("problem began", "kind", "no_leader", "problem", "this node has no leader, so it cannot enqueue or deliver messages",
+				"advice", "restart or reconnect a majority of the nodes", "command", command)
+		}
 	}
 }

@@ -192,7 +192,13 @@ func (s *instance) problems() (all []api.Problem) {
 	if s.cluster != nil {
 		copies := s.cluster.RefusedCopies()
 		for _, member := range slices.Sorted(maps.Keys(copies)) {
-			all = append(all, api.Problem{Kind: apitypes.ProblemFollower, Level: apitypes.LevelWarn, Server: member, Text: copies[member]})
+			all = append(all, api.Problem{Kind: apitypes.ProblemFollower, Level: apitypes.LevelWarn, Server: member, Text: copies[member],
+				Advice: "do not start the copy again"})
+		}
+		for i := range all {
+			if all[i].Kind == apitypes.ProblemFollower {
+				all[i].Command = "qserver cluster"
+			}
 		}
 	}
 	return all
