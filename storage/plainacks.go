@@ -48,6 +48,11 @@ func (c *Session) lockAndPickForAck(n int64, intent queue.Intent, name []byte, p
 	} else {
 		r, err = c.pickLocked(intent, name, p)
 	}
+	if keeps && errors.Is(err, ErrNotFound) && s.admission.acksFitLocked(skippedRecords) {
+		if r = s.ix.PickToPark(&c.held, s.ix.Lookup(name)); r != nil {
+			return r, true, nil
+		}
+	}
 	if err != nil {
 		s.unlockIndex()
 		return nil, false, err
@@ -65,6 +70,7 @@ func (c *Session) keepSkippedLocked(r *queue.Reservation) {
 	s.ix.CountWork(r)
 	s.ix.ProposeSkipped(r, func(op *queue.Op) { c.stageLocked(op, nil) })
 	c.readAfter = c.pending.applied // as after an ack, the session's next get finds the message's slot free
+	s.stageProvenAcksLocked(&c.pending)
 }
 
 // stageProvenAcksLocked stages the removal of provisional dead letters, and reports whether there are any. w will wait for them.

@@ -356,12 +356,12 @@ func TestClientDisprovesItsSign(t *testing.T) {
 	}{
 		{"a prefetcher pauses", "ggga gwg", 3, 1, 1, 1, true},
 		{"and continues", "ggga gwg a", 3, 0, 1, 1, false},
-		{"and gets a job before its proof", "ggga gwg pga a", 3, 0, 2, 1, false},
+		{"a loop skips a job, idles and acks one twice", "gga gwg pga a", 2, 1, 1, 1, false},
 		{"and its dead letter is redriven", "ggga gwg k aa", 3, 0, 1, 1, false},
 		{"a batcher pauses", "gggaaa gg gwg aa", 5, 0, 0, 1, false},
 		{"twice", "gggaaa gg gwg aa pp gg gwg", 5, 0, 0, 1, false},
 		{"threads leave a job unanswered", "gggaaa ggg gwg aa", 6, 0, 0, 1, true},
-		{"a buffer grows and drains", "gga w gga aa", 4, 0, 1, 1, false},
+		{"a buffer grows and drains", "gga w gga aa", 4, 1, 1, 1, false},
 		{"a loop skips jobs and acks one twice", "gga w gga a", 4, 1, 1, 1, true},
 		{"an earlier connection's sign stays", "gga gwg c pp ggga gwg aa", 2, 1, 2, 2, true},
 	} {

@@ -41,7 +41,7 @@ func (w *plainWorker) poll() []uint64 {
 // loop takes jobs with a lease of 2 s for a time, and sends no reply if one throws. It returns how often each job ran, in their order.
 func (w *plainWorker) loop(get func(*plainWorker) []uint64, total, perJob time.Duration, throws func(job, run int) bool) (runs []int) {
 	w.options.Lease = 2 * time.Second
-	numbers := map[uint64]int{}
+	numbers, thrown := map[uint64]int{}, int64(0)
 	for begin := time.Now(); time.Since(begin) < total; {
 		for _, id := range get(w) {
 			if _, ok := numbers[id]; !ok {
@@ -52,10 +52,18 @@ func (w *plainWorker) loop(get func(*plainWorker) []uint64, total, perJob time.D
 			job := numbers[id]
 			if runs[job]++; !throws(job, runs[job]) {
 				w.finish(id)
+			} else {
+				thrown++
 			}
 		}
 	}
-	if st := w.stats(); st.Items > 0 || st.LastUnsafeAck == nil || st.Provisional > 0 {
+	hopeless := int64(0) // jobs that always throw are retried without a limit
+	for job, n := range runs {
+		if throws(job, n+1) {
+			hopeless++
+		}
+	}
+	if st := w.stats(); st.Items > hopeless || st.LastUnsafeAck == nil || st.Provisional > thrown {
 		w.Errorf("%d jobs ran; %d are left, with %d provisional dead letters and the sign %v", len(runs), st.Items, st.Provisional, st.LastUnsafeAck)
 	}
 	if n := w.lost(); n > 0 {
@@ -66,7 +74,7 @@ func (w *plainWorker) loop(get func(*plainWorker) []uint64, total, perJob time.D
 
 var plainGets = map[string]func(*plainWorker) []uint64{"polling": (*plainWorker).poll, "waiting": (*plainWorker).await}
 
-func TestRepliesMatchAgainInAQuietQueue(t *testing.T) {
+func TestLateAcksEndJobsInAQuietQueue(t *testing.T) {
 	for name, get := range plainGets {
 		for _, thrown := range []int{1, 3} {
 			t.Run(fmt.Sprint(name, thrown), func(t *testing.T) {
@@ -96,7 +104,7 @@ func TestRepliesMatchAgainInAQuietQueue(t *testing.T) {
 	}
 }
 
-func TestRepliesMatchAgainInABacklog(t *testing.T) {
+func TestLateAcksEndJobsInABacklog(t *testing.T) {
 	for name, tt := range map[string]struct {
 		jobs   int
 		perJob time.Duration
@@ -110,9 +118,50 @@ func TestRepliesMatchAgainInABacklog(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runPlainWorkers(t, storage.KeepSkipped, 1, func(w *plainWorker) {
 				w.put(tt.jobs)
-				w.loop((*plainWorker).poll, 5*time.Duration(tt.jobs)*tt.perJob, tt.perJob, tt.throws)
+				if runs := w.loop((*plainWorker).poll, 5*time.Duration(tt.jobs)*tt.perJob, tt.perJob, tt.throws); len(runs) != tt.jobs {
+					w.Errorf("only %d jobs ran", len(runs))
+				}
 				w.Logf("%d deliveries of %d jobs", w.stats().Gets, tt.jobs)
 			})
+		})
+	}
+}
+
+// This client looks like a worker that has skipped a job, but each reply means its oldest delivery.
+func TestLaggingPrefetcherLosesNoJob(t *testing.T) {
+	for _, mode := range []storage.PlainAcks{storage.KeepSkipped, storage.DeleteSkipped} {
+		runPlainWorkers(t, mode, testmode.Size(200, 40), func(w *plainWorker) {
+			w.options.Lease = time.Second
+			w.put(2)
+			jobs := append(w.get(1), w.get(1)...)
+			for range 1 + w.rng.IntN(20) {
+				switch w.rng.IntN(10) {
+				case 0, 1:
+					w.fail()
+				case 2:
+					w.commit(w.c.Touch(w.queue, storage.Pick{}, time.Second))
+					fallthrough
+				default:
+					w.finish(jobs[0])
+				}
+				jobs = jobs[1:]
+				for range w.rng.IntN(2) * 7 {
+					jobs = append(jobs, w.poll()...)
+				}
+				w.put(1)
+				jobs = append(jobs, w.get(1)...)
+			}
+			for _, id := range jobs[:w.rng.IntN(2)*w.rng.IntN(len(jobs))] {
+				w.finish(id)
+			}
+			w.reconnect()
+			time.Sleep(5 * time.Second) // the timekeeper removes those that were acked
+			if w.stats().Provisional != 0 {
+				w.Fatal("dead letters are provisional after the disconnect")
+			}
+			if n := w.lost(); n > 0 {
+				w.Fatalf("mode %v: lost %d jobs", mode, n)
+			}
 		})
 	}
 }

@@ -256,6 +256,7 @@ func (ix *Index) CloseHolder(h *Holder) {
 			l.queue.consumers.orphaned = uint32(ix.now / 1000)
 		}
 		for _, r := range l.items {
+			ix.finalizeParked(l, r)
 			if r.current() && r.deadline == 0 {
 				ix.abandon(r, why)
 				returned++

@@ -23,9 +23,7 @@ import "slices"
 //
 // The ambiguity ends when the client sends more replies than the skipping reading allows.
 //
-// Until then, a worker that has skipped a job stays one reply behind. If its leases expire first, placeholders absorb all its acks and its
-// jobs repeat forever. Index.realign ends that if the client waits for work while its leases expire, or has gone deeper and all its replies
-// are late. Late replies alone are not enough: a prefetching client with slow jobs sends them too, and would then ack jobs before they ran.
+// Until then, a worker that has skipped a job stays one reply behind. plainacklate.go keeps it working if its leases expire first.
 
 // style is what a client has shown of the way it works. It only ever rises.
 type style uint8
@@ -51,14 +49,6 @@ type readings struct {
 	lag
 }
 
-// lag is how a client's replies have fallen behind its leases since its list was last empty.
-type lag struct {
-	lateTo     uint64 // the newest receipt when replies began to land on placeholders; 0: the last reply was in time
-	lapsedIdle bool   // a lease has expired while the client found no work
-	lateIdler  bool   // a reply has been late since lapsedIdle was set
-	stuck      bool   // its replies will not catch up with its leases: see heldList.lapsed
-}
-
 // Intent is what a command will do with the reservation that it picks.
 type Intent uint8
 
@@ -82,6 +72,9 @@ func (ix *Index) PickFor(intent Intent, h *Holder, q *Queue, receipt uint64, tag
 		return ix.pickOldest(intent, h, q)
 	}
 	r := ix.Pick(h, q, receipt, tag)
+	if r == nil && receipt != 0 {
+		ix.stopParking(h.list(q), receipt)
+	}
 	own := r != nil && r.holder == h
 	if own && intent != ToTouch {
 		ix.replied(h.list(q))
@@ -123,6 +116,7 @@ func (ix *Index) pickOldest(intent Intent, h *Holder, q *Queue) *Reservation {
 		}
 		return nil
 	}
+	l.mayPark = false
 	strict, skipping := l.items[0], l.skipping()
 	redelivered := skipping != nil && skipping != strict && skipping.current() && strict.extra == 0 && skipping.Msg.ID == strict.Msg.ID
 	if intent == ToTouch {
@@ -132,13 +126,14 @@ func (ix *Index) pickOldest(intent Intent, h *Holder, q *Queue) *Reservation {
 		case redelivered:
 			return skipping
 		}
+		ix.stopParking(l, strict.Receipt)
 		l.skipTo, l.unsure = max(l.skipTo, strict.Receipt+1), true // the client may give up on it, or still reply
 		return nil
 	}
 	if intent == ToRelease && l.behind {
 		l.markSkipped()
 	}
-	took := ix.mono - l.watch.active
+	took, single := ix.mono-l.watch.active, l.single
 	if ix.replied(l); intent != ToRelease {
 		ix.noteUnsafe(h, q, l.watchAck(ix.mono, took))
 	}
@@ -158,6 +153,10 @@ func (ix *Index) pickOldest(intent Intent, h *Holder, q *Queue) *Reservation {
 	}
 	if l.lateIdler = l.lapsedIdle; l.lateTo == 0 {
 		l.lateTo = l.items[len(l.items)-1].Receipt
+	}
+	if intent != ToRelease {
+		ix.ackParked(l, strict)
+		l.mayPark = l.lagging && !redelivered && l.items[len(l.items)-1].Receipt == single
 	}
 	ix.unlist(strict)
 	if !redelivered {
@@ -220,17 +219,6 @@ func (l *heldList) markSkipped() {
 // skips reports whether the client may be one that has given up on a job.
 func (l *heldList) skips() bool { return l.behind && l.style != prefetches }
 
-// lapsed notes that r's lease expires. One slow job makes the replies up to lateTo late, but no further ones.
-func (l *heldList) lapsed(r *Reservation) {
-	l.lapsedIdle = l.lapsedIdle || l.watch.missed
-	l.stuck = l.stuck || l.lateIdler && l.watch.missed || l.watch.grew && l.lateTo != 0 && r.Receipt > l.lateTo
-}
-
-// idledPastLeases reports whether the client has waited for work while its leases expired, and again after its next reply.
-func (l *heldList) idledPastLeases() bool {
-	return l.lateIdler && l.watch.waited && l.working == 0 && len(l.items) > 0 && l.skips()
-}
-
 // asked notes that h asks q for a message.
 func (ix *Index) asked(h *Holder, q *Queue, request uint64) {
 	l := h.list(q)
@@ -241,15 +229,14 @@ func (ix *Index) asked(h *Holder, q *Queue, request uint64) {
 	ix.noteUnsafe(h, q, l.watchGet(ix.mono))
 	l.askedAhead = l.askedAhead || len(l.items) > 0
 	if l.unsure && l.style == oneAtATime {
-		ix.realign(h, l, noSign)
+		ix.realign(l)
 	} else if l.stuck && l.owed == 0 && len(l.items) > 0 && l.skips() {
-		ix.realign(h, l, signLapsed)
+		ix.noteLagging(h, l)
 	}
 }
 
 // realign empties l, so that the next reply means the next delivery. The messages that are still reserved are redelivered.
-func (ix *Index) realign(h *Holder, l *heldList, sign string) {
-	ix.noteUnsafe(h, l.queue, sign)
+func (ix *Index) realign(l *heldList) {
 	l.unsure = false
 	for _, r := range slices.Clone(l.items) {
 		ix.unlistAll(r)
@@ -280,7 +267,7 @@ func (l *heldList) add(r *Reservation, request uint64) {
 	} else {
 		l.style = max(l.style, overlaps)
 	}
-	if len(l.items) > 3*l.working+placeholdersKept {
+	if len(l.items) > 3*(l.working+len(l.parked))+placeholdersKept {
 		l.mergePlaceholders()
 	}
 	l.items, l.askedAhead = append(l.items, r), false
@@ -291,7 +278,7 @@ func (l *heldList) add(r *Reservation, request uint64) {
 func (l *heldList) mergePlaceholders() {
 	kept := []*Reservation{l.items[0]}
 	for _, r := range l.items[1:] {
-		if last := kept[len(kept)-1]; !last.working && !r.working {
+		if last := kept[len(kept)-1]; !last.working && !r.working && l.parked[last] == nil && l.parked[r] == nil {
 			last.extra, r.holder = last.extra+1+r.extra, nil
 		} else {
 			kept = append(kept, r)

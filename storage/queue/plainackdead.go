@@ -6,8 +6,8 @@ import "unsafe"
 // and so had meant that message. Until then the dead letter is provisional: it is stored like any other, but raises no alert.
 //
 //   - The proof removes it, and counts it as acked.
-//   - A sign of unsafe acks reveals it: it counts as an ordinary dead letter, but is still removed if the client disproves the sign.
-//   - It becomes final when its connection closes, or shows a sign that nothing disproves.
+//   - signIdle reveals it: it counts as an ordinary dead letter, but a proof before the next delivery still removes it.
+//   - It becomes final with that delivery, with any other sign, or when its connection closes.
 //
 // Only the master's memory knows which dead letters are provisional, so a restart or failover makes them final too.
 
@@ -59,37 +59,49 @@ func (h *Holder) MaySkip(q *Queue) bool {
 	return l != nil && l.skips()
 }
 
-// ProposeSkipped is ProposeAck for a skipped delivery. It calls stage with the Op that makes the message a dead letter; stage must set the LSN.
+// ProposeSkipped is ProposeAck for a skipped delivery, or one from PickToPark.
+// It calls stage with the Op that makes the message a dead letter; stage must set the LSN.
 func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
-	m, q, all := r.Msg, r.Msg.queue, &ix.provisional
+	m, q := r.Msg, r.Msg.queue
 	l := r.holder.list(q)
-	m.state = Leaving
-	op := ix.proposeBury(Dying{m: m, last: r.taken, error: []byte(skippedError), worker: r.Client().Name})
-	room := ix.limit.total / provisionalShare
-	if l.sign != nil { // a reported client must leave room for the others
-		room /= 2
+	parks, text := !r.skipped, skippedError
+	if parks {
+		text = parkedError
 	}
-	// The tree might choose group 0, and the removal must name the same group. An operator needs the error class of a reported client more.
-	crowded := q.totals.Dead+int64(q.consumers.burying) > MaxErrorGroups
-	if l.needs == unattainable || l.sign != nil && crowded || ix.limit.total > 0 && all.owned >= room {
+	m.state = Leaving
+	op := ix.proposeBury(Dying{m: m, last: r.taken, error: []byte(text), worker: r.Client().Name})
+	switch {
+	case parks:
+		ix.park(l, r, ix.stageProvisional(m, &op, stage))
+		return
+	case l.sign != nil || !ix.provisionalFits(provisionalShare):
 		ix.countDeath(q)
 		stage(&op)
-	} else {
-		if crowded {
-			op.More.Group, op.More.GroupText = 0, nil
-		}
-		stage(&op)
-		p := &provisionalLetter{queue: q, id: m.ID, lsn: op.LSN, group: op.More.Group}
-		if all.byID == nil {
-			all.byID = make(map[uint64]*provisionalLetter)
-		}
-		all.byID[p.id], l.provisional = p, append(l.provisional, p)
-		all.owned++
-		if l.sign != nil {
-			ix.reveal(p)
-		}
+	default:
+		l.provisional = append(l.provisional, ix.stageProvisional(m, &op, stage))
 	}
 	ix.unlist(r)
+}
+
+// provisionalFits reports whether the provisional dead letters take less than this fraction of the limit on reservations.
+func (ix *Index) provisionalFits(share int64) bool {
+	return ix.limit.total <= 0 || ix.provisional.owned < ix.limit.total/share
+}
+
+// stageProvisional stages op, which buries m, and tracks the dead letter.
+func (ix *Index) stageProvisional(m *Message, op *Op, stage func(*Op)) *provisionalLetter {
+	q, all := m.queue, &ix.provisional
+	if q.totals.Dead+int64(q.consumers.burying) > MaxErrorGroups { // the tree might choose group 0, and the removal must name the same group
+		op.More.Group, op.More.GroupText = 0, nil
+	}
+	stage(op)
+	p := &provisionalLetter{queue: q, id: m.ID, lsn: op.LSN, group: op.More.Group}
+	if all.byID == nil {
+		all.byID = make(map[uint64]*provisionalLetter)
+	}
+	all.byID[p.id] = p
+	all.owned++
+	return p
 }
 
 // ackProvisional schedules the removal of l's provisional dead letters.

@@ -32,7 +32,7 @@ func disproof(sign string) evidence {
 		return anyReply
 	case signIdle:
 		return firstProof
-	case signGrowing: // one repeated ack must not remove the dead letters of many skipped jobs
+	case signGrowing: // one repeated ack does not explain many skipped jobs
 		return caughtUp
 	}
 	return unattainable
@@ -90,7 +90,7 @@ func (ix *Index) reportSign(h *Holder, q *Queue, sign string) {
 	var old *UnsafeAck
 	if l := h.list(q); l != nil {
 		old, l.sign, l.needs = l.sign, u, max(l.needs, disproof(sign))
-		if l.needs == unattainable {
+		if sign != signIdle {
 			ix.finalizeProvisional(l)
 		} else if old == nil {
 			ix.revealProvisional(l)

@@ -1,0 +1,109 @@
+package queue
+
+// A worker that has skipped a job stays one reply behind (see plainack.go). If its leases expire first, placeholders absorb all its acks and
+// its jobs repeat. A slow prefetching client sends the same commands, so the placeholders must stay: without them, its acks would delete jobs
+// that it has not run.
+//
+// Instead, a lagging client's late ack parks the delivery that it means in the skipping reading. The message becomes a provisional dead
+// letter, so that it does not run again, and leaves a placeholder. An ack that reaches this placeholder removes the dead letter, because
+// the job is then finished in both readings. A failure or a disconnect makes it final.
+
+// parkedError is the error of a parked message. It is no longer than skippedError.
+const parkedError = skippedPrefix + "sent a late ack that may have meant this job\n" +
+	"The job probably finished, unless the worker prefetches. Ack by receipt to avoid this."
+
+// parkedSurcharge is the memory of a parked message's placeholder, in units of provisionalCost.
+const parkedSurcharge = 4
+
+// lag is how a client's replies have fallen behind its leases since its list was last empty.
+type lag struct {
+	lateTo     uint64 // the newest receipt when replies began to land on placeholders; 0: the last reply was in time
+	lapsedIdle bool   // a lease has expired while the client found no work
+	lateIdler  bool   // a reply has been late since lapsedIdle was set
+	stuck      bool   // its replies will not catch up with its leases: see heldList.lapsed
+	lagging    bool   // it has been reported, and its late acks park messages
+	mayPark    bool   // the last command was such an ack, and the first reply to the newest delivery
+}
+
+// lapsed notes that r's lease expires. One slow job makes the replies up to lateTo late, but no further ones.
+func (l *heldList) lapsed(r *Reservation) {
+	l.lapsedIdle = l.lapsedIdle || l.watch.missed
+	l.stuck = l.stuck || l.lateIdler && l.watch.missed || l.watch.grew && l.lateTo != 0 && r.Receipt > l.lateTo
+}
+
+// idledPastLeases reports whether the client has waited for work while its leases expired, and again after its next reply.
+func (l *heldList) idledPastLeases() bool {
+	return l.lateIdler && l.watch.waited && l.working == 0 && len(l.items) > 0 && l.skips()
+}
+
+// noteLagging reports a client whose replies stay behind its leases. Another report needs further expired leases.
+func (ix *Index) noteLagging(h *Holder, l *heldList) {
+	l.lag = lag{lagging: true}
+	ix.noteUnsafe(h, l.queue, signLapsed)
+}
+
+// PickToPark follows a PickFor that found nothing for a plain ack. It returns the reservation to pass to ProposeSkipped, or nil.
+func (ix *Index) PickToPark(h *Holder, q *Queue) *Reservation {
+	l := h.list(q)
+	if l == nil || !l.mayPark || l.style != overlaps || len(l.items) == 0 {
+		return nil
+	}
+	r := l.items[len(l.items)-1]
+	if !r.current() || r.skipped || !ix.provisionalFits(2*provisionalShare) { // leave room for other clients
+		return nil
+	}
+	return r
+}
+
+// park replaces r, the last item of l, by a placeholder that is tied to the dead letter p and keeps no body in memory.
+func (ix *Index) park(l *heldList, r *Reservation, p *provisionalLetter) {
+	if l.parked == nil {
+		l.parked = make(map[*Reservation]*provisionalLetter)
+	}
+	h, q := r.holder, l.queue
+	placeholder := &Reservation{Msg: &Message{ID: p.id, queue: q}, Receipt: r.Receipt, holder: h, ended: true}
+	l.parked[placeholder] = p
+	ix.unlist(r)
+	l = h.list(q) // emptying a list can move it
+	l.items = append(l.items, placeholder)
+	ix.provisional.owned += parkedSurcharge
+}
+
+// unpark detaches and returns the dead letter of the placeholder r, or nil.
+func (ix *Index) unpark(l *heldList, r *Reservation) *provisionalLetter {
+	p := l.parked[r]
+	if p != nil {
+		ix.provisional.owned -= parkedSurcharge
+		delete(l.parked, r)
+	}
+	return p
+}
+
+// ackParked schedules the removal of r's dead letter, if it has one.
+func (ix *Index) ackParked(l *heldList, r *Reservation) {
+	if p := ix.unpark(l, r); p != nil {
+		ix.provisional.acked = append(ix.provisional.acked, p)
+	}
+}
+
+// stopParking is called when a client learns that a delivery is over. It may then send no plain reply to it, so the ack that reaches
+// its placeholder proves nothing.
+func (ix *Index) stopParking(l *heldList, receipt uint64) {
+	if l == nil || len(l.parked) == 0 {
+		return
+	}
+	if i, ok := l.find(receipt); ok && l.parked[l.items[i]] != nil {
+		ix.finalizeParked(l, l.items[i])
+		l.lag = lag{}
+	}
+}
+
+// finalizeParked makes r's dead letter, if it has one, an ordinary one.
+func (ix *Index) finalizeParked(l *heldList, r *Reservation) {
+	if p := ix.unpark(l, r); p != nil {
+		ix.provisional.owned--
+		if ix.provisional.byID[p.id] == p {
+			ix.forgetProvisional(p.id)
+		}
+	}
+}
