@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"errors"
 	"fmt"
 	"testing"
 	"testing/synctest"
@@ -192,6 +193,34 @@ func TestSlowPrefetcherLosesNoJob(t *testing.T) {
 		}
 		if signs, lost := w.stats().UnsafeAcks, w.lost(); signs > 0 || lost > 0 {
 			w.Fatalf("depth %d: %d signs and %d lost jobs", depth, signs, lost)
+		}
+	})
+}
+
+// A lagging prefetcher may run a job whose lease it failed to extend. That job's ack must not delete the next one.
+func TestFailedTouchKeepsAcksInOrder(t *testing.T) {
+	runPlainWorkers(t, storage.KeepSkipped, 1, func(w *plainWorker) {
+		w.options.Lease = time.Second
+		other := w.s.NewSession()
+		defer other.Close()
+		for _, steps := range []string{"ppggag", "pgag"} {
+			w.play(steps)
+			time.Sleep(2 * time.Second)
+			_, _, err := other.Reserve(w.queue, storage.ReserveOptions{})
+			w.commit(errors.Join(err, other.Ack(w.queue, storage.Pick{}), other.Commit()))
+			w.play("gg")
+		}
+		w.put(1)
+		w.options.Request++
+		parked, _, err := w.c.Reserve(w.queue, w.options)
+		w.commit(err)
+		w.play("a")
+		if err := w.c.Touch(w.queue, storage.Pick{Receipt: parked.Receipt}, time.Second); err == nil {
+			w.Fatal("the late ack left the newest job reserved")
+		}
+		clear(w.unfinished)
+		if w.play("pga"); w.lost() > 0 {
+			w.Error("the ack deleted a job that had not run")
 		}
 	})
 }

@@ -71,10 +71,13 @@ func (ix *Index) PickFor(intent Intent, h *Holder, q *Queue, receipt uint64, tag
 	if receipt == 0 && tag == nil {
 		return ix.pickOldest(intent, h, q)
 	}
-	r := ix.Pick(h, q, receipt, tag)
-	if r == nil && receipt != 0 {
-		ix.stopParking(h.list(q), receipt)
+	if intent == ToTouch {
+		if p := h.place(q, receipt); p != nil && !p.current() && h.list(q).skips() { // the placeholder stays, as a plain reply may follow
+			ix.stopParking(h.list(q), receipt)
+			return nil
+		}
 	}
+	r := ix.Pick(h, q, receipt, tag)
 	own := r != nil && r.holder == h
 	if own && intent != ToTouch {
 		ix.replied(h.list(q))

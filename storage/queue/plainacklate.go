@@ -74,7 +74,9 @@ func (ix *Index) unpark(l *heldList, r *Reservation) *provisionalLetter {
 	p := l.parked[r]
 	if p != nil {
 		ix.provisional.owned -= parkedSurcharge
-		delete(l.parked, r)
+		if delete(l.parked, r); len(l.parked) == 0 {
+			l.parked = nil // a map never shrinks
+		}
 	}
 	return p
 }
