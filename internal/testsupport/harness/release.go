@@ -1,7 +1,6 @@
 package harness
 
 import (
-	"archive/zip"
 	"bytes"
 	"fmt"
 	"os"
@@ -58,15 +57,10 @@ func ReleaseSource(t testing.TB, release string) string {
 		if err != nil {
 			return err
 		}
-		archive, err := output(strings.TrimSpace(string(root)), "git", "archive", "--format=zip", release)
-		if err != nil {
-			return err
-		}
-		files, err := zip.NewReader(bytes.NewReader(archive), int64(len(archive)))
-		if err != nil {
-			return err
-		}
-		return os.CopyFS(dir, files)
+		// git archive would omit the PHP package's tests, which are marked export-ignore. The index is a temporary one.
+		const checkout = `export GIT_INDEX_FILE="$1.index" && git read-tree "$0" && git checkout-index --all --prefix="$1/"`
+		_, err = output(strings.TrimSpace(string(root)), "sh", "-c", checkout, release, dir)
+		return err
 	})
 }
 
