@@ -17,7 +17,7 @@ type remedy struct{ advice, subcommand string }
 
 var queueRemedies = map[string]remedy{
 	apitypes.ProblemNoWorker:     {"start the queue's workers", "queue"},
-	apitypes.ProblemFailing:      {"read the errors and fix their cause", "queue"},
+	apitypes.ProblemFailing:      {"read the errors and fix their cause; jobs that crash their workers need a backoff and max_deliveries", "queue"},
 	apitypes.ProblemStuck:        {"restart the workers that hang", "queue"},
 	apitypes.ProblemUnsafeAcks:   {"fix the worker, and look for skipped jobs", "dead"},
 	apitypes.ProblemRefused:      {"add workers or raise the limit", "queue"},
@@ -50,8 +50,6 @@ func (h *Handler) advise(p *Problem, name string) {
 		return
 	case p.NeverAcks:
 		r = remedy{"make the worker ack, or restart the server with -get remove", "queue"}
-	case p.Kind == apitypes.ProblemFailing && p.Job == 0 && !h.hasBackoff(name):
-		r.advice += "; if jobs crash their workers, set the queue's backoff and max_deliveries"
 	case p.Job != 0:
 		// No action can catch a job that is reserved again at once, but the limit buries it at its next failure.
 		r = remedy{"bury the job and limit retries", "set"}
