@@ -50,6 +50,7 @@ type modelMessage struct {
 	redriven   uint64 // 0, or the last ID before its latest redrive or move
 
 	provisional *modelOwner // that has skipped it, if it is a dead letter
+	parkedAs    uint64      // the receipt of its placeholder, if it was parked
 }
 
 // compare orders ready messages.

@@ -27,6 +27,7 @@ type modelRun struct {
 	replica  *modelReplica
 
 	repeaters map[uint64]bool // see modelOwner
+	requests  uint64          // of skippingSession
 
 	variant modelVariant
 	waiter  *modelWaiter // nil: no get waits
@@ -156,6 +157,8 @@ func (r *modelRun) step(op modelOp) error {
 		return r.skip(op)
 	case "prove":
 		return r.prove(op)
+	case "acklate", "park":
+		return r.ackLate(op)
 	case "burst":
 		return r.burst(op)
 	case "get", "lease":
@@ -367,7 +370,8 @@ func (r *modelRun) reserve(op modelOp) error {
 	m := r.m
 	var o storage.ReserveOptions
 	if op.Session == skippingSession {
-		o.Request = uint64(len(m.lists[op.Session][op.Queue]))
+		r.requests++
+		o.Request = r.requests
 	}
 	if op.Verb == "lease" {
 		o.Lease = time.Duration(op.N+1) * time.Second

@@ -71,9 +71,13 @@ func (ix *Index) PickFor(intent Intent, h *Holder, q *Queue, receipt uint64, tag
 	if receipt == 0 && tag == nil {
 		return ix.pickOldest(intent, h, q)
 	}
+	if p := ix.provisional.parked[receipt]; p != nil && p.Msg.queue == q {
+		ix.nameParked(intent, p)
+		return nil
+	}
 	if intent == ToTouch {
 		if p := h.place(q, receipt); p != nil && !p.current() && h.list(q).skips() { // the placeholder stays, as a plain reply may follow
-			ix.stopParking(h.list(q), receipt)
+			ix.stopParking(h.list(q))
 			return nil
 		}
 	}
@@ -129,7 +133,7 @@ func (ix *Index) pickOldest(intent Intent, h *Holder, q *Queue) *Reservation {
 		case redelivered:
 			return skipping
 		}
-		ix.stopParking(l, strict.Receipt)
+		ix.stopParking(l)
 		l.skipTo, l.unsure = max(l.skipTo, strict.Receipt+1), true // the client may give up on it, or still reply
 		return nil
 	}

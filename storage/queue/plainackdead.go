@@ -46,6 +46,8 @@ type provisionalLetters struct {
 	byID  map[uint64]*provisionalLetter // without those that an operator has redriven or deleted
 	acked []*provisionalLetter          // their removal is to be staged
 	owned int64                         // in heldLists and acked
+
+	parked map[uint64]*Reservation // the keys of every heldList.parked, by receipt
 }
 
 // Skipped reports whether r's client may have given up on the job, so that an ack without a receipt or tag must not delete it.

@@ -60,9 +60,12 @@ func (ix *Index) park(l *heldList, r *Reservation, p *provisionalLetter) {
 	if l.parked == nil {
 		l.parked = make(map[*Reservation]*provisionalLetter)
 	}
+	if ix.provisional.parked == nil {
+		ix.provisional.parked = make(map[uint64]*Reservation)
+	}
 	h, q := r.holder, l.queue
 	placeholder := &Reservation{Msg: &Message{ID: p.id, queue: q}, Receipt: r.Receipt, holder: h, ended: true}
-	l.parked[placeholder] = p
+	l.parked[placeholder], ix.provisional.parked[r.Receipt] = p, placeholder
 	ix.unlist(r)
 	l = h.list(q) // emptying a list can move it
 	l.items = append(l.items, placeholder)
@@ -77,6 +80,9 @@ func (ix *Index) unpark(l *heldList, r *Reservation) *provisionalLetter {
 		if delete(l.parked, r); len(l.parked) == 0 {
 			l.parked = nil // a map never shrinks
 		}
+		if delete(ix.provisional.parked, r.Receipt); len(ix.provisional.parked) == 0 {
+			ix.provisional.parked = nil
+		}
 	}
 	return p
 }
@@ -88,14 +94,20 @@ func (ix *Index) ackParked(l *heldList, r *Reservation) {
 	}
 }
 
-// stopParking is called when a client learns that a delivery is over. It may then send no plain reply to it, so the ack that reaches
-// its placeholder proves nothing.
-func (ix *Index) stopParking(l *heldList, receipt uint64) {
-	if l == nil || len(l.parked) == 0 {
-		return
+// nameParked handles a command, from any connection, with the receipt of the parked placeholder r.
+func (ix *Index) nameParked(intent Intent, r *Reservation) {
+	if intent == ToTouch {
+		ix.stopParking(r.holder.list(r.Msg.queue))
+	} else {
+		ix.unlist(r) // this was its reply, so the next plain ack means another job
 	}
-	if i, ok := l.find(receipt); ok && l.parked[l.items[i]] != nil {
-		ix.finalizeParked(l, l.items[i])
+}
+
+// stopParking is called when a client learns that a delivery is over. It may then send no plain reply to it, so its later acks
+// prove nothing about the placeholders that they reach.
+func (ix *Index) stopParking(l *heldList) {
+	for r := range l.parked {
+		ix.finalizeParked(l, r)
 		l.lag = lag{}
 	}
 }
