@@ -175,7 +175,7 @@ func (c *Session) Info(name []byte, p Pick) (Info, error) {
 	if q != nil && p.Receipt == 0 && p.Tag == nil {
 		r = s.ix.Last(&c.held, q)
 	} else if q != nil {
-		r = s.ix.Pick(&c.held, q, p.Receipt, p.Tag)
+		r = s.ix.PickFor(queue.ToTouch, &c.held, q, p.Receipt, p.Tag)
 	}
 	if r == nil {
 		return Info{}, ErrNotFound

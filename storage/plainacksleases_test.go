@@ -224,3 +224,19 @@ func TestFailedTouchKeepsAcksInOrder(t *testing.T) {
 		}
 	})
 }
+
+// Asking about a parked job is no reply to it, so its ack must not delete the next job.
+func TestInfoKeepsAcksInOrder(t *testing.T) {
+	runPlainWorkers(t, storage.KeepSkipped, 1, func(w *plainWorker) {
+		w.lag(2)
+		w.park()
+		parked := w.park()
+		w.play("a")
+		_, err := w.c.Info(w.queue, storage.Pick{Receipt: parked.Receipt})
+		w.commit(err)
+		clear(w.unfinished)
+		if w.play("pga"); w.lost() > 0 {
+			w.Error("the ack deleted a job that had not run")
+		}
+	})
+}
