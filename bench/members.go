@@ -111,9 +111,25 @@ func (m members) awaitLeader(ctx context.Context) (leader *server, err error) {
 	})
 }
 
-// awaitStreams waits until JetStream has elected who places the streams.
+// streamAdmin is a connection to JetStream.
+type streamAdmin interface {
+	CreateStream(key []byte, replicas int) error
+	DeleteStream(key []byte) error
+}
+
+// awaitStreams waits until JetStream can place a stream on all servers. An elected leader is not enough: it also needs each peer's
+// statistics, which arrive later. Creating a stream shows that it has them.
 func (s *server) awaitStreams(ctx context.Context) error {
-	return eventually(ctx, "JetStream answers", func() bool {
+	probe := []byte("readiness-probe")
+	if err := s.awaitRequest(ctx, "JetStream places a stream", func(c streamAdmin) error { return c.CreateStream(probe, clusterSize) }); err != nil {
+		return err
+	}
+	return s.awaitRequest(ctx, "JetStream deletes a stream", func(c streamAdmin) error { return c.DeleteStream(probe) })
+}
+
+// awaitRequest waits until an idempotent request to JetStream succeeds.
+func (s *server) awaitRequest(ctx context.Context, what string, request func(streamAdmin) error) error {
+	return eventually(ctx, what, func() bool {
 		asking, cancel := context.WithTimeout(ctx, time.Second) // until then it may leave a question without an answer
 		defer cancel()
 		c, err := s.dial(asking)
@@ -121,8 +137,7 @@ func (s *server) awaitStreams(ctx context.Context) error {
 			return false
 		}
 		defer c.Close()
-		_, err = c.Count()
-		return err == nil
+		return request(c.Protocol.(streamAdmin)) == nil
 	})
 }
 

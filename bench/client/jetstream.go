@@ -32,8 +32,7 @@ func (c *jetStream) publish(before string, key []byte, behind string, body []byt
 
 // Prepare makes the stream of a key and its consumer, unless they are there. So many servers of a cluster keep them.
 func (c *jetStream) Prepare(key []byte, replicas int) error {
-	c.publish("$JS.API.STREAM.CREATE.", key, "", fmt.Appendf(nil, `{"name":%q,"subjects":[%[1]q],"retention":"workqueue","storage":"file","num_replicas":%d}`, key, replicas))
-	if err := c.ask(nil); err != nil {
+	if err := c.CreateStream(key, replicas); err != nil {
 		return fmt.Errorf("stream %s: %w", key, err)
 	}
 	c.publish("$JS.API.CONSUMER.DURABLE.CREATE.", key, ".bench", fmt.Appendf(nil,
@@ -44,15 +43,37 @@ func (c *jetStream) Prepare(key []byte, replicas int) error {
 	return nil
 }
 
+// CreateStream creates the stream of a key, unless it exists.
+func (c *jetStream) CreateStream(key []byte, replicas int) error {
+	c.publish("$JS.API.STREAM.CREATE.", key, "", fmt.Appendf(nil, `{"name":%q,"subjects":[%[1]q],"retention":"workqueue","storage":"file","num_replicas":%d}`, key, replicas))
+	return c.ask(nil)
+}
+
+// DeleteStream deletes the stream of a key, if it exists.
+func (c *jetStream) DeleteStream(key []byte) error {
+	const notFound = `"err_code":10059`
+	c.publish("$JS.API.STREAM.DELETE.", key, "", nil)
+	if err := c.Flush(); err != nil {
+		return err
+	}
+	_, _, body, err := c.reply()
+	if err == nil && !bytes.Contains(body, []byte(`"success":true`)) && !bytes.Contains(body, []byte(notFound)) {
+		err = replyError("delete", body)
+	}
+	return err
+}
+
 // ask sends what was collected, and decodes the reply into v unless that is nil.
 func (c *jetStream) ask(v any) error {
 	if err := c.Flush(); err != nil {
 		return err
 	}
-	_, _, body, err := c.reply()
+	status, _, body, err := c.reply()
 	switch {
 	case err != nil:
 		return err
+	case status != "":
+		return replyError("request", []byte(status))
 	case bytes.Contains(body, []byte(`"error":`)):
 		return replyError("request", body)
 	case v == nil:
