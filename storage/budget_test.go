@@ -91,9 +91,11 @@ func (m *meter) observe() {
 	storage.FreeScratch(m.s) // a checkpoint's batch has a limit of its own: see restartLoaded
 	counted, heap := m.s.Stats().MemoryBytes, liveHeap()-m.base
 	explained := (counted + storage.RetryBytes(m.s)) / 4 * 5 // allocations are rounded up
+	// Messages may always take a quarter of the budget. How much of it they use now depends on when the last checkpoint ran.
+	possible := storage.UnevictableBytes(m.s) + budget/4
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.peak = max(m.peak, counted); m.heap == 0 || heap-explained > m.heap-m.explained {
+	if m.peak = max(m.peak, counted, possible); m.heap == 0 || heap-explained > m.heap-m.explained {
 		m.heap, m.explained = heap, explained
 	}
 }

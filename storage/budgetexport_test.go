@@ -45,6 +45,13 @@ func EvictableAndReservedBytes(s *Store) (messages, reservations int64) {
 	return s.ix.Bytes(), s.ix.ReservedBytes()
 }
 
+// UnevictableBytes returns the memory that is counted for queues and reservations.
+func UnevictableBytes(s *Store) int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.ix.QueueBytes() + s.ix.ReservedBytes()
+}
+
 // LimitReservations sets the limit on all reservations.
 func LimitReservations(s *Store, total int64) {
 	s.lockIndex()

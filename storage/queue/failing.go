@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"strings"
 	"time"
 	"unsafe"
 )
@@ -52,7 +53,8 @@ type streak struct {
 	noticed  int64 // when this server saw the score or the rate rise
 	active   int64 // of the last failure, or when a retry last came due
 
-	errors [3]string // the most frequent ones, by the space-saving algorithm
+	texts  string    // the three most frequent errors, by the space-saving algorithm; joined to save two string headers
+	starts [2]uint16 // of the second and third in texts
 	counts [3]uint16
 
 	spinAttempts uint32 // of spinID
@@ -234,16 +236,22 @@ func (ix *Index) endStreak(q *Queue) {
 	}
 }
 
-func (s *streak) textBytes() (n int64) {
-	for _, e := range s.errors {
-		n += int64(len(e))
-	}
-	return n
+func (s *streak) textBytes() int64 { return int64(len(s.texts)) }
+
+func (s *streak) errors() [3]string {
+	return [3]string{s.texts[:s.starts[0]], s.texts[s.starts[0]:s.starts[1]], s.texts[s.starts[1]:]}
+}
+
+// setError replaces one of the errors. groupTextMax keeps their offsets within 16 bits.
+func (s *streak) setError(slot int, text string) {
+	e := s.errors()
+	e[slot] = text
+	s.texts, s.starts = strings.Join(e[:], ""), [2]uint16{uint16(len(e[0])), uint16(len(e[0]) + len(e[1]))}
 }
 
 func (ix *Index) countError(s *streak, text []byte) {
 	slot := 0
-	for i, known := range s.errors {
+	for i, known := range s.errors() {
 		if known == string(text) {
 			slot = i
 			break
@@ -251,12 +259,15 @@ func (ix *Index) countError(s *streak, text []byte) {
 			slot = i
 		}
 	}
-	growth := int64(len(text) - len(s.errors[slot]))
+	old := s.errors()[slot]
+	growth := int64(len(text) - len(old))
 	if growth > 0 && ix.streakTextBytes+growth > streakTextBudget {
 		return
 	}
 	ix.streakTextBytes += growth
-	s.errors[slot] = string(text)
+	if old != string(text) {
+		s.setError(slot, string(text))
+	}
 	if s.counts[slot]++; s.counts[slot] == 512 { // old errors fade
 		for i := range s.counts {
 			s.counts[i] /= 2
@@ -265,9 +276,10 @@ func (ix *Index) countError(s *streak, text []byte) {
 }
 
 func (ix *Index) forgetError(s *streak, text string) {
-	for i := range s.errors {
-		if s.errors[i] == text {
-			s.errors[i], s.counts[i] = "", 0
+	for i, known := range s.errors() {
+		if known == text {
+			s.setError(i, "")
+			s.counts[i] = 0
 			ix.streakTextBytes -= int64(len(text))
 		}
 	}
@@ -277,7 +289,7 @@ func (s *streak) topError() (top string) {
 	most := uint16(0)
 	for i, count := range s.counts {
 		if count > most {
-			top, most = s.errors[i], count
+			top, most = s.errors()[i], count
 		}
 	}
 	return top
