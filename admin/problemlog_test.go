@@ -22,7 +22,8 @@ type loggedScenario struct {
 	*scenario
 	demoted  atomic.Bool
 	ofServer atomic.Pointer[[]api.Problem]
-	silent   atomic.Bool // the query for the server's problems does not return
+	silent   atomic.Bool                   // the query for the server's problems does not return
+	stats    atomic.Pointer[storage.Stats] // replaces the store's, unless nil
 
 	mu    sync.Mutex
 	lines []string
@@ -31,6 +32,14 @@ type loggedScenario struct {
 type demotableStore struct {
 	*storage.Store
 	demoted *atomic.Bool
+	stats   *atomic.Pointer[storage.Stats]
+}
+
+func (s demotableStore) Stats() storage.Stats {
+	if st := s.stats.Load(); st != nil {
+		return *st
+	}
+	return s.Store.Stats()
 }
 
 func (s demotableStore) Writable() error {
@@ -52,7 +61,7 @@ func runLogged(t *testing.T, run func(*loggedScenario)) {
 			}
 			return *s.ofServer.Load()
 		}}
-		s.server.Attach(demotableStore{s.store, &s.demoted})
+		s.server.Attach(demotableStore{s.store, &s.demoted, &s.stats})
 		go s.server.LogProblems(ctx, func(p *api.Problem) (string, string) {
 			if p.Job != 0 {
 				return fmt.Sprint("job ", p.Job), p.Command
@@ -158,6 +167,21 @@ func TestProblemLog(t *testing.T) {
 			s.store.CountQuietRefusal([]byte("new"), "client", "read-only")
 			s.after(time.Second, "began kind=refused queue=new")
 			s.after(6*time.Minute, "ended kind=refused queue=new")
+		},
+		"memory problems of the server and the store end together": func(s *loggedScenario) {
+			s.report(api.Problem{Kind: "memory"})
+			s.after(time.Minute, "began kind=memory")
+			s.stats.Store(&storage.Stats{QueuesFull: true})
+			s.report()
+			s.after(2*time.Minute, "changed kind=memory", "changed kind=memory", "changed kind=memory problem=the limit on queues")
+			s.stats.Store(nil)
+			s.after(time.Minute, "ended kind=memory")
+		},
+		"two causes of refusals without a queue": func(s *loggedScenario) {
+			s.store.CountQuietRefusal(nil, "client", "read-only")
+			s.stats.Store(&storage.Stats{QueueStats: storage.QueueStats{Activity: storage.Activity{LastRefused: time.Now()}}})
+			s.after(4*time.Minute, "began kind=refused", "began kind=refused")
+			s.after(2*time.Minute, "ended kind=refused")
 		},
 		"a supervisor restarts a crashing worker every second": func(s *loggedScenario) {
 			s.succeed(100)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"qserver/internal/apitypes"
@@ -25,17 +26,19 @@ func (h *Handler) LogProblems(ctx context.Context, log *slog.Logger, describe De
 	if !log.Enabled(ctx, slog.LevelWarn) {
 		return
 	}
+	var memory atomic.Pointer[[]Problem]
+	memory.Store(new([]Problem))
 	if h.Problems != nil {
-		go h.watchServer(ctx, newProblemLog(log, describe))
+		go h.watchServer(ctx, newProblemLog(log, describe), &memory)
 	}
 	l := newProblemLog(log, describe)
 	var last, previous time.Duration // the faster scan counts, so that one stall does not silence the log
 	for sleepUnlessDone(ctx, max(watchQueuesEvery, 100*min(last, previous))) {
 		l.beginRound(h.leads())
-		lastRefused, took := h.observeQueues(l)
+		unnamed, lastRefused, took := h.observeQueues(l)
 		last, previous = took, last
 		if ctx.Err() == nil && h.leads() == l.leads {
-			h.observeStore(l, lastRefused)
+			h.observeStore(l, lastRefused, append(unnamed, *memory.Load()...))
 			l.endRound()
 		}
 	}
@@ -49,11 +52,19 @@ func sleepUnlessDone(ctx context.Context, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// watchServer logs the problems of the server and its replicas.
-func (h *Handler) watchServer(ctx context.Context, l *problemLog) {
+// watchServer logs the problems of the server and its replicas. It leaves memory problems to observeStore, because the store has that kind too.
+func (h *Handler) watchServer(ctx context.Context, l *problemLog, memory *atomic.Pointer[[]Problem]) {
 	for sleepUnlessDone(ctx, watchServerEvery) {
 		leads := h.leads()
-		problems := h.Problems()
+		var problems, ofMemory []Problem
+		for _, p := range h.Problems() {
+			if p.Kind == apitypes.ProblemMemory {
+				ofMemory = append(ofMemory, p)
+			} else {
+				problems = append(problems, p)
+			}
+		}
+		memory.Store(&ofMemory)
 		if ctx.Err() == nil && h.leads() == leads {
 			l.beginRound(leads)
 			observeAll(l, problems)
@@ -77,10 +88,10 @@ func observeAll(l *problemLog, problems []Problem) {
 	}
 }
 
-// observeStore observes the problems of the store and the paused patterns.
-func (h *Handler) observeStore(l *problemLog, lastRefused time.Time) {
+// observeStore observes the problems of the store and the paused patterns. others can share a key with them, and so must be observed together.
+func (h *Handler) observeStore(l *problemLog, lastRefused time.Time, others []Problem) {
 	stats := h.Store.Stats()
-	problems := storeProblems(&stats, lastRefused, l.now)
+	problems := append(storeProblems(&stats, lastRefused, l.now), others...)
 	for _, p := range full(h.Store).PausedPatterns() {
 		if j := patternPause(p); j != nil {
 			problems = append(problems, h.patternProblem(p, j, l.now))
@@ -112,8 +123,9 @@ func (n *newcomers) add(q *storage.QueueStats) {
 	}
 }
 
-// observeQueues observes the problems of all queues. It returns the latest refusal by any of them, and how long the scan took.
-func (h *Handler) observeQueues(l *problemLog) (lastRefused time.Time, took time.Duration) {
+// observeQueues observes the problems of all queues. It returns the problems that name no queue, the latest refusal by any queue,
+// and how long the scan took.
+func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused time.Time, took time.Duration) {
 	tracked := make(map[string][]string) // kinds by queue
 	for key := range l.problems {
 		tracked[key.queue] = append(tracked[key.queue], key.kind)
@@ -144,7 +156,11 @@ func (h *Handler) observeQueues(l *problemLog) (lastRefused time.Time, took time
 		}
 		kinds = h.appendShownKinds(kinds[:0], q, l.now, l.leads)
 		for _, kind := range kinds {
-			if l.isOpen(problemKey{kind: kind, queue: q.Name}) {
+			if q.Name == "" {
+				p := queueProblem(q, kind, l.now)
+				explain(&p)
+				unnamed = append(unnamed, p)
+			} else if l.isOpen(problemKey{kind: kind, queue: q.Name}) {
 				observe(kind, q)
 			} else {
 				fresh[kind].add(q)
@@ -164,5 +180,5 @@ func (h *Handler) observeQueues(l *problemLog) (lastRefused time.Time, took time
 		}
 		l.countUnnamed(kind, n.count-len(n.largest))
 	}
-	return lastRefused, took
+	return unnamed, lastRefused, took
 }
