@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -45,4 +46,16 @@ func (b bystander) during(ctx context.Context, e *env, do func() error) error {
 		err = fmt.Errorf("bystander: %w", err)
 	}
 	return errors.Join(<-done, err)
+}
+
+// reportBystanders compares the rounds' p99, which varies far less than the extremes.
+func reportBystanders(e *env, cells []*shapeCell) {
+	t := e.table("The bystander's wait", slices.Concat(shapeColumns, []string{"p99 by round, ms", "ratio to Redis", "p99.9 of all rounds", "max"})...)
+	for _, c := range cells {
+		var toRedis any
+		if i := slices.IndexFunc(cells, func(o *shapeCell) bool { return !o.target.ours && o.shape.name == c.shape.name && o.n == c.n }); i >= 0 && c.target.ours {
+			toRedis = ratiosOrNone(c.p99, cells[i].p99)
+		}
+		t.row(c.shape.name, count(c.n), c.target.name, spreadOf(c.p99), toRedis, span(c.bystander.at(99.9)), span(c.bystander.at(100)))
+	}
 }

@@ -269,6 +269,13 @@ func (l *latencies) add(d time.Duration) {
 	l.mu.Unlock()
 }
 
+// merge adds the values of other, which must no longer change.
+func (l *latencies) merge(other *latencies) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.h.Merge(other.h)
+}
+
 func (l *latencies) count() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -72,6 +72,7 @@ type shapeCell struct {
 	stall       time.Duration
 	getStall    time.Duration
 	bystander   *latencies  // of all rounds
+	p99         []ratio     // ms, of the bystander, by round
 	writes      shapeWrites // of the last round
 }
 
@@ -102,7 +103,8 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 		return err
 	}
 	defer l.close()
-	b, err := openBystander(ctx, s, c.bystander)
+	waits := newLatencies()
+	b, err := openBystander(ctx, s, waits)
 	if err != nil {
 		return err
 	}
@@ -145,6 +147,8 @@ func (c *shapeCell) measure(ctx context.Context, e *env, msg *message) error {
 		return err
 	}
 	c.writes = w
+	c.bystander.merge(waits)
+	c.p99 = append(c.p99, ratio(waits.at(99).Seconds()*1000))
 	c.fill, c.drain, c.restart = append(c.fill, fill), append(c.drain, drain), append(c.restart, ratio(restart.Seconds()))
 	for _, w := range l.workers {
 		c.stall, c.getStall = max(c.stall, w.stall), max(c.getStall, w.getStall)
@@ -232,8 +236,8 @@ func reportShapes(e *env, cells []*shapeCell) {
 		compare := func(t *table, shape string, n int64, targets string) {
 			for _, base := range cells {
 				if base != c && base.target.name == c.target.name && base.shape.name == shape && base.n == n {
-					row(t, ratio(c.stall)/ratio(base.stall), ratio(tail)/ratio(base.bystander.at(99.9)), cpuRatios(c.cpu(), base.cpu()),
-						cpuRatios(c.fill, base.fill), cpuRatios(c.drain, base.drain), cpuRatios(c.restart, base.restart))
+					row(t, ratio(c.stall)/ratio(base.stall), ratio(tail)/ratio(base.bystander.at(99.9)), ratiosOrNone(c.cpu(), base.cpu()),
+						ratiosOrNone(c.fill, base.fill), ratiosOrNone(c.drain, base.drain), ratiosOrNone(c.restart, base.restart))
 					e.note("%s, %s at most %s", t.Name, targetsAre, targets)
 				}
 			}
@@ -242,11 +246,12 @@ func reportShapes(e *env, cells []*shapeCell) {
 		compare(bySize, c.shape.name, cells[0].n, "1.5 in CPU time")
 	}
 	reportWrites(e, cells)
+	reportBystanders(e, cells)
 	e.Tables = slices.DeleteFunc(e.Tables, func(t *table) bool { return len(t.Rows) == 0 })
 }
 
-// cpuRatios returns an empty cell if the baseline took less than a clock tick.
-func cpuRatios(of, by []ratio) any {
+// ratiosOrNone returns an empty cell if a round of the baseline was too short to measure.
+func ratiosOrNone(of, by []ratio) any {
 	if slices.Contains(by, 0) {
 		return nil
 	}

@@ -47,7 +47,7 @@ func TestShapeRatios(t *testing.T) {
 		waits := newLatencies()
 		waits.add(time.Duration(drain*drain) * time.Second / 10)
 		return &shapeCell{target: target{name: "q", ours: true}, shape: shape{name: name}, n: n, stall: time.Duration(fill * fill), bystander: waits,
-			fill: []ratio{fill}, drain: []ratio{drain}, restart: []ratio{restart}}
+			p99: []ratio{1}, fill: []ratio{fill}, drain: []ratio{drain}, restart: []ratio{restart}}
 	}
 	var e env
 	reportShapes(&e, []*shapeCell{cell("ready", 1, 2, 4, 0), cell("delays", 1, 6, 8, 1), cell("delays", 10, 9, 10, 2)})
