@@ -136,3 +136,29 @@ func TestOnlyWalksReadAhead(t *testing.T) {
 		}
 	}
 }
+
+func TestLargeValueIsReadAheadWhole(t *testing.T) {
+	const size, truncated = 2 << 20, 128 << 10 // Linux reads no more for one request
+	tr := open(t, filepath.Join(t.TempDir(), "tree"), deferredOptions)
+	must(t, tr.Update(func(x *tree.Tx) error {
+		must(t, x.Pack())
+		for id := range 6 { // several leaves
+			must(t, x.Put(deferredTable, deferredKey(id), make([]byte, size)))
+		}
+		return nil
+	}))
+	read := 0
+	tree.SetSlowLoad(t, time.Hour)
+	tree.ObserveAdvice(t, func(pages []byte, advice int) {
+		if advice == unix.MADV_WILLNEED {
+			read += min(len(pages), truncated)
+		}
+	})
+	must(t, tr.View(func(v *tree.View) error {
+		_, _, err := v.Get(deferredTable, deferredKey(3))
+		return err
+	}))
+	if read < size {
+		t.Errorf("%d of %d bytes were read ahead", read, size)
+	}
+}
