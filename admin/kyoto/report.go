@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"time"
 
+	"qserver/internal/spareproc"
 	"qserver/storage"
 )
 
@@ -60,7 +61,7 @@ func report(_ context.Context, c *call) error {
 
 		"serv_conn_count":   traffic.Connections + c.h.Connections(),
 		"serv_task_count":   traffic.Busy,
-		"serv_thread_count": int64(runtime.GOMAXPROCS(0)),
+		"serv_thread_count": int64(spareproc.Cores()),
 		"serv_proc_id":      int64(os.Getpid()),
 
 		"cnt_set":           traffic.Sets,

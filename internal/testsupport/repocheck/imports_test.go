@@ -15,7 +15,7 @@ import (
 var layers = []string{
 	"clients/go",
 	"internal/value internal/textfile internal/relay internal/peerdial internal/bulk internal/keysort internal/terminal internal/httpjson internal/apitypes",
-	"storage/ulog storage/tree storage/histogram admin/turns internal/heaplimit internal/jobinfo",
+	"storage/ulog storage/tree storage/histogram admin/turns internal/heaplimit internal/spareproc internal/jobinfo",
 	"storage/settings storage/cron protocol/memcache/wire access",
 	"storage/queue internal/routes",
 	"storage/folder storage/schema",
