@@ -94,3 +94,20 @@ func TestOnlyRecurringSlowYieldsPausePolling(t *testing.T) {
 		}
 	})
 }
+
+func TestOnlyADispatcherThatNeverSleepsIsSaturated(t *testing.T) {
+	var s saturation
+	for i := range 100 {
+		if s.sample(i%4 != 0) {
+			t.Fatal("saturated, although it sleeps a quarter of the time")
+		}
+	}
+	for range saturatedAfter {
+		s.sample(true)
+	}
+	for i := 1; i <= saturatedFor; i++ {
+		if got := s.sample(false); got != (i < saturatedFor) {
+			t.Fatalf("%d samples after the saturation: got %v", i, got)
+		}
+	}
+}

@@ -39,7 +39,7 @@ const (
 // open says whether q, whose rules are r, may deliver now. If somebody waits, serve runs again when that may have changed.
 func (ix *Index) open(q *Queue, r *Rules) bool {
 	open, until := ix.gate(q, r)
-	if !open && q.hasWaiters() && q.Num != 0 { // a queue that no enqueue has created has nothing to deliver
+	if !open && q.HasWaiters() && q.Num != 0 { // a queue that no enqueue has created has nothing to deliver
 		ix.rules.shutUntil(q, until)
 	}
 	return open
@@ -103,7 +103,7 @@ func (g *gates) forget(q *Queue) {
 
 // reopen has OpenGates serve q if somebody waits there: fewer of its messages are in work, or its rules are others.
 func (g *gates) reopen(q *Queue) {
-	if q.hasWaiters() {
+	if q.HasWaiters() {
 		g.reopened = append(g.reopened, q)
 	}
 }

@@ -1,0 +1,95 @@
+//go:build !portable
+
+package memcache
+
+import "time"
+
+// crowdPolicy decides whether many producers gather in the crowd, or stay spread over the dispatchers. It has no lock or clock.
+//
+// The crowd's one thread saves CPU time, but is a limit where more cores are free. That thread is equally busy in both cases,
+// so the policy measures instead: now and then it tries the other arrangement, and switches if that is faster twice in a row.
+type crowdPolicy struct {
+	until  time.Duration // the load suits a crowd before this time
+	spread bool          // outside a trial
+
+	began  time.Duration // of the current window
+	served int           // connections committed since
+	step   int           // of the trial; below 0: so many windows remain before it
+	rates  [trialSteps]float64
+	won    bool // the last trial
+	lost   int  // trials since the last switch, up to crowdDoublings
+}
+
+// An arrangement says where producers rest.
+type arrangement = int32
+
+const (
+	noCrowd arrangement = iota // they are few, or the disk is slow
+	crowdGathered
+	crowdSpread
+)
+
+// The windows of a trial. Those in which connections move are not compared.
+const (
+	stepBefore = iota
+	stepMove
+	stepOther
+	stepReturn
+	stepAfter
+	trialSteps
+)
+
+const (
+	crowdMax    = 256                    // a group of this size saturates the dispatcher, and spreads the crowd at once
+	crowdLinger = 100 * time.Millisecond // a crowd outlasts its last large group by this time
+	crowdMemory = 30 * time.Second       // after a longer pause, earlier trials no longer count
+	crowdWindow = 40 * time.Millisecond
+	crowdMargin = 1.05 // how much faster a trial must be
+
+	crowdPause     = 16 // windows after a lost trial; each further one doubles them
+	crowdDoublings = 3
+)
+
+// commit counts a commit for n connections, and returns the arrangement from now on. suits means that the group is large and the disk fast.
+func (p *crowdPolicy) commit(n int, suits bool, now time.Duration) arrangement {
+	if now-p.until > crowdMemory {
+		*p = crowdPolicy{}
+	}
+	if p.served += n; now >= p.until { // an interrupted trial begins again
+		p.began, p.served, p.step = now, 0, min(p.step, stepBefore-1)
+	}
+	if suits {
+		p.until = max(p.until, now+crowdLinger)
+	}
+	if suits && n >= crowdMax {
+		p.spread, p.won, p.step = true, false, -crowdPause<<crowdDoublings
+	}
+	if took := now - p.began; took >= crowdWindow {
+		p.endWindow(float64(p.served) / took.Seconds())
+		p.began, p.served = now, 0
+	}
+	switch trying := p.step == stepMove || p.step == stepOther; {
+	case now >= p.until:
+		return noCrowd
+	case p.spread == trying:
+		return crowdGathered
+	}
+	return crowdSpread
+}
+
+func (p *crowdPolicy) endWindow(rate float64) {
+	if p.step >= 0 {
+		p.rates[p.step] = rate
+	}
+	if p.step++; p.step < trialSteps {
+		return
+	}
+	switch wins := p.rates[stepOther] > crowdMargin*(p.rates[stepBefore]+p.rates[stepAfter])/2; {
+	case wins && p.won:
+		p.spread, p.won, p.lost, p.step = !p.spread, false, 0, -crowdPause
+	case wins:
+		p.won, p.step = true, stepBefore
+	default:
+		p.won, p.step, p.lost = false, -crowdPause<<p.lost, min(p.lost+1, crowdDoublings)
+	}
+}

@@ -1,0 +1,51 @@
+//go:build !portable
+
+package memcache
+
+import (
+	"math"
+	"runtime"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// AllowCrowds makes the servers that the test starts next treat any disk as fast. The result replaces spareproc.OneThreadSuffices.
+func AllowCrowds(t testing.TB) *atomic.Bool {
+	light := new(atomic.Bool)
+	procs, sync, suffices := runtime.GOMAXPROCS(2), crowdSync, oneThreadSuffices
+	crowdSync, oneThreadSuffices = time.Hour, light.Load
+	t.Cleanup(func() {
+		runtime.GOMAXPROCS(procs)
+		crowdSync, oneThreadSuffices = sync, suffices
+	})
+	return light
+}
+
+// ForceCrowd gathers producers however few they are, or resets the policy.
+func (s *Server) ForceCrowd(on bool) {
+	s.crowd.mu.Lock()
+	defer s.crowd.mu.Unlock()
+	if s.crowd.policy = (crowdPolicy{}); on {
+		s.crowd.policy = crowdPolicy{until: math.MaxInt64, step: math.MinInt32}
+	}
+}
+
+func (s *Server) CrowdCommits() int64 { return s.crowd.commits.Load() }
+
+// Seated counts the connections of the crowd's dispatcher and of the first one.
+func (s *Server) Seated() (crowd, first int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.conns {
+		c.moving.Lock()
+		switch c.dispatcher {
+		case s.crowd.dispatcher:
+			crowd++
+		case s.dispatchers[0]:
+			first++
+		}
+		c.moving.Unlock()
+	}
+	return crowd, first
+}

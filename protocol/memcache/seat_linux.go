@@ -1,0 +1,60 @@
+//go:build !portable
+
+package memcache
+
+import (
+	"golang.org/x/sys/unix"
+
+	"qserver/internal/spareproc"
+)
+
+// seat is what decides a connection's dispatcher. Only the connection's owner uses it.
+type seat struct {
+	home    *dispatcher // the one that it was given when it connected
+	streak  uint8       // requests in a row that needed an fsync, up to producerStreak
+	syncs   bool        // the current request does
+	commits bool        // it runs the crowd's next fsync
+}
+
+// producerStreak keeps workers that also enqueue from moving back and forth.
+const producerStreak = 8
+
+func (s *seat) endRequest() {
+	if s.streak = min(s.streak+1, producerStreak); !s.syncs {
+		s.streak = 0
+	}
+	s.syncs = false
+}
+
+var oneThreadSuffices = spareproc.OneThreadSuffices // tests replace it
+
+// bestDispatcher returns the dispatcher at which c should rest.
+func (c *conn) bestDispatcher() *dispatcher {
+	s := c.srv
+	switch producers := s.crowd.arrangement.Load(); {
+	case c.seat.streak == producerStreak && c.pending == nil && producers == crowdGathered:
+		return s.crowd.dispatcher
+	case producers == noCrowd && oneThreadSuffices() && !s.dispatchers[0].saturated.Load():
+		return s.dispatchers[0] // a job then reaches its worker without waking another thread
+	}
+	return c.seat.home
+}
+
+// rest is dispatcher.rest at the best dispatcher.
+func (c *conn) rest() bool {
+	if d := c.bestDispatcher(); d != c.dispatcher {
+		c.moveTo(d)
+	}
+	return c.dispatcher.rest(c)
+}
+
+// moveTo changes c's dispatcher. No input is missed: the new epoll set reports what has arrived when the socket is added.
+func (c *conn) moveTo(d *dispatcher) {
+	c.moving.Lock()
+	defer c.moving.Unlock()
+	c.sock.Control(func(fd uintptr) { unix.EpollCtl(c.dispatcher.epfd, unix.EPOLL_CTL_DEL, int(fd), nil) })
+	c.dispatcher.forget(c)
+	if c.dispatcher = d; d.crowd != nil {
+		c.leavePoller()
+	}
+}

@@ -1,0 +1,108 @@
+//go:build !portable
+
+package memcache
+
+import (
+	"net"
+	"os"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// An unpolledConn is a connection whose socket is not in the runtime's poller, where each packet would wake an idle thread. Calls that cannot
+// block use its descriptor directly. The first other call adds it to the poller for good, which needs no further descriptor.
+type unpolledConn struct {
+	local, remote net.Addr
+	fd            uintptr
+
+	mu   sync.Mutex      // keeps fd open during a direct call
+	file *os.File        // owns fd; nil until polled is called
+	raw  syscall.RawConn // of file
+}
+
+// leavePoller takes c's socket out of the runtime's poller. Go does that only when it closes a descriptor, so the socket moves to a duplicate.
+// If none is available, it stays. The caller owns c, holds c.moving, and has taken c off its dispatcher's list.
+func (c *conn) leavePoller() {
+	switch nc := c.nc.(type) {
+	case *net.TCPConn, *net.UnixConn:
+	case *unpolledConn:
+		if nc.direct(func(uintptr) {}) {
+			return
+		}
+	default: // closing another listener's connection may have further effects
+		return
+	}
+	var dup int
+	var err error
+	if c.sock.Control(func(fd uintptr) { dup, err = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0) }) != nil || err != nil {
+		return
+	}
+	u := &unpolledConn{local: c.nc.LocalAddr(), remote: c.nc.RemoteAddr(), fd: uintptr(dup)}
+	c.nc.Close()
+	c.nc, c.in.nc, c.sock.RawConn = u, u, unpolledSocket{u}
+}
+
+// direct calls f, which must not block or use the connection, unless the socket is in the poller.
+func (u *unpolledConn) direct(f func(fd uintptr)) (called bool) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.file == nil {
+		f(u.fd)
+	}
+	return u.file == nil
+}
+
+func (u *unpolledConn) polled() *os.File {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.file == nil {
+		u.file = os.NewFile(u.fd, "socket") // it polls a nonblocking descriptor
+		u.raw, _ = u.file.SyscallConn()     // fails only for a nil file
+	}
+	return u.file
+}
+
+func (u *unpolledConn) Read(p []byte) (int, error)         { return u.polled().Read(p) }
+func (u *unpolledConn) Write(p []byte) (int, error)        { return u.polled().Write(p) }
+func (u *unpolledConn) Close() error                       { return u.polled().Close() }
+func (u *unpolledConn) SetDeadline(t time.Time) error      { return u.polled().SetDeadline(t) }
+func (u *unpolledConn) SetReadDeadline(t time.Time) error  { return u.polled().SetReadDeadline(t) }
+func (u *unpolledConn) SetWriteDeadline(t time.Time) error { return u.polled().SetWriteDeadline(t) }
+func (u *unpolledConn) LocalAddr() net.Addr                { return u.local }
+func (u *unpolledConn) RemoteAddr() net.Addr               { return u.remote }
+
+func (u *unpolledConn) CloseWrite() (err error) {
+	if closed := (unpolledSocket{u}).Control(func(fd uintptr) { err = unix.Shutdown(int(fd), unix.SHUT_WR) }); closed != nil {
+		return closed
+	}
+	return err
+}
+
+// unpolledSocket is the syscall.RawConn of an unpolledConn. Only Control keeps it out of the poller.
+type unpolledSocket struct{ u *unpolledConn }
+
+func (s unpolledSocket) Control(f func(fd uintptr)) error {
+	if s.u.direct(f) {
+		return nil
+	}
+	return s.u.raw.Control(f)
+}
+
+func (s unpolledSocket) Read(f func(fd uintptr) bool) error {
+	s.u.polled()
+	return s.u.raw.Read(f)
+}
+
+func (s unpolledSocket) Write(f func(fd uintptr) bool) error {
+	s.u.polled()
+	return s.u.raw.Write(f)
+}
+
+// tryUnpolled replaces Read or Write for an f that never waits. It reports false, without calling f, if the socket is in the poller.
+func (s *socket) tryUnpolled(f func(fd uintptr) bool) (called bool) {
+	raw, ok := s.RawConn.(unpolledSocket)
+	return ok && raw.u.direct(func(fd uintptr) { f(fd) })
+}

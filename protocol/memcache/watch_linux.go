@@ -1,0 +1,48 @@
+//go:build !portable
+
+package memcache
+
+import "time"
+
+// watch passes the turn on when a connection has had it for too long. It ends when nothing has been served for a while.
+func (d *dispatcher) watch() {
+	period := maxTurn
+	if d.crowd != nil { // the runtime may need another 20 ms to replace a thread that is in an fsync
+		period /= 2
+	}
+	var load saturation
+	served, idle := -1, 0
+	for watching := true; watching; {
+		now := time.Now()
+		time.Sleep(now.Round(period).Add(period).Sub(now)) // all dispatchers look at the same times, which wakes the process only once
+		d.mu.Lock()
+		if d.served != served {
+			served, idle = d.served, 0
+		} else if idle++; d.serving {
+			d.late.Store(true)
+			d.passLocked()
+		}
+		d.watching = idle < 3 && !d.closed
+		watching = d.watching
+		d.saturated.Store(load.sample(!d.polling) && watching)
+		d.mu.Unlock()
+	}
+}
+
+// saturation finds out whether a dispatcher never sleeps. Its CPU time does not show that if it waits for a core or for the disk.
+type saturation struct{ awake, left int }
+
+const (
+	saturatedAfter = 16  // samples in a row that find it awake
+	saturatedFor   = 250 // samples from then on
+)
+
+func (s *saturation) sample(awake bool) (saturated bool) {
+	if s.awake++; !awake {
+		s.awake = 0
+	}
+	if s.left = max(s.left-1, 0); s.awake >= saturatedAfter {
+		s.left = saturatedFor
+	}
+	return s.left > 0
+}
