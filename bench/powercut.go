@@ -31,7 +31,8 @@ order of a group or the last version of a key, or if the control, qserver/never,
 	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
 		var parts []string
 		var parallel int
-		parsedVar(fs, &parts, "parts", strings.Join(cutPartNames, ","), "when to cut", listOf(oneOf(cutPartNames...)))
+		parsedVar(fs, &parts, "parts", strings.Join(cutPartNames, ","), "when to cut; crowd is no default, because it needs a fast disk and idle cores",
+			listOf(oneOf(append(slices.Clone(cutPartNames), "crowd")...)))
 		positiveVar(fs, &parallel, "parallel", 8, "cuts that run at the same time")
 		seed := fs.Uint64("seed", 0, "determines the moments of the cuts; random if 0")
 		return func(ctx context.Context, e *env) error {

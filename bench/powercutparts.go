@@ -12,6 +12,8 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
+
+	"qserver/bench/client"
 )
 
 // A cutPart decides what a server is doing when the power fails.
@@ -31,6 +33,7 @@ var cutParts = map[string]cutPart{
 	"checkpoint": {approach: (*cutRun).duringCheckpoint, hasActivity: true, flags: []string{"-ulim", "1MiB"}}, // so that it releases segments
 	"migration":  {approach: (*cutRun).duringMigration, hasActivity: true, oldFormat: true, flags: []string{"-max-format", "2"}},
 	"backup":     {approach: (*cutRun).duringBackup, hasActivity: true},
+	"crowd":      {approach: (*cutRun).inCrowd, hasActivity: true, keepsRunning: true},
 }
 
 // cutBacklog is the number of messages that an activity works on.
@@ -67,6 +70,34 @@ func (r *cutRun) underLoad(ctx context.Context) error {
 		return err
 	}
 	return r.sleepUpTo(ctx, r.e.window)
+}
+
+// inCrowd adds 64 producers that never pause. A cut is inside if the crowd's dispatcher has committed just before it.
+func (r *cutRun) inCrowd(ctx context.Context) error {
+	for range 64 {
+		c, err := r.connect(ctx)
+		if err != nil {
+			return err
+		}
+		r.clients.Go(func() {
+			defer c.Close()
+			for r.enqueue(c, 1, r.tenantKey) == nil { // until the cut
+			}
+		})
+	}
+	if err := r.underLoad(ctx); err != nil {
+		return err
+	}
+	c, err := r.connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	before, err1 := c.Protocol.(*client.Memcache).Stats("")
+	err2 := sleep(ctx, 10*time.Millisecond)
+	after, err3 := c.Protocol.(*client.Memcache).Stats("")
+	r.inside = func() bool { return after["crowd_commits"] != before["crowd_commits"] }
+	return errors.Join(err1, err2, err3)
 }
 
 // during runs an activity twice under load, each time on a new backlog. It times the first, and returns at a random moment of the
