@@ -78,6 +78,18 @@ func TestReceiptKeepsAParkedJob(t *testing.T) {
 	}
 }
 
+// A failure by receipt on another connection leaves its expired placeholder, so each plain reply lands one job early.
+func TestPlainFailureKeepsAllParkedJobs(t *testing.T) {
+	runPlainWorkers(t, storage.KeepSkipped, 1, func(w *plainWorker) {
+		w.lag(2)
+		w.park()
+		w.play("fp")
+		if w.finish(w.get(1)[0]); w.lost() > 0 {
+			w.Error("the next ack deleted the failed job")
+		}
+	})
+}
+
 func init() { loads = append(loads, load{"parked messages", ofMessages, nil, parkToTheLimit}) }
 
 // parkToTheLimit does so twice, because a disconnect must free the room. The placeholders must keep no bodies.

@@ -164,6 +164,10 @@ func (ix *Index) pickOldest(intent Intent, h *Holder, q *Queue) *Reservation {
 	if intent != ToRelease {
 		ix.ackParked(l, strict)
 		l.mayPark = l.lagging && !redelivered && l.items[len(l.items)-1].Receipt == single
+	} else { // if the client has omitted a reply, it means a later placeholder
+		for r := range l.parked {
+			ix.finalizeParked(l, r)
+		}
 	}
 	ix.unlist(strict)
 	if !redelivered {
