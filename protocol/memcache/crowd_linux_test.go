@@ -281,19 +281,3 @@ func TestMovingConnectionsMissNothing(t *testing.T) {
 		eventually(t, "the crowd does not commit", func() bool { return i%2 == 1 || s.CrowdCommits() > commits })
 	}
 }
-
-func TestWaitingWorkerDoesNotWaitForAnEarlierFsync(t *testing.T) {
-	s := startProducers(t, 3)
-	first, second, worker := s.producers[0], s.producers[1], s.producers[2]
-	first.do(enqueueJob, "STORED\r\n")
-	worker.send("get urgent/t=600000\r\n")
-	eventually(t, "the get does not wait", func() bool { return s.store.Stats().Waiters == 1 })
-	resume, syncs := s.stall(), s.store.Stats().Syncs
-	first.send(enqueueJob)
-	eventually(t, "no fsync begins", func() bool { return s.store.Stats().Syncs > syncs })
-	second.send("set urgent 0 0 1\r\nu\r\n")
-	worker.want("VALUE urgent/t=600000 0 1\r\nu\r\nEND\r\n")
-	resume()
-	first.want("STORED\r\n")
-	second.want("STORED\r\n")
-}

@@ -111,3 +111,18 @@ func TestOnlyADispatcherThatNeverSleepsIsSaturated(t *testing.T) {
 		}
 	}
 }
+
+// The serving thread may get no CPU time between two connections, and then block at the second.
+func TestWatchOutlastsQueuedConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d := &dispatcher{ran: []*conn{{}}}
+		d.ended.Go(d.watch)
+		time.Sleep(time.Second)
+		d.mu.Lock()
+		if d.ran = nil; !d.watching {
+			t.Error("the watch has ended")
+		}
+		d.mu.Unlock()
+		d.ended.Wait()
+	})
+}

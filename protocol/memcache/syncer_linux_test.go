@@ -41,3 +41,23 @@ func TestSyncerReleasesCoveredConnections(t *testing.T) {
 		}
 	})
 }
+
+// The syncer may be in an earlier fsync, so a waiting worker gets its job before the producer goes there.
+func TestDispatcherDeliversBeforeTheFsync(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store, err := storage.Open(t.TempDir(), storage.Options{Sync: storage.SyncEnqueue, FS: faultfs.New(), SegmentBytes: 1 << 20})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer store.Close()
+		q, c := []byte("q"), &conn{session: store.NewSession(), dispatcher: new(dispatcher)}
+		waiter := store.NewSession().Wait([][]byte{q}, []storage.ReserveOptions{{}}, func() {})
+		synctest.Wait()
+		if _, err := c.session.Enqueue(q, storage.PutRequest{}); err != nil {
+			t.Fatal(err)
+		}
+		if next := c.finish(); next != syncs || !waiter.Done() {
+			t.Errorf("got outcome %d and delivered %v, want %d and true", next, waiter.Done(), syncs)
+		}
+	})
+}

@@ -22,7 +22,8 @@ func (d *dispatcher) watch() {
 			d.late.Store(true)
 			d.passLocked()
 		}
-		d.watching = idle < 3 && !d.closed
+		queued := len(d.ready)+len(d.ran)+len(d.unsynced) > 0 // only the next round would start another watch
+		d.watching = (idle < 3 || queued) && !d.closed
 		watching = d.watching
 		d.saturated.Store(load.sample(!d.polling) && watching)
 		d.mu.Unlock()
