@@ -90,6 +90,27 @@ func TestPlainFailureKeepsAllParkedJobs(t *testing.T) {
 	})
 }
 
+func TestReceiptFindsAParkedJobAfterAPlainFailure(t *testing.T) {
+	runPlainWorkers(t, storage.KeepSkipped, 1, func(w *plainWorker) {
+		other := w.s.NewSession()
+		defer other.Close()
+		w.lag(2)
+		w.park()
+		second := w.park()
+		w.put(2)
+		third := w.get(1)[0]
+		w.play("gf")
+		if err := other.Fail(w.queue, storage.Pick{Receipt: second.Receipt}, storage.Failure{}); !errors.Is(err, storage.ErrReceiptOver) {
+			w.Fatalf("got %v for a parked job", err)
+		}
+		w.finish(third)
+		w.play("fp")
+		if w.finish(w.get(1)[0]); w.lost() > 0 {
+			w.Error("the last ack deleted the fourth job, which had failed")
+		}
+	})
+}
+
 func init() { loads = append(loads, load{"parked messages", ofMessages, nil, parkToTheLimit}) }
 
 // parkToTheLimit does so twice, because a disconnect must free the room. The placeholders must keep no bodies.

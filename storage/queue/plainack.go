@@ -165,8 +165,8 @@ func (ix *Index) pickOldest(intent Intent, h *Holder, q *Queue) *Reservation {
 		ix.ackParked(l, strict)
 		l.mayPark = l.lagging && !redelivered && l.items[len(l.items)-1].Receipt == single
 	} else { // if the client has omitted a reply, it means a later placeholder
-		for r := range l.parked {
-			ix.finalizeParked(l, r)
+		for _, p := range l.parked { // they stay parked, so that their receipts still find them
+			ix.finalize(p)
 		}
 	}
 	ix.unlist(strict)

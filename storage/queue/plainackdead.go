@@ -123,12 +123,17 @@ func (ix *Index) revealProvisional(l *heldList) {
 // finalizeProvisional makes ordinary dead letters of l's provisional ones.
 func (ix *Index) finalizeProvisional(l *heldList) {
 	for _, p := range l.provisional {
-		if ix.provisional.byID[p.id] == p {
-			ix.forgetProvisional(p.id)
-		}
+		ix.finalize(p)
 	}
 	ix.provisional.owned -= int64(len(l.provisional))
 	l.provisional = nil
+}
+
+// finalize makes p an ordinary dead letter, unless it is one already or is gone.
+func (ix *Index) finalize(p *provisionalLetter) {
+	if ix.provisional.byID[p.id] == p {
+		ix.forgetProvisional(p.id)
+	}
 }
 
 // HasProvenAcks reports whether ProposeProvenAck has work.

@@ -116,8 +116,6 @@ func (ix *Index) stopParking(l *heldList) {
 func (ix *Index) finalizeParked(l *heldList, r *Reservation) {
 	if p := ix.unpark(l, r); p != nil {
 		ix.provisional.owned--
-		if ix.provisional.byID[p.id] == p {
-			ix.forgetProvisional(p.id)
-		}
+		ix.finalize(p)
 	}
 }
