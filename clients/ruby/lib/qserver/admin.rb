@@ -23,13 +23,27 @@ module Qserver
     end
 
     # Returns the parsed response. Deleting what does not exist is no error.
-    def request(method, path, body = nil) = exchange(@server ||= ready_server, method, "/api/v1/#{path}", body)
+    def request(method, path, body = nil)
+      response = call(method, path, body)
+      method == "DELETE" && missing?(response) ? decode(response.body) : result(@server, response)
+    end
+
+    # Returns the parsed response to a GET, or nil if there is no such thing.
+    def find(path) = call("GET", path).then { |response| result(@server, response) unless missing?(response) }
+
+    # Like find, but returns the bytes.
+    def download(path)
+      response = call("GET", path)
+      return if missing?(response)
+
+      response.code == "200" ? response.body : raise(failure(@server, response))
+    end
 
     # Returns the entries that all pages of a listing have in the field.
     def list(path, field)
-      page = request("GET", "#{path}?limit=1000")
+      page = request("GET", "#{path}#{path.include?("?") ? "&" : "?"}limit=1000")
       entries = page[field].to_a
-      entries += (page = request("GET", "#{path}?#{URI(page["next"]).query}"))[field].to_a while page["next"]
+      entries += (page = request("GET", "#{path[/[^?]*/]}?#{URI(page["next"]).query}"))[field].to_a while page["next"]
       entries
     end
 
@@ -103,7 +117,7 @@ module Qserver
     def ready_server
       errors = []
       found = @servers.find do |server|
-        exchange(server, "GET", "/readyz?for=workers", nil)
+        result(server, transmit(server, "GET", "/readyz?for=workers", nil))
       rescue Error => e
         errors << e
         false
@@ -111,14 +125,15 @@ module Qserver
       found or raise errors.all?(RefusedError) ? RefusedError : UnavailableError, errors.map(&:message).join("; ")
     end
 
-    def exchange(server, method, path, body)
-      response = transmit(server, method, path, body)
-      data = decode(response.body)
-      return data if data && (response.code == "200" || (response.code == "404" && method == "DELETE"))
+    def call(method, path, body = nil) = transmit(@server ||= ready_server, method, "/api/v1/#{path}", body)
+    def missing?(response) = response.code == "404" && !decode(response.body).nil?
+    def result(server, response) = (decode(response.body) if response.is_a?(Net::HTTPSuccess)) || raise(failure(server, response))
 
-      problem = data&.fetch("error", nil) || "HTTP status #{response.code}; is this qserver's HTTP port, and does it expect TLS?"
+    def failure(server, response)
+      problem = decode(response.body)&.fetch("error", nil) ||
+                "HTTP status #{response.code}; is this qserver's HTTP port, and does it expect TLS?"
       type = problem.to_s.include?("-admin-hosts") ? RefusedError : ERRORS.fetch(response.code.to_i, UnavailableError)
-      raise type, "#{server}: #{problem}#{"; the login is that of the qserver URL" if type == AuthenticationError}"
+      type.new("#{server}: #{problem}#{"; the login is that of the qserver URL" if type == AuthenticationError}")
     end
 
     def transmit(server, method, path, body)

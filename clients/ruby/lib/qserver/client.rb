@@ -11,6 +11,9 @@ module Qserver
     attr_accessor :group_limit
   end
 
+  # A message as Client#find_job saw it. Its state is :ready, :delayed, :reserved or :dead.
+  StoredJob = Struct.new(:id, :queue, :state, :body, :enqueued_at, :due_at, keyword_init: true)
+
   # Enqueues and reserves messages. It connects lazily, and is safe across threads, fibers and fork. Durations are in seconds.
   class Client
     BATCH_MESSAGES = 1000
@@ -21,7 +24,10 @@ module Qserver
     attr_reader :url
 
     # options override those of the URL. worker is [queue, name], which names the connections on the dashboard.
-    def initialize(url = nil, worker: nil, **options)
+    # admin and admin_ca override QSERVER_ADMIN and QSERVER_ADMIN_CA.
+    def initialize(url = nil, worker: nil, admin: nil, admin_ca: nil, **options)
+      @admin_addresses = admin
+      @admin_ca = admin_ca
       @url = URL.from(url).with(**options)
       @pool = Pool.new(@url, worker && command("ms", worker.first, ["setname"], body: worker.last))
     end
@@ -109,10 +115,27 @@ module Qserver
 
     # Returns the numbers of :ready, :reserved, :delayed and :dead messages.
     def counts(queue)
-      line, = request(queue, command("me", queue), "ME", "EN")
-      fields = line.split.drop(2).to_h { |field| field.split("=", 2) }
+      fields = queue_fields(queue)
       %i[ready reserved delayed dead].to_h { |state| [state, fields[state.name].to_i] }
     end
+
+    # Returns the whole seconds for which the queue's next job has been ready, or 0 if there is none. The server reports two upper
+    # bounds: the queue's age includes running jobs, and the job's age includes its delay.
+    def latency(queue)
+      fields = queue_fields(queue)
+      return 0 if fields["ready"].to_i.zero?
+
+      line, = request(queue, command("mg", queue, flags: "l"), "HD", "EN")
+      return 0 if line == "EN" && !fields["blocked"] # a worker has just taken it
+
+      [fields["age_ms"].to_i / 1000, *line[/ l(\d+)/, 1]&.to_i].min
+    end
+
+    # Returns the StoredJob with this message ID, or nil. It uses the HTTP port. Without a queue, it asks each one within the prefix.
+    def find_job(id, queue: nil) = lookup(id)&.find(queue)
+
+    # Like find_job, but removes the job if it is ready or delayed, and returns whether it did.
+    def cancel_job(id, queue: nil) = lookup(id)&.cancel(queue) || false
 
     # Removes all but dead letters, and returns their number. It is never resent, as that could remove newer messages.
     def purge(queue) = once("purge", queue, command("ma", queue, ["purge"], flags: "v"), "VA", "NF").last.to_i
@@ -130,6 +153,18 @@ module Qserver
     private
 
     def command(verb, queue, options = [], **rest) = Protocol.command(verb, url.stored_name(queue), options, **rest)
+
+    def queue_fields(queue) = request(queue, command("me", queue), "ME", "EN").first.split.drop(2).to_h { |field| field.split("=", 2) }
+
+    # Returns nil for a job without an ID. Another backend's ID, such as "12ab", must not select job 12.
+    def lookup(id)
+      return if id.nil? || id == false || id == ""
+      raise ArgumentError, "expected a message ID, such as a provider_job_id, not #{id.inspect}" unless id.to_s.match?(/\A\d{1,19}\z/)
+
+      require_relative "job_lookup" # net/http is slow to load
+      @admin ||= Admin.new(url, @admin_addresses, ca: @admin_ca)
+      JobLookup.new(url, @admin.dup, id.to_s.to_i)
+    end
 
     # Like request, but does not resend a command that may have taken effect.
     def once(action, queue, command, *codes)
@@ -208,10 +243,9 @@ module Qserver
     def build_job(queue, line, body, info)
       return unless info["receipt"] == line[/ c(\d+)/, 1].to_i # otherwise the lease has already ended
 
-      body.force_encoding(Encoding::BINARY) unless body.force_encoding(Encoding::UTF_8).valid_encoding?
       trace, error, group, key = info.values_at("trace", "error", "group", "key").map { |text| text unless text == "" }
       queue = url.unprefixed(info["queue"]) if info.key?("queue")
-      Job.new(body: body, queue: queue, id: info["id"], receipt: info["receipt"], attempt: info["deliveries"],
+      Job.new(body: Protocol.body(body), queue: queue, id: info["id"], receipt: info["receipt"], attempt: info["deliveries"],
               trace: trace, previous_error: error, flags: line[/ f(\d+)/, 1].to_i, group: group, key: key)
          .tap { |job| job.group_limit = info["group_limit"] }
     end

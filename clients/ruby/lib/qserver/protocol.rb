@@ -118,6 +118,9 @@ module Qserver
 
       def utf8(bytes) = bytes.b.force_encoding(Encoding::UTF_8)
 
+      # Tags the bytes as UTF-8 if they are valid, and as binary otherwise.
+      def body(bytes) = bytes.force_encoding(Encoding::UTF_8).valid_encoding? ? bytes : bytes.force_encoding(Encoding::BINARY)
+
       # Reports whether a response, or the message of its error, means that the server's release lacks one of the command's options.
       # With or_format, a data format that lacks it counts too.
       def lacks_option?(text, or_format: false) = UNKNOWN_OPTION.match?(text.b) || (or_format && text.include?("needs data format"))

@@ -1,0 +1,80 @@
+# frozen_string_literal: true
+
+require "time"
+require_relative "admin"
+
+module Qserver
+  # Finds or cancels one message by its ID, which is unique across queues. Only the HTTP port can do that.
+  class JobLookup
+    def initialize(url, admin, id)
+      @url = url
+      @admin = admin
+      @id = id
+      # On an unrelated server, the same ID belongs to another job.
+      admin.verify { |error| raise error if error.is_a?(UnavailableError) }
+    end
+
+    def find(queue)
+      name, message = locate(queue)
+      return unless message
+
+      body = message["body_base64"].unpack1("m")
+      body = @admin.download(path(name, "messages/#{@id}/body")) if body.bytesize < message["size"]
+      return unless body
+
+      enqueued, due = message.values_at("enqueued", "due").map { |time| time && Time.iso8601(time) }
+      StoredJob.new(id: @id, queue: @url.unprefixed(name), state: message["state"].to_sym, body: Protocol.body(body),
+                    enqueued_at: enqueued, due_at: due)
+    end
+
+    # The server deletes the message only if it is still in the given state, so one that has just come due takes a second attempt.
+    def cancel(queue)
+      name, message = locate(queue)
+      backoff = Backoff.new
+      while message && %w[ready delayed].include?(message["state"])
+        return true if delete(name, message["state"], backoff)
+
+        pause(backoff)
+        message = read(name)
+      end
+      false
+    end
+
+    private
+
+    # Returns the queue's name on the server and the message, or nil. A queue that the user cannot see might have the message.
+    def locate(queue)
+      refusal = nil
+      (queue ? [@url.stored_name(queue).sub(/\A\{(.+)\}\z/, '\1')] : occupied_queues).each do |name|
+        message = read(name)
+        return [name, message] if message
+      rescue PermissionError => e
+        refusal = e
+      end
+      raise refusal if refusal
+    end
+
+    def occupied_queues
+      @admin.list("queues?prefix=#{@url.prefix}", "queues").filter_map do |queue|
+        queue["name"] if @url.unprefixed(queue["name"]) && (queue["items"] + queue["dead"]).positive?
+      end
+    end
+
+    def read(name) = @admin.find(path(name, "messages/#{@id}"))
+
+    def delete(name, state, backoff)
+      action = @admin.request("POST", path(name, "actions"), { "do" => "delete", "state" => state, "ids" => [@id] })
+      until action["ended"]
+        action = @admin.find("actions/#{action["id"]}") or interrupted("the server has forgotten it")
+        pause(backoff) unless action["ended"]
+      end
+      action["error"] ? interrupted(action["error"]) : action["done"].positive?
+    rescue UnavailableError => e
+      e.message.include?("actions are running") ? false : raise # the server limits their number, and has not started this one
+    end
+
+    def pause(backoff) = backoff.elapsed < @url[:timeout] ? backoff.pause : interrupted("it took over #{@url[:timeout]} s")
+    def interrupted(reason) = raise(UnavailableError, "job #{@id}: the cancellation was interrupted, outcome unknown (#{reason})")
+    def path(name, rest) = "queues/#{name.b.gsub(/\W/) { |byte| format("%%%02X", byte.ord) }}/#{rest}"
+  end
+end
