@@ -32,6 +32,20 @@ class WorkerTest < Minitest::Test
     end
   end
 
+  # As when another thread's native code holds the global VM lock while the job arrives.
+  def test_job_whose_lease_expires_before_it_starts
+    client.enqueue(queue, "job")
+    attempts = []
+    worker = Qserver::Worker.new(queue, lease: 1, logger: Logger.new(File::NULL)) do |job|
+      attempts << job.attempt
+      worker.stop
+    end
+    stall = ->(job) { await("the expiry") { !counts[:reserved] } if job&.attempt == 1 }
+    worker.define_singleton_method(:next_job) { |client| super(client).tap(&stall) }
+    worker.run(signals: [])
+    assert_operator attempts.first, :>, 1
+  end
+
   def test_job_that_ends_its_thread
     %w[exit exit good].each { |body| client.enqueue(queue, body) }
     work { |job| Thread.exit if job.body == "exit" }
@@ -117,7 +131,7 @@ class WorkerTest < Minitest::Test
       "SSL_connect returned=1 errno=0 state=error: certificate verify failed" => Qserver::AuthenticationError,
       "SSL_read: tlsv13 alert certificate required" => Qserver::AuthenticationError }.each do |message, type|
       pool = Qserver::Pool.new(client.url.with(retry: 0))
-      pool.define_singleton_method(:handshake) { |_| raise IOError, message }
+      pool.define_singleton_method(:handshake) { |*| raise IOError, message }
       assert_raises(type) { pool.with { nil } }
     end
   end

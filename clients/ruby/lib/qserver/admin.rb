@@ -7,7 +7,8 @@ require_relative "pool"
 require_relative "url"
 
 module Qserver
-  # Calls the JSON API on the HTTP port of a URL's servers, with that URL's login. It is for one thread, and never resends.
+  # Calls the JSON API on the HTTP port of a URL's servers, with that URL's login. It never resends.
+  # It keeps to one server, and is for one thread. Copies of an unused instance each choose theirs, starting with the last that worked.
   class Admin
     PORT = 1978
     ADDRESS = %r{\A(?:(https?)://)?([\w.-]*|\[[\h:.]+\])(?::(\d{1,5}))?(/(?:[\w.~/-]|%\h\h)*)?\z}
@@ -19,7 +20,9 @@ module Qserver
     def initialize(url, addresses = nil, ca: nil) # rubocop:disable Naming/MethodParameterName
       @url = url
       @ca = setting(ca, "QSERVER_ADMIN_CA") || url[:ca]
-      @servers = (setting(addresses, "QSERVER_ADMIN")&.split(",") || default_addresses).flat_map { |address| parse(address.strip) }
+      @uris = (setting(addresses, "QSERVER_ADMIN")&.split(",") || default_addresses).flat_map { |address| parse(address.strip) }
+      @servers = Servers.new(@uris.map { |uri| [uri.hostname, uri.port, uri] }, url[:timeout])
+      @pool = Pool.new(url.with(retry: 0))
     end
 
     # Returns the parsed response. Deleting what does not exist is no error.
@@ -55,17 +58,16 @@ module Qserver
     rescue Error => e
       yield e
     else
-      raise RefusedError, "#{@server} is not the HTTP port of #{@url}; check QSERVER_ADMIN" if theirs && theirs != ours
+      raise RefusedError, "#{uri(@server)} is not the HTTP port of #{@url}; check QSERVER_ADMIN" if theirs && theirs != ours
     end
 
-    def inspect = "#<#{self.class} #{@servers.join(",")}>"
+    def inspect = "#<#{self.class} #{@uris.join(",")}>"
 
     private
 
     # A new slave does not have its master's history yet, so the pool moves on to the next host.
     def history
-      pool = Pool.new(@url.with(retry: 0))
-      pool.with do |connection|
+      @pool.with do |connection|
         connection.write("stats\r\n")
         stats = {}
         until (line = connection.read.first) == "END"
@@ -75,7 +77,7 @@ module Qserver
         stats["repl_role"] == "slave" ? raise(UnavailableError, "it is a slave") : stats["repl_history"]
       end
     ensure
-      pool&.close
+      @pool.close
     end
 
     # The variable is ignored if QSERVER_URL names other servers, which must get neither this login nor its changes.
@@ -115,16 +117,20 @@ module Qserver
 
     # A slave is never ready, so its possibly outdated data is not read. Cluster nodes forward requests to their leader.
     def ready_server
-      errors = []
-      found = @servers.find do |server|
-        result(server, transmit(server, "GET", "/readyz?for=workers", nil))
+      @servers.round(errors = {}) do |server, short_timeout|
+        result(server, transmit(server, "GET", "/readyz?for=workers", nil, short_timeout))
+        return @servers.current = server
       rescue Error => e
-        errors << e
-        false
+        short_timeout && timeout?(e.cause) ? Servers::Slow.new : e
       end
-      found or raise errors.all?(RefusedError) ? RefusedError : UnavailableError, errors.map(&:message).join("; ")
+      messages = errors.map { |server, error| (error.is_a?(Error) ? error : unreachable(server, error)).message }
+      refused = errors.group_by { |server, _| server.host }.values.all? { |pairs| pairs.map(&:last).any?(RefusedError) }
+      raise refused ? RefusedError : UnavailableError, messages.uniq.join("; ")
     end
 
+    def timeout?(error) = [Timeout::Error, Errno::ETIMEDOUT, *(IO::TimeoutError if defined?(IO::TimeoutError))].any? { error.is_a?(_1) }
+    def uri(server) = server.host.last
+    def unreachable(server, error) = UnavailableError.new("#{uri(server)}: #{error.message}; check QSERVER_ADMIN and the server's -admin")
     def call(method, path, body = nil) = transmit(@server ||= ready_server, method, "/api/v1/#{path}", body)
     def missing?(response) = response.code == "404" && !decode(response.body).nil?
     def result(server, response) = (decode(response.body) if response.is_a?(Net::HTTPSuccess)) || raise(failure(server, response))
@@ -133,21 +139,22 @@ module Qserver
       problem = decode(response.body)&.fetch("error", nil) ||
                 "HTTP status #{response.code}; is this qserver's HTTP port, and does it expect TLS?"
       type = problem.to_s.include?("-admin-hosts") ? RefusedError : ERRORS.fetch(response.code.to_i, UnavailableError)
-      type.new("#{server}: #{problem}#{"; the login is that of the qserver URL" if type == AuthenticationError}")
+      type.new("#{uri(server)}: #{problem}#{"; the login is that of the qserver URL" if type == AuthenticationError}")
     end
 
-    def transmit(server, method, path, body)
+    def transmit(server, method, path, body, timeout = nil)
+      base = uri(server)
       headers = { "Content-Type" => "application/json", "User-Agent" => "qserver-ruby" }
       headers["Authorization"] = "Basic #{["#{@url[:user].b}:#{@url[:password]&.b}"].pack("m0")}" if @url[:user]
-      options = { use_ssl: server.scheme == "https", ca_file: @ca, max_retries: 0,
-                  **%i[open_timeout read_timeout write_timeout].to_h { |name| [name, @url[:timeout]] } }
-      Net::HTTP.start(server.hostname, server.port, nil, nil, nil, nil, options) do |http|
-        http.send_request(method, server.path + path, body && JSON.generate(body), headers)
+      options = { use_ssl: base.scheme == "https", ca_file: @ca, max_retries: 0, ipaddr: server.address.first,
+                  **%i[open_timeout read_timeout write_timeout].to_h { |name| [name, timeout || @url[:timeout]] } }
+      Net::HTTP.start(base.hostname, base.port, nil, nil, nil, nil, options) do |http|
+        http.send_request(method, base.path + path, body && JSON.generate(body), headers)
       end
     rescue OpenSSL::OpenSSLError => e
-      raise UnavailableError, "#{server}: #{e.message}; check QSERVER_ADMIN_CA, or start QSERVER_ADMIN with http:// if this port has no TLS"
+      raise UnavailableError, "#{base}: #{e.message}; check QSERVER_ADMIN_CA, or start QSERVER_ADMIN with http:// if this port has no TLS"
     rescue *NETWORK_ERRORS => e
-      raise UnavailableError, "#{server}: #{e.message}; check QSERVER_ADMIN and the server's -admin"
+      raise unreachable(server, e)
     end
 
     def decode(text)

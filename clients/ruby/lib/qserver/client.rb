@@ -19,13 +19,19 @@ module Qserver
     BATCH_MESSAGES = 1000
     BATCH_BYTES = 1 << 20
     RECEIPT_CODES = %w[HD NF NS EX EN].freeze
-    private_constant :BATCH_MESSAGES, :BATCH_BYTES, :RECEIPT_CODES
+    WAITING_GETS = 48 # leaves some of the pool's connections for other calls
+    LOOKUPS = 8 # that use the HTTP port at once
+    private_constant :BATCH_MESSAGES, :BATCH_BYTES, :RECEIPT_CODES, :WAITING_GETS, :LOOKUPS
 
     attr_reader :url
 
     # options override those of the URL. worker is [queue, name], which names the connections on the dashboard.
+    # process is a token that the clients of one worker process share, so that the server knows which jobs crash together.
     # admin and admin_ca override QSERVER_ADMIN and QSERVER_ADMIN_CA.
-    def initialize(url = nil, worker: nil, admin: nil, admin_ca: nil, **options)
+    def initialize(url = nil, worker: nil, process: nil, admin: nil, admin_ca: nil, **options)
+      @get_flags = process ? "v c f P#{Protocol.option("process", process)}" : "v c f"
+      @waiting_gets = Slots.new(WAITING_GETS)
+      @lookups = Slots.new(LOOKUPS)
       @admin_addresses = admin
       @admin_ca = admin_ca
       @url = URL.from(url).with(**options)
@@ -61,12 +67,17 @@ module Qserver
     def add_all(messages) = enqueue_all(messages.map { |message| { **message, unique: true } }).map { |id| id != false }
 
     # Leases a job from the first queue that has one. Returns nil if none arrives within wait.
+    # Calls beyond WAITING_GETS poll, because their queues may have jobs while the others wait.
     def reserve(queues, wait: 0, lease: 30)
-      queue, get = get_command(queues, wait, lease)
-      @pool.with do |connection|
-        connection.write(get)
-        read_job(connection, queue, wait.to_f)
+      left = seconds = Protocol.seconds("wait", wait)
+      backoff = Backoff.new
+      while left.positive?
+        @waiting_gets.request(0) { |granted| return get(queues, left, lease) if granted }
+        job = get(queues, 0, lease) and return job
+        backoff.pause
+        left = seconds - backoff.elapsed
       end
+      get(queues, 0, lease)
     end
 
     # Removes a finished job. Like the other methods that take a job, it returns false if the lease has already ended.
@@ -132,10 +143,10 @@ module Qserver
     end
 
     # Returns the StoredJob with this message ID, or nil. It uses the HTTP port. Without a queue, it asks each one within the prefix.
-    def find_job(id, queue: nil) = lookup(id)&.find(queue)
+    def find_job(id, queue: nil) = lookup(id) { |job| job.find(queue) }
 
     # Like find_job, but removes the job if it is ready or delayed, and returns whether it did.
-    def cancel_job(id, queue: nil) = lookup(id)&.cancel(queue) || false
+    def cancel_job(id, queue: nil) = lookup(id) { |job| job.cancel(queue) } || false
 
     # Removes all but dead letters, and returns their number. It is never resent, as that could remove newer messages.
     def purge(queue) = once("purge", queue, command("ma", queue, ["purge"], flags: "v"), "VA", "NF").last.to_i
@@ -156,14 +167,14 @@ module Qserver
 
     def queue_fields(queue) = request(queue, command("me", queue), "ME", "EN").first.split.drop(2).to_h { |field| field.split("=", 2) }
 
-    # Returns nil for a job without an ID. Another backend's ID, such as "12ab", must not select job 12.
+    # Yields a JobLookup, unless the job has no ID. Another backend's ID, such as "12ab", must not select job 12.
     def lookup(id)
       return if id.nil? || id == false || id == ""
       raise ArgumentError, "expected a message ID, such as a provider_job_id, not #{id.inspect}" unless id.to_s.match?(/\A\d{1,19}\z/)
 
       require_relative "job_lookup" # net/http is slow to load
       @admin ||= Admin.new(url, @admin_addresses, ca: @admin_ca)
-      JobLookup.new(url, @admin.dup, id.to_s.to_i)
+      @lookups.hold(url[:timeout]) { yield JobLookup.new(url, @admin.dup, id.to_s.to_i) }
     end
 
     # Like request, but does not resend a command that may have taken effect.
@@ -222,6 +233,14 @@ module Qserver
       error.is_a?(UnavailableError) || error.is_a?(AuthenticationError) ? raise(error) : error
     end
 
+    def get(queues, wait, lease)
+      queue, commands = get_command(queues, wait, lease)
+      @pool.with do |connection|
+        connection.write(commands)
+        read_job(connection, queue, wait)
+      end
+    end
+
     # Returns the first queue's name, and the commands that reserve a job and describe it. A worker repeats the same ones.
     def get_command(queues, wait, lease)
       arguments, result = @last_get
@@ -230,7 +249,7 @@ module Qserver
       names = Array(queues).map { |queue| Protocol.queue_name(queue).freeze }
       others = names.drop(1).map { |queue| "or=#{url.stored_name(queue)}" }
       timing = [Protocol.duration("t", wait), Protocol.duration("lease", Protocol.seconds("lease", lease, positive: true))]
-      get = command("mg", names.first, others + timing, flags: "v c f") + command("mg", names.first, others + ["info"], flags: "v")
+      get = command("mg", names.first, others + timing, flags: @get_flags) + command("mg", names.first, others + ["info"], flags: "v")
       [names.first, get].tap { |pair| @last_get = [[names, wait, lease], pair] }
     end
 

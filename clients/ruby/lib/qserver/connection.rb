@@ -3,27 +3,40 @@
 require "io/wait"
 require "socket"
 require_relative "protocol"
+require_relative "servers"
 
 module Qserver
   # A buffered TCP, TLS or Unix socket with timeouts, for one thread at a time.
   class Connection
     CHUNK = 65_536
 
-    attr_reader :host
+    attr_reader :server
+    # While it is set, it replaces the timeout, and missing it raises Servers::Slow.
+    attr_writer :short_timeout
     # Whether the server has rejected an option that its release lacks.
     attr_accessor :old_server
 
-    def initialize(host, timeout)
-      @host = host
+    def initialize(server, timeout)
+      @server = server
       @timeout = timeout
       @pid = Process.pid
       @buffer = String.new
       @chunk = String.new
-      @socket = unix? ? Socket.unix(host.first) : Socket.tcp(*host, connect_timeout: timeout)
-      @socket.setsockopt(:TCP, :NODELAY, true) unless unix?
     end
 
+    def host = server.host
     def unix? = host.size == 1
+
+    def connect
+      return @socket = Socket.unix(host.first) if unix?
+
+      address = Addrinfo.tcp(*server.address)
+      @socket = Socket.new(address.afamily, :STREAM)
+      @socket.setsockopt(:TCP, :NODELAY, true)
+      await(:wait_writable) if @socket.connect_nonblock(address, exception: false) == :wait_writable
+      errno = @socket.getsockopt(:SOCKET, :ERROR).int
+      raise SystemCallError.new("connect(2) for #{address.inspect_sockaddr}", errno) unless errno.zero?
+    end
 
     def start_tls(context)
       @socket = OpenSSL::SSL::SSLSocket.new(@socket, context)
@@ -65,7 +78,7 @@ module Qserver
     end
 
     # Sends no TLS alert, because after a fork the parent still uses the session.
-    def close = @socket.to_io.close
+    def close = @socket&.to_io&.close
 
     private
 
@@ -85,9 +98,9 @@ module Qserver
     end
 
     def await(event, wait = 0)
-      timed_out if event && !@socket.to_io.public_send(event, @timeout + wait)
+      timed_out if event && !@socket.to_io.public_send(event, @short_timeout || (@timeout + wait))
     end
 
-    def timed_out = raise(IOError, "no response within #{@timeout} s")
+    def timed_out = raise(@short_timeout ? Servers::Slow : IOError, "no response within #{@short_timeout || @timeout} s")
   end
 end

@@ -2,12 +2,15 @@
 
 require_relative "backoff"
 require_relative "connection"
+require_relative "slots"
 
 module Qserver
-  # Lends authenticated connections to one host, and moves on to the next host when that one fails.
+  # Lends authenticated connections to one server, and moves on to the next when that one fails.
   class Pool
+    SIZE = 64
+    CLOSED = [EOFError, Errno::ECONNRESET, Errno::EPIPE].freeze
     UNTRUSTED = /\ASSL_.*(certificate verify failed|alert .*certificate|unknown ca)|does not match the server certificate/
-    private_constant :UNTRUSTED
+    private_constant :SIZE, :CLOSED, :UNTRUSTED
 
     # greeting is a meta command to send on every new connection.
     def initialize(url, greeting = nil)
@@ -15,28 +18,26 @@ module Qserver
       @greeting = greeting
       @tls = tls_context if url.tls?
       @transient = [IOError, SystemCallError, SocketError, *(OpenSSL::SSL::SSLError if @tls)]
-      @mutex = Mutex.new # guards @hosts and @idle
-      @hosts = url.hosts.uniq
+      @servers = Servers.new(url.hosts, url[:timeout])
+      @slots = Slots.new(SIZE)
+      @mutex = Mutex.new # guards @idle
       @idle = []
     end
 
-    # Yields a connection. After a transient error it yields another, until it has tried every host and the URL's retry time is over.
+    # Yields a connection. After a transient error it yields another, until it has tried every server and the URL's retry time is over.
     def with
       backoff = Backoff.new
-      errors = {}
       sent = false
-      begin
-        lend(host = @hosts.first) do |connection|
+      @slots.hold([@url[:retry], @url[:timeout]].max) do
+        each_connection(backoff, ->(errors) { give_up_if_due(errors, backoff, sent) }) do |connection|
           sent = true
-          yield connection
+          result = yield connection
+          finished = true
+          return result
+        ensure
+          # An interrupted exchange can leave responses unread.
+          finished ? @mutex.synchronize { @idle.push(connection) } : connection.close
         end
-      rescue RefusedError
-        raise
-      rescue *@transient => e
-        @mutex.synchronize { @hosts = @hosts.rotate if @hosts.first == host }
-        errors[host] = Protocol.reason(e.message)
-        pause_or_give_up(errors, backoff, sent) if errors.size == @hosts.size
-        retry
       end
     end
 
@@ -44,39 +45,76 @@ module Qserver
 
     private
 
-    def pause_or_give_up(errors, backoff, sent)
-      details = errors.map { |host, message| "#{host.join(":")}: #{message}" }.join("; ")
-      raise AuthenticationError, details if !sent && errors.values.all?(UNTRUSTED)
-
-      outcome = sent ? "outcome unknown" : "nothing was sent"
-      raise UnavailableError, "qserver is unavailable, #{outcome} (#{details})" if backoff.elapsed >= @url[:retry]
-
-      backoff.pause
+    # Yields connections for as long as the block raises transient errors. Once every server has failed, it passes the errors to
+    # give_up after each failure.
+    def each_connection(backoff, give_up, &block)
+      errors = {}
+      if (idle = take_idle)
+        error = transient_error { yield idle }
+        close # the other idle connections would fail too
+        errors[idle.server] = error unless CLOSED.include?(error.class) # a restarted server works again
+      end
+      earlier = nil
+      loop do
+        @servers.round(errors) do |server, short_timeout|
+          error = attempt(server, short_timeout, &block)
+          give_up.call(earlier.merge(errors, { server => error })) if earlier && !error.is_a?(Servers::Slow)
+          error
+        end
+        give_up.call(earlier = errors)
+        errors = {}
+        backoff.pause
+      end
     end
 
-    def lend(host)
-      connection = take_idle(host)
-      handshake(connection = Connection.new(host, @url[:timeout])) unless connection
-      result = yield connection
-      finished = true
-      result
+    # Yields a new connection, and returns the transient error. A server that refuses a command has worked too.
+    def attempt(server, short_timeout)
+      connection = Connection.new(server, @url[:timeout])
+      connected = false
+      error = transient_error do
+        handshake(connection, short_timeout)
+        connected = true
+        yield connection
+      end
     ensure
-      # An interrupted exchange can leave responses unread.
-      finished ? @mutex.synchronize { @idle.push(connection) } : connection&.close
+      connection&.close unless connected
+      @servers.current = server if connected && !error
     end
 
-    def take_idle(host)
+    def transient_error
+      yield
+    rescue RefusedError
+      raise
+    rescue *@transient => e
+      e
+    end
+
+    # A host's bad certificate counts even if its other addresses refuse connections, as ::1 often does for localhost.
+    def give_up_if_due(errors, backoff, sent)
+      hosts = errors.group_by { |server, _| server.host }.transform_values { |pairs| pairs.map { |_, e| Protocol.reason(e.message) } }
+      details = hosts.map { |host, messages| "#{host.join(":")}: #{messages.uniq.join(", ")}" }.join("; ")
+      raise AuthenticationError, details if !sent && hosts.values.all? { |messages| messages.any?(UNTRUSTED) }
+      return if backoff.elapsed < @url[:retry]
+
+      raise UnavailableError, "qserver is unavailable, #{sent ? "outcome unknown" : "nothing was sent"} (#{details})",
+            cause: errors.values.last
+    end
+
+    def take_idle
       while (connection = @mutex.synchronize { @idle.pop })
-        return connection if connection.host == host && connection.reusable?
+        return connection if [nil, connection.server].include?(@servers.current) && connection.reusable?
 
         connection.close
       end
     end
 
-    def handshake(connection)
+    def handshake(connection, short_timeout)
+      connection.short_timeout = short_timeout
+      connection.connect
       connection.start_tls(@tls) if @tls && !connection.unix?
       connection.write("stats qserver\r\n") # qserver answers an unknown group with END, and memcached with ERROR
       line, = connection.read
+      connection.short_timeout = nil
       unless line == "END" # a server without users would enqueue the password
         raise Protocol.error(line, "connecting") unless @url[:user] && line == "CLIENT_ERROR unauthenticated"
 

@@ -10,7 +10,8 @@ module Qserver
   # Runs a block for each job of the queues, which are in priority order. A job is acked when the block returns, and fails when it raises.
   class Worker
     WAIT = 1 # seconds per get; an abandoned get could take a lease, so stopping waits for it
-    private_constant :WAIT
+    TOKENS = Hash.new { |tokens, pid| tokens[pid] = SecureRandom.hex(12) } # by process ID, so that a fork gets its own
+    private_constant :WAIT, :TOKENS
 
     attr_reader :queues
 
@@ -91,7 +92,8 @@ module Qserver
     def work(queue)
       log("as process 1, this worker adopts its lease extender, so Process.waitall would hang: use docker run --init") if Process.pid == 1
       identity = [queue, @name || "#{Socket.gethostname}:#{Process.pid}"]
-      clients = Array.new(@concurrency) { Client.new(@url, retry: 0, worker: identity) }
+      process = TOKENS[Process.pid] if @concurrency > 1
+      clients = Array.new(@concurrency) { Client.new(@url, retry: 0, worker: identity, process: process) }
       @runners = clients.map { Runner.new(@handler, @timeout) }
       @heartbeat = Heartbeat.new(@url, queue, @lease, @backoff, @supervised&.lifeline) do |error, final|
         final || fatal?(error) ? give_up("cannot extend leases", error) : log("cannot extend leases, retrying: #{error.message}")
@@ -129,13 +131,28 @@ module Qserver
       until stopping?
         next sleep(0.05) unless @heartbeat.ready?
 
+        asked_at = Backoff.now
         job = reserve(client) or next
         while job
           @heartbeat.hold(slot, job)
-          job = taking_jobs? ? conclude(client, job, @runners[slot].perform(job)) : settle(job) { client.requeue(job) }
+          break unless leased?(client, job, asked_at)
+          break settle(job) { client.requeue(job) } unless taking_jobs?
+
+          error = @runners[slot].perform(job)
+          asked_at = Backoff.now
+          job = conclude(client, job, error)
         end
         @heartbeat.hold(slot, nil)
       end
+    end
+
+    # A job can wait unread for longer than its lease, for example while another job's native code holds the global VM lock.
+    def leased?(client, job, asked_at)
+      return true if Backoff.now - asked_at < @lease / 2
+      return true if retrying("#{label(job)}: cannot confirm its lease", grace: 0) { client.extend_lease(job, @lease) }
+
+      log("#{label(job)}: lease lost, so the job does not start here")
+      false
     end
 
     def taking_jobs? = !stopping? && @heartbeat.ready?

@@ -1,0 +1,50 @@
+# frozen_string_literal: true
+
+require "socket"
+
+module Qserver
+  # Decides the order in which a call tries the addresses of several hosts. It is safe across threads.
+  class Servers
+    SHORT_TIMEOUT = 0.2
+    # host starts with a name and port, or is [path]. address is [IP address, port], or nil for a Unix socket or an unresolved name.
+    Server = Struct.new(:host, :address)
+    # A server has missed the short timeout, which is not a failure.
+    class Slow < IOError; end
+
+    # The server that last worked. Each round begins with it.
+    attr_accessor :current
+
+    def initialize(hosts, timeout)
+      @hosts = hosts.uniq
+      @short_timeout = SHORT_TIMEOUT if timeout > SHORT_TIMEOUT
+    end
+
+    # Yields each server that is not in errors yet, and records the error that the block returns. On success, the block must exit.
+    # While another server remains, the block also gets a short timeout for connecting. After Slow, it gets that server again at the end.
+    def round(errors)
+      first = current
+      hosts = @hosts.rotate(@hosts.index(first&.host) || 0)
+      slow = []
+      while (host = hosts.shift)
+        servers = resolve(host, errors)
+        servers = servers.rotate(servers.index(first) || 0) - errors.keys
+        while (server = servers.shift)
+          error = yield server, (@short_timeout unless [servers, hosts, slow].all?(&:empty?))
+          error.is_a?(Slow) ? slow << server : errors[server] = error
+        end
+      end
+      slow.each { |late| errors[late] = yield late, nil }
+    end
+
+    private
+
+    def resolve(host, errors)
+      return [Server.new(host, nil)] if host.size == 1
+
+      Addrinfo.getaddrinfo(host[0], host[1], nil, :STREAM).map { |info| Server.new(host, info.ip_unpack) }.uniq
+    rescue SocketError, SystemCallError => e
+      errors[Server.new(host, nil)] = e
+      []
+    end
+  end
+end
