@@ -22,10 +22,6 @@ class ProbeJob < ActiveJob::Base
   def perform(*) = action.call(self)
 end
 
-class ImmediateJob < ProbeJob
-  self.enqueue_after_transaction_commit = ActiveJob::VERSION::MAJOR >= 8 ? false : :never
-end
-
 class LimitedJob < ProbeJob
   limits_concurrency key: ->(order) { order }, to: 2, duration: 1.minute
 end
@@ -76,55 +72,12 @@ class ActiveJobTest < Minitest::Test
     assert_equal [%w[first second], { dead: 2 }, %w[stray stray]], [runs, counts, messages("dead").map { |message| message["body"] }]
   end
 
-  def test_enqueue_waits_for_the_outermost_commit
-    stored = Order.transaction do
-      job("kept").enqueue.tap do
-        Order.transaction(requires_new: true) { job("nested").enqueue }
-        Order.transaction(requires_new: true) { job("undone").enqueue && raise(ActiveRecord::Rollback) }
-        job("immediate", type: ImmediateJob).enqueue
-        assert_equal ["immediate"], take_arguments
-      end
-    end
-    assert_equal messages("ready").first.fetch("id").to_s, stored.provider_job_id
-    assert_equal %w[kept nested], take_arguments
-  end
-
-  def test_rollback_drops_the_job
-    Order.transaction { job.enqueue && raise(ActiveRecord::Rollback) }
-    assert_empty counts
-  end
-
-  def test_refusal_after_commit
-    configure(max_items: 1)
-    job.enqueue
-    later = job(queue: "#{queue}_later")
-    assert_difference_of_orders(1) do
-      assert_raises(Qserver::QueueFullError) { Order.transaction { Order.create! && job.enqueue && later.enqueue } }
-    end
-    assert_equal 0, client.counts(later.queue_name)[:ready]
-
-    CONFIG.raise_on_refusal = false
-    refused = job
-    Order.transaction { refused.enqueue }
-    assert_kind_of ActiveJob::EnqueueError, refused.enqueue_error
-    assert_includes @log.string, "ProbeJob #{refused.job_id} was not enqueued"
-    assert_equal false, job.enqueue
-  end
-
   def test_bulk_enqueue
     jobs = [job("second"), job("later", wait: 1.hour), job("first", priority: 1)]
     ActiveJob.perform_all_later(jobs)
     assert jobs.all?(&:successfully_enqueued?)
     assert_equal([jobs[1].provider_job_id], messages("delayed").map { |message| message.fetch("id").to_s })
     assert_equal %w[first second], take_arguments
-  end
-
-  def test_bulk_enqueue_in_a_transaction
-    Order.transaction do
-      ActiveJob.perform_all_later(job)
-      assert_equal ActiveJob.version >= Gem::Version.new("8.1") ? {} : { ready: 1 }, counts
-    end
-    assert_equal({ ready: 1 }, counts)
   end
 
   def test_bulk_enqueue_that_is_partly_refused
@@ -154,6 +107,26 @@ class ActiveJobTest < Minitest::Test
     dead = messages("dead").first
     assert_match(/\AProbeJob::Transient: try 3\n.*active_job_test.rb/, dead.fetch("error"))
     assert_equal [first.provider_job_id, dead.fetch("id").to_s, 3], [ids.first, ids.last, ids.uniq.size]
+  end
+
+  def test_redrive_restores_the_attempts_of_retry_on
+    job.enqueue
+    work { raise ProbeJob::Transient }
+    api("POST", "queues/#{queue}/actions", { do: "redrive", state: "dead" })
+    await("the redrive") { counts == { ready: 1 } }
+    seen = []
+    work { |running| (seen << running.executions) && raise(ProbeJob::Transient) }
+    assert_equal [[1, 2, 3], { dead: 1 }], [seen, counts]
+  end
+
+  def test_other_redeliveries_restore_no_attempts
+    3.times { job.tap { _1.executions = 2 }.enqueue }
+    client.fail(client.reserve(queue, lease: 600), "KeyError: unhandled", backoff: 0.001)
+    Socket.tcp(*client.url.hosts.first) { |crashing| crashing.write("get #{queue}/batch=2\r\n") && crashing.gets }
+    await("the releases") { counts == { ready: 3 } }
+    seen = []
+    work { |running| seen << running.executions }
+    assert_equal [3, 3, 3], seen
   end
 
   def test_handled_errors_are_acked_and_others_retried

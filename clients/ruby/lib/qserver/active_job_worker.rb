@@ -52,6 +52,7 @@ module Qserver
 
     def execute(job)
       data = decode(job.body).merge("provider_job_id" => job.id.to_s)
+      data.update("executions" => 0, "exception_executions" => {}) if redriven?(job)
       execution = Execution.new(data["job_id"], job.queue, data[JobGrouping::FIELD], job.group_limit == "ordered")
       Thread.current.thread_variable_set(:qserver_execution, execution)
       result = ActiveJob::Base.execute(data)
@@ -61,6 +62,10 @@ module Qserver
     else
       interpret(result)
     end
+
+    # Every exception that a worker records uses an attempt, so a first attempt with one means that an operator has reset them.
+    # The server's own errors, such as an expired lease, may use none, but do not start with a class.
+    def redriven?(job) = job.attempt == 1 && /\A[[:upper:]]\S*: /.match?(job.previous_error)
 
     # ActiveJob returns the exception that retry_on, discard_on or rescue_from has handled, and otherwise the value of perform.
     # An enumerator that is not lazy is an ordinary value there: each_slice with a block, for example, returns one.

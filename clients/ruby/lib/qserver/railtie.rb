@@ -3,14 +3,6 @@
 module Qserver
   # Provides config.qserver, and makes sure that the configured adapter takes effect.
   class Railtie < Rails::Railtie
-    # Only Rails 7.2 asks the adapter whether to enqueue after commit. This restores that for job classes with no setting of their own.
-    module EnqueueAfterCommit
-      def enqueue_after_transaction_commit
-        setting = super
-        setting.nil? ? queue_adapter.is_a?(ActiveJob::QueueAdapters::QserverAdapter) : setting
-      end
-    end
-
     config.qserver = ActiveJob::QueueAdapters::QserverAdapter.config
 
     rake_tasks do
@@ -34,12 +26,8 @@ module Qserver
       $stderr.write("qserver: the schedules of #{sources.join(" and ")} are ignored; move them to config/recurring.yml\n") if sources.any?
     end
 
-    if ActiveJob::VERSION::MAJOR >= 8
-      ActiveSupport.on_load(:active_job) do
-        self.enqueue_after_transaction_commit ||= nil # tells Rails' default apart from an explicit false
-        singleton_class.prepend(EnqueueAfterCommit)
-      end
-    end
+    # Rails 8's default is false. With nil in its place, the adapter can tell which classes have opted out.
+    ActiveSupport.on_load(:active_job) { self.enqueue_after_transaction_commit ||= nil if respond_to?(:enqueue_after_transaction_commit) }
 
     # Rails reads config.active_job once, when ActiveJob::Base loads. Setting the adapter after that would leave jobs in memory.
     config.after_initialize do |app|

@@ -2,6 +2,8 @@
 
 require "active_job"
 require_relative "../../qserver/client"
+require_relative "../../qserver/commit_hook"
+require_relative "../../qserver/error_report"
 require_relative "../../qserver/job_grouping"
 require_relative "../../qserver/sidekiq_options"
 
@@ -12,13 +14,15 @@ module ActiveJob
   module QueueAdapters
     # Stores ActiveJob's jobs in qserver: config.active_job.queue_adapter = :qserver
     class QserverAdapter < (defined?(AbstractAdapter) ? AbstractAdapter : Object)
-      Config = Struct.new(:url, :priority_offset, :raise_on_refusal, :priority_order, :admin, :admin_ca, keyword_init: true)
+      Config = Struct.new(:url, :priority_offset, :raise_on_refusal, :priority_order, :admin, :admin_ca, :recurring_runs, keyword_init: true)
+      # A job as it was when the application enqueued it. due is a Unix time or nil.
+      Snapshot = Struct.new(:job, :queue, :body, :priority, :due, :grouping)
       DEFAULT_PRIORITY = 1024
       PRIORITIES = (0..0xffff_ffff)
       MAX_GROUP_PRIORITY = 0xffff
-      private_constant :DEFAULT_PRIORITY, :PRIORITIES, :MAX_GROUP_PRIORITY
+      private_constant :Snapshot, :DEFAULT_PRIORITY, :PRIORITIES, :MAX_GROUP_PRIORITY
 
-      @config = Config.new(priority_offset: 0, raise_on_refusal: true)
+      @config = Config.new(priority_offset: 0, raise_on_refusal: true, recurring_runs: :all)
 
       class << self
         # The settings of all instances; config.qserver in Rails.
@@ -39,8 +43,8 @@ module ActiveJob
       # Created on first use, because Rails can create the adapter before an initializer sets the URL.
       def client = @client ||= Qserver::Client.new(Qserver::URL.with_server_variables(@url || config.url), **@options)
 
-      # A worker could otherwise start the job before its records are visible.
-      def enqueue_after_transaction_commit? = true
+      # The adapter waits for the commit itself, because Rails would also postpone the job's serialization.
+      def enqueue_after_transaction_commit? = false
 
       # Tells continuable jobs to save their progress and return.
       def stopping?(_job = nil) = !!(stopping || QserverAdapter.worker&.stopping?)
@@ -48,27 +52,31 @@ module ActiveJob
       def enqueue(job) = enqueue_at(job, nil)
 
       def enqueue_at(job, timestamp)
-        identify(job, store(job, timestamp, grouped: true))
+        return defer([job], [timestamp], bulk: false) if Qserver::CommitHook.defers?(job)
+
+        identify(job, store(snapshot(job, timestamp)))
       rescue Qserver::Error => e
-        # After a commit, perform_later has already returned and ActiveJob reports nothing.
-        job.logger&.error("qserver: #{job.class} #{job.job_id} was not enqueued: #{e.message}") if quiet?(e)
+        log_failure(job, e) if quiet?(e) # ActiveJob reports nothing if it has waited for a commit itself
         raise translate(e)
       end
 
-      # Returns the number of stored jobs. Each job records its own result, even if this raises.
+      # Returns the number of stored or deferred jobs. Each job records its own result, even if this raises.
       def enqueue_all(jobs)
-        results = store_all(jobs, grouped: true)
-        return record(jobs, results) if results.none?(Qserver::Error)
+        defers = jobs.uniq(&:class).to_h { |job| [job.class, Qserver::CommitHook.defers?(job)] }
+        deferred, immediate = jobs.partition { |job| defers[job.class] }
+        snapshots = immediate.map { |job| snapshot(job, job.scheduled_at) }
+        defer(deferred, deferred.map(&:scheduled_at), bulk: true) if deferred.any?
+        results = store_all(snapshots)
+        stored = record(immediate, results)
+        raise Qserver::BulkError, results unless results.grep(Qserver::Error).all? { |error| quiet?(error) }
 
-        again = jobs.each_index.select { |index| Qserver::JobGrouping.omit?(jobs[index], results[index]) }
-        again.zip(store_all(again.map { |index| jobs[index] }, grouped: false)) { |index, result| results[index] = result }
-        record(jobs, results).tap { raise Qserver::BulkError, results unless results.grep(Qserver::Error).all? { |error| quiet?(error) } }
+        stored + deferred.size
       end
 
       # Stores a job that another backend has serialized, unchanged and without callbacks. Repeating the call with the same id stores
       # nothing within the queue's deduplication window. It always raises on a refusal, so that the caller keeps the original.
       def import(data, id:, at: nil)
-        fields = message(ActiveJob::Base.deserialize(data), at, grouped: true, data: data)
+        fields = message(snapshot(ActiveJob::Base.deserialize(data), at, data))
         client.enqueue(fields[:queue], fields[:body], **fields.except(:queue, :body), dedup: "import-#{id}")
       end
 
@@ -79,27 +87,89 @@ module ActiveJob
 
       def config = QserverAdapter.config
 
-      def store(job, timestamp, grouped:)
-        fields = message(job, timestamp, grouped: grouped)
+      # A worker could otherwise start a job before its records are visible.
+      def defer(jobs, timestamps, bulk:)
+        snapshots = jobs.zip(timestamps).map do |job, timestamp|
+          snapshot(job, timestamp)
+        rescue SerializationError => e
+          raise unless e.cause.is_a?(URI::GID::MissingModelIdError) # the transaction may still save that record
+        end
+        jobs.each { |job| job.successfully_enqueued = true }
+        Qserver::CommitHook.new do |outages|
+          results = attempt(jobs.size, outages) do
+            complete = snapshots.zip(jobs, timestamps).map { |taken, job, timestamp| taken || snapshot(job, timestamp) }
+            bulk ? store_all(complete) : [store(complete.first)]
+          end
+          conclude(jobs, results, bulk: bulk)
+        end
+      end
+
+      # Returns the block's results, or its error once for each job. A commit waits for an outage only once, however many jobs it has.
+      def attempt(count, outages)
+        results = begin
+          raise Qserver::UnavailableError, "nothing was sent, because an earlier job of the transaction met an outage" if outages[client]
+
+          yield
+        rescue StandardError => e
+          Array.new(count, e)
+        end
+        outages[client] = results.any?(Qserver::UnavailableError)
+        results
+      end
+
+      # The caller has been told of a success, and a transaction can raise only one error, so each failure is also reported.
+      # A refused retry always raises, or the worker would ack the job.
+      def conclude(jobs, results, bulk:)
+        record(jobs, results)
+        failures = jobs.zip(results).select { |_, result| result.is_a?(StandardError) }
+        return if failures.empty?
+
+        failures.each { |job, cause| log_failure(job, cause) }
+        error = bulk && results.any?(Qserver::Error) ? Qserver::BulkError.new(results) : results.first
+        Qserver::ErrorReport.call(error, job_ids: failures.map { |job, _| job.job_id })
+        raise error unless failures.all? { |job, cause| quiet?(cause) && job.executions.zero? }
+      end
+
+      def log_failure(job, error) = job.logger&.error("qserver: #{job.class} #{job.job_id} was not enqueued: #{error.message}")
+
+      def store(snapshot)
+        fields = message(snapshot)
         client.enqueue(fields[:queue], fields[:body], **fields.except(:queue, :body))
       rescue Qserver::Error => e
-        grouped && Qserver::JobGrouping.omit?(job, e) ? store(job, timestamp, grouped: false) : raise
+        omit_group?(snapshot, e) ? store(ungrouped(snapshot)) : raise
       end
 
-      def store_all(jobs, grouped:)
-        client.enqueue_all(jobs.map { |job| message(job, job.scheduled_at, grouped: grouped) })
+      def store_all(snapshots)
+        client.enqueue_all(snapshots.map { |snapshot| message(snapshot) })
       rescue Qserver::BulkError => e
-        e.results.dup
+        results = e.results.dup
+        again = snapshots.each_index.select { |index| omit_group?(snapshots[index], results[index]) }
+        again.zip(store_all(again.map { |index| ungrouped(snapshots[index]) })) { |index, result| results[index] = result }
+        results
       end
 
-      def message(job, timestamp, grouped:, data: nil)
-        delay = timestamp ? timestamp.to_f - Time.now.to_f : 0
-        grouping = grouped ? Qserver::JobGrouping.options(job, delayed: delay.positive?) : {}
+      def omit_group?(snapshot, result) = !snapshot.grouping.empty? && Qserver::JobGrouping.omit?(snapshot.job, result)
+
+      def ungrouped(snapshot)
+        snapshot.dup.tap do |copy|
+          copy.body = JSON.generate(JSON.parse(copy.body).except(Qserver::JobGrouping::FIELD))
+          copy.grouping = {}
+        end
+      end
+
+      def snapshot(job, timestamp, data = nil)
+        due = timestamp&.to_f
+        grouping = Qserver::JobGrouping.options(job, delayed: !due.nil? && due > Time.now.to_f).transform_values(&:dup)
         data ||= job.serialize
         data = data.merge(Qserver::JobGrouping::FIELD => grouping) unless grouping.empty?
-        fields = { queue: queue(job), body: JSON.generate(data), priority: priority(job) }
+        Snapshot.new(job, queue(job), JSON.generate(data), priority(job), due, grouping)
+      end
+
+      def message(snapshot)
+        fields = { queue: snapshot.queue, body: snapshot.body, priority: snapshot.priority }
+        delay = snapshot.due ? snapshot.due - Time.now.to_f : 0
         fields[:delay] = delay if delay.positive?
-        grouping.empty? ? fields : fields.update(grouping, { priority: [fields[:priority], MAX_GROUP_PRIORITY].min })
+        snapshot.grouping.empty? ? fields : fields.update(snapshot.grouping, { priority: [snapshot.priority, MAX_GROUP_PRIORITY].min })
       end
 
       def identify(job, id)
@@ -155,7 +225,7 @@ module ActiveJob
 
       def record(jobs, results)
         jobs.zip(results).count do |job, result|
-          error = translate(result) if result.is_a?(Qserver::Error)
+          error = translate(result) if result.is_a?(StandardError)
           identify(job, result) unless error
           stored = error.nil? && result != false
           job.enqueue_error = error if job.respond_to?(:enqueue_error=)

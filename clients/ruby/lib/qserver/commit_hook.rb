@@ -1,0 +1,34 @@
+# frozen_string_literal: true
+
+module Qserver
+  # Sends jobs once all open database transactions have committed.
+  #
+  # After a commit callback has raised, ActiveRecord skips the remaining after_commit blocks, which would lose their jobs. It still
+  # notifies every record, so the hook joins the transactions as a record.
+  class CommitHook
+    # Returns whether the job has to wait for a commit.
+    def self.defers?(job)
+      return false unless defined?(::ActiveRecord.after_all_transactions_commit) && !::ActiveRecord.autoload?(:Base)
+
+      ![false, :never].include?(job.class.enqueue_after_transaction_commit) && ::ActiveRecord.all_open_transactions.any?
+    end
+
+    # The block receives a hash that the hooks of one commit share. If it raises, the transaction raises after the other hooks.
+    def initialize(&block)
+      @block = block
+      @open = ::ActiveRecord.all_open_transactions.each { |transaction| transaction.add_record(self) }.size
+      ::ActiveRecord.after_all_transactions_commit { raise @error if @error }
+      Thread.current[:qserver_commit] = nil # all hooks of a commit are created before the first one runs
+    end
+
+    def committed!(**)
+      @block.call(Thread.current[:qserver_commit] ||= {}) if (@open -= 1).zero?
+    rescue StandardError => e
+      @error = e
+    end
+
+    def before_committed! = nil
+    def rolledback!(**) = nil
+    def trigger_transactional_callbacks? = false
+  end
+end

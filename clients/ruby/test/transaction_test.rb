@@ -1,0 +1,167 @@
+# Jobs that are enqueued in a database transaction.
+require_relative "test_helper"
+TestServer.start
+ENV["TEST_DATABASE"] = "#{SCRATCH}/shop.db"
+require_relative "small_application"
+require_relative "support"
+require "minitest/mock"
+
+ActiveRecord::Base.with_connection { |connection| connection.create_table(:orders) }
+I18n.available_locales = %i[en ja]
+
+class Order < ActiveRecord::Base; end
+
+class BrokenOrder < Order
+  after_commit { raise KeyError }
+end
+
+class Archive < ActiveRecord::Base
+  establish_connection "sqlite3:#{SCRATCH}/archive.db"
+end
+
+class PlainJob < ActiveJob::Base; end
+
+class GroupedJob < PlainJob
+  def qserver_group = arguments.first
+end
+
+class TransactionTest < Minitest::Test
+  include Support
+  CONFIG = Rails.application.config.qserver
+  ENQUEUES = [:enqueue.to_proc, ActiveJob.method(:perform_all_later)].freeze
+
+  def setup
+    ActiveJob::Base.logger = ActiveSupport::TaggedLogging.new(Logger.new(@log = StringIO.new))
+    @reports = []
+    Rails.error.subscribe(self)
+    Order.delete_all
+  end
+
+  def teardown
+    CONFIG.raise_on_refusal = true
+    Rails.error.unsubscribe(self)
+  end
+
+  def report(error, **) = @reports << error
+  def job(argument = nil, type: PlainJob, **options) = type.new(argument).set(queue: queue, **options)
+  def adapter = ActiveJob::Base.queue_adapter
+  def logged_failures = @log.string.scan(/(\S+) was not enqueued/).flatten
+
+  def test_job_is_serialized_at_the_call
+    ENQUEUES.each do |enqueue|
+      arguments = [+"ann", [1, 2]]
+      Order.transaction do
+        I18n.with_locale(:ja) { enqueue.call(GroupedJob.new(*arguments).set(queue: queue)) }
+        arguments.each(&:clear)
+        assert_empty counts
+      end
+      message = client.reserve(queue, lease: 600).tap { client.ack(_1) }
+      assert_equal ["ann", ["ann", [1, 2]], "ja"], [message.group, *JSON.parse(message.body).values_at("arguments", "locale")]
+    end
+  end
+
+  def test_invalid_argument_rolls_back
+    assert_raises(ActiveJob::SerializationError) { Order.transaction { Order.create! && job(Object.new).enqueue } }
+    assert_equal 0, Order.count
+  end
+
+  def test_record_that_is_saved_after_the_call
+    ENQUEUES.each do |enqueue|
+      order = Order.new
+      Order.transaction do
+        enqueue.call(job(order))
+        order.save!
+      end
+      assert_equal [order], ActiveJob::Arguments.deserialize(take_arguments)
+      assert_raises(ActiveJob::SerializationError) { enqueue.call(job(Order.new)) }
+    end
+  end
+
+  def test_wait_starts_at_the_call
+    Order.transaction { Time.stub(:now, Time.now - 7200) { job(wait: 1.hour).enqueue } }
+    assert_equal({ ready: 1 }, counts)
+  end
+
+  def test_enqueue_waits_for_the_outermost_commit
+    ENQUEUES.each do |enqueue|
+      kept = job("kept")
+      Order.transaction do
+        enqueue.call(kept)
+        Order.transaction(requires_new: true) { enqueue.call(job("nested")) }
+        Order.transaction(requires_new: true) { enqueue.call(job("undone")).then { raise ActiveRecord::Rollback } }
+        Archive.transaction { enqueue.call(job("two databases")) }
+        assert_equal [{}, true, nil], [counts, kept.successfully_enqueued?, kept.provider_job_id]
+      end
+      assert_equal messages("ready").first.fetch("id").to_s, kept.provider_job_id
+      assert_equal ["kept", "nested", "two databases"], take_arguments
+    end
+  end
+
+  def test_rollback_drops_the_job
+    Order.transaction { job.enqueue && Archive.transaction { job.enqueue } && raise(ActiveRecord::Rollback) }
+    assert_empty counts
+  end
+
+  def test_transaction_of_a_test_case_defers_nothing
+    Order.transaction(joinable: false) do
+      job.enqueue
+      Order.transaction { job.enqueue }
+      assert_equal({ ready: 2 }, counts)
+    end
+  end
+
+  def test_settings_of_the_class
+    settings = { nil => false, true => false, false => true }
+    settings.update(default: false, always: false, never: true) if ActiveJob::VERSION::MAJOR < 8
+    settings.each do |setting, immediate|
+      type = Class.new(PlainJob) { self.enqueue_after_transaction_commit = setting }
+      Order.transaction do
+        job("one", type: type).enqueue
+        ActiveJob.perform_all_later(job("plain"), job("bulk", type: type))
+        assert_equal immediate ? %w[one bulk] : [], take_arguments, setting.inspect
+      end
+      assert_equal immediate ? %w[plain] : %w[bulk one plain], take_arguments.sort
+    end
+  end
+
+  def test_failing_commit_callback_loses_no_job
+    assert_raises(KeyError) { Order.transaction { job("before").enqueue && BrokenOrder.create! && job("after").enqueue } }
+    assert_equal %w[before after], take_arguments
+  end
+
+  def test_refusal_raises_and_loses_no_other_job
+    configure(max_items: 1)
+    single, bulk, later = jobs = [job, job, job(queue: "#{queue}_later")]
+    assert_raises(Qserver::QueueFullError) do
+      Order.transaction do
+        Order.create! && job.enqueue && single.enqueue
+        ActiveJob.perform_all_later(bulk, job(queue: later.queue_name))
+        later.enqueue
+      end
+    end
+    assert_equal [1, 2, [false, false, true]], [Order.count, client.counts(later.queue_name)[:ready], jobs.map(&:successfully_enqueued?)]
+    assert_equal [[single.job_id, bulk.job_id], 2], [logged_failures, @reports.size]
+  end
+
+  def test_quiet_refusal_is_reported
+    CONFIG.raise_on_refusal = false
+    configure(max_items: 1)
+    job.enqueue
+    jobs = ENQUEUES.map { |enqueue| job.tap { |refused| Order.transaction { enqueue.call(refused) } } }
+    assert_equal([[false, ActiveJob::EnqueueError]] * 2, jobs.map { [_1.successfully_enqueued?, _1.enqueue_error.class] })
+    assert_equal [jobs.map(&:job_id), 2], [logged_failures, @reports.size]
+    assert_equal false, job.enqueue
+    assert_raises(Qserver::QueueFullError) { Order.transaction { job.tap { _1.executions = 1 }.retry_job } }
+  end
+
+  def test_commit_waits_for_an_outage_once
+    jobs = [job, job, job]
+    calls = 0
+    adapter.client.stub(:enqueue, ->(*, **) { raise Qserver::UnavailableError, "outage #{calls += 1}" }) do
+      assert_raises(Qserver::UnavailableError) { Order.transaction { jobs.each(&:enqueue) } }
+    end
+    assert_equal [1, jobs.map(&:job_id)], [calls, logged_failures]
+    Order.transaction { job.enqueue }
+    assert_equal({ ready: 1 }, counts)
+  end
+end
