@@ -93,6 +93,49 @@ class RecurringTest < FilesCase
     assert_equal(["single"], ReportJob.runs.map { |run| run[:first] })
   end
 
+  def test_only_the_latest_run
+    CONFIG.recurring_runs = :latest
+    update("piled up": task(args: "class"), piled_code: task(class: nil, command: "ReportJob.perform_now('command')"))
+    [10, 1, 2].each do |due|
+      due.times { trigger("piled%2520up", :piled_code) }
+      work(concurrency: 3) { counts.empty? }
+      assert_equal %w[class command], ReportJob.runs.slice!(0..).map { |run| run[:first] }.sort
+    end
+    assert_equal 10, @log.string.scan("skipped a run of the task piled up").size
+  end
+
+  def test_latest_scheduled_run_survives_a_pause_and_an_update
+    CONFIG.recurring_runs = "latest"
+    update(frequent: task(schedule: "every second"))
+    await("two runs") { counts.fetch(:ready, 0) >= 2 }
+    api("POST", "cron/shop:production:frequent/pause")
+    update(frequent: task)
+    work { counts.empty? }
+    assert_equal 1, ReportJob.runs.size
+  end
+
+  def test_no_run_is_skipped_without_the_http_port
+    CONFIG.recurring_runs = :latest
+    update(unchecked: task)
+    3.times { trigger(:unchecked) }
+    CONFIG.admin = unused_address
+    work { counts.empty? }
+    assert_equal 3, ReportJob.runs.size
+    assert_includes @log.string, "so no run is skipped"
+  end
+
+  def test_runs_of_a_discarding_task_do_not_pile_up
+    update(discarding: task(class: "SingleJob"))
+    10.times { trigger(:discarding) }
+    work { counts.empty? }
+    assert_equal 1, ReportJob.runs.size
+  end
+
+  def test_invalid_recurring_runs
+    CONFIG.recurring_runs = :last
+    assert_refused("expected :all or :latest") { update(report: task) }
+  end
+
   def test_command
     update(code: { command: "ReportJob.runs << :ran", schedule: "0 0 29 2 *" })
     refute_includes stored.values.first["body"], "ReportJob"

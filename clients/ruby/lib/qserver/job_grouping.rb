@@ -41,6 +41,9 @@ module Qserver
         true
       end
 
+      # Returns whether the job is dropped while another has its concurrency key.
+      def discards?(job) = limited?(job) && job.try(:concurrency_on_conflict).to_s == "discard" && (job.concurrency_limit || 1) == 1
+
       private
 
       def solid_queue? = !!defined?(::SolidQueue::Engine)

@@ -20,6 +20,7 @@ module Qserver
 
     # Reads the file without contacting the server. Raises ArgumentError with a line for each invalid task.
     def initialize(&log)
+      RecurringBacklog.latest_only? # an invalid setting should stop the start, instead of failing each run
       @log = log
       @url = RecurringJob.url
       @owner = RecurringJob.owner

@@ -2,6 +2,7 @@
 
 require "active_job"
 require_relative "../active_job/queue_adapters/qserver_adapter"
+require_relative "recurring_backlog"
 require_relative "recurring_task"
 
 module Qserver
@@ -44,11 +45,22 @@ module Qserver
 
     def perform(key)
       job = task(key).job
+      return logger&.warn("qserver: skipped a run of the task #{key}, because the server has enqueued a later one") if skip?(job)
+
       job.enqueue
       raise job.enqueue_error if job.try(:enqueue_error)
     end
 
     private
+
+    # A discarding job would not have piled up, had it been enqueued when it was due. This message's job_id is its recurring job's name.
+    def skip?(job)
+      return false unless provider_job_id && (RecurringBacklog.latest_only? || JobGrouping.discards?(job))
+
+      RecurringBacklog.superseded?(RecurringJob.url, job_id, provider_job_id.to_i) do |error|
+        logger&.warn("qserver: cannot look up the latest run of #{job_id}, so no run is skipped: #{error.message}")
+      end
+    end
 
     # Applications often use the same keys, so a wildcard that matches another's queue could run the wrong task.
     def task(key)
