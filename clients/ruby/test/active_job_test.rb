@@ -109,6 +109,19 @@ class ActiveJobTest < Minitest::Test
     assert_equal [first.provider_job_id, dead.fetch("id").to_s, 3], [ids.first, ids.last, ids.uniq.size]
   end
 
+  def test_find_and_cancel_by_provider_job_id
+    CONFIG.admin = ENV.delete("QSERVER_ADMIN")
+    finder = ActiveJob::QueueAdapters::QserverAdapter.new.client
+    id = Order.transaction { job(wait: 1.hour).enqueue }.provider_job_id
+    assert_equal [:delayed, true, nil], [finder.find_job(id).state, finder.cancel_job(id), finder.find_job(id)]
+
+    id = job.enqueue.provider_job_id
+    work { @worker.stop && raise(ProbeJob::Transient) }
+    assert_equal [false, { ready: 1 }], [finder.cancel_job(id, queue: queue), counts]
+  ensure
+    ENV["QSERVER_ADMIN"] = CONFIG.admin
+  end
+
   def test_redrive_restores_the_attempts_of_retry_on
     job.enqueue
     work { raise ProbeJob::Transient }

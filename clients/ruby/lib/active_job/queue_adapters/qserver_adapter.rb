@@ -14,7 +14,8 @@ module ActiveJob
   module QueueAdapters
     # Stores ActiveJob's jobs in qserver: config.active_job.queue_adapter = :qserver
     class QserverAdapter < (defined?(AbstractAdapter) ? AbstractAdapter : Object)
-      Config = Struct.new(:url, :priority_offset, :raise_on_refusal, :priority_order, :admin, :admin_ca, :recurring_runs, keyword_init: true)
+      Config = Struct.new(:url, :priority_offset, :raise_on_refusal, :priority_order, :admin, :admin_ca, :recurring_runs,
+                          keyword_init: true)
       # A job as it was when the application enqueued it. due is a Unix time or nil.
       Snapshot = Struct.new(:job, :queue, :body, :priority, :due, :grouping)
       DEFAULT_PRIORITY = 1024
@@ -41,7 +42,10 @@ module ActiveJob
       end
 
       # Created on first use, because Rails can create the adapter before an initializer sets the URL.
-      def client = @client ||= Qserver::Client.new(Qserver::URL.with_server_variables(@url || config.url), **@options)
+      def client
+        @client ||= Qserver::Client.new(Qserver::URL.with_server_variables(@url || config.url),
+                                        **{ admin: config.admin, admin_ca: config.admin_ca }.merge(@options))
+      end
 
       # The adapter waits for the commit itself, because Rails would also postpone the job's serialization.
       def enqueue_after_transaction_commit? = false
