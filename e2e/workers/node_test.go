@@ -90,6 +90,10 @@ func TestNodePackage(t *testing.T) {
 		t.Run("api", func(t *testing.T) { nodeRun(t, nodeCommand(t, "node", "api.mjs", s.Addr)) })
 		return
 	}
+	runNodeTests(t, node)
+}
+
+func runNodeTests(t *testing.T, node string) {
 	files, _ := filepath.Glob("../../clients/node/test/*.test.*js")
 	if len(files) == 0 {
 		t.Fatal("the package has no tests")
@@ -107,11 +111,7 @@ func TestNodePackage(t *testing.T) {
 
 func TestNodeTypes(t *testing.T) {
 	t.Parallel()
-	cache, err := os.UserCacheDir()
-	if err != nil {
-		t.Skip(err)
-	}
-	modules := filepath.Join(cache, "qserver-tests", "node_modules")
+	modules := toolPath(t, "node_modules")
 	tsc := harness.Need(t, "TypeScript", "--version", "--strict", filepath.Join(modules, ".bin", "tsc"))
 	nodeRun(t, nodeCommand(t, tsc, "--noEmit", "--strict", "--skipLibCheck", "--module", "nodenext", "--lib", "es2022",
 		"--typeRoots", filepath.Join(modules, "@types"), "--types", "node", "types.mts"))

@@ -1,0 +1,67 @@
+//go:build e2e
+
+package workers
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"qserver/internal/testsupport/harness"
+)
+
+// toolPath returns the path of something that scripts/install-test-tools installs.
+func toolPath(t *testing.T, name string) string {
+	t.Helper()
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		t.Skip(err)
+	}
+	return filepath.Join(cache, "qserver-tests", name)
+}
+
+func needRuntime(t *testing.T, name, program string) string {
+	t.Helper()
+	return harness.Need(t, name+" (which needs micromamba)", "-e", "0", toolPath(t, "runtimes/"+name+"/bin/"+program))
+}
+
+// TestNodeVersions runs the package's own tests on the oldest supported Node and the newest.
+func TestNodeVersions(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"nodejs-18", "nodejs-26"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			runNodeTests(t, needRuntime(t, name, "node"))
+		})
+	}
+}
+
+// TestNewestRuby runs the gem's own tests. It borrows Debian's pure-Ruby gems, which are not enough to boot Rails.
+func TestNewestRuby(t *testing.T) {
+	t.Parallel()
+	ruby := needRuntime(t, "ruby-4", "ruby")
+	harness.Stable.Argv(t, "ruby") // skips the test if the environment is missing
+	gems := toolPath(t, "env/stable/usr/share/rubygems-integration/all")
+	files, _ := filepath.Glob(rubyPackage + "/test/*_test.rb")
+	if len(files) == 0 {
+		t.Fatal("the gem has no tests")
+	}
+	for _, file := range files {
+		source, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if bootsRails.Match(source) {
+			continue
+		}
+		t.Run(strings.TrimSuffix(filepath.Base(file), "_test.rb"), func(t *testing.T) {
+			t.Parallel()
+			cmd := exec.Command(ruby, file) // from the gem's directory, the path is the same
+			// The final colon adds Ruby's own gems.
+			cmd.Dir, cmd.Env = rubyPackage, append(harness.Environ(), "QSERVER_BIN="+harness.Binary(t), "GEM_PATH="+gems+":")
+			runMinitest(t, cmd)
+		})
+	}
+}
