@@ -1,10 +1,12 @@
 // @ts-check
 'use strict';
-const { UnavailableError } = require('./errors');
+const { UnavailableError, hadNoEffect } = require('./errors');
 const { refuseUnknown } = require('./options');
+const { Pool } = require('./pool');
 const protocol = require('./protocol');
 const { seconds } = require('./seconds');
-const { Session, retrying } = require('./session');
+const { Host } = require('./servers');
+const { Session } = require('./session');
 const { parseUrl } = require('./url');
 
 /** @import * as api from '../index' */
@@ -43,8 +45,7 @@ function* chunks(queue, messages, options, unique) {
 class Client {
   #config;
   #session;
-  /** @type {Session[]} idle sessions for reserve, whose wait would delay the commands behind it */
-  #spare = [];
+  #pool;
   /** @type {Set<Promise<unknown>>} */
   #calls = new Set();
 
@@ -55,7 +56,9 @@ class Client {
   constructor(url, options) {
     refuseUnknown(options ?? {}, '; put it in the URL');
     this.#config = parseUrl(url);
-    this.#session = new Session(this.#config);
+    const hosts = this.#config.hosts.map((address) => new Host(address));
+    this.#session = new Session(this.#config, hosts);
+    this.#pool = new Pool(() => new Session(this.#config, hosts));
   }
 
   /** @type {api.Client['enqueue']} */
@@ -82,9 +85,12 @@ class Client {
   async reserve(queues, { wait = 0, lease = 30, ...rest } = {}) {
     refuseUnknown(rest);
     const until = performance.now() / 1000 + seconds('wait', wait);
-    const session = this.#spare.pop() ?? new Session(this.#config);
-    const attempt = () => session.reserve([queues].flat(), Math.max(0, until - performance.now() / 1000), lease);
-    return this.#track(() => retrying(this.#config, attempt, wait).finally(() => this.#spare.push(session)));
+    const left = () => Math.max(0, until - performance.now() / 1000);
+    return this.#track(async () => {
+      const session = await this.#pool.take(wait + Math.max(this.#config.timeout, this.#config.retry));
+      return session.retrying((round) => session.reserve(round, [queues].flat(), left(), lease), { wait: left() })
+        .finally(() => this.#pool.release(session));
+    });
   }
 
   /** @type {api.Client['ack']} */
@@ -139,7 +145,8 @@ class Client {
 
   async close() {
     await Promise.allSettled(this.#calls);
-    for (const session of [this.#session, ...this.#spare]) session.close();
+    this.#session.close();
+    this.#pool.close();
   }
 
   /**
@@ -178,12 +185,12 @@ class Client {
   async #store(queue, chunk, stored) {
     /** @type {unknown} */
     let refusal;
-    await retrying(this.#config, async () => {
+    await this.#session.retrying(async (round) => {
       /** @type {Error | undefined} */
       let outage;
       await Promise.all([...chunk].map(async ([index, command]) => {
         try {
-          const response = await this.#session.send(command);
+          const response = await this.#session.send(round, command);
           if (response.status !== 'EX') stored.set(index, protocol.parseId(queue, response));
         } catch (error) {
           if (error instanceof UnavailableError) {
@@ -216,7 +223,7 @@ class Client {
 
   /** @param {protocol.Command} command */
   #send(command) {
-    return this.#track(() => retrying(this.#config, () => this.#session.send(command)));
+    return this.#track(() => this.#session.retrying((round) => this.#session.send(round, command)));
   }
 
   /**
@@ -225,10 +232,13 @@ class Client {
    * @param {protocol.Command} command
    */
   #sendOnce(probe, command) {
-    return this.#track(async () => {
-      await this.#send(probe);
-      return retrying({ retry: 0, hosts: this.#config.hosts.slice(0, 1) }, () => this.#session.send(command));
-    });
+    let sent = false;
+    return this.#track(() => this.#session.retrying(async (round) => {
+      sent = false;
+      await this.#session.send(round, probe);
+      sent = true;
+      return this.#session.send(round, command);
+    }, { repeatable: (error) => !sent || hadNoEffect(error) }));
   }
 
   /**

@@ -4,7 +4,7 @@ const net = require('node:net');
 const tls = require('node:tls');
 const { isCertificateError, secureContext } = require('./certificates');
 const { UnavailableError, responseError } = require('./errors');
-const { timerDelay } = require('./seconds');
+const { startTimeout } = require('./seconds');
 
 /**
  * @import { Command, Response } from './protocol'
@@ -13,16 +13,22 @@ const { timerDelay } = require('./seconds');
 
 const MAX_LINE = 16384;
 
-/** @type {(address: Address, config: Config) => net.Socket} */
-function dial(address, config) {
-  if ('path' in address || !config.tls) return net.connect(address); // the server has no TLS on Unix sockets
-  return tls.connect({ ...address, secureContext: secureContext(config), servername: net.isIP(address.host) ? undefined : address.host });
+/** @type {(address: Address, ip: string | undefined, config: Config) => net.Socket} */
+function dial(address, ip, config) {
+  if ('path' in address) return net.connect(address); // the server has no TLS on Unix sockets
+  const target = { host: ip ?? address.host, port: address.port };
+  if (!config.tls) return net.connect(target);
+  return tls.connect({ ...target, secureContext: secureContext(config), servername: ip && address.host });
 }
 
 /** One socket, on which commands are pipelined. */
 class Connection {
   /** @type {Error | undefined} why the connection is closed */
   error;
+  /** @type {'timeout' | 'hangup' | undefined} the kind of that error */
+  cause;
+  /** Whether something accepted the connection. */
+  reached = false;
   /** Whether one side rejected the other's certificate. */
   untrusted = false;
   /** Whether the server has rejected an option that its release lacks. */
@@ -36,27 +42,35 @@ class Connection {
   #chunks = [];
   /** How many more bytes the incomplete body in #chunks needs. */
   #missing = 0;
-  /** @type {NodeJS.Timeout | undefined} */
-  #timer;
+  /** @type {(() => void) | undefined} */
+  #cancelTimer;
 
   /**
-   * @param {Address} address
+   * @param {import('./servers').Server} server
    * @param {Config} config
    */
-  constructor(address, config) {
+  constructor({ host: { address }, ip }, config) {
     this.#label = 'path' in address ? address.path : `${address.host}:${address.port}`;
-    this.#socket = dial(address, config).setNoDelay().setKeepAlive(true, 30_000).unref();
+    this.#socket = dial(address, ip, config).setNoDelay().setKeepAlive(true, 30_000).unref();
     this.#socket.on('connect', () => {
+      this.reached = true;
       this.#handshaking = this.#socket instanceof tls.TLSSocket;
       this.#restartTimer();
     });
-    this.#socket.on('secureConnect', () => { this.#handshaking = false; });
+    this.#socket.on('secureConnect', () => {
+      this.#handshaking = false;
+      this.#restartTimer();
+    });
     this.#socket.on('data', (chunk) => this.#receive(chunk));
     this.#socket.on('error', (/** @type {NodeJS.ErrnoException} */ error) => {
       this.untrusted = isCertificateError(this.#socket, error);
-      this.close(error.message || error.code);
+      this.close(error.message || error.code, 'hangup');
     });
-    this.#socket.on('end', () => this.close('the server closed the connection'));
+    this.#socket.on('end', () => this.close('the server closed the connection', 'hangup'));
+  }
+
+  get idle() {
+    return this.#pending.length === 0;
   }
 
   /**
@@ -76,24 +90,24 @@ class Connection {
     });
   }
 
-  close(why = 'the connection is closed') {
+  /**
+   * @param {string} [why]
+   * @param {Connection['cause']} [cause]
+   */
+  close(why = 'the connection is closed', cause = undefined) {
+    if (!this.error) this.cause = cause;
     this.error ??= new UnavailableError(`${this.#label}: ${this.#handshaking ? 'the TLS handshake failed: ' : ''}${why}`);
     this.#socket.destroy();
-    clearTimeout(this.#timer);
+    this.#cancelTimer?.();
     for (const { reject } of this.#pending.splice(0)) reject(this.error);
   }
 
   /** The timer, unlike the socket, keeps the process alive. */
   #restartTimer() {
-    clearTimeout(this.#timer);
-    this.#timer = undefined;
-    if (this.#pending.length === 0) return;
+    this.#cancelTimer?.();
+    if (this.idle) return;
     const { timeout } = this.#pending[0];
-    // After the event loop was blocked, timers run before input is read. setImmediate lets a waiting response win.
-    const timer = setTimeout(() => setImmediate(() => {
-      if (this.#timer === timer) this.close(`no response within ${Number(timeout.toFixed(3))} s`);
-    }), timerDelay(timeout));
-    this.#timer = timer;
+    this.#cancelTimer = startTimeout(timeout, () => this.close(`no response within ${Number(timeout.toFixed(3))} s`, 'timeout'));
   }
 
   /** @param {Buffer} chunk */

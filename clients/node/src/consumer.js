@@ -1,14 +1,16 @@
 // @ts-check
 'use strict';
 const { setTimeout: sleep } = require('node:timers/promises');
-const { AuthenticationError, ConnectError, PermissionError, RefusedError, UnavailableError } = require('./errors');
+const { AuthenticationError, PermissionError, RefusedError, UnavailableError } = require('./errors');
 const protocol = require('./protocol');
 const { timerDelay } = require('./seconds');
+const { Host, Round } = require('./servers');
 const { Session, backOff } = require('./session');
 
 /**
  * @import { Job, Position } from '../index'
- * @typedef {{config: import('./url').Config, queues: string[], concurrency: number, lease: number, backoff?: number, name: string}} Settings
+ * @typedef {{config: import('./url').Config, queues: string[], concurrency: number, lease: number, backoff?: number, name: string,
+ *   processToken?: string}} Settings
  * @typedef {'ack' | 'requeue' | {reason: string, position?: Position}} Outcome
  */
 
@@ -22,17 +24,22 @@ class Consumer {
   #log;
   #stoppedAt = Infinity;
   #failures = 0;
-  /** How many of the latest failures were rejected certificates. */
-  #untrusted = 0;
+  #hosts;
+  #round;
+  #expiry;
 
   /**
    * @param {Settings} settings
    * @param {(message: string) => void} log
+   * @param {BigInt64Array} expiry receives the process.hrtime by which the current job's lease has ended
    */
-  constructor(settings, log) {
+  constructor(settings, log, expiry) {
+    this.#expiry = expiry;
+    this.#hosts = settings.config.hosts.map((address) => new Host(address));
+    this.#round = new Round(this.#hosts);
     this.#settings = settings;
     const queue = protocol.storedName(settings.config.prefix, settings.queues[0]);
-    this.#session = new Session(settings.config, protocol.command('ms', queue, ['setname'], [], Buffer.from(settings.name)));
+    this.#session = new Session(settings.config, this.#hosts, protocol.command('ms', queue, ['setname'], [], Buffer.from(settings.name)));
     this.#log = log;
   }
 
@@ -42,13 +49,13 @@ class Consumer {
 
   /** @param {(job: Job) => Promise<Outcome>} execute */
   async run(execute) {
-    const { queues, lease } = this.#settings;
+    const { queues, lease, processToken } = this.#settings;
     for (let started = false; this.#stoppedAt === Infinity;) {
       let job;
       try {
-        job = await this.#session.reserve(queues, WAIT, lease);
+        job = await this.#session.reserve(this.#openRound(), queues, WAIT, lease, processToken);
         started = true;
-        this.#failures = 0;
+        this.#succeeded();
       } catch (error) {
         if (!started && !(error instanceof UnavailableError)) throw error;
         const refusal = this.#lockout(error);
@@ -71,11 +78,13 @@ class Consumer {
    */
   async #keepLease(job, signal) {
     const { lease, config } = this.#settings;
+    this.#leaseEndsIn(lease);
     while (!signal.aborted) {
       try {
         if (this.#failures === 0) await sleep(timerDelay(lease / 3), null, { signal });
         const { status } = await this.#send(protocol.extend(protocol.storedJob(config.prefix, job), lease));
-        this.#failures = 0;
+        this.#succeeded();
+        if (!signal.aborted) this.#leaseEndsIn(status === 'HD' ? lease : 0);
         if (status !== 'HD') return this.#logJob(job, 'lease lost while running; the job may run again');
       } catch (error) {
         if (!signal.aborted) await this.#pause(error);
@@ -96,7 +105,7 @@ class Consumer {
     for (let doubt = ''; ; doubt = ', unless the outcome was recorded before the connection broke') {
       try {
         const { status } = await this.#send(command);
-        this.#failures = 0;
+        this.#succeeded();
         if (status !== 'HD') this.#logJob(job, `lease lost${doubt}; the job may run again`);
         return;
       } catch (error) {
@@ -118,7 +127,22 @@ class Consumer {
    */
   #send(command) {
     const { lease, config } = this.#settings;
-    return this.#session.send(command, Math.min(config.timeout, Math.max(lease / 3, 1 + this.#failures)));
+    return this.#session.send(this.#openRound(), command, Math.min(config.timeout, Math.max(lease / 3, 1 + this.#failures)));
+  }
+
+  /** @param {number} duration is rounded up, like an extension */
+  #leaseEndsIn(duration) {
+    Atomics.store(this.#expiry, 0, process.hrtime.bigint() + BigInt(Math.ceil(duration) * 1e9));
+  }
+
+  #openRound() {
+    if (this.#round.over) this.#round = new Round(this.#hosts);
+    return this.#round;
+  }
+
+  #succeeded() {
+    this.#failures = 0;
+    this.#round = new Round(this.#hosts);
   }
 
   /**
@@ -127,8 +151,7 @@ class Consumer {
    */
   #lockout(error) {
     if (error instanceof AuthenticationError || error instanceof PermissionError) return error;
-    this.#untrusted = error instanceof ConnectError && error.untrusted ? Math.min(this.#untrusted, this.#failures) + 1 : 0;
-    return this.#untrusted >= this.#settings.config.hosts.length ? new AuthenticationError(/** @type {Error} */ (error).message) : undefined;
+    return this.#round.untrusted ? new AuthenticationError(this.#round.error?.message) : undefined;
   }
 
   /** @param {unknown} error */

@@ -3,13 +3,18 @@
 const { inspect } = require('node:util');
 
 class QserverError extends Error {
-  name = this.constructor.name;
+  /** @type {string} a minifier renames classes, but not exports */
+  name = Object.entries(module.exports).find(([, Type]) => Type === this.constructor)?.[0] ?? this.constructor.name;
 }
 class UnavailableError extends QserverError {}
 /** A connection failed before the caller's command was written to it. Callers get a plain UnavailableError. */
 class ConnectError extends UnavailableError {
   /** Whether one side rejected the other's certificate. */
   untrusted = false;
+  /** Whether something accepted the connection. */
+  reached = false;
+  /** Whether a step before the login timed out. */
+  slow = false;
 }
 class RefusedError extends QserverError {}
 class NotStoredError extends RefusedError {}
@@ -22,6 +27,12 @@ class AuthenticationError extends RefusedError {}
  * @param {string} text a response, or the message of its error
  */
 const lacksOption = (text) => text.startsWith('CLIENT_ERROR unknown queue option');
+
+/**
+ * Reports whether the command that failed with an UnavailableError certainly changed nothing.
+ * @param {Error} error
+ */
+const hadNoEffect = (error) => error instanceof ConnectError || /: SERVER_ERROR read-only/.test(error.message);
 
 /** @param {string} line an error response of the server */
 function responseError(line) {
@@ -49,5 +60,5 @@ function describe(error) {
 
 module.exports = {
   QserverError, UnavailableError, ConnectError, RefusedError, NotStoredError, TooLargeError, PermissionError, AuthenticationError,
-  lacksOption, responseError, describe,
+  hadNoEffect, lacksOption, responseError, describe,
 };

@@ -9,6 +9,15 @@ const { timerDelay } = require('./seconds');
 const EXIT_TIMEOUT = 5;
 const CANCELED = 'the worker stopped';
 
+/**
+ * Tells `node --watch` which files a child has loaded, so that editing the handler restarts the worker.
+ * @param {object | null} message
+ */
+function relayToWatcher(message) {
+  if (!process.env.WATCH_REPORT_DEPENDENCIES || !Object.keys(message ?? {})[0]?.startsWith('watch:')) return;
+  process.send?.(message, undefined, undefined, () => {});
+}
+
 /** Runs a handler module's jobs, one at a time, in a reusable child process that has its own process group. */
 class HandlerProcess {
   #url;
@@ -30,12 +39,15 @@ class HandlerProcess {
     this.#log = log;
   }
 
-  /** Starts the process unless it is running, and waits until it has loaded the handler. */
-  async start() {
+  /**
+   * Starts the process unless it is running, and waits until it has loaded the handler.
+   * @param {string} program the path of child.js
+   */
+  async start(program) {
     if (this.#child && this.#killedFor) await this.#outcome();
     if (this.#child) return;
     this.#killedFor = undefined;
-    const child = fork(require.resolve('./child'), [this.#url], {
+    const child = fork(program, [this.#url], {
       detached: true, serialization: 'advanced', stdio: ['ignore', 'inherit', 'inherit', 'ipc', 'pipe'],
     });
     this.#child = child;
@@ -52,6 +64,7 @@ class HandlerProcess {
     child.on('error', (error) => ended(String(error)));
     child.on('exit', (code, signal) => ended(`ExitError: the handler exited with ${signal ?? `status ${code}`}`));
     child.on('message', (/** @type {{qserver?: Outcome | {crash: string}} | null} */ message) => {
+      relayToWatcher(message);
       const report = message?.qserver; // applications send messages too, such as "ready" for a process manager
       if (!report || this.#child !== child || this.#killedFor) return;
       if (typeof report === 'object' && 'crash' in report) this.kill(report.crash);

@@ -138,8 +138,9 @@ function parseId(queue, response) {
 /** @type {(queues: string[], options: string[], flags: string[]) => Command} */
 const get = ([first, ...others], options, flags) => command('mg', first, [...others.map((queue) => `or=${token('queue', queue)}`), ...options], flags);
 
-/** @type {(queues: string[], wait: number, lease: number) => Command} */
-const reserve = (queues, wait, lease) => get(queues, [`t=${duration('wait', wait)}`, `lease=${duration('lease', lease, 0.001)}`], ['v', 'c', 'f']);
+/** @type {(queues: string[], wait: number, lease: number, processToken?: string) => Command} */
+const reserve = (queues, wait, lease, processToken) => get(queues, [`t=${duration('wait', wait)}`, `lease=${duration('lease', lease, 0.001)}`],
+  ['v', 'c', 'f', ...(processToken ? [`Pprocess=${processToken}`] : [])]);
 
 /** @type {(queues: string[], message?: Response) => Command} describes that delivery, or else the connection's latest */
 const info = (queues, message) => get(queues, message ? ['info', `id=${field(message, 'c')}`] : ['info'], ['v']);

@@ -17,4 +17,26 @@ function seconds(name, value, min = 0) {
  */
 const timerDelay = (value) => Math.min(value * 1000, 2 ** 31 - 1);
 
-module.exports = { seconds, timerDelay };
+const SLICES = 4;
+
+/**
+ * Starts a timeout for I/O, and returns a function that cancels it. A blocked event loop is no fault of the peer, so the time
+ * passes in slices, of which a block uses up only one.
+ * @param {number} duration in seconds
+ * @param {() => void} expire
+ */
+function startTimeout(duration, expire) {
+  let left = SLICES;
+  /** @type {NodeJS.Immediate | undefined} */
+  let last;
+  const timer = setTimeout(() => {
+    if (--left > 0) timer.refresh();
+    else last = setImmediate(expire); // timers run before input is read
+  }, timerDelay(duration / SLICES));
+  return () => {
+    clearTimeout(timer);
+    clearImmediate(last);
+  };
+}
+
+module.exports = { seconds, startTimeout, timerDelay };

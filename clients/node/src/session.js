@@ -4,64 +4,101 @@ const { setTimeout: sleep } = require('node:timers/promises');
 const { Connection } = require('./connection');
 const { AuthenticationError, ConnectError, RefusedError, UnavailableError, lacksOption } = require('./errors');
 const protocol = require('./protocol');
+const { Round } = require('./servers');
+
+/**
+ * @import { Host, Server } from './servers'
+ * @typedef {{server?: Server, connection?: Connection, used?: boolean}} Link used says that the server has answered a command on it
+ */
+
+/** Seconds for each step of a new connection, while there are other servers to try. */
+const FIRST_TRY = 0.2;
 
 /** @param {number} failures consecutive ones, before this one */
 const backOff = (failures) => sleep(Math.min(25 * 2 ** failures, 500) * (0.5 + Math.random() / 2));
 
-/**
- * Repeats an idempotent operation while the server is unavailable. Every host is tried, even if retry is 0.
- * @template T
- * @param {Pick<import('./url').Config, 'retry' | 'hosts'>} config
- * @param {() => Promise<T>} operation
- */
-async function retrying({ retry, hosts }, operation, wait = 0) {
-  const deadline = performance.now() + (wait + retry) * 1000;
-  for (let failures = 0, untrusted = 0, sent = false; ; failures++) {
-    try {
-      return await operation();
-    } catch (error) {
-      if (!(error instanceof UnavailableError)) throw error;
-      sent ||= !(error instanceof ConnectError);
-      untrusted = error instanceof ConnectError && error.untrusted ? untrusted + 1 : 0;
-      if (!sent && untrusted >= hosts.length) throw new AuthenticationError(error.message);
-      if ((!retry || performance.now() >= deadline) && failures + 1 >= hosts.length) {
-        throw new UnavailableError(`${sent ? 'outcome unknown' : 'nothing was sent'}: ${error.message}`);
-      }
-    }
-    await backOff(failures);
-  }
+/** @param {Link} link */
+function answered(link) {
+  link.used = true;
+  link.server?.worked();
 }
 
-/** An authenticated connection. After it breaks, the next command connects to the next host. */
+/** An authenticated connection. After it breaks, the next command connects to the next server of its round. */
 class Session {
   #config;
+  #hosts;
   #greeting;
-  #dials = 0;
-  /** @type {{connection: Connection, ready: Promise<Connection>} | undefined} */
-  #current;
+  /** @type {Link} */
+  #link = {};
+  /** @type {Promise<Connection> | undefined} */
+  #ready;
 
   /**
    * @param {import('./url').Config} config
+   * @param {Host[]} hosts
    * @param {protocol.Command} [greeting] sent first on every connection
    */
-  constructor(config, greeting) {
+  constructor(config, hosts, greeting) {
     this.#config = config;
+    this.#hosts = hosts;
     this.#greeting = greeting;
   }
 
-  /** @param {number} timeout */
-  #connect(timeout) {
-    if (!this.#current || this.#current.connection.error) {
-      const { hosts } = this.#config;
-      const connection = new Connection(hosts[this.#dials++ % hosts.length], this.#config);
-      this.#current = { connection, ready: this.#handshake(connection, Math.min(timeout, this.#config.timeout)) };
+  /**
+   * Repeats an operation while the server is unavailable. Every server is tried, even if retry is 0.
+   * @template T
+   * @param {(round: Round) => Promise<T>} operation
+   * @param {{wait?: number, repeatable?: (error: Error) => boolean}} options
+   */
+  async retrying(operation, { wait = 0, repeatable = () => true } = {}) {
+    const { retry } = this.#config;
+    const deadline = performance.now() + (wait + retry) * 1000;
+    let round = new Round(this.#hosts);
+    for (let rounds = 0, sent = false, message = ''; ;) {
+      try {
+        return await operation(round);
+      } catch (error) {
+        if (!(error instanceof UnavailableError)) throw error;
+        if (!repeatable(error)) throw new UnavailableError(`outcome unknown: ${error.message}`);
+        sent ||= !(error instanceof ConnectError);
+        if (round.over) [rounds, message] = [rounds + 1, (round.error ?? error).message];
+      }
+      if (!sent && round.untrusted) throw new AuthenticationError(message);
+      if (rounds > 0 && (!retry || performance.now() >= deadline)) {
+        throw new UnavailableError(`${sent ? 'outcome unknown' : 'nothing was sent'}: ${message}`);
+      }
+      if (round.over) {
+        await backOff(rounds - 1);
+        round = new Round(this.#hosts);
+      }
     }
-    return this.#current.ready;
   }
 
-  /** @param {protocol.Command} command */
-  async send(command, timeout = this.#config.timeout) {
-    const connection = await this.#connect(timeout);
+  /**
+   * @param {Round} round
+   * @param {protocol.Command} command
+   */
+  async send(round, command, timeout = this.#config.timeout) {
+    const ready = this.#connect(round, Math.min(timeout, this.#config.timeout));
+    const link = this.#link;
+    const reused = Boolean(link.used);
+    try {
+      const response = await this.#exchange(await ready, command, timeout);
+      answered(link);
+      return response;
+    } catch (error) {
+      if (error instanceof RefusedError && link.connection) answered(link);
+      if (error instanceof UnavailableError && link.server) round.fail(link.server, error, reused && link.connection?.cause === 'hangup');
+      throw error;
+    }
+  }
+
+  /**
+   * @param {Connection} connection
+   * @param {protocol.Command} command
+   * @param {number} timeout
+   */
+  async #exchange(connection, command, timeout) {
     const { fallback } = command;
     if (!fallback) return connection.send(command, timeout);
     try {
@@ -74,39 +111,97 @@ class Session {
   }
 
   /**
+   * @param {Round} round
    * @param {string[]} names without the prefix
    * @param {number} wait
    * @param {number} lease
+   * @param {string} [processToken]
    */
-  async reserve(names, wait, lease) {
+  async reserve(round, names, wait, lease, processToken) {
     const { prefix } = this.#config;
     const queues = names.map((name) => protocol.storedName(prefix, name));
     const start = performance.now();
-    const commands = [protocol.reserve(queues, wait, lease), protocol.info(queues)];
-    const [get, info] = commands.map((command) => this.send(command, wait + this.#config.timeout));
+    const commands = [protocol.reserve(queues, wait, lease, processToken), protocol.info(queues)];
+    const [get, info] = commands.map((command) => this.send(round, command, wait + this.#config.timeout));
     const [message, details] = await Promise.all([get, info.catch(() => null)]);
     if (message.status !== 'VA') {
       if (performance.now() - start < wait * 500) await backOff(0); // a server that is shutting down does not wait
       return null;
     }
     // The lease outlives a connection that broke between the two responses.
-    return protocol.parseJob(prefix, queues, message, details ?? await retrying(this.#config, () => this.send(protocol.info(queues, message))));
+    return protocol.parseJob(prefix, queues, message, details ?? await this.retrying((next) => this.send(next, protocol.info(queues, message))));
   }
 
   close() {
-    this.#current?.connection.close();
+    this.#link.connection?.close();
+  }
+
+  /**
+   * @param {Round} round
+   * @param {number} timeout
+   */
+  #connect(round, timeout) {
+    const { server, connection, used } = this.#link;
+    if (used && connection?.idle && server?.failing) connection.close(); // another session has paid for finding that out
+    if (!this.#ready || connection?.error) {
+      this.#link = {};
+      this.#ready = this.#dial(this.#link, round, timeout).catch((error) => {
+        this.#link.server?.failed(); // also after a refused login, so that the next call asks another server
+        this.#ready = undefined;
+        throw error;
+      });
+    }
+    return this.#ready;
+  }
+
+  /**
+   * Connects to the round's next server, and postpones slow ones.
+   * @param {Link} link
+   * @param {Round} round
+   * @param {number} timeout
+   */
+  async #dial(link, round, timeout) {
+    const short = Math.min(FIRST_TRY, timeout);
+    for (;;) {
+      const [server = this.#hosts[0].servers[0], ...others] = round.remaining(); // a lookup may have removed the last ones
+      const { host } = server;
+      link.server = server;
+      if (host.name && !(server.ip && round.resolved.has(host))) {
+        const hurried = !round.slow.has(host) && others.some((other) => other.host !== host);
+        const error = await host.resolve(hurried ? short : timeout);
+        if (!error) {
+          round.resolved.add(host);
+        } else if (hurried && error.slow) {
+          round.slow.add(host);
+        } else {
+          link.server = host.forgetAddresses();
+          throw error;
+        }
+        continue;
+      }
+      const hurried = !round.slow.has(server) && others.length > 0;
+      try {
+        return link.connection = await this.#handshake(new Connection(server, this.#config), hurried ? short : timeout, timeout);
+      } catch (error) {
+        if (!(hurried && error instanceof ConnectError && error.slow)) throw error;
+        round.slow.add(server);
+      }
+    }
   }
 
   /**
    * @param {Connection} connection
+   * @param {number} firstTimeout for each step up to the first response
    * @param {number} timeout
    */
-  async #handshake(connection, timeout) {
+  async #handshake(connection, firstTimeout, timeout) {
     const { user, password } = this.#config;
+    let slow = false;
     try {
       // Log in only on demand: a server without users would enqueue the password.
       // qserver answers an unknown stats group with END, and memcached with ERROR.
-      await connection.send({ line: 'stats qserver' }, timeout).catch((error) => {
+      await connection.send({ line: 'stats qserver' }, firstTimeout).catch((error) => {
+        slow = connection.cause === 'timeout';
         if (!(error instanceof AuthenticationError) || !user) throw error;
         const body = Buffer.from(`${user} ${password}`);
         return connection.send({ line: `set login 0 0 ${body.length}`, body }, timeout);
@@ -115,9 +210,10 @@ class Session {
       return connection;
     } catch (error) {
       connection.close();
-      throw error instanceof UnavailableError ? Object.assign(new ConnectError(error.message), { untrusted: connection.untrusted }) : error;
+      const { untrusted, reached } = connection;
+      throw error instanceof UnavailableError ? Object.assign(new ConnectError(error.message), { untrusted, reached, slow }) : error;
     }
   }
 }
 
-module.exports = { Session, retrying, backOff };
+module.exports = { Session, backOff };

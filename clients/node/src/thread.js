@@ -10,11 +10,11 @@ const { Consumer } = require('./consumer');
  * @typedef {{slot: number, job: import('../index').Job} | {log: string} | {fatal: string, name: string}} FromThread
  */
 
-/** @type {{settings: Settings, finished: Int32Array}} */
-const { settings, finished } = workerData;
+/** @type {{settings: Settings, finished: Int32Array, expiries: BigInt64Array}} */
+const { settings, finished, expiries } = workerData;
 /** @param {FromThread} message */
 const post = (message) => parentPort?.postMessage(message);
-const consumers = Array.from({ length: settings.concurrency }, () => new Consumer(settings, (log) => post({ log })));
+const consumers = Array.from({ length: settings.concurrency }, (_, slot) => new Consumer(settings, (log) => post({ log }), expiries.subarray(slot)));
 /** @type {((outcome: Outcome) => void)[]} */
 const resolvers = [];
 

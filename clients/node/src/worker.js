@@ -1,7 +1,9 @@
 // @ts-check
 'use strict';
+const { randomBytes } = require('node:crypto');
 const { once } = require('node:events');
 const { constants, hostname } = require('node:os');
+const { isAbsolute } = require('node:path');
 const { setImmediate: nextTurn } = require('node:timers/promises');
 const { pathToFileURL } = require('node:url');
 const { Worker: Thread } = require('node:worker_threads');
@@ -19,6 +21,9 @@ const { parseUrl } = require('./url');
  * @import { FromThread, ToThread } from './thread'
  */
 
+/** @type {string | undefined} tells the server which connections' jobs crash together */
+let processToken;
+
 /** @type {(options: api.WorkerOptions) => Settings} */
 function settingsOf({ url, queues: names, concurrency = 1, lease = 30, backoff, name = `${hostname()}:${process.pid}`, ...rest }) {
   refuseUnknown(rest);
@@ -30,10 +35,15 @@ function settingsOf({ url, queues: names, concurrency = 1, lease = 30, backoff, 
   return { config, queues, concurrency, lease, backoff, name };
 }
 
-/** @returns {string} the path of thread.js, which bundlers leave out */
-function threadProgram() {
+/**
+ * Returns the paths of the files that bundlers leave out. Keep them away from the calls that start them: Next.js would try to
+ * bundle an argument that it can evaluate, and fail to build even an application that only enqueues.
+ */
+function findPrograms() {
   try {
-    return require.resolve('./thread');
+    const programs = { thread: require.resolve('./thread'), child: require.resolve('./child') };
+    if (!isAbsolute(programs.thread)) throw new Error('require.resolve returned a module ID');
+    return programs;
   } catch (cause) {
     throw new QserverError('a worker cannot run from a bundle; mark the package qserver as external (esbuild: --external:qserver)', { cause });
   }
@@ -57,6 +67,9 @@ class Worker {
   #thread;
   /** The thread sets this when it has reported every outcome. */
   #finished = new Int32Array(new SharedArrayBuffer(4));
+  /** By slot, the process.hrtime by which its job's lease has ended. The thread updates it. */
+  #expiries;
+  #programs = { thread: '', child: '' };
   #stopping = false;
   /** @type {unknown} */
   #fatal;
@@ -70,6 +83,7 @@ class Worker {
   constructor(handler, options) {
     const { timeout = 0, signals = ['SIGTERM', 'SIGINT'], log = console.error, ...rest } = options;
     this.#settings = settingsOf(rest);
+    this.#expiries = new BigInt64Array(new SharedArrayBuffer(8 * this.#settings.concurrency));
     this.#timeout = seconds('timeout', timeout);
     const unknown = signals.find((signal) => !(signal in constants.signals));
     if (unknown) throw new TypeError(`unknown signal ${unknown}; use names such as SIGTERM`);
@@ -78,6 +92,7 @@ class Worker {
     if (typeof handler === 'function') {
       if (timeout) throw new TypeError('timeout requires a handler module, because a running function cannot be stopped');
       this.#handler = handler;
+      if (this.#settings.concurrency > 1) this.#settings.processToken = processToken ??= randomBytes(12).toString('hex');
     } else {
       const url = String(handler instanceof URL || /^file:/.test(handler) ? handler : pathToFileURL(handler));
       this.#processes = Array.from({ length: this.#settings.concurrency }, () => new HandlerProcess(url, log));
@@ -95,12 +110,13 @@ class Worker {
   }
 
   async #run() {
-    const program = threadProgram();
+    this.#programs = findPrograms();
     const unlisten = this.#listen();
     try {
       await Promise.all(this.#processes.map((child) => this.#start(child)));
       if (!this.#stopping) {
-        this.#thread = new Thread(program, { workerData: { settings: this.#settings, finished: this.#finished }, execArgv: [] });
+        const workerData = { settings: this.#settings, finished: this.#finished, expiries: this.#expiries };
+        this.#thread = new Thread(this.#programs.thread, { workerData, execArgv: [] });
         await once(this.#thread.on('message', (message) => this.#receive(message)), 'exit');
       }
       if (this.#fatal) throw this.#fatal;
@@ -112,7 +128,7 @@ class Worker {
 
   /** @param {HandlerProcess} [child] */
   async #start(child) {
-    if (!this.#stopping) await child?.start().catch((error) => this.#abort(error));
+    if (!this.#stopping) await child?.start(this.#programs.child).catch((error) => this.#abort(error));
   }
 
   /** Adds listeners to the process, and returns a function that removes them. */
@@ -137,7 +153,7 @@ class Worker {
     } else if ('fatal' in message) {
       const Type = [AuthenticationError, PermissionError, RefusedError].find(({ name }) => name === message.name) ?? QserverError;
       this.#abort(new Type(message.fatal));
-    } else {
+    } else if ('job' in message) { // with --watch, Node posts messages of its own
       const { slot, job } = message;
       this.#post({ slot, outcome: await this.#execute(slot, job) });
       this.#running.delete(slot);
@@ -152,7 +168,7 @@ class Worker {
   async #execute(slot, job) {
     await this.#start(this.#processes[slot]);
     await nextTurn(); // handles a signal that arrived while the previous job blocked the event loop
-    if (this.#stopping) return 'requeue';
+    if (this.#stopping || Atomics.load(this.#expiries, slot) <= process.hrtime.bigint()) return 'requeue';
     this.#running.add(slot);
     return this.#handler ? runHandler(this.#handler, job) : this.#processes[slot].run(job, this.#timeout);
   }

@@ -1,6 +1,7 @@
 // One self-signed certificate serves as the private CA, and identifies both the server and the client.
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
+import dns from 'node:dns';
 import { dirname } from 'node:path';
 import test from 'node:test';
 import { Client, Worker } from 'qserver';
@@ -9,7 +10,7 @@ import { startServer, temporaryDirectory } from './server.mjs';
 const [cert, key] = ['cert', 'key'].map((name) => `${temporaryDirectory()}/${name}.pem`);
 const ca = cert;
 execFileSync('openssl', ['req', '-x509', '-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:P-256', '-nodes', '-subj', '/CN=test',
-  '-addext', 'subjectAltName=IP:127.0.0.1', '-out', cert, '-keyout', key], { stdio: 'pipe' });
+  '-addext', 'subjectAltName=IP:127.0.0.1,DNS:queue.test', '-out', cert, '-keyout', key], { stdio: 'pipe' });
 const { address } = await startServer('-tls-cert', cert, '-tls-key', key, '-tls-ca', ca);
 const anonymous = `qservers://${address}?timeout=60&retry=30`;
 const url = `${anonymous}&cert=${cert}&key=${key}`;
@@ -29,3 +30,10 @@ for (const [problem, rejected] of Object.entries({ 'an unknown CA': url, 'a miss
     await assert.rejects(worker.run(), /^AuthenticationError: .*certificate/s);
   });
 }
+
+test('TLS verifies the name, and an address without a server does not hide the result', async (t) => {
+  t.mock.method(dns, 'lookup', (name, options, callback) => setImmediate(callback, null, [{ address: '127.0.0.1', family: 4 }, { address: '::1', family: 6 }]));
+  const enqueue = (name) => new Client(`${url.replace('127.0.0.1', name)}&ca=${ca}`).enqueue('named', 'x');
+  assert.ok(await enqueue('queue.test'));
+  await assert.rejects(enqueue('other.test'), /^AuthenticationError: .*altnames/);
+});

@@ -36,3 +36,9 @@ export function startServer(...flags) {
     });
   });
 }
+
+/** Replaces dns.lookup. The test servers listen only on the second address. */
+export function resolveToLoopbacks(name, { all }, callback) {
+  if (all) setImmediate(callback, null, [{ address: '::1', family: 6 }, { address: '127.0.0.1', family: 4 }]);
+  else setImmediate(callback, null, '::1', 6);
+}

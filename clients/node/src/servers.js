@@ -1,0 +1,136 @@
+// @ts-check
+'use strict';
+// Decides which server a call tries next.
+const dns = require('node:dns');
+const { isIP } = require('node:net');
+const { ConnectError } = require('./errors');
+const { startTimeout } = require('./seconds');
+
+/** @import { Address } from './url' */
+
+let clock = 0;
+
+/** One address of a host. */
+class Server {
+  /** Sorts the server that worked last first, and the one that failed last at the end. */
+  rank = 0;
+
+  /**
+   * @param {Host} host
+   * @param {string} [ip] from a lookup of the host's name
+   */
+  constructor(host, ip) {
+    this.host = host;
+    this.ip = ip;
+  }
+
+  worked() { this.rank = -++clock; }
+  failed() { this.rank = ++clock; }
+  get failing() { return this.rank > 0; }
+}
+
+/** An entry of the URL's list. */
+class Host {
+  /** The only server, unless a lookup has found addresses. */
+  #unresolved = new Server(this);
+  /** @type {Server[]} */
+  servers = [this.#unresolved];
+  /** @type {Promise<string[] | Error> | undefined} shared, because a lookup occupies one of Node's few threads until it ends */
+  #lookup;
+
+  /** @param {Address} address */
+  constructor(address) {
+    this.address = address;
+    /** What to look up, if anything. */
+    this.name = 'path' in address || isIP(address.host) ? '' : address.host;
+  }
+
+  /** Returns the server that then stands for the whole host. */
+  forgetAddresses() {
+    this.servers = [this.#unresolved];
+    return this.#unresolved;
+  }
+
+  /**
+   * Updates the servers, and returns the error if that fails.
+   * @param {number} timeout
+   * @returns {Promise<ConnectError | undefined>}
+   */
+  async resolve(timeout) {
+    const hints = process.platform === 'win32' ? 0 : dns.ADDRCONFIG; // as in net.connect
+    const lookup = this.#lookup ??= new Promise((resolve) => {
+      dns.lookup(this.name, { all: true, hints }, (error, found) => resolve(error ?? found.map(({ address }) => address)));
+    }).finally(() => { this.#lookup = undefined; });
+    /** @type {string[] | Error | null} */
+    const result = await new Promise((resolve, reject) => {
+      lookup.then(resolve, reject).finally(startTimeout(timeout, () => resolve(null)));
+    });
+    if (!Array.isArray(result)) {
+      const why = result?.message ?? `no response from DNS within ${timeout} s`;
+      return Object.assign(new ConnectError(`${this.name}: ${why}`), { slow: !result });
+    }
+    this.servers = [...new Set(result)].map((ip) => this.servers.find((server) => server.ip === ip) ?? new Server(this, ip));
+  }
+}
+
+/** One call's pass through all servers. */
+class Round {
+  /** @type {Set<Server | Host>} what missed its short first try, and gets the full timeout at the end */
+  slow = new Set();
+  /** @type {Set<Host>} */
+  resolved = new Set();
+  #hosts;
+  /** @type {Map<Server, Error>} */
+  #failures = new Map();
+  /** @type {Error | undefined} */
+  #forgiven;
+
+  /** @param {Host[]} hosts */
+  constructor(hosts) {
+    this.#hosts = hosts;
+  }
+
+  /** Returns the servers that have not failed, in the order in which to try them. */
+  remaining() {
+    const late = (/** @type {Server} */ server) => (this.slow.has(server) ? 2 : Number(this.slow.has(server.host)));
+    return this.#hosts.flatMap((host) => host.servers).filter((server) => !this.#failures.has(server))
+      .sort((a, b) => late(a) - late(b) || a.rank - b.rank);
+  }
+
+  get over() {
+    return this.remaining().length === 0;
+  }
+
+  /** Whether the round is over, and a certificate was rejected at every host. A name may also have addresses without a server. */
+  get untrusted() {
+    return this.over && this.#hosts.every((host) => {
+      const error = this.#errorOf(host);
+      return error instanceof ConnectError && error.untrusted;
+    });
+  }
+
+  /** The most informative error of the host that failed last. */
+  get error() {
+    return this.#errorOf([...this.#failures.keys()].at(-1)?.host);
+  }
+
+  /**
+   * @param {Server} server
+   * @param {Error} error
+   * @param {boolean} stale whether the connection may have been closed while it was idle, which once costs no try
+   */
+  fail(server, error, stale) {
+    if (stale && (this.#forgiven ??= error) === error) return;
+    server.failed();
+    this.#failures.set(server, error);
+  }
+
+  /** @param {Host} [host] */
+  #errorOf(host) {
+    const progress = (/** @type {Error} */ error) => (error instanceof ConnectError ? Number(error.reached) + Number(error.untrusted) : 3);
+    return [...this.#failures].filter(([server]) => server.host === host).map(([, error]) => error)
+      .sort((a, b) => progress(a) - progress(b)).at(-1);
+  }
+}
+
+module.exports = { Host, Round, Server };

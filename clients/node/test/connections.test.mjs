@@ -1,0 +1,96 @@
+// How a client chooses and limits its connections. Names are resolved in this process.
+import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import dns from 'node:dns';
+import { once } from 'node:events';
+import net from 'node:net';
+import { createInterface } from 'node:readline';
+import test from 'node:test';
+import { Client } from 'qserver';
+import { resolveToLoopbacks, startServer } from './server.mjs';
+
+const { address } = await startServer();
+const patient = { timeout: 60_000 };
+
+/** Starts a server that completes handshakes, and passes each meta command to respond. */
+async function fakeServer(t, respond) {
+  const sockets = [];
+  const server = net.createServer((socket) => {
+    sockets.push(socket);
+    createInterface({ input: socket }).on('error', () => {}).on('line', async (line) => {
+      const response = line.startsWith('stats ') ? 'END' : /^m. /.test(line) && await respond(line);
+      if (response) socket.write(`${response}\r\n`);
+    });
+  });
+  const hangUp = () => sockets.forEach((socket) => socket.destroy());
+  t.after(() => server.close() && hangUp());
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  return { address: `127.0.0.1:${server.address().port}`, server, sockets, hangUp };
+}
+
+test('a script exits after it has enqueued to the second address of a name', () => {
+  const program = `require('node:dns').lookup = ${resolveToLoopbacks};
+    new (require('qserver').Client)(process.argv[1]).enqueue('script', 'x').then(console.log)`;
+  const url = `${address.replace('127.0.0.1', 'localhost')}?retry=0&timeout=60`;
+  assert.ok(Number(execFileSync(process.execPath, ['-e', program, url], patient)) > 0);
+});
+
+test('a stuck lookup does not hide the next host', patient, async (t) => {
+  const second = await fakeServer(t, () => 'HD c7');
+  t.mock.method(dns, 'lookup', () => {});
+  assert.equal(await new Client(`stuck.test:1,${second.address}?retry=0&timeout=600`).enqueue('q', 'x'), 7);
+});
+
+test('a blocked event loop does not make a server slow', async (t) => {
+  const [first, second] = [await fakeServer(t, () => 'HD c1'), await fakeServer(t, () => 'HD c2')];
+  const id = new Client(`${first.address},${second.address}?timeout=60`).enqueue('q', 'x');
+  first.server.once('connection', () => setImmediate(() => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 300)));
+  assert.equal(await id, 1);
+});
+
+test('a connection that was closed unnoticed costs no try', async (t) => {
+  const server = await fakeServer(t, () => 'HD c1');
+  const client = new Client(`${server.address}?retry=0&timeout=60`);
+  for (const method of ['enqueue', 'enqueue', 'cancel']) {
+    assert.ok(await client[method]('q', 'x'));
+    server.hangUp();
+  }
+});
+
+test('a cancellation passes a slave', async (t) => {
+  const [slave, master] = [await fakeServer(t, () => 'SERVER_ERROR read-only: this is a slave'), await fakeServer(t, () => 'HD')];
+  assert.ok(await new Client(`${slave.address},${master.address}?retry=0&timeout=60`).cancel('q', 'k'));
+});
+
+test('idle connections leave a server that has failed on another one', patient, async (t) => {
+  let failures = -1;
+  const first = await fakeServer(t, (line) => (failures < 0 ? 'EN' : !line.includes('info') && ++failures && 'SERVER_ERROR no leader'));
+  const second = await fakeServer(t, () => 'EN');
+  const client = new Client(`${first.address},${second.address}?timeout=60`);
+  await Promise.all([client.reserve('q'), client.counts('q')]);
+  failures = 0;
+  await client.counts('q');
+  await client.reserve('q');
+  assert.equal(failures, 1);
+});
+
+test('waiting gets share 63 connections, and leave one for other calls', patient, async (t) => {
+  let release;
+  const released = new Promise((resolve) => { release = resolve; });
+  const server = await fakeServer(t, (line) => (line.startsWith('ms ') ? 'HD c1' : released));
+  const client = new Client(`${server.address}?timeout=60`);
+  const gets = Promise.all(Array.from({ length: 100 }, () => client.reserve('q')));
+  await Promise.all(Array.from({ length: 100 }, () => client.enqueue('q', 'x')));
+  release('EN');
+  assert.deepEqual(await gets, Array(100).fill(null));
+  assert.equal(server.sockets.length, 64);
+});
+
+test('the wait for a connection is bounded', patient, async (t) => {
+  let release;
+  const released = new Promise((resolve) => { release = resolve; });
+  const client = new Client(`${(await fakeServer(t, () => released)).address}?timeout=0.5&retry=0`);
+  const gets = Promise.all(Array.from({ length: 63 }, () => client.reserve('q', { wait: 60 })));
+  await assert.rejects(client.reserve('q'), /UnavailableError: nothing was sent: 63 other calls/).finally(() => release('EN'));
+  await gets;
+});

@@ -1,0 +1,86 @@
+import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { existsSync, rmSync, writeFileSync } from 'node:fs';
+import { createRequire } from 'node:module';
+import net from 'node:net';
+import { createInterface } from 'node:readline';
+import test from 'node:test';
+import { Client, Worker } from 'qserver';
+import { startServer, temporaryDirectory } from './server.mjs';
+
+const { address } = await startServer();
+const url = `${address}?timeout=60`;
+const client = new Client(url);
+const patient = { timeout: 60_000 };
+
+/** Forwards to the server, with each chunk of commands passed through edit. Returns a URL. */
+async function proxy(t, edit) {
+  const server = net.createServer((socket) => {
+    const upstream = net.connect(...address.split(':').reverse());
+    upstream.pipe(socket).on('data', (chunk) => upstream.write(edit(String(chunk))));
+    for (const end of [socket, upstream]) end.unref().on('error', () => {});
+  });
+  t.after(() => server.close());
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  return `127.0.0.1:${server.address().port}?timeout=60`;
+}
+
+for (const [queue, handler] of Object.entries({ function: "require('./handler')", module: "require.resolve('./handler')" })) {
+  test(`a ${queue} works with node --watch`, patient, async (t) => {
+    const cwd = temporaryDirectory();
+    const save = () => writeFileSync(`${cwd}/handler.js`, 'module.exports = (job) => console.log(`ran ${job.body}`);');
+    save();
+    writeFileSync(`${cwd}/main.js`, `const { Worker } = require(${JSON.stringify(createRequire(import.meta.url).resolve('qserver'))});
+      new Worker(${handler}, { url: '${url}', queues: '${queue}' }).run();`);
+    await client.enqueue(queue, 'job');
+    const watcher = spawn(process.execPath, ['--watch', 'main.js'], { cwd, detached: true, stdio: ['ignore', 'pipe', 'inherit'] });
+    let editor;
+    t.after(() => {
+      clearInterval(editor);
+      process.kill(-watcher.pid, 'SIGKILL');
+    });
+    for await (const line of createInterface({ input: watcher.stdout })) {
+      assert.doesNotMatch(line, /Failed running/);
+      if (line.includes('Restarting') && editor) return;
+      if (line.includes('ran job')) editor ??= setInterval(save, 500); // the watcher may not know the file yet
+    }
+    assert.fail('the watcher exited');
+  });
+}
+
+test('a job whose lease is lost while its process starts does not run', patient, async (t) => {
+  const directory = temporaryDirectory();
+  writeFileSync(`${directory}/handler.js`, `const fs = require('node:fs');
+    while (fs.existsSync(__dirname + '/hold')) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10);
+    module.exports = (job) => {
+      if (job.queue === 'lost') return fs.writeFileSync(__dirname + '/ran', '');
+      fs.writeFileSync(__dirname + '/hold', '');
+      process.exit();
+    };`);
+  await client.enqueue('crash', 'x');
+  let enqueued;
+  const log = (line) => {
+    if (/ExitError/.test(line)) enqueued ??= client.enqueue('lost', 'x');
+    if (/^queue lost.*lease lost while/.test(line)) rmSync(`${directory}/hold`, { force: true });
+    if (/^queue lost.*lease lost;/.test(line)) worker.stop();
+  };
+  const forgetful = await proxy(t, (commands) => commands.replace(/^mg lost T\d+ (Lid=\d+)/m, 'md lost q $1\r\n$&'));
+  const worker = new Worker(`${directory}/handler.js`, { url: forgetful, queues: ['lost', 'crash'], lease: 3, backoff: 600, log });
+  t.after(() => worker.stop());
+  await worker.run();
+  assert.equal(existsSync(`${directory}/ran`), false);
+});
+
+for (const concurrency of [1, 2]) {
+  test(`only concurrent functions name their process: ${concurrency}`, patient, async (t) => {
+    const tokens = [];
+    const watched = await proxy(t, (commands) => {
+      if (commands.includes('lease=') && tokens.push(/ Pprocess=([a-z0-9]{1,32}) /.exec(commands)?.[1]) === concurrency) worker.stop();
+      return commands;
+    });
+    const worker = new Worker(() => {}, { url: watched, queues: 'empty', concurrency });
+    await worker.run();
+    assert.deepEqual([...new Set(tokens)].map(Boolean), [concurrency > 1]);
+  });
+}
