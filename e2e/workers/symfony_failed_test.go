@@ -213,6 +213,16 @@ func TestSymfonyFailedMessages(t *testing.T) {
 				o.wantOrder(order...)
 				o.want(o.counts("failed"), "ready=0 reserved=0 delayed=1 dead=1")
 			},
+			"a skipped message comes after those of every group": func(o symfonyOperator) {
+				if o.env == harness.Stable {
+					o.Skip("not applicable: Symfony 6.4 cannot skip")
+				}
+				o.fail(`"group": "g"`, "a", "b", "c", "d", "e")
+				o.run("retry "+o.ids("failed")[0], "skip\n", 0)
+				o.run("retry", "skip\n"+strings.Repeat("retry\n", 5), 0)
+				o.wantOrder("c", "d", "e", "a", "b")
+				o.wantEmpty()
+			},
 			"a skipped message outlives its original transport": func(o symfonyOperator) {
 				if o.env == harness.Stable {
 					o.Skip("not applicable: Symfony 6.4 cannot skip")

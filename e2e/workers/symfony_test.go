@@ -99,6 +99,23 @@ func (a symfonyApp) want(got, part string) {
 
 func (a symfonyApp) counts(queue string) string { return a.server.Talk(a, "me "+queue+"\r\nquit\r\n") }
 
+// loseLeases runs a worker until it exits. Its messages are released while the last of them, "gated", waits to start.
+func (a symfonyApp) loseLeases(queue string, messages int) *harness.Process {
+	a.dispatch(queue, "gated", "")
+	gate, open := a.blockingJob()
+	cmd := a.command(fmt.Sprint("messenger:consume ", queue, " --limit=", messages))
+	cmd.Env = append(cmd.Env, "GATE="+gate, "LEASE=3")
+	worker := a.spawn(cmd)
+	a.awaitEvent("start", gate, 1)
+	a.server.API(a, "POST queues/"+queue+"/actions", map[string]any{"do": "release"})
+	a.await("the release", func() bool { return a.trial.counts(queue).Reserved == 0 })
+	open()
+	a.await("the worker's exit", func() bool { return !worker.Running() })
+	a.wantOrder(gate)
+	a.want(a.counts(queue), fmt.Sprintf("ready=%d ", messages))
+	return worker
+}
+
 func TestSymfony(t *testing.T) {
 	t.Parallel()
 	for _, env := range []harness.Environment{harness.Stable, harness.Newest, harness.Experimental} {
@@ -187,6 +204,13 @@ func TestSymfony(t *testing.T) {
 				a.spawn(a.command("messenger:consume batch"))
 				a.drain("batch")
 				a.want(a.counts("batch"), "ready=0 reserved=0 delayed=0 dead=3")
+			},
+			"a message that lost its lease while waiting does not start": func(a symfonyApp) {
+				a.want(a.loseLeases("jobs", 1).Output(), "was not started: lease lost")
+			},
+			"a batch that lost a lease does not start": func(a symfonyApp) {
+				a.dispatch("batch", "pending", "")
+				a.want(a.loseLeases("batch", 2).Output(), "lost its lease in a pending batch")
 			},
 			"SIGTERM does not disturb a partial batch": func(a symfonyApp) {
 				job, finish := a.blockingJob()

@@ -43,6 +43,8 @@ final class Consumer
     private ?Closure $onExit = null;
     /** @var array<Job> by receipt */
     private array $held = [];
+    /** @var array<float> when the server last confirmed each job's lease to this process, by receipt */
+    private array $confirmed = [];
     private ?KeeperProcess $keeper = null;
     private ?int $pid = null;
     private int $failures = 0;
@@ -92,6 +94,7 @@ final class Consumer
                 $this->ensureKeeper($first);
             }
             $job = $this->client->reserve($queues, $wait, $this->keeper === null ? 0 : $this->lease);
+            $reservedAt = Clock::now();
             $this->ensureKeeper($first);
         } catch (QserverException $error) {
             if ($job !== null) {
@@ -111,13 +114,38 @@ final class Consumer
             return null;
         }
         $this->held[$job->receipt] = $job;
+        $this->confirmed[$job->receipt] = $reservedAt;
         self::$busy[spl_object_id($this)] = $this;
         $this->keeper?->hold($job);
         if (($this->stopping)()) {
             $this->requeue($job);
             return null;
         }
-        return $job;
+        return $this->confirmLease($job) ? $job : null;
+    }
+
+    /**
+     * Reports whether a job that has waited may still start, and otherwise forgets it. It asks the server only if an
+     * extension has come due meanwhile, and then waits out an outage.
+     *
+     * @internal
+     */
+    public function confirmLease(Job $job): bool
+    {
+        if ($this->keeper === null || Clock::now() < ($this->confirmed[$job->receipt] ?? 0) + $this->lease / 3) {
+            return true;
+        }
+        try {
+            $problem = $this->persist($job, fn (): bool => $this->client->extend($job, $this->lease)) ? null : 'lease lost';
+        } catch (QserverException $error) {
+            $problem = $error->getMessage();
+        }
+        $this->confirmed[$job->receipt] = Clock::now();
+        if ($problem !== null) {
+            $this->forget($job);
+            ($this->log)("$job->queue: message $job->id was not started: $problem");
+        }
+        return $problem === null;
     }
 
     public function ack(Job $job): bool
@@ -169,7 +197,7 @@ final class Consumer
     /** Stops extending the job's lease, without settling it. */
     public function forget(Job $job): void
     {
-        unset($this->held[$job->receipt]);
+        unset($this->held[$job->receipt], $this->confirmed[$job->receipt]);
         $this->keeper?->forget($job);
         if ($this->held === []) {
             unset(self::$busy[spl_object_id($this)]);

@@ -20,7 +20,7 @@ final class DeliveryStamp implements NonSendableStampInterface
     public ?Throwable $error = null;
     /** Messenger has sent a copy, as a retry or to the failure transport. */
     public bool $copied = false;
-    /** The ID of the copy that was sent after a failure. */
+    /** The ID of the copy that was sent after a failure or a skip. */
     public ?int $copyId = null;
     public bool $settled = false;
     /** The message has been passed to its handlers. */

@@ -30,6 +30,8 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
     private array $buried = [];
     /** The new ID of the first message that failed again. */
     private ?int $firstCopy = null;
+    /** @var array<int, true> by the new IDs of the messages that this command has skipped */
+    private array $skipped = [];
     private ?DeliveryStamp $offered = null;
 
     public function __construct(
@@ -48,7 +50,11 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
     /** @return list<Envelope> empty only if every message was offered, because the command then reports success */
     public function get(int $fetchSize = 1): array
     {
-        $this->firstCopy ??= $this->offered?->copyId; // the command settles through another instance
+        if ($this->offered?->skipped) { // the command settles through another instance
+            $this->skipped[(int) $this->offered->copyId] = true;
+        } else {
+            $this->firstCopy ??= $this->offered?->copyId;
+        }
         for ($attempt = 1; !$envelope = $this->next($onlyRepeats); Clock::backOff($attempt++)) {
             $left = $onlyRepeats ? 0 : $this->getMessageCount();
             if ($left === 0) {
@@ -107,25 +113,33 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
     /**
      * Reserves the next message that can be decoded, and has not failed again during this command. Such a repeat is
      * last in its group. Groups take turns, and alternate with ungrouped messages, so only repeats are left once two
-     * deliveries in a row have both come up before.
+     * deliveries in a row have both come up before. Skipped messages are passed over likewise, and come last.
      */
-    private function next(?bool &$onlyRepeats): ?Envelope
+    private function next(?bool &$onlyRepeats, bool $takeSkipped = false): ?Envelope
     {
-        [$seen, $streak, $onlyRepeats] = [[], 0, false];
+        [$seen, $streak, $onlyRepeats, $sawSkipped] = [[], 0, false, false];
         while (!$onlyRepeats && $job = $this->queue->reserve(0, secondFirst: true)) {
             $envelope = $this->transport->receive($job);
             if ($envelope === null) {
                 [$this->buried[], $seen] = [$job->id, []];
-            } elseif (!$this->isRepeat($job, $envelope)) {
+            } elseif (!$this->isRepeat($job, $envelope) && ($takeSkipped || !$this->wasSkipped($job, $envelope))) {
                 return $envelope;
             } else {
                 $envelope->last(DeliveryStamp::class)->consumer->requeue($job);
+                $sawSkipped = $sawSkipped || !$this->isRepeat($job, $envelope);
                 $streak = isset($seen[$job->id]) ? $streak + 1 : 0;
                 $seen[$job->id] = true;
                 $onlyRepeats = $streak === 2;
             }
         }
-        return null;
+        return $sawSkipped ? $this->next($onlyRepeats, takeSkipped: true) : null;
+    }
+
+    /** A message that has left its group without failing again was skipped by an earlier command. */
+    private function wasSkipped(Job $job, Envelope $envelope): bool
+    {
+        $leftGroup = $job->group === null && isset($envelope->last(QserverStamp::class)->group);
+        return isset($this->skipped[$job->id]) || ($leftGroup && RedeliveryStamp::getRetryCountFromEnvelope($envelope) === 0);
     }
 
     /** Includes the repeats of other commands, or two of them would use up each other's retries. */

@@ -77,12 +77,15 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
         }
         if ($delivery?->error !== null) {
             $isRetry = RedeliveryStamp::getRetryCountFromEnvelope($envelope) > 0;
-            $id = $delivery->copyId = $this->sendFailed($delivery, $isRetry, $body, $arguments);
+            $id = $this->sendFailed($delivery, $isRetry, $body, $arguments);
         } elseif (isset($arguments['key']) && $options->unique) {
             $stored = self::translateErrors(fn (): bool => $this->client->add($this->queue, $body, ...$arguments));
             return $stored ? $envelope : $envelope->with(new KeyTakenStamp());
         } else {
             $id = self::translateErrors(fn (): ?int => $this->client->enqueue($this->queue, $body, ...$arguments));
+        }
+        if ($delivery?->error !== null || $delivery?->skipped) {
+            $delivery->copyId = $id;
         }
         return $id === null ? $envelope : $envelope->with(new TransportMessageIdStamp($id));
     }
@@ -181,6 +184,7 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
                 return [$envelope];
             }
         }
+        $this->worker->checkBatches();
         return [];
     }
 

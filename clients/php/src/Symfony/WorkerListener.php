@@ -11,6 +11,7 @@ use Symfony\Component\EventDispatcher\EventSubscriberInterface;
 use Symfony\Component\Messenger\Event;
 use Symfony\Component\Messenger\EventListener\StopWorkerOnRestartSignalListener;
 use Symfony\Component\Messenger\Exception\HandlerFailedException;
+use Symfony\Component\Messenger\Exception\TransportException;
 use Symfony\Component\Messenger\Worker;
 use WeakReference;
 
@@ -108,11 +109,15 @@ final class WorkerListener implements EventSubscriberInterface
 
     public function onReceived(Event\WorkerMessageReceivedEvent $event): void
     {
+        $this->checkBatches();
+        $delivery = $event->getEnvelope()->last(DeliveryStamp::class);
+        if ($delivery !== null && $delivery->checkLease === null && $event->shouldHandle()) {
+            $event->shouldHandle($delivery->consumer->confirmLease($delivery->job));
+        }
         foreach ($this->rateLimited ? $this->deliveries : [] as [, $job, $consumer]) {
             $consumer->startTimeout($job);
         }
         $this->rateLimited = false;
-        $delivery = $event->getEnvelope()->last(DeliveryStamp::class);
         if ($delivery === null) {
             return;
         }
@@ -158,6 +163,27 @@ final class WorkerListener implements EventSubscriberInterface
             gc_collect_cycles(); // frees the envelopes of an abandoned batch
         }
         $this->failAbandoned();
+        $this->checkBatches();
+    }
+
+    /**
+     * Runs wherever Messenger may flush a batch next. A message cannot be taken out of a batch, and even a stopping
+     * worker flushes it, so only an exception keeps one with a lost lease from running.
+     */
+    public function checkBatches(): void
+    {
+        foreach ($this->deliveries as $key => [$stamp, $job, $consumer]) {
+            if ($stamp->get()?->started && !$consumer->confirmLease($job)) {
+                unset($this->deliveries[$key]);
+                foreach ($this->deliveries as [, $other, $itsConsumer]) {
+                    $itsConsumer->requeue($other);
+                }
+                $this->onStopped();
+                throw new TransportException(
+                    "Message $job->id lost its lease in a pending batch, so the batch was released: restart the worker.",
+                );
+            }
+        }
     }
 
     public function onStopped(): void

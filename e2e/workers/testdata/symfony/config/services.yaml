@@ -3,3 +3,4 @@ services:
   App\TaskHandler: ~
   App\ProduceCommand: ~
   App\BatchTaskHandler: ~
+  App\Gate: ~
