@@ -97,3 +97,22 @@ func TestPHPHTTPPortMayBelongToAnyHost(t *testing.T) {
 	code := `require 'vendor/autoload.php'; (new Qserver\Internal\Http((new Qserver\Client($argv[1]))->url, $argv[2]))->request('GET', 'queues');`
 	phpRun(t, phpCommand(t, "-r", code, patientURL(first.Addr+","+second.Addr), second.HTTP), 0)
 }
+
+// Nothing listens on the name's second address, as on ::1 for localhost.
+func TestPHPBadCertificateIsNotHiddenByAnotherAddress(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	other := harness.NewAuthority(t, dir, "other")
+	cert, key := harness.NewAuthority(t, dir, "ca").Issue(t, dir, "server", 2)
+	s := harness.StartProgram(t, harness.Binary(t), "-tls-cert", cert, "-tls-key", key)
+	code := `namespace Qserver\Internal;
+		function socket_addrinfo_lookup($name, ...$rest) {
+			return [...\socket_addrinfo_lookup('127.0.0.1', ...$rest), ...\socket_addrinfo_lookup('127.0.0.2', ...$rest)];
+		}
+		require 'vendor/autoload.php';
+		(new \Qserver\Consumer(new \Qserver\Client($argv[1])))->reserve('jobs');`
+	out := phpRun(t, phpCommand(t, "-r", code, "qservers://localhost:"+harness.PortOf(s.Addr)+"?timeout=60&ca="+other.File), 255)
+	if !strings.Contains(out, "AuthenticationException") || !strings.Contains(out, "certificate verify failed") {
+		t.Error(out)
+	}
+}

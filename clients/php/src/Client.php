@@ -24,10 +24,13 @@ final class Client
     public readonly Url $url;
     private readonly Session $session;
 
-    public function __construct(#[\SensitiveParameter] string|Url|null $url = null)
-    {
+    /** @param bool $persistent keep the connection for later web requests. It has no effect on the command line */
+    public function __construct(
+        #[\SensitiveParameter] string|Url|null $url = null,
+        public readonly bool $persistent = false,
+    ) {
         $this->url = $url instanceof Url ? $url : Url::parse($url);
-        $this->session = new Session($this->url);
+        $this->session = new Session($this->url, $persistent && PHP_SAPI !== 'cli');
     }
 
     /**
@@ -98,6 +101,7 @@ final class Client
      */
     public function reserve(string|array $queues, float $wait = 0, int $lease = 30): ?Job
     {
+        $this->session->stopPersisting();
         $groups = Command::groupQueues($this->url, (array) $queues);
         foreach (count($groups) > 1 ? $groups : [] as $group) {
             if ($job = $this->reserveFrom($group, 0, $lease)) {

@@ -14,7 +14,7 @@ final class Url
      * @param non-empty-list<string> $hosts each "host:port" or the path of a Unix socket
      * @param float $timeout seconds per connect or reply
      * @param float $retry seconds for which a call keeps trying
-     * @param ?float $connectTimeout seconds until a new connection's first reply, in place of $timeout
+     * @param ?float $connectTimeout seconds after which a round of the servers waits for no slow one
      * @param string $prefix precedes every queue name on the server
      */
     private function __construct(

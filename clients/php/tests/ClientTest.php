@@ -100,6 +100,22 @@ final class ClientTest extends TestCase
         self::thrown(Exception\NotSentException::class, fn () => $client->enqueue('q', ''));
     }
 
+    /** @requires OS Linux */
+    public function testFrozenFirstAddressWithoutExtSockets(): void
+    {
+        $server = stream_socket_server('tcp://127.0.0.1:0');
+        $port = strrchr(stream_socket_get_name($server, false), ':');
+        $frozen = stream_socket_server("tcp://127.0.0.2$port");
+        $resolver = 'namespace Qserver\Internal;
+            function function_exists() { return false; }
+            function gethostbynamel() { return ["127.0.0.2", "127.0.0.1"]; }';
+        $program = $this->php("eval('$resolver'); \$client->enqueue('q', '');", "localhost$port?timeout=600");
+        foreach ([$server, $frozen] as $listener) {
+            self::same(fgets(stream_socket_accept($listener, 60)), "stats qserver\r\n");
+        }
+        $program->signal(SIGKILL);
+    }
+
     public function testBulk(): void
     {
         $client = $this->serve('-allow-flush-all', '-max-item-size', '512KiB');

@@ -8,7 +8,7 @@ use Qserver\Exception\ConnectionException;
 use Qserver\Url;
 
 /**
- * An authenticated socket. It closes when the object is destroyed, and is unusable after an exception.
+ * A socket, which is unusable after an exception. Unless it is persistent, it closes when the object is destroyed.
  *
  * @internal
  */
@@ -22,29 +22,78 @@ final class Connection
 
     /** The server has refused an option of a later release. */
     public bool $olderServer = false;
-    /** @var resource */
-    private $stream;
-    private float $timeout;
+    private readonly string $host;
+    private readonly Reply $firstReply;
 
-    public function __construct(private readonly Url $url, private readonly string $host)
-    {
-        $this->timeout = $url->connectTimeout ?? $url->timeout;
-        $tls = $url->tls ? ['cafile' => $url->ca, 'local_cert' => $url->cert, 'local_pk' => $url->key] : null;
-        $this->stream = Socket::open($host, $tls, $this->timeout);
-        // A server that requires no login would enqueue the credentials as a message, so ask first.
-        // qserver answers an unknown stats group with END, and memcached with ERROR.
-        $reply = $this->handshake("stats qserver\r\n");
+    /**
+     * Checks that the server responds within $timeout. Call logIn() next.
+     *
+     * @param resource $stream
+     */
+    public function __construct(
+        private readonly Url $url,
+        public readonly Address $address,
+        private readonly mixed $stream,
+        private float $timeout,
+        public readonly ?PersistentSlot $slot = null,
+    ) {
+        $this->host = $address->host;
+        try {
+            // A server that requires no login would enqueue the credentials as a message, so ask first.
+            // qserver answers an unknown stats group with END, and memcached with ERROR.
+            $this->firstReply = $this->handshake("stats qserver\r\n");
+        } catch (ConnectionException $error) {
+            $this->close();
+            throw $error;
+        }
         $this->timeout = $url->timeout;
+    }
+
+    public static function open(Url $url, Address $address, float $timeout, ?PersistentSlot $slot = null): self
+    {
+        $tls = $url->tls ? ['cafile' => $url->ca, 'local_cert' => $url->cert, 'local_pk' => $url->key] : null;
+        return new self($url, $address, Socket::open($address, $tls, $timeout, $slot), $timeout, $slot);
+    }
+
+    public function logIn(): void
+    {
+        [$url, $reply] = [$this->url, $this->firstReply];
         if ($url->user !== null && str_contains($reply->line, 'unauthenticated')) {
             $token = "$url->user {$url->password()}";
             $reply = $this->handshake('set login 0 0 ' . strlen($token) . "\r\n$token\r\n");
             self::$refusedLogins += (int) ($reply->code !== 'STORED');
         }
-        $reply->expect($host, 'END', 'STORED');
+        $reply->expect($this->host, 'END', 'STORED');
+    }
+
+    public function call(Command $command): Reply
+    {
+        $replies = [];
+        $this->exchange([$command], $replies);
+        return $replies[0];
+    }
+
+    /**
+     * @param array<int, Command> $commands
+     * @param array<int, Reply> $replies receives the replies under the commands' keys, even if the call throws
+     */
+    public function exchange(array $commands, array &$replies, float $wait = 0): void
+    {
+        $this->slot?->mark($this->stream, idle: false);
+        $this->send($commands);
+        foreach (array_keys($commands) as $key) {
+            $replies[$key] = $this->receive($wait);
+        }
+        $this->slot?->mark($this->stream, idle: true);
+    }
+
+    public function close(): void
+    {
+        @fclose($this->stream);
     }
 
     /** @param array<int, Command> $commands */
-    public function send(array $commands): void
+    private function send(array $commands): void
     {
         $data = '';
         foreach ($commands as $command) {
@@ -54,7 +103,7 @@ final class Connection
     }
 
     /** Reads one reply, allowing $wait seconds on top of the timeout. */
-    public function receive(float $wait = 0): Reply
+    private function receive(float $wait): Reply
     {
         $this->setTimeout($this->timeout + $wait);
         $line = $this->line();

@@ -23,7 +23,7 @@ final class Http
 
     /** @var ?non-empty-list<HttpAddress> parsed on first use, because most programs never need the HTTP port */
     private ?array $addresses = null;
-    private int $current = 0;
+    private ?Address $last = null;
     /** The last history that both ports reported. */
     private ?string $history = null;
 
@@ -58,49 +58,45 @@ final class Http
             $list = $this->list ?: $this->setting('QSERVER_ADMIN');
             $this->addresses = HttpAddress::list($list, $this->url, $this->url->tls || $this->ca !== null);
         }
-        $deadline = Clock::now() + $this->url->retry;
-        $count = count($this->addresses);
         $body = $json === null ? '' : json_encode($json, JSON_THROW_ON_ERROR);
-        for ($attempt = 1;; $attempt++) {
-            $address = $this->addresses[$this->current];
+        $hosts = array_column($this->addresses, 'host');
+        $rounds = new Rounds($this->url, $hosts, Clock::now() + $this->url->retry, $this->last);
+        $probe = fn (Address $address, float $limit): array
+            => $this->exchange($this->open($address, $limit), $address, 'GET', 'readyz?for=workers', '');
+        foreach ($rounds->reach($probe) as $address => $readiness) {
+            $this->last = $address;
             $mayHaveRun = false;
             try {
                 if ($method === 'GET') { // a slave refuses the others itself
-                    $this->rejectSlave($address);
+                    $this->rejectSlave($address, ...$readiness);
                 }
                 $this->rejectOtherServer($address);
                 $stream = $this->open($address);
                 $mayHaveRun = $method !== 'GET';
                 [$status, $text] = $this->exchange($stream, $address, $method, "api/v1/$path", $body);
                 $mayHaveRun = $mayHaveRun && $status !== 421;
-                return self::result($address->host, $status, $text);
+                return self::result($address, $status, $text);
             } catch (ConnectionException $error) {
-                $this->current = ($this->current + 1) % $count;
+                $rounds->fail($address, $error);
                 if ($mayHaveRun) {
                     throw new OutcomeUnknownException("{$error->getMessage()}; the outcome is unknown", 0, $error);
                 }
-                if ($attempt >= $count && Clock::now() >= $deadline) {
-                    throw new ConnectionException("{$error->getMessage()}; " . self::ADVICE, 0, $error);
-                }
-            }
-            if ($attempt % $count === 0) {
-                Clock::backOff(intdiv($attempt, $count), $deadline - Clock::now());
             }
         }
+        throw new ConnectionException("{$rounds->error()->getMessage()}; " . self::ADVICE, 0, $rounds->error());
     }
 
     /** A slave's data may be outdated. A reverse proxy may lack these endpoints. */
-    private function rejectSlave(HttpAddress $address): void
+    private function rejectSlave(Address $address, int $status, string $text): void
     {
-        [$status, $text] = $this->exchange($this->open($address), $address, 'GET', 'readyz?for=workers', '');
         // A master may be unready for the same reason as a slave, such as a shutdown.
         if ($status === 503 && (str_contains($text, '"read-only') || $this->replication($address, 'role') === 'slave')) {
-            self::result($address->host, $status, $text); // throws
+            self::result($address, $status, $text); // throws
         }
     }
 
     /** Another server may have other messages with the same IDs. */
-    private function rejectOtherServer(HttpAddress $address): void
+    private function rejectOtherServer(Address $address): void
     {
         $history = $this->replication($address, 'history');
         if (!is_string($history) || $history === $this->history) {
@@ -114,27 +110,29 @@ final class Http
         $this->history = $history;
     }
 
-    private function replication(HttpAddress $address, string $field): mixed
+    private function replication(Address $address, string $field): mixed
     {
         [, $text] = $this->exchange($this->open($address), $address, 'GET', 'api/v1/replication', '');
         return json_decode($text, true)[$field] ?? null;
     }
 
     /** @return resource */
-    private function open(HttpAddress $address)
+    private function open(Address $address, ?float $timeout = null)
     {
-        return Socket::open($address->host, $address->tls ? ['cafile' => $this->ca] : null, $this->url->timeout);
+        $timeout ??= $this->url->timeout;
+        $stream = Socket::open($address, $this->addresses[$address->index]->tls ? ['cafile' => $this->ca] : null, $timeout);
+        stream_set_timeout($stream, (int) $timeout, (int) (fmod($timeout, 1) * 1e6));
+        return $stream;
     }
 
     /**
      * @param resource $stream
      * @return array{int, string} the status and the body
      */
-    private function exchange($stream, HttpAddress $address, string $method, string $path, string $body): array
+    private function exchange($stream, Address $address, string $method, string $path, string $body): array
     {
-        stream_set_timeout($stream, (int) $this->url->timeout, (int) (fmod($this->url->timeout, 1) * 1e6));
         $login = base64_encode("{$this->url->user}:{$this->url->password()}");
-        @fwrite($stream, "$method $address->path/$path HTTP/1.1\r\nHost: $address->host\r\n"
+        @fwrite($stream, "$method {$this->addresses[$address->index]->path}/$path HTTP/1.1\r\nHost: $address->host\r\n"
             . ($this->url->user === null ? '' : "Authorization: Basic $login\r\n")
             . "User-Agent: qserver-php\r\nConnection: close\r\nContent-Type: application/json\r\n"
             . 'Content-Length: ' . strlen($body) . "\r\n\r\n$body");
@@ -158,14 +156,14 @@ final class Http
         return [(int) $status[1], $text];
     }
 
-    private static function result(string $host, int $status, string $text): ?string
+    private static function result(Address $address, int $status, string $text): ?string
     {
         if ($status >= 200 && $status < 300) {
             return $text;
         }
         $json = json_decode($text, true);
         $reason = is_array($json) && is_string($json['error'] ?? null) ? $json['error'] : null;
-        $message = "$host: " . ($reason ?? "HTTP $status: " . trim(substr(strtok($text, "\n") ?: '', 0, 200)));
+        $message = "$address->host: " . ($reason ?? "HTTP $status: " . trim(substr(strtok($text, "\n") ?: '', 0, 200)));
         return match (true) {
             $status === 404 && preg_match('/^there is no (queue|message) /', $reason ?? '') === 1 => null,
             $status === 401 => throw new AuthenticationException(
@@ -180,21 +178,21 @@ final class Http
     }
 
     /** @param resource $stream */
-    private static function line($stream, HttpAddress $address): string
+    private static function line($stream, Address $address): string
     {
         $line = (string) @fgets($stream, 16384);
         return str_ends_with($line, "\n") ? $line : throw self::broken($stream, $address);
     }
 
     /** @param resource $stream */
-    private static function read($stream, HttpAddress $address, int $length): string
+    private static function read($stream, Address $address, int $length): string
     {
         $data = (string) @stream_get_contents($stream, $length);
         return strlen($data) === $length ? $data : throw self::broken($stream, $address);
     }
 
     /** @param resource $stream */
-    private static function broken($stream, HttpAddress $address): ConnectionException
+    private static function broken($stream, Address $address): ConnectionException
     {
         $timedOut = stream_get_meta_data($stream)['timed_out'];
         return new ConnectionException("$address->host: " . ($timedOut ? 'timed out' : 'connection closed'));

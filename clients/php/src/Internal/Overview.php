@@ -4,6 +4,7 @@ declare(strict_types=1);
 
 namespace Qserver\Internal;
 
+use Qserver\Exception\ConnectionException;
 use Qserver\Exception\PermissionException;
 use Qserver\Url;
 
@@ -34,12 +35,23 @@ final class Overview
     /** Compares the ID that a server shares with its replicas. Older releases report none. */
     public function mayHaveHistory(string $history): bool
     {
-        for ($left = count($this->url->hosts); $left > 0; $left--) {
-            $reported = trim($this->session->call(new Command('stats', ''))->expect('stats', 'END')->value);
-            if ($reported === '' || $reported === $history) {
-                return true;
+        $stats = new Command('stats', '');
+        $fits = static fn (Reply $reply): bool => in_array(trim($reply->expect('stats', 'END')->value), ['', $history], true);
+        if ($fits($this->session->call($stats))) {
+            return true;
+        }
+        // A new slave has its own until it has copied the master's, so ask every server.
+        $rounds = new Rounds($this->url, $this->url->hosts, deadline: 0);
+        $open = fn (Address $address, float $limit): Connection => Connection::open($this->url, $address, $limit);
+        foreach ($rounds->reach($open) as $address => $connection) {
+            try {
+                $connection->logIn();
+                if ($fits($connection->call($stats))) {
+                    return true;
+                }
+            } catch (ConnectionException $error) {
+                $rounds->fail($address, $error);
             }
-            $this->session->skipHost(); // a new slave has its own until it has copied the master's
         }
         return false;
     }

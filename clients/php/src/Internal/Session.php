@@ -23,10 +23,10 @@ final class Session
      * @var array<int, Connection>
      */
     private array $idle = [];
-    private int $host = 0;
+    private ?Address $last = null;
     private ?Command $greeting = null;
 
-    public function __construct(private readonly Url $url)
+    public function __construct(private readonly Url $url, private bool $persistent = false)
     {
     }
 
@@ -34,7 +34,17 @@ final class Session
     public function greetWith(Command $greeting): void
     {
         $this->greeting = $greeting;
+        $this->stopPersisting();
         $this->close();
+    }
+
+    /** Call this before the connection gets state that a later web request must not inherit, such as a reservation. */
+    public function stopPersisting(): void
+    {
+        if ($this->persistent) {
+            $this->persistent = false;
+            unset($this->idle[(int) getmypid()]);
+        }
     }
 
     public function hasGreeting(): bool
@@ -75,59 +85,97 @@ final class Session
     public function pipeline(array $commands, array &$replies, float $wait = 0, bool $repeatable = true): void
     {
         $deadline = Clock::now() + $this->url->retry;
-        $hosts = count($this->url->hosts);
         $pid = (int) getmypid();
-        // An idle connection may have been closed long ago: its failure does not count, and it cannot be trusted
-        // with a command that is sent only once.
-        $connection = $repeatable ? $this->idle[$pid] ?? null : null;
+        $connection = $this->idle[$pid] ?? null;
         unset($this->idle[$pid]);
-        [$sent, $badCertificates] = [false, 0];
-        for ($attempt = $connection === null ? 1 : 0;; $attempt++) {
-            try {
-                $connection ??= $this->connect();
-                $connection->send($commands);
-                foreach (array_keys($commands) as $key) {
-                    $replies[$key] = $connection->receive($wait);
-                    unset($commands[$key]);
-                }
-                $this->idle[$pid] = $connection;
-                return;
-            } catch (ConnectionException $error) {
-                $this->host = ($this->host + 1) % $hosts;
-                $badCertificates = $error->getCode() === Socket::BAD_CERTIFICATE ? $badCertificates + 1 : 0;
-                $mayHaveRun = $connection !== null && !str_contains($error->getMessage(), 'SERVER_ERROR read-only');
-                [$connection, $sent] = [null, $sent || $connection !== null];
-                if ((!$repeatable && $mayHaveRun) || ($attempt >= $hosts && Clock::now() >= $deadline)) {
-                    $code = $badCertificates >= $hosts ? Socket::BAD_CERTIFICATE : 0;
-                    throw $sent
-                        ? new OutcomeUnknownException("{$error->getMessage()}; the outcome is unknown", $code, $error)
-                        : new NotSentException("{$error->getMessage()}; nothing was sent", $code, $error);
-                }
-            }
-            if ($attempt > 0 && $attempt % $hosts === 0) {
-                Clock::backOff(intdiv($attempt, $hosts), $deadline - Clock::now());
-            }
+        $slot = $this->persistent ? $connection?->slot ?? PersistentSlot::claim($this->url) : null;
+        // An idle connection may have been closed long ago: its failure does not count, and it cannot be trusted
+        // with a command that is sent only once, unless resume() has just checked it.
+        $connection = ($repeatable ? $connection : null) ?? $this->resume($slot);
+        $sent = $connection !== null;
+        if ($sent && $this->attempt($connection, $commands, $replies, $wait, $repeatable) === null) {
+            return;
         }
-    }
-
-    public function skipHost(): void
-    {
-        $this->host = ($this->host + 1) % count($this->url->hosts);
-        $this->close();
+        $rounds = new Rounds($this->url, $this->url->hosts, $deadline, $this->last);
+        $open = fn (Address $address, float $limit): Connection => Connection::open($this->url, $address, $limit, $slot);
+        foreach ($rounds->reach($open) as $address => $connection) {
+            $error = $this->prepare($connection);
+            $sent = $sent || $error === null;
+            $error ??= $this->attempt($connection, array_diff_key($commands, $replies), $replies, $wait, $repeatable);
+            if ($error === null) {
+                return;
+            }
+            $rounds->fail($address, $error);
+        }
+        [$error, $code] = [$rounds->error(), $rounds->certificatesRefused() ? Socket::BAD_CERTIFICATE : 0];
+        throw $sent
+            ? new OutcomeUnknownException("{$error->getMessage()}; the outcome is unknown", $code, $error)
+            : new NotSentException("{$error->getMessage()}; nothing was sent", $code, $error);
     }
 
     public function close(): void
     {
+        $connection = $this->idle[(int) getmypid()] ?? null;
         unset($this->idle[(int) getmypid()]);
+        $connection?->close();
     }
 
-    private function connect(): Connection
+    /** Returns an earlier request's connection, if its server responds as quickly as it would have to on a new one. */
+    private function resume(?PersistentSlot $slot): ?Connection
     {
-        $connection = new Connection($this->url, $this->url->hosts[$this->host]);
-        if ($this->greeting !== null) {
-            $connection->send([$this->greeting]);
-            $connection->receive();
+        [$address, $stream] = $slot?->find() ?? [null, null];
+        if ($address === null) {
+            return null;
         }
-        return $connection;
+        $hasAlternative = count($this->url->hosts) > 1 || !$address->alone || $this->url->connectTimeout !== null;
+        $limit = min($this->url->timeout, $hasAlternative ? Socket::SHORT_TIMEOUT : INF);
+        try {
+            $connection = new Connection($this->url, $address, $stream, $limit, $slot);
+            return $this->prepare($connection) === null ? $connection : null;
+        } catch (ConnectionException) {
+            [$this->last, $address->failed] = [$address, true];
+            return null;
+        }
+    }
+
+    private function prepare(Connection $connection): ?ConnectionException
+    {
+        try {
+            $connection->logIn();
+            if ($this->greeting !== null) {
+                $connection->call($this->greeting);
+            }
+            return null;
+        } catch (ConnectionException $error) {
+            $connection->close();
+            return $error;
+        }
+    }
+
+    /**
+     * Returns null on success, or an error after which the unanswered commands may be sent again.
+     *
+     * @param array<int, Command> $commands
+     * @param array<int, Reply> $replies
+     */
+    private function attempt(
+        Connection $connection,
+        array $commands,
+        array &$replies,
+        float $wait,
+        bool $repeatable,
+    ): ?ConnectionException {
+        $this->last = $connection->address;
+        try {
+            $connection->exchange($commands, $replies, $wait);
+            $this->idle[(int) getmypid()] = $connection;
+            return null;
+        } catch (ConnectionException $error) {
+            $connection->close();
+            $connection->address->failed = true;
+            return $repeatable || str_contains($error->getMessage(), 'SERVER_ERROR read-only')
+                ? $error
+                : throw new OutcomeUnknownException("{$error->getMessage()}; the outcome is unknown", 0, $error);
+        }
     }
 }

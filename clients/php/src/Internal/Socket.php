@@ -12,24 +12,31 @@ final class Socket
 {
     /** The code of a ConnectionException if a certificate was refused, so that another attempt is of no use. */
     public const BAD_CERTIFICATE = 1;
+    /** The code if there was no TCP connection. */
+    public const UNREACHABLE = 2;
+    /** Seconds for each step of connecting, while another server could be tried. */
+    public const SHORT_TIMEOUT = 0.2;
 
     private const CERTIFICATE_ERRORS
         = '/loading cafile|certificate verify|Peer certificate|alert (\w* ?certificate|unknown ca)|Unable to set (local|priv)/';
 
     /**
-     * @param string $host "host:port" or the path of a Unix socket
      * @param ?array<string, ?string> $tls PHP's SSL context options, or null for no TLS
      * @return resource
      */
-    public static function open(string $host, ?array $tls, float $timeout)
+    public static function open(Address $address, ?array $tls, float $timeout, ?PersistentSlot $slot = null)
     {
+        $host = $address->host;
         $scheme = str_starts_with($host, '/') ? 'unix' : ($tls === null ? 'tcp' : 'tls');
         $name = trim(substr($host, 0, (int) strrpos($host, ':')), '[]');
         $context = stream_context_create([
             'socket' => ['tcp_nodelay' => true],
             'ssl' => array_filter(['peer_name' => $name, ...$tls ?? []]),
         ]);
-        $open = static fn () => stream_socket_client("$scheme://$host", timeout: $timeout, context: $context);
+        $persistent = $slot?->vacate($address);
+        $uri = $persistent ?? "$scheme://$address->target";
+        $flags = STREAM_CLIENT_CONNECT | ($persistent === null ? 0 : STREAM_CLIENT_PERSISTENT);
+        $open = static fn () => stream_socket_client($uri, timeout: $timeout, flags: $flags, context: $context);
         return self::attempt($host, $open) ?: throw new ConnectionException("$host: cannot connect");
     }
 
@@ -38,7 +45,8 @@ final class Socket
     {
         $warning = null; // PHP reports the cause of a TLS failure only in its first warning
         set_error_handler(static function (int $level, string $message) use (&$warning): bool {
-            $warning ??= preg_replace(['/^\w+\(\): /', '/\n/'], ['', ' '], $message);
+            // A persistent socket's suffix is derived from the password, so it must not reach a log.
+            $warning ??= preg_replace(['/^\w+\(\): |\/qserver-\w{64}-\d/', '/\n/'], ['', ' '], $message);
             return true;
         });
         try {
@@ -47,8 +55,11 @@ final class Socket
             restore_error_handler();
         }
         if ($result === false && $warning !== null) {
-            $code = preg_match(self::CERTIFICATE_ERRORS, $warning) ? self::BAD_CERTIFICATE : 0;
-            throw new ConnectionException("$host: $warning", $code);
+            throw new ConnectionException("$host: $warning", match (1) {
+                preg_match(self::CERTIFICATE_ERRORS, $warning) => self::BAD_CERTIFICATE,
+                preg_match('/^Unable to connect/i', $warning) => self::UNREACHABLE,
+                default => 0,
+            });
         }
         return $result;
     }

@@ -18,6 +18,7 @@ final class Connector implements ConnectorInterface
 {
     private const OPTIONS = [
         'driver', 'url', 'queue', 'lease', 'block_for', 'after_commit', 'defer_signals', 'admin', 'admin_ca', 'horizon',
+        'persistent',
     ];
     /** The Redis driver's options, each with what replaces it if ignoring it could do harm. */
     private const REDIS_OPTIONS = [
@@ -45,7 +46,7 @@ final class Connector implements ConnectorInterface
         $text = static fn (string $name, string $expected): ?string => is_string($config[$name] ?? '')
             ? $config[$name] ?? null
             : throw new InvalidArgumentException("The qserver connection's option [$name] must be $expected.");
-        $client = new Client($config['url'] ?? null);
+        $client = new Client($config['url'] ?? null, $option('persistent', false, FILTER_VALIDATE_BOOL, 'true or false'));
         return new QserverQueue(
             $client,
             $this->worker,

@@ -173,7 +173,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         } finally { // also if the cache throws, or the job would stay reserved
             $mayStart or $consumer->requeue($delivery);
         }
-        return $mayStart ? $delivery : null;
+        return $mayStart && $consumer->confirmLease($delivery) ? $delivery : null;
     }
 
     /**
@@ -320,9 +320,8 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
     /** Tries each host once. Replies keep their timeout, since giving up on a slow one would duplicate the job. */
     private function impatientClient(): Client
     {
-        $url = $this->client->url;
-        $connectTimeout = min($url->timeout, self::FAILOVER_SECONDS / min(count($url->hosts), 3));
-        return $this->impatientClient ??= new Client($url->withLimits($url->timeout, 0, $connectTimeout));
+        $url = $this->client->url->withLimits($this->client->url->timeout, 0, self::FAILOVER_SECONDS);
+        return $this->impatientClient ??= new Client($url, $this->client->persistent);
     }
 
     private function delayOf(mixed $job): mixed

@@ -22,7 +22,7 @@ use Symfony\Component\Messenger\Transport\TransportInterface;
  */
 final class TransportFactory implements TransportFactoryInterface
 {
-    private const OPTIONS = ['queue', 'lease', 'timeout', 'name', 'admin', 'admin_ca'];
+    private const OPTIONS = ['queue', 'lease', 'timeout', 'name', 'admin', 'admin_ca', 'persistent'];
 
     /** @param list<string|int> $failureTransports their names */
     public function __construct(
@@ -47,7 +47,7 @@ final class TransportFactory implements TransportFactoryInterface
         $options = self::validate($options);
         $queue = Command::queueName($options['queue'] ?? $options['transport_name'] ?? 'messages');
         $log = $this->logger === null ? error_log(...) : $this->logger->error(...);
-        $client = new Client($dsn);
+        $client = new Client($dsn, filter_var($options['persistent'] ?? false, FILTER_VALIDATE_BOOL));
         $lease = (int) ($options['lease'] ?? 30);
         $consumer = new Consumer(
             $client,
@@ -79,6 +79,9 @@ final class TransportFactory implements TransportFactoryInterface
             }
             if (in_array($name, ['lease', 'timeout'], true) && !(is_numeric($value) && $value > 0)) {
                 throw $invalid('must be a positive number of seconds');
+            }
+            if ($name === 'persistent' && filter_var($value, FILTER_VALIDATE_BOOL, FILTER_NULL_ON_FAILURE) === null) {
+                throw $invalid('must be true or false');
             }
             if ($name === 'timeout' && PHP_SAPI === 'cli' && !Process::canFork()) {
                 throw $invalid('requires ext-pcntl and ext-posix');

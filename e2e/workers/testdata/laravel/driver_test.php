@@ -210,9 +210,10 @@ $tests['failover'] = function (): void {
         return;
     }
     $silent = stream_socket_server('tcp://127.0.0.1:0'); // like a frozen server, it completes connections
-    $url = 'qserver://' . stream_socket_get_name($silent, false);
+    $host = stream_socket_get_name($silent, false);
+    $url = "qserver://$host";
     config([
-        'queue.connections.frozen' => ['driver' => 'qserver', 'url' => "$url?timeout=600&retry=600"],
+        'queue.connections.frozen' => ['driver' => 'qserver', 'url' => "$url,$host?timeout=600&retry=600"],
         'queue.connections.both' => ['driver' => 'failover', 'connections' => ['frozen', 'qserver']],
         'queue.connections.brief' => ['driver' => 'qserver', 'url' => "$url?timeout=0.1&retry=1"],
         'queue.connections.other' => ['driver' => 'failover', 'connections' => ['brief', 'qserver']],

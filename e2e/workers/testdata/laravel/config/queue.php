@@ -11,6 +11,7 @@ return [
             'block_for' => env('BLOCK_FOR'),
             'after_commit' => env('AFTER_COMMIT'),
             'defer_signals' => env('DEFER_SIGNALS'),
+            'persistent' => env('PERSISTENT'),
         ],
         'second' => ['driver' => 'qserver', 'admin' => env('UNSET')],
         'elsewhere' => ['driver' => 'qserver', 'url' => '/no/such/socket'],

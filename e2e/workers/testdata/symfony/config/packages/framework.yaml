@@ -13,6 +13,7 @@ framework:
           lease: '%env(default::LEASE)%'
           timeout: '%env(default::TIMEOUT)%'
           name: '%env(default::WORKER_NAME)%'
+          persistent: '%env(default::PERSISTENT)%'
         retry_strategy:
           max_retries: '%env(int:RETRIES)%'
           delay: '%env(int:RETRY_DELAY)%'
