@@ -3,6 +3,7 @@
 package workers
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -20,7 +21,7 @@ type scenario struct {
 func isFramework(s subject) bool { return s.framework }
 func isLanguage(s subject) bool  { return !s.framework }
 
-var scenarios = append([]scenario{
+var scenarios = slices.Concat([]scenario{
 	{name: "ack after the job", run: (*trial).ackAfterJob},
 	{name: "failure reasons", run: (*trial).failureReasons},
 	{name: "failing jobs", run: (*trial).failingJobs},
@@ -38,6 +39,7 @@ var scenarios = append([]scenario{
 	{name: "SIGTERM to the group", run: func(c *trial) { c.stopInJob(true) }, needs: groupSignal},
 	{name: "SIGTERM in a get", run: (*trial).stopInGet},
 	{name: "SIGKILL", run: (*trial).killInJob},
+	{name: "crash beside other jobs", run: (*trial).crashBesideOtherJobs, needs: concurrency, only: isLanguage},
 	{name: "part: a job signals itself", run: (*trial).signalInJob, only: runsTransport},
 
 	{name: "restart", run: (*trial).serverRestart, only: runsTransport},
@@ -74,7 +76,7 @@ var scenarios = append([]scenario{
 
 	{name: "prefixed worker", run: (*trial).prefixedWorker, only: runsTransport},
 	{name: "prefixed names", run: (*trial).prefixedNames, only: isLanguage},
-}, partScenarios()...)
+}, partScenarios(), serverScenarios())
 
 func TestConformance(t *testing.T) {
 	t.Parallel()

@@ -81,3 +81,25 @@ func (c *trial) killInJob() {
 	finish()
 	c.wantAcked("jobs")
 }
+
+// crashBesideOtherJobs has a job kill its process while four others run. With one attempt each, any blame would be their end.
+func (c *trial) crashBesideOtherJobs() {
+	c.serve()
+	c.set("max_deliveries", 1)
+	c.work(workerOptions{concurrency: 5, lease: 2 * c.margin}).restarts = 3
+	var finishers []func()
+	for range 4 {
+		_, finish := c.startJob()
+		finishers = append(finishers, finish)
+	}
+	stalls := c.watch()
+	const fatal = "signal 9"
+	c.put("jobs", fatal)
+	c.await("the crash", func() bool { q := c.counts("jobs"); return q.Lapsed+q.Dead > 0 })
+	for _, finish := range finishers {
+		finish()
+	}
+	if q := c.drain("jobs"); q.AckedTotal != 4 || q.Dead != 1 {
+		c.miss(stalls.Over(c.margins(1)), "%d jobs were acked and %d are dead letters, want 4 and 1", q.AckedTotal, q.Dead)
+	}
+}

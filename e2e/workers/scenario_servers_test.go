@@ -1,0 +1,181 @@
+//go:build e2e
+
+package workers
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
+)
+
+// serverPair is two addresses, and a way to name both in a URL.
+type serverPair struct {
+	first, second string
+	hosts         string
+	subject       subject // whose producer can resolve the hosts
+}
+
+// serverScenarios has producers meet each fault of their first server, under each way of naming two. A framework leaves
+// name resolution to its language's client.
+func serverScenarios() (rows []scenario) {
+	for _, naming := range []struct {
+		name string
+		pair func(*trial) serverPair
+		only func(subject) bool
+	}{{"host list", (*trial).hostList, runsTransport}, {"one name", (*trial).oneName, isLanguage}} {
+		add := func(name string, only func(subject) bool, run func(*trial, serverPair)) {
+			rows = append(rows, scenario{name: name + ", " + naming.name, only: only, run: func(c *trial) {
+				c.serve()
+				run(c, naming.pair(c))
+			}})
+		}
+		add("first server refuses", isLanguage, (*trial).newProducers)
+		add("first server is off", naming.only, func(c *trial, s serverPair) {
+			powerOff(c, s.first)
+			c.newProducers(s)
+		})
+		add("first server is frozen", isLanguage, func(c *trial, s serverPair) {
+			c.listen(s.first) // the kernel accepts connections
+			c.newProducers(s)
+		})
+		add("first server has no leader yet", isLanguage, func(c *trial, s serverPair) {
+			c.proxyOn(c.listen(s.first), nil).redirect(c.leaderless())
+			c.newProducers(s)
+		})
+		add("first server restarts and freezes", naming.only, (*trial).longLivedProducer)
+		add("slow servers", isLanguage, (*trial).slowServer)
+	}
+	return append(rows, scenario{name: "first server is the only one and restarts", run: (*trial).onlyServerRestarts, only: isLanguage})
+}
+
+func (c *trial) hostList() serverPair {
+	first, second := harness.FreeAddress(c), harness.FreeAddress(c)
+	return serverPair{first, second, first + "," + second, c.subject}
+}
+
+// oneName gives the producers their own /etc/hosts.
+func (c *trial) oneName() serverPair {
+	testmode.NeedRoot(c, "replace /etc/hosts in a mount namespace")
+	unshare, file := testmode.NeedProgram(c, "unshare"), filepath.Join(c.TempDir(), "hosts")
+	c.must(os.WriteFile(file, []byte("127.0.0.1 localhost\n127.0.0.2 queue.test\n127.0.0.3 queue.test\n"), 0o644))
+	s, port := c.subject, harness.PortOf(harness.FreeAddress(c))
+	s.producer = func(t *testing.T, url string) *exec.Cmd {
+		cmd := c.subject.producer(t, url)
+		wrapper := []string{unshare, "--mount", "sh", "-c", `mount --bind "$0" /etc/hosts && exec "$@"`, file, cmd.Path}
+		cmd.Path, cmd.Args = unshare, slices.Concat(wrapper, cmd.Args[1:])
+		return cmd
+	}
+	return serverPair{"127.0.0.2:" + port, "127.0.0.3:" + port, "queue.test:" + port, s}
+}
+
+func (c *trial) listen(address string) net.Listener {
+	l, err := net.Listen("tcp", address)
+	c.must(err)
+	c.Cleanup(func() { l.Close() })
+	return l
+}
+
+// powerOff makes a loopback address drop connection requests, by filling its accept queue.
+func powerOff(t testing.TB, address string) {
+	l, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(netip.MustParseAddrPort(address)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	raw, err := l.SyscallConn()
+	if err == nil {
+		raw.Control(func(fd uintptr) { err = syscall.Listen(int(fd), 0) })
+	}
+	for timeout := waitLimit; err == nil; timeout = 50 * time.Millisecond {
+		var conn net.Conn
+		if conn, err = net.DialTimeout("tcp", address, timeout); err == nil {
+			t.Cleanup(func() { conn.Close() })
+		}
+	}
+	if !os.IsTimeout(err) {
+		t.Fatal(err)
+	}
+}
+
+// newProducers starts a process for each enqueue, as PHP-FPM creates a client for each request. None may wait for the timeout.
+func (c *trial) newProducers(s serverPair) {
+	c.proxyOn(c.listen(s.second), nil)
+	timeout := c.margins(30)
+	for range 2 {
+		p := c.produceAs(s.subject, fmt.Sprintf("qserver://%s?timeout=%v&retry=0", s.hosts, timeout.Seconds()))
+		stalls, start := harness.WatchStalls(c, c.server, p.Process), time.Now()
+		c.enqueue(p, "jobs", enqueueOptions{}, "job")
+		if took := time.Since(start); took >= timeout/2 { // Go's dialer would divide the timeout among the addresses
+			c.miss(stalls.Over(firstTry/2), "the enqueue took %v", took)
+			return
+		}
+	}
+	c.wantItems(2)
+}
+
+// firstTry is how long a client waits for a server before it tries the others.
+const firstTry = 200 * time.Millisecond
+
+// longLivedProducer loses its connection, and then the server that it uses. It must not go back to that one.
+func (c *trial) longLivedProducer(s serverPair) {
+	var frozen atomic.Bool
+	first := c.proxyOn(c.listen(s.first), func(bool, []byte) bool {
+		if frozen.Load() {
+			<-c.Context().Done()
+		}
+		return true
+	})
+	p := c.produceAs(s.subject, fmt.Sprintf("qserver://%s?timeout=%d&retry=50", s.hosts, c.margin))
+	c.enqueue(p, "jobs", enqueueOptions{}, "job")
+	first.redirect(c.server.Addr)
+	c.enqueue(p, "jobs", enqueueOptions{}, "after the restart")
+
+	c.proxyOn(c.listen(s.second), nil)
+	frozen.Store(true)
+	stalls := harness.WatchStalls(c, c.server, p.Process)
+	c.enqueue(p, "jobs", enqueueOptions{}, "in the freeze")
+	before := first.accepted.Load()
+	for range 3 {
+		c.enqueue(p, "jobs", enqueueOptions{}, "later")
+	}
+	if c.wantItems(6); first.accepted.Load() > before {
+		c.miss(stalls.Over(c.margins(0.5)), "the producer went back to the frozen server")
+	}
+}
+
+// slowServer has a distant master, and a slave that answers at once. A single try must still reach the master.
+func (c *trial) slowServer(s serverPair) {
+	c.proxyOn(c.listen(s.first), func(response bool, _ []byte) bool {
+		if response {
+			time.Sleep(2 * firstTry)
+		}
+		return true
+	})
+	c.proxyOn(c.listen(s.second), nil).redirect(c.newServer("-sid", "2", "-mhost", "127.0.0.1", "-mport", c.server.HTTPPort()).Addr)
+	c.enqueue(c.produceAs(s.subject, "qserver://"+s.hosts+"?timeout=50&retry=0"), "jobs", enqueueOptions{}, "job")
+	c.wantItems(1)
+}
+
+// onlyServerRestarts checks that a connection which was closed while it was idle does not use up a call's only try.
+func (c *trial) onlyServerRestarts() {
+	c.serve()
+	p := c.produce("qserver://" + c.server.Addr + "?timeout=50&retry=0")
+	c.enqueue(p, "jobs", enqueueOptions{}, "job")
+	for _, o := range []enqueueOptions{{Key: "k"}, {Key: "k", Cancel: true}} {
+		c.server.Stop()
+		c.server.Start()
+		c.enqueue(p, "jobs", o, "job")
+	}
+	c.wantItems(1)
+}
