@@ -138,3 +138,33 @@ func TestOnlyPoisonJobsDieInConcurrentWorkers(t *testing.T) {
 		})
 	}
 }
+
+func sessionOf(s *storage.Store, process string) *storage.Session {
+	c := s.NewSession()
+	c.JoinProcess([]byte(process))
+	return c
+}
+
+func TestSuspectRunsAloneInItsProcess(t *testing.T) {
+	withSuspects(t, storage.Options{}, func(t *testing.T, s *storage.Store, other *storage.Session) {
+		a, b := sessionOf(s, "first"), sessionOf(s, "first")
+		wantGet(t, a, "q", "s1")
+		wantGet(t, b, "q", "fresh")
+		a.Close()
+		b.Close()
+		synctest.Wait()
+
+		a = sessionOf(s, "second")
+		alone := reserve(t, a, storage.ReserveOptions{Lease: time.Hour})
+		a.Close() // a broken connection does not end the job
+		first, _ := wait(sessionOf(s, "second"), storage.ReserveOptions{})
+		second := sessionOf(s, "second").Wait([][]byte{[]byte("other")}, []storage.ReserveOptions{{}}, func() {})
+		if string(alone.Body) != "s1" || first.Done() || second.Done() {
+			t.Fatalf("got %q, and other messages: %v, %v; want s1 alone", alone.Body, first.Done(), second.Done())
+		}
+		wantGet(t, sessionOf(s, "third"), "other", "o")
+		noErrors(t, other.Ack(q, storage.Pick{Receipt: alone.Receipt}))
+		wantWoken(t, first, "s2")
+		wantWoken(t, second, "o")
+	})
+}

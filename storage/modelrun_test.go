@@ -26,8 +26,10 @@ type modelRun struct {
 	sync     storage.SyncMode
 	replica  *modelReplica
 
-	repeaters map[uint64]bool // see modelOwner
-	requests  uint64          // of skippingSession
+	repeaters  map[uint64]bool // see modelOwner
+	oneProcess bool            // see prepareOwner
+	process    *modelOwner
+	requests   uint64 // of skippingSession
 
 	variant modelVariant
 	waiter  *modelWaiter // nil: no get waits
@@ -262,6 +264,7 @@ func (r *modelRun) step(op modelOp) error {
 		m.tick(time.Now())
 		m.restart()
 		clear(r.repeaters)
+		r.process = nil
 		if err := r.restart(op.Verb); err != nil {
 			return err
 		}

@@ -16,15 +16,19 @@ type modelOwner struct {
 	closed  bool
 	replied uint64 // the highest receipt that has left its list
 
+	shared     *modelOwner // stands for the process that it has joined; nil: none
 	concurrent bool
 	beside     uint64          // the receipt of its last suspect that could run beside other messages
 	repeaters  map[uint64]bool // the server's: by ID, the suspects that a concurrent session has crashed with
 }
 
+func (o *modelOwner) process() *modelOwner { return cmp.Or(o.shared, o) }
+
+// heldBy returns what the process of o holds.
 func (m *model) heldBy(o *modelOwner) (held []*modelMessage) {
 	for _, all := range m.queues {
 		for _, x := range all {
-			if x.receipt != 0 && x.owner == o {
+			if x.receipt != 0 && x.owner != nil && x.owner.process() == o.process() {
 				held = append(held, x)
 			}
 		}
@@ -36,10 +40,12 @@ func (m *model) heldBy(o *modelOwner) (held []*modelMessage) {
 func (m *model) own(c int, q string, x *modelMessage) {
 	x.owner, x.joint = m.owners[c], false
 	if x.suspect && m.limits[q] > 0 && !x.runsAlone(x.owner) {
-		x.owner.beside = x.receipt
+		x.owner.process().beside = x.receipt
 	}
 	for _, y := range m.heldBy(x.owner) {
-		y.overtaken = y.receipt < x.owner.replied
+		if y.owner == x.owner {
+			y.overtaken = y.receipt < x.owner.replied
+		}
 	}
 }
 
@@ -71,7 +77,7 @@ func (x *modelMessage) runsAlone(o *modelOwner) bool {
 	return x.suspect && (o.repeaters[x.id] || !o.concurrent)
 }
 
-func (x *modelMessage) heldBeside() bool { return x.receipt == x.owner.beside }
+func (x *modelMessage) heldBeside() bool { return x.receipt == x.owner.process().beside }
 func (x *modelMessage) heldAlone() bool  { return x.suspect && !x.heldBeside() }
 
 // skips reports whether session c passes over the suspects of q, because it holds one beside other messages.
@@ -91,7 +97,7 @@ func (m *model) mayWithhold(c int, q string) bool {
 	return slices.ContainsFunc(held, (*modelMessage).heldAlone)
 }
 
-// prepareOwner makes session 0 a concurrent one before it reserves.
+// prepareOwner makes session 0 a concurrent one before it reserves. With oneProcess, all sessions join one process.
 func (r *modelRun) prepareOwner(c int) {
 	if r.repeaters == nil {
 		r.repeaters = map[uint64]bool{}
@@ -99,6 +105,11 @@ func (r *modelRun) prepareOwner(c int) {
 	o := r.m.owners[c]
 	if o.repeaters, o.concurrent = r.repeaters, c == 0; o.concurrent {
 		r.sessions[c].SetConcurrent()
+	}
+	if r.oneProcess {
+		r.process = cmp.Or(r.process, new(modelOwner))
+		o.shared, o.concurrent = r.process, true
+		r.sessions[c].JoinProcess([]byte("p"))
 	}
 }
 
@@ -119,9 +130,11 @@ func TestModelOfSuspects(t *testing.T) {
 			}
 			ops = append(ops, op)
 		}
-		if playModel(t, modelRun{}, ops) != nil {
-			ops, err := shrinkModel(t, modelRun{}, ops)
-			t.Fatalf("-model.seed %d: %v\nafter %v", first+i, err, ops)
+		for _, run := range []modelRun{{}, {oneProcess: true}} {
+			if playModel(t, run, ops) != nil {
+				ops, err := shrinkModel(t, run, ops)
+				t.Fatalf("-model.seed %d, one process %v: %v\nafter %v", first+i, run.oneProcess, err, ops)
+			}
 		}
 	}
 }

@@ -1,11 +1,9 @@
 package memcache
 
 import (
-	"bytes"
 	"errors"
 	"hash/maphash"
 
-	"qserver/protocol/memcache/wire"
 	"qserver/storage"
 )
 
@@ -31,10 +29,11 @@ func orderOf(queue []byte, p *storage.PutRequest) uint64 {
 
 // enqueueInOrder enqueues p, unless it would overtake a refused job with the same flag Pbulk=ID. Older servers ignore that flag.
 func (c *conn) enqueueInOrder(queue []byte, p *storage.PutRequest) (uint64, error) {
-	if c.cmd.Protocol != wire.MetaText || !bytes.HasPrefix(c.ext.meta.Hint(), []byte("bulk=")) || p.Group == "" && p.Key == "" {
+	name := c.hint("bulk=")
+	if name == nil || p.Group == "" && p.Key == "" {
 		return c.session.Enqueue(queue, *p)
 	}
-	bulk, refused := maphash.Bytes(bulkSeed, c.ext.meta.Hint()), &c.ext.refused
+	bulk, refused := maphash.Bytes(bulkSeed, name), &c.ext.refused
 	if refused.id != bulk {
 		*refused = refusedBulk{id: bulk}
 	}

@@ -55,3 +55,21 @@ func TestConcurrentOption(t *testing.T) {
 		c.do("md q\r\nget q/concurrent\r\n", "HD\r\nVALUE q/concurrent 0 1\r\n2\r\nEND\r\n")
 	})
 }
+
+func TestProcessFlag(t *testing.T) {
+	clusterBubble(t, nil, func(t *testing.T, leader, follower *server) {
+		err := leader.Store.ChangeSettings(settings.ParseScope("*"), func(v *settings.Values) error { return v.Parse("max_deliveries", "1") })
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i, token := range []string{"a", "a", "b"} {
+			c := []*server{leader, follower}[i%2].dial()
+			c.do("ms q 1\r\n"+token+"\r\nmg q v T1 Pprocess="+token+"\r\n", "HD\r\nVA 1\r\n"+token+"\r\n")
+			c.close()
+		}
+		sleep(2)
+		for _, want := range []string{"VA 1\r\na\r\n", "VA 1\r\na\r\n", "EN\r\n"} {
+			leader.dial().do("mg q v\r\n", want)
+		}
+	})
+}

@@ -49,10 +49,11 @@ func (ix *Index) QueueBytes() int64 {
 	return ix.CatalogBytes() + ix.awaitedBytes + ix.queueBytes + ix.streakTextBytes + ix.groups.bare*messageGroupCost
 }
 
-// ReservedBytes is the memory of reservations and their messages, without the bodies, of holds, and of provisional dead letters.
+// ReservedBytes is the memory of reservations and their messages, without the bodies, of holds, of provisional dead letters, and of
+// shared processes.
 func (ix *Index) ReservedBytes() int64 {
 	return int64(len(ix.held))*(messageCost+reservationCost) + ix.memory.heldFields + ix.limit.extraBytes + ix.leaseLog.bytes +
-		ix.groups.slots*slotCost + ix.provisional.owned*provisionalCost
+		ix.groups.slots*slotCost + ix.provisional.owned*provisionalCost + int64(len(ix.processes))*processCost
 }
 
 // messageBytes is the memory of messages, except what ReservedBytes counts.

@@ -21,6 +21,7 @@ func (ix *Index) Check() error {
 	for _, q := range ix.nums {
 		c.queue(q)
 	}
+	c.processes()
 	c.count("receipts", len(ix.receipts), len(ix.held))
 	c.count("delayed messages", ix.due.inMemory, c.delayed)
 	if c.groups.maxBare = ix.groups.maxBare; c.groups != ix.groups {
@@ -133,4 +134,19 @@ func (c *checker) ring(r *ring) {
 	c.count("bare groups", r.bare, found.bare)
 	c.count("cold groups", r.cold, found.cold)
 	c.count("holds", int(r.holds), int(found.holds))
+}
+
+func (c *checker) processes() {
+	held := make(map[*process]int)
+	for r := c.ix.working.first; r != nil; r = r.links[ofAll].next {
+		held[r.holder.process()]++
+	}
+	for p, n := range held {
+		c.count("reservations of a process", p.held, n)
+	}
+	for id, p := range c.ix.processes {
+		if p.holders == 0 && held[p] == 0 {
+			c.fail("process %d is kept without a holder or reservation", id)
+		}
+	}
 }

@@ -46,7 +46,7 @@ func (ix *Index) runsAlone(h *Holder, m *Message) bool {
 
 // skips reports whether h must pass over m, the head of its queue, and the suspects behind it.
 func (ix *Index) skips(h *Holder, m *Message) bool {
-	return h.hasBeside && ix.isolated(m)
+	return h.process().hasBeside && ix.isolated(m)
 }
 
 // firstUnsuspected is like first, but passes over suspects. If there are too many, it finds nothing.

@@ -265,7 +265,8 @@ func (ix *Index) CloseHolder(h *Holder) {
 	}
 	ix.depart(h, returned)
 	if h.held > 0 { // the session's memory is not kept for them
-		left := &Holder{Client: h.Client, Began: h.Began, lists: h.lists, places: h.places, held: h.held, blame: h.blame, closed: true}
+		left := &Holder{Client: h.Client, Began: h.Began, lists: h.lists, places: h.places, held: h.held, blame: h.blame, closed: true,
+			own: process{held: h.own.held, jointTo: h.own.jointTo}, shared: h.shared}
 		for i := range left.lists {
 			l := &left.lists[i]
 			l.items = slices.DeleteFunc(l.items, func(r *Reservation) bool { return !r.working })
@@ -277,6 +278,11 @@ func (ix *Index) CloseHolder(h *Holder) {
 			}
 		}
 	}
+	if h.shared != nil {
+		h.shared.holders--
+		ix.processes.dropIfUnused(h.shared)
+	}
+	h.own, h.shared = process{}, nil
 	h.lists, h.places, h.held, h.closed = nil, nil, 0, true
 }
 

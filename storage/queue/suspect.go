@@ -3,7 +3,7 @@ package queue
 import "time"
 
 // When a worker crashes with several messages, nobody knows which one is to blame. In a queue with a limit of deliveries, that
-// delivery is not counted and the messages become suspects. A suspect is delivered alone: to a holder that has no other message, of any
+// delivery is not counted and the messages become suspects. A suspect is delivered alone: to a process that has no other message, of any
 // queue, and gets none meanwhile. Its further deliveries all count, so a poison message causes one crash more than the limit.
 // concurrent.go has a milder first step for holders that ask for it.
 
@@ -11,20 +11,18 @@ import "time"
 // otherwise be blocked for good. Afterwards it still gets only one suspect at a time.
 const isolationWait = time.Minute
 
-// blame is what a holder knows about which of its deliveries failed together. All fields are receipts.
+// blame is what a holder knows about the deliveries that it has skipped. Both fields are receipts.
 type blame struct {
 	replied   uint64 // the latest delivery that was acked or released
 	overtaken uint64 // replied as of the last delivery: the client kept working after it had skipped earlier ones
-	jointTo   uint64 // deliveries before it were held during a crash with several messages
 }
 
-// isolation is what a holder needs to receive suspects alone.
+// isolation is what a process needs to receive suspects alone.
 type isolation struct {
 	suspect *Reservation  // the one that it holds alone
 	until   time.Duration // monotonic: the end of isolationWait; 0: nothing was withheld
-	owed    *Queue        // withheld a suspect because the holder was busy
+	owed    *Queue        // withheld a suspect because the process was busy
 	yielded *Queue        // the first queue that has since withheld a message in favor of owed
-	waiter  *Waiter       // the holder's waiting get, if something was withheld from it
 }
 
 // Suspect reports whether a worker has crashed while it held m and other messages.
@@ -46,16 +44,17 @@ func (ix *Index) sharesBlame(r *Reservation, cause Cause) bool {
 	if !abandoned || h == nil || cause == CauseLapsed && !h.closed && r.Receipt < h.blame.overtaken {
 		return false
 	}
-	if h.held > 1 {
-		h.blame.jointTo = ix.receipt
+	p := h.process()
+	if p.held > 1 {
+		p.jointTo = ix.receipt
 	}
-	return r.Receipt < h.blame.jointTo && ix.Format() >= Format3
+	return r.Receipt < p.jointTo && ix.Format() >= Format3
 }
 
-// withholds reports whether h must not get m, the head of its queue, because either m or what h holds is a suspect.
+// withholds reports whether h must not get m, the head of its queue, because either m or what h's process holds is a suspect.
 func (ix *Index) withholds(h *Holder, m *Message) bool {
-	iso, suspect := &h.isolation, ix.runsAlone(h, m)
-	if h.held == 0 || !suspect && iso.suspect == nil {
+	iso, suspect := &h.process().isolation, ix.runsAlone(h, m)
+	if h.process().held == 0 || !suspect && iso.suspect == nil {
 		return false
 	}
 	if suspect {
@@ -70,8 +69,8 @@ func (ix *Index) withholds(h *Holder, m *Message) bool {
 // yields reports whether q should let h stay idle for the suspect of another queue. Without that, a get of several queues would never
 // reach a suspect behind a busy first queue. It lasts for one round of h's queues.
 func (ix *Index) yields(h *Holder, q *Queue) bool {
-	iso := &h.isolation
-	if iso.owed == nil || h.held > 0 {
+	iso := &h.process().isolation
+	if iso.owed == nil || h.process().held > 0 {
 		return false
 	}
 	if head, _ := iso.owed.first(); q == iso.owed || q == iso.yielded || !ix.runsAlone(h, head) {
@@ -103,8 +102,10 @@ func (ix *Index) nextWaiter(head *Message) (*waiterPlace, *Message) {
 		if m != nil && !ix.withholds(w.Holder, m) {
 			return p.of, m
 		}
-		iso := &w.Holder.isolation
-		iso.waiter = w
+		if !w.withheld.in {
+			w.Holder.process().withheld.push(&w.withheld, w)
+		}
+		iso := &w.Holder.process().isolation
 		if iso.until > ix.mono && (retry == 0 || iso.until < retry) {
 			retry = iso.until
 		}
@@ -115,7 +116,7 @@ func (ix *Index) nextWaiter(head *Message) (*waiterPlace, *Message) {
 
 // beginIsolation notes that r's holder has reserved r.
 func (ix *Index) beginIsolation(r *Reservation) {
-	iso, q := &r.holder.isolation, r.Msg.queue
+	iso, q := &r.holder.process().isolation, r.Msg.queue
 	switch {
 	case ix.runsAlone(r.holder, r.Msg):
 		iso.suspect = r
@@ -124,7 +125,7 @@ func (ix *Index) beginIsolation(r *Reservation) {
 	}
 	if ix.isolated(r.Msg) {
 		if iso.suspect != r {
-			r.beside, r.holder.hasBeside = true, true
+			r.beside, r.holder.process().hasBeside = true, true
 		}
 		ix.rules.reopen(q) // busy waiters may get what is behind it
 	}
@@ -132,22 +133,24 @@ func (ix *Index) beginIsolation(r *Reservation) {
 
 // endIsolation notes that r's holder no longer works on r.
 func (ix *Index) endIsolation(r *Reservation) {
-	h := r.holder
-	iso := &h.isolation
-	if h.held == 0 {
+	p := r.holder.process()
+	iso := &p.isolation
+	if p.held == 0 {
 		iso.until = 0
 	} else if iso.suspect != r && !r.beside {
 		return
 	}
-	if w := iso.waiter; w != nil {
+	for p.withheld.first != nil {
+		w := p.withheld.first.of
+		p.withheld.remove(&w.withheld)
 		for i := range w.places {
-			if p := &w.places[i]; p.in {
-				ix.rules.reopen(p.queue)
+			if place := &w.places[i]; place.in {
+				ix.rules.reopen(place.queue)
 			}
 		}
 	}
-	if iso.waiter = nil; r.beside {
-		h.hasBeside = false
+	if r.beside {
+		p.hasBeside = false
 	} else {
 		iso.suspect = nil
 	}

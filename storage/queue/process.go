@@ -1,0 +1,51 @@
+package queue
+
+import "unsafe"
+
+// process is what crashes as a whole, and therefore the unit of the rules in suspect.go. Each holder has its own, unless it joins
+// that of a worker with several connections.
+type process struct {
+	id      uint64 // its key in Index.processes
+	holders int    // the open ones that have joined it
+
+	held      int    // reservations that are worked on
+	jointTo   uint64 // deliveries before this receipt were held during a crash with several messages
+	hasBeside bool   // it works on a Reservation with beside
+	isolation isolation
+	withheld  list[*Waiter] // the waiting gets from which a message was withheld
+}
+
+const processCost = int64(unsafe.Sizeof(process{})) + 40 // with its map entry
+
+// processes has the shared processes that have a holder or a reservation. A worker that reconnects thus finds its running jobs.
+type processes map[uint64]*process
+
+func (all processes) dropIfUnused(p *process) {
+	if p != nil && p.holders == 0 && p.held == 0 {
+		delete(all, p.id)
+	}
+}
+
+func (h *Holder) process() *process {
+	if h.shared != nil {
+		return h.shared
+	}
+	return &h.own
+}
+
+// JoinProcess makes h a concurrent holder that crashes together with the others of this ID. It has no effect if h has joined a
+// process already, or while it holds or awaits a message.
+func (ix *Index) JoinProcess(h *Holder, id uint64) (joined bool) {
+	if h.shared != nil || h.held > 0 || h.own.withheld.first != nil || h.closed {
+		return h.shared != nil
+	}
+	if ix.processes == nil {
+		ix.processes = processes{}
+	}
+	if ix.processes[id] == nil {
+		ix.processes[id] = &process{id: id}
+	}
+	h.shared, h.concurrent = ix.processes[id], true
+	h.shared.holders++
+	return true
+}
