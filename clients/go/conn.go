@@ -19,14 +19,16 @@ const bufferSize = 16 << 10
 
 // conn is a connection that one call uses at a time.
 type conn struct {
+	endpoint
 	socket  net.Conn
-	host    int // index in config.hosts
 	timeout time.Duration
 	wait    time.Duration // added to the timeout while a get waits for a message
 	r       *bufio.Reader
 	w       *bufio.Writer
 	broken  bool
 	old     bool // the server has rejected an option that its release lacks
+
+	needsLogin bool
 }
 
 // response is the server's reply to one request.
@@ -38,35 +40,54 @@ type response struct {
 	err  error // the error that the line reports
 }
 
-func (c *config) dial(ctx context.Context, host int) (*conn, error) {
-	dialer := &net.Dialer{Timeout: c.timeout}
-	dial, network := dialer.DialContext, "tcp"
-	if isSocket(c.hosts[host]) {
-		network = "unix" // the server never uses TLS here
-	} else if c.secure {
-		t, err := c.loadTLS()
-		if err != nil {
-			return nil, err
-		}
-		dial = (&tls.Dialer{NetDialer: dialer, Config: t}).DialContext
-	}
-	socket, err := dial(ctx, network, c.hosts[host])
+// dial returns a connection to a server that has answered. Each of its steps may take up to the limit.
+func (c *config) dial(ctx context.Context, e endpoint, limit time.Duration) (*conn, error) {
+	socket, err := c.openSocket(ctx, e, limit)
 	if err != nil {
 		return nil, err
 	}
-	cn := &conn{socket: socket, host: host, timeout: c.timeout}
+	cn := &conn{socket: socket, endpoint: e, timeout: limit}
 	cn.r, cn.w = bufio.NewReaderSize(cn, bufferSize), bufio.NewWriterSize(cn, bufferSize)
+	_, err = cn.ask(ctx, request{line: "stats qserver"}) // qserver answers an unknown group with END, and memcached with ERROR
+	cn.timeout, cn.needsLogin = c.timeout, c.user != "" && errors.Is(err, ErrAuth)
+	if err != nil && !cn.needsLogin {
+		socket.Close()
+		return nil, err
+	}
 	return cn, nil
 }
 
-// handshake recognizes qserver, which answers an unknown stats group with END where memcached answers ERROR.
-// It authenticates only if the server requires it. A server without users would enqueue the password.
-func (c *conn) handshake(ctx context.Context, user, password string) error {
-	if _, err := c.ask(ctx, request{line: "stats qserver"}); user == "" || !errors.Is(err, ErrAuth) {
-		return err
+func (c *config) openSocket(ctx context.Context, e endpoint, limit time.Duration) (net.Conn, error) {
+	dialer := net.Dialer{Timeout: limit}
+	if isSocket(e.address) {
+		return dialer.DialContext(ctx, "unix", e.address) // the server never uses TLS here
 	}
-	token := []byte(user + " " + password)
-	_, err := c.ask(ctx, request{line: fmt.Sprint("set login 0 0 ", len(token)), body: token, hasBody: true})
+	socket, err := dialer.DialContext(ctx, "tcp", e.address)
+	if err != nil || !c.secure {
+		return socket, err
+	}
+	t, err := c.loadTLS()
+	if err == nil {
+		t.ServerName, _, _ = net.SplitHostPort(c.hosts[e.host])
+		secured := tls.Client(socket, t)
+		secured.SetDeadline(time.Now().Add(limit))
+		if err = secured.HandshakeContext(ctx); err == nil {
+			return secured, nil
+		}
+	}
+	socket.Close()
+	return nil, err
+}
+
+// begin logs in and sends the greeting, if there is one. It logs in only on demand: a server without users would enqueue the password.
+func (c *conn) begin(ctx context.Context, config *config, greeting *request) (err error) {
+	if c.needsLogin {
+		token := []byte(config.user + " " + config.password)
+		_, err = c.ask(ctx, request{line: fmt.Sprint("set login 0 0 ", len(token)), body: token, hasBody: true})
+	}
+	if err == nil && greeting != nil {
+		_, err = c.ask(ctx, *greeting)
+	}
 	return err
 }
 

@@ -126,7 +126,7 @@ func bulkError(errs []error) error {
 // enqueueChunk fills in ids and errs. After a temporary error it resends the rest, which their dedup IDs make safe.
 func (c *Client) enqueueChunk(ctx context.Context, requests []request, ids []uint64, errs []error) {
 	next, uncertain := 0, false
-	err := c.retry(ctx, func(cn *conn) error {
+	err := c.retryInTurn(ctx, func(cn *conn) error {
 		responses, err := cn.exchange(ctx, requests[next:]...)
 		for _, r := range responses {
 			if r.err != nil && !errors.Is(r.err, ErrRefused) {

@@ -18,7 +18,11 @@ func (c *Client) Counts(ctx context.Context, queue string) (Counts, error) {
 	if err != nil {
 		return n, err
 	}
-	r, _, err := c.ask(ctx, req)
+	var r response
+	err = c.retryInTurn(ctx, func(cn *conn) (err error) {
+		r, err = cn.ask(ctx, req)
+		return err
+	})
 	if err == nil && r.code != "EN" {
 		_, fields, _ := strings.Cut(r.rest, " ")
 		_, err = fmt.Sscanf(fields, "ready=%d reserved=%d delayed=%d dead=%d", &n.Ready, &n.Reserved, &n.Delayed, &n.Dead)
@@ -47,7 +51,7 @@ func (c *Client) Purge(ctx context.Context, queue string) (int64, error) {
 func (c *Client) askOnce(ctx context.Context, req request) (response, error) {
 	var r response
 	var unknown error
-	err := c.retry(ctx, func(cn *conn) (err error) {
+	err := c.retryInTurn(ctx, func(cn *conn) (err error) {
 		if _, err := cn.ask(ctx, request{line: "stats qserver"}); err != nil { // a stale connection would make the outcome unknown
 			return err
 		}
@@ -56,7 +60,7 @@ func (c *Client) askOnce(ctx context.Context, req request) (response, error) {
 			return err
 		}
 		unknown, cn.broken = unknownIf(true, err), true
-		c.leave(cn.host)
+		c.leave(cn.endpoint)
 		return nil
 	})
 	return r, errors.Join(err, unknown)

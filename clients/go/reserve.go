@@ -86,7 +86,11 @@ func (c *Client) getRequest(queues []string, options ...string) (request, error)
 		}
 		others = append(others, "or="+name)
 	}
-	return c.config.newRequest("mg", queues[0], "v c", nil, append(others, options...)...)
+	flags := "v c"
+	if c.process != "" {
+		flags += " Pprocess=" + c.process
+	}
+	return c.config.newRequest("mg", queues[0], flags, nil, append(others, options...)...)
 }
 
 func checkQueues(queues []string) error {

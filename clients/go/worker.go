@@ -3,6 +3,7 @@ package qserver
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -27,6 +28,9 @@ type Worker struct {
 	Timeout time.Duration
 }
 
+// processToken tells the server which connections end together when a job crashes the process: those of all its workers.
+var processToken = sync.OnceValue(rand.Text)
+
 // Run works until ctx ends, lets the running jobs finish, and returns nil. It waits through outages, and returns an
 // error only if an option is invalid or the server refuses the worker: at the start, or later with [ErrAuth] or [ErrPermission].
 func (w Worker) Run(ctx context.Context) error {
@@ -46,9 +50,8 @@ func (w Worker) Run(ctx context.Context) error {
 	errs := make([]error, max(w.Concurrency, 1))
 	var slots sync.WaitGroup
 	for i := range errs {
-		// Each slot has its own connection, because the server attributes crashes to the jobs that a connection holds.
 		slot := w
-		slot.Client = &Client{config: w.Client.config, greeting: &greeting, onOutage: w.logRetry}
+		slot.Client = &Client{config: w.Client.config, greeting: &greeting, onOutage: w.logRetry, process: processToken()}
 		slots.Go(func() {
 			defer slot.Client.Close()
 			errs[i] = slot.loop(ctx)

@@ -136,7 +136,7 @@ func TestJobThatEndsDuringAnExtensionKeepsTheConnection(t *testing.T) {
 	})+patient)
 	w, job, start := Worker{Client: c, Lease: time.Second, Logger: slog.Default()}, take(t, c, "q"), time.Now()
 	w.keepLease(running, job)
-	if len(c.idle) == 0 && time.Since(start) < time.Second { // any later, the extension may have timed out
+	if len(c.pool.idle) == 0 && time.Since(start) < time.Second { // any later, the extension may have timed out
 		t.Error("the connection was closed")
 	}
 }

@@ -1,0 +1,130 @@
+package qserver
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+)
+
+const (
+	maxConns  = 64 // idle ones, and those that producers use at once
+	maxFailed = 64 // endpoints that a pool remembers
+)
+
+// pool has a client's idle connections, and knows which servers to try first.
+type pool struct {
+	turns chan struct{} // an element for each running call of a producer
+
+	mu       sync.Mutex // guards the rest
+	idle     []*conn
+	host     int        // the one that worked last, or the next after a failure
+	failed   []endpoint // the latest comes last
+	answered time.Time  // when a call last succeeded
+	closed   bool
+}
+
+// take returns an idle connection, or nil.
+func (p *pool) take() (cn *conn, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.closed {
+		return nil, ErrClosed
+	}
+	if n := len(p.idle); n > 0 {
+		cn, p.idle = p.idle[n-1], p.idle[:n-1]
+	}
+	return cn, nil
+}
+
+// keep adds a connection after a successful call, and reports whether it did.
+func (p *pool) keep(cn *conn) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.answered = time.Now(); cn.broken || p.closed || len(p.idle) == maxConns {
+		return false
+	}
+	p.forgive(cn.endpoint)
+	p.host, p.idle = cn.host, append(p.idle, cn)
+	return true
+}
+
+func (p *pool) forgive(e endpoint) {
+	p.failed = slices.DeleteFunc(p.failed, func(other endpoint) bool { return other == e })
+}
+
+func (p *pool) firstHost() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.host
+}
+
+// sort puts a host's endpoints in the order of their last failures, after those without one.
+func (p *pool) sort(endpoints []endpoint) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	slices.SortStableFunc(endpoints, func(a, b endpoint) int { return slices.Index(p.failed, a) - slices.Index(p.failed, b) })
+}
+
+// passOver makes later rounds try the other servers before e.
+func (p *pool) passOver(e endpoint, hosts int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.forgive(e)
+	p.failed = append(p.failed[len(p.failed)/maxFailed:], e)
+	if p.host == e.host {
+		p.host = (e.host + 1) % hosts
+	}
+}
+
+func (p *pool) closeIdle(matches func(*conn) bool) {
+	var closing []*conn
+	p.mu.Lock()
+	p.idle = slices.DeleteFunc(p.idle, func(cn *conn) bool {
+		if !matches(cn) {
+			return false
+		}
+		closing = append(closing, cn)
+		return true
+	})
+	p.mu.Unlock()
+	for _, cn := range closing {
+		cn.socket.Close()
+	}
+}
+
+func (p *pool) close() {
+	p.mu.Lock()
+	p.closed = true
+	p.mu.Unlock()
+	p.closeIdle(func(*conn) bool { return true })
+}
+
+// awaitTurn waits until fewer than maxConns calls of producers are running. It returns for how much of that time no call has
+// succeeded, and fails if that reaches the limit. Call endTurn afterwards.
+func (p *pool) awaitTurn(ctx context.Context, limit time.Duration) (stalled time.Duration, err error) {
+	select {
+	case p.turns <- struct{}{}:
+		return 0, nil
+	default:
+	}
+	for start := time.Now(); stalled < limit; stalled = p.stalledSince(start) {
+		select {
+		case p.turns <- struct{}{}:
+			return p.stalledSince(start), nil
+		case <-ctx.Done():
+			return 0, ctx.Err()
+		case <-time.After(limit - stalled):
+		}
+	}
+	return 0, fmt.Errorf("%w: all %d connections are waiting for it; nothing was sent", ErrUnavailable, maxConns)
+}
+
+func (p *pool) endTurn() { <-p.turns }
+
+func (p *pool) stalledSince(start time.Time) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return min(time.Since(start), time.Since(p.answered))
+}

@@ -1,0 +1,152 @@
+package qserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"time"
+)
+
+// firstTry limits each step of connecting while other servers remain to be tried, so that one dead machine delays a call only
+// briefly. A server that misses it is tried again at the end of the round, with the full timeout.
+const firstTry = 200 * time.Millisecond
+
+// endpoint is one address of a host.
+type endpoint struct {
+	host    int    // index in config.hosts
+	address string // IP:port, or the path of a Unix socket
+}
+
+// round tries each server once, until one completes or refuses a call.
+type round struct {
+	client *Client
+	use    func(*conn) error
+	onFail func(error)
+	end    time.Time // a failure after it ends the round; zero in a call's first round, which tries every server
+
+	silent endpoint // its idle connection has used up its try
+	errs   []error  // by host, the most informative one; nil until the first
+	last   int      // the host that failed last
+}
+
+// isFinal reports whether a try's result is the call's.
+func isFinal(err error) bool {
+	return err == nil || errors.Is(err, ErrRefused) || errors.Is(err, ErrClosed)
+}
+
+func (r *round) run(ctx context.Context) error {
+	cn, err := r.client.pool.take()
+	if err != nil {
+		return err
+	}
+	if cn != nil {
+		if err := r.call(cn); r.ends(ctx, cn.endpoint, err) {
+			return err
+		} else if os.IsTimeout(err) { // after any other error, the server may only have restarted
+			r.silent = cn.endpoint
+		}
+	}
+	return r.connectInTurn(ctx)
+}
+
+func (r *round) connectInTurn(ctx context.Context) error {
+	config, pool := r.client.config, &r.client.pool
+	var slow []endpoint
+	first := pool.firstHost()
+	for i := range config.hosts {
+		host := (first + i) % len(config.hosts)
+		endpoints, err := config.resolve(ctx, host)
+		if err != nil && r.ends(ctx, endpoint{host: host}, err) {
+			return err
+		}
+		endpoints = slices.DeleteFunc(endpoints, func(e endpoint) bool { return e == r.silent })
+		pool.sort(endpoints)
+		for j, e := range endpoints {
+			limit := config.timeout
+			if i < len(config.hosts)-1 || j < len(endpoints)-1 || len(slow) > 0 {
+				limit = min(limit, firstTry)
+			}
+			cn, err := config.dial(ctx, e, limit)
+			if os.IsTimeout(err) && limit < config.timeout && ctx.Err() == nil {
+				slow = append(slow, e)
+				pool.passOver(e, len(config.hosts))
+			} else if err = r.callNew(ctx, cn, err); r.ends(ctx, e, err) {
+				return err
+			}
+		}
+	}
+	for _, e := range slow {
+		cn, err := config.dial(ctx, e, config.timeout)
+		if err = r.callNew(ctx, cn, err); r.ends(ctx, e, err) {
+			return err
+		}
+	}
+	if !slices.ContainsFunc(r.errs, func(err error) bool { return !isCertificateError(err) }) {
+		return fmt.Errorf("%w: %w", ErrAuth, r.errs[r.last])
+	}
+	return r.errs[r.last]
+}
+
+// callNew takes the results of a dial.
+func (r *round) callNew(ctx context.Context, cn *conn, err error) error {
+	if err != nil {
+		return err
+	}
+	if err := cn.begin(ctx, r.client.config, r.client.greeting); err != nil {
+		cn.socket.Close()
+		return err
+	}
+	return r.call(cn)
+}
+
+// call keeps the connection only after a success.
+func (r *round) call(cn *conn) error {
+	err := r.use(cn)
+	if err != nil || !r.client.pool.keep(cn) {
+		cn.socket.Close()
+	}
+	return err
+}
+
+// ends records the result of a try, and reports whether it ends the round.
+func (r *round) ends(ctx context.Context, e endpoint, err error) bool {
+	if isFinal(err) || errors.Is(ctx.Err(), context.Canceled) {
+		return true
+	}
+	r.client.leave(e) // also at a deadline shorter than the timeout, which must not pin the client to a hung host
+	if ctx.Err() != nil {
+		return true
+	}
+	hosts := r.client.config.hosts
+	if r.errs == nil {
+		r.errs = make([]error, len(hosts))
+	}
+	// "Connection refused" at ::1 must not hide what 127.0.0.1 has said.
+	if op, ok := errors.AsType[*net.OpError](err); !ok || op.Op != "dial" || r.errs[e.host] == nil {
+		r.errs[e.host] = fmt.Errorf("%s: %w", hosts[e.host], err)
+	}
+	r.last = e.host
+	r.onFail(r.errs[e.host])
+	return !r.end.IsZero() && time.Now().After(r.end)
+}
+
+func (c *config) resolve(ctx context.Context, host int) ([]endpoint, error) {
+	if isSocket(c.hosts[host]) {
+		return []endpoint{{host, c.hosts[host]}}, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	name, port, _ := net.SplitHostPort(c.hosts[host])
+	ips, err := net.DefaultResolver.LookupIPAddr(ctx, name)
+	var endpoints []endpoint
+	for _, ip := range ips {
+		endpoints = append(endpoints, endpoint{host, net.JoinHostPort(ip.String(), port)})
+	}
+	if err == nil && len(endpoints) == 0 {
+		err = errors.New("the name has no address")
+	}
+	return endpoints, err
+}
