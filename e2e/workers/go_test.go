@@ -19,7 +19,7 @@ func init() {
 	register(subject{
 		name:     "go",
 		worker:   func(t *testing.T, o workerOptions) *exec.Cmd { return exec.Command(goApp(t), o.args("work")...) },
-		producer: func(t *testing.T, url string) *exec.Cmd { return exec.Command(goApp(t), "--url", url, "produce") },
+		producer: func(t testing.TB, url string) *exec.Cmd { return exec.Command(goApp(t), "--url", url, "produce") },
 	})
 }
 
@@ -29,7 +29,7 @@ var goBuild struct {
 }
 
 // goApp returns the program in testdata/go, built in a new module beside the package file.
-func goApp(t *testing.T) string {
+func goApp(t testing.TB) string {
 	file := harness.Package(t, "go")
 	dir := filepath.Join(filepath.Dir(file), "app")
 	goBuild.once.Do(func() { goBuild.err = goInstall(file, dir) })

@@ -39,7 +39,7 @@ func laravelSubject(env harness.Environment) subject {
 			cmd.Env = append(cmd.Env, "QSERVER_URL="+o.url, fmt.Sprint("LEASE=", o.lease), "DEFER_SIGNALS=true") // the handler needs an undisturbed sleep
 			return cmd
 		},
-		producer: func(t *testing.T, url string) *exec.Cmd {
+		producer: func(t testing.TB, url string) *exec.Cmd {
 			cmd := artisan(t, env, "app:produce")
 			cmd.Env = append(cmd.Env, "QSERVER_URL="+url)
 			return cmd

@@ -16,7 +16,7 @@ import (
 )
 
 func init() {
-	producer := func(t *testing.T, url string) *exec.Cmd { return nodeCommand(t, "node", "producer.mjs", url) }
+	producer := func(t testing.TB, url string) *exec.Cmd { return nodeCommand(t, "node", "producer.mjs", url) }
 	register(subject{
 		name: "node",
 		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
@@ -53,7 +53,7 @@ var nodeInstall struct {
 }
 
 // nodeCommand runs a program in a copy of testdata/node with the tarball installed.
-func nodeCommand(t *testing.T, program string, args ...string) *exec.Cmd {
+func nodeCommand(t testing.TB, program string, args ...string) *exec.Cmd {
 	t.Helper()
 	tarball := harness.Package(t, "node")
 	dir := filepath.Join(filepath.Dir(tarball), "app")

@@ -24,7 +24,7 @@ func init() {
 		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 			return phpCommand(t, phpWorker, o.args("handler.php")...)
 		},
-		producer: func(t *testing.T, url string) *exec.Cmd { return phpCommand(t, "producer.php", url) },
+		producer: func(t testing.TB, url string) *exec.Cmd { return phpCommand(t, "producer.php", url) },
 	})
 }
 
@@ -32,7 +32,7 @@ var phpApp = harness.PHPApp
 
 func phpCopyPrograms(dir string) error { return os.CopyFS(dir, os.DirFS("testdata/php")) }
 
-func phpCommand(t *testing.T, script string, args ...string) *exec.Cmd {
+func phpCommand(t testing.TB, script string, args ...string) *exec.Cmd {
 	cmd := exec.Command("php", append([]string{"-d", "error_reporting=-1", script}, args...)...)
 	cmd.Dir, cmd.Env = phpApp(t, "php", phpCopyPrograms), harness.Environ()
 	return cmd

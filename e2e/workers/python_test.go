@@ -25,14 +25,14 @@ func init() {
 		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 			return pythonCommand(t, harness.Stable, "", append([]string{"site/bin/qserver-worker"}, o.args("handler.py")...)...)
 		},
-		producer: func(t *testing.T, url string) *exec.Cmd { return pythonCommand(t, harness.Stable, url, "producer.py") },
+		producer: func(t testing.TB, url string) *exec.Cmd { return pythonCommand(t, harness.Stable, url, "producer.py") },
 	})
 	for _, env := range pythonEnvironments {
 		register(subject{
 			name:      "celery-" + string(env),
 			framework: true,
 			worker:    func(t *testing.T, o workerOptions) *exec.Cmd { return celeryWorker(t, env, o) },
-			producer:  func(t *testing.T, url string) *exec.Cmd { return pythonCommand(t, env, url, "producer.py", "celery") },
+			producer:  func(t testing.TB, url string) *exec.Cmd { return pythonCommand(t, env, url, "producer.py", "celery") },
 			lacks:     map[feature]string{groupSignal: "Celery's prefork children exit on SIGTERM"},
 		})
 	}

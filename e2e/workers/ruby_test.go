@@ -18,7 +18,7 @@ func init() {
 		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 			return rubyCommand(t, harness.Stable, "", "gems/bin/qserver-worker", o.args("handler.rb")...)
 		},
-		producer: func(t *testing.T, url string) *exec.Cmd {
+		producer: func(t testing.TB, url string) *exec.Cmd {
 			return rubyCommand(t, harness.Stable, url, "ruby", "producer.rb")
 		},
 	})
@@ -29,7 +29,7 @@ func init() {
 			worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 				return railsCommand(t, env, "", "bundle", append([]string{"exec", "qserver-worker"}, o.args("config/environment.rb")...)...)
 			},
-			producer: func(t *testing.T, url string) *exec.Cmd {
+			producer: func(t testing.TB, url string) *exec.Cmd {
 				return railsCommand(t, env, url, "bin/rails", "runner", "../producer.rb")
 			},
 		})
@@ -37,7 +37,7 @@ func init() {
 }
 
 // rubyCommand runs a program in a copy of testdata/ruby with the gem installed, and with url as QSERVER_URL.
-func rubyCommand(t *testing.T, env harness.Environment, url, program string, args ...string) *exec.Cmd {
+func rubyCommand(t testing.TB, env harness.Environment, url, program string, args ...string) *exec.Cmd {
 	t.Helper()
 	scripts, err := filepath.Abs("../../scripts/clients")
 	if err != nil {
@@ -51,7 +51,7 @@ func rubyCommand(t *testing.T, env harness.Environment, url, program string, arg
 }
 
 // railsCommand runs a program in the generated application, in production.
-func railsCommand(t *testing.T, env harness.Environment, url, program string, args ...string) *exec.Cmd {
+func railsCommand(t testing.TB, env harness.Environment, url, program string, args ...string) *exec.Cmd {
 	t.Helper()
 	cmd := rubyCommand(t, env, url, program, args...)
 	cmd.Dir = filepath.Join(cmd.Dir, "shop")

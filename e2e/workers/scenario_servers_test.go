@@ -70,7 +70,7 @@ func (c *trial) oneName() serverPair {
 	unshare, file := testmode.NeedProgram(c, "unshare"), filepath.Join(c.TempDir(), "hosts")
 	c.must(os.WriteFile(file, []byte("127.0.0.1 localhost\n127.0.0.2 queue.test\n127.0.0.3 queue.test\n"), 0o644))
 	s, port := c.subject, harness.PortOf(harness.FreeAddress(c))
-	s.producer = func(t *testing.T, url string) *exec.Cmd {
+	s.producer = func(t testing.TB, url string) *exec.Cmd {
 		cmd := c.subject.producer(t, url)
 		wrapper := []string{unshare, "--mount", "sh", "-c", `mount --bind "$0" /etc/hosts && exec "$@"`, file, cmd.Path}
 		cmd.Path, cmd.Args = unshare, slices.Concat(wrapper, cmd.Args[1:])

@@ -16,7 +16,7 @@ type subject struct {
 	// These return a command that is not yet started, or skip the test if a tool is missing. They are called
 	// concurrently. The process must be the program itself: a wrapper has to exec it. A nil Env means harness.Environ.
 	worker   func(t *testing.T, o workerOptions) *exec.Cmd
-	producer func(t *testing.T, url string) *exec.Cmd
+	producer func(t testing.TB, url string) *exec.Cmd
 
 	lacks map[feature]string // what the framework or language does not allow, and why
 }

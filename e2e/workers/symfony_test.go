@@ -24,7 +24,7 @@ func init() {
 			worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 				return symfonyConsole(t, env, o, append([]string{"messenger:consume"}, o.queues...)...)
 			},
-			producer: func(t *testing.T, url string) *exec.Cmd {
+			producer: func(t testing.TB, url string) *exec.Cmd {
 				return symfonyConsole(t, env, workerOptions{url: url}, "app:produce")
 			},
 			lacks: map[feature]string{
@@ -37,7 +37,7 @@ func init() {
 }
 
 // symfonyConsole returns a command of the application in testdata/symfony.
-func symfonyConsole(t *testing.T, env harness.Environment, o workerOptions, args ...string) *exec.Cmd {
+func symfonyConsole(t testing.TB, env harness.Environment, o workerOptions, args ...string) *exec.Cmd {
 	argv := env.Argv(t, "php", "bin/console")
 	variables := append(harness.Environ(), "QSERVER_URL="+o.url, "WORKER_NAME="+o.name, "RETRIES=0", fmt.Sprint("RETRY_DELAY=", 1000*cmp.Or(o.backoff, 1)))
 	if o.retry {

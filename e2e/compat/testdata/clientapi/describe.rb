@@ -11,7 +11,7 @@ require "active_job"
 
 # Applications and copies of scripts/clients require these.
 FILES = %w[qserver qserver/cli qserver/active_job_worker active_job/queue_adapters/qserver_adapter qserver/legacy_adapter].freeze
-INTERNAL = %i[Backoff Connection ErrorReport Heartbeat LeaseExtender Pool Protocol Railtie Runner].freeze
+INTERNAL = %i[Backoff Connection ErrorReport Heartbeat LeaseExtender Pool Protocol Railtie Runner Servers Slots].freeze
 
 def say(symbol, prefix, *facts)
   facts.each { |fact| puts "#{symbol}\t#{prefix}#{fact}" }
