@@ -136,8 +136,9 @@ var celeryPools = []string{"pools.Prefork", "pools.Solo", "pools.Threads", "pool
 
 // pythonSuites divides the slow modules into classes that run in parallel, or on only one environment.
 var pythonSuites = map[string]map[harness.Environment][]string{
-	"pools": {harness.Stable: celeryPools, harness.Newest: celeryPools},
-	"parts": {harness.Newest: {"parts.ChangedPassword"}},
+	"pools":   {harness.Stable: celeryPools, harness.Newest: celeryPools},
+	"parts":   {harness.Newest: {"parts.ChangedPassword"}},
+	"outages": {harness.Newest: {"outages.Producer"}},
 	"control": {
 		harness.Stable: {"control.Control", "control.Prefork"},
 		harness.Newest: {"control.Prefork", "control.Solo", "control.Threads", "control.Gevent"},

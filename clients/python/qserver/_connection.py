@@ -3,11 +3,12 @@
 import socket
 import ssl
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 from ._commands import Command, Versioned
+from ._servers import Server
 from .errors import AuthenticationFailed, Error, PermissionDenied, Refused, TooLarge, Unavailable
-from .url import URL, Address
+from .url import URL
 
 Reply = tuple[list[bytes], bytes]  # the words of the first line, and the body
 _CODES = {b"HD", b"EN", b"NS", b"NF", b"EX", b"ME", b"END", b"VERSION", b"STORED"}
@@ -20,46 +21,59 @@ def checked(reply: Reply | Error) -> Reply:
     return reply
 
 
+class NoAnswer(TimeoutError):
+    """A new connection timed out before the server's first reply."""
+
+
 class Connection:
-    def __init__(self, url: URL, address: Address, greeting: bytes) -> None:
-        self._timeout = url.timeout
+    def __init__(self, url: URL, server: Server, connect_timeout: float, probe_timeout: float) -> None:
+        self.server = server
         self._old_server = False
-        self._socket = _dial(url, address)
-        self._reader = self._socket.makefile("rb")
         try:
-            # Probe first: a server without users would store the login as a message.
-            # qserver answers an unknown stats group with END, and memcached with ERROR.
-            [reply] = self.exchange([b"stats qserver\r\n"])
+            with ExitStack() as undo:
+                self._socket = undo.enter_context(_dial(url, server, connect_timeout))
+                self._reader = undo.enter_context(self._socket.makefile("rb"))
+                # Probe before the login, which a server without users would store as a message.
+                # qserver answers an unknown stats group with END, and memcached with ERROR.
+                [self._probed] = self.exchange([b"stats qserver\r\n"], probe_timeout)
+                undo.pop_all()
+        except TimeoutError as error:
+            raise NoAnswer(str(error)) from error
+
+    def log_in(self, url: URL, greeting: bytes, timeout: float) -> None:
+        """Closes the connection if it fails."""
+        try:
+            reply = self._probed
             if isinstance(reply, AuthenticationFailed) and url.user:
                 login = f"{url.user} {url.password}".encode()
-                [reply] = self.exchange([b"set login 0 0 %d\r\n%b\r\n" % (len(login), login)], wait=1)
+                [reply] = self.exchange([b"set login 0 0 %d\r\n%b\r\n" % (len(login), login)], timeout + 1)
             checked(reply)
             if greeting:
-                checked(*self.exchange([greeting]))
+                checked(*self.exchange([greeting], timeout))
         except BaseException:
             self.close()
             raise
 
-    def exchange(self, commands: Sequence[Command], wait: float = 0) -> Iterator[Reply | Error]:
+    def exchange(self, commands: Sequence[Command], timeout: float) -> Iterator[Reply | Error]:
         """Pipelines commands and yields their replies. Raises OSError if the connection breaks.
 
         Once the server has refused an option, the connection sends the old form of every command.
         """
-        self._write(commands, wait)
+        self._write(commands, timeout)
         for index, command in enumerate(commands):
             reply = self._read()
             if isinstance(command, Versioned) and not self._old_server and lacks_option(reply):
                 rest = commands[index:]
                 replies = [reply, *(self._read() for _ in rest[1:])]
                 self._old_server = True
-                self._write([command for command in rest if isinstance(command, Versioned)], wait)
+                self._write([command for command in rest if isinstance(command, Versioned)], timeout)
                 yield from (self._read() if isinstance(command, Versioned) else reply for command, reply in zip(rest, replies))
                 return
             yield reply
 
-    def _write(self, commands: Sequence[Command], wait: float) -> None:
-        if self._socket.gettimeout() != self._timeout + wait:
-            self._socket.settimeout(self._timeout + wait)
+    def _write(self, commands: Sequence[Command], timeout: float) -> None:
+        if self._socket.gettimeout() != timeout:
+            self._socket.settimeout(timeout)
         data = memoryview(b"".join(c if isinstance(c, bytes) else c.old if self._old_server else c.new for c in commands))
         with suppress(ConnectionError, ssl.SSLEOFError):  # the server may have sent its reason before it disconnected
             for start in range(0, len(data), _WRITE_SIZE):
@@ -106,23 +120,21 @@ def _error(line: str) -> Error:
     return PermissionDenied(f"permission denied: {text}") if "lacks the right" in text or "not allowed" in text else Refused(text)
 
 
-def _dial(url: URL, address: Address) -> socket.socket:
-    if isinstance(address, str):
-        local = socket.socket(socket.AF_UNIX)
-        local.settimeout(url.timeout)
-        try:
-            local.connect(address)
-        except OSError:
-            local.close()
-            raise
-        return local
-    context = _tls_context(url) if url.tls else None
-    plain = socket.create_connection(address, url.timeout)
-    plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+def _dial(url: URL, server: Server, timeout: float) -> socket.socket:
+    host = url.hosts[server.host]
+    context = _tls_context(url) if url.tls and not isinstance(host, str) else None
+    plain = socket.socket(server.family)
     try:
-        return context.wrap_socket(plain, server_hostname=address[0]) if context else plain
-    except ssl.SSLCertVerificationError as error:
-        raise AuthenticationFailed(f"the TLS certificate of {address[0]} is not trusted: {error.verify_message}") from error
+        plain.settimeout(timeout)
+        plain.connect(server.address)
+        if not isinstance(host, str):
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return context.wrap_socket(plain, server_hostname=host[0]) if context else plain
+    except BaseException as error:
+        plain.close()
+        if isinstance(error, ssl.SSLCertVerificationError):
+            raise AuthenticationFailed(f"the TLS certificate of {host[0]} is not trusted: {error.verify_message}") from error
+        raise
 
 
 def _tls_context(url: URL) -> ssl.SSLContext:

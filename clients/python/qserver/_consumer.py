@@ -62,6 +62,12 @@ class Consumer:
                 return [job for job in jobs if self._still_leased(job)]
         return jobs
 
+    def lease_lost(self, job: Job) -> bool:
+        """Call this just before a job starts. If it is true, requeue the job instead: a server that was down has kept the lease."""
+        if lost := self._keeper.lease_lost(job):
+            log.warning("%s: not starting message %d, whose lease could not be extended; it returns to the server", job.queue, job.id)
+        return lost
+
     def _decline(self, jobs: list[Job]) -> list[Job]:
         """Releases jobs that the keeper could not extend. If that fails too, their leases expire."""
         if jobs:

@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
@@ -26,7 +27,8 @@ class Keeper:
     def __init__(self, url: URL, queue: str, lease: float, fail: Callable[[Exception], None]) -> None:
         """Another thread calls fail if the keeper cannot be repaired."""
         self._url, self._queue, self._lease, self._on_failure = url, queue, lease, fail
-        self._held: set[Key] = set()
+        self._held: dict[Key, float] = {}  # since when, on the monotonic clock, which the processes share
+        self._extended = 0.0
         self._lock = threading.RLock()
         self._closed = False
         self.error: Exception | None = None
@@ -42,13 +44,18 @@ class Keeper:
     def hold(self, jobs: list[Job]) -> None:
         """Extends the jobs' leases until they are settled."""
         keys = [(job.queue, job.receipt, job.id) for job in jobs]
-        self._held.update(keys)
+        self._held.update(dict.fromkeys(keys, time.monotonic()))
         self._send([(key, None) for key in keys])
+
+    def lease_lost(self, job: Job) -> bool:
+        """Reports whether another worker may have the job: the server has said so, or has confirmed nothing for a whole lease."""
+        since = self._held.get((job.queue, job.receipt, job.id))
+        return since is None or time.monotonic() > max(since, self._extended) + self._lease
 
     def settle(self, job: Job, command: Command) -> None:
         """Sends the job's outcome in the background, even if the worker dies meanwhile."""
         key = job.queue, job.receipt, job.id
-        self._held.discard(key)
+        self._held.pop(key, None)
         self._send([(key, command)])
 
     def close(self) -> None:
@@ -118,6 +125,10 @@ class Keeper:
     def _apply(self, report: Report) -> None:
         if isinstance(report, str):
             log.warning("%s", report)
+        elif isinstance(report, float):
+            self._extended = report
+        elif isinstance(report, tuple):
+            self._held.pop(report, None)
         elif self.error:
             return
         elif isinstance(report, Exception):

@@ -20,7 +20,9 @@ from .url import URL
 
 Key = tuple[str, int, int]  # queue, receipt, message ID
 Update = tuple[Key, commands.Command | None]  # the command that settles the job, or None to start extending its lease
-Report = bool | str | Exception  # whether the keeper is connected, a line to log, or why the worker must exit
+# Whether the keeper is connected, when it last extended all leases, a job that it could not extend, a line to log, or why the worker
+# must exit.
+Report = bool | float | Key | str | Exception
 _BATCH_TIME = 0.005  # acks that arrive within this time share a round trip
 _UNUSED_RECEIPT = 2**53 - 1  # the highest that the server accepts
 
@@ -57,13 +59,19 @@ class _Leases:
 
     def run(self) -> None:
         due = -math.inf
+        began = None  # when the unfinished extensions came due
         while self._read(0 if self._outcomes or self._extensions or not self._connected else 0.1):
             if self._pauses or not self._connected or time.monotonic() >= due and not self._held:
                 self._check_connection()
             if time.monotonic() >= due and not self._extensions:
-                due = time.monotonic() + self._lease / 3
+                began = time.monotonic()
+                due = began + self._lease / 3
                 self._extensions = {key: commands.extend(key[0], key[1], self._lease) for key in self._held}
             self._send(self._extensions)
+            if began and not self._extensions:
+                if self._held and select.select([], [0], [], 0)[1]:  # a worker reads nothing while a handler holds the GIL
+                    _report(began)
+                began = None
             self._send(self._outcomes)
             time.sleep(_BATCH_TIME)
         self._release_abandoned()
@@ -109,6 +117,7 @@ class _Leases:
                 continue
             elif reply[0][0] != b"HD":
                 self._held.discard(key)
+                _report(key)
                 _report(f"{key[0]}: the lease of message {key[2]} was lost or already settled; the job may run again")
             del pending[key]
         if failure:

@@ -1,19 +1,59 @@
 """Connection reuse, failover and retries."""
 
+import math
 import os
 import random
 import re
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager
+from contextvars import ContextVar
+from enum import Enum, auto
+from typing import NamedTuple
 
 from ._commands import PING, Command
-from ._connection import Connection, Reply, checked
-from .errors import AuthenticationFailed, Error, Unavailable
+from ._connection import Connection, NoAnswer, Reply, checked
+from ._servers import Server, Servers
+from ._slots import Slots
+from .errors import AuthenticationFailed, Error, OutcomeUnknown, Unavailable
 from .url import URL, Address, format_address
 
 MAX_PIPELINE = 500  # the replies must fit in the socket buffers, because they are read only after the last write
 _BAD_CERTIFICATE = "the server refused the TLS client certificate"
+_MAX_CONNECTIONS = 64
+BUSY = f"nothing was sent, because all {_MAX_CONNECTIONS} connections stayed busy"
+_HURRIED = 0.2  # seconds for each step of connecting, while another server remains to be tried
+_NOT_EXECUTED = "no leader", "read-only"  # other server errors leave the outcome open
+
+
+class Limits(NamedTuple):
+    """How long a call may take, in seconds."""
+
+    retry: float
+    timeout: float
+    connect_timeout: float
+    pauses: tuple[float, ...] | None = None  # before each further round. None is any number of rounds
+
+
+class Resend(Enum):
+    """Which commands go to the next server if one is unavailable."""
+
+    UNANSWERED = auto()
+    ALL = auto()  # if the first is unanswered, and otherwise none: they must share a connection
+    NOT_EXECUTED = auto()  # one that may have been executed gets OutcomeUnknown
+
+
+call_limits: ContextVar[Limits | None] = ContextVar("qserver_limits", default=None)
+
+
+@contextmanager
+def limited(limits: Limits | None) -> Iterator[None]:
+    """Overrides the pools' limits for the calls in the block."""
+    token = call_limits.set(limits)
+    try:
+        yield
+    finally:
+        call_limits.reset(token)
 
 
 def pauses() -> Iterator[float]:
@@ -32,10 +72,9 @@ def refuses_login(error: Exception | str) -> bool:
 def check_login(url: URL, fail: Callable[[Exception], None]) -> None:
     """Calls fail if no host accepts a new connection's credentials."""
     with closing(Pool(url)) as pool:
-        for _ in url.hosts:
-            [reply] = pool.once([PING])
-            if isinstance(reply, Error) and pool.locked_out:
-                fail(reply)
+        [reply] = pool.once([PING])
+        if isinstance(reply, Error) and pool.locked_out:
+            fail(reply)
 
 
 def _unavailable(address: Address, cause: OSError) -> Unavailable:
@@ -43,79 +82,153 @@ def _unavailable(address: Address, cause: OSError) -> Unavailable:
     return Unavailable(f"{format_address(address)}: {reason}")
 
 
-class Pool:
-    """Gives each call a connection of its own. It takes no lock, so it also works in signal handlers and after a fork."""
+class _Call:
+    """Commands and their latest replies."""
 
-    def __init__(self, url: URL, greeting: bytes = b"") -> None:
+    def __init__(self, commands: Sequence[Command], wait: float, resend: Resend, limits: Limits) -> None:
+        self.commands, self.wait, self.resend, self.limits = commands, wait, resend, limits
+        self.replies: dict[int, Reply | Error] = {}
+        self.pending = list(range(len(commands)))
+
+    def record(self, replies: Sequence[Reply | Error]) -> None:
+        """Takes a reply for each pending command."""
+        self.replies.update(zip(self.pending, replies))
+        if self.resend is not Resend.ALL:
+            self.pending = [i for i in self.pending if type(self.replies[i]) is Unavailable]
+        elif type(replies[0]) is not Unavailable:
+            self.pending = []
+
+    def fail(self, error: Error) -> None:
+        self.record([error] * len(self.pending))
+
+
+class Pool:
+    """Gives each call a connection of its own. It holds no lock, so it also works in signal handlers and after a fork."""
+
+    def __init__(self, url: URL, greeting: bytes = b"", limits: Limits | None = None) -> None:
         self.url = url
+        self.limits = limits or Limits(url.retry, url.timeout, url.timeout)
+        self.locked_out = False  # authentication has just failed on every host. Unlike an outage, waiting does not repair that
         self._greeting = greeting
-        self._idle: list[tuple[int, Connection]] = []
-        self._host = 0
-        self._refused_logins = 0  # in a row, and so by successive hosts
+        self._servers = Servers(url.hosts)
+        self._idle: list[Connection] = []
+        self._slots = Slots(_MAX_CONNECTIONS)
         self._pid = os.getpid()
 
-    def once(self, commands: Sequence[Command], wait: float = 0) -> list[Reply | Error]:
-        """Returns a reply or an error for each command. If the host is unavailable, the next call uses the next one."""
-        if self._pid != os.getpid():
-            self.close()
-            self._pid = os.getpid()
-        try:
-            host, connection = self._idle.pop()
-        except IndexError:
-            host, connection = self._host, None
-        replies: list[Reply | Error] = []
-        healthy = False
-        try:
-            connection = connection or Connection(self.url, self.url.hosts[host], self._greeting)
-            for reply in connection.exchange(commands, wait):
-                replies.append(reply)
-            healthy = Unavailable not in map(type, replies)
-        except (OSError, Error) as cause:
-            error = cause if isinstance(cause, Error) else _unavailable(self.url.hosts[host], cause)
-            replies += [error] * (len(commands) - len(replies))
-        finally:
-            if connection:
-                if healthy:
-                    self._idle.append((host, connection))
-                else:
-                    connection.close()
-        self._refused_logins = self._refused_logins + 1 if replies and isinstance(replies[0], Error) and refuses_login(replies[0]) else 0
-        if not healthy:
-            self._host = (host + 1) % len(self.url.hosts)
-            self.close()
-        return replies
+    def once(self, commands: Sequence[Command], wait: float = 0, resend: Resend = Resend.UNANSWERED) -> list[Reply | Error]:
+        """Returns a reply or an error for each command, after at most one round through the servers."""
+        return self._run(_Call(commands, wait, resend, self.limits._replace(pauses=())))
 
-    @property
-    def locked_out(self) -> bool:
-        """Whether authentication has just failed on every host. Unlike an outage, waiting does not repair that."""
-        return self._refused_logins >= len(self.url.hosts)
-
-    def tries(self, wait: float = 0) -> Iterator[None]:
-        """Yields before each try, until the retry time has passed and every host has had one."""
-        deadline = time.monotonic() + self.url.retry + wait
-        for _ in self.url.hosts:
-            yield
-        for pause in pauses():
-            if (left := deadline - time.monotonic()) <= 0:
-                return
-            time.sleep(min(pause, left))
-            yield
-
-    def retrying(self, commands: Sequence[Command]) -> list[Reply | Error]:
-        """Like once, but repeats the commands that found the server unavailable."""
-        replies: dict[int, Reply | Error] = {}
-        pending = list(range(len(commands)))
-        for _ in self.tries():
-            replies.update(zip(pending, self.once([commands[i] for i in pending])))
-            pending = [i for i in pending if isinstance(replies[i], Unavailable)]
-            if not pending:
-                break
-        return list(replies.values())
+    def retrying(self, commands: Sequence[Command], wait: float = 0, resend: Resend = Resend.UNANSWERED) -> list[Reply | Error]:
+        """Like once, but adds rounds until the retry time has passed."""
+        return self._run(_Call(commands, wait, resend, call_limits.get() or self.limits))
 
     def call(self, command: Command) -> Reply:
         return checked(*self.retrying([command]))
 
     def close(self) -> None:
-        with suppress(IndexError):
-            while True:
-                self._idle.pop()[1].close()
+        while connection := self._take_idle():
+            connection.close()
+
+    def _take_idle(self) -> Connection | None:
+        try:
+            return self._idle.pop()
+        except IndexError:
+            return None
+
+    def _run(self, call: _Call) -> list[Reply | Error]:
+        if self._pid != os.getpid():
+            self.close()
+            self._slots, self._pid = Slots(_MAX_CONNECTIONS), os.getpid()
+        slots, limits = self._slots, call.limits
+        deadline = time.monotonic() + limits.retry + call.wait
+        try:
+            # A waiting get takes no slot: it would hold up enqueues, acks, and the gets of other queues.
+            if not call.wait and not slots.acquire(call, max(limits.retry if limits.pauses is None else 0, limits.timeout)):
+                return [Unavailable(BUSY)] * len(call.commands)
+            self._round(call, math.inf)
+            delays = pauses() if limits.pauses is None else iter(limits.pauses)
+            while call.pending and (left := deadline - time.monotonic()) > 0 and (pause := next(delays, None)) is not None:
+                time.sleep(min(pause, left))
+                self._round(call, deadline)
+        finally:
+            slots.release(call)
+        return list(call.replies.values())
+
+    def _round(self, call: _Call, deadline: float) -> None:
+        """Tries each server until no command is pending. After the deadline, the first failure ends the round."""
+        tried = idle.server if (idle := self._take_idle()) and self._send(call, idle) else None
+        if not call.pending:
+            return
+        reached = tried is not None
+        slow: list[Server] = []
+        refusals: dict[int, Error] = {}  # of the login or a certificate, by host
+        for host, server, hurried in self._servers.round(tried, slow):
+            try:
+                if isinstance(server, OSError):
+                    raise server
+                if not (connection := self._connect(server, call.limits, hurried)):
+                    slow.append(server)
+                    continue
+            except (OSError, Error) as cause:
+                error = cause if isinstance(cause, Error) else _unavailable(self.url.hosts[host], cause)
+                if refuses_login(error):
+                    refusals[host] = error
+                elif isinstance(cause, Error) or not reached:  # a server's own reason says more
+                    call.fail(error)
+                    reached = reached or isinstance(cause, Error)
+            else:
+                reached = True
+                self._send(call, connection)
+            if not call.pending:
+                return
+            if time.monotonic() >= deadline:
+                break
+        self.locked_out = not reached and len(refusals) == len(self.url.hosts)
+        if refusals:
+            call.fail(refusals.popitem()[1])
+
+    def _connect(self, server: Server, limits: Limits, hurried: bool) -> Connection | None:
+        """Returns None if a hurried server needs more time."""
+        longest = _HURRIED if hurried else math.inf
+        try:
+            connection = Connection(self.url, server, min(limits.connect_timeout, longest), min(limits.timeout, longest))
+            connection.log_in(self.url, self._greeting, limits.timeout)
+        except (OSError, Error) as error:
+            if hurried and isinstance(error, NoAnswer):
+                return None
+            self._servers.failed(server)
+            raise
+        return connection
+
+    def _send(self, call: _Call, connection: Connection) -> bool:
+        """Sends the pending commands, and keeps or closes the connection. Returns False if the server had closed it."""
+        replies: list[Reply | Error] = []
+        healthy = closed = at_risk = False
+        try:
+            if call.resend is Resend.NOT_EXECUTED:  # find a dead connection while the command can still go elsewhere
+                checked(*connection.exchange([PING], call.limits.timeout))
+                at_risk = True
+            for reply in connection.exchange([call.commands[i] for i in call.pending], call.limits.timeout + call.wait):
+                replies.append(reply)
+            healthy = Unavailable not in map(type, replies)
+        except (OSError, Error) as cause:
+            closed = not isinstance(cause, (TimeoutError, Error))
+            error = cause if isinstance(cause, Error) else _unavailable(self.url.hosts[connection.server.host], cause)
+            replies += [error] * (len(call.pending) - len(replies))
+        finally:
+            if not healthy:
+                connection.close()
+        if healthy:
+            self._servers.worked(connection.server)
+            self._idle.append(connection)
+        else:
+            self._servers.failed(connection.server)
+            self.close()
+        self.locked_out = bool(replies) and isinstance(replies[0], AuthenticationFailed)
+        call.record(list(map(_unless_executed, replies)) if at_risk else replies)
+        return not closed
+
+
+def _unless_executed(reply: Reply | Error) -> Reply | Error:
+    return OutcomeUnknown(str(reply)) if isinstance(reply, Unavailable) and not str(reply).startswith(_NOT_EXECUTED) else reply

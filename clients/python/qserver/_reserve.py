@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from . import _commands as commands
 from ._connection import checked
-from ._pool import Pool
+from ._pool import Pool, Resend
 from .errors import Error
 from .records import Job, Reserved
 
@@ -20,7 +20,7 @@ class LastAttempt(Reserved):
 
 
 def reserve_batch(
-    pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool = False, probe: bytes = b"",
+    pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool = False, probe: bytes = b"", retry: bool = False,
 ) -> list[Job]:
     """Reserves up to one job for each ordering of the same queues, and waits only for the first.
 
@@ -32,22 +32,22 @@ def reserve_batch(
         orders = [stored[queues] for queues in orders]
     groups = commands.groups(orders[0])
     if len(groups) == 1:
-        return _pipeline(pool, orders, wait, lease, concurrent, probe)
+        return _pipeline(pool, orders, wait, lease, concurrent, probe, retry)
     deadline = time.monotonic() + wait
     while True:
         for group in groups:
-            if jobs := _pipeline(pool, [group] * len(orders), 0, lease, concurrent, probe):
+            if jobs := _pipeline(pool, [group] * len(orders), 0, lease, concurrent, probe, retry):
                 return jobs
         if (left := deadline - time.monotonic()) <= 0:
             return []
         time.sleep(min(left, _POLL))
 
 
-def _pipeline(pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool, probe: bytes) -> list[Job]:
+def _pipeline(pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool, probe: bytes, retry: bool) -> list[Job]:
     request = list(commands.reserve(orders[0], wait, lease, concurrent))
     for queues in orders[1:_MAX_REQUEST // sum(len(command.new) for command in request)]:
         request += commands.reserve(queues, 0, lease, concurrent)
-    replies = pool.once([*request, probe] if probe else request, wait)
+    replies = (pool.retrying if retry else pool.once)([*request, probe] if probe else request, wait, Resend.ALL)
     probed = replies.pop() if probe else None
     checked(replies[0])
     jobs: list[Job] = []

@@ -7,7 +7,7 @@ from typing import Any, Self
 
 from . import _commands as commands
 from ._connection import Reply, checked
-from ._pool import MAX_PIPELINE, Pool
+from ._pool import BUSY, MAX_PIPELINE, Pool, Resend
 from ._reserve import reserve_batch
 from .errors import BulkError, Error, NotStored, OutcomeUnknown, Unavailable
 from .records import Counts, GroupedMessage, Job, Message, public
@@ -56,12 +56,7 @@ class Client:
 
     def reserve(self, queues: str | Sequence[str], *, wait: float = 0, lease: float = 30) -> Job | None:
         """Reserves a message from the first of the queues that has one."""
-        for _ in self._pool.tries(wait):
-            try:
-                return next(map(public, reserve_batch(self._pool, [queue_tuple(queues)], wait, lease)), None)
-            except Unavailable as error:
-                last = error
-        raise last
+        return next(map(public, reserve_batch(self._pool, [queue_tuple(queues)], wait, lease, retry=True)), None)
 
     def ack(self, job: Job) -> bool:
         """Deletes a finished job."""
@@ -140,10 +135,9 @@ class Client:
 
     def _once(self, command: bytes, action: str) -> Reply:
         """Sends a command whose repetition could delete newer messages."""
-        self.ping()
         try:
-            return checked(*self._pool.once([command]))
-        except Unavailable as error:
+            return checked(*self._pool.retrying([command], resend=Resend.NOT_EXECUTED))
+        except OutcomeUnknown as error:
             raise OutcomeUnknown(f"the outcome of {action} is unknown: {error}") from error
 
     def _succeeds(self, job: Job, command: commands.Command) -> bool:
@@ -160,7 +154,7 @@ def _is_taken(reply: Reply | Error) -> bool:
 
 def _message_id(queue: str, reply: Reply | Error) -> int | None:
     if isinstance(reply, Unavailable):
-        raise OutcomeUnknown(f"the outcome of the enqueue to {queue} is unknown: {reply}")
+        raise OutcomeUnknown(BUSY if str(reply) == BUSY else f"the outcome of the enqueue to {queue} is unknown: {reply}")
     words, _ = checked(reply)
     if words[0] != b"HD":
         raise NotStored(f"queue {queue} is full or paused")

@@ -101,7 +101,8 @@ class Worker:
         try:
             with runner as run:
                 while job := self._next_job():
-                    self._consumer.settle(job, commands.requeue(job) if self._stopping else self._outcome(job, run(job)))
+                    skip = self._stopping or self._consumer.lease_lost(job)
+                    self._consumer.settle(job, commands.requeue(job) if skip else self._outcome(job, run(job)))
         except BaseException as error:
             self._fail(error)
 

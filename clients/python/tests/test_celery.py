@@ -103,8 +103,8 @@ class Producer(Case):
 
     def test_no_setting_for_safety_is_ignored_silently(self):
         with self.assertLogs("qserver") as logs:
-            self.app(broker_transport_options={"ack_emulation": False, "socket_timeout": 1, "sep": ":"}).send_task("task", queue=self.queue)
-        self.assertRegex("".join(logs.output), "ignores the transport option ack_emulation.*option socket_timeout")
+            self.app(broker_transport_options={"ack_emulation": False, "client_name": "a", "sep": ":"}).send_task("task", queue=self.queue)
+        self.assertRegex("".join(logs.output), "ignores the transport option ack_emulation.*option client_name")
         self.assertEqual(len(logs.output), 2)
         self.assertRaisesRegex(ValueError, "broker_vhost", self.app(broker_vhost="staging").send_task, "task", queue=self.queue)
         files = {"ssl_ca_certs": "ca.pem", "certfile": "cert.pem", "ssl_keyfile": "key.pem"}

@@ -14,6 +14,7 @@ from qserver.celery._directory import Directory
 from qserver.celery._revocations import Revocations
 from qserver.records import Reserved
 
+from .network import Proxy
 from .server import Server, binary, environment
 from .support import Case
 
@@ -120,10 +121,10 @@ class Parts(Case):
         master = self.enterContext(closing(Server()))
         host, port = master.admin.split(":")
         slave = self.enterContext(closing(Server("-sid", "2", "-mhost", host, "-mport", port)))
-        url = qserver.URL.parse(f"{slave.url},{master.address}")
-        with self.assertLogs("qserver") as logs, closing(Consumer(url, self.queue, 30, None, False, print)) as consumer:
+        proxy = self.enterContext(Proxy(master))
+        with closing(Consumer(qserver.URL.parse(f"{slave.url},{proxy.address}"), self.queue, 30, None, False, print)) as consumer:
             self.assertTrue(consumer._keeper.ready(120))
-        self.assertIn("cannot ack jobs or extend leases, retrying", logs.output[0])
+            self.assertGreater(proxy.accepted, 0)
 
     def test_refused_revocation_check_raises(self):
         pool, job = mock.Mock(Pool, url=self.client.url), Reserved(self.queue, b"", 1, 1, 1, "", "")

@@ -4,11 +4,13 @@ import os
 import signal
 import subprocess
 import time
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import qserver.celery
 
-from .support import Case
+from .network import Proxy
+from .support import SERVER, Case
 
 import split_result
 import tasks
@@ -97,6 +99,30 @@ class Pool:
         self.start()
         self.wait_counts(dead=2 if self.pool == "prefork" else 1)
         self.eventually(lambda: sorted(self.log.read_text().splitlines()), sorted(want))
+
+    def test_task_whose_lease_is_lost_does_not_start(self):
+        self.api("settings", "PATCH", {"max_deliveries": None})
+        proxy, blocked, output = self.enterContext(Proxy(SERVER)), f"wait {self.dir}/done", self.dir / "output"
+        for _ in range(2):
+            self.send(tasks.perform, blocked)
+        worker = self.start("--prefetch-multiplier=9", "-f", output, QSERVER_URL=proxy.url, TEST_OPTIONS='{"lease": 2}')
+        self.eventually(self.runs, self.slots)
+        eta = datetime.now(UTC).replace(tzinfo=None) + timedelta(seconds=3)  # without a time zone, it waits in the worker
+        self.send(tasks.perform, "eta", eta=eta.isoformat())
+        waiting = {"batch": tasks.batched, "plain": tasks.perform, "early": tasks.at_most_once, "a": tasks.limited, "b": tasks.limited}
+        for body, task in waiting.items():
+            self.send(task, body, link_error=tasks.errback.s())
+        self.wait_counts(reserved=8)
+        proxy.state = "down"
+        self.wait_counts(ready=8)
+        proxy.state = "up"
+        self.eventually(lambda: "was lost" in output.read_text(), True)
+        (self.dir / "done").touch()
+        self.wait_counts()
+        worker.terminate()
+        self.assertEqual(worker.wait(120), 0)
+        self.assertEqual([self.runs(body) for body in ("eta", *waiting)], [1] * 6)
+        self.assertNotIn("errback", self.log.read_text())
 
     def test_no_exception_ends_the_worker(self):
         self.api("settings", "PATCH", {"max_deliveries": 2, "backoff": "fixed:10ms"})

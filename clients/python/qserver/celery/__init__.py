@@ -1,12 +1,14 @@
 """Importing this module lets Celery use qserver:// and qservers:// broker URLs."""
 
 from celery.signals import beat_init, worker_init, worker_shutting_down
+from kombu import Connection, Producer
 from kombu.pidbox import Mailbox
 from kombu.transport import TRANSPORT_ALIASES
 
 from ._bulk import bulk
 from ._control import through_qserver
 from ._internals import check_producer
+from ._retries import limit_connect, limit_publish
 from ._transport import Transport
 
 __all__ = ["Transport", "bulk"]
@@ -34,6 +36,8 @@ def _on_beat_init(**_: object) -> None:
 check_producer()
 TRANSPORT_ALIASES["qserver"] = TRANSPORT_ALIASES["qservers"] = "qserver.celery:Transport"
 Mailbox._broadcast = through_qserver(Mailbox._broadcast)
+Producer.publish = limit_publish(Producer.publish)
+Connection.ensure_connection = limit_connect(Connection.ensure_connection)
 worker_init.connect(_on_worker_init)
 worker_shutting_down.connect(_on_shutdown)  # at import, to precede the application's receivers
 beat_init.connect(_on_beat_init)

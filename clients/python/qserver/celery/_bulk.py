@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from celery.exceptions import Ignore, Retry
 
+from .._pool import Limits, call_limits, limited
 from ..client import Client
 from ..records import GroupedMessage
 
@@ -15,6 +16,7 @@ from ..records import GroupedMessage
 class _Batch:
     client: Client | None = None
     messages: list[tuple[GroupedMessage, bool]] = field(default_factory=list)  # each with whether it is unique
+    limits: Limits | None = None  # those of the last task
     open: bool = True  # an asyncio task can inherit the batch and outlive the block
 
 
@@ -44,11 +46,12 @@ def bulk() -> Iterator[None]:
 def _send(batch: _Batch) -> None:
     if not batch.client:
         return
-    if (outer := _current.get()) and outer.open:
-        for message, unique in batch.messages:
-            publish(batch.client, message, unique)
-    else:
-        batch.client._store(batch.messages)
+    with limited(batch.limits):
+        if (outer := _current.get()) and outer.open:
+            for message, unique in batch.messages:
+                publish(batch.client, message, unique)
+        else:
+            batch.client._store(batch.messages)
 
 
 def publish(client: Client, message: GroupedMessage, unique: bool) -> None:
@@ -58,5 +61,5 @@ def publish(client: Client, message: GroupedMessage, unique: bool) -> None:
     elif batch.client and batch.client.url != client.url:
         raise ValueError("all tasks in a bulk() block must use the same broker")
     else:
-        batch.client = client
+        batch.client, batch.limits = client, call_limits.get()
         batch.messages.append((message, unique))

@@ -30,6 +30,7 @@ from ._groups import take_options
 from ._options import HONORED, check_transport_options
 from ._order import QueueOrder
 from ._prefetch import Prefetcher
+from ._retries import dedup_id
 from ._revocations import Revocations
 
 _DEFAULT_PRIORITY = 1024
@@ -110,6 +111,9 @@ class Channel(virtual.Channel):
         """Returns the jobs that are reserved and not settled."""
         return prefetcher.held() if (prefetcher := self._prefetcher) else []
 
+    def lease_lost(self, job: records.Job) -> bool:
+        return prefetcher.lease_lost(job) if (prefetcher := self._prefetcher) else False
+
     def _size(self, queue: str) -> int:
         return int(self.connection.qserver.counts(self._stored_name(queue)).ready)
 
@@ -149,8 +153,9 @@ class Channel(virtual.Channel):
         body = json.dumps({"headers": message["headers"], **message})  # the dashboard reads only the start of a large message
         try:
             delay = _delay(message["headers"].get("eta"))
-            publish(self.connection.qserver, records.GroupedMessage(self._stored_name(queue), body, delay, priority, **options), unique)
-        except Unavailable as error:  # kombu would repeat a connection error, with a new dedup ID
+            record = records.GroupedMessage(self._stored_name(queue), body, delay, priority, dedup=dedup_id.get(), **options)
+            publish(self.connection.qserver, record, unique)
+        except Unavailable as error:  # kombu would repeat a connection error, although the client has done the retries
             raise OperationalError(str(error)) from error
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
@@ -188,7 +193,7 @@ class Channel(virtual.Channel):
             self.connection.run_calls()  # a solo task may have blocked a revocation of the next one
             if stopping() or not (job := prefetcher.take()):
                 break
-            if job.queue not in self._subscribers:
+            if job.queue not in self._subscribers or prefetcher.lease_lost(job):
                 self.requeue(job)
                 continue
             _tag, no_ack, callback = self._subscribers[job.queue]

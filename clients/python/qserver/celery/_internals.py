@@ -18,12 +18,14 @@ _WORKER = {
     "celery.worker.request:Request": "_announce_revoked _context on_accepted on_timeout on_failure cancel terminate reject revoked",
     "celery.worker.consumer:Consumer": (
         "connect call_soon update_strategies create_task_handler on_decode_error on_unknown_message on_unknown_task on_invalid_task "
-        "on_close cancel_active_requests|cancel_all_unacked_requests"
+        "on_task_request _schedule_bucket_request on_close cancel_active_requests|cancel_all_unacked_requests"
     ),
     "celery.concurrency.base:BasePool": "on_apply _pool",
-    "celery.concurrency.asynpool:AsynPool": "_active_writers _flush_writer _join_exited_workers _result_handler _cache _pool",
+    "celery.concurrency.asynpool:AsynPool": (
+        "_active_writers _flush_writer _join_exited_workers _result_handler _cache _pool _putlock outbound_buffer"
+    ),
     "celery.concurrency.asynpool:ResultHandler": "_recv_message fileno_to_outq",
-    "billiard.pool:ApplyResult": "_write_to _accepted _accept_callback",
+    "billiard.pool:ApplyResult": "_write_to _accepted _accept_callback discard",
     "billiard.process:BaseProcess": "_is_alive",
 }
 

@@ -12,6 +12,7 @@ _HARMLESS = {
     # kombu's own, and the retry policy of a publish, which it copies into the transport options
     "body_encoding", "deadletter_queue", "max_retries", "interval_start", "interval_step", "interval_max", "connect_retries_timeout",
     "retry_errors", "retry_policy", "errback", "callback", "on_revive", "polling_interval", "confirm_publish",
+    "socket_timeout", "socket_connect_timeout",  # see connection_limits
     # Redis's keys and connections
     "sep", "unacked_key", "unacked_index_key", "unacked_mutex_key", "unacked_mutex_expire", "unacked_restore_limit", "fanout_prefix",
     "fanout_patterns", "socket_keepalive", "socket_keepalive_options", "max_connections", "health_check_interval", "retry_on_timeout",
@@ -20,7 +21,6 @@ _REPLACED = {
     "visibility_timeout": "a task is redelivered only if its worker is lost; see the option lease",
     "ack_emulation": "the tasks of a lost worker are redelivered; set acks_late=False for those that must not run twice",
     "client_name": "use the option name",
-    **dict.fromkeys(("socket_timeout", "socket_connect_timeout"), "use the URL options timeout and retry"),
     **dict.fromkeys(("master_name", "min_other_sentinels", "sentinel_kwargs"), "the URL alone selects the servers"),
 }
 _TLS_FILES = {"ca_certs": "ca", "certfile": "cert", "keyfile": "key"}

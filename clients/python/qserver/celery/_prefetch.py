@@ -54,6 +54,10 @@ class Prefetcher:
     def holds(self, job: Job) -> bool:
         return (job.queue, job.receipt) in self._held
 
+    def lease_lost(self, job: Job) -> bool:
+        """Is false for a job that was acked early, which nobody else would run."""
+        return self.holds(job) and self._consumer.lease_lost(job)
+
     def settle(self, job: Job, command: commands.Command) -> None:
         """Reports a job's outcome from any thread. Only the first outcome counts."""
         if self._held.pop((job.queue, job.receipt), None):

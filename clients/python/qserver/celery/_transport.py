@@ -4,6 +4,7 @@ import os
 import selectors
 import socket
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
@@ -13,11 +14,15 @@ from typing import Any
 from kombu.exceptions import OperationalError
 from kombu.transport import virtual
 
+from .._pool import Limits, Pool
 from ..client import Client
 from ..errors import Unavailable
 from ..url import URL
 from ._channel import Channel
 from ._options import broker_url
+from ._retries import connection_limits
+
+_clients: weakref.WeakValueDictionary[tuple[URL, Limits | None], Client] = weakref.WeakValueDictionary()
 
 
 class Transport(virtual.Transport):
@@ -25,7 +30,7 @@ class Transport(virtual.Transport):
     can_parse_url = True
     driver_type = driver_name = "qserver"
     implements = virtual.Transport.implements.extend(asynchronous=True)
-    check_connection = True  # off in workers and beat, which must outlast an outage at startup
+    check_connection = True  # off in workers and beat, which must outlast an outage and so never fail fast
 
     def __init__(self, client: Any, **kwargs: Any) -> None:
         super().__init__(client, **kwargs)
@@ -38,8 +43,13 @@ class Transport(virtual.Transport):
 
     @cached_property
     def qserver(self) -> Client:
-        """The client, which handles failover itself."""
-        return Client(broker_url(self.client))
+        """The client, which handles failover itself. kombu's connections share it, so that only one waits for a frozen server."""
+        url = broker_url(self.client)
+        limits = connection_limits(url, self.client) if self.check_connection else None
+        client = Client(url)
+        client._pool = Pool(url, limits=limits)
+        weakref.finalize(client, client._pool.close)
+        return _clients.setdefault((url, limits), client)
 
     def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
         return uri if include_password else repr(URL.parse(uri))
@@ -61,7 +71,7 @@ class Transport(virtual.Transport):
             self._loop.remove(self._readable)
         self._readable.close()
         self._writable.close()
-        self.qserver.close()
+        self.__dict__.pop("qserver", None)
 
     def owned(self) -> bool:
         """Reports whether this process created the transport. A forked child must leave its parent's jobs alone."""

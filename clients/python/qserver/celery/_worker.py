@@ -2,6 +2,7 @@
 
 import gc
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -9,13 +10,13 @@ from billiard.einfo import ExceptionInfo
 from celery.exceptions import WorkerLostError
 from celery.platforms import EX_FAILURE
 from celery.worker import consumer, state
-from celery.worker.request import Request
 from kombu.utils.compat import detect_environment
 
 from .._commands import describe
 from .._forks import call_job, resume
 from .._keeper import log
 from ..errors import Error
+from ._backlog import Outbound, apply_batch, drop_if_lost, request_of, watch_batches
 from ._channel import Channel, Delivery
 from ._internals import check_worker
 from ._listener import Control
@@ -50,17 +51,21 @@ def _exit_with(transport: Transport, error: Exception) -> None:
 
 class Consumer(consumer.Consumer):
     Blueprint: Any
+    on_task_request: Callable[[Any], object]
     shutting_down = False  # Celery sets its own flags only after the receivers of worker_shutting_down have returned
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         self.Blueprint = type("Blueprint", (self.Blueprint,), {"default_steps": [*self.Blueprint.default_steps, Control]})
         super().__init__(*args, **kwargs)
         self._result_reads = ResultReads()
+        to_pool = self.on_task_request
+        self.on_task_request = lambda request: drop_if_lost(request) or to_pool(request)
         if self.app.conf.get("worker_disable_prefetch"):  # Celery implements it only for Redis; with late acks, this is equivalent
             self.app.conf.worker_disable_prefetch = False
             self.prefetch_multiplier, self.initial_prefetch_count = 1, self.controller.max_concurrency or self.controller.concurrency
         for task in self.app.tasks.values():  # before the pool forks
             adapt_task(task, standard_pool=type(self.pool).__module__.startswith("celery."))
+            watch_batches(task)
         if type(self.pool).__module__ in _IN_PROCESS_POOLS:
             self.pool.on_apply = _guarded(self.pool.on_apply)
         elif any(map(has_own_strategy, self.app.tasks.values())):
@@ -74,7 +79,10 @@ class Consumer(consumer.Consumer):
     def start(self) -> None:
         if type(self.pool).__module__ == "celery.concurrency.gevent" and detect_environment() == "gevent":
             defer_shutdown_handlers(self.note_shutdown)
-        self._result_reads.watch(getattr(self.pool, "_pool", None))
+        pool: Any = getattr(self.pool, "_pool", None)
+        self._result_reads.watch(pool)
+        if hasattr(pool, "outbound_buffer"):
+            pool.outbound_buffer = Outbound(pool)
         if type(self.pool).__module__ == "celery.concurrency.prefork":
             lease = self.app.conf.broker_transport_options.get("lease", Channel.lease)
             self.timer.call_repeatedly(lease / 3, self._resume_children)
@@ -85,6 +93,14 @@ class Consumer(consumer.Consumer):
         for child in self.pool._pool._pool:
             if child.pid:
                 resume(child.pid, "a child of the pool")
+
+    def _schedule_bucket_request(self, bucket: Any) -> None:
+        """Keeps tasks that will not start from using up their rate limit."""
+        with suppress(IndexError):
+            while drop_if_lost((entry := bucket.contents.popleft())[0]):
+                pass
+            bucket.contents.appendleft(entry)
+        super()._schedule_bucket_request(bucket)
 
     def connect(self) -> Any:
         connection = super().connect()
@@ -156,7 +172,7 @@ class Consumer(consumer.Consumer):
         # run anyway: their acks would be lost, and the child would wait 30 seconds for its result to be read.
         for result in self._sent_to_children():
             result._accepted = True
-            if request := _request_of(result._accept_callback):
+            if request := request_of(result._accept_callback):
                 request.message.started = True
         super().on_close()
         if self.task_consumer and _stopping() and (self.pool.flush and self.hub or type(self.pool).__module__ in _IN_PROCESS_POOLS):
@@ -169,12 +185,6 @@ class Consumer(consumer.Consumer):
         """Returns the pending results of what the prefork pool has begun to send to a child."""
         pending = getattr(getattr(self.pool, "_pool", None), "_cache", {})
         return [result for result in list(pending.values()) if getattr(result, "_write_to", None)]
-
-
-def _request_of(accept_callback: object) -> Request | None:
-    """Returns the request that a call of the pool runs, or None if a Strategy or an extension calls the pool itself."""
-    owner = getattr(accept_callback, "__self__", None)
-    return owner if isinstance(owner, Request) else None
 
 
 def _untracked(strategy: Callable[..., Any]) -> Callable[..., Any]:
@@ -192,8 +202,8 @@ def _guarded(on_apply: Callable[..., Any]) -> Callable[..., Any]:
     Unwrapped, it starts its backlog during a shutdown, never settles a task that calls exit, and acks a killed greenlet's task.
     """
     def apply(target: Any, args: Any, kwargs: Any, **options: Any) -> Any:
-        if not (request := _request_of(options.get("accept_callback"))):
-            return on_apply(target, args, kwargs, **options)
+        if not (request := request_of(options.get("accept_callback"))):
+            return apply_batch(on_apply, target, args, kwargs, **options)
         message = request.message
 
         def requeue() -> None:
@@ -204,6 +214,8 @@ def _guarded(on_apply: Callable[..., Any]) -> Callable[..., Any]:
             message.started = True  # before the check, so that on_close cannot requeue a task that passes it
             if _stopping():
                 requeue()
+            elif drop_if_lost(request):
+                message.started = False
             elif (state.revoked_stamps or request.id in state.revoked) and request.revoked():  # while it waited in the pool
                 message.started = False
             else:

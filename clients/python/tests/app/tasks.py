@@ -6,7 +6,7 @@ import threading
 import time
 
 import qserver.celery  # noqa: F401
-from celery import Celery, signals
+from celery import Celery, Task, signals
 from celery.exceptions import Ignore, Reject, WorkerShutdown
 from celery.worker import state
 from celery.worker.request import Request
@@ -20,6 +20,11 @@ app.conf.worker_disable_prefetch = "TEST_DISABLE_PREFETCH" in os.environ
 
 @app.task
 def perform(body):
+    handler.perform(body.encode())
+
+
+@app.task(rate_limit="1/s")
+def limited(body):
     handler.perform(body.encode())
 
 
@@ -194,6 +199,24 @@ def perform_all(bodies):
 
 @app.task(Strategy="tasks:in_pairs")
 def paired(body):
+    raise NotImplementedError
+
+
+class Batches(Task):
+    """Stands in for celery-batches, with batches of one."""
+
+    __module__ = "celery_batches"
+
+    def Strategy(self, task, app, consumer):
+        self._pool = consumer.pool
+        return lambda message, body, ack, *_: self.flush([Request(message, ack, app=app, task=task)])
+
+    def flush(self, requests):
+        self._pool.apply_async(perform_all, (requests[0].args,), callback=lambda _: requests[0].acknowledge())
+
+
+@app.task(base=Batches)
+def batched(body):
     raise NotImplementedError
 
 
