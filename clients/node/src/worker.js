@@ -92,7 +92,7 @@ class Worker {
     if (typeof handler === 'function') {
       if (timeout) throw new TypeError('timeout requires a handler module, because a running function cannot be stopped');
       this.#handler = handler;
-      if (this.#settings.concurrency > 1) this.#settings.processToken = processToken ??= randomBytes(12).toString('hex');
+      this.#settings.processToken = processToken ??= randomBytes(12).toString('hex');
     } else {
       const url = String(handler instanceof URL || /^file:/.test(handler) ? handler : pathToFileURL(handler));
       this.#processes = Array.from({ length: this.#settings.concurrency }, () => new HandlerProcess(url, log));

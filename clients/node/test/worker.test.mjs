@@ -72,15 +72,18 @@ test('a job whose lease is lost while its process starts does not run', patient,
   assert.equal(existsSync(`${directory}/ran`), false);
 });
 
-for (const concurrency of [1, 2]) {
-  test(`only concurrent functions name their process: ${concurrency}`, patient, async (t) => {
-    const tokens = [];
+test('the functions of all workers name the same process', patient, async (t) => {
+  const tokens = new Set();
+  for (const concurrency of [1, 2]) {
     const watched = await proxy(t, (commands) => {
-      if (commands.includes('lease=') && tokens.push(/ Pprocess=([a-z0-9]{1,32}) /.exec(commands)?.[1]) === concurrency) worker.stop();
+      if (commands.includes('lease=')) {
+        tokens.add(/ Pprocess=([a-z0-9]{1,32}) /.exec(commands)?.[1]);
+        worker.stop();
+      }
       return commands;
     });
     const worker = new Worker(() => {}, { url: watched, queues: 'empty', concurrency });
     await worker.run();
-    assert.deepEqual([...new Set(tokens)].map(Boolean), [concurrency > 1]);
-  });
-}
+  }
+  assert.deepEqual([...tokens].map(Boolean), [true]);
+});
