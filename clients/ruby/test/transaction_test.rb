@@ -15,6 +15,13 @@ class BrokenOrder < Order
   after_commit { raise KeyError }
 end
 
+class Upload < Order
+  attr_accessor :on_commit
+
+  before_commit { on_commit.call("before commit") }
+  after_commit { on_commit.call("after commit") }
+end
+
 class Archive < ActiveRecord::Base
   establish_connection "sqlite3:#{SCRATCH}/archive.db"
 end
@@ -122,6 +129,15 @@ class TransactionTest < Minitest::Test
       end
       assert_equal immediate ? %w[plain] : %w[bulk one plain], take_arguments.sort
     end
+  end
+
+  def test_jobs_are_sent_in_order_after_the_commit_callbacks_of_all_records
+    Order.transaction do
+      Order.transaction(requires_new: true) { job("first").enqueue }
+      Upload.create!(on_commit: ->(event) { job(event).enqueue })
+      job("second").enqueue
+    end
+    assert_equal ["after commit", "first", "second", "before commit"], take_arguments
   end
 
   def test_failing_commit_callback_loses_no_job

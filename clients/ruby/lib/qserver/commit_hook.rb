@@ -4,7 +4,8 @@ module Qserver
   # Sends jobs once all open database transactions have committed.
   #
   # After a commit callback has raised, ActiveRecord skips the remaining after_commit blocks, which would lose their jobs. It still
-  # notifies every record, so the hook joins the transactions as a record.
+  # notifies every record, so the hook joins the transactions as a record. It joins last, because a job may depend on the other
+  # records' commit callbacks: Active Storage uploads its files there.
   class CommitHook
     # Returns whether the job has to wait for a commit.
     def self.defers?(job)
@@ -16,7 +17,9 @@ module Qserver
     # The block receives a hash that the hooks of one commit share. If it raises, the transaction raises after the other hooks.
     def initialize(&block)
       @block = block
-      @open = ::ActiveRecord.all_open_transactions.each { |transaction| transaction.add_record(self) }.size
+      transactions = ::ActiveRecord.all_open_transactions
+      @open = transactions.size
+      transactions.each { |transaction| transaction.before_commit { transaction.connection.add_transaction_record(self) } }
       ::ActiveRecord.after_all_transactions_commit { raise @error if @error }
       Thread.current[:qserver_commit] = nil # all hooks of a commit are created before the first one runs
     end
@@ -27,7 +30,6 @@ module Qserver
       @error = e
     end
 
-    def before_committed! = nil
     def rolledback!(**) = nil
     def trigger_transactional_callbacks? = false
   end
