@@ -208,6 +208,12 @@ func TestSymfony(t *testing.T) {
 			"a message that lost its lease while waiting does not start": func(a symfonyApp) {
 				a.want(a.loseLeases("jobs", 1).Output(), "was not started: lease lost")
 			},
+			"a message that a listener has already acked still runs": func(a symfonyApp) {
+				a.dispatch("jobs", "at most once", "")
+				a.run("messenger:consume jobs --limit=1", "")
+				a.wantOrder("at most once")
+				a.want(a.counts("jobs"), "ready=0 reserved=0 delayed=0 dead=0")
+			},
 			"a batch that lost a lease does not start": func(a symfonyApp) {
 				a.dispatch("batch", "pending", "")
 				a.want(a.loseLeases("batch", 2).Output(), "lost its lease in a pending batch")

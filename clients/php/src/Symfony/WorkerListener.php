@@ -111,7 +111,8 @@ final class WorkerListener implements EventSubscriberInterface
     {
         $this->checkBatches();
         $delivery = $event->getEnvelope()->last(DeliveryStamp::class);
-        if ($delivery !== null && $delivery->checkLease === null && $event->shouldHandle()) {
+        // A listener may have acked the message already, for at-most-once delivery: it then has no lease, but must run.
+        if ($delivery !== null && !$delivery->settled && $delivery->checkLease === null && $event->shouldHandle()) {
             $event->shouldHandle($delivery->consumer->confirmLease($delivery->job));
         }
         foreach ($this->rateLimited ? $this->deliveries : [] as [, $job, $consumer]) {

@@ -4,3 +4,4 @@ services:
   App\ProduceCommand: ~
   App\BatchTaskHandler: ~
   App\Gate: ~
+  App\EarlyAck: ['@messenger.receiver_locator']
