@@ -126,7 +126,7 @@ func TestPHPPersistentConnections(t *testing.T) {
 			listener, err := net.Listen("tcp", "127.0.0.1:0")
 			s.must(err)
 			first := s.proxyOn(listener, func(bool, []byte) bool {
-				if frozen.Load() {
+				if frozen.Swap(false) { // a new connection must not hang: a stall of the second server can cause one
 					<-s.Context().Done()
 				}
 				return true

@@ -51,8 +51,14 @@ $same($bodies($url, $plainHttp), []);
 $large = random_bytes(100_000);
 [$first, $second] = [$client->enqueue('..', "\xff"), $client->enqueue('..', $large)];
 $same($bodies($url, "$closed,$plainHttp"), ["\xff", $large]);
-$frozen = stream_socket_get_name($listener = stream_socket_server('tcp://127.0.0.1:0'), false);
-$same($bodies("$frozen,$plain?retry=0&timeout=600", "$frozen,$plainHttp"), ["\xff", $large]);
+// It ignores one connection and refuses the next, which comes if a busy machine makes the other server slow too.
+$frozen = function () use (&$processes): string {
+    $code = 'echo stream_socket_get_name($listener = stream_socket_server("tcp://127.0.0.1:0"), false), "\n";
+        $client = stream_socket_accept($listener); fclose($listener); fgets(STDIN);';
+    $processes[] = [proc_open([PHP_BINARY, '-n', '-r', $code], [['pipe', 'r'], ['pipe', 'w']], $pipes), $pipes];
+    return trim(fgets($pipes[1]));
+};
+$same($bodies("{$frozen()},$plain?retry=0&timeout=600", "{$frozen()},$plainHttp"), ["\xff", $large]);
 $same($bodies($url, "$slave,$plainHttp"), ["\xff", $large]);
 $refused(Exception\ConnectionException::class, 'read-only', fn () => $bodies($url, $slave));
 $admin = new Admin($client->url, $plainHttp);
