@@ -168,3 +168,16 @@ func TestSuspectRunsAloneInItsProcess(t *testing.T) {
 		wantWoken(t, second, "o")
 	})
 }
+
+func TestLongSuspectDelaysTheNextOnlyForAMinute(t *testing.T) {
+	withSuspects(t, storage.Options{}, func(t *testing.T, s *storage.Store, _ *storage.Session) {
+		wantGet(t, sessionOf(s, "p"), "q", "s1")
+		wantGet(t, sessionOf(s, "p"), "q", "fresh")
+		w, _ := wait(sessionOf(s, "p"), storage.ReserveOptions{})
+		if pass(59 * time.Second); w.Done() {
+			t.Fatal("the second suspect started within a minute")
+		}
+		pass(2 * time.Second)
+		wantWoken(t, w, "s2")
+	})
+}

@@ -39,6 +39,7 @@ type modelMessage struct {
 	err        string // why its last delivery failed
 
 	owner                     *modelOwner
+	beside                    uint64 // its receipt, if it runs as a suspect beside other messages
 	suspect, joint, overtaken bool
 
 	group string

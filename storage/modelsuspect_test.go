@@ -18,7 +18,8 @@ type modelOwner struct {
 
 	shared     *modelOwner // stands for the process that it has joined; nil: none
 	concurrent bool
-	beside     uint64          // the receipt of its last suspect that could run beside other messages
+	beside     uint64 // the receipt of its last suspect that could run beside other messages
+	besideAt   time.Time
 	repeaters  map[uint64]bool // the server's: by ID, the suspects that a concurrent session has crashed with
 }
 
@@ -40,7 +41,7 @@ func (m *model) heldBy(o *modelOwner) (held []*modelMessage) {
 func (m *model) own(c int, q string, x *modelMessage) {
 	x.owner, x.joint = m.owners[c], false
 	if x.suspect && m.limits[q] > 0 && !x.runsAlone(x.owner) {
-		x.owner.process().beside = x.receipt
+		x.beside, x.owner.process().beside, x.owner.process().besideAt = x.receipt, x.receipt, time.Now()
 	}
 	for _, y := range m.heldBy(x.owner) {
 		if y.owner == x.owner {
@@ -77,12 +78,14 @@ func (x *modelMessage) runsAlone(o *modelOwner) bool {
 	return x.suspect && (o.repeaters[x.id] || !o.concurrent)
 }
 
-func (x *modelMessage) heldBeside() bool { return x.receipt == x.owner.process().beside }
+func (x *modelMessage) heldBeside() bool { return x.receipt == x.beside }
 func (x *modelMessage) heldAlone() bool  { return x.suspect && !x.heldBeside() }
 
-// skips reports whether session c passes over the suspects of q, because it holds one beside other messages.
+// skips reports whether session c passes over the suspects of q, because it has just started one beside other messages.
 func (m *model) skips(c int, q string) bool {
-	return m.limits[q] > 0 && slices.ContainsFunc(m.heldBy(m.owners[c]), (*modelMessage).heldBeside)
+	p := m.owners[c].process()
+	return m.limits[q] > 0 && time.Since(p.besideAt) < time.Minute &&
+		slices.ContainsFunc(m.heldBy(p), func(x *modelMessage) bool { return x.receipt == p.beside })
 }
 
 // mayWithhold reports whether a suspect can explain that session c gets nothing from q.

@@ -2,6 +2,7 @@ package queue
 
 import (
 	"cmp"
+	"time"
 
 	"qserver/storage/settings"
 )
@@ -46,7 +47,16 @@ func (ix *Index) runsAlone(h *Holder, m *Message) bool {
 
 // skips reports whether h must pass over m, the head of its queue, and the suspects behind it.
 func (ix *Index) skips(h *Holder, m *Message) bool {
-	return h.process().hasBeside && ix.isolated(m)
+	return ix.mono < h.process().skipsUntil() && ix.isolated(m)
+}
+
+// skipsUntil is when p may start a further suspect, on the monotonic clock. Without a limit, long jobs that a deploy has killed
+// together would run one after another.
+func (p *process) skipsUntil() time.Duration {
+	if p.beside == nil {
+		return 0
+	}
+	return p.beside.since + isolationWait
 }
 
 // firstUnsuspected is like first, but passes over suspects. If there are too many, it finds nothing.

@@ -8,9 +8,9 @@ type process struct {
 	id      uint64 // its key in Index.processes
 	holders int    // the open ones that have joined it
 
-	held      int    // reservations that are worked on
-	jointTo   uint64 // deliveries before this receipt were held during a crash with several messages
-	hasBeside bool   // it works on a Reservation with beside
+	held      int          // reservations that are worked on
+	jointTo   uint64       // deliveries before this receipt were held during a crash with several messages
+	beside    *Reservation // the latest suspect that it runs beside other messages
 	isolation isolation
 	withheld  list[*Waiter] // the waiting gets from which a message was withheld
 }
@@ -34,7 +34,7 @@ func (h *Holder) process() *process {
 }
 
 // JoinProcess makes h a concurrent holder that crashes together with the others of this ID. It has no effect if h has joined a
-// process already, or while it holds or awaits a message.
+// process already, or while its own process has a reservation or a withheld get.
 func (ix *Index) JoinProcess(h *Holder, id uint64) (joined bool) {
 	if h.shared != nil || h.held > 0 || h.own.withheld.first != nil || h.closed {
 		return h.shared != nil

@@ -102,12 +102,14 @@ func (ix *Index) nextWaiter(head *Message) (*waiterPlace, *Message) {
 		if m != nil && !ix.withholds(w.Holder, m) {
 			return p.of, m
 		}
+		busy := w.Holder.process()
 		if !w.withheld.in {
-			w.Holder.process().withheld.push(&w.withheld, w)
+			busy.withheld.push(&w.withheld, w)
 		}
-		iso := &w.Holder.process().isolation
-		if iso.until > ix.mono && (retry == 0 || iso.until < retry) {
-			retry = iso.until
+		for _, until := range [...]time.Duration{busy.isolation.until, busy.skipsUntil()} {
+			if until > ix.mono && (retry == 0 || until < retry) {
+				retry = until
+			}
 		}
 	}
 	ix.rules.shutUntil(q, retry)
@@ -125,7 +127,7 @@ func (ix *Index) beginIsolation(r *Reservation) {
 	}
 	if ix.isolated(r.Msg) {
 		if iso.suspect != r {
-			r.beside, r.holder.process().hasBeside = true, true
+			r.beside, r.holder.process().beside = true, r
 		}
 		ix.rules.reopen(q) // busy waiters may get what is behind it
 	}
@@ -149,9 +151,9 @@ func (ix *Index) endIsolation(r *Reservation) {
 			}
 		}
 	}
-	if r.beside {
-		p.hasBeside = false
-	} else {
+	if p.beside == r {
+		p.beside = nil
+	} else if !r.beside {
 		iso.suspect = nil
 	}
 }
