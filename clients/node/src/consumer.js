@@ -11,7 +11,7 @@ const { Session, backOff } = require('./session');
  * @import { Job, Position } from '../index'
  * @typedef {{config: import('./url').Config, queues: string[], concurrency: number, lease: number, backoff?: number, name: string,
  *   processToken?: string}} Settings
- * @typedef {'ack' | 'requeue' | {reason: string, position?: Position}} Outcome
+ * @typedef {'ack' | 'requeue' | 'abandon' | {reason: string, position?: Position}} Outcome
  */
 
 /** A waiting get is never abandoned, because it may take a lease. Short waits keep stopping quick. */
@@ -67,6 +67,7 @@ class Consumer {
       void this.#keepLease(job, done.signal);
       const outcome = this.#stoppedAt === Infinity ? await execute(job) : 'requeue';
       done.abort();
+      if (outcome === 'abandon') break;
       await this.#report(job, outcome);
     }
     this.#session.close();
@@ -94,7 +95,7 @@ class Consumer {
 
   /**
    * @param {Job} job
-   * @param {Outcome} outcome
+   * @param {Exclude<Outcome, 'abandon'>} outcome
    */
   async #report(job, outcome) {
     const { lease, backoff, config } = this.#settings;

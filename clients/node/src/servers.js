@@ -26,6 +26,7 @@ class Server {
 
   worked() { this.rank = -++clock; }
   failed() { this.rank = ++clock; }
+  get working() { return this.rank < 0; }
   get failing() { return this.rank > 0; }
 }
 
@@ -120,7 +121,7 @@ class Round {
    * @param {boolean} stale whether the connection may have been closed while it was idle, which once costs no try
    */
   fail(server, error, stale) {
-    if (stale && (this.#forgiven ??= error) === error) return;
+    if (stale && (this.#forgiven ??= error) === error) return; // pipelined commands share one error
     server.failed();
     this.#failures.set(server, error);
   }

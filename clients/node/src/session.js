@@ -142,7 +142,8 @@ class Session {
    */
   #connect(round, timeout) {
     const { server, connection, used } = this.#link;
-    if (used && connection?.idle && server?.failing) connection.close(); // another session has paid for finding that out
+    // Follows another session to a server that works. A server that only refuses new connections still serves this one.
+    if (used && connection?.idle && server?.failing && round.remaining()[0]?.working) connection.close();
     if (!this.#ready || connection?.error) {
       this.#link = {};
       this.#ready = this.#dial(this.#link, round, timeout).catch((error) => {

@@ -23,6 +23,8 @@ const { parseUrl } = require('./url');
 
 /** @type {string | undefined} tells the server which connections' jobs crash together */
 let processToken;
+/** The jobs that the functions of all workers are running. */
+let runningHere = 0;
 
 /** @type {(options: api.WorkerOptions) => Settings} */
 function settingsOf({ url, queues: names, concurrency = 1, lease = 30, backoff, name = `${hostname()}:${process.pid}`, ...rest }) {
@@ -170,16 +172,20 @@ class Worker {
     await nextTurn(); // handles a signal that arrived while the previous job blocked the event loop
     if (this.#stopping || Atomics.load(this.#expiries, slot) <= process.hrtime.bigint()) return 'requeue';
     this.#running.add(slot);
-    return this.#handler ? runHandler(this.#handler, job) : this.#processes[slot].run(job, this.#timeout);
+    if (!this.#handler) return this.#processes[slot].run(job, this.#timeout);
+    runningHere++;
+    return runHandler(this.#handler, job).finally(() => runningHere--);
   }
 
   /**
    * Fails the running jobs as the process exits. The event loop has ended, but the thread still runs.
+   * Of several jobs in this process, any could be the cause. Their leases expire instead, which makes them suspects.
    * @param {string} reason
    */
   #exit(reason) {
     for (const child of this.#processes) child.kill(reason);
-    for (const slot of this.#running) this.#post({ slot, outcome: { reason, position: 'keep' } });
+    const shared = this.#handler && runningHere > 1;
+    for (const slot of this.#running) this.#post({ slot, outcome: shared ? 'abandon' : { reason, position: 'keep' } });
     this.#post('exit');
     if (this.#thread) Atomics.wait(this.#finished, 0, 0, this.#settings.config.timeout * 1000);
   }

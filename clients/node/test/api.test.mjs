@@ -221,6 +221,7 @@ test('an ack leaves silent hosts without waiting for a timeout longer than the l
   let started = false;
   const silent = await proxy(t, (chunk, socket) => started || socket.write(chunk));
   const next = await proxy(t, (chunk, socket) => {
+    if (!started) return socket.destroy();
     worker.stop();
     socket.write(chunk);
   });

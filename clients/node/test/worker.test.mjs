@@ -87,3 +87,14 @@ test('the functions of all workers name the same process', patient, async (t) =>
   }
   assert.deepEqual([...tokens].map(Boolean), [true]);
 });
+
+test('an exit among several jobs fails none of them', patient, async () => {
+  await client.enqueue('exits', 'innocent');
+  await client.enqueue('exits', 'fatal');
+  const script = `const { Worker } = require(${JSON.stringify(createRequire(import.meta.url).resolve('qserver'))});
+    let started = 0;
+    const handler = () => new Promise(() => { if (++started === 2) process.exit(3); });
+    for (const name of ['a', 'b']) new Worker(handler, { url: '${url}', queues: 'exits', lease: 600, name }).run();`;
+  assert.deepEqual(await once(spawn(process.execPath, ['-e', script], { stdio: 'ignore' }), 'exit'), [3, null]);
+  assert.equal((await client.counts('exits')).reserved, 2);
+});
