@@ -73,8 +73,9 @@ func (c *Client) retryInTurn(ctx context.Context, use func(*conn) error) error {
 	if err != nil {
 		return err
 	}
-	defer c.pool.endTurn()
-	return c.retryFor(ctx, c.config.retry-stalled, use)
+	err = c.retryFor(ctx, c.config.retry-stalled, use)
+	c.pool.endTurn(isFinal(err))
+	return err
 }
 
 func (c *Client) retryFor(ctx context.Context, period time.Duration, use func(*conn) error) error {

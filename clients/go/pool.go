@@ -21,7 +21,7 @@ type pool struct {
 	idle     []*conn
 	host     int        // the one that worked last, or the next after a failure
 	failed   []endpoint // the latest comes last
-	answered time.Time  // when a call last succeeded
+	answered time.Time  // when a producer's call last got its response
 	closed   bool
 }
 
@@ -42,7 +42,7 @@ func (p *pool) take() (cn *conn, err error) {
 func (p *pool) keep(cn *conn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.answered = time.Now(); cn.broken || p.closed || len(p.idle) == maxConns {
+	if cn.broken || p.closed || len(p.idle) == maxConns {
 		return false
 	}
 	p.forgive(cn.endpoint)
@@ -72,7 +72,9 @@ func (p *pool) passOver(e endpoint, hosts int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.forgive(e)
-	p.failed = append(p.failed[len(p.failed)/maxFailed:], e)
+	if p.failed = append(p.failed, e); len(p.failed) > maxFailed {
+		p.failed = p.failed[1:]
+	}
 	if p.host == e.host {
 		p.host = (e.host + 1) % hosts
 	}
@@ -101,8 +103,8 @@ func (p *pool) close() {
 	p.closeIdle(func(*conn) bool { return true })
 }
 
-// awaitTurn waits until fewer than maxConns calls of producers are running. It returns for how much of that time no call has
-// succeeded, and fails if that reaches the limit. Call endTurn afterwards.
+// awaitTurn waits until fewer than maxConns calls of producers are running. It returns for how much of that time none of them
+// got a response, and fails if that reaches the limit. Call endTurn afterwards.
 func (p *pool) awaitTurn(ctx context.Context, limit time.Duration) (stalled time.Duration, err error) {
 	select {
 	case p.turns <- struct{}{}:
@@ -121,7 +123,18 @@ func (p *pool) awaitTurn(ctx context.Context, limit time.Duration) (stalled time
 	return 0, fmt.Errorf("%w: all %d connections are waiting for it; nothing was sent", ErrUnavailable, maxConns)
 }
 
-func (p *pool) endTurn() { <-p.turns }
+func (p *pool) endTurn(answered bool) {
+	if answered {
+		p.noteAnswer()
+	}
+	<-p.turns
+}
+
+func (p *pool) noteAnswer() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.answered = time.Now()
+}
 
 func (p *pool) stalledSince(start time.Time) time.Duration {
 	p.mu.Lock()

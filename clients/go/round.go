@@ -43,7 +43,7 @@ func (r *round) run(ctx context.Context) error {
 		return err
 	}
 	if cn != nil {
-		if err := r.call(cn); r.ends(ctx, cn.endpoint, err) {
+		if err := r.call(cn); r.record(ctx, cn.endpoint, err) {
 			return err
 		} else if os.IsTimeout(err) { // after any other error, the server may only have restarted
 			r.silent = cn.endpoint
@@ -59,7 +59,7 @@ func (r *round) connectInTurn(ctx context.Context) error {
 	for i := range config.hosts {
 		host := (first + i) % len(config.hosts)
 		endpoints, err := config.resolve(ctx, host)
-		if err != nil && r.ends(ctx, endpoint{host: host}, err) {
+		if err != nil && r.record(ctx, endpoint{host: host}, err) {
 			return err
 		}
 		endpoints = slices.DeleteFunc(endpoints, func(e endpoint) bool { return e == r.silent })
@@ -73,14 +73,14 @@ func (r *round) connectInTurn(ctx context.Context) error {
 			if os.IsTimeout(err) && limit < config.timeout && ctx.Err() == nil {
 				slow = append(slow, e)
 				pool.passOver(e, len(config.hosts))
-			} else if err = r.callNew(ctx, cn, err); r.ends(ctx, e, err) {
+			} else if err = r.callNew(ctx, cn, err); r.record(ctx, e, err) {
 				return err
 			}
 		}
 	}
 	for _, e := range slow {
 		cn, err := config.dial(ctx, e, config.timeout)
-		if err = r.callNew(ctx, cn, err); r.ends(ctx, e, err) {
+		if err = r.callNew(ctx, cn, err); r.record(ctx, e, err) {
 			return err
 		}
 	}
@@ -111,8 +111,8 @@ func (r *round) call(cn *conn) error {
 	return err
 }
 
-// ends records the result of a try, and reports whether it ends the round.
-func (r *round) ends(ctx context.Context, e endpoint, err error) bool {
+// record leaves a server whose try has failed, and reports whether the result ends the round.
+func (r *round) record(ctx context.Context, e endpoint, err error) (done bool) {
 	if isFinal(err) || errors.Is(ctx.Err(), context.Canceled) {
 		return true
 	}

@@ -108,7 +108,13 @@ func TestWorkerLeavesASilentHostWithinTheLease(t *testing.T) {
 			})
 			ctx, stop := context.WithTimeout(t.Context(), time.Minute)
 			defer stop()
-			next := proxy(t, addr, func(string) bool { stop(); return true })
+			next := proxy(t, addr, func(string) bool {
+				if !started.Load() {
+					return false
+				}
+				stop()
+				return true
+			})
 			w := Worker{Client: connect(t, silent+","+next+"?timeout=600"), Queues: []string{"q"}, Lease: 3 * time.Second}
 			w.Handler = func(context.Context, *Job) error {
 				if started.Store(true); request == "extension" {

@@ -20,7 +20,7 @@ func BenchmarkTargetFirstEnqueue(b *testing.B) {
 	working, frozen, off := harness.StartNode(b), harness.StartNode(b), harness.FreeAddress(b)
 	frozen.Suspend()
 	defer frozen.Resume()
-	powerOff(b, off)
+	powerOff(b, listenAt(b, off))
 	fmt.Println("| package | working, ms | powered off, ms | frozen, ms |\n| --- | ---: | ---: | ---: |")
 	for _, s := range subjects {
 		if strings.Contains(s.name, "-") { // it uses another subject's client

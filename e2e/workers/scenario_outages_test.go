@@ -96,8 +96,9 @@ func (c *trial) silentNode() {
 		}
 		return true
 	})
+	second := c.proxy(func(bool, []byte) bool { return silent.Load() }) // until then, a client must use the first
 	// Under load, the short timeout can lose a delivery. The lease then returns it within waitLimit.
-	c.work(workerOptions{url: fmt.Sprintf("qserver://%s,%s?timeout=%d", proxy.address, c.server.Addr, 2*c.margin), lease: 45, retry: true})
+	c.work(workerOptions{url: fmt.Sprintf("qserver://%s,%s?timeout=%d", proxy.address, second.address, 2*c.margin), lease: 45, retry: true})
 	c.await("the worker's connection", func() bool { return proxy.accepted.Load() > 0 })
 	stalls := c.watch()
 	job, finish := c.startJob()

@@ -5,7 +5,6 @@ package workers
 import (
 	"fmt"
 	"net"
-	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -40,18 +39,18 @@ func serverScenarios() (rows []scenario) {
 				run(c, naming.pair(c))
 			}})
 		}
-		add("first server refuses", isLanguage, (*trial).newProducers)
+		add("first server refuses", isLanguage, func(c *trial, s serverPair) {
+			c.newProducer(s, func(l *net.TCPListener) { l.Close() })
+		})
 		add("first server is off", naming.only, func(c *trial, s serverPair) {
-			powerOff(c, s.first)
-			c.newProducers(s)
+			c.newProducer(s, func(l *net.TCPListener) { powerOff(c, l) })
 		})
 		add("first server is frozen", isLanguage, func(c *trial, s serverPair) {
-			c.listen(s.first) // the kernel accepts connections
-			c.newProducers(s)
+			c.newProducer(s, func(*net.TCPListener) {}) // only the kernel accepts connections
 		})
 		add("first server has no leader yet", isLanguage, func(c *trial, s serverPair) {
-			c.proxyOn(c.listen(s.first), nil).redirect(c.leaderless())
-			c.newProducers(s)
+			node := c.leaderless()
+			c.newProducer(s, func(l *net.TCPListener) { c.proxyOn(l, nil).redirect(node) })
 		})
 		add("first server restarts and freezes", naming.only, (*trial).longLivedProducer)
 		add("slow servers", isLanguage, (*trial).slowServer)
@@ -79,27 +78,24 @@ func (c *trial) oneName() serverPair {
 	return serverPair{"127.0.0.2:" + port, "127.0.0.3:" + port, "queue.test:" + port, s}
 }
 
-func (c *trial) listen(address string) net.Listener {
+func listenAt(t testing.TB, address string) *net.TCPListener {
 	l, err := net.Listen("tcp", address)
-	c.must(err)
-	c.Cleanup(func() { l.Close() })
-	return l
-}
-
-// powerOff makes a loopback address drop connection requests, by filling its accept queue.
-func powerOff(t testing.TB, address string) {
-	l, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(netip.MustParseAddrPort(address)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { l.Close() })
+	return l.(*net.TCPListener)
+}
+
+// powerOff makes a listener drop connection requests, by filling its accept queue.
+func powerOff(t testing.TB, l *net.TCPListener) {
 	raw, err := l.SyscallConn()
 	if err == nil {
 		raw.Control(func(fd uintptr) { err = syscall.Listen(int(fd), 0) })
 	}
 	for timeout := waitLimit; err == nil; timeout = 50 * time.Millisecond {
 		var conn net.Conn
-		if conn, err = net.DialTimeout("tcp", address, timeout); err == nil {
+		if conn, err = net.DialTimeout("tcp", l.Addr().String(), timeout); err == nil {
 			t.Cleanup(func() { conn.Close() })
 		}
 	}
@@ -108,20 +104,19 @@ func powerOff(t testing.TB, address string) {
 	}
 }
 
-// newProducers starts a process for each enqueue, as PHP-FPM creates a client for each request. None may wait for the timeout.
-func (c *trial) newProducers(s serverPair) {
-	c.proxyOn(c.listen(s.second), nil)
-	timeout := c.margins(30)
-	for range 2 {
-		p := c.produceAs(s.subject, fmt.Sprintf("qserver://%s?timeout=%v&retry=0", s.hosts, timeout.Seconds()))
-		stalls, start := harness.WatchStalls(c, c.server, p.Process), time.Now()
-		c.enqueue(p, "jobs", enqueueOptions{}, "job")
-		if took := time.Since(start); took >= timeout/2 { // Go's dialer would divide the timeout among the addresses
-			c.miss(stalls.Over(firstTry/2), "the enqueue took %v", took)
-			return
+// newProducer starts a process for an enqueue, as PHP-FPM creates a client for each request. It must turn to the second server
+// long before its timeout. The first then refuses connections, because on a loaded machine the client may come back to it.
+func (c *trial) newProducer(s serverPair, fault func(first *net.TCPListener)) {
+	first, second := listenAt(c, s.first), c.proxyOn(listenAt(c, s.second), nil)
+	fault(first)
+	go func() {
+		for second.accepted.Load() == 0 && c.Context().Err() == nil {
+			time.Sleep(firstTry)
 		}
-	}
-	c.wantItems(2)
+		first.Close()
+	}()
+	c.enqueue(c.produceAs(s.subject, "qserver://"+s.hosts+"?timeout=3600&retry=0"), "jobs", enqueueOptions{}, "job")
+	c.wantItems(1)
 }
 
 // firstTry is how long a client waits for a server before it tries the others.
@@ -130,7 +125,7 @@ const firstTry = 200 * time.Millisecond
 // longLivedProducer loses its connection, and then the server that it uses. It must not go back to that one.
 func (c *trial) longLivedProducer(s serverPair) {
 	var frozen atomic.Bool
-	first := c.proxyOn(c.listen(s.first), func(bool, []byte) bool {
+	first := c.proxyOn(listenAt(c, s.first), func(bool, []byte) bool {
 		if frozen.Load() {
 			<-c.Context().Done()
 		}
@@ -141,7 +136,7 @@ func (c *trial) longLivedProducer(s serverPair) {
 	first.redirect(c.server.Addr)
 	c.enqueue(p, "jobs", enqueueOptions{}, "after the restart")
 
-	c.proxyOn(c.listen(s.second), nil)
+	c.proxyOn(listenAt(c, s.second), nil)
 	frozen.Store(true)
 	stalls := harness.WatchStalls(c, c.server, p.Process)
 	c.enqueue(p, "jobs", enqueueOptions{}, "in the freeze")
@@ -156,13 +151,13 @@ func (c *trial) longLivedProducer(s serverPair) {
 
 // slowServer has a distant master, and a slave that answers at once. A single try must still reach the master.
 func (c *trial) slowServer(s serverPair) {
-	c.proxyOn(c.listen(s.first), func(response bool, _ []byte) bool {
+	c.proxyOn(listenAt(c, s.first), func(response bool, _ []byte) bool {
 		if response {
 			time.Sleep(2 * firstTry)
 		}
 		return true
 	})
-	c.proxyOn(c.listen(s.second), nil).redirect(c.newServer("-sid", "2", "-mhost", "127.0.0.1", "-mport", c.server.HTTPPort()).Addr)
+	c.proxyOn(listenAt(c, s.second), nil).redirect(c.newServer("-sid", "2", "-mhost", "127.0.0.1", "-mport", c.server.HTTPPort()).Addr)
 	c.enqueue(c.produceAs(s.subject, "qserver://"+s.hosts+"?timeout=50&retry=0"), "jobs", enqueueOptions{}, "job")
 	c.wantItems(1)
 }
