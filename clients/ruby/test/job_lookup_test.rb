@@ -84,11 +84,12 @@ class JobLookupTest < Minitest::Test
     [queue, "paused", "grouped", "grouped"].each { |name| client.enqueue(name, "job", group: "a", group_limit: 1) }
     [queue, "grouped"].each { |name| client.reserve(name, lease: 600) }
     api("POST", "queues/paused/pause", {})
+    client.enqueue("overtaken", "job")
     client.enqueue("delayed", "job", delay: 1.1)
     await("the delay") { client.counts("delayed")[:ready] == 1 }
     assert_equal 0, client.latency(queue)
-    client.enqueue(queue, "job")
-    [queue, "delayed"].each { |name| assert_operator client.latency(name), :<=, Time.now - started - 1, name }
-    %w[paused grouped].each { |name| assert_operator client.latency(name), :>=, 1, name }
+    assert_operator client.latency("delayed"), :<=, Time.now - started - 1
+    client.enqueue("overtaken", "urgent", priority: 1)
+    %w[paused grouped overtaken].each { |name| assert_operator client.latency(name), :>=, 1, name }
   end
 end

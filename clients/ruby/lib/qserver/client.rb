@@ -130,16 +130,11 @@ module Qserver
       %i[ready reserved delayed dead].to_h { |state| [state, fields[state.name].to_i] }
     end
 
-    # Returns the whole seconds for which the queue's next job has been ready, or 0 if there is none. The server reports two upper
-    # bounds: the queue's age includes running jobs, and the job's age includes its delay.
+    # Returns the whole seconds for which the queue's oldest unfinished job has been due, or 0 if no job is ready. The age of the next
+    # job would hide a backlog behind urgent ones.
     def latency(queue)
       fields = queue_fields(queue)
-      return 0 if fields["ready"].to_i.zero?
-
-      line, = request(queue, command("mg", queue, flags: "l"), "HD", "EN")
-      return 0 if line == "EN" && !fields["blocked"] # a worker has just taken it
-
-      [fields["age_ms"].to_i / 1000, *line[/ l(\d+)/, 1]&.to_i].min
+      fields["ready"].to_i.zero? ? 0 : fields["age_ms"].to_i / 1000
     end
 
     # Returns the StoredJob with this message ID, or nil. It uses the HTTP port. Without a queue, it asks each one within the prefix.
