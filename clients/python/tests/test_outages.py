@@ -11,6 +11,7 @@ import qserver.celery
 from celery import Celery
 from kombu.exceptions import OperationalError
 from qserver._consumer import Consumer
+from qserver._pool import Pool
 
 from .network import Port, Proxy, Silent
 from .server import Server
@@ -31,8 +32,12 @@ class Base(Case):
 
     @contextmanager
     def promptly(self):
-        start = time.monotonic()
-        yield
+        def connect(pool, server, limits, hurried):  # if load made the working server slow, the others would get their full timeout
+            return original(pool, server, limits, hurried and "%s:%d" % server.address != SERVER.address)
+
+        original, start = Pool._connect, time.monotonic()
+        with mock.patch.object(Pool, "_connect", connect):
+            yield
         self.assertLess(time.monotonic() - start, 60)
 
 
@@ -200,6 +205,7 @@ class Producer(Base):
 
     def test_workers_do_not_fail_fast(self):
         app = self.app((proxy := self.proxy()).url + PATIENT, task_publish_retry=False, broker_transport_options={"max_retries": 0})
+        app.send_task("task", queue=self.queue + "-at-import")
         with mock.patch.object(qserver.celery.Transport, "check_connection", False):
             self.assert_outlasts_an_outage(proxy, app)
 

@@ -10,6 +10,7 @@ import qserver.celery
 from celery import Celery
 from qserver._consumer import Consumer
 from qserver._pool import Pool
+from qserver.celery._backlog import apply_batch, watch_batches
 from qserver.celery._directory import Directory
 from qserver.celery._revocations import Revocations
 from qserver.records import Reserved
@@ -125,6 +126,28 @@ class Parts(Case):
         with closing(Consumer(qserver.URL.parse(f"{slave.url},{proxy.address}"), self.queue, 30, None, False, print)) as consumer:
             self.assertTrue(consumer._keeper.ready(120))
             self.assertGreater(proxy.accepted, 0)
+
+    def test_lost_lease_releases_only_its_part_of_a_split_batch(self):
+        def pool(target, args, kwargs, accept_callback, callback):
+            accept_callback()
+            target(*args)
+
+        class Batches:
+            __module__ = "celery_batches"
+
+            def flush(self, requests):
+                apply_batch(pool, ran.extend, (requests,), {})
+
+        class Splitting(Batches):
+            def flush(self, requests):
+                for request in requests:
+                    super().flush([request])
+
+        ran, requests = [], [mock.Mock(**{"message.channel.lease_lost.return_value": lost}) for lost in (True, False)]
+        watch_batches(task := Splitting())
+        task.flush(requests)
+        self.assertEqual([request.message.channel.requeue.call_count for request in requests], [1, 0])
+        self.assertEqual(ran, requests[1:])
 
     def test_refused_revocation_check_raises(self):
         pool, job = mock.Mock(Pool, url=self.client.url), Reserved(self.queue, b"", 1, 1, 1, "", "")

@@ -3,6 +3,7 @@
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
+from functools import cache
 from typing import Any
 
 from celery.worker import state
@@ -54,18 +55,23 @@ class Outbound(deque[Any]):
 
 def watch_batches(task: Any) -> None:
     """Tells the pool which requests are in each batch of a celery-batches task."""
-    if not any(cls.__module__ == "celery_batches" for cls in type(task).__mro__):
-        return
-    original = task.flush
+    for cls in type(task).__mro__:
+        if cls.__module__ == "celery_batches" and "flush" in vars(cls):  # a subclass's flush may split its requests into several batches
+            _watch_flush(cls)
 
-    def flush(requests: Sequence[Request]) -> Any:
+
+@cache
+def _watch_flush(cls: Any) -> None:
+    original = cls.flush
+
+    def flush(task: Any, requests: Sequence[Request]) -> Any:
         token = _batch.set(requests)
         try:
-            return original(requests)
+            return original(task, requests)
         finally:
             _batch.reset(token)
 
-    task.flush = flush
+    cls.flush = flush
 
 
 def apply_batch(on_apply: Callable[..., Any], target: Any, args: Any, kwargs: Any, **options: Any) -> Any:

@@ -8,7 +8,6 @@ import weakref
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cached_property
 from typing import Any
 
 from kombu.exceptions import OperationalError
@@ -39,11 +38,16 @@ class Transport(virtual.Transport):
         self._error: Exception | None = None
         self._pid = os.getpid()
         self._loop: Any = None
+        self._shared: dict[bool, Client] = {}  # by check_connection
         self._calls: deque[Callable[[], None]] = deque()
 
-    @cached_property
+    @property
     def qserver(self) -> Client:
-        """The client, which handles failover itself. kombu's connections share it, so that only one waits for a frozen server."""
+        """The client, which handles failover itself. A worker reuses the connections of tasks that were sent during its imports."""
+        return self._shared.get(self.check_connection) or self._shared.setdefault(self.check_connection, self._find_client())
+
+    def _find_client(self) -> Client:
+        """kombu's connections share a client, so that only one waits for a frozen server."""
         url = broker_url(self.client)
         limits = connection_limits(url, self.client) if self.check_connection else None
         client = Client(url)
@@ -71,7 +75,7 @@ class Transport(virtual.Transport):
             self._loop.remove(self._readable)
         self._readable.close()
         self._writable.close()
-        self.__dict__.pop("qserver", None)
+        self._shared.clear()
 
     def owned(self) -> bool:
         """Reports whether this process created the transport. A forked child must leave its parent's jobs alone."""
