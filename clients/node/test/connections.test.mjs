@@ -37,7 +37,8 @@ test('a script exits after it has enqueued to the second address of a name', () 
 
 test('a stuck lookup does not hide the next host', patient, async (t) => {
   const second = await fakeServer(t, () => 'HD c7');
-  t.mock.method(dns, 'lookup', () => {});
+  const reached = once(second.server, 'connection'); // if load makes that server slow, the lookup gets its full timeout
+  t.mock.method(dns, 'lookup', (name, options, callback) => reached.then(() => callback(new Error('no such name'))));
   assert.equal(await new Client(`stuck.test:1,${second.address}?retry=0&timeout=600`).enqueue('q', 'x'), 7);
 });
 
@@ -65,7 +66,7 @@ test('a cancellation passes a slave', async (t) => {
 test('idle connections leave a server that has failed on another one', patient, async (t) => {
   let failures = -1;
   const first = await fakeServer(t, (line) => (failures < 0 ? 'EN' : !line.includes('info') && ++failures && 'SERVER_ERROR no leader'));
-  const second = await fakeServer(t, () => 'EN');
+  const second = await fakeServer(t, () => (failures < 0 ? 'SERVER_ERROR no leader' : 'EN'));
   const client = new Client(`${first.address},${second.address}?timeout=60`);
   await Promise.all([client.reserve('q'), client.counts('q')]);
   failures = 0;

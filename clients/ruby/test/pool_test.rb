@@ -100,13 +100,13 @@ class PoolTest < Minitest::Test
     assert_match(/outcome unknown/, assert_raises(Qserver::UnavailableError) { producer.cancel(queue, "key") }.message)
   end
 
-  # The silent port closes its second connection, which it gets only if a loaded machine makes the server miss its short timeout too.
+  # The silent port closes further connections, which it gets only if a loaded machine makes the server miss its short timeout too.
   def test_silent_http_port
     producer = connect(SERVER.address, admin: "#{silent},#{SERVER.http}")
     listener = @sockets.last
     background do
       @sockets << listener.accept
-      listener.accept.close
+      loop { listener.accept.close }
     end
     assert(promptly { producer.cancel_job(producer.enqueue(queue, "job")) })
   end
