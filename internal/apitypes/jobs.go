@@ -4,6 +4,7 @@ package apitypes
 type Job struct {
 	Framework string     `json:"framework"`
 	Class     string     `json:"class"`
+	ID        string     `json:"id,omitempty"` // the framework's, which its retries keep
 	Arguments []Argument `json:"arguments"`
 	Encrypted bool       `json:"encrypted,omitempty"`
 	Truncated bool       `json:"truncated,omitempty"` // arguments are shortened or missing

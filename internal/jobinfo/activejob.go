@@ -5,13 +5,23 @@ import (
 	"strings"
 )
 
+// mailJobs deliver all of Action Mailer's mail. Their first arguments are the mailer and its method.
+var mailJobs = []string{"ActionMailer::MailDeliveryJob", "ActionMailer::DeliveryJob", "ActionMailer::Parameterized::DeliveryJob"}
+
 func activeJob(payload *node) *call {
-	c := &call{framework: "ActiveJob", class: payload.get("job_class").name()}
+	c := &call{framework: "ActiveJob", class: payload.get("job_class").name(), id: payload.get("job_id").name()}
 	if c.class == "" || payload.get("job_id") == nil {
 		return nil
 	}
 	arguments := payload.get("arguments")
 	c.incomplete = arguments.incomplete()
+	if all := arguments.members(); slices.Contains(mailJobs, c.class) {
+		if len(all) >= 2 && all[0].value.name() != "" && all[1].value.name() != "" {
+			c.class = all[0].value.text + "#" + all[1].value.text
+		} else if c.incomplete {
+			return nil
+		}
+	}
 	for _, f := range arguments.members() {
 		keywords := f.value.get("_aj_ruby2_keywords") != nil
 		if deserialize(f.value); keywords {

@@ -5,7 +5,7 @@ import "slices"
 // celery shows the representations in the headers rather than the body, so arguments that the producer has masked stay masked.
 func celery(payload *node) *call {
 	headers := payload.get("headers")
-	c := &call{framework: "Celery", class: headers.get("task").name()}
+	c := &call{framework: "Celery", class: headers.get("task").name(), id: headers.get("id").name()}
 	if c.class == "" || headers.get("argsrepr") == nil {
 		return nil
 	}
@@ -29,5 +29,5 @@ func celeryProtocol1(payload *node) *call {
 		return nil
 	}
 	arguments := slices.Concat(task.get("args").members(), task.get("kwargs").members())
-	return &call{framework: "Celery", class: task.get("task").name(), arguments: arguments, incomplete: task.partial}
+	return &call{framework: "Celery", class: task.get("task").name(), id: task.get("id").name(), arguments: arguments, incomplete: task.partial}
 }

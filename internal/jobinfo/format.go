@@ -23,6 +23,7 @@ func (c *call) format() *apitypes.Job {
 		return l.String()
 	}
 	job.Class = show(&node{text: c.class}, maxName)
+	job.ID = show(&node{text: c.id}, maxName)
 	for i, f := range c.arguments {
 		if i == maxArguments || size >= maxOutput {
 			job.Truncated = true
@@ -107,6 +108,11 @@ func (l *line) stop() {
 // write escapes invalid UTF-8, invisible characters and those in special.
 func (l *line) write(text, special string) {
 	for text != "" && !l.full {
+		if n := plainPrefix(text[:min(len(text), l.limit-l.Len())]); n > 0 {
+			l.WriteString(text[:n])
+			text = text[n:]
+			continue
+		}
 		r, size := utf8.DecodeRuneInString(text)
 		char := text[:size]
 		text = text[size:]
@@ -120,4 +126,12 @@ func (l *line) write(text, special string) {
 		}
 		l.WriteString(char)
 	}
+}
+
+// plainPrefix returns how many bytes at the start of text never need an escape.
+func plainPrefix(text string) (n int) {
+	for n < len(text) && text[n] >= ' ' && text[n] <= '~' && text[n] != '"' && text[n] != '\\' {
+		n++
+	}
+	return n
 }

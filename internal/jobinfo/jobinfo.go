@@ -12,8 +12,10 @@ import (
 	"qserver/internal/apitypes"
 )
 
+// MaxInput is how much of a body is read.
+const MaxInput = 64 << 10
+
 const (
-	maxInput     = 64 << 10
 	maxDepth     = 128 // of parsed values
 	maxArguments = 50
 	maxName      = 300     // bytes of a class or argument name
@@ -24,17 +26,19 @@ const (
 // call is a recognized job before formatting.
 type call struct {
 	framework, class string
+	id               string
 	arguments        []field
 	encrypted        bool
 	incomplete       bool // the body ends, or is malformed, before the end of the arguments
 }
 
-// jsonFormats are tried in order. A body that contains no marker is not parsed.
+// jsonFormats are tried in order. A body that contains no marker is not parsed. Each marker is the end of a key, from a rare
+// letter on, which makes the search fast.
 var jsonFormats = []jsonFormat{
-	{`"displayName"`, laravel},
-	{`"job_class"`, activeJob},
-	{`"argsrepr"`, celery},
-	{`"body_encoding"`, celeryProtocol1},
+	{`yName"`, laravel},
+	{`job_class"`, activeJob},
+	{`gsrepr"`, celery},
+	{`y_encoding"`, celeryProtocol1},
 	{`{"headers":`, symfonyJSON},
 }
 
@@ -45,7 +49,11 @@ type jsonFormat struct {
 
 // Describe returns the job in a body, or nil if it recognizes none. It reads at most the first 64 KiB.
 func Describe(body []byte) *apitypes.Job {
-	c := recognize(body[:min(len(body), maxInput)])
+	body = body[:min(len(body), MaxInput)]
+	c := recognize(body)
+	if class, framework := scanClass(nil, body); framework != "" && (c == nil || c.class != string(class)) {
+		c = &call{framework: framework, class: string(class), incomplete: true} // a malformed job is displayed as it is counted
+	}
 	if c == nil || c.class == "" {
 		return nil
 	}

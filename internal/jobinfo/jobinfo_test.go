@@ -1,6 +1,7 @@
 package jobinfo
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -31,6 +32,9 @@ func samples(t testing.TB) map[string]string {
 func describe(t *testing.T, body string) string {
 	t.Helper()
 	job := Describe([]byte(body))
+	if class := string(AppendClass(nil, []byte(body))); class != cmp.Or(job, new(apitypes.Job)).Class {
+		t.Errorf("the class of %.200q is %q, but it is described as %+v", body, class, job)
+	}
 	if job == nil {
 		return ""
 	}
@@ -68,7 +72,7 @@ func TestSamples(t *testing.T) {
 		"activejob-job": `ActiveJob Billing::InvoiceJob|gid://shop/User/42|9223372036854775808|"請求書"|:pro|{a: [1, null], b: 2}|{x: 1}|` +
 			`due=Date("2026-05-01")|amount=BigDecimal("19.5")|wait=Duration(300)|days=Range {begin: 1, end: 3, exclude_end: false}|` +
 			`at=TimeWithZone("2026-05-01T09:00:00.000000000+09:00")`,
-		"activejob-mailer":  `ActiveJob ActionMailer::MailDeliveryJob|"UserMailer"|"welcome"|"deliver_now"|params={user: gid://shop/User/42}|args=[1]`,
+		"activejob-mailer":  `ActiveJob UserMailer#welcome|"UserMailer"|"welcome"|"deliver_now"|params={user: gid://shop/User/42}|args=[1]`,
 		"celery-empty":      `Celery shop.tasks.clean`,
 		"celery-hidden":     `Celery shop.tasks.charge|args=(<card>,)`,
 		"celery-protocol1":  `Celery shop.tasks.add|1|2|c=3`,
@@ -122,7 +126,7 @@ func laravelJob(count int, properties string) string {
 
 func TestUnusualBodies(t *testing.T) {
 	const rails = `{"job_class":"J","job_id":"1","arguments":`
-	huge := strings.Repeat("あ", maxInput)
+	huge := strings.Repeat("あ", MaxInput)
 	shortened := `"` + strings.Repeat("あ", (maxValue-1)/3) + "…|truncated"
 	for name, tt := range map[string]struct{ body, want string }{
 		"empty":             {"", ""},
@@ -136,7 +140,7 @@ func TestUnusualBodies(t *testing.T) {
 		"huge Celery":       {`{"headers":{"task":"t","argsrepr":"(1,)","kwargsrepr":"{}"},"body":"` + huge + `"}`, "Celery t|args=(1,)"},
 		"many":              {rails + "[" + strings.Repeat("1,", 999) + "1]}", "ActiveJob J" + strings.Repeat("|1", maxArguments) + "|truncated"},
 		"long list":         {rails + "[[" + strings.Repeat("1,", maxJSONValues) + "1],2]}", "ActiveJob J|[" + strings.Repeat("1, ", maxValue/3-1) + "1,…|truncated"},
-		"deep JSON":         {rails + strings.Repeat("[", maxInput), "ActiveJob J|" + strings.Repeat("[", maxDepth-2) + "…|truncated"},
+		"deep JSON":         {rails + strings.Repeat("[", MaxInput), "ActiveJob J|" + strings.Repeat("[", maxDepth-2) + "…|truncated"},
 		"deep PHP":          {laravelJob(1, `s:1:"a";`+strings.Repeat("a:1:{i:0;", 5000)), "Laravel J|a=" + strings.Repeat("[", maxDepth-1) + "…|truncated"},
 		"cycle":             {laravelJob(1, `s:1:"a";r:1;`), "Laravel J|a=J {a: J {…}}"},
 		"R takes no slot":   {laravelJob(4, `s:1:"a";i:1;s:1:"b";R:2;s:1:"c";i:2;s:1:"d";R:3;`), "Laravel J|a=1|b=1|c=2|d=2"},

@@ -10,56 +10,63 @@ import (
 const maxJSONValues = 2000
 
 // parseJSON reads the first value of text, keeping the order of members and the digits of numbers. It returns nil if there is none.
+// It finds the tokens itself, because json.Decoder is several times slower, and searches and the job log parse every job.
 func parseJSON(text string) *node {
-	p := jsonParser{text: text, tokens: json.NewDecoder(strings.NewReader(text))}
-	p.tokens.UseNumber()
+	p := jsonParser{rest: text}
 	return p.value(0)
 }
 
 type jsonParser struct {
-	text   string
-	tokens *json.Decoder
+	rest   string
 	values int
 }
 
-func (p *jsonParser) value(depth int) *node {
-	if p.values++; p.values > maxJSONValues {
-		return nil
+// skip consumes white space, and then the character c if it follows.
+func (p *jsonParser) skip(c byte) bool {
+	for p.rest != "" && p.rest[0] <= ' ' {
+		p.rest = p.rest[1:]
 	}
-	start := p.tokens.InputOffset()
-	token, err := p.tokens.Token()
-	if err != nil {
-		return unterminatedString(strings.TrimLeft(p.text[start:], ":, \t\r\n"))
+	if p.rest == "" || p.rest[0] != c {
+		return false
 	}
-	switch token := token.(type) {
-	case string:
-		return &node{kind: quoted, text: token}
-	case json.Delim:
-		if depth == maxDepth || token != '[' && token != '{' {
-			return nil
-		}
-		return p.container(token == '{', depth)
-	}
-	end := int(p.tokens.InputOffset())
-	if depth > 0 && end == len(p.text) {
-		return nil // a number may lack digits
-	}
-	return &node{text: strings.TrimLeft(p.text[start:end], ":, \t\r\n")}
+	p.rest = p.rest[1:]
+	return true
 }
 
-func (p *jsonParser) container(isObject bool, depth int) *node {
-	n := &node{kind: list, partial: true}
-	if isObject {
-		n.kind = object
+func (p *jsonParser) value(depth int) *node {
+	switch p.values++; {
+	case p.values > maxJSONValues:
+		return nil
+	case p.skip('"'):
+		text, complete := p.text()
+		return &node{kind: quoted, text: text, partial: !complete}
+	case depth < maxDepth && p.skip('['):
+		return p.container(list, ']', depth)
+	case depth < maxDepth && p.skip('{'):
+		return p.container(object, '}', depth)
 	}
-	for p.tokens.More() {
+	end := strings.IndexAny(p.rest, ",]} \t\r\n")
+	if end < 0 && depth == 0 { // in a container, a number at the end may lack digits
+		end = len(p.rest)
+	}
+	text := p.rest[:max(0, end)]
+	if p.rest = p.rest[len(text):]; text != "null" && !json.Valid([]byte(text)) {
+		return nil
+	}
+	return &node{text: text}
+}
+
+func (p *jsonParser) container(k kind, closing byte, depth int) *node {
+	n := &node{kind: k, partial: true}
+	for !p.skip(closing) {
+		if len(n.fields) > 0 && !p.skip(',') || k == object && !p.skip('"') {
+			return n
+		}
 		var f field
-		if isObject {
-			key, err := p.tokens.Token()
-			if err != nil {
+		if k == object {
+			if f.name, _ = p.text(); !p.skip(':') {
 				return n
 			}
-			f.name, _ = key.(string)
 		}
 		if f.value = p.value(depth + 1); f.value == nil {
 			return n
@@ -68,21 +75,41 @@ func (p *jsonParser) container(isObject bool, depth int) *node {
 			return n
 		}
 	}
-	_, err := p.tokens.Token()
-	n.partial = err != nil
+	n.partial = false
 	return n
 }
 
-// unterminatedString reads a string that the end of the input has cut off, possibly inside an escape or a character.
-func unterminatedString(text string) *node {
-	if !strings.HasPrefix(text, `"`) {
-		return nil
-	}
-	for end := len(text); end > max(0, len(text)-len(`\u0000`)); end-- {
-		var s string
-		if json.Unmarshal([]byte(text[:end]+`"`), &s) == nil {
-			return &node{kind: quoted, text: strings.TrimRight(s, string(utf8.RuneError)), partial: true}
+// text reads a string after its opening quote. If the string is incomplete, nothing remains to be read.
+func (p *jsonParser) text() (text string, complete bool) {
+	raw, end, escaped := p.rest, 0, false
+	for ; end < len(raw) && raw[end] != '"'; end++ {
+		if raw[end] == '\\' {
+			end, escaped = end+1, true
 		}
 	}
-	return nil
+	if p.rest = ""; end >= len(raw) {
+		return unterminatedString(raw), false
+	}
+	if text, complete = raw[:end], true; escaped || !utf8.ValidString(text) {
+		text, complete = unquote(text)
+	}
+	if complete {
+		p.rest = raw[end+1:]
+	}
+	return text, complete
+}
+
+func unquote(raw string) (text string, ok bool) {
+	err := json.Unmarshal([]byte(`"`+raw+`"`), &text)
+	return text, err == nil
+}
+
+// unterminatedString reads a string that the end of the input has cut off, possibly inside an escape or a character.
+func unterminatedString(raw string) string {
+	for end := len(raw); end > max(0, len(raw)-len(`\u0000`)); end-- {
+		if text, ok := unquote(raw[:end]); ok {
+			return strings.TrimRight(text, string(utf8.RuneError))
+		}
+	}
+	return ""
 }

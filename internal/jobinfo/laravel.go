@@ -19,7 +19,7 @@ var (
 const encryptedPrefix = "eyJpdiI6"
 
 func laravel(payload *node) *call {
-	c := &call{framework: "Laravel", class: payload.get("displayName").name()}
+	c := &call{framework: "Laravel", class: payload.get("displayName").name(), id: payload.get("uuid").name()}
 	if c.class == "" || payload.get("uuid") == nil || !payload.get("job").is(quoted) {
 		return nil
 	}

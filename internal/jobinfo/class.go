@@ -1,0 +1,79 @@
+package jobinfo
+
+import (
+	"bytes"
+	"slices"
+)
+
+// AppendClass appends the class that Describe reports for a body, or nothing. It is meant for every delivery: it parses only
+// payloads that differ from their framework's usual layout, and otherwise does not allocate.
+func AppendClass(dst, body []byte) []byte {
+	body = body[:min(len(body), MaxInput)]
+	if class, framework := scanClass(dst, body); framework != "" {
+		return class
+	}
+	if c := recognize(body); c != nil {
+		return append(dst, (&call{class: c.class}).format().Class...)
+	}
+	return dst
+}
+
+// scanClass appends the class of a payload that has the usual layout and an ASCII name. For any other, framework is "".
+func scanClass(dst, body []byte) (class []byte, framework string) {
+	s, ok := scanner{rest: body, class: dst}, false
+	switch {
+	case s.skip(`{"job_class":"`):
+		framework, ok = "ActiveJob", s.name(`","job_id":"`)
+		if name := s.class[len(dst):]; ok && slices.ContainsFunc(mailJobs, func(job string) bool { return job == string(name) }) {
+			s.class = dst
+			ok = s.find(`arguments":`) && s.skip(`["`) && s.name(`","`)
+			s.class = append(s.class, '#')
+			ok = ok && s.name(`"`)
+		}
+	case s.skip(`{"uuid":"`):
+		framework, ok = "Laravel", s.find(`"`) && s.skip(`,"displayName":"`) && s.name(`","job":"`)
+	case s.skip(`{"body": "`):
+		framework, ok = "Celery", s.find(`"`) && s.find(`{"lang": "py", "task": "`) && s.name(`"`) && s.find(`gsrepr": "`)
+	case s.skip(`{"headers":{"type":"`):
+		framework, ok = "Symfony", s.name(`"`) && s.find(`Content-Type":"`) && s.find(`},"b`)
+	case s.skip(envelopePrefix):
+		const message = `Envelope\0message\";O:` // occurs twice if a stamp or the message holds another envelope
+		framework, ok = "Symfony", s.find(message) && s.find(`"`) && s.name(`\":`) && s.find(`{`) && !s.find(message)
+	}
+	if !ok || len(s.class)-len(dst) > maxName {
+		return dst, ""
+	}
+	return s.class, framework
+}
+
+// scanner consumes a body. Its methods report whether they found what they expect.
+type scanner struct{ rest, class []byte }
+
+func (s *scanner) skip(prefix string) bool {
+	if len(s.rest) < len(prefix) || string(s.rest[:len(prefix)]) != prefix {
+		return false
+	}
+	s.rest = s.rest[len(prefix):]
+	return true
+}
+
+func (s *scanner) find(text string) (ok bool) {
+	_, s.rest, ok = bytes.Cut(s.rest, []byte(text))
+	return ok
+}
+
+// name adds printable ASCII to the class, and skips the text that must follow. It knows only the escape of a backslash.
+func (s *scanner) name(end string) bool {
+	n := 0
+	for ; n < min(len(s.rest)-1, 2*maxName); n++ {
+		b := s.rest[n]
+		if b == '\\' && s.rest[n+1] == '\\' {
+			n++
+		} else if b == '\\' || b == '"' || b < ' ' || b > '~' {
+			break
+		}
+		s.class = append(s.class, b)
+	}
+	s.rest = s.rest[n:]
+	return n > 0 && s.skip(end)
+}

@@ -1,0 +1,43 @@
+package jobinfo
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestScannerAgreesWithTheParsers(t *testing.T) {
+	buffer := make([]byte, 0, maxName)
+	for name, sample := range samples(t) {
+		body := []byte(sample)
+		for end := range len(body) + 1 {
+			class, framework := scanClass(nil, body[:end])
+			if c := recognize(body[:end]); framework != "" && (c == nil || c.class != string(class) || c.framework != framework) {
+				t.Fatalf("%s cut at %d: scanned %s %q, parsed %+v", name, end, framework, class, c)
+			}
+		}
+		parsed := name == "celery-protocol1" || name == "symfony-base64"
+		if n := testing.AllocsPerRun(10, func() { AppendClass(buffer, body) }); n > 0 && !parsed {
+			t.Errorf("%s: %v allocations, want none", name, n)
+		}
+		if id := Describe(body).ID; (len(id) == uuidLength) == strings.HasPrefix(name, "symfony") {
+			t.Errorf("%s has the job ID %q", name, id)
+		}
+	}
+}
+
+func BenchmarkSamples(b *testing.B) {
+	all := samples(b)
+	for _, name := range []string{"activejob-mailer", "laravel-mailable", "celery-task", "symfony-php"} {
+		body, class := []byte(all[name]), make([]byte, 0, maxName)
+		b.Run("class/"+name, func(b *testing.B) {
+			for b.Loop() {
+				AppendClass(class, body)
+			}
+		})
+		b.Run("describe/"+name, func(b *testing.B) {
+			for b.Loop() {
+				Describe(body)
+			}
+		})
+	}
+}

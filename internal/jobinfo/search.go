@@ -1,0 +1,95 @@
+package jobinfo
+
+import (
+	"regexp"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"qserver/internal/apitypes"
+)
+
+// Arguments returns a job's arguments on one line, as listings display them after its class.
+func Arguments(job *apitypes.Job) string {
+	var b strings.Builder
+	for i, a := range job.Arguments {
+		if i > 0 {
+			b.WriteString(", ")
+		}
+		if a.Name != "" {
+			b.WriteString(a.Name)
+			b.WriteString(": ")
+		}
+		b.WriteString(a.Value)
+	}
+	return b.String()
+}
+
+// Search finds a text by whole words: 4711 occurs in "User/4711", but not in 47110, 0.4711 or a UUID. Case matters.
+type Search struct {
+	text string
+	open bool // it was copied from a shortened display, so it may end inside a word
+}
+
+// NewSearch ignores the space around the text, and an ellipsis at its end. An empty text matches nothing.
+func NewSearch(text string) Search {
+	text, open := strings.CutSuffix(strings.TrimSpace(text), ellipsis)
+	return Search{text, open}
+}
+
+// Text returns what every match contains, either as the ID or in the line "CLASS ARGUMENTS".
+func (s Search) Text() string { return s.text }
+
+// MatchesBody searches what listings display: a framework's job, or else the first MaxInput bytes of the body.
+func (s Search) MatchesBody(body []byte) bool {
+	if job := Describe(body); job != nil {
+		return s.Matches(job.Class, job.ID, Arguments(job))
+	}
+	return s.In(string(body[:min(len(body), MaxInput)]))
+}
+
+// Matches reports whether the text is the job's ID, or occurs in the line of its class and arguments.
+func (s Search) Matches(class, id, arguments string) bool {
+	return id != "" && s.text == id || s.In(class+" "+arguments)
+}
+
+// In reports whether the text occurs in line.
+func (s Search) In(line string) bool {
+	for from := 0; s.text != ""; from++ {
+		i := strings.Index(line[from:], s.text)
+		if i < 0 {
+			break
+		}
+		if from += i; isBoundary(line, from) && (s.open || isBoundary(line, from+len(s.text))) {
+			return true
+		}
+	}
+	return false
+}
+
+const uuidLength = 36
+
+var uuidPattern = regexp.MustCompile(`[[:xdigit:]]{8}(-[[:xdigit:]]{4}){3}-[[:xdigit:]]{12}`)
+
+// isBoundary reports whether no word continues across the offset i.
+func isBoundary(line string, i int) bool {
+	before, _ := utf8.DecodeLastRuneInString(line[:i])
+	after, _ := utf8.DecodeRuneInString(line[i:])
+	switch {
+	case inWord(before) && inWord(after):
+		return i >= 2 && line[i-2] == '\\' && strings.ContainsRune("nrt", before) // a displayed line break or tab
+	case before == '-', after == '-':
+		return !uuidPattern.MatchString(line[max(0, i-uuidLength+1):min(len(line), i+uuidLength-1)])
+	}
+	return !isDecimalPoint(line, i-1) && !isDecimalPoint(line, i)
+}
+
+// inWord is false for scripts without spaces, in which a word can begin at any character.
+func inWord(r rune) bool {
+	return r == '_' || unicode.In(r, unicode.L, unicode.N, unicode.M) &&
+		!unicode.In(r, unicode.Han, unicode.Hiragana, unicode.Katakana, unicode.Thai, unicode.Lm)
+}
+
+func isDecimalPoint(line string, i int) bool {
+	return i > 0 && i+1 < len(line) && line[i] == '.' && unicode.IsDigit(rune(line[i-1])) && unicode.IsDigit(rune(line[i+1]))
+}
