@@ -16,4 +16,5 @@ type MessageList struct {
 type Count struct {
 	Count     int64  `json:"count"`
 	Selection string `json:"selection,omitempty"`
+	Breakdown        // with classes=true
 }

@@ -134,7 +134,8 @@ type ErrorGroup struct {
 	First        time.Time `json:"first"` // when the first of them died
 	Last         time.Time `json:"last"`
 	Sample       uint64    `json:"sample"`          // id of one of them
-	Class        string    `json:"class,omitempty"` // the job class of one of them
+	Class        string    `json:"class,omitempty"` // the most frequent job class
+	Breakdown
 }
 
 // Waiting stands for the states ready and delayed together, in a count or a delete.
@@ -154,6 +155,8 @@ type ActionRequest struct {
 		Text        string  `json:"text,omitempty"`            // a part of the body, the error or the trace
 		FailedUntil int64   `json:"failed_until_ms,omitempty"` // of dead ones: they died not later
 		Group       *string `json:"group,omitempty"`           // their message group
+		Class       *string `json:"class,omitempty"`           // their job class, exactly
+		Search      *string `json:"search,omitempty"`          // whole words of what listings display
 	} `json:"filter,omitzero"`
 	IDs    []uint64 `json:"ids,omitempty"`
 	Expect *int64   `json:"expect,omitempty"` // how many there must be, else nothing is done

@@ -4,6 +4,7 @@ package apitypes
 const (
 	ProblemNoWorker     = "no_worker"
 	ProblemFailing      = "failing"
+	ProblemClassFailing = "class_failing"
 	ProblemStuck        = "stuck"
 	ProblemUnsafeAcks   = "unsafe_acks"
 	ProblemRefused      = "refused" // also of the server, if the queue is unknown

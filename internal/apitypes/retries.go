@@ -15,5 +15,6 @@ type RetryGroup struct {
 	Attempt      int64     `json:"attempt"`           // the highest number of an upcoming attempt
 	NextDue      time.Time `json:"next_due"`
 	Sample       uint64    `json:"sample"`          // id of the message that is due next
-	Class        string    `json:"class,omitempty"` // the job class of one of them
+	Class        string    `json:"class,omitempty"` // the most frequent job class
+	Breakdown
 }

@@ -1,0 +1,74 @@
+package apitypes
+
+import "time"
+
+// Attempt is an entry of the job log, and a line of its files.
+type Attempt struct {
+	Time         time.Time `json:"time"` // when it ended
+	Queue        string    `json:"queue"`
+	QueueEscaped string    `json:"queue_escaped,omitempty"` // only if it differs
+	ID           uint64    `json:"id"`                      // of the message
+	JobID        string    `json:"job_id,omitempty"`        // the framework's
+	Attempt      uint32    `json:"attempt"`                 // of the message
+	Class        string    `json:"class,omitempty"`
+	Outcome      string    `json:"outcome"`
+	Error        string    `json:"error,omitempty"`
+	WaitMS       int64     `json:"wait_ms"`
+	RunMS        float64   `json:"run_ms"`
+	Worker       string    `json:"worker,omitempty"`
+	Trace        string    `json:"trace,omitempty"`
+	Arguments    string    `json:"arguments,omitempty"` // as listings display them, or the start of a plain body
+	Truncated    bool      `json:"truncated,omitempty"` // the arguments are shortened or missing
+	Node         string    `json:"node,omitempty"`      // in a cluster's responses
+}
+
+// The values of Attempt.Outcome.
+const (
+	OutcomeSucceeded   = "succeeded"
+	OutcomeFailed      = "failed"      // the worker reported a failure, and the message is no dead letter
+	OutcomeHandled     = "handled"     // it failed, and the framework keeps or retries it
+	OutcomeDead        = "dead"        // it became a dead letter
+	OutcomeReleased    = "released"    // the worker, an operator or the server put it back without a failure
+	OutcomeAbandoned   = "abandoned"   // its lease or connection ended
+	OutcomeUnconfirmed = "unconfirmed" // a plain ack may have meant it; if that is proven, "succeeded" follows
+	OutcomeRemoved     = "removed"     // it was deleted without a report from its worker, as by a purge or -get remove
+)
+
+// JobHistory is the result of a search of the job log.
+type JobHistory struct {
+	Jobs     []LoggedJob `json:"jobs"`           // the one with the newest attempt first
+	Next     string      `json:"next,omitempty"` // the parameter "after" that continues with older entries
+	Coverage []Coverage  `json:"coverage"`       // one for each node
+}
+
+// LoggedJob is the attempts of one job, the newest first.
+type LoggedJob struct {
+	Attempts []Attempt `json:"attempts"`
+}
+
+// Coverage says what a search has seen of one node's job log.
+type Coverage struct {
+	Node  string    `json:"node,omitempty"`
+	Off   bool      `json:"off,omitempty"`   // it runs without -job-log
+	Error string    `json:"error,omitempty"` // why it could not be searched
+	From  time.Time `json:"from,omitzero"`
+	To    time.Time `json:"to,omitzero"`
+	Gaps  []Gap     `json:"gaps,omitempty"`
+}
+
+// Gap is a period in which entries, or their arguments, may be missing.
+type Gap struct {
+	From    time.Time `json:"from"`
+	To      time.Time `json:"to"`
+	Reason  string    `json:"reason"`
+	Entries int64     `json:"entries,omitempty"` // 0: unknown
+}
+
+// The values of Gap.Reason.
+const (
+	GapDropped     = "dropped"      // the log could not keep up, or the disk had no room
+	GapNoArguments = "no_arguments" // entries lack their arguments, so a search misses them
+	GapStopped     = "stopped"      // the server was down, or ran without the log
+	GapCrashed     = "crashed"      // likewise, and its last entries may be lost
+	GapUnreadable  = "unreadable"   // a file is damaged or missing
+)

@@ -1,0 +1,24 @@
+// Package attempts counts the deliveries that end by job class, and passes them on to the job log.
+package attempts
+
+import "time"
+
+// Ended is a delivery that has ended.
+type Ended struct {
+	Time      int64 // Unix ms
+	Queue     string
+	ID        uint64 // of the message
+	Attempt   uint32
+	Class     string // "": a plain body, or unknown
+	Outcome   string // one of apitypes' outcomes
+	Error     []byte // valid only during the call
+	Wait, Run time.Duration
+	Worker    string
+	Trace     string
+
+	Body   []byte // up to jobinfo.MaxInput bytes, which nobody changes; cap(Body) is the memory that it keeps alive
+	NoBody bool   // the body was not kept or not read
+}
+
+// Log receives each Ended under the store's lock, so it must neither block nor keep the pointer.
+type Log interface{ Add(*Ended) }
