@@ -322,7 +322,7 @@ func testActiveJobGivesUp(t *testing.T, program string, r rails) {
 	wantCounts(t, s, "default", counts{})
 	w.wantLines(t, "hopeless", "hopeless", "hopeless")
 	w.stop(t)
-	want := regexp.MustCompile(`^RuntimeError: run 3 of hopeless\n.*activejob_application\.rb:\d+:in .perform.$`)
+	want := regexp.MustCompile(`^RuntimeError: run 3 of hopeless\n.*activejob_application\.rb:\d+:in .perform.(\n|$)`)
 	if got := errorOfDead(t, s, "default"); !want.MatchString(got) {
 		t.Errorf("got the error %q, want its class, text and place", got)
 	}

@@ -20,6 +20,12 @@ class WorkerTest < Minitest::Test
     thread.join
   end
 
+  def test_error_keeps_the_frames_of_the_application
+    client.enqueue(queue, "job")
+    work { raise RuntimeError, "broken", ["<internal:kernel>:1", "/app/models/card.rb:2", "/app/jobs/charge_job.rb:3"] }
+    assert_equal "RuntimeError: broken\n/app/models/card.rb:2\n/app/jobs/charge_job.rb:3", messages("delayed").first["error"]
+  end
+
   def test_position_after_a_release
     { ->(job) { client.fail(job, "no", backoff: 0.001) } => "ba",
       ->(job) { client.fail(job, "no", backoff: 0.001, position: :keep) } => "ab",

@@ -217,7 +217,7 @@ module Qserver
       permanent = error.is_a?(PermanentError)
       error = error.cause if permanent && error.cause
       reason = describe(error)
-      log("#{label(job)} failed on attempt #{job.attempt}: #{reason}", *error.backtrace&.drop(1))
+      log("#{label(job)} failed on attempt #{job.attempt}: #{describe(error, 1)}", *error.backtrace&.drop(1))
       settle(job) { permanent || out_of_retries?(job) ? client.bury(job, reason) : client.fail(job, reason, backoff: @backoff) }
     end
 
@@ -262,12 +262,13 @@ module Qserver
       nil
     end
 
-    # Returns the class, the message and the innermost frame outside Ruby and its gems.
-    def describe(error)
+    # Returns the class, the message and the frames outside Ruby and its gems, or else all frames.
+    def describe(error, most = 20)
       frames = error.backtrace || []
       libraries = [__dir__, RbConfig::CONFIG["rubylibdir"], "<internal:", *(Gem.path if defined?(Gem))]
-      place = frames.find { |frame| !frame.start_with?(*libraries) } || frames.first
-      ["#{error.class}: #{Protocol.reason(error.message.to_s)}", *(Protocol.reason(place) if place)].join("\n")
+      own = frames.reject { |frame| frame.start_with?(*libraries) }
+      places = (own.empty? ? frames : own).first(most).map { |frame| Protocol.reason(frame) }
+      ["#{error.class}: #{Protocol.reason(error.message.to_s)}", *places].join("\n")
     rescue StandardError
       "#{error.class}: (unreadable message)"
     end
