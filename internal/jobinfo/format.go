@@ -13,10 +13,15 @@ import (
 const ellipsis = "…"
 
 func (c *call) format() *apitypes.Job {
-	job := &apitypes.Job{Framework: c.framework, Arguments: []apitypes.Argument{}, Encrypted: c.encrypted, Truncated: c.incomplete}
+	job := &apitypes.Job{Framework: c.framework, Arguments: make([]apitypes.Argument, 0, min(len(c.arguments), maxArguments)), Encrypted: c.encrypted, Truncated: c.incomplete}
 	size := 0
 	show := func(n *node, limit int) string {
+		if n.kind == literal && !n.partial && len(n.text) <= limit && plainPrefix(n.text) == len(n.text) {
+			size += len(n.text)
+			return strings.Clone(n.text)
+		}
 		l := line{limit: limit}
+		l.Grow(64)
 		l.value(n)
 		job.Truncated = job.Truncated || l.full
 		size += l.Len()

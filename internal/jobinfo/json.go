@@ -19,6 +19,7 @@ func parseJSON(text string) *node {
 type jsonParser struct {
 	rest   string
 	values int
+	nodes  slab
 }
 
 // skip consumes white space, and then the character c if it follows.
@@ -39,7 +40,7 @@ func (p *jsonParser) value(depth int) *node {
 		return nil
 	case p.skip('"'):
 		text, complete := p.text()
-		return &node{kind: quoted, text: text, partial: !complete}
+		return p.nodes.add(node{kind: quoted, text: text, partial: !complete})
 	case depth < maxDepth && p.skip('['):
 		return p.container(list, ']', depth)
 	case depth < maxDepth && p.skip('{'):
@@ -53,13 +54,15 @@ func (p *jsonParser) value(depth int) *node {
 	if p.rest = p.rest[len(text):]; text != "null" && !json.Valid([]byte(text)) {
 		return nil
 	}
-	return &node{text: text}
+	return p.nodes.add(node{text: text})
 }
 
 func (p *jsonParser) container(k kind, closing byte, depth int) *node {
-	n := &node{kind: k, partial: true}
+	n := p.nodes.add(node{kind: k, partial: true})
+	fields := make([]field, 0, 32) // on the stack
+	defer func() { n.fields = append(n.fields, fields...) }()
 	for !p.skip(closing) {
-		if len(n.fields) > 0 && !p.skip(',') || k == object && !p.skip('"') {
+		if len(fields) > 0 && !p.skip(',') || k == object && !p.skip('"') {
 			return n
 		}
 		var f field
@@ -71,7 +74,7 @@ func (p *jsonParser) container(k kind, closing byte, depth int) *node {
 		if f.value = p.value(depth + 1); f.value == nil {
 			return n
 		}
-		if n.fields = append(n.fields, f); f.value.partial {
+		if fields = append(fields, f); f.value.partial {
 			return n
 		}
 	}
@@ -99,7 +102,29 @@ func (p *jsonParser) text() (text string, complete bool) {
 	return text, complete
 }
 
+// unquote decodes the escapes that fill serialized PHP, and leaves a string with any other to unquoteAny.
 func unquote(raw string) (text string, ok bool) {
+	b := make([]byte, 0, 2048) // on the stack
+	for i := 0; i < len(raw); i++ {
+		c := raw[i]
+		switch rest := raw[i+1:]; {
+		case c != '\\':
+		case rest != "" && (rest[0] == '"' || rest[0] == '\\' || rest[0] == '/'):
+			c, i = rest[0], i+1
+		case strings.HasPrefix(rest, "u0000"):
+			c, i = 0, i+len("u0000")
+		default:
+			return unquoteAny(raw)
+		}
+		b = append(b, c)
+	}
+	if !utf8.Valid(b) {
+		return unquoteAny(raw)
+	}
+	return string(b), true
+}
+
+func unquoteAny(raw string) (text string, ok bool) {
 	err := json.Unmarshal([]byte(`"`+raw+`"`), &text)
 	return text, err == nil
 }

@@ -82,3 +82,14 @@ func (n *node) arguments() []field {
 func without(fields []field, match func(field) bool) []field {
 	return slices.DeleteFunc(slices.Clone(fields), match)
 }
+
+// slab allocates a parser's nodes several at a time.
+type slab []node
+
+func (s *slab) add(n node) *node {
+	if len(*s) == cap(*s) {
+		*s = make(slab, 0, 9) // 512 bytes
+	}
+	*s = append(*s, n)
+	return &(*s)[len(*s)-1]
+}

@@ -8,13 +8,14 @@ import (
 
 // parsePHP reads the output of PHP's serialize(). It returns nil if text does not start with a value.
 func parsePHP(text string) *node {
-	p := phpParser{rest: text}
+	p := phpParser{rest: text, slots: make([]*node, 0, 32)}
 	return p.value(0)
 }
 
 type phpParser struct {
 	rest   string
 	failed bool
+	nodes  slab
 	slots  []*node // the targets of references, which count from 1
 	opaque bool    // a Serializable object has used an unknown number of slots
 }
@@ -25,7 +26,7 @@ func (p *phpParser) value(depth int) *node {
 	}
 	tag := p.rest[:2]
 	p.rest = p.rest[2:]
-	n := new(node)
+	n := p.nodes.add(node{})
 	if tag == "r:" || tag == "R:" {
 		n = &node{text: ellipsis}
 		if i := p.number(";"); i >= 1 && i <= len(p.slots) {
@@ -76,6 +77,7 @@ func (p *phpParser) members(n *node, depth int) {
 	n.kind = object
 	isList := n.text == ""
 	count := p.number(":{")
+	n.fields = make([]field, 0, min(count, 32))
 	for i := 0; i < count && !p.failed; i++ {
 		name := p.key()
 		if n.text != "" && strings.HasPrefix(name, "\x00") { // a private or protected property
