@@ -1,0 +1,198 @@
+package attempts
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"qserver/internal/apitypes"
+)
+
+// sameDeploy is the time, in ms, within which a further mark keeps the baseline of the previous one. Deploy scripts often set one per
+// host or step.
+const sameDeploy = 5 * 60_000
+
+// Classes has the figures by queue and job class, in at most 3 MiB. It is safe for concurrent use. Deliveries need its lock while they
+// hold the store's, so readers hold it only briefly.
+type Classes struct {
+	since int64
+
+	mu sync.Mutex
+	table
+	mark     *apitypes.Mark
+	markedAt int64 // Unix ms
+}
+
+// NewClasses begins to count.
+func NewClasses() *Classes {
+	return &Classes{since: time.Now().UnixMilli(),
+		table: table{names: names{byText: map[string]*name{}}, queues: map[string]*queueRows{}, rows: map[rowKey]*row{}}}
+}
+
+// Assign gives a delivery its job class, unless that is empty or the delivery has ended.
+func (c *Classes) Assign(n *Note, class []byte) {
+	if len(class) == 0 {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !n.ended && n.class == nil {
+		n.class = c.names.intern(class)
+	}
+}
+
+// Of returns the job class of a running delivery, or "".
+func (c *Classes) Of(n *Note) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if n.class == nil {
+		return ""
+	}
+	return n.class.text
+}
+
+// end counts a delivery if it has failed or succeeded, and returns its job class.
+func (c *Classes) end(n *Note, e *Ended, failed bool) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	class := n.class
+	if n.class, n.ended = nil, true; class == nil {
+		return ""
+	}
+	if failed || e.Outcome == apitypes.OutcomeSucceeded {
+		if r := c.rowFor(e.Queue, class, e.Time); r != nil {
+			r.add(e, failed, c.markedAt)
+		}
+	}
+	c.names.release(class)
+	return class.text
+}
+
+// Stats has the totals of one job class in one queue.
+type Stats struct {
+	Queue, Class            string
+	Other                   bool // it stands for the queue's classes beyond the limit, and Class is empty
+	Succeeded, Failed       int64
+	WaitSeconds, RunSeconds float64 // sums over Count attempts
+	FailingSince            int64   // Unix ms; 0 unless it keeps failing
+	FailedInARow            int64
+}
+
+// Count returns the number of attempts.
+func (s Stats) Count() int64 { return s.Succeeded + s.Failed }
+
+// sorted returns the rows for which keep is true, by queue and class.
+func (c *Classes) sorted(keep func(*row) bool) []*row {
+	c.mu.Lock()
+	rows := slices.DeleteFunc(c.allLocked(), func(r *row) bool { return !keep(r) })
+	c.mu.Unlock()
+	slices.SortFunc(rows, func(a, b *row) int {
+		return cmp.Or(cmp.Compare(a.queue.name, b.queue.name), cmp.Compare(a.class.text, b.class.text))
+	})
+	return rows
+}
+
+func (c *Classes) allLocked() []*row {
+	rows := slices.AppendSeq(make([]*row, 0, len(c.rows)), maps.Values(c.rows))
+	for _, q := range c.queues {
+		if q.other != nil {
+			rows = append(rows, q.other)
+		}
+	}
+	return rows
+}
+
+func anyRow(*row) bool { return true }
+
+// read returns a copy of r, whose series must not be used.
+func (c *Classes) read(r *row) row {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return *r
+}
+
+// Each calls use for every row, by queue and class, and under no lock.
+func (c *Classes) Each(use func(Stats)) {
+	now := time.Now().UnixMilli()
+	for _, r := range c.sorted(anyRow) {
+		r := c.read(r)
+		use(r.stats(now))
+	}
+}
+
+// Failing returns the job classes that keep failing, by queue and class.
+func (c *Classes) Failing() (failing []Stats) {
+	now := time.Now().UnixMilli()
+	for _, r := range c.sorted(func(r *row) bool { return r.streak.failing(now) }) {
+		if r := c.read(r); r.streak.failing(now) {
+			failing = append(failing, r.stats(now))
+		}
+	}
+	return failing
+}
+
+// ClearFailing is for a server that stops leading, and so would not see the classes recover.
+func (c *Classes) ClearFailing() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, r := range c.rows {
+		r.streak = streak{}
+	}
+}
+
+// List returns all rows by queue and class, without Series and QueueEscaped. They have Before and After once there is a mark.
+func (c *Classes) List() []apitypes.Class {
+	now, marked, rows := time.Now().UnixMilli(), c.LastMark() != nil, c.sorted(anyRow)
+	list := make([]apitypes.Class, len(rows))
+	for i, r := range rows {
+		r := c.read(r)
+		list[i] = apitypes.Class{Queue: r.queue.name, Class: r.class.text, Other: r.isOther(), ClassFigures: r.total.summary()}
+		if r.streak.failing(now) {
+			list[i].FailingSinceMS = r.streak.first
+		}
+		if marked {
+			list[i].Before, list[i].After = new(r.before.summary()), new(r.after.summary())
+		}
+	}
+	return list
+}
+
+// Series returns the history of a job class, the oldest point first. Older points cover longer intervals.
+func (c *Classes) Series(queue, class string) []apitypes.ClassPoint {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if r := c.rows[rowKey{c.queues[queue], c.names.byText[class]}]; r != nil {
+		return r.series.summary()
+	}
+	return nil
+}
+
+// Since returns when the counting began, in Unix ms.
+func (c *Classes) Since() int64 { return c.since }
+
+// Mark starts a new period. The one that ends becomes a class's baseline, unless the class did not run in it, or it was too short to
+// replace an existing one.
+func (c *Classes) Mark(m apitypes.Mark) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	now := time.Now().UnixMilli()
+	for _, r := range c.allLocked() {
+		if r.before.count() == 0 || r.after.count() > 0 && now-c.markedAt >= sameDeploy {
+			r.before = r.after
+		}
+		r.after = figures{}
+	}
+	c.mark, c.markedAt = &m, now
+}
+
+// LastMark returns the last argument of Mark, or nil.
+func (c *Classes) LastMark() *apitypes.Mark {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mark == nil {
+		return nil
+	}
+	return new(*c.mark)
+}

@@ -1,0 +1,55 @@
+package attempts
+
+import "maps"
+
+const (
+	maxUsedNameBytes = 448 << 10 // enough for the longest names of all rows
+	maxIdleNameBytes = 64 << 10
+	nameCost         = 96 // beside the text
+)
+
+// name is a job class. Notes and rows share it, so that a delivery allocates nothing.
+type name struct {
+	text string
+	uses int
+}
+
+func (n *name) bytes() int { return nameCost + len(n.text) }
+
+type names struct {
+	byText           map[string]*name
+	bytes, usedBytes int
+	unknown          name // stands for those that do not fit
+}
+
+// intern returns the name with this text. The caller must release it.
+func (ns *names) intern(text []byte) *name {
+	n := ns.byText[string(text)]
+	if n == nil {
+		n = ns.add(text)
+	}
+	if n.uses++; n.uses == 1 {
+		ns.usedBytes += n.bytes()
+	}
+	return n
+}
+
+func (ns *names) add(text []byte) *name {
+	if ns.usedBytes >= maxUsedNameBytes {
+		return &ns.unknown
+	}
+	if ns.bytes-ns.usedBytes > maxIdleNameBytes {
+		maps.DeleteFunc(ns.byText, func(_ string, n *name) bool { return n.uses == 0 })
+		ns.bytes = ns.usedBytes
+	}
+	n := &name{text: string(text)}
+	ns.byText[n.text] = n
+	ns.bytes += n.bytes()
+	return n
+}
+
+func (ns *names) release(n *name) {
+	if n.uses--; n.uses == 0 {
+		ns.usedBytes -= n.bytes()
+	}
+}

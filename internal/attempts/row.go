@@ -1,0 +1,106 @@
+package attempts
+
+import (
+	"time"
+
+	"qserver/internal/apitypes"
+	"qserver/storage/histogram"
+)
+
+// row has the figures of one job class in one queue. That of a queue's other classes has neither a streak nor a series.
+type row struct {
+	rowKey
+	total, before, after figures
+	last                 int64 // Unix ms of the last attempt
+	streak               streak
+	series               series
+}
+
+func (r *row) isOther() bool { return r.class.text == "" }
+
+func (r *row) add(e *Ended, failed bool, markedAt int64) {
+	if !r.isOther() {
+		r.streak.add(e.Time, failed)
+		r.series.add(e, failed, r.after.count() == 0, markedAt)
+	}
+	r.total.add(e, failed)
+	r.after.add(e, failed)
+	r.last = e.Time
+}
+
+// neededAt orders rows for eviction, which must not end an alert if it has a choice.
+func (r *row) neededAt(now int64) int64 {
+	if r.streak.failing(now) {
+		return now + 1
+	}
+	return r.last
+}
+
+func (r *row) stats(now int64) Stats {
+	s := Stats{Queue: r.queue.name, Class: r.class.text, Other: r.isOther(), Succeeded: r.total.succeeded, Failed: r.total.failed,
+		WaitSeconds: r.total.waitMS / 1000, RunSeconds: r.total.run.Sum, FailedInARow: r.streak.failures}
+	if r.streak.failing(now) {
+		s.FailingSince = r.streak.first
+	}
+	return s
+}
+
+type figures struct {
+	succeeded, failed int64
+	waitMS            float64
+	run               histogram.Counts[uint32]
+}
+
+func (f *figures) count() int64 { return f.succeeded + f.failed }
+
+func (f *figures) add(e *Ended, failed bool) {
+	if failed {
+		f.failed++
+	} else {
+		f.succeeded++
+	}
+	f.waitMS += milliseconds(e.Wait)
+	f.run.Add(e.Run)
+}
+
+func (f *figures) summary() apitypes.ClassFigures {
+	n := float64(max(1, f.count()))
+	return apitypes.ClassFigures{Succeeded: f.succeeded, Failed: f.failed, WaitMeanMS: f.waitMS / n, RunMeanMS: f.run.Sum * 1000 / n,
+		RunP95MS: milliseconds(f.run.Quantile(0.95))}
+}
+
+func milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
+
+// A job class keeps failing after manyFailures in a row, or after fewFailures that are spread over rareSpan. That ends with a success, or
+// after twice the longest pause between the failures, so that the alert of a daily job lasts until its next run. Times are in ms.
+const (
+	manyFailures = 5
+	failingAfter = 10_000 // as for a queue, a short burst is not reported
+	fewFailures  = 3
+	rareSpan     = 10 * 60_000
+	minQuiet     = 3_600_000
+	maxQuiet     = 48 * 3_600_000
+)
+
+// streak describes the failures since the last success.
+type streak struct {
+	failures     int64
+	first, last  int64 // Unix ms
+	longestPause int64
+}
+
+func (s *streak) add(now int64, failed bool) {
+	switch {
+	case !failed:
+		*s = streak{}
+	case s.failures == 0:
+		*s = streak{failures: 1, first: now, last: now}
+	default:
+		s.failures, s.last, s.longestPause = s.failures+1, now, max(s.longestPause, now-s.last)
+	}
+}
+
+func (s *streak) failing(now int64) bool {
+	lasting := s.failures >= manyFailures && now-s.first >= failingAfter || s.failures >= fewFailures && s.last-s.first >= rareSpan
+	return lasting && now-s.last < min(max(2*s.longestPause, minQuiet), maxQuiet)
+}

@@ -1,0 +1,68 @@
+package attempts
+
+import (
+	"math"
+	"slices"
+
+	"qserver/internal/apitypes"
+)
+
+const (
+	maxPoints  = 56
+	pointEvery = 10_000         // ms that a new point covers
+	seriesSpan = 48 * 3_600_000 // ms after which a point is dropped rather than merged
+)
+
+// series is a class's history, the oldest point first. Points are merged as they age, so a fixed number shows both the last minutes and
+// the last days. None spans the last mark.
+type series []point
+
+type point struct {
+	at                int64 // Unix ms of its last attempt, so that no effect is drawn before its cause
+	succeeded, failed uint32
+	runMS             float64
+}
+
+func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
+	at := max(e.Time, markedAt+1)
+	if n := len(*s); n > 0 {
+		at = max(at, (*s)[n-1].at) // the clock may step back
+	}
+	if firstSinceMark || at/pointEvery != (*s)[len(*s)-1].at/pointEvery {
+		if len(*s) == maxPoints {
+			*s = s.shrink(at, markedAt)
+		}
+		*s = append(*s, point{})
+	}
+	p := &(*s)[len(*s)-1]
+	if p.at, p.runMS = at, p.runMS+milliseconds(e.Run); failed {
+		p.failed++
+	} else {
+		p.succeeded++
+	}
+}
+
+// shrink drops an expired point, or merges the two neighbors whose interval is the shortest for its age.
+func (s series) shrink(now, markedAt int64) series {
+	if now-s[0].at > seriesSpan {
+		return slices.Delete(s, 0, 1)
+	}
+	best, least := 0, math.Inf(1)
+	for i := 1; i+1 < len(s); i++ {
+		cost := float64(s[i+1].at-s[i-1].at) / float64(now-s[i+1].at+pointEvery)
+		if spansMark := s[i].at <= markedAt && markedAt < s[i+1].at; cost < least && !spansMark {
+			best, least = i, cost
+		}
+	}
+	a, b := s[best], s[best+1]
+	return slices.Replace(s, best, best+2, point{b.at, a.succeeded + b.succeeded, a.failed + b.failed, a.runMS + b.runMS})
+}
+
+func (s series) summary() []apitypes.ClassPoint {
+	points := make([]apitypes.ClassPoint, len(s))
+	for i, p := range s {
+		succeeded, failed := int64(p.succeeded), int64(p.failed)
+		points[i] = apitypes.ClassPoint{AtMS: p.at, Succeeded: succeeded, Failed: failed, RunMeanMS: p.runMS / float64(max(1, succeeded+failed))}
+	}
+	return points
+}
