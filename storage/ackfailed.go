@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"qserver/internal/apitypes"
 	"qserver/internal/jobinfo"
 	"qserver/storage/queue"
 )
@@ -17,15 +18,19 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 		return err
 	}
 	if skipped {
-		s.ix.CountUnloggedFailure(r.Msg.Queue(), s.keptErrorLocked(reason))
-		c.keepSkippedLocked(r)
+		kept := s.keptErrorLocked(reason)
+		s.ix.CountUnloggedFailure(r.Msg.Queue(), kept)
+		c.keepSkippedLocked(r, true, kept)
 		s.unlockIndex()
 		return nil
 	}
 	h := s.heldLocked(r)
 	s.unlockIndex()
 
-	class := c.classOf(&h)
+	class := []byte(s.Classes().Of(r.Note()))
+	if len(class) == 0 {
+		class = c.classOf(&h)
+	}
 
 	if err := c.lockForAcks(failedRecords); err != nil {
 		return err
@@ -37,8 +42,10 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	if !s.admission.acksFitLocked(failedRecords + int64(len(class))/ackBytes + int64(len(reason))/ackBytes) {
 		class = nil
 	}
+	kept := s.keptErrorLocked(reason)
 	s.ix.CountWork(r)
-	c.stageAckLocked(r, s.ix.ProposeAckFailed(r, s.keptErrorLocked(reason), class))
+	s.ix.Record(r, apitypes.OutcomeHandled, true, kept)
+	c.stageAckLocked(r, s.ix.ProposeAckFailed(r, kept, class))
 	s.stageProvenAcksLocked(&c.pending)
 	return nil
 }
@@ -55,8 +62,5 @@ func (c *Session) classOf(h *held) []byte {
 		c.willWait()
 		h.load(c.s.loader, maxClassRead)
 	}
-	if job := jobinfo.Describe(h.row.Body); job != nil {
-		return []byte(job.Class)
-	}
-	return nil
+	return jobinfo.AppendClass(nil, h.row.Body)
 }

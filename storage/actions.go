@@ -134,7 +134,7 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 // countAndDecide counts the messages of an action, and adds to r what identifies them after a restart.
 func (s *Store) countAndDecide(ctx context.Context, r *ActionRequest, mv *move, c *confirmation) (n int64, err error) {
 	switch {
-	case r.Selection == "" && mv.ids == nil && (mv.state == Delayed || mv.deletesWaiting() && mv.filter.Text != ""):
+	case r.Selection == "" && mv.ids == nil && (mv.state == Delayed || mv.deletesWaiting() && mv.filter.readsBodies()):
 		n, err = s.countAndList(ctx, &mv.selection)
 		if r.SelectedMS = mv.selectedMS; !s.admission.full.Load() { // otherwise the removals need the space
 			r.Filter.IDs = mv.counted.list(maxStoredIDs)
@@ -168,10 +168,15 @@ func (r *ActionRequest) move() *move {
 // CountMessages returns how many messages of a state match now: an action would be for so many. Errors: ErrNotFound if there is no such queue, and
 // those of reading.
 func (s *Store) CountMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter) (int64, error) {
+	return s.countMessages(ctx, name, state, f, nil)
+}
+
+func (s *Store) countMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter, t *classTally) (int64, error) {
 	if err := s.checkFilter(&f); err != nil {
 		return 0, err
 	}
 	sel := newSelection(string(name), state, f)
+	sel.tally = t
 	s.mu.Lock()
 	s.excludeLaterLocked(&sel)
 	s.mu.Unlock()

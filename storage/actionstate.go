@@ -27,7 +27,7 @@ type storedRequest struct {
 }
 
 func (r *storedRequest) strings() []*string {
-	return []*string{&r.Queue, &r.To, &r.Filter.Text, &r.Filter.Error, &r.Filter.GroupName}
+	return []*string{&r.Queue, &r.To, &r.Filter.Text, &r.Filter.Error, &r.Filter.GroupName, &r.Filter.Class, &r.Filter.Search}
 }
 
 func encodeRequest(request ActionRequest) ([]byte, error) {
@@ -61,13 +61,17 @@ func decodeRequest(value []byte) (ActionRequest, error) {
 type storedIDs struct{ Selected, Spared []uint64 }
 
 // encodeIDs returns a plain list if every release can carry out r. Otherwise it returns a storedIDs, which makes an older master end the
-// action with an error, instead of taking unconfirmed or spared jobs, or ignoring the group limit.
+// action with an error, instead of taking unconfirmed or spared jobs, or ignoring the group limit. Some releases read that form, but would ignore
+// Filter.Class and Filter.Search. With these, it is wrapped in a list, which none of them can read.
 func encodeIDs(r *ActionRequest, spared map[uint64]bool) []byte {
 	selected := slices.DeleteFunc(slices.Clone(r.Filter.IDs), func(id uint64) bool { return spared[id] })
 	var ids any = selected
 	byTime := r.SelectedMS != 0 && r.State <= Delayed
-	if selected == nil && (byTime || len(spared) > 0) || r.GroupLimit != 0 {
-		ids = storedIDs{selected, slices.Sorted(maps.Keys(spared))}
+	stored := storedIDs{selected, slices.Sorted(maps.Keys(spared))}
+	if r.Filter.parsesBodies() {
+		ids = []storedIDs{stored}
+	} else if selected == nil && (byTime || len(spared) > 0) || r.GroupLimit != 0 {
+		ids = stored
 	}
 	value, _ := json.Marshal(ids) // numbers cannot fail
 	return value
@@ -76,7 +80,9 @@ func encodeIDs(r *ActionRequest, spared map[uint64]bool) []byte {
 // decodeIDs is the reverse of encodeIDs.
 func decodeIDs(value []byte, r *ActionRequest) (spared map[uint64]bool, err error) {
 	var ids storedIDs
-	if json.Unmarshal(value, &ids.Selected) != nil {
+	if r.Filter.parsesBodies() {
+		err = json.Unmarshal(value, &[1]*storedIDs{&ids})
+	} else if json.Unmarshal(value, &ids.Selected) != nil {
 		err = json.Unmarshal(value, &ids)
 	}
 	r.Filter.IDs = ids.Selected

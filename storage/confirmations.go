@@ -40,15 +40,24 @@ type confirmation struct {
 // SelectMessages is CountMessages that also returns a token for ActionRequest.Selection. Only this Store knows the token. It expires
 // after an hour, or when newer selections displace it.
 func (s *Store) SelectMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter) (n int64, token string, err error) {
+	return s.selectMessages(ctx, name, state, f, nil)
+}
+
+func (s *Store) selectMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter, t *classTally) (n int64, token string, err error) {
 	if err := s.checkFilter(&f); err != nil {
 		return 0, "", err
 	}
 	sel := newSelection(string(name), state, f)
+	sel.tally = t
 	c := s.beginConfirmation(&sel)
 	defer s.endConfirmation(c)
 	if q, ok := s.Queue(name); ok && f.Live && sel.match == nil && sel.ids == nil { // a purge need not read the backlog
 		n, sel.selectedMS = q.Items, time.Now().UnixMilli()
-	} else if n, err = s.countAndList(ctx, &sel); err != nil {
+		err = s.tallyPurge(ctx, sel, n)
+	} else {
+		n, err = s.countAndList(ctx, &sel)
+	}
+	if err != nil {
 		return 0, "", err
 	}
 	s.mu.Lock()
@@ -142,8 +151,9 @@ func (mv *move) mayDeleteUpdate(old *queue.Message, p *PutRequest) bool {
 	if sel.filter.GroupName != "" && sel.filter.GroupName != p.Group || sel.state == Delayed && row.Due == 0 {
 		return false
 	}
-	// A job that has come due is delayed again if it fails, with an error that is not known yet. A large body is not searched under the lock.
-	if sel.state == Delayed || len(p.Body) > 64<<10 {
+	// A job that has come due is delayed again if it fails, with an error that is not known yet.
+	// Under the lock, no body is parsed and no large one is searched.
+	if sel.state == Delayed || sel.filter.parsesBodies() || len(p.Body) > 64<<10 {
 		sel.match = nil
 	}
 	row.More = new(*row.More)

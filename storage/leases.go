@@ -208,7 +208,7 @@ func (c *committer) suspendLeasesLocked() {
 	c.ix.SuspendLeases()
 }
 
-// resumeLeases reserves the messages of the logged leases, before the store serves clients as a master. It keeps no bodies in memory.
+// resumeLeases reserves the messages of the logged leases, before the store serves clients as a master.
 func (s *Store) resumeLeases() {
 	s.lockIndex()
 	leases := s.ix.ResumeLeases()
@@ -236,6 +236,7 @@ func (s *Store) resumeLeases() {
 			_ = s.noteDamage(err)
 		}
 	}
+	s.classifyResumed()
 	s.checkpointer.file.DropPages()
 }
 

@@ -32,8 +32,9 @@ var lanes = [...]queue.TreeLane{Ready: queue.LaneReady, Delayed: queue.LaneDelay
 
 // Messages returns up to limit messages of a queue that have this state and match f, from the place after on, which is "" or the Next of the page
 // before. Ready ones come in the order of their delivery, delayed ones in that in which they are due, reserved ones begin with the one that is held
-// longest, dead ones with the one that died first. A page ends early after about 100,000 messages or 64 MiB that were looked at, maybe without having
-// found any: Next then leads on. Errors: ErrNotFound, there is no such queue; ErrBadPage; ErrBadOption; ErrOldFormat; and damage.
+// longest, dead ones with the one that died first. A page ends early after about 100,000 messages (10,000 with Class or Search) or 64 MiB that
+// were looked at, maybe without having found any: Next then leads on.
+// Errors: ErrNotFound, there is no such queue; ErrBadPage; ErrBadOption; ErrOldFormat; and damage.
 func (s *Store) Messages(name []byte, state MessageState, f MessageFilter, after string, limit int) (page MessagePage, err error) {
 	if err := s.checkFilter(&f); err != nil {
 		return page, err
@@ -82,7 +83,7 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 			return next, err
 		case found.Done:
 			return next, nil
-		case len(page.Messages) >= limit, r.Bytes <= 0, page.Searched >= checkpoint.SearchRows, looked >= checkpoint.SearchBytes:
+		case len(page.Messages) >= limit, r.Bytes <= 0, page.Searched >= r.MaxSearched, looked >= checkpoint.SearchBytes:
 			return found.Next, nil
 		}
 		r.From = found.Next

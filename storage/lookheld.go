@@ -62,12 +62,15 @@ type heldRange struct {
 	rows  int // at most
 	bytes int // of bodies, about, at most
 	cut   int // bodies are returned up to this length
+
+	maxSearched int64
 }
 
 // foundHeld is what searchHeld has found.
 type foundHeld struct {
 	held     []held
 	searched int64
+	looked   int64  // bytes
 	next     uint64 // where the following search begins; 0: there are no more
 }
 
@@ -80,7 +83,7 @@ const bodyCost = 4 << 10
 // searchHeld finds the reserved messages that r names, those first that are held longest. It may end early without any.
 func (s *Store) searchHeld(name []byte, r heldRange) (found foundHeld, err error) {
 	batch := make([]held, 0, heldBatch+1)
-	for looked := 0; ; {
+	for {
 		some, err := s.heldFrom(batch, name, &r)
 		if err != nil || len(some) == 0 {
 			return found, err
@@ -91,7 +94,7 @@ func (s *Store) searchHeld(name []byte, r heldRange) (found foundHeld, err error
 		}
 		for i := range some {
 			h := &some[i]
-			if len(found.held) >= r.rows || r.bytes <= 0 || found.searched >= checkpoint.SearchRows || looked >= checkpoint.SearchBytes {
+			if len(found.held) >= r.rows || r.bytes <= 0 || found.searched >= r.maxSearched || found.looked >= checkpoint.SearchBytes {
 				found.next = h.holder.Receipt
 				return found, nil
 			}
@@ -99,8 +102,8 @@ func (s *Store) searchHeld(name []byte, r heldRange) (found foundHeld, err error
 			if r.bodies && !h.load(s.loader, math.MaxInt) {
 				continue
 			}
-			if looked += len(h.row.Body); r.bodies {
-				looked += bodyCost
+			if found.looked += int64(len(h.row.Body)); r.bodies {
+				found.looked += bodyCost
 			}
 			if r.match == nil || r.match(&h.row) {
 				h.cut(r.cut)

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"qserver/internal/jobinfo"
 	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
@@ -88,6 +89,24 @@ type MessageFilter struct {
 
 	// Live is AndDelayed that also covers reserved messages, and also applies to a change of ActionRequest.GroupLimit in place.
 	Live bool `json:",omitempty"`
+
+	Class  string `json:",omitempty"` // exactly the job class that listings display
+	Search string `json:",omitempty"` // whole words of the displayed job class, job ID or arguments, or of a plain body
+}
+
+func (f *MessageFilter) parsesBodies() bool { return f.Class != "" || f.Search != "" }
+func (f *MessageFilter) readsBodies() bool  { return f.Text != "" || f.parsesBodies() }
+
+// errorGroup returns the number that f compares with Group.
+func (f *MessageFilter) errorGroup(row *queue.Row) uint64 {
+	var m queue.Fields
+	if row.More != nil {
+		m = *row.More
+	}
+	if f.Retrying {
+		_, m.Group = queue.GroupOf(m.Error)
+	}
+	return m.Group
 }
 
 // ids returns the ids that f chooses; nil: all.
@@ -104,10 +123,11 @@ func (f *MessageFilter) ids() map[uint64]bool {
 
 // match returns a function that says whether f chooses a message, but for its id; nil: it chooses all.
 func (f *MessageFilter) match() func(row *queue.Row) bool {
-	if !f.HasGroup && !f.Retrying && f.Text == "" && f.Error == "" && f.Until.IsZero() && f.GroupName == "" {
+	if !f.HasGroup && !f.Retrying && !f.readsBodies() && f.Error == "" && f.Until.IsZero() && f.GroupName == "" {
 		return nil
 	}
 	text, failure, until := []byte(f.Text), []byte(f.Error), f.Until.UnixMilli()
+	search := jobinfo.NewSearch(f.Search)
 	return func(row *queue.Row) bool {
 		var m queue.Fields
 		if row.More != nil {
@@ -116,12 +136,14 @@ func (f *MessageFilter) match() func(row *queue.Row) bool {
 		if f.Retrying && row.Deliveries == 0 || f.GroupName != "" && m.GroupName != f.GroupName {
 			return false
 		}
-		if f.Retrying && f.HasGroup {
-			_, m.Group = queue.GroupOf(m.Error)
+		if f.HasGroup {
+			m.Group = f.errorGroup(row)
 		}
 		inGroup := (row.Died != 0 || f.Retrying) && (m.Group == f.Group || slices.Contains(f.MoreGroups, m.Group))
 		return (!f.HasGroup || inGroup) && (f.Until.IsZero() || row.Died != 0 && m.Died <= until) &&
-			bytes.Contains(m.Error, failure) && (bytes.Contains(row.Body, text) || bytes.Contains(m.Error, text) || bytes.Contains(m.Trace, text))
+			bytes.Contains(m.Error, failure) && (bytes.Contains(row.Body, text) || bytes.Contains(m.Error, text) || bytes.Contains(m.Trace, text)) &&
+			(f.Class == "" || string(jobinfo.AppendClass(make([]byte, 0, len(f.Class)), row.Body)) == f.Class) &&
+			(f.Search == "" || search.MatchesBody(row.Body))
 	}
 }
 

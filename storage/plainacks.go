@@ -61,14 +61,17 @@ func (c *Session) lockAndPickForAck(n int64, intent queue.Intent, name []byte, p
 }
 
 // keepSkippedLocked makes a dead letter of a skipped delivery. If the disk has no room for that, the message is ready again.
-func (c *Session) keepSkippedLocked(r *queue.Reservation) {
+// failed and reason are those of AckFailed.
+func (c *Session) keepSkippedLocked(r *queue.Reservation, failed bool, reason []byte) {
 	s := c.s
 	if !s.admission.acksFitLocked(skippedRecords) {
 		s.ix.End(r, queue.Report{Cause: queue.CauseAmbiguous})
 		return
 	}
 	s.ix.CountWork(r)
-	s.ix.ProposeSkipped(r, func(op *queue.Op) { c.stageLocked(op, nil) })
+	s.ix.RecordSkipped(r, failed, reason, func() {
+		s.ix.ProposeSkipped(r, func(op *queue.Op) { c.stageLocked(op, nil) })
+	})
 	c.readAfter = c.pending.applied // as after an ack, the session's next get finds the message's slot free
 	s.stageProvenAcksLocked(&c.pending)
 }

@@ -26,6 +26,8 @@ type selection struct {
 	spared     map[uint64]bool     // IDs that were updated by job key before a delete was decided
 	overdue    bool                // include delayed messages that are due, but not ready yet
 	newLimit   settings.GroupLimit // if set, only grouped messages that do not have it
+
+	tally *classTally // if set, count fills it
 }
 
 // idSet is a sparse bitmap, with one word for 64 consecutive IDs.
@@ -94,9 +96,24 @@ func (sel *selection) covers(row *queue.Row) bool {
 	return row.More == nil || int64(row.More.Last)*1000 <= sel.selectedMS
 }
 
+// parsedRows replaces checkpoint.SearchRows for a search that parses bodies, because other searches wait for it.
+const parsedRows = 10_000
+
+// maxSearched returns how many messages the next search may read.
+func (sel *selection) maxSearched() int64 {
+	switch {
+	case sel.tally != nil:
+		return max(1, min(sel.tally.rows, parsedRows))
+	case sel.filter.parsesBodies():
+		return parsedRows
+	}
+	return checkpoint.SearchRows
+}
+
 // laneRange returns the selected rows of queue num, starting at from. The caller sets its limits.
 func (sel *selection) laneRange(num uint32, from checkpoint.Place) checkpoint.LaneRange {
-	r := checkpoint.LaneRange{Queue: num, Lane: lanes[sel.state], From: from, Until: math.MaxUint64, IDs: sel.ids, Match: sel.covers}
+	r := checkpoint.LaneRange{Queue: num, Lane: lanes[sel.state], From: from, Until: math.MaxUint64, IDs: sel.ids, Match: sel.covers,
+		MaxSearched: sel.maxSearched()}
 	switch {
 	case sel.state == Dead:
 		r.Until, r.Match = sel.until, sel.match
@@ -117,7 +134,12 @@ func (sel *selection) laneRange(num uint32, from checkpoint.Place) checkpoint.La
 
 // heldRange returns up to rows selected reservations, starting at the receipt from.
 func (sel *selection) heldRange(from uint64, rows int) heldRange {
-	return heldRange{from: from, until: sel.until, ids: sel.ids, match: sel.match, bodies: sel.filter.Text != "", rows: rows, bytes: math.MaxInt}
+	r := heldRange{from: from, until: sel.until, ids: sel.ids, match: sel.match, bodies: sel.filter.readsBodies(), rows: rows, bytes: math.MaxInt,
+		maxSearched: sel.maxSearched()}
+	if sel.tally != nil {
+		r.match, r.bodies = sel.tally.reading(r.match), true
+	}
+	return r
 }
 
 // count returns the number of selected messages. Unless they are reserved, it passes their IDs to each, which may be nil.
@@ -126,7 +148,10 @@ func (s *Store) count(ctx context.Context, sel *selection, each func(id uint64))
 		for from := uint64(0); ; {
 			found, err := s.searchHeld([]byte(sel.queue), sel.heldRange(from, moveStep))
 			n, from = n+int64(len(found.held)), found.next
-			if err = cmp.Or(err, ctx.Err()); err != nil || from == 0 {
+			for i := range found.held {
+				sel.tally.add(found.held[i].row.ID)
+			}
+			if err = cmp.Or(err, ctx.Err(), sel.tally.endSearch(found.searched, found.looked, from == 0)); err != nil || from == 0 {
 				return n, err
 			}
 		}
@@ -143,6 +168,7 @@ func (s *Store) count(ctx context.Context, sel *selection, each func(id uint64))
 		if row.Due >= dueBefore {
 			return // counted while it was delayed
 		}
+		sel.tally.add(row.ID)
 		if n++; each != nil {
 			each(row.ID)
 		}
@@ -152,7 +178,7 @@ func (s *Store) count(ctx context.Context, sel *selection, each func(id uint64))
 		delayed.state = Delayed
 		r := delayed.laneRange(num, checkpoint.Place{})
 		if err := s.scan(ctx, sel, r, add); err != nil {
-			return 0, err
+			return n, err
 		}
 		if !sel.filter.Live {
 			dueBefore = int64(r.From.Order)
@@ -184,20 +210,24 @@ func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error)
 
 // needsList reports whether an old message can begin to match, because it comes due, fails or is updated by job key.
 func (sel *selection) needsList() bool {
-	return sel.waits() && (!sel.spansStates() || sel.filter.Text != "")
+	return sel.waits() && (!sel.spansStates() || sel.filter.readsBodies())
 }
 
 // scan calls use, with the index locked, for each message in r, which is a range of sel.
 func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange, use func(row *queue.Row)) error {
 	r.Rows, r.Bytes = moveStep, math.MaxInt64
+	if sel.tally != nil {
+		r.Match = sel.tally.reading(r.Match)
+	}
 	for {
+		r.MaxSearched = sel.maxSearched()
 		found, generation, err := s.searchQueue([]byte(sel.queue), r, sel.filter.Retrying)
 		if err == nil && sel.filter.Live {
 			s.eachUnpurged(sel.queue, found.Rows, use)
 		} else if err == nil {
 			err = s.eachCurrent([]byte(sel.queue), r, found, generation, use)
 		}
-		if err = cmp.Or(err, ctx.Err()); err != nil || found.Done {
+		if err = cmp.Or(err, ctx.Err(), sel.tally.endSearch(found.Searched, found.Looked, found.Done)); err != nil || found.Done {
 			return err
 		}
 		r.From = found.Next

@@ -1,6 +1,7 @@
 package checkpoint
 
 import (
+	"cmp"
 	"math"
 
 	"qserver/internal/bulk"
@@ -34,6 +35,8 @@ type LaneRange struct {
 	Rows  int   // at most
 	Bytes int64 // of bodies, about, at most
 	Cut   int   // bodies are returned up to this length
+
+	MaxSearched int64 // messages that are looked at; 0: SearchRows
 }
 
 // Found is what a call of Search has found.
@@ -75,7 +78,7 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 			if err != nil {
 				return f.corrupt("message row", err)
 			}
-			if len(found.Rows) == r.Rows || r.Bytes <= 0 || found.Searched == SearchRows || found.Looked >= SearchBytes {
+			if len(found.Rows) == r.Rows || r.Bytes <= 0 || found.Searched >= cmp.Or(r.MaxSearched, SearchRows) || found.Looked >= SearchBytes {
 				found.Next, found.Done = Place{order, schema.PlaceInOrder(key)}, false
 				return tree.ErrStop
 			}

@@ -4,6 +4,7 @@ import (
 	"time"
 	"unsafe"
 
+	"qserver/internal/attempts"
 	"qserver/storage/histogram"
 )
 
@@ -59,6 +60,7 @@ func (ix *Index) AllTimes() *AllTimes { return &ix.took }
 func (ix *Index) countTaken(r *Reservation) {
 	m, use := r.Msg, r.Msg.queue.consumers
 	wait := time.Duration(max(0, ix.now-ix.memory.takeReadySince(m))) * time.Millisecond
+	r.note = attempts.NewNote(wait)
 	use.times.Wait.Add(wait)
 	ix.took.Wait.Add(wait)
 	use.Gets++

@@ -1,5 +1,7 @@
 package queue
 
+import "qserver/internal/apitypes"
+
 // Apply makes ops part of the state. It is deterministic and total (I2): what they say are facts. They come in the order
 // of their LSNs (I5).
 func (ix *Index) Apply(ops []Op) {
@@ -201,6 +203,7 @@ func (ix *Index) drop(m *Message) {
 // endReservation ends m's delivery for good: q's count, the maps and the lease forget it.
 func (ix *Index) endReservation(m *Message) {
 	r := m.res
+	ix.Record(r, apitypes.OutcomeRemoved, false, nil)
 	if r.log.logged && m.state == Reserved { // otherwise the staged record ends the lease
 		ix.leaseLog.note(r)
 	}

@@ -14,7 +14,7 @@ import (
 const (
 	queueCost       = int64(unsafe.Sizeof(Queue{})) + 100
 	consumersCost   = int64(unsafe.Sizeof(consumers{}))
-	reservationCost = 200
+	reservationCost = 216
 	tagCost         = 100 // without the text
 	holderCost      = int64(unsafe.Sizeof(Holder{}) + unsafe.Sizeof(heldList{}) + unsafe.Sizeof(Client{}))
 )
@@ -52,8 +52,9 @@ func (ix *Index) QueueBytes() int64 {
 // ReservedBytes is the memory of reservations and their messages, without the bodies, of holds, of provisional dead letters, and of
 // shared processes.
 func (ix *Index) ReservedBytes() int64 {
+	_, unproven := ix.recorder.Bytes()
 	return int64(len(ix.held))*(messageCost+reservationCost) + ix.memory.heldFields + ix.limit.extraBytes + ix.leaseLog.bytes +
-		ix.groups.slots*slotCost + ix.provisional.owned*provisionalCost + int64(len(ix.processes))*processCost
+		ix.groups.slots*slotCost + ix.provisional.owned*provisionalCost + int64(len(ix.processes))*processCost + unproven
 }
 
 // messageBytes is the memory of messages, except what ReservedBytes counts.

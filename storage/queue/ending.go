@@ -90,6 +90,7 @@ func (ix *Index) judge(r *Reservation, e *Report) outcome {
 	d := delivery{attempt: r.deliveries(), suspect: r.Msg.Suspect() && !r.beside, excused: r.excused, sharesBlame: ix.sharesBlame(r, e.Cause),
 		ordered: ix.GroupLimitOf(r.Msg) == settings.GroupOrdered, superseded: r.superseded}
 	o := decide(e, ix.settingsOf(r.Msg.queue), d, rand.Float64())
+	ix.recordOutcome(r, e, o)
 	ix.tally(r, e, o)
 	return o
 }

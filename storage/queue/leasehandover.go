@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"qserver/internal/attempts"
 )
 
 // BeginHandover ends all waits, so that nothing more is reserved while the caller holds its lock. It returns the leases that no client has
@@ -28,6 +30,7 @@ func (ix *Index) SuspendLeases() {
 	for _, m := range ix.held {
 		if r := m.res; r.log.logged && r.leased() {
 			r.log = leaseState{}
+			ix.recorder.Discard(&r.note)
 			ix.endReservation(m)
 			ix.put(m)
 		}
@@ -141,6 +144,7 @@ func (lr *LeaseResumer) reserve(m *Message, l *Lease) {
 	}
 	r := &Reservation{Msg: m, Receipt: l.Receipt, Tag: l.Tag, holder: lr.holders[owner], counted: m.Deliveries > l.Earlier, excused: true,
 		since: ix.mono - time.Duration(max(0, ix.now-l.Taken))*time.Millisecond, taken: uint32(l.Taken / 1000)}
+	r.note = attempts.NewNote(time.Duration(l.Taken-m.since()) * time.Millisecond)
 	if m.Deliveries < l.Earlier {
 		m.Deliveries, m.countUnsaved = l.Earlier, true
 	}

@@ -250,6 +250,9 @@ func (ix *Index) asked(h *Holder, q *Queue, request uint64) {
 func (ix *Index) realign(l *heldList) {
 	l.unsure = false
 	for _, r := range slices.Clone(l.items) {
+		if r.current() { // while it has its worker
+			ix.recordOutcome(r, &Report{Cause: CauseAmbiguous}, outcome{removed: r.superseded})
+		}
 		ix.unlistAll(r)
 		if r.current() {
 			ix.abandon(r, CauseAmbiguous)

@@ -1,6 +1,10 @@
 package queue
 
-import "unsafe"
+import (
+	"unsafe"
+
+	"qserver/internal/attempts"
+)
 
 // An ack that lands on a skipped delivery (see plainack.go) makes its message a dead letter. The client may yet prove that it prefetches,
 // and so had meant that message. Until then the dead letter is provisional: it is stored like any other, but raises no alert.
@@ -27,6 +31,7 @@ const MaxErrorGroups = 256
 // provisionalLetter has what the record that removes a dead letter needs, so that the tree need not be read.
 type provisionalLetter struct {
 	queue    *Queue
+	unproven *attempts.Unproven
 	id       uint64
 	lsn      uint64 // of the record that makes it a dead letter
 	group    uint64 // its error class
@@ -151,6 +156,7 @@ func (ix *Index) ProposeProvenAck() (op Op, ok bool) {
 		return Op{}, false
 	}
 	p.removing = true
+	ix.recorder.Prove(p.unproven, ix.now)
 	return ix.proposeDiscardDead(p.queue, p.id, p.lsn, p.group, Acked), true
 }
 
@@ -179,6 +185,8 @@ func (ix *Index) forgetProvisional(id uint64) {
 	if delete(all.byID, id); len(all.byID) == 0 {
 		all.byID = nil // a map never shrinks
 	}
+	ix.recorder.Forget(p.unproven)
+	p.unproven = nil
 	ix.reveal(p)
 }
 

@@ -39,6 +39,7 @@ type HeldMessage struct {
 	Since       time.Time
 	Lease       time.Duration // what is left of it; 0: none
 	Deliveries  uint32        // earlier ones that ended without an ack
+	Class       string        // its job class; "": none
 }
 
 // Departure is a worker whose connection has ended.
@@ -139,7 +140,7 @@ func (ix *Index) Worker(h *Holder) (w Worker, ok bool) {
 	}
 	for _, r := range h.oldestHeld() {
 		w.Held = append(w.Held, HeldMessage{Queue: r.Msg.queue.Name, ID: r.Msg.ID, Receipt: r.Receipt, Since: ix.Since(r), Lease: ix.LeaseLeft(r),
-			Deliveries: r.Earlier()})
+			Deliveries: r.Earlier(), Class: ix.recorder.Classes.Of(&r.note)})
 	}
 	return w, true
 }

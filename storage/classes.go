@@ -1,0 +1,196 @@
+package storage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"time"
+
+	"qserver/internal/apitypes"
+	"qserver/internal/attempts"
+	"qserver/internal/jobinfo"
+	"qserver/storage/checkpoint"
+	"qserver/storage/queue"
+)
+
+// Classes returns the figures by queue and job class of the deliveries since Open.
+func (s *Store) Classes() *attempts.Classes { return s.ix.Recorder().Classes }
+
+// classify gives a delivery its job class. That may parse the body, so the index must not be locked.
+func (c *Session) classify(r *queue.Reservation, body []byte) {
+	c.class = jobinfo.AppendClass(c.class[:0], body)
+	c.s.Classes().Assign(r.Note(), c.class)
+}
+
+// A start or failover reads the bodies of resumedAtLeast leases, and of further ones until resumedPatience is over. It cannot do so
+// later, because their workers are waiting to ack.
+const (
+	resumedAtLeast  = 100
+	resumedPatience = 250 * time.Millisecond
+)
+
+// classifyResumed gives the resumed leases their job classes, and their bodies for the job log.
+func (s *Store) classifyResumed() {
+	s.mu.Lock()
+	resumed := s.ix.Working()
+	s.mu.Unlock()
+	c, began := s.ownSession(), time.Now()
+	for i, r := range resumed {
+		if i >= resumedAtLeast && time.Since(began) > resumedPatience {
+			return
+		}
+		s.mu.Lock()
+		h := s.heldLocked(r)
+		s.mu.Unlock()
+		if h.row.Size <= maxClassRead && h.load(s.loader, jobinfo.MaxInput) {
+			s.loader.dropPages(checkpoint.Window{Rows: []queue.Row{h.row}})
+			c.classify(r, h.row.Body)
+			s.mu.Lock()
+			s.ix.Recorder().Keep(r.Note(), h.row.Body)
+			s.mu.Unlock()
+		}
+	}
+}
+
+const (
+	maxTallied   = 1000    // job classes in a Breakdown
+	purgeTallied = 100_000 // messages that are read to describe a purge
+)
+
+// errTallySpent ends a count whose classTally has reached a limit.
+var errTallySpent = errors.New("the scan has reached its limit")
+
+// classTally counts the messages of a selection by job class. It reads their bodies during the search, when the index is not locked.
+type classTally struct {
+	rows, bytes int64                       // that may still be read
+	groupOf     func(row *queue.Row) uint64 // nil: all are in group 0
+
+	batch   map[uint64]tallied          // the matches of the current search, by ID
+	counts  map[uint64]map[string]int64 // by group and job class
+	partial bool
+}
+
+type tallied struct {
+	group uint64
+	class string
+}
+
+func newClassTally(rows, bytes int64) *classTally {
+	return &classTally{rows: max(1, rows), bytes: bytes, batch: map[uint64]tallied{}, counts: map[uint64]map[string]int64{}}
+}
+
+// reading returns match, which may be nil, extended to note the job class of each match.
+func (t *classTally) reading(match func(*queue.Row) bool) func(*queue.Row) bool {
+	var class []byte
+	return func(row *queue.Row) bool {
+		if match != nil && !match(row) {
+			return false
+		}
+		class = jobinfo.AppendClass(class[:0], row.Body)
+		found := tallied{class: string(class)}
+		if t.groupOf != nil {
+			found.group = t.groupOf(row)
+		}
+		t.batch[row.ID] = found
+		return true
+	}
+}
+
+// add counts a match of the current search. Like endSearch, it does nothing if t is nil.
+func (t *classTally) add(id uint64) {
+	if t == nil {
+		return
+	}
+	found := t.batch[id]
+	switch counts := t.counts[found.group]; {
+	case counts == nil:
+		t.counts[found.group] = map[string]int64{found.class: 1}
+	case len(counts) < maxTallied || counts[found.class] > 0:
+		counts[found.class]++
+	default:
+		t.partial = true
+	}
+}
+
+// endSearch charges what a search has read. It returns errTallySpent if another is needed, but not allowed.
+func (t *classTally) endSearch(rows, bytes int64, done bool) error {
+	if t == nil {
+		return nil
+	}
+	clear(t.batch)
+	if t.rows, t.bytes = t.rows-rows, t.bytes-bytes; done || t.rows > 0 && t.bytes > 0 {
+		return nil
+	}
+	return errTallySpent
+}
+
+func (t *classTally) breakdown(group uint64) apitypes.Breakdown {
+	b := apitypes.Breakdown{ClassesPartial: t.partial}
+	for class, n := range t.counts[group] {
+		b.Classes = append(b.Classes, apitypes.ClassCount{Class: class, Count: n})
+	}
+	slices.SortFunc(b.Classes, func(a, b apitypes.ClassCount) int {
+		return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Class, b.Class))
+	})
+	return b
+}
+
+// CountClasses is CountMessages by job class. It stops after reading limit messages or about 64 MiB. Scanned is how many it has counted.
+// Total is the same, unless it has stopped early: then it is the number of all messages in the state.
+func (s *Store) CountClasses(ctx context.Context, name []byte, state MessageState, f MessageFilter, limit int64) (apitypes.Backlog, error) {
+	t := newClassTally(limit, checkpoint.SearchBytes)
+	n, err := s.countMessages(ctx, name, state, f, t)
+	total := n
+	if errors.Is(err, errTallySpent) {
+		q, _ := s.Queue(name)
+		total = [...]int64{Ready: q.Ready, Delayed: q.Delayed, Reserved: q.Reserved, Dead: q.Dead}[state]
+		if state == Ready && f.Live {
+			total = q.Items
+		} else if state == Ready && f.AndDelayed {
+			total += q.Delayed
+		}
+		t.partial, err = true, nil
+	}
+	return apitypes.Backlog{Breakdown: t.breakdown(0), Scanned: n, Total: max(n, total)}, err
+}
+
+// SelectClasses is SelectMessages that also returns the job classes of the selected messages. For all live messages of a queue, which are
+// selected without reading them, the classes come from a bounded scan.
+func (s *Store) SelectClasses(ctx context.Context, name []byte, state MessageState, f MessageFilter) (int64, string, apitypes.Breakdown, error) {
+	t := newClassTally(math.MaxInt64, math.MaxInt64)
+	n, token, err := s.selectMessages(ctx, name, state, f, t)
+	return n, token, t.breakdown(0), err
+}
+
+// tallyPurge fills the tally of sel, which has n messages.
+func (s *Store) tallyPurge(ctx context.Context, sel selection, n int64) error {
+	t := sel.tally
+	if t == nil {
+		return nil
+	}
+	t.rows, t.bytes = purgeTallied, checkpoint.SearchBytes
+	counted, err := s.count(ctx, &sel, nil)
+	if t.partial = t.partial || counted < n; errors.Is(err, errTallySpent) {
+		return nil
+	}
+	return err
+}
+
+// ErrorClasses returns the job classes of each ErrorGroup (state Dead) or RetryGroup (Delayed) of a queue. It has the limits of
+// CountClasses. If it stops early, every Breakdown is partial, and groups may be missing.
+func (s *Store) ErrorClasses(ctx context.Context, name []byte, state MessageState, limit int64) (map[uint64]apitypes.Breakdown, error) {
+	f, t := MessageFilter{Retrying: state == Delayed}, newClassTally(limit, checkpoint.SearchBytes)
+	t.groupOf = f.errorGroup
+	if _, err := s.countMessages(ctx, name, state, f, t); errors.Is(err, errTallySpent) {
+		t.partial = true
+	} else if err != nil {
+		return nil, err
+	}
+	groups := make(map[uint64]apitypes.Breakdown, len(t.counts))
+	for group := range t.counts {
+		groups[group] = t.breakdown(group)
+	}
+	return groups, nil
+}

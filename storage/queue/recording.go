@@ -1,0 +1,90 @@
+package queue
+
+import (
+	"cmp"
+
+	"qserver/internal/apitypes"
+	"qserver/internal/attempts"
+)
+
+// The end of each delivery is recorded once, by the first of these that sees it: an ack, Index.judge, or Index.endReservation.
+
+// Recorder returns what counts and logs the deliveries.
+func (ix *Index) Recorder() *attempts.Recorder { return &ix.recorder }
+
+// Note returns what the Recorder knows of r.
+func (r *Reservation) Note() *attempts.Note { return &r.note }
+
+// Record records the end of r, unless that is done. r must still have its holder, which names the worker.
+func (ix *Index) Record(r *Reservation, outcome string, failed bool, text []byte) {
+	if !r.note.Ended() {
+		e := attempts.Ended{Outcome: outcome, Error: text}
+		ix.describe(r, &e)
+		ix.recorder.End(&r.note, &e, failed)
+	}
+}
+
+func (ix *Index) describe(r *Reservation, e *attempts.Ended) {
+	m := r.Msg
+	e.Time, e.Queue, e.Run = ix.now, m.queue.Name, max(0, ix.mono-r.since)
+	if ix.recorder.Log != nil {
+		client := r.Client()
+		trace, _ := m.Told()
+		e.ID, e.Attempt, e.Worker, e.Trace = m.ID, r.deliveries(), cmp.Or(client.Name, client.Address), string(trace)
+		ix.recorder.Keep(&r.note, m.Body) // there may be room by now
+	}
+}
+
+// recordOutcome records a delivery that ends without an ack.
+func (ix *Index) recordOutcome(r *Reservation, e *Report, o outcome) {
+	name, text := apitypes.OutcomeReleased, e.Error
+	switch {
+	case e.Cause == CauseUndelivered:
+		ix.recorder.Discard(&r.note)
+		return
+	case e.Cause == CauseLapsed, e.Cause == CauseDisconnected:
+		name, text = apitypes.OutcomeAbandoned, []byte(causes[e.Cause].text)
+	case e.Cause == CauseReopened:
+		name = apitypes.OutcomeAbandoned
+	case o.failure:
+		name = apitypes.OutcomeFailed
+	case o.removed:
+		name = apitypes.OutcomeRemoved
+	}
+	if o.dead {
+		name = apitypes.OutcomeDead
+	}
+	ix.Record(r, name, o.failure, text)
+}
+
+// RecordSkipped calls propose, which must call ProposeSkipped for r, and records r as unconfirmed. failed and text are the ack's report.
+func (ix *Index) RecordSkipped(r *Reservation, failed bool, text []byte, propose func()) {
+	e := attempts.Ended{Outcome: apitypes.OutcomeUnconfirmed, Error: text}
+	ix.describe(r, &e)
+	unproven := ix.recorder.EndUnproven(&r.note, &e, failed)
+	propose()
+	if p := ix.provisional.byID[r.Msg.ID]; p != nil {
+		p.unproven = unproven
+	} else {
+		ix.recorder.Forget(unproven)
+	}
+}
+
+// RecordClose records the deliveries that end with the store. Logged leases continue.
+func (ix *Index) RecordClose() {
+	for _, r := range ix.Working() {
+		if r.log.logged && r.leased() {
+			ix.recorder.Discard(&r.note)
+		} else {
+			ix.Record(r, apitypes.OutcomeReleased, false, nil)
+		}
+	}
+}
+
+// Working returns the reservations that are neither acked nor ended, the oldest first.
+func (ix *Index) Working() (all []*Reservation) {
+	for r := ix.working.first; r != nil; r = r.links[ofAll].next {
+		all = append(all, r)
+	}
+	return all
+}
