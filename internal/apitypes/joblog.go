@@ -39,6 +39,8 @@ type JobHistory struct {
 	Jobs     []LoggedJob `json:"jobs"`           // the one with the newest attempt first
 	Next     string      `json:"next,omitempty"` // the parameter "after" that continues with older entries
 	Coverage []Coverage  `json:"coverage"`       // one for each node
+
+	Partial bool `json:"partial,omitempty"` // a job may have more attempts than are listed with it
 }
 
 // LoggedJob is the attempts of one job, the newest first.

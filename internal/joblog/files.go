@@ -1,0 +1,265 @@
+package joblog
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"qserver/internal/apitypes"
+)
+
+// The directory holds these files, and the log ignores any others:
+//
+//	NUMBER.ndjson                the active file
+//	NUMBER-FROM-TO.ndjson.zst    a closed file, with the period of its entries
+//	compressing                  the next closed file, until it is complete
+//	coverage                     the state; locked by the writer
+const (
+	activeSuffix = ".ndjson"
+	closedSuffix = ".ndjson.zst"
+	partName     = "compressing"
+	stateName    = "coverage"
+	nameLayout   = "20060102T150405.000Z"
+
+	stateBytes = 8 << 10 // fixed, so that gaps can be recorded on a full disk
+)
+
+// file is a file of entries. Their times need not be in order, because the clock can be set back.
+type file struct {
+	number, size int64
+	from, to     int64 // Unix ns, in whole ms; to is exclusive
+}
+
+func (f file) activeName() string { return fmt.Sprintf("%010d%s", f.number, activeSuffix) }
+
+func (f file) closedName() string {
+	return fmt.Sprintf("%010d-%s-%s%s", f.number, fromNanos(f.from).Format(nameLayout), fromNanos(f.to).Format(nameLayout), closedSuffix)
+}
+
+// parseName returns a file that has this name, if there is one.
+func parseName(name string) (f file) {
+	parts := strings.Split(strings.TrimSuffix(strings.TrimSuffix(name, closedSuffix), activeSuffix), "-")
+	f.number, _ = strconv.ParseInt(parts[0], 10, 64)
+	if len(parts) == 3 {
+		from, _ := time.Parse(nameLayout, parts[1])
+		to, _ := time.Parse(nameLayout, parts[2])
+		f.from, f.to = from.UnixNano(), to.UnixNano()
+	}
+	return f
+}
+
+// include extends the file's period.
+func (f *file) include(g apitypes.Gap) {
+	if f.to == 0 {
+		f.from = g.From.UnixNano()
+	}
+	f.from, f.to = min(f.from, g.From.UnixNano()), max(f.to, g.To.UnixNano())
+}
+
+// state says what the files cover.
+type state struct {
+	From    time.Time      `json:"from"`
+	To      time.Time      `json:"to"` // every earlier attempt is in a file or a gap
+	Gaps    []apitypes.Gap `json:"gaps"`
+	Stopped bool           `json:"stopped"` // no attempt followed To
+
+	// These reveal files that somebody else has removed or shortened.
+	Removed    int64 `json:"removed"` // the number of the last file that the log has removed
+	Active     int64 `json:"active"`
+	ActiveSize int64 `json:"active_size"`
+}
+
+func openFile(dir, name string, flag int) (*os.File, error) {
+	return os.OpenFile(filepath.Join(dir, name), flag|syscall.O_NOFOLLOW, 0o600)
+}
+
+func syncFile(path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
+
+func (w *writer) path(name string) string { return filepath.Join(w.Dir, name) }
+
+func (w *writer) remove(name string) error {
+	if err := os.Remove(w.path(name)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// open reads the directory and repairs what a crash or a failed write has left.
+func (w *writer) open() (err error) {
+	if _, err := os.Stat(w.path(stateName)); err != nil && !w.hasRoom(stateBytes) {
+		return errNoRoom
+	}
+	if err := os.Mkdir(w.Dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	if w.stateFile, err = openFile(w.Dir, stateName, os.O_RDWR|os.O_CREATE); err != nil {
+		return err
+	}
+	// The previous process releases the data directory before it has closed its job log.
+	if err := syscall.Flock(int(w.stateFile.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+		return fmt.Errorf("lock %s: %w", w.stateFile.Name(), err)
+	}
+	closed, active, err := w.list()
+	if err != nil {
+		return err
+	}
+	w.closed, w.active, w.closedBytes = closed, active, 0
+	for _, f := range closed {
+		w.closedBytes += f.size
+	}
+	if !w.loaded {
+		w.loadState()
+	}
+	w.findMissing()
+	return errors.Join(w.remove(partName), w.trim(), w.save())
+}
+
+// list returns the closed files, oldest first, and the active one, which need not exist.
+func (w *writer) list() (closed []file, active file, err error) {
+	entries, err := os.ReadDir(w.Dir)
+	if err != nil {
+		return nil, active, err
+	}
+	active.number = 1
+	for _, e := range entries { // sorted, so a closed file precedes the active file that it was made from
+		switch f := parseName(e.Name()); {
+		case e.Name() == f.closedName():
+			info, err := e.Info()
+			if err != nil {
+				return nil, active, err
+			}
+			f.size = info.Size()
+			closed, active.number = append(closed, f), f.number+1
+		case e.Name() != f.activeName():
+		case len(closed) > 0 && closed[len(closed)-1].number == f.number:
+			err = errors.Join(err, w.remove(e.Name()))
+		default:
+			active.number = f.number
+		}
+	}
+	err = errors.Join(err, w.repair(&active))
+	return closed, active, err
+}
+
+// repair finds the size and period of the active file, and cuts off a torn end.
+func (w *writer) repair(active *file) error {
+	f, err := openFile(w.Dir, active.activeName(), os.O_RDWR)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer f.Close()
+	var offset int64
+	err = eachLine(bufio.NewReaderSize(f, maxLine), func(l line) error {
+		if offset += int64(len(l)); l.whole() {
+			if ns, ok := l.nanos(); ok {
+				active.include(gapAt(ns/1e6, ""))
+				active.size = offset
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return f.Truncate(active.size)
+}
+
+// loadState extends this process's state by that of the earlier ones.
+func (w *writer) loadState() {
+	w.loaded = true
+	own := w.state
+	var old state
+	if err := json.NewDecoder(io.LimitReader(w.stateFile, stateBytes)).Decode(&old); err != nil || old.From.IsZero() {
+		oldest := w.active
+		if len(w.closed) > 0 {
+			oldest = w.closed[0]
+		}
+		if oldest.size > 0 { // their gaps are unknown
+			w.state.From = fromNanos(oldest.from)
+			w.addGap(unreadable(w.state.From, own.From))
+		}
+		return
+	}
+	down := apitypes.Gap{From: earlier(old.To, own.From), To: own.From, Reason: apitypes.GapCrashed}
+	if old.Stopped {
+		down.Reason = apitypes.GapStopped
+	}
+	w.state = old
+	w.state.From, w.state.To, w.state.Stopped = earlier(old.From, own.From), own.To, false
+	for _, g := range append(slices.Clone(own.Gaps), down) {
+		w.addGap(g)
+	}
+}
+
+// findMissing compares the files with the state.
+func (w *writer) findMissing() {
+	s, now := &w.state, time.Now().UTC()
+	shortened := cmp.Or(cmp.Compare(w.active.number, s.Active), cmp.Compare(w.active.size, s.ActiveSize)) < 0
+	number, end := s.Removed, s.From
+	for i, f := range append(slices.Clone(w.closed), w.active) {
+		from, to := fromNanos(f.from), fromNanos(f.to)
+		if f.to == 0 {
+			from, to = now, end
+		}
+		if f.number > number+1 && i == 0 {
+			s.From, s.Removed = from, f.number-1
+		} else if f.number > number+1 {
+			w.addGap(unreadable(end, from))
+		}
+		number, end = f.number, to
+	}
+	if shortened {
+		w.addGap(unreadable(end.Add(-time.Millisecond), now))
+	}
+	s.Removed, s.Active, s.ActiveSize = min(s.Removed, w.active.number-1), w.active.number, w.active.size
+}
+
+// save makes the entries durable, and then the state that vouches for them.
+func (w *writer) save() error {
+	if w.stateFile == nil {
+		return nil
+	}
+	if _, err := os.Stat(w.path(stateName)); err != nil {
+		return err
+	}
+	if w.active.size > 0 {
+		if err := syncFile(w.path(w.active.activeName())); err != nil {
+			return err
+		}
+	}
+	text, err := json.Marshal(w.state)
+	if err != nil {
+		return err
+	}
+	_, err = w.stateFile.WriteAt(append(text, bytes.Repeat([]byte(" "), max(0, stateBytes-len(text)))...), 0)
+	return errors.Join(err, w.stateFile.Sync())
+}
+
+// release unlocks the directory. Closing is not enough, because a child process may have the file open for a moment.
+func (w *writer) release() {
+	if w.stateFile != nil {
+		_ = syscall.Flock(int(w.stateFile.Fd()), syscall.LOCK_UN)
+		w.stateFile.Close()
+		w.stateFile = nil
+	}
+}

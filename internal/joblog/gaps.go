@@ -1,0 +1,64 @@
+package joblog
+
+import (
+	"slices"
+	"time"
+
+	"qserver/internal/apitypes"
+)
+
+// maxGaps fit into stateBytes.
+const maxGaps = 48
+
+// gapAt is the gap of one attempt that ended in the given Unix millisecond.
+func gapAt(ms int64, reason string) apitypes.Gap {
+	return apitypes.Gap{From: time.UnixMilli(ms).UTC(), To: time.UnixMilli(ms + 1).UTC(), Reason: reason, Entries: 1}
+}
+
+func unreadable(from, to time.Time) apitypes.Gap {
+	return apitypes.Gap{From: earlier(from, to), To: later(from, to), Reason: apitypes.GapUnreadable}
+}
+
+// join returns a gap that spans both. a may be zero.
+func join(a, b apitypes.Gap) apitypes.Gap {
+	if a.Reason == "" {
+		return b
+	}
+	return apitypes.Gap{From: earlier(a.From, b.From), To: later(a.To, b.To), Reason: a.Reason, Entries: a.Entries + b.Entries}
+}
+
+// withGap returns a new, sorted list. It joins gaps of one reason that are close, or the closest if there are too many, so a gap
+// can be overstated but is never forgotten.
+func withGap(gaps []apitypes.Gap, g apitypes.Gap) []apitypes.Gap {
+	gaps = append(slices.Clone(gaps), g)
+	slices.SortStableFunc(gaps, func(a, b apitypes.Gap) int { return a.From.Compare(b.From) })
+	first, second, least := 0, 0, time.Duration(0)
+	previous := make(map[string]int)
+	for j, g := range gaps {
+		if i, ok := previous[g.Reason]; ok && (second == 0 || g.From.Sub(gaps[i].To) < least) {
+			first, second, least = i, j, g.From.Sub(gaps[i].To)
+		}
+		previous[g.Reason] = j
+	}
+	if second == 0 || least > time.Second && len(gaps) <= maxGaps {
+		return gaps
+	}
+	gaps[first] = join(gaps[first], gaps[second])
+	return slices.Delete(gaps, second, second+1)
+}
+
+func earlier(a, b time.Time) time.Time {
+	if b.Before(a) {
+		return b
+	}
+	return a
+}
+
+func later(a, b time.Time) time.Time {
+	if b.After(a) {
+		return b
+	}
+	return a
+}
+
+func fromNanos(ns int64) time.Time { return time.Unix(0, ns).UTC() }

@@ -1,0 +1,154 @@
+package joblog
+
+import (
+	"bufio"
+	"bytes"
+	"fmt"
+	"io"
+	"net/url"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"qserver/internal/apitypes"
+)
+
+const (
+	maxLine    = 64 << 10
+	linePrefix = `{"time":"`
+	timeLayout = "2006-01-02T15:04:05.000000000Z"
+	timeEnd    = len(linePrefix) + len(timeLayout)
+)
+
+// The starts of the fields that a search reads. None can occur inside a string, whose quotes are escaped.
+const (
+	queueKey     = `,"queue":`
+	escapedKey   = `,"queue_escaped":`
+	idKey        = `,"id":`
+	jobIDKey     = `,"job_id":`
+	classKey     = `,"class":`
+	traceKey     = `,"trace":`
+	argumentsKey = `,"arguments":`
+)
+
+// line is the JSON of an apitypes.Attempt and a newline. Each value has one spelling, so a search need not decode it.
+type line []byte
+
+func appendLine(b []byte, a *apitypes.Attempt) line {
+	text := func(key, value string) {
+		if value != "" {
+			b = append(appendEscaped(append(append(b, key...), '"'), value), '"')
+		}
+	}
+	b = append(a.Time.UTC().AppendFormat(append(b, linePrefix...), timeLayout), '"')
+	text(queueKey, a.Queue)
+	text(escapedKey, a.QueueEscaped)
+	b = strconv.AppendUint(append(b, idKey...), a.ID, 10)
+	text(jobIDKey, a.JobID)
+	b = strconv.AppendUint(append(b, `,"attempt":`...), uint64(a.Attempt), 10)
+	text(classKey, a.Class)
+	text(`,"outcome":`, a.Outcome)
+	text(`,"error":`, a.Error)
+	b = strconv.AppendInt(append(b, `,"wait_ms":`...), a.WaitMS, 10)
+	b = strconv.AppendFloat(append(b, `,"run_ms":`...), a.RunMS, 'f', -1, 64)
+	text(`,"worker":`, a.Worker)
+	text(traceKey, a.Trace)
+	text(argumentsKey, a.Arguments)
+	if a.Truncated {
+		b = append(b, `,"truncated":true`...)
+	}
+	return append(b, "}\n"...)
+}
+
+// appendEscaped uses only escapes that JSON and Go share. It replaces invalid UTF-8.
+func appendEscaped(b []byte, text string) []byte {
+	for _, r := range text {
+		switch {
+		case r == '"' || r == '\\':
+			b = append(b, '\\', byte(r))
+		case r == '\n':
+			b = append(b, `\n`...)
+		case r < ' ' || r >= 0x7f && r < 0xa0:
+			b = fmt.Appendf(b, `\u%04x`, r)
+		default:
+			b = utf8.AppendRune(b, r)
+		}
+	}
+	return b
+}
+
+// whole reports whether l has the outline of an entry, which the other methods require.
+func (l line) whole() bool {
+	return len(l) > timeEnd && bytes.HasPrefix(l, []byte(linePrefix)) && bytes.HasSuffix(l, []byte("}\n")) && bytes.IndexByte(l, 0) < 0
+}
+
+// stamp returns the time as text, which sorts chronologically.
+func (l line) stamp() []byte { return l[len(linePrefix):timeEnd] }
+
+func stampOf(ns int64) []byte { return fromNanos(ns).AppendFormat(nil, timeLayout) }
+
+func (l line) nanos() (int64, bool) {
+	t, err := time.Parse(time.RFC3339, string(l.stamp()))
+	return t.UnixNano(), err == nil
+}
+
+// ids returns the message's ID, and the job's with its escapes.
+func (l line) ids() (id uint64, jobID []byte) {
+	_, rest, _ := bytes.Cut(l[timeEnd:], []byte(idKey))
+	for ; len(rest) > 0 && rest[0] != ','; rest = rest[1:] {
+		id = id*10 + uint64(rest[0]-'0')
+	}
+	if rest, ok := bytes.CutPrefix(rest, []byte(jobIDKey)); ok {
+		jobID = leadingString(rest)
+	}
+	return id, jobID
+}
+
+// leadingString returns what is between the quotes of the string with which b starts.
+func leadingString(b []byte) []byte {
+	for i := 1; i < len(b); i++ {
+		switch b[i] {
+		case '\\':
+			i++
+		case '"':
+			return b[1:i]
+		}
+	}
+	return nil
+}
+
+func (l line) text(key string) string {
+	_, rest, _ := bytes.Cut(l[timeEnd:], []byte(key))
+	text := string(leadingString(rest))
+	if strings.Contains(text, `\`) {
+		text, _ = strconv.Unquote(`"` + text + `"`)
+	}
+	return text
+}
+
+// queue returns the name's original bytes.
+func (l line) queue() string {
+	name := l.text(queueKey)
+	if strings.ContainsRune(name, utf8.RuneError) {
+		name, _ = url.PathUnescape(l.text(escapedKey))
+	}
+	return name
+}
+
+// eachLine calls use with all of r, including torn lines and the pieces of overlong ones, until it returns an error.
+func eachLine(r *bufio.Reader, use func(line) error) error {
+	for {
+		l, err := r.ReadSlice('\n')
+		if len(l) > 0 {
+			if err := use(l); err != nil {
+				return err
+			}
+		}
+		if err == io.EOF {
+			return nil
+		} else if err != nil && err != bufio.ErrBufferFull {
+			return err
+		}
+	}
+}

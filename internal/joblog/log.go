@@ -1,0 +1,204 @@
+// Package joblog records ended attempts in rotating NDJSON files, and searches them on one or several nodes.
+//
+// Add only queues an attempt. One goroutine describes the bodies and does all writing, so a slow disk costs entries, never
+// latency. Whatever is lost becomes a gap, which searches report.
+package joblog
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"qserver/internal/apitypes"
+	"qserver/internal/attempts"
+	"qserver/internal/jobinfo"
+)
+
+// The range of Options.Size.
+const (
+	MinSize int64 = 1 << 20
+	MaxSize int64 = 16 << 30
+)
+
+const (
+	maxQueued      = 4096    // attempts in each of the two batches
+	maxQueuedBytes = 2 << 20 // that both batches keep alive; bodies may use three quarters
+	writeDelay     = 100 * time.Millisecond
+	syncInterval   = 10 * time.Second
+)
+
+// Options configure a Log.
+type Options struct {
+	Dir  string       // its parent must exist
+	Size int64        // limits the sum of the files
+	Room func() int64 // how many more bytes the disk can spare; nil: any number
+	Log  *slog.Logger // nil discards
+}
+
+// Stats are a Log's metrics.
+type Stats struct {
+	Entries, Dropped int64 // since the start
+	Bytes            int64 // on disk
+}
+
+// Log is an attempts.Log. Its methods are safe for concurrent use.
+type Log struct {
+	opts       Options
+	started    sync.Once
+	soon, now  chan struct{}      // wake the writer
+	flushes    chan chan struct{} // the writer closes each once it has written the queue
+	stop, done chan struct{}
+	scanning   chan struct{} // a semaphore, which bounds the memory and CPU time of searches
+
+	mu          sync.Mutex // never held during I/O
+	queue       []attempts.Ended
+	queuedBytes int
+	overflow    apitypes.Gap // attempts that did not fit into queue
+	stats       Stats
+	view        view
+}
+
+// view is what the writer publishes for searches. Its slices are never changed.
+type view struct {
+	closed   []file
+	active   file
+	coverage apitypes.Coverage
+}
+
+// New returns a log that does not touch the disk before Start.
+func New(o Options) *Log {
+	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
+	l := &Log{opts: o, soon: make(chan struct{}, 1), now: make(chan struct{}, 1), flushes: make(chan chan struct{}),
+		stop: make(chan struct{}), done: make(chan struct{}), scanning: make(chan struct{}, 1), queue: make([]attempts.Ended, 0, maxQueued)}
+	l.view.coverage.Error = "the job log is not open yet"
+	return l
+}
+
+// Start begins writing in the background. Further calls do nothing.
+func (l *Log) Start() { l.started.Do(func() { go l.run(newWriter(l.opts)) }) }
+
+// Close writes what is queued, but waits for that only until ctx ends. Call it once.
+func (l *Log) Close(ctx context.Context) {
+	l.started.Do(func() { close(l.done) })
+	close(l.stop)
+	select {
+	case <-l.done:
+	case <-ctx.Done():
+	}
+}
+
+// Stats returns the current metrics.
+func (l *Log) Stats() Stats {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.stats
+}
+
+// Add queues an attempt. If memory is short, it omits first the body and then the attempt.
+func (l *Log) Add(ended *attempts.Ended) {
+	e := *ended
+	e.Error = bytes.Clone(e.Error[:min(len(e.Error), maxText)])
+	if cap(e.Body) > 2*jobinfo.MaxInput {
+		e.Body = bytes.Clone(e.Body)
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(e.Body) > 0 && l.queuedBytes+retained(&e) > maxQueuedBytes*3/4 {
+		e.Body, e.NoBody = nil, true
+	}
+	if len(l.queue) == maxQueued || l.queuedBytes+retained(&e) > maxQueuedBytes {
+		l.stats.Dropped++
+		l.overflow = join(l.overflow, gapAt(e.Time, apitypes.GapDropped))
+		return
+	}
+	l.queue = append(l.queue, e)
+	l.queuedBytes += retained(&e)
+	if len(l.queue) >= maxQueued/8 || l.queuedBytes >= maxQueuedBytes/8 {
+		signal(l.now)
+	} else if len(l.queue) == 1 {
+		signal(l.soon)
+	}
+}
+
+func retained(e *attempts.Ended) int {
+	return cap(e.Body) + cap(e.Error) + len(e.Queue) + len(e.Class) + len(e.Worker) + len(e.Trace)
+}
+
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+func (l *Log) run(w *writer) {
+	defer close(l.done)
+	defer w.release()
+	ticker := time.NewTicker(syncInterval)
+	defer ticker.Stop()
+	spare := l.drain(w, make([]attempts.Ended, 0, maxQueued))
+	var delay <-chan time.Time
+	for {
+		select {
+		case <-l.soon:
+			delay = time.After(writeDelay)
+		case <-delay:
+			spare = l.drain(w, spare)
+		case <-l.now:
+			spare = l.drain(w, spare)
+		case flushed := <-l.flushes:
+			spare = l.drain(w, spare)
+			close(flushed)
+		case <-ticker.C:
+			spare = l.drain(w, spare)
+			w.check(w.save())
+		case <-l.stop:
+			l.drain(w, spare)
+			w.state.Stopped = true
+			w.check(w.save())
+			return
+		}
+	}
+}
+
+// drain exchanges the queue for spare, writes it, and returns it as the next spare.
+func (l *Log) drain(w *writer, spare []attempts.Ended) []attempts.Ended {
+	now := time.Now().UTC()
+	l.mu.Lock()
+	batch, size, overflow := l.queue, l.queuedBytes, l.overflow
+	l.queue, l.overflow = spare, apitypes.Gap{}
+	l.mu.Unlock()
+
+	w.addGap(overflow)
+	written := w.write(batch)
+	w.state.To = now
+	clear(batch)
+
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.queuedBytes -= size
+	l.stats.Entries += written
+	l.stats.Dropped += int64(len(batch)) - written
+	l.stats.Bytes, l.view = w.size(), w.view()
+	return batch[:0]
+}
+
+// flush waits until the attempts added so far can be searched, or ctx ends.
+func (l *Log) flush(ctx context.Context) view {
+	flushed := make(chan struct{})
+	select {
+	case l.flushes <- flushed:
+		select {
+		case <-flushed:
+		case <-ctx.Done():
+		}
+	case <-l.done:
+	case <-ctx.Done():
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.view
+}

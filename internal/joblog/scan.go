@@ -1,0 +1,243 @@
+package joblog
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"io/fs"
+	"math"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/klauspost/compress/zstd"
+
+	"qserver/admin/turns"
+	"qserver/internal/apitypes"
+)
+
+const (
+	maxResultBytes = 192 << 10
+	maxRelated     = 100 // attempts of one job, so that one that fails in a loop does not displace the others
+)
+
+// Request is one pass over one node's files.
+type Request struct {
+	Query
+	Related *Related      `json:"related"` // replaces the query's selectors, cursor and limit
+	Budget  time.Duration `json:"budget"`  // after it, no further file is begun
+}
+
+// Related selects the attempts that have any of these IDs.
+type Related struct {
+	Messages []uint64 `json:"messages"`
+	Jobs     []string `json:"jobs"`
+	Around   int64    `json:"around"` // Unix ns; the nearest files are read first
+}
+
+// Result answers a Request.
+type Result struct {
+	Lines    [][]byte          `json:"lines"`
+	Floor    int64             `json:"floor"`    // Unix ns; unless 0, matches before it are left out (with Related: any may be)
+	Coverage apitypes.Coverage `json:"coverage"` // of the whole log
+}
+
+// Scan answers a request. It returns when ctx ends, even if the disk hangs. A nil Log reports that it is off.
+func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
+	if l == nil {
+		return Result{Coverage: apitypes.Coverage{Off: true}}, nil
+	}
+	m, err := newMatcher(r.Query)
+	if err != nil {
+		return Result{}, err
+	}
+	s := &scan{dir: l.opts.Dir, deadline: time.Now().Add(r.Budget)}
+	flushing, cancel := context.WithTimeout(ctx, r.Budget)
+	defer cancel()
+	s.view = l.flush(flushing)
+	select {
+	case l.scanning <- struct{}{}:
+	case <-ctx.Done():
+		return Result{}, ctx.Err()
+	}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		defer func() { <-l.scanning }()
+		turns.Aside(func() { s.run(ctx, m, r.Related) })
+	}()
+	select {
+	case <-done:
+		return s.Result, ctx.Err()
+	case <-ctx.Done():
+		return Result{}, ctx.Err()
+	}
+}
+
+// scan is a Request in progress.
+type scan struct {
+	Result
+	view
+	dir      string
+	deadline time.Time
+	bytes    int // of Lines
+	reader   *bufio.Reader
+	decoder  *zstd.Decoder
+}
+
+func (s *scan) run(ctx context.Context, m *matcher, related *Related) {
+	s.Coverage, s.reader = s.coverage, bufio.NewReaderSize(nil, maxLine)
+	s.decoder, _ = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(windowBytes)) // the options are valid
+	defer s.decoder.Close()
+	files := slices.DeleteFunc(slices.Concat(s.closed, []file{s.active}), func(f file) bool { return f.to == 0 })
+	if related != nil {
+		s.findRelated(ctx, files, m, related)
+	} else {
+		s.findNewest(ctx, files, m)
+	}
+}
+
+func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
+	before, limit := cmp.Or(m.After.Before, math.MaxInt64), max(1, m.Limit)
+	files = slices.DeleteFunc(files, func(f file) bool { return f.from >= before })
+	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(b.to, a.to) })
+	for i, f := range files {
+		if f.to <= s.Floor || ctx.Err() != nil {
+			break
+		}
+		if i > 0 && f.to < before && !time.Now().Before(s.deadline) { // each page must advance
+			s.Floor = f.to
+			break
+		}
+		low, high := stampOf(s.Floor), stampOf(before)
+		s.read(ctx, f, func(l line) {
+			if bytes.Compare(l.stamp(), low) >= 0 && bytes.Compare(l.stamp(), high) < 0 && m.matches(l) {
+				if s.keep(l); s.bytes > 2*maxResultBytes {
+					s.prune(limit)
+				}
+			}
+		})
+		s.prune(limit)
+	}
+}
+
+func (s *scan) keep(l line) { s.Lines, s.bytes = append(s.Lines, bytes.Clone(l)), s.bytes+len(l) }
+
+// prune keeps the newest lines.
+func (s *scan) prune(limit int) {
+	slices.SortFunc(s.Lines, func(a, b []byte) int { return bytes.Compare(line(b).stamp(), line(a).stamp()) })
+	s.bytes = 0
+	for i, l := range s.Lines {
+		if (i >= limit || s.bytes+len(l) > maxResultBytes) && !bytes.Equal(line(l).stamp(), line(s.Lines[i-1]).stamp()) {
+			ns, _ := line(l).nanos()
+			s.Lines, s.Floor = slices.Delete(s.Lines, i, len(s.Lines)), max(s.Floor, ns+1)
+			return
+		}
+		s.bytes += len(l)
+	}
+}
+
+func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Related) {
+	messages, jobs := make(map[uint64]*int), make(map[string]*int) // how many attempts were found
+	for _, id := range r.Messages {
+		messages[id] = new(int)
+	}
+	for _, id := range r.Jobs {
+		jobs[string(appendEscaped(nil, id))] = new(int)
+	}
+	distance := func(f file) int64 { return max(f.from-r.Around, r.Around-f.to) }
+	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(distance(a), distance(b)) })
+	for i, f := range files {
+		if ctx.Err() != nil || i > 0 && !time.Now().Before(s.deadline) {
+			s.Floor = math.MaxInt64
+			break
+		}
+		s.read(ctx, f, func(l line) {
+			id, job := l.ids()
+			switch found := cmp.Or(jobs[string(job)], messages[id]); {
+			case found == nil || !m.permits(l):
+			case *found == maxRelated || s.bytes+len(l) > 2*maxResultBytes:
+				s.Floor = math.MaxInt64
+			default:
+				*found++
+				s.keep(l)
+			}
+		})
+	}
+}
+
+// read calls use with the entries of a file. If it cannot read them all, the file's period becomes a gap.
+func (s *scan) read(ctx context.Context, f file, use func(line)) {
+	in, err := s.open(f)
+	damaged := false
+	if err == nil {
+		defer in.Close()
+		var size int64
+		err = eachLine(s.reader, func(l line) error {
+			if size += int64(len(l)); l.whole() {
+				use(l)
+			} else {
+				damaged = true
+			}
+			return ctx.Err()
+		})
+		damaged = damaged || size == 0 || f == s.active && size < f.size
+	}
+	if err != nil || damaged {
+		s.Coverage.Gaps = withGap(s.Coverage.Gaps, unreadable(fromNanos(f.from), fromNanos(f.to)))
+	}
+}
+
+// open points s.reader at a file's entries.
+func (s *scan) open(f file) (io.Closer, error) {
+	name, limit := f.closedName(), int64(maxFileBytes)
+	if f == s.active {
+		limit = f.size
+		in, err := openFile(s.dir, f.activeName(), os.O_RDONLY)
+		if !errors.Is(err, fs.ErrNotExist) {
+			s.reader.Reset(yielding{io.LimitReader(in, limit)})
+			return in, err
+		}
+		name = s.rotatedName(f)
+	}
+	in, err := openFile(s.dir, name, os.O_RDONLY)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.decoder.Reset(in); err != nil {
+		return nil, errors.Join(err, in.Close())
+	}
+	s.reader.Reset(yielding{io.LimitReader(s.decoder, limit)})
+	return in, nil
+}
+
+// rotatedName finds the file that was active when the scan began.
+func (s *scan) rotatedName(active file) string {
+	if dir, err := os.Open(s.dir); err == nil {
+		defer dir.Close()
+		for names, _ := dir.Readdirnames(1); len(names) > 0; names, _ = dir.Readdirnames(1) {
+			if f := parseName(names[0]); f.number == active.number && f.closedName() == names[0] {
+				return names[0]
+			}
+		}
+	}
+	return active.closedName()
+}
+
+// decode returns the entries that m permits. A line that is no entry becomes a gap.
+func (r *Result) decode(node string, m *matcher) (found []entry) {
+	for _, l := range r.Lines {
+		var a apitypes.Attempt
+		if !line(l).whole() || json.Unmarshal(l, &a) != nil {
+			r.Coverage.Gaps = withGap(r.Coverage.Gaps, unreadable(r.Coverage.From, r.Coverage.To))
+		} else if a.Node = node; m.permits(l) {
+			found = append(found, entry{&a, m.matches(l)})
+		}
+	}
+	r.Lines = nil
+	return found
+}

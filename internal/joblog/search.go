@@ -1,0 +1,194 @@
+package joblog
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"qserver/internal/apitypes"
+)
+
+const (
+	matchBudget   = 3 * time.Second
+	relatedBudget = 2 * time.Second
+	replyTime     = 3 * time.Second // that a node may take beyond its budget
+)
+
+// Node is a job log, here or elsewhere.
+type Node struct {
+	Name string // "" outside a cluster
+	Scan func(context.Context, Request) (Result, error)
+}
+
+// entry is an attempt that a node has returned.
+type entry struct {
+	*apitypes.Attempt
+	matches bool // the query's selectors
+}
+
+// search is a Search in progress.
+type search struct {
+	*matcher
+	nodes    []Node
+	coverage []apitypes.Coverage // by node
+	partial  bool
+}
+
+// Search returns one page of jobs. A page is a period, the same on all nodes. One pass finds its matching attempts, and another
+// the other attempts of their jobs, whenever and wherever they ran. A node that fails is reported in the coverage.
+func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, error) {
+	m, err := newMatcher(q)
+	if err != nil {
+		return apitypes.JobHistory{}, err
+	}
+	s := &search{matcher: m, nodes: nodes, coverage: make([]apitypes.Coverage, len(nodes))}
+	page, floor := s.ask(ctx, Request{Query: q, Budget: matchBudget})
+	page = newestFirst(page)
+	for i := max(1, q.Limit); i < len(page); i++ {
+		if page[i].Time.Before(page[i-1].Time) {
+			floor = max(floor, page[i].Time.UnixNano()+1)
+			break
+		}
+	}
+	page = slices.DeleteFunc(page, func(e entry) bool { return e.Time.UnixNano() < floor })
+
+	h := apitypes.JobHistory{Jobs: s.group(page, s.withRelated(ctx, page)), Coverage: s.coverage}
+	h.Partial = s.partial
+	for i := range h.Coverage {
+		narrow(&h.Coverage[i], floor, q.After.Before)
+	}
+	if floor != 0 {
+		failed := slices.ContainsFunc(h.Coverage, func(c apitypes.Coverage) bool { return c.Error != "" })
+		h.Next = Cursor{floor, q.After.Partial || s.partial || failed}.String()
+	}
+	return h, ctx.Err()
+}
+
+// ask sends a request to the nodes that have not failed, and returns their entries and their highest floor.
+func (s *search) ask(ctx context.Context, r Request) (found []entry, floor int64) {
+	ctx, cancel := context.WithTimeout(ctx, r.Budget+replyTime)
+	defer cancel()
+	var wg sync.WaitGroup
+	var mu sync.Mutex
+	for i, node := range s.nodes {
+		c := &s.coverage[i]
+		if c.Off || c.Error != "" {
+			continue
+		}
+		wg.Go(func() {
+			result, err := node.Scan(ctx, r)
+			if err != nil && ctx.Err() != nil {
+				err = errors.New("it did not respond in time")
+			}
+			if err != nil {
+				result = Result{Coverage: apitypes.Coverage{Error: err.Error()}}
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			found, floor = append(found, result.decode(node.Name, s.matcher)...), max(floor, result.Floor)
+			if r.Related == nil {
+				*c = result.Coverage
+				c.Node = node.Name
+			} else if result.Floor != 0 || result.Coverage.Error != "" {
+				s.partial = true
+			}
+		})
+	}
+	wg.Wait()
+	return found, floor
+}
+
+// withRelated adds the entries that share an ID with the page's. An entry without a body has no job ID, so it can take a second
+// pass to get from a job to its other messages, and from those to their attempts.
+func (s *search) withRelated(ctx context.Context, page []entry) []entry {
+	all := slices.Clone(page)
+	messages, jobs := make(map[uint64]bool), map[string]bool{"": true}
+	for range 2 {
+		var r Related
+		for _, e := range all {
+			if !messages[e.ID] {
+				messages[e.ID], r.Messages = true, append(r.Messages, e.ID)
+			}
+			if id := e.JobID; !jobs[id] {
+				jobs[id], r.Jobs = true, append(r.Jobs, id)
+			}
+		}
+		if s.partial || len(r.Messages)+len(r.Jobs) == 0 {
+			break
+		}
+		r.Around = page[0].Time.UnixNano()
+		found, _ := s.ask(ctx, Request{Query: s.Query, Related: &r, Budget: relatedBudget})
+		all = newestFirst(append(all, found...))
+	}
+	return all
+}
+
+// newestFirst sorts entries and removes duplicates.
+func newestFirst(entries []entry) []entry {
+	compare := func(a, b entry) int {
+		return cmp.Or(b.Time.Compare(a.Time), cmp.Compare(b.ID, a.ID), cmp.Compare(b.Attempt.Attempt, a.Attempt.Attempt),
+			cmp.Compare(a.Node, b.Node), cmp.Compare(a.Outcome, b.Outcome))
+	}
+	slices.SortFunc(entries, compare)
+	return slices.CompactFunc(entries, func(a, b entry) bool { return compare(a, b) == 0 })
+}
+
+// jobKey identifies a job, either by its framework's ID or by its only message.
+type jobKey struct {
+	class, jobID string
+	message      uint64
+}
+
+// group returns the jobs of the page's entries, except those that an earlier page has listed in full.
+func (s *search) group(page, all []entry) []apitypes.LoggedJob {
+	ofMessage := make(map[uint64]jobKey)
+	keyOf := func(e entry) jobKey {
+		if e.JobID != "" {
+			return jobKey{class: e.Class, jobID: e.JobID}
+		}
+		return cmp.Or(ofMessage[e.ID], jobKey{message: e.ID})
+	}
+	for _, e := range all {
+		ofMessage[e.ID] = keyOf(e)
+	}
+	wanted := make(map[jobKey]bool)
+	for _, e := range page {
+		wanted[keyOf(e)] = true
+	}
+	listed := func(e entry) bool { return e.matches && s.After.Before != 0 && e.Time.UnixNano() >= s.After.Before }
+	for _, e := range all {
+		if listed(e) && !s.After.Partial {
+			delete(wanted, keyOf(e))
+		}
+	}
+	jobs, index := []apitypes.LoggedJob{}, make(map[jobKey]int)
+	for _, e := range all {
+		key := keyOf(e)
+		if !wanted[key] {
+			continue
+		}
+		if _, ok := index[key]; !ok {
+			index[key] = len(jobs)
+			jobs = append(jobs, apitypes.LoggedJob{})
+		}
+		job := &jobs[index[key]]
+		job.Attempts = append(job.Attempts, *e.Attempt)
+	}
+	return jobs
+}
+
+// narrow limits a log's coverage to the period of a page. A bound of 0 is open.
+func narrow(c *apitypes.Coverage, floor, before int64) {
+	if c.From.IsZero() {
+		return
+	}
+	if before != 0 {
+		c.To = earlier(c.To, fromNanos(before))
+	}
+	c.From = later(c.From, fromNanos(floor))
+	c.To = later(c.To, c.From)
+	c.Gaps = slices.DeleteFunc(slices.Clone(c.Gaps), func(g apitypes.Gap) bool { return g.To.Before(c.From) || g.From.After(c.To) })
+}

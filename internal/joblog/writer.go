@@ -1,0 +1,218 @@
+package joblog
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"runtime"
+	"slices"
+	"time"
+
+	"github.com/klauspost/compress/zstd"
+
+	"qserver/internal/apitypes"
+	"qserver/internal/attempts"
+)
+
+const (
+	maxFileBytes = 8 << 20 // before compression
+	maxFiles     = 16384   // bounds the memory of their list
+	writeBytes   = 32 << 10
+	windowBytes  = 128 << 10 // of zstd
+	reopenDelay  = time.Second
+)
+
+var errNoRoom = errors.New("the disk's free space is needed for messages")
+
+// writer owns the directory. After an I/O error it reopens it, and so recovers as from a crash.
+type writer struct {
+	Options
+	stateFile *os.File // nil: the directory is not open
+	loaded    bool     // state includes the file's
+	state     state
+
+	closed      []file // oldest first
+	closedBytes int64
+	active      file
+
+	lastMS, sequence int64
+	buffer           []byte
+	encoder          *zstd.Encoder
+
+	err              error // the last one
+	openedAt, warnAt time.Time
+}
+
+func newWriter(o Options) *writer {
+	now := time.Now().UTC().Truncate(time.Millisecond)
+	return &writer{Options: o, state: state{From: now, To: now}}
+}
+
+func (w *writer) size() int64 { return stateBytes + w.closedBytes + w.active.size }
+
+func (w *writer) fileBytes() int64 { return min(w.Size/8, maxFileBytes) }
+
+func (w *writer) hasRoom(n int64) bool { return w.Room == nil || w.Room() >= n }
+
+func (w *writer) view() view {
+	if !w.loaded {
+		return view{coverage: apitypes.Coverage{Error: "cannot open the job log: " + w.err.Error()}}
+	}
+	return view{w.closed, w.active, apitypes.Coverage{From: w.state.From, To: w.state.To, Gaps: w.state.Gaps}}
+}
+
+// addGap ignores a zero gap.
+func (w *writer) addGap(g apitypes.Gap) {
+	if g.Reason != "" {
+		w.state.Gaps = withGap(w.state.Gaps, g)
+	}
+}
+
+// check reports whether err is nil, and handles it otherwise.
+func (w *writer) check(err error) bool {
+	if err == nil {
+		return true
+	}
+	if w.err = err; !errors.Is(err, errNoRoom) {
+		w.release()
+	}
+	if now := time.Now(); now.After(w.warnAt) {
+		w.warnAt = now.Add(10 * time.Minute)
+		w.Log.Warn("the job log cannot be written, and drops entries; jobs are not affected", "error", err)
+	}
+	return false
+}
+
+// write returns how many of the attempts it has written. The others become gaps.
+func (w *writer) write(batch []attempts.Ended) (written int64) {
+	if w.stateFile == nil && time.Since(w.openedAt) >= reopenDelay {
+		w.openedAt = time.Now()
+		w.check(w.open())
+	}
+	for len(batch) > 0 {
+		var all, bare apitypes.Gap
+		for w.buffer = w.buffer[:0]; len(batch) > 0 && len(w.buffer) < writeBytes; batch = batch[1:] {
+			e, start := &batch[0], len(w.buffer)
+			a := describe(e)
+			a.Time = w.distinctTime(e.Time)
+			if w.buffer = appendLine(w.buffer, &a); len(w.buffer)-start > maxLine {
+				w.buffer = w.buffer[:start]
+				w.addGap(gapAt(e.Time, apitypes.GapDropped))
+				continue
+			}
+			all = join(all, gapAt(e.Time, apitypes.GapDropped))
+			if a.Truncated && a.Arguments == "" {
+				bare = join(bare, gapAt(e.Time, apitypes.GapNoArguments))
+			}
+		}
+		if all.Entries > 0 && w.stateFile != nil && w.check(w.appendBuffer()) {
+			written += all.Entries
+			w.active.include(all)
+			w.addGap(bare)
+		} else {
+			w.addGap(all)
+		}
+		runtime.Gosched()
+	}
+	return written
+}
+
+// distinctTime numbers the attempts of a millisecond in its nanoseconds, so that a time can order them and delimit a page.
+func (w *writer) distinctTime(ms int64) time.Time {
+	if w.sequence++; ms > w.lastMS {
+		w.lastMS, w.sequence = ms, 0
+	}
+	return fromNanos(ms*1e6 + w.sequence%1e6)
+}
+
+// appendBuffer opens the active file each time, and so notices if somebody has removed or truncated it.
+func (w *writer) appendBuffer() error {
+	n := int64(len(w.buffer))
+	if !w.hasRoom(n + w.active.size) { // with the compressed copy
+		return errNoRoom
+	}
+	if w.active.size+n > w.fileBytes() {
+		if err := w.rotate(); err != nil {
+			return err
+		}
+	}
+	f, err := openFile(w.Dir, w.active.activeName(), os.O_WRONLY|os.O_CREATE)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if size, err := f.Seek(0, io.SeekEnd); err != nil || size != w.active.size {
+		return errors.Join(err, fmt.Errorf("another program has changed %s", f.Name()))
+	}
+	if _, err := f.Write(w.buffer); err != nil {
+		return errors.Join(err, f.Truncate(w.active.size))
+	}
+	w.active.size += n
+	w.state.Active, w.state.ActiveSize = w.active.number, w.active.size
+	return nil
+}
+
+// rotate replaces the active file with a compressed one. At each step, one of the two is complete.
+func (w *writer) rotate() (err error) {
+	f := w.active
+	if f.size, err = w.compress(); err == nil {
+		err = os.Rename(w.path(partName), w.path(f.closedName()))
+	}
+	if err != nil {
+		return errors.Join(err, w.remove(partName))
+	}
+	if err := syncFile(w.Dir); err != nil {
+		return err
+	}
+	w.closed, w.closedBytes, w.active = append(w.closed, f), w.closedBytes+f.size, file{number: f.number + 1}
+	return errors.Join(w.remove(f.activeName()), w.trim())
+}
+
+func (w *writer) compress() (size int64, err error) {
+	if w.encoder == nil {
+		w.encoder, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
+			zstd.WithWindowSize(windowBytes), zstd.WithLowerEncoderMem(true))
+		if err != nil {
+			return 0, err
+		}
+	}
+	in, err := openFile(w.Dir, w.active.activeName(), os.O_RDONLY)
+	if err != nil {
+		return 0, err
+	}
+	defer in.Close()
+	out, err := openFile(w.Dir, partName, os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
+	if err != nil {
+		return 0, err
+	}
+	defer out.Close()
+	w.encoder.Reset(out)
+	_, err = io.CopyN(w.encoder, yielding{in}, w.active.size)
+	if err := errors.Join(err, w.encoder.Close(), out.Sync()); err != nil {
+		return 0, err
+	}
+	return out.Seek(0, io.SeekCurrent)
+}
+
+// yielding lets other goroutines run before each read.
+type yielding struct{ io.Reader }
+
+func (y yielding) Read(p []byte) (int, error) {
+	runtime.Gosched()
+	return y.Reader.Read(p)
+}
+
+// trim removes the oldest files until a full active file and its compressed copy fit.
+func (w *writer) trim() error {
+	for len(w.closed) > 0 && (len(w.closed) > maxFiles || stateBytes+w.closedBytes+2*w.fileBytes() > w.Size) {
+		f := w.closed[0]
+		if err := w.remove(f.closedName()); err != nil {
+			return err
+		}
+		w.closed, w.closedBytes = w.closed[1:], w.closedBytes-f.size
+		w.state.From, w.state.Removed = fromNanos(f.to), f.number
+		w.state.Gaps = slices.DeleteFunc(slices.Clone(w.state.Gaps), func(g apitypes.Gap) bool { return g.To.Before(w.state.From) })
+	}
+	return nil
+}
