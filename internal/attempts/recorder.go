@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	maxBodyBytes = 4 << 20 // of kept bodies; their table takes up to 1 MiB more
-	bodyCost     = 160     // is added to each, which limits the table
+	maxBodyBytes = 3328 << 10 // of kept bodies; under 5 MiB with their table and the allocator's rounding
+	bodyCost     = 160        // is added to each, which limits the table
 )
 
 // Note is what a reservation remembers of its start, because its message's body has often left memory by its end.
@@ -62,6 +62,7 @@ func (r *Recorder) Keep(n *Note, body []byte) {
 }
 
 // End records the end of a delivery, and adds to e what n knows. failed says whether it counts as a failure.
+// e.Body, which may be nil, stands in for a body that was not kept.
 func (r *Recorder) End(n *Note, e *Ended, failed bool) {
 	e.Wait = time.Duration(n.waitMS) * time.Millisecond
 	e.Class = r.Classes.end(n, e, failed)
@@ -81,6 +82,8 @@ func (r *Recorder) log(n *Note, e *Ended) {
 	}
 	if r.entry = *e; n.body != 0 {
 		r.entry.Body = r.bodies[n.body-1]
+	} else if cap(e.Body) > jobinfo.MaxInput {
+		r.entry.Body = nil
 	}
 	r.entry.NoBody = r.entry.Body == nil
 	r.Log.Add(&r.entry)
@@ -119,7 +122,7 @@ func (r *Recorder) EndUnproven(n *Note, e *Ended, failed bool) *Unproven {
 	e.Class, e.Wait = r.Classes.Of(&note), time.Duration(note.waitMS)*time.Millisecond
 	r.log(&note, e)
 	u := &Unproven{note, *e, failed}
-	u.entry.Error = nil
+	u.entry.Error, u.entry.Body = nil, nil
 	r.unprovenBytes += u.bytes()
 	return u
 }

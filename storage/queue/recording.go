@@ -31,7 +31,7 @@ func (ix *Index) describe(r *Reservation, e *attempts.Ended) {
 		client := r.Client()
 		trace, _ := m.Told()
 		e.ID, e.Attempt, e.Worker, e.Trace = m.ID, r.deliveries(), cmp.Or(client.Name, client.Address), string(trace)
-		ix.recorder.Keep(&r.note, m.Body) // there may be room by now
+		e.Body = m.Body
 	}
 }
 

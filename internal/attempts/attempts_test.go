@@ -1,0 +1,242 @@
+package attempts
+
+import (
+	"fmt"
+	"runtime"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"qserver/internal/apitypes"
+	"qserver/internal/jobinfo"
+)
+
+type fixture struct {
+	*testing.T
+	Recorder
+	last Ended
+}
+
+func (f *fixture) Add(e *Ended) { f.last = *e }
+
+func withRecorder(t *testing.T, test func(f *fixture)) {
+	synctest.Test(t, func(t *testing.T) { test(&fixture{T: t, Recorder: Recorder{Classes: NewClasses()}}) })
+}
+
+func (f *fixture) run(queue, class string, took time.Duration, failed bool) {
+	n, e := NewNote(time.Second), Ended{Time: time.Now().UnixMilli(), Queue: queue, Run: took, Outcome: apitypes.OutcomeSucceeded}
+	if failed {
+		e.Outcome = apitypes.OutcomeFailed
+	}
+	f.Classes.Assign(&n, []byte(class))
+	f.End(&n, &e, failed)
+}
+
+// runClasses runs one job of each of n classes.
+func (f *fixture) runClasses(queue, prefix string, n int) {
+	for i := range n {
+		f.run(queue, fmt.Sprint(prefix, i), 0, false)
+	}
+}
+
+func (f *fixture) wantRows(queue string, named, inOther int64) {
+	f.Helper()
+	var got [2]int64
+	f.Classes.Each(func(s Stats) {
+		if s.Queue == queue && s.Other {
+			got[1] = s.Count()
+		} else if s.Queue == queue {
+			got[0]++
+		}
+	})
+	if want := [2]int64{named, inOther}; got != want {
+		f.Errorf("the named rows and other attempts of %s are %v, want %v", queue, got, want)
+	}
+}
+
+func TestQueuesShareTheRows(t *testing.T) {
+	withRecorder(t, func(f *fixture) {
+		f.run("plain", "", 0, false)
+		f.wantRows("plain", 0, 0)
+		f.runClasses("noisy", "old", maxRows+50)
+		f.wantRows("noisy", maxRows, 50)
+		f.runClasses("small", "", 30)
+		f.wantRows("small", 30, 0)
+
+		time.Sleep(24 * time.Hour)
+		f.runClasses("noisy", "new", maxRows)
+		f.wantRows("noisy", maxRows-30, 80)
+		f.wantRows("small", 30, 0)
+		if f.Classes.Series("noisy", "new0") == nil || f.Classes.Series("noisy", "old700") != nil {
+			f.Error("the new classes have not replaced the idle ones")
+		}
+	})
+}
+
+func TestIdleQueuesGiveWay(t *testing.T) {
+	withRecorder(t, func(f *fixture) {
+		for i := range maxQueues {
+			f.runClasses(fmt.Sprint(i), "", 1)
+		}
+		f.runClasses("late", "", 1)
+		f.wantRows("late", 0, 0)
+		time.Sleep(time.Hour)
+		f.runClasses("late", "", 1)
+		f.wantRows("late", 1, 0)
+	})
+}
+
+func TestBeforeAndAfter(t *testing.T) {
+	withRecorder(t, func(f *fixture) {
+		for i, step := range []struct {
+			runMS, lasts time.Duration // of the period before a mark; 0: no job
+			want         float64
+		}{{0, time.Hour, 0}, {10, time.Second, 10}, {150, time.Minute, 10}, {20, time.Hour, 20}, {0, time.Hour, 20}} {
+			if step.runMS > 0 {
+				f.run("q", "A", step.runMS*time.Millisecond, false)
+			}
+			time.Sleep(step.lasts)
+			f.Classes.Mark(apitypes.Mark{Text: fmt.Sprint(i)})
+			for _, c := range f.Classes.List() {
+				if c.Before.RunMeanMS != step.want || c.After.Succeeded != 0 {
+					f.Errorf("mark %d: %+v before and %+v after, want %v ms before", i, c.Before, c.After, step.want)
+				}
+			}
+		}
+		f.run("q", "A", time.Second, true)
+		c := f.Classes.List()[0]
+		if c.Succeeded != 3 || c.Failed != 1 || c.WaitMeanMS != 1000 || c.After.RunMeanMS != 1000 || f.Classes.LastMark().Text != "4" {
+			f.Errorf("got %+v, and %+v after the mark", c, c.After)
+		}
+	})
+}
+
+func TestSeriesShowsADeploy(t *testing.T) {
+	withRecorder(t, func(f *fixture) {
+		jobs := int64(0)
+		work := func(period, took time.Duration) {
+			for range period / (7 * time.Second) {
+				time.Sleep(7 * time.Second)
+				f.run("q", "A", took, false)
+				jobs++
+			}
+		}
+		work(20*time.Hour, 10*time.Millisecond)
+		mark := time.Now().UnixMilli()
+		f.Classes.Mark(apitypes.Mark{})
+		for _, period := range []time.Duration{2 * time.Minute, 24 * time.Hour} {
+			work(period, 150*time.Millisecond)
+			points, sum := map[bool]int{}, int64(0)
+			for _, p := range f.Classes.Series("q", "A") {
+				after := p.AtMS > mark
+				if points[after]++; p.RunMeanMS != map[bool]float64{false: 10, true: 150}[after] {
+					f.Errorf("after %v: %+v, with a mark at %d", period, p, mark)
+				}
+				sum += p.Succeeded
+			}
+			if points[false] < 3 || points[true] < 8 || sum != jobs {
+				f.Errorf("after %v: %d points before the mark and %d after it have %d of %d jobs", period, points[false], points[true], sum, jobs)
+			}
+		}
+	})
+}
+
+func TestKeepsFailing(t *testing.T) {
+	const day = 24 * time.Hour
+	for name, tt := range map[string]struct {
+		failures     int
+		every, quiet time.Duration
+		want         bool
+	}{
+		"frequent":      {60, time.Second, 0, true},
+		"just begun":    {60, 0, time.Second, false},
+		"all at once":   {60, 0, time.Minute, true},
+		"long ago":      {60, time.Second, 2 * time.Hour, false},
+		"a few retries": {3, time.Second, 20 * time.Minute, false},
+		"daily":         {3, day, day, true},
+		"daily, ended":  {3, day, 3 * day, false},
+	} {
+		withRecorder(t, func(f *fixture) {
+			since := time.Now().Add(tt.every).UnixMilli()
+			for range tt.failures {
+				time.Sleep(tt.every)
+				f.run("q", "Charge", 0, true)
+				f.runClasses("q", "good", 10)
+			}
+			time.Sleep(tt.quiet)
+			if got := f.Classes.Failing(); (got != nil) != tt.want || tt.want && (len(got) != 1 || got[0].Class != "Charge" || got[0].FailingSince != since) {
+				f.Errorf("%s: got %+v", name, got)
+			}
+			if f.run("q", "Charge", 0, false); f.Classes.Failing() != nil {
+				f.Errorf("%s: still failing after a success", name)
+			}
+		})
+	}
+}
+
+func TestDeliveryAllocatesNothing(t *testing.T) {
+	f := &fixture{T: t, Recorder: Recorder{Classes: NewClasses()}}
+	f.Log = f
+	f.runClasses("q", "A", maxRows)
+	for _, class := range []string{"", "A0", "beyond the limit"} {
+		if n := testing.AllocsPerRun(100, func() { f.run("q", class, 0, false) }); n != 0 {
+			t.Errorf("class %q: %v allocations", class, n)
+		}
+	}
+}
+
+func heapBytes() int {
+	var m runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&m)
+	return int(m.HeapAlloc)
+}
+
+func TestMemoryOfFigures(t *testing.T) {
+	withRecorder(t, func(f *fixture) {
+		notes := make([]Note, 5000)
+		base := heapBytes()
+		for i := range 5 * maxQueues {
+			f.run(fmt.Sprintf("%250d", i%(maxQueues+10)), fmt.Sprintf("%300d", i), 0, false)
+		}
+		for i := range notes {
+			f.Classes.Assign(&notes[i], fmt.Appendf(nil, "%-300d", i))
+		}
+		if took := heapBytes() - base; took > 3<<20 {
+			f.Errorf("the figures take %d KiB", took>>10)
+		}
+		for i := range notes {
+			f.Discard(&notes[i])
+		}
+		if got, want := f.Classes.names.usedBytes, maxRows*(nameCost+300); got != want {
+			f.Errorf("%d bytes of names are in use, want the %d of the rows", got, want)
+		}
+	})
+}
+
+func TestMemoryOfBodies(t *testing.T) {
+	f := &fixture{T: t, Recorder: Recorder{Classes: NewClasses()}}
+	if f.Keep(new(Note), []byte("job")); f.bodyBytes != 0 {
+		t.Error("a body is kept without a log")
+	}
+	f.Log = f
+	notes := make([]Note, 30_000)
+	base := heapBytes()
+	for _, tt := range []struct{ n, size int }{{len(notes), 0}, {5000, 1025}, {200, 32<<10 + 1}, {100, 200 << 10}} {
+		clear(notes)
+		for i := range tt.n {
+			f.Keep(&notes[i], make([]byte, tt.size))
+		}
+		if took := heapBytes() - base; took > 5<<20 {
+			t.Errorf("bodies of %d bytes take %d KiB", tt.size, took>>10)
+		}
+		for i := range tt.n {
+			if f.End(&notes[i], &Ended{}, false); i == 0 && (f.last.NoBody || len(f.last.Body) != min(tt.size, jobinfo.MaxInput)) {
+				t.Errorf("the first entry has %d of %d bytes", len(f.last.Body), tt.size)
+			}
+		}
+		if !f.last.NoBody || f.bodyBytes != 0 {
+			t.Errorf("size %d: the last entry has NoBody=%v, and %d bytes remain", tt.size, f.last.NoBody, f.bodyBytes)
+		}
+	}
+}
