@@ -20,12 +20,19 @@ func TestOlderMastersResumeOnlyActionsThatTheyKnow(t *testing.T) {
 		"by time":     {request: ActionRequest{SelectedMS: 1}},
 		"spared":      {spared: map[uint64]bool{7: true}},
 		"group limit": {request: ActionRequest{Filter: some, GroupLimit: 1}},
+		"class":       {request: ActionRequest{Filter: MessageFilter{Class: "A"}}, spared: map[uint64]bool{7: true}},
+		"search":      {request: ActionRequest{Filter: MessageFilter{Search: "%\xff", IDs: some.IDs}}},
+		"no match":    {request: ActionRequest{Filter: MessageFilter{Class: "A", IDs: []uint64{}}}},
 	} {
 		value := encodeIDs(&tt.request, tt.spared)
-		if err := json.Unmarshal(value, new([]uint64)); (err == nil) != tt.known { // as 19dd4a1a does
+		if err := json.Unmarshal(value, new([]uint64)); (err == nil) != tt.known { // as d15a7e8 and 19dd4a1a do
 			t.Errorf("%s: an older master reads %s with the error %v", name, value, err)
 		}
-		var got ActionRequest
+		if f := tt.request.Filter; f.Class+f.Search != "" && json.Unmarshal(value, new(storedIDs)) == nil { // the second try of aa84459d
+			t.Errorf("%s: an older master reads %s", name, value)
+		}
+		request, _ := encodeRequest(tt.request)
+		got, _ := decodeRequest(request)
 		if spared, err := decodeIDs(value, &got); err != nil || !maps.Equal(spared, tt.spared) || !reflect.DeepEqual(got.Filter, tt.request.Filter) {
 			t.Errorf("%s: %s is read as %v, sparing %v, %v", name, value, got.Filter.IDs, spared, err)
 		}

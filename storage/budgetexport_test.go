@@ -3,6 +3,8 @@ package storage
 import (
 	"context"
 	"time"
+
+	"qserver/internal/attempts"
 )
 
 // StartSlowly starts a store from OpenPassive with the slowest checkpoint there can be: in a synctest bubble, it runs only while everybody else
@@ -31,11 +33,27 @@ func FreeScratch(s *Store) {
 	s.checkpointer.file.FreeScratch()
 }
 
-// RetryBytes is the memory for tracking retries and handled failures, which have their own budgets.
+// RetryBytes is the memory for tracking retries and handled failures, and of the bodies for the job log, which have their own budgets.
 func RetryBytes(s *Store) int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.ix.RetryBytes() + s.ix.FailureGroupBytes()
+	bodies, _ := s.ix.Recorder().Bytes()
+	return s.ix.RetryBytes() + s.ix.FailureGroupBytes() + bodies
+}
+
+// Recorded returns attempts.Recorder.Bytes, and the number of running deliveries.
+func Recorded(s *Store) (bodies, unproven int64, working int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	bodies, unproven = s.ix.Recorder().Bytes()
+	return bodies, unproven, len(s.ix.Working())
+}
+
+// SetJobLog replaces Options.JobLog.
+func SetJobLog(s *Store, log attempts.Log) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.ix.Recorder().Log = log
 }
 
 // EvictableAndReservedBytes returns the memory that is counted for messages, and for reservations.

@@ -84,6 +84,7 @@ var loads = []load{
 	}},
 	{"dead letters and error groups", ofMessages, backlog(jobs), failAll(storage.Bury, 0)},
 	{"provisional dead letters", ofMessages, backlog(smallJobs), func(w *loadClient) {
+		storage.SetJobLog(w.s, discardJobLog{})
 		for i := range 2*smallJobs - 4 { // one job behind, so that each failure makes the next ack a dead letter
 			_, _, err := w.c.Reserve(q, storage.ReserveOptions{Request: uint64(i)})
 			if i%2 == 1 {
@@ -142,6 +143,14 @@ var loads = []load{
 		jobKeys(smallJobs/2, smallJobs, 0)(w)
 	}},
 	{"leases", ofReservations, backlog(smallJobs / 2), func(w *loadClient) {
+		w.leaseAll(func(int) storage.ReserveOptions { return storage.ReserveOptions{} })
+	}},
+	{"job classes and logged bodies of leases", ofReservations, func(w *loadClient) {
+		w.enqueue(smallJobs/2, func(i int) storage.PutRequest {
+			return storage.PutRequest{Body: []byte(railsJob(string(distinct(i, 300)), ""))}
+		})
+	}, func(w *loadClient) {
+		storage.SetJobLog(w.s, discardJobLog{})
 		w.leaseAll(func(int) storage.ReserveOptions { return storage.ReserveOptions{} })
 	}},
 	{"tags", ofReservations, backlog(smallJobs / 2), func(w *loadClient) {

@@ -72,7 +72,8 @@ func (r *modelRun) chooseBulk(op modelOp) (err error) {
 		if a.Queue, a.Expect, a.Rate = op.Queue, -1, 1e-7; a.Do == storage.Redrive {
 			a.To = map[string]string{"a": "b", "b": "a"}[op.Queue]
 		}
-		if len(r.m.candidates(a)) >= 2 {
+		by := modelSelectors[len(r.m.queues[op.Queue])%len(modelSelectors)]
+		if a.Filter.Class, a.Filter.Search = by.Class, by.Search; len(selectedBy(by, r.m.candidates(a))) >= 2 {
 			possible = append(possible, a)
 		}
 	}
@@ -87,7 +88,7 @@ func (r *modelRun) chooseBulk(op modelOp) (err error) {
 	for _, x := range r.m.queues[a.Queue] {
 		b.allowed[x.id] = a.Filter.AndDelayed || !confirm && a.State == storage.Ready
 	}
-	for _, x := range r.m.candidates(a) {
+	for _, x := range selectedBy(a.Filter, r.m.candidates(a)) {
 		if b.allowed[x.id] = true; a.State != storage.Ready || a.Filter.AndDelayed || x.due.IsZero() { // a new master may see a due time late
 			b.owed[x.id] = *x
 		}
@@ -172,7 +173,7 @@ func (r *modelRun) followBulk() error {
 			}
 			continue
 		}
-		if !b.allowed[x.id] {
+		if !b.allowed[x.id] || !x.selectedBy(b.request.Filter) {
 			return fmt.Errorf("%+v must spare message %d", a, x.id)
 		}
 		b.done++

@@ -48,6 +48,9 @@ func (r *modelRun) look(q string, limit int) error {
 		if len(got) != len(want) {
 			return fmt.Errorf("%d %s messages, want %d", len(got), state, len(want))
 		}
+		if err := r.lookByClass(q, state, modelSelectors[len(want)%len(modelSelectors)], want); err != nil {
+			return err
+		}
 		for i, x := range want {
 			if err := x.differs(&got[i], state); err != nil {
 				return fmt.Errorf("message %d of the list: %w", i, err)
@@ -79,7 +82,8 @@ func (m *modelMessage) differs(got *storage.Message, state storage.MessageState)
 	return fmt.Errorf("got %+v, holder %+v, body of %d bytes; want it %s, %+v", got, got.Holder, body, state, m)
 }
 
-// run does something with all messages of a state: it moves them to the other queue, deletes or buries them, or takes them back from those who hold them.
+// run does something with the messages of a state, or those of a class:
+// it moves them to the other queue, deletes or buries them, or takes them back from those who hold them.
 func (r *modelRun) run(op modelOp) error {
 	m, q := r.m, op.Queue
 	run := storage.ActionRequest{Queue: q, State: []storage.MessageState{storage.Dead, storage.Ready, storage.Delayed}[op.N%3]}
@@ -94,7 +98,8 @@ func (r *modelRun) run(op modelOp) error {
 	case "return":
 		run.Do, run.State = storage.Release, storage.Reserved
 	}
-	some := slices.Clone(m.inState(q, run.State, time.Now()))
+	run.Filter = modelSelectors[len(m.queues[q])%len(modelSelectors)]
+	some := selectedBy(run.Filter, m.inState(q, run.State, time.Now()))
 	run.Expect = int64(len(some))
 	got, err := r.s.StartAction(context.Background(), run)
 	if errors.Is(err, storage.ErrNotFound) && len(some) == 0 {

@@ -25,6 +25,7 @@ type modelRun struct {
 	cluster  *fakeConsensus // that the store leads; nil: it belongs to none
 	sync     storage.SyncMode
 	replica  *modelReplica
+	jobLog   *memoryJobLog
 
 	repeaters  map[uint64]bool // see modelOwner
 	oneProcess bool            // see prepareOwner
@@ -42,6 +43,10 @@ func modelOptions() storage.Options {
 
 func (r *modelRun) options() storage.Options {
 	o := modelOptions()
+	if r.jobLog == nil {
+		r.jobLog = new(memoryJobLog)
+	}
+	o.JobLog = r.jobLog
 	o.Sync, o.Window = r.sync, cmp.Or(r.variant.window, o.Window)
 	if r.cluster != nil {
 		o.Consensus = r.cluster
@@ -96,7 +101,7 @@ func runModel(r *modelRun, dir string, ops []modelOp) (err error) {
 			return fmt.Errorf("replica's step %d %+v: %w", i, op, err)
 		}
 		synctest.Wait()
-		if err := errors.Join(r.settle(), r.compare(), r.compareKeys(), r.compareReplica()); err != nil {
+		if err := errors.Join(r.settle(), r.compare(), r.compareKeys(), r.compareReplica(), r.checkJobLog()); err != nil {
 			return fmt.Errorf("after step %d %+v: %w", i, op, err)
 		}
 	}
@@ -347,6 +352,7 @@ func (r *modelRun) enqueue(op modelOp) error {
 			m.dedup[key] = now.Add(modelOptions().DedupWindow)
 		}
 	}
+	body = modelJob(m.stats(op.Queue).TotalItems, body)
 	p.Body = []byte(body)
 	c := r.sessions[op.Session]
 	if op.Key != "" {
