@@ -3,6 +3,7 @@ package history_test
 import (
 	"math"
 	"os"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -50,5 +51,20 @@ func TestFailures(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+func TestNoStepEndsBeforeItsFailures(t *testing.T) {
+	f, r := &fake{}, open(t, t.TempDir()+"/history")
+	q, deploy := f.queue("jobs"), time.Date(2026, 3, 1, 12, 0, 2, 0, time.UTC)
+	history.Sample(r, f, deploy.Add(-5*time.Second), 0)
+	q.FailedAttempts = 50
+	history.Sample(r, f, deploy.Add(5*time.Second), 10*time.Second)
+	for _, over := range []history.Range{history.Hour, history.Day, history.Week} {
+		s := r.Series("jobs", over)
+		first := slices.IndexFunc(s.Values["failed"], func(v float64) bool { return v > 0 })
+		if end := s.From.Add(time.Duration(first+1) * s.Step); end.Before(deploy) {
+			t.Errorf("range %d: the failures are in the step that ends at %v, before their cause at %v", over, end, deploy)
+		}
 	}
 }

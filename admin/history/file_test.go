@@ -31,7 +31,7 @@ func TestRestart(t *testing.T) {
 		if err := r.Close(); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(10 * time.Minute)
+		time.Sleep(10*time.Minute - time.Second) // during took a second more
 		r = open(t, path)
 		q.Ready = 6
 		during(t, r, f, 10*time.Minute)

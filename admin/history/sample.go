@@ -96,7 +96,7 @@ func (r *Recorder) sample(s Source, now time.Time, passed time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.all, r.queues, r.spare = all, queues, r.queues
-	r.last = now.Add(-passed)
+	r.last = now.Add(-min(passed, time.Nanosecond)) // the last moment that the sample covers
 	for over := range r.rings {
 		r.record(Range(over), float32(passed.Seconds()))
 	}
@@ -237,7 +237,7 @@ func (r *Recorder) admit(candidates []candidate) {
 	}
 }
 
-// record adds the sample to the step of a range that it began in.
+// record adds the sample to the step of a range that it ended in, so that no step has anything that happened after its end.
 func (r *Recorder) record(over Range, seconds float32) {
 	step := over.stepAt(r.last)
 	i := step % ranges[over].points
