@@ -21,6 +21,7 @@ var accessSpec = []struct {
 	requests                    string // "~" stands for /api/v1
 }{
 	{"public", "", "node", `GET /healthz, GET /readyz, GET /, GET /queues, GET /queue, GET /message, GET /dead, GET /recurring, GET /workers,
+		GET /classes, GET /class, GET /search, GET /job-log,
 		GET /servers, GET /log, GET /static/0/style.css, GET /login, POST /login, GET /logout, POST /logout`},
 	{"tycoon", "count", "node", `GET /rpc/void, POST /rpc/void, GET /rpc/echo, POST /rpc/echo, GET /rpc/report, POST /rpc/report,
 		GET /rpc/ulog_list, POST /rpc/ulog_list`},
@@ -34,7 +35,9 @@ var accessSpec = []struct {
 	{"messages", "count", "leader", `GET ~/events`},
 	{"messages", "see", "leader", `GET ~/queues/q/messages, GET ~/queue/messages?name=q, GET ~/queues/q/count, GET ~/queues/q/messages/1,
 		GET ~/queues/q/messages/1/body, GET ~/queues/q/errors, GET ~/errors, GET ~/cron, GET ~/cron/j, GET /message?name=q&id=1, GET /dead, GET /recurring,
-		GET ~/queues/q/groups, GET ~/queues/q/keys?key=k, GET ~/queues/q/retries, GET ~/retries, GET /retries, GET ~/queues/q/failures, GET ~/failures, GET /failures`},
+		GET ~/queues/q/groups, GET ~/queues/q/keys?key=k, GET ~/queues/q/retries, GET ~/retries, GET /retries, GET ~/queues/q/failures, GET ~/failures, GET /failures,
+		GET ~/queues/q/backlog, GET ~/queues/q/classes, GET ~/classes, GET ~/search?search=x`},
+	{"messages", "see", "node", `GET ~/job-log`},
 	{"messages", "manage", "leader", `GET ~/audit, GET /log, POST ~/backup`},
 	{"change", "put", "leader", `POST ~/queues/q/messages, DELETE ~/queues/q/keys?key=k, POST ~/marks`},
 	{"change", "take", "leader", `POST ~/queues/q/take, POST ~/queues/q/ack, POST ~/queues/q/requeue, POST ~/queues/q/fail`},

@@ -12,6 +12,7 @@ import (
 
 	"qserver/admin"
 	"qserver/admin/api"
+	"qserver/internal/apitypes"
 	"qserver/internal/testsupport/openapi"
 	"qserver/storage"
 )
@@ -190,6 +191,14 @@ func TestDescription(t *testing.T) {
 	ask(200, "DELETE /api/v1/queues/hooks/keys?key=paid", "")
 	ask(200, "POST /api/v1/marks", `{"text": "shop 2026.51.3"}`)
 	ask(200, "GET /api/v1/marks", "")
+	for range 2 {
+		ask(200, "POST /api/v1/queues/rails/messages", enqueueJSON(`{"job_class":"A","job_id":"1","arguments":[]}`))
+		worker.Reserve([]byte("rails"), storage.ReserveOptions{})
+	}
+	for _, path := range []string{"classes?limit=1", "queues/rails/classes?class=A", "queues/rails/backlog?state=dead", "search?class=A&search=1",
+		"queues/rails/count?state=dead&classes=true&class=A&search=1", "job-log"} {
+		ask(200, "GET /api/v1/"+path, "")
+	}
 	ask(200, "GET /api/v1/history?range=day", "")
 	ask(200, "GET /api/v1/workers", "")
 	ask(200, "GET /api/v1/connections?limit=1", "")
@@ -216,6 +225,13 @@ func TestDescription(t *testing.T) {
 	ask(200, "GET /api/v1/events", "")
 	ask(200, "POST /api/v1/backup", "")
 
+	now := time.Now()
+	logged, _ := json.Marshal(apitypes.JobHistory{Next: "x", Partial: true,
+		Jobs: []apitypes.LoggedJob{{Attempts: []apitypes.Attempt{{QueueEscaped: "%FF", JobID: "1", Class: "A", Outcome: apitypes.OutcomeDead,
+			Error: "boom", Worker: "web-1", Trace: "r7", Arguments: "7", Truncated: true, Node: "a"}}}},
+		Coverage: []apitypes.Coverage{{Node: "a", Error: "timeout", From: now, To: now, Gaps: []apitypes.Gap{{Reason: apitypes.GapDropped, Entries: 1}}}}})
+	d.Check("GET", "/api/v1/job-log", 200, "application/json", logged) // only a cluster with faults has all of these fields
+
 	for _, a := range api.Operations() {
 		if method, path, _ := strings.Cut(a, " "); d.Path(path) != path {
 			t.Errorf("%s %s is not in the description", method, path)
@@ -238,7 +254,8 @@ var parts = []string{"/api/v1/replication", "/api/v1/promote", "/api/v1/follow",
 
 // elsewhere are properties that other tests show, or that only requests have.
 var elsewhere = []string{"schemas/Summary/master", "schemas/Queue/expired_early_total", "schemas/Schedule/legacy_days", "schemas/Status/format_held_by",
-	"schemas/Queue/problem_text",
+	"schemas/Queue/problem_text", "schemas/Class/other", "schemas/Class/failing_since_ms",
+	"schemas/ErrorGroup/classes_partial", "schemas/RetryGroup/classes_partial", "schemas/Count/classes_partial", "schemas/Backlog/classes_partial",
 	"schemas/Queue/problem_job", "schemas/Queue/problem_attempts", "schemas/Queue/problem_advice", "schemas/Queue/problem_command", "schemas/Status/warnings",
 	"schemas/RetryGroup/partial", "schemas/MessageGroup/partial", "schemas/Queue/handled_per_s",
 	"schemas/NewMessage/", "schemas/NewAction/", "schemas/Take/", "schemas/Ack/", "schemas/Requeue/", "schemas/Fail/", "schemas/Problem/", "schemas/Error/ids",

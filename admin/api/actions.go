@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strconv"
 	"strings"
 	"time"
 
@@ -17,8 +18,10 @@ import (
 
 type actionRequest apitypes.ActionRequest
 
-func (a *actionRequest) filtered() bool {
-	return a.Filter.Error != nil || a.Filter.Text != "" || a.Filter.FailedUntil != 0 || a.Filter.Group != nil
+func (a *actionRequest) filtered() bool { return a.filtersContent() || a.Filter.Group != nil }
+
+func (a *actionRequest) filtersContent() bool {
+	return a.Filter.Error != nil || a.Filter.Text != "" || a.Filter.FailedUntil != 0 || a.Filter.Class != nil || a.Filter.Search != nil
 }
 
 // read reads the request's body into a. It refuses ids or a filter that would select all messages: that is what an unset variable in a script sends.
@@ -88,7 +91,7 @@ func (a *actionRequest) request(st Store, queue string) (request storage.ActionR
 		err = errors.New("error and failed_until_ms apply only to dead messages")
 	case a.IDs != nil && len(a.IDs) == 0: // not all of them
 		err = errors.New("ids is empty")
-	case a.IDs != nil && (a.Filter.Error != nil || a.Filter.Text != "" || a.Filter.FailedUntil != 0): // a group says where they lie
+	case a.IDs != nil && a.filtersContent(): // a group says where they lie
 		err = errors.New("give ids or a filter, not both")
 	case a.Rate != 0 && (a.Rate < 0.001 || a.Rate > 1e6):
 		err = errors.New("rate must be 0.001 to 1000000 messages a second")
@@ -97,6 +100,9 @@ func (a *actionRequest) request(st Store, queue string) (request storage.ActionR
 		return request, badRequest{err}
 	}
 	if request.Filter.GroupName, err = optionalName("group", a.Filter.Group); err != nil {
+		return request, err
+	}
+	if err := selectJobs(st, a.Filter.Class, a.Filter.Search, &request.Filter); err != nil {
 		return request, err
 	}
 	if a.Expect != nil {
@@ -129,6 +135,12 @@ func (a *actionRequest) String() string {
 	if a.Filter.Group != nil {
 		fmt.Fprintf(&b, " of group %q", *a.Filter.Group)
 	}
+	if a.Filter.Class != nil {
+		fmt.Fprintf(&b, " of class %s", pasteable(*a.Filter.Class))
+	}
+	if a.Filter.Search != nil {
+		fmt.Fprintf(&b, " matching %s", pasteable(*a.Filter.Search))
+	}
 	if a.Filter.Error != nil {
 		fmt.Fprintf(&b, " with error %q", *a.Filter.Error)
 	}
@@ -143,6 +155,9 @@ func (a *actionRequest) String() string {
 	}
 	return b.String()
 }
+
+// pasteable quotes a text without doubling its backslashes, so that a search of the audit log finds App\Jobs\Mail.
+func pasteable(s string) string { return strings.ReplaceAll(strconv.Quote(s), `\\`, `\`) }
 
 func actionOf(r *storage.Action) apitypes.Action {
 	do := "redrive"

@@ -28,6 +28,7 @@ var queueRemedies = map[string]remedy{
 	apitypes.ProblemOverdue:      {"restart its worker if that hangs", "queue"},
 	apitypes.ProblemHeld:         {"fix the cause of these retries, then add -now to run them", "retries"},
 	apitypes.ProblemPaused:       {"resume it once the reason no longer applies", "resume"},
+	apitypes.ProblemClassFailing: {"fix this job class or revert its last deploy, then retry its jobs", "classes"},
 	apitypes.ProblemDead:         {"fix these errors, then run the jobs again with qserver redrive", "dead"},
 }
 

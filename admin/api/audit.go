@@ -240,7 +240,8 @@ func (r *request) mayRead(c *Change) bool {
 // Matches reports whether the entry contains filter, or has a pattern that covers the queue of that name.
 func (c *Change) Matches(filter string) bool {
 	pattern := settings.ParseScope(c.Queue)
-	return pattern.Prefix && strings.HasPrefix(filter, pattern.Name) || bytes.Contains(marshal(c), []byte(filter))
+	entry, quoted := marshal(c), marshal(filter) // JSON escapes characters such as \ and &
+	return pattern.Prefix && strings.HasPrefix(filter, pattern.Name) || bytes.Contains(entry, []byte(filter)) || bytes.Contains(entry, quoted[1:len(quoted)-1])
 }
 
 // listChanges answers {"audit": […], "next": "…"}, the last one first.

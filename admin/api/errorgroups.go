@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"qserver/internal/apitypes"
 	"qserver/storage"
@@ -12,7 +11,8 @@ import (
 
 type errorGroupJSON struct {
 	apitypes.ErrorGroup
-	id groupID
+	id    groupID
+	total int64 // of all job classes
 }
 
 func (g *errorGroupJSON) key() string { return groupKey(g.Count, g.QueueEscaped, g.id.group) }
@@ -22,7 +22,8 @@ func groupKey(count int64, queue string, group uint64) string {
 	return fmt.Sprintf("%016x.%s.%016x", ^uint64(count), queue, group)
 }
 
-// listErrors answers {"errors": […], "next": "…"}: of the queue in the path, or of all. ?filter= chooses those that have the text in their error.
+// listErrors answers {"errors": […], "next": "…"}: of the queue in the path, or of all. ?filter= chooses those that have the text in their error
+// or in a job class.
 func listErrors(r *request) error {
 	var name []byte
 	if r.URL.Path != Prefix+"/errors" {
@@ -35,19 +36,24 @@ func listErrors(r *request) error {
 	if err != nil {
 		return err
 	}
-	filter := p.query.Get("filter")
+	classes, err := newGroupClasses(r, p.query, storage.Dead, name == nil)
+	if err != nil {
+		return err
+	}
 	err = r.inTurn(r.h.reads, func() error {
 		return r.store.ErrorGroups(name, func(g storage.ErrorGroup) {
-			if strings.Contains(g.Text, filter) && r.sees(g.Queue) {
-				p.add(errorGroupJSON{apitypes.ErrorGroup{Queue: text(g.Queue), QueueEscaped: escape(g.Queue), Error: text(g.Text), Count: g.Count,
-					First: g.First.UTC(), Last: g.Last.UTC(), Sample: g.Sample}, groupID{g.Queue, storage.Dead, g.Group}})
+			id := groupID{g.Queue, g.Group}
+			if n, ok := classes.match(id, g.Text, g.Count); ok && r.sees(g.Queue) {
+				p.add(errorGroupJSON{apitypes.ErrorGroup{Queue: text(g.Queue), QueueEscaped: escape(g.Queue), Error: text(g.Text), Count: n,
+					First: g.First.UTC(), Last: g.Last.UTC(), Sample: g.Sample}, id, g.Count})
 			}
 		})
 	})
 	if err = orEmpty(err); err == nil {
-		err = nameClasses(p, func(g *errorGroupJSON) sampledGroup { return sampledGroup{g.id, g.Sample, &g.Class} })
-	}
-	if err == nil {
+		p.each(func(g *errorGroupJSON) {
+			g.Class, g.Breakdown = classes.describe(g.id, g.total, g.Count)
+			g.Sample = classes.sample(g.id, g.total, g.Count, g.Sample)
+		})
 		p.write("errors", func(g *errorGroupJSON) any { return g })
 	}
 	return err

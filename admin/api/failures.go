@@ -15,10 +15,15 @@ func listFailures(r *request) error {
 	if err != nil {
 		return err
 	}
+	f, err := r.queriedJobs(p.query)
+	if err != nil {
+		return err
+	}
 	all, filter, listed := r.URL.Path == Prefix+"/failures", p.query.Get("filter"), false
 	for _, g := range full(r.store).FailureGroups() {
 		if all && r.sees(g.Queue) || !all && g.Queue == r.of.Name {
-			if listed = true; strings.Contains(g.Text, filter) || strings.Contains(g.Class, filter) {
+			listed = true
+			if (f.Class == "" || g.Class == f.Class) && (strings.Contains(g.Text, filter) || strings.Contains(g.Class, filter)) {
 				p.add(g)
 			}
 		}

@@ -1,122 +1,161 @@
 package api
 
 import (
-	"sync"
+	"cmp"
+	"net/url"
+	"slices"
+	"strings"
 	"time"
 
+	"qserver/internal/apitypes"
 	"qserver/internal/jobinfo"
 	"qserver/storage"
 )
 
-// Groups of retries and dead letters are by error alone, so their job class is read from one of their messages. That may take a checkpoint, and
-// the dashboard asks every few seconds: classes are cached.
-const (
-	classTTL      = 30 * time.Second
-	classesCached = 4 * maxLimit
-	classPatience = time.Second // for the groups of one page; a later request continues
-)
+// classPatience is how long a listing starts to scan further queues. A later request continues, because the scans are cached.
+const classPatience = 3 * time.Second
 
 type groupID struct {
 	queue string
-	state storage.MessageState // Dead, or Delayed for retries
 	group uint64
 }
 
-// sampledGroup is a listed group. class is where its job class belongs.
-type sampledGroup struct {
-	groupID
-	sample uint64
-	class  *string
+// groupClasses gives the job classes to one listing of dead letters or retries, which the store groups by error alone.
+type groupClasses struct {
+	r             *request
+	state         storage.MessageState // Dead, or Delayed for retries
+	class, filter string
+	scans         map[string]classScan // by queue
+	spent         time.Duration
 }
 
-type classCache struct {
-	mu      sync.Mutex // guards classes
-	classes map[groupID]cachedClass
-}
-
-type cachedClass struct {
-	name  string // "": the message is not a framework's job
-	until time.Time
-}
-
-func (c *classCache) get(id groupID) (name string, fresh bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.classes[id].name, time.Now().Before(c.classes[id].until)
-}
-
-func (c *classCache) set(id groupID, name string) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.classes == nil || len(c.classes) >= classesCached {
-		c.classes = make(map[groupID]cachedClass)
+// newGroupClasses scans all listed queues at once if their job classes decide which rows match. Otherwise only those of the page are scanned.
+func newGroupClasses(r *request, query url.Values, state storage.MessageState, allQueues bool) (*groupClasses, error) {
+	f, err := r.queriedJobs(query)
+	c := &groupClasses{r: r, state: state, class: f.Class, filter: query.Get("filter"), scans: make(map[string]classScan)}
+	if err != nil || c.class == "" && c.filter == "" {
+		return c, err
 	}
-	c.classes[id] = cachedClass{name, time.Now().Add(classTTL)}
-}
-
-// nameClasses sets the classes of the groups on a page, which have the same state. A group whose messages cannot be read gets none.
-func nameClasses[T any](p *pager[T], groupOf func(*T) sampledGroup) error {
-	p.cut()
-	r := p.r
-	var queues []string // in the order of the list
-	stale := make(map[string][]sampledGroup)
-	for i := range min(len(p.rows), p.limit) {
-		g := groupOf(&p.rows[i].row)
-		var fresh bool
-		if *g.class, fresh = r.h.classes.get(g.groupID); !fresh {
-			if stale[g.queue] == nil {
-				queues = append(queues, g.queue)
+	if !allQueues {
+		c.load(r.of.Name)
+		return c, nil
+	}
+	var queues []string
+	err = r.inTurn(r.h.looks, func() error {
+		r.store.EachQueue("", func(q *storage.QueueStats) bool {
+			if (state == storage.Dead && q.Dead > 0 || state == storage.Delayed && q.Retrying > 0) && r.sees(q.Name) {
+				queues = append(queues, q.Name)
 			}
-			stale[g.queue] = append(stale[g.queue], g)
-		}
-	}
-	if len(queues) == 0 {
-		return nil
-	}
-	return r.inTurn(r.h.reads, func() error {
-		deadline := time.Now().Add(classPatience)
-		for i := 0; i < len(queues) && time.Now().Before(deadline); i++ {
-			r.h.readClasses(stale[queues[i]], deadline)
-		}
+			return true
+		})
 		return nil
 	})
+	for _, queue := range queues {
+		c.load(queue)
+	}
+	return c, err
 }
 
-// readClasses reads the samples of groups of one queue. If a sample has left its group, it looks for another message until the deadline.
-func (h *Handler) readClasses(groups []sampledGroup, deadline time.Time) {
-	queue, state := []byte(groups[0].queue), groups[0].state
-	var samples storage.MessageFilter
-	for _, g := range groups {
-		samples.IDs = append(samples.IDs, g.sample)
+// load scans a queue. If that fails, its rows are still listed, as partial; the store reports any damage.
+func (c *groupClasses) load(queue string) {
+	if _, loaded := c.scans[queue]; loaded || c.spent > classPatience {
+		return
 	}
-	classes := make(map[uint64]string)
-	for after, more := "", true; more; more = after != "" && time.Now().Before(deadline) {
-		page, _ := h.Store.Messages(queue, state, samples, after, len(groups)) // the store reports damage
-		for _, m := range page.Messages {
-			classes[m.ID] = classOf(m.Body)
+	began := time.Now()
+	found, err := c.r.scan(scanKey{queue: queue, state: c.state, byError: true}, func(s *classScan) (err error) {
+		if st, ok := c.r.store.(classStore); ok {
+			s.byError, err = st.ErrorClasses(c.r.Context(), []byte(queue), c.state, scanLimit)
+		} else {
+			s.byError, err = firstPageClasses(c.r.store, queue, c.state)
 		}
-		after = page.Next
+		return err
+	})
+	if err != nil {
+		found = classScan{}
 	}
-	for _, g := range groups {
-		class, found := classes[g.sample]
-		if !found && !time.Now().Before(deadline) {
-			continue
-		}
-		if !found {
-			members := storage.MessageFilter{HasGroup: true, Group: g.group, Retrying: state == storage.Delayed}
-			class = *g.class
-			if page, _ := h.Store.Messages(queue, state, members, "", 1); len(page.Messages) > 0 {
-				class = classOf(page.Messages[0].Body)
-			}
-		}
-		*g.class = class
-		h.classes.set(g.groupID, class)
-	}
+	c.scans[queue] = found
+	c.spent += time.Since(began)
 }
 
-func classOf(body []byte) string {
-	if job := jobinfo.Describe(body); job != nil {
-		return job.Class
+// of returns the job classes of a group that has count messages now.
+func (c *groupClasses) of(id groupID, count int64) apitypes.Breakdown {
+	s := c.scans[id.queue]
+	b := s.byError[id.group]
+	for _, class := range b.Classes {
+		count -= class.Count
 	}
-	return ""
+	b.ClassesPartial = b.ClassesPartial || count > 0 || s.outdated
+	return b
+}
+
+// match reports whether a group is listed, and how many of its messages are selected. A partly read group may have the requested job class
+// although none was found, so it is listed with a count of 0.
+func (c *groupClasses) match(id groupID, errorText string, count int64) (selected int64, ok bool) {
+	b := c.of(id, count)
+	ok = strings.Contains(errorText, c.filter)
+	for _, class := range b.Classes {
+		ok = ok || strings.Contains(class.Class, c.filter)
+		if class.Class == c.class {
+			selected = min(class.Count, count)
+		}
+	}
+	if c.class == "" {
+		return count, ok
+	}
+	return selected, ok && (selected > 0 || b.ClassesPartial)
+}
+
+// describe returns the most frequent job class and the breakdown of a listed group. Plain bodies alone have neither.
+func (c *groupClasses) describe(id groupID, count, selected int64) (string, apitypes.Breakdown) {
+	c.load(id.queue)
+	b := c.of(id, count)
+	if c.class != "" {
+		b.Classes = []apitypes.ClassCount{{Class: c.class, Count: selected}}
+	}
+	for _, class := range b.Classes {
+		if class.Class != "" {
+			return class.Class, b
+		}
+	}
+	return "", apitypes.Breakdown{ClassesPartial: b.ClassesPartial}
+}
+
+// sample returns a message of the requested job class. ofGroup is the group's own sample, which remains if none is found.
+func (c *groupClasses) sample(id groupID, count, selected int64, ofGroup uint64) uint64 {
+	if selected == 0 || selected == count || c.spent > classPatience {
+		return ofGroup
+	}
+	began := time.Now()
+	found, _ := c.r.scan(scanKey{id.queue, c.state, true, c.class, id.group}, func(s *classScan) error {
+		f := storage.MessageFilter{Class: c.class, HasGroup: true, Group: id.group, Retrying: c.state == storage.Delayed}
+		page, err := c.r.store.Messages([]byte(id.queue), c.state, f, "", 1)
+		if len(page.Messages) > 0 {
+			s.sample = page.Messages[0].ID
+		}
+		return err
+	})
+	c.spent += time.Since(began)
+	return cmp.Or(found.sample, ofGroup)
+}
+
+// firstPageClasses stands in for ErrorClasses in a user's own Store.
+func firstPageClasses(st Store, queue string, state storage.MessageState) (map[uint64]apitypes.Breakdown, error) {
+	page, err := st.Messages([]byte(queue), state, storage.MessageFilter{Retrying: state == storage.Delayed}, "", maxLimit)
+	groups := make(map[uint64]apitypes.Breakdown)
+	for _, m := range page.Messages {
+		if state == storage.Delayed {
+			m.Group = storage.RetryGroupOf(string(m.Error))
+		}
+		class, counts := cmp.Or(jobinfo.Describe(m.Body), new(apitypes.Job)).Class, groups[m.Group].Classes
+		i := slices.IndexFunc(counts, func(c apitypes.ClassCount) bool { return c.Class == class })
+		if i < 0 {
+			i, counts = len(counts), append(counts, apitypes.ClassCount{Class: class})
+		}
+		counts[i].Count++
+		groups[m.Group] = apitypes.Breakdown{Classes: counts}
+	}
+	for _, b := range groups {
+		slices.SortStableFunc(b.Classes, func(x, y apitypes.ClassCount) int { return cmp.Compare(y.Count, x.Count) })
+	}
+	return groups, err
 }

@@ -9,7 +9,9 @@ import (
 	"qserver/access"
 	"qserver/admin/history"
 	"qserver/admin/turns"
+	"qserver/internal/apitypes"
 	"qserver/internal/httpjson"
+	"qserver/internal/joblog"
 	"qserver/internal/routes"
 	"qserver/storage"
 	"qserver/storage/settings"
@@ -57,6 +59,8 @@ type Options struct {
 	Connections func() []Connection                   // of the memcached port; nil: none
 	Renew       func(access.User) (access.User, bool) // the user's rights as they are now; false: the account is gone
 	BodyMemory  BodyMemory                            // nil: the JSON of a message may have 2 MiB
+
+	JobLog func(context.Context, joblog.Query) (apitypes.JobHistory, error) // searches the job log; nil: it is off
 }
 
 // Handler answers below Prefix. It is made by New.
@@ -70,7 +74,7 @@ type Handler struct {
 	counts    *turns.Turns // of those that read all messages of a queue to count them, which may take minutes
 	events    events
 	summaries summaries
-	classes   classCache
+	scans     scanCache
 }
 
 // New returns a Handler.

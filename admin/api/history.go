@@ -99,6 +99,9 @@ func addMark(r *request) error {
 	if err != nil {
 		return badRequest{err}
 	}
+	if st, ok := r.store.(classStore); ok {
+		st.Classes().Mark(apitypes.Mark(markOf(m)))
+	}
 	WriteJSON(r.w, http.StatusOK, markOf(m))
 	return nil
 }

@@ -65,10 +65,7 @@ func optionalName(field string, given *string) (string, error) {
 
 // queriedName is optionalName for a parameter of the query.
 func queriedName(query url.Values, field string) (string, error) {
-	if !query.Has(field) {
-		return "", nil
-	}
-	return optionalName(field, new(query.Get(field)))
+	return optionalName(field, parameter(query, field))
 }
 
 // setNames copies the group of m, its limit and its job key to p.

@@ -73,7 +73,8 @@ func listMessages(r *request) error {
 	if page.Next != "" {
 		next = r.next(query, page.Next)
 	}
-	writeList(r.w, "messages", page.Messages, func(m *storage.Message) any { return messageOf(m) }, next, apitypes.MessageList{Searched: int64(page.Searched)})
+	writeList(r.w, "messages", page.Messages, func(m *storage.Message) any { return messageOf(m) }, next,
+		apitypes.MessageList{Searched: page.Searched, Class: query.Get("class"), Search: query.Get("search")})
 	return nil
 }
 
@@ -86,12 +87,23 @@ func countMessages(r *request) error {
 	if err != nil {
 		return err
 	}
-	var count apitypes.Count
+	count, selects := apitypes.Count{Class: query.Get("class"), Search: query.Get("search")}, query.Get("select") == "true"
 	err = r.matching(query, r.h.counts, func(state storage.MessageState, f storage.MessageFilter) (err error) {
-		if query.Get("select") == "true" {
-			count.Count, count.Selection, err = full(r.store).SelectMessages(r.Context(), []byte(r.of.Name), state, f)
-		} else {
-			count.Count, err = r.store.CountMessages(r.Context(), []byte(r.of.Name), state, f)
+		name := []byte(r.of.Name)
+		st, hasClasses := r.store.(classStore)
+		switch classes := hasClasses && query.Get("classes") == "true"; {
+		case classes && selects:
+			count.Count, count.Selection, count.Breakdown, err = st.SelectClasses(r.Context(), name, state, f)
+		case classes: // a selection that nobody wants would displace another
+			var b apitypes.Backlog
+			b, err = st.CountClasses(r.Context(), name, state, f, scanLimit)
+			if count.Count, count.Breakdown = b.Scanned, b.Breakdown; err == nil && b.ClassesPartial {
+				count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
+			}
+		case selects:
+			count.Count, count.Selection, err = full(r.store).SelectMessages(r.Context(), name, state, f)
+		default:
+			count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
 		}
 		return err
 	})
@@ -103,7 +115,12 @@ func countMessages(r *request) error {
 
 // matching calls look with the messages that a query chooses, when it is the request's turn.
 func (r *request) matching(query url.Values, turn *turns.Turns, look func(storage.MessageState, storage.MessageFilter) error) (err error) {
-	state, f := storage.Ready, storage.MessageFilter{Text: query.Get("filter")}
+	f, err := r.queriedJobs(query)
+	if err != nil {
+		return err
+	}
+	f.Text = query.Get("filter")
+	state := storage.Ready
 	if v := query.Get("state"); v != "" {
 		if state, err = parseState(v, &f); err != nil {
 			return err

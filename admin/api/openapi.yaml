@@ -34,7 +34,7 @@ paths:
   /metrics:
     get:
       summary: "Get Prometheus metrics (requires count)"
-      parameters: [{name: queue, in: query, schema: {type: string}, description: "a regular expression; adds per-queue metrics for queues whose entire name matches"}]
+      parameters: [{name: queue, in: query, schema: {type: string}, description: "a regular expression; adds per-queue metrics for queues whose entire name matches, and with see those of their job classes"}]
       responses: {"200": {description: metrics, content: {text/plain: {schema: {type: string}}}}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/openapi.yaml:
     get: {summary: "Get this OpenAPI spec", responses: {"200": {description: "OpenAPI 3.1", content: {application/yaml: {schema: {type: string}}}}, default: {$ref: "#/components/responses/Error"}}}
@@ -89,6 +89,8 @@ paths:
         - {$ref: "#/components/parameters/after"}
         - {$ref: "#/components/parameters/state"}
         - {$ref: "#/components/parameters/text"}
+        - {$ref: "#/components/parameters/class"}
+        - {$ref: "#/components/parameters/search"}
         - {$ref: "#/components/parameters/error"}
         - {$ref: "#/components/parameters/ids"}
         - {$ref: "#/components/parameters/group"}
@@ -111,9 +113,12 @@ paths:
       parameters:
         - {$ref: "#/components/parameters/state"}
         - {$ref: "#/components/parameters/text"}
+        - {$ref: "#/components/parameters/class"}
+        - {$ref: "#/components/parameters/search"}
         - {$ref: "#/components/parameters/error"}
         - {$ref: "#/components/parameters/ids"}
         - {$ref: "#/components/parameters/group"}
+        - {name: classes, in: query, description: "true: also count each job class", schema: {type: boolean}}
         - {name: select, in: query, description: "true: also return a selection for an action", schema: {type: boolean}}
       responses: {"200": {$ref: "#/components/responses/Count"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/queues/{name}/messages/{id}:
@@ -169,20 +174,37 @@ paths:
     parameters: [{$ref: "#/components/parameters/name"}]
     get:
       summary: "Group the messages of a queue that wait for another attempt by error (requires see)"
-      parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/after"}, {name: filter, in: query, schema: {type: string}}]
+      parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/after"}, {$ref: "#/components/parameters/errorText"}, {$ref: "#/components/parameters/errorClass"}]
       responses: {"200": {$ref: "#/components/responses/Retries"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/queues/{name}/failures:
     parameters: [{$ref: "#/components/parameters/name"}]
     get:
       summary: "Group a queue's handled failures by job class and error (requires see)"
-      parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/after"}, {name: filter, in: query, schema: {type: string}, description: "substring of the error or the job class"}]
+      parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/after"}, {$ref: "#/components/parameters/errorText"}, {$ref: "#/components/parameters/errorClass"}]
       responses: {"200": {$ref: "#/components/responses/Failures"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/queues/{name}/errors:
     parameters: [{$ref: "#/components/parameters/name"}]
     get:
       summary: "List a queue's dead-letter errors, most frequent first (requires see)"
-      parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/after"}, {name: filter, in: query, schema: {type: string}}]
+      parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/after"}, {$ref: "#/components/parameters/errorText"}, {$ref: "#/components/parameters/errorClass"}]
       responses: {"200": {$ref: "#/components/responses/Errors"}, default: {$ref: "#/components/responses/Error"}}
+  /api/v1/queues/{name}/backlog:
+    parameters: [{$ref: "#/components/parameters/name"}]
+    get:
+      summary: "Count a queue's messages by job class (requires see)"
+      description: "The scan is bounded. For a large backlog, the result can be 10 seconds old, but never predates an action."
+      parameters:
+        - {name: state, in: query, schema: {enum: [ready, delayed, reserved, dead], default: ready}}
+      responses: {"200": {$ref: "#/components/responses/Backlog"}, default: {$ref: "#/components/responses/Error"}}
+  /api/v1/queues/{name}/classes:
+    parameters: [{$ref: "#/components/parameters/name"}]
+    get:
+      summary: "List the statistics of a queue's job classes (requires see)"
+      parameters:
+        - {$ref: "#/components/parameters/limit"}
+        - {$ref: "#/components/parameters/after"}
+        - {$ref: "#/components/parameters/class"}
+      responses: {"200": {$ref: "#/components/responses/Classes"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/queues/{name}/actions:
     parameters: [{$ref: "#/components/parameters/name"}]
     post:
@@ -225,18 +247,48 @@ paths:
   /api/v1/retries:
     get:
       summary: "Group the messages of all queues that wait for another attempt by error (requires see)"
-      parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/after"}, {name: filter, in: query, schema: {type: string}}]
+      parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/after"}, {$ref: "#/components/parameters/errorText"}, {$ref: "#/components/parameters/errorClass"}]
       responses: {"200": {$ref: "#/components/responses/Retries"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/failures:
     get:
       summary: "Group the handled failures of all queues by job class and error (requires see)"
-      parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/after"}, {name: filter, in: query, schema: {type: string}, description: "substring of the error or the job class"}]
+      parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/after"}, {$ref: "#/components/parameters/errorText"}, {$ref: "#/components/parameters/errorClass"}]
       responses: {"200": {$ref: "#/components/responses/Failures"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/errors:
     get:
       summary: "List dead-letter errors in all queues (requires see)"
-      parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/after"}, {name: filter, in: query, schema: {type: string}}]
+      parameters: [{$ref: "#/components/parameters/limit"}, {$ref: "#/components/parameters/after"}, {$ref: "#/components/parameters/errorText"}, {$ref: "#/components/parameters/errorClass"}]
       responses: {"200": {$ref: "#/components/responses/Errors"}, default: {$ref: "#/components/responses/Error"}}
+  /api/v1/search:
+    get:
+      summary: "Search the messages of all queues and states (requires see)"
+      description: "Give search, class or both. An empty page may have a `next` link. A message that changes its state meanwhile can be missed or repeated."
+      parameters:
+        - {$ref: "#/components/parameters/limit"}
+        - {$ref: "#/components/parameters/after"}
+        - {$ref: "#/components/parameters/class"}
+        - {$ref: "#/components/parameters/search"}
+      responses: {"200": {$ref: "#/components/responses/Messages"}, default: {$ref: "#/components/responses/Error"}}
+  /api/v1/classes:
+    get:
+      summary: "List the statistics of the job classes of all queues (requires see)"
+      parameters:
+        - {$ref: "#/components/parameters/limit"}
+        - {$ref: "#/components/parameters/after"}
+        - {$ref: "#/components/parameters/class"}
+      responses: {"200": {$ref: "#/components/responses/Classes"}, default: {$ref: "#/components/responses/Error"}}
+  /api/v1/job-log:
+    get:
+      summary: "Search ended attempts, newest first (requires see)"
+      description: "Check `coverage` before you conclude that a job never ran. The status is 200 even if the job log is off."
+      parameters:
+        - {$ref: "#/components/parameters/limit"}
+        - {$ref: "#/components/parameters/after"}
+        - {$ref: "#/components/parameters/class"}
+        - {$ref: "#/components/parameters/search"}
+        - {name: queue, in: query, schema: {type: string}}
+        - {name: id, in: query, schema: {type: integer}, description: "a message ID"}
+      responses: {"200": {$ref: "#/components/responses/JobHistory"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/actions:
     get: {summary: "List the last 100 actions (requires count)", responses: {"200": {$ref: "#/components/responses/Actions"}, default: {$ref: "#/components/responses/Error"}}}
   /api/v1/actions/{id}:
@@ -340,6 +392,10 @@ components:
     state: {name: state, in: query, schema: {enum: [ready, delayed, retrying, waiting, live, reserved, dead], default: ready}, description: "waiting is ready or delayed, and live also reserved; both apply only to a count"}
     text: {name: filter, in: query, schema: {type: string}, description: "substring of the body, error or trace"}
     error: {name: error, in: query, schema: {type: string}, description: "dead letters and retries only: an error as listed by /errors or /retries"}
+    class: {name: class, in: query, schema: {type: string, minLength: 1}, description: "a job class, exactly as listed"}
+    search: {name: search, in: query, schema: {type: string, minLength: 1}, description: "a job ID, or whole words of the listed class and arguments or of a plain body; case-sensitive"}
+    errorText: {name: filter, in: query, schema: {type: string}, description: "substring of the error or of a listed job class"}
+    errorClass: {name: class, in: query, schema: {type: string, minLength: 1}, description: "only groups with this job class. It narrows count, classes and sample, but not the times. With classes_partial, count is a lower bound and can be 0"}
     ids: {name: id, in: query, schema: {type: string}, description: "comma-separated message IDs, such as 17,18"}
     group: {name: group, in: query, schema: {type: string}, description: "only messages of this message group; it also spares a search by ID from looking into every group"}
     range: {name: range, in: query, schema: {enum: [hour, day, week], default: hour}}
@@ -397,8 +453,13 @@ components:
             properties:
               messages: {type: array, items: {$ref: "#/components/schemas/Message"}}
               searched: {type: integer, description: "number of messages scanned for this page"}
+              class: {type: string, description: "the parameter, if it was applied; an older server omits it"}
+              search: {type: string, description: likewise}
               next: {$ref: "#/components/schemas/Next"}
-    Count: {description: "the number of matching messages", content: {application/json: {schema: {type: object, additionalProperties: false, required: [count], properties: {count: {type: integer}, selection: {type: string}}}}}}
+    Count: {description: "the number of matching messages", content: {application/json: {schema: {$ref: "#/components/schemas/Count"}}}}
+    Backlog: {description: "messages by job class", content: {application/json: {schema: {$ref: "#/components/schemas/Backlog"}}}}
+    Classes: {description: "a page of job classes, by queue and name", content: {application/json: {schema: {$ref: "#/components/schemas/Classes"}}}}
+    JobHistory: {description: "a page of jobs", content: {application/json: {schema: {$ref: "#/components/schemas/JobHistory"}}}}
     Message: {description: a message, content: {application/json: {schema: {$ref: "#/components/schemas/Message"}}}}
     IDs: {description: "message IDs, in request order", content: {application/json: {schema: {type: object, additionalProperties: false, required: [ids], properties: {ids: {type: array, items: {type: integer}}}}}}}
     ID: {description: "the message's id", content: {application/json: {schema: {type: object, additionalProperties: false, required: [id], properties: {id: {type: integer}}}}}}
@@ -508,7 +569,7 @@ components:
       additionalProperties: false
       required: [kind, level]
       properties:
-        kind: {enum: [no_worker, failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, held, dead, paused, disk, memory, out_of_memory, damaged, connections, follower, certificate]}
+        kind: {enum: [no_worker, failing, class_failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, held, dead, paused, disk, memory, out_of_memory, damaged, connections, follower, certificate]}
         level: {enum: [stop, warn, note], description: "stop: processing has stalled; warn: needs attention soon; note: informational"}
         queue: {type: string, description: "a queue, or a paused pattern such as mail*"}
         queue_escaped: {type: string}
@@ -536,6 +597,7 @@ components:
         handled_failures_total: {type: integer, description: "of a failing queue, as in Queue"}
         failures: {type: integer, description: "failed attempts that this server has seen since since_ms"}
         error: {type: string, description: "the most frequent error of a failing queue, or the reason for the last of quiet_refused (requires see)"}
+        class: {type: string, description: "the job class of class_failing, or the only failing one of a failing queue (requires see)"}
         refused: {type: integer, description: "enqueues refused since startup"}
         corrupt: {type: integer, description: "messages that cannot be read"}
         last_expired_ms: {type: integer, description: Unix ms}
@@ -568,7 +630,7 @@ components:
         dead: {type: integer}
         bytes: {type: integer, description: "total body size of live messages"}
         paused: {$ref: "#/components/schemas/Paused"}
-        problem: {enum: [no_worker, failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, held, paused, dead], description: "the first problem reported by /summary, if any"}
+        problem: {enum: [no_worker, failing, class_failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, held, paused, dead], description: "the first problem reported by /summary, if any"}
         retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0"}
         groups_full: {type: boolean, description: "all ready messages wait behind the limits of their groups"}
         held_groups: {type: integer, description: "ordered groups that wait for a retry; omitted if 0"}
@@ -641,6 +703,8 @@ components:
         error: {type: string, description: why the last delivery failed}
         died: {type: string, description: "when the message became a dead letter"}
         last_worker: {type: string, description: "the name of the worker that held a dead letter last, if it had one"}
+        queue: {type: string, description: "only in /search"}
+        queue_escaped: {type: string}
         holder: {$ref: "#/components/schemas/Holder"}
         size: {type: integer, description: "full body size in bytes"}
         job: {$ref: "#/components/schemas/FrameworkJob"}
@@ -655,6 +719,7 @@ components:
       properties:
         framework: {enum: [Laravel, Symfony, Celery, ActiveJob]}
         class: {type: string, description: "the job's class, or the name of a Celery task"}
+        id: {type: string, description: "the framework's job ID, which its retries keep"}
         arguments:
           type: array
           maxItems: 50
@@ -744,7 +809,9 @@ components:
         first: {type: string, description: "when the group's first message became a dead letter"}
         last: {type: string}
         sample: {type: integer, description: "ID of a sample message"}
-        class: {type: string, description: "the job class of one of the messages, if a framework enqueued it; others may differ"}
+        class: {type: string, description: "the most frequent job class; omitted, like classes, if no framework's job was found"}
+        classes: {type: array, items: {$ref: "#/components/schemas/ClassCount"}, description: "the most frequent first"}
+        classes_partial: {type: boolean, description: "not all messages were read, or not all job classes are listed"}
     FailureGroup:
       description: "Handled failures: acks that reported an error. Their messages are gone. A group is listed for a week after its last failure."
       type: object
@@ -760,6 +827,137 @@ components:
         count: {type: integer}
         first: {type: string}
         last: {type: string}
+    ClassCount:
+      type: object
+      additionalProperties: false
+      required: [class, count]
+      properties:
+        class: {type: string, description: "empty for messages that are no framework's job"}
+        count: {type: integer}
+    Count:
+      type: object
+      additionalProperties: false
+      required: [count]
+      properties:
+        count: {type: integer}
+        selection: {type: string}
+        classes: {type: array, items: {$ref: "#/components/schemas/ClassCount"}, description: "the most frequent first"}
+        classes_partial: {type: boolean, description: "not all messages were read, or not all job classes are listed"}
+        class: {type: string, description: "the parameter, if it was applied; an older server omits it"}
+        search: {type: string, description: "likewise"}
+    Backlog:
+      type: object
+      additionalProperties: false
+      required: [scanned, total]
+      properties:
+        classes: {type: array, items: {$ref: "#/components/schemas/ClassCount"}, description: "the most frequent first"}
+        classes_partial: {type: boolean, description: "not all messages were read, or not all job classes are listed"}
+        scanned: {type: integer}
+        total: {type: integer, description: "messages in this state"}
+    Classes:
+      type: object
+      additionalProperties: false
+      required: [classes, since_ms]
+      properties:
+        classes: {type: array, items: {$ref: "#/components/schemas/Class"}}
+        since_ms: {type: integer, description: "when this server began to count, Unix ms"}
+        mark: {$ref: "#/components/schemas/Mark"}
+        next: {$ref: "#/components/schemas/Next"}
+    Class:
+      description: "The attempts of a job class since since_ms, and before and after the last mark."
+      type: object
+      additionalProperties: false
+      required: [queue, queue_escaped, class, succeeded, failed, wait_mean_ms, run_mean_ms, run_p95_ms]
+      properties:
+        queue: {type: string}
+        queue_escaped: {type: string}
+        class: {type: string}
+        other: {type: boolean, description: "the row stands for the queue's job classes beyond the limit"}
+        succeeded: {type: integer}
+        failed: {type: integer}
+        wait_mean_ms: {type: number}
+        run_mean_ms: {type: number}
+        run_p95_ms: {type: number}
+        failing_since_ms: {type: integer, description: "Unix ms; omitted unless it is failing"}
+        before: {$ref: "#/components/schemas/ClassFigures"}
+        after: {$ref: "#/components/schemas/ClassFigures"}
+        series: {type: array, items: {$ref: "#/components/schemas/ClassPoint"}, description: "with the parameter class; oldest first"}
+    ClassFigures:
+      type: object
+      additionalProperties: false
+      required: [succeeded, failed, wait_mean_ms, run_mean_ms, run_p95_ms]
+      properties:
+        succeeded: {type: integer}
+        failed: {type: integer}
+        wait_mean_ms: {type: number}
+        run_mean_ms: {type: number}
+        run_p95_ms: {type: number}
+    ClassPoint:
+      type: object
+      additionalProperties: false
+      required: [at_ms, succeeded, failed, run_mean_ms]
+      properties:
+        at_ms: {type: integer, description: "the end of the interval, Unix ms"}
+        succeeded: {type: integer}
+        failed: {type: integer}
+        run_mean_ms: {type: number}
+    JobHistory:
+      type: object
+      additionalProperties: false
+      required: [jobs, coverage]
+      properties:
+        jobs: {type: array, items: {$ref: "#/components/schemas/LoggedJob"}}
+        next: {type: string, description: "not a URL: the parameter after that continues with older entries"}
+        coverage: {type: array, items: {$ref: "#/components/schemas/Coverage"}, description: "one for each node"}
+        partial: {type: boolean, description: "a job may have more attempts than are listed with it"}
+    LoggedJob:
+      type: object
+      additionalProperties: false
+      required: [attempts]
+      properties:
+        attempts: {type: array, items: {$ref: "#/components/schemas/Attempt"}, description: "newest first"}
+    Attempt:
+      type: object
+      additionalProperties: false
+      required: [time, queue, id, attempt, outcome, wait_ms, run_ms]
+      properties:
+        time: {type: string, description: "when it ended"}
+        queue: {type: string}
+        queue_escaped: {type: string, description: "only if it differs"}
+        id: {type: integer, description: "the message ID"}
+        job_id: {type: string, description: "the framework's job ID"}
+        attempt: {type: integer, description: "of this message"}
+        class: {type: string}
+        outcome: {enum: [succeeded, failed, handled, dead, released, abandoned, unconfirmed, removed]}
+        error: {type: string}
+        wait_ms: {type: integer}
+        run_ms: {type: number}
+        worker: {type: string}
+        trace: {type: string}
+        arguments: {type: string, description: "as listed, or the start of a plain body"}
+        truncated: {type: boolean, description: "the arguments are shortened or missing"}
+        node: {type: string, description: "in a cluster"}
+    Coverage:
+      description: "The period that was searched in one node's job log."
+      type: object
+      additionalProperties: false
+      properties:
+        node: {type: string}
+        "off": {type: boolean, description: "the node runs without -job-log"}
+        error: {type: string, description: "why it could not be searched"}
+        from: {type: string}
+        to: {type: string}
+        gaps: {type: array, items: {$ref: "#/components/schemas/Gap"}}
+    Gap:
+      description: "A period in which entries, or their arguments, may be missing."
+      type: object
+      additionalProperties: false
+      required: [from, to, reason]
+      properties:
+        from: {type: string}
+        to: {type: string}
+        reason: {enum: [dropped, no_arguments, stopped, crashed, unreadable]}
+        entries: {type: integer, description: "omitted if unknown"}
     MessageGroup:
       type: object
       additionalProperties: false
@@ -794,7 +992,9 @@ components:
         attempt: {type: integer, description: "the highest number of an upcoming attempt"}
         next_due: {type: string}
         sample: {type: integer, description: "ID of the message that is due next"}
-        class: {type: string, description: "the job class of one of the messages, if a framework enqueued it; others may differ"}
+        class: {type: string, description: "the most frequent job class; omitted, like classes, if no framework's job was found"}
+        classes: {type: array, items: {$ref: "#/components/schemas/ClassCount"}, description: "the most frequent first"}
+        classes_partial: {type: boolean, description: "not all messages were read, or not all job classes are listed"}
     NewAction:
       type: object
       additionalProperties: false
@@ -813,6 +1013,8 @@ components:
           properties:
             text: {type: string, description: "substring of the body, error or trace"}
             error: {type: string, description: "dead letters and retries only: a complete error, as listed by /errors or /retries, or sent by the worker; use text to match a substring"}
+            class: {type: string, minLength: 1, description: "a job class, exactly as listed"}
+            search: {type: string, minLength: 1, description: "as the parameter of /messages"}
             failed_until_ms: {type: integer, description: "only messages that died at or before this time, Unix ms"}
             group: {type: string, description: "only messages of this message group; the only condition that may accompany ids"}
         ids: {type: array, items: {type: integer}}
@@ -842,7 +1044,7 @@ components:
       additionalProperties: false
       required: [from_ms, step_ms, series, marks]
       properties:
-        from_ms: {type: integer, description: "Unix ms of the first point"}
+        from_ms: {type: integer, description: "Unix ms at which the first point's step begins. Draw a point at the end of its step, or it can precede its cause"}
         step_ms: {type: integer}
         series:
           type: object
@@ -887,7 +1089,7 @@ components:
                   type: object
                   additionalProperties: false
                   required: [queue, queue_escaped, id, held_ms, deliveries]
-                  properties: {queue: {type: string}, queue_escaped: {type: string}, id: {type: integer}, held_ms: {type: integer}, lease_ms: {type: integer}, deliveries: {type: integer}}
+                  properties: {queue: {type: string}, queue_escaped: {type: string}, id: {type: integer}, held_ms: {type: integer}, lease_ms: {type: integer}, deliveries: {type: integer}, class: {type: string, description: "the job class (requires see)"}}
         need:
           type: array
           description: "workers required (arrival rate × mean processing time) and connected, per queue"

@@ -53,13 +53,21 @@ func (p *pager[T]) cut() {
 	}
 }
 
+// each calls use for the rows of the page.
+func (p *pager[T]) each(use func(*T)) {
+	p.cut()
+	for i := range min(len(p.rows), p.limit) {
+		use(&p.rows[i].row)
+	}
+}
+
 // write answers {NAME: […], "next": "…"}, without next on the last page. show makes a row what is to be written.
-func (p *pager[T]) write(name string, show func(*T) any) {
+func (p *pager[T]) write(name string, show func(*T) any, more ...any) {
 	p.cut()
 	next := ""
 	if len(p.rows) > p.limit {
 		p.rows = p.rows[:p.limit]
 		next = p.r.next(p.query, p.rows[p.limit-1].key)
 	}
-	writeList(p.r.w, name, p.rows, func(k *keyed[T]) any { return show(&k.row) }, next)
+	writeList(p.r.w, name, p.rows, func(k *keyed[T]) any { return show(&k.row) }, next, more...)
 }

@@ -126,7 +126,8 @@ func (l *problemLog) observe(key problemKey, complete func(*Problem), problems .
 			level = slog.LevelInfo
 		}
 		text, command := l.describe(&p)
-		l.write(level, message, key, slog.String("problem", text), slog.String("advice", p.Advice), slog.String("command", command))
+		l.write(level, message, key, slog.String("class", p.Class), slog.String("problem", text),
+			slog.String("advice", p.Advice), slog.String("command", command))
 	}
 }
 
@@ -135,6 +136,9 @@ func gistOf(problems []Problem) string {
 	var gist []byte
 	for _, p := range problems {
 		gist = fmt.Appendln(gist, p.Level, p.Job, p.Disconnected, p.NeverAcks, p.QuietRefused > 0)
+		if p.Kind == apitypes.ProblemClassFailing {
+			gist = fmt.Appendln(gist, p.Class)
+		}
 		if p.Queue == "" {
 			gist = fmt.Appendln(gist, slices.DeleteFunc(strings.Fields(p.Text), func(word string) bool { return strings.ContainsFunc(word, unicode.IsDigit) }))
 		}

@@ -3,6 +3,8 @@ package api
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"qserver/internal/apitypes"
@@ -26,16 +28,16 @@ const (
 var kindsOfProblems = []string{
 	apitypes.ProblemNoWorker, apitypes.ProblemFailing, apitypes.ProblemStuck, apitypes.ProblemUnsafeAcks, apitypes.ProblemRefused,
 	apitypes.ProblemCorrupt, apitypes.ProblemGrowing, apitypes.ProblemExpiredEarly, apitypes.ProblemExpired, apitypes.ProblemOverdue,
-	apitypes.ProblemHeld, apitypes.ProblemPaused, apitypes.ProblemDead,
+	apitypes.ProblemHeld, apitypes.ProblemPaused, apitypes.ProblemClassFailing, apitypes.ProblemDead,
 }
 
 // leads says whether this server delivers messages. Only such a server knows of workers.
 func (h *Handler) leads() bool { return !errors.Is(h.Store.Writable(), storage.ErrReadOnly) }
 
 // problemKind returns the most severe problem of a queue, or "". It is called for every queue.
-func (h *Handler) problemKind(q *storage.QueueStats, now time.Time, leads bool) string {
+func (h *Handler) problemKind(q *storage.QueueStats, now time.Time, state serverState) string {
 	for _, kind := range kindsOfProblems {
-		if h.hasProblem(q, kind, now, leads) && !hiddenByPause(q, kind) {
+		if h.hasProblem(q, kind, now, state) && !hiddenByPause(q, kind) {
 			return kind
 		}
 	}
@@ -43,8 +45,8 @@ func (h *Handler) problemKind(q *storage.QueueStats, now time.Time, leads bool) 
 }
 
 // hasProblem reports whether the condition of a problem holds, whatever other problems the queue has.
-func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, leads bool) bool {
-	waiting := leads && q.Ready > 0 && !q.Pause.Reserve
+func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, state serverState) bool {
+	waiting := state.leads && q.Ready > 0 && !q.Pause.Reserve
 	switch kind {
 	case apitypes.ProblemNoWorker: // workers that poll full groups take nothing
 		return waiting && !q.GroupsFull && q.Waiters+q.Working == 0 && q.Age > aloneFor && now.Sub(q.LastTaken) > aloneFor
@@ -70,6 +72,8 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 		return waiting && q.HeldAge > heldFor
 	case apitypes.ProblemPaused:
 		return q.Pause.Reserve && q.Ready+q.Retrying+q.Dead > 0 || q.Pause.Enqueue
+	case apitypes.ProblemClassFailing:
+		return len(state.failingClasses[q.Name]) > 0
 	case apitypes.ProblemDead:
 		return q.Dead > q.Provisional
 	}
@@ -79,7 +83,7 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 // hiddenByPause reports whether the queue is paused, and only deliveries could show if it has this problem.
 func hiddenByPause(q *storage.QueueStats, kind string) bool {
 	switch kind {
-	case apitypes.ProblemNoWorker, apitypes.ProblemFailing, apitypes.ProblemStuck, apitypes.ProblemGrowing, apitypes.ProblemHeld:
+	case apitypes.ProblemNoWorker, apitypes.ProblemFailing, apitypes.ProblemClassFailing, apitypes.ProblemStuck, apitypes.ProblemGrowing, apitypes.ProblemHeld:
 		return q.Pause.Reserve
 	}
 	return false
@@ -155,8 +159,9 @@ func hasQuietRefusals(q *storage.QueueStats, now time.Time) bool {
 	return q.Quiet != nil && now.Sub(q.Quiet.Last) < refusedFor
 }
 
-// missingQueues returns the queues that can have a problem although they do not exist, because their enqueues were refused.
-func (h *Handler) missingQueues() (queues []storage.QueueStats) {
+// missingQueues returns the queues that can have a problem although they do not exist, because their enqueues were refused or a failing
+// job class runs so rarely that its idle queue was removed.
+func (h *Handler) missingQueues(state serverState) (queues []storage.QueueStats) {
 	if st, ok := h.Store.(interface {
 		QuietRefusalsWithoutQueue() []storage.QuietRefusals
 	}); ok {
@@ -164,12 +169,17 @@ func (h *Handler) missingQueues() (queues []storage.QueueStats) {
 			queues = append(queues, storage.QueueStats{Name: r.Queue, Activity: storage.Activity{Quiet: &r}})
 		}
 	}
+	for _, name := range slices.Sorted(maps.Keys(state.failingClasses)) {
+		if _, ok := h.Store.Queue([]byte(name)); !ok && !slices.ContainsFunc(queues, func(q storage.QueueStats) bool { return q.Name == name }) {
+			queues = append(queues, storage.QueueStats{Name: name})
+		}
+	}
 	return queues
 }
 
 // appendShownKinds appends the most severe problem of a queue, if any, and always those that lose jobs unnoticed.
-func (h *Handler) appendShownKinds(kinds []string, q *storage.QueueStats, now time.Time, leads bool) []string {
-	kind := h.problemKind(q, now, leads)
+func (h *Handler) appendShownKinds(kinds []string, q *storage.QueueStats, now time.Time, state serverState) []string {
+	kind := h.problemKind(q, now, state)
 	if kind != "" {
 		kinds = append(kinds, kind)
 	}
@@ -178,6 +188,9 @@ func (h *Handler) appendShownKinds(kinds []string, q *storage.QueueStats, now ti
 	}
 	if kind != apitypes.ProblemRefused && hasQuietRefusals(q, now) {
 		kinds = append(kinds, apitypes.ProblemRefused)
+	}
+	if kind != apitypes.ProblemClassFailing && state.showsFailingClasses(q) {
+		kinds = append(kinds, apitypes.ProblemClassFailing)
 	}
 	return kinds
 }

@@ -143,18 +143,19 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 		}
 		h.explain(p, gone)
 	}
+	state := h.state()
 	observe := func(kind string, q *storage.QueueStats) {
-		l.observe(problemKey{kind: kind, queue: q.Name}, explain, queueProblem(q, kind, l.now))
+		l.observe(problemKey{kind: kind, queue: q.Name}, explain, state.problems(q, kind, l.now, true)...)
 	}
 	var kinds []string
 	visit := func(q *storage.QueueStats) bool {
 		lastRefused = later(lastRefused, q.LastRefused)
 		for _, kind := range tracked[q.Name] {
-			if h.hasProblem(q, kind, l.now, l.leads) || hiddenByPause(q, kind) {
+			if h.hasProblem(q, kind, l.now, state) || hiddenByPause(q, kind) {
 				l.keep(problemKey{kind: kind, queue: q.Name})
 			}
 		}
-		kinds = h.appendShownKinds(kinds[:0], q, l.now, l.leads)
+		kinds = h.appendShownKinds(kinds[:0], q, l.now, state)
 		for _, kind := range kinds {
 			if q.Name == "" {
 				p := queueProblem(q, kind, l.now)
@@ -169,7 +170,7 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 		return true
 	}
 	h.Store.EachQueue("", visit)
-	for _, q := range h.missingQueues() {
+	for _, q := range h.missingQueues(state) {
 		visit(&q)
 	}
 	took = time.Since(l.now)

@@ -30,7 +30,7 @@ func CountsOf(q *storage.QueueStats) Counts {
 	}
 }
 
-func (h *Handler) queue(q *storage.QueueStats, leads bool) apitypes.Queue {
+func (h *Handler) queue(q *storage.QueueStats, state serverState) apitypes.Queue {
 	recent := h.recent(q.Name)
 	j := apitypes.Queue{
 		Name: text(q.Name), NameEscaped: escape(q.Name), Counts: apitypes.Counts(CountsOf(q)), Paused: pausedOf(q.Pause),
@@ -42,9 +42,11 @@ func (h *Handler) queue(q *storage.QueueStats, leads bool) apitypes.Queue {
 		GroupsFull: q.GroupsFull, HeldGroups: q.HeldGroups,
 	}
 	now := time.Now()
-	j.Problem = h.problemKind(q, now, leads)
+	j.Problem = h.problemKind(q, now, state)
 	j.ProblemSinceMS = milliseconds(problemSince(q, j.Problem, now))
 	switch {
+	case j.Problem == apitypes.ProblemClassFailing:
+		j.ProblemSinceMS = state.failingClasses[q.Name][0].FailingSince
 	case j.Problem == apitypes.ProblemUnsafeAcks:
 		j.ProblemText = unsafeAcksText(q)
 	case j.Problem == apitypes.ProblemRefused && hasQuietRefusals(q, now):
@@ -79,7 +81,7 @@ func showQueue(r *request) error {
 	if !ok {
 		return r.noQueue()
 	}
-	j := r.h.queue(&q, r.h.leads())
+	j := r.h.queue(&q, r.h.state())
 	if j.Paused != nil {
 		r.h.namePattern(j.Paused, r.of.Name)
 	}
@@ -126,10 +128,10 @@ func (h *Handler) orders(by string) func(q *storage.QueueStats) int64 {
 
 // trouble returns how much a queue needs somebody's attention: the gravest problem first, and the most messages among those with the same.
 func (h *Handler) trouble() func(q *storage.QueueStats) int64 {
-	now, leads := time.Now(), h.leads()
+	now, state := time.Now(), h.state()
 	return func(q *storage.QueueStats) int64 {
 		const grade = int64(1) << 40
-		kind := h.problemKind(q, now, leads)
+		kind := h.problemKind(q, now, state)
 		if kind == "" {
 			return min(q.Ready, grade-1)
 		}
@@ -176,7 +178,7 @@ func listQueues(r *request) error {
 	}); err != nil {
 		return err
 	}
-	next, leads := "", r.h.leads()
+	next, state := "", r.h.state()
 	if more {
 		last := &rows[len(rows)-1]
 		after := last.queue.Name
@@ -189,7 +191,7 @@ func listQueues(r *request) error {
 		next = r.next(query, after)
 	}
 	writeList(r.w, "queues", rows, func(q *rankedQueue) any {
-		j := r.h.queue(&q.queue, leads)
+		j := r.h.queue(&q.queue, state)
 		if j.Paused != nil {
 			r.h.namePattern(j.Paused, q.queue.Name)
 		}

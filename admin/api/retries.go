@@ -1,7 +1,6 @@
 package api
 
 import (
-	"strings"
 	"time"
 
 	"qserver/internal/apitypes"
@@ -10,7 +9,8 @@ import (
 
 type retryGroupJSON struct {
 	apitypes.RetryGroup
-	id groupID
+	id    groupID
+	total int64 // of all job classes
 }
 
 // listRetries answers {"retries": […], "next": "…"}, for the queue in the path or for all queues.
@@ -19,19 +19,23 @@ func listRetries(r *request) error {
 	if err != nil {
 		return err
 	}
-	filter := p.query.Get("filter")
+	all := r.URL.Path == Prefix+"/retries"
+	classes, err := newGroupClasses(r, p.query, storage.Delayed, all)
+	if err != nil {
+		return err
+	}
 	add := func(queue string) {
 		groups, complete := full(r.store).RetryGroups([]byte(queue))
 		for _, g := range groups {
-			if strings.Contains(g.Text, filter) {
-				p.add(retryGroupJSON{apitypes.RetryGroup{Queue: text(queue), QueueEscaped: escape(queue), Error: text(g.Text), Count: g.Count,
-					Partial: !complete, Attempt: int64(g.Failed) + 1, NextDue: time.UnixMilli(g.NextDue).UTC(), Sample: g.Sample},
-					groupID{queue, storage.Delayed, g.Group}})
+			id := groupID{queue, g.Group}
+			if n, ok := classes.match(id, g.Text, g.Count); ok {
+				p.add(retryGroupJSON{apitypes.RetryGroup{Queue: text(queue), QueueEscaped: escape(queue), Error: text(g.Text), Count: n,
+					Partial: !complete, Attempt: int64(g.Failed) + 1, NextDue: time.UnixMilli(g.NextDue).UTC(), Sample: g.Sample}, id, g.Count})
 			}
 		}
 	}
 	err = r.inTurn(r.h.looks, func() error {
-		if r.URL.Path != Prefix+"/retries" {
+		if !all {
 			add(r.of.Name)
 			return r.known()
 		}
@@ -44,9 +48,11 @@ func listRetries(r *request) error {
 		return nil
 	})
 	if err == nil {
-		err = nameClasses(p, func(g *retryGroupJSON) sampledGroup { return sampledGroup{g.id, g.Sample, &g.Class} })
-	}
-	if err == nil {
+		p.each(func(g *retryGroupJSON) {
+			g.Class, g.Breakdown = classes.describe(g.id, g.total, g.Count)
+			g.Sample = classes.sample(g.id, g.total, g.Count, g.Sample)
+			g.Partial = g.Partial || classes.class != "" && g.ClassesPartial
+		})
 		p.write("retries", func(g *retryGroupJSON) any { return g })
 	}
 	return err

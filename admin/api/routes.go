@@ -42,6 +42,8 @@ var handlers = map[string]func(*request) error{
 	"GET /queues/{name}/groups":             listMessageGroups,
 	"GET /queues/{name}/keys":               showKeyedJob,
 	"DELETE /queues/{name}/keys":            cancelKeyedJob,
+	"GET /queues/{name}/backlog":            showBacklog,
+	"GET /queues/{name}/classes":            listClasses,
 	"GET /queues/{name}/errors":             listErrors,
 	"GET /queues/{name}/retries":            listRetries,
 	"GET /queues/{name}/failures":           listFailures,
@@ -55,6 +57,9 @@ var handlers = map[string]func(*request) error{
 	"POST /patterns/{pattern}/resume":       resume,
 
 	"GET /settings":        listSettings,
+	"GET /search":          searchQueues,
+	"GET /classes":         listClasses,
+	"GET /job-log":         searchJobLog,
 	"GET /errors":          listErrors,
 	"GET /retries":         listRetries,
 	"GET /failures":        listFailures,

@@ -47,6 +47,7 @@ func (r *request) releaseAll() {
 	for _, s := range r.tokens {
 		<-s
 	}
+	r.tokens = nil
 }
 
 // inTurn calls read when it is the request's turn. The write timeout starts afterwards, since read may wait minutes for the checkpoint.

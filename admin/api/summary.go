@@ -64,6 +64,8 @@ type Problem struct {
 
 	Advice  string `json:"advice,omitempty"`
 	Command string `json:"command,omitempty"` // fixes the problem or shows its cause; for a POSIX shell
+
+	Class string `json:"class,omitempty"` // the job class that is failing; needs the see permission
 }
 
 // pausedJSON is declared here because the type of an exported field must stay in its package.
@@ -76,23 +78,19 @@ const problemsEach = 5
 
 // summarize looks at all queues that somebody may see. problems are those of the server.
 func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJSON {
-	now, st, leads := time.Now(), h.Store, h.leads()
+	now, st, state := time.Now(), h.Store, h.state()
 	s := &summaryJSON{NowMS: now.UnixMilli(), Master: st.Master(), Problems: []Problem{}}
 	found := make(map[string][]Problem)
-	more := make(map[string]int64)
+	affected := make(map[string]int) // queues
 	all := rights.MayAll(access.Count, "")
 	stats, lastRefused := st.Stats(), time.Time{}
 	addProblems := func(q *storage.QueueStats) {
-		for _, kind := range h.appendShownKinds(nil, q, now, leads) {
-			p := queueProblem(q, kind, now)
-			if !rights.May(access.See, q.Name) {
-				p.Error = ""
-			}
-			list := append(found[kind], p)
+		for _, kind := range h.appendShownKinds(nil, q, now, state) {
+			affected[kind]++
+			list := append(found[kind], state.problems(q, kind, now, rights.May(access.See, q.Name))...)
 			if len(list) > problemsEach {
 				slices.SortStableFunc(list, worse)
 				list = list[:problemsEach]
-				more[kind]++
 			}
 			found[kind] = list
 		}
@@ -117,7 +115,7 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 		addProblems(q)
 		return true
 	})
-	for _, q := range h.missingQueues() {
+	for _, q := range h.missingQueues(state) {
 		if all || rights.May(access.Count, q.Name) {
 			addProblems(&q)
 		}
@@ -146,11 +144,13 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 	for _, kind := range kindsOfProblems {
 		list := found[kind]
 		slices.SortStableFunc(list, worse)
+		listed := make(map[string]bool)
 		for i := range list {
+			listed[list[i].QueueEscaped] = true
 			h.explain(&list[i], gone)
 		}
 		if len(list) > 0 {
-			list[len(list)-1].More = more[kind]
+			list[len(list)-1].More = int64(affected[kind] - len(listed))
 		}
 		s.Problems = append(s.Problems, list...)
 	}
@@ -177,7 +177,7 @@ func (h *Handler) explain(p *Problem, gone []storage.Departure) {
 		h.namePattern((*apitypes.Paused)(p.Paused), name)
 	}
 	h.advise(p, name)
-	if p.Kind != apitypes.ProblemNoWorker && p.Kind != apitypes.ProblemFailing {
+	if p.Kind != apitypes.ProblemNoWorker && p.Kind != apitypes.ProblemFailing && p.Kind != apitypes.ProblemClassFailing {
 		return
 	}
 	last := time.Time{}

@@ -45,8 +45,11 @@ func listWorkers(r *request) error {
 		j := apitypes.Worker{Address: text(w.Address), User: text(w.User), Name: text(w.Name), SinceMS: milliseconds(w.Since), Taken: w.Taken,
 			LastTaken: milliseconds(w.LastTaken), QueueNames: queues, Waiting: w.Waiting, HeldCount: w.HeldCount, Held: []apitypes.Held{}}
 		for _, m := range w.Held {
+			if !r.user.Rights.May(access.See, m.Queue) {
+				m.Class = ""
+			}
 			if r.sees(m.Queue) {
-				j.Held = append(j.Held, apitypes.Held{Queue: text(m.Queue), QueueEscaped: escape(m.Queue), ID: m.ID,
+				j.Held = append(j.Held, apitypes.Held{Queue: text(m.Queue), QueueEscaped: escape(m.Queue), ID: m.ID, Class: m.Class,
 					HeldMS: now.Sub(m.Since).Milliseconds(), LeaseMS: m.Lease.Milliseconds(), Deliveries: m.Deliveries})
 			}
 		}

@@ -10,6 +10,10 @@ type QueueList struct {
 // MessageList holds the fields that accompany each page of messages.
 type MessageList struct {
 	Searched int64 `json:"searched"`
+
+	// The selectors that were applied. An older server ignores them, and so omits these.
+	Class  string `json:"class,omitempty"`
+	Search string `json:"search,omitempty"`
 }
 
 // Count is the number of messages that match a filter.
@@ -17,4 +21,7 @@ type Count struct {
 	Count     int64  `json:"count"`
 	Selection string `json:"selection,omitempty"`
 	Breakdown        // with classes=true
+
+	Class  string `json:"class,omitempty"` // as in MessageList
+	Search string `json:"search,omitempty"`
 }

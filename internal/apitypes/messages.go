@@ -30,6 +30,9 @@ type Message struct {
 	Preview    string    `json:"preview"`
 	Body       string    `json:"body,omitempty"`
 	Base64     []byte    `json:"body_base64"`
+
+	Queue        string `json:"queue,omitempty"` // in a search of all queues
+	QueueEscaped string `json:"queue_escaped,omitempty"`
 }
 
 // Holder is the client that has reserved a message.

@@ -29,6 +29,7 @@ type Held struct {
 	HeldMS       int64  `json:"held_ms"`
 	LeaseMS      int64  `json:"lease_ms,omitempty"`
 	Deliveries   uint32 `json:"deliveries"`
+	Class        string `json:"class,omitempty"` // needs the see permission
 }
 
 // QueueNames are queues as text. Escaped has their exact names in the same order, if these are other ones.

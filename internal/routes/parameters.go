@@ -28,9 +28,11 @@ var inputs = map[string]string{
 	"GET /queues":                           "after counted filter limit order prefix sort",
 	"PATCH /queues/{name}/settings":         jsonBody,
 	"POST /queues/{name}/pause":             jsonBody,
-	"GET /queues/{name}/messages":           "after error filter group id limit state",
+	"GET /queues/{name}/messages":           "after class error filter group id limit search state",
 	"POST /queues/{name}/messages":          jsonBody,
-	"GET /queues/{name}/count":              "error filter group id select state",
+	"GET /queues/{name}/count":              "class classes error filter group id search select state",
+	"GET /queues/{name}/backlog":            "state",
+	"GET /queues/{name}/classes":            "after class limit",
 	"GET /queues/{name}/messages/{id}":      "group",
 	"GET /queues/{name}/messages/{id}/body": "group",
 	"POST /queues/{name}/take":              jsonBody,
@@ -40,18 +42,21 @@ var inputs = map[string]string{
 	"GET /queues/{name}/groups":             "limit",
 	"GET /queues/{name}/keys":               "key",
 	"DELETE /queues/{name}/keys":            "key",
-	"GET /queues/{name}/retries":            "after filter limit",
-	"GET /queues/{name}/failures":           "after filter limit",
-	"GET /queues/{name}/errors":             "after filter limit",
+	"GET /queues/{name}/retries":            "after class filter limit",
+	"GET /queues/{name}/failures":           "after class filter limit",
+	"GET /queues/{name}/errors":             "after class filter limit",
 	"POST /queues/{name}/actions":           jsonBody,
 	"GET /queues/{name}/history":            "range",
 	"PATCH /patterns/{pattern}/settings":    jsonBody,
 	"POST /patterns/{pattern}/pause":        jsonBody,
 
 	"GET /settings":           "after limit",
-	"GET /retries":            "after filter limit",
-	"GET /failures":           "after filter limit",
-	"GET /errors":             "after filter limit",
+	"GET /retries":            "after class filter limit",
+	"GET /failures":           "after class filter limit",
+	"GET /errors":             "after class filter limit",
+	"GET /search":             "after class limit search",
+	"GET /classes":            "after class limit",
+	"GET /job-log":            "after class id limit queue search",
 	"GET /history":            "range",
 	"POST /marks":             jsonBody,
 	"GET /connections":        "after limit",
@@ -103,13 +108,19 @@ func (r Route) takes(name string) bool {
 	return slices.Contains(strings.Fields(r.input()), name) || name == "name" && strings.Contains(r.Path, "{name")
 }
 
+func (r Route) listsJobs() bool { return r.takes("class") || r.takes("state") }
+
 // matters reports whether the result could be wrong if the endpoint ignored this parameter or field.
 func (m Match) matters(name, value string) bool {
 	switch {
 	case value == "", name == "id" && value == m.ID, name == "queue" && m.Scoped && value == m.Scope.String():
 		return false
+	case name == "class", name == "search": // elsewhere, as on an enqueue, they cannot be meant to select jobs
+		return m.listsJobs() || m.Scoped && (strings.HasSuffix(m.Path, "/actions") || strings.HasSuffix(m.Path, "/pause"))
+	case name == "state" && m.takes("search"):
+		return true
 	case !m.Has(Mutates): // a list that does not take a state implies it
-		return m.takes("filter") && name != "state" && slices.Contains(selectors, name)
+		return (m.takes("filter") || m.listsJobs()) && name != "state" && slices.Contains(selectors, name)
 	case strings.HasSuffix(m.Path, "/resume"): // a client may repeat the options of its pause
 		return m.Scoped && slices.Contains(selectors, name)
 	case m.Methods[0] == http.MethodDelete && m.ID != "": // a client may send the object that it deletes

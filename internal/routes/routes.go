@@ -61,7 +61,7 @@ const (
 	OpenLocally          // requires no authentication from this machine, because Kyoto Tycoon's clients have none
 	NeverAnonymous       // requires authentication in every mode
 	SecretOnly           // requires the server's secret; no user's permission is enough
-	MayShowErrors        // the response includes errors of messages if the sender may see them
+	MayShowErrors        // the response includes errors or job classes of messages if the sender may see them
 )
 
 // Has reports whether any of the given flags is set.

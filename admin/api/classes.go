@@ -1,0 +1,131 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"net/url"
+
+	"qserver/internal/apitypes"
+	"qserver/internal/attempts"
+	"qserver/internal/jobinfo"
+	"qserver/storage"
+)
+
+// classStore is a Store that knows job classes. Any other would ignore MessageFilter.Class and Search, and so select all messages.
+type classStore interface {
+	Classes() *attempts.Classes
+	CountClasses(ctx context.Context, name []byte, state storage.MessageState, f storage.MessageFilter, limit int64) (apitypes.Backlog, error)
+	SelectClasses(ctx context.Context, name []byte, state storage.MessageState, f storage.MessageFilter) (int64, string, apitypes.Breakdown, error)
+	ErrorClasses(ctx context.Context, name []byte, state storage.MessageState, limit int64) (map[uint64]apitypes.Breakdown, error)
+}
+
+var _ classStore = (*storage.Store)(nil)
+
+func withClasses(st Store) (classStore, error) {
+	if c, ok := st.(classStore); ok {
+		return c, nil
+	}
+	return nil, badRequest{errors.New("this server's store supports neither job classes nor search")}
+}
+
+// selectJobs adds a job class and a search to f, unless they are nil.
+func selectJobs(st Store, class, search *string, f *storage.MessageFilter) error {
+	if class == nil && search == nil {
+		return nil
+	}
+	if class != nil {
+		if f.Class = *class; f.Class == "" {
+			return badRequest{errors.New("class is empty; to select all job classes, leave it out")}
+		}
+	}
+	if search != nil {
+		if f.Search = *search; jobinfo.NewSearch(f.Search).Text() == "" {
+			return badRequest{errors.New("search is empty; to select all messages, leave it out")}
+		}
+	}
+	_, err := withClasses(st)
+	return err
+}
+
+// queriedJobs returns the filter for the parameters class and search.
+func (r *request) queriedJobs(query url.Values) (f storage.MessageFilter, err error) {
+	err = selectJobs(r.store, parameter(query, "class"), parameter(query, "search"), &f)
+	return f, err
+}
+
+// parameter returns nil if the query lacks it.
+func parameter(query url.Values, name string) *string {
+	if !query.Has(name) {
+		return nil
+	}
+	return new(query.Get(name))
+}
+
+// listClasses answers {"classes": […], "since_ms": …, "mark": …, "next": "…"}, for the queue in the path or for all queues.
+func listClasses(r *request) error {
+	st, err := withClasses(r.store)
+	if err != nil {
+		return err
+	}
+	p, err := newPager(r, func(c *apitypes.Class) string { return escape(c.Queue) + " " + c.Class })
+	if err != nil {
+		return err
+	}
+	f, err := r.queriedJobs(p.query)
+	if err != nil {
+		return err
+	}
+	classes, all, listed := st.Classes(), r.URL.Path == Prefix+"/classes", false
+	var list apitypes.ClassList
+	err = r.inTurn(r.h.looks, func() error {
+		list = apitypes.ClassList{SinceMS: classes.Since(), Mark: classes.LastMark()}
+		for _, c := range classes.List() {
+			if all && r.sees(c.Queue) || !all && c.Queue == r.of.Name {
+				if listed = true; f.Class == "" || c.Class == f.Class {
+					p.add(c)
+				}
+			}
+		}
+		if all || listed { // the counts outlive an idle queue
+			return nil
+		}
+		return r.known()
+	})
+	if err != nil {
+		return err
+	}
+	p.write("classes", func(row *apitypes.Class) any {
+		c := *row
+		if f.Class != "" {
+			c.Series = classes.Series(c.Queue, c.Class)
+		}
+		c.Queue, c.QueueEscaped = text(c.Queue), escape(c.Queue)
+		return c
+	}, list)
+	return nil
+}
+
+func showBacklog(r *request) error {
+	st, err := withClasses(r.store)
+	if err = cmp.Or(r.known(), err); err != nil {
+		return err
+	}
+	query, err := r.query()
+	if err != nil {
+		return err
+	}
+	state, err := storage.ParseMessageState(cmp.Or(query.Get("state"), "ready"))
+	if err != nil {
+		return badRequest{err}
+	}
+	found, err := r.scan(scanKey{queue: r.of.Name, state: state}, func(s *classScan) (err error) {
+		s.backlog, err = st.CountClasses(r.Context(), []byte(r.of.Name), state, storage.MessageFilter{}, scanLimit)
+		return orEmpty(err)
+	})
+	if err == nil {
+		WriteJSON(r.w, http.StatusOK, found.backlog)
+	}
+	return err
+}

@@ -1,0 +1,60 @@
+package api
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"qserver/internal/apitypes"
+	"qserver/internal/attempts"
+	"qserver/storage"
+)
+
+// serverState is what decides a queue's problems besides its own statistics. It is read once for a pass over all queues.
+type serverState struct {
+	leads          bool
+	failingClasses map[string][]attempts.Stats // by queue; the one that began to fail first comes first
+}
+
+func (h *Handler) state() serverState {
+	s := serverState{leads: h.leads(), failingClasses: make(map[string][]attempts.Stats)}
+	if st, ok := h.Store.(classStore); ok && s.leads {
+		for _, c := range st.Classes().Failing() {
+			s.failingClasses[c.Queue] = append(s.failingClasses[c.Queue], c)
+		}
+	}
+	for _, classes := range s.failingClasses {
+		slices.SortFunc(classes, func(a, b attempts.Stats) int {
+			return cmp.Or(cmp.Compare(a.FailingSince, b.FailingSince), cmp.Compare(a.Class, b.Class))
+		})
+	}
+	return s
+}
+
+// showsFailingClasses is false while the whole queue is failing, so that one incident is one problem.
+func (s serverState) showsFailingClasses(q *storage.QueueStats) bool {
+	return len(s.failingClasses[q.Name]) > 0 && q.FailingSince == 0 && !hiddenByPause(q, apitypes.ProblemClassFailing)
+}
+
+// problems returns a queue's problem of one kind, or one for each of its first failing job classes. Errors and job classes need maySee.
+func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time, maySee bool) (list []Problem) {
+	p, classes := queueProblem(q, kind, now), s.failingClasses[q.Name]
+	if !maySee {
+		p.Error = ""
+	} else if kind == apitypes.ProblemFailing && len(classes) == 1 {
+		p.Class = classes[0].Class
+	}
+	if kind != apitypes.ProblemClassFailing {
+		return []Problem{p}
+	}
+	for _, c := range classes[:min(len(classes), problemsEach)] {
+		p.SinceMS, p.Failures, p.Text = c.FailingSince, c.FailedInARow, p.Queue+": a job class is failing"
+		if !maySee {
+			return []Problem{p}
+		}
+		p.Class, p.Text = c.Class, fmt.Sprintf("%s: job class %s is failing", p.Queue, c.Class)
+		list = append(list, p)
+	}
+	return list
+}

@@ -1,0 +1,135 @@
+package api
+
+import (
+	"sync"
+	"time"
+
+	"qserver/internal/apitypes"
+	"qserver/storage"
+)
+
+// Counting job classes reads messages, and the dashboard asks every few seconds. A scan is therefore reused while its messages are unchanged.
+// A large one also survives the traffic of producers and workers for a short time, but never an operator's action.
+const (
+	scanLimit     = 100_000 // messages
+	largeScan     = 2000
+	largeScanLife = 10 * time.Second
+	scanLife      = 30 * time.Second // a scanVersion misses some changes, such as an update by job key
+	scanBytesKept = 2 << 20
+)
+
+type scanKey struct {
+	queue   string
+	state   storage.MessageState
+	byError bool // with Delayed, only retries
+
+	sampleOf string // a job class, of which one message in group is wanted
+	group    uint64
+}
+
+// scanVersion changes when the messages of a scanKey do.
+type scanVersion struct {
+	messages, arrivals int64
+	operator           struct {
+		lastAction             string
+		done, purged, leftDead int64
+	}
+}
+
+type classScan struct {
+	backlog  apitypes.Backlog
+	byError  map[uint64]apitypes.Breakdown
+	sample   uint64
+	outdated bool // messages have come or gone since
+
+	version scanVersion
+	at      time.Time
+}
+
+// bytes estimates the memory that s takes in the cache.
+func (s *classScan) bytes() int {
+	n := 800 // with its key
+	add := func(b apitypes.Breakdown) {
+		n += 64 + 24*cap(b.Classes)
+		for _, c := range b.Classes {
+			n += len(c.Class)
+		}
+	}
+	add(s.backlog.Breakdown)
+	for _, b := range s.byError {
+		add(b)
+	}
+	return n
+}
+
+type scanCache struct {
+	mu    sync.Mutex // guards all
+	scans map[scanKey]classScan
+	bytes int
+}
+
+func (c *scanCache) get(key scanKey, now scanVersion) (s classScan, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s, ok = c.scans[key]
+	if s.outdated = s.version != now; s.outdated {
+		return s, min(s.version.messages, now.messages) > largeScan && s.version.operator == now.operator && time.Since(s.at) < largeScanLife
+	}
+	return s, ok && time.Since(s.at) < scanLife
+}
+
+func (c *scanCache) set(key scanKey, s classScan) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if old, ok := c.scans[key]; ok {
+		c.bytes -= old.bytes()
+	}
+	if c.bytes += s.bytes(); c.scans == nil || c.bytes > scanBytesKept {
+		c.scans, c.bytes = make(map[scanKey]classScan), s.bytes()
+	}
+	c.scans[key] = s
+}
+
+func messagesIn(q *storage.QueueStats, state storage.MessageState) int64 {
+	return [...]int64{storage.Ready: q.Ready, storage.Delayed: q.Delayed, storage.Reserved: q.Reserved, storage.Dead: q.Dead}[state]
+}
+
+func (h *Handler) versionOf(key scanKey) scanVersion {
+	q, _ := h.Store.Queue([]byte(key.queue))
+	v := scanVersion{messages: messagesIn(&q, key.state), arrivals: q.TotalItems + q.Gets + q.Returned}
+	if key.state == storage.Dead {
+		v.arrivals = q.Died
+	} else if key.byError {
+		v.messages, v.arrivals = q.Retrying, q.Returned
+	}
+	v.operator.purged, v.operator.leftDead = q.TotalPurged, q.Died-q.Dead
+	for _, a := range h.Store.Actions() {
+		if a.Queue == key.queue || a.To == key.queue {
+			v.operator.lastAction = a.ID
+			v.operator.done += a.Done
+		}
+	}
+	return v
+}
+
+// scan returns a cached scan, or else one that read fills in when it is the request's turn.
+func (r *request) scan(key scanKey, read func(*classScan) error) (s classScan, err error) {
+	s, ok := r.h.scans.get(key, r.h.versionOf(key))
+	if ok {
+		return s, nil
+	}
+	err = r.inTurn(r.h.reads, func() error {
+		version := r.h.versionOf(key)
+		if s, ok = r.h.scans.get(key, version); ok { // from the request before this one
+			return nil
+		}
+		s = classScan{version: version}
+		if err := read(&s); err != nil {
+			return err
+		}
+		s.at = time.Now()
+		r.h.scans.set(key, s)
+		return nil
+	})
+	return s, err
+}
