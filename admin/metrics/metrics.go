@@ -18,7 +18,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/common/expfmt"
 
+	"qserver/access"
 	"qserver/admin/turns"
+	"qserver/internal/joblog"
 	"qserver/storage"
 )
 
@@ -43,6 +45,8 @@ type Options struct {
 	Replicas  func() []Replica       // of this server: slaves, or the other members if it leads a cluster
 	Master    func() (Replica, bool) // how far this server is behind its master; false: it has none
 	HasLeader func() bool            // some server leads the cluster; nil: there is no cluster
+
+	JobLog func() joblog.Stats
 }
 
 // Limits of requests.
@@ -84,7 +88,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	end := time.Now().Add(maxTime)
 	_ = http.NewResponseController(w).SetWriteDeadline(end.Add(time.Second)) // time to say that it took too long
 
-	var queues table
+	queues := table[storage.QueueStats]{families: queueFamilies}
+	var classes classTables
 	if source := h.source(); source != nil && source.Master() == "" && len(wanted) > 0 {
 		select {
 		case h.scrapes <- struct{}{}:
@@ -95,7 +100,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 		ctx, cancel := context.WithDeadline(r.Context(), end)
 		defer cancel()
-		if h.list(ctx, source, wanted, &queues) != nil {
+		if h.list(ctx, source, wanted, &queues, &classes) != nil {
 			fail(w, http.StatusServiceUnavailable, "listing the queues took too long: request fewer queues, or use a simpler expression")
 			return
 		}
@@ -112,20 +117,21 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	turns.Aside(func() {
-		if queues.write(out) == nil {
+		if queues.write(out) == nil && classes.failing.write(out) == nil && classes.named.write(out) == nil {
 			out.Flush()
 		}
 	})
 }
 
-// list adds the wanted queues to t. It returns an error if that takes too long, or the client goes.
-func (h *handler) list(ctx context.Context, from Source, wanted filter, t *table) error {
+// list adds the wanted queues and their job classes. It returns an error if that takes too long, or the client goes.
+func (h *handler) list(ctx context.Context, from Source, wanted filter, t *table[storage.QueueStats], classes *classTables) error {
 	return h.turns.Take(ctx, func() error {
 		ctx, cancel := context.WithTimeout(ctx, maxList)
 		defer cancel()
+		*classes = listClasses(from, wanted, access.UserOf(ctx).Rights)
 		from.EachQueue("", func(q *storage.QueueStats) bool {
 			if label := labelText(q.Name); wanted.match(label) {
-				t.add(label, q)
+				t.add(labelPair("queue", label), q)
 			}
 			return ctx.Err() == nil
 		})

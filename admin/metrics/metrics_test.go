@@ -16,7 +16,10 @@ import (
 	"github.com/prometheus/common/expfmt"
 	"github.com/prometheus/common/model"
 
+	"qserver/access"
 	"qserver/admin/metrics"
+	"qserver/internal/attempts"
+	"qserver/internal/joblog"
 	"qserver/storage"
 	"qserver/storage/histogram"
 	"qserver/storage/settings"
@@ -41,6 +44,17 @@ func (s *store) EachQueue(_ string, use func(*storage.QueueStats) bool) {
 	}
 }
 
+// Classes has a job class in mail that keeps failing, and one in a queue that has been removed.
+func (s *store) Classes() *attempts.Classes {
+	r := attempts.Recorder{Classes: attempts.NewClasses()}
+	for i, queue := range append([]string{"removed"}, slices.Repeat([]string{"mail"}, 6)...) {
+		note := attempts.NewNote(time.Second)
+		r.Classes.Assign(&note, []byte(`App\"Mail"`))
+		r.End(&note, &attempts.Ended{Time: time.Now().Add(-time.Minute).UnixMilli(), Queue: queue, Outcome: "succeeded", Run: 2 * time.Second}, i > 1)
+	}
+	return r.Classes
+}
+
 func counts(d ...time.Duration) (c histogram.Counts[uint64]) {
 	for _, d := range d {
 		c.Add(d)
@@ -58,6 +72,7 @@ func full(t *testing.T) metrics.Options {
 		Wait: counts(2*time.Millisecond, time.Second, 48*time.Hour), Work: counts(time.Second), Commit: counts(time.Millisecond)}}
 	return metrics.Options{
 		Version: "1.2.3",
+		JobLog:  func() joblog.Stats { return joblog.Stats{Entries: 9, Dropped: 2, Bytes: 500} },
 		Store:   func() metrics.Source { return st },
 		Clients: func() metrics.Clients {
 			return metrics.Clients{Connections: 3, Accepted: 30, Commands: map[string]histogram.Counts[uint64]{"get": counts(time.Millisecond), "set": counts()}}
@@ -131,6 +146,11 @@ func TestValues(t *testing.T) {
 		"qserver_queue_paused":                  {"queue=mail 1"},
 		"qserver_queue_enqueued_total":          {"queue=mail 20"},
 		"qserver_queue_acked_total":             {"queue=mail 9"},
+		"qserver_class_attempts_total":          {`class=App\"Mail" outcome=failed queue=mail 5`, `class=App\"Mail" outcome=succeeded queue=mail 1`},
+		"qserver_class_failing":                 {`class=App\"Mail" queue=mail 1`},
+		"qserver_class_wait_seconds_total":      {`class=App\"Mail" queue=mail 6`},
+		"qserver_class_run_seconds_total":       {`class=App\"Mail" queue=mail 12`},
+		"qserver_job_log_dropped_total":         {"2"},
 		"qserver_queue_died_total":              {"queue=mail 3"},
 	} {
 		if got := values(got[name]); !slices.Equal(got, want) {
@@ -141,6 +161,20 @@ func TestValues(t *testing.T) {
 	if n, first, last := wait.GetSampleCount(), wait.Bucket[0], wait.Bucket[22]; n != 3 || first.GetCumulativeCount() != 0 ||
 		first.GetUpperBound() != 0.0001 || last.GetCumulativeCount() != 2 || wait.GetSampleSum() != 48*3600+1.002 {
 		t.Errorf("wait: got %v", wait)
+	}
+}
+
+func TestJobClassesNeedSee(t *testing.T) {
+	rights, err := access.Parse("count=* see=removed")
+	if err != nil {
+		t.Fatal(err)
+	}
+	w, ctx := httptest.NewRecorder(), access.WithUser(t.Context(), access.User{Name: "prometheus", Rights: rights})
+	metrics.Handler(full(t)).ServeHTTP(w, httptest.NewRequestWithContext(ctx, "GET", "/metrics?queue=.*", nil))
+	for part, want := range map[string]bool{`"mail",class=`: false, `"removed",class=`: true, `qserver_queue_failing_classes{queue="mail"} 1`: true} {
+		if strings.Contains(w.Body.String(), part) != want {
+			t.Errorf("%s: want it present: %v", part, want)
+		}
 	}
 }
 

@@ -97,20 +97,23 @@ func truth(is bool) float64 {
 	return 0
 }
 
-// table has the values of all queues that were asked for. All lines of a metric must follow each other, so they are written at the end.
-type table struct {
-	queues []string  // as labels
-	values []float64 // of the first queue in the order of queueFamilies, then of the next
+// table has the values of the queues or job classes that were asked for. All lines of a metric must follow each other, so they are written at the end.
+type table[T any] struct {
+	families []family[T]
+	rows     []string  // their labels
+	values   []float64 // of the first row in the order of families, then of the next
 }
 
 // escape makes a text the value of a label in Prometheus's text format.
 var escape = strings.NewReplacer(`\`, `\\`, "\n", `\n`, `"`, `\"`)
 
-func (t *table) add(label string, q *storage.QueueStats) {
-	t.queues = append(t.queues, escape.Replace(label))
-	for i := range queueFamilies {
-		for _, s := range queueFamilies[i].series {
-			t.values = append(t.values, s.read(q))
+func labelPair(name, text string) string { return name + `="` + escape.Replace(text) + `"` }
+
+func (t *table[T]) add(labels string, v *T) {
+	t.rows = append(t.rows, labels)
+	for i := range t.families {
+		for _, s := range t.families[i].series {
+			t.values = append(t.values, s.read(v))
 		}
 	}
 }
@@ -119,28 +122,28 @@ func (t *table) add(label string, q *storage.QueueStats) {
 const rowsAtOnce = 128
 
 // write writes the table in Prometheus's text format.
-func (t *table) write(out *bufio.Writer) error {
-	if len(t.queues) == 0 {
+func (t *table[T]) write(out *bufio.Writer) error {
+	if len(t.rows) == 0 {
 		return nil
 	}
-	width, column := len(t.values)/len(t.queues), 0
-	for i := range queueFamilies {
-		f := &queueFamilies[i]
+	width, column := len(t.values)/len(t.rows), 0
+	for i := range t.families {
+		f := &t.families[i]
 		kind := "gauge"
 		if f.kind == counter {
 			kind = "counter"
 		}
 		fmt.Fprintf(out, "# HELP %s %s\n# TYPE %s %s\n", f.name, f.help, f.name, kind)
 		for _, s := range f.series {
-			before, behind := f.name+`{queue="`, `"} `
+			before, behind := f.name+"{", "} "
 			if f.label != "" {
-				behind = `",` + f.label + `="` + s.value + `"} `
+				behind = "," + labelPair(f.label, s.value) + "} "
 			}
-			for row, queue := range t.queues {
+			for row, labels := range t.rows {
 				if row%rowsAtOnce == 0 {
 					runtime.Gosched() // clients of the queues come first
 				}
-				line := append(append(append(out.AvailableBuffer(), before...), queue...), behind...)
+				line := append(append(append(out.AvailableBuffer(), before...), labels...), behind...)
 				line = append(strconv.AppendFloat(line, t.values[row*width+column], 'f', -1, 64), '\n')
 				if _, err := out.Write(line); err != nil {
 					return err

@@ -166,6 +166,9 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 				&times, "command", kind)
 		}
 	}
+	if s.JobLog != nil {
+		emit(e, jobLogFamilies, new(s.JobLog()))
+	}
 	source := s.source()
 	e.number("qserver_recovering", "1 during startup, while recovering data or waiting for a "+
 		"first snapshot or the cluster.", gauge, truth(source == nil))

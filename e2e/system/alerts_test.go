@@ -182,6 +182,21 @@ var drills = map[string]func(*drill){
 		d.fix("qserver retries NAME -now")
 		d.delivers("a", "a", "a", "a", "a", "a")
 	},
+	"ClassFailing": func(d *drill) {
+		const job = `{"job_class":"ChargeCard","job_id":"1","arguments":[]}`
+		d.watch(d.node())
+		for range 5 {
+			d.put("a", "a", "a", "a", "a", "a", job)
+			d.send(slices.Repeat([]string{"get NAME", "delete NAME"}, 6)...)
+			d.send("get NAME", "set NAME/fail/delay=3600 0 0 4", "boom")
+		}
+		d.check("qserver classes NAME", "ChargeCard")
+		d.shows("qserver top", "ChargeCard")
+		d.fires()
+		d.values = []string{"CLASS", "ChargeCard"}
+		d.fix("qserver retries NAME -class CLASS -now")
+		d.delivers(job, job, job, job, job)
+	},
 	"EnqueuesRefused": func(d *drill) {
 		d.watch(d.node())
 		d.do("qserver set NAME max_items=1")

@@ -66,6 +66,17 @@ groups:
           summary: 'Jobs in queue {{ $labels.queue }} are failing{{ if $value }}: {{ $value | humanizePercentage }} of recent attempts{{ end }}'
           runbook: docs/alerts.md#qserverfailing
 
+      # A scrape without the see permission has only the number of failing job classes.
+      - alert: QserverClassFailing
+        expr: |
+          (qserver_class_failing == 1 or ignoring (class) qserver_queue_failing_classes > 0)
+            unless ignoring (class) qserver_queue_failing == 1
+            unless ignoring (class) qserver_queue_paused == 1
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ or $labels.class "A job class" }} is failing in queue {{ $labels.queue }}'
+          runbook: docs/alerts.md#qserverclassfailing
+
       # The window bridges the attempts, during which a group is not held. "for" is longer, so one short backoff in an old backlog does not count.
       - alert: QserverGroupsHeld
         expr: max_over_time(qserver_queue_oldest_held_seconds[5m]) > 300 unless qserver_queue_paused == 1

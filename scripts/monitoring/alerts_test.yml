@@ -70,6 +70,28 @@ tests:
             exp_annotations: {summary: 'Jobs in queue mail are failing: 40% of recent attempts', runbook: 'docs/alerts.md#qserverfailing'}
       - {eval_time: 30m, alertname: QserverFailing}
 
+  - name: a job class fails, also in a queue that the scrape may not see, in a failing one and in a paused one
+    interval: 1m
+    input_series:
+      - {series: 'qserver_class_failing{instance="a", queue="shop", class="ChargeCard"}', values: '0 0 1x10 0x30'}
+      - {series: 'qserver_class_failing{instance="a", queue="shop", class="SendMail"}', values: '0x40'}
+      - {series: 'qserver_queue_failing_classes{instance="a", queue="shop"}', values: '0 0 1x10 0x30'}
+      - {series: 'qserver_queue_failing_classes{instance="a", queue="private"}', values: '0 0 2x10 0x30'}
+      - {series: 'qserver_class_failing{instance="a", queue="failing", class="Sync"}', values: '1x40'}
+      - {series: 'qserver_queue_failing{instance="a", queue="failing"}', values: '1x40'}
+      - {series: 'qserver_class_failing{instance="a", queue="paused", class="Sync"}', values: '1x40'}
+      - {series: 'qserver_queue_paused{instance="a", queue="paused"}', values: '1x40'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: QserverClassFailing}
+      - eval_time: 2m
+        alertname: QserverClassFailing
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, queue: shop, class: ChargeCard}
+            exp_annotations: {summary: 'ChargeCard is failing in queue shop', runbook: 'docs/alerts.md#qserverclassfailing'}
+          - exp_labels: {severity: warning, instance: a, queue: private}
+            exp_annotations: {summary: 'A job class is failing in queue private', runbook: 'docs/alerts.md#qserverclassfailing'}
+      - {eval_time: 30m, alertname: QserverClassFailing}
+
   - name: a full queue or full memory refused an enqueue in the last 5 minutes
     interval: 1m
     input_series:

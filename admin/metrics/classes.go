@@ -1,0 +1,69 @@
+package metrics
+
+import (
+	"maps"
+	"slices"
+
+	"qserver/access"
+	"qserver/internal/attempts"
+	"qserver/internal/joblog"
+)
+
+// classSource is an optional part of Source.
+type classSource interface{ Classes() *attempts.Classes }
+
+// classFamilies are the metrics of each job class in a queue. The store limits the number of job classes. Histograms would multiply the series.
+var classFamilies = []family[attempts.Stats]{
+	{"qserver_class_failing", "1 while the job class is failing.", gauge, "",
+		one(func(c *attempts.Stats) float64 { return truth(c.FailingSince != 0) })},
+	{"qserver_class_attempts_total", "Attempts of the job class, by whether they succeeded or failed.", counter, "outcome", []series[attempts.Stats]{
+		{"succeeded", func(c *attempts.Stats) float64 { return float64(c.Succeeded) }},
+		{"failed", func(c *attempts.Stats) float64 { return float64(c.Failed) }},
+	}},
+	{"qserver_class_wait_seconds_total", "Time that the job class's attempts waited for a worker. Divide it by the attempts to get the mean.", counter, "",
+		one(func(c *attempts.Stats) float64 { return c.WaitSeconds })},
+	{"qserver_class_run_seconds_total", "Time that the job class's attempts ran. Divide it by the attempts to get the mean.", counter, "",
+		one(func(c *attempts.Stats) float64 { return c.RunSeconds })},
+}
+
+var jobLogFamilies = []family[joblog.Stats]{
+	{"qserver_job_log_entries_total", "Entries written to the job log. Absent without -job-log.", counter, "",
+		one(func(s *joblog.Stats) float64 { return float64(s.Entries) })},
+	{"qserver_job_log_dropped_total", "Entries that the job log dropped, because it could not keep up or had no disk space.", counter, "",
+		one(func(s *joblog.Stats) float64 { return float64(s.Dropped) })},
+	{"qserver_job_log_bytes", "Size of the job log's files.", gauge, "", one(func(s *joblog.Stats) float64 { return float64(s.Bytes) })},
+}
+
+var failingFamilies = []family[float64]{
+	{"qserver_queue_failing_classes", "Failing job classes. Absent for a queue without job classes.", gauge, "", one(func(n *float64) float64 { return *n })},
+}
+
+// classTables has the job classes of the queues that were asked for.
+type classTables struct {
+	named   table[attempts.Stats]
+	failing table[float64]
+}
+
+// listClasses includes queues that were removed while idle, so that the alert of a rare job lasts. The names of job classes come from
+// message bodies, so a user who may not see those gets only the number of failing ones.
+func listClasses(from Source, wanted filter, rights *access.Rights) (t classTables) {
+	source, ok := from.(classSource)
+	if !ok {
+		return t
+	}
+	t.named.families, t.failing.families = classFamilies, failingFamilies
+	failing := make(map[string]float64)
+	source.Classes().Each(func(c attempts.Stats) {
+		if name := labelText(c.Queue); wanted.match(name) {
+			queue := labelPair("queue", name)
+			failing[queue] += truth(c.FailingSince != 0)
+			if rights.May(access.See, c.Queue) {
+				t.named.add(queue+","+labelPair("class", labelText(c.Class)), &c)
+			}
+		}
+	})
+	for _, queue := range slices.Sorted(maps.Keys(failing)) {
+		t.failing.add(queue, new(failing[queue]))
+	}
+	return t
+}
