@@ -202,9 +202,9 @@ func TestErrors(t *testing.T) {
 	s := &admin.Server{}
 	s.Attach(st)
 	const (
-		smtp  = `{"queue":"mail","queue_escaped":"mail","error":"SMTP ‹n›","count":187,"first":"2026-01-02T03:04:05Z","last":"2026-01-02T04:04:05Z","sample":5}`
-		other = `{"queue":"mail","queue_escaped":"mail","error":"other errors","count":3,"first":"2026-01-02T03:04:05Z","last":"2026-01-02T03:04:05Z","sample":9}`
-		odd   = `{"queue":"mail","queue_escaped":"mail","error":"no �","count":3,"first":"2026-01-02T03:04:05Z","last":"2026-01-02T03:04:05Z","sample":6}`
+		smtp  = `{"queue":"mail","queue_escaped":"mail","error":"SMTP ‹n›","count":187,"first":"2026-01-02T03:04:05Z","last":"2026-01-02T04:04:05Z","sample":5,"classes_partial":true}`
+		other = `{"queue":"mail","queue_escaped":"mail","error":"other errors","count":3,"first":"2026-01-02T03:04:05Z","last":"2026-01-02T03:04:05Z","sample":9,"classes_partial":true}`
+		odd   = `{"queue":"mail","queue_escaped":"mail","error":"no �","count":3,"first":"2026-01-02T03:04:05Z","last":"2026-01-02T03:04:05Z","sample":6,"classes_partial":true}`
 	)
 	talk(t, s, []request{
 		{"GET", "/api/v1/queues/mail/errors", "", 200, `{"errors":\[` + smtp + "," + other + "," + odd + `\]}`},

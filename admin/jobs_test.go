@@ -34,7 +34,7 @@ func TestMessagesShowFrameworkJobs(t *testing.T) {
 		}
 	}
 	const (
-		celery = `"job":{"framework":"Celery","class":"shop.tasks.charge","arguments":\[{"name":"args","value":"\(.+card.+,\)"}\]},`
+		celery = `"job":{"framework":"Celery","class":"shop.tasks.charge","id":"cd6e7ddc-[-0-9a-f]+","arguments":\[{"name":"args","value":"\(.+card.+,\)"}\]},`
 		rails  = `"job":{"framework":"ActiveJob",[^\[]*\[{"value":"7"},{"value":"\\"x+…"}\],"truncated":true},`
 	)
 	talk(t, s, []request{
