@@ -29,6 +29,10 @@ var pages = map[string]struct{ module, api string }{
 	"/queues":    {"queues", "/queues"},
 	"/queue":     {"queue", "/queue"},
 	"/message":   {"message", "/queue/messages/"},
+	"/classes":   {"classes", "/classes"},
+	"/class":     {"class", "/queue/classes"},
+	"/search":    {"search", "/search"},
+	"/job-log":   {"job-log", "/job-log"},
 	"/retries":   {"retries", "/retries"},
 	"/failures":  {"failures", "/failures"},
 	"/dead":      {"dead", "/errors"},
@@ -81,11 +85,20 @@ func Serve(w http.ResponseWriter, r *http.Request) bool {
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Content-Security-Policy", policy)
 	w.Header().Set("Referrer-Policy", "same-origin") // under no-referrer, forms post "Origin: null", which is refused over plain HTTP
-	plain := r.URL.Query()
-	plain.Set("plain", "1")
 	a := loaded()
-	a.page.Execute(w, map[string]any{"Module": page.module, "Files": filesPrefix[1:] + a.version, "Shared": a.shared, "Plain": "?" + plain.Encode()})
+	a.page.Execute(w, map[string]any{"Module": page.module, "Files": filesPrefix[1:] + a.version, "Shared": a.shared, "Plain": withoutScripts(r.URL)})
 	return true
+}
+
+// withoutScripts returns where a browser without JavaScript goes: to the plain form of a page, or else to its JSON.
+func withoutScripts(u *url.URL) string {
+	_, plain := plainPages[u.Path]
+	if to := API(u, "api/v1"); !plain && to != nil {
+		return to.RequestURI()
+	}
+	q := u.Query()
+	q.Set("plain", "1")
+	return "?" + q.Encode()
 }
 
 func accepts(r *http.Request, kind string) bool {
@@ -102,6 +115,11 @@ func API(u *url.URL, prefix string) *url.URL {
 	to.RawPath, to.Path = "", prefix+page.api
 	if u.Path == "/message" {
 		to.Path += u.Query().Get("id")
+	}
+	if q := u.Query(); u.Path == "/job-log" && q.Has("name") {
+		q.Set("queue", q.Get("name"))
+		q.Del("name")
+		to.RawQuery = q.Encode()
 	}
 	return &to
 }

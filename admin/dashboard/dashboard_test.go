@@ -38,7 +38,8 @@ const browser = "text/html,application/xhtml+xml,*/*;q=0.8"
 
 // Each page names files that are there, and runs under a policy without inline scripts and other hosts.
 func TestPages(t *testing.T) {
-	for _, path := range []string{"/", "/queues", "/queue?name=a", "/message?name=a&id=1", "/retries", "/failures", "/dead", "/recurring", "/workers", "/servers", "/log", "/login"} {
+	for _, path := range []string{"/", "/queues", "/queue?name=a", "/message?name=a&id=1", "/retries", "/failures", "/dead", "/recurring", "/workers", "/servers", "/log", "/login",
+		"/classes", "/class?name=a&class=B", "/search", "/job-log"} {
 		page := get(t, path, browser)
 		if page == nil {
 			t.Errorf("no page %s", path)
@@ -63,6 +64,14 @@ func TestPages(t *testing.T) {
 	}
 }
 
+func TestRedirectWithoutScripts(t *testing.T) {
+	for page, want := range map[string]string{"/dead": "?plain=1", "/job-log?search=4711": "api/v1/job-log?search=4711"} {
+		if got := text(t, get(t, page, browser)); !strings.Contains(got, "url="+want+`"`) {
+			t.Errorf("%s does not lead to %s: %s", page, want, got)
+		}
+	}
+}
+
 // Programs are told where they find the same.
 func TestPrograms(t *testing.T) {
 	if hint := text(t, get(t, "http://h:1978/", "*/*")); !strings.Contains(hint, "curl http://h:1978/api/v1/summary ") {
@@ -73,6 +82,7 @@ func TestPrograms(t *testing.T) {
 		"/queue?name=a%2Fb":    "/api/v1/queue?name=a%2Fb",
 		"/message?id=7&name=a": "/api/v1/queue/messages/7?id=7&name=a",
 		"/log":                 "/api/v1/audit",
+		"/job-log?name=%FF":    "/api/v1/job-log?queue=%FF",
 		"/login":               "",
 		"/static/x":            "",
 		"/api/v1/queues":       "",

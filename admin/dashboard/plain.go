@@ -107,6 +107,20 @@ func jobOrPreview(r row) (text, link string) {
 	return text, ""
 }
 
+// classCounts names each job class of an error group with its count.
+func classCounts(r row) (text, link string) {
+	classes, _ := r["classes"].([]any)
+	var shown []string
+	for _, c := range classes {
+		count, _ := c.(map[string]any)
+		shown = append(shown, cmp.Or(row(count).text("class"), "–")+" ("+row(count).text("count")+")")
+	}
+	if r["classes_partial"] == true {
+		shown = append(shown, "…")
+	}
+	return strings.Join(shown, ", "), ""
+}
+
 // maxJobText is the length of a job's cell, in characters.
 const maxJobText = 240
 
@@ -143,18 +157,18 @@ var plainPages = map[string]plainPage{
 		return "/queues?sort=" + cmp.Or(q.Get("sort"), "trouble") + "&" + pick(q, "filter", "order", "after")
 	}, queueColumns},
 	"/queue": {"q.messages", "messages", func(q url.Values) string {
-		return "/queue/messages?limit=50&state=" + cmp.Or(q.Get("show"), "ready") + "&" + pick(q, "name", "filter", "group", "after")
+		return "/queue/messages?limit=50&state=" + cmp.Or(q.Get("show"), "ready") + "&" + pick(q, "name", "filter", "class", "search", "group", "after")
 	}, []column{field("msg.id", "id"), {label: "msg.body", show: jobOrPreview}, moment("msg.since", "enqueued"), field("d.error", "error"),
 		number("msg.size", "size", ""), field("g.group", "group")}},
-	"/retries": {"nav.retries", "retries", func(q url.Values) string { return "/retries?" + pick(q, "filter", "after") },
-		[]column{number("nav.retries", "count", ""), field("d.error", "error"), field("job.class", "class"), {"q.name", "", false, func(r row) (string, string) {
+	"/retries": {"nav.retries", "retries", func(q url.Values) string { return "/retries?" + pick(q, "filter", "class", "after") },
+		[]column{number("nav.retries", "count", ""), field("d.error", "error"), {label: "job.class", show: classCounts}, {"q.name", "", false, func(r row) (string, string) {
 			return r.text("queue"), "queue?show=retrying&name=" + r.text("queue_escaped")
 		}}, number("msg.try", "attempt", ""), moment("msg.due", "next_due")}},
-	"/failures": {"nav.failures", "failures", func(q url.Values) string { return "/failures?" + pick(q, "filter", "after") },
+	"/failures": {"nav.failures", "failures", func(q url.Values) string { return "/failures?" + pick(q, "filter", "class", "after") },
 		[]column{number("nav.failures", "count", ""), field("d.error", "error"), field("job.class", "class"), toQueue("queue", "queue_escaped", ""),
 			moment("msg.failed", "last")}},
-	"/dead": {"nav.dead", "errors", func(q url.Values) string { return "/errors?" + pick(q, "filter", "after") },
-		[]column{number("q.dead", "count", ""), field("d.error", "error"), field("job.class", "class"), {"q.name", "", false, func(r row) (string, string) {
+	"/dead": {"nav.dead", "errors", func(q url.Values) string { return "/errors?" + pick(q, "filter", "class", "after") },
+		[]column{number("q.dead", "count", ""), field("d.error", "error"), {label: "job.class", show: classCounts}, {"q.name", "", false, func(r row) (string, string) {
 			return r.text("queue"), "queue?show=dead&name=" + r.text("queue_escaped")
 		}}, moment("msg.failed", "last")}},
 	"/recurring": {"nav.recurring", "schedules", func(q url.Values) string { return "/cron?" + pick(q, "after") },
@@ -200,7 +214,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	if r.URL.Path == "/" {
 		data.Form = "queues" // has all of them
 	}
-	for _, name := range []string{"name", "show", "group", "sort", "order", "lang"} {
+	for _, name := range []string{"name", "show", "class", "search", "group", "sort", "order", "lang"} {
 		if q.Has(name) {
 			data.Keep[name] = q.Get(name)
 		}

@@ -45,7 +45,7 @@ func TestDashboardPages(t *testing.T) {
 	b := openBrowser(t, s)
 	for _, l := range []look{{"en", "light", false}, {"ja", "dark", true}} {
 		b.as(l)
-		for _, path := range []string{"", "queues", "retries", "failures", "dead", "recurring", "workers", "servers", "log"} {
+		for _, path := range []string{"", "queues", "classes", "job-log", "retries", "failures", "dead", "recurring", "workers", "servers", "log"} {
 			b.open(path)
 			for _, fault := range b.faults() {
 				t.Errorf("empty server, %s, %v: %s", path, l, fault)
@@ -319,7 +319,7 @@ func TestDashboardLive(t *testing.T) {
 	b.open("queue?name=many")
 	b.click("Next page")
 	b.until(`location.search.includes('after=') && document.querySelectorAll('tbody a.row').length === 5`)
-	b.click("Search bodies")
+	b.click("Search class")
 	b.write("message 3")
 	b.until(`document.querySelectorAll('tbody a.row').length === 1 && document.body.innerText.includes('message 3')`)
 

@@ -1,11 +1,17 @@
 // The only module that talks to the server.
+import { t } from './base.js';
+
 const BASE = 'api/v1/';
+
+/** A queue's percent-encoded name may come from this page's URL, which anybody can have written. */
+const safeName = name =>
+  String(name)
+    .toWellFormed()
+    .replace(/[^\w%.~-]/gu, encodeURIComponent);
 
 /** The address of a queue, or of what is below it. Browsers change paths with the parts . and .., however they are written, and proxies decode %2F. */
 export const of = (name, what = '') => {
-  const one = String(name)
-    .toWellFormed()
-    .replace(/[^\w%.~-]/gu, encodeURIComponent); // the name may be that of this page's address, which anybody can have written
+  const one = safeName(name);
   return /^(\.|%2E){1,2}$|%2F/i.test(one) ? `queue${what}?name=${one}` : `queues/${one}${what}`;
 };
 
@@ -33,6 +39,15 @@ export async function send(method, path, body, query) {
   return answer;
 }
 export const get = (path, query) => send('GET', path, undefined, query);
+const olderServer = () => Object.assign(Error(t('x.older')), { status: 400 });
+/** get, for an endpoint that an older leader lacks */
+export const getNew = (path, query) => get(path, query).catch(e => Promise.reject(e.status === 404 ? olderServer() : e));
+/** get, for messages or their count. An older leader ignores class and search, and would select everything: the response must echo them. */
+export async function getSelected(path, query) {
+  const answer = await get(path, query);
+  if (['class', 'search'].some(selector => query[selector] && !answer[selector])) throw olderServer();
+  return answer;
+}
 const kept = new Map(); // question -> [until when the answer is good enough, answer]
 document.addEventListener('anew', () => kept.clear());
 async function keep(question, age, ask) {
@@ -59,13 +74,20 @@ export const after = list => list.next && new URL(list.next, location.href).sear
 export const recentMessages = (name, query) => keep(`${name} ${JSON.stringify(query)}`, 11e3, () => messages(name, query));
 /** The busiest message groups, as old as recentMessages */
 export const recentGroups = name => keep(`groups ${name}`, 11e3, () => get(of(name, '/groups'), { limit: 10 }));
-/** Messages that match. The server looks at so many at a time, so that a page may be empty and others follow. */
-export async function messages(name, query) {
+/** A queue's messages by job class, as old as recentMessages */
+export const recentBacklog = (name, state) => keep(`backlog ${name} ${state}`, 11e3, () => get(of(name, '/backlog'), { state }));
+/** The job log of a queue, or of all if name is missing */
+export const jobLog = (name, query) => getNew(name ? `job-log?queue=${safeName(name)}` : 'job-log', query);
+/** Messages that match, in one queue or in all */
+export const messages = (name, query) => collect(getSelected, of(name, '/messages'), query);
+export const searchAll = query => collect(getNew, 'search', query);
+/** Fills a page. The server bounds the work of a request, so a response may be empty although others follow. */
+async function collect(request, path, query) {
   const all = { messages: [], searched: 0 },
     begin = Date.now();
   let from = query.after;
   do {
-    const part = await get(of(name, '/messages'), { ...query, limit: query.limit - all.messages.length, after: from });
+    const part = await request(path, { ...query, limit: query.limit - all.messages.length, after: from });
     all.messages.push(...part.messages);
     all.searched += part.searched;
     from = after(part);

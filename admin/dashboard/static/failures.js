@@ -4,9 +4,10 @@ import { h, t, num, time, link, ms, queueLink } from './base.js';
 import { get } from './api.js';
 import { page, search, lamp, blank, now } from './shell.js';
 import { classOf } from './job.js';
+import { classNotice, matches } from './breakdown.js';
 
 /** @typedef {{id: string, queue: string, queue_escaped: string, class?: string, error: string, last_error: string, count: number, first: string, last: string}} Group */
-/** @typedef {{group?: string, filter?: string}} Query */
+/** @typedef {{group?: string, filter?: string, class?: string}} Query */
 
 const MAX_GROUPS = 100;
 
@@ -22,7 +23,7 @@ const row = (group, open) =>
     h(
       'div.what',
       h('a.row', { id: `e-${group.id}`, href: link(null, { group: open ? null : group.id }), 'aria-expanded': String(open) }, group.error || t('d.silent')),
-      h('p', classOf(group), queueLink(group.queue, group.queue_escaped), ' · ', time(group.first, now), group.count > 1 && [' – ', time(group.last, now)]),
+      h('p', classOf(group.class), queueLink(group.queue, group.queue_escaped), ' · ', time(group.first, now), group.count > 1 && [' – ', time(group.last, now)]),
     ),
     h('div.buttons', now - ms(group.last) < 6e4 && h('span.badge.wait', t('d.growing'))),
     open && h('div.inside', h('h3', t('f.latest'), ' · ', time(group.last, now, true)), h('pre.error', group.last_error || t('d.silent'))),
@@ -34,18 +35,17 @@ page({
   /** @type {(loaded: {failures: Group[]}, query: Query) => unknown} */
   draw({ failures }, query) {
     if (!failures.length) return blank([lamp('go'), t('f.none')], t('f.about'));
-    const text = (query.filter || '').toLowerCase(),
-      found = failures.filter(group => `${group.error} ${group.class ?? ''} ${group.queue}`.toLowerCase().includes(text)),
+    const found = failures.filter(group => (!query.class || group.class === query.class) && matches(group, query)),
       rows = found.slice(0, MAX_GROUPS).map(group => row(group, group.id === query.group)),
       n = failures.reduce((sum, group) => sum + group.count, 0);
     return [
       h('div.bar', h('h1', { 'data-live': 'total' }, t('f.count', { n, groups: failures.length })), search(t('d.filter'))),
       h('p.under', t('f.about')),
+      classNotice(query.class),
       h(
         'div',
-        { 'data-results': true },
         found.length > MAX_GROUPS && h('p.under', t('d.first', { n: MAX_GROUPS, all: found.length })),
-        found.length ? h('ul.errors.handled', { 'data-live': 'failures' }, rows) : h('p.none', t('d.nomatch', { filter: query.filter })),
+        found.length ? h('ul.errors.handled', { 'data-live': 'failures' }, rows) : h('p.none', t('d.nomatch', { filter: query.filter || query.class })),
       ),
     ];
   },

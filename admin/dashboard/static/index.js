@@ -1,12 +1,13 @@
 import { h, t, a, unit, num, rate, percent, dur, time, bytes, link } from './base.js';
 import { get, maybe, seldom } from './api.js';
-import { page, ranges, facts, lamp, sentence, catchUp, copies, now, summary, can, problemLink, errorOf, spinning } from './shell.js';
+import { page, ranges, facts, lamp, sentence, catchUp, copies, now, summary, can, classLink, problemLink, errorOf, spinning } from './shell.js';
 import { FLOW, failureRate, present, strips } from './chart.js';
 import { queueTable, severe, stands } from './lists.js';
 import { resume } from './action.js';
 
 /** One way on from a problem */
 function onward(p) {
+  if (p.class) return classLink(p, t('go.class'));
   if (p.kind === 'dead') return a('dead', { filter: p.queue }, t('go.dead'));
   if (p.retrying && can('see', p.queue)) return a('retries', { filter: p.queue }, t('go.retries'));
   if (p.handled_failures_total && can('see', p.queue)) return a('failures', { filter: p.queue }, t('go.dead'));
@@ -84,11 +85,12 @@ page({
       { label: t('m.oldest'), href: link('queues', { sort: 'age' }), fmt: v => dur(v), series: [{ of: 'oldest_ms', kind: tone, since_ms }] },
       { label: t('m.dead'), href: link('dead'), fmt: v => num(v), series: [{ of: 'dead', kind: summary.dead ? 'wait' : 'ink' }] },
     ];
+    const shortcuts = can('see') && ['classes', 'search', 'job-log'].map(view => [' · ', a(view, {}, t(`nav.${view}`))]);
     if (!summary.queues && !summary.problems.length) return top([]);
     return [
       h('section', { 'data-live': 'problems' }, top(summary.problems)),
       history && h('section', strips(history, rows, { label: t('chart.label'), head: ranges(), last: present(summary) })),
-      queues.queues.length > 0 && h('section', queueTable(queues, { short: true }), h('p.after', a('queues', {}, t('go.all', { n: summary.queues })))),
+      queues.queues.length > 0 && h('section', queueTable(queues, { short: true }), h('p.after', a('queues', {}, t('go.all', { n: summary.queues })), shortcuts)),
       status?.memory &&
         h(
           'section',

@@ -1,8 +1,8 @@
 // @ts-check
 // The class and arguments of a framework's job
-import { h, t } from './base.js';
+import { h, t, link } from './base.js';
 
-/** @typedef {{framework: string, class: string, arguments: {name?: string, value: string}[], encrypted?: boolean, truncated?: boolean}} Job */
+/** @typedef {{framework: string, class: string, id?: string, arguments: {name?: string, value: string}[], encrypted?: boolean, truncated?: boolean}} Job */
 
 /**
  * A job on one line, for lists.
@@ -16,9 +16,15 @@ export const jobLine = job => [
 
 /**
  * The job class of an error group, as the start of a line.
- * @type {(group: {class?: string}) => unknown}
+ * @type {(name?: string) => unknown}
  */
-export const classOf = group => group.class && [h('b.class', { title: t('job.class') }, group.class), ' · '];
+export const classOf = name => name && [h('a.class', { href: link(null, { class: name, after: null }), title: t('job.class') }, name), ' · '];
+
+/**
+ * A job class in a breakdown, where the empty name stands for all other messages.
+ * @type {(name: string) => Node}
+ */
+export const className = name => (name ? h('span', name) : h('span.zero', t('class.none')));
 
 /**
  * A job with one row for each argument. Positional arguments are numbered.
@@ -28,5 +34,5 @@ export function jobSection(job) {
   const note = job.encrypted ? t('job.encrypted') : job.truncated ? t('job.truncated') : !job.arguments.length && t('job.none');
   let position = 0;
   const rows = job.arguments.map(({ name, value }) => [h('dt', name ?? String(++position)), h('dd', value)]);
-  return h('section.job', h('h2', job.class), h('p.under', t('job.about', { framework: job.framework })), rows.length > 0 && h('dl.mono', rows), note && h('p.under', note));
+  return h('section.job', h('h2', job.class), h('p.under', t('job.about', { framework: job.framework }), job.id && h('span.name', ` · ${job.id}`)), rows.length > 0 && h('dl.mono', rows), note && h('p.under', note));
 }

@@ -1,0 +1,104 @@
+// @ts-check
+// The messages on a queue's page: states, backlog by job class, search and bulk actions
+import { h, t, a, num, link } from './base.js';
+import { maybe, recentBacklog, recentMessages } from './api.js';
+import { search, can } from './shell.js';
+import { byID, messageTable } from './lists.js';
+import { count, exported } from './action.js';
+import { backlogTable, classNotice, partButtons } from './breakdown.js';
+
+/** @typedef {'ready' | 'reserved' | 'delayed' | 'dead'} State */
+/** @typedef {{name: string, name_escaped: string} & Record<State, number>} Queue */
+/** @typedef {{name: string, show?: State, filter?: string, search?: string, class?: string, group?: string, after?: string}} Query */
+/** @typedef {{messages: unknown[], searched: number, next?: string, error?: string, backlog?: Parameters<typeof backlogTable>[0]}} Listing */
+
+/** @type {State[]} */
+const STATES = ['ready', 'reserved', 'delayed', 'dead'];
+
+/**
+ * The selectors that are set. filter matches bytes of the body, and search whole words of what is displayed.
+ * @type {(query: Query) => Record<string, string | undefined>}
+ */
+const selectorsOf = query => Object.fromEntries(Object.entries({ search: query.search?.trim(), filter: query.filter, class: query.class, group: query.group }).filter(([, value]) => value));
+
+/** @type {(query: Query) => Promise<Listing | false>} */
+export function loadMessages(query) {
+  const state = query.show || 'ready',
+    selectors = selectorsOf(query),
+    whole = !Object.keys(selectors).length && STATES.includes(state);
+  return recentMessages(query.name, { state, ...selectors, after: query.after, limit: 20 }).then(
+    async list => ({ ...list, backlog: whole && list.messages.length > 0 && (await maybe(recentBacklog(query.name, state))) }),
+    e => {
+      if (e.status === 400) return { messages: [], searched: 0, error: e.message };
+      if (e.status === 401) return false; // -insecure shows statistics without a login, but no messages
+      throw e;
+    },
+  );
+}
+
+/**
+ * The buttons for the messages with the given ids, or for all that match the query.
+ * @type {(queue: Queue, query: Query, part: import('./breakdown.js').Part, ids: string[] | null, kind?: string) => unknown}
+ */
+function actions(queue, query, part, ids, kind) {
+  const state = query.show || 'ready',
+    selectors = selectorsOf(query),
+    { filter: text, ...others } = selectors,
+    described = ids ? [['', t('ask.chosen', { n: ids.length })]] : [text && [t('msg.text'), t('ask.body', { x: text })], others.search && [t('nav.search'), t('ask.body', { x: others.search })]];
+  const target = {
+    name: queue.name_escaped,
+    queue: queue.name,
+    state,
+    all: queue[state],
+    filter: [query.group && [t('g.group'), query.group], ...described].filter(Boolean),
+    send: ids ? byID(ids, query.group) : Object.keys(selectors).length ? { filter: { text, ...others } } : undefined,
+  };
+  return can('manage', queue.name) && partButtons(state === 'reserved' ? ['release'] : state === 'ready' ? ['move', 'delete'] : ['redrive', 'move', 'delete'], target, part, kind);
+}
+
+/**
+ * Says how the search text is matched, and links to the other ways.
+ * @type {(query: Query) => unknown}
+ */
+function searchNotice({ filter, search: words, class: name }) {
+  if (filter) return h('p.under', t('find.bytes'), ' ', a(null, { filter: null, search: filter, after: null }, t('find.as.words')));
+  const ways = [a(null, { filter: words, search: null, after: null }, t('find.as.bytes')), ' · ', a('search', { search: words, class: name }, t('find.title'))];
+  return words && h('p.under', t('find.words'), ' ', ways);
+}
+
+/** @type {(queue: Queue, list: Listing, query: Query) => Node} */
+export function messageSection(queue, list, query) {
+  const state = query.show || 'ready',
+    matching = { state, ...selectorsOf(query) },
+    [selected] = Object.values(selectorsOf(query)),
+    scans = query.filter || query.search || query.class;
+  const tabs = STATES.map(s =>
+    h('a', { id: `s-${s}`, href: link(null, { show: s === 'ready' ? null : s, after: null }), 'aria-current': s === state ? 'true' : null }, t(`st.${s}`), ' ', !selected && h('b', num(queue[s]))),
+  );
+  /** @type {(ids: string[] | null, n: number) => unknown} */
+  const act = (ids, n) => actions(queue, query, { count: n }, ids);
+  const results = () => {
+    if (list.error) return h('p.caution', list.error);
+    if (list.messages.length)
+      return [
+        h('p.under', t(scans ? 'q.matching' : 'q.shown', { n: list.messages.length, all: list.searched })),
+        messageTable(queue, state, list, act, () => (selected ? count(queue.name_escaped, matching) : queue[state])),
+      ];
+    if (!scans && !list.next) return h('p.none', t('q.nothing'));
+    return h('p.none.name', t('q.nohit', { filter: selected, n: list.searched }), list.next && [' ', h('a', { id: 'next', href: link(null, { after: list.next }) }, t('q.goon'))]);
+  };
+  return h(
+    'section',
+    h(
+      'div.bar',
+      h('nav.tabs', { 'aria-label': t('q.messages'), 'data-live': 'states' }, tabs),
+      queue[state] > 0 && exported(queue.name_escaped, matching, `${queue.name}-${state}.ndjson`),
+      query.filter ? search(t('q.search')) : search(t('find.field'), 'search'),
+    ),
+    query.group && h('p.under.name', h('b', t('g.only', query)), ' ', h('a', { id: 'ungroup', href: link(null, { group: null, after: null }) }, t('g.all'))),
+    classNotice(query.class),
+    searchNotice(query),
+    list.backlog && backlogTable(list.backlog, part => actions(queue, query, part, null, '.link')),
+    results(),
+  );
+}
