@@ -53,13 +53,16 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
 
     public function send(Envelope $envelope): Envelope
     {
+        $delivery = $envelope->last(DeliveryStamp::class);
+        $isCopy = $delivery?->error !== null || $delivery?->skipped;
+        // A copy keeps the ID of the first message, by which the server's job log groups a job's attempts.
+        $origin = $isCopy ? array_slice($envelope->all(TransportMessageIdStamp::class), 0, 1) : [];
         $envelope = $envelope->withoutAll(TransportMessageIdStamp::class);
-        $body = $this->codec->encode($envelope);
+        $body = $this->codec->encode($envelope->with(...$origin));
         $stamp = $envelope->last(DelayStamp::class);
         $delay = $stamp === null ? null : $stamp->getDelay() / 1000;
         // A stamp that an older release serialized lacks some properties.
         $options = new QserverStamp(...get_object_vars($envelope->last(QserverStamp::class) ?? new QserverStamp()));
-        $delivery = $envelope->last(DeliveryStamp::class);
         $arguments = [
             'delay' => $delay,
             'priority' => $options->priority,
@@ -84,7 +87,7 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
         } else {
             $id = self::translateErrors(fn (): ?int => $this->client->enqueue($this->queue, $body, ...$arguments));
         }
-        if ($delivery?->error !== null || $delivery?->skipped) {
+        if ($delivery !== null && $isCopy) {
             $delivery->copyId = $id;
         }
         return $id === null ? $envelope : $envelope->with(new TransportMessageIdStamp($id));
