@@ -15,6 +15,8 @@ import (
 	"qserver/admin/api"
 	"qserver/admin/history"
 	"qserver/admin/kyoto"
+	"qserver/internal/apitypes"
+	"qserver/internal/joblog"
 	"qserver/internal/journal"
 	"qserver/storage/folder"
 )
@@ -106,6 +108,8 @@ type Server struct {
 
 	BodyMemory api.BodyMemory // accounts for large messages while they arrive; nil: their JSON may have 2 MiB
 
+	JobLog func(context.Context, joblog.Query) (apitypes.JobHistory, error) // searches the job log; nil: it is off
+
 	Cluster Cluster // nil: the server belongs to none
 
 	// Sessions holds the dashboard's logins; nil: this Server has its own. Pass the same value to the Server that replaces this one.
@@ -165,7 +169,7 @@ func (s *Server) Attach(st Store) {
 		a.ended.Go(func() { a.history.Run(ctx, st) })
 	}
 	a.api = api.New(api.Options{Store: st, History: a.history, Audit: a.audit, Problems: s.Problems, Connections: s.Clients, Renew: s.renew(),
-		BodyMemory: s.BodyMemory})
+		BodyMemory: s.BodyMemory, JobLog: s.JobLog})
 	s.attached.Store(a)
 }
 

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"testing"
 
+	"qserver/internal/apitypes"
 	"qserver/internal/testsupport/harness"
 )
 
@@ -97,6 +98,14 @@ func (a symfonyApp) want(got, part string) {
 	}
 }
 
+func (a symfonyApp) wantOneLoggedJob(attempts int) {
+	a.Helper()
+	var h apitypes.JobHistory
+	if a.api("GET", "job-log", nil, &h); len(h.Jobs) != 1 || len(h.Jobs[0].Attempts) != attempts {
+		a.Errorf("the job log has %+v, want one job with %d attempts", h.Jobs, attempts)
+	}
+}
+
 func (a symfonyApp) counts(queue string) string { return a.server.Talk(a, "me "+queue+"\r\nquit\r\n") }
 
 // loseLeases runs a worker until it exits. Its messages are released while the last of them, "gated", waits to start.
@@ -127,6 +136,7 @@ func TestSymfony(t *testing.T) {
 				a.want(a.counts("low"), "ready=0 reserved=0 delayed=0 dead=1")
 				a.want(phpReasons(a.T, a.server, "low", "dead"), "RuntimeException: twice")
 				a.want(string(a.server.Fetch(a, "/api/v1/queues/low/messages?state=dead")), `"request-7"`)
+				a.wantOneLoggedJob(2)
 			},
 			"a retry keeps its group, and neither replaces nor yields to a newer message": func(a symfonyApp) {
 				a.dispatch("jobs", "replaced", `"key": "k"`)
@@ -177,6 +187,7 @@ func TestSymfony(t *testing.T) {
 				a.want(a.counts("json"), "ready=0 reserved=0 delayed=0 dead=0")
 				a.want(a.server.Talk(a, "stats queues json\r\nquit\r\n"), "total_handled_failures 2\r\n") // the retry and the last failure
 				a.want(string(a.server.Fetch(a, "/api/v1/queues/json/failures")), "RuntimeException: 二度")
+				a.wantOneLoggedJob(2)
 				a.want(strings.Join(strings.Fields(a.run("messenger:stats failed", "")), " "), "failed 1")
 				a.want(a.run("messenger:failed:retry --transport=failed", "delete\n"), "二度")
 				a.want(a.counts("failed"), "ready=0 reserved=0 delayed=0 dead=0")
@@ -235,7 +246,7 @@ func TestSymfony(t *testing.T) {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				c := newTrial(t, subject{})
-				c.server = harness.StartProgram(t, harness.Binary(t))
+				c.server = harness.StartProgram(t, harness.Binary(t), "-job-log", "1MiB")
 				test(symfonyApp{c, env})
 			})
 		}

@@ -157,6 +157,7 @@ func (n *Node) handler() http.Handler {
 	mux.HandleFunc("POST "+refusalPath, n.serveRefusal)
 	mux.HandleFunc("POST "+drainPath, n.serveDrain)
 	mux.HandleFunc("GET "+viaPath, n.serveVia)
+	mux.HandleFunc("GET "+jobLogPath, n.serveJobLog)
 	followers := &relay.Prober{Alive: n.memberAlive}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasPrefix(r.URL.EscapedPath(), ownPaths) {

@@ -19,6 +19,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
+	"qserver/internal/joblog"
 	"qserver/internal/peerdial"
 	"qserver/storage"
 	"qserver/storage/folder"
@@ -93,6 +94,8 @@ type Server struct {
 	FollowerLost func(via string)
 	// Accepts, if set, returns why ServeClient would refuse a new client. It must not wait.
 	Accepts func() error
+	// ScanJobLog serves the requests of another node's OtherJobLogs.
+	ScanJobLog func(context.Context, joblog.Request) (joblog.Result, error)
 }
 
 // lock is a mutex that may be held for long.

@@ -24,6 +24,7 @@ const (
 	TokenName   = "token"     // authenticates local commands and slaves
 	AuditName   = "audit.log" // operator actions
 	HistoryName = "history"   // queue statistics for the dashboard's charts
+	JobLogName  = "job-log"   // ended attempts: see package joblog
 	BackupName  = "backup"    // the snapshot passed to a backup command
 
 	OwnRecordsPrefix = "own-records" // -FROM-TO: records exported by qserver rejoin

@@ -78,6 +78,9 @@ func (s *instance) run(ctx context.Context, again bool) error {
 	if s.store, err = open(s.data, newStorageOptions(s)); err != nil {
 		return s.openError(err)
 	}
+	if s.jobLog != nil {
+		s.jobLog.Start() // only now does this process own the data directory
+	}
 	if err := s.firstCopy(ctx); err != nil || ctx.Err() != nil {
 		return errors.Join(err, s.store.Close())
 	}

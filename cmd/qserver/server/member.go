@@ -86,6 +86,7 @@ func (s *instance) joinCluster() error {
 		DrainFollower: s.mc.DrainFollower,
 		FollowerLost:  s.mc.FollowerLost,
 		Accepts:       s.mc.Accepts,
+		ScanJobLog:    s.scanJobLogForPeer,
 		RoleChanged: func(leads bool) {
 			if leads {
 				s.markElection()

@@ -46,6 +46,9 @@ func newStorageOptions(s *instance) storage.Options {
 			}
 		},
 	}
+	if s.jobLog != nil {
+		o.JobLog = s.jobLog
+	}
 	if c.KeyOptions {
 		o.CheckQueueName = checkAddressable
 	}
@@ -84,6 +87,7 @@ func newAdmin(s *instance) *admin.Server {
 		Warnings:      s.credentials.warnings,
 		Accepts:       s.mc.Accepts,
 		Clients:       s.clients,
+		JobLog:        s.searchJobLogs,
 		Master:        s.masterView,
 		BodyMemory:    func(peer string, abort func()) api.BodyShare { return s.mc.ShareBodyMemory(peer, abort) },
 		Traffic:       func() admin.Traffic { return traffic(s.mc.Stats()) },

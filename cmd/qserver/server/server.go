@@ -17,6 +17,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
+	"qserver/internal/joblog"
 	"qserver/internal/peerdial"
 	"qserver/replication/cluster"
 	"qserver/storage/ulog"
@@ -53,6 +54,9 @@ type Server struct {
 	cluster  *cluster.Node   // nil outside a cluster
 	sessions *admin.Sessions // of a cluster node; they outlive its instances, and so do logouts that are not yet replicated
 	setAside atomic.Bool     // this cluster node has set its data aside since it started
+
+	jobLog      *joblog.Log   // nil: off; it outlives instances
+	jobSearches chan struct{} // a semaphore
 
 	ran     atomic.Bool
 	ready   sync.Once
@@ -92,6 +96,7 @@ func New(c *config.Config, o Options) (s *Server, err error) {
 		s.secret = s.clusterSecret
 	}
 	s.data, err = filepath.Abs(c.Data)
+	s.jobLog, s.jobSearches = s.newJobLog(), make(chan struct{}, maxJobSearches)
 	return s, err
 }
 
@@ -114,6 +119,7 @@ func (s *Server) Run(ctx context.Context) error {
 			err = s.startAnew(ctx, err)
 		}
 	}
+	s.closeJobLog(err != nil)
 	if err == nil {
 		s.log.Info("ended")
 	}

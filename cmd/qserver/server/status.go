@@ -34,6 +34,9 @@ func newMetrics(s *instance) http.Handler {
 		Master:          s.behindMaster,
 		Certificates:    s.credentials.expiryByFlag,
 	}
+	if s.jobLog != nil {
+		o.JobLog = s.jobLog.Stats
+	}
 	if s.cluster != nil {
 		node := s.cluster
 		o.HasLeader = node.ReachesLeader

@@ -1,0 +1,84 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+	"time"
+
+	"qserver/access"
+	"qserver/internal/apitypes"
+	"qserver/internal/joblog"
+	"qserver/storage/folder"
+)
+
+const (
+	maxJobSearches = 2 // each holds results of every node in memory
+	jobSearchWait  = 15 * time.Second
+)
+
+// newJobLog returns nil without -job-log.
+func (s *Server) newJobLog() *joblog.Log {
+	if s.config.JobLog == 0 {
+		return nil
+	}
+	return joblog.New(joblog.Options{Dir: filepath.Join(s.data, folder.JobLogName), Size: s.config.JobLog, Room: s.jobLogRoom, Log: s.log})
+}
+
+// jobLogRoom leaves the store its reserves, and space for a checkpoint and two segments. The job log thus stops well before enqueues do.
+func (s *Server) jobLogRoom() int64 {
+	free, total, err := folder.Space(s.data)
+	if err != nil {
+		return 0
+	}
+	return free - min(256<<20+2*s.config.Memory+2*s.config.SegmentBytes, total/2)
+}
+
+// closeJobLog does not wait for a disk that hangs.
+func (s *Server) closeJobLog(failed bool) {
+	if s.jobLog == nil {
+		return
+	}
+	wait := time.Second
+	if failed {
+		wait = failureTime / 2
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), wait)
+	defer cancel()
+	s.jobLog.Close(ctx)
+}
+
+// searchJobLogs searches this server's job log, and those of its cluster.
+func (s *instance) searchJobLogs(ctx context.Context, q joblog.Query) (apitypes.JobHistory, error) {
+	select {
+	case s.jobSearches <- struct{}{}:
+		defer func() { <-s.jobSearches }()
+	case <-time.After(jobSearchWait):
+		return apitypes.JobHistory{}, errors.New("too many searches of the job log are running; try again later")
+	case <-ctx.Done():
+		return apitypes.JobHistory{}, ctx.Err()
+	}
+	nodes := []joblog.Node{{Scan: s.jobLog.Scan}}
+	if s.cluster != nil {
+		nodes[0].Name = s.cluster.Address
+		nodes = append(nodes, s.cluster.OtherJobLogs()...)
+	}
+	found, err := joblog.Search(ctx, nodes, q)
+	if s.cluster == nil && s.jobLog != nil && (s.config.SID > 0 || len(s.replicas()) > 0) {
+		found.Coverage = append(found.Coverage, apitypes.Coverage{Node: "master/slave",
+			Error: "a search covers only this server; repeat it on any other that is or was the master"})
+	}
+	return found, err
+}
+
+// scanJobLogForPeer applies this node's accounts, which may be newer than those of the node that has authenticated the user.
+func (s *Server) scanJobLogForPeer(ctx context.Context, r joblog.Request) (joblog.Result, error) {
+	if accounts := s.credentials.accounts; accounts != nil && r.User != access.Secret {
+		user, ok := accounts.User(r.User)
+		if !ok {
+			return joblog.Result{}, errors.New("the user is not in its -auth-file")
+		}
+		r.Rights = user.Rights.String()
+	}
+	return s.jobLog.Scan(ctx, r)
+}

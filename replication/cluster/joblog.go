@@ -1,0 +1,54 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net/http"
+	"slices"
+
+	"qserver/internal/httpjson"
+	"qserver/internal/joblog"
+)
+
+const jobLogPath = ownPaths + "job-log"
+
+// OtherJobLogs returns the job logs of the other members, or of the configured peers until it knows the members. They need no leader.
+func (n *Node) OtherJobLogs() (logs []joblog.Node) {
+	var addresses []string
+	for _, m := range n.members() {
+		addresses = append(addresses, m.Address)
+	}
+	if addresses == nil {
+		addresses = n.Peers
+	}
+	for _, address := range slices.Compact(slices.Sorted(slices.Values(addresses))) {
+		if address == n.Address {
+			continue
+		}
+		logs = append(logs, joblog.Node{Name: address, Scan: func(ctx context.Context, r joblog.Request) (result joblog.Result, err error) {
+			if err = n.ask(ctx, http.MethodGet, address, jobLogPath, r, &result); errors.Is(err, ErrUnsupported) {
+				err = errors.New("it runs an older release, which has no job log")
+			}
+			return result, err
+		}})
+	}
+	return logs
+}
+
+func (n *Node) serveJobLog(w http.ResponseWriter, r *http.Request) {
+	n.mu.Lock()
+	scan := n.server.ScanJobLog
+	n.mu.Unlock()
+	var request joblog.Request
+	if scan == nil {
+		answer(w, errors.New("it is starting"))
+	} else if err := json.NewDecoder(io.LimitReader(r.Body, 1<<20)).Decode(&request); err != nil {
+		answer(w, err)
+	} else if result, err := scan(r.Context(), request); err != nil {
+		answer(w, err)
+	} else {
+		httpjson.Write(w, http.StatusOK, result)
+	}
+}
