@@ -57,7 +57,8 @@ func runDemo(ctx context.Context, address string, stdout io.Writer) (err error) 
 	if err := demo.WritePast(data); err != nil {
 		return err
 	}
-	c, err := config.Parse([]string{"-data", data, "-admin", openAddress(address), "-listen", "127.0.0.1:0", "-drain", "1s", "-log", filepath.Join(folder, "log")}, nil)
+	c, err := config.Parse([]string{"-data", data, "-admin", openAddress(address), "-listen", "127.0.0.1:0", "-drain", "1s",
+		"-job-log", "64MiB", "-log", filepath.Join(folder, "log")}, nil)
 	if err != nil {
 		return cli.WithCode(cli.ExitUsage, err)
 	}

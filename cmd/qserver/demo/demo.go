@@ -1,5 +1,6 @@
 // Package demo is a shop whose queues live, for people who want to see what a server looks like at work: producers, workers, jobs that fail, a
-// newsletter, a seller whose import floods a queue, and a deploy after which the workers of the queue mail are gone.
+// newsletter, a seller whose import floods a queue, and a deploy after which the workers of the queue mail are gone, one job class is slow
+// and another fails.
 package demo
 
 import (
@@ -15,6 +16,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/bradfitz/gomemcache/memcache"
@@ -26,7 +28,7 @@ type queue struct {
 	perS    float64       // messages that come in a second, on average
 	work    time.Duration // that a job takes, on average
 	workers int
-	body    string  // ID, NAME and N stand for something else in each message
+	body    string  // ID, NAME, USER and N stand for something else in each message
 	fails   float64 // part of the jobs that fails for good
 	reason  string
 	dead    int // messages that have failed before anybody looks
@@ -34,6 +36,8 @@ type queue struct {
 	retries float64 // part of the attempts that fails and waits for the queue's backoff
 	handled bool    // its framework stores failed jobs itself, so they do not become dead letters
 	sellers bool    // each job is in the message group of one of the marketplace's sellers
+
+	classes []jobClass // if set, they replace body
 }
 
 // The seller whose import floods the queue product.import, and the number of its jobs.
@@ -69,6 +73,8 @@ func railsJob(class, arguments string) string {
 
 // shop has the queues in the order of their names.
 var shop = []queue{
+	{name: "default", perS: 9, work: 120 * time.Millisecond, workers: 8, handled: true, classes: defaultClasses,
+		reason: "KeyError: key not found: :tier\napp/jobs/award_points_job.rb:12:in `perform'"},
 	{name: "image.resize", perS: 1.2, work: 1400 * time.Millisecond, workers: 4,
 		body:  railsJob("ResizeImageJob", `"s3://media/p/ID.jpg",[320,640,1280]`),
 		fails: 0.03, dead: 27, reason: "Timeout: PUT https://media.shop.example/p/N.webp gave no answer in 30 s"},
@@ -125,6 +131,7 @@ func Run(ctx context.Context, memcached, http string) error {
 	all.Go(func() { r.keep(ctx, func(c *memcache.Client) error { return r.produce(ctx, c, &newsletter) }) })
 	wait(ctx, deployAt-newsletterAt)
 	r.ask(ctx, "POST marks", map[string]any{"text": "shop 2026.51.3"})
+	r.deployed.Store(true)
 	wait(ctx, comeBackAt-deployAt)
 	for range mail.workers {
 		all.Go(func() { r.keep(ctx, func(c *memcache.Client) error { return r.work(ctx, c, mail) }) })
@@ -136,6 +143,7 @@ func Run(ctx context.Context, memcached, http string) error {
 // run is a demonstration.
 type run struct {
 	memcached, http string
+	deployed        atomic.Bool
 
 	mu sync.Mutex // guards id
 	id int64      // of the last order: larger than JavaScript can count exactly
@@ -217,7 +225,8 @@ func (r *run) text(form string) string {
 	defer r.mu.Unlock()
 	r.id += 1 + rand.Int64N(9999)
 	names := []string{"佐藤", "鈴木", "高橋", "田中", "渡辺", "伊藤", "中村", "小林"}
-	return strings.NewReplacer("ID", fmt.Sprint(r.id), "NAME", names[r.id%8], "N", fmt.Sprint(100+r.id%8999)).Replace(form)
+	return strings.NewReplacer("ID", fmt.Sprint(r.id), "NAME", names[r.id%8], "USER", fmt.Sprint(4700+r.id%40),
+		"N", fmt.Sprint(100+r.id%8999)).Replace(form)
 }
 
 // keep calls use with a connection, and with a new one after an error, until ctx ends.
@@ -232,7 +241,7 @@ func (r *run) keep(ctx context.Context, use func(*memcache.Client) error) {
 
 func (r *run) produce(ctx context.Context, c *memcache.Client, q *queue) error {
 	for ctx.Err() == nil {
-		if err := r.set(c, q.enqueueKey(), q.body); err != nil {
+		if err := r.set(c, q.enqueueKey(), q.nextBody()); err != nil {
 			return err
 		}
 		wait(ctx, time.Duration(rand.ExpFloat64()/q.perS*float64(time.Second)))
@@ -253,17 +262,18 @@ func (r *run) flood(ctx context.Context) {
 
 func (r *run) work(ctx context.Context, c *memcache.Client, q *queue) error {
 	for ctx.Err() == nil {
-		_, err := c.Get(q.name + "/t=5000")
+		item, err := c.Get(q.name + "/t=5000")
 		if errors.Is(err, memcache.ErrCacheMiss) {
 			continue
 		} else if err != nil {
 			return err
 		}
-		wait(ctx, time.Duration((0.5+rand.Float64())*float64(q.work)))
+		work, fails := q.behavior(item.Value, r.deployed.Load())
+		wait(ctx, time.Duration((0.5+rand.Float64())*float64(work)))
 		switch luck := rand.Float64(); {
-		case luck < q.fails:
+		case luck < fails:
 			err = r.set(c, q.giveUp(), q.reason)
-		case luck < q.fails+q.retries:
+		case luck < fails+q.retries:
 			err = r.set(c, q.name+"/fail", q.reason)
 		default:
 			err = c.Delete(q.name)

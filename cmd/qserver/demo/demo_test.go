@@ -38,3 +38,24 @@ func TestOtherSellersPassTheFlood(t *testing.T) {
 		t.Error("the job waited for the flood")
 	}
 }
+
+func TestDeploySlowsOneClassAndBreaksAnother(t *testing.T) {
+	q, slower, broken := queue{classes: defaultClasses}, 0, 0
+	for _, c := range q.classes {
+		body := []byte(new(run).text(railsJob(c.name, c.arguments)))
+		before, failed := q.behavior(body, false)
+		after, fails := q.behavior(body, true)
+		if before != c.work || failed > 0 {
+			t.Errorf("before the deploy, %s takes %s and fails with probability %v", body, before, failed)
+		}
+		if after > before {
+			slower++
+		}
+		if fails > 0 {
+			broken++
+		}
+	}
+	if slower != 1 || broken != 1 {
+		t.Errorf("%d classes are slower and %d fail, want one each", slower, broken)
+	}
+}

@@ -1,0 +1,52 @@
+package demo
+
+import (
+	"math/rand/v2"
+	"time"
+
+	"qserver/internal/jobinfo"
+)
+
+// jobClass is one of several kinds of job in a queue.
+type jobClass struct {
+	name, arguments string
+	work            time.Duration
+	slows, breaks   bool // what the deploy does to it
+}
+
+const customer = `{"_aj_globalid":"gid://shop/Customer/USER"}`
+
+var defaultClasses = []jobClass{
+	{name: "AwardPointsJob", arguments: customer + ",N", work: 40 * time.Millisecond, breaks: true},
+	{name: "ChargeCardJob", arguments: customer + `,N,"JPY"`, work: 300 * time.Millisecond},
+	{name: "ExpireCacheJob", arguments: `"products/KB-N"`, work: 10 * time.Millisecond},
+	{name: "RecommendProductsJob", arguments: customer, work: 100 * time.Millisecond, slows: true},
+	{name: "SendReceiptJob", arguments: customer + ",ID", work: 150 * time.Millisecond},
+	{name: "SyncCrmJob", arguments: customer, work: 120 * time.Millisecond},
+}
+
+// nextBody is the template of the queue's next job.
+func (q *queue) nextBody() string {
+	if q.classes == nil {
+		return q.body
+	}
+	c := q.classes[rand.IntN(len(q.classes))]
+	return railsJob(c.name, c.arguments)
+}
+
+// behavior returns a job's mean run time, and the probability that it fails for good.
+func (q *queue) behavior(body []byte, deployed bool) (work time.Duration, fails float64) {
+	name := string(jobinfo.AppendClass(nil, body))
+	for _, c := range q.classes {
+		switch {
+		case c.name != name:
+		case deployed && c.slows:
+			return 15 * c.work, 0
+		case deployed && c.breaks:
+			return c.work, 1
+		default:
+			return c.work, 0
+		}
+	}
+	return q.work, q.fails
+}
