@@ -194,7 +194,7 @@ func TestDirectoryRemovedWhileRunning(t *testing.T) {
 	})
 }
 
-func TestFullDisk(t *testing.T) {
+func TestDropsWithoutRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var room atomic.Int64
 		room.Store(1 << 30)
