@@ -30,7 +30,7 @@ type actionBody apitypes.ActionRequest
 // selectionHelp explains the flags of actionBody.declare.
 const selectionHelp = `  -error TEXT      only dead letters with this complete error, as sent by the worker or listed by
                    qserver dead QUEUE; use -filter to match part of an error
-  -filter TEXT     only messages whose body, error or trace contains TEXT
+` + jobHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
   -group NAME      only messages of this message group
   -id ID,ID…       only these messages
   -rate NUMBER     maximum messages per second (unlimited)
@@ -38,6 +38,7 @@ const selectionHelp = `  -error TEXT      only dead letters with this complete e
 
 // declare declares the flags that choose messages.
 func (b *actionBody) declare(flags *flag.FlagSet) {
+	b.declareJob(flags)
 	flags.Func("error", "", func(text string) error { b.Filter.Error = &text; return nil })
 	flags.Func("filter", "", func(text string) error {
 		if b.Filter.Text = text; text == "" { // perhaps a script's variable is not set
@@ -59,12 +60,23 @@ func (b *actionBody) what(queue string, n int64) string {
 	if b.Filter.Text != "" {
 		text += " with text " + cli.Quoted(b.Filter.Text)
 	}
+	if b.Filter.Search != nil {
+		text += " matching " + cli.Printable(*b.Filter.Search)
+	}
 	return text
+}
+
+// withClasses adds the job classes of its messages to a confirmation.
+func withClasses(what string, b apitypes.Breakdown) string {
+	if counts := classCounts(b); counts != nil {
+		return what + " (" + strings.Join(counts, ", ") + ")"
+	}
+	return what
 }
 
 // counted is "312 dead messages in mail".
 func (b *actionBody) counted(queue string, n int64) string {
-	text := fmt.Sprintf("%d %s %s", n, b.State, cli.Plural(int(n), "message"))
+	text := fmt.Sprintf("%d %s %s", n, b.State, cli.Plural(int(n), "message")) + ofClass(b.Filter.Class)
 	if b.Filter.Group != nil {
 		text += " of group " + cli.Quoted(*b.Filter.Group)
 	}
@@ -88,21 +100,30 @@ func (b *actionBody) target() string {
 // countTimeout is how long a server may take to count the messages that match: it may have to read all of a queue.
 const countTimeout = 10 * time.Minute
 
-// count asks how many messages the action is for, and limits it to those.
-func (b *actionBody) count(ctx context.Context, r *remote.Server, queue string) (int64, error) {
-	if len(b.IDs) > 0 {
-		return int64(len(b.IDs)), nil
-	}
+// count asks how many messages the action is for, optionally by job class, and limits it to those.
+func (b *actionBody) count(ctx context.Context, r *remote.Server, queue string, byClass bool) (matching apitypes.Count, err error) {
 	live := b.State == apitypes.Live && (b.Do == "delete" || b.inPlace() && b.To == queue)
 	if !slices.Contains([]string{"ready", "delayed", "reserved", "dead", apitypes.Retrying, apitypes.Waiting}, b.State) && !live {
-		return 0, cli.UsageError("%s: unknown state %q; use ready, delayed, reserved or dead", b.Do, b.State)
+		return matching, cli.UsageError("%s: unknown state %q; use ready, delayed, reserved or dead", b.Do, b.State)
 	}
 	ctx, cancel := context.WithTimeout(ctx, countTimeout)
 	defer cancel()
-	var matching apitypes.Count
-	err := r.Send(ctx, http.MethodGet, withQuery(queuePath(queue, "count"), b.query())+"&select=true", nil, &matching)
+	query := b.query()
+	if byClass {
+		query.Set("classes", "true")
+	}
+	uri := withQuery(queuePath(queue, "count"), query)
+	if b.IDs != nil { // only their job classes are unknown, and the user may not be allowed to see those
+		err = getSelected(ctx, r, uri, query, &matching)
+		if _, refused := errors.AsType[*remote.RefusedError](err); refused {
+			err = nil
+		}
+		matching.Count = int64(len(b.IDs))
+		return matching, err
+	}
+	err = getSelected(ctx, r, uri+"&select=true", query, &matching)
 	b.Selection = matching.Selection
-	return matching.Count, err
+	return matching, err
 }
 
 // messageIDs reads a list of ids into ids.
@@ -165,19 +186,26 @@ func (b *actionBody) run(ctx context.Context, r *remote.Server, queue string, as
 	if err := checkGroupFilter(ctx, r, b.Filter.Group); err != nil {
 		return err
 	}
+	if err := b.resolveError(ctx, r, queue); err != nil {
+		return err
+	}
+	if err := b.checkJobSelectors(ctx, r, queue); err != nil {
+		return err
+	}
 	if err := b.warnOfDelayed(ctx, r, queue, stderr); err != nil {
 		return err
 	}
 	action := apitypes.Action{Queue: queue, Do: b.Do, State: b.State, Ended: true}
-	n, err := int64(-1), error(nil)
+	matching, err := apitypes.Count{Count: -1}, error(nil)
 	if ask {
 		if err := b.checkDestination(queue); err != nil {
 			return err
 		}
-		if n, err = b.count(ctx, r, queue); err != nil {
+		if matching, err = b.count(ctx, r, queue, true); err != nil {
 			return err
 		}
 	}
+	n := matching.Count
 	if n > 0 {
 		what := b.Do + " " + b.what(queue, n)
 		if b.inPlace() {
@@ -185,7 +213,7 @@ func (b *actionBody) run(ctx context.Context, r *remote.Server, queue string, as
 		} else if b.To != "" {
 			what += " to " + b.target()
 		}
-		if err := cli.Confirm(what, os.Stdin, stderr); err != nil {
+		if err := cli.Confirm(withClasses(what, matching.Breakdown), os.Stdin, stderr); err != nil {
 			return err
 		}
 		if b.Selection == "" && b.IDs == nil && !b.inPlace() { // an older server

@@ -184,7 +184,7 @@ func parseSettings(text []byte) (settingsByScope, error) {
 
 // askSettings returns what is set on the server.
 func askSettings(ctx context.Context, r *remote.Server) (settingsByScope, error) {
-	own, err := listOrPrint[apitypes.OwnSettings](ctx, r, "/api/v1/settings", "settings", 0, false, nil)
+	own, err := listOrPrint[apitypes.OwnSettings](ctx, r, "/api/v1/settings", "settings", false, nil)
 	if err != nil {
 		return nil, err
 	}

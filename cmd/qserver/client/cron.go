@@ -151,7 +151,7 @@ func changeSchedule(ctx context.Context, r *remote.Server, action, name string, 
 }
 
 func listSchedules(ctx context.Context, r *remote.Server, asJSON bool, s cli.Screen) error {
-	all, err := listOrPrint[apitypes.Schedule](ctx, r, cronPath, "schedules", 0, asJSON, s)
+	all, err := listOrPrint[apitypes.Schedule](ctx, r, cronPath, "schedules", asJSON, s)
 	if err != nil || asJSON {
 		return err
 	}

@@ -7,7 +7,7 @@ import "qserver/cmd/qserver/cli"
 // Commands lists them in the order of the help.
 func Commands() []cli.Command {
 	return cli.Escaping(
-		topCommand(), statusCommand(), queuesCommand(), queueCommand(), workersCommand(), auditCommand(),
+		topCommand(), statusCommand(), queuesCommand(), queueCommand(), classesCommand(), historyCommand(), workersCommand(), auditCommand(),
 		peekCommand(), putCommand(), takeCommand(), retriesCommand(), failuresCommand(), deadCommand(), redriveCommand(),
 		moveCommand(), cancelCommand(), purgeCommand(),
 		pauseCommand(), resumeCommand(), setCommand(), applyCommand(), cronCommand(), markCommand(),

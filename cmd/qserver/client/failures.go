@@ -25,6 +25,7 @@ message. The message is gone from qserver, so retry it with the framework's tool
   qserver failures mail -full  errors in one queue, with the latest of each in full
 
   -full            print the latest error of each group in full
+  -class NAME      only this job class; to search by arguments, use qserver history
   -n NUMBER        maximum number of groups; 0 for all (0)
 ` + serverHelp + `  -json            print JSON, as in /api/v1
 `,
@@ -36,29 +37,30 @@ func failures(ctx context.Context, args, environ []string, stdout, _ io.Writer) 
 	flags, r, asJSON := commonFlags("failures", environ)
 	full, n := flags.Bool("full", false, ""), 0
 	flags.Func("n", "", cli.Number(&n, 0))
+	var selected actionBody
+	selected.declareJob(flags)
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
 	if err != nil {
 		return err
 	}
-	uri := "/api/v1/failures"
-	if len(operands) == 1 {
-		uri = queuePath(operands[0], "failures")
+	if selected.Filter.Search != nil {
+		return cli.UsageError("failures: handled failures keep no arguments to search; use -class, or qserver history -search")
 	}
-	groups, err := listOrPrint[apitypes.FailureGroup](ctx, r, uri, "failures", n, *asJSON, stdout)
+	groups, err := listGroups[apitypes.FailureGroup](ctx, r, "failures", operands, selected.Filter.Class, n, *asJSON, stdout)
 	switch {
 	case err != nil || *asJSON:
 		return err
 	case len(groups) == 0:
-		_, err = fmt.Fprintln(stdout, "no handled failures")
+		_, err = fmt.Fprintln(stdout, "no handled failures"+ofClass(selected.Filter.Class))
 		return err
 	case *full:
 		return writeFullFailures(stdout, groups)
 	}
-	t := cli.NewTable(">failures", "first", "last", "queue", "~error")
+	t := cli.NewTable(">failures", "first", "last", "queue", "error")
 	for _, g := range groups {
 		t.Row(fmt.Sprint(g.Count), g.First.Local().Format(time.DateTime), g.Last.Local().Format(time.DateTime), cli.Quoted(g.Queue), groupText(g.Class, g.Error))
 	}
-	return t.Write(cli.NewScreen(stdout, environ))
+	return t.Write(unshortened(cli.NewScreen(stdout, environ)))
 }
 
 func writeFullFailures(w io.Writer, groups []apitypes.FailureGroup) error {
@@ -72,12 +74,4 @@ func writeFullFailures(w io.Writer, groups []apitypes.FailureGroup) error {
 	}
 	_, err := io.WriteString(w, b.String())
 	return err
-}
-
-// groupText is the error of a group, after its job class if it has one.
-func groupText(class, message string) string {
-	if class != "" {
-		message = "[" + class + "] " + message
-	}
-	return cli.Printable(message)
 }

@@ -49,7 +49,7 @@ func checkGroupFilter(ctx context.Context, r *remote.Server, group *string) erro
 	}
 	var s apitypes.Status
 	err := r.Send(ctx, http.MethodGet, "/api/v1/status", nil, &s)
-	if refused, ok := errors.AsType[*remote.RefusedError](err); ok && refused.Status == http.StatusForbidden {
+	if refusedWith(err, http.StatusForbidden) {
 		return nil // the user may see only some queues. An older server still refuses to change a group's messages
 	}
 	if recovered := s.Messages != nil; err != nil || !recovered || s.Format >= queue.Format4 {
@@ -67,10 +67,7 @@ func writeGroups(s cli.Screen, rows []json.RawMessage) error {
 	fmt.Fprintln(s)
 	t := cli.NewTable(">ready", ">reserved", "limit", "group", "~state")
 	for _, g := range groups {
-		ready, state := fmt.Sprint(g.Ready), ""
-		if g.Partial {
-			ready += "+"
-		}
+		ready, state := lowerBound(g.Ready, g.Partial), ""
 		if h := g.HeldBy; h != nil {
 			why, _, _ := strings.Cut(strings.TrimSpace(h.Error), "\n")
 			state = strings.TrimSuffix(fmt.Sprintf("held by %d until %s: %s", h.ID, h.Due.Local().Format(time.DateTime), cli.Printable(why)), ": ")
@@ -82,19 +79,20 @@ func writeGroups(s cli.Screen, rows []json.RawMessage) error {
 	return t.Write(s)
 }
 
-// purgeGroup deletes the waiting messages of a group.
-func purgeGroup(ctx context.Context, r *remote.Server, queue string, group *string, ask, asJSON bool, stdout, stderr io.Writer) error {
-	purge := func(state string) error {
-		body := actionBody{Do: "delete", State: state}
-		body.Filter.Group = group
-		return body.run(ctx, r, queue, ask, asJSON, stdout, stderr)
+// purgeSelected deletes the waiting messages of a group, a job class or a search.
+func purgeSelected(ctx context.Context, r *remote.Server, queue string, selected actionBody, ask, asJSON bool, stdout, stderr io.Writer) error {
+	in := func(state string) *actionBody {
+		return &actionBody{Do: "delete", State: state, Filter: selected.Filter}
 	}
+	purge := func(state string) error { return in(state).run(ctx, r, queue, ask, asJSON, stdout, stderr) }
 	err := purge(apitypes.Waiting)
 	if err == nil {
-		live := actionBody{Do: "delete", State: apitypes.Live}
-		live.Filter.Group = group
-		if n, _ := live.count(ctx, r, queue); n > 0 { // the purge has succeeded even if this count fails
-			fmt.Fprintf(stderr, "the group still has %d %s: running, just retried or newly enqueued\n", n, cli.Plural(int(n), "message"))
+		what := "group"
+		if selected.selectsJobs() {
+			what = "selection"
+		}
+		if left, _ := in(apitypes.Live).count(ctx, r, queue, false); left.Count > 0 { // the purge has succeeded even if this count fails
+			fmt.Fprintf(stderr, "the %s still has %d %s: running, just retried or newly enqueued\n", what, left.Count, cli.Plural(int(left.Count), "message"))
 		}
 	}
 	if !unknownState(err) {
@@ -109,13 +107,13 @@ func purgeGroup(ctx context.Context, r *remote.Server, queue string, group *stri
 
 // warnOfDelayed says which messages stay behind if b moves all ready messages of a group.
 func (b *actionBody) warnOfDelayed(ctx context.Context, r *remote.Server, queue string, stderr io.Writer) error {
-	if b.Do != "move" || b.State != "ready" || b.Filter.Group == nil || b.Filter.Text != "" || b.IDs != nil {
+	if b.Do != "move" || b.State != "ready" || b.Filter.Group == nil || b.Filter.Text != "" || b.IDs != nil || b.selectsJobs() {
 		return nil
 	}
 	delayed := actionBody{State: "delayed"}
 	delayed.Filter.Group = b.Filter.Group
-	n, err := delayed.count(ctx, r, queue)
-	if n > 0 {
+	staying, err := delayed.count(ctx, r, queue, false)
+	if n := staying.Count; n > 0 {
 		fmt.Fprintf(stderr, "%s will stay, including any retry that holds the group; use -state delayed to move those\n", delayed.counted(queue, n))
 	}
 	return err

@@ -28,9 +28,25 @@ func writeMessages(ctx context.Context, r *remote.Server, queue string, query ur
 	if !asJSON {
 		write = writeTexts
 	}
-	return readRows(ctx, r, withQuery(queuePath(queue, "messages"), query), "messages", cmp.Or(n, math.MaxInt), func(rows []json.RawMessage) error {
+	return readMessages(ctx, r, queue, query, cmp.Or(n, math.MaxInt), func(rows []json.RawMessage) error {
 		return write(stdout, rows)
 	})
+}
+
+// readMessages passes the first limit messages that a query selects to use, page by page, and returns their number.
+func readMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, limit int, use func([]json.RawMessage) error) (n int, err error) {
+	for uri := withQuery(queuePath(queue, "messages"), query); uri != "" && n < limit && err == nil; {
+		var page struct {
+			Messages []json.RawMessage
+			Next     string
+		}
+		if err := getSelected(ctx, r, uri, query, &page); err != nil {
+			return n, err
+		}
+		rows := firstRows(page.Messages, limit-n)
+		n, uri, err = n+len(rows), remote.NextPage(uri, page.Next), use(rows)
+	}
+	return n, err
 }
 
 // writeTexts writes messages for people.
@@ -80,7 +96,7 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 		row("held by", fmt.Sprintf("%s for %v, lease left: %s", workerLabel(h.Name, h.User, h.Address), wording.Duration(h.HeldMS), leaseText(h.LeaseMS)))
 	}
 	if m.Error != "" {
-		row("error", strings.ReplaceAll(cli.PrintableLines(m.Error), "\n", "\n            "))
+		row("error", indented(m.Error))
 	}
 	moment("died", m.Died)
 	if m.LastWorker != "" {
@@ -101,7 +117,12 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 	return err
 }
 
-// writeJob writes the class of a framework's job, and one row for each argument.
+// indented keeps all lines of a value out of the column of names.
+func indented(value string) string {
+	return strings.ReplaceAll(cli.PrintableLines(value), "\n", "\n            ")
+}
+
+// writeJob writes the class and ID of a framework's job, and one row for each argument.
 func writeJob(job *apitypes.Job, row func(name, value string)) {
 	notes := job.Framework
 	if job.Encrypted {
@@ -111,6 +132,9 @@ func writeJob(job *apitypes.Job, row func(name, value string)) {
 		notes += ", arguments truncated"
 	}
 	row("job", cli.Printable(job.Class+" ("+notes+")"))
+	if job.ID != "" {
+		row("job-id", cli.Printable(job.ID))
+	}
 	for _, a := range job.Arguments {
 		if a.Name != "" {
 			a.Value = a.Name + ": " + a.Value

@@ -71,8 +71,9 @@ qserver redrive QUEUE -delete.
   qserver purge mail
   qserver purge mail -group tenant42
 
-  -group NAME      delete only the ready and then the delayed messages of this message group;
-                   its running jobs continue
+With -class, -search or -group, only ready and delayed messages are deleted: running jobs continue.
+
+` + jobHelp + `  -group NAME      only messages of this message group
   -yes             skip confirmation
 ` + serverHelp + `  -json            print JSON, as in /api/v1
 `,
@@ -83,19 +84,20 @@ qserver redrive QUEUE -delete.
 func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("purge", environ)
 	yes := flags.Bool("yes", false, "")
-	var group *string
-	flags.Func("group", "", nameFlag(&group))
+	var selected actionBody
+	selected.declareJob(flags)
+	flags.Func("group", "", nameFlag(&selected.Filter.Group))
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
 		return err
 	}
-	if group != nil {
-		return purgeGroup(ctx, r, operands[0], group, !*yes, *asJSON, stdout, stderr)
+	if selected.Filter.Group != nil || selected.selectsJobs() {
+		return purgeSelected(ctx, r, operands[0], selected, !*yes, *asJSON, stdout, stderr)
 	}
 	queue, body := operands[0], actionBody{Do: "purge"}
 	live := actionBody{Do: "delete", State: apitypes.Live}
 	if !*yes {
-		_, err := live.count(ctx, r, queue)
+		matching, err := live.count(ctx, r, queue, true)
 		if _, refused := errors.AsType[*remote.RefusedError](err); err != nil && !refused {
 			return err
 		}
@@ -104,7 +106,7 @@ func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 			return err
 		}
 		what := fmt.Sprintf("remove %d %s from %s: %d ready, %d delayed, %d reserved", q.Items, cli.Plural(int(q.Items), "message"), cli.Quoted(queue), q.Ready, q.Delayed, q.Reserved)
-		if err := cli.Confirm(what, os.Stdin, stderr); err != nil {
+		if err := cli.Confirm(withClasses(what, matching.Breakdown), os.Stdin, stderr); err != nil {
 			return err
 		}
 		if body.Selection = live.Selection; body.Selection == "" { // an older server, or one that shows this user no messages

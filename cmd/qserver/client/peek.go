@@ -30,7 +30,7 @@ func peekCommand() cli.Command {
 
   -state ready|reserved|delayed|dead|all
                    select messages in this state (ready)
-  -filter TEXT     only messages whose body, error or trace contains TEXT
+` + jobHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
   -group NAME      only messages of this message group
   -key KEY         instead of ID: the newest live message with this job key
   -n NUMBER        maximum number of messages per state; 0 for all (10)
@@ -45,6 +45,8 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	flags, r, asJSON := commonFlags("peek", environ)
 	raw := flags.Bool("raw", false, "")
 	state, filter := flags.String("state", "ready", ""), flags.String("filter", "", "")
+	var selected actionBody
+	selected.declareJob(flags)
 	var group, key *string
 	flags.Func("key", "", nameFlag(&key))
 	flags.Func("group", "", nameFlag(&group))
@@ -53,6 +55,9 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	operands, err := cli.Parse(flags, args, "QUEUE", "[ID]")
 	if err != nil {
 		return err
+	}
+	if selected.selectsJobs() && (key != nil || len(operands) == 2) {
+		return cli.UsageError("peek: -class and -search cannot be combined with ID or -key")
 	}
 	if err := checkGroupFilter(ctx, r, group); err != nil {
 		return err
@@ -86,13 +91,8 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		}
 		return writeMessage(stdout, &m)
 	}
-	query := url.Values{"state": {*state}}
-	if *filter != "" {
-		query.Set("filter", *filter)
-	}
-	if name != "" {
-		query.Set("group", name)
-	}
+	selected.Filter.Text, selected.Filter.Group = *filter, group
+	query := selected.query()
 	states := []string{*state}
 	if *state == "all" {
 		states = []string{"ready", "reserved", "delayed", "dead"}
@@ -126,7 +126,7 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 // writeFirstBody writes the body of the first message that the query finds, if there is one.
 func writeFirstBody(ctx context.Context, r *remote.Server, queue string, query url.Values, stdout io.Writer) (found bool, err error) {
 	var first []apitypes.Message
-	_, err = readRows(ctx, r, withQuery(queuePath(queue, "messages"), query), "messages", 1, func(rows []json.RawMessage) (err error) {
+	_, err = readMessages(ctx, r, queue, query, 1, func(rows []json.RawMessage) (err error) {
 		first, err = remote.Decode[apitypes.Message](rows) // may be empty: a search looks at a part of the queue for each page
 		return err
 	})

@@ -18,6 +18,7 @@ import (
 	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
+	"qserver/internal/jobinfo"
 	"qserver/storage/settings"
 )
 
@@ -72,7 +73,7 @@ func showQueue(ctx context.Context, args, environ []string, stdout, _ io.Writer)
 		return err
 	}
 	a.Groups, err = firstPage(ctx, r, queuePath(name, "groups"), url.Values{}, "groups")
-	if refused, ok := errors.AsType[*remote.RefusedError](err); err != nil && (!ok || refused.Status != http.StatusNotFound) { // an older server
+	if err != nil && !refusedWith(err, http.StatusNotFound) { // an older server
 		return err
 	}
 	if *asJSON {
@@ -108,6 +109,9 @@ func writeQueue(s cli.Screen, name string, a *queueAnswer) error {
 	fmt.Fprintln(s, s.Paint(cli.Bold, cli.Quoted(name))+strings.TrimRight("  "+s.Paint(style, trouble), " "))
 	if q.ProblemText != "" {
 		row("problem", "%s", cli.Printable(q.ProblemText))
+	}
+	if q.Problem == apitypes.ProblemClassFailing {
+		row("classes", "qserver classes shows which job class is failing")
 	}
 	if q.ProblemJob != 0 {
 		row("problem", "%s", wording.SpinningJob(q.ProblemJob, q.ProblemAttempts))
@@ -165,6 +169,9 @@ func writeQueue(s cli.Screen, name string, a *queueAnswer) error {
 			if h == nil {
 				h = new(apitypes.Holder)
 			}
+			if m.Job != nil {
+				m.Preview = m.Job.Class + " " + jobinfo.Arguments(m.Job)
+			}
 			t.Row(fmt.Sprint(m.ID), workerLabel(h.Name, h.User, h.Address), wording.Age(h.HeldMS), leaseText(h.LeaseMS), countText(int64(m.Deliveries)), cli.Printable(m.Preview))
 		}
 		if err := t.Write(s); err != nil {
@@ -175,9 +182,9 @@ func writeQueue(s cli.Screen, name string, a *queueAnswer) error {
 		return nil
 	}
 	fmt.Fprintln(s)
-	t := cli.NewTable(">dead", ">one of them", "~error")
+	t := cli.NewTable(">dead", ">one of them", "error")
 	for _, g := range errorGroups {
-		t.Row(fmt.Sprint(g.Count), fmt.Sprint(g.Sample), groupText(g.Class, g.Error))
+		addErrorRows(t, g.Error, g.Breakdown, nil, fmt.Sprint(g.Count), fmt.Sprint(g.Sample))
 	}
-	return t.Write(s)
+	return t.Write(unshortened(s))
 }

@@ -23,6 +23,7 @@ the redrive stay dead. To cancel, press Ctrl-C or use -stop from another termina
 not undone. Releasing a reserved message does not count as a failed attempt.
 
   qserver redrive mail
+  qserver redrive mail -class 'App\Jobs\SendInvoice'
   qserver redrive mail -error 'SMTP ‹n› try later' -rate 50
   qserver redrive mail -state reserved -id 17    release a message from a hung worker
   qserver redrive mail -delete                   delete all dead letters, after confirmation
@@ -53,6 +54,9 @@ func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return err
 	}
 	if *stop {
+		if body.selectsJobs() {
+			return cli.UsageError("redrive: -stop cancels all of a queue's actions: omit -class and -search")
+		}
 		return stopActions(ctx, r, operands[0], *asJSON, stdout)
 	}
 	if *remove {

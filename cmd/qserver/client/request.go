@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"flag"
+	"fmt"
 	"io"
 	"net/url"
 
@@ -56,17 +57,36 @@ func readRows(ctx context.Context, r *remote.Server, uri, name string, limit int
 	return n, err
 }
 
-// listOrPrint decodes the first n rows of a list, or all for 0. With asJSON it prints them instead.
-func listOrPrint[T any](ctx context.Context, r *remote.Server, uri, name string, n int, asJSON bool, stdout io.Writer) ([]T, error) {
+// listOrPrint decodes the rows of a list. With asJSON it prints them instead.
+func listOrPrint[T any](ctx context.Context, r *remote.Server, uri, name string, asJSON bool, stdout io.Writer) ([]T, error) {
 	rows, err := r.List(ctx, withQuery(uri, url.Values{"limit": {"1000"}}), name)
 	if err != nil {
 		return nil, err
 	}
-	if n > 0 {
-		rows = rows[:min(n, len(rows))]
-	}
+	return decodeOrPrintRows[T](rows, name, asJSON, stdout)
+}
+
+func decodeOrPrintRows[T any](rows []json.RawMessage, name string, asJSON bool, stdout io.Writer) ([]T, error) {
 	if asJSON {
 		return nil, json.NewEncoder(stdout).Encode(map[string]any{name: rows})
 	}
 	return remote.Decode[T](rows)
+}
+
+// firstRows returns the first n rows, or all for 0.
+func firstRows[T any](rows []T, n int) []T {
+	if n == 0 {
+		return rows
+	}
+	return rows[:min(n, len(rows))]
+}
+
+// refusedWith reports whether err is a response with this HTTP status.
+func refusedWith(err error, status int) bool {
+	refused, ok := errors.AsType[*remote.RefusedError](err)
+	return ok && refused.Status == status
+}
+
+func tooOld(to string) error {
+	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("this server, or its cluster's leader, is too old to %s; upgrade it", to))
 }

@@ -4,9 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net/url"
-	"strconv"
-	"strings"
 	"time"
 
 	"qserver/cmd/qserver/cli"
@@ -32,7 +29,7 @@ highest upcoming attempt and the next due time. A count that ends in + is a lowe
   -delete          delete the messages, after confirmation
   -yes             skip confirmation
   -error TEXT      only messages with this complete error, as sent by the worker or as listed
-  -filter TEXT     only messages whose body, error or trace contains TEXT
+` + jobHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
   -group NAME      only messages of this message group
   -id ID,ID…       only these messages
   -rate NUMBER     maximum messages per second (unlimited)
@@ -63,26 +60,20 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		}
 		body.Do = do
 	}
-	query, found := body.query(), 0
+	found := 0
 	switch {
-	case body.Do == "" && !*messages && len(query) == 1:
-		uri := "/api/v1/retries"
-		if len(operands) == 1 {
-			uri = queuePath(operands[0], "retries")
-		}
+	case body.Do == "" && !*messages && !body.needsMessages():
 		var groups []apitypes.RetryGroup
-		if groups, err = listOrPrint[apitypes.RetryGroup](ctx, r, uri, "retries", n, *asJSON, stdout); err == nil && len(groups) > 0 {
-			return writeRetries(cli.NewScreen(stdout, environ), groups)
+		groups, err = listGroups[apitypes.RetryGroup](ctx, r, "retries", operands, body.Filter.Class, n, *asJSON, stdout)
+		if err == nil && len(groups) > 0 {
+			return writeRetries(cli.NewScreen(stdout, environ), groups, body.Filter.Class)
 		}
 	case len(operands) == 0:
 		return cli.UsageError("retries: name a QUEUE to list or change messages (qserver retries -help)")
 	case body.Do != "":
 		return body.run(ctx, r, operands[0], body.Do != "redrive" && !*yes, *asJSON, stdout, stderr)
 	default:
-		if err := checkGroupFilter(ctx, r, body.Filter.Group); err != nil {
-			return err
-		}
-		found, err = writeMessages(ctx, r, operands[0], query, n, *asJSON, stdout)
+		found, err = body.writeSelected(ctx, r, operands[0], n, *asJSON, stdout)
 	}
 	if err == nil && found == 0 && !*asJSON {
 		_, err = fmt.Fprintln(stdout, "no retries found")
@@ -90,36 +81,11 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	return err
 }
 
-// query selects the messages of b in a list or a count.
-func (b *actionBody) query() url.Values {
-	query := url.Values{"state": {b.State}}
-	if b.Filter.Error != nil {
-		query.Set("error", *b.Filter.Error)
-	}
-	if b.Filter.Text != "" {
-		query.Set("filter", b.Filter.Text)
-	}
-	if b.Filter.Group != nil {
-		query.Set("group", *b.Filter.Group)
-	}
-	var ids []string
-	for _, id := range b.IDs {
-		ids = append(ids, strconv.FormatUint(id, 10))
-	}
-	if ids != nil {
-		query.Set("id", strings.Join(ids, ","))
-	}
-	return query
-}
-
-func writeRetries(s cli.Screen, groups []apitypes.RetryGroup) error {
-	t := cli.NewTable(">messages", ">attempt", "next due", ">sample", "queue", "~error")
+func writeRetries(s cli.Screen, groups []apitypes.RetryGroup, class *string) error {
+	t := cli.NewTable(">messages", ">attempt", "next due", ">sample", "queue", "error")
 	for _, g := range groups {
-		count := fmt.Sprint(g.Count)
-		if g.Partial {
-			count += "+"
-		}
-		t.Row(count, fmt.Sprint(g.Attempt), g.NextDue.Local().Format(time.DateTime), fmt.Sprint(g.Sample), cli.Quoted(g.Queue), groupText(g.Class, g.Error))
+		addErrorRows(t, g.Error, g.Breakdown, class, lowerBound(g.Count, g.Partial || class != nil && g.ClassesPartial),
+			fmt.Sprint(g.Attempt), g.NextDue.Local().Format(time.DateTime), sampleText(g.Sample, g.Breakdown, class), cli.Quoted(g.Queue))
 	}
-	return t.Write(s)
+	return t.Write(unshortened(s))
 }

@@ -126,7 +126,7 @@ func plain(value json.RawMessage) string {
 }
 
 func listSettings(ctx context.Context, r *remote.Server, asJSON bool, s cli.Screen) error {
-	all, err := listOrPrint[apitypes.OwnSettings](ctx, r, "/api/v1/settings", "settings", 0, asJSON, s)
+	all, err := listOrPrint[apitypes.OwnSettings](ctx, r, "/api/v1/settings", "settings", asJSON, s)
 	if err != nil || asJSON {
 		return err
 	}

@@ -26,6 +26,8 @@ func troubleOf(q *apitypes.Queue) (string, cli.Style) {
 		return "none done", cli.Red
 	case q.Problem == apitypes.ProblemFailing:
 		return "failing", cli.Red
+	case q.Problem == apitypes.ProblemClassFailing:
+		return "job class failing", cli.Yellow
 	case q.Problem == apitypes.ProblemUnsafeAcks:
 		return "unsafe acks", cli.Yellow
 	case q.Problem == apitypes.ProblemHeld:

@@ -47,21 +47,8 @@ func workers(ctx context.Context, args, environ []string, stdout, _ io.Writer) e
 func writeWorkers(s cli.Screen, v *apitypes.Workers) error {
 	if len(v.Workers) == 0 {
 		fmt.Fprintln(s, "no workers are connected")
-	} else {
-		t := cli.NewTable("worker", ">taken", ">holds", ">first", ">for", ">lease left", "~queues")
-		for _, w := range v.Workers {
-			first, held, lease := "", "", ""
-			if len(w.Held) > 0 {
-				h := slices.MaxFunc(w.Held, func(a, b apitypes.Held) int { return cmp.Compare(a.HeldMS, b.HeldMS) })
-				first, held, lease = fmt.Sprint(h.ID), wording.Age(h.HeldMS), leaseText(h.LeaseMS)
-			} else if w.Waiting {
-				held = "waits"
-			}
-			t.Row(workerLabel(w.Name, w.User, w.Address), fmt.Sprint(w.Taken), countText(w.HeldCount), first, held, lease, names(w.Queues))
-		}
-		if err := t.Write(s); err != nil {
-			return err
-		}
+	} else if err := writeConnected(s, v.Workers); err != nil {
+		return err
 	}
 	short := cli.NewTable("~too few workers", ">there", ">needed", ">in/s", ">work on each")
 	few := false
@@ -91,6 +78,33 @@ func writeWorkers(s cli.Screen, v *apitypes.Workers) error {
 		_, err = fmt.Fprintf(s, "%d more\n", more)
 	}
 	return err
+}
+
+// writeConnected has a column for the job class only if a worker holds a framework's job.
+func writeConnected(s cli.Screen, workers []apitypes.Worker) error {
+	head := []string{"worker", ">taken", ">holds", ">first", ">for", ">lease left", "~queues"}
+	if slices.ContainsFunc(workers, func(w apitypes.Worker) bool { return oldestHeld(w).Class != "" }) {
+		head, s = append(head, "class"), unshortened(s)
+	}
+	t := cli.NewTable(head...)
+	for _, w := range workers {
+		h, first, held, lease := oldestHeld(w), "", "", ""
+		if len(w.Held) > 0 {
+			first, held, lease = fmt.Sprint(h.ID), wording.Age(h.HeldMS), leaseText(h.LeaseMS)
+		} else if w.Waiting {
+			held = "waits"
+		}
+		row := []string{workerLabel(w.Name, w.User, w.Address), fmt.Sprint(w.Taken), countText(w.HeldCount), first, held, lease, names(w.Queues), cli.Printable(h.Class)}
+		t.Row(row[:len(head)]...)
+	}
+	return t.Write(s)
+}
+
+func oldestHeld(w apitypes.Worker) apitypes.Held {
+	if len(w.Held) == 0 {
+		return apitypes.Held{}
+	}
+	return slices.MaxFunc(w.Held, func(a, b apitypes.Held) int { return cmp.Compare(a.HeldMS, b.HeldMS) })
 }
 
 func names(queues []string) string {

@@ -76,6 +76,11 @@ func Problem(p *api.Problem) string {
 	if p.Text != "" {
 		text = cli.Printable(p.Text)
 	}
+	if p.Kind == apitypes.ProblemClassFailing { // Text names the job class
+		text += fmt.Sprintf(", %d failed %s in a row", p.Failures, cli.Plural(int(p.Failures), "attempt"))
+	} else if p.Class != "" {
+		text += ", job class " + cli.Printable(p.Class)
+	}
 	if p.QuietRefused > 0 && p.Error != "" {
 		text += " (" + cli.Printable(p.Error) + ")"
 	}

@@ -1,0 +1,217 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/internal/wording"
+	"qserver/cmd/qserver/remote"
+	"qserver/internal/apitypes"
+	"qserver/internal/jobinfo"
+)
+
+func classesCommand() cli.Command {
+	return cli.Command{
+		Name:  "classes",
+		Usage: "[QUEUE] [flags]",
+		Short: "show which job classes are slow or failing",
+		Help: `Lists the successful and failed attempts of each job class, with their mean wait, mean run time and
+its 95th percentile. After qserver mark, it compares the run time and failure rate before and after
+the last mark. With QUEUE, it also counts that queue's backlog by job class.
+
+  qserver classes -sort change   which job class has the last deploy slowed down?
+  qserver classes -sort failed   which one fails?
+  qserver classes mail           which one fills the queue?
+
+  -sort name|succeeded|failed|wait|run|p95|change
+                   sort key; names ascend and numbers descend (name)
+  -class NAME      only this job class
+  -search TEXT     only job classes whose name has TEXT as whole words
+  -state ready|delayed|reserved|dead
+                   count the backlog in this state (ready)
+  -n NUMBER        maximum number of rows per table; 0 for all (0)
+` + serverHelp + `  -json            print JSON, as in /api/v1/classes; with QUEUE, it also has "backlog"
+`,
+		Run: classes,
+	}
+}
+
+var classSortKeys = map[string]func(apitypes.Class) float64{
+	"name":      func(apitypes.Class) float64 { return 0 },
+	"succeeded": func(c apitypes.Class) float64 { return float64(c.Succeeded) },
+	"failed":    func(c apitypes.Class) float64 { return float64(c.Failed) },
+	"wait":      func(c apitypes.Class) float64 { return c.WaitMeanMS },
+	"run":       func(c apitypes.Class) float64 { return c.RunMeanMS },
+	"p95":       func(c apitypes.Class) float64 { return c.RunP95MS },
+	"change":    slowdown,
+}
+
+// slowdown is the mean run time after the mark, as a multiple of that before it; 0 if one is unknown.
+func slowdown(c apitypes.Class) float64 {
+	if c.Before == nil || c.After == nil || c.Before.RunMeanMS == 0 {
+		return 0
+	}
+	return c.After.RunMeanMS / c.Before.RunMeanMS
+}
+
+type classReport struct {
+	Classes []apitypes.Class `json:"classes"`
+	apitypes.ClassList
+	Backlog *apitypes.Backlog `json:"backlog,omitempty"`
+}
+
+func classes(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
+	flags, r, asJSON := commonFlags("classes", environ)
+	sort, state, n := flags.String("sort", "name", ""), flags.String("state", "ready", ""), 0
+	flags.Func("n", "", cli.Number(&n, 0))
+	var selected actionBody
+	selected.declareJob(flags)
+	operands, err := cli.Parse(flags, args, "[QUEUE]")
+	key := classSortKeys[*sort]
+	switch {
+	case err != nil:
+		return err
+	case key == nil:
+		return cli.UsageError("classes: unknown sort key %q; use one of %s", *sort, strings.Join(slices.Sorted(maps.Keys(classSortKeys)), ", "))
+	case *state != "ready" && len(operands) == 0:
+		return cli.UsageError("classes: name a QUEUE with -state (qserver classes -help)")
+	}
+	report, err := readClasses(ctx, r, operands, *state)
+	if err != nil {
+		return err
+	}
+	omit := func(class string) bool {
+		f := selected.Filter
+		return f.Class != nil && class != *f.Class || f.Search != nil && !jobinfo.NewSearch(*f.Search).In(class)
+	}
+	slices.SortFunc(report.Classes, func(a, b apitypes.Class) int {
+		return cmp.Or(cmp.Compare(key(b), key(a)), cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Class, b.Class))
+	})
+	report.Classes = firstRows(slices.DeleteFunc(report.Classes, func(c apitypes.Class) bool { return omit(c.Class) }), n)
+	if b := report.Backlog; b != nil {
+		b.Classes = firstRows(slices.DeleteFunc(b.Classes, func(c apitypes.ClassCount) bool { return omit(c.Class) }), n)
+	}
+	if *asJSON {
+		return json.NewEncoder(stdout).Encode(report)
+	}
+	s := unshortened(cli.NewScreen(stdout, environ))
+	return errors.Join(writeClasses(s, report), writeComparison(s, report), writeBacklog(s, report.Backlog, *state))
+}
+
+func readClasses(ctx context.Context, r *remote.Server, operands []string, state string) (*classReport, error) {
+	report := &classReport{Classes: []apitypes.Class{}}
+	for uri := withQuery(listPath("classes", operands), url.Values{"limit": {"1000"}}); uri != ""; {
+		var page struct {
+			classReport
+			Next string
+		}
+		if err := r.Send(ctx, http.MethodGet, uri, nil, &page); err != nil {
+			// The status is the same for an unknown queue.
+			if refusedWith(err, http.StatusNotFound) && refusedWith(r.Send(ctx, http.MethodGet, listPath("classes", nil), nil, &page), http.StatusNotFound) {
+				err = tooOld("count job classes")
+			}
+			return nil, err
+		}
+		report.Classes, report.ClassList, uri = append(report.Classes, page.Classes...), page.ClassList, remote.NextPage(uri, page.Next)
+	}
+	if len(operands) == 0 {
+		return report, nil
+	}
+	report.Backlog = new(apitypes.Backlog)
+	err := r.Send(ctx, http.MethodGet, withQuery(queuePath(operands[0], "backlog"), url.Values{"state": {state}}), nil, report.Backlog)
+	if refusedWith(err, http.StatusNotFound) { // an empty queue is removed, but its statistics remain
+		err = nil
+	}
+	return report, err
+}
+
+func writeClasses(s cli.Screen, report *classReport) error {
+	if len(report.Classes) == 0 {
+		_, err := fmt.Fprintf(s, "no attempts found since %s\n", wording.Moment(report.SinceMS))
+		return err
+	}
+	fmt.Fprintf(s, "attempts since %s\n", wording.Moment(report.SinceMS))
+	t := cli.NewTable(">succeeded", ">failed", ">wait", ">run", ">p95", "trouble", "queue", "class")
+	for _, c := range report.Classes {
+		trouble := ""
+		if c.FailingSinceMS != 0 {
+			trouble = "failing"
+		}
+		t.Row(fmt.Sprint(c.Succeeded), countText(c.Failed), elapsed(c.WaitMeanMS), elapsed(c.RunMeanMS), elapsed(c.RunP95MS), trouble,
+			queueName(c.QueueEscaped), classLabel(c))
+		t.Style(5, cli.Yellow)
+	}
+	return t.Write(s)
+}
+
+func writeComparison(s cli.Screen, report *classReport) error {
+	if report.Mark == nil || len(report.Classes) == 0 {
+		return nil
+	}
+	fmt.Fprintf(s, "\nbefore and after the mark %s at %s\n", cli.Quoted(report.Mark.Text), wording.Moment(report.Mark.AtMS))
+	period := func(f *apitypes.ClassFigures) (run, failed string) {
+		if f == nil || f.Succeeded+f.Failed == 0 {
+			return "-", "-"
+		}
+		return elapsed(f.RunMeanMS), wording.Percent(float64(f.Failed) / float64(f.Succeeded+f.Failed))
+	}
+	t := cli.NewTable(">run before", ">after", ">change", ">failed before", ">after", "queue", "class")
+	for _, c := range report.Classes {
+		runBefore, failedBefore := period(c.Before)
+		runAfter, failedAfter := period(c.After)
+		change := "-"
+		if factor := slowdown(c); factor > 0 {
+			change = fmt.Sprintf("%.2fx", factor)
+		}
+		t.Row(runBefore, runAfter, change, failedBefore, failedAfter, queueName(c.QueueEscaped), classLabel(c))
+	}
+	return t.Write(s)
+}
+
+func writeBacklog(s cli.Screen, b *apitypes.Backlog, state string) error {
+	if b == nil {
+		return nil
+	}
+	note := ""
+	if b.ClassesPartial {
+		note = fmt.Sprintf("; %d were read, and job classes may be missing", b.Scanned)
+	}
+	if _, err := fmt.Fprintf(s, "\n%d %s %s%s\n", b.Total, state, cli.Plural(int(b.Total), "message"), note); err != nil || len(b.Classes) == 0 {
+		return err
+	}
+	t := cli.NewTable(">"+state, "class")
+	for _, c := range b.Classes {
+		t.Row(lowerBound(c.Count, b.Scanned < b.Total), className(c.Class))
+	}
+	return t.Write(s)
+}
+
+func classLabel(c apitypes.Class) string {
+	if c.Other {
+		return "(other job classes)"
+	}
+	return className(c.Class)
+}
+
+// elapsed formats a wait or run time, more precisely than wording.Age.
+func elapsed(ms float64) string {
+	switch {
+	case ms < 10:
+		return strings.TrimSuffix(fmt.Sprintf("%.1f", ms), ".0") + "ms"
+	case ms < 1000:
+		return fmt.Sprintf("%.0fms", ms)
+	case ms < 60_000:
+		return fmt.Sprintf("%.1fs", ms/1000)
+	}
+	return wording.Age(int64(ms))
+}

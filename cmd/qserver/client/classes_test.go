@@ -1,0 +1,45 @@
+package client
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/internal/apitypes"
+	"qserver/internal/testsupport/golden"
+)
+
+func TestJobClassCommands(t *testing.T) {
+	var answers map[string]json.RawMessage
+	text, err := os.ReadFile("testdata/classes.json")
+	if err == nil {
+		err = json.Unmarshal(text, &answers)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	var all strings.Builder
+	for _, line := range []string{
+		"classes", "classes -sort change -n 1", "classes -sort failed -n 1 -json", "classes -search Sync", "classes -class Sync", "classes mail",
+		"classes idle", "classes nothing", "classes -sort size", "classes -state dead",
+		"history", "history -n 1", "history -json -n 1", "history off", "history down", "history -id 1,2",
+		"dead mail", "workers", "top",
+		`redrive mail -error [A]\x1b`, "peek paged -class A -json",
+	} {
+		fmt.Fprintf(&all, "$ qserver %s\n%s\n", line, runWithAnswers(t, answers, strings.Fields(line)...))
+	}
+	golden.Equal(t, "classes.txt", []byte(all.String()))
+}
+
+func TestNarrowTerminalKeepsWhatSelects(t *testing.T) {
+	var out strings.Builder
+	group := apitypes.ErrorGroup{Error: "the mail server is unreachable"}
+	group.Classes = []apitypes.ClassCount{{Class: `App\Jobs\SendInvoice`, Count: 1}}
+	err := writeErrors(cli.Screen{Writer: &out, Width: 80}, []apitypes.ErrorGroup{group}, nil)
+	if want := `[App\Jobs\SendInvoice] the mail server is unreachable`; err != nil || !strings.Contains(out.String(), want) {
+		t.Errorf("got %q, %v; want %q", out.String(), err, want)
+	}
+}

@@ -1,0 +1,231 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
+	"qserver/internal/apitypes"
+)
+
+func historyCommand() cli.Command {
+	return cli.Command{
+		Name:  "history",
+		Usage: "[QUEUE] [flags]",
+		Short: "find out whether and when a job ran",
+		Help: `Searches the job log, which a server keeps if it runs with -job-log SIZE. Prints each job with its
+ended attempts, newest first. The last lines state the period searched, its gaps and any node that
+could not be searched: a job that is not found may have run there.
+
+  qserver history -search 4711                     jobs with this argument, in all queues
+  qserver history mail -class 'UserMailer#welcome' the latest jobs of one class
+
+For jobs that are still waiting or running, use qserver peek QUEUE -state all -search TEXT.
+
+` + jobHelp + `  -id ID           only this message
+  -n NUMBER        maximum number of jobs; 0 for all (20)
+` + serverHelp + `  -json            print JSON, as in /api/v1/job-log
+`,
+		Run: history,
+	}
+}
+
+func history(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
+	flags, r, asJSON := commonFlags("history", environ)
+	var selected actionBody
+	selected.declareJob(flags)
+	flags.Func("id", "", messageIDs(&selected.IDs))
+	n := 20
+	flags.Func("n", "", cli.Number(&n, 0))
+	operands, err := cli.Parse(flags, args, "[QUEUE]")
+	if err != nil {
+		return err
+	}
+	if len(selected.IDs) > 1 {
+		return cli.UsageError("history: -id takes the ID of one message (qserver history -help)")
+	}
+	query := selected.query()
+	query["queue"] = operands
+	h, err := readHistory(ctx, r, query, cmp.Or(n, math.MaxInt))
+	switch {
+	case refusedWith(err, http.StatusNotFound):
+		return tooOld("keep a job log")
+	case err != nil:
+		return err
+	case !slices.ContainsFunc(h.Coverage, func(c apitypes.Coverage) bool { return !c.Off }):
+		return cli.WithCode(cli.ExitNotDone, errors.New("the job log is off; to record jobs from now on, start the server with -job-log SIZE, such as -job-log 1GiB"))
+	case *asJSON:
+		err = json.NewEncoder(stdout).Encode(h)
+	default:
+		_, err = io.WriteString(stdout, historyText(h))
+	}
+	if !slices.ContainsFunc(h.Coverage, func(c apitypes.Coverage) bool { return !c.Off && c.Error == "" }) {
+		return cli.WithCode(cli.ExitNotDone, errors.New("no node's job log could be searched"))
+	}
+	return err
+}
+
+// readHistory joins pages until it has n jobs.
+func readHistory(ctx context.Context, r *remote.Server, query url.Values, n int) (apitypes.JobHistory, error) {
+	all := apitypes.JobHistory{Jobs: []apitypes.LoggedJob{}}
+	index, seen := make(map[jobKey]int), make(map[apitypes.Attempt]bool)
+	for {
+		query.Set("limit", strconv.Itoa(min(n-len(all.Jobs), 100)))
+		var page apitypes.JobHistory
+		if err := r.Send(ctx, http.MethodGet, withQuery("/api/v1/job-log", query), nil, &page); err != nil {
+			return all, err
+		}
+		for _, job := range page.Jobs {
+			key := keyOf(job)
+			for _, a := range job.Attempts {
+				if seen[a] { // the pages after a partial one can repeat attempts
+					continue
+				}
+				seen[a] = true
+				if _, ok := index[key]; !ok {
+					index[key], all.Jobs = len(all.Jobs), append(all.Jobs, apitypes.LoggedJob{})
+				}
+				joined := &all.Jobs[index[key]]
+				joined.Attempts = append(joined.Attempts, a)
+			}
+		}
+		for _, c := range page.Coverage {
+			all.Coverage = addCoverage(all.Coverage, c)
+		}
+		all.Partial = all.Partial || page.Partial
+		if all.Next = page.Next; all.Next == "" || len(all.Jobs) >= n {
+			return all, nil
+		}
+		query.Set("after", page.Next)
+	}
+}
+
+// jobKey identifies a job, whose attempts can span pages.
+type jobKey struct {
+	class, id string
+	message   uint64
+}
+
+func keyOf(job apitypes.LoggedJob) (key jobKey) {
+	for _, a := range job.Attempts {
+		if a.JobID != "" {
+			return jobKey{class: a.Class, id: a.JobID}
+		}
+		key.message = a.ID
+	}
+	return key
+}
+
+// addCoverage extends a node's coverage by that of an older page. A failure on any page remains visible.
+func addCoverage(all []apitypes.Coverage, older apitypes.Coverage) []apitypes.Coverage {
+	i := slices.IndexFunc(all, func(c apitypes.Coverage) bool { return c.Node == older.Node })
+	if i < 0 {
+		return append(all, older)
+	}
+	c := &all[i]
+	c.Off, c.Error = c.Off || older.Off, cmp.Or(c.Error, older.Error)
+	c.From, c.To = cmp.Or(older.From, c.From), cmp.Or(c.To, older.To)
+	for _, gap := range older.Gaps {
+		if !slices.Contains(c.Gaps, gap) {
+			c.Gaps = append(c.Gaps, gap)
+		}
+	}
+	return all
+}
+
+func historyText(h apitypes.JobHistory) string {
+	var b strings.Builder
+	for _, job := range h.Jobs {
+		writeLoggedJob(&b, job.Attempts)
+	}
+	if len(h.Jobs) == 0 {
+		b.WriteString("no matching attempt was recorded\n")
+	}
+	for _, c := range h.Coverage {
+		writeCoverage(&b, c)
+	}
+	if h.Partial {
+		b.WriteString("these jobs may have more attempts than are shown\n")
+	}
+	if h.Next != "" {
+		b.WriteString("older entries are not shown: raise -n, or pass -n 0\n")
+	}
+	return b.String()
+}
+
+func writeLoggedJob(b *strings.Builder, attempts []apitypes.Attempt) {
+	row := func(name, value string) {
+		if value != "" {
+			fmt.Fprintf(b, "%-12s%s\n", name, indented(value))
+		}
+	}
+	fullest := slices.MaxFunc(attempts, func(a, b apitypes.Attempt) int { return cmp.Compare(len(a.Arguments), len(b.Arguments)) })
+	row("job", className(fullest.Class))
+	row("job-id", fullest.JobID)
+	row("arguments", fullest.Arguments)
+	if fullest.Truncated {
+		row("", "(the log lacks some or all arguments)")
+	}
+	for _, a := range attempts {
+		queue := cli.Quoted(a.Queue)
+		if a.QueueEscaped != "" {
+			queue = queueName(a.QueueEscaped)
+		}
+		row(cli.Printable(a.Outcome), fmt.Sprintf("%s, message %d in %s, attempt %d, waited %s, ran %s",
+			a.Time.Local().Format(time.DateTime), a.ID, queue, a.Attempt, elapsed(float64(a.WaitMS)), elapsed(a.RunMS)))
+		row("  error", a.Error)
+		row("  worker", a.Worker)
+		row("  trace", a.Trace)
+		row("  node", a.Node)
+	}
+	b.WriteString("\n")
+}
+
+var gapReasons = map[string]string{
+	apitypes.GapDropped:     "entries were dropped",
+	apitypes.GapNoArguments: "entries lack their arguments, so -search can miss them",
+	apitypes.GapStopped:     "the server was down, or ran without the job log",
+	apitypes.GapCrashed:     "the server crashed, and its last entries may be lost",
+	apitypes.GapUnreadable:  "a file of the log is corrupt or missing",
+}
+
+func writeCoverage(b *strings.Builder, c apitypes.Coverage) {
+	line := func(text string) {
+		if c.Node != "" {
+			text = "node " + c.Node + ": " + text
+		}
+		fmt.Fprintln(b, cli.Printable(text))
+	}
+	period := func(from, to time.Time) string {
+		return "from " + from.Local().Format(time.DateTime) + " to " + to.Local().Format(time.DateTime)
+	}
+	switch {
+	case c.Error != "":
+		line("not searched: " + c.Error)
+	case c.Off:
+		line("not searched: its job log is off")
+	case c.From.IsZero():
+		line("the job log has nothing for this period")
+	default:
+		line("searched " + period(c.From, c.To))
+	}
+	for _, gap := range c.Gaps {
+		why := cmp.Or(gapReasons[gap.Reason], gap.Reason)
+		if gap.Entries > 0 {
+			why += fmt.Sprintf(" (%d)", gap.Entries)
+		}
+		line("gap " + period(gap.From, gap.To) + ": " + why)
+	}
+}

@@ -1,0 +1,153 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"io"
+	"net/http"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode/utf8"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
+	"qserver/internal/apitypes"
+	"qserver/internal/jobinfo"
+)
+
+// jobHelp explains the flags of actionBody.declareJob.
+const jobHelp = `  -class NAME      only jobs of exactly this class, as listed; put it in single quotes
+  -search TEXT     only jobs whose listed class, job ID or arguments have TEXT as whole words
+`
+
+// declareJob declares the flags that select by what listings display of a job.
+func (b *actionBody) declareJob(flags *flag.FlagSet) {
+	flags.Func("class", "", displayedFlag(&b.Filter.Class))
+	flags.Func("search", "", displayedFlag(&b.Filter.Search))
+}
+
+// displayedFlag reads a text from a listing. An empty one is refused, since it may be a script's unset variable.
+func displayedFlag(to **string) func(string) error {
+	return func(text string) error {
+		switch {
+		case *to != nil:
+			return errors.New("the flag can be given only once")
+		case jobinfo.NewSearch(text).Text() == "":
+			return errors.New("the text is empty; to select everything, omit the flag")
+		case !utf8.ValidString(text):
+			return errors.New(`not valid UTF-8; type it as it is listed, with escapes such as \xff`)
+		}
+		*to = &text
+		return nil
+	}
+}
+
+func (b *actionBody) selectsJobs() bool { return b.Filter.Class != nil || b.Filter.Search != nil }
+
+// needsMessages reports whether b has a selector that a list of error groups cannot apply.
+func (b *actionBody) needsMessages() bool {
+	f := b.Filter
+	return f.Error != nil || f.Text != "" || f.Group != nil || f.Search != nil || b.IDs != nil
+}
+
+// query selects the messages of b in a list or a count.
+func (b *actionBody) query() url.Values {
+	query := url.Values{}
+	for name, text := range map[string]*string{"error": b.Filter.Error, "group": b.Filter.Group, "class": b.Filter.Class, "search": b.Filter.Search} {
+		if text != nil {
+			query.Set(name, *text)
+		}
+	}
+	var ids []string
+	for _, id := range b.IDs {
+		ids = append(ids, strconv.FormatUint(id, 10))
+	}
+	for name, text := range map[string]string{"state": b.State, "filter": b.Filter.Text, "id": strings.Join(ids, ",")} {
+		if text != "" {
+			query.Set(name, text)
+		}
+	}
+	return query
+}
+
+var errOlderServer = tooOld("select by job class or with -search")
+
+// getSelected requests a list or count of messages. An older server ignores class and search, so each response must echo them: the leader
+// can change between two requests.
+func getSelected(ctx context.Context, r *remote.Server, uri string, query url.Values, v any) error {
+	var response json.RawMessage
+	if err := r.Send(ctx, http.MethodGet, uri, nil, &response); err != nil {
+		return err
+	}
+	var echo struct{ Class, Search string }
+	if err := json.Unmarshal(response, &echo); err != nil {
+		return err
+	}
+	if query.Has("class") && echo.Class == "" || query.Has("search") && echo.Search == "" {
+		return errOlderServer
+	}
+	return json.Unmarshal(response, v)
+}
+
+// checkJobSelectors returns an error if an action cannot apply -class and -search.
+func (b *actionBody) checkJobSelectors(ctx context.Context, r *remote.Server, queue string) error {
+	if !b.selectsJobs() {
+		return nil
+	}
+	if b.IDs != nil {
+		return cli.UsageError("-id cannot be combined with -class or -search: omit one of them")
+	}
+	probe := actionBody{State: "reserved"} // the cheapest state to search
+	probe.Filter.Class, probe.Filter.Search = b.Filter.Class, b.Filter.Search
+	query := probe.query()
+	query.Set("limit", "1")
+	return getSelected(ctx, r, withQuery(queuePath(queue, "messages"), query), query, new(struct{}))
+}
+
+// resolveError turns an -error that was copied from a listing, with its "[CLASS] " and escapes, into the error and job class of that row.
+// An error that itself has this text takes precedence.
+func (b *actionBody) resolveError(ctx context.Context, r *remote.Server, queue string) error {
+	list := map[string]string{"dead": "errors", apitypes.Retrying: "retries"}[b.State]
+	if b.Filter.Error == nil || list == "" || !strings.ContainsAny(*b.Filter.Error, `[\`) {
+		return nil
+	}
+	pasted := *b.Filter.Error
+	groups, err := listGroups[apitypes.ErrorGroup](ctx, r, list, []string{queue}, nil, 0, false, nil)
+	if refusedWith(err, http.StatusForbidden) { // the user may change messages, but has no listing to copy from
+		return nil
+	}
+	if err != nil || slices.ContainsFunc(groups, func(g apitypes.ErrorGroup) bool { return g.Error == pasted }) {
+		return err
+	}
+	for _, g := range groups {
+		for _, c := range append(g.Classes, apitypes.ClassCount{Class: g.Class}, apitypes.ClassCount{}) {
+			if groupText(c.Class, g.Error) != pasted {
+				continue
+			}
+			if b.Filter.Error = &g.Error; c.Class == "" {
+				return nil
+			}
+			if b.Filter.Class = cmp.Or(b.Filter.Class, &c.Class); *b.Filter.Class != c.Class {
+				return cli.UsageError("-error names the job class %s, but -class names another", cli.Printable(c.Class))
+			}
+			return nil
+		}
+	}
+	return nil
+}
+
+// writeSelected prints at most n of the messages that b selects, or all for 0, and returns their number.
+func (b *actionBody) writeSelected(ctx context.Context, r *remote.Server, queue string, n int, asJSON bool, stdout io.Writer) (int, error) {
+	if err := checkGroupFilter(ctx, r, b.Filter.Group); err != nil {
+		return 0, err
+	}
+	if err := b.resolveError(ctx, r, queue); err != nil {
+		return 0, err
+	}
+	return writeMessages(ctx, r, queue, b.query(), n, asJSON, stdout)
+}
