@@ -15,6 +15,7 @@ func activeJob(payload *node) *call {
 	}
 	arguments := payload.get("arguments")
 	c.incomplete = arguments.incomplete()
+	c.private = payload.get("qserver_private") != nil // clients/ruby sets it for log_arguments = false
 	if all := arguments.members(); slices.Contains(mailJobs, c.class) {
 		if len(all) >= 2 && all[0].value.name() != "" && all[1].value.name() != "" {
 			c.class = all[0].value.text + "#" + all[1].value.text

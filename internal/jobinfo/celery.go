@@ -1,6 +1,9 @@
 package jobinfo
 
-import "slices"
+import (
+	"slices"
+	"strings"
+)
 
 // celery shows the representations in the headers rather than the body, so arguments that the producer has masked stay masked.
 func celery(payload *node) *call {
@@ -9,9 +12,12 @@ func celery(payload *node) *call {
 	if c.class == "" || headers.get("argsrepr") == nil {
 		return nil
 	}
+	if retries := headers.get("retries"); retries.is(literal) && retries.text != "0" {
+		c.private = true // a retry computes the representations anew, and so loses the producer's mask
+	}
 	for _, name := range []string{"args", "kwargs"} {
 		repr := headers.get(name + "repr")
-		c.incomplete = c.incomplete || repr.incomplete()
+		c.incomplete = c.incomplete || repr.incomplete() || strings.Contains(repr.str(), "...") // Celery shortens long and deep values
 		if !slices.Contains([]string{"", "()", "[]", "{}"}, repr.str()) {
 			c.arguments = append(c.arguments, field{name, &node{text: repr.text, partial: repr.partial}})
 		}

@@ -25,6 +25,13 @@ func TestScannerAgreesWithTheParsers(t *testing.T) {
 	}
 }
 
+func TestOrdinaryJSONIsNotParsed(t *testing.T) {
+	body := []byte(`{"companyName":"Shop","displayName":"Ann","uuid":"1"}`)
+	if n := testing.AllocsPerRun(10, func() { AppendClass(nil, body) }); n > 0 {
+		t.Errorf("%v allocations, want none", n)
+	}
+}
+
 func BenchmarkSamples(b *testing.B) {
 	all := samples(b)
 	for _, name := range []string{"activejob-mailer", "laravel-mailable", "celery-task", "symfony-php"} {

@@ -13,7 +13,8 @@ import (
 const ellipsis = "…"
 
 func (c *call) format() *apitypes.Job {
-	job := &apitypes.Job{Framework: c.framework, Arguments: make([]apitypes.Argument, 0, min(len(c.arguments), maxArguments)), Encrypted: c.encrypted, Truncated: c.incomplete}
+	job := &apitypes.Job{Framework: c.framework, Arguments: make([]apitypes.Argument, 0, min(len(c.arguments), maxArguments)), Encrypted: c.encrypted,
+		Private: c.private, Truncated: c.incomplete}
 	size := 0
 	show := func(n *node, limit int) string {
 		if n.kind == literal && !n.partial && len(n.text) <= limit && plainPrefix(n.text) == len(n.text) {

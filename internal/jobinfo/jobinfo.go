@@ -7,6 +7,8 @@ package jobinfo
 import (
 	"bytes"
 	"encoding/base64"
+	"encoding/json"
+	"regexp"
 	"slices"
 
 	"qserver/internal/apitypes"
@@ -25,26 +27,26 @@ const (
 
 // call is a recognized job before formatting.
 type call struct {
-	framework, class string
-	id               string
-	arguments        []field
-	encrypted        bool
-	incomplete       bool // the body ends, or is malformed, before the end of the arguments
+	framework, class   string
+	id                 string
+	arguments          []field
+	encrypted, private bool
+	incomplete         bool // the body ends, or is malformed, before the end of the arguments
 }
 
 // jsonFormats are tried in order. A body that contains no marker is not parsed. Each marker is the end of a key, from a rare
-// letter on, which makes the search fast.
+// letter on, which makes the search fast. also keeps ordinary bodies, such as one with a companyName, from being parsed.
 var jsonFormats = []jsonFormat{
-	{`yName"`, laravel},
-	{`job_class"`, activeJob},
-	{`gsrepr"`, celery},
-	{`y_encoding"`, celeryProtocol1},
-	{`{"headers":`, symfonyJSON},
+	{`yName"`, `"job"`, laravel},
+	{`job_class"`, `job_id"`, activeJob},
+	{`gsrepr"`, `"task"`, celery},
+	{`y_encoding"`, `"properties"`, celeryProtocol1},
+	{`{"headers":`, `"type"`, symfonyJSON},
 }
 
 type jsonFormat struct {
-	marker    string
-	recognize func(payload *node) *call
+	marker, also string
+	recognize    func(payload *node) *call
 }
 
 // Describe returns the job in a body, or nil if it recognizes none. It reads at most the first 64 KiB.
@@ -64,7 +66,9 @@ func recognize(body []byte) *call {
 	if !bytes.HasPrefix(body, []byte("{")) {
 		return symfonyPHP(body)
 	}
-	if !slices.ContainsFunc(jsonFormats, func(f jsonFormat) bool { return bytes.Contains(body, []byte(f.marker)) }) {
+	if !slices.ContainsFunc(jsonFormats, func(f jsonFormat) bool {
+		return bytes.Contains(body, []byte(f.marker)) && bytes.Contains(body, []byte(f.also))
+	}) {
 		return nil
 	}
 	payload := parseJSON(string(body))
@@ -80,4 +84,17 @@ func recognize(body []byte) *call {
 func decodeBase64(text string) string {
 	decoded, _ := base64.StdEncoding.DecodeString(text)
 	return string(decoded)
+}
+
+var (
+	symfonyStart = regexp.MustCompile(`^(O:36:\\"Symfony|TzozNjpcIlN5bWZv)`) // plain or in base64
+	payloadStart = regexp.MustCompile(`^\{\s*"(body|headers|properties|content-type|content-encoding|uuid|job_class)"`)
+)
+
+// MayBeFramework reports whether a body that Describe cannot read may be a framework's payload nevertheless, such as one that is
+// cut off before its headers. Its raw bytes could reveal masked arguments, or match a search by chance.
+func MayBeFramework(body []byte) bool {
+	start := body[:min(len(body), 64)]
+	return symfonyStart.Match(start) || payloadStart.Match(start) && !json.Valid(body) ||
+		bytes.Contains(body, []byte(`body_encoding"`)) || bytes.Contains(body, []byte(`argsrepr"`))
 }

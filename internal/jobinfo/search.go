@@ -2,6 +2,7 @@ package jobinfo
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -25,7 +26,8 @@ func Arguments(job *apitypes.Job) string {
 	return b.String()
 }
 
-// Search finds a text by whole words: 4711 occurs in "User/4711", but not in 47110, 0.4711 or a UUID. Case matters.
+// Search finds a text by whole words: 4711 occurs in "User/4711", but not in 47110, 0.4711 or a UUID. A time of day
+// is one word too, and a mail address matches only as a whole. Case matters.
 type Search struct {
 	text string
 	open bool // it was copied from a shortened display, so it may end inside a word
@@ -45,7 +47,19 @@ func (s Search) MatchesBody(body []byte) bool {
 	if job := Describe(body); job != nil {
 		return s.Matches(job.Class, job.ID, Arguments(job))
 	}
-	return s.In(string(body[:min(len(body), MaxInput)]))
+	body = body[:min(len(body), MaxInput)]
+	found := s.In(string(body)) || strings.ContainsRune(s.text, unprintable) && s.In(strings.Map(PreviewRune, string(body)))
+	return found && !MayBeFramework(body)
+}
+
+const unprintable = '·'
+
+// PreviewRune returns how listings display a character of a plain body.
+func PreviewRune(r rune) rune {
+	if unicode.IsPrint(r) {
+		return r
+	}
+	return unprintable
 }
 
 // Matches reports whether the text is the job's ID, or occurs in the line of its class and arguments.
@@ -60,7 +74,7 @@ func (s Search) In(line string) bool {
 		if i < 0 {
 			break
 		}
-		if from += i; isBoundary(line, from) && (s.open || isBoundary(line, from+len(s.text))) {
+		if from += i; s.isBoundary(line, from) && (s.open || s.isBoundary(line, from+len(s.text))) {
 			return true
 		}
 	}
@@ -69,27 +83,34 @@ func (s Search) In(line string) bool {
 
 const uuidLength = 36
 
-var uuidPattern = regexp.MustCompile(`[[:xdigit:]]{8}(-[[:xdigit:]]{4}){3}-[[:xdigit:]]{12}`)
+// These are words that contain punctuation.
+var (
+	compound = regexp.MustCompile(`[[:xdigit:]]{8}(-[[:xdigit:]]{4}){3}-[[:xdigit:]]{12}|\d\d:\d\d:\d\d(\.\d+)?|\d+(\.\d+)+`)
+	address  = regexp.MustCompile(`\w+([-.+]\w+)+`) // one side of the @
+)
 
 // isBoundary reports whether no word continues across the offset i.
-func isBoundary(line string, i int) bool {
+func (s Search) isBoundary(line string, i int) bool {
 	before, _ := utf8.DecodeLastRuneInString(line[:i])
 	after, _ := utf8.DecodeRuneInString(line[i:])
-	switch {
-	case inWord(before) && inWord(after):
+	if inWord(before) && inWord(after) {
 		return i >= 2 && line[i-2] == '\\' && strings.ContainsRune("nrt", before) // a displayed line break or tab
-	case before == '-', after == '-':
-		return !uuidPattern.MatchString(line[max(0, i-uuidLength+1):min(len(line), i+uuidLength-1)])
 	}
-	return !isDecimalPoint(line, i-1) && !isDecimalPoint(line, i)
+	if !strings.ContainsRune("-.+:", before) && !strings.ContainsRune("-.+:", after) {
+		return true
+	}
+	return !spans(compound, line, i) && !(strings.Contains(s.text, "@") && spans(address, line, i))
+}
+
+func spans(word *regexp.Regexp, line string, i int) bool {
+	from := max(0, i-uuidLength)
+	return slices.ContainsFunc(word.FindAllStringIndex(line[from:min(len(line), i+uuidLength)], -1), func(at []int) bool {
+		return from+at[0] < i && i < from+at[1]
+	})
 }
 
 // inWord is false for scripts without spaces, in which a word can begin at any character.
 func inWord(r rune) bool {
 	return r == '_' || unicode.In(r, unicode.L, unicode.N, unicode.M) &&
 		!unicode.In(r, unicode.Han, unicode.Hiragana, unicode.Katakana, unicode.Thai, unicode.Lm)
-}
-
-func isDecimalPoint(line string, i int) bool {
-	return i > 0 && i+1 < len(line) && line[i] == '.' && unicode.IsDigit(rune(line[i-1])) && unicode.IsDigit(rune(line[i+1]))
 }

@@ -16,6 +16,10 @@ func TestSearchMatchesWholeWords(t *testing.T) {
 		{"請求", []string{"五月の請求書"}, nil},
 		{"a: 1, b: 2", []string{"J a: 1, b: 2"}, []string{"a: 2, b: 1", "a: 1, b: 20"}},
 		{"Send…", []string{"SendInvoice"}, []string{"ReSend"}},
+		{"42", []string{"shop1:42"}, []string{"10:42:07", envelopePrefix + `:2:{s:42:`, `{"body": "a/42+b`}},
+		{"ann@example.com", []string{"to ann@example.com."}, []string{"mary.ann@example.com", "jo-ann@example.com", "ann@example.com.au"}},
+		{"@example.com", []string{"mary.ann@example.com"}, nil},
+		{"to·4711", []string{"to\t4711"}, nil},
 		{" ", nil, []string{"", "a b"}},
 	} {
 		for want, lines := range map[bool][]string{true: tt.found, false: tt.other} {
