@@ -1,9 +1,7 @@
 package joblog
 
 import (
-	"bytes"
 	"encoding/base64"
-	"encoding/json"
 	"net/url"
 	"regexp"
 	"strconv"
@@ -30,12 +28,15 @@ func describe(e *attempts.Ended) apitypes.Attempt {
 	switch job := jobinfo.Describe(e.Body); {
 	case job != nil:
 		a.Class, a.JobID, a.Arguments, a.Truncated = job.Class, job.ID, jobinfo.Arguments(job), job.Truncated
+		if job.Encrypted || job.Private && a.Arguments != "" {
+			a.Arguments, a.Truncated = "", true
+		}
 		if job.Framework == "Symfony" {
 			a.JobID = symfonyJobID(e)
 		} else if job.Class == recurringClass {
 			a.JobID = ""
 		}
-	case e.NoBody || e.Class != "" || mayBeFramework(e.Body):
+	case e.NoBody || e.Class != "" || jobinfo.MayBeFramework(e.Body):
 		a.Truncated = true
 	default:
 		a.Arguments, a.Truncated = string(e.Body[:min(len(e.Body), maxText)]), len(e.Body) > maxText
@@ -51,19 +52,7 @@ func escapeQueue(name string) string {
 	return strings.ReplaceAll(url.QueryEscape(name), "+", "%20")
 }
 
-var (
-	symfonyStart = regexp.MustCompile(`^(O:36:\\"Symfony|TzozNjpcIlN5bWZv)`) // plain or in base64
-	payloadStart = regexp.MustCompile(`^\{\s*"(body|headers|properties|content-type|content-encoding|uuid|job_class)"`)
-	symfonyStamp = regexp.MustCompile(`TransportMessageIdStamp(?:\\0id\\";i:|":"\[\{\\"id\\":)(\d{1,20})`) // of either serializer
-)
-
-// mayBeFramework reports whether a body that jobinfo cannot read may be a framework's payload nevertheless, such as one that is
-// cut off before its headers. Its raw bytes could reveal masked arguments.
-func mayBeFramework(body []byte) bool {
-	start := body[:min(len(body), 64)]
-	return symfonyStart.Match(start) || payloadStart.Match(start) && !json.Valid(body) ||
-		bytes.Contains(body, []byte(`body_encoding"`)) || bytes.Contains(body, []byte(`argsrepr"`))
-}
+var symfonyStamp = regexp.MustCompile(`TransportMessageIdStamp(?:\\0id\\";i:|":"\[\{\\"id\\":)(\d{1,20})`) // of either serializer
 
 // symfonyJobID names a job after its first message, because Messenger has no job IDs. The transport in clients/php leaves that
 // message's stamp on each retry.

@@ -56,7 +56,7 @@ func appendLine(b []byte, a *apitypes.Attempt) line {
 	text(traceKey, a.Trace)
 	text(argumentsKey, a.Arguments)
 	if a.Truncated {
-		b = append(b, `,"truncated":true`...)
+		b = append(b, truncatedField...)
 	}
 	return append(b, "}\n"...)
 }
@@ -152,3 +152,7 @@ func eachLine(r *bufio.Reader, use func(line) error) error {
 		}
 	}
 }
+
+const truncatedField = `,"truncated":true`
+
+func (l line) truncated() bool { return bytes.HasSuffix(l, []byte(truncatedField+"}\n")) }

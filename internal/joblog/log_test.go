@@ -105,7 +105,9 @@ func TestMaskedArgumentsStayMasked(t *testing.T) {
 	must(t, err)
 	const secret = "W1siNDI0MiJd"
 	long := strings.Replace(string(hidden), secret, strings.Repeat(secret, 6000), 1)[:jobinfo.MaxInput]
-	for _, body := range []string{string(hidden), long, strings.Replace(string(hidden), `"task"`, `"x"`, 1)} {
+	for _, body := range []string{string(hidden), long, strings.Replace(string(hidden), `"task"`, `"x"`, 1),
+		strings.NewReplacer(`"retries": 0`, `"retries": 1`, "<card>", secret).Replace(string(hidden)),
+		`{"job_class":"J","job_id":"1","qserver_private":true,"arguments":["4242"]}`} {
 		if a := describe(&attempts.Ended{Body: []byte(body)}); strings.Contains(a.Arguments, secret) || strings.Contains(a.Arguments, `"4242"`) {
 			t.Errorf("logged %.80s", a.Arguments)
 		}
@@ -250,7 +252,7 @@ func TestHangingDisk(t *testing.T) {
 		l.Close(ctx)
 		close(resume)
 		<-l.done
-		st, gaps := l.Stats(), gapsOf(find(t, Query{ID: 1}, start(t, l.opts)))
+		st, gaps := l.Stats(), gapsOf(find(t, Query{Search: "absent"}, start(t, l.opts)))
 		if st.Entries+st.Dropped != 11_000 || !strings.HasPrefix(gaps, fmt.Sprintf("dropped:%d no_arguments:", st.Dropped)) {
 			t.Errorf("%+v, and gaps %s", st, gaps)
 		}

@@ -3,7 +3,7 @@ package joblog
 import (
 	"bytes"
 	"errors"
-	"strconv"
+	"fmt"
 	"strings"
 
 	"qserver/access"
@@ -27,6 +27,7 @@ type Query struct {
 // Cursor is the start of a page. The zero value is the first.
 type Cursor struct {
 	Before  int64 `json:"before"` // Unix ns
+	Newest  int64 `json:"-"`      // Unix ns; later attempts ended after the first page was read
 	Partial bool  `json:"-"`      // an earlier page may have listed a job without all its attempts
 }
 
@@ -38,18 +39,19 @@ func ParseCursor(text string) (Cursor, error) {
 		return Cursor{}, nil
 	}
 	text, partial := strings.CutSuffix(text, partialSuffix)
-	before, err := strconv.ParseInt(text, 10, 64)
-	if err != nil || before <= 0 {
+	c := Cursor{Partial: partial}
+	if _, err := fmt.Sscanf(text+"\n", "%d-%d\n", &c.Before, &c.Newest); err != nil || c.Before <= 0 {
 		return Cursor{}, errors.New(`after must be the "next" of an earlier response`)
 	}
-	return Cursor{before, partial}, nil
+	return c, nil
 }
 
 func (c Cursor) String() string {
+	text := fmt.Sprintf("%d-%d", c.Before, c.Newest)
 	if c.Partial {
-		return strconv.FormatInt(c.Before, 10) + partialSuffix
+		return text + partialSuffix
 	}
-	return strconv.FormatInt(c.Before, 10)
+	return text
 }
 
 // matcher applies a query's selectors and permissions.
@@ -77,12 +79,23 @@ func (m *matcher) matches(l line) bool {
 	if !bytes.Contains(l[timeEnd:], m.word) || !bytes.Contains(l, m.class) {
 		return false
 	}
+	return (m.Class == "" || l.text(classKey) == m.Class) && m.inScope(l) &&
+		(m.Search == "" || m.search.Matches(l.text(classKey), l.text(jobIDKey), l.text(argumentsKey)) || m.search.In(l.text(traceKey)))
+}
+
+// mightMatch reports whether an entry that does not match could have done so with the parts that were not recorded.
+func (m *matcher) mightMatch(l line) bool {
+	if m.Search == "" && m.Class == "" || !l.truncated() {
+		return false
+	}
+	return (m.Class == "" || l.text(classKey) == m.Class || l.text(classKey)+l.text(argumentsKey) == "") && m.inScope(l)
+}
+
+func (m *matcher) inScope(l line) bool {
 	if m.ID != 0 {
 		if id, _ := l.ids(); id != m.ID {
 			return false
 		}
 	}
-	return (len(m.Queue) == 0 || l.queue() == string(m.Queue)) && (m.Class == "" || l.text(classKey) == m.Class) &&
-		(m.Search == "" || m.search.Matches(l.text(classKey), l.text(jobIDKey), l.text(argumentsKey)) || m.search.In(l.text(traceKey))) &&
-		m.permits(l)
+	return (len(m.Queue) == 0 || l.queue() == string(m.Queue)) && m.permits(l)
 }

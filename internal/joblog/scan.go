@@ -105,6 +105,7 @@ func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 	before, limit := cmp.Or(m.After.Before, math.MaxInt64), max(1, m.Limit)
 	files = slices.DeleteFunc(files, func(f file) bool { return f.from >= before })
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(b.to, a.to) })
+	var unsure apitypes.Gap
 	for i, f := range files {
 		if f.to <= s.Floor || ctx.Err() != nil {
 			break
@@ -115,13 +116,21 @@ func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 		}
 		low, high := stampOf(s.Floor), stampOf(before)
 		s.read(ctx, f, func(l line) {
-			if bytes.Compare(l.stamp(), low) >= 0 && bytes.Compare(l.stamp(), high) < 0 && m.matches(l) {
+			switch {
+			case bytes.Compare(l.stamp(), low) < 0 || bytes.Compare(l.stamp(), high) >= 0:
+			case m.matches(l):
 				if s.keep(l); s.bytes > 2*maxResultBytes {
 					s.prune(limit)
 				}
+			case m.mightMatch(l):
+				ns, _ := l.nanos()
+				unsure = join(unsure, gapAt(ns/1e6, apitypes.GapNoArguments))
 			}
 		})
 		s.prune(limit)
+	}
+	if unsure.Entries > 0 {
+		s.Coverage.Gaps = withGap(s.Coverage.Gaps, unsure)
 	}
 }
 
@@ -156,7 +165,7 @@ func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Rel
 			s.Floor = math.MaxInt64
 			break
 		}
-		s.read(ctx, f, func(l line) {
+		whole := s.read(ctx, f, func(l line) {
 			id, job := l.ids()
 			switch found := cmp.Or(jobs[string(job)], messages[id]); {
 			case found == nil || !m.permits(l):
@@ -167,11 +176,14 @@ func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Rel
 				s.keep(l)
 			}
 		})
+		if !whole {
+			s.Floor = math.MaxInt64
+		}
 	}
 }
 
 // read calls use with the entries of a file. If it cannot read them all, the file's period becomes a gap.
-func (s *scan) read(ctx context.Context, f file, use func(line)) {
+func (s *scan) read(ctx context.Context, f file, use func(line)) (whole bool) {
 	in, err := s.open(f)
 	damaged := false
 	if err == nil {
@@ -190,6 +202,7 @@ func (s *scan) read(ctx context.Context, f file, use func(line)) {
 	if err != nil || damaged {
 		s.Coverage.Gaps = withGap(s.Coverage.Gaps, unreadable(fromNanos(f.from), fromNanos(f.to)))
 	}
+	return err == nil && !damaged
 }
 
 // open points s.reader at a file's entries.

@@ -62,7 +62,11 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 	}
 	if floor != 0 {
 		failed := slices.ContainsFunc(h.Coverage, func(c apitypes.Coverage) bool { return c.Error != "" })
-		h.Next = Cursor{floor, q.After.Partial || s.partial || failed}.String()
+		newest := floor - 1
+		if len(page) > 0 {
+			newest = page[0].Time.UnixNano()
+		}
+		h.Next = Cursor{floor, cmp.Or(q.After.Newest, newest), q.After.Partial || s.partial || failed}.String()
 	}
 	return h, ctx.Err()
 }
@@ -158,7 +162,9 @@ func (s *search) group(page, all []entry) []apitypes.LoggedJob {
 	for _, e := range page {
 		wanted[keyOf(e)] = true
 	}
-	listed := func(e entry) bool { return e.matches && s.After.Before != 0 && e.Time.UnixNano() >= s.After.Before }
+	listed := func(e entry) bool {
+		return e.matches && e.Time.UnixNano() >= s.After.Before && e.Time.UnixNano() <= s.After.Newest
+	}
 	for _, e := range all {
 		if listed(e) && !s.After.Partial {
 			delete(wanted, keyOf(e))

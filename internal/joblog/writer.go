@@ -91,7 +91,7 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 		w.check(w.open())
 	}
 	for len(batch) > 0 {
-		var all, bare apitypes.Gap
+		var all apitypes.Gap
 		for w.buffer = w.buffer[:0]; len(batch) > 0 && len(w.buffer) < writeBytes; batch = batch[1:] {
 			e, start := &batch[0], len(w.buffer)
 			a := describe(e)
@@ -102,14 +102,10 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 				continue
 			}
 			all = join(all, gapAt(e.Time, apitypes.GapDropped))
-			if a.Truncated && a.Arguments == "" {
-				bare = join(bare, gapAt(e.Time, apitypes.GapNoArguments))
-			}
 		}
 		if all.Entries > 0 && w.stateFile != nil && w.check(w.appendBuffer()) {
 			written += all.Entries
 			w.active.include(all)
-			w.addGap(bare)
 		} else {
 			w.addGap(all)
 		}

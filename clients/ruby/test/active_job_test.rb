@@ -30,6 +30,10 @@ class UniqueJob < ProbeJob
   limits_concurrency key: :sync, group: "Shop", on_conflict: :discard
 end
 
+class SecretJob < ProbeJob
+  self.log_arguments = false
+end
+
 class TenantJob < ProbeJob
   private
 
@@ -52,6 +56,11 @@ class ActiveJobTest < Minitest::Test
 
   def teardown = @config.each { |setting, value| CONFIG[setting] = value }
   def job(argument = nil, type: ProbeJob, **options) = type.new(argument).set(queue: queue, **options)
+
+  def test_arguments_that_rails_does_not_log_are_private
+    [SecretJob, ProbeJob].each { |type| job("token", type: type).enqueue }
+    assert_equal %w[qserver_private provider_job_id], Array.new(2) { JSON.parse(client.reserve(queue, lease: 600).body).keys[2] }
+  end
 
   # Runs a worker until no job is ready or reserved. The block is the body of ProbeJob.
   def work(queues = queue, **options, &action)

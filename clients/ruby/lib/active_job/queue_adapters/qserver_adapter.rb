@@ -165,6 +165,8 @@ module ActiveJob
         due = timestamp&.to_f
         grouping = Qserver::JobGrouping.options(job, delayed: !due.nil? && due > Time.now.to_f).transform_values(&:dup)
         data ||= job.serialize
+        # Keeps the arguments out of the server's job log. It precedes them, because the server reads only the start of a body.
+        data = data.slice("job_class", "job_id").merge({ "qserver_private" => true }, data) if job.class.try(:log_arguments) == false
         data = data.merge(Qserver::JobGrouping::FIELD => grouping) unless grouping.empty?
         Snapshot.new(job, queue(job), JSON.generate(data), priority(job), due, grouping)
       end
