@@ -164,7 +164,8 @@ func (s *Store) SelectClasses(ctx context.Context, name []byte, state MessageSta
 	return n, token, t.breakdown(0), err
 }
 
-// tallyPurge fills the tally of sel, which has n messages.
+// tallyPurge fills the tally of sel, which has n messages. A failed read only makes it partial, because a full or damaged disk is when a
+// purge is needed.
 func (s *Store) tallyPurge(ctx context.Context, sel selection, n int64) error {
 	t := sel.tally
 	if t == nil {
@@ -172,10 +173,8 @@ func (s *Store) tallyPurge(ctx context.Context, sel selection, n int64) error {
 	}
 	t.rows, t.bytes = purgeTallied, checkpoint.SearchBytes
 	counted, err := s.count(ctx, &sel, nil)
-	if t.partial = t.partial || counted < n; errors.Is(err, errTallySpent) {
-		return nil
-	}
-	return err
+	t.partial = t.partial || counted < n || err != nil
+	return ctx.Err()
 }
 
 // ErrorClasses returns the job classes of each ErrorGroup (state Dead) or RetryGroup (Delayed) of a queue. It has the limits of

@@ -240,3 +240,16 @@ func TestMemoryOfBodies(t *testing.T) {
 		}
 	}
 }
+
+func TestLargeBodiesLeaveRoomForSmallOnes(t *testing.T) {
+	f := &fixture{T: t, Recorder: Recorder{Classes: NewClasses()}}
+	f.Log = f
+	for range 1000 {
+		f.Keep(new(Note), make([]byte, largeBody+1))
+	}
+	var small Note
+	f.Keep(&small, make([]byte, largeBody))
+	if f.End(&small, &Ended{}, false); f.last.NoBody {
+		t.Error("the small body was not kept")
+	}
+}

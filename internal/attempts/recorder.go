@@ -12,7 +12,8 @@ import (
 
 const (
 	maxBodyBytes = 3328 << 10 // of kept bodies; under 5 MiB with their table and the allocator's rounding
-	bodyCost     = 160        // is added to each, which limits the table
+	largeBody    = 4 << 10
+	bodyCost     = 160 // is added to each, which limits the table
 )
 
 // Note is what a reservation remembers of its start, because its message's body has often left memory by its end.
@@ -45,7 +46,11 @@ type Recorder struct {
 
 // Keep holds on to a delivery's body for the log, if there is room.
 func (r *Recorder) Keep(n *Note, body []byte) {
-	if r.Log == nil || n.ended || n.body != 0 || body == nil || r.bodyBytes+bodyCost+min(cap(body), jobinfo.MaxInput) > maxBodyBytes {
+	room := maxBodyBytes
+	if cap(body) > largeBody {
+		room /= 2 // a few long jobs with large bodies must not cost all others their arguments
+	}
+	if r.Log == nil || n.ended || n.body != 0 || body == nil || r.bodyBytes+bodyCost+min(cap(body), jobinfo.MaxInput) > room {
 		return
 	}
 	if cap(body) > jobinfo.MaxInput {

@@ -8,12 +8,12 @@ import (
 )
 
 // A concurrent holder runs its messages in several slots, and would waste all but one on a suspect that is delivered alone. It gets one
-// suspect at a time beside other messages instead, and meanwhile skips the other suspects. If it crashes, its suspect may still be
+// suspect at a time beside other messages instead, and skips the other suspects until skipsUntil. If it crashes, its suspect may still be
 // innocent. That delivery is not counted either, and the message is from then on delivered alone, as suspect.go describes.
 
 const (
 	maxSuspectCost = 8192 // of the suspects that one read skips; see skipUnit
-	maxRepeaters   = 4096 // a crash adds only one
+	maxRepeaters   = 4096
 	refillCost     = maxSkipCost / 16
 )
 
