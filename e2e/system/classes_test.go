@@ -57,7 +57,7 @@ func BenchmarkTargetJobClasses(b *testing.B) {
 // cpuOfJobs returns the CPU time of a server's whole life, which includes the work that it does in the background.
 func cpuOfJobs(b *testing.B, server []string, depth, jobs int) time.Duration {
 	var sets []string
-	for _, name := range []string{"activejob-mailer", "laravel-job", "celery-task", "symfony-php"} {
+	for _, name := range []string{"activejob-mailer", "laravel-job", "celery-transport", "symfony-php"} {
 		body, err := os.ReadFile("../../internal/jobinfo/testdata/" + name + ".txt")
 		if err != nil {
 			b.Fatal(err)

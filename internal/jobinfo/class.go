@@ -32,8 +32,8 @@ func scanClass(dst, body []byte) (class []byte, framework string) {
 		}
 	case s.skip(`{"uuid":"`):
 		framework, ok = "Laravel", s.find(`"`) && s.skip(`,"displayName":"`) && s.name(`","job":"`)
-	case s.skip(`{"body": "`):
-		framework, ok = "Celery", s.find(`"`) && s.find(`{"lang": "py", "task": "`) && s.name(`"`) && s.find(`gsrepr": "`)
+	case s.skip(`{"headers": `), s.skip(`{"body": "`): // as clients/python and as kombu write it
+		framework, ok = "Celery", s.find(`{"lang": "py", "task": "`) && s.name(`"`) && s.find(`gsrepr": "`)
 	case s.skip(`{"headers":{"type":"`):
 		framework, ok = "Symfony", s.name(`"`) && s.find(`Content-Type":"`) && s.find(`},"b`)
 	case s.skip(envelopePrefix):

@@ -97,6 +97,7 @@ func TestSamples(t *testing.T) {
 		"symfony-php":            envelope,
 		"symfony-retry":          strings.Replace(envelope, "|", "|(last error)=RuntimeException: failed|", 1),
 	}
+	want["celery-transport"] = want["celery-task"] // reordered as by clients/python
 	all := samples(t)
 	for name := range want {
 		if all[name] == "" {
