@@ -52,10 +52,10 @@ func startShop(t *testing.T) *harness.Process {
 	worker := harness.MustDial(t, s.Addr)
 	worker.WantTaken("shop", railsJob(slowClass, 4))
 	time.Sleep(time.Duration(15 * max(usual, 1) * float64(time.Millisecond))) // the job's work
-	worker.Do("delete shop", "DELETED")
+	worker.Do(ack, "DELETED")
 	talk(strings.Repeat(attempt(laravelJob(similarClass, 4711), die), 2))
 	for user := 100; user < 120; user++ {
-		talk(attempt(laravelJob(failingClass, user), die), attempt(railsJob(fillingClass, user+100), ack))
+		talk(attempt(laravelJob(failingClass, user), die), strings.Repeat(attempt(railsJob(fillingClass, user+100), ack), 12))
 	}
 	talk(strings.Repeat(set("shop", railsJob(fillingClass, 5)), 28), strings.Repeat(set("shop", railsJob(slowClass, 6)), 3), set("other", railsJob(slowClass, 4711)))
 	worker.WantTaken("shop", railsJob(fillingClass, 5))

@@ -58,7 +58,7 @@ export const soleClass = (group, chosen) => chosen || (group.classes?.length ===
 export function classLines(group, chosen, buttons) {
   const partial = isPartial(group),
     parts = soleClass(group, chosen) == null ? (group.classes ?? []).map(c => ({ ...c, partial })) : [];
-  if (!parts.length && !partial) return null;
+  if (!parts.length && !(partial && chosen)) return null;
   const lines = parts.map(part => h('p', h('b', countOf(part)), only(part.class), part.class && h('span', buttons(part))));
   return h('div.parts', lines, partial && h('small', t('class.partial')));
 }

@@ -2,7 +2,7 @@
 // One job class of a queue: its figures, its failed jobs, and its run time around deploys
 import { h, t, a, num, dur, percent, params, queueLink } from './base.js';
 import { get, maybe, of } from './api.js';
-import { page, facts, can, now } from './shell.js';
+import { page, facts, ranges, can, now } from './shell.js';
 import { timeStrips } from './chart.js';
 import { countOf, partButtons, partOf } from './breakdown.js';
 import { badges, failedShare, failureChange, period, runChange, runTime } from './figures.js';
@@ -10,7 +10,7 @@ import { badges, failedShare, failureChange, period, runChange, runTime } from '
 /** @typedef {import('./figures.js').ClassList} ClassList */
 /** @typedef {import('./figures.js').Mark} Mark */
 /** @typedef {import('./breakdown.js').ErrorGroup} ErrorGroup */
-/** @typedef {{name: string, class: string}} Query */
+/** @typedef {{name: string, class: string, range?: string}} Query */
 
 const MINUTE = 6e4;
 const FAILED = [
@@ -38,17 +38,18 @@ function failedRow({ view, state, verbs }, groups, query) {
   );
 }
 
-/** @type {(series: import('./figures.js').Point[], marks: Mark[]) => Node} */
-function chart(series, marks) {
+/** @type {(all: import('./figures.js').Point[], marks: Mark[], range?: string) => Node} */
+function chart(all, marks, range) {
   const idle = { succeeded: 0, failed: 0, run_mean_ms: 0 },
-    points = [{ ...idle, at_ms: Math.min(series[0].at_ms - MINUTE, now - 10 * MINUTE) }, ...series];
+    from = Math.max(all[0].at_ms - MINUTE, now - (range === 'week' ? 168 : range === 'day' ? 24 : 1) * 60 * MINUTE),
+    points = [{ ...idle, at_ms: from }, ...all.filter(p => p.at_ms > from)];
   // The last point is drawn as the present, which it is not if it is old or precedes a deploy.
-  if (series[series.length - 1].at_ms < Math.max(now - MINUTE, ...marks.map(m => m.at_ms))) points.push({ ...idle, at_ms: now });
+  if (all[all.length - 1].at_ms < Math.max(now - MINUTE, ...marks.map(m => m.at_ms))) points.push({ ...idle, at_ms: now });
   const rows = [
     { label: t('class.run'), tall: true, fmt: dur, series: [{ of: 'run', kind: 'ink' }] },
     { label: t('m.failures'), fmt: percent, limit: 1, series: [{ of: 'failed', kind: 'ink' }] },
   ];
-  return timeStrips({ ends: points.map(p => p.at_ms), series: { run: points.map(runTime), failed: points.map(failedShare) }, marks }, rows, t('chart.label'));
+  return timeStrips({ ends: points.map(p => p.at_ms), series: { run: points.map(runTime), failed: points.map(failedShare) }, marks }, rows, t('chart.label'), ranges());
 }
 
 page({
@@ -85,7 +86,7 @@ page({
           : h('p.none', t('class.empty')),
       ),
       failed.length > 0 && h('section', { 'data-live': 'failed' }, h('ul.errors.retries', failed)),
-      c?.series?.length ? h('section', chart(c.series, marks)) : null,
+      c?.series?.length ? h('section', chart(c.series, marks, query.range)) : null,
     ];
   },
 });

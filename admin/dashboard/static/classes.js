@@ -14,7 +14,8 @@ const MAX_ROWS = 200;
 
 /** @type {(value: (c: Class) => number) => Column['sort']} */
 const by = value => (a, b) => value(a) - value(b);
-const byTrouble = by(c => (c.failing_since_ms ? Number.MAX_SAFE_INTEGER : slowdown(c) >= SLOW ? slowdown(c) : 0));
+/** Failing classes rank above slowed ones, and those above any failure rate. */
+const byTrouble = by(c => (c.failing_since_ms ? Number.MAX_SAFE_INTEGER : slowdown(c) >= SLOW ? slowdown(c) : (failedShare(c.after ?? c) ?? 0)));
 const byAttempts = by(c => c.succeeded + c.failed);
 
 /** @type {(c: Class) => Node} */

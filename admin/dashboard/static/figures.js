@@ -18,7 +18,7 @@ export const failedShare = f => (f && f.succeeded + f.failed ? f.failed / (f.suc
 export const runTime = f => (f && f.succeeded + f.failed ? f.run_mean_ms : null);
 
 /**
- * The mean run time after the deploy, as a multiple of that before it; 0 if either is unknown. Differences below 1 ms are network noise.
+ * The mean run time after the deploy, as a multiple of that before it; 0 if either is unknown. Times below 1 ms are noise, and count as 1 ms.
  * @type {(c: Class) => number}
  */
 export function slowdown(c) {

@@ -29,7 +29,7 @@ function top(problems) {
   const grows = (p.in_per_s || 0) - (stands(p.kind) ? 0 : (p.out_per_s || 0) + (p.handled_per_s || 0));
   return [
     h('h1.say', lamp(p.level), sentence(p)),
-    p.text && h('p.under', p.text),
+    p.text && p.kind !== 'class_failing' && h('p.under', p.text),
     p.error && h('p.under.error', errorOf(p)),
     spinning(p),
     severe(p.kind) || p.kind === 'growing'
@@ -43,7 +43,7 @@ function top(problems) {
           p.retrying > 0 && [t('nav.retries'), h('b', num(p.retrying)), ' ', onward(p)],
           p.kind !== 'failing' && !p.groups_full && catchUp(p) && [t('fact.catch'), catchUp(p)],
         ])
-      : h('p.after', onward(p)),
+      : h('p.after', onward(p), p.mark && [' ', h('small', t('d.after', { time: dur(p.since_ms - p.mark.at_ms, 1), mark: p.mark.text }))]),
     others.length
       ? h(
           'ul.also',
