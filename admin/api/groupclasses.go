@@ -120,10 +120,13 @@ func (c *groupClasses) describe(id groupID, count, selected int64) (string, apit
 	return "", apitypes.Breakdown{ClassesPartial: b.ClassesPartial}
 }
 
-// sample returns a message of the requested job class. ofGroup is the group's own sample, which remains if none is found.
+// sample returns a message of the requested job class, or 0 if it finds none. ofGroup is the group's own sample.
 func (c *groupClasses) sample(id groupID, count, selected int64, ofGroup uint64) uint64 {
-	if selected == 0 || selected == count || c.spent > classPatience {
+	if c.class == "" || selected == count && !c.of(id, count).ClassesPartial {
 		return ofGroup
+	}
+	if selected == 0 || c.spent > classPatience {
+		return 0
 	}
 	began := time.Now()
 	found, _ := c.r.scan(scanKey{id.queue, c.state, true, c.class, id.group}, func(s *classScan) error {
@@ -135,7 +138,7 @@ func (c *groupClasses) sample(id groupID, count, selected int64, ofGroup uint64)
 		return err
 	})
 	c.spent += time.Since(began)
-	return cmp.Or(found.sample, ofGroup)
+	return found.sample
 }
 
 // firstPageClasses stands in for ErrorClasses in a user's own Store.

@@ -395,7 +395,7 @@ components:
     class: {name: class, in: query, schema: {type: string, minLength: 1}, description: "a job class, exactly as listed"}
     search: {name: search, in: query, schema: {type: string, minLength: 1}, description: "a job ID, or whole words of the listed class and arguments or of a plain body; case-sensitive"}
     errorText: {name: filter, in: query, schema: {type: string}, description: "substring of the error or of a listed job class"}
-    errorClass: {name: class, in: query, schema: {type: string, minLength: 1}, description: "only groups with this job class. It narrows count, classes and sample, but not the times. With classes_partial, count is a lower bound and can be 0"}
+    errorClass: {name: class, in: query, schema: {type: string, minLength: 1}, description: "only groups with this job class. It narrows count, classes and sample, but not the times. sample is 0 if none was found in time. With classes_partial, count is a lower bound and can be 0"}
     ids: {name: id, in: query, schema: {type: string}, description: "comma-separated message IDs, such as 17,18"}
     group: {name: group, in: query, schema: {type: string}, description: "only messages of this message group; it also spares a search by ID from looking into every group"}
     range: {name: range, in: query, schema: {enum: [hour, day, week], default: hour}}

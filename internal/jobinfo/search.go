@@ -26,7 +26,7 @@ func Arguments(job *apitypes.Job) string {
 	return b.String()
 }
 
-// Search finds a text by whole words: 4711 occurs in "User/4711", but not in 47110, 0.4711 or a UUID. A time of day
+// Search finds a text by whole words: 4711 occurs in "User/4711", but not in 47110, 0.4711 or a UUID. A date or time
 // is one word too, and a mail address matches only as a whole. Case matters.
 type Search struct {
 	text string
@@ -85,8 +85,8 @@ const uuidLength = 36
 
 // These are words that contain punctuation.
 var (
-	compound = regexp.MustCompile(`[[:xdigit:]]{8}(-[[:xdigit:]]{4}){3}-[[:xdigit:]]{12}|\d\d:\d\d:\d\d(\.\d+)?|\d+(\.\d+)+`)
-	address  = regexp.MustCompile(`\w+([-.+]\w+)+`) // one side of the @
+	compound = regexp.MustCompile(`[[:xdigit:]]{8}(-[[:xdigit:]]{4}){3}-[[:xdigit:]]{12}|\d{4}-\d\d-\d\d|\d\d:\d\d:\d\d(\.\d+)?|\d+(\.\d+)+`)
+	address  = regexp.MustCompile(`\w+([-.+']\w+)+`) // one side of the @
 )
 
 // isBoundary reports whether no word continues across the offset i.
@@ -96,7 +96,7 @@ func (s Search) isBoundary(line string, i int) bool {
 	if inWord(before) && inWord(after) {
 		return i >= 2 && line[i-2] == '\\' && strings.ContainsRune("nrt", before) // a displayed line break or tab
 	}
-	if !strings.ContainsRune("-.+:", before) && !strings.ContainsRune("-.+:", after) {
+	if !strings.ContainsRune("-.+:'", before) && !strings.ContainsRune("-.+:'", after) {
 		return true
 	}
 	return !spans(compound, line, i) && !(strings.Contains(s.text, "@") && spans(address, line, i))

@@ -10,7 +10,7 @@ import { classNotice } from './breakdown.js';
  *   wait_ms: number, run_ms: number, worker?: string, trace?: string, arguments?: string, truncated?: boolean, node?: string}} Attempt
  * @typedef {{from: string, to: string, reason: string, entries?: number}} Gap
  * @typedef {{node?: string, off?: boolean, error?: string, from?: string, to?: string, gaps?: Gap[]}} Coverage
- * @typedef {{jobs: {attempts: Attempt[]}[], next?: string, coverage: Coverage[]}} History
+ * @typedef {{jobs: {attempts: Attempt[]}[], next?: string, partial?: boolean, coverage: Coverage[]}} History
  * @typedef {{name?: string, class?: string, search?: string, id?: string, after?: string}} Query
  */
 
@@ -65,7 +65,7 @@ page({
   /** @param {Query} query */
   load: query => jobLog(query.name, { class: query.class, search: query.search?.trim(), id: query.id, after: query.after, limit: 50 }),
   /** @type {(history: History, query: Query) => unknown} */
-  draw({ jobs, next, coverage }, query) {
+  draw({ jobs, next, partial, coverage }, query) {
     const queued = a('search', { search: query.search, class: query.class }, t('history.queued'));
     if (coverage.every(node => node.off)) return blank(t('history.off'), t('history.off.more'), h('pre', 'qserver -job-log 1g'), queued);
     const scope = [query.name && `${t('q.name')} ${new URLSearchParams(location.search).get('name')}`, query.id && `${t('msg.id')} ${query.id}`].filter(Boolean).join(' · ');
@@ -74,6 +74,7 @@ page({
       scope && h('p.under.name', h('b', scope), ' ', a(null, { name: null, id: null, after: null }, t('history.all'))),
       classNotice(query.class),
       h('ul.coverage.under.name', coverage.map(covered)),
+      partial && h('p.under', h('b', t('history.partial'))),
       jobs.length ? h('ul.jobs.name', jobs.map(jobRow)) : h('p.none', t('history.none')),
       h('p.after', next && [h('a', { id: 'next', href: link(null, { after: next }) }, t('history.older')), ' · '], queued),
     ];

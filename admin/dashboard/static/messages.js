@@ -1,7 +1,7 @@
 // @ts-check
 // The messages on a queue's page: states, backlog by job class, search and bulk actions
 import { h, t, a, num, link } from './base.js';
-import { maybe, recentBacklog, recentMessages } from './api.js';
+import { recentBacklog, recentMessages } from './api.js';
 import { search, can } from './shell.js';
 import { byID, messageTable } from './lists.js';
 import { count, exported } from './action.js';
@@ -21,13 +21,20 @@ const STATES = ['ready', 'reserved', 'delayed', 'dead'];
  */
 const selectorsOf = query => Object.fromEntries(Object.entries({ search: query.search?.trim(), filter: query.filter, class: query.class, group: query.group }).filter(([, value]) => value));
 
+/**
+ * A slow scan must not keep the queue's controls from appearing. A later refresh shows its result.
+ * @param {string} name
+ * @param {string} state
+ */
+const backlogIfQuick = (name, state) => Promise.race([recentBacklog(name, state).catch(() => null), new Promise(resolve => setTimeout(resolve, 2000, null))]);
+
 /** @type {(query: Query) => Promise<Listing | false>} */
 export function loadMessages(query) {
   const state = query.show || 'ready',
     selectors = selectorsOf(query),
     whole = !Object.keys(selectors).length && STATES.includes(state);
   return recentMessages(query.name, { state, ...selectors, after: query.after, limit: 20 }).then(
-    async list => ({ ...list, backlog: whole && list.messages.length > 0 && (await maybe(recentBacklog(query.name, state))) }),
+    async list => ({ ...list, backlog: whole && list.messages.length > 0 && (await backlogIfQuick(query.name, state)) }),
     e => {
       if (e.status === 400) return { messages: [], searched: 0, error: e.message };
       if (e.status === 401) return false; // -insecure shows statistics without a login, but no messages

@@ -38,7 +38,7 @@ function actions(group, total, part, ids, kind) {
  */
 function row(group, total, list, chosen) {
   const name = group.queue_escaped,
-    part = partOf(group, chosen),
+    part = partOf(group, soleClass(group, chosen)),
     toggle = list ? { error: null, name: null, after: null } : { error: group.error, name, after: null };
   return h(
     list ? 'li.open' : 'li',

@@ -75,7 +75,7 @@ func addErrorRows(t *cli.Table, message string, b apitypes.Breakdown, class *str
 
 // sampleText omits the ID of a row's sample if that may not have the selected job class.
 func sampleText(id uint64, b apitypes.Breakdown, class *string) string {
-	if class != nil && b.ClassesPartial {
+	if class != nil && (id == 0 || b.ClassesPartial) {
 		return "-"
 	}
 	return fmt.Sprint(id)
