@@ -15,7 +15,7 @@ import (
 	"qserver/storage/queue"
 )
 
-// Classes returns the figures by queue and job class of the deliveries since Open.
+// Classes returns the figures by queue and job class of the deliveries since the store last became a master.
 func (s *Store) Classes() *attempts.Classes { return s.ix.Recorder().Classes }
 
 // classify gives a delivery its job class. That may parse the body, so the index must not be locked.

@@ -148,5 +148,9 @@ func TestFormerLeaderReportsNoFailingClass(t *testing.T) {
 		if after := s.Classes().Failing(); len(before) != 1 || after != nil {
 			t.Errorf("%+v fail on the leader, and %+v on the follower", before, after)
 		}
+		noError(t, s.Promote())
+		if list, age := s.Classes().List(), time.Since(time.UnixMilli(s.Classes().Since())); len(list) > 0 || age >= time.Minute {
+			t.Errorf("the new leader has %+v for the last %v, want a new period", list, age)
+		}
 	})
 }

@@ -210,6 +210,7 @@ func (c *committer) suspendLeasesLocked() {
 
 // resumeLeases reserves the messages of the logged leases, before the store serves clients as a master.
 func (s *Store) resumeLeases() {
+	s.Classes().Restart()
 	s.lockIndex()
 	leases := s.ix.ResumeLeases()
 	s.mu.Unlock()

@@ -176,9 +176,10 @@ func checkIncompleteResults(b *browser) {
 	b.shows(".backlog", "only 30 of 900 messages", "27+")
 
 	b.open("job-log?search=nothing")
+	b.shows("main", "No match in the period")
 	b.alter("job-log", `r.coverage[0].gaps = [{...r.coverage[0], reason: 'dropped', entries: 7}];
 		r.coverage.push({node: 'b', error: 'timeout'}, {node: 'c', off: true})`)
-	b.shows("main", "No match in the period", "Searched from", "(7 entries)", "b: Not searched", "c: Not searched")
+	b.shows("main", "Unknown: the job may have run", "Searched from", "(7 entries)", "b: Not searched", "c: Not searched")
 	b.alter("job-log", "r.coverage = [{off: true}]")
 	b.reads("qserver -job-log")
 }

@@ -17,9 +17,8 @@ const sameDeploy = 5 * 60_000
 // Classes has the figures by queue and job class, in at most 3 MiB. It is safe for concurrent use. Deliveries need its lock while they
 // hold the store's, so readers hold it only briefly.
 type Classes struct {
+	mu    sync.Mutex
 	since int64
-
-	mu sync.Mutex
 	table
 	mark     *apitypes.Mark
 	markedAt int64 // Unix ms
@@ -170,7 +169,22 @@ func (c *Classes) Series(queue, class string) []apitypes.ClassPoint {
 }
 
 // Since returns when the counting began, in Unix ms.
-func (c *Classes) Since() int64 { return c.since }
+func (c *Classes) Since() int64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.since
+}
+
+// Restart begins the counting anew. It is for a server that takes over, which has not seen the attempts of the last leader.
+func (c *Classes) Restart() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, r := range c.rows {
+		c.evict(r)
+	}
+	clear(c.queues)
+	c.since = time.Now().UnixMilli()
+}
 
 // Mark starts a new period. The one that ends becomes a class's baseline, unless the class did not run in it, or it was too short to
 // replace an existing one.

@@ -212,7 +212,7 @@ func (s *scan) open(f file) (io.Closer, error) {
 		limit = f.size
 		in, err := openFile(s.dir, f.activeName(), os.O_RDONLY)
 		if !errors.Is(err, fs.ErrNotExist) {
-			s.reader.Reset(yielding{io.LimitReader(in, limit)})
+			s.reader.Reset(&yielding{Reader: io.LimitReader(in, limit)})
 			return in, err
 		}
 		name = s.rotatedName(f)
@@ -224,7 +224,7 @@ func (s *scan) open(f file) (io.Closer, error) {
 	if err := s.decoder.Reset(in); err != nil {
 		return nil, errors.Join(err, in.Close())
 	}
-	s.reader.Reset(yielding{io.LimitReader(s.decoder, limit)})
+	s.reader.Reset(&yielding{Reader: io.LimitReader(s.decoder, limit)})
 	return in, nil
 }
 

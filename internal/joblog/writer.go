@@ -184,18 +184,24 @@ func (w *writer) compress() (size int64, err error) {
 	}
 	defer out.Close()
 	w.encoder.Reset(out)
-	_, err = io.CopyN(w.encoder, yielding{in}, w.active.size)
+	_, err = io.CopyN(w.encoder, &yielding{Reader: in}, w.active.size)
 	if err := errors.Join(err, w.encoder.Close(), out.Sync()); err != nil {
 		return 0, err
 	}
 	return out.Seek(0, io.SeekCurrent)
 }
 
-// yielding lets other goroutines run before each read.
-type yielding struct{ io.Reader }
+// yielding lets other goroutines run after about a millisecond of work. Yielding more often costs as much as the work.
+type yielding struct {
+	io.Reader
+	read int
+}
 
-func (y yielding) Read(p []byte) (int, error) {
-	runtime.Gosched()
+func (y *yielding) Read(p []byte) (int, error) {
+	if y.read += len(p); y.read >= 512<<10 {
+		y.read = 0
+		runtime.Gosched()
+	}
 	return y.Reader.Read(p)
 }
 

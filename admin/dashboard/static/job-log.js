@@ -75,7 +75,7 @@ page({
       classNotice(query.class),
       h('ul.coverage.under.name', coverage.map(covered)),
       partial && h('p.under', h('b', t('history.partial'))),
-      jobs.length ? h('ul.jobs.name', jobs.map(jobRow)) : h('p.none', t('history.none')),
+      jobs.length ? h('ul.jobs.name', jobs.map(jobRow)) : h('p.none', t(coverage.some(node => node.off || node.error) ? 'history.unknown' : 'history.none')),
       h('p.after', next && [h('a', { id: 'next', href: link(null, { after: next }) }, t('history.older')), ' · '], queued),
     ];
   },

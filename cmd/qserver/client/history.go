@@ -150,7 +150,9 @@ func historyText(h apitypes.JobHistory) string {
 	for _, job := range h.Jobs {
 		writeLoggedJob(&b, job.Attempts)
 	}
-	if len(h.Jobs) == 0 {
+	if len(h.Jobs) == 0 && slices.ContainsFunc(h.Coverage, func(c apitypes.Coverage) bool { return c.Off || c.Error != "" }) {
+		b.WriteString("unknown: the job may have run on a node that was not searched\n")
+	} else if len(h.Jobs) == 0 {
 		b.WriteString("no matching attempt was recorded\n")
 	}
 	for _, c := range h.Coverage {
