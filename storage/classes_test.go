@@ -97,7 +97,7 @@ func TestErrorClasses(t *testing.T) {
 func TestDeleteByClassSparesUpdates(t *testing.T) {
 	for _, f := range []storage.MessageFilter{{Class: "A%"}, {Search: "A%", Live: true}} {
 		inEveryPlace(t, func(k *keyTest) {
-			for _, key := range strings.Fields("a b c d") {
+			for key := range strings.FieldsSeq("a b c d") {
 				k.set(key, railsJob("A%", key))
 			}
 			k.set("e", "e")

@@ -65,11 +65,11 @@ func startShop(t *testing.T) *harness.Process {
 // shows waits for an element that contains all the texts.
 func (b *browser) shows(selector string, texts ...string) {
 	b.t.Helper()
-	condition := "true"
+	var condition strings.Builder
 	for _, text := range texts {
-		condition += fmt.Sprintf(` && e.innerText.replace(/\s+/g, ' ').includes(%q)`, text)
+		fmt.Fprintf(&condition, ` && e.innerText.replace(/\s+/g, ' ').includes(%q)`, text)
 	}
-	b.until(fmt.Sprintf(`[...document.querySelectorAll(%q)].some(e => %s)`, selector, condition))
+	b.until(fmt.Sprintf(`[...document.querySelectorAll(%q)].some(e => true%s)`, selector, condition.String()))
 }
 
 // alter makes the open page see other responses for URLs that contain path. change is JavaScript that modifies the JSON in r.
