@@ -99,16 +99,11 @@ func TestArchitectureNames(t *testing.T) {
 			}
 		}
 	}
-	_, paths, _ := strings.Cut(read(t, "docs/architecture.md"), "## Request paths")
-	for _, m := range regexp.MustCompile("`(\\w+\\.\\w+)`").FindAllStringSubmatch(paths, -1) {
-		named["docs/architecture.md"] = append(named["docs/architecture.md"], m[1])
-	}
-	for file, want := range map[string]int{
-		"docs/architecture.md": 30, "storage/doc.go": 30, "storage/queue/doc.go": 10,
-		"protocol/memcache/doc.go": 10, "replication/doc.go": 10, "replication/cluster/doc.go": 10,
-	} {
-		if got := len(named[file]); got < want {
-			t.Errorf("found %d methods in %s, want at least %d", got, file, want)
+	named["docs/architecture.md"] = requestPathNames(read(t, "docs/architecture.md"))
+	for _, file := range []string{"docs/architecture.md", "storage/doc.go", "storage/queue/doc.go", "protocol/memcache/doc.go",
+		"replication/doc.go", "replication/cluster/doc.go"} {
+		if len(named[file]) == 0 {
+			t.Errorf("found no methods in %s; has their heading changed?", file)
 		}
 	}
 	for file, names := range named {
@@ -118,6 +113,15 @@ func TestArchitectureNames(t *testing.T) {
 			}
 		}
 	}
+}
+
+// requestPathNames returns each `Type.method` after the heading "Request paths".
+func requestPathNames(page string) (names []string) {
+	_, paths, _ := strings.Cut(page, "## Request paths")
+	for _, m := range regexp.MustCompile("`(\\w+\\.\\w+)`").FindAllStringSubmatch(paths, -1) {
+		names = append(names, m[1])
+	}
+	return names
 }
 
 // callPathNames returns each Type.method in the "Call path" sections of a package comment.
@@ -147,24 +151,48 @@ func TestOperationsNamesMessages(t *testing.T) {
 	}
 	said := regexp.MustCompile(`"\s*\+\s*"`).ReplaceAllString(source.String(), "")
 
-	messages := 0
+	parts := messageParts(read(t, "docs/troubleshooting.md"))
+	if len(parts) == 0 {
+		t.Error("found no messages; has the layout of the tables changed?")
+	}
+	for _, part := range parts {
+		if !strings.Contains(said, part) {
+			t.Errorf("the program never says %q", part)
+		}
+	}
+}
+
+// messageParts returns the messages that the first column of a page's tables quotes, split at their placeholders.
+func messageParts(page string) (parts []string) {
 	quoted, variable := regexp.MustCompile("`[^`]+`"), regexp.MustCompile(`…|\b(X|DIR|FILE:LINE|FILE|QSERVER_X|CLIENT_ERROR|SERVER_ERROR)\b`)
-	for line := range strings.Lines(read(t, "docs/troubleshooting.md")) {
-		cell, isRow := strings.CutPrefix(line, "| `")
-		if !isRow {
+	for line := range strings.Lines(page) {
+		if !strings.HasPrefix(line, "| `") {
 			continue
 		}
-		cell, _, _ = strings.Cut("`"+cell, " | ")
+		cell, _, _ := strings.Cut(line, " | ")
 		for _, message := range quoted.FindAllString(cell, -1) {
-			messages++
 			for _, part := range variable.Split(strings.Trim(message, "`"), -1) {
-				if part = strings.TrimSpace(part); !strings.Contains(said, part) {
-					t.Errorf("%s: the program never says %q", message, part)
+				if part = strings.TrimSpace(part); part != "" {
+					parts = append(parts, part)
 				}
 			}
 		}
 	}
-	if messages < 50 {
-		t.Errorf("found %d messages in the page, want at least 50", messages)
+	return parts
+}
+
+func TestNamesAndMessagesAreFound(t *testing.T) {
+	for _, tt := range []struct {
+		find func(string) []string
+		text string
+		want []string
+	}{
+		{requestPathNames, "`a.b`\n## Request paths\n`c.d`, e.f, `g`\n## Next\n(`H.i`)", []string{"c.d", "H.i"}},
+		{callPathNames, "// a.b\n// # Call path: ack\n// c.d (e.go, f.md) calls G.h.\n// # Next\n// i.j", []string{"c.d", "G.h"}},
+		{messageParts, "`a`\n| `b … c`, `d` | `e` |\n| `SERVER_ERROR f g` | h |\n", []string{"b", "c", "d", "f g"}},
+	} {
+		if got := tt.find(tt.text); !slices.Equal(got, tt.want) {
+			t.Errorf("found %q in %q, want %q", got, tt.text, tt.want)
+		}
 	}
 }
