@@ -37,7 +37,8 @@ func TestReadme(t *testing.T) {
 	needPHP(t) // the counts include the PHP example's failed job
 	dir, blocks := t.TempDir(), harness.CodeBlocks(t, "../../README.md")
 	pair := blockIndex(t, blocks, "-mhost")
-	runBlocks(t, harness.StartProgram(t, harness.Binary(t), "-sync", "never"), dir, blocks[:pair], exampleLanguages)
+	languages := []string{"console", "php"} // the Ruby block is a Rails setting, not a program
+	runBlocks(t, harness.StartProgram(t, harness.Binary(t), "-sync", "never"), dir, blocks[:pair], languages)
 
 	var ports []string
 	for _, port := range []string{"11311", "11312", "10001", "10002"} {
@@ -57,7 +58,7 @@ func TestReadme(t *testing.T) {
 	enqueueAll(t, master, "mail", 0, "hello")
 	waitCounts(t, slave, "mail", counts{ready: 1})
 	master.Stop()
-	runBlocks(t, slave, dir, blocks[pair+1:], exampleLanguages, ports...)
+	runBlocks(t, slave, dir, blocks[pair+1:], languages, ports...)
 	harness.MustDial(t, slave.Addr).WantTaken("mail", "hello")
 	wantCounts(t, start(first), "mail", counts{ready: 1}) // defrag has kept it
 }
