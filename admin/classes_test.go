@@ -162,7 +162,7 @@ func TestOwnStoreRefusesJobSelectors(t *testing.T) {
 		s.want("POST actions", `{"do":"delete","filter":{"class":"A"}}`, 400, "supports neither")
 		s.want("POST actions", `{"do":"delete","filter":{"search":"A"}}`, 400, "supports neither")
 		s.want("GET count?state=dead&classes=true", "", 200, `{"count":3}`)
-		s.want("GET errors", "", 200, `"class":"B","classes":[{"class":"B","count":2},{"class":"A","count":1}]}`)
+		s.want("GET errors", "", 200, `"class":"B"}`)
 	})
 }
 

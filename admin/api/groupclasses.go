@@ -114,6 +114,9 @@ func (c *groupClasses) describe(id groupID, count, selected int64) (string, apit
 	}
 	for _, class := range b.Classes {
 		if class.Class != "" {
+			if _, selectable := c.r.store.(classStore); !selectable {
+				b = apitypes.Breakdown{} // the dashboard would offer actions by job class, which this store refuses
+			}
 			return class.Class, b
 		}
 	}

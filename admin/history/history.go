@@ -80,7 +80,6 @@ func (r *Recorder) Run(ctx context.Context, s Source) {
 	now := time.Now()
 	for passed := time.Duration(0); ; {
 		r.sample(s, now, passed)
-		r.passMark(s)
 		pause := 10 * time.Second
 		if len(r.queues) > 100_000 {
 			pause = 20 * time.Second

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"qserver/admin/history"
-	"qserver/internal/attempts"
 	"qserver/storage"
 )
 
@@ -326,30 +325,6 @@ func TestMarks(t *testing.T) {
 	if len(got) != 200 || !same(got[0], last) || !slices.EqualFunc(got, want, same) {
 		t.Errorf("after a restart: %d marks, the last is %+v, want 200 and %+v", len(got), got[0], last)
 	}
-}
-
-type follower struct {
-	fake
-	classes *attempts.Classes
-}
-
-func (f *follower) Master() string             { return "a:1979" }
-func (f *follower) Classes() *attempts.Classes { return f.classes }
-
-func TestMarksReachAFollowersJobClasses(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r := open(t, t.TempDir()+"/history")
-		r.Mark("before the start", "")
-		f := &follower{classes: attempts.NewClasses()}
-		go r.Run(t.Context(), f)
-		time.Sleep(time.Minute)
-		old := f.classes.LastMark()
-		r.Mark("v2", "")
-		time.Sleep(time.Minute)
-		if got := f.classes.LastMark(); old != nil || got == nil || got.Text != "v2" {
-			t.Errorf("got %v and then %v, want none and then v2", old, got)
-		}
-	})
 }
 
 // BenchmarkSample is what Run costs every 10 seconds.

@@ -5,8 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"qserver/internal/apitypes"
-	"qserver/internal/attempts"
 	"qserver/internal/journal"
 )
 
@@ -16,26 +14,6 @@ func (r *Recorder) Share(g *journal.Group) {
 		g.Marks.Add(m.entry())
 	}
 	r.shared = g
-}
-
-// passMark gives the last replicated mark to a follower's job classes, which would otherwise compare with an older deploy once it leads again.
-// A leader's get each mark from the request that sets it.
-func (r *Recorder) passMark(s Source) {
-	follower, ok := s.(interface {
-		Master() string
-		Classes() *attempts.Classes
-	})
-	if !ok || follower.Master() == "" {
-		return
-	}
-	classes := follower.Classes()
-	known := classes.Since()
-	if last := classes.LastMark(); last != nil {
-		known = last.AtMS
-	}
-	if marks := r.Marks(); len(marks) > 0 && marks[0].At.UnixMilli() > known {
-		classes.Mark(apitypes.Mark{AtMS: marks[0].At.UnixMilli(), Text: marks[0].Text, By: marks[0].By})
-	}
 }
 
 // entry returns the same key for a mark before and after a round trip through the file.

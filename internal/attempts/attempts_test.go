@@ -108,6 +108,9 @@ func TestBeforeAndAfter(t *testing.T) {
 		if c.Succeeded != 3 || c.Failed != 1 || c.WaitMeanMS != 1000 || c.After.RunMeanMS != 1000 || f.Classes.LastMark().Text != "4" {
 			f.Errorf("got %+v, and %+v after the mark", c, c.After)
 		}
+		if f.Classes.Restart(); f.Classes.LastMark() != nil {
+			f.Error("a new leader compares with a deploy from before its figures")
+		}
 	})
 }
 

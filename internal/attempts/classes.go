@@ -183,7 +183,7 @@ func (c *Classes) Restart() {
 		c.evict(r)
 	}
 	clear(c.queues)
-	c.since = time.Now().UnixMilli()
+	c.since, c.mark = time.Now().UnixMilli(), nil
 }
 
 // Mark starts a new period. The one that ends becomes a class's baseline, unless the class did not run in it, or it was too short to

@@ -3,13 +3,16 @@ package jobinfo
 import (
 	"strings"
 	"testing"
+
+	"qserver/internal/testsupport/testmode"
 )
 
 func TestScannerAgreesWithTheParsers(t *testing.T) {
 	buffer := make([]byte, 0, maxName)
+	step := testmode.Size(1, 7)
 	for name, sample := range samples(t) {
 		body := []byte(sample)
-		for end := range len(body) + 1 {
+		for end := len(body); end >= 0; end -= step {
 			class, framework := scanClass(nil, body[:end])
 			if c := recognize(body[:end]); framework != "" && (c == nil || c.class != string(class) || c.framework != framework) {
 				t.Fatalf("%s cut at %d: scanned %s %q, parsed %+v", name, end, framework, class, c)

@@ -85,9 +85,11 @@ const uuidLength = 36
 
 // These are words that contain punctuation.
 var (
-	compound = regexp.MustCompile(`[[:xdigit:]]{8}(-[[:xdigit:]]{4}){3}-[[:xdigit:]]{12}|\d{4}-\d\d-\d\d|\d\d:\d\d:\d\d(\.\d+)?|\d+(\.\d+)+`)
+	compound = regexp.MustCompile(`[[:xdigit:]]{8}(-[[:xdigit:]]{4}){3}-[[:xdigit:]]{12}|(19|20)\d\d-[01]\d-[0-3]\d|\d\d:\d\d:\d\d(\.\d+)?|\d+(\.\d+)+`)
 	address  = regexp.MustCompile(`\w+([-.+']\w+)+`) // one side of the @
 )
+
+var pythonQuote = regexp.MustCompile(`\b[bu]'$`)
 
 // isBoundary reports whether no word continues across the offset i.
 func (s Search) isBoundary(line string, i int) bool {
@@ -96,7 +98,7 @@ func (s Search) isBoundary(line string, i int) bool {
 	if inWord(before) && inWord(after) {
 		return i >= 2 && line[i-2] == '\\' && strings.ContainsRune("nrt", before) // a displayed line break or tab
 	}
-	if !strings.ContainsRune("-.+:'", before) && !strings.ContainsRune("-.+:'", after) {
+	if !strings.ContainsRune("-.+:'", before) && !strings.ContainsRune("-.+:'", after) || pythonQuote.MatchString(line[max(0, i-3):i]) {
 		return true
 	}
 	return !spans(compound, line, i) && !(strings.Contains(s.text, "@") && spans(address, line, i))

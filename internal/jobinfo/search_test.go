@@ -18,6 +18,8 @@ func TestSearchMatchesWholeWords(t *testing.T) {
 		{"Send…", []string{"SendInvoice"}, []string{"ReSend"}},
 		{"42", []string{"shop1:42"}, []string{"10:42:07", envelopePrefix + `:2:{s:42:`, `{"body": "a/42+b`}},
 		{"ann@example.com", []string{"to ann@example.com."}, []string{"mary.ann@example.com", "jo-ann@example.com", "ann@example.com.au"}},
+		{"ann@example.com", []string{"(b'ann@example.com',)"}, []string{"ab'ann@example.com"}},
+		{"4711", []string{"4711-22-3333"}, nil},
 		{"12", nil, []string{"2025-12-01"}},
 		{"brien@example.com", []string{"('brien@example.com',)"}, []string{"o'brien@example.com"}},
 		{"@example.com", []string{"mary.ann@example.com"}, nil},

@@ -206,21 +206,25 @@ func BenchmarkTargetSearch(b *testing.B) {
 }
 
 func TestShortenedArgumentsAreAGap(t *testing.T) {
-	l := start(t, Options{})
-	add(l, "mail", 1, strings.Repeat("x", maxText)+" 4711")
-	add(l, "other", 2, "1")
-	want(t, find(t, Query{Search: "4711"}, l), idsOf(nil), "no_arguments:1")
-	want(t, find(t, Query{Search: "4711", Queue: []byte("other")}, l), idsOf(nil), "")
+	synctest.Test(t, func(t *testing.T) {
+		l := start(t, Options{})
+		add(l, "mail", 1, strings.Repeat("x", maxText)+" 4711")
+		add(l, "other", 2, "1")
+		want(t, find(t, Query{Search: "4711"}, l), idsOf(nil), "no_arguments:1")
+		want(t, find(t, Query{Search: "4711", Queue: []byte("other")}, l), idsOf(nil), "")
+	})
 }
 
 func TestRetryBetweenPagesHidesNoJob(t *testing.T) {
-	l := start(t, Options{})
-	add(l, "mail", 1, "old")
-	add(l, "mail", 2, "new")
-	after, err := ParseCursor(find(t, Query{Limit: 1}, l).Next)
-	must(t, err)
-	add(l, "mail", 1, "old")
-	if h := find(t, Query{Limit: 1, After: after}, l); len(h.Jobs) != 1 || len(h.Jobs[0].Attempts) != 2 {
-		t.Errorf("the second page has %s, want both attempts of message 1", idsOf(h.Jobs))
-	}
+	synctest.Test(t, func(t *testing.T) {
+		l := start(t, Options{})
+		add(l, "mail", 1, "old")
+		add(l, "mail", 2, "new")
+		after, err := ParseCursor(find(t, Query{Limit: 1}, l).Next)
+		must(t, err)
+		add(l, "mail", 1, "old")
+		if h := find(t, Query{Limit: 1, After: after}, l); len(h.Jobs) != 1 || len(h.Jobs[0].Attempts) != 2 {
+			t.Errorf("the second page has %s, want both attempts of message 1", idsOf(h.Jobs))
+		}
+	})
 }

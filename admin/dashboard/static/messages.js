@@ -21,12 +21,19 @@ const STATES = ['ready', 'reserved', 'delayed', 'dead'];
  */
 const selectorsOf = query => Object.fromEntries(Object.entries({ search: query.search?.trim(), filter: query.filter, class: query.class, group: query.group }).filter(([, value]) => value));
 
+let lastScan = { name: '', state: '', backlog: null };
+
 /**
- * A slow scan must not keep the queue's controls from appearing. A later refresh shows its result.
+ * A slow scan must not keep the queue's controls from appearing. The previous result stands in until a later refresh.
  * @param {string} name
  * @param {string} state
  */
-const backlogIfQuick = (name, state) => Promise.race([recentBacklog(name, state).catch(() => null), new Promise(resolve => setTimeout(resolve, 2000, null))]);
+function backlogIfQuick(name, state) {
+  if (lastScan.name !== name || lastScan.state !== state) lastScan = { name, state, backlog: null };
+  const scan = lastScan,
+    scanned = recentBacklog(name, state).catch(() => null).then((/** @type {any} */ backlog) => (scan.backlog = backlog));
+  return Promise.race([scanned, new Promise(resolve => setTimeout(resolve, 2000, scan.backlog))]);
+}
 
 /** @type {(query: Query) => Promise<Listing | false>} */
 export function loadMessages(query) {

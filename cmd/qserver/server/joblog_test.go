@@ -110,8 +110,9 @@ func TestJobLogAfterFailover(t *testing.T) {
 	}
 	harness.AwaitLeader(t, processes...)
 	runJob(t, nodes[0], mailJob)
-	awaitText(t, nodes[0], "/api/v1/job-log", "MailJob")
-	old := slices.Index(c.Peers, searchLog(t, nodes[0], "", "", 200).Jobs[0].Attempts[0].Node)
+	var jobs []apitypes.LoggedJob
+	harness.Eventually(t, "the job is logged", func() bool { jobs = searchLog(t, nodes[0], "", "", 200).Jobs; return len(jobs) > 0 })
+	old := slices.Index(c.Peers, jobs[0].Attempts[0].Node)
 	other, third := (old+1)%3, (old+2)%3
 
 	nodes[old].Stop()
