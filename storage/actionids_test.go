@@ -38,3 +38,13 @@ func TestOlderMastersResumeOnlyActionsThatTheyKnow(t *testing.T) {
 		}
 	}
 }
+
+// Released versions read and write actionProgress.Until with these meanings.
+func TestStoredCutoff(t *testing.T) {
+	c := cutoff{arrival: 1, receipt: 2, deathLSN: 3}
+	for state, want := range map[MessageState]uint64{Ready: 1, Delayed: 1, Reserved: 2, Dead: 3} {
+		if got := *c.field(state); got != want {
+			t.Errorf("state %v stores %d of %+v, want %d", state, got, c, want)
+		}
+	}
+}

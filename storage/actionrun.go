@@ -90,7 +90,7 @@ func (s *Store) beginAction(r ActionRequest, mv *move, n int64) (Action, error) 
 		s.unlockIndex()
 		return Action{}, err
 	}
-	p := actionProgress{Number: 1, Until: mv.until, Total: n, Volatile: !s.canLogActionLocked(size)}
+	p := actionProgress{Number: 1, Until: *mv.cutoff.field(mv.state), Total: n, Volatile: !s.canLogActionLocked(size)}
 	all := s.allProgressLocked()
 	if len(all) > 0 {
 		p.Number += all[len(all)-1].Number
@@ -168,7 +168,7 @@ func (s *Store) resumeLocked(p actionProgress) {
 	spared, idsErr := decodeIDs(r.ids, &request)
 	err = cmp.Or(err, idsErr, request.check())
 	r.mv, r.rate = request.move(), request.Rate
-	r.mv.until, r.mv.spared = p.Until, spared
+	*r.mv.cutoff.field(r.mv.state), r.mv.spared = p.Until, spared
 	if r.mv.deletesWaiting() {
 		s.actions.deletes = append(s.actions.deletes, r.mv)
 	}
@@ -216,7 +216,7 @@ func (r *actionRun) passes(resumed bool) (err error) {
 
 // endRound reports whether messages remain for another round. Those that workers have taken out of the selected states no longer count.
 func (r *actionRun) endRound() (again bool, err error) {
-	left, err := r.s.count(r.ctx, &r.mv.selection, nil)
+	left, _, err := r.s.count(r.ctx, r.mv.selection, nil)
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return false, err
 	}

@@ -135,17 +135,19 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 func (s *Store) countAndDecide(ctx context.Context, r *ActionRequest, mv *move, c *confirmation) (n int64, err error) {
 	switch {
 	case r.Selection == "" && mv.ids == nil && (mv.state == Delayed || mv.deletesWaiting() && mv.filter.readsBodies()):
-		n, err = s.countAndList(ctx, &mv.selection)
+		n, mv.selection, err = s.countAndList(ctx, mv.selection)
 		if r.SelectedMS = mv.selectedMS; !s.admission.full.Load() { // otherwise the removals need the space
 			r.Filter.IDs = mv.counted.list(maxStoredIDs)
 		}
-	case r.Expect < 0: // c need not note the updates during a long count
+	case r.Expect < 0 && mv.deletesWaiting():
+		// Any count is acceptable, so decide first. During a long count, updates by job key could exceed updatedIDsKept and fail the delete.
 		if err := s.decide(mv, c); err != nil {
 			return 0, err
 		}
-		return s.count(ctx, &mv.selection, nil)
+		n, _, err = s.count(ctx, mv.selection, nil)
+		return n, err
 	default:
-		n, err = s.count(ctx, &mv.selection, nil)
+		n, mv.cutoff, err = s.count(ctx, mv.selection, nil)
 	}
 	if err != nil {
 		return 0, err
@@ -180,5 +182,6 @@ func (s *Store) countMessages(ctx context.Context, name []byte, state MessageSta
 	s.mu.Lock()
 	s.excludeLaterLocked(&sel)
 	s.mu.Unlock()
-	return s.count(ctx, &sel, nil)
+	n, _, err := s.count(ctx, sel, nil)
+	return n, err
 }

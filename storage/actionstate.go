@@ -94,7 +94,7 @@ type actionProgress struct {
 	id string
 
 	Number   int64            // orders the actions
-	Until    uint64           // see selection.until
+	Until    uint64           // cutoff.field for the request's state
 	Total    int64            // matched at the start
 	Done     int64            `json:",omitempty"`
 	At       checkpoint.Place `json:",omitzero"`  // where the next step starts

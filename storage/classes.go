@@ -172,7 +172,7 @@ func (s *Store) tallyPurge(ctx context.Context, sel selection, n int64) error {
 		return nil
 	}
 	t.rows, t.bytes = purgeTallied, checkpoint.SearchBytes
-	counted, err := s.count(ctx, &sel, nil)
+	counted, _, err := s.count(ctx, sel, nil)
 	t.partial = t.partial || counted < n || err != nil
 	return ctx.Err()
 }

@@ -31,7 +31,7 @@ var errSelectionExpired = fmt.Errorf("%w: the selection has expired, or is for a
 type confirmation struct {
 	token   string        // "" during the count
 	of      ActionRequest // its queue, state and filter
-	until   uint64        // see selection.until
+	cutoff  cutoff
 	atMS    int64
 	counted idSet           // see selection.counted
 	updated map[uint64]bool // by job key since the count began; nil: unknown
@@ -55,14 +55,14 @@ func (s *Store) selectMessages(ctx context.Context, name []byte, state MessageSt
 		n, sel.selectedMS = q.Items, time.Now().UnixMilli()
 		err = s.tallyPurge(ctx, sel, n)
 	} else {
-		n, err = s.countAndList(ctx, &sel)
+		n, sel, err = s.countAndList(ctx, sel)
 	}
 	if err != nil {
 		return 0, "", err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	c.token, c.until, c.atMS, c.counted = rand.Text(), sel.until, sel.selectedMS, sel.counted
+	c.token, c.cutoff, c.atMS, c.counted = rand.Text(), sel.cutoff, sel.selectedMS, sel.counted
 	kept, listed := 0, 0
 	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool {
 		kept, listed = kept+1, listed+len(other.counted)+len(other.of.Filter.IDs)
@@ -77,7 +77,7 @@ func (s *Store) beginConfirmation(sel *selection) *confirmation {
 	defer s.mu.Unlock()
 	s.actions.expireConfirmationsLocked()
 	s.excludeLaterLocked(sel)
-	c := &confirmation{of: ActionRequest{Queue: sel.queue, State: sel.state, Filter: sel.filter}, until: sel.until, updated: map[uint64]bool{}}
+	c := &confirmation{of: ActionRequest{Queue: sel.queue, State: sel.state, Filter: sel.filter}, cutoff: sel.cutoff, updated: map[uint64]bool{}}
 	s.actions.confirmations = slices.Insert(s.actions.confirmations, 0, c)
 	return c
 }
@@ -124,7 +124,7 @@ func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
 	}
 	r.SelectedMS = c.atMS
 	mv := r.move()
-	mv.until, mv.counted = c.until, c.counted
+	mv.cutoff, mv.counted = c.cutoff, c.counted
 	return mv, c, nil
 }
 
@@ -171,7 +171,7 @@ func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
 	noted, row := 0, old.Row()
 	for _, c := range as.confirmations {
 		group := c.of.Filter.GroupName
-		if c.updated != nil && c.of.Queue == name && c.of.State <= Delayed && row.Stamp() <= c.until && (group == "" || group == p.Group) {
+		if c.updated != nil && c.of.Queue == name && c.of.State <= Delayed && row.Stamp() <= c.cutoff.arrival && (group == "" || group == p.Group) {
 			c.updated[row.ID] = true
 		}
 		if noted+len(c.updated) > updatedIDsKept {

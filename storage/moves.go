@@ -32,7 +32,7 @@ type move struct {
 }
 
 // moveSome moves up to n messages from the place at on, the zero one for the first step, and waits until that is committed. next is where the following
-// step begins; done says that there are no more. The tree must have all of the messages up to mv.until.
+// step begins; done says that there are no more. The tree must have all of the messages up to mv.cutoff.
 func (c *Session) moveSome(mv *move, at checkpoint.Place, n int) (moved int, next checkpoint.Place, done bool, err error) {
 	s := c.s
 	if mv.state == Reserved {

@@ -20,7 +20,7 @@ type selection struct {
 	ids    map[uint64]bool           // of the filter; nil: all
 	match  func(row *queue.Row) bool // the rest of the filter; nil: all
 
-	until      uint64              // the last LSN at which dead ones died, the last receipt of reserved ones, or the last arrival of others
+	cutoff     cutoff
 	selectedMS int64               // see ActionRequest.SelectedMS
 	counted    idSet               // nil: not listed. Unlike ids, it is not stored
 	spared     map[uint64]bool     // IDs that were updated by job key before a delete was decided
@@ -28,6 +28,26 @@ type selection struct {
 	newLimit   settings.GroupLimit // if set, only grouped messages that do not have it
 
 	tally *classTally // if set, count fills it
+}
+
+// cutoff excludes what came after a selection was made. Each field is the last value that is included.
+type cutoff struct {
+	arrival  uint64 // for ready and delayed messages; see selection.arrival
+	receipt  uint64 // for reserved messages
+	deathLSN uint64 // for dead letters
+}
+
+var noCutoff = cutoff{math.MaxUint64, math.MaxUint64, math.MaxUint64}
+
+// field returns the field that applies to a state. A stored action keeps only that one.
+func (c *cutoff) field(state MessageState) *uint64 {
+	switch state {
+	case Reserved:
+		return &c.receipt
+	case Dead:
+		return &c.deathLSN
+	}
+	return &c.arrival
 }
 
 // idSet is a sparse bitmap, with one word for 64 consecutive IDs.
@@ -54,7 +74,7 @@ func (s idSet) list(limit int) (ids []uint64) {
 
 // newSelection selects the messages that match f, whenever they arrive.
 func newSelection(name string, state MessageState, f MessageFilter) selection {
-	return selection{queue: name, state: state, filter: f, ids: f.ids(), match: f.match(), until: math.MaxUint64, overdue: f.Live}
+	return selection{queue: name, state: state, filter: f, ids: f.ids(), match: f.match(), cutoff: noCutoff, overdue: f.Live}
 }
 
 func (sel *selection) waits() bool { return sel.state == Ready || sel.state == Delayed }
@@ -70,13 +90,9 @@ func (sel *selection) arrival(row *queue.Row) uint64 {
 
 func (sel *selection) spansStates() bool { return sel.filter.AndDelayed || sel.filter.Live }
 
-// excludeLaterLocked limits sel to the messages or reservations that exist now. For dead letters, count does that.
+// excludeLaterLocked limits sel to the messages or reservations that exist now. The cutoff for dead letters comes from count.
 func (s *Store) excludeLaterLocked(sel *selection) {
-	if stamp, receipt := s.ix.Latest(); sel.waits() {
-		sel.until = stamp
-	} else if sel.state == Reserved {
-		sel.until = receipt
-	}
+	sel.cutoff.arrival, sel.cutoff.receipt = s.ix.Latest()
 }
 
 // covers reports whether a waiting message in the selection's queue and state is selected.
@@ -84,7 +100,7 @@ func (sel *selection) covers(row *queue.Row) bool {
 	switch {
 	case sel.newLimit != 0 && (row.More == nil || row.More.GroupName == "" || row.More.GroupLimit == sel.newLimit):
 		return false
-	case sel.arrival(row) > sel.until, sel.spared[row.ID], sel.ids != nil && !sel.ids[row.ID], sel.match != nil && !sel.match(row):
+	case sel.arrival(row) > sel.cutoff.arrival, sel.spared[row.ID], sel.ids != nil && !sel.ids[row.ID], sel.match != nil && !sel.match(row):
 		return false
 	case sel.counted != nil:
 		return sel.counted.has(row.ID)
@@ -116,7 +132,7 @@ func (sel *selection) laneRange(num uint32, from checkpoint.Place) checkpoint.La
 		MaxSearched: sel.maxSearched()}
 	switch {
 	case sel.state == Dead:
-		r.Until, r.Match = sel.until, sel.match
+		r.Until, r.Match = sel.cutoff.deathLSN, sel.match
 		return r
 	case sel.state == Delayed && !sel.overdue && from == checkpoint.Place{}:
 		r.From.Order = uint64(time.Now().UnixMilli()) + 1
@@ -134,35 +150,47 @@ func (sel *selection) laneRange(num uint32, from checkpoint.Place) checkpoint.La
 
 // heldRange returns up to rows selected reservations, starting at the receipt from.
 func (sel *selection) heldRange(from uint64, rows int) heldRange {
-	r := heldRange{from: from, until: sel.until, ids: sel.ids, match: sel.match, bodies: sel.filter.readsBodies(), rows: rows, bytes: math.MaxInt,
-		maxSearched: sel.maxSearched()}
+	r := heldRange{from: from, until: sel.cutoff.receipt, ids: sel.ids, match: sel.match, bodies: sel.filter.readsBodies(),
+		rows: rows, bytes: math.MaxInt, maxSearched: sel.maxSearched()}
 	if sel.tally != nil {
 		r.match, r.bodies = sel.tally.reading(r.match), true
 	}
 	return r
 }
 
-// count returns the number of selected messages. Unless they are reserved, it passes their IDs to each, which may be nil.
-func (s *Store) count(ctx context.Context, sel *selection, each func(id uint64)) (n int64, err error) {
+// count returns the number of selected messages, and the cutoff that it used. That is sel's own, except that dead letters without one end
+// at the tree's LSN. Unless the messages are reserved, it passes their IDs to each, which may be nil.
+func (s *Store) count(ctx context.Context, sel selection, each func(id uint64)) (n int64, used cutoff, err error) {
 	if sel.state == Reserved {
-		for from := uint64(0); ; {
-			found, err := s.searchHeld([]byte(sel.queue), sel.heldRange(from, moveStep))
-			n, from = n+int64(len(found.held)), found.next
-			for i := range found.held {
-				sel.tally.add(found.held[i].row.ID)
-			}
-			if err = cmp.Or(err, ctx.Err(), sel.tally.endSearch(found.searched, found.looked, from == 0)); err != nil || from == 0 {
-				return n, err
-			}
-		}
+		n, err = s.countReserved(ctx, &sel)
+		return n, sel.cutoff, err
 	}
 	num, err := s.bringUp([]byte(sel.queue), lanes[sel.state])
 	if err != nil {
-		return 0, err
+		return 0, sel.cutoff, err
 	}
-	if sel.state == Dead && sel.until == math.MaxUint64 {
-		sel.until = s.checkpointer.treeLSN()
+	if sel.state == Dead && sel.cutoff.deathLSN == noCutoff.deathLSN {
+		sel.cutoff.deathLSN = s.checkpointer.treeLSN()
 	}
+	n, err = s.countRows(ctx, &sel, num, each)
+	return n, sel.cutoff, err
+}
+
+func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err error) {
+	for from := uint64(0); ; {
+		found, err := s.searchHeld([]byte(sel.queue), sel.heldRange(from, moveStep))
+		n, from = n+int64(len(found.held)), found.next
+		for i := range found.held {
+			sel.tally.add(found.held[i].row.ID)
+		}
+		if err = cmp.Or(err, ctx.Err(), sel.tally.endSearch(found.searched, found.looked, from == 0)); err != nil || from == 0 {
+			return n, err
+		}
+	}
+}
+
+// countRows counts the selected rows of queue num in the tree.
+func (s *Store) countRows(ctx context.Context, sel *selection, num uint32, each func(id uint64)) (n int64, err error) {
 	dueBefore := int64(math.MaxInt64)
 	add := func(row *queue.Row) {
 		if row.Due >= dueBefore {
@@ -191,21 +219,22 @@ func (s *Store) count(ctx context.Context, sel *selection, each func(id uint64))
 	return n, err
 }
 
-// countAndList is count that also limits sel to the counted messages, if sel.needsList. Beyond listedWordsKept, their times stand in.
-func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error) {
+// countAndList is count that returns sel narrowed to the counted messages. If sel.needsList, it lists their IDs. A list that outgrows
+// listedWordsKept is dropped, and covers then excludes the messages that came due or failed after the count.
+func (s *Store) countAndList(ctx context.Context, sel selection) (int64, selection, error) {
 	var counted idSet
 	if sel.needsList() {
 		counted = idSet{}
 	}
-	n, err := s.count(ctx, sel, func(id uint64) {
+	n, used, err := s.count(ctx, sel, func(id uint64) {
 		if counted == nil || len(counted) == listedWordsKept {
 			counted = nil
 		} else {
 			counted.add(id)
 		}
 	})
-	sel.counted, sel.selectedMS = counted, time.Now().UnixMilli()
-	return n, err
+	sel.cutoff, sel.counted, sel.selectedMS = used, counted, time.Now().UnixMilli()
+	return n, sel, err
 }
 
 // needsList reports whether an old message can begin to match, because it comes due, fails or is updated by job key.
