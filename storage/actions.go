@@ -23,19 +23,19 @@ const (
 
 // ActionRequest says what to do with messages of a queue. It is stored as JSON: see storedRequest.
 type ActionRequest struct {
-	Queue, To string // To is the queue that gets them; empty: their own
+	Queue, To string // To is the destination; empty: Queue
 	Do        ActionKind
 	State     MessageState
 	Filter    MessageFilter
-	Expect    int64   // how many they must be for the action to begin; -1: any number
-	Rate      float64 // messages a second; 0: as fast as it goes
+	Expect    int64   // how many messages must match for the action to begin; -1: any number
+	Rate      float64 // messages a second; 0: unlimited
 	KeepDue   bool    // delayed messages that a Redrive moves to another queue keep their due time
 
 	// GroupLimit, if set, is the new limit of the grouped messages of a Redrive. With Filter.Live, nothing else about them changes.
 	GroupLimit settings.GroupLimit `json:",omitempty"`
 
 	Selection  string `json:"-"`          // from SelectMessages with the same queue, state and filter: only the messages that it counted
-	SelectedMS int64  `json:",omitempty"` // when it did, in Unix ms; set by StartAction
+	SelectedMS int64  `json:",omitempty"` // when the messages were counted, in Unix ms; set by StartAction
 }
 
 // ErrBadAction is wrapped by the errors of requests that make no sense.
@@ -79,7 +79,7 @@ type Action struct {
 	ActionRequest
 	Done   int64 // moved or deleted
 	Left   int64 // to be done
-	Failed int64 // were chosen and are somewhere else by now, have changed, or can't be read; with Filter.Live or AndDelayed, those that remain to be done
+	Failed int64 // selected, but since moved, changed or unreadable; with Filter.Live or AndDelayed, still matching at the end
 	Ended  bool
 	Error  string // why it ended early
 
@@ -94,9 +94,9 @@ func (e *ChangedError) Error() string {
 	return fmt.Sprintf("the messages have changed: %d match now", e.Now)
 }
 
-// StartAction begins to do what r says with those messages that match its filter now. Errors: ErrBadAction, ErrBadOption, ErrOldFormat, ErrNotFound if there is no such queue,
-// settings.ErrName if there can't be a queue named r.To, a *ChangedError, and those of Kick. Nothing begins if ctx is over before
-// the messages are counted: whoever asked has given up.
+// StartAction starts r on the messages that match its filter now. Nothing starts if ctx ends before they are counted.
+// Errors: ErrBadAction, ErrBadOption, ErrOldFormat, ErrNotFound if there is no such queue, settings.ErrName if r.To is not a valid
+// name, a *ChangedError, and those of Kick.
 func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Action, err error) {
 	if err := cmp.Or(r.check(), s.checkFilter(&r.Filter)); err != nil {
 		return Action{}, err
@@ -136,7 +136,7 @@ func (s *Store) countAndDecide(ctx context.Context, r *ActionRequest, mv *move, 
 	switch {
 	case r.Selection == "" && mv.ids == nil && (mv.state == Delayed || mv.deletesWaiting() && mv.filter.readsBodies()):
 		n, mv.selection, err = s.countAndList(ctx, mv.selection)
-		if r.SelectedMS = mv.selectedMS; !s.admission.full.Load() { // otherwise the removals need the space
+		if r.SelectedMS = mv.selectedMS; !s.admission.full.Load() { // a full disk needs its log space for removals, not IDs
 			r.Filter.IDs = mv.counted.list(maxStoredIDs)
 		}
 	case r.Expect < 0 && mv.deletesWaiting():
@@ -167,8 +167,8 @@ func (r *ActionRequest) move() *move {
 	return mv
 }
 
-// CountMessages returns how many messages of a state match now: an action would be for so many. Errors: ErrNotFound if there is no such queue, and
-// those of reading.
+// CountMessages returns how many messages an action with this state and filter would select now. It returns ErrNotFound if there is
+// no such queue.
 func (s *Store) CountMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter) (int64, error) {
 	return s.countMessages(ctx, name, state, f, nil)
 }

@@ -17,17 +17,17 @@ type selection struct {
 	queue  string
 	state  MessageState
 	filter MessageFilter
-	ids    map[uint64]bool           // of the filter; nil: all
-	match  func(row *queue.Row) bool // the rest of the filter; nil: all
+	ids    map[uint64]bool           // the filter's IDs; nil: all
+	match  func(row *queue.Row) bool // the filter's conditions other than IDs; nil: all
 
 	cutoff     cutoff
 	selectedMS int64               // see ActionRequest.SelectedMS
-	counted    idSet               // nil: not listed. Unlike ids, it is not stored
+	counted    idSet               // the IDs that countAndList found, in memory only; nil: not listed
 	spared     map[uint64]bool     // IDs that were updated by job key before a delete was decided
 	overdue    bool                // include delayed messages that are due, but not ready yet
-	newLimit   settings.GroupLimit // if set, only grouped messages that do not have it
+	newLimit   settings.GroupLimit // if set, selects only grouped messages with a different limit
 
-	tally *classTally // if set, count fills it
+	tally *classTally // if set, receives the job classes of the counted messages
 }
 
 // cutoff excludes what came after a selection was made. Each field is the last value that is included.
@@ -263,7 +263,8 @@ func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange
 	}
 }
 
-// eachUnpurged is eachCurrent for live messages. It takes the tree's word for them, so that a count includes those that workers keep changing.
+// eachUnpurged is eachCurrent for live messages. It accepts rows that have changed since the checkpoint, so that a count
+// includes the messages that workers keep retrying.
 func (s *Store) eachUnpurged(name string, rows []queue.Row, use func(row *queue.Row)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

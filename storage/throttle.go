@@ -3,25 +3,26 @@ package storage
 import "time"
 
 // At the memory limit, every enqueue waits for the checkpoint, which can take hundreds of milliseconds. The throttle keeps memory from
-// getting there. In its last quarter, the sessions that write fast share a rate that falls with the remaining room. Others are not delayed.
+// getting there. When less than a quarter is free, the sessions that write fast share a rate that falls with the free memory.
+// Other sessions are not delayed.
 const (
-	burstRecords = 32               // of a session, between two checks
+	burstRecords = 32               // records that a session stages between two checks of the throttle
 	slowRecord   = time.Millisecond // every session is allowed one record in this time, and may save up for a second
 
-	// A record is delayed by about recordDelay / free bytes: 0.25 ms while 1 MB is free, and twice that at half of it.
-	recordDelay = 256 * time.Second
+	// The delay of a record is inversely proportional to the free memory: 256 µs with 1 MB free, and 512 µs with half of that.
+	delayTimesFreeBytes = 256 * time.Microsecond * 1_000_000
 
-	minThrottle = time.Millisecond // shorter delays add up
+	minThrottle = time.Millisecond // a shorter delay is carried over to the next check
 	maxThrottle = 50 * time.Millisecond
 )
 
 // burst is a session's side of the throttle.
 type burst struct {
 	records int64         // staged since the last check
-	spent   time.Duration // since the store's start: the time up to which its earlier records have used the allowance
+	spent   time.Duration // how far the session has used its slowRecord allowance, measured from the store's start
 }
 
-// throttle comes before a request that takes memory.
+// throttle delays a fast session. Call it before a request that takes memory.
 func (c *Session) throttle() {
 	records := c.burst.records
 	if records < burstRecords {
@@ -50,8 +51,8 @@ func (c *Session) throttle() {
 	}
 }
 
-// throttleGet is throttle for a worker, whose acks take memory until the tree has them. It applies only while those take much of it, so that
-// producers do not slow down workers.
+// throttleGet is throttle for a worker, whose acks take memory until the tree has them. It applies only while acks use over a quarter of the limit,
+// so that producers do not slow down workers.
 func (c *Session) throttleGet() {
 	if a := c.s.admission; a.stale.Load() > a.most.Load()/4 {
 		c.throttle()
@@ -71,7 +72,8 @@ func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Du
 		return 0, nil
 	}
 	a.short.set()
-	each := min(recordDelay/time.Duration(free)-recordDelay/time.Duration(most/4), maxThrottle)
+	onset := delayTimesFreeBytes / time.Duration(most/4) // subtracted, so that the delay rises from zero
+	each := min(delayTimesFreeBytes/time.Duration(free)-onset, maxThrottle)
 	a.throttledUntil = min(max(a.throttledUntil, now)+time.Duration(min(records, moveStep))*each, now+maxThrottle)
 	return a.throttledUntil - now, a.freed
 }
