@@ -65,6 +65,8 @@ func (c *Memcache) AppendDelete(key []byte) {
 }
 
 // AppendBury collects a delete that makes what was got a dead letter. ReadDeleted reads its reply.
+//
+// Deprecated: Use AppendDelete with a key that ends in "/bury".
 func (c *Memcache) AppendBury(key []byte) { c.text("delete ").data(key).text("/bury\r\n") }
 
 // Kick makes up to n dead letters of a queue ready, and returns how many.

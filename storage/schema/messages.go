@@ -86,6 +86,8 @@ func LaneGroup(q uint32, lane queue.TreeLane) []byte {
 }
 
 // MessageKeys is PossibleKeys for a message without a position or a group.
+//
+// Deprecated: Use PossibleKeys.
 func MessageKeys(q, pri uint32, due int64, id uint64) [][]byte {
 	return PossibleKeys(q, uint64(pri), 0, due, id)
 }
