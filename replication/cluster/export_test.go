@@ -6,6 +6,8 @@ import (
 	"qserver/internal/peerdial"
 )
 
+var ErrFollowerSilent = errFollowerSilent
+
 // UseDNS puts the default dialer, with this resolver, in front of o.Dial.
 func (o *Options) UseDNS(lookup func(context.Context, string) ([]string, error)) {
 	o.dialer = &peerdial.Dialer{Log: o.Log, Lookup: lookup, Connect: o.Dial}

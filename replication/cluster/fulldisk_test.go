@@ -62,12 +62,7 @@ func TestFollowerReportsStalledLeader(t *testing.T) {
 func TestFullLeaderKeepsEntriesForSlowFollower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, _, _, _ := settledGroup(t)
-		snapshots := func() int {
-			g.logMu.Lock()
-			defer g.logMu.Unlock()
-			return strings.Count(g.log.String(), "sending a snapshot")
-		}
-		before, leader := snapshots(), g.leader()
+		before, leader := g.logged(snapshotSent), g.leader()
 		mend := g.follower().slowDisk(diskSpeed{rate: 100_000})
 		for range 100 {
 			g.store(strings.Repeat("x", 45_000))
@@ -77,7 +72,7 @@ func TestFullLeaderKeepsEntriesForSlowFollower(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		mend()
 		g.agree()
-		if snapshots() != before {
+		if g.logged(snapshotSent) != before {
 			t.Error("the follower needed a snapshot")
 		}
 	})

@@ -8,6 +8,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
+var errFollowerSilent = errors.New("the follower is not responding")
+
 // busyTime is how long a follower that responds to heartbeats may show no progress: full socket buffers have to drain, and its disk has to sync.
 const busyTime = 3 * time.Minute
 
@@ -33,7 +35,7 @@ func (t *transport) patiently(id raft.ServerID, target raft.ServerAddress, patie
 		now, c := time.Since(n.began), n.contactWith(id)
 		switch moved := max(begin, c.advanced); {
 		case now-max(moved, c.sent) > stallTime+n.Timeout: // the interval of heartbeats grows with Timeout
-			err = errors.New("the follower is not responding")
+			err = errFollowerSilent
 		case now-moved > patience():
 			err = errors.New("the follower is making no progress")
 		}

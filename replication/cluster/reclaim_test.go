@@ -2,7 +2,6 @@ package cluster_test
 
 import (
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -23,12 +22,7 @@ func TestIdleNodesShortenRaftLog(t *testing.T) {
 				t.Fatalf("%s has %d segments; want a short log: %v (%v)", m.at, len(names), want, err)
 			}
 		}
-		snapshots := func() int {
-			g.logMu.Lock()
-			defer g.logMu.Unlock()
-			return strings.Count(g.log.String(), "snapshot received from the leader")
-		}
-		absent, before := g.all[(slices.Index(g.all, leader)+1)%3], snapshots()
+		absent, before := g.all[(slices.Index(g.all, leader)+1)%3], g.logged(snapshotSent)
 		absent.end(true)
 		for range messages {
 			g.onLeader("enqueue", func(_ *storage.Store, c *storage.Session) error {
@@ -40,7 +34,7 @@ func TestIdleNodesShortenRaftLog(t *testing.T) {
 		wantShort(leader, false)
 		absent.start()
 		time.Sleep(40 * time.Second)
-		if snapshots() != before {
+		if g.logged(snapshotSent) != before {
 			t.Error("the follower needed a snapshot")
 		}
 		for _, m := range g.all {

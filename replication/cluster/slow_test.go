@@ -62,6 +62,7 @@ func (g *group) logged(text string) int {
 	return strings.Count(g.log.String(), text)
 }
 
+// Some tests require this log line, so rewording it cannot disable those that expect its absence.
 const snapshotSent = "sending a snapshot to a follower"
 
 // loseData stops a server and empties its disk.
@@ -159,8 +160,8 @@ func TestSlowNodeJoinsWithRareHeartbeats(t *testing.T) {
 		before := g.logged(snapshotSent)
 		m.start()
 		g.awaitRecords(m, 10*time.Minute)
-		if n := g.logged(snapshotSent) - before; n != 1 || g.logged("the follower is not responding") > 0 {
-			t.Errorf("%d snapshots were sent, and the leader gave up %d times", n, g.logged("the follower is not responding"))
+		if n := g.logged(snapshotSent) - before; n != 1 || g.logged(cluster.ErrFollowerSilent.Error()) > 0 {
+			t.Errorf("%d snapshots were sent, and the leader gave up %d times", n, g.logged(cluster.ErrFollowerSilent.Error()))
 		}
 	})
 }

@@ -1,7 +1,6 @@
 package cluster_test
 
 import (
-	"strings"
 	"testing"
 	"time"
 )
@@ -15,18 +14,14 @@ func TestLeaderOutlastsABrokenLink(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulateMembers(t, 3, func(g *group, leader *member, followers []*member) {
-				elections := func() int {
-					g.logMu.Lock()
-					defer g.logMu.Unlock()
-					return strings.Count(g.log.String(), "this server leads the cluster")
-				}
-				before := elections()
+				const elected = "this server leads the cluster"
+				before := g.logged(elected)
 				mend := cut(g, broken(leader.at, followers[0].at))
 				time.Sleep(5 * time.Second) // many election timeouts, during which the follower's log is still complete
 				g.require(leader.storeMessage(1))
 				mend()
 				g.agree()
-				if got := elections(); before == 0 || got != before || g.leader() != leader {
+				if got := g.logged(elected); before == 0 || got != before || g.leader() != leader {
 					g.t.Errorf("%s leads after %d elections, want %s after %d", g.leader().at, got, leader.at, before)
 				}
 			})

@@ -17,7 +17,7 @@ func TestStalledWhileFollowersCannotStore(t *testing.T) {
 		g := newGroup(t, 3, storage.SyncEnqueue, *seed)
 		g.agree()
 		time.Sleep(5 * time.Second) // the followers finish reopening after their first snapshots
-		snapshots := g.logged("sending a snapshot")
+		snapshots := g.logged(snapshotSent)
 		wantStalled := func(want bool) {
 			t.Helper()
 			for i, m := range g.all {
@@ -48,7 +48,7 @@ func TestStalledWhileFollowersCannotStore(t *testing.T) {
 		time.Sleep(30 * time.Second)
 		g.agree()
 		wantStalled(false)
-		if g.logged("sending a snapshot") > snapshots {
+		if g.logged(snapshotSent) > snapshots {
 			t.Error("the leader sent a snapshot to a full disk")
 		}
 	})
