@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"go.etcd.io/bbolt"
+
+	"golang.org/x/sys/unix"
 )
 
 // CopyRuns copies the file without its free pages. Unlike CopyFile, it keeps the sorted runs as they are.
@@ -116,9 +118,16 @@ func SetSlowLoad(t *testing.T, d time.Duration) {
 	t.Cleanup(func() { slowLoad = old })
 }
 
-// ObserveAdvice calls f before each madvise until the test ends, which must not be parallel.
+// ObserveAdvice calls f before each madvise until the test ends, which must not be parallel. f sees only the part of a read-ahead
+// request that Linux honors by default.
 func ObserveAdvice(t *testing.T, f func(mapped []byte, advice int)) {
 	old := madvise
-	madvise = func(mapped []byte, advice int) error { f(mapped, advice); return old(mapped, advice) }
+	madvise = func(mapped []byte, advice int) error {
+		if advice == unix.MADV_WILLNEED {
+			mapped = mapped[:min(len(mapped), 128<<10)]
+		}
+		f(mapped, advice)
+		return old(mapped, advice)
+	}
 	t.Cleanup(func() { madvise = old })
 }
