@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"go.etcd.io/bbolt"
-
 	"golang.org/x/sys/unix"
 )
 
