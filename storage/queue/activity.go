@@ -19,7 +19,7 @@ type Activity struct {
 	FoundWaiting, TimedOut       int64 // waits that ended with a message, and without
 	LastTaken, LastAcked         int64 // Unix ms of the last delivery and the last ack; 0: there was none
 	ExpiredEarly                 int64 // messages that expired before they were due
-	LastExpiredEarly             int64 // Unix ms when the last one did; 0: none has
+	LastExpiredEarly             int64 // Unix ms when a message last expired before it was due; 0: none has
 	LastExpired                  int64 // Unix ms when a message last expired after it was due
 	Refused, LastRefused         int64 // enqueues that a size limit refused, and the Unix ms of the last one
 	Working                      int64 // now: sessions that hold messages
@@ -54,35 +54,43 @@ func (q *Queue) Times() *Times {
 }
 
 // AllTimes returns the histograms of all queues, the forgotten ones too.
-func (ix *Index) AllTimes() *AllTimes { return &ix.took }
+func (ix *Index) AllTimes() *AllTimes { return &ix.stats.took }
 
-// countTaken counts the delivery r, which begins.
-func (ix *Index) countTaken(r *Reservation) {
+// statistics has the sums over all queues, including the forgotten ones. Its methods count an event both there and in the event's queue,
+// which must have consumers.
+type statistics struct {
+	Activity
+	took          AllTimes
+	earlyExpiries []*Queue // for TakeEarlyExpiries
+}
+
+// countTaken counts the delivery r, which begins now. Both times are Unix ms.
+func (s *statistics) countTaken(r *Reservation, readySince, now int64) {
 	m, use := r.Msg, r.Msg.queue.consumers
-	wait := time.Duration(max(0, ix.now-ix.memory.takeReadySince(m))) * time.Millisecond
+	wait := time.Duration(max(0, now-readySince)) * time.Millisecond
 	r.note = attempts.NewNote(wait)
 	use.times.Wait.Add(wait)
-	ix.took.Wait.Add(wait)
+	s.took.Wait.Add(wait)
 	use.Gets++
-	ix.activity.Gets++
+	s.Gets++
 	if m.Deliveries > 0 || m.Suspect() {
 		use.Redelivered++
-		ix.activity.Redelivered++
+		s.Redelivered++
 	}
-	use.LastTaken, ix.activity.LastTaken = ix.now, ix.now
+	use.LastTaken, s.LastTaken = now, now
 }
 
 // CountWork counts how long r's client had its message, which it acks now.
 func (ix *Index) CountWork(r *Reservation) {
 	took := ix.mono - r.since
-	r.Msg.queue.consumers.LastAcked, ix.activity.LastAcked = ix.now, ix.now
+	r.Msg.queue.consumers.LastAcked, ix.stats.LastAcked = ix.now, ix.now
 	r.Msg.queue.consumers.times.Work.Add(took)
-	ix.took.Work.Add(took)
+	ix.stats.took.Work.Add(took)
 }
 
 // countReturn counts a delivery from q that ended without an ack.
-func (ix *Index) countReturn(q *Queue, why Ending) {
-	for _, a := range [...]*Activity{&q.consumers.Activity, &ix.activity} {
+func (s *statistics) countReturn(q *Queue, why Ending) {
+	for _, a := range [...]*Activity{&q.consumers.Activity, &s.Activity} {
 		switch why {
 		case EndedByClient:
 			a.Failed++
@@ -95,12 +103,17 @@ func (ix *Index) countReturn(q *Queue, why Ending) {
 }
 
 // countWait counts a wait in q that is over.
-func (ix *Index) countWait(q *Queue, found bool) {
-	for _, a := range [...]*Activity{&q.consumers.Activity, &ix.activity} {
+func (s *statistics) countWait(q *Queue, found bool) {
+	for _, a := range [...]*Activity{&q.consumers.Activity, &s.Activity} {
 		if found {
 			a.FoundWaiting++
 		} else {
 			a.TimedOut++
 		}
 	}
+}
+
+func (s *statistics) countDeath(q *Queue) {
+	q.consumers.Died++
+	s.Died++
 }

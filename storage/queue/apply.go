@@ -15,8 +15,8 @@ func (ix *Index) Apply(ops []Op) {
 
 func (ix *Index) apply(op *Op) {
 	ix.lsn = op.LSN
-	ix.leaseLog.apply(op)
-	q := ix.nums[op.Queue]
+	ix.leases.log.apply(op)
+	q := ix.catalog.nums[op.Queue]
 	if q == nil && op.Kind.ofQueue() {
 		return // a queue that is not there any more: its messages aren't either
 	}
@@ -26,7 +26,7 @@ func (ix *Index) apply(op *Op) {
 	grouped := ix.applyToSlots(q, op)
 	switch op.Kind {
 	case KindCreate:
-		ix.applyCreate(op)
+		ix.catalog.applyCreate(op)
 	case KindEnqueue:
 		ix.applyEnqueue(q, op)
 	case KindRemove:
@@ -61,7 +61,7 @@ func (ix *Index) apply(op *Op) {
 		}
 	case KindSchedule:
 		if !op.Staged {
-			ix.applySchedule(op)
+			ix.schedules.apply(op)
 		}
 	}
 	if q != nil {
@@ -72,17 +72,6 @@ func (ix *Index) apply(op *Op) {
 	}
 }
 
-func (ix *Index) applyCreate(op *Op) {
-	ix.nextQueue = max(ix.nextQueue, op.Queue+1)
-	q := ix.names[string(op.Name)]
-	if q == nil || q.Num != op.Queue {
-		q = &Queue{Name: string(op.Name), Num: op.Queue}
-		ix.addName(q)
-	}
-	ix.nums[q.Num] = q
-	ix.sorted.Set(q)
-}
-
 func (ix *Index) applyEnqueue(q *Queue, op *Op) {
 	m := op.Msg
 	if !op.Staged {
@@ -91,13 +80,13 @@ func (ix *Index) applyEnqueue(q *Queue, op *Op) {
 		q.stagedBytes += int64(op.Size)
 		ix.nextID = max(ix.nextID, op.ID+1)
 		if op.More != nil && len(op.More.Schedule) > 0 {
-			ix.moveSchedule(op)
+			ix.schedules.move(op)
 		}
 	}
 	if len(op.Dedup) > 0 {
 		ix.applyDedup(q, op)
 	}
-	ix.count(q, op)
+	ix.catalog.count(q, op)
 	q.lastUsed = op.Enqueued
 	ix.add(m, op)
 	if m.state == Leaving { // the record of ProposeCancel or ProposeExpire follows
@@ -105,7 +94,7 @@ func (ix *Index) applyEnqueue(q *Queue, op *Op) {
 		return
 	}
 	if m.Due != 0 {
-		ix.addDelayed(m)
+		ix.due.add(m)
 		return
 	}
 	ix.put(m)
@@ -126,27 +115,7 @@ func (q *Queue) newMessage(op *Op) *Message {
 func (ix *Index) add(m *Message, op *Op) {
 	m.Segment, m.Offset, m.LSN, m.BodyLSN, m.TreeDue = op.Segment, op.Offset, op.LSN, op.LSN, m.Due
 	ix.memory.add(m)
-	ix.setTimer(m)
-}
-
-// count adds op to the totals of q, and of the queue that a message moves from, and of all.
-func (ix *Index) count(q *Queue, op *Op) {
-	if op.Kind == KindPurge { // of what q has, not of what all have
-		ix.all.Purged += q.totals.Live
-		ix.all.Live -= q.totals.Live
-		ix.all.Bytes -= q.totals.Bytes
-	} else {
-		op.CountIn(func(uint32) *Totals { return &ix.all })
-	}
-	op.CountIn(func(num uint32) *Totals {
-		if num == q.Num {
-			return &q.totals
-		}
-		if from := ix.nums[num]; from != nil {
-			return &from.totals
-		}
-		return new(Totals)
-	})
+	ix.timers.set(m)
 }
 
 // lookup finds the message of op in memory, held or not; nil: it is cold, or removed.
@@ -171,13 +140,13 @@ func (ix *Index) find(q *Queue, at address, due int64, id uint64) *Message {
 }
 
 func (ix *Index) applyRemove(q *Queue, op *Op) {
-	ix.count(q, op)
+	ix.catalog.count(q, op)
 	if op.Answered {
 		q.consumers.answered.add(-1, op.Size)
 		ix.answered.add(-1, op.Size)
 	}
 	if op.Expire != 0 {
-		ix.timers.Delete(Timer{At: op.Expire, ID: op.ID})
+		ix.timers.expiries.Delete(Timer{At: op.Expire, ID: op.ID})
 	}
 	m := ix.lookup(q, op)
 	if !op.Staged {
@@ -205,14 +174,14 @@ func (ix *Index) endReservation(m *Message) {
 	r := m.res
 	ix.Record(r, apitypes.OutcomeRemoved, false, nil)
 	if r.log.logged && m.state == Reserved { // otherwise the staged record ends the lease
-		ix.leaseLog.note(r)
+		ix.leases.log.note(r)
 	}
 	ix.memory.setReservation(m, nil)
-	ix.setSurcharge(r, 0, 0)
+	ix.limit.setSurcharge(r, 0, 0)
 	m.queue.reserved--
 	delete(ix.held, m.ID)
 	delete(ix.receipts, r.Receipt)
-	ix.unlease(r)
+	ix.leases.remove(r)
 	ix.end(r)
 	if ix.rules != nil {
 		ix.rules.reopen(m.queue)
@@ -226,30 +195,30 @@ func (ix *Index) applyRelease(q *Queue, op *Op) {
 		ix.coldChanged = op.LSN
 		ix.memory.markMoved(op.ID, op.LSN)
 		ix.leaveCold(q, op.Due, op.ID)
-		ix.addCold(q, 1)
-		ix.awaitTime(q, TimeKey{op.NewDue, op.ID, TimeDue}, op.LSN)
+		ix.due.addCold(q, 1)
+		ix.timers.await(q, TimeKey{op.NewDue, op.ID, TimeDue}, op.LSN)
 		return
 	}
 	ix.detach(m)
 	m.Deliveries, m.Due = op.Count, op.NewDue
 	ix.memory.setMore(m, m.more.After(op))
-	m.lane = LaneDelayed // otherwise Index.changed would list it for a lane move before it is due
-	ix.changed(m, op)
+	m.lane = LaneDelayed // otherwise memory.changed would list it for a lane move before it is due
+	ix.memory.changed(m, op)
 	ix.memory.markMoved(m.ID, op.LSN)
-	ix.setTimer(m)
-	ix.addDelayed(m)
+	ix.timers.set(m)
+	ix.due.add(m)
 	if op.Staged && op.More.position() != 0 && m.Due <= ix.now { // its worker's next get must find it
 		ix.makeReady(m)
 	}
 }
 
 func (ix *Index) applyReplace(q *Queue, op *Op) {
-	ix.count(q, op)
+	ix.catalog.count(q, op)
 	if !op.Staged {
 		q.stagedBytes += int64(op.Size) - int64(op.OldSize)
 	}
 	if op.OldExpire != 0 {
-		ix.timers.Delete(Timer{At: op.OldExpire, ID: op.ID})
+		ix.timers.expiries.Delete(Timer{At: op.OldExpire, ID: op.ID})
 	}
 	if len(op.Dedup) > 0 {
 		ix.applyDedup(q, op)
@@ -262,34 +231,21 @@ func (ix *Index) applyReplace(q *Queue, op *Op) {
 	if m == nil { // cold, and stays so: the checkpoint rewrites its row
 		ix.coldChanged = op.LSN
 		if op.Expire != 0 {
-			ix.awaitTime(q, TimeKey{op.Expire, op.ID, TimeExpire}, op.LSN)
+			ix.timers.await(q, TimeKey{op.Expire, op.ID, TimeExpire}, op.LSN)
 		}
 		return
 	}
 	ix.detach(m)
-	ix.replaceContent(m, op, op.Body)
-	ix.setTimer(m)
-	ix.changed(m, op)
+	ix.memory.replaceContent(m, op, op.Body)
+	ix.timers.set(m)
+	ix.memory.changed(m, op)
 	ix.memory.markReplaced(m.ID, op.LSN)
 	m.Segment, m.Offset, m.BodyLSN = op.Segment, op.Offset, op.LSN
 	if m.lane == LaneDelayed { // a replica may not have made it ready yet
-		ix.noteLaneMove(m)
+		ix.memory.noteLaneMove(m)
 	}
 	ix.put(m)
 	ix.serve(q)
-}
-
-// replaceContent changes m as op, a KindReplace, says. body may be nil.
-func (ix *Index) replaceContent(m *Message, op *Op, body []byte) {
-	if op.More != nil { // another job, which has not failed yet
-		ix.memory.takeReadySince(m)
-		ix.memory.setMore(m, m.more.After(op))
-		m.first, m.countUnsaved = 0, false
-	}
-	ix.memory.markStored(m)
-	m.Deliveries, m.Flags, m.Size, m.Expire, m.BodySum = op.Count, op.Flags, op.Size, op.Expire, op.BodySum
-	ix.memory.setBody(m, body)
-	ix.memory.markFresh(m)
 }
 
 func (ix *Index) applyCount(q *Queue, op *Op) {
@@ -311,7 +267,7 @@ func (ix *Index) applyCount(q *Queue, op *Op) {
 		ix.memory.setMore(m, m.more.With(op.More))
 	}
 	unsaved := m.countUnsaved
-	ix.changed(m, op)
+	ix.memory.changed(m, op)
 	m.countUnsaved = unsaved // by a delivery that has ended since
 }
 
@@ -321,7 +277,7 @@ func (ix *Index) detach(m *Message) {
 	case Ready:
 		m.queue.take(m)
 	case Delayed:
-		ix.takeDelayed(m)
+		ix.due.take(m)
 	case Reserved, Leaving:
 		if m.res != nil {
 			ix.endReservation(m)
@@ -331,26 +287,13 @@ func (ix *Index) detach(m *Message) {
 	}
 }
 
-// changed marks m as newer than the tree's row. The checkpoint writes a row with a due time into the delayed lane, past or
-// not.
-func (ix *Index) changed(m *Message, op *Op) {
-	m.LSN = op.LSN
-	m.countUnsaved = false
-	if m.Due != 0 && m.lane != LaneDelayed {
-		m.lane = LaneDelayed
-		ix.noteLaneMove(m)
-	}
-	ix.memory.markStale(m.ID, op.LSN)
-	ix.memory.requeue(m)
-}
-
 func (ix *Index) applyForget(q *Queue) {
-	ix.forgotten.Add(q.totals)
-	ix.addCold(q, -q.coldDelayed()) // an approximate index may have some left
-	ix.dropRing(q)
-	delete(ix.nums, q.Num)
-	ix.sorted.Delete(q)
-	if ix.names[q.Name] == q {
-		ix.dropName(q)
+	ix.catalog.forgotten.Add(q.totals)
+	ix.due.addCold(q, -q.coldDelayed()) // an approximate index may have some left
+	ix.groups.dropRing(q)
+	delete(ix.catalog.nums, q.Num)
+	ix.catalog.sorted.Delete(q)
+	if ix.catalog.names[q.Name] == q {
+		ix.catalog.dropName(q)
 	}
 }

@@ -17,25 +17,25 @@ func (ix *Index) noteLoaded(n int) {
 // Unload makes all messages of a replica cold, as after a restart. The tree must have every applied record, and rows must be its queues.
 // RestoreHold must follow for its holds.
 func (ix *Index) Unload(rows map[uint32]QueueRow) {
-	for num, q := range ix.nums {
-		ix.dropDelayed(q, ix.memory.drop)
+	for num, q := range ix.catalog.nums {
+		ix.due.dropAll(q, ix.memory.drop)
 		q.scanReady(func(m *Message) bool { ix.memory.drop(m); return true })
 		row := rows[num]
 		ix.resetLanes(q, row.Delayed, row.FirstDue)
-		ix.restoreRing(q, &row)
+		ix.groups.restoreRing(q, &row, ix.rules)
 		q.coldSince = row.Since
 	}
-	ix.timers.Clear()
-	ix.laneMoves, ix.timesLoaded, ix.approximate = nil, TimeKey{}, false
+	ix.timers.expiries.Clear()
+	ix.memory.laneMoves, ix.timers.loaded, ix.approximate = nil, TimeKey{}, false
 }
 
 // resetLanes is for a queue whose ready and delayed messages have left memory. The tree has `delayed` rows in its delayed lane, none
 // of them due before firstDue.
 func (ix *Index) resetLanes(q *Queue, delayed, firstDue int64) {
-	ix.addCold(q, delayed-q.coldDelayed())
-	ix.unloadDelayed(q, TimeKey{At: firstDue})
+	ix.due.addCold(q, delayed-q.coldDelayed())
+	ix.due.unload(q, TimeKey{At: firstDue})
 	ix.unreadable -= q.unreadable
-	ix.dropRing(q)
+	ix.groups.dropRing(q)
 	q.ready, q.coldFrom = lane{}, laneKey{}
 	q.warm, q.unreadable = 0, 0
 }

@@ -7,7 +7,7 @@ func (ix *Index) proposeDelay(m *Message, count uint32, due int64, f *Fields) Op
 	m.state = Leaving
 	m.queue.unapplied++
 	op := m.op(KindRelease)
-	op.Count, op.NewDue, op.More = count, due, ix.holding(m, f)
+	op.Count, op.NewDue, op.More = count, due, ix.rules.holding(m, f)
 	return op
 }
 
@@ -26,12 +26,6 @@ func (ix *Index) ProposeOutcome(d Dying) Op {
 	return ix.proposeDelay(d.m, d.m.Deliveries, d.retryAt, ix.times(d.m, d.last, text))
 }
 
-// saveCount schedules a record of m's attempts for ProposeAttempt.
-func (ix *Index) saveCount(m *Message) {
-	m.countUnsaved = true
-	ix.memory.attempts = append(ix.memory.attempts, m)
-}
-
 // HasAttempts reports whether ProposeAttempt has work.
 func (ix *Index) HasAttempts() bool { return len(ix.memory.attempts) > 0 }
 
@@ -43,5 +37,5 @@ func (ix *Index) ProposeAttempt(room bool) (op Op, ok bool) {
 	if !room || !m.countUnsaved || m.state != Ready && m.state != Reserved || m.stamp() <= m.queue.stagedPurgeID {
 		return Op{}, false
 	}
-	return ix.proposeCount(m, ix.times(m, 0, nil)), true
+	return m.proposeCount(ix.times(m, 0, nil)), true
 }

@@ -19,41 +19,23 @@ const (
 	holderCost      = int64(unsafe.Sizeof(Holder{}) + unsafe.Sizeof(heldList{}) + unsafe.Sizeof(Client{}))
 )
 
-// account adds (1) or subtracts (-1) the memory of q.
-func (ix *Index) account(q *Queue, sign int64) {
-	if n := sign * (queueCost + int64(len(q.Name))); q.Num == 0 {
-		ix.awaitedBytes += n
-	} else {
-		ix.catalogBytes += n
-	}
-	if q.consumers != nil {
-		ix.queueBytes += sign * (consumersCost + q.consumers.signs.bytes())
-	}
-	if s := q.streak(); s != nil {
-		ix.queueBytes += sign * streakCost
-		ix.streakTextBytes += sign * s.textBytes()
-	}
-	if q.Times() != nil {
-		ix.queueBytes += sign * timesCost
-	}
-}
-
 // CatalogBytes is the memory of the queues, settings and schedules that exist. Neither traffic nor a restart changes it.
-func (ix *Index) CatalogBytes() int64 { return ix.catalogBytes + ix.ScheduleBytes() }
+func (ix *Index) CatalogBytes() int64 { return ix.catalog.bytes.created + ix.ScheduleBytes() }
 
 // AwaitedBytes is the memory of the queues that have waiters but do not exist yet.
-func (ix *Index) AwaitedBytes() int64 { return ix.awaitedBytes }
+func (ix *Index) AwaitedBytes() int64 { return ix.catalog.bytes.awaited }
 
 // QueueBytes is CatalogBytes, AwaitedBytes and the memory of the queues' statistics and idle message groups.
 func (ix *Index) QueueBytes() int64 {
-	return ix.CatalogBytes() + ix.awaitedBytes + ix.queueBytes + ix.streakTextBytes + ix.groups.bare*messageGroupCost
+	return ix.CatalogBytes() + ix.catalog.bytes.awaited + ix.catalog.bytes.statistics + ix.catalog.bytes.streakTexts + ix.due.queueBytes +
+		ix.groups.rings*ringCost + ix.groups.bare*messageGroupCost
 }
 
 // ReservedBytes is the memory of reservations and their messages, without the bodies, of holds, of provisional dead letters, and of
 // shared processes.
 func (ix *Index) ReservedBytes() int64 {
 	_, unproven := ix.recorder.Bytes()
-	return int64(len(ix.held))*(messageCost+reservationCost) + ix.memory.heldFields + ix.limit.extraBytes + ix.leaseLog.bytes +
+	return int64(len(ix.held))*(messageCost+reservationCost) + ix.memory.heldFields + ix.limit.extraBytes + ix.leases.log.bytes +
 		ix.groups.slots*slotCost + ix.provisional.owned*provisionalCost + int64(len(ix.processes))*processCost + unproven
 }
 
@@ -68,8 +50,8 @@ type reservationLimit struct {
 	extraSlots  int64 // the sums of the reservations' surcharges
 	extraBytes  int64
 	blocked     map[*Queue]struct{} // queues whose waiters were not served
-	refused     int64               // gets
-	lastRefused int64               // Unix ms
+	refused     int64               // gets that the limit has refused
+	lastRefused int64               // Unix ms of the last refused get
 
 	lastHoldsFull int64 // see Index.Holds
 }
@@ -80,34 +62,34 @@ const SlotBytes = 256
 // surcharge is what a reservation takes beyond a plain one.
 type surcharge struct {
 	slots uint16
-	bytes uint16 // those that no other sum includes
+	bytes uint16 // memory that no other sum includes
 }
 
 // setSurcharge replaces the surcharge of r.
-func (ix *Index) setSurcharge(r *Reservation, slots, bytes int64) {
+func (l *reservationLimit) setSurcharge(r *Reservation, slots, bytes int64) {
 	old := r.surcharge
 	r.surcharge = surcharge{uint16(min(slots, math.MaxUint16)), uint16(min(bytes, math.MaxUint16))}
 	slots = int64(r.surcharge.slots) - int64(old.slots)
 	r.Msg.queue.consumers.extraSlots += slots
-	ix.limit.extraSlots += slots
-	ix.limit.extraBytes += int64(r.surcharge.bytes) - int64(old.bytes)
+	l.extraSlots += slots
+	l.extraBytes += int64(r.surcharge.bytes) - int64(old.bytes)
 }
 
 // chargeTexts charges a new reservation for its message's fields, its tag and its client. A logged lease has copies of the last two.
-func (ix *Index) chargeTexts(r *Reservation) {
+func (l *reservationLimit) chargeTexts(r *Reservation) {
 	var tag int64
 	if r.Tag != "" {
 		tag = tagCost + int64(len(r.Tag))
 	}
 	texts := r.Msg.more.Bytes() + tag + int64(len(r.Tag)) + 2*r.Client().textBytes()
-	ix.setSurcharge(r, texts/SlotBytes, tag)
+	l.setSurcharge(r, texts/SlotBytes, tag)
 }
 
 // chargeHolder charges r for the memory of its holder, which outlives its session because of r. Only a client with a long name
 // takes further slots: charging all of holderCost would at least halve the number of leases that HTTP workers can hold.
-func (ix *Index) chargeHolder(r *Reservation) {
+func (l *reservationLimit) chargeHolder(r *Reservation) {
 	slots := (int64(unsafe.Sizeof(heldList{})) + r.Client().textBytes()) / SlotBytes
-	ix.setSurcharge(r, int64(r.surcharge.slots)+slots, int64(r.surcharge.bytes)+holderCost+r.Client().textBytes())
+	l.setSurcharge(r, int64(r.surcharge.slots)+slots, int64(r.surcharge.bytes)+holderCost+r.Client().textBytes())
 }
 
 func (c Client) textBytes() int64 { return int64(len(c.Address) + len(c.User) + len(c.Name)) }
@@ -126,23 +108,24 @@ func (ix *Index) Holds() (n, lastFull int64) { return ix.groups.holds, ix.limit.
 
 // hasFullShare reports whether the queue of m may not reserve it.
 func (ix *Index) hasFullShare(m *Message) bool {
-	return ix.exceedsShare(m.queue, 0, 0) || ix.holdsBlock(m)
+	return ix.limit.exceedsShare(m.queue, 0, 0, len(ix.held)) || ix.holdsBlock(m)
 }
 
 // exceedsShare reports whether q is at its limit if so many holds, of its own and in all, count as reservations.
-func (ix *Index) exceedsShare(q *Queue, ownHolds, allHolds int64) bool {
-	own, free := int64(q.reserved), ix.limit.total-int64(len(ix.held))-ix.limit.extraSlots
+// reserved is the number of reservations in all queues.
+func (l *reservationLimit) exceedsShare(q *Queue, ownHolds, allHolds int64, reserved int) bool {
+	own, free := int64(q.reserved), l.total-int64(reserved)-l.extraSlots
 	if own > 0 {
 		own += q.consumers.extraSlots
 	}
-	return ix.limit.total > 0 && own+ownHolds >= queueShare*(free-allHolds)
+	return l.total > 0 && own+ownHolds >= queueShare*(free-allHolds)
 }
 
 // holdsBlock reports whether only the number of holds keeps m from being reserved, and notes the time. They count only if m could become one.
 func (ix *Index) holdsBlock(m *Message) bool {
 	q := m.queue
-	blocked := q.ring != nil && ix.exceedsShare(q, q.ring.holds, ix.groups.holds) && !ix.exceedsShare(q, 0, 0) &&
-		ix.GroupLimitOf(m) == settings.GroupOrdered
+	blocked := q.ring != nil && ix.limit.exceedsShare(q, q.ring.holds, ix.groups.holds, len(ix.held)) &&
+		!ix.limit.exceedsShare(q, 0, 0, len(ix.held)) && ix.rules.groupLimitOf(m) == settings.GroupOrdered
 	if blocked {
 		ix.limit.lastHoldsFull = ix.now
 	}
@@ -151,9 +134,9 @@ func (ix *Index) holdsBlock(m *Message) bool {
 
 // passBlocked ends the turn of m, which the holds block, and reports whether to look for another message. The search spends
 // ring.skipCost. It goes on after a delivery from a group, resumeSearch or ServeBlocked.
-func (ix *Index) passBlocked(m *Message) (again bool) {
+func (l *reservationLimit) passBlocked(m *Message) (again bool) {
 	r, cost := m.queue.ring, 1
-	ix.limit.block(m.queue)
+	l.block(m.queue)
 	if r.skipCost >= maxSkipCost {
 		again, r.ungroupedNext = !r.ungroupedNext, true
 		return again
@@ -166,11 +149,11 @@ func (ix *Index) passBlocked(m *Message) (again bool) {
 }
 
 // resumeSearch is called when m, a grouped message, becomes ready or frees its slot. m may be nil.
-func (ix *Index) resumeSearch(m *Message) {
+func (l *reservationLimit) resumeSearch(m *Message, rules *ruleTable) {
 	if m == nil || m.queue.ring == nil {
 		return
 	}
-	if ix.limit.blocks(m.queue) && ix.GroupLimitOf(m) != settings.GroupOrdered {
+	if l.blocks(m.queue) && rules.groupLimitOf(m) != settings.GroupOrdered {
 		m.queue.ring.skipCost = 0
 	}
 }

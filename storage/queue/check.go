@@ -18,7 +18,7 @@ func (ix *Index) Check() error {
 			c.message(m, Reserved)
 		}
 	}
-	for _, q := range ix.nums {
+	for _, q := range ix.catalog.nums {
 		c.queue(q)
 	}
 	c.processes()
@@ -43,7 +43,7 @@ type checker struct {
 	ix       *Index
 	reserved map[*Queue]int
 	delayed  int
-	groups   groupMemory
+	groups   allRings
 	err      error
 }
 
@@ -98,7 +98,7 @@ func (c *checker) queue(q *Queue) {
 }
 
 func (c *checker) ring(r *ring) {
-	found, copies := ring{memory: &c.groups, limit: r.limit}, make(map[*group]group)
+	found, copies := ring{all: &c.groups, limit: r.limit}, make(map[*group]group)
 	for id, s := range r.slots {
 		if r.groups[s.group.hash] != s.group {
 			c.fail("message %d has a slot in a forgotten group", id)
@@ -107,6 +107,7 @@ func (c *checker) ring(r *ring) {
 		found.countSlot(slot{&recounted, s.due}, 1)
 		copies[s.group] = recounted
 	}
+	c.groups.rings++
 	delivering := 0
 	for hash, g := range r.groups {
 		found.account(g, 1)

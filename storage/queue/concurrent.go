@@ -28,8 +28,7 @@ func (h *Holder) Concurrent() bool { return h.concurrent }
 type repeaters map[uint64]bool
 
 // noteSuspect is called before m, which may be a suspect already, is marked as one.
-func (ix *Index) noteSuspect(m *Message) {
-	t := ix.rules
+func (t *ruleTable) noteSuspect(m *Message) {
 	if !m.Suspect() {
 		delete(t.repeaters, m.ID) // it was redriven
 		return
@@ -41,13 +40,13 @@ func (ix *Index) noteSuspect(m *Message) {
 }
 
 // runsAlone reports whether m is a suspect that h gets only alone.
-func (ix *Index) runsAlone(h *Holder, m *Message) bool {
-	return ix.isolated(m) && (!h.concurrent || ix.rules.repeaters[m.ID])
+func (t *ruleTable) runsAlone(h *Holder, m *Message) bool {
+	return t.isolated(m) && (!h.concurrent || t.repeaters[m.ID])
 }
 
 // skips reports whether h must pass over m, the head of its queue, and the suspects behind it.
-func (ix *Index) skips(h *Holder, m *Message) bool {
-	return ix.mono < h.process().skipsUntil() && ix.isolated(m)
+func (t *ruleTable) skips(h *Holder, m *Message, mono time.Duration) bool {
+	return mono < h.process().skipsUntil() && t.isolated(m)
 }
 
 // skipsUntil is when p may start a further suspect, on the monotonic clock. Without a limit, long jobs that a deploy has killed
@@ -109,7 +108,7 @@ func (q *Queue) searchUnsuspected() (m *Message, refill bool, cold *group, sweep
 // behindSuspects is like Head, but passes over suspects.
 func (ix *Index) behindSuspects(q *Queue) (m *Message, refill bool) {
 	if m, refill = ix.head(q, true); refill {
-		ix.addConsumers(q)
+		ix.catalog.bytes.addConsumers(q)
 		q.consumers.skipCost += refillCost // ends a read whose suspects are evicted as fast as they are loaded
 	}
 	return m, refill

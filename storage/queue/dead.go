@@ -11,7 +11,7 @@ import (
 type Dying struct {
 	m     *Message
 	last  uint32 // Unix s when its last delivery was made
-	error []byte // why that failed; nil: nobody said so
+	error []byte // why its last delivery failed; nil: nobody said so
 	why   string // what is said of a message without any error
 
 	retryAt int64  // Unix ms when its backoff ends; 0: it dies
@@ -33,15 +33,8 @@ func (ix *Index) die(r *Reservation, text []byte, why string) {
 // retire ends the reservation of d's message, and keeps the message for TakeDying.
 func (ix *Index) retire(d Dying) {
 	ix.endReservation(d.m)
-	ix.setLeaving(d.m)
+	ix.memory.setLeaving(d.m)
 	ix.dying = append(ix.dying, d)
-}
-
-// setLeaving marks m, which is in no lane, as one whose removal is to be staged.
-func (ix *Index) setLeaving(m *Message) {
-	m.state = Leaving
-	m.queue.leaving++
-	ix.memory.markLeaving(m.ID)
 }
 
 // TakeDying returns the messages whose death is to be staged. Those that a staged purge removes are left to it.
@@ -76,13 +69,8 @@ func (ix *Index) Spare(d Dying) {
 
 // ProposeBury returns the Op that makes d's message a dead letter.
 func (ix *Index) ProposeBury(d Dying) Op {
-	ix.countDeath(d.m.queue)
+	ix.stats.countDeath(d.m.queue)
 	return ix.proposeBury(d)
-}
-
-func (ix *Index) countDeath(q *Queue) {
-	q.consumers.Died++
-	ix.activity.Died++
 }
 
 func (ix *Index) proposeBury(d Dying) Op {
@@ -116,9 +104,9 @@ func (ix *Index) LastDeath() (lsn, changed uint64) { return ix.died, max(ix.died
 
 func (ix *Index) applyBury(q *Queue, op *Op) {
 	ix.died = op.LSN
-	ix.count(q, op)
+	ix.catalog.count(q, op)
 	if op.Expire != 0 {
-		ix.timers.Delete(Timer{At: op.Expire, ID: op.ID})
+		ix.timers.expiries.Delete(Timer{At: op.Expire, ID: op.ID})
 	}
 	m := ix.lookup(q, op)
 	if op.Staged {
@@ -127,7 +115,7 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 		q.stage(-1, op.Size)
 	}
 	ix.memory.markMoved(op.ID, op.LSN)
-	ix.applyProvisional(op.ID)
+	ix.provisional.apply(op.ID, &ix.memory)
 	if m == nil {
 		ix.leaveCold(q, op.Due, op.ID)
 		return
@@ -204,26 +192,26 @@ func (ix *Index) takeOut(q *Queue, lane TreeLane, row *Row) *Message {
 		m.Body = nil
 		ix.memory.count(m)
 		if lane == LaneDelayed {
-			ix.addCold(q, -1)
+			ix.due.addCold(q, -1)
 		}
 	case lane == LaneDelayed:
-		ix.takeDelayed(m)
+		ix.due.take(m)
 	default:
 		q.take(m)
 	}
-	ix.setLeaving(m)
+	ix.memory.setLeaving(m)
 	return m
 }
 
 func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	m, old := op.Msg, op.Old
 	ix.undied = op.LSN
-	ix.forgetProvisional(op.ID)
+	ix.provisional.forget(op.ID)
 	if !op.Staged {
 		m = q.newMessage(op)
 		q.stage(1, m.Size)
 		ix.nextID = max(ix.nextID, m.stamp()+1)
-		if from := ix.nums[op.From]; from != nil && op.DiedAt == 0 {
+		if from := ix.catalog.nums[op.From]; from != nil && op.DiedAt == 0 {
 			from.stage(-1, m.Size)
 			if old = ix.find(from, op.address(), op.Due, op.ID); old == nil {
 				ix.leaveCold(from, op.Due, op.ID)
@@ -233,7 +221,7 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	if old != nil {
 		ix.drop(old)
 	}
-	ix.count(q, op)
+	ix.catalog.count(q, op)
 	q.lastUsed = ix.now
 	ix.memory.markMoved(op.ID, op.LSN)
 	ix.add(m, op)
@@ -265,7 +253,7 @@ func (ix *Index) ProposeDiscard(q *Queue, lane TreeLane, row *Row, why Reason) (
 	return ix.proposeDiscardDead(q, row.ID, row.Died, group, why), true
 }
 
-// proposeDiscardDead returns the Op that removes a dead letter of this error group, which the record at LSN died has made.
+// proposeDiscardDead returns the Op that removes a dead letter of this error class, which the record at LSN died has made.
 func (ix *Index) proposeDiscardDead(q *Queue, id, died, group uint64, why Reason) Op {
 	ix.memory.markLeaving(id)
 	q.unapplied++
@@ -274,8 +262,8 @@ func (ix *Index) proposeDiscardDead(q *Queue, id, died, group uint64, why Reason
 
 func (ix *Index) applyDiscard(q *Queue, op *Op) {
 	ix.undied = op.LSN
-	ix.forgetProvisional(op.ID)
-	ix.count(q, op)
+	ix.provisional.forget(op.ID)
+	ix.catalog.count(q, op)
 	ix.memory.markMoved(op.ID, op.LSN)
 }
 
@@ -287,7 +275,7 @@ type OldDead struct {
 
 // OldDead returns such queues among the next ones behind the name after. next is the name for the following call; "": there are no more.
 func (ix *Index) OldDead(after string) (found []OldDead, next string) {
-	if ix.rules == nil || ix.all.Dead == 0 {
+	if ix.rules == nil || ix.catalog.all.Dead == 0 {
 		return nil, ""
 	}
 	n := 0
@@ -296,7 +284,7 @@ func (ix *Index) OldDead(after string) (found []OldDead, next string) {
 			return false
 		}
 		n, next = n+1, q.Name
-		if r := ix.RulesOf(q); q.totals.Dead > 0 && r != nil && r.DeadTTL > 0 {
+		if r := ix.rules.of(q); q.totals.Dead > 0 && r != nil && r.DeadTTL > 0 {
 			found = append(found, OldDead{q.Name, r.DeadTTL})
 		}
 		return true

@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
 )
@@ -65,6 +66,14 @@ func (d *freshDedup) release(lsn uint64, n int) (done bool) {
 	return n > 0
 }
 
+// propose remembers a dedup ID, if there is one. It returns a copy, because the caller may reuse its buffer before the Op is applied.
+func (d *freshDedup) propose(q *Queue, dedup []byte, until int64) []byte {
+	if len(dedup) > 0 {
+		d.add(HashDedup(q.Name, dedup), until)
+	}
+	return bytes.Clone(dedup)
+}
+
 // applyDedup records the ID of an enqueue. Only now is its format known: an activation may have been staged just before it.
 func (ix *Index) applyDedup(q *Queue, op *Op) {
 	d, h := &ix.freshDedup, HashDedup(q.Name, op.Dedup)
@@ -75,11 +84,6 @@ func (ix *Index) applyDedup(q *Queue, op *Op) {
 	}
 	d.add(h, op.DedupUntil)
 	d.applied = append(d.applied, appliedDedup{h, op.DedupUntil, op.LSN})
-}
-
-// Duplicate is DuplicateInMemory for a queue that exists.
-func (ix *Index) Duplicate(q *Queue, key []byte) bool {
-	return ix.DuplicateInMemory(q, key, HashDedup(q.Name, key))
 }
 
 // DuplicateInMemory reports whether the index has an ID, whose hash is h, within its window. If not, the tree may have it in format 3.

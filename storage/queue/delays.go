@@ -14,8 +14,8 @@ import (
 // delays are the delayed messages of one queue. It has none while q.delays is nil.
 type delays struct {
 	queue *Queue
-	set   *delayedSet // those in memory; nil if there are none
-	cold  int64       // those that only the tree has
+	set   *delayedSet // delayed messages in memory; nil if there are none
+	cold  int64       // delayed messages that only the tree has
 	from  TimeKey     // rows of the tree's delayed lane before it are in memory; TimesEnd: all of them
 
 	at   int64  // Unix ms; the queue has nothing to do before then
@@ -27,8 +27,10 @@ type dueQueues struct {
 	order *btree.BTreeG[*delays]
 	turns uint64
 
-	inMemory int   // delayed messages
-	setBytes int64 // of the sets, without their items
+	inMemory   int   // delayed messages in memory
+	cold       int64 // delayed messages that only the tree has
+	queueBytes int64 // of every Queue.delays, without its set
+	setBytes   int64 // of the sets, without their items
 }
 
 const (
@@ -67,97 +69,97 @@ func (q *Queue) findDelayed(due int64, id uint64) (m *Message) {
 }
 
 // delaysOf returns the delays of q, to which the caller adds a message.
-func (ix *Index) delaysOf(q *Queue) *delays {
+func (dq *dueQueues) delaysOf(q *Queue) *delays {
 	if q.delays == nil {
 		q.delays = &delays{queue: q, from: TimesEnd}
-		ix.queueBytes += delaysCost
+		dq.queueBytes += delaysCost
 	}
 	return q.delays
 }
 
-// pruneDelays forgets the delays of q once they are empty.
-func (ix *Index) pruneDelays(q *Queue) {
+// prune forgets the delays of q once they are empty.
+func (dq *dueQueues) prune(q *Queue) {
 	if d := q.delays; d != nil && d.set == nil && d.cold == 0 {
-		ix.due.order.Delete(d)
+		dq.order.Delete(d)
 		q.delays = nil
-		ix.queueBytes -= delaysCost
+		dq.queueBytes -= delaysCost
 	}
 }
 
 // schedule gives d its next turn at the given time, after those that are waiting already.
-func (ix *Index) schedule(d *delays, at int64) {
+func (dq *dueQueues) schedule(d *delays, at int64) {
 	if d.turn != 0 {
-		ix.due.order.Delete(d)
+		dq.order.Delete(d)
 	}
-	ix.due.turns++
-	d.at, d.turn = at, ix.due.turns
-	ix.due.order.Set(d)
+	dq.turns++
+	d.at, d.turn = at, dq.turns
+	dq.order.Set(d)
 }
 
-func (ix *Index) scheduleBy(d *delays, at int64) {
+func (dq *dueQueues) scheduleBy(d *delays, at int64) {
 	if d.turn == 0 || at < d.at {
-		ix.schedule(d, at)
+		dq.schedule(d, at)
 	}
 }
 
-// addDelayed makes m, which is nowhere, a delayed message in memory.
-func (ix *Index) addDelayed(m *Message) {
-	d := ix.delaysOf(m.queue)
+// add makes m, which is nowhere, a delayed message in memory.
+func (dq *dueQueues) add(m *Message) {
+	d := dq.delaysOf(m.queue)
 	before := d.set.bytes()
 	if d.set == nil {
 		d.set = newDelayedSet()
 	}
 	m.state, m.lane = Delayed, LaneDelayed
 	d.set.Set(m)
-	ix.due.inMemory++
-	ix.due.setBytes += d.set.bytes() - before
-	ix.scheduleBy(d, m.Due)
+	dq.inMemory++
+	dq.setBytes += d.set.bytes() - before
+	dq.scheduleBy(d, m.Due)
 }
 
-// takeDelayed is the reverse of addDelayed.
-func (ix *Index) takeDelayed(m *Message) {
+// take is the reverse of add.
+func (dq *dueQueues) take(m *Message) {
 	d := m.queue.delays
 	before := d.set.bytes()
 	if d.set.Delete(m); d.set.Len() == 0 {
 		d.set = nil
 	}
-	ix.due.inMemory--
-	ix.due.setBytes += d.set.bytes() - before
-	ix.pruneDelays(m.queue)
+	dq.inMemory--
+	dq.setBytes += d.set.bytes() - before
+	dq.prune(m.queue)
 }
 
-// dropDelayed takes all delayed messages of q out of memory, and calls drop for each.
-func (ix *Index) dropDelayed(q *Queue, drop func(*Message)) {
+// dropAll takes all delayed messages of q out of memory, and calls drop for each.
+func (dq *dueQueues) dropAll(q *Queue, drop func(*Message)) {
 	if d := q.delays; q.memDelayed() > 0 {
 		d.set.each(drop)
-		ix.due.inMemory -= d.set.Len()
-		ix.due.setBytes -= d.set.bytes()
+		dq.inMemory -= d.set.Len()
+		dq.setBytes -= d.set.bytes()
 		d.set = nil
-		ix.pruneDelays(q)
+		dq.prune(q)
 	}
 }
 
-// addCold counts n more delayed messages of q that are only in the tree. If n is positive, unloadDelayed must follow.
-func (ix *Index) addCold(q *Queue, n int64) {
-	ix.delaysOf(q).cold += n
-	ix.coldDelayed += n
-	ix.pruneDelays(q)
+// addCold counts n more delayed messages of q that are only in the tree. If n is positive, unload must follow.
+func (dq *dueQueues) addCold(q *Queue, n int64) {
+	dq.delaysOf(q).cold += n
+	dq.cold += n
+	dq.prune(q)
 }
 
-// unloadDelayed notes that the delayed lane of q must be read again from k on.
-func (ix *Index) unloadDelayed(q *Queue, k TimeKey) {
+// unload notes that the delayed lane of q must be read again from k on.
+func (dq *dueQueues) unload(q *Queue, k TimeKey) {
 	if d := q.delays; d != nil && k.less(d.from) {
 		d.from = k
-		ix.scheduleBy(d, k.At)
+		dq.scheduleBy(d, k.At)
 	}
 }
 
-// warmDelayedLatestFirst returns the delayed messages that the tree has too and that are not due.
-func (ix *Index) warmDelayedLatestFirst() (found []*Message) {
-	ix.due.order.Scan(func(d *delays) bool {
+// warmLatestFirst returns the delayed messages that the tree has too and that are not due.
+func (dq *dueQueues) warmLatestFirst(now int64) (found []*Message) {
+	dq.order.Scan(func(d *delays) bool {
 		if d.set != nil {
 			d.set.each(func(m *Message) {
-				if m.LSN == 0 && m.Due > ix.now {
+				if m.LSN == 0 && m.Due > now {
 					found = append(found, m)
 				}
 			})
@@ -220,8 +222,8 @@ func (ix *Index) loadDelayed(q *Queue, row *Row) {
 	}
 	m := q.message(row, LaneDelayed)
 	ix.memory.count(m)
-	ix.addDelayed(m)
-	ix.addCold(q, -min(1, q.coldDelayed())) // an approximate index may have counted it out already
+	ix.due.add(m)
+	ix.due.addCold(q, -min(1, q.coldDelayed())) // an approximate index may have counted it out already
 }
 
 // MakeReady makes up to limit due messages of q ready, and sends q behind the other queues that have due messages. It returns how many
@@ -235,7 +237,7 @@ func (ix *Index) MakeReady(q *Queue, limit int) (n int) {
 		if d.cold == 0 {
 			d.from = TimesEnd
 		}
-		ix.schedule(d, max(ix.now, min(d.firstInMemory().At, d.from.At)))
+		ix.due.schedule(d, max(ix.now, min(d.firstInMemory().At, d.from.At)))
 	}
 	return n
 }
@@ -247,9 +249,9 @@ func (ix *Index) makeReady(m *Message) {
 		return
 	}
 	q := m.queue
-	ix.takeDelayed(m)
-	ix.untrackRetry(q, m.Due, m.ID)
+	ix.due.take(m)
+	ix.failures.untrackRetry(q, m.Due, m.ID, ix.now)
 	ix.put(m)
-	ix.noteLaneMove(m)
+	ix.memory.noteLaneMove(m)
 	ix.serve(q)
 }

@@ -11,19 +11,19 @@ import (
 //
 // Deprecated: End applies the limit.
 func (ix *Index) AtLimit(r *Reservation) bool {
-	return exhausted(ix.settingsOf(r.Msg.queue), r.deliveries())
+	return exhausted(ix.rules.settingsOf(r.Msg.queue), r.deliveries())
 }
 
 // ProposeDelivery returns the Op that counts r before it ends. ok is false if its queue has no limit of deliveries, or r is counted already.
 //
 // Deprecated: a crash of the server would cost the job an attempt.
 func (ix *Index) ProposeDelivery(r *Reservation) (op Op, ok bool) {
-	if !ix.limitsDeliveries(r.Msg.queue) || r.counted {
+	if !ix.rules.limitsDeliveries(r.Msg.queue) || r.counted {
 		return Op{}, false
 	}
 	r.counted = true
 	r.Msg.Deliveries++
-	return ix.proposeCount(r.Msg, nil), true
+	return r.Msg.proposeCount(nil), true
 }
 
 // Release returns r's message to its old position, and counts an attempt.
@@ -47,7 +47,9 @@ func (ix *Index) Fail(r *Reservation, text []byte, bury bool) (op Op, ok bool) {
 // CountFailure counts the failure that r's worker reports, before Fail or ProposeRelease.
 //
 // Deprecated: End counts failures.
-func (ix *Index) CountFailure(r *Reservation, message []byte) { ix.countFailure(r.Msg.queue, message) }
+func (ix *Index) CountFailure(r *Reservation, message []byte) {
+	ix.failures.countFailure(r.Msg.queue, message, ix.now)
+}
 
 // Requeue ends r without counting an attempt. Its message is ready again at due, Unix ms, or at once if due is 0. If ok is true, op must be
 // staged.
@@ -80,8 +82,24 @@ func (ix *Index) MakeDueReady(limit int) (more bool) {
 	return limit <= 0
 }
 
+// Duplicate is DuplicateInMemory for a queue that exists.
+//
+// Deprecated: it misses the IDs that only the tree has. Use DuplicateInMemory, and then read the tree.
+func (ix *Index) Duplicate(q *Queue, key []byte) bool {
+	return ix.DuplicateInMemory(q, key, HashDedup(q.Name, key))
+}
+
+// EvictWarm evicts warm messages until about target bytes are counted or none is left.
+//
+// Deprecated: use Surplus and Evict, between which the caller can release its lock.
+func (ix *Index) EvictWarm(target int64, lim Limits) {
+	for messages := range ix.Surplus(target, 1) {
+		ix.Evict(messages, lim)
+	}
+}
+
 // RetryBytes is the memory for tracking retries. It has a fixed budget, and no other sum includes it. Only tests use it.
-func (ix *Index) RetryBytes() int64 { return ix.retryBytes }
+func (ix *Index) RetryBytes() int64 { return ix.failures.retryBytes }
 
 // FailureGroupBytes is the memory of the failure groups. Their number limits it, and no other sum includes it. Only tests use it.
 func (ix *Index) FailureGroupBytes() int64 {

@@ -8,19 +8,18 @@ const (
 )
 
 // countExpiry counts m, which expires.
-func (ix *Index) countExpiry(m *Message) {
+func (s *statistics) countExpiry(m *Message, now int64) {
 	q := m.queue
-	ix.addConsumers(q)
 	if m.Due < m.Expire {
-		q.consumers.LastExpired, ix.activity.LastExpired = ix.now, ix.now
+		q.consumers.LastExpired, s.LastExpired = now, now
 		return
 	}
-	if q.consumers.LastExpiredEarly/earlyReportEvery != ix.now/earlyReportEvery && len(ix.earlyExpiries) < maxEarlyReports {
-		ix.earlyExpiries = append(ix.earlyExpiries, q)
+	if q.consumers.LastExpiredEarly/earlyReportEvery != now/earlyReportEvery && len(s.earlyExpiries) < maxEarlyReports {
+		s.earlyExpiries = append(s.earlyExpiries, q)
 	}
-	for _, a := range [...]*Activity{&q.consumers.Activity, &ix.activity} {
+	for _, a := range [...]*Activity{&q.consumers.Activity, &s.Activity} {
 		a.ExpiredEarly++
-		a.LastExpiredEarly = ix.now
+		a.LastExpiredEarly = now
 	}
 }
 
@@ -32,9 +31,9 @@ type EarlyExpiry struct {
 
 // TakeEarlyExpiries returns the queues that are to be reported since the last call.
 func (ix *Index) TakeEarlyExpiries() (found []EarlyExpiry) {
-	for _, q := range ix.earlyExpiries {
+	for _, q := range ix.stats.earlyExpiries {
 		found = append(found, EarlyExpiry{q.Name, q.consumers.ExpiredEarly})
 	}
-	ix.earlyExpiries = nil
+	ix.stats.earlyExpiries = nil
 	return found
 }

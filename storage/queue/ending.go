@@ -64,7 +64,7 @@ func (ix *Index) End(r *Reservation, e Report) (op Op, ok bool) {
 	case len(e.Error) > 0:
 		f := ix.times(m, r.taken, e.Error)
 		ix.memory.setMore(m, m.more.With(f))
-		op, ok = ix.proposeCount(m, f), true
+		op, ok = m.proposeCount(f), true
 	}
 	ix.returnToLane(r)
 	return op, ok
@@ -87,9 +87,10 @@ func (ix *Index) abandon(r *Reservation, cause Cause) {
 
 // judge decides the outcome of r, which is current, and counts it. The caller moves the message.
 func (ix *Index) judge(r *Reservation, e *Report) outcome {
-	d := delivery{attempt: r.deliveries(), suspect: r.Msg.Suspect() && !r.beside, excused: r.excused, sharesBlame: ix.sharesBlame(r, e.Cause),
-		ordered: ix.GroupLimitOf(r.Msg) == settings.GroupOrdered, superseded: r.superseded}
-	o := decide(e, ix.settingsOf(r.Msg.queue), d, rand.Float64())
+	d := delivery{attempt: r.deliveries(), suspect: r.Msg.Suspect() && !r.beside, excused: r.excused,
+		sharesBlame: r.sharesBlame(e.Cause, ix.receipt) && ix.Format() >= Format3,
+		ordered:     ix.rules.groupLimitOf(r.Msg) == settings.GroupOrdered, superseded: r.superseded}
+	o := decide(e, ix.rules.settingsOf(r.Msg.queue), d, rand.Float64())
 	ix.recordOutcome(r, e, o)
 	ix.tally(r, e, o)
 	return o
@@ -103,29 +104,20 @@ func (ix *Index) tally(r *Reservation, e *Report, o outcome) {
 		if e.Cause != CauseFailed {
 			text = []byte(causes[e.Cause].text)
 		}
-		ix.countFailure(m.queue, text)
+		ix.failures.countFailure(m.queue, text, ix.now)
 	}
 	if o.counts {
 		ix.countDelivery(r)
 	}
 	m.queue.streak().noteOutcome(m, o)
 	if o.suspect {
-		ix.noteSuspect(m)
+		ix.rules.noteSuspect(m)
 		ix.memory.setMore(m, m.more.With(&Fields{Suspect: true}))
-		ix.saveCount(m)
+		ix.memory.saveCount(m)
 	}
 	if e.Cause != CauseRequeued && e.Cause != CauseAmbiguous {
-		ix.countReturn(m.queue, causes[e.Cause].ending)
+		ix.stats.countReturn(m.queue, causes[e.Cause].ending)
 	}
-}
-
-var noSettings settings.Values
-
-func (ix *Index) settingsOf(q *Queue) *settings.Values {
-	if rules := ix.RulesOf(q); rules != nil {
-		return &rules.Values
-	}
-	return &noSettings
 }
 
 // deliveries is how many deliveries of r's message will have ended without an ack if r does.
@@ -150,8 +142,8 @@ func (ix *Index) countDelivery(r *Reservation) {
 	if m.firstDelivery() == 0 {
 		m.first, m.countUnsaved = r.taken, true
 	}
-	if ix.limitsDeliveries(m.queue) { // a server's crash must not grant further attempts
-		ix.saveCount(m)
+	if ix.rules.limitsDeliveries(m.queue) { // a server's crash must not grant further attempts
+		ix.memory.saveCount(m)
 	}
 }
 
@@ -164,7 +156,7 @@ func (m *Message) firstDelivery() uint32 {
 }
 
 // proposeCount returns the Op that writes down m's count of deliveries, and f.
-func (ix *Index) proposeCount(m *Message, f *Fields) Op {
+func (m *Message) proposeCount(f *Fields) Op {
 	m.countUnsaved = false
 	m.countsStaged++
 	m.queue.unapplied++
@@ -186,7 +178,7 @@ func (ix *Index) times(m *Message, last uint32, text []byte) *Fields {
 func (ix *Index) Undeliver(r *Reservation) (op Op, counted bool) {
 	if counted = r.counted; counted {
 		r.Msg.Deliveries--
-		op = ix.proposeCount(r.Msg, nil)
+		op = r.Msg.proposeCount(nil)
 	}
 	ix.abandon(r, CauseUndelivered)
 	ix.unlist(r)
@@ -196,8 +188,8 @@ func (ix *Index) Undeliver(r *Reservation) (op Op, counted bool) {
 // Touch gives r a lease of d from now on; with 0 it lives with its holder again. If that has ended, the message is released.
 func (ix *Index) Touch(r *Reservation, d time.Duration) {
 	r.excused = false
-	ix.unlease(r)
-	ix.lease(r, d)
+	ix.leases.remove(r)
+	ix.leases.add(r, d, ix.leaseNow)
 	if d <= 0 && (r.holder == nil || r.holder.closed) {
 		ix.abandon(r, CauseDisconnected)
 	}
@@ -251,20 +243,20 @@ func (ix *Index) CloseHolder(h *Holder) {
 	for i := range h.lists {
 		l := &h.lists[i]
 		if why == CauseDisconnected {
-			ix.noteUnsafe(h, l.queue, l.watchClose(ix.mono, h.lateAck))
+			ix.signs.note(h, l.queue, l.watchClose(ix.mono, h.lateAck), ix.now)
 		}
-		if ix.finalizeProvisional(l); len(l.items) > 0 {
+		if ix.provisional.finalizeList(l); len(l.items) > 0 {
 			l.queue.consumers.orphaned = uint32(ix.now / 1000)
 		}
 		for _, r := range l.items {
-			ix.finalizeParked(l, r)
+			ix.provisional.finalizeParked(l, r)
 			if r.current() && r.deadline == 0 {
 				ix.abandon(r, why)
 				returned++
 			}
 		}
 	}
-	ix.depart(h, returned)
+	ix.workers.depart(h, returned, ix.now, ix.closed)
 	if h.held > 0 { // the session's memory is not kept for them
 		left := &Holder{Client: h.Client, Began: h.Began, lists: h.lists, places: h.places, held: h.held, blame: h.blame, closed: true,
 			own: process{held: h.own.held, jointTo: h.own.jointTo}, shared: h.shared}
@@ -275,7 +267,7 @@ func (ix *Index) CloseHolder(h *Holder) {
 				r.holder = left
 			}
 			if n := len(l.items); n > 0 {
-				ix.chargeHolder(l.items[n-1]) // the last to end, usually
+				ix.limit.chargeHolder(l.items[n-1]) // the last to end, usually
 			}
 		}
 	}
@@ -290,14 +282,14 @@ func (ix *Index) CloseHolder(h *Holder) {
 // Lapse gives back the messages whose leases have ended, at most limit.
 func (ix *Index) Lapse(limit int) {
 	for ; limit > 0; limit-- {
-		r, ok := ix.leases.Min()
+		r, ok := ix.leases.byDeadline.Min()
 		if !ok || r.deadline > ix.leaseNow {
 			return
 		}
 		if r.Msg.state != Reserved { // its ack is staged
-			ix.leases.Delete(r)
+			ix.leases.byDeadline.Delete(r)
 			r.deadline = 0
-			ix.unleased++
+			ix.leases.unleased++
 			continue
 		}
 		if r.working {

@@ -15,8 +15,8 @@ import (
 // Time alone clears neither, so a long backoff hides nothing.
 
 const (
-	highRate     = 0.3    // a failure rate is high from here on,
-	lowRate      = 0.2    // until it falls below this, so that the verdict does not flap
+	highRate     = 0.3    // a failure rate is high from here on
+	lowRate      = 0.2    // a rate stays high until it falls below this, so that the verdict does not flap
 	highFailures = 10     // the least weight of the failures in a high rate
 	recoveryRun  = 6      // the fewest successes in a row that end a high rate early; see countSuccess
 	longestRun   = 10_000 // successes are counted up to here; the rate is low long before
@@ -25,10 +25,10 @@ const (
 	maxScore     = 20 // six successes bring it below failingScore
 
 	failingAfter  = 10_000  // ms: a short burst is not reported
-	spinningAfter = 3_000   // ms: the same while a job spins, because it starves the others
+	spinningAfter = 3_000   // ms: replaces failingAfter while a job spins, because it starves the others
 	streakIdle    = 900_000 // ms without an attempt or a retry after which a streak is over
-	dyingIdle     = 60_000  // the same once only dead letters are left
-	finishedIdle  = 300_000 // and once the workers have finished every job
+	dyingIdle     = 60_000  // ms: replaces streakIdle once only dead letters are left
+	finishedIdle  = 300_000 // ms: replaces streakIdle once the workers have finished every job
 
 	stragglers = 100 // old retries that a healthy queue may have; see isStraggler
 
@@ -44,7 +44,7 @@ const SpinAttempts = 5
 type streak struct {
 	score        int8
 	high         bool   // the failure rate is high
-	grace        int8   // failures that it takes to make it high again after a recovery
+	grace        int8   // failures that it takes to make the rate high again after a recovery
 	finishes     bool   // workers have acked a job in this streak
 	run, longest uint16 // successes since the last failure, and the most between two failures
 
@@ -54,7 +54,7 @@ type streak struct {
 	active   int64 // of the last failure, or when a retry last came due
 
 	texts  string    // the three most frequent errors, by the space-saving algorithm; joined to save two string headers
-	starts [2]uint16 // of the second and third in texts
+	starts [2]uint16 // offsets of the second and third error in texts
 	counts [3]uint16
 
 	spinAttempts uint32 // of spinID
@@ -83,18 +83,18 @@ type Health struct {
 	Retrying     int64  // delayed messages with a failed attempt
 	Unreadable   int64  // corrupt messages, which are also counted as reserved
 	FailingSince int64  // Unix ms; 0 unless the queue is failing
-	Failures     int64  // failed attempts that this server has seen since then
-	TopError     string // their most frequent error, as GroupOf returns it
+	Failures     int64  // failed attempts that this server has seen since FailingSince
+	TopError     string // the most frequent error since FailingSince, as GroupOf returns it
 
 	SpinningJob      uint64 // ID of a job of a failing queue that keeps failing and is retried without a delay, or 0
-	SpinningAttempts int64  // its failed attempts
+	SpinningAttempts int64  // the failed attempts of SpinningJob
 
 	FailureRate float64 // the failed share of recent attempts, 0 to 1; 0 for an idle queue that is not failing
 	RateWeight  float64 // the weight of FailureRate in a mean over queues: about the attempts of the last minutes
 
 	GroupsFull bool          // see Index.GroupsFull
 	HeldGroups int64         // retries that hold an ordered group
-	HeldAge    time.Duration // of the oldest ready message behind such a retry
+	HeldAge    time.Duration // of the oldest ready message behind a retry that holds its group
 }
 
 // HealthOf returns the health of q at now, Unix ms.
@@ -134,17 +134,17 @@ func (ix *Index) isFailing(q *Queue, s *streak, now int64) bool {
 		return false
 	}
 	idle, due := now-s.active, q.totals.Live-q.delayedCount()
-	return ix.hasRetries(q) || due > 0 && idle < streakIdle ||
+	return q.hasRetries(ix.now) || due > 0 && idle < streakIdle ||
 		evident && (q.totals.Dead > 0 && idle < dyingIdle || s.finishes && now-q.consumers.rate.at < finishedIdle)
 }
 
-func (ix *Index) hasRetries(q *Queue) bool { return q.retries() != nil || !ix.TracksAllRetries(q) }
+func (q *Queue) hasRetries(now int64) bool { return q.retries() != nil || !q.tracksAllRetries(now) }
 
 // isStraggler reports whether a restored retry, last delivered at the given Unix ms, is no evidence that q is failing. The order of failures and
 // acks is not stored, and a healthy queue collects a few retries with long backoffs.
-func (ix *Index) isStraggler(q *Queue, delivered int64) bool {
+func (q *Queue) isStraggler(delivered, now int64) bool {
 	set := q.retries()
-	return ix.now-delivered >= streakIdle && set != nil && int64(set.byDue.Len()) <= min(stragglers, q.totals.Acked/10)
+	return now-delivered >= streakIdle && set != nil && int64(set.byDue.Len()) <= min(stragglers, q.totals.Acked/10)
 }
 
 func (q *Queue) streak() *streak {
@@ -154,65 +154,72 @@ func (q *Queue) streak() *streak {
 	return q.consumers.streak
 }
 
+// failureTracker maintains the failure rate, the streak and the retries of each queue. Its times are Unix ms.
+type failureTracker struct {
+	retryBytes int64 // of all retrySets
+	bytes      *queueMemory
+	stats      *statistics
+}
+
 // countFailure counts a failed attempt of q. message is its error, if known.
-func (ix *Index) countFailure(q *Queue, message []byte) *streak {
-	ix.addConsumers(q)
+func (ft *failureTracker) countFailure(q *Queue, message []byte, now int64) *streak {
+	ft.bytes.addConsumers(q)
 	q.consumers.FailedAttempts++
-	ix.activity.FailedAttempts++
-	return ix.rateFailure(q, message)
+	ft.stats.FailedAttempts++
+	return ft.rateFailure(q, message, now)
 }
 
 // replayFailure counts a failed attempt that a record of another server or run reports, so that a new leader knows the streak. The counters
 // begin at the start, and so leave out the recovery.
 func (ix *Index) replayFailure(q *Queue, message []byte) *streak {
 	if ix.following {
-		return ix.countFailure(q, message)
+		return ix.failures.countFailure(q, message, ix.now)
 	}
-	return ix.rateFailure(q, message)
+	return ix.failures.rateFailure(q, message, ix.now)
 }
 
 // rateFailure adds a failed attempt to q's failure rate and streak, but not to the counters.
-func (ix *Index) rateFailure(q *Queue, message []byte) *streak {
-	s := ix.extendStreak(q, message)
+func (ft *failureTracker) rateFailure(q *Queue, message []byte, now int64) *streak {
+	s := ft.extendStreak(q, message, now)
 	rate := &q.consumers.rate
-	rate.add(ix.now, true)
+	rate.add(now, true)
 	s.grace = max(0, s.grace-1)
 	s.high = s.high || s.grace == 0 && rate.failed >= highFailures && rate.share() >= highRate
 	return s
 }
 
 // extendStreak adds a failure to q's streak, which it begins if there is none.
-func (ix *Index) extendStreak(q *Queue, message []byte) *streak {
-	ix.addConsumers(q)
+func (ft *failureTracker) extendStreak(q *Queue, message []byte, now int64) *streak {
+	ft.bytes.addConsumers(q)
 	s := q.streak()
-	if s == nil || ix.now-max(s.active, q.consumers.rate.at) >= streakIdle && !ix.hasRetries(q) {
-		ix.endStreak(q)
-		s = &streak{since: ix.now}
+	if s == nil || now-max(s.active, q.consumers.rate.at) >= streakIdle && !q.hasRetries(now) {
+		ft.endStreak(q)
+		s = &streak{since: now}
 		q.consumers.streak = s
-		ix.queueBytes += streakCost
+		ft.bytes.statistics += streakCost
 	}
 	if s.score == 0 && !s.high {
-		s.noticed = ix.now
+		s.noticed = now
 	}
-	s.score, s.active = min(s.score+1, maxScore), ix.now
+	s.score, s.active = min(s.score+1, maxScore), now
 	s.run, s.longest = 0, max(s.longest, s.run)
 	s.failures++
 	if len(message) > 0 {
 		text, _ := GroupOf(message)
-		ix.countError(s, text)
+		ft.countError(s, text)
 	}
 	return s
 }
 
 // countSuccess counts an ack without a failure. The rate takes minutes to fall after a fix, so a run of successes that is twice as long as any
 // other in the streak also shows that the queue has recovered.
-func (ix *Index) countSuccess(q *Queue) {
+func (ft *failureTracker) countSuccess(q *Queue, now int64) {
 	use := q.consumers
 	if use == nil {
 		return
 	}
-	use.LastAcked = ix.now // also for a get that acks at once
-	use.rate.add(ix.now, false)
+	use.LastAcked = now // also for a get that acks at once
+	use.rate.add(now, false)
 	s := use.streak
 	if s == nil {
 		return
@@ -224,15 +231,15 @@ func (ix *Index) countSuccess(q *Queue) {
 		s.high, s.grace = false, highFailures
 	}
 	if low && s.score == 0 {
-		ix.endStreak(q)
+		ft.endStreak(q)
 	}
 }
 
-func (ix *Index) endStreak(q *Queue) {
+func (ft *failureTracker) endStreak(q *Queue) {
 	if s := q.streak(); s != nil {
 		q.consumers.streak = nil
-		ix.streakTextBytes -= s.textBytes()
-		ix.queueBytes -= streakCost
+		ft.bytes.streakTexts -= s.textBytes()
+		ft.bytes.statistics -= streakCost
 	}
 }
 
@@ -249,7 +256,7 @@ func (s *streak) setError(slot int, text string) {
 	s.texts, s.starts = strings.Join(e[:], ""), [2]uint16{uint16(len(e[0])), uint16(len(e[0]) + len(e[1]))}
 }
 
-func (ix *Index) countError(s *streak, text []byte) {
+func (ft *failureTracker) countError(s *streak, text []byte) {
 	slot := 0
 	for i, known := range s.errors() {
 		if known == string(text) {
@@ -261,10 +268,10 @@ func (ix *Index) countError(s *streak, text []byte) {
 	}
 	old := s.errors()[slot]
 	growth := int64(len(text) - len(old))
-	if growth > 0 && ix.streakTextBytes+growth > streakTextBudget {
+	if growth > 0 && ft.bytes.streakTexts+growth > streakTextBudget {
 		return
 	}
-	ix.streakTextBytes += growth
+	ft.bytes.streakTexts += growth
 	if old != string(text) {
 		s.setError(slot, string(text))
 	}
@@ -275,12 +282,12 @@ func (ix *Index) countError(s *streak, text []byte) {
 	}
 }
 
-func (ix *Index) forgetError(s *streak, text string) {
+func (ft *failureTracker) forgetError(s *streak, text string) {
 	for i, known := range s.errors() {
 		if known == text {
 			s.setError(i, "")
 			s.counts[i] = 0
-			ix.streakTextBytes -= int64(len(text))
+			ft.bytes.streakTexts -= int64(len(text))
 		}
 	}
 }
@@ -297,10 +304,10 @@ func (s *streak) topError() (top string) {
 
 // CountRefusal counts an enqueue that a size limit refused. q is nil if the queue does not exist.
 func (ix *Index) CountRefusal(q *Queue) {
-	ix.activity.Refused++
-	ix.activity.LastRefused = ix.now
+	ix.stats.Refused++
+	ix.stats.LastRefused = ix.now
 	if q != nil {
-		ix.addConsumers(q)
+		ix.catalog.bytes.addConsumers(q)
 		q.consumers.Refused++
 		q.consumers.LastRefused = ix.now
 	}

@@ -9,9 +9,9 @@ import (
 // gates is what the index knows of queues that may deliver nothing for now: they are paused, have as many messages in work as they may, or
 // have reached their rate.
 type gates struct {
-	shut     map[*Queue]struct{}    // such queues, as far as somebody waits there; some may be open by now
-	openings *btree.BTreeG[opening] // when the clock may open one of them
-	reopened []*Queue               // those that something else may have opened: an ack, a lapse, a setting
+	shut     map[*Queue]struct{}    // queues with waiters whose gate was shut; some may be open by now
+	openings *btree.BTreeG[opening] // when the clock may open a gate
+	reopened []*Queue               // queues whose gate an ack, an expired lease or a setting may have opened
 	wake     bool                   // an opening is new
 }
 
@@ -37,20 +37,20 @@ const (
 )
 
 // open says whether q, whose rules are r, may deliver now. If somebody waits, serve runs again when that may have changed.
-func (ix *Index) open(q *Queue, r *Rules) bool {
-	open, until := ix.gate(q, r)
+func (g *gates) open(q *Queue, r *Rules, now int64, mono time.Duration) bool {
+	open, until := q.gate(r, now, mono)
 	if !open && q.HasWaiters() && q.Num != 0 { // a queue that no enqueue has created has nothing to deliver
-		ix.rules.shutUntil(q, until)
+		g.shutUntil(q, until)
 	}
 	return open
 }
 
 // gate says whether q may deliver now. If not, until is when the clock may change that, monotonic; 0: it will not.
-func (ix *Index) gate(q *Queue, r *Rules) (open bool, until time.Duration) {
+func (q *Queue) gate(r *Rules, now int64, mono time.Duration) (open bool, until time.Duration) {
 	if len(r.pauses) > 0 {
-		if p := r.Pause(ix.now); p.Reserve {
+		if p := r.Pause(now); p.Reserve {
 			if p.Until != 0 {
-				until = ix.mono + time.Duration(p.Until-ix.now)*time.Millisecond
+				until = mono + time.Duration(p.Until-now)*time.Millisecond
 			}
 			return false, until
 		}
@@ -61,7 +61,7 @@ func (ix *Index) gate(q *Queue, r *Rules) (open bool, until time.Duration) {
 		return true, 0
 	case r.MaxReserved > 0 && int64(q.reserved)-int64(use.apart) >= int64(r.MaxReserved):
 		return false, 0
-	case r.Rate > 0 && use.rateAt > ix.mono:
+	case r.Rate > 0 && use.rateAt > mono:
 		return false, (use.rateAt/openEvery + 1) * openEvery
 	}
 	return true, 0
@@ -69,14 +69,14 @@ func (ix *Index) gate(q *Queue, r *Rules) (open bool, until time.Duration) {
 
 // CountsReserved says whether q may have only so many messages in work at once.
 func (ix *Index) CountsReserved(q *Queue) bool {
-	r := ix.RulesOf(q)
+	r := ix.rules.of(q)
 	return r != nil && r.MaxReserved > 0
 }
 
 // spendRate counts a delivery against q's rate.
-func (ix *Index) spendRate(q *Queue, r *Rules) {
+func (q *Queue) spendRate(r *Rules, mono time.Duration) {
 	if rate := r.Rate; rate > 0 {
-		q.consumers.rateAt = max(q.consumers.rateAt, ix.mono-rateBurst) + time.Duration(float64(time.Second)/rate)
+		q.consumers.rateAt = max(q.consumers.rateAt, mono-rateBurst) + time.Duration(float64(time.Second)/rate)
 	}
 }
 
@@ -112,7 +112,7 @@ func (g *gates) reopen(q *Queue) {
 // something.
 func (ix *Index) OpenGates() (wake bool) {
 	wake = ix.rules != nil && ix.openGates()
-	wake, ix.newCold = wake || ix.newCold, false
+	wake, ix.cold.grown = wake || ix.cold.grown, false
 	return wake
 }
 

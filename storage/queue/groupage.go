@@ -98,7 +98,7 @@ func (r *ring) doubtAge(op *Op) {
 // PlanAgeRead returns a read of the oldest groups with slots whose age is in doubt, for one random queue that has some; or nil.
 func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 	left := holdsLooked
-	for _, q := range ix.nums {
+	for _, q := range ix.catalog.nums {
 		if left--; left < 0 || ix.groups.slots == 0 {
 			break
 		}

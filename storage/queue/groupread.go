@@ -126,22 +126,11 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	}
 	r.searching = q.NeedsRefill() && !ix.NothingCold(q)
 	if _, refill := q.first(); refill && r.searching {
-		ix.addConsumers(q)
+		ix.catalog.bytes.addConsumers(q)
 		q.consumers.skipCost += groupReadCost
 	}
-	ix.findNextGroup(q)
+	ix.cold.findNextGroup(q)
 	ix.groupsChanged(q)
-}
-
-// findNextGroup has the tree read in the background until the next message of a queue with groups is known. Among many full groups, that
-// takes longer than a get may.
-func (ix *Index) findNextGroup(q *Queue) {
-	if q.ring == nil {
-		return
-	}
-	if _, refill := q.first(); refill {
-		ix.serveCold(q)
-	}
 }
 
 func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {

@@ -57,11 +57,13 @@ func (m *Message) SetGroup(name string, limit settings.GroupLimit) {
 }
 
 // GroupLimitOf returns the limit that applies while m is the latest delivery of its group; 0 if it has no group.
-func (ix *Index) GroupLimitOf(m *Message) settings.GroupLimit {
+func (ix *Index) GroupLimitOf(m *Message) settings.GroupLimit { return ix.rules.groupLimitOf(m) }
+
+func (t *ruleTable) groupLimitOf(m *Message) settings.GroupLimit {
 	if m.more.groupHash() == 0 {
 		return 0
 	}
-	return cmp.Or(m.more.GroupLimit, ix.settingsOf(m.queue).GroupLimit, settings.GroupUnlimited)
+	return cmp.Or(m.more.GroupLimit, t.settingsOf(m.queue).GroupLimit, settings.GroupUnlimited)
 }
 
 // slot is the part of its group's limit that one message takes.
@@ -83,9 +85,9 @@ type Hold struct {
 }
 
 // occupy gives m, which is being reserved, a slot if it has a group.
-func (ix *Index) occupy(m *Message) {
+func (all *allRings) occupy(m *Message, rules *ruleTable) {
 	if hash := m.more.groupHash(); hash != 0 {
-		ix.ringOf(m.queue).occupy(m.ID, hash, 0, m.more)
+		all.ringOf(m.queue, rules).occupy(m.ID, hash, 0, m.more)
 	}
 }
 
@@ -121,17 +123,17 @@ func (r *ring) vacate(id uint64) {
 
 func (r *ring) countSlot(s slot, n int32) {
 	s.group.slots += n
-	r.memory.slots += int64(n)
+	r.all.slots += int64(n)
 	if s.held() {
 		s.group.holds += n
 		r.holds += int64(n)
-		r.memory.holds += int64(n)
+		r.all.holds += int64(n)
 	}
 }
 
 // holding returns the fields f of a record that delays m, with a hold if m's group is ordered.
-func (ix *Index) holding(m *Message, f *Fields) *Fields {
-	if ix.GroupLimitOf(m) != settings.GroupOrdered {
+func (t *ruleTable) holding(m *Message, f *Fields) *Fields {
+	if t.groupLimitOf(m) != settings.GroupOrdered {
 		return f
 	}
 	f = cmp.Or(f, new(Fields))
@@ -147,12 +149,12 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 	}
 	switch {
 	case op.Kind == KindRelease && op.More.holds():
-		ix.ringOf(q).occupy(op.ID, op.GroupHash, op.NewDue, op.More)
+		ix.groups.ringOf(q, ix.rules).occupy(op.ID, op.GroupHash, op.NewDue, op.More)
 	case op.Kind == KindRelease, op.Kind == KindRemove, op.Kind == KindBury:
 		q.ring.doubtAge(op)
 		q.ring.vacate(op.ID)
-	case op.Kind == KindRedrive && ix.nums[op.From] != nil:
-		q = ix.nums[op.From]
+	case op.Kind == KindRedrive && ix.catalog.nums[op.From] != nil:
+		q = ix.catalog.nums[op.From]
 		q.ring.doubtAge(op)
 		q.ring.vacate(op.ID)
 	case op.Kind == KindCount && op.More != nil && op.More.GroupLimit != 0 && q.ring != nil:
@@ -164,7 +166,7 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 	default:
 		return nil
 	}
-	ix.resumeSearch(op.Msg)
+	ix.limit.resumeSearch(op.Msg, ix.rules)
 	return q
 }
 
@@ -172,15 +174,15 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 func (ix *Index) groupsChanged(q *Queue) {
 	ix.serve(q)
 	if r := q.ring; r != nil && len(r.groups) == 0 && r.whole() {
-		ix.dropRing(q)
+		ix.groups.dropRing(q)
 	}
 }
 
 // RestoreHold adds a hold that the tree has. It comes after RestoreQueue or Unload.
 func (ix *Index) RestoreHold(h Hold) {
-	if q := ix.nums[h.Queue]; q != nil && h.Stamp > q.purgedID {
-		ix.ringOf(q).occupy(h.ID, h.GroupHash, h.Due, &Fields{GroupLimit: h.Limit})
-		ix.findNextGroup(q)
+	if q := ix.catalog.nums[h.Queue]; q != nil && h.Stamp > q.purgedID {
+		ix.groups.ringOf(q, ix.rules).occupy(h.ID, h.GroupHash, h.Due, &Fields{GroupLimit: h.Limit})
+		ix.cold.findNextGroup(q)
 	}
 }
 
@@ -191,7 +193,7 @@ const holdsLooked = 2048
 // their groups until a repair. It returns how many it has freed.
 func (ix *Index) FreeLostHolds() (freed int) {
 	left := holdsLooked
-	for _, q := range ix.nums {
+	for _, q := range ix.catalog.nums {
 		if left--; left < 0 || ix.groups.holds == 0 {
 			break
 		}
@@ -200,7 +202,7 @@ func (ix *Index) FreeLostHolds() (freed int) {
 		}
 		var lost []uint64
 		for id, s := range q.ring.slots {
-			if s.held() && s.due <= ix.now && ix.timeLoaded(q, s.due, id) && q.findDelayed(s.due, id) == nil && !ix.memory.isStale(id) {
+			if s.held() && s.due <= ix.now && ix.timers.isLoaded(q, s.due, id) && q.findDelayed(s.due, id) == nil && !ix.memory.isStale(id) {
 				lost = append(lost, id)
 			}
 			if left--; left < 0 {
@@ -234,7 +236,7 @@ func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete boo
 	if r == nil {
 		return nil, true
 	}
-	ix.updateGroupLimit(q)
+	q.ring.setLimit(ix.rules.settingsOf(q).GroupLimit)
 	at := make(map[*group]int)
 	for id, s := range r.slots {
 		if limit--; limit < 0 {
@@ -259,7 +261,7 @@ func (ix *Index) GroupsFull(q *Queue) bool {
 	if q.ring == nil || q.ColdReady()+int64(q.readyInMemory()) <= 0 {
 		return false
 	}
-	ix.updateGroupLimit(q)
+	q.ring.setLimit(ix.rules.settingsOf(q).GroupLimit)
 	m, refill := q.first()
 	return m == nil && !refill
 }

@@ -18,7 +18,7 @@ const (
 type FailureGroup struct {
 	Key                uint64 // a hash of Queue, Class and Text; never 0
 	Queue, Class, Text string
-	Error              string // the latest one, in full
+	Error              string // the latest error, in full
 	Count              int64
 	First, Last        int64 // Unix ms
 }
@@ -80,19 +80,19 @@ func (s FailureGroups) slotFor(queue string) int {
 func (ix *Index) countHandled(q *Queue, op *Op) {
 	ix.failureGroups.Add(q.Name, op.More)
 	if op.Staged {
-		ix.countFailure(q, op.More.Error).finishes = true
+		ix.failures.countFailure(q, op.More.Error, ix.now).finishes = true
 	} else if ix.now-op.More.Died < finishedIdle {
 		ix.replayFailure(q, op.More.Error).finishes = true
 	}
 	if op.Staged && op.Reason != Failed {
 		q.consumers.HandledUnlogged++
-		ix.activity.HandledUnlogged++
+		ix.stats.HandledUnlogged++
 	}
 }
 
 // CountUnloggedFailure counts a handled failure that no record carries, because its ack has landed on a skipped delivery.
 func (ix *Index) CountUnloggedFailure(q *Queue, reason []byte) {
-	ix.countFailure(q, reason).finishes = true
+	ix.failures.countFailure(q, reason, ix.now).finishes = true
 }
 
 // RestoreFailureGroup adds a group that the tree has.

@@ -19,7 +19,7 @@ func (ix *Index) Head(q *Queue) (m *Message, refill bool) {
 
 func (ix *Index) head(q *Queue, skipSuspects bool) (m *Message, refill bool) {
 	if q.ring != nil {
-		ix.updateGroupLimit(q)
+		q.ring.setLimit(ix.rules.settingsOf(q).GroupLimit)
 	}
 	for searches := 0; ; {
 		if skipSuspects {
@@ -28,7 +28,7 @@ func (ix *Index) head(q *Queue, skipSuspects bool) (m *Message, refill bool) {
 		} else {
 			m, refill = q.first()
 		}
-		if m != nil && ix.holdsBlock(m) && ix.passBlocked(m) && searches < maxSuspectSearches {
+		if m != nil && ix.holdsBlock(m) && ix.limit.passBlocked(m) && searches < maxSuspectSearches {
 			continue
 		}
 		if m == nil || m.Expire == 0 || m.Expire > ix.now || ix.following {
@@ -37,7 +37,7 @@ func (ix *Index) head(q *Queue, skipSuspects bool) (m *Message, refill bool) {
 		if len(ix.expiring) >= maxExpiring {
 			return nil, true
 		}
-		ix.addConsumers(q)
+		ix.catalog.bytes.addConsumers(q)
 		cost := min(1+m.Size/skipUnit, maxSkipCost/4)
 		q.consumers.skipCost += cost
 		q.ring.skipped(m.more.groupHash(), cost)
@@ -72,18 +72,35 @@ func (b *SkipBudget) Spent(q *Queue) bool {
 	return cost-b.start >= maxSkipCost
 }
 
-// serveCold notes that the waiters of q cannot be served until its head is known.
-func (ix *Index) serveCold(q *Queue) {
+// coldQueues are the queues whose heads are to be read in the background.
+type coldQueues struct {
+	queues []*Queue // for TakeCold
+	grown  bool     // a queue was added since OpenGates
+}
+
+// add notes that the waiters of q cannot be served until its head is known.
+func (c *coldQueues) add(q *Queue) {
 	if !q.awaitsRefill {
 		q.awaitsRefill = true
-		ix.cold, ix.newCold = append(ix.cold, q), true
+		c.queues, c.grown = append(c.queues, q), true
+	}
+}
+
+// findNextGroup has the tree read in the background until the next message of a queue with groups is known. Among many full groups, that
+// takes longer than a get may.
+func (c *coldQueues) findNextGroup(q *Queue) {
+	if q.ring == nil {
+		return
+	}
+	if _, refill := q.first(); refill {
+		c.add(q)
 	}
 }
 
 // TakeCold returns the queues whose waiters need a FillWindow or, if NeedsRefill is false, a ServeWaiters.
 func (ix *Index) TakeCold() []*Queue {
-	cold := ix.cold
-	ix.cold = nil
+	cold := ix.cold.queues
+	ix.cold.queues = nil
 	for _, q := range cold {
 		q.awaitsRefill = false
 	}

@@ -32,7 +32,7 @@ const (
 	KeyToAdd    KeyUse = iota // any live message
 	KeyToShow                 // the newest live message
 	KeyToRemove               // the newest waiting message
-	KeyToUpdate               // the same, for ProposeUpdate if it is ready
+	KeyToUpdate               // the newest waiting message, for ProposeUpdate if it is ready
 )
 
 // KeySearch is the state of a search for a job key, which may take several calls of FindKey.
@@ -138,8 +138,8 @@ func (ix *Index) load(k Keyed) *Message {
 		if ix.memory.count(m); m.state == Ready {
 			ix.put(m)
 		} else {
-			ix.addDelayed(m)
-			ix.addCold(m.queue, -1)
+			ix.due.add(m)
+			ix.due.addCold(m.queue, -1)
 		}
 	}
 	return m
@@ -152,7 +152,7 @@ func (ix *Index) ProposeCancel(k Keyed) Op {
 		ix.memory.markLeaving(m.ID) // applyEnqueue counts it as leaving
 	} else {
 		ix.detach(m)
-		ix.setLeaving(m)
+		ix.memory.setLeaving(m)
 	}
 	return ix.ProposeRemove(m, Deleted)
 }
@@ -175,12 +175,12 @@ func (ix *Index) ProposeUpdate(k Keyed, job *Message, dedup []byte, until int64)
 	op.OldSize, op.OldExpire = m.Size, m.Expire
 	op.Body, op.BodySum, op.Size = job.Body, job.BodySum, job.Size
 	op.Flags, op.Expire, op.More = job.Flags, job.Expire, f
-	op.Dedup, op.DedupUntil = ix.proposeDedup(q, dedup, until), until
+	op.Dedup, op.DedupUntil = ix.freshDedup.propose(q, dedup, until), until
 	q.unapplied++
 	q.stagedBytes += int64(op.Size) - int64(op.OldSize)
 	q.lastUsed = ix.now
 	m.countsStaged++ // keeps it in memory
-	ix.replaceContent(m, &op, nil)
+	ix.memory.replaceContent(m, &op, nil)
 	return op
 }
 
@@ -196,7 +196,7 @@ func (ix *Index) applyUpdate(q *Queue, op *Op) {
 		return
 	}
 	ix.memory.markReplaced(m.ID, op.LSN)
-	if ix.setTimer(m); m.BodyLSN == op.LSN {
+	if ix.timers.set(m); m.BodyLSN == op.LSN {
 		ix.memory.setBody(m, op.Body)
 	}
 	ix.serve(q)

@@ -39,9 +39,9 @@ func (ix *Index) SuspendLeases() {
 
 // RestoreLease adds a row of the tree's lease table: a lease, or the lease clock if its ID is 0.
 func (ix *Index) RestoreLease(l *Lease) {
-	ix.leaseLog.clock = max(ix.leaseLog.clock, l.Clock)
+	ix.leases.log.clock = max(ix.leases.log.clock, l.Clock)
 	if l.ID != 0 {
-		ix.leaseLog.add(l)
+		ix.leases.log.add(l)
 	}
 }
 
@@ -61,10 +61,10 @@ type leaseOwner struct {
 
 // ResumeLeases starts the lease clock at its last logged value.
 func (ix *Index) ResumeLeases() *LeaseResumer {
-	if ix.all.Live > 0 {
+	if ix.catalog.all.Live > 0 {
 		ix.tookOver = ix.now
 	}
-	ll := &ix.leaseLog
+	ll := &ix.leases.log
 	ll.offset, ll.changed, ll.stopped = time.Duration(ll.clock)*time.Millisecond-ix.leaseNow, fifo[uint64]{}, false
 	rest := slices.SortedFunc(maps.Values(ll.applied), func(a, b *Lease) int { return cmp.Compare(a.Receipt, b.Receipt) })
 	return &LeaseResumer{ix: ix, rest: rest, holders: make(map[leaseOwner]*Holder)}
@@ -90,7 +90,7 @@ func (lr *LeaseResumer) Cold(n int) (cold []*Lease) {
 }
 
 func (lr *LeaseResumer) inMemory(l *Lease) *Message {
-	if q := lr.ix.nums[l.Queue]; q != nil {
+	if q := lr.ix.catalog.nums[l.Queue]; q != nil {
 		return lr.ix.find(q, l.address(), l.Due, l.ID)
 	}
 	return nil
@@ -105,16 +105,16 @@ func (lr *LeaseResumer) Resume(n int, rows map[uint64]LeasedRow) {
 		m := lr.inMemory(l)
 		if m != nil {
 			if m.state == Delayed { // by this node's clock
-				ix.noteLaneMove(m)
+				ix.memory.noteLaneMove(m)
 			}
 			ix.detach(m)
 		} else if found, ok := rows[l.ID]; ok {
-			m = ix.loadLeased(ix.nums[l.Queue], found)
+			m = ix.loadLeased(ix.catalog.nums[l.Queue], found)
 		} else {
 			return
 		}
 		if m == nil {
-			ix.leaseLog.changed.push(l.ID)
+			ix.leases.log.changed.push(l.ID)
 			continue
 		}
 		lr.reserve(m, l)
@@ -129,8 +129,8 @@ func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
 	m := q.message(found.Row, found.Lane)
 	ix.memory.count(m)
 	if found.Lane == LaneDelayed {
-		ix.addCold(q, -1)
-		ix.noteLaneMove(m)
+		ix.due.addCold(q, -1)
+		ix.memory.noteLaneMove(m)
 	}
 	return m
 }
@@ -148,12 +148,12 @@ func (lr *LeaseResumer) reserve(m *Message, l *Lease) {
 	if m.Deliveries < l.Earlier {
 		m.Deliveries, m.countUnsaved = l.Earlier, true
 	}
-	ix.occupy(m)
+	ix.groups.occupy(m, ix.rules)
 	ix.hold(r, 0)
 	if first {
-		ix.chargeHolder(r)
+		ix.limit.chargeHolder(r)
 	}
-	ix.lease(r, max(1, time.Duration(l.Deadline)*time.Millisecond-ix.leaseLog.offset-ix.leaseNow))
+	ix.leases.add(r, max(1, time.Duration(l.Deadline)*time.Millisecond-ix.leases.log.offset-ix.leaseNow), ix.leaseNow)
 	r.log = leaseState{aged: true, logged: true}
 	if m.Key() != "" {
 		lr.keyed = append(lr.keyed, r)

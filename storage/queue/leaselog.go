@@ -84,7 +84,7 @@ func (ix *Index) AgeLeases(age time.Duration, limit int) (more bool) {
 	if ix.Format() < Format3 {
 		return false
 	}
-	ll := &ix.leaseLog
+	ll := &ix.leases.log
 	for r := ll.young; r != nil && max(0, ix.mono-r.since) >= age; r = ll.young {
 		if limit--; limit < 0 {
 			return true
@@ -98,12 +98,12 @@ func (ix *Index) AgeLeases(age time.Duration, limit int) (more bool) {
 }
 
 // LeaseChanges is how many records ProposeLease has to make.
-func (ix *Index) LeaseChanges() int { return ix.leaseLog.changed.len() }
+func (ix *Index) LeaseChanges() int { return ix.leases.log.changed.len() }
 
 // ProposeLease returns the record for the next of the LeaseChanges. It describes the message's lease as it is now, so it is correct however
 // long the change had to wait for room in the log.
 func (ix *Index) ProposeLease() Op {
-	ll := &ix.leaseLog
+	ll := &ix.leases.log
 	op := Op{Kind: KindLeaseEnd, ID: ll.changed.pop()}
 	m := ix.held[op.ID]
 	if m == nil {
@@ -113,13 +113,14 @@ func (ix *Index) ProposeLease() Op {
 	if r.log.changed, r.log.logged = false, r.log.aged && r.belongsInLog(); r.log.logged {
 		op.Kind = KindLease
 		op.Value = AppendLease(make([]byte, 0, 64), &Lease{Queue: m.queue.Num, Pri: m.Pri, Position: m.more.position(), GroupHash: m.more.groupHash(),
-			Due: m.Due, Receipt: r.Receipt, Earlier: r.Earlier(), Clock: ix.leaseClock(), Deadline: r.deadlineOn(ll.offset),
+			Due: m.Due, Receipt: r.Receipt, Earlier: r.Earlier(), Clock: ix.leases.log.clockAt(ix.leaseNow), Deadline: r.deadlineOn(ll.offset),
 			Taken: max(0, ix.Since(r).UnixMilli()), Tag: r.Tag, Client: r.Client()})
 	}
 	return op
 }
 
-func (ix *Index) leaseClock() int64 { return max(0, ix.leaseNow+ix.leaseLog.offset).Milliseconds() }
+// clockAt returns the lease clock, in ms, at a time of Index.leaseNow.
+func (ll *leaseLog) clockAt(now time.Duration) int64 { return max(0, now+ll.offset).Milliseconds() }
 
 // deadlineOn returns r's deadline on the lease clock, rounded up.
 func (r *Reservation) deadlineOn(offset time.Duration) int64 {
@@ -128,14 +129,14 @@ func (r *Reservation) deadlineOn(offset time.Duration) int64 {
 
 // ProposeLeaseClock returns the record that logs the lease clock, if a lease depends on it and the logged value is at least age old.
 func (ix *Index) ProposeLeaseClock(age time.Duration) (op Op, ok bool) {
-	ll, now := &ix.leaseLog, ix.leaseClock()
+	ll, now := &ix.leases.log, ix.leases.log.clockAt(ix.leaseNow)
 	return Op{Kind: KindLeaseClock, ID: uint64(now)}, !ll.stopped && len(ll.applied) > 0 && now-ll.clock >= age.Milliseconds()
 }
 
 // StopLeaseClock disables ProposeLeaseClock until the node leads again.
-func (ix *Index) StopLeaseClock() { ix.leaseLog.stopped = true }
+func (ix *Index) StopLeaseClock() { ix.leases.log.stopped = true }
 
 // SupersedesLease reports whether the log still has an earlier lease on r's message.
 func (ix *Index) SupersedesLease(r *Reservation) bool {
-	return !r.log.logged && ix.leaseLog.applied[r.Msg.ID] != nil
+	return !r.log.logged && ix.leases.log.applied[r.Msg.ID] != nil
 }

@@ -28,7 +28,7 @@ func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
 // ProposeDelete returns the Op that removes m, a result of LoadLive. As after a purge, its worker's ack finds nothing.
 func (ix *Index) ProposeDelete(m *Message) Op {
 	ix.detach(m)
-	ix.setLeaving(m)
+	ix.memory.setLeaving(m)
 	return ix.ProposeRemove(m, Deleted)
 }
 
@@ -38,7 +38,7 @@ func (ix *Index) ProposeGroupLimit(m *Message, limit settings.GroupLimit) Op {
 	f := cmp.Or(ix.times(m, 0, nil), new(Fields))
 	f.GroupLimit = limit
 	ix.memory.setMore(m, m.more.With(f))
-	return ix.proposeCount(m, f)
+	return m.proposeCount(f)
 }
 
 // GrewSince reports whether this server has enqueued or redriven a message into q since Latest returned stamp.

@@ -51,10 +51,10 @@ type Report struct {
 // delivery is what the rule needs to know about the message.
 type delivery struct {
 	attempt     uint32 // 1 for the first one
-	suspect     bool   // and delivered alone
+	suspect     bool   // the message is a suspect, and was delivered alone
 	sharesBlame bool   // its worker was lost while it held other messages too
 	excused     bool   // a server has interrupted it, so its worker may have been unable to ack
-	ordered     bool   // its message group is, so it never goes to the back
+	ordered     bool   // its message group is ordered, so it never goes to the back
 	superseded  bool   // a set with its job key was stored while it ran
 }
 
@@ -62,10 +62,10 @@ type delivery struct {
 type outcome struct {
 	counts  bool // as an attempt
 	failure bool // in failure rates and problems
-	suspect bool // it becomes one
+	suspect bool // the message becomes a suspect
 	dead    bool
 	removed bool
-	back    bool // of its priority, instead of its old position
+	back    bool // it goes to the back of its priority, instead of its old position
 	delay   time.Duration
 }
 

@@ -1,6 +1,9 @@
 package queue
 
-import "slices"
+import (
+	"slices"
+	"time"
+)
 
 // A plain ack, release or touch has no receipt or tag, so the server must work out which delivery it means:
 //
@@ -77,14 +80,14 @@ func (ix *Index) PickFor(intent Intent, h *Holder, q *Queue, receipt uint64, tag
 	}
 	if intent == ToTouch {
 		if p := h.place(q, receipt); p != nil && !p.current() && h.list(q).skips() { // the placeholder stays, as a plain reply may follow
-			ix.stopParking(h.list(q))
+			ix.provisional.stopParking(h.list(q))
 			return nil
 		}
 	}
 	r := ix.Pick(h, q, receipt, tag)
 	own := r != nil && r.holder == h
 	if own && intent != ToTouch {
-		ix.replied(h.list(q))
+		ix.signs.replied(h.list(q), ix.mono)
 	}
 	if own || receipt != 0 || intent == ToTouch {
 		return r
@@ -133,7 +136,7 @@ func (ix *Index) pickOldest(intent Intent, h *Holder, q *Queue) *Reservation {
 		case redelivered:
 			return skipping
 		}
-		ix.stopParking(l)
+		ix.provisional.stopParking(l)
 		l.skipTo, l.unsure = max(l.skipTo, strict.Receipt+1), true // the client may give up on it, or still reply
 		return nil
 	}
@@ -141,8 +144,8 @@ func (ix *Index) pickOldest(intent Intent, h *Holder, q *Queue) *Reservation {
 		l.markSkipped()
 	}
 	took, single := ix.mono-l.watch.active, l.single
-	if ix.replied(l); intent != ToRelease {
-		ix.noteUnsafe(h, q, l.watchAck(ix.mono, took))
+	if ix.signs.replied(l, ix.mono); intent != ToRelease {
+		ix.signs.note(h, q, l.watchAck(ix.mono, took), ix.now)
 	}
 	switch skipping {
 	case strict:
@@ -162,11 +165,11 @@ func (ix *Index) pickOldest(intent Intent, h *Holder, q *Queue) *Reservation {
 		l.lateTo = l.items[len(l.items)-1].Receipt
 	}
 	if intent != ToRelease {
-		ix.ackParked(l, strict)
+		ix.provisional.ackParked(l, strict)
 		l.mayPark = l.lagging && !redelivered && l.items[len(l.items)-1].Receipt == single
 	} else { // if the client has omitted a reply, it means a later placeholder
 		for _, p := range l.parked { // they stay parked, so that their receipts still find them
-			ix.finalize(p)
+			ix.provisional.finalize(p)
 		}
 	}
 	ix.unlist(strict)
@@ -189,8 +192,8 @@ func (l *heldList) skipping() *Reservation {
 }
 
 // replied notes that the client has acked or released one of l's deliveries.
-func (ix *Index) replied(l *heldList) {
-	l.single, l.watch.active, l.watch.replies = 0, ix.mono, true
+func (s *signReports) replied(l *heldList, mono time.Duration) {
+	l.single, l.watch.active, l.watch.replies = 0, mono, true
 	shown := anyReply
 	if l.owed > 0 {
 		l.owed--
@@ -204,10 +207,10 @@ func (ix *Index) replied(l *heldList) {
 		if shown < l.needs {
 			return
 		}
-		ix.withdrawSign(l)
+		s.withdraw(l)
 	}
 	if l.style == prefetches && l.provisional != nil {
-		ix.ackProvisional(l)
+		s.provisional.ackList(l)
 	}
 }
 
@@ -237,12 +240,12 @@ func (ix *Index) asked(h *Holder, q *Queue, request uint64) {
 		return
 	}
 	l.beginRequest(request)
-	ix.noteUnsafe(h, q, l.watchGet(ix.mono))
+	ix.signs.note(h, q, l.watchGet(ix.mono), ix.now)
 	l.askedAhead = l.askedAhead || len(l.items) > 0
 	if l.unsure && l.style == oneAtATime {
 		ix.realign(l)
 	} else if l.stuck && l.owed == 0 && len(l.items) > 0 && l.skips() {
-		ix.noteLagging(h, l)
+		ix.signs.noteLagging(h, l, ix.now)
 	}
 }
 

@@ -18,14 +18,14 @@ import (
 // skippedPrefix is how a replica recognizes such a dead letter. It must not change between releases.
 const skippedPrefix = "skipped: the worker "
 
-// skippedError is the error of such a dead letter. The first line names its error group.
+// skippedError is the error of such a dead letter. The first line names its error class.
 const skippedError = skippedPrefix + "went on to another job without acking this one\n" +
 	"A later ack without a receipt would have deleted it. The job probably failed, unless the worker prefetches. Ack by receipt to avoid this."
 
 // SkippedTextBytes bounds the error texts in the record of ProposeSkipped.
 const SkippedTextBytes = 2 * len(skippedError)
 
-// MaxErrorGroups is how many error groups the dead letters of a queue have. Those with further errors are counted in group 0.
+// MaxErrorGroups is how many error classes the dead letters of a queue have. Those with further errors are counted in group 0.
 const MaxErrorGroups = 256
 
 // provisionalLetter has what the record that removes a dead letter needs, so that the tree need not be read.
@@ -53,6 +53,9 @@ type provisionalLetters struct {
 	owned int64                         // in heldLists and acked
 
 	parked map[uint64]*Reservation // the keys of every heldList.parked, by receipt
+
+	stats    *statistics
+	recorder *attempts.Recorder
 }
 
 // Skipped reports whether r's client may have given up on the job, so that an ack without a receipt or tag must not delete it.
@@ -79,25 +82,25 @@ func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 	op := ix.proposeBury(Dying{m: m, last: r.taken, error: []byte(text), worker: r.Client().Name})
 	switch {
 	case parks:
-		ix.park(l, r, ix.stageProvisional(m, &op, stage))
+		ix.park(l, r, ix.provisional.add(m, &op, stage))
 		return
-	case l.sign != nil || !ix.provisionalFits(provisionalShare):
-		ix.countDeath(q)
+	case l.sign != nil || !ix.provisional.fits(provisionalShare, ix.limit.total):
+		ix.stats.countDeath(q)
 		stage(&op)
 	default:
-		l.provisional = append(l.provisional, ix.stageProvisional(m, &op, stage))
+		l.provisional = append(l.provisional, ix.provisional.add(m, &op, stage))
 	}
 	ix.unlist(r)
 }
 
-// provisionalFits reports whether the provisional dead letters take less than this fraction of the limit on reservations.
-func (ix *Index) provisionalFits(share int64) bool {
-	return ix.limit.total <= 0 || ix.provisional.owned < ix.limit.total/share
+// fits reports whether the provisional dead letters take less than this fraction of the limit on reservations.
+func (all *provisionalLetters) fits(share, limit int64) bool {
+	return limit <= 0 || all.owned < limit/share
 }
 
-// stageProvisional stages op, which buries m, and tracks the dead letter.
-func (ix *Index) stageProvisional(m *Message, op *Op, stage func(*Op)) *provisionalLetter {
-	q, all := m.queue, &ix.provisional
+// add stages op, which buries m, and tracks the dead letter.
+func (all *provisionalLetters) add(m *Message, op *Op, stage func(*Op)) *provisionalLetter {
+	q := m.queue
 	if q.totals.Dead+int64(q.consumers.burying) > MaxErrorGroups { // the tree might choose group 0, and the removal must name the same group
 		op.More.Group, op.More.GroupText = 0, nil
 	}
@@ -111,33 +114,33 @@ func (ix *Index) stageProvisional(m *Message, op *Op, stage func(*Op)) *provisio
 	return p
 }
 
-// ackProvisional schedules the removal of l's provisional dead letters.
-func (ix *Index) ackProvisional(l *heldList) {
-	ix.provisional.acked, l.provisional = append(ix.provisional.acked, l.provisional...), nil
+// ackList schedules the removal of l's provisional dead letters.
+func (all *provisionalLetters) ackList(l *heldList) {
+	all.acked, l.provisional = append(all.acked, l.provisional...), nil
 }
 
-// revealProvisional makes l's provisional dead letters count like ordinary ones.
-func (ix *Index) revealProvisional(l *heldList) {
+// revealList makes l's provisional dead letters count like ordinary ones.
+func (all *provisionalLetters) revealList(l *heldList) {
 	for _, p := range l.provisional {
-		if ix.provisional.byID[p.id] == p {
-			ix.reveal(p)
+		if all.byID[p.id] == p {
+			all.reveal(p)
 		}
 	}
 }
 
-// finalizeProvisional makes ordinary dead letters of l's provisional ones.
-func (ix *Index) finalizeProvisional(l *heldList) {
+// finalizeList makes ordinary dead letters of l's provisional ones.
+func (all *provisionalLetters) finalizeList(l *heldList) {
 	for _, p := range l.provisional {
-		ix.finalize(p)
+		all.finalize(p)
 	}
-	ix.provisional.owned -= int64(len(l.provisional))
+	all.owned -= int64(len(l.provisional))
 	l.provisional = nil
 }
 
 // finalize makes p an ordinary dead letter, unless it is one already or is gone.
-func (ix *Index) finalize(p *provisionalLetter) {
-	if ix.provisional.byID[p.id] == p {
-		ix.forgetProvisional(p.id)
+func (all *provisionalLetters) finalize(p *provisionalLetter) {
+	if all.byID[p.id] == p {
+		all.forget(p.id)
 	}
 }
 
@@ -160,24 +163,23 @@ func (ix *Index) ProposeProvenAck() (op Op, ok bool) {
 	return ix.proposeDiscardDead(p.queue, p.id, p.lsn, p.group, Acked), true
 }
 
-// applyProvisional is called when message id has become a dead letter.
-func (ix *Index) applyProvisional(id uint64) {
-	p := ix.provisional.byID[id]
+// apply is called when message id has become a dead letter.
+func (all *provisionalLetters) apply(id uint64, mem *memory) {
+	p := all.byID[id]
 	if p == nil {
 		return
 	}
 	if p.applied = true; !p.revealed {
 		p.queue.consumers.Provisional++
-		ix.activity.Provisional++
+		all.stats.Provisional++
 	}
 	if p.removing { // applyBury has overwritten the mark that keeps operators from it
-		ix.memory.markLeaving(id)
+		mem.markLeaving(id)
 	}
 }
 
-// forgetProvisional is called when the dead letter id, provisional or not, is gone or final.
-func (ix *Index) forgetProvisional(id uint64) {
-	all := &ix.provisional
+// forget is called when the dead letter id, provisional or not, is gone or final.
+func (all *provisionalLetters) forget(id uint64) {
 	p := all.byID[id]
 	if p == nil {
 		return
@@ -185,22 +187,22 @@ func (ix *Index) forgetProvisional(id uint64) {
 	if delete(all.byID, id); len(all.byID) == 0 {
 		all.byID = nil // a map never shrinks
 	}
-	ix.recorder.Forget(p.unproven)
+	all.recorder.Forget(p.unproven)
 	p.unproven = nil
-	ix.reveal(p)
+	all.reveal(p)
 }
 
 // reveal stops counting p as provisional. Unless it was acked, its death counts now.
-func (ix *Index) reveal(p *provisionalLetter) {
+func (all *provisionalLetters) reveal(p *provisionalLetter) {
 	if p.revealed {
 		return
 	}
 	p.revealed = true
 	if !p.removing {
-		ix.countDeath(p.queue)
+		all.stats.countDeath(p.queue)
 	}
 	if p.applied {
 		p.queue.consumers.Provisional--
-		ix.activity.Provisional--
+		all.stats.Provisional--
 	}
 }

@@ -22,7 +22,7 @@ type lag struct {
 	lateIdler  bool   // a reply has been late since lapsedIdle was set
 	stuck      bool   // its replies will not catch up with its leases: see heldList.lapsed
 	lagging    bool   // it has been reported, and its late acks park messages
-	mayPark    bool   // the last command was such an ack, and the first reply to the newest delivery
+	mayPark    bool   // the last command was a lagging client's late ack, and the first reply to the newest delivery
 }
 
 // lapsed notes that r's lease expires. One slow job makes the replies up to lateTo late, but no further ones.
@@ -37,9 +37,9 @@ func (l *heldList) idledPastLeases() bool {
 }
 
 // noteLagging reports a client whose replies stay behind its leases. Another report needs further expired leases.
-func (ix *Index) noteLagging(h *Holder, l *heldList) {
+func (s *signReports) noteLagging(h *Holder, l *heldList, now int64) {
 	l.lag = lag{lagging: true}
-	ix.noteUnsafe(h, l.queue, signLapsed)
+	s.note(h, l.queue, signLapsed, now)
 }
 
 // PickToPark follows a PickFor that found nothing for a plain ack. It returns the reservation to pass to ProposeSkipped, or nil.
@@ -49,7 +49,7 @@ func (ix *Index) PickToPark(h *Holder, q *Queue) *Reservation {
 		return nil
 	}
 	r := l.items[len(l.items)-1]
-	if !r.current() || r.skipped || !ix.provisionalFits(2*provisionalShare) { // leave room for other clients
+	if !r.current() || r.skipped || !ix.provisional.fits(2*provisionalShare, ix.limit.total) { // leave room for other clients
 		return nil
 	}
 	return r
@@ -73,31 +73,31 @@ func (ix *Index) park(l *heldList, r *Reservation, p *provisionalLetter) {
 }
 
 // unpark detaches and returns the dead letter of the placeholder r, or nil.
-func (ix *Index) unpark(l *heldList, r *Reservation) *provisionalLetter {
+func (all *provisionalLetters) unpark(l *heldList, r *Reservation) *provisionalLetter {
 	p := l.parked[r]
 	if p != nil {
-		ix.provisional.owned -= parkedSurcharge
+		all.owned -= parkedSurcharge
 		if delete(l.parked, r); len(l.parked) == 0 {
 			l.parked = nil // a map never shrinks
 		}
-		if delete(ix.provisional.parked, r.Receipt); len(ix.provisional.parked) == 0 {
-			ix.provisional.parked = nil
+		if delete(all.parked, r.Receipt); len(all.parked) == 0 {
+			all.parked = nil
 		}
 	}
 	return p
 }
 
 // ackParked schedules the removal of r's dead letter, if it has one.
-func (ix *Index) ackParked(l *heldList, r *Reservation) {
-	if p := ix.unpark(l, r); p != nil {
-		ix.provisional.acked = append(ix.provisional.acked, p)
+func (all *provisionalLetters) ackParked(l *heldList, r *Reservation) {
+	if p := all.unpark(l, r); p != nil {
+		all.acked = append(all.acked, p)
 	}
 }
 
 // nameParked handles a command, from any connection, with the receipt of the parked placeholder r.
 func (ix *Index) nameParked(intent Intent, r *Reservation) {
 	if intent == ToTouch {
-		ix.stopParking(r.holder.list(r.Msg.queue))
+		ix.provisional.stopParking(r.holder.list(r.Msg.queue))
 	} else {
 		ix.unlist(r) // this was its reply, so the next plain ack means another job
 	}
@@ -105,17 +105,17 @@ func (ix *Index) nameParked(intent Intent, r *Reservation) {
 
 // stopParking is called when a client learns that a delivery is over. It may then send no plain reply to it, so its later acks
 // prove nothing about the placeholders that they reach.
-func (ix *Index) stopParking(l *heldList) {
+func (all *provisionalLetters) stopParking(l *heldList) {
 	for r := range l.parked {
-		ix.finalizeParked(l, r)
+		all.finalizeParked(l, r)
 		l.lag = lag{}
 	}
 }
 
 // finalizeParked makes r's dead letter, if it has one, an ordinary one.
-func (ix *Index) finalizeParked(l *heldList, r *Reservation) {
-	if p := ix.unpark(l, r); p != nil {
-		ix.provisional.owned--
-		ix.finalize(p)
+func (all *provisionalLetters) finalizeParked(l *heldList, r *Reservation) {
+	if p := all.unpark(l, r); p != nil {
+		all.owned--
+		all.finalize(p)
 	}
 }

@@ -39,7 +39,7 @@ func disproof(sign string) evidence {
 }
 
 // CountRefusedAck counts a plain ack that the server refuses. With noreply, nothing else would reveal it.
-func (ix *Index) CountRefusedAck(h *Holder, q *Queue) { ix.noteUnsafe(h, q, signRefused) }
+func (ix *Index) CountRefusedAck(h *Holder, q *Queue) { ix.signs.note(h, q, signRefused, ix.now) }
 
 // UnsafeAck is a sign that a client's plain acks may delete the wrong jobs. It is immutable.
 type UnsafeAck struct {
@@ -75,15 +75,25 @@ func (s recentSigns) bytes() int64 {
 	return n
 }
 
-// noteUnsafe reports a sign, if there is one. It is small enough to be inlined into every get and ack.
-func (ix *Index) noteUnsafe(h *Holder, q *Queue, sign string) {
+// signReports has the signs of all queues. A sign also decides the fate of its client's provisional dead letters.
+type signReports struct {
+	recent   recentSigns
+	unlogged []*UnsafeAck // for TakeUnsafeAcks
+
+	catalog     *catalog
+	stats       *statistics
+	provisional *provisionalLetters
+}
+
+// note reports a sign, if there is one. It is small enough to be inlined into every get and ack.
+func (s *signReports) note(h *Holder, q *Queue, sign string, now int64) {
 	if sign != noSign {
-		ix.reportSign(h, q, sign)
+		s.report(h, q, sign, now)
 	}
 }
 
-func (ix *Index) reportSign(h *Holder, q *Queue, sign string) {
-	u := &UnsafeAck{Queue: q.Name, Sign: sign, At: ix.now}
+func (s *signReports) report(h *Holder, q *Queue, sign string, now int64) {
+	u := &UnsafeAck{Queue: q.Name, Sign: sign, At: now}
 	if h.Client != nil {
 		u.Client = *h.Client
 	}
@@ -91,40 +101,40 @@ func (ix *Index) reportSign(h *Holder, q *Queue, sign string) {
 	if l := h.list(q); l != nil {
 		old, l.sign, l.needs = l.sign, u, max(l.needs, disproof(sign))
 		if sign != signIdle {
-			ix.finalizeProvisional(l)
+			s.provisional.finalizeList(l)
 		} else if old == nil {
-			ix.revealProvisional(l)
+			s.provisional.revealList(l)
 		}
 	}
-	ix.addConsumers(q)
-	if interval := ix.now / unsafeReportEvery; interval != q.consumers.signLogged && len(ix.unsafeAcks) < maxUnsafeReports {
-		ix.unsafeAcks, q.consumers.signLogged = append(ix.unsafeAcks, u), interval
+	s.catalog.bytes.addConsumers(q)
+	if interval := now / unsafeReportEvery; interval != q.consumers.signLogged && len(s.unlogged) < maxUnsafeReports {
+		s.unlogged, q.consumers.signLogged = append(s.unlogged, u), interval
 	}
 	q.consumers.UnsafeAcks++
-	ix.activity.UnsafeAcks++
-	ix.replaceSign(q, old, u)
+	s.stats.UnsafeAcks++
+	s.replace(q, old, u)
 }
 
-// withdrawSign is called when l's client has disproved its signs.
-func (ix *Index) withdrawSign(l *heldList) {
+// withdraw is called when l's client has disproved its signs.
+func (s *signReports) withdraw(l *heldList) {
 	if l.sign.Sign == signIdle { // the next such pause is no sign
 		l.watch.slowest = l.watch.idleLimit()
 	}
-	ix.replaceSign(l.queue, l.sign, nil)
+	s.replace(l.queue, l.sign, nil)
 	l.sign, l.needs = nil, noEvidence
 }
 
-func (ix *Index) replaceSign(q *Queue, old, u *UnsafeAck) {
+func (s *signReports) replace(q *Queue, old, u *UnsafeAck) {
 	use := q.consumers
 	before := use.signs.bytes()
-	use.LastUnsafeAck, ix.activity.LastUnsafeAck = use.signs.replace(old, u), ix.signs.replace(old, u)
-	if ix.names[q.Name] == q { // a forgotten queue is no longer accounted for
-		ix.queueBytes += use.signs.bytes() - before
+	use.LastUnsafeAck, s.stats.LastUnsafeAck = use.signs.replace(old, u), s.recent.replace(old, u)
+	if s.catalog.names[q.Name] == q { // a forgotten queue is no longer accounted for
+		s.catalog.bytes.statistics += use.signs.bytes() - before
 	}
 }
 
 // TakeUnsafeAcks returns the signs that are to be logged since the last call.
 func (ix *Index) TakeUnsafeAcks() (found []*UnsafeAck) {
-	found, ix.unsafeAcks = ix.unsafeAcks, nil
+	found, ix.signs.unlogged = ix.signs.unlogged, nil
 	return found
 }

@@ -29,8 +29,8 @@ const (
 
 	fillTime = 10 * time.Second // a client that prefetches from a backlog reaches its depth within this time of its first ack
 
-	idleFor    = time.Minute // a client is idle if it has asked in vain for this long,
-	idleFactor = 10          // and for this many times as long as its slowest ack took
+	idleFor    = time.Minute // a client is idle if it has asked in vain for at least this long
+	idleFactor = 10          // extends idleFor to this multiple of the client's slowest ack
 
 	lateAckFor = 3_600_000 // ms after a lost connection in which its client may still send the ack on a new one
 
@@ -134,7 +134,7 @@ func (ix *Index) watchStray(h *Holder, q *Queue) {
 		return
 	}
 	if h.list(q) != nil || ix.now-max(1000*int64(q.consumers.orphaned), ix.tookOver) > lateAckFor {
-		ix.noteUnsafe(h, q, signStray)
+		ix.signs.note(h, q, signStray, ix.now)
 	} else {
 		h.lateAck = true
 	}

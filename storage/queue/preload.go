@@ -18,11 +18,11 @@ func (ix *Index) BeginPreload(ops []Op) (p Preload) {
 			continue
 		}
 		seen[op.ID] = true
-		q := ix.nums[op.Source()]
+		q := ix.catalog.nums[op.Source()]
 		if q == nil || op.DiedAt != 0 || p.pin(ix.lookup(q, op)) {
 			continue
 		}
-		if changes || op.Due != 0 && !ix.timeLoaded(q, op.Due, op.ID) { // leaveCold would have to guess its lane
+		if changes || op.Due != 0 && !ix.timers.isLoaded(q, op.Due, op.ID) { // leaveCold would have to guess its lane
 			p.Cold = append(p.Cold, op)
 		}
 	}
@@ -43,7 +43,7 @@ func (ix *Index) FillPreload(p *Preload, rows []LeasedRow) {
 	ix.noteLoaded(len(rows))
 	for i, found := range rows {
 		op := p.Cold[i]
-		q := ix.nums[op.Source()]
+		q := ix.catalog.nums[op.Source()]
 		switch {
 		case found.Row == nil || ix.lookup(q, op) != nil:
 		case found.Lane == LaneDelayed:

@@ -6,7 +6,7 @@ import "unsafe"
 // that of a worker with several connections.
 type process struct {
 	id      uint64 // its key in Index.processes
-	holders int    // the open ones that have joined it
+	holders int    // open holders that have joined it
 
 	held      int          // reservations that are worked on
 	jointTo   uint64       // deliveries before this receipt were held during a crash with several messages

@@ -13,13 +13,13 @@ func (ix *Index) applyPurge(q *Queue, op *Op) {
 	if q.reserved > 0 {
 		ix.purges.reserved = append(ix.purges.reserved, q)
 	}
-	ix.count(q, op)
+	ix.catalog.count(q, op)
 	q.purgedID = max(q.purgedID, op.ID)
 	if !op.Staged {
 		q.stagedLive, q.stagedBytes, q.stagedPurgeID = 0, 0, q.purgedID
 	}
-	ix.dropDelayed(q, ix.purgeMessage)
-	q.scanReady(func(m *Message) bool { ix.purgeMessage(m); return true })
+	ix.due.dropAll(q, ix.memory.purge)
+	q.scanReady(func(m *Message) bool { ix.memory.purge(m); return true })
 	ix.resetLanes(q, 0, 0)
 	q.leaving = 0
 }
@@ -28,8 +28,8 @@ func (ix *Index) applyPurge(q *Queue, op *Op) {
 // done once for purges in a row.
 func (ix *Index) endPurges() {
 	p := &ix.purges
-	if 8*p.timers >= int64(ix.timers.Len()) { // Expire ignores the few that stay
-		deleteEach(ix.timers, func(t Timer) bool { return t.Stamp <= t.Queue.purgedID })
+	if 8*p.timers >= int64(ix.timers.expiries.Len()) { // Expire ignores the few that stay
+		deleteEach(ix.timers.expiries, func(t Timer) bool { return t.Stamp <= t.Queue.purgedID })
 		p.timers = 0
 	}
 	ix.purgeReserved(p.reserved)
@@ -43,7 +43,7 @@ func (ix *Index) purgeReserved(queues []*Queue) {
 	purge := func(m *Message) {
 		if m.purged() {
 			ix.endReservation(m)
-			ix.purgeMessage(m)
+			ix.memory.purge(m)
 		}
 	}
 	unchained := false // such as corrupt messages
@@ -92,10 +92,4 @@ func deleteEach[T any](t *btree.BTreeG[T], is func(T) bool) {
 	for _, v := range listed {
 		t.Load(v)
 	}
-}
-
-// purgeMessage drops m, which a purge removes.
-func (ix *Index) purgeMessage(m *Message) {
-	ix.memory.markSkip(m.ID)
-	ix.memory.drop(m)
 }

@@ -7,7 +7,7 @@ import (
 )
 
 // A retry is a delayed message with at least one failed attempt. The tree stores retries among all other delayed messages, so the index
-// tracks their positions and error groups. This state is derived: applied records maintain it, and RestoreRetry rebuilds it after a start.
+// tracks their positions and error classes. This state is derived: applied records maintain it, and RestoreRetry rebuilds it after a start.
 
 // Memory for tracking the retries of all queues, in bytes. Retries beyond the budget are found by scanning.
 const (
@@ -56,27 +56,27 @@ func (ix *Index) trackOutcome(q *Queue, op *Op) {
 		if op.More != nil { // failed, and handled elsewhere
 			ix.countHandled(q, op)
 		} else if op.Reason == Acked {
-			ix.countSuccess(q)
+			ix.failures.countSuccess(q, ix.now)
 		}
-		ix.dropRetry(q, op)
+		ix.failures.dropRetry(q, op, ix.now)
 	case KindCount:
 		if ix.following && !op.Staged && op.More != nil && len(op.More.Error) > 0 { // retried at once
-			ix.countFailure(q, op.More.Error)
+			ix.failures.countFailure(q, op.More.Error, ix.now)
 		}
 	case KindBury:
 		// Neither an operator, who buries delayed messages, nor the ack of a skipped delivery reports a failure.
 		if ix.following && !op.Staged && op.More != nil && op.Due <= op.More.Died && !bytes.HasPrefix(op.More.Error, []byte(skippedPrefix)) {
-			ix.countFailure(q, op.More.GroupText)
+			ix.failures.countFailure(q, op.More.GroupText, ix.now)
 		}
-		ix.dropRetry(q, op)
+		ix.failures.dropRetry(q, op, ix.now)
 	case KindRedrive:
-		if from := ix.nums[op.From]; from == q {
-			ix.untrackRetry(q, op.Due, op.ID)
+		if from := ix.catalog.nums[op.From]; from == q {
+			ix.failures.untrackRetry(q, op.Due, op.ID, ix.now)
 		} else if from != nil {
-			ix.dropRetry(from, op)
+			ix.failures.dropRetry(from, op, ix.now)
 		}
 	case KindRelease:
-		ix.untrackRetry(q, op.Due, op.ID)
+		ix.failures.untrackRetry(q, op.Due, op.ID, ix.now)
 		var text []byte
 		if op.More != nil {
 			text = op.More.Error
@@ -87,13 +87,13 @@ func (ix *Index) trackOutcome(q *Queue, op *Op) {
 		if m := ix.find(q, op.address(), op.NewDue, op.ID); m != nil {
 			_, text = m.Told()
 		}
-		ix.trackRetry(q, retry{due: op.NewDue, id: op.ID, failed: op.Count}, text)
+		ix.failures.trackRetry(q, retry{due: op.NewDue, id: op.ID, failed: op.Count}, text, ix.now)
 	case KindPurge:
-		ix.endStreak(q)
+		ix.failures.endStreak(q)
 		fallthrough
 	case KindForget:
 		if set := q.retries(); set != nil {
-			ix.retryBytes -= set.bytes
+			ix.failures.retryBytes -= set.bytes
 		}
 		if use := q.consumers; use != nil {
 			use.retries, use.untrackedUntil = nil, 0
@@ -109,18 +109,18 @@ func (q *Queue) retries() *retrySet {
 }
 
 // trackRetry adds r, and reports whether it is a retry that was not known before.
-func (ix *Index) trackRetry(q *Queue, r retry, message []byte) bool {
-	if r.failed == 0 || r.due <= ix.now {
+func (ft *failureTracker) trackRetry(q *Queue, r retry, message []byte, now int64) bool {
+	if r.failed == 0 || r.due <= now {
 		return false
 	}
-	ix.addConsumers(q)
+	ft.bytes.addConsumers(q)
 	set := q.retries()
 	if set != nil {
 		if _, known := set.byDue.Get(r); known {
 			return false
 		}
 	}
-	if free := retryBudget - ix.retryBytes; free <= 0 || free < retryReserve && set != nil && set.bytes > retryReserve/32 {
+	if free := retryBudget - ft.retryBytes; free <= 0 || free < retryReserve && set != nil && set.bytes > retryReserve/32 {
 		q.consumers.untrackedUntil = max(q.consumers.untrackedUntil, r.due)
 		return true
 	}
@@ -138,19 +138,19 @@ func (ix *Index) trackRetry(q *Queue, r retry, message []byte) bool {
 	r.err.count++
 	set.byDue.Set(r)
 	set.bytes += cost
-	ix.retryBytes += cost
+	ft.retryBytes += cost
 	return true
 }
 
-// dropRetry untracks a retry that q will not attempt again. The last one of an error group takes that error out of q's streak.
-func (ix *Index) dropRetry(q *Queue, op *Op) {
-	if e, s := ix.untrackRetry(q, op.Due, op.ID), q.streak(); e != nil && e.count == 0 && s != nil {
-		ix.forgetError(s, e.text)
+// dropRetry untracks a retry that q will not attempt again. The last one of an error class takes that error out of q's streak.
+func (ft *failureTracker) dropRetry(q *Queue, op *Op, now int64) {
+	if e, s := ft.untrackRetry(q, op.Due, op.ID, now), q.streak(); e != nil && e.count == 0 && s != nil {
+		ft.forgetError(s, e.text)
 	}
 }
 
 // untrackRetry returns the error of the retry, or nil if it was not tracked.
-func (ix *Index) untrackRetry(q *Queue, due int64, id uint64) *retryError {
+func (ft *failureTracker) untrackRetry(q *Queue, due int64, id uint64, now int64) *retryError {
 	set := q.retries()
 	if set == nil || due == 0 {
 		return nil
@@ -165,12 +165,12 @@ func (ix *Index) untrackRetry(q *Queue, due int64, id uint64) *retryError {
 		cost += retryGroupCost + int64(len(r.err.text))
 	}
 	set.bytes -= cost
-	ix.retryBytes -= cost
+	ft.retryBytes -= cost
 	if set.byDue.Len() == 0 {
 		q.consumers.retries = nil
 	}
-	if s := q.streak(); s != nil && due <= ix.now {
-		s.active = ix.now
+	if s := q.streak(); s != nil && due <= now {
+		s.active = now
 	}
 	return r.err
 }
@@ -182,20 +182,24 @@ func (ix *Index) RestoreRetry(q *Queue, row *Row) {
 	if row.More != nil {
 		f = *row.More
 	}
-	if !ix.trackRetry(q, retry{due: row.Due, id: row.ID, failed: row.Deliveries}, f.Error) || q.consumers.LastAcked != 0 {
+	if !ix.failures.trackRetry(q, retry{due: row.Due, id: row.ID, failed: row.Deliveries}, f.Error, ix.now) || q.consumers.LastAcked != 0 {
 		return
 	}
-	if len(f.Error) == 0 || ix.isStraggler(q, int64(f.Last)*1000) {
+	if len(f.Error) == 0 || q.isStraggler(int64(f.Last)*1000, ix.now) {
 		return
 	}
-	s := ix.extendStreak(q, f.Error)
+	s := ix.failures.extendStreak(q, f.Error, ix.now)
 	s.score = max(s.score, int8(min(row.Deliveries, failingScore)))
 	s.since = earlier(s.since, int64(f.First)*1000)
 }
 
 // TracksAllRetries reports whether no retry of q was left out for lack of memory.
 func (ix *Index) TracksAllRetries(q *Queue) bool {
-	return q.consumers == nil || q.consumers.untrackedUntil <= ix.now || q.delayedCount() == 0
+	return q.tracksAllRetries(ix.now)
+}
+
+func (q *Queue) tracksAllRetries(now int64) bool {
+	return q.consumers == nil || q.consumers.untrackedUntil <= now || q.delayedCount() == 0
 }
 
 // EachRetry calls use for the tracked retries of q in due order, starting at (due, id), until use returns false. Each is a group of one.
@@ -213,7 +217,7 @@ func (ix *Index) ProposeBuryDelayed(q *Queue, row *Row) (op Op, ok bool) {
 	if m == nil {
 		return Op{}, false
 	}
-	ix.addConsumers(q)
+	ix.catalog.bytes.addConsumers(q)
 	d := Dying{m: m, why: "buried"}
 	if row.More != nil {
 		d.last = row.More.Last

@@ -34,16 +34,17 @@ type ring struct {
 	searching     bool   // the last read has left the next message unknown
 
 	skipCost uint32 // since the last delivery, as in SkipBudget
-	skipping uint64 // hash of the group that has last added to it
+	skipping uint64 // hash of the group that last added to skipCost
 
 	limit     settings.GroupLimit // the queue's setting, by which the groups are filed
 	coldSince int64               // like Queue.coldSince, for the groups outside the arc
 
-	messages, bare int // ready messages in memory; groups with neither those nor slots
-	cold           int // groups that may have cold messages
-	holds          int64
-	mostEntries    int // of groups and slots together, since they were made
-	memory         *groupMemory
+	messages    int // ready messages in memory
+	bare        int // groups with neither slots nor messages in memory
+	cold        int // groups that may have cold messages
+	holds       int64
+	mostEntries int // of groups and slots together, since they were made
+	all         *allRings
 }
 
 const ringSize = 1 << (64 - priorityBits)
@@ -53,26 +54,27 @@ type group struct {
 	hash      uint64
 	name      string // while it has slots, if that is known
 	ready     lane
-	coldFrom  laneKey // as in Queue; noCold: it has no cold messages
+	coldFrom  laneKey // none of its cold messages comes before this key; noCold: it has none
 	coldSince int64
 	turn      uint64 // of its latest delivery
 
 	slots      int32
-	holds      int32               // of its slots
+	holds      int32               // slots that retries keep
 	limit      settings.GroupLimit // the option of its latest delivery
 	inBusy     int32               // its index in ring.busy, plus one
-	inAges     int32               // the same in ring.agesOf
+	inAges     int32               // its index in ring.heldAges or ring.runningAges, plus one
 	isIdle     bool
 	isHeld     bool
 	ageUnsure  bool  // coldSince may be that of a removed message
 	staleReads uint8 // reads in a row that found only rows which are out of date
 }
 
-// groupMemory sums up the rings of all queues.
-type groupMemory struct {
+// allRings creates and drops the rings of all queues, and sums up what they hold.
+type allRings struct {
 	readyBytes    int64 // of groups with messages in memory
 	bare, maxBare int64
 	slots, holds  int64
+	rings         int64
 }
 
 // Costs in bytes, including the entries in the ring.
@@ -88,17 +90,17 @@ const (
 func (ix *Index) LimitGroups(bytes int64) { ix.groups.maxBare = bytes / messageGroupCost }
 
 // ringOf returns the ring of q. A queue without one has no groups, neither in memory nor in the tree's ready lane.
-func (ix *Index) ringOf(q *Queue) *ring {
+func (all *allRings) ringOf(q *Queue, rules *ruleTable) *ring {
 	if q.ring == nil {
-		q.ring = &ring{groups: make(map[uint64]*group), slots: make(map[uint64]slot), ahead: ringSize, ungroupedNext: true, memory: &ix.groups}
-		ix.queueBytes += ringCost
+		q.ring = &ring{groups: make(map[uint64]*group), slots: make(map[uint64]slot), ahead: ringSize, ungroupedNext: true, all: all}
+		all.rings++
 	}
-	ix.updateGroupLimit(q)
+	q.ring.setLimit(rules.settingsOf(q).GroupLimit)
 	return q.ring
 }
 
 // dropRing forgets the groups of q, with their messages and slots.
-func (ix *Index) dropRing(q *Queue) {
+func (all *allRings) dropRing(q *Queue) {
 	r := q.ring
 	if r == nil {
 		return
@@ -106,16 +108,16 @@ func (ix *Index) dropRing(q *Queue) {
 	for _, g := range r.groups {
 		r.account(g, -1)
 	}
-	ix.groups.slots -= int64(len(r.slots))
-	ix.groups.holds -= r.holds
-	ix.queueBytes -= ringCost
+	all.slots -= int64(len(r.slots))
+	all.holds -= r.holds
+	all.rings--
 	q.ring = nil
 }
 
 // restoreRing gives q, all of whose messages are cold, a ring that knows nothing yet, if the tree's ready lane may have groups.
-func (ix *Index) restoreRing(q *Queue, row *QueueRow) {
+func (all *allRings) restoreRing(q *Queue, row *QueueRow, rules *ruleTable) {
 	if row.Grouped {
-		r := ix.ringOf(q)
+		r := all.ringOf(q, rules)
 		r.ahead, r.coldSince = 0, row.Since
 	}
 }
@@ -146,7 +148,7 @@ func (r *ring) open(hash uint64) *group {
 // file puts g among the idle or the busy groups if it can deliver, or forgets it.
 func (r *ring) file(g *group) {
 	bare, cold := g.slots == 0 && g.ready.head == nil, g.coldFrom != noCold
-	crowded := int64(r.bare) >= queueShare*(r.memory.maxBare-r.memory.bare)
+	crowded := int64(r.bare) >= queueShare*(r.all.maxBare-r.all.bare)
 	forget := bare && (!cold || crowded && g.staleReads == 0) // otherwise the same stale rows would be read forever
 	delivers := !forget && (cold || g.ready.head != nil) && !r.full(g)
 
@@ -210,12 +212,12 @@ func (r *ring) account(g *group, sign int) {
 	}
 	switch {
 	case g.ready.rest != nil:
-		r.memory.readyBytes += int64(sign * (messageGroupCost + laneCost))
+		r.all.readyBytes += int64(sign * (messageGroupCost + laneCost))
 	case g.ready.head != nil:
-		r.memory.readyBytes += int64(sign * messageGroupCost)
+		r.all.readyBytes += int64(sign * messageGroupCost)
 	case g.slots == 0:
 		r.bare += sign
-		r.memory.bare += int64(sign)
+		r.all.bare += int64(sign)
 	}
 }
 
@@ -228,9 +230,9 @@ func (r *ring) full(g *group) bool {
 	return most > 0 && g.slots >= most
 }
 
-// updateGroupLimit applies the setting of q, which has a ring, if that has changed.
-func (ix *Index) updateGroupLimit(q *Queue) {
-	if r, limit := q.ring, ix.settingsOf(q).GroupLimit; limit != r.limit {
+// setLimit files the groups with slots again if the queue's setting has changed.
+func (r *ring) setLimit(limit settings.GroupLimit) {
+	if limit != r.limit {
 		r.limit = limit
 		for _, s := range r.slots {
 			r.file(r.open(s.group.hash))

@@ -12,7 +12,7 @@ func restoredWithGroups(limit settings.GroupLimit) (*Index, *Queue) {
 	ix := NewIndex()
 	ix.RestoreSettings(settings.Scope{Name: "q"}, settings.Values{Has: settings.HasGroupLimit, GroupLimit: limit})
 	ix.RestoreQueue(QueueRow{Num: 1, Name: "q", Totals: Totals{Live: 1 << 20}, Grouped: true}, 0)
-	return ix, ix.nums[1]
+	return ix, ix.catalog.nums[1]
 }
 
 // Otherwise the search after a start loads the head of every held group, and the first get files all of them again under the lock.

@@ -50,7 +50,8 @@ func rulesOver(own settings.Values, under *Rules) *Rules {
 	return r
 }
 
-// ruleTable is everything that is set, with every staged record.
+// ruleTable is everything that is set, with every staged record. It is nil until the first setting, and its queries about a queue,
+// a message or a holder accept that.
 type ruleTable struct {
 	queues   btree.Map[string, *settings.Values]
 	patterns btree.Map[string, *pattern] // by what the names of queues begin with
@@ -155,8 +156,8 @@ func (ix *Index) setRules(of settings.Scope, v settings.Values) {
 	if v.Has&settings.HasWait != 0 {
 		ix.waitsSet.Store(true)
 	}
-	old := ix.OwnSettings(of)
-	ix.catalogBytes += scopeCost(of, &v) - scopeCost(of, &old)
+	old := ix.rules.own(of)
+	ix.catalog.bytes.created += scopeCost(of, &v) - scopeCost(of, &old)
 	ix.rules.set(of, v)
 	if of.Prefix {
 		for q := range ix.rules.shut {
@@ -164,25 +165,37 @@ func (ix *Index) setRules(of settings.Scope, v settings.Values) {
 				ix.rules.reopen(q)
 			}
 		}
-	} else if q := ix.names[of.Name]; q != nil {
+	} else if q := ix.catalog.names[of.Name]; q != nil {
 		q.lastUsed = ix.now // one that has lost its settings is not forgotten at once
 		ix.rules.reopen(q)
 	}
 }
 
 // RulesOf returns what counts for q; nil: nothing is set.
-func (ix *Index) RulesOf(q *Queue) *Rules {
-	if ix.rules == nil {
+func (ix *Index) RulesOf(q *Queue) *Rules { return ix.rules.of(q) }
+
+// of returns the rules of q, or nil if nothing is set.
+func (t *ruleTable) of(q *Queue) *Rules {
+	if t == nil {
 		return nil
 	}
-	return ix.rules.of(q)
+	return t.cached(q)
 }
 
-func (t *ruleTable) of(q *Queue) *Rules {
+func (t *ruleTable) cached(q *Queue) *Rules {
 	if q.ruled != t.version {
 		q.rules, q.ruled = t.rules(q.Name), t.version
 	}
 	return q.rules
+}
+
+var noSettings settings.Values
+
+func (t *ruleTable) settingsOf(q *Queue) *settings.Values {
+	if rules := t.of(q); rules != nil {
+		return &rules.Values
+	}
+	return &noSettings
 }
 
 // WaitsSet says whether a setting for some queue says how long a get waits. Unlike all other methods it is safe for concurrent use.
@@ -223,15 +236,17 @@ func (ix *Index) applySettings(op *Op) {
 func (ix *Index) RestoreSettings(of settings.Scope, v settings.Values) { ix.setRules(of, v) }
 
 // OwnSettings returns what is set for this scope itself.
-func (ix *Index) OwnSettings(of settings.Scope) settings.Values {
+func (ix *Index) OwnSettings(of settings.Scope) settings.Values { return ix.rules.own(of) }
+
+func (t *ruleTable) own(of settings.Scope) settings.Values {
 	switch {
-	case ix.rules == nil:
+	case t == nil:
 	case !of.Prefix:
-		if own, ok := ix.rules.queues.Get(of.Name); ok {
+		if own, ok := t.queues.Get(of.Name); ok {
 			return *own
 		}
 	default:
-		if p, ok := ix.rules.patterns.Get(of.Name); ok {
+		if p, ok := t.patterns.Get(of.Name); ok {
 			return p.own
 		}
 	}
@@ -239,8 +254,8 @@ func (ix *Index) OwnSettings(of settings.Scope) settings.Values {
 }
 
 // hasOwnSettings says whether something is set for the queue of this name itself.
-func (ix *Index) hasOwnSettings(name string) bool {
-	return ix.OwnSettings(settings.Scope{Name: name}).Has != 0
+func (t *ruleTable) hasOwnSettings(name string) bool {
+	return t.own(settings.Scope{Name: name}).Has != 0
 }
 
 // Scopes returns the scopes whose settings count for this one, and its own first: each lies over those that follow.
@@ -283,9 +298,9 @@ func (ix *Index) SettingsSnapshot() iter.Seq2[settings.Scope, settings.Values] {
 }
 
 // isPaused says whether q is paused, by itself or by a pattern.
-func (ix *Index) isPaused(q *Queue) bool {
-	r := ix.RulesOf(q)
-	return r != nil && r.Pause(ix.now) != settings.Pause{}
+func (t *ruleTable) isPaused(q *Queue, now int64) bool {
+	r := t.of(q)
+	return r != nil && r.Pause(now) != settings.Pause{}
 }
 
 // PausedPatterns calls use for each pattern whose own pause lasts at now, Unix ms, in the order of their names.

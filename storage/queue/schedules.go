@@ -14,7 +14,7 @@ type Schedule struct {
 	Name       string
 	Next       int64  // Unix ms when it is due; 0: not any more, or it is paused
 	Last       int64  // Unix ms when it was last due; 0: never
-	LastID     uint64 // the message that it enqueued then; 0: its queue took none
+	LastID     uint64 // the message that its last run enqueued; 0: its queue took none
 	SkipMissed bool
 	Paused     bool
 	Queue      string
@@ -82,7 +82,7 @@ func (s *Schedule) Moved(next, last int64, id uint64) *Schedule {
 // schedules are those of the index. A change counts as soon as it is proposed.
 type schedules struct {
 	names btree.Map[string, *Schedule]
-	due   *btree.BTreeG[*Schedule] // those with a next time, the earliest first
+	due   *btree.BTreeG[*Schedule] // schedules with a next time, the earliest first; nil until the first schedule
 	bytes int64
 }
 
@@ -102,54 +102,55 @@ func lessSchedule(a, b *Schedule) bool {
 }
 
 // RestoreSchedule adds a schedule, or puts it in the place of the one with its name.
-func (ix *Index) RestoreSchedule(s *Schedule) {
-	if ix.schedules == nil {
-		ix.schedules = &schedules{due: btree.NewBTreeGOptions(lessSchedule, btree.Options{NoLocks: true})}
+func (ix *Index) RestoreSchedule(s *Schedule) { ix.schedules.set(s) }
+
+func (all *schedules) set(s *Schedule) {
+	if all.due == nil {
+		all.due = btree.NewBTreeGOptions(lessSchedule, btree.Options{NoLocks: true})
 	}
-	ix.dropSchedule(s.Name)
-	ix.schedules.names.Set(s.Name, s)
-	ix.schedules.bytes += s.Bytes()
+	all.drop(s.Name)
+	all.names.Set(s.Name, s)
+	all.bytes += s.Bytes()
 	if s.Next != 0 {
-		ix.schedules.due.Set(s)
+		all.due.Set(s)
 	}
 }
 
-func (ix *Index) dropSchedule(name string) {
-	if old := ix.Schedule(name); old != nil {
-		ix.schedules.names.Delete(name)
-		ix.schedules.due.Delete(old)
-		ix.schedules.bytes -= old.Bytes()
+func (all *schedules) drop(name string) {
+	if old := all.get(name); old != nil {
+		all.names.Delete(name)
+		all.due.Delete(old)
+		all.bytes -= old.Bytes()
 	}
 }
 
-// applySchedule applies a record of another node.
-func (ix *Index) applySchedule(op *Op) {
+// apply applies a record of another node.
+func (all *schedules) apply(op *Op) {
 	if len(op.Value) == 0 {
-		ix.dropSchedule(string(op.Name))
+		all.drop(string(op.Name))
 	} else if s, err := DecodeSchedule(string(op.Name), op.Value); err == nil { // DecodeHead has checked it
-		ix.RestoreSchedule(s)
+		all.set(s)
 	}
 }
 
-// moveSchedule moves the schedule on that has enqueued the message of op.
-func (ix *Index) moveSchedule(op *Op) {
-	if s := ix.Schedule(string(op.More.Schedule)); s != nil {
-		ix.RestoreSchedule(s.Moved(op.More.Next, op.Enqueued, op.ID))
+// move moves the schedule on that has enqueued the message of op.
+func (all *schedules) move(op *Op) {
+	if s := all.get(string(op.More.Schedule)); s != nil {
+		all.set(s.Moved(op.More.Next, op.Enqueued, op.ID))
 	}
 }
 
 // Schedule returns the schedule of this name, or nil.
-func (ix *Index) Schedule(name string) *Schedule {
-	if ix.schedules == nil {
-		return nil
-	}
-	s, _ := ix.schedules.names.Get(name)
+func (ix *Index) Schedule(name string) *Schedule { return ix.schedules.get(name) }
+
+func (all *schedules) get(name string) *Schedule {
+	s, _ := all.names.Get(name)
 	return s
 }
 
 // Schedules returns all schedules, by name.
 func (ix *Index) Schedules() []*Schedule {
-	if ix.schedules == nil {
+	if ix.schedules.due == nil {
 		return nil
 	}
 	return ix.schedules.names.Values()
@@ -157,23 +158,17 @@ func (ix *Index) Schedules() []*Schedule {
 
 // ScheduleCount returns the number of schedules.
 func (ix *Index) ScheduleCount() int {
-	if ix.schedules == nil {
-		return 0
-	}
 	return ix.schedules.names.Len()
 }
 
 // ScheduleBytes is the part of CatalogBytes that schedules take.
 func (ix *Index) ScheduleBytes() int64 {
-	if ix.schedules == nil {
-		return 0
-	}
 	return ix.schedules.bytes
 }
 
 // NextSchedule returns the schedule that is due next, now or later; nil: none will be.
 func (ix *Index) NextSchedule() *Schedule {
-	if ix.schedules == nil {
+	if ix.schedules.due == nil {
 		return nil
 	}
 	s, _ := ix.schedules.due.Min()
@@ -182,18 +177,18 @@ func (ix *Index) NextSchedule() *Schedule {
 
 // ProposeSchedule returns the Op that adds s, or puts it in the place of the one with its name.
 func (ix *Index) ProposeSchedule(s *Schedule) Op {
-	ix.RestoreSchedule(s)
+	ix.schedules.set(s)
 	return Op{Kind: KindSchedule, Staged: true, Name: []byte(s.Name), Value: AppendSchedule(nil, s)}
 }
 
 // ProposeUnschedule returns the Op that removes the schedule of this name.
 func (ix *Index) ProposeUnschedule(name string) Op {
-	ix.dropSchedule(name)
+	ix.schedules.drop(name)
 	return Op{Kind: KindSchedule, Staged: true, Name: []byte(name)}
 }
 
 // MoveSchedule adds to op, which enqueues a message of the schedule v, that v is due again at next: one record says both (I6).
 func (ix *Index) MoveSchedule(op *Op, v *Schedule, next int64) {
 	op.More = &Fields{Schedule: []byte(v.Name), Next: next}
-	ix.moveSchedule(op)
+	ix.schedules.move(op)
 }

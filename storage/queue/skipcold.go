@@ -13,7 +13,7 @@ func (ix *Index) SkipCold(q *Queue, pri uint32, id uint64, last *Row) bool {
 		return false
 	}
 	q.coldFrom = last.key().next()
-	ix.addConsumers(q)
+	ix.catalog.bytes.addConsumers(q)
 	q.consumers.skipCost += skipColdCost
 	q.ring.skipped(0, skipColdCost)
 	ix.serve(q)

@@ -15,7 +15,7 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 		if r := it.m.res; it.m.state == Reserved && !r.superseded {
 			r.superseded, r.log.aged, marked = true, true, true
 			if !r.log.logged {
-				ix.leaseLog.note(r)
+				ix.leases.log.note(r)
 			}
 		}
 		return true

@@ -19,7 +19,7 @@ type blame struct {
 
 // isolation is what a process needs to receive suspects alone.
 type isolation struct {
-	suspect *Reservation  // the one that it holds alone
+	suspect *Reservation  // the suspect that the process holds alone
 	until   time.Duration // monotonic: the end of isolationWait; 0: nothing was withheld
 	owed    *Queue        // withheld a suspect because the process was busy
 	yielded *Queue        // the first queue that has since withheld a message in favor of owed
@@ -28,17 +28,17 @@ type isolation struct {
 // Suspect reports whether a worker has crashed while it held m and other messages.
 func (m *Message) Suspect() bool { return m.more != nil && m.more.Suspect }
 
-func (ix *Index) limitsDeliveries(q *Queue) bool {
-	rules := ix.RulesOf(q)
+func (t *ruleTable) limitsDeliveries(q *Queue) bool {
+	rules := t.of(q)
 	return rules != nil && rules.MaxDeliveries > 0
 }
 
-func (ix *Index) isolated(m *Message) bool {
-	return m != nil && m.Suspect() && ix.limitsDeliveries(m.queue)
+func (t *ruleTable) isolated(m *Message) bool {
+	return m != nil && m.Suspect() && t.limitsDeliveries(m.queue)
 }
 
 // sharesBlame reports whether another message may be the reason why r's worker has abandoned it.
-func (ix *Index) sharesBlame(r *Reservation, cause Cause) bool {
+func (r *Reservation) sharesBlame(cause Cause, nextReceipt uint64) bool {
 	h := r.holder
 	abandoned := cause == CauseReopened || cause == CauseDisconnected || cause == CauseLapsed && !r.excused
 	if !abandoned || h == nil || cause == CauseLapsed && !h.closed && r.Receipt < h.blame.overtaken {
@@ -46,14 +46,14 @@ func (ix *Index) sharesBlame(r *Reservation, cause Cause) bool {
 	}
 	p := h.process()
 	if p.held > 1 {
-		p.jointTo = ix.receipt
+		p.jointTo = nextReceipt
 	}
-	return r.Receipt < p.jointTo && ix.Format() >= Format3
+	return r.Receipt < p.jointTo
 }
 
 // withholds reports whether h must not get m, the head of its queue, because either m or what h's process holds is a suspect.
-func (ix *Index) withholds(h *Holder, m *Message) bool {
-	iso, suspect := &h.process().isolation, ix.runsAlone(h, m)
+func (t *ruleTable) withholds(h *Holder, m *Message, mono time.Duration) bool {
+	iso, suspect := &h.process().isolation, t.runsAlone(h, m)
 	if h.process().held == 0 || !suspect && iso.suspect == nil {
 		return false
 	}
@@ -61,19 +61,19 @@ func (ix *Index) withholds(h *Holder, m *Message) bool {
 		iso.owed, iso.yielded = m.queue, nil
 	}
 	if iso.until == 0 {
-		iso.until = ix.mono + isolationWait
+		iso.until = mono + isolationWait
 	}
-	return ix.mono < iso.until || suspect && iso.suspect != nil
+	return mono < iso.until || suspect && iso.suspect != nil
 }
 
 // yields reports whether q should let h stay idle for the suspect of another queue. Without that, a get of several queues would never
 // reach a suspect behind a busy first queue. It lasts for one round of h's queues.
-func (ix *Index) yields(h *Holder, q *Queue) bool {
+func (t *ruleTable) yields(h *Holder, q *Queue) bool {
 	iso := &h.process().isolation
 	if iso.owed == nil || h.process().held > 0 {
 		return false
 	}
-	if head, _ := iso.owed.first(); q == iso.owed || q == iso.yielded || !ix.runsAlone(h, head) {
+	if head, _ := iso.owed.first(); q == iso.owed || q == iso.yielded || !t.runsAlone(h, head) {
 		iso.owed, iso.yielded = nil, nil
 		return false
 	}
@@ -90,16 +90,16 @@ func (ix *Index) nextWaiter(head *Message) (*waiterPlace, *Message) {
 	q, searched := head.queue, false
 	for p := q.consumers.waiters.first; p != nil; p = p.next {
 		w, m := p.of.waiter, head
-		if ix.skips(w.Holder, head) {
+		if ix.rules.skips(w.Holder, head, ix.mono) {
 			if !searched {
 				var refill bool
 				if behind, refill = ix.behindSuspects(q); refill {
-					ix.serveCold(q)
+					ix.cold.add(q)
 				}
 			}
 			m, searched = behind, true
 		}
-		if m != nil && !ix.withholds(w.Holder, m) {
+		if m != nil && !ix.rules.withholds(w.Holder, m, ix.mono) {
 			return p.of, m
 		}
 		busy := w.Holder.process()
@@ -117,24 +117,24 @@ func (ix *Index) nextWaiter(head *Message) (*waiterPlace, *Message) {
 }
 
 // beginIsolation notes that r's holder has reserved r.
-func (ix *Index) beginIsolation(r *Reservation) {
+func (t *ruleTable) beginIsolation(r *Reservation) {
 	iso, q := &r.holder.process().isolation, r.Msg.queue
 	switch {
-	case ix.runsAlone(r.holder, r.Msg):
+	case t.runsAlone(r.holder, r.Msg):
 		iso.suspect = r
 	case iso.suspect == nil && (iso.owed == nil || iso.owed == q):
 		*iso = isolation{}
 	}
-	if ix.isolated(r.Msg) {
+	if t.isolated(r.Msg) {
 		if iso.suspect != r {
 			r.beside, r.holder.process().beside = true, r
 		}
-		ix.rules.reopen(q) // busy waiters may get what is behind it
+		t.reopen(q) // busy waiters may get what is behind it
 	}
 }
 
 // endIsolation notes that r's holder no longer works on r.
-func (ix *Index) endIsolation(r *Reservation) {
+func (t *ruleTable) endIsolation(r *Reservation) {
 	p := r.holder.process()
 	iso := &p.isolation
 	if p.held == 0 {
@@ -147,7 +147,7 @@ func (ix *Index) endIsolation(r *Reservation) {
 		p.withheld.remove(&w.withheld)
 		for i := range w.places {
 			if place := &w.places[i]; place.in {
-				ix.rules.reopen(place.queue)
+				t.reopen(place.queue)
 			}
 		}
 	}

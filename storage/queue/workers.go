@@ -37,8 +37,8 @@ type HeldMessage struct {
 	Queue       string
 	ID, Receipt uint64
 	Since       time.Time
-	Lease       time.Duration // what is left of it; 0: none
-	Deliveries  uint32        // earlier ones that ended without an ack
+	Lease       time.Duration // what is left of its lease; 0: none
+	Deliveries  uint32        // earlier deliveries that ended without an ack
 	Class       string        // its job class; "": none
 }
 
@@ -47,7 +47,7 @@ type Departure struct {
 	Client
 	At       time.Time
 	Queues   []string // as in Worker
-	Returned int64    // messages that went back then
+	Returned int64    // messages that were released when it left
 }
 
 const (
@@ -63,7 +63,7 @@ const (
 type worker struct {
 	place int   // in workers.all
 	taken int64 // messages
-	last  int64 // Unix ms when it took the last one; 0: it never has
+	last  int64 // Unix ms when it last took a message; 0: it never has
 	waits bool
 }
 
@@ -72,18 +72,18 @@ type workers struct {
 	gone [2][]Departure // the oldest first; those that gave messages back stand apart, so that others don't displace them
 }
 
-// workerOf returns what is known of h as a worker.
-func (ix *Index) workerOf(h *Holder) *worker {
+// of returns what is known of h as a worker.
+func (ws *workers) of(h *Holder) *worker {
 	if h.worker == nil {
-		h.worker = &worker{place: len(ix.workers.all)}
-		ix.workers.all = append(ix.workers.all, h)
+		h.worker = &worker{place: len(ws.all)}
+		ws.all = append(ws.all, h)
 	}
 	return h.worker
 }
 
-// depart notes that the session of h, which gave so many messages back, has ended.
-func (ix *Index) depart(h *Holder, returned int64) {
-	w, ws := h.worker, &ix.workers
+// depart notes that the session of h, which gave so many messages back, has ended. It lists no departure while the server is stopping.
+func (ws *workers) depart(h *Holder, returned, now int64, stopping bool) {
+	w := h.worker
 	if w == nil {
 		return
 	}
@@ -92,7 +92,7 @@ func (ix *Index) depart(h *Holder, returned int64) {
 	ws.all[last] = nil
 	ws.all = ws.all[:last]
 	h.worker = nil
-	if ix.closed || h.Client != nil && h.Client.Brief && returned == 0 {
+	if stopping || h.Client != nil && h.Client.Brief && returned == 0 {
 		return
 	}
 	gone := &ws.gone[min(returned, 1)]
@@ -100,7 +100,7 @@ func (ix *Index) depart(h *Holder, returned int64) {
 		(*gone)[0] = Departure{}
 		*gone = (*gone)[1:]
 	}
-	d := Departure{At: time.UnixMilli(ix.now), Queues: h.queues(), Returned: returned}
+	d := Departure{At: time.UnixMilli(now), Queues: h.queues(), Returned: returned}
 	if h.Client != nil {
 		d.Client = *h.Client
 	}

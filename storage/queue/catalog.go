@@ -1,0 +1,112 @@
+package queue
+
+import "github.com/tidwall/btree"
+
+// catalog has the queues, their totals and their memory.
+type catalog struct {
+	names      map[string]*Queue     // includes queues that are only staged or awaited
+	nums       map[uint32]*Queue     // queues whose creation is applied
+	sorted     *btree.BTreeG[*Queue] // the queues of nums, by name
+	nextNum    uint32                // number of the next queue to be proposed
+	forgetFrom string                // ProposeForget continues after this name
+	forgotten  Totals                // of forgotten queues
+	all        Totals                // of all queues, including the forgotten ones
+	bytes      queueMemory
+}
+
+func newCatalog() catalog {
+	byName := func(a, b *Queue) bool { return a.Name < b.Name }
+	return catalog{
+		names:   make(map[string]*Queue),
+		nums:    make(map[uint32]*Queue),
+		sorted:  btree.NewBTreeGOptions(byName, btree.Options{NoLocks: true}),
+		nextNum: 1,
+	}
+}
+
+// addName makes q the queue of its name.
+func (c *catalog) addName(q *Queue) {
+	if old := c.names[q.Name]; old != nil {
+		c.bytes.account(old, -1)
+	}
+	c.bytes.account(q, 1)
+	c.names[q.Name] = q
+}
+
+func (c *catalog) dropName(q *Queue) {
+	delete(c.names, q.Name)
+	c.bytes.account(q, -1)
+}
+
+// dropUncreated forgets q when no enqueue has created it and nobody waits in it.
+func (c *catalog) dropUncreated(q *Queue) {
+	if q.Num == 0 && !q.HasWaiters() && c.names[q.Name] == q {
+		c.dropName(q)
+	}
+}
+
+func (c *catalog) applyCreate(op *Op) {
+	c.nextNum = max(c.nextNum, op.Queue+1)
+	q := c.names[string(op.Name)]
+	if q == nil || q.Num != op.Queue {
+		q = &Queue{Name: string(op.Name), Num: op.Queue}
+		c.addName(q)
+	}
+	c.nums[q.Num] = q
+	c.sorted.Set(q)
+}
+
+// count adds op to the totals of q, and of the queue that a message moves from, and of all.
+func (c *catalog) count(q *Queue, op *Op) {
+	if op.Kind == KindPurge { // of what q has, not of what all have
+		c.all.Purged += q.totals.Live
+		c.all.Live -= q.totals.Live
+		c.all.Bytes -= q.totals.Bytes
+	} else {
+		op.CountIn(func(uint32) *Totals { return &c.all })
+	}
+	op.CountIn(func(num uint32) *Totals {
+		if num == q.Num {
+			return &q.totals
+		}
+		if from := c.nums[num]; from != nil {
+			return &from.totals
+		}
+		return new(Totals)
+	})
+}
+
+// queueMemory sums up the memory of all queues, in bytes: see Index.QueueBytes.
+type queueMemory struct {
+	created     int64 // queues that exist, and settings
+	awaited     int64 // queues that have waiters but do not exist yet
+	statistics  int64 // consumers, with their histograms, streaks and signs
+	streakTexts int64 // the error texts of streaks
+}
+
+// account adds (1) or subtracts (-1) the memory of q.
+func (b *queueMemory) account(q *Queue, sign int64) {
+	if n := sign * (queueCost + int64(len(q.Name))); q.Num == 0 {
+		b.awaited += n
+	} else {
+		b.created += n
+	}
+	if q.consumers != nil {
+		b.statistics += sign * (consumersCost + q.consumers.signs.bytes())
+	}
+	if s := q.streak(); s != nil {
+		b.statistics += sign * streakCost
+		b.streakTexts += sign * s.textBytes()
+	}
+	if q.Times() != nil {
+		b.statistics += sign * timesCost
+	}
+}
+
+// addConsumers lets q have consumers.
+func (b *queueMemory) addConsumers(q *Queue) {
+	if q.consumers == nil {
+		q.consumers = new(consumers)
+		b.statistics += consumersCost
+	}
+}

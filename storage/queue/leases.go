@@ -1,0 +1,46 @@
+package queue
+
+import (
+	"time"
+
+	"github.com/tidwall/btree"
+)
+
+// leaseTable orders the reservations that have a lease, and counts the others. Its times are those of Index.leaseNow.
+type leaseTable struct {
+	byDeadline *btree.BTreeG[*Reservation]
+	unleased   int64 // reservations that live with a session
+	log        leaseLog
+}
+
+func newLeaseTable() leaseTable {
+	return leaseTable{byDeadline: btree.NewBTreeGOptions(lessLease, btree.Options{NoLocks: true})}
+}
+
+func lessLease(a, b *Reservation) bool {
+	if a.deadline != b.deadline {
+		return a.deadline < b.deadline
+	}
+	return a.Receipt < b.Receipt
+}
+
+// add gives r, which has none, a lease of d from now on; 0: it lives with its holder.
+func (t *leaseTable) add(r *Reservation, d, now time.Duration) {
+	if d <= 0 {
+		t.unleased++
+	} else {
+		r.deadline = now + d
+		t.byDeadline.Set(r)
+	}
+	t.log.note(r)
+}
+
+// remove takes r's lease away; it does not count it as living with a session.
+func (t *leaseTable) remove(r *Reservation) {
+	if r.deadline == 0 {
+		t.unleased--
+		return
+	}
+	t.byDeadline.Delete(r)
+	r.deadline = 0
+}
