@@ -22,6 +22,7 @@ contents:
   - {src: completions/qserver.fish, dst: /usr/share/fish/vendor_completions.d/qserver.fish}
   - {src: completions/qserver.zsh, dst: /usr/share/zsh/vendor-completions/_qserver, packager: deb}
   - {src: completions/qserver.zsh, dst: /usr/share/zsh/site-functions/_qserver, packager: rpm}
+  - {src: manual, dst: /usr/share/doc/qserver, type: tree}
   # Minimal systems install these two paths even when they leave out documentation.
   - {src: THIRD-PARTY-LICENSES, dst: /usr/share/doc/qserver/copyright, packager: deb}
   - {src: THIRD-PARTY-LICENSES, dst: /usr/share/licenses/qserver/THIRD-PARTY-LICENSES, type: license, packager: rpm}

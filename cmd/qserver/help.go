@@ -42,7 +42,13 @@ Exit codes: 0 clean shutdown, 64 usage error, 65 corrupt data, 66 no such direct
 69 address in use or no response, 73 cannot create a file, 74 write or fsync failed,
 75 directory in use, 77 non-loopback address without authentication or -insecure,
 78 invalid configuration file, auth file or certificate. See docs/troubleshooting.md.
+
+The manual (docs/) and the alert rules (scripts/monitoring/) are in ` + manualDir + ` if you
+installed a package, in manual/ of a release archive, and in the source repository.
 `
+
+// manualDir is where the system packages install the manual.
+const manualDir = "/usr/share/doc/qserver"
 
 // help is qserver help [COMMAND].
 func help(args []string, stdout io.Writer) error {

@@ -71,6 +71,8 @@ func manPage() string {
 	macro("SH", "FILES")
 	item(systemFile, "configuration of qserver.service")
 	item("/var/lib/qserver", "its data directory, which is kept when the package is removed")
+	item(manualDir+"/docs/README.md", "the manual's table of contents")
+	item(manualDir+"/scripts/monitoring", "Prometheus alert rules and a Grafana dashboard")
 	macro("SH", "EXAMPLES")
 	verbatim(helpExample)
 	return b.String()

@@ -5,9 +5,11 @@ package install
 import (
 	"debug/buildinfo"
 	"debug/elf"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"strings"
 	"sync"
@@ -73,6 +75,27 @@ func TestReleaseRefuses(t *testing.T) {
 		"changes first:\n?? new.go\nexit 1", "docs is not empty\nexit 1", "darwin/arm64\nexit 64")
 }
 
+// manualLink matches a relative link to a page, picture or sample configuration, as opposed to source code.
+var manualLink = regexp.MustCompile(`\]\(([\w./-]+\.(?:md|png|svg|ya?ml|json|service))[#)]`)
+
+// checkManual checks that dir has the manual, the alert rules and the targets of the manual's links.
+func checkManual(t *testing.T, dir string) {
+	t.Helper()
+	contains(t, read(t, dir, "scripts/monitoring/alerts.yml"), "docs/alerts.md")
+	contains(t, read(t, dir, "docs/README.md"), "install.md")
+	must(t, filepath.WalkDir(dir, func(page string, _ fs.DirEntry, err error) error {
+		if err != nil || filepath.Ext(page) != ".md" {
+			return err
+		}
+		for _, link := range manualLink.FindAllStringSubmatch(read(t, page), -1) {
+			if _, err := os.Stat(filepath.Join(filepath.Dir(page), link[1])); err != nil {
+				t.Errorf("%s has a broken link: %v", page, err)
+			}
+		}
+		return nil
+	}))
+}
+
 func TestReleaseArchives(t *testing.T) {
 	t.Parallel()
 	for _, target := range targets() {
@@ -88,6 +111,7 @@ func TestReleaseArchives(t *testing.T) {
 		info, err := buildinfo.ReadFile(filepath.Join(dir, "qserver"))
 		must(t, err)
 		contains(t, info.String(), "GOOS="+goos, "GOARCH="+goarch, "CGO_ENABLED=0", "vcs.modified=false")
+		checkManual(t, filepath.Join(dir, "manual"))
 		licenses := read(t, dir, "THIRD-PARTY-LICENSES")
 		contains(t, licenses, "Go "+info.GoVersion+": LICENSE", "Mozilla Public License")
 		for _, module := range info.Deps {

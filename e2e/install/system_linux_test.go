@@ -86,6 +86,9 @@ func TestDeb(t *testing.T) {
 	}
 	contains(t, j.sh(t, `zcat /usr/share/man/man1/qserver.1.gz | head -n 1; grep -c . /usr/share/doc/qserver/copyright
 		bash -c '. /usr/share/bash-completion/completions/qserver; COMP_LINE="qserver sta" COMP_POINT=11 _qserver; echo $COMPREPLY'`), ".TH QSERVER 1", "status")
+	const manual = "/usr/share/doc/qserver"
+	contains(t, j.sh(t, "qserver -help"), manual)
+	checkManual(t, j.path(manual))
 
 	// Follow the comments in the configuration file.
 	const conffile = "/etc/qserver/qserver.yaml"
@@ -160,7 +163,8 @@ func TestRPM(t *testing.T) {
 	file := released(t, "*."+map[string]string{"amd64": "x86_64", "arm64": "aarch64"}[runtime.GOARCH]+".rpm")
 	got := output(t, exec.Command("rpm", "--dbpath", t.TempDir(), "-qp", "--scripts", "--qf", "[%{FILENAMES} %{FILEMODES:perms} %{FILEFLAGS:fflags}\n]", file))
 	contains(t, got, "/usr/bin/qserver -rwxr-xr-x", "/etc/qserver/qserver.yaml -rw-r--r-- cn\n", "/usr/lib/systemd/system/qserver.service -rw-r--r--",
-		"/THIRD-PARTY-LICENSES -rw-r--r-- l\n", "/qserver.1.gz", "/site-functions/_qserver", "useradd --system")
+		"/THIRD-PARTY-LICENSES -rw-r--r-- l\n", "/qserver.1.gz", "/site-functions/_qserver", "useradd --system",
+		"/usr/share/doc/qserver/docs/alerts.md -rw-r--r--", "/usr/share/doc/qserver/scripts/monitoring/alerts.yml -rw-r--r--")
 	if strings.Contains(got, "\n/var/lib") {
 		t.Errorf("the package owns the data directory:\n%s", got)
 	}
