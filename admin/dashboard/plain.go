@@ -107,7 +107,7 @@ func jobOrPreview(r row) (text, link string) {
 	return text, ""
 }
 
-// classCounts names each job class of an error group with its count.
+// classCounts names each job class of an error class with its count.
 func classCounts(r row) (text, link string) {
 	classes, _ := r["classes"].([]any)
 	var shown []string

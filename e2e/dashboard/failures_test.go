@@ -52,7 +52,7 @@ func TestDashboardFailures(t *testing.T) {
 	b.open("retries")
 	b.reads(class + " · mail")
 	b.click("Failures22")
-	b.reads("22 handled failures in 2 groups")
+	b.reads("22 handled failures of 2 kinds")
 	b.reads(class + " · mail")
 	b.click("HTTP 503 from https://a.example/")
 	b.reads("https://a.example/y\n<b>at line 9</b>")

@@ -1,5 +1,5 @@
 // @ts-check
-// Messages by job class: in error groups and in a queue's backlog
+// Messages by job class: in error classes and in a queue's backlog
 import { h, t, num, percent, link } from './base.js';
 import { table } from './table.js';
 import { button } from './action.js';

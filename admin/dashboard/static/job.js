@@ -15,7 +15,7 @@ export const jobLine = job => [
 ];
 
 /**
- * The job class of an error group, as the start of a line.
+ * The job class of an error class, as the start of a line.
  * @type {(name?: string) => unknown}
  */
 export const classOf = name => name && [h('a.class', { href: link(null, { class: name, after: null }), title: t('job.class') }, name), ' · '];

@@ -29,7 +29,8 @@ type actionBody apitypes.ActionRequest
 
 // selectionHelp explains the flags of actionBody.declare.
 const selectionHelp = `  -error TEXT      only dead letters with this complete error, as sent by the worker or listed by
-                   qserver dead QUEUE; use -filter to match part of an error
+                   qserver dead QUEUE, where a [CLASS] before it also selects that job class;
+                   use -filter to match part of an error
 ` + jobHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
   -group NAME      only messages of this message group
   -id ID,ID…       only these messages

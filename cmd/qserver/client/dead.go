@@ -26,7 +26,7 @@ holds a sample ID to use with -id. If several job classes share an error, each i
 
 Use qserver redrive QUEUE to retry them.
 
-  -messages        print messages instead of error groups
+  -messages        print messages instead of error classes
   -error TEXT      only messages with this complete error, as sent by the worker or as listed
 ` + jobHelp + `  -group NAME      only messages of this message group
   -id ID,ID…       only these messages

@@ -24,9 +24,9 @@ message. The message is gone from qserver, so retry it with the framework's tool
   qserver failures             errors in all queues
   qserver failures mail -full  errors in one queue, with the latest of each in full
 
-  -full            print the latest error of each group in full
+  -full            print the latest error of each row in full
   -class NAME      only this job class; to search by arguments, use qserver history
-  -n NUMBER        maximum number of groups; 0 for all (0)
+  -n NUMBER        maximum number of rows; 0 for all (0)
 ` + serverHelp + `  -json            print JSON, as in /api/v1
 `,
 		Run: failures,

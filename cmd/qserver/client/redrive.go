@@ -28,8 +28,9 @@ not undone. Releasing a reserved message does not count as a failed attempt.
   qserver redrive mail -state reserved -id 17    release a message from a hung worker
   qserver redrive mail -delete                   delete all dead letters, after confirmation
 
-  -state dead|delayed|reserved
-                   select messages in this state (dead)
+  -state dead|delayed|reserved|ready
+                   select messages in this state (dead); ready needs -delete or -to; delayed
+                   messages keep their delivery counts unless they change queues
 ` + selectionHelp + `  -to QUEUE        send the messages to another queue
   -delete          delete the messages instead
   -yes             skip confirmation when deleting, or when releasing without -id

@@ -20,15 +20,16 @@ highest upcoming attempt and the next due time. A count that ends in + is a lowe
 
   qserver retries                                errors in all queues
   qserver retries mail -messages                 each message, with its error and due time
-  qserver retries mail -error 'HTTP 503' -now    retry them without waiting
-  qserver retries mail -error 'HTTP 404' -bury   make them dead letters
+  qserver retries mail -filter 'HTTP 503' -now   retry those that contain this text, now
+  qserver retries mail -error 'HTTP 404' -bury   make those with exactly this error dead letters
 
-  -messages        print messages instead of error groups
+  -messages        print messages instead of error classes
   -now             make the messages ready, keeping their attempt counts
   -bury            make the messages dead letters, after confirmation
   -delete          delete the messages, after confirmation
   -yes             skip confirmation
-  -error TEXT      only messages with this complete error, as sent by the worker or as listed
+  -error TEXT      only messages with this complete error, as sent by the worker or as listed;
+                   a listed [CLASS] before it also selects that job class
 ` + jobHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
   -group NAME      only messages of this message group
   -id ID,ID…       only these messages

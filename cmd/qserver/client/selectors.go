@@ -49,7 +49,7 @@ func displayedFlag(to **string) func(string) error {
 
 func (b *actionBody) selectsJobs() bool { return b.Filter.Class != nil || b.Filter.Search != nil }
 
-// needsMessages reports whether b has a selector that a list of error groups cannot apply.
+// needsMessages reports whether b has a selector that a list of error classes cannot apply.
 func (b *actionBody) needsMessages() bool {
 	f := b.Filter
 	return f.Error != nil || f.Text != "" || f.Group != nil || f.Search != nil || b.IDs != nil
