@@ -7,13 +7,14 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"os"
 	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"golang.org/x/crypto/bcrypt"
+
+	"qserver/internal/textfile"
 )
 
 // User is who has logged in.
@@ -60,7 +61,7 @@ func Open(path string) (*Accounts, error) {
 
 // Reload reads the file again. After an error the old accounts stay in use.
 func (a *Accounts) Reload() error {
-	text, err := os.ReadFile(a.path)
+	text, err := textfile.ReadBytes(a.path, textfile.MaxListSize)
 	if err != nil {
 		return err
 	}

@@ -40,6 +40,9 @@ func TestLargeMessagesCountAgainstBodyMemory(t *testing.T) {
 		{line("body", 2*limit), 400, "-max-item-size"},
 		{line("trace", limit), 400, "the JSON of the message"},
 		{line("body", limit)[:limit], 400, "invalid message"},
+		{`[{"body":"a"}]`, 400, "NDJSON is expected"},
+		{"\uFEFF\r\n [\r\n" + line("body", 1) + "]", 400, "NDJSON is expected"},
+		{"[" + strings.Repeat(`{"body":"a"},`, 200_000), 400, "NDJSON is expected"},
 	} {
 		w := askBody(t, s, "POST", "/api/v1/queues/q/messages", tt.body, "Content-Type", "application/x-ndjson")
 		if w.Code != tt.code || !strings.Contains(w.Body.String(), tt.want) || share.held != 0 {

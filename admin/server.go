@@ -106,7 +106,8 @@ type Server struct {
 	Clients  func() []api.Connection // of the memcached port; may be nil
 	Accepts  func() error            // why the memcached port would refuse a new client, for /readyz; may be nil
 
-	BodyMemory api.BodyMemory // accounts for large messages while they arrive; nil: their JSON may have 2 MiB
+	BodyMemory  api.BodyMemory // accounts for large messages while they arrive; nil: their JSON may have 2 MiB
+	MaxItemSize int64          // the store's limit, to report to clients; 0: unknown
 
 	JobLog func(context.Context, joblog.Query) (apitypes.JobHistory, error) // searches the job log; nil: it is off
 
@@ -169,7 +170,7 @@ func (s *Server) Attach(st Store) {
 		a.ended.Go(func() { a.history.Run(ctx, st) })
 	}
 	a.api = api.New(api.Options{Store: st, History: a.history, Audit: a.audit, Problems: s.Problems, Connections: s.Clients, Renew: s.renew(),
-		BodyMemory: s.BodyMemory, JobLog: s.JobLog})
+		BodyMemory: s.BodyMemory, MaxItemSize: s.MaxItemSize, JobLog: s.JobLog})
 	s.attached.Store(a)
 }
 

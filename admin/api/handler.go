@@ -59,6 +59,7 @@ type Options struct {
 	Connections func() []Connection                   // of the memcached port; nil: none
 	Renew       func(access.User) (access.User, bool) // the user's rights as they are now; false: the account is gone
 	BodyMemory  BodyMemory                            // nil: the JSON of a message may have 2 MiB
+	MaxItemSize int64                                 // the store's limit, to report to clients; 0: unknown
 
 	JobLog func(context.Context, joblog.Query) (apitypes.JobHistory, error) // searches the job log; nil: it is off
 }

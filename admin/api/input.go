@@ -68,6 +68,29 @@ func (in *input) skip() {
 	}
 }
 
+// skipBody is skip for all remaining lines.
+func (in *input) skipBody() {
+	in.lines, in.unread = false, true
+	in.allow(answerPause)
+	in.skip()
+}
+
+// startsWith reports whether c is the next byte after any white space. It consumes nothing.
+func (in *input) startsWith(c byte) (bool, error) {
+	for n := 0; ; n++ {
+		start, err := in.source.Peek(n + 1)
+		if err == io.EOF || err == bufio.ErrBufferFull {
+			return false, nil
+		}
+		if err != nil {
+			return false, err
+		}
+		if b := start[n]; b != ' ' && b != '\t' && b != '\r' && b != '\n' {
+			return b == c, nil
+		}
+	}
+}
+
 // piece reads up to the end of a line or of the buffer.
 func (in *input) piece() ([]byte, error) {
 	piece, err := in.source.ReadSlice('\n')

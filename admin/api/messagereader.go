@@ -17,6 +17,9 @@ const maxMessageJSON = 2 << 20
 
 var errLongJSON = badRequest{fmt.Errorf("the JSON of the message has more than %d bytes", maxMessageJSON)}
 
+var errArray = badRequest{errors.New("invalid body: it is a JSON array, but NDJSON is expected, with one message per line; " +
+	"convert it with jq -c '.[]' FILE, and send it as application/x-ndjson")}
+
 // messageReader reads the messages of a request: one JSON object, or one on each line of NDJSON.
 type messageReader struct {
 	in      input
@@ -41,6 +44,14 @@ func (mr *messageReader) next() (*newMessage, error) {
 	mr.release()
 	if mr.started && !mr.in.lines {
 		return nil, io.EOF
+	}
+	if !mr.started {
+		if array, err := mr.in.startsWith('['); err != nil {
+			return nil, badRequest{fmt.Errorf("invalid body: %w", err)}
+		} else if array {
+			mr.in.skipBody()
+			return nil, errArray
+		}
 	}
 	mr.started = true
 	text, err := mr.in.next()

@@ -100,7 +100,8 @@ paths:
       description: |
         Send a stream as application/x-ndjson, one message per line. If a line is invalid, the response identifies it and lists the
         `ids` of the preceding messages, which remain stored. The status is 400 for a body over -max-item-size, and for a queue name that
-        memcached clients cannot address (see -key-options).
+        memcached clients cannot address (see -key-options). The response to a stream, even an empty one, states that size in bytes
+        in the header Qserver-Max-Item-Size.
       requestBody:
         content:
           application/json: {schema: {$ref: "#/components/schemas/NewMessage"}}
@@ -395,7 +396,7 @@ components:
     class: {name: class, in: query, schema: {type: string, minLength: 1}, description: "a job class, exactly as listed"}
     search: {name: search, in: query, schema: {type: string, minLength: 1}, description: "a job ID, or whole words of the listed class and arguments or of a plain body; case-sensitive"}
     errorText: {name: filter, in: query, schema: {type: string}, description: "substring of the error or of a listed job class"}
-    errorClass: {name: class, in: query, schema: {type: string, minLength: 1}, description: "only groups with this job class. It narrows count, classes and sample, but not the times. sample is 0 if none was found in time. With classes_partial, count is a lower bound and can be 0"}
+    errorClass: {name: class, in: query, schema: {type: string, minLength: 1}, description: "only error classes with this job class. It narrows count, classes and sample, but not the times. sample is 0 if none was found in time. With classes_partial, count is a lower bound and can be 0"}
     ids: {name: id, in: query, schema: {type: string}, description: "comma-separated message IDs, such as 17,18"}
     group: {name: group, in: query, schema: {type: string}, description: "only messages of this message group; it also spares a search by ID from looking into every group"}
     range: {name: range, in: query, schema: {enum: [hour, day, week], default: hour}}
@@ -488,8 +489,8 @@ components:
             required: [id, state, deliveries]
             properties: {id: {type: integer}, state: {enum: [ready, delayed, reserved]}, deliveries: {type: integer}, due: {type: string, description: "of a delayed message"}}
     Canceled: {description: "the number of messages removed", content: {application/json: {schema: {type: object, additionalProperties: false, required: [canceled], properties: {canceled: {type: integer}}}}}}
-    Retries: {description: "a page of groups, largest first", content: {application/json: {schema: {type: object, additionalProperties: false, required: [retries], properties: {retries: {type: array, items: {$ref: "#/components/schemas/RetryGroup"}}, next: {$ref: "#/components/schemas/Next"}}}}}}
-    Failures: {description: "a page of groups, largest first", content: {application/json: {schema: {type: object, additionalProperties: false, required: [failures], properties: {failures: {type: array, items: {$ref: "#/components/schemas/FailureGroup"}}, next: {$ref: "#/components/schemas/Next"}}}}}}
+    Retries: {description: "a page of error classes, largest first", content: {application/json: {schema: {type: object, additionalProperties: false, required: [retries], properties: {retries: {type: array, items: {$ref: "#/components/schemas/RetryGroup"}}, next: {$ref: "#/components/schemas/Next"}}}}}}
+    Failures: {description: "a page of error classes, largest first", content: {application/json: {schema: {type: object, additionalProperties: false, required: [failures], properties: {failures: {type: array, items: {$ref: "#/components/schemas/FailureGroup"}}, next: {$ref: "#/components/schemas/Next"}}}}}}
     Errors: {description: a page of errors, content: {application/json: {schema: {type: object, additionalProperties: false, required: [errors], properties: {errors: {type: array, items: {$ref: "#/components/schemas/ErrorGroup"}}, next: {$ref: "#/components/schemas/Next"}}}}}}
     Action: {description: an action, content: {application/json: {schema: {$ref: "#/components/schemas/Action"}}}}
     Actions: {description: "actions, oldest first", content: {application/json: {schema: {type: object, additionalProperties: false, required: [actions], properties: {actions: {type: array, items: {$ref: "#/components/schemas/Action"}}}}}}}
@@ -562,7 +563,7 @@ components:
         in_per_s: {type: number}
         out_per_s: {type: number}
         failure_rate: {type: number, description: "the failed share of recent attempts in all queues, 0 to 1"}
-        handled_failures: {type: integer, description: "the sum of the groups in /failures; omitted if 0"}
+        handled_failures: {type: integer, description: "the sum of the rows of /failures; omitted if 0"}
         oldest_ms: {type: integer, description: age of the oldest message in any queue that is not paused}
     Problem:
       type: object
@@ -793,7 +794,7 @@ components:
       required: [receipts]
       properties:
         receipts: {type: array, maxItems: 1000, items: {type: integer}}
-        error: {type: string, description: "the reason; its first line names the error group"}
+        error: {type: string, description: "the reason; its first line names the error class"}
         delay: {type: string, description: "how long until the retry; by default, the queue's backoff", examples: [30s]}
         position: {type: string, enum: [keep, back], description: "of the retry; by default, the queue's retry_position"}
         ack: {type: boolean, description: "remove the messages instead of retrying them, because the failure is handled elsewhere"}
@@ -806,14 +807,14 @@ components:
         queue_escaped: {type: string}
         error: {type: string, description: "the first line, with ‹n› for numbers and ids, and ‹path› for paths; HTTP and SMTP status codes and the hosts of URLs are kept"}
         count: {type: integer}
-        first: {type: string, description: "when the group's first message became a dead letter"}
+        first: {type: string, description: "when the first message of the error class became a dead letter"}
         last: {type: string}
         sample: {type: integer, description: "ID of a sample message"}
         class: {type: string, description: "the most frequent job class; omitted, like classes, if no framework's job was found"}
         classes: {type: array, items: {$ref: "#/components/schemas/ClassCount"}, description: "the most frequent first"}
         classes_partial: {type: boolean, description: "not all messages were read, or not all job classes are listed"}
     FailureGroup:
-      description: "Handled failures: acks that reported an error. Their messages are gone. A group is listed for a week after its last failure."
+      description: "Handled failures: acks that reported an error. Their messages are gone. A row is listed for a week after its last failure."
       type: object
       additionalProperties: false
       required: [id, queue, queue_escaped, error, last_error, count, first, last]

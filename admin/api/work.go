@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strconv"
 	"time"
 
 	"qserver/internal/apitypes"
@@ -72,6 +73,9 @@ func enqueue(r *request) error {
 	defer s.Close()
 	messages := newMessageReader(r, s)
 	defer messages.release()
+	if messages.in.lines && r.h.MaxItemSize > 0 {
+		r.w.Header().Set(apitypes.MaxItemSizeHeader, strconv.FormatInt(r.h.MaxItemSize, 10))
+	}
 	ids := []uint64{}
 	for stored, staged, bytes, line := 0, 0, 0, 1; ; line++ {
 		m, err := messages.next()

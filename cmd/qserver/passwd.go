@@ -131,9 +131,15 @@ func (o *passwdFlags) update(path, user string, change access.Change) (done stri
 	case o.remove:
 		return "removed", folder.WriteFile(path, file.Remove(user))
 	case file.Has(user):
-		return "changed", folder.WriteFile(path, file.Set(user, change))
+		done = "changed"
+	default:
+		done = "added"
 	}
-	return "added", folder.WriteFile(path, file.Set(user, change))
+	text := file.Set(user, change)
+	if len(text) > textfile.MaxListSize { // the server would no longer start
+		return "", cli.WithCode(cli.ExitConfig, fmt.Errorf("%s would be %w", path, textfile.TooLargeError{Limit: textfile.MaxListSize}))
+	}
+	return done, folder.WriteFile(path, text)
 }
 
 // lockDirectory waits for an exclusive lock on dir. Closing the result releases it.
@@ -153,7 +159,7 @@ func lockDirectory(dir string) (io.Closer, error) {
 
 // readUsers reads an auth file. A file with errors is not changed; one that does not exist may be made.
 func readUsers(path string, mayMake bool) (*access.File, error) {
-	text, err := os.ReadFile(path)
+	text, err := textfile.ReadBytes(path, textfile.MaxListSize)
 	if err != nil && !(mayMake && errors.Is(err, fs.ErrNotExist)) {
 		return nil, cli.WithCode(cli.ExitConfig, err)
 	}
@@ -188,7 +194,10 @@ func askPassword(stdin *os.File, stderr io.Writer) ([]byte, error) {
 			return nil, fmt.Errorf("standard input: %w", err)
 		}
 		line = textfile.FirstLine(line)
-		return line, checkPassword(line)
+		if err := checkPassword(line); err != nil {
+			return nil, fmt.Errorf("standard input: %w", err)
+		}
+		return line, nil
 	}
 	ask := func(prompt string) ([]byte, error) {
 		fmt.Fprint(stderr, prompt)

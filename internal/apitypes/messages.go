@@ -63,6 +63,9 @@ type NewMessage struct {
 	Unique     bool            `json:"unique,omitempty"` // a message that has the key stays, instead of being replaced
 }
 
+// MaxItemSizeHeader states the server's -max-item-size, in bytes, in the response to a stream of messages.
+const MaxItemSizeHeader = "Qserver-Max-Item-Size"
+
 // Enqueued is the response to an enqueue.
 type Enqueued struct {
 	IDs []uint64 `json:"ids"`

@@ -6,7 +6,6 @@ import (
 	"bufio"
 	"bytes"
 	"io"
-	"os"
 	"regexp"
 
 	"golang.org/x/text/encoding/unicode"
@@ -60,9 +59,9 @@ func DecodeLines(content []byte) []byte {
 	return text
 }
 
-// Read returns the text of the named file, as DecodeLines does.
+// Read returns the text of the named file, as DecodeLines does. The file may have MaxSize bytes.
 func Read(path string) ([]byte, error) {
-	content, err := os.ReadFile(path)
+	content, err := ReadBytes(path, MaxSize)
 	return DecodeLines(content), err
 }
 

@@ -55,11 +55,11 @@ func apply(ctx context.Context, args, environ []string, stdout, _ io.Writer) err
 	if err != nil {
 		return err
 	}
-	text, err := textfile.Read(operands[0])
+	content, err := textfile.ReadBytes(operands[0], textfile.MaxListSize)
 	if err != nil {
 		return cli.WithCode(cli.ExitNoInput, err)
 	}
-	want, err := parseSettings(text)
+	want, err := parseSettings(textfile.DecodeLines(content))
 	if err != nil {
 		return cli.UsageError("%s: %w", operands[0], err)
 	}

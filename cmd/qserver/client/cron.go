@@ -2,18 +2,19 @@ package client
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"net/http"
 	"net/url"
-	"os"
 	"time"
 	_ "time/tzdata" // for machines without a list of time zones, such as containers
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
+	"qserver/internal/textfile"
 	"qserver/internal/value"
 )
 
@@ -87,6 +88,9 @@ func cron(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 	return cli.UsageError("cron: unknown action %q: use list, add, remove, run, pause or resume (qserver cron -help)", action)
 }
 
+// maxScheduleBody is the server's limit for the body of a recurring job.
+const maxScheduleBody = 64 << 10
+
 // parseSchedule reads the arguments of qserver cron add. The job has no name in it: JSON could not write each one.
 func parseSchedule(flags *flag.FlagSet, args []string) (name string, v *apitypes.Schedule, err error) {
 	v = new(apitypes.Schedule)
@@ -110,7 +114,11 @@ func parseSchedule(flags *flag.FlagSet, args []string) (name string, v *apitypes
 	}
 	v.Escaped, v.Line, v.TTLMS = url.PathEscape(v.Escaped), operands[1], ttl.Milliseconds()
 	if *file != "" {
-		if v.Base64, err = os.ReadFile(*file); err != nil {
+		v.Base64, err = textfile.ReadBytes(*file, maxScheduleBody)
+		if _, ok := errors.AsType[textfile.TooLargeError](err); ok {
+			return "", nil, cli.WithCode(cli.ExitNotDone, err) // as when the server refuses the body
+		}
+		if err != nil {
 			return "", nil, cli.WithCode(cli.ExitNoInput, err)
 		}
 	}

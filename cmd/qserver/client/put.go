@@ -3,6 +3,7 @@ package client
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -96,8 +97,8 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	case len(operands) == 2:
 		m.Base64 = []byte(operands[1])
 	default:
-		if m.Base64, err = io.ReadAll(os.Stdin); err != nil {
-			return fmt.Errorf("standard input: %w", err)
+		if m.Base64, err = readBody(os.Stdin, newBodyLimit(ctx, r, operands[0])); err != nil {
+			return err
 		}
 	}
 	var answer apitypes.Enqueued
@@ -136,12 +137,15 @@ func putLines(ctx context.Context, r *remote.Server, queue string, m newMessage,
 		in = textfile.NewReader(in)
 	}
 	lines, stored, blank := bufio.NewReaderSize(in, 64<<10), 0, 0
-	for ended := false; !ended; {
+	limit := newBodyLimit(ctx, r, queue)
+	var failed error
+	for ended := false; !ended && failed == nil; {
 		var part bytes.Buffer
 		for n := 0; n < partLines && part.Len() < partBytes && !ended; n++ {
-			line, err := lines.ReadBytes('\n')
-			if ended = errors.Is(err, io.EOF); err != nil && !ended {
-				return fmt.Errorf("standard input: %w", err)
+			line, err := readLine(lines, stored+n+1, limit)
+			if ended = err == io.EOF; err != nil && !ended {
+				failed = err // the lines before it are still sent
+				break
 			}
 			if ended && len(line) == 0 {
 				break
@@ -153,6 +157,9 @@ func putLines(ctx context.Context, r *remote.Server, queue string, m newMessage,
 			}
 			if onlyLine := ended && stored+n == 0; onlyLine && !raw && bytes.ContainsRune(m.Base64, '\r') {
 				return errCRLines
+			}
+			if stored+n == 0 && !raw && arrayStart.Match(m.Base64) {
+				fmt.Fprintln(stderr, "qserver: warning: enqueuing each line as it is:", arrayAdvice)
 			}
 			if len(bytes.TrimSpace(m.Base64)) == 0 {
 				blank++
@@ -169,12 +176,13 @@ func putLines(ctx context.Context, r *remote.Server, queue string, m newMessage,
 		if asJSON {
 			err = errors.Join(err, json.NewEncoder(stdout).Encode(answer))
 		}
-		if err != nil && stored > 0 {
-			err = fmt.Errorf("%w; to resume at line %d: tail -n +%[2]d FILE | qserver put -lines …", err, stored+1)
-		}
-		if err != nil {
-			return err
-		}
+		failed = cmp.Or(err, failed)
+	}
+	if failed != nil && stored > 0 {
+		return fmt.Errorf("%w; to resume at line %d: tail -n +%[2]d FILE | qserver put -lines …", failed, stored+1)
+	}
+	if failed != nil {
+		return failed
 	}
 	if blank > 0 && !raw {
 		fmt.Fprintf(stderr, "qserver: warning: %d blank %s enqueued too; filter such lines out with grep '[^[:space:]]'\n", blank, cli.Plural(blank, "line"))

@@ -6,7 +6,6 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"fmt"
-	"os"
 	"sync/atomic"
 
 	"qserver/cmd/qserver/cli"
@@ -90,7 +89,7 @@ func ReadSecret(flag, file string) ([]byte, error) {
 	if file == "" {
 		return nil, nil
 	}
-	b, err := os.ReadFile(file)
+	b, err := textfile.ReadBytes(file, textfile.MaxSize)
 	if err != nil {
 		return nil, cli.UsageError("-%s: %w", flag, cli.ExplainUnreadable(err))
 	}

@@ -141,7 +141,7 @@ func secretOf(path string, options map[string]string, kind string) (string, erro
 		return "", nil
 	}
 	file = beside(path, file)
-	content, err := os.ReadFile(file)
+	content, err := textfile.ReadBytes(file, textfile.MaxSize)
 	if err != nil {
 		return "", err
 	}

@@ -90,6 +90,7 @@ func newAdmin(s *instance) *admin.Server {
 		JobLog:        s.searchJobLogs,
 		Master:        s.masterView,
 		BodyMemory:    func(peer string, abort func()) api.BodyShare { return s.mc.ShareBodyMemory(peer, abort) },
+		MaxItemSize:   s.config.MaxItemSize,
 		Traffic:       func() admin.Traffic { return traffic(s.mc.Stats()) },
 	}
 	if s.credentials.accounts != nil {

@@ -1,0 +1,104 @@
+package client
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"regexp"
+	"strconv"
+	"sync"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
+	"qserver/internal/apitypes"
+	"qserver/internal/textfile"
+)
+
+const (
+	smallBody   = 4 << 20 // is sent without first asking the server for its limit
+	largestBody = 2 << 30 // no -max-item-size allows more
+)
+
+// bodyLimit returns the server's -max-item-size.
+type bodyLimit func() (int64, error)
+
+// newBodyLimit asks on first use, by enqueuing an empty stream. That needs the same permission as the message, and reaches the same node.
+func newBodyLimit(ctx context.Context, r *remote.Server, queue string) bodyLimit {
+	return sync.OnceValues(func() (int64, error) {
+		ctx, cancel := context.WithTimeout(ctx, remote.ChangeTimeout)
+		defer cancel()
+		response, err := r.Open(ctx, http.MethodPost, queuePath(queue, "messages"), "application/x-ndjson", []byte("\n"))
+		if err != nil {
+			return 0, err
+		}
+		defer response.Body.Close()
+		if limit, err := strconv.ParseInt(response.Header.Get(apitypes.MaxItemSizeHeader), 10, 64); err == nil {
+			return limit, nil
+		}
+		return largestBody, nil // an older server
+	})
+}
+
+// readBody reads all of standard input as one message.
+func readBody(stdin *os.File, limit bodyLimit) ([]byte, error) {
+	body, err := io.ReadAll(io.LimitReader(stdin, smallBody+1))
+	if err != nil || len(body) <= smallBody {
+		return body, inputError("standard input", err)
+	}
+	most, err := limit()
+	if err != nil {
+		return nil, err
+	}
+	body, err = textfile.ReadRest(body, stdin, most)
+	return body, inputError("standard input", err)
+}
+
+// readLine returns the next line of standard input with its line end. The last one has none, and comes with io.EOF.
+func readLine(stdin *bufio.Reader, number int, limit bodyLimit) ([]byte, error) {
+	var pieces [][]byte
+	for size := int64(0); ; {
+		piece, err := stdin.ReadSlice('\n')
+		if size += int64(len(piece)); size > smallBody {
+			most, err := limit()
+			if err != nil {
+				return nil, err
+			}
+			if size-int64(len("\r\n")) > most {
+				err := inputError(fmt.Sprintf("line %d of standard input", number), textfile.TooLargeError{Limit: most})
+				if number == 1 && arrayStart.Match(pieces[0]) {
+					err = fmt.Errorf("%w; %s", err, arrayAdvice)
+				}
+				return nil, err
+			}
+		}
+		switch err {
+		case bufio.ErrBufferFull:
+			pieces = append(pieces, bytes.Clone(piece))
+		case nil, io.EOF:
+			return bytes.Join(append(pieces, piece), nil), err
+		default:
+			return nil, inputError("standard input", err)
+		}
+	}
+}
+
+// arrayStart matches the first line of a JSON array of objects. Since a message may look like that, it is no reason to refuse the input.
+var arrayStart = regexp.MustCompile(`^\s*\[\s*(\{|$)`)
+
+const arrayAdvice = "the input looks like a JSON array, but -lines expects NDJSON, with one message per line; convert it with: jq -c '.[]' FILE"
+
+// inputError names the input that caused err, which may be nil.
+func inputError(name string, err error) error {
+	if _, ok := errors.AsType[textfile.TooLargeError](err); ok {
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("message too large: %s is %w (the server's -max-item-size)", name, err))
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	return nil
+}

@@ -1,0 +1,66 @@
+package textfile
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+)
+
+// The limits of files that are read into memory, so that naming the wrong file cannot exhaust it. docs/limits.md lists them.
+const (
+	MaxSize     = 4 << 20  // configuration, certificates and secrets
+	MaxListSize = 32 << 20 // files with an entry for each user or queue
+)
+
+// TooLargeError refuses input of more than Limit bytes.
+type TooLargeError struct{ Limit int64 }
+
+func (e TooLargeError) Error() string {
+	n, unit := e.Limit, "bytes"
+	for _, larger := range []string{"KiB", "MiB", "GiB"} {
+		if n%1024 == 0 {
+			n, unit = n/1024, larger
+		}
+	}
+	return fmt.Sprintf("larger than the limit of %d %s", n, unit)
+}
+
+// ReadBytes is os.ReadFile for a file of at most limit bytes.
+func ReadBytes(path string, limit int64) ([]byte, error) {
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	content, err := ReadRest(nil, f, limit)
+	if err == (TooLargeError{limit}) {
+		err = &fs.PathError{Op: "read", Path: path, Err: err}
+	}
+	return content, err
+}
+
+// ReadRest returns head followed by the rest of f, or a TooLargeError if they exceed limit together. It refuses a regular file by its
+// size, and stops reading a pipe or device just past the limit.
+func ReadRest(head []byte, f *os.File, limit int64) ([]byte, error) {
+	size := int64(len(head))
+	if info, err := f.Stat(); err == nil && info.Mode().IsRegular() {
+		if offset, err := f.Seek(0, io.SeekCurrent); err == nil && size+info.Size()-offset > limit {
+			return nil, TooLargeError{limit}
+		}
+	}
+	pieces := [][]byte{head} // a growing buffer would take several times the limit
+	for size <= limit {
+		piece := make([]byte, 64<<10)
+		n, err := io.ReadFull(f, piece)
+		if err != nil && err != io.EOF && err != io.ErrUnexpectedEOF {
+			return nil, err
+		}
+		pieces, size = append(pieces, piece[:n]), size+int64(n)
+		if err != nil && size <= limit {
+			return bytes.Join(pieces, nil), nil
+		}
+	}
+	return nil, TooLargeError{limit}
+}
