@@ -51,7 +51,9 @@ func (b *backlog) put(n int, p func(i int) PutRequest) {
 func (b *backlog) putCold(groups, each int) {
 	b.put(groups*each, func(i int) PutRequest { return PutRequest{Group: fmt.Sprint(i % groups)} })
 	b.must(b.Checkpoint(b.t.Context()))
-	b.ix.EvictWarm(0, b.checkpointer.limitsLocked())
+	for messages := range b.ix.Surplus(0, 1) {
+		b.ix.Evict(messages, b.checkpointer.limitsLocked())
+	}
 }
 
 // work gets and acks n messages, and returns how many that has read into memory.
