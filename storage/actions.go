@@ -144,7 +144,7 @@ func (s *Store) countAndDecide(ctx context.Context, r *ActionRequest, mv *move, 
 		if err := s.decide(mv, c); err != nil {
 			return 0, err
 		}
-		n, _, err = s.count(ctx, mv.selection, nil)
+		n, _, err = s.count(ctx, mv.selection, nil) // decide has published mv, so its cutoff must not be written
 		return n, err
 	default:
 		n, mv.cutoff, err = s.count(ctx, mv.selection, nil)

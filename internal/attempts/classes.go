@@ -201,7 +201,7 @@ func (c *Classes) Mark(m apitypes.Mark) {
 	c.mark, c.markedAt = &m, now
 }
 
-// LastMark returns the last argument of Mark, or nil.
+// LastMark returns the last argument of Mark since Restart, or nil.
 func (c *Classes) LastMark() *apitypes.Mark {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -288,12 +288,7 @@ func (ix *Index) detach(m *Message) {
 }
 
 func (ix *Index) applyForget(q *Queue) {
-	ix.catalog.forgotten.Add(q.totals)
 	ix.due.addCold(q, -q.coldDelayed()) // an approximate index may have some left
 	ix.groups.dropRing(q)
-	delete(ix.catalog.nums, q.Num)
-	ix.catalog.sorted.Delete(q)
-	if ix.catalog.names[q.Name] == q {
-		ix.catalog.dropName(q)
-	}
+	ix.catalog.forget(q)
 }

@@ -56,6 +56,24 @@ func (c *catalog) applyCreate(op *Op) {
 	c.sorted.Set(q)
 }
 
+// restore adds a queue that was read from the tree.
+func (c *catalog) restore(q *Queue) {
+	c.all.Add(q.totals)
+	c.addName(q)
+	c.nums[q.Num] = q
+	c.sorted.Set(q)
+}
+
+// forget removes q, but keeps its totals.
+func (c *catalog) forget(q *Queue) {
+	c.forgotten.Add(q.totals)
+	delete(c.nums, q.Num)
+	c.sorted.Delete(q)
+	if c.names[q.Name] == q {
+		c.dropName(q)
+	}
+}
+
 // count adds op to the totals of q, and of the queue that a message moves from, and of all.
 func (c *catalog) count(q *Queue, op *Op) {
 	if op.Kind == KindPurge { // of what q has, not of what all have
@@ -103,7 +121,7 @@ func (b *queueMemory) account(q *Queue, sign int64) {
 	}
 }
 
-// addConsumers lets q have consumers.
+// addConsumers allocates and counts q.consumers, unless it exists.
 func (b *queueMemory) addConsumers(q *Queue) {
 	if q.consumers == nil {
 		q.consumers = new(consumers)

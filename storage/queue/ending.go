@@ -287,9 +287,7 @@ func (ix *Index) Lapse(limit int) {
 			return
 		}
 		if r.Msg.state != Reserved { // its ack is staged
-			ix.leases.byDeadline.Delete(r)
-			r.deadline = 0
-			ix.leases.unleased++
+			ix.leases.dropDeadline(r)
 			continue
 		}
 		if r.working {

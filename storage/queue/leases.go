@@ -44,3 +44,10 @@ func (t *leaseTable) remove(r *Reservation) {
 	t.byDeadline.Delete(r)
 	r.deadline = 0
 }
+
+// dropDeadline keeps the leased reservation r from expiring, without logging that.
+func (t *leaseTable) dropDeadline(r *Reservation) {
+	t.byDeadline.Delete(r)
+	r.deadline = 0
+	t.unleased++
+}

@@ -22,7 +22,7 @@ func TestCatalogCountsQueueMemory(t *testing.T) {
 		{"with consumers", func() { c.bytes.addConsumers(awaited) }, queueMemory{awaited: cost, statistics: consumersCost}},
 		{"created by another node", func() { c.applyCreate(&Op{Queue: 7, Name: []byte("q")}) }, queueMemory{created: cost}},
 		{"no longer awaited", func() { c.dropUncreated(awaited) }, queueMemory{created: cost}},
-		{"forgotten", func() { c.dropName(c.nums[7]) }, queueMemory{}},
+		{"forgotten", func() { c.forget(c.nums[7]) }, queueMemory{}},
 	} {
 		if step.do(); c.bytes != step.want {
 			t.Fatalf("%s: got %+v, want %+v", step.name, c.bytes, step.want)

@@ -25,7 +25,7 @@ const skippedError = skippedPrefix + "went on to another job without acking this
 // SkippedTextBytes bounds the error texts in the record of ProposeSkipped.
 const SkippedTextBytes = 2 * len(skippedError)
 
-// MaxErrorGroups is how many error classes the dead letters of a queue have. Those with further errors are counted in group 0.
+// MaxErrorGroups is how many error classes the dead letters of a queue have. Further errors share the error class 0.
 const MaxErrorGroups = 256
 
 // provisionalLetter has what the record that removes a dead letter needs, so that the tree need not be read.
@@ -93,7 +93,7 @@ func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 	ix.unlist(r)
 }
 
-// fits reports whether the provisional dead letters take less than this fraction of the limit on reservations.
+// fits reports whether the provisional dead letters take less than limit/share, where limit is that on reservations.
 func (all *provisionalLetters) fits(share, limit int64) bool {
 	return limit <= 0 || all.owned < limit/share
 }

@@ -92,12 +92,16 @@ func (ix *Index) trackOutcome(q *Queue, op *Op) {
 		ix.failures.endStreak(q)
 		fallthrough
 	case KindForget:
-		if set := q.retries(); set != nil {
-			ix.failures.retryBytes -= set.bytes
-		}
-		if use := q.consumers; use != nil {
-			use.retries, use.untrackedUntil = nil, 0
-		}
+		ix.failures.dropRetries(q)
+	}
+}
+
+func (ft *failureTracker) dropRetries(q *Queue) {
+	if set := q.retries(); set != nil {
+		ft.retryBytes -= set.bytes
+	}
+	if use := q.consumers; use != nil {
+		use.retries, use.untrackedUntil = nil, 0
 	}
 }
 

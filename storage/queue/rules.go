@@ -50,8 +50,8 @@ func rulesOver(own settings.Values, under *Rules) *Rules {
 	return r
 }
 
-// ruleTable is everything that is set, with every staged record. It is nil until the first setting, and its queries about a queue,
-// a message or a holder accept that.
+// ruleTable is everything that is set, with every staged record. It is nil until the first setting. The methods of and own accept
+// nil, and so does any method that uses the table only after they have found a rule.
 type ruleTable struct {
 	queues   btree.Map[string, *settings.Values]
 	patterns btree.Map[string, *pattern] // by what the names of queues begin with

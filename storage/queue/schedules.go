@@ -133,7 +133,7 @@ func (all *schedules) apply(op *Op) {
 	}
 }
 
-// move moves the schedule on that has enqueued the message of op.
+// move advances the schedule that enqueued op's message.
 func (all *schedules) move(op *Op) {
 	if s := all.get(string(op.More.Schedule)); s != nil {
 		all.set(s.Moved(op.More.Next, op.Enqueued, op.ID))

@@ -37,7 +37,8 @@ func (t *ruleTable) isolated(m *Message) bool {
 	return m != nil && m.Suspect() && t.limitsDeliveries(m.queue)
 }
 
-// sharesBlame reports whether another message may be the reason why r's worker has abandoned it.
+// sharesBlame reports whether another message may be the reason why r's worker has abandoned it. It also records that for the
+// other reservations of r's process, so call it even if the result is not needed.
 func (r *Reservation) sharesBlame(cause Cause, nextReceipt uint64) bool {
 	h := r.holder
 	abandoned := cause == CauseReopened || cause == CauseDisconnected || cause == CauseLapsed && !r.excused

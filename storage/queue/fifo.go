@@ -1,0 +1,43 @@
+package queue
+
+// fifo is a first-in first-out list, in chunks: it grows and shrinks without moving what is in it.
+type fifo[T any] struct {
+	chunks [][]T // all full but the last
+	head   int   // items of the first chunk that were popped
+	n      int
+}
+
+const fifoChunk = 1024
+
+func (f *fifo[T]) len() int { return f.n }
+
+func (f *fifo[T]) at(i int) T {
+	i += f.head
+	return f.chunks[i/fifoChunk][i%fifoChunk]
+}
+
+func (f *fifo[T]) push(v T) {
+	last := len(f.chunks) - 1
+	if last < 0 || len(f.chunks[last]) == fifoChunk {
+		f.chunks = append(f.chunks, make([]T, 0, fifoChunk))
+		last++
+	}
+	f.chunks[last] = append(f.chunks[last], v)
+	f.n++
+}
+
+func (f *fifo[T]) pop() T {
+	var zero T
+	v := f.chunks[0][f.head]
+	f.chunks[0][f.head] = zero
+	f.head++
+	f.n--
+	switch {
+	case f.n == 0 && len(f.chunks) == 1:
+		f.chunks[0], f.head = f.chunks[0][:0], 0
+	case f.head == fifoChunk:
+		f.chunks[0] = nil
+		f.chunks, f.head = f.chunks[1:], 0
+	}
+	return v
+}
