@@ -40,6 +40,7 @@ func TestLargeMessagesCountAgainstBodyMemory(t *testing.T) {
 		{line("body", 2*limit), 400, "-max-item-size"},
 		{line("trace", limit), 400, "the JSON of the message"},
 		{line("body", limit)[:limit], 400, "invalid message"},
+		{"{\n\"body\": \"a\"\n}\n", 400, "a whole object on each line"},
 		{`[{"body":"a"}]`, 400, "NDJSON is expected"},
 		{"\uFEFF\r\n [\r\n" + line("body", 1) + "]", 400, "NDJSON is expected"},
 		{"[" + strings.Repeat(`{"body":"a"},`, 200_000), 400, "NDJSON is expected"},

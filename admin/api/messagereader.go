@@ -82,6 +82,8 @@ func (mr *messageReader) next() (*newMessage, error) {
 		return nil, err
 	case err == io.EOF:
 		return nil, badRequest{errors.New("invalid body: it is empty")}
+	case mr.in.lines && errors.Is(err, io.ErrUnexpectedEOF):
+		return nil, badRequest{fmt.Errorf("invalid message: %w; NDJSON needs a whole object on each line, as jq -c prints it", err)}
 	case mr.in.lines:
 		return nil, badRequest{fmt.Errorf("invalid message: %w", err)}
 	}

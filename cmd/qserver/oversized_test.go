@@ -26,6 +26,7 @@ func TestOversizedInput(t *testing.T) {
 	create("big", "", huge)
 	create("lines", "a\nb\n", huge)
 	create("array", "\uFEFF[{", huge)
+	create("dense", "["+strings.Repeat("1,", 600_000), 1<<20)
 	create("exact", "", 5<<20)
 	const servers = "Library/Application Support/qserver/servers" // where macOS has it
 	create("other/"+servers, "", huge)
@@ -46,7 +47,10 @@ func TestOversizedInput(t *testing.T) {
 		{"qserver put l -lines <lines", 1, "line 3 of standard input is " + over + "5 MiB (the server's -max-item-size); to resume at line 3"},
 		{"qserver take l -n 3", 0, "a\nb\n"},
 		{"qserver put q -lines <array", 1, "expects NDJSON"},
-		{`printf '[\n{}\n]\n' | qserver put q -lines`, 0, "expects NDJSON"},
+		{`printf '[\n{}\n]\n' | qserver put q -lines`, 65, "expects NDJSON"},
+		{`printf '[\n{}\n]\n' | qserver put q -lines -raw`, 0, "3 messages enqueued"},
+		{`echo '[{}]' | qserver put q -lines`, 0, "expects NDJSON"},
+		{"qserver apply dense", 64, "dense: it has more than the limit of 500000 entries"},
 		{"qserver cron add c @daily -queue q -body-file big", 1, "big: " + over + "64 KiB"},
 		{"qserver apply big", 66, "big: " + over + "32 MiB"},
 		{"cat big | qserver apply /dev/stdin", 66, "/dev/stdin: " + over + "32 MiB"},
@@ -56,7 +60,7 @@ func TestOversizedInput(t *testing.T) {
 		{"qserver status -repl-secret-file big", 64, "big: " + over + "4 MiB"},
 		{"qserver status -server s", 78, "big: " + over + "4 MiB"},
 		{"HOME=$HOME/other; qserver status -server s", 78, "servers: " + over + "4 MiB"},
-		{"serve -config big", 78, "big: cannot read the configuration file: " + over + "4 MiB"},
+		{"serve -config big", 78, "big: cannot read the configuration file: " + over + "1 MiB"},
 		{"serve -auth-file big", 78, "big: " + over + "32 MiB"},
 		{"serve -tls-cert big -tls-key /dev/null", 78, "big: " + over + "4 MiB"},
 		{"serve -tls-cert /dev/null -tls-key big", 78, "big: " + over + "4 MiB"},

@@ -108,11 +108,11 @@ var yamlMistakes = []struct {
 }
 
 // yamlScopes holds the settings of each name in the file.
-type yamlScopes map[string]map[string]yaml.Node
+type yamlScopes map[string]yamlSettings
 
 // UnmarshalYAML decodes one name at a time, because the library's check for duplicate keys is quadratic.
 func (s *yamlScopes) UnmarshalYAML(node *yaml.Node) error {
-	all := make(map[string]map[string]yaml.Node)
+	all := make(map[string]yamlSettings)
 	*s = all
 	if node.Kind != yaml.MappingNode || slices.ContainsFunc(node.Content, func(n *yaml.Node) bool { return n.Tag == "!!merge" }) {
 		return node.Decode(&all)
@@ -128,8 +128,35 @@ func (s *yamlScopes) UnmarshalYAML(node *yaml.Node) error {
 	return nil
 }
 
+// yamlSettings holds pointers, because even the smallest map has space for eight values, and nodes are large.
+type yamlSettings map[string]*yaml.Node
+
+func (s *yamlSettings) UnmarshalYAML(node *yaml.Node) error {
+	var values map[string]yaml.Node
+	err := node.Decode(&values)
+	*s = make(yamlSettings, len(values))
+	for name, value := range values {
+		(*s)[name] = &value
+	}
+	return err
+}
+
+// maxEntries bounds the YAML parser's memory, which is several hundred bytes per entry, however short that is.
+const maxEntries = 500_000
+
+// countEntries counts the punctuation of YAML's keys and list items, even in comments and strings.
+func countEntries(text []byte) (n int) {
+	for _, indicator := range []string{":", ",", "?", "[", "- ", "-\n", "-\r"} {
+		n += bytes.Count(text, []byte(indicator))
+	}
+	return n
+}
+
 // parseSettings reads the YAML of a file.
 func parseSettings(text []byte) (settingsByScope, error) {
+	if countEntries(text) > maxEntries {
+		return nil, fmt.Errorf("it has more than the limit of %d entries; configure similar queues with a pattern, such as customer.*", maxEntries)
+	}
 	var file map[string]yamlScopes
 	d := yaml.NewDecoder(bytes.NewReader(textfile.AsYAML11(text)))
 	err := d.Decode(&file)
@@ -168,7 +195,7 @@ func parseSettings(text []byte) (settingsByScope, error) {
 		for _, setting := range slices.Sorted(maps.Keys(file["queues"][name])) {
 			node := file["queues"][name][setting]
 			if node.Kind == yaml.AliasNode {
-				node = *node.Alias
+				node = node.Alias
 			}
 			if node.Kind != yaml.ScalarNode || node.Value == "" {
 				return nil, fmt.Errorf("line %d: %s of %s has no value", node.Line, setting, name)

@@ -32,7 +32,8 @@ func putCommand() cli.Command {
   qserver put mail -lines <jobs.ndjson
 
   -lines           enqueue each line of standard input, without its LF or CRLF; strips a byte
-                   order mark and converts UTF-16 to UTF-8; refuses CR-only line ends
+                   order mark and converts UTF-16 to UTF-8; refuses CR-only line ends and a
+                   pretty-printed JSON array
   -raw             with -lines: split at LF and keep all other bytes
   -delay DURATION  delay delivery by this long
   -priority NUMBER
@@ -131,6 +132,9 @@ const (
 var errCRLines = cli.WithCode(cli.ExitData, errors.New(`standard input has CR but no LF line ends, so nothing was enqueued: `+
 	`convert it with tr '\r' '\n', or pass -raw to enqueue it as one message`))
 
+// errArrayLines refuses a pretty-printed JSON array, whose lines are only fragments of its messages.
+var errArrayLines = cli.WithCode(cli.ExitData, errors.New("nothing was enqueued: "+arrayAdvice+", or pass -raw to enqueue its lines"))
+
 // putLines enqueues each line of in with the options of m.
 func putLines(ctx context.Context, r *remote.Server, queue string, m newMessage, in io.Reader, raw, asJSON bool, stdout, stderr io.Writer) error {
 	if !raw {
@@ -159,6 +163,9 @@ func putLines(ctx context.Context, r *remote.Server, queue string, m newMessage,
 				return errCRLines
 			}
 			if stored+n == 0 && !raw && arrayStart.Match(m.Base64) {
+				if string(bytes.TrimSpace(m.Base64)) == "[" {
+					return errArrayLines
+				}
 				fmt.Fprintln(stderr, "qserver: warning: enqueuing each line as it is:", arrayAdvice)
 			}
 			if len(bytes.TrimSpace(m.Base64)) == 0 {

@@ -87,7 +87,7 @@ func readLine(stdin *bufio.Reader, number int, limit bodyLimit) ([]byte, error) 
 	}
 }
 
-// arrayStart matches the first line of a JSON array of objects. Since a message may look like that, it is no reason to refuse the input.
+// arrayStart matches the first line of a JSON array of objects. A whole message may also begin like that.
 var arrayStart = regexp.MustCompile(`^\s*\[\s*(\{|$)`)
 
 const arrayAdvice = "the input looks like a JSON array, but -lines expects NDJSON, with one message per line; convert it with: jq -c '.[]' FILE"

@@ -41,14 +41,15 @@ var keyPrefix = regexp.MustCompile(`(?m)^[ \x{a0}]*(?:(?:[\w-]+[ \x{a0}]*:|-)[ \
 
 // readMapping returns the alternating keys and values of a YAML file.
 func readMapping(path string) ([]*yaml.Node, error) {
-	text, err := textfile.Read(path)
+	text, err := textfile.ReadBytes(path, textfile.MaxConfigSize)
 	if err != nil {
 		if cause := errors.Unwrap(err); cause != nil {
 			err = cause // without the path
 		}
 		return nil, &FileError{path, 0, fmt.Errorf("cannot read the configuration file: %w", err)}
 	}
-	text = keyPrefix.ReplaceAllFunc(textfile.AsYAML11(text), func(prefix []byte) []byte { return bytes.ReplaceAll(prefix, []byte("\u00a0"), []byte(" ")) })
+	text = textfile.AsYAML11(textfile.DecodeLines(text))
+	text = keyPrefix.ReplaceAllFunc(text, func(prefix []byte) []byte { return bytes.ReplaceAll(prefix, []byte("\u00a0"), []byte(" ")) })
 	text = needsQuotes.ReplaceAll(text, []byte("$1'$2'$3"))
 	decoder := yaml.NewDecoder(bytes.NewReader(text))
 	var pairs []*yaml.Node
