@@ -10,9 +10,9 @@ import (
 
 // The limits of files that are read into memory, so that naming the wrong file cannot exhaust it. docs/limits.md lists them.
 const (
-	MaxConfigSize = 1 << 20  // parsing YAML can take 400 times its size
-	MaxSize       = 4 << 20  // certificates and secrets
-	MaxListSize   = 32 << 20 // files with an entry for each user or queue
+	MaxConfigSize = 512 << 10 // parsing YAML can take 700 times its size
+	MaxSize       = 4 << 20   // certificates and secrets
+	MaxListSize   = 32 << 20  // files with an entry for each user or queue
 )
 
 // TooLargeError refuses input of more than Limit bytes.

@@ -142,7 +142,7 @@ func (s *yamlSettings) UnmarshalYAML(node *yaml.Node) error {
 }
 
 // maxEntries bounds the YAML parser's memory, which is several hundred bytes per entry, however short that is.
-const maxEntries = 500_000
+const maxEntries = 400_000
 
 // countEntries counts the punctuation of YAML's keys and list items, even in comments and strings.
 func countEntries(text []byte) (n int) {
