@@ -89,11 +89,11 @@ func TestIdleQueuesGiveWay(t *testing.T) {
 func TestBeforeAndAfter(t *testing.T) {
 	withRecorder(t, func(f *fixture) {
 		for i, step := range []struct {
-			runMS, lasts time.Duration // of the period before a mark; 0: no job
-			want         float64
+			run, lasts time.Duration // of the period before a mark; run is in ms, or 0 for no job
+			want       float64
 		}{{0, time.Hour, 0}, {10, time.Second, 10}, {150, time.Minute, 10}, {20, time.Hour, 20}, {0, time.Hour, 20}} {
-			if step.runMS > 0 {
-				f.run("q", "A", step.runMS*time.Millisecond, false)
+			if step.run > 0 {
+				f.run("q", "A", step.run*time.Millisecond, false)
 			}
 			time.Sleep(step.lasts)
 			f.Classes.Mark(apitypes.Mark{Text: fmt.Sprint(i)})
