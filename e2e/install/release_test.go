@@ -37,7 +37,7 @@ func released(t *testing.T, pattern string) string {
 	defer releasing.Unlock()
 	dist := filepath.Join(scratch, "dist")
 	if _, err := os.Stat(filepath.Join(dist, "SHA256SUMS")); err != nil {
-		output(t, shell(clone(t, t.TempDir()), `scripts/release "$@"`, append([]string{dist}, targets()...)...))
+		output(t, shell(clone(t, t.TempDir()), `GOGC=400 scripts/release "$@"`, append([]string{dist}, targets()...)...))
 	}
 	files, err := filepath.Glob(filepath.Join(dist, pattern))
 	if len(files) != 1 {

@@ -30,8 +30,8 @@ func ReleaseBinary(t testing.TB, release string) string {
 	}
 	source := ReleaseSource(t, release)
 	return releaseFile(t, name, func(path string) error {
-		// -trimpath keeps the temporary source directory out of the build cache's keys.
-		_, err := output(source, "go", "build", "-trimpath", "-buildvcs=false", "-o", path, "./cmd/qserver")
+		// -trimpath keeps the temporary source directory out of the build cache's keys. GOGC speeds up the compiler.
+		_, err := output(source, "env", "GOGC=400", "go", "build", "-trimpath", "-buildvcs=false", "-o", path, "./cmd/qserver")
 		if err != nil || dir == "" {
 			return err
 		}
