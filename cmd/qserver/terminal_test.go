@@ -150,7 +150,7 @@ func TestTerminal(t *testing.T) {
 func TestCommandsInTerminal(t *testing.T) {
 	needTerminal(t)
 	t.Parallel()
-	s := harness.StartProgram(t, harness.Binary(t))
+	s := harness.StartProgram(t, harness.Binary(t), "-job-log", "1MiB")
 	x := openTerminal(t, s.HTTP, "bash", "--norc", "--noprofile")
 	x.shows("$")
 	run := make(map[string]bool)
@@ -173,6 +173,8 @@ func TestCommandsInTerminal(t *testing.T) {
 		{"dead", "", "no dead messages"},
 		{"retries mail", "", "no retries found"},
 		{"failures mail", "", "no handled failures"},
+		{"classes", "", "no attempts found since"},
+		{"history mail -search ann", "", "arguments   to: ann"},
 		{"set mail lease=30s", "", "30s   queue"},
 		{"apply <(echo 'queues: {}')", "", "nothing was changed yet"},
 		{"cron list", "", "there are no recurring jobs"},
