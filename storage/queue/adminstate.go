@@ -34,7 +34,7 @@ func (ix *Index) Admin(key string) []byte {
 // AdminRange yields the keys that have a prefix, in order and without it. The state must not change during the iteration.
 func (ix *Index) AdminRange(prefix string) iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
-		ix.admin.Ascend(prefix, func(key string, value []byte) bool {
+		entriesOf(ix.admin).Ascend(prefix, func(key string, value []byte) bool {
 			rest, ok := strings.CutPrefix(key, prefix)
 			return ok && yield(rest, value)
 		})

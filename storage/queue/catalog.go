@@ -1,16 +1,14 @@
 package queue
 
-import "github.com/tidwall/btree"
-
 // catalog has the queues, their totals and their memory.
 type catalog struct {
-	names      map[string]*Queue     // includes queues that are only staged or awaited
-	nums       map[uint32]*Queue     // queues whose creation is applied
-	sorted     *btree.BTreeG[*Queue] // the queues of nums, by name
-	nextNum    uint32                // number of the next queue to be proposed
-	forgetFrom string                // ProposeForget continues after this name
-	forgotten  Totals                // of forgotten queues
-	all        Totals                // of all queues, including the forgotten ones
+	names      map[string]*Queue // includes queues that are only staged or awaited
+	nums       map[uint32]*Queue // queues whose creation is applied
+	sorted     sortedSet[*Queue] // the queues of nums, by name
+	nextNum    uint32            // number of the next queue to be proposed
+	forgetFrom string            // ProposeForget continues after this name
+	forgotten  Totals            // of forgotten queues
+	all        Totals            // of all queues, including the forgotten ones
 	bytes      queueMemory
 }
 
@@ -19,7 +17,7 @@ func newCatalog() catalog {
 	return catalog{
 		names:   make(map[string]*Queue),
 		nums:    make(map[uint32]*Queue),
-		sorted:  btree.NewBTreeGOptions(byName, btree.Options{NoLocks: true}),
+		sorted:  newSortedSet(byName),
 		nextNum: 1,
 	}
 }

@@ -28,7 +28,7 @@ func (ix *Index) Check() error {
 		c.fail("groups: counted %+v, found %+v", ix.groups, c.groups)
 	}
 	if keys := ix.memory.keys.items; keys != nil {
-		keys.Scan(func(it keyItem) bool {
+		scan(keys, func(it keyItem) bool {
 			if it.m.state == Dropped || it.m.Key() == "" {
 				c.fail("the key index has message %d, which is gone", it.id)
 			}

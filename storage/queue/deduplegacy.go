@@ -1,11 +1,9 @@
 package queue
 
-import "github.com/tidwall/btree"
-
 // dedupTable holds the dedup IDs of formats 1 and 2, which the tree cannot look up, until they expire or are migrated.
 type dedupTable struct {
 	until map[string]int64
-	order *btree.BTreeG[dedupItem] // by time: queues may differ in how long they remember
+	order sortedSet[dedupItem] // by time: queues may differ in how long they remember
 	bytes int64
 }
 
@@ -21,7 +19,7 @@ func newDedupTable() dedupTable {
 		}
 		return a.key < b.key
 	}
-	return dedupTable{until: make(map[string]int64), order: btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})}
+	return dedupTable{until: make(map[string]int64), order: newSortedSet(less)}
 }
 
 func dedupKey(queue uint32, key []byte) string {

@@ -1,18 +1,14 @@
 package queue
 
-import (
-	"slices"
-
-	"github.com/tidwall/btree"
-)
+import "slices"
 
 // delayedSet holds the delayed messages that a queue has in memory, and finds the first by (due, id).
 //
 // Most fresh messages are evicted long before they are due, so sorting them all would be wasted. They are grouped by id instead,
 // which is about the order in which they come and go, and only the first of each group is sorted. A small set has no groups.
 type delayedSet struct {
-	items  *btree.BTreeG[delayedItem] // messages read from the tree, and the first of each group
-	groups map[uint64][]delayedItem   // by id/delayedGroup; the first item is the least
+	items  sortedSet[delayedItem]   // messages read from the tree, and the first of each group
+	groups map[uint64][]delayedItem // by id/delayedGroup; the first item is the least
 	n      int
 }
 
@@ -28,7 +24,7 @@ type delayedItem struct {
 func (a delayedItem) less(b delayedItem) bool { return a.due < b.due || a.due == b.due && a.id < b.id }
 
 func newDelayedSet() *delayedSet {
-	return &delayedSet{items: btree.NewBTreeGOptions(delayedItem.less, btree.Options{NoLocks: true})}
+	return &delayedSet{items: newSortedSet(delayedItem.less)}
 }
 
 // bytes is the memory of s beyond what messageCost counts. s may be nil.
@@ -132,7 +128,7 @@ func (s *delayedSet) Min() (*Message, bool) {
 
 // each calls use for every message, in no particular order.
 func (s *delayedSet) each(use func(*Message)) {
-	s.items.Scan(func(item delayedItem) bool { use(item.m); return true })
+	scan(s.items, func(item delayedItem) bool { use(item.m); return true })
 	for _, g := range s.groups {
 		for _, item := range g[1:] {
 			use(item.m)

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"slices"
 	"unsafe"
-
-	"github.com/tidwall/btree"
 )
 
 // Each queue has its own delayed messages, and the queues take turns to make them ready. With one order for all of them, a million
@@ -24,7 +22,7 @@ type delays struct {
 
 // dueQueues are the queues with delayed messages, in the order of their turns.
 type dueQueues struct {
-	order *btree.BTreeG[*delays]
+	order sortedSet[*delays]
 	turns uint64
 
 	inMemory   int   // delayed messages in memory
@@ -41,7 +39,7 @@ const (
 
 func newDueQueues() dueQueues {
 	less := func(a, b *delays) bool { return a.at < b.at || a.at == b.at && a.turn < b.turn }
-	return dueQueues{order: btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})}
+	return dueQueues{order: newSortedSet(less)}
 }
 
 func (q *Queue) memDelayed() int {
@@ -156,7 +154,7 @@ func (dq *dueQueues) unload(q *Queue, k TimeKey) {
 
 // warmLatestFirst returns the delayed messages that the tree has too and that are not due.
 func (dq *dueQueues) warmLatestFirst(now int64) (found []*Message) {
-	dq.order.Scan(func(d *delays) bool {
+	scan(dq.order, func(d *delays) bool {
 		if d.set != nil {
 			d.set.each(func(m *Message) {
 				if m.LSN == 0 && m.Due > now {
@@ -182,7 +180,7 @@ type DueTurn struct {
 
 // DueTurns returns the next turns, up to n. Each must be ended by MakeReady.
 func (ix *Index) DueTurns(n int) (turns []DueTurn) {
-	ix.due.order.Scan(func(d *delays) bool {
+	scan(ix.due.order, func(d *delays) bool {
 		if d.at > ix.now || len(turns) == n {
 			return false
 		}

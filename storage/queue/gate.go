@@ -1,18 +1,14 @@
 package queue
 
-import (
-	"time"
-
-	"github.com/tidwall/btree"
-)
+import "time"
 
 // gates is what the index knows of queues that may deliver nothing for now: they are paused, have as many messages in work as they may, or
 // have reached their rate.
 type gates struct {
-	shut     map[*Queue]struct{}    // queues with waiters whose gate was shut; some may be open by now
-	openings *btree.BTreeG[opening] // when the clock may open a gate
-	reopened []*Queue               // queues whose gate an ack, an expired lease or a setting may have opened
-	wake     bool                   // an opening is new
+	shut     map[*Queue]struct{} // queues with waiters whose gate was shut; some may be open by now
+	openings sortedSet[opening]  // when the clock may open a gate
+	reopened []*Queue            // queues whose gate an ack, an expired lease or a setting may have opened
+	wake     bool                // an opening is new
 }
 
 // opening is a time at which a queue may be able to deliver again.
@@ -28,7 +24,7 @@ func newGates() gates {
 		}
 		return a.queue.Num < b.queue.Num
 	}
-	return gates{shut: make(map[*Queue]struct{}), openings: btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})}
+	return gates{shut: make(map[*Queue]struct{}), openings: newSortedSet(less)}
 }
 
 const (

@@ -1,14 +1,10 @@
 package queue
 
-import (
-	"hash/maphash"
-
-	"github.com/tidwall/btree"
-)
+import "hash/maphash"
 
 // keyIndex has the keyed messages in memory, from their proposal until their removal is proposed.
 type keyIndex struct {
-	items *btree.BTreeG[keyItem] // nil until the first key
+	items sortedSet[keyItem] // nil until the first key
 	seed  maphash.Seed
 
 	evictions uint64 // of keyed messages: nothing else makes one cold
@@ -35,7 +31,7 @@ func (k *keyIndex) add(m *Message) {
 		return
 	}
 	if k.items == nil {
-		k.items, k.seed = btree.NewBTreeGOptions(keyItem.less, btree.Options{NoLocks: true}), maphash.MakeSeed()
+		k.items, k.seed = newSortedSet(keyItem.less), maphash.MakeSeed()
 	}
 	k.items.Set(keyItem{k.hash(m.queue, m.Key()), m.ID, m, 0})
 }
@@ -55,7 +51,7 @@ func (k *keyIndex) each(q *Queue, key string, below uint64, use func(keyItem) bo
 		return
 	}
 	hash := k.hash(q, key)
-	k.items.Ascend(keyItem{hash: hash, id: below - 1}, func(it keyItem) bool {
+	ascend(k.items, keyItem{hash: hash, id: below - 1}, func(it keyItem) bool {
 		if it.hash != hash {
 			return false
 		}

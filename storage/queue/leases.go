@@ -1,20 +1,16 @@
 package queue
 
-import (
-	"time"
-
-	"github.com/tidwall/btree"
-)
+import "time"
 
 // leaseTable orders the reservations that have a lease, and counts the others. Its times are those of Index.leaseNow.
 type leaseTable struct {
-	byDeadline *btree.BTreeG[*Reservation]
+	byDeadline sortedSet[*Reservation]
 	unleased   int64 // reservations that live with a session
 	log        leaseLog
 }
 
 func newLeaseTable() leaseTable {
-	return leaseTable{byDeadline: btree.NewBTreeGOptions(lessLease, btree.Options{NoLocks: true})}
+	return leaseTable{byDeadline: newSortedSet(lessLease)}
 }
 
 func lessLease(a, b *Reservation) bool {

@@ -96,7 +96,7 @@ func TestShareOfTheReservationLimit(t *testing.T) {
 }
 
 func TestSuspectIsWithheldFromBusyHolder(t *testing.T) {
-	limited := &ruleTable{gates: newGates()}
+	limited := newRuleTable()
 	limited.set(settings.Scope{Name: "q"}, settings.Values{Has: settings.HasMaxDeliveries, MaxDeliveries: 3})
 	busy := process{held: 1}
 	for _, c := range []struct {

@@ -1,7 +1,5 @@
 package queue
 
-import "github.com/tidwall/btree"
-
 // pendingPurges tells endPurges which of the structures that all queues share have purged messages.
 type pendingPurges struct {
 	reserved []*Queue
@@ -63,9 +61,9 @@ func (ix *Index) purgeReserved(queues []*Queue) {
 }
 
 // deleteEach deletes those items of t for which is says so.
-func deleteEach[T any](t *btree.BTreeG[T], is func(T) bool) {
+func deleteEach[T any](t sortedSet[T], is func(T) bool) {
 	n := 0
-	t.Scan(func(v T) bool {
+	scan(t, func(v T) bool {
 		if is(v) {
 			n++
 		}
@@ -76,7 +74,7 @@ func deleteEach[T any](t *btree.BTreeG[T], is func(T) bool) {
 		few, size = false, rest // to fill a tree in order is much cheaper than to delete as many
 	}
 	listed := make([]T, 0, size) // those to be deleted if they are few, else those that stay
-	t.Scan(func(v T) bool {
+	scan(t, func(v T) bool {
 		if is(v) == few {
 			listed = append(listed, v)
 		}

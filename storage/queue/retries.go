@@ -1,10 +1,6 @@
 package queue
 
-import (
-	"bytes"
-
-	"github.com/tidwall/btree"
-)
+import "bytes"
 
 // A retry is a delayed message with at least one failed attempt. The tree stores retries among all other delayed messages, so the index
 // tracks their positions and error classes. This state is derived: applied records maintain it, and RestoreRetry rebuilds it after a start.
@@ -44,7 +40,7 @@ func lessRetry(a, b retry) bool { return a.due < b.due || a.due == b.due && a.id
 
 // retrySet holds the tracked retries of one queue. It is never empty.
 type retrySet struct {
-	byDue  *btree.BTreeG[retry]
+	byDue  sortedSet[retry]
 	errors map[uint64]*retryError
 	bytes  int64
 }
@@ -129,7 +125,7 @@ func (ft *failureTracker) trackRetry(q *Queue, r retry, message []byte, now int6
 		return true
 	}
 	if set == nil {
-		set = &retrySet{byDue: btree.NewBTreeGOptions(lessRetry, btree.Options{NoLocks: true}), errors: make(map[uint64]*retryError)}
+		set = &retrySet{byDue: newSortedSet(lessRetry), errors: make(map[uint64]*retryError)}
 		q.consumers.retries = set
 	}
 	cost := int64(retryCost)
@@ -209,7 +205,7 @@ func (q *Queue) tracksAllRetries(now int64) bool {
 // EachRetry calls use for the tracked retries of q in due order, starting at (due, id), until use returns false. Each is a group of one.
 func (q *Queue) EachRetry(due int64, id uint64, use func(RetryGroup) bool) {
 	if set := q.retries(); set != nil {
-		set.byDue.Ascend(retry{due: due, id: id}, func(r retry) bool {
+		ascend(set.byDue, retry{due: due, id: id}, func(r retry) bool {
 			return use(RetryGroup{Text: r.err.text, Group: r.err.group, Count: 1, NextDue: r.due, Sample: r.id, Failed: r.failed})
 		})
 	}

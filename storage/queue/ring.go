@@ -6,8 +6,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/tidwall/btree"
-
 	"qserver/storage/settings"
 )
 
@@ -21,7 +19,7 @@ import (
 type ring struct {
 	groups map[uint64]*group
 	slots  map[uint64]slot // by message ID
-	idle   btree.Map[uint64, *group]
+	idle   sortedMap[uint64, *group]
 	busy   busyGroups
 
 	heldAges, runningAges groupAges
@@ -92,7 +90,14 @@ func (ix *Index) LimitGroups(bytes int64) { ix.groups.maxBare = bytes / messageG
 // ringOf returns the ring of q. A queue without one has no groups, neither in memory nor in the tree's ready lane.
 func (all *allRings) ringOf(q *Queue, rules *ruleTable) *ring {
 	if q.ring == nil {
-		q.ring = &ring{groups: make(map[uint64]*group), slots: make(map[uint64]slot), ahead: ringSize, ungroupedNext: true, all: all}
+		q.ring = &ring{
+			groups:        make(map[uint64]*group),
+			slots:         make(map[uint64]slot),
+			idle:          newSortedMap[uint64, *group](),
+			ahead:         ringSize,
+			ungroupedNext: true,
+			all:           all,
+		}
 		all.rings++
 	}
 	q.ring.setLimit(rules.settingsOf(q).GroupLimit)
@@ -243,9 +248,9 @@ func (r *ring) setLimit(limit settings.GroupLimit) {
 // eachIdle calls use for the idle groups in the order of their turns, until use returns false.
 func (r *ring) eachIdle(use func(*group) bool) {
 	more := true
-	r.idle.Ascend(r.cursor, func(_ uint64, g *group) bool { more = use(g); return more })
+	entriesOf(r.idle).Ascend(r.cursor, func(_ uint64, g *group) bool { more = use(g); return more })
 	if more {
-		r.idle.Scan(func(hash uint64, g *group) bool { return hash < r.cursor && use(g) })
+		entriesOf(r.idle).Scan(func(hash uint64, g *group) bool { return hash < r.cursor && use(g) })
 	}
 }
 

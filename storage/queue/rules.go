@@ -1,13 +1,10 @@
 package queue
 
 import (
-	"cmp"
 	"iter"
 	"maps"
 	"strings"
 	"unsafe"
-
-	"github.com/tidwall/btree"
 
 	"qserver/storage/settings"
 )
@@ -53,12 +50,20 @@ func rulesOver(own settings.Values, under *Rules) *Rules {
 // ruleTable is everything that is set, with every staged record. It is nil until the first setting. The methods of and own accept
 // nil, and so does any method that uses the table only after they have found a rule.
 type ruleTable struct {
-	queues   btree.Map[string, *settings.Values]
-	patterns btree.Map[string, *pattern] // by what the names of queues begin with
+	queues   sortedMap[string, *settings.Values]
+	patterns sortedMap[string, *pattern] // by what the names of queues begin with
 	version  uint32                      // counts the changes: queues ask for their rules anew after each
 	gates
 
 	repeaters repeaters // here because only queues with rules have suspects
+}
+
+func newRuleTable() *ruleTable {
+	return &ruleTable{
+		queues:   newSortedMap[string, *settings.Values](),
+		patterns: newSortedMap[string, *pattern](),
+		gates:    newGates(),
+	}
 }
 
 type pattern struct {
@@ -73,7 +78,7 @@ func (t *ruleTable) match(name string, below int) (beginning string, p *pattern)
 	}
 	for name = name[:min(len(name), below-1)]; ; {
 		p = nil
-		t.patterns.Descend(name, func(last string, v *pattern) bool {
+		entriesOf(t.patterns).Descend(name, func(last string, v *pattern) bool {
 			beginning, p = last, v
 			return false
 		})
@@ -127,7 +132,7 @@ func (t *ruleTable) set(of settings.Scope, v settings.Values) {
 	if !of.Prefix {
 		return
 	}
-	t.patterns.Ascend(of.Name, func(name string, p *pattern) bool { // a shorter one comes first: longer ones lie over it
+	entriesOf(t.patterns).Ascend(of.Name, func(name string, p *pattern) bool { // a shorter one comes first: longer ones lie over it
 		if !strings.HasPrefix(name, of.Name) {
 			return false
 		}
@@ -151,7 +156,7 @@ func scopeCost(of settings.Scope, v *settings.Values) int64 {
 // setRules replaces the settings of one scope. It does not look at the queues, of which there may be very many.
 func (ix *Index) setRules(of settings.Scope, v settings.Values) {
 	if ix.rules == nil {
-		ix.rules = &ruleTable{gates: newGates()}
+		ix.rules = newRuleTable()
 	}
 	if v.Has&settings.HasWait != 0 {
 		ix.waitsSet.Store(true)
@@ -285,8 +290,11 @@ func (ix *Index) AllSettings() map[settings.Scope]settings.Values {
 
 // SettingsSnapshot returns AllSettings in constant time. The result can be read without the index's lock.
 func (ix *Index) SettingsSnapshot() iter.Seq2[settings.Scope, settings.Values] {
-	t := cmp.Or(ix.rules, new(ruleTable))
-	queues, patterns := t.queues.Copy(), t.patterns.Copy()
+	t := ix.rules
+	if t == nil {
+		t = newRuleTable()
+	}
+	queues, patterns := entriesOf(t.queues).Copy(), entriesOf(t.patterns).Copy()
 	return func(yield func(settings.Scope, settings.Values) bool) {
 		for it := queues.Iter(); it.Next(); {
 			if !yield(settings.Scope{Name: it.Key()}, *it.Value()) {
@@ -308,7 +316,7 @@ func (ix *Index) PausedPatterns(now int64, use func(settings.Scope, settings.Pau
 	if ix.rules == nil {
 		return
 	}
-	ix.rules.patterns.Scan(func(name string, p *pattern) bool {
+	entriesOf(ix.rules.patterns).Scan(func(name string, p *pattern) bool {
 		if pause := p.own.Pause; p.own.Has&settings.HasPause != 0 && (pause.Until == 0 || pause.Until > now) {
 			use(settings.Scope{Name: name, Prefix: true}, pause)
 		}

@@ -5,8 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"slices"
-
-	"github.com/tidwall/btree"
 )
 
 // Schedule enqueues a message at the times that its line names. It is never changed: a schedule that moves on is a new Schedule.
@@ -81,8 +79,8 @@ func (s *Schedule) Moved(next, last int64, id uint64) *Schedule {
 
 // schedules are those of the index. A change counts as soon as it is proposed.
 type schedules struct {
-	names btree.Map[string, *Schedule]
-	due   *btree.BTreeG[*Schedule] // schedules with a next time, the earliest first; nil until the first schedule
+	names sortedMap[string, *Schedule]
+	due   sortedSet[*Schedule] // schedules with a next time, the earliest first; nil until the first schedule
 	bytes int64
 }
 
@@ -106,7 +104,7 @@ func (ix *Index) RestoreSchedule(s *Schedule) { ix.schedules.set(s) }
 
 func (all *schedules) set(s *Schedule) {
 	if all.due == nil {
-		all.due = btree.NewBTreeGOptions(lessSchedule, btree.Options{NoLocks: true})
+		all.due = newSortedSet(lessSchedule)
 	}
 	all.drop(s.Name)
 	all.names.Set(s.Name, s)
