@@ -23,9 +23,12 @@ import (
 // format2Release is the last release that cannot read format 3.
 const format2Release = "d43d003"
 
+// format3Release is the last release that cannot read format 4.
+const format3Release = "d15a7e8"
+
 // newestFormat returns the newest data format that a release reads and writes.
 func newestFormat(release string) int {
-	return map[string]int{firstRelease: 1, format2Release: 2, "d15a7e8": 3, "19dd4a1a": 4, "aa84459d": 4}[release]
+	return map[string]int{firstRelease: 1, format2Release: 2, format3Release: 3, "19dd4a1a": 4, "aa84459d": 4, "7c9ebe70": 4}[release]
 }
 
 func awaitFormat(t *testing.T, format int, servers ...*server) {
@@ -96,7 +99,7 @@ func TestOldReleaseRefusesFormat3(t *testing.T) {
 
 // Without a checkpoint, only the log tells that the format has changed.
 func TestOldReleaseRefusesFormat4(t *testing.T) {
-	const release = "d15a7e8"
+	const release = format3Release
 	s := newServer(t, recordedDir(t, release, "stopped"))
 	for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM} {
 		s.start(harness.Binary(t)).stop(signal)
@@ -110,7 +113,7 @@ func TestOldReleaseRefusesFormat4(t *testing.T) {
 }
 
 func TestNewOutcomesWaitForTheLastSlave(t *testing.T) {
-	old, binary := releaseBinary(t, "d15a7e8"), harness.Binary(t)
+	old, binary := releaseBinary(t, format3Release), harness.Binary(t)
 	master := newServer(t, t.TempDir(), "-sid", "1").start(old)
 	slave := newSlave(t, t.TempDir(), master).start(old)
 	set := func(key, body string) { must(t, master.client().Set(&memcache.Item{Key: key, Value: []byte(body)})) }

@@ -53,6 +53,15 @@ func (n names) addJSON(source string, document []byte) bool {
 	return err == nil
 }
 
+// addJSONDocuments is addJSON for the output of a command, which may print several documents.
+func (n names) addJSONDocuments(t *testing.T, source, output string) {
+	for documents := json.NewDecoder(strings.NewReader(output)); documents.More(); {
+		var document json.RawMessage
+		must(t, documents.Decode(&document))
+		n.addJSON(source, document)
+	}
+}
+
 func (n names) addMatches(source, pattern, text string) {
 	for _, match := range regexp.MustCompile("(?m)"+pattern).FindAllStringSubmatch(text, -1) {
 		n.add(source, match[1])
@@ -144,11 +153,7 @@ func (n names) addCommands(t *testing.T, binary string, s *server) {
 		"retries", "retries tree.retried -messages", "set", "set tree.failed", "cron list", "put cli hello", "take cli", "pause cli", "resume cli",
 		"purge cli -yes", "redrive tree.dead -yes", "move tree.dead cli -yes", "mark deploy"} {
 		out := mustRun(t, binary, append(strings.Fields(command), "-json", "-admin", s.HTTP)...)
-		for documents := json.NewDecoder(strings.NewReader(out)); documents.More(); {
-			var document json.RawMessage
-			must(t, documents.Decode(&document))
-			n.addJSON("qserver "+command, document)
-		}
+		n.addJSONDocuments(t, "qserver "+command, out)
 	}
 	file := filepath.Join(t.TempDir(), "backup")
 	mustRun(t, binary, "backup", file, "-admin", s.HTTP)
@@ -218,6 +223,8 @@ GET /recurring
 GET /workers
 GET /servers
 GET /log
+GET /classes
+GET /job-log
 GET /login
 GET /debug/pprof/cmdline
 GET /rpc/void
@@ -247,6 +254,9 @@ func observe(t *testing.T, binary, release string) names {
 	if newestFormat(release) >= 3 {
 		s := newServer(t, recordedDir(t, release, "stopped"), "-allow-flush-all").start(binary)
 		n.addCommands(t, binary, s)
+	}
+	if slices.Contains(jobLogReleases, release) {
+		n.addJobClasses(t, binary)
 	}
 	n.addJSON("qserver check", []byte(mustRun(t, binary, "check", "-json", recordedDir(t, release, "killed"))))
 	for line := range strings.Lines(mustRun(t, binary, "ulog", "-json", recordedDir(t, release, "killed"))) {

@@ -12,7 +12,10 @@ import (
 )
 
 // Releases lists the commits of all releases, oldest first.
-var Releases = []string{"ae20f92", "d43d003", "d15a7e8", "19dd4a1a", "aa84459d"}
+var Releases = []string{"ae20f92", "d43d003", "d15a7e8", "19dd4a1a", "aa84459d", "7c9ebe70"}
+
+// PreviousRelease returns the commit of the latest release.
+func PreviousRelease() string { return Releases[len(Releases)-1] }
 
 var released struct {
 	mu  sync.Mutex // guards dir and the files in it
@@ -21,9 +24,15 @@ var released struct {
 
 // ReleaseBinary returns the path of a release's qserver. It is built from [ReleaseSource], once per test package, unless
 // QSERVER_TEST_RELEASES names a directory in which to keep the binaries between runs.
+//
+// Only a benchmark gets an optimized binary, because optimizing takes longer than most tests use it.
 func ReleaseBinary(t testing.TB, release string) string {
 	t.Helper()
 	dir, name := os.Getenv("QSERVER_TEST_RELEASES"), "qserver-"+release
+	_, isBenchmark := t.(*testing.B)
+	if isBenchmark {
+		name += "-optimized"
+	}
 	kept := filepath.Join(dir, name)
 	if _, err := os.Stat(kept); dir != "" && err == nil {
 		return kept
@@ -31,7 +40,11 @@ func ReleaseBinary(t testing.TB, release string) string {
 	source := ReleaseSource(t, release)
 	return releaseFile(t, name, func(path string) error {
 		// -trimpath keeps the temporary source directory out of the build cache's keys. GOGC speeds up the compiler.
-		_, err := output(source, "env", "GOGC=400", "go", "build", "-trimpath", "-buildvcs=false", "-o", path, "./cmd/qserver")
+		args := []string{"GOGC=400", "go", "build", "-trimpath", "-buildvcs=false", "-o", path}
+		if !isBenchmark {
+			args = append(args, "-gcflags=qserver/...=-N -l -dwarf=false", "-ldflags=-w")
+		}
+		_, err := output(source, "env", append(args, "./cmd/qserver")...)
 		if err != nil || dir == "" {
 			return err
 		}
