@@ -21,6 +21,7 @@ function output(text) {
 }
 
 function skip(group, reason, key) {
+	if (reason ~ /^a repetition: /) { skipped++; repetitions++; return }
 	if (reason ~ inapplicable && group != "") { skipped++; inapplicables++; return }
 	key = (group == "" ? "" : group ": ") reason
 	if (!(key in times)) order[++groups] = key
@@ -97,6 +98,7 @@ END {
 		if (key in required) failures = failures "FAIL  " line " [required under CI=true]\n"
 		else print "      " line
 	}
+	if (repetitions) print "      " repetitions " repetitions: run scripts/test matrix"
 	print "      " rest
 	if (failed) print failures "Full output: " kept
 	printf "%d passed, %d failed, %d skipped\n", passed, failed, skipped

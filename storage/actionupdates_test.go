@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 )
 
@@ -94,7 +95,7 @@ func TestConfirmedDeleteSparesUpdates(t *testing.T) {
 
 func TestConfirmedDeleteIsRefusedAfterUnseenUpdates(t *testing.T) {
 	for name, n := range map[string]int{"another master": 1, "too many": 50_001} {
-		if n > 1 && testing.Short() {
+		if n > 1 && testmode.Reduced() {
 			continue
 		}
 		withKeys(t, func(k *keyTest) {
@@ -164,7 +165,7 @@ func TestDeleteOfWaitingMessages(t *testing.T) {
 				k.Errorf("counted %d, and got %+v", n, a)
 			}
 		})
-		if testing.Short() {
+		if testmode.Reduced() {
 			break
 		}
 	}
@@ -246,7 +247,7 @@ func TestDeleteOfDelayedSparesLaterFailure(t *testing.T) {
 		k.wantAfterAction(a.ID, "running")
 	}
 	inEveryPlace(t, func(k *keyTest) { test(k, 4) })
-	if !testing.Short() { // too many IDs to store
+	if !testmode.Reduced() { // too many IDs to store
 		withKeys(t, func(k *keyTest) { k.rest = keyPlaces["warm"]; test(k, 50_001) })
 	}
 }

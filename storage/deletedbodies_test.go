@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"qserver/internal/testsupport/testdisk"
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/queue"
@@ -53,7 +54,7 @@ func keepUntilRefused(t *testing.T, format, size int) (kept int) {
 
 // Format 3 deletes a body at once.
 func TestDeletedBodiesDoNotFillDisk(t *testing.T) {
-	for _, size := range []int{largeSize, 100_000} {
+	for _, size := range testmode.Size([]int{largeSize, 100_000}, []int{100_000}) {
 		control, got := keepUntilRefused(t, queue.Format3, size), keepUntilRefused(t, queue.Format4, size)
 		t.Logf("%d bytes: %d jobs, and %d in format 3", size, got, control)
 		if got < control*9/10 {

@@ -34,7 +34,7 @@ func TestGroupsWhoseColdMessagesAreGone(t *testing.T) {
 	})
 }
 
-func heldAge() time.Duration { return testmode.Short(time.Hour, 2*time.Minute) }
+func heldAge() time.Duration { return testmode.Size(time.Hour, 2*time.Minute) }
 
 // The age is what reports a queue as stuck.
 func TestAgeBehindHeldGroups(t *testing.T) {

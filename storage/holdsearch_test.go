@@ -38,7 +38,7 @@ func TestPeekDoesNotReportTheHoldLimit(t *testing.T) {
 }
 
 func TestUnorderedGroupsPassTheHoldLimit(t *testing.T) {
-	for _, waiting := range []int{3, testmode.Short(3000, 30)} { // more than one search passes
+	for _, waiting := range []int{3, testmode.Size(3000, 30)} { // more than one search passes
 		atHoldLimit(t, waiting, func(t *testing.T, s *storage.Store) {
 			c, producer := s.NewSession(), s.NewSession()
 			next := func(want string, cause func()) {

@@ -234,7 +234,7 @@ func TestModelOfGroups(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			setup.variant.grouped = true
 			first, own := testmode.Seed(t), 1000*uint64(len(name))
-			for i := range cmp.Or(*modelRuns, testmode.Short(testmode.Size[uint64](24, 3), 1)) {
+			for i := range cmp.Or(*modelRuns, testmode.Simulation[uint64](t, 24, 6, 1)) {
 				if ops := genGroupOps(first + i + own); playModel(t, setup, ops) != nil {
 					ops, err := shrinkModel(t, setup, ops)
 					t.Fatalf("-model.seed %d: %v\nafter %v", first+i, err, ops)

@@ -208,7 +208,7 @@ func TestModelOfKeys(t *testing.T) {
 				gen = genGroupOps
 			}
 			first, own := testmode.Seed(t), 1000*uint64(len(name))
-			for i := range cmp.Or(*modelRuns, testmode.Short(testmode.Size[uint64](20, 3), 1)) {
+			for i := range cmp.Or(*modelRuns, testmode.Simulation[uint64](t, 20, 6, 1)) {
 				if ops := genKeyOps(first+i, gen(first+i+own)); playModel(t, setup, ops) != nil {
 					ops, err := shrinkModel(t, setup, ops)
 					t.Fatalf("-model.seed %d: %v\nafter %v", first+i, err, ops)
@@ -223,7 +223,7 @@ func TestModelOfSuccessors(t *testing.T) {
 	verbs := strings.Fields("put put put put put put delay ttl lease lease lease lease get get get ack fail faillater release requeue cas bury " +
 		"close giveback return cancel kick redrive limit backoff sleep checkpoint restart crash handover switchover failover")
 	setup, first := modelRun{variant: modelVariant{keyed: true, grouped: true, longSkips: true, window: 1}}, testmode.Seed(t)
-	for i := range cmp.Or(*modelRuns, testmode.Short(testmode.Size[uint64](10, 2), 1)) {
+	for i := range cmp.Or(*modelRuns, testmode.Size[uint64](10, 1)) {
 		rng, ops := rand.New(rand.NewPCG(first+i, 3)), genGroupOps(first+i)
 		for j := range ops {
 			ops[j].Verb, ops[j].Key, ops[j].Session = verbs[rng.IntN(len(verbs))], modelKeys[rng.IntN(2)], rng.IntN(2)

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"qserver/internal/testsupport/testmode"
 	"qserver/storage"
 )
 
@@ -57,7 +58,7 @@ func TestSelectionSparesLaterArrivals(t *testing.T) {
 
 func TestSelectionOfBusyQueue(t *testing.T) {
 	for _, n := range []int{3, 600, 50_001} { // looked up by ID, scanned for, and too many to list
-		if n > 1000 && testing.Short() {
+		if n > 1000 && testmode.Reduced() {
 			continue
 		}
 		synctest.Test(t, func(t *testing.T) {

@@ -39,7 +39,7 @@ func TestReleasedBackupFilesRestore(t *testing.T) {
 
 func TestReleasesRestoreNewBackupFiles(t *testing.T) {
 	parallel(t)
-	forEach(t, recentReleases, func(t *testing.T, release string) {
+	forEachBinary(t, recentReleases, func(t *testing.T, release string) {
 		old, file, s := releaseBinary(t, release), backUp(t, harness.Binary(t), release), newServer(t, t.TempDir())
 		mustRun(t, old, "check", file)
 		mustRun(t, old, "restore", file, s.Dir)

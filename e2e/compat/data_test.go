@@ -212,7 +212,7 @@ func maxFormat(release string) []string {
 
 func TestReleasesOpenNewData(t *testing.T) {
 	parallel(t)
-	forEach(t, releases[1:], func(t *testing.T, release string) {
+	forEachBinary(t, releases[1:], func(t *testing.T, release string) {
 		old := releaseBinary(t, release)
 		for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM} {
 			s := newServer(t, t.TempDir(), maxFormat(release)...).start(harness.Binary(t))

@@ -15,8 +15,12 @@ import (
 // 19dd4a1a never writes a group limit into a count record, but must apply it to cold and fresh messages.
 func TestOldSlaveFollowsGroupLimitChange(t *testing.T) {
 	parallel(t)
+	forEachBinary(t, []string{"19dd4a1a", harness.PreviousRelease()}, oldSlaveFollowsGroupLimitChange)
+}
+
+func oldSlaveFollowsGroupLimitChange(t *testing.T, release string) {
 	const jobs = 600
-	current, old := harness.Binary(t), releaseBinary(t, "19dd4a1a")
+	current, old := harness.Binary(t), releaseBinary(t, release)
 	master := newServer(t, t.TempDir()).start(current)
 	slave := newSlave(t, t.TempDir(), master).start(old)
 	awaitFormat(t, 4, master, slave)

@@ -9,10 +9,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"qserver/internal/testsupport/golden"
 	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 var (
@@ -58,6 +60,22 @@ func forEach(t *testing.T, names []string, test func(t *testing.T, name string))
 			test(t, name)
 		})
 	}
+}
+
+// forEachBinary is forEach for a test that runs the binaries of these releases. CI runs it with one of them, and
+// scripts/test matrix with the others.
+func forEachBinary(t *testing.T, releases []string, test func(t *testing.T, release string)) {
+	inCI := harness.PreviousRelease()
+	if !slices.Contains(releases, inCI) {
+		inCI = format3Release // which CI builds anyway, for the tests of that format
+	}
+	if !slices.Contains(releases, inCI) {
+		t.Fatalf("CI would run this test with none of the releases %s", releases)
+	}
+	forEach(t, releases, func(t *testing.T, release string) {
+		testmode.Divide(t, release != inCI)
+		test(t, release)
+	})
 }
 
 // tool runs a development tool in dir and returns its standard output.

@@ -51,7 +51,7 @@ const beforeDowngrade, afterDowngrade backlog = "before", "after"
 
 func TestRoundTrip(t *testing.T) {
 	parallel(t)
-	forEach(t, recentReleases, func(t *testing.T, release string) {
+	forEachBinary(t, recentReleases, func(t *testing.T, release string) {
 		old, binary := releaseBinary(t, release), harness.Binary(t)
 		for _, tt := range []struct {
 			name     string
@@ -87,7 +87,7 @@ func TestRoundTrip(t *testing.T) {
 
 func TestRoundTripOfPair(t *testing.T) {
 	parallel(t)
-	forEach(t, recentReleases, func(t *testing.T, release string) {
+	forEachBinary(t, recentReleases, func(t *testing.T, release string) {
 		old, binary := releaseBinary(t, release), harness.Binary(t)
 		master := newServer(t, t.TempDir(), append(maxFormat(release), "-sid", "1")...).start(binary)
 		slave := newSlave(t, t.TempDir(), master).start(binary)
@@ -116,7 +116,7 @@ func TestRoundTripOfPair(t *testing.T) {
 
 func TestRoundTripOfCluster(t *testing.T) {
 	parallel(t)
-	forEach(t, recentReleases, func(t *testing.T, release string) {
+	forEachBinary(t, recentReleases, func(t *testing.T, release string) {
 		old, binary, dir := releaseBinary(t, release), harness.Binary(t), t.TempDir()
 		nodes := newCluster(t, dir, harness.NewCluster(t, 3).Peers)
 		run := func(binary string) (leader *server) {

@@ -28,7 +28,7 @@ func classJob(class string) string {
 // These releases ignore the parameters class and search, so they would list and count every message.
 func TestJobSelectorsOnOlderServers(t *testing.T) {
 	parallel(t)
-	forEach(t, releases[1:5], func(t *testing.T, release string) {
+	forEachBinary(t, releases[1:5], func(t *testing.T, release string) {
 		s := newServer(t, t.TempDir()).start(releaseBinary(t, release))
 		h := half{t: t, conn: harness.MustDial(t, s.Addr)}
 		defer h.conn.Close()
@@ -63,7 +63,7 @@ func TestJobSelectorsOnOlderServers(t *testing.T) {
 // These releases resume stored actions, and would drop an unknown selector from one.
 func TestOlderServersDoNotResumeJobSelectors(t *testing.T) {
 	parallel(t)
-	forEach(t, releases[2:5], func(t *testing.T, release string) {
+	forEachBinary(t, releases[2:5], func(t *testing.T, release string) {
 		forEach(t, []string{"class", "search"}, func(t *testing.T, selector string) {
 			format := newestFormat(release)
 			s := newServer(t, t.TempDir(), "-max-format", strconv.Itoa(format)).start(harness.Binary(t))

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/url"
 	"os"
+	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
@@ -49,9 +50,18 @@ type browser struct {
 	said []string   // what no page should
 }
 
+// findChromium prefers the headless shell, which is the same engine without the browser's user interface, and takes less CPU time.
+func findChromium(t testing.TB) string {
+	t.Helper()
+	if _, err := exec.LookPath("chromium-headless-shell"); err == nil {
+		return testmode.NeedProgram(t, "chromium-headless-shell")
+	}
+	return testmode.NeedProgram(t, "chromium")
+}
+
 func openBrowser(t testing.TB, s *harness.Process) *browser {
 	t.Helper()
-	path := testmode.NeedProgram(t, "chromium")
+	path := findChromium(t)
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.WSURLReadTimeout(pageTimeout),
 		chromedp.Flag("host-resolver-rules", "MAP "+browserHost+" 127.0.0.1"), chromedp.Flag("no-proxy-server", true))
 	if os.Getuid() == 0 {

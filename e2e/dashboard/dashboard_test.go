@@ -16,6 +16,7 @@ import (
 	"github.com/chromedp/chromedp/kb"
 
 	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // bury enqueues a message and lets a worker give it up with this error.
@@ -41,9 +42,21 @@ var (
 // TestDashboardPages looks at each page in both languages, light and dark, on a desktop and a phone, with messages that try to break out.
 func TestDashboardPages(t *testing.T) {
 	t.Parallel()
+	t.Run("each language and screen", func(t *testing.T) {
+		testmode.Divide(t, false)
+		checkPages(t, look{"en", "light", false}, look{"ja", "dark", true})
+	})
+	t.Run("each language on the other screen", func(t *testing.T) {
+		testmode.Divide(t, true)
+		checkPages(t, look{"ja", "light", false}, look{"en", "dark", true})
+	})
+}
+
+// checkPages shows every page of an empty server, and then of one with hostile names and bodies.
+func checkPages(t *testing.T, looks ...look) {
 	s := harness.StartProgram(t, harness.Binary(t))
 	b := openBrowser(t, s)
-	for _, l := range []look{{"en", "light", false}, {"ja", "dark", true}} {
+	for _, l := range looks {
 		b.as(l)
 		for _, path := range []string{"", "queues", "classes", "job-log", "retries", "failures", "dead", "recurring", "workers", "servers", "log"} {
 			b.open(path)
@@ -76,15 +89,11 @@ func TestDashboardPages(t *testing.T) {
 	s.API(t, "POST marks", map[string]any{"text": "<b>deploy</b>"})
 	paths = append(paths, "queue?name=mail&show=dead", "dead?name=mail&error="+url.QueryEscape(hostileBodies[0]))
 
-	for i, l := range []look{{"en", "light", false}, {"ja", "dark", true}, {"ja", "light", false}, {"en", "dark", true}} {
+	for _, l := range looks {
 		b.as(l)
 		for _, path := range paths {
 			b.open(path)
-			faults := b.faults()
-			if i < 2 {
-				faults = append(faults, b.faultsOfDialogs()...)
-			}
-			for _, fault := range faults {
+			for _, fault := range append(b.faults(), b.faultsOfDialogs()...) {
 				t.Errorf("%s, %v: %s", path, l, fault)
 			}
 		}

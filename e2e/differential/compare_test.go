@@ -9,8 +9,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
+
+	"qserver/internal/testsupport/testmode"
 )
 
 // scenario is played once on each backend.
@@ -21,7 +22,7 @@ type scenario struct {
 	// normalize, if set, removes from the events what differs between correct runs, such as the order of concurrent jobs.
 	normalize func(events []string) []string
 
-	// want, if set, is the outcome on Redis. It keeps a scenario from passing because it went wrong on both backends.
+	// want is the outcome on Redis, and on qserver too unless the scenario declares a difference.
 	want []string
 
 	// A scenario whose outcomes differ sets qserver, and one of the other two.
@@ -38,59 +39,55 @@ func compare(t *testing.T, page string, scenarios []scenario) {
 		t.Fatal(err)
 	}
 	for _, s := range scenarios {
-		t.Run(s.name, func(t *testing.T) {
-			t.Parallel()
-			var control, ours []string
-			var both sync.WaitGroup
-			both.Go(func() { control = s.outcome(t, redis) })
-			both.Go(func() { ours = s.outcome(t, qserver) })
-			both.Wait()
-			if t.Failed() {
-				return
-			}
-			if control == nil || ours == nil {
-				t.Skip("not applicable: a backend was skipped, and its subtest says why")
-			}
-			if err := s.judge(control, ours, string(text)); err != nil {
-				t.Errorf("%v\nRedis:   %#v\nqserver: %#v", err, control, ours)
-			}
-		})
+		if err := s.validate(string(text)); err != nil {
+			t.Errorf("%s: %v", s.name, err)
+			continue
+		}
+		for _, b := range []backend{redis, qserver} {
+			t.Run(s.name+"/"+string(b), func(t *testing.T) {
+				testmode.Divide(t, b == redis)
+				t.Parallel()
+				if got, want := s.outcome(t, b), s.wantOn(b); !slices.Equal(got, want) {
+					t.Errorf("the outcome on %s differs from the declared one\ngot:  %#v\nwant: %#v", b, got, want)
+				}
+			})
+		}
 	}
 }
 
-// outcome plays the scenario in a subtest. It returns nil if that was skipped.
-func (s scenario) outcome(t *testing.T, b backend) (outcome []string) {
-	t.Run(string(b), func(t *testing.T) {
-		r := newRun(t, b)
-		s.play(r)
-		events := r.events()
-		if !slices.ContainsFunc(events, func(e string) bool { return strings.HasPrefix(e, "backlog") }) {
-			t.Fatal("no job of a backlog ran")
-		}
-		if s.normalize != nil {
-			events = s.normalize(events)
-		}
-		outcome = collapse(events)
-		t.Logf("%#v", outcome)
-	})
-	return outcome
+// outcome plays the scenario on a backend.
+func (s scenario) outcome(t *testing.T, b backend) []string {
+	r := newRun(t, b)
+	s.play(r)
+	events := r.events()
+	if !slices.ContainsFunc(events, func(e string) bool { return strings.HasPrefix(e, "backlog") }) {
+		t.Fatal("no job of a backlog ran")
+	}
+	if s.normalize != nil {
+		events = s.normalize(events)
+	}
+	return collapse(events)
 }
 
-// judge returns what is wrong with the two outcomes, or with the scenario's declaration.
-func (s scenario) judge(control, ours []string, page string) error {
+// wantOn returns the outcome that the scenario declares for a backend.
+func (s scenario) wantOn(b backend) []string {
+	if b == qserver && s.qserver != nil {
+		return s.qserver
+	}
+	return s.want
+}
+
+// validate returns what is wrong with the scenario's declaration. page is the text of the framework's page.
+func (s scenario) validate(page string) error {
 	oneLine := func(text string) string { return strings.Join(strings.Fields(text), " ") }
-	declared := s.improvement != "" || s.limit != ""
+	hasReason := s.improvement != "" || s.limit != ""
 	switch {
-	case s.want != nil && !slices.Equal(control, s.want):
-		return fmt.Errorf("the outcome on Redis is not %#v", s.want)
-	case declared != (s.qserver != nil):
+	case s.want == nil:
+		return errors.New("it lacks the outcome on Redis")
+	case hasReason != (s.qserver != nil):
 		return errors.New("a declared difference needs both the outcome on qserver and an improvement or limit")
-	case !declared && !slices.Equal(control, ours):
-		return errors.New("the outcomes differ: fix the adapter, or declare an improvement or a limit")
-	case declared && slices.Equal(control, ours):
+	case slices.Equal(s.qserver, s.want):
 		return errors.New("the outcomes are equal: remove the declared difference")
-	case declared && !slices.Equal(ours, s.qserver):
-		return fmt.Errorf("the outcome on qserver is not %#v", s.qserver)
 	case !strings.Contains(oneLine(page), oneLine(s.limit)):
 		return fmt.Errorf("the framework's page does not say %q", s.limit)
 	}
@@ -127,16 +124,24 @@ func TestJudge(t *testing.T) {
 	}{
 		{"equal", scenario{want: []string{"a", "b x2"}}, control, true},
 		{"equal but wrong", scenario{want: other}, control, false},
-		{"undeclared", scenario{}, other, false},
-		{"improvement", scenario{qserver: []string{"a", "b"}, improvement: "b runs once"}, other, true},
-		{"no reason", scenario{qserver: other}, other, false},
-		{"another difference", scenario{qserver: []string{"a"}, improvement: "b does not run"}, other, false},
-		{"outdated", scenario{qserver: control, improvement: "none"}, control, false},
-		{"limit", scenario{qserver: other, limit: "run in another order"}, other, true},
-		{"limit that the page omits", scenario{qserver: other, limit: "b runs once"}, other, false},
+		{"no outcome on Redis", scenario{}, control, false},
+		{"undeclared", scenario{want: control}, other, false},
+		{"improvement", scenario{want: control, qserver: []string{"a", "b"}, improvement: "b runs once"}, other, true},
+		{"no reason", scenario{want: control, qserver: other}, other, false},
+		{"another difference", scenario{want: control, qserver: []string{"a"}, improvement: "b does not run"}, other, false},
+		{"outdated", scenario{want: control, qserver: control, improvement: "none"}, control, false},
+		{"limit", scenario{want: control, qserver: other, limit: "run in another order"}, other, true},
+		{"limit that the page omits", scenario{want: control, qserver: other, limit: "b runs once"}, other, false},
 	} {
-		if err := tt.scenario.judge(control, tt.ours, page); (err == nil) != tt.passes {
-			t.Errorf("%s: got %v, want passing to be %v", tt.name, err, tt.passes)
+		if err := tt.scenario.validate(page); err != nil {
+			if tt.passes {
+				t.Errorf("%s: %v", tt.name, err)
+			}
+			continue
+		}
+		matches := slices.Equal(control, tt.scenario.wantOn(redis)) && slices.Equal(tt.ours, tt.scenario.wantOn(qserver))
+		if matches != tt.passes {
+			t.Errorf("%s: the outcomes match: %v, want %v", tt.name, matches, tt.passes)
 		}
 	}
 }

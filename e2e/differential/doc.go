@@ -18,5 +18,11 @@
 // A scenario's outcome is its list of events, in which a run of N equal events is written "EVENT xN". Many faults need a
 // backlog to show, so every scenario has other jobs behind the ones it tests. Their events start with "backlog".
 //
-// Different outcomes fail the test, unless the scenario declares an improvement, or a limit that the framework's page states.
+// Each scenario records its outcome on Redis. qserver must have the same one, unless the scenario declares an improvement, or
+// a limit that the framework's page states.
+//
+// CI plays the scenarios on qserver. scripts/test matrix plays them on Redis, which verifies the recorded outcomes. To do that
+// for a new or changed scenario:
+//
+//	QSERVER_TEST_MATRIX=1 go test -tags e2e -count=1 ./e2e/differential -run TestRails/SIGTERM
 package differential

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // scenario is a row of the conformance table.
@@ -16,18 +17,19 @@ type scenario struct {
 	run   func(*trial)
 	needs feature            // skipped, with the subject's reason, if the subject lacks it
 	only  func(subject) bool // nil for all subjects
+	basic bool               // CI runs it with every version of a framework, and not only with the main one
 }
 
 func isFramework(s subject) bool { return s.framework }
 func isLanguage(s subject) bool  { return !s.framework }
 
 var scenarios = slices.Concat([]scenario{
-	{name: "ack after the job", run: (*trial).ackAfterJob},
-	{name: "failure reasons", run: (*trial).failureReasons},
+	{name: "ack after the job", run: (*trial).ackAfterJob, basic: true},
+	{name: "failure reasons", run: (*trial).failureReasons, basic: true},
 	{name: "failing jobs", run: (*trial).failingJobs},
 	{name: "exit in a job", run: (*trial).exitInJob, needs: exitReason},
 	{name: "undecodable body", run: (*trial).undecodableBody, only: isFramework},
-	{name: "longer than the lease", run: (*trial).longerThanLease, needs: leaseExtension},
+	{name: "longer than the lease", run: (*trial).longerThanLease, needs: leaseExtension, basic: true},
 	{name: "timeout", run: (*trial).hangingJob, needs: jobTimeout},
 	{name: "queue backoff", run: (*trial).backoffOfQueue, needs: queueBackoff},
 	{name: "backoff option", run: (*trial).backoffOfWorker, needs: backoffOption},
@@ -35,7 +37,7 @@ var scenarios = slices.Concat([]scenario{
 	{name: "concurrency", run: (*trial).concurrentJobs, needs: concurrency},
 	{name: "queue order", run: (*trial).orderedQueues, needs: queueOrder},
 
-	{name: "SIGTERM in a job", run: func(c *trial) { c.stopInJob(false) }},
+	{name: "SIGTERM in a job", run: func(c *trial) { c.stopInJob(false) }, basic: true},
 	{name: "SIGTERM to the group", run: func(c *trial) { c.stopInJob(true) }, needs: groupSignal},
 	{name: "SIGTERM in a get", run: (*trial).stopInGet},
 	{name: "SIGKILL", run: (*trial).killInJob},
@@ -59,10 +61,10 @@ var scenarios = slices.Concat([]scenario{
 	{name: "refused enqueue", run: (*trial).refusedEnqueue},
 	{name: "bulk enqueue", run: (*trial).pipelinedBulk, needs: bulkEnqueue},
 	{name: "enqueue options", run: (*trial).optionsOfEnqueue, only: isLanguage},
-	{name: "bodies and queue names", run: (*trial).anyBody},
+	{name: "bodies and queue names", run: (*trial).anyBody, basic: true},
 	{name: "other languages", run: (*trial).otherLanguages, only: isLanguage},
 
-	{name: "limited group", run: (*trial).limitedGroup},
+	{name: "limited group", run: (*trial).limitedGroup, basic: true},
 	{name: "bulk order in an outage", run: (*trial).bulkOrderInOutage, only: isLanguage},
 	{name: "bulk order in a full queue", run: (*trial).bulkOrderInFullQueue, only: isLanguage},
 	{name: "retry in an ordered queue", run: (*trial).retryInOrderedQueue, only: func(s subject) bool {
@@ -82,28 +84,30 @@ func TestConformance(t *testing.T) {
 	t.Parallel()
 	for _, s := range subjects {
 		t.Run(s.name, func(t *testing.T) {
+			if testmode.Matrix() && !s.repeats() {
+				t.Skip("not applicable: none of its scenarios is a repetition")
+			}
 			t.Parallel()
 			var encoder *jobEncoder
 			if s.framework {
 				encoder = newJobEncoder(t, s)
 			}
 			for _, row := range scenarios {
-				if row.only == nil || row.only(s) {
-					t.Run(row.name, func(t *testing.T) { row.test(t, s, encoder) })
+				if row.only != nil && !row.only(s) {
+					continue
 				}
+				t.Run(row.name, func(t *testing.T) {
+					testmode.Divide(t, s.repeats() && !row.basic)
+					row.test(t, s, encoder)
+				})
 			}
 		})
 	}
 }
 
 // runsTransport reports whether a subject runs the scenarios of outages and TLS. A framework leaves those to its language's
-// client, so one environment is enough: stable, or newest in its absence.
-func runsTransport(s subject) bool {
-	if harness.Stable.Installed() {
-		return !strings.HasSuffix(s.name, "-"+string(harness.Newest))
-	}
-	return !strings.HasSuffix(s.name, "-"+string(harness.Stable)) || !harness.Newest.Installed()
-}
+// client, so one environment is enough.
+func runsTransport(s subject) bool { return !s.repeats() }
 
 func (row scenario) test(t *testing.T, s subject, encoder *jobEncoder) {
 	if reason, ok := s.lacks[row.needs]; ok {

@@ -27,6 +27,7 @@ func laravelSubject(env harness.Environment) subject {
 	return subject{
 		name:      "laravel-" + string(env),
 		framework: true,
+		env:       env,
 		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 			cmd := artisan(t, env, "queue:work", "custom", "--sleep=0", "--queue="+strings.Join(o.queues, ","),
 				fmt.Sprint("--timeout=", o.timeout), fmt.Sprint("--backoff=", o.backoff))

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 var pythonEnvironments = []harness.Environment{harness.Stable, harness.Newest}
@@ -31,6 +32,7 @@ func init() {
 		register(subject{
 			name:      "celery-" + string(env),
 			framework: true,
+			env:       env,
 			worker:    func(t *testing.T, o workerOptions) *exec.Cmd { return celeryWorker(t, env, o) },
 			producer:  func(t testing.TB, url string) *exec.Cmd { return pythonCommand(t, env, url, "producer.py", "celery") },
 			lacks:     map[feature]string{groupSignal: "Celery's prefork children exit on SIGTERM"},
@@ -122,6 +124,8 @@ func TestPython(t *testing.T) {
 			}
 			for _, suite := range suites {
 				t.Run(string(env)+"/"+suite, func(t *testing.T) {
+					isBasic := slices.Contains(basicPythonSuites, suite)
+					testmode.Divide(t, env.Repeats(harness.Stable) && runsOnStable(name, suite) && !isBasic)
 					t.Parallel()
 					cmd := pythonCommand(t, env, "", "-m", "unittest", "tests.test_"+suite)
 					cmd.Dir = filepath.Join(clients, "python")
@@ -130,6 +134,15 @@ func TestPython(t *testing.T) {
 			}
 		}
 	}
+}
+
+// basicPythonSuites are those that CI runs with every version of Python and Celery.
+var basicPythonSuites = []string{"client", "celery"}
+
+// runsOnStable reports whether the stable environment runs a suite of a module.
+func runsOnStable(module, suite string) bool {
+	suites, divided := pythonSuites[module][harness.Stable]
+	return !divided || slices.Contains(suites, suite)
 }
 
 var celeryPools = []string{"pools.Prefork", "pools.Solo", "pools.Threads", "pools.Gevent"}

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // TestRailsSupervisor forks an application that has used its database and the adapter, and stops it in a transaction.
@@ -16,6 +17,7 @@ func TestRailsSupervisor(t *testing.T) {
 	t.Parallel()
 	for _, env := range railsEnvironments {
 		t.Run(string(env), func(t *testing.T) {
+			testmode.Divide(t, env.Repeats(harness.Stable))
 			t.Parallel()
 			c := newTrial(t, subject{})
 			c.serve()

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 const rubyPackage = "../../clients/ruby"
@@ -20,6 +21,7 @@ func TestRails(t *testing.T) {
 	t.Parallel()
 	for _, env := range railsEnvironments {
 		t.Run(string(env), func(t *testing.T) {
+			testmode.Divide(t, env.Repeats(harness.Stable))
 			t.Parallel()
 			s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
 			cmd := railsCommand(t, env, patientURL(s.Addr), "ruby", "../application_test.rb")
@@ -47,6 +49,7 @@ func TestRubyPackage(t *testing.T) {
 		for _, env := range railsEnvironments {
 			if name != "client" && (env == harness.Stable || bootsRails.Match(source)) {
 				t.Run(string(env)+"/"+name, func(t *testing.T) {
+					testmode.Divide(t, env.Repeats(harness.Stable))
 					t.Parallel()
 					rakeTest(t, env, name, fugit(t))
 				})

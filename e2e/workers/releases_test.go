@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // firstWithPackages is the oldest release that has client packages, and the oldest server that packages support.
@@ -42,11 +43,14 @@ func TestAcrossReleases(t *testing.T) {
 		if release != firstWithPackages {
 			selection = slices.Concat(acrossReleases, sinceGroups)
 		}
+		isRepetition := release != harness.PreviousRelease()
 		t.Run("packages of "+release, func(t *testing.T) {
+			testmode.Divide(t, isRepetition)
 			t.Parallel()
 			runSelection(t, selection, filepath.Join(harness.ReleaseSource(t, release), "e2e", "workers"), harness.Binary(t))
 		})
 		t.Run("server of "+release, func(t *testing.T) {
+			testmode.Divide(t, isRepetition)
 			t.Parallel()
 			runSelection(t, selection, ".", harness.ReleaseBinary(t, release))
 		})
@@ -61,7 +65,9 @@ func runSelection(t *testing.T, selection []string, dir, server string) {
 		t.Fatal(err)
 	}
 	cmd := exec.Command(self, "-test.v", "-test.timeout=20m", "-test.run="+strings.Join(selection, "|"))
-	cmd.Dir, cmd.Env = dir, append(os.Environ(), "QSERVER_TEST_BINARY="+server)
+	cmd.Dir = dir
+	// To the copy, the selected tests are no repetitions.
+	cmd.Env = append(os.Environ(), "QSERVER_TEST_BINARY="+server, testmode.MatrixVariable+"=")
 	out, err := cmd.CombinedOutput()
 	for _, retry := range regexp.MustCompile(`(?m)^RETRY: (.*)`).FindAllSubmatch(out, -1) {
 		fmt.Printf("RETRY: %s/%s\n", t.Name(), retry[1])

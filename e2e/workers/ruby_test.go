@@ -26,11 +26,13 @@ func init() {
 		register(subject{
 			name:      "rails-" + string(env),
 			framework: true,
+			env:       env,
 			worker: func(t *testing.T, o workerOptions) *exec.Cmd {
-				return railsCommand(t, env, "", "bundle", append([]string{"exec", "qserver-worker"}, o.args("config/environment.rb")...)...)
+				args := append([]string{"exec", "qserver-worker"}, o.args("config/environment.rb")...)
+				return withLazyLoading(railsCommand(t, env, "", "bundle", args...))
 			},
 			producer: func(t testing.TB, url string) *exec.Cmd {
-				return railsCommand(t, env, url, "bin/rails", "runner", "../producer.rb")
+				return withLazyLoading(railsCommand(t, env, url, "bin/rails", "runner", "../producer.rb"))
 			},
 		})
 	}
@@ -56,5 +58,12 @@ func railsCommand(t testing.TB, env harness.Environment, url, program string, ar
 	cmd := rubyCommand(t, env, url, program, args...)
 	cmd.Dir = filepath.Join(cmd.Dir, "shop")
 	cmd.Env = append(cmd.Env, "RAILS_ENV=production", "RAILS_LOG_LEVEL=warn", "DATABASE_URL=sqlite3::memory:")
+	return cmd
+}
+
+// withLazyLoading makes a railsCommand load only the classes that it uses, which halves its boot time. The conformance scenarios
+// boot the application about a hundred times. TestRails and TestRailsSupervisor cover eager loading.
+func withLazyLoading(cmd *exec.Cmd) *exec.Cmd {
+	cmd.Env = append(cmd.Env, "TEST_LAZY_LOAD=1")
 	return cmd
 }

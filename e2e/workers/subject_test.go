@@ -6,12 +6,15 @@ import (
 	"os/exec"
 	"strconv"
 	"testing"
+
+	"qserver/internal/testsupport/harness"
 )
 
 // subject is a worker or framework under test. The package comment specifies its programs.
 type subject struct {
 	name      string // such as "php" or "laravel-stable"
 	framework bool
+	env       harness.Environment // of a framework
 
 	// These return a command that is not yet started, or skip the test if a tool is missing. They are called
 	// concurrently. The process must be the program itself: a wrapper has to exec it. A nil Env means harness.Environ.
@@ -20,6 +23,9 @@ type subject struct {
 
 	lacks map[feature]string // what the framework or language does not allow, and why
 }
+
+// repeats reports whether the subject is a further version of a framework. The main version is the one in Debian stable.
+func (s subject) repeats() bool { return s.framework && s.env.Repeats(harness.Stable) }
 
 var subjects []subject
 

@@ -22,6 +22,7 @@ func init() {
 		register(subject{
 			name:      "symfony-" + string(env),
 			framework: true,
+			env:       env,
 			worker: func(t *testing.T, o workerOptions) *exec.Cmd {
 				return symfonyConsole(t, env, o, append([]string{"messenger:consume"}, o.queues...)...)
 			},

@@ -6,10 +6,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"qserver/internal/testsupport/harness"
+	"qserver/internal/testsupport/testmode"
 )
 
 // toolPath returns the path of something that scripts/install-test-tools installs.
@@ -38,6 +40,9 @@ func TestNodeVersions(t *testing.T) {
 	}
 }
 
+// basicRubyTests are the files of the gem's tests that CI runs with every version of Ruby.
+var basicRubyTests = []string{"client", "url", "worker"}
+
 // TestNewestRuby runs the gem's own tests. It borrows Debian's pure-Ruby gems, which are not enough to boot Rails.
 func TestNewestRuby(t *testing.T) {
 	t.Parallel()
@@ -56,7 +61,9 @@ func TestNewestRuby(t *testing.T) {
 		if bootsRails.Match(source) {
 			continue
 		}
-		t.Run(strings.TrimSuffix(filepath.Base(file), "_test.rb"), func(t *testing.T) {
+		name := strings.TrimSuffix(filepath.Base(file), "_test.rb")
+		t.Run(name, func(t *testing.T) {
+			testmode.Divide(t, !slices.Contains(basicRubyTests, name))
 			t.Parallel()
 			cmd := exec.Command(ruby, file) // from the gem's directory, the path is the same
 			// The final colon adds Ruby's own gems.

@@ -15,6 +15,7 @@ import (
 	"go.uber.org/goleak"
 
 	"qserver/internal/testsupport/faultfs"
+	"qserver/internal/testsupport/testmode"
 	"qserver/protocol/memcache"
 	"qserver/storage"
 )
@@ -349,7 +350,7 @@ func splits(seed uint64) map[string]func() int {
 		"bytes":  func() int { return 1 },
 		"random": func() int { return 1 + rng.IntN(40) },
 	}
-	if testing.Short() {
+	if testmode.Reduced() {
 		delete(ways, "bytes")
 	}
 	return ways

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"qserver/internal/testsupport/testmode"
 	"qserver/protocol/memcache"
 	"qserver/storage"
 )
@@ -17,7 +18,7 @@ func TestFirstCommandMayBeLate(t *testing.T) {
 			bubble(t, nil, func(t *testing.T, s *server) {
 				c := s.dial()
 				c.send(command[:sent])
-				sleep(3600)
+				sleep(testmode.Size[float64](3600, 300))
 				c.send(command[sent:])
 				sleep(1)
 				if got := s.queue("q").Ready; got != 1 {

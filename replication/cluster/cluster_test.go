@@ -166,7 +166,7 @@ func TestFaults(t *testing.T) {
 		if (uint64(i)+*seed)%2 == 0 {
 			mode, name = storage.SyncAlways, "always"
 		}
-		if testing.Short() && i%3 != 0 { // these include a crash, partitions, disk faults, a slow link and a frozen node
+		if testmode.Reduced() && i%3 != 0 { // these include a crash, partitions, disk faults, a slow link and a frozen node
 			continue
 		}
 		t.Run(f.name+"/"+name, func(t *testing.T) {
@@ -175,7 +175,7 @@ func TestFaults(t *testing.T) {
 				finishJob := g.holdLease()
 				fork := func() *rand.Rand { return rand.New(rand.NewPCG(g.rng.Uint64(), 0)) }
 				checkJobs := g.load().addGroupsAndKeys(testmode.Size(200*time.Millisecond, 60*time.Millisecond), fork)
-				for range testmode.Size(*rounds, (*rounds+1)/2) {
+				for range testmode.Simulation(t, *rounds, (*rounds+1)/2, (*rounds+1)/2) {
 					g.pause(time.Second)
 					mend := f.do(g)
 					g.pause(3 * time.Second)

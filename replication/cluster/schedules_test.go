@@ -22,7 +22,7 @@ var schedules = flag.Uint64("cluster.schedules", 0, "how many consecutive seeds 
 // TestScheduler overlaps random faults, late messages and crashes inside recoveries. Raft's invariants must hold throughout. Afterwards the
 // cluster must recover by itself, with every confirmed job.
 func TestScheduler(t *testing.T) {
-	first, count, steps := testmode.Seed(t), *schedules, testmode.Short(60, 15)
+	first, count, steps := testmode.Seed(t), *schedules, testmode.Size(60, 15)
 	if count == 0 {
 		count = testmode.Size[uint64](3, 1)
 	}

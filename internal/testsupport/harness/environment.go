@@ -43,6 +43,12 @@ func (e Environment) Installed() bool {
 	return e == Host || err == nil
 }
 
+// Repeats reports whether a test in this environment is a repetition of the same test in main; see [testmode.Divide].
+// If main is not installed, it is none, so that the test still runs somewhere.
+func (e Environment) Repeats(main Environment) bool {
+	return e != main && main.Installed()
+}
+
 func (e Environment) entryPoint() (string, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {

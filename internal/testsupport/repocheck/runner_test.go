@@ -17,8 +17,9 @@ import (
 const stubGo = `#!/bin/sh
 case "$1 $2 $3" in
 'env GOCACHE '*) echo "$PWD/cache" ;;
+'list ./... ') printf 'qserver/%s\n' admin storage/queue ;;
 'tool gotestsum --format')
-	echo "go-only=$QSERVER_TEST_GO_ONLY $*" | sed 's/ tool .* -timeout 60m//' >>calls
+	echo "${QSERVER_TEST_MATRIX:+matrix }go-only=$QSERVER_TEST_GO_ONLY $*" | sed 's/ tool .* -timeout 60m//' >>calls
 	touch "$TMPDIR/leftover"
 	while [ "$1" != --jsonfile ]; do shift; done
 	case "$*" in *-race* | *-short*' ./...')
@@ -40,8 +41,10 @@ func runStubbed(t *testing.T, command string, env ...string) (output, calls stri
 	dir, tmp := t.TempDir(), t.TempDir()
 	files := map[string]string{
 		"bin/go": stubGo, "bin/gofmt": "#!/bin/sh\n", "scripts/lint/run": "#!/bin/sh\n", "scripts/install-test-tools": stubInstaller, "calls": "",
-		"scripts/integration-tests": "# comment\nstorage TestA TestB\n\ne2e/workers *\n",
-		"e2e/workers/a_test.go":     "func TestMain(\nfunc TestW(\n",
+		"scripts/integration-tests":   "# comment\nstorage TestA TestB\n\ne2e/workers *\n",
+		"scripts/matrix-tests":        "# comment\nsimulations storage TestModel\nreleases e2e/compat TestOld TestOlder\n",
+		"scripts/sequential-packages": "# comment\nstorage/queue\n",
+		"e2e/workers/a_test.go":       "func TestMain(\nfunc TestW(\n",
 	}
 	for _, name := range []string{".ci/run", "scripts/test", "scripts/test-env", "scripts/test-summary.awk"} {
 		files[name] = read(t, name)
@@ -117,6 +120,9 @@ func TestRunnerArguments(t *testing.T) {
 		{"all e2e", "exit 0", " ./e2e/..."},
 		{"smoke", "exit 0", " ./e2e/system"},
 		{"portable", "exit 0", "-run ^(TestA|TestB)$ -tags portable"},
+		{"matrix simulations", "exit 0", "matrix go-only= -run ^(TestModel)$ "},
+		{"matrix releases", "exit 0", "matrix go-only= -run ^(TestOld|TestOlder)$ -tags e2e"},
+		{"all matrix", "exit 64", ""},
 		{"all integration", "exit 64", ""},
 		{"-short integration", "exit 64", ""},
 		{"everything", "exit 64", ""},
@@ -155,8 +161,11 @@ func TestPortableTagSelectsEveryOtherFile(t *testing.T) {
 
 func TestRunnerSplitsTheTests(t *testing.T) {
 	out, calls := runStubbed(t, "scripts/test all", "CI=true", "ABSENT=php", events("pass", "testmode: reduced TestModel"))
-	wantParts(t, calls, "go-only=1 -skip ^(TestA|TestB)$ -race", "-run ^(TestModel)$ -shuffle=on ./storage\n", "go-only=1 -skip ^(TestW)$ -tags e2e")
+	wantParts(t, calls, "go-only=1 -skip ^(TestA|TestB)$ -race", "-run ^(TestModel)$ -shuffle=on -p 3 ./storage\n", "go-only=1 -skip ^(TestW)$ -tags e2e")
 	wantParts(t, out, "3 tests that need other programs or root: run scripts/test integration\n", " 0 failed, 0 skipped\nexit 0")
+	if !regexp.MustCompile(`(?m)-race .* \./admin$`).MatchString(calls) || !strings.Contains(calls, "$ -shuffle=on ./storage/queue\n") {
+		t.Errorf("want the race detector for every package except the sequential one, got:\n%s", calls)
+	}
 	if strings.Contains(calls, "install") {
 		t.Error("scripts/test all installs tools")
 	}
@@ -198,11 +207,24 @@ func TestRunnerReportsSkipsAndRetries(t *testing.T) {
 	}
 }
 
+func TestRunnerLeavesOnlyListedRepetitionsToTheMatrix(t *testing.T) {
+	skip := events("skip", "    a_test.go:1: a repetition: set QSERVER_TEST_MATRIX=1 to run it")
+	out, _ := runStubbed(t, "scripts/test short", "CI=true", skip)
+	wantParts(t, out, "FAIL  storage TestA has repetitions: add it to scripts/matrix-tests", " 1 failed, 1 skipped\nexit 1")
+	out, _ = runStubbed(t, "echo simulations storage TestA >>scripts/matrix-tests; scripts/test short", "CI=true", skip)
+	wantParts(t, out, "1 repetitions: run scripts/test matrix", " 0 failed, 1 skipped\nexit 0")
+}
+
 func TestRunnerInCIRunsAndCountsAllCommands(t *testing.T) {
 	out, _ := runStubbed(t, ".ci/run", events("fail"))
 	wantParts(t, out, "\n4 passed, 1 failed", "10 passed, 1 failed", "12 passed, 1 failed", "\n26 passed, 3 failed, 0 skipped\nexit 1")
 	if !regexp.MustCompile(`--- all commands\n(FAIL  storage TestA .*\nFull output: .*\n){3}.*\nexit 1\n$`).MatchString(out) {
 		t.Errorf("the run does not end with its failures:\n%s", out)
+	}
+	for _, layer := range []string{"default +short", "all +staticcheck", "integration +e2e"} {
+		if !regexp.MustCompile(`(?m)^` + layer + ` +\d+ s, CPU +\d+ s$`).MatchString(out) {
+			t.Errorf("the time of %s is missing:\n%s", layer, out)
+		}
 	}
 	out, _ = runStubbed(t, "echo 'exit 2' >scripts/test; .ci/run")
 	wantParts(t, out, "FAIL  integration: the command ended without a result\n0 passed, 3 failed, 0 skipped\nexit 1")

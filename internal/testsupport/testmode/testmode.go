@@ -14,7 +14,7 @@ import (
 // Reduced reports whether simulations should run fewer rounds on less data: with -short, and under the race detector.
 //
 // Under the race detector, with -v or -json, it prints "testmode: reduced TestName" once for each test that asks. scripts/test all
-// repeats those tests at full size.
+// repeats those tests at normal size.
 func Reduced() bool {
 	if shrunk.Load() {
 		return true
@@ -55,18 +55,10 @@ func callingTest() string {
 	return test
 }
 
-// Size returns reduced if [Reduced] is true, and full otherwise.
-func Size[T any](full, reduced T) T {
+// Size returns reduced if [Reduced] is true, and normal otherwise.
+func Size[T any](normal, reduced T) T {
 	if Reduced() {
 		return reduced
-	}
-	return full
-}
-
-// Short returns short with -short, and normal otherwise. Unlike [Size], it does not shrink the run under the race detector.
-func Short[T any](normal, short T) T {
-	if testing.Short() || shrunk.Load() {
-		return short
 	}
 	return normal
 }

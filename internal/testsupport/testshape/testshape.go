@@ -68,12 +68,12 @@ func (s Shape) Run(t *testing.T, name string, f func(*testing.T)) {
 	})
 }
 
-// Run runs each test with each shape. With -short, it runs each with only one, and the shapes take turns.
+// Run runs each test with each shape. At reduced size, it runs each with only one, and the shapes take turns.
 func Run(t *testing.T, shapes []Shape, tests ...func(*testing.T)) {
 	for i, test := range tests {
 		name := strings.TrimPrefix(path.Ext(runtime.FuncForPC(reflect.ValueOf(test).Pointer()).Name()), ".Test")
 		for j, shape := range shapes {
-			if !testing.Short() || j == i%len(shapes) {
+			if !testmode.Reduced() || j == i%len(shapes) {
 				shape.Run(t, name, test)
 			}
 		}

@@ -7,6 +7,7 @@ cd shop
 printf 'gem "%s"\n' railties activejob activerecord sqlite3 qserver >Gemfile
 printf 'gem "%s", require: false\n' bootsnap puma >>Gemfile
 sed -i 's/^end$/  config.active_job.queue_adapter = :qserver\nend/' config/environments/production.rb
+sed -i 's/config.eager_load = true/config.eager_load = !ENV["TEST_LAZY_LOAD"]/' config/environments/production.rb
 cp ../conformance_job.rb app/jobs
 cp "$2/activejob_worker.rb" lib
 bundle install --local
