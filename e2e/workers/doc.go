@@ -1,6 +1,7 @@
 // Package workers tests the packages under clients/, installed into applications outside the checkout. TestConformance
 // runs one table of scenarios against every subject: a language's worker, or a framework on one environment.
 // TestAcrossReleases repeats some tests with the packages, and with the server, of each release. The tests need the build tag e2e.
+// Older releases, and most scenarios in a second environment, are repetitions: they run only if QSERVER_TEST_MATRIX is set.
 //
 // A subject supplies two programs, which use only the package's public API or the framework's.
 //
