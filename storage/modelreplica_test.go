@@ -203,7 +203,7 @@ func TestModelOfColdMessages(t *testing.T) {
 			if testmode.Reduced() && j%len(starts) != i { // each change with one of the starts
 				continue
 			}
-			for run := range cmp.Or(*modelRuns, testmode.Simulation[uint64](t, 3, 1, 1)) {
+			for run := range cmp.Or(*modelRuns, testmode.Simulation[uint64](t, 3, 2, 1)) {
 				ops := slices.Clone(starts[name])
 				for _, change := range []modelOp{first, changes[rng.IntN(len(changes))]} {
 					change.Replica = "all"

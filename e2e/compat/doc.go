@@ -2,17 +2,18 @@
 //
 //	go test -tags e2e ./e2e/compat
 //
-// The tests run the binary named by QSERVER_TEST_BINARY, or build one. Most compare it with testdata/RELEASE, which was recorded from
+// The tests run the binary named by QSERVER_TEST_BINARY, or build one. Most compare it with testdata/COMMIT, which was recorded from
 // that release and must not be edited. The rolling upgrades run the release itself: they build it from git history, and are skipped if
-// there is none. QSERVER_TEST_RELEASES may name a directory of prebuilt binaries, qserver-RELEASE. Such tests run with the previous
+// there is none. QSERVER_TEST_RELEASES may name a directory of prebuilt binaries, qserver-COMMIT. Such tests run with the previous
 // release, or, if QSERVER_TEST_MATRIX is set, with all older ones.
 //
 // To add a release, append its commit to harness.Releases and its format to newestFormat, raise nextRelease in cmd/qserver/server, and
 // record it. The data directories contain the host name, so record them in a UTS namespace:
 //
-//	unshare --map-root-user --uts sh -c "hostname localhost && go test -tags e2e ./e2e/compat -run '/RELEASE' -update"
+//	unshare --map-root-user --uts sh -c "hostname localhost && go test -tags e2e ./e2e/compat -run '/COMMIT' -update"
 //
-// Some tests read what later ones record, so the first run fails. Run it again without -update to check the recording.
+// Some tests read what later ones record, so that run reports a missing file, although its recording is complete. To check it,
+// run the tests again without -update.
 //
 // Also add the pages and anchors that it shows to users to releasedLinks, in internal/testsupport/repocheck.
 package compat

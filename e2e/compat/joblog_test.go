@@ -138,7 +138,8 @@ func TestJobLogOpensWhole(t *testing.T) {
 
 		var history apitypes.JobHistory
 		s.decode("GET /api/v1/job-log?search=nothing", &history)
-		gaps, firstAfterRestart := history.Coverage[0].Gaps, s.searchJobLog("")[jobsBeforeRestart]
+		gaps := history.Coverage[0].Gaps
+		firstAfterRestart := s.searchJobLog("")[jobsBeforeRestart]
 		if len(gaps) == 0 || gaps[0].Reason != apitypes.GapStopped || gaps[0].From.After(firstAfterRestart.Time) {
 			t.Errorf("the gaps are %+v, want the first to be the recorded restart", gaps)
 		}

@@ -64,15 +64,15 @@ func forEach(t *testing.T, names []string, test func(t *testing.T, name string))
 
 // forEachBinary is forEach for a test that runs the binaries of these releases. CI runs it with one of them, and
 // scripts/test matrix with the others.
-func forEachBinary(t *testing.T, releases []string, test func(t *testing.T, release string)) {
+func forEachBinary(t *testing.T, candidates []string, test func(t *testing.T, release string)) {
 	inCI := harness.PreviousRelease()
-	if !slices.Contains(releases, inCI) {
+	if !slices.Contains(candidates, inCI) {
 		inCI = format3Release // which CI builds anyway, for the tests of that format
 	}
-	if !slices.Contains(releases, inCI) {
-		t.Fatalf("CI would run this test with none of the releases %s", releases)
+	if !slices.Contains(candidates, inCI) {
+		t.Fatalf("CI would run this test with none of the releases %s", candidates)
 	}
-	forEach(t, releases, func(t *testing.T, release string) {
+	forEach(t, candidates, func(t *testing.T, release string) {
 		testmode.Divide(t, release != inCI)
 		test(t, release)
 	})

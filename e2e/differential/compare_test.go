@@ -47,8 +47,8 @@ func compare(t *testing.T, page string, scenarios []scenario) {
 			t.Run(s.name+"/"+string(b), func(t *testing.T) {
 				testmode.Divide(t, b == redis)
 				t.Parallel()
-				if got, want := s.outcome(t, b), s.wantOn(b); !slices.Equal(got, want) {
-					t.Errorf("the outcome on %s differs from the declared one\ngot:  %#v\nwant: %#v", b, got, want)
+				if err := s.check(b, s.outcome(t, b)); err != nil {
+					t.Error(err)
 				}
 			})
 		}
@@ -69,12 +69,16 @@ func (s scenario) outcome(t *testing.T, b backend) []string {
 	return collapse(events)
 }
 
-// wantOn returns the outcome that the scenario declares for a backend.
-func (s scenario) wantOn(b backend) []string {
+// check returns an error unless got is the outcome that the scenario declares for a backend.
+func (s scenario) check(b backend, got []string) error {
+	want := s.want
 	if b == qserver && s.qserver != nil {
-		return s.qserver
+		want = s.qserver
 	}
-	return s.want
+	if !slices.Equal(got, want) {
+		return fmt.Errorf("the outcome on %s differs from the declared one\ngot:  %#v\nwant: %#v", b, got, want)
+	}
+	return nil
 }
 
 // validate returns what is wrong with the scenario's declaration. page is the text of the framework's page.
@@ -82,11 +86,9 @@ func (s scenario) validate(page string) error {
 	oneLine := func(text string) string { return strings.Join(strings.Fields(text), " ") }
 	hasReason := s.improvement != "" || s.limit != ""
 	switch {
-	case s.want == nil:
-		return errors.New("it lacks the outcome on Redis")
 	case hasReason != (s.qserver != nil):
 		return errors.New("a declared difference needs both the outcome on qserver and an improvement or limit")
-	case slices.Equal(s.qserver, s.want):
+	case s.qserver != nil && slices.Equal(s.qserver, s.want):
 		return errors.New("the outcomes are equal: remove the declared difference")
 	case !strings.Contains(oneLine(page), oneLine(s.limit)):
 		return fmt.Errorf("the framework's page does not say %q", s.limit)
@@ -113,7 +115,7 @@ func collapse(events []string) []string {
 // anyOrder is a normalize function for scenarios whose order depends on timing.
 func anyOrder(events []string) []string { return slices.Sorted(slices.Values(events)) }
 
-func TestJudge(t *testing.T) {
+func TestDeclaredOutcomes(t *testing.T) {
 	const page = "Jobs run\nin another order."
 	control, other := collapse([]string{"a", "b", "b"}), collapse(anyOrder([]string{"b", "a"}))
 	for _, tt := range []struct {
@@ -133,15 +135,9 @@ func TestJudge(t *testing.T) {
 		{"limit", scenario{want: control, qserver: other, limit: "run in another order"}, other, true},
 		{"limit that the page omits", scenario{want: control, qserver: other, limit: "b runs once"}, other, false},
 	} {
-		if err := tt.scenario.validate(page); err != nil {
-			if tt.passes {
-				t.Errorf("%s: %v", tt.name, err)
-			}
-			continue
-		}
-		matches := slices.Equal(control, tt.scenario.wantOn(redis)) && slices.Equal(tt.ours, tt.scenario.wantOn(qserver))
-		if matches != tt.passes {
-			t.Errorf("%s: the outcomes match: %v, want %v", tt.name, matches, tt.passes)
+		err := errors.Join(tt.scenario.validate(page), tt.scenario.check(redis, control), tt.scenario.check(qserver, tt.ours))
+		if (err == nil) != tt.passes {
+			t.Errorf("%s: got %v, want passing to be %v", tt.name, err, tt.passes)
 		}
 	}
 }

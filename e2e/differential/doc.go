@@ -21,8 +21,14 @@
 // Each scenario records its outcome on Redis. qserver must have the same one, unless the scenario declares an improvement, or
 // a limit that the framework's page states.
 //
-// CI plays the scenarios on qserver. scripts/test matrix plays them on Redis, which verifies the recorded outcomes. To do that
-// for a new or changed scenario:
+// CI plays the scenarios on qserver. scripts/test matrix plays them on Redis, which verifies the recorded outcomes.
 //
-//	QSERVER_TEST_MATRIX=1 go test -tags e2e -count=1 ./e2e/differential -run TestRails/SIGTERM
+// # Adding a scenario
+//
+// Add it to the framework's table without the field want, and play it on Redis:
+//
+//	QSERVER_TEST_MATRIX=1 go test -v -tags e2e -count=1 ./e2e/differential -run TestRails/SIGTERM
+//
+// The test fails and prints the outcome. Check that, and copy it into want. The same command without the variable then plays the
+// scenario on qserver.
 package differential

@@ -45,7 +45,7 @@ func TestInstallFromClone(t *testing.T) {
 	need(t, "nc")
 	source, bin, elsewhere := clone(t, filepath.Join(t.TempDir(), "qserver")), t.TempDir(), t.TempDir()
 	install := shell(source, blockWith(t, filepath.Join(source, "docs/install.md"), "go install"))
-	install.Env = append(install.Env, "GOBIN="+bin, "GOFLAGS=-trimpath") // -trimpath lets clones share the build cache
+	install.Env = append(install.Env, "GOBIN="+bin, "GOFLAGS="+os.Getenv("GOFLAGS")+" -trimpath") // -trimpath lets clones share the build cache
 	output(t, install)
 	example := blockWith(t, filepath.Join(source, "README.md"), "$ ")
 	must(t, os.RemoveAll(source))

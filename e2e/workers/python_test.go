@@ -124,8 +124,9 @@ func TestPython(t *testing.T) {
 			}
 			for _, suite := range suites {
 				t.Run(string(env)+"/"+suite, func(t *testing.T) {
+					repeatsStable := env.Repeats(harness.Stable) && runsOnStable(name, suite)
 					isBasic := slices.Contains(basicPythonSuites, suite)
-					testmode.Divide(t, env.Repeats(harness.Stable) && runsOnStable(name, suite) && !isBasic)
+					testmode.Divide(t, repeatsStable && !isBasic)
 					t.Parallel()
 					cmd := pythonCommand(t, env, "", "-m", "unittest", "tests.test_"+suite)
 					cmd.Dir = filepath.Join(clients, "python")

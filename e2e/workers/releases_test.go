@@ -66,7 +66,7 @@ func runSelection(t *testing.T, selection []string, dir, server string) {
 	}
 	cmd := exec.Command(self, "-test.v", "-test.timeout=20m", "-test.run="+strings.Join(selection, "|"))
 	cmd.Dir = dir
-	// To the copy, the selected tests are no repetitions.
+	// To the copy, the selected tests are not repetitions.
 	cmd.Env = append(os.Environ(), "QSERVER_TEST_BINARY="+server, testmode.MatrixVariable+"=")
 	out, err := cmd.CombinedOutput()
 	for _, retry := range regexp.MustCompile(`(?m)^RETRY: (.*)`).FindAllSubmatch(out, -1) {

@@ -24,7 +24,7 @@ type subject struct {
 	lacks map[feature]string // what the framework or language does not allow, and why
 }
 
-// repeats reports whether the subject is a further version of a framework. The main version is the one in Debian stable.
+// repeats reports whether the subject is another version of a framework. The main version is the one in Debian stable.
 func (s subject) repeats() bool { return s.framework && s.env.Repeats(harness.Stable) }
 
 var subjects []subject

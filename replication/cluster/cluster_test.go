@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
@@ -20,7 +21,7 @@ import (
 
 var (
 	seed   = testmode.SeedFlag("cluster.seed")
-	rounds = flag.Int("cluster.rounds", 2, "faults in each of its runs")
+	rounds = flag.Int("cluster.rounds", 0, "faults in each of its runs; 0: one or two")
 )
 
 // faults are what happens to a cluster. Each returns what mends it.
@@ -166,7 +167,7 @@ func TestFaults(t *testing.T) {
 		if (uint64(i)+*seed)%2 == 0 {
 			mode, name = storage.SyncAlways, "always"
 		}
-		if testmode.Reduced() && i%3 != 0 { // these include a crash, partitions, disk faults, a slow link and a frozen node
+		if testing.Short() && i%3 != 0 { // these include a crash, partitions, disk faults, a slow link and a frozen node
 			continue
 		}
 		t.Run(f.name+"/"+name, func(t *testing.T) {
@@ -175,7 +176,7 @@ func TestFaults(t *testing.T) {
 				finishJob := g.holdLease()
 				fork := func() *rand.Rand { return rand.New(rand.NewPCG(g.rng.Uint64(), 0)) }
 				checkJobs := g.load().addGroupsAndKeys(testmode.Size(200*time.Millisecond, 60*time.Millisecond), fork)
-				for range testmode.Simulation(t, *rounds, (*rounds+1)/2, (*rounds+1)/2) {
+				for range cmp.Or(*rounds, testmode.Simulation(t, 2, 1, 1)) {
 					g.pause(time.Second)
 					mend := f.do(g)
 					g.pause(3 * time.Second)

@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -110,7 +111,7 @@ func (o *orderedJobs) work(l *load, rng *rand.Rand, mean time.Duration) {
 // TestOrderedGroupsThroughLeaderChanges has 50 groups, one kill and one transfer for each of -cluster.rounds.
 func TestOrderedGroupsThroughLeaderChanges(t *testing.T) {
 	const each, workers = 8, 10
-	n := testmode.Size(*rounds, (*rounds+1)/2)
+	n := cmp.Or(*rounds, testmode.Size(2, 1))
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, 3, storage.SyncEnqueue, *seed)
 		g.agree()

@@ -44,7 +44,7 @@ func (e Environment) Installed() bool {
 }
 
 // Repeats reports whether a test in this environment is a repetition of the same test in main; see [testmode.Divide].
-// If main is not installed, it is none, so that the test still runs somewhere.
+// If main is not installed, nothing repeats it, so the test still runs somewhere.
 func (e Environment) Repeats(main Environment) bool {
 	return e != main && main.Installed()
 }

@@ -21,7 +21,7 @@ func Divide(t testing.TB, isRepetition bool) {
 		t.Skipf("a repetition: set %s=1 to run it", MatrixVariable)
 	}
 	if !isRepetition && Matrix() {
-		t.Skipf("not applicable: it is no repetition, so it runs without %s", MatrixVariable)
+		t.Skipf("not applicable: it is not a repetition, so it runs without %s", MatrixVariable)
 	}
 }
 

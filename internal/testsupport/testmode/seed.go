@@ -36,7 +36,11 @@ func Seed(tb testing.TB) uint64 {
 	}
 	if _, ok := tb.(*testing.B); !ok {
 		build, _ := debug.ReadBuildInfo()
-		tb.Log("to repeat:", repeatCommand(build, tb.Name(), seed, testing.Short()))
+		command := repeatCommand(build, tb.Name(), seed, testing.Short())
+		if Matrix() {
+			command = MatrixVariable + "=1 " + command
+		}
+		tb.Log("to repeat:", command)
 	}
 	return seed
 }
