@@ -348,3 +348,24 @@ func TestSetScheduleRefuses(t *testing.T) {
 		t.Errorf("%d schedules", n)
 	}
 }
+
+func TestScheduleObeysTheLimitsOfMessages(t *testing.T) {
+	errName := errors.New("no client could take from this queue")
+	s := open(t, t.TempDir(), storage.Options{MaxItemSize: 1000, CheckQueueName: func(name []byte) error {
+		if string(name) == "a/b" {
+			return errName
+		}
+		return nil
+	}})
+	tooLarge := storage.Schedule{Name: "a", Queue: "q", Line: "@daily", Body: make([]byte, 1001)}
+	if err := s.SetSchedule(tooLarge); !errors.Is(err, storage.ErrTooLarge) {
+		t.Errorf("a body above MaxItemSize: got %v, want %v", err, storage.ErrTooLarge)
+	}
+	badQueue := storage.Schedule{Name: "a", Queue: "a/b", Line: "@daily"}
+	if err := s.SetSchedule(badQueue); !errors.Is(err, storage.ErrBadSchedule) || !strings.Contains(err.Error(), errName.Error()) {
+		t.Errorf("a refused queue name: got %v, want %v", err, errName)
+	}
+	if n := len(s.Schedules()); n != 0 {
+		t.Errorf("%d schedules were stored", n)
+	}
+}

@@ -22,3 +22,16 @@ func TestClusterFrozenFollowerReleasesJobs(t *testing.T) {
 	frozen.wake()
 	c.whole()
 }
+
+// The leader counts an attempt that a follower forwarded over HTTP once it has seen that the follower survived the response.
+func TestClusterCountsForwardedHTTPLease(t *testing.T) {
+	t.Parallel()
+	c := startFragile(t, "0s")
+	follower := c.followers()[0]
+	follower.API(t, "POST queues/jobs/messages", map[string]any{"body": "job"})
+	// On a stalled machine, the lease can expire before that check. The job is then ready again.
+	harness.Eventually(t, "an expired lease to make a dead letter", func() bool {
+		follower.API(t, "POST queues/jobs/take", map[string]any{"lease": "1s"})
+		return follower.State(t, "jobs").Dead == 1
+	})
+}
