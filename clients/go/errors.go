@@ -32,6 +32,15 @@ var (
 	ErrClosed = errors.New("client closed")
 )
 
+// A [Handler] wraps one of these in its error if the job should not simply be retried, as in fmt.Errorf("%w: no such user", ErrPermanent).
+var (
+	// ErrPermanent means that no retry can succeed. The job becomes a dead letter.
+	ErrPermanent = errors.New("permanent failure")
+	// ErrCannotWork means that the worker is at fault, and has not started the job. The job is released without using an attempt,
+	// and [Worker.Run] returns the handler's error once the other jobs have finished.
+	ErrCannotWork = errors.New("the worker cannot run jobs")
+)
+
 func invalid(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrInvalid, fmt.Sprintf(format, args...))
 }

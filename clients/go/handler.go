@@ -45,3 +45,9 @@ func (h Handler) run(ctx context.Context, job Job, timeout time.Duration) error 
 		return fmt.Errorf("timeout: the job exceeded %v, ignored its context and is still running", timeout)
 	}
 }
+
+// wraps is errors.Is for a handler's error. That may be a nil pointer whose Unwrap method panics, which must not end the worker.
+func wraps(failure, target error) bool {
+	defer func() { _ = recover() }()
+	return errors.Is(failure, target)
+}

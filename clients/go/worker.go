@@ -33,6 +33,7 @@ var processToken = sync.OnceValue(rand.Text)
 
 // Run works until ctx ends, lets the running jobs finish, and returns nil. It waits through outages, and returns an
 // error only if an option is invalid or the server refuses the worker: at the start, or later with [ErrAuth] or [ErrPermission].
+// A handler can also end it, with [ErrCannotWork].
 func (w Worker) Run(ctx context.Context) error {
 	host, _ := os.Hostname()
 	w.Name = cmp.Or(w.Name, fmt.Sprintf("%s:%d", host, os.Getpid()))
@@ -83,7 +84,7 @@ func (w Worker) loop(ctx context.Context) error {
 		accepted = accepted || err == nil
 		switch {
 		case job != nil && ctx.Err() != nil:
-			return w.settle(ctx, job, func(ctx context.Context) error { return w.Client.Requeue(ctx, job, 0) })
+			return w.release(ctx, job)
 		case job != nil:
 			if err := w.work(ctx, job); err != nil {
 				return err
@@ -109,16 +110,29 @@ func (w Worker) work(ctx context.Context, job *Job) error {
 	finish(nil)
 	extender.Wait()
 
+	if wraps(failure, ErrCannotWork) {
+		return errors.Join(failure, w.release(ctx, job))
+	}
 	report := func(ctx context.Context) error { return w.Client.Ack(ctx, job) }
 	if failure != nil {
 		reason := shorten(fmt.Sprint(failure)) // unlike Error, this survives a nil pointer
 		w.jobLogger(job).Warn("job failed", "attempt", job.Attempt, "error", reason)
-		report = func(ctx context.Context) error { return w.Client.Fail(ctx, job, reason, w.Backoff) }
+		report = func(ctx context.Context) error {
+			if wraps(failure, ErrPermanent) {
+				return w.Client.Bury(ctx, job, reason)
+			}
+			return w.Client.Fail(ctx, job, reason, w.Backoff)
+		}
 	}
 	if errors.Is(context.Cause(running), ErrLeaseLost) {
 		return nil
 	}
 	return w.settle(ctx, job, report)
+}
+
+// release returns a job that has not started, without using an attempt.
+func (w Worker) release(ctx context.Context, job *Job) error {
+	return w.settle(ctx, job, func(ctx context.Context) error { return w.Client.Requeue(ctx, job, 0) })
 }
 
 // keepLease extends a job's lease until ctx ends or the lease is lost.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
 	"net"
 	"runtime"
@@ -176,5 +177,11 @@ func TestInvalidWorker(t *testing.T) {
 		if err := w.Run(t.Context()); !errors.Is(err, ErrInvalid) && !errors.Is(err, ErrRefused) {
 			t.Errorf("case %d: got %v, want it rejected", i, err)
 		}
+	}
+}
+
+func TestHandlerErrorMayBeNilPointer(t *testing.T) {
+	if wraps((*fs.PathError)(nil), ErrPermanent) {
+		t.Error("a nil pointer counts as a permanent failure")
 	}
 }
