@@ -16,11 +16,7 @@ var ErrInterrupted = WithCode(ExitNotDone, errors.New("interrupted"))
 func Interruptible(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	signals := make(chan os.Signal, 1)
-	for _, s := range []os.Signal{syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP} {
-		if !signal.Ignored(s) {
-			signal.Notify(signals, s)
-		}
-	}
+	notifyUnlessIgnored(signals, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP)
 	go func() {
 		defer signal.Stop(signals)
 		select {
@@ -30,4 +26,24 @@ func Interruptible(ctx context.Context) (_ context.Context, stop func()) {
 		}
 	}()
 	return ctx, func() { cancel(nil) }
+}
+
+// Stoppable is Interruptible for a command that has jobs to finish after the signal. Only a second SIGINT kills the process, because
+// the other signals often arrive twice: timeout(1), for example, sends SIGTERM to its child and then to its process group.
+func Stoppable(ctx context.Context) (_ context.Context, stop func()) {
+	ctx, stopInterruptible := Interruptible(ctx)
+	repeats := make(chan os.Signal, 1) // never read
+	notifyUnlessIgnored(repeats, syscall.SIGTERM, syscall.SIGHUP)
+	return ctx, func() {
+		signal.Stop(repeats)
+		stopInterruptible()
+	}
+}
+
+func notifyUnlessIgnored(c chan<- os.Signal, signals ...os.Signal) {
+	for _, s := range signals {
+		if !signal.Ignored(s) {
+			signal.Notify(c, s)
+		}
+	}
 }

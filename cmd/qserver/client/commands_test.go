@@ -226,16 +226,17 @@ func TestPutLines(t *testing.T) {
 		{"none", "", "[] 0 messages enqueued in mail\n"},
 		{"an empty line is a message", "a\n\nb\n", "[3] 3 messages enqueued in mail\n"},
 		{"the last line has no end", "a\nb", "[2] 2 messages enqueued in mail\n"},
-		{"two parts", strings.Repeat("a\n", partLines+5), "[10000 5] 10005 messages enqueued in mail\n"},
-		{"large lines", strings.Repeat(strings.Repeat("a", partBytes/2)+"\n", 3), "[2 1] 3 messages enqueued in mail\n"},
-		{"a mistake in the second part", strings.Repeat("a\n", partLines+1) + "wrong\n",
+		{"two parts", strings.Repeat("a\n", batchLines+5), "[10000 5] 10005 messages enqueued in mail\n"},
+		{"large lines", strings.Repeat(strings.Repeat("a", batchBytes/2)+"\n", 3), "[2 1] 3 messages enqueued in mail\n"},
+		{"a mistake in the second part", strings.Repeat("a\n", batchLines+1) + "wrong\n",
 			"[10000] SERVER: line 10002: wrong; the messages before it are stored; to resume at line 10002: tail -n +10002 FILE | qserver put -lines …"},
 	} {
 		parts = nil
 		var out strings.Builder
 		address := server.Listener.Addr().String()
 		r := remote.NewServer(cli.NewFlags("put"), []string{"QSERVER_ADMIN=" + address})
-		if err := putLines(t.Context(), r, "mail", newMessage{}, strings.NewReader(tt.in), false, false, &out, io.Discard); err != nil {
+		sender := lineSender{server: r, queue: "mail", stdout: &out, stderr: io.Discard}
+		if err := sender.run(t.Context(), fileWith(t, tt.in)); err != nil {
 			out.WriteString(err.Error())
 		}
 		if got := strings.ReplaceAll(fmt.Sprintf("%v %s", parts, out.String()), address, "SERVER"); got != tt.want {

@@ -1,23 +1,16 @@
 package client
 
 import (
-	"bufio"
-	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"net/http"
 	"os"
-	"strings"
 
 	"qserver/cmd/qserver/cli"
-	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
-	"qserver/internal/textfile"
 )
 
 func putCommand() cli.Command {
@@ -30,6 +23,10 @@ func putCommand() cli.Command {
   qserver put mail '{"to": "ann@example.com"}'
   qserver put mail <job.json
   qserver put mail -lines <jobs.ndjson
+  tail -n +1 -f jobs.ndjson | qserver put mail -lines
+
+With -lines, lines are sent as they arrive. SIGTERM or Ctrl-C still sends the complete lines that
+were read. After a signal or an error, put fails and names the line at which to resume.
 
   -lines           enqueue each line of standard input, without its LF or CRLF; strips a byte
                    order mark and converts UTF-16 to UTF-8; refuses CR-only line ends and a
@@ -94,7 +91,10 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	case *lines && m.Key != nil:
 		return cli.UsageError("put: -key with -lines would keep only one line")
 	case *lines:
-		return putLines(ctx, r, operands[0], m, os.Stdin, *raw, *asJSON, stdout, stderr)
+		ctx, stop := cli.Stoppable(ctx)
+		defer stop()
+		sender := lineSender{server: r, queue: operands[0], template: m, raw: *raw, asJSON: *asJSON, stdout: stdout, stderr: stderr}
+		return sender.run(ctx, os.Stdin)
 	case len(operands) == 2:
 		m.Base64 = []byte(operands[1])
 	default:
@@ -120,98 +120,4 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	}
 	_, err = fmt.Fprintln(stdout, text)
 	return err
-}
-
-// Lines are sent in parts, so that a file of any length needs little memory.
-const (
-	partBytes = 4 << 20
-	partLines = 10_000
-)
-
-// errCRLines refuses input that may be several lines or one message with a CR.
-var errCRLines = cli.WithCode(cli.ExitData, errors.New(`standard input has CR but no LF line ends, so nothing was enqueued: `+
-	`convert it with tr '\r' '\n', or pass -raw to enqueue it as one message`))
-
-// errArrayLines refuses a pretty-printed JSON array, whose lines are only fragments of its messages.
-var errArrayLines = cli.WithCode(cli.ExitData, errors.New("nothing was enqueued: "+arrayAdvice+", or pass -raw to enqueue its lines"))
-
-// putLines enqueues each line of in with the options of m.
-func putLines(ctx context.Context, r *remote.Server, queue string, m newMessage, in io.Reader, raw, asJSON bool, stdout, stderr io.Writer) error {
-	if !raw {
-		in = textfile.NewReader(in)
-	}
-	lines, stored, blank := bufio.NewReaderSize(in, 64<<10), 0, 0
-	limit := newBodyLimit(ctx, r, queue)
-	var failed error
-	for ended := false; !ended && failed == nil; {
-		var part bytes.Buffer
-		for n := 0; n < partLines && part.Len() < partBytes && !ended; n++ {
-			line, err := readLine(lines, stored+n+1, limit)
-			if ended = err == io.EOF; err != nil && !ended {
-				failed = err // the lines before it are still sent
-				break
-			}
-			if ended && len(line) == 0 {
-				break
-			}
-			if raw {
-				m.Base64 = bytes.TrimSuffix(line, []byte("\n"))
-			} else {
-				m.Base64 = textfile.FirstLine(line)
-			}
-			if onlyLine := ended && stored+n == 0; onlyLine && !raw && bytes.ContainsRune(m.Base64, '\r') {
-				return errCRLines
-			}
-			if stored+n == 0 && !raw && arrayStart.Match(m.Base64) {
-				if string(bytes.TrimSpace(m.Base64)) == "[" {
-					return errArrayLines
-				}
-				fmt.Fprintln(stderr, "qserver: warning: enqueuing each line as it is:", arrayAdvice)
-			}
-			if len(bytes.TrimSpace(m.Base64)) == 0 {
-				blank++
-			}
-			if err := json.NewEncoder(&part).Encode(m); err != nil {
-				return err
-			}
-		}
-		if part.Len() == 0 {
-			break
-		}
-		answer, err := sendLines(ctx, r, queue, part.Bytes(), stored)
-		stored += len(answer.IDs)
-		if asJSON {
-			err = errors.Join(err, json.NewEncoder(stdout).Encode(answer))
-		}
-		failed = cmp.Or(err, failed)
-	}
-	if failed != nil && stored > 0 {
-		return fmt.Errorf("%w; to resume at line %d: tail -n +%[2]d FILE | qserver put -lines …", failed, stored+1)
-	}
-	if failed != nil {
-		return failed
-	}
-	if blank > 0 && !raw {
-		fmt.Fprintf(stderr, "qserver: warning: %d blank %s enqueued too; filter such lines out with grep '[^[:space:]]'\n", blank, cli.Plural(blank, "line"))
-	}
-	if asJSON {
-		return nil
-	}
-	_, err := fmt.Fprintf(stdout, "%d %s enqueued in %s\n", stored, cli.Plural(stored, "message"), cli.Quoted(queue))
-	return err
-}
-
-// sendLines returns the ids of those that were stored, also with an error. before is how many lines stand before this part.
-func sendLines(ctx context.Context, r *remote.Server, queue string, part []byte, before int) (answer apitypes.Enqueued, err error) {
-	response, err := r.Open(ctx, http.MethodPost, queuePath(queue, "messages"), "application/x-ndjson", part)
-	if refused, ok := errors.AsType[*remote.RefusedError](err); ok {
-		answer.IDs = refused.IDs
-		line := func(n int) string { return fmt.Sprintf("line %d: ", n+1) } // the server counts those of the part
-		refused.Text = strings.Replace(refused.Text, line(len(answer.IDs)), line(before+len(answer.IDs)), 1)
-	}
-	if err != nil {
-		return answer, err
-	}
-	defer response.Body.Close()
-	return answer, json.NewDecoder(response.Body).Decode(&answer)
 }

@@ -1,0 +1,197 @@
+package client
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"strings"
+	"time"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
+	"qserver/internal/apitypes"
+	"qserver/internal/textfile"
+)
+
+// Lines are sent in batches, so that input of any length needs little memory.
+const (
+	batchBytes = 4 << 20
+	batchLines = 10_000
+)
+
+// errCRLines refuses input that may be several lines or one message with a CR.
+var errCRLines = cli.WithCode(cli.ExitData, errors.New(`standard input has CR but no LF line ends, so nothing was enqueued: `+
+	`convert it with tr '\r' '\n', or pass -raw to enqueue it as one message`))
+
+// errArrayLines refuses a pretty-printed JSON array, whose lines are only fragments of its messages.
+var errArrayLines = cli.WithCode(cli.ExitData, errors.New("nothing was enqueued: "+arrayAdvice+", or pass -raw to enqueue its lines"))
+
+// lineSender is one run of put -lines.
+type lineSender struct {
+	server   *remote.Server
+	queue    string
+	template newMessage // the options of every message
+	raw      bool
+	asJSON   bool
+	stdout   io.Writer
+	stderr   io.Writer
+
+	batch   bytes.Buffer // the lines that have been read but not sent, as NDJSON
+	read    int          // lines so far
+	stored  int          // of those, how many the server has confirmed
+	blank   int          // of those, how many are blank
+	sendErr error        // once it is set, nothing more is sent
+}
+
+// run enqueues each line of stdin. If ctx ends or a line is invalid, it still sends the complete lines before that point.
+func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
+	readErr := s.readLines(ctx, stdin)
+	sendErr := s.flush(ctx)
+	err := cmp.Or(sendErr, readErr)
+	if s.blank > 0 && !s.raw && sendErr == nil {
+		fmt.Fprintf(s.stderr, "qserver: warning: %d blank %s enqueued too; filter such lines out with grep '[^[:space:]]'\n", s.blank, cli.Plural(s.blank, "line"))
+	}
+	summary := fmt.Sprintf("%d %s enqueued in %s", s.stored, cli.Plural(s.stored, "message"), cli.Quoted(s.queue))
+	if errors.Is(err, cli.ErrInterrupted) {
+		err = fmt.Errorf("%w: %s", cli.ErrInterrupted, summary)
+	}
+	if err != nil && s.stored > 0 {
+		return fmt.Errorf("%w; to resume at line %d: tail -n +%[2]d FILE | qserver put -lines …", err, s.stored+1)
+	}
+	if err != nil || s.asJSON {
+		return err
+	}
+	_, err = fmt.Fprintln(s.stdout, summary)
+	return err
+}
+
+// readLines adds lines to the batch, and sends it whenever it is full or the input pauses. The caller must send the last batch.
+func (s *lineSender) readLines(ctx context.Context, stdin *os.File) error {
+	var input io.Reader = &streamReader{ctx: ctx, file: stdin, flush: func() error { return s.flush(ctx) }}
+	if !s.raw {
+		input = textfile.NewReader(input)
+	}
+	lines := bufio.NewReaderSize(input, 64<<10)
+	limit := newBodyLimit(context.WithoutCancel(ctx), s.server, s.queue)
+	for {
+		line, err := readLine(lines, s.read+1, limit)
+		if err == io.EOF {
+			return s.addUnterminated(ctx, line, stdin)
+		}
+		if err != nil {
+			return err
+		}
+		if err := s.add(line); err != nil {
+			return err
+		}
+		if s.read-s.stored == batchLines || s.batch.Len() >= batchBytes {
+			if err := s.flush(ctx); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// addUnterminated adds what follows the last line end, if anything does.
+func (s *lineSender) addUnterminated(ctx context.Context, line []byte, stdin *os.File) error {
+	if len(line) == 0 {
+		return nil
+	}
+	if s.read == 0 && !s.raw && bytes.ContainsRune(textfile.FirstLine(line), '\r') {
+		return errCRLines
+	}
+	// Ctrl-C also kills the program that writes to the pipe, often in the middle of a line. The end of the input can then arrive just
+	// before this process has handled the signal, and that fragment must not become a job.
+	if info, err := stdin.Stat(); err == nil && !info.Mode().IsRegular() {
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-time.After(signalCheckInterval):
+		}
+	}
+	return s.add(line)
+}
+
+// add appends a line to the batch, without its line end.
+func (s *lineSender) add(line []byte) error {
+	body := bytes.TrimSuffix(line, []byte("\n"))
+	if !s.raw {
+		body = textfile.FirstLine(line)
+	}
+	if s.read == 0 && !s.raw && arrayStart.Match(body) {
+		if string(bytes.TrimSpace(body)) == "[" {
+			return errArrayLines
+		}
+		fmt.Fprintln(s.stderr, "qserver: warning: enqueuing each line as it is:", arrayAdvice)
+	}
+	if len(bytes.TrimSpace(body)) == 0 {
+		s.blank++
+	}
+	s.read++
+	message := s.template
+	message.Base64 = body
+	return json.NewEncoder(&s.batch).Encode(message)
+}
+
+// flush sends the batch, even if ctx has ended. After a failure, it always returns that error.
+func (s *lineSender) flush(ctx context.Context) error {
+	if s.sendErr != nil || s.batch.Len() == 0 {
+		return s.sendErr
+	}
+	enqueued, err := s.post(context.WithoutCancel(ctx))
+	s.batch = bytes.Buffer{} // not Reset: net/http may still be reading a request that was refused early
+	s.stored += len(enqueued.IDs)
+	if mayHaveTakenEffect(err) {
+		err = fmt.Errorf("%w; lines %d to %d may or may not have been stored", err, s.stored+1, s.read)
+	}
+	if s.asJSON {
+		err = errors.Join(err, json.NewEncoder(s.stdout).Encode(enqueued))
+	}
+	s.sendErr = err
+	return err
+}
+
+// post sends the batch. It returns the IDs of the stored lines, also with an error.
+func (s *lineSender) post(ctx context.Context) (apitypes.Enqueued, error) {
+	var enqueued apitypes.Enqueued
+	response, err := s.server.Open(ctx, http.MethodPost, queuePath(s.queue, "messages"), "application/x-ndjson", s.batch.Bytes())
+	if refused, ok := errors.AsType[*remote.RefusedError](err); ok {
+		enqueued.IDs = refused.IDs
+		s.renumber(refused)
+	}
+	if err != nil {
+		return enqueued, err
+	}
+	defer response.Body.Close()
+	if err := json.NewDecoder(response.Body).Decode(&enqueued); err != nil {
+		return enqueued, cli.WithCode(cli.ExitUnavailable, fmt.Errorf("cannot read the server's response: %w", err))
+	}
+	return enqueued, nil
+}
+
+// renumber makes a refusal name its line in the whole input. The server counts the lines of the batch, and gives the first no number.
+func (s *lineSender) renumber(refused *remote.RefusedError) {
+	if s.stored == 0 {
+		return
+	}
+	lineInBatch := len(refused.IDs) + 1
+	address, reason, _ := strings.Cut(refused.Text, ": ")
+	reason = strings.TrimPrefix(reason, fmt.Sprintf("line %d: ", lineInBatch))
+	refused.Text = fmt.Sprintf("%s: line %d: %s", address, s.stored+lineInBatch, reason)
+}
+
+// mayHaveTakenEffect reports whether a request failed after it may have reached the server, and without a definite refusal.
+func mayHaveTakenEffect(err error) bool {
+	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
+		return false
+	}
+	return cli.ExitCode(err) == cli.ExitUnavailable
+}

@@ -1,0 +1,109 @@
+package client
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
+	"qserver/internal/apitypes"
+)
+
+func fileWith(t *testing.T, content string) *os.File {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "input")
+	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { file.Close() })
+	return file
+}
+
+func pipeWith(t *testing.T, content string) (readEnd, writeEnd *os.File) {
+	t.Helper()
+	readEnd, writeEnd, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		readEnd.Close()
+		writeEnd.Close()
+	})
+	writeEnd.WriteString(content)
+	return readEnd, writeEnd
+}
+
+// newLineSender returns a sender whose server calls onLine with each body, and then confirms it.
+func newLineSender(t *testing.T, onLine func(body string)) *lineSender {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var enqueued apitypes.Enqueued
+		var m newMessage
+		for lines := json.NewDecoder(r.Body); lines.Decode(&m) == nil; {
+			onLine(string(m.Base64))
+			enqueued.IDs = append(enqueued.IDs, 1)
+		}
+		json.NewEncoder(w).Encode(enqueued)
+	}))
+	t.Cleanup(server.Close)
+	r := remote.NewServer(cli.NewFlags("put"), []string{"QSERVER_ADMIN=" + server.Listener.Addr().String()})
+	return &lineSender{server: r, queue: "mail", stdout: io.Discard, stderr: io.Discard}
+}
+
+// The signal arrives during a request, while more lines wait in the pipe. Ctrl-C also ends the writer.
+func TestSignalSendsOnlyCompleteLines(t *testing.T) {
+	for _, writerEnds := range []bool{false, true} {
+		ctx, interrupt := context.WithCancelCause(t.Context())
+		stdin, writer := pipeWith(t, "one\ntw")
+		sender := newLineSender(t, func(body string) {
+			if body != "one" {
+				return
+			}
+			writer.WriteString("o\nthree\nfragm")
+			if writerEnds {
+				writer.Close()
+			}
+			interrupt(cli.ErrInterrupted)
+		})
+		err := sender.run(ctx, stdin)
+		if err == nil || !strings.HasPrefix(err.Error(), "interrupted: 3 messages enqueued in mail; to resume at line 4:") {
+			t.Errorf("the writer ends: %v; got %v", writerEnds, err)
+		}
+	}
+}
+
+func TestSignalStopsInputThatNeverPauses(t *testing.T) {
+	ctx, interrupt := context.WithCancelCause(t.Context())
+	interrupt(cli.ErrInterrupted)
+	const lines = 1000
+	sender := newLineSender(t, func(string) {})
+	err := sender.run(ctx, fileWith(t, strings.Repeat(strings.Repeat("x", 999)+"\n", lines)))
+	if !errors.Is(err, cli.ErrInterrupted) || sender.stored != sender.read || sender.read == lines {
+		t.Errorf("got %v after %d lines were read and %d stored", err, sender.read, sender.stored)
+	}
+}
+
+func TestLostResponseNamesTheUncertainLines(t *testing.T) {
+	stdin, writer := pipeWith(t, "one\n")
+	sender := newLineSender(t, func(body string) {
+		if body != "one" {
+			panic(http.ErrAbortHandler)
+		}
+		writer.WriteString("two\nthree\n")
+	})
+	err := sender.run(t.Context(), stdin)
+	if cli.ExitCode(err) != cli.ExitUnavailable || !strings.Contains(err.Error(), "lines 2 to 3 may or may not have been stored; to resume at line 2:") {
+		t.Errorf("got %v", err)
+	}
+}

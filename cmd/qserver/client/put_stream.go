@@ -1,0 +1,83 @@
+package client
+
+import (
+	"context"
+	"io"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// gatherTime is how long a line waits for others to share its request. It limits a steady trickle to 100 requests a second.
+	gatherTime = 10 * time.Millisecond
+	// signalCheckInterval is how often a wait for input looks for a signal.
+	signalCheckInterval = 100 * time.Millisecond
+	// pipeCapacity is the default on Linux and macOS.
+	pipeCapacity = 64 << 10
+)
+
+// streamReader reads input that may pause, such as the output of tail -f. It calls flush before it waits, so that the lines that were
+// read do not wait too. A regular file never pauses.
+//
+// Once ctx ends, it still returns what the pipe holds, because those bytes would be lost otherwise. It then returns the context's cause.
+type streamReader struct {
+	ctx   context.Context
+	file  *os.File
+	flush func() error
+
+	flushAt         time.Time // zero if nothing has been read since the last flush
+	readAfterSignal int       // bytes
+}
+
+func (r *streamReader) Read(p []byte) (int, error) {
+	if err := r.awaitInput(); err != nil {
+		return 0, err
+	}
+	n, err := r.file.Read(p)
+	if r.flushAt.IsZero() {
+		r.flushAt = time.Now().Add(gatherTime)
+	}
+	if r.ctx.Err() != nil {
+		r.readAfterSignal += n
+		if err == io.EOF { // the same signal may have ended the writer, so the input is not known to be complete
+			err = context.Cause(r.ctx)
+		}
+	}
+	return n, err
+}
+
+// awaitInput returns nil once a read would not block.
+func (r *streamReader) awaitInput() error {
+	if r.ctx.Err() == nil && !isReadable(r.file, time.Until(r.flushAt)) {
+		if err := r.flush(); err != nil {
+			return err
+		}
+		r.flushAt = time.Time{}
+	}
+	for r.ctx.Err() == nil {
+		if isReadable(r.file, signalCheckInterval) {
+			return nil
+		}
+	}
+	if r.readAfterSignal < pipeCapacity && isReadable(r.file, 0) {
+		return nil
+	}
+	return context.Cause(r.ctx)
+}
+
+// isReadable waits up to timeout for data, the end of the file or an error. It uses select, because poll does not work for terminals on
+// macOS. The file's descriptor must therefore be below 1024, as that of standard input is.
+func isReadable(file *os.File, timeout time.Duration) bool {
+	fd := int(file.Fd())
+	for {
+		var files unix.FdSet
+		files.Set(fd)
+		limit := unix.NsecToTimeval(max(timeout, 0).Nanoseconds())
+		ready, err := unix.Select(fd+1, &files, nil, nil, &limit)
+		if err != unix.EINTR {
+			return ready > 0 || err != nil
+		}
+	}
+}
