@@ -19,8 +19,12 @@ func init() {
 	register(subject{
 		name:     "go",
 		worker:   func(t *testing.T, o workerOptions) *exec.Cmd { return exec.Command(goApp(t), o.args("work")...) },
-		producer: func(t testing.TB, url string) *exec.Cmd { return exec.Command(goApp(t), "--url", url, "produce") },
+		producer: goProducer,
 	})
+}
+
+func goProducer(t testing.TB, url string) *exec.Cmd {
+	return exec.Command(goApp(t), "--url", url, "produce")
 }
 
 var goBuild struct {

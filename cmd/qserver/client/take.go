@@ -21,13 +21,17 @@ func takeCommand() cli.Command {
 		Name:  "take",
 		Usage: "QUEUE [flags]",
 		Short: "reserve, print and acknowledge messages",
-		Help: `Reserves the next message, prints its body and then acknowledges it. If printing fails, the message
-is redelivered when its lease expires. Exits with status 1 if no message is ready. Control
+		Help: `Prints the next message's body and acknowledges it at once, which deletes it. If printing fails, the
+message is redelivered when its lease expires. Exits with status 1 if no message is ready. Control
 characters are escaped on a terminal; a pipe or file receives the exact bytes.
 
   qserver take mail
-  qserver take mail -n 100 >jobs.txt
-  while job=$(qserver take mail -wait 1m); do ./work "$job"; done
+  qserver take mail -n 100 >>jobs.txt
+
+Do not use take to feed a program, because a job is lost if that program fails. qserver work
+acknowledges a job only after its command has succeeded:
+
+  qserver work mail -- ./send-mail
 
   -n NUMBER        maximum number of messages, printed one per line (1)
   -wait DURATION   how long to wait on an empty queue (0s)

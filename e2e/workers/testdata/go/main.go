@@ -1,4 +1,5 @@
 // The conformance suite's programs for Go. The arguments are those of qserver-worker, with "work" or "produce" as the handler.
+// With the single argument "handle", it is the command of qserver work.
 package main
 
 import (
@@ -33,6 +34,12 @@ func main() {
 		})
 	}
 	flag.Parse()
+	if flag.Arg(0) == "handle" {
+		body, err := io.ReadAll(os.Stdin)
+		check(err)
+		check(handle(context.Background(), &qserver.Job{Body: body}))
+		return
+	}
 	client, err := qserver.NewClient(*url)
 	check(err)
 	if flag.Arg(0) == "produce" {

@@ -1,0 +1,171 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	qserver "qserver/clients/go"
+	"qserver/cmd/qserver/cli"
+	"qserver/internal/jobcommand"
+	"qserver/internal/value"
+)
+
+func workCommand() cli.Command {
+	return cli.Command{
+		Name:  "work",
+		Usage: "QUEUE [flags] -- COMMAND…",
+		Short: "run a command for each job",
+		Help: `Runs COMMAND once for each job, without a shell, and passes its output through. The job's body is
+its standard input. Its environment has QSERVER_JOB_QUEUE, QSERVER_JOB_ID and QSERVER_JOB_ATTEMPT.
+Separate several queues with commas, the most urgent first.
+
+  qserver work mail -- ./send-mail
+  qserver work mail,newsletter -concurrency 4 -timeout 5m -- ./send-mail --live
+
+Exit status 0 acknowledges the job, and 65 makes it a dead letter. After any other status, a signal
+or a timeout, the job is retried with backoff. The end of standard error becomes the job's error.
+
+SIGTERM or Ctrl-C lets the running jobs finish. A second Ctrl-C kills them.
+
+  -url URL         the server's memcached port, such as qserver://q1,q2,q3 for a cluster
+                   (QSERVER_URL, or 127.0.0.1:11211)
+  -concurrency NUMBER
+                   how many commands run at once (1)
+  -lease DURATION  how soon a dead worker's jobs return; extended while a command runs (30s)
+  -timeout DURATION
+                   after this long, send SIGTERM to the command and its children, and SIGKILL
+                   5 seconds later (none)
+`,
+		Run: work,
+	}
+}
+
+// workOptions is the command line of qserver work.
+type workOptions struct {
+	queues      []string
+	command     []string
+	url         string
+	concurrency int
+	lease       time.Duration // 0 selects the Worker's default
+	timeout     time.Duration
+}
+
+// maxConcurrency stays well below Go's limit of 10,000 threads, because each running command occupies one.
+const maxConcurrency = 4096
+
+func parseWorkOptions(args, environ []string) (workOptions, error) {
+	const month = 30 * 24 * time.Hour
+	o := workOptions{concurrency: 1}
+	flags := cli.NewFlags("work")
+	flags.StringVar(&o.url, "url", cli.Getenv(environ, "QSERVER_URL"), "")
+	flags.Func("concurrency", "", value.Count(&o.concurrency, 1, maxConcurrency))
+	flags.Func("lease", "", value.Duration(&o.lease, time.Second, month))
+	flags.Func("timeout", "", value.Duration(&o.timeout, 0, month))
+
+	if separator := slices.Index(args, "--"); separator >= 0 {
+		o.command = args[separator+1:]
+		args = args[:separator]
+	}
+	if hasFlag(args, "admin", "server") {
+		return o, cli.UsageError("work: a worker uses the memcached port, not the HTTP port: select the server with -url or QSERVER_URL")
+	}
+	if len(o.command) == 0 && !hasFlag(args, "help", "h") {
+		return o, cli.UsageError("work: put the command after --, as in: qserver work mail -- ./send-mail")
+	}
+	operands, err := cli.Parse(flags, args, "QUEUE")
+	if err != nil {
+		return o, err
+	}
+	for queue := range strings.SplitSeq(operands[0], ",") {
+		o.queues = append(o.queues, strings.TrimSpace(queue))
+	}
+	return o, nil
+}
+
+func work(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
+	o, err := parseWorkOptions(args, environ)
+	if err != nil {
+		return err
+	}
+	client, err := qserver.NewClient(o.url)
+	if err != nil {
+		return cli.UsageError("work: %w", err)
+	}
+	defer client.Close()
+	if err := jobcommand.Check(o.command[0]); err != nil {
+		return cli.WithCode(cli.ExitNoInput, fmt.Errorf("work: cannot start %q: %w", o.command[0], err))
+	}
+	if o.url != "" { // so that a command that uses a client package enqueues on the same server
+		environ = append(slices.Clone(environ), "QSERVER_URL="+o.url)
+	}
+
+	ctx, stop := cli.Stoppable(ctx)
+	defer stop()
+	guard, err := jobcommand.StartGuard(stderr)
+	if err != nil {
+		return fmt.Errorf("work: cannot start the guard process: %w", err)
+	}
+	defer guard.Close()
+
+	logger := slog.New(slog.NewTextHandler(stderr, nil))
+	runner := jobcommand.Runner{
+		Command: o.command,
+		Environ: environ,
+		Timeout: o.timeout,
+		Stdout:  stdout,
+		Stderr:  stderr,
+		Logger:  logger,
+		Guard:   guard,
+	}
+	worker := qserver.Worker{
+		Client:      client,
+		Queues:      o.queues,
+		Handler:     runner.Handle,
+		Concurrency: o.concurrency,
+		Lease:       o.lease,
+		Logger:      logger,
+	}
+	logger.Info("worker starting", "server", client.String(), "queues", strings.Join(o.queues, ","), "concurrency", o.concurrency)
+	if err := runWhileGuarded(ctx, worker, guard); err != nil {
+		return cli.WithCode(workExitCode(err), fmt.Errorf("work: %w", err))
+	}
+	return nil
+}
+
+// runWhileGuarded runs the worker until it fails, ctx ends or the guard exits. In each case, the running jobs finish first.
+func runWhileGuarded(ctx context.Context, worker qserver.Worker, guard *jobcommand.Guard) error {
+	ctx, stopWorker := context.WithCancel(ctx)
+	defer stopWorker()
+	result := make(chan error, 1)
+	go func() { result <- worker.Run(ctx) }()
+
+	var guardErr error
+	select {
+	case err := <-result:
+		return err
+	case <-ctx.Done():
+	case <-guard.Exited():
+		guardErr = errors.New("the guard process has exited, so commands could outlive this worker; restart the worker")
+		stopWorker()
+	}
+	worker.Logger.Info("worker stopping once its running jobs have finished")
+	return errors.Join(<-result, guardErr)
+}
+
+func workExitCode(err error) int {
+	switch {
+	case errors.Is(err, qserver.ErrCannotWork):
+		return cli.ExitNoInput
+	case errors.Is(err, qserver.ErrInvalid):
+		return cli.ExitUsage
+	case errors.Is(err, qserver.ErrRefused):
+		return cli.ExitNotDone
+	}
+	return cli.ExitSoftware
+}

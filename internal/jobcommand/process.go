@@ -1,0 +1,115 @@
+package jobcommand
+
+import (
+	"context"
+	"io"
+	"os"
+	"os/exec"
+	"sync"
+	"syscall"
+	"time"
+)
+
+const (
+	killDelay  = 5 * time.Second // between SIGTERM and SIGKILL
+	outputWait = time.Second     // for the end of standard error, once the command has exited
+)
+
+// process is one run of the command.
+type process struct {
+	cmd         *exec.Cmd
+	stdin       io.WriteCloser
+	stderrTail  tail
+	stderrEnded chan struct{} // closed when all of standard error has been copied
+	termination sync.Once
+}
+
+// startProcess starts cmd, and copies its standard error to stderr.
+func startProcess(cmd *exec.Cmd, stderr io.Writer) (*process, error) {
+	// With a pipe made by os/exec, Wait would either wait for the command's background processes or break their pipe.
+	readEnd, writeEnd, err := os.Pipe()
+	if err != nil {
+		return nil, err
+	}
+	defer writeEnd.Close()
+	p := &process{cmd: cmd, stderrEnded: make(chan struct{})}
+	go p.copyStderr(stderr, readEnd)
+
+	p.stdin, err = cmd.StdinPipe()
+	if err != nil {
+		return nil, err
+	}
+	cmd.Stderr = writeEnd
+	// A new session is also a new process group. It has no terminal, so Ctrl-C does not reach the command, and a password prompt
+	// fails instead of waiting forever.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	killWithParent(cmd.SysProcAttr)
+	if err := cmd.Start(); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+// group returns the ID of the command's process group.
+func (p *process) group() int { return p.cmd.Process.Pid }
+
+// feed writes the command's input. It returns at the latest when wait does, which closes the pipe.
+func (p *process) feed(body []byte) {
+	p.stdin.Write(body) // fails if the command does not read all of it, which is allowed
+	p.stdin.Close()
+}
+
+func (p *process) copyStderr(to io.Writer, from *os.File) {
+	defer close(p.stderrEnded)
+	defer from.Close()
+	buffer := make([]byte, 4096)
+	for {
+		n, err := from.Read(buffer)
+		if err != nil {
+			return
+		}
+		p.stderrTail.add(buffer[:n])
+		to.Write(buffer[:n]) // a log on a full disk must not fail the job
+	}
+}
+
+// wait returns nil if the command exits with status 0. If ctx ends first, wait terminates the command and returns the context's cause
+// whatever the exit status, because the command may have stopped halfway.
+func (p *process) wait(ctx context.Context) error {
+	cancelTermination := context.AfterFunc(ctx, p.terminate)
+	err := p.cmd.Wait()
+	if !cancelTermination() {
+		return context.Cause(ctx)
+	}
+	return err
+}
+
+// awaitOutput waits briefly for the end of standard error, and reports whether it came. A background process can keep it open.
+func (p *process) awaitOutput() bool {
+	select {
+	case <-p.stderrEnded:
+		return true
+	case <-time.After(outputWait):
+		return false
+	}
+}
+
+// terminate sends SIGTERM to the process group, and SIGKILL if any of it is left after killDelay. A second call waits for the first.
+func (p *process) terminate() {
+	p.termination.Do(func() {
+		signalGroup(p.group(), syscall.SIGTERM)
+		deadline := time.Now().Add(killDelay)
+		for signalGroup(p.group(), 0) {
+			if time.Now().After(deadline) {
+				signalGroup(p.group(), syscall.SIGKILL)
+				return
+			}
+			time.Sleep(10 * time.Millisecond)
+		}
+	})
+}
+
+// signalGroup reports whether any process received the signal. Signal 0 has no effect, and so tests whether the group exists.
+func signalGroup(group int, signal syscall.Signal) bool {
+	return syscall.Kill(-group, signal) == nil
+}

@@ -1,0 +1,84 @@
+package jobcommand
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os/exec"
+	"runtime"
+	"slices"
+	"time"
+
+	qserver "qserver/clients/go"
+)
+
+// exitPermanent is the status with which a command rejects its job for good. It is EX_DATAERR of sysexits.h.
+const exitPermanent = 65
+
+// Runner runs one command for each job. It is safe for concurrent use if its writers are. All fields but Timeout are required.
+type Runner struct {
+	Command []string      // the program and its arguments
+	Environ []string      // the job's own variables are added to these
+	Timeout time.Duration // 0 means none
+	Stdout  io.Writer
+	Stderr  io.Writer
+	Logger  *slog.Logger
+	Guard   *Guard
+}
+
+// Handle is a [qserver.Handler]. It runs the command with the job's body as its standard input, and stops it if ctx ends or the timeout
+// passes. When the job fails, Handle also stops the command's children, so that they do not run beside the retry.
+func (r *Runner) Handle(ctx context.Context, job *qserver.Job) error {
+	if r.Timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, r.Timeout, fmt.Errorf("timeout after %v", r.Timeout))
+		defer cancel()
+	}
+	// Linux sends the parent-death signal when the thread that started the command exits, so keep that thread.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+
+	p, err := startProcess(r.commandFor(job), r.Stderr)
+	if err != nil {
+		return fmt.Errorf("%w: %w", qserver.ErrCannotWork, err)
+	}
+	r.Guard.add(p.group())
+	defer r.Guard.remove(p.group())
+
+	go p.feed(job.Body)
+	failure := p.wait(ctx)
+	outputEnded := p.awaitOutput()
+	if failure == nil {
+		if !outputEnded {
+			r.Logger.Warn("the command succeeded, but its standard error is still open; the job does not wait for background processes",
+				"queue", job.Queue, "id", job.ID)
+		}
+		return nil
+	}
+	p.terminate()
+	return jobError(failure, p.stderrTail.summary())
+}
+
+func (r *Runner) commandFor(job *qserver.Job) *exec.Cmd {
+	cmd := exec.Command(r.Command[0], r.Command[1:]...)
+	cmd.Stdout = r.Stdout
+	cmd.Env = slices.Concat(r.Environ, []string{
+		"QSERVER_JOB_QUEUE=" + job.Queue,
+		fmt.Sprint("QSERVER_JOB_ID=", job.ID),
+		fmt.Sprint("QSERVER_JOB_ATTEMPT=", job.Attempt),
+	})
+	return cmd
+}
+
+// jobError combines the way in which a command ended with what it printed last.
+func jobError(failure error, stderr string) error {
+	if exit, ok := errors.AsType[*exec.ExitError](failure); ok && exit.ExitCode() == exitPermanent {
+		failure = fmt.Errorf("%w: %w", qserver.ErrPermanent, failure)
+	}
+	if stderr == "" {
+		return failure
+	}
+	return fmt.Errorf("%w: %s", failure, stderr)
+}
