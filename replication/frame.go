@@ -10,6 +10,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -139,6 +140,8 @@ type connection struct {
 	in    frameReader
 	flow  *flowReader // what in reads from
 	mu    sync.Mutex  // one frame at a time goes out
+
+	lastHeartbeat atomic.Pointer[heartbeatTimes] // on a slave; nil before the first
 }
 
 // newConnection speaks frames over conn. It reads from r, if that is not nil, which may have read ahead.

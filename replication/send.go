@@ -9,8 +9,10 @@ import (
 	"log/slog"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"qserver/internal/wallclock"
 	"qserver/storage"
 	"qserver/storage/queue"
 	"qserver/storage/replica"
@@ -28,11 +30,14 @@ type connectedSlave struct {
 	since   time.Time
 	conn    *connection
 
+	sendsTimes atomic.Bool // see timedAck
+
 	mu               sync.Mutex
 	state            State
 	applied, durable uint64
 	lastAck          time.Time
 	lag              lagClock
+	clock            wallclock.Offset
 	sent             []sentBatch // not acked
 	ackedAt          ulog.Place
 	copied, copySize int64
@@ -94,7 +99,9 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 				return err
 			}
 			sl.sentRecords(head.end.LSN, head.synced, records.Place())
-			beat.Reset(heartbeatEvery)
+			if !sl.sendsTimes.Load() { // otherwise heartbeats also measure its clock
+				beat.Reset(heartbeatEvery)
+			}
 			syncBy = time.Time{}
 			full := len(buf) >= sendBytes
 			if cap(buf) > 16*sendBytes {
@@ -127,7 +134,7 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 		case <-more:
 		case <-over:
 		case <-beat.C:
-			h := heartbeat{st.SyncedLSN(), uint64(records.Behind()), uint64(time.Now().UnixMilli())}
+			h := heartbeat{st.SyncedLSN(), uint64(records.Behind()), uint64(st.Now().UnixMilli())}
 			if err := sl.conn.stream(h.append(nil)); err != nil {
 				return err
 			}
@@ -148,7 +155,7 @@ func (m *Master) listen(st *storage.Store, sl *connectedSlave, records *replica.
 		if err != nil {
 			return err
 		}
-		var a ack
+		var a timedAck
 		if kind != kindAck {
 			return fmt.Errorf("%w: kind %d from a slave", ErrFrame, kind)
 		}
@@ -158,7 +165,8 @@ func (m *Master) listen(st *storage.Store, sl *connectedSlave, records *replica.
 		if have, end := max(a.applied, a.durable), st.SyncedLSN(); have > end {
 			return fmt.Errorf("%w: an ack of record %d, but the last available record is %d", ErrFrame, have, end)
 		}
-		more := sl.acked(&a)
+		sl.measureClock(&a, st.Now())
+		more := sl.acked(&a.ack)
 		if more || sl.reads < queue.NewestFormat { // a slave that can't read all must be known to be there
 			st.Retention().Retain(sl.name, a.durable)
 			m.mu.Lock()

@@ -33,6 +33,7 @@ type confirmation struct {
 	of      ActionRequest // its queue, state and filter
 	cutoff  cutoff
 	atMS    int64
+	issued  time.Time       // of the token
 	counted idSet           // see selection.counted
 	updated map[uint64]bool // by job key since the count began; nil: unknown
 }
@@ -52,7 +53,7 @@ func (s *Store) selectMessages(ctx context.Context, name []byte, state MessageSt
 	c := s.beginConfirmation(&sel)
 	defer s.endConfirmation(c)
 	if q, ok := s.Queue(name); ok && f.Live && sel.match == nil && sel.ids == nil { // a purge need not read the backlog
-		n, sel.selectedMS = q.Items, time.Now().UnixMilli()
+		n, sel.selectedMS = q.Items, s.Now().UnixMilli()
 		err = s.tallyPurge(ctx, sel, n)
 	} else {
 		n, sel, err = s.countAndList(ctx, sel)
@@ -63,6 +64,7 @@ func (s *Store) selectMessages(ctx context.Context, name []byte, state MessageSt
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c.token, c.cutoff, c.atMS, c.counted = rand.Text(), sel.cutoff, sel.selectedMS, sel.counted
+	c.issued = time.Now()
 	kept, listed := 0, 0
 	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool {
 		kept, listed = kept+1, listed+len(other.counted)+len(other.of.Filter.IDs)
@@ -91,8 +93,8 @@ func (s *Store) endConfirmation(c *confirmation) {
 
 func (as *actions) expireConfirmationsLocked() {
 	if len(as.confirmations) > 0 {
-		oldest := time.Now().Add(-confirmationLife).UnixMilli()
-		as.confirmations = slices.DeleteFunc(as.confirmations, func(c *confirmation) bool { return c.token != "" && c.atMS < oldest })
+		oldest := time.Now().Add(-confirmationLife)
+		as.confirmations = slices.DeleteFunc(as.confirmations, func(c *confirmation) bool { return c.token != "" && c.issued.Before(oldest) })
 	}
 }
 

@@ -102,7 +102,7 @@ func (s *Store) expireDead(ctx context.Context) error {
 	for after, last := "", false; !last; {
 		now := s.lockIndex()
 		var old []queue.OldDead
-		if last = s.refusedLocked() != nil; !last {
+		if last = s.refusedLocked() != nil || s.ix.ExpirySuspended(); !last {
 			old, after = s.ix.OldDead(after)
 			last = after == ""
 		}

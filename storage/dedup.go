@@ -69,7 +69,7 @@ func (c *checkpointer) maintainDedup(ctx context.Context) {
 
 // sweepDedup takes one step and reports whether another is due. The caller holds treeMu.
 func (c *checkpointer) sweepDedup() (more bool) {
-	more, err := c.file.SweepDedup(time.Now().UnixMilli(), c.opts.Memory/8)
+	more, err := c.file.SweepDedup(c.wall.ExpiredUpTo(), c.opts.Memory/8)
 	if err != nil {
 		c.log.Warn("deletion of expired dedup IDs failed and will be retried", "err", err)
 	}
@@ -89,7 +89,7 @@ func (c *checkpointer) migrateDedup() (more bool) {
 	if m.done || c.file.Records() < queue.Format3 || now.Before(m.retryAt) {
 		return false
 	}
-	left, err := c.file.MigrateDedup(now.UnixMilli())
+	left, err := c.file.MigrateDedup(c.wall.ExpiredUpTo())
 	if err != nil {
 		c.log.Warn("migration of dedup IDs failed and will be retried", "err", err)
 		m.retryAt = now.Add(10 * time.Second)

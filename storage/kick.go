@@ -2,7 +2,6 @@ package storage
 
 import (
 	"runtime"
-	"time"
 
 	"qserver/storage/checkpoint"
 )
@@ -60,7 +59,7 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 	}
 	empty := 0 // steps that found only what others have moved already
 	for done := false; !done && moved < n; {
-		if mv.state == Delayed && at.Order <= uint64(time.Now().UnixMilli()) {
+		if mv.state == Delayed && at.Order <= uint64(c.Now().UnixMilli()) {
 			at = checkpoint.Place{} // begins behind the rows that are due
 		}
 		var step int

@@ -65,7 +65,7 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 	if err != nil {
 		return next, err
 	}
-	r := sel.laneRange(num, from)
+	r := sel.laneRange(num, from, s.Now())
 	r.Bytes, r.Cut = pageBytes, shownBytes
 	for looked := int64(0); ; {
 		r.Rows = limit - len(page.Messages)

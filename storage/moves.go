@@ -44,7 +44,7 @@ func (c *Session) moveSome(mv *move, at checkpoint.Place, n int) (moved int, nex
 	if from == nil {
 		return 0, at, true, nil
 	}
-	r := mv.laneRange(from.Num, at)
+	r := mv.laneRange(from.Num, at, s.Now())
 	r.Rows, r.Bytes, r.Cut = n, min(moveStepBytes, segment/4), math.MaxInt
 	if mv.filter.Live {
 		r.Cut = 0

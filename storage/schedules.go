@@ -104,7 +104,7 @@ func msOf(t time.Time) int64 {
 // SetSchedule creates the schedule of this name, or changes it. Its next time stays as it is if the line does: an interval that is set again
 // and again does not begin anew. Errors for what can't be are ErrBadSchedule.
 func (s *Store) SetSchedule(v Schedule) error {
-	spec, err := v.check()
+	spec, err := v.check(s.Now())
 	if err == nil {
 		err = s.checkMessage([]byte(v.Queue), &PutRequest{Body: v.Body})
 	}
@@ -122,13 +122,13 @@ func (s *Store) SetSchedule(v Schedule) error {
 		case old != nil && old.Line == w.Line && old.Next != 0:
 			w.Next = old.Next
 		default:
-			w.Next = msOf(spec.Next(time.Now()))
+			w.Next = msOf(spec.Next(s.Now()))
 		}
 		return w, nil
 	})
 }
 
-func (v *Schedule) check() (cron.Spec, error) {
+func (v *Schedule) check(now time.Time) (cron.Spec, error) {
 	if err := (settings.Scope{Name: v.Name}).Check(); err != nil {
 		return cron.Spec{}, fmt.Errorf("its name is %q: %w", v.Name, err)
 	}
@@ -138,7 +138,7 @@ func (v *Schedule) check() (cron.Spec, error) {
 	spec, err := cron.Parse(v.Line)
 	switch {
 	case err != nil:
-	case spec.Next(time.Now()).IsZero():
+	case spec.Next(now).IsZero():
 		err = fmt.Errorf("%q has no future run", v.Line)
 	case len(v.Body) > maxScheduleBody:
 		err = fmt.Errorf("its message has %d bytes, but the limit is %d", len(v.Body), maxScheduleBody)
@@ -164,7 +164,7 @@ func (s *Store) PauseSchedule(name string, paused bool) error {
 			if err != nil {
 				return nil, err
 			}
-			w.Next = msOf(spec.Next(time.Now()))
+			w.Next = msOf(spec.Next(s.Now()))
 		}
 		return &w, nil
 	})
@@ -252,7 +252,7 @@ func (c *Session) enqueueRun(v *queue.Schedule, next int64) (id uint64, err erro
 	if v.TTL == 0 {
 		p.Unset |= UnsetExpire
 	} else {
-		p.Expire = time.Now().Add(time.Duration(v.TTL) * time.Millisecond)
+		p.Expire = c.Now().Add(time.Duration(v.TTL) * time.Millisecond)
 	}
 	return c.Enqueue([]byte(v.Queue), p)
 }
@@ -287,6 +287,7 @@ func (s *Store) scheduleLoop(ctx context.Context) {
 	s.wakeSchedules.set()
 	timer := time.NewTimer(time.Hour) // not 0: see timekeeper.loop
 	defer timer.Stop()
+	var rewinder scheduleRewinder
 	for {
 		select {
 		case <-ctx.Done():
@@ -296,6 +297,7 @@ func (s *Store) scheduleLoop(ctx context.Context) {
 		case <-s.wakeSchedules:
 		case <-timer.C:
 		}
+		rewinder.check(c)
 		wait := c.runSchedules()
 		if s.commit(&c.pending) != nil {
 			return
@@ -319,7 +321,7 @@ func (c *Session) runSchedules() time.Duration {
 		if v == nil {
 			return 0
 		}
-		now := time.Now()
+		now := c.Now()
 		if now.UnixMilli() < v.Next {
 			// A second reading of the clock could be past v.Next, and a wait that is not positive stops the timer.
 			return min(time.UnixMilli(v.Next).Sub(now), scheduleRetry) // not longer, since the clock may be set

@@ -127,7 +127,7 @@ func (sel *selection) maxSearched() int64 {
 }
 
 // laneRange returns the selected rows of queue num, starting at from. The caller sets its limits.
-func (sel *selection) laneRange(num uint32, from checkpoint.Place) checkpoint.LaneRange {
+func (sel *selection) laneRange(num uint32, from checkpoint.Place, now time.Time) checkpoint.LaneRange {
 	r := checkpoint.LaneRange{Queue: num, Lane: lanes[sel.state], From: from, Until: math.MaxUint64, IDs: sel.ids, Match: sel.covers,
 		MaxSearched: sel.maxSearched()}
 	switch {
@@ -135,7 +135,7 @@ func (sel *selection) laneRange(num uint32, from checkpoint.Place) checkpoint.La
 		r.Until, r.Match = sel.cutoff.deathLSN, sel.match
 		return r
 	case sel.state == Delayed && !sel.overdue && from == checkpoint.Place{}:
-		r.From.Order = uint64(time.Now().UnixMilli()) + 1
+		r.From.Order = uint64(now.UnixMilli()) + 1
 	case sel.state == Ready && sel.filter.GroupName != "":
 		orders := groupOrders(queue.HashGroup(sel.filter.GroupName))
 		if r.Until = orders.Until; from.Order < orders.From {
@@ -204,7 +204,7 @@ func (s *Store) countRows(ctx context.Context, sel *selection, num uint32, each 
 	if sel.spansStates() && sel.state == Ready {
 		delayed := *sel
 		delayed.state = Delayed
-		r := delayed.laneRange(num, checkpoint.Place{})
+		r := delayed.laneRange(num, checkpoint.Place{}, s.Now())
 		if err := s.scan(ctx, sel, r, add); err != nil {
 			return n, err
 		}
@@ -215,7 +215,7 @@ func (s *Store) countRows(ctx context.Context, sel *selection, num uint32, each 
 			}
 		}
 	}
-	err = s.scan(ctx, sel, sel.laneRange(num, checkpoint.Place{}), add)
+	err = s.scan(ctx, sel, sel.laneRange(num, checkpoint.Place{}, s.Now()), add)
 	return n, err
 }
 
@@ -233,7 +233,7 @@ func (s *Store) countAndList(ctx context.Context, sel selection) (int64, selecti
 			counted.add(id)
 		}
 	})
-	sel.cutoff, sel.counted, sel.selectedMS = used, counted, time.Now().UnixMilli()
+	sel.cutoff, sel.counted, sel.selectedMS = used, counted, s.Now().UnixMilli()
 	return n, sel, err
 }
 
@@ -283,8 +283,8 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 		return err
 	}
 	sel.state, sel.overdue = Delayed, true
-	r := sel.laneRange(num, checkpoint.Place{})
-	r.Until = uint64(time.Now().UnixMilli())
+	r := sel.laneRange(num, checkpoint.Place{}, s.Now())
+	r.Until = uint64(s.Now().UnixMilli())
 	for {
 		s.mu.Lock()
 		refused, delayed := s.refusedLocked(), false

@@ -37,6 +37,7 @@ var serverAdvice = map[string]string{
 	apitypes.ProblemDisk:        "see docs/alerts.md#qservernotwritable",
 	apitypes.ProblemConnections: "close unused connections or raise -max-conns",
 	apitypes.ProblemFollower:    "check that server's log, disk and network",
+	apitypes.ProblemClock:       "synchronize the clocks with NTP",
 }
 
 // advise adds the advice and the command to a problem of the named queue.

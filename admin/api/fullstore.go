@@ -5,6 +5,7 @@ import (
 	"errors"
 	"iter"
 	"maps"
+	"time"
 
 	"qserver/storage"
 	"qserver/storage/settings"
@@ -24,6 +25,7 @@ type fullStore interface {
 	CancelAction(id string) error
 	SelectMessages(ctx context.Context, name []byte, state storage.MessageState, f storage.MessageFilter) (int64, string, error)
 	PurgeSelected(name []byte, token string) (storage.Purged, error)
+	Now() time.Time
 }
 
 var _ fullStore = (*storage.Store)(nil)
@@ -137,4 +139,11 @@ func (s partialStore) SelectMessages(ctx context.Context, name []byte, state sto
 
 func (s partialStore) PurgeSelected([]byte, string) (storage.Purged, error) {
 	return storage.Purged{}, badRequest{errors.New("this server has no selections: use expect")}
+}
+
+func (s partialStore) Now() time.Time {
+	if st, ok := s.Store.(interface{ Now() time.Time }); ok {
+		return st.Now()
+	}
+	return time.Now()
 }

@@ -538,7 +538,7 @@ components:
         reason: {type: string, description: why it is not ready}
         path: {type: string, description: "the data directory"}
         format: {type: integer, description: "the active data format"}
-        warnings: {type: array, items: {type: string}, description: "certificates of this server that expire within 14 days"}
+        warnings: {type: array, items: {type: string}, description: "certificates of this server that expire within 14 days, and servers whose clocks are wrong"}
         format_held_by: {type: string, description: "the flag or slaves of this server that hold back a newer format"}
         connections: {type: object}
         messages: {type: object}
@@ -570,7 +570,7 @@ components:
       additionalProperties: false
       required: [kind, level]
       properties:
-        kind: {enum: [no_worker, failing, class_failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, held, dead, paused, disk, memory, out_of_memory, damaged, connections, follower, certificate]}
+        kind: {enum: [no_worker, failing, class_failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, held, dead, paused, disk, memory, out_of_memory, damaged, connections, follower, certificate, clock]}
         level: {enum: [stop, warn, note], description: "stop: processing has stalled; warn: needs attention soon; note: informational"}
         queue: {type: string, description: "a queue, or a paused pattern such as mail*"}
         queue_escaped: {type: string}
@@ -607,7 +607,7 @@ components:
         usual_workers: {type: integer}
         text: {type: string, description: "description of a server-level problem"}
         paused: {$ref: "#/components/schemas/Paused"}
-        server: {type: string, description: "a slave or follower that is lagging, faulty or unreachable"}
+        server: {type: string, description: "a slave or follower that is lagging, faulty or unreachable, or a server whose clock is wrong"}
         lag_ms: {type: integer}
         disconnected: {type: boolean, description: "the server of a follower problem is unreachable, not merely behind"}
         free_bytes: {type: integer}

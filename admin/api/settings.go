@@ -170,7 +170,7 @@ func pause(r *request) error {
 		body.By = r.user.Name
 	}
 	body.By = cmp.Or(body.By, r.user.Name)
-	p, err := body.pause(time.Now())
+	p, err := body.pause(full(r.store).Now())
 	if err != nil {
 		return badRequest{err}
 	}

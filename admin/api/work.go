@@ -84,7 +84,7 @@ func enqueue(r *request) error {
 		}
 		if err == nil {
 			var p storage.PutRequest
-			if p, err = m.put(time.Now()); err == nil {
+			if p, err = m.put(s.Now()); err == nil {
 				var id uint64
 				if id, err = s.Enqueue([]byte(r.of.Name), p); err == nil || errors.Is(err, storage.ErrKeyExists) {
 					err = nil // a taken key gives the ID 0, like a known dedup ID, so that a stream goes on

@@ -47,6 +47,8 @@ type Options struct {
 	HasLeader func() bool            // some server leads the cluster; nil: there is no cluster
 
 	JobLog func() joblog.Stats
+
+	ClockOffsets func() map[string]time.Duration // how far the clocks of slaves and cluster nodes are ahead, by name
 }
 
 // Limits of requests.

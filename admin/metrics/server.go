@@ -218,6 +218,12 @@ func (s server) replication(e emitter) {
 			}
 		}
 	}
+	if s.ClockOffsets != nil {
+		for name, ahead := range s.ClockOffsets() {
+			e.number("qserver_clock_offset_seconds", "How far a cluster node's clock is ahead of the majority, or a slave's ahead of its master; "+
+				"negative if behind. Exported by the leader or master.", gauge, ahead.Seconds(), "server", name)
+		}
+	}
 	if s.Master == nil {
 		return
 	}

@@ -364,6 +364,22 @@ var drills = map[string]func(*drill){
 	"ReplicaDelayed": func(d *drill) {
 		d.lag(1)
 	},
+	"ClockOffset": func(d *drill) {
+		slave := d.pair()
+		restart := func(program string) {
+			slave.Stop()
+			slave.Program = []string{program}
+			slave.Start()
+		}
+		restart(harness.BinaryTwoHoursAhead(d.t))
+		d.check("qserver status", `the clock of slave 2 is 2h0m0s ahead of its master`)
+		d.fires()
+		restart(harness.Binary(d.t))
+		harness.Eventually(d.t, "the offset is 0", func() bool {
+			offset, measured := d.scrape()[`qserver_clock_offset_seconds{job="qserver",server="2"}`]
+			return measured && offset == 0
+		})
+	},
 	"CertificateExpiring": func(d *drill) {
 		file := filepath.Join(d.t.TempDir(), "ca.pem")
 		d.writeCA(file, 13)

@@ -27,6 +27,7 @@ const (
 	ProblemConnections = "connections"
 	ProblemFollower    = "follower"
 	ProblemCertificate = "certificate"
+	ProblemClock       = "clock"
 )
 
 // The levels of problems.

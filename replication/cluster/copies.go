@@ -23,7 +23,7 @@ import (
 // copyCheckEvery is how often a node that has a leader looks for a copy, which a partition may have hidden.
 const copyCheckEvery = 10 * time.Second
 
-// copyLoop ends the node if another process has the better claim to its ID.
+// copyLoop ends the node if another process has the better claim to its ID. Its surveys also keep a follower's clock compared.
 func (n *Node) copyLoop() {
 	limit := askTime
 	if !n.moved() {
@@ -36,10 +36,11 @@ func (n *Node) copyLoop() {
 			n.end(n.refuseSelf(original, peers))
 			return
 		}
+		n.compareClocks(peers)
 		floor := n.newestLogElsewhere(peers)
 		n.voteFloor.Store(&floor)
 		for checked := time.Now(); n.tick(); {
-			if !n.HasLeader() || n.moved() || floor != (Position{}) || time.Since(checked) >= copyCheckEvery {
+			if !n.HasLeader() || n.moved() || floor != (Position{}) || !n.clock.Trusted() || time.Since(checked) >= copyCheckEvery {
 				break
 			}
 		}

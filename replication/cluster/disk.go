@@ -127,7 +127,8 @@ func problemOf(store *storage.Store) error {
 	return store.Health()
 }
 
-// askVoters asks the other voters, the most advanced first. It counts those that have disk space, and those that report a full disk.
+// askVoters asks the other voters, the most advanced first, and compares their clocks. It counts those that have disk space, and those
+// that report a full disk.
 func (n *Node) askVoters() (peers []Peer, free, full int) {
 	voters := n.otherVoters()
 	var addresses []string
@@ -135,6 +136,7 @@ func (n *Node) askVoters() (peers []Peer, free, full int) {
 		addresses = append(addresses, hostPort(s.Address))
 	}
 	peers = n.askAll(n.ctx, addresses)
+	n.compareClocks(peers)
 	for i, p := range peers {
 		if p.Info.problem() == problemDiskFull {
 			full++

@@ -20,6 +20,7 @@
 //	check.go, lag.go, foreign.go       whether a node can stop; followers' progress; nodes of another cluster
 //	inbox.go, stale.go                 incoming requests and heartbeats; requests that are out of date
 //	disk.go, logspace.go               full, hanging and damaged disks
+//	clocks.go                          the majority's time, and nodes whose clocks differ from it
 //	verify.go                          detection of missing and outdated files
 //	lineage.go                         detection of nodes whose records have diverged
 //	aside.go                           data that a node keeps when it rejoins with an empty store

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"qserver/internal/peerdial"
+	"qserver/internal/wallclock"
 )
 
 var ErrFollowerSilent = errFollowerSilent
@@ -31,4 +32,17 @@ func (n *Node) RepeatMembership() error {
 		return err
 	}
 	return r.Barrier(0).Error()
+}
+
+// CompareWithOlderNodes returns what this node would conclude after a restart if the others reported no time.
+func (n *Node) CompareWithOlderNodes() (*wallclock.Clock, map[string]wallclock.Offset) {
+	peers, _, _ := n.askVoters()
+	for i := range peers {
+		peers[i].Info.Clock = nil
+	}
+	restarted := &Node{self: identity{ID: n.self.ID}}
+	restarted.raft.Store(n.raft.Load())
+	restarted.clock.SetDoubted(true)
+	restarted.compareClocks(peers)
+	return restarted.Clock(), restarted.ClockOffsets()
 }

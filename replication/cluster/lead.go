@@ -211,6 +211,9 @@ func (n *Node) lead(r *raft.Raft, store *storage.Store, term uint64) error {
 	// nothing, and Detach must not wait for that.
 	n.changing.Unlock()
 	err := awaitFuture(n.ctx, r.Barrier(time.Second))
+	if err == nil {
+		n.checkClockToLead()
+	}
 	n.changing.Lock()
 	if err != nil {
 		return err

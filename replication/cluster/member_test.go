@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -51,6 +52,7 @@ type member struct {
 	stop chan bool // true: it is killed
 	done chan struct{}
 
+	clockShift atomic.Int64 // see setClock
 	maxFormat  int
 	timeout    time.Duration
 	forwarded  forwarded
@@ -135,6 +137,7 @@ func (m *member) serve() error {
 	if err != nil {
 		return err
 	}
+	node.Clock().Shift(time.Duration(m.clockShift.Load()))
 	defer m.watch(node)()
 	listener := m.g.wires.listen(m.at)
 	go func() { _ = node.Serve(listener) }()

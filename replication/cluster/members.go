@@ -57,6 +57,8 @@ type Info struct {
 
 	Process string    `json:"process,omitempty"` // differs between a node and its copy; older releases send none
 	Last    *Position `json:"last,omitempty"`    // the end of its Raft log; nil: it is starting, or its release does not report that
+
+	Clock *clockReport `json:"clock,omitempty"` // older releases send none
 }
 
 // Member is a server of the cluster, as its configuration has it.
@@ -87,6 +89,7 @@ func (n *Node) info() Info {
 		}
 	}
 	i.ForwardFault = n.forwardFault()
+	i.Clock = n.reportClock()
 	if n.stopping.Load() {
 		i.setProblem(errors.New(shuttingDown))
 	}
@@ -260,6 +263,8 @@ type Peer struct {
 	Address string
 	Info    Info
 	Err     error // it has not answered
+
+	sent, received time.Time // of the request and its response
 }
 
 // askTime is how long a node may take to say who it is.
@@ -282,7 +287,12 @@ func (n *Node) askExcept(ctx context.Context, addresses []string, own string) []
 			peers[i].Info = n.info()
 			continue
 		}
-		wg.Go(func() { peers[i].Err = n.ask(ctx, http.MethodGet, at, infoPath, nil, &peers[i].Info) })
+		wg.Go(func() {
+			p := &peers[i]
+			p.sent = time.Now()
+			p.Err = n.ask(ctx, http.MethodGet, at, infoPath, nil, &p.Info)
+			p.received = time.Now()
+		})
 	}
 	wg.Wait()
 	return peers

@@ -21,6 +21,7 @@ import (
 
 	"qserver/internal/joblog"
 	"qserver/internal/peerdial"
+	"qserver/internal/wallclock"
 	"qserver/storage"
 	"qserver/storage/folder"
 	"qserver/storage/ulog"
@@ -144,6 +145,9 @@ type Node struct {
 
 	voteFloor atomic.Pointer[Position] // the oldest log for which this node votes; nil: it votes for none, because it may be a copy
 
+	clock   wallclock.Clock
+	offsets clockOffsets
+
 	leaderProbes     leaderProbes
 	lastForwardFault atomic.Pointer[forwardFault]
 
@@ -180,6 +184,7 @@ func Open(o Options) (*Node, error) {
 	n.changed, n.contacts, n.handedOn = sync.NewCond(&n.mu), make(map[raft.ServerID]contact), make(map[net.Conn]string)
 	n.requests = make(map[net.Conn]string)
 	n.refusals = make(map[string]refusal)
+	n.clock.SetDoubted(true)
 	n.elected, n.lost = make(chan struct{}), n.began
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	var err error
@@ -421,6 +426,7 @@ func (n *Node) startRaft() error {
 	n.wg.Go(n.probeLoop)
 	n.wg.Go(n.unreachableLoop)
 	n.wg.Go(n.prefetchLoop)
+	n.wg.Go(n.wrongClockLoop)
 	return nil
 }
 

@@ -119,6 +119,11 @@ func (n *Node) Status(ctx context.Context) Status {
 			m.Advice = text
 		}
 	}
+	for address, text := range n.WrongClocks() {
+		if m := s.member(address); m != nil && m.Advice == "" {
+			m.Advice = text
+		}
+	}
 	slices.SortFunc(s.Members, func(a, b MemberStatus) int { return strings.Compare(a.Address, b.Address) })
 	return s
 }

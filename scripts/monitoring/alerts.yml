@@ -187,3 +187,11 @@ groups:
         annotations:
           summary: 'A certificate in -{{ $labels.flag }} of qserver at {{ $labels.instance }} expires within 14 days, or has expired'
           runbook: docs/alerts.md#qservercertificateexpiring
+
+      - alert: QserverClockOffset
+        expr: abs(qserver_clock_offset_seconds) >= 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The clock of server {{ $labels.server }} is off by {{ $value | humanizeDuration }}, as seen from {{ $labels.instance }}'
+          runbook: docs/alerts.md#qserverclockoffset

@@ -640,3 +640,18 @@ tests:
             exp_annotations:
               summary: 'A certificate in -tls-cert of qserver at a expires within 14 days, or has expired'
               runbook: 'docs/alerts.md#qservercertificateexpiring'
+
+  - name: one clock is behind, and another is within the tolerance
+    interval: 1m
+    input_series:
+      - {series: 'qserver_clock_offset_seconds{instance="a", job="qserver", server="b"}', values: '-2x10'}
+      - {series: 'qserver_clock_offset_seconds{instance="a", job="qserver", server="c"}', values: '0.9x10'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: QserverClockOffset}
+      - eval_time: 6m
+        alertname: QserverClockOffset
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, job: qserver, server: b}
+            exp_annotations:
+              summary: 'The clock of server b is off by 2s, as seen from a'
+              runbook: 'docs/alerts.md#qserverclockoffset'

@@ -21,7 +21,7 @@ const (
 func (b *batch) addDedup(op *queue.Op) {
 	if b.format < queue.Format3 {
 		b.put(schema.Dedup, schema.DedupKey(op.DedupUntil, op.Queue, op.Dedup), nil)
-	} else if op.DedupUntil > b.now {
+	} else if op.DedupUntil > b.expiredUpTo {
 		b.dedup = append(b.dedup, schema.DedupHashRow{Hash: queue.HashDedup(b.queues[op.Queue].Name, op.Dedup), Until: op.DedupUntil})
 		b.volume += dedupRowBytes
 	}

@@ -158,6 +158,20 @@ func (s Spec) Next(after time.Time) time.Time {
 	}
 }
 
+// TooFar reports whether a planned run is so far after now that the clock must have been set back, and the schedule should start again
+// from now. That repeats times of day, so a calendar schedule rather waits out a short step, or one that costs it a single run.
+func (s Spec) TooFar(planned, now time.Time) bool {
+	const shortStep = 15 * time.Minute
+	next := s.Next(now)
+	switch {
+	case s.every > 0:
+		return planned.After(next.Add(time.Second))
+	case s.fields == nil || !planned.After(next):
+		return false
+	}
+	return planned.After(s.Next(next)) && planned.After(s.Next(now.Add(shortStep)))
+}
+
 // Zone is the time zone of the line; UTC if it has none.
 func (s Spec) Zone() *time.Location {
 	if s.zone == nil {

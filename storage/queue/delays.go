@@ -242,7 +242,7 @@ func (ix *Index) MakeReady(q *Queue, limit int) (n int) {
 
 // makeReady moves m, which is due, from the delayed messages to its lane, unless it has expired.
 func (ix *Index) makeReady(m *Message) {
-	if m.Expire != 0 && m.Expire <= ix.now && !ix.following {
+	if ix.expired(m.Expire) && !ix.following {
 		ix.expire(m)
 		return
 	}

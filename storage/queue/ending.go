@@ -207,7 +207,7 @@ func (ix *Index) returnToLane(r *Reservation) {
 // putBack makes m, which is nowhere, ready in its old place; if its time is over, it expires.
 func (ix *Index) putBack(m *Message) {
 	ix.put(m)
-	if m.Expire != 0 && m.Expire <= ix.now {
+	if ix.expired(m.Expire) {
 		ix.expire(m)
 		return
 	}

@@ -31,7 +31,7 @@ func (ix *Index) head(q *Queue, skipSuspects bool) (m *Message, refill bool) {
 		if m != nil && ix.holdsBlock(m) && ix.limit.passBlocked(m) && searches < maxSuspectSearches {
 			continue
 		}
-		if m == nil || m.Expire == 0 || m.Expire > ix.now || ix.following {
+		if m == nil || !ix.expired(m.Expire) || ix.following {
 			return m, refill
 		}
 		if len(ix.expiring) >= maxExpiring {

@@ -80,7 +80,7 @@ const (
 func (ix *Index) FindKey(q *Queue, s *KeySearch) (Keyed, KeyStep) {
 	below := cmp.Or(s.Below, math.MaxUint64)
 	keys := &ix.memory.keys
-	it := keys.newest(q, s, below, ix.now)
+	it := keys.newest(q, s, below, ix.expiredUpTo())
 	m := it.m
 	sure := m != nil && (s.Use == KeyToAdd || m.ID >= ix.memory.treeIDs || keys.isChecked(it))
 	if !sure && (q.ColdReady() > 0 || q.coldDelayed() > 0 || ix.following && !s.promoting) {
@@ -109,8 +109,6 @@ func (ix *Index) FindKey(q *Queue, s *KeySearch) (Keyed, KeyStep) {
 	}
 	return Keyed{Message: m}, KeyDone
 }
-
-func (ix *Index) expired(at int64) bool { return at != 0 && at <= ix.now }
 
 // isCold reports whether row is a live message of q that memory does not have.
 func (ix *Index) isCold(q *Queue, row *Row) bool {

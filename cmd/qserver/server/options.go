@@ -84,7 +84,7 @@ func newAdmin(s *instance) *admin.Server {
 		LoginToChange: c.Authenticates(),
 		Folder:        s.data,
 		Problems:      s.problems,
-		Warnings:      s.credentials.warnings,
+		Warnings:      s.warnings,
 		Accepts:       s.mc.Accepts,
 		Clients:       s.clients,
 		JobLog:        s.searchJobLogs,

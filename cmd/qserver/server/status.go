@@ -33,6 +33,7 @@ func newMetrics(s *instance) http.Handler {
 		Replicas:        s.replicas,
 		Master:          s.behindMaster,
 		Certificates:    s.credentials.expiryByFlag,
+		ClockOffsets:    s.clockOffsets,
 	}
 	if s.jobLog != nil {
 		o.JobLog = s.jobLog.Stats
@@ -170,6 +171,7 @@ func (s *instance) problems() (all []api.Problem) {
 	for _, text := range s.credentials.warnings() {
 		all = append(all, api.Problem{Kind: apitypes.ProblemCertificate, Level: apitypes.LevelWarn, Text: text})
 	}
+	all = append(all, s.clockProblems()...)
 	if stats.MessagesFull {
 		all = append(all, api.Problem{Kind: apitypes.ProblemMemory, Level: apitypes.LevelWarn})
 	}

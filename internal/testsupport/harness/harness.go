@@ -20,13 +20,14 @@ import (
 // Timeout bounds every wait. Only a failing test reaches it.
 const Timeout = time.Minute
 
-// buildDir holds the binary, if this process has built one.
-var buildDir string
+// These directories hold the binaries that this process has built.
+var buildDir, aheadDir string
 
 // Main runs a package's tests and removes the binaries and the client packages that were built for them. Call it from TestMain.
 func Main(m *testing.M) {
 	m.Run()
 	os.RemoveAll(buildDir)
+	os.RemoveAll(aheadDir)
 	os.RemoveAll(released.dir)
 	removePackages()
 }
@@ -35,21 +36,42 @@ var build = sync.OnceValues(func() (path string, err error) {
 	if path := os.Getenv("QSERVER_TEST_BINARY"); path != "" {
 		return filepath.Abs(path)
 	}
-	if buildDir, err = os.MkdirTemp("", "qserver-built"); err != nil {
+	return buildInto(&buildDir)
+})
+
+var buildAhead = sync.OnceValues(func() (string, error) {
+	return buildInto(&aheadDir, "-ldflags=-s -X qserver/internal/wallclock.linkedShift=2h")
+})
+
+// buildInto builds qserver in a new directory, whose name it stores in dir.
+func buildInto(dir *string, flags ...string) (path string, err error) {
+	if *dir, err = os.MkdirTemp("", "qserver-built"); err != nil {
 		return "", err
 	}
-	path = filepath.Join(buildDir, "qserver")
+	path = filepath.Join(*dir, "qserver")
 	race := fmt.Sprint("-race=", os.Getenv("QSERVER_TEST_RACE") != "")
-	if out, err := exec.Command("go", "build", "-buildvcs=false", race, "-o", path, "qserver/cmd/qserver").CombinedOutput(); err != nil {
+	args := append([]string{"build", "-buildvcs=false", race, "-o", path}, flags...)
+	if out, err := exec.Command("go", append(args, "qserver/cmd/qserver")...).CombinedOutput(); err != nil {
 		return "", fmt.Errorf("go build: %w\n%s", err, out)
 	}
 	return path, nil
-})
+}
 
 // Binary returns the path of the qserver under test.
 func Binary(t testing.TB) string {
 	t.Helper()
 	path, err := build()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+// BinaryTwoHoursAhead returns a qserver whose wallclock.Clock sees a system time that is two hours ahead. It shares all compiled packages
+// with Binary, so it costs only a link.
+func BinaryTwoHoursAhead(t testing.TB) string {
+	t.Helper()
+	path, err := buildAhead()
 	if err != nil {
 		t.Fatal(err)
 	}

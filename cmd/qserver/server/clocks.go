@@ -1,0 +1,49 @@
+package server
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"qserver/admin/api"
+	"qserver/internal/apitypes"
+)
+
+// clockOffsets returns the clock offsets of this server's slaves and, if it leads a cluster, of the voters.
+func (s *instance) clockOffsets() map[string]time.Duration {
+	offsets := s.replica.master.ClockOffsets()
+	if s.cluster != nil && s.cluster.Leads() {
+		maps.Copy(offsets, s.cluster.ClockOffsets())
+	}
+	ahead := make(map[string]time.Duration)
+	for server, offset := range offsets {
+		ahead[server] = offset.Ahead
+	}
+	return ahead
+}
+
+// clockProblems names the slaves and cluster nodes whose clocks are wrong.
+func (s *instance) clockProblems() (all []api.Problem) {
+	texts := make(map[string]string)
+	if s.cluster != nil {
+		texts = s.cluster.WrongClocks()
+	}
+	for name, offset := range s.replica.master.ClockOffsets() {
+		if offset.Wrong() {
+			texts[name] = offset.Describe("slave "+name, "its master")
+		}
+	}
+	for _, server := range slices.Sorted(maps.Keys(texts)) {
+		all = append(all, api.Problem{Kind: apitypes.ProblemClock, Level: apitypes.LevelWarn, Server: server, Text: texts[server]})
+	}
+	return all
+}
+
+// warnings returns the warnings of qserver status.
+func (s *instance) warnings() []string {
+	texts := s.credentials.warnings()
+	for _, p := range s.clockProblems() {
+		texts = append(texts, p.Text)
+	}
+	return texts
+}

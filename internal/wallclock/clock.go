@@ -1,0 +1,84 @@
+// Package wallclock provides the time by which a server sets and enforces stored deadlines, and compares the clocks of servers.
+// docs/clocks.md describes the behavior.
+package wallclock
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// Tolerance is the offset from which a clock counts as wrong.
+const Tolerance = time.Second
+
+// linkedShift is a duration that is added to the system clock. Only tests set it, with the linker's -X flag.
+var linkedShift string
+
+var processShift, _ = time.ParseDuration(linkedShift)
+
+// Clock is the system clock, except while that differs from the time of a cluster's majority. The zero value is the system clock, and is
+// trusted. A Clock is safe for concurrent use.
+type Clock struct {
+	majority atomic.Pointer[anchor] // nil: unknown
+	doubted  atomic.Bool
+	shift    atomic.Int64
+}
+
+// anchor ties a wall time to the monotonic clock, so that a step of the system clock does not move it.
+type anchor struct{ wall, at time.Time }
+
+// Now returns the current time.
+func (c *Clock) Now() time.Time {
+	now, _ := c.Read(time.Now())
+	return now
+}
+
+// Trusted reports whether the time is certain enough to delete data by.
+func (c *Clock) Trusted() bool {
+	_, trusted := c.Read(time.Now())
+	return trusted
+}
+
+// Read returns a consistent pair of Now and Trusted. Like every parameter of that name in this package, at is a result of time.Now.
+func (c *Clock) Read(at time.Time) (now time.Time, trusted bool) {
+	system := c.System(at)
+	majority, known := c.Majority(at)
+	switch {
+	case !known:
+		return system, !c.doubted.Load()
+	case system.Sub(majority).Abs() < Tolerance:
+		return system, true
+	}
+	return majority, true
+}
+
+// ExpiredUpTo returns the latest deadline that has certainly passed, in Unix ms. It is 0 while the clock is not trusted.
+func (c *Clock) ExpiredUpTo() int64 {
+	now, trusted := c.Read(time.Now())
+	if !trusted {
+		return 0
+	}
+	return now.UnixMilli()
+}
+
+// System returns the uncorrected time of this machine.
+func (c *Clock) System(at time.Time) time.Time {
+	return at.Round(0).Add(processShift + time.Duration(c.shift.Load()))
+}
+
+// Majority returns the time of the last SetMajority plus the time that has elapsed since.
+func (c *Clock) Majority(at time.Time) (now time.Time, known bool) {
+	a := c.majority.Load()
+	if a == nil {
+		return time.Time{}, false
+	}
+	return a.wall.Add(at.Sub(a.at)), true
+}
+
+// SetMajority records the majority's time. The clock is trusted from then on.
+func (c *Clock) SetMajority(now, at time.Time) { c.majority.Store(&anchor{now.Round(0), at}) }
+
+// SetDoubted says whether to distrust the system clock while the majority's time is unknown.
+func (c *Clock) SetDoubted(doubted bool) { c.doubted.Store(doubted) }
+
+// Shift simulates a system clock that is wrong by d, for tests.
+func (c *Clock) Shift(d time.Duration) { c.shift.Store(int64(d)) }

@@ -1,0 +1,88 @@
+package replication
+
+import (
+	"time"
+
+	"qserver/internal/wallclock"
+)
+
+// clockHeader, in the response to an upgrade, says that the master accepts a timedAck. Older masters would end the connection.
+const clockHeader = "Qserver-Clock"
+
+// heartbeatTimes are the times of a heartbeat in Unix ms: when it was sent, by the master's clock, and received, by the slave's.
+type heartbeatTimes struct{ sent, received int64 }
+
+// timedAck is an ack with the times from which the master computes the offset of the slave's clock.
+type timedAck struct {
+	ack
+	heartbeat heartbeatTimes // of the last one; zero before the first
+	sent      int64          // Unix ms; 0: a plain ack
+}
+
+func (m *timedAck) append(dst []byte) []byte {
+	if m.sent == 0 {
+		return m.ack.append(dst)
+	}
+	b := beginFrame(dst, kindAck)
+	for _, v := range [...]uint64{m.applied, m.durable, uint64(m.heartbeat.sent), uint64(m.heartbeat.received), uint64(m.sent)} {
+		b = le.AppendUint64(b, v)
+	}
+	return endFrame(b)
+}
+
+func (m *timedAck) parse(b []byte) error {
+	const plainLen = 16
+	if len(b) <= plainLen {
+		return m.ack.parse(b)
+	}
+	d := decoder{b: b[plainLen:]}
+	m.heartbeat.sent = int64(d.u64())
+	m.heartbeat.received = int64(d.u64())
+	m.sent = int64(d.u64())
+	if err := d.end(); err != nil {
+		return err
+	}
+	return m.ack.parse(b[:plainLen])
+}
+
+// addTimes completes an ack, if the master accepts times.
+func (s *Slave) addTimes(a ack, c *connection) timedAck {
+	timed := timedAck{ack: a}
+	if !s.sendsTimes {
+		return timed
+	}
+	if last := c.lastHeartbeat.Load(); last != nil {
+		timed.heartbeat = *last
+	}
+	timed.sent = s.Store.Now().UnixMilli()
+	return timed
+}
+
+// measureClock updates the offset of the slave's clock from an ack that has arrived at now.
+func (sl *connectedSlave) measureClock(a *timedAck, now time.Time) {
+	sl.sendsTimes.Store(a.sent != 0)
+	if a.heartbeat.sent == 0 {
+		return
+	}
+	least := time.UnixMilli(a.sent).Sub(now)
+	most := time.UnixMilli(a.heartbeat.received + 1).Sub(time.UnixMilli(a.heartbeat.sent))
+	if least > most { // a clock was stepped since the heartbeat
+		return
+	}
+	sl.set(func() { sl.clock = sl.clock.Update(wallclock.Proven(least, most), time.Now()) })
+}
+
+// ClockOffsets returns how far the clocks of the connected slaves are from this server's, by name. Slaves of older releases report none.
+func (m *Master) ClockOffsets() map[string]wallclock.Offset {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	offsets := make(map[string]wallclock.Offset)
+	for name, sl := range m.slaves {
+		sl.mu.Lock()
+		if sl.clock.Measured() {
+			offsets[name] = sl.clock
+		}
+		sl.mu.Unlock()
+	}
+	return offsets
+}

@@ -1,0 +1,227 @@
+package cluster
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"qserver/internal/wallclock"
+)
+
+// Every Info carries its node's time. Whenever a node has asked the other voters for theirs, compareClocks derives the majority's time, on
+// which the store then runs. That alone protects the jobs, so clocks play no part in elections. See docs/clocks.md.
+
+const (
+	maxClockOffset     = time.Minute // a clock that is further from a time does not agree with it
+	clockTransferPause = time.Minute // limits the disruption if leadership keeps returning to a node with a wrong clock
+)
+
+// clockReport is a node's time, in Unix microseconds.
+type clockReport struct {
+	System   int64 `json:"system_us"`
+	Majority int64 `json:"majority_us,omitempty"` // 0: unknown
+}
+
+// farOff reports whether the node knows that its clock disagrees with the majority.
+func (r *clockReport) farOff() bool {
+	return r.Majority != 0 && time.UnixMicro(r.System).Sub(time.UnixMicro(r.Majority)).Abs() > maxClockOffset
+}
+
+// clockOffsets is the result of the last comparison.
+type clockOffsets struct {
+	mu        sync.Mutex // held during a comparison
+	byAddress map[string]wallclock.Offset
+}
+
+// Clock returns the clock of the node's store.
+func (n *Node) Clock() *wallclock.Clock { return &n.clock }
+
+// ClockOffsets returns how far the voters' clocks are from this node's Clock, by address. It omits voters that did not respond to the last
+// comparison, and those of releases that report no time.
+func (n *Node) ClockOffsets() map[string]wallclock.Offset {
+	n.offsets.mu.Lock()
+	defer n.offsets.mu.Unlock()
+	return maps.Clone(n.offsets.byAddress)
+}
+
+// WrongClocks returns a sentence for each voter whose clock is wrong, by address.
+func (n *Node) WrongClocks() map[string]string {
+	reference := "the majority"
+	if _, known := n.clock.Majority(time.Now()); !known {
+		reference = "that of " + n.Address
+	}
+	if !n.clock.Trusted() {
+		reference += "; nothing expires until a majority of the clocks agree"
+	}
+	wrong := make(map[string]string)
+	for address, offset := range n.ClockOffsets() {
+		if offset.Wrong() {
+			wrong[address] = offset.Describe(address, reference)
+		}
+	}
+	return wrong
+}
+
+func (n *Node) reportClock() *clockReport {
+	at := time.Now()
+	report := &clockReport{System: n.clock.System(at).UnixMicro()}
+	if majority, known := n.clock.Majority(at); known {
+		report.Majority = majority.UnixMicro()
+	}
+	return report
+}
+
+// clockRound is the input of one comparison.
+type clockRound struct {
+	at       time.Time               // when they are compared
+	quorum   int                     // the size of a majority
+	readings map[string]clockReading // by address
+	older    int                     // voters that responded without a time
+}
+
+// clockReading is a report that was made at an unknown moment between sent and received.
+type clockReading struct {
+	clockReport
+	sent, received time.Time
+}
+
+// newClockRound collects this node's time, and the responses of the other voters among peers.
+func (n *Node) newClockRound(peers []Peer) clockRound {
+	voters := n.voters()
+	round := clockRound{quorum: len(voters)/2 + 1, readings: make(map[string]clockReading)}
+	own := Peer{sent: time.Now()}
+	own.Info = Info{ID: n.self.ID, Clock: n.reportClock()}
+	own.received = time.Now()
+	peers = append([]Peer{own}, peers...)
+	for _, voter := range voters {
+		i := slices.IndexFunc(peers, func(p Peer) bool { return p.Err == nil && p.Info.ID == string(voter.ID) })
+		if i < 0 {
+			continue
+		}
+		if p := &peers[i]; p.Info.Clock == nil {
+			round.older++
+		} else {
+			round.readings[hostPort(voter.Address)] = clockReading{*p.Info.Clock, p.sent, p.received}
+		}
+	}
+	round.at = time.Now()
+	return round
+}
+
+// ahead returns how far a time in a reading is provably ahead of a clock that shows now.
+func (r *clockRound) ahead(reading clockReading, reported int64, now time.Time) time.Duration {
+	earliest := time.UnixMicro(reported).Add(r.at.Sub(reading.received))
+	latest := time.UnixMicro(reported + 1).Add(r.at.Sub(reading.sent))
+	return wallclock.Proven(earliest.Sub(now), latest.Sub(now))
+}
+
+// agreeing counts the clocks that agree with now.
+func (r *clockRound) agreeing(now time.Time) (count int) {
+	for _, reading := range r.readings {
+		if r.ahead(reading, reading.System, now).Abs() <= maxClockOffset {
+			count++
+		}
+	}
+	return count
+}
+
+// majority returns the median of the voters' clocks, if a majority agrees with it. Missing readings leave a range of possible medians, of
+// which it takes the nearest to now. The time therefore moves only if a majority is ahead of it, or a majority is behind.
+func (r *clockRound) majority(now time.Time) (median time.Time, agreed bool) {
+	if len(r.readings) < r.quorum {
+		return time.Time{}, false
+	}
+	var offsets []time.Duration
+	for _, reading := range r.readings {
+		offsets = append(offsets, r.ahead(reading, reading.System, now))
+	}
+	slices.Sort(offsets)
+	median = now.Add(wallclock.Proven(offsets[len(offsets)-r.quorum], offsets[r.quorum-1]))
+	return median, r.agreeing(median) >= r.quorum
+}
+
+// remembered returns the majority's time if a voter knows it from an earlier comparison, and otherwise now.
+func (r *clockRound) remembered(now time.Time) (_ time.Time, known bool) {
+	for _, reading := range r.readings {
+		if reading.Majority != 0 {
+			return now.Add(r.ahead(reading, reading.Majority, now)), true
+		}
+	}
+	return now, false
+}
+
+// compareClocks updates the node's clock and the offsets from the responses to a request to all other voters.
+func (n *Node) compareClocks(peers []Peer) {
+	n.offsets.mu.Lock()
+	defer n.offsets.mu.Unlock()
+	round := n.newClockRound(peers)
+	now, known := n.clock.Majority(round.at)
+	if !known {
+		now, known = round.remembered(n.clock.System(round.at))
+	}
+	if median, agreed := round.majority(now); agreed {
+		now, known = median, true
+	}
+	if known {
+		n.clock.SetMajority(now, round.at)
+	} else if len(round.readings)+round.older >= round.quorum {
+		// Among older nodes there may never be a majority of readings, so it is enough that none contradicts this node.
+		n.clock.SetDoubted(round.agreeing(now) < len(round.readings))
+	}
+	offsets := make(map[string]wallclock.Offset)
+	for address, reading := range round.readings {
+		offsets[address] = n.offsets.byAddress[address].Update(round.ahead(reading, reading.System, now), round.at)
+	}
+	n.offsets.byAddress = offsets
+}
+
+// checkClockToLead gives a node that was elected soon after its start a brief chance to learn the time before it sets any deadline.
+func (n *Node) checkClockToLead() {
+	if n.clock.Trusted() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(n.ctx, n.Timeout)
+	defer cancel()
+	_, peers := n.askMembers(ctx)
+	n.compareClocks(peers)
+	if !n.clock.Trusted() {
+		n.Log.Warn("no majority has confirmed this server's clock: nothing expires until one does")
+	}
+}
+
+// wrongClockLoop transfers leadership while this node's clock is far from the majority's.
+func (n *Node) wrongClockLoop() {
+	for n.tick() {
+		if !n.Leads() || !n.reportClock().farOff() {
+			continue
+		}
+		peers, _, _ := n.askVoters()
+		if !n.reportClock().farOff() { // the other clocks were stepped too
+			continue
+		}
+		i := slices.IndexFunc(peers, n.canLeadOnTime)
+		if i < 0 {
+			continue
+		}
+		n.Log.Warn("transferring leadership to another server", "server", peers[i].Address, "reason", "this server's clock is wrong")
+		if err := n.HandOver(peers[i].Address); err != nil {
+			n.Log.Warn("leadership transfer failed", "error", err)
+		}
+		n.sleep(clockTransferPause)
+	}
+}
+
+// canLeadOnTime reports whether a voter could lead at once, and would have no reason to hand leadership back.
+func (n *Node) canLeadOnTime(p Peer) bool {
+	clock := p.Info.Clock
+	if p.Err != nil || p.Info.Problem != "" || clock == nil || clock.Majority == 0 || clock.farOff() {
+		return false
+	}
+	if _, err := n.successor(p.Address); err != nil {
+		return false
+	}
+	_, err := n.probe(n.ctx, p.Address) // see unreachableLoop
+	return err == nil
+}

@@ -1,0 +1,208 @@
+package cluster_test
+
+import (
+	"maps"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"qserver/storage"
+	"qserver/storage/settings"
+)
+
+const tookOffice = "this server leads the cluster"
+
+// avoidTicks keeps a test's next steps from coinciding with a node's periodic check, which could transfer leadership between them.
+func avoidTicks() { time.Sleep(137 * time.Microsecond) }
+
+// setClock makes the server's system clock wrong by d, also after a restart.
+func (m *member) setClock(d time.Duration) {
+	m.clockShift.Store(int64(d))
+	if node, _ := m.now(); node != nil {
+		node.Clock().Shift(d)
+	}
+}
+
+// putExpiring enqueues a job with a TTL and a dedup ID.
+func (m *member) putExpiring(id string, ttl, delay time.Duration) {
+	_, store := m.now()
+	c := store.NewSession()
+	defer c.Close()
+	_, err := c.Enqueue([]byte("timed"), storage.PutRequest{Expire: store.Now().Add(ttl), Delay: delay, Dedup: []byte(id)})
+	m.g.require(err)
+	m.g.require(c.Commit())
+}
+
+// putDead adds a dead letter that is kept for an hour.
+func (m *member) putDead() {
+	_, store := m.now()
+	m.g.require(store.ChangeSettings(settings.Scope{Name: "timed"}, func(v *settings.Values) error { return v.Parse("dead_ttl", "1h") }))
+	m.putExpiring("dead", time.Hour, 0)
+	c := store.NewSession()
+	defer c.Close()
+	d, _, err := c.Reserve([]byte("timed"), storage.ReserveOptions{})
+	m.g.require(err)
+	m.g.require(c.Fail([]byte("timed"), storage.Pick{Receipt: d.Receipt}, storage.Failure{How: storage.Bury}))
+	m.g.require(c.Commit())
+}
+
+type timedJobs struct{ ready, delayed, dead, expired int64 }
+
+func (g *group) wantTimedJobs(want timedJobs) {
+	g.t.Helper()
+	_, store := g.leader().now()
+	q, _ := store.Queue([]byte("timed"))
+	if got := (timedJobs{q.Ready, q.Delayed, q.Dead, q.TotalExpired}); got != want {
+		g.t.Errorf("got %+v, want %+v", got, want)
+	}
+}
+
+func (g *group) wantWrongClocks(addresses ...string) {
+	g.t.Helper()
+	node, _ := g.leader().now()
+	if got := node.WrongClocks(); !slices.Equal(slices.Sorted(maps.Keys(got)), addresses) {
+		g.t.Errorf("the wrong clocks are %v, want %v", got, addresses)
+	}
+}
+
+func (g *group) wantNoElection(during time.Duration) {
+	g.t.Helper()
+	before := g.logged(tookOffice)
+	time.Sleep(during)
+	if elections := g.logged(tookOffice) - before; elections != 0 {
+		g.t.Errorf("%d elections, want none", elections)
+	}
+}
+
+func TestClockOfLeaderJumps(t *testing.T) {
+	for _, step := range []time.Duration{2 * time.Hour, -2 * time.Hour} {
+		t.Run(step.String(), func(t *testing.T) {
+			simulateMembers(t, 3, func(g *group, leader *member, _ []*member) {
+				_, store := leader.now()
+				g.require(store.SetSchedule(storage.Schedule{Name: "tick", Queue: "ticks", Line: "every 5s"}))
+				leader.putExpiring("before", time.Hour, 0)
+				leader.putExpiring("delayed", time.Hour, time.Minute)
+				avoidTicks()
+				leader.setClock(step)
+				leader.putExpiring("before", time.Hour, 0) // a duplicate
+				leader.putExpiring("after", time.Hour, 0)
+				leader.putExpiring("short", time.Second, 0)
+				time.Sleep(3 * time.Second)
+				if g.leader() == leader {
+					g.t.Error("the node with the wrong clock still leads")
+				}
+				g.wantNoElection(8 * time.Second)
+				g.wantTimedJobs(timedJobs{ready: 2, delayed: 1, expired: 1})
+				g.wantWrongClocks(leader.at)
+				_, store = g.leader().now()
+				if q, _ := store.Queue([]byte("ticks")); q.Ready != 2 {
+					g.t.Errorf("the recurring job ran %d times in 11 s, want 2", q.Ready)
+				}
+				leader.setClock(0)
+				time.Sleep(3 * time.Second)
+				g.wantWrongClocks()
+			})
+		})
+	}
+}
+
+// Two clocks have no majority, so a node that restarts with a wrong one depends on what the other remembers.
+func TestClockWithTwoNodesLeft(t *testing.T) {
+	simulateMembers(t, 3, func(g *group, leader *member, followers []*member) {
+		right, wrong := followers[0], followers[1]
+		leader.putExpiring("job", time.Hour, 0)
+		leader.putExpiring("delayed", time.Hour, 30*time.Minute)
+		time.Sleep(time.Second)
+		wrong.end(true)
+		leader.end(true)
+		wrong.setClock(2 * time.Hour)
+		elections := g.logged(tookOffice)
+		wrong.start()
+		avoidTicks()
+		if g.leader() == right && g.logged(tookOffice) == elections+1 { // the other has not led yet
+			node, _ := right.now()
+			g.require(node.HandOver(wrong.at))
+		}
+		g.leader().putExpiring("job", time.Hour, 0) // a duplicate
+		g.wantTimedJobs(timedJobs{ready: 1, delayed: 1})
+		time.Sleep(3 * time.Second)
+		if g.leader() != right {
+			g.t.Error("the node with the wrong clock leads")
+		}
+		g.wantNoElection(6 * time.Second)
+		g.wantTimedJobs(timedJobs{ready: 1, delayed: 1})
+		g.wantWrongClocks(wrong.at)
+	})
+}
+
+func TestClocksAllDiffer(t *testing.T) {
+	simulateMembers(t, 3, func(g *group, leader *member, _ []*member) {
+		leader.putDead()
+		leader.putExpiring("long", time.Hour, 0)
+		leader.putExpiring("short", 30*time.Second, 0)
+		for i, m := range g.all {
+			m.end(false)
+			m.setClock(time.Duration(i+1) * 2 * time.Hour)
+		}
+		for _, m := range g.all {
+			m.start()
+		}
+		node, _ := g.leader().now()
+		g.wantNoElection(62 * time.Second) // dead letters expire once a minute
+		g.wantTimedJobs(timedJobs{ready: 2, dead: 1})
+		if got := node.WrongClocks(); len(got) != 2 {
+			g.t.Errorf("the wrong clocks are %v, want those of both followers", got)
+		}
+		avoidTicks()
+		for _, m := range g.all {
+			m.setClock(0)
+		}
+		time.Sleep(3 * time.Second)
+		g.leader().putExpiring("long", time.Hour, 0) // a duplicate
+		g.wantTimedJobs(timedJobs{ready: 1, dead: 1, expired: 1})
+	})
+}
+
+func TestClocksAllCorrected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGroup(t, 3, storage.SyncAlways, *seed, func(m *member) { m.setClock(2 * time.Hour) })
+		g.agree()
+		_, store := g.leader().now()
+		g.require(store.SetSchedule(storage.Schedule{Name: "tick", Queue: "timed", Line: "every 5s"}))
+		avoidTicks()
+		for _, m := range g.all {
+			m.setClock(0)
+		}
+		g.wantNoElection(8 * time.Second)
+		g.wantTimedJobs(timedJobs{ready: 1})
+		g.wantWrongClocks()
+	})
+}
+
+func TestClockOnAsymmetricLink(t *testing.T) {
+	simulateMembers(t, 3, func(g *group, leader *member, followers []*member) {
+		slow, late := followers[0], followers[1]
+		g.wires.setDelay(800*time.Millisecond, link{slow.at, leader.at})
+		late.setClock(-2 * time.Second)
+		time.Sleep(2 * time.Second)
+		g.wantWrongClocks() // not sustained yet
+		time.Sleep(8 * time.Second)
+		g.wantWrongClocks(late.at)
+		node, _ := leader.now()
+		if offset := node.ClockOffsets()[slow.at]; offset.Ahead != 0 {
+			g.t.Errorf("the slow link looks like an offset of %v", offset.Ahead)
+		}
+	})
+}
+
+// An upgraded node among older ones must expire jobs, but must not pass its own time off as the majority's.
+func TestClockAmongOlderNodes(t *testing.T) {
+	simulateMembers(t, 3, func(g *group, leader *member, _ []*member) {
+		node, _ := leader.now()
+		clock, offsets := node.CompareWithOlderNodes()
+		if _, known := clock.Majority(time.Now()); known || !clock.Trusted() || len(offsets) != 1 {
+			g.t.Errorf("majority known: %v, trusted: %v, offsets: %v; want false, true and only its own", known, clock.Trusted(), offsets)
+		}
+	})
+}

@@ -1,0 +1,29 @@
+package storage
+
+import (
+	"time"
+
+	"qserver/internal/wallclock"
+)
+
+// clockOf returns the clock of a cluster's node, or the system clock. consensus may be nil.
+func clockOf(consensus Consensus) *wallclock.Clock {
+	if node, ok := consensus.(interface{ Clock() *wallclock.Clock }); ok {
+		return node.Clock()
+	}
+	return new(wallclock.Clock)
+}
+
+// Now returns the time from which to compute deadlines such as PutRequest.Expire. It is the system's, except on a node whose clock differs
+// from the majority of its cluster.
+func (s *Store) Now() time.Time { return s.wall.Now() }
+
+// Now is Store.Now.
+func (c *Session) Now() time.Time { return c.s.Now() }
+
+// clock returns the time: Unix milliseconds for what is written down, and a monotonic one for durations.
+func (c *committer) clock() (now int64, mono time.Duration) {
+	at := time.Now()
+	wall, _ := c.wall.Read(at)
+	return wall.UnixMilli(), at.Sub(c.start)
+}
