@@ -9,9 +9,14 @@ const tls = require('node:tls');
 /** Where Debian, Fedora, openSUSE and the BSDs keep the system's CAs. */
 const BUNDLES = ['/etc/ssl/certs/ca-certificates.crt', '/etc/pki/tls/certs/ca-bundle.crt', '/etc/ssl/ca-bundle.pem', '/etc/ssl/cert.pem'];
 
+// Older versions of Node lack this function.
+const { getCACertificates } = /** @type {{getCACertificates?: (type: string) => string[]}} */ (tls);
+
 /** @type {string[] | undefined} */
-let defaults;
-/** @type {WeakMap<Config, {files: string, context: tls.SecureContext}>} */
+let system;
+/** @type {readonly string[] | undefined} */
+let inherited;
+/** @type {WeakMap<Config, {files: string, authorities?: readonly string[], context: tls.SecureContext}>} */
 const contexts = new WeakMap();
 
 /**
@@ -27,16 +32,37 @@ function optional(read) {
   }
 }
 
-/** Returns Node's own CAs and the system's, which Node leaves out by default. The variables are OpenSSL's. */
-function defaultAuthorities() {
+/**
+ * Returns Node's default CAs, if the URL needs them. It is the same array until the application calls tls.setDefaultCACertificates.
+ * @param {Config} config
+ */
+function nodeAuthorities(config) {
+  if (!config.tls || config.ca) return undefined;
+  return inherited ?? getCACertificates?.('default') ?? tls.rootCertificates;
+}
+
+/**
+ * Makes this thread use another's nodeAuthorities, because tls.setDefaultCACertificates affects only the thread that calls it.
+ * @param {readonly string[] | undefined} authorities
+ */
+function inheritAuthorities(authorities) {
+  inherited = authorities;
+}
+
+/** Returns the system's CAs, which Node leaves out by default. The variables are OpenSSL's. */
+function systemAuthorities() {
   const { NODE_EXTRA_CA_CERTS, SSL_CERT_FILE, SSL_CERT_DIR } = process.env;
   const directories = SSL_CERT_DIR?.split(path.delimiter) ?? [];
   const files = [NODE_EXTRA_CA_CERTS ?? [], SSL_CERT_FILE || BUNDLES,
     directories.flatMap((directory) => optional(() => readdirSync(directory).map((name) => path.join(directory, name))))].flat();
-  // Newer versions of Node also read the stores of macOS and Windows.
-  const { getCACertificates } = /** @type {{getCACertificates?: (type: string) => string[]}} */ (tls);
-  const builtIn = getCACertificates ? [...getCACertificates('default'), ...getCACertificates('system')] : tls.rootCertificates;
-  return [...new Set([...builtIn, ...files.flatMap((file) => optional(() => [readFileSync(file, 'utf8')]))])];
+  const stores = getCACertificates?.('system') ?? []; // includes those of macOS and Windows
+  return [...stores, ...files.flatMap((file) => optional(() => [readFileSync(file, 'utf8')]))];
+}
+
+/** @param {readonly string[]} authorities */
+function withSystemAuthorities(authorities) {
+  system ??= systemAuthorities();
+  return [...new Set([...authorities, ...system])];
 }
 
 /**
@@ -48,9 +74,11 @@ function secureContext(config) {
   const names = [config.ca, config.cert ?? config.key, config.key ?? config.cert];
   const [ca, cert, key] = names.map((file) => (file ? readFileSync(file) : undefined));
   const files = [ca, cert, key].join();
+  const authorities = nodeAuthorities(config);
   let cached = contexts.get(config);
-  if (cached?.files !== files) {
-    cached = { files, context: tls.createSecureContext({ ca: ca ?? (defaults ??= defaultAuthorities()), cert, key }) };
+  if (cached?.files !== files || cached.authorities !== authorities) {
+    const trusted = authorities ? withSystemAuthorities(authorities) : ca;
+    cached = { files, authorities, context: tls.createSecureContext({ ca: trusted, cert, key }) };
     contexts.set(config, cached);
   }
   return cached.context;
@@ -65,4 +93,4 @@ function isCertificateError(socket, error) {
   return socket instanceof tls.TLSSocket && (Boolean(socket.authorizationError) || /ALERT_.*(CERTIFICATE|UNKNOWN_CA)/.test(error.code ?? ''));
 }
 
-module.exports = { secureContext, isCertificateError };
+module.exports = { secureContext, isCertificateError, nodeAuthorities, inheritAuthorities };

@@ -18,7 +18,8 @@ function dial(address, ip, config) {
   if ('path' in address) return net.connect(address); // the server has no TLS on Unix sockets
   const target = { host: ip ?? address.host, port: address.port };
   if (!config.tls) return net.connect(target);
-  return tls.connect({ ...target, secureContext: secureContext(config), servername: ip && address.host });
+  const servername = ip && address.host.replace(/\.$/, ''); // a trailing dot is only for DNS: SNI forbids it
+  return tls.connect({ ...target, secureContext: secureContext(config), servername });
 }
 
 /** One socket, on which commands are pipelined. */

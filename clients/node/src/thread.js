@@ -2,6 +2,7 @@
 'use strict';
 // The thread that does all of a worker's network I/O, so that a handler that blocks the event loop cannot stall it.
 const { parentPort, workerData } = require('node:worker_threads');
+const { inheritAuthorities } = require('./certificates');
 const { Consumer } = require('./consumer');
 
 /**
@@ -10,8 +11,9 @@ const { Consumer } = require('./consumer');
  * @typedef {{slot: number, job: import('../index').Job} | {log: string} | {fatal: string, name: string}} FromThread
  */
 
-/** @type {{settings: Settings, finished: Int32Array, expiries: BigInt64Array}} */
-const { settings, finished, expiries } = workerData;
+/** @type {{settings: Settings, authorities?: string[], finished: Int32Array, expiries: BigInt64Array}} */
+const { settings, authorities, finished, expiries } = workerData;
+inheritAuthorities(authorities);
 /** @param {FromThread} message */
 const post = (message) => parentPort?.postMessage(message);
 const consumers = Array.from({ length: settings.concurrency }, (_, slot) => new Consumer(settings, (log) => post({ log }), expiries.subarray(slot)));

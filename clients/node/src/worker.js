@@ -7,6 +7,7 @@ const { isAbsolute } = require('node:path');
 const { setImmediate: nextTurn } = require('node:timers/promises');
 const { pathToFileURL } = require('node:url');
 const { Worker: Thread } = require('node:worker_threads');
+const { nodeAuthorities } = require('./certificates');
 const { AuthenticationError, PermissionError, QserverError, RefusedError, describe } = require('./errors');
 const { runHandler } = require('./handler');
 const { HandlerProcess } = require('./handler-process');
@@ -117,7 +118,8 @@ class Worker {
     try {
       await Promise.all(this.#processes.map((child) => this.#start(child)));
       if (!this.#stopping) {
-        const workerData = { settings: this.#settings, finished: this.#finished, expiries: this.#expiries };
+        const authorities = nodeAuthorities(this.#settings.config);
+        const workerData = { settings: this.#settings, authorities, finished: this.#finished, expiries: this.#expiries };
         this.#thread = new Thread(this.#programs.thread, { workerData, execArgv: [] });
         await once(this.#thread.on('message', (message) => this.#receive(message)), 'exit');
       }

@@ -2,8 +2,10 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import dns from 'node:dns';
+import { readFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 import test from 'node:test';
+import tls from 'node:tls';
 import { Client, Worker } from 'qserver';
 import { startServer, temporaryDirectory } from './server.mjs';
 
@@ -31,9 +33,25 @@ for (const [problem, rejected] of Object.entries({ 'an unknown CA': url, 'a miss
   });
 }
 
+test('tls.setDefaultCACertificates applies to workers and existing clients', { skip: !tls.setDefaultCACertificates }, async (t) => {
+  const client = new Client(url);
+  await assert.rejects(client.enqueue('defaults', 'x'), /^AuthenticationError/);
+  const original = tls.getCACertificates();
+  t.after(() => tls.setDefaultCACertificates(original));
+  tls.setDefaultCACertificates([readFileSync(ca, 'utf8')]);
+
+  await t.test('worker', async () => {
+    await new Client(`${url}&ca=${ca}`).enqueue('defaults', 'x');
+    const worker = new Worker(() => worker.stop(), { url, queues: 'defaults' });
+    await worker.run();
+  });
+  await t.test('client', async () => assert.ok(await client.enqueue('defaults', 'x')));
+});
+
 test('TLS verifies the name, and an address without a server does not hide the result', async (t) => {
   t.mock.method(dns, 'lookup', (name, options, callback) => setImmediate(callback, null, [{ address: '127.0.0.1', family: 4 }, { address: '::1', family: 6 }]));
   const enqueue = (name) => new Client(`${url.replace('127.0.0.1', name)}&ca=${ca}`).enqueue('named', 'x');
   assert.ok(await enqueue('queue.test'));
+  assert.ok(await enqueue('queue.test.'));
   await assert.rejects(enqueue('other.test'), /^AuthenticationError: .*altnames/);
 });
