@@ -129,7 +129,8 @@ def _dial(url: URL, server: Server, timeout: float) -> socket.socket:
         plain.connect(server.address)
         if not isinstance(host, str):
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        return context.wrap_socket(plain, server_hostname=host[0]) if context else plain
+        # A trailing dot is only for DNS: SNI forbids it, and certificates omit it.
+        return context.wrap_socket(plain, server_hostname=host[0].removesuffix(".")) if context else plain
     except BaseException as error:
         plain.close()
         if isinstance(error, ssl.SSLCertVerificationError):

@@ -21,7 +21,8 @@ from .url import URL, Address, format_address
 MAX_PIPELINE = 500  # the replies must fit in the socket buffers, because they are read only after the last write
 _BAD_CERTIFICATE = "the server refused the TLS client certificate"
 _MAX_CONNECTIONS = 64
-BUSY = f"nothing was sent, because all {_MAX_CONNECTIONS} connections stayed busy"
+NOT_SENT = "nothing was sent"  # starts the error of a call that got no connection
+_BUSY = f"{NOT_SENT}, because all {_MAX_CONNECTIONS} connections stayed busy"
 _HURRIED = 0.2  # seconds for each step of connecting, while another server remains to be tried
 _NOT_EXECUTED = "no leader", "read-only"  # other server errors leave the outcome open
 
@@ -89,6 +90,7 @@ class _Call:
         self.commands, self.wait, self.resend, self.limits = commands, wait, resend, limits
         self.replies: dict[int, Reply | Error] = {}
         self.pending = list(range(len(commands)))
+        self.connected = False  # it has had a connection, so a server may have received the commands
 
     def record(self, replies: Sequence[Reply | Error]) -> None:
         """Takes a reply for each pending command."""
@@ -145,7 +147,7 @@ class Pool:
         try:
             # A waiting get takes no slot: it would hold up enqueues, acks, and the gets of other queues.
             if not call.wait and not slots.acquire(call, max(limits.retry if limits.pauses is None else 0, limits.timeout)):
-                return [Unavailable(BUSY)] * len(call.commands)
+                return [Unavailable(_BUSY)] * len(call.commands)
             self._round(call, math.inf)
             delays = pauses() if limits.pauses is None else iter(limits.pauses)
             while call.pending and (left := deadline - time.monotonic()) > 0 and (pause := next(delays, None)) is not None:
@@ -153,6 +155,8 @@ class Pool:
                 self._round(call, deadline)
         finally:
             slots.release(call)
+        if call.pending and not call.connected:
+            call.fail(Unavailable(f"{NOT_SENT}: {call.replies[0]}"))
         return list(call.replies.values())
 
     def _round(self, call: _Call, deadline: float) -> None:
@@ -205,6 +209,7 @@ class Pool:
         """Sends the pending commands, and keeps or closes the connection. Returns False if the server had closed it."""
         replies: list[Reply | Error] = []
         healthy = closed = at_risk = False
+        call.connected = True
         try:
             if call.resend is Resend.NOT_EXECUTED:  # find a dead connection while the command can still go elsewhere
                 checked(*connection.exchange([PING], call.limits.timeout))

@@ -7,7 +7,7 @@ from typing import Any, Self
 
 from . import _commands as commands
 from ._connection import Reply, checked
-from ._pool import BUSY, MAX_PIPELINE, Pool, Resend
+from ._pool import MAX_PIPELINE, NOT_SENT, Pool, Resend
 from ._reserve import reserve_batch
 from .errors import BulkError, Error, NotStored, OutcomeUnknown, Unavailable
 from .records import Counts, GroupedMessage, Job, Message, public
@@ -154,7 +154,9 @@ def _is_taken(reply: Reply | Error) -> bool:
 
 def _message_id(queue: str, reply: Reply | Error) -> int | None:
     if isinstance(reply, Unavailable):
-        raise OutcomeUnknown(BUSY if str(reply) == BUSY else f"the outcome of the enqueue to {queue} is unknown: {reply}")
+        if str(reply).startswith(NOT_SENT):
+            raise OutcomeUnknown(str(reply))  # programs catch this class for every enqueue that meets an outage
+        raise OutcomeUnknown(f"the outcome of the enqueue to {queue} is unknown: {reply}")
     words, _ = checked(reply)
     if words[0] != b"HD":
         raise NotStored(f"queue {queue} is full or paused")

@@ -10,7 +10,7 @@ class Unavailable(Error):
 
 
 class OutcomeUnknown(Unavailable):
-    """An enqueue, a cancellation or a purge was not confirmed, but may have taken effect."""
+    """An enqueue, a cancellation or a purge was not confirmed. It may have taken effect, unless the message says that nothing was sent."""
 
 
 class Refused(Error):

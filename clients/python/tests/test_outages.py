@@ -2,6 +2,7 @@
 import os
 import signal
 import socket
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -52,6 +53,25 @@ class Client(Base):
         with mock.patch("socket.getaddrinfo", lambda host, *args: addresses if host == "queue.test" else resolve(host, *args)):
             with self.promptly():
                 self.assertTrue(self.connect("queue.test:1?retry=0&timeout=120").enqueue(self.queue, ""))
+
+    def test_tls_to_a_name_with_a_trailing_dot(self) -> None:
+        cert, key = self.dir / "cert", self.dir / "key"
+        subprocess.run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=test",
+                        "-addext", "subjectAltName=DNS:queue.test", "-out", cert, "-keyout", key], check=True, capture_output=True)
+        server = self.enterContext(closing(Server("-tls-cert", cert, "-tls-key", key)))
+        addresses = {"queue.test.": socket.getaddrinfo(*server.address.split(":"), 0, socket.SOCK_STREAM)}
+        with mock.patch("socket.getaddrinfo", lambda host, *_: addresses[host]):
+            self.assertTrue(self.connect(f"qservers://queue.test.:1?retry=0&timeout=120&ca={cert}").enqueue(self.queue, ""))
+
+    def test_error_tells_whether_an_enqueue_was_sent(self) -> None:
+        refusing = self.enterContext(Port()).address
+        for url, message in {
+            refusing: "^nothing was sent",
+            f"qservers://{self.proxy('down').address}": "^nothing was sent",
+            f"{self.proxy('lossy').address},{refusing}": "^the outcome .* is unknown",
+        }.items():
+            with self.subTest(url), self.assertRaisesRegex(qserver.OutcomeUnknown, message):
+                self.connect(f"{url}?retry=0&timeout=120").enqueue(self.queue, "")
 
     def test_cancel_passes_a_slave_but_is_not_repeated(self):
         master = self.proxy(delay=0.11)
