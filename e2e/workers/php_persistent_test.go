@@ -108,6 +108,31 @@ func TestPHPPersistentConnections(t *testing.T) {
 			s.request(fmt.Sprintf(changed, "/&ca=.*/", ""), "certificate verify failed")
 			s.request(enqueue+"printSockets();", kept)
 		},
+		"a deploy keeps it, and a changed CA file replaces it": func(s phpSite) {
+			// Copies the CA file to a release directory, and appends some text.
+			const deploy = `[$url, $ca] = explode('&ca=', getenv('QSERVER_URL'));
+				$copy = '%s/' . basename($ca);
+				file_put_contents($copy, file_get_contents($ca) . '%s');
+				($client = client("$url&ca=" . rawurlencode($copy)))->enqueue('jobs', '');`
+			first := s.sockets(fmt.Sprintf(deploy, s.TempDir(), ""), 1)
+			if second := s.sockets(fmt.Sprintf(deploy, s.TempDir(), ""), 1); second != first {
+				s.Errorf("the next release used %s, want %s", second, first)
+			}
+			if renewed := s.sockets(fmt.Sprintf(deploy, s.TempDir(), "# renewed"), 1); renewed == first {
+				s.Errorf("%s was reused with another CA file", first)
+			}
+			if again := s.sockets(enqueue, 1); again == first {
+				s.Errorf("%s stayed open beside its replacement", first)
+			}
+		},
+		"a name may end in a dot": func(s phpSite) {
+			// Not every resolver knows "localhost.", so this supplies its address.
+			s.request(fmt.Sprintf(`client();
+				$url = Qserver\Url::parse(getenv('QSERVER_URL'));
+				$address = new Qserver\Internal\Address(0, 'localhost.:1', '%s');
+				Qserver\Internal\Connection::open($url, $address, 600)->logIn();
+				echo 'logged in';`, s.server.Addr), "logged in")
+		},
 		"a fork gets another": func(s phpSite) {
 			kept := s.sockets(enqueue, 1)
 			out := s.request(`if (pcntl_fork() === 0) {`+enqueue+`

@@ -16,33 +16,43 @@ use WeakReference;
  * A request can die in mid-command without running any cleanup, so the stream itself must record whether it is idle.
  * Its chunk size serves as that mark: PHP keeps it between requests, unlike the stream's context.
  *
+ * PHP cannot list the streams of earlier requests, so a socket whose suffix falls out of use stays open. The suffix
+ * therefore omits the TLS files' directories, which change with each deploy, and their contents, which change with each
+ * renewal. Instead, the idle mark is a checksum of the contents, so a socket that was opened with others is replaced.
+ *
  * @internal
  */
 final class PersistentSlot
 {
     private const SLOTS = 8;
     private const BUSY = 8192; // PHP's default, so a new stream is busy
-    private const IDLE = 8193;
 
     /** @var array<string, WeakReference<self>> by suffix */
     private static array $claimed = [];
 
-    private function __construct(private readonly Url $url, private readonly string $suffix)
-    {
+    private function __construct(
+        private readonly Url $url,
+        private readonly string $suffix,
+        private readonly int $idleMark,
+    ) {
     }
 
     /** Returns null if all slots are in use. A slot is free again once its object is gone. */
     public static function claim(Url $url): ?self
     {
         $settings = [getmypid(), $url->hosts, $url->user, $url->password(), $url->tls];
-        foreach ([$url->ca, $url->cert, $url->key, ini_get('openssl.cafile'), ini_get('openssl.capath')] as $file) {
+        foreach ([$url->ca, $url->cert, $url->key] as $file) {
+            $settings[] = basename($file ?? '');
+        }
+        foreach ([ini_get('openssl.cafile'), ini_get('openssl.capath')] as $file) {
             $settings[] = $file && $file[0] !== '/' ? getcwd() . "/$file" : $file;
         }
         $hash = hash('sha256', serialize($settings));
         for ($number = 0; $number < self::SLOTS; $number++) {
             $suffix = "/qserver-$hash-$number";
             if ((self::$claimed[$suffix] ?? null)?->get() === null) {
-                self::$claimed[$suffix] = WeakReference::create($slot = new self($url, $suffix));
+                $slot = new self($url, $suffix, self::idleMark($url));
+                self::$claimed[$suffix] = WeakReference::create($slot);
                 return $slot;
             }
         }
@@ -52,7 +62,7 @@ final class PersistentSlot
     /** @param resource $stream */
     public function mark($stream, bool $idle): void
     {
-        stream_set_chunk_size($stream, $idle ? self::IDLE : self::BUSY);
+        stream_set_chunk_size($stream, $idle ? $this->idleMark : self::BUSY);
     }
 
     /** @return ?array{Address, resource} the socket that an earlier request has left idle, on whichever server */
@@ -79,13 +89,23 @@ final class PersistentSlot
         return $this->uri($address);
     }
 
-    /** @return ?resource the idle stream. One that was left busy is closed, so that the server drops a partial command */
+    /** Returns a chunk size above BUSY. PHP allocates nothing for it, because an idle stream is never read. */
+    private static function idleMark(Url $url): int
+    {
+        $contents = [];
+        foreach ([$url->ca, $url->cert, $url->key] as $file) {
+            $contents[] = $file ? @file_get_contents($file) : null; // connecting reports an unreadable file
+        }
+        return self::BUSY + 1 + (crc32(serialize($contents)) & 0x3fff_ffff);
+    }
+
+    /** @return ?resource the stream, if it has the idle mark. Any other is closed, which drops a partial command */
     private function take(Address $address)
     {
         $uri = $this->uri($address);
         // Without STREAM_CLIENT_CONNECT, PHP returns an unconnected stream if it has no open one.
         $stream = $uri === null ? false : @stream_socket_client($uri, flags: STREAM_CLIENT_PERSISTENT);
-        if ($stream && stream_set_chunk_size($stream, self::BUSY) !== self::IDLE) {
+        if ($stream && stream_set_chunk_size($stream, self::BUSY) !== $this->idleMark) {
             fclose($stream);
             return null;
         }

@@ -29,6 +29,7 @@ final class Socket
         $host = $address->host;
         $scheme = str_starts_with($host, '/') ? 'unix' : ($tls === null ? 'tcp' : 'tls');
         $name = trim(substr($host, 0, (int) strrpos($host, ':')), '[]');
+        $name = rtrim($name, '.'); // a trailing dot is only for DNS: SNI forbids it, and certificates omit it
         $context = stream_context_create([
             'socket' => ['tcp_nodelay' => true],
             'ssl' => array_filter(['peer_name' => $name, ...$tls ?? []]),
