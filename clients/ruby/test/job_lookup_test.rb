@@ -90,6 +90,7 @@ class JobLookupTest < Minitest::Test
     assert_equal 0, client.latency(queue)
     assert_operator client.latency("delayed"), :<=, Time.now - started - 1
     client.enqueue("overtaken", "urgent", priority: 1)
-    %w[paused grouped overtaken].each { |name| assert_operator client.latency(name), :>=, 1, name }
+    assert_equal 0, client.latency("grouped")
+    %w[paused overtaken].each { |name| assert_operator client.latency(name), :>=, 1, name }
   end
 end

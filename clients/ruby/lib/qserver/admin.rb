@@ -68,12 +68,7 @@ module Qserver
     # A new slave does not have its master's history yet, so the pool moves on to the next host.
     def history
       @pool.with do |connection|
-        connection.write("stats\r\n")
-        stats = {}
-        until (line = connection.read.first) == "END"
-          word, name, value = line.split
-          word == "STAT" ? stats[name] = value : raise(Protocol.error(line, "stats"))
-        end
+        stats = connection.stats
         stats["repl_role"] == "slave" ? raise(UnavailableError, "it is a slave") : stats["repl_history"]
       end
     ensure
@@ -148,7 +143,8 @@ module Qserver
       headers["Authorization"] = "Basic #{["#{@url[:user].b}:#{@url[:password]&.b}"].pack("m0")}" if @url[:user]
       options = { use_ssl: base.scheme == "https", ca_file: @ca, max_retries: 0, ipaddr: server.address.first,
                   **%i[open_timeout read_timeout write_timeout].to_h { |name| [name, timeout || @url[:timeout]] } }
-      Net::HTTP.start(base.hostname, base.port, nil, nil, nil, nil, options) do |http|
+      tls_name = base.hostname.delete_suffix(".") # see Connection#start_tls
+      Net::HTTP.start(tls_name, base.port, nil, nil, nil, nil, options) do |http|
         http.send_request(method, base.path + path, body && JSON.generate(body), headers)
       end
     rescue OpenSSL::OpenSSLError => e

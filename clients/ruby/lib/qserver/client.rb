@@ -130,11 +130,14 @@ module Qserver
       %i[ready reserved delayed dead].to_h { |state| [state, fields[state.name].to_i] }
     end
 
-    # Returns the whole seconds for which the queue's oldest unfinished job has been due, or 0 if no job is ready. The age of the next
-    # job would hide a backlog behind urgent ones.
+    # Returns the whole seconds for which the queue's oldest unfinished job has been due. The age of the next job would hide a backlog
+    # behind urgent ones. As in Solid Queue, it is 0 if no job is ready or all wait for a group's limit, and it grows during a pause.
     def latency(queue)
       fields = queue_fields(queue)
-      fields["ready"].to_i.zero? ? 0 : fields["age_ms"].to_i / 1000
+      return 0 if fields["ready"].to_i.zero?
+      return 0 if fields["blocked"] == "1" && !paused?(queue)
+
+      fields["age_ms"].to_i / 1000
     end
 
     # Returns the StoredJob with this message ID, or nil. It uses the HTTP port. Without a queue, it asks each one within the prefix.
@@ -161,6 +164,11 @@ module Qserver
     def command(verb, queue, options = [], **rest) = Protocol.command(verb, url.stored_name(queue), options, **rest)
 
     def queue_fields(queue) = request(queue, command("me", queue), "ME", "EN").first.split.drop(2).to_h { |field| field.split("=", 2) }
+
+    def paused?(queue)
+      stats = @pool.with { |connection| connection.stats("queues", url.stored_name(queue)) }
+      stats.any? { |name, value| name.end_with?("_paused") && value == "1" }
+    end
 
     # Yields a JobLookup, unless the job has no ID. Another backend's ID, such as "12ab", must not select job 12.
     def lookup(id)

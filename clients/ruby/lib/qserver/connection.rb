@@ -39,12 +39,13 @@ module Qserver
     end
 
     def start_tls(context)
+      name = host.first.delete_suffix(".") # a trailing dot is only for DNS: SNI forbids it, and certificates omit it
       @socket = OpenSSL::SSL::SSLSocket.new(@socket, context)
-      @socket.hostname = host.first
+      @socket.hostname = name
       while (state = @socket.connect_nonblock(exception: false)).is_a?(Symbol)
         await(state)
       end
-      @socket.post_connection_check(host.first)
+      @socket.post_connection_check(name)
     end
 
     # An idle connection that is readable has been closed by the server.
@@ -75,6 +76,19 @@ module Qserver
     def read_body(length)
       await(receive) while @buffer.bytesize < length + 2
       consume(length)
+    end
+
+    # Sends the command stats, and returns the values by name.
+    def stats(*arguments)
+      write("#{["stats", *arguments].join(" ")}\r\n")
+      values = {}
+      until (line = read.first) == "END"
+        word, name, value = line.split
+        raise Protocol.error(line, "stats") unless word == "STAT"
+
+        values[name] = value
+      end
+      values
     end
 
     # Sends no TLS alert, because after a fork the parent still uses the session.
