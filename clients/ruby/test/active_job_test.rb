@@ -30,6 +30,15 @@ class UniqueJob < ProbeJob
   limits_concurrency key: :sync, group: "Shop", on_conflict: :discard
 end
 
+class AppendingJob < ProbeJob
+  limits_concurrency key: ->(_order, tenant) { tenant }
+
+  def serialize
+    arguments[1] ||= "acme"
+    super
+  end
+end
+
 class SecretJob < ProbeJob
   self.log_arguments = false
 end
@@ -179,6 +188,13 @@ class ActiveJobTest < Minitest::Test
     Basket.set(owner: order) { [job(order, type: LimitedJob), job(7, type: shared), job(3, type: TenantJob)].each(&:enqueue) }
     job(3, type: TenantJob).enqueue
     assert_equal [[], ["LimitedJob/Order/#{order.id}", "2"], ["Order/#{order.id}", "3"], ["shard 7/all", "1"]], take_groups.sort
+  end
+
+  def test_concurrency_key_sees_the_arguments_that_serialize_adds
+    job(1, type: AppendingJob).enqueue
+    ActiveJob.perform_all_later(job(2, type: AppendingJob))
+    Order.transaction { job(3, type: AppendingJob).enqueue }
+    assert_equal(["AppendingJob/acme"] * 3, messages("ready").map { |message| message["group"] })
   end
 
   def test_unsupported_limits

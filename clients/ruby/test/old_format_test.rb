@@ -31,6 +31,12 @@ class OldFormatTest < Minitest::Test
     Object.send(:remove_const, :SolidQueue)
   end
 
+  def test_latest_run_of_a_task_is_stored_without_its_key
+    run = job(PlainJob)
+    Qserver::JobGrouping.replace_waiting(run, key: "task")
+    assert run.enqueue.provider_job_id
+  end
+
   def test_other_groups_are_refused
     [LimitedJob, TenantJob].each do |type|
       assert_match(/format 4|newer server/, assert_raises(Qserver::RefusedError) { job(type).enqueue }.message)

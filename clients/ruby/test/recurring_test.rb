@@ -40,6 +40,23 @@ class ScheduleTest < FilesCase
   end
 end
 
+# Part of a backlog. Its action stands for what happens during a slow job.
+class BacklogJob < ActiveJob::Base
+  cattr_accessor :action
+
+  def perform = action.call
+end
+
+class FailingJob < ReportJob
+  retry_on KeyError, wait: 3600
+
+  def perform(error) = raise(error.constantize)
+end
+
+class SerialJob < ReportJob
+  limits_concurrency key: :all
+end
+
 class RecurringTest < FilesCase
   CLEANUP = { command: "SolidQueue::Job.clear_finished_in_batches(sleep_between_batches: 0.3)", schedule: "every hour" }.freeze
 
@@ -61,12 +78,12 @@ class RecurringTest < FilesCase
   # Starts a server with TLS and users, and returns its URL and HTTP address.
   def secure_server
     cert, key, users = %w[cert key users].map { |file| "#{SCRATCH}/#{file}" }
-    system(*%W[openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1
-               -out #{cert} -keyout #{key}], err: File::NULL, exception: true)
+    system(*%W[openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test
+               -addext subjectAltName=IP:127.0.0.1,DNS:queue.test -out #{cert} -keyout #{key}], err: File::NULL, exception: true)
     { "ann" => "all=*", "bob" => "put,take,see=* manage=open" }.each do |user, rights|
       IO.popen([TestServer::PROGRAM, "passwd", "-rights", rights, users, user], "w", %i[out err] => File::NULL) { _1.puts("s3cret") }
     end
-    server = TestServer.new(*%W[-auth-file #{users} -tls-cert #{cert} -tls-key #{key} -tls-ports both])
+    server = TestServer.new(*%W[-auth-file #{users} -tls-cert #{cert} -tls-key #{key} -tls-ports both -admin-hosts queue.test])
     ["#{server.url.sub("//", "//ann:s3cret@")}&ca=#{cert}", server.http]
   end
 
@@ -104,6 +121,87 @@ class RecurringTest < FilesCase
     assert_equal 10, @log.string.scan("skipped a run of the task piled up").size
   end
 
+  def first_arguments = ReportJob.runs.map { |run| run[:first] }
+
+  # The task comes due five times during each job of another queue, whose backlog lasts until the task has run, or for 40 jobs.
+  def assert_runs_despite_another_backlog(queues, **keys)
+    update(name => task(args: "task", **keys))
+    remaining = 40
+    BacklogJob.action = lambda do
+      next if first_arguments.uniq.size == 2 || (remaining -= 1).zero?
+
+      5.times { trigger(name) }
+      BacklogJob.set(queue: "#{queue}_busy").perform_later
+    end
+    10.times { trigger(name) }
+    BacklogJob.set(queue: "#{queue}_busy").perform_later
+    ReportJob.set(queue: queue).perform_later("ordinary")
+    work(queues) { first_arguments.uniq.size == 2 }
+    assert_predicate remaining, :positive?, "the jobs ran only after the backlog"
+  end
+
+  def equal_weights = Qserver::QueueSelection.new([queue, "#{queue}_busy"], weights: { queue => 1 })
+
+  def test_all_runs_beside_a_backlog = assert_runs_despite_another_backlog(equal_weights)
+  def test_discarding_task_beside_a_backlog = assert_runs_despite_another_backlog(equal_weights, class: "SingleJob")
+
+  def test_latest_run_beside_a_backlog
+    CONFIG.recurring_runs = :latest
+    assert_runs_despite_another_backlog(equal_weights)
+  end
+
+  def test_trigger_keeps_its_turn_in_a_wildcard_but_not_against_a_strict_order
+    url = client.url.with(prefix: "turns.")
+    %w[a b c urgent].each { |name| client.enqueue("turns.#{name}", "job") }
+    queues = Qserver::QueueSelection.new(%w[urgent *])
+    queues.lists(url, &log)
+    20.times { assert_equal %w[urgent b], queues.known_lists(url, favor: "b").first.take(2) }
+  ensure
+    queues&.close
+  end
+
+  def test_runs_behind_a_backlog_in_their_own_queue
+    update(behind: task(args: "task"))
+    BacklogJob.action = lambda do
+      ReportJob.set(queue: queue).perform_later("other")
+      trigger(:behind)
+    end
+    { all: %w[other task other task other task], latest: %w[other task other other] }.each do |mode, expected|
+      CONFIG.recurring_runs = mode
+      ReportJob.runs.clear
+      3.times { BacklogJob.set(queue: queue).perform_later }
+      work { counts.empty? }
+      assert_equal expected, first_arguments
+    end
+    assert_equal 2, @log.string.scan("skipped a run of the task behind").size
+  end
+
+  def test_latest_run_behind_a_concurrency_limit
+    CONFIG.recurring_runs = :latest
+    update(serial: task(class: "SerialJob"))
+    SerialJob.set(queue: queue).perform_later
+    client.reserve(queue, lease: 600)
+    work do
+      (1..3).each do |count|
+        trigger(:serial)
+        await("the trigger") { @log.string.scan("Performed Qserver::RecurringJob").size == count }
+      end
+    end
+    assert_equal({ ready: 1, reserved: 1 }, counts)
+  end
+
+  def test_latest_run_replaces_a_retry_unless_it_comes_from_retry_on
+    CONFIG.recurring_runs = :latest
+    update(unhandled: task(class: "FailingJob", args: "IOError"), handled: task(class: "FailingJob", args: "KeyError"))
+    work(backoff: 3600) do
+      [2, 4].each do |failures|
+        trigger(:unhandled, :handled)
+        await("the failures") { failed_attempts == failures && counts.keys == [:delayed] }
+      end
+    end
+    assert_equal({ delayed: 3 }, counts)
+  end
+
   def test_latest_scheduled_run_survives_a_pause_and_an_update
     CONFIG.recurring_runs = "latest"
     update(frequent: task(schedule: "every second"))
@@ -114,14 +212,14 @@ class RecurringTest < FilesCase
     assert_equal 1, ReportJob.runs.size
   end
 
-  def test_no_run_is_skipped_without_the_http_port
+  def test_latest_run_without_the_http_port
     CONFIG.recurring_runs = :latest
     update(unchecked: task)
     3.times { trigger(:unchecked) }
     CONFIG.admin = unused_address
     work { counts.empty? }
-    assert_equal 3, ReportJob.runs.size
-    assert_includes @log.string, "so no run is skipped"
+    assert_equal 1, ReportJob.runs.size
+    assert_includes @log.string, "so earlier runs may start too"
   end
 
   def test_runs_of_a_discarding_task_do_not_pile_up
@@ -297,6 +395,16 @@ class RecurringTest < FilesCase
     assert_refused("the login is that of the qserver URL", Qserver::AuthenticationError) { update }
     CONFIG.admin = ENV.fetch("TEST_HTTP")
     assert_refused("start QSERVER_ADMIN with http://", Qserver::UnavailableError) { update }
+  end
+
+  def test_tls_to_a_name_with_a_trailing_dot
+    url, admin = secure_server.map { |address| address.sub("127.0.0.1", "queue.test.") }
+    resolve = ->(host, port, *) { [Addrinfo.tcp({ "queue.test." => "127.0.0.1" }.fetch(host), port)] }
+    Addrinfo.stub(:getaddrinfo, resolve) do
+      secure = Qserver::Client.new(url, admin: admin, retry: 0)
+      id = secure.enqueue(queue, "job")
+      assert_equal "job", secure.find_job(id, queue: queue).body
+    end
   end
 
   def test_addresses

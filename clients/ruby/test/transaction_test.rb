@@ -109,6 +109,41 @@ class TransactionTest < Minitest::Test
     assert_empty counts
   end
 
+  def test_each_dropped_job_is_logged_once
+    jobs = Array.new(5) { job }
+    Order.transaction do
+      job("kept").enqueue
+      Order.transaction(requires_new: true) do
+        jobs[0].enqueue
+        raise ActiveRecord::Rollback
+      end
+    end
+    assert_raises(KeyError) do
+      Order.transaction do
+        ActiveJob.perform_all_later(jobs[1], jobs[2])
+        Order.transaction(requires_new: true) { jobs[3].enqueue }
+        Archive.transaction do
+          jobs[4].enqueue
+          raise KeyError
+        end
+      end
+    end
+    assert_equal jobs.map(&:job_id).sort, @log.string.scan(/(\S+) was dropped/).flatten.sort
+    assert jobs.none?(&:successfully_enqueued?)
+    assert_equal ["kept"], take_arguments
+  end
+
+  # The manual recommends both ways.
+  def test_id_is_known_in_a_commit_callback_and_after_all_commits
+    ids = []
+    Order.transaction do
+      Upload.create!(on_commit: ->(event) { ids << job.enqueue.provider_job_id if event == "after commit" })
+      deferred = job.enqueue
+      ActiveRecord.after_all_transactions_commit { ids << deferred.provider_job_id }
+    end
+    assert_equal([true, true], ids.map { |id| client.cancel_job(id, queue: queue) })
+  end
+
   def test_transaction_of_a_test_case_defers_nothing
     Order.transaction(joinable: false) do
       job.enqueue

@@ -12,9 +12,10 @@ module Qserver
     Execution = Struct.new(:job_id, :queue, :grouping, :ordered, :exhausted, :refusal)
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|perform_start|retry_stopped)\.active_job\z/
     LOOKAHEAD = 10 # messages
+    TRIGGER = '{"job_class":"Qserver::RecurringJob"' # how the body of a recurring task's trigger starts
     # A body that is not an ActiveJob job.
     class ForeignMessage < PermanentError; end
-    private_constant :Adapter, :Execution, :EVENTS, :LOOKAHEAD, :ForeignMessage
+    private_constant :Adapter, :Execution, :EVENTS, :LOOKAHEAD, :TRIGGER, :ForeignMessage
 
     def initialize(queues, url: nil, **options)
       Adapter.config.url = url if url # retries must reach the same servers
@@ -73,6 +74,12 @@ module Qserver
       raise HandledError, cause: result if Exception === result && result.backtrace
 
       (Array === result ? result : [result]).reject { |part| Fiber === part || (Enumerator === part && !(Enumerator::Lazy === part)) }
+    end
+
+    # A recurring task's trigger does not use up its queue's turn. Triggers overtake the queue's jobs, so a task that is due more often
+    # than the queue is chosen would otherwise keep all of them from running.
+    def queues_after(job)
+      job.body.start_with?(TRIGGER) ? @queues.known_lists(@url, favor: job.queue).first : super
     end
 
     # A wildcard can match another application's queue, whose messages must not become dead letters.

@@ -15,11 +15,16 @@ module Qserver
     end
 
     # The block receives a hash that the hooks of one commit share. If it raises, the transaction raises after the other hooks.
-    def initialize(&block)
+    # If any of the transactions rolls back, on_rollback is called instead, once.
+    def initialize(on_rollback: nil, &block)
       @block = block
+      @on_rollback = on_rollback
       transactions = ::ActiveRecord.all_open_transactions
       @open = transactions.size
-      transactions.each { |transaction| transaction.before_commit { transaction.connection.add_transaction_record(self) } }
+      transactions.each do |transaction|
+        transaction.before_commit { transaction.connection.add_transaction_record(self) }
+        transaction.after_rollback { rolledback! }
+      end
       ::ActiveRecord.after_all_transactions_commit { raise @error if @error }
       Thread.current[:qserver_commit] = nil # all hooks of a commit are created before the first one runs
     end
@@ -30,7 +35,11 @@ module Qserver
       @error = e
     end
 
-    def rolledback!(**) = nil
+    def rolledback!(**)
+      @on_rollback&.call
+      @on_rollback = nil
+    end
+
     def trigger_transactional_callbacks? = false
   end
 end

@@ -35,14 +35,14 @@ module Qserver
       known_lists(url)
     end
 
-    # Like lists, but never contacts the server.
-    def known_lists(url)
-      return [order] if @patterns.empty?
+    # Like lists, but never contacts the server. The queue named by favor wins every random choice, but a strict order still applies.
+    def known_lists(url, favor: nil)
+      return [order(favor)] if @patterns.empty?
 
-      queues = order.flat_map do |entry|
+      queues = order(favor).flat_map do |entry|
         next entry unless @matches.key?(entry)
 
-        entry == "*" ? @matches[entry].shuffle : @matches[entry]
+        entry == "*" ? move_to_front(@matches[entry].shuffle, favor) : @matches[entry]
       end
       split(queues.uniq, url.prefix.bytesize)
     end
@@ -74,7 +74,19 @@ module Qserver
     end
 
     # Sorting by exponentially distributed times is a weighted draw without replacement.
-    def order = @weights.empty? ? @entries : @entries.sort_by { |entry| -Math.log(1 - rand) / @weights.fetch(entry, 1) }
+    def order(favor)
+      return @entries if @weights.empty?
+
+      drawn = @entries.sort_by { |entry| -Math.log(1 - rand) / @weights.fetch(entry, 1) }
+      move_to_front(drawn, favor)
+    end
+
+    # Puts the queue, and the patterns that match it, ahead of the other entries.
+    def move_to_front(entries, queue)
+      return entries unless queue
+
+      entries.partition { |entry| entry == queue || @matches[entry]&.include?(queue) }.flatten
+    end
 
     def refresh(url, &warning)
       started = Backoff.now

@@ -198,17 +198,22 @@ module Qserver
       give_up("jobs cannot connect", e) if fatal?(e)
     end
 
-    # Reserving with the ack saves a round trip and a thread switch. A listing of the queues must not delay the ack, though.
+    # Reserving with the ack saves a round trip and a thread switch.
     def ack(client, job)
       following = nil
       settle(job) do
-        queues = @queues.known_lists(@url).first if taking_jobs? && !@queues.stale?
+        queues = queues_after(job) if taking_jobs?
         next client.ack(job) unless queues
 
         acked, following = client.ack_and_reserve(job, queues, lease: @lease)
         acked
       end
       following
+    end
+
+    # Returns the queues from which to reserve with the job's ack, or nil if they need a listing, which must not delay the ack.
+    def queues_after(_job)
+      @queues.known_lists(@url).first unless @queues.stale?
     end
 
     def report_failure(client, job, error)

@@ -99,12 +99,20 @@ module ActiveJob
           raise unless e.cause.is_a?(URI::GID::MissingModelIdError) # the transaction may still save that record
         end
         jobs.each { |job| job.successfully_enqueued = true }
-        Qserver::CommitHook.new do |outages|
+        Qserver::CommitHook.new(on_rollback: -> { drop(jobs) }) do |outages|
           results = attempt(jobs.size, outages) do
             complete = snapshots.zip(jobs, timestamps).map { |taken, job, timestamp| taken || snapshot(job, timestamp) }
             bulk ? store_all(complete) : [store(complete.first)]
           end
           conclude(jobs, results, bulk: bulk)
+        end
+      end
+
+      # ActiveJob has already logged these jobs as enqueued.
+      def drop(jobs)
+        jobs.each do |job|
+          job.successfully_enqueued = false
+          job.logger&.info("qserver: #{job.class} #{job.job_id} was dropped: its transaction was rolled back")
         end
       end
 
@@ -163,11 +171,15 @@ module ActiveJob
 
       def snapshot(job, timestamp, data = nil)
         due = timestamp&.to_f
-        grouping = Qserver::JobGrouping.options(job, delayed: !due.nil? && due > Time.now.to_f).transform_values(&:dup)
-        data ||= job.serialize
+        delayed = !due.nil? && due > Time.now.to_f
+        data ||= job.serialize # first, as in Solid Queue: it may add arguments that the concurrency key reads
+        grouping = Qserver::JobGrouping.options(job, delayed: delayed).transform_values(&:dup)
         # Keeps the arguments out of the server's job log. It precedes them, because the server reads only the start of a body.
         data = data.slice("job_class", "job_id").merge({ "qserver_private" => true }, data) if job.class.try(:log_arguments) == false
         data = data.merge(Qserver::JobGrouping::FIELD => grouping) unless grouping.empty?
+        # This key is not in the body, because a retry must not replace a newer job. Replacing a delayed job could postpone it forever.
+        key = Qserver::JobGrouping.replacement_key(job)
+        grouping[:key] ||= key if key && !delayed
         Snapshot.new(job, queue(job), JSON.generate(data), priority(job), due, grouping)
       end
 
@@ -175,7 +187,8 @@ module ActiveJob
         fields = { queue: snapshot.queue, body: snapshot.body, priority: snapshot.priority }
         delay = snapshot.due ? snapshot.due - Time.now.to_f : 0
         fields[:delay] = delay if delay.positive?
-        snapshot.grouping.empty? ? fields : fields.update(snapshot.grouping, { priority: [snapshot.priority, MAX_GROUP_PRIORITY].min })
+        fields[:priority] = [snapshot.priority, MAX_GROUP_PRIORITY].min if snapshot.grouping.key?(:group)
+        fields.update(snapshot.grouping)
       end
 
       def identify(job, id)
