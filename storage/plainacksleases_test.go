@@ -240,3 +240,50 @@ func TestInfoKeepsAcksInOrder(t *testing.T) {
 		}
 	})
 }
+
+// This worker sends no reply if a job throws, and repeats an ack that fails. The second ack must not count as proof that it prefetches.
+func TestAckRepeatedAfterNotFoundLosesNoJob(t *testing.T) {
+	lost := 0
+	runPlainWorkers(t, storage.KeepSkipped, testmode.Size(100, 20), func(w *plainWorker) {
+		w.options.Lease = 2 * time.Second
+		retries := 1 + w.rng.IntN(2)
+		for range 60 {
+			w.put(w.rng.IntN(3))
+			jobs := w.get(1)
+			if w.rng.IntN(5) == 0 {
+				time.Sleep(time.Duration(w.rng.IntN(30)) * 100 * time.Millisecond)
+				synctest.Wait()
+			}
+			if len(jobs) == 0 || w.rng.IntN(5) == 0 {
+				continue
+			}
+			delete(w.unfinished, jobs[0])
+			for range 1 + retries {
+				err := w.c.Ack(w.queue, storage.Pick{})
+				w.commit(err)
+				if err == nil {
+					break
+				}
+			}
+		}
+		lost += w.lost()
+	})
+	if lost > 0 {
+		t.Errorf("lost %d jobs", lost)
+	}
+}
+
+// Only the reply directly after NOT_FOUND is no proof, so a late ack does not leave a prefetching client's jobs dead.
+func TestPrefetcherProvesItselfAfterNotFound(t *testing.T) {
+	for steps, provisional := range map[string]int64{"aa": 1, "aaa": 0, "aga": 0} {
+		runPlainWorkers(t, storage.KeepSkipped, 1, func(w *plainWorker) {
+			w.options.Lease = time.Second
+			w.play("pppg")
+			w.options.Lease = time.Hour
+			w.play("ggwg" + steps) // the first lease expires, and the client takes that job again
+			if st := w.stats(); st.Provisional != provisional || st.Dead != provisional {
+				w.Errorf("%s: got %d dead letters, %d of them provisional, want %d", steps, st.Dead, st.Provisional, provisional)
+			}
+		})
+	}
+}

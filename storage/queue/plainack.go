@@ -24,7 +24,8 @@ import (
 //   - If the client had only placeholders, the skipping reading continues at heldList.skipTo, and a message that fails in it is
 //     redelivered. A client whose deliveries have never overlapped is back in step once it has replied and reserves again.
 //
-// The ambiguity ends when the client sends more replies than the skipping reading allows.
+// The ambiguity ends when the client sends more replies than the skipping reading allows. A reply that directly follows NOT_FOUND does
+// not count, because the client may be repeating the one that failed.
 //
 // Until then, a worker that has skipped a job stays one reply behind. plainacklate.go keeps it working if its leases expire first.
 
@@ -48,6 +49,7 @@ type readings struct {
 	behind     bool // a delivery was skipped since the list was last empty
 	askedAhead bool // since the last delivery, it has asked for a message while a reply was outstanding
 	unsure     bool // a command was ambiguous
+	notFound   bool // its last reply got NOT_FOUND, and it has not asked for a message since
 
 	lag
 }
@@ -172,6 +174,7 @@ func (ix *Index) pickOldest(intent Intent, h *Holder, q *Queue) *Reservation {
 			ix.provisional.finalize(p)
 		}
 	}
+	l.notFound = !redelivered
 	ix.unlist(strict)
 	if !redelivered {
 		return nil
@@ -197,9 +200,10 @@ func (s *signReports) replied(l *heldList, mono time.Duration) {
 	shown := anyReply
 	if l.owed > 0 {
 		l.owed--
-	} else if l.style != prefetches {
+	} else if l.style != prefetches && !l.notFound {
 		l.style, shown = prefetches, firstProof
 	}
+	l.notFound = false
 	if l.sign != nil {
 		if l.style == prefetches && len(l.items) == 1 && l.items[0].extra == 0 {
 			shown = caughtUp
@@ -220,6 +224,7 @@ func (l *heldList) beginRequest(request uint64) {
 	if request != l.request {
 		l.markSkipped()
 		l.request, l.single, l.owed, l.watch.waited = request, 0, 0, l.watch.missed
+		l.notFound = false
 	}
 }
 

@@ -66,6 +66,7 @@ func (ix *Index) park(l *heldList, r *Reservation, p *provisionalLetter) {
 	h, q := r.holder, l.queue
 	placeholder := &Reservation{Msg: &Message{ID: p.id, queue: q}, Receipt: r.Receipt, holder: h, ended: true}
 	l.parked[placeholder], ix.provisional.parked[r.Receipt] = p, placeholder
+	l.notFound = false // the late ack succeeds after all
 	ix.unlist(r)
 	l = h.list(q) // emptying a list can move it
 	l.items = append(l.items, placeholder)
