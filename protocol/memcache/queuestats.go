@@ -39,14 +39,9 @@ func (c *conn) statQueue(q *storage.QueueStats, kestrel bool) {
 	queueNumbers(q, kestrel, func(name string, n int64) { c.statInt(prefix+name, n) })
 }
 
-// statQueueName lists a queue as MemcacheQ 0.1 does. It adds no value, because Zend's adapter would take that for part of the name.
-func (c *conn) statQueueName(q *storage.QueueStats) {
-	if c.cmd.Protocol == wire.Binary {
-		c.stat(q.Name, "")
-		return
-	}
-	c.out.text("STAT " + q.Name + "\r\n")
-}
+// statQueueName lists a queue as MemcacheQ 0.1 does. The value is empty, because Zend's adapter would take any other for part of
+// the name. The space before it must stay, because python-memcached expects three fields.
+func (c *conn) statQueueName(q *storage.QueueStats) { c.stat(q.Name, "") }
 
 // namedQueueStats lists the numbers of the named queues that exist, or of all queues if there are no names. If it returns false, it has sent an
 // error or the connection is closing.
