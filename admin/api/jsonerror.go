@@ -15,6 +15,9 @@ func explainJSON(err error) error {
 	if _, ok := errors.AsType[base64.CorruptInputError](err); ok {
 		return fmt.Errorf("body_base64: %w", err)
 	}
+	if _, ok := errors.AsType[*json.SyntaxError](err); ok {
+		return fmt.Errorf("it is not valid JSON (%w)", err)
+	}
 	wrong, ok := errors.AsType[*json.UnmarshalTypeError](err)
 	if !ok {
 		return err

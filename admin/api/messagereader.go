@@ -15,6 +15,9 @@ import (
 // maxMessageJSON is how much of a message's JSON is buffered. A longer body is decoded in pieces as it arrives.
 const maxMessageJSON = 2 << 20
 
+// messageFormat ends the error for a message that cannot be decoded.
+const messageFormat = `a message is a JSON object such as {"body": "hello"}`
+
 var errLongJSON = badRequest{fmt.Errorf("the JSON of the message has more than %d bytes", maxMessageJSON)}
 
 var errArray = badRequest{errors.New("invalid body: it is a JSON array, but NDJSON is expected, with one message per line; " +
@@ -81,13 +84,13 @@ func (mr *messageReader) next() (*newMessage, error) {
 	case err == io.EOF && mr.in.lines, errors.Is(err, storage.ErrClosed):
 		return nil, err
 	case err == io.EOF:
-		return nil, badRequest{errors.New("invalid body: it is empty")}
+		return nil, badRequest{errors.New("invalid body: it is empty; " + messageFormat)}
 	case mr.in.lines && errors.Is(err, io.ErrUnexpectedEOF):
 		return nil, badRequest{fmt.Errorf("invalid message: %w; NDJSON needs a whole object on each line, as jq -c prints it", err)}
 	case mr.in.lines:
-		return nil, badRequest{fmt.Errorf("invalid message: %w", err)}
+		return nil, badRequest{fmt.Errorf("invalid message: %w; %s", err, messageFormat)}
 	}
-	return nil, badRequest{fmt.Errorf("invalid body: %w", err)}
+	return nil, badRequest{fmt.Errorf("invalid body: %w; %s", err, messageFormat)}
 }
 
 // waits says whether the next message of a stream has not arrived yet.
