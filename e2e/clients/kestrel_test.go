@@ -18,10 +18,30 @@ func TestKestrelMove(t *testing.T) { testMove(t, "KYOTO=") }
 
 func TestKyotoTycoonMove(t *testing.T) { testMove(t, "KYOTO=1") }
 
-func testMove(t *testing.T, env string) {
+// TestMoveReportsRefusals checks that the program stops, and leaves the message on the old server, if either server refuses a command.
+func TestMoveReportsRefusals(t *testing.T) {
 	t.Parallel()
-	python := harness.Need(t, "Python 3.8 or newer", "-c", "import sys; assert sys.version_info >= (3, 8)", "python3", "/usr/bin/python3")
-	script := filepath.Join(t.TempDir(), "move.py")
+	python, script := moveProgram(t)
+	from := harness.StartNode(t, "-plain-acks", "refuse")
+	to := harness.StartNode(t)
+	enqueueAll(t, from, "mail", 0, "hello")
+	wantFailure := func(text string, source, target *harness.Process) {
+		t.Helper()
+		wantLoudFailure(t, text, []string{"env", "KYOTO=1", python, script, source.Addr, target.Addr, "mail"})
+		harness.Eventually(t, "the message on the old server", func() bool { return from.Stat("mail_ready") == 1 })
+	}
+	for _, refusing := range startRefusingServers(t) {
+		wantFailure("not taken", refusing, to)
+		wantFailure("not stored", from, refusing)
+	}
+	wantFailure("not acked", from, to)
+}
+
+// moveProgram writes the program of docs/kestrel.md to a file.
+func moveProgram(t *testing.T) (python, script string) {
+	t.Helper()
+	python = harness.Need(t, "Python 3.8 or newer", "-c", "import sys; assert sys.version_info >= (3, 8)", "python3", "/usr/bin/python3")
+	script = filepath.Join(t.TempDir(), "move.py")
 	for _, b := range harness.CodeBlocks(t, "../../docs/kestrel.md") {
 		if b.Language == "python" {
 			if err := os.WriteFile(script, []byte(b.Text), 0o600); err != nil {
@@ -29,6 +49,12 @@ func testMove(t *testing.T, env string) {
 			}
 		}
 	}
+	return python, script
+}
+
+func testMove(t *testing.T, env string) {
+	t.Parallel()
+	python, script := moveProgram(t)
 	from, to := harness.StartNode(t), harness.StartNode(t)
 	old := harness.MustDial(t, from.Addr)
 	bodies := []string{"one", "", "END\r\n", "VALUE two 0 1\r\nx", "\x00\r\n\xff"}

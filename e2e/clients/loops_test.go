@@ -23,29 +23,51 @@ const exampleJob = "ann@example.com"
 // phpJSONFlags marks a value that PHP's Memcached decodes as JSON.
 const phpJSONFlags = 6
 
+// manualLoops are the manual's worker loops for memcached libraries. Changes are pairs of old and new text.
+var manualLoops = []struct {
+	name, page, marker string
+	setup              []string // the changes that make an excerpt a program
+	noEnqueue          []string // the changes that leave only the worker
+	json               bool     // jobs are JSON objects
+	ownFailures        int      // failing jobs that the example enqueues
+	noError            bool     // it reports failures without their errors
+}{
+	{name: "PHP Memcached", page: "README.md", marker: "new Memcached(", json: true, ownFailures: 1,
+		noEnqueue: []string{"$queue->set('mail/dedup=", "// "}},
+	{name: "PHP Memcached binary", page: "README.md", marker: "new Memcached(", json: true, ownFailures: 1,
+		setup: []string{"new Memcached();", "new Memcached(); $queue->setOption(Memcached::OPT_BINARY_PROTOCOL, true);",
+			"// A refused get", "$queue->set('mail/setname', 'mailer') or exit(1); //"}, // as docs/clients.md advises
+		noEnqueue: []string{"$queue->set('mail/dedup=", "// "}},
+	{name: "PHP Memcached sharded", page: "docs/proxies.md", marker: "new Memcached(",
+		setup:     []string{"$queue = ", phpWork + "$queue = ", "10.0.0.1", "127.0.0.1", "10.0.0.2", "127.0.0.1"},
+		noEnqueue: []string{"$queue->setByKey('mail', 'mail/pri=", "// "}},
+	{name: "PHP Memcache", page: "docs/clients.md", marker: "new Memcache(",
+		noEnqueue: []string{"$queue->set('mail',", "// "}},
+	{name: "pymemcache", page: "docs/clients.md", marker: "pymemcache",
+		noEnqueue: []string{"if not queue.set(", "if False: # "}},
+	{name: "gomemcache", page: "docs/clients.md", marker: "gomemcache",
+		noEnqueue: []string{"err := queue.Set(", "err := error(nil); err != nil { // "}},
+	{name: "Dalli", page: "docs/clients.md", marker: "Dalli",
+		noEnqueue: []string{`queue.set("mail/dedup=`, "# "}},
+	{name: "memjs", page: "docs/clients.md", marker: "memjs",
+		noEnqueue: []string{"queue.set('mail',", "Promise.resolve() // "}},
+	{name: "Cache::Memcached", page: "docs/clients.md", marker: "use Cache::Memcached;", noError: true,
+		noEnqueue: []string{"$queue->set('mail',", "# "}},
+	{name: "Cache::Memcached::Fast", page: "docs/clients.md", marker: "use Cache::Memcached::Fast;", noError: true,
+		noEnqueue: []string{"$queue->set('mail',", "# "}},
+	{name: "Memcached::libmemcached", page: "docs/clients.md", marker: "use Memcached::libmemcached;", noError: true,
+		noEnqueue: []string{"$queue->memcached_set('mail',", "# "}},
+}
+
+// phpWork defines the function that the excerpt of docs/proxies.md calls.
+const phpWork = `<?php function work($to) { str_contains($to, '@') or throw new Exception("no address: $to"); echo "mail to $to\n"; }`
+
 // TestLoopsSurviveFailingJobs runs the manual's worker loops on a queue in which every other job throws.
 func TestLoopsSurviveFailingJobs(t *testing.T) {
 	t.Parallel()
 	// The errors quote these jobs: one is not ASCII, and one exceeds the size limit of an error. "0" is false in PHP and Perl.
 	failing := []string{"bob", "Zoë 山田", strings.Repeat("x", 70_000), "0"}
-	for _, tt := range []struct {
-		name, page, marker string
-		json               bool // jobs are JSON objects
-		ownFailures        int  // failing jobs that the example enqueues
-		noError            bool // it reports failures without their errors
-		excerpt            bool // it lacks the function work, and names two servers
-	}{
-		{name: "PHP Memcached", page: "README.md", marker: "new Memcached(", json: true, ownFailures: 1},
-		{name: "PHP Memcached sharded", page: "docs/proxies.md", marker: "new Memcached(", excerpt: true},
-		{name: "PHP Memcache", page: "docs/clients.md", marker: "new Memcache("},
-		{name: "pymemcache", page: "docs/clients.md", marker: "pymemcache"},
-		{name: "gomemcache", page: "docs/clients.md", marker: "gomemcache"},
-		{name: "Dalli", page: "docs/clients.md", marker: "Dalli"},
-		{name: "memjs", page: "docs/clients.md", marker: "memjs"},
-		{name: "Cache::Memcached", page: "docs/clients.md", marker: "use Cache::Memcached;", noError: true},
-		{name: "Cache::Memcached::Fast", page: "docs/clients.md", marker: "use Cache::Memcached::Fast;", noError: true},
-		{name: "Memcached::libmemcached", page: "docs/clients.md", marker: "use Memcached::libmemcached;", noError: true},
-	} {
+	for _, tt := range manualLoops {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
 			s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
@@ -59,13 +81,8 @@ func TestLoopsSurviveFailingJobs(t *testing.T) {
 					enqueueAll(t, s, "mail", 0, bad, good)
 				}
 			}
-			var changes []string
-			if tt.excerpt {
-				const work = `<?php function work($to) { str_contains($to, '@') or throw new Exception("no address: $to"); echo "mail to $to\n"; }`
-				changes = []string{"$queue = ", work + "$queue = ", "10.0.0.1", "127.0.0.1", "10.0.0.2", "127.0.0.1"}
-			}
 
-			if done := runLoop(t, s, tt.page, tt.marker, changes...); !slices.Equal(done, want) {
+			if done := runLoop(t, s, tt.page, tt.marker, tt.setup...); !slices.Equal(done, want) {
 				t.Errorf("completed %q, want %q", done, want)
 			}
 			wantCounts(t, s, "mail", counts{delayed: len(failing) + tt.ownFailures})

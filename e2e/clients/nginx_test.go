@@ -15,8 +15,9 @@ import (
 func TestNginx(t *testing.T) {
 	t.Parallel()
 	const page = "../../docs/nginx.md"
+	const module = "/usr/lib/nginx/modules/ngx_http_memc_module.so"
 	s := harness.StartProgram(t, harness.Binary(t))
-	address := harness.StartNginx(t, s, page, "/usr/lib/nginx/modules/ngx_http_memc_module.so")
+	address := harness.StartNginx(t, s, page, module)
 	runExamples(t, s, page, "8080", harness.PortOf(address))
 	wantCounts(t, s, "mail", counts{ready: 1})
 	if got, want := s.Talk(t, "get mail\r\ndelete mail\r\nquit\r\n"), "VALUE mail 0 3\r\njob\r\nEND\r\nDELETED\r\n"; got != want {
@@ -36,4 +37,9 @@ func TestNginx(t *testing.T) {
 		}
 	}
 	wantCounts(t, s, "mail", counts{ready: 2})
+
+	for _, refusing := range startRefusingServers(t) {
+		port := harness.PortOf(harness.StartNginx(t, refusing, page, module))
+		wantLoudFailure(t, "502", []string{"sh", "-c", rewrite(t, shellLine(t, "docs/nginx.md", "curl"), "8080", port)})
+	}
 }

@@ -41,6 +41,15 @@ func TestPHPExampleStoresPlainJSON(t *testing.T) {
 	}
 }
 
+// TestReadmeLoopWithChildPerJob checks the advice of docs/clients.md for a PHP worker that forks: without quit, its ack fails.
+func TestReadmeLoopWithChildPerJob(t *testing.T) {
+	t.Parallel()
+	harness.Need(t, "PHP with pcntl (php-cli on Debian)", "-r", `exit(function_exists("pcntl_fork") ? 0 : 1);`, "php")
+	s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
+	runLoop(t, s, "README.md", "new Memcached(", "try {", "try { $queue->quit(); pcntl_fork() or exit; pcntl_wait($status);")
+	wantCounts(t, s, "mail", counts{delayed: 1})
+}
+
 func TestDalliExampleSurvivesStall(t *testing.T) {
 	t.Parallel()
 	const option = "/dedup=#{SecureRandom.uuid}"

@@ -83,8 +83,19 @@ func TestPostgres(t *testing.T) {
 		t.Errorf("after the crash: got item %q, want none", item)
 	}
 
-	// Without the queue server nothing is committed.
+	// Nothing is committed if the queue server refuses the message, or is down.
 	p.Do("shop", "drop trigger z_hold on orders")
+	useServer := func(address string) {
+		p.Do("shop", "alter database shop set pgmemcache.default_servers = '"+address+"'")
+	}
+	for name, refusing := range startRefusingServers(t) {
+		useServer(refusing.Addr)
+		out, err := p.PSQL("shop", "insert into orders (item) values ('refused')").CombinedOutput()
+		if err == nil || !strings.Contains(string(out), "is not enqueued") {
+			t.Errorf("%s: got %v, %s, want an error", name, err, out)
+		}
+	}
+	useServer(s.Addr)
 	s.Cmd.Process.Signal(syscall.SIGTERM)
 	<-s.Ended
 	if out, err := p.PSQL("shop", "insert into orders (item) values ('refused')").CombinedOutput(); err == nil || !strings.Contains(string(out), "is not enqueued") {

@@ -64,3 +64,14 @@ func TestPythonReceipts(t *testing.T) {
 		})
 	}
 }
+
+func TestPythonMemcachedListsQueues(t *testing.T) {
+	t.Parallel()
+	python := needPython(t, "python-memcached")
+	s := harness.StartProgram(t, harness.Binary(t))
+	enqueueAll(t, s, "mail", 0, "hello")
+	const script = `import memcache, sys; print(*memcache.Client(sys.argv[1:], socket_timeout=60).get_stats("queue")[0][1])`
+	if got := output(t, python, "-c", script, s.Addr); got != "mail\n" {
+		t.Errorf("got the queues %q, want mail", got)
+	}
+}
