@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -114,6 +115,9 @@ func work(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	defer guard.Close()
 
 	logger := slog.New(slog.NewTextHandler(stderr, nil))
+	if os.Getpid() == 1 {
+		logger.Warn("the worker is process 1, and does not reap the orphans of its commands; run it under an init, as with docker run --init")
+	}
 	runner := jobcommand.Runner{
 		Command: o.command,
 		Environ: environ,

@@ -34,6 +34,7 @@ func TestWork(t *testing.T) {
 		"timeout":            (*workTrial).timeout,
 		"repeated_SIGTERM":   (*workTrial).repeatedSIGTERM,
 		"killed_worker":      (*workTrial).killedWorker,
+		"closed_output":      (*workTrial).closedOutput,
 		"lost_lease":         (*workTrial).lostLease,
 		"command_disappears": (*workTrial).commandDisappears,
 	} {
@@ -207,6 +208,21 @@ func (w *workTrial) commandDisappears() {
 	if attempts, _ := w.awaitMessage(id, "ready")["deliveries"].(float64); attempts != 0 {
 		w.Errorf("the job used %v attempts", attempts)
 	}
+}
+
+// Nothing reads the worker's output, as after "2>&1 | head". Its first log line must not kill it, and no job may fail.
+func (w *workTrial) closedOutput() {
+	readEnd, writeEnd, err := os.Pipe()
+	if err != nil {
+		w.Fatal(err)
+	}
+	readEnd.Close()
+	defer writeEnd.Close()
+	id := w.put("echo hello")
+	cmd := exec.Command("sh", "-c", `exec "$@" >&3 2>&3`, "sh", harness.Binary(w), "work", w.queue, "-url", w.server.Addr, "--", "sh")
+	cmd.ExtraFiles = []*os.File{writeEnd}
+	harness.Spawn(w.T, cmd).WantExit(cli.ExitNoInput)
+	w.awaitMessage(id, "ready")
 }
 
 // No server listens at the URL, so a worker that got as far as taking jobs would wait for one.

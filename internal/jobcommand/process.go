@@ -8,6 +8,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 const (
@@ -19,6 +21,7 @@ const (
 type process struct {
 	cmd         *exec.Cmd
 	stdin       io.WriteCloser
+	stderrPipe  *os.File // the read end
 	stderrTail  tail
 	stderrEnded chan struct{} // closed when all of standard error has been copied
 	termination sync.Once
@@ -32,8 +35,8 @@ func startProcess(cmd *exec.Cmd, stderr io.Writer) (*process, error) {
 		return nil, err
 	}
 	defer writeEnd.Close()
-	p := &process{cmd: cmd, stderrEnded: make(chan struct{})}
-	go p.copyStderr(stderr, readEnd)
+	p := &process{cmd: cmd, stderrPipe: readEnd, stderrEnded: make(chan struct{})}
+	go p.copyStderr(stderr)
 
 	p.stdin, err = cmd.StdinPipe()
 	if err != nil {
@@ -59,12 +62,16 @@ func (p *process) feed(body []byte) {
 	p.stdin.Close()
 }
 
-func (p *process) copyStderr(to io.Writer, from *os.File) {
+// copyBuffers hold as much as a pipe does. A read then takes whole writes, so the lines of concurrent commands stay intact.
+var copyBuffers = sync.Pool{New: func() any { return new([64 << 10]byte) }}
+
+func (p *process) copyStderr(to io.Writer) {
 	defer close(p.stderrEnded)
-	defer from.Close()
-	buffer := make([]byte, 4096)
+	defer p.stderrPipe.Close()
+	buffer := copyBuffers.Get().(*[64 << 10]byte)
+	defer copyBuffers.Put(buffer)
 	for {
-		n, err := from.Read(buffer)
+		n, err := p.stderrPipe.Read(buffer[:])
 		if err != nil {
 			return
 		}
@@ -84,14 +91,32 @@ func (p *process) wait(ctx context.Context) error {
 	return err
 }
 
-// awaitOutput waits briefly for the end of standard error, and reports whether it came. A background process can keep it open.
+// awaitOutput waits until all of standard error has been copied. It gives up and returns false if a background process keeps it open.
 func (p *process) awaitOutput() bool {
 	select {
 	case <-p.stderrEnded:
 		return true
 	case <-time.After(outputWait):
+	}
+	if !isDisconnected(p.stderrPipe) {
 		return false
 	}
+	<-p.stderrEnded // the worker's own output is slow
+	return true
+}
+
+// isDisconnected reports whether either end of a pipe, socket or terminal has been closed.
+func isDisconnected(file *os.File) bool {
+	raw, err := file.SyscallConn()
+	if err != nil {
+		return true
+	}
+	status := []unix.PollFd{{Events: unix.POLLIN | unix.POLLOUT}}
+	err = raw.Control(func(fd uintptr) {
+		status[0].Fd = int32(fd)
+		unix.Poll(status, 0)
+	})
+	return err != nil || status[0].Revents&(unix.POLLHUP|unix.POLLERR) != 0
 }
 
 // terminate sends SIGTERM to the process group, and SIGKILL if any of it is left after killDelay. A second call waits for the first.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"os"
 	"os/exec"
 	"runtime"
 	"slices"
@@ -31,6 +32,9 @@ type Runner struct {
 // Handle is a [qserver.Handler]. It runs the command with the job's body as its standard input, and stops it if ctx ends or the timeout
 // passes. When the job fails, Handle also stops the command's children, so that they do not run beside the retry.
 func (r *Runner) Handle(ctx context.Context, job *qserver.Job) error {
+	if stdout, ok := r.Stdout.(*os.File); ok && isDisconnected(stdout) { // every command that prints would fail
+		return fmt.Errorf("%w: the reader of its standard output has exited", qserver.ErrCannotWork)
+	}
 	if r.Timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, r.Timeout, fmt.Errorf("timeout after %v", r.Timeout))

@@ -18,6 +18,7 @@ type tail struct {
 func (t *tail) add(output []byte) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	output = output[max(0, len(output)-tailBytes):]
 	t.data = append(t.data, output...)
 	if excess := len(t.data) - tailBytes; excess > 0 {
 		t.data = slices.Delete(t.data, 0, excess)

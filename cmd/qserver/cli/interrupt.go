@@ -28,14 +28,16 @@ func Interruptible(ctx context.Context) (_ context.Context, stop func()) {
 	return ctx, func() { cancel(nil) }
 }
 
-// Stoppable is Interruptible for a command that has jobs to finish after the signal. Only a second SIGINT kills the process, because
-// the other signals often arrive twice: timeout(1), for example, sends SIGTERM to its child and then to its process group.
+// Stoppable is Interruptible for a command that has jobs to finish after the first signal. Only SIGINT then kills the process. The other
+// signals often arrive twice: timeout(1), for example, sends SIGTERM to its child and then to its process group. SIGPIPE does not kill it
+// either, because Ctrl-C also ends a program such as tee that reads its output.
 func Stoppable(ctx context.Context) (_ context.Context, stop func()) {
 	ctx, stopInterruptible := Interruptible(ctx)
-	repeats := make(chan os.Signal, 1) // never read
-	notifyUnlessIgnored(repeats, syscall.SIGTERM, syscall.SIGHUP)
+	discarded := make(chan os.Signal, 1) // unlike signal.Ignore, this is not inherited by child processes
+	notifyUnlessIgnored(discarded, syscall.SIGTERM, syscall.SIGHUP)
+	notifyUnlessIgnored(make(chan os.Signal, 1), syscall.SIGPIPE) // stays in effect, because main prints the error after stop
 	return ctx, func() {
-		signal.Stop(repeats)
+		signal.Stop(discarded)
 		stopInterruptible()
 	}
 }

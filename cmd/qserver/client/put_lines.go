@@ -19,6 +19,7 @@ import (
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
 	"qserver/internal/textfile"
+	"qserver/replication"
 )
 
 // Lines are sent in batches, so that input of any length needs little memory.
@@ -26,6 +27,9 @@ const (
 	batchBytes = 4 << 20
 	batchLines = 10_000
 )
+
+// sendGrace is how long requests may take after a signal. put must name the line at which to resume before Docker kills it, at 10 seconds.
+const sendGrace = 8 * time.Second
 
 // errCRLines refuses input that may be several lines or one message with a CR.
 var errCRLines = cli.WithCode(cli.ExitData, errors.New(`standard input has CR but no LF line ends, so nothing was enqueued: `+
@@ -44,18 +48,27 @@ type lineSender struct {
 	stdout   io.Writer
 	stderr   io.Writer
 
-	batch   bytes.Buffer // the lines that have been read but not sent, as NDJSON
-	read    int          // lines so far
-	stored  int          // of those, how many the server has confirmed
-	blank   int          // of those, how many are blank
-	sendErr error        // once it is set, nothing more is sent
+	port    replication.Client // of server, so that its credential files are read only once
+	batch   bytes.Buffer       // the lines that have been read but not sent, as NDJSON
+	read    int                // lines so far
+	stored  int                // of those, how many the server has confirmed
+	blank   int                // of those, how many are blank
+	sendErr error              // once it is set, nothing more is sent
 }
 
 // run enqueues each line of stdin. If ctx ends or a line is invalid, it still sends the complete lines before that point.
 func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
-	readErr := s.readLines(ctx, stdin)
-	sendErr := s.flush(ctx)
-	err := cmp.Or(sendErr, readErr)
+	var err error
+	s.port, err = s.server.Port("")
+	if err != nil {
+		return err
+	}
+	requests, cancel := outlast(ctx, sendGrace)
+	defer cancel()
+
+	readErr := s.readLines(ctx, requests, stdin)
+	sendErr := s.flush(requests)
+	err = cmp.Or(sendErr, readErr)
 	if s.blank > 0 && !s.raw && sendErr == nil {
 		fmt.Fprintf(s.stderr, "qserver: warning: %d blank %s enqueued too; filter such lines out with grep '[^[:space:]]'\n", s.blank, cli.Plural(s.blank, "line"))
 	}
@@ -73,14 +86,25 @@ func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
 	return err
 }
 
+// outlast returns a context that ends a grace period after ctx does.
+func outlast(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
+	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	stopWatching := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
+	return longer, func() {
+		stopWatching()
+		cancel()
+	}
+}
+
 // readLines adds lines to the batch, and sends it whenever it is full or the input pauses. The caller must send the last batch.
-func (s *lineSender) readLines(ctx context.Context, stdin *os.File) error {
-	var input io.Reader = &streamReader{ctx: ctx, file: stdin, flush: func() error { return s.flush(ctx) }}
+// The end of ctx stops the reading, and that of requests stops the sending.
+func (s *lineSender) readLines(ctx, requests context.Context, stdin *os.File) error {
+	var input io.Reader = &streamReader{ctx: ctx, file: stdin, flush: func() error { return s.flush(requests) }}
 	if !s.raw {
 		input = textfile.NewReader(input)
 	}
 	lines := bufio.NewReaderSize(input, 64<<10)
-	limit := newBodyLimit(context.WithoutCancel(ctx), s.server, s.queue)
+	limit := newBodyLimit(requests, s.server, s.queue)
 	for {
 		line, err := readLine(lines, s.read+1, limit)
 		if err == io.EOF {
@@ -93,7 +117,7 @@ func (s *lineSender) readLines(ctx context.Context, stdin *os.File) error {
 			return err
 		}
 		if s.read-s.stored == batchLines || s.batch.Len() >= batchBytes {
-			if err := s.flush(ctx); err != nil {
+			if err := s.flush(requests); err != nil {
 				return err
 			}
 		}
@@ -141,12 +165,12 @@ func (s *lineSender) add(line []byte) error {
 	return json.NewEncoder(&s.batch).Encode(message)
 }
 
-// flush sends the batch, even if ctx has ended. After a failure, it always returns that error.
+// flush sends the batch. After a failure, it always returns that error.
 func (s *lineSender) flush(ctx context.Context) error {
 	if s.sendErr != nil || s.batch.Len() == 0 {
 		return s.sendErr
 	}
-	enqueued, err := s.post(context.WithoutCancel(ctx))
+	enqueued, err := s.post(ctx)
 	s.batch = bytes.Buffer{} // not Reset: net/http may still be reading a request that was refused early
 	s.stored += len(enqueued.IDs)
 	if mayHaveTakenEffect(err) {
@@ -162,7 +186,7 @@ func (s *lineSender) flush(ctx context.Context) error {
 // post sends the batch. It returns the IDs of the stored lines, also with an error.
 func (s *lineSender) post(ctx context.Context) (apitypes.Enqueued, error) {
 	var enqueued apitypes.Enqueued
-	response, err := s.server.Open(ctx, http.MethodPost, queuePath(s.queue, "messages"), "application/x-ndjson", s.batch.Bytes())
+	response, err := remote.Open(ctx, s.port, http.MethodPost, queuePath(s.queue, "messages"), "application/x-ndjson", s.batch.Bytes())
 	if refused, ok := errors.AsType[*remote.RefusedError](err); ok {
 		enqueued.IDs = refused.IDs
 		s.renumber(refused)

@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
@@ -106,4 +108,18 @@ func TestLostResponseNamesTheUncertainLines(t *testing.T) {
 	if cli.ExitCode(err) != cli.ExitUnavailable || !strings.Contains(err.Error(), "lines 2 to 3 may or may not have been stored; to resume at line 2:") {
 		t.Errorf("got %v", err)
 	}
+}
+
+func TestRequestsOutlastTheSignalBriefly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		signaled, stop := context.WithTimeout(t.Context(), time.Hour)
+		defer stop()
+		requests, cancel := outlast(signaled, sendGrace)
+		defer cancel()
+		<-requests.Done()
+		if got := time.Since(start); got != time.Hour+sendGrace {
+			t.Errorf("the requests ended after %v", got)
+		}
+	})
 }

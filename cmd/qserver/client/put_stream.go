@@ -10,8 +10,9 @@ import (
 )
 
 const (
-	// gatherTime is how long a line waits for others to share its request. It limits a steady trickle to 100 requests a second.
-	gatherTime = 10 * time.Millisecond
+	// gatherTime is how long a line waits for others to share its request. It limits a steady trickle to 20 requests a second,
+	// each of which opens a connection.
+	gatherTime = 50 * time.Millisecond
 	// signalCheckInterval is how often a wait for input looks for a signal.
 	signalCheckInterval = 100 * time.Millisecond
 	// pipeCapacity is the default on Linux and macOS.
