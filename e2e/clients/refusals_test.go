@@ -67,6 +67,7 @@ func TestShellExamplesReportRefusals(t *testing.T) {
 		"docs/dashboard.md": {"@mail-dead.ndjson"},
 		"docs/groups.md":    {"seq 1000"},
 		"docs/http.md":      {"$queue/messages", "$queue/take", "$queue/ack", `"tenant42"`, `"unique"`, "-X DELETE", "-X PATCH", "/actions"},
+		"docs/recurring.md": {"-X PUT"},
 	} {
 		for _, marker := range markers {
 			line := shellLine(t, page, marker)
