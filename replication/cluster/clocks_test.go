@@ -182,16 +182,16 @@ func TestClocksAllCorrected(t *testing.T) {
 
 func TestClockOnAsymmetricLink(t *testing.T) {
 	simulateMembers(t, 3, func(g *group, leader *member, followers []*member) {
-		slow, late := followers[0], followers[1]
-		g.wires.setDelay(800*time.Millisecond, link{slow.at, leader.at})
-		late.setClock(-2 * time.Second)
+		slow, ahead := followers[0], followers[1]
+		g.wires.setDelay(250*time.Millisecond, link{slow.at, leader.at})
+		ahead.setClock(2 * time.Second)
 		time.Sleep(2 * time.Second)
 		g.wantWrongClocks() // not sustained yet
 		time.Sleep(8 * time.Second)
-		g.wantWrongClocks(late.at)
+		g.wantWrongClocks(ahead.at)
 		node, _ := leader.now()
-		if offset := node.ClockOffsets()[slow.at]; offset.Ahead != 0 {
-			g.t.Errorf("the slow link looks like an offset of %v", offset.Ahead)
+		if offset := node.ClockOffsets()[slow.at]; !offset.Measured() || offset.Ahead != 0 {
+			g.t.Errorf("the offset over the slow link is %+v, want a measured 0", offset)
 		}
 	})
 }
