@@ -33,7 +33,7 @@ class OldFormatTest < Minitest::Test
 
   def test_latest_run_of_a_task_is_stored_without_its_key
     run = job(PlainJob)
-    Qserver::JobGrouping.replace_waiting(run, key: "task")
+    Qserver::RunCoalescing.mark(run, "task")
     assert run.enqueue.provider_job_id
   end
 

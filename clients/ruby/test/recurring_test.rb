@@ -47,10 +47,8 @@ class BacklogJob < ActiveJob::Base
   def perform = action.call
 end
 
-class FailingJob < ReportJob
-  retry_on KeyError, wait: 3600
-
-  def perform(error) = raise(error.constantize)
+class GroupedBacklogJob < BacklogJob
+  def qserver_group = "tenant"
 end
 
 class SerialJob < ReportJob
@@ -173,7 +171,7 @@ class RecurringTest < FilesCase
       work { counts.empty? }
       assert_equal expected, first_arguments
     end
-    assert_equal 2, @log.string.scan("skipped a run of the task behind").size
+    assert_equal 2, @log.string.scan("skipped a run of shop:production:behind").size
   end
 
   def test_latest_run_behind_a_concurrency_limit
@@ -190,17 +188,65 @@ class RecurringTest < FilesCase
     assert_equal({ ready: 1, reserved: 1 }, counts)
   end
 
-  def test_latest_run_replaces_a_retry_unless_it_comes_from_retry_on
-    CONFIG.recurring_runs = :latest
-    update(unhandled: task(class: "FailingJob", args: "IOError"), handled: task(class: "FailingJob", args: "KeyError"))
-    work(backoff: 3600) do
-      [2, 4].each do |failures|
-        trigger(:unhandled, :handled)
-        await("the failures") { failed_attempts == failures && counts.keys == [:delayed] }
-      end
-    end
-    assert_equal({ delayed: 3 }, counts)
+  # Performs the task's trigger, but not the job that it enqueues.
+  def enqueue_run(key)
+    trigger(key)
+    message = client.reserve(queue, lease: 600)
+    ActiveJob::Base.execute(JSON.parse(message.body).merge("provider_job_id" => message.id.to_s))
+    client.ack(message)
   end
+
+  def test_latest_run_leaves_retries_alone
+    CONFIG.recurring_runs = :latest
+    update(failing: task)
+    enqueue_run(:failing)
+    (1..6).each do |failures|
+      running = client.reserve(queue, lease: 600)
+      enqueue_run(:failing)
+      client.fail(running, "IOError", backoff: 3600)
+      assert_equal({ ready: 1, delayed: failures }, counts)
+    end
+  end
+
+  def test_latest_run_that_keeps_failing_becomes_a_dead_letter
+    CONFIG.recurring_runs = :latest
+    configure(max_deliveries: 3)
+    update(doomed: task)
+    3.times do
+      enqueue_run(:doomed)
+      client.fail(client.reserve(queue, lease: 600), "IOError", backoff: 0.001)
+      await("the backoff") { !counts.key?(:delayed) }
+    end
+    assert_equal({ dead: 1 }, counts)
+  end
+
+  # The task comes due twice during each job of a backlog in its own queue, which lasts until the expected jobs have run, or for 20 jobs.
+  def assert_runs_despite_own_backlog(backlog, expected, mode, **keys)
+    CONFIG.recurring_runs = mode
+    update(name => task(args: "task", **keys))
+    remaining = 20
+    BacklogJob.action = lambda do
+      next if (expected - first_arguments).empty? || (remaining -= 1) <= 0
+
+      2.times { trigger(name) }
+      backlog.perform_later
+    end
+    2.times { backlog.perform_later }
+    3.times { trigger(name) }
+    ReportJob.set(queue: queue).perform_later("ordinary")
+    work { counts.empty? }
+    assert_predicate remaining, :positive?, "the jobs ran only after the backlog"
+    assert_equal 0, failed_attempts
+  end
+
+  def grouped = GroupedBacklogJob.set(queue: queue)
+  def urgent = BacklogJob.set(queue: queue, priority: 0)
+
+  def test_all_runs_behind_groups = assert_runs_despite_own_backlog(grouped, %w[task ordinary], :all)
+  def test_latest_run_behind_groups = assert_runs_despite_own_backlog(grouped, %w[task ordinary], :latest)
+  def test_discarding_task_behind_groups = assert_runs_despite_own_backlog(grouped, %w[task ordinary], :all, class: "SingleJob")
+  def test_latest_run_behind_urgent_jobs = assert_runs_despite_own_backlog(urgent, %w[task], :latest, priority: 0)
+  def test_discarding_task_behind_urgent_jobs = assert_runs_despite_own_backlog(urgent, %w[task], :all, class: "SingleJob")
 
   def test_latest_scheduled_run_survives_a_pause_and_an_update
     CONFIG.recurring_runs = "latest"

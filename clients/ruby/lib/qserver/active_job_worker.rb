@@ -76,10 +76,32 @@ module Qserver
       (Array === result ? result : [result]).reject { |part| Fiber === part || (Enumerator === part && !(Enumerator::Lazy === part)) }
     end
 
+    def trigger?(job) = job.body.start_with?(TRIGGER)
+
     # A recurring task's trigger does not use up its queue's turn. Triggers overtake the queue's jobs, so a task that is due more often
     # than the queue is chosen would otherwise keep all of them from running.
     def queues_after(job)
-      job.body.start_with?(TRIGGER) ? @queues.known_lists(@url, favor: job.queue).first : super
+      trigger?(job) ? @queues.known_lists(@url, favor: job.queue).first : super
+    end
+
+    # For the same reason, a trigger does not use up the turn of its queue's ungrouped jobs, which alternate with the grouped ones.
+    def ack(client, job)
+      following = super
+      return following unless following&.group && following.queue == job.queue && trigger?(job)
+
+      prefer_ungrouped(client, following)
+    end
+
+    # Exchanges a grouped job for the queue's next job, if that has no group. The released job keeps its attempts and its position.
+    def prefer_ungrouped(client, grouped)
+      other = client.reserve(grouped.queue, lease: @lease)
+      return grouped unless other
+
+      kept, released = other.group ? [grouped, other] : [other, grouped]
+      settle(released) { client.requeue(released) }
+      kept
+    rescue Error
+      grouped # the next request reports the cause
     end
 
     # A wildcard can match another application's queue, whose messages must not become dead letters.

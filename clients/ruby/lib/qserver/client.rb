@@ -154,6 +154,13 @@ module Qserver
       once("cancellation", queue, command("md", queue, [Protocol.name_option("key", key)]), "HD", "NF").first == "HD"
     end
 
+    # Returns the state of the unfinished message that has this key, or nil. It is for RunCoalescing.
+    def key_state(queue, key) # :nodoc:
+      lookup = command("mg", queue, [Protocol.name_option("key", key), "info"], flags: "v")
+      _, info = request(queue, lookup, "VA", "EN")
+      JSON.parse(info).fetch("state").to_sym if info
+    end
+
     # Closes idle connections. The client remains usable.
     def close = @pool.close
 

@@ -4,6 +4,7 @@ require "concurrent/map"
 require "concurrent/set"
 require_relative "concurrency_controls"
 require_relative "protocol"
+require_relative "run_coalescing"
 
 module Qserver
   # Chooses the group, limit and key of an ActiveJob job.
@@ -31,17 +32,11 @@ module Qserver
                              "cannot keep a group ordered"
       end
 
-      # Makes the job, once it is enqueued, replace the waiting job that was given the same key.
-      def replace_waiting(job, key:) = job.instance_variable_set(:@qserver_replacement_key, key)
-
-      # Returns the key from replace_waiting, or nil.
-      def replacement_key(job) = job.instance_variable_get(:@qserver_replacement_key)
-
-      # Returns whether a job that the server has refused may be enqueued without its group and key. Older releases replace no job
+      # Returns whether a job that the server has refused may be enqueued without its group and key. Older releases coalesce no runs
       # and ignore the limits of the Solid Queue gem, and an application may be upgraded before its servers.
       def omit?(job, result)
         return false unless result.is_a?(RefusedError) && Protocol.lacks_option?(result.message, or_format: true)
-        return true if replacement_key(job) && !grouped?(job)
+        return true if RunCoalescing.name_of(job) && !grouped?(job)
         return false unless solid_queue? && limited?(job)
 
         warn_once(job, "limits_concurrency has no effect until the server has data format 4")

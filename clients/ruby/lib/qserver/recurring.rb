@@ -83,7 +83,7 @@ module Qserver
     def name(task) = "#{@owner}:#{task.key}".gsub(/[\x00-\x20\x7f%]/) { |character| format("%%%02X", character.ord) }
 
     # With priority 0, the trigger does not wait for the backlog, behind which its job will wait anyway.
-    # ActiveJobWorker#queues_after recognizes it by the first field of its body.
+    # ActiveJobWorker#trigger? recognizes it by the first field of its body.
     def definition(task)
       queue = task.job.queue_name
       body = { job_class: RecurringJob.name, job_id: name(task), queue_name: queue, arguments: [task.key], executions: 0,

@@ -15,12 +15,33 @@ module Qserver
     private_constant :CACHE_SECONDS, :FAILURE_SECONDS
 
     @known = Concurrent::Map.new # by name: the latest run's message ID, or nil after a failure, and when the entry expires
+    @awaited = {} # by name: the message ID of the run in whose favor this process skips earlier ones
+    @started = Hash.new(0) # by name: the message ID of the last run that this process did not skip
+    @mutex = Mutex.new # guards @awaited and @started
 
     class << self
       # Returns whether config.qserver.recurring_runs selects the latest run. Raises ArgumentError if it is invalid.
       def latest_only?
         { "all" => false, "latest" => true }.fetch(config.recurring_runs.to_s) do
           raise ArgumentError, "config.qserver.recurring_runs: expected :all or :latest, not #{config.recurring_runs.inspect}"
+        end
+      end
+
+      # Like superseded?, but skips only up to the run that was the latest when the skipping began. Behind a lasting backlog, every
+      # run is superseded by the time that it is delivered, so none would start otherwise.
+      def skip?(url, name, id, &on_error)
+        superseded = superseded?(url, name, id, &on_error)
+        latest, = @known[name]
+        @mutex.synchronize do
+          if superseded && latest
+            return true if id < @started[name] # another thread has overtaken this one
+
+            @awaited[name] ||= latest
+            return true if id < @awaited[name]
+          end
+          @awaited.delete(name)
+          @started[name] = id
+          false
         end
       end
 

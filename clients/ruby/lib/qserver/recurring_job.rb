@@ -45,32 +45,21 @@ module Qserver
 
     def perform(key)
       job = task(key).job
-      return log_skipped_run(key) if skip?(job)
+      return logger&.warn("qserver: skipped a run of the task #{key}, because the server has enqueued a later one") if skip?(job)
 
       # Triggers overtake a backlog in their queue, so there it is their jobs that would pile up.
-      JobGrouping.replace_waiting(job, key: job_id) if RecurringBacklog.latest_only?
+      RunCoalescing.mark(job, job_id) if RecurringBacklog.latest_only? && !JobGrouping.discards?(job)
       job.enqueue
       raise job.enqueue_error if job.try(:enqueue_error)
-
-      log_skipped_run(key) if replaced_earlier_run?(job)
     end
 
     private
-
-    def log_skipped_run(key) = logger&.warn("qserver: skipped a run of the task #{key}, because the server has enqueued a later one")
-
-    # A job that replaces a ready message takes over its ID, which is older than this trigger's.
-    def replaced_earlier_run?(job)
-      return false unless job.provider_job_id && job.class.queue_adapter.equal?(self.class.queue_adapter)
-
-      job.provider_job_id.to_i < provider_job_id.to_i
-    end
 
     # A discarding job would not have piled up, had it been enqueued when it was due. This message's job_id is its recurring job's name.
     def skip?(job)
       return false unless provider_job_id && (RecurringBacklog.latest_only? || JobGrouping.discards?(job))
 
-      RecurringBacklog.superseded?(RecurringJob.url, job_id, provider_job_id.to_i) do |error|
+      RecurringBacklog.skip?(RecurringJob.url, job_id, provider_job_id.to_i) do |error|
         logger&.warn("qserver: cannot look up the latest run of #{job_id}, so earlier runs may start too: #{error.message}")
       end
     end

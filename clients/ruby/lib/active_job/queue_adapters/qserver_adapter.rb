@@ -5,6 +5,7 @@ require_relative "../../qserver/client"
 require_relative "../../qserver/commit_hook"
 require_relative "../../qserver/error_report"
 require_relative "../../qserver/job_grouping"
+require_relative "../../qserver/run_coalescing"
 require_relative "../../qserver/sidekiq_options"
 
 # These inherit from ActiveJob::Base, which must not load before the application is configured.
@@ -177,9 +178,8 @@ module ActiveJob
         # Keeps the arguments out of the server's job log. It precedes them, because the server reads only the start of a body.
         data = data.slice("job_class", "job_id").merge({ "qserver_private" => true }, data) if job.class.try(:log_arguments) == false
         data = data.merge(Qserver::JobGrouping::FIELD => grouping) unless grouping.empty?
-        # This key is not in the body, because a retry must not replace a newer job. Replacing a delayed job could postpone it forever.
-        key = Qserver::JobGrouping.replacement_key(job)
-        grouping[:key] ||= key if key && !delayed
+        # These options are not in the body, because they must not apply to a retry.
+        grouping = grouping.merge(Qserver::RunCoalescing.options(job, client)) if Qserver::RunCoalescing.name_of(job) && !delayed
         Snapshot.new(job, queue(job), JSON.generate(data), priority(job), due, grouping)
       end
 
@@ -192,8 +192,15 @@ module ActiveJob
       end
 
       def identify(job, id)
-        job.logger&.info("qserver: #{job.class} #{job.job_id} was discarded: an unfinished job has its concurrency key") if id == false
+        log_duplicate(job) if id == false
         job.provider_job_id = (id.to_s if id)
+      end
+
+      def log_duplicate(job)
+        name = Qserver::RunCoalescing.name_of(job)
+        return job.logger&.warn("qserver: skipped a run of #{name}, because an earlier one is still waiting") if name
+
+        job.logger&.info("qserver: #{job.class} #{job.job_id} was discarded: an unfinished job has its concurrency key")
       end
 
       def queue(job)
