@@ -64,10 +64,10 @@ type stallReporter interface {
 
 // limitReporter is an optional part of Cluster.
 type limitReporter interface {
-	LeaderAccepts() error // why the leader would refuse a forwarded client
+	LeaderAccepts() error // why the leader would refuse a forwarded client, or its enqueues
 }
 
-// acceptsClients returns why this server or its leader would refuse a new memcached client.
+// acceptsClients returns why this server or its leader would refuse a new memcached client, or why the leader would refuse its enqueues.
 func (s *Server) acceptsClients() (err error) {
 	if s.Accepts != nil {
 		err = s.Accepts()

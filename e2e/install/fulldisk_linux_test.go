@@ -88,6 +88,11 @@ func TestStatefulSetWithFullDisks(t *testing.T) {
 		return !slices.ContainsFunc(pods, func(p *pod) bool { return p.passes(c.Readiness) != leads(p) }) &&
 			slices.ContainsFunc(pods, func(p *pod) bool { return leads(p) && !p.passes(balancer) })
 	})
+	workers := c.Readiness
+	workers.HTTPGet.Path = "/readyz?for=workers"
+	harness.Eventually(t, "every node is ready for workers, and none for producers", func() bool {
+		return !slices.ContainsFunc(pods, func(p *pod) bool { return p.passes(balancer) || !p.passes(workers) })
+	})
 
 	for _, filler := range fillers {
 		must(t, os.Remove(filler))

@@ -110,3 +110,18 @@ func (m *member) failRaftSegments() {
 		return nil
 	})
 }
+
+func TestFollowerReportsThatLeaderRefusesEnqueues(t *testing.T) {
+	settled(t, func(t *testing.T, g *group, leader *member, followers []*member) {
+		m := followers[0]
+		_, store := leader.now()
+		for _, full := range []bool{true, false} {
+			synctest.Wait()
+			store.SetFollowersFull(full)
+			g.require(m.ready())
+			if err := m.running().LeaderAccepts(); (err != nil) != full {
+				t.Errorf("disks full: %v; got %v", full, err)
+			}
+		}
+	})
+}

@@ -51,6 +51,8 @@ type Info struct {
 	Stalled string `json:"stalled,omitempty"` // why its writes hang
 	Refuses string `json:"refuses,omitempty"` // why it accepts no new client
 
+	Unwritable string `json:"unwritable,omitempty"` // of a leader: why it refuses enqueues; older releases send none
+
 	ForwardFault *forwardFault `json:"forward_fault,omitempty"`
 
 	ProblemCode string `json:"problem_code,omitempty"` // the kind of Problem; older releases send none
@@ -100,6 +102,9 @@ func (n *Node) info() Info {
 	}
 	if store != nil {
 		i.Empty, i.LSN = store.Empty(), store.AppliedLSN()
+		if err := store.Writable(); err != nil && !errors.Is(err, storage.ErrReadOnly) {
+			i.Unwritable = err.Error()
+		}
 	}
 	if i.FormatHeldBy = "starting"; last != nil {
 		i.Reads, i.FormatHeldBy = last.Reads(), last.FormatHeldBy()

@@ -135,13 +135,19 @@ func (n *Node) checkLeader() error {
 	return nil
 }
 
-// LeaderAccepts returns an error if a follower's leader refused new clients at the last probe, which Stalled renews. It does not block.
+// LeaderAccepts returns an error if a follower's leader refused new clients or enqueues at the last probe, which Stalled renews.
+// It does not block.
 func (n *Node) LeaderAccepts() error {
 	n.leaderProbes.mu.Lock()
 	p := n.leaderProbes.last
 	n.leaderProbes.mu.Unlock()
-	if p != nil && p.leader == n.remoteLeader() && p.info.Refuses != "" {
+	switch {
+	case p == nil || p.leader != n.remoteLeader():
+		return nil
+	case p.info.Refuses != "":
 		return errors.New("the leader refuses new clients: " + p.info.Refuses)
+	case p.info.Unwritable != "":
+		return errors.New("the leader refuses enqueues: " + p.info.Unwritable)
 	}
 	return nil
 }
