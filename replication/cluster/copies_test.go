@@ -274,7 +274,7 @@ func TestCopyBehindPartitionEndsWithOneLeader(t *testing.T) {
 			loser, partner = c.original, c.a
 		}
 		c.wantRefused(loser)
-		c.wantExit(partner, "committed records that the cluster lacks")
+		c.wantExit(partner, "committed records that the cluster lacks, probably because a copy of a node's data directory was started")
 	})
 }
 

@@ -23,7 +23,8 @@ import (
 // other, so the side with a majority keeps running. A node on the other side ends with errForked, and SetAsideFor keeps its records.
 
 // errForked is the kind of ErrDiverged in which this node may have the only copy of acknowledged messages.
-var errForked = fmt.Errorf("%w: it has committed records that the cluster lacks (was another server restored from an old copy?)", ErrDiverged)
+var errForked = fmt.Errorf("%w: it has committed records that the cluster lacks, probably because a copy of a node's data directory was "+
+	"started, either beside the original or as a restore", ErrDiverged)
 
 // lineage identifies the records of a node's store.
 type lineage struct {

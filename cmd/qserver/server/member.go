@@ -162,7 +162,7 @@ func (s *Server) startAnew(ctx context.Context, why error) error {
 	s.cluster = nil
 	// The wait is bounded. Canceling it would turn a requested shutdown into a false report that the cluster has no leader.
 	if err := cluster.AwaitOthers(context.WithoutCancel(ctx), s.clusterOptions()); err != nil {
-		return fmt.Errorf("start the other nodes first, then this one again, so that it gets a snapshot from them (%w): %w", err, why)
+		return notReplaced(why, err)
 	}
 	aside, err := cluster.SetAsideFor(s.data, why)
 	if err != nil {
@@ -174,4 +174,13 @@ func (s *Server) startAnew(ctx context.Context, why error) error {
 		return err
 	}
 	return errReopen
+}
+
+// notReplaced explains why a node exits with its unusable data in place. awaitErr comes from cluster.AwaitOthers.
+func notReplaced(why, awaitErr error) error {
+	if errors.Is(why, cluster.ErrDiverged) { // the others may well have a leader, at an address that this node does not list
+		return cli.WithCode(cli.ExitData, fmt.Errorf("%w. No node in its -cluster list leads, so it has not rejoined. Keep its data directory, "+
+			`which may have the only copy of some jobs, and see "Diverged records" in docs/cluster.md`, why))
+	}
+	return fmt.Errorf("start the other nodes first, then this one again, so that it gets a snapshot from them (%w): %w", awaitErr, why)
 }
