@@ -21,6 +21,8 @@ func defaultCores(t testing.TB) int {
 	return runtime.GOMAXPROCS(0)
 }
 
+func alwaysBusy() bool { return true }
+
 func TestOnlyALightLoadAddsAProcessor(t *testing.T) {
 	n := defaultCores(t)
 	spare := min(n-1, 1)
@@ -43,9 +45,38 @@ func TestOnlyALightLoadAddsAProcessor(t *testing.T) {
 			return 0
 		}
 		return steps[i].load
-	})
+	}, alwaysBusy)
 	if got := runtime.GOMAXPROCS(0); got != n {
 		t.Errorf("GOMAXPROCS is %d afterwards, want %d", got, n)
+	}
+}
+
+// Under gVisor, the spare's own CPU time looks like a light load.
+func TestCPUTimeWithoutWorkAddsNoProcessor(t *testing.T) {
+	n := defaultCores(t)
+	periods := 0
+	run(t.Context(), func() float64 {
+		periods++
+		if procs := runtime.GOMAXPROCS(0); procs != n || periods > idlePeriods {
+			t.Fatalf("period %d: still measuring, with %d processors on %d cores", periods, procs, n)
+		}
+		NoteWork() // an occasional poll
+		return 2 * minLoad
+	}, takeWork)
+}
+
+func TestWorkEndsTheSleep(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	for range 2 {
+		go func() {
+			for range minWork {
+				NoteWork()
+			}
+		}()
+		if !awaitWork(ctx) || !takeWork() {
+			t.Fatal("the work went unnoticed")
+		}
 	}
 }
 
@@ -85,7 +116,7 @@ func blockedResponse(t testing.TB) time.Duration {
 	defer all.Wait()
 	defer cancel()
 	defer unix.Close(gate[1])
-	all.Go(func() { run(ctx, func() float64 { return 0.5 }) })
+	all.Go(func() { run(ctx, func() float64 { return 0.5 }, alwaysBusy) })
 	time.Sleep(100 * time.Millisecond)
 
 	var arrived sync.Mutex

@@ -1,0 +1,41 @@
+package spareproc
+
+import (
+	"context"
+	"sync/atomic"
+)
+
+// CPU time alone does not show that the server has work. Where system calls are expensive, as under gVisor, occupying the spare exceeds
+// minLoad by itself, and would never stop. The server therefore also counts its work.
+
+// minWork is the least work per period that justifies the spare. With less, the naps would wake the process more often than its clients do.
+const minWork = int32(period / napTime)
+
+var (
+	work       atomic.Int32             // stops counting at minWork, so that busy threads only read it
+	enoughWork = make(chan struct{}, 1) // signals that work has reached minWork
+)
+
+// NoteWork counts a client's command or a write to the log. It never blocks.
+func NoteWork() {
+	if work.Load() < minWork && work.Add(1) == minWork {
+		select {
+		case enoughWork <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// takeWork reports whether there was enough work since its last call.
+func takeWork() bool { return work.Swap(0) >= minWork }
+
+// awaitWork sleeps until there was enough work. It returns false once ctx has ended.
+func awaitWork(ctx context.Context) bool {
+	for ctx.Err() == nil && work.Load() < minWork {
+		select {
+		case <-ctx.Done():
+		case <-enoughWork:
+		}
+	}
+	return ctx.Err() == nil
+}
