@@ -74,7 +74,8 @@ func (m *Master) refuse(st *storage.Store, h *hello, common uint64, diverged boo
 		r.Text = fmt.Sprintf("the slave has %d more records than this master, which is at LSN %d", r.Own, r.Common)
 		return r
 	}
-	r.Text = fmt.Sprintf("the slave has %d records that this master lacks, after LSN %d", r.Own, r.Common)
+	r.Text = fmt.Sprintf("the slave has %d records that this master lacks, after LSN %d; if it is a former master, stop it and run"+
+		" qserver rejoin, which saves them", r.Own, r.Common)
 	return r
 }
 

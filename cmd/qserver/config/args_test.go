@@ -3,6 +3,7 @@ package config
 import (
 	"flag"
 	"slices"
+	"strings"
 	"testing"
 )
 
@@ -68,6 +69,16 @@ func TestDistance(t *testing.T) {
 		}
 		if got := distance(tt.b, tt.a); got != tt.want {
 			t.Errorf("distance(%q, %q) = %d, want %d", tt.b, tt.a, got, tt.want)
+		}
+	}
+}
+
+func TestKyotoAddressFlagsPointToAdmin(t *testing.T) {
+	for _, arg := range []string{"-host=db1", "-port=10002"} {
+		flags := flag.NewFlagSet("promote", flag.ContinueOnError)
+		flags.String("admin", "", "")
+		if _, err := ParseArgs(flags, []string{arg}); err == nil || !strings.Contains(err.Error(), "use -admin HOST:PORT") {
+			t.Errorf("%s: got %v, want advice to use -admin", arg, err)
 		}
 	}
 }

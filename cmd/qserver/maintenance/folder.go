@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 
 	"qserver/cmd/qserver/cli"
@@ -16,6 +17,7 @@ import (
 
 // useFolder is called first by each command that works on the data folder of a stopped server. It returns the path to use: see actAsOwner.
 func useFolder(dir string) (string, error) {
+	dir = trimKyotoParameters(dir)
 	info, err := os.Stat(dir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -26,6 +28,15 @@ func useFolder(dir string) (string, error) {
 		return "", cli.WithCode(cli.ExitNoInput, fmt.Errorf("%s is not a directory", dir))
 	}
 	return actAsOwner(dir)
+}
+
+// trimKyotoParameters returns the path in a database argument such as queue.kct#ktopts=p, unless a file has that whole name.
+func trimKyotoParameters(operand string) string {
+	path, parameters, _ := strings.Cut(operand, "#")
+	if _, err := os.Lstat(operand); errors.Is(err, fs.ErrNotExist) && strings.Contains(parameters, "=") {
+		return path
+	}
+	return operand
 }
 
 // actAsOwner gives up the rights of root. The process goes on as the user who owns the file at path, or the tree in the data folder there. So

@@ -78,7 +78,7 @@ func printLog(ctx context.Context, args, environ []string, stdout, _ io.Writer) 
 		}
 		put.tls = &tls.Config{ServerName: host, RootCAs: pool, MinVersion: tls.VersionTLS12}
 	}
-	path, err := actAsOwner(operands[0])
+	path, err := actAsOwner(trimKyotoParameters(operands[0]))
 	if err != nil {
 		return err
 	}

@@ -176,5 +176,5 @@ func TestMasterReportsThatItRefusesASlave(t *testing.T) {
 	alone.Stop()
 	servertest.Start(t, append(slaveOf(master), "-data", slave.Dir)...)
 	awaitText(t, master, "/api/v1/summary", "that this master lacks")
-	wantOutput(t, master, "status", "lag unknown; .*that this master lacks")
+	wantOutput(t, master, "status", "lag unknown; .*that this master lacks.*qserver rejoin")
 }

@@ -135,6 +135,8 @@ func (s *instance) startReplica() {
 	r.mu.Unlock()
 	if address != "" {
 		s.startFollowing(address)
+	} else if s.cluster == nil && len(s.store.Retention().Slaves()) > 0 { // a master cannot find out whether it was replaced
+		s.log.Warn("starting as the master: if a slave was promoted meanwhile, stop this server and run qserver rejoin, or both will accept writes")
 	}
 }
 
