@@ -3,16 +3,20 @@
 package system
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
+
+	"go.yaml.in/yaml/v3"
 
 	"qserver/internal/testsupport/harness"
 )
@@ -166,17 +170,46 @@ func (d *drill) clears() {
 	})
 }
 
-// evaluate runs the shipped rules over two scrapes, stretched to 20 and 70 minutes. In the second period ages grow with the clock,
+// shippedRule returns a rule file with only the drill's alert. Evaluating the others would take most of promtool's time.
+func (d *drill) shippedRule() ([]byte, error) {
+	text, err := os.ReadFile("../../scripts/monitoring/alerts.yml")
+	if err != nil {
+		return nil, err
+	}
+	var file struct {
+		Groups []struct {
+			Name  string
+			Rules []map[string]any
+		}
+	}
+	if err := yaml.Unmarshal(text, &file); err != nil {
+		return nil, err
+	}
+	for i, group := range file.Groups {
+		file.Groups[i].Rules = slices.DeleteFunc(group.Rules, func(rule map[string]any) bool { return rule["alert"] != d.alert })
+	}
+	return yaml.Marshal(file)
+}
+
+// evaluate runs the shipped rule over two scrapes, stretched to 20 and 70 minutes. In the second period ages grow with the clock,
 // and counters keep rising if they have risen. want is 1 if the alert must have fired within the final window, and otherwise 0.
 func (d *drill) evaluate(before, now samples, window string, want int) error {
+	rule, err := d.shippedRule()
+	if err != nil {
+		return err
+	}
 	type object = map[string]any
 	var input []object
 	for series, v := range now {
+		name, _, _ := strings.Cut(series, "{")
+		if !bytes.Contains(rule, []byte(name)) {
+			continue
+		}
 		first, step := "_x20", 0.0
 		if old, ok := before[series]; ok {
 			first = fmt.Sprintf("%fx19", old)
 		}
-		switch name, _, _ := strings.Cut(series, "{"); {
+		switch {
 		case v == 0:
 		case strings.HasSuffix(name, "_timestamp_seconds"):
 			v += float64(20*60 - time.Now().Unix())
@@ -187,8 +220,8 @@ func (d *drill) evaluate(before, now samples, window string, want int) error {
 		}
 		input = append(input, object{"series": series, "values": fmt.Sprintf("%s %f+%fx70", first, v, step)})
 	}
-	rules, err := filepath.Abs("../../scripts/monitoring/alerts.yml")
-	if err != nil {
+	rules := filepath.Join(d.t.TempDir(), "rules.yml")
+	if err := os.WriteFile(rules, rule, 0o600); err != nil {
 		return err
 	}
 	query := object{"eval_time": "90m", "exp_samples": []object{{"labels": "{}", "value": want}},
