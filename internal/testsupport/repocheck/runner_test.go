@@ -13,13 +13,14 @@ import (
 )
 
 // stubGo records each run of tests, leaves a file behind, and reports $EVENTS as the result of the run under the race detector,
-// or with -short. Like go test, it exits with 1 after a failure. $STATUS is its exit status otherwise.
+// or with -short. Like go test, it exits with 1 after a failure. $STATUS is its exit status otherwise. staticcheck reports $FINDING.
 const stubGo = `#!/bin/sh
 case "$1 $2 $3" in
 'env GOCACHE '*) echo "$PWD/cache" ;;
 'list ./... ') printf 'qserver/%s\n' admin storage/queue ;;
-'tool gotestsum --format')
-	echo "${QSERVER_TEST_MATRIX:+matrix }go-only=$QSERVER_TEST_GO_ONLY $*" | sed 's/ tool .* -timeout 60m//' >>calls
+'run honnef.co/go/tools/cmd/staticcheck '*) [ -z "$FINDING" ] || { echo "$FINDING"; exit 1; } ;;
+'run gotest.tools/gotestsum --format')
+	echo "${QSERVER_TEST_MATRIX:+matrix }go-only=$QSERVER_TEST_GO_ONLY $*" | sed 's/ run .* -timeout 60m//' >>calls
 	touch "$TMPDIR/leftover"
 	while [ "$1" != --jsonfile ]; do shift; done
 	case "$*" in *-race* | *-short*' ./...')
@@ -175,6 +176,19 @@ func TestRunnerSplitsTheTests(t *testing.T) {
 	wantParts(t, calls, "go-only= -run ^(TestA|TestB)$ -race", "-run ^(TestA|TestB)$ ./storage\n", "go-only= -run ^(TestW)$ -tags e2e", " ./e2e/workers\n")
 }
 
+func TestRunnerReportsBackgroundLayers(t *testing.T) {
+	out, _ := runStubbed(t, "scripts/test all", "FINDING=a.go:1: unused")
+	wantParts(t, out, "a.go:1: unused\nFAIL  staticcheck\n", "ok    vet for ", " 1 failed, 0 skipped\nexit 1")
+	if !regexp.MustCompile(`(?m)^time  staticcheck +\d+ s, CPU +\d+ s, in the background$`).MatchString(out) {
+		t.Errorf("the time of staticcheck is missing:\n%s", out)
+	}
+}
+
+func TestRunnerFailsIfALayerIsKilled(t *testing.T) {
+	out, _ := runStubbed(t, `echo 'kill -9 $PPID' >>scripts/lint/run; scripts/test integration`)
+	wantParts(t, out, "FAIL  lint: the layer ended without a result", " 1 failed, 0 skipped\nexit 1")
+}
+
 func TestRunnerInstallsOnlyWithConsent(t *testing.T) {
 	for _, tt := range []struct {
 		ci, absent, want string
@@ -223,7 +237,7 @@ func TestRunnerInCIRunsAndCountsAllCommands(t *testing.T) {
 	if !regexp.MustCompile(`--- all commands\n(FAIL  storage TestA .*\nFull output: .*\n){3}.*\nexit 1\n$`).MatchString(out) {
 		t.Errorf("the run does not end with its failures:\n%s", out)
 	}
-	for _, layer := range []string{"default +short", "all +staticcheck", "integration +e2e"} {
+	for _, layer := range []string{"default +short", "all +tests", "integration +e2e"} {
 		if !regexp.MustCompile(`(?m)^` + layer + ` +\d+ s, CPU +\d+ s$`).MatchString(out) {
 			t.Errorf("the time of %s is missing:\n%s", layer, out)
 		}
