@@ -51,6 +51,10 @@ class GroupedBacklogJob < BacklogJob
   def qserver_group = "tenant"
 end
 
+class TenantReportJob < ReportJob
+  def qserver_group = arguments.first
+end
+
 class SerialJob < ReportJob
   limits_concurrency key: :all
 end
@@ -220,11 +224,11 @@ class RecurringTest < FilesCase
     assert_equal({ dead: 1 }, counts)
   end
 
-  # The task comes due twice during each job of a backlog in its own queue, which lasts until the expected jobs have run, or for 20 jobs.
+  # The task comes due twice during each job of a backlog in its own queue, which lasts until the expected jobs have run, or for 100 jobs.
   def assert_runs_despite_own_backlog(backlog, expected, mode, **keys)
     CONFIG.recurring_runs = mode
     update(name => task(args: "task", **keys))
-    remaining = 20
+    remaining = 100
     BacklogJob.action = lambda do
       next if (expected - first_arguments).empty? || (remaining -= 1) <= 0
 
@@ -247,6 +251,26 @@ class RecurringTest < FilesCase
   def test_discarding_task_behind_groups = assert_runs_despite_own_backlog(grouped, %w[task ordinary], :all, class: "SingleJob")
   def test_latest_run_behind_urgent_jobs = assert_runs_despite_own_backlog(urgent, %w[task], :latest, priority: 0)
   def test_discarding_task_behind_urgent_jobs = assert_runs_despite_own_backlog(urgent, %w[task], :all, class: "SingleJob")
+
+  # The task comes due during each job of one group, so the turn after each trigger belongs to the other.
+  def test_group_whose_turn_follows_every_trigger
+    configure(group_limit: "ordered")
+    update(steady: task(args: "task"))
+    formats = -> { ReportJob.runs.filter_map { |run| run[:format] } }
+    remaining = 60
+    BacklogJob.action = lambda do
+      next if formats.call.size == 3 || (remaining -= 1).zero?
+
+      trigger(:steady)
+      grouped.perform_later
+    end
+    grouped.perform_later
+    %w[a b c].each { |format| TenantReportJob.set(queue: queue).perform_later("small", format: format) }
+    work { counts.empty? }
+    assert_predicate remaining, :positive?, "the group ran only after the backlog"
+    assert_equal %w[a b c], formats.call
+    assert_equal 0, failed_attempts
+  end
 
   def test_latest_scheduled_run_survives_a_pause_and_an_update
     CONFIG.recurring_runs = "latest"

@@ -84,13 +84,19 @@ module Qserver
       trigger?(job) ? @queues.known_lists(@url, favor: job.queue).first : super
     end
 
-    # For the same reason, a trigger does not use up the turn of its queue's ungrouped jobs, which alternate with the grouped ones.
+    # For the same reason, triggers must not use up every turn of their queue's ungrouped jobs, which alternate with the grouped ones.
     def ack(client, job)
       following = super
-      return following unless following&.group && following.queue == job.queue && trigger?(job)
+      return following unless following&.group && following.queue == job.queue && trigger?(job) && exchange_after?(job)
 
-      prefer_ungrouped(client, following)
+      kept = prefer_ungrouped(client, following)
+      Thread.current.thread_variable_set(:qserver_exchanged_receipt, kept.receipt)
+      kept
     end
+
+    # An exchange costs a group its turn. Groups take turns in a fixed order, so regular triggers could cost the same group every turn.
+    # Exchanges therefore start at random, half of the time. They then continue until the waiting triggers are done.
+    def exchange_after?(trigger) = trigger.receipt == Thread.current.thread_variable_get(:qserver_exchanged_receipt) || rand < 0.5
 
     # Exchanges a grouped job for the queue's next job, if that has no group. The released job keeps its attempts and its position.
     def prefer_ungrouped(client, grouped)
