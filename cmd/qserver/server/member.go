@@ -178,9 +178,11 @@ func (s *Server) startAnew(ctx context.Context, why error) error {
 
 // notReplaced explains why a node exits with its unusable data in place. awaitErr comes from cluster.AwaitOthers.
 func notReplaced(why, awaitErr error) error {
-	if errors.Is(why, cluster.ErrDiverged) { // the others may well have a leader, at an address that this node does not list
-		return cli.WithCode(cli.ExitData, fmt.Errorf("%w. No node in its -cluster list leads, so it has not rejoined. Keep its data directory, "+
-			`which may have the only copy of some jobs, and see "Diverged records" in docs/cluster.md`, why))
+	if errors.Is(why, storage.ErrDamaged) {
+		return fmt.Errorf("start the other nodes first, then this one again, so that it gets a snapshot from them (%w): %w", awaitErr, why)
 	}
-	return fmt.Errorf("start the other nodes first, then this one again, so that it gets a snapshot from them (%w): %w", awaitErr, why)
+	// The records have diverged. The others may have a leader at an address that this node does not list, or may elect one later.
+	// A restart then rejoins, so the exit status must be one after which a service manager restarts the node.
+	return cli.WithCode(cli.ExitUnavailable, fmt.Errorf("%w. No node in its -cluster list leads, so it has not rejoined. Keep its data directory, "+
+		`which may have the only copy of some jobs, and see "Diverged records" in docs/cluster.md`, why))
 }

@@ -1,7 +1,9 @@
 package server
 
 import (
+	"errors"
 	"strings"
+	"syscall"
 	"testing"
 
 	"qserver/cmd/qserver/cli"
@@ -9,14 +11,21 @@ import (
 	"qserver/storage"
 )
 
+// The systemd unit does not restart a server after ExitData.
 func TestAdviceWhenDataIsNotReplaced(t *testing.T) {
-	for why, advice := range map[error]string{
-		storage.ErrDamaged:  "start the other nodes first",
-		cluster.ErrDiverged: "Keep its data directory",
+	for _, tt := range []struct {
+		why    error
+		advice string
+		code   int
+	}{
+		{storage.ErrDamaged, "start the other nodes first", cli.ExitData},
+		{cluster.ErrDiverged, "Keep its data directory", cli.ExitUnavailable},
+		{errors.Join(cluster.ErrDiverged, syscall.EIO), "Keep its data directory", cli.ExitUnavailable},
+		{errors.Join(cluster.ErrDiverged, storage.ErrDamaged), "start the other nodes first", cli.ExitData},
 	} {
-		err := notReplaced(why, cluster.ErrNoLeader)
-		if code := cli.ExitCode(err); code != cli.ExitData || !strings.Contains(err.Error(), advice) {
-			t.Errorf("got %q with exit status %d, want %q with %d", err, code, advice, cli.ExitData)
+		err := notReplaced(tt.why, cluster.ErrNoLeader)
+		if code := cli.ExitCode(err); code != tt.code || !strings.Contains(err.Error(), tt.advice) {
+			t.Errorf("got %q with exit status %d, want %q with %d", err, code, tt.advice, tt.code)
 		}
 	}
 }
