@@ -101,7 +101,7 @@ func (t *ruleTable) rules(name string) *Rules {
 	} else if _, p := t.match(name, len(name)+1); p != nil {
 		under = p.rules
 	}
-	if own, ok := entriesOf(t.queues).Get(name); ok { // through the interface, name would be allocated on the heap
+	if own, ok := t.queues.Get(name); ok {
 		return rulesOver(*own, under)
 	}
 	return under

@@ -53,7 +53,7 @@ func newSortedMap[K cmp.Ordered, V any]() sortedMap[K, V] {
 	return new(btree.Map[K, V])
 }
 
-// entriesOf returns the B-tree of m, for iterating, copying, or a lookup that must not allocate.
+// entriesOf returns the B-tree of m, for iterating or copying it.
 func entriesOf[K cmp.Ordered, V any](m sortedMap[K, V]) *btree.Map[K, V] {
 	return m.(*btree.Map[K, V])
 }
