@@ -84,6 +84,9 @@ func parseWorkOptions(args, environ []string) (workOptions, error) {
 		return o, err
 	}
 	for queue := range strings.SplitSeq(operands[0], ",") {
+		if strings.HasSuffix(queue, "*") {
+			return o, cli.UsageError("work: %q is a pattern: name each queue, as in mail,newsletter", queue)
+		}
 		o.queues = append(o.queues, strings.TrimSpace(queue))
 	}
 	return o, nil
@@ -136,7 +139,11 @@ func work(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		Logger:      logger,
 	}
 	logger.Info("worker starting", "server", client.String(), "queues", strings.Join(o.queues, ","), "concurrency", o.concurrency)
-	if err := runWhileGuarded(ctx, worker, guard); err != nil {
+	err = runWhileGuarded(ctx, worker, guard)
+	if errors.Is(err, qserver.ErrAuth) {
+		err = fmt.Errorf("%w; the login and CA go into the URL, as in QSERVER_URL=qserver://USER:PASSWORD@HOST?ca=FILE", err)
+	}
+	if err != nil {
 		return cli.WithCode(workExitCode(err), fmt.Errorf("work: %w", err))
 	}
 	return nil
@@ -158,7 +165,7 @@ func runWhileGuarded(ctx context.Context, worker qserver.Worker, guard *jobcomma
 		guardErr = errors.New("the guard process has exited, so commands could outlive this worker; restart the worker")
 		stopWorker()
 	}
-	worker.Logger.Info("worker stopping once its running jobs have finished")
+	worker.Logger.Info("worker stopping once its running jobs have finished; Ctrl-C now would kill them")
 	return errors.Join(<-result, guardErr)
 }
 

@@ -233,6 +233,7 @@ func TestWorkRefusesToStart(t *testing.T) {
 		code       int
 	}{
 		{"work mail ./send --live", "put the command after --", cli.ExitUsage},
+		{"work mail* -- true", "is a pattern", cli.ExitUsage},
 		{"work -- true", "QUEUE is missing", cli.ExitUsage},
 		{"work mail -admin host:1 -- true", "-url", cli.ExitUsage},
 		{"work mail -concurrency 0 -- true", "-concurrency", cli.ExitUsage},

@@ -229,7 +229,8 @@ func TestPutLines(t *testing.T) {
 		{"two parts", strings.Repeat("a\n", batchLines+5), "[10000 5] 10005 messages enqueued in mail\n"},
 		{"large lines", strings.Repeat(strings.Repeat("a", batchBytes/2)+"\n", 3), "[2 1] 3 messages enqueued in mail\n"},
 		{"a mistake in the second part", strings.Repeat("a\n", batchLines+1) + "wrong\n",
-			"[10000] SERVER: line 10002: wrong; the messages before it are stored; to resume at line 10002: tail -n +10002 FILE | qserver put -lines …"},
+			"[10000] SERVER: line 10002: wrong; the messages before it are stored; to resume at line 10002: tail -n +10002 FILE | qserver put -lines …; " +
+				"if the input already came from tail -n +N, repeat that command with 10001 added to N instead"},
 	} {
 		parts = nil
 		var out strings.Builder

@@ -77,7 +77,8 @@ func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
 		err = fmt.Errorf("%w: %s", cli.ErrInterrupted, summary)
 	}
 	if err != nil && s.stored > 0 {
-		return fmt.Errorf("%w; to resume at line %d: tail -n +%[2]d FILE | qserver put -lines …", err, s.stored+1)
+		return fmt.Errorf("%w; to resume at line %d: tail -n +%[2]d FILE | qserver put -lines …; "+
+			"if the input already came from tail -n +N, repeat that command with %d added to N instead", err, s.stored+1, s.stored)
 	}
 	if err != nil || s.asJSON {
 		return err
@@ -139,6 +140,9 @@ func (s *lineSender) addUnterminated(ctx context.Context, line []byte, stdin *os
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-time.After(signalCheckInterval):
+		}
+		if s.stored > 0 {
+			fmt.Fprintf(s.stderr, "qserver: warning: the stream ended without a line end, so line %d may be incomplete\n", s.read+1)
 		}
 	}
 	return s.add(line)

@@ -106,7 +106,20 @@ func TestLostResponseNamesTheUncertainLines(t *testing.T) {
 	})
 	err := sender.run(t.Context(), stdin)
 	if cli.ExitCode(err) != cli.ExitUnavailable || !strings.Contains(err.Error(), "lines 2 to 3 may or may not have been stored; to resume at line 2:") {
-		t.Errorf("got %v", err)
+		t.Fatalf("got %v", err)
+	}
+	if strings.Contains(err.Error(), "not a qserver") {
+		t.Errorf("a lost connection is reported as %q", err)
+	}
+}
+
+func TestStreamThatEndsInsideALineIsReported(t *testing.T) {
+	stdin, writer := pipeWith(t, "one\nfragm")
+	sender := newLineSender(t, func(string) { writer.Close() })
+	var stderr strings.Builder
+	sender.stderr = &stderr
+	if err := sender.run(t.Context(), stdin); err != nil || !strings.Contains(stderr.String(), "line 2 may be incomplete") {
+		t.Errorf("got %v and %q", err, &stderr)
 	}
 }
 

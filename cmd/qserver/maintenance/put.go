@@ -134,7 +134,7 @@ func (p *putter) readSettings() error {
 		case line == "END":
 			return nil
 		case !strings.HasPrefix(line, "STAT "):
-			return fmt.Errorf("the server responded with %q", line)
+			return fmt.Errorf("the server responded with %q; check that this is its memcached (-listen) address", line)
 		}
 	}
 }
