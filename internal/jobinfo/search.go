@@ -31,12 +31,20 @@ func Arguments(job *apitypes.Job) string {
 type Search struct {
 	text string
 	open bool // it was copied from a shortened display, so it may end inside a word
+	fold bool // ignore case
 }
 
 // NewSearch ignores the space around the text, and an ellipsis at its end. An empty text matches nothing.
 func NewSearch(text string) Search {
 	text, open := strings.CutSuffix(strings.TrimSpace(text), ellipsis)
-	return Search{text, open}
+	return Search{text: text, open: open}
+}
+
+// IgnoringCase returns a search that compares both sides after strings.ToLower. Its Text is in lower case.
+func (s Search) IgnoringCase() Search {
+	s.text = strings.ToLower(s.text)
+	s.fold = true
+	return s
 }
 
 // Text returns what every match contains, either as the ID or in the line "CLASS ARGUMENTS".
@@ -69,6 +77,9 @@ func (s Search) Matches(class, id, arguments string) bool {
 
 // In reports whether the text occurs in line.
 func (s Search) In(line string) bool {
+	if s.fold {
+		line = strings.ToLower(line)
+	}
 	for from := 0; s.text != ""; from++ {
 		i := strings.Index(line[from:], s.text)
 		if i < 0 {

@@ -19,7 +19,7 @@ const maxText = 1024
 const recurringClass = "Qserver::RecurringJob"
 
 // describe returns an attempt's entry, without its time.
-func describe(e *attempts.Ended) apitypes.Attempt {
+func describe(e *attempts.Ended, masker *jobinfo.Masker) apitypes.Attempt {
 	a := apitypes.Attempt{Queue: e.Queue, ID: e.ID, Attempt: e.Attempt, Class: e.Class, Outcome: e.Outcome, Error: string(e.Error),
 		WaitMS: e.Wait.Milliseconds(), RunMS: float64(e.Run.Microseconds()) / 1000, Worker: e.Worker, Trace: e.Trace}
 	if escaped := escapeQueue(e.Queue); escaped != e.Queue {

@@ -108,12 +108,12 @@ func TestMaskedArgumentsStayMasked(t *testing.T) {
 	for _, body := range []string{string(hidden), long, strings.Replace(string(hidden), `"task"`, `"x"`, 1),
 		strings.NewReplacer(`"retries": 0`, `"retries": 1`, "<card>", secret).Replace(string(hidden)),
 		`{"job_class":"J","job_id":"1","qserver_private":true,"arguments":["4242"]}`} {
-		if a := describe(&attempts.Ended{Body: []byte(body)}); strings.Contains(a.Arguments, secret) || strings.Contains(a.Arguments, `"4242"`) {
+		if a := describe(&attempts.Ended{Body: []byte(body)}, nil); strings.Contains(a.Arguments, secret) || strings.Contains(a.Arguments, `"4242"`) {
 			t.Errorf("logged %.80s", a.Arguments)
 		}
 	}
 	const plain = `{"body": "hello"}`
-	if a := describe(&attempts.Ended{Body: []byte(plain)}); a.Arguments != plain {
+	if a := describe(&attempts.Ended{Body: []byte(plain)}, nil); a.Arguments != plain {
 		t.Errorf("a plain body became %q", a.Arguments)
 	}
 }

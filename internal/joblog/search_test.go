@@ -185,7 +185,7 @@ func TestSymfonyRetryKeepsItsJob(t *testing.T) {
 		44: base64.StdEncoding.AppendEncode(nil, php),
 		45: read("testdata/symfony-retry-json.txt"),
 	} {
-		if a := describe(&attempts.Ended{ID: id, Body: body}); a.JobID != "message-42" {
+		if a := describe(&attempts.Ended{ID: id, Body: body}, nil); a.JobID != "message-42" {
 			t.Errorf("message %d has the job ID %q", id, a.JobID)
 		}
 	}

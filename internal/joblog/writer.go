@@ -94,7 +94,7 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 		var all apitypes.Gap
 		for w.buffer = w.buffer[:0]; len(batch) > 0 && len(w.buffer) < writeBytes; batch = batch[1:] {
 			e, start := &batch[0], len(w.buffer)
-			a := describe(e)
+			a := describe(e, nil)
 			a.Time = w.distinctTime(e.Time)
 			if w.buffer = appendLine(w.buffer, &a); len(w.buffer)-start > maxLine {
 				w.buffer = w.buffer[:start]
