@@ -116,6 +116,24 @@ func TestUnreadJobClassIsNotReportedAbsent(t *testing.T) {
 	})
 }
 
+func TestSearchIgnoresCaseOnRequest(t *testing.T) {
+	runScenario(t, func(s *scenario) {
+		s.putJob("Mail")
+		s.want("GET count?search=mAIL&ignore_case=false", "", 200, `{"count":0,"search":"mAIL"}`)
+		s.want("GET count?search=mAIL&ignore_case=true", "", 200, `{"count":1,"search":"mAIL","ignore_case":true}`)
+		s.want("GET count?class=mAIL&ignore_case=true", "", 200, `{"count":0,"class":"mAIL"}`)
+		s.want("GET count?search=mAIL&ignore_case=yes", "", 400, "true or false")
+		s.want("GET messages?search=mAIL&ignore_case=true", "", 200, `"class":"Mail"`, `"ignore_case":true`)
+		var all struct{ Messages []apitypes.Message }
+		if s.get("search?search=mAIL&ignore_case=true", &all); len(all.Messages) != 1 {
+			s.Errorf("found %d messages in all queues, want 1", len(all.Messages))
+		}
+		s.want("POST actions?ignore_case=true", `{"do":"delete","filter":{"search":"mAIL"}}`, 400, "would be ignored")
+		s.want("POST actions", `{"do":"delete","state":"ready","filter":{"ignore_case":true}}`, 400, "filter is empty")
+		s.want("POST actions", `{"do":"delete","state":"ready","filter":{"search":"mAIL","ignore_case":true}}`, 202, `"left":1`)
+	})
+}
+
 func TestJobSelectors(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.putJob("Handled")
@@ -144,7 +162,7 @@ func TestJobSelectors(t *testing.T) {
 		s.want("POST actions", `{"do":"delete","state":"ready","filter":{"class":"App\\Mail","search":"Mail"}}`, 202, `"left":1`)
 		s.want("GET backlog", "", 200, `{"classes":[{"class":"App\\MailReminder","count":1}],"scanned":1,"total":1}`)
 		var log struct{ Audit []api.Change }
-		if s.get("audit?filter=App%5CMail", &log); len(log.Audit) != 1 || log.Audit[0].Text != `1 ready of class "App\Mail" matching "Mail"` {
+		if s.get("audit?filter=App%5CMail", &log); len(log.Audit) != 1 || log.Audit[0].Text != `1 ready of class "App\Mail" matching a search` {
 			s.Errorf("audit log: %+v", log.Audit)
 		}
 		s.want("POST messages?class=tag", `{}`, 200)

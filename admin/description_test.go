@@ -195,8 +195,8 @@ func TestDescription(t *testing.T) {
 		ask(200, "POST /api/v1/queues/rails/messages", enqueueJSON(`{"job_class":"A","job_id":"1","arguments":[]}`))
 		worker.Reserve([]byte("rails"), storage.ReserveOptions{})
 	}
-	for _, path := range []string{"classes?limit=1", "queues/rails/classes?class=A", "queues/rails/backlog?state=dead", "search?class=A&search=1",
-		"queues/rails/count?state=dead&classes=true&class=A&search=1", "job-log"} {
+	for _, path := range []string{"classes?limit=1", "queues/rails/classes?class=A", "queues/rails/backlog?state=dead", "search?class=A&search=1&ignore_case=true",
+		"queues/rails/count?state=dead&classes=true&class=A&search=1&ignore_case=true", "job-log"} {
 		ask(200, "GET /api/v1/"+path, "")
 	}
 	ask(200, "GET /api/v1/history?range=day", "")

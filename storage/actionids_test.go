@@ -21,7 +21,7 @@ func TestOlderMastersResumeOnlyActionsThatTheyKnow(t *testing.T) {
 		"spared":      {spared: map[uint64]bool{7: true}},
 		"group limit": {request: ActionRequest{Filter: some, GroupLimit: 1}},
 		"class":       {request: ActionRequest{Filter: MessageFilter{Class: "A"}}, spared: map[uint64]bool{7: true}},
-		"search":      {request: ActionRequest{Filter: MessageFilter{Search: "%\xff", IDs: some.IDs}}},
+		"search":      {request: ActionRequest{Filter: MessageFilter{Search: "%\xff", IgnoreCase: true, IDs: some.IDs}}},
 		"no match":    {request: ActionRequest{Filter: MessageFilter{Class: "A", IDs: []uint64{}}}},
 	} {
 		value := encodeIDs(&tt.request, tt.spared)
@@ -31,10 +31,22 @@ func TestOlderMastersResumeOnlyActionsThatTheyKnow(t *testing.T) {
 		if f := tt.request.Filter; f.Class+f.Search != "" && json.Unmarshal(value, new(storedIDs)) == nil { // the second try of aa84459d
 			t.Errorf("%s: an older master reads %s", name, value)
 		}
+		if tt.request.Filter.Search != "" && json.Unmarshal(value, new([1]storedIDs)) == nil {
+			t.Errorf("%s: a master of 1.4 reads %s", name, value)
+		}
 		request, _ := encodeRequest(tt.request)
 		got, _ := decodeRequest(request)
 		if spared, err := decodeIDs(value, &got); err != nil || !maps.Equal(spared, tt.spared) || !reflect.DeepEqual(got.Filter, tt.request.Filter) {
 			t.Errorf("%s: %s is read as %v, sparing %v, %v", name, value, got.Filter.IDs, spared, err)
+		}
+	}
+}
+
+// A search now matches more than it did in 1.4, where it was confirmed.
+func TestOlderSearchResumesOnlyWithItsIDs(t *testing.T) {
+	for value, want := range map[string]error{`[{"Selected":[1],"Spared":null}]`: nil, `[{"Selected":null,"Spared":null}]`: errOlderSearch} {
+		if _, err := decodeIDs([]byte(value), &ActionRequest{Filter: MessageFilter{Search: "x"}}); err != want {
+			t.Errorf("%s: got %v, want %v", value, err, want)
 		}
 	}
 }

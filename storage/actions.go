@@ -74,6 +74,7 @@ func (r *ActionRequest) keepsDue() bool {
 }
 
 // Action is an ActionRequest that is being carried out, or was. From format 3 on, it resumes after a restart or a change of master.
+// Once it has ended, Filter.Text and Filter.Search are empty.
 type Action struct {
 	ID string
 	ActionRequest

@@ -1,8 +1,10 @@
 package storage
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
+	"errors"
 	"maps"
 	"net/url"
 	"slices"
@@ -62,27 +64,39 @@ type storedIDs struct{ Selected, Spared []uint64 }
 
 // encodeIDs returns a plain list if every release can carry out r. Otherwise it returns a storedIDs, which makes an older master end the
 // action with an error, instead of taking unconfirmed or spared jobs, or ignoring the group limit. Some releases read that form, but would ignore
-// Filter.Class and Filter.Search. With these, it is wrapped in a list, which none of them can read.
+// Filter.Class and Filter.Search. With these, it is wrapped in a list, which none of them can read. A search gets a second list,
+// because 1.4 searches only the start of a job and ignores Filter.IgnoreCase.
 func encodeIDs(r *ActionRequest, spared map[uint64]bool) []byte {
 	selected := slices.DeleteFunc(slices.Clone(r.Filter.IDs), func(id uint64) bool { return spared[id] })
 	var ids any = selected
 	byTime := r.SelectedMS != 0 && r.State <= Delayed
 	stored := storedIDs{selected, slices.Sorted(maps.Keys(spared))}
-	if r.Filter.parsesBodies() {
+	switch {
+	case r.Filter.Search != "":
+		ids = [][]storedIDs{{stored}}
+	case r.Filter.Class != "":
 		ids = []storedIDs{stored}
-	} else if selected == nil && (byTime || len(spared) > 0) || r.GroupLimit != 0 {
+	case selected == nil && (byTime || len(spared) > 0) || r.GroupLimit != 0:
 		ids = stored
 	}
 	value, _ := json.Marshal(ids) // numbers cannot fail
 	return value
 }
 
+var errOlderSearch = errors.New("an older release started it, and its search may now match more jobs than were confirmed; start it again")
+
 // decodeIDs is the reverse of encodeIDs.
 func decodeIDs(value []byte, r *ActionRequest) (spared map[uint64]bool, err error) {
 	var ids storedIDs
-	if r.Filter.parsesBodies() {
+	switch {
+	case r.Filter.Search != "" && bytes.HasPrefix(value, []byte("[[")):
+		err = json.Unmarshal(value, &[1][1]*storedIDs{{&ids}})
+	case r.Filter.parsesBodies():
 		err = json.Unmarshal(value, &[1]*storedIDs{&ids})
-	} else if json.Unmarshal(value, &ids.Selected) != nil {
+		if err == nil && r.Filter.Search != "" && ids.Selected == nil {
+			err = errOlderSearch
+		}
+	case json.Unmarshal(value, &ids.Selected) != nil:
 		err = json.Unmarshal(value, &ids)
 	}
 	r.Filter.IDs = ids.Selected
@@ -177,7 +191,23 @@ func (s *Store) endActionLocked(p *actionProgress, err error) {
 	}
 	s.saveProgressLocked(p)
 	s.setActionLocked(p, idsPrefix, nil)
+	s.forgetSearchLocked(p)
 	s.actions.interruptLocked(p.id)
+}
+
+// forgetSearchLocked removes the texts that an ended action searched for, which are often personal data. It also ensures that the
+// action has no IDs value, without which no release resumes it.
+func (s *Store) forgetSearchLocked(p *actionProgress) {
+	r, err := decodeRequest(s.ix.Admin(requestPrefix + p.id))
+	if err != nil || !r.Filter.searchesText() {
+		return
+	}
+	r.Filter.Text, r.Filter.Search = "", ""
+	request, _ := encodeRequest(r) // it was decoded from JSON
+	if s.ix.Admin(idsPrefix+p.id) != nil {
+		s.setActionLocked(p, idsPrefix, nil)
+	}
+	s.setActionLocked(p, requestPrefix, request)
 }
 
 // interruptActionsIn ends the running actions in a backup, which may be restored precisely to undo them. Their ids stay: if the backup seeds
@@ -199,8 +229,11 @@ func (s *Store) pruneActionsLocked(all []actionProgress) {
 	for _, p := range all {
 		if p.Ended && excess > 0 {
 			excess--
-		} else {
-			kept[p.id] = true
+			continue
+		}
+		kept[p.id] = true
+		if p.Ended { // an older release, a restore or a crash may have left the text
+			s.forgetSearchLocked(&p)
 		}
 	}
 	var unused []string

@@ -125,6 +125,29 @@ func TestActionByClassResumes(t *testing.T) {
 	})
 }
 
+func TestSearchAndListingsDoNotShareALock(t *testing.T) {
+	s := open(t, t.TempDir(), storage.Options{})
+	c := s.NewSession()
+	defer c.Close()
+	put(t, c, "q", "for dora")
+	defer storage.HoldSearches(s)()
+	for _, f := range []storage.MessageFilter{{Search: "dora"}, {Text: "dora"}} {
+		if listed, _ := list(t, s, storage.Ready, f, 10); len(listed) != 1 {
+			t.Errorf("%+v finds %d messages, want 1", f, len(listed))
+		}
+	}
+}
+
+func TestEndedActionForgetsItsSearch(t *testing.T) {
+	withKeys(t, func(k *keyTest) {
+		put(k.T, k.c, "q", "for dora")
+		f := storage.MessageFilter{Search: "dora", Text: "dora"}
+		a := carryOut(k.T, k.s, storage.ActionRequest{Queue: "q", Do: storage.Delete, Filter: f, Expect: 1})
+		k.wantPrinted("deleted", a.Done, "1")
+		k.wantPrinted("texts", a.Filter.Search+a.Filter.Text, "")
+	})
+}
+
 func TestClassBehindManyOtherJobs(t *testing.T) {
 	withKeys(t, func(k *keyTest) {
 		putMany(k.T, k.s, "q", 10_001, 0)

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
@@ -69,7 +70,7 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 	r.Bytes, r.Cut = pageBytes, shownBytes
 	for looked := int64(0); ; {
 		r.Rows = limit - len(page.Messages)
-		found, generation, err := s.searchQueue(name, r, sel.filter.Retrying)
+		found, generation, err := s.searchQueue(name, r, &sel.filter)
 		if err != nil {
 			return next, err
 		}
@@ -114,10 +115,10 @@ func (s *Store) bringUp(name []byte, lane queue.TreeLane) (num uint32, err error
 	return num, s.checkpointer.moveLanes()
 }
 
-// search is File.Search, for one caller at a time. generation is that of the tree before.
-func (s *Store) search(r checkpoint.LaneRange) (found checkpoint.Found, generation uint64, err error) {
-	s.searching.Lock()
-	defer s.searching.Unlock()
+// search is File.Search, for one holder of turn at a time. generation is that of the tree before.
+func (s *Store) search(turn *sync.Mutex, r checkpoint.LaneRange) (found checkpoint.Found, generation uint64, err error) {
+	turn.Lock()
+	defer turn.Unlock()
 	s.mu.Lock()
 	generation = s.tree.generation
 	s.mu.Unlock()

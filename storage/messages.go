@@ -91,9 +91,12 @@ type MessageFilter struct {
 	Live bool `json:",omitempty"`
 
 	Class  string `json:",omitempty"` // exactly the job class that listings display
-	Search string `json:",omitempty"` // whole words of the displayed job class, job ID or arguments, or of a plain body
+	Search string `json:",omitempty"` // whole words of the job class, job ID or arguments, or of a plain body
+
+	IgnoreCase bool `json:",omitempty"` // applies to Search only
 }
 
+func (f *MessageFilter) searchesText() bool { return f.Text != "" || f.Search != "" }
 func (f *MessageFilter) parsesBodies() bool { return f.Class != "" || f.Search != "" }
 func (f *MessageFilter) readsBodies() bool  { return f.Text != "" || f.parsesBodies() }
 
@@ -128,6 +131,9 @@ func (f *MessageFilter) match() func(row *queue.Row) bool {
 	}
 	text, failure, until := []byte(f.Text), []byte(f.Error), f.Until.UnixMilli()
 	search := jobinfo.NewSearch(f.Search)
+	if f.IgnoreCase {
+		search = search.IgnoringCase()
+	}
 	return func(row *queue.Row) bool {
 		var m queue.Fields
 		if row.More != nil {

@@ -49,7 +49,7 @@ func (c *Session) moveSome(mv *move, at checkpoint.Place, n int) (moved int, nex
 	if mv.filter.Live {
 		r.Cut = 0
 	}
-	found, generation, err := s.searchQueue([]byte(mv.queue), r, mv.filter.Retrying)
+	found, generation, err := s.searchQueue([]byte(mv.queue), r, &mv.filter)
 	if err != nil {
 		return 0, at, false, err
 	}

@@ -63,14 +63,19 @@ func (s *Store) trackedRetries(name []byte, from checkpoint.Place, n int) (some 
 	return some, next, s.retriesRestored.Load() && s.ix.TracksAllRetries(q)
 }
 
-// searchQueue is search in the named queue. If r matches only retries, it seeks them by id and skips the other delayed messages.
-func (s *Store) searchQueue(name []byte, r checkpoint.LaneRange, onlyRetries bool) (found checkpoint.Found, generation uint64, err error) {
-	if !onlyRetries || r.Lane != queue.LaneDelayed || r.IDs != nil {
-		return s.search(r)
+// searchQueue is search in the named queue. If f, the filter of r, matches only retries, it seeks them by id and skips
+// the other delayed messages.
+func (s *Store) searchQueue(name []byte, r checkpoint.LaneRange, f *MessageFilter) (found checkpoint.Found, generation uint64, err error) {
+	turn := &s.searching
+	if f.searchesText() {
+		turn = &s.searchingText
+	}
+	if !f.Retrying || r.Lane != queue.LaneDelayed || r.IDs != nil {
+		return s.search(turn, r)
 	}
 	some, next, all := s.trackedRetries(name, r.From, moveStep)
 	if !all {
-		return s.search(r)
+		return s.search(turn, r)
 	}
 	r.IDs = make(map[uint64]bool, len(some))
 	for _, retry := range some {
@@ -79,7 +84,7 @@ func (s *Store) searchQueue(name []byte, r checkpoint.LaneRange, onlyRetries boo
 	if next.ID != 0 {
 		r.Until = next.Order
 	}
-	found, generation, err = s.search(r)
+	found, generation, err = s.search(turn, r)
 	if next.ID != 0 && (found.Done || found.Next.Order == next.Order && found.Next.ID > next.ID) {
 		found.Next, found.Done = next, false
 	}
@@ -137,7 +142,7 @@ func (s *Store) restoreSomeRetries(c *retryScan, treeFormat int) (checkpoint.Fou
 		return checkpoint.Found{}, s.noteDamage(err)
 	}
 	r := checkpoint.LaneRange{Queue: q.Num, Lane: queue.LaneDelayed, From: c.at, Until: bound, Rows: retryStep, Bytes: math.MaxInt64}
-	found, generation, err := s.search(r)
+	found, generation, err := s.search(&s.searching, r)
 	found.Rows = slices.DeleteFunc(found.Rows, func(row queue.Row) bool { return row.Deliveries == 0 })
 	if n := len(found.Rows); err == nil && n > 0 {
 		c.last = found.Rows[n-1].Due

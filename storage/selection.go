@@ -115,6 +115,10 @@ func (sel *selection) covers(row *queue.Row) bool {
 // parsedRows replaces checkpoint.SearchRows for a search that parses bodies, because other searches wait for it.
 const parsedRows = 10_000
 
+// parsedBytes replaces checkpoint.SearchBytes for MessageFilter.Search, which parses whole bodies. lockForRows must be able to
+// parse the matches again between two checkpoints.
+const parsedBytes = 4 << 20
+
 // maxSearched returns how many messages the next search may read.
 func (sel *selection) maxSearched() int64 {
 	switch {
@@ -130,6 +134,9 @@ func (sel *selection) maxSearched() int64 {
 func (sel *selection) laneRange(num uint32, from checkpoint.Place, now time.Time) checkpoint.LaneRange {
 	r := checkpoint.LaneRange{Queue: num, Lane: lanes[sel.state], From: from, Until: math.MaxUint64, IDs: sel.ids, Match: sel.covers,
 		MaxSearched: sel.maxSearched()}
+	if sel.filter.Search != "" {
+		r.MaxLooked = parsedBytes
+	}
 	switch {
 	case sel.state == Dead:
 		r.Until, r.Match = sel.cutoff.deathLSN, sel.match
@@ -250,7 +257,7 @@ func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange
 	}
 	for {
 		r.MaxSearched = sel.maxSearched()
-		found, generation, err := s.searchQueue([]byte(sel.queue), r, sel.filter.Retrying)
+		found, generation, err := s.searchQueue([]byte(sel.queue), r, &sel.filter)
 		if err == nil && sel.filter.Live {
 			s.eachUnpurged(sel.queue, found.Rows, use)
 		} else if err == nil {

@@ -102,7 +102,7 @@ func (a *actionRequest) request(st Store, queue string) (request storage.ActionR
 	if request.Filter.GroupName, err = optionalName("group", a.Filter.Group); err != nil {
 		return request, err
 	}
-	if err := selectJobs(st, a.Filter.Class, a.Filter.Search, &request.Filter); err != nil {
+	if err := selectJobs(st, a.Filter.Class, a.Filter.Search, a.Filter.IgnoreCase, &request.Filter); err != nil {
 		return request, err
 	}
 	if a.Expect != nil {
@@ -122,7 +122,7 @@ func (a *actionRequest) request(st Store, queue string) (request storage.ActionR
 	return request, err
 }
 
-// String says in a line what is asked for.
+// String describes the request for the audit log. It omits the texts that are searched for, which are often personal data.
 func (a *actionRequest) String() string {
 	var b strings.Builder
 	b.WriteString(a.state())
@@ -139,13 +139,13 @@ func (a *actionRequest) String() string {
 		fmt.Fprintf(&b, " of class %s", pasteable(*a.Filter.Class))
 	}
 	if a.Filter.Search != nil {
-		fmt.Fprintf(&b, " matching %s", pasteable(*a.Filter.Search))
+		b.WriteString(" matching a search")
 	}
 	if a.Filter.Error != nil {
 		fmt.Fprintf(&b, " with error %q", *a.Filter.Error)
 	}
 	if a.Filter.Text != "" {
-		fmt.Fprintf(&b, " with %q", a.Filter.Text)
+		b.WriteString(" containing a text")
 	}
 	if n := len(a.IDs); n > 0 {
 		fmt.Fprintf(&b, " ids %d", a.IDs[:min(n, 10)])

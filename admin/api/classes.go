@@ -31,7 +31,7 @@ func withClasses(st Store) (classStore, error) {
 }
 
 // selectJobs adds a job class and a search to f, unless they are nil.
-func selectJobs(st Store, class, search *string, f *storage.MessageFilter) error {
+func selectJobs(st Store, class, search *string, ignoreCase bool, f *storage.MessageFilter) error {
 	if class == nil && search == nil {
 		return nil
 	}
@@ -44,14 +44,19 @@ func selectJobs(st Store, class, search *string, f *storage.MessageFilter) error
 		if f.Search = *search; jobinfo.NewSearch(f.Search).Text() == "" {
 			return badRequest{errors.New("search is empty; to select all messages, leave it out")}
 		}
+		f.IgnoreCase = ignoreCase
 	}
 	_, err := withClasses(st)
 	return err
 }
 
-// queriedJobs returns the filter for the parameters class and search.
+// queriedJobs returns the filter for the parameters class, search and ignore_case.
 func (r *request) queriedJobs(query url.Values) (f storage.MessageFilter, err error) {
-	err = selectJobs(r.store, parameter(query, "class"), parameter(query, "search"), &f)
+	ignoreCase := cmp.Or(query.Get("ignore_case"), "false")
+	if ignoreCase != "true" && ignoreCase != "false" {
+		return f, badRequest{errors.New("ignore_case must be true or false")}
+	}
+	err = selectJobs(r.store, parameter(query, "class"), parameter(query, "search"), ignoreCase == "true", &f)
 	return f, err
 }
 

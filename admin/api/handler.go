@@ -72,6 +72,7 @@ type Handler struct {
 	arriving  semaphore    // of large bodies that are being read
 	looks     *turns.Turns // of requests that look at many queues or changes
 	reads     *turns.Turns // of those that read messages, and may have to wait for the disk
+	searches  *turns.Turns // of those that search messages for a text, for which no other listing should wait
 	counts    *turns.Turns // of those that read all messages of a queue to count them, which may take minutes
 	events    events
 	summaries summaries
@@ -83,7 +84,8 @@ func New(o Options) *Handler {
 	if o.Audit == nil {
 		o.Audit = new(Audit)
 	}
-	return &Handler{Options: o, lists: make(semaphore, 32), large: make(semaphore, 2), arriving: make(semaphore, 4), looks: turns.New(), reads: turns.New(), counts: turns.New(),
+	return &Handler{Options: o, lists: make(semaphore, 32), large: make(semaphore, 2), arriving: make(semaphore, 4),
+		looks: turns.New(), reads: turns.New(), searches: turns.New(), counts: turns.New(),
 		events: events{streams: make(chan struct{}, maxStreams), done: make(chan struct{})}}
 }
 

@@ -61,8 +61,12 @@ func listMessages(r *request) error {
 	if state := query.Get("state"); state == apitypes.Waiting || state == apitypes.Live {
 		return badRequest{fmt.Errorf("%s messages cannot be listed together; use state=ready, delayed or reserved", state)}
 	}
+	turn := r.h.reads
+	if query.Has("search") || query.Get("filter") != "" {
+		turn = r.h.searches
+	}
 	var page storage.MessagePage
-	err = r.matching(query, r.h.reads, func(state storage.MessageState, f storage.MessageFilter) (err error) {
+	err = r.matching(query, turn, func(state storage.MessageState, f storage.MessageFilter) (err error) {
 		page, err = r.store.Messages([]byte(r.of.Name), state, f, query.Get("after"), limit)
 		return err
 	})
@@ -74,8 +78,12 @@ func listMessages(r *request) error {
 		next = r.next(query, page.Next)
 	}
 	writeList(r.w, "messages", page.Messages, func(m *storage.Message) any { return messageOf(m) }, next,
-		apitypes.MessageList{Searched: page.Searched, Class: query.Get("class"), Search: query.Get("search")})
+		apitypes.MessageList{Searched: page.Searched, Class: query.Get("class"), Search: query.Get("search"), IgnoreCase: searchIgnoresCase(query)})
 	return nil
+}
+
+func searchIgnoresCase(query url.Values) bool {
+	return query.Has("search") && query.Get("ignore_case") == "true"
 }
 
 // countMessages answers {"count": …}.
@@ -87,7 +95,8 @@ func countMessages(r *request) error {
 	if err != nil {
 		return err
 	}
-	count, selects := apitypes.Count{Class: query.Get("class"), Search: query.Get("search")}, query.Get("select") == "true"
+	count := apitypes.Count{Class: query.Get("class"), Search: query.Get("search"), IgnoreCase: searchIgnoresCase(query)}
+	selects := query.Get("select") == "true"
 	err = r.matching(query, r.h.counts, func(state storage.MessageState, f storage.MessageFilter) (err error) {
 		name := []byte(r.of.Name)
 		st, hasClasses := r.store.(classStore)

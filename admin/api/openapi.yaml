@@ -91,6 +91,7 @@ paths:
         - {$ref: "#/components/parameters/text"}
         - {$ref: "#/components/parameters/class"}
         - {$ref: "#/components/parameters/search"}
+        - {$ref: "#/components/parameters/ignoreCase"}
         - {$ref: "#/components/parameters/error"}
         - {$ref: "#/components/parameters/ids"}
         - {$ref: "#/components/parameters/group"}
@@ -116,6 +117,7 @@ paths:
         - {$ref: "#/components/parameters/text"}
         - {$ref: "#/components/parameters/class"}
         - {$ref: "#/components/parameters/search"}
+        - {$ref: "#/components/parameters/ignoreCase"}
         - {$ref: "#/components/parameters/error"}
         - {$ref: "#/components/parameters/ids"}
         - {$ref: "#/components/parameters/group"}
@@ -269,6 +271,7 @@ paths:
         - {$ref: "#/components/parameters/after"}
         - {$ref: "#/components/parameters/class"}
         - {$ref: "#/components/parameters/search"}
+        - {$ref: "#/components/parameters/ignoreCase"}
       responses: {"200": {$ref: "#/components/responses/Messages"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/classes:
     get:
@@ -394,7 +397,8 @@ components:
     text: {name: filter, in: query, schema: {type: string}, description: "substring of the body, error or trace"}
     error: {name: error, in: query, schema: {type: string}, description: "dead letters and retries only: an error as listed by /errors or /retries"}
     class: {name: class, in: query, schema: {type: string, minLength: 1}, description: "a job class, exactly as listed"}
-    search: {name: search, in: query, schema: {type: string, minLength: 1}, description: "a job ID, or whole words of the listed class and arguments or of a plain body; case-sensitive"}
+    search: {name: search, in: query, schema: {type: string, minLength: 1}, description: "a job ID, or whole words of the class and arguments or of a plain body; case-sensitive by default"}
+    ignoreCase: {name: ignore_case, in: query, schema: {type: boolean}, description: "makes search ignore case; it affects no other parameter"}
     errorText: {name: filter, in: query, schema: {type: string}, description: "substring of the error or of a listed job class"}
     errorClass: {name: class, in: query, schema: {type: string, minLength: 1}, description: "only error classes with this job class. It narrows count, classes and sample, but not the times. sample is 0 if none was found in time. With classes_partial, count is a lower bound and can be 0"}
     ids: {name: id, in: query, schema: {type: string}, description: "comma-separated message IDs, such as 17,18"}
@@ -456,6 +460,7 @@ components:
               searched: {type: integer, description: "number of messages scanned for this page"}
               class: {type: string, description: "the parameter, if it was applied; an older server omits it"}
               search: {type: string, description: likewise}
+              ignore_case: {type: boolean, description: likewise}
               next: {$ref: "#/components/schemas/Next"}
     Count: {description: "the number of matching messages", content: {application/json: {schema: {$ref: "#/components/schemas/Count"}}}}
     Backlog: {description: "messages by job class", content: {application/json: {schema: {$ref: "#/components/schemas/Backlog"}}}}
@@ -846,6 +851,7 @@ components:
         classes_partial: {type: boolean, description: "not all messages were read, or not all job classes are listed"}
         class: {type: string, description: "the parameter, if it was applied; an older server omits it"}
         search: {type: string, description: "likewise"}
+        ignore_case: {type: boolean, description: "likewise"}
     Backlog:
       type: object
       additionalProperties: false
@@ -1016,6 +1022,7 @@ components:
             error: {type: string, description: "dead letters and retries only: a complete error, as listed by /errors or /retries, or sent by the worker; use text to match a substring"}
             class: {type: string, minLength: 1, description: "a job class, exactly as listed"}
             search: {type: string, minLength: 1, description: "as the parameter of /messages"}
+            ignore_case: {type: boolean, description: "likewise"}
             failed_until_ms: {type: integer, description: "only messages that died at or before this time, Unix ms"}
             group: {type: string, description: "only messages of this message group; the only condition that may accompany ids"}
         ids: {type: array, items: {type: integer}}

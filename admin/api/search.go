@@ -99,7 +99,7 @@ func searchQueues(r *request) error {
 		return err
 	}
 	p := searchPage{r: r, filter: f, limit: limit}
-	err = r.inTurn(r.h.reads, func() error {
+	err = r.inTurn(r.h.searches, func() error {
 		if q, ok := r.store.Queue([]byte(from.queue)); !ok || p.add(&q, from) {
 			r.store.EachQueue(from.queue, func(q *storage.QueueStats) bool { return p.add(q, searchCursor{queue: q.Name}) })
 		}
@@ -115,6 +115,6 @@ func searchQueues(r *request) error {
 		j := messageOf(&m.row)
 		j.Queue, j.QueueEscaped = text(m.key), escape(m.key)
 		return j
-	}, p.next, apitypes.MessageList{Searched: p.searched, Class: f.Class, Search: f.Search})
+	}, p.next, apitypes.MessageList{Searched: p.searched, Class: f.Class, Search: f.Search, IgnoreCase: f.IgnoreCase})
 	return nil
 }

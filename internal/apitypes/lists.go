@@ -12,8 +12,9 @@ type MessageList struct {
 	Searched int64 `json:"searched"`
 
 	// The selectors that were applied. An older server ignores them, and so omits these.
-	Class  string `json:"class,omitempty"`
-	Search string `json:"search,omitempty"`
+	Class      string `json:"class,omitempty"`
+	Search     string `json:"search,omitempty"`
+	IgnoreCase bool   `json:"ignore_case,omitempty"`
 }
 
 // Count is the number of messages that match a filter.
@@ -22,6 +23,7 @@ type Count struct {
 	Selection string `json:"selection,omitempty"`
 	Breakdown        // with classes=true
 
-	Class  string `json:"class,omitempty"` // as in MessageList
-	Search string `json:"search,omitempty"`
+	Class      string `json:"class,omitempty"` // as in MessageList
+	Search     string `json:"search,omitempty"`
+	IgnoreCase bool   `json:"ignore_case,omitempty"`
 }

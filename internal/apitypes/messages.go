@@ -162,7 +162,8 @@ type ActionRequest struct {
 		FailedUntil int64   `json:"failed_until_ms,omitempty"` // of dead ones: they died not later
 		Group       *string `json:"group,omitempty"`           // their message group
 		Class       *string `json:"class,omitempty"`           // their job class, exactly
-		Search      *string `json:"search,omitempty"`          // whole words of what listings display
+		Search      *string `json:"search,omitempty"`          // whole words of the job
+		IgnoreCase  bool    `json:"ignore_case,omitempty"`     // of Search
 	} `json:"filter,omitzero"`
 	IDs    []uint64 `json:"ids,omitempty"`
 	Expect *int64   `json:"expect,omitempty"` // how many there must be, else nothing is done

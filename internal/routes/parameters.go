@@ -28,9 +28,9 @@ var inputs = map[string]string{
 	"GET /queues":                           "after counted filter limit order prefix sort",
 	"PATCH /queues/{name}/settings":         jsonBody,
 	"POST /queues/{name}/pause":             jsonBody,
-	"GET /queues/{name}/messages":           "after class error filter group id limit search state",
+	"GET /queues/{name}/messages":           "after class error filter group id ignore_case limit search state",
 	"POST /queues/{name}/messages":          jsonBody,
-	"GET /queues/{name}/count":              "class classes error filter group id search select state",
+	"GET /queues/{name}/count":              "class classes error filter group id ignore_case search select state",
 	"GET /queues/{name}/backlog":            "state",
 	"GET /queues/{name}/classes":            "after class limit",
 	"GET /queues/{name}/messages/{id}":      "group",
@@ -54,7 +54,7 @@ var inputs = map[string]string{
 	"GET /retries":            "after class filter limit",
 	"GET /failures":           "after class filter limit",
 	"GET /errors":             "after class filter limit",
-	"GET /search":             "after class limit search",
+	"GET /search":             "after class ignore_case limit search",
 	"GET /classes":            "after class limit",
 	"GET /job-log":            "after class id limit queue search",
 	"GET /history":            "range",
@@ -117,6 +117,8 @@ func (m Match) matters(name, value string) bool {
 		return false
 	case name == "class", name == "search": // elsewhere, as on an enqueue, they cannot be meant to select jobs
 		return m.listsJobs() || m.Scoped && (strings.HasSuffix(m.Path, "/actions") || strings.HasSuffix(m.Path, "/pause"))
+	case name == "ignore_case":
+		return value != "false" && m.Scoped && strings.HasSuffix(m.Path, "/actions")
 	case name == "state" && m.takes("search"):
 		return true
 	case !m.Has(Mutates): // a list that does not take a state implies it

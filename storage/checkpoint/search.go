@@ -37,6 +37,7 @@ type LaneRange struct {
 	Cut   int   // bodies are returned up to this length
 
 	MaxSearched int64 // messages that are looked at; 0: SearchRows
+	MaxLooked   int64 // bytes of those, about; 0: SearchBytes
 }
 
 // Found is what a call of Search has found.
@@ -78,7 +79,8 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 			if err != nil {
 				return f.corrupt("message row", err)
 			}
-			if len(found.Rows) == r.Rows || r.Bytes <= 0 || found.Searched >= cmp.Or(r.MaxSearched, SearchRows) || found.Looked >= SearchBytes {
+			spent := found.Searched >= cmp.Or(r.MaxSearched, SearchRows) || found.Looked >= cmp.Or(r.MaxLooked, SearchBytes)
+			if len(found.Rows) == r.Rows || r.Bytes <= 0 || spent {
 				found.Next, found.Done = Place{order, schema.PlaceInOrder(key)}, false
 				return tree.ErrStop
 			}
