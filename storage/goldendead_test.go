@@ -111,9 +111,7 @@ func TestGoldenDeadLetters(t *testing.T) {
 	if all := s.AllSettings(); len(all) != 4 || all[settings.Scope{Name: "dead-2.", Prefix: true}].MaxItems != 1000 {
 		t.Errorf("settings %+v", all)
 	}
-	dir := t.TempDir()
-	unpack(t, goldenFolder2, dir)
-	all := open(t, dir, storage.Options{Master: "master:1978"}).Schedules() // a master would reschedule runs that are so far away
+	all := s.Schedules()
 	if len(all) != 2 || !bytes.Equal(all[0].Body, []byte("scheduled")) || all[0].Next.UnixMilli() != 1<<42 || all[0].Last.UnixMilli() != goldenTime || all[0].LastID == 0 {
 		t.Errorf("schedules %+v", all)
 	}

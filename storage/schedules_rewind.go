@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"time"
 
+	"qserver/internal/wallclock"
 	"qserver/storage/cron"
+	"qserver/storage/queue"
 )
 
 // scheduleRewinder finds schedules that a clock which was ahead has left waiting for a distant time.
@@ -15,7 +17,7 @@ type scheduleRewinder struct {
 
 // check rewinds the schedules after a start, a promotion, or a backward step of the clock. After an error, the next call tries again.
 func (r *scheduleRewinder) check(c *Session) {
-	if c.s.Master() != "" {
+	if c.s.Master() != "" || !c.s.wall.Trusted() {
 		return
 	}
 	current := scheduleRewinder{checked: c.Now()}
@@ -28,14 +30,24 @@ func (r *scheduleRewinder) check(c *Session) {
 	}
 }
 
+// rewindSchedules restarts the frequent schedules that are ahead of now, and warns of the others.
 func (c *Session) rewindSchedules(now time.Time) error {
 	c.s.mu.Lock()
 	all := c.s.ix.Schedules()
 	c.s.mu.Unlock()
-	count := 0
+	var waiting []*queue.Schedule
 	for _, v := range all {
 		spec, err := cron.ParseStored(v.Line)
-		if err != nil || !spec.TooFar(timeOf(v.Next), now) { // runSchedule reports the error
+		if err != nil { // runSchedule reports it
+			continue
+		}
+		planned := timeOf(v.Next)
+		latest := spec.Next(now.Add(2 * wallclock.Tolerance)) // that another node with a good clock could have planned
+		if latest.IsZero() || !planned.After(latest) {
+			continue
+		}
+		if !spec.TooFar(planned, now) {
+			waiting = append(waiting, v)
 			continue
 		}
 		rewound := *v
@@ -44,10 +56,12 @@ func (c *Session) rewindSchedules(now time.Time) error {
 		if !stored {
 			return cmp.Or(err, errMoved)
 		}
-		count++
+		c.s.log.Warn("recurring job rescheduled because the clock was set back: runs may repeat",
+			"schedule", v.Name, "planned", planned, "next", timeOf(rewound.Next))
 	}
-	if count > 0 {
-		c.s.log.Warn("recurring jobs rescheduled: a clock that was ahead had set their next run", "jobs", count)
+	for _, v := range waiting { // last, so that retries do not repeat the warnings
+		c.s.log.Warn("recurring job waits because the clock was set back: if the clock is right now, pause and resume the job to run it sooner",
+			"schedule", v.Name, "next", timeOf(v.Next))
 	}
 	return nil
 }

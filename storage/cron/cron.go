@@ -17,6 +17,7 @@ package cron
 import (
 	"errors"
 	"fmt"
+	"math/bits"
 	"strings"
 	"time"
 
@@ -158,18 +159,36 @@ func (s Spec) Next(after time.Time) time.Time {
 	}
 }
 
-// TooFar reports whether a planned run is so far after now that the clock must have been set back, and the schedule should start again
-// from now. That repeats times of day, so a calendar schedule rather waits out a short step, or one that costs it a single run.
+// TooFar reports whether a schedule should start again from now, because the clock was set back after it had planned its next run.
+//
+// That repeats runs, and it may be the present time that is wrong. It therefore applies only to schedules that always run more often
+// than hourly. A calendar schedule also waits out a short step, or one that costs it a single run.
 func (s Spec) TooFar(planned, now time.Time) bool {
 	const shortStep = 15 * time.Minute
-	next := s.Next(now)
-	switch {
-	case s.every > 0:
-		return planned.After(next.Add(time.Second))
-	case s.fields == nil || !planned.After(next):
+	if !s.frequent() {
 		return false
 	}
+	next := s.Next(now)
+	if s.every > 0 {
+		return planned.After(next.Add(time.Second))
+	}
 	return planned.After(s.Next(next)) && planned.After(s.Next(now.Add(shortStep)))
+}
+
+// frequent reports whether consecutive runs are always less than an hour apart.
+func (s Spec) frequent() bool {
+	const (
+		minutes  = 1<<60 - 1
+		days     = 1<<32 - 2
+		months   = 1<<13 - 2
+		weekdays = 1<<7 - 1
+	)
+	f := s.fields
+	if f == nil {
+		return s.every > 0 && s.every < time.Hour
+	}
+	everyDay := f.Dom&days == days && f.Month&months == months && f.Dow&weekdays == weekdays
+	return everyDay && s.everyHour() && bits.OnesCount64(f.Minute&minutes) > 1
 }
 
 // Zone is the time zone of the line; UTC if it has none.
