@@ -22,6 +22,16 @@ const (
 type clockReport struct {
 	System   int64 `json:"system_us"`
 	Majority int64 `json:"majority_us,omitempty"` // 0: unknown
+
+	sent, received time.Time // by the node that asked; the report was made at an unknown moment between them
+}
+
+// noteRoundTrip is called when the response to a request arrives. r may be nil.
+func (r *clockReport) noteRoundTrip(sent time.Time) {
+	if r != nil {
+		r.sent = sent
+		r.received = time.Now()
+	}
 }
 
 // farOff reports whether the node knows that its clock disagrees with the majority.
@@ -75,25 +85,19 @@ func (n *Node) reportClock() *clockReport {
 
 // clockRound is the input of one comparison.
 type clockRound struct {
-	at       time.Time               // when they are compared
-	quorum   int                     // the size of a majority
-	readings map[string]clockReading // by address
-	older    int                     // voters that responded without a time
-}
-
-// clockReading is a report that was made at an unknown moment between sent and received.
-type clockReading struct {
-	clockReport
-	sent, received time.Time
+	at       time.Time              // when they are compared
+	quorum   int                    // the size of a majority
+	readings map[string]clockReport // by address
+	older    int                    // voters that responded without a time
 }
 
 // newClockRound collects this node's time, and the responses of the other voters among peers.
 func (n *Node) newClockRound(peers []Peer) clockRound {
 	voters := n.voters()
-	round := clockRound{quorum: len(voters)/2 + 1, readings: make(map[string]clockReading)}
-	own := Peer{sent: time.Now()}
-	own.Info = Info{ID: n.self.ID, Clock: n.reportClock()}
-	own.received = time.Now()
+	round := clockRound{quorum: len(voters)/2 + 1, readings: make(map[string]clockReport)}
+	sent := time.Now()
+	own := Peer{Info: Info{ID: n.self.ID, Clock: n.reportClock()}}
+	own.Info.Clock.noteRoundTrip(sent)
 	peers = append([]Peer{own}, peers...)
 	for _, voter := range voters {
 		i := slices.IndexFunc(peers, func(p Peer) bool { return p.Err == nil && p.Info.ID == string(voter.ID) })
@@ -103,7 +107,7 @@ func (n *Node) newClockRound(peers []Peer) clockRound {
 		if p := &peers[i]; p.Info.Clock == nil {
 			round.older++
 		} else {
-			round.readings[hostPort(voter.Address)] = clockReading{*p.Info.Clock, p.sent, p.received}
+			round.readings[hostPort(voter.Address)] = *p.Info.Clock
 		}
 	}
 	round.at = time.Now()
@@ -111,7 +115,7 @@ func (n *Node) newClockRound(peers []Peer) clockRound {
 }
 
 // ahead returns how far a time in a reading is provably ahead of a clock that shows now.
-func (r *clockRound) ahead(reading clockReading, reported int64, now time.Time) time.Duration {
+func (r *clockRound) ahead(reading clockReport, reported int64, now time.Time) time.Duration {
 	earliest := time.UnixMicro(reported).Add(r.at.Sub(reading.received))
 	latest := time.UnixMicro(reported + 1).Add(r.at.Sub(reading.sent))
 	return wallclock.Proven(earliest.Sub(now), latest.Sub(now))

@@ -268,8 +268,6 @@ type Peer struct {
 	Address string
 	Info    Info
 	Err     error // it has not answered
-
-	sent, received time.Time // of the request and its response
 }
 
 // askTime is how long a node may take to say who it is.
@@ -294,9 +292,9 @@ func (n *Node) askExcept(ctx context.Context, addresses []string, own string) []
 		}
 		wg.Go(func() {
 			p := &peers[i]
-			p.sent = time.Now()
+			sent := time.Now()
 			p.Err = n.ask(ctx, http.MethodGet, at, infoPath, nil, &p.Info)
-			p.received = time.Now()
+			p.Info.Clock.noteRoundTrip(sent)
 		})
 	}
 	wg.Wait()
