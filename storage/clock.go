@@ -21,6 +21,14 @@ func (s *Store) Now() time.Time { return s.wall.Now() }
 // Now is Store.Now.
 func (c *Session) Now() time.Time { return c.s.Now() }
 
+// expiryLocked returns the Unix ms to store for an expiry time. While the time is unknown, it allows for this clock being behind.
+func (c *committer) expiryLocked(at time.Time) int64 {
+	if c.ix.ExpirySuspended() && at.After(c.wall.Now()) {
+		at = at.Add(c.wall.ExpiryMargin())
+	}
+	return at.UnixMilli()
+}
+
 // clock returns the time: Unix milliseconds for what is written down, and a monotonic one for durations.
 func (c *committer) clock() (now int64, mono time.Duration) {
 	at := time.Now()

@@ -20,6 +20,7 @@ var processShift, _ = time.ParseDuration(linkedShift)
 type Clock struct {
 	majority atomic.Pointer[anchor] // nil: unknown
 	doubted  atomic.Bool
+	margin   atomic.Int64 // see ExpiryMargin
 	shift    atomic.Int64
 }
 
@@ -79,6 +80,18 @@ func (c *Clock) SetMajority(now, at time.Time) { c.majority.Store(&anchor{now.Ro
 
 // SetDoubted says whether to distrust the system clock while the majority's time is unknown.
 func (c *Clock) SetDoubted(doubted bool) { c.doubted.Store(doubted) }
+
+// TrustSystem forgets the majority's time, and any doubt.
+func (c *Clock) TrustSystem() {
+	c.doubted.Store(false)
+	c.majority.Store(nil)
+}
+
+// SetExpiryMargin records how far the system clock may be behind while it is doubted.
+func (c *Clock) SetExpiryMargin(d time.Duration) { c.margin.Store(int64(d)) }
+
+// ExpiryMargin returns what to add to an expiry time that was computed from an untrusted time, so that a correction does not shorten it.
+func (c *Clock) ExpiryMargin() time.Duration { return time.Duration(c.margin.Load()) }
 
 // Shift simulates a system clock that is wrong by d, for tests.
 func (c *Clock) Shift(d time.Duration) { c.shift.Store(int64(d)) }

@@ -89,12 +89,14 @@ type clockRound struct {
 	quorum   int                    // the size of a majority
 	readings map[string]clockReport // by address
 	older    int                    // voters that responded without a time
+	alone    bool                   // this node is the only voter
 }
 
 // newClockRound collects this node's time, and the responses of the other voters among peers.
 func (n *Node) newClockRound(peers []Peer) clockRound {
 	voters := n.voters()
 	round := clockRound{quorum: len(voters)/2 + 1, readings: make(map[string]clockReport)}
+	round.alone = len(voters) == 1 && string(voters[0].ID) == n.self.ID
 	sent := time.Now()
 	own := Peer{Info: Info{ID: n.self.ID, Clock: n.reportClock()}}
 	own.Info.Clock.noteRoundTrip(sent)
@@ -129,6 +131,14 @@ func (r *clockRound) agreeing(now time.Time) (count int) {
 		}
 	}
 	return count
+}
+
+// furthestAhead returns how far the latest clock is ahead of now, or 0.
+func (r *clockRound) furthestAhead(now time.Time) (furthest time.Duration) {
+	for _, reading := range r.readings {
+		furthest = max(furthest, r.ahead(reading, reading.System, now))
+	}
+	return furthest
 }
 
 // majority returns the median of the voters' clocks, if a majority agrees with it. Missing readings leave a range of possible medians, of
@@ -168,9 +178,13 @@ func (n *Node) compareClocks(peers []Peer) {
 	if median, agreed := round.majority(now); agreed {
 		now, known = median, true
 	}
-	if known {
+	switch {
+	case round.alone: // a majority's time would only lag behind the system clock, as after a suspend
+		n.clock.TrustSystem()
+	case known:
 		n.clock.SetMajority(now, round.at)
-	} else if len(round.readings)+round.older >= round.quorum {
+	case len(round.readings)+round.older >= round.quorum:
+		n.clock.SetExpiryMargin(round.furthestAhead(now))
 		// Among older nodes there may never be a majority of readings, so it is enough that none contradicts this node.
 		n.clock.SetDoubted(round.agreeing(now) < len(round.readings))
 	}
@@ -181,9 +195,12 @@ func (n *Node) compareClocks(peers []Peer) {
 	n.offsets.byAddress = offsets
 }
 
-// checkClockToLead gives a node that was elected soon after its start a brief chance to learn the time before it sets any deadline.
+// checkClockToLead gives an elected node a brief chance to learn the time before it sets any deadline. It may have just started. Or its
+// machine was suspended, which stops the monotonic clock, and so leaves the majority's time behind the system's.
 func (n *Node) checkClockToLead() {
-	if n.clock.Trusted() {
+	at := time.Now()
+	now, trusted := n.clock.Read(at)
+	if trusted && now.Equal(n.clock.System(at)) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, n.Timeout)

@@ -206,3 +206,57 @@ func TestClockAmongOlderNodes(t *testing.T) {
 		}
 	})
 }
+
+// The monotonic clock stops while a machine is suspended, so its system clock appears to jump when it wakes.
+func TestClockOfOnlyNodeAfterSuspend(t *testing.T) {
+	simulateMembers(t, 1, func(g *group, leader *member, _ []*member) {
+		avoidTicks()
+		leader.setClock(2 * time.Hour)
+		leader.putExpiring("job", time.Hour, 0)
+		time.Sleep(4 * time.Second)
+		g.wantTimedJobs(timedJobs{ready: 1})
+	})
+}
+
+func TestClockOfFollowerAfterSuspend(t *testing.T) {
+	simulateMembers(t, 3, func(g *group, leader *member, followers []*member) {
+		time.Sleep(2 * time.Second)
+		avoidTicks()
+		woken, _ := followers[0].now()
+		woken.Clock().SetMajority(time.Now().Add(-2*time.Hour), time.Now())
+		node, _ := leader.now()
+		g.require(node.HandOver(followers[0].at))
+		g.leader().putExpiring("job", time.Hour, 0)
+		time.Sleep(4 * time.Second)
+		g.wantTimedJobs(timedJobs{ready: 1})
+	})
+}
+
+func TestClockBehindWithoutMajority(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var shift time.Duration
+		g := newGroup(t, 3, storage.SyncAlways, *seed)
+		g.agree()
+		for _, m := range g.all {
+			m.end(false)
+			m.setClock(shift)
+			shift -= 2 * time.Hour
+		}
+		for _, m := range g.all {
+			m.start()
+		}
+		if leader := g.leader(); leader == g.all[0] {
+			node, _ := leader.now()
+			g.require(node.HandOver(g.all[1].at))
+		}
+		time.Sleep(3 * time.Second)
+		g.leader().putExpiring("job", time.Hour, 0)
+		g.leader().putExpiring("short", time.Second, 0)
+		avoidTicks()
+		for _, m := range g.all {
+			m.setClock(0)
+		}
+		time.Sleep(4 * time.Second)
+		g.wantTimedJobs(timedJobs{ready: 1, expired: 1})
+	})
+}
