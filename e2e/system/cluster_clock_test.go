@@ -7,7 +7,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -24,7 +26,7 @@ while [ "$job" -gt 600 ] && [ ! -e "$1/open" ]; do sleep 0.1; done
 echo "$job" >>"$1/finished"`
 
 // TestPipelineWithWrongClock feeds jobs from tail -f through put -lines to qserver work, on a cluster in which one clock is two hours
-// ahead. The worker is restarted, the leader is killed, and the node with the wrong clock leads.
+// ahead. The worker is restarted, the leader is killed while put is feeding, and the node with the wrong clock leads.
 func TestPipelineWithWrongClock(t *testing.T) {
 	t.Parallel()
 	const jobs = 1000
@@ -65,19 +67,21 @@ func TestPipelineWithWrongClock(t *testing.T) {
 	awaitFinished(100)
 	worker.Stop()
 	worker = startWorker()
-	feed.append(501, jobs)
-	harness.Eventually(t, "all jobs are stored", func() bool {
-		var q apitypes.Counts
-		return ahead.GetJSON("/api/v1/queues/jobs", &q) == nil && q.EnqueuedTotal == jobs
-	})
-	feed.tail.Kill()
-	feed.put.WantExit(0) // every job is confirmed
-	awaitFinished(500)
+	feed.append(501, 700)
+	awaitFinished(500) // not 600: retries can wait behind the blocked jobs
 
 	terms := func() int { return len(ledIn.FindAllString(ahead.Output(), -1)) }
 	before := terms()
-	c.leader().Kill()
+	leader := c.leader()
+	feed.append(701, 850)
+	leader.Kill()
+	feed.append(851, jobs)
 	c.leader()
+	harness.Eventually(t, "put stores all jobs, or fails", func() bool {
+		var q apitypes.Counts
+		return !feed.put.Running() || ahead.GetJSON("/api/v1/queues/jobs", &q) == nil && q.EnqueuedTotal == jobs
+	})
+	mayRepeat := feed.finish()
 	harness.Eventually(t, "the node with the wrong clock has led", func() bool {
 		if terms() == before {
 			_, _ = harness.Run(t, "cluster", "lead", ahead.name, "-admin", ahead.admin) // fails if it hands leadership back at once
@@ -93,7 +97,7 @@ func TestPipelineWithWrongClock(t *testing.T) {
 		if err := ahead.GetJSON("/api/v1/queues/jobs", &q); err != nil {
 			return err
 		}
-		if q.AckedTotal != jobs || q.ExpiredTotal != 0 {
+		if q.AckedTotal != q.EnqueuedTotal || int(q.EnqueuedTotal) > jobs+mayRepeat || q.ExpiredTotal != 0 {
 			return fmt.Errorf("got %+v", q)
 		}
 		return nil
@@ -121,6 +125,7 @@ func (m *member) awaitClockProblem() {
 // tailFeed is the pipeline tail -f FILE | qserver put jobs -lines.
 type tailFeed struct {
 	t         *testing.T
+	admin     string
 	file      *os.File
 	tail, put *harness.Process
 }
@@ -131,18 +136,60 @@ func startTailFeed(t *testing.T, admin string) *tailFeed {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { file.Close() })
+	f := &tailFeed{t: t, admin: admin, file: file}
+	f.start("-n +1 -f")
+	return f
+}
+
+func (f *tailFeed) start(tailFlags string) {
 	r, w, err := os.Pipe()
 	if err != nil {
-		t.Fatal(err)
+		f.t.Fatal(err)
 	}
 	defer r.Close()
 	defer w.Close()
-	tail := exec.Command("sh", "-c", `exec tail -n +1 -f "$0" >&3`, file.Name()) // Spawn collects standard output
+	tail := exec.Command("sh", "-c", "exec tail "+tailFlags+` "$0" >&3`, f.file.Name()) // Spawn collects standard output
 	tail.ExtraFiles = []*os.File{w}
-	put := exec.Command(harness.Binary(t), "put", "jobs", "-lines", "-admin", admin)
+	put := exec.Command(harness.Binary(f.t), "put", "jobs", "-lines", "-admin", f.admin)
 	put.Env = harness.Environ()
 	put.Stdin = r
-	return &tailFeed{t, file, harness.Spawn(t, tail), harness.Spawn(t, put)}
+	f.tail = harness.Spawn(f.t, tail)
+	f.put = harness.Spawn(f.t, put)
+}
+
+var (
+	resumeLine   = regexp.MustCompile(`to resume at line (\d+)`)
+	unknownLines = regexp.MustCompile(`lines (\d+) to (\d+) may or may not`)
+)
+
+// finish ends the input. Whenever put fails, it resumes as docs/commands.md says. It returns how many lines that may have repeated.
+func (f *tailFeed) finish() (mayRepeat int) {
+	number := func(digits string) int {
+		n, _ := strconv.Atoi(digits)
+		return n
+	}
+	f.tail.Kill()
+	first := 1
+	harness.Eventually(f.t, "put confirms every line", func() bool {
+		if f.put.Running() {
+			return false
+		}
+		if f.put.Cmd.ProcessState.Success() {
+			return true
+		}
+		f.put.WantExit(69)
+		output := f.put.Output()
+		f.t.Log(output)
+		if m := unknownLines.FindStringSubmatch(output); m != nil {
+			mayRepeat += number(m[2]) - number(m[1]) + 1
+		}
+		if m := resumeLine.FindStringSubmatch(output); m != nil {
+			first += number(m[1]) - 1
+		}
+		f.start(fmt.Sprintf("-n +%d", first))
+		return false
+	})
+	return mayRepeat
 }
 
 // append adds a line for each number from first to last.
