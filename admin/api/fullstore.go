@@ -37,6 +37,9 @@ func full(st Store) fullStore {
 	return partialStore{st}
 }
 
+// now returns the store's time. Compare the store's timestamps with it, because time.Now differs on a node with a wrong clock.
+func (h *Handler) now() time.Time { return full(h.Store).Now() }
+
 // partialStore completes a user's own Store. One that was written for an earlier release keeps the methods that it has.
 type partialStore struct{ Store }
 

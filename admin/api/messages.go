@@ -17,7 +17,7 @@ import (
 	"qserver/storage"
 )
 
-func messageOf(m *storage.Message) apitypes.Message {
+func messageOf(m *storage.Message, now time.Time) apitypes.Message {
 	j := apitypes.Message{
 		ID: m.ID, State: m.State.String(), Priority: m.Priority, Flags: m.Flags, Deliveries: m.Deliveries,
 		Enqueued: m.Enqueued.UTC(), Due: m.Due.UTC(), Expires: m.Expires.UTC(), First: m.First.UTC(), Last: m.Last.UTC(), Died: m.Died.UTC(),
@@ -27,7 +27,7 @@ func messageOf(m *storage.Message) apitypes.Message {
 	}
 	if h := m.Holder; h != nil {
 		j.Holder = &apitypes.Holder{Address: text(h.Address), User: text(h.User), Name: text(h.Name),
-			HeldMS: time.Since(h.Since).Milliseconds(), LeaseMS: h.Lease.Milliseconds(), Receipt: h.Receipt}
+			HeldMS: now.Sub(h.Since).Milliseconds(), LeaseMS: h.Lease.Milliseconds(), Receipt: h.Receipt}
 	}
 	return j
 }
@@ -77,7 +77,7 @@ func listMessages(r *request) error {
 	if page.Next != "" {
 		next = r.next(query, page.Next)
 	}
-	writeList(r.w, "messages", page.Messages, func(m *storage.Message) any { return messageOf(m) }, next,
+	writeList(r.w, "messages", page.Messages, func(m *storage.Message) any { return messageOf(m, r.h.now()) }, next,
 		apitypes.MessageList{Searched: page.Searched, Class: query.Get("class"), Search: query.Get("search"), IgnoreCase: searchIgnoresCase(query)})
 	return nil
 }
@@ -211,7 +211,7 @@ func (r *request) withMessage(whole bool, use func(*storage.Message)) error {
 }
 
 func showMessage(r *request) error {
-	return r.withMessage(false, func(m *storage.Message) { WriteJSON(r.w, http.StatusOK, messageOf(m)) })
+	return r.withMessage(false, func(m *storage.Message) { WriteJSON(r.w, http.StatusOK, messageOf(m, r.h.now())) })
 }
 
 func showBody(r *request) error {

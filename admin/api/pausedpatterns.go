@@ -26,8 +26,8 @@ func (h *Handler) pausedPatterns(rights *access.Rights) []storage.PausedPattern 
 }
 
 // patternPause returns nil if the pause has ended.
-func patternPause(p storage.PausedPattern) *apitypes.Paused {
-	j := pausedOf(p.Pause)
+func patternPause(p storage.PausedPattern, now time.Time) *apitypes.Paused {
+	j := pausedOf(p.Pause, now)
 	if j != nil {
 		j.Pattern = text(p.Scope.String())
 	}
@@ -37,7 +37,7 @@ func patternPause(p storage.PausedPattern) *apitypes.Paused {
 // patternPauses returns the paused patterns for the list of queues.
 func (r *request) patternPauses() (pauses []apitypes.Paused) {
 	for _, p := range r.h.pausedPatterns(r.user.Rights) {
-		if j := patternPause(p); j != nil && len(pauses) < defaultLimit {
+		if j := patternPause(p, r.h.now()); j != nil && len(pauses) < defaultLimit {
 			pauses = append(pauses, *j)
 		}
 	}
@@ -47,7 +47,7 @@ func (r *request) patternPauses() (pauses []apitypes.Paused) {
 // patternProblems returns a problem for each paused pattern that none of the shown problems names.
 func (h *Handler) patternProblems(rights *access.Rights, shown []Problem, now time.Time) (problems []Problem) {
 	for _, p := range h.pausedPatterns(rights) {
-		j := patternPause(p)
+		j := patternPause(p, now)
 		switch {
 		case j == nil || slices.ContainsFunc(shown, func(o Problem) bool { return o.Paused != nil && o.Paused.Pattern == j.Pattern }):
 		case len(problems) == problemsEach:

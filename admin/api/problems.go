@@ -228,7 +228,7 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 	case apitypes.ProblemExpired:
 		p.LastExpiredMS = milliseconds(q.LastExpired)
 	case apitypes.ProblemPaused:
-		p.Level, p.Paused = pauseLevel(now.Sub(since)), (*pausedJSON)(pausedOf(q.Pause))
+		p.Level, p.Paused = pauseLevel(now.Sub(since)), (*pausedJSON)(pausedOf(q.Pause, now))
 	case apitypes.ProblemExpiredEarly:
 		p.ExpiredEarly = q.ExpiredEarly
 	}

@@ -90,18 +90,19 @@ func observeAll(l *problemLog, problems []Problem) {
 
 // observeStore observes the problems of the store and the paused patterns. others can share a key with them, and so must be observed together.
 func (h *Handler) observeStore(l *problemLog, lastRefused time.Time, others []Problem) {
+	now := h.now()
 	stats := h.Store.Stats()
-	problems := append(storeProblems(&stats, lastRefused, l.now), others...)
+	problems := append(storeProblems(&stats, lastRefused, now), others...)
 	for _, p := range full(h.Store).PausedPatterns() {
-		if j := patternPause(p); j != nil {
-			problems = append(problems, h.patternProblem(p, j, l.now))
+		if j := patternPause(p, now); j != nil {
+			problems = append(problems, h.patternProblem(p, j, now))
 		}
 	}
 	observeAll(l, problems)
 	if stats.QueuesFull { // out_of_memory can hide it
 		l.keep(problemKey{kind: apitypes.ProblemMemory})
 	}
-	if l.now.Sub(stats.LastRefused) < refusedFor { // a later refusal by an existing queue can hide it
+	if now.Sub(stats.LastRefused) < refusedFor { // a later refusal by an existing queue can hide it
 		l.keep(problemKey{kind: apitypes.ProblemRefused})
 	}
 }
@@ -143,22 +144,23 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 		}
 		h.explain(p, gone)
 	}
+	now := h.now()
 	state := h.state()
 	observe := func(kind string, q *storage.QueueStats) {
-		l.observe(problemKey{kind: kind, queue: q.Name}, explain, state.problems(q, kind, l.now, true)...)
+		l.observe(problemKey{kind: kind, queue: q.Name}, explain, state.problems(q, kind, now, true)...)
 	}
 	var kinds []string
 	visit := func(q *storage.QueueStats) bool {
 		lastRefused = later(lastRefused, q.LastRefused)
 		for _, kind := range tracked[q.Name] {
-			if h.hasProblem(q, kind, l.now, state) || hiddenByPause(q, kind) {
+			if h.hasProblem(q, kind, now, state) || hiddenByPause(q, kind) {
 				l.keep(problemKey{kind: kind, queue: q.Name})
 			}
 		}
-		kinds = h.appendShownKinds(kinds[:0], q, l.now, state)
+		kinds = h.appendShownKinds(kinds[:0], q, now, state)
 		for _, kind := range kinds {
 			if q.Name == "" {
-				p := queueProblem(q, kind, l.now)
+				p := queueProblem(q, kind, now)
 				explain(&p)
 				unnamed = append(unnamed, p)
 			} else if l.isOpen(problemKey{kind: kind, queue: q.Name}) {

@@ -32,8 +32,9 @@ func CountsOf(q *storage.QueueStats) Counts {
 
 func (h *Handler) queue(q *storage.QueueStats, state serverState) apitypes.Queue {
 	recent := h.recent(q.Name)
+	now := h.now()
 	j := apitypes.Queue{
-		Name: text(q.Name), NameEscaped: escape(q.Name), Counts: apitypes.Counts(CountsOf(q)), Paused: pausedOf(q.Pause),
+		Name: text(q.Name), NameEscaped: escape(q.Name), Counts: apitypes.Counts(CountsOf(q)), Paused: pausedOf(q.Pause, now),
 		OldestMS: q.Age.Milliseconds(), OldestReservedMS: q.OldestReserved.Milliseconds(), LastTakenMS: milliseconds(q.LastTaken),
 		ConsumersWaiting: q.Waiters, ConsumersWorking: q.Working, UsualWorkers: recent.Workers,
 		InPerS: rounded(recent.In), OutPerS: rounded(recent.Out), MeanMS: inMS(recent.Work), Hour: recent.Ready,
@@ -41,7 +42,6 @@ func (h *Handler) queue(q *storage.QueueStats, state serverState) apitypes.Queue
 		ExpiredEarly: q.ExpiredEarly, Retrying: q.Retrying, FailureRate: rounded(q.FailureRate), HandledPerS: rounded(recent.Handled),
 		GroupsFull: q.GroupsFull, HeldGroups: q.HeldGroups,
 	}
-	now := time.Now()
 	j.Problem = h.problemKind(q, now, state)
 	j.ProblemSinceMS = milliseconds(problemSince(q, j.Problem, now))
 	switch {
@@ -128,7 +128,7 @@ func (h *Handler) orders(by string) func(q *storage.QueueStats) int64 {
 
 // trouble returns how much a queue needs somebody's attention: the gravest problem first, and the most messages among those with the same.
 func (h *Handler) trouble() func(q *storage.QueueStats) int64 {
-	now, state := time.Now(), h.state()
+	now, state := h.now(), h.state()
 	return func(q *storage.QueueStats) int64 {
 		const grade = int64(1) << 40
 		kind := h.problemKind(q, now, state)

@@ -112,7 +112,7 @@ func searchQueues(r *request) error {
 		p.next = r.next(query, p.next)
 	}
 	writeList(r.w, "messages", p.found, func(m *keyed[storage.Message]) any {
-		j := messageOf(&m.row)
+		j := messageOf(&m.row, r.h.now())
 		j.Queue, j.QueueEscaped = text(m.key), escape(m.key)
 		return j
 	}, p.next, apitypes.MessageList{Searched: p.searched, Class: f.Class, Search: f.Search, IgnoreCase: f.IgnoreCase})

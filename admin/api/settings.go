@@ -97,7 +97,7 @@ func listSettings(r *request) error {
 		if !p.wants(own.key()) {
 			continue
 		}
-		own.Name, own.Settings, own.Paused = text(of.String()), make(map[string]json.RawMessage), pausedOf(v.Pause)
+		own.Name, own.Settings, own.Paused = text(of.String()), make(map[string]json.RawMessage), pausedOf(v.Pause, r.h.now())
 		for _, name := range settings.Names() {
 			if value := v.Text(name); value != "" {
 				own.Settings[name] = settingValue(value)
@@ -112,8 +112,8 @@ func listSettings(r *request) error {
 }
 
 // pausedOf returns nil if nothing is paused, or not any more.
-func pausedOf(p settings.Pause) *apitypes.Paused {
-	if !p.Enqueue && !p.Reserve || p.Until != 0 && p.Until <= time.Now().UnixMilli() {
+func pausedOf(p settings.Pause, now time.Time) *apitypes.Paused {
+	if !p.Enqueue && !p.Reserve || p.Until != 0 && p.Until <= now.UnixMilli() {
 		return nil
 	}
 	j := &apitypes.Paused{What: "both", Reason: text(p.Reason), By: text(p.By), Since: time.UnixMilli(p.Since).UTC()}
@@ -133,7 +133,8 @@ func pausedOf(p settings.Pause) *apitypes.Paused {
 func (h *Handler) namePattern(j *apitypes.Paused, queue string) {
 	of := settings.Scope{Name: queue}
 	all := full(h.Store).SettingsFor(of)
-	if above := pausedPatterns(all, of); len(above) > 0 && pausedOf(all[of].Pause) == nil {
+	now := h.now()
+	if above := pausedPatterns(all, of, now); len(above) > 0 && pausedOf(all[of].Pause, now) == nil {
 		j.Pattern = text(above[0].String())
 	}
 }
@@ -170,7 +171,7 @@ func pause(r *request) error {
 		body.By = r.user.Name
 	}
 	body.By = cmp.Or(body.By, r.user.Name)
-	p, err := body.pause(full(r.store).Now())
+	p, err := body.pause(r.h.now())
 	if err != nil {
 		return badRequest{err}
 	}
@@ -197,9 +198,9 @@ func (p *pauseRequest) text() string {
 }
 
 // pausedPatterns are the patterns above a queue or a pattern that are paused, the longest first.
-func pausedPatterns(all map[settings.Scope]settings.Values, of settings.Scope) (patterns []settings.Scope) {
+func pausedPatterns(all map[settings.Scope]settings.Values, of settings.Scope, now time.Time) (patterns []settings.Scope) {
 	for other, v := range all {
-		if other.Prefix && other != of && strings.HasPrefix(of.Name, other.Name) && pausedOf(v.Pause) != nil {
+		if other.Prefix && other != of && strings.HasPrefix(of.Name, other.Name) && pausedOf(v.Pause, now) != nil {
 			patterns = append(patterns, other)
 		}
 	}
@@ -210,14 +211,14 @@ func pausedPatterns(all map[settings.Scope]settings.Values, of settings.Scope) (
 // resume refuses what would have no effect: the queue is paused by a pattern as well.
 func resume(r *request) error {
 	all := full(r.store).SettingsFor(r.of)
-	if above := pausedPatterns(all, r.of); len(above) > 0 {
+	if above := pausedPatterns(all, r.of, r.h.now()); len(above) > 0 {
 		return conflict{fmt.Errorf("%s is paused by the pattern %s: resume the pattern instead", r.of, above[0])}
 	}
 	body := struct{ What string }{r.URL.Query().Get("what")}
 	if r.ContentLength != 0 {
 		_ = json.NewDecoder(io.LimitReader(r.Body, smallBody)).Decode(&body) // any other body is ignored
 	}
-	if p := pausedOf(all[r.of].Pause); p != nil && p.What != body.What && (body.What == "enqueue" || body.What == "reserve") {
+	if p := pausedOf(all[r.of].Pause, r.h.now()); p != nil && p.What != body.What && (body.What == "enqueue" || body.What == "reserve") {
 		return badRequest{fmt.Errorf("what would be ignored: resume ends the whole pause (%s); to keep a part, pause again with that part", p.What)}
 	}
 	return changePause(r, settings.Pause{})
@@ -236,7 +237,7 @@ func changePause(r *request, p settings.Pause) error {
 		WriteJSON(r.w, http.StatusOK, struct {
 			Name   string           `json:"name"`
 			Paused *apitypes.Paused `json:"paused"`
-		}{text(r.of.String()), pausedOf(p)})
+		}{text(r.of.String()), pausedOf(p, r.h.now())})
 		return nil
 	}
 	return showQueue(r)

@@ -78,7 +78,7 @@ const problemsEach = 5
 
 // summarize looks at all queues that somebody may see. problems are those of the server.
 func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJSON {
-	now, st, state := time.Now(), h.Store, h.state()
+	now, st, state := h.now(), h.Store, h.state()
 	s := &summaryJSON{NowMS: now.UnixMilli(), Master: st.Master(), Problems: []Problem{}}
 	found := make(map[string][]Problem)
 	affected := make(map[string]int) // queues

@@ -33,7 +33,7 @@ func (r *request) visible(queues []string) apitypes.QueueNames {
 
 // listWorkers answers {"workers": […], "need": […], "gone": […]}.
 func listWorkers(r *request) error {
-	now := time.Now()
+	now := r.h.now()
 	workers, gone := r.store.Workers()
 	answer := apitypes.Workers{Workers: []apitypes.Worker{}, Need: r.need(workers, gone), Gone: []apitypes.Gone{}}
 	for i := range workers {

@@ -17,6 +17,8 @@ const sameDeploy = 5 * 60_000
 // Classes has the figures by queue and job class, in at most 3 MiB. It is safe for concurrent use. Deliveries need its lock while they
 // hold the store's, so readers hold it only briefly.
 type Classes struct {
+	now func() time.Time
+
 	mu    sync.Mutex
 	since int64
 	table
@@ -26,8 +28,14 @@ type Classes struct {
 
 // NewClasses begins to count.
 func NewClasses() *Classes {
-	return &Classes{since: time.Now().UnixMilli(),
+	return &Classes{now: time.Now, since: time.Now().UnixMilli(),
 		table: table{names: names{byText: map[string]*name{}}, queues: map[string]*queueRows{}, rows: map[rowKey]*row{}}}
+}
+
+// UseClock replaces time.Now by the clock of Ended.Time. Call it before any other method.
+func (c *Classes) UseClock(now func() time.Time) {
+	c.now = now
+	c.since = now().UnixMilli()
 }
 
 // Assign gives a delivery its job class, unless that is empty or the delivery has ended.
@@ -114,7 +122,7 @@ func (c *Classes) read(r *row) row {
 
 // Each calls use for every row, by queue and class, and under no lock.
 func (c *Classes) Each(use func(Stats)) {
-	now := time.Now().UnixMilli()
+	now := c.now().UnixMilli()
 	for _, r := range c.sorted(anyRow) {
 		r := c.read(r)
 		use(r.stats(now))
@@ -123,7 +131,7 @@ func (c *Classes) Each(use func(Stats)) {
 
 // Failing returns the job classes that keep failing, by queue and class.
 func (c *Classes) Failing() (failing []Stats) {
-	now := time.Now().UnixMilli()
+	now := c.now().UnixMilli()
 	for _, r := range c.sorted(func(r *row) bool { return r.streak.failing(now) }) {
 		if r := c.read(r); r.streak.failing(now) {
 			failing = append(failing, r.stats(now))
@@ -143,7 +151,7 @@ func (c *Classes) ClearFailing() {
 
 // List returns all rows by queue and class, without Series and QueueEscaped. They have Before and After once there is a mark.
 func (c *Classes) List() []apitypes.Class {
-	now, marked, rows := time.Now().UnixMilli(), c.LastMark() != nil, c.sorted(anyRow)
+	now, marked, rows := c.now().UnixMilli(), c.LastMark() != nil, c.sorted(anyRow)
 	list := make([]apitypes.Class, len(rows))
 	for i, r := range rows {
 		r := c.read(r)
@@ -183,7 +191,7 @@ func (c *Classes) Restart() {
 		c.evict(r)
 	}
 	clear(c.queues)
-	c.since, c.mark = time.Now().UnixMilli(), nil
+	c.since, c.mark = c.now().UnixMilli(), nil
 }
 
 // Mark starts a new period. The one that ends becomes a class's baseline, unless the class did not run in it, or it was too short to
@@ -191,7 +199,7 @@ func (c *Classes) Restart() {
 func (c *Classes) Mark(m apitypes.Mark) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	now := time.Now().UnixMilli()
+	now := c.now().UnixMilli()
 	for _, r := range c.allLocked() {
 		if r.before.count() == 0 || r.after.count() > 0 && now-c.markedAt >= sameDeploy {
 			r.before = r.after

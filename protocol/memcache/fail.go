@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math"
 	"strconv"
-	"time"
 
 	"qserver/access"
 	"qserver/protocol/memcache/wire"
@@ -166,7 +165,7 @@ func (c *conn) info(g *getLine, k *wire.Key) (d storage.Delivery, found bool, er
 	if i.Group != "" {
 		limit = i.GroupLimit.String()
 	}
-	d = storage.Delivery{ID: i.ID, Receipt: i.Receipt, Deliveries: i.Deliveries, Age: time.Since(i.Enqueued), Lease: i.Lease}
+	d = storage.Delivery{ID: i.ID, Receipt: i.Receipt, Deliveries: i.Deliveries, Age: c.session.Now().Sub(i.Enqueued), Lease: i.Lease}
 	d.Body, err = json.Marshal(description{i.ID, i.Receipt, i.Deliveries + 1, i.Enqueued.UnixMilli(), lease, i.Priority, string(i.Trace), string(i.Error),
 		string(queue), i.MaxDeliveries, i.Group, limit, i.Key})
 	return d, err == nil, err

@@ -37,7 +37,7 @@ func (c *conn) metaTouch(m *wire.Meta) {
 		return
 	}
 	err := c.parseMetaKey(wire.TouchOptions)
-	lease, ok := leaseTime(m.Exptime)
+	lease, ok := c.leaseTime(m.Exptime)
 	if err == nil && !ok {
 		err = wire.ErrExptime
 	}
@@ -125,7 +125,7 @@ func (c *conn) metaValue(m *wire.Meta, d *storage.Delivery) {
 
 func (c *conn) metaReserve(m *wire.Meta) {
 	err := c.parseMetaKey(wire.OneOptions)
-	lease, ok := metaLease(m)
+	lease, ok := c.metaLease(m)
 	if err == nil && !ok {
 		err = wire.ErrExptime
 	}
@@ -163,11 +163,11 @@ func (c *conn) metaReserve(m *wire.Meta) {
 }
 
 // metaLease is the lease that mg asks for; ok is false if it would have ended already.
-func metaLease(m *wire.Meta) (lease time.Duration, ok bool) {
+func (c *conn) metaLease(m *wire.Meta) (lease time.Duration, ok bool) {
 	if !m.Has('T') {
 		return unasked, true
 	}
-	return leaseTime(m.Exptime)
+	return c.leaseTime(m.Exptime)
 }
 
 // metaWait keeps a quiet get that missed for the pipeline's end; any other waits now.
@@ -193,7 +193,7 @@ type metaForm struct{}
 func (metaForm) load(c *conn, request []byte) time.Duration {
 	c.ext.meta.Parse(wire.VerbMetaGet, request)
 	c.parseMetaKey(wire.OneOptions)
-	lease, _ := metaLease(&c.ext.meta)
+	lease, _ := c.metaLease(&c.ext.meta)
 	return lease
 }
 
