@@ -260,3 +260,30 @@ func TestClockBehindWithoutMajority(t *testing.T) {
 		g.wantTimedJobs(timedJobs{ready: 1, expired: 1})
 	})
 }
+
+// A node opens its store before it knows the time. In format 2, it also loads its dedup IDs then.
+func TestClockAheadAtStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGroup(t, 3, storage.SyncAlways, *seed, func(m *member) { m.maxFormat = 2 })
+		g.leader().putExpiring("job", time.Hour, 0)
+		g.leader().putExpiring("delayed", time.Hour, 30*time.Minute)
+		g.agree()
+		for _, m := range g.all {
+			m.end(false)
+		}
+		wrong := g.all[0]
+		wrong.setClock(2 * time.Hour)
+		wrong.start()
+		time.Sleep(time.Second)
+		wrong.setClock(0)
+		for _, m := range g.all[1:] {
+			m.start()
+		}
+		if leader := g.leader(); leader != wrong {
+			node, _ := leader.now()
+			g.require(node.HandOver(wrong.at))
+		}
+		g.leader().putExpiring("job", time.Hour, 0) // a duplicate
+		g.wantTimedJobs(timedJobs{ready: 1, delayed: 1})
+	})
+}
