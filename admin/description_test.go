@@ -226,7 +226,7 @@ func TestDescription(t *testing.T) {
 	ask(200, "POST /api/v1/backup", "")
 
 	now := time.Now()
-	logged, _ := json.Marshal(apitypes.JobHistory{Next: "x", Partial: true,
+	logged, _ := json.Marshal(apitypes.JobHistory{Next: "x", Partial: true, Ignored: []string{"from"},
 		Jobs: []apitypes.LoggedJob{{Attempts: []apitypes.Attempt{{QueueEscaped: "%FF", JobID: "1", Class: "A", Outcome: apitypes.OutcomeDead,
 			Error: "boom", Worker: "web-1", Trace: "r7", Arguments: "7", Truncated: true, Node: "a"}}}},
 		Coverage: []apitypes.Coverage{{Node: "a", Error: "timeout", From: now, To: now, Gaps: []apitypes.Gap{{Reason: apitypes.GapDropped, Entries: 1}}}}})

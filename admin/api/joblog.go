@@ -4,11 +4,17 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
 	"strconv"
+	"strings"
+	"time"
 
+	"qserver/admin/history"
 	"qserver/internal/apitypes"
 	"qserver/internal/jobinfo"
 	"qserver/internal/joblog"
+	"qserver/internal/routes"
+	"qserver/internal/value"
 )
 
 func searchJobLog(r *request) error {
@@ -23,6 +29,7 @@ func searchJobLog(r *request) error {
 			return err
 		}
 	}
+	found.Ignored = routes.Find(r.Method, r.URL).UnusedParameters(r.URL.Query())
 	if err := r.acquire(r.h.lists); err != nil {
 		return err
 	}
@@ -37,7 +44,7 @@ func (r *request) jobLogQuery() (q joblog.Query, err error) {
 		return q, err
 	}
 	q = joblog.Query{Queue: []byte(query.Get("queue")), Class: query.Get("class"), Search: query.Get("search"), Limit: limit,
-		User: r.user.Name, Rights: r.user.Rights.String()}
+		User: r.user.Name, Rights: r.user.Rights.String(), Elections: r.clusterElections()}
 	if query.Has("class") && q.Class == "" || query.Has("search") && jobinfo.NewSearch(q.Search).Text() == "" {
 		return q, badRequest{errors.New("class and search must not be empty; omit them to list all jobs")}
 	}
@@ -49,8 +56,71 @@ func (r *request) jobLogQuery() (q joblog.Query, err error) {
 	if q.After, err = joblog.ParseCursor(query.Get("after")); err != nil {
 		return q, badRequest{err}
 	}
+	if err := errors.Join(readTimeRange(query, &q), readAttemptSelectors(query, &q)); err != nil {
+		return q, badRequest{err}
+	}
 	if len(q.Queue) > 0 {
 		return q, r.may(r.needs, string(q.Queue))
 	}
 	return q, nil
+}
+
+func readAttemptSelectors(query url.Values, q *joblog.Query) (err error) {
+	q.Error = query.Get("error")
+	if q.Error != "" && jobinfo.NewSearch(q.Error).Text() == "" {
+		return errors.New("error must not be blank; omit it to list all jobs")
+	}
+	if text := query.Get("ignore_case"); text != "" {
+		if q.IgnoreCase, err = value.ParseBool(text); err != nil {
+			return fmt.Errorf("ignore_case: %w", err)
+		}
+	}
+	if text := query.Get("outcome"); text != "" {
+		q.Outcomes, err = joblog.ParseOutcomes(text)
+	}
+	return err
+}
+
+func readTimeRange(query url.Values, q *joblog.Query) (err error) {
+	now := time.Now()
+	if q.Since, err = timeParameter(query, "since", now); err != nil {
+		return err
+	}
+	if q.Until, err = timeParameter(query, "until", now); err != nil {
+		return err
+	}
+	if q.Until != 0 && q.Since >= q.Until {
+		return errors.New("since must be earlier than until")
+	}
+	return nil
+}
+
+// timeParameter reads a time, or a duration before now. It returns positive Unix ns, or 0 if the parameter is absent.
+func timeParameter(query url.Values, name string, now time.Time) (int64, error) {
+	text := query.Get(name)
+	if text == "" {
+		return 0, nil
+	}
+	at, err := time.Parse(time.RFC3339, text)
+	if err != nil {
+		ago, err := value.ParseDuration(text)
+		if err != nil || ago < 0 {
+			return 0, fmt.Errorf("%s is %q; use a duration such as 2h, or a time such as 2026-01-02T14:00:00Z, with any + written as %%2B", name, text)
+		}
+		at = now.Add(-ago)
+	}
+	return max(1, at.Sub(time.Unix(0, 0)).Nanoseconds()), nil // unlike UnixNano, Sub does not overflow
+}
+
+// clusterElections returns the elections that the charts show, newest first.
+func (r *request) clusterElections() (elections []joblog.Election) {
+	if r.h.History == nil {
+		return nil
+	}
+	for _, e := range r.h.History.Events() {
+		if e.Kind == history.Election && strings.Contains(e.Server, ":") { // a promoted slave has a name without a port
+			elections = append(elections, joblog.Election{Node: e.Server, At: e.At})
+		}
+	}
+	return elections
 }

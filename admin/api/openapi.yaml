@@ -292,6 +292,11 @@ paths:
         - {$ref: "#/components/parameters/search"}
         - {name: queue, in: query, schema: {type: string}}
         - {name: id, in: query, schema: {type: integer}, description: "a message ID"}
+        - {name: since, in: query, schema: {type: string}, description: "only attempts that ended at or after this time: RFC 3339, or a duration before now such as 2h"}
+        - {name: until, in: query, schema: {type: string}, description: "only attempts that ended before this time, written like since"}
+        - {name: outcome, in: query, schema: {type: string}, description: "comma-separated outcomes, such as failed,handled,dead"}
+        - {name: error, in: query, schema: {type: string}, description: "whole words of the error or its error class"}
+        - {name: ignore_case, in: query, schema: {type: boolean}, description: "applies to search and error"}
       responses: {"200": {$ref: "#/components/responses/JobHistory"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/actions:
     get: {summary: "List the last 100 actions (requires count)", responses: {"200": {$ref: "#/components/responses/Actions"}, default: {$ref: "#/components/responses/Error"}}}
@@ -917,6 +922,7 @@ components:
         next: {type: string, description: "not a URL: the parameter after that continues with older entries"}
         coverage: {type: array, items: {$ref: "#/components/schemas/Coverage"}, description: "one for each node"}
         partial: {type: boolean, description: "a job may have more attempts than are listed with it"}
+        ignored: {type: array, items: {type: string}, description: "the query parameters that had no effect; absent in 1.4, which ignores since, until, outcome and ignore_case"}
     LoggedJob:
       type: object
       additionalProperties: false
@@ -963,7 +969,7 @@ components:
       properties:
         from: {type: string}
         to: {type: string}
-        reason: {enum: [dropped, no_arguments, stopped, crashed, unreadable]}
+        reason: {enum: [dropped, no_arguments, stopped, crashed, unreadable, removed]}
         entries: {type: integer, description: "omitted if unknown"}
     MessageGroup:
       type: object

@@ -41,6 +41,9 @@ type JobHistory struct {
 	Coverage []Coverage  `json:"coverage"`       // one for each node
 
 	Partial bool `json:"partial,omitempty"` // a job may have more attempts than are listed with it
+
+	// Ignored names the query parameters that had no effect. It is nil in a response of 1.4, which ignores the newer selectors.
+	Ignored []string `json:"ignored,omitzero"`
 }
 
 // LoggedJob is the attempts of one job, the newest first.
@@ -73,4 +76,5 @@ const (
 	GapStopped     = "stopped"      // the server was down, or ran without the log
 	GapCrashed     = "crashed"      // likewise, and its last entries may be lost
 	GapUnreadable  = "unreadable"   // a file is damaged or missing
+	GapRemoved     = "removed"      // the node was the leader, and it or its entries have been removed
 )

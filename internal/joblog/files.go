@@ -22,7 +22,7 @@ import (
 
 // The directory holds these files, and the log ignores any others:
 //
-//	NUMBER.ndjson                the active file
+//	NUMBER.ndjson                the active file, and for log shippers the one before it
 //	NUMBER-FROM-TO.ndjson.zst    a closed file, with the period of its entries
 //	compressing                  the next closed file, until it is complete
 //	coverage                     the state; locked by the writer
@@ -117,13 +117,8 @@ func (w *writer) open() (err error) {
 	if err := syscall.Flock(int(w.stateFile.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		return fmt.Errorf("lock %s: %w", w.stateFile.Name(), err)
 	}
-	closed, active, err := w.list()
-	if err != nil {
+	if err := w.loadFiles(); err != nil {
 		return err
-	}
-	w.closed, w.active, w.closedBytes = closed, active, 0
-	for _, f := range closed {
-		w.closedBytes += f.size
 	}
 	if !w.loaded {
 		w.loadState()
@@ -132,31 +127,61 @@ func (w *writer) open() (err error) {
 	return errors.Join(w.remove(partName), w.trim(), w.save())
 }
 
-// list returns the closed files, oldest first, and the active one, which need not exist.
-func (w *writer) list() (closed []file, active file, err error) {
-	entries, err := os.ReadDir(w.Dir)
+// loadFiles finds the closed files, the previous one and the active one, which need not exist. It removes any other plain file.
+func (w *writer) loadFiles() error {
+	closed, plain, err := w.list()
 	if err != nil {
-		return nil, active, err
+		return err
 	}
-	active.number = 1
-	for _, e := range entries { // sorted, so a closed file precedes the active file that it was made from
-		switch f := parseName(e.Name()); {
-		case e.Name() == f.closedName():
-			info, err := e.Info()
-			if err != nil {
-				return nil, active, err
-			}
-			f.size = info.Size()
-			closed, active.number = append(closed, f), f.number+1
-		case e.Name() != f.activeName():
-		case len(closed) > 0 && closed[len(closed)-1].number == f.number:
-			err = errors.Join(err, w.remove(e.Name()))
-		default:
+	var newest, previous file
+	var closedBytes int64
+	for _, f := range closed {
+		newest = f
+		closedBytes += f.size
+	}
+	active := file{number: newest.number + 1}
+	for _, f := range slices.Backward(plain) {
+		switch {
+		case f.number >= active.number:
 			active.number = f.number
+		case f.number == newest.number:
+			previous = newest
+			previous.size = f.size
+		default:
+			err = errors.Join(err, w.remove(f.activeName()))
 		}
 	}
-	err = errors.Join(err, w.repair(&active))
-	return closed, active, err
+	if err := errors.Join(err, w.repair(&active)); err != nil {
+		return err
+	}
+	w.closed, w.closedBytes = closed, closedBytes
+	w.previous, w.active = previous, active
+	return nil
+}
+
+// list returns the files of entries, oldest first.
+func (w *writer) list() (closed, plain []file, err error) {
+	entries, err := os.ReadDir(w.Dir)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, e := range entries {
+		f := parseName(e.Name())
+		if e.Name() != f.closedName() && e.Name() != f.activeName() {
+			continue
+		}
+		info, err := e.Info()
+		if err != nil {
+			return nil, nil, err
+		}
+		f.size = info.Size()
+		if e.Name() == f.closedName() {
+			closed = append(closed, f)
+		} else {
+			plain = append(plain, f)
+		}
+	}
+	return closed, plain, nil
 }
 
 // repair finds the size and period of the active file, and cuts off a torn end.

@@ -28,6 +28,8 @@ const (
 	idKey        = `,"id":`
 	jobIDKey     = `,"job_id":`
 	classKey     = `,"class":`
+	outcomeKey   = `,"outcome":`
+	errorKey     = `,"error":`
 	traceKey     = `,"trace":`
 	argumentsKey = `,"arguments":`
 )
@@ -48,8 +50,8 @@ func appendLine(b []byte, a *apitypes.Attempt) line {
 	text(jobIDKey, a.JobID)
 	b = strconv.AppendUint(append(b, `,"attempt":`...), uint64(a.Attempt), 10)
 	text(classKey, a.Class)
-	text(`,"outcome":`, a.Outcome)
-	text(`,"error":`, a.Error)
+	text(outcomeKey, a.Outcome)
+	text(errorKey, a.Error)
 	b = strconv.AppendInt(append(b, `,"wait_ms":`...), a.WaitMS, 10)
 	b = strconv.AppendFloat(append(b, `,"run_ms":`...), a.RunMS, 'f', -1, 64)
 	text(`,"worker":`, a.Worker)

@@ -32,10 +32,12 @@ const (
 
 // Options configure a Log.
 type Options struct {
-	Dir  string       // its parent must exist
-	Size int64        // limits the sum of the files
-	Room func() int64 // how many more bytes the disk can spare; nil: any number
-	Log  *slog.Logger // nil discards
+	Dir  string        // its parent must exist
+	Size int64         // limits the sum of the files
+	Age  time.Duration // after which entries are removed; 0: never
+	Mask []string      // names of secrets, in addition to those that jobinfo.Masker knows
+	Room func() int64  // how many more bytes the disk can spare; nil: any number
+	Log  *slog.Logger  // nil discards
 }
 
 // Stats are a Log's metrics.
@@ -139,6 +141,10 @@ func (l *Log) run(w *writer) {
 	defer w.release()
 	ticker := time.NewTicker(syncInterval)
 	defer ticker.Stop()
+	var expiry <-chan time.Time
+	if w.Age > 0 {
+		expiry = time.Tick(w.expiryInterval())
+	}
 	spare := l.drain(w, make([]attempts.Ended, 0, maxQueued))
 	var delay <-chan time.Time
 	for {
@@ -155,6 +161,9 @@ func (l *Log) run(w *writer) {
 		case <-ticker.C:
 			spare = l.drain(w, spare)
 			w.check(w.save())
+		case <-expiry:
+			w.check(w.expire())
+			spare = l.drain(w, spare)
 		case <-l.stop:
 			l.drain(w, spare)
 			w.state.Stopped = true

@@ -176,7 +176,7 @@ func TestRestart(t *testing.T) {
 				l = start(t, l.opts)
 				add(l, "mail", 5000, "user 7")
 				want(t, find(t, Query{Search: "7"}, l), "[[5000] [7]]", tt.gaps)
-				if entries, _ := os.ReadDir("."); len(entries) != len(l.flush(t.Context()).closed)+2 {
+				if entries, _ := os.ReadDir("."); len(entries) != len(l.flush(t.Context()).closed)+3 {
 					t.Errorf("files remain: %v", entries)
 				}
 			})

@@ -1,13 +1,14 @@
 package joblog
 
 import (
-	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
+	"math"
+	"slices"
 	"strings"
 
-	"qserver/access"
-	"qserver/internal/jobinfo"
+	"qserver/internal/apitypes"
 )
 
 // Query selects attempts. A selector that is zero matches all. Nodes exchange it as JSON.
@@ -17,11 +18,47 @@ type Query struct {
 	Search string `json:"search"` // see jobinfo.Search; it also applies to the trace
 	ID     uint64 `json:"id"`     // of a message
 
+	// Release 1.4 ignores these; see adaptOlderResult.
+	Since      int64    `json:"since"` // Unix ns
+	Until      int64    `json:"until"` // Unix ns, exclusive
+	Outcomes   []string `json:"outcomes"`
+	Error      string   `json:"error"`       // whole words of the error, or its error class
+	IgnoreCase bool     `json:"ignore_case"` // in Search and Error
+
+	Elections []Election `json:"-"` // newest first; they reveal leaders whose entries are gone
+
 	After Cursor `json:"after"`
 	Limit int    `json:"limit"` // of matching attempts, and hence of jobs
 
 	User   string `json:"user"`
 	Rights string `json:"rights"` // the user's, for access.Parse
+}
+
+// overlaps reports whether a period, in Unix ns and without its end, overlaps the query's time range.
+func (q *Query) overlaps(from, to int64) bool {
+	return to > q.Since && (q.Until == 0 || from < q.Until)
+}
+
+// pageEnd returns the exclusive end of the page's period, in Unix ns.
+func (q *Query) pageEnd() int64 {
+	return min(cmp.Or(q.After.Before, math.MaxInt64), cmp.Or(q.Until, math.MaxInt64))
+}
+
+var outcomes = []string{apitypes.OutcomeSucceeded, apitypes.OutcomeFailed, apitypes.OutcomeHandled, apitypes.OutcomeDead,
+	apitypes.OutcomeReleased, apitypes.OutcomeAbandoned, apitypes.OutcomeUnconfirmed, apitypes.OutcomeRemoved}
+
+// ParseOutcomes reads a comma-separated list of outcomes.
+func ParseOutcomes(text string) (list []string, err error) {
+	for name := range strings.SplitSeq(text, ",") {
+		name = strings.TrimSpace(name)
+		if !slices.Contains(outcomes, name) {
+			return nil, fmt.Errorf("unknown outcome %q; use one or more of %s", name, strings.Join(outcomes, ","))
+		}
+		if !slices.Contains(list, name) {
+			list = append(list, name)
+		}
+	}
+	return list, nil
 }
 
 // Cursor is the start of a page. The zero value is the first.
@@ -52,50 +89,4 @@ func (c Cursor) String() string {
 		return text + partialSuffix
 	}
 	return text
-}
-
-// matcher applies a query's selectors and permissions.
-type matcher struct {
-	Query
-	rights      *access.Rights
-	search      jobinfo.Search
-	word, class []byte // every matching line contains them
-}
-
-func newMatcher(q Query) (m *matcher, err error) {
-	m = &matcher{Query: q, search: jobinfo.NewSearch(q.Search), class: appendEscaped(nil, q.Class)}
-	for word := range strings.SplitSeq(m.search.Text(), " ") { // the whole text may span the class and the arguments
-		if len(word) > len(m.word) {
-			m.word = appendEscaped(nil, word)
-		}
-	}
-	m.rights, err = access.Parse(q.Rights)
-	return m, err
-}
-
-func (m *matcher) permits(l line) bool { return m.rights.May(access.See, l.queue()) }
-
-func (m *matcher) matches(l line) bool {
-	if !bytes.Contains(l[timeEnd:], m.word) || !bytes.Contains(l, m.class) {
-		return false
-	}
-	return (m.Class == "" || l.text(classKey) == m.Class) && m.inScope(l) &&
-		(m.Search == "" || m.search.Matches(l.text(classKey), l.text(jobIDKey), l.text(argumentsKey)) || m.search.In(l.text(traceKey)))
-}
-
-// mightMatch reports whether an entry that does not match could have done so with the parts that were not recorded.
-func (m *matcher) mightMatch(l line) bool {
-	if m.Search == "" && m.Class == "" || !l.truncated() {
-		return false
-	}
-	return (m.Class == "" || l.text(classKey) == m.Class || l.text(classKey)+l.text(argumentsKey) == "") && m.inScope(l)
-}
-
-func (m *matcher) inScope(l line) bool {
-	if m.ID != 0 {
-		if id, _ := l.ids(); id != m.ID {
-			return false
-		}
-	}
-	return (len(m.Queue) == 0 || l.queue() == string(m.Queue)) && m.permits(l)
 }

@@ -1,20 +1,13 @@
 package joblog
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
-	"io"
-	"io/fs"
 	"math"
-	"os"
 	"slices"
 	"time"
-
-	"github.com/klauspost/compress/zstd"
 
 	"qserver/admin/turns"
 	"qserver/internal/apitypes"
@@ -28,7 +21,7 @@ const (
 // Request is one pass over one node's files.
 type Request struct {
 	Query
-	Related *Related      `json:"related"` // replaces the query's selectors, cursor and limit
+	Related *Related      `json:"related"` // replaces the query's cursor, limit and selectors, except for the time range
 	Budget  time.Duration `json:"budget"`  // after it, no further file is begun
 }
 
@@ -44,6 +37,7 @@ type Result struct {
 	Lines    [][]byte          `json:"lines"`
 	Floor    int64             `json:"floor"`    // Unix ns; unless 0, matches before it are left out (with Related: any may be)
 	Coverage apitypes.Coverage `json:"coverage"` // of the whole log
+	Revision int               `json:"revision"` // the node's queryRevision
 }
 
 // Scan answers a request. It returns when ctx ends, even if the disk hangs. A nil Log reports that it is off.
@@ -85,15 +79,15 @@ type scan struct {
 	dir      string
 	deadline time.Time
 	bytes    int // of Lines
-	reader   *bufio.Reader
-	decoder  *zstd.Decoder
+	reader   *fileReader
 }
 
 func (s *scan) run(ctx context.Context, m *matcher, related *Related) {
-	s.Coverage, s.reader = s.coverage, bufio.NewReaderSize(nil, maxLine)
-	s.decoder, _ = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(windowBytes)) // the options are valid
-	defer s.decoder.Close()
-	files := slices.DeleteFunc(slices.Concat(s.closed, []file{s.active}), func(f file) bool { return f.to == 0 })
+	s.Revision = queryRevision
+	s.Coverage = s.coverage
+	s.reader = newFileReader(s.dir, s.active)
+	defer s.reader.close()
+	files := slices.DeleteFunc(slices.Concat(s.closed, []file{s.active}), func(f file) bool { return !m.overlaps(f.from, f.to) })
 	if related != nil {
 		s.findRelated(ctx, files, m, related)
 	} else {
@@ -102,7 +96,7 @@ func (s *scan) run(ctx context.Context, m *matcher, related *Related) {
 }
 
 func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
-	before, limit := cmp.Or(m.After.Before, math.MaxInt64), max(1, m.Limit)
+	before, limit := m.pageEnd(), max(1, m.Limit)
 	files = slices.DeleteFunc(files, func(f file) bool { return f.from >= before })
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(b.to, a.to) })
 	var unsure apitypes.Gap
@@ -114,7 +108,7 @@ func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 			s.Floor = f.to
 			break
 		}
-		low, high := stampOf(s.Floor), stampOf(before)
+		low, high := stampOf(max(s.Floor, m.Since)), stampOf(before)
 		s.read(ctx, f, func(l line) {
 			switch {
 			case bytes.Compare(l.stamp(), low) < 0 || bytes.Compare(l.stamp(), high) >= 0:
@@ -168,7 +162,7 @@ func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Rel
 		whole := s.read(ctx, f, func(l line) {
 			id, job := l.ids()
 			switch found := cmp.Or(jobs[string(job)], messages[id]); {
-			case found == nil || !m.permits(l):
+			case found == nil || !m.permits(l) || !m.inRange(l):
 			case *found == maxRelated || s.bytes+len(l) > 2*maxResultBytes:
 				s.Floor = math.MaxInt64
 			default:
@@ -184,70 +178,21 @@ func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Rel
 
 // read calls use with the entries of a file. If it cannot read them all, the file's period becomes a gap.
 func (s *scan) read(ctx context.Context, f file, use func(line)) (whole bool) {
-	in, err := s.open(f)
-	damaged := false
-	if err == nil {
-		defer in.Close()
-		var size int64
-		err = eachLine(s.reader, func(l line) error {
-			if size += int64(len(l)); l.whole() {
-				use(l)
-			} else {
-				damaged = true
-			}
-			return ctx.Err()
-		})
-		damaged = damaged || size == 0 || f == s.active && size < f.size
-	}
-	if err != nil || damaged {
+	whole = s.reader.read(ctx, f, use)
+	if !whole {
 		s.Coverage.Gaps = withGap(s.Coverage.Gaps, unreadable(fromNanos(f.from), fromNanos(f.to)))
 	}
-	return err == nil && !damaged
+	return whole
 }
 
-// open points s.reader at a file's entries.
-func (s *scan) open(f file) (io.Closer, error) {
-	name, limit := f.closedName(), int64(maxFileBytes)
-	if f == s.active {
-		limit = f.size
-		in, err := openFile(s.dir, f.activeName(), os.O_RDONLY)
-		if !errors.Is(err, fs.ErrNotExist) {
-			s.reader.Reset(&yielding{Reader: io.LimitReader(in, limit)})
-			return in, err
-		}
-		name = s.rotatedName(f)
-	}
-	in, err := openFile(s.dir, name, os.O_RDONLY)
-	if err != nil {
-		return nil, err
-	}
-	if err := s.decoder.Reset(in); err != nil {
-		return nil, errors.Join(err, in.Close())
-	}
-	s.reader.Reset(&yielding{Reader: io.LimitReader(s.decoder, limit)})
-	return in, nil
-}
-
-// rotatedName finds the file that was active when the scan began.
-func (s *scan) rotatedName(active file) string {
-	if dir, err := os.Open(s.dir); err == nil {
-		defer dir.Close()
-		for names, _ := dir.Readdirnames(1); len(names) > 0; names, _ = dir.Readdirnames(1) {
-			if f := parseName(names[0]); f.number == active.number && f.closedName() == names[0] {
-				return names[0]
-			}
-		}
-	}
-	return active.closedName()
-}
-
-// decode returns the entries that m permits. A line that is no entry becomes a gap.
+// decode returns the entries in the time range that m permits. A line that is no entry becomes a gap.
 func (r *Result) decode(node string, m *matcher) (found []entry) {
 	for _, l := range r.Lines {
 		var a apitypes.Attempt
 		if !line(l).whole() || json.Unmarshal(l, &a) != nil {
 			r.Coverage.Gaps = withGap(r.Coverage.Gaps, unreadable(r.Coverage.From, r.Coverage.To))
-		} else if a.Node = node; m.permits(l) {
+		} else if m.permits(l) && m.inRange(l) {
+			a.Node = node
 			found = append(found, entry{&a, m.matches(l)})
 		}
 	}

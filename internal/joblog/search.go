@@ -38,14 +38,16 @@ type search struct {
 }
 
 // Search returns one page of jobs. A page is a period, the same on all nodes. One pass finds its matching attempts, and another
-// the other attempts of their jobs, whenever and wherever they ran. A node that fails is reported in the coverage.
+// the other attempts of their jobs, on any node and in the whole time range. A node that fails is reported in the coverage.
 func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, error) {
 	m, err := newMatcher(q)
 	if err != nil {
 		return apitypes.JobHistory{}, err
 	}
 	s := &search{matcher: m, nodes: nodes, coverage: make([]apitypes.Coverage, len(nodes))}
-	page, floor := s.ask(ctx, Request{Query: q, Budget: matchBudget})
+	first := Request{Query: q, Budget: matchBudget}
+	first.After.Before = q.pageEnd() // makes a node of 1.4 apply Until
+	page, floor := s.ask(ctx, first)
 	page = newestFirst(page)
 	for i := max(1, q.Limit); i < len(page); i++ {
 		if page[i].Time.Before(page[i-1].Time) {
@@ -55,13 +57,12 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 	}
 	page = slices.DeleteFunc(page, func(e entry) bool { return e.Time.UnixNano() < floor })
 
-	h := apitypes.JobHistory{Jobs: s.group(page, s.withRelated(ctx, page)), Coverage: s.coverage}
-	h.Partial = s.partial
-	for i := range h.Coverage {
-		narrow(&h.Coverage[i], floor, q.After.Before)
-	}
-	if floor != 0 {
-		failed := slices.ContainsFunc(h.Coverage, func(c apitypes.Coverage) bool { return c.Error != "" })
+	h := apitypes.JobHistory{Jobs: s.group(page, s.withRelated(ctx, page))}
+	hasRange := q.Since != 0 || q.Until != 0
+	h.Partial = s.partial || hasRange && len(h.Jobs) > 0
+	h.Coverage = pageCoverage(s.coverage, q.Elections, fromNanos(max(floor, q.Since)), fromNanos(q.pageEnd()))
+	if floor > q.Since {
+		failed := slices.ContainsFunc(s.coverage, func(c apitypes.Coverage) bool { return c.Error != "" })
 		newest := floor - 1
 		if len(page) > 0 {
 			newest = page[0].Time.UnixNano()
@@ -90,6 +91,7 @@ func (s *search) ask(ctx context.Context, r Request) (found []entry, floor int64
 			if err != nil {
 				result = Result{Coverage: apitypes.Coverage{Error: err.Error()}}
 			}
+			result = adaptOlderResult(result, r.Query)
 			mu.Lock()
 			defer mu.Unlock()
 			found, floor = append(found, result.decode(node.Name, s.matcher)...), max(floor, result.Floor)
@@ -184,17 +186,4 @@ func (s *search) group(page, all []entry) []apitypes.LoggedJob {
 		job.Attempts = append(job.Attempts, *e.Attempt)
 	}
 	return jobs
-}
-
-// narrow limits a log's coverage to the period of a page. A bound of 0 is open.
-func narrow(c *apitypes.Coverage, floor, before int64) {
-	if c.From.IsZero() {
-		return
-	}
-	if before != 0 {
-		c.To = earlier(c.To, fromNanos(before))
-	}
-	c.From = later(c.From, fromNanos(floor))
-	c.To = later(c.To, c.From)
-	c.Gaps = slices.DeleteFunc(slices.Clone(c.Gaps), func(g apitypes.Gap) bool { return g.To.Before(c.From) || g.From.After(c.To) })
 }

@@ -164,7 +164,7 @@ func TestRotationDuringSearch(t *testing.T) {
 	l := start(t, Options{})
 	add(l, "mail", 5000, "x")
 	s := &scan{dir: l.opts.Dir, view: l.flush(t.Context())}
-	fill(t, l, 1000, time.Millisecond)
+	fill(t, l, 2000, time.Millisecond) // the plain file outlasts one rotation
 	m, err := newMatcher(Query{Rights: "see=*", Limit: 10})
 	must(t, err)
 	if s.run(t.Context(), m, nil); len(s.Lines) != 1 || len(s.Coverage.Gaps) > 0 {
@@ -194,14 +194,18 @@ func TestSymfonyRetryKeepsItsJob(t *testing.T) {
 func BenchmarkTargetSearch(b *testing.B) {
 	l := start(b, Options{Size: 1 << 30})
 	fill(b, l, 1_000_000, 0)
-	for b.Loop() {
-		began := time.Now()
-		jobs := allPages(b, Query{Search: "4711"}, nodesOf(l))
-		b.Logf("%s for %+v", time.Since(began), l.Stats())
-		testmode.Target(b, "searching a million entries", time.Since(began), 2*time.Second)
-		if got := idsOf(jobs); got != "[[4711]]" {
-			b.Errorf("found %s", got)
-		}
+	for _, q := range []Query{{Search: "4711"}, {Search: "user/4711", IgnoreCase: true}} {
+		b.Run(fmt.Sprint("ignore-case=", q.IgnoreCase), func(b *testing.B) {
+			for b.Loop() {
+				began := time.Now()
+				jobs := allPages(b, q, nodesOf(l))
+				b.Logf("%s for %+v", time.Since(began), l.Stats())
+				testmode.Target(b, "searching a million entries", time.Since(began), 2*time.Second)
+				if got := idsOf(jobs); got != "[[4711]]" {
+					b.Errorf("found %s", got)
+				}
+			}
+		})
 	}
 }
 

@@ -6,13 +6,13 @@ import (
 	"io"
 	"os"
 	"runtime"
-	"slices"
 	"time"
 
 	"github.com/klauspost/compress/zstd"
 
 	"qserver/internal/apitypes"
 	"qserver/internal/attempts"
+	"qserver/internal/jobinfo"
 )
 
 const (
@@ -35,9 +35,11 @@ type writer struct {
 	closed      []file // oldest first
 	closedBytes int64
 	active      file
+	previous    file // the plain copy of the newest closed file; zero: there is none
 
 	lastMS, sequence int64
 	buffer           []byte
+	masker           *jobinfo.Masker
 	encoder          *zstd.Encoder
 
 	err              error // the last one
@@ -46,10 +48,10 @@ type writer struct {
 
 func newWriter(o Options) *writer {
 	now := time.Now().UTC().Truncate(time.Millisecond)
-	return &writer{Options: o, state: state{From: now, To: now}}
+	return &writer{Options: o, masker: jobinfo.NewMasker(o.Mask), state: state{From: now, To: now}}
 }
 
-func (w *writer) size() int64 { return stateBytes + w.closedBytes + w.active.size }
+func (w *writer) size() int64 { return stateBytes + w.closedBytes + w.previous.size + w.active.size }
 
 func (w *writer) fileBytes() int64 { return min(w.Size/8, maxFileBytes) }
 
@@ -88,13 +90,15 @@ func (w *writer) check(err error) bool {
 func (w *writer) write(batch []attempts.Ended) (written int64) {
 	if w.stateFile == nil && time.Since(w.openedAt) >= reopenDelay {
 		w.openedAt = time.Now()
-		w.check(w.open())
+		if w.check(w.open()) {
+			w.check(w.expire())
+		}
 	}
 	for len(batch) > 0 {
 		var all apitypes.Gap
 		for w.buffer = w.buffer[:0]; len(batch) > 0 && len(w.buffer) < writeBytes; batch = batch[1:] {
 			e, start := &batch[0], len(w.buffer)
-			a := describe(e, nil)
+			a := describe(e, w.masker)
 			a.Time = w.distinctTime(e.Time)
 			if w.buffer = appendLine(w.buffer, &a); len(w.buffer)-start > maxLine {
 				w.buffer = w.buffer[:start]
@@ -149,23 +153,49 @@ func (w *writer) appendBuffer() error {
 	return nil
 }
 
-// rotate replaces the active file with a compressed one. At each step, one of the two is complete.
-func (w *writer) rotate() (err error) {
+// rotate compresses the active file and begins the next. The plain file stays until the next rotation, because some log shippers
+// drop the unread rest of a deleted file.
+func (w *writer) rotate() error {
+	if err := w.removePrevious(); err != nil {
+		return err
+	}
 	f := w.active
-	if f.size, err = w.compress(); err == nil {
+	in, err := openFile(w.Dir, f.activeName(), os.O_RDONLY)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	f.size, err = w.writeClosed(f, func(out io.Writer) error {
+		_, err := io.CopyN(out, &yielding{Reader: in}, w.active.size)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	w.closed = append(w.closed, f)
+	w.closedBytes += f.size
+	w.previous = w.active
+	w.active = file{number: f.number + 1}
+	next, err := openFile(w.Dir, w.active.activeName(), os.O_WRONLY|os.O_CREATE) // preserves the numbering if all other files expire
+	if err != nil {
+		return err
+	}
+	return errors.Join(next.Close(), w.trim())
+}
+
+// writeClosed atomically creates or replaces a closed file with the lines that fill writes, and returns its size.
+func (w *writer) writeClosed(f file, fill func(io.Writer) error) (int64, error) {
+	size, err := w.compress(fill)
+	if err == nil {
 		err = os.Rename(w.path(partName), w.path(f.closedName()))
 	}
 	if err != nil {
-		return errors.Join(err, w.remove(partName))
+		return 0, errors.Join(err, w.remove(partName))
 	}
-	if err := syncFile(w.Dir); err != nil {
-		return err
-	}
-	w.closed, w.closedBytes, w.active = append(w.closed, f), w.closedBytes+f.size, file{number: f.number + 1}
-	return errors.Join(w.remove(f.activeName()), w.trim())
+	return size, syncFile(w.Dir)
 }
 
-func (w *writer) compress() (size int64, err error) {
+func (w *writer) compress(fill func(io.Writer) error) (size int64, err error) {
 	if w.encoder == nil {
 		w.encoder, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
 			zstd.WithWindowSize(windowBytes), zstd.WithLowerEncoderMem(true))
@@ -173,18 +203,13 @@ func (w *writer) compress() (size int64, err error) {
 			return 0, err
 		}
 	}
-	in, err := openFile(w.Dir, w.active.activeName(), os.O_RDONLY)
-	if err != nil {
-		return 0, err
-	}
-	defer in.Close()
 	out, err := openFile(w.Dir, partName, os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		return 0, err
 	}
 	defer out.Close()
 	w.encoder.Reset(out)
-	_, err = io.CopyN(w.encoder, &yielding{Reader: in}, w.active.size)
+	err = fill(w.encoder)
 	if err := errors.Join(err, w.encoder.Close(), out.Sync()); err != nil {
 		return 0, err
 	}
@@ -203,18 +228,4 @@ func (y *yielding) Read(p []byte) (int, error) {
 		runtime.Gosched()
 	}
 	return y.Reader.Read(p)
-}
-
-// trim removes the oldest files until a full active file and its compressed copy fit.
-func (w *writer) trim() error {
-	for len(w.closed) > 0 && (len(w.closed) > maxFiles || stateBytes+w.closedBytes+2*w.fileBytes() > w.Size) {
-		f := w.closed[0]
-		if err := w.remove(f.closedName()); err != nil {
-			return err
-		}
-		w.closed, w.closedBytes = w.closed[1:], w.closedBytes-f.size
-		w.state.From, w.state.Removed = fromNanos(f.to), f.number
-		w.state.Gaps = slices.DeleteFunc(slices.Clone(w.state.Gaps), func(g apitypes.Gap) bool { return g.To.Before(w.state.From) })
-	}
-	return nil
 }

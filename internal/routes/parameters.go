@@ -56,7 +56,7 @@ var inputs = map[string]string{
 	"GET /errors":             "after class filter limit",
 	"GET /search":             "after class ignore_case limit search",
 	"GET /classes":            "after class limit",
-	"GET /job-log":            "after class id limit queue search",
+	"GET /job-log":            "after class error id ignore_case limit outcome queue search since until",
 	"GET /history":            "range",
 	"POST /marks":             jsonBody,
 	"GET /connections":        "after limit",
@@ -101,6 +101,13 @@ func (m Match) CheckUnusedBody(fields, query url.Values) error {
 		}
 	}
 	return nil
+}
+
+// UnusedParameters returns the sorted names of the query parameters that the endpoint does not read. The result is never nil.
+func (r Route) UnusedParameters(query url.Values) []string {
+	names := slices.AppendSeq([]string{}, maps.Keys(query))
+	slices.Sort(names)
+	return slices.DeleteFunc(names, r.takes)
 }
 
 // takes reports whether the endpoint reads this query parameter.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"slices"
@@ -29,12 +30,21 @@ func (n *Node) OtherJobLogs() (logs []joblog.Node) {
 		}
 		logs = append(logs, joblog.Node{Name: address, Scan: func(ctx context.Context, r joblog.Request) (result joblog.Result, err error) {
 			if err = n.ask(ctx, http.MethodGet, address, jobLogPath, r, &result); errors.Is(err, ErrUnsupported) {
-				err = errors.New("it runs an older release, which has no job log")
+				err = n.explainNoJobLog(ctx, address)
 			}
 			return result, err
 		}})
 	}
 	return logs
+}
+
+// explainNoJobLog returns the error for a node whose release has no job log.
+func (n *Node) explainNoJobLog(ctx context.Context, address string) error {
+	release := "an older release"
+	if version := n.askAll(ctx, []string{address})[0].Info.Version; version != "" {
+		release = "qserver " + version
+	}
+	return fmt.Errorf("it runs %s, which has no job log", release)
 }
 
 func (n *Node) serveJobLog(w http.ResponseWriter, r *http.Request) {

@@ -82,6 +82,27 @@ func TestJobLogSurvivesRestart(t *testing.T) {
 	}
 }
 
+func TestJobLogParameters(t *testing.T) {
+	t.Parallel()
+	s := servertest.Start(t, "-job-log", "1MiB", "-job-log-age", "7d")
+	runJob(t, s, mailJob)
+	awaitText(t, s, "/api/v1/job-log", "MailJob")
+	for query, jobs := range map[string]int{
+		"since=2h": 1, "until=2h": 0, "since=0001-01-01T00:00:00Z&until=9999-01-01T00:00:00%2B09:00": 1, "until=1970-01-01T00:00:00Z": 0,
+		"outcome=dead,succeeded": 1, "outcome=dead": 0, "error=boom": 0, "search=mailjob": 0, "search=mailjob&ignore_case=true": 1,
+	} {
+		if h := searchLog(t, s, "", query, 200); len(h.Jobs) != jobs || h.Ignored == nil || len(h.Ignored) > 0 {
+			t.Errorf("%s: got %+v, want %d jobs", query, h, jobs)
+		}
+	}
+	for _, query := range []string{"since=14:00", "until=-2h", "since=1h&until=2h", "outcome=broken", "error=+", "ignore_case=maybe"} {
+		searchLog(t, s, "", query, 400)
+	}
+	if h := searchLog(t, s, "", "worker=a&from=2h&limit=1", 200); !slices.Equal(h.Ignored, []string{"from", "worker"}) {
+		t.Errorf("the ignored parameters are %q", h.Ignored)
+	}
+}
+
 func TestJobLogStopsBeforeTheDiskIsFull(t *testing.T) {
 	dir, _ := testdisk.Small(t, 64<<20)
 	s := servertest.Start(t, "-data", filepath.Join(dir, "data"), "-job-log", "1GiB", "-ulim", "1MiB")

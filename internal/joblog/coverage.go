@@ -1,0 +1,69 @@
+package joblog
+
+import (
+	"slices"
+	"time"
+
+	"qserver/internal/apitypes"
+)
+
+// Election is the start of a period in which one node leads the cluster, and is thus the only one to record attempts.
+type Election struct {
+	Node string
+	At   time.Time
+}
+
+// pageCoverage returns what the nodes' logs cover of a page's period.
+func pageCoverage(logs []apitypes.Coverage, elections []Election, from, to time.Time) (page []apitypes.Coverage) {
+	for _, c := range logs {
+		page = append(page, narrow(c, from, to))
+	}
+	oldest, ok := clusterStart(logs)
+	if !ok {
+		return page
+	}
+	from = later(from, oldest) // the response makes no claim about earlier times
+	end := time.Now().UTC()
+	for _, e := range elections {
+		term := apitypes.Gap{From: e.At, To: end, Reason: apitypes.GapRemoved}
+		end = e.At
+		if !term.To.After(from) || !term.From.Before(to) {
+			continue
+		}
+		isLeader := func(c apitypes.Coverage) bool { return c.Node == e.Node }
+		if i := slices.IndexFunc(logs, isLeader); i >= 0 && logs[i].From.Before(term.To) {
+			continue // its own coverage describes this term
+		}
+		if !slices.ContainsFunc(page, isLeader) {
+			page = append(page, apitypes.Coverage{Node: e.Node, Error: "it was the leader, but no member has this address now"})
+		}
+		leader := &page[slices.IndexFunc(page, isLeader)]
+		leader.Gaps = withGap(leader.Gaps, term)
+	}
+	return page
+}
+
+// clusterStart returns when the oldest log of a cluster begins. ok is false outside a cluster, and if no log was searched.
+func clusterStart(logs []apitypes.Coverage) (oldest time.Time, ok bool) {
+	for _, c := range logs {
+		if c.Node != "" && !c.From.IsZero() && (oldest.IsZero() || c.From.Before(oldest)) {
+			oldest = c.From
+		}
+	}
+	return oldest, !oldest.IsZero()
+}
+
+// narrow limits a log's coverage to a period. If the two do not overlap, the result has no period.
+func narrow(c apitypes.Coverage, from, to time.Time) apitypes.Coverage {
+	if c.From.IsZero() {
+		return c
+	}
+	c.From = later(c.From, from)
+	c.To = earlier(c.To, to)
+	if c.From.Sub(c.To) >= time.Millisecond { // less is possible because of distinctTime
+		return apitypes.Coverage{Node: c.Node, Error: c.Error}
+	}
+	c.To = later(c.To, c.From)
+	c.Gaps = slices.DeleteFunc(slices.Clone(c.Gaps), func(g apitypes.Gap) bool { return g.To.Before(c.From) || g.From.After(c.To) })
+	return c
+}

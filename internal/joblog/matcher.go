@@ -1,0 +1,95 @@
+package joblog
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+
+	"qserver/access"
+	"qserver/internal/jobinfo"
+	"qserver/storage/queue"
+)
+
+// matcher applies a query's permissions and selectors. It is not safe for concurrent use.
+type matcher struct {
+	Query
+	rights      *access.Rights
+	search      jobinfo.Search
+	errorSearch jobinfo.Search
+	prefilter   prefilter
+	class       []byte // as a line spells it
+}
+
+func newMatcher(q Query) (m *matcher, err error) {
+	m = &matcher{Query: q, search: jobinfo.NewSearch(q.Search), errorSearch: jobinfo.NewSearch(q.Error), class: appendEscaped(nil, q.Class)}
+	if q.IgnoreCase {
+		m.search = m.search.IgnoringCase()
+		m.errorSearch = m.errorSearch.IgnoringCase()
+	}
+	m.prefilter = newPrefilter(m.search.Text(), q.IgnoreCase)
+	m.rights, err = access.Parse(q.Rights)
+	return m, err
+}
+
+func (m *matcher) permits(l line) bool { return m.rights.May(access.See, l.queue()) }
+
+func (m *matcher) inRange(l line) bool {
+	ns, _ := l.nanos()
+	return m.overlaps(ns, ns+1)
+}
+
+// matches leaves the time range to the caller, which can compare times more cheaply.
+func (m *matcher) matches(l line) bool {
+	if !bytes.Contains(l, m.class) || !m.prefilter.passes(l) {
+		return false
+	}
+	return (m.Class == "" || l.text(classKey) == m.Class) && m.inScope(l) && (m.Search == "" || m.hasText(l))
+}
+
+func (m *matcher) hasText(l line) bool {
+	return m.search.Matches(l.text(classKey), l.text(jobIDKey), l.text(argumentsKey)) || m.search.In(l.text(traceKey))
+}
+
+// mightMatch reports whether an entry that does not match could have done so with the parts that were not recorded.
+func (m *matcher) mightMatch(l line) bool {
+	if m.Search == "" && m.Class == "" || !l.truncated() {
+		return false
+	}
+	return (m.Class == "" || l.text(classKey) == m.Class || l.text(classKey)+l.text(argumentsKey) == "") && m.inScope(l)
+}
+
+// inScope applies the selectors that do not depend on the job's body.
+func (m *matcher) inScope(l line) bool {
+	if m.ID != 0 {
+		if id, _ := l.ids(); id != m.ID {
+			return false
+		}
+	}
+	if len(m.Outcomes) > 0 && !slices.Contains(m.Outcomes, l.text(outcomeKey)) {
+		return false
+	}
+	if m.Error != "" && !m.hasError(l) {
+		return false
+	}
+	return (len(m.Queue) == 0 || l.queue() == string(m.Queue)) && m.permits(l)
+}
+
+// hasError searches the error and its error class. Both follow "[CLASS] " if the text does, as when it was copied from a listing.
+func (m *matcher) hasError(l line) bool {
+	text := l.text(errorKey)
+	if text == "" {
+		return false
+	}
+	if len(text) >= maxText && strings.HasPrefix(m.Error, text) { // the log has only its start
+		return true
+	}
+	prefix := ""
+	if strings.HasPrefix(m.Error, "[") {
+		prefix = "[" + l.text(classKey) + "] "
+	}
+	if m.errorSearch.In(prefix + text) {
+		return true
+	}
+	errorClass, _ := queue.GroupOf([]byte(text))
+	return m.errorSearch.In(prefix + string(errorClass))
+}

@@ -1,0 +1,63 @@
+package joblog
+
+import (
+	"bytes"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+// prefilter rejects most lines that do not match a search, without decoding them. It never rejects a match.
+type prefilter struct {
+	words [][]byte // the text's runs of letters and digits; the characters between them have several spellings
+	fold  bool
+	lower []byte // a buffer
+}
+
+// newPrefilter takes the Text of a jobinfo.Search.
+func newPrefilter(text string, ignoreCase bool) prefilter {
+	separates := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
+	return prefilter{words: bytes.FieldsFunc([]byte(text), separates), fold: ignoreCase && hasCase(text)}
+}
+
+// hasCase reports whether ignoring case can change what a text matches.
+func hasCase(text string) bool {
+	return strings.ContainsFunc(text, func(r rune) bool { return unicode.IsLower(unicode.ToLower(r)) })
+}
+
+func (p *prefilter) passes(l line) bool {
+	text := []byte(l[timeEnd:])
+	if p.fold {
+		p.lower = appendLower(p.lower[:0], text)
+		text = p.lower
+	}
+	for _, word := range p.words {
+		if !bytes.Contains(text, word) {
+			return bytes.Contains(l, []byte(`\\u`)) // the arguments may spell the word with escapes
+		}
+	}
+	return true
+}
+
+// lowerASCII maps the ASCII characters to lower case.
+var lowerASCII = func() (table [utf8.RuneSelf]byte) {
+	for c := range table {
+		table[c] = byte(unicode.ToLower(rune(c)))
+	}
+	return table
+}()
+
+// appendLower is bytes.ToLower without the allocation. It stays fast if only a part of the text is not ASCII.
+func appendLower(b, text []byte) []byte {
+	for i := 0; i < len(text); {
+		if c := text[i]; c < utf8.RuneSelf {
+			b = append(b, lowerASCII[c])
+			i++
+			continue
+		}
+		r, size := utf8.DecodeRune(text[i:])
+		b = utf8.AppendRune(b, unicode.ToLower(r))
+		i += size
+	}
+	return b
+}
