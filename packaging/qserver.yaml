@@ -12,5 +12,9 @@ admin: 127.0.0.1:1978
 # Create it with: qserver passwd /etc/qserver/users NAME && chown qserver /etc/qserver/users
 #auth-file: /etc/qserver/users
 
+# Record finished jobs for qserver history. Their arguments can be personal data, so limit how long they are kept.
+#job-log: 1GiB
+#job-log-age: 7d
+
 #memory: 256MiB
 #drain: 30s

@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"os"
 	"path/filepath"
 	"time"
 
@@ -19,10 +20,15 @@ const (
 
 // newJobLog returns nil without -job-log.
 func (s *Server) newJobLog() *joblog.Log {
-	if s.config.JobLog == 0 {
-		return nil
+	dir := filepath.Join(s.data, folder.JobLogName)
+	if s.config.JobLog > 0 {
+		return joblog.New(joblog.Options{Dir: dir, Size: s.config.JobLog, Age: s.config.JobLogAge, Mask: s.config.JobLogMask,
+			Room: s.jobLogRoom, Log: s.log})
 	}
-	return joblog.New(joblog.Options{Dir: filepath.Join(s.data, folder.JobLogName), Size: s.config.JobLog, Room: s.jobLogRoom, Log: s.log})
+	if _, err := os.Stat(dir); err == nil && s.config.JobLogAge > 0 {
+		s.log.Warn("the job log is off, so -job-log-age does not remove its old entries", "advice", "delete "+dir)
+	}
+	return nil
 }
 
 // jobLogRoom leaves the store its reserves, and space for a checkpoint and two segments. The job log thus stops well before enqueues do.
