@@ -70,10 +70,12 @@ func readAttemptSelectors(query url.Values, q *joblog.Query) (err error) {
 	if q.Error != "" && jobinfo.NewSearch(q.Error).Text() == "" {
 		return errors.New("error must not be blank; omit it to list all jobs")
 	}
-	if text := query.Get("ignore_case"); text != "" {
-		if q.IgnoreCase, err = value.ParseBool(text); err != nil {
-			return fmt.Errorf("ignore_case: %w", err)
-		}
+	switch query.Get("ignore_case") {
+	case "true":
+		q.IgnoreCase = true
+	case "", "false":
+	default:
+		return errors.New("ignore_case must be true or false")
 	}
 	if text := query.Get("outcome"); text != "" {
 		q.Outcomes, err = joblog.ParseOutcomes(text)
