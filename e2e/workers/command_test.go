@@ -51,7 +51,7 @@ func TestCommandConformance(t *testing.T) {
 
 // BenchmarkTargetWork compares the time per job of qserver work with that of a shell loop that only starts the same command.
 func BenchmarkTargetWork(b *testing.B) {
-	const jobs, rounds = 2000, 7
+	const jobs, rounds = 1000, 7
 	server := harness.StartProgram(b, harness.Binary(b))
 	timeLoop := func(shell string, command []string) time.Duration {
 		loop := fmt.Sprintf(`i=0; while [ $i -lt %d ]; do "$@"; i=$((i+1)); done`, jobs)
@@ -67,7 +67,7 @@ func BenchmarkTargetWork(b *testing.B) {
 		worker := harness.Spawn(b, exec.Command(harness.Binary(b), append([]string{"work", "jobs", "-url", server.Addr, "--"}, command...)...))
 		defer worker.Stop()
 		for worker.Running() && server.State(b, "jobs").Items > 0 {
-			time.Sleep(20 * time.Millisecond)
+			time.Sleep(10 * time.Millisecond)
 		}
 		return time.Since(start) / jobs
 	}
