@@ -36,6 +36,9 @@ func activeJob(payload *node) *call {
 
 // deserialize replaces ActiveJob's markers with the values that they stand for.
 func deserialize(n *node) {
+	if len(n.fields) == 0 {
+		return
+	}
 	for _, f := range n.fields {
 		deserialize(f.value)
 	}

@@ -1,39 +1,109 @@
 package jobinfo
 
 import (
+	"compress/zlib"
+	"io"
 	"slices"
 	"strings"
 )
 
 // celery shows the representations in the headers rather than the body, so arguments that the producer has masked stay masked.
+// It reads the body only for those that Celery itself has shortened.
 func celery(payload *node) *call {
 	headers := payload.get("headers")
 	c := &call{framework: "Celery", class: headers.get("task").name(), id: headers.get("id").name()}
 	if c.class == "" || headers.get("argsrepr") == nil {
 		return nil
 	}
-	if retries := headers.get("retries"); retries.is(literal) && retries.text != "0" {
-		c.private = true // a retry computes the representations anew, and so loses the producer's mask
+	c.private = isRetry(headers)
+	if shadow := headers.get("shadow").name(); shadow != "" {
+		c.class = shadow
+		c.arguments = []field{{"(task)", headers.get("task")}}
 	}
-	for _, name := range []string{"args", "kwargs"} {
-		repr := headers.get(name + "repr")
-		c.incomplete = c.incomplete || repr.incomplete() || strings.Contains(repr.str(), "...") // Celery shortens long and deep values
+	c.chained = func() []field { return celeryChain(celeryBody(payload).at(2)) }
+	for i, part := range celeryParts {
+		repr := headers.get(part.repr)
+		if isShortened(repr.str()) && !payload.partial && !isMasked(payload.get("properties"), part.repr) {
+			if whole := celeryBody(payload).at(i); !whole.incomplete() {
+				c.arguments = append(c.arguments, field{part.name, whole})
+				continue
+			}
+		}
+		c.incomplete = c.incomplete || repr.incomplete() || strings.Contains(repr.str(), "...")
 		if !slices.Contains([]string{"", "()", "[]", "{}"}, repr.str()) {
-			c.arguments = append(c.arguments, field{name, &node{text: repr.text, partial: repr.partial}})
+			c.arguments = append(c.arguments, field{part.name, &node{text: repr.text, partial: repr.partial}})
 		}
 	}
 	return c
 }
 
-// celeryProtocol1 reads a task that was sent with task_protocol = 1, which has no headers.
-func celeryProtocol1(payload *node) *call {
+// celeryParts are in the order of the body.
+var celeryParts = []struct{ name, repr string }{{"args", "argsrepr"}, {"kwargs", "kwargsrepr"}}
+
+// isMasked reports whether the producer has passed its own representation. Celery copies such options to a message's properties.
+func isMasked(options *node, repr string) bool { return options.get(repr).is(quoted) }
+
+// isShortened reports whether a representation has reached Celery's limit of 1,024 characters or of three levels.
+func isShortened(repr string) bool {
+	if len(repr) <= len("[[[...]]]") || !strings.Contains(repr, "...") {
+		return false
+	}
+	return len(repr) >= 1024 || strings.Contains(repr, "{...}") || strings.Contains(repr, "[...]") || strings.Contains(repr, "(...)")
+}
+
+// maxCompressionRatio keeps the work for a compressed body in proportion to its stored size.
+const maxCompressionRatio = 100
+
+// celeryBody parses a message's body, if it is JSON.
+func celeryBody(payload *node) *node {
 	if payload.get("properties", "body_encoding").str() != "base64" {
 		return nil
 	}
-	task := parseJSON(decodeBase64(payload.get("body").str()))
+	body := decodeBase64(payload.get("body").str())
+	if payload.get("headers", "compression").str() == "application/x-gzip" { // kombu's name for zlib
+		r, err := zlib.NewReader(strings.NewReader(body))
+		if err != nil {
+			return nil
+		}
+		plain, _ := io.ReadAll(io.LimitReader(r, maxCompressionRatio*int64(len(body)))) // the parser notices a missing end
+		body = string(plain)
+	}
+	return parseJSON(body)
+}
+
+// celeryChain returns the arguments of the signatures in n: the rest of a chain, callbacks, and the body of a chord.
+func celeryChain(n *node) (arguments []field) {
+	if n.get("task") == nil || n.get("subtask_type").is(quoted) { // not a single task
+		for f := range n.all {
+			arguments = append(arguments, celeryChain(f.value)...)
+		}
+		return arguments
+	}
+	for _, part := range celeryParts {
+		if !isMasked(n.get("options"), part.repr) {
+			arguments = append(arguments, n.get(part.name).members()...)
+		}
+	}
+	return arguments
+}
+
+// celeryProtocol1 reads a task that was sent with task_protocol = 1, which has no headers.
+func celeryProtocol1(payload *node) *call {
+	task := celeryBody(payload)
 	if task.get("args") == nil {
 		return nil
 	}
-	arguments := slices.Concat(task.get("args").members(), task.get("kwargs").members())
-	return &call{framework: "Celery", class: task.get("task").name(), id: task.get("id").name(), arguments: arguments, incomplete: task.partial}
+	c := &call{framework: "Celery", class: task.get("task").name(), id: task.get("id").name(), incomplete: task.partial}
+	c.private = isRetry(task)
+	for _, part := range celeryParts {
+		c.arguments = append(c.arguments, task.get(part.name).members()...)
+		c.private = c.private || isMasked(payload.get("properties"), part.repr)
+	}
+	return c
+}
+
+// isRetry reports whether a task is a retry, which has lost any mask of its producer.
+func isRetry(task *node) bool {
+	retries := task.get("retries")
+	return retries.is(literal) && retries.text != "0"
 }

@@ -8,19 +8,26 @@ import (
 // AppendClass appends the class that Describe reports for a body, or nothing. It is meant for every delivery: it parses only
 // payloads that differ from their framework's usual layout, and otherwise does not allocate.
 func AppendClass(dst, body []byte) []byte {
-	body = body[:min(len(body), MaxInput)]
+	class := appendClass(dst, body[:min(len(body), MaxInput)])
+	if len(class) == len(dst) && classMayComeLate(body) {
+		return appendClass(dst, body[:min(len(body), maxLateClass)])
+	}
+	return class
+}
+
+func appendClass(dst, body []byte) []byte {
 	if class, framework := scanClass(dst, body); framework != "" {
 		return class
 	}
 	if c := recognize(body); c != nil {
-		return append(dst, (&call{class: c.class}).format().Class...)
+		return append(dst, printableName(c.class)...)
 	}
 	return dst
 }
 
 // scanClass appends the class of a payload that has the usual layout and an ASCII name. For any other, framework is "".
 func scanClass(dst, body []byte) (class []byte, framework string) {
-	s, ok := scanner{rest: body, class: dst}, false
+	s, ok := scanner{rest: body, class: dst, backslash: `\\`}, false
 	switch {
 	case s.skip(`{"job_class":"`):
 		framework, ok = "ActiveJob", s.name(`","job_id":"`)
@@ -32,13 +39,32 @@ func scanClass(dst, body []byte) (class []byte, framework string) {
 		}
 	case s.skip(`{"uuid":"`):
 		framework, ok = "Laravel", s.find(`"`) && s.skip(`,"displayName":"`) && s.name(`","job":"`)
+		if name := s.class[len(dst):]; ok && !isNamespaced(name) { // see laravelClass
+			ok = s.find(`{"commandName":"`)
+			if s.skip(`Illuminate\\`) {
+				ok = s.find(`"`) && bytes.LastIndex(name, []byte("Closure (")) <= 0
+			} else {
+				s.class = dst
+				ok = ok && s.name(`"`)
+			}
+		}
 	case s.skip(`{"headers": `), s.skip(`{"body": "`): // as clients/python and as kombu write it
-		framework, ok = "Celery", s.find(`{"lang": "py", "task": "`) && s.name(`"`) && s.find(`gsrepr": "`)
+		framework, ok = "Celery", s.find(`{"lang": "py", "task": "`) && s.name(`"`)
+		if ok && s.skip(`, "id": "`) && s.find(`"`) && s.skip(`, "shadow": "`) {
+			s.class = dst
+			ok = s.name(`"`)
+		}
+		ok = ok && s.find(`gsrepr": "`)
 	case s.skip(`{"headers":{"type":"`):
 		framework, ok = "Symfony", s.name(`"`) && s.find(`Content-Type":"`) && s.find(`},"b`)
 	case s.skip(envelopePrefix):
 		const message = `Envelope\0message\";O:` // occurs twice if a stamp or the message holds another envelope
 		framework, ok = "Symfony", s.find(message) && s.find(`"`) && s.name(`\":`) && s.find(`{`) && !s.find(message)
+	case s.skip(signedPrefix): // the same inside a JSON string
+		const message = `Envelope\\0message\\\";O:`
+		s.backslash = `\\\\`
+		framework = "Symfony"
+		ok = s.find(message) && s.find(`"`) && s.name(`\\\":`) && s.find(`{`) && !s.find(message)
 	}
 	if !ok || len(s.class)-len(dst) > maxName {
 		return dst, ""
@@ -47,7 +73,10 @@ func scanClass(dst, body []byte) (class []byte, framework string) {
 }
 
 // scanner consumes a body. Its methods report whether they found what they expect.
-type scanner struct{ rest, class []byte }
+type scanner struct {
+	rest, class []byte
+	backslash   string // as the body escapes it
+}
 
 func (s *scanner) skip(prefix string) bool {
 	if len(s.rest) < len(prefix) || string(s.rest[:len(prefix)]) != prefix {
@@ -64,16 +93,19 @@ func (s *scanner) find(text string) (ok bool) {
 
 // name adds printable ASCII to the class, and skips the text that must follow. It knows only the escape of a backslash.
 func (s *scanner) name(end string) bool {
-	n := 0
-	for ; n < min(len(s.rest)-1, 2*maxName); n++ {
-		b := s.rest[n]
-		if b == '\\' && s.rest[n+1] == '\\' {
+	start := len(s.class)
+	for len(s.class)-start <= maxName {
+		rest := s.rest[:min(len(s.rest), maxName+1)]
+		n := 0
+		for n < len(rest) && plainBytes[rest[n]] {
 			n++
-		} else if b == '\\' || b == '"' || b < ' ' || b > '~' {
+		}
+		s.class = append(s.class, rest[:n]...)
+		s.rest = s.rest[n:]
+		if !s.skip(s.backslash) {
 			break
 		}
-		s.class = append(s.class, b)
+		s.class = append(s.class, '\\')
 	}
-	s.rest = s.rest[n:]
-	return n > 0 && s.skip(end)
+	return len(s.class) > start && s.skip(end)
 }

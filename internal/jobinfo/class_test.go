@@ -51,3 +51,21 @@ func BenchmarkSamples(b *testing.B) {
 		})
 	}
 }
+
+func TestProducedBodiesHaveTheirClass(t *testing.T) {
+	for name, want := range map[string]string{
+		"celery-shadow": "shop.welcome", "laravel-named": `App\SyncOrder`, "symfony-signed": `App\Login`, "symfony-signed-retry": `App\Login`,
+		"symfony-signed-binary": `App\Login`, "symfony-signed-json": `App\Login`,
+	} {
+		body := string(produced(t, name))
+		bodies := []string{body}
+		if name == "symfony-signed-retry" {
+			bodies = append(bodies, strings.Replace(body, `s:16:\\\"Runtime`, `s:70016:\\\"`+strings.Repeat("x", 70000)+"Runtime", 1))
+		}
+		for _, body := range bodies {
+			if got := describe(t, body); !strings.Contains(got, " "+want+"|") || strings.HasSuffix(got, want+"|truncated") {
+				t.Errorf("%s: got %.100s, want the class %s and arguments", name, got, want)
+			}
+		}
+	}
+}

@@ -1,7 +1,6 @@
 package jobinfo
 
 import (
-	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -17,7 +16,7 @@ func (c *call) format() *apitypes.Job {
 		Private: c.private, Truncated: c.incomplete}
 	size := 0
 	show := func(n *node, limit int) string {
-		if n.kind == literal && !n.partial && len(n.text) <= limit && plainPrefix(n.text) == len(n.text) {
+		if n.kind == literal && !n.partial && isPlain(n.text, limit) {
 			size += len(n.text)
 			return strings.Clone(n.text)
 		}
@@ -28,35 +27,67 @@ func (c *call) format() *apitypes.Job {
 		size += l.Len()
 		return l.String()
 	}
-	job.Class = show(&node{text: c.class}, maxName)
-	job.ID = show(&node{text: c.id}, maxName)
+	job.Class = printableName(c.class)
+	job.ID = printableName(c.id)
 	for i, f := range c.arguments {
 		if i == maxArguments || size >= maxOutput {
 			job.Truncated = true
 			break
 		}
-		job.Arguments = append(job.Arguments, apitypes.Argument{Name: show(&node{text: f.name}, maxName), Value: show(f.value, maxValue)})
+		job.Arguments = append(job.Arguments, apitypes.Argument{Name: printableName(f.name), Value: show(f.value, maxValue)})
+		size += len(job.Arguments[i].Name)
 	}
 	return job
 }
 
-// line formats a value as one line of printable text. It ends with an ellipsis after limit bytes, which also bounds the work
+func printableName(name string) string {
+	if isPlain(name, maxName) {
+		return strings.Clone(name)
+	}
+	l := line{limit: maxName}
+	l.write(name, "")
+	return l.String()
+}
+
+func isPlain(text string, limit int) bool {
+	return len(text) <= limit && printableBytes.prefix(text) == len(text)
+}
+
+// line formats values as one line of printable text. It ends with an ellipsis after limit bytes, which also bounds the work
 // for shared references.
 type line struct {
 	strings.Builder
-	limit   int
-	full    bool
-	parents []*node
+	limit int
+	full  bool
+	depth int
+
+	// For the job log:
+	masker    *Masker
+	detail    detail
+	shortened bool // detail has left something out
+
+	// For a search:
+	repeatLimit int     // if not 0, a shared value is not written again after this many bytes
+	omitted     []field // what the abbreviations have left out
 }
 
 func (l *line) value(n *node) {
+	if l.repeatLimit > 0 {
+		if n.written && l.Len() > l.repeatLimit {
+			return
+		}
+		if !n.written && n.omitted != nil {
+			l.omitted = append(l.omitted, field{value: n.omitted})
+		}
+		n.written = true
+	}
 	switch n.kind {
 	case literal:
-		l.write(n.text, "")
+		l.write(l.text(n), "")
 		l.end(n, "")
 	case quoted:
-		l.write(`"`, "")
-		l.write(n.text, `"\`)
+		l.punctuate(`"`)
+		l.write(l.text(n), `"\`)
 		l.end(n, `"`)
 	case list:
 		l.container(n, "[", "]")
@@ -66,34 +97,71 @@ func (l *line) value(n *node) {
 	case object:
 		if n.text != "" {
 			l.write(n.text, "")
-			l.write(" ", "")
+			l.punctuate(" ")
 		}
 		l.container(n, "{", "}")
 	}
 }
 
+// text returns the text of a literal or string. For the job log, it is shortened and masked.
+func (l *line) text(n *node) string {
+	if l.masker == nil {
+		return n.text
+	}
+	l.shortened = l.shortened || len(n.text) > l.detail.text
+	return l.masker.Text(shorten(n.text, l.detail.text))
+}
+
 func (l *line) container(n *node, opening, closing string) {
-	l.write(opening, "")
-	if slices.Contains(l.parents, n) {
+	l.punctuate(opening)
+	if n.open || l.depth > 2*maxDepth { // references can form cycles and long chains
 		l.write(ellipsis+closing, "")
 		return
 	}
-	l.parents = append(l.parents, n)
-	for i, f := range n.fields {
+	n.open = true
+	l.depth++
+	l.fields(n)
+	l.depth--
+	n.open = false
+	l.end(n, closing)
+}
+
+// arguments writes a job's arguments as Arguments does.
+func (l *line) arguments(arguments []field) { l.fields(&node{kind: list, fields: arguments}) }
+
+func (l *line) fields(n *node) {
+	count := 0
+	for f := range n.all {
+		if count > 0 {
+			l.punctuate(", ")
+		}
 		if l.full {
 			break
 		}
-		if i > 0 {
-			l.write(", ", "")
+		count++
+		if l.masker != nil && l.depth > 0 && count > l.detail.elements {
+			l.shortened = true
+			l.write(ellipsis, "")
+			break
 		}
-		if n.kind == object {
-			l.write(f.name, "")
-			l.write(": ", "")
+		if n.kind == object || f.name != "" {
+			l.write(l.text(&node{text: f.name}), "")
+			l.punctuate(": ")
+		}
+		if l.masker != nil && l.masker.hides(f) {
+			f.value = l.masker.replacement(f.value)
 		}
 		l.value(f.value)
 	}
-	l.parents = l.parents[:len(l.parents)-1]
-	l.end(n, closing)
+}
+
+// punctuate is write for text that needs no escapes.
+func (l *line) punctuate(text string) {
+	if l.full || l.Len()+len(text) > l.limit {
+		l.write(text, "")
+		return
+	}
+	l.WriteString(text)
 }
 
 // end closes a value, or ends the line if the rest of the value is missing.
@@ -101,7 +169,7 @@ func (l *line) end(n *node, closing string) {
 	if n.partial {
 		l.stop()
 	}
-	l.write(closing, "")
+	l.punctuate(closing)
 }
 
 func (l *line) stop() {
@@ -113,8 +181,12 @@ func (l *line) stop() {
 
 // write escapes invalid UTF-8, invisible characters and those in special.
 func (l *line) write(text, special string) {
+	verbatim := plainBytes
+	if special == "" {
+		verbatim = printableBytes
+	}
 	for text != "" && !l.full {
-		if n := plainPrefix(text[:min(len(text), l.limit-l.Len())]); n > 0 {
+		if n := verbatim.prefix(text[:min(len(text), l.limit-l.Len())]); n > 0 {
 			l.WriteString(text[:n])
 			text = text[n:]
 			continue
@@ -123,8 +195,8 @@ func (l *line) write(text, special string) {
 		char := text[:size]
 		text = text[size:]
 		if !utf8.ValidString(char) || !unicode.IsGraphic(r) && !unicode.Is(unicode.Join_Control, r) || strings.ContainsRune(special, r) {
-			char = strconv.Quote(char)
-			char = char[1 : len(char)-1]
+			escaped := strconv.AppendQuote(make([]byte, 0, 16), char)
+			char = string(escaped[1 : len(escaped)-1])
 		}
 		if l.Len()+len(char) > l.limit {
 			l.stop()
@@ -132,12 +204,4 @@ func (l *line) write(text, special string) {
 		}
 		l.WriteString(char)
 	}
-}
-
-// plainPrefix returns how many bytes at the start of text never need an escape.
-func plainPrefix(text string) (n int) {
-	for n < len(text) && text[n] >= ' ' && text[n] <= '~' && text[n] != '"' && text[n] != '\\' {
-		n++
-	}
-	return n
 }

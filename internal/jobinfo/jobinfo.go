@@ -14,11 +14,12 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// MaxInput is how much of a body is read.
+// MaxInput is how much of a body is needed to describe it, unless its class comes later. A search reads all of it.
 const MaxInput = 64 << 10
 
 const (
-	maxDepth     = 128 // of parsed values
+	maxLateClass = 1 << 20 // bytes that are read if the class comes after MaxInput
+	maxDepth     = 128     // of parsed values
 	maxArguments = 50
 	maxName      = 300     // bytes of a class or argument name
 	maxValue     = 1200    // bytes of one value; Celery shortens its own to 1,024
@@ -30,6 +31,7 @@ type call struct {
 	framework, class   string
 	id                 string
 	arguments          []field
+	chained            func() []field // if not nil, the arguments of later jobs that the body holds; only a search needs them
 	encrypted, private bool
 	incomplete         bool // the body ends, or is malformed, before the end of the arguments
 }
@@ -49,24 +51,41 @@ type jsonFormat struct {
 	recognize    func(payload *node) *call
 }
 
-// Describe returns the job in a body, or nil if it recognizes none. It reads at most the first 64 KiB.
+// Describe returns the job in a body as listings display it, or nil if it recognizes none.
 func Describe(body []byte) *apitypes.Job {
-	body = body[:min(len(body), MaxInput)]
+	c := parse(body[:min(len(body), MaxInput)])
+	if c == nil && classMayComeLate(body) {
+		c = parse(body[:min(len(body), maxLateClass)])
+	}
+	if c == nil {
+		return nil
+	}
+	return c.format()
+}
+
+// classMayComeLate reports whether a body may need more than MaxInput bytes to be recognized. Symfony puts the stack traces of earlier
+// attempts before the message, and Celery's protocol 1 names its encoding at the end.
+func classMayComeLate(body []byte) bool {
+	return len(body) > MaxInput && (symfonyStart.Match(body[:64]) || bytes.HasPrefix(body, []byte(`{"headers": {}, "body": "eyJ0YXNr`)))
+}
+
+// parse returns the job in a body, or nil.
+func parse(body []byte) *call {
 	c := recognize(body)
-	if class, framework := scanClass(nil, body); framework != "" && (c == nil || c.class != string(class)) {
+	if class, framework := scanClass(make([]byte, 0, 64), body); framework != "" && (c == nil || c.class != string(class)) {
 		c = &call{framework: framework, class: string(class), incomplete: true} // a malformed job is displayed as it is counted
 	}
 	if c == nil || c.class == "" {
 		return nil
 	}
-	return c.format()
+	return c
 }
 
 func recognize(body []byte) *call {
 	if !bytes.HasPrefix(body, []byte("{")) {
 		return symfonyPHP(body)
 	}
-	if !slices.ContainsFunc(jsonFormats, func(f jsonFormat) bool {
+	if !bytes.HasPrefix(body, []byte(signedPrefix)) && !slices.ContainsFunc(jsonFormats, func(f jsonFormat) bool {
 		return bytes.Contains(body, []byte(f.marker)) && bytes.Contains(body, []byte(f.also))
 	}) {
 		return nil
@@ -87,7 +106,7 @@ func decodeBase64(text string) string {
 }
 
 var (
-	symfonyStart = regexp.MustCompile(`^(O:36:\\"Symfony|TzozNjpcIlN5bWZv)`) // plain or in base64
+	symfonyStart = regexp.MustCompile(`^(O:36:\\"Symfony|TzozNjpcIlN5bWZv|\{"headers":\{"Body-Sign")`) // plain, in base64 or signed
 	payloadStart = regexp.MustCompile(`^\{\s*"(body|headers|properties|content-type|content-encoding|uuid|job_class)"`)
 )
 

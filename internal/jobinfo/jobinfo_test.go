@@ -140,7 +140,7 @@ func TestUnusualBodies(t *testing.T) {
 		"huge PHP":          {laravelJob(2, fmt.Sprintf(`s:1:"a";i:1;s:1:"b";s:%d:"%s";`, len(huge), huge)), "Laravel J|a=1|b=" + shortened},
 		"huge Celery":       {`{"headers":{"task":"t","argsrepr":"(1,)","kwargsrepr":"{}"},"body":"` + huge + `"}`, "Celery t|args=(1,)"},
 		"many":              {rails + "[" + strings.Repeat("1,", 999) + "1]}", "ActiveJob J" + strings.Repeat("|1", maxArguments) + "|truncated"},
-		"long list":         {rails + "[[" + strings.Repeat("1,", maxJSONValues) + "1],2]}", "ActiveJob J|[" + strings.Repeat("1, ", maxValue/3-1) + "1,…|truncated"},
+		"long list":         {rails + "[[" + strings.Repeat("1,", 2000) + "1],2]}", "ActiveJob J|[" + strings.Repeat("1, ", maxValue/3-1) + "1,…|2|truncated"},
 		"deep JSON":         {rails + strings.Repeat("[", MaxInput), "ActiveJob J|" + strings.Repeat("[", maxDepth-2) + "…|truncated"},
 		"deep PHP":          {laravelJob(1, `s:1:"a";`+strings.Repeat("a:1:{i:0;", 5000)), "Laravel J|a=" + strings.Repeat("[", maxDepth-1) + "…|truncated"},
 		"cycle":             {laravelJob(1, `s:1:"a";r:1;`), "Laravel J|a=J {a: J {…}}"},
@@ -181,6 +181,9 @@ func FuzzDescribe(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		describe(t, text)
+		defaultMasker.Summarize([]byte(text))
+		defaultMasker.SummarizePlain([]byte(text), 200)
+		NewSearch("12").MatchesBody([]byte(text))
 		command, _ := json.Marshal(text)
 		describe(t, `{"uuid":"u","displayName":"J","job":"h","data":{"commandName":"J","command":`+string(command)+`}}`)
 	})

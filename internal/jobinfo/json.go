@@ -6,8 +6,8 @@ import (
 	"unicode/utf8"
 )
 
-// maxJSONValues bounds the work for a long list of IDs, of which only the beginning is shown anyway.
-const maxJSONValues = 2000
+// maxParsedElements bounds the work and memory for a long list. Its further elements are parsed one by one, if they are written.
+const maxParsedElements = maxArguments
 
 // parseJSON reads the first value of text, keeping the order of members and the digits of numbers. It returns nil if there is none.
 // It finds the tokens itself, because json.Decoder is several times slower, and searches and the job log parse every job.
@@ -17,9 +17,8 @@ func parseJSON(text string) *node {
 }
 
 type jsonParser struct {
-	rest   string
-	values int
-	nodes  slab
+	rest  string
+	nodes slab
 }
 
 // skip consumes white space, and then the character c if it follows.
@@ -35,9 +34,7 @@ func (p *jsonParser) skip(c byte) bool {
 }
 
 func (p *jsonParser) value(depth int) *node {
-	switch p.values++; {
-	case p.values > maxJSONValues:
-		return nil
+	switch {
 	case p.skip('"'):
 		text, complete := p.text()
 		return p.nodes.add(node{kind: quoted, text: text, partial: !complete})
@@ -46,15 +43,28 @@ func (p *jsonParser) value(depth int) *node {
 	case depth < maxDepth && p.skip('{'):
 		return p.container(object, '}', depth)
 	}
-	end := strings.IndexAny(p.rest, ",]} \t\r\n")
-	if end < 0 && depth == 0 { // in a container, a number at the end may lack digits
-		end = len(p.rest)
+	end := literalBytes.prefix(p.rest)
+	if end == len(p.rest) && depth > 0 { // a number at the end may lack digits
+		return nil
 	}
-	text := p.rest[:max(0, end)]
-	if p.rest = p.rest[len(text):]; text != "null" && !json.Valid([]byte(text)) {
+	text := p.rest[:end]
+	p.rest = p.rest[end:]
+	if !isJSONLiteral(text) {
 		return nil
 	}
 	return p.nodes.add(node{text: text})
+}
+
+var literalBytes = newByteSet(alphanumerics + "+-.")
+
+func isJSONLiteral(text string) bool {
+	switch text {
+	case "":
+		return false
+	case "null", "true", "false":
+		return true
+	}
+	return digits.prefix(text) == len(text) || json.Valid([]byte(text))
 }
 
 func (p *jsonParser) container(k kind, closing byte, depth int) *node {
@@ -64,6 +74,13 @@ func (p *jsonParser) container(k kind, closing byte, depth int) *node {
 	for !p.skip(closing) {
 		if len(fields) > 0 && !p.skip(',') || k == object && !p.skip('"') {
 			return n
+		}
+		if k == list && len(fields) == maxParsedElements {
+			end := closingBracket(p.rest)
+			elements := p.rest[:min(end+1, len(p.rest))]
+			fields = append(fields, field{value: p.nodes.add(node{kind: unparsed, text: elements, depth: uint8(depth + 1)})})
+			p.rest = p.rest[end:]
+			continue
 		}
 		var f field
 		if k == object {
@@ -84,37 +101,46 @@ func (p *jsonParser) container(k kind, closing byte, depth int) *node {
 
 // text reads a string after its opening quote. If the string is incomplete, nothing remains to be read.
 func (p *jsonParser) text() (text string, complete bool) {
-	raw, end, escaped := p.rest, 0, false
-	for ; end < len(raw) && raw[end] != '"'; end++ {
-		if raw[end] == '\\' {
-			end, escaped = end+1, true
-		}
+	raw := p.rest
+	end := plainBytes.prefix(raw)
+	if end < len(raw) && raw[end] == '"' {
+		p.rest = raw[end+1:]
+		return raw[:end], true
 	}
+	end += closingQuote(raw[end:], '"')
 	if p.rest = ""; end >= len(raw) {
 		return unterminatedString(raw), false
 	}
-	if text, complete = raw[:end], true; escaped || !utf8.ValidString(text) {
-		text, complete = unquote(text)
-	}
+	text, complete = unquote(raw[:end])
 	if complete {
 		p.rest = raw[end+1:]
 	}
 	return text, complete
 }
 
-// unquote decodes the escapes that fill serialized PHP, and leaves a string with any other to unquoteAny.
+// unquote decodes the escapes that fill serialized PHP and HTML, and leaves a string with any other to unquoteAny.
 func unquote(raw string) (text string, ok bool) {
 	b := make([]byte, 0, 2048) // on the stack
 	for i := 0; i < len(raw); i++ {
 		c := raw[i]
+		if c != '\\' {
+			b = append(b, c)
+			continue
+		}
 		switch rest := raw[i+1:]; {
-		case c != '\\':
 		case rest != "" && (rest[0] == '"' || rest[0] == '\\' || rest[0] == '/'):
 			c, i = rest[0], i+1
-		case strings.HasPrefix(rest, "u0000"):
-			c, i = 0, i+len("u0000")
+		case strings.HasPrefix(rest, "n"):
+			c = '\n'
+			i++
 		default:
-			return unquoteAny(raw)
+			r, size := unicodeEscape(rest)
+			if size == 0 {
+				return unquoteAny(raw)
+			}
+			b = utf8.AppendRune(b, r)
+			i += size
+			continue
 		}
 		b = append(b, c)
 	}
@@ -137,4 +163,27 @@ func unterminatedString(raw string) string {
 		}
 	}
 	return ""
+}
+
+// all yields the fields of n, with the elements of an unparsed one in its place.
+func (n *node) all(yield func(field) bool) {
+	for _, f := range n.members() {
+		if f.value.kind != unparsed {
+			if !yield(f) {
+				return
+			}
+			continue
+		}
+		p := jsonParser{rest: f.value.text}
+		for more := true; more; more = p.skip(',') {
+			element := p.value(int(f.value.depth))
+			if element == nil {
+				break
+			}
+			deserialize(element) // in case the list is ActiveJob's
+			if !yield(field{value: element}) {
+				return
+			}
+		}
+	}
 }

@@ -1,7 +1,69 @@
 package jobinfo
 
-// Masker replaces the values that have a secret's name. A nil Masker knows the built-in names. It is safe for concurrent use.
-type Masker struct{ names []string }
+import (
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
 
-// NewMasker returns a Masker for the built-in names and the extra ones.
-func NewMasker(extra []string) *Masker { return &Masker{names: extra} }
+const mask = "[masked]"
+
+var (
+	secretNames   = strings.Fields("passw secret token api_key private_key authorization credential cookie cvv cvc")
+	defaultMasker = NewMasker(nil)
+)
+
+// Masker replaces the values whose names contain a secret's name, ignoring case and punctuation. A nil Masker knows the
+// built-in names. It is safe for concurrent use.
+type Masker struct {
+	names [256][]string // folded, by their first byte
+}
+
+// NewMasker returns a Masker for the built-in names and the extra ones. It ignores a name without a letter or digit.
+func NewMasker(extra []string) *Masker {
+	m := new(Masker)
+	for _, name := range slices.Concat(secretNames, extra) {
+		if folded := appendFolded(nil, name); len(folded) > 0 {
+			m.names[folded[0]] = append(m.names[folded[0]], string(folded))
+		}
+	}
+	return m
+}
+
+// appendFolded appends the letters and digits of name in lower case.
+func appendFolded(b []byte, name string) []byte {
+	for _, r := range name {
+		switch {
+		case 'a' <= r && r <= 'z', '0' <= r && r <= '9':
+			b = append(b, byte(r))
+		case unicode.IsLetter(r):
+			b = utf8.AppendRune(b, unicode.ToLower(r))
+		}
+	}
+	return b
+}
+
+func (m *Masker) isSecret(name string) bool {
+	folded := appendFolded(make([]byte, 0, 64), name)
+	for i, c := range folded {
+		for _, secret := range m.names[c] {
+			if end := i + len(secret); end <= len(folded) && string(folded[i:end]) == secret {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (m *Masker) hides(f field) bool { return f.value.secret || f.name != "" && m.isSecret(f.name) }
+
+// replacement returns what is written for a secret. Of an object such as a login's credentials, the mail address stays.
+func (m *Masker) replacement(secret *node) *node {
+	masked := &node{text: mask}
+	email := field{"email", secret.get("email")}
+	if !strings.Contains(email.value.str(), "@") {
+		return masked
+	}
+	return &node{kind: object, fields: []field{email, {ellipsis, masked}}}
+}

@@ -2,7 +2,7 @@ package jobinfo
 
 import "slices"
 
-type kind int
+type kind uint8
 
 const (
 	literal  kind = iota // text is shown as it is
@@ -10,14 +10,20 @@ const (
 	list                 // [1, 2]
 	object               // Class {a: 1}; text is the class, if any
 	instance             // Class(42)
+	unparsed             // text is the JSON of the remaining elements of a long list
 )
 
 // node is a JSON or PHP value. PHP references can make nodes shared or cyclic. The methods accept nil, which is a missing value.
 type node struct {
-	kind    kind
 	text    string
 	fields  []field
-	partial bool // parsing stopped inside this value
+	omitted *node // what an abbreviation leaves out, but a search covers
+	kind    kind
+	depth   uint8 // of unparsed elements
+	partial bool  // parsing stopped inside this value
+	secret  bool  // the application hides it, whatever its name
+	open    bool  // a line is writing it
+	written bool  // a line has written it
 }
 
 // field is a member of an object or, without a name, an element of a list.
@@ -29,13 +35,26 @@ type field struct {
 // get follows a path of field names.
 func (n *node) get(path ...string) *node {
 	for _, name := range path {
-		i := slices.IndexFunc(n.members(), func(f field) bool { return f.name == name })
-		if i < 0 {
-			return nil
-		}
-		n = n.fields[i].value
+		n = n.member(name)
 	}
 	return n
+}
+
+func (n *node) member(name string) *node {
+	for _, f := range n.members() {
+		if f.name == name {
+			return f.value
+		}
+	}
+	return nil
+}
+
+// at returns the value of the field with the index i.
+func (n *node) at(i int) *node {
+	if i >= len(n.members()) {
+		return nil
+	}
+	return n.fields[i].value
 }
 
 func (n *node) is(k kind) bool { return n != nil && n.kind == k }

@@ -1,7 +1,6 @@
 package jobinfo
 
 import (
-	"cmp"
 	"strconv"
 	"strings"
 )
@@ -109,7 +108,8 @@ func (p *phpParser) key() string {
 
 // sized reads a length and that many bytes between delimiters. If the input ends first, it fails and returns the bytes so far.
 func (p *phpParser) sized(opening, closing string) string {
-	size := p.number(":" + opening)
+	size := p.number(":")
+	p.expect(opening)
 	if p.failed {
 		return ""
 	}
@@ -120,8 +120,11 @@ func (p *phpParser) sized(opening, closing string) string {
 }
 
 func (p *phpParser) number(end string) int {
-	n, err := strconv.Atoi(p.until(end))
-	if p.failed = p.failed || err != nil || n < 0; p.failed {
+	size := digits.prefix(p.rest)
+	n, err := strconv.Atoi(p.rest[:size])
+	p.rest = p.rest[size:]
+	p.expect(end)
+	if p.failed = p.failed || err != nil; p.failed {
 		return 0
 	}
 	return n
@@ -138,17 +141,38 @@ func (p *phpParser) expect(text string) {
 	p.rest, p.failed = rest, p.failed || !found
 }
 
-// abbreviate reduces Eloquent models, collections and dates to what identifies them.
+// abbreviate reduces Eloquent models, collections, dates and mails to what identifies them.
 func abbreviate(n *node) {
 	switch {
 	case n.text == `Illuminate\Contracts\Database\ModelIdentifier` && n.get("id") != nil:
 		n.kind, n.text, n.fields = instance, n.get("class").str(), []field{{value: n.get("id")}}
+	case strings.HasPrefix(n.text, `Symfony\`) && abbreviateMail(n):
 	case n.get("items") != nil && n.get("escapeWhenCastingToString") != nil:
 		n.kind, n.fields = instance, []field{{value: n.get("items")}}
 	case n.get("attributes") != nil && n.get("primaryKey") != nil: // a model in a class without SerializesModels
-		id := cmp.Or(n.get("attributes", n.get("primaryKey").str()), n.get("attributes"))
-		n.kind, n.fields = instance, []field{{value: id}}
+		abbreviateModel(n)
 	case n.get("date") != nil && n.get("timezone_type") != nil && n.get("timezone") != nil:
 		n.kind, n.fields = instance, []field{{value: n.get("date")}, {value: n.get("timezone")}}
 	}
+}
+
+// abbreviateModel reduces an Eloquent model to its key or, if it has none, to its attributes.
+func abbreviateModel(n *node) {
+	attributes := n.get("attributes")
+	id := attributes.get(n.get("primaryKey").str())
+	if id != nil {
+		n.omitted = attributes
+	} else {
+		id = attributes
+		unknown := n.partial && n.get("hidden").incomplete() // the body is cut off before the list
+		hidden := make(map[string]bool)
+		for _, f := range n.get("hidden").members() {
+			hidden[f.value.str()] = true
+		}
+		for _, f := range attributes.fields {
+			f.value.secret = f.value.secret || hidden[f.name] || unknown
+		}
+	}
+	n.kind = instance
+	n.fields = []field{{value: id}}
 }

@@ -1,11 +1,8 @@
 package jobinfo
 
 import (
-	"regexp"
-	"slices"
 	"strings"
 	"unicode"
-	"unicode/utf8"
 
 	"qserver/internal/apitypes"
 )
@@ -27,37 +24,75 @@ func Arguments(job *apitypes.Job) string {
 }
 
 // Search finds a text by whole words: 4711 occurs in "User/4711", but not in 47110, 0.4711 or a UUID. A date or time
-// is one word too, and a mail address matches only as a whole. Case matters.
+// is one word too, and a mail address matches only as a whole. Case matters by default, but escapes such as \' and \u5c71 do not.
 type Search struct {
-	text string
-	open bool // it was copied from a shortened display, so it may end inside a word
-	fold bool // ignore case
+	text    string
+	pattern string // text, normalized
+	borders []int  // for each length of a prefix of pattern, the longest shorter prefix that is also its suffix
+	open    bool   // it was copied from a shortened display, so it may end inside a word
+	fold    bool   // ignore case
+	address bool   // it contains an @
 }
 
 // NewSearch ignores the space around the text, and an ellipsis at its end. An empty text matches nothing.
 func NewSearch(text string) Search {
 	text, open := strings.CutSuffix(strings.TrimSpace(text), ellipsis)
-	return Search{text: text, open: open}
+	return Search{text: text, open: open, address: strings.Contains(text, "@")}.compile()
 }
 
 // IgnoringCase returns a search that compares both sides after strings.ToLower. Its Text is in lower case.
 func (s Search) IgnoringCase() Search {
-	s.text = strings.ToLower(s.text)
 	s.fold = true
+	s = s.compile()
+	s.text = strings.ToLower(s.text)
 	return s
 }
 
-// Text returns what every match contains, either as the ID or in the line "CLASS ARGUMENTS".
+func (s Search) compile() Search {
+	s.pattern = s.normalize(s.text)
+	s.borders = make([]int, len(s.pattern)+1)
+	for i := 1; i < len(s.pattern); i++ {
+		s.borders[i+1] = s.advance(s.borders[i], s.pattern[i])
+	}
+	return s
+}
+
+func (s Search) normalize(text string) string {
+	text = unescape(text)
+	if s.fold {
+		return strings.ToLower(text)
+	}
+	return text
+}
+
+// Text returns what every match contains, apart from escapes, either as the ID or in the line "CLASS ARGUMENTS".
 func (s Search) Text() string { return s.text }
 
-// MatchesBody searches what listings display: a framework's job, or else the first MaxInput bytes of the body.
+// MatchesBody searches a whole body in linear time. Of a framework's job it searches the ID, class and arguments, but not the
+// envelope, whose lengths and options would match by chance.
 func (s Search) MatchesBody(body []byte) bool {
-	if job := Describe(body); job != nil {
-		return s.Matches(job.Class, job.ID, Arguments(job))
+	if c := parse(body); c != nil {
+		return s.Matches(printableName(c.class), printableName(c.id), c.searchable(len(body)))
 	}
-	body = body[:min(len(body), MaxInput)]
-	found := s.In(string(body)) || strings.ContainsRune(s.text, unprintable) && s.In(strings.Map(PreviewRune, string(body)))
+	text := string(body)
+	found := s.In(text) || strings.ContainsRune(s.text, unprintable) && s.In(strings.Map(PreviewRune, text))
 	return found && !MayBeFramework(body)
+}
+
+// searchable returns the displayed arguments at full length, and then the application's other values in a body of the given size.
+func (c *call) searchable(size int) string {
+	l := line{limit: MaxInput + maxCompressionRatio*size, repeatLimit: 2 * maxOutput}
+	l.arguments(c.arguments)
+	if c.chained != nil {
+		l.omitted = append(l.omitted, c.chained()...)
+	}
+	for len(l.omitted) > 0 {
+		omitted := l.omitted
+		l.omitted = nil
+		l.punctuate("\n")
+		l.arguments(omitted)
+	}
+	return l.String()
 }
 
 const unprintable = '·'
@@ -72,58 +107,46 @@ func PreviewRune(r rune) rune {
 
 // Matches reports whether the text is the job's ID, or occurs in the line of its class and arguments.
 func (s Search) Matches(class, id, arguments string) bool {
-	return id != "" && s.text == id || s.In(class+" "+arguments)
+	return id != "" && s.pattern == s.normalize(id) || s.In(class+" "+arguments)
 }
 
-// In reports whether the text occurs in line.
+// In reports whether the text occurs in line. After an occurrence inside a word, it continues as Knuth-Morris-Pratt does, so
+// overlapping occurrences take linear time too.
 func (s Search) In(line string) bool {
-	if s.fold {
-		line = strings.ToLower(line)
+	if s.pattern == "" {
+		return false
 	}
-	for from := 0; s.text != ""; from++ {
-		i := strings.Index(line[from:], s.text)
-		if i < 0 {
-			break
+	line = s.normalize(line)
+	matched := 0 // bytes of the pattern before end
+	for end := 0; end < len(line); {
+		if matched > 0 {
+			matched = s.advance(matched, line[end])
+			end++
+		} else {
+			i := strings.Index(line[end:], s.pattern)
+			if i < 0 {
+				return false
+			}
+			matched = len(s.pattern)
+			end += i + matched
 		}
-		if from += i; s.isBoundary(line, from) && (s.open || s.isBoundary(line, from+len(s.text))) {
-			return true
+		if matched == len(s.pattern) {
+			if isBoundary(line, end-matched, s.address) && (s.open || isBoundary(line, end, s.address)) {
+				return true
+			}
+			matched = s.borders[matched]
 		}
 	}
 	return false
 }
 
-const uuidLength = 36
-
-// These are words that contain punctuation.
-var (
-	compound = regexp.MustCompile(`[[:xdigit:]]{8}(-[[:xdigit:]]{4}){3}-[[:xdigit:]]{12}|(19|20)\d\d-[01]\d-[0-3]\d|\d\d:\d\d:\d\d(\.\d+)?|\d+(\.\d+)+`)
-	address  = regexp.MustCompile(`\w+([-.+']\w+)+`) // one side of the @
-)
-
-var pythonQuote = regexp.MustCompile(`\b[bu]'$`)
-
-// isBoundary reports whether no word continues across the offset i.
-func (s Search) isBoundary(line string, i int) bool {
-	before, _ := utf8.DecodeLastRuneInString(line[:i])
-	after, _ := utf8.DecodeRuneInString(line[i:])
-	if inWord(before) && inWord(after) {
-		return i >= 2 && line[i-2] == '\\' && strings.ContainsRune("nrt", before) // a displayed line break or tab
+// advance returns how many bytes of the pattern match after the next byte, c.
+func (s Search) advance(matched int, c byte) int {
+	for matched > 0 && s.pattern[matched] != c {
+		matched = s.borders[matched]
 	}
-	if !strings.ContainsRune("-.+:'", before) && !strings.ContainsRune("-.+:'", after) || pythonQuote.MatchString(line[max(0, i-3):i]) {
-		return true
+	if s.pattern[matched] == c {
+		matched++
 	}
-	return !spans(compound, line, i) && !(strings.Contains(s.text, "@") && spans(address, line, i))
-}
-
-func spans(word *regexp.Regexp, line string, i int) bool {
-	from := max(0, i-uuidLength)
-	return slices.ContainsFunc(word.FindAllStringIndex(line[from:min(len(line), i+uuidLength)], -1), func(at []int) bool {
-		return from+at[0] < i && i < from+at[1]
-	})
-}
-
-// inWord is false for scripts without spaces, in which a word can begin at any character.
-func inWord(r rune) bool {
-	return r == '_' || unicode.In(r, unicode.L, unicode.N, unicode.M) &&
-		!unicode.In(r, unicode.Han, unicode.Hiragana, unicode.Katakana, unicode.Thai, unicode.Lm)
+	return matched
 }

@@ -1,6 +1,10 @@
 package jobinfo
 
-import "testing"
+import (
+	"os"
+	"strings"
+	"testing"
+)
 
 func TestSearchMatchesWholeWords(t *testing.T) {
 	const uuid = "bb55ba0f-a435-4711-9cf8-f0b953f07034"
@@ -24,6 +28,12 @@ func TestSearchMatchesWholeWords(t *testing.T) {
 		{"brien@example.com", []string{"('brien@example.com',)"}, []string{"o'brien@example.com"}},
 		{"@example.com", []string{"mary.ann@example.com"}, nil},
 		{"to·4711", []string{"to\t4711"}, nil},
+		{"山田", []string{`{"name":"\u5c71\u7530"}`, `"\\u5C71\\u7530"`}, nil},
+		{"𠮷田", []string{`\ud842\udfb7\u7530`}, []string{`\ud842\u7530`}},
+		{"Jos", nil, []string{`Jos\u00e9`}},
+		{"User/4711", []string{`"User\/4711"`}, nil},
+		{recipient, []string{`'o\'neil@example.com'`, `o\u0027neil@example.com`}, nil},
+		{"a a", []string{"ba a a"}, []string{"ba a ab"}},
 		{" ", nil, []string{"", "a b"}},
 	} {
 		for want, lines := range map[bool][]string{true: tt.found, false: tt.other} {
@@ -54,5 +64,65 @@ func TestWhateverIsDisplayedCanBeSearched(t *testing.T) {
 				t.Errorf("%s: %q is found, but not displayed", name, hidden)
 			}
 		}
+	}
+}
+
+// produced returns a body that the scripts in testdata/produced had a framework write.
+func produced(t testing.TB, name string) []byte {
+	body, err := os.ReadFile("testdata/produced/" + name + ".txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return body
+}
+
+const recipient = "o'neil@example.com"
+
+func TestStoredJobsAreSearchedWhole(t *testing.T) {
+	for name, text := range map[string]string{
+		"activejob-mail": "6999", "celery-list": "4900", "celery-mail": recipient, "celery-compressed": recipient, "celery-login": recipient,
+		"celery-chain": recipient, "celery-deep": recipient, "celery-shadow": "shop.send", "laravel-mail": "4711", "laravel-chain": recipient,
+		"laravel-named": "123", "symfony-mail": recipient, "symfony-signed": recipient, "symfony-signed-binary": recipient,
+	} {
+		body := produced(t, name)
+		if !NewSearch(text).MatchesBody(body) {
+			t.Errorf("%s: %q is not found", name, text)
+		}
+		for _, other := range []string{"0", "2", "5", "18", "41", "76", "s", "sha256", "priority", "neil@example.com"} {
+			if NewSearch(other).MatchesBody(body) {
+				t.Errorf("%s: %q is found", name, other)
+			}
+		}
+	}
+	long := strings.Replace(string(produced(t, "activejob-mail")), "<p>", strings.Repeat("<p>", MaxInput), 1)
+	for _, body := range []string{long, strings.Repeat(" ", MaxInput) + recipient} {
+		if !NewSearch(recipient).MatchesBody([]byte(body)) {
+			t.Errorf("the end of %.20q is not searched", body)
+		}
+	}
+}
+
+func TestSearchIgnoringCase(t *testing.T) {
+	for text, line := range map[string]string{"dora@example.COM": "Dora@Example.com", "émile": `\u00c9mile`, `app\notify`: `App\Notify`} {
+		if s := NewSearch(text); s.In(line) || !s.IgnoringCase().In(line) {
+			t.Errorf("%q must match %q only if case is ignored", text, line)
+		}
+	}
+	if !NewSearch("aB").IgnoringCase().Matches("J", "Ab", "") {
+		t.Error("the job ID is not found")
+	}
+}
+
+func BenchmarkSearch(b *testing.B) {
+	for name, tt := range map[string]struct{ text, body string }{
+		"dates":       {"12", strings.Repeat("2025-12-12,12:12:00,ann\n", 2500)},
+		"overlapping": {strings.Repeat("a", 10_000), strings.Repeat("a", 60_000)},
+	} {
+		b.Run(name, func(b *testing.B) {
+			search := NewSearch(tt.text)
+			for b.Loop() {
+				search.MatchesBody([]byte(tt.body))
+			}
+		})
 	}
 }

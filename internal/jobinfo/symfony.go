@@ -3,31 +3,43 @@ package jobinfo
 import (
 	"bytes"
 	"encoding/base64"
-	"strings"
 )
 
 // envelopePrefix starts the output of Symfony's PhpSerializer. Its length is a multiple of 3, so its base64 form is a prefix too.
 const envelopePrefix = `O:36:\"Symfony\\Component\\Messenger\\Envelope\"`
 
+// signedPrefix starts the same output if SigningSerializer has added its headers.
+const signedPrefix = `{"headers":{"Body-Sign":"`
+
 const errorStamp = `Symfony\Component\Messenger\Stamp\ErrorDetailsStamp`
 
-var (
-	base64EnvelopePrefix = base64.StdEncoding.AppendEncode(nil, []byte(envelopePrefix))
-	stripSlashes         = strings.NewReplacer(`\\`, `\`, `\"`, `"`, `\'`, `'`, `\0`, "\x00")
-)
+var base64EnvelopePrefix = base64.StdEncoding.AppendEncode(nil, []byte(envelopePrefix))
+
+// stripSlashes reverses PHP's addslashes().
+func stripSlashes(escaped []byte) string {
+	b := make([]byte, 0, 2048) // on the stack
+	for i := 0; i < len(escaped); i++ {
+		c := escaped[i]
+		if c == '\\' && i+1 < len(escaped) {
+			i++
+			if c = escaped[i]; c == '0' {
+				c = 0
+			}
+		}
+		b = append(b, c)
+	}
+	return string(b)
+}
 
 // symfonyPHP reads a serialized envelope, which is escaped with addslashes() and, unless it is UTF-8, base64-encoded.
 func symfonyPHP(body []byte) *call {
-	var escaped string
-	switch {
-	case bytes.HasPrefix(body, []byte(envelopePrefix)):
-		escaped = string(body)
-	case bytes.HasPrefix(body, base64EnvelopePrefix):
-		escaped = decodeBase64(string(body))
-	default:
+	if bytes.HasPrefix(body, base64EnvelopePrefix) {
+		body, _ = base64.StdEncoding.AppendDecode(nil, body) // up to the first error
+	}
+	if !bytes.HasPrefix(body, []byte(envelopePrefix)) {
 		return nil
 	}
-	envelope := parsePHP(stripSlashes.Replace(escaped))
+	envelope := parsePHP(stripSlashes(body))
 	message := envelope.get("message")
 	if message == nil || message.is(quoted) {
 		return nil
@@ -42,6 +54,9 @@ func symfonyJSON(payload *node) *call {
 	format, body := payload.get("headers", "Content-Type").str(), payload.get("body")
 	if encoded := payload.get("base64"); encoded != nil {
 		body = &node{kind: quoted, text: decodeBase64(encoded.str()), partial: encoded.partial}
+	}
+	if format == "" && payload.get("headers") != nil { // PhpSerializer has headers only if the message is signed
+		return symfonyPHP([]byte(body.str()))
 	}
 	if c.class == "" || format == "" || !body.is(quoted) && !payload.partial {
 		return nil

@@ -1,6 +1,7 @@
 package joblog
 
 import (
+	"bytes"
 	"encoding/base64"
 	"net/url"
 	"regexp"
@@ -20,17 +21,17 @@ const recurringClass = "Qserver::RecurringJob"
 
 // describe returns an attempt's entry, without its time.
 func describe(e *attempts.Ended, masker *jobinfo.Masker) apitypes.Attempt {
-	a := apitypes.Attempt{Queue: e.Queue, ID: e.ID, Attempt: e.Attempt, Class: e.Class, Outcome: e.Outcome, Error: string(e.Error),
+	a := apitypes.Attempt{Queue: e.Queue, ID: e.ID, Attempt: e.Attempt, Class: e.Class, Outcome: e.Outcome, Error: masker.Text(string(e.Error)),
 		WaitMS: e.Wait.Milliseconds(), RunMS: float64(e.Run.Microseconds()) / 1000, Worker: e.Worker, Trace: e.Trace}
 	if escaped := escapeQueue(e.Queue); escaped != e.Queue {
 		a.QueueEscaped = escaped
 	}
-	switch job := jobinfo.Describe(e.Body); {
-	case job != nil:
-		a.Class, a.JobID, a.Arguments, a.Truncated = job.Class, job.ID, jobinfo.Arguments(job), job.Truncated
-		if job.Encrypted || job.Private && a.Arguments != "" {
-			a.Arguments, a.Truncated = "", true
-		}
+	switch job, ok := masker.Summarize(e.Body); {
+	case ok:
+		a.Class = job.Class
+		a.JobID = job.ID
+		a.Arguments = job.Arguments
+		a.Truncated = job.Truncated
 		if job.Framework == "Symfony" {
 			a.JobID = symfonyJobID(e)
 		} else if job.Class == recurringClass {
@@ -39,7 +40,8 @@ func describe(e *attempts.Ended, masker *jobinfo.Masker) apitypes.Attempt {
 	case e.NoBody || e.Class != "" || jobinfo.MayBeFramework(e.Body):
 		a.Truncated = true
 	default:
-		a.Arguments, a.Truncated = string(e.Body[:min(len(e.Body), maxText)]), len(e.Body) > maxText
+		a.Arguments = masker.SummarizePlain(e.Body, maxText)
+		a.Truncated = len(e.Body) > maxText
 	}
 	return a
 }
@@ -52,12 +54,15 @@ func escapeQueue(name string) string {
 	return strings.ReplaceAll(url.QueryEscape(name), "+", "%20")
 }
 
-var symfonyStamp = regexp.MustCompile(`TransportMessageIdStamp(?:\\0id\\";i:|":"\[\{\\"id\\":)(\d{1,20})`) // of either serializer
+var symfonyStamp = regexp.MustCompile(`TransportMessageIdStamp(?:\\+0id\\+";i:|":"\[\{\\"id\\":)(\d{1,20})`) // of either serializer
 
 // symfonyJobID names a job after its first message, because Messenger has no job IDs. The transport in clients/php leaves that
 // message's stamp on each retry.
 func symfonyJobID(e *attempts.Ended) string {
 	body := e.Body
+	if i := bytes.Index(body[:min(len(body), 256)], []byte(`"body":"TzozNjpc`)); i >= 0 { // signed, and in base64
+		body = body[i+len(`"body":"`):]
+	}
 	if body[0] != 'O' && body[0] != '{' {
 		body, _ = base64.StdEncoding.AppendDecode(nil, body) // the start suffices
 	}

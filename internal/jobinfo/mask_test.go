@@ -1,0 +1,40 @@
+package jobinfo
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+)
+
+func TestTextIsMasked(t *testing.T) {
+	masker := NewMasker([]string{"Card-Number", "暗証", "", "_"})
+	for _, marked := range []string{ // «…» is to be masked
+		`{"to":"ann@example.com","newPassword" : "«a\"b\\»","CVV":«123»,"card_number":"«4»","\u6697\u8a3c":"«1»"}`,
+		`{"secrets":«{"a":["}",1]}»,"id":1}`,
+		`{"json":"{\"token\":\"«a\\\"b»\",\"id\":1}"}`,
+		`{"private key":"«cut off»`,
+		`user%5Bpassword%5D=«a,b»&token=&id=1`,
+		`GET https://example.com:8080/?api-key=«k»&next=%2F%3Ftoken%3D«t» failed`,
+		`postgres://ann:«p@ss»@db/shop redis:\/\/:«p»@cache amqp://ann:«cut»…`,
+		"Authorization: «Bearer t»\r\nCookie: «a=1; b=2»\nHost: shop",
+		`Invalid API key: «k»`,
+		`authorization=«Bearer t» id=1`,
+		`{'token': b'«t»', 'cvc': «Decimal('1,2')», 'id': 1} Login(password='«a b»')`,
+		`{:token=>"«t»", "secret" => «1», password: "«p»", id: 1}`,
+		`a:2:{s:5:"token";«s:3:"a;b";»s:2:"id";i:1;}`,
+		`<password>«p»</password><id>1</id>`,
+		`TokenError: expired at token.rb:12`,
+		`Token::InvalidToken: expired`,
+		`App\BadPassword: too short in /app/Password.php:3`,
+		`KeyError: 'token'; the password is missing for token@example.com`,
+	} {
+		text := strings.NewReplacer("«", "", "»", "").Replace(marked)
+		want := regexp.MustCompile("«.*?»").ReplaceAllString(marked, mask)
+		if got := masker.Text(text); got != want {
+			t.Errorf("\n got %s\nwant %s", got, want)
+		}
+		for end := range len(text) {
+			masker.Text(text[:end]) // must not panic
+		}
+	}
+}

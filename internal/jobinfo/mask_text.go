@@ -1,0 +1,164 @@
+package jobinfo
+
+import (
+	"cmp"
+	"strings"
+	"unicode/utf8"
+)
+
+// maxTextName is how far before a separator a name can start.
+const maxTextName = 100
+
+var (
+	separatorStarts = newByteSet(":=;>%")
+	nameBytes       = newByteSet(alphanumerics + "_-.[]%")
+	spaces          = newByteSet(" \t\r\n")
+
+	// These end a value that has no quotes.
+	literalEnds   = newByteSet(",)]}\r\n")
+	parameterEnds = newByteSet("& \t\r\n\"")
+	headerEnds    = newByteSet("\r\n")
+	authorityEnds = newByteSet("/? \t\r\n\"")
+)
+
+// Text masks the secrets in text of any format, which may be cut off. It finds names as JSON, forms, URLs, HTTP headers, XML and
+// serialized PHP write them, and as Python, Ruby and PHP print them. It also masks the password in scheme://user:password@host.
+func (m *Masker) Text(text string) string {
+	m = cmp.Or(m, defaultMasker)
+	var b []byte
+	copied := 0
+	for i := 0; i < len(text); i++ {
+		i += separatorStarts.index(text[i:])
+		if i == len(text) {
+			break
+		}
+		start, end := m.secretAfter(text[max(copied, i-maxTextName):i], text[i:])
+		if start < end {
+			b = append(b, text[copied:i+start]...)
+			b = append(b, mask...)
+			copied = i + end
+			i = copied - 1
+		}
+	}
+	if b == nil {
+		return text
+	}
+	return string(b) + text[copied:]
+}
+
+// secretAfter returns the range of a secret in rest, if before ends with its name and rest starts with a separator.
+func (m *Masker) secretAfter(before, rest string) (start, end int) {
+	if strings.HasPrefix(rest, "://") || strings.HasPrefix(rest, `:\/\/`) {
+		return urlPassword(rest)
+	}
+	if rest[0] == '%' && !strings.HasPrefix(rest, "%3D") { // the = of a URL inside a URL
+		return 0, 0
+	}
+	lead, name, isQuoted := cutName(before)
+	if !m.isSecret(name) {
+		return 0, 0
+	}
+	switch {
+	case rest[0] == '%':
+		return valueRange(rest, len("%3D"), parameterEnds)
+	case rest[0] == '>' && strings.HasSuffix(lead, "<"):
+		return elementRange(rest, name)
+	case rest[0] == ';' && isQuoted:
+		return serializedRange(rest)
+	case strings.HasPrefix(rest, "=>"):
+		return valueRange(rest, len("=>"), literalEnds)
+	case rest[0] == '=':
+		return valueRange(rest, 1, parameterEnds)
+	case rest[0] == ':' && isQuoted:
+		return valueRange(rest, 1, literalEnds)
+	case rest[0] == ':' && !namesCode(lead, name, rest):
+		return valueRange(rest, 1, headerEnds)
+	}
+	return 0, 0
+}
+
+// cutName splits text before the name at its end.
+func cutName(text string) (lead, name string, isQuoted bool) {
+	text = strings.TrimRight(text, " ")
+	if last := len(text) - 1; last > 0 && (text[last] == '"' || text[last] == '\'') {
+		start := strings.LastIndexByte(text[:last], text[last]) + 1
+		name = text[start:last]
+		name = name[strings.LastIndexByte(name, 0)+1:] // PHP puts the class before a private property
+		return text[:start], unescape(name), true
+	}
+	start := nameStart(text)
+	if strings.EqualFold(text[start:], "key") { // as in "API key"
+		start = nameStart(strings.TrimSuffix(text[:start], " "))
+	}
+	return text[:start], text[start:], false
+}
+
+func nameStart(text string) int {
+	i := len(text)
+	for i > 0 && (nameBytes[text[i-1]] || text[i-1] >= utf8.RuneSelf) {
+		i--
+	}
+	return i
+}
+
+// namesCode reports whether a name before a colon is that of a class or file, as in "TokenError: expired" or "token.rb:12".
+func namesCode(lead, name, rest string) bool {
+	isClass := strings.HasPrefix(rest, "::") || strings.HasSuffix(lead, "::") || strings.HasSuffix(lead, `\`) && !isSpaceEscape(`\`+name) ||
+		strings.HasSuffix(name, "Error") || strings.HasSuffix(name, "Exception")
+	isFile := strings.HasSuffix(lead, "/") || strings.Contains(name, ".") && digits.prefix(rest[1:]) > 0
+	return isClass || isFile
+}
+
+// valueRange returns the range of the value at the offset from: the inside of a string, or else all up to one of ends outside brackets.
+func valueRange(text string, from int, ends *byteSet) (start, end int) {
+	start = from + spaces.prefix(text[from:])
+	value := strings.TrimPrefix(text[start:], "b") // Python's bytes
+	if opened := strings.TrimLeft(value, `\`); opened != "" && (opened[0] == '"' || opened[0] == '\'') {
+		start = len(text) - len(opened) + 1
+		return start, start + closingNestedQuote(opened[1:], opened[0], len(value)-len(opened))
+	}
+	end = start
+	for _, scheme := range []string{"Bearer ", "Basic "} {
+		if strings.HasPrefix(text[start:], scheme) {
+			end += len(scheme)
+		}
+	}
+	for ; end < len(text) && !ends[text[end]]; end++ {
+		if c := text[end]; c == '(' || c == '[' || c == '{' {
+			end += 1 + closingBracket(text[end+1:])
+		}
+	}
+	return start, min(end, len(text))
+}
+
+// serializedRange returns the range of the serialized PHP value after the semicolon with which text starts.
+func serializedRange(text string) (start, end int) {
+	if len(text) < 3 || text[2] != ':' {
+		return 0, 0
+	}
+	p := phpParser{rest: text[1:]}
+	p.value(0)
+	if p.failed { // it is cut off or escaped, so its end is unknown
+		return 1, len(text)
+	}
+	return 1, len(text) - len(p.rest)
+}
+
+// elementRange returns the range of an XML element's content. text starts with the > of its opening tag.
+func elementRange(text, name string) (start, end int) {
+	content, _, _ := strings.Cut(text, "</"+name)
+	return 1, len(content)
+}
+
+// urlPassword returns the range of the password in a URL without its scheme.
+func urlPassword(url string) (start, end int) {
+	rest := strings.TrimLeft(url[1:], `\/`)
+	authority := rest[:authorityEnds.index(rest)]
+	colon := strings.IndexByte(authority, ':')
+	if colon < 0 {
+		return 0, 0
+	}
+	offset := len(url) - len(rest)
+	end = max(strings.LastIndexByte(authority, '@'), strings.Index(authority, ellipsis))
+	return offset + colon + 1, offset + end
+}

@@ -1,0 +1,86 @@
+package jobinfo
+
+import (
+	"cmp"
+	"strings"
+)
+
+// Summary is what the job log keeps of a job.
+type Summary struct {
+	Framework, Class, ID string
+	Arguments            string // on one line, with secrets masked
+	Truncated            bool   // arguments are shortened or missing
+}
+
+// detail limits the bytes of each text and the elements of each list or object.
+type detail struct{ text, elements int }
+
+// shortText is enough for an ID, a name or a mail address.
+const shortText = 100
+
+// details are tried in order until the arguments fit, so long values make way for short ones.
+var details = []detail{{maxValue, 1000}, {shortText, 1000}, {shortText, 50}, {shortText, 10}}
+
+// Summarize returns the job in the first MaxInput bytes of a body, if it recognizes one.
+func (m *Masker) Summarize(body []byte) (s Summary, ok bool) {
+	c := parse(body[:min(len(body), MaxInput)])
+	if c == nil {
+		return s, false
+	}
+	s = Summary{Framework: c.framework, Class: printableName(c.class), ID: printableName(c.id)}
+	if c.encrypted || c.private && len(c.arguments) > 0 {
+		s.Truncated = true
+		return s, true
+	}
+	for _, d := range details {
+		l := line{limit: maxOutput, masker: cmp.Or(m, defaultMasker), detail: d}
+		l.Grow(min(len(body)/4, maxOutput))
+		l.arguments(c.arguments)
+		s.Arguments = l.String()
+		s.Truncated = c.incomplete || l.shortened || l.full
+		if l.Len() < maxOutput-len(`\U00000000`) { // else the next character may not have fit
+			break
+		}
+	}
+	return s, true
+}
+
+// SummarizePlain returns about limit bytes of a body that is no framework's, with secrets masked.
+func (m *Masker) SummarizePlain(body []byte, limit int) string {
+	if len(body) <= limit {
+		return m.Text(string(body))
+	}
+	text := string(body[:limit])
+	if body[0] == '{' || body[0] == '[' {
+		text = shortenJSON(string(body[:min(len(body), MaxInput)]), limit)
+	}
+	return strings.TrimSuffix(m.Text(text+ellipsis), ellipsis) // the ellipsis tells Text that a URL may be incomplete
+}
+
+// shortenJSON returns up to limit bytes of text, in which long strings and inner lists end early to leave room for what follows them.
+func shortenJSON(text string, limit int) string {
+	b := make([]byte, 0, limit+2*shortText)
+	var starts []int // the offsets in b of the open brackets
+	for text != "" && len(b) < limit {
+		c := text[0]
+		text = text[1:]
+		b = append(b, c)
+		switch c {
+		case '"':
+			end := closingQuote(text, c)
+			b = append(b, shorten(text[:end], shortText)...)
+			b = append(b, c)
+			text = text[min(end+1, len(text)):]
+		case '[', '{':
+			starts = append(starts, len(b)-1)
+		case ']', '}':
+			starts = starts[:max(0, len(starts)-1)]
+		case ',':
+			if last := len(starts) - 1; last > 0 && b[starts[last]] == '[' && len(b)-starts[last] > limit/2 {
+				b = append(b, ellipsis...)
+				text = text[closingBracket(text):]
+			}
+		}
+	}
+	return string(b[:min(len(b), limit)])
+}

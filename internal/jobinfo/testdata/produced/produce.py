@@ -1,0 +1,30 @@
+"""Writes the Celery bodies in this directory: scripts/environments/run newest python3 produce.py"""
+
+import json
+from pathlib import Path
+from typing import Any
+
+from celery import Celery, signature
+
+ADDRESS = "o'neil@example.com"
+
+
+def save(name: str, protocol: int = 2, **options: Any) -> None:
+    app = Celery(broker="memory://")
+    app.conf.task_protocol = protocol
+    app.send_task("shop.send", **options)
+    message = app.connection().channel()._get("celery")
+    Path(__file__).with_name(f"celery-{name}.txt").write_text(json.dumps({"headers": message["headers"], **message}))
+
+
+long = {"html": "<p>Thank you for your order.</p>" * 100, "to": ADDRESS, "password": "hunter2"}
+save("mail", kwargs=long)
+save("compressed", kwargs=long, compression="gzip")
+save("list", args=[list(range(4000, 5000))])
+save("login", kwargs={"to": ADDRESS, "auth": {"apiKey": "hunter2"}, "tokens": ["a'b", "hunter2"]})
+save("shadow", shadow="shop.welcome")
+save("masked", args=["hunter2"], argsrepr="(...)")
+save("masked-long", args=["hunter2"], argsrepr="(...)", kwargs=long)
+save("protocol1-masked", protocol=1, args=["hunter2"], argsrepr="(<card>,)")
+save("deep", args=[{"order": {"customer": {"contact": {"to": ADDRESS}}}}])
+save("chain", chain=[signature("shop.notify", args=[ADDRESS], priority=5)])

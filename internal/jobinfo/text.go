@@ -1,0 +1,154 @@
+package jobinfo
+
+import (
+	"strconv"
+	"strings"
+	"unicode/utf16"
+	"unicode/utf8"
+)
+
+type byteSet [256]bool
+
+const (
+	alphanumerics = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+	plainASCII    = alphanumerics + " !#$%&'()*+,-./:;<=>?@[]^_`{|}~"
+)
+
+var (
+	digits         = newByteSet("0123456789")
+	hexDigits      = newByteSet("0123456789ABCDEFabcdef")
+	wordBytes      = newByteSet(alphanumerics + "_")
+	plainBytes     = newByteSet(plainASCII) // need no escape in a string
+	printableBytes = newByteSet(plainASCII + `"\`)
+	nestingBytes   = newByteSet(`"'()[]{}`)
+)
+
+func newByteSet(members string) *byteSet {
+	var s byteSet
+	for _, c := range []byte(members) {
+		s[c] = true
+	}
+	return &s
+}
+
+// prefix returns how many bytes at the start of text are in the set.
+func (s *byteSet) prefix(text string) int {
+	for i := range len(text) {
+		if !s[text[i]] {
+			return i
+		}
+	}
+	return len(text)
+}
+
+// index returns the offset of the first byte of text that is in the set, or len(text).
+func (s *byteSet) index(text string) int {
+	for i := range len(text) {
+		if s[text[i]] {
+			return i
+		}
+	}
+	return len(text)
+}
+
+// closingQuote returns the offset of the first quote that is not escaped, or len(text).
+func closingQuote(text string, quote byte) int { return closingNestedQuote(text, quote, 0) }
+
+// closingNestedQuote is closingQuote for a string whose own quotes have that many backslashes, as in JSON inside a JSON string.
+func closingNestedQuote(text string, quote byte, backslashes int) int {
+	for i := 0; ; i++ {
+		n := strings.IndexByte(text[i:], quote)
+		if n < 0 {
+			return len(text)
+		}
+		i += n
+		found := 0
+		for found < i && text[i-found-1] == '\\' {
+			found++
+		}
+		if found &= 2*backslashes + 1; found <= backslashes { // the others are escaped backslashes
+			return i - found
+		}
+	}
+}
+
+// closingBracket returns the offset of the first closing bracket that has no opening one and is not in a string, or len(text).
+func closingBracket(text string) int {
+	depth := 0
+	for i := 0; i < len(text); i++ {
+		c := text[i]
+		if !nestingBytes[c] {
+			continue
+		}
+		switch c {
+		case '"', '\'':
+			backslashes := i - len(strings.TrimRight(text[:i], `\`))
+			i += 1 + closingNestedQuote(text[i+1:], c, backslashes) + backslashes
+		case '(', '[', '{':
+			depth++
+		default:
+			if depth == 0 {
+				return i
+			}
+			depth--
+		}
+	}
+	return len(text)
+}
+
+// shorten replaces what exceeds limit bytes with an ellipsis.
+func shorten(text string, limit int) string {
+	if len(text) <= limit {
+		return text
+	}
+	for limit > 0 && !utf8.RuneStart(text[limit]) {
+		limit--
+	}
+	return text[:limit] + ellipsis
+}
+
+// unescape decodes \uXXXX, \', \" and \/. Several backslashes count as one, because each level of quoting doubles them.
+func unescape(text string) string {
+	if !strings.Contains(text, `\`) {
+		return text
+	}
+	var b strings.Builder
+	b.Grow(len(text))
+	for {
+		before, after, found := strings.Cut(text, `\`)
+		b.WriteString(before)
+		if !found {
+			return b.String()
+		}
+		text = strings.TrimLeft(after, `\`)
+		if r, size := unicodeEscape(text); size > 0 {
+			b.WriteRune(r)
+			text = text[size:]
+		} else if text == "" || strings.IndexByte(`'"/`, text[0]) < 0 {
+			b.WriteByte('\\')
+		}
+	}
+}
+
+// unicodeEscape decodes the uXXXX, or the surrogate pair, that follows a backslash. If there is none, size is 0.
+func unicodeEscape(text string) (r rune, size int) {
+	r, size = codeUnit(text)
+	if !utf16.IsSurrogate(r) {
+		return r, size
+	}
+	rest := strings.TrimLeft(text[size:], `\`)
+	low, size := codeUnit(rest)
+	if r = utf16.DecodeRune(r, low); r == utf8.RuneError {
+		return 0, 0
+	}
+	return r, len(text) - len(rest) + size
+}
+
+func codeUnit(text string) (r rune, size int) {
+	size = len("uXXXX")
+	if len(text) < size || text[0] != 'u' || hexDigits.prefix(text[1:size]) < size-1 {
+		return 0, 0
+	}
+	unit, _ := strconv.ParseUint(text[1:size], 16, 16)
+	return rune(unit), size
+}

@@ -1,0 +1,80 @@
+package jobinfo
+
+import (
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
+const (
+	uuidShape  = "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx"
+	uuidLength = len(uuidShape)
+)
+
+// isBoundary reports whether no word continues across the offset i. With address, each side of a mail address is one word.
+func isBoundary(line string, i int, address bool) bool {
+	before, _ := utf8.DecodeLastRuneInString(line[:i])
+	after, _ := utf8.DecodeRuneInString(line[i:])
+	if inWord(before) && inWord(after) {
+		return i >= 2 && isSpaceEscape(line[i-2:])
+	}
+	return !joins(line, i-1, address) && !joins(line, i, address)
+}
+
+// isSpaceEscape reports whether text starts with a displayed line break or tab.
+func isSpaceEscape(text string) bool {
+	return len(text) >= 2 && text[0] == '\\' && strings.IndexByte("nrt", text[1]) >= 0
+}
+
+// joins reports whether line[i] is punctuation inside a number, time, date, UUID or address.
+func joins(line string, i int, address bool) bool {
+	if i < 1 || i+1 >= len(line) {
+		return false
+	}
+	if address && strings.IndexByte("-.+'", line[i]) >= 0 {
+		before, _ := utf8.DecodeLastRuneInString(line[:i])
+		after, _ := utf8.DecodeRuneInString(line[i+1:])
+		pythonQuote := line[i] == '\'' && (before == 'b' || before == 'u') && (i == 1 || !wordBytes[line[i-2]])
+		return inWord(before) && inWord(after) && !pythonQuote
+	}
+	switch line[i] {
+	case '.':
+		return hasShape(line, "d.d", i-1)
+	case ':':
+		return hasShape(line, "dd:dd:dd", i-2, i-5)
+	case '-':
+		return hasShape(line, "20dd-Md-Dd", i-4, i-7) || hasShape(line, "19dd-Md-Dd", i-4, i-7) ||
+			hasShape(line, uuidShape, i-8, i-13, i-18, i-23)
+	}
+	return false
+}
+
+// placeholders are the letters of a shape. Its other bytes stand for themselves.
+var placeholders = [256]*byteSet{'d': digits, 'x': hexDigits, 'M': newByteSet("01"), 'D': newByteSet("0123")}
+
+// hasShape reports whether line has the shape at one of the offsets.
+func hasShape(line, shape string, offsets ...int) bool {
+next:
+	for _, start := range offsets {
+		if start < 0 || start+len(shape) > len(line) {
+			continue
+		}
+		for i := range len(shape) {
+			c := line[start+i]
+			if set := placeholders[shape[i]]; set == nil && c != shape[i] || set != nil && !set[c] {
+				continue next
+			}
+		}
+		return true
+	}
+	return false
+}
+
+// inWord is false for scripts without spaces, in which a word can begin at any character.
+func inWord(r rune) bool {
+	if r < utf8.RuneSelf {
+		return wordBytes[r]
+	}
+	return unicode.In(r, unicode.L, unicode.N, unicode.M) &&
+		!unicode.In(r, unicode.Han, unicode.Hiragana, unicode.Katakana, unicode.Thai, unicode.Lm)
+}
