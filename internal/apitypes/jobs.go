@@ -8,7 +8,6 @@ type Job struct {
 	Arguments []Argument `json:"arguments"`
 	Encrypted bool       `json:"encrypted,omitempty"`
 	Truncated bool       `json:"truncated,omitempty"` // arguments are shortened or missing
-	Private   bool       `json:"-"`                   // the arguments must not outlive the job
 }
 
 // Argument is an argument or a property of a job. A positional one has no name.

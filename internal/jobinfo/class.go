@@ -93,19 +93,20 @@ func (s *scanner) find(text string) (ok bool) {
 
 // name adds printable ASCII to the class, and skips the text that must follow. It knows only the escape of a backslash.
 func (s *scanner) name(end string) bool {
-	start := len(s.class)
-	for len(s.class)-start <= maxName {
-		rest := s.rest[:min(len(s.rest), maxName+1)]
-		n := 0
-		for n < len(rest) && plainBytes[rest[n]] {
-			n++
+	class := s.class
+	rest := s.rest[:min(len(s.rest), len(s.backslash)*maxName)]
+	n := 0
+	for ; n < len(rest); n++ {
+		c := rest[n]
+		if !plainBytes[c] {
+			if c != '\\' || !bytes.HasPrefix(rest[n:], []byte(s.backslash)) {
+				break
+			}
+			n += len(s.backslash) - 1
 		}
-		s.class = append(s.class, rest[:n]...)
-		s.rest = s.rest[n:]
-		if !s.skip(s.backslash) {
-			break
-		}
-		s.class = append(s.class, '\\')
+		class = append(class, c)
 	}
-	return len(s.class) > start && s.skip(end)
+	s.class = class
+	s.rest = s.rest[n:]
+	return n > 0 && s.skip(end)
 }

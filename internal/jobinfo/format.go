@@ -13,7 +13,7 @@ const ellipsis = "…"
 
 func (c *call) format() *apitypes.Job {
 	job := &apitypes.Job{Framework: c.framework, Arguments: make([]apitypes.Argument, 0, min(len(c.arguments), maxArguments)), Encrypted: c.encrypted,
-		Private: c.private, Truncated: c.incomplete}
+		Truncated: c.incomplete}
 	size := 0
 	show := func(n *node, limit int) string {
 		if n.kind == literal && !n.partial && isPlain(n.text, limit) {
@@ -108,8 +108,14 @@ func (l *line) text(n *node) string {
 	if l.masker == nil {
 		return n.text
 	}
-	l.shortened = l.shortened || len(n.text) > l.detail.text
-	return l.masker.Text(shorten(n.text, l.detail.text))
+	limit := l.detail.text
+	if len(n.text) > limit {
+		l.shortened = true
+		if n.kind == quoted { // a literal can hold all of a Celery task's arguments
+			limit = shortText
+		}
+	}
+	return l.masker.Text(shorten(n.text, limit))
 }
 
 func (l *line) container(n *node, opening, closing string) {

@@ -28,12 +28,13 @@ const (
 
 // call is a recognized job before formatting.
 type call struct {
-	framework, class   string
-	id                 string
-	arguments          []field
-	chained            func() []field // if not nil, the arguments of later jobs that the body holds; only a search needs them
-	encrypted, private bool
-	incomplete         bool // the body ends, or is malformed, before the end of the arguments
+	framework, class string
+	id               string
+	arguments        []field
+	chained          func() []field // if not nil, the arguments of later jobs that the body holds; only a search needs them
+	encrypted        bool
+	private          bool // the arguments must not outlive the job
+	incomplete       bool // the body ends, or is malformed, before the end of the arguments
 }
 
 // jsonFormats are tried in order. A body that contains no marker is not parsed. Each marker is the end of a key, from a rare

@@ -1,6 +1,7 @@
 <?php
 
 // Writes the Laravel and Symfony bodies in this directory: scripts/environments/run newest php produce.php
+// phpcs:disable PSR1.Classes.ClassDeclaration.MultipleClasses
 
 namespace App;
 
