@@ -19,7 +19,7 @@ type Backlog struct {
 	Total   int64 `json:"total"`
 }
 
-// ClassFigures summarizes the attempts that ended in a period.
+// ClassFigures summarizes the attempts that ended in a period. Run times are those of the successful attempts, or 0 without any.
 type ClassFigures struct {
 	Succeeded  int64   `json:"succeeded"`
 	Failed     int64   `json:"failed"`

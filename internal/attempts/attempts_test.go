@@ -63,13 +63,65 @@ func TestQueuesShareTheRows(t *testing.T) {
 		f.runClasses("small", "", 30)
 		f.wantRows("small", 30, 0)
 
-		time.Sleep(24 * time.Hour)
+		f.runClasses("noisy", "old", maxRows)
+		time.Sleep(10 * 24 * time.Hour)
 		f.runClasses("noisy", "new", maxRows)
-		f.wantRows("noisy", maxRows-30, 80)
+		f.runClasses("noisy", "new", maxRows)
+		f.wantRows("noisy", maxRows-30, 50+30+maxRows+30)
 		f.wantRows("small", 30, 0)
 		if f.Classes.Series("noisy", "new0") == nil || f.Classes.Series("noisy", "old700") != nil {
 			f.Error("the new classes have not replaced the idle ones")
 		}
+	})
+}
+
+// Each name that ever has a row becomes several series in Prometheus.
+func TestNamesOfSingleJobsDoNotChurnTheRows(t *testing.T) {
+	for _, attemptsPerJob := range []int{1, 3} {
+		withRecorder(t, func(f *fixture) {
+			for range 5 {
+				f.run("q", "Nightly", 0, false)
+			}
+			listed := map[string]bool{}
+			for round := range 12 {
+				for range attemptsPerJob {
+					f.runClasses("q", fmt.Sprintf("Sync order #%d-", round), 1000)
+					f.run("q", "Late", 0, false)
+				}
+				f.Classes.Each(func(s Stats) { listed[s.Class] = true })
+				time.Sleep(time.Hour)
+			}
+			if len(listed) > maxRows+2 { // Late, and the row of the other classes
+				f.Errorf("%d attempts per job: %d names were listed", attemptsPerJob, len(listed))
+			}
+			for _, class := range []string{"Nightly", "Late"} {
+				if f.Classes.Series("q", class) == nil {
+					f.Errorf("%d attempts per job: %s has no row", attemptsPerJob, class)
+				}
+			}
+		})
+	}
+}
+
+func TestRunTimeIsThatOfSuccesses(t *testing.T) {
+	withRecorder(t, func(f *fixture) {
+		f.run("q", "A", 250*time.Millisecond, false)
+		for range 50 {
+			f.run("q", "A", time.Millisecond, true)
+		}
+		f.Classes.Mark(apitypes.Mark{})
+		f.run("q", "A", 250*time.Millisecond, false)
+
+		c := f.Classes.List()[0]
+		means := [...]float64{c.RunMeanMS, c.Before.RunMeanMS, c.After.RunMeanMS, f.Classes.Series("q", "A")[0].RunMeanMS}
+		if means != [...]float64{250, 250, 250, 250} || c.RunP95MS != c.After.RunP95MS {
+			f.Errorf("the means are %v, and p95 is %v", means, c.RunP95MS)
+		}
+		f.Classes.Each(func(s Stats) {
+			if s.RunSeconds != 0.55 {
+				f.Errorf("the metric has %v s, want the time of all attempts", s.RunSeconds)
+			}
+		})
 	})
 }
 
@@ -105,7 +157,7 @@ func TestBeforeAndAfter(t *testing.T) {
 		}
 		f.run("q", "A", time.Second, true)
 		c := f.Classes.List()[0]
-		if c.Succeeded != 3 || c.Failed != 1 || c.WaitMeanMS != 1000 || c.After.RunMeanMS != 1000 || f.Classes.LastMark().Text != "4" {
+		if c.Succeeded != 3 || c.Failed != 1 || c.WaitMeanMS != 1000 || c.After.Failed != 1 || f.Classes.LastMark().Text != "4" {
 			f.Errorf("got %+v, and %+v after the mark", c, c.After)
 		}
 		if f.Classes.Restart(); f.Classes.LastMark() != nil {

@@ -29,7 +29,8 @@ type Classes struct {
 // NewClasses begins to count.
 func NewClasses() *Classes {
 	return &Classes{now: time.Now, since: time.Now().UnixMilli(),
-		table: table{names: names{byText: map[string]*name{}}, queues: map[string]*queueRows{}, rows: map[rowKey]*row{}}}
+		table: table{names: names{byText: map[string]*name{}}, queues: map[string]*queueRows{}, rows: map[rowKey]*row{},
+			candidates: candidates{}}}
 }
 
 // UseClock replaces time.Now by the clock of Ended.Time. Call it before any other method.
@@ -191,6 +192,7 @@ func (c *Classes) Restart() {
 		c.evict(r)
 	}
 	clear(c.queues)
+	clear(c.candidates)
 	c.since, c.mark = c.now().UnixMilli(), nil
 }
 

@@ -11,7 +11,9 @@ import (
 type row struct {
 	rowKey
 	total, before, after figures
-	last                 int64 // Unix ms of the last attempt
+	last                 int64   // Unix ms of the last attempt
+	earlier              int64   // attempts before the class had this row
+	failedRunMS          float64 // the run time that total omits
 	streak               streak
 	series               series
 }
@@ -25,20 +27,26 @@ func (r *row) add(e *Ended, failed bool, markedAt int64) {
 	}
 	r.total.add(e, failed)
 	r.after.add(e, failed)
+	if failed {
+		r.failedRunMS += milliseconds(e.Run)
+	}
 	r.last = e.Time
 }
 
-// neededAt orders rows for eviction, which must not end an alert if it has a choice.
-func (r *row) neededAt(now int64) int64 {
-	if r.streak.failing(now) {
-		return now + 1
+// weight orders rows for eviction, which must not end an alert if it has a choice. It is usually the class's number of attempts.
+func (r *row) weight(now int64) int64 {
+	switch {
+	case r.streak.failing(now):
+		return maxWeight
+	case now-r.last >= obsoleteAfter:
+		return 1
 	}
-	return r.last
+	return r.earlier + r.total.count()
 }
 
 func (r *row) stats(now int64) Stats {
 	s := Stats{Queue: r.queue.name, Class: r.class.text, Other: r.isOther(), Succeeded: r.total.succeeded, Failed: r.total.failed,
-		WaitSeconds: r.total.waitMS / 1000, RunSeconds: r.total.run.Sum, FailedInARow: r.streak.failures}
+		WaitSeconds: r.total.waitMS / 1000, RunSeconds: r.total.run.Sum + r.failedRunMS/1000, FailedInARow: r.streak.failures}
 	if r.streak.failing(now) {
 		s.FailingSince = r.streak.first
 	}
@@ -48,7 +56,7 @@ func (r *row) stats(now int64) Stats {
 type figures struct {
 	succeeded, failed int64
 	waitMS            float64
-	run               histogram.Counts[uint32]
+	run               histogram.Counts[uint32] // of successes, because early failures would make a broken class look fast
 }
 
 func (f *figures) count() int64 { return f.succeeded + f.failed }
@@ -58,16 +66,17 @@ func (f *figures) add(e *Ended, failed bool) {
 		f.failed++
 	} else {
 		f.succeeded++
+		f.run.Add(e.Run)
 	}
 	f.waitMS += milliseconds(e.Wait)
-	f.run.Add(e.Run)
 }
 
 func (f *figures) summary() apitypes.ClassFigures {
-	n := float64(max(1, f.count()))
-	return apitypes.ClassFigures{Succeeded: f.succeeded, Failed: f.failed, WaitMeanMS: f.waitMS / n, RunMeanMS: f.run.Sum * 1000 / n,
-		RunP95MS: milliseconds(f.run.Quantile(0.95))}
+	return apitypes.ClassFigures{Succeeded: f.succeeded, Failed: f.failed, WaitMeanMS: mean(f.waitMS, f.count()),
+		RunMeanMS: mean(f.run.Sum*1000, f.succeeded), RunP95MS: milliseconds(f.run.Quantile(0.95))}
 }
+
+func mean(sum float64, n int64) float64 { return sum / float64(max(1, n)) }
 
 func milliseconds(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 

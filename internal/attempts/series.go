@@ -20,7 +20,7 @@ type series []point
 type point struct {
 	at                int64 // Unix ms of its last attempt, so that no effect is drawn before its cause
 	succeeded, failed uint32
-	runMS             float64
+	runMS             float64 // of the successes
 }
 
 func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
@@ -35,10 +35,12 @@ func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
 		*s = append(*s, point{})
 	}
 	p := &(*s)[len(*s)-1]
-	if p.at, p.runMS = at, p.runMS+milliseconds(e.Run); failed {
+	p.at = at
+	if failed {
 		p.failed++
 	} else {
 		p.succeeded++
+		p.runMS += milliseconds(e.Run)
 	}
 }
 
@@ -62,7 +64,7 @@ func (s series) summary() []apitypes.ClassPoint {
 	points := make([]apitypes.ClassPoint, len(s))
 	for i, p := range s {
 		succeeded, failed := int64(p.succeeded), int64(p.failed)
-		points[i] = apitypes.ClassPoint{AtMS: p.at, Succeeded: succeeded, Failed: failed, RunMeanMS: p.runMS / float64(max(1, succeeded+failed))}
+		points[i] = apitypes.ClassPoint{AtMS: p.at, Succeeded: succeeded, Failed: failed, RunMeanMS: mean(p.runMS, succeeded)}
 	}
 	return points
 }

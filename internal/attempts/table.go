@@ -6,16 +6,23 @@ const (
 	maxRows   = 800  // of named classes, in all queues
 	maxQueues = 1000 // each may also have a row for its other classes
 
-	idleAfter   = 10 * 60_000 // ms without an attempt after which a row or queue gives way to a new one
-	searchEvery = 10_000      // ms after a vain search for room, which reads the whole table
+	idleAfter     = 10 * 60_000        // ms without an attempt after which a row or queue gives way to a new queue
+	obsoleteAfter = 8 * 24 * 3_600_000 // ms without an attempt after which a row loses its weight; a weekly job keeps it
+	searchEvery   = 10_000             // ms after a vain search for room, which reads the whole table
+
+	maxWeight = 1 << 60
 )
 
 // table decides which classes have a row. An evicted row's figures are dropped: in the "other" row they would look like new attempts.
+//
+// Every new row adds series to Prometheus. A full table therefore admits a class only in place of a much rarer one, so that names which
+// differ for each job, such as "Sync order #123", replace neither each other nor the real classes.
 type table struct {
-	names    names
-	queues   map[string]*queueRows
-	rows     map[rowKey]*row
-	searched int64 // Unix ms of the last vain search for an idle queue
+	candidates candidates
+	names      names
+	queues     map[string]*queueRows
+	rows       map[rowKey]*row
+	searched   int64 // Unix ms of the last vain search for an idle queue
 }
 
 type rowKey struct {
@@ -28,6 +35,7 @@ type queueRows struct {
 	rows           int // in table.rows
 	other          *row
 	last, searched int64 // Unix ms of the last attempt, and of the last vain search for a row
+	needed         int64 // the attempts that a class would have needed in that search
 }
 
 // rowFor returns the row that counts an attempt, or nil if too many queues are active.
@@ -45,11 +53,8 @@ func (t *table) rowFor(queue string, class *name, now int64) *row {
 	if r := t.rows[key]; r != nil {
 		return r
 	}
-	if class != &t.names.unknown && (len(t.rows) < maxRows || t.evictRowFor(q, now)) {
-		class.uses++
-		q.rows++
-		t.rows[key] = &row{rowKey: key, series: make(series, 0, maxPoints)}
-		return t.rows[key]
+	if r := t.admit(key, now); r != nil {
+		return r
 	}
 	if q.other == nil {
 		q.other = &row{rowKey: rowKey{q, &t.names.unknown}}
@@ -59,24 +64,61 @@ func (t *table) rowFor(queue string, class *name, now int64) *row {
 
 func searchedLately(searched, now int64) bool { return searched <= now && now < searched+searchEvery }
 
-// evictRowFor makes room for a class of q. It never takes from a queue with fewer rows, and takes an active row only to even out the shares.
-func (t *table) evictRowFor(q *queueRows, now int64) bool {
-	if searchedLately(q.searched, now) {
+// admit returns a new row for a class, or nil if there is no room for it.
+func (t *table) admit(key rowKey, now int64) *row {
+	if key.class == &t.names.unknown {
+		return nil
+	}
+	candidate := candidateKey(key.queue.name, key.class.text)
+	attempts := t.candidates.add(candidate)
+	if len(t.rows) == maxRows && !t.evictRowFor(key.queue, attempts, now) {
+		return nil
+	}
+	delete(t.candidates, candidate)
+	key.class.uses++
+	key.queue.rows++
+	r := &row{rowKey: key, earlier: attempts - 1, series: make(series, 0, maxPoints)}
+	t.rows[key] = r
+	return r
+}
+
+// evictRowFor makes room for a class of q that has had so many attempts. It prefers the lightest row of the queue with the most rows.
+func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
+	if attempts < q.needed && searchedLately(q.searched, now) {
 		return false
 	}
 	var victim *row
+	least := int64(maxWeight)
 	for _, r := range t.rows {
-		eligible := r.queue.rows > q.rows+1 || r.queue.rows >= q.rows && now-r.neededAt(now) >= idleAfter
-		if eligible && (victim == nil || cmp.Or(cmp.Compare(victim.queue.rows, r.queue.rows), cmp.Compare(r.neededAt(now), victim.neededAt(now))) < 0) {
+		needed := q.attemptsToReplace(r, now)
+		least = min(least, needed)
+		if attempts < needed {
+			continue
+		}
+		if victim == nil || cmp.Or(cmp.Compare(victim.queue.rows, r.queue.rows), cmp.Compare(r.weight(now), victim.weight(now))) < 0 {
 			victim = r
 		}
 	}
 	if victim == nil {
 		q.searched = now
+		q.needed = least
 		return false
 	}
 	t.evict(victim)
 	return true
+}
+
+// attemptsToReplace returns how many attempts a class of q needs to take the place of r.
+func (q *queueRows) attemptsToReplace(r *row, now int64) int64 {
+	switch {
+	case r.queue.rows < q.rows:
+		return maxWeight
+	case r.queue.rows > q.rows+1: // this evens out the shares
+		return 1
+	case q.rows == 0 && now-r.last >= idleAfter && !r.streak.failing(now):
+		return 1
+	}
+	return 2 * r.weight(now)
 }
 
 func (t *table) evictQueue(now int64) bool {

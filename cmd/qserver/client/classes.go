@@ -25,9 +25,10 @@ func classesCommand() cli.Command {
 		Name:  "classes",
 		Usage: "[QUEUE] [flags]",
 		Short: "show which job classes are slow or failing",
-		Help: `Lists the successful and failed attempts of each job class, with their mean wait, mean run time and
-its 95th percentile. After qserver mark, it compares the run time and failure rate before and after
-the last mark. With QUEUE, it also counts that queue's backlog by job class.
+		Help: `Lists the successful and failed attempts of each job class, with their mean wait. The mean run time
+and its 95th percentile are those of the successful attempts. After qserver mark, it compares the run
+time and failure rate before and after the last mark. With QUEUE, it also counts that queue's backlog
+by job class.
 
   qserver classes -sort change   which job class has the last deploy slowed down?
   qserver classes -sort failed   which one fails?
@@ -147,8 +148,8 @@ func writeClasses(s cli.Screen, report *classReport) error {
 		if c.FailingSinceMS != 0 {
 			trouble = "failing"
 		}
-		t.Row(fmt.Sprint(c.Succeeded), countText(c.Failed), elapsed(c.WaitMeanMS), elapsed(c.RunMeanMS), elapsed(c.RunP95MS), trouble,
-			queueName(c.QueueEscaped), classLabel(c))
+		t.Row(fmt.Sprint(c.Succeeded), countText(c.Failed), elapsed(c.WaitMeanMS), runTime(c.RunMeanMS, c.Succeeded),
+			runTime(c.RunP95MS, c.Succeeded), trouble, queueName(c.QueueEscaped), classLabel(c))
 		t.Style(5, cli.Yellow)
 	}
 	return t.Write(s)
@@ -163,7 +164,7 @@ func writeComparison(s cli.Screen, report *classReport) error {
 		if f == nil || f.Succeeded+f.Failed == 0 {
 			return "-", "-"
 		}
-		return elapsed(f.RunMeanMS), wording.Percent(float64(f.Failed) / float64(f.Succeeded+f.Failed))
+		return runTime(f.RunMeanMS, f.Succeeded), wording.Percent(float64(f.Failed) / float64(f.Succeeded+f.Failed))
 	}
 	t := cli.NewTable(">run before", ">after", ">change", ">failed before", ">after", "queue", "class")
 	for _, c := range report.Classes {
@@ -201,6 +202,14 @@ func classLabel(c apitypes.Class) string {
 		return "(other job classes)"
 	}
 	return className(c.Class)
+}
+
+// runTime formats a run time of a job class, which only successful attempts provide.
+func runTime(ms float64, succeeded int64) string {
+	if succeeded == 0 {
+		return "-"
+	}
+	return elapsed(ms)
 }
 
 // elapsed formats a wait or run time, more precisely than wording.Age.
