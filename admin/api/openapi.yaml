@@ -888,8 +888,8 @@ components:
         succeeded: {type: integer}
         failed: {type: integer}
         wait_mean_ms: {type: number}
-        run_mean_ms: {type: number}
-        run_p95_ms: {type: number}
+        run_mean_ms: {type: number, description: "of the successful attempts; 0 without any"}
+        run_p95_ms: {type: number, description: "of the successful attempts; 0 without any"}
         failing_since_ms: {type: integer, description: "Unix ms; omitted unless it is failing"}
         before: {$ref: "#/components/schemas/ClassFigures"}
         after: {$ref: "#/components/schemas/ClassFigures"}
@@ -902,8 +902,8 @@ components:
         succeeded: {type: integer}
         failed: {type: integer}
         wait_mean_ms: {type: number}
-        run_mean_ms: {type: number}
-        run_p95_ms: {type: number}
+        run_mean_ms: {type: number, description: "of the successful attempts; 0 without any"}
+        run_p95_ms: {type: number, description: "of the successful attempts; 0 without any"}
     ClassPoint:
       type: object
       additionalProperties: false
@@ -912,7 +912,7 @@ components:
         at_ms: {type: integer, description: "the end of the interval, Unix ms"}
         succeeded: {type: integer}
         failed: {type: integer}
-        run_mean_ms: {type: number}
+        run_mean_ms: {type: number, description: "of the successful attempts; 0 without any"}
     JobHistory:
       type: object
       additionalProperties: false
@@ -941,7 +941,7 @@ components:
         job_id: {type: string, description: "the framework's job ID"}
         attempt: {type: integer, description: "of this message"}
         class: {type: string}
-        outcome: {enum: [succeeded, failed, handled, dead, released, abandoned, unconfirmed, removed]}
+        outcome: {enum: [succeeded, failed, handled, dead, skipped, released, abandoned, unconfirmed, removed]}
         error: {type: string}
         wait_ms: {type: integer}
         run_ms: {type: number}

@@ -28,6 +28,7 @@ const (
 	OutcomeFailed      = "failed"      // the worker reported a failure, and the message is no dead letter
 	OutcomeHandled     = "handled"     // it failed, and the framework keeps or retries it
 	OutcomeDead        = "dead"        // it became a dead letter
+	OutcomeSkipped     = "skipped"     // its framework dropped it without a result, for example because it had expired
 	OutcomeReleased    = "released"    // the worker, an operator or the server put it back without a failure
 	OutcomeAbandoned   = "abandoned"   // its lease or connection ended
 	OutcomeUnconfirmed = "unconfirmed" // a plain ack may have meant it; if that is proven, "succeeded" follows

@@ -42,6 +42,17 @@ type Recorder struct {
 	bodyBytes     int
 	unprovenBytes int64
 	entry         Ended // a local variable would be allocated for each Log.Add
+
+	// The arguments of SetRunTime. In Note, the time would enlarge every reservation.
+	timed   *Note
+	runTime time.Duration
+}
+
+// SetRunTime notes how long a job ran according to its worker. End must follow before the store is unlocked, and counts the rest of the
+// delivery as waiting.
+func (r *Recorder) SetRunTime(n *Note, runTime time.Duration) {
+	r.timed = n
+	r.runTime = runTime
 }
 
 // Keep holds on to a delivery's body for the log, if there is room.
@@ -70,6 +81,12 @@ func (r *Recorder) Keep(n *Note, body []byte) {
 // e.Body, which may be nil, stands in for a body that was not kept.
 func (r *Recorder) End(n *Note, e *Ended, failed bool) {
 	e.Wait = time.Duration(n.waitMS) * time.Millisecond
+	if r.timed == n {
+		held := e.Run
+		e.Run = min(r.runTime, held)
+		e.Wait += held - e.Run
+		r.timed = nil
+	}
 	e.Class = r.Classes.end(n, e, failed)
 	r.log(n, e)
 	r.dropBody(n)
