@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/crypto/bcrypt"
 
+	"qserver/internal/shell"
 	"qserver/internal/textfile"
 )
 
@@ -67,7 +68,7 @@ func (a *Accounts) Reload() error {
 	}
 	f, err := ParseFile(a.path, text)
 	if err == nil && len(f.accounts) == 0 {
-		err = fmt.Errorf("%s: the file has no users, so nobody could log in; add one with: qserver passwd %s USER", a.path, a.path)
+		err = fmt.Errorf("%s: the file has no users, so nobody could log in; add one with: qserver passwd %s USER", a.path, shell.Quote(a.path))
 	}
 	if err == nil {
 		a.file.Store(f)

@@ -3,11 +3,10 @@ package api
 import (
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
-	"unicode/utf8"
 
 	"qserver/internal/apitypes"
+	"qserver/internal/shell"
 	"qserver/storage/queue"
 	"qserver/storage/settings"
 )
@@ -81,28 +80,6 @@ func command(subcommand string, operands ...string) string {
 	if setting, _, ok := strings.Cut(operands[0], "="); strings.HasPrefix(operands[0], "-") || ok && slices.Contains(settings.Names(), setting) {
 		words = append(words, "--")
 	}
-	words = append(words, shellWord(operands[0]))
+	words = append(words, shell.Quote(operands[0]))
 	return strings.Join(append(words, operands[1:]...), " ")
-}
-
-// shellWord quotes a name, which has no white space. The log escapes double quotes, backslashes and unprintable characters, which would
-// change a pasted command. Those are written as `printf '\042'`, because backquotes read a doubled backslash as a single one.
-func shellWord(name string) string {
-	const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-.:/"
-	if strings.Trim(name, plain) == "" {
-		return name
-	}
-	word := []byte("'")
-	for name != "" {
-		r, size := utf8.DecodeRuneInString(name)
-		if strconv.IsPrint(r) && r != utf8.RuneError && !strings.ContainsRune(`'"\`, r) {
-			word = append(word, name[:size]...)
-		} else {
-			for _, b := range []byte(name[:size]) {
-				word = fmt.Appendf(word, "'`printf '\\%03o'`'", b)
-			}
-		}
-		name = name[size:]
-	}
-	return string(word) + "'"
 }

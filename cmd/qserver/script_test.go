@@ -6,16 +6,19 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"io/fs"
 	"net"
 	"net/http"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/klauspost/compress/zstd"
 	"github.com/rogpeppe/go-internal/testscript"
 
 	"qserver/cmd/qserver/config"
@@ -54,6 +57,7 @@ func (s selfAsServer) Run() int {
 //	hangup CONN                 closes it
 //	closedby CONN               waits until the server has closed it, without a word
 //	damage FILE TEXT            changes a byte within the first TEXT in the file
+//	[!] holds PATH TEXT         a file at or below PATH has the lowercase TEXT in any case, also if it is compressed
 //
 // and the programs talk ADDRESS (sends standard input, prints what comes back until the server closes) and httpget
 // [-host NAME] URL (prints status and body).
@@ -72,6 +76,7 @@ func TestScripts(t *testing.T) {
 		Cmds: map[string]func(ts *testscript.TestScript, neg bool, args []string){
 			"exits": cmdExits, "server": cmdServer, "fifo": cmdFifo, "signal": cmdSignal, "closed": cmdClosed,
 			"ends": cmdEnds, "logged": cmdLogged, "dial": cmdDial, "say": cmdSay, "hangup": cmdHangup, "closedby": cmdClosedBy, "damage": cmdDamage,
+			"holds": cmdHolds,
 		},
 	})
 }
@@ -235,6 +240,29 @@ func cmdDamage(ts *testscript.TestScript, _ bool, args []string) {
 	}
 	b[i] ^= 1
 	ts.Check(os.WriteFile(path, b, 0o600))
+}
+
+func cmdHolds(ts *testscript.TestScript, neg bool, args []string) {
+	decoder, err := zstd.NewReader(nil)
+	ts.Check(err)
+	defer decoder.Close()
+	var found []string
+	ts.Check(filepath.WalkDir(ts.MkAbs(args[0]), func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || !entry.Type().IsRegular() {
+			return err
+		}
+		content, err := os.ReadFile(path)
+		if err == nil && filepath.Ext(path) == ".zst" {
+			content, err = decoder.DecodeAll(content, nil)
+		}
+		if bytes.Contains(bytes.ToLower(content), []byte(args[1])) {
+			found = append(found, path)
+		}
+		return err
+	}))
+	if neg != (len(found) == 0) {
+		ts.Fatalf("%q is in %d files: %v", args[1], len(found), found)
+	}
 }
 
 // talk sends standard input to a memcached port, lines ended by CRLF, and prints what comes back until the server closes.

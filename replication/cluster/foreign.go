@@ -1,6 +1,10 @@
 package cluster
 
-import "slices"
+import (
+	"slices"
+
+	"qserver/internal/shell"
+)
 
 // A restore or a recovery founds a new cluster at the old addresses. When a node then returns with its old data, each side finds that the other belongs
 // to another cluster. Nothing records which is newer, so the side that has a leader counts as the live one, and no advice says to delete data.
@@ -33,7 +37,7 @@ func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
 		if self := s.member(n.Address); self != nil {
 			self.State, self.Error, self.Advice = StateFaulty, "it has old data: its cluster has been replaced", startEmpty
 			if !slices.ContainsFunc(peers[i].Info.Members, func(m Member) bool { return m.Address == n.Address }) {
-				self.Advice += "; then run qserver cluster add " + n.Address + " on " + peers[i].Address
+				self.Advice += "; then run qserver cluster add " + shell.Quote(n.Address) + " on " + peers[i].Address
 			}
 		}
 	default:

@@ -22,6 +22,7 @@ import (
 
 	"qserver/internal/httpjson"
 	"qserver/internal/relay"
+	"qserver/internal/shell"
 	"qserver/storage"
 )
 
@@ -332,7 +333,7 @@ func (n *Node) admit(m Member) error {
 		}
 	}
 	if !has && !known {
-		return fmt.Errorf("%s is not a member's address: add it with qserver cluster add %s", m.Address, m.Address)
+		return fmt.Errorf("%s is not a member's address: add it with qserver cluster add %s", m.Address, shell.Quote(m.Address))
 	}
 	if moved || !has {
 		p := n.askAll(n.ctx, []string{m.Address})[0]

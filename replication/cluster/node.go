@@ -21,6 +21,7 @@ import (
 
 	"qserver/internal/joblog"
 	"qserver/internal/peerdial"
+	"qserver/internal/shell"
 	"qserver/internal/wallclock"
 	"qserver/storage"
 	"qserver/storage/folder"
@@ -258,7 +259,7 @@ func (n *Node) openFiles() error {
 		return info.Size()
 	}, diskBytes: n.diskBytes()})
 	if n.self.Cluster != "" && errors.Is(folder.Classify(err), folder.ErrDamaged) {
-		return fmt.Errorf("%w (if no other node survives, run qserver cluster recover -from-store %s)", err, n.Dir)
+		return fmt.Errorf("%w (if no other node survives, run qserver cluster recover -from-store %s)", err, shell.Quote(n.Dir))
 	}
 	return err
 }

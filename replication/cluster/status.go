@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"qserver/internal/httpjson"
+	"qserver/internal/shell"
 	records "qserver/storage/queue"
 )
 
@@ -138,7 +139,7 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 	case p.Err != nil:
 		m.Error, m.Advice = "it is not responding: "+p.Err.Error(), "start it again"
 		if led {
-			m.Advice += "; if its disk is lost, use an empty data directory, and it will fetch a snapshot. If the machine is permanently lost, run qserver cluster remove " + member.Address
+			m.Advice += "; if its disk is lost, use an empty data directory, and it will fetch a snapshot. If the machine is permanently lost, run qserver cluster remove " + shell.Quote(member.Address)
 		}
 	case m.Reachable:
 	case slices.ContainsFunc(n.members(), func(other Member) bool { return other.Voter && other.ID == p.Info.ID }):

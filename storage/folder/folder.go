@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"qserver/internal/shell"
 	"qserver/storage/tree"
 	"qserver/storage/ulog"
 )
@@ -111,5 +112,5 @@ func ExplainPermission(dir string, err error) error {
 	if !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
-	return fmt.Errorf("%w; the directory and its contents must belong to the server's user: chown -R USER %s", err, dir)
+	return fmt.Errorf("%w; the directory and its contents must belong to the server's user: chown -R USER %s", err, shell.Quote(dir))
 }

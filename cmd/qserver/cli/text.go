@@ -32,6 +32,12 @@ func Quoted(name string) string {
 // Printable returns text with control characters and invalid UTF-8 escaped as in Go: \t, \x1b, \u009b.
 func Printable(text string) string { return escapeExcept(text, "") }
 
+// EscapedQuote is how Selector writes a single quote.
+const EscapedQuote = `\x27`
+
+// Selector is Printable for a job class or an error that users paste between single quotes. No part of the result can end those quotes.
+func Selector(text string) string { return strings.ReplaceAll(Printable(text), "'", EscapedQuote) }
+
 // PrintableLines is Printable for a text of several lines. It keeps line breaks and tabs.
 func PrintableLines(text string) string {
 	return escapeExcept(strings.ReplaceAll(text, "\r\n", "\n"), "\n\t")

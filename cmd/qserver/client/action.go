@@ -31,7 +31,7 @@ type actionBody apitypes.ActionRequest
 const selectionHelp = `  -error TEXT      only dead letters with this complete error, as sent by the worker or listed by
                    qserver dead QUEUE, where a [CLASS] before it also selects that job class;
                    use -filter to match part of an error
-` + jobHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
+` + jobHelp + caseHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
   -group NAME      only messages of this message group
   -id ID,ID…       only these messages
   -rate NUMBER     maximum messages per second (unlimited)
@@ -40,6 +40,7 @@ const selectionHelp = `  -error TEXT      only dead letters with this complete e
 // declare declares the flags that choose messages.
 func (b *actionBody) declare(flags *flag.FlagSet) {
 	b.declareJob(flags)
+	b.declareCase(flags)
 	flags.Func("error", "", func(text string) error { b.Filter.Error = &text; return nil })
 	flags.Func("filter", "", func(text string) error {
 		if b.Filter.Text = text; text == "" { // perhaps a script's variable is not set
@@ -63,6 +64,9 @@ func (b *actionBody) what(queue string, n int64) string {
 	}
 	if b.Filter.Search != nil {
 		text += " matching " + cli.Printable(*b.Filter.Search)
+	}
+	if b.Filter.IgnoreCase {
+		text += " (ignoring case)"
 	}
 	return text
 }
@@ -230,6 +234,12 @@ func (b *actionBody) run(ctx context.Context, r *remote.Server, queue string, as
 	if gone := n - action.Done - action.Left - action.Failed; b.Selection != "" && gone > 0 && b.State != apitypes.Live {
 		fmt.Fprintf(stderr, "%d of the %d had left that state before you confirmed\n", gone, n)
 	}
+	if n <= 0 && action.Done+action.Left+action.Failed == 0 {
+		b.hintWiderSearch(stderr)
+	}
+	if b.Do == "delete" && b.Filter.Search != nil && action.Error == "" {
+		b.hintRemainingMatches(ctx, r, queue, stderr)
+	}
 	return cmp.Or(b.shortfall(queue, action), err)
 }
 
@@ -244,8 +254,8 @@ func (b *actionBody) shortfall(queue string, action apitypes.Action) (err error)
 		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%d %s %w while workers were retrying them; pause the queue and run the command again",
 			action.Failed, cli.Plural(int(action.Failed), "message"), errSkipped))
 	case others > 0 && !b.inPlace():
-		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%d %s %w: no longer %s, or unreadable; qserver peek %s -state %s lists the remaining ones", others,
-			cli.Plural(int(others), "message"), errSkipped, b.State, cli.Quoted(queue), listed))
+		err = cli.WithCode(cli.ExitNotDone, fmt.Errorf("%d %s %w: no longer %s, or unreadable; %s lists the remaining ones", others,
+			cli.Plural(int(others), "message"), errSkipped, b.State, commandLine("peek", queue, "-state", listed)))
 	}
 	return err
 }

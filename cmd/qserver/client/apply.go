@@ -20,6 +20,7 @@ import (
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
+	"qserver/internal/shell"
 	"qserver/internal/textfile"
 	"qserver/storage/settings"
 )
@@ -273,7 +274,7 @@ func writeDifferences(s cli.Screen, changes []settingChange, file string, yes bo
 	}
 	err := t.Write(s)
 	if err == nil && !yes {
-		_, err = fmt.Fprintf(s, "nothing was changed yet; to apply the changes, run: qserver apply -yes %s\n", file)
+		_, err = fmt.Fprintf(s, "nothing was changed yet; to apply the changes, run: qserver apply -yes %s\n", shell.Quote(file))
 	}
 	return err
 }

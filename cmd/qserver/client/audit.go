@@ -60,7 +60,7 @@ func (c *changeView) who() string {
 	return c.From + " (says " + cli.Printable(says) + ")"
 }
 
-func audit(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
+func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("audit", environ)
 	follow := flags.Bool("f", false, "")
 	n := 20
@@ -90,6 +90,9 @@ func audit(ctx context.Context, args, environ []string, stdout, _ io.Writer) err
 	})
 	if err != nil {
 		return err
+	}
+	if n > 0 && len(rows) == n && !*follow {
+		fmt.Fprintf(stderr, "showing the last %d, and there may be older entries; raise -n to list them\n", n)
 	}
 	slices.Reverse(rows)
 	write := writeLines

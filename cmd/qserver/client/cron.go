@@ -152,7 +152,7 @@ func changeSchedule(ctx context.Context, r *remote.Server, action, name string, 
 	case action == "pause":
 		text = "is paused"
 	case v.Paused != nil && *v.Paused:
-		text = "is still paused: qserver cron resume " + cli.Quoted(name)
+		text = "is still paused: " + commandLine("cron resume", name)
 	}
 	_, err := fmt.Fprintf(stdout, "%s %s\n", cli.Quoted(name), text)
 	return err

@@ -28,7 +28,7 @@ Use qserver redrive QUEUE to retry them.
 
   -messages        print messages instead of error classes
   -error TEXT      only messages with this complete error, as sent by the worker or as listed
-` + jobHelp + `  -group NAME      only messages of this message group
+` + jobHelp + caseHelp + `  -group NAME      only messages of this message group
   -id ID,ID…       only these messages
   -n NUMBER        maximum number of errors or messages; 0 for all (0)
 ` + serverHelp + `  -json            print JSON, as in /api/v1; messages are printed one per line
@@ -37,11 +37,12 @@ Use qserver redrive QUEUE to retry them.
 	}
 }
 
-func dead(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
+func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("dead", environ)
 	messages := flags.Bool("messages", false, "")
 	body := actionBody{State: "dead"}
 	body.declareJob(flags)
+	body.declareCase(flags)
 	flags.Func("error", "", func(text string) error { body.Filter.Error = &text; return nil })
 	flags.Func("group", "", nameFlag(&body.Filter.Group))
 	flags.Func("id", "", messageIDs(&body.IDs))
@@ -55,9 +56,10 @@ func dead(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 		if len(operands) != 1 {
 			return cli.UsageError("dead: expected one QUEUE with -messages, -error, -search, -group or -id (qserver dead -help)")
 		}
-		found, err := body.writeSelected(ctx, r, operands[0], n, *asJSON, stdout)
+		found, err := body.writeSelected(ctx, r, operands[0], n, *asJSON, stdout, stderr)
 		if err == nil && found == 0 && !*asJSON {
 			_, err = fmt.Fprintf(stdout, "no dead message in %s matches\n", cli.Quoted(operands[0]))
+			body.hintWiderSearch(stderr)
 		}
 		return err
 	}
@@ -65,7 +67,7 @@ func dead(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 	if len(operands) == 1 {
 		whose += " in " + cli.Quoted(operands[0])
 	}
-	groups, err := listGroups[apitypes.ErrorGroup](ctx, r, "errors", operands, body.Filter.Class, n, *asJSON, stdout)
+	groups, err := listGroups[apitypes.ErrorGroup](ctx, r, "errors", operands, body.Filter.Class, n, *asJSON, stdout, stderr)
 	if err != nil || *asJSON {
 		return err
 	}

@@ -23,7 +23,7 @@ func listPath(name string, operands []string) string {
 }
 
 // listGroups decodes the first n rows of the errors, retries or failures, or all for 0. With asJSON it prints them instead.
-func listGroups[T any](ctx context.Context, r *remote.Server, name string, operands []string, class *string, n int, asJSON bool, stdout io.Writer) ([]T, error) {
+func listGroups[T any](ctx context.Context, r *remote.Server, name string, operands []string, class *string, n int, asJSON bool, stdout, stderr io.Writer) ([]T, error) {
 	query := url.Values{"limit": {"1000"}}
 	if class != nil {
 		query.Set("class", *class)
@@ -34,6 +34,9 @@ func listGroups[T any](ctx context.Context, r *remote.Server, name string, opera
 	}
 	if err != nil {
 		return nil, err
+	}
+	if n > 0 && len(rows) > n {
+		fmt.Fprintf(stderr, "showing %d of %d rows; -n 0 lists all\n", n, len(rows))
 	}
 	return decodeOrPrintRows[T](firstRows(rows, n), name, asJSON, stdout)
 }
@@ -54,7 +57,7 @@ func groupText(class, message string) string {
 	if class != "" {
 		message = "[" + class + "] " + message
 	}
-	return cli.Printable(message)
+	return cli.Selector(message)
 }
 
 // addErrorRows adds a row of cells that ends with an error. A job class precedes the error only if all of the row's messages have it,
@@ -86,7 +89,7 @@ func ofClass(class *string) string {
 	if class == nil {
 		return ""
 	}
-	return " of class " + cli.Printable(*class)
+	return " of class " + cli.Selector(*class)
 }
 
 // classCounts returns texts such as "230 SyncJob", or none if no message is a framework's job.
@@ -103,7 +106,7 @@ func classCounts(b apitypes.Breakdown) (texts []string) {
 	return texts
 }
 
-func className(class string) string { return cli.Printable(cmp.Or(class, "(no job class)")) }
+func className(class string) string { return cli.Selector(cmp.Or(class, "(no job class)")) }
 
 func lowerBound(n int64, partial bool) string {
 	if partial {

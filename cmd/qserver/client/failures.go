@@ -33,20 +33,24 @@ message. The message is gone from qserver, so retry it with the framework's tool
 	}
 }
 
-func failures(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
+func failures(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("failures", environ)
 	full, n := flags.Bool("full", false, ""), 0
 	flags.Func("n", "", cli.Number(&n, 0))
 	var selected actionBody
 	selected.declareJob(flags)
+	selected.declareCase(flags)
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
 	if err != nil {
 		return err
 	}
-	if selected.Filter.Search != nil {
+	if selected.Filter.Search != nil || selected.Filter.IgnoreCase {
 		return cli.UsageError("failures: handled failures keep no arguments to search; use -class, or qserver history -search")
 	}
-	groups, err := listGroups[apitypes.FailureGroup](ctx, r, "failures", operands, selected.Filter.Class, n, *asJSON, stdout)
+	groups, err := listGroups[apitypes.FailureGroup](ctx, r, "failures", operands, selected.Filter.Class, n, *asJSON, stdout, stderr)
+	if len(groups) > 0 {
+		defer fmt.Fprintln(stderr, "the server keeps a limited number of errors, so old or rare ones may be missing")
+	}
 	switch {
 	case err != nil || *asJSON:
 		return err
@@ -66,7 +70,7 @@ func failures(ctx context.Context, args, environ []string, stdout, _ io.Writer) 
 func writeFullFailures(w io.Writer, groups []apitypes.FailureGroup) error {
 	var b strings.Builder
 	for _, g := range groups {
-		fmt.Fprintf(&b, "%s in %s: %d %s, the last at %s\n", cli.Printable(cmp.Or(g.Class, "jobs")), cli.Quoted(g.Queue), g.Count,
+		fmt.Fprintf(&b, "%s in %s: %d %s, the last at %s\n", cli.Selector(cmp.Or(g.Class, "jobs")), cli.Quoted(g.Queue), g.Count,
 			cli.Plural(int(g.Count), "failure"), g.Last.Local().Format(time.DateTime))
 		for line := range strings.Lines(g.LastError) {
 			fmt.Fprintf(&b, "  %s\n", cli.Printable(strings.TrimRight(line, "\r\n")))

@@ -86,7 +86,7 @@ func purgeSelected(ctx context.Context, r *remote.Server, queue string, selected
 	}
 	purge := func(state string) error { return in(state).run(ctx, r, queue, ask, asJSON, stdout, stderr) }
 	err := purge(apitypes.Waiting)
-	if err == nil {
+	if err == nil && selected.Filter.Search == nil { // run has reported what remains of a search
 		what := "group"
 		if selected.selectsJobs() {
 			what = "selection"

@@ -20,7 +20,7 @@ import (
 )
 
 // writeMessages prints the messages of a queue that the query asks for, at most n, or all for 0. It returns how many there were.
-func writeMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, n int, asJSON bool, stdout io.Writer) (written int, err error) {
+func writeMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, n int, asJSON bool, stdout, stderr io.Writer) (int, error) {
 	if n > 0 {
 		query.Set("limit", strconv.Itoa(min(n, 1000)))
 	}
@@ -28,25 +28,33 @@ func writeMessages(ctx context.Context, r *remote.Server, queue string, query ur
 	if !asJSON {
 		write = writeTexts
 	}
-	return readMessages(ctx, r, queue, query, cmp.Or(n, math.MaxInt), func(rows []json.RawMessage) error {
+	written, more, err := readMessages(ctx, r, queue, query, cmp.Or(n, math.MaxInt), func(rows []json.RawMessage) error {
 		return write(stdout, rows)
 	})
+	if err == nil && more {
+		fmt.Fprintf(stderr, "stopped after %d %s %s, and there may be more; -n 0 lists all\n", written, query.Get("state"), cli.Plural(written, "message"))
+	}
+	return written, err
 }
 
 // readMessages passes the first limit messages that a query selects to use, page by page, and returns their number.
-func readMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, limit int, use func([]json.RawMessage) error) (n int, err error) {
+// more reports whether it stopped before the end of the list.
+func readMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, limit int, use func([]json.RawMessage) error) (n int, more bool, err error) {
 	for uri := withQuery(queuePath(queue, "messages"), query); uri != "" && n < limit && err == nil; {
 		var page struct {
 			Messages []json.RawMessage
 			Next     string
 		}
 		if err := getSelected(ctx, r, uri, query, &page); err != nil {
-			return n, err
+			return n, false, err
 		}
 		rows := firstRows(page.Messages, limit-n)
-		n, uri, err = n+len(rows), remote.NextPage(uri, page.Next), use(rows)
+		n += len(rows)
+		uri = remote.NextPage(uri, page.Next)
+		more = uri != "" || len(rows) < len(page.Messages)
+		err = use(rows)
 	}
-	return n, err
+	return n, more, err
 }
 
 // writeTexts writes messages for people.
@@ -131,7 +139,7 @@ func writeJob(job *apitypes.Job, row func(name, value string)) {
 	if job.Truncated {
 		notes += ", arguments truncated"
 	}
-	row("job", cli.Printable(job.Class+" ("+notes+")"))
+	row("job", cli.Selector(job.Class+" ("+notes+")"))
 	if job.ID != "" {
 		row("job-id", cli.Printable(job.ID))
 	}

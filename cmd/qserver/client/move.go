@@ -73,7 +73,7 @@ qserver redrive QUEUE -delete.
 
 With -class, -search or -group, only ready and delayed messages are deleted: running jobs continue.
 
-` + jobHelp + `  -group NAME      only messages of this message group
+` + jobHelp + caseHelp + `  -group NAME      only messages of this message group
   -yes             skip confirmation
 ` + serverHelp + `  -json            print JSON, as in /api/v1
 `,
@@ -86,6 +86,7 @@ func purge(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	yes := flags.Bool("yes", false, "")
 	var selected actionBody
 	selected.declareJob(flags)
+	selected.declareCase(flags)
 	flags.Func("group", "", nameFlag(&selected.Filter.Group))
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {

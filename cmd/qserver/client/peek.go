@@ -30,7 +30,7 @@ func peekCommand() cli.Command {
 
   -state ready|reserved|delayed|dead|all
                    select messages in this state (ready)
-` + jobHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
+` + jobHelp + caseHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
   -group NAME      only messages of this message group
   -key KEY         instead of ID: the newest live message with this job key
   -n NUMBER        maximum number of messages per state; 0 for all (10)
@@ -47,6 +47,7 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	state, filter := flags.String("state", "ready", ""), flags.String("filter", "", "")
 	var selected actionBody
 	selected.declareJob(flags)
+	selected.declareCase(flags)
 	var group, key *string
 	flags.Func("key", "", nameFlag(&key))
 	flags.Func("group", "", nameFlag(&group))
@@ -92,6 +93,7 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		return writeMessage(stdout, &m)
 	}
 	selected.Filter.Text, selected.Filter.Group = *filter, group
+	selected.State = *state
 	query := selected.query()
 	states := []string{*state}
 	if *state == "all" {
@@ -106,7 +108,7 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 			}
 			continue
 		}
-		found, err := writeMessages(ctx, r, queue, query, n, *asJSON, stdout)
+		found, err := writeMessages(ctx, r, queue, query, n, *asJSON, stdout, stderr)
 		if err != nil {
 			return err
 		}
@@ -116,6 +118,7 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		return nil
 	}
 	none := fmt.Errorf("%s has no matching message that is %s", cli.Quoted(queue), strings.Join(states, " or "))
+	defer selected.hintWiderSearch(stderr)
 	if *raw {
 		return cli.WithCode(cli.ExitNotDone, none)
 	}
@@ -126,7 +129,7 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 // writeFirstBody writes the body of the first message that the query finds, if there is one.
 func writeFirstBody(ctx context.Context, r *remote.Server, queue string, query url.Values, stdout io.Writer) (found bool, err error) {
 	var first []apitypes.Message
-	_, err = readMessages(ctx, r, queue, query, 1, func(rows []json.RawMessage) (err error) {
+	_, _, err = readMessages(ctx, r, queue, query, 1, func(rows []json.RawMessage) (err error) {
 		first, err = remote.Decode[apitypes.Message](rows) // may be empty: a search looks at a part of the queue for each page
 		return err
 	})

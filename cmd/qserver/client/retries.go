@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"qserver/cmd/qserver/cli"
@@ -30,7 +31,7 @@ highest upcoming attempt and the next due time. A count that ends in + is a lowe
   -yes             skip confirmation
   -error TEXT      only messages with this complete error, as sent by the worker or as listed;
                    a listed [CLASS] before it also selects that job class
-` + jobHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
+` + jobHelp + caseHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
   -group NAME      only messages of this message group
   -id ID,ID…       only these messages
   -rate NUMBER     maximum messages per second (unlimited)
@@ -65,7 +66,10 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	switch {
 	case body.Do == "" && !*messages && !body.needsMessages():
 		var groups []apitypes.RetryGroup
-		groups, err = listGroups[apitypes.RetryGroup](ctx, r, "retries", operands, body.Filter.Class, n, *asJSON, stdout)
+		groups, err = listGroups[apitypes.RetryGroup](ctx, r, "retries", operands, body.Filter.Class, n, *asJSON, stdout, stderr)
+		if slices.ContainsFunc(groups, func(g apitypes.RetryGroup) bool { return g.Partial }) {
+			fmt.Fprintln(stderr, "not all retries were counted, so errors may be missing; -messages lists every retry of a queue")
+		}
 		if err == nil && len(groups) > 0 {
 			return writeRetries(cli.NewScreen(stdout, environ), groups, body.Filter.Class)
 		}
@@ -74,10 +78,11 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	case body.Do != "":
 		return body.run(ctx, r, operands[0], body.Do != "redrive" && !*yes, *asJSON, stdout, stderr)
 	default:
-		found, err = body.writeSelected(ctx, r, operands[0], n, *asJSON, stdout)
+		found, err = body.writeSelected(ctx, r, operands[0], n, *asJSON, stdout, stderr)
 	}
 	if err == nil && found == 0 && !*asJSON {
 		_, err = fmt.Fprintln(stdout, "no retries found")
+		body.hintWiderSearch(stderr)
 	}
 	return err
 }

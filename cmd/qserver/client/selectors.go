@@ -22,14 +22,26 @@ import (
 
 // jobHelp explains the flags of actionBody.declareJob.
 const jobHelp = `  -class NAME      only jobs of exactly this class, as listed; put it in single quotes
-  -search TEXT     only jobs whose listed class, job ID or arguments have TEXT as whole words
+  -search TEXT     only jobs whose class, job ID or arguments have TEXT as whole words
 `
 
 // declareJob declares the flags that select by what listings display of a job.
 func (b *actionBody) declareJob(flags *flag.FlagSet) {
-	flags.Func("class", "", displayedFlag(&b.Filter.Class))
+	flags.Func("class", "", func(listed string) error {
+		return displayedFlag(&b.Filter.Class)(strings.ReplaceAll(listed, cli.EscapedQuote, "'"))
+	})
 	flags.Func("search", "", displayedFlag(&b.Filter.Search))
 }
+
+// caseHelp explains the flag of actionBody.declareCase.
+const caseHelp = `  -ignore-case     make -search ignore the difference between upper and lower case
+`
+
+func (b *actionBody) declareCase(flags *flag.FlagSet) {
+	flags.BoolVar(&b.Filter.IgnoreCase, "ignore-case", false, "")
+}
+
+var errCaseWithoutSearch = cli.UsageError("-ignore-case applies only to -search: add -search TEXT, or omit it")
 
 // displayedFlag reads a text from a listing. An empty one is refused, since it may be a script's unset variable.
 func displayedFlag(to **string) func(string) error {
@@ -47,12 +59,14 @@ func displayedFlag(to **string) func(string) error {
 	}
 }
 
-func (b *actionBody) selectsJobs() bool { return b.Filter.Class != nil || b.Filter.Search != nil }
+func (b *actionBody) selectsJobs() bool {
+	return b.Filter.Class != nil || b.Filter.Search != nil || b.Filter.IgnoreCase
+}
 
 // needsMessages reports whether b has a selector that a list of error classes cannot apply.
 func (b *actionBody) needsMessages() bool {
 	f := b.Filter
-	return f.Error != nil || f.Text != "" || f.Group != nil || f.Search != nil || b.IDs != nil
+	return f.Error != nil || f.Text != "" || f.Group != nil || f.Search != nil || f.IgnoreCase || b.IDs != nil
 }
 
 // query selects the messages of b in a list or a count.
@@ -62,6 +76,9 @@ func (b *actionBody) query() url.Values {
 		if text != nil {
 			query.Set(name, *text)
 		}
+	}
+	if b.Filter.IgnoreCase {
+		query.Set("ignore_case", "true")
 	}
 	var ids []string
 	for _, id := range b.IDs {
@@ -77,19 +94,25 @@ func (b *actionBody) query() url.Values {
 
 var errOlderServer = tooOld("select by job class or with -search")
 
-// getSelected requests a list or count of messages. An older server ignores class and search, so each response must echo them: the leader
-// can change between two requests.
+// getSelected requests a list or count of messages. An older server ignores class, search and ignore_case, so each response must echo
+// them: the leader can change between two requests.
 func getSelected(ctx context.Context, r *remote.Server, uri string, query url.Values, v any) error {
+	if query.Has("ignore_case") && !query.Has("search") {
+		return errCaseWithoutSearch
+	}
 	var response json.RawMessage
 	if err := r.Send(ctx, http.MethodGet, uri, nil, &response); err != nil {
 		return err
 	}
-	var echo struct{ Class, Search string }
+	var echo apitypes.MessageList
 	if err := json.Unmarshal(response, &echo); err != nil {
 		return err
 	}
 	if query.Has("class") && echo.Class == "" || query.Has("search") && echo.Search == "" {
 		return errOlderServer
+	}
+	if query.Has("ignore_case") && !echo.IgnoreCase {
+		return tooOld("search with -ignore-case")
 	}
 	return json.Unmarshal(response, v)
 }
@@ -104,6 +127,7 @@ func (b *actionBody) checkJobSelectors(ctx context.Context, r *remote.Server, qu
 	}
 	probe := actionBody{State: "reserved"} // the cheapest state to search
 	probe.Filter.Class, probe.Filter.Search = b.Filter.Class, b.Filter.Search
+	probe.Filter.IgnoreCase = b.Filter.IgnoreCase
 	query := probe.query()
 	query.Set("limit", "1")
 	return getSelected(ctx, r, withQuery(queuePath(queue, "messages"), query), query, new(struct{}))
@@ -117,7 +141,7 @@ func (b *actionBody) resolveError(ctx context.Context, r *remote.Server, queue s
 		return nil
 	}
 	pasted := *b.Filter.Error
-	groups, err := listGroups[apitypes.ErrorGroup](ctx, r, list, []string{queue}, nil, 0, false, nil)
+	groups, err := listGroups[apitypes.ErrorGroup](ctx, r, list, []string{queue}, nil, 0, false, nil, nil)
 	if refusedWith(err, http.StatusForbidden) { // the user may change messages, but has no listing to copy from
 		return nil
 	}
@@ -126,7 +150,7 @@ func (b *actionBody) resolveError(ctx context.Context, r *remote.Server, queue s
 	}
 	for _, g := range groups {
 		for _, c := range append(g.Classes, apitypes.ClassCount{Class: g.Class}, apitypes.ClassCount{}) {
-			if groupText(c.Class, g.Error) != pasted {
+			if groupText(c.Class, g.Error) != cli.Selector(pasted) { // its quotes may be escaped or not
 				continue
 			}
 			if b.Filter.Error = &g.Error; c.Class == "" {
@@ -142,12 +166,12 @@ func (b *actionBody) resolveError(ctx context.Context, r *remote.Server, queue s
 }
 
 // writeSelected prints at most n of the messages that b selects, or all for 0, and returns their number.
-func (b *actionBody) writeSelected(ctx context.Context, r *remote.Server, queue string, n int, asJSON bool, stdout io.Writer) (int, error) {
+func (b *actionBody) writeSelected(ctx context.Context, r *remote.Server, queue string, n int, asJSON bool, stdout, stderr io.Writer) (int, error) {
 	if err := checkGroupFilter(ctx, r, b.Filter.Group); err != nil {
 		return 0, err
 	}
 	if err := b.resolveError(ctx, r, queue); err != nil {
 		return 0, err
 	}
-	return writeMessages(ctx, r, queue, b.query(), n, asJSON, stdout)
+	return writeMessages(ctx, r, queue, b.query(), n, asJSON, stdout, stderr)
 }

@@ -54,7 +54,7 @@ func (w actionWatcher) watch(ctx context.Context, do string, action *apitypes.Ac
 		case !isOutage(err):
 			return fmt.Errorf("%s: %w", text, err)
 		case time.Since(since) >= limit:
-			return fmt.Errorf("%s: %w; the action was not canceled and may continue: stop it with qserver redrive %s -stop", text, err, cli.Quoted(action.Queue))
+			return fmt.Errorf("%s: %w; the action was not canceled and may continue: stop it with %s", text, err, commandLine("redrive", action.Queue, "-stop"))
 		default:
 			text += " (waiting for the server)"
 		}

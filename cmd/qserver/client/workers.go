@@ -94,7 +94,7 @@ func writeConnected(s cli.Screen, workers []apitypes.Worker) error {
 		} else if w.Waiting {
 			held = "waits"
 		}
-		row := []string{workerLabel(w.Name, w.User, w.Address), fmt.Sprint(w.Taken), countText(w.HeldCount), first, held, lease, names(w.Queues), cli.Printable(h.Class)}
+		row := []string{workerLabel(w.Name, w.User, w.Address), fmt.Sprint(w.Taken), countText(w.HeldCount), first, held, lease, names(w.Queues), cli.Selector(h.Class)}
 		t.Row(row[:len(head)]...)
 	}
 	return t.Write(s)

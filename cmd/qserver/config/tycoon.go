@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"qserver/internal/shell"
 	"qserver/internal/value"
 	"qserver/storage"
 )
@@ -266,7 +267,7 @@ func (t *tycoon) database(given map[string]bool, operands []string) error {
 type WordError string
 
 func (w WordError) Error() string {
-	return fmt.Sprintf("unknown command %s (qserver -help lists the commands); to start a server with the data directory %s, run: qserver -data %s", string(w), string(w), string(w))
+	return fmt.Sprintf("unknown command %s (qserver -help lists the commands); to start a server with the data directory %s, run: qserver -data %s", string(w), string(w), shell.Quote(string(w)))
 }
 
 // CheckData refuses a data folder that is a file, and says how to move the messages of a Kyoto Cabinet file.
@@ -282,7 +283,7 @@ func (c *Config) CheckData() error {
 	}
 	if string(magic) == "KC\n" {
 		return fmt.Errorf("%s is a Kyoto Cabinet file: start ktserver with it on other ports, move its messages as described in"+
-			" docs/kyoto-tycoon.md, and give qserver its own directory, such as -data %s.qserver", c.Data, c.Data)
+			" docs/kyoto-tycoon.md, and give qserver its own directory, such as -data %s.qserver", c.Data, shell.Quote(c.Data))
 	}
 	return fmt.Errorf("%s is a file, not a data directory", c.Data)
 }

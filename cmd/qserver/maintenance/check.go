@@ -13,6 +13,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/internal/backupfile"
+	"qserver/internal/shell"
 	"qserver/replication/cluster"
 	"qserver/storage"
 	"qserver/storage/folder"
@@ -59,7 +60,7 @@ func check(ctx context.Context, args, _ []string, stdout, stderr io.Writer) erro
 		return folderError("check", operands[0], err)
 	}
 	for i := range report.Problems {
-		report.Problems[i].Repair = "qserver repair " + operands[0] // dir may be a relative path
+		report.Problems[i].Repair = "qserver repair " + shell.Quote(operands[0]) // dir may be a relative path
 	}
 	if err := checkCluster(dir, &report); err != nil {
 		return folderError("check", operands[0], err)

@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/internal/shell"
 	"qserver/replication/cluster"
 	"qserver/storage"
 	"qserver/storage/folder"
@@ -91,7 +92,7 @@ func folderError(command, dir string, err error) error {
 	case errors.Is(err, fs.ErrNotExist):
 		return cli.WithCode(cli.ExitNoInput, err)
 	case errors.Is(err, storage.ErrDamaged) && command != "repair" && !errors.Is(err, cluster.ErrLogCorrupt):
-		return fmt.Errorf("%w; nothing was changed; qserver repair %s makes the directory usable again; %s", err, dir, folder.BeforeRepair)
+		return fmt.Errorf("%w; nothing was changed; qserver repair %s makes the directory usable again; %s", err, shell.Quote(dir), folder.BeforeRepair)
 	}
 	return err
 }

@@ -15,6 +15,7 @@ import (
 	"qserver/cmd/qserver/config"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
+	"qserver/internal/shell"
 	"qserver/replication"
 	"qserver/storage/folder"
 	"qserver/storage/offline"
@@ -131,7 +132,7 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	_, err = fmt.Fprintf(stdout, "%d %s that %s lacks, moved to %s\nTo see them: qserver ulog %s\n"+
 		"To enqueue their messages on the new master: qserver ulog %s -put HOST:PORT\n"+
 		"Start the server with -sid, -mhost and -mport to follow the new master.\n",
-		own, cli.Plural(int(own), "record"), master, path, path, path)
+		own, cli.Plural(int(own), "record"), master, path, shell.Quote(path), shell.Quote(path))
 	return err
 }
 

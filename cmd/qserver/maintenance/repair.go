@@ -7,6 +7,7 @@ import (
 	"io"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/internal/shell"
 	"qserver/replication/cluster"
 	"qserver/storage/offline"
 )
@@ -66,7 +67,7 @@ func nodeVerdict(dir string, r offline.RepairReport, stderr io.Writer) (string, 
 		return "this node cannot rejoin with its data",
 			cli.WithCode(cli.ExitData, fmt.Errorf("repair %s: %s; %s", dir, checked.Problems[0].What, cluster.Advice))
 	case len(r.Missing) > 0:
-		return "start the node, which fetches what it lacks from the others; if none survives, run qserver cluster recover " + dir, nil
+		return "start the node, which fetches what it lacks from the others; if none survives, run qserver cluster recover " + shell.Quote(dir), nil
 	}
 	return startable, nil
 }

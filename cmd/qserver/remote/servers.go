@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/internal/shell"
 	"qserver/internal/textfile"
 )
 
@@ -151,7 +152,7 @@ func secretOf(path string, options map[string]string, kind string) (string, erro
 func private(file string) error {
 	info, err := os.Stat(file)
 	if err == nil && info.Mode().Perm()&0o077 != 0 {
-		err = &fs.PathError{Op: "read", Path: file, Err: errors.New("it contains a password and is readable by other users: run chmod 600 " + file)}
+		err = &fs.PathError{Op: "read", Path: file, Err: errors.New("it contains a password and is readable by other users: run chmod 600 " + shell.Quote(file))}
 	}
 	return err
 }

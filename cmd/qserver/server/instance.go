@@ -10,6 +10,7 @@ import (
 
 	"qserver/admin"
 	"qserver/cmd/qserver/cli"
+	"qserver/internal/shell"
 	"qserver/protocol/memcache"
 	"qserver/replication/cluster"
 	"qserver/storage"
@@ -176,7 +177,7 @@ func (s *Server) openError(err error) error {
 			return fmt.Errorf("%w; nothing was changed; %s", err, cluster.Advice)
 		}
 		err = fmt.Errorf("%w; nothing was changed; qserver check %s lists the affected messages;"+
-			" qserver repair %s makes the directory usable again; %s", err, s.data, s.data, folder.BeforeRepair)
+			" qserver repair %s makes the directory usable again; %s", err, shell.Quote(s.data), shell.Quote(s.data), folder.BeforeRepair)
 	}
 	return err
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/internal/shell"
 	"qserver/protocol/memcache"
 	"qserver/replication/cluster"
 	"qserver/storage"
@@ -24,7 +25,7 @@ func (s *Server) clusterOptions() cluster.Options {
 func (s *Server) openCluster(ctx context.Context) error {
 	if len(s.config.Cluster) == 0 {
 		if cluster.IsMember(s.data) {
-			return cli.WithCode(cli.ExitConfig, fmt.Errorf("%s belongs to a cluster: start it with -cluster, or convert it for standalone use with: qserver cluster recover %s", s.data, s.data))
+			return cli.WithCode(cli.ExitConfig, fmt.Errorf("%s belongs to a cluster: start it with -cluster, or convert it for standalone use with: qserver cluster recover %s", s.data, shell.Quote(s.data)))
 		}
 		return nil
 	}

@@ -1,0 +1,69 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
+	"qserver/internal/apitypes"
+	"qserver/internal/shell"
+)
+
+// Hints say what a result leaves out. They go to standard error, so that scripts read only the result.
+
+// commandLine returns a command that is safe to paste.
+func commandLine(subcommand, operand string, flags ...string) string {
+	words := append([]string{operand}, flags...)
+	if strings.HasPrefix(operand, "-") {
+		words = append(words[1:], "--", operand)
+	}
+	for i, word := range words {
+		words[i] = shell.Quote(word)
+	}
+	return "qserver " + subcommand + " " + strings.Join(words, " ")
+}
+
+// hintWiderSearch follows an empty result. It does nothing without -search.
+func (b *actionBody) hintWiderSearch(stderr io.Writer) {
+	if b.Filter.Search == nil {
+		return
+	}
+	fmt.Fprintln(stderr, "-search matches whole words, and cannot read encrypted arguments; to widen the search:")
+	if !b.Filter.IgnoreCase {
+		fmt.Fprintln(stderr, "  add -ignore-case")
+	}
+	if b.State != "all" {
+		fmt.Fprintln(stderr, "  use qserver peek -state all for jobs in other states")
+	}
+	fmt.Fprintln(stderr, "  use qserver peek -filter for part of a word, or for text in an error or trace")
+	fmt.Fprintln(stderr, "  use qserver history -search for jobs that have ended")
+}
+
+// hintRemainingMatches follows a delete by -search, which may be meant to erase a person's data. The delete has succeeded even if a
+// count fails.
+func (b *actionBody) hintRemainingMatches(ctx context.Context, r *remote.Server, queue string, stderr io.Writer) {
+	flags := []string{"-search", *b.Filter.Search}
+	if b.Filter.IgnoreCase {
+		flags = append(flags, "-ignore-case")
+	}
+	peek := commandLine("peek", queue, append([]string{"-state", "all"}, flags...)...)
+	ctx, cancel := context.WithTimeout(ctx, countTimeout)
+	defer cancel()
+	for _, state := range []string{apitypes.Waiting, "reserved", "dead"} {
+		rest := actionBody{State: state}
+		rest.Filter.Search = b.Filter.Search
+		rest.Filter.IgnoreCase = b.Filter.IgnoreCase
+		query := rest.query()
+		var left apitypes.Count
+		if err := getSelected(ctx, r, withQuery(queuePath(queue, "count"), query), query, &left); err != nil {
+			fmt.Fprintf(stderr, "cannot count the %s messages that still match: %s\n", state, cli.Printable(err.Error()))
+		} else if left.Count > 0 {
+			fmt.Fprintf(stderr, "the text remains in %s: %s\n", rest.counted(queue, left.Count), peek)
+		}
+	}
+	fmt.Fprintln(stderr, "the text may remain in other queues, the job log (qserver history), handled failures (qserver failures -full)\n"+
+		"and unused disk space; to erase it, see docs/erasure.md")
+}
