@@ -17,7 +17,9 @@ var (
 // Masker replaces the values whose names contain a secret's name, ignoring case and punctuation. A nil Masker knows the
 // built-in names. It is safe for concurrent use.
 type Masker struct {
-	names [256][]string // folded, by their first byte
+	names   [256][]string  // folded, by their first byte
+	endings [trigrams]bool // the last trigram of each name
+	unusual bool           // a name has no such trigram
 }
 
 // NewMasker returns a Masker for the built-in names and the extra ones. It ignores a name without a letter or digit.
@@ -26,9 +28,40 @@ func NewMasker(extra []string) *Masker {
 	for _, name := range slices.Concat(secretNames, extra) {
 		if folded := appendFolded(nil, name); len(folded) > 0 {
 			m.names[folded[0]] = append(m.names[folded[0]], string(folded))
+			m.addEnding(string(folded))
 		}
 	}
 	return m
+}
+
+// trigrams is the number of hashes of three ASCII letters or digits. Each contributes its five low bits, which ignores case.
+const trigrams = 1 << 15
+
+func nextTrigram(trigram uint, c byte) uint { return (trigram<<5 | uint(c&31)) % trigrams }
+
+var alphanumericBytes = newByteSet(alphanumerics)
+
+func (m *Masker) addEnding(name string) {
+	var trigram uint
+	for _, c := range []byte(name) {
+		trigram = nextTrigram(trigram, c)
+	}
+	m.endings[trigram] = true
+	m.unusual = m.unusual || len(name) < 3 || alphanumericBytes.prefix(name) < len(name)
+}
+
+// mayNameSecret rules out most texts in one cheap pass.
+func (m *Masker) mayNameSecret(text string) bool {
+	var trigram uint
+	for i := range len(text) {
+		if c := text[i]; alphanumericBytes[c] {
+			trigram = nextTrigram(trigram, c)
+			if m.endings[trigram] {
+				return true
+			}
+		}
+	}
+	return m.unusual || strings.Contains(text, `\u00`)
 }
 
 // appendFolded appends the letters and digits of name in lower case.

@@ -7,9 +7,9 @@ import (
 )
 
 func TestTextIsMasked(t *testing.T) {
-	masker := NewMasker([]string{"Card-Number", "暗証", "", "_"})
+	masker := NewMasker([]string{"Card-Number", "", "_"})
 	for _, marked := range []string{ // «…» is to be masked
-		`{"to":"ann@example.com","newPassword" : "«a\"b\\»","CVV":«123»,"card_number":"«4»","\u6697\u8a3c":"«1»"}`,
+		`{"to":"ann@example.com","newPassword" : "«a\"b\\»","CVV":«123»,"card_number":"«4»"}`,
 		`{"secrets":«{"a":["}",1]}»,"id":1}`,
 		`{"json":"{\"token\":\"«a\\\"b»\",\"id\":1}"}`,
 		`{"private key":"«cut off»`,
@@ -35,6 +35,14 @@ func TestTextIsMasked(t *testing.T) {
 		}
 		for end := range len(text) {
 			masker.Text(text[:end]) // must not panic
+		}
+	}
+}
+
+func TestShortAndNonASCIINamesAreMasked(t *testing.T) {
+	for name, text := range map[string]string{"pw": `myPW=1`, "暗証": `"\u6697\u8a3c":1`} {
+		if got := NewMasker([]string{name}).Text(text); !strings.HasSuffix(got, mask) {
+			t.Errorf("%s: got %s", name, got)
 		}
 	}
 }

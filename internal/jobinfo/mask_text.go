@@ -25,6 +25,9 @@ var (
 // serialized PHP write them, and as Python, Ruby and PHP print them. It also masks the password in scheme://user:password@host.
 func (m *Masker) Text(text string) string {
 	m = cmp.Or(m, defaultMasker)
+	if !m.mayNameSecret(text) && !mayHaveURLPassword(text) {
+		return text
+	}
 	var b []byte
 	copied := 0
 	for i := 0; i < len(text); i++ {
@@ -148,6 +151,11 @@ func serializedRange(text string) (start, end int) {
 func elementRange(text, name string) (start, end int) {
 	content, _, _ := strings.Cut(text, "</"+name)
 	return 1, len(content)
+}
+
+func mayHaveURLPassword(text string) bool {
+	_, afterSlash, _ := strings.Cut(text, "/")
+	return strings.Contains(afterSlash, "@") || strings.Contains(afterSlash, ellipsis)
 }
 
 // urlPassword returns the range of the password in a URL without its scheme.
