@@ -43,9 +43,7 @@ func NewSearch(text string) Search {
 // IgnoringCase returns a search that compares both sides after strings.ToLower. Its Text is in lower case.
 func (s Search) IgnoringCase() Search {
 	s.fold = true
-	s = s.compile()
-	s.text = strings.ToLower(s.text)
-	return s
+	return s.compile()
 }
 
 func (s Search) compile() Search {
@@ -65,8 +63,8 @@ func (s Search) normalize(text string) string {
 	return text
 }
 
-// Text returns what every match contains, apart from escapes, either as the ID or in the line "CLASS ARGUMENTS".
-func (s Search) Text() string { return s.text }
+// Text returns what every match contains, once its escapes are decoded, either as the ID or in the line "CLASS ARGUMENTS".
+func (s Search) Text() string { return s.pattern }
 
 // MatchesBody searches a whole body in linear time. Of a framework's job it searches the ID, class and arguments, but not the
 // envelope, whose lengths and options would match by chance.
