@@ -32,12 +32,12 @@ const (
 
 // Options configure a Log.
 type Options struct {
-	Dir  string        // its parent must exist
-	Size int64         // limits the sum of the files
-	Age  time.Duration // after which entries are removed; 0: never
-	Mask []string      // names of secrets, in addition to those that jobinfo.Masker knows
-	Room func() int64  // how many more bytes the disk can spare; nil: any number
-	Log  *slog.Logger  // nil discards
+	Dir    string          // its parent must exist
+	Size   int64           // limits the sum of the files
+	Age    time.Duration   // after which entries are removed; 0: never
+	Masker *jobinfo.Masker // nil masks the built-in names
+	Room   func() int64    // how many more bytes the disk can spare; nil: any number
+	Log    *slog.Logger    // nil discards
 }
 
 // Stats are a Log's metrics.

@@ -13,18 +13,23 @@ import (
 // matcher applies a query's permissions and selectors. It is not safe for concurrent use.
 type matcher struct {
 	Query
-	rights      *access.Rights
-	search      jobinfo.Search
-	errorSearch jobinfo.Search
-	prefilter   prefilter
-	class       []byte // as a line spells it
+	rights        *access.Rights
+	search        jobinfo.Search
+	errorSearches []jobinfo.Search // as given, and as the log would have masked it
+	prefilter     prefilter
+	class         []byte // as a line spells it
 }
 
-func newMatcher(q Query) (m *matcher, err error) {
-	m = &matcher{Query: q, search: jobinfo.NewSearch(q.Search), errorSearch: jobinfo.NewSearch(q.Error), class: appendEscaped(nil, q.Class)}
-	if q.IgnoreCase {
-		m.search = m.search.IgnoringCase()
-		m.errorSearch = m.errorSearch.IgnoringCase()
+func newMatcher(q Query, masker *jobinfo.Masker) (m *matcher, err error) {
+	newSearch := func(text string) jobinfo.Search {
+		if q.IgnoreCase {
+			return jobinfo.NewSearch(text).IgnoringCase()
+		}
+		return jobinfo.NewSearch(text)
+	}
+	m = &matcher{Query: q, search: newSearch(q.Search), class: appendEscaped(nil, q.Class)}
+	for _, text := range slices.Compact([]string{q.Error, masker.Text(q.Error)}) {
+		m.errorSearches = append(m.errorSearches, newSearch(text))
 	}
 	m.prefilter = newPrefilter(m.search.Text(), q.IgnoreCase)
 	m.rights, err = access.Parse(q.Rights)
@@ -87,9 +92,6 @@ func (m *matcher) hasError(l line) bool {
 	if strings.HasPrefix(m.Error, "[") {
 		prefix = "[" + l.text(classKey) + "] "
 	}
-	if m.errorSearch.In(prefix + text) {
-		return true
-	}
 	errorClass, _ := queue.GroupOf([]byte(text))
-	return m.errorSearch.In(prefix + string(errorClass))
+	return slices.ContainsFunc(m.errorSearches, func(s jobinfo.Search) bool { return s.In(prefix+text) || s.In(prefix+string(errorClass)) })
 }

@@ -45,7 +45,7 @@ func (q *Query) pageEnd() int64 {
 }
 
 var outcomes = []string{apitypes.OutcomeSucceeded, apitypes.OutcomeFailed, apitypes.OutcomeHandled, apitypes.OutcomeDead,
-	apitypes.OutcomeReleased, apitypes.OutcomeAbandoned, apitypes.OutcomeUnconfirmed, apitypes.OutcomeRemoved}
+	apitypes.OutcomeSkipped, apitypes.OutcomeReleased, apitypes.OutcomeAbandoned, apitypes.OutcomeUnconfirmed, apitypes.OutcomeRemoved}
 
 // ParseOutcomes reads a comma-separated list of outcomes.
 func ParseOutcomes(text string) (list []string, err error) {

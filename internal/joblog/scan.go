@@ -45,7 +45,7 @@ func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
 	if l == nil {
 		return Result{Coverage: apitypes.Coverage{Off: true}}, nil
 	}
-	m, err := newMatcher(r.Query)
+	m, err := newMatcher(r.Query, l.opts.Masker)
 	if err != nil {
 		return Result{}, err
 	}

@@ -40,7 +40,7 @@ type search struct {
 // Search returns one page of jobs. A page is a period, the same on all nodes. One pass finds its matching attempts, and another
 // the other attempts of their jobs, on any node and in the whole time range. A node that fails is reported in the coverage.
 func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, error) {
-	m, err := newMatcher(q)
+	m, err := newMatcher(q, nil)
 	if err != nil {
 		return apitypes.JobHistory{}, err
 	}

@@ -165,7 +165,7 @@ func TestRotationDuringSearch(t *testing.T) {
 	add(l, "mail", 5000, "x")
 	s := &scan{dir: l.opts.Dir, view: l.flush(t.Context())}
 	fill(t, l, 2000, time.Millisecond) // the plain file outlasts one rotation
-	m, err := newMatcher(Query{Rights: "see=*", Limit: 10})
+	m, err := newMatcher(Query{Rights: "see=*", Limit: 10}, nil)
 	must(t, err)
 	if s.run(t.Context(), m, nil); len(s.Lines) != 1 || len(s.Coverage.Gaps) > 0 {
 		t.Errorf("got %q and %+v", s.Lines, s.Coverage)

@@ -31,7 +31,7 @@ func TestSelectors(t *testing.T) {
 		second := func(n time.Duration) int64 { return began.Add(n * time.Second).UnixNano() }
 		for i, e := range []struct{ job, argument, outcome, error string }{
 			{"a", "Dora@Example.com", "handled", "HTTP 503 for order 17\nat line 3"},
-			{"b", "MÜLLER", "dead", "Net::ReadTimeout"},
+			{"b", "MÜLLER", "dead", "Net::ReadTimeout with token=12345"},
 			{"c", "dead", "succeeded", ""},
 			{"a", "Dora@Example.com", "succeeded", ""},
 		} {
@@ -54,6 +54,7 @@ func TestSelectors(t *testing.T) {
 			{Query{Error: "HTTP 50"}, "[]", true},
 			{Query{Error: "[Job] HTTP 503 for order ‹n›"}, "[[4 1]]", true},
 			{Query{Error: "[Other] HTTP 503 for order ‹n›"}, "[]", true},
+			{Query{Error: "Net::ReadTimeout with token=‹n›"}, "[[2]]", true},
 			{Query{Error: "readtimeout", IgnoreCase: true}, "[[2]]", true},
 			{Query{Search: "dora@example.com"}, "[]", false},
 			{Query{Search: "dora@example.COM", IgnoreCase: true}, "[[4 1]]", true},
@@ -128,7 +129,7 @@ func TestPrefilterPassesEveryMatch(t *testing.T) {
 			text += same[random.IntN(len(same))]
 			arguments += same[random.IntN(len(same))]
 		}
-		m, err := newMatcher(Query{Search: text, IgnoreCase: random.IntN(2) == 0, Rights: "see=*"})
+		m, err := newMatcher(Query{Search: text, IgnoreCase: random.IntN(2) == 0, Rights: "see=*"}, nil)
 		must(t, err)
 		if l := appendLine(nil, &apitypes.Attempt{Arguments: arguments}); m.hasText(l) && !m.prefilter.passes(l) {
 			t.Fatalf("the search for %q, ignoring case: %t, skips %s", text, m.IgnoreCase, l)

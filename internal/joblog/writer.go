@@ -12,7 +12,6 @@ import (
 
 	"qserver/internal/apitypes"
 	"qserver/internal/attempts"
-	"qserver/internal/jobinfo"
 )
 
 const (
@@ -39,7 +38,6 @@ type writer struct {
 
 	lastMS, sequence int64
 	buffer           []byte
-	masker           *jobinfo.Masker
 	encoder          *zstd.Encoder
 
 	err              error // the last one
@@ -48,7 +46,7 @@ type writer struct {
 
 func newWriter(o Options) *writer {
 	now := time.Now().UTC().Truncate(time.Millisecond)
-	return &writer{Options: o, masker: jobinfo.NewMasker(o.Mask), state: state{From: now, To: now}}
+	return &writer{Options: o, state: state{From: now, To: now}}
 }
 
 func (w *writer) size() int64 { return stateBytes + w.closedBytes + w.previous.size + w.active.size }
@@ -98,7 +96,7 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 		var all apitypes.Gap
 		for w.buffer = w.buffer[:0]; len(batch) > 0 && len(w.buffer) < writeBytes; batch = batch[1:] {
 			e, start := &batch[0], len(w.buffer)
-			a := describe(e, w.masker)
+			a := describe(e, w.Masker)
 			a.Time = w.distinctTime(e.Time)
 			if w.buffer = appendLine(w.buffer, &a); len(w.buffer)-start > maxLine {
 				w.buffer = w.buffer[:start]

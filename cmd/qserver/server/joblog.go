@@ -9,6 +9,7 @@ import (
 
 	"qserver/access"
 	"qserver/internal/apitypes"
+	"qserver/internal/jobinfo"
 	"qserver/internal/joblog"
 	"qserver/storage/folder"
 )
@@ -22,7 +23,7 @@ const (
 func (s *Server) newJobLog() *joblog.Log {
 	dir := filepath.Join(s.data, folder.JobLogName)
 	if s.config.JobLog > 0 {
-		return joblog.New(joblog.Options{Dir: dir, Size: s.config.JobLog, Age: s.config.JobLogAge, Mask: s.config.JobLogMask,
+		return joblog.New(joblog.Options{Dir: dir, Size: s.config.JobLog, Age: s.config.JobLogAge, Masker: jobinfo.NewMasker(s.config.JobLogMask),
 			Room: s.jobLogRoom, Log: s.log})
 	}
 	if _, err := os.Stat(dir); err == nil && s.config.JobLogAge > 0 {

@@ -103,6 +103,19 @@ func TestJobLogParameters(t *testing.T) {
 	}
 }
 
+func TestJobLogFlagsMaskAndExpire(t *testing.T) {
+	t.Parallel()
+	s := servertest.Start(t, "-job-log", "1MiB", "-job-log-mask", "iban")
+	runJob(t, s, `{"customerIBAN":"DE89"}`)
+	awaitText(t, s, "/api/v1/job-log", "[masked]")
+	s.Stop()
+	s = servertest.Start(t, "-job-log", "1MiB", "-job-log-age", "1s", "-data", s.Dir)
+	harness.Eventually(t, "the entry's files are removed", func() bool {
+		files, err := filepath.Glob(filepath.Join(s.Dir, "job-log", "0000000001*"))
+		return err == nil && len(files) == 0
+	})
+}
+
 func TestJobLogStopsBeforeTheDiskIsFull(t *testing.T) {
 	dir, _ := testdisk.Small(t, 64<<20)
 	s := servertest.Start(t, "-data", filepath.Join(dir, "data"), "-job-log", "1GiB", "-ulim", "1MiB")
