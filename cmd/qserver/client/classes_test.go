@@ -26,6 +26,7 @@ func TestJobClassCommands(t *testing.T) {
 		"classes", "classes -sort change -n 1", "classes -sort failed -n 1 -json", "classes -search Sync", "classes -class Sync", "classes mail",
 		"classes idle", "classes nothing", "classes -sort size", "classes -state dead",
 		"history", "history -n 1", "history -json -n 1", "history off", "history down", "history -id 1,2",
+		"history -since 2h", "history -since 2", "history -since 2026-01-02 -until 2026-01-02", "history -ignore-case",
 		"dead mail", "workers", "top",
 		`redrive mail -error [A]\x1b`, "peek paged -class A -json",
 	} {

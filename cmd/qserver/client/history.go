@@ -31,37 +31,37 @@ could not be searched: a job that is not found may have run there.
 
   qserver history -search 4711                     jobs with this argument, in all queues
   qserver history mail -class 'UserMailer#welcome' the latest jobs of one class
+  qserver history -outcome failed,handled,dead -since 14:00 -until 15:00
+                                                   what failed between two and three
 
 For jobs that are still waiting or running, use qserver peek QUEUE -state all -search TEXT.
 
-` + jobHelp + `  -id ID           only this message
-  -n NUMBER        maximum number of jobs; 0 for all (20)
+` + attemptHelp + `  -n NUMBER        maximum number of jobs; 0 for all (20)
 ` + serverHelp + `  -json            print JSON, as in /api/v1/job-log
 `,
 		Run: history,
 	}
 }
 
-func history(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
+func history(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("history", environ)
-	var selected actionBody
-	selected.declareJob(flags)
-	flags.Func("id", "", messageIDs(&selected.IDs))
+	var selected attemptSelectors
+	selected.declare(flags)
 	n := 20
 	flags.Func("n", "", cli.Number(&n, 0))
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
 	if err != nil {
 		return err
 	}
-	if len(selected.IDs) > 1 {
-		return cli.UsageError("history: -id takes the ID of one message (qserver history -help)")
+	query, err := selected.query(time.Now())
+	if err != nil {
+		return err
 	}
-	query := selected.query()
 	query["queue"] = operands
 	h, err := readHistory(ctx, r, query, cmp.Or(n, math.MaxInt))
 	switch {
 	case refusedWith(err, http.StatusNotFound):
-		return tooOld("keep a job log")
+		return serverTooOld(ctx, r, "keep a job log")
 	case err != nil:
 		return err
 	case !slices.ContainsFunc(h.Coverage, func(c apitypes.Coverage) bool { return !c.Off }):
@@ -74,7 +74,33 @@ func history(ctx context.Context, args, environ []string, stdout, _ io.Writer) e
 	if !slices.ContainsFunc(h.Coverage, func(c apitypes.Coverage) bool { return !c.Off && c.Error == "" }) {
 		return cli.WithCode(cli.ExitNotDone, errors.New("no node's job log could be searched"))
 	}
+	if !*asJSON {
+		fmt.Fprint(stderr, selected.advice(len(h.Jobs) > 0))
+	}
 	return err
+}
+
+// serverTooOld is tooOld for a request that is never forwarded to the leader, so it can name the server and its version.
+func serverTooOld(ctx context.Context, r *remote.Server, to string) error {
+	var status apitypes.Status
+	release := "an older release"
+	if err := r.Send(ctx, http.MethodGet, "/api/v1/status", nil, &status); err == nil && status.Version != "" {
+		release = "qserver " + cli.Printable(status.Version)
+	}
+	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s runs %s, which is too old to %s; upgrade it, or ask a newer node", r.Admin, release, to))
+}
+
+// readHistoryPage refuses the response of a server that has not applied all selectors.
+func readHistoryPage(ctx context.Context, r *remote.Server, query url.Values) (page apitypes.JobHistory, err error) {
+	if err := r.Send(ctx, http.MethodGet, withQuery("/api/v1/job-log", query), nil, &page); err != nil {
+		return page, err
+	}
+	for _, name := range []string{"since", "until", "outcome", "error", "ignore_case"} {
+		if query.Has(name) && page.Ignored == nil {
+			return page, serverTooOld(ctx, r, "apply -"+strings.ReplaceAll(name, "_", "-"))
+		}
+	}
+	return page, nil
 }
 
 // readHistory joins pages until it has n jobs.
@@ -83,8 +109,8 @@ func readHistory(ctx context.Context, r *remote.Server, query url.Values, n int)
 	index, seen := make(map[jobKey]int), make(map[apitypes.Attempt]bool)
 	for {
 		query.Set("limit", strconv.Itoa(min(n-len(all.Jobs), 100)))
-		var page apitypes.JobHistory
-		if err := r.Send(ctx, http.MethodGet, withQuery("/api/v1/job-log", query), nil, &page); err != nil {
+		page, err := readHistoryPage(ctx, r, query)
+		if err != nil {
 			return all, err
 		}
 		for _, job := range page.Jobs {
@@ -104,6 +130,7 @@ func readHistory(ctx context.Context, r *remote.Server, query url.Values, n int)
 		for _, c := range page.Coverage {
 			all.Coverage = addCoverage(all.Coverage, c)
 		}
+		all.Ignored = page.Ignored
 		all.Partial = all.Partial || page.Partial
 		if all.Next = page.Next; all.Next == "" || len(all.Jobs) >= n {
 			return all, nil
@@ -150,10 +177,8 @@ func historyText(h apitypes.JobHistory) string {
 	for _, job := range h.Jobs {
 		writeLoggedJob(&b, job.Attempts)
 	}
-	if len(h.Jobs) == 0 && slices.ContainsFunc(h.Coverage, func(c apitypes.Coverage) bool { return c.Off || c.Error != "" }) {
-		b.WriteString("unknown: the job may have run on a node that was not searched\n")
-	} else if len(h.Jobs) == 0 {
-		b.WriteString("no matching attempt was recorded\n")
+	if len(h.Jobs) == 0 {
+		fmt.Fprintln(&b, emptyResultText(h.Coverage))
 	}
 	for _, c := range h.Coverage {
 		writeCoverage(&b, c)
@@ -165,6 +190,20 @@ func historyText(h apitypes.JobHistory) string {
 		b.WriteString("older entries are not shown: raise -n, or pass -n 0\n")
 	}
 	return b.String()
+}
+
+// emptyResultText distinguishes a search that found nothing from one that could not look.
+func emptyResultText(coverage []apitypes.Coverage) string {
+	isRemoved := func(g apitypes.Gap) bool { return g.Reason == apitypes.GapRemoved }
+	switch {
+	case slices.ContainsFunc(coverage, func(c apitypes.Coverage) bool { return c.Off || c.Error != "" }):
+		return "unknown: the job may have run on a node that was not searched"
+	case slices.ContainsFunc(coverage, func(c apitypes.Coverage) bool { return slices.ContainsFunc(c.Gaps, isRemoved) }):
+		return "unknown: the job may have run in a period whose entries were removed"
+	case !slices.ContainsFunc(coverage, func(c apitypes.Coverage) bool { return !c.From.IsZero() }):
+		return "unknown: the time range is outside of the period that the job log covers"
+	}
+	return "no matching attempt was recorded"
 }
 
 func writeLoggedJob(b *strings.Builder, attempts []apitypes.Attempt) {
@@ -201,6 +240,11 @@ var gapReasons = map[string]string{
 	apitypes.GapStopped:     "the server was down, or ran without the job log",
 	apitypes.GapCrashed:     "the server crashed, and its last entries may be lost",
 	apitypes.GapUnreadable:  "a file of the log is corrupt or missing",
+	apitypes.GapRemoved:     "it was the leader, and its entries are no longer available",
+}
+
+func periodText(from, to time.Time) string {
+	return "from " + from.Local().Format(time.DateTime) + " to " + to.Local().Format(time.DateTime)
 }
 
 func writeCoverage(b *strings.Builder, c apitypes.Coverage) {
@@ -210,9 +254,6 @@ func writeCoverage(b *strings.Builder, c apitypes.Coverage) {
 		}
 		fmt.Fprintln(b, cli.Printable(text))
 	}
-	period := func(from, to time.Time) string {
-		return "from " + from.Local().Format(time.DateTime) + " to " + to.Local().Format(time.DateTime)
-	}
 	switch {
 	case c.Error != "":
 		line("not searched: " + c.Error)
@@ -221,13 +262,13 @@ func writeCoverage(b *strings.Builder, c apitypes.Coverage) {
 	case c.From.IsZero():
 		line("the job log has nothing for this period")
 	default:
-		line("searched " + period(c.From, c.To))
+		line("searched " + periodText(c.From, c.To))
 	}
 	for _, gap := range c.Gaps {
 		why := cmp.Or(gapReasons[gap.Reason], gap.Reason)
 		if gap.Entries > 0 {
 			why += fmt.Sprintf(" (%d)", gap.Entries)
 		}
-		line("gap " + period(gap.From, gap.To) + ": " + why)
+		line("gap " + periodText(gap.From, gap.To) + ": " + why)
 	}
 }

@@ -1,0 +1,112 @@
+package client
+
+import (
+	"flag"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/internal/apitypes"
+	"qserver/internal/joblog"
+)
+
+// attemptHelp explains the flags of attemptSelectors.
+const attemptHelp = jobHelp + `  -error TEXT      only attempts whose error or error class has TEXT as whole words
+  -ignore-case     make -search and -error ignore the difference between upper and lower case
+  -outcome NAME,…  only attempts with one of these outcomes: succeeded, failed, handled, dead,
+                   skipped, released, abandoned, unconfirmed or removed
+  -since TIME      only attempts that ended at or after this local time, such as 14:00, 2pm,
+                   'yesterday 14:00' or '2026-01-02 14:00'; or this long ago, such as 2h
+  -until TIME      only attempts that ended before this time
+  -id ID           only this message
+`
+
+// attemptSelectors are the flags with which history selects attempts.
+type attemptSelectors struct {
+	job          actionBody
+	outcomes     []string
+	since, until *string
+}
+
+func (s *attemptSelectors) declare(flags *flag.FlagSet) {
+	s.job.declareJob(flags)
+	s.job.declareCase(flags)
+	flags.Func("id", "", messageIDs(&s.job.IDs))
+	flags.Func("error", "", func(listed string) error {
+		return displayedFlag(&s.job.Filter.Error)(strings.ReplaceAll(listed, cli.EscapedQuote, "'"))
+	})
+	flags.Func("since", "", displayedFlag(&s.since))
+	flags.Func("until", "", displayedFlag(&s.until))
+	flags.Func("outcome", "", func(text string) error {
+		outcomes, err := joblog.ParseOutcomes(text)
+		s.outcomes = append(s.outcomes, outcomes...)
+		return err
+	})
+}
+
+// query returns the endpoint's parameters. Its times are absolute, so that all pages have the same range.
+func (s *attemptSelectors) query(now time.Time) (query url.Values, err error) {
+	if len(s.job.IDs) > 1 {
+		return nil, cli.UsageError("history: -id takes the ID of one message (qserver history -help)")
+	}
+	if s.job.Filter.IgnoreCase && !s.searchesText() {
+		return nil, cli.UsageError("history: -ignore-case applies only to -search and -error: add one of them, or omit it")
+	}
+	query = s.job.query()
+	if len(s.outcomes) > 0 {
+		query.Set("outcome", strings.Join(s.outcomes, ","))
+	}
+	var since time.Time
+	if s.since != nil {
+		if since, err = parseRangeTime(*s.since, now, time.Time{}); err != nil {
+			return nil, cli.UsageError("history: -since %q: %v", *s.since, err)
+		}
+		query.Set("since", since.UTC().Format(time.RFC3339Nano))
+	}
+	if s.until != nil {
+		until, err := parseRangeTime(*s.until, now, since)
+		if err != nil {
+			return nil, cli.UsageError("history: -until %q: %v", *s.until, err)
+		}
+		if !since.Before(until) {
+			return nil, cli.UsageError("history: the range %s is empty; -since must be earlier than -until", periodText(since, until))
+		}
+		query.Set("until", until.UTC().Format(time.RFC3339Nano))
+	}
+	return query, nil
+}
+
+func (s *attemptSelectors) searchesText() bool {
+	return s.job.Filter.Search != nil || s.job.Filter.Error != nil
+}
+
+// advice returns lines that say how to find what the selectors may have left out.
+func (s *attemptSelectors) advice(found bool) string {
+	var b strings.Builder
+	if slices.Contains(s.outcomes, apitypes.OutcomeFailed) && len(s.outcomes) == 1 {
+		b.WriteString("for all failures, including dead letters and those that a framework handled, pass -outcome failed,handled,dead\n")
+	}
+	hasRange := s.since != nil || s.until != nil
+	if found {
+		if hasRange {
+			b.WriteString("for a job's attempts outside of the time range, pass only -id ID\n")
+		}
+		return b.String()
+	}
+	if s.searchesText() {
+		b.WriteString("only whole words match: try a complete word, such as SendInvoiceJob for SendInvoice, or fewer words\n")
+		if !s.job.Filter.IgnoreCase {
+			b.WriteString("to match both upper and lower case, pass -ignore-case\n")
+		}
+	}
+	if s.job.Filter.Class != nil {
+		b.WriteString("-class takes the exact name, as qserver classes lists it\n")
+	}
+	if hasRange || len(s.outcomes) > 0 {
+		b.WriteString("to widen the search, omit -since, -until or -outcome\n")
+	}
+	b.WriteString("for jobs that are still waiting or running, use qserver peek QUEUE -state all\n")
+	return b.String()
+}

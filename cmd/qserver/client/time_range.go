@@ -1,0 +1,82 @@
+package client
+
+import (
+	"errors"
+	"strings"
+	"time"
+
+	"qserver/internal/value"
+)
+
+var errTimeSyntax = errors.New("expected a duration such as 2h, or a time such as 14:00, 2pm, 'yesterday 14:00' or '2026-01-02 14:00'")
+
+// parseRangeTime reads one end of a time range, in now's time zone unless the text names another. A time of day without a date is the
+// first one after start, or the latest one that has passed if start is zero.
+func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
+	text = strings.TrimSpace(text)
+	if ago, err := value.ParseDuration(strings.TrimSuffix(text, " ago")); err == nil && ago >= 0 {
+		return now.Add(-ago), nil
+	}
+	text = strings.ToUpper(text)
+	if text == "NOW" {
+		return now, nil
+	}
+	day, rest, hasDate := cutDate(text, now)
+	if hasDate && rest == "" {
+		rest = "00:00"
+	}
+	clock, zone, err := parseTimeOfDay(rest, now.Location())
+	if err != nil {
+		return time.Time{}, err
+	}
+	on := func(day time.Time, daysLater int) time.Time {
+		return time.Date(day.Year(), day.Month(), day.Day()+daysLater, clock.Hour(), clock.Minute(), clock.Second(), clock.Nanosecond(), zone)
+	}
+	if hasDate {
+		return on(day, 0), nil
+	}
+	if start.IsZero() {
+		if at := on(now.In(zone), 0); !at.After(now) {
+			return at, nil
+		}
+		return on(now.In(zone), -1), nil
+	}
+	if at := on(start.In(zone), 0); at.After(start) {
+		return at, nil
+	}
+	return on(start.In(zone), 1), nil
+}
+
+// cutDate splits a text in upper case after its date.
+func cutDate(text string, now time.Time) (day time.Time, rest string, found bool) {
+	for daysAgo, name := range []string{"TODAY", "YESTERDAY"} {
+		if rest, ok := strings.CutPrefix(text, name); ok {
+			return now.AddDate(0, 0, -daysAgo), rest, true
+		}
+	}
+	date, rest, _ := strings.Cut(text, " ")
+	if strings.Contains(date, "T") {
+		date, rest, _ = strings.Cut(text, "T")
+	}
+	day, err := time.Parse("2006-1-2", strings.ReplaceAll(date, "/", "-"))
+	if err != nil {
+		return time.Time{}, text, false
+	}
+	return day, rest, true
+}
+
+// parseTimeOfDay reads a text in upper case. It refuses abbreviations of zones other than UTC, because they are ambiguous.
+func parseTimeOfDay(text string, local *time.Location) (clock time.Time, zone *time.Location, err error) {
+	text = strings.NewReplacer(" ", "", "UTC", "Z").Replace(text)
+	for _, layout := range []string{"15:04", "15:04:05", "3PM", "3:04PM", "3:04:05PM"} {
+		if clock, err := time.Parse(layout, text); err == nil {
+			return clock, local, nil
+		}
+		for _, offset := range []string{"Z07:00", "Z0700", "Z07"} {
+			if clock, err := time.ParseInLocation(layout+offset, text, time.UTC); err == nil {
+				return clock, clock.Location(), nil
+			}
+		}
+	}
+	return time.Time{}, nil, errTimeSyntax
+}

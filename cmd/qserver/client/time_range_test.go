@@ -1,0 +1,38 @@
+package client
+
+import (
+	"testing"
+	"time"
+)
+
+func TestParseRangeTime(t *testing.T) {
+	now := time.Date(2026, 3, 1, 14, 30, 0, 0, time.FixedZone("JST", 9*3600))
+	for _, tt := range []struct{ start, text, want string }{
+		{"", "2h", "03-01 12:30:00"},
+		{"", "2 days ago", "02-27 14:30:00"},
+		{"", "now", "03-01 14:30:00"},
+		{"", "2:00", "03-01 02:00:00"},
+		{"", "2 pm", "03-01 14:00:00"},
+		{"", "15:00", "02-28 15:00:00"},
+		{"", "today", "03-01 00:00:00"},
+		{"", "yesterday 9:15am", "02-28 09:15:00"},
+		{"", "2026/1/2", "01-02 00:00:00"},
+		{"", "2026-01-02 03:04:05", "01-02 03:04:05"},
+		{"", "2026-01-02T03:04:05.678Z", "01-02 12:04:05"},
+		{"", "2026-01-02 03:04:05 +0100", "01-02 11:04:05"},
+		{"", "23:00 UTC", "03-01 08:00:00"},
+		{"14:00", "15:00", "03-01 15:00:00"},
+		{"2026-01-02 23:00", "1am", "01-03 01:00:00"},
+	} {
+		start, _ := parseRangeTime(tt.start, now, time.Time{})
+		at, err := parseRangeTime(tt.text, now, start)
+		if got := at.In(now.Location()).Format("01-02 15:04:05"); err != nil || got != tt.want {
+			t.Errorf("%+v: got %s, %v", tt, got, err)
+		}
+	}
+	for _, text := range []string{"", "2", "-2h", "1M", "25:00", "2026-02-30", "01/02/2026", "14:00 CST"} {
+		if at, err := parseRangeTime(text, now, time.Time{}); err == nil {
+			t.Errorf("%q reads as %s", text, at)
+		}
+	}
+}
