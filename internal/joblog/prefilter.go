@@ -2,7 +2,6 @@ package joblog
 
 import (
 	"bytes"
-	"regexp"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -15,11 +14,8 @@ type prefilter struct {
 	lower []byte // a buffer
 }
 
-var unicodeEscapes = regexp.MustCompile(`\\(u[[:xdigit:]]{4})+`)
-
 // newPrefilter takes the Text of a jobinfo.Search.
 func newPrefilter(text string, ignoreCase bool) prefilter {
-	text = unicodeEscapes.ReplaceAllString(text, " ") // a line may have the characters themselves
 	separates := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
 	return prefilter{words: bytes.FieldsFunc([]byte(text), separates), fold: ignoreCase && hasCase(text)}
 }
