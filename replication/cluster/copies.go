@@ -150,7 +150,7 @@ func (t *transport) RequestVote(id raft.ServerID, target raft.ServerAddress, arg
 	if !t.n.mayVoteFor(args.LastLogTerm, args.LastLogIndex) {
 		return errAbstains
 	}
-	return t.NetworkTransport.RequestVote(id, target, args, resp)
+	return t.skipDeadConns(func() error { return t.NetworkTransport.RequestVote(id, target, args, resp) })
 }
 
 // lastEntry returns the position that Raft compares in elections, or nil before Raft has started. It does not wait for the disk.

@@ -66,7 +66,7 @@ func (t *transport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, 
 	if !t.n.mayVoteFor(args.LastLogTerm, args.LastLogIndex) {
 		return errAbstains
 	}
-	return t.NetworkTransport.RequestPreVote(id, target, args, resp)
+	return t.skipDeadConns(func() error { return t.NetworkTransport.RequestPreVote(id, target, args, resp) })
 }
 
 // preVoteDelay is random for each node and term, but the same for all peers. With a delay per peer, each candidate among five nodes would

@@ -210,7 +210,7 @@ func (n *Node) lead(r *raft.Raft, store *storage.Store, term uint64) error {
 	// The timeout covers only the submission. The barrier stays uncommitted for as long as the followers respond to heartbeats but store
 	// nothing, and Detach must not wait for that.
 	n.changing.Unlock()
-	n.checkClockToLead() // first, so that the barrier fails if leadership is lost meanwhile
+	n.checkClockToLead() // first, so that the barrier fails if leadership is lost meanwhile; if it is regained, Commit rejects the old term
 	err := awaitFuture(n.ctx, r.Barrier(time.Second))
 	n.changing.Lock()
 	if err != nil {

@@ -74,3 +74,24 @@ func TestDiskFailsWhileLeaderStops(t *testing.T) {
 		g.store("second")
 	})
 }
+
+// A former leader keeps idle connections, which are dead once the other nodes have restarted.
+func TestTransferBackAfterRollingRestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, first, second, third := settledGroup(t)
+		restart := func(m *member) {
+			m.end(false)
+			m.start()
+			time.Sleep(2 * time.Second)
+		}
+		g.require(first.running().HandOver(second.at))
+		restart(third)
+		g.require(second.running().HandOver(third.at))
+		restart(second)
+		before := third.running().CurrentTerm()
+		g.require(third.running().HandOver(first.at))
+		if elections := first.running().CurrentTerm() - before; elections != 1 {
+			t.Errorf("the transfer took %d elections", elections)
+		}
+	})
+}

@@ -24,15 +24,32 @@ type transport struct {
 // stallTime is how long a transfer between servers may stand still before it is given up.
 const stallTime = 10 * time.Second
 
+// maxIdleConns is the size of Raft's connection pool for each peer.
+const maxIdleConns = 4
+
 // startTransport lets raft's requests come in.
 func (w *network) startTransport() *transport {
-	t := &transport{n: w.n, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: &stream{w.n}, MaxPool: 4,
+	t := &transport{n: w.n, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: &stream{w.n}, MaxPool: maxIdleConns,
 		MaxRPCsInFlight: 1, Timeout: stallTime, Logger: newLogger(w.n.Log)})}
 	t.inbox = newInbox(t.NetworkTransport.Consumer())
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.transport = t
 	return t
+}
+
+// skipDeadConns repeats an idempotent request that fails promptly on an established connection. After a peer restarts, its pooled
+// connections are dead, and each failure discards one. A leader's heartbeats clear its pool, but a candidate asks only once per election.
+func (t *transport) skipDeadConns(request func() error) (err error) {
+	begin := time.Now()
+	for range maxIdleConns + 1 {
+		err = request()
+		_, unreachable := errors.AsType[dialError](err)
+		if err == nil || unreachable || time.Since(begin) > t.n.Timeout {
+			break
+		}
+	}
+	return err
 }
 
 // AppendEntries sends a follower entries, the commit index, or a heartbeat.
@@ -97,8 +114,21 @@ func hostPort(a raft.ServerAddress) string {
 // stream makes and accepts raft's connections. Each begins with a line: the cluster, and for whom it is.
 type stream struct{ n *Node }
 
+// dialError is a failure to open a connection.
+type dialError struct{ error }
+
+func (e dialError) Unwrap() error { return e.error }
+
 // Dial is a raft.StreamLayer's.
 func (s *stream) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+	c, err := s.connect(target, timeout)
+	if err != nil {
+		return nil, dialError{err}
+	}
+	return c, nil
+}
+
+func (s *stream) connect(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(s.n.ctx, min(timeout, 2*time.Second))
 	defer cancel()
 	if err := s.n.mayConnect(ctx, hostPort(target)); err != nil {
