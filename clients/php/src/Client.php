@@ -137,6 +137,23 @@ final class Client
         return $this->settle('md', $job);
     }
 
+    /**
+     * Removes the job like ack(), and corrects what the server records about it. An older server only removes it.
+     *
+     * @param bool $skipped its framework has dropped it without a result
+     * @param ?float $runTime in seconds, if it has waited in the worker
+     * @internal
+     */
+    public function ackReporting(Job $job, bool $skipped, ?float $runTime = null): bool
+    {
+        $hints = $skipped ? ['skipped'] : [];
+        if ($runTime !== null) {
+            $hints[] = sprintf('run_us=%.0F', $runTime * 1e6);
+        }
+        $flags = $hints === [] ? '' : 'P' . implode(',', $hints);
+        return self::wasReserved($job, $this->session->call($this->onJob('md', $job, flags: $flags)));
+    }
+
     /** Removes the job like ack(), and records a failure. Use it if the job is retried or kept elsewhere. */
     public function ackFailed(Job $job, Throwable|string $reason): bool
     {

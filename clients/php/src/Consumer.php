@@ -153,6 +153,12 @@ final class Consumer
         return $this->settle($job, fn (): bool => $this->client->ack($job));
     }
 
+    /** @internal */
+    public function ackReporting(Job $job, bool $skipped, ?float $runTime = null): bool
+    {
+        return $this->settle($job, fn (): bool => $this->client->ackReporting($job, $skipped, $runTime));
+    }
+
     public function ackFailed(Job $job, Throwable|string $reason): bool
     {
         return $this->settle($job, fn (): bool => $this->client->ackFailed($job, $reason));

@@ -166,6 +166,14 @@ def addressed(command: Command, queue: str) -> Command:
     return replace(command) if isinstance(command, bytes) else Versioned(*map(replace, command))
 
 
+def reporting(command: Command, seconds: float, skipped: str | None) -> Command:
+    """Adds to a job's outcome how long it ran, and in one word why it has no result. An older server ignores both."""
+    flag = b" Prun_us=%d%b\r\n" % (seconds * 1e6, b",skipped=" + skipped.encode() if skipped else b"")
+    if isinstance(command, bytes):
+        return command.replace(b"\r\n", flag, 1)
+    return Versioned(command.new.replace(b"\r\n", flag, 1), command.old)
+
+
 def ack(job: Job) -> bytes:
     return f"md {job.queue} C{job.receipt}\r\n".encode()
 

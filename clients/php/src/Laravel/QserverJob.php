@@ -28,6 +28,8 @@ final class QserverJob extends Job implements JobContract
 
     private readonly mixed $decoded;
     private bool $running = false;
+    /** A worker has popped the job, and its handler has not started. If it is deleted now, it was skipped. */
+    private bool $awaitsStart = false;
     private bool $settled = false;
     private bool $failing = false;
     private bool $ackDeferred = false;
@@ -114,7 +116,7 @@ final class QserverJob extends Job implements JobContract
         } else {
             $this->settle(fn (): bool => $this->hasFailed()
                 ? $this->consumer->bury($this->delivery, 'ManuallyFailed: the job called markAsFailed()')
-                : $this->consumer->ack($this->delivery));
+                : $this->consumer->ackReporting($this->delivery, skipped: $this->awaitsStart));
         }
     }
 
@@ -183,6 +185,18 @@ final class QserverJob extends Job implements JobContract
         return $this->running;
     }
 
+    /** @internal */
+    public function notePopByWorker(): void
+    {
+        $this->awaitsStart = true;
+    }
+
+    /** @internal */
+    public function noteStart(): void
+    {
+        $this->awaitsStart = false;
+    }
+
     /**
      * Supplies the reason for the release that follows.
      *
@@ -202,6 +216,16 @@ final class QserverJob extends Job implements JobContract
     {
         $this->sendDeferredAck();
         $this->settle(fn (): bool => $this->consumer->fail($this->delivery, $reason));
+    }
+
+    protected function resolve(mixed $class): mixed
+    {
+        $handler = parent::resolve($class);
+        $observed = ObservedHandler::replacing($handler);
+        if ($observed === null) {
+            $this->noteStart();
+        }
+        return $observed ?? $handler;
     }
 
     protected function failed(mixed $e): void
@@ -245,7 +269,7 @@ final class QserverJob extends Job implements JobContract
     private function sendDeferredAck(): void
     {
         if ($this->ackDeferred) {
-            $this->settle(fn (): bool => $this->consumer->ack($this->delivery));
+            $this->settle(fn (): bool => $this->consumer->ackReporting($this->delivery, skipped: $this->awaitsStart));
         }
     }
 

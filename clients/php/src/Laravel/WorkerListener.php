@@ -168,6 +168,7 @@ final class WorkerListener
             [$this->round, $this->waited] = [null, false];
         }
         if ($event->job instanceof QserverJob) {
+            $event->job->notePopByWorker();
             $this->jobs[] = $event->job;
         }
     }

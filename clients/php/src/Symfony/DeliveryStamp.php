@@ -25,6 +25,10 @@ final class DeliveryStamp implements NonSendableStampInterface
     public bool $settled = false;
     /** The message has been passed to its handlers. */
     public bool $started = false;
+    /** When that was, on the monotonic clock, if it had to wait for a rate limit first. */
+    public ?float $startedLateAt = null;
+    /** The message ends without having reached a handler. */
+    public bool $unhandled = false;
     /** An operator has answered "skip" in messenger:failed:retry. */
     public bool $skipped = false;
     /** @var ?Closure(Job): void runs before an operator's answer takes effect */

@@ -102,6 +102,7 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
         } elseif (!$delivery->copied) { // Messenger sends no copy if the original transport is gone
             $this->transport->send($envelope->with(new DelayStamp(0)));
         }
+        $delivery->unhandled = true;
         $this->transport->ack($envelope);
     }
 

@@ -151,8 +151,9 @@ final class Transport implements TransportInterface, QueueReceiverInterface, Mes
     {
         $delivery = self::delivery($envelope);
         if ($this->worker->close($delivery)) {
+            $runTime = $delivery->startedLateAt === null ? null : Clock::now() - $delivery->startedLateAt;
             $delivery->error === null
-                ? $this->consumer->ack($delivery->job)
+                ? $this->consumer->ackReporting($delivery->job, $delivery->unhandled, $runTime)
                 : $this->consumer->ackFailed($delivery->job, $delivery->error);
         }
     }

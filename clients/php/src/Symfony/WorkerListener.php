@@ -5,6 +5,7 @@ declare(strict_types=1);
 namespace Qserver\Symfony;
 
 use Qserver\Consumer;
+use Qserver\Internal\Clock;
 use Qserver\Job;
 use ReflectionProperty;
 use Symfony\Component\EventDispatcher\EventSubscriberInterface;
@@ -12,6 +13,7 @@ use Symfony\Component\Messenger\Event;
 use Symfony\Component\Messenger\EventListener\StopWorkerOnRestartSignalListener;
 use Symfony\Component\Messenger\Exception\HandlerFailedException;
 use Symfony\Component\Messenger\Exception\TransportException;
+use Symfony\Component\Messenger\Stamp\HandledStamp;
 use Symfony\Component\Messenger\Worker;
 use WeakReference;
 
@@ -41,6 +43,7 @@ final class WorkerListener implements EventSubscriberInterface
             Event\WorkerStartedEvent::class => 'onStarted',
             Event\WorkerRateLimitedEvent::class => 'onRateLimited',
             Event\WorkerMessageReceivedEvent::class => ['onReceived', self::LAST],
+            Event\WorkerMessageHandledEvent::class => 'onHandled',
             Event\WorkerMessageFailedEvent::class => [['beforeFailure', self::FIRST], ['afterFailure', self::LAST]],
             'Symfony\Component\Messenger\Event\WorkerMessageSkipEvent' => ['onSkip', self::FIRST], // since 7.2
             Event\WorkerRunningEvent::class => ['onRunning', self::FIRST],
@@ -118,6 +121,7 @@ final class WorkerListener implements EventSubscriberInterface
         foreach ($this->rateLimited ? $this->deliveries : [] as [, $job, $consumer]) {
             $consumer->startTimeout($job);
         }
+        $startedLateAt = $this->rateLimited ? Clock::now() : null;
         $this->rateLimited = false;
         if ($delivery === null) {
             return;
@@ -128,7 +132,17 @@ final class WorkerListener implements EventSubscriberInterface
         } else {
             $delivery->checkLease?->__invoke($delivery->job);
             $delivery->started = true;
+            $delivery->startedLateAt = $startedLateAt;
             $delivery->consumer->startTimeout($delivery->job);
+        }
+    }
+
+    /** Messenger also sends this event if a middleware has dropped the message, or if it has no handler. */
+    public function onHandled(Event\WorkerMessageHandledEvent $event): void
+    {
+        $delivery = $event->getEnvelope()->last(DeliveryStamp::class);
+        if ($delivery !== null) {
+            $delivery->unhandled = $event->getEnvelope()->last(HandledStamp::class) === null;
         }
     }
 

@@ -47,9 +47,11 @@ class Delivery(virtual.Message):
         self.job = job
         self.delivery_tag = job.queue, job.receipt  # the producer's tag repeats when a message is redelivered
         self.delivery_info["redelivered"] = job.attempt > 1
-        self.failure: str | None = None  # if set, an ack buries the message, unless it has a successor
-        self.has_successor = False  # Task.retry has published the next try
+        self.failure: str | None = None  # if set, an ack buries the message, unless the failure is handled
+        self.handled = False  # Task.retry has published the next try, or the task has stored its failure
+        self.skipped: str | None = None  # why Celery has dropped the task: expired, revoked or terminated
         self.started = False
+        self.started_at: float | None = None  # on the monotonic clock
 
 
 class Channel(virtual.Channel):
@@ -205,7 +207,7 @@ class Channel(virtual.Channel):
         if message := self._find(delivery_tag):
             if not message.failure:
                 self._settle(message.job, commands.ack(message.job))
-            elif message.has_successor:
+            elif message.handled:
                 self._settle(message.job, commands.ack_failed(message.job, message.failure))
             else:
                 self.basic_reject(delivery_tag)
@@ -267,7 +269,10 @@ class Channel(virtual.Channel):
         return message
 
     def _settle(self, job: records.Job, command: commands.Command) -> None:
-        self.unsettled.pop((job.queue, job.receipt), None)
+        message = self.unsettled.pop((job.queue, job.receipt), None)
+        if message and (message.started_at or message.skipped):  # the server would take the wait for a slot for run time
+            seconds = time.monotonic() - message.started_at if message.started_at else 0
+            command = commands.reporting(command, seconds, message.skipped)
         if prefetcher := self._prefetcher:
             prefetcher.settle(job, command)
 

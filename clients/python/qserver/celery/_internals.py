@@ -14,6 +14,7 @@ _PRODUCER = {
 }
 _WORKER = {
     "celery.app.task:Task": "__bound__",
+    "celery.app.trace:TraceInfo": "handle_ignore retval",
     "celery.backends.base:Backend": "_handle_group_chord_error" if celery.VERSION[:2] >= (5, 6) else "",
     "celery.worker.request:Request": "_announce_revoked _context on_accepted on_timeout on_failure cancel terminate reject revoked",
     "celery.worker.consumer:Consumer": (

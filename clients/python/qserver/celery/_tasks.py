@@ -16,6 +16,7 @@ from .._pool import check_login, refuses_login
 from .._reserve import LastAttempt
 from ..errors import Error
 from ._groups import check_retry, check_task
+from ._stored_failures import stored_failure, watch_stored_failures
 
 _CONTEXT = re.compile(r"(?m)^(.*)\n\nDuring handling of the above exception")
 
@@ -28,6 +29,7 @@ def mix_in(ours: type, configured: type | str) -> type:
 
 def adapt_task(task: Any, standard_pool: bool) -> None:
     check_task(task)
+    watch_stored_failures(task)
     if not _chose_acks_late(task):
         task.acks_late = True
     if task.reject_on_worker_lost is None:
@@ -67,9 +69,10 @@ class Request(request.Request):
     terminated = False  # by a revocation
     _out_of_attempts = False
 
-    def on_accepted(self, *args: Any, **kwargs: Any) -> None:
+    def on_accepted(self, pid: int, time_accepted: float) -> None:
         self.message.started = True
-        super().on_accepted(*args, **kwargs)
+        self.message.started_at = time_accepted
+        super().on_accepted(pid, time_accepted)
 
     def on_timeout(self, soft: bool, timeout: float) -> None:
         if not soft:
@@ -88,9 +91,10 @@ class Request(request.Request):
         self.terminated = True
         super().terminate(*args, **kwargs)
 
-    def _announce_revoked(self, *args: Any, **kwargs: Any) -> None:
+    def _announce_revoked(self, reason: str, *args: Any, **kwargs: Any) -> None:
         self.message.failure = None  # a terminated task is no dead letter
-        super()._announce_revoked(*args, **kwargs)
+        self.message.skipped = reason if reason in ("expired", "terminated") else "revoked"
+        super()._announce_revoked(reason, *args, **kwargs)
 
     def reject(self, requeue: bool = False) -> None:
         if requeue and not self.acknowledged and isinstance(self.message.job, LastAttempt):
@@ -103,11 +107,14 @@ class Request(request.Request):
             error = error.exc
         if isinstance(error, Retry):
             check_retry(self.message.job)
-            self.message.has_successor = True
+            self.message.handled = True
             self.message.failure = self._reason_for_retry(error, exc_info.traceback)
         elif kwargs.get("return_ok") and not exc_info.internal and self._expects(error):  # raised by the task; its result is stored
             self.acknowledge()
-        elif not isinstance(error, Ignore):
+        elif isinstance(error, Ignore):
+            self.message.handled = True
+            self.message.failure = stored_failure(error)
+        else:
             self.message.failure = _reason(error, exc_info.traceback)
         if isinstance(error, Reject) and isinstance(error.reason, (Error, OperationalError)):
             error.requeue = True  # Task.retry could not enqueue the next try, so this message takes its place

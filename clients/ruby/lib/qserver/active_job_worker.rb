@@ -2,6 +2,7 @@
 
 require "concurrent/set"
 require_relative "../active_job/queue_adapters/qserver_adapter"
+require_relative "skip_detection"
 require_relative "worker"
 
 module Qserver
@@ -9,7 +10,7 @@ module Qserver
   class ActiveJobWorker < Worker
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
     # The current thread's job, and what ActiveJob has reported about it.
-    Execution = Struct.new(:job_id, :queue, :grouping, :ordered, :exhausted, :refusal)
+    Execution = Struct.new(:job_id, :queue, :grouping, :ordered, :exhausted, :refusal, :skipped)
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|perform_start|retry_stopped)\.active_job\z/
     LOOKAHEAD = 10 # messages
     TRIGGER = '{"job_class":"Qserver::RecurringJob"' # how the body of a recurring task's trigger starts
@@ -29,6 +30,7 @@ module Qserver
 
     def run(**)
       Adapter.worker = self
+      ActiveJob::Base.include(SkipDetection)
       # Without this, the gem job-iteration would not interrupt its jobs when the worker stops.
       ::JobIteration::InterruptionAdapters.register(:qserver, -> { stopping? }) if defined?(::JobIteration::InterruptionAdapters)
       subscription = ActiveSupport::Notifications.subscribe(EVENTS) { |event, _start, _finish, _id, payload| observe(event, payload) }
@@ -86,6 +88,8 @@ module Qserver
 
     # For the same reason, triggers must not use up every turn of their queue's ungrouped jobs, which alternate with the grouped ones.
     def ack(client, job)
+      return settle(job) { client.ack_skipped(job) } if Thread.current.thread_variable_get(:qserver_execution)&.skipped
+
       following = super
       return following unless following&.group && following.queue == job.queue && trigger?(job) && exchange_after?(job)
 

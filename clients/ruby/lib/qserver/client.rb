@@ -100,6 +100,9 @@ module Qserver
       acked.nil? ? raise : [acked, nil]
     end
 
+    # Removes a job that its framework has dropped without running it. An older server counts that as a success.
+    def ack_skipped(job) = by_receipt("md", job, flags: "Pskipped")
+
     # Removes a job whose failure the application has dealt with, and records that failure.
     def ack_failed(job, reason)
       with_fallback(job, job_command("ms", job, "fail", "ack", body: Protocol.reason(reason)), job_command("md", job))

@@ -1,0 +1,66 @@
+"""Recognizes a task that stores the state FAILURE itself, and raises Ignore so that Celery does not overwrite it.
+
+Task.replace raises Ignore too, so the exception alone means no failure. Only the exception leaves a child process, so it carries
+the reason.
+"""
+
+from functools import cache, wraps
+from typing import Any
+
+from celery import states
+from celery._state import get_current_task
+from celery.app.trace import TraceInfo
+from celery.utils.functional import maybe_list
+from kombu.utils.encoding import safe_str
+
+from .._commands import MAX_REASON, describe
+
+_REASON = "_qserver_failure"  # an attribute of the task's request, and then of the exception
+
+
+def stored_failure(ignore: Exception) -> str | None:
+    return getattr(ignore, _REASON, None)
+
+
+def watch_stored_failures(task: Any) -> None:
+    """Call this before the pool forks."""
+    _watch_backend(task.backend.__class__)  # each thread has its own instance
+    _watch_ignore()
+
+
+@cache
+def _watch_backend(backend_class: Any) -> None:
+    original = backend_class.store_result
+
+    @wraps(original)
+    def store_result(backend: Any, *args: Any, **kwargs: Any) -> Any:
+        _note_result(*args, **kwargs)
+        return original(backend, *args, **kwargs)
+
+    backend_class.store_result = store_result
+
+
+def _note_result(task_id: object = None, result: object = None, state: object = None, *_args: object, **_kwargs: object) -> None:
+    if state == states.FAILURE and (task := get_current_task()) and task.request.id == task_id:
+        setattr(task.request, _REASON, _describe_result(result)[:MAX_REASON])
+
+
+@cache
+def _watch_ignore() -> None:
+    original = TraceInfo.handle_ignore
+
+    @wraps(original)
+    def handle_ignore(info: Any, task: Any, request: Any, **kwargs: Any) -> Any:
+        setattr(info.retval, _REASON, getattr(request, _REASON, None))
+        return original(info, task, request, **kwargs)
+
+    TraceInfo.handle_ignore = handle_ignore
+
+
+def _describe_result(result: object) -> str:
+    if isinstance(result, BaseException):
+        return describe(result)
+    if isinstance(result, dict) and "exc_type" in result:  # Celery's form of a stored exception
+        parts = maybe_list(result.get("exc_message")) or ()
+        return f"{result['exc_type']}: {' '.join(map(safe_str, parts))}"
+    return "Ignore: the task has stored the state FAILURE"
