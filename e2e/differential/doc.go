@@ -23,6 +23,11 @@
 //
 // CI plays the scenarios on qserver. scripts/test matrix plays them on Redis, which verifies the recorded outcomes.
 //
+// # The frameworks' records
+//
+// TestRecord needs no Redis. Each application boots once, runs the jobs in its file named "record", and notes every attempt as
+// the framework reports it. qserver's job log and the figures of its job classes must agree with that.
+//
 // # Adding a scenario
 //
 // Add it to the framework's table without the field want, and play it on Redis:

@@ -34,13 +34,14 @@ type run struct {
 	log     string // TEST_LOG
 }
 
-func newRun(t *testing.T, b backend) *run {
+func newRun(t *testing.T, b backend, serverFlags ...string) *run {
 	r := &run{T: t, backend: b, dir: t.TempDir(), log: filepath.Join(t.TempDir(), "log")}
 	r.server = &harness.Process{T: t, Addr: harness.FreeAddress(t), Dir: t.TempDir()}
 	r.url = string(b) + "://" + r.server.Addr
 	if b == qserver {
 		r.url += "?timeout=50&retry=50" // which a loaded machine does not reach
 		r.server.Program, r.server.Args = []string{harness.Binary(t)}, []string{"-sync", "never", "-drain", "0s", "-allow-flush-all"}
+		r.server.Args = append(r.server.Args, serverFlags...)
 	}
 	r.startServer()
 	t.Cleanup(func() {

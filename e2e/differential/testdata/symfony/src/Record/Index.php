@@ -1,0 +1,10 @@
+<?php
+
+namespace App\Record;
+
+final class Index
+{
+    public function __construct(public string $product)
+    {
+    }
+}

@@ -1,0 +1,10 @@
+<?php
+
+namespace App\Record;
+
+final class Sync
+{
+    public function __construct(public string $name)
+    {
+    }
+}
