@@ -17,7 +17,6 @@ import (
 	"qserver/cmd/qserver/internal/wording"
 	"qserver/cmd/qserver/remote"
 	"qserver/internal/apitypes"
-	"qserver/internal/jobinfo"
 )
 
 func classesCommand() cli.Command {
@@ -38,7 +37,7 @@ by job class.
                    sort key; names ascend and numbers descend (name)
   -class NAME      only this job class
   -search TEXT     only job classes whose name has TEXT as whole words
-  -state ready|delayed|reserved|dead
+` + caseHelp + `  -state ready|delayed|reserved|dead
                    count the backlog in this state (ready)
   -n NUMBER        maximum number of rows per table; 0 for all (0)
 ` + serverHelp + `  -json            print JSON, as in /api/v1/classes; with QUEUE, it also has "backlog"
@@ -71,17 +70,20 @@ type classReport struct {
 	Backlog *apitypes.Backlog `json:"backlog,omitempty"`
 }
 
-func classes(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
+func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("classes", environ)
 	sort, state, n := flags.String("sort", "name", ""), flags.String("state", "ready", ""), 0
 	flags.Func("n", "", cli.Number(&n, 0))
 	var selected actionBody
 	selected.declareJob(flags)
+	selected.declareCase(flags)
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
 	key := classSortKeys[*sort]
 	switch {
 	case err != nil:
 		return err
+	case selected.Filter.IgnoreCase && selected.Filter.Search == nil:
+		return errCaseWithoutSearch
 	case key == nil:
 		return cli.UsageError("classes: unknown sort key %q; use one of %s", *sort, strings.Join(slices.Sorted(maps.Keys(classSortKeys)), ", "))
 	case *state != "ready" && len(operands) == 0:
@@ -93,14 +95,17 @@ func classes(ctx context.Context, args, environ []string, stdout, _ io.Writer) e
 	}
 	omit := func(class string) bool {
 		f := selected.Filter
-		return f.Class != nil && class != *f.Class || f.Search != nil && !jobinfo.NewSearch(*f.Search).In(class)
+		return f.Class != nil && class != *f.Class || f.Search != nil && !selected.search().In(class)
 	}
 	slices.SortFunc(report.Classes, func(a, b apitypes.Class) int {
 		return cmp.Or(cmp.Compare(key(b), key(a)), cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Class, b.Class))
 	})
-	report.Classes = firstRows(slices.DeleteFunc(report.Classes, func(c apitypes.Class) bool { return omit(c.Class) }), n)
+	report.Classes = limitRows(slices.DeleteFunc(report.Classes, func(c apitypes.Class) bool { return omit(c.Class) }), n, stderr)
+	if len(report.Classes) == 0 && selected.Filter.Search != nil {
+		defer fmt.Fprintln(stderr, "-search matches whole words of a name, in the same case unless you add -ignore-case; omit it to list all")
+	}
 	if b := report.Backlog; b != nil {
-		b.Classes = firstRows(slices.DeleteFunc(b.Classes, func(c apitypes.ClassCount) bool { return omit(c.Class) }), n)
+		b.Classes = limitRows(slices.DeleteFunc(b.Classes, func(c apitypes.ClassCount) bool { return omit(c.Class) }), n, stderr)
 	}
 	if *asJSON {
 		return json.NewEncoder(stdout).Encode(report)

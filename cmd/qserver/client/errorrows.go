@@ -35,10 +35,7 @@ func listGroups[T any](ctx context.Context, r *remote.Server, name string, opera
 	if err != nil {
 		return nil, err
 	}
-	if n > 0 && len(rows) > n {
-		fmt.Fprintf(stderr, "showing %d of %d rows; -n 0 lists all\n", n, len(rows))
-	}
-	return decodeOrPrintRows[T](firstRows(rows, n), name, asJSON, stdout)
+	return decodeOrPrintRows[T](limitRows(rows, n, stderr), name, asJSON, stdout)
 }
 
 // checkClassOfRows notices that a server has ignored the parameter class. Such a server sends no breakdowns, and failures of any job class.

@@ -26,6 +26,15 @@ func commandLine(subcommand, operand string, flags ...string) string {
 	return "qserver " + subcommand + " " + strings.Join(words, " ")
 }
 
+// limitRows is firstRows that says if -n omits any.
+func limitRows[T any](rows []T, n int, stderr io.Writer) []T {
+	shown := firstRows(rows, n)
+	if len(shown) < len(rows) {
+		fmt.Fprintf(stderr, "showing %d of %d rows; -n 0 lists all\n", len(shown), len(rows))
+	}
+	return shown
+}
+
 // hintWiderSearch follows an empty result. It does nothing without -search.
 func (b *actionBody) hintWiderSearch(stderr io.Writer) {
 	if b.Filter.Search == nil {

@@ -41,6 +41,15 @@ func (b *actionBody) declareCase(flags *flag.FlagSet) {
 	flags.BoolVar(&b.Filter.IgnoreCase, "ignore-case", false, "")
 }
 
+// search returns the search of -search, which must have been given.
+func (b *actionBody) search() jobinfo.Search {
+	search := jobinfo.NewSearch(*b.Filter.Search)
+	if b.Filter.IgnoreCase {
+		return search.IgnoringCase()
+	}
+	return search
+}
+
 var errCaseWithoutSearch = cli.UsageError("-ignore-case applies only to -search: add -search TEXT, or omit it")
 
 // displayedFlag reads a text from a listing. An empty one is refused, since it may be a script's unset variable.
