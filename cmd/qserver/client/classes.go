@@ -25,9 +25,9 @@ func classesCommand() cli.Command {
 		Usage: "[QUEUE] [flags]",
 		Short: "show which job classes are slow or failing",
 		Help: `Lists the successful and failed attempts of each job class, with their mean wait. The mean run time
-and its 95th percentile are those of the successful attempts. After qserver mark, it compares the run
-time and failure rate before and after the last mark. With QUEUE, it also counts that queue's backlog
-by job class.
+and its 95th percentile are those of the successful attempts. After qserver mark, it compares the
+run time and failure rate before and after the last mark. With QUEUE, it also counts that queue's
+backlog by job class.
 
   qserver classes -sort change   which job class has the last deploy slowed down?
   qserver classes -sort failed   which one fails?

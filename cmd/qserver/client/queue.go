@@ -52,7 +52,7 @@ type queueAnswer struct {
 // shownRows is how many errors and reserved messages of a queue are shown, and workers that have left.
 const shownRows = 10
 
-func showQueue(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
+func showQueue(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("queue", environ)
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
@@ -78,6 +78,9 @@ func showQueue(ctx context.Context, args, environ []string, stdout, _ io.Writer)
 	}
 	if *asJSON {
 		return json.NewEncoder(stdout).Encode(a)
+	}
+	if max(len(a.Groups), len(a.Reserved), len(a.Errors)) >= shownRows {
+		defer fmt.Fprintf(stderr, "each table shows at most %d rows; qserver peek and qserver dead list more\n", shownRows)
 	}
 	return writeQueue(cli.NewScreen(stdout, environ), name, &a)
 }
