@@ -2,6 +2,7 @@ package client
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"time"
 
@@ -32,19 +33,35 @@ func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
 	on := func(day time.Time, daysLater int) time.Time {
 		return time.Date(day.Year(), day.Month(), day.Day()+daysLater, clock.Hour(), clock.Minute(), clock.Second(), clock.Nanosecond(), zone)
 	}
-	if hasDate {
-		return on(day, 0), nil
-	}
-	if start.IsZero() {
-		if at := on(now.In(zone), 0); !at.After(now) {
-			return at, nil
+	var at time.Time
+	switch {
+	case hasDate:
+		at = on(day, 0)
+	case start.IsZero():
+		if at = on(now.In(zone), 0); at.After(now) {
+			at = on(now.In(zone), -1)
 		}
-		return on(now.In(zone), -1), nil
+	default:
+		if at = on(start.In(zone), 0); !at.After(start) {
+			at = on(start.In(zone), 1)
+		}
 	}
-	if at := on(start.In(zone), 0); at.After(start) {
-		return at, nil
+	return at, checkClockChange(at, clock)
+}
+
+// checkClockChange refuses a time of day that daylight saving time skips or repeats, for which time.Date chooses either offset.
+func checkClockChange(at, clock time.Time) error {
+	before := at.Add(-24 * time.Hour)
+	after := at.Add(24 * time.Hour)
+	_, oldOffset := before.Zone()
+	_, newOffset := after.Zone()
+	shift := time.Duration(newOffset-oldOffset) * time.Second
+	showsClock := func(t time.Time) bool { return t.Format(time.TimeOnly) == clock.Format(time.TimeOnly) }
+	if shift == 0 || showsClock(at) && !showsClock(at.Add(shift)) && !showsClock(at.Add(-shift)) {
+		return nil
 	}
-	return on(start.In(zone), 1), nil
+	return fmt.Errorf("a change of the clocks skips or repeats %s on that day; append %s to the time for before the change, or %s for after it",
+		clock.Format("15:04"), before.Format("-07:00"), after.Format("-07:00"))
 }
 
 // cutDate splits a text in upper case after its date.

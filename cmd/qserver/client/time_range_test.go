@@ -3,6 +3,7 @@ package client
 import (
 	"testing"
 	"time"
+	_ "time/tzdata"
 )
 
 func TestParseRangeTime(t *testing.T) {
@@ -33,6 +34,30 @@ func TestParseRangeTime(t *testing.T) {
 	for _, text := range []string{"", "2", "-2h", "1M", "25:00", "2026-02-30", "01/02/2026", "14:00 CST"} {
 		if at, err := parseRangeTime(text, now, time.Time{}); err == nil {
 			t.Errorf("%q reads as %s", text, at)
+		}
+	}
+}
+
+func TestParseRangeTimeWhenClocksChange(t *testing.T) {
+	for _, tt := range []struct {
+		zone, text string
+		ok         bool
+	}{
+		{"Europe/Berlin", "2025-10-26 1:59", true},
+		{"Europe/Berlin", "2025-10-26 2:00", false},
+		{"Europe/Berlin", "2025-10-26 2:00 +02:00", true},
+		{"Europe/Berlin", "2025-10-26 3:00", true},
+		{"Europe/Berlin", "2025-03-30 2:30", false},
+		{"America/New_York", "2025-11-02 1:30", false},
+		{"America/New_York", "2025-03-09 2:30", false},
+		{"America/New_York", "2025-03-09 3:00", true},
+	} {
+		zone, err := time.LoadLocation(tt.zone)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if at, err := parseRangeTime(tt.text, time.Now().In(zone), time.Time{}); (err == nil) != tt.ok {
+			t.Errorf("%+v: got %s, %v", tt, at, err)
 		}
 	}
 }
