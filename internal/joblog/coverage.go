@@ -31,8 +31,11 @@ func pageCoverage(logs []apitypes.Coverage, elections []Election, from, to time.
 			continue
 		}
 		isLeader := func(c apitypes.Coverage) bool { return c.Node == e.Node }
-		if i := slices.IndexFunc(logs, isLeader); i >= 0 && logs[i].From.Before(term.To) {
-			continue // its own coverage describes this term
+		if i := slices.IndexFunc(logs, isLeader); i >= 0 {
+			if logs[i].From.Before(earlier(term.To, to)) {
+				continue // its own coverage says how much of the term was searched
+			}
+			term.To = earlier(term.To, logs[i].From)
 		}
 		if !slices.ContainsFunc(page, isLeader) {
 			page = append(page, apitypes.Coverage{Node: e.Node, Error: "it was the leader, but no member has this address now"})

@@ -7,51 +7,57 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"runtime"
 
 	"github.com/klauspost/compress/zstd"
 )
 
+var errCorrupt = errors.New("the file is corrupt")
+
 // fileReader reads the entries of plain and compressed files, one file at a time.
 type fileReader struct {
 	dir     string
-	active  file
 	lines   *bufio.Reader
 	decoder *zstd.Decoder
 }
 
-func newFileReader(dir string, active file) *fileReader {
+func newFileReader(dir string) *fileReader {
 	decoder, _ := zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(windowBytes)) // the options are valid
-	return &fileReader{dir: dir, active: active, lines: bufio.NewReaderSize(nil, maxLine), decoder: decoder}
+	return &fileReader{dir: dir, lines: bufio.NewReaderSize(nil, maxLine), decoder: decoder}
 }
 
 func (r *fileReader) close() { r.decoder.Close() }
 
-// read calls use with the entries of a file. It reports whether it could read them all.
-func (r *fileReader) read(ctx context.Context, f file, use func(line)) (whole bool) {
+// read calls use with the entries of a file. It returns an error unless it could read them all.
+func (r *fileReader) read(ctx context.Context, f file, use func(line)) error {
 	in, err := r.open(f)
-	damaged := false
-	if err == nil {
-		defer in.Close()
-		var size int64
-		err = eachLine(r.lines, func(l line) error {
-			if size += int64(len(l)); l.whole() {
-				use(l)
-			} else {
-				damaged = true
-			}
-			return ctx.Err()
-		})
-		damaged = damaged || size == 0 || f == r.active && size < f.size
+	if err != nil {
+		return err
 	}
-	return err == nil && !damaged
+	defer in.Close()
+	var size int64
+	corrupt := false
+	err = eachLine(r.lines, func(l line) error {
+		size += int64(len(l))
+		if l.whole() {
+			use(l)
+		} else {
+			corrupt = true
+		}
+		return ctx.Err()
+	})
+	if err == nil && (corrupt || size == 0 || !f.compressed && size < f.size) {
+		return errCorrupt
+	}
+	return err
 }
 
 // open points r.lines at a file's entries.
 func (r *fileReader) open(f file) (io.Closer, error) {
-	name, limit := f.closedName(), int64(maxFileBytes)
-	if f == r.active {
+	name, limit := f.compressedName(), int64(maxFileBytes)
+	if !f.compressed {
 		limit = f.size
-		in, err := openFile(r.dir, f.activeName(), os.O_RDONLY)
+		in, err := openFile(r.dir, f.plainName(), os.O_RDONLY)
 		if !errors.Is(err, fs.ErrNotExist) {
 			r.lines.Reset(&yielding{Reader: io.LimitReader(in, limit)})
 			return in, err
@@ -69,15 +75,29 @@ func (r *fileReader) open(f file) (io.Closer, error) {
 	return in, nil
 }
 
-// rotatedName finds the file that was active when the scan began.
-func (r *fileReader) rotatedName(active file) string {
+// rotatedName finds the file that was plain when the scan began.
+func (r *fileReader) rotatedName(plain file) string {
 	if dir, err := os.Open(r.dir); err == nil {
 		defer dir.Close()
 		for names, _ := dir.Readdirnames(1); len(names) > 0; names, _ = dir.Readdirnames(1) {
-			if f := parseName(names[0]); f.number == active.number && f.closedName() == names[0] {
+			if f := parseName(names[0]); f.number == plain.number && f.compressedName() == names[0] {
 				return names[0]
 			}
 		}
 	}
-	return active.closedName()
+	return plain.compressedName()
+}
+
+// yielding lets other goroutines run after about a millisecond of work. Yielding more often costs as much as the work.
+type yielding struct {
+	io.Reader
+	read int
+}
+
+func (y *yielding) Read(p []byte) (int, error) {
+	if y.read += len(p); y.read >= 512<<10 {
+		y.read = 0
+		runtime.Gosched()
+	}
+	return y.Reader.Read(p)
 }

@@ -22,16 +22,16 @@ import (
 
 // The directory holds these files, and the log ignores any others:
 //
-//	NUMBER.ndjson                the active file, and for log shippers the one before it
-//	NUMBER-FROM-TO.ndjson.zst    a closed file, with the period of its entries
-//	compressing                  the next closed file, until it is complete
+//	NUMBER.ndjson                the active file, or a closed one that log shippers may still be reading
+//	NUMBER-FROM-TO.ndjson.zst    a compressed closed file, with the period of its entries
+//	compressing                  the next compressed file, until it is complete
 //	coverage                     the state; locked by the writer
 const (
-	activeSuffix = ".ndjson"
-	closedSuffix = ".ndjson.zst"
-	partName     = "compressing"
-	stateName    = "coverage"
-	nameLayout   = "20060102T150405.000Z"
+	plainSuffix      = ".ndjson"
+	compressedSuffix = ".ndjson.zst"
+	partName         = "compressing"
+	stateName        = "coverage"
+	nameLayout       = "20060102T150405.000Z"
 
 	stateBytes = 8 << 10 // fixed, so that gaps can be recorded on a full disk
 )
@@ -40,22 +40,31 @@ const (
 type file struct {
 	number, size int64
 	from, to     int64 // Unix ns, in whole ms; to is exclusive
+	compressed   bool
 }
 
-func (f file) activeName() string { return fmt.Sprintf("%010d%s", f.number, activeSuffix) }
+func (f file) name() string {
+	if f.compressed {
+		return f.compressedName()
+	}
+	return f.plainName()
+}
 
-func (f file) closedName() string {
-	return fmt.Sprintf("%010d-%s-%s%s", f.number, fromNanos(f.from).Format(nameLayout), fromNanos(f.to).Format(nameLayout), closedSuffix)
+func (f file) plainName() string { return fmt.Sprintf("%010d%s", f.number, plainSuffix) }
+
+func (f file) compressedName() string {
+	return fmt.Sprintf("%010d-%s-%s%s", f.number, fromNanos(f.from).Format(nameLayout), fromNanos(f.to).Format(nameLayout), compressedSuffix)
 }
 
 // parseName returns a file that has this name, if there is one.
 func parseName(name string) (f file) {
-	parts := strings.Split(strings.TrimSuffix(strings.TrimSuffix(name, closedSuffix), activeSuffix), "-")
+	parts := strings.Split(strings.TrimSuffix(strings.TrimSuffix(name, compressedSuffix), plainSuffix), "-")
 	f.number, _ = strconv.ParseInt(parts[0], 10, 64)
 	if len(parts) == 3 {
 		from, _ := time.Parse(nameLayout, parts[1])
 		to, _ := time.Parse(nameLayout, parts[2])
 		f.from, f.to = from.UnixNano(), to.UnixNano()
+		f.compressed = true
 	}
 	return f
 }
@@ -127,69 +136,64 @@ func (w *writer) open() (err error) {
 	return errors.Join(w.remove(partName), w.trim(), w.save())
 }
 
-// loadFiles finds the closed files, the previous one and the active one, which need not exist. It removes any other plain file.
+// loadFiles finds the closed files and the active one, which need not exist.
 func (w *writer) loadFiles() error {
-	closed, plain, err := w.list()
+	files, err := w.list()
 	if err != nil {
 		return err
 	}
-	var newest, previous file
-	var closedBytes int64
-	for _, f := range closed {
-		newest = f
-		closedBytes += f.size
+	active := file{number: 1}
+	if last := len(files) - 1; last >= 0 && files[last].compressed {
+		active.number = files[last].number + 1
+	} else if last >= 0 {
+		active = files[last]
+		files = files[:last]
 	}
-	active := file{number: newest.number + 1}
-	for _, f := range slices.Backward(plain) {
-		switch {
-		case f.number >= active.number:
-			active.number = f.number
-		case f.number == newest.number:
-			previous = newest
-			previous.size = f.size
-		default:
-			err = errors.Join(err, w.remove(f.activeName()))
-		}
+	w.active = active
+	w.closed = files
+	w.closedBytes = 0
+	for _, f := range files {
+		w.closedBytes += f.size
 	}
-	if err := errors.Join(err, w.repair(&active)); err != nil {
-		return err
-	}
-	w.closed, w.closedBytes = closed, closedBytes
-	w.previous, w.active = previous, active
 	return nil
 }
 
-// list returns the files of entries, oldest first.
-func (w *writer) list() (closed, plain []file, err error) {
-	entries, err := os.ReadDir(w.Dir)
+// list returns the files of entries, oldest first. It repairs the plain ones, and removes those that are no longer needed.
+func (w *writer) list() (files []file, err error) {
+	entries, err := os.ReadDir(w.Dir) // sorted, so a compressed file precedes the plain file that it was made from
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	for _, e := range entries {
+	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return e.Name() != parseName(e.Name()).name() })
+	for i, e := range entries {
 		f := parseName(e.Name())
-		if e.Name() != f.closedName() && e.Name() != f.activeName() {
+		if f.compressed {
+			info, err := e.Info()
+			if err != nil {
+				return nil, err
+			}
+			f.size = info.Size()
+			files = append(files, f)
 			continue
 		}
-		info, err := e.Info()
-		if err != nil {
-			return nil, nil, err
+		if err := w.repair(&f); err != nil {
+			return nil, err
 		}
-		f.size = info.Size()
-		if e.Name() == f.closedName() {
-			closed = append(closed, f)
-		} else {
-			plain = append(plain, f)
+		isDuplicate := len(files) > 0 && files[len(files)-1].number == f.number
+		isLost := f.size == 0 && i < len(entries)-1 // findMissing reports it
+		if !isDuplicate && !isLost {
+			files = append(files, f)
+		} else if err := w.remove(f.name()); err != nil {
+			return nil, err
 		}
 	}
-	return closed, plain, nil
+	return files, nil
 }
 
-// repair finds the size and period of the active file, and cuts off a torn end.
-func (w *writer) repair(active *file) error {
-	f, err := openFile(w.Dir, active.activeName(), os.O_RDWR)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	} else if err != nil {
+// repair finds the size and period of a plain file, and cuts off a torn end.
+func (w *writer) repair(plain *file) error {
+	f, err := openFile(w.Dir, plain.name(), os.O_RDWR)
+	if err != nil {
 		return err
 	}
 	defer f.Close()
@@ -197,8 +201,8 @@ func (w *writer) repair(active *file) error {
 	err = eachLine(bufio.NewReaderSize(f, maxLine), func(l line) error {
 		if offset += int64(len(l)); l.whole() {
 			if ns, ok := l.nanos(); ok {
-				active.include(gapAt(ns/1e6, ""))
-				active.size = offset
+				plain.include(gapAt(ns/1e6, ""))
+				plain.size = offset
 			}
 		}
 		return nil
@@ -206,7 +210,7 @@ func (w *writer) repair(active *file) error {
 	if err != nil {
 		return err
 	}
-	return f.Truncate(active.size)
+	return f.Truncate(plain.size)
 }
 
 // loadState extends this process's state by that of the earlier ones.
@@ -267,8 +271,11 @@ func (w *writer) save() error {
 	if _, err := os.Stat(w.path(stateName)); err != nil {
 		return err
 	}
-	if w.active.size > 0 {
-		if err := syncFile(w.path(w.active.activeName())); err != nil {
+	for _, f := range slices.Concat(w.closed[max(0, len(w.closed)-1):], []file{w.active}) {
+		if f.compressed || f.size == 0 {
+			continue
+		}
+		if err := syncFile(w.path(f.name())); err != nil {
 			return err
 		}
 	}

@@ -162,12 +162,11 @@ func (l *Log) run(w *writer) {
 			spare = l.drain(w, spare)
 			w.check(w.save())
 		case <-expiry:
-			w.check(w.expire())
+			w.expire()
 			spare = l.drain(w, spare)
 		case <-l.stop:
 			l.drain(w, spare)
-			w.state.Stopped = true
-			w.check(w.save())
+			w.stop()
 			return
 		}
 	}

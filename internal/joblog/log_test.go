@@ -156,13 +156,13 @@ func TestRestart(t *testing.T) {
 		{"crash", "crashed:0", func(view) error {
 			return edit(stateName, strings.NewReplacer(`"stopped":true`, `"stopped":false`).Replace)
 		}},
-		{"torn line", stopped, func(v view) error { return edit(v.active.activeName(), func(s string) string { return s + s[:50] }) }},
+		{"torn line", stopped, func(v view) error { return edit(v.active.plainName(), func(s string) string { return s + s[:50] }) }},
 		{"while compressing", stopped, func(view) error { return os.WriteFile(partName, []byte("x"), 0o600) }},
-		{"after compressing", stopped, func(v view) error { return os.WriteFile(v.closed[2].activeName(), []byte("x"), 0o600) }},
-		{"missing file", damaged, func(v view) error { return os.Remove(v.closed[1].closedName()) }},
-		{"empty file", damaged, func(v view) error { return os.Truncate(v.closed[1].closedName(), 0) }},
-		{"short file", damaged, func(v view) error { return os.Truncate(v.closed[1].closedName(), 999) }},
-		{"missing active file", damaged, func(v view) error { return os.Remove(v.active.activeName()) }},
+		{"after compressing", stopped, func(v view) error { return os.WriteFile(v.closed[2].plainName(), []byte("x"), 0o600) }},
+		{"missing file", damaged, func(v view) error { return os.Remove(v.closed[1].compressedName()) }},
+		{"empty file", damaged, func(v view) error { return os.Truncate(v.closed[1].compressedName(), 0) }},
+		{"short file", damaged, func(v view) error { return os.Truncate(v.closed[1].compressedName(), 999) }},
+		{"missing active file", damaged, func(v view) error { return os.Remove(v.active.plainName()) }},
 		{"missing state", "unreadable:0", func(view) error { return os.Remove(stateName) }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -176,7 +176,7 @@ func TestRestart(t *testing.T) {
 				l = start(t, l.opts)
 				add(l, "mail", 5000, "user 7")
 				want(t, find(t, Query{Search: "7"}, l), "[[5000] [7]]", tt.gaps)
-				if entries, _ := os.ReadDir("."); len(entries) != len(l.flush(t.Context()).closed)+3 {
+				if entries, _ := os.ReadDir("."); len(entries) != len(l.flush(t.Context()).closed)+2 {
 					t.Errorf("files remain: %v", entries)
 				}
 			})

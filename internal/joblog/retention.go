@@ -1,17 +1,14 @@
 package joblog
 
 import (
-	"bytes"
-	"context"
 	"errors"
-	"io"
 	"slices"
 	"time"
 
 	"qserver/internal/apitypes"
 )
 
-// trim removes the oldest files until two plain files fit. During a rotation, the compressed copy takes the place of the older one.
+// trim removes the oldest files until a full active file and the compressed copy of any file fit.
 func (w *writer) trim() error {
 	for len(w.closed) > 0 && (len(w.closed) > maxFiles || stateBytes+w.closedBytes+2*w.fileBytes() > w.Size) {
 		end := fromNanos(w.closed[0].to)
@@ -19,9 +16,6 @@ func (w *writer) trim() error {
 			return err
 		}
 		w.coverFrom(end)
-	}
-	if w.previous.size > w.fileBytes() { // Size was lowered
-		return w.removePrevious()
 	}
 	return nil
 }
@@ -31,66 +25,40 @@ func (w *writer) expiryInterval() time.Duration {
 	return min(max(w.Age/100, time.Second), 10*time.Minute)
 }
 
-// expire removes the entries that are older than Age. It continues after an error, because deleting also works on a full disk.
-func (w *writer) expire() (err error) {
+// expire removes the entries that are older than Age. After a failure the log stays open, and the next expiry tries again.
+func (w *writer) expire() {
 	if w.Age == 0 || w.stateFile == nil {
-		return nil
+		return
 	}
+	if err := w.removeExpired(); err != nil {
+		w.warn(&w.expiryWarnAt, "the job log cannot remove some entries that are older than -job-log-age", err)
+	}
+	w.check(w.save())
+}
+
+// removeExpired continues after an error, because deleting a whole file also works on a full disk.
+func (w *writer) removeExpired() (err error) {
 	now := time.Now().UTC()
 	cutoff := now.Add(-w.Age).Truncate(time.Millisecond)
 	// Shippers follow the active file, so it is never rewritten. Closing it early leaves them time to finish.
 	if w.active.size > 0 && w.active.from < now.Add(-w.Age/2).UnixNano() {
 		err = w.rotate()
 	}
-	if w.previous.from < cutoff.UnixNano() {
-		err = errors.Join(err, w.removePrevious())
-	}
 	for _, f := range w.closed { // all of them, because the clock may have been set back
 		switch {
 		case f.to <= cutoff.UnixNano():
 			err = errors.Join(err, w.removeClosed(slices.Index(w.closed, f)))
 		case f.from < cutoff.UnixNano():
-			err = errors.Join(err, w.shortenClosed(slices.Index(w.closed, f), cutoff))
+			err = errors.Join(err, w.rewrite(slices.Index(w.closed, f), cutoff.UnixNano()))
 		}
 	}
 	w.coverFrom(earlier(later(w.state.From, cutoff), now))
-	return errors.Join(err, w.save())
-}
-
-// shortenClosed removes a closed file's entries before cutoff. The file keeps its name, so that a running search finds it.
-func (w *writer) shortenClosed(i int, cutoff time.Time) error {
-	f := w.closed[i]
-	reader := newFileReader(w.Dir, file{})
-	defer reader.close()
-	first := stampOf(cutoff.UnixNano())
-	size, err := w.writeClosed(f, func(out io.Writer) (err error) {
-		whole := reader.read(context.Background(), f, func(l line) {
-			if err == nil && bytes.Compare(l.stamp(), first) >= 0 {
-				_, err = out.Write(l)
-			}
-		})
-		if !whole {
-			w.addGap(unreadable(cutoff, fromNanos(f.to)))
-		}
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	w.closed = slices.Clone(w.closed) // searches share it
-	w.closed[i].size = size
-	w.closedBytes += size - f.size
-	return nil
+	return err
 }
 
 func (w *writer) removeClosed(i int) error {
 	f := w.closed[i]
-	if f.number == w.previous.number {
-		if err := w.removePrevious(); err != nil {
-			return err
-		}
-	}
-	if err := w.remove(f.closedName()); err != nil {
+	if err := errors.Join(w.remove(f.plainName()), w.remove(f.compressedName())); err != nil { // a failed rewrite can leave both
 		return err
 	}
 	w.closedBytes -= f.size
@@ -100,17 +68,6 @@ func (w *writer) removeClosed(i int) error {
 	} else {
 		w.closed = slices.Concat(w.closed[:i], w.closed[i+1:])
 	}
-	return nil
-}
-
-func (w *writer) removePrevious() error {
-	if w.previous.number == 0 {
-		return nil
-	}
-	if err := w.remove(w.previous.activeName()); err != nil {
-		return err
-	}
-	w.previous = file{}
 	return nil
 }
 

@@ -25,7 +25,7 @@ func onDisk(t *testing.T, l *Log, pattern string) string {
 	for _, name := range names {
 		text, err := os.ReadFile(name)
 		must(t, err)
-		if strings.HasSuffix(name, closedSuffix) {
+		if strings.HasSuffix(name, compressedSuffix) {
 			text, err = decoder.DecodeAll(text, nil)
 			must(t, err)
 		}
@@ -86,13 +86,43 @@ func TestPlainFileOutlastsOneRotation(t *testing.T) {
 		add(l, "mail", 5000, "unshipped")
 		for rotations := 0; rotations < 2; {
 			fill(t, l, 200, time.Millisecond)
-			l.Close(t.Context())
-			l = start(t, l.opts)
 			rotations = len(l.flush(t.Context()).closed)
 			if kept := strings.Contains(onDisk(t, l, "*.ndjson"), "unshipped"); kept != (rotations < 2) {
 				t.Fatalf("after %d rotations, a plain file has the entry: %t", rotations, kept)
 			}
-			want(t, find(t, Query{ID: 5000}, l), "[[5000]]", "stopped:0")
+			if copies := strings.Count(onDisk(t, l, "*.ndjson*"), "unshipped"); copies != 1 {
+				t.Fatalf("after %d rotations, the files have %d copies of the entry", rotations, copies)
+			}
+			want(t, find(t, Query{ID: 5000}, l), "[[5000]]", "")
+
+			crashed := t.TempDir()
+			must(t, os.CopyFS(crashed, os.DirFS(l.opts.Dir)))
+			want(t, find(t, Query{ID: 5000}, start(t, Options{Dir: crashed})), "[[5000]]", "crashed:0")
 		}
+		l.Close(t.Context())
+		if plain, _ := filepath.Glob(filepath.Join(l.opts.Dir, "*.ndjson")); len(plain) != 1 {
+			t.Errorf("release 1.4 would read only the last of %v", plain)
+		}
+	})
+}
+
+func TestFailedExpiryLosesNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := start(t, Options{Age: 10 * time.Second})
+		add(l, "mail", 1, "first")
+		time.Sleep(4 * time.Second)
+		add(l, "mail", 2, "second")
+		time.Sleep(7 * time.Second)
+		synctest.Wait()
+		name := filepath.Join(l.opts.Dir, l.flush(t.Context()).closed[0].compressedName())
+		must(t, os.Rename(name, name+".moved"))
+		must(t, os.Symlink(name+".moved", name)) // the log refuses to open it
+
+		time.Sleep(time.Second)
+		synctest.Wait()
+		add(l, "mail", 3, "third")
+		l.flush(t.Context())
+		must(t, os.Rename(name+".moved", name))
+		want(t, find(t, Query{}, l), "[[3] [2]]", "")
 	})
 }

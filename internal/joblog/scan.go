@@ -85,7 +85,7 @@ type scan struct {
 func (s *scan) run(ctx context.Context, m *matcher, related *Related) {
 	s.Revision = queryRevision
 	s.Coverage = s.coverage
-	s.reader = newFileReader(s.dir, s.active)
+	s.reader = newFileReader(s.dir)
 	defer s.reader.close()
 	files := slices.DeleteFunc(slices.Concat(s.closed, []file{s.active}), func(f file) bool { return !m.overlaps(f.from, f.to) })
 	if related != nil {
@@ -178,7 +178,7 @@ func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Rel
 
 // read calls use with the entries of a file. If it cannot read them all, the file's period becomes a gap.
 func (s *scan) read(ctx context.Context, f file, use func(line)) (whole bool) {
-	whole = s.reader.read(ctx, f, use)
+	whole = s.reader.read(ctx, f, use) == nil
 	if !whole {
 		s.Coverage.Gaps = withGap(s.Coverage.Gaps, unreadable(fromNanos(f.from), fromNanos(f.to)))
 	}

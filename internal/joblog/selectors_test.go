@@ -85,8 +85,8 @@ func TestRangeReadsOnlyItsFiles(t *testing.T) {
 		l := start(t, Options{})
 		fill(t, l, 2000, time.Millisecond)
 		closed := l.flush(t.Context()).closed
-		must(t, os.Remove(filepath.Join(l.opts.Dir, closed[0].closedName())))
-		must(t, os.Remove(filepath.Join(l.opts.Dir, closed[2].closedName())))
+		must(t, os.Remove(filepath.Join(l.opts.Dir, closed[0].compressedName())))
+		must(t, os.Remove(filepath.Join(l.opts.Dir, closed[2].name())))
 		q := Query{Since: closed[0].to, Until: closed[2].from, ID: 750, Rights: "see=*"}
 		for _, related := range []*Related{nil, {Messages: []uint64{750}}} {
 			r, err := l.Scan(t.Context(), Request{Query: q, Related: related, Budget: time.Minute})
@@ -98,8 +98,9 @@ func TestRangeReadsOnlyItsFiles(t *testing.T) {
 	})
 }
 
+func hour(n int) time.Time { return time.Date(2020, 1, 2, n, 0, 0, 0, time.UTC) }
+
 func TestLostLeadersAreGaps(t *testing.T) {
-	hour := func(n int) time.Time { return time.Date(2020, 1, 2, n, 0, 0, 0, time.UTC) }
 	logs := []apitypes.Coverage{{Node: "kept", From: hour(2), To: hour(9)}, {Node: "wiped", From: hour(7), To: hour(9)}}
 	elections := []Election{{"wiped", hour(8)}, {"kept", hour(6)}, {"wiped", hour(5)}, {"removed", hour(3)}, {"kept", hour(1)}, {"ancient", hour(0)}}
 	for period, want := range map[[2]int]string{{0, 9}: "[wiped 5-6 removed 3-5]", {0, 4}: "[removed 3-5]", {0, 3}: "[]", {6, 9}: "[]"} {
@@ -112,6 +113,14 @@ func TestLostLeadersAreGaps(t *testing.T) {
 		if got := fmt.Sprint(gaps); got != want {
 			t.Errorf("hours %v: got %s, want %s", period, got, want)
 		}
+	}
+}
+
+func TestRangeThatOnlyAFollowerCoversIsAGap(t *testing.T) {
+	logs := []apitypes.Coverage{{Node: "leader", From: hour(7), To: hour(9)}, {Node: "follower", From: hour(1), To: hour(9)}}
+	gaps := pageCoverage(logs, []Election{{"leader", hour(1)}}, hour(2), hour(3))[0].Gaps
+	if len(gaps) != 1 || gaps[0] != (apitypes.Gap{From: hour(1), To: hour(7), Reason: apitypes.GapRemoved}) {
+		t.Errorf("got %+v", gaps)
 	}
 }
 

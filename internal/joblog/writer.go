@@ -34,14 +34,14 @@ type writer struct {
 	closed      []file // oldest first
 	closedBytes int64
 	active      file
-	previous    file // the plain copy of the newest closed file; zero: there is none
 
 	lastMS, sequence int64
 	buffer           []byte
 	encoder          *zstd.Encoder
 
-	err              error // the last one
-	openedAt, warnAt time.Time
+	err                  error // the last one
+	openedAt             time.Time
+	warnAt, expiryWarnAt time.Time
 }
 
 func newWriter(o Options) *writer {
@@ -49,7 +49,7 @@ func newWriter(o Options) *writer {
 	return &writer{Options: o, state: state{From: now, To: now}}
 }
 
-func (w *writer) size() int64 { return stateBytes + w.closedBytes + w.previous.size + w.active.size }
+func (w *writer) size() int64 { return stateBytes + w.closedBytes + w.active.size }
 
 func (w *writer) fileBytes() int64 { return min(w.Size/8, maxFileBytes) }
 
@@ -77,11 +77,16 @@ func (w *writer) check(err error) bool {
 	if w.err = err; !errors.Is(err, errNoRoom) {
 		w.release()
 	}
-	if now := time.Now(); now.After(w.warnAt) {
-		w.warnAt = now.Add(10 * time.Minute)
-		w.Log.Warn("the job log cannot be written, and drops entries; jobs are not affected", "error", err)
-	}
+	w.warn(&w.warnAt, "the job log cannot be written, and drops entries; jobs are not affected", err)
 	return false
+}
+
+// warn logs an error unless it is too early for the next warning of its kind.
+func (w *writer) warn(next *time.Time, message string, err error) {
+	if now := time.Now(); now.After(*next) {
+		*next = now.Add(10 * time.Minute)
+		w.Log.Warn(message, "error", err)
+	}
 }
 
 // write returns how many of the attempts it has written. The others become gaps.
@@ -89,7 +94,7 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 	if w.stateFile == nil && time.Since(w.openedAt) >= reopenDelay {
 		w.openedAt = time.Now()
 		if w.check(w.open()) {
-			w.check(w.expire())
+			w.expire()
 		}
 	}
 	for len(batch) > 0 {
@@ -135,7 +140,7 @@ func (w *writer) appendBuffer() error {
 			return err
 		}
 	}
-	f, err := openFile(w.Dir, w.active.activeName(), os.O_WRONLY|os.O_CREATE)
+	f, err := openFile(w.Dir, w.active.plainName(), os.O_WRONLY|os.O_CREATE)
 	if err != nil {
 		return err
 	}
@@ -151,79 +156,29 @@ func (w *writer) appendBuffer() error {
 	return nil
 }
 
-// rotate compresses the active file and begins the next. The plain file stays until the next rotation, because some log shippers
+// rotate closes the active file and begins the next. The closed file is compressed one rotation later, because some log shippers
 // drop the unread rest of a deleted file.
 func (w *writer) rotate() error {
-	if err := w.removePrevious(); err != nil {
-		return err
-	}
-	f := w.active
-	in, err := openFile(w.Dir, f.activeName(), os.O_RDONLY)
+	next := file{number: w.active.number + 1}
+	created, err := openFile(w.Dir, next.name(), os.O_WRONLY|os.O_CREATE) // preserves the numbering if all other files expire
 	if err != nil {
 		return err
 	}
-	defer in.Close()
-	f.size, err = w.writeClosed(f, func(out io.Writer) error {
-		_, err := io.CopyN(out, &yielding{Reader: in}, w.active.size)
-		return err
-	})
-	if err != nil {
-		return err
+	defer created.Close()
+	firstPlain := w.active.number
+	if w.active.size > w.fileBytes() { // Size was lowered
+		firstPlain = next.number
 	}
-	w.closed = append(w.closed, f)
-	w.closedBytes += f.size
-	w.previous = w.active
-	w.active = file{number: f.number + 1}
-	next, err := openFile(w.Dir, w.active.activeName(), os.O_WRONLY|os.O_CREATE) // preserves the numbering if all other files expire
-	if err != nil {
-		return err
-	}
-	return errors.Join(next.Close(), w.trim())
+	w.closed = append(w.closed, w.active)
+	w.closedBytes += w.active.size
+	w.active = next
+	return errors.Join(w.compressBefore(firstPlain), w.trim())
 }
 
-// writeClosed atomically creates or replaces a closed file with the lines that fill writes, and returns its size.
-func (w *writer) writeClosed(f file, fill func(io.Writer) error) (int64, error) {
-	size, err := w.compress(fill)
-	if err == nil {
-		err = os.Rename(w.path(partName), w.path(f.closedName()))
+// stop records a clean stop. It leaves only one plain file, because release 1.4 would ignore a second.
+func (w *writer) stop() {
+	w.state.Stopped = true
+	if w.stateFile != nil && w.check(w.save()) {
+		w.check(w.compressBefore(w.active.number))
 	}
-	if err != nil {
-		return 0, errors.Join(err, w.remove(partName))
-	}
-	return size, syncFile(w.Dir)
-}
-
-func (w *writer) compress(fill func(io.Writer) error) (size int64, err error) {
-	if w.encoder == nil {
-		w.encoder, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
-			zstd.WithWindowSize(windowBytes), zstd.WithLowerEncoderMem(true))
-		if err != nil {
-			return 0, err
-		}
-	}
-	out, err := openFile(w.Dir, partName, os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
-	if err != nil {
-		return 0, err
-	}
-	defer out.Close()
-	w.encoder.Reset(out)
-	err = fill(w.encoder)
-	if err := errors.Join(err, w.encoder.Close(), out.Sync()); err != nil {
-		return 0, err
-	}
-	return out.Seek(0, io.SeekCurrent)
-}
-
-// yielding lets other goroutines run after about a millisecond of work. Yielding more often costs as much as the work.
-type yielding struct {
-	io.Reader
-	read int
-}
-
-func (y *yielding) Read(p []byte) (int, error) {
-	if y.read += len(p); y.read >= 512<<10 {
-		y.read = 0
-		runtime.Gosched()
-	}
-	return y.Reader.Read(p)
 }

@@ -1,0 +1,100 @@
+package joblog
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"slices"
+
+	"github.com/klauspost/compress/zstd"
+)
+
+// compressBefore compresses the closed files that precede a file number.
+func (w *writer) compressBefore(number int64) error {
+	for i, f := range w.closed {
+		if f.compressed || f.number >= number {
+			continue
+		}
+		if err := w.rewrite(i, f.from); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// rewrite replaces a closed file with a compressed one that lacks the entries before cutoff, in Unix ns. At each step, one of the two
+// is complete. The period in the name does not change, so that a running search finds the file.
+func (w *writer) rewrite(i int, cutoff int64) error {
+	old := w.closed[i]
+	size, err := w.writeCompressed(old, func(out io.Writer) error { return w.copyEntries(out, old, cutoff) })
+	if err != nil {
+		return err
+	}
+	if !old.compressed {
+		if err := w.remove(old.name()); err != nil {
+			return err
+		}
+	}
+	w.closed = slices.Clone(w.closed) // searches share it
+	w.closed[i].compressed = true
+	w.closed[i].size = size
+	w.closedBytes += size - old.size
+	return nil
+}
+
+// copyEntries writes a file's entries from cutoff on. If the file is corrupt or missing, its period becomes a gap.
+func (w *writer) copyEntries(out io.Writer, f file, cutoff int64) error {
+	reader := newFileReader(w.Dir)
+	defer reader.close()
+	first := stampOf(cutoff)
+	var writeErr error
+	readErr := reader.read(context.Background(), f, func(l line) {
+		if writeErr == nil && bytes.Compare(l.stamp(), first) >= 0 {
+			_, writeErr = out.Write(l)
+		}
+	})
+	if writeErr != nil || readErr == nil {
+		return writeErr
+	}
+	if errors.As(readErr, new(*fs.PathError)) && !errors.Is(readErr, fs.ErrNotExist) {
+		return readErr // the file may be intact, as when the process is out of file descriptors
+	}
+	w.addGap(unreadable(fromNanos(cutoff), fromNanos(f.to)))
+	return w.save()
+}
+
+// writeCompressed atomically creates or replaces a compressed file with the lines that fill writes, and returns its size.
+func (w *writer) writeCompressed(f file, fill func(io.Writer) error) (int64, error) {
+	size, err := w.compress(fill)
+	if err == nil {
+		err = os.Rename(w.path(partName), w.path(f.compressedName()))
+	}
+	if err != nil {
+		return 0, errors.Join(err, w.remove(partName))
+	}
+	return size, syncFile(w.Dir)
+}
+
+func (w *writer) compress(fill func(io.Writer) error) (size int64, err error) {
+	if w.encoder == nil {
+		w.encoder, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
+			zstd.WithWindowSize(windowBytes), zstd.WithLowerEncoderMem(true))
+		if err != nil {
+			return 0, err
+		}
+	}
+	out, err := openFile(w.Dir, partName, os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
+	if err != nil {
+		return 0, err
+	}
+	defer out.Close()
+	w.encoder.Reset(out)
+	err = fill(w.encoder)
+	if err := errors.Join(err, w.encoder.Close(), out.Sync()); err != nil {
+		return 0, err
+	}
+	return out.Seek(0, io.SeekCurrent)
+}
