@@ -52,7 +52,7 @@ module Recording
     super.tap { |result| outcome = outcome_of(result) }
   ensure
     name = is_a?(ActionMailer::MailDeliveryJob) ? arguments.first(2).join("#") : self.class.name
-    event(JSON.generate(message:, class: name, outcome:, values: Work.values, min_run_ms: clock_ms - started))
+    event(JSON.generate(message: message, class: name, outcome: outcome, values: Work.values, min_run_ms: clock_ms - started))
   end
 
   def outcome_of(result)
@@ -66,7 +66,7 @@ ActiveJob::Base.prepend(Recording)
 html = "<p>Thank you for your order.</p>" * 100
 ReceiptMailer.paid(html, "dora@example.com").deliver_later(queue: "default")
 ReceiptMailer.with(to: "o'neil@example.com").shipped.deliver_later(queue: "default")
-ExportJob.perform_later({ html:, to: "finance@example.com" })
+ExportJob.perform_later({ html: html, to: "finance@example.com" })
 ActiveJob.perform_all_later(%w[plain 山田 retried discarded broken aborted locked].map { |name| SyncJob.new(name) })
 order = Order.create!
 SyncJob.perform_later(order)
