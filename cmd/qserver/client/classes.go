@@ -58,7 +58,7 @@ var classSortKeys = map[string]func(apitypes.Class) float64{
 
 // slowdown is the mean run time after the mark, as a multiple of that before it; 0 if one is unknown.
 func slowdown(c apitypes.Class) float64 {
-	if c.Before == nil || c.After == nil || c.Before.RunMeanMS == 0 {
+	if c.Before == nil || c.After == nil || c.Before.Succeeded == 0 || c.After.Succeeded == 0 || c.Before.RunMeanMS == 0 {
 		return 0
 	}
 	return c.After.RunMeanMS / c.Before.RunMeanMS
