@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unicode"
 )
 
 // Plain pages are for browsers without JavaScript. They have the tables of the others, with the same texts, and no actions.
@@ -145,6 +146,11 @@ func pick(q url.Values, names ...string) string {
 	return some.Encode()
 }
 
+// ignoresCase reports whether a page's query has a search that ignores case, as in words.js.
+func ignoresCase(q url.Values) bool {
+	return q.Get("search") != "" && q.Get("case") != "match"
+}
+
 var queueColumns = []column{
 	toQueue("name", "name_escaped", "name"), number("q.ready", "ready", "ready"), age("q.oldest", "oldest_ms", "age"), number("q.in", "in_per_s", "in"),
 	number("q.out", "out_per_s", "out"), percent("m.failures", "failure_rate"), number("q.workers", "consumers_working", "workers"),
@@ -157,7 +163,11 @@ var plainPages = map[string]plainPage{
 		return "/queues?sort=" + cmp.Or(q.Get("sort"), "trouble") + "&" + pick(q, "filter", "order", "after")
 	}, queueColumns},
 	"/queue": {"q.messages", "messages", func(q url.Values) string {
-		return "/queue/messages?limit=50&state=" + cmp.Or(q.Get("show"), "ready") + "&" + pick(q, "name", "filter", "class", "search", "group", "after")
+		selectors := pick(q, "name", "filter", "class", "search", "group", "after")
+		if ignoresCase(q) {
+			selectors += "&ignore_case=true"
+		}
+		return "/queue/messages?limit=50&state=" + cmp.Or(q.Get("show"), "ready") + "&" + selectors
 	}, []column{field("msg.id", "id"), {label: "msg.body", show: jobOrPreview}, moment("msg.since", "enqueued"), field("d.error", "error"),
 		number("msg.size", "size", ""), field("g.group", "group")}},
 	"/retries": {"nav.retries", "retries", func(q url.Values) string { return "/retries?" + pick(q, "filter", "class", "after") },
@@ -214,7 +224,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	if r.URL.Path == "/" {
 		data.Form = "queues" // has all of them
 	}
-	for _, name := range []string{"name", "show", "class", "search", "group", "sort", "order", "lang"} {
+	for _, name := range []string{"name", "show", "class", "search", "case", "group", "sort", "order", "lang"} {
 		if q.Has(name) {
 			data.Keep[name] = q.Get(name)
 		}
@@ -228,7 +238,9 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	}
 	var answer map[string]any
 	if err := ask(page.from(q), &answer); err != nil {
-		data.Error = err.Error()
+		data.Error = visible(err.Error())
+	} else if answer["search"] != nil && ignoresCase(q) && answer["ignore_case"] != true {
+		data.Error = text("find.words.case") // an older leader
 	}
 	rows, _ := answer[page.list].([]any)
 	for _, v := range rows {
@@ -257,14 +269,20 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 
 var plainTemplate = sync.OnceValue(func() *template.Template { return template.Must(template.ParseFS(files, "plain.html")) })
 
-// visible shows marks that turn the direction of writing, and does not obey them.
+// visible replaces control and bidirectional characters, except tab and newline, with the same symbols as base.js.
 func visible(s string) string {
-	return strings.Map(func(c rune) rune {
-		if c == 0x200e || c == 0x200f || 0x202a <= c && c <= 0x202e || 0x2066 <= c && c <= 0x2069 {
-			return '\uFFFD'
+	var b strings.Builder
+	for _, c := range s {
+		switch {
+		case c == '\t' || c == '\n' || !unicode.In(c, unicode.Cc, unicode.Zl, unicode.Zp, unicode.Bidi_Control):
+			b.WriteRune(c)
+		case c < ' ':
+			b.WriteRune('␀' + c)
+		default:
+			fmt.Fprintf(&b, "‹%U›", c)
 		}
-		return c
-	}, s)
+	}
+	return b.String()
 }
 
 var texts = sync.OnceValue(func() map[string][]string {

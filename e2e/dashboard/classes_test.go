@@ -101,6 +101,8 @@ func TestDashboardJobClasses(t *testing.T) {
 	checkSelectors(b)
 	checkIncompleteResults(b)
 	checkOnCallQuestions(b)
+	checkIgnoringCase(b)
+	checkJobLogFilter(b)
 	for class, want := range map[string]float64{failingClass: 0, similarClass: 2} {
 		if got := s.API(t, "GET queues/shop/count?state=dead&class="+url.QueryEscape(class), nil)["count"]; got != want {
 			t.Errorf("%s has %v dead letters, want %v", class, got, want)
@@ -115,7 +117,7 @@ func checkOnCallQuestions(b *browser) {
 
 	b.click("Classes") // Which got slow?
 	b.shows("tr", slowClass, "× slower")
-	b.shows("tr", failingClass, "failing", "0% → 100%")
+	b.shows("tr", failingClass, "failing", "→ – 0% → 100%") // no run time without a success
 	b.click("Succeeded")
 	b.shows("tbody tr:first-child", fillingClass)
 	b.click(slowClass)
@@ -127,7 +129,7 @@ func checkOnCallQuestions(b *browser) {
 
 	b.open("") // When did the mail go out?
 	b.click("Job log")
-	b.click("Search class")
+	b.click("Search finished")
 	b.write("User/4711")
 	b.shows(".jobs li:only-child", "UserMailer#welcome", "succeeded", "handled failure", "SMTP 421 "+markupClass)
 	b.reads("Searched from")
@@ -177,9 +179,11 @@ func checkIncompleteResults(b *browser) {
 
 	b.open("job-log?search=nothing")
 	b.shows("main", "No match in the period")
+	b.alter("job-log", `r.coverage[0].gaps = ['removed', 'newer_reason'].map(reason => ({...r.coverage[0], reason}))`)
+	b.shows("main", "Unknown: the job may have run", "have been removed", "newer_reason")
 	b.alter("job-log", `r.coverage[0].gaps = [{...r.coverage[0], reason: 'dropped', entries: 7}];
 		r.coverage.push({node: 'b', error: 'timeout'}, {node: 'c', off: true})`)
-	b.shows("main", "Unknown: the job may have run", "Searched from", "(7 entries)", "b: Not searched", "c: Not searched")
+	b.shows("main", "Unknown: the job may have run", "Searched from", "(7 entries)", "b: Its jobs may be missing: timeout", "c: Not searched")
 	b.alter("job-log", "r.coverage = [{off: true}]")
 	b.reads("qserver -job-log")
 }

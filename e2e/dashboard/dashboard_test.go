@@ -34,7 +34,7 @@ var (
 		"<svg><script>alert(1)", `'"$(reboot);`, "..", ".", "\u202egnp.exe", "\xff\xfe\x80", "a/b?c#d&name=x%2F", strings.Repeat("long.", 49), "{queue}s",
 	}
 	hostileBodies = []string{
-		`<img src=x onerror=alert(1)><script>alert(1)</script>`, "\x00\x01\x1b[31m\x7f\r\n\u202e\u2066right to left", `{"__proto__":{"x":1},"id":9007199254740993,"a":[` + strings.Repeat("[", 50) + strings.Repeat("]", 50) + `]}`,
+		`<img src=x onerror=alert(1)><script>alert(1)</script>`, "\x00\x01\x1b[31m\x7f\u009b\u061c\r\n\u202e\u2066right to left", `{"__proto__":{"x":1},"id":9007199254740993,"a":[` + strings.Repeat("[", 50) + strings.Repeat("]", 50) + `]}`,
 		strings.Repeat("<b>megabyte ", 1<<20/12), "", "O:8:\"stdClass\":1:{s:1:\"a\";i:9007199254740993;}", "\x82\xa2id\xcf\x00\x20\x00\x00\x00\x00\x00\x01\xa1a\xc3",
 	}
 )
@@ -478,7 +478,7 @@ func TestDashboardWithoutScripts(t *testing.T) {
 	for _, name := range hostileNames {
 		s.API(t, "POST queue/messages?name="+url.QueryEscape(name), map[string]any{"body": hostileBodies[0]})
 	}
-	bury(t, s, "mail", "hello", "<b>no</b> such user")
+	bury(t, s, "mail", "hello", "<b>no</b> such user\x1b\u009b\u061c")
 	s.API(t, "PUT cron/daily", map[string]any{"queue": "mail", "line": "@daily"})
 	b := openBrowser(t, s)
 	b.as(look{"en", "light", false})

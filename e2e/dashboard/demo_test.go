@@ -80,6 +80,7 @@ func TestDemo(t *testing.T) {
 		{"failures", "failures", "Prawn", look{"en", "light", false}},
 		{"dead-letters", "dead", "", look{"en", "light", false}},
 		{"redrive", "dead", "Redrive", look{"en", "light", false}},
+		{"classes", "classes", "", look{"en", "light", false}},
 		{"phone", "", "", look{"en", "light", true}},
 		{"phone-dark", "queue?name=mail", "", look{"ja", "dark", true}},
 	} {
@@ -92,15 +93,21 @@ func TestDemo(t *testing.T) {
 		for _, fault := range b.faults() {
 			t.Errorf("%s: %s", tt.file, fault)
 		}
-		if !*golden.Update {
-			continue
-		}
-		picture, err := chromedp.Run(b.ctx, chromedp.CaptureScreenshot())
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(filepath.Join("../../docs/pictures", tt.file+".png"), picture, 0o644); err != nil {
-			t.Fatal(err)
-		}
+		b.updatePicture(tt.file)
+	}
+}
+
+// updatePicture saves a screenshot for the manual, if the tests run with -update.
+func (b *browser) updatePicture(name string) {
+	b.t.Helper()
+	if !*golden.Update {
+		return
+	}
+	picture, err := chromedp.Run(b.ctx, chromedp.CaptureScreenshot())
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	if err := os.WriteFile(filepath.Join("../../docs/pictures", name+".png"), picture, 0o644); err != nil {
+		b.t.Fatal(err)
 	}
 }

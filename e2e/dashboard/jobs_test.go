@@ -43,4 +43,7 @@ func TestDashboardShowsFrameworkJobs(t *testing.T) {
 			t.Errorf("%s: %s", tt.path, fault)
 		}
 	}
+	b.as(english)
+	checkTruncationNotice(t, b, s)
+	checkCopiedCommand(t, b, s)
 }

@@ -34,5 +34,6 @@ func TestDashboardNamesSpinningJob(t *testing.T) {
 			}
 		}
 		b.reads(want[1])
+		b.until(`+document.querySelector('#rail [aria-current] b').textContent === document.querySelectorAll('[data-live=problems] .lamp').length`)
 	}
 }

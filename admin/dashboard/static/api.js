@@ -42,12 +42,16 @@ export const get = (path, query) => send('GET', path, undefined, query);
 const olderServer = () => Object.assign(Error(t('x.older')), { status: 400 });
 /** get, for an endpoint that an older leader lacks */
 export const getNew = (path, query) => get(path, query).catch(e => Promise.reject(e.status === 404 ? olderServer() : e));
-/** get, for messages or their count. An older leader ignores class and search, and would select everything: the response must echo them. */
-export async function getSelected(path, query) {
-  const answer = await get(path, query);
+/** An older leader ignores selectors that it does not know, and would select other messages, so the response must echo them. */
+function checkSelectors(query, answer) {
   if (['class', 'search'].some(selector => query[selector] && !answer[selector])) throw olderServer();
+  if (query.ignore_case && !answer.ignore_case) throw Object.assign(Error(t('x.older.case')), { status: 400 });
   return answer;
 }
+/** get, for messages or their count */
+export const getSelected = async (path, query) => checkSelectors(query, await get(path, query));
+/** Turns a refused query into {error}, so that the page keeps the fields with which to correct it. */
+export const orRefusal = answer => answer.catch(e => (e.status === 400 ? { error: e.message } : Promise.reject(e)));
 const kept = new Map(); // question -> [until when the answer is good enough, answer]
 document.addEventListener('anew', () => kept.clear());
 async function keep(question, age, ask) {
@@ -79,7 +83,7 @@ export const recentBacklog = (name, state) => keep(`backlog ${name} ${state}`, 1
 /** The job log of a queue, or of all if name is missing */
 export const jobLog = (name, query) => getNew(name ? `job-log?queue=${safeName(name)}` : 'job-log', query);
 /** Messages that match, in one queue or in all */
-export const messages = (name, query) => collect(getSelected, of(name, '/messages'), query);
+export const messages = (name, query) => collect(get, of(name, '/messages'), query);
 export const searchAll = query => collect(getNew, 'search', query);
 /** Fills a page. The server bounds the work of a request, so a response may be empty although others follow. */
 async function collect(request, path, query) {
@@ -88,6 +92,7 @@ async function collect(request, path, query) {
   let from = query.after;
   do {
     const part = await request(path, { ...query, limit: query.limit - all.messages.length, after: from });
+    checkSelectors(query, part);
     all.messages.push(...part.messages);
     all.searched += part.searched;
     from = after(part);

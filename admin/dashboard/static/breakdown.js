@@ -1,6 +1,6 @@
 // @ts-check
 // Messages by job class: in error classes and in a queue's backlog
-import { h, t, num, percent, link } from './base.js';
+import { h, t, tx, num, percent, link, wrappable } from './base.js';
 import { table } from './table.js';
 import { button } from './action.js';
 import { className } from './job.js';
@@ -43,7 +43,7 @@ export function partButtons(verbs, target, part, kind) {
 }
 
 /** @type {(name: string) => Node} */
-const only = name => (name ? h('a.class', { href: link(null, { class: name, after: null }) }, name) : className(name));
+const only = name => (name ? h('a.class', { href: link(null, { class: name, after: null }) }, wrappable(name)) : className(name));
 
 /**
  * The one job class that a row stands for, if there is one.
@@ -68,7 +68,7 @@ export function classLines(group, chosen, buttons) {
  * @type {(name?: string) => unknown}
  */
 export const classNotice = name =>
-  name && h('p.under.name', h('b', t('class.only', { name })), ' ', h('a', { id: 'unclass', href: link(null, { class: null, after: null }) }, t('class.all')));
+  name && h('p.under.name', h('b', tx('class.only', { name: wrappable(name) })), ' ', h('a', { id: 'unclass', href: link(null, { class: null, after: null }) }, t('class.all')));
 
 /** @type {(backlog: Breakdown & {scanned: number, total: number}, buttons: (part: Part) => unknown) => unknown} */
 export function backlogTable({ classes, classes_partial, scanned, total }, buttons) {

@@ -1,11 +1,11 @@
 // @ts-check
 // One job class of a queue: its figures, its failed jobs, and its run time around deploys
-import { h, t, a, num, dur, percent, params, queueLink } from './base.js';
+import { h, t, a, num, dur, percent, params, queueLink, wrappable } from './base.js';
 import { get, maybe, of } from './api.js';
 import { page, facts, ranges, can, now } from './shell.js';
 import { timeStrips } from './chart.js';
 import { countOf, partButtons, partOf } from './breakdown.js';
-import { badges, failedShare, failureChange, period, runChange, runTime } from './figures.js';
+import { badges, failedShare, failureChange, period, runChange, runTime, runTimeP95 } from './figures.js';
 
 /** @typedef {import('./figures.js').ClassList} ClassList */
 /** @typedef {import('./figures.js').Mark} Mark */
@@ -72,15 +72,15 @@ page({
         'section',
         { 'data-live': `class ${!!c}` },
         h('p.path', a('classes', {}, t('nav.classes')), c && [' / ', queueLink(c.queue, c.queue_escaped)]),
-        h('div.bar', h('h1.say', query.class, c && badges(c)), a('queue', it, t('q.messages')), a('job-log', it, t('nav.job-log'))),
+        h('div.bar', h('h1.say', wrappable(query.class ?? ''), c && badges(c)), a('queue', it, t('q.messages')), a('job-log', it, t('nav.job-log'))),
         period(list),
         c
           ? facts([
               [t('class.succeeded'), h('b', num(c.succeeded))],
               [t('msg.failed'), h('b', num(c.failed))],
               [t('class.wait'), h('b', dur(c.wait_mean_ms))],
-              [t('class.run'), h('b', list.mark ? runChange(c) : dur(c.run_mean_ms))],
-              ['p95', h('b', dur(c.run_p95_ms))],
+              [t('class.run'), h('b', list.mark ? runChange(c) : dur(runTime(c)))],
+              [t('class.p95'), h('b', dur(runTimeP95(c)))],
               [t('m.failures'), h('b', list.mark ? failureChange(c) : percent(failedShare(c)))],
             ])
           : h('p.none', t('class.empty')),

@@ -1,10 +1,10 @@
 // @ts-check
 // The job classes of all queues, sortable by each figure
-import { h, t, num, dur, unit, link, queueLink } from './base.js';
+import { h, t, num, dur, unit, link, queueLink, wrappable } from './base.js';
 import { after, getNew } from './api.js';
 import { page, search, blank } from './shell.js';
 import { table } from './table.js';
-import { SLOW, badges, failedShare, failureChange, period, runChange, slowdown } from './figures.js';
+import { SLOW, badges, failedShare, failureChange, period, runChange, runTime, runTimeP95, slowdown } from './figures.js';
 
 /** @typedef {import('./figures.js').Class} Class */
 /** @typedef {import('./figures.js').ClassList} ClassList */
@@ -19,7 +19,7 @@ const byTrouble = by(c => (c.failing_since_ms ? Number.MAX_SAFE_INTEGER : slowdo
 const byAttempts = by(c => c.succeeded + c.failed);
 
 /** @type {(c: Class) => Node} */
-const name = c => (c.class ? h('a.row', { href: link('class', { name: c.queue_escaped, class: c.class }) }, c.class) : h('span.zero', t('class.other')));
+const name = c => (c.class ? h('a.row', { href: link('class', { name: c.queue_escaped, class: c.class }) }, wrappable(c.class)) : h('span.zero', t('class.other')));
 
 /** @type {(deployed: boolean) => Column[]} */
 function columnsOf(deployed) {
@@ -34,8 +34,8 @@ function columnsOf(deployed) {
     { key: 'succeeded', label: t('class.succeeded'), kind: 'n few', cell: c => num(c.succeeded), sort: by(c => c.succeeded) },
     { key: 'failed', label: t('msg.failed'), kind, cell: c => h(c.failing_since_ms ? 'b.stop' : 'span', num(c.failed)), sort: by(c => c.failed) },
     { key: 'wait', label: t('class.wait'), kind: 'n few', cell: c => unit(dur(c.wait_mean_ms)), sort: by(c => c.wait_mean_ms) },
-    { key: 'run', label: t('class.run'), kind, cell: c => unit(dur(c.run_mean_ms)), sort: by(c => c.run_mean_ms) },
-    { key: 'p95', label: 'p95', kind: 'n few', cell: c => unit(dur(c.run_p95_ms)), sort: by(c => c.run_p95_ms) },
+    { key: 'run', label: t('class.run'), kind, cell: c => unit(dur(runTime(c))), sort: by(c => c.run_mean_ms) },
+    { key: 'p95', label: t('class.p95'), kind: 'n few', cell: c => unit(dur(runTimeP95(c))), sort: by(c => c.run_p95_ms) },
     ...(deployed ? changes : []),
   ];
 }

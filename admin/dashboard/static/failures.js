@@ -5,6 +5,7 @@ import { get } from './api.js';
 import { page, search, lamp, blank, now } from './shell.js';
 import { classOf } from './job.js';
 import { classNotice, matches } from './breakdown.js';
+import { failedViews, filterNotice } from './failed_views.js';
 
 /** @typedef {{id: string, queue: string, queue_escaped: string, class?: string, error: string, last_error: string, count: number, first: string, last: string}} Group */
 /** @typedef {{group?: string, filter?: string, class?: string}} Query */
@@ -26,22 +27,23 @@ const row = (group, open) =>
       h('p', classOf(group.class), queueLink(group.queue, group.queue_escaped), ' · ', time(group.first, now), group.count > 1 && [' – ', time(group.last, now)]),
     ),
     h('div.buttons', now - ms(group.last) < 6e4 && h('span.badge.wait', t('d.growing'))),
-    open && h('div.inside', h('h3', t('f.latest'), ' · ', time(group.last, now, true)), h('pre.error', group.last_error || t('d.silent'))),
+    open && h('div.inside', h('h2', t('f.latest'), ' · ', time(group.last, now, true)), h('pre.error', group.last_error || t('d.silent'))),
   );
 
 page({
   name: 'failures',
   load: () => get('failures', { limit: 1000 }),
-  /** @type {(loaded: {failures: Group[]}, query: Query) => unknown} */
-  draw({ failures }, query) {
-    if (!failures.length) return blank([lamp('go'), t('f.none')], t('f.about'));
+  /** @type {(loaded: {failures: Group[], next?: string}, query: Query) => unknown} */
+  draw({ failures, next }, query) {
+    if (!failures.length) return blank([lamp('go'), t('f.none')], t('f.about'), failedViews('failures'));
     const found = failures.filter(group => (!query.class || group.class === query.class) && matches(group, query)),
       rows = found.slice(0, MAX_GROUPS).map(group => row(group, group.id === query.group)),
       n = failures.reduce((sum, group) => sum + group.count, 0);
     return [
       h('div.bar', h('h1', { 'data-live': 'total' }, t('f.count', { n, groups: failures.length })), search(t('d.filter'))),
-      h('p.under', t('f.about')),
+      failedViews('failures'),
       classNotice(query.class),
+      filterNotice('failures', query, !!next),
       h(
         'div',
         found.length > MAX_GROUPS && h('p.under', t('d.first', { n: MAX_GROUPS, all: found.length })),

@@ -14,8 +14,13 @@ export const SLOW = 2;
 
 /** @type {(f?: Figures | Point) => number | null} */
 export const failedShare = f => (f && f.succeeded + f.failed ? f.failed / (f.succeeded + f.failed) : null);
-/** @type {(f?: Figures | Point) => number | null} */
-export const runTime = f => (f && f.succeeded + f.failed ? f.run_mean_ms : null);
+/**
+ * Run times come from successful attempts, and are unknown without any.
+ * @type {(f?: Figures | Point) => number | null}
+ */
+export const runTime = f => (f?.succeeded ? f.run_mean_ms : null);
+/** @type {(f: Figures) => number | null} */
+export const runTimeP95 = f => (f.succeeded ? f.run_p95_ms : null);
 
 /**
  * The mean run time after the deploy, as a multiple of that before it; 0 if either is unknown. Times below 1 ms are noise, and count as 1 ms.

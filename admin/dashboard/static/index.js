@@ -78,8 +78,8 @@ page({
         label: t('m.wait'),
         fmt: v => dur(v),
         series: [
-          { of: 'wait_p50_ms', kind: 'ink', name: 'p50' },
-          { of: 'wait_p99_ms', kind: 'ink', name: 'p99' },
+          { of: 'wait_p50_ms', kind: 'ink', name: '50%' },
+          { of: 'wait_p99_ms', kind: 'ink', name: '99%' },
         ],
       },
       { label: t('m.oldest'), href: link('queues', { sort: 'age' }), fmt: v => dur(v), series: [{ of: 'oldest_ms', kind: tone, since_ms }] },

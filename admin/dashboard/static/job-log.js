@@ -1,24 +1,26 @@
 // @ts-check
 // The job log: ended attempts, grouped by job. "Not found" must not be read as "never ran", so every result states what was searched.
-import { h, t, a, hasText, dur, day, clock, link, queueLink } from './base.js';
-import { jobLog } from './api.js';
+import { h, t, a, hasText, dur, day, clock, link, queueLink, wrappable, zone } from './base.js';
+import { jobLog, orRefusal } from './api.js';
 import { page, search, blank } from './shell.js';
 import { classNotice } from './breakdown.js';
+import { attemptFilter } from './attempt_filter.js';
+import { matchesCase, widenHint, wordSelectors, wordsNotice } from './words.js';
 
 /**
  * @typedef {{time: string, queue: string, queue_escaped?: string, id: number, job_id?: string, class?: string, outcome: string, error?: string,
  *   wait_ms: number, run_ms: number, worker?: string, trace?: string, arguments?: string, truncated?: boolean, node?: string}} Attempt
  * @typedef {{from: string, to: string, reason: string, entries?: number}} Gap
  * @typedef {{node?: string, off?: boolean, error?: string, from?: string, to?: string, gaps?: Gap[]}} Coverage
- * @typedef {{jobs: {attempts: Attempt[]}[], next?: string, partial?: boolean, coverage: Coverage[]}} History
- * @typedef {{name?: string, class?: string, search?: string, id?: string, after?: string}} Query
+ * @typedef {{jobs: {attempts: Attempt[]}[], next?: string, partial?: boolean, coverage: Coverage[], ignored: string[]}} History
+ * @typedef {import('./attempt_filter.js').Filter & {name?: string, queue?: string, class?: string, search?: string, case?: string, id?: string, after?: string}} Query
  */
 
 /** @type {Record<string, string>} */
 const TONES = { succeeded: 'go', failed: 'stop', handled: 'stop', dead: 'stop' };
 
 /** @type {(at: string) => string} */
-const moment = at => `${day(at)} ${clock(at, true)}`;
+const moment = at => `${day(at)} ${clock(at, true)} ${zone(at)}`;
 /**
  * A newer node may send a value that has no text here.
  * @type {(key: string, value: string) => string}
@@ -39,7 +41,7 @@ function covered({ node, off, error, from, to, gaps = [] }) {
 
 /** @type {(attempt: Attempt) => Node} */
 function attemptLine({ time, outcome, id, wait_ms, run_ms, worker, node, trace, error }) {
-  const details = [t('history.times', { wait: dur(wait_ms), run: dur(run_ms) }), `${t('msg.id')} ${id}`, worker && `${t('w.worker')} ${worker}`, node && `${t('c.server')} ${node}`, trace];
+  const details = [t('history.times', { wait: dur(wait_ms), run: dur(run_ms) }), `${t('msg.id')} ${id}`, worker && `${t('w.worker')} ${worker}`, node && `${t('c.server')} ${node}`, trace && `${t('msg.trace')} ${trace}`];
   return h(
     'div.attempt',
     h('time', { datetime: time, title: time }, moment(time)),
@@ -53,30 +55,65 @@ function jobRow({ attempts }) {
   const job = attempts.find(attempt => attempt.arguments) ?? attempts[0];
   return h(
     'li',
-    h('p.mono', job.class && [h('a.row', { href: link(null, { class: job.class, after: null }) }, h('b', job.class)), ' '], job.arguments),
-    h('p', h('small', queueLink(job.queue, job.queue_escaped), job.job_id && [' · ', a('job-log', { search: job.job_id }, job.job_id)], job.truncated && ` · ${t('history.truncated')}`)),
+    h('p.mono', job.class && [h('a.row', { href: link(null, { class: job.class, after: null }) }, h('b', wrappable(job.class))), ' '], job.arguments),
+    h('p', h('small', `${t('q.name')} `, queueLink(job.queue, job.queue_escaped), job.job_id && [` · ${t('job.id')} `, a('job-log', { search: job.job_id }, job.job_id)], job.truncated && ` · ${t('history.truncated')}`)),
     attempts.map(attemptLine),
   );
 }
+
+/** @type {(query: Query) => boolean} */
+const hasWords = query => !!(query.search?.trim() || query.error);
+
+/** @type {(history: History, query: Query) => unknown} */
+function noMatch({ coverage }, query) {
+  if (coverage.some(node => node.off || node.error || node.gaps?.some(gap => gap.reason === 'removed'))) return t('history.unknown');
+  const filtered = query.since || query.until || query.outcome || query.error;
+  return [t('history.none'), filtered && [' ', t('history.widen')], hasWords(query) && widenHint(query)];
+}
+
+/** @type {(history: History, query: Query) => unknown} */
+function results(history, query) {
+  const { jobs, next, partial, coverage, ignored } = history;
+  return [
+    ignored.length > 0 && h('p.caution.name', t('history.ignored', { names: ignored.join(', ') })),
+    h('ul.coverage.under.name', coverage.map(covered)),
+    partial && h('p.under', h('b', t('history.partial'))),
+    jobs.length ? h('ul.jobs.name', jobs.map(jobRow)) : h('p.none', noMatch(history, query)),
+    next && h('p.after', h('a', { id: 'next', href: link(null, { after: next }) }, t('history.older'))),
+  ];
+}
+
+/** The parameters that the page interprets. All others go to the server, which names those that it ignores. */
+const OWN_PARAMETERS = ['lang', 'name', 'search', 'case', 'ignore_case'];
+/** A server of 1.4 ignores these without saying so. */
+const NEWER_PARAMETERS = ['since', 'until', 'outcome', 'error', 'ignore_case'];
 
 page({
   name: 'job-log',
   once: true,
   /** @param {Query} query */
-  load: query => jobLog(query.name, { class: query.class, search: query.search?.trim(), id: query.id, after: query.after, limit: 50 }),
-  /** @type {(history: History, query: Query) => unknown} */
-  draw({ jobs, next, partial, coverage }, query) {
-    const queued = a('search', { search: query.search, class: query.class }, t('history.queued'));
-    if (coverage.every(node => node.off)) return blank(t('history.off'), t('history.off.more'), h('pre', 'qserver -job-log 1g'), queued);
-    const scope = [query.name && `${t('q.name')} ${new URLSearchParams(location.search).get('name')}`, query.id && `${t('msg.id')} ${query.id}`].filter(Boolean).join(' · ');
+  async load(query) {
+    const others = Object.entries(query).filter(([name, value]) => value && !OWN_PARAMETERS.includes(name));
+    const request = { limit: 50, ...Object.fromEntries(others), ...wordSelectors(query) };
+    if (query.error && !matchesCase(query)) request.ignore_case = true;
+    const response = await orRefusal(jobLog(query.name, request));
+    return { ignored: NEWER_PARAMETERS.filter(name => name in request), ...response };
+  },
+  /** @type {(loaded: History | {error: string}, query: Query) => unknown} */
+  draw(loaded, query) {
+    const queued = a('search', { search: query.search, case: query.case, class: query.class }, t('history.queued'));
+    const refused = 'error' in loaded;
+    if (!refused && loaded.coverage.every(node => node.off)) return blank(t('history.off'), t('history.off.more'), h('pre', 'qserver -job-log 1g'), queued);
+    const queue = new URLSearchParams(location.search).get('name') || query.queue;
+    const scope = [queue && `${t('q.name')} ${queue}`, query.id && `${t('msg.id')} ${query.id}`].filter(Boolean).join(' · ');
     return [
-      h('div.bar', h('h1', t('nav.job-log')), search(t('find.field'), 'search')),
-      scope && h('p.under.name', h('b', scope), ' ', a(null, { name: null, id: null, after: null }, t('history.all'))),
+      h('div.bar', h('h1', t('nav.job-log')), search(t('history.field'), 'search')),
+      h('p.under', t('history.about'), ' ', queued),
+      attemptFilter(query),
+      hasWords(query) && h('p.under', wordsNotice(query)),
+      scope && h('p.under.name', h('b', scope), ' ', a(null, { name: null, queue: null, id: null, after: null }, t('history.all'))),
       classNotice(query.class),
-      h('ul.coverage.under.name', coverage.map(covered)),
-      partial && h('p.under', h('b', t('history.partial'))),
-      jobs.length ? h('ul.jobs.name', jobs.map(jobRow)) : h('p.none', t(coverage.some(node => node.off || node.error) ? 'history.unknown' : 'history.none')),
-      h('p.after', next && [h('a', { id: 'next', href: link(null, { after: next }) }, t('history.older')), ' · '], queued),
+      refused ? h('p.caution.name', { role: 'alert' }, loaded.error) : results(loaded, query),
     ];
   },
 });

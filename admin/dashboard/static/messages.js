@@ -6,20 +6,21 @@ import { search, can } from './shell.js';
 import { byID, messageTable } from './lists.js';
 import { count, exported } from './action.js';
 import { backlogTable, classNotice, partButtons } from './breakdown.js';
+import { widenHint, wordSelectors, wordsNotice } from './words.js';
 
 /** @typedef {'ready' | 'reserved' | 'delayed' | 'dead'} State */
 /** @typedef {{name: string, name_escaped: string} & Record<State, number>} Queue */
-/** @typedef {{name: string, show?: State, filter?: string, search?: string, class?: string, group?: string, after?: string}} Query */
+/** @typedef {{name: string, show?: State, filter?: string, search?: string, case?: string, class?: string, group?: string, after?: string}} Query */
 /** @typedef {{messages: unknown[], searched: number, next?: string, error?: string, backlog?: Parameters<typeof backlogTable>[0]}} Listing */
 
 /** @type {State[]} */
 const STATES = ['ready', 'reserved', 'delayed', 'dead'];
 
 /**
- * The selectors that are set. filter matches bytes of the body, and search whole words of what is displayed.
- * @type {(query: Query) => Record<string, string | undefined>}
+ * The selectors that are set. filter matches bytes of the body, and search whole words of the job.
+ * @type {(query: Query) => Record<string, string | boolean | undefined>}
  */
-const selectorsOf = query => Object.fromEntries(Object.entries({ search: query.search?.trim(), filter: query.filter, class: query.class, group: query.group }).filter(([, value]) => value));
+const selectorsOf = query => Object.fromEntries(Object.entries({ ...wordSelectors(query), filter: query.filter, class: query.class, group: query.group }).filter(([, value]) => value));
 
 let lastScan = { name: '', state: '', backlog: null };
 
@@ -58,7 +59,7 @@ function actions(queue, query, part, ids, kind) {
   const state = query.show || 'ready',
     selectors = selectorsOf(query),
     { filter: text, ...others } = selectors,
-    described = ids ? [['', t('ask.chosen', { n: ids.length })]] : [text && [t('msg.text'), t('ask.body', { x: text })], others.search && [t('nav.search'), t('ask.body', { x: others.search })]];
+    described = ids ? [['', t('ask.chosen', { n: ids.length })]] : [text && [t('msg.text'), t('ask.body', { x: text })], others.search && [t('nav.search'), t(others.ignore_case ? 'ask.words' : 'ask.words.case', { x: others.search })]];
   const target = {
     name: queue.name_escaped,
     queue: queue.name,
@@ -74,10 +75,11 @@ function actions(queue, query, part, ids, kind) {
  * Says how the search text is matched, and links to the other ways.
  * @type {(query: Query) => unknown}
  */
-function searchNotice({ filter, search: words, class: name }) {
+function searchNotice(query) {
+  const { filter, search: words } = query;
   if (filter) return h('p.under', t('find.bytes'), ' ', a(null, { filter: null, search: filter, after: null }, t('find.as.words')));
-  const ways = [a(null, { filter: words, search: null, after: null }, t('find.as.bytes')), ' · ', a('search', { search: words, class: name }, t('find.title'))];
-  return words && h('p.under', t('find.words'), ' ', ways);
+  const ways = [a(null, { filter: words, search: null, after: null }, t('find.as.bytes')), ' · ', a('search', { search: words, case: query.case, class: query.class }, t('find.title'))];
+  return words && h('p.under', wordsNotice(query), ' · ', ways);
 }
 
 /** @type {(queue: Queue, list: Listing, query: Query) => Node} */
@@ -99,7 +101,7 @@ export function messageSection(queue, list, query) {
         messageTable(queue, state, list, act, () => (selected ? count(queue.name_escaped, matching) : queue[state])),
       ];
     if (!scans && !list.next) return h('p.none', t('q.nothing'));
-    return h('p.none.name', t('q.nohit', { filter: selected, n: list.searched }), list.next && [' ', h('a', { id: 'next', href: link(null, { after: list.next }) }, t('q.goon'))]);
+    return h('p.none.name', t('q.nohit', { filter: selected, n: list.searched }), list.next ? [' ', h('a', { id: 'next', href: link(null, { after: list.next }) }, t('q.goon'))] : query.search && widenHint(query));
   };
   return h(
     'section',

@@ -6,6 +6,7 @@ import { page, search, blank, can, now, summary } from './shell.js';
 import { messageTable } from './lists.js';
 import { classOf } from './job.js';
 import { classLines, classNotice, countOf, matches, partButtons, partOf, soleClass } from './breakdown.js';
+import { failedViews, filterNotice } from './failed_views.js';
 
 /** @typedef {import('./breakdown.js').ErrorGroup & {attempt: number, next_due: string, sample: number}} Group */
 /** @typedef {{name?: string, error?: string, after?: string, filter?: string, class?: string}} Query */
@@ -83,12 +84,14 @@ page({
   },
   /** @type {(loaded: [{retries: Group[], next?: string}, unknown], query: Query) => unknown} */
   draw([{ retries, next }, list], query) {
-    if (!retries.length) return blank(t('retry.none'), t('retry.none.more'));
+    if (!retries.length) return blank(t('retry.none'), t('retry.none.more'), failedViews('retries'));
     const found = retries.filter(group => matches(group, query)),
       rows = found.slice(0, MAX_GROUPS).map(group => row(group, sum(retries.filter(other => other.queue_escaped === group.queue_escaped)), isOpen(group, query) && list, query.class));
     return [
       h('div.bar', h('h1', { 'data-live': 'total' }, t('retry.count', { n: next ? summary.retrying : sum(retries) })), search(t('d.filter'))),
+      failedViews('retries'),
       classNotice(query.class),
+      filterNotice('retries', query, !!next),
       h(
         'div',
         found.length > MAX_GROUPS && h('p.under', t('d.first', { n: MAX_GROUPS, all: found.length })),

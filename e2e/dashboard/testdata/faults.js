@@ -6,6 +6,10 @@
     named = e => `${e.tagName.toLowerCase()}${e.id ? `#${e.id}` : ''}.${e.getAttribute('class') || ''} "${e.textContent.trim().slice(0, 40)}"`;
   for (const word of document.body.innerText.match(/\b(undefined|null|NaN|Infinity)\b|\[object/g) || []) found.add(`the page says ${word}`);
 
+  const labels = [...document.querySelectorAll('[title], [aria-label]')].map(e => [e.title, e.ariaLabel]),
+    displayed = [document.title, document.body.innerText, labels].join();
+  for (const c of displayed.match(/(?![\t\n])[\p{Cc}\p{Bidi_Control}]/gu) || []) found.add(`unescaped control character 0x${c.charCodeAt().toString(16)}`);
+
   const room = document.documentElement.clientWidth, // a phone zooms out of a page that is too wide, so innerWidth grows
     wide = document.documentElement.scrollWidth - room;
   if (wide > 0) {
