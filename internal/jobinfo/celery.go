@@ -23,15 +23,18 @@ func celery(payload *node) *call {
 	c.chained = func() []field { return celeryChain(celeryBody(payload).at(2)) }
 	for i, part := range celeryParts {
 		repr := headers.get(part.repr)
-		if isShortened(repr.str()) && !payload.partial && !isMasked(payload.get("properties"), part.repr) {
-			if whole := celeryBody(payload).at(i); !whole.incomplete() {
-				c.arguments = append(c.arguments, field{part.name, whole})
-				continue
-			}
+		hasGaps := strings.Contains(repr.str(), "...")
+		var whole *node
+		if hasGaps && !payload.partial && !isMasked(payload.get("properties"), part.repr) {
+			whole = celeryBody(payload).at(i)
 		}
-		c.incomplete = c.incomplete || repr.incomplete() || strings.Contains(repr.str(), "...")
+		if !whole.incomplete() && isShortened(repr.text, whole) {
+			c.arguments = append(c.arguments, field{part.name, whole})
+			continue
+		}
+		c.incomplete = c.incomplete || repr.incomplete() || hasGaps
 		if !slices.Contains([]string{"", "()", "[]", "{}"}, repr.str()) {
-			c.arguments = append(c.arguments, field{part.name, &node{text: repr.text, partial: repr.partial}})
+			c.arguments = append(c.arguments, field{part.name, &node{text: repr.text, partial: repr.partial, omitted: whole}})
 		}
 	}
 	return c
@@ -43,16 +46,11 @@ var celeryParts = []struct{ name, repr string }{{"args", "argsrepr"}, {"kwargs",
 // isMasked reports whether the producer has passed its own representation. Celery copies such options to a message's properties.
 func isMasked(options *node, repr string) bool { return options.get(repr).is(quoted) }
 
-// isShortened reports whether a representation has reached Celery's limit of 1,024 characters or of three levels.
-func isShortened(repr string) bool {
-	if len(repr) <= len("[[[...]]]") || !strings.Contains(repr, "...") {
-		return false
-	}
-	return len(repr) >= 1024 || strings.Contains(repr, "{...}") || strings.Contains(repr, "[...]") || strings.Contains(repr, "(...)")
-}
-
-// maxCompressionRatio keeps the work for a compressed body in proportion to its stored size.
-const maxCompressionRatio = 100
+// These bound the work and memory for a compressed body.
+const (
+	maxCompressionRatio = 100
+	maxDecompressed     = 64 << 20
+)
 
 // celeryBody parses a message's body, if it is JSON.
 func celeryBody(payload *node) *node {
@@ -65,7 +63,8 @@ func celeryBody(payload *node) *node {
 		if err != nil {
 			return nil
 		}
-		plain, _ := io.ReadAll(io.LimitReader(r, maxCompressionRatio*int64(len(body)))) // the parser notices a missing end
+		limit := min(maxCompressionRatio*int64(len(body)), maxDecompressed)
+		plain, _ := io.ReadAll(io.LimitReader(r, limit)) // the parser notices a missing end
 		body = string(plain)
 	}
 	return parseJSON(body)

@@ -39,15 +39,6 @@ func scanClass(dst, body []byte) (class []byte, framework string) {
 		}
 	case s.skip(`{"uuid":"`):
 		framework, ok = "Laravel", s.find(`"`) && s.skip(`,"displayName":"`) && s.name(`","job":"`)
-		if name := s.class[len(dst):]; ok && !isNamespaced(name) { // see laravelClass
-			ok = s.find(`{"commandName":"`)
-			if s.skip(`Illuminate\\`) {
-				ok = s.find(`"`) && bytes.LastIndex(name, []byte("Closure (")) <= 0
-			} else {
-				s.class = dst
-				ok = ok && s.name(`"`)
-			}
-		}
 	case s.skip(`{"headers": `), s.skip(`{"body": "`): // as clients/python and as kombu write it
 		framework, ok = "Celery", s.find(`{"lang": "py", "task": "`) && s.name(`"`)
 		if ok && s.skip(`, "id": "`) && s.find(`"`) && s.skip(`, "shadow": "`) {

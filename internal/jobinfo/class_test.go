@@ -54,7 +54,7 @@ func BenchmarkSamples(b *testing.B) {
 
 func TestProducedBodiesHaveTheirClass(t *testing.T) {
 	for name, want := range map[string]string{
-		"celery-shadow": "shop.welcome", "laravel-named": `App\SyncOrder`, "symfony-signed": `App\Login`, "symfony-signed-retry": `App\Login`,
+		"celery-shadow": "shop.welcome", "symfony-signed": `App\Login`, "symfony-signed-retry": `App\Login`,
 		"symfony-signed-binary": `App\Login`, "symfony-signed-json": `App\Login`,
 	} {
 		body := string(produced(t, name))
@@ -66,6 +66,15 @@ func TestProducedBodiesHaveTheirClass(t *testing.T) {
 			if got := describe(t, body); !strings.Contains(got, " "+want+"|") || strings.HasSuffix(got, want+"|truncated") {
 				t.Errorf("%s: got %.100s, want the class %s and arguments", name, got, want)
 			}
+		}
+	}
+}
+
+// Metric labels and -class selectors depend on this. The table in package attempts bounds the number of names.
+func TestLaravelClassIsTheDisplayName(t *testing.T) {
+	for name, want := range map[string]string{"laravel-named": "Sync order #123", "laravel-named-closure": "Greet - Closure ("} {
+		if got := describe(t, string(produced(t, name))); !strings.HasPrefix(got, "Laravel "+want) {
+			t.Errorf("%s: got %s, want the class %s", name, got, want)
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"unicode"
@@ -179,6 +180,9 @@ func FuzzDescribe(f *testing.F) {
 			f.Add(command.text)
 		}
 	}
+	for _, name := range []string{"celery-types", "laravel-hidden", "symfony-attachment", "symfony-templated"} {
+		f.Add(string(produced(f, name)))
+	}
 	f.Fuzz(func(t *testing.T, text string) {
 		describe(t, text)
 		defaultMasker.Summarize([]byte(text))
@@ -187,4 +191,25 @@ func FuzzDescribe(f *testing.F) {
 		command, _ := json.Marshal(text)
 		describe(t, `{"uuid":"u","displayName":"J","job":"h","data":{"commandName":"J","command":`+string(command)+`}}`)
 	})
+}
+
+func TestParsingNeedsMemoryInProportionToTheBody(t *testing.T) {
+	lists := "1"
+	for range 4 {
+		lists = "[" + strings.Repeat(lists+",", 29) + lists + "]"
+	}
+	headers := `i:0;a:3000:{` + strings.Repeat(`s:4:"name";s:5:"value";`, 3000) + `}`
+	const mail = `i:0;O:28:"Symfony\Component\Mime\Email":6:{i:0;N;i:1;N;i:2;N;i:3;N;i:4;N;i:5;a:1:{i:0;R:2;}}`
+	for name, body := range map[string]string{
+		"short lists":    `{"job_class":"J","job_id":"1","arguments":` + lists + "}",
+		"shared headers": laravelJob(501, headers+strings.Repeat(mail, 500)),
+	} {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		parse([]byte(body))
+		runtime.ReadMemStats(&after)
+		if ratio := int(after.TotalAlloc-before.TotalAlloc) / len(body); ratio > 30 {
+			t.Errorf("%s: allocated %d times the body's size", name, ratio)
+		}
+	}
 }

@@ -9,6 +9,9 @@ import (
 // maxParsedElements bounds the work and memory for a long list. Its further elements are parsed one by one, if they are written.
 const maxParsedElements = maxArguments
 
+// maxParsedValues does the same for many short lists: after that many values, each inner list counts as long.
+const maxParsedValues = MaxInput
+
 // parseJSON reads the first value of text, keeping the order of members and the digits of numbers. It returns nil if there is none.
 // It finds the tokens itself, because json.Decoder is several times slower, and searches and the job log parse every job.
 func parseJSON(text string) *node {
@@ -17,8 +20,9 @@ func parseJSON(text string) *node {
 }
 
 type jsonParser struct {
-	rest  string
-	nodes slab
+	rest   string
+	nodes  slab
+	values int // parsed so far
 }
 
 // skip consumes white space, and then the character c if it follows.
@@ -34,6 +38,7 @@ func (p *jsonParser) skip(c byte) bool {
 }
 
 func (p *jsonParser) value(depth int) *node {
+	p.values++
 	switch {
 	case p.skip('"'):
 		text, complete := p.text()
@@ -75,7 +80,8 @@ func (p *jsonParser) container(k kind, closing byte, depth int) *node {
 		if len(fields) > 0 && !p.skip(',') || k == object && !p.skip('"') {
 			return n
 		}
-		if k == list && len(fields) == maxParsedElements {
+		tooMany := p.values > maxParsedValues && depth > 0 && len(fields) > 0
+		if k == list && (len(fields) == maxParsedElements || tooMany) {
 			end := closingBracket(p.rest)
 			elements := p.rest[:min(end+1, len(p.rest))]
 			fields = append(fields, field{value: p.nodes.add(node{kind: unparsed, text: elements, depth: uint8(depth + 1)})})
@@ -176,6 +182,7 @@ func (n *node) all(yield func(field) bool) {
 		}
 		p := jsonParser{rest: f.value.text}
 		for more := true; more; more = p.skip(',') {
+			p.values = 0
 			element := p.value(int(f.value.depth))
 			if element == nil {
 				break

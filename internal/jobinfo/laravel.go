@@ -24,14 +24,6 @@ func laravel(payload *node) *call {
 		return nil
 	}
 	data := payload.get("data")
-	displayName := c.class
-	if !isNamespaced(displayName) {
-		commandName := data.get("commandName").name()
-		if commandName == "" && payload.partial && data.at(0).incomplete() {
-			return nil
-		}
-		c.class = laravelClass(displayName, commandName)
-	}
 	switch command := data.get("command").str(); {
 	case data.get("commandName") == nil: // Queue::push('Class@method', $data)
 		c.incomplete = data.incomplete()
@@ -45,32 +37,7 @@ func laravel(payload *node) *call {
 		c.arguments, c.incomplete = laravelArguments(job), job.incomplete()
 		c.chained = func() []field { return laravelChain(job) }
 	}
-	if c.class != displayName {
-		c.arguments = slices.Insert(c.arguments, 0, field{"(name)", payload.get("displayName")})
-	}
 	return c
-}
-
-var classBytes = newByteSet(alphanumerics + `_\`)
-
-// isNamespaced reports whether a display name is that of a PHP class in a namespace, as it is by default.
-func isNamespaced[T string | []byte](name T) (found bool) {
-	for i := range len(name) {
-		if !classBytes[name[i]] {
-			return false
-		}
-		found = found || name[i] == '\\'
-	}
-	return found
-}
-
-// laravelClass returns the class of a job whose display name may differ for each job, as "Sync order #123" does.
-// Laravel's own wrappers are named after what they wrap.
-func laravelClass(displayName, commandName string) string {
-	if commandName != "" && !strings.HasPrefix(commandName, `Illuminate\`) {
-		return commandName
-	}
-	return displayName[max(0, strings.LastIndex(displayName, "Closure (")):]
 }
 
 // laravelChain returns the arguments of the jobs that are chained to a job.

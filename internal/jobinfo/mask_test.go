@@ -17,6 +17,8 @@ func TestTextIsMasked(t *testing.T) {
 		`GET https://example.com:8080/?api-key=«k»&next=%2F%3Ftoken%3D«t» failed`,
 		`postgres://ann:«p@ss»@db/shop redis:\/\/:«p»@cache amqp://ann:«cut»…`,
 		"Authorization: «Bearer t»\r\nCookie: «a=1; b=2»\nHost: shop",
+		`https://example.com/reset-password/«0123456789abcdef0123456789abcdef»?email=ann@example.com`,
+		`"\/password\/reset\/«0123456789abcdef0123456789abcdef»" /tokens/4711/edit /reset-password/«0123»…`,
 		`Invalid API key: «k»`,
 		`authorization=«Bearer t» id=1`,
 		`{'token': b'«t»', 'cvc': «Decimal('1,2')», 'id': 1} Login(password='«a b»')`,

@@ -10,7 +10,8 @@ import (
 const maxTextName = 100
 
 var (
-	separatorStarts = newByteSet(":=;>%")
+	separatorStarts = newByteSet(":=;>%/")
+	tokenBytes      = newByteSet(alphanumerics + "_-")
 	nameBytes       = newByteSet(alphanumerics + "_-.[]%")
 	spaces          = newByteSet(" \t\r\n")
 
@@ -57,11 +58,16 @@ func (m *Masker) secretAfter(before, rest string) (start, end int) {
 	if rest[0] == '%' && !strings.HasPrefix(rest, "%3D") { // the = of a URL inside a URL
 		return 0, 0
 	}
+	if rest[0] == '/' {
+		before = strings.TrimRight(before, `\`) // PHP escapes the slashes in JSON
+	}
 	lead, name, isQuoted := cutName(before)
 	if !m.isSecret(name) {
 		return 0, 0
 	}
 	switch {
+	case rest[0] == '/':
+		return pathToken(rest)
 	case rest[0] == '%':
 		return valueRange(rest, len("%3D"), parameterEnds)
 	case rest[0] == '>' && strings.HasSuffix(lead, "<"):
@@ -151,6 +157,25 @@ func serializedRange(text string) (start, end int) {
 func elementRange(text, name string) (start, end int) {
 	content, _, _ := strings.Cut(text, "</"+name)
 	return 1, len(content)
+}
+
+// minPathToken is longer than a word or a numeric ID. Symfony's reset tokens have 40 characters, and Laravel's 64.
+const minPathToken = 32
+
+// pathToken returns the range of a token in the next two segments of a path, as in /reset-password/TOKEN and /password/reset/TOKEN.
+func pathToken(path string) (start, end int) {
+	for range 2 {
+		segment, ok := strings.CutPrefix(strings.TrimLeft(path[end:], `\`), "/")
+		if !ok {
+			break
+		}
+		start = len(path) - len(segment)
+		end = start + tokenBytes.prefix(segment)
+		if end-start >= minPathToken || strings.HasPrefix(path[end:], ellipsis) {
+			return start, end
+		}
+	}
+	return 0, 0
 }
 
 func mayHaveURLPassword(text string) bool {

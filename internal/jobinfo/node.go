@@ -22,6 +22,7 @@ type node struct {
 	depth   uint8 // of unparsed elements
 	partial bool  // parsing stopped inside this value
 	secret  bool  // the application hides it, whatever its name
+	shared  bool  // a PHP reference points to it
 	open    bool  // a line is writing it
 	written bool  // a line has written it
 }
@@ -58,6 +59,9 @@ func (n *node) at(i int) *node {
 }
 
 func (n *node) is(k kind) bool { return n != nil && n.kind == k }
+
+// isShared tells an abbreviation not to read or copy all of n. Doing so for each reference would take quadratic time.
+func (n *node) isShared() bool { return n != nil && n.shared }
 
 func (n *node) members() []field {
 	if n == nil {

@@ -30,6 +30,7 @@ func (p *phpParser) value(depth int) *node {
 		n = &node{text: ellipsis}
 		if i := p.number(";"); i >= 1 && i <= len(p.slots) {
 			n = p.slots[i-1]
+			n.shared = true
 		}
 	}
 	if tag != "R:" && !p.opaque {
@@ -145,7 +146,9 @@ func (p *phpParser) expect(text string) {
 func abbreviate(n *node) {
 	switch {
 	case n.text == `Illuminate\Contracts\Database\ModelIdentifier` && n.get("id") != nil:
-		n.kind, n.text, n.fields = instance, n.get("class").str(), []field{{value: n.get("id")}}
+		n.kind = instance
+		n.text = shorten(n.get("class").str(), maxName)
+		n.fields = []field{{value: n.get("id")}}
 	case strings.HasPrefix(n.text, `Symfony\`) && abbreviateMail(n):
 	case n.get("items") != nil && n.get("escapeWhenCastingToString") != nil:
 		n.kind, n.fields = instance, []field{{value: n.get("items")}}
@@ -159,6 +162,10 @@ func abbreviate(n *node) {
 // abbreviateModel reduces an Eloquent model to its key or, if it has none, to its attributes.
 func abbreviateModel(n *node) {
 	attributes := n.get("attributes")
+	if attributes.isShared() || n.get("hidden").isShared() {
+		n.secret = true // its hidden attributes are not marked
+		return
+	}
 	id := attributes.get(n.get("primaryKey").str())
 	if id != nil {
 		n.omitted = attributes
@@ -167,7 +174,7 @@ func abbreviateModel(n *node) {
 		unknown := n.partial && n.get("hidden").incomplete() // the body is cut off before the list
 		hidden := make(map[string]bool)
 		for _, f := range n.get("hidden").members() {
-			hidden[f.value.str()] = true
+			hidden[shorten(f.value.str(), maxName)] = true
 		}
 		for _, f := range attributes.fields {
 			f.value.secret = f.value.secret || hidden[f.name] || unknown

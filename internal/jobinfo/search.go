@@ -130,7 +130,12 @@ func (s Search) In(line string) bool {
 		}
 		if matched == len(s.pattern) {
 			if isBoundary(line, end-matched, s.address) && (s.open || isBoundary(line, end, s.address)) {
-				return true
+				rest, byChance := insideBase64(line, end-matched, end)
+				if !byChance {
+					return true
+				}
+				end += rest
+				matched = 0
 			}
 			matched = s.borders[matched]
 		}

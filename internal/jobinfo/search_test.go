@@ -8,6 +8,7 @@ import (
 
 func TestSearchMatchesWholeWords(t *testing.T) {
 	const uuid = "bb55ba0f-a435-4711-9cf8-f0b953f07034"
+	encoded := strings.Repeat("Zm9v/42+", 100)
 	for _, tt := range []struct {
 		text         string
 		found, other []string
@@ -24,6 +25,7 @@ func TestSearchMatchesWholeWords(t *testing.T) {
 		{"ann@example.com", []string{"to ann@example.com."}, []string{"mary.ann@example.com", "jo-ann@example.com", "ann@example.com.au"}},
 		{"ann@example.com", []string{"(b'ann@example.com',)"}, []string{"ab'ann@example.com"}},
 		{"4711", []string{"4711-22-3333"}, nil},
+		{"42", []string{"a/42+b", encoded + " 42", strings.Repeat("a+", 300) + "42"}, []string{encoded}},
 		{"12", nil, []string{"2025-12-01"}},
 		{"brien@example.com", []string{"('brien@example.com',)"}, []string{"o'brien@example.com"}},
 		{"@example.com", []string{"mary.ann@example.com"}, nil},
@@ -83,6 +85,8 @@ func TestStoredJobsAreSearchedWhole(t *testing.T) {
 		"activejob-mail": "6999", "celery-list": "4900", "celery-mail": recipient, "celery-compressed": recipient, "celery-login": recipient,
 		"celery-chain": recipient, "celery-deep": recipient, "celery-shadow": "shop.send", "laravel-mail": "4711", "laravel-chain": recipient,
 		"laravel-named": "123", "symfony-mail": recipient, "symfony-signed": recipient, "symfony-signed-binary": recipient,
+		"celery-link": "4711", "celery-types": recipient, "symfony-attachment": "4712", "symfony-templated": "4713",
+		"laravel-named-closure": recipient,
 	} {
 		body := produced(t, name)
 		if !NewSearch(text).MatchesBody(body) {

@@ -19,17 +19,19 @@ func abbreviateMail(n *node) bool {
 		n.fields = append(templatedEmailFields(n.at(len(n.fields)-1)), field{"options", n.at(0)})
 	case class == "Address":
 		n.text = ""
-	case class == `Header\Headers`:
+	case class == `Header\Headers` && !n.get("headers").isShared():
 		n.text = ""
 		n.fields = n.get("headers").members()
 	case strings.HasPrefix(class, `Header\`):
 		value := cmp.Or(n.get("addresses"), n.get("address"), n.get("value"), n.get("ids"), n.get("dateTime"))
-		if value != nil && !n.partial {
+		if value.isShared() {
+			*n = node{kind: list, fields: []field{{value: value}}, partial: n.partial}
+		} else if value != nil && !n.partial {
 			*n = *value
 		}
 	case strings.HasPrefix(class, `Part\`):
-		for _, body := range []*node{n.get("body"), n.get("_parent", "body")} {
-			if !utf8.ValidString(body.str()) { // a large binary file contains every short word
+		for _, body := range []*node{n.get("body"), n.get("_parent").at(0)} {
+			if !body.isShared() && !utf8.ValidString(body.str()) { // a large binary file contains every short word
 				*body = node{text: "(binary)"}
 			}
 		}
@@ -43,7 +45,11 @@ func abbreviateMail(n *node) bool {
 func emailFields(email *node) []field {
 	message := email.at(5)
 	content := []field{{"text", email.at(0)}, {"html", email.at(2)}, {"attachments", email.at(4)}, {"body", message.at(1)}}
-	fields := slices.Concat(message.at(0).members(), present(content))
+	headers := message.at(0).members()
+	if len(headers) > maxArguments { // too many to copy, if many mails share them
+		headers = []field{{"headers", message.at(0)}}
+	}
+	fields := slices.Concat(headers, present(content))
 	for i, f := range fields {
 		if f.value.is(list) && len(f.value.fields) == 1 { // a header can be repeated, but rarely is
 			fields[i].value = f.value.at(0)

@@ -78,3 +78,24 @@ func inWord(r rune) bool {
 	return unicode.In(r, unicode.L, unicode.N, unicode.M) &&
 		!unicode.In(r, unicode.Han, unicode.Hiragana, unicode.Katakana, unicode.Thai, unicode.Lm)
 }
+
+const (
+	maxChanceWord = 6   // a longer word practically never occurs in random base64
+	minBase64     = 512 // a shorter run of its characters may be a path
+)
+
+var base64Bytes = newByteSet(alphanumerics + "+/")
+
+// insideBase64 reports whether line[start:end] is a short part of encoded data, and how much of that data follows. In one of five
+// megabytes of base64, "42" occurs by chance between two of the characters + and /.
+func insideBase64(line string, start, end int) (rest int, ok bool) {
+	if end-start > maxChanceWord || base64Bytes.prefix(line[start:end]) < end-start {
+		return 0, false
+	}
+	for start > 0 && base64Bytes[line[start-1]] {
+		start--
+	}
+	rest = base64Bytes.prefix(line[end:])
+	run := line[start : end+rest]
+	return rest, len(run) >= minBase64 && strings.Contains(run, "+") && strings.Contains(run, "/")
+}

@@ -65,7 +65,17 @@ func appendLine(b []byte, a *apitypes.Attempt) line {
 
 // appendEscaped uses only escapes that JSON and Go share. It replaces invalid UTF-8.
 func appendEscaped(b []byte, text string) []byte {
-	for _, r := range text {
+	for {
+		n := 0
+		for n < len(text) && verbatim[text[n]] {
+			n++
+		}
+		b = append(b, text[:n]...)
+		if n == len(text) {
+			return b
+		}
+		r, size := utf8.DecodeRuneInString(text[n:])
+		text = text[n+size:]
 		switch {
 		case r == '"' || r == '\\':
 			b = append(b, '\\', byte(r))
@@ -77,8 +87,15 @@ func appendEscaped(b []byte, text string) []byte {
 			b = utf8.AppendRune(b, r)
 		}
 	}
-	return b
 }
+
+// verbatim holds the ASCII characters that need no escape.
+var verbatim = func() (set [256]bool) {
+	for c := ' '; c <= '~'; c++ {
+		set[c] = c != '"' && c != '\\'
+	}
+	return set
+}()
 
 // whole reports whether l has the outline of an entry, which the other methods require.
 func (l line) whole() bool {

@@ -48,6 +48,15 @@ class User extends \Illuminate\Database\Eloquent\Model
     protected $hidden = ['pin'];
 }
 
+// Stands in for TemplatedEmail, because the test environments lack the Twig bridge.
+class Templated extends \Symfony\Component\Mime\Email
+{
+    public function __serialize(): array
+    {
+        return ['order.html.twig', null, ['order' => 4713, 'resetToken' => 'hunter2'], parent::__serialize(), 'en'];
+    }
+}
+
 class Queue extends \Illuminate\Queue\NullQueue
 {
     public function save(string $name, object $job): void
@@ -77,11 +86,18 @@ $queue->save('sensitive', new Login($address, 'hunter2'));
 $queue->save('hidden', new Job(new User(['email' => $address, 'pin' => 'hunter2'])));
 $queue->save('named', new SyncOrder());
 $queue->save('chain', (new Job(1))->chain([new Login($address, 'hunter2')]));
+$queue->save('reset-url', new Job([$address, 'https://example.com/reset-password/' . str_pad('hunter2', 64, 'f')]));
+$queue->save('named-closure', \Illuminate\Queue\CallQueuedClosure::create(fn () => $address)->name('Greet'));
 
 $php = new Serialization\PhpSerializer();
 $email = (new \Symfony\Component\Mime\Email())->html($html)->from('shop@example.com')->subject('Order 4711')->to($address);
 $email->getHeaders()->addTextHeader('X-Api-Key', 'hunter2');
 save('mail', $php, new Envelope(new SendEmailMessage($email)));
+$email->html('Attached')->attach("\xff 41 \x00", 'invoice.pdf')->attach('order,4712', 'orders.csv');
+save('attachment', $php, new Envelope(new SendEmailMessage($email)));
+$templated = serialize(new Envelope(new SendEmailMessage((new Templated())->to($address))));
+$templated = str_replace('13:"App\Templated"', '39:"Symfony\Bridge\Twig\Mime\TemplatedEmail"', $templated);
+file_put_contents(__DIR__ . '/symfony-templated.txt', addslashes($templated));
 $login = new Envelope(new Login($address, 'hunter2'));
 $signing = new Serialization\SigningSerializer($php, 'key', [Login::class]);
 save('signed', $signing, $login);

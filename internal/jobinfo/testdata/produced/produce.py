@@ -1,10 +1,11 @@
 """Writes the Celery bodies in this directory: scripts/environments/run newest python3 produce.py"""
 
 import json
+from datetime import date
 from pathlib import Path
 from typing import Any
 
-from celery import Celery, signature
+from celery import Celery, signals, signature
 
 ADDRESS = "o'neil@example.com"
 
@@ -28,3 +29,14 @@ save("masked-long", args=["hunter2"], argsrepr="(...)", kwargs=long)
 save("protocol1-masked", protocol=1, args=["hunter2"], argsrepr="(<card>,)")
 save("deep", args=[{"order": {"customer": {"contact": {"to": ADDRESS}}}}])
 save("chain", chain=[signature("shop.notify", args=[ADDRESS], priority=5)])
+save("link", args=[ADDRESS, "See " + "x" * 1100 + " 4711"])
+save("types", args=(date(2026, 5, 6), None, True, 1.25, {7: "o'clock\n"}, (1,), [[(1,)]], "請求書 " * 300, ADDRESS))
+
+
+def mask(headers: dict[str, Any], **_: Any) -> None:
+    for name in ("argsrepr", "kwargsrepr"):
+        headers[name] = headers[name].replace("['hunter2']", "[...]").replace("hunter2", "hun...")
+
+
+signals.before_task_publish.connect(mask)
+save("signal", args=[ADDRESS, ["hunter2"]], kwargs={"pin": "hunter2", **long})

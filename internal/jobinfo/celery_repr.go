@@ -1,0 +1,109 @@
+package jobinfo
+
+import (
+	"cmp"
+	"strings"
+	"unicode/utf8"
+)
+
+// Celery's saferepr shortens a representation at these limits.
+const (
+	reprLength = 1024 // characters
+	reprLevels = 3
+)
+
+// isShortened reports whether repr is what Celery writes for a value that exceeds its limits. Any other difference between the two
+// may be a mask: one that a signal handler sets leaves no other trace in the message.
+func isShortened(repr string, value *node) bool {
+	m := reprMatcher{repr: repr}
+	count := 0
+	for i := range repr {
+		if count == reprLength {
+			m = reprMatcher{repr: repr[:i], long: true}
+			break
+		}
+		count++
+	}
+	return m.value(value, 0) && m.shortened || m.atLimit()
+}
+
+// reprMatcher consumes a Python representation. Its methods return false at the first difference from a JSON value.
+type reprMatcher struct {
+	repr      string
+	offset    int
+	long      bool // repr is only the first reprLength characters
+	shortened bool // a long string or a deep container was left out
+}
+
+var pythonLiterals = map[string]string{"null": "None", "true": "True", "false": "False"}
+
+func (m *reprMatcher) atLimit() bool { return m.long && m.offset == len(m.repr) }
+
+// skip consumes as much of text as follows, and reports whether that is all of it.
+func (m *reprMatcher) skip(text string) bool {
+	for i := range len(text) {
+		if m.offset == len(m.repr) || m.repr[m.offset] != text[i] {
+			return false
+		}
+		m.offset++
+	}
+	return true
+}
+
+func (m *reprMatcher) value(n *node, level int) bool {
+	switch {
+	case n.kind == literal:
+		return m.skip(cmp.Or(pythonLiterals[n.text], n.text))
+	case n.kind == quoted:
+		return m.text(n.text)
+	case n.get("__type__") != nil: // kombu's JSON for a date, UUID or Decimal
+		return m.constructor()
+	case m.skip("{"):
+		return m.elements(n, level) && m.skip("}")
+	case m.skip("["):
+		return m.elements(n, level) && m.skip("]")
+	}
+	return m.skip("(") && m.elements(n, level) && (m.skip(")") || m.skip(",)"))
+}
+
+func (m *reprMatcher) elements(n *node, level int) bool {
+	if level == reprLevels {
+		m.shortened = true
+		return m.skip("...")
+	}
+	separator := ""
+	for f := range n.all {
+		if !m.skip(separator) || n.kind == object && !m.key(f.name) || !m.value(f.value, level+1) {
+			return false
+		}
+		separator = ", "
+	}
+	return true
+}
+
+// key accepts a number too, which JSON has turned into a string.
+func (m *reprMatcher) key(name string) bool { return (m.text(name) || m.skip(name)) && m.skip(": ") }
+
+// text consumes a string. Celery cuts a long one at the last space before the limit, which can be near its start.
+func (m *reprMatcher) text(text string) bool {
+	isLong := m.offset+len(text) >= reprLength
+	if !m.skip("'") {
+		return false
+	}
+	escaped := strings.ReplaceAll(shorten(text, utf8.UTFMax*reprLength), "'", `\'`)
+	if m.skip(escaped) {
+		return m.skip("'")
+	}
+	m.shortened = true
+	return isLong && m.skip("...'")
+}
+
+// constructor consumes a call such as datetime.date(2026, 5, 1).
+func (m *reprMatcher) constructor() bool {
+	m.offset += nameBytes.prefix(m.repr[m.offset:])
+	if !m.skip("(") {
+		return false
+	}
+	m.offset += closingBracket(m.repr[m.offset:])
+	return m.skip(")")
+}
