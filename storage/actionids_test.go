@@ -31,7 +31,7 @@ func TestOlderMastersResumeOnlyActionsThatTheyKnow(t *testing.T) {
 		if f := tt.request.Filter; f.Class+f.Search != "" && json.Unmarshal(value, new(storedIDs)) == nil { // the second try of aa84459d
 			t.Errorf("%s: an older master reads %s", name, value)
 		}
-		if tt.request.Filter.Search != "" && json.Unmarshal(value, new([1]storedIDs)) == nil {
+		if tt.request.Filter.parsesBodies() && json.Unmarshal(value, new([1]storedIDs)) == nil {
 			t.Errorf("%s: a master of 1.4 reads %s", name, value)
 		}
 		request, _ := encodeRequest(tt.request)
@@ -42,11 +42,13 @@ func TestOlderMastersResumeOnlyActionsThatTheyKnow(t *testing.T) {
 	}
 }
 
-// A search now matches more than it did in 1.4, where it was confirmed.
-func TestOlderSearchResumesOnlyWithItsIDs(t *testing.T) {
-	for value, want := range map[string]error{`[{"Selected":[1],"Spared":null}]`: nil, `[{"Selected":null,"Spared":null}]`: errOlderSearch} {
-		if _, err := decodeIDs([]byte(value), &ActionRequest{Filter: MessageFilter{Search: "x"}}); err != want {
-			t.Errorf("%s: got %v, want %v", value, err, want)
+// A search or a job class can match more than it did in 1.4, where it was confirmed.
+func TestOlderSelectorResumesOnlyWithItsIDs(t *testing.T) {
+	for value, want := range map[string]error{`[{"Selected":[1],"Spared":null}]`: nil, `[{"Selected":null,"Spared":null}]`: errOlderSelector} {
+		for _, f := range []MessageFilter{{Search: "x"}, {Class: "x"}} {
+			if _, err := decodeIDs([]byte(value), &ActionRequest{Filter: f}); err != want {
+				t.Errorf("%s with %+v: got %v, want %v", value, f, err, want)
+			}
 		}
 	}
 }

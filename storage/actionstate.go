@@ -64,18 +64,16 @@ type storedIDs struct{ Selected, Spared []uint64 }
 
 // encodeIDs returns a plain list if every release can carry out r. Otherwise it returns a storedIDs, which makes an older master end the
 // action with an error, instead of taking unconfirmed or spared jobs, or ignoring the group limit. Some releases read that form, but would ignore
-// Filter.Class and Filter.Search. With these, it is wrapped in a list, which none of them can read. A search gets a second list,
-// because 1.4 searches only the start of a job and ignores Filter.IgnoreCase.
+// Filter.Class and Filter.Search. With these, it is wrapped in two lists, which none of them can read. Neither can 1.4, which uses
+// one list: it searches only the start of a job, ignores Filter.IgnoreCase, and gives some jobs another class.
 func encodeIDs(r *ActionRequest, spared map[uint64]bool) []byte {
 	selected := slices.DeleteFunc(slices.Clone(r.Filter.IDs), func(id uint64) bool { return spared[id] })
 	var ids any = selected
 	byTime := r.SelectedMS != 0 && r.State <= Delayed
 	stored := storedIDs{selected, slices.Sorted(maps.Keys(spared))}
 	switch {
-	case r.Filter.Search != "":
+	case r.Filter.parsesBodies():
 		ids = [][]storedIDs{{stored}}
-	case r.Filter.Class != "":
-		ids = []storedIDs{stored}
 	case selected == nil && (byTime || len(spared) > 0) || r.GroupLimit != 0:
 		ids = stored
 	}
@@ -83,18 +81,18 @@ func encodeIDs(r *ActionRequest, spared map[uint64]bool) []byte {
 	return value
 }
 
-var errOlderSearch = errors.New("an older release started it, and its search may now match more jobs than were confirmed; start it again")
+var errOlderSelector = errors.New("an older release started it, and its job class or search may now match more jobs than were confirmed; start it again")
 
 // decodeIDs is the reverse of encodeIDs.
 func decodeIDs(value []byte, r *ActionRequest) (spared map[uint64]bool, err error) {
 	var ids storedIDs
 	switch {
-	case r.Filter.Search != "" && bytes.HasPrefix(value, []byte("[[")):
+	case r.Filter.parsesBodies() && bytes.HasPrefix(value, []byte("[[")):
 		err = json.Unmarshal(value, &[1][1]*storedIDs{{&ids}})
 	case r.Filter.parsesBodies():
 		err = json.Unmarshal(value, &[1]*storedIDs{&ids})
-		if err == nil && r.Filter.Search != "" && ids.Selected == nil {
-			err = errOlderSearch
+		if err == nil && ids.Selected == nil {
+			err = errOlderSelector
 		}
 	case json.Unmarshal(value, &ids.Selected) != nil:
 		err = json.Unmarshal(value, &ids)
