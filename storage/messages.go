@@ -134,6 +134,7 @@ func (f *MessageFilter) match() func(row *queue.Row) bool {
 	if f.IgnoreCase {
 		search = search.IgnoringCase()
 	}
+	matchesBody := rememberLargeMatch(search.MatchesBody)
 	return func(row *queue.Row) bool {
 		var m queue.Fields
 		if row.More != nil {
@@ -149,7 +150,7 @@ func (f *MessageFilter) match() func(row *queue.Row) bool {
 		return (!f.HasGroup || inGroup) && (f.Until.IsZero() || row.Died != 0 && m.Died <= until) &&
 			bytes.Contains(m.Error, failure) && (bytes.Contains(row.Body, text) || bytes.Contains(m.Error, text) || bytes.Contains(m.Trace, text)) &&
 			(f.Class == "" || string(jobinfo.AppendClass(make([]byte, 0, len(f.Class)), row.Body)) == f.Class) &&
-			(f.Search == "" || search.MatchesBody(row.Body))
+			(f.Search == "" || matchesBody(row.Body))
 	}
 }
 

@@ -3,8 +3,10 @@ package storage
 import (
 	"cmp"
 	"context"
+	"hash/maphash"
 	"math"
 	"math/bits"
+	"sync/atomic"
 	"time"
 
 	"qserver/storage/checkpoint"
@@ -118,6 +120,24 @@ const parsedRows = 10_000
 // parsedBytes replaces checkpoint.SearchBytes for MessageFilter.Search, which parses whole bodies. lockForRows must be able to
 // parse the matches again between two checkpoints.
 const parsedBytes = 4 << 20
+
+// rememberLargeMatch wraps matches so that it recognizes the last matching body of parsedBytes or more by its hash. Parsing such a body
+// can outlast the interval between checkpoints, so lockForRows might never finish. Each call of Store.search reads at most one.
+func rememberLargeMatch(matches func(body []byte) bool) func(body []byte) bool {
+	seed := maphash.MakeSeed()
+	var last atomic.Uint64
+	return func(body []byte) bool {
+		if len(body) < parsedBytes {
+			return matches(body)
+		}
+		hash := maphash.Bytes(seed, body)
+		if hash != last.Load() && !matches(body) {
+			return false
+		}
+		last.Store(hash)
+		return true
+	}
+}
 
 // maxSearched returns how many messages the next search may read.
 func (sel *selection) maxSearched() int64 {
