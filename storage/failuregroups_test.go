@@ -1,14 +1,17 @@
 package storage_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"qserver/storage"
+	"qserver/storage/folder"
 	"qserver/storage/offline"
 	"qserver/storage/queue"
 )
@@ -95,4 +98,30 @@ func TestHandledFailuresBeforeFormat4(t *testing.T) {
 	if st, groups := s.Stats(), s.FailureGroups(); st.TotalAcked != 3 || st.TotalHandled != 0 || len(groups) != 0 {
 		t.Errorf("format 3 has stored %d handled failures among %d acks, and the groups %v", st.TotalHandled, st.TotalAcked, groups)
 	}
+}
+
+func TestDefragErasesExpiredFailures(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		dir, o := t.TempDir(), storage.Options{Sync: storage.SyncNever}
+		s := open(t, dir, o)
+		failHandled(t, s, 1, 1)
+		if err := s.Close(); err != nil {
+			t.Fatal(err)
+		}
+		for _, wantKept := range []bool{true, false} {
+			time.Sleep(4 * 24 * time.Hour)
+			if _, _, err := offline.Defrag(dir, nil); err != nil {
+				t.Fatal(err)
+			}
+			data, err := os.ReadFile(folder.TreePath(dir))
+			if kept := bytes.Contains(data, []byte("boom")); err != nil || kept != wantKept {
+				t.Fatalf("the tree has the error: %t, want %t; %v", kept, wantKept, err)
+			}
+		}
+		s = open(t, dir, o)
+		failHandled(t, s, 1, 1)
+		if groups := s.FailureGroups(); len(groups) != 1 || groups[0].Count != 1 || groups[0].Class != "Job0" {
+			t.Errorf("after the same failure, the groups are %+v", groups)
+		}
+	})
 }

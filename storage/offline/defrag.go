@@ -18,8 +18,9 @@ import (
 	"qserver/storage/ulog"
 )
 
-// Defrag checkpoints the update log, deletes the segments that neither a slave nor a rejoin needs, and compacts the tree.
-// It returns the size of the tree and the log before and after. An interruption loses nothing. It refuses a folder in use.
+// Defrag checkpoints the update log, deletes the segments that neither a slave nor a rejoin needs, erases the errors of expired
+// handled failures, and compacts the tree. It returns the size of the tree and the log before and after.
+// An interruption loses nothing. It refuses a folder in use.
 func Defrag(dir string, progress Progress) (before, after int64, err error) {
 	return DefragWithLog(dir, progress, slog.New(slog.DiscardHandler))
 }
@@ -39,6 +40,9 @@ func DefragWithLog(dir string, progress Progress, log *slog.Logger) (before, aft
 	// The server recognizes a backup by its missing log, and a received snapshot replaces the log.
 	if err == nil && logBytes > 0 && !folder.CopyReady(dir) {
 		err = trimLog(dir, progress)
+		if err == nil {
+			err = checkpoint.EditAdmin(folder.TreePath(dir), eraseExpiredFailure)
+		}
 	}
 	if err == nil {
 		_, _, err = tree.Defrag(folder.TreePath(dir), tree.Options{Tables: schema.Specs(), Log: log}, stepOf(progress, "defrag"))
@@ -47,6 +51,18 @@ func DefragWithLog(dir string, progress Progress, log *slog.Logger) (before, aft
 		treeBytes, logBytes, err = sizes(dir)
 	}
 	return before, treeBytes + logBytes, folder.Classify(err)
+}
+
+// eraseExpiredFailure returns the row of an expired group of handled failures without its texts, and nil for any other row.
+func eraseExpiredFailure(key string, value []byte) []byte {
+	if !schema.IsFailureGroup([]byte(key)) {
+		return nil
+	}
+	_, g, err := schema.DecodeFailureGroup([]byte(key), value)
+	if err != nil || !g.EraseIfExpired(time.Now().UnixMilli()) {
+		return nil
+	}
+	return schema.AppendFailureGroup(nil, &g)
 }
 
 func sizes(dir string) (treeBytes, logBytes int64, err error) {

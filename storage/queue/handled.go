@@ -27,6 +27,18 @@ type FailureGroup struct {
 // does not evict a frequent one.
 func (g *FailureGroup) rank() int64 { return g.Last + 60_000*min(g.Count, 60) }
 
+func (g *FailureGroup) expired(now int64) bool { return now-g.Last > failureGroupTTL }
+
+// EraseIfExpired reports whether g has expired at now, Unix ms, and if so clears its texts, which may be personal data. The other
+// fields stay, so that all replicas still evict the same groups.
+func (g *FailureGroup) EraseIfExpired(now int64) bool {
+	if !g.expired(now) {
+		return false
+	}
+	g.Class, g.Text, g.Error = "", "", ""
+	return true
+}
+
 // FailureGroups has a group in each slot, or the zero value where a stored one was lost. Groups outlive their queues.
 type FailureGroups []FailureGroup
 
@@ -41,13 +53,16 @@ func (s *FailureGroups) Add(queue string, f *Fields) (slot int) {
 	text, _ := GroupOf(f.Error)
 	key := GroupNumber(append(appendBytes(appendBytes(make([]byte, 0, 512), []byte(queue)), f.Class), text...))
 	slot = slices.IndexFunc(*s, func(g FailureGroup) bool { return g.Key == key })
-	if slot < 0 || f.Died-(*s)[slot].Last > failureGroupTTL {
+	if slot < 0 || (*s)[slot].expired(f.Died) {
 		if slot < 0 {
 			slot = s.slotFor(queue)
 		}
-		s.Restore(slot, FailureGroup{Key: key, Queue: queue, Class: string(f.Class), Text: string(text), First: f.Died})
+		s.Restore(slot, FailureGroup{Key: key, Queue: queue, First: f.Died})
 	}
 	g := &(*s)[slot]
+	if g.Class == "" && g.Text == "" { // new or erased
+		g.Class, g.Text = string(f.Class), string(text)
+	}
 	if g.Count, g.Last = g.Count+1, max(g.Last, f.Died); g.Error != string(f.Error) {
 		g.Error = string(f.Error)
 	}
@@ -100,5 +115,5 @@ func (ix *Index) RestoreFailureGroup(slot int, g FailureGroup) { ix.failureGroup
 
 // FailureGroups returns a copy of the groups that have not expired at now, Unix ms.
 func (ix *Index) FailureGroups(now int64) []FailureGroup {
-	return slices.DeleteFunc(slices.Clone(ix.failureGroups), func(g FailureGroup) bool { return g.Key == 0 || now-g.Last > failureGroupTTL })
+	return slices.DeleteFunc(slices.Clone(ix.failureGroups), func(g FailureGroup) bool { return g.Key == 0 || g.expired(now) })
 }

@@ -41,3 +41,19 @@ func TestFailureGroupsAreBounded(t *testing.T) {
 		t.Error("a group that has expired continues its count")
 	}
 }
+
+// A lagging replica can receive a failure from before the group expired.
+func TestErasedFailureGroupRegainsItsTexts(t *testing.T) {
+	failure := &queue.Fields{Died: 1, Class: []byte("Job"), Error: []byte("boom")}
+	var master queue.FailureGroups
+	master.Add("q", failure)
+	replica := slices.Clone(master)
+	if !replica[0].EraseIfExpired(8 * 24 * 3_600_000) {
+		t.Fatal("the group has not expired")
+	}
+	master.Add("q", failure)
+	replica.Add("q", failure)
+	if !slices.Equal(replica, master) {
+		t.Errorf("the replica has %+v, want %+v", replica, master)
+	}
+}
