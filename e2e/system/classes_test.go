@@ -17,28 +17,31 @@ import (
 var classesControl = flag.String("classes.control", "", "a server without job classes for BenchmarkTargetJobClasses; default: release 1.3")
 
 // BenchmarkTargetJobClasses compares the server's CPU time per job, from enqueue to ack, with and without job classes and the
-// job log. The jobs are those of the four frameworks in turn. It prints a Markdown table.
+// job log, and with that of the previous release. The jobs are those of the four frameworks in turn. It prints a Markdown table.
 func BenchmarkTargetJobClasses(b *testing.B) {
 	const rounds = 9
 	control := *classesControl
 	if control == "" {
 		control = harness.ReleaseBinary(b, "aa84459d")
 	}
-	servers := [][]string{{control}, {harness.Binary(b)}, {harness.Binary(b), "-job-log", "1GiB"}}
-	fmt.Println("| jobs at a time | control, µs | with classes, ratio | and the job log, ratio |\n| ---: | ---: | ---: | ---: |")
+	current := harness.Binary(b)
+	previous := harness.ReleaseBinary(b, harness.PreviousRelease())
+	servers := [][]string{{control}, {current}, {current, "-job-log", "1GiB"}, {previous}, {previous, "-job-log", "1GiB"}}
+	fmt.Println("| jobs at a time | control, µs | with classes, ratio | and the job log, ratio | with classes, to the previous release | and the job log, to the previous release |")
+	fmt.Println("| ---: | ---: | ---: | ---: | ---: | ---: |")
 	for _, load := range []struct {
 		depth, jobs int
 		server      int // that has a target
 		target      float64
 	}{{100, 100_000, 1, 1.05}, {1, 4000, 2, 1.25}} {
-		var columns [3][]float64
+		var columns [5][]float64
 		for round := range rounds {
-			var took [3]float64
+			var took [5]float64
 			for i := range servers {
 				i = (i + round) % len(servers)
 				took[i] = cpuOfJobs(b, servers[i], load.depth, load.jobs).Seconds() * 1e6 / float64(load.jobs)
 			}
-			for i, figure := range []float64{took[0], took[1] / took[0], took[2] / took[0]} {
+			for i, figure := range []float64{took[0], took[1] / took[0], took[2] / took[0], took[1] / took[3], took[2] / took[4]} {
 				columns[i] = append(columns[i], figure)
 			}
 		}
