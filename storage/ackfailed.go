@@ -36,8 +36,7 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 		return err
 	}
 	defer s.unlockIndex()
-	again := Pick{Receipt: h.holder.Receipt, RunTime: p.RunTime}
-	if r, err = c.pickLocked(queue.ToTouch, name, again); err != nil { // ToAck would count as a second reply
+	if r, err = c.pickLocked(queue.ToTouch, name, Pick{Receipt: h.holder.Receipt}); err != nil { // ToAck would count as a second reply
 		return err
 	}
 	if !s.admission.acksFitLocked(failedRecords + int64(len(class))/ackBytes + int64(len(reason))/ackBytes) {

@@ -372,3 +372,9 @@ func TestAckOfLoggedLeaseWaitsForMajority(t *testing.T) {
 		}
 	})
 }
+
+// Another field would break the unkeyed literals of released programs, which apidiff does not report.
+var _ = storage.Pick(struct {
+	Receipt uint64
+	Tag     []byte
+}{})

@@ -6,33 +6,29 @@ import (
 	"time"
 )
 
-// attemptHints is what a worker adds about an attempt when it ends the delivery, as in Prun_us=1500,skipped=terminated. Older servers
-// ignore the flag P, so a client needs no fallback.
-type attemptHints struct {
-	runTime    time.Duration // 0: not reported
-	skipped    bool
-	skipReason []byte
-}
-
-// attemptHints reads them from a command with a receipt. It ignores what it cannot parse, because proxies use the flag too, and a refused
-// ack would repeat the job.
-func (c *conn) attemptHints() (h attemptHints) {
+// attemptHint returns one of the hints that a worker adds when it ends a delivery by receipt, as in Prun_us=1500,skipped=terminated.
+// Older servers ignore the flag P, so a client needs no fallback.
+func (c *conn) attemptHint(name string) (value []byte, ok bool) {
 	list := c.hint("")
 	if len(list) == 0 || c.cmd.Key.Receipt == 0 {
-		return h
+		return nil, false
 	}
 	for hint := range bytes.SplitSeq(list, []byte(",")) {
-		name, value, _ := bytes.Cut(hint, []byte("="))
-		switch string(name) {
-		case "run_us":
-			const bits = 50 // so that it fits a Duration
-			if us, err := strconv.ParseUint(string(value), 10, bits); err == nil {
-				h.runTime = max(time.Duration(us)*time.Microsecond, time.Nanosecond)
-			}
-		case "skipped":
-			h.skipped = true
-			h.skipReason = value
+		if key, value, _ := bytes.Cut(hint, []byte("=")); string(key) == name {
+			return value, true
 		}
 	}
-	return h
+	return nil, false
+}
+
+// reportRunTime passes the hint run_us to the session. It ignores an invalid value, because a refused ack would repeat the job.
+func (c *conn) reportRunTime() {
+	value, ok := c.attemptHint("run_us")
+	if !ok {
+		return
+	}
+	const bits = 50 // so that it fits a Duration
+	if us, err := strconv.ParseUint(string(value), 10, bits); err == nil {
+		c.session.ReportRunTime(c.cmd.Key.Receipt, time.Duration(us)*time.Microsecond)
+	}
 }

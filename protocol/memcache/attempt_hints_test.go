@@ -13,7 +13,7 @@ func TestAttemptHints(t *testing.T) {
 	const unhinted = "1 succeeded, 0 failed, waited 0, ran 2"
 	for command, want := range map[string]string{
 		"md q C%d Prun_us=500000":                     "1 succeeded, 0 failed, waited 1.5, ran 0.5",
-		"md q C%d Pother,run_us=0":                    "1 succeeded, 0 failed, waited 2, ran 1e-09",
+		"md q C%d Pother,run_us=0":                    "1 succeeded, 0 failed, waited 2, ran 0",
 		"ms q 1 Lfail,id=%d,ack Prun_us=500000\r\nx":  "0 succeeded, 1 failed, waited 1.5, ran 0.5",
 		"ms q 1 Lfail,id=%d,bury Prun_us=500000\r\nx": "0 succeeded, 1 failed, waited 1.5, ran 0.5",
 		"md q C%d Prun_us=9000000":                    unhinted,
@@ -32,6 +32,7 @@ func TestAttemptHints(t *testing.T) {
 			}
 			c.want(job + "\r\n")
 			time.Sleep(2 * time.Second)
+			c.do(fmt.Sprintf("md q C%d Prun_us=7\r\n", receipt+1), "NF\r\n") // must not affect the next command
 			c.do(fmt.Sprintf(command, receipt)+"\r\n", "HD\r\n")
 
 			got := ""

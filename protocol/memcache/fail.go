@@ -44,8 +44,8 @@ func report(k *wire.Key, text []byte) queue.Report {
 // answered.
 func (c *conn) giveBack(text []byte) bool {
 	k := &c.cmd.Key
+	c.reportRunTime()
 	end := func(name []byte, p storage.Pick) error {
-		p.RunTime = c.attemptHints().runTime
 		if k.Options&wire.OptAck != 0 {
 			return c.session.AckFailed(name, p, text)
 		}
