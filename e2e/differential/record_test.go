@@ -39,7 +39,7 @@ var recordedApps = map[string]recordedApp{
 	},
 	"Laravel": {
 		start:    func(r *run) *harness.Process { return r.start(laravelArtisan(r, "app:run", "require 'record.php';")) },
-		outcomes: map[string]int{"succeeded": 9, "handled": 2, "failed": 1, "released": 1, "skipped": 4},
+		outcomes: map[string]int{"succeeded": 10, "handled": 2, "failed": 1, "released": 1, "skipped": 4},
 	},
 	"Symfony": {
 		start:    func(r *run) *harness.Process { return r.start(symfonyConsole(r, "app:run", "require 'record.php';")) },
@@ -47,7 +47,7 @@ var recordedApps = map[string]recordedApp{
 	},
 	"Celery": {
 		start:    func(r *run) *harness.Process { return (&celeryApp{run: r}).python("record.py") },
-		outcomes: map[string]int{"succeeded": 10, "handled": 3, "dead": 1, "skipped": 2},
+		outcomes: map[string]int{"succeeded": 11, "handled": 4, "dead": 1, "skipped": 2},
 	},
 }
 

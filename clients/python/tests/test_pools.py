@@ -86,7 +86,8 @@ class Pool:
         self.eventually(self.runs, 9)
         self.wait_counts()
         failures = self.api("failures")["failures"]
-        self.assertCountEqual([failure["last_error"].split("\n")[0] for failure in failures], ["ValueError: busy", "OSError: no route"])
+        errors = [failure["last_error"].split("\n")[0] for failure in failures]
+        self.assertCountEqual(errors, ["KeyError: 'expected'", "ValueError: busy", "OSError: no route"])
 
     @only("prefork", "threads", reason="one pool of each kind is enough")
     def test_last_attempt_calls_the_errback(self):

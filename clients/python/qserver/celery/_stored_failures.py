@@ -41,8 +41,10 @@ def _watch_backend(backend_class: Any) -> None:
 
 
 def _note_result(task_id: object = None, result: object = None, state: object = None, *_args: object, **_kwargs: object) -> None:
-    if state == states.FAILURE and (task := get_current_task()) and task.request.id == task_id:
-        setattr(task.request, _REASON, _describe_result(result)[:MAX_REASON])
+    task = get_current_task()
+    if task and task.request.id == task_id:
+        reason = _describe_result(result)[:MAX_REASON] if state == states.FAILURE else None
+        setattr(task.request, _REASON, reason)
 
 
 @cache

@@ -110,6 +110,8 @@ class Request(request.Request):
             self.message.handled = True
             self.message.failure = self._reason_for_retry(error, exc_info.traceback)
         elif kwargs.get("return_ok") and not exc_info.internal and self._expects(error):  # raised by the task; its result is stored
+            self.message.handled = True
+            self.message.failure = _reason(error, exc_info.traceback)
             self.acknowledge()
         elif isinstance(error, Ignore):
             self.message.handled = True

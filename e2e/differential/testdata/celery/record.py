@@ -27,6 +27,8 @@ class NotedRequest(Request):
         super().on_accepted(pid, time_accepted)
 
     def acknowledge(self) -> None:
+        if self.acknowledged:
+            return
         super().acknowledge()
         attempt = {"message": self.message.job.id, "class": self.name, "outcome": "skipped"}
         retries = self.request_dict["retries"]
@@ -41,9 +43,11 @@ class NotedRequest(Request):
 
 
 @signals.task_postrun.connect
-def note_outcome(task: Task, task_id: str, state: str, **_: Any) -> None:
+def note_outcome(task: Task, task_id: str, state: str, retval: object, **_: Any) -> None:
     if state == states.IGNORED:
         outcome = "handled" if task.backend.get_state(task_id) == states.FAILURE else "succeeded"
+    elif isinstance(retval, task.throws):
+        outcome = "handled"
     else:
         outcome = OUTCOMES[state]
     (DIRECTORY / f"{task_id} {task.request.retries}").write_text(outcome)
@@ -57,7 +61,7 @@ def send_mail(html: str, to: str) -> None:
     time.sleep(WORK_MS / 1000)
 
 
-@app.task(Request=NotedRequest, bind=True)
+@app.task(Request=NotedRequest, bind=True, throws=(KeyError,))
 def sync(self: Task, name: str) -> None:
     time.sleep(WORK_MS / 1000)
     match name:
@@ -71,6 +75,12 @@ def sync(self: Task, name: str) -> None:
         case "marked":
             self.backend.mark_as_failure(self.request.id, ValueError("marked"))
             raise Ignore
+        case "expected":
+            raise KeyError("no such order")
+        case "recovered":
+            self.backend.mark_as_failure(self.request.id, ValueError("first try"))
+            self.update_state(state=states.SUCCESS)
+            raise Ignore
         case "replaced":
             self.replace(sync.si("replacement"))
 
@@ -79,7 +89,7 @@ send_mail.delay(html="<p>Thank you for your order.</p>" * 100, to="dora@example.
 send_mail.apply_async(kwargs={"html": "Shipped", "to": "o'neil@example.com"}, shadow="shop.notify")
 (sync.si("first") | sync.si("second")).delay()
 group(sync.si("teapot"), sync.si("山田")).delay()
-for name in ("plain", "retried", "broken", "declined", "marked", "replaced"):
+for name in ("plain", "retried", "broken", "declined", "marked", "expected", "recovered", "replaced"):
     sync.delay(name)
 sync.apply_async(["expired"], expires=0.001)
 sync.delay("revoked").revoke()

@@ -47,6 +47,7 @@ Bus::batch([new Sync('canceling'), new Sync('canceled')])->dispatch();
 foreach (['retried', 'postponed', 'broken', 'deleting', 'needless', 'vetoed'] as $name) {
     dispatch(new Sync($name));
 }
+app('queue')->push(CustomHandler::class, ['name' => 'custom']);
 dispatch(new Sync('expired', retryUntil: 1));
 DB::unprepared('create table orders (id integer primary key)');
 dispatch(new Sync('orphaned', Order::create()));
