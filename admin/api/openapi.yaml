@@ -960,6 +960,7 @@ components:
         error: {type: string, description: "why it could not be searched"}
         from: {type: string}
         to: {type: string}
+        begins: {type: string, description: "the start of the log, if it has nothing of the period"}
         gaps: {type: array, items: {$ref: "#/components/schemas/Gap"}}
     Gap:
       description: "A period in which entries, or their arguments, may be missing."

@@ -60,7 +60,12 @@ type Coverage struct {
 	From  time.Time `json:"from,omitzero"`
 	To    time.Time `json:"to,omitzero"`
 	Gaps  []Gap     `json:"gaps,omitempty"`
+
+	Begins time.Time `json:"begins,omitzero"` // the start of the log, if it has nothing of the period
 }
+
+// OtherServers is the Node of a Coverage that stands for a server's master or slaves, which a search never includes.
+const OtherServers = "master/slave"
 
 // Gap is a period in which entries, or their arguments, may be missing.
 type Gap struct {

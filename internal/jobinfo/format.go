@@ -137,6 +137,8 @@ func (l *line) arguments(arguments []field) { l.fields(&node{kind: list, fields:
 
 func (l *line) fields(n *node) {
 	count := 0
+	var previous *node
+	isPair := l.depth > 0 && n.kind == list && len(n.fields) == 2 // two arguments are no pair
 	for f := range n.all {
 		if count > 0 {
 			l.punctuate(", ")
@@ -154,7 +156,9 @@ func (l *line) fields(n *node) {
 			l.write(l.text(&node{text: f.name}), "")
 			l.punctuate(": ")
 		}
-		if l.masker != nil && l.masker.hides(f) {
+		isSecret := l.masker != nil && (l.masker.hides(n, f) || f.name == "" && l.masker.labelsNext(previous.str(), isPair))
+		previous = f.value
+		if isSecret {
 			f.value = l.masker.replacement(f.value)
 		}
 		l.value(f.value)

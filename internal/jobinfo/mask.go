@@ -7,7 +7,8 @@ import (
 	"unicode/utf8"
 )
 
-const mask = "[masked]"
+// Mask replaces a secret.
+const Mask = "[masked]"
 
 var (
 	secretNames   = strings.Fields("passw secret token api_key private_key authorization credential cookie cvv cvc")
@@ -17,9 +18,10 @@ var (
 // Masker replaces the values whose names contain a secret's name, ignoring case and punctuation. A nil Masker knows the
 // built-in names. It is safe for concurrent use.
 type Masker struct {
-	names   [256][]string  // folded, by their first byte
-	endings [trigrams]bool // the last trigram of each name
-	unusual bool           // a name has no such trigram
+	names    [256][]string // folded, by their first byte
+	endings  []ending
+	trigrams [trigrams]bool // the last trigram of each name
+	unusual  bool           // a name has no such trigram
 }
 
 // NewMasker returns a Masker for the built-in names and the extra ones. It ignores a name without a letter or digit.
@@ -34,29 +36,36 @@ func NewMasker(extra []string) *Masker {
 	return m
 }
 
-// trigrams is the number of hashes of three ASCII letters or digits. Each contributes its five low bits, which ignores case.
-const trigrams = 1 << 15
+// tail is a hash of the last ASCII letters and digits of a text. Each contributes its five low bits, which ignores case.
+type tail uint64
 
-func nextTrigram(trigram uint, c byte) uint { return (trigram<<5 | uint(c&31)) % trigrams }
+const trigrams = 1 << 15 // the number of tails of three characters
+
+func (t tail) add(c byte) tail { return t<<5 | tail(c&31) }
+
+// ending is the tail of a name, and the bits that it occupies.
+type ending struct{ tail, bits tail }
 
 var alphanumericBytes = newByteSet(alphanumerics)
 
 func (m *Masker) addEnding(name string) {
-	var trigram uint
+	var e ending
 	for _, c := range []byte(name) {
-		trigram = nextTrigram(trigram, c)
+		e.tail = e.tail.add(c)
+		e.bits = e.bits.add(0xff)
 	}
-	m.endings[trigram] = true
+	m.endings = append(m.endings, e)
+	m.trigrams[e.tail%trigrams] = true
 	m.unusual = m.unusual || len(name) < 3 || alphanumericBytes.prefix(name) < len(name)
 }
 
 // mayNameSecret rules out most texts in one cheap pass.
 func (m *Masker) mayNameSecret(text string) bool {
-	var trigram uint
+	var t tail
 	for i := range len(text) {
 		if c := text[i]; alphanumericBytes[c] {
-			trigram = nextTrigram(trigram, c)
-			if m.endings[trigram] {
+			t = t.add(c)
+			if m.trigrams[t%trigrams] && slices.ContainsFunc(m.endings, func(e ending) bool { return t&e.bits == e.tail }) {
 				return true
 			}
 		}
@@ -78,6 +87,9 @@ func appendFolded(b []byte, name string) []byte {
 }
 
 func (m *Masker) isSecret(name string) bool {
+	if !m.mayNameSecret(name) {
+		return false
+	}
 	folded := appendFolded(make([]byte, 0, 64), name)
 	for i, c := range folded {
 		for _, secret := range m.names[c] {
@@ -89,11 +101,13 @@ func (m *Masker) isSecret(name string) bool {
 	return false
 }
 
-func (m *Masker) hides(f field) bool { return f.value.secret || f.name != "" && m.isSecret(f.name) }
+func (m *Masker) hides(parent *node, f field) bool {
+	return f.value.secret || f.name != "" && m.isSecret(f.name) || isValueName(f.name) && m.isSecretRecord(parent)
+}
 
 // replacement returns what is written for a secret. Of an object such as a login's credentials, the mail address stays.
 func (m *Masker) replacement(secret *node) *node {
-	masked := &node{text: mask}
+	masked := &node{text: Mask}
 	email := field{"email", secret.get("email")}
 	if !strings.Contains(email.value.str(), "@") {
 		return masked

@@ -25,13 +25,22 @@ func TestTextIsMasked(t *testing.T) {
 		`{:token=>"«t»", "secret" => «1», password: "«p»", id: 1}`,
 		`a:2:{s:5:"token";«s:3:"a;b";»s:2:"id";i:1;}`,
 		`<password>«p»</password><id>1</id>`,
+		`{"headers": [["Authorization", "«Bearer t»"], ["Accept", "a"]]} [(b'cookie', b'«c»')]`,
+		`"[[\"token\",\"«t»\"]]" ["token@example.com", "a"] ["password", "email", "id"]`,
+		`[{"name": "password", "value": "«p»"}, {"name": "id", "value": 1}, {"Value": «2», "Key": "cvv"}]`,
+		`<input name="token" type="hidden" value="«t»"><input name="id" value="1">`,
+		`Command failed: mysql --password «a&b» --no-password --token «t» shop`,
+		`['mysql', '--no-password', '--password', '«p»', 'shop'] 'mysql' '--password' '«p»'`,
+		`Invalid token '«t»' for secret 'api_key': «k»`,
+		`{"text":"your token ","id":1}`,
+		`Incorrect API key provided: «k»`,
 		`TokenError: expired at token.rb:12`,
 		`Token::InvalidToken: expired`,
 		`App\BadPassword: too short in /app/Password.php:3`,
 		`KeyError: 'token'; the password is missing for token@example.com`,
 	} {
 		text := strings.NewReplacer("«", "", "»", "").Replace(marked)
-		want := regexp.MustCompile("«.*?»").ReplaceAllString(marked, mask)
+		want := regexp.MustCompile("«.*?»").ReplaceAllString(marked, Mask)
 		if got := masker.Text(text); got != want {
 			t.Errorf("\n got %s\nwant %s", got, want)
 		}
@@ -43,8 +52,22 @@ func TestTextIsMasked(t *testing.T) {
 
 func TestShortAndNonASCIINamesAreMasked(t *testing.T) {
 	for name, text := range map[string]string{"pw": `myPW=1`, "暗証": `"\u6697\u8a3c":1`} {
-		if got := NewMasker([]string{name}).Text(text); !strings.HasSuffix(got, mask) {
+		if got := NewMasker([]string{name}).Text(text); !strings.HasSuffix(got, Mask) {
 			t.Errorf("%s: got %s", name, got)
+		}
+	}
+}
+
+func TestLabeledArgumentsAreMasked(t *testing.T) {
+	for arguments, want := range map[string]string{
+		`[["Authorization","S"],["Accept","a"]]`: `[["Authorization", [masked]], ["Accept", "a"]]`,
+		`{"value":"S","name":"password"}`:        `{value: [masked], name: "password"}`,
+		`["mysql","--password","S","shop"]`:      `["mysql", "--password", [masked], "shop"]`,
+		`"password_reset",4711`:                  `"password_reset", 4711`,
+	} {
+		got, _ := defaultMasker.Summarize([]byte(`{"job_class":"A","job_id":"j","arguments":[` + arguments + `]}`))
+		if got.Arguments != want {
+			t.Errorf("got %s, want %s", got.Arguments, want)
 		}
 	}
 }

@@ -10,7 +10,8 @@ import (
 const maxTextName = 100
 
 var (
-	separatorStarts = newByteSet(":=;>%/")
+	separatorStarts = newByteSet(":=;>%/, ")
+	schemeEnds      = newByteSet(":")
 	tokenBytes      = newByteSet(alphanumerics + "_-")
 	nameBytes       = newByteSet(alphanumerics + "_-.[]%")
 	spaces          = newByteSet(" \t\r\n")
@@ -26,20 +27,24 @@ var (
 // serialized PHP write them, and as Python, Ruby and PHP print them. It also masks the password in scheme://user:password@host.
 func (m *Masker) Text(text string) string {
 	m = cmp.Or(m, defaultMasker)
-	if !m.mayNameSecret(text) && !mayHaveURLPassword(text) {
-		return text
+	separators := separatorStarts
+	if !m.mayNameSecret(text) {
+		if !mayHaveURLPassword(text) {
+			return text
+		}
+		separators = schemeEnds
 	}
 	var b []byte
 	copied := 0
 	for i := 0; i < len(text); i++ {
-		i += separatorStarts.index(text[i:])
+		i += separators.index(text[i:])
 		if i == len(text) {
 			break
 		}
 		start, end := m.secretAfter(text[max(copied, i-maxTextName):i], text[i:])
 		if start < end {
 			b = append(b, text[copied:i+start]...)
-			b = append(b, mask...)
+			b = append(b, Mask...)
 			copied = i + end
 			i = copied - 1
 		}
@@ -55,6 +60,9 @@ func (m *Masker) secretAfter(before, rest string) (start, end int) {
 	if strings.HasPrefix(rest, "://") || strings.HasPrefix(rest, `:\/\/`) {
 		return urlPassword(rest)
 	}
+	if rest[0] == ',' || rest[0] == ' ' {
+		return m.secretAfterLabel(before, rest)
+	}
 	if rest[0] == '%' && !strings.HasPrefix(rest, "%3D") { // the = of a URL inside a URL
 		return 0, 0
 	}
@@ -62,7 +70,7 @@ func (m *Masker) secretAfter(before, rest string) (start, end int) {
 		before = strings.TrimRight(before, `\`) // PHP escapes the slashes in JSON
 	}
 	lead, name, isQuoted := cutName(before)
-	if !m.isSecret(name) {
+	if !m.isSecret(name) && !(isValueName(name) && m.inSecretRecord(lead, rest)) {
 		return 0, 0
 	}
 	switch {
@@ -95,6 +103,7 @@ func cutName(text string) (lead, name string, isQuoted bool) {
 		name = name[strings.LastIndexByte(name, 0)+1:] // PHP puts the class before a private property
 		return text[:start], unescape(name), true
 	}
+	text = strings.TrimSuffix(text, " provided") // as in "Incorrect API key provided"
 	start := nameStart(text)
 	if strings.EqualFold(text[start:], "key") { // as in "API key"
 		start = nameStart(strings.TrimSuffix(text[:start], " "))

@@ -61,10 +61,11 @@ func narrow(c apitypes.Coverage, from, to time.Time) apitypes.Coverage {
 	if c.From.IsZero() {
 		return c
 	}
+	begins := c.From
 	c.From = later(c.From, from)
 	c.To = earlier(c.To, to)
 	if c.From.Sub(c.To) >= time.Millisecond { // less is possible because of distinctTime
-		return apitypes.Coverage{Node: c.Node, Error: c.Error}
+		return apitypes.Coverage{Node: c.Node, Error: c.Error, Begins: begins}
 	}
 	c.To = later(c.To, c.From)
 	c.Gaps = slices.DeleteFunc(slices.Clone(c.Gaps), func(g apitypes.Gap) bool { return g.To.Before(c.From) || g.From.After(c.To) })

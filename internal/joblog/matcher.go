@@ -92,6 +92,7 @@ func (m *matcher) hasError(l line) bool {
 	if strings.HasPrefix(m.Error, "[") {
 		prefix = "[" + l.text(classKey) + "] "
 	}
-	errorClass, _ := queue.GroupOf([]byte(text))
+	// An error class takes a URL's password@host for a mail address, so a word must stand in for the password.
+	errorClass, _ := queue.GroupOf([]byte(strings.ReplaceAll(text, jobinfo.Mask+"@", "x@")))
 	return slices.ContainsFunc(m.errorSearches, func(s jobinfo.Search) bool { return s.In(prefix+text) || s.In(prefix+string(errorClass)) })
 }

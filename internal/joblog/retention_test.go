@@ -126,3 +126,21 @@ func TestFailedExpiryLosesNothing(t *testing.T) {
 		want(t, find(t, Query{}, l), "[[3] [2]]", "")
 	})
 }
+
+func TestExpiryDuringSearchIsNoGap(t *testing.T) {
+	for wait, entries := range map[time.Duration]int{7 * time.Second: 1, 12 * time.Second: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			l := start(t, Options{Age: 10 * time.Second})
+			add(l, "mail", 1, "first")
+			time.Sleep(4 * time.Second)
+			add(l, "mail", 2, "second")
+			l.scanning <- struct{}{} // holds the search after it has listed the files
+			time.AfterFunc(wait+time.Millisecond, func() { <-l.scanning })
+			r, err := l.Scan(t.Context(), Request{Query: Query{Rights: "see=*"}, Budget: time.Minute})
+			must(t, err)
+			if len(r.Lines) != entries || len(r.Coverage.Gaps) > 0 || time.Since(r.Coverage.From) > 11*time.Second {
+				t.Errorf("after %s: %d entries, %+v", wait, len(r.Lines), r.Coverage)
+			}
+		})
+	}
+}

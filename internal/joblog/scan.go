@@ -49,7 +49,7 @@ func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	s := &scan{dir: l.opts.Dir, deadline: time.Now().Add(r.Budget)}
+	s := &scan{log: l, deadline: time.Now().Add(r.Budget)}
 	flushing, cancel := context.WithTimeout(ctx, r.Budget)
 	defer cancel()
 	s.view = l.flush(flushing)
@@ -76,7 +76,7 @@ func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
 type scan struct {
 	Result
 	view
-	dir      string
+	log      *Log
 	deadline time.Time
 	bytes    int // of Lines
 	reader   *fileReader
@@ -85,7 +85,7 @@ type scan struct {
 func (s *scan) run(ctx context.Context, m *matcher, related *Related) {
 	s.Revision = queryRevision
 	s.Coverage = s.coverage
-	s.reader = newFileReader(s.dir)
+	s.reader = newFileReader(s.log.opts.Dir)
 	defer s.reader.close()
 	files := slices.DeleteFunc(slices.Concat(s.closed, []file{s.active}), func(f file) bool { return !m.overlaps(f.from, f.to) })
 	if related != nil {
@@ -176,13 +176,28 @@ func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Rel
 	}
 }
 
-// read calls use with the entries of a file. If it cannot read them all, the file's period becomes a gap.
+// read calls use with the entries of a file. If it cannot read them all, the file's period becomes a gap, unless they have expired.
 func (s *scan) read(ctx context.Context, f file, use func(line)) (whole bool) {
-	whole = s.reader.read(ctx, f, use) == nil
-	if !whole {
-		s.Coverage.Gaps = withGap(s.Coverage.Gaps, unreadable(fromNanos(f.from), fromNanos(f.to)))
+	if s.reader.read(ctx, f, use) == nil {
+		return true
 	}
-	return whole
+	flushing, cancel := context.WithDeadline(ctx, s.deadline)
+	defer cancel()
+	if current := s.log.flush(flushing); current.hasExpired(f) {
+		s.Coverage.From = later(s.Coverage.From, current.coverage.From)
+		return true
+	}
+	s.Coverage.Gaps = withGap(s.Coverage.Gaps, unreadable(fromNanos(f.from), fromNanos(f.to)))
+	return false
+}
+
+// hasExpired reports whether retention has removed a file of an earlier view, or its oldest entries, and has not found it corrupt.
+func (v view) hasExpired(f file) bool {
+	isReplaced := f.number != v.active.number && !slices.Contains(v.closed, f)
+	isCorrupt := slices.ContainsFunc(v.coverage.Gaps, func(g apitypes.Gap) bool {
+		return g.Reason == apitypes.GapUnreadable && g.From.UnixNano() < f.to && g.To.UnixNano() > f.from
+	})
+	return isReplaced && !isCorrupt && v.coverage.From.After(fromNanos(f.from))
 }
 
 // decode returns the entries in the time range that m permits. A line that is no entry becomes a gap.

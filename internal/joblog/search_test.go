@@ -163,7 +163,7 @@ func TestCoverageOfIncompleteSearch(t *testing.T) {
 func TestRotationDuringSearch(t *testing.T) {
 	l := start(t, Options{})
 	add(l, "mail", 5000, "x")
-	s := &scan{dir: l.opts.Dir, view: l.flush(t.Context())}
+	s := &scan{log: l, view: l.flush(t.Context())}
 	fill(t, l, 2000, time.Millisecond) // the plain file outlasts one rotation
 	m, err := newMatcher(Query{Rights: "see=*", Limit: 10}, nil)
 	must(t, err)

@@ -13,6 +13,7 @@ import (
 	"qserver/internal/apitypes"
 	"qserver/internal/attempts"
 	"qserver/internal/testsupport/testmode"
+	"qserver/storage/queue"
 )
 
 // release14 returns a node that knows only the selectors of 1.4.
@@ -144,4 +145,12 @@ func TestPrefilterPassesEveryMatch(t *testing.T) {
 			t.Fatalf("the search for %q, ignoring case: %t, skips %s", text, m.IgnoreCase, l)
 		}
 	}
+}
+
+func TestErrorClassFindsMaskedError(t *testing.T) {
+	text := []byte("connect postgres://u:S@db failed {'password': 'S1'}")
+	l := start(t, Options{})
+	l.Add(&attempts.Ended{Time: time.Now().UnixMilli(), Queue: "q", ID: 1, Error: text})
+	errorClass, _ := queue.GroupOf(text)
+	want(t, find(t, Query{Error: string(errorClass)}, l), "[[1]]", "")
 }

@@ -69,13 +69,13 @@ func history(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	case *asJSON:
 		err = json.NewEncoder(stdout).Encode(h)
 	default:
-		_, err = io.WriteString(stdout, historyText(h))
+		_, err = io.WriteString(stdout, historyText(h, selected.rangeText))
 	}
 	if !slices.ContainsFunc(h.Coverage, func(c apitypes.Coverage) bool { return !c.Off && c.Error == "" }) {
 		return cli.WithCode(cli.ExitNotDone, errors.New("no node's job log could be searched"))
 	}
 	if !*asJSON {
-		fmt.Fprint(stderr, selected.advice(len(h.Jobs) > 0))
+		fmt.Fprint(stderr, selected.maskNote(h.Jobs), selected.advice(len(h.Jobs) > 0))
 	}
 	return err
 }
@@ -92,7 +92,9 @@ func serverTooOld(ctx context.Context, r *remote.Server, to string) error {
 
 // readHistoryPage refuses the response of a server that has not applied all selectors.
 func readHistoryPage(ctx context.Context, r *remote.Server, query url.Values) (page apitypes.JobHistory, err error) {
-	if err := r.Send(ctx, http.MethodGet, withQuery("/api/v1/job-log", query), nil, &page); err != nil {
+	err = r.Send(ctx, http.MethodGet, withQuery("/api/v1/job-log", query), nil, &page)
+	isUnsupported := refusedWith(err, http.StatusBadRequest) && strings.Contains(err.Error(), "would be ignored")
+	if err != nil && !isUnsupported {
 		return page, err
 	}
 	for _, name := range []string{"since", "until", "outcome", "error", "ignore_case"} {
@@ -100,7 +102,7 @@ func readHistoryPage(ctx context.Context, r *remote.Server, query url.Values) (p
 			return page, serverTooOld(ctx, r, "apply -"+strings.ReplaceAll(name, "_", "-"))
 		}
 	}
-	return page, nil
+	return page, err
 }
 
 // readHistory joins pages until it has n jobs.
@@ -172,7 +174,7 @@ func addCoverage(all []apitypes.Coverage, older apitypes.Coverage) []apitypes.Co
 	return all
 }
 
-func historyText(h apitypes.JobHistory) string {
+func historyText(h apitypes.JobHistory, rangeText string) string {
 	var b strings.Builder
 	for _, job := range h.Jobs {
 		writeLoggedJob(&b, job.Attempts)
@@ -181,7 +183,7 @@ func historyText(h apitypes.JobHistory) string {
 		fmt.Fprintln(&b, emptyResultText(h.Coverage))
 	}
 	for _, c := range h.Coverage {
-		writeCoverage(&b, c)
+		writeCoverage(&b, c, rangeText)
 	}
 	if h.Partial {
 		b.WriteString("these jobs may have more attempts than are shown\n")
@@ -247,7 +249,7 @@ func periodText(from, to time.Time) string {
 	return "from " + from.Local().Format(time.DateTime) + " to " + to.Local().Format(time.DateTime)
 }
 
-func writeCoverage(b *strings.Builder, c apitypes.Coverage) {
+func writeCoverage(b *strings.Builder, c apitypes.Coverage, rangeText string) {
 	line := func(text string) {
 		if c.Node != "" {
 			text = "node " + c.Node + ": " + text
@@ -255,12 +257,18 @@ func writeCoverage(b *strings.Builder, c apitypes.Coverage) {
 		fmt.Fprintln(b, cli.Printable(text))
 	}
 	switch {
+	case c.Node == apitypes.OtherServers:
+		b.WriteString("only this server was searched; repeat the search on any other that is or was the master\n")
 	case c.Error != "":
 		line("not searched: " + c.Error)
 	case c.Off:
 		line("not searched: its job log is off")
 	case c.From.IsZero():
-		line("the job log has nothing for this period")
+		text := "the job log has nothing" + cmp.Or(rangeText, " for this period")
+		if !c.Begins.IsZero() {
+			text += "; it begins at " + c.Begins.Local().Format(time.DateTime)
+		}
+		line(text)
 	default:
 		line("searched " + periodText(c.From, c.To))
 	}

@@ -9,6 +9,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/internal/apitypes"
+	"qserver/internal/jobinfo"
 	"qserver/internal/joblog"
 )
 
@@ -28,6 +29,7 @@ type attemptSelectors struct {
 	job          actionBody
 	outcomes     []string
 	since, until *string
+	rangeText    string // the times as query has read them, each after a space
 }
 
 func (s *attemptSelectors) declare(flags *flag.FlagSet) {
@@ -63,6 +65,7 @@ func (s *attemptSelectors) query(now time.Time) (query url.Values, err error) {
 		if since, err = parseRangeTime(*s.since, now, time.Time{}); err != nil {
 			return nil, cli.UsageError("history: -since %q: %v", *s.since, err)
 		}
+		s.rangeText = " since " + since.Local().Format(time.DateTime)
 		query.Set("since", since.UTC().Format(time.RFC3339Nano))
 	}
 	if s.until != nil {
@@ -73,6 +76,7 @@ func (s *attemptSelectors) query(now time.Time) (query url.Values, err error) {
 		if !since.Before(until) {
 			return nil, cli.UsageError("history: the range %s is empty; -since must be earlier than -until", periodText(since, until))
 		}
+		s.rangeText += " until " + until.Local().Format(time.DateTime)
 		query.Set("until", until.UTC().Format(time.RFC3339Nano))
 	}
 	return query, nil
@@ -80,6 +84,22 @@ func (s *attemptSelectors) query(now time.Time) (query url.Values, err error) {
 
 func (s *attemptSelectors) searchesText() bool {
 	return s.job.Filter.Search != nil || s.job.Filter.Error != nil
+}
+
+// maskNote returns a line if masking may have changed what -error has found.
+func (s *attemptSelectors) maskNote(jobs []apitypes.LoggedJob) string {
+	hasMaskedError := func(job apitypes.LoggedJob) bool {
+		return slices.ContainsFunc(job.Attempts, func(a apitypes.Attempt) bool { return strings.Contains(a.Error, jobinfo.Mask) })
+	}
+	switch {
+	case s.job.Filter.Error == nil:
+		return ""
+	case len(jobs) == 0:
+		return "the log masks secrets: if the error has one, pass only the words before it to -error\n"
+	case slices.ContainsFunc(jobs, hasMaskedError):
+		return "-error cannot compare secrets: " + jobinfo.Mask + " matches any value\n"
+	}
+	return ""
 }
 
 // advice returns lines that say how to find what the selectors may have left out.

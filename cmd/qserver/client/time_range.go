@@ -11,6 +11,8 @@ import (
 
 var errTimeSyntax = errors.New("expected a duration such as 2h, or a time such as 14:00, 2pm, 'yesterday 14:00' or '2026-01-02 14:00'")
 
+var timeWords = strings.NewReplacer("NOON", "12:00", "MIDNIGHT", "00:00", " AT ", " ")
+
 // parseRangeTime reads one end of a time range, in now's time zone unless the text names another. A time of day without a date is the
 // first one after start, or the latest one that has passed if start is zero.
 func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
@@ -18,7 +20,7 @@ func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
 	if ago, err := value.ParseDuration(strings.TrimSuffix(text, " ago")); err == nil && ago >= 0 {
 		return now.Add(-ago), nil
 	}
-	text = strings.ToUpper(text)
+	text = timeWords.Replace(strings.ToUpper(text))
 	if text == "NOW" {
 		return now, nil
 	}
@@ -64,11 +66,22 @@ func checkClockChange(at, clock time.Time) error {
 		clock.Format("15:04"), before.Format("-07:00"), after.Format("-07:00"))
 }
 
-// cutDate splits a text in upper case after its date.
+// cutDate separates the date from a text in upper case. A date without a year is the latest one that is less than a month ahead.
 func cutDate(text string, now time.Time) (day time.Time, rest string, found bool) {
 	for daysAgo, name := range []string{"TODAY", "YESTERDAY"} {
 		if rest, ok := strings.CutPrefix(text, name); ok {
 			return now.AddDate(0, 0, -daysAgo), rest, true
+		}
+		if rest, ok := strings.CutSuffix(text, " "+name); ok {
+			return now.AddDate(0, 0, -daysAgo), rest, true
+		}
+	}
+	if words := strings.Fields(text); len(words) >= 2 {
+		for _, year := range []int{now.Year() + 1, now.Year(), now.Year() - 1} {
+			day, err := time.Parse("2006 Jan 2", fmt.Sprintf("%d %s %s", year, words[0], words[1]))
+			if err == nil && day.Before(now.AddDate(0, 1, 0)) {
+				return day, strings.Join(words[2:], " "), true
+			}
 		}
 	}
 	date, rest, _ := strings.Cut(text, " ")

@@ -15,6 +15,11 @@ func TestParseRangeTime(t *testing.T) {
 		{"", "2:00", "03-01 02:00:00"},
 		{"", "2 pm", "03-01 14:00:00"},
 		{"", "15:00", "02-28 15:00:00"},
+		{"", "noon", "03-01 12:00:00"},
+		{"noon", "midnight", "03-02 00:00:00"},
+		{"", "2pm yesterday", "02-28 14:00:00"},
+		{"", "yesterday at 2pm", "02-28 14:00:00"},
+		{"", "Dec 30 14:00", "12-30 14:00:00"},
 		{"", "today", "03-01 00:00:00"},
 		{"", "yesterday 9:15am", "02-28 09:15:00"},
 		{"", "2026/1/2", "01-02 00:00:00"},
@@ -27,7 +32,7 @@ func TestParseRangeTime(t *testing.T) {
 	} {
 		start, _ := parseRangeTime(tt.start, now, time.Time{})
 		at, err := parseRangeTime(tt.text, now, start)
-		if got := at.In(now.Location()).Format("01-02 15:04:05"); err != nil || got != tt.want {
+		if got := at.In(now.Location()).Format("01-02 15:04:05"); err != nil || got != tt.want || at.Sub(now).Abs() > 90*24*time.Hour {
 			t.Errorf("%+v: got %s, %v", tt, got, err)
 		}
 	}

@@ -15,7 +15,10 @@ import (
 // fileFlag names the configuration file.
 const fileFlag = "config"
 
-const defaultSource = "default"
+const (
+	defaultSource = "default"
+	flagSource    = "flag"
+)
 
 // setting is the text of a flag's effective value, and where it came from.
 type setting struct{ text, source string }
@@ -81,7 +84,12 @@ func (l *loader) readArgs(args []string) error {
 	flags := flag.NewFlagSet("qserver", flag.ContinueOnError)
 	flags.BoolVar(&l.c.Version, "version", false, "")
 	for _, f := range l.specs {
-		set := func(text string) error { return l.set(f, text, "flag") }
+		set := func(text string) error {
+			if earlier := l.settings[f.Name]; f.accumulates() && earlier.source == flagSource {
+				text = earlier.text + "," + text
+			}
+			return l.set(f, text, flagSource)
+		}
 		if f.Unit == "" {
 			flags.BoolFunc(f.Name, "", set)
 		} else {

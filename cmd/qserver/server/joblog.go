@@ -72,7 +72,7 @@ func (s *instance) searchJobLogs(ctx context.Context, q joblog.Query) (apitypes.
 	}
 	found, err := joblog.Search(ctx, nodes, q)
 	if s.cluster == nil && s.jobLog != nil && (s.config.SID > 0 || len(s.replicas()) > 0) {
-		found.Coverage = append(found.Coverage, apitypes.Coverage{Node: "master/slave",
+		found.Coverage = append(found.Coverage, apitypes.Coverage{Node: apitypes.OtherServers,
 			Error: "a search covers only this server; repeat it on any other that is or was the master"})
 	}
 	return found, err

@@ -1,0 +1,35 @@
+package client
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+)
+
+func TestHistoryExplainsItsResult(t *testing.T) {
+	for _, tt := range []struct {
+		status         int
+		response, want string
+	}{
+		{400, `{"error":"query parameter error would be ignored"}`, "too old to apply -error"},
+		{200, `{"ignored":[],"coverage":[{}]}`, "the log masks secrets"},
+		{200, `{"ignored":[],"coverage":[{}],"jobs":[{"attempts":[{"error":"token: [masked]"}]}]}`, "[masked] matches any value"},
+		{200, `{"ignored":[],"coverage":[{},{"node":"master/slave","error":"x"}]}`, "\nonly this server was searched"},
+	} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Type", "application/json")
+			w.WriteHeader(tt.status)
+			io.WriteString(w, tt.response)
+		}))
+		t.Cleanup(server.Close)
+		var out strings.Builder
+		if err := history(t.Context(), []string{"-admin", server.Listener.Addr().String(), "-error", "token: a"}, nil, &out, &out); err != nil {
+			out.WriteString(err.Error())
+		}
+		if !strings.Contains(out.String(), tt.want) {
+			t.Errorf("got %q, want %q", out.String(), tt.want)
+		}
+	}
+}

@@ -1,0 +1,97 @@
+package jobinfo
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// A label is a secret's name that stands beside its value, without a separator such as = or a colon:
+//
+//	["Authorization", "S"]               a pair
+//	{"name": "password", "value": "S"}   a record, which can also be an HTML tag
+//	--password S                         an option
+//	token 'S'                            a word before a quoted value
+
+// maxRecordFields is how many fields of a record are searched for its label.
+const maxRecordFields = 16
+
+var (
+	recordLabel = regexp.MustCompile(`(?i)\b(?:name|key)[\\"' ]*(?:=>|[:=])[\\"' ]*([^\\"',=]+)`)
+	recordEnds  = newByteSet("{}<")
+)
+
+func isValueName(name string) bool {
+	return len(name) == len("value") && strings.EqualFold(name, "value")
+}
+
+func isOption(text string) bool { return strings.HasPrefix(text, "-") }
+
+// labelsNext reports whether an element of a list is the label of the next one. A sentence or a mail address is no label.
+func (m *Masker) labelsNext(element string, isPair bool) bool {
+	return (isPair || isOption(element)) && len(element) <= maxTextName && nameStart(element) == 0 && m.isSecret(element)
+}
+
+func (m *Masker) isSecretRecord(n *node) bool {
+	return slices.ContainsFunc(n.fields[:min(len(n.fields), maxRecordFields)], func(f field) bool {
+		isLabel := strings.EqualFold(f.name, "name") || strings.EqualFold(f.name, "key")
+		return isLabel && m.isSecret(shorten(f.value.str(), maxTextName))
+	})
+}
+
+// inSecretRecord is isSecretRecord for the text before and after a field's name.
+func (m *Masker) inSecretRecord(before, after string) bool {
+	after = after[:min(len(after), 2*maxTextName)]
+	record := before[strings.LastIndexAny(before, "{}<")+1:] + after[:recordEnds.index(after)]
+	if !m.mayNameSecret(record) {
+		return false
+	}
+	return slices.ContainsFunc(recordLabel.FindAllStringSubmatch(record, -1), func(match []string) bool { return m.isSecret(match[1]) })
+}
+
+// secretAfterLabel is secretAfter for a rest that starts with a comma or space.
+func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
+	if strings.HasSuffix(before, " ") {
+		return 0, 0
+	}
+	lead, name, isQuoted := cutName(before)
+	if !m.isSecret(name) {
+		return 0, 0
+	}
+	value := rest[1+spaces.prefix(rest[1:]):]
+	if value == "" || strings.IndexByte("-=:", value[0]) >= 0 || isOption(name) && strings.HasPrefix(value[1:], "--") {
+		return 0, 0 // a separator or another option follows
+	}
+	switch {
+	case rest[0] == ',' && isQuoted:
+		lead = strings.TrimRight(lead, "\"'\\b \t\r\n")
+		isFirst := strings.HasSuffix(lead, "[") || strings.HasSuffix(lead, "(")
+		if m.labelsNext(strings.TrimRight(name, `\`), isFirst) {
+			return elementAfter(name, rest)
+		}
+	case rest[0] == ' ' && isOption(name):
+		return valueRange(rest, 1, spaces)
+	case rest[0] == ' ' && !isQuoted && opensString(value):
+		start, end = valueRange(rest, 1, spaces)
+		isName := strings.IndexAny(strings.TrimLeft(rest[end:min(len(rest), end+8)], `\"' `), ":=") == 0
+		if !isName || !m.isSecret(rest[start:end]) { // else the secret follows, as in secret 'api_key': S
+			return start, end
+		}
+	}
+	return 0, 0
+}
+
+// elementAfter returns the range of the element after a label, unless the list is too long for a pair. rest starts with the comma.
+func elementAfter(label, rest string) (start, end int) {
+	start, end = valueRange(rest, 1, literalEnds)
+	if !isOption(label) && strings.HasPrefix(strings.TrimLeft(rest[end:], `\"' `), ",") {
+		return 0, 0
+	}
+	return start, end
+}
+
+// opensString reports whether text starts with a quote that does not appear to close a string.
+func opensString(text string) bool {
+	text = strings.TrimLeft(text, `\`)
+	return len(text) > 1 && (text[0] == '"' || text[0] == '\'') && !literalEnds[text[1]]
+}
