@@ -229,7 +229,7 @@ func TestDescription(t *testing.T) {
 	logged, _ := json.Marshal(apitypes.JobHistory{Next: "x", Partial: true, Ignored: []string{"from"},
 		Jobs: []apitypes.LoggedJob{{Attempts: []apitypes.Attempt{{QueueEscaped: "%FF", JobID: "1", Class: "A", Outcome: apitypes.OutcomeDead,
 			Error: "boom", Worker: "web-1", Trace: "r7", Arguments: "7", Truncated: true, Node: "a"}}}},
-		Coverage: []apitypes.Coverage{{Node: "a", Error: "timeout", From: now, To: now, Gaps: []apitypes.Gap{{Reason: apitypes.GapDropped, Entries: 1}}}}})
+		Coverage: []apitypes.Coverage{{Node: "a", Error: "timeout", From: now, To: now, Begins: now, Gaps: []apitypes.Gap{{Reason: apitypes.GapDropped, Entries: 1}}}}})
 	d.Check("GET", "/api/v1/job-log", 200, "application/json", logged) // only a cluster with faults has all of these fields
 
 	for _, a := range api.Operations() {
