@@ -78,7 +78,7 @@ func (c *Clock) Majority(at time.Time) (now time.Time, known bool) {
 // SetMajority records the majority's time. The clock is trusted from then on.
 func (c *Clock) SetMajority(now, at time.Time) { c.majority.Store(&anchor{now.Round(0), at}) }
 
-// SetDoubted says whether to distrust the system clock while the majority's time is unknown.
+// SetDoubted sets whether to distrust the system clock while the majority's time is unknown.
 func (c *Clock) SetDoubted(doubted bool) { c.doubted.Store(doubted) }
 
 // TrustSystem forgets the majority's time, and any doubt.

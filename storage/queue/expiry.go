@@ -1,6 +1,6 @@
 package queue
 
-// SuspendExpiry says whether messages outlive their TTL, because the time of Tick may be wrong.
+// SuspendExpiry sets whether messages outlive their TTL, because the time of Tick may be wrong.
 func (ix *Index) SuspendExpiry(suspended bool) { ix.expirySuspended = suspended }
 
 // ExpirySuspended returns the value of the last SuspendExpiry.
