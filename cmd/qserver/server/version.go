@@ -6,14 +6,14 @@ import (
 )
 
 // nextRelease is the version number of a build whose commit has no release tag. Raise it after each release.
-const nextRelease = "1.5.0"
+const nextRelease = "1.6.0"
 
 // version identifies this build. The memcached port reports only its X.Y.Z, because clients fail to parse anything
 // else.
 var version = buildVersion(debug.ReadBuildInfo())
 
 // buildVersion returns a semantic version: the release number, then as build metadata the commit and whether the work
-// tree was modified, as in 1.5.0+0123456789ab.dirty. A build without version control information has the number only.
+// tree was modified, as in 1.6.0+0123456789ab.dirty. A build without version control information has the number only.
 func buildVersion(info *debug.BuildInfo, ok bool) string {
 	v := nextRelease
 	if !ok || info.Main.Path != "qserver" { // embedded: the tag and commit are another program's
