@@ -52,7 +52,7 @@ func withLocalServer(args, environ []string, system string) ([]string, error) {
 	}
 	environ = append(slices.Clone(environ), "QSERVER_ADMIN="+c.Admin)
 	if c.AdminTLS() {
-		environ = append(environ, "QSERVER_ADMIN_CA="+cmp.Or(c.AdminCA, c.TLSCert))
+		environ = append(environ, "QSERVER_ADMIN_CA="+cmp.Or(c.AdminCA, c.TLSCert, c.TLSIssuerCert))
 	}
 	return environ, nil
 }

@@ -108,13 +108,13 @@ func (l *loader) readArgs(args []string) error {
 }
 
 // ParseHTTPPort reads from a configuration file and the environment only what a client needs to reach the server:
-// Admin, AdminCA, TLSCert and TLSPorts. Errors in other settings do not concern it.
+// Admin, AdminCA, TLSCert, TLSIssuerCert and TLSPorts. Errors in other settings do not concern it.
 func ParseHTTPPort(file string, environ []string) (*Config, error) {
 	l, err := newLoader()
 	if err != nil {
 		return nil, err
 	}
-	needed := []string{"admin", "admin-ca", "tls-cert", "tls-ports"}
+	needed := []string{"admin", "admin-ca", "tls-cert", "tls-issuer-cert", "tls-ports"}
 	l.specs = slices.DeleteFunc(l.specs, func(f Spec) bool { return !slices.Contains(needed, f.Name) })
 	if err := l.readFile(file, needed...); err != nil {
 		return nil, err

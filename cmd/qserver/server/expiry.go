@@ -22,7 +22,7 @@ type expiry struct {
 // expiries returns the first certificate to expire in each of the configured files.
 func (g *credentials) expiries() (all []expiry) {
 	if c := g.certificates; c != nil {
-		all = slices.Clone(*c.expiries.Load())
+		all = slices.Clone(c.current.Load().expiries)
 	}
 	if p := g.peers; p != nil {
 		all = append(all, expiry{"admin-ca", p.File, p.FirstToExpire()})

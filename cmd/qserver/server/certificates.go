@@ -1,0 +1,151 @@
+package server
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"net"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"qserver/cmd/qserver/config"
+	"qserver/cmd/qserver/remote"
+	"qserver/internal/authority"
+	"qserver/internal/textfile"
+)
+
+// certificates holds the certificate that the server presents: the one in -tls-cert, or one that it issues with the CA
+// in -tls-issuer-cert. With -tls-ca, memcached clients must present one too, signed by a CA in that file. It can be
+// reloaded while it is in use.
+type certificates struct {
+	settings  *config.Config
+	endpoints []endpoint // an issued certificate covers their addresses
+	current   atomic.Pointer[loadedCertificates]
+}
+
+// loadedCertificates is the result of reading the files once.
+type loadedCertificates struct {
+	config   *tls.Config       // of the memcached port
+	leaf     *x509.Certificate // the server's certificate when it was loaded; renewals have the same names
+	expiries []expiry
+}
+
+func openCertificates(settings *config.Config, endpoints []endpoint) (*certificates, error) {
+	c := &certificates{settings: settings, endpoints: endpoints}
+	return c, c.reload()
+}
+
+// reload reads the files again. After an error the old certificates stay in use.
+func (c *certificates) reload() error {
+	flag, certFile, keyFile := "tls-cert", c.settings.TLSCert, c.settings.TLSKey
+	load := c.loadPair
+	if c.settings.TLSIssuerCert != "" {
+		flag, certFile, keyFile = "tls-issuer-cert", c.settings.TLSIssuerCert, c.settings.TLSIssuerKey
+		load = c.loadIssuer
+	}
+
+	var loaded *loadedCertificates
+	cert, certErr := textfile.Read(certFile)
+	key, keyErr := textfile.Read(keyFile)
+	err := cmp.Or(certErr, keyErr)
+	if err == nil {
+		loaded, err = load(cert, key)
+	}
+	if err != nil {
+		return fmt.Errorf("-%s: certificate %s with key %s: %w", flag, certFile, keyFile, err)
+	}
+
+	if file := c.settings.TLSCA; file != "" {
+		pool, first, err := remote.ReadCertificates(file)
+		if err != nil {
+			return fmt.Errorf("-tls-ca: %w", err)
+		}
+		loaded.config.ClientCAs = pool
+		loaded.config.ClientAuth = tls.RequireAndVerifyClientCert
+		loaded.config.SessionTicketsDisabled = true // every connection must present its certificate
+		loaded.expiries = append(loaded.expiries, expiry{"tls-ca", file, first})
+	}
+
+	c.current.Store(loaded)
+	return nil
+}
+
+// loadPair loads the content of -tls-cert and -tls-key.
+func (c *certificates) loadPair(cert, key []byte) (*loadedCertificates, error) {
+	pair, err := tls.X509KeyPair(cert, key)
+	if err != nil {
+		return nil, err
+	}
+
+	first := pair.Leaf
+	for _, der := range pair.Certificate[1:] {
+		if issuer, err := x509.ParseCertificate(der); err == nil && issuer.NotAfter.Before(first.NotAfter) {
+			first = issuer
+		}
+	}
+
+	get := func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &pair, nil }
+	return &loadedCertificates{
+		config:   &tls.Config{GetCertificate: get, MinVersion: tls.VersionTLS12},
+		leaf:     pair.Leaf,
+		expiries: []expiry{{"tls-cert", c.settings.TLSCert, first}},
+	}, nil
+}
+
+// loadIssuer loads the content of -tls-issuer-cert and -tls-issuer-key, and issues a certificate. Only the CA can
+// expire, because the certificate is renewed.
+func (c *certificates) loadIssuer(cert, key []byte) (*loadedCertificates, error) {
+	ca, err := authority.Parse(cert, key)
+	if err != nil {
+		return nil, err
+	}
+
+	renewer := authority.NewRenewer(ca, c.namesToIssue())
+	issued, err := renewer.Certificate(time.Now())
+	if err != nil {
+		return nil, err
+	}
+
+	get := func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return renewer.Certificate(time.Now()) }
+	return &loadedCertificates{
+		config:   &tls.Config{GetCertificate: get, MinVersion: tls.VersionTLS12},
+		leaf:     issued.Leaf,
+		expiries: []expiry{{"tls-issuer-cert", c.settings.TLSIssuerCert, ca.Certificate}},
+	}, nil
+}
+
+// namesToIssue lists the host names and IP addresses by which clients may reach this server.
+func (c *certificates) namesToIssue() []string {
+	names := append([]string{"localhost", "127.0.0.1", "::1"}, c.settings.AdminHosts...)
+	for _, at := range c.endpoints {
+		names = append(names, ownNames(at)...)
+	}
+	if host, _, err := net.SplitHostPort(c.settings.ClusterListen); err == nil {
+		names = append(names, host)
+	}
+	return slices.DeleteFunc(names, func(name string) bool { return name == "" || net.ParseIP(name).IsUnspecified() })
+}
+
+// config returns the TLS configuration of the memcached port. New connections use the files as last reloaded.
+func (c *certificates) config() *tls.Config {
+	return &tls.Config{
+		MinVersion:         tls.VersionTLS12,
+		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return c.current.Load().config, nil },
+	}
+}
+
+// adminConfig returns the TLS configuration of the HTTP port, whose clients need no certificate.
+func (c *certificates) adminConfig() *tls.Config {
+	return &tls.Config{
+		MinVersion: tls.VersionTLS12,
+		NextProtos: []string{"http/1.1"}, // slaves upgrade their connections, and HTTP/2 has no upgrade
+		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+			return c.current.Load().config.GetCertificate(hello)
+		},
+	}
+}
+
+// leaf returns the server's certificate as of the last reload.
+func (c *certificates) leaf() *x509.Certificate { return c.current.Load().leaf }
