@@ -1,12 +1,10 @@
 package harness
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -87,11 +85,9 @@ func AwaitLeader(t testing.TB, nodes ...*Process) (leader *Process) {
 // GetJSON gets a path from the HTTP port and decodes the response. It times out after 3 s, so it can poll a server
 // that may be frozen or partitioned.
 func (p *Process) GetJSON(path string, response any) error {
-	transport := &http.Transport{DisableKeepAlives: true}
-	if p.Dial != nil {
-		transport.DialContext = func(_ context.Context, _, address string) (net.Conn, error) { return p.Dial(address) }
-	}
-	res, err := (&http.Client{Transport: transport, Timeout: 3 * time.Second}).Get("http://" + p.HTTP + path)
+	client := p.HTTPClient()
+	client.Timeout = 3 * time.Second
+	res, err := client.Get(p.URL(path))
 	if err != nil {
 		return err
 	}

@@ -43,6 +43,16 @@ func (c Command) Run(t testing.TB) (string, error) {
 	return string(out), err
 }
 
+// MustRun is Run for a command that must succeed.
+func (c Command) MustRun(t testing.TB) string {
+	t.Helper()
+	out, err := c.Run(t)
+	if err != nil {
+		t.Fatalf("qserver %q: %v\n%s", c.Args, err, out)
+	}
+	return out
+}
+
 // Environ is the test's environment without the variables that configure qserver. It also lets Python cache bytecode:
 // an [Environment] comes with none, and compiling Celery takes most of each start.
 func Environ() []string {
@@ -66,11 +76,7 @@ func MustRun(t testing.TB, args ...string) string {
 // PipeTo is MustRun with standard input.
 func PipeTo(t testing.TB, stdin string, args ...string) string {
 	t.Helper()
-	out, err := Command{Args: args, Stdin: stdin}.Run(t)
-	if err != nil {
-		t.Fatalf("qserver %q: %v\n%s", args, err, out)
-	}
-	return out
+	return Command{Args: args, Stdin: stdin}.MustRun(t)
 }
 
 // ErrText returns an error's text, or "" for nil.

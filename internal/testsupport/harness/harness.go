@@ -1,5 +1,5 @@
 // Package harness runs the qserver binary in tests and benchmarks. [Process] is a server, [Conn] is a connection to its
-// memcached port, and [Run] runs a subcommand.
+// memcached port, and [Run] runs a subcommand. [Production] is a cluster with TLS and users.
 //
 // The binary is the one that QSERVER_TEST_BINARY names. Without that variable it is built once per test package, with the
 // race detector if QSERVER_TEST_RACE is set. The test cache does not track the binary's sources, so use go test -count=1.

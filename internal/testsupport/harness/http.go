@@ -12,7 +12,7 @@ import (
 // Fetch gets a path from the HTTP port and returns the body. It fails the test unless the status is 200.
 func (p *Process) Fetch(t testing.TB, path string) []byte {
 	t.Helper()
-	response, err := http.Get("http://" + p.HTTP + path)
+	response, err := p.HTTPClient().Get(p.URL(path))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -54,12 +54,14 @@ func (p *Process) API(t testing.TB, request string, body any) (response map[stri
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := http.NewRequestWithContext(t.Context(), method, "http://"+p.HTTP+"/api/v1/"+path, strings.NewReader(string(text)))
+	r, err := http.NewRequestWithContext(t.Context(), method, p.URL("/api/v1/"+path), strings.NewReader(string(text)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.SetBasicAuth("ann", "secret of ann") // for servers that require authentication
-	got, err := http.DefaultClient.Do(r)
+	if p.Production == nil {
+		r.SetBasicAuth("ann", "secret of ann") // for servers that require authentication
+	}
+	got, err := p.HTTPClient().Do(r)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -117,7 +117,7 @@ func (p *Process) HTTPPort() string { return PortOf(p.HTTP) }
 // Stat returns a number from "stats queues", such as jobs_items, or -1 if there is none.
 func (p *Process) Stat(name string) int {
 	p.T.Helper()
-	c := MustDial(p.T, p.Addr)
+	c := p.Connect(p.T)
 	defer c.Close()
 	n, err := c.Stat(name)
 	if err != nil {
@@ -129,7 +129,7 @@ func (p *Process) Stat(name string) int {
 // Talk sends commands on a new connection and returns all responses. The last command must be quit.
 func (p *Process) Talk(t testing.TB, commands string) string {
 	t.Helper()
-	return TalkTo(t, "tcp", p.Addr, commands)
+	return talk(t, p.Connect(t), commands)
 }
 
 // TalkTo is Talk for any address.
@@ -139,6 +139,11 @@ func TalkTo(t testing.TB, network, address, commands string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return talk(t, nc, commands)
+}
+
+func talk(t testing.TB, nc net.Conn, commands string) string {
+	t.Helper()
 	defer nc.Close()
 	nc.SetDeadline(time.Now().Add(Timeout))
 	if _, err := io.WriteString(nc, commands); err != nil {

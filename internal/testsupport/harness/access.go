@@ -1,0 +1,96 @@
+package harness
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"net/http"
+	"testing"
+)
+
+// Connect is [MustDial] for the memcached port. On a node of a [Production], it uses TLS and authenticates.
+func (p *Process) Connect(t testing.TB) *Conn {
+	t.Helper()
+	c := MustDial(t, p.Addr)
+	if p.Production == nil {
+		return c
+	}
+
+	if !p.Production.plainMemcached {
+		c.Conn = tls.Client(c.Conn, p.Production.TLS)
+		c.R.Reset(c.Conn)
+	}
+
+	login := Operator + " " + p.Production.Password(Operator)
+	c.Do(fmt.Sprintf("set login 0 0 %d\r\n%s\r\n", len(login), login), "STORED")
+	return c
+}
+
+// URL returns the URL of a path on the HTTP port.
+func (p *Process) URL(path string) string {
+	if p.Production == nil {
+		return "http://" + p.HTTP + path
+	}
+	return "https://" + p.HTTP + path
+}
+
+// HTTPClient returns a new client for the HTTP port. It keeps no connection open, so it works across restarts. On a
+// node of a [Production], it authenticates the requests that have no Authorization header.
+func (p *Process) HTTPClient() *http.Client {
+	transport := &http.Transport{DisableKeepAlives: true}
+	if p.Dial != nil {
+		transport.DialContext = func(_ context.Context, _, address string) (net.Conn, error) { return p.Dial(address) }
+	}
+	if p.Production == nil {
+		return &http.Client{Transport: transport}
+	}
+
+	transport.TLSClientConfig = p.Production.TLS
+	return &http.Client{Transport: operatorTransport{transport, p.Production.Password(Operator)}}
+}
+
+type operatorTransport struct {
+	next     http.RoundTripper
+	password string
+}
+
+func (o operatorTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.Header.Get("Authorization") == "" {
+		r = r.Clone(r.Context())
+		r.SetBasicAuth(Operator, o.password)
+	}
+	return o.next.RoundTrip(r)
+}
+
+// Env returns the variables that direct subcommands to this server.
+func (p *Process) Env() []string {
+	env := []string{"QSERVER_ADMIN=" + p.HTTP}
+	if p.Production == nil {
+		return env
+	}
+	return append(env, "QSERVER_ADMIN_CA="+p.Production.CA, "QSERVER_TOKEN="+p.Production.Password(Operator))
+}
+
+// Command returns a subcommand that calls this server.
+func (p *Process) Command(args ...string) Command {
+	return Command{Args: args, Env: p.Env()}
+}
+
+// Run is [Run] for a subcommand that calls this server.
+func (p *Process) Run(t testing.TB, args ...string) (string, error) {
+	t.Helper()
+	return p.Command(args...).Run(t)
+}
+
+// MustRun is [MustRun] for a subcommand that calls this server.
+func (p *Process) MustRun(t testing.TB, args ...string) string {
+	t.Helper()
+	return p.Command(args...).MustRun(t)
+}
+
+// PipeTo is [PipeTo] for a subcommand that calls this server.
+func (p *Process) PipeTo(t testing.TB, stdin string, args ...string) string {
+	t.Helper()
+	return Command{Args: args, Env: p.Env(), Stdin: stdin}.MustRun(t)
+}

@@ -1,0 +1,233 @@
+package harness
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"qserver/replication/cluster"
+	"qserver/storage/queue"
+)
+
+// Operator is the user with all permissions that qserver init creates.
+const Operator = "operator"
+
+// productionHosts are the nodes' names. Nothing connects to them, because flags move every port to 127.0.0.1.
+var productionHosts = []string{"q1.localhost", "q2.localhost", "q3.localhost"}
+
+// Production is the set-up of docs/production.md on loopback: three nodes made by qserver init, with TLS on both
+// ports, users and retry limits. The methods of its nodes verify the certificate and authenticate as [Operator].
+type Production struct {
+	Nodes []*Process  // they keep their addresses when they restart
+	CA    string      // path of ca.pem
+	TLS   *tls.Config // trusts only the CA
+
+	t              testing.TB
+	dir            string // the operator's home; it also holds each host's root directory
+	plainMemcached bool
+}
+
+// StartProduction is [NewProduction] followed by [Production.Start].
+func StartProduction(t testing.TB, serverFlags ...string) *Production {
+	t.Helper()
+	p := NewProduction(t)
+	p.Start(serverFlags...)
+	return p
+}
+
+// NewProduction runs qserver init with these flags, and installs its bundle for each node. It starts nothing.
+func NewProduction(t testing.TB, initFlags ...string) *Production {
+	t.Helper()
+	p := &Production{t: t, dir: DataDir(t), plainMemcached: slices.Contains(initFlags, "-plain-memcached")}
+	p.runInit("", slices.Concat([]string{"-dir", p.File("")}, initFlags, productionHosts)...)
+
+	p.CA = p.File("ca.pem")
+	p.TLS = &tls.Config{RootCAs: x509.NewCertPool(), ServerName: "127.0.0.1"}
+	if !p.TLS.RootCAs.AppendCertsFromPEM([]byte(p.read("ca.pem"))) {
+		t.Fatalf("%s has no certificate", p.CA)
+	}
+
+	var peers []string
+	for range productionHosts {
+		peers = append(peers, FreeAddress(t))
+	}
+	for i, host := range productionHosts {
+		p.Nodes = append(p.Nodes, p.install(host, peers[i], peers))
+	}
+	return p
+}
+
+// runInit runs qserver init with a home of its own, because it adds to the user's server list.
+func (p *Production) runInit(stdin string, args ...string) {
+	p.t.Helper()
+	Command{
+		Args:  append([]string{"init"}, args...),
+		Env:   []string{"HOME=" + p.dir, "XDG_CONFIG_HOME=" + filepath.Join(p.dir, ".config")},
+		Stdin: stdin,
+	}.MustRun(p.t)
+}
+
+// install prepares the node whose cluster address is self.
+func (p *Production) install(host, self string, peers []string) *Process {
+	p.t.Helper()
+	root := filepath.Join(p.dir, host)
+	p.runInit(p.read("bundle"), "-node", host, "-root", root)
+
+	admin := FreeAddress(p.t)
+	return &Process{
+		T:          p.t,
+		Program:    []string{Binary(p.t)},
+		Dir:        filepath.Join(root, "var/lib/qserver"),
+		Addr:       FreeAddress(p.t),
+		HTTP:       admin,
+		Production: p,
+		defaults: []string{
+			"-config", filepath.Join(root, "etc/qserver/qserver.yaml"),
+			"-admin", admin,
+			"-cluster", strings.Join(peers, ","),
+			"-cluster-listen", self,
+			"-cluster-timeout", "3s", // a loaded machine must not cause an election
+		},
+	}
+}
+
+// Start starts the nodes with further flags, waits until the cluster offers all features, and applies queues.yaml
+// through a follower. The nodes are killed at the end of the test.
+func (p *Production) Start(serverFlags ...string) {
+	p.t.Helper()
+	for _, node := range p.Nodes {
+		node.Args = append(node.Args, serverFlags...)
+		node.Launch()
+	}
+	p.t.Cleanup(p.logIfFailed)
+
+	for _, node := range p.Nodes {
+		if !node.Ready() {
+			p.t.Fatalf("the node at %s did not start", node.HTTP)
+		}
+	}
+	p.awaitNewestFormat()
+
+	p.Follower().MustRun(p.t, "apply", "-yes", p.File("queues.yaml"))
+}
+
+func (p *Production) logIfFailed() {
+	if !p.t.Failed() {
+		return
+	}
+	for _, node := range p.Nodes {
+		p.t.Logf("the node at %s printed\n%s", node.HTTP, node.Output())
+	}
+}
+
+func (p *Production) awaitNewestFormat() {
+	p.t.Helper()
+	leader := p.Leader()
+	Await(p.t, "the newest data format", func() error {
+		var status cluster.Status
+		if err := leader.GetJSON(cluster.StatusPath, &status); err != nil {
+			return err
+		}
+		if status.Format != queue.NewestFormat {
+			return fmt.Errorf("the leader reports %+v", status)
+		}
+		return nil
+	})
+}
+
+// Leader waits until the running nodes are healthy, and returns their leader.
+func (p *Production) Leader() *Process {
+	p.t.Helper()
+	return AwaitLeader(p.t, p.running()...)
+}
+
+// Followers waits like Leader, and returns the other running nodes.
+func (p *Production) Followers() []*Process {
+	p.t.Helper()
+	leader := p.Leader()
+	return slices.DeleteFunc(p.running(), func(node *Process) bool { return node == leader })
+}
+
+// Follower returns the first of Followers.
+func (p *Production) Follower() *Process {
+	p.t.Helper()
+	return p.Followers()[0]
+}
+
+func (p *Production) running() []*Process {
+	return slices.DeleteFunc(slices.Clone(p.Nodes), func(node *Process) bool { return !node.Running() })
+}
+
+// File returns the path of a file in the directory that qserver init wrote.
+func (p *Production) File(name string) string {
+	return filepath.Join(p.dir, "qserver-setup", name)
+}
+
+func (p *Production) read(name string) string {
+	p.t.Helper()
+	text, err := os.ReadFile(p.File(name))
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	return string(text)
+}
+
+func (p *Production) write(path, text string) {
+	p.t.Helper()
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		p.t.Fatal(err)
+	}
+}
+
+// Password returns the password of "operator", "app", "prometheus" or an added user. It is also a bearer token.
+func (p *Production) Password(user string) string {
+	p.t.Helper()
+	file := user + ".password"
+	if user == "prometheus" {
+		file = "prometheus.token"
+	}
+	return strings.TrimSpace(p.read(file))
+}
+
+// AddUser creates a user with permissions such as "take=jobs", and returns its password once all running nodes accept
+// it. Calls must not overlap.
+func (p *Production) AddUser(user, rights string) string {
+	p.t.Helper()
+	token := MustRun(p.t, "passwd", "-token", "-rights", rights, p.File("users"), user)
+	p.write(p.File(user+".password"), token)
+
+	for _, host := range productionHosts {
+		p.write(filepath.Join(p.dir, host, "etc/qserver/users"), p.read("users"))
+	}
+
+	for _, node := range p.running() {
+		reloads := func() int { return strings.Count(node.Output(), "auth file reloaded") }
+		before := reloads()
+		node.Signal(syscall.SIGHUP)
+		Eventually(p.t, "a reload of "+node.HTTP, func() bool { return reloads() > before })
+	}
+	return p.Password(user)
+}
+
+// URL returns a user's QSERVER_URL for these memcached addresses. The default is all running nodes, followers first.
+func (p *Production) URL(user string, addresses ...string) string {
+	p.t.Helper()
+	if len(addresses) == 0 {
+		for _, node := range append(p.Followers(), p.Leader()) {
+			addresses = append(addresses, node.Addr)
+		}
+	}
+
+	authority := url.UserPassword(user, p.Password(user)).String() + "@" + strings.Join(addresses, ",")
+	if p.plainMemcached {
+		return "qserver://" + authority
+	}
+	return "qservers://" + authority + "?ca=" + p.CA
+}
