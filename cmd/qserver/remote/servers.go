@@ -8,7 +8,9 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"qserver/cmd/qserver/cli"
@@ -81,7 +83,7 @@ func (r *Server) lookUp(name string) error {
 	number := 0
 	for line := range strings.Lines(string(text)) {
 		number++
-		words := strings.Fields(line)
+		words := splitEntry(line)
 		if len(words) == 0 || words[0] != name {
 			continue
 		}
@@ -91,6 +93,21 @@ func (r *Server) lookUp(name string) error {
 		return nil
 	}
 	return cli.UsageError("-server %s: %s has no such server; it has: %s", name, path, strings.Join(ServerNames(), ", "))
+}
+
+// entryWord matches an option with a quoted path, or any other word. Quotes in a password are part of it.
+var entryWord = regexp.MustCompile(`(ca=|password-file=|token-file=)("(?:[^"\\]|\\.)*")|[^\s\v\x{85}\pZ]+`)
+
+// splitEntry returns the words of a line of the server list, and removes the quotes around paths.
+func splitEntry(line string) (words []string) {
+	for _, match := range entryWord.FindAllStringSubmatch(line, -1) {
+		word := match[0]
+		if path, err := strconv.Unquote(match[2]); err == nil {
+			word = match[1] + path
+		}
+		words = append(words, word)
+	}
+	return words
 }
 
 // readLine configures r from one line of the server list at path. words are the fields after the server's name. Its

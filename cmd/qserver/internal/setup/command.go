@@ -1,0 +1,125 @@
+// Package setup implements qserver init, which sets up a secure server or cluster in two steps.
+//
+// The first step runs on the operator's machine. It writes the secrets into the setup directory, and packs those that
+// the nodes need into a bundle, together with the plan of the cluster: see prepare. The second runs on each node. It
+// installs the bundle's files and a configuration, and starts the service: see install.
+package setup
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+
+	"golang.org/x/term"
+
+	"qserver/cmd/qserver/cli"
+)
+
+// Command returns qserver init.
+func Command() cli.Command {
+	return cli.Command{
+		Name:  "init",
+		Usage: "[flags] HOST… | -node HOST < BUNDLE",
+		Short: "set up a server or cluster with TLS, users and retry limits",
+		Help: `Sets up a cluster on hosts that have the package installed, or a single server on one host:
+
+  qserver init q1 q2 q3
+  ssh q1 sudo qserver init -node q1 < qserver-setup/bundle      (likewise q2 and q3)
+  qserver apply -yes qserver-setup/queues.yaml -server q1
+
+The first command works offline. It writes a CA, the cluster's secret, three users and starting
+settings into a private directory, and adds the hosts to your server list. Each HOST is the name
+or IP address by which clients and the other nodes reach a node. To change the hosts or options,
+repeat the command; whatever you omit stays as it was.
+
+  -dir DIR              the directory (./qserver-setup)
+  -load-balancer NAME   clients connect to this name or address, so the certificates cover it
+  -plain-memcached      no TLS on the memcached port, for clients such as PHP's Memcached
+
+The second command installs the bundle in /etc/qserver, checks it, and starts the service.
+
+  -node HOST            which of the bundle's hosts this machine is
+  -root DIR             install under DIR for the current user, and start nothing
+
+Neither command replaces a secret, an edited file or data. See docs/production.md.
+`,
+		Run: func(ctx context.Context, args, _ []string, stdout, stderr io.Writer) error {
+			return run(ctx, args, os.Stdin, report{stdout, stderr})
+		},
+	}
+}
+
+// report tells the user what a step has done. Secrets never go there.
+type report struct{ stdout, stderr io.Writer }
+
+func (r report) say(format string, args ...any) { fmt.Fprintf(r.stdout, format+"\n", args...) }
+
+func (r report) warn(format string, args ...any) {
+	fmt.Fprintf(r.stderr, "qserver: warning: "+format+"\n", args...)
+}
+
+func run(ctx context.Context, args []string, stdin *os.File, out report) error {
+	flags := cli.NewFlags("init")
+	dir := flags.String("dir", "qserver-setup", "")
+	loadBalancer := flags.String("load-balancer", "", "")
+	plainMemcached := flags.Bool("plain-memcached", false, "")
+	node := flags.String("node", "", "")
+	root := flags.String("root", "", "")
+	hosts, err := cli.ParseOperands(flags, args)
+	if err != nil {
+		return err
+	}
+
+	given := make(map[string]bool)
+	flags.Visit(func(f *flag.Flag) { given[f.Name] = true })
+	for _, name := range []string{"dir", "node", "root"} {
+		if given[name] && flags.Lookup(name).Value.String() == "" {
+			return cli.UsageError("init: -%s is empty", name)
+		}
+	}
+
+	describesCluster := len(hosts) > 0 || given["dir"] || given["load-balancer"] || given["plain-memcached"]
+	switch {
+	case given["node"] && describesCluster:
+		return cli.UsageError("init: -node reads the hosts and options from the bundle on standard input, and takes only -root (qserver init -help)")
+	case given["root"] && !given["node"]:
+		return cli.UsageError("init: -root needs -node; to choose the setup directory, use -dir")
+	case given["node"]:
+		err = runOnNode(ctx, *node, *root, stdin, out)
+	default:
+		wanted := planChange{hosts: hosts}
+		if given["load-balancer"] {
+			wanted.loadBalancer = loadBalancer
+		}
+		if given["plain-memcached"] {
+			wanted.plainMemcached = plainMemcached
+		}
+		err = prepare(directory(*dir), wanted, out)
+	}
+	if err != nil {
+		return fmt.Errorf("init: %w", err)
+	}
+	return nil
+}
+
+func runOnNode(ctx context.Context, node, root string, stdin *os.File, out report) error {
+	if term.IsTerminal(int(stdin.Fd())) {
+		return cli.UsageError("-node reads the bundle from standard input: add < qserver-setup/bundle")
+	}
+	b, err := readBundle(stdin)
+	if err != nil {
+		return fmt.Errorf("standard input: %w; nothing was changed", err)
+	}
+
+	node, err = b.Plan.find(node)
+	if err != nil {
+		return err
+	}
+	m, err := findMachine(ctx, root)
+	if err != nil {
+		return err
+	}
+	return install(ctx, b, node, m, out)
+}

@@ -1,0 +1,101 @@
+package setup
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+const configFile = "qserver.yaml"
+
+// stampFormat is the first line of a configuration that init has written. The checksum covers the other lines.
+const stampFormat = "# qserver init: node %s revision %d checksum %s\n"
+
+// sampleChecksums identify the configuration files that the system packages have shipped.
+var sampleChecksums = []string{"1b735b7cf7bb1cd9", "9fc0b580905f4f3c", "2370228e72658ff1"}
+
+// configuration returns a node's configuration file.
+func configuration(p plan, node, data string) string {
+	tlsPorts := "both"
+	if p.PlainMemcached {
+		tlsPorts = "admin"
+	}
+
+	lines := []string{
+		"# You may edit this file, but qserver init then no longer updates it. The keys are the server's flags: see man qserver.",
+		"# After a change: sudo -u qserver qserver config && sudo systemctl restart qserver",
+		"",
+		"data: " + strconv.Quote(data),
+		"",
+		"# All IPv4 and IPv6 addresses, because the host's own name may resolve to loopback here.",
+		"listen: 0.0.0.0:" + memcachedPort,
+		"admin: 0.0.0.0:" + httpPort,
+		"auth-file: " + usersFile,
+		"",
+		"# The server issues and renews its own certificate, for its IP addresses and the names in admin-hosts.",
+		"admin-hosts: " + yamlList(p.withLoadBalancer(node)),
+		"tls-issuer-cert: " + caFile,
+		"tls-issuer-key: " + caKeyFile,
+		"tls-ports: " + tlsPorts,
+	}
+
+	if p.isCluster() {
+		var addresses []string
+		for _, host := range p.Hosts {
+			addresses = append(addresses, clusterAddress(host))
+		}
+		lines = append(lines,
+			"",
+			"cluster: "+yamlList(addresses),
+			"cluster-listen: "+strconv.Quote(clusterAddress(node)),
+			"cluster-secret-file: "+secretFile,
+		)
+	}
+
+	body := strings.Join(lines, "\n") + "\n"
+	return fmt.Sprintf(stampFormat, node, p.Revision, checksum(body)) + body
+}
+
+func yamlList(hosts []string) string { return `["` + strings.Join(hosts, `", "`) + `"]` }
+
+func checksum(text string) string { return fmt.Sprintf("%.8x", sha256.Sum256([]byte(text))) }
+
+// installedConfiguration is the configuration file that init finds on a node.
+type installedConfiguration struct {
+	text     string
+	edited   bool   // it is neither missing, nor the package's sample, nor as init wrote it
+	node     string // from the stamp; "" if there is none
+	revision int
+}
+
+func readConfiguration(path string) (c installedConfiguration, err error) {
+	content, exists, err := readIfExists(path)
+	if err != nil || !exists {
+		return c, err
+	}
+	c.text = string(content)
+
+	var stamped string
+	if _, err := fmt.Sscanf(c.text, stampFormat, &c.node, &c.revision, &stamped); err != nil {
+		c.edited = !slices.Contains(sampleChecksums, checksum(c.text))
+		return c, nil
+	}
+
+	_, body, _ := strings.Cut(c.text, "\n")
+	c.edited = stamped != checksum(body)
+	return c, nil
+}
+
+// lacks returns the settings of wanted that this file does not have, one per line.
+func (c installedConfiguration) lacks(wanted string) (settings []string) {
+	present := strings.Split(strings.ReplaceAll(c.text, "\r", ""), "\n")
+	for line := range strings.SplitSeq(wanted, "\n") {
+		isSetting := line != "" && !strings.HasPrefix(line, "#")
+		if isSetting && !slices.Contains(present, line) {
+			settings = append(settings, line)
+		}
+	}
+	return settings
+}

@@ -1,0 +1,171 @@
+package setup
+
+import (
+	"bytes"
+	"crypto/rand"
+	_ "embed"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/url"
+	"os"
+	"path/filepath"
+
+	"qserver/access"
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
+	"qserver/internal/authority"
+	"qserver/internal/textfile"
+)
+
+// The setup directory has these files in addition to the nodeFiles.
+const (
+	bundleFile           = "bundle"
+	settingsFile         = "queues.yaml"
+	appEnvironmentFile   = "app.env"
+	appPasswordFile      = "app.password"
+	operatorPasswordFile = "operator.password"
+	prometheusTokenFile  = "prometheus.token"
+)
+
+const (
+	operatorUser = "operator"
+	appUser      = "app"
+)
+
+var startingUsers = []struct{ name, rights, tokenFile string }{
+	{operatorUser, "all=*", operatorPasswordFile},
+	{appUser, "put,take,manage=*", appPasswordFile}, // frameworks store recurring jobs and clear queues
+	{"prometheus", "count=*", prometheusTokenFile},
+}
+
+//go:embed queues.yaml
+var startingSettings []byte
+
+// directory is the path of the setup directory.
+type directory string
+
+func (d directory) path(name string) string { return filepath.Join(string(d), name) }
+
+func (d directory) lacks(name string) bool {
+	_, err := os.Lstat(d.path(name))
+	return errors.Is(err, fs.ErrNotExist)
+}
+
+func (d directory) write(name string, content []byte) error {
+	mode := fs.FileMode(0o600)
+	if name == caFile || name == settingsFile { // scp keeps the mode, and every client needs the CA
+		mode = 0o644
+	}
+	return writeFile(d.path(name), content, mode, ownGroup)
+}
+
+// savedPlan returns the plan in the directory's bundle, or the zero plan if it has none.
+func (d directory) savedPlan() (plan, error) {
+	if d.lacks(bundleFile) {
+		return plan{}, nil
+	}
+	f, err := os.Open(d.path(bundleFile))
+	if err != nil {
+		return plan{}, err
+	}
+	defer f.Close()
+
+	b, err := readBundle(f)
+	if err != nil {
+		return plan{}, fmt.Errorf("%s: %w", f.Name(), err)
+	}
+	return b.Plan, nil
+}
+
+// create fills the directory if it is missing or empty. It never adds a lost secret to an existing one, because the
+// nodes would not know the new secret.
+func (d directory) create() (created bool, err error) {
+	if err := os.MkdirAll(string(d), 0o700); err != nil {
+		return false, cli.WithCode(cli.ExitCreate, err)
+	}
+	entries, err := os.ReadDir(string(d))
+	if err != nil || len(entries) > 0 {
+		return false, err
+	}
+
+	if err := os.Chmod(string(d), 0o700); err != nil {
+		return false, err
+	}
+	err = errors.Join(
+		d.write(".gitignore", []byte("*\n")),
+		d.write(settingsFile, startingSettings),
+		d.createUsers(),
+		d.createCA(),
+	)
+	if err != nil {
+		return false, err
+	}
+	return true, d.write(secretFile, []byte(rand.Text()+rand.Text()+"\n")) // last, as it marks the directory complete
+}
+
+func (d directory) createUsers() error {
+	var users []byte
+	for _, user := range startingUsers {
+		token, hash := access.NewToken()
+		if err := d.write(user.tokenFile, []byte(token+"\n")); err != nil {
+			return err
+		}
+		users = fmt.Appendf(users, "%s:%s:%s\n", user.name, hash, user.rights)
+	}
+	return d.write(usersFile, users)
+}
+
+func (d directory) createCA() error {
+	cert, key, err := authority.Generate()
+	if err != nil {
+		return err
+	}
+	return errors.Join(d.write(caKeyFile, key), d.write(caFile, cert))
+}
+
+// pack returns the encoded bundle of the directory's files, as they are now.
+func (d directory) pack(p plan) ([]byte, error) {
+	b := bundle{Plan: p, Files: make(map[string][]byte)}
+	for _, name := range nodeFiles {
+		content, err := textfile.ReadBytes(d.path(name), textfile.MaxListSize)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil, cli.WithCode(cli.ExitNoInput, fmt.Errorf("%s is missing: copy it from %s on a node, or choose an empty -dir for a new cluster",
+				d.path(name), configDir))
+		}
+		if err != nil {
+			return nil, err
+		}
+		b.Files[name] = content
+	}
+
+	if err := b.validate(); err != nil {
+		return nil, cli.WithCode(cli.ExitConfig, fmt.Errorf("%s: %w", d, err))
+	}
+	if _, err := remote.ReadSecret("cluster-secret-file", d.path(secretFile)); err != nil {
+		return nil, err
+	}
+	return b.encode()
+}
+
+// updateAppEnvironment writes the application's variables, unless the file differs from what the previous plan gave.
+func (d directory) updateAppEnvironment(previous, next plan, out report) error {
+	path := d.path(appEnvironmentFile)
+	password, err := textfile.Read(d.path(appPasswordFile))
+	if err != nil {
+		out.warn("%s was not updated: %v", path, err)
+		return nil
+	}
+	login := url.UserPassword(appUser, string(textfile.FirstLine(password))).String()
+	wanted := next.appEnvironment(login)
+
+	current, exists, err := readIfExists(path)
+	if err != nil || bytes.Equal(current, wanted) {
+		return err
+	}
+	if exists && !bytes.Equal(current, previous.appEnvironment(login)) {
+		out.warn("kept %s, because it or %s was edited; to get a current one, remove it and repeat this command", path, appPasswordFile)
+		return nil
+	}
+	return d.write(appEnvironmentFile, wanted)
+}

@@ -1,0 +1,123 @@
+package setup
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/storage/folder"
+)
+
+// install makes the machine the bundle's host with the name node, and starts the server.
+func install(ctx context.Context, b *bundle, node string, m *machine, out report) error {
+	found, err := inspect(b, m)
+	if err != nil {
+		return err
+	}
+	if err := found.conflict(b.Plan, node, m); err != nil {
+		return cli.WithCode(cli.ExitConfig, fmt.Errorf("nothing was changed, because %w", err))
+	}
+
+	if err := m.makeDirectories(); err != nil {
+		return err
+	}
+	for _, name := range found.missing {
+		if err := m.write(name, b.Files[name]); err != nil {
+			return err
+		}
+	}
+	for _, name := range found.different {
+		out.warn("kept %s, which differs from the bundle's; all nodes and the setup directory should have the same", m.path(name))
+	}
+
+	wanted := configuration(b.Plan, node, m.data())
+	keep := found.config.edited || found.config.text == wanted
+	if keep {
+		err = m.check(ctx, m.path(configFile))
+	} else {
+		err = replaceConfiguration(ctx, m, found.config, wanted)
+	}
+	if err != nil {
+		return err
+	}
+
+	changes := found.config.lacks(wanted)
+	if keep && len(changes) > 0 {
+		out.warn("kept %s, which was edited; a new one would have:\n  %s", m.path(configFile), strings.Join(changes, "\n  "))
+	}
+	out.say("%s is installed in %s.", node, m.path(""))
+
+	// A running cluster keeps its own list of members, so a new list alone needs no restart.
+	onlyMembers := len(changes) == 1 && strings.HasPrefix(changes[0], "cluster:")
+	needsRestart := !keep && len(changes) > 0 && !onlyMembers
+	return m.start(ctx, needsRestart, out)
+}
+
+// findings is how the machine's files compare with a bundle's.
+type findings struct {
+	missing, different []string // of the nodeFiles
+	config             installedConfiguration
+}
+
+func inspect(b *bundle, m *machine) (found findings, err error) {
+	for _, name := range nodeFiles {
+		content, exists, err := readIfExists(m.path(name))
+		switch {
+		case err != nil:
+			return found, err
+		case !exists:
+			found.missing = append(found.missing, name)
+		case !bytes.Equal(content, b.Files[name]):
+			found.different = append(found.different, name)
+		}
+	}
+
+	found.config, err = readConfiguration(m.path(configFile))
+	return found, err
+}
+
+// conflict returns why the bundle must not be installed, or nil. Files that were changed after an installation are no
+// conflict. Those from before it are: keeping them would leave a server without the bundle's users or TLS.
+func (f findings) conflict(p plan, node string, m *machine) error {
+	config := m.path(configFile)
+	isFirst := slices.Contains(f.missing, secretFile)
+
+	switch {
+	case slices.Contains(f.different, secretFile):
+		return fmt.Errorf("%s is another cluster's secret: use the bundle that this machine was set up with, or see docs/init.md#start-over", m.path(secretFile))
+	case isFirst && f.config.edited:
+		return fmt.Errorf("%s was edited: see docs/init.md#a-server-that-already-runs", config)
+	case isFirst && len(f.different) > 0:
+		return fmt.Errorf("%s exists, and differs from the bundle's: see docs/init.md#a-server-that-already-runs", m.path(f.different[0]))
+	case f.config.node != "" && f.config.node != node:
+		return fmt.Errorf("this machine is set up as %s, not %s; if that is wrong, remove %s and repeat the command", f.config.node, node, config)
+	case f.config.revision > p.Revision:
+		return fmt.Errorf("%s is from a newer bundle: use that one, or remove the file and repeat the command", config)
+	}
+	return nil
+}
+
+// replaceConfiguration installs a configuration once it has passed the check.
+func replaceConfiguration(ctx context.Context, m *machine, old installedConfiguration, text string) error {
+	candidate := m.path(configFile + ".init")
+	if err := writeFile(candidate, []byte(text), 0o644, ownGroup); err != nil {
+		return err
+	}
+	defer os.Remove(candidate)
+	if err := m.check(ctx, candidate); err != nil {
+		return err
+	}
+
+	// A server with the package's sample is stopped first, so that an interruption cannot leave it running without
+	// users under a configuration that has them.
+	if old.node == "" {
+		if err := m.stop(ctx); err != nil {
+			return err
+		}
+	}
+	return folder.Install(candidate, m.path(configFile))
+}

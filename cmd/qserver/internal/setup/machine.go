@@ -1,0 +1,177 @@
+package setup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/internal/shell"
+)
+
+// The system packages use these names.
+const (
+	configDir   = "/etc/qserver"
+	dataDir     = "/var/lib/qserver"
+	serviceUser = "qserver"
+	serviceUnit = "qserver.service"
+)
+
+// machine is where a node is installed: this system, or the directory in -root.
+type machine struct {
+	root    string
+	program string              // the qserver binary
+	user    *syscall.Credential // the service's; nil for the current user
+	systemd bool                // systemd runs, and has the service's unit
+}
+
+func findMachine(ctx context.Context, root string) (m *machine, err error) {
+	m = &machine{root: "/"}
+	if m.program, err = os.Executable(); err != nil {
+		return nil, err
+	}
+	if root != "" {
+		m.root, err = filepath.Abs(root)
+		return m, err
+	}
+
+	if os.Geteuid() != 0 {
+		return nil, cli.WithCode(cli.ExitCreate, fmt.Errorf("-node writes to %s: run it with sudo, or install for yourself with -root DIR", configDir))
+	}
+	if m.user, err = lookUpServiceUser(); err != nil {
+		return nil, cli.WithCode(cli.ExitConfig, fmt.Errorf("%w: install the package first, or use -root DIR", err))
+	}
+
+	if _, err := os.Stat("/run/systemd/system"); err == nil {
+		m.systemd = systemctl(ctx, "cat") == nil
+	}
+	return m, nil
+}
+
+func lookUpServiceUser() (*syscall.Credential, error) {
+	u, err := user.Lookup(serviceUser)
+	if err != nil {
+		return nil, err
+	}
+	groups, err := u.GroupIds()
+	if err != nil {
+		return nil, err
+	}
+
+	var ids []uint32
+	for _, text := range append([]string{u.Uid, u.Gid}, groups...) {
+		id, err := strconv.ParseUint(text, 10, 32)
+		if err != nil {
+			return nil, err
+		}
+		ids = append(ids, uint32(id))
+	}
+	return &syscall.Credential{Uid: ids[0], Gid: ids[1], Groups: ids[2:]}, nil
+}
+
+// path returns the path of a file in the configuration directory.
+func (m *machine) path(name string) string { return filepath.Join(m.root, configDir, name) }
+
+func (m *machine) data() string { return filepath.Join(m.root, dataDir) }
+
+// makeDirectories creates the directories for the configuration and the data, if they are missing.
+func (m *machine) makeDirectories() error {
+	if err := makeDirectory(m.path(""), 0o755, nil); err != nil {
+		return err
+	}
+	return makeDirectory(m.data(), 0o750, m.user)
+}
+
+func makeDirectory(path string, mode fs.FileMode, owner *syscall.Credential) error {
+	if _, err := os.Stat(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := os.MkdirAll(path, 0o755); err != nil {
+		return err
+	}
+	if err := os.Chmod(path, mode); err != nil || owner == nil {
+		return err
+	}
+	return os.Chown(path, int(owner.Uid), int(owner.Gid))
+}
+
+// write installs one of the nodeFiles. The service can read the secrets, but not change them.
+func (m *machine) write(name string, content []byte) error {
+	switch {
+	case name == caFile:
+		return writeFile(m.path(name), content, 0o644, ownGroup)
+	case m.user == nil:
+		return writeFile(m.path(name), content, 0o600, ownGroup)
+	default:
+		return writeFile(m.path(name), content, 0o640, int(m.user.Gid))
+	}
+}
+
+// check runs qserver config as the service's user, without the caller's environment.
+func (m *machine) check(ctx context.Context, file string) error {
+	var complaint bytes.Buffer
+	cmd := exec.CommandContext(ctx, m.program, "config", file)
+	cmd.Dir = "/"
+	cmd.Env = []string{}
+	cmd.Stderr = &complaint
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: m.user}
+
+	err := cmd.Run()
+	if err == nil {
+		return nil
+	}
+	if complaint.Len() > 0 {
+		err = errors.New(strings.TrimPrefix(strings.TrimSpace(complaint.String()), "qserver: "))
+	}
+	return cli.WithCode(cli.ExitConfig, fmt.Errorf("the server could not start: %w; correct that, and repeat the command", err))
+}
+
+func (m *machine) stop(ctx context.Context) error {
+	if !m.systemd {
+		return nil
+	}
+	return systemctl(ctx, "stop")
+}
+
+// start starts the service, now and at every boot. It never restarts a running one: the command often runs on all nodes
+// at once, and the cluster would lose its majority.
+func (m *machine) start(ctx context.Context, needsRestart bool, out report) error {
+	if !m.systemd {
+		command := shell.Quote(m.program) + " -config " + shell.Quote(m.path(configFile))
+		if m.user != nil {
+			command = "runuser -u " + serviceUser + " -- " + command
+		}
+		out.say("No systemd service runs it. Start or restart the server with:\n\n  %s", command)
+		return nil
+	}
+
+	wasRunning := systemctl(ctx, "is-active") == nil
+	if err := systemctl(ctx, "enable", "--now"); err != nil {
+		return fmt.Errorf("%w\nThe server's log has the reason: journalctl -u qserver", err)
+	}
+
+	if wasRunning && needsRestart {
+		out.say("The service still runs with its previous settings. Restart it, one node at a time: systemctl restart qserver")
+	} else {
+		out.say("The service is running, and starts at boot.")
+	}
+	return nil
+}
+
+// systemctl runs a command on the service's unit.
+func systemctl(ctx context.Context, args ...string) error {
+	output, err := exec.CommandContext(ctx, "systemctl", append(args, serviceUnit)...).CombinedOutput()
+	if err != nil {
+		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("systemctl %s: %w: %s", strings.Join(args, " "), err, bytes.TrimSpace(output)))
+	}
+	return nil
+}

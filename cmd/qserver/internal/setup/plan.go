@@ -1,0 +1,156 @@
+package setup
+
+import (
+	"net"
+	"net/netip"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+
+	"qserver/cmd/qserver/cli"
+)
+
+const (
+	memcachedPort = "11211"
+	httpPort      = "1978"
+	clusterPort   = "7001"
+)
+
+// plan is what the user has chosen. It contains no secret.
+type plan struct {
+	Hosts          []string `json:"hosts"`
+	LoadBalancer   string   `json:"load_balancer,omitempty"`
+	PlainMemcached bool     `json:"plain_memcached,omitempty"`
+	Revision       int      `json:"revision"` // counts the changes, so that a node can refuse an outdated bundle
+}
+
+// planChange is what a command line asks for. Empty fields leave the plan as it is.
+type planChange struct {
+	hosts          []string
+	loadBalancer   *string
+	plainMemcached *bool
+}
+
+// with returns the changed plan. p is the zero plan for a new setup.
+func (p plan) with(change planChange) (next plan, err error) {
+	next = p
+	if len(change.hosts) > 0 {
+		if next.Hosts, err = parseHosts(change.hosts); err != nil {
+			return next, err
+		}
+	}
+	if change.plainMemcached != nil {
+		next.PlainMemcached = *change.plainMemcached
+	}
+	if change.loadBalancer != nil {
+		next.LoadBalancer = *change.loadBalancer
+	}
+	if next.LoadBalancer != "" {
+		if next.LoadBalancer, err = parseHost(next.LoadBalancer); err != nil {
+			return next, err
+		}
+	}
+
+	before := strings.Join(p.Hosts, " ")
+	switch {
+	case len(next.Hosts) == 0:
+		return next, cli.UsageError("HOST is missing, as in: qserver init q1 q2 q3")
+	case len(p.Hosts) > 0 && !slices.ContainsFunc(next.Hosts, p.has):
+		return next, cli.UsageError("the setup directory is for %s: to add a node, list them too; for a separate cluster, choose another -dir", before)
+	case p.isCluster() && !next.isCluster():
+		return next, cli.UsageError("the setup directory is for the cluster %s: list all its hosts, or use -node to install one", before)
+	}
+
+	if !reflect.DeepEqual(p, next) {
+		next.Revision++
+	}
+	return next, nil
+}
+
+func (p plan) isCluster() bool { return len(p.Hosts) > 1 }
+
+func (p plan) has(host string) bool { return slices.Contains(p.Hosts, host) }
+
+// find returns the plan's spelling of the host that -node names.
+func (p plan) find(node string) (string, error) {
+	host, err := parseHost(node)
+	if err == nil && !p.has(host) {
+		err = cli.UsageError("the bundle has no host %[1]s, only %[2]s; nothing was changed."+
+			" To add it, first run this where you created the bundle: qserver init %[2]s %[1]s", host, strings.Join(p.Hosts, " "))
+	}
+	return host, err
+}
+
+// withLoadBalancer returns hosts, followed by the load balancer if there is one.
+func (p plan) withLoadBalancer(hosts ...string) []string {
+	if p.LoadBalancer == "" || slices.Contains(hosts, p.LoadBalancer) {
+		return hosts
+	}
+	return append(slices.Clone(hosts), p.LoadBalancer)
+}
+
+// appEnvironment returns the variables with which an application connects, in a syntax that systemd, Docker, dotenv
+// libraries and shells all read.
+func (p plan) appEnvironment(login string) []byte {
+	hosts := slices.Clone(p.Hosts)
+	if p.LoadBalancer != "" {
+		hosts = []string{p.LoadBalancer}
+	}
+	for i, host := range hosts {
+		if strings.Contains(host, ":") {
+			hosts[i] = "[" + host + "]"
+		}
+	}
+
+	server := login + "@" + strings.Join(hosts, ",")
+	ca := configDir + "/" + caFile
+	if p.PlainMemcached { // some framework features use the HTTP port, which has TLS all the same
+		return []byte("QSERVER_URL=qserver://" + server + "\nQSERVER_ADMIN_CA=" + ca + "\n")
+	}
+	return []byte("QSERVER_URL=qservers://" + server + "?ca=" + ca + "\n")
+}
+
+func clusterAddress(host string) string { return net.JoinHostPort(host, clusterPort) }
+
+// parseHosts reads the hosts of a command line. An argument may list several, separated by commas or spaces.
+func parseHosts(args []string) (hosts []string, err error) {
+	for _, arg := range args {
+		words := strings.Fields(strings.ReplaceAll(arg, ",", " "))
+		if len(words) == 0 {
+			return nil, cli.UsageError("one of the hosts is empty")
+		}
+
+		for _, word := range words {
+			host, err := parseHost(word)
+			if err != nil {
+				return nil, err
+			}
+			if slices.Contains(hosts, host) {
+				return nil, cli.UsageError("the host %s is listed twice", host)
+			}
+			hosts = append(hosts, host)
+		}
+	}
+	return hosts, nil
+}
+
+var (
+	hostName = regexp.MustCompile(`^([a-z0-9][a-z0-9-]{0,62}\.)*[a-z0-9][a-z0-9-]{0,62}$`)
+	numeric  = regexp.MustCompile(`^[0-9.]+$`)
+)
+
+// parseHost returns a host name or IP address in its canonical form. It refuses what TLS clients would not match in a
+// certificate, such as a name with an underscore.
+func parseHost(text string) (string, error) {
+	ip, err := netip.ParseAddr(strings.Trim(text, "[]"))
+	if err == nil && !ip.IsUnspecified() && ip.Zone() == "" {
+		return ip.Unmap().String(), nil
+	}
+
+	name := strings.ToLower(strings.TrimSuffix(text, "."))
+	if !hostName.MatchString(name) || numeric.MatchString(name) {
+		return "", cli.UsageError("%q is not a host: give an IP address, or a name of letters, digits, hyphens and dots, without a user or port", text)
+	}
+	return name, nil
+}
