@@ -12,6 +12,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
+	"qserver/internal/journald"
 )
 
 // logFile is the file that -log names. After a log rotation, Reopen switches to the new file. logFile has no lock, so
@@ -62,22 +63,32 @@ type output struct {
 	lines  *logQueue // the queue that log writes to; the same as stderr without -log
 	stderr *logQueue
 	file   *logFile // nil if the log goes to a standard stream
+
+	journal bool // standard error is connected to the journal
 }
 
 // newOutput returns the output that c configures. If there is a log file, the caller must open it before logging.
 func newOutput(c *config.Config, stdout, stderr io.Writer) *output {
-	o := &output{stderr: &logQueue{write: stderr.Write}}
+	o := &output{stderr: &logQueue{write: journald.Wrap(stderr, journald.Info).Write}, journal: journald.Connected(stderr)}
 	switch c.Log {
 	case "":
 		o.lines = o.stderr
 	case "-":
-		o.lines = &logQueue{write: stdout.Write, fallback: o.stderr}
+		o.lines = &logQueue{write: journald.Wrap(stdout, journald.Info).Write, fallback: o.stderr}
 	default:
 		o.file = &logFile{path: c.Log}
 		o.lines = &logQueue{write: o.file.Write, fallback: o.stderr}
 	}
 	o.log = slog.New(slog.NewTextHandler(o.lines, &slog.HandlerOptions{Level: c.LogLevel}))
 	return o
+}
+
+// stderrAt returns standard error for plain lines, which get this priority in the journal.
+func (o *output) stderrAt(priority journald.Priority) io.Writer {
+	if !o.journal {
+		return o.stderr
+	}
+	return journald.Mark(o.stderr, priority)
 }
 
 // These limit how long an exiting server waits for each stalled output. The wait is bounded because a supervisor can
@@ -97,14 +108,14 @@ func (o *output) close(failure error) {
 		if hasFile {
 			o.log.Error("ended", "error", failure, "exit", cli.ExitCode(failure))
 		}
-		printError(o.stderr, failure)
+		printError(o.stderrAt(journald.Error), failure)
 	}
 	if o.lines != o.stderr {
 		o.lines.flush(wait)
 	}
 	if hasFile {
 		if err := o.file.Close(); err != nil {
-			printError(o.stderr, err)
+			printError(o.stderrAt(journald.Error), err)
 		}
 	}
 	o.stderr.flush(wait)

@@ -19,7 +19,8 @@ import (
 // notifying is a server, and the socket that stands in for systemd.
 type notifying struct {
 	*harness.Process
-	socket net.PacketConn
+	socket     net.PacketConn
+	runtimeDir string
 }
 
 func startNotifying(t *testing.T, args ...string) notifying {
@@ -35,8 +36,8 @@ func startNotifying(t *testing.T, args ...string) notifying {
 	}
 	t.Cleanup(func() { socket.Close() })
 	cmd := exec.Command(harness.Binary(t), args...)
-	cmd.Env = append(harness.Environ(), "NOTIFY_SOCKET="+socket.LocalAddr().String())
-	return notifying{harness.Spawn(t, cmd), socket}
+	cmd.Env = append(harness.Environ(), "NOTIFY_SOCKET="+socket.LocalAddr().String(), "RUNTIME_DIRECTORY="+dir)
+	return notifying{harness.Spawn(t, cmd), socket, dir}
 }
 
 // await returns the next notification that starts with state.

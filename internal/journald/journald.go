@@ -1,0 +1,87 @@
+// Package journald marks lines of output with their priority, so that journalctl -p can select them. systemd removes
+// the mark, such as <4>, from the start of each line. Start reading at [Wrap].
+package journald
+
+import (
+	"bytes"
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"syscall"
+)
+
+// Priority is the mark of a syslog level.
+type Priority string
+
+// The priorities that correspond to the levels of log/slog.
+const (
+	Error   Priority = "<3>"
+	Warning Priority = "<4>"
+	Info    Priority = "<6>"
+	Debug   Priority = "<7>"
+)
+
+// Wrap returns Mark(w, plain) if w is connected to the journal, and otherwise w itself.
+func Wrap(w io.Writer, plain Priority) io.Writer {
+	if !Connected(w) {
+		return w
+	}
+	return Mark(w, plain)
+}
+
+// Connected reports whether w is the stream that systemd has connected to the journal. It is not enough that
+// JOURNAL_STREAM is set, because a process inherits that even if its output is redirected.
+func Connected(w io.Writer) bool {
+	file, ok := w.(*os.File)
+	if !ok {
+		return false
+	}
+	info, err := file.Stat()
+	if err != nil {
+		return false
+	}
+	stat, ok := info.Sys().(*syscall.Stat_t)
+	return ok && os.Getenv("JOURNAL_STREAM") == fmt.Sprintf("%d:%d", stat.Dev, stat.Ino)
+}
+
+// Mark returns a writer that marks the lines of slog's TextHandler by their level, and other lines as plain, unless
+// they have a mark already. Each Write must consist of whole lines. It is safe for concurrent use if w is.
+func Mark(w io.Writer, plain Priority) io.Writer { return marker{w, plain} }
+
+type marker struct {
+	w     io.Writer
+	plain Priority
+}
+
+func (m marker) Write(text []byte) (written int, err error) {
+	for line := range bytes.Lines(text) {
+		prefix := m.prefix(line)
+		n, err := m.w.Write(append([]byte(prefix), line...))
+		written += max(n-len(prefix), 0)
+		if err != nil {
+			return written, err
+		}
+	}
+	return written, nil
+}
+
+var (
+	markedOrEmpty = regexp.MustCompile(`^(<[0-7]>|\n)`)
+	slogLevel     = regexp.MustCompile(`^time=\S+ level=(ERROR|WARN|INFO|DEBUG)`)
+	priorities    = map[string]Priority{"ERROR": Error, "WARN": Warning, "INFO": Info, "DEBUG": Debug}
+)
+
+// prefix returns the text to write before line. A newline precedes the mark, because a child process that shares the
+// stream may have left its last line unfinished. The journal discards empty lines.
+func (m marker) prefix(line []byte) string {
+	if markedOrEmpty.Match(line) {
+		return ""
+	}
+
+	priority := m.plain
+	if match := slogLevel.FindSubmatch(line); match != nil {
+		priority = priorities[string(match[1])]
+	}
+	return "\n" + string(priority)
+}
