@@ -140,31 +140,47 @@ func TestBackupOfSlave(t *testing.T) {
 
 func TestBackupOfCluster(t *testing.T) {
 	t.Parallel()
-	c := startMembers(t, calm...)
-	harness.MustDial(t, c.leader().Addr).Do("set q/dedup=once 0 0 1\r\n1\r\n", "STORED")
-	enqueueRange(t, c.leader().Addr, "q", 2, 20)
-	full := backUp(t, c.followers()[0].admin)
-	wantRange(t, drainQueue(t, c.leader().Addr, "q"), 1, 20)
-	drained := backUp(t, c.leader().admin)
-	last := slices.MaxFunc(c.list, func(a, b *member) int { return strings.Compare(a.name, b.name) }) // by default, the first one founds
-	for file, messages := range map[string]int{full: 20, drained: 0} {
-		for _, m := range c.list {
-			m.Kill()
-			m.wipe()
+	prod := harness.StartProduction(t)
+	const jobs = "1\n2\n3\n"
+	takeAll := func(when, want string) {
+		t.Helper()
+		s := prod.Follower()
+		if got := s.State(t, "q").Items; got != strings.Count(want, "\n") {
+			t.Fatalf("%s: the queue has %d messages, want %q", when, got, want)
 		}
-		harness.MustRun(t, "restore", file, last.Dir)
-		for _, m := range c.list {
-			m.start()
+		if got, err := s.Run(t, "take", "q", "-n", "10"); got != want {
+			t.Fatalf("%s: took %q, %v, want %q", when, got, err, want)
 		}
-		c.whole()
-		harness.MustDial(t, c.leader().Addr).Do("set q/dedup=once 0 0 5\r\nagain\r\n", "STORED")
-		wantRange(t, drainQueue(t, c.leader().Addr, "q"), 1, messages)
 	}
 
-	enqueueRange(t, c.leader().Addr, "q", 1, 3)
-	survivor := c.leader()
-	for _, m := range append(c.followers(), survivor) {
-		m.Kill()
+	full := filepath.Join(t.TempDir(), "full")
+	follower := prod.Follower()
+	follower.Connect(t).Do("set q/dedup=once 0 0 1\r\n1\r\n", "STORED")
+	follower.PipeTo(t, "2\n3\n", "put", "q", "-lines")
+	follower.MustRun(t, "backup", full)
+
+	drained := filepath.Join(t.TempDir(), "drained")
+	takeAll("after the backup", jobs)
+	prod.Leader().MustRun(t, "backup", drained)
+
+	last := prod.Nodes[2] // by default, the first one founds
+	for file, want := range map[string]string{full: jobs, drained: ""} {
+		for _, node := range prod.Nodes {
+			node.Kill()
+			noError(t, os.RemoveAll(node.Dir))
+		}
+		harness.MustRun(t, "restore", file, last.Dir)
+		for _, node := range prod.Nodes {
+			node.Start()
+		}
+		prod.Follower().Connect(t).Do("set q/dedup=once 0 0 5\r\nagain\r\n", "STORED")
+		takeAll("after restoring "+file, want)
+	}
+
+	survivor := prod.Leader()
+	survivor.PipeTo(t, jobs, "put", "q", "-lines")
+	for _, node := range append(prod.Followers(), survivor) {
+		node.Kill()
 	}
 	segments, _ := filepath.Glob(filepath.Join(survivor.Dir, "cluster/log/*.ulog"))
 	for _, path := range segments {
@@ -204,9 +220,6 @@ func TestBackupAccess(t *testing.T) {
 	for _, user := range []string{"reader", "mailer"} {
 		printsText(t, "user "+user+" has no right to manage", "audit", "-admin", s.HTTP)
 	}
-
-	tls := newSecured(t, "admin")
-	harness.MustRun(t, "check", backUp(t, harness.StartNode(t, tls.args...).HTTP, "-admin-ca", tls.authority.File))
 }
 
 func TestBackupOfCorruptServer(t *testing.T) {

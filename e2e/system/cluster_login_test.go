@@ -6,9 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"path/filepath"
-	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -17,9 +14,9 @@ import (
 
 // browse sends a browser's request to a node, with the Host of a load balancer. The status is 0 if there is no response, as while
 // a node reopens its store.
-func browse(t *testing.T, m *member, method, path string, form url.Values, cookies ...*http.Cookie) *http.Response {
+func browse(t *testing.T, m *harness.Process, method, path string, form url.Values, cookies ...*http.Cookie) *http.Response {
 	t.Helper()
-	r, err := http.NewRequestWithContext(t.Context(), method, "http://"+m.admin+path, strings.NewReader(form.Encode()))
+	r, err := http.NewRequestWithContext(t.Context(), method, m.URL(path), strings.NewReader(form.Encode()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +26,8 @@ func browse(t *testing.T, m *member, method, path string, form url.Values, cooki
 	for _, c := range cookies {
 		r.AddCookie(c)
 	}
-	got, err := http.DefaultTransport.RoundTrip(r)
+	anonymous := &http.Transport{TLSClientConfig: m.Production.TLS}
+	got, err := anonymous.RoundTrip(r)
 	if err != nil {
 		t.Log(err)
 		return new(http.Response)
@@ -40,23 +38,15 @@ func browse(t *testing.T, m *member, method, path string, form url.Values, cooki
 
 func TestClusterSharesDashboardLogins(t *testing.T) {
 	t.Parallel()
-	users := filepath.Join(t.TempDir(), "users")
-	harness.WriteAccounts(t, users, "ann", "secret")
-	c := newMembers(t, append([]string{"-auth-file", users}, calm...)...)
-	for range 3 {
-		c.add(harness.FreeAddress(t), harness.FreeAddress(t), harness.FreeAddress(t), nil).founds = true
-	}
-	for _, m := range c.list {
-		m.start()
-	}
-	login := func(m *member) *http.Cookie {
-		got := browse(t, m, "POST", "/login", url.Values{"user": {"ann"}, "password": {"secret"}})
+	prod := harness.StartProduction(t)
+	login := func(m *harness.Process) *http.Cookie {
+		got := browse(t, m, "POST", "/login", url.Values{"user": {harness.Operator}, "password": {prod.Password(harness.Operator)}})
 		if len(got.Cookies()) == 0 {
 			t.Fatalf("login: status %d and no cookie", got.StatusCode)
 		}
 		return got.Cookies()[0]
 	}
-	statuses := func(cookie *http.Cookie, path string, nodes ...*member) string {
+	statuses := func(cookie *http.Cookie, path string, nodes ...*harness.Process) string {
 		var all []int
 		for _, m := range nodes {
 			all = append(all, browse(t, m, "GET", path, nil, cookie).StatusCode)
@@ -66,29 +56,21 @@ func TestClusterSharesDashboardLogins(t *testing.T) {
 	const local, forwarded = "/api/v1/status", "/api/v1/queues"
 	wantLogout := func(cookie *http.Cookie) {
 		t.Helper()
-		harness.Eventually(t, "every node refuses the cookie", func() bool { return statuses(cookie, local, c.list...) == "[401 401 401]" })
-	}
-	for _, m := range c.list {
-		harness.Eventually(t, "the node writes format 3", func() bool {
-			out, _ := harness.Run(t, "status", "-json", "-admin", m.admin)
-			return regexp.MustCompile(`"format": ?[3-9]`).MatchString(out)
-		})
+		harness.Eventually(t, "every node refuses the cookie", func() bool { return statuses(cookie, local, prod.Nodes...) == "[401 401 401]" })
 	}
 
 	// The survivor below is a follower, because a leader that loses its majority reopens its store and its HTTP port.
-	i := slices.IndexFunc(c.list, func(m *member) bool {
-		return regexp.MustCompile(`"role": ?"follower"`).MatchString(harness.MustRun(t, "cluster", "-json", "-admin", m.admin))
-	})
-	first, second, third := c.list[i], c.list[(i+1)%3], c.list[(i+2)%3]
+	followers := prod.Followers()
+	first, second, third := followers[0], followers[1], prod.Leader()
 
 	kept := login(first)
-	for i, m := range c.list {
+	for i, m := range prod.Nodes {
 		cookie := login(m)
-		if got := statuses(cookie, local, c.list...); got != "[200 200 200]" {
+		if got := statuses(cookie, local, prod.Nodes...); got != "[200 200 200]" {
 			t.Fatalf("after a login at node %d: %s", i, got)
 		}
-		harness.Eventually(t, "the leader accepts the login", func() bool { return statuses(cookie, forwarded, c.list...) == "[200 200 200]" })
-		browse(t, c.list[(i+1)%3], "POST", "/logout", nil, cookie)
+		harness.Eventually(t, "the leader accepts the login", func() bool { return statuses(cookie, forwarded, prod.Nodes...) == "[200 200 200]" })
+		browse(t, prod.Nodes[(i+1)%3], "POST", "/logout", nil, cookie)
 		wantLogout(cookie)
 	}
 
@@ -100,10 +82,10 @@ func TestClusterSharesDashboardLogins(t *testing.T) {
 	if got := statuses(ended, local, first) + statuses(begun, local, first); got != "[401][200]" {
 		t.Errorf("a logout and a login without a leader: %s", got)
 	}
-	second.start()
-	third.start()
+	second.Start()
+	third.Start()
 	wantLogout(ended)
 	for _, cookie := range []*http.Cookie{kept, begun} {
-		harness.Eventually(t, "the other logins hold", func() bool { return statuses(cookie, local, c.list...) == "[200 200 200]" })
+		harness.Eventually(t, "the other logins hold", func() bool { return statuses(cookie, local, prod.Nodes...) == "[200 200 200]" })
 	}
 }

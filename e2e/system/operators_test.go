@@ -17,13 +17,13 @@ import (
 // startMove marks a deploy and starts to move 300 messages with the CLI. The returned function checks the outcome at a server.
 func startMove(t *testing.T, p *harness.Process) (check func(p *harness.Process, events ...string)) {
 	t.Helper()
-	harness.PipeTo(t, strings.Repeat("job\n", 300), "put", "from", "-lines", "-admin", p.HTTP)
-	harness.MustRun(t, "mark", "shop 4.2", "-admin", p.HTTP)
-	cmd := exec.Command(harness.Binary(t), "move", "from", "to", "-rate", "100", "-yes", "-admin", p.HTTP)
-	cmd.Env = harness.Environ()
+	p.PipeTo(t, strings.Repeat("job\n", 300), "put", "from", "-lines")
+	p.MustRun(t, "mark", "shop 4.2")
+	cmd := exec.Command(harness.Binary(t), "move", "from", "to", "-rate", "100", "-yes")
+	cmd.Env = append(harness.Environ(), p.Env()...)
 	move := harness.Spawn(t, cmd)
 	harness.Eventually(t, "progress", func() bool { return strings.Contains(move.Output(), " of 300") })
-	harness.MustRun(t, "put", "from", "late", "-admin", p.HTTP)
+	p.MustRun(t, "put", "from", "late")
 	return func(p *harness.Process, events ...string) {
 		t.Helper()
 		if move.WantExit(0); !strings.Contains(move.Output(), "300 ready messages in from moved") {
@@ -34,7 +34,7 @@ func startMove(t *testing.T, p *harness.Process) (check func(p *harness.Process,
 				t.Errorf("queue %s has %v messages, want %v", queue, got, want)
 			}
 		}
-		if audit := harness.MustRun(t, "audit", "-admin", p.HTTP); strings.Count(audit, "shop 4.2") != 1 || strings.Count(audit, "move from") != 1 {
+		if audit := p.MustRun(t, "audit"); strings.Count(audit, "shop 4.2") != 1 || strings.Count(audit, "move from") != 1 {
 			t.Errorf("audit log:\n%s", audit)
 		}
 		if marks := p.API(t, "GET marks", nil)["marks"].([]any); len(marks) != 1 {
@@ -71,22 +71,18 @@ func TestMoveSurvivesASwitchover(t *testing.T) {
 
 func TestMoveSurvivesElections(t *testing.T) {
 	t.Parallel()
-	c := startMembers(t, calm...)
-	old := c.leader()
-	harness.Eventually(t, "format 3", func() bool {
-		s, _ := old.status()
-		return s.Format >= 3
-	})
-	check := startMove(t, old.Process)
+	prod := harness.StartProduction(t)
+	old := prod.Leader()
+	check := startMove(t, prod.Follower())
 	old.Kill()
-	elected := c.leader()
-	old.start()
-	c.whole()
-	check(old.Process, "restart "+old.name, "election "+elected.name)
+	elected := prod.Leader()
+	old.Start()
+	harness.AwaitLeader(t, prod.Nodes...)
+	check(old, "restart "+prod.Peer(old), "election "+prod.Peer(elected))
 
-	c.leader().qserver("cluster", "lead", c.followers()[0].name)
-	c.await("the former leader's audit entry arrives", func() error {
-		if audit := old.qserver("audit"); !strings.Contains(audit, "change leader") {
+	elected.MustRun(t, "cluster", "lead", prod.Peer(prod.Follower()))
+	harness.Await(t, "the former leader's audit entry arrives", func() error {
+		if audit := old.MustRun(t, "audit"); !strings.Contains(audit, "change leader") {
 			return fmt.Errorf("audit log:\n%s", audit)
 		}
 		return nil

@@ -86,20 +86,16 @@ func TestPutNames(t *testing.T) {
 // TestPutLogsIn shows that messages go to a server that asks for a password and speaks TLS.
 func TestPutLogsIn(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	ca := harness.NewAuthority(t, dir, "ca")
-	cert, key := ca.Issue(t, dir, "server", 1)
-	users := filepath.Join(dir, "users")
-	harness.WriteAccounts(t, users, "ann", "secret")
-	s := harness.StartProgram(t, harness.Binary(t), "-auth-file", users, "-tls-cert", cert, "-tls-key", key)
+	prod := harness.StartProduction(t)
+	s := prod.Follower()
 	path := divergedFile(t, "mail")
 	put := func(environ ...string) (string, error) {
-		return harness.Command{Args: []string{"ulog", path, "-put", s.Addr, "-ca", ca.File, "-user", "ann"}, Env: environ}.Run(t)
+		return harness.Command{Args: []string{"ulog", path, "-put", s.Addr, "-ca", prod.CA, "-user", "app"}, Env: environ}.Run(t)
 	}
 	if out, err := put("SERVER_PASSWORD=wrong"); cli.ExitCode(err) != cli.ExitUnavailable || out != "" {
 		t.Errorf("with a wrong password: %q, %v", out, err)
 	}
-	if out, err := put("SERVER_PASSWORD=secret"); err != nil || out != "1 message enqueued\n" {
+	if out, err := put("SERVER_PASSWORD=" + prod.Password("app")); err != nil || out != "1 message enqueued\n" {
 		t.Errorf("got %q, %v, want 1 message enqueued", out, err)
 	}
 }

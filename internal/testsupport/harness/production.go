@@ -30,7 +30,8 @@ type Production struct {
 	TLS   *tls.Config // trusts only the CA
 
 	t              testing.TB
-	dir            string // the operator's home; it also holds each host's root directory
+	dir            string   // the operator's home; it also holds each host's root directory
+	peers          []string // the cluster addresses of Nodes, in ascending order
 	plainMemcached bool
 }
 
@@ -54,12 +55,11 @@ func NewProduction(t testing.TB, initFlags ...string) *Production {
 		t.Fatalf("%s has no certificate", p.CA)
 	}
 
-	var peers []string
 	for range productionHosts {
-		peers = append(peers, FreeAddress(t))
+		p.peers = append(p.peers, FreeAddress(t))
 	}
 	for i, host := range productionHosts {
-		p.Nodes = append(p.Nodes, p.install(host, peers[i], peers))
+		p.Nodes = append(p.Nodes, p.install(host, p.peers[i]))
 	}
 	return p
 }
@@ -75,7 +75,7 @@ func (p *Production) runInit(stdin string, args ...string) {
 }
 
 // install prepares the node whose cluster address is self.
-func (p *Production) install(host, self string, peers []string) *Process {
+func (p *Production) install(host, self string) *Process {
 	p.t.Helper()
 	root := filepath.Join(p.dir, host)
 	p.runInit(p.read("bundle"), "-node", host, "-root", root)
@@ -91,7 +91,7 @@ func (p *Production) install(host, self string, peers []string) *Process {
 		defaults: []string{
 			"-config", filepath.Join(root, "etc/qserver/qserver.yaml"),
 			"-admin", admin,
-			"-cluster", strings.Join(peers, ","),
+			"-cluster", strings.Join(p.peers, ","),
 			"-cluster-listen", self,
 			"-cluster-timeout", "3s", // a loaded machine must not cause an election
 		},
@@ -163,6 +163,11 @@ func (p *Production) Follower() *Process {
 
 func (p *Production) running() []*Process {
 	return slices.DeleteFunc(slices.Clone(p.Nodes), func(node *Process) bool { return !node.Running() })
+}
+
+// Peer returns a node's cluster address.
+func (p *Production) Peer(node *Process) string {
+	return p.peers[slices.Index(p.Nodes, node)]
 }
 
 // File returns the path of a file in the directory that qserver init wrote.
