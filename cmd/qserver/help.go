@@ -133,8 +133,8 @@ const serversHelp = `Save servers in the file qserver/servers under your configu
 
   qserver queues -server prod
 
-Paths are relative to the file's directory. You can also write password=… or token=… inline.
-Every file that contains a password or token must be private (chmod 600).
+Paths are relative to the file's directory; put double quotes around one with spaces. You can also
+write password=… or token=… inline. Every file that contains either must be private (chmod 600).
 ca= is the CA certificate that verifies the server; the default is the system trust store.
 
 Scripts can set QSERVER_TOKEN instead. On the server's host, commands need no credentials if the

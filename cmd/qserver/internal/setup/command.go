@@ -21,8 +21,8 @@ import (
 func Command() cli.Command {
 	return cli.Command{
 		Name:  "init",
-		Usage: "[flags] HOST… | -node HOST < BUNDLE",
-		Short: "set up a server or cluster with TLS, users and retry limits",
+		Usage: "[flags] [HOST…]",
+		Short: "set up a server or cluster with TLS and users",
 		Help: `Sets up a cluster on hosts that have the package installed, or a single server on one host:
 
   qserver init q1 q2 q3

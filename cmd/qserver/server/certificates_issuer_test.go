@@ -1,0 +1,55 @@
+package server
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"qserver/cmd/qserver/config"
+	"qserver/internal/authority"
+)
+
+// Both ports present a valid certificate for years, without a reload or a warning.
+func TestIssuedCertificateIsRenewed(t *testing.T) {
+	cert, key, err := authority.Generate()
+	if err != nil {
+		t.Fatal(err)
+	}
+	file := filepath.Join(t.TempDir(), "ca.pem")
+	if err := os.WriteFile(file, slices.Concat(cert, key), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(cert)
+
+	synctest.Test(t, func(t *testing.T) {
+		settings := &config.Config{TLSIssuerCert: file, TLSIssuerKey: file, AdminHosts: []string{"queue.example.com"}, ClusterListen: "q1:7001"}
+		g, err := openCredentials(settings, endpoint{"listen", "192.0.2.1:11211", &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		ports := map[string]*tls.Config{"memcached": g.certificates.config(), "HTTP": g.certificates.adminConfig()}
+
+		for _, name := range []string{"q1", "queue.example.com", "192.0.2.1", "127.0.0.1", "localhost"} {
+			time.Sleep(500 * 24 * time.Hour)
+			if expiring := g.expiring(); len(expiring) > 0 {
+				t.Errorf("at %v, -%s is reported as expiring, want nothing", time.Now(), expiring[0].flag)
+			}
+
+			for port, server := range ports {
+				near, far := net.Pipe()
+				go tls.Server(far, server).Handshake()
+				if err := tls.Client(near, &tls.Config{RootCAs: roots, ServerName: name}).Handshake(); err != nil {
+					t.Errorf("at %v, a handshake with %s on the %s port: %v", time.Now(), name, port, err)
+				}
+				near.Close()
+			}
+		}
+	})
+}
