@@ -11,10 +11,12 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 
 	"golang.org/x/term"
 
 	"qserver/cmd/qserver/cli"
+	"qserver/internal/value"
 )
 
 // Command returns qserver init.
@@ -86,6 +88,8 @@ func run(ctx context.Context, args []string, stdin *os.File, out report) error {
 		return cli.UsageError("init: -node reads the hosts and options from the bundle on standard input, and takes only -root (qserver init -help)")
 	case given["root"] && !given["node"]:
 		return cli.UsageError("init: -root needs -node; to choose the setup directory, use -dir")
+	case given["plain-memcached"] && slices.ContainsFunc(hosts, isBoolean):
+		return cli.UsageError("init: a value for -plain-memcached needs an equals sign, as in -plain-memcached=false")
 	case given["node"]:
 		err = runOnNode(ctx, *node, *root, stdin, out)
 	default:
@@ -103,6 +107,8 @@ func run(ctx context.Context, args []string, stdin *os.File, out report) error {
 	}
 	return nil
 }
+
+func isBoolean(word string) bool { return value.Bool(new(bool))(word) == nil }
 
 func runOnNode(ctx context.Context, node, root string, stdin *os.File, out report) error {
 	if term.IsTerminal(int(stdin.Fd())) {

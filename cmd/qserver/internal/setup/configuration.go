@@ -3,9 +3,12 @@ package setup
 import (
 	"crypto/sha256"
 	"fmt"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
+
+	"qserver/internal/textfile"
 )
 
 const configFile = "qserver.yaml"
@@ -75,17 +78,28 @@ func readConfiguration(path string) (c installedConfiguration, err error) {
 	if err != nil || !exists {
 		return c, err
 	}
-	c.text = string(content)
+	c.text = string(textfile.DecodeLines(content))
+
+	_, err = os.Readlink(path)
+	isLink := err == nil // another tool manages the file
 
 	var stamped string
 	if _, err := fmt.Sscanf(c.text, stampFormat, &c.node, &c.revision, &stamped); err != nil {
-		c.edited = !slices.Contains(sampleChecksums, checksum(c.text))
+		c.edited = isLink || !slices.Contains(sampleChecksums, checksum(c.text))
 		return c, nil
 	}
 
 	_, body, _ := strings.Cut(c.text, "\n")
-	c.edited = stamped != checksum(body)
+	c.edited = isLink || stamped != checksum(body)
 	return c, nil
+}
+
+func (c installedConfiguration) isSample() bool { return c.text != "" && c.node == "" && !c.edited }
+
+// omitsKey reports whether the file has no value at all for the key of a line such as "tls-ports: both".
+func (c installedConfiguration) omitsKey(setting string) bool {
+	key, _, _ := strings.Cut(setting, ":")
+	return !strings.Contains("\n"+c.text, "\n"+key+":")
 }
 
 // lacks returns the settings of wanted that this file does not have, one per line.

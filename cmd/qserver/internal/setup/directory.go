@@ -60,22 +60,37 @@ func (d directory) write(name string, content []byte) error {
 	return writeFile(d.path(name), content, mode, ownGroup)
 }
 
-// savedPlan returns the plan in the directory's bundle, or the zero plan if it has none.
-func (d directory) savedPlan() (plan, error) {
+// savedBundle returns the directory's bundle, or the zero bundle if it has none.
+func (d directory) savedBundle() (*bundle, error) {
 	if d.lacks(bundleFile) {
-		return plan{}, nil
+		return new(bundle), nil
 	}
 	f, err := os.Open(d.path(bundleFile))
 	if err != nil {
-		return plan{}, err
+		return nil, err
 	}
 	defer f.Close()
 
 	b, err := readBundle(f)
 	if err != nil {
-		return plan{}, fmt.Errorf("%s: %w", f.Name(), err)
+		return nil, fmt.Errorf("%s: %w", f.Name(), err)
 	}
-	return b.Plan, nil
+	return b, nil
+}
+
+// saveBundle writes the bundle. With the first one, it hides the directory from git.
+func (d directory) saveBundle(b *bundle) error {
+	if d.lacks(bundleFile) && d.lacks(".gitignore") {
+		if err := d.write(".gitignore", []byte("*\n")); err != nil {
+			return err
+		}
+	}
+
+	text, err := b.encode()
+	if err != nil {
+		return err
+	}
+	return d.write(bundleFile, text)
 }
 
 // create fills the directory if it is missing or empty. It never adds a lost secret to an existing one, because the
@@ -93,7 +108,6 @@ func (d directory) create() (created bool, err error) {
 		return false, err
 	}
 	err = errors.Join(
-		d.write(".gitignore", []byte("*\n")),
 		d.write(settingsFile, startingSettings),
 		d.createUsers(),
 		d.createCA(),
@@ -124,8 +138,8 @@ func (d directory) createCA() error {
 	return errors.Join(d.write(caKeyFile, key), d.write(caFile, cert))
 }
 
-// pack returns the encoded bundle of the directory's files, as they are now.
-func (d directory) pack(p plan) ([]byte, error) {
+// pack returns the bundle of the directory's files, as they are now.
+func (d directory) pack(p plan) (*bundle, error) {
 	b := bundle{Plan: p, Files: make(map[string][]byte)}
 	for _, name := range nodeFiles {
 		content, err := textfile.ReadBytes(d.path(name), textfile.MaxListSize)
@@ -145,7 +159,7 @@ func (d directory) pack(p plan) ([]byte, error) {
 	if _, err := remote.ReadSecret("cluster-secret-file", d.path(secretFile)); err != nil {
 		return nil, err
 	}
-	return b.encode()
+	return &b, nil
 }
 
 // updateAppEnvironment writes the application's variables, unless the file differs from what the previous plan gave.

@@ -18,7 +18,9 @@ func install(ctx context.Context, b *bundle, node string, m *machine, out report
 	if err != nil {
 		return err
 	}
-	if err := found.conflict(b.Plan, node, m); err != nil {
+	wanted := configuration(b.Plan, node, m.data())
+	changes := found.config.lacks(wanted)
+	if err := found.conflict(b.Plan, node, changes, m); err != nil {
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("nothing was changed, because %w", err))
 	}
 
@@ -34,7 +36,6 @@ func install(ctx context.Context, b *bundle, node string, m *machine, out report
 		out.warn("kept %s, which differs from the bundle's; all nodes and the setup directory should have the same", m.path(name))
 	}
 
-	wanted := configuration(b.Plan, node, m.data())
 	keep := found.config.edited || found.config.text == wanted
 	if keep {
 		err = m.check(ctx, m.path(configFile))
@@ -45,16 +46,15 @@ func install(ctx context.Context, b *bundle, node string, m *machine, out report
 		return err
 	}
 
-	changes := found.config.lacks(wanted)
 	if keep && len(changes) > 0 {
 		out.warn("kept %s, which was edited; a new one would have:\n  %s", m.path(configFile), strings.Join(changes, "\n  "))
 	}
-	out.say("%s is installed in %s.", node, m.path(""))
+	out.say("Installed %s in %s, for %s.", node, m.path(""), b.Plan)
 
 	// A running cluster keeps its own list of members, so a new list alone needs no restart.
 	onlyMembers := len(changes) == 1 && strings.HasPrefix(changes[0], "cluster:")
-	needsRestart := !keep && len(changes) > 0 && !onlyMembers
-	return m.start(ctx, needsRestart, out)
+	hasNewSettings := !keep && len(changes) > 0 && !onlyMembers
+	return m.start(ctx, hasNewSettings || len(found.missing) > 0, out)
 }
 
 // findings is how the machine's files compare with a bundle's.
@@ -80,23 +80,29 @@ func inspect(b *bundle, m *machine) (found findings, err error) {
 	return found, err
 }
 
-// conflict returns why the bundle must not be installed, or nil. Files that were changed after an installation are no
-// conflict. Those from before it are: keeping them would leave a server without the bundle's users or TLS.
-func (f findings) conflict(p plan, node string, m *machine) error {
+// conflict returns why the bundle must not be installed, or nil. changes are the bundle's settings that the
+// configuration lacks. Edits are a conflict only at the first installation, where they could leave a server without the
+// bundle's users or TLS.
+func (f findings) conflict(p plan, node string, changes []string, m *machine) error {
 	config := m.path(configFile)
 	isFirst := slices.Contains(f.missing, secretFile)
+	wouldChange := !f.config.edited && len(changes) > 0
+	leavesCluster := !p.isCluster() && !f.config.omitsKey("cluster")
 
 	switch {
 	case slices.Contains(f.different, secretFile):
 		return fmt.Errorf("%s is another cluster's secret: use the bundle that this machine was set up with, or see docs/init.md#start-over", m.path(secretFile))
-	case isFirst && f.config.edited:
-		return fmt.Errorf("%s was edited: see docs/init.md#a-server-that-already-runs", config)
+	case leavesCluster:
+		return fmt.Errorf("%s belongs to a cluster, but the bundle is for %s: use the cluster's current bundle", config, p)
+	case isFirst && f.config.edited && slices.ContainsFunc(changes, f.config.omitsKey):
+		return fmt.Errorf("%s was edited. Put these settings into it, but keep your own data directory and ports,"+
+			" and repeat the command (docs/init.md#a-server-that-already-runs):\n%s", config, strings.Join(changes, "\n"))
 	case isFirst && len(f.different) > 0:
 		return fmt.Errorf("%s exists, and differs from the bundle's: see docs/init.md#a-server-that-already-runs", m.path(f.different[0]))
 	case f.config.node != "" && f.config.node != node:
-		return fmt.Errorf("this machine is set up as %s, not %s; if that is wrong, remove %s and repeat the command", f.config.node, node, config)
-	case f.config.revision > p.Revision:
-		return fmt.Errorf("%s is from a newer bundle: use that one, or remove the file and repeat the command", config)
+		return fmt.Errorf("this machine is set up as %s, not %s; if that is wrong, move %s away and repeat the command", f.config.node, node, config)
+	case wouldChange && f.config.revision > p.Revision:
+		return fmt.Errorf("%s is from a newer bundle: use that one, or move the file away and repeat the command", config)
 	}
 	return nil
 }
@@ -114,7 +120,7 @@ func replaceConfiguration(ctx context.Context, m *machine, old installedConfigur
 
 	// A server with the package's sample is stopped first, so that an interruption cannot leave it running without
 	// users under a configuration that has them.
-	if old.node == "" {
+	if old.isSample() {
 		if err := m.stop(ctx); err != nil {
 			return err
 		}

@@ -159,9 +159,12 @@ func (m *machine) start(ctx context.Context, needsRestart bool, out report) erro
 		return fmt.Errorf("%w\nThe server's log has the reason: journalctl -u qserver", err)
 	}
 
-	if wasRunning && needsRestart {
+	switch {
+	case wasRunning && needsRestart:
 		out.say("The service still runs with its previous settings. Restart it, one node at a time: systemctl restart qserver")
-	} else {
+	case wasRunning:
+		out.say("The service is running, and was not restarted.")
+	default:
 		out.say("The service is running, and starts at boot.")
 	}
 	return nil

@@ -52,14 +52,13 @@ func (p plan) with(change planChange) (next plan, err error) {
 		}
 	}
 
-	before := strings.Join(p.Hosts, " ")
 	switch {
 	case len(next.Hosts) == 0:
 		return next, cli.UsageError("HOST is missing, as in: qserver init q1 q2 q3")
 	case len(p.Hosts) > 0 && !slices.ContainsFunc(next.Hosts, p.has):
-		return next, cli.UsageError("the setup directory is for %s: to add a node, list them too; for a separate cluster, choose another -dir", before)
+		return next, cli.UsageError("the setup directory is for %s: to add a node, list all hosts; for a separate cluster, choose another -dir", p)
 	case p.isCluster() && !next.isCluster():
-		return next, cli.UsageError("the setup directory is for the cluster %s: list all its hosts, or use -node to install one", before)
+		return next, cli.UsageError("the setup directory is for %s: list all its hosts, or use -node to install one", p)
 	}
 
 	if !reflect.DeepEqual(p, next) {
@@ -69,6 +68,13 @@ func (p plan) with(change planChange) (next plan, err error) {
 }
 
 func (p plan) isCluster() bool { return len(p.Hosts) > 1 }
+
+func (p plan) String() string {
+	if p.isCluster() {
+		return "the cluster " + strings.Join(p.Hosts, " ")
+	}
+	return "the single server " + strings.Join(p.Hosts, " ")
+}
 
 func (p plan) has(host string) bool { return slices.Contains(p.Hosts, host) }
 
@@ -136,7 +142,7 @@ func parseHosts(args []string) (hosts []string, err error) {
 }
 
 var (
-	hostName = regexp.MustCompile(`^([a-z0-9][a-z0-9-]{0,62}\.)*[a-z0-9][a-z0-9-]{0,62}$`)
+	hostName = regexp.MustCompile(`^[a-z0-9]+((-+|\.)[a-z0-9]+)*$`)
 	numeric  = regexp.MustCompile(`^[0-9.]+$`)
 )
 

@@ -125,7 +125,7 @@ func TestParseHosts(t *testing.T) {
 		}
 	}
 
-	for _, arg := range []string{"", "q1,Q1", "q1:7001", "root@q1", "https://q1", "q_1", "0.0.0.0", "192.0.2", "-q", "q;ls", "*.example.com", "fe80::1%eth0"} {
+	for _, arg := range []string{"", "q1,Q1", "q1:7001", "root@q1", "https://q1", "q_1", "0.0.0.0", "192.0.2", "-q", "q-", "q;ls", "*.example.com", "fe80::1%eth0"} {
 		if got, err := parseHosts([]string{arg}); cli.ExitCode(err) != cli.ExitUsage {
 			t.Errorf("%q gives %q (error: %v), want a usage error", arg, got, err)
 		}

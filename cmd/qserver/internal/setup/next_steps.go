@@ -1,0 +1,91 @@
+package setup
+
+import (
+	"bytes"
+	"cmp"
+	"path/filepath"
+	"slices"
+
+	"qserver/internal/shell"
+)
+
+func printFirstSteps(d directory, p plan, server string, out report) {
+	out.say("Created %s for %s. It holds the secrets, so keep it private, and keep a copy.", d, p)
+	out.say("\nInstall it on each host:\n")
+	printInstall(d, p.Hosts, out)
+
+	out.say("\nThen, on a new server or cluster, set the retry limits:\n")
+	out.say("  qserver apply -yes %s -server %s", shell.Quote(d.path(settingsFile)), server)
+
+	out.say("\nApplications  %s, with %s copied to %s", d.path(appEnvironmentFile), caFile, filepath.Join(configDir, caFile))
+	out.say("Dashboard     %s, as %s with %s", httpURL(cmp.Or(p.LoadBalancer, p.Hosts[0])), operatorUser, d.path(operatorPasswordFile))
+	out.say("Prometheus    %s", d.path(prometheusTokenFile))
+	out.say("Backups, monitoring and workers: docs/production.md")
+}
+
+// replacementGuides explain how to replace each of the nodeFiles on a running node.
+var replacementGuides = map[string]string{
+	caFile:     "docs/init.md#replace-the-ca",
+	caKeyFile:  "docs/init.md#replace-the-ca",
+	usersFile:  "docs/init.md#change-the-users",
+	secretFile: "docs/security.md#clusters",
+}
+
+// printLaterSteps prints what a repeated command has changed, and what the nodes need. It leaves out qserver apply,
+// which would remove the settings that a cluster has gained since.
+func printLaterSteps(d directory, previous, next *bundle, out report) {
+	changedFiles := slices.DeleteFunc(slices.Clone(nodeFiles), func(name string) bool {
+		return bytes.Equal(previous.Files[name], next.Files[name])
+	})
+	changedPlan := previous.Plan.Revision != next.Plan.Revision
+	changed := changedPlan || len(changedFiles) > 0
+
+	if previous.Files == nil || !changed {
+		out.say("%s is up to date for %s. Install it on the hosts that lack it:\n", d.path(bundleFile), next.Plan)
+		printInstall(d, next.Plan.Hosts, out)
+		out.say("\nA new cluster continues with docs/production.md, and a changed one with docs/init.md#add-or-replace-a-node.")
+		return
+	}
+
+	out.say("Updated %s for %s. Update your copies too: a new node must not get an old bundle.", d.path(bundleFile), next.Plan)
+	for _, name := range changedFiles {
+		out.say("%s has changed. Installed nodes keep theirs until you copy it to them: see %s", d.path(name), replacementGuides[name])
+	}
+	if changedPlan {
+		printChangeSteps(d, previous.Plan, next.Plan, out)
+	}
+}
+
+// printChangeSteps prints how to bring a running server or cluster from the previous plan to the next.
+func printChangeSteps(d directory, previous, next plan, out report) {
+	added := slices.DeleteFunc(slices.Clone(next.Hosts), previous.has)
+	removed := slices.DeleteFunc(slices.Clone(previous.Hosts), next.has)
+	staying := slices.DeleteFunc(slices.Clone(next.Hosts), func(host string) bool { return !previous.has(host) })
+
+	out.say("\nInstall it on each host, and restart those that say so, one at a time:\n")
+	printInstall(d, slices.Concat(staying, added), out)
+
+	if previous.isCluster() && len(added)+len(removed) > 0 {
+		out.say("\nIf the cluster already runs, change its members:\n")
+		if len(removed) > 0 { // a new node must have the leader in its list
+			out.say("  ssh %s sudo qserver cluster lead %s", staying[0], shell.Quote(clusterAddress(staying[0])))
+		}
+		for _, host := range added {
+			out.say("  ssh %s sudo qserver cluster add %s", staying[0], shell.Quote(clusterAddress(host)))
+		}
+		for _, host := range removed {
+			out.say("  ssh %s sudo qserver cluster remove %s", staying[0], shell.Quote(clusterAddress(host)))
+		}
+	}
+
+	out.say("\nThen give the applications the new %s.", d.path(appEnvironmentFile))
+	for _, host := range removed {
+		out.say("On %s, disable the service, and erase the secrets in %s.", host, configDir)
+	}
+}
+
+func printInstall(d directory, hosts []string, out report) {
+	for _, host := range hosts {
+		out.say("  ssh %[1]s sudo qserver init -node %[1]s < %s", host, shell.Quote(d.path(bundleFile)))
+	}
+}
