@@ -16,6 +16,7 @@ contents:
   - {src: qserver, dst: /usr/bin/qserver}
   - {src: packaging/qserver.service, dst: /usr/lib/systemd/system/qserver.service}
   - {dst: /etc/qserver, type: dir}
+  # Never edit this sample: dpkg would stop at a prompt on every host that has changed its copy.
   - {src: packaging/qserver.yaml, dst: /etc/qserver/qserver.yaml, type: config|noreplace}
   - {src: qserver.1.gz, dst: /usr/share/man/man1/qserver.1.gz}
   - {src: completions/qserver.bash, dst: /usr/share/bash-completion/completions/qserver}
@@ -35,7 +36,7 @@ overrides:
     depends: [passwd]
     recommends: [tzdata, ca-certificates]
   rpm:
-    depends: [/usr/sbin/useradd]
+    depends: [/usr/sbin/useradd, /usr/bin/awk]
     recommends: [tzdata, ca-certificates]
 rpm:
   buildhost: localhost
