@@ -1,5 +1,5 @@
 // Package install tests the ways to install qserver: the release files, the system packages, the container image, the Kubernetes
-// manifest and a source checkout. Tests that use chroot need root.
+// manifest and a source checkout. Tests that use chroot, or boot hosts with scripts/test-hosts, need root.
 //
 //	go test -tags e2e -count=1 ./e2e/install
 //

@@ -3,8 +3,10 @@
 package install
 
 import (
+	"crypto/sha256"
 	"debug/buildinfo"
 	"debug/elf"
+	"fmt"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -73,6 +75,15 @@ func TestReleaseRefuses(t *testing.T) {
 	write(t, filepath.Join(source, "new.go"), "")
 	contains(t, output(t, shell(source, `for args in dist docs 'dist linux'; do scripts/release $args || echo "exit $?"; done; test ! -e dist`)),
 		"changes first:\n?? new.go\nexit 1", "docs is not empty\nexit 1", "darwin/arm64\nexit 64")
+}
+
+// If the sample differs between two packages, dpkg stops an upgrade at a prompt on every host that has edited its copy.
+func TestSampleConfigurationNeverChanges(t *testing.T) {
+	const want = "2370228e72658ff1ecc66ea8e98ed293a050a3c81933537607c9ab2d399d1b2f"
+	sample := read(t, checkout, "packaging/qserver.yaml")
+	if got := fmt.Sprintf("%x", sha256.Sum256([]byte(sample))); got != want {
+		t.Errorf("packaging/qserver.yaml has the SHA-256 %s, want %s as in 1.5: put the change in the manual instead", got, want)
+	}
 }
 
 // manualLink matches a relative link to a page, picture or sample configuration, as opposed to source code.

@@ -101,13 +101,16 @@ func TestDeb(t *testing.T) {
 	owner := j.sh(t, "echo $(id -u "+unitValue(t, unit, "User")+"):$(getent group "+unitValue(t, unit, "Group")+" | cut -d: -f3)")
 	contains(t, output(t, j.command(t, owner, "/usr/bin/qserver", "config", "-log", "/var/log/qserver/log", "-socket", "/run/qserver/socket")),
 		"data: /var/lib/qserver ", conffile+":")
+	runtimeDirectory := "RUNTIME_DIRECTORY=/run/" + unitValue(t, unit, "RuntimeDirectory")
 	startService := func() *harness.Process {
-		return start(t, j.command(t, owner, strings.Fields(unitValue(t, unit, "ExecStart"))...))
+		cmd := j.command(t, owner, strings.Fields(unitValue(t, unit, "ExecStart"))...)
+		cmd.Env = append(cmd.Env, runtimeDirectory)
+		return start(t, cmd)
 	}
 	service := startService()
 	contains(t, j.sh(t, "qserver put mail one; qserver put mail two; qserver status"), "/var/lib/qserver", "mail")
 	reload := j.command(t, owner, "/bin/sh", "-c", strings.ReplaceAll(unitValue(t, unit, "ExecReload"), "$$", "$"))
-	reload.Env = append(reload.Env, "MAINPID="+strconv.Itoa(service.Pid))
+	reload.Env = append(reload.Env, runtimeDirectory, "MAINPID="+strconv.Itoa(service.Pid))
 	output(t, reload)
 	if _, ok := service.Line("auth file reloaded"); !ok {
 		t.Fatalf("no reload:\n%s", service.Output())
