@@ -60,7 +60,7 @@ func checkConfig(_ context.Context, args, environ []string, stdout, stderr io.Wr
 	if err != nil {
 		return settingsError(err)
 	}
-	_, err = server.New(c, server.Options{})
+	s, err := server.New(c, server.Options{})
 	if err := errors.Join(err, checkPaths(c)); err != nil {
 		return err
 	}
@@ -68,6 +68,9 @@ func checkConfig(_ context.Context, args, environ []string, stdout, stderr io.Wr
 		fmt.Fprintln(stderr, "qserver:", note)
 	}
 	if warning := c.MemoryWarning(); warning != "" {
+		fmt.Fprintln(stderr, "qserver: warning:", warning)
+	}
+	for _, warning := range s.PortWarnings() {
 		fmt.Fprintln(stderr, "qserver: warning:", warning)
 	}
 	_, err = effective.WriteTo(stdout)

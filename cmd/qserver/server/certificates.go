@@ -23,6 +23,7 @@ type certificates struct {
 	settings  *config.Config
 	endpoints []endpoint // an issued certificate covers their addresses
 	current   atomic.Pointer[loadedCertificates]
+	clientCAs atomic.Pointer[clientCAs] // nil without -tls-ca
 }
 
 // loadedCertificates is the result of reading the files once.
@@ -32,12 +33,18 @@ type loadedCertificates struct {
 	expiries []expiry
 }
 
-func openCertificates(settings *config.Config, endpoints []endpoint) (*certificates, error) {
-	c := &certificates{settings: settings, endpoints: endpoints}
-	return c, c.reload()
+// clientCAs is the content of -tls-ca.
+type clientCAs struct {
+	pool   *x509.CertPool
+	expiry expiry
 }
 
-// reload reads the files again. After an error the old certificates stay in use.
+func openCertificates(settings *config.Config, endpoints []endpoint) (*certificates, error) {
+	c := &certificates{settings: settings, endpoints: endpoints}
+	return c, cmp.Or(c.reload(), c.reloadClientCAs())
+}
+
+// reload reads the certificate and its key again. After an error the old ones stay in use.
 func (c *certificates) reload() error {
 	flag, certFile, keyFile := "tls-cert", c.settings.TLSCert, c.settings.TLSKey
 	load := c.loadPair
@@ -57,18 +64,23 @@ func (c *certificates) reload() error {
 		return fmt.Errorf("-%s: certificate %s with key %s: %w", flag, certFile, keyFile, err)
 	}
 
-	if file := c.settings.TLSCA; file != "" {
-		pool, first, err := remote.ReadCertificates(file)
-		if err != nil {
-			return fmt.Errorf("-tls-ca: %w", err)
-		}
-		loaded.config.ClientCAs = pool
-		loaded.config.ClientAuth = tls.RequireAndVerifyClientCert
-		loaded.config.SessionTicketsDisabled = true // every connection must present its certificate
-		loaded.expiries = append(loaded.expiries, expiry{"tls-ca", file, first})
+	c.current.Store(loaded)
+	return nil
+}
+
+// reloadClientCAs reads -tls-ca again, if it is set. It is separate from reload, so that an unreadable key cannot
+// prevent the removal of a CA.
+func (c *certificates) reloadClientCAs() error {
+	file := c.settings.TLSCA
+	if file == "" {
+		return nil
 	}
 
-	c.current.Store(loaded)
+	pool, first, err := remote.ReadCertificates(file)
+	if err != nil {
+		return fmt.Errorf("-tls-ca: %w", err)
+	}
+	c.clientCAs.Store(&clientCAs{pool, expiry{"tls-ca", file, first}})
 	return nil
 }
 
@@ -132,8 +144,19 @@ func (c *certificates) namesToIssue() []string {
 func (c *certificates) config() *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS12,
-		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return c.current.Load().config, nil },
+		GetConfigForClient: c.configForClient,
 	}
+}
+
+func (c *certificates) configForClient(*tls.ClientHelloInfo) (*tls.Config, error) {
+	config := c.current.Load().config
+	if cas := c.clientCAs.Load(); cas != nil {
+		config = config.Clone()
+		config.ClientCAs = cas.pool
+		config.ClientAuth = tls.RequireAndVerifyClientCert
+		config.SessionTicketsDisabled = true // every connection must present its certificate
+	}
+	return config, nil
 }
 
 // adminConfig returns the TLS configuration of the HTTP port, whose clients need no certificate.

@@ -23,6 +23,9 @@ type expiry struct {
 func (g *credentials) expiries() (all []expiry) {
 	if c := g.certificates; c != nil {
 		all = slices.Clone(c.current.Load().expiries)
+		if cas := c.clientCAs.Load(); cas != nil {
+			all = append(all, cas.expiry)
+		}
 	}
 	if p := g.peers; p != nil {
 		all = append(all, expiry{"admin-ca", p.File, p.FirstToExpire()})

@@ -1,0 +1,45 @@
+package server
+
+import (
+	"fmt"
+	"strings"
+)
+
+// PortWarnings describes the settings of the ports that are valid, but probably not intended. Run logs them.
+func (s *Server) PortWarnings() (warnings []string) {
+	for _, e := range []endpoint{s.listenAt, s.adminAt} {
+		if e.loopbackByAccident() {
+			warnings = append(warnings, fmt.Sprintf("-%s %s resolves to the loopback address %s, so other machines cannot connect:"+
+				" use 0.0.0.0 or this machine's IP address, or correct /etc/hosts", e.flag, e.text, e.addr.IP))
+		}
+	}
+
+	if s.config.AuthFile == "" {
+		return warnings
+	}
+	if !s.config.ListenTLS() && !s.listenAt.addr.IP.IsLoopback() {
+		warnings = append(warnings, s.unencryptedWarning(s.listenAt))
+	}
+	if !s.config.AdminTLS() && !s.adminAt.addr.IP.IsLoopback() {
+		warnings = append(warnings, s.unencryptedWarning(s.adminAt))
+	}
+	return warnings
+}
+
+func (s *Server) unencryptedWarning(e endpoint) string {
+	remedy := "-tls-cert and -tls-ports both"
+	if s.credentials.certificates != nil {
+		remedy = "-tls-ports both"
+	} else if e.flag == "listen" {
+		remedy = "-tls-cert"
+	}
+	return fmt.Sprintf("passwords are sent unencrypted: -%s is not a loopback address and does not use TLS (%s)", e.flag, remedy)
+}
+
+// loopbackByAccident reports whether e has an ordinary host name that resolves to loopback, as a machine's own name
+// does on Debian. Names such as app.localhost and ip6-loopback are meant to.
+func (e endpoint) loopbackByAccident() bool {
+	name := strings.ToLower(hostName(e.text))
+	intended := name == "" || strings.Contains(name, "localhost") || strings.Contains(name, "loopback")
+	return !intended && e.addr.IP.IsLoopback()
+}
