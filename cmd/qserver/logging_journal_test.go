@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"testing"
 
+	"qserver/cmd/qserver/servertest"
 	"qserver/internal/testsupport/harness"
 )
 
@@ -45,13 +46,17 @@ func runWithJournal(t *testing.T, connected bool, args ...string) string {
 
 func TestJournalPriorities(t *testing.T) {
 	t.Parallel()
+	users := filepath.Join(t.TempDir(), "users")
+	harness.WriteAccounts(t, users, "ann", "secret")
+	locked := servertest.Start(t, "-auth-file", users)
+
 	failsLate := "-data " + t.TempDir() + " -listen 127.0.0.1:0 -admin 127.0.0.1:0 -pid " + t.TempDir()
 	for _, tt := range []struct{ args, want string }{
 		{"-memory invalid", `^<3>qserver: .*memory`},
-		{"-data " + t.TempDir() + " -listen 0.0.0.0:0 -admin 0.0.0.0:0", `^<3>qserver: -admin .*\n+<3>-listen `},
+		{"config /dev/null " + failsLate + " -log " + t.TempDir(), `^<3>qserver: -log .*\n+<3>-pid `},
 		{failsLate, `^<6>time=\S+ level=INFO (?s:.*)^<3>qserver: -pid`},
 		{failsLate + " -log -", `^<6>time=\S+ level=INFO `},
-		{"work mail", `^<3>qserver: work: `},
+		{"work mail -url " + locked.Addr() + " -- true", `^<6>time=\S+ level=INFO msg="worker starting"(?s:.*)^<3>qserver: work: `},
 	} {
 		if got := runWithJournal(t, true, strings.Fields(tt.args)...); !regexp.MustCompile("(?m)" + tt.want).MatchString(got) {
 			t.Errorf("%s: the journal got %q, want a match of %q", tt.args, got, tt.want)

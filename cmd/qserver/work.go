@@ -14,6 +14,7 @@ import (
 	qserver "qserver/clients/go"
 	"qserver/cmd/qserver/cli"
 	"qserver/internal/jobcommand"
+	"qserver/internal/journald"
 	"qserver/internal/value"
 )
 
@@ -117,7 +118,7 @@ func work(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	}
 	defer guard.Close()
 
-	logger := slog.New(slog.NewTextHandler(stderr, nil))
+	logger := slog.New(slog.NewTextHandler(journald.Wrap(stderr, journald.Info), nil))
 	if os.Getpid() == 1 {
 		logger.Warn("the worker is process 1, and does not reap the orphans of its commands; run it under an init, as with docker run --init")
 	}
