@@ -11,6 +11,7 @@ import (
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
+	"qserver/cmd/qserver/remote"
 )
 
 // systemFile is the configuration file of the system packages. Subcommands read it by default. The server does not, so
@@ -53,6 +54,7 @@ func withLocalServer(args, environ []string, system string) ([]string, error) {
 	environ = append(slices.Clone(environ), "QSERVER_ADMIN="+c.Admin)
 	if c.AdminTLS() {
 		environ = append(environ, "QSERVER_ADMIN_CA="+cmp.Or(c.AdminCA, c.TLSCert, c.TLSIssuerCert))
+		environ = append(environ, remote.OwnCertificateVariable+"="+c.TLSCert)
 	}
 	return environ, nil
 }

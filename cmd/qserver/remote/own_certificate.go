@@ -1,0 +1,99 @@
+package remote
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+
+	"qserver/internal/textfile"
+)
+
+// OwnCertificateVariable names the entry of NewServer's environ that holds the server's own -tls-cert. The caller adds
+// it if it has taken the address from that server's configuration file.
+const OwnCertificateVariable = "QSERVER_OWN_CERTIFICATE"
+
+// ownCertificate verifies a server whose certificate file is at hand. A command reaches that server at an address such
+// as 127.0.0.1, which few certificates cover, so any name in the file counts too. The server need not present that very
+// certificate: after a renewal, it uses the previous one until it is reloaded.
+type ownCertificate struct {
+	file  string
+	chain []*x509.Certificate // the content of file
+	host  string              // to which the command connects
+	roots *x509.CertPool      // those of -admin-ca, and chain
+}
+
+// trustOwnCertificate makes config, which is for address, verify as ownCertificate does. If the file is unknown or
+// unreadable, the usual verification remains.
+func (r *Server) trustOwnCertificate(config *tls.Config, address string) {
+	chain := readChain(r.ownCert)
+	if len(chain) == 0 {
+		return
+	}
+
+	host, _, _ := net.SplitHostPort(address)
+	own := ownCertificate{file: r.ownCert, chain: chain, host: host, roots: config.RootCAs.Clone()}
+	for _, c := range chain {
+		own.roots.AddCert(c)
+	}
+
+	config.InsecureSkipVerify = true // VerifyConnection replaces the built-in verification
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		if err := own.verifyIssuer(state.PeerCertificates); err != nil {
+			return err
+		}
+		return own.verifyName(state.PeerCertificates[0])
+	}
+}
+
+func (o ownCertificate) verifyIssuer(presented []*x509.Certificate) error {
+	err := verifyChain(presented, o.roots)
+	if _, unknown := errors.AsType[x509.UnknownAuthorityError](err); !unknown {
+		return err
+	}
+	if verifyChain(o.chain, nil) == nil { // a public CA, which may sign each renewal with another intermediate
+		return verifyChain(presented, nil)
+	}
+	return fmt.Errorf("the server does not present the certificate in %s: reload it if you have replaced that file, or name its CA in admin-ca", o.file)
+}
+
+func (o ownCertificate) verifyName(presented *x509.Certificate) error {
+	own := o.chain[0]
+	names := slices.Clone(own.DNSNames) // VerifyHostname matches a wildcard with itself
+	for _, ip := range own.IPAddresses {
+		names = append(names, ip.String())
+	}
+
+	covers := func(name string) bool { return presented.VerifyHostname(name) == nil }
+	if presented.Equal(own) || slices.ContainsFunc(names, covers) {
+		return nil
+	}
+	return presented.VerifyHostname(o.host)
+}
+
+// verifyChain checks a server's certificate, apart from its names. If roots is nil, it uses the system's CAs.
+func verifyChain(chain []*x509.Certificate, roots *x509.CertPool) error {
+	intermediates := x509.NewCertPool()
+	for _, c := range chain[1:] {
+		intermediates.AddCert(c)
+	}
+	_, err := chain[0].Verify(x509.VerifyOptions{Roots: roots, Intermediates: intermediates})
+	return err
+}
+
+// readChain returns the certificates in a PEM file, or nil if it cannot be read.
+func readChain(file string) (chain []*x509.Certificate) {
+	text, err := textfile.Read(file)
+	if err != nil {
+		return nil
+	}
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
+			chain = append(chain, c)
+		}
+	}
+	return chain
+}
