@@ -22,7 +22,8 @@ func (s *Server) guard(next http.Handler) http.Handler {
 		h.Set("Referrer-Policy", "no-referrer")
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("X-Frame-Options", "DENY")
-		if !allowedHost(r.Host, s.hosts) {
+		allowed := allowedHost(r.Host, s.hosts) || (s.AllowHost != nil && s.AllowHost(hostName(r.Host)))
+		if !allowed {
 			fail(w, r, http.StatusMisdirectedRequest, "this server does not accept the host name in the request: add it to -admin-hosts")
 			return
 		}

@@ -170,5 +170,8 @@ func (c *certificates) adminConfig() *tls.Config {
 	}
 }
 
+// covers reports whether the server's certificate is valid for a host name or IP address.
+func (c *certificates) covers(host string) bool { return c.leaf().VerifyHostname(host) == nil }
+
 // leaf returns the server's certificate as of the last reload.
 func (c *certificates) leaf() *x509.Certificate { return c.current.Load().leaf }
