@@ -38,7 +38,7 @@ func status(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err
 	}
-	answer, err := fetchStatus(ctx, r)
+	answer, err := fetchStatus(remote.ReportingOutages(ctx), r)
 	switch {
 	case answer.Status != nil && !*asJSON: // without a leader the queues are unavailable, but the node's status is still shown
 		return writeStatus(cli.NewScreen(stdout, environ), answer, err)

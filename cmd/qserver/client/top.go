@@ -76,6 +76,7 @@ type topReport struct {
 }
 
 func fetchTop(ctx context.Context, r *remote.Server, sort string) topReport {
+	ctx = remote.ReportingOutages(ctx)
 	a := topReport{sort: sort}
 	a.err = r.Send(ctx, http.MethodGet, "/api/v1/summary", nil, &a.Summary)
 	if a.err == nil {

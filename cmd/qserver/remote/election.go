@@ -17,7 +17,7 @@ const electionWait = 5 * time.Second
 func openAtLeader(ctx context.Context, port replication.Client, method, uri, kind string, request []byte) (*http.Response, error) {
 	for deadline := time.Now().Add(electionWait); ; {
 		response, err := openOnce(ctx, port, method, uri, kind, request)
-		if !leaderNotReady(err) || time.Now().After(deadline) {
+		if !leaderNotReady(ctx, err) || time.Now().After(deadline) {
 			return response, err
 		}
 		select {
@@ -28,14 +28,29 @@ func openAtLeader(ctx context.Context, port replication.Client, method, uri, kin
 	}
 }
 
-// leaderNotReady reports whether a request was forwarded to a node that does not lead yet, or no longer does. Such a
-// request had no effect.
-func leaderNotReady(err error) bool {
+// leaderNotReady reports whether a request found no leader, or was forwarded to a node that does not lead yet, or no
+// longer does. Such a request had no effect.
+func leaderNotReady(ctx context.Context, err error) bool {
 	refused, ok := errors.AsType[*RefusedError](err)
 	if !ok || len(refused.IDs) > 0 {
 		return false
 	}
 	_, text, _ := strings.Cut(refused.Text, ": ") // after the address
-	return refused.Status == http.StatusServiceUnavailable && text == "no leader" ||
-		refused.Status == http.StatusConflict && text == "this server is starting"
+	switch text {
+	case "no leader":
+		return refused.Status == http.StatusServiceUnavailable
+	case "no leader: qserver cluster shows why": // there has been none for a while, as when a new cluster's last node starts
+		return refused.Status == http.StatusServiceUnavailable && ctx.Value(reportsOutages{}) == nil
+	case "this server is starting":
+		return refused.Status == http.StatusConflict
+	}
+	return false
+}
+
+type reportsOutages struct{}
+
+// ReportingOutages returns a context whose requests fail at once if the cluster has had no leader for a while. It is
+// for commands that display the server's state.
+func ReportingOutages(ctx context.Context) context.Context {
+	return context.WithValue(ctx, reportsOutages{}, true)
 }

@@ -12,10 +12,11 @@ import (
 
 func TestOnlyRequestsWithoutEffectAreRepeated(t *testing.T) {
 	for refusal, repeated := range map[string]bool{
-		`{"error":"no leader"}`:                  true,
-		`{"error":"no leader","ids":[1]}`:        false,
-		`{"error":"outcome unknown: no leader"}`: false,
-		`{"error":"disk full"}`:                  false,
+		`{"error":"no leader"}`:                            true,
+		`{"error":"no leader","ids":[1]}`:                  false,
+		`{"error":"outcome unknown: no leader"}`:           false,
+		`{"error":"no leader: qserver cluster shows why"}`: true,
+		`{"error":"disk full"}`:                            false,
 	} {
 		var refused atomic.Bool
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -28,5 +29,20 @@ func TestOnlyRequestsWithoutEffectAreRepeated(t *testing.T) {
 		if server.Close(); (err == nil) != repeated {
 			t.Errorf("%s: got %v", refusal, err)
 		}
+	}
+}
+
+func TestReportingOutagesDoesNotWait(t *testing.T) {
+	var requests atomic.Int32
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		requests.Add(1)
+		http.Error(w, `{"error":"no leader: qserver cluster shows why"}`, http.StatusServiceUnavailable)
+	}))
+	defer server.Close()
+
+	port := replication.Client{Address: server.Listener.Addr().String()}
+	err := Ask(ReportingOutages(t.Context()), port, http.MethodGet, "/api/v1/queues", nil, new(any))
+	if err == nil || requests.Load() != 1 {
+		t.Errorf("without a leader: got %v after %d requests, want an error after 1", err, requests.Load())
 	}
 }
