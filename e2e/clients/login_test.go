@@ -42,7 +42,6 @@ func TestLoginClients(t *testing.T) {
 		address string
 		rest    []string // behind user and password
 	}{
-		{"PHP SASL", func(t *testing.T) []string { return []string{needSASL(t, needPHP(t)), "testdata/login.php"} }, s.Port(), nil},
 		{"PHP Unix socket", func(t *testing.T) []string { return []string{needPHP(t), "testdata/login.php"} }, socket, nil},
 		{"pylibmc SASL", func(t *testing.T) []string { return needLoginPython(t, "pylibmc") }, s.Port(), nil},
 		{"pymemcache", func(t *testing.T) []string { return needLoginPython(t, "pymemcache") }, s.Port(), nil},
@@ -63,6 +62,19 @@ func TestLoginClients(t *testing.T) {
 			}
 		})
 	}
+	t.Run("PHP SASL after init -plain-memcached", func(t *testing.T) {
+		t.Parallel()
+		php := needSASL(t, needPHP(t))
+		prod := harness.NewProduction(t, "-plain-memcached")
+		prod.Start()
+
+		port := prod.Follower().Port()
+		for password, want := range map[string]string{prod.Password("app"): "body\n", "wrong": "refused\n"} {
+			if got := output(t, php, "testdata/login.php", port, "app", password); got != want {
+				t.Errorf("password %s: got %q, want %q", password, got, want)
+			}
+		}
+	})
 	t.Run("pymemcache client certificate", func(t *testing.T) {
 		t.Parallel()
 		command := append(needLoginPython(t, "pymemcache"), closed.Port(), "", "", ca.File)

@@ -80,16 +80,19 @@ func TestCeleryControlSurvivesRestart(t *testing.T) {
 
 func TestCeleryControlSurvivesFailover(t *testing.T) {
 	t.Parallel()
-	cluster := harness.NewCluster(t, 3)
-	var nodes []*harness.Process
-	for _, peer := range cluster.Peers {
-		nodes = append(nodes, harness.StartNode(t, cluster.Flags(peer)...))
-	}
-	leader := harness.AwaitLeader(t, nodes...)
-	url := patientURL(leader.Addr, nodes[0].Addr, nodes[1].Addr, nodes[2].Addr)
+	prod := harness.StartProduction(t, "-cluster-timeout", "1s")
+	url := clusterURL(t, prod)
 	startCeleryWorker(t, url)
-	leader.Kill()
+
+	prod.Leader().Kill()
 	runCelery(t, url, "status", "-t", "50")
+
+	// Unlike the other commands, purge needs the permission manage.
+	runCelery(t, url, "call", "tasks.perform", "--args", `["later"]`, "--countdown", "3600")
+	out := runCelery(t, url, "purge", "--force")
+	if left := prod.Follower().State(t, "celery").Items; left != 0 {
+		t.Errorf("purge printed %q and left %d tasks, want none", out, left)
+	}
 }
 
 // TestCeleryWithoutControl checks that tasks still run, with one warning, where the server refuses the control queues.

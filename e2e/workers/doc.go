@@ -3,6 +3,10 @@
 // TestAcrossReleases repeats some tests with the packages, and with the server, of each release. The tests need the build tag e2e.
 // Older releases, and most scenarios in a second environment, are repetitions: they run only if QSERVER_TEST_MATRIX is set.
 //
+// The scenarios "limited group" and "cluster", and some tests of each framework, use [harness.Production] through a
+// follower, as the user app. The first connects by DNS name, and the second by IP address. TestAcrossReleases cannot
+// select such tests, because older servers lack qserver init.
+//
 // A subject supplies two programs, which use only the package's public API or the framework's.
 //
 // # Handler

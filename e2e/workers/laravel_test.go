@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -83,16 +84,12 @@ func TestLaravel(t *testing.T) {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				cmd, dir := artisan(t, env, "app:test", name), t.TempDir()
-				flags := []string{"-allow-flush-all"}
-				if strings.HasSuffix(name, "format 3") {
-					flags = append(flags, "-max-format", "3")
-				}
-				s := harness.StartProgram(t, harness.Binary(t), flags...)
+				s, url := startLaravelServer(t, env, name)
 				database := filepath.Join(dir, "database")
 				if err := os.WriteFile(database, nil, 0o600); err != nil {
 					t.Fatal(err)
 				}
-				cmd.Env = append(cmd.Env, "QSERVER_URL=qserver://"+s.Addr+"?timeout=60", "QSERVER_HTTP="+s.HTTP, "QSERVER_ADMIN="+s.HTTP,
+				cmd.Env = append(cmd.Env, "QSERVER_URL="+url, "QSERVER_HTTP="+s.HTTP, "QSERVER_ADMIN="+s.HTTP,
 					"QUEUE_FAILED_DRIVER=database-uuids", "DB_DATABASE="+database, "TEST_LOG="+filepath.Join(dir, "log"))
 				if name == "moving over" {
 					redis := harness.StartRedis(t, harness.FreeAddress(t), t.TempDir())
@@ -104,6 +101,28 @@ func TestLaravel(t *testing.T) {
 			})
 		}
 	}
+}
+
+// laravelInProduction lists the cases of TestLaravel that use the production set-up. They count, clear and retry jobs.
+var laravelInProduction = map[harness.Environment][]string{
+	harness.Stable: {"commands", "failed job store"},
+	harness.Newest: {"totals"},
+}
+
+// startLaravelServer starts the server for a case of TestLaravel.
+func startLaravelServer(t *testing.T, env harness.Environment, name string) (s *harness.Process, url string) {
+	t.Helper()
+	if slices.Contains(laravelInProduction[env], name) {
+		s = harness.StartProduction(t).Follower()
+		return s, clientURL(t, s)
+	}
+
+	flags := []string{"-allow-flush-all"}
+	if strings.HasSuffix(name, "format 3") {
+		flags = append(flags, "-max-format", "3")
+	}
+	s = harness.StartProgram(t, harness.Binary(t), flags...)
+	return s, "qserver://" + s.Addr + "?timeout=60"
 }
 
 // laravelRecipes returns the code with which the manual moves jobs from other drivers.

@@ -39,7 +39,8 @@ type workerProcess struct {
 // work starts a worker. The default lease outlasts every wait, so a redelivery cannot hide a missing ack.
 func (c *trial) work(o workerOptions) *workerProcess {
 	c.Helper()
-	o.url, o.lease = cmp.Or(o.url, patientURL(c.server.Addr)), cmp.Or(o.lease, 600)
+	o.url = cmp.Or(o.url, clientURL(c, c.server))
+	o.lease = cmp.Or(o.lease, 600)
 	if o.queues == nil {
 		o.queues = []string{"jobs"}
 	}

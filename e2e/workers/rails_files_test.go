@@ -35,8 +35,8 @@ func TestRailsMigration(t *testing.T) {
 		}
 	}
 	redis := harness.StartRedis(t, harness.FreeAddress(t), t.TempDir())
-	s := harness.StartProgram(t, harness.Binary(t), "-sync", "never")
-	cmd := rubyCommand(t, harness.Stable, patientURL(s.Addr), "ruby", "rails_migration_test.rb")
-	cmd.Env = append(cmd.Env, "TEST_HTTP="+s.HTTP, "QSERVER_ADMIN="+s.HTTP, "REDIS_URL=redis://"+redis.Addr, "TEST_MOVE="+script, fugit(t))
+	s := harness.StartProduction(t).Follower()
+	cmd := rubyCommand(t, harness.Stable, clientURL(t, s), "ruby", "rails_migration_test.rb")
+	cmd.Env = append(cmd.Env, "QSERVER_ADMIN=:"+s.HTTPPort(), "REDIS_URL=redis://"+redis.Addr, "TEST_MOVE="+script, fugit(t))
 	runMinitest(t, cmd)
 }

@@ -11,7 +11,14 @@ import (
 // failingJobs has more failing jobs than a worker can try within their backoff. If they kept their position, one of them
 // would always be ready before the good jobs.
 func (c *trial) failingJobs() {
-	c.serve()
+	// The starting settings put every retry at the back, which would hide a package that does not. The command leaves
+	// that to the Go package.
+	if c.subject.name == "command" {
+		c.serveProduction()
+	} else {
+		c.serve()
+	}
+
 	c.set("backoff", "fixed:1ms")
 	var failing []string
 	for i := range 20 {

@@ -26,7 +26,7 @@ type delivery struct {
 // take waits for a message, and acks it.
 func (c *trial) take() (d delivery) {
 	c.Helper()
-	conn := harness.MustDial(c, c.server.Addr)
+	conn := c.server.Connect(c)
 	defer conn.Close()
 	c.await("a message", func() (ok bool) {
 		d.Body, ok = conn.Take("jobs")
@@ -40,11 +40,17 @@ func (c *trial) take() (d delivery) {
 
 // limitedGroup gives a group with a limit of 1 a failing job, a long one and a backlog.
 func (c *trial) limitedGroup() {
-	c.serve()
+	if runsTransport(c.subject) {
+		c.serveProduction()
+	} else {
+		c.serve()
+	}
+
 	const failing = "fail no paper"
 	long, finish := c.blockingJob()
 	backlog := numberedJobs(20)
-	p, big := c.produce(patientURL(c.server.Addr)), enqueueOptions{Group: "tenant/7, é", GroupLimit: 1}
+	p := c.produce(clientURL(c, c.server))
+	big := enqueueOptions{Group: "tenant/7, é", GroupLimit: 1}
 	c.enqueue(p, "jobs", big, failing)
 	c.enqueue(p, "jobs", big, long)
 	if c.has(bulkEnqueue) {

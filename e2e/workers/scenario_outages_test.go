@@ -5,7 +5,6 @@ package workers
 import (
 	"bytes"
 	"fmt"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -40,17 +39,11 @@ func (c *trial) serverRestart() {
 	c.wantAcked("jobs", job)
 }
 
-// clusterNodes starts the first n nodes of a cluster of three.
-func (c *trial) clusterNodes(n int, args ...string) (nodes []*harness.Process) {
-	cluster := harness.NewCluster(c, 3)
-	for _, peer := range cluster.Peers[:n] {
-		nodes = append(nodes, c.newServer(cluster.Flags(peer, args...)...))
-	}
-	return nodes
-}
-
 // leaderless returns the address of a node that has no quorum.
-func (c *trial) leaderless() string { return c.clusterNodes(1, "-cluster-wait", "10ms")[0].Addr }
+func (c *trial) leaderless() string {
+	cluster := harness.NewCluster(c, 3)
+	return c.newServer(cluster.Flags(cluster.Peers[0], "-cluster-wait", "10ms")...).Addr
+}
 
 // noLeader has both hosts respond with "no leader", and then lets only the second recover.
 func (c *trial) noLeader() {
@@ -113,26 +106,29 @@ func (c *trial) silentNode() {
 
 // rollingRestartAndCrash restarts every node and then kills the leader, all during one job.
 func (c *trial) rollingRestartAndCrash() {
-	nodes := c.clusterNodes(3, "-cluster-timeout", c.margins(1).String())
-	c.useLeader(nodes)
-	c.work(workerOptions{url: patientURL(nodes[0].Addr, nodes[1].Addr, nodes[2].Addr), lease: 45, retry: true})
+	c.serveProduction("-cluster-timeout", c.margins(1).String(), "-drain", "0s")
+	prod := c.server.Production
+	c.work(workerOptions{url: clusterURL(c, prod), lease: 45, retry: true})
 	c.warmUp()
-	c.useLeader(nodes)
-	unplanned := -elections(nodes...)
+
+	leader := prod.Leader()
+	unplanned := -elections(prod.Nodes...)
 	job, finish := c.startJob()
-	for _, node := range nodes {
-		if node == c.server {
+	for _, node := range prod.Nodes {
+		if node == leader {
 			unplanned--
 		}
 		node.Stop()
 		unplanned += elections(node)
 		node.Start()
-		c.useLeader(nodes)
+		leader = prod.Leader()
 	}
-	unplanned += elections(nodes...)
-	c.server.Kill()
+	unplanned += elections(prod.Nodes...)
+
+	leader.Kill()
 	finish()
-	c.useLeader(slices.DeleteFunc(nodes, func(p *harness.Process) bool { return p == c.server }))
+	c.server = prod.Follower()
+
 	c.put("jobs", "next")
 	c.awaitEvent("end", "next", 1)
 	if c.wantAcked("jobs"); c.events("start", job) > 1 {
@@ -150,10 +146,4 @@ func elections(nodes ...*harness.Process) (n int) {
 		n += strings.Count(node.Output(), "this server leads the cluster")
 	}
 	return n
-}
-
-// useLeader waits until all these nodes have caught up with one of them, which becomes the trial's server.
-func (c *trial) useLeader(nodes []*harness.Process) {
-	c.Helper()
-	c.server = harness.AwaitLeader(c, nodes...)
 }

@@ -111,6 +111,9 @@ func (o symfonyOperator) putMissingClass(i int) {
 
 const symfonyQuestion = "Please select an action"
 
+// symfonyInProduction is the case that uses the production set-up, because it needs every permission and both ports.
+const symfonyInProduction = "retry by ID runs only those messages, with a prefix"
+
 func TestSymfonyFailedMessages(t *testing.T) {
 	t.Parallel()
 	for _, env := range []harness.Environment{harness.Stable, harness.Newest, harness.Experimental} {
@@ -234,14 +237,15 @@ func TestSymfonyFailedMessages(t *testing.T) {
 				o.run("retry --force", "", 0)
 				o.wantOrder("a", "a")
 			},
-			"retry by ID runs only those messages, with a prefix": func(o symfonyOperator) {
-				o = o.with("QSERVER_URL="+patientURL(o.server.Addr)+"&prefix=shop.", "FAILED_DELAY=3600000")
+			symfonyInProduction: func(o symfonyOperator) {
+				o = o.with("QSERVER_URL="+clientURL(o, o.server)+"&prefix=shop.", "FAILED_DELAY=3600000")
 				o.fail(`"group": "g", "group_limit": 1`, "a", "b", "fail again", "d", "e")
 				ids := o.ids("shop.failed")
 				o.run("retry --force "+ids[3]+" "+ids[2], "", 0)
 				o.wantOrder("d", "fail again")
 				o.run("remove --force "+ids[4], "", 0)
 				o.want(o.run("show", "", 0), "broken: b")
+				o.want(o.run("messenger:stats failed", "", 0), "failed 2")
 				o.wantIDs("shop.failed", ids[0], ids[1])
 				again := fmt.Sprint(o.list("shop.failed", "delayed")[0].ID)
 				o.run("retry --force "+again, "", 0)
@@ -316,7 +320,11 @@ func TestSymfonyFailedMessages(t *testing.T) {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				c := newTrial(t, subject{})
-				c.serve()
+				if env == harness.Stable && name == symfonyInProduction {
+					c.serveProduction()
+				} else {
+					c.serve()
+				}
 				test(symfonyOperator{symfonyApp: symfonyApp{c, env}})
 			})
 		}

@@ -74,7 +74,7 @@ type symfonyApp struct {
 
 // command returns a console command. A failed message is retried once, without a delay.
 func (a symfonyApp) command(command string) *exec.Cmd {
-	cmd := symfonyConsole(a.T, a.env, workerOptions{url: "qserver://" + a.server.Addr + "?timeout=60", lease: 600}, strings.Fields(command)...)
+	cmd := symfonyConsole(a.T, a.env, workerOptions{url: clientURL(a, a.server), lease: 600}, strings.Fields(command)...)
 	cmd.Env = append(cmd.Env, "RETRIES=1", "RETRY_DELAY=0", "TEST_LOG="+a.log)
 	return cmd
 }

@@ -84,9 +84,11 @@ func (c *trial) serve(args ...string) {
 	c.server = c.newServer(append(args, "-sync", "never")...)
 }
 
+const patientOptions = "timeout=50&retry=50"
+
 // patientURL returns a URL whose timeouts a loaded machine does not reach.
 func patientURL(hosts ...string) string {
-	return "qserver://" + strings.Join(hosts, ",") + "?timeout=50&retry=50"
+	return "qserver://" + strings.Join(hosts, ",") + "?" + patientOptions
 }
 
 // await polls a condition, and supervises the workers meanwhile.
@@ -108,10 +110,15 @@ func (c *trial) api(method, path string, body, response any) {
 	text, err := json.Marshal(body)
 	c.must(err)
 	c.await(method+" "+path, func() bool {
-		r, err := http.NewRequestWithContext(c.Context(), method, "http://"+c.server.HTTP+"/api/v1/"+path, bytes.NewReader(text))
+		r, err := http.NewRequestWithContext(c.Context(), method, c.server.URL("/api/v1/"+path), bytes.NewReader(text))
 		c.must(err)
-		r.SetBasicAuth("ann", annPassword)
-		got, err := http.DefaultClient.Do(r)
+		client := http.DefaultClient // it keeps connections open, which makes polling cheaper
+		if c.server.Production != nil {
+			client = c.server.HTTPClient()
+		} else {
+			r.SetBasicAuth("ann", annPassword)
+		}
+		got, err := client.Do(r)
 		if err != nil {
 			return false
 		}

@@ -69,8 +69,11 @@ function work(string $options = '', array $env = []): string
 function api(string $path, string $method = 'GET', array $body = []): array
 {
     $http = ['method' => $method, 'header' => 'Content-Type: application/json', 'content' => json_encode($body)];
-    $url = 'http://' . getenv('QSERVER_HTTP') . "/api/v1/$path";
-    return json_decode(file_get_contents($url, context: stream_context_create(['http' => $http])), true);
+    $server = parse_url(getenv('QSERVER_URL'));
+    parse_str($server['query'] ?? '', $options);
+    $start = isset($options['ca']) ? "https://$server[user]:$server[pass]@" : 'http://';
+    $context = stream_context_create(['http' => $http, 'ssl' => ['cafile' => $options['ca'] ?? null]]);
+    return json_decode(file_get_contents($start . getenv('QSERVER_HTTP') . "/api/v1/$path", context: $context), true);
 }
 
 /** Returns a field of the default queue's messages in one state. */

@@ -1,6 +1,7 @@
 # Applications that move to qserver, as separate processes. TEST_MOVE is the manual's script for Sidekiq's jobs.
 require "#{ENV.fetch("TEST_HELPERS")}/support"
 require "fileutils"
+require "qserver/admin"
 require "time"
 require "tmpdir"
 
@@ -33,6 +34,9 @@ class MigrationTest < Minitest::Test
     puts output unless passed?
     FileUtils.rm_rf(@dir)
   end
+
+  # Unlike Support's, this uses the TLS and login of QSERVER_URL.
+  def api(...) = Qserver::Admin.new(client.url).request(...)
 
   def write(path, text) = File.write("#{@dir}/#{path}", text)
   def output = File.read("#{@dir}/out")
