@@ -213,7 +213,8 @@ func (p *production) rebootLeader(t *testing.T) {
 
 func (p *production) upgrade(t *testing.T) {
 	// The new package has another sample configuration, about which dpkg would ask.
-	p.run(t, "ops", `dpkg-deb -R qserver.deb new
+	p.run(t, "ops", `mv qserver.deb real.deb
+		dpkg-deb -R real.deb new
 		sed -i 's/^Version: .*/Version: 99/' new/DEBIAN/control
 		echo '# new' >>new/etc/qserver/qserver.yaml
 		dpkg-deb -Znone --root-owner-group -b new qserver.deb`)
@@ -223,6 +224,7 @@ func (p *production) upgrade(t *testing.T) {
 	}
 
 	out := p.follow(t, "--force-confold")
+	p.run(t, "ops", "mv real.deb qserver.deb") // on a new node, qserver init would take the other sample for an edited file
 
 	for _, node := range productionNodes {
 		contains(t, p.run(t, node, "dpkg -s qserver"), "Version: 99", "install ok installed")
