@@ -1,5 +1,7 @@
 package queue
 
+import "cmp"
+
 // The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
 // storage) to use them.
 
@@ -29,7 +31,37 @@ func (ix *Index) ProposeOutcome(d Dying) Op {
 	if _, reported := d.m.Told(); len(reported) == 0 {
 		text = []byte(d.why)
 	}
-	return ix.proposeDelay(d.m, d.m.Deliveries, d.retryAt, ix.deliveryFields(d.m, d.last, text))
+	op := ix.proposeDelay(d.m, d.m.Deliveries, d.retryAt, ix.deliveryFields(d.m, d.last, text))
+	if d.failure {
+		ix.markFailure(&op, d.why)
+	}
+	return op
+}
+
+// markFailure tells replicas that op, a KindRelease without an error from the worker, ends a failed attempt. Without the
+// mark, it looks like an expected release. No message keeps GroupText, so releases 1.2 to 1.5 ignore it.
+func (ix *Index) markFailure(op *Op, why string) {
+	if ix.Format() >= Format4 {
+		op.More = cmp.Or(op.More, new(Fields))
+		op.More.GroupText = []byte(why)
+	}
+}
+
+// releaseFailure returns why the attempt that a KindRelease ends has failed. The result is empty if it has not.
+func releaseFailure(op *Op) []byte {
+	f := op.More
+	if f == nil {
+		return nil
+	}
+	if len(f.GroupText) > 0 {
+		return f.GroupText
+	}
+
+	workerLost := string(f.Error) == causes[CauseLapsed].text || string(f.Error) == causes[CauseDisconnected].text
+	if f.Suspect && workerLost { // becoming a suspect is no failure
+		return nil
+	}
+	return f.Error
 }
 
 // HasAttempts reports whether ProposeAttempt has work.

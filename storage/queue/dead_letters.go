@@ -20,6 +20,7 @@ type Dying struct {
 
 	retryAt int64  // Unix ms when its backoff ends; 0 buries it, and neverRetried removes it
 	worker  string // name of the worker that held it
+	failure bool   // the backoff follows an attempt that counts as a failure
 }
 
 // stage adds n messages of the given size to q's staged totals, which include unapplied records. n may be negative.

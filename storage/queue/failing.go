@@ -225,10 +225,8 @@ func (ft *failureTracker) extendStreak(q *Queue, message []byte, now int64) *str
 // countSuccess counts an ack without a failure. The rate takes minutes to fall after a fix, so a run of successes that
 // is twice as long as any other in the streak also shows that the queue has recovered.
 func (ft *failureTracker) countSuccess(q *Queue, now int64) {
+	ft.bytes.addConsumers(q) // a replica has made no delivery
 	use := q.consumers
-	if use == nil {
-		return
-	}
 	use.LastAcked = now // also for a get that acks at once
 	use.rate.add(now, false)
 	s := use.streak
