@@ -38,4 +38,26 @@ func TestClusterSlave(t *testing.T) {
 		m.start()
 		c.healthy()
 	}
+
+	awaitListedOnce := func(state string) {
+		c.await("only the slave's last node lists it", func() error {
+			var states []string
+			for _, m := range c.list {
+				status, err := askReplication(m.admin)
+				if err != nil {
+					return err
+				}
+				for _, s := range status.Slaves {
+					states = append(states, s.State)
+				}
+			}
+			if len(states) != 1 || states[0] != state {
+				return fmt.Errorf("the nodes list it as %q, want one %q", states, state)
+			}
+			return nil
+		})
+	}
+	awaitListedOnce("following")
+	slave.Kill()
+	awaitListedOnce("gone")
 }

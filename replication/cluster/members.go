@@ -66,6 +66,8 @@ type Info struct {
 	Last    *Position `json:"last,omitempty"`    // the end of its Raft log; nil: it is starting, or its release does not report that
 
 	Clock *clockReport `json:"clock,omitempty"` // older releases send none
+
+	Slaves []string `json:"slaves,omitempty"` // the sids of its connected slaves; older releases send none
 }
 
 // Member is a node in the cluster's Raft configuration.
@@ -121,6 +123,7 @@ func (n *Node) info() Info {
 	if store != nil {
 		i.Empty = store.Empty()
 		i.LSN = store.AppliedLSN()
+		i.Slaves = store.Retention().Connected()
 		if err := store.Writable(); err != nil && !errors.Is(err, storage.ErrReadOnly) {
 			i.Unwritable = err.Error()
 		}

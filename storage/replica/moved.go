@@ -1,0 +1,50 @@
+package replica
+
+import (
+	"maps"
+	"slices"
+)
+
+// Connected returns the sorted names of the slaves that are receiving records or a snapshot.
+func (r *Retention) Connected() []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Sorted(maps.Keys(r.sending))
+}
+
+// ForgetMoved forgets the disconnected slaves that now follow another server. That server retains the log for them,
+// holds back the format, and reports them if they disappear.
+//
+// elsewhere returns the names of the slaves that are connected to other servers. It may block, and is called only if a
+// slave is disconnected.
+func (r *Retention) ForgetMoved(elsewhere func() []string) {
+	connected := r.Connected()
+	absent := slices.DeleteFunc(r.Slaves(), func(s Retained) bool { return slices.Contains(connected, s.Name) })
+	if len(absent) == 0 {
+		return
+	}
+
+	moved := elsewhere()
+	for _, s := range absent {
+		if slices.Contains(moved, s.Name) && r.forget(s) {
+			r.logger.Info("slave follows another server: its update log is no longer retained here", "slave", s.Name)
+		}
+	}
+}
+
+// forget removes a slave, and reports whether it did. It keeps one that has returned since s was read, because the
+// other server may then forget it too.
+func (r *Retention) forget(s Retained) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	current := r.slaves[s.Name]
+	if current == nil || *current != s || r.sending[s.Name] > 0 {
+		return false
+	}
+
+	delete(r.slaves, s.Name)
+	delete(r.reads, s.Name)
+	delete(r.heard, s.Name)
+	r.changed = true
+	return true
+}
