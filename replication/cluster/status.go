@@ -336,6 +336,7 @@ func forwardTo(over http.RoundTripper, at string) http.Handler {
 			p.Out.URL.RawQuery = p.In.URL.RawQuery // even if it is malformed: the leader rejects it
 			p.Out.Header.Del("Authorization")      // this node has already checked it
 		},
+		ModifyResponse: endEventStreamOnCancel,
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
 			refuse(w, r, http.StatusBadGateway, "the leader is not responding: "+err.Error())
 		},

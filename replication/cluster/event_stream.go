@@ -1,0 +1,30 @@
+package cluster
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"strings"
+)
+
+// endEventStreamOnCancel makes a forwarded event stream end normally when this node cancels the request, as it does at
+// a logout. The proxy would abort the client's connection, which is right only for a response that can be incomplete.
+func endEventStreamOnCancel(response *http.Response) error {
+	if strings.HasPrefix(response.Header.Get("Content-Type"), "text/event-stream") {
+		response.Body = eventStream{response.Body, response.Request.Context()}
+	}
+	return nil
+}
+
+type eventStream struct {
+	io.ReadCloser
+	request context.Context
+}
+
+func (s eventStream) Read(b []byte) (int, error) {
+	n, err := s.ReadCloser.Read(b)
+	if err != nil && s.request.Err() != nil {
+		return n, io.EOF
+	}
+	return n, err
+}
