@@ -48,6 +48,7 @@ func (s selfAsServer) Run() int {
 //	exits CODE PROGRAM [ARG]…   runs it to its end, which must be with CODE
 //	server NAME [ARG]…          starts qserver and waits until it is ready; $NAME_ADDR and $NAME_ADMIN are its addresses
 //	fifo NAME FILE [ARG]…       the same with -log FILE, a pipe that the script reads until the server closes it
+//	production [ARG]…           starts harness.Production; subcommands then call a follower, at $FOLLOWER_ADDR for dial
 //	signal NAME SIGNAL          sends it one: TERM, INT, HUP, KILL
 //	closed NAME                 waits until the server has closed its log pipe
 //	ends NAME CODE              waits for its end, which must be with CODE; what it printed is in the file NAME.out
@@ -67,7 +68,7 @@ func TestScripts(t *testing.T) {
 		RequireExplicitExec: true,
 		UpdateScripts:       *golden.Update,
 		Setup: func(e *testscript.Env) error {
-			s := &scene{servers: make(map[string]*scriptServer), conns: make(map[string]*harness.Conn)}
+			s := &scene{t: e.T().(testing.TB), servers: make(map[string]*scriptServer), conns: make(map[string]*harness.Conn)}
 			e.Values[sceneKey{}] = s
 			e.Defer(s.close)
 			e.Setenv("UNUSED_ADDR", harness.FreeAddress(t)) // the port of a stopped server can go to another script
@@ -76,7 +77,7 @@ func TestScripts(t *testing.T) {
 		Cmds: map[string]func(ts *testscript.TestScript, neg bool, args []string){
 			"exits": cmdExits, "server": cmdServer, "fifo": cmdFifo, "signal": cmdSignal, "closed": cmdClosed,
 			"ends": cmdEnds, "logged": cmdLogged, "dial": cmdDial, "say": cmdSay, "hangup": cmdHangup, "closedby": cmdClosedBy, "damage": cmdDamage,
-			"holds": cmdHolds,
+			"holds": cmdHolds, "production": cmdProduction,
 		},
 	})
 }
@@ -86,8 +87,10 @@ type sceneKey struct{}
 
 // scene is what a script has started.
 type scene struct {
-	servers map[string]*scriptServer
-	conns   map[string]*harness.Conn
+	t        testing.TB
+	follower *harness.Process // nil without the command production
+	servers  map[string]*scriptServer
+	conns    map[string]*harness.Conn
 }
 
 func (s *scene) close() {
@@ -130,6 +133,17 @@ func cmdExits(ts *testscript.TestScript, _ bool, args []string) {
 
 func cmdServer(ts *testscript.TestScript, _ bool, args []string) {
 	start(ts, args[0], args[1:], nil)
+}
+
+func cmdProduction(ts *testscript.TestScript, _ bool, args []string) {
+	s := sceneOf(ts)
+	s.follower = harness.StartProduction(s.t, args...).Follower()
+
+	ts.Setenv("FOLLOWER_ADDR", s.follower.Addr)
+	for _, variable := range s.follower.Env() {
+		name, value, _ := strings.Cut(variable, "=")
+		ts.Setenv(name, value)
+	}
 }
 
 func cmdFifo(ts *testscript.TestScript, _ bool, args []string) {
@@ -201,9 +215,15 @@ func cmdLogged(ts *testscript.TestScript, _ bool, args []string) {
 }
 
 func cmdDial(ts *testscript.TestScript, _ bool, args []string) {
+	s := sceneOf(ts)
+	if s.follower != nil && args[1] == s.follower.Addr {
+		s.conns[args[0]] = s.follower.Connect(s.t)
+		return
+	}
+
 	c, err := harness.Dial(args[1])
 	ts.Check(err)
-	sceneOf(ts).conns[args[0]] = c
+	s.conns[args[0]] = c
 }
 
 func cmdSay(ts *testscript.TestScript, _ bool, args []string) {
