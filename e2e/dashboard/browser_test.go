@@ -59,7 +59,20 @@ func findChromium(t testing.TB) string {
 	return testmode.NeedProgram(t, "chromium")
 }
 
+// openBrowser starts a browser for a server. For a node of the production set-up, it trusts the CA and logs in.
 func openBrowser(t testing.TB, s *harness.Process) *browser {
+	t.Helper()
+	if s.Production == nil {
+		return newTab(t, newChromium(t), s)
+	}
+
+	b := newTab(t, newChromium(t, trusting(t, s.Production.CA)), s)
+	b.loginAsOperator(s.Production)
+	return b
+}
+
+// newChromium prepares a browser, which starts with its first tab.
+func newChromium(t testing.TB, more ...chromedp.ExecAllocatorOption) context.Context {
 	t.Helper()
 	path := findChromium(t)
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.WSURLReadTimeout(pageTimeout),
@@ -67,9 +80,9 @@ func openBrowser(t testing.TB, s *harness.Process) *browser {
 	if os.Getuid() == 0 {
 		options = append(options, chromedp.NoSandbox) // root has none
 	}
-	ctx, cancel := chromedp.NewExecAllocator(t.Context(), options...)
+	ctx, cancel := chromedp.NewExecAllocator(t.Context(), append(options, more...)...)
 	t.Cleanup(cancel)
-	return newTab(t, ctx, s)
+	return ctx
 }
 
 // newTab opens a tab in the browser of parent, and starts the browser if there is none.
@@ -77,7 +90,7 @@ func newTab(t testing.TB, parent context.Context, s *harness.Process, options ..
 	t.Helper()
 	ctx, cancel := chromedp.NewContext(parent, options...)
 	t.Cleanup(cancel)
-	b := &browser{t: t, ctx: ctx, base: "http://" + s.HTTP + "/", patience: pageTimeout}
+	b := &browser{t: t, ctx: ctx, base: s.URL("/"), patience: pageTimeout}
 	note := func(format string, args ...any) {
 		b.mu.Lock()
 		defer b.mu.Unlock()

@@ -36,7 +36,7 @@ const (
 
 // startShop runs six job classes in one queue. A deploy makes one slow and another fail, and a third fills the queue.
 func startShop(t *testing.T) *harness.Process {
-	s := harness.StartProgram(t, harness.Binary(t), "-job-log", "64m")
+	s := startFollower(t, "-job-log", "64m")
 	set := func(key, body string) string { return fmt.Sprintf("set %s 0 0 %d\r\n%s\r\n", key, len(body), body) }
 	const ack = "delete shop\r\n"
 	attempt := func(job, end string) string { return set("shop", job) + "get shop\r\n" + end }
@@ -49,7 +49,7 @@ func startShop(t *testing.T) *harness.Process {
 	s.API(t, "POST marks", map[string]any{"text": "shop 2.0"})
 
 	talk(set("shop", railsJob(slowClass, 4)))
-	worker := harness.MustDial(t, s.Addr)
+	worker := s.Connect(t)
 	worker.WantTaken("shop", railsJob(slowClass, 4))
 	time.Sleep(time.Duration(15 * max(usual, 1) * float64(time.Millisecond))) // the job's work
 	worker.Do(ack, "DELETED")

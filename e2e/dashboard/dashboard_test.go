@@ -3,10 +3,8 @@
 package dashboard
 
 import (
-	"bytes"
 	"fmt"
 	"net/url"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -103,7 +101,7 @@ func checkPages(t *testing.T, looks ...look) {
 // TestDashboardActions does with the mouse and the keyboard what people do, and looks at what has become of the messages.
 func TestDashboardActions(t *testing.T) {
 	t.Parallel()
-	s := harness.StartProgram(t, harness.Binary(t))
+	s := startFollower(t)
 	b := openBrowser(t, s)
 	b.as(look{"en", "light", false})
 	count := func(queue, state string, want int) {
@@ -276,7 +274,7 @@ func TestDashboardActions(t *testing.T) {
 // TestDashboardLive looks at pages while others change what they show.
 func TestDashboardLive(t *testing.T) {
 	t.Parallel()
-	s := harness.StartProgram(t, harness.Binary(t))
+	s := startFollower(t)
 	b := openBrowser(t, s)
 	b.as(look{"en", "light", false})
 	b.open("")
@@ -394,34 +392,32 @@ func TestDashboardKeys(t *testing.T) {
 	}
 }
 
-// TestDashboardLogin logs in and out, and offers nobody what they may not do.
+// TestDashboardLogin logs in and out under a load balancer's name, and offers nobody what they may not do.
 func TestDashboardLogin(t *testing.T) {
 	t.Parallel()
-	users := filepath.Join(t.TempDir(), "users")
-	harness.WriteAccounts(t, users, "ann", "secret of ann", "haru", "secret of haru")
-	text, err := os.ReadFile(users)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(users, append(bytes.TrimSpace(text), ":see=mail.*\n"...), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	s := harness.StartProgram(t, harness.Binary(t), "-auth-file", users)
+	prod := harness.NewProduction(t, "-load-balancer", browserHost)
+	chromium := newChromium(t, trusting(t, prod.CA))
+	prod.Start()
+	prod.AddUser("haru", "see=mail.*")
+	s := prod.Follower()
 	for _, queue := range []string{"mail.new", "secret"} {
 		s.API(t, "POST queues/"+queue+"/messages", map[string]any{"body": "hello"})
 	}
-	b := openBrowser(t, s)
+
+	checkUnknownCAIsRefused(t, s)
+
+	b := newTab(t, chromium, &harness.Process{HTTP: browserHost + ":" + s.HTTPPort(), Production: prod})
 	b.as(look{"en", "light", false})
 	b.at = "login"
 	b.refused = []string{"401"}
 	b.do(chromedp.Navigate(b.base + "queues?filter=x"))
-	b.login("ann", "wrong")
+	b.login(harness.Operator, "wrong")
 	b.reads("Incorrect user name or password.")
-	b.login("ann", "secret of ann")
+	b.login(harness.Operator, prod.Password(harness.Operator))
 	b.until(`location.pathname === '/queues' && location.search === '?filter=x'`)
-	b.reads("ann")
+	b.reads(harness.Operator)
 	b.click("Sign out")
-	b.login("haru", "secret of haru")
+	b.login("haru", prod.Password("haru"))
 	b.reads("haru, read-only")
 
 	// haru may look at some queues, and change nothing.

@@ -6,14 +6,12 @@ import (
 	"net/url"
 	"strings"
 	"testing"
-
-	"qserver/internal/testsupport/harness"
 )
 
 // TestDashboardGroups finds a flooding and a held group, and deletes the flood.
 func TestDashboardGroups(t *testing.T) {
 	t.Parallel()
-	s := harness.StartProgram(t, harness.Binary(t))
+	s := startFollower(t)
 	s.API(t, "PATCH queues/mail/settings", map[string]any{"backoff": "fixed:1h", "group_limit": 2})
 	const markup = "<img src=x onerror=alert()> 注文&7"
 	s.Talk(t, "set mail 0 0 3\r\njob\r\nget mail\r\ndelete mail\r\nquit\r\n") // a first attempt that fails would be a problem of its own

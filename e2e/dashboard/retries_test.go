@@ -7,14 +7,12 @@ import (
 	"net/url"
 	"strings"
 	"testing"
-
-	"qserver/internal/testsupport/harness"
 )
 
 // TestDashboardRetries follows a failing queue from the overview to its retries, and acts on each group.
 func TestDashboardRetries(t *testing.T) {
 	t.Parallel()
-	s := harness.StartProgram(t, harness.Binary(t))
+	s := startFollower(t)
 	s.API(t, "PATCH queues/mail/settings", map[string]any{"backoff": "fixed:1h"})
 	s.API(t, "POST queues/mail/messages", map[string]any{"body": "later", "delay": "1h"})
 	const markup = "HTTP 503 <img src=x onerror=alert()>"
