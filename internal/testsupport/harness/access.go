@@ -38,9 +38,14 @@ func (p *Process) URL(path string) string {
 // HTTPClient returns a new client for the HTTP port. It keeps no connection open, so it works across restarts. On a
 // node of a [Production], it authenticates the requests that have no Authorization header.
 func (p *Process) HTTPClient() *http.Client {
+	return p.httpClient(nil)
+}
+
+// httpClient is HTTPClient that connects with dial, unless that is nil.
+func (p *Process) httpClient(dial func(address string) (net.Conn, error)) *http.Client {
 	transport := &http.Transport{DisableKeepAlives: true}
-	if p.Dial != nil {
-		transport.DialContext = func(_ context.Context, _, address string) (net.Conn, error) { return p.Dial(address) }
+	if dial != nil {
+		transport.DialContext = func(_ context.Context, _, address string) (net.Conn, error) { return dial(address) }
 	}
 	if p.Production == nil {
 		return &http.Client{Transport: transport}

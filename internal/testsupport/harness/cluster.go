@@ -85,7 +85,7 @@ func AwaitLeader(t testing.TB, nodes ...*Process) (leader *Process) {
 // GetJSON gets a path from the HTTP port and decodes the response. It times out after 3 s, so it can poll a server
 // that may be frozen or partitioned.
 func (p *Process) GetJSON(path string, response any) error {
-	client := p.HTTPClient()
+	client := p.httpClient(p.Dial)
 	client.Timeout = 3 * time.Second
 	res, err := client.Get(p.URL(path))
 	if err != nil {

@@ -26,7 +26,7 @@ type Process struct {
 	Args    []string  // further flags
 	Log     io.Writer // if set, gets a copy of the output
 
-	Dial func(address string) (net.Conn, error) // if set, HTTP requests connect with it
+	Dial func(address string) (net.Conn, error) // if set, GetJSON connects with it
 
 	Production *Production // the set-up that this node belongs to, or nil
 
