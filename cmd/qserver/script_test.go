@@ -48,7 +48,7 @@ func (s selfAsServer) Run() int {
 //	exits CODE PROGRAM [ARG]…   runs it to its end, which must be with CODE
 //	server NAME [ARG]…          starts qserver and waits until it is ready; $NAME_ADDR and $NAME_ADMIN are its addresses
 //	fifo NAME FILE [ARG]…       the same with -log FILE, a pipe that the script reads until the server closes it
-//	production [ARG]…           starts harness.Production; subcommands then call a follower, at $FOLLOWER_ADDR for dial
+//	production [ARG]…           directs subcommands to a follower of harness.Production; sets $FOLLOWER_ADDR and $LEADER_ADMIN
 //	signal NAME SIGNAL          sends it one: TERM, INT, HUP, KILL
 //	closed NAME                 waits until the server has closed its log pipe
 //	ends NAME CODE              waits for its end, which must be with CODE; what it printed is in the file NAME.out
@@ -137,8 +137,10 @@ func cmdServer(ts *testscript.TestScript, _ bool, args []string) {
 
 func cmdProduction(ts *testscript.TestScript, _ bool, args []string) {
 	s := sceneOf(ts)
-	s.follower = harness.StartProduction(s.t, args...).Follower()
+	prod := harness.StartProduction(s.t, args...)
+	s.follower = prod.Follower()
 
+	ts.Setenv("LEADER_ADMIN", prod.Leader().HTTP)
 	ts.Setenv("FOLLOWER_ADDR", s.follower.Addr)
 	for _, variable := range s.follower.Env() {
 		name, value, _ := strings.Cut(variable, "=")
