@@ -207,6 +207,7 @@ func TestSymfony(t *testing.T) {
 				a.dispatch("json", "fail for good", "")
 				a.run("messenger:consume json --limit=2", "")
 				a.want(phpReasons(a.T, a.server, "json", "dead"), "RuntimeException: for good")
+				a.want(phpReasons(a.T, a.server, "json", "dead"), "Not stored in the failure transport")
 			},
 			"a batch that throws neither loses nor holds a message": func(a symfonyApp) {
 				a.server.API(a, "PATCH queues/batch/settings", map[string]any{"max_deliveries": 1})

@@ -283,7 +283,16 @@ final class QserverJob extends Job implements JobContract
         $payload = json_decode($this->delivery->body);
         $payload->attempts = $this->attempts();
         $body = json_encode($payload, JSON_THROW_ON_ERROR | JSON_UNESCAPED_UNICODE | JSON_PRESERVE_ZERO_FRACTION);
-        $this->connection->enqueue($body, $this->queue, $delay);
+
+        try {
+            $this->connection->enqueue($body, $this->queue, $delay);
+        } catch (QserverException $error) {
+            if (!$this->hasFailed()) { // only the failed job store can keep the job now
+                $this->deleted = false; // Laravel does not store a deleted job
+                $this->fail($error);
+            }
+            throw $error;
+        }
     }
 
     /** The worker is about to kill itself, which would discard a failed job stored inside the job's transaction. */

@@ -2,6 +2,7 @@
 
 require "concurrent/set"
 require_relative "../active_job/queue_adapters/qserver_adapter"
+require_relative "refused_retry"
 require_relative "skip_detection"
 require_relative "worker"
 
@@ -10,7 +11,7 @@ module Qserver
   class ActiveJobWorker < Worker
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
     # The current thread's job, and what ActiveJob has reported about it.
-    Execution = Struct.new(:job_id, :queue, :grouping, :ordered, :exhausted, :refusal, :skipped)
+    Execution = Struct.new(:job_id, :queue, :grouping, :ordered, :exhausted, :refusal, :refused_retry, :skipped)
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|perform_start|retry_stopped)\.active_job\z/
     LOOKAHEAD = 10 # messages
     TRIGGER = '{"job_class":"Qserver::RecurringJob"' # how the body of a recurring task's trigger starts
@@ -56,6 +57,7 @@ module Qserver
     def execute(job)
       data = decode(job.body).merge("provider_job_id" => job.id.to_s)
       data.update("executions" => 0, "exception_executions" => {}) if redriven?(job)
+      data.update(RefusedRetry.counts(job))
       execution = Execution.new(data["job_id"], job.queue, data[JobGrouping::FIELD], job.group_limit == "ordered")
       Thread.current.thread_variable_set(:qserver_execution, execution)
       result = ActiveJob::Base.execute(data)
@@ -114,14 +116,24 @@ module Qserver
       grouped # the next request reports the cause
     end
 
-    # A wildcard can match another application's queue, whose messages must not become dead letters.
     def report_failure(client, job, error)
+      execution = Thread.current.thread_variable_get(:qserver_execution)
+      return replace_retry(client, job, execution.refused_retry) if execution&.refused_retry && error.equal?(execution.refusal)
       return super if !error.is_a?(ForeignMessage) || @queues.named?(job.queue) || job_waiting?(client, job.queue)
 
+      # A wildcard can match another application's queue, whose messages must not become dead letters.
       @queues.skip(job.queue)
       log("#{label(job)} is not a job of this application, so the wildcard skips that queue for now. " \
           "To make such messages dead letters, name the queue")
       settle(job) { client.requeue(job) }
+    end
+
+    # Releases the job in place of its retry.
+    def replace_retry(client, job, refused)
+      reason = refused.header
+      reason += "\n#{describe(refused.job_error)}" if refused.job_error
+      log("#{label(job)} failed on attempt #{job.attempt}: #{reason}")
+      settle(job) { out_of_retries?(job) ? client.bury(job, reason) : client.fail(job, reason, backoff: refused.backoff(@backoff)) }
     end
 
     # Reports whether one of the queue's next messages is an ActiveJob job, which a stray message would block forever.
@@ -174,8 +186,17 @@ module Qserver
       elsif event == "retry_stopped.active_job"
         execution.exhausted ||= job.job_id == execution.job_id
       elsif job.executions.positive? # a retry, which is lost if its enqueue fails and this message is acked
-        execution.refusal ||= payload[:exception_object] || job.try(:enqueue_error)
+        observe_retry(execution, payload)
       end
+    end
+
+    def observe_retry(execution, payload)
+      job = payload[:job]
+      execution.refusal ||= payload[:exception_object] || job.try(:enqueue_error)
+      return unless execution.refusal && job.job_id == execution.job_id # perform_now can retry another job
+
+      execution.refused_retry ||= RefusedRetry.new(job, execution.refusal)
+      execution.refused_retry.job_error ||= payload[:error]
     end
   end
 end

@@ -21,6 +21,15 @@ $tests['failed job store'] = function (): void {
     same([0, [], 1], [Queue::size(), messages('dead'), DB::table('failed_jobs')->count()]);
 };
 
+$tests['refused release after delete'] = function (): void {
+    createTables();
+    Queue::push(new Script('$this->delete(); $this->release();', 'note("failed");'));
+    api('queues/default/pause', 'POST', ['what' => 'enqueue']);
+    work();
+    matches('full or paused', (string) DB::table('failed_jobs')->value('exception'));
+    same([1, 'failed'], [DB::table('failed_jobs')->count(), notes()]);
+};
+
 $tests['failure statistics'] = function (): void {
     createTables();
     Queue::push(new Script('throw new Exception("no paper");', tries: 2));

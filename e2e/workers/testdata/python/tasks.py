@@ -8,6 +8,9 @@ from celery.exceptions import Reject
 
 import handler
 
+RETRIES = int(os.environ.get("RETRIES", 100))
+RETRY_DELAY_MS = int(os.environ.get("RETRY_DELAY", 1000))
+
 app = Celery("tasks", broker=os.environ["QSERVER_URL"])
 app.conf.broker_transport_options = json.loads(os.environ.get("TEST_OPTIONS", "{}"))
 
@@ -22,6 +25,6 @@ def perform(body):
         raise
 
 
-@app.task(autoretry_for=[RuntimeError], max_retries=100, default_retry_delay=1)
+@app.task(autoretry_for=[RuntimeError], max_retries=RETRIES, default_retry_delay=RETRY_DELAY_MS / 1000)
 def persistent(body):
     handler.perform(body.encode())

@@ -5,7 +5,7 @@ class ConformanceJob < ApplicationJob
 
   class Limited < ConformanceJob
     limits_concurrency key: ->(_, group) { group }, group: nil
-    retry_on RuntimeError, wait: 1, attempts: 100
+    retry_on RuntimeError, wait: Integer(ENV.fetch("RETRY_DELAY", 1000)) / 1000, attempts: Integer(ENV.fetch("RETRIES", 100)) + 1
 
     def perform(body, _group) = super(body)
   end

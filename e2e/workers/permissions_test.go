@@ -1,0 +1,115 @@
+//go:build e2e
+
+package workers
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+
+	"qserver/internal/testsupport/harness"
+)
+
+// passwdLine matches the command that Production.AddUser runs.
+var passwdLine = regexp.MustCompile(`^qserver passwd -token -rights '([^']+)' users shop\n$`)
+
+// permissionChecks has each framework's queue, and a test of the further features for which its page grants permissions.
+var permissionChecks = map[string]struct {
+	queue    string
+	features func(c *trial, url string)
+}{
+	"rails":   {"default", (*trial).permittedInRails},
+	"laravel": {"default", (*trial).permittedInLaravel},
+	"symfony": {"json", (*trial).permittedInSymfony}, // stands for async, because it has a failure transport
+	"celery":  {"celery", (*trial).permittedInCelery},
+}
+
+// TestDocumentedPermissions runs each framework on the production set-up, as the user that its page creates.
+func TestDocumentedPermissions(t *testing.T) {
+	t.Parallel()
+	production := harness.StartProduction(t)
+	var turn sync.Mutex // frameworks share queue names, and AddUser must not overlap
+
+	forEachFramework(t, func(t *testing.T, s subject, framework string) {
+		turn.Lock()
+		t.Cleanup(turn.Unlock) // after the worker has been killed
+
+		line := documentedBlock(t, framework+".md", "qserver passwd")
+		match := passwdLine.FindStringSubmatch(line)
+		if match == nil {
+			t.Fatalf("%s.md has %q, want %s", framework, line, passwdLine)
+		}
+		check := permissionChecks[framework]
+		production.AddUser(s.name, strings.Replace(match[1], "async", check.queue, 1))
+		url := production.URL(s.name) + "&timeout=50&retry=50"
+
+		c := newTrial(t, s)
+		c.server = production.Follower()
+		c.enqueue(c.produce(url), check.queue, enqueueOptions{Group: "g", GroupLimit: 1}, retriedJob)
+		cmd := s.worker(t, workerOptions{url: url, queues: []string{check.queue}, lease: 600})
+		cmd.Env = append(cmd.Env, "RETRIES=1", "RETRY_DELAY=0")
+		if framework == "laravel" {
+			cmd.Args = append(cmd.Args, "--tries=2", "--backoff=1")
+		}
+		worker := c.spawn(cmd)
+		c.awaitEvent("start", retriedJob, 2)
+		c.await("the last failure", func() bool { return c.server.State(c, check.queue).Items == 0 })
+
+		check.features(c, url)
+		if strings.Contains(worker.Output(), "lacks the right") {
+			t.Errorf("with %q the worker printed %q, want no refusal", line, worker.Output())
+		}
+	})
+}
+
+// wantPermitted runs a command of the application, which must succeed and print this text.
+func (c *trial) wantPermitted(cmd *exec.Cmd, want string) {
+	c.Helper()
+	cmd.Env = append(cmd.Env, "QSERVER_ADMIN="+c.server.HTTP) // only because the port is not the default
+	out, err := cmd.CombinedOutput()
+	if err != nil || !strings.Contains(string(out), want) {
+		c.Errorf("%q: error %v and output %q, want %q", cmd.Args, err, out, want)
+	}
+}
+
+func (c *trial) permittedInRails(url string) {
+	schedule := filepath.Join(c.TempDir(), "recurring.yml")
+	c.must(os.WriteFile(schedule, []byte(`cleanup: {command: "nil", schedule: "0 0 29 2 *"}`), 0o600))
+
+	const script = `require "qserver/recurring"
+Qserver::Recurring.new { |line| puts line }.update(strict: true)
+id = ConformanceJob.set(wait: 3600).perform_later("job").provider_job_id
+puts "canceled: #{Qserver::Client.new.cancel_job(id)}"`
+	cmd := withLazyLoading(railsCommand(c, c.subject.env, url, "bin/rails", "runner", script))
+	cmd.Env = append(cmd.Env, "SOLID_QUEUE_RECURRING_SCHEDULE="+schedule, fugit(c.T))
+	c.wantPermitted(cmd, "canceled: true")
+}
+
+func (c *trial) permittedInLaravel(url string) {
+	cmd := artisan(c, c.subject.env, "queue:monitor", "default")
+	cmd.Env = append(cmd.Env, "QSERVER_URL="+url)
+	c.wantPermitted(cmd, "OK")
+}
+
+func (c *trial) permittedInSymfony(url string) {
+	console := func(args ...string) *exec.Cmd {
+		return symfonyConsole(c, c.subject.env, workerOptions{url: url}, args...)
+	}
+	id := fmt.Sprint(c.server.First(c, "failed", "ready"))
+
+	c.wantPermitted(console("messenger:stats", "json"), "json")
+	c.wantPermitted(console("messenger:failed:show", "--transport=failed"), "on purpose")
+	c.wantPermitted(console("messenger:failed:remove", id, "--transport=failed", "--force"), "removed")
+}
+
+func (c *trial) permittedInCelery(url string) {
+	const script = `from tasks import app
+app.control.revoke("some-task")
+print(app.control.ping(timeout=100, limit=1))`
+	c.wantPermitted(pythonCommand(c, c.subject.env, url, "-c", script), "pong")
+}
