@@ -11,6 +11,7 @@ final class Job
      * @param int $attempt starts at 1
      * @param int $flags the producer's memcached flags; see MemcachedValue
      * @param ?string $groupLimit the one that applies to its group: a number, "ordered" or "none"
+     * @param bool $lastAttempt the queue's max_deliveries allows no further one; older servers do not tell
      */
     public function __construct(
         public readonly string $body,
@@ -24,6 +25,7 @@ final class Job
         public readonly ?string $group = null,
         public readonly ?string $key = null,
         public readonly ?string $groupLimit = null,
+        public readonly bool $lastAttempt = false,
     ) {
     }
 }

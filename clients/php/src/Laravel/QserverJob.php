@@ -128,6 +128,7 @@ final class QserverJob extends Job implements JobContract
         parent::release($delay);
         $seconds = $this->secondsUntil($delay);
         $this->settle(fn (): bool => match (true) {
+            $this->exception === null && $this->delivery->lastAttempt => $this->releasePastLimit($seconds),
             $this->exception === null => $this->consumer->release($this->delivery, $seconds, expected: true),
             $seconds > 0 || $this->backoff() !== null
                 => $this->consumer->fail($this->delivery, $this->exception, $seconds),
@@ -280,12 +281,9 @@ final class QserverJob extends Job implements JobContract
             $effect = 'so it loses its place in an ordered group';
             $this->connection->warnOnce("{$this->resolveName()} was released after it had ended, $effect");
         }
-        $payload = json_decode($this->delivery->body);
-        $payload->attempts = $this->attempts();
-        $body = json_encode($payload, JSON_THROW_ON_ERROR | JSON_UNESCAPED_UNICODE | JSON_PRESERVE_ZERO_FRACTION);
 
         try {
-            $this->connection->enqueue($body, $this->queue, $delay);
+            $this->connection->enqueue($this->bodyOfCopy(), $this->queue, $delay);
         } catch (QserverException $error) {
             if (!$this->hasFailed()) { // only the failed job store can keep the job now
                 $this->deleted = false; // Laravel does not store a deleted job
@@ -293,6 +291,39 @@ final class QserverJob extends Job implements JobContract
             }
             throw $error;
         }
+    }
+
+    /**
+     * A job that only waits, as for a rate limit, must not become a dead letter at the queue's max_deliveries. A copy
+     * replaces it, whose deliveries the server counts from zero.
+     */
+    private function releasePastLimit(int $delay): bool
+    {
+        if ($this->delivery->groupLimit === 'ordered' || $this->delivery->key !== null) {
+            return $this->buryAtLimit('a copy would lose its job key or its place in an ordered group');
+        }
+
+        try {
+            $this->connection->enqueue($this->bodyOfCopy(), $this->queue, $delay);
+        } catch (QserverException $error) {
+            return $this->buryAtLimit("its copy failed ({$error->getMessage()})");
+        }
+        return $this->consumer->ackReporting($this->delivery, skipped: true, reason: 'released');
+    }
+
+    private function buryAtLimit(string $obstacle): bool
+    {
+        $reason = "{$this->resolveName()} is a dead letter: it was released on its last delivery, and $obstacle; "
+            . "set max_deliveries=none on the queue $this->queue, and redrive the job";
+        $this->connection->warnOnce($reason);
+        return $this->consumer->bury($this->delivery, "ReleasedTooOften: $reason");
+    }
+
+    private function bodyOfCopy(): string
+    {
+        $payload = json_decode($this->delivery->body);
+        $payload->attempts = $this->attempts();
+        return json_encode($payload, JSON_THROW_ON_ERROR | JSON_UNESCAPED_UNICODE | JSON_PRESERVE_ZERO_FRACTION);
     }
 
     /** The worker is about to kill itself, which would discard a failed job stored inside the job's transaction. */

@@ -30,6 +30,28 @@ $tests['refused release after delete'] = function (): void {
     same([1, 'failed'], [DB::table('failed_jobs')->count(), notes()]);
 };
 
+$tests['releases at max_deliveries'] = function (): void {
+    createTables();
+    api('queues/default/settings', 'PATCH', ['max_deliveries' => 2]);
+    Queue::push(new Script('note($this->attempts()); $this->release();', 'note("failed");', tries: 5));
+    work();
+    same(['1 2 3 4 5 failed', []], [notes(), messages('dead')]);
+
+    Queue::push(new Script('throw new Exception("no paper");', tries: 5));
+    work();
+    matches('no paper', messages('dead')[0]);
+
+    api('queues/default/settings', 'PATCH', ['group_limit' => 'ordered']);
+    Queue::push(new App\TenantScript('$this->release();', tries: 5));
+    work();
+    matches('ordered group.*max_deliveries=none', implode(messages('dead')));
+
+    api('queues/default/settings', 'PATCH', ['max_items' => 1]);
+    Queue::push(new Script('$this->release();', tries: 5));
+    work();
+    matches('full or paused.*max_deliveries=none', implode(messages('dead')));
+};
+
 $tests['failure statistics'] = function (): void {
     createTables();
     Queue::push(new Script('throw new Exception("no paper");', tries: 2));
