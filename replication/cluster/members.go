@@ -68,6 +68,8 @@ type Info struct {
 	Clock *clockReport `json:"clock,omitempty"` // older releases send none
 
 	Slaves []string `json:"slaves,omitempty"` // the sids of its connected slaves; older releases send none
+
+	ReloadError string `json:"reload_error,omitempty"` // why its last reload failed; older releases send none
 }
 
 // Member is a node in the cluster's Raft configuration.
@@ -91,6 +93,7 @@ func (n *Node) info() Info {
 	store := n.store
 	last := n.server.Store
 	accepts := n.server.Accepts
+	reloadFailure := n.server.ReloadFailure
 	n.mu.Unlock()
 	i.Leader = n.leading.Load() && n.Confirmed()
 	i.Process = n.via()
@@ -107,6 +110,11 @@ func (n *Node) info() Info {
 	if accepts != nil {
 		if err := accepts(); err != nil {
 			i.Refuses = err.Error()
+		}
+	}
+	if reloadFailure != nil {
+		if err := reloadFailure(); err != nil {
+			i.ReloadError = err.Error()
 		}
 	}
 	i.ForwardFault = n.forwardFault()

@@ -49,6 +49,8 @@ type MemberStatus struct {
 
 	State string `json:"state,omitempty"`  // one of the constants below; older releases report none
 	LagMS int64  `json:"lag_ms,omitempty"` // how long it has not kept up; only after some seconds
+
+	ReloadError string `json:"reload_error,omitempty"` // why its last reload of users and certificates failed
 }
 
 // The states of a member. All but the first two come with an Error.
@@ -146,6 +148,8 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 		Version:   p.Info.Version,
 		LSN:       p.Info.LSN,
 		Error:     p.Info.Problem,
+
+		ReloadError: p.Info.ReloadError,
 	}
 	switch {
 	case errors.Is(p.Err, errSecret):

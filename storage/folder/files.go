@@ -28,6 +28,8 @@ const (
 	JobLogName  = "job-log"   // ended attempts: see package joblog
 	BackupName  = "backup"    // the snapshot passed to a backup command
 
+	LastBackupName = "last-backup" // when this server last completed a backup
+
 	OwnRecordsPrefix = "own-records" // -FROM-TO: records exported by qserver rejoin
 	AsidePrefix      = "aside"       // -TIME or .part: a cluster node's unusable data
 	DivergedPrefix   = "diverged"    // -TIME or .part: a node's data with records that its cluster lacks
