@@ -66,6 +66,9 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	if err != nil {
 		return fmt.Errorf("backup failed: %w", err)
 	}
+	if err := confirmBackup(ctx, server); err != nil {
+		fmt.Fprintf(stderr, "warning: the backup is complete, but the server's metrics may not show it: %v\n", err)
+	}
 	if slave := file.Header.Slave; slave != nil && !slave.Connected { // the summary has a warning
 		notes = stderr
 	}
@@ -73,6 +76,16 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	fmt.Fprintf(notes, "backup complete: %s, %s when restored\n%s", value.RoundSize(file.Size()), value.RoundSize(file.Tree.Bytes),
 		maintenance.DescribeBackup(file))
 	return nil
+}
+
+// confirmBackup tells the server that its backup is saved. The server cannot know that otherwise: it may have sent the
+// last byte before a write to the destination fails.
+func confirmBackup(ctx context.Context, server *remote.Server) error {
+	err := server.Send(ctx, http.MethodPost, "/api/v1/backup/confirm", nil, new(struct{}))
+	if refused, ok := errors.AsType[*remote.RefusedError](err); ok && refused.Status == http.StatusNotFound {
+		return nil // releases before 1.6 keep no record of backups
+	}
+	return err
 }
 
 // download copies a backup from the server to w and verifies it on the way.
@@ -84,7 +97,7 @@ func download(ctx context.Context, server *remote.Server, w io.Writer, progress 
 	})
 	defer watchdog.Stop()
 	var file *backupfile.Reader
-	response, err := server.Open(ctx, http.MethodPost, "/api/v1/backup", "", nil)
+	response, err := server.Open(ctx, http.MethodPost, "/api/v1/backup?confirm=true", "", nil)
 	if err == nil {
 		defer response.Body.Close()
 		if file, err = backupfile.NewReader(watchedReader{response.Body, watchdog}); err == nil {

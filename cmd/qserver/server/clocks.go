@@ -46,12 +46,3 @@ func (s *instance) clockProblems() (all []api.Problem) {
 	}
 	return all
 }
-
-// warnings returns the warnings of qserver status.
-func (s *instance) warnings() []string {
-	texts := s.credentials.warnings()
-	for _, p := range s.clockProblems() {
-		texts = append(texts, p.Text)
-	}
-	return texts
-}
