@@ -58,6 +58,14 @@ func (s *Server) notReadyForWorkers() string {
 	return s.notReadyExcept(storage.ErrDiskFull, storage.ErrNoMemory, storage.ErrFewSlaves)
 }
 
+// FullCluster is a Cluster with all optional methods. With any other, /readyz skips some checks.
+type FullCluster interface {
+	Cluster
+	catchUpReporter
+	stallReporter
+	limitReporter
+}
+
 // catchUpReporter is an optional part of Cluster.
 type catchUpReporter interface {
 	CaughtUp(context.Context) error // nil: this node leads, or can stand in for another

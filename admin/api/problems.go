@@ -185,12 +185,17 @@ func hasQuietRefusals(q *storage.QueueStats, now time.Time) bool {
 	return q.Quiet != nil && now.Sub(q.Quiet.Last) < refusedFor
 }
 
+// refusalStore is an optional part of Store.
+type refusalStore interface {
+	QuietRefusalsWithoutQueue() []storage.QuietRefusals
+}
+
+var _ refusalStore = (*storage.Store)(nil)
+
 // missingQueues returns the queues that can have a problem although they do not exist, because their enqueues were
 // refused or a failing job class runs so rarely that its idle queue was removed.
 func (h *Handler) missingQueues(state serverState) (queues []storage.QueueStats) {
-	if st, ok := h.Store.(interface {
-		QuietRefusalsWithoutQueue() []storage.QuietRefusals
-	}); ok {
+	if st, ok := h.Store.(refusalStore); ok {
 		for _, r := range st.QuietRefusalsWithoutQueue() {
 			queues = append(queues, storage.QueueStats{Name: r.Queue, Activity: storage.Activity{Quiet: &r}})
 		}

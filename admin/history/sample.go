@@ -117,6 +117,8 @@ type maxSource interface {
 	TakeLongest(queues []string) (commit, wait time.Duration, waits []time.Duration)
 }
 
+var _ maxSource = (*storage.Store)(nil)
+
 // boundWaits sets the maximum of each tracker's wait histogram to the longest wait since the previous sample. The
 // store's histograms have the maximum since startup, with which one old outlier would raise later quantiles.
 func (r *Recorder) boundWaits(s Source) {

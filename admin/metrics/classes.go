@@ -9,8 +9,12 @@ import (
 	"qserver/internal/joblog"
 )
 
-// classSource is an optional part of Source.
-type classSource interface{ Classes() *attempts.Classes }
+// FullSource is a Source with all optional methods. Declare a wrapper of the store as a FullSource, so that it does not
+// compile if it would hide some metrics.
+type FullSource interface {
+	Source
+	Classes() *attempts.Classes
+}
 
 // classFamilies are the metrics of each job class in a queue. The store limits the number of job classes. Histograms
 // would multiply the series.
@@ -49,7 +53,7 @@ type classTables struct {
 // that the alert of a rare job lasts. The names of job classes come from message bodies, so a user who may not see
 // those gets only the number of failing ones.
 func listClasses(from Source, wanted filter, rights *access.Rights) (t classTables) {
-	source, ok := from.(classSource)
+	source, ok := from.(FullSource)
 	if !ok {
 		return t
 	}
