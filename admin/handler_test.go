@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"qserver/admin"
+	"qserver/internal/apitypes"
 	"qserver/storage"
 )
 
@@ -31,7 +32,8 @@ func TestHealth(t *testing.T) {
 		{"listening", func() {}, 503, unavailable("recovery")},
 		{"recovering", func() { progress = "recovery: log, 40 %" }, 503, unavailable("recovery: log, 40 %")},
 		{"recovered", func() { s.Attach(st) }, 200, ok},
-		{"disk full", func() { st.set(func() { st.writable = fmt.Errorf("enqueue: %w", storage.ErrDiskFull) }) }, 503, unavailable("disk full")},
+		{"disk full", func() { st.set(func() { st.writable = fmt.Errorf("enqueue: %w", storage.ErrDiskFull) }) }, 503,
+			`{"status":"unavailable","error":"disk full","advice":"` + apitypes.WorkersCheckAdvice + `"}`},
 		{"space again", func() { st.set(func() { st.writable = nil }) }, 200, ok},
 		{"log failed", func() { st.set(func() { st.writable = errors.New("update log: sync: input/output error") }) }, 503, unavailable("update log: sync: input/output error")},
 		{"store closed", func() { st.set(func() { st.writable = storage.ErrClosed }) }, 503, unavailable("shutdown")},

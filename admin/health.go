@@ -5,9 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
+	"time"
 
 	"qserver/admin/api"
+	"qserver/internal/apitypes"
 	"qserver/storage"
 )
 
@@ -17,6 +18,7 @@ import (
 type healthJSON struct {
 	Status string `json:"status"`          // "ok" or "unavailable"
 	Error  string `json:"error,omitempty"` // why it is unavailable
+	Advice string `json:"advice,omitempty"`
 }
 
 func (s *Server) serveHealth(w http.ResponseWriter, r *http.Request) {
@@ -26,7 +28,7 @@ func (s *Server) serveHealth(w http.ResponseWriter, r *http.Request) {
 // serveReady serves /readyz. By default it checks that the server accepts new clients and enqueues. ?for=workers checks
 // only what workers need, and ?for=restart whether a rolling restart may continue.
 func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
-	var reason string
+	var reason, advice string
 	switch purpose := r.URL.Query().Get("for"); purpose {
 	case "":
 		reason = s.notReady()
@@ -34,6 +36,10 @@ func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 			if err := s.acceptsClients(); err != nil {
 				reason = err.Error()
 			}
+		}
+		if reason != "" && s.notReadyForWorkers() == "" {
+			advice = apitypes.WorkersCheckAdvice
+			s.warnOfPlainCheck(r.RemoteAddr, reason)
 		}
 	case "workers":
 		reason = s.notReadyForWorkers()
@@ -44,18 +50,36 @@ func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if reason != "" {
-		api.WriteJSON(w, http.StatusServiceUnavailable, healthJSON{"unavailable", reason})
+		api.WriteJSON(w, http.StatusServiceUnavailable, healthJSON{"unavailable", reason, advice})
 		return
 	}
 	api.WriteJSON(w, http.StatusOK, healthJSON{Status: "ok"})
 }
 
+// plainCheckWarningEvery limits the warnings of warnOfPlainCheck, because load balancers check every few seconds.
+const plainCheckWarningEvery = 10 * time.Minute
+
+// warnOfPlainCheck logs that plain /readyz has failed although ?for=workers would pass.
+func (s *Server) warnOfPlainCheck(from, reason string) {
+	last := s.plainCheckWarned.Load()
+	if last != nil && time.Since(*last) < plainCheckWarningEvery {
+		return
+	}
+	if s.plainCheckWarned.CompareAndSwap(last, new(time.Now())) {
+		s.log.Warn("a check of /readyz failed, which may shut out workers", "from", from, "reason", reason,
+			"advice", apitypes.WorkersCheckAdvice)
+	}
+}
+
 // notReady returns the reason why the server should get no new work, or "" if it is ready.
-func (s *Server) notReady() string { return s.notReadyExcept() }
+func (s *Server) notReady() string { return s.notReadyExcept(func(error) bool { return false }) }
 
 // notReadyForWorkers is like notReady, but ignores conditions that only block enqueues.
-func (s *Server) notReadyForWorkers() string {
-	return s.notReadyExcept(storage.ErrDiskFull, storage.ErrNoMemory, storage.ErrFewSlaves)
+func (s *Server) notReadyForWorkers() string { return s.notReadyExcept(BlocksOnlyEnqueues) }
+
+// BlocksOnlyEnqueues reports whether workers can still take and ack jobs despite this error of Store.Writable.
+func BlocksOnlyEnqueues(err error) bool {
+	return errors.Is(err, storage.ErrDiskFull) || errors.Is(err, storage.ErrNoMemory) || errors.Is(err, storage.ErrFewSlaves)
 }
 
 // FullCluster is a Cluster with all optional methods. With any other, /readyz skips some checks.
@@ -104,9 +128,9 @@ func (s *Server) notReadyForRestart(ctx context.Context) string {
 	return reason
 }
 
-// notReadyExcept is like notReady, but ignores the listed errors of Store.Writable. A cluster follower is ready while
+// notReadyExcept is like notReady, but ignores the tolerated errors of Store.Writable. A cluster follower is ready while
 // there is a leader.
-func (s *Server) notReadyExcept(tolerated ...error) string {
+func (s *Server) notReadyExcept(tolerated func(error) bool) string {
 	if s.draining.Load() {
 		return "shutdown"
 	}
@@ -120,7 +144,7 @@ func (s *Server) notReadyExcept(tolerated ...error) string {
 		}
 	}
 	switch err := st.Writable(); {
-	case err == nil, slices.ContainsFunc(tolerated, func(e error) bool { return errors.Is(err, e) }):
+	case err == nil, tolerated(err):
 		return ""
 	case errors.Is(err, storage.ErrReadOnly) && s.Cluster != nil:
 		if s.Cluster.HasLeader() {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"strings"
 	"testing"
 
 	"qserver/admin"
@@ -44,7 +46,8 @@ func TestReadyForEachPurpose(t *testing.T) {
 		{name: "leader at its limit", writable: storage.ErrReadOnly, cluster: &crowdedCluster{}, want: "503 200 200"},
 		{name: "follower behind", writable: storage.ErrReadOnly, cluster: &laggingCluster{err: errors.New("catching up")}, want: "200 200 503"},
 	} {
-		st, s := newStore(), &admin.Server{Cluster: tt.cluster}
+		var log strings.Builder
+		st, s := newStore(), &admin.Server{Cluster: tt.cluster, Log: slog.New(slog.NewTextHandler(&log, nil))}
 		st.writable = tt.writable
 		s.Attach(st)
 		if tt.draining {
@@ -56,6 +59,17 @@ func TestReadyForEachPurpose(t *testing.T) {
 		}
 		if got := code("?for=restarts"); got != 400 {
 			t.Errorf("%s: an unknown purpose gets %d, want 400", tt.name, got)
+		}
+
+		hints := 0
+		if strings.HasPrefix(tt.want, "503 200") {
+			hints = 1
+		}
+		response := ask(t, s, "GET", "/readyz").Body.String()
+		for where, text := range map[string]string{"the response": response, "the log of two checks": log.String()} {
+			if got := strings.Count(text, "?for=workers"); got != hints {
+				t.Errorf("%s: %s names ?for=workers %d times, want %d: %s", tt.name, where, got, hints, text)
+			}
 		}
 	}
 }

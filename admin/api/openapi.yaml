@@ -527,7 +527,7 @@ components:
         error: {type: string}
         count: {type: integer, description: "the current number of matches, when an action returns 409"}
         ids: {type: array, items: {type: integer}, description: "IDs of the messages stored before a stream failed"}
-    Health: {type: object, additionalProperties: false, required: [status], properties: {status: {enum: [ok, unavailable]}, error: {type: string}}}
+    Health: {type: object, additionalProperties: false, required: [status], properties: {status: {enum: [ok, unavailable]}, error: {type: string}, advice: {type: string}}}
     Me:
       type: object
       additionalProperties: false

@@ -56,6 +56,7 @@ var drills = map[string]func(*drill){
 	"NotWritable": func(d *drill) {
 		grow := d.fillDisk()
 		d.check("qserver status", "not ready: disk full")
+		d.shows("qserver top", `disk full.*/readyz\?for=workers`)
 		d.fires()
 		d.delivers("a")
 		grow()
@@ -63,6 +64,7 @@ var drills = map[string]func(*drill){
 	"NotWritable without slaves": func(d *drill) {
 		d.watch(d.node("-sid", "1", "-min-slaves", "1", "-min-slaves-mode", "refuse"))
 		d.check("qserver status", "too few slaves")
+		d.shows("qserver top", `/readyz\?for=workers`)
 		d.fires()
 		d.node("-sid", "2", "-mhost", "127.0.0.1", "-mport", d.HTTPPort())
 	},

@@ -36,3 +36,6 @@ const (
 	LevelWarn = "warn"
 	LevelNote = "note"
 )
+
+// WorkersCheckAdvice accompanies a fault that fails plain /readyz, but lets workers continue.
+const WorkersCheckAdvice = "a load balancer for workers must check /readyz?for=workers, so that they can drain the queues"
