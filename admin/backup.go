@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,7 +30,8 @@ type snapshotter interface {
 	Stats() storage.Stats
 }
 
-// backupHandler streams a backup, and audits it under the name action.
+// backupHandler streams a backup, and audits it under the name action. It records a backup that was sent whole, unless
+// the client announces with ?confirm=true that it will do so once it has saved the file.
 func (s *Server) backupHandler(action string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		a := s.attached.Load()
@@ -42,6 +44,12 @@ func (s *Server) backupHandler(action string) http.Handler {
 			fail(w, r, http.StatusConflict, "this server's store does not support backups")
 			return
 		}
+		confirms, err := strconv.ParseBool(cmp.Or(r.URL.Query().Get("confirm"), "false"))
+		if err != nil {
+			fail(w, r, http.StatusBadRequest, "confirm: expected true or false")
+			return
+		}
+
 		defer s.backups.Add(-1)
 		if s.backups.Add(1) > maxBackups {
 			fail(w, r, http.StatusServiceUnavailable, fmt.Sprintf("%d other backups are running: try again later", maxBackups))
@@ -55,7 +63,8 @@ func (s *Server) backupHandler(action string) http.Handler {
 			Result: "ok",
 		}
 		s.log.Info("backup started", "who", c.Who, "from", c.From)
-		sent, err := s.sendBackup(r.Context(), w, st, st.Stats().Path)
+		source := &salvageWatcher{snapshotter: st}
+		sent, err := s.sendBackup(r.Context(), w, source, st.Stats().Path)
 		c.Text = fmt.Sprintf("%d bytes", sent)
 		if err != nil {
 			c.Result = err.Error()
@@ -66,7 +75,23 @@ func (s *Server) backupHandler(action string) http.Handler {
 			fail(w, r, http.StatusInternalServerError, "backup failed: "+err.Error())
 		case err != nil:
 			abort(w)
+		case !confirms && !source.salvaged:
+			s.recordBackup()
 		}
+	})
+}
+
+// salvageWatcher notes whether a snapshot omits corrupt messages.
+type salvageWatcher struct {
+	snapshotter
+	salvaged bool
+}
+
+func (w *salvageWatcher) Snapshot(ctx context.Context, use func(*storage.Snapshot) error) error {
+	return w.snapshotter.Snapshot(ctx, func(snapshot *storage.Snapshot) error {
+		err := use(snapshot)
+		w.salvaged = snapshot.Salvaged // known only after Verify
+		return err
 	})
 }
 

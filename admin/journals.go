@@ -3,16 +3,18 @@ package admin
 import (
 	"context"
 	"net/http"
+	"path/filepath"
 	"time"
 
 	"qserver/admin/history"
 	"qserver/internal/journal"
 	"qserver/internal/routes"
+	"qserver/storage/folder"
 )
 
 // Callers need no lock. The journals, the sessions and the audit log do their own locking.
 
-// shareJournals replicates the audit log, the marks and the logouts until ctx ends, if the store supports that. It
+// shareJournals replicates the entries of a journal.Group until ctx ends, if the store supports that. It
 // starts a goroutine and returns. It modifies its argument a, which must have a history and must not be visible to
 // requests yet.
 func (s *Server) shareJournals(ctx context.Context, a *attached) {
@@ -23,6 +25,7 @@ func (s *Server) shareJournals(ctx context.Context, a *attached) {
 	a.journals = journal.NewGroup(st)
 	a.audit.Share(a.journals.Audit)
 	a.history.Share(a.journals)
+	a.lastBackup = openBackupRecord(a.journals.Backups, filepath.Join(s.Folder, folder.LastBackupName))
 	shared := &logouts{Journal: a.journals.Logouts, store: st}
 	s.sessions.logouts.Store(shared)
 	a.sharing.Go(func() {

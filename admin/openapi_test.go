@@ -230,6 +230,7 @@ func TestDescription(t *testing.T) {
 	ask(200, "GET /api/v1/audit?limit=1", "")
 	ask(200, "GET /api/v1/events", "")
 	ask(200, "POST /api/v1/backup", "")
+	ask(200, "POST /api/v1/backup/confirm", "")
 
 	now := time.Now()
 	logged, _ := json.Marshal(apitypes.JobHistory{Next: "x", Partial: true, Ignored: []string{"from"},

@@ -102,6 +102,8 @@ func (s *Server) handlerOf(e endpoint) http.Handler {
 		return http.HandlerFunc(s.serveAPI)
 	case routes.Backup:
 		return s.backupHandler(e.Audit)
+	case routes.ConfirmBackup:
+		return http.HandlerFunc(s.serveConfirmBackup)
 	case routes.RPC:
 		return s.kyoto
 	case routes.Metrics:

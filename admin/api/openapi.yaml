@@ -371,8 +371,15 @@ paths:
   /api/v1/backup:
     post:
       summary: "Stream a backup (requires manage on all queues)"
+      parameters: [{name: confirm, in: query, schema: {type: boolean, default: false}, description: "count the backup as complete only at /api/v1/backup/confirm, rather than once it is sent"}]
       responses:
         "200": {description: "a file for qserver restore; the connection is aborted if the backup fails midway", content: {application/octet-stream: {schema: {type: string}}}}
+        default: {$ref: "#/components/responses/Error"}
+  /api/v1/backup/confirm:
+    post:
+      summary: "Report that a backup is saved, which sets qserver_last_backup_timestamp_seconds (requires manage on all queues)"
+      responses:
+        "200": {description: recorded, content: {application/json: {schema: {type: object}}}}
         default: {$ref: "#/components/responses/Error"}
   /api/v1/audit:
     get:

@@ -86,6 +86,8 @@ type Options struct {
 	CopyDir        string        // directory for such a program's snapshot; default: "backup" in the data directory
 	CommandTimeout time.Duration // time limit for the snapshot and the program together; default: 10 minutes
 	AnswerTimeout  time.Duration // the HTTP server's write timeout
+
+	BackedUp func() // called when a program of synchronize has succeeded; may be nil
 }
 
 // New returns a Handler.

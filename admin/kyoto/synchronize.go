@@ -97,7 +97,12 @@ func (h *Handler) runCommand(ctx context.Context, st Store, name string) error {
 		return systemError(fmt.Errorf("copy for command %s: %w", name, err))
 	}
 	defer os.Remove(data)
-	return h.execute(ctx, program, data)
+
+	err = h.execute(ctx, program, data)
+	if err == nil && h.BackedUp != nil {
+		h.BackedUp()
+	}
+	return err
 }
 
 // writeSnapshot writes the snapshot for a command, replacing any older one, and returns its absolute path. The caller

@@ -50,6 +50,8 @@ type Options struct {
 	JobLog func() joblog.Stats
 
 	ClockOffsets func() map[string]time.Duration // how far the clocks of slaves and cluster nodes are ahead, by name
+
+	LastBackup func() time.Time // the zero time if there has been none
 }
 
 // Limits of requests.

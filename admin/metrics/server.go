@@ -177,6 +177,10 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 	if source == nil {
 		return
 	}
+	if s.LastBackup != nil {
+		e.number("qserver_last_backup_timestamp_seconds", "When the last complete backup ended, or 0 if there has been none. "+
+			"It survives restarts and failovers.", gauge, float64(max(0, s.LastBackup().UnixMilli()))/1000)
+	}
 	s.replication(e)
 	s.storage(e, source)
 }

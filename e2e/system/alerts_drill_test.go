@@ -28,6 +28,8 @@ type drill struct {
 	alert  string
 	before samples  // from before the fault
 	values []string // pairs of a runbook's placeholder and its value
+
+	idle time.Duration // simulated time that passes after a scrape, in addition to the usual
 }
 
 // samples are the values of one scrape, by series.
@@ -218,13 +220,13 @@ func (d *drill) evaluate(before, now samples, window string, want int) error {
 		case strings.HasSuffix(name, "_total"):
 			step = max(0, v-before[series])
 		}
-		input = append(input, object{"series": series, "values": fmt.Sprintf("%s %f+%fx70", first, v, step)})
+		input = append(input, object{"series": series, "values": fmt.Sprintf("%s %f+%fx%.0f", first, v, step, 70+d.idle.Minutes())})
 	}
 	rules := filepath.Join(d.t.TempDir(), "rules.yml")
 	if err := os.WriteFile(rules, rule, 0o600); err != nil {
 		return err
 	}
-	query := object{"eval_time": "90m", "exp_samples": []object{{"labels": "{}", "value": want}},
+	query := object{"eval_time": (90*time.Minute + d.idle).String(), "exp_samples": []object{{"labels": "{}", "value": want}},
 		"expr": fmt.Sprintf(`max(max_over_time(ALERTS{alertname=%q,alertstate="firing"}[%s])) or vector(0)`, d.alert, window)}
 	text, err := json.Marshal(object{"rule_files": []string{rules},
 		"tests": []object{{"interval": "1m", "input_series": input, "promql_expr_test": []object{query}}}})

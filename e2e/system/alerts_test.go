@@ -382,6 +382,16 @@ var drills = map[string]func(*drill){
 			return measured && offset == 0
 		})
 	},
+	"BackupsStopped": func(d *drill) {
+		d.watch(d.node())
+		d.values = []string{"FILE", filepath.Join(d.t.TempDir(), "backup")}
+		d.idle = 26 * time.Hour
+		d.clears() // there has been no backup yet
+		d.do("qserver backup FILE")
+		d.fires()
+		d.fix("qserver backup FILE")
+		d.idle = 0
+	},
 	"CertificateExpiring": func(d *drill) {
 		file := filepath.Join(d.t.TempDir(), "ca.pem")
 		d.writeCA(file, 13)

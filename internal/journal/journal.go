@@ -1,4 +1,5 @@
-// Package journal shares audit entries, marks and logouts among servers through the store's replicated journals.
+// Package journal shares audit entries, marks, logouts and the time of the last backup among servers, through the
+// store's replicated journals.
 //
 // Adding an entry never blocks or fails. An entry that the store cannot take stays pending in memory, and is retried or forwarded to the
 // cluster's leader. Keys are unique, so a retry is harmless, and a server can offer the entries of its own files again after a restart.
@@ -43,7 +44,7 @@ func Key(unixMS int64, identity []byte) string {
 
 // Group is the journals of one server. Each has its own limit, so none can evict the entries of another.
 type Group struct {
-	Audit, Marks, Events, Logouts *Journal
+	Audit, Marks, Events, Logouts, Backups *Journal
 }
 
 // MaxLogouts is the limit of Group.Logouts. It must be the same on all nodes.
@@ -59,11 +60,13 @@ func NewGroup(st Store) *Group {
 		Marks:   open("marks", 200),
 		Events:  open("events", 200),
 		Logouts: open("logouts", MaxLogouts),
+		Backups: open("backups", 1),
 	}
 }
 
-// all lists Logouts last, because a leader of an older release refuses them, and Publish stops at the first refusal.
-func (g *Group) all() []*Journal { return []*Journal{g.Audit, g.Marks, g.Events, g.Logouts} }
+// all lists the journals in the order of their introduction, because a leader of an older release refuses the later
+// ones, and Publish stops at the first refusal.
+func (g *Group) all() []*Journal { return []*Journal{g.Audit, g.Marks, g.Events, g.Logouts, g.Backups} }
 
 // Publish retries the pending entries. leader returns a proxy to the cluster's leader, or nil.
 func (g *Group) Publish(ctx context.Context, leader func() http.Handler) {

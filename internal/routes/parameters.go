@@ -60,6 +60,7 @@ var inputs = map[string]string{
 	"GET /history":            "range",
 	"POST /marks":             jsonBody,
 	"GET /connections":        "after limit",
+	"POST /backup":            "confirm",
 	"GET /audit":              "after filter limit",
 	"GET /cron":               "after limit",
 	"PUT /cron/{job}":         jsonBody,

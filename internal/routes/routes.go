@@ -49,6 +49,7 @@ const (
 	Mounted // supplied by the program that runs the server
 	Journal // served only on the cluster port, whose peers have proved that they know the secret
 	Backup
+	ConfirmBackup
 )
 
 // Flags determine who must authenticate for a route, and which node serves it.

@@ -118,6 +118,7 @@ var Table = []Route{
 	{get, "/api/v1/workers", API, access.Count, MayShowErrors | Leader, ""},
 	{get, "/api/v1/connections", API, access.Count, Leader, ""},
 	{post, "/api/v1/backup", Backup, access.Manage, ShowsMessages | Leader, "backup"},
+	{post, "/api/v1/backup/confirm", ConfirmBackup, access.Manage, Mutates | Leader, ""},
 	{get, "/api/v1/audit", API, access.Manage, ShowsMessages | Leader, ""},
 
 	{get, "/api/v1/cron", API, access.See, ShowsMessages | Leader, ""},

@@ -195,3 +195,18 @@ groups:
         annotations:
           summary: 'The clock of server {{ $labels.server }} is off by {{ $value | humanizeDuration }}, as seen from {{ $labels.instance }}'
           runbook: docs/alerts.md#qserverclockoffset
+
+      # A daily backup may be two hours late. abs keeps a time from a clock that was far ahead from silencing the alert.
+      # A master does not know of the backups of its slaves, so a recent one on a connected slave counts for it too.
+      - alert: QserverBackupsStopped
+        expr: |
+          abs(time() - (qserver_last_backup_timestamp_seconds != 0)) > 26 * 3600
+            and (qserver_leads == 1 or qserver_master_connected == 1)
+            unless ignoring (instance) (
+              abs(time() - qserver_last_backup_timestamp_seconds) <= 26 * 3600 and qserver_master_connected == 1
+            )
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: 'qserver at {{ $labels.instance }} has no recent backup'
+          runbook: docs/alerts.md#qserverbackupsstopped

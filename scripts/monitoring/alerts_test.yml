@@ -655,3 +655,54 @@ tests:
             exp_annotations:
               summary: 'The clock of server b is off by 2s, as seen from a'
               runbook: 'docs/alerts.md#qserverclockoffset'
+
+  # The tests start at the Unix time 0, so earlier backups have negative times.
+  - name: the backups of cluster a and b stop, and those of shard c continue
+    interval: 5m
+    input_series:
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="a", job="qserver"}', values: '-93000x10'}
+      - {series: 'qserver_leads{instance="a", job="qserver"}', values: '1 0x9'}
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="b", job="qserver"}', values: '-93000x10'}
+      - {series: 'qserver_leads{instance="b", job="qserver"}', values: '0 1x9'}
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="c", job="qserver"}', values: '0+300x10'}
+      - {series: 'qserver_leads{instance="c", job="qserver"}', values: '1x10'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: QserverBackupsStopped}
+      - eval_time: 30m
+        alertname: QserverBackupsStopped
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b, job: qserver}
+            exp_annotations:
+              summary: 'qserver at b has no recent backup'
+              runbook: 'docs/alerts.md#qserverbackupsstopped'
+
+  - name: backups have moved to a slave, which later loses its master
+    interval: 5m
+    input_series:
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="a", job="qserver"}', values: '-100000x10'}
+      - {series: 'qserver_leads{instance="a", job="qserver"}', values: '1x10'}
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="b", job="qserver"}', values: '0+300x10'}
+      - {series: 'qserver_master_connected{instance="b", job="qserver"}', values: '1x4 0x5'}
+    alert_rule_test:
+      - {eval_time: 20m, alertname: QserverBackupsStopped}
+      - eval_time: 45m
+        alertname: QserverBackupsStopped
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, job: qserver}
+            exp_annotations:
+              summary: 'qserver at a has no recent backup'
+              runbook: 'docs/alerts.md#qserverbackupsstopped'
+
+  - name: the last backup was dated by a clock that was a year ahead
+    interval: 5m
+    input_series:
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="a", job="qserver"}', values: '31536000x10'}
+      - {series: 'qserver_leads{instance="a", job="qserver"}', values: '1x10'}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: QserverBackupsStopped
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, job: qserver}
+            exp_annotations:
+              summary: 'qserver at a has no recent backup'
+              runbook: 'docs/alerts.md#qserverbackupsstopped'

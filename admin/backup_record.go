@@ -1,0 +1,93 @@
+package admin
+
+import (
+	"encoding/json"
+	"net/http"
+	"os"
+	"sync"
+	"time"
+
+	"qserver/admin/api"
+	"qserver/internal/journal"
+	"qserver/storage/folder"
+)
+
+// backupRecord remembers when the last complete backup ended. A journal takes that time to the replicas. A file keeps it
+// through a restart of a server that cannot write to the journal, such as a slave. It is safe for concurrent use.
+type backupRecord struct {
+	journal *journal.Journal
+	path    string
+	writing sync.Mutex
+}
+
+// backupStamp is the content of a backupRecord's file and journal entry.
+type backupStamp struct {
+	AtMS int64 `json:"at_ms"`
+	// Order decides which stamp is the last. It equals AtMS, unless the previous stamp came from a clock that was ahead.
+	Order int64 `json:"order"`
+}
+
+func (b backupStamp) entry() journal.Entry {
+	value, _ := json.Marshal(b) // numbers cannot fail
+	return journal.Entry{Key: journal.Key(b.Order, value), Value: value}
+}
+
+// openBackupRecord offers the stamp in the file at path to j. It ignores a missing or corrupt file.
+func openBackupRecord(j *journal.Journal, path string) *backupRecord {
+	var saved backupStamp
+	text, err := os.ReadFile(path)
+	if err == nil && json.Unmarshal(text, &saved) == nil {
+		j.Add(saved.entry())
+	}
+	return &backupRecord{journal: j, path: path}
+}
+
+// last returns the zero stamp if there has been no backup.
+func (b *backupRecord) last() (stamp backupStamp) {
+	for _, e := range b.journal.Entries() {
+		_ = json.Unmarshal(e.Value, &stamp) // an invalid entry stands for no backup
+	}
+	return stamp
+}
+
+// set records a backup. After an error, only the file is out of date.
+func (b *backupRecord) set(at time.Time) error {
+	b.writing.Lock()
+	defer b.writing.Unlock()
+
+	e := backupStamp{AtMS: at.UnixMilli(), Order: max(at.UnixMilli(), b.last().Order+1)}.entry()
+	b.journal.Add(e)
+	return folder.WriteFile(b.path, e.Value)
+}
+
+// LastBackup returns when the last complete backup of this server, its master or its cluster ended. It returns the zero
+// time if there has been none, before Attach, and without a Folder.
+func (s *Server) LastBackup() time.Time {
+	if a := s.attached.Load(); a != nil && a.lastBackup != nil {
+		if stamp := a.lastBackup.last(); stamp.AtMS > 0 {
+			return time.UnixMilli(stamp.AtMS)
+		}
+	}
+	return time.Time{}
+}
+
+// recordBackup notes that a backup has just been completed.
+func (s *Server) recordBackup() {
+	a := s.attached.Load()
+	if a == nil || a.lastBackup == nil {
+		return
+	}
+	if err := a.lastBackup.set(time.Now()); err != nil {
+		s.log.Warn("the backup is complete, but a restart may forget its time", "error", err)
+	}
+}
+
+// serveConfirmBackup records a backup that its client has saved.
+func (s *Server) serveConfirmBackup(w http.ResponseWriter, r *http.Request) {
+	if s.attached.Load() == nil {
+		fail(w, r, http.StatusServiceUnavailable, s.recovering())
+		return
+	}
+	s.recordBackup()
+	api.WriteJSON(w, http.StatusOK, struct{}{})
+}
