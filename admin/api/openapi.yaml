@@ -587,7 +587,7 @@ components:
       additionalProperties: false
       required: [kind, level]
       properties:
-        kind: {enum: [no_worker, failing, class_failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, held, dead, paused, disk, memory, out_of_memory, damaged, connections, follower, certificate, clock]}
+        kind: {enum: [no_worker, failing, class_failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, held, dead, paused, disk, memory, out_of_memory, damaged, connections, follower, certificate, clock, reload]}
         level: {enum: [stop, warn, note], description: "stop: processing has stalled; warn: needs attention soon; note: informational"}
         queue: {type: string, description: "a queue, or a paused pattern such as mail*"}
         queue_escaped: {type: string}
@@ -624,7 +624,7 @@ components:
         usual_workers: {type: integer}
         text: {type: string, description: "description of a server-level problem"}
         paused: {$ref: "#/components/schemas/Paused"}
-        server: {type: string, description: "a slave or follower that is lagging, faulty or unreachable, or a server whose clock is wrong"}
+        server: {type: string, description: "a slave or follower that is lagging, faulty or unreachable, or a server whose clock is wrong or whose reload failed"}
         lag_ms: {type: integer}
         disconnected: {type: boolean, description: "the server of a follower problem is unreachable, not merely behind"}
         free_bytes: {type: integer}
@@ -1245,6 +1245,7 @@ components:
               lsn: {type: integer}
               lag_records: {type: integer}
               lag_ms: {type: integer, description: "how long the node has not kept up; omitted for the first few seconds"}
+              reload_error: {type: string, description: "why the node's last reload of users and certificates failed"}
               state: {enum: [ok, electing, catching_up, stalled, faulty, unreachable], description: "all but ok and electing come with an error"}
               error: {type: string}
               advice: {type: string}

@@ -51,7 +51,8 @@ type Options struct {
 
 	ClockOffsets func() map[string]time.Duration // how far the clocks of slaves and cluster nodes are ahead, by name
 
-	LastBackup func() time.Time // the zero time if there has been none
+	LastBackup    func() time.Time // the zero time if there has been none
+	ReloadFailure func() error     // the error of the last reload of users and certificates
 }
 
 // Limits of requests.

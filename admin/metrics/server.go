@@ -159,6 +159,10 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 				gauge, float64(at.Unix()), "flag", flag)
 		}
 	}
+	if s.ReloadFailure != nil {
+		e.number("qserver_reload_failed", "1 from a failed reload of this server's users or certificates until one succeeds.",
+			gauge, truth(s.ReloadFailure() != nil))
+	}
 	if s.Clients != nil {
 		c := s.Clients()
 		e.number("qserver_connections", "Open memcached connections.", gauge, float64(c.Connections))

@@ -6,6 +6,8 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -45,6 +47,11 @@ func (d *drill) node(args ...string) *harness.Process {
 	return harness.StartNode(d.t, append(args, "-admin", harness.FreeAddress(d.t), "-drain", "0s")...)
 }
 
+// production starts the production set-up. Commands and clients go through a follower, and scrapes reach every node.
+func (d *drill) production() {
+	d.watch(harness.StartProduction(d.t).Follower())
+}
+
 // pair watches a new master, and returns its slave.
 func (d *drill) pair(slaveArgs ...string) *harness.Process {
 	master := d.node("-sid", "1")
@@ -64,7 +71,7 @@ func (d *drill) replicated(to *harness.Process) {
 func (d *drill) send(lines ...string) { d.Talk(d.t, strings.Join(lines, "\r\n")+"\r\nquit\r\n") }
 
 func (d *drill) put(jobs ...string) {
-	harness.PipeTo(d.t, strings.Join(jobs, "\n"), "put", "NAME", "-lines", "-admin", d.HTTP)
+	d.PipeTo(d.t, strings.Join(jobs, "\n"), "put", "NAME", "-lines")
 }
 
 // holdGroup watches a new server, on which job b of the ordered group g waits for the retry of job a.
@@ -77,7 +84,7 @@ func (d *drill) holdGroup() {
 // delivers takes and acks exactly these jobs.
 func (d *drill) delivers(jobs ...string) {
 	d.t.Helper()
-	c := harness.MustDial(d.t, d.Addr)
+	c := d.Connect(d.t)
 	defer c.Close()
 	for _, job := range jobs {
 		c.WantSoon("NAME", job)
@@ -91,7 +98,7 @@ func (d *drill) run(command string) (string, error) {
 	for i, arg := range args {
 		args[i] = strings.NewReplacer(d.values...).Replace(arg)
 	}
-	out, err := harness.Command{Args: args, Env: []string{"QSERVER_ADMIN=" + d.HTTP}}.Run(d.t)
+	out, err := d.Run(d.t, args...)
 	return out + harness.ErrText(err), err
 }
 
@@ -144,17 +151,59 @@ func runbooks(t *testing.T) string {
 
 var sampleLine = regexp.MustCompile(`(?m)^(qserver_\w+)(?:\{(.*)\})? (\S+)$`)
 
+// scrape reads the watched server's metrics or, on the production set-up, those of all nodes as the user prometheus.
 func (d *drill) scrape() samples {
-	if !d.Running() {
-		return samples{`up{job="qserver"}`: 0}
+	s := samples{}
+	if d.Production == nil {
+		s.add(d.t, d.Process, `job="qserver",`, "")
+		return s
 	}
-	s := samples{`up{job="qserver"}`: 1}
-	for _, m := range sampleLine.FindAllStringSubmatch(string(d.Fetch(d.t, "/metrics?queue=NAME")), -1) {
-		if !strings.HasSuffix(m[1], "_bucket") {
-			s[m[1]+`{job="qserver",`+m[2]+"}"], _ = strconv.ParseFloat(m[3], 64)
-		}
+
+	for _, node := range d.Production.Nodes {
+		s.add(d.t, node, fmt.Sprintf(`job="qserver",instance=%q,`, node.HTTP), d.Production.Password("prometheus"))
 	}
 	return s
+}
+
+// add scrapes one server. labels are those of the target, each followed by a comma.
+func (s samples) add(t *testing.T, p *harness.Process, labels, token string) {
+	up := "up{" + labels + "}"
+	if !p.Running() {
+		s[up] = 0
+		return
+	}
+	s[up] = 1
+
+	status, body := requestAs(t, p, token, "GET", "/metrics?queue=NAME", "")
+	if status != http.StatusOK {
+		t.Fatalf("a scrape of %s got %d %s, want 200", p.HTTP, status, body)
+	}
+	for _, m := range sampleLine.FindAllStringSubmatch(body, -1) {
+		if !strings.HasSuffix(m[1], "_bucket") {
+			s[m[1]+"{"+labels+m[2]+"}"], _ = strconv.ParseFloat(m[3], 64)
+		}
+	}
+}
+
+// requestAs returns the response to an HTTP request, without the body if that is an event stream.
+func requestAs(t *testing.T, p *harness.Process, token, method, path, body string) (status int, text string) {
+	t.Helper()
+	r, err := http.NewRequestWithContext(t.Context(), method, p.URL(path), strings.NewReader(body))
+	noError(t, err)
+	if token != "" {
+		r.Header.Set("Authorization", "Bearer "+token)
+	}
+
+	response, err := p.HTTPClient().Do(r)
+	noError(t, err)
+	defer response.Body.Close()
+	if strings.HasPrefix(response.Header.Get("Content-Type"), "text/event-stream") {
+		return response.StatusCode, ""
+	}
+
+	all, err := io.ReadAll(response.Body)
+	noError(t, err)
+	return response.StatusCode, string(all)
 }
 
 // fires waits until the alert would fire if the server stayed as it is.

@@ -46,11 +46,15 @@ func TestRunbooks(t *testing.T) {
 // drills are named after their alert, and then their cause if it has several.
 var drills = map[string]func(*drill){
 	"Down": func(d *drill) {
-		d.watch(d.node())
+		d.production()
 		d.put("a")
 		d.Kill()
 		d.fires()
 		d.Start()
+		harness.Await(d.t, "the node is ready", func() error {
+			_, err := d.run(d.quoted("qserver health"))
+			return err
+		})
 		d.delivers("a")
 	},
 	"NotWritable": func(d *drill) {
@@ -69,14 +73,14 @@ var drills = map[string]func(*drill){
 		d.node("-sid", "2", "-mhost", "127.0.0.1", "-mport", d.HTTPPort())
 	},
 	"NotWritable without a leader": func(d *drill) {
-		c := startMembers(d.t)
-		d.watch(c.list[0].Process)
-		c.list[1].Kill()
-		c.list[2].Kill()
+		d.production()
+		leader, other := d.Production.Leader(), d.Production.Followers()[1]
+		other.Kill()
+		leader.Kill()
 		d.check("qserver status", "no leader")
 		d.check("qserver cluster", "1 of 3 servers are reachable")
 		d.fires()
-		c.list[1].start()
+		leader.Start()
 	},
 	"NotWritable with full followers": func(d *drill) {
 		const size = 64 << 20
@@ -186,7 +190,7 @@ var drills = map[string]func(*drill){
 	},
 	"ClassFailing": func(d *drill) {
 		const job = `{"job_class":"ChargeCard","job_id":"1","arguments":[]}`
-		d.watch(d.node())
+		d.production()
 		for range 5 {
 			d.put("a", "a", "a", "a", "a", "a", job)
 			d.send(slices.Repeat([]string{"get NAME", "delete NAME"}, 6)...)
@@ -286,7 +290,7 @@ var drills = map[string]func(*drill){
 		d.shows("qserver dead NAME -messages", "poison")
 	},
 	"DeadLetters": func(d *drill) {
-		d.watch(d.node())
+		d.production()
 		d.put("a")
 		d.send("get NAME", "set NAME/fail/bury 0 0 4", "boom")
 		d.check("qserver dead NAME", "boom")
@@ -382,8 +386,19 @@ var drills = map[string]func(*drill){
 			return measured && offset == 0
 		})
 	},
+	"ReloadFailed": func(d *drill) {
+		d.production()
+		users := filepath.Join(d.Dir, "../../../etc/qserver/users")
+		noError(d.t, os.Rename(users, users+".moved"))
+		d.Signal(syscall.SIGHUP)
+		d.check("qserver top", "reload of "+d.Production.Peer(d.Process)+" failed.*users: no such file")
+		d.fires()
+		noError(d.t, os.Rename(users+".moved", users))
+		d.Signal(syscall.SIGHUP)
+		d.shows("qserver top -json", `"problems":\[\]`)
+	},
 	"BackupsStopped": func(d *drill) {
-		d.watch(d.node())
+		d.production()
 		d.values = []string{"FILE", filepath.Join(d.t.TempDir(), "backup")}
 		d.idle = 26 * time.Hour
 		d.clears() // there has been no backup yet

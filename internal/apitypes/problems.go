@@ -28,6 +28,7 @@ const (
 	ProblemFollower    = "follower"
 	ProblemCertificate = "certificate"
 	ProblemClock       = "clock"
+	ProblemReload      = "reload"
 )
 
 // The levels of problems.

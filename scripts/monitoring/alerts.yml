@@ -210,3 +210,11 @@ groups:
         annotations:
           summary: 'qserver at {{ $labels.instance }} has no recent backup'
           runbook: docs/alerts.md#qserverbackupsstopped
+
+      - alert: QserverReloadFailed
+        expr: qserver_reload_failed == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'qserver at {{ $labels.instance }} failed to reload, so its previous users or certificates still apply'
+          runbook: docs/alerts.md#qserverreloadfailed

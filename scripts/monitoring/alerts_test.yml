@@ -706,3 +706,17 @@ tests:
             exp_annotations:
               summary: 'qserver at a has no recent backup'
               runbook: 'docs/alerts.md#qserverbackupsstopped'
+
+  - name: a reload fails, and a later one succeeds
+    interval: 1m
+    input_series:
+      - {series: 'qserver_reload_failed{instance="a", job="qserver"}', values: '0 1x3 0'}
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: QserverReloadFailed
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, job: qserver}
+            exp_annotations:
+              summary: 'qserver at a failed to reload, so its previous users or certificates still apply'
+              runbook: 'docs/alerts.md#qserverreloadfailed'
+      - {eval_time: 5m, alertname: QserverReloadFailed}

@@ -104,6 +104,7 @@ func (s *instance) joinCluster() error {
 		FollowerLost:  s.mc.FollowerLost,
 		Accepts:       s.mc.Accepts,
 		ScanJobLog:    s.scanJobLogForPeer,
+		ReloadFailure: s.publicReloadFailure,
 		RoleChanged: func(leads bool) {
 			if leads {
 				s.markElection()

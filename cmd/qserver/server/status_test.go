@@ -3,6 +3,8 @@ package server_test
 import (
 	"io"
 	"net/http"
+	"os"
+	"path/filepath"
 	"regexp"
 	"strconv"
 	"testing"
@@ -60,4 +62,30 @@ func TestLeaderExportsJobClasses(t *testing.T) {
 	if got := metric(t, leader, series); got != 1 {
 		t.Errorf("%s is %v after one job, want 1", series, got)
 	}
+}
+
+func TestFailedReloadIsReportedUntilOneSucceeds(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	cert, key := harness.NewAuthority(t, dir, "ca").Issue(t, dir, "server", 2)
+	s := servertest.Start(t, "-tls-cert", cert, "-tls-key", key)
+	reload := func(after string, want float64) {
+		t.Helper()
+		err := s.Reload()
+		if got := metric(t, s, "qserver_reload_failed"); got != want {
+			t.Errorf("qserver_reload_failed is %v with %s (%v), want %v", got, after, err, want)
+		}
+	}
+
+	saved := filepath.Join(dir, "saved")
+	must(t, os.Rename(key, saved))
+	reload("a missing key", 1)
+	wantOutput(t, s, "status", "reload of this server failed.*no such file")
+
+	must(t, os.WriteFile(key, []byte("invalid"), 0o600))
+	reload("an invalid key", 1)
+	wantOutput(t, s, "top", "reload of this server failed.*a file is invalid")
+
+	must(t, os.Rename(saved, key))
+	reload("the right key", 0)
 }

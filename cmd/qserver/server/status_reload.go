@@ -1,0 +1,49 @@
+package server
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+
+	"qserver/admin/api"
+	"qserver/internal/apitypes"
+	"qserver/replication/cluster"
+)
+
+// publicReloadFailure is reloadFailure for users who may not read the server's files, which a syntax error can quote.
+func (s *Server) publicReloadFailure() error {
+	err := s.reloadFailure()
+	if err == nil {
+		return nil
+	}
+	if unreadable, ok := errors.AsType[*fs.PathError](err); ok {
+		return unreadable
+	}
+	return errors.New("a file is invalid, and the server's log names it")
+}
+
+// reloadProblems returns a problem for this server and for each of the followers, if its last reload failed.
+func (s *instance) reloadProblems(followers []cluster.MemberStatus) (all []api.Problem) {
+	if err := s.publicReloadFailure(); err != nil {
+		all = append(all, reloadProblem(s.config.ClusterListen, err.Error()))
+	}
+	for _, m := range followers {
+		if m.ReloadError != "" {
+			all = append(all, reloadProblem(m.Address, m.ReloadError))
+		}
+	}
+	return all
+}
+
+// reloadProblem describes a failed reload. node is empty outside a cluster.
+func reloadProblem(node, reason string) api.Problem {
+	return api.Problem{
+		Kind:   apitypes.ProblemReload,
+		Level:  apitypes.LevelWarn,
+		Server: node,
+		Text: fmt.Sprintf("the last reload of %s failed, so its previous users or certificates still apply: %s",
+			cmp.Or(node, "this server"), reason),
+		Advice: "fix the file, and reload that server again",
+	}
+}
