@@ -1,0 +1,171 @@
+//go:build e2e
+
+package system
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"qserver/internal/routes"
+	"qserver/internal/testsupport/harness"
+)
+
+// TestProductionOffersAllOfASingleServer gives both the same jobs, and requires the single server's endpoints, JSON
+// fields and statistics through a follower. Metrics are not forwarded, so it requires those from the leader.
+func TestProductionOffersAllOfASingleServer(t *testing.T) {
+	t.Parallel()
+	flags := []string{"-job-log", "64MiB", "-pprof", "-allow-flush-all"}
+	production := harness.StartProduction(t, flags...)
+	follower := production.Follower()
+	single := harness.StartNode(t, flags...)
+	single.MustRun(t, "apply", "-yes", production.File("queues.yaml"))
+	for _, s := range []*harness.Process{single, follower} {
+		runSampleJobs(t, s)
+	}
+
+	awaitSameNames(t, "metrics", single, production.Leader(), func(s *harness.Process) []string {
+		return regexp.MustCompile(`(?m)^\w+(\{.*\})?`).FindAllString(string(s.Fetch(t, "/metrics?queue=.*")), -1)
+	})
+	awaitSameNames(t, "stats", single, follower, func(s *harness.Process) []string {
+		return regexp.MustCompile(`(?m)^STAT \S+`).FindAllString(s.Talk(t, "stats\r\nstats queues\r\nquit\r\n"), -1)
+	})
+
+	var changes []routes.Route
+	for _, route := range routes.Table {
+		switch {
+		case route.Has(routes.SecretOnly | routes.NeverAnonymous): // these concern the topology, which differs
+		case slices.Contains([]string{"/login", "/logout", "/static/{file...}"}, route.Path): // see e2e/dashboard
+		case route.Has(routes.Mutates):
+			changes = append(changes, route)
+		default:
+			awaitSameNames(t, route.Path, single, follower, func(s *harness.Process) []string { return callRoute(t, s, route) })
+		}
+	}
+
+	for _, route := range changes {
+		if err := lacksNames(callRoute(t, follower, route), callRoute(t, single, route)); err != nil {
+			t.Errorf("%s %s: %v", route.Methods[0], route.Path, err)
+		}
+	}
+}
+
+// runSampleJobs leaves a framework's jobs in the queue q with every outcome. Message 1 is a dead letter.
+func runSampleJobs(t *testing.T, s *harness.Process) {
+	const job = `{"job_class":"ChargeCard","job_id":"1","arguments":[]}`
+	c := s.Connect(t)
+	defer c.Close()
+	put := func(key string) { c.Do(fmt.Sprintf("set %s 0 0 %d\r\n%s\r\n", key, len(job), job), "STORED") }
+
+	for _, outcome := range []string{"bury", "ack", "delay=3600"} {
+		put("q")
+		c.WantSoon("q", job)
+		c.Do("set q/fail/"+outcome+" 0 0 4\r\nboom\r\n", "STORED")
+	}
+	put("q")
+	c.WantSoon("q", job)
+	c.Do("delete q\r\n", "DELETED")
+	put("q")
+	put("q/group=g/key=k")
+
+	put("other")
+	s.API(t, "POST queues/other/actions", map[string]string{"do": "delete", "state": "ready"})
+
+	for _, name := range []string{"kept", "removed"} {
+		s.API(t, "PUT cron/"+name, json.RawMessage(sampleBodies["{job}"]))
+	}
+}
+
+// sampleBodies and sampleQueries have the input of the routes that need some, by the last segment of their path.
+var (
+	sampleBodies = map[string]string{
+		"settings": `{"max_items": 100}`,
+		"pause":    `{}`,
+		"messages": `{"body": "a"}`,
+		"take":     `{"lease": "1h"}`,
+		"ack":      `{"receipts": [999]}`,
+		"requeue":  `{"receipts": [999]}`,
+		"fail":     `{"receipts": [999]}`,
+		"actions":  `{"do": "redrive"}`,
+		"marks":    `{"text": "deploy"}`,
+		"{job}":    `{"queue": "q", "line": "0 0 29 2 *", "body": "a"}`,
+	}
+	sampleQueries = map[string]string{
+		"keys":    "?key=k",
+		"search":  "?search=ChargeCard",
+		"queue":   "?name=q",
+		"class":   "?name=q&class=ChargeCard",
+		"message": "?name=q&id=1",
+	}
+)
+
+// callRoute returns the status of a route's response, and the paths of its JSON fields.
+func callRoute(t *testing.T, s *harness.Process, route routes.Route) []string {
+	method := route.Methods[0]
+	job := "kept"
+	if method == "DELETE" {
+		job = "removed"
+	}
+	id := "1"
+	if route.Path == "/api/v1/actions/{id}" {
+		var list struct{ Actions []struct{ ID string } }
+		noError(t, s.GetJSON("/api/v1/actions", &list))
+		id = list.Actions[0].ID
+	}
+
+	target := strings.NewReplacer("{name}", "q", "{name...}", "q", "{id}", id, "{pattern}", "q*", "{job}", job,
+		"{profile}", "goroutine").Replace(route.Path)
+	last := path.Base(route.Path)
+	body := ""
+	if route.TakesBody() {
+		body = sampleBodies[last]
+	}
+
+	status, text := requestAs(t, s, "", method, target+sampleQueries[last], body)
+	if status >= http.StatusMultipleChoices {
+		t.Errorf("%s %s: got %d %s, want success", method, s.URL(target), status, text)
+	}
+
+	var value any
+	_ = json.Unmarshal([]byte(text), &value) // other formats have no fields
+	return append(jsonPaths("", value), fmt.Sprint("status ", status))
+}
+
+// jsonPaths leaves out times and rates, which a response may omit when they happen to be zero.
+func jsonPaths(prefix string, value any) (paths []string) {
+	switch value := value.(type) {
+	case map[string]any:
+		for name, field := range value {
+			if strings.HasSuffix(name, "_ms") || strings.HasSuffix(name, "_per_s") {
+				continue
+			}
+			paths = append(paths, prefix+"."+name)
+			paths = append(paths, jsonPaths(prefix+"."+name, field)...)
+		}
+	case []any:
+		for _, item := range value {
+			paths = append(paths, jsonPaths(prefix, item)...)
+		}
+	}
+	return paths
+}
+
+// awaitSameNames waits until the node lists all that the single server does. Some figures appear only with the next
+// sample of the history.
+func awaitSameNames(t *testing.T, what string, single, node *harness.Process, list func(*harness.Process) []string) {
+	t.Helper()
+	harness.Await(t, what, func() error { return lacksNames(list(node), list(single)) })
+}
+
+func lacksNames(ofCluster, ofSingle []string) error {
+	missing := slices.DeleteFunc(ofSingle, func(name string) bool { return slices.Contains(ofCluster, name) })
+	if len(missing) > 0 {
+		return fmt.Errorf("the cluster lacks %q, which a single server has", missing)
+	}
+	return nil
+}
