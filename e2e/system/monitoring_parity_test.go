@@ -71,7 +71,8 @@ func runSampleJobs(t *testing.T, s *harness.Process) {
 	c.WantSoon("q", job)
 	c.Do("delete q\r\n", "DELETED")
 	put("q")
-	put("q/group=g/key=k")
+	put("q/group=g")
+	put("q/key=k/delay=3600")
 
 	put("other")
 	s.API(t, "POST queues/other/actions", map[string]string{"do": "delete", "state": "ready"})
