@@ -36,11 +36,13 @@ func TestProductionOffersAllOfASingleServer(t *testing.T) {
 		return regexp.MustCompile(`(?m)^STAT \S+`).FindAllString(s.Talk(t, "stats\r\nstats queues\r\nquit\r\n"), -1)
 	})
 
-	var changes []routes.Route
+	var changes, purges []routes.Route
 	for _, route := range routes.Table {
 		switch {
 		case route.Has(routes.SecretOnly | routes.NeverAnonymous): // these concern the topology, which differs
 		case slices.Contains([]string{"/login", "/logout", "/static/{file...}"}, route.Path): // see e2e/dashboard
+		case route.Path == "/rpc/clear":
+			purges = append(purges, route)
 		case route.Has(routes.Mutates):
 			changes = append(changes, route)
 		default:
@@ -48,7 +50,7 @@ func TestProductionOffersAllOfASingleServer(t *testing.T) {
 		}
 	}
 
-	for _, route := range changes {
+	for _, route := range append(changes, purges...) {
 		if err := lacksNames(callRoute(t, follower, route), callRoute(t, single, route)); err != nil {
 			t.Errorf("%s %s: %v", route.Methods[0], route.Path, err)
 		}
