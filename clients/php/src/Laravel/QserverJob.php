@@ -299,6 +299,9 @@ final class QserverJob extends Job implements JobContract
      */
     private function releasePastLimit(int $delay): bool
     {
+        if (!$this->consumer->stillHolds($this->delivery)) { // a copy would duplicate it; release() logs the lost lease
+            return $this->consumer->release($this->delivery, $delay, expected: true);
+        }
         if ($this->delivery->groupLimit === 'ordered' || $this->delivery->key !== null) {
             return $this->buryAtLimit('a copy would lose its job key or its place in an ordered group');
         }

@@ -37,6 +37,17 @@ $tests['releases at max_deliveries'] = function (): void {
     work();
     same(['1 2 3 4 5 failed', []], [notes(), messages('dead')]);
 
+    // A job that the server has taken back gets no copy.
+    noteWarnings();
+    Queue::push(new Script());
+    Queue::pop()->release();
+    $job = Queue::pop();
+    (new Qserver\Client(getenv('QSERVER_URL')))->requeue($job->delivery);
+    $job->release();
+    same(1, Queue::size());
+    matches('lease lost', notes());
+    Queue::clear('default');
+
     Queue::push(new Script('throw new Exception("no paper");', tries: 5));
     work();
     matches('no paper', messages('dead')[0]);
