@@ -31,6 +31,11 @@ func defaultFile(environ []string, system string) string {
 func onLocalServer(commands ...cli.Command) []cli.Command {
 	for i, c := range commands {
 		commands[i].Run = func(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
+			if c.Name == "put" && missesWorkerURL(args, environ) {
+				fmt.Fprintln(stderr, "warning: put ignores the server, login and prefix in the worker's QSERVER_URL; "+
+					"select the server with -admin or QSERVER_ADMIN")
+			}
+
 			environ, err := withLocalServer(args, environ, systemFile)
 			if err != nil {
 				return err
@@ -44,7 +49,7 @@ func onLocalServer(commands ...cli.Command) []cli.Command {
 // withLocalServer adds the address and CA from the configuration file to environ, unless the user has chosen a server.
 func withLocalServer(args, environ []string, system string) ([]string, error) {
 	file := defaultFile(environ, system)
-	if file == "" || cli.Getenv(environ, "QSERVER_ADMIN") != "" || hasFlag(args, "admin", "server", "help", "h") {
+	if file == "" || !usesDefaultServer(args, environ) {
 		return environ, nil
 	}
 	c, err := config.ParseHTTPPort(file, environ)
@@ -57,6 +62,17 @@ func withLocalServer(args, environ []string, system string) ([]string, error) {
 		environ = append(environ, remote.OwnCertificateVariable+"="+c.TLSCert)
 	}
 	return environ, nil
+}
+
+// usesDefaultServer reports whether a command needs a server, and the user has chosen none.
+func usesDefaultServer(args, environ []string) bool {
+	return cli.Getenv(environ, "QSERVER_ADMIN") == "" && !hasFlag(args, "admin", "server", "help", "h")
+}
+
+// missesWorkerURL reports whether a command would use the default server inside a job whose worker was given a URL.
+func missesWorkerURL(args, environ []string) bool {
+	inJob := cli.Getenv(environ, "QSERVER_JOB_ID") != ""
+	return inJob && cli.Getenv(environ, "QSERVER_URL") != "" && usesDefaultServer(args, environ)
 }
 
 // hasFlag reports whether args contains one of the named flags before any "--".

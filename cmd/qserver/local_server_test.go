@@ -1,6 +1,7 @@
 package main
 
 import (
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -61,6 +62,31 @@ func TestCommandsFindTheConfiguredServer(t *testing.T) {
 		got, err := harness.Command{Args: []string{command}, Env: []string{"QSERVER_CONFIG=" + file}}.Run(t)
 		if err != nil || !strings.Contains(got, want) {
 			t.Errorf("%s: got %q (%v), want %q", command, got, err, want)
+		}
+	}
+}
+
+func TestPutWarnsThatItIgnoresTheWorkersURL(t *testing.T) {
+	const inJob = "QSERVER_JOB_ID=7 QSERVER_URL=qserver://q1"
+	for _, tt := range []struct {
+		environ, flags string
+		want           bool
+	}{
+		{inJob, "", true},
+		{inJob + " QSERVER_CONFIG=../../packaging/qserver.yaml", "", true}, // as on every host with the package
+		{inJob, "-admin q1:1978", false},
+		{inJob, "-server q1", false},
+		{inJob + " QSERVER_ADMIN=q1:1978", "", false},
+		{"QSERVER_JOB_ID=7", "", false},
+		{"QSERVER_URL=qserver://q1", "", false},
+	} {
+		// A body with -lines is a usage error, so no request is sent.
+		args := strings.Fields("put mail body -lines " + tt.flags)
+		var stderr strings.Builder
+		run(t.Context(), args, strings.Fields(tt.environ), io.Discard, &stderr)
+
+		if got := strings.Contains(stderr.String(), "QSERVER_URL"); got != tt.want {
+			t.Errorf("%s put %s: printed %q, want a warning: %v", tt.environ, tt.flags, stderr.String(), tt.want)
 		}
 	}
 }

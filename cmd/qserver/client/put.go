@@ -74,19 +74,6 @@ func optionalNumber(to **uint32) func(string) error {
 	}
 }
 
-// missesWorkerURL reports whether put would use the default server inside a job whose worker was given a URL.
-func missesWorkerURL(flags *flag.FlagSet, environ []string) bool {
-	if cli.Getenv(environ, "QSERVER_JOB_ID") == "" || cli.Getenv(environ, "QSERVER_URL") == "" {
-		return false
-	}
-
-	selected := cli.Getenv(environ, "QSERVER_ADMIN") != ""
-	flags.Visit(func(f *flag.Flag) {
-		selected = selected || f.Name == "admin" || f.Name == "server"
-	})
-	return !selected
-}
-
 func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("put", environ)
 	lines := flags.Bool("lines", false, "")
@@ -94,15 +81,9 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	var m newMessage
 	m.declare(flags)
 	operands, err := cli.Parse(flags, args, "QUEUE", "[BODY]")
-	if err != nil {
-		return err
-	}
-	if missesWorkerURL(flags, environ) {
-		fmt.Fprintln(stderr, "warning: put ignores the server, login and prefix in the worker's QSERVER_URL; "+
-			"select the server with -admin or QSERVER_ADMIN")
-	}
-
 	switch {
+	case err != nil:
+		return err
 	case *lines && len(operands) == 2:
 		return cli.UsageError("put: give BODY or -lines, not both")
 	case *lines && m.Dedup != "":
