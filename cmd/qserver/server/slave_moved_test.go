@@ -4,8 +4,8 @@ import (
 	"net/http"
 	"testing"
 
-	"qserver/internal/testsupport/harness"
 	"qserver/cmd/qserver/servertest"
+	"qserver/internal/testsupport/harness"
 	"qserver/replication"
 )
 
