@@ -198,12 +198,15 @@ groups:
 
       # A daily backup may be two hours late. abs keeps a time from a clock that was far ahead from silencing the alert.
       # A master does not know of the backups of its slaves, so a recent one on a connected slave counts for it too.
+      # It must be newer than every master's, or it may be another shard's. The offset gives a master time to be scraped.
       - alert: QserverBackupsStopped
         expr: |
           abs(time() - (qserver_last_backup_timestamp_seconds != 0)) > 26 * 3600
             and (qserver_leads == 1 or qserver_master_connected == 1)
             unless ignoring (instance) (
               abs(time() - qserver_last_backup_timestamp_seconds) <= 26 * 3600 and qserver_master_connected == 1
+                unless qserver_last_backup_timestamp_seconds offset 5m <= ignoring (instance) group_left ()
+                  max without (instance) (qserver_last_backup_timestamp_seconds and qserver_leads == 1)
             )
         for: 15m
         labels: {severity: warning}

@@ -693,6 +693,24 @@ tests:
               summary: 'qserver at a has no recent backup'
               runbook: 'docs/alerts.md#qserverbackupsstopped'
 
+  - name: the backups of a stop, and slave c only repeats those of its master b, even if it is scraped first
+    interval: 5m
+    input_series:
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="a", job="qserver"}', values: '-100000x10'}
+      - {series: 'qserver_leads{instance="a", job="qserver"}', values: '1x10'}
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="b", job="qserver"}', values: '-600x5 1490x4'}
+      - {series: 'qserver_leads{instance="b", job="qserver"}', values: '1x10'}
+      - {series: 'qserver_last_backup_timestamp_seconds{instance="c", job="qserver"}', values: '-600x4 1490x5'}
+      - {series: 'qserver_master_connected{instance="c", job="qserver"}', values: '1x10'}
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: QserverBackupsStopped
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, job: qserver}
+            exp_annotations:
+              summary: 'qserver at a has no recent backup'
+              runbook: 'docs/alerts.md#qserverbackupsstopped'
+
   - name: the last backup was dated by a clock that was a year ahead
     interval: 5m
     input_series:
