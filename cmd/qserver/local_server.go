@@ -59,7 +59,7 @@ func withLocalServer(args, environ []string, system string) ([]string, error) {
 	environ = append(slices.Clone(environ), "QSERVER_ADMIN="+c.Admin)
 	if c.AdminTLS() {
 		environ = append(environ, "QSERVER_ADMIN_CA="+cmp.Or(c.AdminCA, c.TLSCert, c.TLSIssuerCert))
-		environ = append(environ, remote.OwnCertificateVariable+"="+c.TLSCert)
+		environ = append(environ, remote.OwnCertificateVariable+"="+cmp.Or(c.TLSCert, c.TLSIssuerCert))
 	}
 	return environ, nil
 }

@@ -12,8 +12,8 @@ import (
 	"qserver/internal/textfile"
 )
 
-// OwnCertificateVariable names the entry of NewServer's environ that holds the server's own -tls-cert. The caller adds
-// it if it has taken the address from that server's configuration file.
+// OwnCertificateVariable names the entry of NewServer's environ that holds the server's own -tls-cert or
+// -tls-issuer-cert. The caller adds it if it has taken the address from that server's configuration file.
 const OwnCertificateVariable = "QSERVER_OWN_CERTIFICATE"
 
 // ownCertificate verifies a server whose certificate file is at hand. A command reaches that server at an address such
