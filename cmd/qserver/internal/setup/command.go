@@ -100,7 +100,7 @@ func run(ctx context.Context, args []string, stdin *os.File, out report) error {
 		if given["plain-memcached"] {
 			wanted.plainMemcached = plainMemcached
 		}
-		err = prepare(directory(*dir), wanted, out)
+		err = prepare(ctx, directory(*dir), wanted, out)
 	}
 	if err != nil {
 		return fmt.Errorf("init: %w", err)
@@ -126,6 +126,11 @@ func runOnNode(ctx context.Context, node, root string, stdin *os.File, out repor
 	m, err := findMachine(ctx, root)
 	if err != nil {
 		return err
+	}
+
+	hostname, _ := os.Hostname()
+	if other := b.Plan.likelierHost(node, hostname); other != "" && root == "" {
+		out.warn("you gave -node %s, but by its name this machine is %s; to correct that, see docs/init.md#on-a-node", node, other)
 	}
 	return install(ctx, b, node, m, out)
 }

@@ -2,6 +2,7 @@ package setup
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	_ "embed"
 	"errors"
@@ -160,6 +161,28 @@ func (d directory) pack(p plan) (*bundle, error) {
 		return nil, err
 	}
 	return &b, nil
+}
+
+// checkPasswords warns of saved passwords that the auth file does not accept. Their files and users may be gone.
+func (d directory) checkPasswords(ctx context.Context, out report) error {
+	accounts, err := access.Open(d.path(usersFile))
+	if err != nil {
+		return err
+	}
+
+	for _, user := range startingUsers {
+		password, err := textfile.Read(d.path(user.tokenFile))
+		_, exists := accounts.User(user.name)
+		if err != nil || !exists {
+			continue
+		}
+
+		_, err = accounts.Login(ctx, "", user.name, string(textfile.FirstLine(password)))
+		if errors.Is(err, access.ErrWrongLogin) {
+			out.warn("%s is no longer the password of %s: see %s", d.path(user.tokenFile), user.name, replacementGuides[usersFile])
+		}
+	}
+	return nil
 }
 
 // updateAppEnvironment writes the application's variables, unless the file differs from what the previous plan gave.

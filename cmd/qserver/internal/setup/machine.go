@@ -163,7 +163,7 @@ func (m *machine) start(ctx context.Context, needsRestart bool, out report) erro
 	case wasRunning && needsRestart:
 		out.say("The service still runs with its previous settings. Restart it, one node at a time: systemctl restart qserver")
 	case wasRunning:
-		out.say("The service is running, and was not restarted.")
+		out.say("The service is running, and was not restarted. Restart it if its settings have changed since it started.")
 	default:
 		out.say("The service is running, and starts at boot.")
 	}

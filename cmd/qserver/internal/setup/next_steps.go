@@ -79,8 +79,11 @@ func printChangeSteps(d directory, previous, next plan, out report) {
 	}
 
 	out.say("\nThen give the applications the new %s.", d.path(appEnvironmentFile))
+	if previous.PlainMemcached != next.PlainMemcached {
+		out.say("Until then, they cannot use a node that you have restarted.")
+	}
 	for _, host := range removed {
-		out.say("On %s, disable the service, and erase the secrets in %s.", host, configDir)
+		out.say("On %s, disable the service, and erase the secrets in %s. Delete it from your server list.", host, configDir)
 	}
 }
 

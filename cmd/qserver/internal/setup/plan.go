@@ -88,6 +88,21 @@ func (p plan) find(node string) (string, error) {
 	return host, err
 }
 
+// likelierHost returns the host that matches a machine's hostname if node does not, and otherwise "". Either name may
+// lack its domain.
+func (p plan) likelierHost(node, hostname string) string {
+	matches := func(host string) bool {
+		a, b := host+".", strings.ToLower(hostname)+"."
+		return strings.HasPrefix(a, b) || strings.HasPrefix(b, a)
+	}
+
+	i := slices.IndexFunc(p.Hosts, matches)
+	if i < 0 || matches(node) {
+		return ""
+	}
+	return p.Hosts[i]
+}
+
 // withLoadBalancer returns hosts, followed by the load balancer if there is one.
 func (p plan) withLoadBalancer(hosts ...string) []string {
 	if p.LoadBalancer == "" || slices.Contains(hosts, p.LoadBalancer) {

@@ -2,6 +2,7 @@ package setup
 
 import (
 	"cmp"
+	"context"
 	"net"
 	"path/filepath"
 
@@ -9,7 +10,7 @@ import (
 )
 
 // prepare creates or updates the setup directory, and prints the next steps.
-func prepare(d directory, change planChange, out report) error {
+func prepare(ctx context.Context, d directory, change planChange, out report) error {
 	saved, err := d.savedBundle()
 	if err != nil {
 		return err
@@ -34,6 +35,9 @@ func prepare(d directory, change planChange, out report) error {
 
 	packed, err := d.pack(next)
 	if err != nil {
+		return err
+	}
+	if err := d.checkPasswords(ctx, out); err != nil {
 		return err
 	}
 	if err := d.updateAppEnvironment(previous, next, out); err != nil {

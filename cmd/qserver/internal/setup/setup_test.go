@@ -132,6 +132,15 @@ func TestParseHosts(t *testing.T) {
 	}
 }
 
+func TestLikelierHost(t *testing.T) {
+	p := plan{Hosts: []string{"q1", "q2", "q3.example.com"}}
+	for hostname, want := range map[string]string{"q1": "", "q22": "", "": "", "Q2.example.com": "q2", "q3": "q3.example.com"} {
+		if got := p.likelierHost("q1", hostname); got != want {
+			t.Errorf("-node q1 on the machine %q suggests %q, want %q", hostname, got, want)
+		}
+	}
+}
+
 func TestHostsSurviveYAML(t *testing.T) {
 	p := plan{Hosts: []string{"null", "1e3", "2001:db8::1"}}
 	for _, node := range p.Hosts {
