@@ -9,7 +9,8 @@ type QueueList struct {
 
 // MessageList holds the fields that accompany each page of messages.
 type MessageList struct {
-	Searched int64 `json:"searched"`
+	Searched int64  `json:"searched"`
+	Unread   *int64 `json:"unread,omitempty"` // as in Count, for this page
 
 	// The selectors that were applied. An older server ignores them, and so omits these.
 	Class      string `json:"class,omitempty"`
@@ -23,7 +24,30 @@ type Count struct {
 	Selection string `json:"selection,omitempty"`
 	Breakdown        // with classes=true
 
+	// Unread is the number of messages that a search left out, but whose bodies it could not read completely. It is nil
+	// without a search, and from an older server.
+	Unread *int64 `json:"unread,omitempty"`
+
+	// With preview=true. An older server omits both.
+	States  map[string]int64 `json:"states,omitempty"`  // Count by state, including the selected states without messages
+	Samples []Message        `json:"samples,omitempty"` // a few of the messages, if the user may see them
+
 	Class      string `json:"class,omitempty"` // as in MessageList
 	Search     string `json:"search,omitempty"`
 	IgnoreCase bool   `json:"ignore_case,omitempty"`
+}
+
+// CountLine is a line of the response to a count with progress=true. All lines but the last have only Progress. The
+// last has either Error or the Count.
+type CountLine struct {
+	Count
+	Progress *CountProgress `json:"progress,omitempty"`
+	Error    string         `json:"error,omitempty"`
+}
+
+// CountProgress tells how far a count has come.
+type CountProgress struct {
+	Searched int64 `json:"searched"`
+	Total    int64 `json:"total"` // an estimate of what Searched will reach, and never less than it
+	Count    int64 `json:"count"` // the matches so far
 }

@@ -27,12 +27,19 @@ type Message struct {
 	Holder     *Holder   `json:"holder,omitempty"`
 	Size       int       `json:"size"`
 	Job        *Job      `json:"job,omitempty"`
+	Match      *Match    `json:"match,omitempty"` // with a search or a text filter
 	Preview    string    `json:"preview"`
 	Body       string    `json:"body,omitempty"`
 	Base64     []byte    `json:"body_base64"`
 
 	Queue        string `json:"queue,omitempty"` // in a search of all queues
 	QueueEscaped string `json:"queue_escaped,omitempty"`
+}
+
+// Match is where a search or a text filter found its text in a message.
+type Match struct {
+	Field string `json:"field,omitempty"`
+	Text  string `json:"text"` // a short, printable excerpt
 }
 
 // Holder is the client that has reserved a message.
@@ -187,6 +194,7 @@ type Action struct {
 	Left    int64            `json:"left"`
 	Failed  int64            `json:"failed"`
 	States  map[string]int64 `json:"states,omitempty"` // of a purge, or a delete of waiting messages
+	Unread  *int64           `json:"unread,omitempty"` // as in Count
 	Ended   bool             `json:"ended"`
 	Error   string           `json:"error,omitempty"` // why it ended early
 }
