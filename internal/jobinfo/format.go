@@ -73,6 +73,7 @@ type line struct {
 	shortened bool // detail has left something out
 
 	// For a search:
+	decoded     bool    // texts are written without escapes, and without any encoding of their own
 	repeatLimit int     // if not 0, a shared value is not written again after this many bytes
 	omitted     []field // what the abbreviations have left out
 }
@@ -199,6 +200,11 @@ func (l *line) stop() {
 
 // write appends text up to the line's limit. It escapes invalid UTF-8, invisible characters and those in special.
 func (l *line) write(text, special string) {
+	if l.decoded {
+		l.writeDecoded(text)
+		return
+	}
+
 	verbatim := plainBytes
 	if special == "" {
 		verbatim = printableBytes
@@ -222,4 +228,14 @@ func (l *line) write(text, special string) {
 		}
 		l.WriteString(char)
 	}
+}
+
+// writeDecoded appends the values in text, or ends the line if they may not fit.
+func (l *line) writeDecoded(text string) {
+	if l.full || l.Len()+len(text) > l.limit {
+		l.stop()
+		return
+	}
+	d := decoder{out: &l.Builder}
+	d.inner(text)
 }

@@ -56,7 +56,7 @@ func (p *phpParser) value(depth int) *node {
 	case "C:":
 		n.text = p.sized(`"`, `":`) + " {" + ellipsis + "}"
 		p.opaque = true
-		p.sized("{", "}")
+		n.omitted = &node{kind: quoted, text: p.sized("{", "}")}
 	case "a:":
 		p.members(n, depth)
 		return n

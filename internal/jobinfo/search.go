@@ -1,8 +1,9 @@
 package jobinfo
 
 import (
+	"regexp"
 	"strings"
-	"unicode"
+	"unicode/utf8"
 
 	"qserver/internal/apitypes"
 )
@@ -25,6 +26,9 @@ func Arguments(job *apitypes.Job) string {
 
 // Search finds a text by whole words: 4711 occurs in "User/4711", but not in 47110, 0.4711 or a UUID. A date or time
 // is one word too, and a mail address matches only as a whole. Case matters by default, but escapes such as \' and \u5c71 do not.
+//
+// It matches values, not their encoding: 18 does not occur in s:18:"…", nor nlee in "\nlee". Listings display such encodings,
+// however, so a text that has some itself, such as i:18; or \nlee, is also compared with what they display.
 type Search struct {
 	text    string
 	pattern string // text, normalized
@@ -32,12 +36,22 @@ type Search struct {
 	open    bool   // it was copied from a shortened display, so it may end inside a word
 	fold    bool   // ignore case
 	address bool   // it contains an @
+	dotted  bool   // it contains what listings display for an unprintable character or an invalid byte
+	encoded bool   // it is dotted, or contains encodingSyntax
 }
 
-// NewSearch returns a search for text, without surrounding space or a final ellipsis. An empty text matches nothing.
+// encodingSyntax matches a backslash, and the punctuation of serialized PHP.
+var encodingSyntax = regexp.MustCompile(`\\|[\d"N];|\d:["{]|\b[abdisrCEOR]:[-\d]`)
+
+// NewSearch returns a search for text, without surrounding space or ellipses. An empty text matches nothing.
 func NewSearch(text string) Search {
 	text, open := strings.CutSuffix(strings.TrimSpace(text), ellipsis)
-	return Search{text: text, open: open, address: strings.Contains(text, "@")}.compile()
+	text = strings.TrimPrefix(text, ellipsis)
+
+	s := Search{text: text, open: open, address: strings.Contains(text, "@")}
+	s.dotted = strings.ContainsRune(text, unprintable) || strings.ContainsRune(text, utf8.RuneError)
+	s.encoded = s.dotted || encodingSyntax.MatchString(text)
+	return s.compile()
 }
 
 // IgnoringCase returns a search that compares both sides after strings.ToLower. Its Text is in lower case.
@@ -67,55 +81,120 @@ func (s Search) normalize(text string) string {
 // Text returns what every match contains, once its escapes are decoded, either as the ID or in the line "CLASS ARGUMENTS".
 func (s Search) Text() string { return s.pattern }
 
-// MatchesBody searches a whole body in linear time. Of a framework's job it searches the ID, class and arguments, but not the
-// envelope, whose lengths and options would match by chance.
-func (s Search) MatchesBody(body []byte) bool {
-	if c := parse(body); c != nil {
-		return s.Matches(printableName(c.class), printableName(c.id), c.searchable(len(body)))
-	}
-	text := string(body)
-	found := s.In(text) || strings.ContainsRune(s.text, unprintable) && s.In(strings.Map(PreviewRune, text))
-	return found && !MayBeFramework(body)
-}
-
-// searchable returns the displayed arguments at full length, and then the application's other values in a body of the given size.
-func (c *call) searchable(size int) string {
-	l := line{limit: MaxInput + maxCompressionRatio*size, repeatLimit: 2 * maxOutput}
-	l.arguments(c.arguments)
-	if c.unlisted != nil {
-		l.omitted = append(l.omitted, c.unlisted()...)
-	}
-	for len(l.omitted) > 0 {
-		omitted := l.omitted
-		l.omitted = nil
-		l.punctuate("\n")
-		l.arguments(omitted)
-	}
-	return l.String()
-}
-
-const unprintable = '·'
-
-// PreviewRune returns how listings display a character of a plain body.
-func PreviewRune(r rune) rune {
-	if unicode.IsPrint(r) {
-		return r
-	}
-	return unprintable
-}
-
-// Matches reports whether the text is the job's ID, or occurs in the line of its class and arguments.
+// Matches reports whether the text is the job's ID, or occurs in the line of its class and displayed arguments. Without a class,
+// the arguments are a plain body.
 func (s Search) Matches(class, id, arguments string) bool {
-	return id != "" && s.pattern == s.normalize(id) || s.In(class+" "+arguments)
+	if s.isID(id) {
+		return true
+	}
+	if class == "" {
+		return s.In(arguments)
+	}
+	return s.findInText(class+" "+arguments, true).ok()
 }
 
-// In reports whether the text occurs in line. After an occurrence inside a word, it continues as Knuth-Morris-Pratt does, so
-// overlapping occurrences take linear time too.
-func (s Search) In(line string) bool {
-	if s.pattern == "" {
-		return false
+func (s Search) isID(id string) bool { return id != "" && s.pattern == s.normalize(id) }
+
+// In reports whether the text occurs in line, which may be or contain JSON or serialized PHP.
+func (s Search) In(line string) bool { return s.findInText(line, false).ok() }
+
+// occurrence is the match line[start:end]. The zero value stands for no match.
+type occurrence struct {
+	line       string
+	start, end int
+}
+
+func entire(line string) occurrence { return occurrence{line, 0, len(line)} }
+
+func (o occurrence) ok() bool { return o.end > 0 }
+
+// findInText decodes and searches a text. With escaped, it is a job as listings display it.
+func (s Search) findInText(text string, escaped bool) occurrence {
+	if !mayBeEncoded(text) {
+		return s.findInValues(text)
 	}
-	line = s.normalize(line)
+	if !s.mayOccurIn(text) {
+		return occurrence{}
+	}
+
+	for _, assumeEscapes := range []bool{false, true} {
+		d := decoder{out: new(strings.Builder), assumeEscapes: assumeEscapes}
+		d.out.Grow(len(text))
+		if escaped {
+			d.text(text, true)
+		} else {
+			d.value(text)
+		}
+		if found := s.findInValues(d.out.String()); found.ok() {
+			return found
+		}
+		if !d.ambiguous {
+			break
+		}
+	}
+
+	if s.encoded {
+		return s.findInDisplay(text)
+	}
+	return occurrence{}
+}
+
+// mayOccurIn rules out most encoded texts without decoding them, because they lack the pattern's first word.
+func (s Search) mayOccurIn(text string) bool {
+	word := s.pattern[wordBytes.index(s.pattern):]
+	word = word[:wordBytes.prefix(word)]
+	if s.fold {
+		text = strings.ToLower(text)
+	}
+	return strings.Contains(text, word) || strings.Contains(text, `\u`)
+}
+
+// findInValues searches decoded text.
+func (s Search) findInValues(line string) occurrence { return s.find(unescape(line), isBoundary) }
+
+// findInDisplay searches text with its encoding, as a listing displays it.
+func (s Search) findInDisplay(line string) occurrence {
+	return s.find(unescape(line), isDisplayedBoundary)
+}
+
+// find returns the first occurrence between two boundaries in an unescaped line.
+func (s Search) find(line string, boundary boundaryFunc) occurrence {
+	compared := line
+	if s.fold {
+		compared = strings.ToLower(line)
+	}
+	start := s.index(compared, boundary)
+	if start < 0 && s.dotted {
+		compared = strings.Map(PreviewRune, compared)
+		start = s.index(compared, boundary)
+	}
+	if start < 0 {
+		return occurrence{}
+	}
+
+	if compared == line {
+		return occurrence{line, start, start + len(s.pattern)}
+	}
+	start = prefixLike(line, compared[:start])
+	return occurrence{line, start, start + prefixLike(line[start:], s.pattern)}
+}
+
+// prefixLike returns the length of the prefix of text that has as many characters as other.
+func prefixLike(text, other string) (length int) {
+	for range other {
+		_, size := utf8.DecodeRuneInString(text[length:])
+		length += size
+	}
+	return length
+}
+
+// index returns the offset of the pattern between two boundaries, or -1. After an occurrence inside a word, it continues as
+// Knuth-Morris-Pratt does, so overlapping occurrences take linear time too.
+func (s Search) index(line string, boundary boundaryFunc) int {
+	if s.pattern == "" {
+		return -1
+	}
+
 	matched := 0 // bytes of the pattern before end
 	for end := 0; end < len(line); {
 		if matched > 0 {
@@ -124,16 +203,16 @@ func (s Search) In(line string) bool {
 		} else {
 			i := strings.Index(line[end:], s.pattern)
 			if i < 0 {
-				return false
+				return -1
 			}
 			matched = len(s.pattern)
 			end += i + matched
 		}
 		if matched == len(s.pattern) {
-			if isBoundary(line, end-matched, s.address) && (s.open || isBoundary(line, end, s.address)) {
+			if boundary(line, end-matched, s.address) && (s.open || boundary(line, end, s.address)) {
 				rest, byChance := insideBase64(line, end-matched, end)
 				if !byChance {
-					return true
+					return end - matched
 				}
 				end += rest
 				matched = 0
@@ -141,11 +220,11 @@ func (s Search) In(line string) bool {
 			matched = s.borders[matched]
 		}
 	}
-	return false
+	return -1
 }
 
 // advance returns how many bytes of the pattern match after the next byte, c.
-func (s Search) advance(matched int, c byte) int {
+func (s *Search) advance(matched int, c byte) int {
 	for matched > 0 && s.pattern[matched] != c {
 		matched = s.borders[matched]
 	}

@@ -1,5 +1,11 @@
 package jobinfo
 
+import (
+	"strings"
+	"unicode"
+	"unicode/utf8"
+)
+
 // Result is what a search has found in one body. Its texts are short and printable, and share no memory with the body.
 type Result struct {
 	Matched bool
@@ -8,24 +14,111 @@ type Result struct {
 	Excerpt string // the matching text, with some of its surroundings
 }
 
-// Check searches a whole body, whose message has the given client flags. It leaves Field and Excerpt empty.
+// MatchesBody reports whether the body of a message without flags matches.
+func (s Search) MatchesBody(body []byte) bool { return s.Check(body, 0).Matched }
+
+// Check searches a whole body, whose message has the given client flags, in linear time. Of a framework's job it searches the ID,
+// class and arguments, but not the envelope, whose options would match by chance. It leaves Field and Excerpt empty.
 func (s Search) Check(body []byte, flags uint32) Result {
-	if s.MatchesBody(body) {
-		return Result{Matched: true}
-	}
-	c := parse(body)
-	if c == nil {
-		return Result{Unread: MayBeFramework(body)}
-	}
-	c.searchable(len(body))
-	return Result{Unread: c.unread || c.encrypted}
+	found, unread := s.findInBody(body, flags)
+	return Result{Matched: found.ok(), Unread: unread && !found.ok()}
 }
 
-// Explain is Check with the Field and Excerpt of the first match. It costs more, so use it for the jobs that are displayed.
-func (s Search) Explain(body []byte, flags uint32) Result {
-	result := s.Check(body, flags)
-	if result.Matched {
-		result.Excerpt = printableName(s.text)
+// findInBody returns the first occurrence in a body. If there is none, unread reports whether one may have been missed.
+func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread bool) {
+	c := parse(body)
+	if c == nil {
+		return s.findInPlainBody(body, flags)
 	}
-	return result
+	if s.isID(printableName(c.id)) {
+		return entire(c.id), false
+	}
+
+	found = s.findInValues(c.searchable(len(body)))
+	unread = c.unread || c.encrypted || (c.incomplete && c.framework != "Celery") // Celery shortens only its headers
+	if !found.ok() && s.encoded {
+		c = parse(body) // a line marks the nodes that it has written
+		found = s.findInDisplay(c.fullText(len(body), false))
+	}
+	return found, unread
+}
+
+// searchable returns the fullText of a job with decoded strings.
+func (c *call) searchable(size int) string { return c.fullText(size, true) }
+
+// fullText returns the class and the displayed arguments at full length, and then the application's other values in a body of the
+// given size. It sets c.unread if any are missing.
+func (c *call) fullText(size int, decoded bool) string {
+	l := line{limit: MaxInput + maxCompressionRatio*size, repeatLimit: 2 * maxOutput, decoded: decoded}
+	l.Grow(min(size/2, maxOutput))
+	l.write(shorten(c.class, maxName), "")
+	l.punctuate(" ")
+	l.arguments(c.arguments)
+
+	if c.unlisted != nil {
+		l.omitted = append(l.omitted, c.unlisted()...)
+	}
+	for len(l.omitted) > 0 {
+		omitted := l.omitted
+		l.omitted = nil
+		l.punctuate("\n")
+		l.arguments(omitted)
+	}
+
+	c.unread = c.unread || l.full
+	return l.String()
+}
+
+// findInPlainBody is findInBody for a body in which no framework's job was recognized.
+func (s Search) findInPlainBody(body []byte, flags uint32) (found occurrence, unread bool) {
+	text := string(body)
+	binary := isBinary(text, flags)
+	switch {
+	case s.isPreviewOf(text):
+		return entire(s.text), false
+	case MayBeFramework(body):
+		return occurrence{}, true
+	case binary && isCompressed(text, flags) && !s.dotted: // what is legible in it are fragments of words
+		return occurrence{}, true
+	case binary && s.occursByChance(len(text)):
+		return occurrence{}, true
+	}
+
+	otherCharset := utf8.RuneCountInString(s.pattern) < len(s.pattern) && !utf8.ValidString(text)
+	return s.findInText(text, false), binary || otherCharset
+}
+
+// occursByChance reports whether the text is so short that more than one in 256 random bodies of that size contain it.
+func (s Search) occursByChance(size int) bool { return size>>(8*max(0, len(s.pattern)-1)) > 0 }
+
+const (
+	unprintable   = '·'
+	previewLength = 240 // characters of a plain body that listings display
+	minPreview    = 20  // and that remain in a narrow column
+)
+
+// PreviewRune returns how listings display a character of a plain body.
+func PreviewRune(r rune) rune {
+	if unicode.IsPrint(r) {
+		return r
+	}
+	return unprintable
+}
+
+// isPreviewOf reports whether the text is all that a listing displays of a plain body. That can end inside a word or an escape.
+func (s Search) isPreviewOf(body string) bool {
+	if len(s.text) < minPreview {
+		return false
+	}
+
+	indent := len(body) - len(strings.TrimLeft(body, " "))
+	rest := body[indent:]
+	for _, typed := range s.text {
+		r, size := utf8.DecodeRuneInString(rest)
+		if size == 0 || PreviewRune(r) != typed {
+			return false
+		}
+		rest = rest[size:]
+	}
+	return s.open || rest == "" || indent+utf8.RuneCountInString(s.text) == previewLength
 }

@@ -11,14 +11,21 @@ const (
 	uuidLength = len(uuidShape)
 )
 
+type boundaryFunc func(line string, i int, address bool) bool
+
 // isBoundary reports whether no word continues across the offset i. With address, each side of a mail address is one word.
 func isBoundary(line string, i int, address bool) bool {
 	before, _ := utf8.DecodeLastRuneInString(line[:i])
 	after, _ := utf8.DecodeRuneInString(line[i:])
 	if inWord(before) && inWord(after) {
-		return i >= 2 && isSpaceEscape(line[i-2:])
+		return false
 	}
 	return !joins(line, i-1, address) && !joins(line, i, address)
+}
+
+// isDisplayedBoundary is isBoundary for a line with escapes.
+func isDisplayedBoundary(line string, i int, address bool) bool {
+	return isBoundary(line, i, address) || (i >= 2 && isSpaceEscape(line[i-2:]))
 }
 
 // isSpaceEscape reports whether text starts with a displayed line break or tab.

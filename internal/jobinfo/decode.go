@@ -1,0 +1,157 @@
+package jobinfo
+
+import (
+	"strings"
+)
+
+// maxEncodings is how many levels of JSON or serialized PHP inside a string are decoded.
+const maxEncodings = 4
+
+// decoder copies a text without the encoding of any JSON or serialized PHP in it. It builds no tree and accepts any input, so it
+// also reads a large body, JSON after a prefix, and the shortened and masked text of the job log.
+type decoder struct {
+	out   *strings.Builder
+	level int // of strings around the text that is being read
+
+	// Outside of JSON, a backslash after a quote is ambiguous: compare 'C:\new' and 'Hello\nAnn'.
+	ambiguous     bool // the text has such a backslash
+	assumeEscapes bool // read it as the start of an escape
+}
+
+// mayBeEncoded reports whether a decoder could change the text.
+func mayBeEncoded(text string) bool {
+	return strings.Contains(text, `\`) || (strings.Contains(text, ":") && (startsPHP(text) || strings.Contains(text, ":{")))
+}
+
+// value copies a body, or the contents of a string.
+func (d *decoder) value(text string) {
+	switch {
+	case d.level > maxEncodings || !mayBeEncoded(text):
+		d.out.WriteString(text)
+	case startsPHP(text):
+		d.text(d.php(text), false)
+	default:
+		isString := text[0] == '"' && closingQuote(text[1:], '"') == len(strings.TrimSpace(text))-2
+		d.text(text, isString)
+	}
+}
+
+// inner copies the contents of a string, which may be encoded in turn.
+func (d *decoder) inner(text string) {
+	d.level++
+	d.value(text)
+	d.level--
+}
+
+var syntaxBytes = newByteSet(`"'\[]{}aOC`)
+
+// text copies free text and the JSON and serialized PHP in it. With escaped, strings have escapes even outside of JSON.
+func (d *decoder) text(text string, escaped bool) {
+	brackets := 0 // of JSON that are open
+	afterQuote := escaped
+	for {
+		plain := syntaxBytes.index(text)
+		d.out.WriteString(text[:plain])
+		text = text[plain:]
+		if text == "" {
+			return
+		}
+
+		switch c := text[0]; c {
+		case '"', '\'':
+			if c == '"' && (escaped || brackets > 0) {
+				text = d.quoted(text[1:])
+				continue
+			}
+			afterQuote = true
+			escaped = false // Celery's strings are in single quotes, and their backslashes are not escaped
+		case '[', '{':
+			if brackets > 0 || startsJSON(text) {
+				brackets++
+			}
+		case ']', '}':
+			brackets = max(0, brackets-1)
+		case '\\':
+			if afterQuote && d.level == 0 {
+				d.ambiguous = true
+				if d.assumeEscapes {
+					text = writeEscape(d.out, text[1:])
+					continue
+				}
+			}
+		default:
+			if startsPHP(text) {
+				text = d.php(text)
+				continue
+			}
+		}
+		d.out.WriteByte(text[0])
+		text = text[1:]
+	}
+}
+
+// startsJSON reports whether the bracket with which text starts is followed by what JSON allows there.
+func startsJSON(text string) bool {
+	first := strings.TrimLeft(text[1:], " \t\r\n")
+	if text[0] == '{' {
+		return strings.HasPrefix(first, `"`)
+	}
+	if size := literalBytes.prefix(first); size > 0 {
+		return isJSONLiteral(first[:size])
+	}
+	return first != "" && strings.IndexByte(`"[{`, first[0]) >= 0
+}
+
+// quoted copies a string after its opening quote, and returns the text that follows it.
+func (d *decoder) quoted(text string) (rest string) {
+	end := closingQuote(text, '"')
+	d.out.WriteByte('"')
+	d.inner(decodeEscapes(text[:end]))
+	if end == len(text) {
+		return ""
+	}
+	d.out.WriteByte('"')
+	return text[end+1:]
+}
+
+// decodeEscapes decodes exactly one level of escapes, unlike unescape.
+func decodeEscapes(text string) string {
+	if !strings.Contains(text, `\`) {
+		return text
+	}
+
+	var b strings.Builder
+	b.Grow(len(text))
+	for {
+		before, after, found := strings.Cut(text, `\`)
+		b.WriteString(before)
+		if !found {
+			return b.String()
+		}
+		text = writeEscape(&b, after)
+	}
+}
+
+// writeEscape decodes the escape of JSON or of a listing that follows a backslash, and returns the text after it.
+func writeEscape(b *strings.Builder, text string) (rest string) {
+	if r, size := unicodeEscape(text); size > 0 {
+		b.WriteRune(r)
+		return text[size:]
+	}
+
+	if text != "" {
+		if i := strings.IndexByte(`"\/'nrtbfav`, text[0]); i >= 0 {
+			b.WriteByte("\"\\/'\n\r\t\b\f\a\v"[i])
+			return text[1:]
+		}
+		for _, shape := range []string{"xXX", "uXXXX", "UXXXXXXXX"} { // an invisible character, or a part of one
+			if text[0] == shape[0] && hexDigits.prefix(text[1:]) >= len(shape)-1 {
+				b.WriteRune(unprintable)
+				return text[len(shape):]
+			}
+		}
+	}
+
+	b.WriteByte('\\')
+	return text
+}

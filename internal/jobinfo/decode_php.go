@@ -1,0 +1,133 @@
+package jobinfo
+
+import (
+	"strconv"
+	"strings"
+)
+
+// phpToken is a scalar, or the start of an array or object, in serialized PHP.
+type phpToken struct {
+	tag  byte   // 0 if there is no token
+	text string // a number, a string or a class
+	rest string // what follows the token
+}
+
+// phpHeader reads the start of a token, such as `i:18;` or `s:4:"`. The result's text is the number in it.
+func phpHeader(text string) phpToken {
+	if strings.HasPrefix(text, "N;") {
+		return phpToken{tag: 'N', rest: text[2:]}
+	}
+	if len(text) < 2 || text[1] != ':' {
+		return phpToken{}
+	}
+
+	number := digits
+	end := ";"
+	switch text[0] {
+	case 'b', 'r', 'R':
+	case 'i', 'd':
+		number = phpNumberBytes
+	case 'a':
+		end = ":{"
+	case 's', 'E', 'O', 'C':
+		end = `:"`
+	default:
+		return phpToken{}
+	}
+
+	size := number.prefix(text[2:])
+	rest, ok := strings.CutPrefix(text[2+size:], end)
+	if !ok || size == 0 {
+		return phpToken{}
+	}
+	return phpToken{text[0], text[2 : 2+size], rest}
+}
+
+var phpNumberBytes = newByteSet("0123456789+-.EINFA") // with INF and NAN
+
+// startsPHP reports whether text starts with a serialized string, array or object, or is any other serialized value.
+func startsPHP(text string) bool {
+	t := phpHeader(text)
+	return t.tag != 0 && (t.rest == "" || strings.IndexByte("asEOC", t.tag) >= 0)
+}
+
+// nextPHPToken reads the token with which text starts.
+func nextPHPToken(text string) phpToken {
+	t := phpHeader(text)
+	switch t.tag {
+	case 'O', 'C':
+		t.text, t.rest, _ = strings.Cut(t.rest, `":`)
+		t.rest = strings.TrimPrefix(t.rest[digits.prefix(t.rest):], ":{")
+	case 's', 'E':
+		size, _ := strconv.Atoi(t.text)
+		if size <= len(t.rest) && strings.HasPrefix(t.rest[size:], `";`) {
+			t.text, t.rest = t.rest[:size], t.rest[size+2:]
+		} else { // the job log has masked or shortened the string
+			t.text, t.rest, _ = strings.Cut(t.rest, `";`)
+		}
+	case 'a', 'b', 'r', 'R':
+		t.text = ""
+	}
+	return t
+}
+
+// php copies the classes, keys, strings and numbers of the serialized value with which text starts, and returns the text after it.
+// For example, a:1:{s:3:"ids";a:1:{i:0;i:18;}} becomes {"ids";{18;}}.
+func (d *decoder) php(text string) (rest string) {
+	counts := make([]int, 1, 16) // the keys and values so far: at the top, and in each open container
+	for text != "" && (len(counts) > 1 || counts[0] == 0) {
+		last := len(counts) - 1
+		t := nextPHPToken(text)
+		if t.tag == 0 {
+			if isCutHeader(text) {
+				return ""
+			}
+			if text[0] == '}' {
+				counts = counts[:last]
+			} else if strings.HasPrefix(text, Mask) {
+				counts[last] += counts[last] % 2 // it stands for a value
+			}
+			d.out.WriteByte(text[0])
+			text = text[1:]
+			continue
+		}
+
+		text = t.rest
+		isKey := last > 0 && counts[last]%2 == 0
+		isIndex := isKey && t.tag == 'i' && t.text == strconv.Itoa(counts[last]/2)
+		counts[last]++
+
+		switch {
+		case isIndex:
+		case t.tag == 's':
+			if isKey && strings.HasPrefix(t.text, "\x00") { // a private or protected property
+				t.text = t.text[strings.LastIndexByte(t.text, 0)+1:]
+			}
+			d.out.WriteByte('"')
+			d.inner(t.text)
+			d.out.WriteString(`";`)
+		case t.tag == 'a' || t.tag == 'O' || t.tag == 'C':
+			d.out.WriteString(t.text)
+			d.out.WriteByte('{')
+			if len(counts) <= maxPHPDepth {
+				counts = append(counts, 0)
+			}
+		default:
+			d.out.WriteString(t.text)
+			d.out.WriteByte(';')
+		}
+	}
+	return text
+}
+
+// maxPHPDepth is the default of PHP's unserialize_max_depth.
+const maxPHPDepth = 4096
+
+// isCutHeader reports whether text is a type and a length, such as `s:18`, without the value.
+func isCutHeader(text string) bool {
+	if len(text) < 2 || text[1] != ':' {
+		return false
+	}
+	rest := strings.TrimPrefix(text[2+digits.prefix(text[2:]):], ":")
+	return rest == "" || rest == ellipsis
+}

@@ -1,0 +1,40 @@
+package jobinfo
+
+import (
+	"strings"
+	"unicode/utf8"
+)
+
+// Each client has its own flags, and an application may set any. A flag therefore counts only if the body agrees.
+const (
+	pythonPickleFlag  = 1 << 0
+	phpCompressedFlag = 1 << 4
+)
+
+// sniffLength is how many bytes of a body decide whether it is binary.
+const sniffLength = 512
+
+// binaryBytes are the control characters other than white space, the escape character and the field separators.
+var binaryBytes = newByteSet("\x00\x01\x02\x03\x04\x05\x06\x07\x08\x0e\x0f\x10\x11\x12\x13\x14\x15\x16\x17\x18\x19\x1a")
+
+// isBinary reports whether a plain body has an encoding that a search cannot decode, such as Ruby's Marshal or a compression.
+func isBinary(body string, flags uint32) bool {
+	if startsPHP(body) { // its private properties contain NUL
+		return false
+	}
+
+	start := body[:min(len(body), sniffLength)]
+	first, _ := utf8.DecodeRuneInString(start)
+	isMsgpack := body != "" && first == utf8.RuneError
+	isTextPickle := flags&pythonPickleFlag != 0 && strings.HasSuffix(body, ".") && strings.Contains(start, "p0\n")
+	return isMsgpack || isTextPickle || binaryBytes.index(start) < len(start)
+}
+
+// isCompressed reports whether a binary body is compressed by php-memcached, or with zlib or gzip as other clients do.
+func isCompressed(body string, flags uint32) bool {
+	switch body[:min(len(body), 2)] {
+	case "\x78\x01", "\x78\x5e", "\x78\x9c", "\x78\xda", "\x1f\x8b":
+		return true
+	}
+	return flags&phpCompressedFlag != 0 && len(body) > 4 && body[3] < 4 // it starts with the original size, in little-endian order
+}

@@ -1,0 +1,107 @@
+package jobinfo
+
+import (
+	"slices"
+	"strings"
+	"unicode/utf8"
+)
+
+const (
+	excerptContext = 24  // bytes on each side of a match
+	maxExcerpt     = 200 // bytes
+)
+
+// Explain is Check with the Field and Excerpt of the first match. It costs more, so use it for the jobs that are displayed.
+func (s Search) Explain(body []byte, flags uint32) Result {
+	found, unread := s.findInBody(body, flags)
+	if !found.ok() {
+		return Result{Unread: unread}
+	}
+
+	e := explainer{search: s, excerpt: found.excerpt()} // a phrase that spans several values has no field
+	e.body(body)
+	names := slices.DeleteFunc(e.path, func(name string) bool { return name == "" })
+	return Result{Matched: true, Field: printableName(strings.Join(names, ".")), Excerpt: e.excerpt}
+}
+
+// explainer looks for the first name or value that matches alone. Its methods report whether they have found it.
+type explainer struct {
+	search  Search
+	path    []string // the names of the fields around the current value
+	excerpt string
+}
+
+func (e *explainer) body(body []byte) bool {
+	c := parse(body)
+	if c == nil {
+		text := string(body)
+		if startsPHP(text) {
+			return e.value(parsePHP(text))
+		}
+		root := parseJSON(text)
+		return len(root.members()) > 0 && e.value(root)
+	}
+
+	if e.search.isID(printableName(c.id)) {
+		e.path = []string{"(id)"}
+		return true
+	}
+	if e.field(field{"(class)", &node{text: c.class}}) || e.value(&node{fields: c.arguments}) {
+		return true
+	}
+	return c.unlisted != nil && e.value(&node{fields: c.unlisted()})
+}
+
+func (e *explainer) field(f field) bool {
+	e.path = append(e.path, shorten(f.name, maxName))
+	if e.value(f.value) {
+		return true
+	}
+	e.path = e.path[:len(e.path)-1]
+	return false
+}
+
+func (e *explainer) value(n *node) bool {
+	if n == nil || n.written || len(e.path) > 2*maxDepth { // references can form cycles and long chains
+		return false
+	}
+	n.written = true
+
+	if e.text(n.text) {
+		return true
+	}
+	for f := range n.all {
+		if e.text(shorten(f.name, maxName)) || e.field(f) {
+			return true
+		}
+	}
+	return e.field(field{value: n.omitted})
+}
+
+func (e *explainer) text(text string) bool {
+	if mayBeEncoded(text) {
+		d := decoder{out: new(strings.Builder)}
+		d.inner(text)
+		text = d.out.String()
+	}
+
+	found := e.search.findInValues(text)
+	if found.ok() {
+		e.excerpt = found.excerpt()
+	}
+	return found.ok()
+}
+
+// excerpt returns the occurrence with its surroundings. It starts at a word, so that a search for it finds the same job.
+func (o occurrence) excerpt() string {
+	start := max(0, o.start-excerptContext)
+	for start < o.start && !(utf8.RuneStart(o.line[start]) && isBoundary(o.line, start, true) && isBoundary(o.line, start, false)) {
+		start++
+	}
+
+	text := shorten(o.line[start:], min(o.end-start+excerptContext, maxExcerpt))
+	if start > 0 {
+		text = ellipsis + text
+	}
+	return strings.Clone(strings.Map(PreviewRune, text))
+}
