@@ -6,8 +6,13 @@ import (
 	"sync"
 )
 
-// tailBytes is small enough for a summary, which can repeat nearly all of it, to fit into the 4096 bytes of a job's error.
-const tailBytes = 2000
+const (
+	// tailBytes limits each of the two parts of a summary, so that it fits into the 4096 bytes of a job's error.
+	tailBytes = 2000
+
+	// searchedBytes is how far back an exception's message is found. Java prints up to 1,024 frames after it.
+	searchedBytes = 128 << 10
+)
 
 // tail keeps the end of a command's standard error. It is safe for concurrent use.
 type tail struct {
@@ -18,23 +23,40 @@ type tail struct {
 func (t *tail) add(output []byte) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	output = output[max(0, len(output)-tailBytes):]
+
 	t.data = append(t.data, output...)
-	if excess := len(t.data) - tailBytes; excess > 0 {
-		t.data = slices.Delete(t.data, 0, excess)
+	if len(t.data) > 2*searchedBytes { // trimming at each write would copy all of it for each line
+		t.data = slices.Delete(t.data, 0, len(t.data)-searchedBytes)
 	}
 }
 
-// summary returns the output as valid UTF-8. If it has several lines, the last one also stands at the top: listings show and group
-// errors by their first line, whereas a program usually prints the reason for its exit last.
+// summary returns the end of the output as valid UTF-8. If it has several lines, the reason for the exit also stands at
+// the top, because listings show and group errors by their first line. That is the message of an uncaught exception, or
+// else the last line.
 func (t *tail) summary() string {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	text := strings.TrimSpace(strings.ToValidUTF8(string(t.data), "?"))
-	lastBreak := strings.LastIndexAny(text, "\r\n")
-	if lastBreak < 0 {
+	searched := t.last(searchedBytes)
+	text := t.last(tailBytes)
+	if !strings.ContainsAny(searched, "\r\n") {
 		return text
 	}
-	lastLine := strings.TrimSpace(text[lastBreak:])
-	return lastLine + "\n\n" + text
+
+	reason := exceptionMessage(strings.Split(searched, "\n"))
+	if reason == "" {
+		reason = text[strings.LastIndexAny(text, "\r\n")+1:]
+	}
+	if reason == text {
+		return text
+	}
+
+	reason = strings.ToValidUTF8(reason[:min(len(reason), tailBytes)], "")
+	return strings.TrimSpace(reason) + "\n\n" + text
+}
+
+// last returns up to size bytes from the end, as valid UTF-8 without surrounding space.
+func (t *tail) last(size int) string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+
+	end := t.data[max(0, len(t.data)-size):]
+	return strings.TrimSpace(strings.ToValidUTF8(string(end), "?"))
 }

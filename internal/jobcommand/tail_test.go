@@ -12,7 +12,7 @@ func TestTailOfEndlessOutput(t *testing.T) {
 		output.add([]byte(strings.Repeat("紙", 1000)))
 	}
 	output.add([]byte("\r\n  disk full\r\n"))
-	if cap(output.data) > 10*tailBytes {
+	if cap(output.data) > 3*searchedBytes {
 		t.Errorf("the tail holds %d bytes", cap(output.data))
 	}
 	got := output.summary()
