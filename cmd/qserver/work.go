@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,11 +25,13 @@ func workCommand() cli.Command {
 		Usage: "QUEUE [flags] -- COMMAND…",
 		Short: "run a command for each job",
 		Help: `Runs COMMAND once for each job, without a shell, and passes its output through. The job's body is
-its standard input. Its environment has QSERVER_JOB_QUEUE, QSERVER_JOB_ID and QSERVER_JOB_ATTEMPT.
+its standard input. Its environment has QSERVER_JOB_QUEUE, QSERVER_JOB_ID, QSERVER_JOB_ATTEMPT,
+QSERVER_JOB_FLAGS, QSERVER_JOB_TRACE, QSERVER_JOB_GROUP and QSERVER_JOB_KEY.
 Separate several queues with commas, the most urgent first.
 
   qserver work mail -- ./send-mail
   qserver work mail,newsletter -concurrency 4 -timeout 5m -- ./send-mail --live
+  qserver work mail -newline -- sh -ec 'while read -r to; do ./mail-to "$to"; done'
 
 Exit status 0 acknowledges the job, and 65 makes it a dead letter. After any other status, a signal
 or a timeout, the job is retried with backoff. The end of standard error becomes the job's error.
@@ -40,6 +43,8 @@ SIGTERM or Ctrl-C lets the running jobs finish. A second Ctrl-C kills them.
   -concurrency NUMBER
                    how many commands run at once (1)
   -lease DURATION  how soon a dead worker's jobs return; extended while a command runs (30s)
+  -newline         add a line end to a body that lacks one, as those of put -lines do; without
+                   it, a shell's "while read" skips the body and the job is acknowledged
   -timeout DURATION
                    after this long, send SIGTERM to the command and its children, and SIGKILL
                    5 seconds later (none)
@@ -53,6 +58,7 @@ type workOptions struct {
 	queues      []string
 	command     []string
 	url         string
+	newline     bool
 	concurrency int
 	lease       time.Duration // 0 selects the Worker's default
 	timeout     time.Duration
@@ -66,6 +72,7 @@ func parseWorkOptions(args, environ []string) (workOptions, error) {
 	o := workOptions{concurrency: 1}
 	flags := cli.NewFlags("work")
 	flags.StringVar(&o.url, "url", cli.Getenv(environ, "QSERVER_URL"), "")
+	flags.BoolVar(&o.newline, "newline", false, "")
 	flags.Func("concurrency", "", value.Count(&o.concurrency, 1, maxConcurrency))
 	flags.Func("lease", "", value.Duration(&o.lease, time.Second, month))
 	flags.Func("timeout", "", value.Duration(&o.timeout, 0, month))
@@ -93,41 +100,59 @@ func parseWorkOptions(args, environ []string) (workOptions, error) {
 	return o, nil
 }
 
+// work logs through a queue, so that a blocked standard error delays neither a job's result nor the exit.
 func work(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	o, err := parseWorkOptions(args, environ)
 	if err != nil {
 		return err
 	}
+
+	ctx, stop := cli.Stoppable(ctx)
+	defer stop()
+	log := &logQueue{write: journald.Wrap(stderr, journald.Error).Write}
+
+	logger := slog.New(slog.NewTextHandler(log, nil))
+	if err := runWorker(ctx, o, environ, stdout, stderr, logger); err != nil {
+		printError(log, err)
+		log.flush(failureFlushWait)
+		return printedError{err}
+	}
+	log.flush(exitFlushWait)
+	return nil
+}
+
+func runWorker(ctx context.Context, o workOptions, environ []string, stdout, stderr io.Writer, logger *slog.Logger) error {
 	client, err := qserver.NewClient(o.url)
 	if err != nil {
 		return cli.UsageError("work: %w", err)
 	}
 	defer client.Close()
-	if err := jobcommand.Check(o.command[0]); err != nil {
+
+	scripts := jobcommand.FindScripts(o.command)
+	if err := cmp.Or(jobcommand.Check(o.command[0]), scripts.Check()); err != nil {
 		return cli.WithCode(cli.ExitNoInput, fmt.Errorf("work: cannot start %q: %w", o.command[0], err))
 	}
 	if o.url != "" { // so that a command that uses a client package enqueues on the same server
 		environ = append(slices.Clone(environ), "QSERVER_URL="+o.url)
 	}
 
-	ctx, stop := cli.Stoppable(ctx)
-	defer stop()
 	guard, err := jobcommand.StartGuard(stderr)
 	if err != nil {
 		return fmt.Errorf("work: cannot start the guard process: %w", err)
 	}
 	defer guard.Close()
 
-	logger := slog.New(slog.NewTextHandler(journald.Wrap(stderr, journald.Info), nil))
 	if os.Getpid() == 1 {
 		logger.Warn("the worker is process 1, and does not reap the orphans of its commands; run it under an init, as with docker run --init")
 	}
 	runner := jobcommand.Runner{
 		Command: o.command,
+		Scripts: scripts,
+		Newline: o.newline,
 		Environ: environ,
 		Timeout: o.timeout,
 		Stdout:  stdout,
-		Stderr:  stderr,
+		Stderr:  jobcommand.NewOutput(stderr, ctx.Done()),
 		Logger:  logger,
 		Guard:   guard,
 	}

@@ -3,12 +3,16 @@ package main
 import (
 	"fmt"
 	"io"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
+
+	"github.com/bradfitz/gomemcache/memcache"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/internal/testsupport/harness"
@@ -37,6 +41,13 @@ func TestWork(t *testing.T) {
 		"closed_output":      (*workTrial).closedOutput,
 		"lost_lease":         (*workTrial).lostLease,
 		"command_disappears": (*workTrial).commandDisappears,
+		"newline":            (*workTrial).newline,
+		"variables":          (*workTrial).variables,
+		"empty_script":       (*workTrial).emptyScript,
+		"overwritten_script": (*workTrial).overwrittenScript,
+		"whole_body":         (*workTrial).wholeBody,
+		"blocked_timeout":    (*workTrial).blockedTimeout,
+		"blocked_SIGTERM":    (*workTrial).blockedSIGTERM,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -51,8 +62,13 @@ func (w *workTrial) start(flags ...string) {
 	if err := os.Symlink("/bin/sh", filepath.Join(w.dir, "sh")); err != nil {
 		w.Fatal(err)
 	}
-	args := append([]string{"work", "idle, " + w.queue, "-url", w.server.Addr}, flags...)
-	cmd := exec.Command(harness.Binary(w), append(args, "--", "./sh", "-s", "$HOME *")...)
+	w.startWith(append(flags, "--", "./sh", "-s", "$HOME *")...)
+}
+
+// startWith starts a worker with these flags and this command.
+func (w *workTrial) startWith(args ...string) {
+	args = append([]string{"work", "idle, " + w.queue, "-url", w.server.Addr}, args...)
+	cmd := exec.Command(harness.Binary(w), args...)
 	cmd.Dir = w.dir
 	w.worker = harness.SpawnGroup(w.T, cmd)
 	w.awaitOutput("worker starting")
@@ -120,8 +136,10 @@ func (w *workTrial) putWatched(script string) (id any, awaitExit func()) {
 // A job that runs untilReleased waits until the test calls release.
 const untilReleased = "until [ -e released ] || [ ! -e sh ]; do sleep 0.05; done"
 
-func (w *workTrial) release() {
-	if err := os.WriteFile(filepath.Join(w.dir, "released"), nil, 0o600); err != nil {
+func (w *workTrial) release() { w.writeFile("released", "") }
+
+func (w *workTrial) writeFile(name, content string) {
+	if err := os.WriteFile(filepath.Join(w.dir, name), []byte(content), 0o600); err != nil {
 		w.Fatal(err)
 	}
 }
@@ -182,7 +200,7 @@ func (w *workTrial) repeatedSIGTERM() {
 
 func (w *workTrial) killedWorker() {
 	w.start()
-	_, awaitExit := w.putWatched("trap '' TERM; sleep 600 & echo begun; wait")
+	_, awaitExit := w.putWatched("trap '' TERM; sleep 600 & echo begun >&2; wait") // copied once the guard knows the command
 	w.awaitOutput("begun")
 	syscall.Kill(-w.worker.Pid, syscall.SIGKILL)
 	awaitExit()
@@ -223,6 +241,105 @@ func (w *workTrial) closedOutput() {
 	cmd.ExtraFiles = []*os.File{writeEnd}
 	harness.Spawn(w.T, cmd).WantExit(cli.ExitNoInput)
 	w.awaitMessage(id, "ready")
+}
+
+func (w *workTrial) newline() {
+	w.startWith("-newline", "--", "sh", "-c", `echo "lines: $(while read -r line; do printf '<%s>' "$line"; done)."`)
+	for body, want := range map[string]string{"a": "<a>", "b\n": "<b>", "": "<>", "c\nd": "<c><d>"} {
+		w.put(body)
+		w.awaitOutput("lines: " + want + ".")
+	}
+}
+
+func (w *workTrial) variables() {
+	w.startWith("--", "sh", "-c", `echo "<$QSERVER_JOB_FLAGS|$QSERVER_JOB_TRACE|$QSERVER_JOB_GROUP|$QSERVER_JOB_KEY>"`)
+	producer := memcache.New(w.server.Addr)
+	producer.Timeout = time.Minute
+	defer producer.Close()
+
+	for want, job := range map[string]*memcache.Item{
+		"<4294967295|req-1|a b|$é>": {Key: w.queue + "/trace=req-1/group=a%20b/key=$é", Flags: math.MaxUint32},
+		"<0||a%00|b%00>":            {Key: w.queue + "/group=a%00/key=b%00"},
+		"<0|||>":                    {Key: w.queue},
+	} {
+		if err := producer.Set(job); err != nil {
+			w.Fatalf("set %s: %v", job.Key, err)
+		}
+		w.awaitOutput(want)
+	}
+}
+
+func (w *workTrial) emptyScript() {
+	w.writeFile("job", "cat")
+	w.startWith("--", "sh", "job")
+	w.writeFile("job", "")
+	id := w.put("hello")
+	w.worker.WantExit(cli.ExitNoInput)
+	w.awaitOutput(`"job" is empty`)
+	w.awaitMessage(id, "ready")
+}
+
+func (w *workTrial) overwrittenScript() {
+	w.server.API(w, "PATCH queues/"+w.queue+"/settings", map[string]any{"backoff": "fixed:10ms"})
+	w.writeFile("job", "sh\n")
+	w.startWith("--", "sh", "job")
+	w.put("cp job new; echo >>new; mv new job; echo renamed $QSERVER_JOB_ATTEMPT")
+	w.put("echo >>job; echo wrote $QSERVER_JOB_ATTEMPT")
+	w.awaitAcks()
+	w.awaitOutput("overwritten while it ran")
+	w.awaitOutput("wrote 2")
+	if output := w.worker.Output(); strings.Contains(output, "renamed 2") {
+		w.Errorf("a job ran twice after its script was replaced by rename, want once:\n%s", output)
+	}
+}
+
+// With job control, the reader leaves the command's process group, and so survives the worker.
+func (w *workTrial) wholeBody() {
+	w.writeFile("sh", "") // for untilReleased
+	w.startWith("--", "bash", "-c", "set -m; (echo begun >&2; "+untilReleased+"; wc -c >count) & wait")
+	w.put(strings.Repeat("x", 600_000))
+	w.awaitOutput("begun")
+	w.worker.Signal(syscall.SIGKILL)
+	w.awaitOutput("the worker died")
+	w.release()
+
+	var count []byte
+	harness.Eventually(w, "the reader's count", func() bool {
+		count, _ = os.ReadFile(filepath.Join(w.dir, "count"))
+		return len(count) > 0
+	})
+	if got := strings.TrimSpace(string(count)); got != "600000" {
+		w.Errorf("after kill -9 of the worker, the reader got %s bytes, want 600000", got)
+	}
+}
+
+// startBlocked starts a worker whose standard error is a pipe that nothing reads.
+func (w *workTrial) startBlocked(timeout string) {
+	readEnd, writeEnd, err := os.Pipe()
+	if err != nil {
+		w.Fatal(err)
+	}
+	defer writeEnd.Close()
+
+	cmd := exec.Command("sh", "-c", `exec "$@" 2>&3`, "sh",
+		harness.Binary(w), "work", w.queue, "-url", w.server.Addr, "-timeout", timeout, "--", "sh")
+	cmd.ExtraFiles = []*os.File{writeEnd}
+	w.worker = harness.Spawn(w.T, cmd)
+	w.Cleanup(func() { readEnd.Close() })
+}
+
+func (w *workTrial) blockedTimeout() {
+	w.startBlocked("500ms")
+	w.wantError(w.put("exec yes >&2"), "delayed", "timeout after 500ms")
+}
+
+func (w *workTrial) blockedSIGTERM() {
+	w.startBlocked("1h")
+	id := w.put("echo begun; yes noise | head -n 500000 >&2; echo the end >&2; exit 1")
+	w.awaitOutput("begun")
+	w.worker.Signal(syscall.SIGTERM)
+	w.worker.WantExit(0)
+	w.wantError(id, "delayed", "exit status 1: the end\n")
 }
 
 // No server listens at the URL, so a worker that got as far as taking jobs would wait for one.

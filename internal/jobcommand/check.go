@@ -28,6 +28,9 @@ func Check(program string) error {
 	if err != nil {
 		return err
 	}
+	if len(head) == 0 {
+		return errors.New("it is empty")
+	}
 	if script, ok := bytes.CutPrefix(head, []byte("#!")); ok {
 		line, _, _ := strings.Cut(string(script), "\n")
 		return checkInterpreter(line)

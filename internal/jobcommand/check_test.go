@@ -31,7 +31,7 @@ func TestCheck(t *testing.T) {
 		"\xff\xfe#\x00!\x00/\x00b\x00":  "byte order mark",
 		"\n#!/bin/sh\n":                 "first line",
 		"#!\n":                          "first line",
-		"":                              "first line",
+		"":                              "is empty",
 	}
 	if shell, _ := os.ReadFile("/bin/sh"); bytes.Contains(shell, []byte("/ld-")) { // not on macOS
 		files[strings.Replace(string(shell), "/ld-", "/no-", 1)] = "built for another system"

@@ -25,7 +25,7 @@ func TestGuardKillsOnlyRunningCommands(t *testing.T) {
 	}
 	defer guard.Close()
 	start := func() *process {
-		p, err := startProcess(exec.Command("sleep", "600"), io.Discard)
+		p, err := startProcess(exec.Command("sleep", "600"), nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -2,10 +2,10 @@ package jobcommand
 
 import (
 	"context"
-	"io"
 	"os"
 	"os/exec"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -14,69 +14,75 @@ import (
 
 const (
 	killDelay  = 5 * time.Second // between SIGTERM and SIGKILL
-	outputWait = time.Second     // for the end of standard error, once the command has exited
+	outputWait = time.Second     // for the end of standard error, once the command has exited; also for a blocked Output
 )
 
 // process is one run of the command.
 type process struct {
 	cmd         *exec.Cmd
-	stdin       io.WriteCloser
 	stderrPipe  *os.File // the read end
 	stderrTail  tail
 	stderrEnded chan struct{} // closed when all of standard error has been copied
+	stderrLost  atomic.Bool   // some of it may not have reached the Output
 	termination sync.Once
 }
 
-// startProcess starts cmd, and copies its standard error to stderr.
-func startProcess(cmd *exec.Cmd, stderr io.Writer) (*process, error) {
+// startProcess starts cmd with body as its standard input. The caller must then run copyStderr.
+func startProcess(cmd *exec.Cmd, body []byte) (*process, error) {
+	input, err := openInput(body)
+	if err != nil {
+		return nil, err
+	}
+	defer input.Close()
+
 	// With a pipe made by os/exec, Wait would either wait for the command's background processes or break their pipe.
 	readEnd, writeEnd, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
 	defer writeEnd.Close()
-	p := &process{cmd: cmd, stderrPipe: readEnd, stderrEnded: make(chan struct{})}
-	go p.copyStderr(stderr)
 
-	p.stdin, err = cmd.StdinPipe()
-	if err != nil {
-		return nil, err
-	}
+	cmd.Stdin = input
 	cmd.Stderr = writeEnd
 	// A new session is also a new process group. It has no terminal, so Ctrl-C does not reach the command, and a password prompt
 	// fails instead of waiting forever.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	killWithParent(cmd.SysProcAttr)
 	if err := cmd.Start(); err != nil {
+		readEnd.Close()
 		return nil, err
 	}
-	return p, nil
+	return &process{cmd: cmd, stderrPipe: readEnd, stderrEnded: make(chan struct{})}, nil
 }
 
 // group returns the ID of the command's process group.
 func (p *process) group() int { return p.cmd.Process.Pid }
 
-// feed writes the command's input. It returns at the latest when wait does, which closes the pipe.
-func (p *process) feed(body []byte) {
-	p.stdin.Write(body) // fails if the command does not read all of it, which is allowed
-	p.stdin.Close()
-}
-
 // copyBuffers hold as much as a pipe does. A read then takes whole writes, so the lines of concurrent commands stay intact.
 var copyBuffers = sync.Pool{New: func() any { return new([64 << 10]byte) }}
 
-func (p *process) copyStderr(to io.Writer) {
+// copyStderr reads standard error to its end. The tail also gets the parts that a blocked output misses.
+func (p *process) copyStderr(job context.Context, to *Output) {
 	defer close(p.stderrEnded)
 	defer p.stderrPipe.Close()
 	buffer := copyBuffers.Get().(*[64 << 10]byte)
 	defer copyBuffers.Put(buffer)
+
+	blocked := false
 	for {
 		n, err := p.stderrPipe.Read(buffer[:])
 		if err != nil {
 			return
 		}
 		p.stderrTail.add(buffer[:n])
-		to.Write(buffer[:n]) // a log on a full disk must not fail the job
+
+		if blocked && to.busy() {
+			continue
+		}
+		blocked = !to.write(job, buffer[:n])
+		if blocked {
+			p.stderrLost.Store(true)
+		}
 	}
 }
 
@@ -101,7 +107,7 @@ func (p *process) awaitOutput() bool {
 	if !isDisconnected(p.stderrPipe) {
 		return false
 	}
-	<-p.stderrEnded // the worker's own output is slow
+	<-p.stderrEnded // the worker's own output is slow; Output.write limits this wait
 	return true
 }
 

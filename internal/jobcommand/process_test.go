@@ -2,6 +2,7 @@ package jobcommand
 
 import (
 	"io"
+	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -12,12 +13,22 @@ import (
 func TestSlowLogKeepsTheEndOfStderr(t *testing.T) {
 	logReader, log := io.Pipe()
 	defer log.Close()
-	p, err := startProcess(exec.Command("sh", "-c", "echo first >&2; cat >&2"), log)
+	resumed, resume, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
+	defer resumed.Close()
+
+	cmd := exec.Command("sh", "-c", "echo first >&2; cat <&3; cat >&2")
+	cmd.ExtraFiles = []*os.File{resumed}
+	p, err := startProcess(cmd, []byte("reason"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	go p.copyStderr(t.Context(), NewOutput(log, nil))
 	logReader.Read(make([]byte, 1))
-	p.feed([]byte("reason"))
+	resume.Close()
+
 	if err := p.wait(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -25,5 +36,8 @@ func TestSlowLogKeepsTheEndOfStderr(t *testing.T) {
 	ended := p.awaitOutput()
 	if got := p.stderrTail.summary(); !ended || !strings.HasPrefix(got, "reason") {
 		t.Errorf("got %q; the output has ended: %v", got, ended)
+	}
+	if p.stderrLost.Load() {
+		t.Error("output was dropped for a slow reader, want all of it written")
 	}
 }

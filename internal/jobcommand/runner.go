@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"runtime"
 	"slices"
+	"strings"
 	"time"
 
 	qserver "qserver/clients/go"
@@ -18,14 +19,16 @@ import (
 // exitPermanent is the status with which a command rejects its job for good. It is EX_DATAERR of sysexits.h.
 const exitPermanent = 65
 
-// Runner runs one command for each job. It is safe for concurrent use if its writers are. All fields but Timeout are required.
+// Runner runs one command for each job. It is safe for concurrent use if Stdout is. Scripts, Newline and Timeout are optional.
 type Runner struct {
 	Command []string      // the program and its arguments
+	Scripts Scripts       // those of Command
+	Newline bool          // whether to add a line end to a body that lacks one
 	Environ []string      // the job's own variables are added to these
 	Timeout time.Duration // 0 means none
 	Stdout  io.Writer
-	Stderr  io.Writer
-	Logger  *slog.Logger
+	Stderr  *Output
+	Logger  *slog.Logger // must not block
 	Guard   *Guard
 }
 
@@ -35,6 +38,23 @@ func (r *Runner) Handle(ctx context.Context, job *qserver.Job) error {
 	if stdout, ok := r.Stdout.(*os.File); ok && isDisconnected(stdout) { // every command that prints would fail
 		return fmt.Errorf("%w: the reader of its standard output has exited", qserver.ErrCannotWork)
 	}
+	scripts, err := r.Scripts.stat()
+	if err != nil {
+		return fmt.Errorf("%w: %w", qserver.ErrCannotWork, err)
+	}
+
+	if err := r.run(ctx, job); err != nil {
+		return err
+	}
+
+	if strings.HasPrefix(job.PreviousError, errOverwritten.Error()) {
+		return nil // or a job that deploys its own script would never finish
+	}
+	return r.Scripts.checkUnchanged(scripts)
+}
+
+// run returns nil if the command exits with status 0 in time.
+func (r *Runner) run(ctx context.Context, job *qserver.Job) error {
 	if r.Timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, r.Timeout, fmt.Errorf("timeout after %v", r.Timeout))
@@ -44,16 +64,24 @@ func (r *Runner) Handle(ctx context.Context, job *qserver.Job) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 
-	p, err := startProcess(r.commandFor(job), r.Stderr)
+	body := job.Body
+	if r.Newline {
+		body = withLineEnd(body)
+	}
+	p, err := startProcess(r.commandFor(job), body)
 	if err != nil {
 		return fmt.Errorf("%w: %w", qserver.ErrCannotWork, err)
 	}
 	r.Guard.add(p.group())
 	defer r.Guard.remove(p.group())
 
-	go p.feed(job.Body)
+	go p.copyStderr(ctx, r.Stderr)
 	failure := p.wait(ctx)
 	outputEnded := p.awaitOutput()
+	if p.stderrLost.Load() {
+		r.Logger.Warn("standard error was blocked, so some of the command's output may be missing", "queue", job.Queue, "id", job.ID)
+	}
+
 	if failure == nil {
 		if !outputEnded {
 			r.Logger.Warn("the command succeeded, but its standard error is still open; the job does not wait for background processes",
@@ -72,9 +100,16 @@ func (r *Runner) commandFor(job *qserver.Job) *exec.Cmd {
 		"QSERVER_JOB_QUEUE=" + job.Queue,
 		fmt.Sprint("QSERVER_JOB_ID=", job.ID),
 		fmt.Sprint("QSERVER_JOB_ATTEMPT=", job.Attempt),
+		fmt.Sprint("QSERVER_JOB_FLAGS=", job.Flags),
+		"QSERVER_JOB_TRACE=" + escapeNUL(job.Trace),
+		"QSERVER_JOB_GROUP=" + escapeNUL(job.Group),
+		"QSERVER_JOB_KEY=" + escapeNUL(job.Key),
 	})
 	return cmd
 }
+
+// escapeNUL replaces the one byte that a variable cannot hold. A job with it would otherwise stop every worker.
+func escapeNUL(value string) string { return strings.ReplaceAll(value, "\x00", "%00") }
 
 // jobError combines the way in which a command ended with what it printed last.
 func jobError(failure error, stderr string) error {
