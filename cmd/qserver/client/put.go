@@ -3,7 +3,6 @@ package client
 import (
 	"context"
 	"encoding/json"
-	"flag"
 	"fmt"
 	"io"
 	"net/http"
@@ -28,6 +27,10 @@ func putCommand() cli.Command {
 With -lines, lines are sent as they arrive. SIGTERM or Ctrl-C still sends the complete lines that
 were read. After a signal or an error, put fails and names the line at which to resume.
 
+A shell's "while read" skips a body without a line end, so let the worker add it back:
+
+  qserver work mail -newline -- ./send-mail
+
   -lines           enqueue each line of standard input, without its LF or CRLF; strips a byte
                    order mark and converts UTF-16 to UTF-8; refuses CR-only line ends and a
                    pretty-printed JSON array
@@ -51,29 +54,6 @@ were read. After a signal or an error, put fails and names the line at which to 
 	}
 }
 
-// newMessage is a message to enqueue. Its body is always sent in the Base64 field, because it need not be text.
-type newMessage apitypes.NewMessage
-
-func (m *newMessage) declare(flags *flag.FlagSet) {
-	flags.Func("priority", "", optionalNumber(&m.Priority))
-	flags.Func("flags", "", cli.Number(&m.Flags, 0))
-	flags.Func("group", "", nameFlag(&m.Group))
-	flags.Func("key", "", nameFlag(&m.Key))
-	flags.BoolVar(&m.Unique, "unique", false, "")
-	flags.Func("group-limit", "", limitFlag(&m.GroupLimit))
-	for name, value := range map[string]*string{"delay": &m.Delay, "ttl": &m.TTL, "lease": &m.Lease, "trace": &m.Trace, "dedup": &m.Dedup} {
-		flags.StringVar(value, name, "", "")
-	}
-}
-
-// optionalNumber returns a parser for a numeric flag without a default. *to stays nil unless the flag is given.
-func optionalNumber(to **uint32) func(string) error {
-	return func(text string) error {
-		*to = new(uint32)
-		return cli.Number(*to, 0)(text)
-	}
-}
-
 func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("put", environ)
 	lines := flags.Bool("lines", false, "")
@@ -90,6 +70,8 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 		return cli.UsageError("put: -dedup with -lines would keep only the first line")
 	case *lines && m.Key != nil:
 		return cli.UsageError("put: -key with -lines would keep only one line")
+	case m.Unique && m.Key == nil:
+		return cli.UsageError("put: -unique needs -key")
 	case *lines:
 		ctx, stop := cli.Stoppable(ctx)
 		defer stop()
@@ -105,27 +87,48 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 		return sender.run(ctx, os.Stdin)
 	case len(operands) == 2:
 		m.Base64 = []byte(operands[1])
+		if operands[1] == "-" {
+			fmt.Fprintln(stderr, `qserver: warning: the body is the character "-"; to enqueue standard input, omit BODY`)
+		}
 	default:
 		if m.Base64, err = readBody(os.Stdin, newBodyLimit(ctx, r, operands[0])); err != nil {
 			return err
 		}
 	}
+
 	var answer apitypes.Enqueued
 	if err := r.Send(ctx, http.MethodPost, queuePath(operands[0], "messages"), m, &answer); err != nil {
 		return err
 	}
+
+	outcome := m.outcome(operands[0], answer)
 	if *asJSON {
-		return json.NewEncoder(stdout).Encode(answer)
+		err = json.NewEncoder(stdout).Encode(answer)
+	} else {
+		_, err = fmt.Fprintln(stdout, outcome)
 	}
-	text := cli.Quoted(operands[0]) + " already received a message with this -dedup ID: nothing was enqueued"
-	if m.Unique && m.Dedup == "" {
-		text = cli.Quoted(operands[0]) + " already has a message with this -key: nothing was enqueued"
-	} else if m.Unique {
-		text = cli.Quoted(operands[0]) + " already has a message with this -key, or received this -dedup ID: nothing was enqueued"
+	return unprintedError(outcome, err)
+}
+
+// outcome describes the server's response to the message.
+func (m *newMessage) outcome(queue string, response apitypes.Enqueued) string {
+	name := cli.Quoted(queue)
+	switch {
+	case len(response.IDs) == 1 && response.IDs[0] != 0:
+		return fmt.Sprintf("message %d enqueued in %s", response.IDs[0], name)
+	case !m.Unique:
+		return name + " already received a message with this -dedup ID: nothing was enqueued"
+	case m.Dedup == "":
+		return name + " already has a message with this -key: nothing was enqueued"
 	}
-	if len(answer.IDs) == 1 && answer.IDs[0] != 0 {
-		text = fmt.Sprintf("message %d enqueued in %s", answer.IDs[0], cli.Quoted(operands[0]))
+	return name + " already has a message with this -key, or received this -dedup ID: nothing was enqueued"
+}
+
+// unprintedError adds an outcome to the error from printing it, so that the user does not enqueue the messages again.
+// It returns nil if err is nil.
+func unprintedError(outcome string, err error) error {
+	if err == nil {
+		return nil
 	}
-	_, err = fmt.Fprintln(stdout, text)
-	return err
+	return fmt.Errorf("%s, but the result could not be printed: %w", outcome, err)
 }

@@ -95,6 +95,21 @@ var arrayStart = regexp.MustCompile(`^\s*\[\s*(\{|$)`)
 
 const arrayAdvice = "the input looks like a JSON array, but -lines expects NDJSON, with one message per line; convert it with: jq -c '.[]' FILE"
 
+// opensJSON reports whether a trimmed line starts a JSON value that continues on the next line.
+func opensJSON(line []byte) bool {
+	if bytes.HasPrefix(line, []byte(`{"`)) {
+		return bytes.ContainsAny(line[len(line)-1:], ",{[")
+	}
+	return string(line) == "{" || string(line) == "["
+}
+
+const convertUTF16 = "iconv -f UTF-16 -t UTF-8 FILE"
+
+// isCutUTF16 reports whether a line starts or ends with a zero byte, which is the other half of an LF in UTF-16.
+func isCutUTF16(line []byte) bool {
+	return bytes.HasPrefix(line, []byte{0}) || bytes.HasSuffix(line, []byte{0})
+}
+
 // inputError names the input that caused err, which may be nil.
 func inputError(name string, err error) error {
 	if _, ok := errors.AsType[textfile.TooLargeError](err); ok {

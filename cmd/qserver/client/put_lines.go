@@ -56,6 +56,7 @@ type lineSender struct {
 	read    int                // number of lines read so far
 	stored  int                // number of lines that the server has acknowledged
 	blank   int                // number of blank lines read
+	warned  bool               // whether garbled input has been reported
 	sendErr error              // once it is set, nothing more is sent
 }
 
@@ -70,25 +71,35 @@ func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
 	requests, cancel := outlast(ctx, sendGrace)
 	defer cancel()
 
-	readErr := s.readLines(ctx, requests, stdin)
+	stream := &streamReader{ctx: ctx, file: stdin, flush: func() error { return s.flush(requests) }}
+	readErr := s.readLines(ctx, requests, stream)
 	sendErr := s.flush(requests)
 	err = cmp.Or(sendErr, readErr)
 	if s.blank > 0 && !s.raw && sendErr == nil {
 		fmt.Fprintf(s.stderr, "qserver: warning: %d blank %s enqueued too; filter such lines out with grep '[^[:space:]]'\n", s.blank, cli.Plural(s.blank, "line"))
 	}
+
 	summary := fmt.Sprintf("%d %s enqueued in %s", s.stored, cli.Plural(s.stored, "message"), cli.Quoted(s.queue))
 	if errors.Is(err, cli.ErrInterrupted) {
 		err = fmt.Errorf("%w: %s", cli.ErrInterrupted, summary)
 	}
+	if err == nil && !s.asJSON {
+		_, err = fmt.Fprintln(s.stdout, summary)
+		err = unprintedError(summary, err)
+	}
 	if err != nil && s.stored > 0 {
-		return fmt.Errorf("%w; to resume at line %d: tail -n +%[2]d FILE | qserver put -lines …; "+
-			"if the input already came from tail -n +N, repeat that command with %d added to N instead", err, s.stored+1, s.stored)
+		return fmt.Errorf("%w; to resume at line %d: %s", err, s.stored+1, s.resumeAdvice(stream))
 	}
-	if err != nil || s.asJSON {
-		return err
-	}
-	_, err = fmt.Fprintln(s.stdout, summary)
 	return err
+}
+
+// resumeAdvice says how to enqueue the lines of stream that have not been stored.
+func (s *lineSender) resumeAdvice(stream *streamReader) string {
+	if stream.isUTF16() && !s.raw { // tail would drop the byte order mark, and could cut a character in half
+		return fmt.Sprintf("%s | tail -n +%d | qserver put -lines …", convertUTF16, s.stored+1)
+	}
+	return fmt.Sprintf("tail -n +%d FILE | qserver put -lines …; "+
+		"if the input already came from tail -n +N, repeat that command with %d added to N instead", s.stored+1, s.stored)
 }
 
 // outlast returns a context that ends a grace period after ctx does.
@@ -103,8 +114,8 @@ func outlast(ctx context.Context, grace time.Duration) (context.Context, context
 
 // readLines adds lines to the batch, and sends it whenever it is full or the input pauses. The caller must send the
 // last batch. Canceling ctx stops the reading, and canceling requests stops the sending.
-func (s *lineSender) readLines(ctx, requests context.Context, stdin *os.File) error {
-	var input io.Reader = &streamReader{ctx: ctx, file: stdin, flush: func() error { return s.flush(requests) }}
+func (s *lineSender) readLines(ctx, requests context.Context, stream *streamReader) error {
+	var input io.Reader = stream
 	if !s.raw {
 		input = textfile.NewReader(input)
 	}
@@ -113,7 +124,7 @@ func (s *lineSender) readLines(ctx, requests context.Context, stdin *os.File) er
 	for {
 		line, err := readLine(lines, s.read+1, limit)
 		if err == io.EOF {
-			return s.addUnterminated(ctx, line, stdin)
+			return s.addUnterminated(ctx, line, stream.file)
 		}
 		if err != nil {
 			return err
@@ -157,20 +168,45 @@ func (s *lineSender) add(line []byte) error {
 	body := bytes.TrimSuffix(line, []byte("\n"))
 	if !s.raw {
 		body = textfile.FirstLine(line)
-	}
-	if s.read == 0 && !s.raw && arrayStart.Match(body) {
-		if string(bytes.TrimSpace(body)) == "[" {
-			return errArrayLines
+		if err := s.checkFormat(body); err != nil {
+			return err
 		}
-		fmt.Fprintln(s.stderr, "qserver: warning: enqueuing each line as it is:", arrayAdvice)
 	}
 	if len(bytes.TrimSpace(body)) == 0 {
 		s.blank++
 	}
+
 	s.read++
 	message := s.template
 	message.Base64 = body
 	return json.NewEncoder(&s.batch).Encode(message)
+}
+
+// checkFormat warns, once, if the next line suggests that the input is not one message per line. It refuses a
+// pretty-printed JSON array.
+func (s *lineSender) checkFormat(line []byte) error {
+	if s.warned {
+		return nil
+	}
+
+	var advice string
+	line = bytes.TrimSpace(line)
+	switch {
+	case s.read == 0 && string(line) == "[":
+		return errArrayLines
+	case s.read == 0 && arrayStart.Match(line):
+		advice = arrayAdvice
+	case opensJSON(line):
+		advice = fmt.Sprintf("line %d looks like a fragment of JSON; print each value on one line, as jq -c does", s.read+1)
+	case isCutUTF16(line):
+		advice = fmt.Sprintf("line %d looks like UTF-16 without a byte order mark; convert the whole file first: %s", s.read+1, convertUTF16)
+	default:
+		return nil
+	}
+
+	s.warned = true
+	fmt.Fprintln(s.stderr, "qserver: warning: enqueuing each line as it is:", advice)
+	return nil
 }
 
 // flush sends the batch. After a failure, it always returns that error.

@@ -136,3 +136,34 @@ func TestRequestsOutlastTheSignalBriefly(t *testing.T) {
 		}
 	})
 }
+
+func TestGarbledLinesCauseOneWarning(t *testing.T) {
+	for _, tt := range []struct{ input, advice string }{
+		{"{\n  \"to\": 1\n}\n{\n  \"to\": 2\n}\n", "jq -c"},
+		{"null\r\n[\r\n  1\r\n]\r\n", "jq -c"},
+		{"{\"to\": 1,\n \"cc\": 2}\n", "jq -c"},
+		{"\x00b\x00\n\x00c\x00\n\x00", "iconv"}, // the tail of a UTF-16LE file
+		{"\x00b\x00\n\x00c\x00\n", "iconv"},     // and of a UTF-16BE file
+		{"\xff\xfeb\x00\n\x00", ""},
+		{"{\"to\": 1}\n{}\n[1]\n[INFO] Dear Ann,\n{name},\n", ""},
+	} {
+		for _, raw := range []bool{false, true} {
+			var stderr strings.Builder
+			sender := newLineSender(t, func(string) {})
+			sender.stderr = &stderr
+			sender.raw = raw
+			if err := sender.run(t.Context(), fileWith(t, tt.input)); err != nil {
+				t.Fatalf("input %q, -raw=%v: got %v, want success", tt.input, raw, err)
+			}
+
+			got := stderr.String()
+			if raw || tt.advice == "" {
+				if got != "" {
+					t.Errorf("input %q, -raw=%v: got %q, want no warning", tt.input, raw, got)
+				}
+			} else if strings.Count(got, tt.advice) != 1 {
+				t.Errorf("input %q: got %q, want one warning that advises %s", tt.input, got, tt.advice)
+			}
+		}
+	}
+}

@@ -31,6 +31,7 @@ type streamReader struct {
 
 	flushAt         time.Time // zero if nothing has been read since the last flush
 	readAfterSignal int       // bytes
+	start           string    // the first two bytes of the input
 }
 
 func (r *streamReader) Read(p []byte) (int, error) {
@@ -38,6 +39,7 @@ func (r *streamReader) Read(p []byte) (int, error) {
 		return 0, err
 	}
 	n, err := r.file.Read(p)
+	r.start += string(p[:min(n, 2-len(r.start))])
 	if r.flushAt.IsZero() {
 		r.flushAt = time.Now().Add(gatherTime)
 	}
@@ -48,6 +50,11 @@ func (r *streamReader) Read(p []byte) (int, error) {
 		}
 	}
 	return n, err
+}
+
+// isUTF16 reports whether the input began with a UTF-16 byte order mark.
+func (r *streamReader) isUTF16() bool {
+	return r.start == "\xff\xfe" || r.start == "\xfe\xff"
 }
 
 // awaitInput returns nil once a read would not block. It calls flush if no input arrives by flushAt. After ctx is

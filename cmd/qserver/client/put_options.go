@@ -1,0 +1,72 @@
+package client
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"time"
+	"unicode/utf8"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/internal/apitypes"
+	"qserver/internal/value"
+	"qserver/storage/queue"
+)
+
+// These are the server's limits. put checks them too, so that a wrong flag is a usage error and consumes no input.
+const (
+	maxDelayOrTTL = 100 * 365 * 24 * time.Hour
+	maxLease      = 30 * 24 * time.Hour
+	maxDedupBytes = 8 << 10
+)
+
+// newMessage is a message to enqueue. Its body is always sent in the Base64 field, because it need not be text.
+type newMessage apitypes.NewMessage
+
+func (m *newMessage) declare(flags *flag.FlagSet) {
+	flags.Func("priority", "", optionalNumber(&m.Priority))
+	flags.Func("flags", "", cli.Number(&m.Flags, 0))
+	flags.Func("group", "", nameFlag(&m.Group))
+	flags.Func("key", "", nameFlag(&m.Key))
+	flags.BoolVar(&m.Unique, "unique", false, "")
+	flags.Func("group-limit", "", limitFlag(&m.GroupLimit))
+	flags.Func("delay", "", optionalDuration(&m.Delay, 0, maxDelayOrTTL))
+	flags.Func("ttl", "", optionalDuration(&m.TTL, time.Millisecond, maxDelayOrTTL))
+	flags.Func("lease", "", optionalDuration(&m.Lease, time.Second, maxLease))
+	flags.Func("trace", "", boundedText(&m.Trace, queue.MaxTrace))
+	flags.Func("dedup", "", boundedText(&m.Dedup, maxDedupBytes))
+}
+
+// optionalNumber returns a parser for a numeric flag without a default. *to stays nil unless the flag is given.
+func optionalNumber(to **uint32) func(string) error {
+	return func(text string) error {
+		*to = new(uint32)
+		return cli.Number(*to, 0)(text)
+	}
+}
+
+// optionalDuration returns a flag parser that checks a duration and stores its text. An empty text selects the queue's
+// default.
+func optionalDuration(to *string, least, most time.Duration) func(string) error {
+	return func(text string) error {
+		*to = text
+		if text == "" {
+			return nil
+		}
+		return value.Duration(new(time.Duration), least, most)(text)
+	}
+}
+
+// boundedText returns a flag parser that accepts UTF-8 of up to maxBytes.
+func boundedText(to *string, maxBytes int) func(string) error {
+	return func(text string) error {
+		if len(text) > maxBytes {
+			return fmt.Errorf("expected at most %d bytes", maxBytes)
+		}
+		if !utf8.ValidString(text) {
+			return errors.New("not valid UTF-8")
+		}
+		*to = text
+		return nil
+	}
+}
