@@ -6,6 +6,7 @@ import (
 	"flag"
 	"io"
 	"math"
+	"slices"
 
 	"qserver/cmd/qserver/config"
 	"qserver/internal/terminal"
@@ -33,9 +34,18 @@ func Escaping(commands ...Command) (escaping []Command) {
 	return escaping
 }
 
-// ParseOperands reads a subcommand's flags and returns the other arguments.
+// ParseOperands reads a subcommand's flags and returns the other arguments. If the subcommand deletes, moves or changes
+// membership, an empty operand and an empty or repeated selector are usage errors.
 func ParseOperands(flags *flag.FlagSet, args []string) ([]string, error) {
+	strict := slices.Contains(strictCommands, flags.Name())
+	if strict {
+		guardSelectors(flags, args)
+	}
+
 	operands, err := config.ParseArgs(flags, args)
+	if strict && slices.Contains(operands, "") {
+		err = errors.New("an argument is empty")
+	}
 	if err != nil && !errors.Is(err, flag.ErrHelp) {
 		err = UsageError("%s: %w (qserver %s -help)", flags.Name(), err, flags.Name())
 	}

@@ -1,7 +1,10 @@
 package client
 
 import (
+	"bytes"
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -22,7 +25,7 @@ func clusterCommand() cli.Command {
 		Short: "show cluster status or change membership",
 		Help: `Without arguments, shows the leader, each follower's lag and any problems. Works on any node.
 Exits with 0 only if all nodes work and have caught up, so that one of them can be stopped.
-With -json, it exits with 0 even if the cluster is unhealthy.
+With -json, it exits with 0 even if the cluster is unhealthy: read "healthy" and "problem".
 
   qserver cluster add ADDRESS      add a node; start it first, with an empty data directory
   qserver cluster remove ADDRESS   remove a node; it exits if it is running
@@ -68,9 +71,10 @@ func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.W
 	if err != nil {
 		return err
 	}
+
 	if len(operands) == 0 {
 		if *asJSON {
-			return decodeOrPrint(ctx, r, http.MethodGet, cluster.StatusPath, nil, new(cluster.Status), true, stdout)
+			return printClusterJSON(ctx, r, stdout)
 		}
 		s, err := cluster.Check(ctx, func() (s cluster.Status, err error) {
 			err = decodeOrPrint(ctx, r, http.MethodGet, cluster.StatusPath, nil, &s, false, stdout)
@@ -81,6 +85,7 @@ func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.W
 		}
 		return writeCluster(cli.NewScreen(stdout, environ), &s)
 	}
+
 	changes := map[string]struct{ method, path, done string }{
 		"add":    {http.MethodPost, cluster.MembersPath, "%s is a member; it becomes a voter once it has caught up\n"},
 		"remove": {http.MethodDelete, cluster.MembersPath, "%s is no longer a member\n"},
@@ -90,12 +95,19 @@ func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.W
 	change, known := changes[action]
 	switch {
 	case action == "recover" && len(operands) == 2:
+		if err := cli.OnlyFlags(flags, "cluster recover", "look from-store"); err != nil {
+			return err
+		}
 		return maintenance.RecoverNode(operands[1], recovery, stdout, stderr)
 	case !known && action != "recover":
 		return cli.UsageError("cluster %s: expected add, remove, lead or recover (qserver cluster -help)", action)
 	case len(operands) != 2:
 		return cli.UsageError("cluster %s: expected one address, or a data directory for recover (qserver cluster -help)", action)
 	}
+	if err := cli.OnlyFlags(flags, "cluster "+action, remote.Flags+" json"); err != nil {
+		return err
+	}
+
 	var at string
 	if err := config.Address(&at)(operands[1]); err != nil {
 		return cli.UsageError("cluster %s %s: %w", action, operands[1], err)
@@ -110,6 +122,31 @@ func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.W
 	}
 	_, err = fmt.Fprintf(stdout, change.done, at)
 	return err
+}
+
+// printClusterJSON prints the server's status of the cluster, followed by the verdict that the text form gives as its
+// exit code.
+func printClusterJSON(ctx context.Context, r *remote.Server, stdout io.Writer) error {
+	var response json.RawMessage
+	s, err := cluster.Check(ctx, func() (s cluster.Status, err error) {
+		if err = r.Send(ctx, http.MethodGet, cluster.StatusPath, nil, &response); err == nil {
+			err = json.Unmarshal(response, &s)
+		}
+		return s, err
+	})
+	if response == nil { // not even the first request succeeded
+		return err
+	}
+
+	added := `"healthy":true`
+	if problem := cmp.Or(err, s.Err()); problem != nil && s.Role != "alone" {
+		text, _ := json.Marshal(problem.Error()) // cannot fail for a string
+		added = `"healthy":false,"problem":` + string(text)
+	}
+
+	// Appending keeps the order of the server's fields, and those that only a newer server knows.
+	response = fmt.Appendf(bytes.TrimSuffix(response, []byte("}")), ",%s}", added)
+	return json.NewEncoder(stdout).Encode(response)
 }
 
 // writeCluster prints the cluster's status as text. It returns an error if the cluster is unhealthy, so that scripts

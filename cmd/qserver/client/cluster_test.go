@@ -38,6 +38,30 @@ func TestClusterJudgesOlderNodesByTheirLSNs(t *testing.T) {
 			if !strings.Contains(out.String(), "c:1     "+tt.want) || (err == nil) != (tt.want == "follows") || err != nil && cli.ExitCode(err) != cli.ExitNotDone {
 				t.Errorf("got %v, want the state %q:\n%s", err, tt.want, &out)
 			}
+
+			out.Reset()
+			err = runCluster(t.Context(), []string{"-admin", server.URL, "-json"}, nil, &out, &out)
+			if want := fmt.Sprintf(`"healthy":%t`, tt.want == "follows"); err != nil || !strings.Contains(out.String(), want) {
+				t.Errorf("-json: got %v and %s, want success and %s", err, &out, want)
+			}
 		})
+	}
+}
+
+func TestClusterJSONHasAVerdict(t *testing.T) {
+	for fields, added := range map[string]string{
+		`"role":"follower","advice":"start b:1","newer":1`: `"healthy":false,"problem":"no leader: start b:1"`,
+		`"role":"alone"`: `"healthy":true`,
+	} {
+		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprintf(w, "{%s}\n", fields)
+		}))
+		defer server.Close()
+
+		var out strings.Builder
+		err := runCluster(t.Context(), []string{"-admin", server.URL, "-json"}, nil, &out, &out)
+		if want := "{" + fields + "," + added + "}\n"; err != nil || out.String() != want {
+			t.Errorf("{%s}: got %v and %s, want success and %s", fields, err, &out, want)
+		}
 	}
 }

@@ -81,6 +81,12 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	if err := config.Address(&master)(operands[1]); err != nil {
 		return cli.UsageError("rejoin %s: %w", operands[1], err)
 	}
+	if r.Admin != master { // otherwise -admin only repeats the operand
+		if err := cli.OnlyFlags(flags, "rejoin", "server admin-ca repl-secret-file"); err != nil {
+			return err
+		}
+	}
+
 	port, err := r.Port(master) // reads files, so it must run before useDataDir drops privileges
 	if err != nil {
 		return err
