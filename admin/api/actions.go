@@ -48,6 +48,41 @@ func (a *actionRequest) read(r *request) error {
 	case given.Filter != nil:
 		return badRequest{errors.New("filter is empty; to select all messages, leave it out")}
 	}
+
+	if err := a.checkEmptyFields(raw); err != nil {
+		return badRequest{err}
+	}
+	return nil
+}
+
+// checkEmptyFields returns an error if raw, the JSON form of a, has an empty field whose default would select other
+// messages or another destination. A field that is null counts as left out.
+func (a *actionRequest) checkEmptyFields(raw []byte) error {
+	var given struct {
+		State, To *string
+		ToEscaped *string `json:"to_escaped"`
+		Filter    struct {
+			Text        *string
+			FailedUntil *int64 `json:"failed_until_ms"`
+		}
+	}
+	if err := json.Unmarshal(raw, &given); err != nil {
+		return err
+	}
+
+	hasDestination := given.To != nil || given.ToEscaped != nil
+	takesAnyState := a.Do == "delete" || a.Do == "move"
+	switch {
+	case a.Do == "redrive" && hasDestination && a.To+a.ToEscaped == "":
+		return errors.New("to is empty; to keep the messages in their queue, leave it out")
+	case a.IDs != nil: // nothing can widen a list of IDs
+	case takesAnyState && given.State != nil && a.State == "":
+		return errors.New("state is empty; name the state of the messages")
+	case given.Filter.Text != nil && a.Filter.Text == "":
+		return errors.New("text is empty; to select messages with any text, leave it out")
+	case given.Filter.FailedUntil != nil && a.Filter.FailedUntil == 0:
+		return errors.New("failed_until_ms is 0; to select dead letters of any age, leave it out")
+	}
 	return nil
 }
 

@@ -3,6 +3,7 @@ package api
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -41,12 +42,13 @@ type request struct {
 	tokens []semaphore  // the semaphores that the request has acquired
 }
 
-// read decodes a JSON body of at most limit bytes into v. Unknown fields and trailing data are errors.
+// read decodes a JSON body of at most limit bytes into v. Unknown or repeated fields and trailing data are errors.
 func (r *request) read(limit int64, v any) error {
 	in := input{r: r, source: bufio.NewReader(http.MaxBytesReader(r.w, r.Body, limit)), limit: int(limit)}
 	body, err := in.next()
 	if err == nil {
-		err = decode(textfile.Decode(body), v)
+		body = textfile.Decode(body)
+		err = cmp.Or(checkRepeatedFields(body, requestDepth), decode(body, v))
 	}
 	if err == io.EOF {
 		err = errors.New("it is empty")

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"strings"
 	"time"
+
+	"qserver/internal/routes"
 )
 
 // A body above smallBodyBytes occupies one of largeSlots until its response is written, which bounds the memory of all
@@ -18,12 +20,41 @@ const (
 	slotTimeout    = 20 * time.Second // shorter than the HTTP server's read timeout
 )
 
+// input collects the parameters of a call.
+type input struct {
+	route  routes.Route
+	values map[string]string
+	err    error // set if a procedure that changes the store would ignore a parameter
+}
+
+// add sets a parameter, replacing any earlier value.
+func (in *input) add(key, value string) {
+	earlier, repeated := in.values[key]
+	in.values[key] = value
+
+	name := strings.TrimPrefix(in.route.Path, Prefix)
+	deletes := in.route.Has(routes.Mutates) && name != "synchronize"
+	switch {
+	case in.route.AsksForDryRun(key, value):
+		in.refuse(key, "would be ignored: "+name+" has no dry run")
+	case !deletes: // to read or synchronize more than was requested loses nothing
+	case routes.IsSelector(key), value != "" && routes.IsInstruction(key):
+		in.refuse(key, "would be ignored: "+name+" applies to the whole server")
+	case (key == "DB" || key == "ts") && repeated && value != earlier:
+		in.refuse(key, "has several values: give one")
+	}
+}
+
+func (in *input) refuse(key, why string) {
+	in.err = &rpcError{http.StatusBadRequest, "parameter " + key + " " + why}
+}
+
 // readInput merges the query with the body of a POST, which takes precedence.
-func (c *call) readInput() (map[string]string, error) {
-	in := map[string]string{}
-	decodeForm(in, c.r.URL.RawQuery)
+func (c *call) readInput(procedure string) (map[string]string, error) {
+	in := input{route: find(http.MethodPost, procedure).Route, values: map[string]string{}}
+	decodeForm(in.add, c.r.URL.RawQuery)
 	if c.r.Method != http.MethodPost {
-		return in, nil
+		return in.values, in.err
 	}
 	body, err := c.readBody()
 	if err != nil {
@@ -31,15 +62,15 @@ func (c *call) readInput() (map[string]string, error) {
 	}
 	switch kind, codec := mediaType(c.r.Header.Get("Content-Type")); kind {
 	case formType:
-		decodeForm(in, body)
+		decodeForm(in.add, body)
 	case tsvType:
-		decodeTSV(in, body, codec)
+		decodeTSV(in.add, body, codec)
 	default:
-		if Changes(c.r.URL.Path) && hasInstruction(body) {
+		if in.route.Has(routes.Mutates) && in.hasInstruction(body) {
 			return nil, &rpcError{http.StatusBadRequest, "the body would be ignored: its Content-Type must be " + formType + " or " + tsvType}
 		}
 	}
-	return in, nil
+	return in.values, in.err
 }
 
 func (c *call) readBody() (string, error) {
@@ -85,12 +116,13 @@ func (s *slot) release() {
 }
 
 // hasInstruction reports whether a body of unknown format names a parameter that changes what a procedure does.
-func hasInstruction(body string) bool {
+func (in *input) hasInstruction(body string) bool {
 	last := ""
 	for word := range strings.FieldsFuncSeq(body, func(r rune) bool { return strings.ContainsRune("{}\":,=& \t\r\n", r) }) {
 		isOption := word == "command" || word == "hard" || word == "ts"
 		isOtherDatabase := last == "DB" && word != "0"
-		if isOption || narrows(word) || isOtherDatabase {
+		narrows := routes.IsSelector(word) || routes.IsInstruction(word)
+		if isOption || narrows || isOtherDatabase || in.route.AsksForDryRun(last, word) {
 			return true
 		}
 		last = word

@@ -118,25 +118,15 @@ func find(method, procedure string) routes.Match {
 	return routes.Find(method, &url.URL{Path: Prefix + procedure})
 }
 
-// narrows reports whether a parameter of this name may be meant to restrict a procedure.
-func narrows(key string) bool { return key == "name" || routes.IsInstruction(key) }
-
 // prepare reads the input, and checks that the procedure has what it needs.
 func (c *call) prepare(p procedure, name string) error {
 	var err error
-	if c.in, err = c.readInput(); err != nil {
+	if c.in, err = c.readInput(name); err != nil {
 		return err
 	}
 	for _, key := range []string{"WAIT", "SIGNAL"} {
 		if _, ok := c.in[key]; ok && name != "echo" {
 			return &rpcError{http.StatusNotImplemented, "not implemented: " + key}
-		}
-	}
-	if Changes(name) && name != "synchronize" { // to synchronize more than was requested loses nothing
-		for key, value := range c.in {
-			if value != "" && narrows(key) {
-				return &rpcError{http.StatusBadRequest, fmt.Sprintf("parameter %s would be ignored: %s applies to the whole server", key, name)}
-			}
 		}
 	}
 	if !p.store {

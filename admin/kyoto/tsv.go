@@ -31,14 +31,14 @@ const (
 // maxPlain is the longest key or value that is sent plain, in bytes.
 const maxPlain = 255
 
-// decodeTSV adds the records of body to m. For duplicate keys, the last one wins. It never fails: it skips lines
+// decodeTSV passes the records of body to add. For duplicate keys, the last one wins. It never fails: it skips lines
 // without a tab, and keeps or drops bytes that it cannot decode. Lines may end in CR LF, and the last needs no
 // terminator. An unencoded value may contain tabs.
-func decodeTSV(m map[string]string, body string, codec byte) {
+func decodeTSV(add func(key, value string), body string, codec byte) {
 	for line := range strings.SplitSeq(body, "\n") {
 		key, value, ok := strings.Cut(strings.TrimSuffix(line, "\r"), "\t")
 		if ok {
-			m[decodeColumn(key, codec)] = decodeColumn(value, codec)
+			add(decodeColumn(key, codec), decodeColumn(value, codec))
 		}
 	}
 }
@@ -98,15 +98,15 @@ func unescape(s string, mark byte) string {
 	return string(out)
 }
 
-// decodeForm adds the pairs of a query string or form to m. For duplicate keys, the last one wins. It never fails.
-func decodeForm(m map[string]string, form string) {
+// decodeForm calls add for each pair of a query string or form. It never fails.
+func decodeForm(add func(key, value string), form string) {
 	for pair := range strings.FieldsFuncSeq(form, func(r rune) bool { return r == '&' || r == ';' }) {
 		pair = strings.TrimLeft(pair, " \t\r\n")
 		if pair == "" {
 			continue
 		}
 		key, value, _ := strings.Cut(pair, "=")
-		m[unescape(key, '%')] = unescape(value, '%')
+		add(unescape(key, '%'), unescape(value, '%'))
 	}
 }
 

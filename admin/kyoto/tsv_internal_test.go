@@ -39,9 +39,9 @@ func TestDecodeTSV(t *testing.T) {
 			got := m{}
 			switch kind, codec := mediaType(tt.header); kind {
 			case tsvType:
-				decodeTSV(got, tt.body, codec)
+				decodeTSV(into(got), tt.body, codec)
 			case formType:
-				decodeForm(got, tt.body)
+				decodeForm(into(got), tt.body)
 			}
 			if !maps.Equal(got, tt.want) {
 				t.Errorf("got %q, want %q", got, tt.want)
@@ -91,9 +91,9 @@ func FuzzTSV(f *testing.F) {
 	f.Fuzz(func(t *testing.T, header, body string) {
 		read := map[string]string{}
 		if kind, codec := mediaType(header); kind == formType {
-			decodeForm(read, body)
+			decodeForm(into(read), body)
 		} else {
-			decodeTSV(read, body, codec)
+			decodeTSV(into(read), body, codec)
 		}
 		size := 0
 		for key, value := range read {
@@ -104,10 +104,14 @@ func FuzzTSV(f *testing.F) {
 		}
 		for _, codec := range []byte{chooseCodec(read), base64B, urlU} {
 			again := map[string]string{}
-			decodeTSV(again, string(appendTSV(nil, read, codec)), codec)
+			decodeTSV(into(again), string(appendTSV(nil, read, codec)), codec)
 			if !maps.Equal(again, read) {
 				t.Errorf("codec %q: got %q, want %q", codec, again, read)
 			}
 		}
 	})
+}
+
+func into(m map[string]string) func(key, value string) {
+	return func(key, value string) { m[key] = value }
 }

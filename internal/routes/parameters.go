@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"qserver/internal/value"
 	"qserver/storage/settings"
 )
 
@@ -82,12 +83,17 @@ func (m Match) CheckQuery(query url.Values, inBody func(name string) string) err
 	for _, name := range slices.Sorted(maps.Keys(query)) {
 		for _, value := range query[name] {
 			switch {
+			case name == "name" && m.changesQueue() && value != m.Scope.String():
+				return fmt.Errorf("query parameter name would be ignored; the request is for the queue %q", m.Scope)
 			case m.takes(name):
 				if value != "" && value != query.Get(name) {
 					return fmt.Errorf("query parameter %s has several values: give one", name)
 				}
-			case m.matters(name, value) && (!m.TakesBody() || inBody(name) != value):
-				return m.ignores("query parameter " + name)
+			case m.matters(name, value):
+				repeatsBody := m.TakesBody() && value != "" && inBody(name) == value
+				if !repeatsBody {
+					return m.ignores("query parameter " + name)
+				}
 			}
 		}
 	}
@@ -97,8 +103,10 @@ func (m Match) CheckQuery(query url.Values, inBody func(name string) string) err
 // CheckUnusedBody is CheckQuery for the fields of a body that the endpoint does not read.
 func (m Match) CheckUnusedBody(fields, query url.Values) error {
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
-		if value := fields.Get(name); m.matters(name, value) && value != query.Get(name) {
-			return m.ignores("body field " + name)
+		for _, value := range fields[name] {
+			if m.matters(name, value) && value != query.Get(name) {
+				return m.ignores("body field " + name)
+			}
 		}
 	}
 	return nil
@@ -118,13 +126,53 @@ func (r Route) takes(name string) bool {
 
 func (r Route) listsJobs() bool { return r.takes("class") || r.takes("state") }
 
+// enqueues reports whether the endpoint adds messages. A webhook's sender may give it any parameters of its own.
+func (r Route) enqueues() bool { return r.Has(Mutates) && strings.HasSuffix(r.Path, "/messages") }
+
+// changesQueue reports whether the request changes a queue, or messages that are already in it.
+func (m Match) changesQueue() bool { return m.Scoped && m.Has(Mutates) && !m.enqueues() }
+
+// baseName reduces spellings such as ID, id[] and filter.text to the names id and filter.
+func baseName(name string) string {
+	if end := strings.IndexAny(name, "[."); end >= 0 {
+		name = name[:end]
+	}
+	return strings.ToLower(name)
+}
+
+// AsksForDryRun reports whether a parameter or field tells a write to change nothing, which no write supports.
+func (r Route) AsksForDryRun(name, text string) bool {
+	if !r.Has(Mutates) {
+		return false
+	}
+	if on, err := value.ParseBool(text); err == nil && !on {
+		return false
+	}
+
+	switch strings.ToLower(name) {
+	case "dry_run", "dry-run", "dryrun":
+		return true
+	case "look", "preview":
+		return !r.enqueues()
+	}
+	return false
+}
+
 // matters reports whether the result could be wrong if the endpoint ignored this parameter or field.
 func (m Match) matters(name, value string) bool {
+	if m.changesQueue() {
+		name = baseName(name)
+	}
+
 	switch {
-	case value == "", name == "id" && value == m.ID, name == "queue" && m.Scoped && value == m.Scope.String():
+	case m.AsksForDryRun(name, value):
+		return true
+	case value == "": // perhaps a script's variable is not set
+		return m.changesQueue() && strings.HasSuffix(m.Path, "/actions") && IsSelector(name)
+	case name == "id" && value == m.ID, name == "queue" && m.Scoped && value == m.Scope.String():
 		return false
 	case name == "class", name == "search": // elsewhere, as on an enqueue, they cannot be meant to select jobs
-		return m.listsJobs() || m.Scoped && (strings.HasSuffix(m.Path, "/actions") || strings.HasSuffix(m.Path, "/pause"))
+		return m.listsJobs() || m.changesQueue()
 	case name == "ignore_case":
 		return value != "false" && m.Scoped && strings.HasSuffix(m.Path, "/actions")
 	case name == "state" && m.takes("search"):
@@ -139,6 +187,12 @@ func (m Match) matters(name, value string) bool {
 		return name == "until"
 	}
 	return IsInstruction(name)
+}
+
+// IsSelector reports whether a parameter of this name may be meant to restrict a deletion to some queues or messages.
+func IsSelector(name string) bool {
+	name = baseName(name)
+	return slices.Contains(selectors, name) || slices.Contains([]string{"class", "ids", "name", "search"}, name)
 }
 
 // IsInstruction reports whether a write must not ignore a parameter or field of this name.

@@ -3,6 +3,7 @@ package routes
 import (
 	"cmp"
 	"maps"
+	"net/url"
 	"os"
 	"path"
 	"slices"
@@ -51,5 +52,34 @@ func TestInputsMatchTheSpec(t *testing.T) {
 	}
 	if !maps.Equal(inputs, want) {
 		t.Errorf("inputs is\n%q\nbut openapi.yaml has\n%q", inputs, want)
+	}
+}
+
+func TestWritesDropNoParameter(t *testing.T) {
+	for _, route := range Table {
+		if !route.Has(Mutates) || !strings.HasPrefix(route.Path, APIPrefix) {
+			continue
+		}
+		m := Match{Route: route, Scoped: strings.Contains(route.Path, "{name}")}
+
+		queries := strings.Fields("dry_run=true dry_run dry-run=1 dryRun=All dry_run=false&dry_run=true")
+		if !route.TakesBody() {
+			for name := range strings.FieldsSeq(route.input()) {
+				queries = append(queries, name+"=a&"+name+"=b", name+"=&"+name+"=b")
+			}
+		}
+		if !strings.HasSuffix(route.Path, "/messages") { // an enqueue selects nothing
+			queries = append(queries, "look=true", "preview=true")
+			if m.Scoped {
+				queries = append(queries, strings.Fields("class=A search=a group=g id[]=1 filter.text=a State=dead name=other")...)
+			}
+		}
+
+		for _, text := range queries {
+			query, _ := url.ParseQuery(text)
+			if m.CheckQuery(query, func(string) string { return "" }) == nil {
+				t.Errorf("%s %s?%s: accepted, want an error", route.Methods[0], route.Path, text)
+			}
+		}
 	}
 }

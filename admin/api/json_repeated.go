@@ -1,0 +1,42 @@
+package api
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"strings"
+)
+
+// requestDepth is how deeply the objects of a request are nested: an action contains its filter.
+const requestDepth = 2
+
+// checkRepeatedFields returns an error if a JSON object has a field twice with different values, of which package json
+// would keep only the last. It examines depth levels of objects, and leaves syntax errors for decode to explain.
+func checkRepeatedFields(object []byte, depth int) error {
+	if depth == 0 || !bytes.HasPrefix(bytes.TrimSpace(object), []byte("{")) {
+		return nil
+	}
+	d := json.NewDecoder(bytes.NewReader(object))
+	d.Token() // the opening brace
+
+	seen := map[string]json.RawMessage{}
+	for d.More() {
+		token, _ := d.Token()
+		name, ok := token.(string)
+		var value json.RawMessage
+		if !ok || d.Decode(&value) != nil {
+			break
+		}
+
+		folded := strings.ToUpper(name) // package json ignores case
+		if earlier, repeated := seen[folded]; repeated && !bytes.Equal(earlier, value) {
+			return fmt.Errorf("field %q has several values: give one", name)
+		}
+		seen[folded] = value
+
+		if err := checkRepeatedFields(value, depth-1); err != nil {
+			return err
+		}
+	}
+	return nil
+}
