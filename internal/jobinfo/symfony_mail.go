@@ -16,7 +16,7 @@ func abbreviateMail(n *node) bool {
 	case class == `Symfony\Bridge\Twig\Mime\TemplatedEmail`:
 		n.fields = templatedEmailFields(n)
 	case class == `Symfony\Bridge\Twig\Mime\NotificationEmail` && len(n.fields) > 1:
-		n.fields = append(templatedEmailFields(n.at(len(n.fields)-1)), field{"options", n.at(0)})
+		n.fields = append(templatedEmailFields(n.element(len(n.fields)-1)), field{"options", n.element(0)})
 	case class == "Address":
 		n.text = ""
 	case class == `Header\Headers` && !n.get("headers").isShared():
@@ -30,7 +30,7 @@ func abbreviateMail(n *node) bool {
 			*n = *value
 		}
 	case strings.HasPrefix(class, `Part\`):
-		for _, body := range []*node{n.get("body"), n.get("_parent").at(0)} {
+		for _, body := range []*node{n.get("body"), n.get("_parent").element(0)} {
 			if !body.isShared() && !utf8.ValidString(body.str()) { // a large binary file contains every short word
 				*body = node{text: "(binary)"}
 			}
@@ -41,18 +41,27 @@ func abbreviateMail(n *node) bool {
 	return true
 }
 
+// element is at for code that abbreviates. It marks an element of a shared value as shared, since every reference reaches it too.
+func (n *node) element(i int) *node {
+	element := n.at(i)
+	if element != nil && n.shared {
+		element.shared = true
+	}
+	return element
+}
+
 // emailFields names the elements of Email::__serialize().
 func emailFields(email *node) []field {
-	message := email.at(5)
-	content := []field{{"text", email.at(0)}, {"html", email.at(2)}, {"attachments", email.at(4)}, {"body", message.at(1)}}
-	headers := message.at(0).members()
-	if len(headers) > maxArguments { // too many to copy, if many mails share them
-		headers = []field{{"headers", message.at(0)}}
+	message := email.element(5)
+	content := []field{{"text", email.element(0)}, {"html", email.element(2)}, {"attachments", email.element(4)}, {"body", message.element(1)}}
+	headers := message.element(0).members()
+	if len(headers) > maxArguments || message.element(0).isShared() {
+		headers = []field{{"headers", message.element(0)}}
 	}
 	fields := slices.Concat(headers, present(content))
 	for i, f := range fields {
 		if f.value.is(list) && len(f.value.fields) == 1 { // a header can be repeated, but rarely is
-			fields[i].value = f.value.at(0)
+			fields[i].value = f.value.element(0)
 		}
 	}
 	return fields
@@ -60,8 +69,8 @@ func emailFields(email *node) []field {
 
 // templatedEmailFields names the elements of TemplatedEmail::__serialize().
 func templatedEmailFields(email *node) []field {
-	own := []field{{"htmlTemplate", email.at(0)}, {"textTemplate", email.at(1)}, {"context", email.at(2)}}
-	return append(emailFields(email.at(3)), present(own)...)
+	own := []field{{"htmlTemplate", email.element(0)}, {"textTemplate", email.element(1)}, {"context", email.element(2)}}
+	return append(emailFields(email.element(3)), present(own)...)
 }
 
 func present(fields []field) []field {
