@@ -7,21 +7,17 @@ import (
 	"unicode/utf8"
 )
 
-// maxBinaryItems bounds the memory for a body in pickle or msgpack, where a value can take a single byte.
-const maxBinaryItems = 500_000
-
 // binaryReader consumes pickle or msgpack. Once it has failed, its results are meaningless.
 type binaryReader struct {
 	rest   string
-	items  int
+	values int
 	failed bool
 }
 
-// code reads the byte that starts an item.
-func (r *binaryReader) code() byte {
-	r.items++
-	r.failed = r.failed || r.items > maxBinaryItems
-	return byte(r.bigEndian(1))
+// countValue fails at maxValues.
+func (r *binaryReader) countValue() {
+	r.values++
+	r.failed = r.failed || r.values > maxValues
 }
 
 func (r *binaryReader) take(size uint64) string {
@@ -72,6 +68,8 @@ func (r *binaryReader) double() *node {
 
 // opaque stands for a value that has no searchable text.
 func opaque() *node { return &node{} }
+
+func boolNode(b bool) *node { return &node{text: strconv.FormatBool(b)} }
 
 func unsignedNode(n uint64) *node { return &node{text: strconv.FormatUint(n, 10)} }
 

@@ -35,8 +35,6 @@ type reprMatcher struct {
 	shortened bool // a long string or a deep container was left out
 }
 
-var pythonLiterals = map[string]string{"null": "None", "true": "True", "false": "False"}
-
 func (m *reprMatcher) atLimit() bool { return m.long && m.offset == len(m.repr) }
 
 // skip consumes as much of text as follows, and reports whether that is all of it.

@@ -63,9 +63,10 @@ func isPlain(text string, limit int) bool {
 // for shared references.
 type line struct {
 	strings.Builder
-	limit int
-	full  bool
-	depth int
+	limit  int
+	full   bool
+	depth  int
+	python bool // the current value is written in Python's syntax
 
 	// For the job log:
 	masker    *Masker
@@ -80,6 +81,16 @@ type line struct {
 
 // value writes n, which must not be nil. For a search, it also collects n.omitted in l.omitted.
 func (l *line) value(n *node) {
+	if n.python && !l.python {
+		l.python = true
+		l.value(n)
+		l.python = false
+		return
+	}
+	if l.python {
+		n = pythonValue(n)
+	}
+
 	if l.repeatLimit > 0 {
 		if n.written && l.Len() > l.repeatLimit {
 			return
@@ -94,9 +105,7 @@ func (l *line) value(n *node) {
 		l.write(l.text(n), "")
 		l.end(n, "")
 	case quoted:
-		l.punctuate(`"`)
-		l.write(l.text(n), `"\`)
-		l.end(n, `"`)
+		l.quoted(n)
 	case list:
 		l.container(n, "[", "]")
 	case instance:
@@ -109,6 +118,29 @@ func (l *line) value(n *node) {
 		}
 		l.container(n, "{", "}")
 	}
+}
+
+func (l *line) quoted(n *node) {
+	if l.python {
+		l.punctuate("'")
+		l.write(l.text(n), "'")
+		l.end(n, "'")
+		return
+	}
+
+	l.punctuate(`"`)
+	l.write(l.text(n), `"\`)
+	l.end(n, `"`)
+}
+
+// key writes the name of a field and its colon.
+func (l *line) key(name string) {
+	if l.python {
+		l.quoted(&node{text: name})
+	} else {
+		l.write(l.text(&node{text: name}), "")
+	}
+	l.punctuate(": ")
 }
 
 // text returns the text of a literal or string. For the job log, it is shortened and masked.
@@ -162,8 +194,7 @@ func (l *line) fields(n *node) {
 			break
 		}
 		if n.kind == object || f.name != "" {
-			l.write(l.text(&node{text: f.name}), "")
-			l.punctuate(": ")
+			l.key(f.name)
 		}
 		isSecret := l.masker != nil && (l.masker.hides(n, f) || f.name == "" && l.masker.labelsNext(previous.str(), isPair))
 		previous = f.value
@@ -206,8 +237,11 @@ func (l *line) write(text, special string) {
 	}
 
 	verbatim := plainBytes
-	if special == "" {
+	switch special {
+	case "":
 		verbatim = printableBytes
+	case "'":
+		verbatim = pythonBytes
 	}
 	for text != "" && !l.full {
 		if n := verbatim.prefix(text[:min(len(text), l.limit-l.Len())]); n > 0 {
@@ -218,7 +252,9 @@ func (l *line) write(text, special string) {
 		r, size := utf8.DecodeRuneInString(text)
 		char := text[:size]
 		text = text[size:]
-		if !utf8.ValidString(char) || !unicode.IsGraphic(r) && !unicode.Is(unicode.Join_Control, r) || strings.ContainsRune(special, r) {
+		if r == '\'' && special == "'" {
+			char = `\'`
+		} else if !utf8.ValidString(char) || (!unicode.IsGraphic(r) && !unicode.Is(unicode.Join_Control, r)) || strings.ContainsRune(special, r) {
 			escaped := strconv.AppendQuote(make([]byte, 0, 16), char)
 			char = string(escaped[1 : len(escaped)-1])
 		}

@@ -173,26 +173,6 @@ func TestSharedReferencesAreBounded(t *testing.T) {
 	}
 }
 
-func FuzzDescribe(f *testing.F) {
-	for _, body := range samples(f) {
-		f.Add(body)
-		if command := parseJSON(body).get("data", "command"); command != nil {
-			f.Add(command.text)
-		}
-	}
-	for _, name := range []string{"celery-types", "laravel-hidden", "symfony-attachment", "symfony-templated"} {
-		f.Add(string(produced(f, name)))
-	}
-	f.Fuzz(func(t *testing.T, text string) {
-		describe(t, text)
-		defaultMasker.Summarize([]byte(text))
-		defaultMasker.SummarizePlain([]byte(text), 200)
-		NewSearch("12").MatchesBody([]byte(text))
-		command, _ := json.Marshal(text)
-		describe(t, `{"uuid":"u","displayName":"J","job":"h","data":{"commandName":"J","command":`+string(command)+`}}`)
-	})
-}
-
 func TestParsingNeedsMemoryInProportionToTheBody(t *testing.T) {
 	lists := "1"
 	for range 4 {

@@ -9,13 +9,10 @@ import (
 // maxParsedElements bounds the work and memory for a long list. Its further elements are parsed one by one, if they are written.
 const maxParsedElements = maxArguments
 
-// maxParsedValues does the same for many short lists: after that many values, each inner list counts as long.
-const maxParsedValues = MaxInput
-
 // parseJSON reads the first value of text, keeping the order of members and the digits of numbers. It returns nil if there is none.
 // It finds the tokens itself, because json.Decoder is several times slower, and searches and the job log parse every job.
 func parseJSON(text string) *node {
-	p := jsonParser{rest: text}
+	p := jsonParser{rest: text, limit: maxValues}
 	return p.value(0)
 }
 
@@ -23,6 +20,7 @@ type jsonParser struct {
 	rest   string
 	nodes  slab
 	values int // parsed so far
+	limit  int // of values; after a third of it, each inner list counts as long
 }
 
 // skip consumes white space, and then the character c if it follows. It reports whether c was there.
@@ -37,10 +35,12 @@ func (p *jsonParser) skip(c byte) bool {
 	return true
 }
 
-// value reads the next value. It returns nil if none starts here, or if it is nested too deeply.
+// value reads the next value. It returns nil if none starts here, if it is nested too deeply, or at p.limit.
 func (p *jsonParser) value(depth int) *node {
 	p.values++
 	switch {
+	case p.values > p.limit:
+		return nil
 	case p.skip('"'):
 		text, complete := p.text()
 		return p.nodes.add(node{kind: quoted, text: text, partial: !complete})
@@ -83,11 +83,13 @@ func (p *jsonParser) container(k kind, closing byte, depth int) *node {
 		if len(fields) > 0 && !p.skip(',') || k == object && !p.skip('"') {
 			return n
 		}
-		tooMany := p.values > maxParsedValues && depth > 0 && len(fields) > 0
+		tooMany := p.values > p.limit/3 && depth > 0 && len(fields) > 0
 		if k == list && (len(fields) == maxParsedElements || tooMany) {
 			end := closingBracket(p.rest)
 			elements := p.rest[:min(end+1, len(p.rest))]
-			fields = append(fields, field{value: p.nodes.add(node{kind: unparsed, text: elements, depth: uint8(depth + 1)})})
+			limit := int32(p.limit / 2) // the elements of nested lists are in memory together
+			rest := p.nodes.add(node{kind: unparsed, text: elements, limit: limit, depth: uint8(depth + 1)})
+			fields = append(fields, field{value: rest})
 			p.rest = p.rest[end:]
 			continue
 		}
@@ -189,15 +191,16 @@ func (n *node) all(yield func(field) bool) {
 			}
 			continue
 		}
-		p := jsonParser{rest: f.value.text}
+		p := jsonParser{rest: f.value.text, limit: int(f.value.limit)}
 		for more := true; more; more = p.skip(',') {
 			p.values = 0
 			element := p.value(int(f.value.depth))
 			if element == nil {
-				break
+				yield(unreadRest())
+				return
 			}
 			deserialize(element) // in case the list is ActiveJob's
-			if !yield(field{value: element}) {
+			if !yield(field{value: element}) || element.partial {
 				return
 			}
 		}

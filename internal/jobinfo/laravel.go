@@ -34,29 +34,32 @@ func laravel(payload *node) *call {
 	case strings.HasPrefix(command, encryptedPrefix):
 		c.encrypted = true
 	default:
-		job := parsePHP(command)
-		c.arguments = laravelArguments(job)
+		p := new(phpParser)
+		job := p.parse(command)
+		c.arguments = laravelArguments(p, job)
 		c.incomplete = job.incomplete()
-		c.unlisted = func() []field { return laravelChain(job) }
+		c.unread = p.failed
+		c.unlisted = func() []field { return c.laravelChain(p, job) }
 	}
 	return c
 }
 
-// laravelChain returns the arguments of the jobs that are chained to a job.
-func laravelChain(job *node) (arguments []field) {
+// laravelChain returns the arguments of the jobs that are chained to a job. It sets c.unread if any are missing.
+func (c *call) laravelChain(p *phpParser, job *node) (arguments []field) {
 	seen := make(map[*node]bool) // references could repeat a large job
 	for _, next := range job.get("chained").members() {
 		if !seen[next.value] {
 			seen[next.value] = true
-			arguments = append(arguments, laravelArguments(parsePHP(next.value.str()))...)
+			arguments = append(arguments, laravelArguments(p, p.parse(next.value.str()))...)
+			c.unread = c.unread || p.failed
 		}
 	}
 	return arguments
 }
 
 // laravelArguments returns the application's arguments of a job. It unwraps the jobs in which Laravel queues mailables,
-// notifications, listeners, events and closures.
-func laravelArguments(job *node) []field {
+// notifications, listeners, events and closures. It parses a signed closure with p.
+func laravelArguments(p *phpParser, job *node) []field {
 	if job == nil {
 		return nil
 	}
@@ -75,7 +78,7 @@ func laravelArguments(job *node) []field {
 	case `Illuminate\Queue\CallQueuedClosure`:
 		closure := job.get("closure", "serializable")
 		if signed := closure.get("serializable"); signed != nil {
-			closure = parsePHP(signed.str())
+			closure = p.parse(signed.str())
 		}
 		return slices.Concat(closure.get("use").members(), only(closure, "function"))
 	}

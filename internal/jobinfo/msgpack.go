@@ -15,7 +15,8 @@ type msgpackParser struct{ binaryReader }
 // value reads the next value, or sets p.failed. It computes sizes from the type codes: within a family, such as uint 8
 // to uint 64, each code has twice the size of the one before.
 func (p *msgpackParser) value(depth int) *node {
-	switch code := uint64(p.code()); {
+	p.countValue()
+	switch code := p.bigEndian(1); {
 	case code <= 0x7f || code >= 0xe0: // fixint
 		return signedNode(code, 1)
 	case code <= 0x8f: // fixmap
@@ -24,7 +25,10 @@ func (p *msgpackParser) value(depth int) *node {
 		return p.container(list, code-0x90, depth)
 	case code <= 0xbf: // fixstr
 		return p.text(code - 0xa0)
-	case code <= 0xc3: // nil and booleans
+	case code <= 0xc1: // nil
+		return &node{text: "null"}
+	case code <= 0xc3: // bool
+		return boolNode(code == 0xc3)
 	case code <= 0xc6: // bin
 		return p.text(p.bigEndian(1 << (code - 0xc4)))
 	case code <= 0xc9: // ext

@@ -19,9 +19,11 @@ type node struct {
 	text    string
 	fields  []field
 	omitted *node // what an abbreviation leaves out, but a search covers
+	limit   int32 // of values in each unparsed element
 	kind    kind
 	depth   uint8 // of unparsed elements; in a pickle, the levels below this value
 	partial bool  // parsing stopped inside this value
+	python  bool  // it is written in Python's syntax, with all that it contains
 	secret  bool  // the application hides it, whatever its name
 	shared  bool  // a PHP reference points to it
 	open    bool  // a line is writing it
@@ -113,7 +115,7 @@ type slab []node
 
 func (s *slab) add(n node) *node {
 	if len(*s) == cap(*s) {
-		*s = make(slab, 0, 9) // 512 bytes
+		*s = make(slab, 0, 7) // 512 bytes
 	}
 	*s = append(*s, n)
 	return &(*s)[len(*s)-1]

@@ -6,23 +6,28 @@ import (
 )
 
 // parsePHP reads the output of PHP's serialize(). It returns nil if text does not start with a value.
-func parsePHP(text string) *node {
-	p := phpParser{rest: text, targets: make([]*node, 0, 32)}
-	return p.value(0)
-}
+func parsePHP(text string) *node { return new(phpParser).parse(text) }
 
 type phpParser struct {
 	rest    string
 	failed  bool
 	nodes   slab
+	values  int     // parsed so far
 	targets []*node // the targets of references, which count from 1
 	opaque  bool    // a Serializable object has added an unknown number of targets
+}
+
+// parse is parsePHP for one of several texts, which count toward maxValues together.
+func (p *phpParser) parse(text string) *node {
+	*p = phpParser{rest: text, values: p.values, targets: make([]*node, 0, 32)}
+	return p.value(0)
 }
 
 // value reads the next value. On an error it sets p.failed, and returns either nil or what it has read of a string,
 // array or object, marked partial.
 func (p *phpParser) value(depth int) *node {
-	p.failed = p.failed || len(p.rest) < 2 || depth == maxDepth
+	p.values++
+	p.failed = p.failed || len(p.rest) < 2 || depth == maxDepth || p.values > maxValues
 	if p.failed {
 		return nil
 	}

@@ -8,11 +8,12 @@ import "slices"
 func parsePickle(data string) *node {
 	p := pickleParser{binaryReader: binaryReader{rest: data}}
 	for !p.failed {
-		code := p.code()
+		code := byte(p.bigEndian(1))
 		if code == '.' { // STOP
 			return p.top()
 		}
 		p.step(code)
+		p.failed = p.failed || max(len(p.memo), len(p.marks)) > maxValues
 	}
 	return nil
 }
@@ -43,8 +44,10 @@ func (p *pickleParser) step(code byte) {
 		p.push(p.recall(p.littleEndian(1)))
 	case 'j': // LONG_BINGET
 		p.push(p.recall(p.littleEndian(4)))
-	case 'N', 0x88, 0x89: // NONE, NEWTRUE, NEWFALSE
-		p.push(opaque())
+	case 'N': // NONE
+		p.push(&node{text: "null"})
+	case 0x88, 0x89: // NEWTRUE, NEWFALSE
+		p.push(boolNode(code == 0x88))
 	case 'K': // BININT1
 		p.push(unsignedNode(p.littleEndian(1)))
 	case 'M': // BININT2
@@ -99,13 +102,21 @@ func (p *pickleParser) integer(size uint64) *node {
 
 // recall returns a memoized string. Any other value becomes opaque, which keeps the result free of cycles.
 func (p *pickleParser) recall(index uint64) *node {
-	if index < uint64(len(p.memo)) && p.memo[index].is(quoted) {
-		return p.memo[index]
+	if index >= uint64(len(p.memo)) || !p.memo[index].is(quoted) {
+		return opaque()
 	}
-	return opaque()
+
+	n := p.memo[index]
+	if len(n.text) <= shortText { // a search skips a repeated node, and would miss it after another key
+		return &node{kind: quoted, text: n.text}
+	}
+	return n
 }
 
-func (p *pickleParser) push(n *node) { p.stack = append(p.stack, n) }
+func (p *pickleParser) push(n *node) {
+	p.countValue()
+	p.stack = append(p.stack, n)
+}
 
 func (p *pickleParser) top() *node {
 	if len(p.stack) == 0 {

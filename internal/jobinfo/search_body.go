@@ -36,6 +36,9 @@ func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread 
 
 	found = s.findInValues(c.searchable(len(body)))
 	unread = c.unread || c.encrypted || (c.incomplete && c.framework != "Celery") // Celery shortens only its headers
+	if !found.ok() {
+		found = s.findInCeleryHeaders(c)
+	}
 	if !found.ok() && s.encoded {
 		c = parse(body) // a line marks the nodes that it has written
 		found = s.findInDisplay(c.fullText(len(body), false))
@@ -49,7 +52,7 @@ func (c *call) searchable(size int) string { return c.fullText(size, true) }
 // fullText returns the class and the displayed arguments at full length, and then the application's other values in a body of the
 // given size. It sets c.unread if any are missing.
 func (c *call) fullText(size int, decoded bool) string {
-	l := line{limit: MaxInput + maxCompressionRatio*size, repeatLimit: 2 * maxOutput, decoded: decoded}
+	l := line{limit: maxFullText(size), repeatLimit: 2 * maxOutput, decoded: decoded}
 	l.Grow(min(size/2, maxOutput))
 	l.write(shorten(c.class, maxName), "")
 	l.punctuate(" ")

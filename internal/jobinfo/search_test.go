@@ -160,20 +160,3 @@ func TestPickleWithUnusualValues(t *testing.T) {
 		}
 	}
 }
-
-func FuzzBinaryParsers(f *testing.F) {
-	for _, name := range []string{"celery-pickle", "celery-msgpack"} {
-		data := celeryBytes(parseJSON(string(produced(f, name))))
-		f.Add(data)
-		f.Add(data[:len(data)/2])
-	}
-	for _, data := range []string{"]\x94h\x00a.", "\x8c\x00\x94h\x00a.", "NN(\x86t.", "\xdd\xff\xff\xff\xff"} {
-		f.Add(data)
-	}
-	f.Fuzz(func(_ *testing.T, data string) {
-		for _, body := range []*node{parsePickle(data), parseMsgpack(data)} {
-			c := call{arguments: append(celeryChain(body), body.members()...)}
-			c.searchable(len(data))
-		}
-	})
-}

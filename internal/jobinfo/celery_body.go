@@ -1,0 +1,103 @@
+package jobinfo
+
+import (
+	"compress/zlib"
+	"encoding/base64"
+	"io"
+	"strings"
+)
+
+// binaryParsers are keyed by content type. Only a search uses them.
+var binaryParsers = map[string]func(string) *node{"application/x-python-serialize": parsePickle, "application/x-msgpack": parseMsgpack}
+
+// celeryBody is the body of a Celery message, which is parsed when it is first needed.
+type celeryBody struct {
+	payload *node
+	root    *node
+	parsed  bool
+}
+
+func (b *celeryBody) binaryParser() func(string) *node {
+	return binaryParsers[b.payload.get("content-type").str()]
+}
+
+// value returns nil if the body cannot be read.
+func (b *celeryBody) value() *node {
+	if b.parsed {
+		return b.root
+	}
+
+	parse := b.binaryParser()
+	if parse == nil {
+		parse = parseJSON
+	}
+	b.root = parse(celeryBytes(b.payload))
+	b.parsed = true
+	return b.root
+}
+
+// celeryBytes decodes and decompresses a message's body, up to the first error or limit. A parser notices the missing end.
+func celeryBytes(payload *node) string {
+	if payload.get("properties", "body_encoding").str() != "base64" {
+		return ""
+	}
+	encoded := payload.get("body").str()
+	if payload.get("headers", "compression").str() != "application/x-gzip" { // kombu's name for zlib
+		return decodeBase64(encoded)
+	}
+
+	r, err := zlib.NewReader(base64.NewDecoder(base64.StdEncoding, strings.NewReader(encoded)))
+	if err != nil {
+		return ""
+	}
+	size := int64(base64.StdEncoding.DecodedLen(len(encoded)))
+	plain, _ := io.ReadAll(io.LimitReader(r, min(maxCompressionRatio*size, maxDecompressed)))
+	return string(plain)
+}
+
+// celeryChain collects the arguments of signatures: the rest of a chain, callbacks, and the body of a chord.
+type celeryChain struct {
+	arguments []field
+	values    int  // in the signatures so far
+	unread    bool // some arguments are masked, malformed or beyond maxValues
+}
+
+// add collects the signatures in n, which may be nil.
+func (c *celeryChain) add(n *node) {
+	if n == nil {
+		return
+	}
+	c.unread = c.unread || n.partial
+
+	if n.get("task") != nil && !n.get("subtask_type").is(quoted) {
+		c.addTask(n)
+		return
+	}
+	for f := range n.all {
+		if c.values > maxValues {
+			c.unread = true
+			return
+		}
+		c.add(f.value)
+	}
+}
+
+func (c *celeryChain) addTask(task *node) {
+	c.values += countValues(task)
+	for _, part := range celeryParts {
+		if isMasked(task.get("options"), part.repr) {
+			c.unread = true
+		} else if value := task.get(part.name); value != nil {
+			c.arguments = append(c.arguments, field{value: inPython(value)})
+		}
+	}
+}
+
+// countValues returns the number of nodes in a tree without cycles.
+func countValues(n *node) int {
+	count := 1
+	for _, f := range n.fields {
+		count += countValues(f.value)
+	}
+	return count
+}

@@ -1,0 +1,61 @@
+package jobinfo
+
+import (
+	"regexp"
+	"strings"
+)
+
+// inPython has lines write n, which may be nil, in the syntax of Celery's headers. Text that is copied from the listing of a short
+// task, such as 'id': 7, then also finds the tasks whose values come from their bodies.
+func inPython(n *node) *node {
+	if n != nil {
+		n.python = true
+	}
+	return n
+}
+
+// pythonBytes need no escape in a string. Celery does not escape a backslash.
+var pythonBytes = newByteSet(strings.ReplaceAll(plainASCII, "'", "") + `"\`)
+
+var pythonLiterals = map[string]string{"null": "None", "true": "True", "false": "False"}
+
+// pythonValue returns what Python writes for a constant, or for kombu's JSON of a Decimal or UUID. For other values it returns n.
+func pythonValue(n *node) *node {
+	if n.is(literal) && pythonLiterals[n.text] != "" {
+		return &node{text: pythonLiterals[n.text]}
+	}
+	if !n.is(object) || len(n.fields) != 2 || n.partial {
+		return n
+	}
+
+	class := n.get("__type__").str()
+	value := n.get("__value__")
+	hex := value.get("hex").str()
+	switch {
+	case class == "decimal" && value != nil:
+		return &node{kind: instance, text: "Decimal", fields: []field{{value: value}}}
+	case class == "uuid" && len(hex) == 32:
+		uuid := &node{kind: quoted, text: strings.Join([]string{hex[:8], hex[8:12], hex[12:16], hex[16:20], hex[20:]}, "-")}
+		return &node{kind: instance, text: "UUID", fields: []field{{value: uuid}}, omitted: &node{text: hex}}
+	}
+	return n
+}
+
+// findInCeleryHeaders searches the headers that a listing has replaced with the body's values. Only they have Python's syntax for
+// tuples, dates and numeric keys. A text without such syntax is not looked for, or 5 would match every date in May.
+func (s Search) findInCeleryHeaders(c *call) occurrence {
+	if len(c.replacedHeaders) == 0 || !strings.ContainsAny(s.text, "():") {
+		return occurrence{}
+	}
+
+	headers := cutWord.ReplaceAllString(strings.Join(c.replacedHeaders, "\n"), "...")
+	if s.encoded {
+		l := line{limit: maxOutput}
+		l.write(headers, "")
+		return s.findInDisplay(l.String())
+	}
+	return s.findInValues(headers)
+}
+
+// cutWord matches a value that Celery may have cut short, such as 12... for 1234.
+var cutWord = regexp.MustCompile(`[^\s'(\[{]+\.\.\.`)

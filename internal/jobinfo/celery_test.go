@@ -1,0 +1,70 @@
+package jobinfo
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestTextFromCeleryListingFindsEveryTask(t *testing.T) {
+	const (
+		repr    = `'client_id': 1234, 'name': 'O\'Neil', 'paid': True, 'note': None`
+		encoded = `"client_id": 1234, "name": "O'Neil", "paid": true, "note": null`
+		pickled = ")}(\x8c\x09client_idM\xd2\x04\x8c\x04name\x8c\x06O'Neil\x8c\x04paid\x88\x8c\x04noteNu}\x87."
+		packed  = "\x93\x90\x84\xa9client_id\xcd\x04\xd2\xa4name\xa6O'Neil\xa4paid\xc3\xa4note\xc0\x80"
+	)
+	long := `"html": "Hi ` + strings.Repeat("x", reprLength) + `"`
+	task := func(repr, kwargs string) string { return celeryMessage(jsonType, "()", repr, "[[], "+kwargs+", {}]") }
+
+	for name, tt := range map[string]struct {
+		body   string
+		listed bool
+	}{
+		"short":          {task("{"+repr+"}", "{"+encoded+"}"), true},
+		"before the cut": {task("{"+repr+", 'html': 'Hi...'}", "{"+encoded+", "+long+"}"), true},
+		"after the cut":  {task("{'html': 'Hi "+strings.Repeat("x", reprLength-14)+"...', ...}", "{"+long+", "+encoded+"}"), false},
+		"deep":           {task("{'a': [[{...}]]}", `{"a": [[{`+encoded+`}]]}`), true},
+		"chained":        {shortenedTask(jsonType, `[[], {}, {"chain": [{"task": "t", "kwargs": {`+encoded+`}}]}]`), false},
+		"pickle":         {shortenedTask(pickleType, pickled), false},
+		"msgpack":        {shortenedTask(msgpackType, packed), false},
+	} {
+		for text, want := range map[string]bool{repr: true, "'client_id': 1234": true, "O'Neil": true, "'client_id': 123": false} {
+			if got := NewSearch(text).Check([]byte(tt.body), 0); got != (Result{Matched: want}) {
+				t.Errorf("%s: a search for %s gave %+v, want a read body with Matched:%v", name, text, got, want)
+			}
+		}
+		if got := describe(t, tt.body); tt.listed && !strings.Contains(got, repr) {
+			t.Errorf("%s: listed as %s, want it to contain %s", name, got, repr)
+		}
+	}
+}
+
+func TestCeleryTypesAreFoundAsHeadersShowThem(t *testing.T) {
+	for repr, encoded := range map[string]string{
+		"Decimal('19.90')": `"decimal", "__value__": "19.90"`,
+		"UUID('bb55ba0f-a435-4711-9cf8-f0b953f07034')": `"uuid", "__value__": {"hex": "bb55ba0fa43547119cf8f0b953f07034"}`,
+	} {
+		body := shortenedTask(jsonType, `[[], {"a": {"__type__": `+encoded+`}}, {}]`)
+		if got := NewSearch("'a': "+repr).Check([]byte(body), 0); !got.Matched {
+			t.Errorf("a search for %s in %s gave %+v, want a match", repr, encoded, got)
+		}
+	}
+
+	const inHeader = `datetime.date(2026, 5, 6), None, True, 1.25, {7: 'o\'clock\n'}, (1,)` // JSON has no dates, numeric keys or tuples
+	if got := NewSearch(inHeader).Check(produced(t, "celery-types"), 0); !got.Matched {
+		t.Errorf("a search for %s in celery-types gave %+v, want a match", inHeader, got)
+	}
+}
+
+func TestCeleryBodyThatIsNotSearchedWholeIsUnread(t *testing.T) {
+	for name, body := range map[string]string{
+		"other serializer":  shortenedTask("application/x-yaml", "- [needle]"),
+		"other compression": strings.Replace(shortenedTask(jsonType, `[["needle"], {}, {}]`), "x-gzip", "x-bz2", 1),
+		"other pickle":      shortenedTask(pickleType, "((Vneedle\ntt."),
+		"cut off":           shortenedTask(jsonType, `[[], {}, {"chain": [`),
+		"masked":            string(produced(t, "celery-masked")),
+	} {
+		if got := NewSearch("needle").Check([]byte(body), 0); !got.Unread {
+			t.Errorf("%s: a search gave %+v, want an unread body", name, got)
+		}
+	}
+}

@@ -1,0 +1,17 @@
+package jobinfo
+
+// These limits keep a search within the memory of a small container. Parsing stops at them, so the body counts as unread.
+const (
+	maxValues           = 200_000 // in memory at once, from one parser; each takes about 100 bytes
+	maxDecompressed     = 8 << 20
+	maxCompressionRatio = 100
+)
+
+// maxFullText returns how much text a search writes for a body of the given size. Compression, escapes and references can all make
+// the text longer than the body.
+func maxFullText(size int) int {
+	return MaxInput + min(maxCompressionRatio*size, max(size, maxDecompressed)*3/2)
+}
+
+// unreadRest stands for the arguments that a limit or an error has left out.
+func unreadRest() field { return field{value: &node{partial: true}} }
