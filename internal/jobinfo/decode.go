@@ -1,8 +1,6 @@
 package jobinfo
 
-import (
-	"strings"
-)
+import "strings"
 
 // maxEncodings is how many levels of JSON or serialized PHP inside a string are decoded.
 const maxEncodings = 4
@@ -20,7 +18,7 @@ type decoder struct {
 
 // mayBeEncoded reports whether a decoder could change the text.
 func mayBeEncoded(text string) bool {
-	return strings.Contains(text, `\`) || (strings.Contains(text, ":") && (startsPHP(text) || strings.Contains(text, ":{")))
+	return strings.Contains(text, `\`) || startsPHP(text) || (strings.Contains(text, "{") && strings.Contains(text, ":{"))
 }
 
 // value copies a body, or the contents of a string.

@@ -3,6 +3,7 @@ package jobinfo
 import (
 	"regexp"
 	"strings"
+	"unicode"
 	"unicode/utf8"
 
 	"qserver/internal/apitypes"
@@ -63,6 +64,10 @@ func (s Search) IgnoringCase() Search {
 // compile returns s with its normalized pattern and the Knuth-Morris-Pratt table for it.
 func (s Search) compile() Search {
 	s.pattern = s.normalize(s.text)
+	if s.dotted {
+		s.pattern = strings.Map(PreviewRune, s.pattern)
+	}
+
 	s.borders = make([]int, len(s.pattern)+1)
 	for i := 1; i < len(s.pattern); i++ {
 		s.borders[i+1] = s.advance(s.borders[i], s.pattern[i])
@@ -146,7 +151,18 @@ func (s Search) mayOccurIn(text string) bool {
 	if s.fold {
 		text = strings.ToLower(text)
 	}
-	return strings.Contains(text, word) || strings.Contains(text, `\u`)
+	return strings.Contains(text, word) || hasEscapedWordByte(text)
+}
+
+// hasEscapedWordByte reports whether text spells one of wordBytes, in either case, as \uXXXX.
+func hasEscapedWordByte(text string) bool {
+	for part := range strings.SplitSeq(text, `\`) {
+		r, _ := codeUnit(part)
+		if lower := unicode.ToLower(r); lower < utf8.RuneSelf && wordBytes[lower] {
+			return true
+		}
+	}
+	return false
 }
 
 // findInValues searches decoded text.
@@ -154,6 +170,11 @@ func (s Search) findInValues(line string) occurrence { return s.find(unescape(li
 
 // findInDisplay searches text with its encoding, as a listing displays it.
 func (s Search) findInDisplay(line string) occurrence {
+	if s.open { // the text may end inside an escape
+		if i := strings.Index(line, s.text); i >= 0 && isDisplayedBoundary(line, i, s.address) {
+			return occurrence{line, i, i + len(s.text)}
+		}
+	}
 	return s.find(unescape(line), isDisplayedBoundary)
 }
 
@@ -163,11 +184,10 @@ func (s Search) find(line string, boundary boundaryFunc) occurrence {
 	if s.fold {
 		compared = strings.ToLower(line)
 	}
-	start := s.index(compared, boundary)
-	if start < 0 && s.dotted {
+	if s.dotted {
 		compared = strings.Map(PreviewRune, compared)
-		start = s.index(compared, boundary)
 	}
+	start := s.index(compared, boundary)
 	if start < 0 {
 		return occurrence{}
 	}

@@ -43,6 +43,10 @@ func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread 
 		c = parse(body) // a line marks the nodes that it has written
 		found = s.findInDisplay(c.fullText(len(body), false))
 	}
+	if !found.ok() && strings.Contains(s.text, ellipsis) { // it may span a shortened argument and the next one
+		job := c.format()
+		found = s.findInDisplay(job.Class + " " + Arguments(job))
+	}
 	return found, unread
 }
 

@@ -29,6 +29,7 @@ func TestSearchMatchesValuesNotTheirEncoding(t *testing.T) {
 		{`{"user":"CORP\\nlee"}`, `nlee CORP\nlee CORP\\nlee`, "lee"},
 		{`{"json":"{\"text\":\"Hi\\nlee\"}"}`, "lee", "nlee"},
 		{railsJob("Hi\nlee", `C:\temp`, "\x01one"), `lee temp one Hi\nlee \x01one`, "nlee emp x01one"},
+		{`["\u0034711"]`, "4711", "u0034711 711"},
 		{`CORP\nlee`, "nlee", "lee"},
 		{`copy "C:\new" 'Hi\nlee'`, "new lee", ""},
 	} {
