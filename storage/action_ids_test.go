@@ -62,3 +62,20 @@ func TestStoredCutoff(t *testing.T) {
 		}
 	}
 }
+
+// Release 1.5 also matches a value's encoding, and misses some values.
+func TestSearchWithoutIDsDoesNotResumeAcrossRelease15(t *testing.T) {
+	r := ActionRequest{State: Dead, Filter: MessageFilter{Search: "18"}}
+	value := encodeIDs(&r, nil)
+	if json.Unmarshal(value, new([1][1]storedIDs)) == nil {
+		t.Errorf("a master of 1.5 reads %s, want an error", value)
+	}
+	if _, err := decodeIDs(value, &r); err != nil {
+		t.Errorf("decodeIDs(%s) = %v, want no error", value, err)
+	}
+
+	const older = `[[{"Selected":null,"Spared":null}]]`
+	if _, err := decodeIDs([]byte(older), &r); err != errOlderSelector {
+		t.Errorf("decodeIDs(%s) = %v, want %v", older, err, errOlderSelector)
+	}
+}

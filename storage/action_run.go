@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -75,14 +76,19 @@ func (s *Store) admitAction() error {
 	return nil
 }
 
-// beginAction records and starts an action for the n messages of mv.
-func (s *Store) beginAction(r ActionRequest, mv *move, n int64) (Action, error) {
+// beginAction records and starts an action for the counted messages of mv.
+func (s *Store) beginAction(r ActionRequest, mv *move, count actionCount) (Action, error) {
 	request, err := encodeRequest(r)
 	if err != nil {
 		return Action{}, fmt.Errorf("%w: %w", ErrBadAction, err)
 	}
-	run := &actionRun{s: s, mv: mv, rate: r.Rate, request: request, ids: encodeIDs(&r, mv.spared)}
+
+	spared := map[uint64]bool{}
+	maps.Copy(spared, mv.spared)
+	maps.Copy(spared, count.uncounted)
+	run := &actionRun{s: s, mv: mv, rate: r.Rate, request: request, ids: encodeIDs(&r, spared)}
 	size := run.size()
+
 	if err := s.ownSession().lockForAcks(requestRecords(size)); err != nil {
 		return Action{}, err
 	}
@@ -90,24 +96,29 @@ func (s *Store) beginAction(r ActionRequest, mv *move, n int64) (Action, error) 
 	if err == nil && mv.deletesWaiting() && !slices.Contains(s.actions.deletes, mv) {
 		err = errSelectionExpired // the master changed during the count
 	}
-	if err == nil && r.Do == Redrive && n > 0 && s.quorum.refuses() {
+	if err == nil && r.Do == Redrive && count.matches > 0 && s.quorum.refuses() {
 		err = ErrFewSlaves // a running action would wait for them
 	}
 	if err != nil {
 		s.unlockIndex()
 		return Action{}, err
 	}
+
 	p := actionProgress{
 		Number:   1,
 		Until:    *mv.cutoff.field(mv.state),
-		Total:    n,
+		Total:    count.matches,
 		Volatile: !s.canLogActionLocked(size),
+	}
+	if r.Filter.Search != "" {
+		p.Unread = new(count.unread)
 	}
 	all := s.allProgressLocked()
 	if len(all) > 0 {
 		p.Number += all[len(all)-1].Number
 	}
 	p.id = strconv.FormatInt(time.Now().UnixMilli(), 36) + "-" + strconv.FormatInt(p.Number, 10)
+
 	s.pruneActionsLocked(all)
 	run.actionProgress = p
 	run.saveLocked()
@@ -151,6 +162,7 @@ func (s *Store) resumeActions() {
 func (s *Store) resumeActionsLocked() {
 	for _, c := range s.actions.confirmations {
 		c.updated = nil // another master may have updated its messages
+		c.outdated = true
 	}
 	s.actions.deletes = nil
 	if !s.actions.resume || s.refusedLocked() != nil {
@@ -248,7 +260,7 @@ func (r *actionRun) passes(resumed bool) (err error) {
 // endRound reports whether messages remain for another round. Those that workers have taken out of the selected states
 // no longer count.
 func (r *actionRun) endRound() (again bool, err error) {
-	left, _, err := r.s.count(r.ctx, r.mv.selection, nil)
+	left, err := r.s.count(r.ctx, new(r.mv.selection))
 	if err != nil && !errors.Is(err, ErrNotFound) {
 		return false, err
 	}

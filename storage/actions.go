@@ -90,6 +90,8 @@ type Action struct {
 	Error  string // why it ended early
 
 	DoneDelayed int64 // with Filter.AndDelayed or Live: the part of Done that was found among the delayed messages
+
+	Unread *int64 // as in Preview; nil without Filter.Search, or if an older release ran the action
 }
 
 // ChangedError is returned by StartAction and PurgeExpected when the number of matching messages differs from the
@@ -132,42 +134,11 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 			s.actions.forgetDeleteLocked(mv)
 		}
 	}()
-	n, err := s.countAndDecide(ctx, &r, mv, c)
+	count, err := s.countAndDecide(ctx, &r, mv, c)
 	if err != nil {
 		return Action{}, err
 	}
-	return s.beginAction(r, mv, n)
-}
-
-// countAndDecide counts the messages of an action, and adds to r what identifies them after a restart. It returns a
-// *ChangedError if r expects another number. Otherwise it calls decide, so that a delete spares the jobs that were
-// updated by job key. The index must not be locked.
-func (s *Store) countAndDecide(ctx context.Context, r *ActionRequest, mv *move, c *confirmation) (n int64, err error) {
-	switch {
-	case r.Selection == "" && mv.ids == nil && (mv.state == Delayed || mv.deletesWaiting() && mv.filter.readsBodies()):
-		n, mv.selection, err = s.countAndList(ctx, mv.selection)
-		r.SelectedMS = mv.selectedMS
-		if !s.admission.full.Load() { // a full disk needs its log space for removals, not IDs
-			r.Filter.IDs = mv.counted.list(maxStoredIDs)
-		}
-	case r.Expect < 0 && mv.deletesWaiting():
-		// Any count is acceptable, so decide first. During a long count, updates by job key could exceed updatedIDsKept
-		// and fail the delete.
-		if err := s.decide(mv, c); err != nil {
-			return 0, err
-		}
-		n, _, err = s.count(ctx, mv.selection, nil) // decide has published mv, so its cutoff must not be written
-		return n, err
-	default:
-		n, mv.cutoff, err = s.count(ctx, mv.selection, nil)
-	}
-	if err != nil {
-		return 0, err
-	}
-	if r.Expect >= 0 && r.Expect != n {
-		return 0, &ChangedError{n}
-	}
-	return n, s.decide(mv, c)
+	return s.beginAction(r, mv, count)
 }
 
 // move returns the operation that each batch of the action applies.
@@ -203,6 +174,5 @@ func (s *Store) countMessages(ctx context.Context, name []byte, state MessageSta
 	s.mu.Lock()
 	s.excludeLaterLocked(&sel)
 	s.mu.Unlock()
-	n, _, err := s.count(ctx, sel, nil)
-	return n, err
+	return s.count(ctx, &sel)
 }

@@ -1,6 +1,8 @@
 package storage
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -22,6 +24,7 @@ type MessagePage struct {
 	Messages []Message
 	Next     string // cursor of the next page; "" after the last page
 	Searched int64  // messages that were looked at for this page
+	Unread   int64  // those that Filter.Search left out, but could not read completely
 }
 
 const (
@@ -35,6 +38,9 @@ var ErrBadPage = errors.New("after is invalid: use the next value from the previ
 // lanes maps each state except Reserved to its lane in the tree.
 var lanes = [...]queue.TreeLane{Ready: queue.LaneReady, Delayed: queue.LaneDelayed, Dead: queue.LaneDead}
 
+// stateOf is the reverse of lanes.
+func stateOf(lane queue.TreeLane) MessageState { return MessageState(slices.Index(lanes[:], lane)) }
+
 // Messages returns up to limit messages of a queue that have this state and match f. after is "" for the first page,
 // and otherwise the previous page's Next.
 //
@@ -44,6 +50,11 @@ var lanes = [...]queue.TreeLane{Ready: queue.LaneReady, Delayed: queue.LaneDelay
 //
 // Errors: ErrNotFound if the queue does not exist, ErrBadPage, ErrBadOption, ErrOldFormat, ErrDamaged.
 func (s *Store) Messages(name []byte, state MessageState, f MessageFilter, after string, limit int) (page MessagePage, err error) {
+	return s.MessagesContext(context.Background(), name, state, f, after, limit)
+}
+
+// MessagesContext is Messages that stops searching when ctx ends.
+func (s *Store) MessagesContext(ctx context.Context, name []byte, state MessageState, f MessageFilter, after string, limit int) (page MessagePage, err error) {
 	if err := s.checkFilter(&f); err != nil {
 		return page, err
 	}
@@ -53,18 +64,34 @@ func (s *Store) Messages(name []byte, state MessageState, f MessageFilter, after
 			return page, ErrBadPage
 		}
 	}
+
 	sel := newSelection(string(name), state, f)
 	sel.overdue = true
+	return s.listPage(ctx, sel, from, limit)
+}
+
+// listPage returns up to limit selected messages of the state sel.state, starting at the position `from`.
+func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Place, limit int) (page MessagePage, err error) {
+	sel.observe(ctx)
+	sel.findings.displays = true
+
 	var next checkpoint.Place
-	if state == Reserved {
+	if sel.state == Reserved {
 		next.Order, err = s.listReserved(&page, &sel, from.Order, limit)
 	} else {
 		next, err = s.listLane(&page, &sel, from, limit)
 	}
+	if err := cmp.Or(err, ctx.Err()); err != nil {
+		return page, err
+	}
+
+	s.countUnread(&sel, sel.state)
+	page.Unread = sel.findings.unread
+	sel.findings.explain(page.Messages)
 	if next != (checkpoint.Place{}) {
 		page.Next = fmt.Sprintf("%d.%d", next.Order, next.ID)
 	}
-	return page, err
+	return page, nil
 }
 
 // listLane fills page with up to limit selected messages from the tree, starting at the position `from`. It returns
@@ -314,7 +341,7 @@ func (s *Store) findInTree(name []byte, id uint64, most int, upToDate bool, in c
 	defer s.unlockIndex()
 	if q := s.ix.Created(name); q != nil && q.Num == num && len(rows) > 0 {
 		if now, ok := s.ix.LaneNow(q, lane, &rows[0]); ok {
-			m = messageOf(MessageState(slices.Index(lanes[:], now)), &rows[0])
+			m = messageOf(stateOf(now), &rows[0])
 		}
 	}
 	return m, true, nil

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"math"
 	"slices"
 	"time"
 
@@ -163,7 +162,7 @@ func (s *Store) CountClasses(ctx context.Context, name []byte, state MessageStat
 	total := n
 	if errors.Is(err, errTallySpent) {
 		q, _ := s.Queue(name)
-		total = [...]int64{Ready: q.Ready, Delayed: q.Delayed, Reserved: q.Reserved, Dead: q.Dead}[state]
+		total = q.inState(state)
 		if state == Ready && f.Live {
 			total = q.Items
 		} else if state == Ready && f.AndDelayed {
@@ -178,9 +177,8 @@ func (s *Store) CountClasses(ctx context.Context, name []byte, state MessageStat
 // SelectClasses is SelectMessages that also returns the job classes of the selected messages. For all live messages of
 // a queue, which are selected without reading them, the classes come from a bounded scan.
 func (s *Store) SelectClasses(ctx context.Context, name []byte, state MessageState, f MessageFilter) (int64, string, apitypes.Breakdown, error) {
-	t := newClassTally(math.MaxInt64, math.MaxInt64)
-	n, token, err := s.selectMessages(ctx, name, state, f, t)
-	return n, token, t.breakdown(0), err
+	p, err := s.PreviewMessages(ctx, name, state, f, PreviewOptions{Select: true, Classes: true})
+	return p.Count, p.Token, p.Classes, err
 }
 
 // tallyPurge fills the tally of sel, which has n messages. A failed read only makes it partial, because a full or
@@ -191,7 +189,7 @@ func (s *Store) tallyPurge(ctx context.Context, sel selection, n int64) error {
 		return nil
 	}
 	t.rows, t.bytes = purgeTallied, checkpoint.SearchBytes
-	counted, _, err := s.count(ctx, sel, nil)
+	counted, err := s.count(ctx, &sel)
 	t.partial = t.partial || counted < n || err != nil
 	return ctx.Err()
 }

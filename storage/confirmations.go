@@ -43,46 +43,38 @@ type confirmation struct {
 	issued  time.Time       // of the token
 	counted idSet           // see selection.counted
 	updated map[uint64]bool // IDs updated by job key since the count began; nil: unknown
+
+	count, unread int64 // as in Preview
+	outdated      bool  // there has been another master since
 }
 
 // SelectMessages is CountMessages that also returns a token for ActionRequest.Selection. Only this Store knows the
 // token. It expires after an hour, or when newer selections displace it.
 func (s *Store) SelectMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter) (n int64, token string, err error) {
-	return s.selectMessages(ctx, name, state, f, nil)
+	p, err := s.PreviewMessages(ctx, name, state, f, PreviewOptions{Select: true})
+	return p.Count, p.Token, err
 }
 
-// selectMessages implements SelectMessages. If t is not nil, it also counts the messages by job class in t.
-func (s *Store) selectMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter, t *classTally) (n int64, token string, err error) {
-	if err := s.checkFilter(&f); err != nil {
-		return 0, "", err
-	}
-	sel := newSelection(string(name), state, f)
-	sel.tally = t
-	c := s.beginConfirmation(&sel)
-	defer s.endConfirmation(c)
-	if q, ok := s.Queue(name); ok && f.Live && sel.match == nil && sel.ids == nil { // a purge need not read the backlog
-		n, sel.selectedMS = q.Items, s.Now().UnixMilli()
-		err = s.tallyPurge(ctx, sel, n)
-	} else {
-		n, sel, err = s.countAndList(ctx, sel)
-	}
-	if err != nil {
-		return 0, "", err
-	}
+// issueToken completes c with the result of its count, and drops the oldest confirmations beyond the limits.
+func (s *Store) issueToken(c *confirmation, sel *selection, p *Preview) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	c.token = rand.Text()
 	c.cutoff = sel.cutoff
 	c.atMS = sel.selectedMS
 	c.counted = sel.counted
+	c.count = p.Count
+	c.unread = p.Unread
 	c.issued = time.Now()
+
 	kept, listed := 0, 0
 	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool {
 		kept++
 		listed += len(other.counted) + len(other.of.Filter.IDs)
 		return other != c && other.token != "" && (kept > confirmationsKept || listed > listedWordsKept)
 	})
-	return n, c.token, nil
+	return c.token
 }
 
 // beginConfirmation limits sel to the messages that exist now, and starts to note their updates. endConfirmation must
@@ -140,11 +132,16 @@ func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
 	}
 	s.mu.Lock()
 	c, err := s.actions.confirmationLocked(r)
+	if err == nil && c.outdated {
+		err = errSelectionExpired
+	}
 	s.mu.Unlock()
 	if err != nil {
 		return nil, nil, err
 	}
-	if ids := c.counted.list(maxStoredIDs); ids != nil {
+
+	storesIDs := r.Filter.IDs != nil || !s.admission.full.Load() // a full disk needs its log space for removals
+	if ids := c.counted.list(maxStoredIDs); ids != nil && storesIDs {
 		r.Filter.IDs = ids
 	}
 	r.SelectedMS = c.atMS

@@ -23,7 +23,7 @@ func wantFormat(t *testing.T, s *storage.Store, format int, heldBy string) {
 	}
 }
 
-func noErrors(t *testing.T, errs ...error) {
+func noErrors(t testing.TB, errs ...error) {
 	t.Helper()
 	if err := errors.Join(errs...); err != nil {
 		t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"qserver/internal/jobinfo"
 	"qserver/storage/checkpoint"
 	"qserver/storage/queue"
 	"qserver/storage/settings"
@@ -33,7 +34,12 @@ type selection struct {
 	overdue    bool                // include delayed messages that are due, but not ready yet
 	newLimit   settings.GroupLimit // if set, selects only grouped messages with a different limit
 
-	tally *classTally // if set, receives the job classes of the counted messages
+	// A count fills those of the following that are set.
+	tally     *classTally     // the job classes of the counted messages
+	preview   *previewTally   // their states and some samples; needs findings
+	findings  *findings       // see observe
+	listing   idSet           // their IDs; dropped when it outgrows listedWordsKept
+	uncounted map[uint64]bool // the IDs that only the list in counted excludes
 }
 
 // cutoff excludes what came after a selection was made. Each field is the last value that is included.
@@ -85,7 +91,7 @@ func newSelection(name string, state MessageState, f MessageFilter) selection {
 		state:   state,
 		filter:  f,
 		ids:     f.ids(),
-		match:   f.match(),
+		match:   f.match(nil),
 		cutoff:  noCutoff,
 		overdue: f.Live,
 	}
@@ -106,6 +112,20 @@ func (sel *selection) arrival(row *queue.Row) uint64 {
 // spansStates reports whether the selection covers more than one state.
 func (sel *selection) spansStates() bool { return sel.filter.AndDelayed || sel.filter.Live }
 
+// states returns the states that the selection covers.
+func (sel *selection) states() []MessageState {
+	switch {
+	case sel.state == Ready && sel.filter.Live:
+		return []MessageState{Ready, Delayed, Reserved}
+	case sel.state == Ready && sel.filter.AndDelayed:
+		return []MessageState{Ready, Delayed}
+	}
+	return []MessageState{sel.state}
+}
+
+// isPurge reports whether the selection is of all live messages.
+func (sel *selection) isPurge() bool { return sel.filter.Live && sel.match == nil && sel.ids == nil }
+
 // excludeLaterLocked limits sel to the messages or reservations that exist now. The cutoff for dead letters comes from
 // count.
 func (s *Store) excludeLaterLocked(sel *selection) {
@@ -119,8 +139,21 @@ func (sel *selection) covers(row *queue.Row) bool {
 		return false
 	case sel.arrival(row) > sel.cutoff.arrival, sel.spared[row.ID], sel.ids != nil && !sel.ids[row.ID], sel.match != nil && !sel.match(row):
 		return false
-	case sel.counted != nil:
-		return sel.counted.has(row.ID)
+	case sel.counted == nil:
+		return sel.coversByTime(row)
+	case sel.counted.has(row.ID):
+		return true
+	}
+
+	if sel.uncounted != nil && sel.coversByTime(row) {
+		sel.uncounted[row.ID] = true
+	}
+	return false
+}
+
+// coversByTime stands in for a list of the counted messages. It excludes those that came due or failed after the count.
+func (sel *selection) coversByTime(row *queue.Row) bool {
+	switch {
 	case sel.selectedMS == 0, sel.ids != nil, sel.spansStates():
 		return true
 	case sel.state == Ready:
@@ -136,22 +169,27 @@ const parsedRows = 10_000
 // able to parse the matches again between two checkpoints.
 const parsedBytes = 4 << 20
 
-// rememberLargeMatch wraps matches so that it recognizes the last matching body of parsedBytes or more by its hash.
+// rememberLargeMatch wraps check so that it recognizes the last matching body of parsedBytes or more by its hash.
 // Parsing such a body can outlast the interval between checkpoints, so lockForRows might never finish. Each call of
 // Store.search reads at most one.
-func rememberLargeMatch(matches func(body []byte) bool) func(body []byte) bool {
+func rememberLargeMatch(check func(body []byte, flags uint32) jobinfo.Result) func([]byte, uint32) jobinfo.Result {
 	seed := maphash.MakeSeed()
 	var last atomic.Uint64
-	return func(body []byte) bool {
+	return func(body []byte, flags uint32) jobinfo.Result {
 		if len(body) < parsedBytes {
-			return matches(body)
+			return check(body, flags)
 		}
-		hash := maphash.Bytes(seed, body)
-		if hash != last.Load() && !matches(body) {
-			return false
+
+		hash := maphash.Bytes(seed, body) ^ uint64(flags)
+		if hash == last.Load() {
+			return jobinfo.Result{Matched: true}
 		}
-		last.Store(hash)
-		return true
+
+		result := check(body, flags)
+		if result.Matched {
+			last.Store(hash)
+		}
+		return result
 	}
 }
 
@@ -219,34 +257,44 @@ func (sel *selection) heldRange(from uint64, rows int) heldRange {
 	return r
 }
 
-// count returns the number of selected messages, and the cutoff that it used. That is sel's own, except that dead
-// letters without one end at the tree's LSN. Unless the messages are reserved, it passes their IDs to each, which may
-// be nil. The callback runs with the index locked.
-func (s *Store) count(ctx context.Context, sel selection, each func(id uint64)) (n int64, used cutoff, err error) {
+// count returns the number of selected messages. If sel is of dead letters and has no cutoff, it sets that to the
+// tree's LSN.
+func (s *Store) count(ctx context.Context, sel *selection) (int64, error) {
 	if sel.state == Reserved {
-		n, err = s.countReserved(ctx, &sel)
-		return n, sel.cutoff, err
+		return s.countReserved(ctx, sel)
 	}
+
 	num, err := s.checkpointForSearch([]byte(sel.queue), lanes[sel.state])
 	if err != nil {
-		return 0, sel.cutoff, err
+		return 0, err
 	}
 	if sel.state == Dead && sel.cutoff.deathLSN == noCutoff.deathLSN {
 		sel.cutoff.deathLSN = s.checkpointer.treeLSN()
 	}
-	n, err = s.countRows(ctx, &sel, num, each)
-	return n, sel.cutoff, err
+	return s.countRows(ctx, sel, num)
 }
 
-// countReserved counts the selected reservations, and adds them to sel.tally, if any.
+// countReserved counts the selected reservations.
 func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err error) {
 	for from := uint64(0); ; {
-		found, err := s.searchHeld([]byte(sel.queue), sel.heldRange(from, moveStep))
+		r := sel.heldRange(from, moveStep)
+		r.bytes = pageBytes
+		r.cut = sel.beginSearch(Reserved)
+		r.bodies = r.bodies || r.cut > 0
+		found, err := s.searchHeld([]byte(sel.queue), r)
+
 		n += int64(len(found.held))
-		from = found.next
 		for i := range found.held {
-			sel.tally.add(found.held[i].row.ID)
+			h := &found.held[i]
+			sel.tally.add(h.row.ID)
+			if sel.preview != nil {
+				sel.preview.add(Reserved, &h.row, func() Holder { return h.holder })
+			}
 		}
+		s.countUnread(sel, Reserved)
+		sel.preview.endSearch(found.searched)
+
+		from = found.next
 		if err = cmp.Or(err, ctx.Err(), sel.tally.endSearch(found.searched, found.looked, from == 0)); err != nil || from == 0 {
 			return n, err
 		}
@@ -254,76 +302,87 @@ func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err
 }
 
 // countRows counts the selected rows of queue num in the tree.
-func (s *Store) countRows(ctx context.Context, sel *selection, num uint32, each func(id uint64)) (n int64, err error) {
+func (s *Store) countRows(ctx context.Context, sel *selection, num uint32) (n int64, err error) {
 	dueBefore := int64(math.MaxInt64)
-	add := func(row *queue.Row) {
-		if row.Due >= dueBefore {
-			return // counted while it was delayed
-		}
-		sel.tally.add(row.ID)
-		n++
-		if each != nil {
-			each(row.ID)
-		}
+	countLane := func(r checkpoint.LaneRange) error {
+		return s.scan(ctx, sel, r, func(row *queue.Row) {
+			if sel.listing.has(row.ID) || (sel.listing == nil && row.Due >= dueBefore) {
+				return // counted while it was delayed
+			}
+			n++
+			sel.list(row.ID)
+			sel.tally.add(row.ID)
+			s.previewRowLocked(sel, stateOf(r.Lane), row)
+		})
 	}
+
 	if sel.spansStates() && sel.state == Ready {
+		now := s.Now()
 		delayed := *sel
 		delayed.state = Delayed
-		r := delayed.laneRange(num, checkpoint.Place{}, s.Now())
-		if err := s.scan(ctx, sel, r, add); err != nil {
+		delayed.overdue = sel.overdue || sel.listing != nil // the list prevents counting them twice
+		if err := countLane(delayed.laneRange(num, checkpoint.Place{}, now)); err != nil {
 			return n, err
 		}
 		if !sel.filter.Live {
-			dueBefore = int64(r.From.Order)
+			dueBefore = now.UnixMilli() + 1
 			if _, err := s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err != nil { // some came due during the first checkpoint
 				return 0, err
 			}
 		}
 	}
-	err = s.scan(ctx, sel, sel.laneRange(num, checkpoint.Place{}, s.Now()), add)
+
+	err = countLane(sel.laneRange(num, checkpoint.Place{}, s.Now()))
 	return n, err
 }
 
-// countAndList is count that returns sel narrowed to the counted messages. If sel.needsList, it lists their IDs. A list
-// that outgrows listedWordsKept is dropped, and covers then excludes the messages that came due or failed after the
-// count.
-func (s *Store) countAndList(ctx context.Context, sel selection) (int64, selection, error) {
-	var counted idSet
-	if sel.needsList() {
-		counted = idSet{}
+// list adds an ID to sel.listing, if any.
+func (sel *selection) list(id uint64) {
+	if len(sel.listing) == listedWordsKept {
+		sel.listing = nil
 	}
-	n, used, err := s.count(ctx, sel, func(id uint64) {
-		if counted == nil || len(counted) == listedWordsKept {
-			counted = nil
-		} else {
-			counted.add(id)
-		}
-	})
-	sel.cutoff = used
-	sel.counted = counted
+	if sel.listing != nil {
+		sel.listing.add(id)
+	}
+}
+
+// countAndList is count that narrows sel to the counted messages. If sel.needsList, it lists their IDs. A list that
+// outgrows listedWordsKept is dropped, which leaves coversByTime.
+func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error) {
+	if sel.needsList() {
+		sel.listing = idSet{}
+	}
+	n, err := s.count(ctx, sel)
+
+	sel.counted, sel.listing = sel.listing, nil
 	sel.selectedMS = s.Now().UnixMilli()
-	return n, sel, err
+	return n, err
 }
 
 // needsList reports whether an old message can begin to match, because it comes due, fails or is updated by job key.
 func (sel *selection) needsList() bool {
-	return sel.waits() && (!sel.spansStates() || sel.filter.readsBodies())
+	return sel.waits() && (!sel.filter.Live || sel.filter.readsBodies())
 }
 
 // scan calls use, with the index locked, for each message in r, which is a range of sel.
 func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange, use func(row *queue.Row)) error {
-	r.Rows, r.Bytes = moveStep, math.MaxInt64
+	r.Rows, r.Bytes = moveStep, pageBytes
 	if sel.tally != nil {
 		r.Match = sel.tally.reading(r.Match)
 	}
+
 	for {
 		r.MaxSearched = sel.maxSearched()
+		r.Cut = sel.beginSearch(stateOf(r.Lane))
 		found, read, err := s.searchQueue([]byte(sel.queue), r, &sel.filter)
 		if err == nil && sel.filter.Live {
 			s.eachUnpurged(sel.queue, found.Rows, use)
 		} else if err == nil {
 			err = s.eachCurrent([]byte(sel.queue), r, found, read, use)
 		}
+		s.countUnread(sel, stateOf(r.Lane))
+		sel.preview.endSearch(found.Searched)
+
 		if err = cmp.Or(err, ctx.Err(), sel.tally.endSearch(found.Searched, found.Looked, found.Done)); err != nil || found.Done {
 			return err
 		}

@@ -1,0 +1,102 @@
+package storage
+
+import (
+	"context"
+
+	"qserver/storage/queue"
+)
+
+// actionCount is the result of the count with which an action starts.
+type actionCount struct {
+	matches, unread int64
+
+	// uncounted is set if the confirmed IDs are not stored. It has the other IDs that the action could select
+	// once a restart or a failover has lost that list.
+	uncounted map[uint64]bool
+}
+
+// countAndDecide counts the messages of an action, and adds to r what identifies them after a restart. It returns a
+// *ChangedError if r expects another number. Otherwise it calls decide, so that a delete spares the jobs that were
+// updated by job key. The index must not be locked.
+func (s *Store) countAndDecide(ctx context.Context, r *ActionRequest, mv *move, c *confirmation) (count actionCount, err error) {
+	canGrow := mv.state == Delayed || (mv.deletesWaiting() && mv.filter.readsBodies())
+	lists := r.Selection == "" && mv.ids == nil && canGrow
+
+	// If any count is acceptable, decide first. During a long count, updates by job key could exceed updatedIDsKept and
+	// fail the delete.
+	decidesFirst := !lists && r.Expect < 0 && mv.deletesWaiting()
+	if decidesFirst {
+		if err := s.decide(mv, c); err != nil {
+			return count, err
+		}
+	}
+
+	sel := mv.selection // decide publishes mv, which must not be written afterwards
+	if r.Selection != "" {
+		count, err = s.recount(ctx, &sel, c)
+	} else {
+		count, err = s.countUnconfirmed(ctx, &sel, lists)
+	}
+	if err != nil || decidesFirst {
+		return count, err
+	}
+	if r.Expect >= 0 && r.Expect != count.matches {
+		return count, &ChangedError{count.matches}
+	}
+
+	mv.cutoff = sel.cutoff
+	mv.counted = sel.counted
+	mv.selectedMS = sel.selectedMS
+	r.SelectedMS = sel.selectedMS
+	if lists && !s.admission.full.Load() { // a full disk needs its log space for removals, not IDs
+		r.Filter.IDs = mv.counted.list(maxStoredIDs)
+	}
+	return count, s.decide(mv, c)
+}
+
+// countUnconfirmed counts the messages of an action without a token. If lists is true, it narrows sel to them.
+func (s *Store) countUnconfirmed(ctx context.Context, sel *selection, lists bool) (count actionCount, err error) {
+	sel.observe(ctx)
+	if lists {
+		count.matches, err = s.countAndList(ctx, sel)
+	} else {
+		count.matches, err = s.count(ctx, sel)
+	}
+	count.unread = sel.findings.unread
+	return count, err
+}
+
+// recount counts the confirmed messages that still match. If they were too many to list, it returns a *ChangedError
+// when their number has grown.
+func (s *Store) recount(ctx context.Context, sel *selection, c *confirmation) (actionCount, error) {
+	if sel.counted != nil && sel.ids == nil {
+		sel.uncounted = map[uint64]bool{}
+		if err := s.noteUncountedReservations(ctx, sel); err != nil {
+			return actionCount{}, err
+		}
+	}
+
+	n, err := s.count(ctx, sel)
+	lacksList := sel.needsList() && sel.counted == nil
+	if err == nil && lacksList && n > c.count {
+		err = &ChangedError{n}
+	}
+	return actionCount{matches: n, unread: c.unread, uncounted: sel.uncounted}, err
+}
+
+// noteUncountedReservations adds to sel.uncounted the running jobs, which may yet return to the selected state.
+func (s *Store) noteUncountedReservations(ctx context.Context, sel *selection) error {
+	running := newSelection(sel.queue, Reserved, MessageFilter{})
+	s.mu.Lock()
+	s.excludeLaterLocked(&running)
+	s.mu.Unlock()
+
+	running.match = func(row *queue.Row) bool {
+		if !sel.counted.has(row.ID) {
+			sel.uncounted[row.ID] = true
+		}
+		return false
+	}
+	_, err := s.count(ctx, &running)
+	return err
+}

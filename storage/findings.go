@@ -1,0 +1,146 @@
+package storage
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"qserver/internal/apitypes"
+	"qserver/internal/jobinfo"
+	"qserver/storage/queue"
+)
+
+// findings is what a listing or a count learns from the bodies that it searches: where they match, and how many it
+// cannot read. It belongs to the goroutine that scans.
+type findings struct {
+	filter MessageFilter
+	search jobinfo.Search
+
+	displays bool                       // the next matches may be displayed
+	large    map[uint64]*apitypes.Match // by ID, for bodies that are truncated for display
+
+	unreadRows []queue.Row // of the current search, without bodies; they may have left the state
+	unread     int64
+}
+
+// observe makes sel record its findings, and stop parsing bodies once ctx has ended. The caller must then discard the
+// result. Only one goroutine may use sel afterwards.
+func (sel *selection) observe(ctx context.Context) {
+	f := &findings{filter: sel.filter, search: sel.filter.search(), large: map[uint64]*apitypes.Match{}}
+	sel.findings = f
+	if !sel.filter.searchesText() {
+		return
+	}
+
+	match := sel.filter.match(f.noteUnread)
+	sel.match = func(row *queue.Row) bool {
+		if ctx.Err() != nil || !match(row) {
+			return false
+		}
+		if f.displays && len(row.Body) > shownBytes && f.large[row.ID] == nil {
+			f.large[row.ID] = f.locate(new(messageOf(Ready, row)))
+		}
+		return true
+	}
+}
+
+func (f *findings) noteUnread(row *queue.Row) {
+	bare := *row
+	bare.Body = nil
+	f.unreadRows = append(f.unreadRows, bare)
+}
+
+// countUnread ends a search of the given state. It counts the unread rows that are in the selected states, since the
+// tree also has rows of reserved and purged messages. It takes the index lock.
+func (s *Store) countUnread(sel *selection, state MessageState) {
+	f := sel.findings
+	if f == nil {
+		return
+	}
+
+	for rows := range slices.Chunk(f.unreadRows, moveStep) {
+		s.lockIndex()
+		for i := range rows {
+			now, ok := s.stateLocked(sel.queue, state, &rows[i])
+			if ok && slices.Contains(sel.states(), now) {
+				f.unread++
+			}
+		}
+		s.unlockIndex()
+	}
+	f.unreadRows = f.unreadRows[:0]
+}
+
+// stateLocked returns the current state of a message that a search of the state `searched` has found. If the row is
+// outdated, it returns that state and false.
+func (s *Store) stateLocked(name string, searched MessageState, row *queue.Row) (MessageState, bool) {
+	q := s.ix.Created([]byte(name))
+	if q == nil {
+		return searched, false
+	}
+	if searched == Reserved || s.ix.HeldMessage(q, row.ID) != nil {
+		return Reserved, true
+	}
+
+	lane, ok := s.ix.LaneNow(q, lanes[searched], row)
+	if !ok {
+		return searched, false
+	}
+	return stateOf(lane), true
+}
+
+// explain sets the Match of messages that the scan has found. It parses bodies, so the index must not be locked.
+func (f *findings) explain(messages []Message) {
+	if !f.filter.searchesText() {
+		return
+	}
+	for i := range messages {
+		m := &messages[i]
+		m.Match = f.large[m.ID]
+		if m.Match == nil {
+			m.Match = f.locate(m)
+		}
+	}
+}
+
+// locate returns where the filter's Search, or else its Text, occurs in a matching message with its whole body.
+func (f *findings) locate(m *Message) *apitypes.Match {
+	if f.filter.Search != "" {
+		found := f.search.Explain(m.Body, m.Flags)
+		return &apitypes.Match{Field: found.Field, Text: found.Excerpt}
+	}
+
+	fields := []string{"body", "error", "trace"}
+	for i, value := range [][]byte{m.Body, m.Error, m.Trace} {
+		if at := bytes.Index(value, []byte(f.filter.Text)); at >= 0 {
+			return &apitypes.Match{Field: fields[i], Text: excerpt(value, at, len(f.filter.Text))}
+		}
+	}
+	return nil
+}
+
+// excerpt returns the n bytes at an offset of value with their surroundings, as a short printable line.
+func excerpt(value []byte, at, n int) string {
+	const margin, longest = 20, 80 // bytes
+
+	start := max(0, at-margin)
+	for start < at && !utf8.RuneStart(value[start]) {
+		start++
+	}
+	matchEnd := at + min(n, longest)
+	end := min(len(value), matchEnd+margin)
+	for end > matchEnd && end < len(value) && !utf8.RuneStart(value[end]) {
+		end--
+	}
+
+	text := strings.Map(jobinfo.PreviewRune, string(value[start:end]))
+	if start > 0 {
+		text = "…" + text
+	}
+	if end < len(value) {
+		text += "…"
+	}
+	return text
+}

@@ -1,0 +1,191 @@
+package storage
+
+import (
+	"context"
+	"math"
+	"slices"
+
+	"qserver/internal/apitypes"
+	"qserver/storage/checkpoint"
+	"qserver/storage/queue"
+)
+
+// PreviewOptions says what PreviewMessages does besides counting.
+type PreviewOptions struct {
+	Select  bool // issue a token for ActionRequest.Selection
+	Classes bool // count by job class
+	Samples int  // how many of the messages to return
+
+	// Progress, if set, is called after each batch. It must not block.
+	Progress func(searched, total, matches int64)
+}
+
+// Preview describes the messages that an action would select.
+type Preview struct {
+	Count   int64
+	States  map[MessageState]int64 // Count by state, with an entry for each selected state
+	Unread  int64                  // messages that Filter.Search left out, but could not read completely
+	Samples []Message              // the first ones of each state
+	Classes apitypes.Breakdown     // for all live messages of a queue, from a bounded scan
+	Token   string                 // see SelectMessages
+}
+
+// PreviewMessages describes the messages that an action with this state and filter would select now. It changes no
+// message, and stops when ctx ends. It returns ErrNotFound, with zeros in States, if there is no such queue.
+func (s *Store) PreviewMessages(ctx context.Context, name []byte, state MessageState, f MessageFilter, o PreviewOptions) (Preview, error) {
+	if err := s.checkFilter(&f); err != nil {
+		return Preview{}, err
+	}
+
+	sel := newSelection(string(name), state, f)
+	sel.observe(ctx)
+	if o.Classes {
+		sel.tally = newClassTally(math.MaxInt64, math.MaxInt64)
+	}
+
+	var c *confirmation
+	if o.Select {
+		c = s.beginConfirmation(&sel)
+		defer s.endConfirmation(c)
+	} else {
+		s.mu.Lock()
+		s.excludeLaterLocked(&sel)
+		s.mu.Unlock()
+	}
+
+	p, err := s.preview(ctx, &sel, o)
+	if err == nil && o.Select {
+		p.Token = s.issueToken(c, &sel, &p)
+	}
+	return p, err
+}
+
+// preview describes the messages of sel, and narrows sel to them.
+func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (p Preview, err error) {
+	if err := s.awaitStaged(); err != nil { // the cutoff includes staged messages, but the queue's counters do not
+		return p, err
+	}
+	q, exists := s.Queue([]byte(sel.queue))
+	t := &previewTally{PreviewOptions: o, states: map[MessageState]int64{}}
+	for _, state := range sel.states() {
+		t.states[state] = 0
+		t.total += q.inState(state)
+	}
+	p.States = t.states
+
+	if exists && sel.isPurge() {
+		p.Count = q.Items
+		sel.selectedMS = s.Now().UnixMilli()
+		err = s.previewPurge(ctx, *sel, &q, t)
+	} else {
+		sel.preview = t
+		p.Count, err = s.countAndList(ctx, sel)
+	}
+	if err != nil {
+		return Preview{States: p.States}, err
+	}
+
+	p.Unread = sel.findings.unread
+	p.Samples = t.chooseSamples()
+	sel.findings.explain(p.Samples)
+	if sel.tally != nil {
+		p.Classes = sel.tally.breakdown(0)
+	}
+	return p, nil
+}
+
+// previewPurge fills t from the queue's counters, because a purge need not read the backlog.
+func (s *Store) previewPurge(ctx context.Context, sel selection, q *QueueStats, t *previewTally) error {
+	for _, state := range sel.states() {
+		t.states[state] = q.inState(state)
+		if t.states[state] > 0 && t.Samples > 0 {
+			part := sel
+			part.state = state
+			page, _ := s.listPage(ctx, part, checkpoint.Place{}, t.Samples) // a damaged disk must not prevent a purge
+			t.samples[state] = page.Messages
+		}
+	}
+	return s.tallyPurge(ctx, sel, q.Items)
+}
+
+func (q *QueueStats) inState(state MessageState) int64 {
+	return [...]int64{Ready: q.Ready, Delayed: q.Delayed, Reserved: q.Reserved, Dead: q.Dead}[state]
+}
+
+// previewTally collects a Preview during a count. It belongs to the goroutine that counts.
+type previewTally struct {
+	PreviewOptions
+	states  map[MessageState]int64
+	samples [Dead + 1][]Message // by state
+
+	searched, total, matches int64
+}
+
+// add counts a message, and keeps it if its state lacks samples and the search has returned its body.
+func (t *previewTally) add(state MessageState, row *queue.Row, holder func() Holder) {
+	t.states[state]++
+	t.matches++
+
+	hasBody := len(row.Body) == min(int(row.Size), shownBytes)
+	if !hasBody || len(t.samples[state]) >= t.Samples {
+		return
+	}
+	m := messageOf(state, row)
+	if state == Reserved {
+		m.Holder = new(holder())
+	}
+	t.samples[state] = append(t.samples[state], m)
+}
+
+// previewRowLocked adds a message to the preview of sel, if any. A search of the state `searched` has found it.
+func (s *Store) previewRowLocked(sel *selection, searched MessageState, row *queue.Row) {
+	if sel.preview == nil {
+		return
+	}
+
+	state := searched
+	if sel.filter.Live {
+		state, _ = s.stateLocked(sel.queue, searched, row)
+	}
+	sel.preview.add(state, row, func() Holder {
+		q := s.ix.Created([]byte(sel.queue))
+		return s.heldLocked(s.ix.HeldMessage(q, row.ID)).holder
+	})
+}
+
+// beginSearch prepares a count's next search of a state. It returns how many bytes of each body that search must return.
+func (sel *selection) beginSearch(state MessageState) (cut int) {
+	t := sel.preview
+	if t == nil {
+		return 0
+	}
+
+	sel.findings.displays = len(t.samples[state]) < t.Samples
+	if sel.findings.displays {
+		return shownBytes
+	}
+	return 0
+}
+
+// endSearch reports the progress after a search. It does nothing if t is nil.
+func (t *previewTally) endSearch(searched int64) {
+	if t != nil && t.Progress != nil {
+		t.searched += searched
+		t.Progress(t.searched, max(t.total, t.searched), t.matches)
+	}
+}
+
+// chooseSamples returns the wanted number of samples, spread evenly over the states.
+func (t *previewTally) chooseSamples() []Message {
+	var chosen [Dead + 1][]Message
+	left := t.Samples
+	for i := range t.Samples {
+		for state, samples := range t.samples {
+			if i < len(samples) && left > 0 {
+				chosen[state] = samples[:i+1]
+				left--
+			}
+		}
+	}
+	return slices.Concat(chosen[:]...)
+}

@@ -1,0 +1,204 @@
+package storage_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"qserver/storage"
+)
+
+// unreadable is a framework's payload that was cut off.
+const unreadable = `{"body": "abc`
+
+// putInEveryState gives each state the bodies "ann STATE", "bob" and an unreadable one.
+func (k *keyTest) putInEveryState() {
+	for _, state := range []storage.MessageState{storage.Dead, storage.Reserved, storage.Delayed, storage.Ready} {
+		for _, body := range []string{"ann " + state.String(), "bob", unreadable} {
+			k.try(storage.PutRequest{Body: []byte(body)}, nil)
+			k.ok(k.c.Commit())
+			switch state {
+			case storage.Dead:
+				buryFirst(k.T, k.c, "why")
+			case storage.Reserved:
+				k.lease()
+			case storage.Delayed:
+				k.ok(k.c.Fail(q, k.lease(), storage.Failure{How: storage.ByDelay, Delay: time.Hour}))
+			}
+		}
+	}
+}
+
+func TestPreviewAgreesWithAction(t *testing.T) {
+	type request = storage.ActionRequest
+	for name, tt := range map[string]struct {
+		request
+		states string
+	}{
+		"move":           {request{To: "other"}, "map[ready:1]"},
+		"bury":           {request{Do: storage.MarkDead, State: storage.Delayed}, "map[delayed:1]"},
+		"release":        {request{Do: storage.Release, State: storage.Reserved}, "map[reserved:1]"},
+		"redrive":        {request{State: storage.Dead}, "map[dead:1]"},
+		"delete waiting": {request{Do: storage.Delete, Filter: storage.MessageFilter{AndDelayed: true}}, "map[ready:1 delayed:1]"},
+		"delete live":    {request{Do: storage.Delete, Filter: liveFilter}, "map[ready:1 delayed:1 reserved:1]"},
+	} {
+		withKeys(t, func(k *keyTest) {
+			k.putInEveryState()
+			r := tt.request
+			r.Filter.Search = "ann"
+			want := int64(strings.Count(tt.states, ":"))
+
+			p, err := k.s.PreviewMessages(k.Context(), q, r.State, r.Filter, storage.PreviewOptions{Select: true, Samples: 5})
+			k.ok(err)
+			if got := fmt.Sprint(p.States); got != tt.states {
+				k.Errorf("%s: the states are %s, want %s", name, got, tt.states)
+			}
+			for _, m := range p.Samples {
+				if string(m.Body) != "ann "+m.State.String() || !strings.Contains(m.Match.Text, "ann") {
+					k.Errorf("%s: the %v sample is %q with %+v, want ann's job in that state", name, m.State, m.Body, m.Match)
+				}
+			}
+
+			k.try(storage.PutRequest{Body: []byte("ann later")}, nil)
+			r.Queue, r.Expect, r.Selection = "q", -1, p.Token
+			a := carryOut(k.T, k.s, r)
+			for what, got := range map[string]int64{
+				"count": p.Count, "samples": int64(len(p.Samples)), "unread": p.Unread, "done": a.Done, "the action's unread": *a.Unread,
+			} {
+				if got != want {
+					k.Errorf("%s: %s is %d, want %d", name, what, got, want)
+				}
+			}
+		})
+	}
+}
+
+func TestPreviewOfPurgeSamplesEveryState(t *testing.T) {
+	withKeys(t, func(k *keyTest) {
+		k.putInEveryState()
+		p, err := k.s.PreviewMessages(k.Context(), q, storage.Ready, liveFilter, storage.PreviewOptions{Samples: 4})
+		k.ok(err)
+
+		if got, want := fmt.Sprint(p.States), "map[ready:3 delayed:3 reserved:3]"; got != want {
+			k.Errorf("the states are %s, want %s", got, want)
+		}
+		var got []string
+		for _, m := range p.Samples {
+			got = append(got, string(m.Body))
+		}
+		if want := []string{"ann ready", "bob", "ann delayed", "ann reserved"}; !slices.Equal(got, want) {
+			k.Errorf("the samples are %q, want %q", got, want)
+		}
+	})
+}
+
+func TestListingCountsUnreadBodiesOfItsState(t *testing.T) {
+	withKeys(t, func(k *keyTest) {
+		k.putInEveryState()
+		for state := range storage.Dead + 1 {
+			page, err := k.s.Messages(q, state, storage.MessageFilter{Search: "ann"}, "", 10)
+			if err != nil || page.Unread != 1 {
+				k.Errorf("%v: %d unread, %v, want 1", state, page.Unread, err)
+			}
+		}
+	})
+}
+
+func TestMatchBeyondTheDisplayedBody(t *testing.T) {
+	withKeys(t, func(k *keyTest) {
+		k.set("a", strings.Repeat("é ", 30_000)+"ann\n")
+		for _, f := range []storage.MessageFilter{{Search: "ann"}, {Text: "ann"}} {
+			listed, _ := list(k.T, k.s, storage.Ready, f, 10)
+			p, err := k.s.PreviewMessages(k.Context(), q, storage.Ready, f, storage.PreviewOptions{Samples: 1})
+			k.ok(err)
+
+			for _, m := range []storage.Message{listed[0], p.Samples[0]} {
+				if text := m.Match.Text; !strings.Contains(text, "ann") || strings.ContainsAny(text, "\n\uFFFD") {
+					k.Errorf("%+v: the match is %q, want a printable excerpt with ann", f, text)
+				}
+			}
+		}
+	})
+}
+
+func TestScanStopsWithItsContext(t *testing.T) {
+	s := open(t, t.TempDir(), storage.Options{})
+	putMany(t, s, "q", 600, 1)
+	f := storage.MessageFilter{Search: "x"}
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+
+	var progress []int64
+	_, err := s.PreviewMessages(ctx, q, storage.Ready, f, storage.PreviewOptions{Progress: func(searched, total, matches int64) {
+		progress = append(progress, searched, total, matches)
+		cancel()
+	}})
+	if want := []int64{250, 600, 250}; !errors.Is(err, context.Canceled) || !slices.Equal(progress, want) {
+		t.Errorf("a canceled preview: %v after the progress %d, want %v after %d", err, progress, context.Canceled, want)
+	}
+
+	page, err := s.MessagesContext(ctx, q, storage.Ready, f, "", 10)
+	if !errors.Is(err, context.Canceled) || len(page.Messages) > 0 {
+		t.Errorf("a canceled listing: %d messages, %v, want none and %v", len(page.Messages), err, context.Canceled)
+	}
+}
+
+// BenchmarkPreviewMillion compares a preview with the delete of the same million jobs, which all match a search.
+func BenchmarkPreviewMillion(b *testing.B) {
+	const jobs = 1_000_000
+	f := storage.MessageFilter{AndDelayed: true, Search: "xxxx"}
+	s := openBench(b, storage.Options{Sync: storage.SyncNever})
+	for b.Loop() {
+		for range jobs / 1000 {
+			putMany(b, s, "q", 1000, 4)
+		}
+		noErrors(b, s.Checkpoint(b.Context()))
+
+		reportHeapGrowth(b, "preview", func() {
+			p, err := s.PreviewMessages(b.Context(), q, storage.Ready, f, storage.PreviewOptions{Select: true, Classes: true, Samples: 5})
+			if err != nil || p.Count != jobs {
+				b.Fatalf("counted %d, %v, want %d", p.Count, err, jobs)
+			}
+		})
+		reportHeapGrowth(b, "delete", func() {
+			a, err := s.StartAction(b.Context(), storage.ActionRequest{Queue: "q", Do: storage.Delete, Filter: f, Expect: jobs})
+			noErrors(b, err)
+			for !a.Ended {
+				time.Sleep(10 * time.Millisecond)
+				a, _ = s.ActionByID(a.ID)
+			}
+		})
+	}
+}
+
+// reportHeapGrowth reports how long do takes, and by how much the live heap grows at most meanwhile.
+func reportHeapGrowth(b *testing.B, name string, do func()) {
+	liveHeap := func() uint64 {
+		var m runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&m)
+		return m.HeapAlloc
+	}
+
+	before := liveHeap()
+	growth := make(chan uint64)
+	go func() {
+		for peak := before; ; peak = max(peak, liveHeap()) {
+			select {
+			case growth <- peak - before:
+				return
+			case <-time.After(100 * time.Millisecond):
+			}
+		}
+	}()
+
+	began := time.Now()
+	do()
+	b.ReportMetric(time.Since(began).Seconds(), name+"-s")
+	b.ReportMetric(float64(<-growth)/(1<<20), name+"-MiB")
+}
