@@ -119,8 +119,8 @@ func TestUnreadJobClassIsNotReportedAbsent(t *testing.T) {
 func TestSearchIgnoresCaseOnRequest(t *testing.T) {
 	runScenario(t, func(s *scenario) {
 		s.putJob("Mail")
-		s.want("GET count?search=mAIL&ignore_case=false", "", 200, `{"count":0,"search":"mAIL"}`)
-		s.want("GET count?search=mAIL&ignore_case=true", "", 200, `{"count":1,"search":"mAIL","ignore_case":true}`)
+		s.want("GET count?search=mAIL&ignore_case=false", "", 200, `{"count":0,"unread":0,"search":"mAIL"}`)
+		s.want("GET count?search=mAIL&ignore_case=true", "", 200, `{"count":1,"unread":0,"search":"mAIL","ignore_case":true}`)
 		s.want("GET count?class=mAIL&ignore_case=true", "", 200, `{"count":0,"class":"mAIL"}`)
 		s.want("GET count?search=mAIL&ignore_case=yes", "", 400, "true or false")
 		s.want("GET messages?search=mAIL&ignore_case=true", "", 200, `"class":"Mail"`, `"ignore_case":true`)

@@ -125,7 +125,7 @@ func TestDescription(t *testing.T) {
 		ask(200, "GET"+q+"/messages/"+string(id)+"/body", "")
 	}
 	ask(200, "GET"+q+"/messages?state=dead&limit=1", "")
-	if n := ask(200, "GET"+q+"/count?state=dead&filter=421&select=true", "")["count"]; n != 2.0 {
+	if n := ask(200, "GET"+q+"/count?state=dead&filter=421&select=true&preview=true", "")["count"]; n != 2.0 {
 		t.Errorf("%v dead messages have the text 421, want 2", n)
 	}
 	ask(404, "GET"+q+"/messages/999", "")
@@ -264,7 +264,7 @@ var elsewhere = []string{"schemas/Summary/master", "schemas/Queue/expired_early_
 	"schemas/Health/advice", "schemas/Queue/problem_text", "schemas/Class/other", "schemas/Class/failing_since_ms",
 	"schemas/ErrorGroup/classes_partial", "schemas/RetryGroup/classes_partial", "schemas/Count/classes_partial", "schemas/Backlog/classes_partial",
 	"schemas/Queue/problem_job", "schemas/Queue/problem_attempts", "schemas/Queue/problem_advice", "schemas/Queue/problem_command", "schemas/Status/warnings",
-	"schemas/RetryGroup/partial", "schemas/MessageGroup/partial", "schemas/Queue/handled_per_s",
+	"schemas/RetryGroup/partial", "schemas/MessageGroup/partial", "schemas/Queue/handled_per_s", "schemas/Action/unread", "schemas/CountProgress/",
 	"schemas/NewMessage/", "schemas/NewAction/", "schemas/Take/", "schemas/Ack/", "schemas/Requeue/", "schemas/Fail/", "schemas/Problem/", "schemas/Error/ids",
 	"schemas/Replication/", "schemas/Role/", "schemas/Cluster/", "schemas/Mark/by", "schemas/Mark/kind", "schemas/Mark/server", "schemas/Queue/hour", "schemas/Action/error", "schemas/Workers/need/items/paused",
 }

@@ -233,6 +233,7 @@ func actionOf(r *storage.Action) apitypes.Action {
 		Done:    r.Done,
 		Left:    r.Left,
 		Failed:  r.Failed,
+		Unread:  r.Unread,
 		Ended:   r.Ended,
 		Error:   r.Error,
 	}

@@ -41,6 +41,7 @@ func messageOf(m *storage.Message, now time.Time) apitypes.Message {
 		Key:        text(m.Key),
 		Size:       m.Size,
 		Job:        jobinfo.Describe(m.Body),
+		Match:      m.Match,
 		Preview:    preview(m.Body),
 		Body:       bodyText(m.Body),
 		Base64:     nonNil(m.Body),
@@ -94,7 +95,7 @@ func listMessages(r *request) error {
 	}
 	var page storage.MessagePage
 	err = r.matching(query, turn, func(state storage.MessageState, f storage.MessageFilter) (err error) {
-		page, err = r.store.Messages([]byte(r.of.Name), state, f, query.Get("after"), limit)
+		page, err = r.messages(r.of.Name, state, f, query.Get("after"), limit)
 		return err
 	})
 	if err != nil {
@@ -107,6 +108,7 @@ func listMessages(r *request) error {
 	writeList(r.w, "messages", page.Messages, func(m *storage.Message) any { return messageOf(m, r.h.now()) }, next,
 		apitypes.MessageList{
 			Searched:   page.Searched,
+			Unread:     r.unread(query.Get("search"), page.Unread),
 			Class:      query.Get("class"),
 			Search:     query.Get("search"),
 			IgnoreCase: searchIgnoresCase(query),
@@ -118,41 +120,15 @@ func searchIgnoresCase(query url.Values) bool {
 	return query.Has("search") && query.Get("ignore_case") == "true"
 }
 
-// countMessages responds with {"count": …}.
-func countMessages(r *request) error {
-	if err := r.known(); err != nil {
-		return err
+// messages returns a page of a queue's messages. A search stops when the client has left.
+func (r *request) messages(queue string, state storage.MessageState, f storage.MessageFilter, after string, limit int) (storage.MessagePage, error) {
+	if err := r.Context().Err(); err != nil {
+		return storage.MessagePage{}, err
 	}
-	query, err := r.query()
-	if err != nil {
-		return err
+	if st, ok := r.store.(previewStore); ok && f.Search != "" {
+		return st.MessagesContext(r.Context(), []byte(queue), state, f, after, limit)
 	}
-	count := apitypes.Count{Class: query.Get("class"), Search: query.Get("search"), IgnoreCase: searchIgnoresCase(query)}
-	selects := query.Get("select") == "true"
-	err = r.matching(query, r.h.counts, func(state storage.MessageState, f storage.MessageFilter) (err error) {
-		name := []byte(r.of.Name)
-		st, hasClasses := r.store.(classStore)
-		switch classes := hasClasses && query.Get("classes") == "true"; {
-		case classes && selects:
-			count.Count, count.Selection, count.Breakdown, err = st.SelectClasses(r.Context(), name, state, f)
-		case classes: // creates no selection, because an unused one would evict another
-			var b apitypes.Backlog
-			b, err = st.CountClasses(r.Context(), name, state, f, scanLimit)
-			count.Count, count.Breakdown = b.Scanned, b.Breakdown
-			if err == nil && b.ClassesPartial {
-				count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
-			}
-		case selects:
-			count.Count, count.Selection, err = full(r.store).SelectMessages(r.Context(), name, state, f)
-		default:
-			count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
-		}
-		return err
-	})
-	if err == nil {
-		WriteJSON(r.w, http.StatusOK, count)
-	}
-	return err
+	return r.store.Messages([]byte(queue), state, f, after, limit)
 }
 
 // matching parses the message state and filter from query, waits for its turn, and calls look with them. It treats
@@ -175,6 +151,9 @@ func (r *request) matching(query url.Values, turn *turns.Turns, look func(storag
 	if f.GroupName, err = queriedName(query, "group"); err != nil {
 		return err
 	}
+	if f.Until, err = parseFailedUntil(query, state); err != nil {
+		return err
+	}
 	f.HasGroup = query.Has("error")
 	if f.HasGroup && state != storage.Dead && !f.Retrying {
 		return badRequest{errors.New("error applies only to dead messages and retries: add state=dead or state=retrying")}
@@ -188,6 +167,22 @@ func (r *request) matching(query url.Values, turn *turns.Turns, look func(storag
 		}
 		return orEmpty(err)
 	})
+}
+
+// parseFailedUntil returns the time in the parameter failed_until_ms, or zero without it.
+func parseFailedUntil(query url.Values, state storage.MessageState) (time.Time, error) {
+	if !query.Has("failed_until_ms") {
+		return time.Time{}, nil
+	}
+
+	ms, err := strconv.ParseInt(query.Get("failed_until_ms"), 10, 64)
+	if err != nil || ms <= 0 {
+		return time.Time{}, badRequest{errors.New("failed_until_ms must be a time in Unix milliseconds")}
+	}
+	if state != storage.Dead {
+		return time.Time{}, badRequest{errors.New("failed_until_ms applies only to dead messages: add state=dead")}
+	}
+	return time.UnixMilli(ms), nil
 }
 
 // parseIDs parses a list such as "17,18". It returns nil for an empty string.

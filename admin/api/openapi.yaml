@@ -94,6 +94,7 @@ paths:
         - {$ref: "#/components/parameters/ignoreCase"}
         - {$ref: "#/components/parameters/error"}
         - {$ref: "#/components/parameters/ids"}
+        - {$ref: "#/components/parameters/failedUntil"}
         - {$ref: "#/components/parameters/group"}
       responses: {"200": {$ref: "#/components/responses/Messages"}, default: {$ref: "#/components/responses/Error"}}
     post:
@@ -111,7 +112,8 @@ paths:
   /api/v1/queues/{name}/count:
     parameters: [{$ref: "#/components/parameters/name"}]
     get:
-      summary: "Count the messages that an action with the same filter would affect (requires see)"
+      summary: "Count the messages that an action with the same filter would affect (requires count)"
+      description: "Without the permission see, state is the only selector, and the response has only count and states."
       parameters:
         - {$ref: "#/components/parameters/state"}
         - {$ref: "#/components/parameters/text"}
@@ -120,9 +122,12 @@ paths:
         - {$ref: "#/components/parameters/ignoreCase"}
         - {$ref: "#/components/parameters/error"}
         - {$ref: "#/components/parameters/ids"}
+        - {$ref: "#/components/parameters/failedUntil"}
         - {$ref: "#/components/parameters/group"}
         - {name: classes, in: query, description: "true: also count each job class", schema: {type: boolean}}
         - {name: select, in: query, description: "true: also return a selection for an action", schema: {type: boolean}}
+        - {name: preview, in: query, description: "true: also return states and samples", schema: {type: boolean}}
+        - {name: progress, in: query, description: "true: a slow count responds with NDJSON. Each line is a CountProgress, except the last, which is a Count or an Error", schema: {type: boolean}}
       responses: {"200": {$ref: "#/components/responses/Count"}, default: {$ref: "#/components/responses/Error"}}
   /api/v1/queues/{name}/messages/{id}:
     parameters: [{$ref: "#/components/parameters/name"}, {$ref: "#/components/parameters/id"}, {$ref: "#/components/parameters/group"}]
@@ -410,6 +415,7 @@ components:
     error: {name: error, in: query, schema: {type: string}, description: "dead letters and retries only: an error as listed by /errors or /retries"}
     class: {name: class, in: query, schema: {type: string, minLength: 1}, description: "a job class, exactly as listed"}
     search: {name: search, in: query, schema: {type: string, minLength: 1}, description: "a job ID, or whole words of the class and arguments or of a plain body; case-sensitive by default"}
+    failedUntil: {name: failed_until_ms, in: query, description: "only dead letters that died at or before this time, Unix ms", schema: {type: integer}}
     ignoreCase: {name: ignore_case, in: query, schema: {type: boolean}, description: "makes search ignore case; it affects no other parameter"}
     errorText: {name: filter, in: query, schema: {type: string}, description: "substring of the error or of a listed job class"}
     errorClass: {name: class, in: query, schema: {type: string, minLength: 1}, description: "only error classes with this job class. It narrows count, classes and sample, but not the times. sample is 0 if none was found in time. With classes_partial, count is a lower bound and can be 0"}
@@ -470,11 +476,12 @@ components:
             properties:
               messages: {type: array, items: {$ref: "#/components/schemas/Message"}}
               searched: {type: integer, description: "number of messages scanned for this page"}
+              unread: {$ref: "#/components/schemas/Unread"}
               class: {type: string, description: "the parameter, if it was applied; an older server omits it"}
               search: {type: string, description: likewise}
               ignore_case: {type: boolean, description: likewise}
               next: {$ref: "#/components/schemas/Next"}
-    Count: {description: "the number of matching messages", content: {application/json: {schema: {$ref: "#/components/schemas/Count"}}}}
+    Count: {description: "the number of matching messages", content: {application/json: {schema: {$ref: "#/components/schemas/Count"}}, application/x-ndjson: {schema: {oneOf: [{$ref: "#/components/schemas/CountProgress"}, {$ref: "#/components/schemas/Count"}, {$ref: "#/components/schemas/Error"}]}}}}
     Backlog: {description: "messages by job class", content: {application/json: {schema: {$ref: "#/components/schemas/Backlog"}}}}
     Classes: {description: "a page of job classes, by queue and name", content: {application/json: {schema: {$ref: "#/components/schemas/Classes"}}}}
     JobHistory: {description: "a page of jobs", content: {application/json: {schema: {$ref: "#/components/schemas/JobHistory"}}}}
@@ -726,6 +733,7 @@ components:
         holder: {$ref: "#/components/schemas/Holder"}
         size: {type: integer, description: "full body size in bytes"}
         job: {$ref: "#/components/schemas/FrameworkJob"}
+        match: {$ref: "#/components/schemas/Match"}
         preview: {type: string, description: "the beginning of the body as text"}
         body: {type: string, description: "the first 64 KiB of the body, if valid UTF-8"}
         body_base64: {type: string, description: "the first 64 KiB of the body, base64-encoded"}
@@ -859,11 +867,36 @@ components:
       properties:
         count: {type: integer}
         selection: {type: string}
+        states: {type: object, additionalProperties: {type: integer}, description: "the count for each selected state; a server of 1.5 or earlier omits it"}
+        samples: {type: array, items: {$ref: "#/components/schemas/Message"}, description: "up to five of the counted messages"}
+        unread: {$ref: "#/components/schemas/Unread"}
         classes: {type: array, items: {$ref: "#/components/schemas/ClassCount"}, description: "the most frequent first"}
         classes_partial: {type: boolean, description: "not all messages were read, or not all job classes are listed"}
         class: {type: string, description: "the parameter, if it was applied; an older server omits it"}
         search: {type: string, description: "likewise"}
         ignore_case: {type: boolean, description: "likewise"}
+    CountProgress:
+      type: object
+      additionalProperties: false
+      required: [progress]
+      properties:
+        progress:
+          type: object
+          additionalProperties: false
+          required: [searched, total, count]
+          properties:
+            searched: {type: integer, description: "messages scanned so far"}
+            total: {type: integer, description: "an estimate of the messages to scan; 0 until the scan begins"}
+            count: {type: integer, description: "matches so far"}
+    Unread: {type: integer, description: "with a search: the messages that it left out, but whose bodies it could not read completely. A server of 1.5 or earlier omits it"}
+    Match:
+      description: "Where the search, or else the text filter, found its text."
+      type: object
+      additionalProperties: false
+      required: [text]
+      properties:
+        field: {type: string, description: "the name of the value, if it has one; for a text filter: body, error or trace"}
+        text: {type: string, description: "a short excerpt"}
     Backlog:
       type: object
       additionalProperties: false
@@ -1059,6 +1092,7 @@ components:
         left: {type: integer}
         failed: {type: integer, description: "selected messages that were reserved or changed before the action reached them; for the state live, those that remain unchanged"}
         states: {type: object, additionalProperties: {type: integer}, description: "for purge, and for delete of waiting messages (whose state is ready): number of messages deleted in each state"}
+        unread: {$ref: "#/components/schemas/Unread"}
         ended: {type: boolean}
         error: {type: string, description: "why the action stopped early"}
     History:

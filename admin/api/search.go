@@ -52,6 +52,7 @@ type searchPage struct {
 
 	found    []keyed[storage.Message] // with their queues
 	searched int64
+	unread   int64
 	bytes    int
 	spent    time.Duration
 	next     string
@@ -68,12 +69,13 @@ func (p *searchPage) add(q *storage.QueueStats, at searchCursor) bool {
 				return false
 			}
 			began := time.Now()
-			page, p.err = p.r.store.Messages([]byte(q.Name), at.state, p.filter, at.after, p.limit-len(p.found))
+			page, p.err = p.r.messages(q.Name, at.state, p.filter, at.after, p.limit-len(p.found))
 			p.err = orEmpty(p.err)
 			if p.err != nil {
 				return false
 			}
 			p.searched += page.Searched
+			p.unread += page.Unread
 			p.spent += time.Since(began)
 		}
 		for _, m := range page.Messages {
@@ -122,6 +124,12 @@ func searchQueues(r *request) error {
 		j := messageOf(&m.row, r.h.now())
 		j.Queue, j.QueueEscaped = text(m.key), escape(m.key)
 		return j
-	}, p.next, apitypes.MessageList{Searched: p.searched, Class: f.Class, Search: f.Search, IgnoreCase: f.IgnoreCase})
+	}, p.next, apitypes.MessageList{
+		Searched:   p.searched,
+		Unread:     r.unread(f.Search, p.unread),
+		Class:      f.Class,
+		Search:     f.Search,
+		IgnoreCase: f.IgnoreCase,
+	})
 	return nil
 }

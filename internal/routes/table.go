@@ -78,7 +78,7 @@ var Table = []Route{
 	{post, "/api/v1/queues/{name}/resume", API, access.Manage, Mutates | Leader, "resume"},
 	{get, "/api/v1/queues/{name}/messages", API, access.See, ShowsMessages | Leader, ""},
 	{post, "/api/v1/queues/{name}/messages", API, access.Put, Mutates | Leader, ""},
-	{get, "/api/v1/queues/{name}/count", API, access.See, ShowsMessages | Leader, ""},
+	{get, "/api/v1/queues/{name}/count", API, access.Count, ShowsMessages | Leader, ""},
 	{get, "/api/v1/queues/{name}/messages/{id}", API, access.See, ShowsMessages | Leader, ""},
 	{get, "/api/v1/queues/{name}/messages/{id}/body", API, access.See, ShowsMessages | Leader, ""},
 	{post, "/api/v1/queues/{name}/take", API, access.Take, Mutates | ShowsMessages | Leader, ""},

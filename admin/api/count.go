@@ -1,0 +1,147 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+
+	"qserver/access"
+	"qserver/internal/apitypes"
+	"qserver/storage"
+)
+
+// previewSamples is how many messages a preview shows.
+const previewSamples = 5
+
+// previewStore is a Store that can describe a selection, and reports the bodies that a search could not read.
+type previewStore interface {
+	PreviewMessages(ctx context.Context, name []byte, state storage.MessageState, f storage.MessageFilter, o storage.PreviewOptions) (storage.Preview, error)
+	MessagesContext(ctx context.Context, name []byte, state storage.MessageState, f storage.MessageFilter, after string, limit int) (storage.MessagePage, error)
+}
+
+var _ previewStore = (*storage.Store)(nil)
+
+// revealingSelectors need the permission see, because even their counts tell what the messages contain.
+var revealingSelectors = []string{"class", "error", "failed_until_ms", "filter", "group", "id", "search"}
+
+// countOptions is what a count returns besides the number.
+type countOptions struct {
+	storage.PreviewOptions
+	preview, progress bool
+}
+
+// countOptions parses the options of a count, and limits them to what the sender may see.
+func (r *request) countOptions(query url.Values) (countOptions, error) {
+	o := countOptions{preview: query.Get("preview") == "true", progress: query.Get("progress") == "true"}
+	if err := r.may(access.See, r.of.Name); err != nil {
+		if i := slices.IndexFunc(revealingSelectors, query.Has); i >= 0 {
+			return o, fmt.Errorf("cannot count by %s: %w", revealingSelectors[i], err)
+		}
+		return o, nil
+	}
+
+	o.Select = query.Get("select") == "true"
+	o.Classes = query.Get("classes") == "true"
+	if o.preview {
+		o.Samples = previewSamples
+	}
+	return o, nil
+}
+
+// countMessages responds with {"count": …}. With progress=true, lines of progress may precede that.
+func countMessages(r *request) error {
+	if err := r.known(); err != nil {
+		return err
+	}
+	query, err := r.query()
+	if err != nil {
+		return err
+	}
+	o, err := r.countOptions(query)
+	if err != nil {
+		return err
+	}
+
+	if o.progress {
+		p := &countProgress{r: r}
+		o.Progress = p.update
+		return p.respond(func() (apitypes.Count, error) { return r.count(query, o) })
+	}
+
+	count, err := r.count(query, o)
+	if err == nil {
+		WriteJSON(r.w, http.StatusOK, count)
+	}
+	return err
+}
+
+// count waits for its turn, and counts the messages that query selects.
+func (r *request) count(query url.Values, o countOptions) (count apitypes.Count, err error) {
+	st, previews := r.store.(previewStore)
+	detailed := o.preview || o.progress || query.Has("search")
+	err = r.matching(query, r.h.counts, func(state storage.MessageState, f storage.MessageFilter) (err error) {
+		if !previews || !detailed {
+			count, err = r.plainCount(state, f, o)
+			return err
+		}
+
+		p, err := st.PreviewMessages(r.Context(), []byte(r.of.Name), state, f, o.PreviewOptions)
+		count = r.countOf(&p, o)
+		count.Unread = r.unread(f.Search, p.Unread)
+		return err
+	})
+
+	count.Class = query.Get("class")
+	count.Search = query.Get("search")
+	count.IgnoreCase = searchIgnoresCase(query)
+	return count, err
+}
+
+// countOf converts a preview to its JSON form.
+func (r *request) countOf(p *storage.Preview, o countOptions) apitypes.Count {
+	count := apitypes.Count{Count: p.Count, Selection: p.Token, Breakdown: p.Classes}
+	if !o.preview {
+		return count
+	}
+
+	count.States = map[string]int64{}
+	for state, n := range p.States {
+		count.States[state.String()] = n
+	}
+	for i := range p.Samples {
+		count.Samples = append(count.Samples, messageOf(&p.Samples[i], r.h.now()))
+	}
+	return count
+}
+
+// plainCount counts with the methods that a Store of an earlier release has.
+func (r *request) plainCount(state storage.MessageState, f storage.MessageFilter, o countOptions) (count apitypes.Count, err error) {
+	name := []byte(r.of.Name)
+	st, hasClasses := r.store.(classStore)
+	switch classes := hasClasses && o.Classes; {
+	case classes && o.Select:
+		count.Count, count.Selection, count.Breakdown, err = st.SelectClasses(r.Context(), name, state, f)
+	case classes: // creates no selection, because an unused one would evict another
+		var b apitypes.Backlog
+		b, err = st.CountClasses(r.Context(), name, state, f, scanLimit)
+		count.Count, count.Breakdown = b.Scanned, b.Breakdown
+		if err == nil && b.ClassesPartial {
+			count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
+		}
+	case o.Select:
+		count.Count, count.Selection, err = full(r.store).SelectMessages(r.Context(), name, state, f)
+	default:
+		count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
+	}
+	return count, err
+}
+
+// unread returns n as the field unread, which is omitted without a search, or if the store does not count such bodies.
+func (r *request) unread(search string, n int64) *int64 {
+	if _, counts := r.store.(previewStore); !counts || search == "" {
+		return nil
+	}
+	return &n
+}

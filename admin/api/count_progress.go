@@ -1,0 +1,74 @@
+package api
+
+import (
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"qserver/internal/apitypes"
+)
+
+const progressInterval = 250 * time.Millisecond
+
+// countProgress streams the progress of a count. A separate goroutine writes it, so that a client that does not read
+// cannot hold up the count, for which others wait.
+type countProgress struct {
+	r       *request
+	latest  atomic.Pointer[apitypes.CountProgress]
+	started bool // a line has been written, and with it the status
+}
+
+func (p *countProgress) update(searched, total, matches int64) {
+	p.latest.Store(&apitypes.CountProgress{Searched: searched, Total: total, Count: matches})
+}
+
+// respond writes the progress of count, and then its result. A quick count gets an ordinary response.
+func (p *countProgress) respond(count func() (apitypes.Count, error)) error {
+	result, err := p.during(count)
+	switch {
+	case p.started && err != nil:
+		p.writeLine(apitypes.Error{Error: text(err.Error())})
+		return responded{err}
+	case p.started:
+		p.writeLine(result)
+	case err == nil:
+		WriteJSON(p.r.w, http.StatusOK, result)
+	}
+	return err
+}
+
+// during writes lines of progress until count returns.
+func (p *countProgress) during(count func() (apitypes.Count, error)) (apitypes.Count, error) {
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	done := make(chan struct{})
+	defer close(done)
+
+	p.update(0, 0, 0)
+	writer.Go(func() {
+		for {
+			select {
+			case <-done:
+				return
+			case <-time.After(progressInterval):
+				p.writeLine(map[string]any{"progress": p.latest.Load()})
+			}
+		}
+	})
+	return count()
+}
+
+// writeLine ignores errors, because a failed write cancels the request's context.
+func (p *countProgress) writeLine(v any) {
+	w := p.r.w
+	if !p.started {
+		w.Header().Set("Content-Type", "application/x-ndjson")
+		w.Header().Set("X-Accel-Buffering", "no") // for nginx
+		p.started = true
+	}
+
+	p.r.resetWriteDeadline(0)
+	w.Write(append(marshal(v), '\n'))
+	http.NewResponseController(w).Flush()
+}
