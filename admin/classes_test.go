@@ -146,7 +146,7 @@ func TestJobSelectors(t *testing.T) {
 			for _, path := range []string{"messages", "count", "errors", "retries", "failures", "classes"} {
 				s.want("GET "+path+"?"+name+"=", "", 400, name+" is empty")
 			}
-			s.want("GET count?"+name+"=App%5CMail", "", 200, `{"count":1,"`+name+`":"App\\Mail"}`)
+			s.want("GET count?"+name+"=App%5CMail", "", 200, `{"count":1,`, `"`+name+`":"App\\Mail"}`)
 			s.want("GET messages?"+name+"=x", "", 200, `[]`, `"`+name+`":"x"`)
 			s.want("GET backlog?"+name+"=x", "", 400, "would be ignored")
 			s.want("POST actions?"+name+"=x", `{"do":"purge"}`, 400, "would be ignored")
