@@ -33,6 +33,9 @@ func testRedriveStops(t *testing.T, ctx context.Context, end func()) {
 	stopped := false
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
+		case strings.HasSuffix(r.URL.Path, "/count"):
+			io.WriteString(w, `{"count": 5}`)
+			return
 		case r.Method == http.MethodPost:
 			w.WriteHeader(http.StatusAccepted)
 			io.WriteString(w, `{"id": "a1", "left": 5}`)

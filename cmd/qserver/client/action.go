@@ -1,7 +1,6 @@
 package client
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,7 +15,6 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/remote"
@@ -105,35 +103,12 @@ func (b *actionBody) target() string {
 	return cli.Quoted(b.To) + " with " + b.newLimit()
 }
 
-// countTimeout is how long a server may take to count the matching messages. It may have to read the whole queue.
-const countTimeout = 10 * time.Minute
-
-// count requests the number of messages that b selects, broken down by job class if byClass is set. It also sets
-// b.Selection from the response, which restricts the action to the counted messages. If b lists IDs, the count is
-// simply their number, and b.Selection is unchanged.
-func (b *actionBody) count(ctx context.Context, r *remote.Server, queue string, byClass bool) (matching apitypes.Count, err error) {
-	live := b.State == apitypes.Live && (b.Do == "delete" || b.inPlace() && b.To == queue)
-	if !slices.Contains([]string{"ready", "delayed", "reserved", "dead", apitypes.Retrying, apitypes.Waiting}, b.State) && !live {
-		return matching, cli.UsageError("%s: unknown state %q; use ready, delayed, reserved or dead", b.Do, b.State)
+// selectedState returns b.State, which the request for a purge leaves empty.
+func (b *actionBody) selectedState() string {
+	if b.Do == "purge" {
+		return apitypes.Live
 	}
-	ctx, cancel := context.WithTimeout(ctx, countTimeout)
-	defer cancel()
-	query := b.query()
-	if byClass {
-		query.Set("classes", "true")
-	}
-	uri := withQuery(queuePath(queue, "count"), query)
-	if b.IDs != nil { // only their job classes are unknown, and the user may not be allowed to see those
-		err = getSelected(ctx, r, uri, query, &matching)
-		if _, refused := errors.AsType[*remote.RefusedError](err); refused {
-			err = nil
-		}
-		matching.Count = int64(len(b.IDs))
-		return matching, err
-	}
-	err = getSelected(ctx, r, uri+"&select=true", query, &matching)
-	b.Selection = matching.Selection
-	return matching, err
+	return b.State
 }
 
 // messageIDs returns a flag parser that appends comma-separated message IDs to *ids, skipping duplicates.
@@ -172,85 +147,8 @@ func explainCountChange(err error) error {
 		*refused.Count, cli.Plural(int(*refused.Count), "message")))
 }
 
-// checkDestination keeps the prompt from offering an action that the server would refuse.
-func (b *actionBody) checkDestination(queue string) error {
-	switch {
-	case b.Do == "delete" && b.To != "":
-		return cli.UsageError("-delete and -to cannot be combined: omit one of them")
-	case b.GroupLimit != nil && b.To == queue && b.State != apitypes.Live && b.State != "dead":
-		return cli.UsageError("within a queue, -group-limit applies to ready, delayed and reserved messages together: omit -state")
-	case b.State == "ready" && b.To == queue:
-		return cli.UsageError("these messages are already ready in %s: the destination must be another queue", cli.Quoted(queue))
-	}
-	return nil
-}
-
 // errSkipped is wrapped by the error of an action that ran to its end, but left out some messages.
 var errSkipped = errors.New("skipped")
-
-// run performs the action and prints its result. If ask is set, it first counts the matching messages and asks for
-// confirmation. The action then applies only to those counted messages that still match. An older server instead
-// refuses the action if the count has changed.
-func (b *actionBody) run(ctx context.Context, r *remote.Server, queue string, ask, asJSON bool, stdout, stderr io.Writer) error {
-	if strings.Contains(b.To, "*") {
-		return cli.UsageError("%s: expected the name of a single destination queue, without *", cli.Quoted(b.To))
-	}
-	if err := checkGroupFilter(ctx, r, b.Filter.Group); err != nil {
-		return err
-	}
-	if err := b.resolveError(ctx, r, queue); err != nil {
-		return err
-	}
-	if err := b.checkJobSelectors(ctx, r, queue); err != nil {
-		return err
-	}
-	if err := b.warnOfDelayed(ctx, r, queue, stderr); err != nil {
-		return err
-	}
-	action := apitypes.Action{Queue: queue, Do: b.Do, State: b.State, Ended: true}
-	matching := apitypes.Count{Count: -1} // stays -1 if the messages are not counted
-	var err error
-	if ask {
-		if err := b.checkDestination(queue); err != nil {
-			return err
-		}
-		if matching, err = b.count(ctx, r, queue, true); err != nil {
-			return err
-		}
-	}
-	n := matching.Count
-	if n > 0 {
-		what := b.Do + " " + b.what(queue, n)
-		if b.inPlace() {
-			what = "set " + b.newLimit() + " on up to " + b.what(queue, n)
-		} else if b.To != "" {
-			what += " to " + b.target()
-		}
-		if err := cli.Confirm(withClasses(what, matching.Breakdown), os.Stdin, stderr); err != nil {
-			return err
-		}
-		if b.Selection == "" && b.IDs == nil && !b.inPlace() { // an older server can only check that the count is the same
-			b.Expect = &n
-		}
-	}
-	if n != 0 {
-		if action, err = runAction(ctx, r, queuePath(queue, "actions"), b, cli.NewProgress(stderr)); err != nil {
-			return explainCountChange(err)
-		}
-	}
-	err = b.report(stdout, queue, action, asJSON)
-	gone := n - action.Done - action.Left - action.Failed
-	if b.Selection != "" && gone > 0 && b.State != apitypes.Live {
-		fmt.Fprintf(stderr, "%d of the %d had left that state before you confirmed\n", gone, n)
-	}
-	if n <= 0 && action.Done+action.Left+action.Failed == 0 {
-		b.hintWiderSearch(stderr)
-	}
-	if b.Do == "delete" && b.Filter.Search != nil && action.Error == "" {
-		b.hintRemainingMatches(ctx, r, queue, stderr)
-	}
-	return cmp.Or(b.shortfall(queue, action), err)
-}
 
 // shortfall returns an error if an action has left out some of its messages.
 func (b *actionBody) shortfall(queue string, action apitypes.Action) (err error) {
@@ -287,11 +185,18 @@ func (b *actionBody) report(w io.Writer, queue string, a apitypes.Action, asJSON
 		a.Done = delayed
 		a.Left = 0
 		a.Failed = 0
+		a.Unread = nil // the first line has it for both states
 		return part.report(w, queue, a, asJSON)
 	}
 	if asJSON {
 		return writeAction(w, a)
 	}
+	if b.Do == "purge" {
+		_, err := fmt.Fprintf(w, "%d %s removed from %s: %d ready, %d delayed, %d reserved\n", a.Done, cli.Plural(int(a.Done), "message"), cli.Quoted(queue),
+			a.States["ready"], a.States["delayed"], a.States["reserved"])
+		return err
+	}
+
 	done := map[string]string{"redrive": "redriven", "release": "released", "delete": "deleted", "bury": "buried"}[b.Do]
 	if b.inPlace() {
 		done = "changed to " + b.newLimit()

@@ -260,7 +260,8 @@ func TestChanged(t *testing.T) {
 	r := remote.NewServer(cli.NewFlags("move"), []string{"QSERVER_ADMIN=" + address})
 	body := actionBody{Do: "move", State: "ready", To: "b", Expect: new(int64(11))}
 	var out strings.Builder
-	err := body.run(t.Context(), r, "mail", false, false, &out, &out)
+	c := bulkCommand{server: r, queue: "mail", stdout: &out, stderr: &out}
+	err := c.perform(t.Context(), &body, 11)
 	const want = "nothing was changed: the selection now has 12 messages; run the command again, or pass -yes to skip this check"
 	if err == nil || err.Error() != want || cli.ExitCode(err) != cli.ExitNotDone || out.Len() > 0 {
 		t.Errorf("got %q, %v, want %q; asked:\n%s", out.String(), err, want, f.asked.String())

@@ -2,7 +2,7 @@
 //
 // Start at Commands, which lists them. Most are in a file of the same name, and mark.go is the shortest example.
 // request.go has the shared request helpers. The main type is actionBody, which selects messages (selectors.go) and
-// runs bulk actions on them (action.go).
+// describes a bulk action on them (action.go). bulkCommand previews and runs it (action_run.go).
 //
 // admin/api/openapi.yaml describes the server's responses, internal/apitypes defines them, and views.go formats them.
 package client

@@ -44,12 +44,17 @@ func unknownState(err error) bool {
 }
 
 // checkGroupFilter returns an error if group is not nil and the server cannot select by message group. An older server
-// would silently ignore the filter in a list or a count. The check is skipped if the server is still recovering, or if
-// the user may not read its status.
+// would silently ignore the filter in a list or a count.
 func checkGroupFilter(ctx context.Context, r *remote.Server, group *string) error {
 	if group == nil {
 		return nil
 	}
+	return checkGroupFormat(ctx, r, "-group")
+}
+
+// checkGroupFormat returns an error about the named flag if the server has no message groups. The check is skipped if
+// the server is still recovering, or if the user may not read its status.
+func checkGroupFormat(ctx context.Context, r *remote.Server, flag string) error {
 	var s apitypes.Status
 	err := r.Send(ctx, http.MethodGet, "/api/v1/status", nil, &s)
 	if refusedWith(err, http.StatusForbidden) {
@@ -59,8 +64,8 @@ func checkGroupFilter(ctx context.Context, r *remote.Server, group *string) erro
 	if err != nil || !recovered || s.Format >= queue.Format4 {
 		return err
 	}
-	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("-group needs data format %d, which is not active on this server; "+
-		"upgrade it, or see qserver status for what holds the format back", queue.Format4))
+	return cli.WithCode(cli.ExitNotDone, fmt.Errorf("%s needs data format %d, which is not active on this server; "+
+		"upgrade it, or see qserver status for what holds the format back", flag, queue.Format4))
 }
 
 func writeMessageGroups(s cli.Screen, rows []json.RawMessage) error {
@@ -86,25 +91,26 @@ func writeMessageGroups(s cli.Screen, rows []json.RawMessage) error {
 
 // purgeSelected deletes the ready and delayed messages that match a message group, a job class or a search. If the
 // server is too old to select both states at once, it runs one action for each.
-func purgeSelected(ctx context.Context, r *remote.Server, queue string, selected actionBody, ask, asJSON bool, stdout, stderr io.Writer) error {
+func (c *bulkCommand) purgeSelected(ctx context.Context, selected actionBody) error {
 	in := func(state string) *actionBody {
 		return &actionBody{Do: "delete", State: state, Filter: selected.Filter}
 	}
-	purge := func(state string) error { return in(state).run(ctx, r, queue, ask, asJSON, stdout, stderr) }
+	purge := func(state string) error { return c.run(ctx, in(state)) }
 	err := purge(apitypes.Waiting)
-	if err == nil && selected.Filter.Search == nil { // run has reported what remains of a search
+	if err == nil && !c.dryRun && selected.Filter.Search == nil { // run has reported what remains of a search
 		what := "group"
 		if selected.selectsJobs() {
 			what = "selection"
 		}
-		if left, _ := in(apitypes.Live).count(ctx, r, queue, false); left.Count > 0 { // the purge has succeeded even if this count fails
-			fmt.Fprintf(stderr, "the %s still has %d %s: running, just retried or newly enqueued\n", what, left.Count, cli.Plural(int(left.Count), "message"))
+		left, err := requestCount(ctx, c.server, c.queue, in(apitypes.Live).query(), c.stderr)
+		if err == nil && left.Count > 0 { // the purge has succeeded even if this count fails
+			fmt.Fprintf(c.stderr, "the %s still has %d %s: running, just retried or newly enqueued\n", what, left.Count, cli.Plural(int(left.Count), "message"))
 		}
 	}
 	if !unknownState(err) {
 		return err
 	}
-	fmt.Fprintln(stderr, "this server is older and misses messages that come due during the purge; check the group afterwards")
+	fmt.Fprintln(c.stderr, "this server is older and misses messages that come due during the purge; check the group afterwards")
 	// Delete the ready messages first: deleting a retry that holds the group would let them run.
 	if err = purge("ready"); err != nil && !errors.Is(err, errSkipped) {
 		return err
@@ -122,7 +128,7 @@ func (b *actionBody) warnOfDelayed(ctx context.Context, r *remote.Server, queue 
 	}
 	delayed := actionBody{State: "delayed"}
 	delayed.Filter.Group = b.Filter.Group
-	staying, err := delayed.count(ctx, r, queue, false)
+	staying, err := requestCount(ctx, r, queue, delayed.query(), stderr)
 	if n := staying.Count; n > 0 {
 		fmt.Fprintf(stderr, "%s will stay, including any retry that holds the group; use -state delayed to move those\n", delayed.counted(queue, n))
 	}

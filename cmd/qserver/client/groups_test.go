@@ -50,7 +50,8 @@ func TestMoveOfGroupReportsWhatStays(t *testing.T) {
 		delayed, flags string
 		reported       bool
 	}{{"1", "", true}, {"0", "", false}, {"1", "-state delayed", false}, {"1", "-filter news", false}} {
-		answers := map[string]json.RawMessage{"GET /api/v1/queues/hooks/count?group=a+b&state=delayed&select=true": []byte(`{"count": ` + tt.delayed + `}`)}
+		answers := map[string]json.RawMessage{"GET /api/v1/queues/hooks/count?group=a+b&progress=true&state=delayed": []byte(`{"count": ` + tt.delayed + `}`)}
+		answers["GET /api/v1/queues/hooks/count"] = []byte(`{"count": 3}`)
 		got := runWithAnswers(t, answers, append([]string{"move", "hooks", "slow", "-group", "a b", "-yes"}, strings.Fields(tt.flags)...)...)
 		if strings.Contains(got, "1 delayed message of group a b in hooks will stay") != tt.reported || !strings.HasSuffix(got, "moved to slow\n") {
 			t.Errorf("%+v: got:\n%s", tt, got)
@@ -59,7 +60,7 @@ func TestMoveOfGroupReportsWhatStays(t *testing.T) {
 }
 
 func TestGroupPurgeReportsWhatRemains(t *testing.T) {
-	answers := map[string]json.RawMessage{"GET /api/v1/queues/hooks/count?group=a+b&state=live&select=true": []byte(`{"count": 2}`)}
+	answers := map[string]json.RawMessage{"GET /api/v1/queues/hooks/count?group=a+b&progress=true&state=live": []byte(`{"count": 2}`)}
 	got := runWithAnswers(t, answers, "purge", "hooks", "-group", "a b", "-yes")
 	if !strings.Contains(got, "the group still has 2 messages") || strings.Contains(got, "exit code") {
 		t.Errorf("got %q", got)

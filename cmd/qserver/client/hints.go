@@ -36,7 +36,18 @@ func limitRows[T any](rows []T, n int, stderr io.Writer) []T {
 }
 
 // unsearchable names what -search may miss in a stored job.
-const unsearchable = "encrypted or masked arguments, and some compressed or non-JSON Celery tasks (docs/job-classes.md)"
+const unsearchable = "masked arguments and unreadable bodies, such as encrypted or compressed ones (docs/job-classes.md)"
+
+// unreadText says how many bodies a search of one state could not read. unread is nil if the server does not tell.
+func unreadText(unread *int64, state string) string {
+	switch {
+	case unread == nil:
+		return fmt.Sprintf("unread bodies: unknown, because this server is too old to count them; other %s messages may contain the text", state)
+	case *unread == 0:
+		return "unread bodies: 0"
+	}
+	return fmt.Sprintf("unread bodies: %d; these %s messages were left out, but may contain the text (docs/erasure.md)", *unread, state)
+}
 
 // hintWiderSearch suggests how to widen a search that found nothing. It prints nothing without -search.
 func (b *actionBody) hintWiderSearch(stderr io.Writer) {
@@ -63,22 +74,52 @@ func (b *actionBody) hintRemainingMatches(ctx context.Context, r *remote.Server,
 		flags = append(flags, "-ignore-case")
 	}
 	peek := commandLine("peek", queue, append([]string{"-state", "all"}, flags...)...)
-	ctx, cancel := context.WithTimeout(ctx, countTimeout)
-	defer cancel()
+
 	for _, state := range []string{apitypes.Waiting, "reserved", "dead"} {
 		rest := actionBody{State: state}
 		rest.Filter.Search = b.Filter.Search
 		rest.Filter.IgnoreCase = b.Filter.IgnoreCase
-		query := rest.query()
-		var left apitypes.Count
-		if err := getSelected(ctx, r, withQuery(queuePath(queue, "count"), query), query, &left); err != nil {
+		left, err := requestCount(ctx, r, queue, rest.query(), stderr)
+		if err != nil {
 			fmt.Fprintf(stderr, "cannot count the %s messages that still match: %s\n", state, cli.Printable(err.Error()))
-		} else if left.Count > 0 {
+			continue
+		}
+
+		if left.Count > 0 {
 			fmt.Fprintf(stderr, "the text remains in %s: %s\n", rest.counted(queue, left.Count), peek)
 		}
+		if left.Unread != nil && *left.Unread > 0 {
+			fmt.Fprintf(stderr, "the text may remain in %s, which the search could not read\n", rest.counted(queue, *left.Unread))
+		}
 	}
+	b.hintRecurringMatches(ctx, r, stderr)
+
 	fmt.Fprintln(stderr, "the text may remain in other queues, the job log (qserver history), handled failures (qserver failures -full)\n"+
 		"and unused disk space; to erase it, see docs/erasure.md")
 	fmt.Fprintln(stderr, "it may also remain in", unsearchable)
 	fmt.Fprintln(stderr, "a handled failure stays listed for up to a week after the last similar one; only then can qserver defrag erase it")
+}
+
+// hintRecurringMatches names the recurring jobs, of any queue, that would enqueue the text of -search again.
+func (b *actionBody) hintRecurringMatches(ctx context.Context, r *remote.Server, stderr io.Writer) {
+	schedules, err := listOrPrint[apitypes.Schedule](ctx, r, cronPath, "schedules", false, io.Discard)
+	if err != nil {
+		fmt.Fprintf(stderr, "cannot search the recurring jobs: %s\n", cli.Printable(err.Error()))
+		return
+	}
+
+	search := b.search()
+	for _, s := range schedules {
+		body := s.Base64
+		if len(body) == 0 {
+			body = []byte(s.Body)
+		}
+
+		result := search.Check(body, s.Flags)
+		if result.Matched {
+			fmt.Fprintf(stderr, "the text remains in the recurring job %s: %s\n", cli.Quoted(s.Name), commandLine("cron remove", s.Name))
+		} else if result.Unread {
+			fmt.Fprintf(stderr, "the text may remain in the recurring job %s, which the search could not read\n", cli.Quoted(s.Name))
+		}
+	}
 }

@@ -28,7 +28,7 @@ func writeMessages(ctx context.Context, r *remote.Server, queue string, query ur
 	if !asJSON {
 		write = writeTexts
 	}
-	written, more, err := readMessages(ctx, r, queue, query, cmp.Or(n, math.MaxInt), func(rows []json.RawMessage) error {
+	written, more, err := readMessages(ctx, r, queue, query, cmp.Or(n, math.MaxInt), stderr, func(rows []json.RawMessage) error {
 		return write(stdout, rows)
 	})
 	if err == nil && more {
@@ -38,21 +38,34 @@ func writeMessages(ctx context.Context, r *remote.Server, queue string, query ur
 }
 
 // readMessages passes the first limit messages that a query selects to use, page by page, and returns their number.
-// more reports whether it stopped before the end of the list.
-func readMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, limit int, use func([]json.RawMessage) error) (n int, more bool, err error) {
+// more reports whether it stopped before the end of the list. If a search could not read some bodies, it says so.
+func readMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, limit int, stderr io.Writer, use func([]json.RawMessage) error) (n int, more bool, err error) {
+	unread := new(int64) // nil if a page does not tell
 	for uri := withQuery(queuePath(queue, "messages"), query); uri != "" && n < limit && err == nil; {
 		var page struct {
 			Messages []json.RawMessage
 			Next     string
+			Unread   *int64
 		}
 		if err := getSelected(ctx, r, uri, query, &page); err != nil {
 			return n, false, err
 		}
+
+		if page.Unread == nil {
+			unread = nil
+		} else if unread != nil {
+			*unread += *page.Unread
+		}
+
 		rows := firstRows(page.Messages, limit-n)
 		n += len(rows)
 		uri = remote.NextPage(uri, page.Next)
 		more = uri != "" || len(rows) < len(page.Messages)
 		err = use(rows)
+	}
+
+	if query.Has("search") && (unread == nil || *unread > 0) {
+		fmt.Fprintln(stderr, unreadText(unread, query.Get("state")))
 	}
 	return n, more, err
 }
@@ -103,6 +116,9 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 	if m.Job != nil {
 		writeJob(m.Job, row)
 	}
+	if m.Match != nil {
+		row("match", matchText(m.Match))
+	}
 	if h := m.Holder; h != nil {
 		row("held by", fmt.Sprintf("%s for %v, lease left: %s", workerLabel(h.Name, h.User, h.Address), wording.Duration(h.HeldMS), leaseText(h.LeaseMS)))
 	}
@@ -147,9 +163,22 @@ func writeJob(job *apitypes.Job, row func(name, value string)) {
 		row("job-id", cli.Printable(job.ID))
 	}
 	for _, a := range job.Arguments {
-		if a.Name != "" {
-			a.Value = a.Name + ": " + a.Value
-		}
-		row("argument", cli.Printable(a.Value))
+		row("argument", namedText(a.Name, a.Value))
 	}
+}
+
+// namedText returns a printable "name: value", or only the value if it has no name.
+func namedText(name, value string) string {
+	if name != "" {
+		value = name + ": " + value
+	}
+	return cli.Printable(value)
+}
+
+// matchText returns the text that a search has found, after its field. It returns "" for nil.
+func matchText(m *apitypes.Match) string {
+	if m == nil {
+		return ""
+	}
+	return namedText(m.Field, m.Text)
 }

@@ -105,7 +105,7 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	for _, state := range states {
 		query.Set("state", state)
 		if *raw {
-			if found, err := writeFirstBody(ctx, r, queue, query, stdout); err != nil || found {
+			if found, err := writeFirstBody(ctx, r, queue, query, stdout, stderr); err != nil || found {
 				return err
 			}
 			continue
@@ -115,6 +115,11 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 			return err
 		}
 		written += found
+	}
+
+	selectsLikePurge := selected.selectsJobs() || group != nil
+	if selectsLikePurge && !*raw && !isSet(flags, "state") {
+		fmt.Fprintln(stderr, "only ready messages are listed; add -state all for the others, or preview a purge with qserver purge -dry-run")
 	}
 	if written > 0 {
 		return nil
@@ -129,9 +134,9 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 }
 
 // writeFirstBody writes the body of the first message that the query finds, if there is one.
-func writeFirstBody(ctx context.Context, r *remote.Server, queue string, query url.Values, stdout io.Writer) (found bool, err error) {
+func writeFirstBody(ctx context.Context, r *remote.Server, queue string, query url.Values, stdout, stderr io.Writer) (found bool, err error) {
 	var first []apitypes.Message
-	_, _, err = readMessages(ctx, r, queue, query, 1, func(rows []json.RawMessage) (err error) {
+	_, _, err = readMessages(ctx, r, queue, query, 1, stderr, func(rows []json.RawMessage) (err error) {
 		first, err = remote.Decode[apitypes.Message](rows) // may be empty, because each page searches only part of the queue
 		return err
 	})

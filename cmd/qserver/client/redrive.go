@@ -34,7 +34,7 @@ not undone. Releasing a reserved message does not count as a failed attempt.
 ` + selectionHelp + `  -to QUEUE        send the messages to another queue
   -delete          delete the messages instead
   -yes             skip confirmation when deleting, or when releasing without -id
-  -stop            cancel any redrive or move running on the queue
+` + dryRunHelp + `  -stop            cancel any redrive or move running on the queue
 ` + serverHelp + `  -json            print JSON, as in /api/v1
 `,
 		Run: redrive,
@@ -42,32 +42,35 @@ not undone. Releasing a reserved message does not count as a failed attempt.
 }
 
 func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, r, asJSON := commonFlags("redrive", environ)
+	flags, c := bulkFlags("redrive", environ, stdout, stderr)
 	body := actionBody{Do: "redrive"}
 	body.declare(flags)
 	flags.StringVar(&body.To, "to", "", "")
 	flags.StringVar(&body.State, "state", "dead", "")
-	yes := flags.Bool("yes", false, "")
 	remove := flags.Bool("delete", false, "")
 	stop := flags.Bool("stop", false, "")
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
 		return err
 	}
+
+	c.queue = operands[0]
 	if *stop {
-		if body.selectsJobs() {
-			return cli.UsageError("redrive: -stop cancels all of a queue's actions: omit -class and -search")
+		if err := cli.OnlyFlags(flags, "redrive -stop", remote.Flags+" json stop yes"); err != nil {
+			return err
 		}
-		return stopActions(ctx, r, operands[0], *asJSON, stdout)
+		return stopActions(ctx, c.server, c.queue, c.asJSON, stdout)
 	}
+
 	if *remove {
 		body.Do = "delete"
 	}
 	if body.State == "reserved" && body.Do == "redrive" && body.To == "" {
 		body.Do = "release"
 	}
-	ask := body.Do == "delete" || body.Do == "release" && body.IDs == nil // workers may still be running the released jobs
-	return body.run(ctx, r, operands[0], ask && !*yes, *asJSON, stdout, stderr)
+	ask := body.Do == "delete" || (body.Do == "release" && body.IDs == nil) // workers may still be running the released jobs
+	c.yes = c.yes || !ask
+	return c.run(ctx, &body)
 }
 
 // stopActions cancels every running bulk action on a queue, and prints how many there were.

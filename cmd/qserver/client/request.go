@@ -26,6 +26,12 @@ func commonFlags(command string, environ []string) (flags *flag.FlagSet, r *remo
 	return flags, remote.NewServer(flags, environ), flags.Bool("json", false, "")
 }
 
+// isSet reports whether the command line has the named flag.
+func isSet(flags *flag.FlagSet, name string) (set bool) {
+	flags.Visit(func(f *flag.Flag) { set = set || f.Name == name })
+	return set
+}
+
 // decodeOrPrint sends a request and decodes the response into v. With asJSON it prints the response instead.
 func decodeOrPrint(ctx context.Context, r *remote.Server, method, uri string, body, v any, asJSON bool, stdout io.Writer) error {
 	var response json.RawMessage

@@ -28,7 +28,7 @@ highest upcoming attempt and the next due time. A count that ends in + is a lowe
   -bury            make the messages dead letters, after confirmation
   -delete          delete the messages, after confirmation
   -yes             skip confirmation
-  -error TEXT      only messages with this complete error, as sent by the worker or as listed;
+` + dryRunHelp + `  -error TEXT      only messages with this complete error, as sent by the worker or as listed;
                    a listed [CLASS] before it also selects that job class
 ` + jobHelp + caseHelp + `  -filter TEXT     only messages whose body, error or trace contains TEXT
   -group NAME      only messages of this message group
@@ -42,7 +42,7 @@ highest upcoming attempt and the next due time. A count that ends in + is a lowe
 }
 
 func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, r, asJSON := commonFlags("retries", environ)
+	flags, c := bulkFlags("retries", environ, stdout, stderr)
 	body := actionBody{State: apitypes.Retrying}
 	body.declare(flags)
 	actions := map[string]*bool{
@@ -51,7 +51,6 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		"delete":  flags.Bool("delete", false, ""),
 	}
 	messages := flags.Bool("messages", false, "")
-	yes := flags.Bool("yes", false, "")
 	n := 0
 	flags.Func("n", "", cli.Number(&n, 0))
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
@@ -67,22 +66,28 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		}
 		body.Do = do
 	}
+	if c.dryRun && body.Do == "" {
+		return cli.UsageError("retries: -dry-run needs the action to preview: add -now, -bury or -delete")
+	}
+
 	found := 0
 	switch {
 	case body.Do == "" && !*messages && !body.needsMessages():
 		var groups []apitypes.RetryGroup
-		groups, err = listErrorGroups[apitypes.RetryGroup](ctx, r, "retries", operands, body.Filter.Class, n, *asJSON, stdout, stderr)
+		groups, err = listErrorGroups[apitypes.RetryGroup](ctx, c.server, "retries", operands, body.Filter.Class, n, c.asJSON, stdout, stderr)
 		if err == nil && len(groups) > 0 {
 			return writeRetries(cli.NewScreen(stdout, environ), groups, body.Filter.Class)
 		}
 	case len(operands) == 0:
 		return cli.UsageError("retries: name a QUEUE to list or change messages (qserver retries -help)")
 	case body.Do != "":
-		return body.run(ctx, r, operands[0], body.Do != "redrive" && !*yes, *asJSON, stdout, stderr)
+		c.queue = operands[0]
+		c.yes = c.yes || body.Do == "redrive"
+		return c.run(ctx, &body)
 	default:
-		found, err = body.writeSelected(ctx, r, operands[0], n, *asJSON, stdout, stderr)
+		found, err = body.writeSelected(ctx, c.server, operands[0], n, c.asJSON, stdout, stderr)
 	}
-	if err == nil && found == 0 && !*asJSON {
+	if err == nil && found == 0 && !c.asJSON {
 		_, err = fmt.Fprintln(stdout, "no retries found")
 		body.hintWiderSearch(stderr)
 	}

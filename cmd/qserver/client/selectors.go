@@ -106,9 +106,6 @@ func (b *actionBody) query() url.Values {
 var errOlderServer = tooOld("select by job class or with -search")
 
 // getSelected requests a list or count of messages and decodes it into v. uri must already contain query.
-//
-// An older server ignores class, search and ignore_case, so getSelected fails unless the response echoes them. It
-// checks every response, because the leader can change between two requests.
 func getSelected(ctx context.Context, r *remote.Server, uri string, query url.Values, v any) error {
 	if query.Has("ignore_case") && !query.Has("search") {
 		return errCaseWithoutSearch
@@ -121,13 +118,22 @@ func getSelected(ctx context.Context, r *remote.Server, uri string, query url.Va
 	if err := json.Unmarshal(response, &echo); err != nil {
 		return err
 	}
-	if query.Has("class") && echo.Class == "" || query.Has("search") && echo.Search == "" {
+	if err := checkApplied(query, echo); err != nil {
+		return err
+	}
+	return json.Unmarshal(response, v)
+}
+
+// checkApplied fails unless a response echoes the class, search and ignore_case of query, which an older server ignores.
+// Check every response, because the leader can change between two requests.
+func checkApplied(query url.Values, echo apitypes.MessageList) error {
+	if (query.Has("class") && echo.Class == "") || (query.Has("search") && echo.Search == "") {
 		return errOlderServer
 	}
 	if query.Has("ignore_case") && !echo.IgnoreCase {
 		return tooOld("search with -ignore-case")
 	}
-	return json.Unmarshal(response, v)
+	return nil
 }
 
 // checkJobSelectors returns an error if an action cannot apply -class and -search.

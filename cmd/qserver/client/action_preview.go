@@ -1,0 +1,172 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"slices"
+	"strings"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
+	"qserver/internal/apitypes"
+)
+
+// actionPreview is what a bulk action would change. What an older server cannot tell stays nil.
+type actionPreview struct {
+	apitypes.Count
+	server string
+	queue  string
+	action *actionBody
+}
+
+// preview asks the server for the messages that b selects.
+func (c *bulkCommand) preview(ctx context.Context, b *actionBody) (*actionPreview, error) {
+	if err := b.check(c.queue); err != nil {
+		return nil, err
+	}
+	port, err := c.server.Port("")
+	if err != nil {
+		return nil, err
+	}
+
+	p := &actionPreview{server: port.Address + port.Prefix, queue: c.queue, action: b}
+	if b.Do == "purge" {
+		p.Count, err = c.countPurge(ctx, b)
+	} else {
+		p.Count, err = c.countSelected(ctx, b)
+	}
+	if !c.showsSamples() {
+		p.Samples = nil
+	}
+	return p, err
+}
+
+func (c *bulkCommand) countSelected(ctx context.Context, b *actionBody) (apitypes.Count, error) {
+	query := b.query()
+	query.Set("state", b.selectedState())
+	query.Set("preview", "true")
+	if !c.unasked() {
+		query.Set("classes", "true") // for the question
+	}
+	if c.needsSelection(b) {
+		query.Set("select", "true")
+	}
+	return requestCount(ctx, c.server, c.queue, query, c.stderr)
+}
+
+// needsSelection reports whether the server must remember the previewed messages, which can displace another user's
+// preview. Without a question, IDs are selection enough, and a purge must leave the queue empty.
+func (c *bulkCommand) needsSelection(b *actionBody) bool {
+	if c.unasked() {
+		return b.IDs == nil && b.Do != "purge"
+	}
+	return !c.dryRun
+}
+
+// countPurge is countSelected for a whole queue. The queue's own counters serve if no samples are needed, or if the
+// server gives no preview.
+func (c *bulkCommand) countPurge(ctx context.Context, b *actionBody) (count apitypes.Count, err error) {
+	if c.showsSamples() {
+		count, err = c.countSelected(ctx, b)
+		_, refused := errors.AsType[*remote.RefusedError](err)
+		if count.States != nil || (err != nil && !refused) {
+			return count, err
+		}
+	}
+
+	var q apitypes.Queue
+	err = c.server.Send(ctx, http.MethodGet, queuePath(c.queue, ""), nil, &q)
+	count.Count = q.Items
+	count.States = map[string]int64{"ready": q.Ready, "delayed": q.Delayed, "reserved": q.Reserved}
+	return count, err
+}
+
+// question describes the action, as in "delete 312 dead messages in mail".
+func (p *actionPreview) question() string {
+	b := p.action
+	n := p.Count.Count
+	what := b.Do + " " + b.what(p.queue, n)
+	switch {
+	case b.Do == "purge":
+		what = fmt.Sprintf("remove %d %s from %s: %s", n, cli.Plural(int(n), "message"), cli.Quoted(p.queue), p.states())
+	case b.inPlace():
+		what = "set " + b.newLimit() + " on up to " + b.what(p.queue, n)
+	case b.To != "":
+		what += " to " + b.target()
+	}
+	return withClasses(what, p.Breakdown)
+}
+
+// states returns a text such as "1 ready, 5 delayed".
+func (p *actionPreview) states() string {
+	var parts []string
+	for _, state := range []string{"ready", "delayed", "reserved", "dead"} {
+		if n, selected := p.States[state]; selected {
+			parts = append(parts, fmt.Sprint(n, " ", state))
+		}
+	}
+	return cmp.Or(strings.Join(parts, ", "), fmt.Sprint(p.Count.Count, " ", p.action.State))
+}
+
+// text returns the lines that precede the question.
+func (p *actionPreview) text() string {
+	var out strings.Builder
+	fmt.Fprintf(&out, "selected in %s on %s: %s\n", cli.Quoted(p.queue), p.server, p.states())
+
+	if len(p.Samples) > 0 {
+		sampleTable(p.Samples).Write(cli.NewScreen(&out, nil))
+		if more := p.Count.Count - int64(len(p.Samples)); more > 0 {
+			fmt.Fprintf(&out, "and %d more\n", more)
+		}
+	}
+
+	if p.action.Filter.Search != nil {
+		fmt.Fprintln(&out, unreadText(p.Unread, p.action.State))
+	}
+	return out.String()
+}
+
+func sampleTable(samples []apitypes.Message) *cli.Table {
+	matchHead := "" // hides the column
+	if slices.ContainsFunc(samples, func(m apitypes.Message) bool { return m.Match != nil }) {
+		matchHead = "match"
+	}
+
+	t := cli.NewTable(">message", "state", "job", matchHead)
+	for _, m := range samples {
+		t.Row(fmt.Sprint(m.ID), cli.Printable(m.State), jobSummary(&m), matchText(m.Match))
+	}
+	return t
+}
+
+// jobSummary returns a job's class and first arguments, or else the start of its body.
+func jobSummary(m *apitypes.Message) string {
+	const columns = 40
+	if m.Job == nil {
+		return cli.Shorten(cli.Printable(m.Preview), columns)
+	}
+
+	var arguments []string
+	for _, a := range m.Job.Arguments {
+		arguments = append(arguments, namedText(a.Name, a.Value))
+	}
+	return cli.Selector(m.Job.Class) + "(" + cli.Shorten(strings.Join(arguments, ", "), columns) + ")"
+}
+
+// writeJSON prints the result of -dry-run -json. It has no field "done", so no script can take it for an action.
+func (p *actionPreview) writeJSON(w io.Writer) error {
+	return json.NewEncoder(w).Encode(struct {
+		DryRun bool   `json:"dry_run"`
+		Server string `json:"server"`
+		Queue  string `json:"queue"`
+		Do     string `json:"do"`
+		State  string `json:"state"`
+		To     string `json:"to,omitempty"`
+		apitypes.Count
+	}{true, p.server, p.queue, p.action.Do, p.action.selectedState(), p.action.To, p.Count})
+}

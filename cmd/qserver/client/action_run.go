@@ -1,0 +1,188 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"qserver/cmd/qserver/cli"
+	"qserver/cmd/qserver/remote"
+	"qserver/internal/apitypes"
+	"qserver/internal/terminal"
+)
+
+const dryRunHelp = `  -dry-run         show the selected messages and change nothing, even with -yes
+`
+
+// bulkCommand runs the action of purge, move, redrive or retries, and holds the flags that they share.
+type bulkCommand struct {
+	server         *remote.Server
+	queue          string
+	yes            bool // also set for an action that needs no confirmation
+	dryRun         bool
+	asJSON         bool
+	stdout, stderr io.Writer
+}
+
+// bulkFlags is commonFlags with -yes and -dry-run. The caller sets the command's queue.
+func bulkFlags(command string, environ []string, stdout, stderr io.Writer) (*flag.FlagSet, *bulkCommand) {
+	flags := cli.NewFlags(command)
+	c := &bulkCommand{server: remote.NewServer(flags, environ), stdout: stdout, stderr: stderr}
+	flags.BoolVar(&c.asJSON, "json", false, "")
+	flags.BoolVar(&c.yes, "yes", false, "")
+	flags.BoolVar(&c.dryRun, "dry-run", false, "")
+	return flags, c
+}
+
+// unasked reports whether the action runs without a confirmation.
+func (c *bulkCommand) unasked() bool { return c.yes && !c.dryRun }
+
+// showsSamples reports whether the preview lists jobs. A script's log would keep their contents, even after an erasure.
+func (c *bulkCommand) showsSamples() bool { return !c.unasked() || terminal.File(c.stderr) != nil }
+
+// run previews b, performs it on the previewed messages that still match, and prints the result.
+func (c *bulkCommand) run(ctx context.Context, b *actionBody) error {
+	if err := c.prepare(ctx, b); err != nil {
+		return err
+	}
+
+	switch {
+	case c.dryRun:
+		return c.runDry(ctx, b)
+	case c.yes:
+		return c.runUnasked(ctx, b)
+	}
+	return c.runConfirmed(ctx, b)
+}
+
+// prepare resolves the selectors of b, and returns an error if the server would ignore one.
+func (c *bulkCommand) prepare(ctx context.Context, b *actionBody) error {
+	if strings.Contains(b.To, "*") {
+		return cli.UsageError("%s: expected the name of a single destination queue, without *", cli.Quoted(b.To))
+	}
+	if err := checkGroupFilter(ctx, c.server, b.Filter.Group); err != nil {
+		return err
+	}
+	if err := b.resolveError(ctx, c.server, c.queue); err != nil {
+		return err
+	}
+	if err := b.checkJobSelectors(ctx, c.server, c.queue); err != nil {
+		return err
+	}
+	return b.warnOfDelayed(ctx, c.server, c.queue, c.stderr)
+}
+
+// runDry prints the preview as the command's result. It sends only GET requests, which change nothing in any release.
+func (c *bulkCommand) runDry(ctx context.Context, b *actionBody) error {
+	p, err := c.preview(ctx, b)
+	if err != nil {
+		return err
+	}
+	if err := c.checkServer(ctx, b); err != nil {
+		fmt.Fprintln(c.stderr, "without -dry-run, this would be refused:", err)
+	}
+	if c.asJSON {
+		return p.writeJSON(c.stdout)
+	}
+
+	_, err = fmt.Fprintf(c.stdout, "%sdry run: this would %s\n", p.text(), p.question())
+	if p.Count.Count == 0 {
+		b.hintWiderSearch(c.stderr)
+	}
+	return err
+}
+
+// runConfirmed asks the user between the preview and the action.
+func (c *bulkCommand) runConfirmed(ctx context.Context, b *actionBody) error {
+	p, err := c.preview(ctx, b)
+	if err != nil {
+		return err
+	}
+	fmt.Fprint(c.stderr, p.text())
+
+	n := p.Count.Count
+	if n == 0 && b.Do != "purge" {
+		return c.finish(ctx, b, n, apitypes.Action{Queue: c.queue, Do: b.Do, State: b.State, Unread: p.Unread, Ended: true})
+	}
+	if err := c.checkServer(ctx, b); err != nil {
+		return err
+	}
+	if err := cli.Confirm(p.question(), os.Stdin, c.stderr); err != nil {
+		return err
+	}
+
+	b.Selection = p.Selection
+	if b.Selection == "" && b.IDs == nil && !b.inPlace() { // an older server can only check that the count is the same
+		b.Expect = &n
+	}
+	return c.perform(ctx, b, n)
+}
+
+// runUnasked prints the preview and goes on. Nobody decides on this preview, so its failure must not fail a script. The
+// server then selects the messages itself, or refuses the action.
+func (c *bulkCommand) runUnasked(ctx context.Context, b *actionBody) error {
+	p, err := c.preview(ctx, b)
+	if err != nil {
+		return c.performWithoutPreview(ctx, b, err)
+	}
+	fmt.Fprint(c.stderr, p.text())
+
+	b.Selection = p.Selection
+	err = c.perform(ctx, b, p.Count.Count)
+	if b.Selection != "" && selectionExpired(err) {
+		return c.performWithoutPreview(ctx, b, err)
+	}
+	return err
+}
+
+// performWithoutPreview mentions previewErr only after a success, because a failure usually has the same cause.
+func (c *bulkCommand) performWithoutPreview(ctx context.Context, b *actionBody, previewErr error) error {
+	b.Selection = ""
+	err := c.perform(ctx, b, 0)
+	if err == nil {
+		fmt.Fprintln(c.stderr, "the action was not limited by a preview:", previewErr)
+	}
+	return err
+}
+
+// selectionExpired reports whether the server did not start an action because it has forgotten the preview.
+func selectionExpired(err error) bool {
+	refused, ok := errors.AsType[*remote.RefusedError](err)
+	return ok && strings.Contains(refused.Text, "selection has expired")
+}
+
+// perform runs b on the server and prints its result. previewed is the number of messages in b.Selection.
+func (c *bulkCommand) perform(ctx context.Context, b *actionBody, previewed int64) error {
+	action, err := runAction(ctx, c.server, queuePath(c.queue, "actions"), b, cli.NewProgress(c.stderr))
+	if err != nil {
+		return explainCountChange(err)
+	}
+
+	if b.Do == "purge" && action.Do == "delete" { // the server deletes the selected messages if the queue has others
+		fmt.Fprintln(c.stderr, "messages that arrived after the question were kept")
+		b = &actionBody{Do: "delete", State: apitypes.Live}
+	}
+	return c.finish(ctx, b, previewed, action)
+}
+
+// finish prints the result of an action and its hints, and returns an error if the action has left out messages.
+func (c *bulkCommand) finish(ctx context.Context, b *actionBody, previewed int64, action apitypes.Action) error {
+	err := b.report(c.stdout, c.queue, action, c.asJSON)
+
+	found := action.Done + action.Left + action.Failed
+	if b.Selection != "" && found < previewed && b.selectedState() != apitypes.Live {
+		fmt.Fprintf(c.stderr, "%d of the %d had left that state since the preview\n", previewed-found, previewed)
+	}
+	if previewed == 0 && found == 0 {
+		b.hintWiderSearch(c.stderr)
+	}
+	if b.Do == "delete" && b.Filter.Search != nil && action.Error == "" {
+		b.hintRemainingMatches(ctx, c.server, c.queue, c.stderr)
+	}
+	return cmp.Or(b.shortfall(c.queue, action), err)
+}

@@ -1,0 +1,93 @@
+package client
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// A server of 1.5 ignores unknown parameters, and tells neither states nor unread bodies.
+func TestDryRunOnAnOlderServer(t *testing.T) {
+	answers := map[string]json.RawMessage{
+		"GET /api/v1/queues/mail/count":    []byte(`{"count": 6, "search": "x"}`),
+		"GET /api/v1/queues/mail/messages": []byte(`{"messages": [], "search": "x"}`),
+	}
+	for line, want := range map[string]string{
+		"purge mail":                 "SERVER: 12 ready, 1 delayed, 2 reserved\n",
+		"purge mail -search x":       "SERVER: 6 waiting\nunread bodies: unknown",
+		"purge mail -search x -json": `"count":6,"search":"x"}`,
+		"move mail b":                "would move 6 ready",
+		"redrive mail":               "would redrive 6 dead",
+		"redrive mail -delete":       "would delete 6 dead",
+		"retries mail -now":          "would redrive 6 retrying",
+		"retries mail -bury":         "would bury 6 retrying",
+	} {
+		got := runWithAnswers(t, answers, strings.Fields(line+" -dry-run -yes")...)
+		if strings.HasPrefix(got, "> ") || !strings.Contains(got, want) {
+			t.Errorf("%s: got %q, want only GET requests and %q", line, got, want)
+		}
+	}
+}
+
+func TestRefusalsPrecedeTheQuestion(t *testing.T) {
+	for _, tt := range []struct{ path, response, want string }{
+		{"me", `{"user": "bob", "rights": "see=*"}`, "user bob needs the permission manage on mail"},
+		{"me", `{"user": "bob", "rights": "all=mail"}`, "user bob needs the permission manage on slow"},
+		{"replication", `{"role": "slave"}`, "SERVER is a slave"},
+		{"status", `{"messages": {}, "format": 3}`, "-group-limit needs data format 4"},
+	} {
+		answers := map[string]json.RawMessage{"GET /api/v1/" + tt.path: []byte(tt.response)}
+		got := runWithAnswers(t, answers, "move", "mail", "slow", "-group-limit", "1")
+		if !strings.Contains(got, "exit code 1: "+tt.want) {
+			t.Errorf("move with %s: got %q, want status 1 and %q", tt.response, got, tt.want)
+		}
+	}
+}
+
+func TestYesSurvivesAnExpiredSelection(t *testing.T) {
+	var limited []bool
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodGet {
+			io.WriteString(w, `{"count": 1, "selection": "TOKEN"}`)
+			return
+		}
+
+		body, _ := io.ReadAll(r.Body)
+		hasToken := bytes.Contains(body, []byte("TOKEN"))
+		limited = append(limited, hasToken)
+		if hasToken {
+			http.Error(w, `{"error": "the selection has expired"}`, http.StatusBadRequest)
+			return
+		}
+		io.WriteString(w, `{"done": 1, "ended": true}`)
+	}))
+	defer server.Close()
+
+	err := move(t.Context(), []string{"a", "b", "-yes", "-admin", server.Listener.Addr().String()}, nil, io.Discard, io.Discard)
+	if want := []bool{true, false}; err != nil || !slices.Equal(limited, want) {
+		t.Errorf("move -yes returned %v after requests with a selection %v, want success after %v", err, limited, want)
+	}
+}
+
+func TestReadCount(t *testing.T) {
+	const progress = `{"progress": {"searched": 5, "total": 9, "count": 2}}` + "\n"
+	for response, want := range map[string]string{
+		`{"count": 3}`:                 "3 <nil>",
+		progress + `{"count": 3}`:      "5/9 3 <nil>",
+		progress + `{"error": "gone"}`: "5/9 0 gone",
+		progress:                       "5/9 0 the count ended without a result: EOF; check qserver status",
+	} {
+		got := ""
+		count, err := readCount(strings.NewReader(response), func(_ string, done, total int64) { got += fmt.Sprintf("%d/%d ", done, total) })
+		got += fmt.Sprint(count.Count, err)
+		if got != want {
+			t.Errorf("readCount(%q): got %q, want %q", response, got, want)
+		}
+	}
+}
