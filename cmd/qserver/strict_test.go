@@ -147,6 +147,12 @@ func TestFlagsOfAnotherFormAreRefused(t *testing.T) {
 	}
 }
 
+func TestUnknownChoicesAreUsageErrors(t *testing.T) {
+	d := newDecoy(t)
+	d.wantRefused("pause q -what all", "reserve, enqueue or both")
+	d.wantRefused("cron add j @daily -queue q -body x -missed all", "once or skip")
+}
+
 func TestUnambiguousCommandLinesAreAccepted(t *testing.T) {
 	d := newDecoy(t)
 	for _, line := range []string{

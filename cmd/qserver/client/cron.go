@@ -8,6 +8,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"time"
 	_ "time/tzdata" // for machines without a time zone database, such as containers
 
@@ -112,6 +113,8 @@ func parseSchedule(flags *flag.FlagSet, args []string) (name string, v *apitypes
 		return "", nil, cli.UsageError("cron: -body or -body-file is missing (qserver cron -help)")
 	case v.Base64 != nil && *file != "":
 		return "", nil, cli.UsageError("cron: give -body or -body-file, not both")
+	case !slices.Contains([]string{"", "once", "skip"}, v.Missed):
+		return "", nil, cli.UsageError("cron: -missed must be once or skip, not %q", v.Missed)
 	}
 	v.Escaped = url.PathEscape(v.Escaped)
 	v.Line = operands[1]

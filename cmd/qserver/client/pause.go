@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"time"
 
 	"qserver/cmd/qserver/cli"
@@ -60,6 +61,10 @@ func pause(ctx context.Context, args, environ []string, stdout, _ io.Writer) err
 	if err != nil {
 		return err
 	}
+	if !slices.Contains([]string{"", "reserve", "enqueue", "both"}, body.What) {
+		return cli.UsageError("pause: -what must be reserve, enqueue or both, not %q", body.What)
+	}
+
 	body.By = remote.Operator(environ)
 	if length > 0 {
 		body.Until = length.String()
