@@ -31,9 +31,8 @@ const (
 // maxPlain is the longest key or value that is sent plain, in bytes.
 const maxPlain = 255
 
-// decodeTSV passes the records of body to add. For duplicate keys, the last one wins. It never fails: it skips lines
-// without a tab, and keeps or drops bytes that it cannot decode. Lines may end in CR LF, and the last needs no
-// terminator. An unencoded value may contain tabs.
+// decodeTSV passes the records of body to add. It never fails: it skips lines without a tab, and keeps or drops bytes
+// that it cannot decode. Lines may end in CR LF, and the last needs no terminator. An unencoded value may contain tabs.
 func decodeTSV(add func(key, value string), body string, codec byte) {
 	for line := range strings.SplitSeq(body, "\n") {
 		key, value, ok := strings.Cut(strings.TrimSuffix(line, "\r"), "\t")
