@@ -115,7 +115,7 @@ type slab []node
 
 func (s *slab) add(n node) *node {
 	if len(*s) == cap(*s) {
-		*s = make(slab, 0, 7) // 512 bytes
+		*s = make(slab, 0, 8) // 512 bytes
 	}
 	*s = append(*s, n)
 	return &(*s)[len(*s)-1]
