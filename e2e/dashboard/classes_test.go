@@ -34,10 +34,14 @@ const (
 	markupClass  = "<img src=x onerror=alert()>"
 )
 
+// set returns a memcached set command.
+func set(key, body string) string {
+	return fmt.Sprintf("set %s 0 0 %d\r\n%s\r\n", key, len(body), body)
+}
+
 // startShop runs six job classes in one queue. A deploy makes one slow and another fail, and a third fills the queue.
 func startShop(t *testing.T) *harness.Process {
 	s := startFollower(t, "-job-log", "64m")
-	set := func(key, body string) string { return fmt.Sprintf("set %s 0 0 %d\r\n%s\r\n", key, len(body), body) }
 	const ack = "delete shop\r\n"
 	attempt := func(job, end string) string { return set("shop", job) + "get shop\r\n" + end }
 	talk := func(commands ...string) { s.Talk(t, strings.Join(commands, "")+"quit\r\n") }
@@ -104,6 +108,7 @@ func TestDashboardJobClasses(t *testing.T) {
 	checkIgnoringCase(b)
 	checkJobLogFilter(b)
 	checkTypedTimes(b)
+	checkFilteredActions(b, s)
 	for class, want := range map[string]float64{failingClass: 0, similarClass: 2} {
 		if got := s.API(t, "GET queues/shop/count?state=dead&class="+url.QueryEscape(class), nil)["count"]; got != want {
 			t.Errorf("%s has %v dead letters, want %v", class, got, want)
@@ -159,7 +164,7 @@ func checkSelectors(b *browser) {
 	b.click("Select these 20")
 	b.until(`!document.querySelector('main').innerText.includes('Reminder')`)
 
-	b.open("dead?filter=Reminder")
+	b.open("dead?filter=gateway")
 	b.shows(".parts", "20 "+failingClass, "2 "+similarClass)
 	b.click("Delete 22…")
 	b.shows("dialog", "20 "+failingClass, "2 "+similarClass)

@@ -8,6 +8,8 @@ import { className } from './job.js';
 /** @typedef {{class: string, count: number}} ClassCount */
 /** @typedef {{classes?: ClassCount[], classes_partial?: boolean}} Breakdown */
 /** @typedef {Breakdown & {queue: string, queue_escaped: string, error: string, count: number, class?: string, partial?: boolean}} ErrorGroup */
+/** @typedef {ErrorGroup & {only?: string}} Row */
+/** @typedef {{filter?: string, class?: string, name?: string, error?: string, row?: string}} RowQuery */
 /** @typedef {{class?: string, count: number, partial?: boolean}} Part The messages of one class, or of all. A partial count is a lower bound. */
 
 /** @type {(part: Part) => string} */
@@ -24,13 +26,47 @@ export const partOf = (group, name) =>
   name ? { class: name, count: group.classes?.find(c => c.class === name)?.count ?? 0, partial: isPartial(group) } : { count: group.count, partial: group.partial };
 
 /**
- * Whether a group matches the page's query. One that was only partly read may hold any class.
- * @type {(group: ErrorGroup, query: {filter?: string, class?: string}) => boolean}
+ * The rows that a page's query leaves of the groups. If the filter matches only job classes, each of those gets its own row, which
+ * names it in `only`. A row's count, messages and actions must all be limited to that class.
+ * @type {<G extends ErrorGroup>(groups: G[], query: RowQuery) => (G & {only?: string})[]}
  */
-export function matches(group, query) {
-  const { count, partial } = partOf(group, query.class),
-    shown = [group.error, ...(group.classes ?? [group]).map(c => c.class), group.queue].join(' ');
-  return (count > 0 || !!partial) && shown.toLowerCase().includes((query.filter ?? '').trim().toLowerCase());
+export function matchingRows(groups, query) {
+  const filter = (query.filter ?? '').trim().toLowerCase();
+
+  return groups.flatMap(group => {
+    /** @type {(name?: string) => boolean} */
+    const matches = name => {
+      const { count, partial } = partOf(group, name);
+      const mayHaveJobs = count > 0 || !!partial; // A group that was only partly read may hold any class.
+      return mayHaveJobs && [group.error, name, group.queue].filter(Boolean).join(' ').toLowerCase().includes(filter);
+    };
+
+    if (matches(query.class)) return [{ ...group, only: query.class }];
+    if (query.class) return [];
+    return (group.classes ?? [group]).filter(c => matches(c.class)).map(c => ({ ...group, only: c.class }));
+  });
+}
+
+/**
+ * The row whose messages the page lists, if any.
+ * @type {<R extends Row>(rows: R[], query: RowQuery) => R | undefined}
+ */
+export function openRow(rows, query) {
+  const ofError = rows.filter(row => row.error === (query.error ?? '') && row.queue_escaped === query.name);
+  return ofError.find(row => row.only === query.row) ?? ofError[0];
+}
+
+/** @type {(row: Row) => string} */
+export const rowKey = row => JSON.stringify([row.queue_escaped, row.error, row.only]);
+
+/**
+ * A row's error, as a link that opens or closes the row.
+ * @type {(row: Row & {sample: number}, open: boolean) => Node}
+ */
+export function rowToggle(row, open) {
+  const change = open ? { error: null, name: null, row: null } : { error: row.error, name: row.queue_escaped, row: row.only };
+  const id = `e-${row.queue_escaped}-${row.sample}-${row.only ?? ''}`;
+  return h('a.row', { id, href: link(null, { ...change, after: null }), 'aria-expanded': String(open) }, row.error || t('d.silent'));
 }
 
 /**

@@ -4,7 +4,7 @@ import { h, t, num, time, link, ms, queueLink } from './base.js';
 import { get } from './api.js';
 import { page, search, lamp, blank, now } from './shell.js';
 import { classOf } from './job.js';
-import { classNotice, matches } from './breakdown.js';
+import { classNotice, matchingRows } from './breakdown.js';
 import { failedViews, filterNotice } from './failed_views.js';
 
 /** @typedef {{id: string, queue: string, queue_escaped: string, class?: string, error: string, last_error: string, count: number, first: string, last: string}} Group */
@@ -36,7 +36,7 @@ page({
   /** @type {(loaded: {failures: Group[], next?: string}, query: Query) => unknown} */
   draw({ failures, next }, query) {
     if (!failures.length) return blank([lamp('go'), t('f.none')], t('f.about'), failedViews('failures'));
-    const found = failures.filter(group => (!query.class || group.class === query.class) && matches(group, query)),
+    const found = matchingRows(failures, query).filter(group => !query.class || group.class === query.class),
       rows = found.slice(0, MAX_GROUPS).map(group => row(group, group.id === query.group)),
       n = failures.reduce((sum, group) => sum + group.count, 0);
     return [

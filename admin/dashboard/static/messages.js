@@ -22,6 +22,12 @@ const STATES = ['ready', 'reserved', 'delayed', 'dead'];
  */
 const selectorsOf = query => Object.fromEntries(Object.entries({ ...wordSelectors(query), filter: query.filter, class: query.class, group: query.group }).filter(([, value]) => value));
 
+/**
+ * Whether the user has narrowed the page by a selector, or by the tab of another state.
+ * @type {(query: Query) => boolean}
+ */
+export const isNarrowed = query => (query.show || 'ready') !== 'ready' || Object.keys(selectorsOf(query)).length > 0;
+
 let lastScan = { name: '', state: '', backlog: null };
 
 /**

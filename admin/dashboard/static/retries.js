@@ -1,21 +1,19 @@
 // @ts-check
 // Messages that wait for another attempt, grouped by error
-import { h, t, a, time, link, queueLink } from './base.js';
+import { h, t, a, time, queueLink } from './base.js';
 import { get, recentMessages } from './api.js';
 import { page, search, blank, can, now, summary } from './shell.js';
 import { messageTable } from './lists.js';
 import { classOf } from './job.js';
-import { classLines, classNotice, countOf, matches, partButtons, partOf, soleClass } from './breakdown.js';
+import { classLines, classNotice, countOf, matchingRows, openRow, partButtons, partOf, rowKey, rowToggle, soleClass } from './breakdown.js';
 import { failedViews, filterNotice } from './failed_views.js';
 
-/** @typedef {import('./breakdown.js').ErrorGroup & {attempt: number, next_due: string, sample: number}} Group */
-/** @typedef {{name?: string, error?: string, after?: string, filter?: string, class?: string}} Query */
+/** @typedef {import('./breakdown.js').Row & {attempt: number, next_due: string, sample: number}} Group */
+/** @typedef {import('./breakdown.js').RowQuery & {after?: string}} Query */
 
 const MAX_GROUPS = 100;
 /** @type {(groups: Group[]) => number} */
 const sum = groups => groups.reduce((n, group) => n + group.count, 0);
-/** @type {(group: Group, query: Query) => boolean} */
-const isOpen = (group, query) => group.error === (query.error ?? '') && group.queue_escaped === query.name;
 
 /**
  * The buttons for a part of a group, or for the messages with the given ids. total is the number of retries in its queue.
@@ -34,20 +32,20 @@ function actions(group, total, part, ids, kind) {
 }
 
 /**
- * A group's row. list has its messages if it is open, and chosen limits it to a job class.
- * @type {(group: Group, total: number, list: unknown, chosen?: string) => Node}
+ * A group's row. list has its messages if it is open.
+ * @type {(group: Group, total: number, list: unknown) => Node}
  */
-function row(group, total, list, chosen) {
+function row(group, total, list) {
   const name = group.queue_escaped,
-    part = partOf(group, soleClass(group, chosen)),
-    toggle = list ? { error: null, name: null, after: null } : { error: group.error, name, after: null };
+    chosen = group.only,
+    part = partOf(group, soleClass(group, chosen));
   return h(
     list ? 'li.open' : 'li',
-    { 'data-key': `${name} ${group.error}` },
+    { 'data-key': rowKey(group) },
     h('b.count', countOf(part)),
     h(
       'div.what',
-      h('a.row', { id: `e-${name}-${group.sample}`, href: link(null, toggle), 'aria-expanded': String(!!list) }, group.error || t('d.silent')),
+      rowToggle(group, !!list),
       h(
         'p',
         classOf(soleClass(group, chosen)),
@@ -79,15 +77,16 @@ page({
   load: async query => {
     /** @type {{retries: Group[]}} */
     const all = await get('retries', { limit: 1000 });
-    const open = all.retries.find(group => isOpen(group, query));
-    return [all, open && (await recentMessages(open.queue_escaped, { state: 'retrying', error: open.error, class: query.class, limit: 10, after: query.after }))];
+    const open = openRow(matchingRows(all.retries, query), query);
+    return [all, open && (await recentMessages(open.queue_escaped, { state: 'retrying', error: open.error, class: open.only, limit: 10, after: query.after }))];
   },
   /** @type {(loaded: [{retries: Group[], next?: string, partial?: boolean}, unknown], query: Query) => unknown} */
   draw([{ retries, next, partial }, list], query) {
     if (!retries.length && partial) return blank(t('retry.partial'), t('retry.partial.more'), failedViews('retries'));
     if (!retries.length) return blank(t('retry.none'), t('retry.none.more'), failedViews('retries'));
-    const found = retries.filter(group => matches(group, query)),
-      rows = found.slice(0, MAX_GROUPS).map(group => row(group, sum(retries.filter(other => other.queue_escaped === group.queue_escaped)), isOpen(group, query) && list, query.class));
+    const found = matchingRows(retries, query),
+      open = openRow(found, query),
+      rows = found.slice(0, MAX_GROUPS).map(group => row(group, sum(retries.filter(other => other.queue_escaped === group.queue_escaped)), group === open && list));
     return [
       h('div.bar', h('h1', { 'data-live': 'total' }, t('retry.count', { n: next ? summary.retrying : sum(retries) })), search(t('d.filter'))),
       failedViews('retries'),
