@@ -82,9 +82,9 @@ func (b *browser) alter(path, change string) {
 	b.until(fmt.Sprintf(`(real => window.fetch = async (url, options) => {
 		const response = await real(url, options);
 		if (!url.includes(%q)) return response;
-		const r = await response.json();
+		const r = JSON.parse((await response.text()).trim().split('\n').pop()); // Skips the progress of a count.
 		%s;
-		return Response.json(r);
+		return new Response(JSON.stringify(r) + '\n');
 	})(fetch) && document.dispatchEvent(new Event('anew'))`, path, change))
 }
 
@@ -109,6 +109,8 @@ func TestDashboardJobClasses(t *testing.T) {
 	checkJobLogFilter(b)
 	checkTypedTimes(b)
 	checkFilteredActions(b, s)
+	checkPreview(b, s)
+	checkCountProgress(b)
 	for class, want := range map[string]float64{failingClass: 0, similarClass: 2} {
 		if got := s.API(t, "GET queues/shop/count?state=dead&class="+url.QueryEscape(class), nil)["count"]; got != want {
 			t.Errorf("%s has %v dead letters, want %v", class, got, want)

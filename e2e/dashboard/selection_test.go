@@ -57,3 +57,88 @@ func checkFilteredActions(b *browser, s *harness.Process) {
 		}
 	}
 }
+
+// checkPreview expects listings and confirmations to show why each job matched, and an action to take only what it counted.
+func checkPreview(b *browser, s *harness.Process) {
+	const order = `{"job_class":"ShipJob","job_id":"j1","arguments":[{"<img>":"<img> 4999"}],"executions":0}`
+	const compressed = "\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\x03\xff"
+	const match = "<img>: <img> 4999"
+	const unread = "1 body could not be fully read"
+	s.Talk(b.t, set("orders", compressed)+set("orders", "49990")+strings.Repeat(set("orders", order), 21)+"quit\r\n")
+	s.API(b.t, "POST queues/orders/messages", map[string]any{"body": order, "delay": "1h"})
+
+	b.open("queue?name=orders")
+	b.click("Purge…")
+	b.shows("dialog", "Server "+s.HTTP, "Ready 23 · Reserved 0 · Delayed 1", "Showing 5 of 24")
+
+	b.open("search?search=4999")
+	b.shows(".match", match)
+	b.reads(unread)
+	b.alter("search", "delete r.unread") // as from 1.5
+	b.reads("unreadable bodies is unknown")
+
+	b.open("queue?name=orders&search=4999")
+	b.shows(".match", match)
+	b.reads(unread)
+	b.click("Select these 20")
+	b.click("Move 20…")
+	b.shows("dialog", "Ready 20", match, unread)
+	b.click("Cancel")
+
+	b.click("Select all matching")
+	b.click("Delete 21…")
+	b.shows("dialog", "Ready 21", "Showing 5 of 21", match, unread)
+	for _, l := range []look{{"en", "dark", true}, {"en", "light", false}} {
+		b.as(l)
+		for _, fault := range b.faults() {
+			b.t.Errorf("the confirmation on %s, %v: %s", b.at, l, fault)
+		}
+	}
+
+	s.API(b.t, "POST queues/orders/messages", map[string]any{"body": order})
+	b.write("21")
+	b.click("Delete 21 messages")
+	b.reads("21 of 21 done.")
+	if got := s.API(b.t, "GET queues/orders", nil)["items"]; got != 4.0 {
+		b.t.Errorf("deleting on %s left %v jobs, want 4: the unread, unrelated, delayed and new ones", b.at, got)
+	}
+}
+
+// checkCountProgress feeds the dialog a slow count, which ends in each possible way. It needs the queue of checkPreview.
+func checkCountProgress(b *browser) {
+	b.open("queue?name=orders")
+	b.until(`(real => window.fetch = async (url, options) => {
+		if (!url.includes('/count')) return real(url, options);
+		const stream = new TextEncoderStream();
+		window.count = {writer: stream.writable.getWriter(), signal: options.signal};
+		count.writer.write('{"progress":{"searched":2500,');
+		count.writer.write('"total":10000,"count":7}}\n');
+		return new Response(stream.readable);
+	})(fetch)`)
+	endWith := func(text string) {
+		b.shows("dialog:has(progress[value='2500'][max='10000'])", "Searched 2,500 of 10,000, found 7")
+		b.until(fmt.Sprintf(`count.writer.write(%q) && count.writer.close()`, text))
+	}
+
+	b.click("Purge")
+	b.click("Cancel")
+	b.until(`count.signal.aborted`)
+
+	for end, want := range map[string]string{`{"error":"disk failed"}` + "\n": "disk failed", `{"count":`: "did not finish counting"} {
+		b.click("Purge")
+		endWith(end)
+		b.shows("dialog:not(:has([type=submit], progress))", want)
+		b.click("Cancel")
+	}
+
+	// An older leader has neither states nor selections. If its count changes, the user must confirm a new one.
+	b.refused = append(b.refused, "409")
+	b.click("Purge")
+	endWith(`{"count":1}` + "\n")
+	b.shows("dialog", "does not count by state")
+	b.click("Purge 1 message")
+	b.shows("dialog", "changed from 1 to 4")
+	b.click("Count again")
+	endWith(`{"count":4}` + "\n")
+	b.shows("dialog", "Purge all 4 messages")
+}

@@ -22,21 +22,30 @@ const address = (path, query = {}) => {
 /** Where a browser finds the exact bytes of a message's body */
 export const bodyAddress = (name, id, group) => address(of(name, `/messages/${encodeURIComponent(id)}/body`), { group });
 
-/** Answers as JSON. An error has the status, the server's own words, and count: how many messages match by now. */
-export async function send(method, path, body, query) {
-  const json = body ? { body: JSON.stringify(body), headers: { 'Content-Type': 'application/json' } } : {};
-  const signal = method === 'GET' && !/\/count(\?|$)/.test(path) ? AbortSignal.timeout(2e4) : null; // to count may take minutes
-  const r = await fetch(address(path, query), { method, signal, ...json }).catch(() => {
-    throw Object.assign(Error(''), { status: 503, away: true });
+const noResponse = () => Object.assign(Error(''), { status: 503, away: true });
+
+/** Returns a successful response. An error has the status, the server's own words, and count: how many messages match by now. */
+async function respond(url, options) {
+  const r = await fetch(url, options).catch(() => {
+    throw noResponse();
   });
   if (r.status === 401 && r.headers.get('WWW-Authenticate')?.startsWith('Cookie')) {
     location.replace(`login?next=${encodeURIComponent((location.pathname.split('/').pop() || './') + location.search)}`);
     return new Promise(() => {}); // this page is over
   }
+  if (r.ok) return r;
+
   const answer = await r.json().catch(() => ({}));
   // 502 to 504: it starts, has too much to do, or its leader does not answer
-  if (!r.ok) throw Object.assign(Error(answer.error || r.statusText), { status: r.status, away: r.status >= 502, count: answer.count });
-  return answer;
+  throw Object.assign(Error(answer.error || r.statusText), { status: r.status, away: r.status >= 502, count: answer.count });
+}
+
+/** Returns the response's JSON, and fails as respond does. */
+export async function send(method, path, body, query) {
+  const json = body ? { body: JSON.stringify(body), headers: { 'Content-Type': 'application/json' } } : {};
+  const signal = method === 'GET' ? AbortSignal.timeout(2e4) : null;
+  const response = await respond(address(path, query), { method, signal, ...json });
+  return response.json().catch(() => ({}));
 }
 export const get = (path, query) => send('GET', path, undefined, query);
 const olderServer = () => Object.assign(Error(t('x.older')), { status: 400 });
@@ -48,8 +57,32 @@ function checkSelectors(query, answer) {
   if (query.ignore_case && !answer.ignore_case) throw Object.assign(Error(t('x.older.case')), { status: 400 });
   return answer;
 }
-/** get, for messages or their count */
-export const getSelected = async (path, query) => checkSelectors(query, await get(path, query));
+
+/** Yields each complete line of JSON as it arrives, until the response ends or breaks off. */
+async function* jsonLines(response) {
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = '';
+  for (;;) {
+    const { done, value } = await reader.read().catch(() => ({ done: true }));
+    if (done) return;
+
+    const lines = (rest + value).split('\n');
+    rest = lines.pop();
+    yield* lines.map(line => JSON.parse(line));
+  }
+}
+
+/** Counts the messages that match, which may take minutes. It calls onProgress({searched, total, count}) meanwhile, and signal stops it. */
+export async function countMessages(name, query, onProgress, signal) {
+  const response = await respond(address(of(name, '/count'), { ...query, progress: true }), { signal });
+  for await (const line of jsonLines(response)) {
+    if (line.error) throw Error(line.error);
+    if (!line.progress) return checkSelectors(query, line);
+    if (line.progress.total > 0) onProgress(line.progress); // It is 0 while the count waits for its turn.
+  }
+  throw noResponse();
+}
+
 /** Turns a refused query into {error}, so that the page keeps the fields with which to correct it. */
 export const orRefusal = answer => answer.catch(e => (e.status === 400 ? { error: e.message } : Promise.reject(e)));
 const kept = new Map(); // question -> [until when the answer is good enough, answer]
@@ -87,7 +120,7 @@ export const messages = (name, query) => collect(get, of(name, '/messages'), que
 export const searchAll = query => collect(getNew, 'search', query);
 /** Fills a page. The server bounds the work of a request, so a response may be empty although others follow. */
 async function collect(request, path, query) {
-  const all = { messages: [], searched: 0 },
+  const all = { messages: [], searched: 0, unread: 0 },
     begin = Date.now();
   let from = query.after;
   do {
@@ -95,6 +128,7 @@ async function collect(request, path, query) {
     checkSelectors(query, part);
     all.messages.push(...part.messages);
     all.searched += part.searched;
+    all.unread = all.unread == null || part.unread == null ? undefined : all.unread + part.unread;
     from = after(part);
   } while (from && all.messages.length < query.limit && Date.now() - begin < 3000);
   return { ...all, next: from };

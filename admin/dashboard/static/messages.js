@@ -1,17 +1,18 @@
 // @ts-check
 // The messages on a queue's page: states, backlog by job class, search and bulk actions
 import { h, t, a, num, link } from './base.js';
-import { recentBacklog, recentMessages } from './api.js';
+import { countMessages, recentBacklog, recentMessages } from './api.js';
 import { search, can } from './shell.js';
 import { byID, messageTable } from './lists.js';
-import { count, exported } from './action.js';
+import { exported } from './action.js';
+import { unreadNotice } from './preview.js';
 import { backlogTable, classNotice, partButtons } from './breakdown.js';
 import { widenHint, wordSelectors, wordsNotice } from './words.js';
 
 /** @typedef {'ready' | 'reserved' | 'delayed' | 'dead'} State */
 /** @typedef {{name: string, name_escaped: string} & Record<State, number>} Queue */
 /** @typedef {{name: string, show?: State, filter?: string, search?: string, case?: string, class?: string, group?: string, after?: string}} Query */
-/** @typedef {{messages: unknown[], searched: number, next?: string, error?: string, backlog?: Parameters<typeof backlogTable>[0]}} Listing */
+/** @typedef {{messages: unknown[], searched: number, unread?: number, next?: string, error?: string, backlog?: Parameters<typeof backlogTable>[0]}} Listing */
 
 /** @type {State[]} */
 const STATES = ['ready', 'reserved', 'delayed', 'dead'];
@@ -59,9 +60,9 @@ export function loadMessages(query) {
 
 /**
  * The buttons for the messages with the given ids, or for all that match the query.
- * @type {(queue: Queue, query: Query, part: import('./breakdown.js').Part, ids: string[] | null, kind?: string) => unknown}
+ * @type {(queue: Queue, list: Listing, query: Query, part: import('./breakdown.js').Part, ids: string[] | null, kind?: string) => unknown}
  */
-function actions(queue, query, part, ids, kind) {
+function actions(queue, list, query, part, ids, kind) {
   const state = query.show || 'ready',
     selectors = selectorsOf(query),
     { filter: text, ...others } = selectors,
@@ -72,6 +73,8 @@ function actions(queue, query, part, ids, kind) {
     state,
     all: queue[state],
     filter: [query.group && [t('g.group'), query.group], ...described].filter(Boolean),
+    searches: !!others.search,
+    chosenFrom: ids && list,
     send: ids ? byID(ids, query.group) : Object.keys(selectors).length ? { filter: { text, ...others } } : undefined,
   };
   return can('manage', queue.name) && partButtons(state === 'reserved' ? ['release'] : state === 'ready' ? ['move', 'delete'] : ['redrive', 'move', 'delete'], target, part, kind);
@@ -98,13 +101,15 @@ export function messageSection(queue, list, query) {
     h('a', { id: `s-${s}`, href: link(null, { show: s === 'ready' ? null : s, after: null }), 'aria-current': s === state ? 'true' : null }, t(`st.${s}`), ' ', !selected && h('b', num(queue[s]))),
   );
   /** @type {(ids: string[] | null, n: number) => unknown} */
-  const act = (ids, n) => actions(queue, query, { count: n }, ids);
+  const act = (ids, n) => actions(queue, list, query, { count: n }, ids);
+  /** @type {(onProgress: unknown) => Promise<number>} */
+  const count = async onProgress => (selected ? (await countMessages(queue.name_escaped, matching, onProgress)).count : queue[state]);
   const results = () => {
     if (list.error) return h('p.caution', list.error);
     if (list.messages.length)
       return [
         h('p.under', t(scans ? 'q.matching' : 'q.shown', { n: list.messages.length, all: list.searched })),
-        messageTable(queue, state, list, act, () => (selected ? count(queue.name_escaped, matching) : queue[state])),
+        messageTable(queue, state, list, act, count),
       ];
     if (!scans && !list.next) return h('p.none', t('q.nothing'));
     return h('p.none.name', t('q.nohit', { filter: selected, n: list.searched }), list.next ? [' ', h('a', { id: 'next', href: link(null, { after: list.next }) }, t('q.goon'))] : query.search && widenHint(query));
@@ -120,7 +125,8 @@ export function messageSection(queue, list, query) {
     query.group && h('p.under.name', h('b', t('g.only', query)), ' ', h('a', { id: 'ungroup', href: link(null, { group: null, after: null }) }, t('g.all'))),
     classNotice(query.class),
     searchNotice(query),
-    list.backlog && backlogTable(list.backlog, part => actions(queue, query, part, null, '.link')),
+    'search' in matching && !list.error && unreadNotice(list.unread),
+    list.backlog && backlogTable(list.backlog, part => actions(queue, list, query, part, null, '.link')),
     results(),
   );
 }

@@ -4,12 +4,12 @@ import { h, t, a, time, link, queueLink } from './base.js';
 import { orRefusal, searchAll } from './api.js';
 import { page, search, now } from './shell.js';
 import { table } from './table.js';
-import { bodyLine } from './lists.js';
+import { bodyLine, unreadNotice } from './preview.js';
 import { classNotice } from './breakdown.js';
 import { widenHint, wordSelectors, wordsNotice } from './words.js';
 
 /** @typedef {{id: number, queue: string, queue_escaped: string, state: string, group?: string, enqueued: string}} Message */
-/** @typedef {{messages: Message[], searched: number, next?: string, error?: string}} Found */
+/** @typedef {{messages: Message[], searched: number, unread?: number, next?: string, error?: string}} Found */
 /** @typedef {{search?: string, case?: string, class?: string, after?: string}} Query */
 
 /**
@@ -19,7 +19,7 @@ import { widenHint, wordSelectors, wordsNotice } from './words.js';
 const carried = query => ({ search: query.search?.trim(), case: query.case, class: query.class });
 
 /** @type {(found: Found, query: Query) => unknown} */
-function results({ messages, searched, next, error }, query) {
+function results({ messages, searched, unread, next, error }, query) {
   if (error) return h('p.caution', error);
   /** @type {{key: string, label: string, kind?: string, cell: (m: Message) => unknown}[]} */
   const columns = [
@@ -31,6 +31,7 @@ function results({ messages, searched, next, error }, query) {
   ];
   const options = { key: (/** @type {Message} */ m) => m.id, label: t('q.messages'), stack: true };
   return [
+    wordSelectors(query).search && unreadNotice(unread),
     messages.length
       ? [h('p.under', t('q.matching', { n: messages.length, all: searched })), table(columns, messages, options)]
       : h('p.none.name', t('q.nohit', { filter: query.search || query.class, n: searched }), !next && query.search && widenHint(query)),
