@@ -9,9 +9,10 @@ import (
 
 // binaryReader consumes pickle or msgpack. Once it has failed, its results are meaningless.
 type binaryReader struct {
-	rest   string
-	values int
-	failed bool
+	rest    string
+	values  int
+	failed  bool
+	skipped bool // a value could not be turned into text
 }
 
 // countValue fails at maxValues.
@@ -48,7 +49,7 @@ func (r *binaryReader) littleEndian(size uint64) (n uint64) {
 func (r *binaryReader) text(size uint64) *node {
 	text := r.take(size)
 	if !utf8.ValidString(text) {
-		return opaque()
+		return r.skip()
 	}
 	return &node{kind: quoted, text: text}
 }
@@ -64,6 +65,12 @@ func (r *binaryReader) double() *node {
 		text += ".0"
 	}
 	return &node{text: text}
+}
+
+// skip returns the stand-in for a value that cannot be turned into text.
+func (r *binaryReader) skip() *node {
+	r.skipped = true
+	return opaque()
 }
 
 // opaque stands for a value that has no searchable text.

@@ -59,3 +59,36 @@ func (s Search) findInCeleryHeaders(c *call) occurrence {
 
 // cutWord matches a value that Celery may have cut short, such as 12... for 1234.
 var cutWord = regexp.MustCompile(`[^\s'(\[{]+\.\.\.`)
+
+// neutralSyntax matches what the listings of other frameworks write differently from Python. Release 1.5 listed the values of a
+// Celery body that way too, so scripts may search for id: 7 rather than 'id': 7.
+var neutralSyntax = regexp.MustCompile(`(?i)"|[^']:|\{[^']|, \pL|\b(null|true|false)\b`)
+
+// findInNeutralSyntax searches a Celery task, with the values of its body in neutralSyntax.
+func (s Search) findInNeutralSyntax(body []byte) occurrence {
+	found := s.findInValues(parse(body).fullText(len(body), &line{neutral: true, decoded: true}))
+	if !found.ok() && s.encoded {
+		return s.findInDisplay(parse(body).fullText(len(body), &line{neutral: true}))
+	}
+	return found
+}
+
+// withNeutralQuotes rewrites the job log's {'to': 'ann'} as {to: "ann"}.
+func withNeutralQuotes(arguments string) string {
+	var b strings.Builder
+	for {
+		before, after, found := strings.Cut(arguments, "'")
+		b.WriteString(before)
+		if !found {
+			return b.String()
+		}
+
+		end := closingQuote(after, '\'')
+		arguments = strings.TrimPrefix(after[end:], "'")
+		if strings.HasPrefix(arguments, ":") {
+			b.WriteString(after[:end])
+		} else {
+			b.WriteString(`"` + after[:end] + `"`)
+		}
+	}
+}

@@ -32,8 +32,22 @@ func TestTextFromCeleryListingFindsEveryTask(t *testing.T) {
 				t.Errorf("%s: a search for %s gave %+v, want a read body with Matched:%v", name, text, got, want)
 			}
 		}
+		for _, text := range []string{"client_id: 1234", `"O'Neil"`, `"O\'Neil", paid: true`, "null"} { // as 1.5 listed a body's values
+			if got := NewSearch(text).Check([]byte(tt.body), 0); name != "short" && !got.Matched {
+				t.Errorf("%s: a search for %s gave %+v, want a match", name, text, got)
+			}
+		}
 		if got := describe(t, tt.body); tt.listed && !strings.Contains(got, repr) {
 			t.Errorf("%s: listed as %s, want it to contain %s", name, got, repr)
+		}
+	}
+}
+
+func TestLoggedCeleryTaskIsFoundInBothSyntaxes(t *testing.T) {
+	const arguments = `kwargs: {'id': 7, 'name': 'O\'Neil'}`
+	for text, want := range map[string]bool{"'id': 7": true, `id: 7, name: "O'Neil"`: true, "id: 8": false} {
+		if got := NewSearch(text).Matches("shop.send", "", arguments); got != want {
+			t.Errorf("a search for %s in %s gave %v, want %v", text, arguments, got, want)
 		}
 	}
 }
@@ -60,6 +74,10 @@ func TestCeleryBodyThatIsNotSearchedWholeIsUnread(t *testing.T) {
 		"other serializer":  shortenedTask("application/x-yaml", "- [needle]"),
 		"other compression": strings.Replace(shortenedTask(jsonType, `[["needle"], {}, {}]`), "x-gzip", "x-bz2", 1),
 		"other pickle":      shortenedTask(pickleType, "((Vneedle\ntt."),
+		"pickled date":      shortenedTask(pickleType, "\x8c\x08datetime\x8c\x04date\x93C\x04\x07\xea\x05\x06\x85R\x85}}\x87."),
+		"pickled time":      shortenedTask(pickleType, "\x8c\x08datetime\x8c\x04time\x93C\x06\x01\x02\x03\x00\x00\x00\x85R\x85}}\x87."),
+		"128 bits, as UUID": shortenedTask(pickleType, "\x8a\x100123456789abcdef\x85}}\x87."),
+		"msgpack extension": shortenedTask(msgpackType, "\x93\x91\xd4\x01\x07\x80\x80"),
 		"cut off":           shortenedTask(jsonType, `[[], {}, {"chain": [`),
 		"masked":            string(produced(t, "celery-masked")),
 	} {

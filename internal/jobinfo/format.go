@@ -74,6 +74,8 @@ type line struct {
 	shortened bool // detail has left something out
 
 	// For a search:
+	neutral     bool    // Celery's values are written like those of other frameworks
+	wrotePython bool    // neutral would have made a difference
 	decoded     bool    // texts are written without escapes, and without any encoding of their own
 	repeatLimit int     // if not 0, a shared value is not written again after this many bytes
 	omitted     []field // what the abbreviations have left out
@@ -81,7 +83,8 @@ type line struct {
 
 // value writes n, which must not be nil. For a search, it also collects n.omitted in l.omitted.
 func (l *line) value(n *node) {
-	if n.python && !l.python {
+	if n.python && !l.python && !l.neutral {
+		l.wrotePython = true
 		l.python = true
 		l.value(n)
 		l.python = false

@@ -1,12 +1,13 @@
 package jobinfo
 
-// parseMsgpack returns the first value of data, or nil if it is malformed or too large.
+// parseMsgpack returns the first value of data, or nil if it is malformed or too large. It is partial if a value was skipped.
 func parseMsgpack(data string) *node {
 	p := msgpackParser{binaryReader{rest: data}}
 	value := p.value(0)
 	if p.failed {
 		return nil
 	}
+	value.partial = p.skipped
 	return value
 }
 
@@ -51,7 +52,7 @@ func (p *msgpackParser) value(depth int) *node {
 	default: // map
 		return p.container(object, p.bigEndian(2<<(code-0xde)), depth)
 	}
-	return opaque()
+	return p.skip()
 }
 
 func (p *msgpackParser) container(k kind, count uint64, depth int) *node {

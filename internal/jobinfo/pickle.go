@@ -4,13 +4,15 @@ import "slices"
 
 // parsePickle returns the data in a pickle of protocol 4, which Celery writes, or nil if it is malformed, too large or has other
 // opcodes. An object becomes a container of its constructor's arguments and its state. A shared container appears only where it is
-// first used, so the result has no cycles.
+// first used, so the result has no cycles. It is partial if a value was skipped, such as a date or the 128 bits of a UUID.
 func parsePickle(data string) *node {
 	p := pickleParser{binaryReader: binaryReader{rest: data}}
 	for !p.failed {
 		code := byte(p.bigEndian(1))
 		if code == '.' { // STOP
-			return p.top()
+			root := p.top()
+			root.partial = p.skipped
+			return root
 		}
 		p.step(code)
 		p.failed = p.failed || max(len(p.memo), len(p.marks)) > maxValues
@@ -65,7 +67,10 @@ func (p *pickleParser) step(code byte) {
 	case 'X', 'B': // BINUNICODE, BINBYTES
 		p.push(p.text(p.littleEndian(4)))
 	case 0x93: // STACK_GLOBAL
-		p.pop(2)
+		name := p.pop(2)
+		if len(name) > 0 && name[0].text == "datetime" { // its classes pack their values into bytes
+			p.skipped = true
+		}
 		p.push(opaque())
 	case '}': // EMPTY_DICT
 		p.push(&node{kind: object})
@@ -95,7 +100,7 @@ func (p *pickleParser) step(code byte) {
 func (p *pickleParser) integer(size uint64) *node {
 	n := p.littleEndian(size)
 	if size > 8 {
-		return opaque()
+		return p.skip()
 	}
 	return signedNode(n, size)
 }

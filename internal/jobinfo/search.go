@@ -39,6 +39,7 @@ type Search struct {
 	address bool   // it contains an @
 	dotted  bool   // it contains what listings display for an unprintable character or an invalid byte
 	encoded bool   // it is dotted, or contains encodingSyntax
+	neutral bool   // it contains neutralSyntax
 }
 
 // encodingSyntax matches a backslash, and the punctuation of serialized PHP.
@@ -52,6 +53,7 @@ func NewSearch(text string) Search {
 	s := Search{text: text, open: open, address: strings.Contains(text, "@")}
 	s.dotted = strings.ContainsRune(text, unprintable) || strings.ContainsRune(text, utf8.RuneError)
 	s.encoded = s.dotted || encodingSyntax.MatchString(text)
+	s.neutral = neutralSyntax.MatchString(text)
 	return s.compile()
 }
 
@@ -95,7 +97,12 @@ func (s Search) Matches(class, id, arguments string) bool {
 	if class == "" {
 		return s.In(arguments)
 	}
-	return s.findInText(class+" "+arguments, true).ok()
+	if s.findInText(class+" "+arguments, true).ok() {
+		return true
+	}
+
+	mayBeCelery := strings.Contains(arguments, "args: ")
+	return s.neutral && mayBeCelery && s.findInText(class+" "+withNeutralQuotes(arguments), true).ok()
 }
 
 func (s Search) isID(id string) bool { return id != "" && s.pattern == s.normalize(id) }

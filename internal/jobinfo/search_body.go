@@ -41,7 +41,10 @@ func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread 
 	}
 	if !found.ok() && s.encoded {
 		c = parse(body) // a line marks the nodes that it has written
-		found = s.findInDisplay(c.fullText(len(body), false))
+		found = s.findInDisplay(c.fullText(len(body), &line{}))
+	}
+	if !found.ok() && s.neutral && c.wrotePython {
+		found = s.findInNeutralSyntax(body)
 	}
 	if !found.ok() && strings.Contains(s.text, ellipsis) { // it may span a shortened argument and the next one
 		job := c.format()
@@ -51,12 +54,13 @@ func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread 
 }
 
 // searchable returns the fullText of a job with decoded strings.
-func (c *call) searchable(size int) string { return c.fullText(size, true) }
+func (c *call) searchable(size int) string { return c.fullText(size, &line{decoded: true}) }
 
 // fullText returns the class and the displayed arguments at full length, and then the application's other values in a body of the
-// given size. It sets c.unread if any are missing.
-func (c *call) fullText(size int, decoded bool) string {
-	l := line{limit: maxFullText(size), repeatLimit: 2 * maxOutput, decoded: decoded}
+// given size, as the empty line l writes them. It sets c.unread if any are missing.
+func (c *call) fullText(size int, l *line) string {
+	l.limit = maxFullText(size)
+	l.repeatLimit = 2 * maxOutput
 	l.Grow(min(size/2, maxOutput))
 	l.write(shorten(c.class, maxName), "")
 	l.punctuate(" ")
@@ -73,6 +77,7 @@ func (c *call) fullText(size int, decoded bool) string {
 	}
 
 	c.unread = c.unread || l.full
+	c.wrotePython = l.wrotePython
 	return l.String()
 }
 
