@@ -128,8 +128,7 @@ func runWorker(ctx context.Context, o workOptions, environ []string, stdout, std
 	}
 	defer client.Close()
 
-	scripts := jobcommand.FindScripts(o.command)
-	if err := cmp.Or(jobcommand.Check(o.command[0]), scripts.Check()); err != nil {
+	if err := cmp.Or(jobcommand.Check(o.command[0]), jobcommand.CheckScript(o.command)); err != nil {
 		return cli.WithCode(cli.ExitNoInput, fmt.Errorf("work: cannot start %q: %w", o.command[0], err))
 	}
 	if o.url != "" { // so that a command that uses a client package enqueues on the same server
@@ -147,7 +146,6 @@ func runWorker(ctx context.Context, o workOptions, environ []string, stdout, std
 	}
 	runner := jobcommand.Runner{
 		Command: o.command,
-		Scripts: scripts,
 		Newline: o.newline,
 		Environ: environ,
 		Timeout: o.timeout,

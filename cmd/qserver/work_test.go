@@ -44,7 +44,7 @@ func TestWork(t *testing.T) {
 		"newline":            (*workTrial).newline,
 		"variables":          (*workTrial).variables,
 		"empty_script":       (*workTrial).emptyScript,
-		"overwritten_script": (*workTrial).overwrittenScript,
+		"changed_script":     (*workTrial).changedScript,
 		"whole_body":         (*workTrial).wholeBody,
 		"blocked_timeout":    (*workTrial).blockedTimeout,
 		"blocked_SIGTERM":    (*workTrial).blockedSIGTERM,
@@ -279,17 +279,20 @@ func (w *workTrial) emptyScript() {
 	w.awaitMessage(id, "ready")
 }
 
-func (w *workTrial) overwrittenScript() {
+func (w *workTrial) changedScript() {
 	w.server.API(w, "PATCH queues/"+w.queue+"/settings", map[string]any{"backoff": "fixed:10ms"})
 	w.writeFile("job", "sh\n")
 	w.startWith("--", "sh", "job")
-	w.put("cp job new; echo >>new; mv new job; echo renamed $QSERVER_JOB_ATTEMPT")
-	w.put("echo >>job; echo wrote $QSERVER_JOB_ATTEMPT")
+
+	changes := []string{"touch -t 200001010000 job", "chmod +x job", "cp job new; echo >>new; cp new job", "ln -sf new job"}
+	for _, change := range changes {
+		w.put(change + "; printf $QSERVER_JOB_ATTEMPT >>attempts")
+	}
 	w.awaitAcks()
-	w.awaitOutput("overwritten while it ran")
-	w.awaitOutput("wrote 2")
-	if output := w.worker.Output(); strings.Contains(output, "renamed 2") {
-		w.Errorf("a job ran twice after its script was replaced by rename, want once:\n%s", output)
+
+	attempts, err := os.ReadFile(filepath.Join(w.dir, "attempts"))
+	if want := strings.Repeat("1", len(changes)); string(attempts) != want {
+		w.Errorf("the jobs %q ran as attempts %q (error %v), want %q", changes, attempts, err, want)
 	}
 }
 

@@ -3,5 +3,5 @@
 //
 // Start reading at [Runner.Handle], which turns a command's exit status into the job's result. Each command leads its own process
 // group, so that it can be stopped together with its children (process.go). A second process, the guard, kills those groups if the
-// worker dies (guard.go). [Check] finds commands that cannot be started, and [Scripts] those that would succeed without running.
+// worker dies (guard.go). [Check] finds commands that cannot be started, and [CheckScript] those that would succeed without running.
 package jobcommand

@@ -19,10 +19,9 @@ import (
 // exitPermanent is the status with which a command rejects its job for good. It is EX_DATAERR of sysexits.h.
 const exitPermanent = 65
 
-// Runner runs one command for each job. It is safe for concurrent use if Stdout is. Scripts, Newline and Timeout are optional.
+// Runner runs one command for each job. It is safe for concurrent use if Stdout is. Newline and Timeout are optional.
 type Runner struct {
 	Command []string      // the program and its arguments
-	Scripts Scripts       // those of Command
 	Newline bool          // whether to add a line end to a body that lacks one
 	Environ []string      // the job's own variables are added to these
 	Timeout time.Duration // 0 means none
@@ -38,23 +37,10 @@ func (r *Runner) Handle(ctx context.Context, job *qserver.Job) error {
 	if stdout, ok := r.Stdout.(*os.File); ok && isDisconnected(stdout) { // every command that prints would fail
 		return fmt.Errorf("%w: the reader of its standard output has exited", qserver.ErrCannotWork)
 	}
-	scripts, err := r.Scripts.stat()
-	if err != nil {
+	if err := CheckScript(r.Command); err != nil {
 		return fmt.Errorf("%w: %w", qserver.ErrCannotWork, err)
 	}
 
-	if err := r.run(ctx, job); err != nil {
-		return err
-	}
-
-	if strings.HasPrefix(job.PreviousError, errOverwritten.Error()) {
-		return nil // or a job that deploys its own script would never finish
-	}
-	return r.Scripts.checkUnchanged(scripts)
-}
-
-// run returns nil if the command exits with status 0 in time.
-func (r *Runner) run(ctx context.Context, job *qserver.Job) error {
 	if r.Timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, r.Timeout, fmt.Errorf("timeout after %v", r.Timeout))

@@ -1,0 +1,35 @@
+package jobcommand
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+)
+
+// interpreterName matches programs whose first argument, unless it is an option, is the script that they run.
+var interpreterName = regexp.MustCompile(`^((a|ba|da|k|z)?sh|node(js)?|perl|php|python|ruby)[\d.]*$`)
+
+// CheckScript returns an error for a command such as "sh job" if the script is empty, as it is while cp overwrites it.
+// The kernel refuses to start an empty program, but an interpreter would exit with status 0.
+func CheckScript(command []string) error {
+	if len(command) < 2 || !interpreterName.MatchString(filepath.Base(command[0])) {
+		return nil
+	}
+	script := command[1]
+	if strings.HasPrefix(script, "-") || !isEmptyFile(script) {
+		return nil
+	}
+	return fmt.Errorf("the script %q is empty; replace a script with mv, not cp", script)
+}
+
+// isEmptyFile is false for /dev/stdin, which is another file in the command than in the worker.
+func isEmptyFile(path string) bool {
+	info, err := os.Stat(path)
+	if err != nil || !info.Mode().IsRegular() || info.Size() > 0 {
+		return false
+	}
+	stdin, err := os.Stdin.Stat()
+	return err != nil || !os.SameFile(info, stdin)
+}
