@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"os"
+	"os/exec"
 	"slices"
 	"syscall"
 )
@@ -16,39 +17,78 @@ func withLineEnd(body []byte) []byte {
 	return append(slices.Clip(body), '\n')
 }
 
-// openInput returns a standard input that already holds all of body. If the worker wrote to a running command instead,
-// its death would look like the end of the body.
+// input is a command's standard input. It is a pipe for bodies of every size, because programs can tell the difference:
+// a script may test -p /dev/stdin, and Python's asyncio refuses a file.
 //
-// The input is a pipe whenever the body fits into one, because programs can tell the difference: for example, each
-// open of /dev/stdin starts a file from its beginning.
-func openInput(body []byte) (*os.File, error) {
+// If the worker wrote to a running command, its death would look like the end of the body. So it fills the pipe
+// beforehand, and leaves the rest to a cat that outlives it. Growing the pipe instead would use up Linux's
+// pipe-user-pages-soft, which shrinks the new pipes of all the user's processes.
+type input struct {
+	readEnd, writeEnd *os.File
+	feed              func() error // returns once the body has been written, or has no reader left
+}
+
+// openInput starts to write body. The caller must call feed, and close both ends.
+func openInput(body []byte) (*input, error) {
 	readEnd, writeEnd, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
-	defer writeEnd.Close()
 
-	if fillPipe(writeEnd.Fd(), body) {
-		return readEnd, nil
-	}
-	readEnd.Close()
-
-	file, err := fileWith(body)
-	if err != nil {
-		return nil, fmt.Errorf("cannot store a body of %d bytes for the command: %w", len(body), err)
-	}
-	return file, nil
+	rest := fillPipe(writeEnd, body)
+	return &input{readEnd: readEnd, writeEnd: writeEnd, feed: startFeeding(writeEnd, rest)}, nil
 }
 
-// fillPipe writes body to an empty pipe without blocking, and reports whether all of it fit.
-func fillPipe(pipe uintptr, body []byte) bool {
-	if err := syscall.SetNonblock(int(pipe), true); err != nil {
-		return false
-	}
-	growPipe(pipe, len(body))
+// discard frees the input of a command that did not start.
+func (in *input) discard() {
+	in.readEnd.Close()
+	in.feed()
+	in.writeEnd.Close()
+}
 
-	written, _ := syscall.Write(int(pipe), body)
-	return written == len(body)
+// fillPipe returns the part of body that did not fit. It relies on os.Pipe's ends being non-blocking.
+func fillPipe(pipe *os.File, body []byte) (rest []byte) {
+	written := 0
+	if raw, err := pipe.SyscallConn(); err == nil {
+		raw.Control(func(fd uintptr) { written, _ = syscall.Write(int(fd), body) })
+	}
+	return body[max(written, 0):]
+}
+
+// startFeeding returns an input's feed.
+func startFeeding(pipe *os.File, rest []byte) func() error {
+	if len(rest) == 0 {
+		return func() error { return nil }
+	}
+
+	cat, err := startCat(pipe, rest)
+	if err != nil { // a minimal container has no cat
+		return func() error {
+			pipe.Write(rest) // fails if the command does not read all of it, which is allowed
+			return nil
+		}
+	}
+
+	return func() error {
+		if err := cat.Wait(); err != nil && !isDisconnected(pipe) {
+			return fmt.Errorf("cannot pass the body to the command: cat: %v", err)
+		}
+		return nil
+	}
+}
+
+func startCat(pipe *os.File, data []byte) (*exec.Cmd, error) {
+	file, err := fileWith(data)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+
+	cat := exec.Command("cat")
+	cat.Stdin = file
+	cat.Stdout = pipe
+	cat.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // to survive a signal to the worker's group
+	return cat, cat.Start()
 }
 
 // fileWith returns a file that holds body, and that disappears when its last reader closes it.
@@ -71,7 +111,7 @@ func fileWith(body []byte) (*os.File, error) {
 func createUnlinkedFile() (*os.File, error) {
 	file, err := os.CreateTemp("", "qserver-job-")
 	if err != nil {
-		return nil, fmt.Errorf("%w; set TMPDIR to a writable directory", err)
+		return nil, err
 	}
 
 	if err := os.Remove(file.Name()); err != nil {

@@ -8,14 +8,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// growPipe tries to make a pipe hold size bytes. By default, Linux allows up to 1 MiB.
-func growPipe(pipe uintptr, size int) {
-	const defaultSize = 64 << 10
-	if size > defaultSize {
-		unix.FcntlInt(pipe, unix.F_SETPIPE_SZ, size)
-	}
-}
-
 // createMemoryFile returns an empty file that needs no writable file system.
 func createMemoryFile() (*os.File, error) {
 	const name = "qserver-job"

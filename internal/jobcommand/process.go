@@ -20,6 +20,7 @@ const (
 // process is one run of the command.
 type process struct {
 	cmd         *exec.Cmd
+	stdin       *input
 	stderrPipe  *os.File // the read end
 	stderrTail  tail
 	stderrEnded chan struct{} // closed when all of standard error has been copied
@@ -27,14 +28,8 @@ type process struct {
 	termination sync.Once
 }
 
-// startProcess starts cmd with body as its standard input. The caller must then run copyStderr.
+// startProcess starts cmd with body as its standard input. The caller must then run copyStderr and wait.
 func startProcess(cmd *exec.Cmd, body []byte) (*process, error) {
-	input, err := openInput(body)
-	if err != nil {
-		return nil, err
-	}
-	defer input.Close()
-
 	// With a pipe made by os/exec, Wait would either wait for the command's background processes or break their pipe.
 	readEnd, writeEnd, err := os.Pipe()
 	if err != nil {
@@ -42,7 +37,13 @@ func startProcess(cmd *exec.Cmd, body []byte) (*process, error) {
 	}
 	defer writeEnd.Close()
 
-	cmd.Stdin = input
+	stdin, err := openInput(body)
+	if err != nil {
+		readEnd.Close()
+		return nil, err
+	}
+
+	cmd.Stdin = stdin.readEnd
 	cmd.Stderr = writeEnd
 	// A new session is also a new process group. It has no terminal, so Ctrl-C does not reach the command, and a password prompt
 	// fails instead of waiting forever.
@@ -50,9 +51,12 @@ func startProcess(cmd *exec.Cmd, body []byte) (*process, error) {
 	killWithParent(cmd.SysProcAttr)
 	if err := cmd.Start(); err != nil {
 		readEnd.Close()
+		stdin.discard()
 		return nil, err
 	}
-	return &process{cmd: cmd, stderrPipe: readEnd, stderrEnded: make(chan struct{})}, nil
+
+	stdin.readEnd.Close()
+	return &process{cmd: cmd, stdin: stdin, stderrPipe: readEnd, stderrEnded: make(chan struct{})}, nil
 }
 
 // group returns the ID of the command's process group.
@@ -87,8 +91,21 @@ func (p *process) copyStderr(job context.Context, to *Output) {
 }
 
 // wait returns nil if the command exits with status 0. If ctx ends first, wait terminates the command and returns the context's cause
-// whatever the exit status, because the command may have stopped halfway.
+// whatever the exit status, because the command may have stopped halfway. It does the same if the input fails.
 func (p *process) wait(ctx context.Context) error {
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	exited := make(chan struct{})
+	defer close(exited)
+
+	go func() {
+		defer p.stdin.writeEnd.Close()
+		if err := p.stdin.feed(); err != nil {
+			abort(err)
+			<-exited // or the command would take a part of the body for all of it
+		}
+	}()
+
 	cancelTermination := context.AfterFunc(ctx, p.terminate)
 	err := p.cmd.Wait()
 	if !cancelTermination() {
