@@ -194,6 +194,27 @@ func TestFailedCommit(t *testing.T) {
 	})
 }
 
+// A pipeline that ends its connection, as those for nc do, still learns once that its commit failed.
+func TestFailedCommitBeforeClose(t *testing.T) {
+	for name, last := range map[string]string{"quit": "quit\r\n", "protocol error": "set q 0 0 1\r\ntoo long\r\n"} {
+		t.Run(name, func(t *testing.T) {
+			fs := faultfs.New()
+			bubble(t, func(_ *memcache.Server, o *storage.Options) { o.FS = fs }, func(t *testing.T, s *server) {
+				c := s.dial()
+				s.broken = true
+				fs.Inject(func(faultfs.Op) error { return syscall.EIO })
+
+				pipeline := "set q 0 0 1\r\nx\r\n" + last
+				c.send(pipeline)
+				if got := c.line(); !strings.HasPrefix(got, "SERVER_ERROR outcome unknown") {
+					t.Errorf("%q: got %q, want SERVER_ERROR outcome unknown", pipeline, got)
+				}
+				c.wantEnd()
+			})
+		})
+	}
+}
+
 func TestRepliesOnFullDisk(t *testing.T) {
 	fs := faultfs.New()
 	bubble(t, func(_ *memcache.Server, o *storage.Options) { o.FS, o.SegmentBytes = fs, 4<<20 }, func(t *testing.T, s *server) {
