@@ -60,6 +60,8 @@ func (c *call) celeryUnlisted(body *celeryBody) (arguments []field) {
 			c.unread = true
 		} else if body.binaryParser() != nil && root.at(i) != nil {
 			arguments = append(arguments, field{part.name, inPython(root.at(i))})
+		} else if hidesValues(body.payload.get("headers", part.repr).str(), root.at(i)) {
+			c.unread = true
 		}
 	}
 

@@ -73,12 +73,23 @@ func (s Search) findInNeutralSyntax(body []byte) occurrence {
 	return found
 }
 
-// withNeutralQuotes rewrites the job log's {'to': 'ann'} as {to: "ann"}.
-func withNeutralQuotes(arguments string) string {
+// neutralLiterals rewrites Python's constants where they end an element.
+var neutralLiterals = func() *strings.Replacer {
+	var pairs []string
+	for neutral, python := range pythonLiterals {
+		for _, end := range []string{",", "]", "}", ")"} {
+			pairs = append(pairs, python+end, neutral+end)
+		}
+	}
+	return strings.NewReplacer(pairs...)
+}()
+
+// inNeutralSyntax rewrites the job log's {'to': 'ann', 'cc': None} as {to: "ann", cc: null}.
+func inNeutralSyntax(arguments string) string {
 	var b strings.Builder
 	for {
 		before, after, found := strings.Cut(arguments, "'")
-		b.WriteString(before)
+		b.WriteString(neutralLiterals.Replace(before))
 		if !found {
 			return b.String()
 		}

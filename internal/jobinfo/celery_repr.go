@@ -27,6 +27,17 @@ func isShortened(repr string, value *node) bool {
 	return m.value(value, 0) && m.shortened || m.atLimit()
 }
 
+// hidesValues reports whether a repr without gaps differs from the arguments, which may be nil. It is then a signal handler's mask,
+// or has an object such as <Order object at 0x7f>.
+func hidesValues(repr string, arguments *node) bool {
+	if len(arguments.members()) == 0 || strings.Contains(repr, "...") {
+		return false
+	}
+
+	m := reprMatcher{repr: repr}
+	return !m.value(arguments, 0)
+}
+
 // reprMatcher consumes a Python representation. Its methods return false at the first difference from a JSON value.
 type reprMatcher struct {
 	repr      string

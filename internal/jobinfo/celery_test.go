@@ -44,8 +44,10 @@ func TestTextFromCeleryListingFindsEveryTask(t *testing.T) {
 }
 
 func TestLoggedCeleryTaskIsFoundInBothSyntaxes(t *testing.T) {
-	const arguments = `kwargs: {'id': 7, 'name': 'O\'Neil'}`
-	for text, want := range map[string]bool{"'id': 7": true, `id: 7, name: "O'Neil"`: true, "id: 8": false} {
+	const arguments = `kwargs: {'id': 7, 'name': 'O\'Neil', 'paid': True, 'text': 'False, sorry', 'note': None}`
+	for text, want := range map[string]bool{
+		"'id': 7": true, `id: 7, name: "O'Neil"`: true, "id: 8": false, "paid: true": true, "null": true, "false": false,
+	} {
 		if got := NewSearch(text).Matches("shop.send", "", arguments); got != want {
 			t.Errorf("a search for %s in %s gave %v, want %v", text, arguments, got, want)
 		}
@@ -79,6 +81,7 @@ func TestCeleryBodyThatIsNotSearchedWholeIsUnread(t *testing.T) {
 		"128 bits, as UUID": shortenedTask(pickleType, "\x8a\x100123456789abcdef\x85}}\x87."),
 		"msgpack extension": shortenedTask(msgpackType, "\x93\x91\xd4\x01\x07\x80\x80"),
 		"cut off":           shortenedTask(jsonType, `[[], {}, {"chain": [`),
+		"masked by signal":  celeryMessage(jsonType, "(<hidden>,)", "{}", `[["needle"], {}, {}]`),
 		"masked":            string(produced(t, "celery-masked")),
 	} {
 		if got := NewSearch("needle").Check([]byte(body), 0); !got.Unread {

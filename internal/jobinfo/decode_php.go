@@ -48,7 +48,21 @@ var phpNumberBytes = newByteSet("0123456789+-.EINFA") // with INF and NAN
 // startsPHP reports whether text starts with a serialized string, array or object, or is any other serialized value.
 func startsPHP(text string) bool {
 	t := phpHeader(text)
-	return t.tag != 0 && (t.rest == "" || strings.IndexByte("asEOC", t.tag) >= 0)
+	switch t.tag {
+	case 's', 'E':
+		return true
+	case 'a': // but not the end of quota:7:{"used":1}
+		return strings.HasPrefix(text, "a:0:{}") || startsLike(t.rest, "i:") || startsLike(t.rest, "s:")
+	case 'O', 'C':
+		_, afterClass, complete := strings.Cut(t.rest, `"`)
+		return !complete || strings.HasPrefix(afterClass, ":")
+	}
+	return t.tag != 0 && t.rest == ""
+}
+
+// startsLike reports whether text starts with prefix, or is cut off inside it.
+func startsLike(text, prefix string) bool {
+	return strings.HasPrefix(text, prefix) || strings.HasPrefix(prefix, strings.TrimSuffix(text, ellipsis))
 }
 
 // nextPHPToken reads the token with which text starts.
@@ -71,21 +85,28 @@ func nextPHPToken(text string) phpToken {
 	return t
 }
 
+// phpLevel is the top level of serialized PHP, or an open array or object.
+type phpLevel struct {
+	tokens int  // its keys and values so far
+	isMap  bool // its keys are not 0, 1, …
+}
+
 // php copies the classes, keys, strings and numbers of the serialized value with which text starts, and returns the text after it.
 // For example, a:1:{s:3:"ids";a:1:{i:0;i:18;}} becomes {"ids";{18;}}.
 func (d *decoder) php(text string) (rest string) {
-	counts := make([]int, 1, 16) // the keys and values so far: at the top, and in each open container
-	for text != "" && (len(counts) > 1 || counts[0] == 0) {
-		last := len(counts) - 1
+	levels := make([]phpLevel, 1, 16)
+	for text != "" && (len(levels) > 1 || levels[0].tokens == 0) {
+		last := len(levels) - 1
+		level := &levels[last]
 		t := nextPHPToken(text)
 		if t.tag == 0 {
 			if isCutHeader(text) {
 				return ""
 			}
 			if text[0] == '}' {
-				counts = counts[:last]
+				levels = levels[:last]
 			} else if strings.HasPrefix(text, Mask) {
-				counts[last] += counts[last] % 2 // it stands for a value
+				level.tokens += level.tokens % 2 // it stands for a value
 			}
 			d.out.WriteByte(text[0])
 			text = text[1:]
@@ -93,12 +114,14 @@ func (d *decoder) php(text string) (rest string) {
 		}
 
 		text = t.rest
-		isKey := last > 0 && counts[last]%2 == 0
-		isIndex := isKey && t.tag == 'i' && t.text == strconv.Itoa(counts[last]/2)
-		counts[last]++
+		isKey := last > 0 && level.tokens%2 == 0
+		if isKey && (t.tag != 'i' || t.text != strconv.Itoa(level.tokens/2)) {
+			level.isMap = true
+		}
+		level.tokens++
 
 		switch {
-		case isIndex:
+		case isKey && !level.isMap: // a list's index
 		case t.tag == 's':
 			if isKey && strings.HasPrefix(t.text, "\x00") { // a private or protected property
 				t.text = t.text[strings.LastIndexByte(t.text, 0)+1:]
@@ -107,10 +130,12 @@ func (d *decoder) php(text string) (rest string) {
 			d.inner(t.text)
 			d.out.WriteString(`";`)
 		case t.tag == 'a' || t.tag == 'O' || t.tag == 'C':
-			d.out.WriteString(t.text)
+			if t.text != "" {
+				d.out.WriteString(`"` + t.text + `":`)
+			}
 			d.out.WriteByte('{')
-			if len(counts) <= maxPHPDepth {
-				counts = append(counts, 0)
+			if len(levels) <= maxPHPDepth {
+				levels = append(levels, phpLevel{})
 			}
 		default:
 			d.out.WriteString(t.text)

@@ -86,6 +86,7 @@ func (s Search) normalize(text string) string {
 }
 
 // Text returns what every match contains, once its escapes are decoded, either as the ID or in the line "CLASS ARGUMENTS".
+// A Celery task may spell null, true and false as Python does.
 func (s Search) Text() string { return s.pattern }
 
 // Matches reports whether the text is the job's ID, or occurs in the line of its class and displayed arguments. Without a class,
@@ -102,7 +103,7 @@ func (s Search) Matches(class, id, arguments string) bool {
 	}
 
 	mayBeCelery := strings.Contains(arguments, "args: ")
-	return s.neutral && mayBeCelery && s.findInText(class+" "+withNeutralQuotes(arguments), true).ok()
+	return s.neutral && mayBeCelery && s.findInText(class+" "+inNeutralSyntax(arguments), true).ok()
 }
 
 func (s Search) isID(id string) bool { return id != "" && s.pattern == s.normalize(id) }

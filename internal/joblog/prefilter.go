@@ -2,6 +2,7 @@ package joblog
 
 import (
 	"bytes"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -17,7 +18,13 @@ type prefilter struct {
 // newPrefilter returns the prefilter for text, which must come from jobinfo.Search.Text.
 func newPrefilter(text string, ignoreCase bool) prefilter {
 	separates := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
-	return prefilter{words: bytes.FieldsFunc([]byte(text), separates), fold: ignoreCase && hasCase(text)}
+	words := bytes.FieldsFunc([]byte(text), separates)
+	return prefilter{words: slices.DeleteFunc(words, isConstant), fold: ignoreCase && hasCase(text)}
+}
+
+// isConstant reports whether a word also matches None, True or False in a Celery task.
+func isConstant(word []byte) bool {
+	return slices.Contains([]string{"null", "true", "false"}, string(word))
 }
 
 // hasCase reports whether ignoring case can change what a text matches.
