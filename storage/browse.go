@@ -112,6 +112,7 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 		}
 		page.Searched += found.Searched
 		looked += found.Looked
+		sel.findings.noteCorrupt(found.Corrupt)
 		err = s.eachCurrent(name, r, found, read, func(row *queue.Row) {
 			page.Messages = append(page.Messages, messageOf(sel.state, row))
 			r.Bytes -= int64(len(row.Body))

@@ -52,6 +52,14 @@ func (f *findings) noteUnread(row *queue.Row) {
 	f.unreadRows = append(f.unreadRows, bare)
 }
 
+// noteCorrupt counts what a search of the tree had to skip. A page counts as one body, since its rows are unknown. It
+// does nothing if f is nil.
+func (f *findings) noteCorrupt(n int64) {
+	if f != nil && f.filter.Search != "" {
+		f.unread += n
+	}
+}
+
 // countUnread ends a search of the given state. It counts the unread rows that are in the selected states, since the
 // tree also has rows of reserved and purged messages. It takes the index lock.
 func (s *Store) countUnread(sel *selection, state MessageState) {

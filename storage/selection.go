@@ -380,6 +380,7 @@ func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange
 		} else if err == nil {
 			err = s.eachCurrent([]byte(sel.queue), r, found, read, use)
 		}
+		sel.findings.noteCorrupt(found.Corrupt)
 		s.countUnread(sel, stateOf(r.Lane))
 		sel.preview.endSearch(found.Searched)
 

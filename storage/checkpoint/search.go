@@ -2,6 +2,7 @@ package checkpoint
 
 import (
 	"cmp"
+	"errors"
 	"math"
 
 	"qserver/internal/bulk"
@@ -48,6 +49,7 @@ type Found struct {
 	Rows     []queue.Row
 	Searched int64 // messages examined
 	Looked   int64 // bytes examined
+	Corrupt  int64 // rows, bodies and pages that were skipped
 	Next     Place // where the following search begins
 	Done     bool  // there are no more
 }
@@ -76,6 +78,11 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 	if r.Until < math.MaxUint64 { // the next row may be behind many deleted ones
 		end = schema.MessageKey(r.Queue, r.Lane, r.Until+1, 0)
 	}
+	damaged := func(damage *tree.CorruptError) {
+		found.Corrupt++
+		f.damaged(damage)
+	}
+
 	for more && err == nil && at.Order <= r.Until {
 		more = false
 		passed := 0
@@ -102,7 +109,7 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 				at, more = next(Place{order, schema.PlaceInOrder(key)})
 				return tree.ErrStop
 			}
-			row, chosen, err := f.choose(v, &r, key, value)
+			row, chosen, err := f.choose(v, &r, key, value, damaged)
 			found.Looked += max(int64(len(value)), int64(row.Size))
 			if chosen {
 				r.Bytes -= int64(len(row.Body))
@@ -112,7 +119,7 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 				found.Rows = append(found.Rows, row)
 			}
 			return err
-		}, f.damaged)
+		}, damaged)
 	}
 	return found, err
 }
@@ -125,13 +132,17 @@ const usualRows = 256
 const seekAfter = 8
 
 // choose decodes a message and reports whether r.Match accepts it. If so, row has a copy of the body, truncated to
-// r.Cut. A message with a corrupt body is logged and not chosen.
-func (f *File) choose(v *tree.View, r *LaneRange, key, value []byte) (row queue.Row, chosen bool, err error) {
+// r.Cut. A message with a corrupt body is reported to damaged and not chosen.
+func (f *File) choose(v *tree.View, r *LaneRange, key, value []byte, damaged func(*tree.CorruptError)) (row queue.Row, chosen bool, err error) {
 	if row, err = schema.DecodeMessage(key, value); err != nil {
 		return row, false, f.corrupt("message row", err)
 	}
 	if err := f.attachBody(v, &row); err != nil {
-		return row, false, f.skipCorrupt(err)
+		if damage, ok := errors.AsType[*tree.CorruptError](err); ok {
+			damaged(damage)
+			return row, false, nil
+		}
+		return row, false, err
 	}
 	if r.Match != nil && !r.Match(&row) {
 		return row, false, nil
@@ -153,7 +164,7 @@ func (f *File) Reread(r LaneRange, rows []queue.Row) (now []queue.Row, err error
 			if !found {
 				continue
 			}
-			row, chosen, err := f.choose(v, &r, key, value)
+			row, chosen, err := f.choose(v, &r, key, value, f.damaged)
 			if err != nil {
 				return err
 			}
