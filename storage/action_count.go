@@ -2,8 +2,7 @@ package storage
 
 import (
 	"context"
-
-	"qserver/storage/queue"
+	"math"
 )
 
 // actionCount is the result of the count with which an action starts.
@@ -46,6 +45,7 @@ func (s *Store) countAndDecide(ctx context.Context, r *ActionRequest, mv *move, 
 
 	mv.cutoff = sel.cutoff
 	mv.counted = sel.counted
+	mv.running = sel.running
 	mv.selectedMS = sel.selectedMS
 	r.SelectedMS = sel.selectedMS
 	if lists && !s.admission.full.Load() { // a full disk needs its log space for removals, not IDs
@@ -69,11 +69,9 @@ func (s *Store) countUnconfirmed(ctx context.Context, sel *selection, lists bool
 // recount counts the confirmed messages that still match. If they were too many to list, it returns a *ChangedError
 // when their number has grown.
 func (s *Store) recount(ctx context.Context, sel *selection, c *confirmation) (actionCount, error) {
-	if sel.counted != nil && sel.ids == nil {
+	if sel.ids == nil {
 		sel.uncounted = map[uint64]bool{}
-		if err := s.noteUncountedReservations(ctx, sel); err != nil {
-			return actionCount{}, err
-		}
+		s.noteUncountedReservations(sel)
 	}
 
 	n, err := s.count(ctx, sel)
@@ -85,18 +83,31 @@ func (s *Store) recount(ctx context.Context, sel *selection, c *confirmation) (a
 }
 
 // noteUncountedReservations adds to sel.uncounted the running jobs, which may yet return to the selected state.
-func (s *Store) noteUncountedReservations(ctx context.Context, sel *selection) error {
-	running := newSelection(sel.queue, Reserved, MessageFilter{})
-	s.mu.Lock()
-	s.excludeLaterLocked(&running)
-	s.mu.Unlock()
-
-	running.match = func(row *queue.Row) bool {
-		if !sel.counted.has(row.ID) {
-			sel.uncounted[row.ID] = true
-		}
-		return false
+func (s *Store) noteUncountedReservations(sel *selection) {
+	running := sel.running
+	if sel.counted != nil {
+		running = s.runningIDs(sel.queue)
 	}
-	_, err := s.count(ctx, &running)
-	return err
+
+	for _, id := range running.list(math.MaxInt) {
+		if !sel.counted.has(id) {
+			sel.uncounted[id] = true
+		}
+	}
+}
+
+// runningIDs returns the IDs of the named queue's reserved messages.
+func (s *Store) runningIDs(name string) idSet {
+	s.mu.Lock()
+	q := s.ix.Created([]byte(name))
+	s.mu.Unlock()
+	if q == nil {
+		return nil
+	}
+
+	ids := idSet{}
+	for id := range s.reservedIDs(q) {
+		ids.add(id)
+	}
+	return ids
 }

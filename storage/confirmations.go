@@ -42,6 +42,7 @@ type confirmation struct {
 	atMS    int64           // when the messages were counted, in Unix ms
 	issued  time.Time       // of the token
 	counted idSet           // see selection.counted
+	running idSet           // see selection.running
 	updated map[uint64]bool // IDs updated by job key since the count began; nil: unknown
 
 	count, unread int64 // as in Preview
@@ -64,6 +65,7 @@ func (s *Store) issueToken(c *confirmation, sel *selection, p *Preview) string {
 	c.cutoff = sel.cutoff
 	c.atMS = sel.selectedMS
 	c.counted = sel.counted
+	c.running = sel.running
 	c.count = p.Count
 	c.unread = p.Unread
 	c.issued = time.Now()
@@ -71,7 +73,7 @@ func (s *Store) issueToken(c *confirmation, sel *selection, p *Preview) string {
 	kept, listed := 0, 0
 	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool {
 		kept++
-		listed += len(other.counted) + len(other.of.Filter.IDs)
+		listed += len(other.counted) + len(other.running) + len(other.of.Filter.IDs)
 		return other != c && other.token != "" && (kept > confirmationsKept || listed > listedWordsKept)
 	})
 	return c.token
@@ -146,7 +148,9 @@ func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
 	}
 	r.SelectedMS = c.atMS
 	mv := r.move()
-	mv.cutoff, mv.counted = c.cutoff, c.counted
+	mv.cutoff = c.cutoff
+	mv.counted = c.counted
+	mv.running = c.running
 	return mv, c, nil
 }
 

@@ -30,6 +30,7 @@ type selection struct {
 	cutoff     cutoff
 	selectedMS int64               // see ActionRequest.SelectedMS
 	counted    idSet               // the IDs that countAndList found, in memory only; nil: not listed
+	running    idSet               // the IDs that countAndList left out as reserved; they matter only without counted
 	spared     map[uint64]bool     // IDs that were updated by job key before a delete was decided
 	overdue    bool                // include delayed messages that are due, but not ready yet
 	newLimit   settings.GroupLimit // if set, selects only grouped messages with a different limit
@@ -39,6 +40,7 @@ type selection struct {
 	preview   *previewTally   // their states and some samples; needs findings
 	findings  *findings       // see observe
 	listing   idSet           // their IDs; dropped when it outgrows listedWordsKept
+	skipped   idSet           // the reserved IDs, from which it removes those that it counts after all
 	uncounted map[uint64]bool // the IDs that only the list in counted excludes
 }
 
@@ -67,6 +69,12 @@ type idSet map[uint64]uint64
 
 func (s idSet) add(id uint64)      { s[id/64] |= 1 << (id % 64) }
 func (s idSet) has(id uint64) bool { return s[id/64]&(1<<(id%64)) != 0 }
+
+func (s idSet) remove(id uint64) {
+	if s.has(id) {
+		s[id/64] &^= 1 << (id % 64)
+	}
+}
 
 // list returns the IDs in no order, or nil if s is nil or has more than limit.
 func (s idSet) list(limit int) (ids []uint64) {
@@ -140,7 +148,7 @@ func (sel *selection) covers(row *queue.Row) bool {
 	case sel.arrival(row) > sel.cutoff.arrival, sel.spared[row.ID], sel.ids != nil && !sel.ids[row.ID], sel.match != nil && !sel.match(row):
 		return false
 	case sel.counted == nil:
-		return sel.coversByTime(row)
+		return !sel.running.has(row.ID) && sel.coversByTime(row)
 	case sel.counted.has(row.ID):
 		return true
 	}
@@ -311,6 +319,7 @@ func (s *Store) countRows(ctx context.Context, sel *selection, num uint32) (n in
 			}
 			n++
 			sel.list(row.ID)
+			sel.skipped.remove(row.ID)
 			sel.tally.add(row.ID)
 			s.previewRowLocked(sel, stateOf(r.Lane), row)
 		})
@@ -347,21 +356,24 @@ func (sel *selection) list(id uint64) {
 }
 
 // countAndList is count that narrows sel to the counted messages. If sel.needsList, it lists their IDs. A list that
-// outgrows listedWordsKept is dropped, which leaves coversByTime.
+// outgrows listedWordsKept is dropped, which leaves sel.running and coversByTime.
 func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error) {
 	if sel.needsList() {
 		sel.listing = idSet{}
+		sel.skipped = s.runningIDs(sel.queue)
 	}
 	n, err := s.count(ctx, sel)
 
 	sel.counted, sel.listing = sel.listing, nil
+	sel.running, sel.skipped = sel.skipped, nil
 	sel.selectedMS = s.Now().UnixMilli()
 	return n, err
 }
 
 // needsList reports whether an old message can begin to match, because it comes due, fails or is updated by job key.
+// The cutoff is enough for live messages that are selected by group or ID.
 func (sel *selection) needsList() bool {
-	return sel.waits() && (!sel.filter.Live || sel.filter.readsBodies())
+	return sel.waits() && (!sel.filter.Live || sel.filter.readsBodies() || sel.filter.testsFailure())
 }
 
 // scan calls use, with the index locked, for each message in r, which is a range of sel.

@@ -84,14 +84,58 @@ func TestSelectionForPurgeCountsUncommittedJobs(t *testing.T) {
 func TestSelectionTooLargeToListRefusesGrowth(t *testing.T) {
 	withKeys(t, func(k *keyTest) {
 		k.setOld("ab")
-		running := k.lease()
-		r := k.selectForDelete(storage.MessageFilter{AndDelayed: true}, 1)
+		k.retrySoon(k.lease())
+		r := k.selectForDelete(storage.MessageFilter{AndDelayed: true, Retrying: true}, 1)
 		storage.DropSelectionList(k.s)
 
-		k.retrySoon(running)
+		k.retrySoon(k.lease())
 		_, err := k.s.StartAction(k.Context(), r)
 		if _, changed := errors.AsType[*storage.ChangedError](err); !changed {
 			k.Errorf("a delete of 2 messages after a count of 1: got %v, want a ChangedError", err)
 		}
+	})
+}
+
+func TestSelectionTooLargeToListSparesJobThatWasRunning(t *testing.T) {
+	inEveryPlace(t, func(k *keyTest) {
+		k.setOld("abcd")
+		running := k.lease()
+		r := k.selectForDelete(storage.MessageFilter{AndDelayed: true}, 3)
+		storage.DropSelectionList(k.s)
+
+		id := k.startSlowly(r)
+		k.retrySoon(running)
+		k.settle()
+		k.wantAfterAction(id, "old-a")
+	})
+}
+
+func TestSelectionOfLiveGroupSparesJobsThatJoinIt(t *testing.T) {
+	for _, f := range []storage.MessageFilter{{Live: true, GroupName: "g"}, {Live: true, IDs: []uint64{1, 2, 3, 4, 5}}} {
+		withKeys(t, func(k *keyTest) {
+			put := func(body string) {
+				k.try(storage.PutRequest{Group: "g", Body: []byte(body)}, nil)
+				k.ok(k.c.Commit())
+			}
+			put("redriven")
+			buryFirst(k.T, k.c, "why")
+			put("counted")
+			r := k.selectForDelete(f, 1)
+
+			carryOut(k.T, k.s, storage.ActionRequest{Queue: "q", State: storage.Dead, Expect: 1})
+			put("later")
+			k.wantAfterAction(k.startSlowly(r), "redriven later")
+		})
+	}
+}
+
+func TestSelectionOfLiveRetriesSparesLaterFailure(t *testing.T) {
+	withKeys(t, func(k *keyTest) {
+		k.setOld("ab")
+		k.retrySoon(k.lease())
+		r := k.selectForDelete(storage.MessageFilter{Live: true, Retrying: true}, 1)
+
+		k.retrySoon(k.lease())
+		k.wantAfterAction(k.startSlowly(r), "old-b")
 	})
 }
