@@ -83,3 +83,30 @@ func TestOlderServersDoNotResumeJobSelectors(t *testing.T) {
 		})
 	})
 }
+
+// An action on dead letters stores no IDs, and these releases would find other jobs with its search.
+func TestOlderServersDoNotResumeSearchOfDeadLetters(t *testing.T) {
+	parallel(t)
+	forEachBinary(t, releases[2:7], func(t *testing.T, release string) {
+		format := newestFormat(release)
+		s := newServer(t, t.TempDir(), "-max-format", strconv.Itoa(format)).start(harness.Binary(t))
+		awaitFormat(t, format, s)
+		h := half{t: t, conn: harness.MustDial(t, s.Addr)}
+		for _, body := range []string{"user 18", `s:18:"nobody@example.com";`, "user 18"} {
+			h.set("q", body)
+			h.reserve("q", body)
+			h.delete("q/bury", "DELETED")
+		}
+		h.conn.Close()
+
+		s.mustRequest(`POST /api/v1/queues/q/actions {"do":"delete","state":"dead","expect":2,"rate":0.001,"filter":{"search":"18"}}`)
+		harness.Eventually(t, "the first step", func() bool { return s.action("q").Done == 1 })
+		s.stop(syscall.SIGTERM)
+
+		s.start(releaseBinary(t, release))
+		harness.Eventually(t, "the end or the next step", func() bool { a := s.action("q"); return a.Ended || a.Done > 1 })
+		if a, dead := s.action("q"), s.counts("q").Dead; a.Error == "" || dead != 2 {
+			t.Errorf("%d dead letters are left after %+v, want 2 and an error", dead, a)
+		}
+	})
+}
