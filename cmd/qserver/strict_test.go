@@ -165,6 +165,11 @@ func TestUnambiguousCommandLinesAreAccepted(t *testing.T) {
 		"purge q -yes -admin ADDRESS -admin ADDRESS -admin-ca EMPTY -repl-secret-file EMPTY",
 		"cron add j @daily -queue q -body EMPTY",
 		"cluster remove ADDRESS -look=false -json",
+		"cluster -server EMPTY",
+		"cron list -admin http://ADDRESS/other -admin ADDRESS",
+		"retries q -delete=false -server EMPTY",
+		"set -server EMPTY",
+		"set q -server EMPTY",
 		"queues EMPTY -server EMPTY -sort ready -sort name",
 	} {
 		if requests, err := d.run(line); requests == 0 {

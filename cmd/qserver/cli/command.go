@@ -37,15 +37,12 @@ func Escaping(commands ...Command) (escaping []Command) {
 // ParseOperands reads a subcommand's flags and returns the other arguments. If the subcommand deletes, moves or changes
 // membership, an empty operand and an empty or repeated selector are usage errors.
 func ParseOperands(flags *flag.FlagSet, args []string) ([]string, error) {
-	strict := slices.Contains(strictCommands, flags.Name())
-	if strict {
-		guardSelectors(flags, args)
+	parse := config.ParseArgs
+	if slices.Contains(strictCommands, flags.Name()) {
+		parse = parseStrictly
 	}
 
-	operands, err := config.ParseArgs(flags, args)
-	if strict && slices.Contains(operands, "") {
-		err = errors.New("an argument is empty")
-	}
+	operands, err := parse(flags, args)
 	if err != nil && !errors.Is(err, flag.ErrHelp) {
 		err = UsageError("%s: %w (qserver %s -help)", flags.Name(), err, flags.Name())
 	}

@@ -1,11 +1,14 @@
 package cli
 
 import (
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
 	"slices"
 	"strings"
+
+	"qserver/cmd/qserver/config"
 )
 
 // strictCommands can delete or move jobs, or change the servers or users. They treat each flag with a value as a
@@ -18,7 +21,42 @@ var strictCommands = strings.Fields(`
 var plainOptions = strings.Fields(`
 	admin-ca body body-file concurrency lease missed n pri rate repl-secret-file timeout ttl wait`)
 
-// selector is the value of a flag that says what a strict command acts on. It refuses a second value, which would
+// parseStrictly is config.ParseArgs that also refuses an empty operand and a mistaken selector, unless the command
+// line only lists something.
+func parseStrictly(flags *flag.FlagSet, args []string) ([]string, error) {
+	var mistake error
+	flags.VisitAll(func(f *flag.Flag) {
+		if !isSwitch(f) && !slices.Contains(plainOptions, f.Name) {
+			f.Value = &selector{Value: f.Value, name: f.Name, flags: flags, args: args, mistake: &mistake}
+		}
+	})
+
+	operands, err := config.ParseArgs(flags, args)
+	switch {
+	case err == nil && onlyLists(flags, operands):
+		return operands, nil
+	case slices.Contains(operands, ""):
+		return nil, errors.New("an argument is empty")
+	}
+	return operands, cmp.Or(mistake, err)
+}
+
+// onlyLists reports whether a parsed command line is a form of a strict command that changes nothing.
+func onlyLists(flags *flag.FlagSet, operands []string) bool {
+	isOn := func(name string) bool { return flags.Lookup(name).Value.String() == "true" }
+
+	switch flags.Name() {
+	case "cluster", "cron": // every action of cron except list has an operand
+		return len(operands) == 0
+	case "set":
+		return len(operands) <= 1
+	case "retries":
+		return !isOn("now") && !isOn("bury") && !isOn("delete")
+	}
+	return false
+}
+
+// selector is the value of a flag that says what a strict command acts on. It notes a second value, which would
 // replace the first, and what is left of a script's unset variable: an empty value, or the next flag.
 type selector struct {
 	flag.Value
@@ -26,35 +64,31 @@ type selector struct {
 	flags    *flag.FlagSet
 	args     []string
 	previous *string // nil until the flag is given
-}
-
-// guardSelectors makes the selectors among flags check their values when args are parsed.
-func guardSelectors(flags *flag.FlagSet, args []string) {
-	flags.VisitAll(func(f *flag.Flag) {
-		if !isSwitch(f) && !slices.Contains(plainOptions, f.Name) {
-			f.Value = &selector{Value: f.Value, name: f.Name, flags: flags, args: args}
-		}
-	})
+	mistake  *error  // the first one of the command line
 }
 
 func (s *selector) Set(text string) error {
+	err := s.Value.Set(text)
+
 	accumulates := s.name == "id"
-	if s.previous != nil && *s.previous != text && !accumulates {
-		return errors.New("the flag can be given only once")
+	switch {
+	case s.previous != nil && *s.previous != text && !accumulates:
+		s.note(text, "the flag can be given only once")
+	case s.isNextFlag(text):
+		s.note(text, fmt.Sprintf("its value is missing; if you mean this text, write -%s=%s", s.name, text))
+	case err == nil && text == "" && s.name != "error": // an empty -error selects only the jobs that failed without one
+		s.note(text, "the value is empty; to use the default, omit the flag")
 	}
+
 	s.previous = &text
+	return err
+}
 
-	if s.isNextFlag(text) {
-		return fmt.Errorf("its value is missing; if you mean this text, write -%s=%s", s.name, text)
+// note records a mistake, worded like the errors of package flag.
+func (s *selector) note(text, reason string) {
+	if *s.mistake == nil {
+		*s.mistake = fmt.Errorf("invalid value %q for flag -%s: %s", text, s.name, reason)
 	}
-	if err := s.Value.Set(text); err != nil {
-		return err
-	}
-
-	if text == "" && s.name != "error" { // an empty -error selects only the jobs that failed without one
-		return errors.New("the value is empty; to use the default, omit the flag")
-	}
-	return nil
 }
 
 // isNextFlag reports whether text is one of the command's flags, and follows this one as a separate argument.
