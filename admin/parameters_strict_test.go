@@ -74,7 +74,6 @@ func TestDroppedSelectors(t *testing.T) {
 		{actions, deleteReady + `"filter": {"text": "a", "search": ""}}`, "search"},
 		{actions, `{"do": "delete", "filter": {"text": "a", "failed_until_ms": 0}}`, "failed_until_ms is 0"},
 		{actions, `{"do": "delete", "state": ""}`, "state is empty"},
-		{actions, `{"do": "redrive", "to": ""}`, "to is empty"},
 		{actions, `{"do": "purge", "ids": []}`, "accepts only"},
 		{actions + "?group=", `{"do": "purge"}`, "group would be ignored"},
 		{"POST /rpc/clear?queue=", "", "queue would be ignored"},
@@ -85,6 +84,9 @@ func TestDroppedSelectors(t *testing.T) {
 		{actions + "?dry_run=false&name=q", `{"do": "delete", "do": "delete", "to": "", "ids": null, "filter": {"text": "b", "class": null}}`, ""},
 		{"POST /api/v1/queues/r/messages?class=Mail&name=ann&preview=1", `{"body": "a"}`, ""},
 		{"POST /api/v1/queues/r/actions", `{"do": "redrive", "state": "", "to": "", "to_escaped": "s", "ids": [9], "filter": {"text": ""}}`, ""},
+		{actions, `{"do": "redrive", "state": "", "to": ""}`, ""},
+		{actions, deleteReady + `"filter": {"text": "b", "failed_until_ms": 0}}`, ""},
+		{actions, `{"do": "delete", "state": "", "expect": 0, "filter": {"group": "g", "text": "", "failed_until_ms": 0}}`, ""},
 		{"POST /rpc/ulog_remove?ts=1&ts=1&_=1&_=2", "", ""},
 	} {
 		check(tt.request, tt.body, tt.reason)

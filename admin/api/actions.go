@@ -56,12 +56,11 @@ func (a *actionRequest) read(r *request) error {
 }
 
 // checkEmptyFields returns an error if raw, the JSON form of a, has an empty field whose default would select other
-// messages or another destination. A field that is null counts as left out.
+// messages. A field that is null counts as left out.
 func (a *actionRequest) checkEmptyFields(raw []byte) error {
 	var given struct {
-		State, To *string
-		ToEscaped *string `json:"to_escaped"`
-		Filter    struct {
+		State  *string
+		Filter struct {
 			Text        *string
 			FailedUntil *int64 `json:"failed_until_ms"`
 		}
@@ -70,17 +69,14 @@ func (a *actionRequest) checkEmptyFields(raw []byte) error {
 		return err
 	}
 
-	hasDestination := given.To != nil || given.ToEscaped != nil
 	takesAnyState := a.Do == "delete" || a.Do == "move"
 	switch {
-	case a.Do == "redrive" && hasDestination && a.To+a.ToEscaped == "":
-		return errors.New("to is empty; to keep the messages in their queue, leave it out")
-	case a.IDs != nil: // nothing can widen a list of IDs
+	case a.IDs != nil, a.Selection != "", a.Expect != nil: // nothing can widen what was listed or counted
 	case takesAnyState && given.State != nil && a.State == "":
 		return errors.New("state is empty; name the state of the messages")
 	case given.Filter.Text != nil && a.Filter.Text == "":
 		return errors.New("text is empty; to select messages with any text, leave it out")
-	case given.Filter.FailedUntil != nil && a.Filter.FailedUntil == 0:
+	case given.Filter.FailedUntil != nil && a.Filter.FailedUntil == 0 && a.state() == "dead":
 		return errors.New("failed_until_ms is 0; to select dead letters of any age, leave it out")
 	}
 	return nil
