@@ -134,35 +134,45 @@ func (c *bulkCommand) runUnasked(ctx context.Context, b *actionBody) error {
 
 	b.Selection = p.Selection
 	err = c.perform(ctx, b, p.Count.Count)
-	if b.Selection != "" && selectionExpired(err) {
+	if b.Selection != "" && selectionOutdated(err) {
 		return c.performWithoutPreview(ctx, b, err)
 	}
 	return err
 }
 
-// performWithoutPreview mentions previewErr only after a success, because a failure usually has the same cause.
+// performWithoutPreview mentions previewErr only if the action has started, because a refusal usually has the same cause.
 func (c *bulkCommand) performWithoutPreview(ctx context.Context, b *actionBody, previewErr error) error {
 	b.Selection = ""
-	err := c.perform(ctx, b, 0)
-	if err == nil {
+	action, err := runAction(ctx, c.server, queuePath(c.queue, "actions"), b, cli.NewProgress(c.stderr))
+	if err == nil || action.ID != "" {
 		fmt.Fprintln(c.stderr, "the action was not limited by a preview:", previewErr)
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	return c.finish(ctx, b, 0, action)
 }
 
-// selectionExpired reports whether the server did not start an action because it has forgotten the preview.
-func selectionExpired(err error) bool {
+// selectionOutdated reports whether the server did not start an action because it has forgotten the preview, or because
+// the messages were too many to list and their number has grown.
+func selectionOutdated(err error) bool {
 	refused, ok := errors.AsType[*remote.RefusedError](err)
-	return ok && strings.Contains(refused.Text, "selection has expired")
+	return ok && (refused.Count != nil || strings.Contains(refused.Text, "selection has expired"))
 }
 
-// perform runs b on the server and prints its result. previewed is the number of messages in b.Selection.
+// perform runs b on the server and prints its result. previewed is the number of messages that the user saw.
 func (c *bulkCommand) perform(ctx context.Context, b *actionBody, previewed int64) error {
 	action, err := runAction(ctx, c.server, queuePath(c.queue, "actions"), b, cli.NewProgress(c.stderr))
+	if !c.yes {
+		err = explainCountChange(err)
+	}
 	if err != nil {
-		return explainCountChange(err)
+		return err
 	}
 
+	if more := action.Done - previewed; more > 0 {
+		fmt.Fprintf(c.stderr, "the action included %d more %s than the preview counted\n", more, cli.Plural(int(more), "message"))
+	}
 	if b.Do == "purge" && action.Do == "delete" { // the server deletes the selected messages if the queue has others
 		fmt.Fprintln(c.stderr, "messages that arrived after the question were kept")
 		b = &actionBody{Do: "delete", State: apitypes.Live}

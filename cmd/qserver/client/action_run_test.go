@@ -3,11 +3,11 @@ package client
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"slices"
 	"strings"
 	"testing"
 )
@@ -50,28 +50,49 @@ func TestRefusalsPrecedeTheQuestion(t *testing.T) {
 	}
 }
 
-func TestYesSurvivesAnExpiredSelection(t *testing.T) {
-	var limited []bool
+// busyServer previews one message, responds to an action on that selection with refusal, and to any other with result.
+func busyServer(t *testing.T, refusal, result string) (address string) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Method == http.MethodGet {
-			io.WriteString(w, `{"count": 1, "selection": "TOKEN"}`)
-			return
-		}
-
 		body, _ := io.ReadAll(r.Body)
-		hasToken := bytes.Contains(body, []byte("TOKEN"))
-		limited = append(limited, hasToken)
-		if hasToken {
-			http.Error(w, `{"error": "the selection has expired"}`, http.StatusBadRequest)
-			return
+		switch {
+		case r.Method == http.MethodGet:
+			io.WriteString(w, `{"count": 1, "items": 1, "selection": "TOKEN"}`)
+		case bytes.Contains(body, []byte("TOKEN")):
+			http.Error(w, refusal, http.StatusConflict)
+		default:
+			io.WriteString(w, result)
 		}
-		io.WriteString(w, `{"done": 1, "ended": true}`)
 	}))
-	defer server.Close()
+	t.Cleanup(server.Close)
+	return server.Listener.Addr().String()
+}
 
-	err := move(t.Context(), []string{"a", "b", "-yes", "-admin", server.Listener.Addr().String()}, nil, io.Discard, io.Discard)
-	if want := []bool{true, false}; err != nil || !slices.Equal(limited, want) {
-		t.Errorf("move -yes returned %v after requests with a selection %v, want success after %v", err, limited, want)
+func TestYesOutlivesItsSelectionAndSaysSo(t *testing.T) {
+	const expired = `{"error": "the selection has expired"}`
+	const want = "not limited by a preview"
+	for _, tt := range []struct {
+		refusal, result string
+		err             error
+	}{
+		{expired, `{"done": 2, "ended": true}`, nil},
+		{expired, `{"done": 2, "failed": 1, "ended": true}`, errSkipped},
+		{`{"error": "2 messages match now", "count": 2}`, `{"done": 2, "ended": true}`, nil},
+	} {
+		var stderr strings.Builder
+		err := move(t.Context(), []string{"a", "b", "-yes", "-admin", busyServer(t, tt.refusal, tt.result)}, nil, io.Discard, &stderr)
+		if !errors.Is(err, tt.err) || !strings.Contains(stderr.String(), want) {
+			t.Errorf("move -yes with %s and %s: got %v and %q, want %v and %q", tt.refusal, tt.result, err, &stderr, tt.err, want)
+		}
+	}
+}
+
+func TestPurgeReportsUncountedMessages(t *testing.T) {
+	address := busyServer(t, "", `{"do": "purge", "done": 3, "ended": true}`)
+
+	var stderr strings.Builder
+	err := purge(t.Context(), []string{"a", "-yes", "-admin", address}, nil, io.Discard, &stderr)
+	if want := "2 more messages than the preview"; err != nil || !strings.Contains(stderr.String(), want) {
+		t.Errorf("purge -yes of 3 messages after a preview of 1: got %v and %q, want success and %q", err, &stderr, want)
 	}
 }
 
