@@ -69,11 +69,12 @@ func (j *randomJob) value(depth int) any {
 }
 
 func (j *randomJob) text() string {
-	text := j.word(randomWords)
+	var text strings.Builder
+	text.WriteString(j.word(randomWords))
 	for range j.random.IntN(4) {
-		text += randomSeparators[j.random.IntN(len(randomSeparators))] + j.word(randomWords)
+		text.WriteString(randomSeparators[j.random.IntN(len(randomSeparators))] + j.word(randomWords))
 	}
-	return text
+	return text.String()
 }
 
 func TestSearchWithRealEncoders(t *testing.T) {
