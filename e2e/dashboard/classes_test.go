@@ -111,6 +111,8 @@ func TestDashboardJobClasses(t *testing.T) {
 	checkFilteredActions(b, s)
 	checkPreview(b, s)
 	checkCountProgress(b)
+	checkResult(b, s)
+	checkFailedSelectAll(b, s)
 	for class, want := range map[string]float64{failingClass: 0, similarClass: 2} {
 		if got := s.API(t, "GET queues/shop/count?state=dead&class="+url.QueryEscape(class), nil)["count"]; got != want {
 			t.Errorf("%s has %v dead letters, want %v", class, got, want)

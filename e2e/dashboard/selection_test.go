@@ -24,6 +24,14 @@ func (b *browser) wantButtons(path, verb, want string) {
 	}
 }
 
+// wantText expects an element to contain a text already.
+func (b *browser) wantText(selector, want string) {
+	b.t.Helper()
+	if got := b.text(selector); !strings.Contains(got, want) {
+		b.t.Errorf("%s: %s says %q, want %q", b.at, selector, got, want)
+	}
+}
+
 // checkFilteredActions expects a filtered page to offer no action on anything that its filter excludes.
 func checkFilteredActions(b *browser, s *harness.Process) {
 	s.API(b.t, "PATCH queues/mixed.a/settings", map[string]any{"backoff": "fixed:1h"})
@@ -49,6 +57,7 @@ func checkFilteredActions(b *browser, s *harness.Process) {
 		b.click("boom")
 		b.shows(".inside tbody tr:only-child", "BarJob")
 		b.click("Delete 1…")
+		b.wantText(".samples", "boom")
 		b.click("Delete 1 message")
 		b.reads("1 of 1 done.")
 
@@ -141,4 +150,45 @@ func checkCountProgress(b *browser) {
 	b.click("Count again")
 	endWith(`{"count":4}` + "\n")
 	b.shows("dialog", "Purge all 4 messages")
+}
+
+// checkResult expects a result to account for every confirmed job, and to survive the second half of a double-click.
+func checkResult(b *browser, s *harness.Process) {
+	s.Talk(b.t, strings.Repeat(set("busy", "x"), 9)+"quit\r\n")
+	b.open("queue?name=busy")
+	b.click("Select these 9")
+	b.click("Delete 9…")
+	b.write("9")
+
+	s.Talk(b.t, strings.Repeat("get busy\r\ndelete busy\r\n", 2)+"quit\r\n")
+	b.click("Delete 9 messages")
+	b.reads("Recorded in the audit log.")
+	b.wantText("dialog", "7 of 9 done. Recorded in the audit log. Skipped 2 that a worker took")
+
+	const center = `(r => [r.x + r.width / 2, r.y + r.height / 2])(document.querySelector('dialog button').getBoundingClientRect())`
+	button, err := chromedp.Run(b.ctx, chromedp.Evaluate[[]float64](center))
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	for target, at := range map[string][]float64{"button": button, "backdrop": {1, 1}} {
+		b.do(chromedp.MouseClickXY(at[0], at[1], chromedp.ClickCount(2)))
+		open, err := chromedp.Run(b.ctx, chromedp.Evaluate[bool](`!!document.querySelector('dialog[open]')`))
+		if !open {
+			b.t.Errorf("a double-click that ends on the %s closed the result (error %v), want it open", target, err)
+		}
+	}
+
+	b.do(chromedp.MouseClickXY(1, 1))
+	b.until(`!document.querySelector('dialog')`)
+}
+
+// checkFailedSelectAll expects a failed count to say why, and to keep the ticked rows.
+func checkFailedSelectAll(b *browser, s *harness.Process) {
+	s.Talk(b.t, strings.Repeat(set("long", "x"), 21)+"quit\r\n")
+	b.open("queue?name=long&search=x")
+	b.until(`(real => window.fetch = async (url, options) =>
+		url.includes('/count') ? new Response('{"error":"disk failed"}\n') : real(url, options))(fetch)`)
+	b.click("Select these 20")
+	b.click("Select all matching")
+	b.shows(".chosen", "disk failed", "Select all matching", "Delete 20…")
 }

@@ -148,13 +148,16 @@ export function events(on, failed) {
   open();
 }
 
-/** Starts an action with messages and tells on(action) how far it is, until it has ended. Returns a function that stops it. */
-export async function act(name, body, on) {
+/**
+ * Starts an action with messages and tells on(action) how far it is, until it has ended. Returns a function that stops it.
+ * all is the number that the user confirmed. Those that changed before or during the action are reported as skipped.
+ */
+export async function act(name, body, all, on) {
   let a = await send('POST', of(name, '/actions'), body);
   let waiting = false,
     method = 'GET';
-  const all = a.done + a.left,
-    tell = () => on({ ...a, all, waiting });
+  const changedBefore = all - (a.done + a.left + a.failed);
+  const tell = end => on({ ...a, all, skipped: changedBefore + a.failed, waiting, ...end });
   const follow = async () => {
     while (!a.ended) {
       await new Promise(next => setTimeout(next, 300));
@@ -168,7 +171,7 @@ export async function act(name, body, on) {
     }
   };
   tell();
-  follow().catch(e => on({ ...a, all, ended: true, error: e.message }));
+  follow().catch(e => tell({ ended: true, error: e.message }));
   return () => {
     method = 'DELETE'; // repeated until the server confirms it
   };

@@ -5,7 +5,7 @@ import { brief } from './body.js';
 import { className, jobLine } from './job.js';
 
 /** @typedef {{field?: string, text: string}} Match */
-/** @typedef {{id: number, state: string, preview?: string, job?: import('./job.js').Job, match?: Match}} Message */
+/** @typedef {{id: number, state: string, preview?: string, error?: string, job?: import('./job.js').Job, match?: Match}} Message */
 /** @typedef {{messages: Message[], unread?: number}} Listing */
 /** @typedef {import('./breakdown.js').Breakdown & {count: number, states?: Record<string, number>, samples?: Message[], unread?: number}} Preview */
 /** @typedef {{state?: string, filter?: string[][], searches?: boolean}} Target filter has the selectors as [label, text]. */
@@ -14,6 +14,9 @@ const STATES = ['ready', 'reserved', 'delayed', 'dead'];
 
 /** @type {(match: Match) => Node} */
 const matchLine = ({ field, text }) => h('span.match', field ? t('find.match.field', { field }) : t('find.match'), ' ', h('mark', text));
+
+/** @type {(error: string) => Node} */
+const errorLine = error => h('span.cut', h('i', t('d.error'), ': '), error.trim().split('\n', 1)[0]);
 
 /**
  * A message on one line, and below it the text that matched.
@@ -71,7 +74,7 @@ function classSection({ classes = [], classes_partial }) {
 function sampleSection({ count, samples }) {
   if (!samples?.length) return null;
 
-  const rows = samples.map(m => h('li', h('small', `${m.id} · ${t(`st.${m.state}`)}`), h('div', bodyLine(m))));
+  const rows = samples.map(m => h('li', h('small', `${m.id} · ${t(`st.${m.state}`)}`), h('div', bodyLine(m), m.error && errorLine(m.error))));
   return h('section.samples', h('h3', t('ask.samples', { n: samples.length, all: count })), h('ul', rows));
 }
 
