@@ -30,7 +30,8 @@ const (
 	updatedIDsKept    = 50_000  // of all confirmations
 )
 
-var errSelectionExpired = fmt.Errorf("%w: the selection has expired, or is for another queue, state or filter; select the messages again", ErrBadAction)
+var errSelectionExpired = fmt.Errorf("%w: the selection has expired, or is for another queue, state or filter, "+
+	"or was lost in a restart or failover; nothing was changed; select the messages again", ErrBadAction)
 
 // confirmation is the result of a count, kept in memory until an action is decided. The index lock guards it. A
 // selection (selection.go) only describes which messages match. A confirmation remembers what one count of a selection

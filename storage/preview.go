@@ -25,7 +25,7 @@ type Preview struct {
 	Count   int64
 	States  map[MessageState]int64 // Count by state, with an entry for each selected state
 	Unread  int64                  // messages that Filter.Search left out, but could not read completely
-	Samples []Message              // the first ones of each state
+	Samples []Message              // preferably with different states, matching fields and errors
 	Classes apitypes.Breakdown     // for all live messages of a queue, from a bounded scan
 	Token   string                 // see SelectMessages
 }
@@ -86,8 +86,9 @@ func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (
 	}
 
 	p.Unread = sel.findings.unread
-	p.Samples = t.chooseSamples()
-	sel.findings.explain(p.Samples)
+	candidates := slices.Concat(t.candidates[:]...)
+	sel.findings.explain(candidates)
+	p.Samples = chooseSamples(candidates, o.Samples)
 	if sel.tally != nil {
 		p.Classes = sel.tally.breakdown(0)
 	}
@@ -101,8 +102,8 @@ func (s *Store) previewPurge(ctx context.Context, sel selection, q *QueueStats, 
 		if t.states[state] > 0 && t.Samples > 0 {
 			part := sel
 			part.state = state
-			page, _ := s.listPage(ctx, part, checkpoint.Place{}, t.Samples) // a damaged disk must not prevent a purge
-			t.samples[state] = page.Messages
+			page, _ := s.listPage(ctx, part, checkpoint.Place{}, max(t.Samples, moveStep)) // a damaged disk must not prevent a purge
+			t.candidates[state] = page.Messages
 		}
 	}
 	return s.tallyPurge(ctx, sel, q.Items)
@@ -115,26 +116,34 @@ func (q *QueueStats) inState(state MessageState) int64 {
 // previewTally collects a Preview during a count. It belongs to the goroutine that counts.
 type previewTally struct {
 	PreviewOptions
-	states  map[MessageState]int64
-	samples [Dead + 1][]Message // by state
+	states         map[MessageState]int64
+	candidates     [Dead + 1][]Message // for the samples, by state
+	candidateBytes [Dead + 1]int
 
 	searched, total, matches int64
 }
 
-// add counts a message, and keeps it if its state lacks samples and the search has returned its body.
+func (t *previewTally) lacksCandidates(state MessageState) bool {
+	n := len(t.candidates[state])
+	hasRoom := n < maxCandidates && t.candidateBytes[state] < maxCandidateBytes
+	return n < t.Samples || (t.Samples > 0 && hasRoom)
+}
+
+// add counts a message, and keeps it if its state lacks candidates and the search has returned its body.
 func (t *previewTally) add(state MessageState, row *queue.Row, holder func() Holder) {
 	t.states[state]++
 	t.matches++
 
 	hasBody := len(row.Body) == min(int(row.Size), shownBytes)
-	if !hasBody || len(t.samples[state]) >= t.Samples {
+	if !hasBody || !t.lacksCandidates(state) {
 		return
 	}
 	m := messageOf(state, row)
 	if state == Reserved {
 		m.Holder = new(holder())
 	}
-	t.samples[state] = append(t.samples[state], m)
+	t.candidates[state] = append(t.candidates[state], m)
+	t.candidateBytes[state] += m.Size
 }
 
 // previewRowLocked adds a message to the preview of sel, if any. A search of the state `searched` has found it.
@@ -160,7 +169,7 @@ func (sel *selection) beginSearch(state MessageState) (cut int) {
 		return 0
 	}
 
-	sel.findings.displays = len(t.samples[state]) < t.Samples
+	sel.findings.displays = t.lacksCandidates(state)
 	if sel.findings.displays {
 		return shownBytes
 	}
@@ -173,19 +182,4 @@ func (t *previewTally) endSearch(searched int64) {
 		t.searched += searched
 		t.Progress(t.searched, max(t.total, t.searched), t.matches)
 	}
-}
-
-// chooseSamples returns the wanted number of samples, spread evenly over the states.
-func (t *previewTally) chooseSamples() []Message {
-	var chosen [Dead + 1][]Message
-	left := t.Samples
-	for i := range t.Samples {
-		for state, samples := range t.samples {
-			if i < len(samples) && left > 0 {
-				chosen[state] = samples[:i+1]
-				left--
-			}
-		}
-	}
-	return slices.Concat(chosen[:]...)
 }

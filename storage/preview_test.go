@@ -97,6 +97,57 @@ func TestPreviewOfPurgeSamplesEveryState(t *testing.T) {
 	})
 }
 
+func TestSamplesPreferDifferentFields(t *testing.T) {
+	withKeys(t, func(k *keyTest) {
+		for _, field := range append(slices.Repeat([]string{"order"}, 300), "cents") { // more than one batch
+			k.try(storage.PutRequest{Body: fmt.Appendf(nil, `{%q:4999}`, field)}, nil)
+		}
+		k.ok(k.c.Commit())
+		p, err := k.s.PreviewMessages(k.Context(), q, storage.Ready, storage.MessageFilter{Search: "4999"}, storage.PreviewOptions{Samples: 3})
+		k.ok(err)
+
+		var got []string
+		for _, m := range p.Samples {
+			got = append(got, m.Match.Field)
+		}
+		if want := []string{"order", "order", "cents"}; !slices.Equal(got, want) {
+			k.Errorf("the samples match in %q, want %q", got, want)
+		}
+	})
+}
+
+func TestSamplesPreferDifferentErrors(t *testing.T) {
+	withKeys(t, func(k *keyTest) {
+		for _, why := range []string{"no order 17", "no order 18", "no paper"} {
+			k.try(storage.PutRequest{Body: []byte("x")}, nil)
+			k.ok(k.c.Commit())
+			buryFirst(k.T, k.c, why)
+		}
+		p, err := k.s.PreviewMessages(k.Context(), q, storage.Dead, storage.MessageFilter{}, storage.PreviewOptions{Samples: 2})
+		k.ok(err)
+
+		var got []string
+		for _, m := range p.Samples {
+			got = append(got, string(m.Error))
+		}
+		if want := []string{"no order 17", "no paper"}; !slices.Equal(got, want) {
+			k.Errorf("the samples have the errors %q, want %q", got, want)
+		}
+	})
+}
+
+func TestUnknownSelectionIsExplained(t *testing.T) {
+	s := open(t, t.TempDir(), storage.Options{})
+	putMany(t, s, "q", 1, 1)
+
+	_, err := s.StartAction(t.Context(), storage.ActionRequest{Queue: "q", Do: storage.Delete, Expect: -1, Selection: "OLD"})
+	for _, want := range []string{"selection has expired", "restart or failover", "nothing was changed"} {
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("a delete with another server's selection: got %v, want %q", err, want)
+		}
+	}
+}
+
 func TestListingCountsUnreadBodiesOfItsState(t *testing.T) {
 	withKeys(t, func(k *keyTest) {
 		k.putInEveryState()

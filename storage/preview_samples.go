@@ -1,0 +1,72 @@
+package storage
+
+import "slices"
+
+// A preview chooses its samples from the first messages of each state, within these limits.
+const (
+	maxCandidates     = 1000
+	maxCandidateBytes = 2 << 20 // of whole bodies, which a search parses again to find the matching field
+)
+
+// sampleKind is what tells samples apart.
+type sampleKind struct {
+	state      MessageState
+	field      string
+	errorClass string
+}
+
+func sampleKindOf(m *Message) sampleKind {
+	kind := sampleKind{state: m.State, errorClass: ErrorText(string(m.Error))}
+	if m.Match != nil {
+		kind.field = m.Match.Field
+	}
+	return kind
+}
+
+// repetition is lowest for the kind that adds most to those shown: a new state, then a new field, then a new error,
+// and then the kind with the fewest samples.
+func (k sampleKind) repetition(shown []sampleKind) []int {
+	var state, field, errorClass, same int
+	for _, other := range shown {
+		if other.state == k.state {
+			state = 1
+		}
+		if other.field == k.field {
+			field = 1
+		}
+		if other.errorClass == k.errorClass {
+			errorClass = 1
+		}
+		if other == k {
+			same++
+		}
+	}
+	return []int{state, field, errorClass, same}
+}
+
+// chooseSamples returns up to n candidates in their order, and prefers those that differ.
+func chooseSamples(candidates []Message, n int) (samples []Message) {
+	var kinds []sampleKind
+	var left []int
+	for i := range candidates {
+		kinds = append(kinds, sampleKindOf(&candidates[i]))
+		left = append(left, i)
+	}
+
+	var shown []sampleKind
+	var chosen []int
+	for range min(n, len(candidates)) {
+		best := slices.MinFunc(left, func(a, b int) int {
+			return slices.Compare(kinds[a].repetition(shown), kinds[b].repetition(shown))
+		})
+		shown = append(shown, kinds[best])
+		chosen = append(chosen, best)
+		left = slices.DeleteFunc(left, func(i int) bool { return i == best })
+	}
+
+	slices.Sort(chosen)
+	for _, i := range chosen {
+		samples = append(samples, candidates[i])
+	}
+	return samples
+}
