@@ -22,6 +22,8 @@ type actionPreview struct {
 	server string
 	queue  string
 	action *actionBody
+
+	newDestination bool // action.To does not exist
 }
 
 // preview asks the server for the messages that b selects.
@@ -43,7 +45,17 @@ func (c *bulkCommand) preview(ctx context.Context, b *actionBody) (*actionPrevie
 	if !c.showsSamples() {
 		p.Samples = nil
 	}
+	if err == nil && b.To != "" {
+		p.newDestination = c.queueMissing(ctx, b.To)
+	}
 	return p, err
+}
+
+// queueMissing reports whether the server says that it has no such queue.
+func (c *bulkCommand) queueMissing(ctx context.Context, name string) bool {
+	err := c.server.Send(ctx, http.MethodGet, queuePath(name, ""), nil, new(apitypes.Queue))
+	refused, ok := errors.AsType[*remote.RefusedError](err)
+	return ok && refused.Status == http.StatusNotFound
 }
 
 func (c *bulkCommand) countSelected(ctx context.Context, b *actionBody) (apitypes.Count, error) {
@@ -128,18 +140,28 @@ func (p *actionPreview) text() string {
 	if p.action.Filter.Search != nil {
 		fmt.Fprintln(&out, unreadText(p.Unread, p.action.State))
 	}
+	if p.newDestination {
+		fmt.Fprintf(&out, "the destination %s does not exist yet\n", cli.Quoted(p.action.To))
+	}
 	return out.String()
 }
 
 func sampleTable(samples []apitypes.Message) *cli.Table {
-	matchHead := "" // hides the column
+	const errorColumns = 60
+
+	var matchHead, errorHead string // an empty column without a heading is hidden
 	if slices.ContainsFunc(samples, func(m apitypes.Message) bool { return m.Match != nil }) {
 		matchHead = "match"
 	}
+	if slices.ContainsFunc(samples, func(m apitypes.Message) bool { return m.Error != "" }) {
+		errorHead = "error"
+	}
 
-	t := cli.NewTable(">message", "state", "job", matchHead)
+	t := cli.NewTable(">message", "state", "job", matchHead, errorHead)
 	for _, m := range samples {
-		t.Row(fmt.Sprint(m.ID), cli.Printable(m.State), jobSummary(&m), matchText(m.Match))
+		firstLine, _, _ := strings.Cut(strings.TrimSpace(m.Error), "\n")
+		failure := cli.Shorten(cli.Printable(firstLine), errorColumns)
+		t.Row(fmt.Sprint(m.ID), cli.Printable(m.State), jobSummary(&m), matchText(m.Match), failure)
 	}
 	return t
 }

@@ -134,8 +134,8 @@ func (c *bulkCommand) runUnasked(ctx context.Context, b *actionBody) error {
 
 	b.Selection = p.Selection
 	err = c.perform(ctx, b, p.Count.Count)
-	if b.Selection != "" && selectionOutdated(err) {
-		return c.performWithoutPreview(ctx, b, err)
+	if b.Selection != "" && selectionOutdated(err) { // the refusal's own text may say that nothing was changed
+		return c.performWithoutPreview(ctx, b, errors.New("its selection had expired or grown"))
 	}
 	return err
 }
@@ -186,7 +186,8 @@ func (c *bulkCommand) finish(ctx context.Context, b *actionBody, previewed int64
 
 	found := action.Done + action.Left + action.Failed
 	if b.Selection != "" && found < previewed && b.selectedState() != apitypes.Live {
-		fmt.Fprintf(c.stderr, "%d of the %d had left that state since the preview\n", previewed-found, previewed)
+		fmt.Fprintf(c.stderr, "the action left out %d of the %d: delivered, retried, removed or otherwise changed since the preview\n",
+			previewed-found, previewed)
 	}
 	if previewed == 0 && found == 0 {
 		b.hintWiderSearch(c.stderr)

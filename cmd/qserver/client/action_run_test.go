@@ -68,7 +68,7 @@ func busyServer(t *testing.T, refusal, result string) (address string) {
 }
 
 func TestYesOutlivesItsSelectionAndSaysSo(t *testing.T) {
-	const expired = `{"error": "the selection has expired"}`
+	const expired = `{"error": "the selection has expired; nothing was changed"}`
 	const want = "not limited by a preview"
 	for _, tt := range []struct {
 		refusal, result string
@@ -83,6 +83,9 @@ func TestYesOutlivesItsSelectionAndSaysSo(t *testing.T) {
 		if !errors.Is(err, tt.err) || !strings.Contains(stderr.String(), want) {
 			t.Errorf("move -yes with %s and %s: got %v and %q, want %v and %q", tt.refusal, tt.result, err, &stderr, tt.err, want)
 		}
+		if strings.Contains(stderr.String(), "nothing was changed") {
+			t.Errorf("move -yes with %s: got %q, want no denial of the move", tt.refusal, &stderr)
+		}
 	}
 }
 
@@ -93,6 +96,19 @@ func TestPurgeReportsUncountedMessages(t *testing.T) {
 	err := purge(t.Context(), []string{"a", "-yes", "-admin", address}, nil, io.Discard, &stderr)
 	if want := "2 more messages than the preview"; err != nil || !strings.Contains(stderr.String(), want) {
 		t.Errorf("purge -yes of 3 messages after a preview of 1: got %v and %q, want success and %q", err, &stderr, want)
+	}
+}
+
+// A job that retries -now has redriven is spared, although it is still waiting.
+func TestPurgeExplainsSparedMessages(t *testing.T) {
+	answers := map[string]json.RawMessage{
+		"GET /api/v1/queues/mail/count":    []byte(`{"count": 5, "search": "x", "selection": "TOKEN"}`),
+		"GET /api/v1/queues/mail/messages": []byte(`{"messages": [], "search": "x"}`),
+		"POST /api/v1/queues/mail/actions": []byte(`{"done": 3, "ended": true}`),
+	}
+	got := runWithAnswers(t, answers, "purge", "mail", "-search", "x", "-yes")
+	if want := "left out 2 of the 5: delivered, retried,"; !strings.Contains(got, want) {
+		t.Errorf("purge of 3 messages after a preview of 5: got %q, want %q", got, want)
 	}
 }
 
