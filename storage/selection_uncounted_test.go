@@ -40,7 +40,7 @@ func TestSelectionOfWaitingSparesJobThatWasRunning(t *testing.T) {
 
 func TestSelectionTooLargeToStoreSparesUncountedAfterFailover(t *testing.T) {
 	if testmode.Reduced() {
-		t.Skip("needs 50,001 messages")
+		t.Skip("needs 50,001 messages: run without -short and -race")
 	}
 	withKeys(t, func(k *keyTest) {
 		const n = 50_001
