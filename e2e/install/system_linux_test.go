@@ -184,7 +184,7 @@ func TestUnit(t *testing.T) {
 	t.Parallel()
 	need(t, "systemd-analyze")
 	unit := filepath.Join(t.TempDir(), "qserver.service")
-	text := strings.Replace(read(t, checkout, "packaging/qserver.service"), "/usr/bin/qserver", harness.Binary(t), 1)
+	text := strings.ReplaceAll(read(t, checkout, "packaging/qserver.service"), "/usr/bin/qserver", harness.Binary(t))
 	must(t, os.WriteFile(unit, []byte(text), 0o644))
 	// An unknown directive is only a warning, and the machine's own units may cause others.
 	if got := output(t, exec.Command("systemd-analyze", "verify", "--man=no", unit)); strings.Contains(got, "qserver") {
