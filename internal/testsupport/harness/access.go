@@ -12,7 +12,12 @@ import (
 // Connect is [MustDial] for the memcached port. On a node of a [Production], it uses TLS and authenticates.
 func (p *Process) Connect(t testing.TB) *Conn {
 	t.Helper()
-	c := MustDial(t, p.Addr)
+	return p.logIn(MustDial(t, p.Addr))
+}
+
+// logIn starts TLS and authenticates, if the server requires that.
+func (p *Process) logIn(c *Conn) *Conn {
+	c.t.Helper()
 	if p.Production == nil {
 		return c
 	}

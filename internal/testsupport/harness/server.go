@@ -129,7 +129,14 @@ func (p *Process) Stat(name string) int {
 // Talk sends commands on a new connection and returns all responses. The last command must be quit.
 func (p *Process) Talk(t testing.TB, commands string) string {
 	t.Helper()
-	return talk(t, p.Connect(t), commands)
+	c, err := Dial(p.Addr) // the cleanup of MustDial would interrupt a goroutine that an earlier cleanup stops
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+
+	c.t = t
+	return talk(t, p.logIn(c), commands)
 }
 
 // TalkTo is Talk for any address.
