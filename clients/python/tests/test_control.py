@@ -88,6 +88,23 @@ class Prefork(Pool, Base):
 class Solo(Pool, Base):
     pool = "solo"
 
+    def test_queues_change_in_the_order_of_the_commands(self):
+        self.send(f"wait {self.dir}/done")
+        self.start()
+        self.eventually(self.runs, 1)
+
+        for number in range(12):  # the task blocks the event loop, so the commands pile up
+            self.control.add_consumer(f"unused{number}")
+            self.control.cancel_consumer(f"unused{number}")
+        self.control.add_consumer("extra")
+        self.assertEqual(self.ping(), ["w@test"])
+
+        self.send("extra", queue="extra")
+        (self.dir / "done").touch()
+        self.eventually(self.runs, 2)
+        queues = self.control.inspect(timeout=PATIENT).active_queues()["w@test"]
+        self.assertEqual([queue["name"] for queue in queues], ["celery", "extra"])
+
 
 class Threads(Pool, Base):
     pool = "threads"

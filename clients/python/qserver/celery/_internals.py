@@ -21,7 +21,8 @@ _WORKER = {
     ),
     "celery.worker.consumer:Consumer": (
         "connect call_soon update_strategies create_task_handler on_decode_error on_unknown_message on_unknown_task on_invalid_task "
-        "on_task_request _schedule_bucket_request on_close cancel_active_requests|cancel_all_unacked_requests"
+        "on_task_request _schedule_bucket_request on_close cancel_active_requests|cancel_all_unacked_requests "
+        "add_task_queue cancel_task_queue"
     ),
     "celery.concurrency.base:BasePool": "on_apply _pool",
     "celery.concurrency.asynpool:AsynPool": (

@@ -112,6 +112,11 @@ class Consumer(consumer.Consumer):
         # Celery defers acks to its event loop, which other threads do not wake and a solo task blocks. Ours are thread-safe.
         if isinstance(getattr(function, "__self__", None), Delivery):
             return function(*args, **kwargs)
+
+        # The event loop keeps deferred calls in a set, so a cancel_consumer could overtake the add_consumer before it.
+        if self.connection and function in (self.add_task_queue, self.cancel_task_queue):
+            return self.connection.transport.call_soon(partial(function, *args, **kwargs))
+
         return super().call_soon(function, *args, **kwargs)
 
     def update_strategies(self) -> None:
