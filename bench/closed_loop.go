@@ -62,12 +62,14 @@ func (l *load) rate(ctx context.Context, e *env, sessions []*session, do operati
 		})
 	}
 	lasted = wait(l.warmUp(e.warm))
+	cpuBefore := l.cpuIfKnown()
 	from, began := sum(), time.Now()
 	lasted = wait(e.window) && lasted
 	for lasted && sum() == from { // a stall covered the window, and other rates cannot be derived from zero
 		lasted = wait(e.window)
 	}
 	done, took := sum()-from, time.Since(began)
+	cpu := l.cpuIfKnown() - cpuBefore
 	l.stop.Store(true)
 	close(l.stopped)
 	working.Wait()
@@ -77,7 +79,17 @@ func (l *load) rate(ctx context.Context, e *env, sessions []*session, do operati
 	if took < min(e.window, minWindow) {
 		return 0, lasted, errShort
 	}
+	l.cpuEach = microseconds(cpu.Microseconds()) / microseconds(max(done, 1))
 	return rate(float64(done) / took.Seconds()), lasted, nil
+}
+
+// cpuIfKnown returns the CPU time of all nodes so far, or 0 if it cannot be measured.
+func (l *load) cpuIfKnown() time.Duration {
+	if l.proc == nil {
+		return 0
+	}
+	cpu, _ := l.totalCPU()
+	return cpu
 }
 
 // maxPrefillBytes limits the bytes of all messages that a load stores in advance.

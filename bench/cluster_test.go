@@ -88,12 +88,15 @@ func TestCluster(t *testing.T) {
 			[]string{"CPU time of the leader", "leadership transfer: time without responses, median of 6", "next acknowledged enqueue, median of 4", "catch-up of a follower that lacks 2,000 messages"}},
 		{[]string{"cluster", "-parts", "retrying", "-retries", "ordered", "-turns", "1", "-jobs", "300", "-backoff-ms", "100", "-seconds", "0.1"},
 			[]string{"with 300 jobs retrying", "median to idle"}},
-		{[]string{"scale", "-servers", "3xqserver/enqueue,3xjetstream/default", "-shared", "-connections", "3", "-turns", "1", "-ops", "set,take"},
-			[]string{"get+delete 200 3 3xqserver/enqueue", "get+delete 200 3 3xjetstream/default"}},
+		{[]string{"scale", "-servers", "3xqserver/enqueue,3xjetstream/default,qserver/enqueue+tls,redis/always+tls",
+			"-shared", "-connections", "3", "-turns", "1", "-ops", "set,take"},
+			[]string{"get+delete 200 3 3xqserver/enqueue", "get+delete 200 3 3xjetstream/default",
+				"set 200 3 qserver/enqueue+tls redis/always+tls", "server CPU time per operation"}},
 	} {
 		t.Run(tt.args[0], func(t *testing.T) {
 			if tt.args[0] == "scale" {
 				testmode.NeedProgram(t, "nats-server")
+				testmode.NeedProgram(t, "redis-server")
 			}
 			var out, errs strings.Builder
 			if err := run(t.Context(), append(tt.args, "-dir", t.TempDir(), "-idle-check", "0"), &out, &errs); err != nil {

@@ -19,6 +19,8 @@ var pairs = []pair{
 		"get+delete 1": "1.6", "get+delete 8": "0.95", "get+delete 64": "0.95", "noreply set": "none: memcached overwrites one key"}},
 	{"qserver/enqueue", "memcached", map[string]string{"set 64": "0.6", "get+delete 64": "0.9"}},
 	{"qserver/enqueue", "redis/always", map[string]string{"set 1": "1.1", "set 8": "1.3", "set 64": "1.3", "fill 4": "1.4", "drain 4": "2.5", "jobs 32": "1.6"}},
+	{"qserver/enqueue+tls", "redis/always+tls", nil},
+	{"qserver/enqueue+tls", "valkey/always+tls", nil},
 	{"qserver/enqueue", "valkey/always", nil},
 	{"qserver/enqueue", "rabbitmq/quorum", nil},
 	{"qserver/never", "memcached/each", map[string]string{"noreply set": "1"}},
@@ -51,16 +53,18 @@ func (p pair) aim(operation string, bytes, connections int) any {
 
 // A comparison reports each server's rates, and the round-by-round ratios between paired servers.
 type comparison struct {
-	all           []target
-	pairs         []pair
-	rates, ratios *table
-	cells         map[string]ratio // median ratio of this build to the -before build, by workload
+	all            []target
+	pairs          []pair
+	rates, ratios  *table
+	cpu, cpuRatios *table           // set by withCPU
+	cells          map[string]ratio // median ratio of this build to the -before build, by workload
 }
 
 var rateColumns = []string{"operation", "bytes", "connections", "server", "a second"}
 
 // pairUp returns a comparison without tables. With -against, every server is paired with that one. Otherwise, each
-// qserver is paired with its peers in pairs, with its -before build, and with every -target.
+// qserver is paired with its peers in pairs, with its -before build, and with every -target. A name with a suffix
+// is also paired with the name that lacks its last one.
 func (e *env) pairUp(all []target) *comparison {
 	c := &comparison{all: all, cells: make(map[string]ratio)}
 	there := func(name string) bool { return slices.ContainsFunc(all, func(t target) bool { return t.name == name }) }
@@ -75,6 +79,9 @@ func (e *env) pairUp(all []target) *comparison {
 			if t.name == p.ours && there(p.theirs) {
 				c.pairs = append(c.pairs, p)
 			}
+		}
+		if last := strings.LastIndex(t.name, "+"); last >= 0 && there(t.name[:last]) {
+			c.pairs = append(c.pairs, pair{ours: t.name, theirs: t.name[:last]})
 		}
 		for _, other := range all {
 			if t.ours && (other.running != "" || other.name == beforeName+t.name) {
@@ -112,6 +119,38 @@ func (c *comparison) add(operation string, bytes, connections int, found [][]rat
 		c.ratios.row(operation, count(bytes), count(connections), p.ours, p.theirs, r, p.aim(operation, bytes, connections))
 		if strings.HasPrefix(p.theirs, beforeName) {
 			c.cells[fmt.Sprintf("%s, %s, %d connections, %d bytes", p.ours, operation, connections, bytes)] = r.Median
+		}
+	}
+}
+
+// microseconds is a CPU time per operation.
+type microseconds float64
+
+func (m microseconds) String() string { return fmt.Sprintf("%.1f", float64(m)) }
+
+var cpuColumns = []string{"operation", "bytes", "connections", "server", "µs"}
+
+// withCPU makes the tables of addCPU.
+func (c *comparison) withCPU(e *env, what string) {
+	c.cpu = e.table(what+": server CPU time per operation, µs", cpuColumns...)
+	if len(c.pairs) > 0 {
+		c.cpuRatios = e.table(what+": ratios of CPU time by round", "operation", "bytes", "connections", "server", "against", "ratio")
+	}
+}
+
+// addCPU is like add, for the servers' CPU time.
+func (c *comparison) addCPU(operation string, bytes, connections int, found [][]microseconds) {
+	of := make(map[string][]microseconds)
+	for i, turns := range found {
+		if len(turns) > 0 {
+			of[c.all[i].name] = turns
+			c.cpu.row(operation, count(bytes), count(connections), c.all[i].name, spreadOf(turns))
+		}
+	}
+
+	for _, p := range c.pairs {
+		if of[p.ours] != nil && of[p.theirs] != nil {
+			c.cpuRatios.row(operation, count(bytes), count(connections), p.ours, p.theirs, ratios(of[p.ours], of[p.theirs]))
 		}
 	}
 }

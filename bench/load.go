@@ -42,6 +42,8 @@ type load struct {
 	ready    int64         // messages to store per session before a window that consumes them
 	stop     atomic.Bool   // the window has ended
 	stopped  chan struct{} // closed when the window ends
+
+	cpuEach microseconds // CPU time of all nodes per message in the last window; 0 if unknown
 }
 
 // open connects n sessions.
@@ -80,7 +82,7 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 		}
 	}
 	var err error
-	if l.base, err = l.count(); err != nil {
+	if l.base, err = l.count(ctx); err != nil {
 		l.close()
 	}
 	return l, err
@@ -203,7 +205,10 @@ func (l *load) complete() error {
 }
 
 // count asks the server how many messages it has. RabbitMQ must be asked for each queue.
-func (l *load) count() (sum int64, err error) {
+func (l *load) count(ctx context.Context) (sum int64, err error) {
+	if l.viaFollower {
+		return l.countAtLeader(ctx)
+	}
 	if l.protocol != "rabbitmq" || l.layout == oneQueue {
 		return l.sessions[0].Count()
 	}
@@ -217,12 +222,24 @@ func (l *load) count() (sum int64, err error) {
 	return sum, nil
 }
 
+// countAtLeader counts on a new connection to the leader, because a follower's statistics lag.
+func (s *server) countAtLeader(ctx context.Context) (int64, error) {
+	leader := *s
+	leader.viaFollower = false
+	c, err := leader.dial(ctx)
+	if err != nil {
+		return 0, err
+	}
+	defer c.Close()
+	return c.Count()
+}
+
 // checkCount returns an error unless the server counts want messages of this load in its protocol's statistics. If the
 // server has an HTTP port, and the load has one shared queue or one session, it also checks that queue's count there.
 func (l *load) checkCount(ctx context.Context, want int64) error {
 	limit := time.Now().Add(5 * time.Second)
 	for {
-		got, err := l.count()
+		got, err := l.count(ctx)
 		if err != nil {
 			return err
 		}
@@ -255,6 +272,14 @@ func (s *server) queueItems(ctx context.Context, queue string) (int64, error) {
 	return page.Queues[0].Items, nil
 }
 
+// clientAddr returns the address to which the measured clients connect.
+func (s *server) clientAddr() string {
+	if s.viaFollower {
+		return s.others[0].addr
+	}
+	return s.addr
+}
+
 // dial opens a connection.
 func (s *server) dial(ctx context.Context) (client.Conn, error) {
 	if s.protocol == "append" {
@@ -267,7 +292,10 @@ func (s *server) dial(ctx context.Context) (client.Conn, error) {
 		c, err := client.DialRabbitMQ(ctx, s.addr)
 		return client.Conn{Protocol: c}, err
 	}
-	c, err := client.Dial(ctx, s.protocol, s.addr)
+	if s.secure {
+		return s.dialSecure(ctx)
+	}
+	c, err := client.Dial(ctx, s.protocol, s.clientAddr())
 	if err == nil && s.clustered && s.isRedis() {
 		c = client.WithReplicas(c, clusterSize/2) // a majority, with the primary
 	}

@@ -14,6 +14,7 @@
 //	env.go                      common flags; starts servers, and measures them in rounds
 //	target.go, process.go       the servers, their processes, and their memory and disk usage
 //	members.go                  clusters; rabbitmq.go and redis_replicas.go start those of RabbitMQ, Redis and Valkey
+//	secure.go                   certificates and logins of the servers with TLS
 //	baseline.go, slow_disk.go   a server that only appends and syncs; a delay for every fsync
 //	load.go, session.go         connections to a server, and the messages that they store and take
 //	closed_loop.go              sends requests as fast as the server responds

@@ -79,7 +79,7 @@ func (r *report) publishedTables() (all []*table) {
 		}
 	}
 	for i, t := range all {
-		if slices.Equal(t.Columns, rateColumns) {
+		if slices.Equal(t.Columns, rateColumns) || slices.Equal(t.Columns, cpuColumns) {
 			t = t.byServer()
 		}
 		all[i] = t.narrowed()
@@ -125,7 +125,7 @@ func (t *table) distinct(column int) (texts []string) {
 	return texts
 }
 
-// byServer pivots a table with rateColumns, so that it has a row for each server and a column for each workload.
+// byServer pivots a table with rateColumns or cpuColumns, so that it has a row for each server and a column for each workload.
 func (t *table) byServer() *table {
 	const (
 		operation = iota

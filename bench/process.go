@@ -202,7 +202,7 @@ func (s *server) disk() (u usage, err error) {
 // http sends a request to the server's HTTP port and returns the response body. Any status but 200 is an error.
 func (s *server) http(ctx context.Context, method, path string) ([]byte, error) {
 	var body bytes.Buffer
-	err := httpDo(ctx, method, "http://"+s.admin+path, "", &body)
+	err := httpDo(ctx, method, s.adminURL(path), "", &body)
 	return body.Bytes(), err
 }
 
@@ -217,7 +217,7 @@ func (s *server) command(ctx context.Context, args ...string) error {
 
 // limitDeliveries sets max_deliveries to n for all queues.
 func (s *server) limitDeliveries(ctx context.Context, n int) error {
-	return httpDo(ctx, http.MethodPatch, "http://"+s.admin+"/api/v1/patterns/*/settings", fmt.Sprintf(`{"max_deliveries": %d}`, n), io.Discard)
+	return httpDo(ctx, http.MethodPatch, s.adminURL("/api/v1/patterns/*/settings"), fmt.Sprintf(`{"max_deliveries": %d}`, n), io.Discard)
 }
 
 // httpDo copies the response body to w. Any status but 200 is an error.

@@ -55,6 +55,7 @@ commands. To compare with another build: -before PATH -servers qserver/never,qse
 				return err
 			}
 			table := e.compare(all, fmt.Sprintf("%s, %d rounds", what, e.turns))
+			table.withCPU(e, what)
 			for _, bytes := range sizes {
 				o.msg = newMessage(bytes)
 				for _, n := range connections {
@@ -87,6 +88,7 @@ func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, op
 			continue
 		}
 		found := make([][]rate, len(loads))
+		cpu := make([][]microseconds, len(loads))
 		err := inRounds(e.turns, loads, func(i int, l *load) error {
 			if !l.can(op.word) || l.protocol == "append" && n > 1 {
 				return nil
@@ -97,12 +99,16 @@ func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, op
 				return nil
 			}
 			found[i] = append(found[i], perSecond)
+			if l.cpuEach > 0 {
+				cpu[i] = append(cpu[i], l.cpuEach)
+			}
 			return err
 		})
 		if err != nil {
 			return fmt.Errorf("%s: %w", op.name, err)
 		}
 		table.add(op.name, bytes, n, found)
+		table.addCPU(op.name, bytes, n, cpu)
 	}
 	return nil
 }

@@ -32,6 +32,10 @@ type target struct {
 	args       func(e *env, host, port, data string) []string // returns a peer's command-line arguments
 	newData    func() (string, error)                         // returns an empty data directory; nil: one in the run's directory
 
+	secure      bool         // clients use TLS and log in
+	credentials *credentials // set when a secure server starts
+	viaFollower bool         // clients connect to a follower instead of the leader
+
 	running     string // the value of -target; empty if bench starts the server
 	addr, admin string // admin is empty if it has no HTTP port
 }
@@ -49,6 +53,8 @@ func (t target) can(operation string) bool {
 // supports reports whether the server may take part in a scenario, which can have conditions of its own.
 func (t target) supports(scenario string) bool {
 	switch {
+	case t.secure, t.viaFollower:
+		return scenario == "scale" || scenario == "flow" || scenario == "pipeline"
 	case t.protocol == "baseline":
 		return scenario == "scale" || scenario == "commit"
 	case t.protocol == "rabbitmq", t.isRedis() && t.clustered:
@@ -139,9 +145,17 @@ func isQueue(t target) bool   { return !t.cache && t.protocol != "append" }
 func isOurs(t target) bool    { return t.ours && !t.clustered }
 func isStarted(t target) bool { return t.running == "" && t.protocol != "append" && !t.clustered }
 
+// Suffixes of a word of -servers, in this order.
+const (
+	tlsSuffix      = "+tls"
+	followerSuffix = "+follower"
+)
+
 // parseServer reads one word of -servers.
 func parseServer(word string) (t target, err error) {
 	one, clustered := strings.CutPrefix(word, clusterPrefix)
+	one, viaFollower := strings.CutSuffix(one, followerSuffix)
+	one, secure := strings.CutSuffix(one, tlsSuffix)
 	kind, setting, _ := strings.Cut(one, "/")
 	t = target{
 		name:     word,
@@ -150,14 +164,17 @@ func parseServer(word string) (t target, err error) {
 		waits:    kind == "tycoon",
 		flags:    []string{"-sync", setting},
 	}
-	ok := setting != ""
+	ok := setting != "" && !strings.Contains(setting, "+")
 	if kind != "qserver" && kind != "tycoon" {
 		t, ok = parsePeer(kind, setting)
 		t.name, t.protocol = word, kind
 	}
-	t.clustered = clustered
+	t.clustered, t.secure, t.viaFollower = clustered, secure, viaFollower
+
 	replicates := kind == "qserver" || kind == "jetstream" || kind == "rabbitmq" || t.isRedis() && setting == "always"
-	if !ok || clustered && !replicates {
+	encrypts := kind == "qserver" || (t.isRedis() && !clustered)
+	forwards := kind == "qserver" && clustered
+	if !ok || (clustered && !replicates) || (secure && !encrypts) || (viaFollower && !forwards) {
 		err = fmt.Errorf("no server %q: -help lists the known ones", word)
 	}
 	return t, err
@@ -194,6 +211,12 @@ func parseTarget(value string) (target, error) {
 // start starts the server on an empty data directory and waits until it is ready. flags apply only to qserver. A
 // target that is already running is returned as it is.
 func (t target) start(ctx context.Context, e *env, flags ...string) (s *server, err error) {
+	if t.secure && t.credentials == nil {
+		if t.credentials, err = t.newCredentials(ctx, e); err != nil {
+			return nil, err
+		}
+	}
+
 	s = &server{target: t}
 	switch {
 	case t.running != "":
@@ -228,7 +251,7 @@ func (t target) start(ctx context.Context, e *env, flags ...string) (s *server, 
 // runPeer starts a peer on its data directory.
 func (s *server) runPeer(ctx context.Context, e *env) error {
 	host, port, _ := net.SplitHostPort(s.addr)
-	return s.exec(ctx, e, programs[s.protocol].path, slices.Concat(s.args(e, host, port, s.data), s.flags), s.accepts)
+	return s.exec(ctx, e, programs[s.protocol].path, slices.Concat(s.args(e, host, port, s.data), s.secureFlags(), s.flags), s.accepts)
 }
 
 // accepts reports whether the server accepts connections.
@@ -270,7 +293,7 @@ func (s *server) commandLine() []string {
 		args = []string{"-host", host, "-port", admin, "-plsv", "ktplugservmemc.so",
 			"-plex", fmt.Sprintf("host=%s#port=%s#opts=fq", host, port), s.data + "#ktopts=p"}
 	}
-	return slices.Concat(args, s.flags)
+	return slices.Concat(args, s.secureFlags(), s.flags)
 }
 
 // choosePorts assigns free addresses, unless the server has run before and keepsPorts is set.
@@ -361,6 +384,7 @@ valkey/SETTING (as for redis); jetstream/always, /default, /INTERVAL; rabbitmq/q
 append (appends and syncs the same bytes, without a server); baseline (a server that only appends, syncs and replies);
 3xqserver/MODE, 3xjetstream/SETTING, 3xrabbitmq/quorum, 3xredis/always, 3xvalkey/always
 (a cluster of three, where each message is on two disks before it is answered);
+NAME+tls (TLS and a login: qserver, 3xqserver, redis, valkey); 3xqserver/MODE+follower, 3xqserver/MODE+tls+follower;
 peers: all that are installed, each beside a qserver with the same fsync guarantee`
 
 // programs maps each peer's protocol to its executable, its version flag, and a note on how bench uses it.
@@ -378,7 +402,7 @@ var programs = map[string]struct{ path, version, about string }{
 func (e *env) installed() (words []string) {
 	for _, p := range pairs {
 		kind, setting, _ := strings.Cut(p.theirs, "/")
-		if p.theirs == "memcached/each" || strings.HasPrefix(p.ours, clusterPrefix) { // These must be named explicitly.
+		if p.theirs == "memcached/each" || strings.HasPrefix(p.ours, clusterPrefix) || strings.HasSuffix(p.ours, tlsSuffix) { // These must be named explicitly.
 			continue
 		}
 		words = append(words, p.ours)

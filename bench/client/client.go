@@ -97,11 +97,18 @@ func New(protocol string, conn io.ReadWriteCloser) Conn {
 
 // Dial connects to a TCP address. When ctx ends the connection is closed, and every call on it fails.
 func Dial(ctx context.Context, protocol, address string) (Conn, error) {
+	return dial(ctx, &net.Dialer{}, protocol, address)
+}
+
+type dialer interface {
+	DialContext(ctx context.Context, network, address string) (net.Conn, error)
+}
+
+func dial(ctx context.Context, d dialer, protocol, address string) (Conn, error) {
 	speak := protocols[protocol]
 	if speak == nil {
 		return Conn{}, fmt.Errorf("no protocol %q", protocol)
 	}
-	var d net.Dialer
 	conn, err := d.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return Conn{}, err

@@ -19,8 +19,10 @@ func (c *redis) bulk(b []byte) { c.text("$").number(int64(len(b))).text("\r\n").
 // bulkHeld buffers the name of the list with this connection's unacked messages: key, ":held" and the local TCP port.
 func (c *redis) bulkHeld(key []byte) {
 	c.name = append(append(c.name[:0], key...), ":held"...)
-	if conn, ok := c.conn.(*net.TCPConn); ok {
-		c.name = strconv.AppendInt(c.name, int64(conn.LocalAddr().(*net.TCPAddr).Port), 10)
+	if conn, ok := c.conn.(net.Conn); ok {
+		if local, ok := conn.LocalAddr().(*net.TCPAddr); ok {
+			c.name = strconv.AppendInt(c.name, int64(local.Port), 10)
+		}
 	}
 	c.bulk(c.name)
 }
