@@ -927,7 +927,8 @@ components:
         other: {type: boolean, description: "the row stands for the queue's job classes beyond the limit"}
         succeeded: {type: integer}
         failed: {type: integer}
-        wait_mean_ms: {type: number}
+        skipped: {type: integer, description: "jobs that their framework dropped without a result; omitted if 0"}
+        wait_mean_ms: {type: number, description: "of the successful and failed attempts; 0 without any"}
         run_mean_ms: {type: number, description: "of the successful attempts; 0 without any"}
         run_p95_ms: {type: number, description: "of the successful attempts; 0 without any"}
         failing_since_ms: {type: integer, description: "Unix ms; omitted unless it is failing"}
@@ -941,7 +942,8 @@ components:
       properties:
         succeeded: {type: integer}
         failed: {type: integer}
-        wait_mean_ms: {type: number}
+        skipped: {type: integer, description: "jobs that their framework dropped without a result; omitted if 0"}
+        wait_mean_ms: {type: number, description: "of the successful and failed attempts; 0 without any"}
         run_mean_ms: {type: number, description: "of the successful attempts; 0 without any"}
         run_p95_ms: {type: number, description: "of the successful attempts; 0 without any"}
     ClassPoint:

@@ -25,6 +25,8 @@ var classFamilies = []family[attempts.Stats]{
 		{"succeeded", func(c *attempts.Stats) float64 { return float64(c.Succeeded) }},
 		{"failed", func(c *attempts.Stats) float64 { return float64(c.Failed) }},
 	}},
+	{"qserver_class_skipped_total", "Jobs of the job class that their framework dropped without a result. They are not attempts.", counter, "",
+		one(func(c *attempts.Stats) float64 { return float64(c.Skipped) })},
 	{"qserver_class_wait_seconds_total", "Time that the job class's attempts waited for a worker. Divide it by the attempts to get the mean.", counter, "",
 		one(func(c *attempts.Stats) float64 { return c.WaitSeconds })},
 	{"qserver_class_run_seconds_total", "Time that the job class's attempts ran. Divide it by the attempts to get the mean.", counter, "",

@@ -23,6 +23,7 @@ type Backlog struct {
 type ClassFigures struct {
 	Succeeded  int64   `json:"succeeded"`
 	Failed     int64   `json:"failed"`
+	Skipped    int64   `json:"skipped,omitempty"` // jobs that their framework dropped; they are not attempts
 	WaitMeanMS float64 `json:"wait_mean_ms"`
 	RunMeanMS  float64 `json:"run_mean_ms"`
 	RunP95MS   float64 `json:"run_p95_ms"`

@@ -4,7 +4,11 @@
 // [Ended] from that Note, counts it in [Classes], and adds it to the [Log].
 package attempts
 
-import "time"
+import (
+	"time"
+
+	"qserver/internal/apitypes"
+)
 
 // Ended is a delivery that has ended.
 type Ended struct {
@@ -21,6 +25,14 @@ type Ended struct {
 
 	Body   []byte // read-only, up to jobinfo.MaxInput bytes; cap(Body) is the memory that it keeps alive
 	NoBody bool   // the body was not kept or not read
+}
+
+// ackedEarly is the reason with which a worker reports a skip if it acks a job before that has a result.
+const ackedEarly = "acked_early"
+
+// dropped reports whether the job's framework skipped it. A job that was acked early does run, with an unknown outcome.
+func (e *Ended) dropped() bool {
+	return e.Outcome == apitypes.OutcomeSkipped && string(e.Error) != ackedEarly
 }
 
 // Log receives each Ended under the store's lock, so it must neither block nor keep the pointer.

@@ -65,6 +65,7 @@ func TestQueuesShareTheRows(t *testing.T) {
 
 		f.runClasses("noisy", "old", maxRows)
 		time.Sleep(10 * 24 * time.Hour)
+		f.runClasses("small", "", 30)
 		f.runClasses("noisy", "new", maxRows)
 		f.runClasses("noisy", "new", maxRows)
 		f.wantRows("noisy", maxRows-30, 50+30+maxRows+30)
@@ -122,6 +123,32 @@ func TestRunTimeIsThatOfSuccesses(t *testing.T) {
 				f.Errorf("the metric has %v s, want the time of all attempts", s.RunSeconds)
 			}
 		})
+	})
+}
+
+func TestSkippedJobsAreCountedApart(t *testing.T) {
+	withRecorder(t, func(f *fixture) {
+		skip := func(reason string) {
+			n := NewNote(time.Hour)
+			f.Classes.Assign(&n, []byte("A"))
+			f.End(&n, &Ended{Time: time.Now().UnixMilli(), Queue: "q", Outcome: apitypes.OutcomeSkipped, Error: []byte(reason)}, false)
+		}
+		skip("")
+		skip("expired")
+		skip(ackedEarly)
+		want := apitypes.ClassFigures{Skipped: 2}
+		if got := f.Classes.List(); len(got) != 1 || got[0].ClassFigures != want {
+			f.Errorf("two skips and an early ack give %+v, want one row with %+v", got, want)
+		}
+
+		for range manyFailures {
+			f.run("q", "A", 0, true)
+			skip("")
+		}
+		time.Sleep(time.Minute)
+		if got := f.Classes.Failing(); len(got) != 1 {
+			f.Errorf("with skips between its failures, the failing classes are %+v, want A", got)
+		}
 	})
 }
 
@@ -257,7 +284,7 @@ func TestMemoryOfFigures(t *testing.T) {
 		for i := range notes {
 			f.Classes.Assign(&notes[i], fmt.Appendf(nil, "%-300d", i))
 		}
-		if took := heapBytes() - base; took > 3<<20 {
+		if took := heapBytes() - base; took > 4<<20 {
 			f.Errorf("the figures take %d KiB", took>>10)
 		}
 		for i := range notes {

@@ -14,7 +14,7 @@ import (
 // host or step.
 const sameDeploy = 5 * 60_000
 
-// Classes holds statistics by queue and job class, in at most 3 MiB. It is safe for concurrent use. Deliveries take
+// Classes holds statistics by queue and job class, in at most 4 MiB. It is safe for concurrent use. Deliveries take
 // its lock while they hold the store's, so readers must hold it only briefly.
 type Classes struct {
 	now func() time.Time
@@ -68,7 +68,7 @@ func (c *Classes) Of(n *Note) string {
 	return n.class.text
 }
 
-// end marks n as ended, and returns its job class, or "" if it has none. Only failures and successes are counted.
+// end marks n as ended, and returns its job class, or "" if it has none. It counts only failures, successes and skips.
 func (c *Classes) end(n *Note, e *Ended, failed bool) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -78,7 +78,7 @@ func (c *Classes) end(n *Note, e *Ended, failed bool) string {
 	if class == nil {
 		return ""
 	}
-	if failed || e.Outcome == apitypes.OutcomeSucceeded {
+	if failed || e.Outcome == apitypes.OutcomeSucceeded || e.dropped() {
 		if r := c.rowFor(e.Queue, class, e.Time); r != nil {
 			r.add(e, failed, c.markedAt)
 		}
@@ -92,6 +92,7 @@ type Stats struct {
 	Queue, Class            string
 	Other                   bool // the row sums up the queue's classes that have no row of their own; Class is empty
 	Succeeded, Failed       int64
+	Skipped                 int64   // not included in Count
 	WaitSeconds, RunSeconds float64 // sums over Count attempts
 	FailingSince            int64   // Unix ms; 0 unless it keeps failing
 	FailedInARow            int64
@@ -220,7 +221,7 @@ func (c *Classes) Mark(m apitypes.Mark) {
 	defer c.mu.Unlock()
 	now := c.now().UnixMilli()
 	for _, r := range c.allLocked() {
-		if r.before.count() == 0 || r.after.count() > 0 && now-c.markedAt >= sameDeploy {
+		if r.before.count() == 0 || (r.after.count() > 0 && now-c.markedAt >= sameDeploy) {
 			r.before = r.after
 		}
 		r.after = periodStats{}

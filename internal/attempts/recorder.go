@@ -21,15 +21,27 @@ const (
 // Note holds what was known when a delivery began. A reservation keeps it because the message's body has often been
 // evicted from memory by the time the delivery ends.
 type Note struct {
-	class  *name // nil: none. Guarded by Classes.mu
-	waitMS uint32
+	class  *name  // nil: none. Guarded by Classes.mu
+	waited uint32 // ms, or seconds if longWait
 	body   uint16 // 1 + its index in Recorder.bodies; 0: not kept
 	ended  bool   // written under both Classes.mu and the store's lock
+
+	longWait bool
 }
 
 // NewNote returns the Note for a new delivery. wait is how long its message has waited.
 func NewNote(wait time.Duration) Note {
-	return Note{waitMS: uint32(min(max(0, wait.Milliseconds()), math.MaxUint32))}
+	if wait.Milliseconds() > math.MaxUint32 {
+		return Note{waited: uint32(wait / time.Second), longWait: true}
+	}
+	return Note{waited: uint32(max(0, wait.Milliseconds()))}
+}
+
+func (n *Note) wait() time.Duration {
+	if n.longWait {
+		return time.Duration(n.waited) * time.Second
+	}
+	return time.Duration(n.waited) * time.Millisecond
 }
 
 // Ended reports whether the delivery was recorded or discarded.
@@ -86,7 +98,7 @@ func (r *Recorder) Keep(n *Note, body []byte) {
 // End records the end of a delivery, which counts as a failure if failed is true. It fills in e.Wait and e.Class from
 // n. e.Body, which may be nil, is logged only if Keep has not retained a body.
 func (r *Recorder) End(n *Note, e *Ended, failed bool) {
-	e.Wait = time.Duration(n.waitMS) * time.Millisecond
+	e.Wait = n.wait()
 	if r.timed == n {
 		held := e.Run
 		e.Run = min(r.runTime, held)
@@ -152,7 +164,7 @@ func (r *Recorder) EndUnproven(n *Note, e *Ended, failed bool) *Unproven {
 		return nil
 	}
 	e.Class = r.Classes.Of(&note)
-	e.Wait = time.Duration(note.waitMS) * time.Millisecond
+	e.Wait = note.wait()
 	r.log(&note, e)
 	u := &Unproven{note, *e, failed}
 	u.entry.Error, u.entry.Body = nil, nil

@@ -21,7 +21,16 @@ type row struct {
 
 func (r *row) isOther() bool { return r.class.text == "" }
 
+func (r *row) isObsolete(now int64) bool { return now-r.last >= obsoleteAfter }
+
 func (r *row) add(e *Ended, failed bool, markedAt int64) {
+	r.last = e.Time
+	if e.dropped() {
+		r.total.skipped++
+		r.after.skipped++
+		return
+	}
+
 	if !r.isOther() {
 		r.streak.add(e.Time, failed)
 		r.series.add(e, failed, r.after.count() == 0, markedAt)
@@ -31,7 +40,6 @@ func (r *row) add(e *Ended, failed bool, markedAt int64) {
 	if failed {
 		r.failedRunMS += milliseconds(e.Run)
 	}
-	r.last = e.Time
 }
 
 // weight ranks rows for eviction, lowest first. It is usually the class's number of attempts. A failing class has the
@@ -40,10 +48,10 @@ func (r *row) weight(now int64) int64 {
 	switch {
 	case r.streak.failing(now):
 		return maxWeight
-	case now-r.last >= obsoleteAfter:
+	case r.isObsolete(now):
 		return 1
 	}
-	return r.earlier + r.total.count()
+	return r.earlier + r.total.count() + r.total.skipped
 }
 
 func (r *row) stats(now int64) Stats {
@@ -53,6 +61,7 @@ func (r *row) stats(now int64) Stats {
 		Other:        r.isOther(),
 		Succeeded:    r.total.succeeded,
 		Failed:       r.total.failed,
+		Skipped:      r.total.skipped,
 		WaitSeconds:  r.total.waitMS / 1000,
 		RunSeconds:   r.total.run.Sum + r.failedRunMS/1000,
 		FailedInARow: r.streak.failures,
@@ -66,8 +75,9 @@ func (r *row) stats(now int64) Stats {
 // periodStats accumulates the attempts of one period.
 type periodStats struct {
 	succeeded, failed int64
+	skipped           int64
 	waitMS            float64
-	run               histogram.Counts[uint32] // of successes, because early failures would make a broken class look fast
+	run               histogram.Counts[uint64] // of successes, because early failures would make a broken class look fast
 }
 
 func (f *periodStats) count() int64 { return f.succeeded + f.failed }
@@ -86,6 +96,7 @@ func (f *periodStats) summary() apitypes.ClassFigures {
 	return apitypes.ClassFigures{
 		Succeeded:  f.succeeded,
 		Failed:     f.failed,
+		Skipped:    f.skipped,
 		WaitMeanMS: mean(f.waitMS, f.count()),
 		RunMeanMS:  mean(f.run.Sum*1000, f.succeeded),
 		RunP95MS:   milliseconds(f.run.Quantile(0.95)),

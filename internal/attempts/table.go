@@ -6,8 +6,12 @@ const (
 	maxRows   = 800  // of named classes, in all queues
 	maxQueues = 1000 // each may also have a row for its other classes
 
-	idleAfter     = 10 * 60_000        // ms without an attempt after which a row or queue can be evicted for a new queue
-	obsoleteAfter = 8 * 24 * 3_600_000 // ms without an attempt after which a row loses its weight; a weekly job keeps it
+	// ampleRows separates ordinary queues from those that may have a name for each job. A queue with fewer rows can take
+	// those of idle queues, and one with more gives up its own first.
+	ampleRows = maxRows / 4
+
+	idleAfter     = 10 * 60_000        // ms without an attempt after which a row or queue can be evicted for another queue
+	obsoleteAfter = 8 * 24 * 3_600_000 // ms without an attempt after which a row is the first to go; a weekly job keeps its row
 	searchEvery   = 10_000             // ms before repeating a failed search for something to evict, which reads the whole table
 
 	maxWeight = 1 << 60
@@ -38,6 +42,8 @@ type queueRows struct {
 	last, searched int64 // Unix ms of the last attempt, and of the last failed search for a row to evict
 	needed         int64 // the attempts that a class would have needed in that search
 }
+
+func (q *queueRows) isIdle(now int64) bool { return now-q.last >= idleAfter }
 
 // rowFor returns the row that counts an attempt, or nil if too many queues are active.
 func (t *table) rowFor(queue string, class *name, now int64) *row {
@@ -85,7 +91,7 @@ func (t *table) admit(key rowKey, now int64) *row {
 }
 
 // evictRowFor tries to evict a row in favor of a class of q with the given number of attempts, and reports whether it
-// did. It prefers the row with the lowest weight in the queue with the most rows.
+// did.
 func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 	if attempts < q.needed && searchedRecently(q.searched, now) {
 		return false
@@ -98,7 +104,7 @@ func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 		if attempts < needed {
 			continue
 		}
-		if victim == nil || cmp.Or(cmp.Compare(victim.queue.rows, r.queue.rows), cmp.Compare(r.weight(now), victim.weight(now))) < 0 {
+		if victim == nil || evictionOrder(r, victim, now) < 0 {
 			victim = r
 		}
 	}
@@ -111,9 +117,46 @@ func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 	return true
 }
 
+// The ranks of rows, in the order of their eviction.
+const (
+	rankObsolete = iota
+	rankLargeQueue
+	rankIdleQueue
+	rankActive
+)
+
+func (r *row) rank(now int64) int {
+	switch {
+	case r.isObsolete(now):
+		return rankObsolete
+	case r.queue.rows > ampleRows:
+		return rankLargeQueue
+	case r.queue.isIdle(now) && !r.streak.failing(now):
+		return rankIdleQueue
+	}
+	return rankActive
+}
+
+// evictionOrder is negative if a should be evicted before b.
+func evictionOrder(a, b *row, now int64) int {
+	rank := a.rank(now)
+	if order := cmp.Compare(rank, b.rank(now)); order != 0 {
+		return order
+	}
+
+	if rank == rankObsolete || rank == rankIdleQueue {
+		return cmp.Or(cmp.Compare(a.queue.last, b.queue.last), cmp.Compare(a.last, b.last))
+	}
+	return cmp.Or(cmp.Compare(b.queue.rows, a.queue.rows), cmp.Compare(a.weight(now), b.weight(now)))
+}
+
 // attemptsToReplace returns how many attempts a class of q needs to take the place of r.
 func (q *queueRows) attemptsToReplace(r *row, now int64) int64 {
-	switch {
+	switch rank := r.rank(now); {
+	case rank == rankObsolete && r.queue != q:
+		return 1
+	case rank == rankIdleQueue && q.rows < ampleRows:
+		return 1
 	case r.queue.rows < q.rows:
 		return maxWeight
 	case r.queue.rows > q.rows+1: // this evens out the shares
@@ -124,22 +167,34 @@ func (q *queueRows) attemptsToReplace(r *row, now int64) int64 {
 	return 2 * r.weight(now)
 }
 
-// evictQueue removes the least recently active queue and its rows if it is idle, and reports whether it did. The table
-// must not be empty.
+// evictQueue removes the least recently active queue and its rows if it is idle, and reports whether it did. It spares
+// queues with a failing class, whose alert would end.
 func (t *table) evictQueue(now int64) bool {
 	if searchedRecently(t.searched, now) {
 		return false
 	}
+
+	failing := make(map[*queueRows]bool)
+	for _, r := range t.rows {
+		if r.streak.failing(now) {
+			failing[r.queue] = true
+		}
+	}
+
 	var victim *queueRows
 	for _, q := range t.queues {
+		if failing[q] || !q.isIdle(now) {
+			continue
+		}
 		if victim == nil || q.last < victim.last {
 			victim = q
 		}
 	}
-	if now-victim.last < idleAfter {
+	if victim == nil {
 		t.searched = now
 		return false
 	}
+
 	for _, r := range t.rows {
 		if r.queue == victim {
 			t.evict(r)
