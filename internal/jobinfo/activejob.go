@@ -5,8 +5,11 @@ import (
 	"strings"
 )
 
-// mailJobs deliver all of Action Mailer's mail. Their first arguments are the mailer and its method.
+// mailJobs are Action Mailer's own delivery jobs. Their first arguments are the mailer and its method.
 var mailJobs = []string{"ActionMailer::MailDeliveryJob", "ActionMailer::DeliveryJob", "ActionMailer::Parameterized::DeliveryJob"}
+
+// deliveryMethods are the third argument of every delivery job, and so identify one that an application has defined.
+var deliveryMethods = []string{"deliver_now", "deliver_now!"}
 
 // activeJob returns the job in an ActiveJob payload, or nil if it finds none. A mail job gets the class Mailer#method.
 func activeJob(payload *node) *call {
@@ -17,14 +20,20 @@ func activeJob(payload *node) *call {
 	arguments := payload.get("arguments")
 	c.incomplete = arguments.incomplete()
 	c.private = payload.get("qserver_private") != nil // clients/ruby sets it for log_arguments = false
-	if slices.Contains(mailJobs, c.class) {
-		all := arguments.members()
-		if len(all) >= 2 && all[0].value.name() != "" && all[1].value.name() != "" {
-			c.class = all[0].value.text + "#" + all[1].value.text
-		} else if c.incomplete {
-			return nil
+
+	positional := arguments
+	mailer, action := arguments.at(0).name(), arguments.at(1).name()
+	isMail := slices.Contains(mailJobs, c.class) || slices.Contains(deliveryMethods, arguments.at(2).name())
+	if isMail && mailer != "" && action != "" {
+		c.class = mailer + "#" + action
+		if args := arguments.at(3).get("args"); args.is(list) {
+			positional = args
 		}
+	} else if slices.Contains(mailJobs, c.class) && c.incomplete {
+		return nil
 	}
+	c.parameters = nameArguments(payload.get("qserver_parameters"), positional.members())
+
 	for _, f := range arguments.members() {
 		keywords := f.value.get("_aj_ruby2_keywords") != nil
 		deserialize(f.value)
@@ -35,6 +44,37 @@ func activeJob(payload *node) *call {
 		}
 	}
 	return c
+}
+
+// nameArguments pairs arguments with the list of their parameters' names that clients/ruby adds. The last name applies
+// to all further arguments. The unparsed rest of a long list gets the names of all its elements.
+func nameArguments(parameters *node, arguments []field) (named []field) {
+	var names []string
+	for f := range parameters.all {
+		names = append(names, f.value.str())
+		if len(names) == maxOutput { // no more arguments fit into the job log
+			break
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+
+	for i, argument := range arguments {
+		name := shorten(names[min(i, len(names)-1)], maxTextName)
+		if argument.value.is(unparsed) && i < len(names) {
+			name = strings.Join(names[i:], " ")
+		}
+
+		if argument.value.get("_aj_ruby2_keywords") == nil {
+			named = append(named, field{name, argument.value})
+			continue
+		}
+		for _, keyword := range argument.value.fields { // these are displayed without their hash
+			named = append(named, field{name + " " + keyword.name, keyword.value})
+		}
+	}
+	return named
 }
 
 // deserialize replaces ActiveJob's markers with the values that they stand for.

@@ -202,7 +202,7 @@ func (l *line) fields(n *node) {
 		isSecret := l.masker != nil && (l.masker.hides(n, f) || f.name == "" && l.masker.labelsNext(previous.str(), isPair))
 		previous = f.value
 		if isSecret {
-			f.value = l.masker.replacement(f.value)
+			f.value = l.masker.replacement(f)
 		}
 		l.value(f.value)
 	}

@@ -200,6 +200,7 @@ func (n *node) all(yield func(field) bool) {
 				return
 			}
 			deserialize(element) // in case the list is ActiveJob's
+			element.secret = f.value.secret
 			if !yield(field{value: element}) || element.partial {
 				return
 			}

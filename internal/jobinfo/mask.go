@@ -22,12 +22,21 @@ type Masker struct {
 	endings  []ending
 	trigrams [trigrams]bool // the last trigram of each name
 	unusual  bool           // a name has no such trigram
+	extra    *Masker        // knows only the names that are not built in; nil if there are none
 }
 
 // NewMasker returns a Masker for the built-in names and the extra ones. It ignores a name without a letter or digit.
 func NewMasker(extra []string) *Masker {
+	m := maskerOf(slices.Concat(secretNames, extra))
+	if len(extra) > 0 {
+		m.extra = maskerOf(extra)
+	}
+	return m
+}
+
+func maskerOf(names []string) *Masker {
 	m := new(Masker)
-	for _, name := range slices.Concat(secretNames, extra) {
+	for _, name := range names {
 		if folded := appendFolded(nil, name); len(folded) > 0 {
 			m.names[folded[0]] = append(m.names[folded[0]], string(folded))
 			m.addEnding(string(folded))
@@ -107,16 +116,31 @@ func (m *Masker) isSecret(name string) bool {
 // hides reports whether the field f of parent must be masked: the application hides it, it has a secret's name, or it
 // is the value of a record such as {"name": "password", "value": "S"}.
 func (m *Masker) hides(parent *node, f field) bool {
-	return f.value.secret || f.name != "" && m.isSecret(f.name) || isValueName(f.name) && m.isSecretRecord(parent)
+	return f.value.secret || m.hidesByName(f) || (isValueName(f.name) && m.isSecretRecord(parent))
+}
+
+func (m *Masker) hidesByName(f field) bool {
+	return f.name != "" && m.isSecret(f.name) && !m.keepsAddress(f)
 }
 
 // replacement returns what is written in place of a secret. If the secret is an object with an email field, such as
-// login credentials, that address stays visible.
-func (m *Masker) replacement(secret *node) *node {
+// login credentials, that address stays visible. So do other addresses, unless the application or the operator hides it.
+func (m *Masker) replacement(secret field) *node {
+	var kept []field
+	if email := secret.value.get("email"); strings.Contains(email.str(), "@") {
+		kept = append(kept, field{"email", email})
+	}
+	if !secret.value.secret && !m.isExtra(secret.name) {
+		for _, f := range secret.value.fields[:min(len(secret.value.fields), maxRecordFields)] {
+			if f.name != "email" && isAddress(f.value) && m.namesAddress(f.name) {
+				kept = append(kept, f)
+			}
+		}
+	}
+
 	masked := &node{text: Mask}
-	email := field{"email", secret.get("email")}
-	if !strings.Contains(email.value.str(), "@") {
+	if len(kept) == 0 {
 		return masked
 	}
-	return &node{kind: object, fields: []field{email, {ellipsis, masked}}}
+	return &node{kind: object, fields: append(kept, field{ellipsis, masked})}
 }

@@ -43,6 +43,11 @@ func TestTextIsMasked(t *testing.T) {
 		`"[\"--no-password\",\"--password\",\"«p»\"]"`,
 		`{"key":"api_token","secret":«true»,"value":"«t»"}`,
 		`[["API Key","«k»"],["Reset your password","ann"]]`,
+		`{"password_reset_email":"ann@example.com","password":"«p@ss.word»","password_email":"«Use hunter2»"}`,
+		`tokenRecipient=ann@example.com&email_password=«p@ss.word»&password_confirmation=«p@ss.word»`,
+		"password_reset_email: ann@example.com\npassword_email: «ann@example.com hunter2»",
+		`a:1:{s:11:"token_email";s:15:"ann@example.com";}`,
+		`card_number_email=«ann@example.com»`,
 		`TokenError: expired at token.rb:12`,
 		`Token::InvalidToken: expired`,
 		`App\BadPassword: too short in /app/Password.php:3`,
@@ -85,5 +90,22 @@ func TestOptionWithJSONValueIsMaskedWhole(t *testing.T) {
 	got := NewMasker(nil).Text(`run --credentials {"user":"ann","pin":"hunter2"} now`)
 	if want := "run --credentials " + Mask + " now"; got != want {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestAddressesStayInArguments(t *testing.T) {
+	for _, tt := range []struct{ extraName, argument, want string }{
+		{"", `{"password_reset_email":"a@b.org"}`, `{password_reset_email: "a@b.org"}`},
+		{"", `{"token_recipients":["a@b.org","c@b.org"]}`, `{token_recipients: ["a@b.org", "c@b.org"]}`},
+		{"", `{"token_recipients":["a@b.org","S"]}`, `{token_recipients: [masked]}`},
+		{"", `{"password_reset":{"to":"a@b.org","new":"p@ss.word"}}`, `{password_reset: {to: "a@b.org", …: [masked]}}`},
+		{"", `{"password":"p@ss.word"}`, `{password: [masked]}`},
+		{"email", `{"password_reset_email":"a@b.org"}`, `{password_reset_email: [masked]}`},
+		{"patient", `{"patient":{"to":"a@b.org"}}`, `{patient: [masked]}`},
+	} {
+		body := `{"job_class":"A","job_id":"j","arguments":[` + tt.argument + `]}`
+		if got, _ := NewMasker([]string{tt.extraName}).Summarize([]byte(body)); got.Arguments != tt.want {
+			t.Errorf("%s with the extra name %q: got %s, want %s", tt.argument, tt.extraName, got.Arguments, tt.want)
+		}
 	}
 }

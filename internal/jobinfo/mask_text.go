@@ -51,7 +51,7 @@ func (m *Masker) Text(text string) string {
 			before = text[max(copied, i-maxTextName):i]
 		}
 		start, end := m.secretAfter(nearby, before, text[i:])
-		if start >= end {
+		if start >= end || m.keepsAddressInText(before, text[i+start:min(i+end, len(text))]) {
 			continue
 		}
 		if i+start > copied { // else it extends the previous mask

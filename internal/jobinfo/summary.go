@@ -32,8 +32,14 @@ func (m *Masker) Summarize(body []byte) (s Summary, ok bool) {
 		s.Truncated = true
 		return s, true
 	}
+
+	m = cmp.Or(m, defaultMasker)
+	for _, f := range c.parameters {
+		f.value.secret = f.value.secret || m.hidesByName(f)
+	}
+
 	for _, d := range details {
-		l := line{limit: maxOutput, masker: cmp.Or(m, defaultMasker), detail: d}
+		l := line{limit: maxOutput, masker: m, detail: d}
 		l.Grow(min(len(body)/4, maxOutput))
 		l.arguments(c.arguments)
 		s.Arguments = l.String()

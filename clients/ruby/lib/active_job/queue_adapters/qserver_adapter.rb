@@ -1,6 +1,7 @@
 # frozen_string_literal: true
 
 require "active_job"
+require_relative "../../qserver/argument_masking"
 require_relative "../../qserver/client"
 require_relative "../../qserver/commit_hook"
 require_relative "../../qserver/error_report"
@@ -175,8 +176,7 @@ module ActiveJob
         delayed = !due.nil? && due > Time.now.to_f
         data ||= job.serialize # first, as in Solid Queue: it may add arguments that the concurrency key reads
         grouping = Qserver::JobGrouping.options(job, delayed: delayed).transform_values(&:dup)
-        # Keeps the arguments out of the server's job log. It precedes them, because the server reads only the start of a body.
-        data = data.slice("job_class", "job_id").merge({ "qserver_private" => true }, data) if job.class.try(:log_arguments) == false
+        data = Qserver::ArgumentMasking.annotate(data, job.class)
         data = data.merge(Qserver::JobGrouping::FIELD => grouping) unless grouping.empty?
         # These options are not in the body, because they must not apply to a retry.
         grouping = grouping.merge(Qserver::RunCoalescing.options(job, client)) if Qserver::RunCoalescing.name_of(job) && !delayed

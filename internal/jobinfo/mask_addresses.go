@@ -1,0 +1,49 @@
+package jobinfo
+
+import "regexp"
+
+// A mail address stays visible under a name such as password_reset_email. Both the name and the value must say that it
+// is an address, because a password can look like one.
+
+const addressPattern = `[\pL\pN][\pL\pN._+'-]*@[\pL\pN-]+(?:\.[\pL\pN-]+)+`
+
+var (
+	addressName = regexp.MustCompile(`(?:(?i:mails?|address(?:es)?|recipients?|sender|(?:\b|_)to)|[a-z]To)\W*$`)
+	address     = regexp.MustCompile(`^` + addressPattern + `$`)
+
+	// addressInText also accepts a serialized PHP string.
+	addressInText = regexp.MustCompile(`^(?:s:\d+:")?` + addressPattern + `(?:";|[)}])?$`)
+)
+
+// isExtra reports whether name contains one of the names that the operator has added. Those hide addresses too.
+func (m *Masker) isExtra(name string) bool { return m.extra != nil && m.extra.isSecret(name) }
+
+// namesAddress reports whether an address may stay visible under this name.
+func (m *Masker) namesAddress(name string) bool {
+	return len(name) <= maxTextName && addressName.MatchString(name) && !m.isExtra(name)
+}
+
+// keepsAddress reports whether f is an address that stays visible, or a list of them.
+func (m *Masker) keepsAddress(f field) bool {
+	if !f.value.is(list) {
+		return isAddress(f.value) && m.namesAddress(f.name)
+	}
+	if f.value.isShared() || !m.namesAddress(f.name) {
+		return false
+	}
+
+	for element := range f.value.all {
+		if !isAddress(element.value) {
+			return false
+		}
+	}
+	return true
+}
+
+// keepsAddressInText is keepsAddress for a value in text. before ends with its name.
+func (m *Masker) keepsAddressInText(before, value string) bool {
+	_, name, _ := cutName(before)
+	return m.namesAddress(name) && addressInText.MatchString(value)
+}
+
+func isAddress(n *node) bool { return len(n.name()) <= shortText && address.MatchString(n.name()) }
