@@ -1,6 +1,6 @@
 """Importing this module lets Celery use qserver:// and qservers:// broker URLs."""
 
-from celery.signals import beat_init, worker_init, worker_shutting_down
+from celery.signals import beat_init, celeryd_after_setup, worker_init, worker_shutting_down
 from kombu import Connection, Producer
 from kombu.pidbox import Mailbox
 from kombu.transport import TRANSPORT_ALIASES
@@ -23,6 +23,12 @@ def _on_worker_init(sender: object, **_: object) -> None:
         raise SystemExit(f"qserver: cannot set up the worker: {type(error).__name__}: {error}") from error
 
 
+def _on_worker_setup(instance: object, **_: object) -> None:
+    from ._worker import check_adapted
+
+    check_adapted(instance)
+
+
 def _on_shutdown(**_: object) -> None:
     from ._worker import Consumer
 
@@ -39,5 +45,6 @@ Mailbox._broadcast = through_qserver(Mailbox._broadcast)
 Producer.publish = limit_publish(Producer.publish)
 Connection.ensure_connection = limit_connect(Connection.ensure_connection)
 worker_init.connect(_on_worker_init)
+celeryd_after_setup.connect(_on_worker_setup)
 worker_shutting_down.connect(_on_shutdown)  # at import, to precede the application's receivers
 beat_init.connect(_on_beat_init)

@@ -17,7 +17,8 @@ _WORKER = {
     "celery.app.trace:TraceInfo": "handle_ignore retval",
     "celery.backends.base:Backend": "_handle_group_chord_error" if celery.VERSION[:2] >= (5, 6) else "",
     "celery.worker.request:Request": (
-        "_announce_revoked _context on_accepted on_timeout on_failure cancel terminate acknowledge reject revoked"
+        "_announce_revoked _context on_accepted on_timeout on_failure cancel terminate acknowledge reject revoked "
+        "_announce_cancelled _already_cancelled _already_revoked"
     ),
     "celery.worker.consumer:Consumer": (
         "connect call_soon update_strategies create_task_handler on_decode_error on_unknown_message on_unknown_task on_invalid_task "

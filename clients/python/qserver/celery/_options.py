@@ -43,9 +43,22 @@ def _redis_options() -> set[str]:
     return set(SentinelChannel.from_transport_options)
 
 
+def is_configured(app: Any, setting: str, old_name: str) -> bool:
+    """Reports whether a setting comes from the application, and not from Celery's defaults."""
+    prefixed = f"{app.namespace}_{setting}"
+    names = setting, old_name, prefixed, prefixed.upper()
+    sources = app.conf.changes, app.loader.conf or {}, app._preconf
+    return any(name in source for source in sources for name in names)
+
+
+def without_transport(url: str) -> str:
+    """Removes the prefix that has kombu import the transport. kombu removes it only from a connection's first URL."""
+    return url and url.removeprefix("qserver.celery:Transport+")
+
+
 def broker_url(settings: Any) -> URL:
     """Merges a kombu connection's URLs, which are joined with semicolons, and its other settings. The URLs take precedence."""
-    urls = [URL.parse(url) for url in settings.alt or [settings.hostname]]
+    urls = [URL.parse(without_transport(url)) for url in settings.alt or [settings.hostname]]
     if len({url._replace(hosts=()) for url in urls}) > 1:
         raise ValueError("all qserver broker URLs must have the same credentials and options")
     url = urls[0]._replace(hosts=tuple(dict.fromkeys(host for url in urls for host in url.hosts)))

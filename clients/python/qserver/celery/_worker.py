@@ -16,6 +16,7 @@ from .._commands import describe
 from .._forks import call_job, resume
 from .._keeper import log
 from ..errors import Error
+from ._backend import surviving, wait_for_redis
 from ._backlog import Outbound, apply_batch, drop_if_lost, request_of, watch_batches
 from ._channel import Channel, Delivery
 from ._internals import check_worker
@@ -34,6 +35,13 @@ def adapt(worker: Any) -> None:
             check_worker()
             Transport.check_connection = False
             worker.consumer_cls = mix_in(Consumer, worker.consumer_cls)
+
+
+def check_adapted(worker: Any) -> None:
+    """Ends a worker that has imported the transport after worker_init. It would ack its tasks before they run."""
+    adapted = not Transport.check_connection
+    if not adapted and isinstance(worker.app.connection_for_read().transport, Transport):
+        raise SystemExit("qserver: the transport was imported too late: start the worker with --include qserver.celery")
 
 
 def _stopping() -> bool:
@@ -63,6 +71,7 @@ class Consumer(consumer.Consumer):
         if self.app.conf.get("worker_disable_prefetch"):  # Celery implements it only for Redis; with late acks, this is equivalent
             self.app.conf.worker_disable_prefetch = False
             self.prefetch_multiplier, self.initial_prefetch_count = 1, self.controller.max_concurrency or self.controller.concurrency
+        wait_for_redis(self.app, _stopping)
         for task in self.app.tasks.values():  # before the pool forks
             adapt_task(task, standard_pool=type(self.pool).__module__.startswith("celery."))
             watch_batches(task)
@@ -150,7 +159,10 @@ class Consumer(consumer.Consumer):
 
     def on_unknown_task(self, body: object, message: Delivery, exc: Exception) -> None:
         message.failure = f"NotRegistered: {exc}"
-        super().on_unknown_task(body, message, exc)
+        with surviving("report an unknown task"):
+            super().on_unknown_task(body, message, exc)
+        if not message.acknowledged:  # it is also malformed
+            message.reject()
 
     def on_invalid_task(self, body: object, message: Delivery, exc: Exception) -> None:
         message.failure = f"InvalidTaskError: {describe(exc)}"
@@ -230,6 +242,9 @@ def _guarded(on_apply: Callable[..., Any]) -> Callable[..., Any]:
             try:
                 return call_job(lambda: target(*args, **kwargs)) if message.started else None
             except BaseException as error:
+                if isinstance(error, Exception) and not isinstance(error, MemoryError):  # of the backend or an errback
+                    return ExceptionInfo()
+
                 killed = type(error).__name__ == "GreenletExit"
                 exited = isinstance(error, SystemExit) and not _stopping()  # a task's WorkerShutdown would end every worker in turn
                 if not killed and not exited and not isinstance(error, Exception):  # Celery's tracer lets MemoryError through
