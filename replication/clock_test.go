@@ -3,6 +3,8 @@ package replication
 import (
 	"testing"
 	"time"
+
+	"qserver/storage"
 )
 
 func TestSlaveClockOffset(t *testing.T) {
@@ -25,5 +27,23 @@ func TestSlaveClockOffset(t *testing.T) {
 		if !sl.clock.Measured() || (sl.clock.Ahead-tt.want).Abs() > time.Millisecond {
 			t.Errorf("%s: got %+v, want %v", name, sl.clock, tt.want)
 		}
+	}
+}
+
+// The master could not report a wrong clock if the slave sent it the corrected time.
+func TestSlaveReportsItsSystemClock(t *testing.T) {
+	st, err := storage.Open(t.TempDir(), storage.Options{Master: "master:1978", Sync: storage.SyncNever})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer st.Close()
+	st.Clock().Shift(2 * time.Hour)
+
+	s, c := &Slave{Store: st, sendsTimes: true}, new(connection)
+	now := time.Now()
+	s.noteHeartbeat(heartbeat{time: uint64(now.UnixMilli())}, c)
+	got := s.addTimes(ack{}, c)
+	if want := now.Add(time.Hour).UnixMilli(); min(got.sent, got.heartbeat.received) < want {
+		t.Errorf("a slave that is 2 h ahead sent %+v, want times after %d", got, want)
 	}
 }

@@ -145,7 +145,7 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 		case <-more:
 		case <-over:
 		case <-beat.C:
-			h := heartbeat{st.SyncedLSN(), uint64(records.Behind()), uint64(st.Now().UnixMilli())}
+			h := heartbeat{st.SyncedLSN(), uint64(records.Behind()), uint64(heartbeatTime(st))}
 			if err := sl.conn.stream(h.append(nil)); err != nil {
 				return err
 			}
@@ -178,7 +178,7 @@ func (m *Master) listen(st *storage.Store, sl *connectedSlave, records *replica.
 		if end := st.SyncedLSN(); have > end {
 			return fmt.Errorf("%w: an ack of record %d, but the last available record is %d", ErrFrame, have, end)
 		}
-		sl.measureClock(&a, st.Now())
+		sl.measureClock(&a, time.UnixMilli(heartbeatTime(st)))
 		more := sl.acked(&a.ack)
 		if more || sl.reads < queue.NewestFormat { // a slave that holds back the format must be seen even while idle
 			st.Retention().Retain(sl.name, a.durable)

@@ -1,23 +1,63 @@
 package storage
 
 import (
+	"slices"
 	"time"
 
 	"qserver/internal/wallclock"
+	"qserver/storage/queue"
 )
 
-// Locking: only expiryLocked needs the index lock (committer.mu). The clock is safe for concurrent use.
-
-// clockOf returns the clock of a cluster's node, or the system clock. consensus may be nil.
-func clockOf(consensus Consensus) *wallclock.Clock {
-	if node, ok := consensus.(interface{ Clock() *wallclock.Clock }); ok {
+// clockOf returns the clock of a cluster's node, or a new one for a master or slave.
+func clockOf(o *Options) *wallclock.Clock {
+	if node, ok := o.Consensus.(interface{ Clock() *wallclock.Clock }); ok {
 		return node.Clock()
 	}
-	return new(wallclock.Clock)
+
+	clock := new(wallclock.Clock)
+	clock.Shift(o.clockShift)
+	if o.Master != "" && o.Consensus == nil {
+		clock.Follow()
+	}
+	return clock
+}
+
+// Clock returns the clock behind Now. Package replication passes the master's time to it.
+func (s *Store) Clock() *wallclock.Clock { return s.wall }
+
+// useMastersClock is called when a master becomes a slave. It continues from its own time until it hears from its
+// successor. A cluster's node keeps the majority's time in either role.
+func (s *Store) useMastersClock() {
+	if s.opts.Consensus == nil {
+		now := s.Now()
+		s.wall.Follow()
+		s.wall.NoteRecord(now)
+	}
+}
+
+// useOwnClock reverses useMastersClock. It makes a first batch of overdue messages ready before any client can look for
+// them. The caller must not hold the index lock.
+func (s *Store) useOwnClock() {
+	if s.opts.Consensus == nil {
+		s.wall.TrustSystem()
+		if s.Master() != "" { // otherwise Start does it
+			s.timekeeper.runDue(false)
+		}
+	}
+}
+
+// noteMastersTime passes the time of the last enqueue among a master's records to the clock.
+func (s *Store) noteMastersTime(ops []queue.Op) {
+	for i := range slices.Backward(ops) {
+		if op := &ops[i]; op.Kind == queue.KindEnqueue {
+			s.wall.NoteRecord(time.UnixMilli(op.Enqueued))
+			return
+		}
+	}
 }
 
 // Now returns the time from which to compute deadlines such as PutRequest.Expire. It is the system's, except on a node
-// whose clock differs from the majority of its cluster.
+// whose clock differs from the majority of its cluster, and on a slave whose clock is ahead of its master's.
 func (s *Store) Now() time.Time { return s.wall.Now() }
 
 // Now is Store.Now.

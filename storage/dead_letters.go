@@ -144,3 +144,17 @@ func (s *Store) expireDead(ctx context.Context) error {
 	}
 	return nil
 }
+
+// oldDeadLetters returns the leading rows that died no later than limit, and whether a younger one follows. It skips
+// those that a wrong clock has dated after now, which could otherwise hold up the rest for years. Times are in Unix ms.
+func oldDeadLetters(rows []queue.Row, limit, now int64) (old []queue.Row, last bool) {
+	for _, row := range rows {
+		switch {
+		case row.More == nil || row.More.Died <= limit:
+			old = append(old, row)
+		case row.More.Died <= now:
+			return old, true
+		}
+	}
+	return old, false
+}

@@ -14,8 +14,10 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"qserver/internal/testsupport/testmode"
+	"qserver/internal/wallclock"
 	"qserver/storage"
 	"qserver/storage/replica"
 	"qserver/storage/ulog"
@@ -27,6 +29,8 @@ type modelReplica struct {
 	dir string
 	s   *storage.Store
 
+	clockShift time.Duration // how wrong its system clock is; corrected before a promotion
+
 	mu      sync.Mutex    // guards the fields below
 	backlog []replica.Run // written by the master, and not yet delivered
 	end     ulog.Position // of the last run that was added
@@ -34,7 +38,8 @@ type modelReplica struct {
 
 // replicaVerbs are what the replica does after a step of its master.
 var replicaVerbs = strings.Fields("all all all all all all lag lag lag lag lag lag some some some some " +
-	"checkpoint checkpoint checkpoint partial partial during during during restart crash peek peek")
+	"checkpoint checkpoint checkpoint partial partial during during during restart crash peek peek " +
+	"ahead ahead behind heartbeat heartbeat")
 
 func (p *modelReplica) add(run replica.Run) {
 	p.mu.Lock()
@@ -84,11 +89,45 @@ func (p *modelReplica) deliver(n int) error {
 	return p.s.ApplyMaster(&b)
 }
 
+// modelNode is a member of a fake cluster with a clock of its own.
+type modelNode struct {
+	*fakeConsensus
+	clock *wallclock.Clock
+}
+
+func (n modelNode) Clock() *wallclock.Clock { return n.clock }
+
+// tellTime gives the replica the time of its master, or of the majority.
+func (r *modelRun) tellTime() {
+	clock := r.replica.s.Clock()
+	if r.cluster == nil {
+		clock.NoteHeartbeat(time.Now())
+		return
+	}
+	clock.SetMajority(time.Now(), time.Now())
+	clock.SetDoubted(false)
+}
+
+// shiftReplica makes the replica's system clock wrong by d.
+func (r *modelRun) shiftReplica(d time.Duration) {
+	if r.cluster != nil { // a real node never trusts its clock without the majority's time
+		r.tellTime()
+	}
+	r.replica.clockShift = d
+	r.replica.s.Clock().Shift(d)
+}
+
 func (r *modelRun) openReplica() (err error) {
 	o := r.options()
 	o.Window = 1
 	if r.cluster == nil {
 		o.Master = testMaster
+		o = storage.WithClockShift(o, r.replica.clockShift)
+	} else {
+		node := modelNode{r.cluster, new(wallclock.Clock)}
+		node.clock.Shift(r.replica.clockShift)
+		node.clock.SetDoubted(r.replica.clockShift != 0)
+		o.Consensus = node
 	}
 	s, err := storage.Open(r.replica.dir, o)
 	if err == nil {
@@ -128,6 +167,12 @@ func (r *modelRun) stepReplica(op modelOp) error {
 		defer c.Close()
 		_, _, err := c.Peek([]byte(op.Queue))
 		return err
+	case "ahead":
+		r.shiftReplica(2 * time.Hour)
+	case "behind":
+		r.shiftReplica(-2 * time.Hour)
+	case "heartbeat":
+		r.tellTime()
 	case "restart":
 		return errors.Join(p.s.Close(), r.openReplica())
 	case "crash":
@@ -148,6 +193,7 @@ func (r *modelRun) promote(failover bool) error {
 	if err = errors.Join(err, r.collect(), p.deliver(math.MaxInt)); err != nil {
 		return err
 	}
+	r.shiftReplica(0)
 	r.s, p.s, r.dir, p.dir = p.s, r.s, p.dir, r.dir
 	if failover {
 		if err := errors.Join(storage.Abandon(p.s), r.openReplica()); err != nil {
@@ -223,7 +269,11 @@ func TestModelOfKnownCases(t *testing.T) {
 	for name, script := range map[string]string{
 		"a retry fails twice while it is cold": "put 0 all, nap 0 restart, get+faillater 0 all, nap 1 lag, get+faillater 5 checkpoint, " +
 			"nothing 0 all, nap 2 lag",
-		"a cold message gets a later TTL": "put 0 all, ttl 3 all, nap 0 checkpoint, get+ack 0 all, get+cas 5 all, switchover 0 lag, sleep 3 lag",
+		"a slave's clock is ahead": "delay 5 all, dedup 0 all, nothing 0 ahead, sleep 2 checkpoint, switchover 0 lag, dedup 0 lag",
+		"a slave starts with its clock ahead": "delay 5 all, dedup 0 all, nothing 0 ahead, nothing 0 crash, sleep 2 restart, " +
+			"switchover 0 lag, dedup 0 lag",
+		"a former master's clock is ahead": "delay 5 all, dedup 0 all, switchover 0 ahead, sleep 2 checkpoint, switchover 0 lag, dedup 0 lag",
+		"a cold message gets a later TTL":  "put 0 all, ttl 3 all, nap 0 checkpoint, get+ack 0 all, get+cas 5 all, switchover 0 lag, sleep 3 lag",
 		"a late retry hides the lane of a cold message": "putpri 5 all, delay 1 all, delay 5 all, nap 0 restart, get+faillater 0 lag, " +
 			"sleep 2 restart, nothing 0 all, get+ack 0 checkpoint, nothing 0 all",
 	} {

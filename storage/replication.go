@@ -115,6 +115,7 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 		s.unlockIndex()
 		return err
 	}
+	s.noteMastersTime(b.Ops[from:to])
 	for i := from; i < to; i++ {
 		op, r := &b.Ops[i], &b.Records[i]
 		s.stageHeadLocked(op, r.Head, r.Body)

@@ -15,10 +15,11 @@ var linkedShift string
 
 var processShift, _ = time.ParseDuration(linkedShift)
 
-// Clock is the system clock, except while that differs from the time of a cluster's majority. The zero value is the system clock, and is
-// trusted. A Clock is safe for concurrent use.
+// Clock is the system clock, except while that differs from the time of a cluster's majority, or is ahead of a slave's
+// master. The zero value is the system clock, and is trusted. A Clock is safe for concurrent use.
 type Clock struct {
-	majority atomic.Pointer[anchor] // nil: unknown
+	majority atomic.Pointer[anchor]     // nil: unknown
+	master   atomic.Pointer[masterTime] // nil: not a slave
 	doubted  atomic.Bool
 	margin   atomic.Int64 // see ExpiryMargin
 	shift    atomic.Int64
@@ -26,6 +27,8 @@ type Clock struct {
 
 // anchor ties a wall time to the monotonic clock, so that a step of the system clock does not move it.
 type anchor struct{ wall, at time.Time }
+
+func (a *anchor) advancedTo(at time.Time) time.Time { return a.wall.Add(at.Sub(a.at)) }
 
 // Now returns the current time.
 func (c *Clock) Now() time.Time {
@@ -43,19 +46,26 @@ func (c *Clock) Trusted() bool {
 // must come from time.Now.
 func (c *Clock) Read(at time.Time) (now time.Time, trusted bool) {
 	system := c.System(at)
-	majority, known := c.Majority(at)
-	switch {
-	case !known:
-		return system, !c.doubted.Load()
-	case system.Sub(majority).Abs() < Tolerance:
-		return system, true
+	if master := c.master.Load(); master != nil {
+		return master.read(system, at)
 	}
-	return majority, true
+
+	trusted = !c.doubted.Load() // read first, because a doubt is lifted only after the majority's time is set
+	majority, known := c.Majority(at)
+	if !known || system.Sub(majority).Abs() < Tolerance {
+		return system, trusted
+	}
+	return majority, trusted
 }
 
 // ExpiredUpTo returns the latest deadline that has certainly passed, in Unix ms. It is 0 while the clock is not trusted.
 func (c *Clock) ExpiredUpTo() int64 {
-	now, trusted := c.Read(time.Now())
+	at := time.Now()
+	if master := c.master.Load(); master != nil && master.source != unknown {
+		return master.advancedTo(at).UnixMilli()
+	}
+
+	now, trusted := c.Read(at)
 	if !trusted {
 		return 0
 	}
@@ -73,22 +83,23 @@ func (c *Clock) Majority(at time.Time) (now time.Time, known bool) {
 	if a == nil {
 		return time.Time{}, false
 	}
-	return a.wall.Add(at.Sub(a.at)), true
+	return a.advancedTo(at), true
 }
 
-// SetMajority records the majority's time. The clock is trusted from then on.
+// SetMajority records the majority's time.
 func (c *Clock) SetMajority(now, at time.Time) { c.majority.Store(&anchor{now.Round(0), at}) }
 
-// SetDoubted sets whether to distrust the system clock while the majority's time is unknown.
+// SetDoubted sets whether to distrust the time of a cluster's node.
 func (c *Clock) SetDoubted(doubted bool) { c.doubted.Store(doubted) }
 
-// TrustSystem forgets the majority's time, and any doubt.
+// TrustSystem forgets the majority's or master's time, and any doubt.
 func (c *Clock) TrustSystem() {
 	c.doubted.Store(false)
 	c.majority.Store(nil)
+	c.master.Store(nil)
 }
 
-// SetExpiryMargin records how far the system clock may be behind while it is doubted.
+// SetExpiryMargin records how far the time may be behind while it is doubted.
 func (c *Clock) SetExpiryMargin(d time.Duration) { c.margin.Store(int64(d)) }
 
 // ExpiryMargin returns what to add to an expiry time that was computed from an untrusted time, so that a correction does not shorten it.

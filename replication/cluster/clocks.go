@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"qserver/internal/wallclock"
@@ -21,12 +22,16 @@ import (
 const (
 	maxClockOffset     = time.Minute // a clock that is further from a time does not agree with it
 	clockTransferPause = time.Minute // limits the disruption if leadership keeps returning to a node with a wrong clock
+
+	// maxRememberedOffset is how far two nodes' majority's times may differ. Each can be off by a round trip.
+	maxRememberedOffset = wallclock.Tolerance + queryTimeout
 )
 
 // clockReport is a node's time, in Unix microseconds.
 type clockReport struct {
 	System   int64 `json:"system_us"`
 	Majority int64 `json:"majority_us,omitempty"` // 0: unknown
+	Disputed bool  `json:"disputed,omitempty"`    // the node doubts Majority
 
 	sent, received time.Time // by the node that asked; the report was made at an unknown moment between them
 }
@@ -48,6 +53,7 @@ func (r *clockReport) farOff() bool {
 type clockOffsets struct {
 	mu        sync.Mutex // held during a comparison
 	byAddress map[string]wallclock.Offset
+	disputed  atomic.Bool // the last majority's time was not upheld; lasts until the clocks agree
 }
 
 // Clock returns the clock of the node's store.
@@ -66,9 +72,11 @@ func (n *Node) WrongClocks() map[string]string {
 	reference := "the majority"
 	if _, known := n.clock.Majority(time.Now()); !known {
 		reference = "that of " + n.Address
+	} else if !n.clock.Trusted() {
+		reference = "the time that " + n.Address + " uses"
 	}
 	if !n.clock.Trusted() {
-		reference += "; nothing expires until a majority of the clocks agree"
+		reference += ", and either may be wrong; nothing expires until a majority of the clocks agree"
 	}
 	wrong := make(map[string]string)
 	for address, offset := range n.ClockOffsets() {
@@ -85,6 +93,7 @@ func (n *Node) reportClock() *clockReport {
 	report := &clockReport{System: n.clock.System(at).UnixMicro()}
 	if majority, known := n.clock.Majority(at); known {
 		report.Majority = majority.UnixMicro()
+		report.Disputed = n.offsets.disputed.Load()
 	}
 	return report
 }
@@ -149,56 +158,103 @@ func (r *clockRound) furthestAhead(now time.Time) (furthest time.Duration) {
 	return furthest
 }
 
-// majority returns the median of the voters' clocks, if a majority agrees with it. Missing readings leave a range of
-// possible medians, of which it takes the nearest to now. The time therefore moves only if a majority is ahead of it,
-// or a majority is behind.
-func (r *clockRound) majority(now time.Time) (median time.Time, agreed bool) {
-	if len(r.readings) < r.quorum {
-		return time.Time{}, false
-	}
+// medianRange returns how far the median of the voters' clocks is ahead of now. Missing readings, or an even number of
+// voters, leave a range. There must be a majority of readings.
+func (r *clockRound) medianRange(now time.Time) (least, most time.Duration) {
 	var offsets []time.Duration
 	for _, reading := range r.readings {
 		offsets = append(offsets, r.ahead(reading, reading.System, now))
 	}
 	slices.Sort(offsets)
-	median = now.Add(wallclock.Proven(offsets[len(offsets)-r.quorum], offsets[r.quorum-1]))
-	return median, r.agreeing(median) >= r.quorum
+	return offsets[len(offsets)-r.quorum], offsets[r.quorum-1]
+}
+
+// majority returns the median of the voters' clocks, if the readings determine it and a majority agrees with it. Of the
+// possible medians, it takes the nearest to now. The time therefore moves only if a majority is ahead of it, or a
+// majority is behind.
+func (r *clockRound) majority(now time.Time) (median time.Time, agreed bool) {
+	if len(r.readings) < r.quorum {
+		return time.Time{}, false
+	}
+
+	median = now.Add(wallclock.Proven(r.medianRange(now)))
+	least, most := r.medianRange(median)
+	return median, most-least < wallclock.Tolerance && r.agreeing(median) >= r.quorum
+}
+
+// upholds reports whether now, a majority's time from an earlier comparison, still holds. Some system clock must show
+// it, and a majority must not remember another. Setting a system clock changes no node's memory of that time. Pausing a
+// machine does, and two nodes cannot tell whose is wrong.
+func (r *clockRound) upholds(now time.Time) bool {
+	count, shown := 0, false
+	for _, reading := range r.readings {
+		shown = shown || r.ahead(reading, reading.System, now).Abs() <= maxRememberedOffset
+		differs := reading.Majority != 0 && r.ahead(reading, reading.Majority, now).Abs() > maxRememberedOffset
+		if !differs && !reading.Disputed {
+			count++
+		}
+	}
+	return shown && count >= r.quorum
 }
 
 // remembered returns the majority's time if a voter knows it from an earlier comparison, and otherwise now.
 func (r *clockRound) remembered(now time.Time) (_ time.Time, known bool) {
 	for _, reading := range r.readings {
-		if reading.Majority != 0 {
+		if reading.Majority != 0 && !reading.Disputed {
 			return now.Add(r.ahead(reading, reading.Majority, now)), true
 		}
 	}
 	return now, false
 }
 
-// compareClocks updates the node's clock and the offsets, given the responses of the other voters in peers. If the
-// majority's time is known or can be derived, the clock follows it. Otherwise, once a majority has responded, the clock
-// is doubted if any reading disagrees with it. It takes n.offsets.mu.
+// setClock sets the node's time, and whether to trust it. It returns the time at r.at. The caller holds n.offsets.mu.
+func (n *Node) setClock(r *clockRound) time.Time {
+	clock, disputed := &n.clock, &n.offsets.disputed
+	if r.alone { // a majority's time would only lag behind the system clock, as after a suspend
+		clock.TrustSystem()
+		disputed.Store(false)
+		return clock.System(r.at)
+	}
+
+	now, known := clock.Majority(r.at)
+	if !known {
+		now, known = r.remembered(clock.System(r.at))
+	}
+	median, agreed := r.majority(now)
+	if agreed {
+		now, known = median, true
+	}
+
+	complete := len(r.readings) >= r.quorum
+	answered := len(r.readings)+r.older >= r.quorum
+	if answered {
+		clock.SetExpiryMargin(r.furthestAhead(now))
+	}
+	if known && complete {
+		disputed.Store(!agreed && !r.upholds(now))
+	}
+
+	switch {
+	case known:
+		clock.SetMajority(now, r.at)
+		clock.SetDoubted(disputed.Load())
+	case complete:
+		clock.SetDoubted(true)
+	case answered:
+		// Among older nodes there may never be a majority of readings, so it is enough that none contradicts this node.
+		clock.SetDoubted(r.agreeing(now) < len(r.readings))
+	}
+	return now
+}
+
+// compareClocks updates the node's clock and the offsets, given the responses of the other voters in peers. It takes
+// n.offsets.mu.
 func (n *Node) compareClocks(peers []Peer) {
 	n.offsets.mu.Lock()
 	defer n.offsets.mu.Unlock()
 	round := n.newClockRound(peers)
-	now, known := n.clock.Majority(round.at)
-	if !known {
-		now, known = round.remembered(n.clock.System(round.at))
-	}
-	if median, agreed := round.majority(now); agreed {
-		now, known = median, true
-	}
-	switch {
-	case round.alone: // a majority's time would only lag behind the system clock, as after a suspend
-		n.clock.TrustSystem()
-	case known:
-		n.clock.SetMajority(now, round.at)
-	case len(round.readings)+round.older >= round.quorum:
-		n.clock.SetExpiryMargin(round.furthestAhead(now))
-		// Among older nodes there may never be a majority of readings, so it is enough that none contradicts this node.
-		n.clock.SetDoubted(round.agreeing(now) < len(round.readings))
-	}
+	now := n.setClock(&round)
+
 	offsets := make(map[string]wallclock.Offset)
 	for address, reading := range round.readings {
 		offsets[address] = n.offsets.byAddress[address].Update(round.ahead(reading, reading.System, now), round.at)

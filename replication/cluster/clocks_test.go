@@ -3,6 +3,7 @@ package cluster_test
 import (
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -285,5 +286,52 @@ func TestClockAheadAtStart(t *testing.T) {
 		}
 		g.leader().putExpiring("job", time.Hour, 0) // a duplicate
 		g.wantTimedJobs(timedJobs{ready: 1, delayed: 1})
+	})
+}
+
+// A paused VM stops both its system clock and its monotonic clock.
+func TestClockPausedWithTwoNodesLeft(t *testing.T) {
+	for _, pause := range []time.Duration{20 * time.Second, 75 * time.Second} {
+		t.Run(pause.String(), func(t *testing.T) {
+			simulateMembers(t, 3, func(g *group, leader *member, followers []*member) {
+				time.Sleep(3 * time.Second)
+				followers[1].end(true)
+				avoidTicks()
+				paused, _ := leader.now()
+				leader.setClock(-pause)
+				paused.Clock().SetMajority(time.Now().Add(-pause), time.Now())
+				time.Sleep(15 * time.Second)
+
+				other, _ := followers[0].now()
+				if a, b := paused.Clock().Trusted(), other.Clock().Trusted(); a || b {
+					g.t.Errorf("the paused clock is trusted: %v, the other: %v; want neither", a, b)
+				}
+				if got := paused.WrongClocks()[followers[0].at]; !strings.Contains(got, "either may be wrong") {
+					g.t.Errorf("the problem is %q, want it to doubt both clocks", got)
+				}
+
+				g.leader().putExpiring("job", 15*time.Second, 0)
+				g.leader().putExpiring("short", time.Second, 0)
+				followers[1].start()
+				time.Sleep(8 * time.Second)
+				g.wantTimedJobs(timedJobs{ready: 1, expired: 1})
+			})
+		})
+	}
+}
+
+func TestClocksOfTwoNodesDifferAtStart(t *testing.T) {
+	simulateMembers(t, 3, func(g *group, _ *member, _ []*member) {
+		for _, m := range g.all {
+			m.end(false)
+		}
+		g.all[0].setClock(-30 * time.Second)
+		g.all[0].start()
+		g.all[1].start()
+		time.Sleep(4 * time.Second)
+
+		if node, _ := g.leader().now(); node.Clock().Trusted() {
+			g.t.Error("the leader trusts one of two clocks that are 30 s apart")
+		}
 	})
 }

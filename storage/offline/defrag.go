@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"qserver/internal/wallclock"
 	"qserver/storage/checkpoint"
 	"qserver/storage/folder"
 	"qserver/storage/queue"
@@ -107,6 +108,9 @@ func trimLog(dir string, progress Progress) (err error) {
 	}
 	defer func() { err = errors.Join(err, log.Close()) }()
 	file.Follow(log)
+	if err := distrustReplicasClock(file); err != nil {
+		return err
+	}
 	retention.Follow(log, replica.NewStreams(log))
 	ix := queue.NewIndex()
 	if err := catchUp(file, ix, progress); err != nil {
@@ -120,6 +124,17 @@ func trimLog(dir string, progress Progress) (err error) {
 		return log.Seal()
 	}
 	return errors.Join(file.UnpinLog(), log.Release(retention.Needed(file.Base().Place)), log.Seal())
+}
+
+// distrustReplicasClock keeps a replay from dropping the dedup IDs of a slave or cluster node by this machine's clock.
+func distrustReplicasClock(file *checkpoint.File) error {
+	_, master, err := file.Role()
+	if master != "" {
+		clock := new(wallclock.Clock)
+		clock.Follow()
+		file.UseClock(clock)
+	}
+	return err
 }
 
 // hasReplicated reports whether dir has ever had a slave or a master, outside a cluster. The slaves file outlasts its entries.

@@ -84,7 +84,7 @@ func (ix *Index) ProposeBury(d Dying) Op {
 // proposeBury is ProposeBury without counting the dead letter in the statistics.
 func (ix *Index) proposeBury(d Dying) Op {
 	m, q := d.m, d.m.queue
-	f := &Fields{First: cmp.Or(m.firstDelivery(), d.last), Last: d.last, Died: ix.now, Error: d.error}
+	f := &Fields{First: cmp.Or(m.firstDelivery(), d.last), Last: d.last, Died: ix.timeOfDeath(q), Error: d.error}
 	if d.worker != "" && ix.Format() >= Format3 {
 		f.Worker = []byte(d.worker[:min(len(d.worker), MaxWorkerName)])
 	}

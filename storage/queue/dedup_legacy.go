@@ -45,9 +45,11 @@ func (d *dedupTable) seen(queue uint32, key []byte, now int64) bool {
 }
 
 // PruneDedup removes the expired dedup IDs of formats 1 and 2.
-func (ix *Index) PruneDedup() {
-	d := &ix.dedup
-	for first, ok := d.order.Min(); ok && first.until <= ix.now; first, ok = d.order.Min() {
+func (ix *Index) PruneDedup() { ix.dedup.prune(ix.now) }
+
+// prune removes the IDs that have expired by now, in Unix ms.
+func (d *dedupTable) prune(now int64) {
+	for first, ok := d.order.Min(); ok && first.until <= now; first, ok = d.order.Min() {
 		it, _ := d.order.PopMin()
 		if d.until[it.key] == it.until {
 			delete(d.until, it.key)

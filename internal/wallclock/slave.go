@@ -1,0 +1,52 @@
+package wallclock
+
+import "time"
+
+// masterTime is what a slave knows of its master's time. It errs on the early side, by the time that the news took to
+// arrive.
+//
+// A slave cannot undo making a delayed message ready, or deleting a dedup ID. Clock.Read therefore returns the earlier
+// of the two servers' times, so that neither clock alone ends a delay. Clock.ExpiredUpTo returns the master's, so that
+// dedup IDs do not pile up on a slave whose clock is behind.
+type masterTime struct {
+	anchor
+	source source
+}
+
+// source is where a masterTime comes from. It is never replaced by one from a lower source.
+type source int
+
+const (
+	unknown source = iota
+	fromRecord
+	fromHeartbeat
+)
+
+// Follow makes c the clock of a slave, until TrustSystem. It is not trusted before it has learned the master's time.
+func (c *Clock) Follow() { c.master.Store(new(masterTime)) }
+
+// NoteHeartbeat tells a slave's clock the time at which its master sent a heartbeat. Other clocks ignore it.
+func (c *Clock) NoteHeartbeat(sent time.Time) { c.noteMaster(sent, fromHeartbeat) }
+
+// NoteRecord tells a slave's clock the time at which its master wrote a record. Other clocks ignore it. Records stand
+// in until the first heartbeat, which a busy master may not send for long.
+func (c *Clock) NoteRecord(written time.Time) { c.noteMaster(written, fromRecord) }
+
+func (c *Clock) noteMaster(now time.Time, from source) {
+	for old := c.master.Load(); old != nil && old.source <= from; old = c.master.Load() {
+		if c.master.CompareAndSwap(old, &masterTime{anchor{now.Round(0), time.Now()}, from}) {
+			return
+		}
+	}
+}
+
+// read is Clock.Read for a slave whose system clock shows system.
+func (m *masterTime) read(system, at time.Time) (now time.Time, trusted bool) {
+	if m.source == unknown {
+		return system, false
+	}
+	if master := m.advancedTo(at); system.Sub(master) >= Tolerance {
+		return master, true
+	}
+	return system, true
+}

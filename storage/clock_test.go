@@ -1,0 +1,90 @@
+package storage_test
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"qserver/storage"
+	"qserver/storage/settings"
+)
+
+// The slave gets records, but no heartbeat, as from a busy master.
+func TestSlaveWithWrongClockKeepsOnlyLiveDedupIDs(t *testing.T) {
+	for _, format := range []int{2, 4} {
+		for _, shift := range []time.Duration{2 * time.Hour, -2 * time.Hour} {
+			synctest.Test(t, func(t *testing.T) {
+				o := modelOptions()
+				o.MaxFormat = format
+				master := open(t, t.TempDir(), o)
+				master.Retention().Retain("2", 0)
+				o.Master = testMaster
+				slave := &modelReplica{s: open(t, t.TempDir(), storage.WithClockShift(o, shift))}
+				c := master.NewSession()
+				defer c.Close()
+
+				for i := range 3 {
+					time.Sleep(3 * time.Minute)
+					putReq(t, c, "q", storage.PutRequest{Dedup: fmt.Append(nil, i)})
+					if err := errors.Join(slave.fetch(master), slave.deliver(math.MaxInt), slave.s.Checkpoint(t.Context())); err != nil {
+						t.Fatal(err)
+					}
+				}
+
+				time.Sleep(2 * time.Second)
+				if rows := storage.DedupRows(slave.s); rows[0]+rows[1] != 1 {
+					t.Errorf("format %d, shift %v: the slave's tree has %v dedup IDs, want 1", format, shift, rows)
+				}
+				if got, want := storage.LegacyDedupBytes(slave.s), storage.LegacyDedupBytes(master); got != want {
+					t.Errorf("format %d, shift %v: dedup IDs take %d bytes of the slave's memory, want %d", format, shift, got, want)
+				}
+			})
+		}
+	}
+}
+
+func TestDeadTTLWithDoubtedClock(t *testing.T) {
+	for name, tt := range map[string]struct {
+		shift     time.Duration
+		deadAtEnd int64
+	}{
+		"this clock is behind":   {-2 * time.Hour, 0},
+		"another clock is ahead": {0, 1}, // its dead letter stays, but does not hold up the next
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := open(t, t.TempDir(), modelOptions())
+			err := s.ChangeSettings(settings.Scope{Name: "q"}, func(v *settings.Values) error { return v.Parse("dead_ttl", "2m") })
+			if err != nil {
+				t.Fatal(err)
+			}
+			c := s.NewSession()
+			defer c.Close()
+			bury := func() {
+				put(t, c, "q", "job")
+				pick := storage.Pick{Receipt: reserve(t, c, storage.ReserveOptions{}).Receipt}
+				if err := errors.Join(c.Fail([]byte("q"), pick, storage.Failure{How: storage.Bury}), c.Commit()); err != nil {
+					t.Fatal(err)
+				}
+			}
+
+			clock := s.Clock()
+			clock.Shift(tt.shift)
+			clock.SetExpiryMargin(2 * time.Hour)
+			clock.SetDoubted(true)
+			bury()
+			clock.Shift(0)
+			clock.SetDoubted(false)
+			bury()
+
+			for i, want := range []int64{2, tt.deadAtEnd} {
+				time.Sleep(100 * time.Second)
+				if q, _ := s.Queue([]byte("q")); q.Dead != want {
+					t.Errorf("%s: %d dead letters after %d s, want %d", name, q.Dead, 100*(i+1), want)
+				}
+			}
+		})
+	}
+}
