@@ -2,6 +2,7 @@ package api
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -97,7 +98,7 @@ func (a *actionRequest) state() string {
 }
 
 // request validates a and converts it into the store's request for the given queue.
-func (a *actionRequest) request(st Store, queue string) (request storage.ActionRequest, err error) {
+func (a *actionRequest) request(ctx context.Context, st Store, queue string) (request storage.ActionRequest, err error) {
 	f := storage.MessageFilter{Text: a.Filter.Text, IDs: a.IDs}
 	state, err := parseState(a.state(), &f)
 	if err != nil {
@@ -161,7 +162,7 @@ func (a *actionRequest) request(st Store, queue string) (request storage.ActionR
 	if a.Filter.Error == nil {
 		return request, nil
 	}
-	err = chooseError(st, queue, *a.Filter.Error, &request.Filter)
+	err = chooseError(ctx, st, queue, *a.Filter.Error, &request.Filter)
 	if (a.Expect != nil || a.Selection != "") && errors.Is(err, errNoError) {
 		err = &storage.ChangedError{Now: 0}
 	}
@@ -263,7 +264,7 @@ func startAction(r *request) error {
 		}
 		body.Do, body.State = "delete", apitypes.Live
 	}
-	request, err := body.request(r.store, r.of.Name)
+	request, err := body.request(r.Context(), r.store, r.of.Name)
 	if err != nil {
 		return err
 	}

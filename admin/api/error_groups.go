@@ -1,9 +1,7 @@
 package api
 
 import (
-	"errors"
 	"fmt"
-	"slices"
 
 	"qserver/internal/apitypes"
 	"qserver/storage"
@@ -67,50 +65,4 @@ func listErrors(r *request) error {
 		p.write("errors", func(g *errorGroupJSON) any { return g })
 	}
 	return err
-}
-
-var errNoError = notFound{errors.New("no dead message in this queue has this error")}
-
-// chooseError makes f select dead letters by error. The text of a listed group selects exactly that group. Otherwise
-// "HTTP ‹n›" selects the groups of every status code, "https:‹path›" those of every host, and a literal error selects
-// the messages that have it, including those that an earlier release grouped without its code or host.
-func chooseError(st Store, queue, message string, f *storage.MessageFilter) error {
-	if f.Retrying {
-		chooseRetryError(st, queue, message, f)
-		return nil
-	}
-	var listed, pattern, literal []uint64
-	others := false // there are errors without a group of their own
-	grouped := text(storage.ErrorText(message))
-	earlier := storage.EarlierErrorTexts(grouped)
-	err := st.ErrorGroups([]byte(queue), func(g storage.ErrorGroup) {
-		switch name := text(g.Text); {
-		case name == message:
-			listed = append(listed, g.Group)
-		case storage.ErrorPattern(name) == message, slices.Contains(storage.EarlierErrorTexts(name), message):
-			pattern = append(pattern, g.Group)
-		case name == grouped, slices.Contains(earlier, name):
-			literal = append(literal, g.Group)
-		}
-		others = others || g.Group == 0
-	})
-	if err != nil {
-		return err
-	}
-	f.HasGroup = true
-	groups := listed
-	if groups == nil {
-		groups = pattern
-	}
-	if groups == nil {
-		groups = literal
-		f.Error = message
-	}
-	if groups != nil {
-		f.Group = groups[0]
-		f.MoreGroups = append(f.MoreGroups, groups[1:]...)
-	} else if !others {
-		return errNoError
-	}
-	return nil
 }

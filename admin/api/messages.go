@@ -160,7 +160,7 @@ func (r *request) matching(query url.Values, turn *turns.Turns, look func(storag
 	}
 	return r.inTurn(turn, func() (err error) {
 		if f.HasGroup {
-			err = chooseError(r.store, r.of.Name, query.Get("error"), &f)
+			err = chooseError(r.Context(), r.store, r.of.Name, query.Get("error"), &f)
 		}
 		if err == nil {
 			err = look(state, f)

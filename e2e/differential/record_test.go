@@ -145,14 +145,20 @@ func checkAttempt(r *run, got apitypes.Attempt, want notedAttempt) {
 func checkClassFigures(r *run, logged []apitypes.Attempt) {
 	type totals struct {
 		succeeded, failed int64
+		skipped           int64
 		runMS             float64
 	}
 	byClass := map[string]totals{}
 	for _, a := range logged {
 		sum := byClass[a.Class]
 		switch a.Outcome {
-		case apitypes.OutcomeSkipped, apitypes.OutcomeReleased:
+		case apitypes.OutcomeReleased:
 			continue
+		case apitypes.OutcomeSkipped:
+			if a.Error == "acked_early" {
+				continue
+			}
+			sum.skipped++
 		case apitypes.OutcomeSucceeded:
 			sum.succeeded++
 			sum.runMS += a.RunMS
@@ -170,6 +176,9 @@ func checkClassFigures(r *run, logged []apitypes.Attempt) {
 	}
 	for _, c := range list.Classes {
 		want := byClass[c.Class]
+		if c.Skipped != want.skipped {
+			r.Errorf("%s has %d skipped jobs, want %d", c.Class, c.Skipped, want.skipped)
+		}
 		if c.Succeeded != want.succeeded || c.Failed != want.failed || math.Abs(c.RunMeanMS*float64(c.Succeeded)-want.runMS) > 0.1 {
 			r.Errorf("%s has %+v, want %+v", c.Class, c.ClassFigures, want)
 		}

@@ -1,0 +1,109 @@
+package api
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"qserver/storage"
+	"qserver/storage/queue"
+)
+
+var errNoError = notFound{errors.New("no dead message in this queue has this error")}
+
+// errorReading is one way to understand the text of an error selector.
+type errorReading struct {
+	listed   []uint64 // the listed groups that it selects
+	unlisted uint64   // the group that it selects among the "other errors"
+	pattern  string   // see MessageFilter.UnlistedPattern
+	literal  string   // see MessageFilter.Error
+}
+
+// apply adds the reading to f. hasOthers reports whether the queue has "other errors".
+func (e *errorReading) apply(f *storage.MessageFilter, hasOthers bool) {
+	groups := e.listed
+	if hasOthers && !slices.Contains(groups, 0) {
+		groups = append(groups, e.unlisted)
+		f.Unlisted = true
+		f.UnlistedPattern = e.pattern
+	}
+
+	f.HasGroup = true
+	f.Group = groups[0]
+	f.MoreGroups = append(f.MoreGroups, groups[1:]...)
+	f.Error = e.literal
+}
+
+// chooseError makes f select dead letters by error, whether or not their group is listed. The text of a group selects
+// exactly that group. Otherwise "HTTP ‹n›" selects the groups of every status code, "https:‹path›" those of every host,
+// and a literal error selects the messages that have it, including those that an earlier release grouped without its
+// code or host.
+func chooseError(ctx context.Context, st Store, name, message string, f *storage.MessageFilter) error {
+	if f.Retrying {
+		chooseRetryError(st, name, message, f)
+		return nil
+	}
+
+	readings, hasOthers, err := errorReadings(st, name, message)
+	if err != nil {
+		return err
+	}
+
+	for _, reading := range readings {
+		found := reading.listed != nil
+		if !found && hasOthers {
+			if found, err = reading.matchesUnlisted(ctx, st, name); err != nil {
+				return err
+			}
+		}
+		if found {
+			reading.apply(f, hasOthers)
+			return nil
+		}
+	}
+	return errNoError
+}
+
+// errorReadings returns the readings of message in the order of their precedence.
+func errorReadings(st Store, name, message string) (readings []errorReading, hasOthers bool, err error) {
+	class, group := queue.GroupOf([]byte(message))
+	exact := errorReading{unlisted: queue.GroupNumber([]byte(message))}
+	pattern := errorReading{unlisted: exact.unlisted, pattern: message}
+	literal := errorReading{unlisted: group, literal: message}
+
+	grouped := text(string(class))
+	earlier := storage.EarlierErrorTexts(grouped)
+	err = st.ErrorGroups([]byte(name), func(g storage.ErrorGroup) {
+		switch shown := text(g.Text); {
+		case shown == message:
+			exact.listed = append(exact.listed, g.Group)
+		case storage.MatchesErrorPattern(shown, message):
+			pattern.listed = append(pattern.listed, g.Group)
+		case shown == grouped, slices.Contains(earlier, shown):
+			literal.listed = append(literal.listed, g.Group)
+		}
+		hasOthers = hasOthers || g.Group == 0
+	})
+
+	if exact.listed == nil && !strings.Contains(message, "‹") { // without a mask, the other readings add only scans
+		return []errorReading{literal}, hasOthers, err
+	}
+	return []errorReading{exact, pattern, literal}, hasOthers, err
+}
+
+// matchesUnlisted reads a queue's dead letters until it finds one that e selects.
+func (e *errorReading) matchesUnlisted(ctx context.Context, st Store, name string) (bool, error) {
+	var f storage.MessageFilter
+	e.apply(&f, true)
+
+	for after := ""; ctx.Err() == nil; {
+		page, err := st.Messages([]byte(name), storage.Dead, f, after, 1)
+		found := len(page.Messages) > 0
+		if err != nil || found || page.Next == "" {
+			return found, err
+		}
+		after = page.Next
+	}
+	return false, ctx.Err()
+}
