@@ -238,18 +238,29 @@ func (r *Recorder) load() {
 	if damaged > 0 {
 		r.log.Warn("skipped corrupt parts of the history", "parts", damaged)
 	}
-	r.unsaved[0] = finishFrame(append(make([]byte, frameHead), magic...))
+	r.save(0, finishFrame(append(make([]byte, frameHead), magic...)))
 }
 
-// write is the goroutine that flushes unsaved frames once a minute. After r.stop, it flushes once more and closes the
-// file.
+// save queues a frame for the next flush. The caller must hold r.mu.
+func (r *Recorder) save(offset int64, frame []byte) {
+	r.unsaved[offset] = frame
+	select {
+	case r.changed <- struct{}{}:
+	default:
+	}
+}
+
+// write is the goroutine that flushes frames once a minute, while there are any. After r.stop, it flushes once more and
+// closes the file.
 func (r *Recorder) write() {
 	defer close(r.written)
-	tick := time.NewTicker(time.Minute)
-	defer tick.Stop()
 	for open, failed := true, false; open; {
 		select {
-		case <-tick.C:
+		case <-r.changed:
+		case <-r.stopped:
+		}
+		select {
+		case <-time.After(time.Minute):
 		case <-r.stopped:
 			open = false
 		}
@@ -279,7 +290,7 @@ func (r *Recorder) flush() (err error) {
 	defer r.mu.Unlock()
 	for offset, frame := range frames {
 		if r.unsaved[offset] == nil {
-			r.unsaved[offset] = frame
+			r.save(offset, frame)
 		}
 	}
 	return err

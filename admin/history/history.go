@@ -40,6 +40,7 @@ type Recorder struct {
 	stop    func()
 	stopped chan struct{} // closed by stop, to make the writing goroutine exit
 	written chan struct{} // closed when that goroutine has exited
+	changed chan struct{} // tells that goroutine that there are unsaved frames
 	fileErr error         // of closing the file
 
 	spare []counters // buffer for the next sample; only Run uses it
@@ -78,6 +79,7 @@ func newRecorder(f file, log *slog.Logger) *Recorder {
 		unsaved: make(map[int64][]byte),
 		tracked: []tracker{total: newTracker(""), server: newTracker("")},
 		stopped: make(chan struct{}),
+		changed: make(chan struct{}, 1),
 		written: make(chan struct{}),
 	}
 	r.stop = sync.OnceFunc(func() { close(r.stopped) })
@@ -160,7 +162,7 @@ func (r *Recorder) Mark(text, by string) (Mark, error) {
 	}
 	r.marks = append(r.marks, m)
 	r.marks = r.marks[max(0, len(r.marks)-marksKept):]
-	r.unsaved[markOffset(m.Number)] = m.encode()
+	r.save(markOffset(m.Number), m.encode())
 	r.mu.Unlock()
 	if r.shared != nil && r.shared.Marks.Add(m.entry()) {
 		_ = r.shared.Marks.Commit() // after a failure, the next start publishes it from the file

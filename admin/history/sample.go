@@ -32,6 +32,7 @@ type tracker struct {
 	peak float32 // its highest score, which decays over time
 
 	// The remaining fields are updated by each sample.
+	exists bool // the store has the queue
 	now    values
 	seen   storage.QueueTimes                    // the store's cumulative histograms
 	timed  bool                                  // seen is known
@@ -53,9 +54,11 @@ type candidate struct {
 // for the first sample. Only one goroutine may sample. It takes r.mu, but never holds it while calling s. s.EachQueue
 // must list the queues sorted by name.
 func (r *Recorder) sample(s Source, now time.Time, passed time.Duration) {
+	_, threshold := r.vacancy()
 	for index := range r.tracked {
 		t := &r.tracked[index]
 		t.now = values{}
+		t.exists = false
 		t.timed = t.timed && passed > 0
 	}
 
@@ -66,7 +69,6 @@ func (r *Recorder) sample(s Source, now time.Time, passed time.Duration) {
 
 	queues := r.spare[:0]
 	before := r.queues
-	threshold := r.threshold()
 	var candidates []candidate
 	s.EachQueue("", func(q *storage.QueueStats) bool {
 		for len(before) > 0 && before[0].name < q.Name {
@@ -82,6 +84,7 @@ func (r *Recorder) sample(s Source, now time.Time, passed time.Duration) {
 		sums[oldest] = max(sums[oldest], v[oldest])
 		if index, ok := r.indexes[q.Name]; ok {
 			r.tracked[index].now = v
+			r.tracked[index].exists = true
 		} else if score := v.score(float32(passed.Seconds())); score > threshold {
 			candidates = append(candidates, candidate{q.Name, score, v, !known && passed > 0})
 			if len(candidates) == 2*maxQueues {
@@ -228,25 +231,36 @@ func best(candidates []candidate) []candidate {
 	return candidates[:min(len(candidates), maxQueues)]
 }
 
-// threshold returns the score that a queue must exceed to be tracked, or -1 while trackers are available. Once all are
-// in use, it is twice the peak of the quietest queue. Without that margin, two queues could keep evicting each other,
-// and neither would have a history.
-func (r *Recorder) threshold() float32 {
+// vacancy returns the index for the next tracked queue, and the score that the queue must exceed, or -1 if any will do.
+//
+// A full table gives up its quietest queue, for twice its peak. Without that margin, two queues could keep evicting each
+// other, and neither would have a history. Removed queues may return, as that of a nightly job does, but give way to
+// any other while they take over half of the table.
+func (r *Recorder) vacancy() (index int, threshold float32) {
 	if len(r.tracked) < firstQueue+maxQueues {
-		return -1
+		return len(r.tracked), -1
 	}
-	return 2 * r.tracked[r.quietest()].peak
-}
 
-// quietest returns the index of the tracked queue with the lowest peak score. At least one queue must be tracked.
-func (r *Recorder) quietest() int {
-	index := firstQueue
+	quietest := firstQueue
+	var removed, quietestRemoved int
 	for i := firstQueue; i < len(r.tracked); i++ {
-		if r.tracked[i].peak < r.tracked[index].peak {
-			index = i
+		t := &r.tracked[i]
+		if t.peak < r.tracked[quietest].peak {
+			quietest = i
 		}
+		if t.exists {
+			continue
+		}
+		if removed == 0 || t.peak < r.tracked[quietestRemoved].peak {
+			quietestRemoved = i
+		}
+		removed++
 	}
-	return index
+
+	if removed > maxQueues/2 {
+		return quietestRemoved, -1
+	}
+	return quietest, 2 * r.tracked[quietest].peak
 }
 
 // admit starts tracking the candidates above the threshold, and evicts the quietest queues if necessary. candidates
@@ -255,23 +269,24 @@ func (r *Recorder) admit(candidates []candidate) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, c := range candidates {
-		if c.score <= r.threshold() {
+		index, threshold := r.vacancy()
+		if c.score <= threshold {
 			return
 		}
-		index := len(r.tracked)
-		if index < firstQueue+maxQueues {
+
+		if index == len(r.tracked) {
 			r.tracked = append(r.tracked, tracker{})
 		} else {
-			index = r.quietest()
 			delete(r.indexes, r.tracked[index].name)
 		}
 		t := newTracker(c.name)
 		t.peak = c.score
+		t.exists = true
 		t.now = c.now
 		t.timed = c.created
 		r.tracked[index] = t
 		r.indexes[c.name] = index
-		r.unsaved[nameOffset(index)] = finishFrame(append(make([]byte, frameHead), c.name...))
+		r.save(nameOffset(index), finishFrame(append(make([]byte, frameHead), c.name...)))
 	}
 }
 
@@ -311,7 +326,7 @@ func (r *Recorder) record(over Range, seconds float32) {
 		}
 	}
 	offset := slotOffset(over, i)
-	r.unsaved[offset] = s.encode(r.unsaved[offset][:0])
+	r.save(offset, s.encode(r.unsaved[offset][:0]))
 	more := failuresOffset(over, i)
-	r.unsaved[more] = s.encodeFailures(r.unsaved[more][:0], r.unsaved[offset])
+	r.save(more, s.encodeFailures(r.unsaved[more][:0], r.unsaved[offset]))
 }
