@@ -171,6 +171,7 @@ func TestDescription(t *testing.T) {
 		t.Errorf("uncounted retries are not marked as partial: %s", uncounted.Body)
 	}
 	for _, end := range []func(name []byte) error{
+		func(name []byte) error { return worker.AckSkipped(name, storage.Pick{}, nil) },
 		func(name []byte) error { return worker.AckFailed(name, storage.Pick{}, []byte("boom")) },
 		func(name []byte) error { return worker.Fail(name, storage.Pick{}, storage.Failure{How: storage.Bury}) },
 		func(name []byte) error { return worker.Release(name, storage.Pick{}, time.Hour) },

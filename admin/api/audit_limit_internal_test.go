@@ -1,0 +1,35 @@
+package api
+
+import (
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestAuditStaysBounded(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "audit")
+	for _, name := range []string{path, path + ".1"} {
+		if err := os.WriteFile(name, []byte(strings.Repeat(" ", auditFileSize-10)+"\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	a := OpenAudit(path, slog.New(slog.DiscardHandler))
+	defer a.Close()
+	for range 2*changesKept - 1 {
+		a.keepLocked(new(auditEntry))
+	}
+
+	a.Add(Change{Do: "pause"})
+	a.Add(Change{Do: "resume"})
+	if got, want := len(a.all), changesKept+1; got != want {
+		t.Errorf("%d entries are in memory after one beyond the limit, want %d", got, want)
+	}
+	if files, _ := filepath.Glob(path + "*"); len(files) != 2 {
+		t.Errorf("the files are %q, want two", files)
+	}
+	if text, err := os.ReadFile(path); len(text) > 1000 || !strings.Contains(string(text), "resume") {
+		t.Errorf("the current file has %d bytes (%v), want only new entries", len(text), err)
+	}
+}
