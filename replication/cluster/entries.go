@@ -90,6 +90,17 @@ func (t *entries) forget(i int) {
 	t.list[i].data = nil
 }
 
+// after returns the size of the data, and the number, of the entries that follow index.
+func (t *entries) after(index uint64) (bytes int64, count int) {
+	for i, e := range t.list {
+		if t.first+uint64(i) > index {
+			bytes += int64(e.size)
+			count++
+		}
+	}
+	return bytes, count
+}
+
 // excess returns how many of the oldest entries must be dropped to leave at most keepBytes bytes and maxEntries
 // entries. It never counts the last entry, or one after the index `to`.
 func (t *entries) excess(to uint64, keepBytes int64) (n int) {

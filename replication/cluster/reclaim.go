@@ -43,7 +43,7 @@ func (n *Node) snapshotLoop() {
 			n.Log.Warn("cannot compact the Raft log", "error", err)
 		}
 		if n.entries.grown(n.entries.scaled(every), maxEntries/8) {
-			if err := n.raft.Load().Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
+			if err := n.raft.Load().Snapshot().Error(); err != nil { // also after a start, until an entry is applied
 				n.Log.Debug("cannot truncate the Raft log; retrying", "error", err)
 				continue
 			}

@@ -49,3 +49,29 @@ func TestIdleNodesShortenRaftLog(t *testing.T) {
 		}
 	})
 }
+
+// After a start, Raft cannot take a snapshot until a leader has told it what is committed.
+func TestDueSnapshotWaitsForALeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGroup(t, 3, storage.SyncEnqueue, *seed)
+		time.Sleep(10 * time.Second)
+		for _, m := range g.all {
+			m.end(false)
+		}
+
+		g.all[0].start()
+		time.Sleep(5 * time.Second)
+		node, _ := g.all[0].now()
+		before := node.SnapshotIndex()
+		node.MakeSnapshotDue()
+		time.Sleep(5 * time.Second)
+
+		g.all[1].start()
+		g.all[2].start()
+		g.leader()
+		time.Sleep(10 * time.Second)
+		if got := node.SnapshotIndex(); got == before {
+			t.Errorf("after the election, the last snapshot is still at index %s, want a later one", got)
+		}
+	})
+}
