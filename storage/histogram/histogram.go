@@ -3,6 +3,7 @@
 package histogram
 
 import (
+	"math"
 	"sync/atomic"
 	"time"
 )
@@ -87,19 +88,23 @@ func (c *Counts[T]) Quantile(q float64) time.Duration {
 
 // Shared is a histogram that is safe for concurrent use. The zero value is empty.
 type Shared struct {
-	sum     atomic.Int64 // nanoseconds
+	sum     atomic.Uint64 // nanoseconds, as the bits of a float64; see Counts.Sum
 	buckets [Buckets]atomic.Uint64
 }
 
 // Add counts d n times.
 func (s *Shared) Add(d time.Duration, n uint64) {
-	s.sum.Add(int64(d) * int64(n))
+	for added := false; !added; {
+		old := s.sum.Load()
+		sum := math.Float64frombits(old) + float64(d)*float64(n)
+		added = s.sum.CompareAndSwap(old, math.Float64bits(sum))
+	}
 	s.buckets[bucket(d)].Add(n)
 }
 
 // Counts returns what was counted so far.
 func (s *Shared) Counts() (c Counts[uint64]) {
-	c.Sum = time.Duration(s.sum.Load()).Seconds()
+	c.Sum = math.Float64frombits(s.sum.Load()) / float64(time.Second)
 	for i := range s.buckets {
 		c.Buckets[i] = s.buckets[i].Load()
 	}

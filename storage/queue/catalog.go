@@ -8,7 +8,7 @@ type catalog struct {
 	names      map[string]*Queue // includes queues that are only staged or awaited
 	nums       map[uint32]*Queue // queues whose creation is applied
 	sorted     sortedSet[*Queue] // the queues of nums, by name
-	nextNum    uint32            // number of the next queue to be proposed
+	nextNum    uint32            // where takeNum continues
 	forgetFrom string            // ProposeForget continues after this name
 	forgotten  Totals            // of forgotten queues
 	all        Totals            // of all queues, including the forgotten ones
@@ -47,9 +47,9 @@ func (c *catalog) dropUncreated(q *Queue) {
 }
 
 func (c *catalog) applyCreate(op *Op) {
-	c.nextNum = max(c.nextNum, op.Queue+1)
 	q := c.names[string(op.Name)]
-	if q == nil || q.Num != op.Queue {
+	if q == nil || q.Num != op.Queue { // another node proposed it
+		c.nextNum = op.Queue + 1
 		q = &Queue{Name: string(op.Name), Num: op.Queue}
 		c.addName(q)
 	}

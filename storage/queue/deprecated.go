@@ -26,7 +26,7 @@ func (ix *Index) ProposeDelivery(r *Reservation) (op Op, ok bool) {
 		return Op{}, false
 	}
 	r.counted = true
-	r.Msg.Deliveries++
+	r.Msg.Deliveries = oneMoreAttempt(r.Msg.Deliveries)
 	return r.Msg.proposeCount(nil), true
 }
 

@@ -59,6 +59,8 @@ type ruleTable struct {
 	version  uint32                      // incremented by each change, which invalidates the queues' cached rules
 	gates
 
+	forgetFrom string // ProposeForget continues at this prefix
+
 	repeaters repeaters // here because only queues with rules have suspects
 }
 
@@ -263,11 +265,6 @@ func (t *ruleTable) own(of settings.Scope) settings.Values {
 		}
 	}
 	return settings.Values{}
-}
-
-// hasOwnSettings reports whether something is set for the queue of this name itself.
-func (t *ruleTable) hasOwnSettings(name string) bool {
-	return t.own(settings.Scope{Name: name}).Has != 0
 }
 
 // Scopes returns the given scope, followed by the patterns that apply to it. Each overrides those after it.

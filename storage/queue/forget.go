@@ -1,0 +1,83 @@
+package queue
+
+import "qserver/storage/settings"
+
+// queuesScan is the maximum number of queues that one call of ProposeForget or OldDead examines.
+const queuesScan = 5000
+
+// ProposeForget returns up to limit Ops that delete what has been unused since before, in Unix ms: empty queues, and
+// settings that consist of an ended pause. Queues that are paused, or have waiters or other settings of their own, are
+// kept. Each call continues where the last one stopped.
+func (ix *Index) ProposeForget(before int64, limit int) []Op {
+	var ops []Op
+	for _, of := range ix.obsoletePatterns(before, limit/2) {
+		ops = append(ops, ix.ProposeSettings(of, settings.Values{}))
+	}
+
+	n, last := 0, ""
+	ix.Queues(ix.catalog.forgetFrom, func(q *Queue) bool {
+		n++
+		last = q.Name
+		q.lastUsed = min(q.lastUsed, ix.now) // the clock may have been ahead
+		if op, ok := ix.proposeForgetQueue(q, before); ok {
+			ops = append(ops, op)
+		}
+		return n < queuesScan && len(ops) < limit
+	})
+
+	if n < queuesScan && len(ops) < limit {
+		last = "" // that was the last queue
+	}
+	ix.catalog.forgetFrom = last
+	return ops
+}
+
+// proposeForgetQueue returns the next step in removing q, if it is unused: first its ended pause goes, and then q.
+func (ix *Index) proposeForgetQueue(q *Queue, before int64) (op Op, ok bool) {
+	idle := q.stagedLive == 0 && q.totals.Live == 0 && q.totals.Dead == 0 && q.unapplied == 0 && !q.HasWaiters()
+	if !idle || q.lastUsed > before || ix.catalog.names[q.Name] != q {
+		return Op{}, false
+	}
+
+	of := settings.Scope{Name: q.Name}
+	own := ix.rules.own(of)
+	if ix.onlyEndedPause(&own, before) {
+		return ix.ProposeSettings(of, settings.Values{}), true
+	}
+	if own.Has != 0 || ix.rules.isPaused(q, ix.now) || ix.catalog.comesSoon(q.Num) {
+		return Op{}, false
+	}
+
+	ix.catalog.dropName(q) // an enqueue from here on makes another queue
+	return Op{Kind: KindForget, Queue: q.Num}, true
+}
+
+// obsoletePatterns returns up to limit patterns that have only a pause which ended by before.
+func (ix *Index) obsoletePatterns(before int64, limit int) (found []settings.Scope) {
+	t := ix.rules
+	if t == nil {
+		return nil
+	}
+
+	n, next := 0, ""
+	entriesOf(t.patterns).Ascend(t.forgetFrom, func(prefix string, p *pattern) bool {
+		if n == queuesScan || len(found) == limit {
+			next = prefix
+			return false
+		}
+		n++
+		if ix.onlyEndedPause(&p.own, before) {
+			found = append(found, settings.Scope{Name: prefix, Prefix: true})
+		}
+		return true
+	})
+	t.forgetFrom = next
+	return found
+}
+
+func (ix *Index) onlyEndedPause(v *settings.Values, before int64) bool {
+	if ix.expirySuspended { // the pause applies again if the clock is corrected
+		return false
+	}
+	return v.Has == settings.HasPause && v.Pause.Until != 0 && v.Pause.Until <= before
+}

@@ -1,0 +1,24 @@
+package queue
+
+import "math"
+
+// Queue numbers are assigned in a cycle, which skips those in use. A number must not return soon after its queue was
+// removed: each node sweeps the queue's purged rows at its own pace, and a checkpoint batch knows one queue per number.
+// An idle queue therefore stays while the cycle is about to reach its number.
+
+// reuseDistance is how far the cycle advances, at least, between a queue's removal and the reuse of its number.
+const reuseDistance = 1 << 30
+
+// takeNum returns the next free number. It omits 0, which means none, and the highest, so that num+1 ends a key range.
+func (c *catalog) takeNum() uint32 {
+	for {
+		num := c.nextNum
+		c.nextNum++
+		if num != 0 && num != math.MaxUint32 && c.nums[num] == nil {
+			return num
+		}
+	}
+}
+
+// comesSoon reports whether the cycle is less than reuseDistance before num.
+func (c *catalog) comesSoon(num uint32) bool { return num-c.nextNum < reuseDistance }
