@@ -17,6 +17,12 @@ func activeJob(payload *node) *call {
 	if c.class == "" || payload.get("job_id") == nil {
 		return nil
 	}
+	// A recurring task's trigger from clients/ruby runs this class. Its own job ID is the same in every run.
+	if class := payload.get("qserver_class").name(); class != "" {
+		c.class = class
+		c.id = ""
+	}
+
 	arguments := payload.get("arguments")
 	c.incomplete = arguments.incomplete()
 	c.private = payload.get("qserver_private") != nil // clients/ruby sets it for log_arguments = false

@@ -143,7 +143,7 @@ module CompatibilityScenarios
     %w[hash kwargs].each { |key| trigger(key) && drain }
   end
 
-  scenario "recurring tasks and priorities", solid_queue: "busy urgent before tick after", qserver: "busy urgent before after tick" do
+  scenario "recurring tasks and priorities", solid_queue: "busy urgent before tick after" do
     tasks(tick: { class: Job.name, args: "tick" }, urgent: { class: Job.name, args: "urgent", priority: -1 })
     start("busy")
     put("before")

@@ -12,9 +12,12 @@ require "qserver/worker_config"
 class ReportJob < ActiveJob::Base
   cattr_accessor :runs
   queue_as :reports
-  before_enqueue { throw :abort if arguments.first == "aborted" }
 
   def perform(first = nil, format: nil) = runs << { first: first, format: format, id: job_id, at: enqueued_at, priority: priority }
+end
+
+class CheckedJob < ReportJob
+  before_enqueue { throw :abort if arguments.first == "aborted" }
 end
 
 class SingleJob < ReportJob

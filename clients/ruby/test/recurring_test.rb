@@ -59,6 +59,16 @@ class SerialJob < ReportJob
   limits_concurrency key: :all
 end
 
+class FailingReportJob < ReportJob
+  retry_on KeyError, wait: 0, attempts: 2
+  sidekiq_options retry: 2
+
+  def perform(error)
+    super
+    raise error.constantize
+  end
+end
+
 class RecurringTest < FilesCase
   CLEANUP = { command: "SolidQueue::Job.clear_finished_in_batches(sleep_between_batches: 0.3)", schedule: "every hour" }.freeze
 
@@ -91,16 +101,16 @@ class RecurringTest < FilesCase
 
   def test_each_run_is_a_new_job
     update(report: task(args: [7, { format: "short" }], priority: 2000), named: task(args: "one", kwargs: { format: "long" }))
-    started = Time.now
     trigger(:report, :report, :named)
+    due = messages("ready").map { |message| Time.iso8601(message["enqueued"]) }
     work { ReportJob.runs.size == 3 }
     assert_equal([["one", "long", nil], [7, "short", 2000], [7, "short", 2000]], ReportJob.runs.map { _1.values_at(:first, :format, :priority) })
     assert_equal 3, ReportJob.runs.map { |run| run[:id] }.uniq.size
-    assert(ReportJob.runs.all? { |run| run[:at] >= started })
+    assert_equal due.sort, ReportJob.runs.map { |run| run[:at] }.sort
   end
 
   def test_callbacks_and_limits_apply
-    update(aborted: task(args: "aborted"), single: task(class: "SingleJob", args: "single"))
+    update(aborted: task(class: "CheckedJob", args: "aborted"), single: task(class: "SingleJob", args: "single"))
     SingleJob.set(queue: queue).perform_later
     running = client.reserve(queue, lease: 600)
     trigger(:aborted, :single)
@@ -168,14 +178,14 @@ class RecurringTest < FilesCase
       ReportJob.set(queue: queue).perform_later("other")
       trigger(:behind)
     end
-    { all: %w[other task other task other task], latest: %w[other task other other] }.each do |mode, expected|
+    { all: %w[other task other task other task], latest: %w[other other other task] }.each do |mode, expected|
       CONFIG.recurring_runs = mode
       ReportJob.runs.clear
       3.times { BacklogJob.set(queue: queue).perform_later }
       work { counts.empty? }
       assert_equal expected, first_arguments
     end
-    assert_equal 2, @log.string.scan("skipped a run of shop:production:behind").size
+    assert_equal 2, @log.string.scan("skipped a run of the task behind").size
   end
 
   def test_latest_run_behind_a_concurrency_limit
@@ -192,13 +202,8 @@ class RecurringTest < FilesCase
     assert_equal({ ready: 1, reserved: 1 }, counts)
   end
 
-  # Performs the task's trigger, but not the job that it enqueues.
-  def enqueue_run(key)
-    trigger(key)
-    message = client.reserve(queue, lease: 600)
-    ActiveJob::Base.execute(JSON.parse(message.body).merge("provider_job_id" => message.id.to_s))
-    client.ack(message)
-  end
+  # Performs a trigger of the task, but not the job that it enqueues.
+  def enqueue_run(key) = Qserver::RecurringJob.new(key.to_s).tap { |trigger| trigger.job_id = key.to_s }.perform_now
 
   def test_latest_run_leaves_retries_alone
     CONFIG.recurring_runs = :latest
@@ -250,7 +255,98 @@ class RecurringTest < FilesCase
   def test_latest_run_behind_groups = assert_runs_despite_own_backlog(grouped, %w[task ordinary], :latest)
   def test_discarding_task_behind_groups = assert_runs_despite_own_backlog(grouped, %w[task ordinary], :all, class: "SingleJob")
   def test_latest_run_behind_urgent_jobs = assert_runs_despite_own_backlog(urgent, %w[task], :latest, priority: 0)
-  def test_discarding_task_behind_urgent_jobs = assert_runs_despite_own_backlog(urgent, %w[task], :all, class: "SingleJob")
+
+  def test_discarding_task_behind_urgent_jobs
+    assert_runs_despite_own_backlog(urgent, %w[task], :all, class: "SingleJob", priority: 0)
+  end
+
+  # The task comes due during each job of a grouped backlog. Returns how many runs started before the last of these.
+  def runs_during_backlog(jobs, **keys)
+    update(name => task(**keys))
+    started = []
+    BacklogJob.action = lambda do
+      started << ReportJob.runs.size
+      trigger(name)
+    end
+    jobs.times { grouped.perform_later }
+    work { counts.empty? }
+    started.last
+  end
+
+  { no_limit: { group_limit: 1 }, max_reserved: { max_reserved: 1 }, a_rate: { rate: 100 } }.each do |label, settings|
+    define_method(:"test_task_keeps_up_with_groups_under_#{label}") do
+      configure(**settings)
+      assert_equal 12, runs_during_backlog(13)
+    end
+  end
+
+  def test_task_with_enqueue_callbacks_takes_two_turns
+    configure(max_reserved: 1)
+    assert_equal 6, runs_during_backlog(13, class: "CheckedJob")
+  end
+
+  def test_task_with_enqueue_callbacks_waits_only_once
+    update(checked: task(class: "CheckedJob", args: "task"))
+    ReportJob.set(queue: queue).perform_later("before")
+    trigger(:checked)
+    ReportJob.set(queue: queue).perform_later("after")
+    work { counts.empty? }
+    assert_equal %w[before task after], first_arguments
+  end
+
+  def test_failing_run_keeps_its_id_and_its_limit_of_attempts
+    update(unhandled: task(class: "FailingReportJob", args: "IOError"),
+           handled: task(class: "FailingReportJob", args: "KeyError"))
+    trigger(:unhandled, :handled)
+    work { counts == { dead: 2 } }
+    assert_equal({ "IOError" => 3, "KeyError" => 2 }, first_arguments.tally)
+    assert_equal 2, ReportJob.runs.map { |run| run[:id] }.uniq.size
+  end
+
+  def test_later_run_does_not_cancel_a_retry
+    CONFIG.recurring_runs = :latest
+    update(retried: task)
+    trigger(:retried)
+    client.fail(client.reserve(queue, lease: 600), "IOError: closed", backoff: 0.001)
+    trigger(:retried)
+    work { counts.empty? }
+    assert_equal 2, ReportJob.runs.size
+  end
+
+  def test_only_real_runs_count_as_successes_of_the_class
+    CONFIG.recurring_runs = :latest
+    update(counted: task)
+    3.times { trigger(:counted) }
+    work { counts.empty? }
+    classes = api("GET", "queues/#{queue}/classes").fetch("classes")
+    assert_equal([["ReportJob", 1]], classes.map { |row| row.values_at("class", "succeeded") })
+  end
+
+  def test_skipping_ends_when_another_run_comes_due
+    skipped = { 1 => 10, 2 => 10, 3 => 11, 4 => 11, 11 => 11 }.select do |id, latest|
+      Qserver::Backoff.stub(:now, id * 60.0) do
+        Qserver::RecurringBacklog.stub(:last_id, latest) { Qserver::RecurringBacklog.skip?(client.url, name, id) }
+      end
+    end
+    assert_equal [1, 2, 4], skipped.keys
+  end
+
+  def test_trigger_of_an_older_gem_enqueues_its_job_behind_the_backlog
+    update(old: task(args: "task"))
+    body = JSON.parse(stored.values.first["body"]).except("qserver_class")
+    ReportJob.set(queue: queue).perform_later("before")
+    client.enqueue(queue, JSON.generate(body), priority: 0)
+    work { counts.empty? }
+    assert_equal %w[before task], first_arguments
+  end
+
+  def test_task_that_a_deploy_has_given_a_callback
+    update(changed: task)
+    trigger(:changed)
+    update(changed: task(class: "CheckedJob", args: "aborted"))
+    work { counts.empty? }
+    assert_empty ReportJob.runs
+  end
 
   # The task comes due during each job of one group, so the turn after each trigger belongs to the other.
   def test_group_whose_turn_follows_every_trigger
@@ -284,11 +380,13 @@ class RecurringTest < FilesCase
 
   def test_latest_run_without_the_http_port
     CONFIG.recurring_runs = :latest
-    update(unchecked: task)
+    update(unchecked: task(class: "SerialJob"))
+    SerialJob.set(queue: queue).perform_later
+    client.reserve(queue, lease: 600)
     3.times { trigger(:unchecked) }
     CONFIG.admin = unused_address
-    work { counts.empty? }
-    assert_equal 1, ReportJob.runs.size
+    work { @log.string.scan("Performed Qserver::RecurringJob").size == 3 }
+    assert_equal({ ready: 1, reserved: 1 }, counts)
     assert_includes @log.string, "so earlier runs may start too"
   end
 

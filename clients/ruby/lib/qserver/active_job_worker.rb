@@ -11,10 +11,11 @@ module Qserver
   class ActiveJobWorker < Worker
     Adapter = ActiveJob::QueueAdapters::QserverAdapter
     # The current thread's job, and what ActiveJob has reported about it.
-    Execution = Struct.new(:job_id, :queue, :grouping, :ordered, :exhausted, :refusal, :refused_retry, :skipped)
+    Execution = Struct.new(:job_id, :queue, :grouping, :ordered, :exhausted, :refusal, :refused_retry, :skipped,
+                           :trigger)
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|perform_start|retry_stopped)\.active_job\z/
     LOOKAHEAD = 10 # messages
-    TRIGGER = '{"job_class":"Qserver::RecurringJob"' # how the body of a recurring task's trigger starts
+    TRIGGER = "Qserver::RecurringJob"
     # A body that is not an ActiveJob job.
     class ForeignMessage < PermanentError; end
     private_constant :Adapter, :Execution, :EVENTS, :LOOKAHEAD, :TRIGGER, :ForeignMessage
@@ -56,9 +57,13 @@ module Qserver
 
     def execute(job)
       data = decode(job.body).merge("provider_job_id" => job.id.to_s)
+      data = resolve_trigger(data, job) if data["job_class"] == TRIGGER
+      return skip_trigger unless data
+
       data.update("executions" => 0, "exception_executions" => {}) if redriven?(job)
       data.update(RefusedRetry.counts(job))
       execution = Execution.new(data["job_id"], job.queue, data[JobGrouping::FIELD], job.group_limit == "ordered")
+      execution.trigger = data["job_class"] == TRIGGER
       Thread.current.thread_variable_set(:qserver_execution, execution)
       result = ActiveJob::Base.execute(data)
       raise execution.refusal if execution.refusal
@@ -80,40 +85,38 @@ module Qserver
       (Array === result ? result : [result]).reject { |part| Fiber === part || (Enumerator === part && !(Enumerator::Lazy === part)) }
     end
 
-    def trigger?(job) = job.body.start_with?(TRIGGER)
+    # This loads the application's classes, so it needs Rails' executor, which the callbacks provide.
+    def resolve_trigger(data, job)
+      ActiveJob::Callbacks.run_callbacks(:execute) { RecurringJob.deserialize(data).resolve(data, job) }
+    end
 
-    # A recurring task's trigger does not use up its queue's turn. Triggers overtake the queue's jobs, so a task that is due more often
-    # than the queue is chosen would otherwise keep all of them from running.
+    def skip_trigger
+      execution = Execution.new
+      execution.trigger = true
+      execution.skipped = true
+      Thread.current.thread_variable_set(:qserver_execution, execution)
+      []
+    end
+
+    # A trigger that has not run its task does not use up its queue's turn among weights or wildcards.
     def queues_after(job)
-      trigger?(job) ? @queues.known_lists(@url, favor: job.queue).first : super
+      execution = Thread.current.thread_variable_get(:qserver_execution)
+      execution&.trigger ? @queues.known_lists(@url, favor: job.queue).first : super
     end
 
-    # For the same reason, triggers must not use up every turn of their queue's ungrouped jobs, which alternate with the grouped ones.
     def ack(client, job)
-      return settle(job) { client.ack_skipped(job) } if Thread.current.thread_variable_get(:qserver_execution)&.skipped
+      execution = Thread.current.thread_variable_get(:qserver_execution)
+      return super unless execution&.skipped
 
-      following = super
-      return following unless following&.group && following.queue == job.queue && trigger?(job) && exchange_after?(job)
-
-      kept = prefer_ungrouped(client, following)
-      Thread.current.thread_variable_set(:qserver_exchanged_receipt, kept.receipt)
-      kept
+      settle(job) { client.ack_skipped(job) }
+      reserve_after(client, job)
     end
 
-    # An exchange costs a group its turn. Groups take turns in a fixed order, so regular triggers could cost the same group every turn.
-    # Exchanges therefore start at random, half of the time. They then continue until the waiting triggers are done.
-    def exchange_after?(trigger) = trigger.receipt == Thread.current.thread_variable_get(:qserver_exchanged_receipt) || rand < 0.5
-
-    # Exchanges a grouped job for the queue's next job, if that has no group. The released job keeps its attempts and its position.
-    def prefer_ungrouped(client, grouped)
-      other = client.reserve(grouped.queue, lease: @lease)
-      return grouped unless other
-
-      kept, released = other.group ? [grouped, other] : [other, grouped]
-      settle(released) { client.requeue(released) }
-      kept
+    def reserve_after(client, job)
+      queues = queues_after(job) if taking_jobs?
+      client.reserve(queues, lease: @lease) if queues
     rescue Error
-      grouped # the next request reports the cause
+      nil # the next request reports the cause
     end
 
     def report_failure(client, job, error)
@@ -158,7 +161,8 @@ module Qserver
 
     # The class comes from the body, because a job can fail before it starts, or be killed by the timeout.
     def out_of_retries?(job)
-      retries = SidekiqOptions.retries(decode(job.body)["job_class"].safe_constantize)
+      data = decode(job.body)
+      retries = SidekiqOptions.retries((data[RecurringRun::FIELD] || data["job_class"]).safe_constantize)
       !retries.nil? && job.attempt > retries
     rescue StandardError, ScriptError
       false # the class cannot be loaded, which a deploy may fix

@@ -9,6 +9,8 @@ module Qserver
   Job = Struct.new(:body, :queue, :id, :receipt, :attempt, :trace, :previous_error, :flags, :group, :key, keyword_init: true) do
     # The limit that applies to its group: a number as text, "ordered" or "none".
     attr_accessor :group_limit
+    # The Unix time in milliseconds at which the server stored the message. It is for RecurringRun.
+    attr_accessor :enqueued_ms # :nodoc:
   end
 
   # A message as Client#find_job saw it. Its state is :ready, :delayed, :reserved or :dead.
@@ -280,6 +282,7 @@ module Qserver
       Job.new(body: Protocol.body(body), queue: queue, id: info["id"], receipt: info["receipt"], attempt: info["deliveries"],
               trace: trace, previous_error: error, flags: line[/ f(\d+)/, 1].to_i, group: group, key: key)
          .tap { |job| job.group_limit = info["group_limit"] }
+         .tap { |job| job.enqueued_ms = info["enqueued_ms"] }
     end
 
     def job_command(verb, job, *options, **rest) = command(verb, job.queue, [Protocol.option("id", job.receipt), *options], **rest)

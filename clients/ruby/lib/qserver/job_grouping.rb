@@ -46,6 +46,14 @@ module Qserver
       # Returns whether the job is dropped while another has its concurrency key.
       def discards?(job) = limited?(job) && job.try(:concurrency_on_conflict).to_s == "discard" && (job.concurrency_limit || 1) == 1
 
+      # Returns whether the job's class can give it a group.
+      def grouped?(job)
+        return true if limited?(job) || job.respond_to?(:qserver_group, true)
+
+        warn_once(job, "qserver_group_limit has no effect without qserver_group") if job.respond_to?(:qserver_group_limit, true)
+        false
+      end
+
       private
 
       def solid_queue? = !!defined?(::SolidQueue::Engine)
@@ -56,13 +64,6 @@ module Qserver
         return false unless type.respond_to?(:concurrency_key)
 
         !!(((type.respond_to?(:concurrency_on_conflict) && type.concurrency_on_conflict) || solid_queue?) && type.concurrency_key)
-      end
-
-      def grouped?(job)
-        return true if limited?(job) || job.respond_to?(:qserver_group, true)
-
-        warn_once(job, "qserver_group_limit has no effect without qserver_group") if job.respond_to?(:qserver_group_limit, true)
-        false
       end
 
       # A job from ActiveJob::Base.deserialize has no arguments until it runs. If they are gone, it needs no group to fail.

@@ -82,13 +82,15 @@ module Qserver
 
     def name(task) = "#{@owner}:#{task.key}".gsub(/[\x00-\x20\x7f%]/) { |character| format("%%%02X", character.ord) }
 
-    # With priority 0, the trigger does not wait for the backlog, behind which its job will wait anyway.
-    # ActiveJobWorker#trigger? recognizes it by the first field of its body.
+    # The trigger waits where its job would. If it overtook the queue's jobs, frequent triggers could take every turn.
     def definition(task)
-      queue = task.job.queue_name
-      body = { job_class: RecurringJob.name, job_id: name(task), queue_name: queue, arguments: [task.key], executions: 0,
-               exception_executions: {}, RecurringJob::OWNER => @owner }
-      { "queue" => @url.stored_name(queue), "line" => task.line, "body" => JSON.generate(body), "priority" => 0 }
+      job = task.job
+      direct_class = job.class.name if RecurringRun.direct?(job)
+      body = { job_class: RecurringJob.name, RecurringRun::FIELD => direct_class, job_id: name(task),
+               queue_name: job.queue_name, arguments: [task.key], executions: 0, exception_executions: {},
+               RecurringJob::OWNER => @owner }
+      { "queue" => @url.stored_name(job.queue_name), "line" => task.line, "body" => JSON.generate(body),
+        "priority" => RecurringJob.server_adapter.server_priority(job) }
     end
 
     # They may instead belong to another deployment of the application, so they are not removed.

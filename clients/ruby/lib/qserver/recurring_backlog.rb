@@ -27,8 +27,8 @@ module Qserver
         end
       end
 
-      # Like superseded?, but skips only up to the run that was the latest when the skipping began. Behind a lasting backlog, every
-      # run is superseded by the time that it is delivered, so none would start otherwise.
+      # Like superseded?, but stops skipping once another run has come due since the skipping began. Behind a lasting
+      # backlog, every run is superseded by the time that it is delivered, so none would start otherwise.
       def skip?(url, name, id, &on_error)
         superseded = superseded?(url, name, id, &on_error)
         latest, = @known[name]
@@ -37,7 +37,7 @@ module Qserver
             return true if id < @started[name] # another thread has overtaken this one
 
             @awaited[name] ||= latest
-            return true if id < @awaited[name]
+            return true if latest == @awaited[name]
           end
           @awaited.delete(name)
           @started[name] = id

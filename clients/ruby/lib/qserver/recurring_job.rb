@@ -6,8 +6,9 @@ require_relative "recurring_backlog"
 require_relative "recurring_task"
 
 module Qserver
-  # The trigger that the server enqueues when a task of config/recurring.yml is due. It enqueues the task's job, which thereby gets
-  # its own ID and passes through its callbacks and concurrency limits. It holds only the task's key, so no message can supply code.
+  # The trigger that the server enqueues when a task of config/recurring.yml is due. The worker runs the task's job in
+  # its place if it can (see RecurringRun), and otherwise the trigger enqueues that job. It holds only the task's key,
+  # so no message can supply code.
   class RecurringJob < ActiveJob::Base
     # This worker's file lacks the task.
     class UnknownTaskError < StandardError; end
@@ -22,12 +23,15 @@ module Qserver
     retry_on UnknownTaskError, wait: 30, attempts: 30
 
     class << self
-      # Returns the URL of the application's servers.
-      def url
+      # Returns the adapter for the application's servers.
+      def server_adapter # :nodoc:
         adapter = ActiveJob::Base.queue_adapter
         type = ActiveJob::QueueAdapters::QserverAdapter
-        (adapter.is_a?(type) ? adapter : type.new).client.url
+        adapter.is_a?(type) ? adapter : type.new
       end
+
+      # Returns the URL of the application's servers.
+      def url = server_adapter.client.url
 
       # Returns the name of this application and environment, such as shop:production.
       def owner
@@ -41,13 +45,29 @@ module Qserver
     def deserialize(data)
       super
       @owner = data[OWNER]
+      @in_line = data.key?(RecurringRun::FIELD) # the triggers of older gems have priority 0, and overtake the backlog
+    end
+
+    # Returns the serialized job that a worker executes for this trigger: the task's, or else the trigger's own data.
+    # Returns nil if the run is skipped. A run that has failed before is never skipped.
+    def resolve(data, message) # :nodoc:
+      key = data.fetch("arguments").first
+      job = task(key).job
+      if message.attempt == 1 && message.previous_error.nil? && skip?(job)
+        logger&.warn("qserver: skipped a run of the task #{key}, because the server has enqueued a later one")
+        return
+      end
+
+      unchanged = data[RecurringRun::FIELD] == job.class.name && queue_name == job.queue_name
+      unchanged && RecurringRun.direct?(job) ? RecurringRun.serialize(job, message) : data
+    rescue UnknownTaskError, ForeignTaskError
+      data # perform raises it again, where retry_on applies
     end
 
     def perform(key)
       job = task(key).job
-      return logger&.warn("qserver: skipped a run of the task #{key}, because the server has enqueued a later one") if skip?(job)
-
-      # Triggers overtake a backlog in their queue, so there it is their jobs that would pile up.
+      RecurringRun.mark_waited(job) if @in_line
+      # A concurrency limit holds back no trigger, so there it is their jobs that would pile up.
       RunCoalescing.mark(job, job_id) if RecurringBacklog.latest_only? && !JobGrouping.discards?(job)
       job.enqueue
       raise job.enqueue_error if job.try(:enqueue_error)
@@ -57,7 +77,7 @@ module Qserver
 
     # A discarding job would not have piled up, had it been enqueued when it was due. This message's job_id is its recurring job's name.
     def skip?(job)
-      return false unless provider_job_id && (RecurringBacklog.latest_only? || JobGrouping.discards?(job))
+      return false unless RecurringBacklog.latest_only? || JobGrouping.discards?(job)
 
       RecurringBacklog.skip?(RecurringJob.url, job_id, provider_job_id.to_i) do |error|
         logger&.warn("qserver: cannot look up the latest run of #{job_id}, so earlier runs may start too: #{error.message}")

@@ -6,6 +6,7 @@ require_relative "../../qserver/client"
 require_relative "../../qserver/commit_hook"
 require_relative "../../qserver/error_report"
 require_relative "../../qserver/job_grouping"
+require_relative "../../qserver/recurring_run"
 require_relative "../../qserver/run_coalescing"
 require_relative "../../qserver/sidekiq_options"
 
@@ -84,6 +85,12 @@ module ActiveJob
       def import(data, id:, at: nil)
         fields = message(snapshot(ActiveJob::Base.deserialize(data), at, data))
         client.enqueue(fields[:queue], fields[:body], **fields.except(:queue, :body), dedup: "import-#{id}")
+      end
+
+      # Returns the priority of the job's message.
+      def server_priority(job) # :nodoc:
+        ahead = Qserver::RecurringRun.waited?(job) && !Qserver::JobGrouping.grouped?(job)
+        ahead ? (priority(job) - 1).clamp(PRIORITIES) : priority(job)
       end
 
       # Hides the password.
@@ -180,7 +187,7 @@ module ActiveJob
         data = data.merge(Qserver::JobGrouping::FIELD => grouping) unless grouping.empty?
         # These options are not in the body, because they must not apply to a retry.
         grouping = grouping.merge(Qserver::RunCoalescing.options(job, client)) if Qserver::RunCoalescing.name_of(job) && !delayed
-        Snapshot.new(job, queue(job), JSON.generate(data), priority(job), due, grouping)
+        Snapshot.new(job, queue(job), JSON.generate(data), server_priority(job), due, grouping)
       end
 
       def message(snapshot)
