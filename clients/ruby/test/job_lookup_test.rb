@@ -78,6 +78,24 @@ class JobLookupTest < Minitest::Test
     end
   end
 
+  def test_job_in_a_hidden_queue_is_not_reported_as_gone
+    users = "#{SCRATCH}/partial_users"
+    command = [TestServer::PROGRAM, "passwd", "-rights", "put=mail,shop.a* manage=shop.*", users, "ann"]
+    IO.popen(command, "w", %i[out err] => File::NULL) { _1.puts("s3cret") }
+    server = TestServer.new("-auth-file", users)
+    login = { admin: server.http, user: "ann", password: "s3cret" }
+    user = Qserver::Client.new(server.url, **login)
+
+    hidden = user.enqueue("mail", "job")
+    assert_raises(Qserver::PermissionError) { user.find_job(hidden) }
+    assert_raises(Qserver::PermissionError) { user.cancel_job(hidden) }
+
+    visible = user.enqueue("shop.a", "job")
+    assert user.cancel_job(visible)
+    assert_nil user.find_job(visible, queue: "shop.a")
+    assert_nil Qserver::Client.new(server.url, prefix: "shop.", **login).find_job(visible)
+  end
+
   def test_latency
     assert_equal 0, client.latency(queue)
     started = Time.now

@@ -52,7 +52,33 @@ module Qserver
         refusal = e
       end
       raise refusal if refusal
+
+      check_hidden_queues unless queue
     end
+
+    # The listing omits the queues that the user may not count, although the user may have enqueued the job there.
+    def check_hidden_queues
+      rights = @admin.request("GET", "me").fetch("rights")
+      listed = granted(rights, %w[count see manage all])
+      hidden = granted(rights, %w[put]).reject { |name| listed.any? { |pattern| covers?(pattern, name) } }
+      return if hidden.empty?
+
+      raise PermissionError, "job #{@id} may be in #{hidden.join(", ")}, which this user cannot see: pass queue:, or " \
+                             "grant the permission see"
+    end
+
+    # Returns the names and patterns within the URL's prefix on which rights such as "put,take=a,b*" grant any verb.
+    def granted(rights, verbs)
+      patterns = rights.split.flat_map do |grant|
+        given, queues = grant.split("=", 2).map { |list| list.split(",") }
+        (given & verbs).any? ? queues : []
+      end
+
+      ours = "#{@url.prefix}*"
+      patterns.any? { |pattern| covers?(pattern, ours) } ? [ours] : patterns.select { |name| covers?(ours, name) }
+    end
+
+    def covers?(pattern, name) = pattern.end_with?("*") ? name.start_with?(pattern.chop) : pattern == name
 
     def occupied_queues
       @admin.list("queues?prefix=#{@url.prefix}", "queues").filter_map do |queue|
