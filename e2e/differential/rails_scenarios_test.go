@@ -2,7 +2,10 @@
 
 package differential
 
-import "testing"
+import (
+	"slices"
+	"testing"
+)
 
 func TestRails(t *testing.T) { compare(t, "rails.md", railsScenarios) }
 
@@ -111,6 +114,12 @@ var railsScenarios = []scenario{{
 	want:        []string{"start", "killed", "backlog x20", railsNothingLeft},
 	qserver:     []string{"start", "killed", "start", "end", "backlog x20", railsNothingLeft},
 	improvement: "Sidekiq loses the job",
+}, {
+	name:      "cache outage",
+	play:      railsCacheOutage,
+	normalize: func(events []string) []string { return slices.Sorted(slices.Values(events)) },
+	want: []string{"all failed", "backlog CacheJob x10", "backlog CacheOneRetryJob x10", "backlog CacheRetryOnJob x10",
+		"connected", railsNothingLeft},
 }, {
 	name: "server restart",
 	play: railsServerRestart,

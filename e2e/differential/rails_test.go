@@ -86,6 +86,24 @@ func railsServerRestart(r *run) {
 	r.note("exit status %d", r.awaitExit(w))
 }
 
+// railsCacheOutage stops the application's cache until every job of a backlog has failed once.
+func railsCacheOutage(r *run) {
+	cache := r.startNeighbour()
+	w := railsWorker(r, "0.001", `CacheJob.cache = RedisClient.new(url: "`+cache.url()+`", timeout: 50)
+		CodeJob.perform_later('CacheJob.cache.call("PING"); event "connected"; await_gate "down"')
+		[CacheRetryOnJob, CacheJob, CacheOneRetryJob].each { |type| 10.times { type.perform_later } }
+		CodeJob.perform_later('event "all failed"; await_gate "up"'); DueJob.perform_later; LastJob.perform_later`)
+	railsAwait(r, w, "connected")
+
+	cache.stop()
+	r.open("down")
+	railsAwait(r, w, "all failed")
+
+	cache.start()
+	r.open("up")
+	railsAwait(r, w, "left")
+}
+
 // railsEnqueueInOutage enqueues a job while the server is down. With wait, qserver's client may retry until it is back.
 func railsEnqueueInOutage(wait bool) func(*run) {
 	return func(r *run) {

@@ -125,6 +125,10 @@ class NoRetriesJob < LimitedRetriesJob
   sidekiq_options "retry" => false
 end
 
+class StoppingJob < LimitedRetriesJob
+  before_perform { ActiveJob::QueueAdapters::QserverAdapter.worker.stop }
+end
+
 class HangingJob < NoRetriesJob
   def perform = sleep
 end
@@ -139,6 +143,15 @@ class DeclarationsTest < FilesCase
     assert_equal({ LimitedRetriesJob => 3, NoRetriesJob => 1 }, ReportJob.runs.tally)
     assert_includes messages("dead").first["error"], "RuntimeError: broken"
     assert_equal 1, @log.string.scan("LimitedRetriesJob: sidekiq_options backtrace and sidekiq_retry_in: no effect").size
+  end
+
+  def test_first_of_sidekiqs_retries_outlasts_an_outage_of_ten_seconds
+    started = Time.now
+    id = StoppingJob.set(queue: queue).perform_later.provider_job_id
+    work(backoff: nil) { failed_attempts == 1 }
+    job = client.find_job(id, queue: queue)
+    due = job.state == :delayed ? job.due_at : Time.now
+    assert_operator due - started, :>, 10
   end
 
   def test_retry_limit_applies_if_the_arguments_are_gone

@@ -15,10 +15,11 @@ module Qserver
                            :trigger)
     EVENTS = /\A(enqueue|enqueue_at|enqueue_retry|perform_start|retry_stopped)\.active_job\z/
     LOOKAHEAD = 10 # messages
+    SIDEKIQ_BACKOFF = 15 # seconds before its first retry
     TRIGGER = "Qserver::RecurringJob"
     # A body that is not an ActiveJob job.
     class ForeignMessage < PermanentError; end
-    private_constant :Adapter, :Execution, :EVENTS, :LOOKAHEAD, :TRIGGER, :ForeignMessage
+    private_constant :Adapter, :Execution, :EVENTS, :LOOKAHEAD, :SIDEKIQ_BACKOFF, :TRIGGER, :ForeignMessage
 
     def initialize(queues, url: nil, **options)
       Adapter.config.url = url if url # retries must reach the same servers
@@ -159,13 +160,20 @@ module Qserver
       false
     end
 
-    # The class comes from the body, because a job can fail before it starts, or be killed by the timeout.
     def out_of_retries?(job)
-      data = decode(job.body)
-      retries = SidekiqOptions.retries((data[RecurringRun::FIELD] || data["job_class"]).safe_constantize)
+      retries = sidekiq_retries(job)
       !retries.nil? && job.attempt > retries
+    end
+
+    # The application chose its number of retries for Sidekiq's delays. Shorter ones could all fall into one outage.
+    def default_backoff(job) = (SIDEKIQ_BACKOFF if sidekiq_retries(job))
+
+    # The class comes from the body, because a job can fail before it starts, or be killed by the timeout.
+    def sidekiq_retries(job)
+      data = decode(job.body)
+      SidekiqOptions.retries((data[RecurringRun::FIELD] || data["job_class"]).safe_constantize)
     rescue StandardError, ScriptError
-      false # the class cannot be loaded, which a deploy may fix
+      nil # the class cannot be loaded, which a deploy may fix
     end
 
     def check_sidekiq_options(type)

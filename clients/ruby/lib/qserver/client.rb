@@ -110,10 +110,10 @@ module Qserver
       with_fallback(job, job_command("ms", job, "fail", "ack", body: Protocol.reason(reason)), job_command("md", job))
     end
 
-    # Counts a failed attempt. The retry follows the given backoff, or else the queue's, or else 5 seconds doubling.
-    # The job goes to the back of its queue, unless position is :keep.
-    def fail(job, reason, backoff: nil, position: :back)
-      delay = backoff ? Protocol.duration("backoff", backoff) : "defaultbackoff=5"
+    # Counts a failed attempt. The retry follows the given backoff, or else the queue's, or else default_backoff
+    # (5 whole seconds), doubling. The job goes to the back of its queue, unless position is :keep.
+    def fail(job, reason, backoff: nil, position: :back, default_backoff: nil)
+      delay = backoff ? Protocol.duration("backoff", backoff) : "defaultbackoff=#{Integer(default_backoff || 5)}"
       release(position, "ms", job, "fail", delay, body: Protocol.reason(reason))
     end
 

@@ -223,11 +223,16 @@ module Qserver
       error = error.cause if permanent && error.cause
       reason = describe(error)
       log("#{label(job)} failed on attempt #{job.attempt}: #{describe(error, 1)}", *error.backtrace&.drop(1))
-      settle(job) { permanent || out_of_retries?(job) ? client.bury(job, reason) : client.fail(job, reason, backoff: @backoff) }
+      return settle(job) { client.bury(job, reason) } if permanent || out_of_retries?(job)
+
+      settle(job) { client.fail(job, reason, backoff: @backoff, default_backoff: default_backoff(job)) }
     end
 
     # A framework's job can have a lower limit than its queue.
     def out_of_retries?(_job) = false
+
+    # Returns the job's own backoff, if any. That of the worker or the queue overrides it.
+    def default_backoff(_job) = nil
 
     def settle(job, &request)
       case retrying("#{label(job)}: cannot report its result", grace: @lease, &request)

@@ -11,6 +11,24 @@ class BacklogJob < ActiveJob::Base
   def perform = event("backlog")
 end
 
+# Needs the application's cache, to which it keeps a connection.
+class CacheJob < ActiveJob::Base
+  cattr_accessor :cache
+
+  def perform
+    cache.call("INCR", "jobs")
+    event("backlog #{self.class}")
+  end
+end
+
+class CacheRetryOnJob < CacheJob
+  retry_on RedisClient::ConnectionError, wait: 0
+end
+
+class CacheOneRetryJob < CacheJob
+  sidekiq_options retry: 1
+end
+
 # Its first argument is Ruby code, in which args holds the others.
 class CodeJob < ActiveJob::Base
   def perform(code, *args) = eval(code, binding.tap { |scope| scope.local_variable_set(:args, args) }) # rubocop:disable Security/Eval
