@@ -12,7 +12,7 @@ import (
 )
 
 func TestLaravel(t *testing.T) {
-	compare(t, "laravel.md", slices.Concat(laravelJobScenarios, laravelWorkerScenarios))
+	compare(t, "laravel.md", slices.Concat(laravelJobScenarios, laravelWorkerScenarios, laravelNeighbourScenarios))
 }
 
 func laravelArtisan(r *run, args ...string) *exec.Cmd {

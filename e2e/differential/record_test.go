@@ -40,7 +40,7 @@ var recordedApps = map[string]recordedApp{
 	},
 	"Laravel": {
 		start:    func(r *run) *harness.Process { return r.start(laravelArtisan(r, "app:run", "require 'record.php';")) },
-		outcomes: map[string]int{"succeeded": 10, "handled": 2, "failed": 1, "released": 1, "skipped": 4},
+		outcomes: map[string]int{"succeeded": 10, "handled": 3, "failed": 1, "released": 1, "skipped": 4},
 	},
 	"Symfony": {
 		start:    func(r *run) *harness.Process { return r.start(symfonyConsole(r, "app:run", "require 'record.php';")) },

@@ -6,12 +6,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 )
 
-func TestSymfony(t *testing.T) { compare(t, "symfony.md", symfonyScenarios) }
+func TestSymfony(t *testing.T) {
+	compare(t, "symfony.md", slices.Concat(symfonyScenarios, symfonyNeighbourScenarios))
+}
 
 func symfonyConsole(r *run, args ...string) *exec.Cmd {
 	return phpCommand(r, "symfony", []string{"bin/console", "cache:warmup"}, append([]string{"bin/console"}, args...)...)

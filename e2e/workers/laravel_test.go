@@ -80,7 +80,8 @@ func TestLaravel(t *testing.T) {
 		for _, name := range []string{"failed job store", "failure statistics", "dead letters", "crashes", "delays and backoff", "unsettled job",
 			"transactions and batches", "several queues", "idle worker", "pauses during a long poll", "failover", "signals", "commands", "groups",
 			"group limits", "delete in a group", "groups in format 3", "totals", "listing", "horizon", "horizon balance", "horizon in an outage",
-			"horizon records", "hash tags", "wrong port", "refused release after delete", "releases at max_deliveries", "moving over"} {
+			"horizon records", "hash tags", "wrong port", "refused release after delete", "releases at max_deliveries", "moving over",
+			"unknown counts"} {
 			t.Run(string(env)+"/"+name, func(t *testing.T) {
 				t.Parallel()
 				cmd, dir := artisan(t, env, "app:test", name), t.TempDir()
@@ -120,6 +121,12 @@ func startLaravelServer(t *testing.T, env harness.Environment, name string) (s *
 	flags := []string{"-allow-flush-all"}
 	if strings.HasSuffix(name, "format 3") {
 		flags = append(flags, "-max-format", "3")
+	}
+	if name == "unknown counts" {
+		users := filepath.Join(t.TempDir(), "users")
+		harness.PipeTo(t, "s3cret\n", "passwd", "-rights", "put,take=* count=counted.*", users, "bob")
+		s = harness.StartProgram(t, harness.Binary(t), "-auth-file", users)
+		return s, "qserver://bob:s3cret@" + s.Addr + "?timeout=60"
 	}
 	s = harness.StartProgram(t, harness.Binary(t), flags...)
 	return s, "qserver://" + s.Addr + "?timeout=60"

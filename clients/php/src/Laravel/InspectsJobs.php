@@ -69,15 +69,17 @@ trait InspectsJobs
         return $this->allCounts()->sum('reserved');
     }
 
+    /** Returns null if no job is pending, or if the time is unknown. */
     public function creationTimeOfOldestPendingJob(mixed $queue = null): ?int
     {
         $counts = $this->counts($queue);
         if ($counts->ready === 0) {
             return null;
         }
+
         // The queue's age may be that of a running job.
-        $next = $counts->reserved > 0 ? $this->overview()->ageOfNext($this->getQueue($queue)) : null;
-        return (int) (microtime(true) - min($counts->ageMs / 1000, $next ?? INF));
+        $next = $counts->reserved > 0 ? $this->overview()->ageOfNext($this->getQueue($queue)) : INF;
+        return $next === null ? null : (int) (microtime(true) - min($counts->ageMs / 1000, $next));
     }
 
     public function pendingJobs(mixed $queue = null): Collection
@@ -173,6 +175,9 @@ trait InspectsJobs
     private function allCounts(): Collection
     {
         $names = $this->overview()->queueNames();
+        if ($names === []) {
+            $this->counts(null); // throws if the list is empty for lack of the count permission
+        }
         return new Collection(array_combine($names, array_map($this->client->counts(...), $names)));
     }
 

@@ -5,28 +5,24 @@ declare(strict_types=1);
 namespace Qserver\Laravel;
 
 use Illuminate\Queue\CallQueuedHandler;
+use WeakReference;
 
 /**
- * Tells a job that it has passed its middleware, for which Laravel has no event.
+ * Laravel's handler, with an ObservedDispatcher.
  *
  * @internal
  */
 final class ObservedHandler extends CallQueuedHandler
 {
     /** Returns a substitute for Laravel's own handler, or null for any other. */
-    public static function replacing(mixed $handler): ?self
+    public static function replacing(mixed $handler, QserverJob $job): ?self
     {
-        return get_debug_type($handler) === CallQueuedHandler::class && method_exists($handler, 'resolveHandler')
-            ? new self($handler->dispatcher, $handler->container)
-            : null;
-    }
-
-    /** Laravel calls this directly before it runs the command. */
-    protected function resolveHandler(mixed $job, mixed $command): mixed
-    {
-        if ($job instanceof QserverJob) {
-            $job->noteStart();
+        if (get_debug_type($handler) !== CallQueuedHandler::class) {
+            return null;
         }
-        return parent::resolveHandler($job, $command);
+
+        $observed = new self($handler->dispatcher, $handler->container);
+        $observed->dispatcher = new ObservedDispatcher($handler->dispatcher, WeakReference::create($job));
+        return $observed;
     }
 }

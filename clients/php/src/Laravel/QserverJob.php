@@ -16,6 +16,7 @@ use Illuminate\Queue\TimeoutExceededException;
 use Qserver\Consumer;
 use Qserver\Exception\QserverException;
 use Qserver\Internal\LeaseKeeper;
+use Qserver\Internal\RedisOutage;
 use Qserver\Job as Delivery;
 use Qserver\Signals;
 use ReflectionProperty;
@@ -34,6 +35,8 @@ final class QserverJob extends Job implements JobContract
     private bool $failing = false;
     private bool $ackDeferred = false;
     private ?Throwable $exception = null;
+    /** What the handler threw, even if a middleware has caught it. */
+    private ?Throwable $handlerError = null;
     private ?Throwable $hookError = null;
 
     /** @internal */
@@ -98,10 +101,19 @@ final class QserverJob extends Job implements JobContract
                 $this->sendDeferredAck(); // before a deferred signal can end the process
             }
         };
-        if ($this->deferSignals && !is_a($command, self::INTERRUPTIBLE, true)) {
-            Signals::defer($run);
-        } else {
-            $run();
+
+        try {
+            if ($this->deferSignals && !is_a($command, self::INTERRUPTIBLE, true)) {
+                Signals::defer($run);
+            } else {
+                $run();
+            }
+        } catch (Throwable $error) {
+            if (RedisOutage::mayHaveCaused($error)) { // the job stays reserved, so that no other worker fails it too
+                $this->consumer->cancelTimeout($this->delivery);
+                self::withoutAlarm((new RedisProbe($this->container))->waitOutOutage(...));
+            }
+            throw $error;
         }
     }
 
@@ -116,7 +128,7 @@ final class QserverJob extends Job implements JobContract
         } else {
             $this->settle(fn (): bool => $this->hasFailed()
                 ? $this->consumer->bury($this->delivery, 'ManuallyFailed: the job called markAsFailed()')
-                : $this->consumer->ackReporting($this->delivery, skipped: $this->awaitsStart));
+                : $this->ack());
         }
     }
 
@@ -196,6 +208,13 @@ final class QserverJob extends Job implements JobContract
     public function noteStart(): void
     {
         $this->awaitsStart = false;
+        $this->handlerError = null; // a middleware may call the handler again
+    }
+
+    /** @internal */
+    public function noteHandlerError(Throwable $error): void
+    {
+        $this->handlerError = $error;
     }
 
     /**
@@ -222,7 +241,7 @@ final class QserverJob extends Job implements JobContract
     protected function resolve(mixed $class): mixed
     {
         $handler = parent::resolve($class);
-        $observed = ObservedHandler::replacing($handler);
+        $observed = ObservedHandler::replacing($handler, $this);
         if ($observed === null) {
             $this->noteStart();
         }
@@ -270,8 +289,15 @@ final class QserverJob extends Job implements JobContract
     private function sendDeferredAck(): void
     {
         if ($this->ackDeferred) {
-            $this->settle(fn (): bool => $this->consumer->ackReporting($this->delivery, skipped: $this->awaitsStart));
+            $this->settle($this->ack(...));
         }
+    }
+
+    private function ack(): bool
+    {
+        return $this->handlerError === null
+            ? $this->consumer->ackReporting($this->delivery, skipped: $this->awaitsStart)
+            : $this->consumer->ackFailed($this->delivery, $this->handlerError);
     }
 
     /** As on Redis, releasing a deleted job brings it back. Its message is gone, so a new one replaces it. */
@@ -362,10 +388,18 @@ final class QserverJob extends Job implements JobContract
             return;
         }
         $this->settled = true;
-        $alarm = function_exists('pcntl_alarm') ? pcntl_alarm(0) : 0;
-        try {
+        self::withoutAlarm(function () use ($request, $delay): void {
             $request();
             $this->horizon?->settled($this, $delay);
+        });
+    }
+
+    /** @param Closure(): void $step runs while the worker's timeout is suspended */
+    private static function withoutAlarm(Closure $step): void
+    {
+        $alarm = function_exists('pcntl_alarm') ? pcntl_alarm(0) : 0;
+        try {
+            $step();
         } finally {
             if ($alarm > 0) {
                 pcntl_alarm($alarm);

@@ -25,5 +25,6 @@ final class QserverBundle extends Bundle
             ->addTag('messenger.transport_factory')
             ->addTag('monolog.logger', ['channel' => 'messenger']);
         $container->addCompilerPass(new FailureTransportPass(), priority: -32); // after Messenger's
+        $container->addCompilerPass(new LockStorePass());
     }
 }

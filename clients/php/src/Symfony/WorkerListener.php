@@ -31,6 +31,8 @@ final class WorkerListener implements EventSubscriberInterface
     private bool $rateLimited = false;
     /** @var array<array{WeakReference<DeliveryStamp>, Job, Consumer}> the unsettled ones */
     private array $deliveries = [];
+    /** The key of the delivery that has yet to pass the transport's rate limiter. */
+    private ?int $arriving = null;
 
     /** @param ?StopWorkerOnRestartSignalListener $restart or a decorator of it */
     public function __construct(private readonly ?object $restart)
@@ -59,6 +61,11 @@ final class WorkerListener implements EventSubscriberInterface
             && (new ReflectionProperty(Worker::class, 'shouldStop'))->getValue($this->worker) === true;
     }
 
+    public function stop(): void
+    {
+        $this->worker?->stop();
+    }
+
     /** Stops the worker if messenger:stop-workers has asked for that, and reports whether it is stopping. */
     public function mustRestart(): bool
     {
@@ -84,7 +91,18 @@ final class WorkerListener implements EventSubscriberInterface
     {
         if ($this->worker !== null) {
             $entry = [WeakReference::create($delivery), $delivery->job, $delivery->consumer];
-            $this->deliveries[spl_object_id($delivery->job)] = $entry;
+            $this->arriving = spl_object_id($delivery->job);
+            $this->deliveries[$this->arriving] = $entry;
+        }
+    }
+
+    /** Releases the message that no listener or handler has seen, if there is one, without using up a delivery. */
+    public function requeueArriving(): void
+    {
+        if ($this->arriving !== null && isset($this->deliveries[$this->arriving])) {
+            [, $job, $consumer] = $this->deliveries[$this->arriving];
+            unset($this->deliveries[$this->arriving]);
+            $consumer->requeue($job);
         }
     }
 
@@ -105,14 +123,27 @@ final class WorkerListener implements EventSubscriberInterface
     public function onRateLimited(): void
     {
         $this->rateLimited = true;
+        $this->cancelTimeouts();
+    }
+
+    public function cancelTimeouts(): void
+    {
         foreach ($this->deliveries as [, $job, $consumer]) {
             $consumer->cancelTimeout($job);
+        }
+    }
+
+    public function startTimeouts(): void
+    {
+        foreach ($this->deliveries as [, $job, $consumer]) {
+            $consumer->startTimeout($job);
         }
     }
 
     /** Runs before the application's listeners, which may ack the message. */
     public function awaitResult(Event\WorkerMessageReceivedEvent $event): void
     {
+        $this->arriving = null;
         $delivery = $event->getEnvelope()->last(DeliveryStamp::class);
         if ($delivery !== null) {
             $delivery->awaitsResult = true;
@@ -127,8 +158,8 @@ final class WorkerListener implements EventSubscriberInterface
         if ($delivery !== null && !$delivery->settled && $delivery->checkLease === null && $event->shouldHandle()) {
             $event->shouldHandle($delivery->consumer->confirmLease($delivery->job));
         }
-        foreach ($this->rateLimited ? $this->deliveries : [] as [, $job, $consumer]) {
-            $consumer->startTimeout($job);
+        if ($this->rateLimited) {
+            $this->startTimeouts();
         }
         $startedLateAt = $this->rateLimited ? Clock::now() : null;
         $this->rateLimited = false;

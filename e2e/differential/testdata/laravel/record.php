@@ -32,7 +32,7 @@ Event::listen(function (Events\JobProcessing $event): void {
     }
 });
 Event::listen(fn (Events\JobAttempted $event) => Attempt::$current->note(match (true) {
-    $event->job->hasFailed() => 'handled',
+    $event->job->hasFailed(), Attempt::$current->values === ['discarded'] => 'handled',
     !$event->successful() => 'failed',
     $event->job->isReleased() => 'released',
     default => null,
@@ -44,7 +44,7 @@ Mail::to('dora@example.com')->queue((new Receipt())->html($html));
 event(new Paid($html, '山田'));
 Bus::chain([new Sync('first'), new Sync('second')])->dispatch();
 Bus::batch([new Sync('canceling'), new Sync('canceled')])->dispatch();
-foreach (['retried', 'postponed', 'broken', 'deleting', 'needless', 'vetoed'] as $name) {
+foreach (['retried', 'postponed', 'broken', 'deleting', 'discarded', 'needless', 'vetoed'] as $name) {
     dispatch(new Sync($name));
 }
 app('queue')->push(CustomHandler::class, ['name' => 'custom']);

@@ -35,6 +35,23 @@ $tests['totals'] = function () use ($connect): void {
     same(true, $shop->creationTimeOfOldestPendingJob('mail') >= $start - 1); // not that of the running job
 };
 
+$tests['unknown counts'] = function () use ($connect): void {
+    Queue::push(new Script());
+    $methods = preg_grep('/size$|^all.*Jobs$|^readyNow$|^creationTime/i', get_class_methods(Queue::connection()));
+    same(13, count($methods));
+    foreach ($methods as $method) {
+        matches('lacks the right', "$method: " . raised(fn () => Queue::$method()));
+    }
+
+    $counted = $connect('counted', ['url' => getenv('QSERVER_URL') . '&prefix=counted.']);
+    same(0, $counted->totalSize());
+    $counted->bulk([new Script(), new Script()]);
+    same('integer', gettype($counted->creationTimeOfOldestPendingJob()));
+    $running = $counted->pop();
+    same([2, null], [$counted->totalSize(), $counted->creationTimeOfOldestPendingJob()]);
+    $running->delete();
+};
+
 $tests['listing'] = function () use ($connect): void {
     if (!class_exists(InspectedJob::class)) {
         matches('version of Laravel cannot list jobs', raised(fn () => Queue::pendingJobs()));

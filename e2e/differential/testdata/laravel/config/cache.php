@@ -1,3 +1,9 @@
 <?php
 
-return ['default' => 'file', 'stores' => ['file' => ['driver' => 'file', 'path' => env('TEST_DIR') . '/cache']]];
+return [
+    'default' => env('CACHE_STORE', 'file'),
+    'stores' => [
+        'file' => ['driver' => 'file', 'path' => env('TEST_DIR') . '/cache'],
+        'redis' => ['driver' => 'redis'],
+    ],
+];

@@ -17,6 +17,15 @@ final class Observer
         note("{$event->getEnvelope()->getMessage()->name} $next after attempt $attempt");
     }
 
+    /** Runs after the failure transport has accepted the message. */
+    #[AsEventListener(priority: -200)]
+    public function onStored(Event\WorkerMessageFailedEvent $event): void
+    {
+        if (getenv('NOTE_STORED')) {
+            note("{$event->getEnvelope()->getMessage()->name} stored");
+        }
+    }
+
     #[AsEventListener]
     public function onRateLimited(Event\WorkerRateLimitedEvent $event): void
     {

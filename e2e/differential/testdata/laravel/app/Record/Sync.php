@@ -21,14 +21,20 @@ final class Sync implements ShouldQueue
 
     public function middleware(): array
     {
-        return [new Middleware\SkipIfBatchCancelled(), Middleware\Skip::when($this->name === 'needless')];
+        return [
+            new Middleware\SkipIfBatchCancelled(),
+            Middleware\Skip::when($this->name === 'needless'),
+            (new Middleware\ThrottlesExceptions())
+                ->when(fn (): bool => $this->name === 'discarded')
+                ->deleteWhen(RuntimeException::class),
+        ];
     }
 
     public function handle(): void
     {
         Attempt::work($this->name);
         match ($this->attempts() === 1 ? $this->name : null) {
-            'retried' => throw new RuntimeException('busy'),
+            'retried', 'discarded' => throw new RuntimeException('busy'),
             'postponed' => $this->release(),
             'broken' => $this->fail(),
             'canceling' => $this->batch()->cancel(),

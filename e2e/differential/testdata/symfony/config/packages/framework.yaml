@@ -2,8 +2,10 @@ framework:
   secret: test
   cache:
     directory: '%env(TEST_DIR)%/cache'
+  lock: '%env(LOCK_DSN)%'
   rate_limiter:
     slow: {policy: fixed_window, limit: 2, interval: 5 seconds, lock_factory: null}
+    locked: {policy: fixed_window, limit: 1000, interval: 1 hour, lock_factory: lock.factory}
   messenger:
     transports:
       async: &transport
@@ -15,6 +17,7 @@ framework:
         dsn: '%env(DSN_limited)%'
         rate_limiter: slow
         options: {timeout: 3} # on qserver, the limiter's wait must not count toward it
+      locked: {<<: *transport, dsn: '%env(DSN_locked)%', rate_limiter: locked}
       plain:
         dsn: '%env(DSN_plain)%'
         retry_strategy: {max_retries: 0}

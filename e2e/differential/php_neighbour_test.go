@@ -1,0 +1,172 @@
+//go:build e2e
+
+package differential
+
+import (
+	"flag"
+	"os/exec"
+	"regexp"
+	"strings"
+	"time"
+)
+
+var phpOutageLength = flag.Duration("php.outage", 0, "the least time for which the neighbour of a PHP application is down")
+
+// phpWaitsForRedis matches our packages' warning, and the stack trace of a failed poll by Laravel's Redis driver.
+var phpWaitsForRedis = regexp.MustCompile(`Redis is unreachable|RedisQueue->pop`)
+
+// phpOutage stops a neighbour while the job "first" waits at the gate "down". It starts the neighbour again once a worker
+// waits for it, or two have exited. Like a supervisor, it replaces the workers that exit, until done reports true.
+func phpOutage(r *run, n *neighbour, command func() *exec.Cmd, done func() bool) {
+	worker := r.start(command())
+	exits := 0
+	supervise := func() {
+		if !worker.Running() {
+			exits++
+			worker = r.start(command())
+		}
+	}
+
+	r.await("first", 1)
+	n.stop()
+	r.open("down")
+	stopped := time.Now()
+	r.until("a worker to notice the outage", func() bool {
+		supervise()
+		noticed := exits >= 2 || phpWaitsForRedis.MatchString(worker.Output()) || done()
+		return noticed && time.Since(stopped) >= *phpOutageLength
+	})
+
+	n.start()
+	r.until("the end of all jobs", func() bool {
+		supervise()
+		return done()
+	})
+	r.Logf("%d workers exited", exits)
+}
+
+func phpWithEnv(cmd *exec.Cmd, env ...string) *exec.Cmd {
+	cmd.Env = append(cmd.Env, env...)
+	return cmd
+}
+
+// laravelRedisOutage returns a scenario whose backlog needs Redis for a middleware, and has no attempt to spare.
+func laravelRedisOutage(middleware, cacheStore, boot string) func(*run) {
+	return func(r *run) {
+		n := r.remainingRedis()
+		laravelRun(r, `
+			dispatch(new Job('first', 'gate("down"); app("redis")->incr("runs"); note("finished");', tries: 2));
+			for ($i = 0; $i < 20; $i++) {
+				dispatch(new Job('backlog', tries: 1))->through([`+middleware+`]);
+			}`)
+
+		worker := func() *exec.Cmd {
+			cmd := laravelArtisan(r, "queue:work", "--sleep=0.05", "--timeout=0")
+			return phpWithEnv(cmd, "REDIS_URL="+n.url(), "RETRY_AFTER=1", "CACHE_STORE="+cacheStore, "BOOT="+boot)
+		}
+		phpOutage(r, n, worker, func() bool { return r.count("backlog")+r.count("finished")+r.count("first failed") == 21 })
+	}
+}
+
+var laravelAfterOutage = []string{"backlog 1 x20", "finished", "first 1", "first 2"}
+
+var laravelNeighbourScenarios = []scenario{
+	{
+		name:      "outage of the cache",
+		play:      laravelRedisOutage(`new Middleware\WithoutOverlapping($i)`, "redis", ""),
+		normalize: anyOrder,
+		want:      laravelAfterOutage,
+	},
+	{
+		name:      "outage of a cache that the worker does not poll",
+		play:      laravelRedisOutage(`new Middleware\WithoutOverlapping($i)`, "redis", "Queue::withoutInterruptionPolling();"),
+		normalize: anyOrder,
+		want:      laravelAfterOutage,
+	},
+	{
+		name:      "outage of the rate limiter",
+		play:      laravelRedisOutage(`new Middleware\RateLimitedWithRedis('api')`, "file", "RateLimiter::for('api', fn () => Limit::perHour(99));"),
+		normalize: anyOrder,
+		want:      laravelAfterOutage,
+	},
+	{
+		name: "outage of the failed job store",
+		play: func(r *run) {
+			laravelPlay(`
+				dispatch(new Job('bad', 'DB::unprepared("alter table failed_jobs rename to hidden"); throw new Exception;'));
+				backlog('DB::unprepared("alter table hidden rename to failed_jobs");');`)(r)
+			if r.backend == qserver {
+				r.note("%d dead", r.server.State(r.T, "default").Dead)
+			}
+		},
+		want:        []string{"bad 1", "bad failed: Exception", "backlog 1 x40", "0 left, 0 in failed_jobs"},
+		qserver:     []string{"bad 1", "bad failed: Exception", "backlog 1 x40", "0 left, 0 in failed_jobs", "1 dead"},
+		improvement: "the job is kept as a dead letter, where Redis loses it",
+	},
+}
+
+// phpBacklogOnly is a normalize function for scenarios in which the other jobs run as often as the timing lets them.
+func phpBacklogOnly(events []string) (backlog []string) {
+	for _, event := range anyOrder(events) {
+		if strings.HasPrefix(event, "backlog") {
+			backlog = append(backlog, event)
+		}
+	}
+	return backlog
+}
+
+var symfonyNeighbourScenarios = []scenario{
+	{
+		name: "outage of the lock store",
+		play: func(r *run) {
+			n := r.remainingRedis()
+			locks := "LOCK_DSN=" + n.url()
+			r.finish(phpWithEnv(symfonyConsole(r, "app:run", `
+				$this->send(new Task('connects'), 'async', new Stamp\DeduplicateStamp('connects'));
+				$this->send(new Task('first', 'gate("down");'), 'async', new Stamp\DeduplicateStamp('first'));
+				for ($i = 0; $i < 20; $i++) {
+					$this->send(new Task('backlog'), 'async', new Stamp\DeduplicateStamp("key $i"));
+				}
+				$this->send(new Task('last'));`), locks))
+
+			worker := func() *exec.Cmd { return phpWithEnv(symfonyWorker(r, "async -v"), locks) }
+			phpOutage(r, n, worker, func() bool { return r.count("last") > 0 })
+		},
+		normalize: phpBacklogOnly,
+		want:      []string{"backlog x20"},
+	},
+	{
+		name: "outage of the rate limiter",
+		play: func(r *run) {
+			n := r.remainingRedis()
+			if r.backend == qserver { // a message that has not started must not use up a delivery
+				r.server.API(r.T, "PATCH queues/locked/settings", map[string]int{"max_deliveries": 1})
+			}
+			symfonyRun(r, `
+				$this->send(new Task('first', 'gate("down");'), 'locked');
+				$this->backlog('locked');
+				$this->send(new Task('last'), 'locked');`)
+
+			worker := func() *exec.Cmd { return phpWithEnv(symfonyWorker(r, "locked"), "LOCK_DSN="+n.url()) }
+			phpOutage(r, n, worker, func() bool { return r.count("last") > 0 })
+		},
+		normalize: phpBacklogOnly,
+		want:      []string{"backlog x20"},
+	},
+	{
+		name: "outage of the failure transport",
+		play: func(r *run) {
+			n := r.startNeighbour()
+			failed := "DSN_failed=" + n.url() + "/failed"
+			phpShortenBackoff(r, "async")
+			symfonyRun(r, `
+				$this->send(new Task('first', 'gate("down"); throw new Errors\UnrecoverableMessageHandlingException;'));
+				$this->backlog();`)
+
+			worker := func() *exec.Cmd { return phpWithEnv(symfonyWorker(r, "async"), failed, "NOTE_STORED=1") }
+			phpOutage(r, n, worker, func() bool { return r.count("backlog") == 20 && r.count("first stored") == 1 })
+		},
+		normalize: phpBacklogOnly,
+		want:      []string{"backlog x20"},
+	},
+}
