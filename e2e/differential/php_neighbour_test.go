@@ -154,6 +154,34 @@ var symfonyNeighbourScenarios = []scenario{
 		want:      []string{"backlog x20"},
 	},
 	{
+		name: "outage of the restart signal",
+		play: func(r *run) {
+			n := r.remainingRedis()
+			cache := "CACHE_DSN=" + n.url()
+			symfonyRun(r, `$this->send(new Task('first', 'gate("down");'));`)
+			worker := r.start(phpWithEnv(symfonyWorker(r, "async"), cache))
+			r.await("first", 1)
+			n.stop()
+			r.open("down")
+			r.awaitExit(worker)
+
+			// The replacement must see a later deploy. Only on qserver can it start during the outage.
+			if r.backend == redis {
+				n.start()
+			}
+			worker = r.start(phpWithEnv(symfonyWorker(r, "async"), cache))
+			symfonyRun(r, "$this->backlog();")
+			r.await("backlog", 20)
+			if r.backend == qserver {
+				n.start()
+			}
+			r.finish(phpWithEnv(symfonyConsole(r, "messenger:stop-workers"), cache))
+			r.awaitExit(worker)
+		},
+		normalize: phpBacklogOnly,
+		want:      []string{"backlog x20"},
+	},
+	{
 		name: "outage of the failure transport",
 		play: func(r *run) {
 			n := r.startNeighbour()

@@ -13,11 +13,16 @@ use Symfony\Component\HttpKernel\Bundle\Bundle;
 final class QserverBundle extends Bundle
 {
     private const RESTART_LISTENER = 'messenger.listener.stop_worker_on_restart_signal_listener';
+    private const RESTART_CACHE = 'cache.messenger.restart_workers_signal';
 
     public function build(ContainerBuilder $container): void
     {
+        $container->register(RestartCache::class)
+            ->addArgument(new Reference(self::RESTART_CACHE, ContainerInterface::NULL_ON_INVALID_REFERENCE))
+            ->addArgument(new Reference('logger', ContainerInterface::NULL_ON_INVALID_REFERENCE));
         $container->register(WorkerListener::class)
             ->addArgument(new Reference(self::RESTART_LISTENER, ContainerInterface::NULL_ON_INVALID_REFERENCE))
+            ->addArgument(new Reference(RestartCache::class))
             ->addTag('kernel.event_subscriber');
         $container->register(TransportFactory::class)
             ->addArgument(new Reference(WorkerListener::class))

@@ -35,7 +35,7 @@ final class WorkerListener implements EventSubscriberInterface
     private ?int $arriving = null;
 
     /** @param ?StopWorkerOnRestartSignalListener $restart or a decorator of it */
-    public function __construct(private readonly ?object $restart)
+    public function __construct(private readonly ?object $restart, private readonly RestartCache $cache)
     {
     }
 
@@ -64,6 +64,13 @@ final class WorkerListener implements EventSubscriberInterface
     public function stop(): void
     {
         $this->worker?->stop();
+    }
+
+    public function stopIfCacheIsLost(): void
+    {
+        if ($this->worker !== null && $this->cache->isLost()) {
+            $this->stop();
+        }
     }
 
     /** Stops the worker if messenger:stop-workers has asked for that, and reports whether it is stopping. */

@@ -7,3 +7,8 @@ services:
     arguments:
       $transports: '@messenger.receiver_locator'
       $stop: '@console.command.messenger_stop_workers'
+  restart_pool:
+    class: Symfony\Component\Cache\Adapter\AdapterInterface
+    decorates: cache.messenger.restart_workers_signal
+    factory: [App\RestartPool, create]
+    arguments: ['@.inner']
