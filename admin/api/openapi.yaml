@@ -1012,7 +1012,7 @@ components:
       properties:
         from: {type: string}
         to: {type: string}
-        reason: {enum: [dropped, no_arguments, stopped, crashed, unreadable, removed]}
+        reason: {enum: [dropped, no_arguments, masked, stopped, crashed, unreadable, removed]}
         entries: {type: integer, description: "omitted if unknown"}
     MessageGroup:
       type: object

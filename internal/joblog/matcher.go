@@ -64,17 +64,34 @@ func (m *matcher) mightMatch(l line) bool {
 	return (m.Class == "" || l.text(classKey) == m.Class || l.text(classKey)+l.text(argumentsKey) == "") && m.inScope(l)
 }
 
+// mightMatchUnmasked reports whether an entry that does not match could have done so before its secrets were masked.
+func (m *matcher) mightMatchUnmasked(l line) bool {
+	searchesText := m.Search != "" || m.Error != ""
+	if !searchesText || !bytes.Contains(l, []byte(jobinfo.Mask)) {
+		return false
+	}
+	if (m.Class != "" && l.text(classKey) != m.Class) || !m.selectsAttempt(l) {
+		return false
+	}
+
+	mayHaveText := m.Search == "" || l.truncated() || strings.Contains(l.text(argumentsKey), jobinfo.Mask) || m.hasText(l)
+	mayHaveError := m.Error == "" || strings.Contains(l.text(errorKey), jobinfo.Mask) || m.hasError(l)
+	return mayHaveText && mayHaveError
+}
+
 // inScope applies the selectors that do not depend on the job's body.
 func (m *matcher) inScope(l line) bool {
+	return m.selectsAttempt(l) && (m.Error == "" || m.hasError(l))
+}
+
+// selectsAttempt applies the permissions, and the selectors for the message ID, outcome and queue.
+func (m *matcher) selectsAttempt(l line) bool {
 	if m.ID != 0 {
 		if id, _ := l.ids(); id != m.ID {
 			return false
 		}
 	}
 	if len(m.Outcomes) > 0 && !slices.Contains(m.Outcomes, l.text(outcomeKey)) {
-		return false
-	}
-	if m.Error != "" && !m.hasError(l) {
 		return false
 	}
 	return (len(m.Queue) == 0 || l.queue() == string(m.Queue)) && m.permits(l)

@@ -96,13 +96,13 @@ func (s *scan) run(ctx context.Context, m *matcher, related *Related) {
 }
 
 // findNewest collects the newest matches before the end of the page in s.Lines. If it reaches a limit or the deadline,
-// it sets s.Floor. Entries that might have matched, had their arguments been recorded in full, are reported as a gap.
+// it sets s.Floor. Entries that might have matched, had they been recorded in full and unmasked, are reported as gaps.
 func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 	before := m.pageEnd()
 	limit := max(1, m.Limit)
 	files = slices.DeleteFunc(files, func(f file) bool { return f.from >= before })
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(b.to, a.to) })
-	var unsure apitypes.Gap
+	var unsure, masked apitypes.Gap
 	for i, f := range files {
 		if f.to <= s.Floor || ctx.Err() != nil {
 			break
@@ -123,12 +123,18 @@ func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 			case m.mightMatch(l):
 				ns, _ := l.nanos()
 				unsure = join(unsure, gapAt(ns/1e6, apitypes.GapNoArguments))
+			case m.mightMatchUnmasked(l):
+				ns, _ := l.nanos()
+				masked = join(masked, gapAt(ns/1e6, apitypes.GapMasked))
 			}
 		})
 		s.prune(limit)
 	}
-	if unsure.Entries > 0 {
-		s.Coverage.Gaps = withGap(s.Coverage.Gaps, unsure)
+
+	for _, gap := range []apitypes.Gap{unsure, masked} {
+		if gap.Entries > 0 {
+			s.Coverage.Gaps = withGap(s.Coverage.Gaps, gap)
+		}
 	}
 }
 

@@ -154,3 +154,26 @@ func TestErrorClassFindsMaskedError(t *testing.T) {
 	errorClass, _ := queue.GroupOf(text)
 	want(t, find(t, Query{Error: string(errorClass)}, l), "[[1]]", "")
 }
+
+func TestMaskedValuesAreAGap(t *testing.T) {
+	l := start(t, Options{})
+	l.Add(&attempts.Ended{Time: time.Now().UnixMilli(), Queue: "q", ID: 1, Error: []byte("cannot fetch token: 503")})
+	add(l, "q", 2, "user=7&token=abc")
+
+	for _, tt := range []struct {
+		query      Query
+		jobs, gaps string
+	}{
+		{Query{Error: "503"}, "[]", "masked:1"},
+		{Query{Search: "abc"}, "[]", "masked:1"},
+		{Query{Error: "cannot fetch"}, "[[1]]", ""},
+		{Query{Search: "7"}, "[[2]]", ""},
+		{Query{Search: "abc", Error: "503"}, "[]", ""},
+		{Query{Search: "abc", Class: "Other"}, "[]", ""},
+		{Query{Error: "503", Queue: []byte("other")}, "[]", ""},
+	} {
+		if h := find(t, tt.query, l); idsOf(h.Jobs) != tt.jobs || gapsOf(h) != tt.gaps {
+			t.Errorf("%+v: got jobs %s and gaps %q, want %s and %q", tt.query, idsOf(h.Jobs), gapsOf(h), tt.jobs, tt.gaps)
+		}
+	}
+}
