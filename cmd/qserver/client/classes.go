@@ -158,15 +158,28 @@ func writeClasses(s cli.Screen, report *classReport) error {
 		return err
 	}
 	fmt.Fprintf(s, "attempts since %s\n", wording.Moment(report.SinceMS))
-	t := cli.NewTable(">succeeded", ">failed", ">wait", ">run", ">p95", "trouble", "queue", "class")
+
+	head := []string{">succeeded", ">failed"}
+	anySkipped := slices.ContainsFunc(report.Classes, func(c apitypes.Class) bool { return c.Skipped > 0 })
+	if anySkipped {
+		head = append(head, ">skipped")
+	}
+
+	t := cli.NewTable(append(head, ">wait", ">run", ">p95", "trouble", "queue", "class")...)
 	for _, c := range report.Classes {
 		trouble := ""
 		if c.FailingSinceMS != 0 {
 			trouble = "failing"
 		}
-		t.Row(fmt.Sprint(c.Succeeded), countText(c.Failed), elapsed(c.WaitMeanMS), runTime(c.RunMeanMS, c.Succeeded),
-			runTime(c.RunP95MS, c.Succeeded), trouble, queueName(c.QueueEscaped), classLabel(c))
-		t.Style(5, cli.Yellow)
+
+		row := []string{fmt.Sprint(c.Succeeded), countText(c.Failed)}
+		if anySkipped {
+			row = append(row, countText(c.Skipped))
+		}
+		row = append(row, measuredTime(c.WaitMeanMS, c.Succeeded+c.Failed))
+		row = append(row, measuredTime(c.RunMeanMS, c.Succeeded), measuredTime(c.RunP95MS, c.Succeeded))
+		t.Row(append(row, trouble, queueName(c.QueueEscaped), classLabel(c))...)
+		t.Style(len(row), cli.Yellow)
 	}
 	return t.Write(s)
 }
@@ -181,7 +194,7 @@ func writeComparison(s cli.Screen, report *classReport) error {
 		if f == nil || f.Succeeded+f.Failed == 0 {
 			return "-", "-"
 		}
-		return runTime(f.RunMeanMS, f.Succeeded), wording.Percent(float64(f.Failed) / float64(f.Succeeded+f.Failed))
+		return measuredTime(f.RunMeanMS, f.Succeeded), wording.Percent(float64(f.Failed) / float64(f.Succeeded+f.Failed))
 	}
 	t := cli.NewTable(">run before", ">after", ">change", ">failed before", ">after", "queue", "class")
 	for _, c := range report.Classes {
@@ -221,9 +234,9 @@ func classLabel(c apitypes.Class) string {
 	return className(c.Class)
 }
 
-// runTime formats a run time of a job class, which only successful attempts provide.
-func runTime(ms float64, succeeded int64) string {
-	if succeeded == 0 {
+// measuredTime formats a time of a job class, which is unknown if no attempts have provided it.
+func measuredTime(ms float64, attempts int64) string {
+	if attempts == 0 {
 		return "-"
 	}
 	return elapsed(ms)

@@ -10,6 +10,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 
 	"qserver/cmd/qserver/cli"
 	"qserver/cmd/qserver/config"
@@ -162,12 +163,14 @@ func writeCluster(w cli.Screen, s *cluster.Status) error {
 	if s.Leader != "" {
 		fmt.Fprintf(w, "%s leads %d %s\n\n", s.Leader, len(s.Members), cli.Plural(len(s.Members), "server"))
 	}
+
+	leaderResponded := slices.ContainsFunc(s.Members, func(m cluster.MemberStatus) bool { return m.Address == s.Leader && m.Reachable })
 	t := cli.NewTable("server", "state", ">records behind", "version")
 	for _, m := range s.Members {
 		state := memberState(&m, s.Leader)
 		behind := fmt.Sprint(m.Lag)
 		storeNotOpen := m.State == cluster.StateCatchingUp && m.LSN == 0 && m.Lag == 0
-		if !m.Reachable || storeNotOpen {
+		if !m.Reachable || storeNotOpen || !leaderResponded {
 			behind = "?"
 		}
 		t.Row(m.Address, state, behind, m.Version)

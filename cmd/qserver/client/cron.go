@@ -162,6 +162,8 @@ func changeSchedule(ctx context.Context, r *remote.Server, action, name string, 
 		text = "is paused"
 	case v.Paused != nil && *v.Paused:
 		text = "is still paused: " + commandLine("cron resume", name)
+	case v.Next.IsZero():
+		text = "is finished: its time has passed"
 	}
 	_, err := fmt.Fprintf(stdout, "%s %s\n", cli.Quoted(name), text)
 	return err
@@ -182,6 +184,8 @@ func listSchedules(ctx context.Context, r *remote.Server, asJSON bool, s cli.Scr
 		next, last := clockText(v.Next), clockText(v.Last)
 		if v.Paused != nil && *v.Paused {
 			next = "paused"
+		} else if v.Next.IsZero() {
+			next = "finished"
 		}
 		if !v.Last.IsZero() && v.LastID == 0 {
 			last += " (not stored)"

@@ -1,8 +1,10 @@
 package client
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"regexp"
 	"strings"
 	"time"
 
@@ -11,7 +13,15 @@ import (
 
 var errTimeSyntax = errors.New("expected a duration such as 2h, or a time such as 14:00, 2pm, 'yesterday 14:00' or '2026-01-02 14:00'")
 
-var timeWords = strings.NewReplacer("NOON", "12:00", "MIDNIGHT", "00:00", " AT ", " ")
+var errTimeRange = errors.New("this is ambiguous: for a range, pass -since and -until; for a time zone, write '14:00 -05:00'")
+
+var timeWords = strings.NewReplacer("NOON", "12:00", "MIDNIGHT", "00:00", " AT ", " ", "SEPT ", "SEP ")
+
+var (
+	// timeRange matches 9:00-10:00 and 9:00 - 10:00, and offsets that no zone has. A zone follows a space, seconds or a T.
+	timeRange = regexp.MustCompile(`(^| )\d\d?(:\d\d|(:\d\d)? ?[AP]M)(-| ?- )\d\d?(:\d\d)? ?([AP]M)?$|-(1[3-9]|2\d):\d\d$`)
+	gmtOffset = regexp.MustCompile(`^GMT(?:([+-])(\d\d?)(:\d\d)?)?$`)
+)
 
 // parseRangeTime parses one end of a time range, in now's time zone unless the text names another. A duration, such as
 // 2h, means that long before now. A time of day without a date means its first occurrence after start, or its most
@@ -25,7 +35,11 @@ func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
 	if text == "NOW" {
 		return now, nil
 	}
-	day, rest, hasDate := cutDate(text, now)
+	if timeRange.MatchString(text) {
+		return time.Time{}, errTimeRange
+	}
+
+	day, rest, hasDate := cutDate(withNumericZone(text, now), now)
 	if hasDate && rest == "" {
 		rest = "00:00"
 	}
@@ -54,6 +68,22 @@ func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
 	return at, checkClockChange(at, clock)
 }
 
+// withNumericZone replaces a last word that names a zone as the dashboard does: GMT+9, or an abbreviation of now's zone.
+func withNumericZone(text string, now time.Time) string {
+	start := strings.LastIndexByte(text, ' ') + 1
+	lead, word := text[:start], text[start:]
+	if m := gmtOffset.FindStringSubmatch(word); m != nil {
+		return fmt.Sprintf("%s%s%02s%s", lead, cmp.Or(m[1], "+"), m[2], m[3])
+	}
+
+	for months := range 12 {
+		if at := now.AddDate(0, -months, 0); at.Format("MST") == word {
+			return lead + at.Format("-07:00")
+		}
+	}
+	return text
+}
+
 // checkClockChange returns an error if daylight saving time skips or repeats the time of day clock on the day of at.
 // time.Date may choose either offset for such a time.
 func checkClockChange(at, clock time.Time) error {
@@ -66,7 +96,7 @@ func checkClockChange(at, clock time.Time) error {
 	if shift == 0 || showsClock(at) && !showsClock(at.Add(shift)) && !showsClock(at.Add(-shift)) {
 		return nil
 	}
-	return fmt.Errorf("a change of the clocks skips or repeats %s on that day; append %s to the time for before the change, or %s for after it",
+	return fmt.Errorf("a change of the clocks skips or repeats %s on that day; append a space and %s to the time for before the change, or %s for after it",
 		clock.Format("15:04"), before.Format("-07:00"), after.Format("-07:00"))
 }
 
@@ -81,11 +111,14 @@ func cutDate(text string, now time.Time) (day time.Time, rest string, found bool
 			return now.AddDate(0, 0, -daysAgo), rest, true
 		}
 	}
-	if words := strings.Fields(text); len(words) >= 2 {
+
+	words := strings.Fields(text)
+	for _, layout := range []string{"Jan 2", "2 Jan", "1月2日"} {
+		n := min(len(strings.Fields(layout)), len(words))
 		for _, year := range []int{now.Year() + 1, now.Year(), now.Year() - 1} {
-			day, err := time.Parse("2006 Jan 2", fmt.Sprintf("%d %s %s", year, words[0], words[1]))
+			day, err := time.Parse("2006 "+layout, fmt.Sprintf("%d %s", year, strings.Join(words[:n], " ")))
 			if err == nil && day.Before(now.AddDate(0, 1, 0)) {
-				return day, strings.Join(words[2:], " "), true
+				return day, strings.Join(words[n:], " "), true
 			}
 		}
 	}

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"strings"
 	"testing"
 	"time"
 	_ "time/tzdata"
@@ -27,6 +28,13 @@ func TestParseRangeTime(t *testing.T) {
 		{"", "2026-01-02T03:04:05.678Z", "01-02 12:04:05"},
 		{"", "2026-01-02 03:04:05 +0100", "01-02 11:04:05"},
 		{"", "23:00 UTC", "03-01 08:00:00"},
+		{"", "9:00 -05:00", "02-28 23:00:00"},
+		{"", "9:00-0500", "02-28 23:00:00"},
+		{"", "2026-01-02T03:04-05:00", "01-02 17:04:00"},
+		{"", "2026-01-02 03:04:05-05:00", "01-02 17:04:05"},
+		{"", "30 Dec 14:00:05 GMT+9", "12-30 14:00:05"},
+		{"", "2 Jan 14:00:05 GMT-3:30", "01-03 02:30:05"},
+		{"", "12月30日 14:00:05 JST", "12-30 14:00:05"},
 		{"14:00", "15:00", "03-01 15:00:00"},
 		{"2026-01-02 23:00", "1am", "01-03 01:00:00"},
 	} {
@@ -63,6 +71,17 @@ func TestParseRangeTimeWhenClocksChange(t *testing.T) {
 		}
 		if at, err := parseRangeTime(tt.text, time.Now().In(zone), time.Time{}); (err == nil) != tt.ok {
 			t.Errorf("%+v: got %s, %v", tt, at, err)
+		}
+	}
+}
+
+func TestRangeIsNotReadAsATimeZone(t *testing.T) {
+	for _, text := range []string{
+		"14:00-15:00", "9:00-10:00", "9:00 - 10:00", "23:00-01:00", "9am-11", "yesterday 9:00-10:00", "2026-01-02 09:00-10:00",
+		"14:00 -15:00", "14:00:00-15:00",
+	} {
+		if at, err := parseRangeTime(text, time.Now(), time.Time{}); err == nil || !strings.Contains(err.Error(), "ambiguous") {
+			t.Errorf("%q: got %s, %v, want it refused as ambiguous", text, at, err)
 		}
 	}
 }
