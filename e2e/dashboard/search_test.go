@@ -117,6 +117,13 @@ func checkTypedTimes(b *browser) {
 		"23:00 UTC":                "2025-10-25T23:00:00Z",
 		"2:30 -0330":               "2025-10-26T06:00:00Z",
 		"2025-01-02T03:04:05.678Z": "2025-01-02T03:04:05.678Z",
+		"30 Sept 14:00:05 GMT+2":   "2025-09-30T12:00:05Z",
+		"2 Oct 14:00:05 GMT-3:30":  "2025-10-02T17:30:05Z",
+		"10月2日 14:00:05 UTC":       "2025-10-02T14:00:05Z",
+		"2025-01-02T03:04-05:00":   "2025-01-02T08:04:00Z",
+		"2:30 -05:00":              "2025-10-26T07:30:00Z",
+		"14:00-15:00":              "This is ambiguous",
+		"yesterday 9:00 - 10:00":   "This is ambiguous",
 		"1:59":                     "2025-10-25T23:59:00Z",
 		"3:00":                     "2025-10-26T02:00:00Z",
 		"2:00":                     "A change of the clocks",
@@ -127,9 +134,25 @@ func checkTypedTimes(b *browser) {
 		"24:00":                    "Enter a duration",
 		"14:00 CST":                "Enter a duration",
 	} {
-		script := fmt.Sprintf(`try { parseTime(%q, Date.parse(%q)) } catch (e) { e.message.match(/^A change of the clocks|^Enter a duration|.*/)[0] }`, text, now)
+		script := fmt.Sprintf(`try { parseTime(%q, Date.parse(%q)) } catch (e) { e.message.match(/^A change of the clocks|^Enter a duration|^This is ambiguous|.*/)[0] }`, text, now)
 		if got, err := chromedp.Run(b.ctx, chromedp.Evaluate[string](script)); err != nil || got != want {
 			b.t.Errorf("%q: got %q, %v, want %q", text, got, err, want)
 		}
 	}
+}
+
+// checkDisplayedTime pastes an attempt's time into the form, in a zone that is displayed as an abbreviation.
+func checkDisplayedTime(b *browser) {
+	b.inZone("America/New_York")
+	b.open("job-log")
+	b.until(`window.shownAt = document.querySelector('.attempt time')?.dateTime`)
+	b.enter("since", b.text(".attempt time")+"\r")
+	b.until(`new URLSearchParams(location.search).get('since') === shownAt.slice(0, 19) + 'Z'`)
+}
+
+// checkJobLogStaysLive waits for an update of the navigation, which the form must not hold back.
+func checkJobLogStaysLive(b *browser) {
+	b.open("job-log")
+	b.until(`window.oldNavigation = document.querySelector('#rail ul')`)
+	b.until(`!oldNavigation.isConnected && document.querySelector('.live.on')`)
 }

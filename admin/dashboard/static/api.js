@@ -45,7 +45,7 @@ export async function send(method, path, body, query) {
   const json = body ? { body: JSON.stringify(body), headers: { 'Content-Type': 'application/json' } } : {};
   const signal = method === 'GET' ? AbortSignal.timeout(2e4) : null;
   const response = await respond(address(path, query), { method, signal, ...json });
-  return response.json().catch(() => ({}));
+  return response.json().catch(() => (method === 'GET' ? Promise.reject(noResponse()) : {}));
 }
 export const get = (path, query) => send('GET', path, undefined, query);
 const olderServer = () => Object.assign(Error(t('x.older')), { status: 400 });

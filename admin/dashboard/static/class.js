@@ -5,7 +5,7 @@ import { get, maybe, of } from './api.js';
 import { page, facts, ranges, can, now } from './shell.js';
 import { timeStrips } from './chart.js';
 import { countOf, partButtons, partOf } from './breakdown.js';
-import { badges, failedShare, failureChange, period, runChange, runTime, runTimeP95 } from './figures.js';
+import { badges, failedShare, failureChange, period, runChange, runTime, runTimeP95, waitTime } from './figures.js';
 
 /** @typedef {import('./figures.js').ClassList} ClassList */
 /** @typedef {import('./figures.js').Mark} Mark */
@@ -78,7 +78,8 @@ page({
           ? facts([
               [t('class.succeeded'), h('b', num(c.succeeded))],
               [t('msg.failed'), h('b', num(c.failed))],
-              [t('class.wait'), h('b', dur(c.wait_mean_ms))],
+              c.skipped && [t('class.skipped'), h('b', num(c.skipped))],
+              [t('class.wait'), h('b', dur(waitTime(c)))],
               [t('class.run'), h('b', list.mark ? runChange(c) : dur(runTime(c)))],
               [t('class.p95'), h('b', dur(runTimeP95(c)))],
               [t('m.failures'), h('b', list.mark ? failureChange(c) : percent(failedShare(c)))],

@@ -3,7 +3,7 @@
 import { h, t, num, dur, percent, when } from './base.js';
 import { now } from './shell.js';
 
-/** @typedef {{succeeded: number, failed: number, wait_mean_ms: number, run_mean_ms: number, run_p95_ms: number}} Figures */
+/** @typedef {{succeeded: number, failed: number, skipped?: number, wait_mean_ms: number, run_mean_ms: number, run_p95_ms: number}} Figures */
 /** @typedef {{at_ms: number, succeeded: number, failed: number, run_mean_ms: number}} Point */
 /** @typedef {Figures & {queue: string, queue_escaped: string, class: string, other?: boolean, failing_since_ms?: number, before?: Figures, after?: Figures, series?: Point[]}} Class */
 /** @typedef {{at_ms: number, text: string}} Mark */
@@ -21,6 +21,8 @@ export const failedShare = f => (f && f.succeeded + f.failed ? f.failed / (f.suc
 export const runTime = f => (f?.succeeded ? f.run_mean_ms : null);
 /** @type {(f: Figures) => number | null} */
 export const runTimeP95 = f => (f.succeeded ? f.run_p95_ms : null);
+/** @type {(f: Figures) => number | null} */
+export const waitTime = f => (f.succeeded + f.failed ? f.wait_mean_ms : null);
 
 /**
  * The mean run time after the deploy, as a multiple of that before it; 0 if either is unknown. Times below 1 ms are noise, and count as 1 ms.

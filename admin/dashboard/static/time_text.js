@@ -1,13 +1,16 @@
 // @ts-check
 // Times as people type them, with the syntax of qserver history (cmd/qserver/client/time_range.go).
 // All numbers are milliseconds. A wall time is a local date and time of day, encoded as if it were in UTC.
-import { t } from './base.js';
+import { t, zone } from './base.js';
 
 const MINUTE = 6e4;
 const HOUR = 60 * MINUTE;
 const DAY = 24 * HOUR;
 const MONTHS = ['jan', 'feb', 'mar', 'apr', 'may', 'jun', 'jul', 'aug', 'sep', 'oct', 'nov', 'dec'];
 const DURATION = /^[\d.]+ ?(?![ap]m)[a-z]/i;
+/** 9:00-10:00 and 9:00 - 10:00, and offsets that no zone has. A zone follows a space, seconds or a T. */
+const RANGE = /(^| )\d\d?(:\d\d|(:\d\d)? ?[ap]m)(-| ?- )\d\d?(:\d\d)? ?([ap]m)?$|-(1[3-9]|2\d):\d\d$/;
+const DAY_FIRST = new RegExp(`^(\\d\\d?) (${MONTHS.join('|')})t?\\b`, 'i');
 const TIME_OF_DAY = /^(\d\d?)(?::([0-5]\d)(?::([0-5]\d(?:\.\d+)?))?)?([ap]m)?(z|utc|[+-][01]\d(?::?[0-5]\d)?)?$/;
 
 /** @type {(at: number) => number} */
@@ -52,22 +55,47 @@ function cutDate(text, now) {
   return { date: dates.find(date => date < +limit) ?? NaN, rest: named[3] ?? '' };
 }
 
-/** @type {(zone: string) => number} */
-function parseOffset(zone) {
-  const digits = zone.replace(/\D/g, '');
+/**
+ * Rewrites a date as the pages display it, such as 30 Sept or 9月30日, to Sep 30.
+ * @type {(text: string) => string}
+ */
+const withMonthFirst = text =>
+  text.replace(DAY_FIRST, '$2 $1').replace(/^(\d\d?)月(\d\d?)日/, (_, month, day) => `${MONTHS[month - 1]} ${day}`);
+
+/**
+ * Replaces a last word that names a zone as the pages do: gmt+9, or an abbreviation of the browser's zone.
+ * @type {(text: string, now: number) => string}
+ */
+function withNumericZone(text, now) {
+  const lead = text.slice(0, text.lastIndexOf(' ') + 1);
+  const word = text.slice(lead.length);
+  const gmt = /^gmt(?:([+-])(\d\d?)(:\d\d)?)?$/.exec(word);
+  if (gmt) {
+    const [, sign = '+', hours = '', minutes = ''] = gmt;
+    return lead + sign + hours.padStart(2, '0') + minutes;
+  }
+
+  const pastYear = MONTHS.map((_, months) => now - months * 30 * DAY);
+  const at = pastYear.find(at => zone(at).toLowerCase() === word);
+  return at ? lead + offsetText(localOffset(at)) : text;
+}
+
+/** @type {(text: string) => number} */
+function parseOffset(text) {
+  const digits = text.replace(/\D/g, '');
   const size = +digits.slice(0, 2) * HOUR + +digits.slice(2) * MINUTE;
-  return zone.startsWith('-') ? -size : size;
+  return text.startsWith('-') ? -size : size;
 }
 
 /** @type {(text: string) => {sinceMidnight: number, offset?: number} | null} */
 function parseTimeOfDay(text) {
   const parts = TIME_OF_DAY.exec(text.replaceAll(' ', ''));
   if (!parts) return null;
-  const [, hours, minutes = '', seconds = '', half, zone] = parts;
+  const [, hours, minutes = '', seconds = '', half, suffix] = parts;
   const valid = half ? +hours <= 12 : +hours < 24 && minutes !== '';
   if (!valid) return null;
   const hour = half ? (+hours % 12) + (half === 'pm' ? 12 : 0) : +hours;
-  return { sinceMidnight: hour * HOUR + +minutes * MINUTE + Math.round(+seconds * 1e3), offset: zone ? parseOffset(zone) : undefined };
+  return { sinceMidnight: hour * HOUR + +minutes * MINUTE + Math.round(+seconds * 1e3), offset: suffix ? parseOffset(suffix) : undefined };
 }
 
 /**
@@ -97,11 +125,13 @@ function uniqueOffset(wall) {
  * @type {(typed: string, now: number, start?: number) => string}
  */
 export function parseTime(typed, now, start) {
-  const text = typed.normalize('NFKC').trim().replace(/\s+/g, ' ');
+  const text = withMonthFirst(typed.normalize('NFKC').trim().replace(/\s+/g, ' '));
   if (!text || DURATION.test(text)) return text.replace(/ ago$/, '');
   const words = text.toLowerCase().replace('noon', '12:00').replace('midnight', '00:00').replace(' at ', ' ');
   if (words === 'now') return '0s';
-  const { date, rest } = cutDate(words, now);
+  if (RANGE.test(words)) throw Error(t('history.time.range'));
+
+  const { date, rest } = cutDate(withNumericZone(words, now), now);
   const time = parseTimeOfDay(rest || '00:00');
   if (!time || Number.isNaN(date)) throw Error(t('history.time.invalid'));
   const wall = (date ?? impliedDate(time, now, start)) + time.sinceMidnight;

@@ -1,0 +1,24 @@
+//go:build e2e
+
+package dashboard
+
+// checkUnknownValues expects no page to show a zero, or to fail, where the server has no value.
+func checkUnknownValues(b *browser) {
+	b.open("recurring")
+	b.alter("/cron", `const at = '2026-01-02T03:04:05Z';
+		r.schedules = [{name: 'once', queue: 'shop', line: 'at ' + at, last: at, runs: [{at, id: 1, state: 'done'}]}]`)
+	b.shows("tr", "once", "left the queue", "finished")
+
+	const skipAll = `for (const c of r.classes) Object.assign(c, {succeeded: 0, failed: 0, skipped: 77, wait_mean_ms: 0})`
+	b.open("classes")
+	b.alter("/classes", skipAll)
+	b.shows("table", "Skipped", "77 – – –")
+	b.open("class?name=shop&class=UserMailer%23welcome")
+	b.alter("/classes", skipAll)
+	b.shows(".facts", "Skipped 77")
+
+	b.open("servers")
+	b.alter("/cluster", "delete r.members")
+	b.alter("/replication", `r.master = {address: 'a:1', state: 'connecting', lag_records: 0, lag_seconds: 0}`)
+	b.reads("The lag is unknown")
+}
