@@ -21,49 +21,69 @@ import (
 )
 
 // BenchmarkTargetPHPFPM measures the CPU time that a PHP-FPM process spends on a request that enqueues one job over TLS,
-// beside phpredis with pconnect. Both servers sync every job. It prints a Markdown table.
+// beside phpredis with the same kind of connection. Both servers sync every job. It prints a Markdown table.
 func BenchmarkTargetPHPFPM(b *testing.B) {
-	const rounds, target = 9, 2
 	dir := b.TempDir()
 	ca := harness.NewAuthority(b, dir, "ca")
 	cert, key := ca.Issue(b, dir, "server", 2)
 	server := harness.StartProgram(b, harness.Binary(b), "-tls-cert", cert, "-tls-key", key)
 	redisPort := harness.PortOf(harness.FreeAddress(b))
+
+	openSSLConfig := filepath.Join(dir, "openssl.cnf")
+	if err := os.WriteFile(openSSLConfig, []byte(fpmOpenSSLConfig), 0o600); err != nil {
+		b.Fatal(err)
+	}
+	b.Setenv("OPENSSL_CONF", openSSLConfig) // for Redis and PHP
+
 	harness.StartRedis(b, harness.FreeAddress(b), dir, "--appendonly", "yes", "--appendfsync", "always",
 		"--tls-port", redisPort, "--tls-cert-file", cert, "--tls-key-file", key, "--tls-auth-clients", "no")
 	request := startFPM(b, "QSERVER_URL=qserver://"+server.Addr+"?ca="+ca.File, "REDIS_PORT="+redisPort, "CA="+ca.File)
 
-	modes := []string{"phpredis", "persistent", "default"}
-	order, micros, ratios := slices.Clone(modes), map[string][]float64{}, map[string][]float64{}
+	fmt.Println("\n| connection | qserver, µs | phpredis, µs | ratio |\n| --- | ---: | ---: | ---: |")
+	compareFPM(b, request, "persistent", 300)
+	compareFPM(b, request, "new for each request", 60)
+}
+
+// fpmOpenSSLConfig gives both clients the same key exchange: OpenSSL 3.0's default. A system may prefer a far costlier curve.
+const fpmOpenSSLConfig = `openssl_conf = init
+[init]
+ssl_conf = ssl
+[ssl]
+system_default = tls
+[tls]
+Groups = X25519:P-256
+`
+
+// An fpmRequest requests fpm_page.php, and returns the number that it prints.
+type fpmRequest func(mode, connection string) int
+
+// compareFPM prints the row for one kind of connection.
+func compareFPM(b *testing.B, request fpmRequest, connection string, requests int) {
+	const rounds, target = 9, 2
+	order := []string{"qserver", "phpredis"}
+	micros := map[string][]float64{}
+	var ratios []float64
 	for round := range rounds {
 		for _, mode := range order {
-			requests := 300
-			if mode == "default" { // each has a TLS handshake
-				requests = 30
-			}
-			request(mode)
-			before := request("cpu")
+			request(mode, connection)
+			before := request("cpu", connection)
 			for range requests {
-				request(mode)
+				request(mode, connection)
 			}
-			micros[mode] = append(micros[mode], float64(request("cpu")-before)/float64(requests))
+			micros[mode] = append(micros[mode], float64(request("cpu", connection)-before)/float64(requests))
 		}
-		for _, mode := range modes {
-			ratios[mode] = append(ratios[mode], micros[mode][round]/micros["phpredis"][round])
-		}
+		ratios = append(ratios, micros["qserver"][round]/micros["phpredis"][round])
 		slices.Reverse(order)
 	}
-	fmt.Println("\n| client | CPU time per request, µs | relative to phpredis |\n| --- | ---: | ---: |")
-	for _, mode := range modes {
-		fmt.Printf("| %s | %s | %s |\n", mode, benchSpread(micros[mode], 0), benchSpread(ratios[mode], 2))
-	}
-	if got := benchMedian(ratios["persistent"]); got > target {
-		b.Errorf("a request takes %.2f times the CPU time of phpredis, want at most %v", got, target)
+
+	fmt.Printf("| %s | %s | %s | %s |\n", connection, benchSpread(micros["qserver"], 0), benchSpread(micros["phpredis"], 0), benchSpread(ratios, 2))
+	if got := benchMedian(ratios); got > target {
+		b.Errorf("%s: a request takes %.2f times the CPU time of phpredis, want at most %v", connection, got, target)
 	}
 }
 
-// startFPM starts a pool of one process. The returned function requests fpm_page.php, and returns the number that it prints.
-func startFPM(b *testing.B, variables ...string) func(mode string) int {
+// startFPM starts a pool of one process.
+func startFPM(b *testing.B, variables ...string) fpmRequest {
 	php := harness.Need(b, "phpredis (php-redis on Debian)", "--ri", "redis", "php")
 	version, err := exec.Command(php, "-r", `echo PHP_MAJOR_VERSION, '.', PHP_MINOR_VERSION;`).Output()
 	if err != nil {
@@ -81,8 +101,13 @@ func startFPM(b *testing.B, variables ...string) func(mode string) int {
 	cmd.Env = append(harness.Environ(), variables...)
 	harness.SpawnGroup(b, cmd)
 	harness.WaitListening(b, address)
-	return func(mode string) int {
-		response, err := fastCGI(address, map[string]string{"REQUEST_METHOD": "GET", "SCRIPT_FILENAME": filepath.Join(app, "fpm_page.php"), "MODE": mode})
+	return func(mode, connection string) int {
+		response, err := fastCGI(address, map[string]string{
+			"REQUEST_METHOD":  "GET",
+			"SCRIPT_FILENAME": filepath.Join(app, "fpm_page.php"),
+			"MODE":            mode,
+			"CONNECTION":      connection,
+		})
 		if err != nil {
 			b.Fatal(err)
 		}
