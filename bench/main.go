@@ -16,6 +16,7 @@
 //	members.go                  clusters; rabbitmq.go and redis_replicas.go start those of RabbitMQ, Redis and Valkey
 //	secure.go                   certificates and logins of the servers with TLS
 //	baseline.go, slow_disk.go   a server that only appends and syncs; a delay for every fsync
+//	slow_link.go                a delay for every round trip
 //	load.go, session.go         connections to a server, and the messages that they store and take
 //	closed_loop.go              sends requests as fast as the server responds
 //	open_loop.go                sends requests at a fixed rate
@@ -66,7 +67,7 @@ type scenario struct {
 // scenarios are in the order in which they are listed.
 var scenarios = []scenario{
 	blog, scale, commit, noreply, pipeline, flow, jobs, claim, payload, ab, grow, backlog, shapes, dead, queues, idle, replicate, cluster, deploy,
-	powercut, soakScenario,
+	powercut, soakScenario, workersScenario,
 }
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {

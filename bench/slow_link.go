@@ -1,0 +1,121 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"net"
+	"time"
+)
+
+// A slowLink is a TCP proxy that adds a delay to every round trip, without limiting the throughput. It delays only the requests,
+// which takes half as many timers.
+type slowLink struct {
+	addr     string // where clients connect
+	server   string
+	delay    time.Duration
+	inFlight chan packet // of all connections, oldest first
+	delays   *latencies  // as they turned out
+}
+
+// A packet is data on its way to the server. Without data, it ends the connection.
+type packet struct {
+	to   net.Conn
+	data []byte
+	sent time.Time
+}
+
+// startSlowLink forwards connections to the server until ctx ends.
+func startSlowLink(ctx context.Context, server string, delay time.Duration) (*slowLink, error) {
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, err
+	}
+	context.AfterFunc(ctx, func() { ln.Close() })
+
+	l := &slowLink{addr: ln.Addr().String(), server: server, delay: delay, inFlight: make(chan packet, 4096), delays: newLatencies()}
+	go l.accept(ctx, ln)
+	go l.deliver(ctx)
+	return l, nil
+}
+
+func (l *slowLink) accept(ctx context.Context, ln net.Listener) {
+	for {
+		conn, err := ln.Accept()
+		if err != nil {
+			return
+		}
+		go l.forward(ctx, conn)
+	}
+}
+
+// forward serves one connection until the server's side is closed.
+func (l *slowLink) forward(ctx context.Context, conn net.Conn) {
+	defer conn.Close()
+	server, err := net.Dial("tcp", l.server)
+	if err != nil {
+		return
+	}
+	defer server.Close()
+	stop := context.AfterFunc(ctx, func() { server.Close() })
+	defer stop()
+
+	go l.readRequests(ctx, conn, server)
+	io.Copy(conn, server)
+}
+
+func (l *slowLink) readRequests(ctx context.Context, conn, server net.Conn) {
+	buf := make([]byte, 64<<10)
+	for {
+		n, err := conn.Read(buf)
+		select {
+		case l.inFlight <- packet{to: server, data: bytes.Clone(buf[:n]), sent: time.Now()}:
+		case <-ctx.Done():
+			return
+		}
+		if err != nil {
+			return
+		}
+	}
+}
+
+func (l *slowLink) deliver(ctx context.Context) {
+	for {
+		select {
+		case p := <-l.inFlight:
+			if err := l.send(p); err != nil {
+				p.to.Close()
+			}
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// send writes a packet when it is due.
+func (l *slowLink) send(p packet) error {
+	if len(p.data) == 0 {
+		return io.EOF
+	}
+	if err := sleepUntil(p.sent.Add(l.delay)); err != nil {
+		return err
+	}
+
+	l.delays.add(time.Since(p.sent))
+	_, err := p.to.Write(p.data)
+	return err
+}
+
+// sleepUntil is more precise than time.Sleep; see pacer.
+func sleepUntil(due time.Time) error {
+	if time.Now().After(due) {
+		return nil
+	}
+	timer, err := newPacer(due, time.Hour)
+	if err != nil {
+		return err
+	}
+	defer timer.close()
+	_, err = timer.wait()
+	return err
+}

@@ -1,0 +1,171 @@
+package main
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"time"
+)
+
+var workersScenario = scenario{
+	name:    "workers",
+	title:   "the Node.js and Go workers beside BullMQ and asynq, a millisecond from their servers",
+	servers: "qserver/enqueue,redis/everysec",
+	seconds: 2,
+	turns:   5,
+	about: `In each round, a new worker process drains a backlog of jobs that do nothing, through a proxy that adds -latency. It uses
+qserver's package on qserver, and BullMQ or asynq on Redis and Valkey. npm and go download those two.`,
+	prepare: func(fs *flag.FlagSet) func(context.Context, *env) error {
+		w := &workersRun{}
+		parsedVar(fs, &w.languages, "languages", "node,go", "packages to measure", listOf(oneOf("node", "go")))
+		parsedVar(fs, &w.concurrencies, "concurrency", "1,10,100", "numbers of jobs that a worker runs at once", listOf(positive))
+		fs.DurationVar(&w.latency, "latency", time.Millisecond, "`time` added to each round trip")
+		fs.StringVar(&w.control, "before-packages", "", "`directory` of another checkout, whose packages are measured beside these")
+		return w.run
+	},
+}
+
+type workersRun struct {
+	languages     []string
+	concurrencies []int
+	latency       time.Duration
+	control       string
+}
+
+// A contender is a library on a server.
+type contender struct {
+	name   string
+	driver *driver
+	server *server
+	link   *slowLink
+}
+
+func (c contender) String() string { return c.name }
+
+// A workerRound is the outcome of draining one backlog.
+type workerRound struct {
+	library string
+	rate    rate
+	cpu     microseconds // of the worker, per job
+}
+
+func (w *workersRun) run(ctx context.Context, e *env) error {
+	all, err := e.targets(func(t target) bool { return t.protocol == "queue" || t.isRedis() })
+	if err != nil {
+		return err
+	}
+	return e.started(ctx, all, func(servers []*server) error {
+		for _, language := range w.languages {
+			if err := w.compare(ctx, e, language, servers); err != nil {
+				return fmt.Errorf("%s: %w", language, err)
+			}
+		}
+		return nil
+	})
+}
+
+// compare adds the table of one language.
+func (w *workersRun) compare(ctx context.Context, e *env, language string, servers []*server) error {
+	ctx, closeLinks := context.WithCancel(ctx)
+	defer closeLinks()
+	all, err := w.contenders(ctx, e, language, servers)
+	if err != nil {
+		return err
+	}
+
+	t := e.table(fmt.Sprintf("%s workers, %v of latency, %d rounds", language, w.latency, e.turns),
+		"concurrency", "worker", "server", "jobs per second", "worker CPU time per job, µs", "first row's rate to this")
+	for _, concurrency := range w.concurrencies {
+		if err := measureWorkers(ctx, e, t, all, concurrency); err != nil {
+			return fmt.Errorf("concurrency %d: %w", concurrency, err)
+		}
+	}
+
+	for _, c := range all {
+		e.note("%s, %s: the proxy's median delay was %v", language, c, span(c.link.delays.at(50)))
+	}
+	return nil
+}
+
+func (w *workersRun) contenders(ctx context.Context, e *env, language string, servers []*server) (all []contender, err error) {
+	current, err := buildDriver(ctx, e, language, ".")
+	if err != nil {
+		return nil, err
+	}
+	var control *driver
+	if w.control != "" {
+		if control, err = buildDriver(ctx, e, language, w.control); err != nil {
+			return nil, err
+		}
+	}
+
+	for _, s := range servers {
+		all = append(all, contender{name: s.name, driver: current, server: s})
+		if control != nil && !s.isRedis() {
+			all = append(all, contender{name: s.name + ", package before", driver: control, server: s})
+		}
+	}
+
+	for i, c := range all {
+		if all[i].link, err = startSlowLink(ctx, c.server.addr, w.latency); err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// measureWorkers adds a row for each contender. Their rates differ widely, so each backlog is sized by the rate of the round before,
+// starting with a small round that does not count.
+func measureWorkers(ctx context.Context, e *env, t *table, all []contender, concurrency int) error {
+	last := make([]workerRound, len(all))
+	err := inRounds(1, all, func(i int, c contender) (err error) {
+		last[i], err = c.drain(ctx, concurrency, 2*concurrency, 100+10*concurrency)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	rates, cpu := make([][]rate, len(all)), make([][]microseconds, len(all))
+	err = inRounds(e.turns, all, func(i int, c contender) (err error) {
+		jobsIn := func(d time.Duration) int { return max(2*concurrency, int(float64(last[i].rate)*d.Seconds())) }
+		last[i], err = c.drain(ctx, concurrency, jobsIn(e.warm), jobsIn(e.window))
+		rates[i] = append(rates[i], last[i].rate)
+		cpu[i] = append(cpu[i], last[i].cpu)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+
+	for i, c := range all {
+		var lead any
+		if i > 0 {
+			lead = ratios(rates[0], rates[i])
+		}
+		t.row(count(concurrency), last[i].library, c.name, spreadOf(rates[i]), spreadOf(cpu[i]), lead)
+	}
+	return nil
+}
+
+// drain enqueues jobs of 200 bytes, and has a new worker run them.
+func (c contender) drain(ctx context.Context, concurrency, untimed, timed int) (workerRound, error) {
+	bodies := make([]string, untimed+timed)
+	for i := range bodies {
+		bodies[i] = fmt.Sprintf("%0200d", i)
+	}
+	rival := c.server.isRedis()
+	if _, err := c.driver.run(ctx, driverTask{Rival: rival, Address: c.server.addr, Fill: bodies}); err != nil {
+		return workerRound{}, err
+	}
+
+	r, err := c.driver.run(ctx, driverTask{Rival: rival, Address: c.link.addr, Jobs: len(bodies), Untimed: untimed, Concurrency: concurrency})
+	if err != nil {
+		return workerRound{}, err
+	}
+	return workerRound{
+		library: r.Library,
+		rate:    rate(float64(timed) / (r.End.Seconds - r.Start.Seconds)),
+		cpu:     microseconds((r.End.CPUMicros - r.Start.CPUMicros) / float64(timed)),
+	}, r.verify(bodies)
+}
