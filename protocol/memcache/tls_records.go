@@ -1,0 +1,103 @@
+package memcache
+
+import (
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"syscall"
+)
+
+// A divertible transport lies beneath a tls.Conn. After ReadThrough, it takes its input from r instead of its socket.
+type divertible interface{ ReadThrough(r io.Reader) }
+
+// records reads all the TLS records that have arrived on a connection. A tls.Conn returns one at a time, of at most
+// 16 KiB, so each would otherwise get an fsync of its own.
+//
+// A tls.Conn has no nonblocking read. But if its transport returns a temporary error, such as EAGAIN, it keeps any
+// partial record and continues with the next call, as it does after a read deadline.
+type records struct {
+	conn *tls.Conn
+	raw  ciphertext
+	err  error // what ended the input; crypto/tls reports some errors only once
+}
+
+// recordsOf takes over the reading of nc. It returns nil unless nc is a TLS connection that can be read without
+// blocking.
+func recordsOf(nc net.Conn) *records {
+	secure, ok := nc.(*tls.Conn)
+	if !ok || !directIO {
+		return nil
+	}
+	transport, ok := secure.NetConn().(divertible)
+	sock, _ := socketOf(nc)
+	if !ok || sock == nil {
+		return nil
+	}
+
+	r := &records{conn: secure, raw: ciphertext{sock: sock}}
+	r.raw.reading = r.raw.attempt
+	transport.ReadThrough(&r.raw)
+	return r
+}
+
+// read fills p from the complete records that have arrived. If there is none, it waits for one, or returns errAgain if
+// try is true. An error that follows some input is left for the next call.
+func (r *records) read(p []byte, try bool) (n int, err error) {
+	if r.err != nil {
+		return 0, r.err
+	}
+
+	r.raw.drained = false
+	for err == nil && n < len(p) {
+		r.raw.try = try || n > 0
+		var k int
+		k, err = r.conn.Read(p[n:])
+		n += k
+	}
+	r.raw.try = false
+
+	if errors.Is(err, syscall.EAGAIN) {
+		err = errAgain
+	} else if !errors.Is(err, os.ErrDeadlineExceeded) {
+		r.err = err
+	}
+	if n > 0 {
+		return n, nil
+	}
+	return 0, err
+}
+
+// ciphertext reads the socket beneath a tls.Conn. It obeys the read deadline even if it does not block, so that a
+// client that never pauses can be interrupted.
+type ciphertext struct {
+	sock    *socket
+	try     bool // return EAGAIN instead of blocking
+	drained bool // the last read emptied the socket, so a try can save its system call
+
+	// The callback for socket reads, with its argument and results. They are fields so that a read does not allocate.
+	reading func(fd uintptr) bool // attempt, bound once
+	into    []byte
+	n       int
+	err     error
+}
+
+func (c *ciphertext) Read(p []byte) (int, error) {
+	if c.try && c.drained {
+		return 0, syscall.EAGAIN
+	}
+
+	c.into = p
+	if err := c.sock.Read(c.reading); err != nil {
+		return 0, err
+	}
+	c.drained = c.n < len(p)
+	return c.n, c.err
+}
+
+// attempt is the callback for syscall.RawConn.Read, which calls it again after false, once the socket is readable.
+func (c *ciphertext) attempt(fd uintptr) (done bool) {
+	c.n, c.err = tryRead(fd, c.into)
+	return c.try || c.err != syscall.EAGAIN
+}
