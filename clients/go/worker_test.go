@@ -1,6 +1,7 @@
 package qserver
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -183,5 +184,54 @@ func TestInvalidWorker(t *testing.T) {
 func TestHandlerErrorMayBeNilPointer(t *testing.T) {
 	if wraps((*fs.PathError)(nil), ErrPermanent) {
 		t.Error("a nil pointer counts as a permanent failure")
+	}
+}
+
+// refuseFirstAck starts a proxy that answers the first ack with a refusal. The server gets a no-op instead.
+func refuseFirstAck(t *testing.T, target, refusal string) string {
+	var refused atomic.Bool
+	return listen(t, func(client net.Conn) {
+		server, err := net.Dial("tcp", target)
+		if err != nil {
+			return
+		}
+
+		go func() {
+			defer server.Close()
+			for requests := bufio.NewScanner(client); requests.Scan(); {
+				line := requests.Text()
+				if strings.HasPrefix(line, "md ") && !refused.Swap(true) {
+					line = "mn"
+				}
+				fmt.Fprint(server, line, "\r\n")
+			}
+		}()
+		for responses := bufio.NewScanner(server); responses.Scan(); {
+			line := responses.Text()
+			if line == "MN" {
+				line = refusal
+			}
+			fmt.Fprint(client, line, "\r\n")
+		}
+	})
+}
+
+func TestJobBehindAForbiddenAckIsRequeued(t *testing.T) {
+	addr := servertest.Start(t).Addr()
+	c := connect(t, addr+patient)
+	put(t, c, Message{Queue: "q"})
+	put(t, c, Message{Queue: "q"})
+
+	w := Worker{
+		Client:  connect(t, refuseFirstAck(t, addr, "CLIENT_ERROR the user lacks the right")+patient),
+		Queues:  []string{"q"},
+		Lease:   time.Hour,
+		Handler: func(context.Context, *Job) error { return nil },
+	}
+	wantError(t, w.Run(t.Context()), ErrPermission)
+
+	wantCounts(t, c, "q", Counts{Ready: 1, Reserved: 1})
+	if job := take(t, c, "q"); job.Attempt != 1 {
+		t.Errorf("the job behind the ack has attempt %d, want 1", job.Attempt)
 	}
 }
