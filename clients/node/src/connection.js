@@ -9,6 +9,8 @@ const { startTimeout } = require('./seconds');
 /**
  * @import { Command, Response } from './protocol'
  * @import { Address, Config } from './url'
+ * @typedef {{resolve: (response: Response) => void, reject: (error: Error) => void, timeout: number,
+ *   keepOpen?: boolean}} Request
  */
 
 const MAX_LINE = 16384;
@@ -37,7 +39,7 @@ class Connection {
   #socket;
   #label;
   #handshaking = false;
-  /** @type {{resolve: (response: Response) => void, reject: (error: Error) => void, timeout: number}[]} */
+  /** @type {Request[]} */
   #pending = [];
   /** @type {Buffer[]} */
   #chunks = [];
@@ -79,10 +81,10 @@ class Connection {
    * @param {number} timeout seconds without input, counted from the response to the previous command
    * @returns {Promise<Response>}
    */
-  send({ line, body }, timeout) {
+  send({ line, body, keepOpen }, timeout) {
     return new Promise((resolve, reject) => {
       if (this.error) throw this.error;
-      if (this.#pending.push({ resolve, reject, timeout }) === 1) this.#restartTimer();
+      if (this.#pending.push({ resolve, reject, timeout, keepOpen }) === 1) this.#restartTimer();
       if (!this.#socket.writableCorked) {
         this.#socket.cork(); // commands that arrive together share one fsync
         process.nextTick(() => this.#socket.uncork());
@@ -134,7 +136,7 @@ class Connection {
     const [status, ...fields] = line.split(' ');
     const error = status.endsWith('ERROR') && responseError(line);
     const expected = this.#pending.length > 0 && (error || /^(VA \d+|HD|EN|NS|NF|EX|ME|END|STORED)( |$)/.test(line));
-    if (!expected || error instanceof UnavailableError) {
+    if (!expected || (error instanceof UnavailableError && !this.#pending[0].keepOpen)) {
       this.close(error ? line : `unexpected response ${JSON.stringify(line.slice(0, 80))}; is this qserver's memcached port?`);
       return 0;
     }

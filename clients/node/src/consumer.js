@@ -62,31 +62,88 @@ class Consumer {
         if (refusal) throw refusal;
         await this.#pause(error);
       }
-      if (!job) continue;
-      const done = new AbortController();
-      void this.#keepLease(job, done.signal);
-      const outcome = this.#stoppedAt === Infinity ? await execute(job) : 'requeue';
-      done.abort();
-      if (outcome === 'abandon') break;
-      await this.#report(job, outcome);
+
+      while (job) {
+        const letGo = this.#hold(job);
+        const outcome = this.#stoppedAt === Infinity ? await execute(job) : 'requeue';
+        letGo();
+        job = await this.#conclude(job, outcome);
+      }
     }
     this.#session.close();
   }
 
   /**
+   * Acts on a job's outcome, and returns the next job if it has reserved one.
+   * @param {Job} job
+   * @param {Outcome} outcome
+   */
+  async #conclude(job, outcome) {
+    const wantsNext = this.#stoppedAt === Infinity && this.#failures === 0;
+    if (outcome === 'ack' && wantsNext) return this.#ackAndReserve(job);
+
+    if (outcome === 'abandon') this.stop();
+    else await this.#report(job, outcome);
+    return null;
+  }
+
+  /**
+   * Acks a job and, in the same round trip, reserves the next if one is ready. If only the get fails, the next get
+   * finds out why.
+   * @param {Job} job
+   */
+  async #ackAndReserve(job) {
+    const { queues, lease, processToken, config } = this.#settings;
+    const acking = this.#send({ ...protocol.ack(protocol.storedJob(config.prefix, job)), keepOpen: true });
+    const reserving = this.#session.reserve(this.#openRound(), queues, 0, lease, processToken);
+    const [ack, get] = await Promise.allSettled([acking, reserving]);
+
+    let next = get.status === 'fulfilled' ? get.value : null;
+    if (next && ack.status === 'rejected') { // its lease could expire while the ack is retried
+      await this.#report(next, 'requeue');
+      next = null;
+    }
+
+    await this.#report(job, 'ack', acking);
+    return next;
+  }
+
+  /**
+   * Keeps a job's lease until the returned function is called. Most jobs end before the first extension, and so avoid
+   * the cost of an abort, which builds errors with stack traces.
+   * @param {Job} job
+   */
+  #hold(job) {
+    const { lease } = this.#settings;
+    this.#leaseEndsIn(lease);
+
+    /** @type {AbortController | undefined} */
+    let keeper;
+    const timer = setTimeout(() => {
+      keeper = new AbortController();
+      void this.#keepLease(job, keeper.signal);
+    }, timerDelay(lease / 3));
+
+    return () => {
+      clearTimeout(timer);
+      keeper?.abort();
+    };
+  }
+
+  /**
+   * Extends a job's lease now, and then after each third of it.
    * @param {Job} job
    * @param {AbortSignal} signal
    */
   async #keepLease(job, signal) {
     const { lease, config } = this.#settings;
-    this.#leaseEndsIn(lease);
     while (!signal.aborted) {
       try {
-        if (this.#failures === 0) await sleep(timerDelay(lease / 3), null, { signal });
         const { status } = await this.#send(protocol.extend(protocol.storedJob(config.prefix, job), lease));
         this.#succeeded();
         if (!signal.aborted) this.#leaseEndsIn(status === 'HD' ? lease : 0);
         if (status !== 'HD') return this.#logJob(job, 'lease lost while running; the job may run again');
+        await sleep(timerDelay(lease / 3), null, { signal });
       } catch (error) {
         if (!signal.aborted) await this.#pause(error);
       }
@@ -96,8 +153,9 @@ class Consumer {
   /**
    * @param {Job} job
    * @param {Exclude<Outcome, 'abandon'>} outcome
+   * @param {Promise<protocol.Response>} [sent] the first try, if the caller has made it
    */
-  async #report(job, outcome) {
+  async #report(job, outcome, sent) {
     const { lease, backoff, config } = this.#settings;
     const stored = protocol.storedJob(config.prefix, job);
     const command = typeof outcome === 'string' ? protocol[outcome](stored) : protocol.fail(stored, outcome.reason, backoff, outcome.position);
@@ -105,11 +163,12 @@ class Consumer {
     const finishedAt = performance.now();
     for (let doubt = ''; ; doubt = ', unless the outcome was recorded before the connection broke') {
       try {
-        const { status } = await this.#send(command);
+        const { status } = await (sent ?? this.#send(command));
         this.#succeeded();
         if (status !== 'HD') this.#logJob(job, `lease lost${doubt}; the job may run again`);
         return;
       } catch (error) {
+        sent = undefined;
         const invalid = error?.constructor === RefusedError; // its subclasses can be temporary, like a full disk
         const refusal = this.#lockout(error);
         if (refusal || invalid || performance.now() > Math.max(finishedAt, this.#stoppedAt) + lease * 1000) {

@@ -8,7 +8,9 @@ const { seconds } = require('./seconds');
 
 /**
  * @import { Counts, EnqueueOptions, Job, Message, Position, Reservation } from '../index'
- * @typedef {{line: string, body?: Uint8Array, fallback?: Command}} Command fallback is for a server that lacks one of its options
+ * @typedef {{line: string, body?: Uint8Array, fallback?: Command, keepOpen?: boolean}} Command
+ *   fallback is for a server that lacks one of its options. With keepOpen, a response such as "no leader" does not
+ *   close the connection, so that the responses behind it still arrive.
  * @typedef {{status: string, fields: string[], body: Buffer}} Response
  */
 
