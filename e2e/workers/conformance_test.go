@@ -37,6 +37,13 @@ var scenarios = slices.Concat([]scenario{
 	{name: "concurrency", run: (*trial).concurrentJobs, needs: concurrency},
 	{name: "queue order", run: (*trial).orderedQueues, needs: queueOrder},
 
+	{name: "ack: one round trip per job", run: (*trial).roundTripsInBacklog, needs: oneRoundTrip},
+	{name: "ack: refused", run: (*trial).refusedAck, only: func(s subject) bool {
+		return s.name != "ruby" && !strings.HasPrefix(s.name, "rails") // they do not yet read the job behind a refusal
+	}},
+	{name: "ack: SIGTERM before the next job", run: (*trial).stopBehindAck},
+	{name: "ack: empty queue", run: (*trial).ackInEmptyQueue},
+
 	{name: "SIGTERM in a job", run: func(c *trial) { c.stopInJob(false) }, basic: true},
 	{name: "SIGTERM to the group", run: func(c *trial) { c.stopInJob(true) }, needs: groupSignal},
 	{name: "SIGTERM in a get", run: (*trial).stopInGet},

@@ -46,7 +46,10 @@ func laravelSubject(env harness.Environment) subject {
 			cmd.Env = append(cmd.Env, "QSERVER_URL="+url)
 			return cmd
 		},
-		lacks: map[feature]string{concurrency: "queue:work runs one job at a time"},
+		lacks: map[feature]string{
+			concurrency:  "queue:work runs one job at a time",
+			oneRoundTrip: "queue:work decides only after the ack whether to take another job",
+		},
 	}
 }
 

@@ -23,6 +23,19 @@ type faultProxy struct {
 // proxyFilter sees each chunk before it is forwarded. It may block, or return false to break the connection instead.
 type proxyFilter func(response bool, chunk []byte) bool
 
+// proxyEditor returns what to forward instead of a chunk. It is called concurrently for the two directions.
+type proxyEditor func(response bool, chunk []byte) []byte
+
+func unedited() proxyEditor { return func(_ bool, chunk []byte) []byte { return chunk } }
+
+// editingProxy starts a proxy for the trial's server, with a new editor for each connection.
+func (c *trial) editingProxy(newEditor func() proxyEditor) *faultProxy {
+	c.Helper()
+	l, err := net.Listen("tcp", harness.AnyPort)
+	c.must(err)
+	return c.startProxy(l, nil, newEditor)
+}
+
 // proxy starts a proxy for the trial's server. The filter may be nil.
 func (c *trial) proxy(filter proxyFilter) *faultProxy {
 	c.Helper()
@@ -32,19 +45,23 @@ func (c *trial) proxy(filter proxyFilter) *faultProxy {
 }
 
 func (c *trial) proxyOn(l net.Listener, filter proxyFilter) *faultProxy {
+	return c.startProxy(l, filter, unedited)
+}
+
+func (c *trial) startProxy(l net.Listener, filter proxyFilter, newEditor func() proxyEditor) *faultProxy {
 	p := &faultProxy{address: l.Addr().String()}
 	p.target.Store(c.server.Addr)
 	c.Cleanup(func() { l.Close() })
 	go func() {
 		for client, err := l.Accept(); err == nil; client, err = l.Accept() {
 			p.accepted.Add(1)
-			go p.relay(client, filter)
+			go p.relay(client, filter, newEditor())
 		}
 	}()
 	return p
 }
 
-func (p *faultProxy) relay(client net.Conn, filter proxyFilter) {
+func (p *faultProxy) relay(client net.Conn, filter proxyFilter, edit proxyEditor) {
 	stalled, stall := context.WithCancel(context.Background())
 	defer stall()
 	p.clients.Store(client, stall)
@@ -62,7 +79,7 @@ func (p *faultProxy) relay(client net.Conn, filter proxyFilter) {
 			if err != nil || filter != nil && !filter(from == server, b[:n]) {
 				return
 			}
-			to.Write(b[:n]) // after an error, the read in the other direction fails too
+			to.Write(edit(from == server, b[:n])) // after an error, the read in the other direction fails too
 		}
 	}
 	go forward(client, server)

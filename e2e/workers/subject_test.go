@@ -46,6 +46,7 @@ const (
 	concurrency      feature = "concurrent jobs in one worker"
 	queueOrder       feature = "queues in priority order"
 	bulkEnqueue      feature = "bulk enqueue"
+	oneRoundTrip     feature = "one round trip per job"
 	nameOption       feature = "a worker name option"
 )
 

@@ -33,6 +33,7 @@ func init() {
 				queueBackoff: "Messenger sends each retry as a new message, delayed by its retry strategy",
 				concurrency:  "messenger:consume handles one message at a time",
 				bulkEnqueue:  "Messenger sends one message at a time",
+				oneRoundTrip: "messenger:consume decides only after the ack whether to take another message",
 			},
 		})
 	}
