@@ -10,6 +10,8 @@ const MONTHS = ['jan', 'feb', 'mar', 'apr', 'may', 'jun', 'jul', 'aug', 'sep', '
 const DURATION = /^[\d.]+ ?(?![ap]m)[a-z]/i;
 /** 9:00-10:00 and 9:00 - 10:00, and offsets that no zone has. A zone follows a space, seconds or a T. */
 const RANGE = /(^| )\d\d?(:\d\d|(:\d\d)? ?[ap]m)(-| ?- )\d\d?(:\d\d)? ?([ap]m)?$|-(1[3-9]|2\d):\d\d$/;
+/** Those that could also be a time with an offset, such as 14:00-05:00 */
+const ATTACHED_OFFSET = /\d-(0\d|1[0-2])(:\d\d)?$/;
 const DAY_FIRST = new RegExp(`^(\\d\\d?) (${MONTHS.join('|')})t?\\b`, 'i');
 const TIME_OF_DAY = /^(\d\d?)(?::([0-5]\d)(?::([0-5]\d(?:\.\d+)?))?)?([ap]m)?(z|utc|[+-][01]\d(?::?[0-5]\d)?)?$/;
 
@@ -129,12 +131,18 @@ export function parseTime(typed, now, start) {
   if (!text || DURATION.test(text)) return text.replace(/ ago$/, '');
   const words = text.toLowerCase().replace('noon', '12:00').replace('midnight', '00:00').replace(' at ', ' ');
   if (words === 'now') return '0s';
-  if (RANGE.test(words)) throw Error(t('history.time.range'));
+
+  const mayBeRange = RANGE.test(words);
+  if (mayBeRange && !ATTACHED_OFFSET.test(words)) throw Error(t('history.time.range'));
 
   const { date, rest } = cutDate(withNumericZone(words, now), now);
   const time = parseTimeOfDay(rest || '00:00');
   if (!time || Number.isNaN(date)) throw Error(t('history.time.invalid'));
   const wall = (date ?? impliedDate(time, now, start)) + time.sinceMidnight;
   const offset = time.offset ?? uniqueOffset(wall);
+
+  const isLocal = offset === localOffset(wall - offset);
+  const endsBeforeStart = date !== undefined && -offset <= time.sinceMidnight;
+  if (mayBeRange && !isLocal && !endsBeforeStart) throw Error(t('history.time.range'));
   return new Date(wall - offset).toISOString().replace('.000', '');
 }

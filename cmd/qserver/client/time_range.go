@@ -20,7 +20,9 @@ var timeWords = strings.NewReplacer("NOON", "12:00", "MIDNIGHT", "00:00", " AT "
 var (
 	// timeRange matches 9:00-10:00 and 9:00 - 10:00, and offsets that no zone has. A zone follows a space, seconds or a T.
 	timeRange = regexp.MustCompile(`(^| )\d\d?(:\d\d|(:\d\d)? ?[AP]M)(-| ?- )\d\d?(:\d\d)? ?([AP]M)?$|-(1[3-9]|2\d):\d\d$`)
-	gmtOffset = regexp.MustCompile(`^GMT(?:([+-])(\d\d?)(:\d\d)?)?$`)
+	// attachedOffset matches those that could also be a time with an offset, such as 14:00-05:00.
+	attachedOffset = regexp.MustCompile(`\d-(0\d|1[0-2])(:\d\d)?$`)
+	gmtOffset      = regexp.MustCompile(`^GMT(?:([+-])(\d\d?)(:\d\d)?)?$`)
 )
 
 // parseRangeTime parses one end of a time range, in now's time zone unless the text names another. A duration, such as
@@ -35,7 +37,9 @@ func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
 	if text == "NOW" {
 		return now, nil
 	}
-	if timeRange.MatchString(text) {
+
+	mayBeRange := timeRange.MatchString(text)
+	if mayBeRange && !attachedOffset.MatchString(text) {
 		return time.Time{}, errTimeRange
 	}
 
@@ -65,7 +69,20 @@ func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
 			at = on(start.In(zone), 1)
 		}
 	}
+
+	if mayBeRange && !isClearlyOffset(at, now.Location(), hasDate) {
+		return time.Time{}, errTimeRange
+	}
 	return at, checkClockChange(at, clock)
+}
+
+// isClearlyOffset reports whether the negative offset of at can be trusted not to be the end of a range. Either it is the
+// local one, so that both readings begin together, or that range would not end on the given date.
+func isClearlyOffset(at time.Time, local *time.Location, hasDate bool) bool {
+	_, offset := at.Zone()
+	_, localOffset := at.In(local).Zone()
+	sinceMidnight := at.Hour()*3600 + at.Minute()*60
+	return offset == localOffset || (hasDate && -offset <= sinceMidnight)
 }
 
 // withNumericZone replaces a last word that names a zone as the dashboard does: GMT+9, or an abbreviation of now's zone.

@@ -78,10 +78,25 @@ func TestParseRangeTimeWhenClocksChange(t *testing.T) {
 func TestRangeIsNotReadAsATimeZone(t *testing.T) {
 	for _, text := range []string{
 		"14:00-15:00", "9:00-10:00", "9:00 - 10:00", "23:00-01:00", "9am-11", "yesterday 9:00-10:00", "2026-01-02 09:00-10:00",
-		"14:00 -15:00", "14:00:00-15:00",
+		"14:00 -15:00", "14:00:00-15:00", "2pm-3pm", "2026-01-02 22:00-15:00", "2026-01-02 14:00 - 05:00",
 	} {
-		if at, err := parseRangeTime(text, time.Now(), time.Time{}); err == nil || !strings.Contains(err.Error(), "ambiguous") {
+		if at, err := parseRangeTime(text, time.Now().UTC(), time.Time{}); err == nil || !strings.Contains(err.Error(), "ambiguous") {
 			t.Errorf("%q: got %s, %v, want it refused as ambiguous", text, at, err)
+		}
+	}
+}
+
+func TestTimeZoneIsNotReadAsARange(t *testing.T) {
+	now := time.Date(2026, 1, 2, 23, 0, 0, 0, time.FixedZone("EST", -5*3600))
+	for text, want := range map[string]string{
+		"2026-01-02T03:00-08:00": "11:00", // date -Iminutes
+		"2026-01-02 14:00-08:00": "22:00",
+		"2026-01-02 03:00-05:00": "08:00",
+		"14:00-05:00":            "19:00",
+	} {
+		at, err := parseRangeTime(text, now, time.Time{})
+		if err != nil || at.UTC().Format("15:04") != want {
+			t.Errorf("%q: got %s, %v, want %s UTC", text, at, err, want)
 		}
 	}
 }
