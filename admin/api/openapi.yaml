@@ -672,13 +672,13 @@ components:
         waiters: {type: integer, description: the same as consumers_waiting}
         consumers_waiting: {type: integer, description: "gets waiting for a message"}
         consumers_working: {type: integer, description: "connections holding a message"}
-        usual_workers: {type: integer, description: "peak number of workers in the last hour"}
+        usual_workers: {type: integer, description: "peak number of workers in the last hour; also 0 if unknown, which is when hour is omitted"}
         in_per_s: {type: number, description: "enqueue rate over the last minute"}
         out_per_s: {type: number, description: "rate of acks without a failure over the last minute"}
         handled_per_s: {type: number, description: "rate of handled failures over the last minute; omitted if 0"}
         failure_rate: {type: number, description: "the failed share of recent attempts, 0 to 1"}
-        mean_ms: {type: number, description: "mean processing time over the last hour; 0 if nothing was processed"}
-        hour: {type: array, items: {type: integer}, description: "ready messages in the last hour, 40 points"}
+        mean_ms: {type: number, description: "mean processing time over the last hour; 0 if unknown"}
+        hour: {type: array, items: {type: integer}, description: "ready messages in the last hour, 40 points; omitted without a history. Unrecorded points repeat the previous one, or are 0 at the start"}
         enqueued_total: {type: integer, description: "messages enqueued since the queue was created; equals acked + purged + expired + items + dead"}
         acked_total: {type: integer, description: "includes handled failures"}
         handled_failures_total: {type: integer, description: "acks that reported a failure"}
@@ -1150,7 +1150,7 @@ components:
                   properties: {queue: {type: string}, queue_escaped: {type: string}, id: {type: integer}, held_ms: {type: integer}, lease_ms: {type: integer}, deliveries: {type: integer}, class: {type: string, description: "the job class (requires see)"}}
         need:
           type: array
-          description: "workers required (arrival rate × mean processing time) and connected, per queue"
+          description: "workers required (arrival rate × mean processing time) and connected, per queue; mean_ms and needed are 0 if that time is unknown"
           items:
             type: object
             additionalProperties: false

@@ -17,6 +17,11 @@ func checkUnknownValues(b *browser) {
 	b.alter("/classes", skipAll)
 	b.shows(".facts", "Skipped 77")
 
+	b.open("workers")
+	b.alter("/workers", `r.workers = [{address: 'a:1', queues: [], held: []}];
+		r.need = [{queue: 'untimed', queue_escaped: 'untimed', in_per_s: 5, mean_ms: 0, needed: 0, there: 3}]`)
+	b.shows("tr", "untimed", "– 3")
+
 	b.open("servers")
 	b.alter("/cluster", "delete r.members")
 	b.alter("/replication", `r.master = {address: 'a:1', state: 'connecting', lag_records: 0, lag_seconds: 0}`)
