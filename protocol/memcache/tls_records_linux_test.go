@@ -199,3 +199,23 @@ func TestTLSPartialRequestIsAcknowledgedAtOnce(t *testing.T) {
 		}
 	})
 }
+
+// Without TLS, a client's own buffer can split a request in the same way.
+func TestPartialBodyIsAcknowledgedAtOnce(t *testing.T) {
+	// With an idle timeout, there is no dispatcher, whose calls ackSocket would also count.
+	s := start(t, tcp, func(s *memcache.Server, _ *storage.Options) { s.IdleTimeout = time.Hour })
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	quickAcks := new(atomic.Int64)
+	go s.Serve(ackListener{ln, quickAcks})
+	counted := s.with(t)
+	counted.ln = ln
+	c := counted.dial()
+	c.wantOpen()
+
+	before := quickAcks.Load()
+	io.WriteString(c.nc, "set q 0 0 5\r\nhel")
+	eventually(t, "after half a body, TCP_QUICKACK is not set", func() bool { return quickAcks.Load() > before })
+}
