@@ -26,6 +26,26 @@ final class Socket
      */
     public static function open(Address $address, ?array $tls, float $timeout, ?PersistentSlot $slot = null)
     {
+        $directory = $tls !== null && !isset($tls['cafile']) ? SystemAuthorities::directory() : null;
+        if ($directory !== null) {
+            try {
+                return self::connect($address, [...$tls, 'capath' => $directory], $timeout, $slot);
+            } catch (ConnectionException $error) {
+                if (!str_contains($error->getMessage(), 'certificate verify')) { // the bundle would not help
+                    throw $error;
+                }
+            }
+        }
+
+        return self::connect($address, $tls, $timeout, $slot);
+    }
+
+    /**
+     * @param ?array<string, ?string> $tls
+     * @return resource
+     */
+    private static function connect(Address $address, ?array $tls, float $timeout, ?PersistentSlot $slot)
+    {
         $host = $address->host;
         $scheme = str_starts_with($host, '/') ? 'unix' : ($tls === null ? 'tcp' : 'tls');
         $name = trim(substr($host, 0, (int) strrpos($host, ':')), '[]');

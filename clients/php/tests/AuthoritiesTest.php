@@ -1,0 +1,120 @@
+<?php
+
+declare(strict_types=1);
+
+namespace Qserver\Tests;
+
+/** Without ca=, the package trusts what PHP trusts. */
+final class AuthoritiesTest extends TestCase
+{
+    /** In DER, OpenSSL's addition to a certificate that rejects it for servers. */
+    private const REJECTED = "\x30\x0c\xa0\x0a\x06\x08\x2b\x06\x01\x05\x05\x07\x03\x01";
+
+    private const SERVER = '
+        $context = stream_context_create(["ssl" => ["local_cert" => "ours.pem", "local_pk" => "ours.key"]]);
+        $server = stream_socket_server("tls://127.0.0.1:0", context: $context);
+        echo stream_socket_get_name($server, false), "\n";
+        for ($clients = [];;) {
+            $clients[] = @stream_socket_accept($server, 600);
+        }';
+
+    /** The test's paths pose as OpenSSL's built-in ones. */
+    private const CLIENT = '
+        namespace Qserver\Internal;
+        function openssl_get_cert_locations(): array {
+            return ["default_cert_file" => "bundle", "default_cert_dir" => "certs"];
+        }
+        [, $autoload, $host] = $argv;
+        require $autoload;
+        echo @stream_socket_client("tls://$host") ? "trusted, " : "refused, ";
+        try {
+            $stream = Socket::open(new Address(0, $host, $host), ["cafile" => getenv("TEST_CA") ?: null], 60);
+            echo isset(stream_context_get_options($stream)["ssl"]["capath"]) ? "fast" : "trusted";
+        } catch (\Qserver\Exception\ConnectionException $error) {
+            echo $error->getCode() === Socket::BAD_CERTIFICATE ? "refused" : $error;
+        }';
+
+    private string $previousDir;
+    private string $dir;
+
+    protected function setUp(): void
+    {
+        $this->previousDir = getcwd();
+        $this->dir = sys_get_temp_dir() . '/qserver-' . bin2hex(random_bytes(8));
+        mkdir("$this->dir/certs", 0700, recursive: true);
+        chdir($this->dir);
+    }
+
+    protected function tearDown(): void
+    {
+        chdir($this->previousDir);
+        exec('rm -r ' . escapeshellarg($this->dir));
+    }
+
+    /** @return array<string, list<mixed>> the arguments of testTrust() */
+    public static function systems(): array
+    {
+        return [
+            'in both' => [['other', 'ours', 'other'], ['other', 'ours'], 'trusted, fast'],
+            'in neither' => [['other'], ['other'], 'refused, refused'],
+            'only in the directory' => [['other'], ['ours'], 'trusted, fast'],
+            'only in the bundle' => [['ours'], ['other'], 'trusted, trusted'],
+            'incomplete directory' => [['other', 'ours'], ['ours'], 'trusted, trusted'],
+            'no hashed names' => [['ours'], [], 'trusted, trusted'],
+            'distrusted in the bundle' => [['rejected'], ['ours'], 'refused, refused'],
+            'SSL_CERT_DIR' => [['other'], ['ours'], 'refused, refused', ['SSL_CERT_DIR=.']],
+            'empty SSL_CERT_DIR' => [['other'], ['ours'], 'refused, refused', ['SSL_CERT_DIR=']],
+            'SSL_CERT_FILE' => [['ours'], ['ours'], 'refused, refused', ['SSL_CERT_FILE=rejected.pem']],
+            'openssl.cafile' => [['ours'], ['ours'], 'refused, refused', [], ['-dopenssl.cafile=other.pem']],
+            'openssl.capath' => [['ours'], ['ours'], 'refused, refused', [], ['-dopenssl.capath=.']],
+            'open_basedir' => [['ours'], ['ours'], 'trusted, trusted', [], ['-dopen_basedir=' . dirname(__DIR__)]],
+            'ca=' => [['ours'], ['ours'], 'trusted, refused', ['TEST_CA=other.pem']],
+        ];
+    }
+
+    /**
+     * @dataProvider systems
+     * @param list<string> $bundle
+     * @param list<string> $directory
+     * @param string $want the result of plain PHP, and that of the package
+     * @param list<string> $env
+     * @param list<string> $flags
+     */
+    public function testTrust(array $bundle, array $directory, string $want, array $env = [], array $flags = []): void
+    {
+        self::writeCertificate('ours', '127.0.0.1');
+        self::writeCertificate('other', 'other');
+        self::writeRejection();
+        foreach ($bundle as $name) {
+            file_put_contents('bundle', file_get_contents("$name.pem"), FILE_APPEND);
+        }
+        foreach ($directory as $name) {
+            $hash = openssl_x509_parse(file_get_contents("$name.pem"))['hash'];
+            copy("$name.pem", "certs/$hash.0");
+        }
+
+        $server = new Program(PHP_BINARY, '-r', self::SERVER);
+        $host = trim($server->expect("\n"));
+        $php = [PHP_BINARY, '-dopenssl.cafile=', '-dopenssl.capath=', ...$flags];
+        $script = ['-r', self::CLIENT, __DIR__ . '/../autoload.php', $host];
+        $client = new Program('env', 'SSL_CERT_FILE=bundle', 'SSL_CERT_DIR=certs', ...$env, ...$php, ...$script);
+        self::assertSame($want, $client->finish());
+    }
+
+    private static function writeCertificate(string $file, string $name): void
+    {
+        $key = openssl_pkey_new(['private_key_type' => OPENSSL_KEYTYPE_EC, 'curve_name' => 'prime256v1']);
+        $options = ['digest_alg' => 'sha256'];
+        $request = openssl_csr_new(['commonName' => $name], $key, $options);
+        openssl_x509_export_to_file(openssl_csr_sign($request, null, $key, 1, $options), "$file.pem");
+        openssl_pkey_export_to_file($key, "$file.key");
+    }
+
+    private static function writeRejection(): void
+    {
+        $der = base64_decode(preg_replace('/^-.*/m', '', file_get_contents('ours.pem')));
+        $body = chunk_split(base64_encode($der . self::REJECTED), 64, "\n");
+        $label = 'TRUSTED CERTIFICATE';
+        file_put_contents('rejected.pem', "-----BEGIN $label-----\n$body-----END $label-----\n");
+    }
+}
