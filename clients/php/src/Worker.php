@@ -102,15 +102,16 @@ final class Worker
         $stopping = fn (): bool => $this->isStopped() || ($until !== null && $until());
         $this->trapSignals();
         $deferring = static fn (Job $job) => Signals::defer(static fn () => ReturnedWork::finish($handler($job)));
-        $this->loop($deferring, $stopping, $this->name, null);
+        $this->loop($deferring, $stopping, $this->name, null, ackAlone: $until !== null);
     }
 
     /**
      * @param callable(Job): mixed $handler
      * @param Closure(): bool $stopping
      * @param ?resource $lifeline
+     * @param bool $ackAlone $stopping runs the application's code, which belongs between an ack and the next get
      */
-    private function loop(callable $handler, Closure $stopping, ?string $name, $lifeline): void
+    private function loop(callable $handler, Closure $stopping, ?string $name, $lifeline, bool $ackAlone = false): void
     {
         $watchdog = new Watchdog($this->timeout, $this->backoff, $lifeline);
         $consumer = new Consumer($this->client, $this->lease, $name, $this->log, $stopping, $watchdog);
@@ -120,8 +121,10 @@ final class Worker
         };
         $consumer->onExit($fail);
         $pid = getmypid();
-        while (!$stopping()) {
-            $job = $consumer->reserve($this->queues, 1);
+        $next = null;
+        while ($next !== null || !$stopping()) {
+            $job = $next ?? $consumer->reserve($this->queues, 1);
+            $next = null;
             if ($job === null) {
                 continue;
             }
@@ -135,7 +138,14 @@ final class Worker
                 $error === null or ($this->log)($error);
                 exit($error === null ? 0 : 1);
             }
-            $error === null ? $consumer->ack($job) : $fail($job, $error);
+
+            if ($error !== null) {
+                $fail($job, $error);
+            } elseif ($ackAlone) {
+                $consumer->ack($job);
+            } else {
+                $next = $consumer->ackAndReserve($job, $this->queues);
+            }
         }
         $consumer->close();
     }

@@ -18,6 +18,19 @@ final class WorkerTest extends TestCase
         self::same($client->counts('jobs')->ready, 1);
     }
 
+    public function testUntilRunsBetweenAnAckAndTheNextGet(): void
+    {
+        $client = $this->serve();
+        $client->enqueue('jobs', 'first');
+        $client->enqueue('jobs', 'second');
+        $program = $this->php('
+            $report = fn () => exit($client->counts("jobs")->reserved . " reserved");
+            $until = fn (): bool => isset($GLOBALS["ran"]) && $report();
+            (new Qserver\Worker($client, ["jobs"]))->runInProcess(fn () => $GLOBALS["ran"] = true, $until);
+        ');
+        self::same($program->finish(), '0 reserved');
+    }
+
     /** @return array<string, array{string, string}> a job's code, and the format of the worker's output */
     public static function unusualJobs(): array
     {

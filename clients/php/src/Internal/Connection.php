@@ -82,8 +82,26 @@ final class Connection
         $this->slot?->mark($this->stream, idle: false);
         $this->send($commands);
         foreach (array_keys($commands) as $key) {
-            $replies[$key] = $this->receive($wait);
+            $replies[$key] = $this->available($this->receive($wait));
         }
+        $this->slot?->mark($this->stream, idle: true);
+    }
+
+    /**
+     * Like exchange(), but reads all replies before it throws because the server is unavailable.
+     *
+     * @param list<Command> $commands
+     * @param list<Reply> $replies
+     */
+    public function exchangeAll(array $commands, array &$replies): void
+    {
+        $this->slot?->mark($this->stream, idle: false);
+        $this->send($commands);
+        foreach (array_keys($commands) as $key) {
+            $replies[$key] = $this->receive(0);
+        }
+
+        array_map($this->available(...), $replies);
         $this->slot?->mark($this->stream, idle: true);
     }
 
@@ -115,7 +133,7 @@ final class Connection
             $value = $this->read((int) substr($line, 3));
             $this->read(2);
         }
-        return $this->reply($line, $value);
+        return new Reply(substr($line, 0, -2), $value);
     }
 
     /** Reads only one line, so that another server's statistics do not pass for END. */
@@ -126,12 +144,11 @@ final class Connection
         $this->setTimeout($this->timeout + $wait);
         // In TLS 1.3, the first read reports that the server has refused the client's certificate.
         $line = (string) Socket::attempt($this->host, fn () => fgets($this->stream, self::LINE_SIZE));
-        return str_ends_with($line, "\r\n") ? $this->reply($line) : throw $this->broken();
+        return str_ends_with($line, "\r\n") ? $this->available(new Reply(substr($line, 0, -2))) : throw $this->broken();
     }
 
-    private function reply(string $line, string $value = ''): Reply
+    private function available(Reply $reply): Reply
     {
-        $reply = new Reply(substr($line, 0, -2), $value);
         return $reply->isUnavailable() ? throw new ConnectionException("$this->host: $reply->line") : $reply;
     }
 

@@ -113,6 +113,32 @@ final class Session
             : new NotSentException("{$error->getMessage()}; nothing was sent", $code, $error);
     }
 
+    /**
+     * Sends the commands once, if a connection is open.
+     *
+     * @param list<Command> $commands
+     * @return list<Reply> those that arrived, including errors
+     */
+    public function tryOnce(array $commands): array
+    {
+        $pid = (int) getmypid();
+        $connection = $this->idle[$pid] ?? null;
+        if ($connection === null) {
+            return [];
+        }
+
+        unset($this->idle[$pid]);
+        $replies = [];
+        try {
+            $connection->exchangeAll($commands, $replies);
+            $this->idle[$pid] = $connection;
+        } catch (ConnectionException) {
+            $connection->close();
+            $connection->address->failed = true;
+        }
+        return $replies;
+    }
+
     public function close(): void
     {
         $connection = $this->idle[(int) getmypid()] ?? null;
