@@ -154,6 +154,38 @@ var symfonyNeighbourScenarios = []scenario{
 		want:      []string{"backlog x20"},
 	},
 	{
+		name: "outage that ends before its message fails",
+		play: func(r *run) {
+			n := r.startNeighbour()
+			symfonyRun(r, `$this->backlog('plain'); $this->send(new Task('first', '
+				$store = Symfony\Component\Lock\Store\StoreFactory::createStore(getenv("LOCK_DSN"));
+				$lock = (new Symfony\Component\Lock\LockFactory($store))->createLock("key", autoRelease: false);
+				$lock->acquire();
+				note("connected");
+				gate("down");
+				try { $lock->acquire(); } catch (Exception) { note("broken"); }
+				gate("up");
+				$lock->acquire();'), 'plain');`)
+
+			worker := r.start(phpWithEnv(symfonyWorker(r, "plain"), "LOCK_DSN="+n.url()))
+			r.await("connected", 1)
+			n.stop()
+			r.open("down")
+			r.await("broken", 1)
+			n.start()
+			r.open("up")
+			r.await("first", 2) // its start and its failure
+			if r.backend == qserver {
+				r.awaitExit(worker)
+				r.note("exited")
+			}
+		},
+		normalize:   anyOrder,
+		want:        []string{"backlog x20", "broken", "connected", "first", "first given up after attempt 1"},
+		qserver:     []string{"backlog x20", "broken", "connected", "exited", "first", "first given up after attempt 1"},
+		improvement: "a worker whose connection stays broken fails no further messages",
+	},
+	{
 		name: "outage of the restart signal",
 		play: func(r *run) {
 			n := r.remainingRedis()

@@ -43,6 +43,18 @@ final class RedisOutage
         return false;
     }
 
+    /** Reports whether Redis is up, but has refused a login or a command. No wait cures that. */
+    public static function isRefusal(Throwable $error): bool
+    {
+        return self::mentions($error, '/\b(NOPERM|NOAUTH|WRONGPASS)\b/');
+    }
+
+    /** Reports whether phpredis has given up on its connection, which then fails even though Redis is back. */
+    public static function isConnectionDead(Throwable $error): bool
+    {
+        return self::mentions($error, '/^(Redis server .*went away|Connection lost)/');
+    }
+
     /**
      * Waits until Redis responds, the worker is stopping or the limit is reached. Returns whether Redis was down.
      *
@@ -63,5 +75,15 @@ final class RedisOutage
             Clock::backOff(++$failures);
         } while (Clock::now() < $deadline && !$stopping() && $isDown());
         return true;
+    }
+
+    private static function mentions(Throwable $error, string $pattern): bool
+    {
+        for ($cause = $error; $cause !== null; $cause = $cause->getPrevious()) {
+            if (preg_match($pattern, $cause->getMessage())) {
+                return true;
+            }
+        }
+        return false;
     }
 }

@@ -92,7 +92,7 @@ final class QserverJob extends Job implements JobContract
         }
         $command = $this->decoded['data']['commandName'] ?? null;
         $this->running = true;
-        $this->backUpTimeout();
+        $timeout = $this->backUpTimeout();
         $run = function (): void {
             try {
                 parent::fire();
@@ -110,8 +110,9 @@ final class QserverJob extends Job implements JobContract
             }
         } catch (Throwable $error) {
             if (RedisOutage::mayHaveCaused($error)) { // the job stays reserved, so that no other worker fails it too
-                $this->consumer->cancelTimeout($this->delivery);
-                self::withoutAlarm((new RedisProbe($this->container))->waitOutOutage(...));
+                $probe = new RedisProbe($this->container, $this->consumer, $this->delivery, $timeout);
+                self::withoutAlarm($probe->waitOutOutage(...));
+                $this->backUpTimeout();
             }
             throw $error;
         }
@@ -260,14 +261,17 @@ final class QserverJob extends Job implements JobContract
     /**
      * Tells the helper process when the worker's alarm is due. PHP cannot handle the alarm while the job is blocked in
      * shell_exec() or a read, and the helper would extend the lease for ever.
+     *
+     * @return ?int the seconds until the alarm, if one is set
      */
-    private function backUpTimeout(): void
+    private function backUpTimeout(): ?int
     {
         $seconds = function_exists('pcntl_alarm') ? pcntl_alarm(0) : 0;
         if ($seconds > 0) {
             pcntl_alarm($seconds);
             $this->consumer->startTimeout($this->delivery, $seconds);
         }
+        return $seconds ?: null;
     }
 
     /** Whether the helper process ended the last attempt, unseen by Laravel. A redriven job starts afresh. */

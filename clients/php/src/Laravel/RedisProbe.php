@@ -5,7 +5,9 @@ declare(strict_types=1);
 namespace Qserver\Laravel;
 
 use Illuminate\Contracts\Container\Container;
+use Qserver\Consumer;
 use Qserver\Internal\RedisOutage;
+use Qserver\Job;
 use Throwable;
 
 /**
@@ -15,8 +17,13 @@ use Throwable;
  */
 final class RedisProbe
 {
-    public function __construct(private readonly Container $app)
-    {
+    /** @param ?int $timeout the job's, in seconds. It limits each check, which may hang like the job's own requests */
+    public function __construct(
+        private readonly Container $app,
+        private readonly Consumer $consumer,
+        private readonly Job $job,
+        private readonly ?int $timeout,
+    ) {
     }
 
     public function waitOutOutage(): void
@@ -41,11 +48,14 @@ final class RedisProbe
         }
 
         $name = $this->app->make('config')->get('queue.connections.redis.connection');
+        $this->consumer->startTimeout($this->job, $this->timeout);
         try {
             $this->app->make('redis')->resolve($name)->exists('qserver-probe');
             return false;
         } catch (Throwable $error) { // also if no such connection is configured
-            return RedisOutage::mayHaveCaused($error);
+            return RedisOutage::mayHaveCaused($error) && !RedisOutage::isRefusal($error);
+        } finally {
+            $this->consumer->cancelTimeout($this->job);
         }
     }
 }

@@ -57,25 +57,41 @@ final class LockStoreListener implements EventSubscriberInterface
 
         $log = $this->logger === null ? error_log(...) : $this->logger->error(...);
         $this->worker->cancelTimeouts();
-        if (RedisOutage::waitOut($this->isDown(...), $this->worker->isStopping(...), $log)) {
+        $wasDown = RedisOutage::waitOut($this->isDown(...), $this->worker->isStopping(...), $log);
+        if ($wasDown || self::hasDeadStore($event->getThrowable())) {
             $this->worker->stop();
         }
         $this->worker->startTimeouts();
+    }
+
+    /** An outage may have ended before the message failed. */
+    private static function hasDeadStore(Throwable $error): bool
+    {
+        for ($cause = $error; $cause !== null; $cause = $cause->getPrevious()) {
+            if (in_array($cause::class, self::LOCK_ERRORS, true)) {
+                return RedisOutage::isConnectionDead($cause);
+            }
+        }
+        return false;
     }
 
     private function isDown(): bool
     {
         foreach ($this->stores as $create) {
             $store = null;
+            $this->worker->startTimeouts(); // the check may hang like the handler's own requests
             try {
                 $store = $create();
                 if ($store instanceof RedisStore) {
                     $store->exists(new Key('qserver-probe'));
                 }
-            } catch (Throwable) {
-                if ($store !== null) { // otherwise its configuration is invalid, which no wait cures
+            } catch (Throwable $error) {
+                $misconfigured = $store === null || RedisOutage::isRefusal($error);
+                if (!$misconfigured) {
                     return true;
                 }
+            } finally {
+                $this->worker->cancelTimeouts();
             }
         }
         return false;
