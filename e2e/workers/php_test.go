@@ -25,7 +25,6 @@ func init() {
 			return phpCommand(t, phpWorker, o.args("handler.php")...)
 		},
 		producer: func(t testing.TB, url string) *exec.Cmd { return phpCommand(t, "producer.php", url) },
-		lacks:    map[feature]string{oneRoundTrip: "it does not yet send the get with the ack"},
 	})
 }
 
