@@ -2,10 +2,14 @@
 import os
 import subprocess
 import sys
+from unittest import mock
 
 from celery import Celery
+from celery.app.task import Context
+from celery.backends.redis import RedisBackend
 from kombu import Exchange, Queue
-from qserver import PermissionDenied
+from kombu.transport.virtual.base import queue_declare_ok_t
+from qserver import Client, PermissionDenied
 from qserver.celery._backend import wait_for_redis
 
 from .server import Server, binary, environment
@@ -22,7 +26,7 @@ class Backend(Case):
         down.touch()
         app = Celery(broker=BROKER, set_as_current=False)
         app.send_task("untracked", ["expired runs"], task_id="expired", queue=self.queue, expires=0.001)
-        for name in "tracked", "unknown", "untracked":
+        for name in "retried", "tracked", "unknown", "untracked":
             app.send_task(name, [f"{name} runs"], task_id=name, queue=self.queue)
 
         worker = self.spawn(*CELERY, "worker", "-c1", "-Q", self.queue, *flags, CELERY_BROKER_URL=BROKER)
@@ -34,6 +38,7 @@ class Backend(Case):
         events = [event for event in self.log.read_text().splitlines() if event != "untracked FAILURE"]  # it may be late
         wanted = ["untracked runs", "expired REVOKED", "tracked STARTED", "tracked runs", "tracked SUCCESS"]
         self.assertCountEqual(events, wanted)
+        self.assertEqual(self.client.counts(f"{self.queue}.retries").ready, 1)
 
         worker.terminate()
         self.assertEqual(worker.wait(), 0)
@@ -57,6 +62,23 @@ class Backend(Case):
                 wait_for_redis(app, bool)
                 self.assertEqual((app.backend.always_retry, app._get_backend().always_retry), (wanted, wanted))
 
+    def test_own_default_is_kept(self) -> None:
+        app = Celery(backend=f"redis+socket://{self.dir}/unused", set_as_current=False)
+        app.add_defaults({"result_backend_always_retry": False})
+        wait_for_redis(app, bool)
+        self.assertFalse(app.backend.always_retry)
+
+    def test_chord_waits_with_own_setting(self) -> None:
+        calls = mock.Mock()
+        backend = type("Recorder", (RedisBackend,), {"get_task_meta": calls.read, "on_chord_part_return": calls.update})
+        app = Celery(set_as_current=False)
+        app.conf.result_backend_always_retry = True
+        app._backend = backend(app=app, url=f"socket://{self.dir}/unused")
+
+        wait_for_redis(app, bool)
+        app.backend.on_chord_part_return(Context(id="member"), "SUCCESS", None)
+        self.assertEqual([name for name, _, _ in calls.mock_calls], ["read", "update"])
+
 
 class WithoutImport(Case):
     def python(self, *args: str) -> subprocess.CompletedProcess[str]:
@@ -70,9 +92,13 @@ class WithoutImport(Case):
         self.wait_counts(ready=1)
 
     def test_gevent_asks_for_the_import(self) -> None:
-        result = self.python(*CELERY, "worker", "-P", "gevent", "-Q", self.queue)
-        self.assertIn("--include qserver.celery", result.stderr)
-        self.assertEqual(result.returncode, 1)
+        Celery(broker=BROKER, set_as_current=False).send_task("untracked", ["the task runs"], queue=self.queue)
+        flags = "-P", "gevent", "-Q", self.queue, "--logfile", self.log
+        worker = self.spawn(*CELERY, "worker", *flags, CELERY_BROKER_URL=BROKER)
+
+        self.eventually(lambda: worker.poll() is not None or "the task runs" in self.log.read_text(), True)
+        self.assertIsNone(worker.poll(), "the worker exited")
+        self.assertIn("--include qserver.celery", self.log.read_text())
 
     def test_several_urls_and_an_exchange(self) -> None:
         app = Celery(broker=f"{BROKER};{BROKER}", set_as_current=False)
@@ -88,7 +114,17 @@ class Counts(Case):
         with Celery(broker=BROKER, set_as_current=False).connection() as connection:
             for passive in False, True:
                 declared = Queue(self.queue)(connection).queue_declare(passive=passive)
-                self.assertEqual(tuple(declared), (self.queue, 1, None), f"passive={passive}")
+                self.assertIsInstance(declared, queue_declare_ok_t)
+                self.assertEqual(declared, (self.queue, 1, 0), f"passive={passive}")
+
+            on_declared = mock.Mock()
+            Queue(self.queue, on_declared=on_declared)(connection).declare()
+            on_declared.assert_called_once_with(self.queue, 1, 0)
+
+    def test_producer_does_not_count(self) -> None:
+        with mock.patch.object(Client, "counts") as counts:
+            Celery(broker=BROKER, set_as_current=False).send_task("task", queue=self.queue)
+        counts.assert_not_called()
 
     def test_without_permission(self) -> None:
         users = self.dir / "users"

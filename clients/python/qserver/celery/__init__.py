@@ -1,12 +1,13 @@
 """Importing this module lets Celery use qserver:// and qservers:// broker URLs."""
 
 from celery.signals import beat_init, celeryd_after_setup, worker_init, worker_shutting_down
-from kombu import Connection, Producer
+from kombu import Connection, Producer, Queue
 from kombu.pidbox import Mailbox
 from kombu.transport import TRANSPORT_ALIASES
 
 from ._bulk import bulk
 from ._control import through_qserver
+from ._declared import without_count
 from ._internals import check_producer
 from ._retries import limit_connect, limit_publish
 from ._transport import Transport
@@ -24,9 +25,9 @@ def _on_worker_init(sender: object, **_: object) -> None:
 
 
 def _on_worker_setup(instance: object, **_: object) -> None:
-    from ._worker import check_adapted
+    from ._worker import warn_unless_adapted
 
-    check_adapted(instance)
+    warn_unless_adapted(instance)
 
 
 def _on_shutdown(**_: object) -> None:
@@ -43,6 +44,7 @@ check_producer()
 TRANSPORT_ALIASES["qserver"] = TRANSPORT_ALIASES["qservers"] = "qserver.celery:Transport"
 Mailbox._broadcast = through_qserver(Mailbox._broadcast)
 Producer.publish = limit_publish(Producer.publish)
+Queue.declare = without_count(Queue.declare)
 Connection.ensure_connection = limit_connect(Connection.ensure_connection)
 worker_init.connect(_on_worker_init)
 celeryd_after_setup.connect(_on_worker_setup)

@@ -27,13 +27,16 @@ def wait_for_redis(app: Any, stopping: Callable[[], bool]) -> None:
     """
     backend_class = app.backend.__class__
     is_redis = any(cls.__module__ == "celery.backends.redis" for cls in backend_class.__mro__)
-    if not is_redis or is_configured(app, "result_backend_always_retry", "CELERY_RESULT_BACKEND_ALWAYS_RETRY"):
+    if not is_redis:
         return
 
-    app.conf.result_backend_always_retry = True  # for the instances of other threads
-    app.backend.always_retry = True
-    _watch_retries(backend_class, stopping)
-    _wait_before_chords(backend_class)
+    if not is_configured(app, "result_backend_always_retry", "CELERY_RESULT_BACKEND_ALWAYS_RETRY"):
+        app.conf.result_backend_always_retry = True  # for the instances of other threads
+        app.backend.always_retry = True
+        _watch_retries(backend_class, stopping)
+
+    if app.backend.always_retry:
+        _wait_before_chords(backend_class)
 
 
 @cache
@@ -66,6 +69,19 @@ def _wait_before_chords(backend_class: Any) -> None:
         return original(backend, request, *args, **kwargs)
 
     backend_class.on_chord_part_return = on_chord_part_return
+
+
+@cache
+def tolerate_unstored_retries(backend_class: Any) -> None:
+    """Celery stores RETRY after it has sent the next try. An error there would bury a task that is still going on."""
+    original = backend_class.mark_as_retry
+
+    @wraps(original)
+    def mark_as_retry(backend: Any, task_id: str, *args: Any, **kwargs: Any) -> Any:
+        with surviving(f"store the state RETRY of task {task_id}"):
+            return original(backend, task_id, *args, **kwargs)
+
+    backend_class.mark_as_retry = mark_as_retry
 
 
 @contextmanager

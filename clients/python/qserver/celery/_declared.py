@@ -1,37 +1,38 @@
-"""The result of declaring a queue."""
+"""The count that declaring a queue returns."""
 
-from collections.abc import Sequence
-from functools import cached_property
+from collections.abc import Callable
+from contextvars import ContextVar
+from functools import wraps
 from typing import Any
 
 from ..client import Client
-from ..errors import PermissionDenied
+from ..errors import Error
 
-_FIELDS = "queue", "message_count", "consumer_count"
+_discarded = ContextVar("qserver_count_discarded", default=False)
 
 
-class Declared(Sequence[Any]):
-    """Acts as kombu's queue_declare_ok_t, but counts only when asked: every producer declares, and few read the result.
+def without_count(original: Callable[..., Any]) -> Callable[..., Any]:
+    """Wraps kombu's Queue.declare, which passes the count only to on_declared.
 
-    A count that is unknown is None.
+    Every producer and worker calls it, and must neither wait for a count nor need the permission for one.
     """
-
-    consumer_count = None
-
-    def __init__(self, queue: str, client: Client, stored_name: str) -> None:
-        self.queue = queue
-        self._client = client
-        self._stored_name = stored_name
-
-    @cached_property
-    def message_count(self) -> int | None:
+    @wraps(original)
+    def declare(queue: Any, *args: Any, **kwargs: Any) -> Any:
+        token = _discarded.set(not queue.on_declared)
         try:
-            return self._client.counts(self._stored_name).ready
-        except PermissionDenied:  # the caller may be unpacking the result only for its name
-            return None
+            return original(queue, *args, **kwargs)
+        finally:
+            _discarded.reset(token)
 
-    def __len__(self) -> int:
-        return len(_FIELDS)
+    return declare
 
-    def __getitem__(self, index: int | slice) -> Any:
-        return tuple(self)[index] if isinstance(index, slice) else getattr(self, _FIELDS[index])
+
+def declared_count(client: Client, queue: str) -> int | None:
+    """Returns None if the count is unknown. The declaration still succeeds, because the server needs none."""
+    if _discarded.get():
+        return None
+
+    try:
+        return client.counts(queue).ready
+    except Error:
+        return None

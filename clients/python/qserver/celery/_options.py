@@ -47,7 +47,8 @@ def is_configured(app: Any, setting: str, old_name: str) -> bool:
     """Reports whether a setting comes from the application, and not from Celery's defaults."""
     prefixed = f"{app.namespace}_{setting}"
     names = setting, old_name, prefixed, prefixed.upper()
-    sources = app.conf.changes, app.loader.conf or {}, app._preconf
+    *own_sources, _celery_defaults = app.conf.maps
+    sources = *own_sources, app._preconf
     return any(name in source for source in sources for name in names)
 
 

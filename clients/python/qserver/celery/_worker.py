@@ -37,11 +37,14 @@ def adapt(worker: Any) -> None:
             worker.consumer_cls = mix_in(Consumer, worker.consumer_cls)
 
 
-def check_adapted(worker: Any) -> None:
-    """Ends a worker that has imported the transport after worker_init. It would ack its tasks before they run."""
+def warn_unless_adapted(worker: Any) -> None:
+    """With gevent, a broker URL imports the transport only after worker_init, when the consumer already exists."""
     adapted = not Transport.check_connection
     if not adapted and isinstance(worker.app.connection_for_read().transport, Transport):
-        raise SystemExit("qserver: the transport was imported too late: start the worker with --include qserver.celery")
+        log.error(
+            "the qserver transport was imported too late to set up late acks, dead letters and remote control, "
+            "so a crash can lose tasks: start the worker with --include qserver.celery"
+        )
 
 
 def _stopping() -> bool:

@@ -1,7 +1,7 @@
 """An application that does not import qserver. Its result backend is down while the file TEST_LOG.down exists."""
 import os
 
-from celery import Celery
+from celery import Celery, Task
 from celery.backends.cache import CacheBackend
 
 
@@ -22,3 +22,8 @@ class Database(CacheBackend):
 app = Celery("plain", backend="plain:Database+memory://")
 tracked = app.task(log, name="tracked", track_started=True)
 untracked = app.task(log, name="untracked")
+
+
+@app.task(name="retried", bind=True)
+def retried(task: Task, _event: str) -> None:
+    raise task.retry(countdown=0, queue=task.request.delivery_info["routing_key"] + ".retries")
