@@ -1,5 +1,6 @@
 """A result backend that fails, in an application that names the transport only in its broker URL."""
 import os
+import signal
 import subprocess
 import sys
 from unittest import mock
@@ -48,6 +49,17 @@ class Backend(Case):
 
     def test_outage_with_solo(self) -> None:
         self.outage("-P", "solo")
+
+    def test_cold_shutdown_ends_the_wait(self) -> None:
+        Celery(broker=BROKER, set_as_current=False).send_task("untracked", ["the task runs"], queue=self.queue)
+        flags = "-P", "threads", "-Q", self.queue, "--logfile", self.log
+        redis = f"redis+socket://{self.dir}/down"
+        worker = self.spawn(*CELERY, "worker", *flags, CELERY_BROKER_URL=BROKER, CELERY_RESULT_BACKEND=redis)
+        self.eventually(lambda: "waiting for the result backend" in self.log.read_text(), True)
+
+        worker.send_signal(signal.SIGQUIT)
+        self.eventually(lambda: worker.poll() is not None, True)
+        self.wait_counts(ready=1)
 
     def test_own_setting_is_kept(self) -> None:
         for namespace, settings, wanted in (

@@ -11,6 +11,7 @@ from typing import Any
 from celery import states
 from celery._state import get_current_task
 from celery.exceptions import Reject
+from celery.worker import state as worker_state
 
 from .._keeper import log
 from ._options import is_configured
@@ -41,12 +42,14 @@ def wait_for_redis(app: Any, stopping: Callable[[], bool]) -> None:
 
 @cache
 def _watch_retries(backend_class: Any, stopping: Callable[[], bool]) -> None:
-    """Logs Celery's silent retries, and lets only those of a running task delay a shutdown."""
+    """Logs Celery's silent retries, and lets only those of a running task delay a warm shutdown."""
     original = backend_class.exception_safe_to_retry
 
     @wraps(original)
     def exception_safe_to_retry(backend: Any, exc: Exception) -> bool:
         if not original(backend, exc):
+            return False
+        if worker_state.should_terminate:  # Celery cannot kill a pool's threads
             return False
         if stopping() and not get_current_task():
             return False

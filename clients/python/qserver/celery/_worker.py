@@ -246,6 +246,8 @@ def _guarded(on_apply: Callable[..., Any]) -> Callable[..., Any]:
                 return call_job(lambda: target(*args, **kwargs)) if message.started else None
             except BaseException as error:
                 if isinstance(error, Exception) and not isinstance(error, MemoryError):  # of the backend or an errback
+                    if state.should_terminate:  # a cold shutdown ends the wait for the backend
+                        requeue()
                     return ExceptionInfo()
 
                 killed = type(error).__name__ == "GreenletExit"
