@@ -21,6 +21,12 @@ func activeJob(payload *node) *call {
 	if class := payload.get("qserver_class").name(); class != "" {
 		c.class = class
 		c.id = ""
+		// Only the worker knows the class's arguments. The trigger holds the task's key instead.
+		for _, f := range payload.get("arguments").members() {
+			c.arguments = append(c.arguments, field{"recurring_task", f.value})
+		}
+		c.incomplete = payload.get("arguments").incomplete()
+		return c
 	}
 
 	arguments := payload.get("arguments")

@@ -10,3 +10,11 @@ func TestClassOfRecurringTrigger(t *testing.T) {
 		}
 	}
 }
+
+func TestTriggerLabelsItsTask(t *testing.T) {
+	const body = `{"job_class":"Qserver::RecurringJob","qserver_class":"DigestJob","job_id":"a:b","arguments":["b"]}`
+	const want = `recurring_task: "b"`
+	if got, _ := defaultMasker.Summarize([]byte(body)); got.Arguments != want {
+		t.Errorf("%s has the arguments %q, want %q", body, got.Arguments, want)
+	}
+}
