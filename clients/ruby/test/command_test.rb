@@ -95,12 +95,16 @@ class CommandTest < Minitest::Test
   def test_replacement_that_cannot_start_is_tried_again
     File.write("#{@dir}/handler.rb", <<~RUBY)
       File.write("boots", ".", mode: "a")
-      raise "no database" unless [1, 3].include?(File.size("boots"))
+      raise "no database" unless [1, 10].include?(File.size("boots"))
       def work(_) = nil
     RUBY
     2.times { enqueue("") }
-    start("--max-jobs", "1", queue, handler: "handler.rb")
-    assert_equal [1, {}, 8], [exit_status, counts, File.size("#{@dir}/boots")]
+    without_pauses = [*COMMAND[0, 3], "-r", "qserver/cli", "-e", <<~RUBY, "--"]
+      Qserver::Supervisor.prepend(Module.new { def postpone(slot, _) = super.tap { slot.start_at -= slot.pause } })
+      Qserver::CLI.run(ARGV)
+    RUBY
+    start("--max-jobs", "1", queue, handler: "handler.rb", program: without_pauses)
+    assert_equal [1, {}, 10 + 65], [exit_status, counts, File.size("#{@dir}/boots")]
     await_output("qserver-worker: a worker process cannot start: RuntimeError: no database")
   end
 

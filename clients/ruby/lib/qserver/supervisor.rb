@@ -16,7 +16,9 @@ module Qserver
     Slot = Struct.new(:worker, :active, :pids, :start_at, :pause, :started, :tries, :error)
     SIGNALS = %w[TERM INT QUIT TSTP TTIN CHLD].freeze
     PAUSES = (0.25..10.0) # seconds before a process that died is replaced. It doubles until one outlives the longest pause
-    TRIES = 5 # for a replacement, which may load the application while its database is briefly down
+    # A replacement may load the application while its database is down. With PAUSES, its tries span ten minutes.
+    # They are limited, because some causes need a new supervisor, such as a release directory that was removed.
+    TRIES = 65
     private_constant :Slot, :SIGNALS, :PAUSES, :TRIES
 
     # A worker that is listed several times gets as many processes. max_memory is in MiB, and a shutdown_timeout of nil is none.
