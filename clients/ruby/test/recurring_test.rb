@@ -59,6 +59,12 @@ class SerialJob < ReportJob
   limits_concurrency key: :all
 end
 
+class TracedJob < ReportJob
+  %w[sentry/rails/railtie.rb new_relic/agent/instrumentation/active_job.rb].each do |file|
+    class_eval("around_enqueue { |_, block| block.call }", "/gems/lib/#{file}")
+  end
+end
+
 class FailingReportJob < ReportJob
   retry_on KeyError, wait: 0, attempts: 2
   sidekiq_options retry: 2
@@ -278,6 +284,10 @@ class RecurringTest < FilesCase
       configure(**settings)
       assert_equal 12, runs_during_backlog(13)
     end
+  end
+
+  def test_task_with_tracing_callbacks_keeps_up
+    assert_equal 12, runs_during_backlog(13, class: "TracedJob")
   end
 
   def test_task_with_enqueue_callbacks_takes_two_turns

@@ -11,6 +11,9 @@ module Qserver
     # The field of such a trigger that names the task's job class. The server lists the message under that class.
     # It is null if the job needs its own message. An older worker ignores it, and always enqueues the job.
     FIELD = "qserver_class"
+    # These files add an enqueue callback to every job, which only measures the enqueue.
+    TRACERS = %w[/sentry/rails/railtie.rb /new_relic/agent/instrumentation/active_job.rb].freeze
+    private_constant :TRACERS
 
     class << self
       # Returns whether the job can do without a message of its own. A trigger has no group. It can also be delivered
@@ -35,11 +38,13 @@ module Qserver
 
       private
 
-      # Returns whether any code but ActiveJob's own takes part in the job's enqueue.
+      # Returns whether any code but that of ActiveJob or a tracer takes part in the job's enqueue.
       def hooks_enqueue?(job)
         active_job = File.dirname(ActiveJob.method(:gem_version).source_location.first)
-        hooks = [job.method(:enqueue), *job._enqueue_callbacks.map(&:filter)]
-        hooks.any? { |hook| !hook.try(:source_location)&.first&.start_with?(active_job) }
+        # In Rails 6.1, the filter of a block is only its ID.
+        callbacks = job._enqueue_callbacks.map { |callback| callback.try(:raw_filter) || callback.filter }
+        files = [job.method(:enqueue), *callbacks].map { |hook| hook.try(:source_location)&.first.to_s }
+        !files.all? { |file| file.start_with?(active_job) || file.end_with?(*TRACERS) }
       end
     end
   end
