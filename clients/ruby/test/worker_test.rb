@@ -165,6 +165,14 @@ class WorkerTest < Minitest::Test
     end
   end
 
+  def test_refused_ack_releases_the_job_behind_it
+    client.enqueue(queue, "behind")
+    invalid = Qserver::Job.new(queue: queue, receipt: "invalid")
+    assert_raises(Qserver::RefusedError) { client.ack_and_reserve(invalid, queue, lease: 600) }
+    assert_equal({ ready: 1 }, counts)
+    assert_equal 1, client.reserve(queue, lease: 600).attempt
+  end
+
   # A server that is shutting down answers a get at once.
   def test_worker_pauses_between_empty_gets
     server = TCPServer.new("127.0.0.1", 0)

@@ -105,20 +105,7 @@ module Qserver
       execution&.trigger ? @queues.known_lists(@url, favor: job.queue).first : super
     end
 
-    def ack(client, job)
-      execution = Thread.current.thread_variable_get(:qserver_execution)
-      return super unless execution&.skipped
-
-      settle(job) { client.ack_skipped(job) }
-      reserve_after(client, job)
-    end
-
-    def reserve_after(client, job)
-      queues = queues_after(job) if taking_jobs?
-      client.reserve(queues, lease: @lease) if queues
-    rescue Error
-      nil # the next request reports the cause
-    end
+    def skipped? = !!Thread.current.thread_variable_get(:qserver_execution)&.skipped
 
     def report_failure(client, job, error)
       execution = Thread.current.thread_variable_get(:qserver_execution)

@@ -87,15 +87,18 @@ module Qserver
 
     # Acks a job and reserves the next without waiting, in one round trip. Returns the results of both.
     # If only the reservation fails, its result is nil, and the next reserve reports the cause.
-    def ack_and_reserve(job, queues, lease: 30)
+    # With skipped, the ack is that of ack_skipped.
+    def ack_and_reserve(job, queues, lease: 30, skipped: false)
       queue, get = get_command(queues, 0, lease)
-      commands = job_command("md", job) + get
+      commands = (skipped ? job_command("md", job, flags: "Pskipped") : job_command("md", job)) + get
       acked = nil
       @pool.with do |connection|
         break unless acked.nil?
 
         connection.write(commands)
-        acked = check(connection.read, job.queue, *RECEIPT_CODES).first == "HD"
+        response = connection.read
+        requeue_unread_job(connection, queue) unless RECEIPT_CODES.include?(response.first[/\A\S+/])
+        acked = check(response, job.queue, *RECEIPT_CODES).first == "HD"
         [acked, read_job(connection, queue, 0)]
       end || [acked, nil]
     rescue Error
@@ -272,6 +275,15 @@ module Qserver
       line, body = check(connection.read(wait), queue, "VA", "EN")
       _, info = check(connection.read, queue, "VA", "EN")
       build_job(queue.dup, line, body, JSON.parse(info)) if body && info
+    end
+
+    # The get behind a refused ack can succeed. Its job would wait for the lease to expire, and lose an attempt.
+    def requeue_unread_job(connection, queue)
+      job = read_job(connection, queue, 0) or return
+      connection.write(job_command("md", job, Protocol.duration("requeue", 0)))
+      connection.read
+    rescue StandardError
+      nil # the caller raises the ack's error, which closes the connection
     end
 
     def build_job(queue, line, body, info)

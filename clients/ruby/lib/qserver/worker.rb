@@ -198,18 +198,24 @@ module Qserver
       give_up("jobs cannot connect", e) if fatal?(e)
     end
 
-    # Reserving with the ack saves a round trip and a thread switch.
+    # Reserving with the ack saves a round trip and a thread switch. A repeated ack goes alone, because each try
+    # could reserve another job in vain.
     def ack(client, job)
       following = nil
+      tries = 0
       settle(job) do
-        queues = queues_after(job) if taking_jobs?
-        next client.ack(job) unless queues
+        tries += 1
+        queues = queues_after(job) if tries == 1 && taking_jobs?
+        next skipped? ? client.ack_skipped(job) : client.ack(job) unless queues
 
-        acked, following = client.ack_and_reserve(job, queues, lease: @lease)
+        acked, following = client.ack_and_reserve(job, queues, lease: @lease, skipped: skipped?)
         acked
       end
       following
     end
+
+    # Returns whether a framework has dropped the current thread's job without running it.
+    def skipped? = false
 
     # Returns the queues from which to reserve with the job's ack, or nil if they need a listing, which must not delay the ack.
     def queues_after(_job)
