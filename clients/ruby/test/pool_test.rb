@@ -146,4 +146,11 @@ class PoolTest < Minitest::Test
       assert_equal client.enqueue_all([{ queue: queue, body: "job" }] * 70), gets.map { |thread| thread.value.id }.sort
     end
   end
+
+  def test_counts_pass_a_slave_unless_it_is_the_only_host
+    slave = fake { |line| line.start_with?("stats") ? "STAT repl_role slave\r\nEND" : "ME #{queue} ready=7" }
+    client.enqueue(queue, "job")
+    assert_equal 1, connect(slave, SERVER.address).counts(queue)[:ready]
+    assert_equal 7, connect(slave).counts(queue)[:ready]
+  end
 end

@@ -178,7 +178,18 @@ module Qserver
 
     def command(verb, queue, options = [], **rest) = Protocol.command(verb, url.stored_name(queue), options, **rest)
 
-    def queue_fields(queue) = request(queue, command("me", queue), "ME", "EN").first.split.drop(2).to_h { |field| field.split("=", 2) }
+    # A slave's counts may be outdated, so the pool moves on if there is another host.
+    def queue_fields(queue)
+      query = command("me", queue)
+      line, = @pool.with do |connection|
+        raise UnavailableError, "it is a slave" if url.hosts.size > 1 && connection.stats["repl_role"] == "slave"
+
+        connection.write(query)
+        check(connection.read, queue, "ME", "EN")
+      end
+
+      line.split.drop(2).to_h { |field| field.split("=", 2) }
+    end
 
     def paused?(queue)
       stats = @pool.with { |connection| connection.stats("queues", url.stored_name(queue)) }
