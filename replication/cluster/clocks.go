@@ -23,6 +23,10 @@ const (
 	maxClockOffset     = time.Minute // a clock that is further from a time does not agree with it
 	clockTransferPause = time.Minute // limits the disruption if leadership keeps returning to a node with a wrong clock
 
+	// maxMedianRange is how far apart the possible medians may be, such as the clocks of two remaining nodes. It allows
+	// for drift, which would otherwise stop all expiry until someone sets the clocks.
+	maxMedianRange = 10 * time.Second
+
 	// maxRememberedOffset is how far two nodes' majority's times may differ. Each can be off by a round trip.
 	maxRememberedOffset = wallclock.Tolerance + queryTimeout
 )
@@ -179,7 +183,7 @@ func (r *clockRound) majority(now time.Time) (median time.Time, agreed bool) {
 
 	median = now.Add(wallclock.Proven(r.medianRange(now)))
 	least, most := r.medianRange(median)
-	return median, most-least < wallclock.Tolerance && r.agreeing(median) >= r.quorum
+	return median, most-least < maxMedianRange && r.agreeing(median) >= r.quorum
 }
 
 // upholds reports whether now, a majority's time from an earlier comparison, still holds. Some system clock must show

@@ -335,3 +335,32 @@ func TestClocksOfTwoNodesDifferAtStart(t *testing.T) {
 		}
 	})
 }
+
+// Clocks without NTP drift apart, and their monotonic clocks with them. Such a difference does not go away.
+func TestClocksOfTwoNodesHaveDrifted(t *testing.T) {
+	const drift = 5 * time.Second
+	for _, event := range []string{"running", "restarted"} {
+		t.Run(event, func(t *testing.T) {
+			simulateMembers(t, 3, func(g *group, leader *member, followers []*member) {
+				time.Sleep(3 * time.Second)
+				followers[1].end(true)
+				avoidTicks()
+				node, _ := leader.now()
+				leader.setClock(drift)
+				node.Clock().SetMajority(time.Now().Add(drift), time.Now())
+				if event == "restarted" {
+					followers[0].end(true)
+					leader.end(true)
+					followers[0].start()
+					leader.start()
+				}
+				time.Sleep(5 * time.Second)
+
+				g.leader().putExpiring("long", time.Hour, 0)
+				g.leader().putExpiring("short", time.Second, 0)
+				time.Sleep(2 * drift)
+				g.wantTimedJobs(timedJobs{ready: 1, expired: 1})
+			})
+		})
+	}
+}
