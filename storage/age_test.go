@@ -1,6 +1,7 @@
 package storage_test
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -15,10 +16,9 @@ import (
 )
 
 // setNextQueueNumber has the effect of creating and removing the queues before num.
-func setNextQueueNumber(t *testing.T, s *storage.Store, num uint32) {
-	t.Helper()
-	noErrors(t, storage.Write(s, &queue.Op{Kind: queue.KindCreate, Queue: num - 1, Name: []byte("gone")}, nil))
-	noErrors(t, storage.Write(s, &queue.Op{Kind: queue.KindForget, Queue: num - 1}, nil))
+func setNextQueueNumber(s *storage.Store, num uint32) error {
+	err := storage.Write(s, &queue.Op{Kind: queue.KindCreate, Queue: num - 1, Name: []byte("gone")}, nil)
+	return errors.Join(err, storage.Write(s, &queue.Op{Kind: queue.KindForget, Queue: num - 1}, nil))
 }
 
 // putOwnName enqueues the queue's name.
@@ -47,7 +47,7 @@ func testQueueNumbersWrapAround(t *testing.T, event string) {
 	}
 	drain(t, s, "second")
 	time.Sleep(time.Minute)
-	setNextQueueNumber(t, s, math.MaxUint32-2)
+	noErrors(t, setNextQueueNumber(s, math.MaxUint32-2))
 	ship(t, s, slave, 1<<20)
 	time.Sleep(time.Minute) // for the checkpoints that come with so many queues
 
@@ -98,7 +98,7 @@ func TestQueueNumberIsNotReusedAtOnce(t *testing.T) {
 		dir, o := t.TempDir(), storage.Options{ForgetAfter: time.Second}
 		s := open(t, dir, o)
 		putOwnName(t, s, "old")
-		setNextQueueNumber(t, s, math.MaxUint32)
+		noErrors(t, setNextQueueNumber(s, math.MaxUint32))
 
 		for i, idle := range []string{"old", "new2", "new3"} {
 			drain(t, s, idle)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"qserver/storage"
+	"qserver/storage/offline"
 	"qserver/storage/settings"
 )
 
@@ -86,5 +87,41 @@ func TestDeadTTLWithDoubtedClock(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// The master's clock is shifted back, so the slave's is ahead for offline commands too.
+func TestSlaveWithClockAheadKeepsJobsInItsFiles(t *testing.T) {
+	for _, format := range []int{2, 4} {
+		for _, event := range []string{"snapshot", "defrag"} {
+			synctest.Test(t, func(t *testing.T) {
+				dir, o := t.TempDir(), storage.Options{MaxFormat: format, RetainAll: true}
+				master := open(t, t.TempDir(), storage.WithClockShift(o, -2*time.Hour))
+				job := storage.PutRequest{Delay: time.Hour, Dedup: []byte("id")}
+				putReq(t, master.NewSession(), "q", job)
+
+				if event == "snapshot" {
+					noErrors(t, master.Checkpoint(t.Context()))
+					copyTo(t, master, dir)
+				} else {
+					crashed := openSlave(t, dir, o)
+					ship(t, master, crashed, 1<<20)
+					noErrors(t, storage.Abandon(crashed))
+					_, _, err := offline.Defrag(dir, nil)
+					noErrors(t, err)
+				}
+
+				slave := openSlave(t, dir, o)
+				time.Sleep(15 * time.Second)
+				noErrors(t, slave.Checkpoint(t.Context()))
+				slave.Clock().Shift(-2 * time.Hour)
+				noErrors(t, slave.Promote())
+
+				putReq(t, slave.NewSession(), "q", job) // a duplicate
+				if got, _ := slave.Queue(q); got.Ready != 0 || got.Delayed != 1 {
+					t.Errorf("format %d, %s: %d ready and %d delayed jobs, want 0 and 1", format, event, got.Ready, got.Delayed)
+				}
+			})
+		}
 	}
 }

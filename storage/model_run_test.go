@@ -26,6 +26,7 @@ type modelRun struct {
 	sync     storage.SyncMode
 	replica  *modelReplica
 	jobLog   *memoryJobLog
+	added    [][]byte // see addQueues
 
 	repeaters  map[uint64]bool // see modelOwner
 	oneProcess bool            // see prepareOwner
@@ -105,7 +106,7 @@ func runModel(r *modelRun, dir string, ops []modelOp) (err error) {
 			return fmt.Errorf("after step %d %+v: %w", i, op, err)
 		}
 	}
-	return nil
+	return r.compareAdded()
 }
 
 var modelEnding = []modelOp{{Verb: "switchover"}, {Verb: "drain", Queue: "a"}, {Verb: "look", Queue: "b", N: 5}, {Verb: "sleep", N: 5},
@@ -214,6 +215,8 @@ func (r *modelRun) step(op modelOp) error {
 				return err
 			}
 		}
+	case "addqueues":
+		return r.addQueues(c)
 	case "ballast":
 		return r.ballast(c)
 	case "limit", "retryposition", "kick":

@@ -291,7 +291,7 @@ var modelVerbs = strings.Fields("put put put put putpri putpri putbig add replac
 	"release releaselater touch cas purge peek giveback close sleep sleep checkpoint checkpoint checkpoint restart " +
 	"lease lease lease crash handover handover limit fail fail fail bury bury kick kick redrive redrive redrive discard discard return return look look " +
 	"get+faillater get+faillater get+cas get+requeue faillater requeue markdead nap nap ballast switchover failover " +
-	"retryposition ackfailed get+ackfailed get+fail get+release skip skip skip prove prove prove")
+	"retryposition ackfailed get+ackfailed get+fail get+release skip skip skip prove prove prove addqueues addqueues")
 
 // retryVerbs keep a few messages failing, so that one message gets many records between two checkpoints of the replica.
 var retryVerbs = strings.Fields("put put put delay ttl ballast get+faillater get+faillater get+faillater get+faillater get+faillater " +
