@@ -90,8 +90,20 @@ test('waiting gets share 63 connections, and leave one for other calls', patient
 test('the wait for a connection is bounded', patient, async (t) => {
   let release;
   const released = new Promise((resolve) => { release = resolve; });
-  const client = new Client(`${(await fakeServer(t, () => released)).address}?timeout=0.5&retry=0`);
-  const gets = Promise.all(Array.from({ length: 63 }, () => client.reserve('q', { wait: 60 })));
+  let arrived;
+  const server = await fakeServer(t, (line) => {
+    if (!line.includes('info')) arrived();
+    return released;
+  });
+  const client = new Client(`${server.address}?timeout=0.5&retry=0`);
+
+  // Connect one at a time: on a loaded machine, 63 handshakes together can exceed the timeout.
+  const gets = [];
+  while (gets.length < 63) {
+    gets.push(client.reserve('q', { wait: 60 }));
+    await new Promise((resolve) => { arrived = resolve; });
+  }
+
   await assert.rejects(client.reserve('q'), /UnavailableError: nothing was sent: 63 other calls/).finally(() => release('EN'));
-  await gets;
+  await Promise.all(gets);
 });
