@@ -38,9 +38,7 @@ var scenarios = slices.Concat([]scenario{
 	{name: "queue order", run: (*trial).orderedQueues, needs: queueOrder},
 
 	{name: "ack: one round trip per job", run: (*trial).roundTripsInBacklog, needs: oneRoundTrip},
-	{name: "ack: refused", run: (*trial).refusedAck, only: func(s subject) bool {
-		return s.name != "ruby" && !strings.HasPrefix(s.name, "rails") // they do not yet read the job behind a refusal
-	}},
+	{name: "ack: refused", run: (*trial).refusedAck},
 	{name: "ack: SIGTERM before the next job", run: (*trial).stopBehindAck},
 	{name: "ack: empty queue", run: (*trial).ackInEmptyQueue},
 
