@@ -7,8 +7,6 @@ import (
 )
 
 // This file applies the records of dead letters, settings and schedules to a batch.
-// A batch is used by one goroutine, inside a transaction of the tree and under the writer lock, which is
-// checkpointer.treeMu in package storage.
 
 // keysOf returns the keys under which op's message may be stored, the most likely first.
 func keysOf(op *queue.Op) [][]byte {
@@ -31,10 +29,12 @@ func (b *batch) changeDead(op *queue.Op) (err error) {
 	if err != nil {
 		return err
 	}
+
 	r, err := b.row(op)
 	if err != nil || r == nil {
 		return err
 	}
+
 	r.value, r.cameDue = nil, 0
 	row := &r.Row
 	switch op.Kind {
@@ -85,6 +85,7 @@ func (c *errorGroupCounts) get(num uint32, group uint64) (*schema.ErrorGroup, er
 	if g := c.changed[errorGroupKey{num, group}]; g != nil {
 		return g, nil
 	}
+
 	if c.changed == nil {
 		c.changed, c.rows = make(map[errorGroupKey]*schema.ErrorGroup), make(map[uint32]uint64)
 	}
@@ -95,6 +96,7 @@ func (c *errorGroupCounts) get(num uint32, group uint64) (*schema.ErrorGroup, er
 		}
 		c.rows[num] = n
 	}
+
 	key := schema.ErrorGroupKey(num, group)
 	g := schema.ErrorGroup{Queue: num, Group: group}
 	value, found, err := c.tx.Get(schema.Errors, key)
@@ -104,6 +106,7 @@ func (c *errorGroupCounts) get(num uint32, group uint64) (*schema.ErrorGroup, er
 	if err != nil {
 		return nil, err
 	}
+
 	c.changed[errorGroupKey{num, group}] = &g
 	return &g, nil
 }
@@ -115,6 +118,7 @@ func (c *errorGroupCounts) join(op *queue.Op) (group uint64, err error) {
 	if op.More != nil {
 		f = *op.More
 	}
+
 	g, err := c.get(op.Queue, f.Group)
 	if err == nil && g.Count == 0 && g.Group != 0 && c.rows[op.Queue] >= queue.MaxErrorGroups {
 		g, err = c.get(op.Queue, 0)
@@ -122,6 +126,7 @@ func (c *errorGroupCounts) join(op *queue.Op) (group uint64, err error) {
 	if err != nil {
 		return 0, err
 	}
+
 	if g.Count == 0 {
 		c.rows[op.Queue]++
 		g.First = f.Died
@@ -187,6 +192,7 @@ func (b *batch) advanceSchedule(op *queue.Op) error {
 	if len(value) == 0 {
 		return nil // the recurring job has been removed
 	}
+
 	v, err := queue.DecodeSchedule(k.key, value)
 	if err != nil {
 		return err

@@ -5,9 +5,6 @@ import (
 	"qserver/storage/schema"
 )
 
-// A batch is used by one goroutine, inside a transaction of the tree and under the writer lock, which is
-// checkpointer.treeMu in package storage.
-
 // failureChanges holds the groups of handled failures. A batch loads them when it meets the first such failure.
 type failureChanges struct {
 	groups  queue.FailureGroups
@@ -32,6 +29,7 @@ func (b *batch) countHandled(queueName string, op *queue.Op) error {
 			}
 		}
 	}
+
 	c.changed[c.groups.Add(queueName, op.More)] = true
 	return nil
 }

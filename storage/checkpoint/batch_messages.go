@@ -12,8 +12,6 @@ import (
 )
 
 // This file applies the records of live messages to a batch, and writes the rows of live and dead messages.
-// A batch is used by one goroutine, inside a transaction of the tree and under the writer lock, which is
-// checkpointer.treeMu in package storage.
 
 // enqueue applies an enqueue record. Its dedup ID and recurring job are updated even if the message is skipped.
 func (b *batch) enqueue(op *queue.Op) error {
@@ -25,9 +23,11 @@ func (b *batch) enqueue(op *queue.Op) error {
 			return err
 		}
 	}
+
 	if b.skip.Has(op.ID) {
 		return nil
 	}
+
 	b.bytes += int64(len(op.Body))
 	r := newRow{Row: queue.Row{
 		ID:       op.ID,
@@ -41,6 +41,7 @@ func (b *batch) enqueue(op *queue.Op) error {
 		Body:     op.Body,
 		More:     queue.KeptFields(op.More),
 	}}
+
 	r.Apart = b.storesApart(op.Body)
 	r.value = b.encode(&r.Row)
 	if r.Apart {
@@ -48,6 +49,7 @@ func (b *batch) enqueue(op *queue.Op) error {
 	} else {
 		r.Body = r.value[len(r.value)-len(op.Body):]
 	}
+
 	b.newRows = append(b.newRows, r)
 	return nil
 }
@@ -57,10 +59,12 @@ func (b *batch) change(op *queue.Op) error {
 	if len(op.Dedup) > 0 {
 		b.addDedup(op)
 	}
+
 	if op.Kind == queue.KindRemove && op.ID < b.first {
 		b.removeLater(op)
 		return nil
 	}
+
 	r, err := b.row(op)
 	if err != nil || r == nil {
 		return err
@@ -69,6 +73,7 @@ func (b *batch) change(op *queue.Op) error {
 		r.removed = true
 		return nil
 	}
+
 	row := &r.Row
 	r.value = nil
 	row.Deliveries = op.Count
@@ -96,9 +101,11 @@ func (b *batch) row(op *queue.Op) (row *newRow, err error) {
 		}
 		return &b.newRows[i], nil
 	}
+
 	if r := b.changed[op.ID]; r != nil {
 		return &r.newRow, nil
 	}
+
 	for _, key := range keysOf(op) {
 		value, found, err := b.tx.Get(schema.Messages, key)
 		if damaged := isCorrupt(err); damaged && found {
@@ -112,6 +119,7 @@ func (b *batch) row(op *queue.Op) (row *newRow, err error) {
 		if !found {
 			continue
 		}
+
 		r := &changedRow{oldKey: key}
 		if r.Row, err = schema.DecodeMessage(key, value); err != nil {
 			return nil, err
@@ -126,6 +134,7 @@ func (b *batch) row(op *queue.Op) (row *newRow, err error) {
 			b.bytes += int64(len(r.Body))
 			r.Body = b.keep(r.Body)
 		}
+
 		b.changed[op.ID] = r
 		b.inOrder = append(b.inOrder, r)
 		return &r.newRow, nil
@@ -143,6 +152,7 @@ func (b *batch) corruptRow(op *queue.Op, key []byte) *newRow {
 	r.old = r.Row
 	r.old.Apart = true // unknown, so assume that the table Bodies has a row to delete
 	r.Enqueued = b.now // stays zero in r.old, which is how deleteHold recognizes a stand-in
+
 	switch op.Kind {
 	case queue.KindRedrive, queue.KindDiscard:
 	case queue.KindReplace:
@@ -153,6 +163,7 @@ func (b *batch) corruptRow(op *queue.Op, key []byte) *newRow {
 	if schema.LaneOf(key) == queue.LaneReady {
 		r.Due = 0
 	}
+
 	b.changed[op.ID] = r
 	b.inOrder = append(b.inOrder, r)
 	return &r.newRow
@@ -209,6 +220,7 @@ func (b *batch) putMessage(row *queue.Row, value []byte, isNew bool) {
 // putChanged replaces or removes a message's rows.
 func (b *batch) putChanged(r *changedRow) {
 	b.putChangedBody(r)
+
 	var keep []queue.TimeKey
 	if !r.removed {
 		keep = schema.TimeKeys(&r.Row)
@@ -218,6 +230,7 @@ func (b *batch) putChanged(r *changedRow) {
 			b.del(schema.Times, b.timeKey(k))
 		}
 	}
+
 	key := b.messageKey(&r.Row)
 	if r.removed || !bytes.Equal(key, r.oldKey) {
 		b.del(schema.Messages, r.oldKey)
@@ -229,9 +242,11 @@ func (b *batch) putChanged(r *changedRow) {
 		b.deleteHold(r.oldKey, &r.old)
 	}
 	b.releaseKey(r)
+
 	if r.removed {
 		return
 	}
+
 	var value []byte
 	if r.Due == 0 && r.cameDue != 0 {
 		row := r.Row
@@ -263,6 +278,7 @@ func (b *batch) moveRows(maxBytes int64) error {
 	for n := 0; len(b.moves) > 0 && n < b.maxRows && b.bytes < maxBytes; n++ {
 		m := b.moves[0]
 		b.moves = b.moves[1:]
+
 		delayed := queue.Row{ID: m.ID, Queue: m.Queue, Due: m.Due}
 		old := schema.MessageKey(m.Queue, queue.LaneDelayed, uint64(m.Due), m.ID)
 		value, found, err := b.tx.Get(schema.Messages, old)
@@ -272,9 +288,11 @@ func (b *batch) moveRows(maxBytes int64) error {
 		if err != nil || !found {
 			continue
 		}
+
 		if err := b.execute(schema.Messages, &treeWrite{key: old, del: true}); err != nil {
 			return err
 		}
+
 		key := b.readyKey(m.Queue, queue.OrderOf(m.GroupHash, m.Pri), m.Position, m.ID)
 		if m.Holds {
 			b.del(schema.Holds, b.idKey(&delayed))
@@ -285,8 +303,10 @@ func (b *batch) moveRows(maxBytes int64) error {
 		} else {
 			b.del(schema.IDs, b.idKey(&delayed))
 		}
+
 		b.bytes += int64(len(value))
 		b.writes[schema.Messages] = append(b.writes[schema.Messages], treeWrite{key: key, value: value, isNew: true})
 	}
+
 	return b.flush()
 }

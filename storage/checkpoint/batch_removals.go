@@ -9,9 +9,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// A batch is used by one goroutine, inside a transaction of the tree and under the writer lock, which is
-// checkpointer.treeMu in package storage.
-
 // removal is an acked or expired message that the tree may have. No later record needs its row, so a batch looks all of them
 // up at its end, in key order, whatever order they were acked in.
 type removal struct {

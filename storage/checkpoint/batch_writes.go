@@ -5,9 +5,6 @@ import (
 	"syscall"
 )
 
-// A batch is used by one goroutine, inside a transaction of the tree and under the writer lock, which is
-// checkpointer.treeMu in package storage.
-
 const (
 	maxBatchRows  = 32 << 10 // messages that a batch adds, removes, moves or sweeps; see also changedRowWeight
 	minBatchRows  = 16       // a batch this small is never split

@@ -11,8 +11,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// A batch is used by one goroutine, inside a transaction of the tree and under the writer lock (see File).
-
 // Since format 4, a large body is stored once, by message ID, and only a small row moves through lanes and queues. A body is
 // written and deleted in the same transaction as its row. See decision 17.
 

@@ -10,8 +10,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// A batch is used by one goroutine, inside a transaction of the tree and under the writer lock (see File).
-
 // Bounds of one SweepDedup. They let it keep up with the IDs of one batch.
 const (
 	dedupSweepReads   = 8 * maxBatchRows
@@ -113,6 +111,7 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 		maxWords:   int(filterBytes / 8 / shardCount),
 		maxDeletes: min(dedupSweepDeletes, int(f.maxBytes/dedupRowBytes)),
 	}
+
 	var swept []int
 	for range d.shards {
 		more = s.read >= dedupSweepReads || len(s.expired) == s.maxDeletes
@@ -126,9 +125,11 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 			err = cmp.Or(err, f.sweepShard(&s, i))
 		}
 	}
+
 	if f.dedupRead.Swap(false) || s.read > 0 {
 		defer f.DropPages()
 	}
+
 	if err = cmp.Or(f.deleteDedup(s.expired), err); err != nil {
 		for _, i := range swept { // retry later
 			shard := &d.shards[i]
@@ -165,6 +166,7 @@ func (f *File) sweepShard(s *dedupSweep, i int) error {
 	if err != nil {
 		return err
 	}
+
 	shard := newShard(len(s.live), s.maxWords, s.now)
 	for _, r := range s.live {
 		shard.add(r)

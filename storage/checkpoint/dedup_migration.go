@@ -18,6 +18,7 @@ func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 		if left, err = v.Count(schema.Dedup, nil); err != nil || left == 0 {
 			return err
 		}
+
 		budget := f.maxBytes / 4
 		err := v.Scan(schema.Dedup, nil, nil, func(key, _ []byte) error {
 			keys = append(keys, bytes.Clone(key))
@@ -35,6 +36,7 @@ func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 	if err != nil || len(keys) == 0 {
 		return 0, err
 	}
+
 	err = f.Update(func(tx *tree.Tx) error {
 		if err := tx.Pack(); err != nil {
 			return err
@@ -49,6 +51,7 @@ func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 	if err != nil {
 		return 0, err
 	}
+
 	f.merge(len(rows) * dedupRowBytes)
 	left -= uint64(len(keys))
 	f.log.Info("migrating dedup IDs to data format 3", "migrated", len(keys), "remaining", left)
@@ -71,6 +74,7 @@ func (f *File) convertDedup(v *tree.View, keys [][]byte, now int64) ([]schema.De
 			rows = append(rows, schema.DedupHashRow{Hash: queue.HashDedup(name, id), Until: until})
 		}
 	}
+
 	latest := rows[:0]
 	for _, r := range sortDedup(rows) {
 		until, err := f.dedupUntil(v, r.Hash)

@@ -6,9 +6,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// The code in this file only reads the tree, which does its own locking, so callers need no lock. Each read transaction
-// (tree.View) belongs to the calling goroutine and may block on the disk.
-
 // DelayedRange selects messages from the delayed lane of a queue.
 type DelayedRange struct {
 	Queue    uint32
@@ -37,6 +34,7 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 		r.ReadBytes -= int64(skipOverhead + size)
 		return nil
 	}
+
 	take := func(key, value []byte) error {
 		if err := pass(key, len(value)); err != nil {
 			return err
@@ -48,6 +46,7 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 		if row.Stamp() <= r.PurgedID {
 			return nil
 		}
+
 		if r.Bodies && len(row.Body) < smallBody && !row.Apart {
 			row.Body = append([]byte{}, row.Body...)
 		} else {
@@ -57,6 +56,7 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 		rows = append(rows, row)
 		return nil
 	}
+
 	from := schema.MessageKey(r.Queue, queue.LaneDelayed, uint64(r.From.At), r.From.ID)
 	to := schema.LaneGroup(r.Queue, queue.LaneDelayed+1)
 	err = f.View(func(v *tree.View) error { return v.ScanWithDeleted(schema.Messages, from, to, take, pass, f.damaged) })

@@ -8,9 +8,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// The code in this file only reads the tree, which does its own locking, so callers need no lock. Each read transaction
-// (tree.View) belongs to the calling goroutine and may block on the disk.
-
 // MaxLaneMoves is a number of rows to move to another lane in one batch.
 //
 // Deprecated: Write splits the moves into batches itself.
@@ -45,6 +42,7 @@ func (f *File) ReadTimes(from queue.TimeKey, horizon int64, max int, fieldBytes 
 				more = true
 				break
 			}
+
 			if err == nil && rows[i].Kind == queue.TimeDue {
 				err = f.skipCorrupt(readDelayed(v, &rows[i], budget))
 			}

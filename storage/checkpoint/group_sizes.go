@@ -11,9 +11,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// The code in this file only reads the tree, which does its own locking, so callers need no lock. Each read transaction
-// (tree.View) belongs to the calling goroutine and may block on the disk.
-
 // No row counts the messages of a group, so their sizes are found by reading key ranges, within a budget. A sample of the tree's keys says
 // which ranges are long, however many short ones lie between them.
 
@@ -90,12 +87,14 @@ func (g *groupCounter) countChosen(budget int64) error {
 	if err != nil {
 		return err
 	}
+
 	maps.DeleteFunc(hits, func(_ uint64, n int) bool { return n == 1 }) // a single hit may be chance
 	smaller := func(a, b uint64) int { return cmp.Or(cmp.Compare(hits[a], hits[b]), cmp.Compare(a, b)) }
 	chosen := slices.SortedFunc(maps.Keys(hits), smaller)
 	chosen = append(chosen[max(0, len(chosen)-g.Largest):], g.Wanted...)
 	slices.SortFunc(chosen, smaller)
 	chosen = slices.Compact(chosen)
+
 	for i, hash := range chosen {
 		size := &GroupSize{Share: float64(hits[hash]) / float64(max(1, total))}
 		g.sizes[hash] = size
@@ -103,6 +102,7 @@ func (g *groupCounter) countChosen(budget int64) error {
 		count := func(from []byte) (ended bool, err error) {
 			return g.scan(from, groupStart(g.Queue, hash+1), g.spent+share, func(uint64) *GroupSize { return size })
 		}
+
 		ended, err := count(groupStart(g.Queue, hash))
 		size.Partial = !ended
 		sawNoReadyRow := size.Partial && size.Ready == 0 // the group starts with many deleted rows
@@ -130,11 +130,13 @@ func (g *groupCounter) countOthers(budget int64) (complete bool, err error) {
 		}
 		return current
 	}
+
 	for _, counted := range append(slices.Sorted(maps.Keys(g.sizes)), 0) {
 		to := groupStart(g.Queue, counted)
 		if counted == 0 {
 			to = schema.LaneGroup(g.Queue, queue.LaneReady+1)
 		}
+
 		current = nil
 		if ended, err := g.scan(from, to, until, sizeOf); !ended || err != nil {
 			if current != nil {
@@ -158,16 +160,19 @@ func (g *groupCounter) scan(from, to []byte, until int64, sizeOf func(hash uint6
 		g.spent += int64(countedRowCost + size)
 		return nil
 	}
+
 	err = g.v.ScanWithDeleted(schema.Messages, from, to, func(key, value []byte) error {
 		if err := charge(key, len(value)); err != nil {
 			return err
 		}
+
 		order, id, err := schema.DecodeMessageKey(key)
 		if err != nil {
 			return g.f.corrupt("message row", err)
 		}
 		hash, _ := queue.SplitOrder(order)
 		size := sizeOf(hash)
+
 		if size.Name == "" || id <= g.PurgedID { // a stamp is at least the ID
 			row, err := schema.DecodeMessage(key, value)
 			if err != nil {
@@ -180,11 +185,13 @@ func (g *groupCounter) scan(from, to []byte, until int64, sizeOf func(hash uint6
 				size.Name, size.Limit = row.More.GroupName, row.More.GroupLimit
 			}
 		}
+
 		if !g.Reserved[id] {
 			size.Ready++
 		}
 		return nil
 	}, charge, g.f.damaged)
+
 	g.spent += countSeekCost
 	return ended, err
 }

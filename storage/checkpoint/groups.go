@@ -9,9 +9,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// The code in this file only reads the tree, which does its own locking, so callers need no lock. Each read transaction
-// (tree.View) belongs to the calling goroutine and may block on the disk.
-
 // ReadGroups reads ready messages of message groups into read.Groups: from the groups in a range of hashes if
 // read.Sweep is set, and otherwise from those already listed. r gives the queue and the limits; its Pri and ID are not
 // used. If a limit ends the read early, ReadGroups lowers read.To (in a sweep) or truncates read.Groups to the groups
@@ -71,6 +68,7 @@ func (g *groupReader) take(rows *queue.GroupRows, at queue.ReadyPlace, key, valu
 		rows.Next = at
 		return nil
 	}
+
 	if value != nil && !g.removed(key) {
 		row, err := schema.DecodeMessage(key, value)
 		if err != nil {
@@ -88,6 +86,7 @@ func (g *groupReader) take(rows *queue.GroupRows, at queue.ReadyPlace, key, valu
 			return nil
 		}
 	}
+
 	g.left.SkipBytes -= int64(skipOverhead + size)
 	if g.left.SkipBytes <= 0 {
 		rows.Next = queue.ReadyPlace{Order: at.Order, ID: at.ID + 1}
@@ -111,6 +110,7 @@ func (g *groupReader) refill() error {
 			g.read.Groups = g.read.Groups[:i]
 			break
 		}
+
 		rows := &g.read.Groups[i]
 		hash, _ := queue.SplitOrder(rows.From.Order)
 		err := g.scan(rows.From, hash+1, func(at queue.ReadyPlace, key, value []byte, size int) error {
@@ -140,6 +140,7 @@ func (g *groupReader) sweep() error {
 			g.read.Groups = append(g.read.Groups, rows)
 		}
 	}
+
 	for from, more := max(g.read.From, queue.FirstGroupHash), true; more && from < g.read.To; {
 		more = false
 		passed := 0
@@ -154,9 +155,11 @@ func (g *groupReader) sweep() error {
 				current = hash
 				passed = 0
 			}
+
 			if !ended(&rows) {
 				return g.take(&rows, at, key, value, size)
 			}
+
 			passed++
 			switch {
 			case assumedLong > 0:
@@ -173,6 +176,7 @@ func (g *groupReader) sweep() error {
 			return err
 		}
 	}
+
 	finish()
 	return nil
 }

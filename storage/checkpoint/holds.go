@@ -6,8 +6,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// A batch is used by one goroutine, inside a transaction of the tree and under the writer lock (see File).
-
 // putHold writes the hold of the message under key, if it has one. A hold records that a delayed retry keeps the
 // slot of its ordered message group.
 func (b *batch) putHold(key []byte, row *queue.Row) {

@@ -33,6 +33,7 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 	if err != nil || complete {
 		return err
 	}
+
 	var rows []idRow
 	for from, done := []byte{}, int64(0); from != nil; {
 		for rows = rows[:0]; from != nil && len(rows) < sortedIDs; {
@@ -41,6 +42,7 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 			}
 		}
 		slices.SortFunc(rows, func(a, b idRow) int { return cmp.Or(cmp.Compare(a.queue, b.queue), cmp.Compare(a.id, b.id)) })
+
 		for rest := rows; len(rest) > 0; {
 			n, err := f.putIDRows(rest)
 			if err != nil {
@@ -53,6 +55,7 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 			progress(done)
 		}
 	}
+
 	return f.Update(func(tx *tree.Tx) error { return tx.Put(schema.Meta, schema.IDsKey, nil) })
 }
 
@@ -80,6 +83,7 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 			return tree.ErrStop
 		}, f.damaged)
 	})
+
 	if read >= BatchBytes {
 		f.DropPages()
 	}

@@ -11,9 +11,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// The code in this file only reads the tree, which does its own locking, so callers need no lock. Each read transaction
-// (tree.View) belongs to the calling goroutine and may block on the disk.
-
 // Orders is a part of a ready lane: the orders from From to Until, inclusive.
 type Orders struct{ From, Until uint64 }
 
@@ -33,6 +30,7 @@ func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row,
 		Bytes: math.MaxInt64,
 		Cut:   cut,
 	}
+
 	for {
 		var found Found
 		err := f.View(func(v *tree.View) error {
@@ -45,18 +43,21 @@ func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row,
 				found, err = f.search(v, r)
 				lane = r.Lane
 			}
+
 			if err == nil && len(found.Rows) == 0 {
 				found, err = f.search(v, ready)
 				lane = queue.LaneReady
 			}
 			return err
 		})
+
 		switch {
 		case err == nil && len(found.Rows) > 0:
 			return found.Rows[0], lane, true, nil
 		case err != nil || found.Done:
 			return row, lane, false, f.skipCorrupt(err)
 		}
+
 		ready.From = found.Next
 		f.DropPages()
 	}
@@ -81,8 +82,10 @@ func (f *File) placesOf(v *tree.View, r *LaneRange) (nextPlace, error) {
 			places = append(places, Place{order, schema.PlaceInOrder(key)})
 		}
 	}
+
 	compare := func(a, b Place) int { return cmp.Or(cmp.Compare(a.Order, b.Order), cmp.Compare(a.ID, b.ID)) }
 	slices.SortFunc(places, compare)
+
 	return func(at Place) (next Place, ok bool) {
 		ok = r.Lane == queue.LaneReady && len(ids) > 0
 		if ok {
@@ -91,6 +94,7 @@ func (f *File) placesOf(v *tree.View, r *LaneRange) (nextPlace, error) {
 				next = Place{at.Order, ids[i]}
 			}
 		}
+
 		if i, _ := slices.BinarySearchFunc(places, at, compare); i < len(places) && (!ok || compare(places[i], next) < 0) {
 			return places[i], true
 		}

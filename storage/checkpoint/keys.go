@@ -9,8 +9,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// A batch is used by one goroutine, inside a transaction of the tree and under the writer lock (see File).
-
 // putKey adds the row of a message's job key, if it has one.
 func (b *batch) putKey(row *queue.Row) {
 	if schema.HasKeyRow(row) {
@@ -47,6 +45,7 @@ func (f *File) ReadKey(num uint32, jobKey string, from uint64) (*queue.KeyPage, 
 	looked := 0
 	first := schema.AppendKeyRow(nil, num, jobKey, cmp.Or(from, math.MaxUint64))
 	end := schema.AppendKeyRow(nil, num, jobKey, 0)
+
 	defer f.dedupRead.Store(true) // so that the mapped pages are dropped
 	return page, f.View(func(v *tree.View) error {
 		return v.ScanIntact(schema.Keys, first, end, func(key, value []byte) error {
@@ -54,11 +53,13 @@ func (f *File) ReadKey(num uint32, jobKey string, from uint64) (*queue.KeyPage, 
 			if err != nil {
 				return f.skipCorrupt(f.corrupt("job key row", err))
 			}
+
 			looked++
 			if looked > keyPageRows {
 				page.Next = id
 				return tree.ErrStop
 			}
+
 			row, err := f.keyedMessage(v, num, id, order)
 			if err == nil && schema.HasKeyRow(&row.Row) && row.More.Key == jobKey {
 				page.Rows = append(page.Rows, row)

@@ -6,9 +6,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// The code in this file only reads the tree, which does its own locking, so callers need no lock. Each read transaction
-// (tree.View) belongs to the calling goroutine and may block on the disk.
-
 // LiveQueues returns the queues that have live messages, by number.
 func (f *File) LiveQueues() (map[uint32]queue.QueueRow, error) {
 	rows := make(map[uint32]queue.QueueRow)

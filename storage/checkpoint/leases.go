@@ -8,8 +8,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// A batch is used by one goroutine, inside a transaction of the tree and under the writer lock (see File).
-
 // leaseChanges are a batch's changes to the table Leases.
 type leaseChanges struct {
 	stored bool              // the tree has leases

@@ -11,9 +11,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// The code in this file only reads the tree, which does its own locking, so callers need no lock. Each read transaction
-// (tree.View) belongs to the calling goroutine and may block on the disk.
-
 // Default limits on what one Search call examines. A long read keeps the tree from reusing its free pages.
 const (
 	SearchRows  = 100_000
@@ -164,6 +161,7 @@ func (f *File) Reread(r LaneRange, rows []queue.Row) (now []queue.Row, err error
 			if !found {
 				continue
 			}
+
 			row, chosen, err := f.choose(v, &r, key, value, f.damaged)
 			if err != nil {
 				return err

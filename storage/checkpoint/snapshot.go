@@ -53,6 +53,7 @@ func detach(path string, change func(*tree.Tx, *schema.Base) error) (at ulog.Pos
 	if err != nil {
 		return at, fmt.Errorf("open the snapshot: %w", err)
 	}
+
 	err = t.Update(func(tx *tree.Tx) error {
 		base := schema.Base{}
 		base.NextID, base.NextQueue = 1, 1
@@ -65,11 +66,13 @@ func detach(path string, change func(*tree.Tx, *schema.Base) error) (at ulog.Pos
 				return err
 			}
 		}
+
 		base.Place = ulog.Place{}
 		at = base.Position
 		if err := change(tx, &base); err != nil {
 			return err
 		}
+
 		meta := schema.AppendBase(nil, &base)
 		return errors.Join(tx.Put(schema.Meta, schema.BaseKey, meta), tx.Put(schema.MetaCopy, schema.BaseKey, meta))
 	})
@@ -85,6 +88,7 @@ func EditAdmin(path string, edit func(key string, value []byte) []byte) error {
 	if err != nil {
 		return fmt.Errorf("open the tree: %w", err)
 	}
+
 	changed := make(map[string][]byte)
 	err = t.View(func(v *tree.View) error {
 		return v.Scan(schema.Admin, nil, nil, func(key, value []byte) error {
@@ -95,6 +99,7 @@ func EditAdmin(path string, edit func(key string, value []byte) []byte) error {
 			return nil
 		})
 	})
+
 	if err == nil && len(changed) > 0 {
 		err = t.Update(func(tx *tree.Tx) (err error) {
 			for key, value := range changed {

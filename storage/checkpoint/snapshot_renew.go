@@ -18,6 +18,7 @@ func Renew(path string, receipts uint64, recount bool) error {
 	if err != nil {
 		return err
 	}
+
 	var leases [][]byte
 	err = f.View(func(v *tree.View) error {
 		return v.Scan(schema.Leases, schema.LeaseKey(1), nil, func(key, _ []byte) error {
@@ -25,6 +26,7 @@ func Renew(path string, receipts uint64, recount bool) error {
 			return nil
 		})
 	})
+
 	if err == nil && recount {
 		if err = f.Update(func(tx *tree.Tx) error { return tx.Put(schema.Meta, schema.RecountKey, nil) }); err == nil {
 			_, err = f.Recount(false)
@@ -33,6 +35,7 @@ func Renew(path string, receipts uint64, recount bool) error {
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err
 	}
+
 	_, err = detach(path, func(tx *tree.Tx, base *schema.Base) error {
 		base.Receipts += receipts
 		for _, key := range leases {
@@ -40,6 +43,7 @@ func Renew(path string, receipts uint64, recount bool) error {
 				return err
 			}
 		}
+
 		var history [16]byte
 		rand.Read(history[:])
 		_, _, err := tx.Delete(schema.Meta, schema.MasterKey)

@@ -7,9 +7,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// The code in this file only reads the tree, which does its own locking, so callers need no lock. Each read transaction
-// (tree.View) belongs to the calling goroutine and may block on the disk.
-
 // skipOverhead is what a skipped row is charged to a byte budget, in addition to its size.
 const skipOverhead = 128
 
@@ -39,6 +36,7 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 		if r.SkipBytes > 0 {
 			return nil
 		}
+
 		row, err := schema.DecodeMessage(key, schema.NoMessage)
 		pri, _, _ := schema.DecodeMessageKey(key)
 		if err != nil {
@@ -50,12 +48,14 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 		}
 		return tree.ErrStop
 	}
+
 	var view *tree.View
 	take := func(key, value []byte) error {
 		if len(w.Rows) == r.Rows || r.Bytes <= 0 {
 			w.Complete = false
 			return tree.ErrStop
 		}
+
 		row, err := schema.DecodeMessage(key, value)
 		if err != nil {
 			return f.corrupt("message row", err)
@@ -63,12 +63,14 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 		if row.Stamp() <= r.PurgedID {
 			return skip(key, len(value))
 		}
+
 		if err := f.attachBody(view, &row); err != nil {
 			return f.skipCorrupt(err)
 		}
 		w.Rows = append(w.Rows, r.keep(row))
 		return nil
 	}
+
 	from := schema.MessageKey(r.Queue, queue.LaneReady, uint64(r.Pri), r.ID)
 	to := groupStart(r.Queue, queue.FirstGroupHash)
 	err := f.View(func(v *tree.View) error {

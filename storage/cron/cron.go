@@ -79,6 +79,7 @@ func parse(line string) (s Spec, err error) {
 	if len(line) > MaxLine {
 		return s, errLong
 	}
+
 	s.stored = line
 	words := strings.Fields(line)
 	switch {
@@ -95,18 +96,21 @@ func parse(line string) (s Spec, err error) {
 	case len(words) > 0 && shortForms[words[0]] != "":
 		words = append(strings.Fields(shortForms[words[0]]), words[1:]...)
 	}
+
 	if strings.Contains(line, "TZ=") {
 		return s, errors.New("write the time zone after the fields, without TZ=")
 	}
 	if len(words) != 5 && len(words) != 6 {
 		return s, errForm
 	}
+
 	s.zone = time.UTC
 	if len(words) == 6 {
 		if s.zone, err = time.LoadLocation(words[5]); err != nil || s.zone == time.Local {
 			return s, fmt.Errorf("unknown time zone %q: write one like Europe/Berlin", words[5])
 		}
 	}
+
 	if s.fields, err = parseFields(words[:5]); err != nil {
 		return s, wrongField(words, err)
 	}

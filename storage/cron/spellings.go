@@ -28,6 +28,7 @@ func respell(words []string) (_ []string, err error) {
 	if len(words) == 0 {
 		return nil, errForm
 	}
+
 	first := value.Word(words[0])
 	first = cmp.Or(aliases[first], first)
 	if first == "every" {
@@ -37,6 +38,7 @@ func respell(words []string) (_ []string, err error) {
 	} else if first == "at" || shortForms[first] != "" {
 		words[0] = first
 	}
+
 	zoneAt := 5
 	switch {
 	case words[0] == "every" || words[0] == "at":
@@ -55,6 +57,7 @@ func respell(words []string) (_ []string, err error) {
 			words[i] = cmp.Or(steps[words[i]], words[i])
 		}
 	}
+
 	if hasZone {
 		if zone == "" || len(words) > zoneAt {
 			return nil, errors.New("write exactly one time zone, in CRON_TZ= or after the fields")

@@ -60,6 +60,7 @@ func Acquire(dir string) (*Lock, error) {
 	if err != nil {
 		return nil, Classify(err)
 	}
+
 	err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 	if errors.Is(err, syscall.EWOULDBLOCK) {
 		holder, _ := io.ReadAll(io.LimitReader(f, 64))
@@ -70,6 +71,7 @@ func Acquire(dir string) (*Lock, error) {
 		f.Close()
 		return nil, fmt.Errorf("lock %s: %w", name, err)
 	}
+
 	l := &Lock{f}
 	if err := f.Truncate(0); err != nil {
 		return nil, errors.Join(err, l.Close())

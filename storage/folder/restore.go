@@ -57,6 +57,7 @@ func (r *Restore) begin() error {
 	if err := (ulog.OS{}).MkdirAll(r.dir); err != nil {
 		return err
 	}
+
 	if err := r.wantEmpty(); err != nil { // before Acquire, which writes a file
 		return err
 	}
@@ -68,6 +69,7 @@ func (r *Restore) begin() error {
 		return errors.Join(err, lock.Close())
 	}
 	r.lock = lock
+
 	if r.File, err = os.OpenFile(filepath.Join(r.dir, restoring), os.O_RDWR|os.O_CREATE|os.O_TRUNC|syscall.O_NOFOLLOW, 0o600); err != nil {
 		return err
 	}

@@ -74,6 +74,7 @@ func (c *Counts[T]) Quantile(q float64) time.Duration {
 		if i == len(Bounds) {
 			return Bounds[i-1]
 		}
+
 		low, high := time.Duration(0), Bounds[i]
 		if i > 0 {
 			low = Bounds[i-1]

@@ -9,8 +9,6 @@ import (
 	"qserver/storage/schema"
 )
 
-// The state in this file belongs to the one goroutine that runs a check or repair, and needs no mutex.
-
 // bodyLedger matches the messages whose bodies are stored apart with the table Bodies, in one pass over the tree. It takes 24 bytes
 // for each, which is under 1% of their size.
 type bodyLedger struct {

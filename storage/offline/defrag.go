@@ -34,11 +34,14 @@ func DefragWithLog(dir string, progress Progress, log *slog.Logger) (before, aft
 		return 0, 0, err
 	}
 	defer lock.Close()
+
 	if progress == nil {
 		progress = func(string, int64, int64) {}
 	}
+
 	treeBytes, logBytes, err := sizes(dir)
 	before = treeBytes + logBytes
+
 	// The server recognizes a backup by its missing log, and a received snapshot replaces the log.
 	if err == nil && logBytes > 0 && !folder.CopyReady(dir) {
 		err = trimLog(dir, progress)
@@ -46,9 +49,11 @@ func DefragWithLog(dir string, progress Progress, log *slog.Logger) (before, aft
 			err = checkpoint.EditAdmin(folder.TreePath(dir), eraseExpiredFailure)
 		}
 	}
+
 	if err == nil {
 		_, _, err = tree.Defrag(folder.TreePath(dir), tree.Options{Tables: schema.Specs(), Log: log}, stepOf(progress, "defrag"))
 	}
+
 	if err == nil {
 		treeBytes, logBytes, err = sizes(dir)
 	}
@@ -96,26 +101,31 @@ func trimLog(dir string, progress Progress) (err error) {
 	if err != nil {
 		return err
 	}
+
 	file, err := checkpoint.Open(folder.TreePath(dir), discard)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, file.Close()) }()
+
 	log, _, err := ulog.Open(folder.LogPath(dir), file.Base().Position, file.Base().Place,
 		ulog.Options{KeepOld: true, Progress: stepOf(progress, "reading the update log")}, nil)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, log.Close()) }()
+
 	file.Follow(log)
 	if err := distrustReplicasClock(file); err != nil {
 		return err
 	}
 	retention.Follow(log, replica.NewStreams(log))
+
 	ix := queue.NewIndex()
 	if err := catchUp(file, ix, progress); err != nil {
 		return err
 	}
+
 	replicated, err := hasReplicated(dir, file)
 	if err != nil {
 		return err

@@ -11,8 +11,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// The state in this file belongs to the one goroutine that runs a check or repair, and needs no mutex.
-
 // groupCheck verifies what message groups add to the tree: the keys of ready messages, and the table Holds.
 type groupCheck struct {
 	holds     map[uint32]holdSums // by queue

@@ -10,8 +10,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// The state in this file belongs to the one goroutine that runs a check or repair, and needs no mutex.
-
 // keyRowOf returns the row that a message must have in the table Keys; nil if it has none.
 func keyRowOf(row *queue.Row) (key, value []byte) {
 	if !schema.HasKeyRow(row) {

@@ -45,14 +45,17 @@ func OpenLog(path string, from uint64) (*LogReader, error) {
 	if fi.Mode().IsRegular() {
 		return openDiverged(path, from)
 	}
+
 	dir := folder.LogPath(path)
 	if _, err := os.Stat(dir); err != nil {
 		return nil, fmt.Errorf("%s is not a qserver data directory: %w", path, err)
 	}
+
 	names, err := queueNames(path)
 	if err != nil && !errors.Is(err, folder.ErrInUse) && !errors.Is(err, os.ErrNotExist) && !errors.Is(folder.Classify(err), folder.ErrDamaged) {
 		return nil, folder.Classify(err)
 	}
+
 	o, err := ulog.OpenTailer(dir, nil, from)
 	if err != nil {
 		return nil, err
@@ -69,10 +72,12 @@ func queueNames(dir string) (map[uint32]string, error) {
 		return names, err
 	}
 	defer lock.Close()
+
 	t, err := tree.Open(folder.TreePath(dir), tree.Options{Tables: schema.Specs()})
 	if err != nil {
 		return names, err
 	}
+
 	err = t.View(func(v *tree.View) error {
 		return v.Scan(schema.Queues, nil, nil, func(key, value []byte) error {
 			r, err := schema.DecodeQueue(key, value)
@@ -96,14 +101,17 @@ func (r *LogReader) Next() (*LogRecord, error) {
 		if err != nil {
 			return nil, folder.Classify(err)
 		}
+
 		r.rec = LogRecord{Position: rec.Position, Gap: rec.Gap}
 		if rec.Gap > 0 {
 			return &r.rec, nil
 		}
+
 		op := &r.rec.Op
 		if err := schema.DecodeOp(rec, op); err != nil {
 			return nil, folder.Classify(err)
 		}
+
 		if op.Kind == queue.KindCreate {
 			r.names[op.Queue] = string(op.Name)
 		}
@@ -114,6 +122,7 @@ func (r *LogReader) Next() (*LogRecord, error) {
 		if op.Kind == queue.KindEnqueue || op.Kind == queue.KindReplace || op.Kind == queue.KindRedrive {
 			r.rec.Body = rec.Body
 		}
+
 		if rec.LSN >= r.from {
 			return &r.rec, nil
 		}

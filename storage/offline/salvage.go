@@ -9,8 +9,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// The state in this file belongs to the one goroutine that runs a check or repair, and needs no mutex.
-
 // salvage writes the intact rows of a corrupt tree into a new one.
 type salvage struct {
 	to       *tree.Tree
@@ -52,6 +50,7 @@ func (s *salvage) row(table int, key, value []byte) error {
 	case table == schema.Format && bytes.Equal(key, schema.RecordsKey):
 		s.put(schema.Meta, schema.RecordsKey, bytes.Clone(value)) // in case the original is lost
 	}
+
 	s.put(table, bytes.Clone(key), bytes.Clone(value))
 	if s.size < checkpoint.BatchBytes {
 		return nil
@@ -103,6 +102,7 @@ func (s *salvage) flush() error {
 	})
 	s.written += int64(len(s.batch))
 	s.batch, s.size = nil, 0
+
 	for more := true; more && err == nil; {
 		more, err = s.to.Merge(checkpoint.BatchBytes)
 	}

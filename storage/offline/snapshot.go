@@ -25,6 +25,7 @@ func CheckSnapshot(ctx context.Context, path string, progress Progress) (Snapsho
 		if table == schema.Messages {
 			messages++
 		}
+
 		rows++
 		if rows%4096 != 0 {
 			return nil
@@ -40,6 +41,7 @@ func CheckSnapshot(ctx context.Context, path string, progress Progress) (Snapsho
 	if problems := c.report.Problems; len(problems) > c.lost { // tree.Check lists lost rows last
 		return SnapshotReport{}, fmt.Errorf("%w: %s", folder.ErrDamaged, problems[0].What)
 	}
+
 	c.compare()
 	r := SnapshotReport{NeedsLog: c.needsLog(), Recount: c.recount || len(c.report.Problems) > 0, Lossy: c.lost > 0}
 	for _, q := range c.queues {
@@ -47,6 +49,7 @@ func CheckSnapshot(ctx context.Context, path string, progress Progress) (Snapsho
 		q.Totals.Bytes = q.bytes
 		q.Totals.Dead = q.dead
 	}
+
 	c.list()
 	r.CheckReport, r.Problems = c.report, nil
 	return r, nil

@@ -7,8 +7,6 @@ import (
 	"qserver/storage/schema"
 )
 
-// The state in this file belongs to the one goroutine that runs a check or repair, and needs no mutex.
-
 // versions finds messages that have several rows, and chooses the latest. A message leaves a tombstone when it moves to another
 // lane or queue, and its earlier row reappears if that is lost.
 type versions struct {

@@ -1,8 +1,5 @@
 package replica
 
-// The methods of Retention take r.mu themselves as needed, so callers must not hold it unless the name ends in Locked.
-// The log does its own locking, and may be called with r.mu held.
-
 // Once the log no longer reaches back to a slave's position, checksums cannot distinguish a slave that merely lags
 // from one whose master was restored from old data and has written different records since. A running master
 // therefore remembers the highest LSN that it may have sent to each slave.

@@ -8,9 +8,6 @@ import (
 	"qserver/storage/queue"
 )
 
-// The methods of Retention take r.mu themselves as needed, so callers must not hold it unless the name ends in Locked.
-// The log does its own locking, and may be called with r.mu held.
-
 // A slave of an older version cannot read every record format. This file tracks what each slave accepts, so that
 // the master writes no record that one of them cannot read.
 

@@ -116,12 +116,14 @@ func AppendMessage(b []byte, r *queue.Row) []byte {
 	if r.Apart {
 		flags |= bodyApart
 	}
+
 	b = u(u(u(b, r.Order()), flags), uint64(r.Deliveries))
 	b = u(u(u(b, uint64(r.Enqueued)), uint64(r.Due)), uint64(r.Expire))
 	if r.More != nil {
 		more := queue.AppendFields(make([]byte, 0, 128), r.More)
 		b = append(u(b, uint64(len(more))), more...)
 	}
+
 	if r.Apart {
 		return u(b, uint64(r.Size))
 	}
@@ -137,6 +139,7 @@ func DecodeMessage(key, b []byte) (queue.Row, error) {
 	if err != nil {
 		return queue.Row{}, err
 	}
+
 	r := queue.Row{ID: id, Queue: binary.BigEndian.Uint32(key)}
 	d := fields{b: b}
 	if LaneOf(key) == queue.LaneDead {
@@ -149,11 +152,13 @@ func DecodeMessage(key, b []byte) (queue.Row, error) {
 	r.Enqueued = int64(d.u())
 	r.Due = int64(d.u())
 	r.Expire = int64(d.u())
+
 	if flags&hasFields != 0 {
 		r.More = d.more()
 	} else if len(key) == positionedKeyLen { // NoMessage
 		r.More = &queue.Fields{Position: PlaceInOrder(key)}
 	}
+
 	r.Apart = flags&bodyApart != 0
 	if r.Apart {
 		r.Size = uint32(d.u())
@@ -191,16 +196,19 @@ func DecodeTime(key, b []byte) (queue.TimeRow, error) {
 	if len(key) != 17 {
 		return queue.TimeRow{}, errors.New("time row: wrong key length")
 	}
+
 	t := queue.TimeRow{TimeKey: queue.TimeKey{
 		At:   int64(binary.BigEndian.Uint64(key)),
 		ID:   binary.BigEndian.Uint64(key[8:]),
 		Kind: queue.TimeKind(key[16]),
 	}}
+
 	d := fields{b: b}
 	t.Queue = uint32(d.u())
 	t.GroupHash, t.Pri = queue.SplitOrder(d.u())
 	t.Size = uint32(d.u())
 	t.Due = int64(d.u())
+
 	t.Stamp = t.ID
 	if len(d.b) > 0 {
 		t.Stamp = d.u()

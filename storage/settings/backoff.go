@@ -77,6 +77,7 @@ func parseBackoff(text string) (Backoff, error) {
 	default:
 		return Backoff{}, errBackoff
 	}
+
 	var err, errTo error
 	b.From, err = parseDuration(from, longest)
 	b.To, errTo = parseDuration(to, longest)
@@ -86,6 +87,7 @@ func parseBackoff(text string) (Backoff, error) {
 	if b.To < b.From {
 		return Backoff{}, fmt.Errorf("expected the shorter delay first: double:%s..%s", to, from)
 	}
+
 	if b.Kind == BackoffFixed {
 		b.To = 0
 	}

@@ -18,6 +18,7 @@ func Append(b []byte, v *Values) []byte {
 		if v.Has&(1<<i) == 0 {
 			continue
 		}
+
 		b = append(b, table[i].tag)
 		switch p := table[i].at(v).(type) {
 		case *time.Duration:
@@ -74,10 +75,12 @@ func Decode(b []byte) (Values, error) {
 		if next == len(table) {
 			return Values{}, fmt.Errorf("setting with tag %d is unknown, or out of order", tag)
 		}
+
 		d.value(table[next].at(&v))
 		v.Has |= 1 << next
 		next++
 	}
+
 	if d.err != nil {
 		return Values{}, fmt.Errorf("settings: %w", d.err)
 	}

@@ -34,10 +34,12 @@ func Check(path string, o Options, progress func(done, total int64), fn func(tab
 	if err := lock(f, false); err != nil {
 		return Report{}, errors.Join(err, f.Close())
 	}
+
 	c := &checker{path: path, fn: fn, progress: progress}
 	c.tally.tables = o.Tables
 	c.packed.c = c
 	c.report.Rows = make([]int64, len(o.Tables))
+
 	err = c.file(f)
 	if damage, ok := errors.AsType[*CorruptError](err); ok && !c.callback {
 		c.problem(damage)
@@ -99,9 +101,11 @@ func (c *checker) all() error {
 				What: fmt.Sprintf("meta page %d is corrupt; the newest transaction may be lost, using transaction %d", i, m.meta.txid)})
 		}
 	}
+
 	if err := c.format(); err != nil {
 		return err
 	}
+
 	c.view = newView(c.tally.tables, &m.source)
 	if err := c.account(); err != nil {
 		return err
@@ -109,9 +113,11 @@ func (c *checker) all() error {
 	if err := c.found(c.packed.until([]byte{prefixGroup})); err != nil {
 		return err
 	}
+
 	for _, what := range c.tally.compare(true) {
 		c.problem(&CorruptError{File: c.path, Offset: -1, What: what})
 	}
+
 	for i := range c.report.Rows {
 		c.report.Rows[i] = c.tally.rows[prefixTable+i]
 		if loss := c.tally.losses[prefixTable+i]; loss.rows > 0 || loss.blocks > 0 {
@@ -141,13 +147,16 @@ func (c *checker) account() error {
 	m := c.image
 	c.uses = make([]byte, m.pages)
 	c.uses[0], c.uses[1] = useSome, useSome // the meta pages
+
 	free := m.claimFree(c.uses)
 	if err := c.found(free); err != nil {
 		return err
 	}
+
 	if err := c.subtree(m.root, nil, nil, 0); err != nil {
 		return err
 	}
+
 	for id := uint64(2); id < m.pages && free == nil; id++ {
 		if c.uses[id] == useNone && c.uses[id-1] == useLeaf {
 			p, err := m.load(id-1, nil)
@@ -172,6 +181,7 @@ func (c *checker) subtree(id uint64, first, end []byte, depth int) error {
 	if depth+1 == c.unread {
 		return c.found(m.claim(c.uses, id, 1, useLeaf))
 	}
+
 	p, err := m.load(id, first)
 	if err != nil {
 		return c.found(err)
@@ -182,17 +192,20 @@ func (c *checker) subtree(id uint64, first, end []byte, depth int) error {
 	if err := m.claim(c.uses, id, uint64(len(p.buf)/m.pageSize), useSome); err != nil {
 		return c.found(err) // do not descend into a page twice
 	}
+
 	if c.unread > 0 && p.leaf {
 		return c.found(m.corrupt(id, "page %d is a leaf among branches", id))
 	}
 	if c.unread == 0 && end != nil && p.count > 0 && string(p.key(p.count-1)) >= string(end) {
 		c.problem(m.corrupt(id, "page %d overlaps the key range of the next page", id))
 	}
+
 	c.pages++
 	if c.progress != nil && c.pages%1024 == 0 {
 		c.progress(c.pages*int64(m.pageSize), int64(m.pages)*int64(m.pageSize))
 	}
 	c.touch(len(p.buf))
+
 	if p.leaf {
 		return c.rows(&p)
 	}
@@ -223,6 +236,7 @@ func (c *checker) rows(p *page) error {
 	if p.restored {
 		c.problem(c.image.corruptBlockKey(p.id))
 	}
+
 	for i := range p.count {
 		key := p.key(i)
 		value, sum, ok := verifyValue(key, p.value(i))
@@ -233,6 +247,7 @@ func (c *checker) rows(p *page) error {
 		if !c.tally.isTable(key[0]) || isSpacer(c.tally.tables, key) {
 			continue
 		}
+
 		if err := c.found(c.packed.until(key)); err != nil {
 			return err
 		}
@@ -278,6 +293,7 @@ func (t *tally) add(key, value []byte, sum uint32) bool {
 	if isSpacer(t.tables, key) {
 		return true
 	}
+
 	t.rows[key[0]]++
 	switch {
 	case key[0] == prefixFormat:
@@ -296,6 +312,7 @@ func (t *tally) add(key, value []byte, sum uint32) bool {
 	case !t.isTable(key[0]):
 		return false
 	}
+
 	n := t.tables[key[0]-prefixTable].GroupLen
 	if len(key) < 1+n {
 		return false

@@ -119,6 +119,7 @@ func parseFormat(value []byte) ([]TableSpec, error) {
 	if v := binary.LittleEndian.Uint16(value); v > formatVersion {
 		return nil, fmt.Errorf("%w (tree format %d; this version reads up to %d)", ErrNewerFormat, v, formatVersion)
 	}
+
 	tables := make([]TableSpec, 0, value[2])
 	rest := value[3:]
 	for range value[2] {

@@ -18,6 +18,7 @@ func (t *Tree) commit(tx *bbolt.Tx) error {
 	if err == nil {
 		return nil
 	}
+
 	if errors.Is(err, bolterrors.ErrMaxSizeReached) { // nothing was written
 		return fmt.Errorf("update %s: %w: %w", t.path, errTooLarge, syscall.ENOSPC)
 	}

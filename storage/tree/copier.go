@@ -7,15 +7,12 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// A copier belongs to one goroutine. copy starts its own write transactions on the destination, so its caller must not
-// have one open there. verify runs inside them.
-
 // copyBatch is how many bytes of rows a transaction of a copy writes.
 const copyBatch = 4 << 20
 
 // copier writes the live rows of a view into an empty file. It first verifies all stored rows and copies the plain
 // ones, and then merges each packed table into one run. Corrupt rows of packed tables are recorded as lost. Other
-// corruption is an error.
+// corruption is an error. It starts its own write transactions on the destination, so none may be open there.
 type copier struct {
 	t     *Tree
 	v     *View
@@ -34,6 +31,7 @@ func (c *copier) copy() error {
 	c.total = usedSize(c.v.tx)
 	c.tally.tables = c.v.tables
 	c.manifests = make(map[byte]*manifest)
+
 	var packed []*packedTable
 	for table := range c.v.tables {
 		p, err := c.v.packed(table)
@@ -46,6 +44,7 @@ func (c *copier) copy() error {
 			c.manifests[byte(prefixTable+table)] = &manifest{lossy: p.lossy, runs: []runInfo{{}}}
 		}
 	}
+
 	if err := c.copyPlain(); err != nil {
 		return err
 	}
@@ -54,6 +53,7 @@ func (c *copier) copy() error {
 			return err
 		}
 	}
+
 	if c.corrupt != nil {
 		c.t.opts.Log.Error("the copy of the tree omits corrupt data: run qserver check", "err", c.corrupt)
 	}
@@ -79,6 +79,7 @@ func (c *copier) copyPlain() error {
 	if err := cur.descend(nil); err != nil {
 		return err
 	}
+
 	err := c.repeat(func() (more bool, err error) {
 		err = guarded(c.t.path, "copy", func() error {
 			return c.to.h.db.Update(func(tx *bbolt.Tx) error {
@@ -91,6 +92,7 @@ func (c *copier) copyPlain() error {
 	if err != nil {
 		return err
 	}
+
 	if c.skipped > 0 {
 		return c.corrupt
 	}
@@ -108,11 +110,13 @@ func (c *copier) plainBatch(b *bbolt.Bucket, cur *cursor) (more bool, err error)
 		if !ok || c.done >= end && !isSpacer(c.v.tables, key) { // without its spacers, the next batch would rewrite a huge row
 			return ok, nil
 		}
+
 		size := int64(elementLen + len(key) + len(stored))
 		if key[0] == prefixBlock {
 			size /= 2 // copyRuns reads it again
 		}
 		c.done += size
+
 		stored = c.verify(cur)
 		if stored != nil {
 			if err := b.Put(key, stored); err != nil {
@@ -196,9 +200,12 @@ func (c *copier) copyRuns(from *packedTable) (err error) {
 
 // runBatch appends the next batch of live entries from scan to the base run of p. It omits deferred-delete marks,
 // because their rows were not copied.
+//
+// Blocks are read twice, by plainBatch and here, so each pass adds half of their size to the progress, c.done.
 func (c *copier) runBatch(p *packedTx, scan *packedScan) error {
 	p.changed = true
 	w := p.newRunWriter(0)
+
 	for end := c.done + copyBatch/2; c.done < end && len(scan.heads) > 0; {
 		e := scan.heads[0].entry
 		if e.live() && !p.deferred {
@@ -209,6 +216,7 @@ func (c *copier) runBatch(p *packedTx, scan *packedScan) error {
 				p.count(e.key()).count++
 			}
 		}
+
 		size, err := scan.pass()
 		if err != nil {
 			return err

@@ -71,11 +71,13 @@ func (s *source) load(id uint64, first []byte) (page, error) {
 	if s.random && !verified {
 		defer s.endLoad(s.beginLoad(id))
 	}
+
 	b, err := s.raw(id)
 	if err != nil {
 		return page{}, err
 	}
 	p := page{id: id, buf: b, count: int(order.Uint16(b[10:])), leaf: order.Uint16(b[8:]) == flagLeaf}
+
 	if !verified {
 		if err := p.verify(s.pageSize, id == s.root, first); err != nil {
 			return page{}, s.corrupt(id, "%v", err)
@@ -85,6 +87,7 @@ func (s *source) load(id uint64, first []byte) (page, error) {
 				return page{}, errors.Join(s.corruptBlockKey(id), err)
 			}
 		}
+
 		if s.writing || !p.leaf {
 			if s.verified == nil {
 				s.verified = make(map[uint64]struct{})
@@ -96,6 +99,7 @@ func (s *source) load(id uint64, first []byte) (page, error) {
 			s.recent[0] = id
 		}
 	}
+
 	return p, s.matches(&p, first)
 }
 
@@ -184,6 +188,7 @@ func (c *cursor) push(id uint64, first []byte) (*level, error) {
 	if c.depth == maxDepth {
 		return nil, c.s.corrupt(id, "the tree is deeper than %d levels", maxDepth)
 	}
+
 	if c.depth == len(c.path) {
 		c.path = append(c.path, level{})
 	}
@@ -198,6 +203,7 @@ func (c *cursor) push(id uint64, first []byte) (*level, error) {
 	} else if err := c.s.matches(&l.page, first); err != nil {
 		return nil, err
 	}
+
 	l.i = 0
 	c.depth++
 	return l, nil
@@ -357,6 +363,7 @@ func (c *cursor) neighbours() error {
 			if err != nil {
 				return err
 			}
+
 			left, right := &p, below
 			if i > l.i {
 				left, right = below, &p

@@ -8,9 +8,6 @@ import (
 	"syscall"
 )
 
-// The methods of packedTx run inside Tree.Update, which holds Tree.writer. Code inside a write transaction must not
-// call a method of Tree that starts another, because that would deadlock.
-
 // Deleting a plain row rewrites its leaf, and often the next one too. Large rows that leave in random order would thus
 // be written several times. A table with DeferDeletes therefore only marks a deleted row, with an empty entry of the
 // same key in its runs, and removes the marked rows of a leaf together. A leaf that loses all its rows is freed without
@@ -67,12 +64,14 @@ func (p *packedTx) reclaim(stored []byte) (gone bool, err error) {
 	if p.visits%dropAfter == 0 {
 		drop(x.src.data)
 	}
+
 	if p.probe == nil {
 		p.probe = &writeCursor{cur: cursor{s: &x.src}}
 	}
 	if p.probe.moveTo(stored) != nil {
 		return false, nil
 	}
+
 	leaf := &p.probe.cur.leaf().page
 	dead := [][]byte{stored}
 	var deadBytes, liveBytes int
@@ -91,6 +90,7 @@ func (p *packedTx) reclaim(stored []byte) (gone bool, err error) {
 			liveBytes += size
 		}
 	}
+
 	switch {
 	case due: // the leaf is rewritten anyway
 	case !found:
@@ -100,6 +100,7 @@ func (p *packedTx) reclaim(stored []byte) (gone bool, err error) {
 	case len(dead) == leaf.count:
 		x.willFree(&p.probe.cur)
 	}
+
 	for _, key := range dead {
 		if _, _, err := x.removePlain(p.table, key); err != nil {
 			return false, err
@@ -133,6 +134,7 @@ func (x *Tx) willFree(c *cursor) {
 // any mark. It runs inside Update, which holds Tree.writer.
 func (p *packedTx) sweepMarks() (removed bool, err error) {
 	defer p.src.rescue(&err, p.src.enter())
+
 	from := &p.x.t.sweptTo[p.table]
 	var keys [][]byte
 	scan, err := p.scan(*from, func(*CorruptError) {})
@@ -140,6 +142,7 @@ func (p *packedTx) sweepMarks() (removed bool, err error) {
 	if err != nil {
 		return false, nil // a read that needs these marks reports the error
 	}
+
 	looked, most := 0, sweptMarks
 	if p.forced > 0 {
 		most = forcedMarks
@@ -160,6 +163,7 @@ func (p *packedTx) sweepMarks() (removed bool, err error) {
 		}
 		return err
 	})
+
 	for _, stored := range keys {
 		if !p.marked(stored[1:]) {
 			continue
@@ -168,6 +172,7 @@ func (p *packedTx) sweepMarks() (removed bool, err error) {
 			*from = stored[1:]
 			break
 		}
+
 		gone, err := p.reclaim(stored)
 		if err != nil {
 			return false, err
@@ -196,10 +201,12 @@ func (t *Tree) RemoveAnyDeleted() (more bool, err error) {
 func (t *Tree) removeDeleted(due func(marks, rows uint64) bool) (more bool, err error) {
 	t.merging.Lock()
 	defer t.merging.Unlock()
+
 	for table, spec := range t.tables {
 		if !spec.DeferDeletes {
 			continue
 		}
+
 		var marks, rows uint64
 		err := t.View(func(v *View) error {
 			var marksErr, rowsErr error
@@ -210,6 +217,7 @@ func (t *Tree) removeDeleted(due func(marks, rows uint64) bool) (more bool, err 
 		if err != nil {
 			return false, err
 		}
+
 		futile := &t.futile[table]
 		if futile.marks != marks {
 			*futile = futileSweeps{marks: marks}
@@ -217,6 +225,7 @@ func (t *Tree) removeDeleted(due func(marks, rows uint64) bool) (more bool, err 
 		if !due(marks, rows) || futile.ends >= 2 {
 			continue
 		}
+
 		removed, ended, err := t.forceSweep(table, forcedBytes)
 		if errors.Is(err, syscall.ENOSPC) { // a single leaf may still fit, and frees pages for the next ones
 			removed, ended, err = t.forceSweep(table, 1)
@@ -298,13 +307,16 @@ func (c *cursor) parentID() uint64 { return c.path[max(c.depth-2, 0)].page.id }
 // row's leaf and the following ones instead. bbolt has turned off the kernel's own read-ahead.
 func (v *View) readAhead(stored []byte) (err error) {
 	defer v.src.rescue(&err, v.src.enter())
+
 	c := &v.cur
 	if err := c.descend(stored); err != nil || c.depth < 2 || c.leaf().page.id == v.lastLeaf {
 		return err
 	}
+
 	leaf, parent := &c.leaf().page, &c.path[c.depth-2]
 	ascends := parent.i > 0 && parent.page.child(parent.i-1) == v.lastLeaf
 	v.lastLeaf = leaf.id
+
 	size := v.src.pageSize
 	if _, value, ok := c.row(); ok && !ascends {
 		start := cap(leaf.buf) - cap(value)

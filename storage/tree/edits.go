@@ -5,9 +5,6 @@ import (
 	"slices"
 )
 
-// Writes run inside Tree.Update, which holds Tree.writer. The state of a transaction belongs to its goroutine, so the
-// code in this file takes no locks.
-
 // edit is a buffered write to a packed table.
 type edit struct {
 	entry

@@ -2,8 +2,6 @@ package tree
 
 import "io"
 
-// A transaction and its cursors belong to one goroutine, which needs no lock to read pages through them.
-
 // Size is how many bytes WriteTo writes.
 func (v *View) Size() int64 { return v.tx.Size() }
 
@@ -35,6 +33,7 @@ func (b *blanker) Write(p []byte) (int, error) {
 			return 0, b.err
 		}
 	}
+
 	b.buf = append(b.buf[:0], p...)
 	size := int64(b.image.pageSize)
 	for rest := b.buf; len(rest) > 0; {
@@ -45,6 +44,7 @@ func (b *blanker) Write(p []byte) (int, error) {
 		rest = rest[n:]
 		b.offset += n
 	}
+
 	var n int
 	n, b.err = b.w.Write(b.buf)
 	return n, b.err

@@ -107,9 +107,11 @@ func (m *manifest) planMerge(minBytes int64) {
 		newer.rows += r.rows
 		newer.tombstones += r.tombstones
 	}
+
 	if first == 0 && 3*newer.tombstones >= newer.rows {
 		target = 0
 	}
+
 	for i := target + 1; i < len(m.runs); i++ {
 		m.runs[i].merging = true
 	}

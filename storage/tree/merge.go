@@ -6,9 +6,6 @@ import (
 	"math"
 )
 
-// The methods of packedTx run inside Tree.Update, which holds Tree.writer. Code inside a write transaction must not
-// call a method of Tree that starts another, because that would deadlock.
-
 // packing holds the thresholds for packed tables. They are not part of the file format.
 type packing struct {
 	blockBytes   int  // of a block, unless it has only one entry
@@ -67,6 +64,7 @@ func (t *Tree) mergeRuns(maxBytes int) (merged bool, err error) {
 	if !found {
 		return false, err
 	}
+
 	err = t.Update(func(x *Tx) error {
 		p, err := x.packed(next.table)
 		if p == nil {
@@ -79,6 +77,7 @@ func (t *Tree) mergeRuns(maxBytes int) (merged bool, err error) {
 		}
 		return nil
 	})
+
 	if _, corrupt := errors.AsType[*CorruptError](err); corrupt {
 		t.mergeFailures[next]++
 	} else if err == nil {
@@ -105,6 +104,7 @@ func (t *Tree) nextMerge() (next mergeID, found bool, err error) {
 				unreadable = errors.Join(unreadable, err)
 				continue
 			}
+
 			for target := range p.merges {
 				id := mergeID{table, p.runs[target].id}
 				size := p.runs[target+1].bytes
@@ -119,6 +119,7 @@ func (t *Tree) nextMerge() (next mergeID, found bool, err error) {
 		}
 		return unreadable
 	})
+
 	t.mergeFailures = failures
 	return next, found, err
 }
@@ -214,6 +215,7 @@ func (r *rewrite) put(e entry) error {
 	if err := target.skipTo(key); err != nil {
 		return err
 	}
+
 	keep := e.live() || target.age > 0 // in the base run, a tombstone has nothing to hide
 	var err error
 	if target.entry != nil && bytes.Equal(target.entry.key(), key) {
@@ -221,6 +223,7 @@ func (r *rewrite) put(e entry) error {
 	} else if target.entry != nil && keep {
 		err = target.open()
 	}
+
 	if err != nil || !keep {
 		return err
 	}

@@ -7,8 +7,6 @@ import (
 	"slices"
 )
 
-// The state of a check belongs to the goroutine that runs it, and needs no mutex.
-
 // packedRows feeds the rows of packed tables into a check, between the plain rows that its walk over the pages finds.
 // It ignores corruption, which that walk reports.
 type packedRows struct {
@@ -64,6 +62,7 @@ func (r *packedRows) findRuns() *packedTable {
 	if p == nil {
 		p = v.newPackedTable(r.table, &manifest{})
 	}
+
 	c := cursor{s: p.src, damaged: func(*CorruptError) {}}
 	from := runPrefix(r.table, 0)
 	for _ = c.seek(from); ; {
@@ -78,10 +77,12 @@ func (r *packedRows) findRuns() *packedTable {
 		if len(key) < runPrefixLen || !bytes.HasPrefix(key, from[:2]) {
 			break
 		}
+
 		id := binary.BigEndian.Uint64(key[2:])
 		if i, listed := slices.BinarySearchFunc(p.runs, id, func(r runInfo, id uint64) int { return cmp.Compare(r.id, id) }); !listed {
 			p.runs = slices.Insert(p.runs, i, runInfo{id: id})
 		}
+
 		if id+1 == 0 {
 			break
 		}

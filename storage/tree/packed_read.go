@@ -109,6 +109,7 @@ func (p *packedTable) cursor(age int) *runCursor {
 // have been lost. err is set for an unreadable page.
 func (p *packedTable) get(key []byte) (e entry, corrupt, err error) {
 	defer p.src.rescue(&err, p.src.enter())
+
 	cursors := p.lookupCursors(key[:p.groupLen])
 	for i := len(cursors) - 1; i >= 0; i-- {
 		c := &cursors[i]
@@ -135,6 +136,7 @@ func (p *packedTable) lookupCursors(group []byte) []runCursor {
 	if cursors, ok := p.lookups[string(group)]; ok {
 		return cursors
 	}
+
 	if p.lookups == nil {
 		p.lookups = make(map[string][]runCursor)
 		for age := range p.runs {
@@ -144,6 +146,7 @@ func (p *packedTable) lookupCursors(group []byte) []runCursor {
 	if len(p.lookups)*len(p.shared) >= maxLookupCursors {
 		clear(p.lookups)
 	}
+
 	cursors := make([]runCursor, len(p.shared))
 	for i, c := range p.shared {
 		cursors[i] = *c
@@ -184,6 +187,7 @@ func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptErro
 	for age := len(s.cursors); age < len(p.runs); age++ {
 		s.cursors = append(s.cursors, p.cursor(age))
 	}
+
 	requested := false
 	for i, c := range s.cursors {
 		p.src.yielder.Step()
@@ -225,6 +229,7 @@ func (s *packedScan) until(end []byte, fn func(key, value []byte) error) (err er
 			err = s.skipTombstone(e.key())
 			continue
 		}
+
 		if err == nil {
 			err = s.heads.pass(e.key(), (*runCursor).next)
 		}

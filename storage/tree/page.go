@@ -124,10 +124,12 @@ func (p *page) verify(pageSize int, root bool, first []byte) error {
 	if p.count == 0 && (!root || !p.leaf) {
 		return fmt.Errorf("page %d is empty", p.id)
 	}
+
 	end := headerLen + elementLen*p.count
 	if end > len(p.buf) {
 		return fmt.Errorf("page %d: %d elements do not fit in the page", p.id, p.count)
 	}
+
 	last := first
 	for i := range p.count {
 		key, next, ok := p.verifyElement(i, end)
@@ -143,6 +145,7 @@ func (p *page) verify(pageSize int, root bool, first []byte) error {
 		}
 		last, end = key, next
 	}
+
 	if len(p.buf) != (end+pageSize-1)/pageSize*pageSize {
 		return fmt.Errorf("page %d takes %d bytes but claims %d", p.id, end, len(p.buf))
 	}

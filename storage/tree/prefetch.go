@@ -5,8 +5,6 @@ import (
 	"time"
 )
 
-// A transaction and its cursors belong to one goroutine, which needs no lock to read pages through them.
-
 // A load that takes at least slowLoad is assumed to have read the disk. Mapping and verifying a cached page usually
 // takes far less. mincore would be exact, but systemd's usual system call filter forbids it. Only tests change the
 // value.
@@ -90,12 +88,14 @@ func (a *ahead) next(s *source, l *level) {
 		*a = ahead{parent: l.page.id, to: l.i}
 		return // most lookups and short scans end in this leaf
 	}
+
 	if l.i < a.to-a.n/2 {
 		return
 	}
 	a.n = min(max(2*a.n, 4), maxAhead)
 	from := max(a.to, l.i)
 	a.to = min(from+a.n, l.page.count)
+
 	for from < a.to {
 		first, n := l.page.child(from), uint64(1)
 		for from++; from < a.to && l.page.child(from) == first+n; from++ {

@@ -5,9 +5,6 @@ import (
 	"fmt"
 )
 
-// Writes run inside Tree.Update, which holds Tree.writer. The state of a transaction belongs to its goroutine, so the
-// code in this file takes no locks.
-
 // The row operations of a write transaction. Each chooses between a table's plain rows and its sorted runs.
 
 // Put stores a row, replacing any row with the same key. key and value are copied.
@@ -25,6 +22,7 @@ func (x *Tx) store(table int, key, value []byte, isNew bool) error {
 	if isSpacer(x.t.tables, x.key) {
 		return fmt.Errorf("table %s: key %x is reserved for spacers", x.t.tables[table].Name, key)
 	}
+
 	spec := &x.t.tables[table]
 	if p == nil && spec.Packable && spec.Stage > 0 {
 		if p, err = x.pack(table); err != nil {
@@ -34,6 +32,7 @@ func (x *Tx) store(table int, key, value []byte, isNew bool) error {
 	if p != nil {
 		return p.put(x.key, value, isNew)
 	}
+
 	if spec.Lazy {
 		if err := x.listLazyTables(spec.Stage); err != nil {
 			return err
@@ -91,9 +90,11 @@ func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, 
 		}
 		return nil, false, p.discardLater(x.key)
 	}
+
 	if err == nil && (p == nil || p.hasPlain) {
 		old, found, err = x.removePlain(table, x.key)
 	}
+
 	switch {
 	case err != nil || found || p == nil || len(key) > maxPackedKey:
 		return old, found, err
@@ -111,11 +112,13 @@ func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
 	if err != nil {
 		return nil, false, err
 	}
+
 	if p == nil || p.deferred && !p.marked(key) {
 		return x.getPlain()
 	} else if p.deferred {
 		return nil, false, nil
 	}
+
 	e, corrupt, err := p.find(key)
 	switch {
 	case e.live() && corrupt == nil:
@@ -123,6 +126,7 @@ func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
 	case e.live() || err != nil || !p.hasPlain:
 		return nil, e.live(), cmp.Or(err, corrupt)
 	}
+
 	value, found, err = x.getPlain()
 	if !found {
 		err = cmp.Or(err, corrupt)

@@ -54,6 +54,7 @@ func (c *runCursor) search(key []byte) error {
 	c.sought = append(append(c.sought[:0], c.prefix...), key...)
 	c.previous = nil
 	c.entry = nil
+
 	if err := c.pages.descend(c.sought); err != nil {
 		return c.load(c.pages.skipCorrupt(err))
 	}
@@ -65,6 +66,7 @@ func (c *runCursor) search(key []byte) error {
 	if err := c.load(err); err != nil || l.i == 0 || c.entry != nil && bytes.Compare(c.entry.key(), key) <= 0 {
 		return err
 	}
+
 	// The entry could be in the block to the left, if corruption has lowered that block's key.
 	if left, value := l.page.key(l.i-1), l.page.value(l.i-1); len(value) <= maxNeighbourCheck {
 		if _, _, ok := openBlock(left, value); !ok && mayBelongTo(prefixBlock, left, value) {
@@ -96,6 +98,7 @@ func (c *runCursor) load(err error) error {
 		if !ok {
 			return nil
 		}
+
 		c.stored, c.page = key, c.pages.leaf().page.id
 		c.block, c.lost, ok = openBlock(key, value)
 		inRun := bytes.HasPrefix(key, c.prefix)
@@ -109,6 +112,7 @@ func (c *runCursor) load(err error) error {
 			return err
 		}
 	}
+
 	c.entry = firstEntry(c.block)
 	if c.lost && c.onLoss != nil {
 		return c.onLoss(c.corruptRow([]byte{}))

@@ -7,8 +7,6 @@ import (
 	"slices"
 )
 
-// A transaction and its cursors belong to one goroutine, which needs no lock to read pages through them.
-
 // openBlock returns the entries of the block with this stored key and value, and salvages them if it fails its
 // checksum. lost means that entries may be missing without a trace; an entry whose key survived is returned as
 // kindCorrupt instead. ok is false if the stored key cannot be trusted. For a row that is not a block, there are no
@@ -18,10 +16,12 @@ func openBlock(key, stored []byte) (entries []byte, lost, ok bool) {
 	if key[0] != prefixBlock || len(key) < runPrefixLen {
 		return nil, false, intact
 	}
+
 	entries, t := splitBlock(value)
 	if intact {
 		return entries, false, t != nil
 	}
+
 	s := salvage{last: key[runPrefixLen:]}
 	if t.matches(key) {
 		s.byTrailer(entries, t)
@@ -144,12 +144,14 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 	if !found {
 		return nil, err
 	}
+
 	for ; err == nil; err = v.cur.next() {
 		key, stored, ok := v.cur.row()
 		value, _, intact := verifyValue(key, stored)
 		if !ok || intact && !bytes.HasPrefix(key, prefix) {
 			return m, nil
 		}
+
 		record, ok := parseGroup(value)
 		if !intact || !ok {
 			return nil, v.cur.checksumError(v.cur.leaf().i)

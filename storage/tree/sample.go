@@ -5,8 +5,6 @@ import (
 	"slices"
 )
 
-// A transaction and its cursors belong to one goroutine, which needs no lock to read pages through them.
-
 // storedRange is the range [first, end) of stored keys. Removing the first prefix bytes from one gives the row's key.
 type storedRange struct {
 	first, end []byte
@@ -22,6 +20,7 @@ func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) er
 	if err != nil {
 		return err
 	}
+
 	first, end := scanRange(table, from, to)
 	ranges := []storedRange{{first, end, 1}}
 	if p != nil {
@@ -30,6 +29,7 @@ func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) er
 			ranges = append(ranges, storedRange{slices.Concat(prefix, from), slices.Concat(prefix, to), len(prefix)})
 		}
 	}
+
 	keys, err := v.spreadKeys(ranges, n)
 	for i := range min(n, len(keys)) {
 		key := keys[i*len(keys)/min(n, len(keys))]
@@ -51,6 +51,7 @@ func (r storedRange) overlaps(low, high []byte) bool {
 // leaves. It returns that level's overlapping keys.
 func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error) {
 	defer v.src.rescue(&err, v.src.enter())
+
 	pages := []uint64{v.src.root}
 	for depth := 0; len(pages) > 0 && len(keys) < n && depth < maxDepth; depth++ {
 		var below []uint64
@@ -60,6 +61,7 @@ func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error
 			if err != nil {
 				continue // a scan reports the damage
 			}
+
 			for i := range p.count {
 				var high []byte
 				if p.leaf {
@@ -70,6 +72,7 @@ func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error
 				if !slices.ContainsFunc(ranges, func(r storedRange) bool { return r.overlaps(p.key(i), high) }) {
 					continue
 				}
+
 				keys = append(keys, p.key(i))
 				if !p.leaf {
 					below = append(below, p.child(i))

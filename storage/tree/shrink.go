@@ -18,9 +18,11 @@ func (t *Tree) Shrink() error { return t.shrink(nil) }
 func (t *Tree) shrink(progress func(done, total int64) error) error {
 	t.writer.Lock()
 	defer t.writer.Unlock()
+
 	if t.failed != nil {
 		return fmt.Errorf("shrink %s: %w", t.path, t.failed)
 	}
+
 	temp := t.path + shrinkSuffix
 	fresh, err := t.copyTo(t.View, temp, progress)
 	if err != nil {
@@ -29,21 +31,25 @@ func (t *Tree) shrink(progress func(done, total int64) error) error {
 	if info, err := os.Stat(t.path); err == nil { // keep any permissions that an operator has granted
 		_ = fresh.file.Chmod(info.Mode().Perm())
 	}
+
 	t.step("rename")
 	if err := os.Rename(temp, t.path); err != nil {
 		return fmt.Errorf("shrink %s: %w", t.path, errors.Join(err, fresh.db.Close(), os.RemoveAll(temp)))
 	}
+
 	t.step("sync directory")
 	// Without this sync, a power failure could restore the old file after later updates went to the new one.
 	if err := syncDir(t.path); err != nil {
 		t.failed = fmt.Errorf("the tree must be reopened: sync directory: %w", err)
 	}
+
 	t.step("swap")
 	t.mu.Lock()
 	old := t.h
 	t.h = fresh
 	t.mu.Unlock()
 	t.step("swapped")
+
 	if err := errors.Join(t.failed, t.retire(old)); err != nil {
 		return fmt.Errorf("shrink %s: %w", t.path, err)
 	}
@@ -70,6 +76,7 @@ func (t *Tree) copyTo(view Viewer, temp string, progress func(done, total int64)
 	if err := os.RemoveAll(temp); err != nil {
 		return nil, err
 	}
+
 	t.step("create")
 	t.mu.RLock()
 	pageSize := t.h.pageSize
@@ -78,12 +85,14 @@ func (t *Tree) copyTo(view Viewer, temp string, progress func(done, total int64)
 	if err != nil {
 		return nil, errors.Join(err, os.RemoveAll(temp))
 	}
+
 	h.db.NoSync = true // one sync at the end is enough
 	err = view(func(v *View) error {
 		to := &Tree{path: temp, tables: t.tables, opts: t.opts, h: h, packing: defaultPacking(pageSize)}
 		c := copier{t: t, v: v, to: to, progress: progress}
 		return c.copy()
 	})
+
 	if err == nil {
 		t.step("sync")
 		h.db.NoSync = false
@@ -127,6 +136,7 @@ func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
 		if _, _, intact := verifyValue(key, stored); !intact || v.cur.leaf().page.restored {
 			return v.cur.checksumError(v.cur.leaf().i)
 		}
+
 		done += int64(elementLen + len(key) + len(stored))
 		if done>>16 == reported>>16 {
 			continue

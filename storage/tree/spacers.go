@@ -5,9 +5,6 @@ import (
 	"slices"
 )
 
-// Writes run inside Tree.Update, which holds Tree.writer. The state of a transaction belongs to its goroutine, so the
-// code in this file takes no locks.
-
 // bbolt rewrites a whole leaf for any change, and never splits a leaf of four rows or fewer. Without small plain rows
 // around it, a huge row would share its leaf with rows of the adjacent tables and be rewritten with them. Four spacer
 // rows at each end of a table prevent that. The inner three fill the huge row's leaf. The outer one keeps the next leaf

@@ -7,9 +7,6 @@ import (
 	"sync/atomic"
 )
 
-// The methods of packedTx run inside Tree.Update, which holds Tree.writer. Code inside a write transaction must not
-// call a method of Tree that starts another, because that would deadlock.
-
 const (
 	minRangeTombstones = 1024 // fewer are cheaper to skip than to remove
 	maxDeletedRanges   = 1024

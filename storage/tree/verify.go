@@ -6,8 +6,6 @@ import (
 	"os"
 )
 
-// The state of a check belongs to the goroutine that runs it, and needs no mutex.
-
 // image is a mapped file together with its meta page, for inspecting its structure without bbolt. The pages that it
 // reads must not change meanwhile.
 type image struct {
@@ -59,10 +57,12 @@ func (m *image) findMeta(size int64) error {
 			m.metas[1] = m.metas[1] && int64(found[1].pageSize) == at
 		}
 	}
+
 	if m.metas[0] && m.metas[1] && found[0] == found[1] { // a misdirected write: both headers have the number of the original
 		original := order.Uint64(m.data)
 		m.metas = [2]bool{original == 0, original != 0}
 	}
+
 	switch {
 	case m.metas[0] && (!m.metas[1] || found[0].txid >= found[1].txid):
 		m.meta = found[0]
@@ -71,6 +71,7 @@ func (m *image) findMeta(size int64) error {
 	default:
 		return m.corruptFile("both of its meta pages are corrupt")
 	}
+
 	m.pageSize = m.meta.pageSize
 	m.pages = m.meta.pages
 	m.root = m.meta.root
@@ -110,6 +111,7 @@ func (m *image) claimFree(uses []byte) error {
 	if err != nil {
 		return err
 	}
+
 	id := m.meta.freelist
 	if got, flags := order.Uint64(b), order.Uint16(b[8:]); got != id || flags != flagFreelist {
 		return m.corrupt(id, "page %d is not the list of free pages: its header has ID %d, kind %#x", id, got, flags)
@@ -117,6 +119,7 @@ func (m *image) claimFree(uses []byte) error {
 	if err := m.claim(uses, id, uint64(len(b)/m.pageSize), useSome); err != nil {
 		return err
 	}
+
 	count, at := uint64(order.Uint16(b[10:])), headerLen
 	if count == 0xffff {
 		count, at = order.Uint64(b[headerLen:]), headerLen+8
@@ -124,6 +127,7 @@ func (m *image) claimFree(uses []byte) error {
 	if count > uint64(len(b)-at)/8 {
 		return m.corrupt(id, "page %d: a list of %d free pages does not fit", id, count)
 	}
+
 	last := uint64(1)
 	for i := range int(count) {
 		free := order.Uint64(b[at+8*i:])

@@ -79,6 +79,7 @@ func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) 
 	if err != nil {
 		return nil, false, err
 	}
+
 	if p.hides(key) {
 		return nil, false, nil
 	}
@@ -90,10 +91,12 @@ func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) 
 	if p == nil || p.deferred {
 		return v.getRaw(v.key)
 	}
+
 	e, corrupt, err := p.get(key)
 	if e.live() && corrupt == nil {
 		return e.value(), true, nil
 	}
+
 	if p.hasPlain {
 		if value, found, err := v.getRaw(v.key); found || err != nil {
 			return value, found, err
@@ -146,6 +149,7 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 	if p != nil && p.deferred {
 		runs = nil // the runs hold only deletion marks
 	}
+
 	var packed *packedScan
 	reusable := runs != nil && !v.src.writing
 	if report := damaged; report != nil { // a cursor reports corruption only when it gets there, and the next scan must report it too
@@ -159,12 +163,14 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 			runs.resting = packed.cursors
 		}
 	}()
+
 	defer v.src.rescue(&err, v.src.enter())
 	if packed, err = runs.scan(from, damaged); err != nil {
 		return err
 	}
 	packed.deleted = deleted
 	defer v.deleted.note(table, packed)
+
 	yield := func(key, value []byte) error {
 		v.src.outside = true
 		err := fn(key, value)
@@ -174,9 +180,11 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 		}
 		return err
 	}
+
 	if p != nil && !p.hasPlain {
 		return stopped(packed.until(to, yield))
 	}
+
 	first, end := scanRange(table, from, to)
 	c := cursor{s: v.src, damaged: damaged}
 	for err = c.seek(first); err == nil; err = c.next() {
@@ -187,12 +195,14 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 			}
 			break
 		}
+
 		if isSpacer(v.tables, key) || len(key) > v.tables[table].GroupLen && p.hides(key[1:]) {
 			continue
 		}
 		if err = packed.until(key[1:], yield); err != nil {
 			break
 		}
+
 		if value, _, ok := verifyValue(key, stored); ok {
 			err = yield(key[1:], value)
 		} else {

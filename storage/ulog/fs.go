@@ -109,10 +109,12 @@ func (f osFile) extend(size int64) error {
 	if err != nil || have >= size {
 		return err
 	}
+
 	// Callers retry while the disk is full, and each attempt would briefly take the last free blocks from other writers.
 	if f.lacksSpace(size - have) {
 		return &os.PathError{Op: "allocate", Path: f.Name(), Err: syscall.ENOSPC}
 	}
+
 	chunk := make([]byte, min(size-have, 256<<10))
 	for at := have; at < size && err == nil; at += int64(len(chunk)) {
 		_, err = f.WriteAt(chunk[:min(int64(len(chunk)), size-at)], at)

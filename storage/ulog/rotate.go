@@ -5,9 +5,6 @@ import (
 	"time"
 )
 
-// The exported methods of Log take l.mu and l.allocateMu themselves as needed, so their callers must hold neither. A
-// method that needs the caller's staging lock (see Log) says so.
-
 // SmallBytes is the size of a log's files until its third segment is begun: two segments and the spare.
 const SmallBytes = (1 + 4 + 16) * firstBytes
 

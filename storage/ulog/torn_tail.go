@@ -51,6 +51,7 @@ func neverWritten(s *segment) (bool, error) {
 	if s.bad != errHeader {
 		return false, nil
 	}
+
 	in := frameReaderFor([]*segment{s})
 	in.reset(s.file, s.size)
 	for off := int64(0); off < s.size; {
@@ -88,6 +89,7 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) erro
 	if err != nil {
 		return err
 	}
+
 	// A segment is begun only when the one before it is finished and synced, so then all of it must be there.
 	if started || e.LSN <= e.Highest || w.known && w.pos.LSN < w.after.LSN {
 		return e
@@ -97,6 +99,7 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) erro
 			return err
 		}
 	}
+
 	t.index, t.offset = i, offset
 	if err := w.measureTorn(s, offset, &t); err != nil {
 		return err
@@ -114,6 +117,7 @@ func (w *scan) scanRest(i int, offset int64, e *CorruptError) (t tornTail, start
 		if s.bad != nil {
 			continue
 		}
+
 		w.in.reset(s.file, s.size)
 		for off := offset; ; {
 			at, f, err := w.in.find(off, s.state, w.pos.LSN)
@@ -123,6 +127,7 @@ func (w *scan) scanRest(i int, offset int64, e *CorruptError) (t tornTail, start
 			if err != nil {
 				return t, started, fmt.Errorf("segment %s: %w", s.path, err)
 			}
+
 			e.Highest = max(e.Highest, f.synced)
 			switch f.kind {
 			case kindRecord, kindGap:
@@ -141,6 +146,7 @@ func (w *scan) scanRest(i int, offset int64, e *CorruptError) (t tornTail, start
 			case kindSeal:
 				e.Highest = max(e.Highest, f.lsn)
 			}
+
 			off = at + f.len()
 			if j == i {
 				t.bytes = off - offset
@@ -148,6 +154,7 @@ func (w *scan) scanRest(i int, offset int64, e *CorruptError) (t tornTail, start
 		}
 		offset = segmentHeaderLen
 	}
+
 	w.highest = max(w.highest, e.Highest)
 	return t, started, nil
 }
@@ -166,6 +173,7 @@ func (w *scan) measureTorn(s *segment, offset int64, t *tornTail) error {
 	if [frameHeaderLen]byte(b) == zeroFrame {
 		return nil
 	}
+
 	t.found = true
 	t.bytes = max(t.bytes, frameHeaderLen)
 	h, err := decodeFrameHeader(b, s.state)
