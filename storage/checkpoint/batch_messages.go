@@ -270,7 +270,11 @@ func (b *batch) purge(q *changedQueue, op *queue.Op) {
 	}
 }
 
-func (r *newRow) purge(q uint32) { r.removed = r.removed || r.Queue == q && r.Died == 0 }
+func (r *newRow) purge(q uint32) {
+	if r.Queue == q && r.Died == 0 {
+		r.removed = true
+	}
+}
 
 // moveRows moves the rows of messages that came due from the delayed lane to the ready lane, until the batch has maxBytes of
 // them. It leaves in b.moves those that it has not reached. A corrupt row stays where it is.

@@ -24,7 +24,7 @@ func (f *File) StressRuns() {
 	f.Tree.StressRuns()
 	f.isLarge.Store(new(func(body []byte) bool {
 		n := len(body)
-		return isLarge(body) || n > 0 && (n+int(body[n-1]))%2 == 0
+		return isLarge(body) || (n > 0 && (n+int(body[n-1]))%2 == 0)
 	}))
 }
 

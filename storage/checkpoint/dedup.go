@@ -126,7 +126,8 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 		}
 	}
 
-	if f.dedupRead.Swap(false) || s.read > 0 {
+	wasRead := f.dedupRead.Swap(false)
+	if wasRead || s.read > 0 {
 		defer f.DropPages()
 	}
 

@@ -38,7 +38,7 @@ type groupReader struct {
 // spent reports whether the read has reached one of its limits on rows, bytes or time.
 func (g *groupReader) spent() bool {
 	limitReached := g.left.Rows <= 0 || g.left.Bytes <= 0 || g.left.SkipBytes <= 0
-	return limitReached || g.read.MaxTime > 0 && time.Since(g.began) > g.read.MaxTime
+	return limitReached || (g.read.MaxTime > 0 && time.Since(g.began) > g.read.MaxTime)
 }
 
 // scan visits the rows of the queue's ready messages, starting at the position `from` and stopping before the group
@@ -64,7 +64,8 @@ func groupStart(q uint32, hash uint64) []byte {
 // take appends a message to rows, unless it is deleted, purged, corrupt or reported by g.read.Removed. When a limit
 // ends the read of this group, it sets rows.Next to where the next read resumes.
 func (g *groupReader) take(rows *queue.GroupRows, at queue.ReadyPlace, key, value []byte, size int) error {
-	if value != nil && (len(rows.Rows) == g.read.Each || len(rows.Rows) > 0 && g.left.Bytes <= 0) {
+	full := len(rows.Rows) == g.read.Each || (len(rows.Rows) > 0 && g.left.Bytes <= 0)
+	if value != nil && full {
 		rows.Next = at
 		return nil
 	}

@@ -85,7 +85,8 @@ func cutZoneVariable(words []string) (zone string, rest []string, found bool) {
 // resemblesField reports whether the word in the place of the time zone is a weekday or a year.
 func resemblesField(word string) bool {
 	_, err := parser.Parse("* * * * " + word)
-	return err == nil && word[0] != '+' || strings.ContainsAny(word[:1], "*?0123456789")
+	isWeekday := err == nil && word[0] != '+'
+	return isWeekday || strings.ContainsAny(word[:1], "*?0123456789")
 }
 
 // respellEvery converts the words after "every".

@@ -32,16 +32,17 @@ type tableRow struct {
 func (s *salvage) row(table int, key, value []byte) error {
 	switch {
 	case table == schema.Messages:
-		if row, err := schema.DecodeMessage(key, value); err == nil && !s.message(key, &row) {
-			return nil
-		} else if err == nil {
+		if row, err := schema.DecodeMessage(key, value); err == nil {
+			if !s.message(key, &row) {
+				return nil
+			}
 			key = correctKey(key, &row)
 		}
 	case table == schema.Bodies && !s.bodies.keepsBody(key, value):
 		return nil
 	case table == schema.Times && s.rebuildsTimes():
 		return nil
-	case table == schema.IDs || table == schema.Meta && bytes.Equal(key, schema.IDsKey):
+	case table == schema.IDs || (table == schema.Meta && bytes.Equal(key, schema.IDsKey)):
 		return nil // the next start makes them from the messages that are left
 	case table == schema.Keys || table == schema.Holds:
 		return nil // see rebuildKey and rebuildHold
@@ -72,7 +73,8 @@ func (s *salvage) message(key []byte, row *queue.Row) bool {
 	}
 	lane := schema.LaneOf(key)
 	for _, k := range schema.TimeKeys(row) {
-		if s.rebuildsTimes() && (lane == queue.LaneDelayed || lane == queue.LaneReady && k.Kind == queue.TimeExpire) {
+		pending := lane == queue.LaneDelayed || (lane == queue.LaneReady && k.Kind == queue.TimeExpire)
+		if s.rebuildsTimes() && pending {
 			s.put(schema.Times, schema.TimeKey(k), schema.AppendTime(nil, row))
 		}
 	}

@@ -96,7 +96,7 @@ func (s *blockStats) add(block []byte, sign int64) {
 func validBlock(entries, last []byte) (corrupt uint64, ok bool) {
 	var previous []byte
 	for e := entry(entries); len(e) > 0; e = e[e.size():] {
-		if !e.wellFormed() || previous != nil && bytes.Compare(previous, e.key()) >= 0 {
+		if !e.wellFormed() || (previous != nil && bytes.Compare(previous, e.key()) >= 0) {
 			return 0, false
 		}
 		if e.kind() == kindCorrupt {

@@ -359,7 +359,7 @@ func (t *tally) compare(packedRows bool) []string {
 		case prefix[0] == prefixCount && t.losses[prefix[1]].rows+t.losses[prefix[1]].blocks > 0: // reported as ErrRowsLost
 		case g.rows.count != g.record.count:
 			wrong = append(wrong, fmt.Sprintf("%s: found %d rows, but %d are recorded", t.name(prefix), g.rows.count, g.record.count))
-		case g.rows != g.record || prefix[0] == prefixBlock && g.listed != g.rows.count:
+		case g.rows != g.record || (prefix[0] == prefixBlock && g.listed != g.rows.count):
 			wrong = append(wrong, fmt.Sprintf("%s: its %d rows differ from those that were written", t.name(prefix), g.rows.count))
 		}
 	}

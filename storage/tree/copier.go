@@ -107,8 +107,11 @@ func (c *copier) plainBatch(b *bbolt.Bucket, cur *cursor) (more bool, err error)
 	b.FillPercent = 1
 	for end := c.done + copyBatch; err == nil; err = cur.next() {
 		key, stored, ok := cur.row()
-		if !ok || c.done >= end && !isSpacer(c.v.tables, key) { // without its spacers, the next batch would rewrite a huge row
-			return ok, nil
+		if !ok {
+			return false, nil
+		}
+		if c.done >= end && !isSpacer(c.v.tables, key) { // without its spacers, the next batch would rewrite a huge row
+			return true, nil
 		}
 
 		size := int64(elementLen + len(key) + len(stored))
@@ -203,17 +206,19 @@ func (c *copier) copyRuns(from *packedTable) (err error) {
 //
 // Blocks are read twice, by plainBatch and here, so each pass adds half of their size to the progress, c.done.
 func (c *copier) runBatch(p *packedTx, scan *packedScan) error {
-	p.changed = true
+	p.changed = true // makes the commit store the manifest
 	w := p.newRunWriter(0)
+	end := c.done + copyBatch/2
 
-	for end := c.done + copyBatch/2; c.done < end && len(scan.heads) > 0; {
+	for c.done < end && len(scan.heads) > 0 {
 		e := scan.heads[0].entry
 		if e.live() && !p.deferred {
 			if err := w.write(e); err != nil {
 				return err
 			}
 			if p.counted() {
-				p.count(e.key()).count++
+				group := p.count(e.key())
+				group.count++
 			}
 		}
 

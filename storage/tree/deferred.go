@@ -230,7 +230,7 @@ func (t *Tree) removeDeleted(due func(marks, rows uint64) bool) (more bool, err 
 		if errors.Is(err, syscall.ENOSPC) { // a single leaf may still fit, and frees pages for the next ones
 			removed, ended, err = t.forceSweep(table, 1)
 		}
-		if _, corrupt := errors.AsType[*CorruptError](err); corrupt || ended && !removed {
+		if _, corrupt := errors.AsType[*CorruptError](err); corrupt || (ended && !removed) {
 			futile.ends++
 		} else if removed && err == nil {
 			futile.ends = 0

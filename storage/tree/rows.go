@@ -113,10 +113,14 @@ func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
 		return nil, false, err
 	}
 
-	if p == nil || p.deferred && !p.marked(key) {
+	if p == nil {
 		return x.getPlain()
-	} else if p.deferred {
-		return nil, false, nil
+	}
+	if p.deferred {
+		if p.marked(key) {
+			return nil, false, nil
+		}
+		return x.getPlain()
 	}
 
 	e, corrupt, err := p.find(key)

@@ -44,9 +44,17 @@ func (c *runCursor) seek(key []byte) error {
 // needsSearch reports whether a seek to key must search the pages: it is the first, goes backward, or leaves the
 // current block.
 func (c *runCursor) needsSearch(key []byte) bool {
-	ahead := c.previous != nil && bytes.Compare(key, c.previous) > 0 ||
-		c.previous == nil && len(c.sought) > 0 && bytes.Compare(key, c.sought[runPrefixLen:]) >= 0
-	return !ahead || c.entry != nil && bytes.Compare(key, c.entry.key()) > 0 && bytes.Compare(key, c.stored[runPrefixLen:]) > 0
+	ahead := false
+	if c.previous != nil {
+		ahead = bytes.Compare(key, c.previous) > 0
+	} else if len(c.sought) > 0 {
+		ahead = bytes.Compare(key, c.sought[runPrefixLen:]) >= 0
+	}
+	if !ahead {
+		return true
+	}
+
+	return c.entry != nil && bytes.Compare(key, c.entry.key()) > 0 && bytes.Compare(key, c.stored[runPrefixLen:]) > 0
 }
 
 // search goes to the first block whose last key is not below key.
@@ -63,8 +71,11 @@ func (c *runCursor) search(key []byte) error {
 	if l.i == l.page.count {
 		err = c.pages.nextLeaf()
 	}
-	if err := c.load(err); err != nil || l.i == 0 || c.entry != nil && bytes.Compare(c.entry.key(), key) <= 0 {
+	if err := c.load(err); err != nil {
 		return err
+	}
+	if l.i == 0 || (c.entry != nil && bytes.Compare(c.entry.key(), key) <= 0) {
+		return nil
 	}
 
 	// The entry could be in the block to the left, if corruption has lowered that block's key.
@@ -160,7 +171,7 @@ func (m *merger) settle() {
 	i := 0
 	for key := c.entry.key(); i+1 < len(heads); i++ {
 		next := heads[i+1]
-		if order := bytes.Compare(key, next.entry.key()); order < 0 || order == 0 && c.age > next.age {
+		if order := bytes.Compare(key, next.entry.key()); order < 0 || (order == 0 && c.age > next.age) {
 			break
 		}
 		heads[i] = next

@@ -75,8 +75,9 @@ func (s *salvage) byHeaders(value []byte) bool {
 
 // add keeps an entry with a verified header, unless it is out of order.
 func (s *salvage) add(e entry) bool {
+	outOfOrder := s.previous != nil && bytes.Compare(s.previous, e.key()) >= 0
 	switch {
-	case s.previous != nil && bytes.Compare(s.previous, e.key()) >= 0 || bytes.Compare(e.key(), s.last) > 0:
+	case outOfOrder || bytes.Compare(e.key(), s.last) > 0:
 		return false
 	case e.kind() == kindTombstone:
 		s.entries = appendTombstone(s.entries, e.key())
@@ -148,7 +149,7 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 	for ; err == nil; err = v.cur.next() {
 		key, stored, ok := v.cur.row()
 		value, _, intact := verifyValue(key, stored)
-		if !ok || intact && !bytes.HasPrefix(key, prefix) {
+		if !ok || (intact && !bytes.HasPrefix(key, prefix)) {
 			return m, nil
 		}
 

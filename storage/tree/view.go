@@ -196,7 +196,10 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 			break
 		}
 
-		if isSpacer(v.tables, key) || len(key) > v.tables[table].GroupLen && p.hides(key[1:]) {
+		if isSpacer(v.tables, key) {
+			continue
+		}
+		if len(key) > v.tables[table].GroupLen && p.hides(key[1:]) {
 			continue
 		}
 		if err = packed.until(key[1:], yield); err != nil {

@@ -23,7 +23,7 @@ type Place struct {
 
 // Before reports whether p lies before q.
 func (p Place) Before(q Place) bool {
-	return p.Segment < q.Segment || p.Segment == q.Segment && p.Offset < q.Offset
+	return p.Segment < q.Segment || (p.Segment == q.Segment && p.Offset < q.Offset)
 }
 
 // Record is a record read from the log. Head and Body are valid only until the next record is read.

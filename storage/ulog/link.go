@@ -107,7 +107,7 @@ var errBeforeTree = errors.New("log ends before the position of the tree")
 func (w *scan) checkReaches(s *segment, offset int64) error {
 	w.in.reset(s.file, s.size)
 	_, f, err := w.in.find(segmentHeaderLen, s.state, w.after.LSN)
-	if errors.Is(err, io.EOF) || err == nil && f.position() != w.after {
+	if errors.Is(err, io.EOF) || (err == nil && f.position() != w.after) {
 		return w.corrupt(s.path, offset, errBeforeTree)
 	}
 	return err

@@ -91,7 +91,7 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) erro
 	}
 
 	// A segment is begun only when the one before it is finished and synced, so then all of it must be there.
-	if started || e.LSN <= e.Highest || w.known && w.pos.LSN < w.after.LSN {
+	if started || e.LSN <= e.Highest || (w.known && w.pos.LSN < w.after.LSN) {
 		return e
 	}
 	if i == 0 && w.pos == w.after && offset > firstRecordOffset {
@@ -142,7 +142,9 @@ func (w *scan) scanRest(i int, offset int64, e *CorruptError) (t tornTail, start
 				t.found = true
 			case kindStart:
 				e.Highest = max(e.Highest, f.lsn)
-				started = started || j > i && at == segmentHeaderLen
+				if j > i && at == segmentHeaderLen {
+					started = true
+				}
 			case kindSeal:
 				e.Highest = max(e.Highest, f.lsn)
 			}
