@@ -104,6 +104,9 @@ func TestNewerFormatIsRefused(t *testing.T) {
 	_, _, _, err := recoverLog(fs, ulog.Position{}, ulog.Place{})
 	want := "written by a newer qserver (format 2; this version reads up to 1)"
 	if !errors.Is(err, ulog.ErrNewerFormat) || !strings.Contains(fmt.Sprint(err), want) {
-		t.Errorf("got %v, want %q", err, want)
+		t.Errorf("opening a segment of format 2: got %v, want %q", err, want)
+	}
+	if _, corrupt := errors.AsType[*ulog.CorruptError](err); corrupt {
+		t.Errorf("opening a segment of format 2: got the CorruptError %q, want an error that invites no repair", err)
 	}
 }
