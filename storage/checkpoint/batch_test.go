@@ -301,8 +301,17 @@ func TestBatchesHaveTheDeadLetters(t *testing.T) {
 			for _, row := range got.Rows {
 				k := checkpoint.Place{Order: row.Died, ID: row.ID}
 				m := want[k]
-				if m == nil || m.Queue != num || m.group != row.More.Group || !bytes.Equal(m.Body, row.Body) || row.Deliveries != 3 || k.Order <= last.Order {
-					t.Fatalf("dead letter %+v after %v: want %+v", row, last, m)
+				if m == nil || m.Queue != num {
+					t.Fatalf("queue %d has the dead letter %+v, want none at %v", num, row, k)
+				}
+				if m.group != row.More.Group || !bytes.Equal(m.Body, row.Body) {
+					t.Fatalf("dead letter %d has group %d and body %q, want %d and %q", row.ID, row.More.Group, row.Body, m.group, m.Body)
+				}
+				if row.Deliveries != 3 {
+					t.Fatalf("dead letter %d has %d deliveries, want 3", row.ID, row.Deliveries)
+				}
+				if k.Order <= last.Order {
+					t.Fatalf("dead letter %v follows %v, want ascending order", k, last)
 				}
 				last = k
 				delete(want, k)
@@ -402,8 +411,15 @@ func TestFind(t *testing.T) {
 				if err != nil || found != want {
 					t.Fatalf("older %v: message %d of queue %d: %v, %v; want %v", older, id, num, found, err, want)
 				}
-				if want && (row.ID != id || !bytes.Equal(row.Body, m.Body) || (lane == queue.LaneDead) != (m.Died != 0) || (lane == queue.LaneDelayed) != (m.Due != 0)) {
-					t.Errorf("older %v: message %d: %+v in lane %d, want %+v", older, id, row, lane, m)
+				if !want {
+					continue
+				}
+				if row.ID != id || !bytes.Equal(row.Body, m.Body) {
+					t.Errorf("older %v: message %d: got %+v, want %+v", older, id, row, m)
+				}
+				dead, delayed := m.Died != 0, m.Due != 0
+				if (lane == queue.LaneDead) != dead || (lane == queue.LaneDelayed) != delayed {
+					t.Errorf("older %v: message %d is in lane %d, want dead: %v, delayed: %v", older, id, lane, dead, delayed)
 				}
 			}
 		}

@@ -126,7 +126,7 @@ func FuzzNext(f *testing.F) {
 				return
 			}
 			if !next.After(at) {
-				t.Fatalf("%q after %s: %s", line, at.UTC(), next)
+				t.Fatalf("%q after %s: %s; want a later time", line, at.UTC(), next)
 			}
 			at = next
 		}

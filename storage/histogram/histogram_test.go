@@ -30,7 +30,7 @@ func TestBuckets(t *testing.T) {
 	shared.Add(-time.Second, 1) // a clock that was set back
 	shared.Add(48*time.Hour, 2)
 	if c := shared.Counts(); c.Buckets[0] != 1 || c.Buckets[histogram.Buckets-1] != 2 || c.Sum != 4*24*3600-1 {
-		t.Errorf("got %+v", c)
+		t.Errorf("after -1s and twice 48h: got %+v, want 1 in the first bucket, 2 in the last and sum %d", c, 4*24*3600-1)
 	}
 }
 

@@ -93,8 +93,11 @@ func TestRowsRoundTrip(t *testing.T) {
 		}
 		for _, k := range schema.TimeKeys(&m.row) {
 			got, err := schema.DecodeTime(schema.TimeKey(k), schema.AppendTime(nil, &m.row))
-			if err != nil || got.TimeKey != k || got.Stamp != m.row.Stamp() || got.Due != m.row.Due || got.Size != m.row.Size {
-				t.Errorf("%s: time row %+v, %v", m.name, got, err)
+			if err != nil || got.TimeKey != k {
+				t.Errorf("%s: time row has key %+v, %v, want %+v", m.name, got.TimeKey, err, k)
+			}
+			if got.Stamp != m.row.Stamp() || got.Due != m.row.Due || got.Size != m.row.Size {
+				t.Errorf("%s: time row %+v, want stamp %d, due %d, size %d", m.name, got, m.row.Stamp(), m.row.Due, m.row.Size)
 			}
 		}
 	}
@@ -112,7 +115,7 @@ func TestDeadLettersLieInTheOrderOfTheirDeath(t *testing.T) {
 		t.Error("the second lies before the first")
 	}
 	if keys := schema.TimeKeys(&first); len(keys) > 0 {
-		t.Errorf("it has the times %v", keys)
+		t.Errorf("it has the times %v; want none", keys)
 	}
 }
 

@@ -101,12 +101,12 @@ func TestAppendDecode(t *testing.T) {
 		}
 	}
 	if b := Append(nil, &Values{}); len(b) != 0 {
-		t.Errorf("no values are %x", b)
+		t.Errorf("no values are %x; want no bytes", b)
 	}
 	for name, b := range map[string]string{"unknown tag": "\x1f\x00", "tags out of order": "\x02\x01\x01\x01", "a tag twice": "\x01\x01\x01\x01",
 		"backoff from 0": "\x20\x03\x02\x00\x05", "number over 32 bits": "\x05\xff\xff\xff\xff\x1f"} {
 		if v, err := Decode([]byte(b)); err == nil {
-			t.Errorf("%s: read as %+v", name, v)
+			t.Errorf("%s: read as %+v; want an error", name, v)
 		}
 	}
 }

@@ -270,7 +270,7 @@ func TestDuplicateMetaPage(t *testing.T) {
 		}
 		report, err := tree.Check(s.path, tree.Options{Tables: tables}, nil, nil)
 		if err != nil || len(report.Problems) != 1 || report.Problems[0].Offset != int64(to*damagePage) {
-			t.Errorf("page %d is overwritten: got %v, %v", to, report.Problems, err)
+			t.Errorf("page %d is overwritten: got %v, %v; want one problem at offset %d", to, report.Problems, err, to*damagePage)
 		}
 		for _, read := range []bool{true, false} {
 			if _, err := s.judge(t, b, read); err != nil {
@@ -333,7 +333,7 @@ func TestCuts(t *testing.T) {
 				continue
 			}
 			if v, err := s.judge(t, s.bytes[:size], true); err != nil || v != refused {
-				t.Fatalf("cut at %d: %q, %v", size, v, err)
+				t.Fatalf("cut at %d: %q, %v; want %q", size, v, err, refused)
 			}
 		}
 	}

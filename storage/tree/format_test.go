@@ -147,7 +147,7 @@ func TestWrongArguments(t *testing.T) {
 			"put of a long key":  x.Put(queues, make([]byte, 32768), nil),
 		} {
 			if err == nil || isDamage(err) {
-				t.Errorf("%s: got %v", what, err)
+				t.Errorf("%s: got %v; want an error other than corruption", what, err)
 			}
 		}
 		return nil
@@ -251,7 +251,7 @@ func TestPanicOfCallback(t *testing.T) {
 		func() {
 			defer func() {
 				if r := recover(); r != "mine" && what != "nil" || r == nil {
-					t.Errorf("%s: recovered %v", what, r)
+					t.Errorf("%s: recovered %v; want the callback's own panic", what, r)
 				}
 			}()
 			f()

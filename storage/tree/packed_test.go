@@ -229,8 +229,13 @@ func TestCorruptRunsAreNoticed(t *testing.T) {
 			}
 			err = errors.Join(churn(tr), tr.Close())
 		}
-		if got, corrupt := salvaged(t, s.path); err != nil && !isDamage(err) || !corrupt && (err != nil || !maps.Equal(got, s.rows)) {
-			t.Fatalf("check found %d of %d rows; problems: %v; %v\n%s", len(got), len(s.rows), corrupt, err, firstDifference(s.bytes, b))
+		if err != nil && !isDamage(err) {
+			t.Fatalf("using the damaged tree: %v, want success or corruption\n%s", err, firstDifference(s.bytes, b))
+		}
+		got, corrupt := salvaged(t, s.path)
+		if !corrupt && (err != nil || !maps.Equal(got, s.rows)) {
+			t.Fatalf("check found no problem and %d rows after error %v, want the original %d and no error\n%s",
+				len(got), err, len(s.rows), firstDifference(s.bytes, b))
 		}
 	}
 }

@@ -161,9 +161,14 @@ func TestCopyAfterLostRows(t *testing.T) {
 func wantSoundCopy(t *testing.T, path string, want model, lost bool) {
 	t.Helper()
 	report, err := tree.Check(path, tree.Options{Tables: tables}, nil, nil)
+	must(t, err)
+	got, corrupt := salvaged(t, path)
+	if !maps.Equal(got, want) {
+		t.Fatalf("the copy's %d rows differ from the %d wanted; problems: %v", len(got), len(want), report.Problems)
+	}
 	recorded := len(report.Problems) == 1 && errors.Is(report.Problems[0], tree.ErrRowsLost)
-	if got, corrupt := salvaged(t, path); err != nil || !maps.Equal(got, want) || (lost || corrupt) && !recorded {
-		t.Fatalf("the copy has %d of %d rows and problems %v, %v", len(got), len(want), report.Problems, err)
+	if (lost || corrupt) && !recorded {
+		t.Fatalf("the copy has the problems %v, want only ErrRowsLost", report.Problems)
 	}
 }
 

@@ -35,7 +35,7 @@ func filled(t *testing.T, path string) model {
 	}
 	m, err := content(tr)
 	if err != nil || len(m) != 500 {
-		t.Fatalf("%d rows, %v", len(m), err)
+		t.Fatalf("%d rows, %v; want 500 rows", len(m), err)
 	}
 	if err := tr.Close(); err != nil {
 		t.Fatal(err)
@@ -70,13 +70,21 @@ func TestDefrag(t *testing.T) {
 			t.Errorf("progress: %d of %d", done, total)
 		}
 	})
-	info, statErr := os.Stat(path)
-	if err != nil || statErr != nil || after*5 > before || info.Size() != after || calls == 0 {
-		t.Errorf("from %d to %d bytes, %d calls, %v, %v", before, after, calls, err, statErr)
+	must(t, err)
+	info, err := os.Stat(path)
+	must(t, err)
+	if after*5 > before {
+		t.Errorf("Defrag went from %d to %d bytes, want at most a fifth", before, after)
+	}
+	if info.Size() != after {
+		t.Errorf("the file has %d bytes, want the %d that Defrag reported", info.Size(), after)
+	}
+	if calls == 0 {
+		t.Error("Defrag reported no progress")
 	}
 	checkFile(t, path, m)
 	if _, _, err := tree.Defrag(filepath.Join(t.TempDir(), "none"), tree.Options{}, nil); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("no file: %v", err)
+		t.Errorf("no file: %v; want ErrNotExist", err)
 	}
 }
 
@@ -99,7 +107,7 @@ func TestShrinkBesideViews(t *testing.T) {
 			})
 		})
 		if err != nil || n != len(m) {
-			t.Errorf("the view saw %d rows, %v", n, err)
+			t.Errorf("the view saw %d rows, %v; want %d rows", n, err, len(m))
 		}
 	})
 	<-inside
@@ -191,7 +199,7 @@ func TestShrinkKilled(t *testing.T) {
 		}
 		put(t, tr, 3, 0, 10, "v")
 		if files, err := filepath.Glob(path + "*"); err != nil || len(files) != 1 {
-			t.Errorf("step %d leaves %q, %v", step, files, err)
+			t.Errorf("step %d leaves %q, %v; want only the tree", step, files, err)
 		}
 	}
 }
@@ -243,7 +251,7 @@ func TestCopies(t *testing.T) {
 		t.Errorf("the verified copy has %d bytes and mode %v, %v", small.Size(), small.Mode(), err)
 	}
 	if err := tr.CopyFile(filepath.Join(dir, "none", "copy")); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("a copy to nowhere: %v", err)
+		t.Errorf("a copy to nowhere: %v; want ErrNotExist", err)
 	}
 }
 
@@ -266,6 +274,6 @@ func TestCopyOfDamage(t *testing.T) {
 		}
 	}
 	if files, err := filepath.Glob(path + "*"); err != nil || len(files) != 1 {
-		t.Errorf("left: %q, %v", files, err)
+		t.Errorf("left: %q, %v; want only the tree", files, err)
 	}
 }

@@ -78,7 +78,7 @@ func TestHugeRowsAreWrittenOnce(t *testing.T) {
 	must(t, err)
 	for n := range rows {
 		if has := bytes.Contains(file, append(key(1, n), "\xff\xffspacer"...)); has != (n == 3 || n > 4) {
-			t.Errorf("row %d has spacers: %v", n, has)
+			t.Errorf("row %d has spacers: %v; want %v", n, has, !has)
 		}
 	}
 }
@@ -92,6 +92,6 @@ func TestShrinkWritesHugeRowsOnce(t *testing.T) {
 	}
 	must(t, tr.Shrink())
 	if size, used := tr.Size(); size-used > 1<<20 {
-		t.Errorf("%d of %d bytes are used", used, size)
+		t.Errorf("%d of %d bytes are used; want at most 1 MiB free", used, size)
 	}
 }

@@ -22,7 +22,7 @@ func withDeletedHead(t *testing.T) (tr *tree.Tree, path string) {
 		must(t, changeRows(tr, numbers, discard), finishMerges(tr))
 	}
 	if stats := tr.RunStats(messages); stats.Tombstones != deletedRows {
-		t.Fatalf("the tree has %+v", stats)
+		t.Fatalf("the tree has %+v; want %d tombstones", stats, deletedRows)
 	}
 	return tr, path
 }
@@ -56,7 +56,7 @@ func TestShrinkLeavesOnlyLiveRows(t *testing.T) {
 		t.Errorf("the tree has %+v", got)
 	}
 	if _, after := tr.Size(); before-after < deletedRows*100 {
-		t.Errorf("only %d bytes were freed", before-after)
+		t.Errorf("only %d bytes were freed; want at least %d", before-after, deletedRows*100)
 	}
 	must(t, tr.Close())
 	checkFile(t, path, rows)

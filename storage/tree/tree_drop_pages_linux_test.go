@@ -48,6 +48,6 @@ func TestDropPages(t *testing.T) {
 		t.Errorf("of a file of %d bytes: %d bytes mapped before, %d after", size, before, after)
 	}
 	if rows, err := content(tr); err != nil || len(rows) != 4*4096 {
-		t.Errorf("after it: %d rows, %v", len(rows), err)
+		t.Errorf("after it: %d rows, %v; want %d rows", len(rows), err, 4*4096)
 	}
 }

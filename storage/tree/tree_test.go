@@ -100,7 +100,7 @@ func TestPutGetScanDelete(t *testing.T) {
 	var keys []string
 	err = tr.View(func(v *tree.View) error {
 		if value, found, err := v.Get(messages, key(2, 200)); err != nil || !found || string(value) != "other" {
-			t.Errorf("get: %q, %v, %v", value, found, err)
+			t.Errorf("get: %q, %v, %v; want %q", value, found, err, "other")
 		}
 		if _, found, err := v.Get(messages, key(0, 5)); err != nil || found {
 			t.Errorf("get of a deleted row: %v, %v", found, err)

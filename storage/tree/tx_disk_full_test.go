@@ -48,13 +48,13 @@ func TestFullDisk(t *testing.T) {
 		t.Log("the failed update left no blocks")
 	}
 	if err := tr.CopyFile(filepath.Join(dir, "copy")); err != nil && !errors.Is(err, syscall.ENOSPC) {
-		t.Errorf("copy: %v", err)
+		t.Errorf("copy: %v; want nil or ENOSPC", err)
 	}
 	if err := tr.Shrink(); err != nil && !errors.Is(err, syscall.ENOSPC) {
-		t.Errorf("shrink: %v", err)
+		t.Errorf("shrink: %v; want nil or ENOSPC", err)
 	}
 	if m, err = content(tr); err != nil || len(m) != 200 {
-		t.Errorf("at the end: %d rows, %v", len(m), err)
+		t.Errorf("at the end: %d rows, %v; want 200 rows", len(m), err)
 	}
 	if err := tr.Close(); err != nil {
 		t.Fatal(err)

@@ -91,7 +91,7 @@ func TestCheckSuspectsLossInOldLog(t *testing.T) {
 			remove(t, fs, name(10))
 		}
 		if rec, err := ulog.Check(crashDir, fs, ulog.Position{}, ulog.Place{}, nil); err != nil || rec.NoSuccessor != lost {
-			t.Errorf("last segment lost: %v; got %+v, %v", lost, rec, err)
+			t.Errorf("last segment lost: %v; got %+v, %v; want NoSuccessor %v", lost, rec, err, lost)
 		}
 	}
 }

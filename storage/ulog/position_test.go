@@ -53,7 +53,7 @@ func TestPlaceOf(t *testing.T) {
 		}
 		rec, err := r.Next()
 		if err != nil || rec.LSN != lsn+1 {
-			t.Fatalf("reader after %d: %+v, %v", lsn, rec, err)
+			t.Fatalf("reader after %d: %+v, %v; want LSN %d", lsn, rec, err, lsn+1)
 		}
 		if err := r.Close(); err != nil {
 			t.Fatal(err)
