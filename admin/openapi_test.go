@@ -170,6 +170,13 @@ func TestDescription(t *testing.T) {
 	if !strings.Contains(uncounted.Body.String(), `"partial":true`) {
 		t.Errorf("uncounted retries are not marked as partial: %s", uncounted.Body)
 	}
+	ask(200, "POST /api/v1/queues/sms/messages", `{"body": "no retry", "delay": "1h"}`)
+	uncounted = httptest.NewRecorder()
+	api.New(api.Options{Store: struct{ api.Store }{st}}).ServeHTTP(uncounted, httptest.NewRequest("GET", "/api/v1/queues/sms", nil))
+	d.Check("GET", "/api/v1/queues/sms", uncounted.Code, "application/json", uncounted.Body.Bytes())
+	if !strings.Contains(uncounted.Body.String(), `"retrying_partial":true`) {
+		t.Errorf("a queue with uncounted retries: got %s, want retrying_partial", uncounted.Body)
+	}
 	for _, end := range []func(name []byte) error{
 		func(name []byte) error { return worker.AckSkipped(name, storage.Pick{}, nil) },
 		func(name []byte) error { return worker.AckFailed(name, storage.Pick{}, []byte("boom")) },

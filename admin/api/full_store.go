@@ -19,6 +19,7 @@ type fullStore interface {
 	PausedPatterns() []storage.PausedPattern
 	PausedQueue(name []byte) (storage.QueueStats, bool)
 	RetryGroups(name []byte) (groups []storage.RetryGroup, complete bool)
+	TracksAllRetries(name []byte) bool
 	FailureGroups() []storage.FailureGroup
 	MessageGroups(name []byte, limit int) (groups []storage.MessageGroup, complete bool, err error)
 	MessageInGroup(name []byte, group string, id uint64, most int) (storage.Message, error)
@@ -94,6 +95,11 @@ func (s partialStore) PausedQueue(name []byte) (storage.QueueStats, bool) {
 		return st.PausedQueue(name)
 	}
 	return storage.QueueStats{}, false
+}
+
+func (s partialStore) TracksAllRetries(name []byte) bool {
+	_, complete := s.RetryGroups(name)
+	return complete
 }
 
 func (s partialStore) RetryGroups(name []byte) ([]storage.RetryGroup, bool) {

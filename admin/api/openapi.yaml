@@ -582,7 +582,7 @@ components:
         reserved: {type: integer}
         delayed: {type: integer}
         dead: {type: integer}
-        retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0"}
+        retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0. A lower bound if a queue has retrying_partial"}
         workers: {type: integer, description: "connections that hold or wait for a message, or took one in the last minute"}
         in_per_s: {type: number}
         out_per_s: {type: number}
@@ -616,7 +616,7 @@ components:
         held_ms: {type: integer, description: "age of the oldest reservation in a stuck queue"}
         groups_full: {type: boolean, description: "of a stuck queue, as in Queue"}
         held_groups: {type: integer, description: "of a stuck or held queue, as in Queue; of all queues if they cause a memory problem"}
-        retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0"}
+        retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0. A lower bound if a queue has retrying_partial"}
         failure_rate: {type: number, description: "of a failing queue, as in Queue"}
         handled_per_s: {type: number}
         handled_failures_total: {type: integer, description: "of a failing queue, as in Queue"}
@@ -657,6 +657,7 @@ components:
         paused: {$ref: "#/components/schemas/Paused"}
         problem: {enum: [no_worker, failing, class_failing, stuck, unsafe_acks, refused, corrupt, growing, expired_early, expired, overdue, held, paused, dead], description: "the first problem reported by /summary, if any"}
         retrying: {type: integer, description: "delayed messages with a failed attempt; omitted if 0"}
+        retrying_partial: {type: boolean, description: "retrying is a lower bound, as just after a start or with very many retries"}
         groups_full: {type: boolean, description: "all ready messages wait behind the limits of their groups"}
         held_groups: {type: integer, description: "ordered groups that wait for a retry; omitted if 0"}
         problem_text: {type: string, description: "for unsafe_acks and refused enqueues with noreply: what the client did"}

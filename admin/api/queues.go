@@ -72,6 +72,7 @@ func (h *Handler) queue(q *storage.QueueStats, state serverState) apitypes.Queue
 		Died:             q.Died,
 		ExpiredEarly:     q.ExpiredEarly,
 		Retrying:         q.Retrying,
+		RetryingPartial:  q.Delayed > q.Retrying && !full(h.Store).TracksAllRetries([]byte(q.Name)),
 		FailureRate:      rounded(q.FailureRate),
 		HandledPerS:      rounded(recent.Handled),
 		GroupsFull:       q.GroupsFull,

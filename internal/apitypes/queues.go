@@ -30,7 +30,8 @@ type Queue struct {
 	Died             int64   `json:"died_total"`
 	ExpiredEarly     int64   `json:"expired_early_total,omitempty"`
 	Retrying         int64   `json:"retrying,omitempty"`
-	GroupsFull       bool    `json:"groups_full,omitempty"` // all ready messages are blocked by their group limits
+	RetryingPartial  bool    `json:"retrying_partial,omitempty"` // Retrying is a lower bound
+	GroupsFull       bool    `json:"groups_full,omitempty"`      // all ready messages are blocked by their group limits
 	HeldGroups       int64   `json:"held_groups,omitempty"`
 	Paused           *Paused `json:"paused,omitempty"`
 	Problem          string  `json:"problem,omitempty"` // the kind of a Problem

@@ -132,7 +132,7 @@ func writeQueue(s cli.Screen, name string, a *queueReport) error {
 		row("groups", "%d ready, %s", q.Ready, wording.GroupsFull(q.HeldGroups))
 	}
 	if q.Retrying > 0 {
-		row("retries", "%d of the delayed messages; qserver retries lists their errors", q.Retrying)
+		row("retries", "%s of the delayed messages; qserver retries lists their errors", retriesText(&q))
 	}
 	if q.OldestMS > 0 {
 		row("oldest", "%s", wording.Age(q.OldestMS))

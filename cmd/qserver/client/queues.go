@@ -144,7 +144,7 @@ func queueTable(all []apitypes.Queue) *cli.Table {
 		row := []string{queueName(q.NameEscaped), fmt.Sprint(q.Ready), countText(q.Reserved), countText(q.Delayed), countText(q.Dead), wording.Age(q.OldestMS),
 			rateText(q.InPerS), rateText(q.OutPerS), countText(q.ConsumersWaiting + q.ConsumersWorking)}
 		if failures {
-			row = append(row, wording.Percent(q.FailureRate), countText(q.Retrying))
+			row = append(row, wording.Percent(q.FailureRate), retriesText(q))
 		}
 		trouble, style := troubleOf(q)
 		t.Row(append(row, trouble)...)
@@ -162,4 +162,11 @@ func writeLines(w io.Writer, rows []json.RawMessage) error {
 		}
 	}
 	return nil
+}
+
+func retriesText(q *apitypes.Queue) string {
+	if q.RetryingPartial {
+		return lowerBound(q.Retrying, true)
+	}
+	return countText(q.Retrying)
 }
