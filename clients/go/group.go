@@ -10,8 +10,6 @@ import (
 	"unicode/utf8"
 )
 
-// The Client's methods are safe for concurrent use and need no lock: its pool does its own locking.
-
 const (
 	maxName    = 128 // bytes of a group name or job key
 	namePrefix = 23  // characters of a longer name that are kept before its hash

@@ -8,8 +8,6 @@ import (
 	"strings"
 )
 
-// The Client's methods are safe for concurrent use and need no lock: its pool does its own locking.
-
 // Counts is the number of a queue's messages in each state.
 type Counts struct{ Ready, Reserved, Delayed, Dead int64 }
 
@@ -20,6 +18,7 @@ func (c *Client) Counts(ctx context.Context, queue string) (Counts, error) {
 	if err != nil {
 		return n, err
 	}
+
 	var r response
 	err = c.retryAsProducer(ctx, func(cn *conn) (err error) {
 		r, err = cn.roundTrip(ctx, req)

@@ -30,6 +30,7 @@ func (c *config) newRequest(verb, queue, flags string, body []byte, options ...s
 	if err != nil {
 		return request{}, err
 	}
+
 	// The flag L can hold longer options than the key, but splits them at commas. So the options up to the last one
 	// with a comma go in the key.
 	inKey := 0
@@ -41,10 +42,12 @@ func (c *config) newRequest(verb, queue, flags string, body []byte, options ...s
 			inKey = i + 1
 		}
 	}
+
 	key := strings.Join(slices.Concat([]string{queue}, options[:inKey]), "/")
 	if len(key) > maxKey {
 		return request{}, invalid("names and options that contain commas are limited to %d bytes in total", maxKey)
 	}
+
 	r := request{line: verb + " " + key, body: body, hasBody: verb == "ms"}
 	if r.hasBody {
 		r.line += " " + strconv.Itoa(len(body))

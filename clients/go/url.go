@@ -37,6 +37,7 @@ func parseURL(raw string) (*config, error) {
 		c.hosts = []string{raw}
 		return c, nil
 	}
+
 	if scheme, rest, ok := strings.Cut(raw, "://"); ok {
 		if scheme != "qserver" && scheme != "qservers" {
 			return nil, errors.New("the scheme must be qserver or qservers")
@@ -44,17 +45,20 @@ func parseURL(raw string) (*config, error) {
 		raw = rest
 		c.secure = scheme == "qservers"
 	}
+
 	if _, err := url.PathUnescape(raw); err != nil {
 		return nil, errors.New("malformed percent-encoding; write % as %25")
 	}
 	if i := strings.IndexAny(raw, "/?"); i >= 0 && strings.Contains(raw[i:], "@") && !queryStart.MatchString(raw[i:]) {
 		return nil, errors.New("percent-encode any / or ? in the password, as %2F or %3F")
 	}
+
 	raw, query, _ := strings.Cut(raw, "?")
 	hosts, path, _ := strings.Cut(raw, "/")
 	if path != "" {
 		return nil, errors.New("a path such as /0 is not allowed")
 	}
+
 	if at := strings.LastIndexByte(hosts, '@'); at >= 0 {
 		user, password, _ := strings.Cut(hosts[:at], ":")
 		if user == "" || password == "" {
@@ -64,11 +68,13 @@ func parseURL(raw string) (*config, error) {
 		c.password = unescape(password)
 		hosts = hosts[at+1:]
 	}
+
 	for host := range strings.SplitSeq(hosts, ",") {
 		if err := c.addHost(unescape(host)); err != nil {
 			return nil, err
 		}
 	}
+
 	for option := range strings.FieldsFuncSeq(query, func(r rune) bool { return r == '&' }) {
 		name, value, _ := strings.Cut(option, "=")
 		if err := c.setOption(name, unescape(value)); err != nil {
@@ -118,6 +124,7 @@ func (c *config) setOption(name, value string) error {
 		c.prefix = value
 		return nil
 	}
+
 	if file, ok := map[string]*string{"ca": &c.ca, "cert": &c.cert, "key": &c.key}[name]; ok {
 		if value == "" {
 			return fmt.Errorf("%s must name a file", name)
@@ -126,6 +133,7 @@ func (c *config) setOption(name, value string) error {
 		c.secure = true
 		return nil
 	}
+
 	duration, ok := map[string]*time.Duration{"timeout": &c.timeout, "retry": &c.retry}[name]
 	if !ok {
 		return fmt.Errorf("unknown option %s; use ca, cert, key, timeout, retry or prefix", name)
@@ -151,6 +159,7 @@ func (c *config) loadTLS() (*tls.Config, error) {
 			return nil, fmt.Errorf("%s contains no PEM certificate", c.ca)
 		}
 	}
+
 	if c.cert != "" || c.key != "" {
 		pair, err := tls.LoadX509KeyPair(c.cert, cmp.Or(c.key, c.cert))
 		if err != nil {
