@@ -11,6 +11,7 @@ import (
 func TestAttemptHints(t *testing.T) {
 	const job = `{"job_class":"A","job_id":"j","arguments":[]}`
 	const unhinted = "1 succeeded, 0 failed, waited 0, ran 2"
+	const skipped = "0 succeeded, 0 failed, waited 0, ran 0"
 	for command, want := range map[string]string{
 		"md q C%d Prun_us=500000":                     "1 succeeded, 0 failed, waited 1.5, ran 0.5",
 		"md q C%d Pother,run_us=0":                    "1 succeeded, 0 failed, waited 2, ran 0",
@@ -19,8 +20,8 @@ func TestAttemptHints(t *testing.T) {
 		"md q C%d Prun_us=9000000":                    unhinted,
 		"md q C%d Prun_us=-1":                         unhinted,
 		"md q C%d Prun_us=18446744073709552":          unhinted,
-		"md q C%d Pskipped":                           "",
-		"md q C%d Prun_us=0,skipped=expired":          "",
+		"md q C%d Pskipped":                           skipped,
+		"md q C%d Prun_us=0,skipped=expired":          skipped,
 	} {
 		bubble(t, nil, func(t *testing.T, s *server) {
 			c := s.dial()
