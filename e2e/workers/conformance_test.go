@@ -41,6 +41,7 @@ var scenarios = slices.Concat([]scenario{
 	{name: "ack: refused", run: (*trial).refusedAck},
 	{name: "ack: SIGTERM before the next job", run: (*trial).stopBehindAck},
 	{name: "ack: empty queue", run: (*trial).ackInEmptyQueue},
+	{name: "ack: hurried", run: (*trial).hurriedAck, only: hurriesAcks},
 
 	{name: "SIGTERM in a job", run: func(c *trial) { c.stopInJob(false) }, basic: true},
 	{name: "SIGTERM to the group", run: func(c *trial) { c.stopInJob(true) }, needs: groupSignal},

@@ -175,10 +175,34 @@ func (c *trial) ackInEmptyQueue() {
 		}
 	})
 
-	// With this timeout, the worker cannot pass by giving up on the get.
-	c.work(workerOptions{url: "qserver://" + proxy.address + "?timeout=600"})
+	// With this timeout, the worker cannot pass by giving up on the get. The lease avoids a hurriedAck.
+	c.work(workerOptions{url: "qserver://" + proxy.address + "?timeout=600", lease: 1800})
 	job, finish := c.startJob()
 	empty.Store(true)
 	finish()
 	c.wantAcked("jobs", job)
+}
+
+// hurriesAcks reports whether a subject's acks time out after a third of the lease, on the connection of its gets.
+func hurriesAcks(s subject) bool { return s.name == "go" || s.name == "node" }
+
+// hurriedAck gives the ack less time than the URL's timeout. No get may travel with it: on a slow server, the worker
+// would abandon both, and the next job would use an attempt without running.
+func (c *trial) hurriedAck() {
+	c.serve()
+	var together atomic.Bool
+	proxy := c.proxy(func(response bool, chunk []byte) bool {
+		if !response && ackLine.Match(chunk) && getLine.Match(chunk) {
+			together.Store(true)
+		}
+		return true
+	})
+
+	c.put("jobs", "first")
+	c.work(workerOptions{url: "qserver://" + proxy.address + "?timeout=201", lease: 600})
+	c.wantAcked("jobs", "first")
+
+	if together.Load() {
+		c.Errorf("with a lease of 600 and a timeout of 201, a get went with the ack; want the ack alone")
+	}
 }

@@ -79,8 +79,11 @@ class Consumer {
    * @param {Outcome} outcome
    */
   async #conclude(job, outcome) {
+    // An abandoned get may cost a job an attempt, so none goes with an ack that #send ends before the URL's timeout.
+    const { lease, config } = this.#settings;
+    const patient = lease / 3 >= config.timeout;
     const wantsNext = this.#stoppedAt === Infinity && this.#failures === 0;
-    if (outcome === 'ack' && wantsNext) return this.#ackAndReserve(job);
+    if (outcome === 'ack' && wantsNext && patient) return this.#ackAndReserve(job);
 
     if (outcome === 'abandon') this.stop();
     else await this.#report(job, outcome);
