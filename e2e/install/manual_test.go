@@ -47,7 +47,7 @@ func TestInstallFromClone(t *testing.T) {
 	install := shell(source, blockWith(t, filepath.Join(source, "docs/install.md"), "go install"))
 	install.Env = append(install.Env, "GOBIN="+bin, "GOFLAGS="+os.Getenv("GOFLAGS")+" -trimpath") // -trimpath lets clones share the build cache
 	output(t, install)
-	example := blockWith(t, filepath.Join(source, "README.md"), "$ ")
+	example := blockWith(t, filepath.Join(source, "README.md"), "$ printf")
 	must(t, os.RemoveAll(source))
 
 	cmd := exec.Command(filepath.Join(bin, "qserver"), "-listen", harness.AnyPort, "-admin", harness.AnyPort)
