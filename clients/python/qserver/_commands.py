@@ -40,7 +40,9 @@ Command = bytes | Versioned
 
 def word(what: str, value: str, limit: int = MAX_KEY) -> str:
     if not _WORD.fullmatch(value) or len(value.encode()) > limit:
-        raise ValueError(f"invalid {what} {value!r}: expected 1 to {limit} bytes without slashes, spaces or control characters")
+        raise ValueError(
+            f"invalid {what} {value!r}: expected 1 to {limit} bytes without slashes, spaces or control characters"
+        )
     return value
 
 
@@ -54,10 +56,15 @@ def _name_option(option: str, value: str | int) -> str:
 
 
 def _group_options(message: GroupedMessage) -> list[str]:
-    options = [_name_option(option, value) for option, value in (("group", message.group), ("key", message.key)) if value is not None]
+    options = [
+        _name_option(option, value) for option,
+        value in (("group", message.group), ("key", message.key)) if value is not None
+    ]
     if message.group_limit is not None:
         if not re.fullmatch("[1-9][0-9]*|ordered|none", str(message.group_limit)):
-            raise ValueError(f"invalid group_limit {message.group_limit!r}: expected a positive integer, 'ordered' or 'none'")
+            raise ValueError(
+                f"invalid group_limit {message.group_limit!r}: expected a positive integer, 'ordered' or 'none'"
+            )
         options.append(f"group_limit={message.group_limit}")
     return options
 
@@ -75,11 +82,16 @@ def lease_seconds(lease: float) -> int:
 
 
 def _target(queue: str, options: list[str]) -> tuple[str, str]:
-    """Returns a key and an L flag. The flag has no length limit but cannot hold a comma, so options with one go in the key."""
+    """Returns a key and an L flag.
+
+    The flag has no length limit but cannot hold a comma, so options with one go in the key.
+    """
     split = max((i + 1 for i, option in enumerate(options) if "," in option), default=0)
     key = "/".join([word("queue name", queue), *options[:split]])
     if len(key.encode()) > MAX_KEY:
-        raise ValueError("the queue name and options exceed 250 bytes, which is the limit if an option contains a comma")
+        raise ValueError(
+            "the queue name and options exceed 250 bytes, which is the limit if an option contains a comma"
+        )
     return key, " L" + ",".join(options[split:]) if options[split:] else ""
 
 
@@ -90,17 +102,23 @@ def enqueue(queue: str, message: GroupedMessage, unique: bool, bulk: str = "") -
     body = message.body.encode() if isinstance(message.body, str) else message.body
     if not isinstance(body, (bytes, bytearray)):
         raise TypeError(f"the body must be bytes or str, not {type(body).__name__}")
+
     options = _group_options(message)
     if message.trace:
         options.append("trace=" + word("trace", message.trace, 128))
-    options.append("dedup=" + (os.urandom(16).hex() if message.dedup is None else word("dedup ID", str(message.dedup), 4096)))
-    delay, ttl = (span.total_seconds() if isinstance(span, timedelta) else span or 0 for span in (message.delay, message.ttl))
+    options.append(
+        "dedup=" + (os.urandom(16).hex() if message.dedup is None else word("dedup ID", str(message.dedup), 4096))
+    )
+    delay, ttl = (
+        span.total_seconds() if isinstance(span, timedelta) else span or 0 for span in (message.delay, message.ttl)
+    )
     if delay:
         options.append("delay=" + duration("delay", delay))
     if message.priority is not None:
         if not 0 <= message.priority < 2**32:
             raise ValueError("priority must be between 0 and 4294967295")
         options.append(f"pri={message.priority:d}")
+
     key, flags = _target(queue, options)
     if ttl:
         duration("ttl", ttl)
@@ -111,6 +129,7 @@ def enqueue(queue: str, message: GroupedMessage, unique: bool, bulk: str = "") -
         flags += " ME"
     if bulk and (message.group is not None or message.key is not None):
         flags += f" Pbulk={bulk}"
+
     return b"%b\r\n%b\r\n" % (f"ms {key} {len(body)} c{flags}".encode(), body)
 
 
@@ -133,6 +152,7 @@ def groups(queues: tuple[str, ...]) -> list[tuple[str, ...]]:
     """Splits queues into runs that one get can list."""
     if not queues:
         raise ValueError("at least one queue is required")
+
     runs: list[list[str]] = []
     used = 0
     for queue in queues:
@@ -158,7 +178,10 @@ def info(queues: Sequence[str], receipt: int) -> bytes:
 
 
 def addressed(command: Command, queue: str) -> Command:
-    """Replaces the queue name in one of the following commands about a job. Their options are in flags, so the name is the whole key."""
+    """Replaces the queue name in one of the following commands about a job.
+
+    Their options are in flags, so the name is the whole key.
+    """
     def replace(line: bytes) -> bytes:
         verb, _, rest = line.split(b" ", 2)
         return b" ".join((verb, queue.encode(), rest))
@@ -197,7 +220,9 @@ def backoff(seconds: float | None) -> str:
 
 
 def fail(queue: str, receipt: int, reason: str | BaseException, option: str, position: str = "back") -> Versioned:
-    return Versioned(_failure(queue, receipt, reason, f"{option},position={position}"), _failure(queue, receipt, reason, option))
+    return Versioned(
+        _failure(queue, receipt, reason, f"{option},position={position}"), _failure(queue, receipt, reason, option),
+    )
 
 
 def bury(job: Job, reason: str | BaseException) -> bytes:

@@ -67,14 +67,19 @@ class Connection:
                 replies = [reply, *(self._read() for _ in rest[1:])]
                 self._old_server = True
                 self._write([command for command in rest if isinstance(command, Versioned)], timeout)
-                yield from (self._read() if isinstance(command, Versioned) else reply for command, reply in zip(rest, replies))
+                yield from (
+                    self._read() if isinstance(command, Versioned) else reply for command, reply in zip(rest, replies)
+                )
                 return
             yield reply
 
     def _write(self, commands: Sequence[Command], timeout: float) -> None:
         if self._socket.gettimeout() != timeout:
             self._socket.settimeout(timeout)
-        data = memoryview(b"".join(c if isinstance(c, bytes) else c.old if self._old_server else c.new for c in commands))
+        data = memoryview(
+            b"".join(c if isinstance(c, bytes) else c.old if self._old_server else c.new for c in commands)
+        )
+
         with suppress(ConnectionError, ssl.SSLEOFError):  # the server may have sent its reason before it disconnected
             for start in range(0, len(data), _WRITE_SIZE):
                 self._socket.sendall(data[start:start + _WRITE_SIZE])
@@ -83,6 +88,7 @@ class Connection:
         line = self._reader.readline(1 << 16)
         if not line.endswith(b"\r\n"):
             raise ConnectionError("the server closed the connection")
+
         words = line[:-2].split(b" ")
         if words[0] == b"VA":
             body = self._reader.read(int(words[1]))
@@ -107,10 +113,12 @@ def _error(line: str) -> Error:
         if text.startswith("object too large"):
             return TooLarge("the message is too large for the server's -max-item-size")
         return Refused(text) if text.startswith("out of memory") else Unavailable(text)
+
     if line == "ERROR":
         return Refused("the server is not qserver; a cache such as memcached would lose the jobs")
     if kind != "CLIENT_ERROR":
         raise ConnectionError(f"unexpected reply {line[:80]!r}; is this qserver's memcached port?")
+
     if text.startswith("flush_all not allowed"):
         return PermissionDenied("a purge requires -allow-flush-all or, on a server with users, the manage permission")
     if lacks_option(Refused(text)):
@@ -123,6 +131,7 @@ def _error(line: str) -> Error:
 def _dial(url: URL, server: Server, timeout: float) -> socket.socket:
     host = url.hosts[server.host]
     context = _tls_context(url) if url.tls and not isinstance(host, str) else None
+
     plain = socket.socket(server.family)
     try:
         plain.settimeout(timeout)
@@ -134,7 +143,9 @@ def _dial(url: URL, server: Server, timeout: float) -> socket.socket:
     except BaseException as error:
         plain.close()
         if isinstance(error, ssl.SSLCertVerificationError):
-            raise AuthenticationFailed(f"the TLS certificate of {host[0]} is not trusted: {error.verify_message}") from error
+            raise AuthenticationFailed(
+                f"the TLS certificate of {host[0]} is not trusted: {error.verify_message}"
+            ) from error
         raise
 
 
@@ -148,5 +159,7 @@ def _tls_context(url: URL) -> ssl.SSLContext:
         if url.cert:
             context.load_cert_chain(url.cert, url.key)
     except OSError as error:
-        raise AuthenticationFailed(f"cannot load the TLS files (ca={url.ca}, cert={url.cert}, key={url.key}): {error}") from error
+        raise AuthenticationFailed(
+            f"cannot load the TLS files (ca={url.ca}, cert={url.cert}, key={url.key}): {error}"
+        ) from error
     return context

@@ -16,14 +16,18 @@ from .url import URL
 
 
 class Consumer:
-    def __init__(self, url: URL, queue: str, lease: float, name: str | None, concurrent: bool, fail: Callable[[Exception], None]) -> None:
+    def __init__(
+        self, url: URL, queue: str, lease: float, name: str | None, concurrent: bool, fail: Callable[[Exception], None],
+    ) -> None:
         """queue is any queue from which the user may take. concurrent says that the worker holds several jobs at once.
 
         Another thread calls fail if the worker must exit, because it can no longer extend and ack jobs.
         """
         self._concurrent = concurrent
         self._lease = commands.lease_seconds(lease)
-        self.pool = Pool(url, commands.set_name(url.stored_name(queue), name or f"{socket.gethostname()}:{os.getpid()}"))
+        self.pool = Pool(
+            url, commands.set_name(url.stored_name(queue), name or f"{socket.gethostname()}:{os.getpid()}"),
+        )
         self._keeper = Keeper(url, queue, self._lease, fail)
         self.settle = self._keeper.settle
         self._started = False
@@ -50,28 +54,39 @@ class Consumer:
                 log.warning("cannot reserve jobs, retrying: %s", error)
             time.sleep(next(self._pauses))
             return []
+
         self._started = True
         if self._logged:
             log.warning("reserving jobs again")
             self._logged, self._pauses = set(), pauses()
+
         if not self._keeper.ready():
             return self._decline(jobs)
         if jobs:
             self._keeper.hold(jobs)
-            if time.monotonic() - start > self._lease / 2:  # the reply may have gone unread while a handler held the GIL
+            # The reply may have gone unread while a handler held the GIL.
+            if time.monotonic() - start > self._lease / 2:
                 return [job for job in jobs if self._still_leased(job)]
         return jobs
 
     def lease_lost(self, job: Job) -> bool:
-        """Call this just before a job starts. If it is true, requeue the job instead: a server that was down has kept the lease."""
+        """Call this just before a job starts.
+
+        If it is true, requeue the job instead: a server that was down has kept the lease.
+        """
         if lost := self._keeper.lease_lost(job):
-            log.warning("%s: not starting message %d, whose lease could not be extended; it returns to the server", job.queue, job.id)
+            log.warning(
+                "%s: not starting message %d, whose lease could not be extended; it returns to the server", job.queue,
+                job.id,
+            )
         return lost
 
     def _decline(self, jobs: list[Job]) -> list[Job]:
         """Releases jobs that the keeper could not extend. If that fails too, their leases expire."""
         if jobs:
-            self.pool.once([commands.addressed(commands.requeue(job), self.pool.url.stored_name(job.queue)) for job in jobs])
+            self.pool.once(
+                [commands.addressed(commands.requeue(job), self.pool.url.stored_name(job.queue)) for job in jobs]
+            )
         if self._keeper.error:
             raise self._keeper.error
         return []

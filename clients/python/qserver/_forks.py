@@ -14,7 +14,10 @@ _T = TypeVar("_T")
 
 
 def stop_handler(stop: Callable[[], None]) -> Callable[[int, object], None]:
-    """Returns a signal handler that calls stop. In a forked child, the signal has its default effect, which multiprocessing needs."""
+    """Returns a signal handler that calls stop.
+
+    In a forked child, the signal has its default effect, which multiprocessing needs.
+    """
     pid = os.getpid()
 
     def handle(number: int, _: object) -> None:
@@ -28,7 +31,10 @@ def stop_handler(stop: Callable[[], None]) -> Callable[[int, object], None]:
 
 
 def resume(child: int, role: str) -> None:
-    """Continues a child process, in case a signal has stopped it. Under gevent, and without waitid, that cannot be seen and logged."""
+    """Continues a child process, in case a signal has stopped it.
+
+    Under gevent, and without waitid, that cannot be seen and logged.
+    """
     with suppress(ChildProcessError, ProcessLookupError):  # it has exited
         if hasattr(os, "waitid") and os.waitid(os.P_PID, child, os.WSTOPPED | os.WNOHANG):
             logging.getLogger("qserver").warning("%s (process %d) was stopped by a signal; resuming it", role, child)
@@ -36,7 +42,10 @@ def resume(child: int, role: str) -> None:
 
 
 def call_job(job: Callable[[], _T]) -> _T:
-    """Calls job. A forked child that leaves it, for example through sys.exit, ends here and so cannot settle the job."""
+    """Calls job.
+
+    A forked child that leaves it, for example through sys.exit, ends here and so cannot settle the job.
+    """
     pid, status = os.getpid(), 0
     try:
         return job()

@@ -1,4 +1,7 @@
-"""The worker's side of the lease keeper. The keeper is a process because a handler that holds the GIL would stall a thread."""
+"""The worker's side of the lease keeper.
+
+The keeper is a process because a handler that holds the GIL would stall a thread.
+"""
 
 import logging
 import os
@@ -33,6 +36,7 @@ class Keeper:
         self._closed = False
         self.error: Exception | None = None
         self._decided = threading.Event()  # set while the keeper is connected, and after an error
+
         self._spawn()
         self._watcher = threading.Thread(target=self._watch, name="qserver-keeper", daemon=True)
         self._watcher.start()
@@ -48,7 +52,9 @@ class Keeper:
         self._send([(key, None) for key in keys])
 
     def lease_lost(self, job: Job) -> bool:
-        """Reports whether another worker may have the job: the server has said so, or has confirmed nothing for a whole lease."""
+        """Reports whether another worker may have the job: the server has said so, or has confirmed nothing for a whole
+        lease.
+        """
         since = self._held.get((job.queue, job.receipt, job.id))
         return since is None or time.monotonic() > max(since, self._extended) + self._lease
 
@@ -75,10 +81,13 @@ class Keeper:
         self._socket, theirs = socket.socketpair()
         self._socket.settimeout(None)
         self._socket.sendall(frame((self._url, self._queue, self._lease, os.getpid())))
+
         # The keeper inherits the mask, and so outlasts a signal to the process group.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP})
         try:
-            self._process = subprocess.Popen([sys.executable, "-SPc", _PROGRAM, _ROOT], stdin=theirs.fileno(), stdout=subprocess.DEVNULL)
+            self._process = subprocess.Popen(
+                [sys.executable, "-SPc", _PROGRAM, _ROOT], stdin=theirs.fileno(), stdout=subprocess.DEVNULL,
+            )
         except OSError as error:
             raise ChildProcessError(f"cannot start the lease keeper: {error}") from error
         finally:
@@ -94,12 +103,16 @@ class Keeper:
                     self._apply(report)
                 self._apply(False)
                 status = self._process.wait()
+
                 with self._lock:
                     if self._closed:
                         return
                     if status > 0 or report is None:
                         raise ChildProcessError(f"the lease keeper exited with status {status}")
-                    log.error("the lease keeper exited with status %d; restarting it. Jobs that just finished may run again", status)
+                    log.error(
+                        "the lease keeper exited with status %d; restarting it. Jobs that just finished may run again",
+                        status,
+                    )
                     with self._socket:
                         self._spawn()
                     self._send([(key, None) for key in self._held.copy()])
@@ -113,7 +126,8 @@ class Keeper:
             selector.register(self._socket, selectors.EVENT_READ)
             while True:
                 if not selector.select(min(self._lease / 6, 1)):
-                    if self._process.poll() is not None:  # a process that was forked during _spawn keeps the socket open
+                    # A process that was forked during _spawn keeps the socket open.
+                    if self._process.poll() is not None:
                         return
                     resume(self._process.pid, "the lease keeper")
                 elif data := self._socket.recv(1 << 16):

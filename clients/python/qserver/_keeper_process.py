@@ -20,8 +20,8 @@ from .url import URL
 
 Key = tuple[str, int, int]  # queue, receipt, message ID
 Update = tuple[Key, commands.Command | None]  # the command that settles the job, or None to start extending its lease
-# Whether the keeper is connected, when it last extended all leases, a job that it could not extend, a line to log, or why the worker
-# must exit.
+# Whether the keeper is connected, when it last extended all leases, a job that it could not extend, a line to log, or
+# why the worker must exit.
 Report = bool | float | Key | str | Exception
 _BATCH_TIME = 0.005  # acks that arrive within this time share a round trip
 _UNUSED_RECEIPT = 2**53 - 1  # the highest that the server accepts
@@ -63,35 +63,44 @@ class _Leases:
         while self._read(0 if self._outcomes or self._extensions or not self._connected else 0.1):
             if self._pauses or not self._connected or time.monotonic() >= due and not self._held:
                 self._check_connection()
+
             if time.monotonic() >= due and not self._extensions:
                 began = time.monotonic()
                 due = began + self._lease / 3
                 self._extensions = {key: commands.extend(key[0], key[1], self._lease) for key in self._held}
             self._send(self._extensions)
             if began and not self._extensions:
-                if self._held and select.select([], [0], [], 0)[1]:  # a worker reads nothing while a handler holds the GIL
+                # A worker reads nothing while a handler holds the GIL.
+                if self._held and select.select([], [0], [], 0)[1]:
                     _report(began)
                 began = None
+
             self._send(self._outcomes)
             time.sleep(_BATCH_TIME)
+
         self._release_abandoned()
         deadline = time.monotonic() + self._lease
         while self._outcomes and time.monotonic() < deadline:
             self._send(self._outcomes)
             if self._pool.locked_out:
                 break
+
         for queue, _, message in self._outcomes:
-            _report(f"{queue}: could not report message {message} before exiting; it will run again when its lease expires")
+            _report(
+                f"{queue}: could not report message {message} before exiting; it will run again when its lease expires"
+            )
 
     def _read(self, timeout: float) -> bool:
         """Applies the worker's updates. Returns False once the worker has ended."""
         alive = os.getppid() == self._worker  # its forked children can keep the socket open
         if not select.select([0], [], [], timeout)[0]:
             return alive
+
         try:
             data = os.read(0, 1 << 20)
         except ConnectionError:
             return False
+
         self._input += data
         for updates in unframe(self._input):
             for key, command in updates:
@@ -106,6 +115,7 @@ class _Leases:
     def _send(self, pending: dict[Key, commands.Command]) -> None:
         if not (keys := list(islice(pending, MAX_PIPELINE))):
             return
+
         failure = None
         request = [commands.addressed(pending[key], self._pool.url.stored_name(key[0])) for key in keys]
         for key, reply in zip(keys, self._pool.once(request)):
@@ -120,6 +130,7 @@ class _Leases:
                 _report(key)
                 _report(f"{key[0]}: the lease of message {key[2]} was lost or already settled; the job may run again")
             del pending[key]
+
         if failure:
             self._back_off(failure)
         else:
@@ -128,9 +139,11 @@ class _Leases:
     def _check_connection(self) -> None:
         """Connects before a job depends on it: a password that is valid now may not be valid later."""
         [reply] = self._pool.once([self._probe])
-        if self._connected != (connected := isinstance(reply, (tuple, PermissionDenied))):  # the worker may have left that queue
+        # The worker may have left that queue.
+        if self._connected != (connected := isinstance(reply, (tuple, PermissionDenied))):
             self._connected = connected
             _report(connected)
+
         if isinstance(reply, Error) and not connected:
             self._back_off(reply)
         elif not self._outcomes and not self._extensions:

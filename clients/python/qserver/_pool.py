@@ -66,8 +66,15 @@ def pauses() -> Iterator[float]:
 
 
 def refuses_login(error: Exception | str) -> bool:
-    """Takes an error, or the reason for a job's failure. Callers get a refused client certificate as an outage, so only the text tells."""
-    return isinstance(error, AuthenticationFailed) or str(error).startswith("AuthenticationFailed:") or _BAD_CERTIFICATE in str(error)
+    """Takes an error, or the reason for a job's failure.
+
+    Callers get a refused client certificate as an outage, so only the text tells.
+    """
+    return (
+        isinstance(error, AuthenticationFailed)
+        or str(error).startswith("AuthenticationFailed:")
+        or _BAD_CERTIFICATE in str(error)
+    )
 
 
 def check_login(url: URL, fail: Callable[[Exception], None]) -> None:
@@ -105,23 +112,31 @@ class _Call:
 
 
 class Pool:
-    """Gives each call a connection of its own. It holds no lock, so it also works in signal handlers and after a fork."""
+    """Gives each call a connection of its own.
+
+    It holds no lock, so it also works in signal handlers and after a fork.
+    """
 
     def __init__(self, url: URL, greeting: bytes = b"", limits: Limits | None = None) -> None:
         self.url = url
         self.limits = limits or Limits(url.retry, url.timeout, url.timeout)
-        self.locked_out = False  # authentication has just failed on every host. Unlike an outage, waiting does not repair that
+        # Authentication has just failed on every host. Unlike an outage, waiting does not repair that.
+        self.locked_out = False
         self._greeting = greeting
         self._servers = Servers(url.hosts)
         self._idle: list[Connection] = []
         self._slots = Slots(_MAX_CONNECTIONS)
         self._pid = os.getpid()
 
-    def once(self, commands: Sequence[Command], wait: float = 0, resend: Resend = Resend.UNANSWERED) -> list[Reply | Error]:
+    def once(
+        self, commands: Sequence[Command], wait: float = 0, resend: Resend = Resend.UNANSWERED,
+    ) -> list[Reply | Error]:
         """Returns a reply or an error for each command, after at most one round through the servers."""
         return self._run(_Call(commands, wait, resend, self.limits._replace(pauses=())))
 
-    def retrying(self, commands: Sequence[Command], wait: float = 0, resend: Resend = Resend.UNANSWERED) -> list[Reply | Error]:
+    def retrying(
+        self, commands: Sequence[Command], wait: float = 0, resend: Resend = Resend.UNANSWERED,
+    ) -> list[Reply | Error]:
         """Like once, but adds rounds until the retry time has passed."""
         return self._run(_Call(commands, wait, resend, call_limits.get() or self.limits))
 
@@ -142,11 +157,14 @@ class Pool:
         if self._pid != os.getpid():
             self.close()
             self._slots, self._pid = Slots(_MAX_CONNECTIONS), os.getpid()
+
         slots, limits = self._slots, call.limits
         deadline = time.monotonic() + limits.retry + call.wait
         try:
             # A waiting get takes no slot: it would hold up enqueues, acks, and the gets of other queues.
-            if not call.wait and not slots.acquire(call, max(limits.retry if limits.pauses is None else 0, limits.timeout)):
+            if not call.wait and not slots.acquire(
+                call, max(limits.retry if limits.pauses is None else 0, limits.timeout),
+            ):
                 return [Unavailable(_BUSY)] * len(call.commands)
             self._round(call, math.inf)
             delays = pauses() if limits.pauses is None else iter(limits.pauses)
@@ -155,6 +173,7 @@ class Pool:
                 self._round(call, deadline)
         finally:
             slots.release(call)
+
         if call.pending and not call.connected:
             call.fail(Unavailable(f"{NOT_SENT}: {call.replies[0]}"))
         return list(call.replies.values())
@@ -164,6 +183,7 @@ class Pool:
         tried = idle.server if (idle := self._take_idle()) and self._send(call, idle) else None
         if not call.pending:
             return
+
         reached = tried is not None
         slow: list[Server] = []
         refusals: dict[int, Error] = {}  # of the login or a certificate, by host
@@ -184,10 +204,12 @@ class Pool:
             else:
                 reached = True
                 self._send(call, connection)
+
             if not call.pending:
                 return
             if time.monotonic() >= deadline:
                 break
+
         self.locked_out = not reached and len(refusals) == len(self.url.hosts)
         if refusals:
             call.fail(refusals.popitem()[1])
@@ -196,7 +218,9 @@ class Pool:
         """Returns None if a hurried server needs more time."""
         longest = _HURRIED if hurried else math.inf
         try:
-            connection = Connection(self.url, server, min(limits.connect_timeout, longest), min(limits.timeout, longest))
+            connection = Connection(
+                self.url, server, min(limits.connect_timeout, longest), min(limits.timeout, longest),
+            )
             connection.log_in(self.url, self._greeting, limits.timeout)
         except (OSError, Error) as error:
             if hurried and isinstance(error, NoAnswer):
@@ -224,12 +248,14 @@ class Pool:
         finally:
             if not healthy:
                 connection.close()
+
         if healthy:
             self._servers.worked(connection.server)
             self._idle.append(connection)
         else:
             self._servers.failed(connection.server)
             self.close()
+
         self.locked_out = bool(replies) and isinstance(replies[0], AuthenticationFailed)
         call.record(list(map(_unless_executed, replies)) if at_risk else replies)
         return not closed

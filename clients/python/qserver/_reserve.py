@@ -20,7 +20,8 @@ class LastAttempt(Reserved):
 
 
 def reserve_batch(
-    pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool = False, probe: bytes = b"", retry: bool = False,
+    pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool = False, probe: bytes = b"",
+    retry: bool = False,
 ) -> list[Job]:
     """Reserves up to one job for each ordering of the same queues, and waits only for the first.
 
@@ -30,9 +31,11 @@ def reserve_batch(
     if pool.url.prefix:
         stored = {queues: tuple(map(pool.url.stored_name, queues)) for queues in set(orders)}
         orders = [stored[queues] for queues in orders]
+
     groups = commands.groups(orders[0])
     if len(groups) == 1:
         return _pipeline(pool, orders, wait, lease, concurrent, probe, retry)
+
     deadline = time.monotonic() + wait
     while True:
         for group in groups:
@@ -43,20 +46,26 @@ def reserve_batch(
         time.sleep(min(left, _POLL))
 
 
-def _pipeline(pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool, probe: bytes, retry: bool) -> list[Job]:
+def _pipeline(
+    pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool, probe: bytes, retry: bool,
+) -> list[Job]:
     request = list(commands.reserve(orders[0], wait, lease, concurrent))
     for queues in orders[1:_MAX_REQUEST // sum(len(command.new) for command in request)]:
         request += commands.reserve(queues, 0, lease, concurrent)
+
     replies = (pool.retrying if retry else pool.once)([*request, probe] if probe else request, wait, Resend.ALL)
     probed = replies.pop() if probe else None
     checked(replies[0])
+
     jobs: list[Job] = []
     for queues, reply, details in zip(orders, replies[::2], replies[1::2]):
         if isinstance(reply, Error) or reply[0][0] != b"VA":
             continue
+
         receipt = int(reply[0][2][1:])
         if isinstance(details, Error):
             details = pool.call(commands.info(queues, receipt))
+
         info = json.loads(details[1].decode() or "{}")
         if info.get("receipt") == receipt:  # otherwise the reservation has already ended
             kind = LastAttempt if 0 < info.get("max_deliveries", 0) <= info["deliveries"] else Reserved

@@ -84,7 +84,10 @@ async def in_task(handler: Handler, job: Job, timeout: float | None) -> str | No
 
 
 class Subprocess:
-    """Calls the handler in a forked process, which is reused until a job times out or crashes. A thread could not be stopped."""
+    """Calls the handler in a forked process, which is reused until a job times out or crashes.
+
+    A thread could not be stopped.
+    """
 
     _forking = threading.Lock()  # keeps one child's end of a pipe out of its siblings
 
@@ -97,6 +100,7 @@ class Subprocess:
             self._fork()
         elif self._process.pid:
             resume(self._process.pid, "a job's process")
+
         try:
             self._pipe.send(job)
             if self._pipe.poll(self._timeout):
@@ -104,6 +108,7 @@ class Subprocess:
                 return reason
         except (EOFError, ConnectionError):
             return f"WorkerLost: the job's process exited with status {self.close()}"
+
         self.close()
         return _timed_out(self._timeout)
 
@@ -112,9 +117,11 @@ class Subprocess:
         process, self._process = self._process, None
         if not process or not process.pid:
             return None
+
         process.kill()
         with suppress(ProcessLookupError, PermissionError):
             os.killpg(process.pid, signal.SIGKILL)
+
         process.join()
         self._pipe.close()
         return process.exitcode
@@ -135,8 +142,10 @@ class Subprocess:
 
         for number in STOP_SIGNALS:  # systemd sends them to every process by default
             signal.signal(number, stop_handler(lambda: None))
+
         os.setsid()
         threading.Thread(target=die_with_worker, daemon=True).start()
+
         asyncio.set_event_loop(None)  # the inherited loop shares its selector with the worker
         with in_thread(self._handler) as run:
             while True:

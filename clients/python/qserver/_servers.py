@@ -29,7 +29,8 @@ class Servers:
             self._first_host, self._worked = server.host + 1, None
 
     def round(self, tried: Server | None, slow: list[Server]) -> Iterator[tuple[int, Server | OSError, bool]]:
-        """Yields a host, one of its servers or the resolver's error, and whether to hurry because another candidate remains.
+        """Yields a host, one of its servers or the resolver's error, and whether to hurry because another candidate
+        remains.
 
         The servers that the caller appends to slow come again at the end, unhurried.
         """
@@ -40,13 +41,17 @@ class Servers:
             except OSError as error:
                 yield host, error, False
                 continue
+
             servers.sort(key=lambda server: (server != self._worked, server == self._failed))
             for server in servers:
                 yield host, server, bool(slow) or host != hosts[-1] or server != servers[-1]
+
         for server in slow:
             yield server.host, server, False
 
     def _resolve(self, host: int) -> list[Server]:
         if isinstance(address := self._hosts[host], str):
             return [Server(host, socket.AF_UNIX, address)]
-        return list(dict.fromkeys(Server(host, entry[0], entry[4]) for entry in socket.getaddrinfo(*address, 0, socket.SOCK_STREAM)))
+        return list(
+            dict.fromkeys(Server(host, entry[0], entry[4]) for entry in socket.getaddrinfo(*address, 0, socket.SOCK_STREAM))
+        )

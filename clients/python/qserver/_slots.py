@@ -4,7 +4,10 @@ import threading
 
 
 class Slots:
-    """A first-come, first-served semaphore. threading.Semaphore has an inner lock, on which a signal handler could deadlock."""
+    """A first-come, first-served semaphore.
+
+    threading.Semaphore has an inner lock, on which a signal handler could deadlock.
+    """
 
     def __init__(self, size: int) -> None:
         self._size = size
@@ -16,6 +19,7 @@ class Slots:
         self._calls.append(call)
         if len(self._calls) <= self._size:
             return True
+
         gate = threading.Lock()
         gate.acquire()
         self._waiting[call] = gate

@@ -18,7 +18,9 @@ def load_handler(target: str) -> Callable[[Any], object]:
     """Loads FILE[:FUNCTION] or MODULE[:FUNCTION]. The function defaults to work."""
     source, _, name = (target, "", "") if os.path.isfile(target) else target.partition(":")
     name = name or "work"
-    asyncio.set_event_loop(asyncio.new_event_loop())  # the module may bind connections to the loop that will run its jobs
+
+    # The module may bind connections to the loop that will run its jobs.
+    asyncio.set_event_loop(asyncio.new_event_loop())
     if os.path.isfile(source):
         sys.path.append(os.path.dirname(os.path.abspath(source)))
         names = runpy.run_path(source)
@@ -32,6 +34,7 @@ def load_handler(target: str) -> Callable[[Any], object]:
             if not f"{source}.".startswith(f"{error.name}."):  # one of the handler's own imports
                 raise
             sys.exit(f"qserver-worker: no such file or module: {source}; the handler comes before the queues")
+
     handler: Callable[[Any], object] | None = names.get(name)
     if not callable(handler):
         sys.exit(f"qserver-worker: {source} defines no function {name}")
@@ -48,15 +51,28 @@ def serve(**options: Any) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="qserver-worker", description="Runs queued jobs.", argument_default=argparse.SUPPRESS)
+    parser = argparse.ArgumentParser(
+        prog="qserver-worker", description="Runs queued jobs.", argument_default=argparse.SUPPRESS,
+    )
     parser.add_argument("--url", help="server URL (default: QSERVER_URL, or 127.0.0.1:11211)")
     parser.add_argument("--concurrency", type=int, metavar="N", help="jobs to run at once (default: 1)")
-    parser.add_argument("--lease", type=float, metavar="S", help="seconds until a lost worker's job is released (default: 30)")
-    parser.add_argument("--timeout", type=float, metavar="S", help="seconds until a running job is stopped and fails (default: none)")
-    parser.add_argument("--backoff", type=float, metavar="S", help="first retry delay in seconds (default: the queue's, or 5)")
+    parser.add_argument(
+        "--lease", type=float, metavar="S", help="seconds until a lost worker's job is released (default: 30)",
+    )
+    parser.add_argument(
+        "--timeout", type=float, metavar="S", help="seconds until a running job is stopped and fails (default: none)",
+    )
+    parser.add_argument(
+        "--backoff", type=float, metavar="S", help="first retry delay in seconds (default: the queue's, or 5)",
+    )
     parser.add_argument("--name", help="name on the dashboard (default: HOST:PID)")
-    parser.add_argument("handler", metavar="HANDLER", help="FILE[:FUNCTION] or MODULE[:FUNCTION]; the function defaults to work")
-    parser.add_argument("queues", metavar="QUEUE", nargs="+", help="queues in priority order, separated by spaces or commas")
+    parser.add_argument(
+        "handler", metavar="HANDLER", help="FILE[:FUNCTION] or MODULE[:FUNCTION]; the function defaults to work",
+    )
+    parser.add_argument(
+        "queues", metavar="QUEUE", nargs="+", help="queues in priority order, separated by spaces or commas",
+    )
+
     options = vars(parser.parse_args())
     options["queues"] = ",".join(options["queues"]).split(",")
     serve(handler=load_handler(options.pop("handler")), **options)

@@ -17,7 +17,10 @@ _CHUNK_BYTES = 1 << 20
 
 
 class Client:
-    """Connects on first use, and is safe across threads and forks. Methods that take a job return False if its lease has ended."""
+    """Connects on first use, and is safe across threads and forks.
+
+    Methods that take a job return False if its lease has ended.
+    """
 
     def __init__(self, url: str | URL | None = None) -> None:
         self.url = url if isinstance(url, URL) else URL.parse(url)
@@ -32,7 +35,9 @@ class Client:
 
         A message with a key replaces the waiting one that has it.
         """
-        message = GroupedMessage(queue, body, delay, priority, ttl, dedup, trace, group=group, group_limit=group_limit, key=key)
+        message = GroupedMessage(
+            queue, body, delay, priority, ttl, dedup, trace, group=group, group_limit=group_limit, key=key,
+        )
         [reply] = self._pool.retrying([self._enqueue_command(message)])
         return _message_id(queue, reply)
 
@@ -41,8 +46,13 @@ class Client:
         return list(self._store([(message, False) for message in messages]).values())
 
     def add(self, queue: str, body: bytes | str, *, key: str | int, **options: Any) -> bool:
-        """Enqueues a message unless an unfinished one has its key, and returns whether it is stored. The options are enqueue's."""
-        [reply] = self._pool.retrying([self._enqueue_command(GroupedMessage(queue, body, key=key, **options), unique=True)])
+        """Enqueues a message unless an unfinished one has its key, and returns whether it is stored.
+
+        The options are enqueue's.
+        """
+        [reply] = self._pool.retrying(
+            [self._enqueue_command(GroupedMessage(queue, body, key=key, **options), unique=True)]
+        )
         if _is_taken(reply):
             return False
         _message_id(queue, reply)
@@ -63,11 +73,17 @@ class Client:
         return self._succeeds(job, commands.ack(job))
 
     def ack_failed(self, job: Job, reason: str | BaseException) -> bool:
-        """Deletes a job that failed and is handled elsewhere, and records the failure. An older server only deletes it."""
+        """Deletes a job that failed and is handled elsewhere, and records the failure.
+
+        An older server only deletes it.
+        """
         return self._succeeds(job, commands.ack_failed(job, reason))
 
     def fail(self, job: Job, reason: str | BaseException, *, backoff: float | None = None) -> bool:
-        """Counts a failed attempt, and moves the job to the back. The backoff defaults to the queue's, or else to 5 seconds, doubling."""
+        """Counts a failed attempt, and moves the job to the back.
+
+        The backoff defaults to the queue's, or else to 5 seconds, doubling.
+        """
         return self._succeeds(job, commands.fail(job.queue, job.receipt, reason, commands.backoff(backoff)))
 
     def bury(self, job: Job, reason: str | BaseException) -> bool:
@@ -75,7 +91,10 @@ class Client:
         return self._succeeds(job, commands.bury(job, reason))
 
     def requeue(self, job: Job, *, delay: float = 0) -> bool:
-        """Releases the job without counting an attempt. With a delay it moves to the back, and otherwise keeps its position."""
+        """Releases the job without counting an attempt.
+
+        With a delay it moves to the back, and otherwise keeps its position.
+        """
         return self._succeeds(job, commands.requeue(job, delay))
 
     def extend(self, job: Job, lease: float = 30) -> bool:
@@ -95,7 +114,9 @@ class Client:
 
     def cancel(self, queue: str, key: str | int) -> bool:
         """Deletes the waiting message that has this key, and returns whether there was one. It is never repeated."""
-        return self._once(commands.cancel(self.url.stored_name(queue), key), f"canceling {key!r} in {queue}")[0][0] == b"HD"
+        return self._once(
+            commands.cancel(self.url.stored_name(queue), key), f"canceling {key!r} in {queue}",
+        )[0][0] == b"HD"
 
     def ping(self) -> None:
         """Raises unless a server accepts the connection and the credentials."""
@@ -128,6 +149,7 @@ class Client:
                         stored[index] = _message_id(entries[index][0].queue, reply)
                 except Error as error:
                     errors[index] = error
+
             if errors:
                 raise BulkError(stored, errors) from errors[min(errors)]
             start += len(chunk)
@@ -157,6 +179,7 @@ def _message_id(queue: str, reply: Reply | Error) -> int | None:
         if str(reply).startswith(NOT_SENT):
             raise OutcomeUnknown(str(reply))  # programs catch this class for every enqueue that meets an outage
         raise OutcomeUnknown(f"the outcome of the enqueue to {queue} is unknown: {reply}")
+
     words, _ = checked(reply)
     if words[0] != b"HD":
         raise NotStored(f"queue {queue} is full or paused")

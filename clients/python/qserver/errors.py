@@ -10,7 +10,10 @@ class Unavailable(Error):
 
 
 class OutcomeUnknown(Unavailable):
-    """An enqueue, a cancellation or a purge was not confirmed. It may have taken effect, unless the message says that nothing was sent."""
+    """An enqueue, a cancellation or a purge was not confirmed.
+
+    It may have taken effect, unless the message says that nothing was sent.
+    """
 
 
 class Refused(Error):

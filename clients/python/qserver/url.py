@@ -26,26 +26,36 @@ class URL(NamedTuple):
     @classmethod
     def parse(cls, text: str | None = None) -> "URL":
         """Parses text, which defaults to QSERVER_URL and then to the local server."""
-        text = (text or os.environ.get("QSERVER_URL") or "127.0.0.1").strip()  # a secret from a file often ends in a line break
+        # A secret from a file often ends in a line break.
+        text = (text or os.environ.get("QSERVER_URL") or "127.0.0.1").strip()
         if text.startswith(("'", '"')):
             raise ValueError("invalid qserver URL: expected no quotes around it")
         if text.startswith("/"):
             return cls((text,))
+
         rest = re.sub(r"^\w+://", "", text)
         if re.match(r"(?s)[^/?]*(?!/?\?(ca|cert|key|timeout|retry|prefix)=)[/?].*@", rest):
             raise ValueError("invalid qserver URL: percent-encode any / or ? in the password, as %2F or %3F")
         if re.match(r"[^?]*/[^?]", rest):
             raise ValueError("invalid qserver URL: a path such as /0 is not allowed")
+
         match = re.fullmatch(r"(?:(qservers?)://)?(?:([^:/?]+):([^/?]+)@)?([^/?@]+)/?(?:\?(.*))?", text)
         if not match:
-            raise ValueError("invalid qserver URL: expected qserver[s]://[user:password@]host[:port][,host...][?option=value]")
+            raise ValueError(
+                "invalid qserver URL: expected qserver[s]://[user:password@]host[:port][,host...][?option=value]"
+            )
+
         scheme, user, password, hosts, query = match.groups()
         options = dict(_option(pair) for pair in (query or "").split("&") if pair)
         if "key" in options and "cert" not in options:
             raise ValueError("invalid qserver URL: key requires cert")
+
         tls = scheme == "qservers" or "ca" in options or "cert" in options
         prefix = options.pop("prefix", "")
-        url = cls(tuple(map(_address, hosts.split(","))), user and unquote(user), password and unquote(password), tls, **options)
+        url = cls(
+            tuple(map(_address, hosts.split(","))), user and unquote(user), password and unquote(password), tls,
+            **options,
+        )
         return _Prefixed.of(url, prefix) if prefix else url
 
     # Programs unpack this tuple, so this is not a field.
@@ -59,7 +69,9 @@ class URL(NamedTuple):
         word("queue name", queue)
         if not (prefix := self.prefix):
             return queue
-        if len(queue) > 2 and queue[0] == "{" and queue[-1] == "}":  # the server reads {mail} as mail, but not after a prefix
+
+        # The server reads {mail} as mail, but not after a prefix.
+        if len(queue) > 2 and queue[0] == "{" and queue[-1] == "}":
             queue = queue[1:-1]
         if len(queue.encode()) > (room := MAX_KEY - len(prefix)):
             raise ValueError(f"invalid queue name {queue!r}: expected at most {room} bytes after the prefix {prefix}")
@@ -118,13 +130,18 @@ def _option(pair: str) -> tuple[str, Any]:
     name, _, value = map(unquote, pair.partition("="))
     if name == "prefix":
         if not re.fullmatch(r"[A-Za-z0-9._:-]{1,100}", value):
-            raise ValueError("invalid qserver URL: bad prefix: expected 1 to 100 ASCII letters, digits or the characters . _ - :")
+            raise ValueError(
+                "invalid qserver URL: bad prefix: expected 1 to 100 ASCII letters, digits or the characters . _ - :"
+            )
         return name, value
+
     if name in ("ca", "cert", "key"):
         if value:
             return name, value
     elif name not in ("timeout", "retry"):
-        raise ValueError(f"invalid qserver URL: unknown option {name}; expected ca, cert, key, timeout, retry or prefix")
+        raise ValueError(
+            f"invalid qserver URL: unknown option {name}; expected ca, cert, key, timeout, retry or prefix"
+        )
     elif re.fullmatch(r"[0-9]{1,9}(\.[0-9]+)?", value) and (float(value) or name == "retry"):
         return name, float(value)
     raise ValueError(f"invalid qserver URL: bad value for {name}")

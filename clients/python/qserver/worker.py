@@ -26,20 +26,24 @@ class Worker:
     """
 
     def __init__(
-        self, handler: Callable[[Job], object], queues: str | Sequence[str], *, url: str | URL | None = None, concurrency: int = 1,
-        lease: float = 30, timeout: float | None = None, backoff: float | None = None, name: str | None = None,
+        self, handler: Callable[[Job], object], queues: str | Sequence[str], *, url: str | URL | None = None,
+        concurrency: int = 1, lease: float = 30, timeout: float | None = None, backoff: float | None = None,
+        name: str | None = None,
     ) -> None:
         if concurrency < 1:
             raise ValueError("concurrency must be at least 1")
         if timeout is not None and not 0 < timeout <= 2_000_000:  # poll takes 32-bit milliseconds
             raise ValueError("timeout must be positive and at most 2,000,000 seconds")
+
         self._handler, self._queues = handler, queue_tuple(queues)
         commands.groups(self._queues)  # validates them
         commands.lease_seconds(lease)
         self._url = url if isinstance(url, URL) else URL.parse(url)
         self._concurrency, self._lease, self._timeout, self._name = concurrency, lease, timeout, name
         self._backoff = commands.backoff(backoff)
-        self._reserving = threading.Lock()  # held by the slot that reserves for all idle ones; guards _reserved and _batch
+
+        # Held by the slot that reserves for all idle ones; guards _reserved and _batch.
+        self._reserving = threading.Lock()
         self._reserved: deque[Job] = deque()
         self._batch = 1
         self._idle: set[int] = set()  # thread IDs
@@ -56,9 +60,13 @@ class Worker:
             if threading.current_thread() is threading.main_thread():
                 for number in STOP_SIGNALS:
                     stack.callback(signal.signal, number, signal.signal(number, stop_handler(self.stop)))
-            self._consumer = Consumer(self._url, self._queues[0], self._lease, self._name, self._concurrency > 1, self._fail)
+
+            self._consumer = Consumer(
+                self._url, self._queues[0], self._lease, self._name, self._concurrency > 1, self._fail,
+            )
             stack.callback(self._consumer.close)
             self._run_handlers()
+
         if self._error:
             raise self._error
 
@@ -82,7 +90,8 @@ class Worker:
                 while not slots.done():
                     try:
                         loop.run_until_complete(slots)
-                    except (SystemExit, KeyboardInterrupt) as error:  # asyncio also passes these to whoever awaits the task
+                    except (SystemExit, KeyboardInterrupt) as error:
+                        # asyncio also passes these to whoever awaits the task.
                         log.error("a task that a job started raised %r", error)
         elif timeout:
             self._run_slots(lambda: closing(runners.Subprocess(handler, timeout)))
@@ -90,7 +99,9 @@ class Worker:
             self._run_slots(lambda: runners.in_thread(handler))
 
     def _run_slots(self, runner: Callable[[], _Runner]) -> None:
-        threads = [threading.Thread(target=self._work, args=(runner(),), daemon=True) for _ in range(self._concurrency - 1)]
+        threads = [
+            threading.Thread(target=self._work, args=(runner(),), daemon=True) for _ in range(self._concurrency - 1)
+        ]
         for thread in threads:
             thread.start()
         self._work(runner())
@@ -123,6 +134,7 @@ class Worker:
     def _outcome(self, job: Job, reason: str | None) -> commands.Command:
         if reason is None:
             return commands.ack(job)
+
         log.error("%s: message %d failed on attempt %d: %s", job.queue, job.id, job.attempt, reason)
         if refuses_login(reason):  # every job that enqueues would fail, unless this one used another login
             check_login(self._url, self._fail)

@@ -9,7 +9,8 @@ from typing import Any
 from celery.worker import state
 from celery.worker.request import Request
 
-_batch: ContextVar[Sequence[Request]] = ContextVar("qserver_batch", default=())  # what celery-batches is passing to the pool
+# What celery-batches is passing to the pool.
+_batch: ContextVar[Sequence[Request]] = ContextVar("qserver_batch", default=())
 
 
 def request_of(accept_callback: object) -> Request | None:
@@ -19,9 +20,13 @@ def request_of(accept_callback: object) -> Request | None:
 
 
 def drop_if_lost(*requests: Request) -> bool:
-    """Releases requests that can only run together if one has lost its lease. It stores no state and sends no signal."""
+    """Releases requests that can only run together if one has lost its lease.
+
+    It stores no state and sends no signal.
+    """
     if not any(request.message.channel.lease_lost(request.message.job) for request in requests):
         return False
+
     for request in requests:
         request.message.channel.requeue(request.message.job)
         state.reserved_requests.discard(request)
@@ -48,6 +53,7 @@ class Outbound(deque[Any]):
             request = request_of(call._accept_callback)
             if call._accepted or not drop_if_lost(*[request] if request else getattr(call, "qserver_batch", [])):
                 return call
+
             call.discard()
             if request:
                 self._semaphore.release()
@@ -56,7 +62,8 @@ class Outbound(deque[Any]):
 def watch_batches(task: Any) -> None:
     """Tells the pool which requests are in each batch of a celery-batches task."""
     for cls in type(task).__mro__:
-        if cls.__module__ == "celery_batches" and "flush" in vars(cls):  # a subclass's flush may split its requests into several batches
+        # A subclass's flush may split its requests into several batches.
+        if cls.__module__ == "celery_batches" and "flush" in vars(cls):
             _watch_flush(cls)
 
 
@@ -78,6 +85,7 @@ def apply_batch(on_apply: Callable[..., Any], target: Any, args: Any, kwargs: An
     """Passes a Strategy's call to an in-process pool. A batch that is dropped calls none of its callbacks."""
     if not (batch := _batch.get()):
         return on_apply(target, args, kwargs, **options)
+
     dropped = False
 
     def unless_dropped(function: Callable[..., Any] | None) -> Callable[..., Any]:

@@ -46,6 +46,7 @@ def bulk() -> Iterator[None]:
 def _send(batch: _Batch) -> None:
     if not batch.client:
         return
+
     with limited(batch.limits):
         if (outer := _current.get()) and outer.open:
             for message, unique in batch.messages:

@@ -27,7 +27,10 @@ _MAX_TIMEOUT = 86400
 
 
 class ControlUnavailable(Refused, NotImplementedError, ClickException):
-    """Applications catch NotImplementedError, which earlier releases raised. `celery` prints a ClickException without a traceback."""
+    """Applications catch NotImplementedError, which earlier releases raised.
+
+    `celery` prints a ClickException without a traceback.
+    """
 
     def __init__(self, message: str) -> None:
         ClickException.__init__(self, message)
@@ -36,7 +39,9 @@ class ControlUnavailable(Refused, NotImplementedError, ClickException):
 def explain(directory: Directory, error: Error) -> str:
     """Returns why remote control is unavailable."""
     if isinstance(error, PermissionDenied):
-        error = PermissionDenied(f"the user needs the permissions put,take={directory.pool.url.stored_name(directory.name)}*")
+        error = PermissionDenied(
+            f"the user needs the permissions put,take={directory.pool.url.stored_name(directory.name)}*"
+        )
     return f"remote control (status, inspect, control, revoke) is unavailable: {error}"
 
 
@@ -51,11 +56,16 @@ def unpack(mailbox: Any, body: bytes) -> tuple[dict[str, Any], Any]:
     line, _, data = body.partition(b"\n")
     header = json.loads(line)
     mailbox.clock.adjust(header["clock"])
-    return header, serialization.loads(data, header["type"], header["encoding"], serialization.prepare_accept_content(mailbox.accept))
+    return header, serialization.loads(
+        data, header["type"], header["encoding"], serialization.prepare_accept_content(mailbox.accept),
+    )
 
 
 def through_qserver(original: Callable[..., Any]) -> Callable[..., Any]:
-    """Wraps kombu's Mailbox._broadcast, through which Celery sends every control command. Other brokers are unaffected."""
+    """Wraps kombu's Mailbox._broadcast, through which Celery sends every control command.
+
+    Other brokers are unaffected.
+    """
     check_replacement("Mailbox._broadcast", original, _broadcast)
 
     @wraps(original)
@@ -68,27 +78,36 @@ def through_qserver(original: Callable[..., Any]) -> Callable[..., Any]:
 
 def _broadcast(
     mailbox: Any, command: str, arguments: dict[str, Any] | None = None, destination: Any = None, reply: bool = False,
-    timeout: float | None = 1, limit: int | None = None, callback: Callable[[Any], object] | None = None, channel: object = None,
-    serializer: str | None = None, pattern: str | None = None, matcher: str | None = None,
+    timeout: float | None = 1, limit: int | None = None, callback: Callable[[Any], object] | None = None,
+    channel: object = None, serializer: str | None = None, pattern: str | None = None, matcher: str | None = None,
 ) -> list[Any] | None:
     if destination is not None and not isinstance(destination, (list, tuple)):
         raise ValueError(f"invalid destination {destination!r}: expected a list or tuple of node names")
     if command == "election":  # Signature.election would otherwise lose its task
         raise ControlUnavailable("not supported by qserver: elections, because workers skip gossip")
+
     if limit is None and destination:
         limit = len(destination)
     if command == "revoke" and _revokes_a_chord_body():
         return None
+
     directory = mailbox.connection.default_channel.directory(mailbox.namespace)
-    body = {"method": command, "arguments": arguments or {}, "destination": destination, "pattern": pattern, "matcher": matcher}
+    body = {
+        "method": command, "arguments": arguments or {}, "destination": destination, "pattern": pattern,
+        "matcher": matcher,
+    }
     try:
-        if not destination and not (pattern and matcher):  # first, so that a worker that is starting either finds it or is found
+        # Store a revocation first, so that a worker that is starting either finds it or is found.
+        if not destination and not (pattern and matcher):
             _revocations.store(directory, command, arguments or {})
+
         call = _Call(mailbox, directory, directory.workers(destination))
         if not reply:
             call.send(body, serializer, None)
             return None
-        return call.ask(body, serializer, _MAX_TIMEOUT if timeout is None else min(timeout, _MAX_TIMEOUT), limit, callback)
+        return call.ask(
+            body, serializer, _MAX_TIMEOUT if timeout is None else min(timeout, _MAX_TIMEOUT), limit, callback,
+        )
     except Unavailable as error:
         raise OperationalError(str(error)) from error
     except Refused as error:
@@ -96,7 +115,8 @@ def _broadcast(
 
 
 def _revokes_a_chord_body() -> bool:
-    """Reports whether Celery is revoking the group that a failed chord will never send, just before it fails the group's results.
+    """Reports whether Celery is revoking the group that a failed chord will never send, just before it fails the
+    group's results.
 
     The workers would overwrite those failures with REVOKED, and an error here would leave them pending.
     """
@@ -107,7 +127,8 @@ def _revokes_a_chord_body() -> bool:
 class _Call:
     def __init__(self, mailbox: Any, directory: Directory, workers: list[Entry]) -> None:
         self._mailbox, self._directory = mailbox, directory
-        self._unanswered = {uuid4().hex: worker for worker in workers}  # by ticket, the job key of both the command and its reply
+        # The keys are tickets. A ticket is the job key of both the command and its reply.
+        self._unanswered = {uuid4().hex: worker for worker in workers}
 
     def send(self, body: dict[str, Any], serializer: str | None, caller: Entry | None) -> None:
         directory, request = self._directory, []
@@ -117,11 +138,13 @@ class _Call:
         directory.run(request)
 
     def ask(
-        self, body: dict[str, Any], serializer: str | None, timeout: float, limit: int | None, callback: Callable[[Any], object] | None,
+        self, body: dict[str, Any], serializer: str | None, timeout: float, limit: int | None,
+        callback: Callable[[Any], object] | None,
     ) -> list[Any]:
         directory = self._directory
         caller = directory.claim("reply", timeout + _GRACE)
         inbox, replies = directory.mailbox(caller.slot), []
+
         try:
             self.send(body, serializer, caller)
             for reply in self._replies(inbox, timeout):
@@ -140,6 +163,7 @@ class _Call:
         """Ends when every worker has replied, or none has for timeout seconds."""
         if not self._unanswered and timeout < _MAX_TIMEOUT:
             time.sleep(timeout)  # as on other brokers, so that a loop that waits for a worker does not spin
+
         deadline = time.monotonic() + timeout
         while self._unanswered and (left := deadline - time.monotonic()) > 0:
             for job in self._take(inbox, left):
@@ -154,5 +178,6 @@ class _Call:
             log.debug("cannot read the replies of workers, retrying: %s", error)
             time.sleep(min(wait, 0.1))
             return []
+
         self._directory.ack(jobs)
         return jobs

@@ -1,8 +1,11 @@
-"""The queue in which workers and callers announce their mailboxes. Remote control needs it, because the server has no broadcast.
+"""The queue in which workers and callers announce their mailboxes.
 
-An entry is a delayed message whose job key names a slot, such as worker.0, and so the mailbox celery.pidbox.worker.0. Anyone can look
-a key up without reserving its message. The owner renews the entry, and cancels it at the end. If the owner dies, the entry comes due,
-and a worker that receives it empties the mailbox. Slots are reused, so the number of queues does not grow with the number of calls.
+Remote control needs it, because the server has no broadcast.
+
+An entry is a delayed message whose job key names a slot, such as worker.0, and so the mailbox celery.pidbox.worker.0.
+Anyone can look a key up without reserving its message. The owner renews the entry, and cancels it at the end. If the
+owner dies, the entry comes due, and a worker that receives it empties the mailbox. Slots are reused, so the number of
+queues does not grow with the number of calls.
 """
 
 import json
@@ -38,7 +41,9 @@ class Directory:
         return f"{self.name}.{slot}"
 
     def put(self, queue: str, key: str, body: bytes | str = b"", delay: float = 0, unique: bool = False) -> bytes:
-        return commands.enqueue(self.pool.url.stored_name(queue), GroupedMessage(queue, body, delay, ttl=delay + _TTL, key=key), unique)
+        return commands.enqueue(
+            self.pool.url.stored_name(queue), GroupedMessage(queue, body, delay, ttl=delay + _TTL, key=key), unique,
+        )
 
     def cancel(self, queue: str, key: str) -> bytes:
         return commands.cancel(self.pool.url.stored_name(queue), key)
@@ -48,6 +53,7 @@ class Directory:
         replies: list[Reply] = []
         for start in range(0, len(request), MAX_PIPELINE):
             replies += map(checked, self._send(request[start:start + MAX_PIPELINE]))
+
         if any(words[0] == b"NS" for words, _ in replies):
             raise NotStored("one of its queues is full or paused")
         return replies
@@ -55,7 +61,10 @@ class Directory:
     def look_up(self, queue: str, keys: Iterable[str]) -> dict[str, Any]:
         """Returns the server's descriptions of the keys that exist."""
         keys, stored = list(keys), self.pool.url.stored_name(queue)
-        return {key: json.loads(body) for key, (_, body) in zip(keys, self.run([commands.key_info(stored, key) for key in keys])) if body}
+        return {
+            key: json.loads(body) for key,
+            (_, body) in zip(keys, self.run([commands.key_info(stored, key) for key in keys])) if body
+        }
 
     def take(self, queues: tuple[str, ...], wait: float, limit: int = 1) -> list[Job]:
         return reserve_batch(self.pool, [queues] * limit, wait, _LEASE)
@@ -83,7 +92,9 @@ class Directory:
         return bool(found and found["id"] == entry.id and found["state"] != "reserved")
 
     def announce(self, entry: Entry, node: str, seconds: float) -> None:
-        """Adds the keys by which callers find a worker: its name, and the pages up to its slot, which may otherwise be empty."""
+        """Adds the keys by which callers find a worker: its name, and the pages up to its slot, which may otherwise be
+        empty.
+        """
         pages = (f"page.{page + 1}" for page in range(int(entry.slot.removeprefix("worker.")) // _PAGE))
         self.run([self.put(self.name, key, delay=seconds) for key in (_named(entry.slot, node), *pages)])
 
@@ -97,6 +108,7 @@ class Directory:
         entries = list(self._all_workers())
         if not nodes:
             return entries
+
         found = self.look_up(self.name, (_named(entry.slot, node) for entry in entries for node in nodes))
         return [entry for entry in entries if any(_named(entry.slot, node) in found for node in nodes)]
 
@@ -114,6 +126,7 @@ class Directory:
             return None
         if message := int(words[1][1:]):
             return Entry(slot, message)
+
         found = self.look_up(self.name, [slot])  # a repeated enqueue returns no ID
         return Entry(slot, found[slot]["id"]) if found else None
 

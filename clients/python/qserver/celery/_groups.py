@@ -12,19 +12,28 @@ _OPTIONS = (*_KEPT, "qserver_key", "qserver_unique")
 
 
 def take_options(message: dict[str, Any]) -> tuple[dict[str, Any], bool]:
-    """Returns a GroupedMessage's fields and whether it is unique. Moves the group into the headers, which Celery copies to a retry."""
+    """Returns a GroupedMessage's fields and whether it is unique.
+
+    Moves the group into the headers, which Celery copies to a retry.
+    """
     headers, properties = message["headers"], message["properties"]
     given = {name: properties.pop(name) for name in list(properties) if name.startswith("qserver_")}
     if unknown := given.keys() - _OPTIONS:
         raise ValueError(f"unknown task options {sorted(unknown)}: expected {', '.join(_OPTIONS)}")
+
     task = get_current_worker_task()
-    successor = bool(task and task.request.id and task.request.id == properties.get("correlation_id"))  # from retry or replace
+    # Task.retry and Task.replace send a successor with the running task's ID.
+    successor = bool(task and task.request.id and task.request.id == properties.get("correlation_id"))
     retry = bool(headers.get("retries"))
     kept = (task.request.headers or {}) if successor and retry else headers  # retry(headers=…) discards them
     source = next((s for s in ((kept, given) if retry else (given, kept)) if s.get("qserver_group") is not None), given)
     group, limit = (None if source.get(name) is None else str(source[name]) for name in _KEPT)
     if limit == "ordered":
-        raise ValueError("qserver_group_limit: expected a number: Celery retries with a new message, so it cannot keep a group ordered")
+        raise ValueError(
+            "qserver_group_limit: expected a number: "
+            "Celery retries with a new message, so it cannot keep a group ordered"
+        )
+
     if group is not None:
         headers.update(qserver_group=group, qserver_group_limit=limit)
     if retry or successor:  # with a key from task_routes, it would be dropped, or would replace a newer task

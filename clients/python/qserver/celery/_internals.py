@@ -1,4 +1,7 @@
-"""Checks for the undocumented parts of Celery that the adapter replaces or uses. A renamed one would silently disable its override."""
+"""Checks for the undocumented parts of Celery that the adapter replaces or uses.
+
+A renamed one would silently disable its override.
+"""
 
 import inspect
 from collections.abc import Callable
@@ -21,9 +24,9 @@ _WORKER = {
         "_announce_cancelled _already_cancelled _already_revoked"
     ),
     "celery.worker.consumer:Consumer": (
-        "connect call_soon update_strategies create_task_handler on_decode_error on_unknown_message on_unknown_task on_invalid_task "
-        "on_task_request _schedule_bucket_request on_close cancel_active_requests|cancel_all_unacked_requests "
-        "add_task_queue cancel_task_queue"
+        "connect call_soon update_strategies create_task_handler on_decode_error on_unknown_message on_unknown_task "
+        "on_invalid_task on_task_request _schedule_bucket_request on_close "
+        "cancel_active_requests|cancel_all_unacked_requests add_task_queue cancel_task_queue"
     ),
     "celery.concurrency.base:BasePool": "on_apply _pool",
     "celery.concurrency.asynpool:AsynPool": (
@@ -46,13 +49,17 @@ def check_worker() -> None:
 def check_replacement(name: str, original: Callable[..., Any], ours: Callable[..., Any]) -> None:
     """Raises if a method has parameters that its replacement would misread."""
     given, expected = (list(inspect.signature(method).parameters.values())[1:] for method in (original, ours))
-    names = [each.name for each in given if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]  # those of a tracer's wrapper
+    # A tracer's wrapper takes *args and **kwargs, which do not count.
+    names = [each.name for each in given if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
     if names != [each.name for each in expected[:len(names)]]:
         raise _unsupported(f"{name} has other parameters")
 
 
 def _check(parts: dict[str, str]) -> None:
-    if missing := [f"{owner}.{name}" for owner, names in parts.items() for name in names.split() if not _has(owner, name.split("|"))]:
+    if missing := [
+        f"{owner}.{name}" for owner,
+        names in parts.items() for name in names.split() if not _has(owner, name.split("|"))
+    ]:
         raise _unsupported(f"cannot find {', '.join(missing)}")
 
 
@@ -62,6 +69,7 @@ def _has(owner: str, names: list[str]) -> bool:
         cls = symbol_by_name(owner)
     except (ImportError, AttributeError):
         return False
+
     constructors = [init for base in cls.__mro__ if inspect.isfunction(init := inspect.unwrap(base.__init__))]
     return any(hasattr(cls, name) or any(name in init.__code__.co_names for init in constructors) for name in names)
 

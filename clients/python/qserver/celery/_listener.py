@@ -1,4 +1,7 @@
-"""The worker's side of remote control. Its thread has connections of its own, so that no backlog or prefetch limit delays a command."""
+"""The worker's side of remote control.
+
+Its thread has connections of its own, so that no backlog or prefetch limit delays a command.
+"""
 
 import math
 import threading
@@ -50,8 +53,11 @@ class Control(bootsteps.StartStopStep):
             name = channel.directory(consumer.app.control.mailbox.namespace).name
             greeting = commands.set_name(url.stored_name(name), f"{consumer.hostname:.160} (remote control)")
         except ValueError as error:
-            log.warning("remote control is unavailable; change control_exchange, the prefix or the node name: %s", error)
+            log.warning(
+                "remote control is unavailable; change control_exchange, the prefix or the node name: %s", error,
+            )
             return
+
         # The event loop sends replies and stops the listener, so it must not wait out an outage.
         directory = Directory(Pool(url._replace(retry=min(url.retry, 1)), greeting), name)
         channel.revocations = Revocations(directory, state.REVOKE_EXPIRES)
@@ -65,21 +71,34 @@ class Control(bootsteps.StartStopStep):
     shutdown = stop
 
     def info(self, consumer: Any) -> dict[str, Any]:
-        """Replaces the broker's details in `inspect stats`. Celery removes the password field, but our host name is the whole URL."""
+        """Replaces the broker's details in `inspect stats`.
+
+        Celery removes the password field, but our host name is the whole URL.
+        """
         if not (connection := consumer.connection):
             return {}
+
         details, mask = connection.info(), connection.transport.as_uri
         del details["password"]
-        return {"broker": {**details, "hostname": mask(connection.hostname), "alternates": list(map(mask, connection.alt))}}
+        return {
+            "broker": {**details, "hostname": mask(connection.hostname), "alternates": list(map(mask, connection.alt))}
+        }
 
 
 def _add_consumer(
-    state: Any, queue: str, exchange: str | None = None, exchange_type: str | None = None, routing_key: str | None = None, **options: Any,
+    state: Any, queue: str, exchange: str | None = None, exchange_type: str | None = None,
+    routing_key: str | None = None, **options: Any,
 ) -> Any:
-    """Replies with an error for an unusable queue. Celery adds the queue after its reply, where an exception stops the worker."""
+    """Replies with an error for an unusable queue.
+
+    Celery adds the queue after its reply, where an exception stops the worker.
+    """
     channel, known = state.consumer.task_consumer.channel, state.app.amqp.queues
     route = {"exchange": queue if exchange is None else exchange, "exchange_type": exchange_type or "direct"}
-    wanted = known[queue] if queue in known else Queue.from_dict(queue, routing_key=routing_key or queue, **route, **options)
+    wanted = known[queue] if queue in known else Queue.from_dict(
+        queue, routing_key=routing_key or queue, **route, **options,
+    )
+
     wanted(channel).declare()
     channel.check_permission(queue)  # one get lists all queues, so a forbidden one would block the others
     return Panel.data["add_consumer"](state, queue, exchange, exchange_type, routing_key, **options)
@@ -90,10 +109,13 @@ class _Listener:
         self._directory, self._revocations, self._held = directory, revocations, channel.held
         self._call_soon: Callable[[Callable[[], None]], None] = channel.connection.call_soon
         self._fail = channel.connection.fail
-        self._outbox = Directory(Pool(directory.pool.url), directory.name)  # the thread's connection is usually in a get
+        # The thread's connection is usually in a get.
+        self._outbox = Directory(Pool(directory.pool.url), directory.name)
+
         self._node = Pidbox(consumer).node
         self._node.handlers = ChainMap({"add_consumer": _add_consumer}, Panel.data)
         self._solo = type(consumer.pool).__module__ == "celery.concurrency.solo"
+
         self._lock = threading.Lock()  # guards _entry against close
         self._entry: Entry | None = None
         self._first_id = 0  # of the entry. A command for a lower one was meant for the slot's previous owner
@@ -102,7 +124,9 @@ class _Listener:
         self._renew_at = -math.inf
         self._last_ticket = ""
         self._closed = self._warned = False
-        with suppress(Error):  # before the first task is reserved, so that no revocation is missed. The thread reports an error
+
+        # Register before the first task is reserved, so that no revocation is missed. The thread reports an error.
+        with suppress(Error):
             if entry := self._register():
                 self._outbox.holds(entry)  # logs in at the master now, because the password may change
         threading.Thread(target=self._run, name="qserver-control", daemon=True).start()
@@ -129,7 +153,9 @@ class _Listener:
             try:
                 if entry := self._register():
                     self._catch_up()
-                    if jobs := directory.take((directory.mailbox(entry.slot), directory.name, directory.revoked), _WAIT):
+                    if jobs := directory.take(
+                        (directory.mailbox(entry.slot), directory.name, directory.revoked), _WAIT,
+                    ):
                         self._receive(jobs[0])
                     else:
                         self._latest_id = self._revocations.latest_id()
@@ -137,8 +163,10 @@ class _Listener:
             except Error as error:
                 if directory.pool.locked_out:
                     raise
+
                 self._renew_at = -math.inf
-                lasting = isinstance(error, Refused) and not isinstance(error, AuthenticationFailed)  # the next host may accept the login
+                # The next host may accept the login.
+                lasting = isinstance(error, Refused) and not isinstance(error, AuthenticationFailed)
                 time.sleep(self._refused(error) if lasting else next(delays))
 
     def _refused(self, error: Error) -> float:
@@ -146,9 +174,13 @@ class _Listener:
         if not self._warned:
             self._warned = True
             reason = explain(self._directory, error)
-            log.warning("%s. Tasks still run, even revoked ones; worker_enable_remote_control=False silences this", reason)
+            log.warning(
+                "%s. Tasks still run, even revoked ones; worker_enable_remote_control=False silences this", reason,
+            )
+
         if not rules_out_control(error):
             return _RENEWAL
+
         with self._lock, suppress(Error):
             if self._entry:  # the user may put, but not take
                 self._directory.release(self._entry, self._node.hostname)
@@ -159,6 +191,7 @@ class _Listener:
         with self._lock:
             if self._closed:
                 return None
+
             if time.monotonic() >= self._renew_at:
                 self._entry = self._entry and self._directory.renew(self._entry, _LIFETIME)
                 if not self._entry:
@@ -169,7 +202,9 @@ class _Listener:
             return self._entry
 
     def _catch_up(self) -> None:
-        """Applies the revocations that the worker missed because its mailbox is paused, or because it was frozen and lost its entry."""
+        """Applies the revocations that the worker missed because its mailbox is paused, or because it was frozen and
+        lost its entry.
+        """
         if self._caught_up != (now := (self._first_id, self._latest_id)):
             if tasks := self._revocations.catch_up(self._held()):
                 self._in_event_loop(partial(state.revoked.update, tasks))
@@ -215,6 +250,7 @@ class _Listener:
         node = copy(self._node)
         node.state.app.clock.forward()
         node.reply = lambda data, **_: self._reply(data, ticket, caller) if caller else None
+
         try:
             node.handle_message({**body, "reply_to": {"exchange": "", "routing_key": ""}})
         except WorkerShutdown as shutdown:

@@ -16,7 +16,9 @@ class QueueOrder:
         try:
             self._cycle = cycle_by_name(strategy)()
         except (ImportError, AttributeError, TypeError, ValueError) as error:
-            raise ValueError(f"invalid queue_order_strategy {strategy!r}: use round_robin, priority, sorted or a cycle class") from error
+            raise ValueError(
+                f"invalid queue_order_strategy {strategy!r}: use round_robin, priority, sorted or a cycle class"
+            ) from error
         self.queues: list[str] = []
         self._delivered: dict[str, bool] = {}  # by queue, when it was last asked
 
@@ -26,7 +28,10 @@ class QueueOrder:
             self._cycle.update(list(queues))
 
     def plan(self, count: int) -> list[Queues]:
-        """Returns the orders for up to count gets. They are sent together, so each assumes which queue serves the one before it."""
+        """Returns the orders for up to count gets.
+
+        They are sent together, so each assumes which queue serves the one before it.
+        """
         orders = [self._current()]
         while len(orders) < count:
             serving = next((queue for queue in orders[-1] if self._delivered.get(queue, True)), None)

@@ -32,11 +32,15 @@ class Prefetcher:
         self._wanted = 1
         self._closed = False
         self._changed = threading.Condition()
+
         self._thread = threading.Thread(target=self._run, name="qserver-prefetch", daemon=True)
         self._thread.start()
 
     def configure(self, queues: list[str], limit: int) -> None:
-        """Sets the queues, and the number of unsettled jobs to hold: 0 is unlimited. Without queues, it requeues arrived jobs."""
+        """Sets the queues, and the number of unsettled jobs to hold: 0 is unlimited.
+
+        Without queues, it requeues arrived jobs.
+        """
         with self._changed:
             self._order.update(queues)
             self._limit = limit
@@ -71,6 +75,7 @@ class Prefetcher:
         self._closed = True
         self.configure([], 0)
         self._thread.join()
+
         for job in self.held():
             self.settle(job, commands.requeue(job))
         self._consumer.close()
@@ -89,7 +94,7 @@ class Prefetcher:
         return min(self._limit - len(self._held), _MAX_BATCH) if self._limit else _MAX_BATCH
 
     def _ready(self) -> bool:
-        return self._closed or bool(self._order.queues) and self._capacity() >= self._wanted
+        return self._closed or (bool(self._order.queues) and self._capacity() >= self._wanted)
 
     def _run(self) -> None:
         try:
@@ -108,6 +113,7 @@ class Prefetcher:
                 if self._closed:
                     return
                 orders = self._order.plan(min(self._capacity(), 2 * len(jobs) + 1))
+
             if jobs := self.reserve(orders, wait=1):
                 self._mark_revoked(jobs)
                 self.arrived.extend(jobs)

@@ -1,7 +1,7 @@
 """Lets a task's message take the place of a retry that could not be stored.
 
-That message's body still has the old count of retries. The new one therefore travels in its failure reason, which the server returns
-with the next delivery.
+That message's body still has the old count of retries. The new one therefore travels in its failure reason, which the
+server returns with the next delivery.
 """
 
 import re
@@ -25,7 +25,9 @@ class RefusedRetry(NamedTuple):
         return f"RetryRefused: {self.refusal}\nRetries: {self.retries}\n{self.task_error}"
 
 
-def note_refusal(error: Exception, headers: dict[str, Any], delay: float | None, task_error: BaseException | None) -> None:
+def note_refusal(
+    error: Exception, headers: dict[str, Any], delay: float | None, task_error: BaseException | None,
+) -> None:
     """Attaches a RefusedRetry to the error of a publish, if the message is a retry."""
     if retries := headers.get("retries"):
         refusal = str(error).replace("\n", " ")

@@ -6,7 +6,10 @@ from typing import Any
 
 
 class ResultReads:
-    """The event loop reads a large result in parts. If it ends between them, the pool misreads the rest, and the task runs again."""
+    """The event loop reads a large result in parts.
+
+    If it ends between them, the pool misreads the rest, and the task runs again.
+    """
 
     def __init__(self) -> None:
         self._latest: dict[int, tuple[Any, Iterator[None]]] = {}  # the child and its latest read, by descriptor

@@ -15,24 +15,31 @@ from ..url import URL
 
 _POLICY = "max_retries", "interval_start", "interval_step", "interval_max"
 _PUBLISH_DEFAULTS = DEFAULTS["task_publish_retry_policy"]
-_CONNECT_DEFAULTS = {"max_retries": None, "interval_start": 2, "interval_step": 2, "interval_max": 30}  # of ensure_connection
+# The defaults of kombu's ensure_connection.
+_CONNECT_DEFAULTS = {"max_retries": None, "interval_start": 2, "interval_step": 2, "interval_max": 30}
 _MAX_RETRIES = 1000  # more count as unlimited
 
-dedup_id: ContextVar[str | None] = ContextVar("qserver_dedup", default=None)  # of the current publish, which retry_errors can repeat
+# The dedup ID of the current publish, which retry_errors can repeat.
+dedup_id: ContextVar[str | None] = ContextVar("qserver_dedup", default=None)
 
 
 def connection_limits(url: URL, connection: Any) -> Limits:
-    """Returns the URL's limits, shortened by a kombu connection's settings. Celery's defaults would not outlast a failover."""
+    """Returns the URL's limits, shortened by a kombu connection's settings.
+
+    Celery's defaults would not outlast a failover.
+    """
     options = connection.transport_options
     reply, connect = options.get("socket_timeout"), options.get("socket_connect_timeout")
     overall = float(connection.connect_timeout or 0)
     if overall >= DEFAULTS["broker_connection_timeout"]:
         overall = 0
+
     retry = _shortest(url.retry, options.get("connect_retries_timeout", overall))
     if policy := _policy(options):
         pauses = _pauses(**_PUBLISH_DEFAULTS | policy)
     else:  # as long as the default policy takes if every try times out
         pauses, retry = None, _shortest(retry, (1 + _PUBLISH_DEFAULTS["max_retries"]) * float(connect or reply or 0))
+
     return Limits(retry, _shortest(url.timeout, reply), _shortest(url.timeout, connect or reply, overall), pauses)
 
 
@@ -42,6 +49,7 @@ def limit_publish(original: Callable[..., Any]) -> Callable[..., Any]:
     def publish(producer: Any, *args: Any, **kwargs: Any) -> Any:
         if not (limits := _limits_of(connection := producer.connection)):
             return original(producer, *args, **kwargs)
+
         send, policy = original, kwargs.get("retry_policy") or {}
         if kwargs.get("retry"):
             # kombu would copy the policy into the transport options, where it would pass for the application's choice.
@@ -50,6 +58,7 @@ def limit_publish(original: Callable[..., Any]) -> Callable[..., Any]:
                 limits = limits._replace(pauses=_pauses(**_PUBLISH_DEFAULTS | chosen))
         elif "retry" in kwargs:
             limits = limits._replace(pauses=())
+
         token = dedup_id.set(os.urandom(16).hex())
         try:
             with limited(limits):
@@ -85,7 +94,9 @@ def _policy(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 @lru_cache
-def _pauses(max_retries: float | None, interval_start: float, interval_step: float, interval_max: float) -> tuple[float, ...] | None:
+def _pauses(
+    max_retries: float | None, interval_start: float, interval_step: float, interval_max: float,
+) -> tuple[float, ...] | None:
     if max_retries is None or float(max_retries) > _MAX_RETRIES:
         return None
     start, step, longest = (float(seconds or 0) for seconds in (interval_start, interval_step, interval_max))

@@ -1,6 +1,7 @@
 """Stores revocations on the server, for the workers that start later than the broadcast.
 
-Each is a delayed message whose job key is a task ID or a stamp. The key "latest" tells a worker which tasks it need not look up.
+Each is a delayed message whose job key is a task ID or a stamp. The key "latest" tells a worker which tasks it need not
+look up.
 """
 
 import time
@@ -19,7 +20,8 @@ from ._directory import Directory
 
 _KEPT = 400 * 86400  # seconds. Never change this: workers derive the time of a revocation from when it is due
 _LATEST = "latest"
-_OLD_FORMAT = "it needs data format"  # in the refusal of a server that cannot store revocations yet. That can end at any time
+# This text is in the refusal of a server that cannot store revocations yet. That can end at any time.
+_OLD_FORMAT = "it needs data format"
 RETRY_REFUSED = 300  # seconds. The server logs each refusal, and its cause rarely ends soon
 
 
@@ -34,8 +36,12 @@ def store(directory: Directory, method: str, arguments: dict[str, Any]) -> None:
     if method in ("revoke", "terminate"):
         keys = [f"task:{task}" for task in maybe_list(arguments.get("task_id")) or ()]
     elif method == "revoke_by_stamped_headers":
-        stamps = json.loads(json.dumps(arguments.get("headers") or {}))  # as a task carries them: an enum becomes its value
-        keys = list(_stamp_keys((text.split("=")[:2] for text in stamps) if isinstance(stamps, list) else stamps.items()))
+        # Convert the stamps to the form in which a task carries them: an enum becomes its value.
+        stamps = json.loads(json.dumps(arguments.get("headers") or {}))
+        keys = list(
+            _stamp_keys((text.split("=")[:2] for text in stamps) if isinstance(stamps, list) else stamps.items())
+        )
+
     if keys:
         directory.run([directory.put(directory.revoked, key, key, _KEPT) for key in keys])
         directory.run([directory.put(directory.revoked, _LATEST, _LATEST, _KEPT)])
@@ -49,7 +55,10 @@ class Revocations:
     """Finds the revoked ones among the jobs that a worker reserves."""
 
     def __init__(self, directory: Directory, window: float) -> None:
-        """A revocation also applies to tasks that are sent up to window seconds after it. Later, its ID or stamp can be used again."""
+        """A revocation also applies to tasks that are sent up to window seconds after it.
+
+        Later, its ID or stamp can be used again.
+        """
         self._directory, self._window = directory, window
         self._probe = commands.key_info(directory.pool.url.stored_name(directory.revoked), _LATEST)
         self._resume = 0.0
@@ -60,10 +69,14 @@ class Revocations:
         return self._probe if time.monotonic() >= self._resume else b""
 
     def mark(self, jobs: list[Job], pool: Pool) -> None:
-        """Sets each revoked job's revoked_id, and raises if that is unknown. pool has reserved the jobs, so it needs no new login."""
+        """Sets each revoked job's revoked_id, and raises if that is unknown.
+
+        pool has reserved the jobs, so it needs no new login.
+        """
         reserved = [job for job in jobs if isinstance(job, Reserved)]
         if not reserved or not (probed := reserved[0].probed):
             return
+
         try:
             if isinstance(probed, Error) or probed[1]:
                 self._mark(reserved, Directory(pool, self._directory.name, retry=False), probed)
@@ -90,6 +103,7 @@ class Revocations:
 
     def _mark(self, jobs: list[Reserved], directory: Directory, probed: Reply | Error | None) -> None:
         latest = json.loads(probed[1]) if isinstance(probed, tuple) else directory.look_up(directory.revoked, [_LATEST]).get(_LATEST)
+
         tasks = [(job, *_identify(job)) for job in jobs if latest and self._covers(latest, job)]
         found = directory.look_up(directory.revoked, {key for _, _, keys in tasks for key in keys})
         for job, task, keys in tasks:

@@ -15,8 +15,9 @@ from .._forks import call_job
 def defer_shutdown_handlers(on_signal: Callable[[], None]) -> None:
     """Runs the handlers in a greenlet of their own, and calls on_signal at once.
 
-    A cold shutdown waits for the tasks that it kills. That never ends if the interrupted greenlet holds a lock that they need, or is
-    starting a task. A handler still runs at once inside a task, or if an earlier signal is waiting: that greenlet might never yield.
+    A cold shutdown waits for the tasks that it kills. That never ends if the interrupted greenlet holds a lock that
+    they need, or is starting a task. A handler still runs at once inside a task, or if an earlier signal is waiting:
+    that greenlet might never yield.
     """
     import gevent
 
@@ -26,7 +27,8 @@ def defer_shutdown_handlers(on_signal: Callable[[], None]) -> None:
         def run(number: int) -> None:
             nonlocal waiting
             waiting = False
-            loop.run_callback_threadsafe(defer_shutdown_handlers, on_signal)  # the handler may install others, for a repeated signal
+            # The handler may install others, for a repeated signal.
+            loop.run_callback_threadsafe(defer_shutdown_handlers, on_signal)
             try:
                 handler(number, None)
             except Exception:  # a closed standard output, say: Celery has not recorded the shutdown yet
@@ -36,7 +38,9 @@ def defer_shutdown_handlers(on_signal: Callable[[], None]) -> None:
         def handle(number: int, frame: FrameType | None) -> None:
             nonlocal waiting
             on_signal()
-            if waiting or frame and any(caller.f_code is call_job.__code__ for caller, _ in traceback.walk_stack(frame)):
+            if waiting or frame and any(
+                caller.f_code is call_job.__code__ for caller, _ in traceback.walk_stack(frame)
+            ):
                 run(number)
             else:
                 waiting = True

@@ -1,7 +1,7 @@
 """Recognizes a task that stores the state FAILURE itself, and raises Ignore so that Celery does not overwrite it.
 
-Task.replace raises Ignore too, so the exception alone means no failure. Only the exception leaves a child process, so it carries
-the reason.
+Task.replace raises Ignore too, so the exception alone means no failure. Only the exception leaves a child process, so
+it carries the reason.
 """
 
 from functools import cache, wraps
@@ -43,7 +43,9 @@ def _watch_backend(backend_class: Any) -> None:
     backend_class.store_result = store_result
 
 
-def _note_result(task_id: object = None, result: object = None, state: object = None, *_args: object, **_kwargs: object) -> None:
+def _note_result(
+    task_id: object = None, result: object = None, state: object = None, *_args: object, **_kwargs: object,
+) -> None:
     task = get_current_task()
     if task and task.request.id == task_id:
         reason = _describe_result(result)[:MAX_REASON] if state == states.FAILURE else None

@@ -34,7 +34,8 @@ class Transport(virtual.Transport):
     def __init__(self, client: Any, **kwargs: Any) -> None:
         super().__init__(client, **kwargs)
         self.stopping: Callable[[], bool] = lambda: False
-        self.fail: Callable[[Exception], None] = self._raise_in_loop  # any thread calls it for a part that cannot be repaired
+        # Any thread calls it for a part that cannot be repaired.
+        self.fail: Callable[[Exception], None] = self._raise_in_loop
         self._error: Exception | None = None
         self._pid = os.getpid()
         self._loop: Any = None
@@ -43,7 +44,10 @@ class Transport(virtual.Transport):
 
     @property
     def qserver(self) -> Client:
-        """The client, which handles failover itself. A worker reuses the connections of tasks that were sent during its imports."""
+        """The client, which handles failover itself.
+
+        A worker reuses the connections of tasks that were sent during its imports.
+        """
         return self._shared.get(self.check_connection) or self._shared.setdefault(self.check_connection, self._find_client())
 
     def _find_client(self) -> Client:
@@ -64,6 +68,7 @@ class Transport(virtual.Transport):
                 self.qserver.ping()
             except Unavailable as error:
                 raise OperationalError(f"cannot connect to qserver: {error}") from error
+
         self._readable, self._writable = socket.socketpair()
         self._readable.setblocking(False)
         self._writable.setblocking(False)
@@ -103,11 +108,14 @@ class Transport(virtual.Transport):
     def drain_events(self, connection: Any, timeout: float | None = None) -> None:
         if self.stopping():  # nothing below blocks now, and a shutdown receiver may be waiting in another greenlet
             time.sleep(0.01)
+
         start = time.monotonic()
         while not self._dispatch():
             with selectors.DefaultSelector() as selector:
                 selector.register(self._readable, selectors.EVENT_READ)
-                if self.stopping() or not selector.select(None if timeout is None else max(0, start + timeout - time.monotonic())):
+                if self.stopping() or not selector.select(
+                    None if timeout is None else max(0, start + timeout - time.monotonic())
+                ):
                     raise TimeoutError
 
     def _raise_in_loop(self, error: Exception) -> None:

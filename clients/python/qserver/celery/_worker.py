@@ -56,7 +56,9 @@ def _exit_with(transport: Transport, error: Exception) -> None:
     """Starts a warm shutdown from any thread. An exception in the event loop would let the pool start its backlog."""
     if not _stopping():
         state.should_stop = EX_FAILURE
-        log.critical("the worker is stopping: %s", describe(error.with_traceback(None) if isinstance(error, Error) else error))
+        log.critical(
+            "the worker is stopping: %s", describe(error.with_traceback(None) if isinstance(error, Error) else error),
+        )
         transport.wake()
 
 
@@ -66,38 +68,53 @@ class Consumer(consumer.Consumer):
     shutting_down = False  # Celery sets its own flags only after the receivers of worker_shutting_down have returned
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        self.Blueprint = type("Blueprint", (self.Blueprint,), {"default_steps": [*self.Blueprint.default_steps, Control]})
+        self.Blueprint = type(
+            "Blueprint", (self.Blueprint,), {"default_steps": [*self.Blueprint.default_steps, Control]},
+        )
         super().__init__(*args, **kwargs)
+
         self._result_reads = ResultReads()
+        # A task can lose its lease while it waits for a rate limit or an ETA, and then runs on another worker.
         to_pool = self.on_task_request
         self.on_task_request = lambda request: drop_if_lost(request) or to_pool(request)
-        if self.app.conf.get("worker_disable_prefetch"):  # Celery implements it only for Redis; with late acks, this is equivalent
+
+        # Celery implements it only for Redis; with late acks, this is equivalent.
+        if self.app.conf.get("worker_disable_prefetch"):
             self.app.conf.worker_disable_prefetch = False
             self.prefetch_multiplier, self.initial_prefetch_count = 1, self.controller.max_concurrency or self.controller.concurrency
+
         wait_for_redis(self.app, _stopping)
         for task in self.app.tasks.values():  # before the pool forks
             adapt_task(task, standard_pool=type(self.pool).__module__.startswith("celery."))
             watch_batches(task)
+
         if type(self.pool).__module__ in _IN_PROCESS_POOLS:
             self.pool.on_apply = _guarded(self.pool.on_apply)
         elif any(map(has_own_strategy, self.app.tasks.values())):
-            # A Strategy that ignores a lost child leaves its messages in a reference cycle; see Channel.release_when_dropped.
-            self.pool.apply_async = partial(self.pool.apply_async, error_callback=lambda _: self.timer.call_after(0.1, gc.collect))
+            # A Strategy that ignores a lost child leaves its messages in a reference cycle; see
+            # Channel.release_when_dropped.
+            self.pool.apply_async = partial(
+                self.pool.apply_async, error_callback=lambda _: self.timer.call_after(0.1, gc.collect),
+            )
 
     @staticmethod
     def note_shutdown() -> None:
         Consumer.shutting_down = True
 
     def start(self) -> None:
+        # Under gevent, a signal handler blocks the greenlet that it interrupts, which can deadlock a cold shutdown.
         if type(self.pool).__module__ == "celery.concurrency.gevent" and detect_environment() == "gevent":
             defer_shutdown_handlers(self.note_shutdown)
+
         pool: Any = getattr(self.pool, "_pool", None)
-        self._result_reads.watch(pool)
-        if hasattr(pool, "outbound_buffer"):
+        self._result_reads.watch(pool)  # a shutdown must finish a half-read result, or its task runs again
+        if hasattr(pool, "outbound_buffer"):  # a task can lose its lease while it waits there for a child
             pool.outbound_buffer = Outbound(pool)
+
         if type(self.pool).__module__ == "celery.concurrency.prefork":
             lease = self.app.conf.broker_transport_options.get("lease", Channel.lease)
             self.timer.call_repeatedly(lease / 3, self._resume_children)
+
         super().start()
 
     def _resume_children(self) -> None:
@@ -121,7 +138,8 @@ class Consumer(consumer.Consumer):
         return connection
 
     def call_soon(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        # Celery defers acks to its event loop, which other threads do not wake and a solo task blocks. Ours are thread-safe.
+        # Celery defers acks to its event loop, which other threads do not wake and a solo task blocks. Ours are
+        # thread-safe.
         if isinstance(getattr(function, "__self__", None), Delivery):
             return function(*args, **kwargs)
 
@@ -145,7 +163,8 @@ class Consumer(consumer.Consumer):
                 if task := getattr(message.job, "revoked_id", ""):
                     state.revoked.add(task)
                 handle(message)
-            except (LookupError, TypeError, ValueError, AttributeError) as error:  # a malformed task would crash every worker in turn
+            except (LookupError, TypeError, ValueError, AttributeError) as error:
+                # A malformed task would crash every worker in turn.
                 if message.acknowledged:
                     raise
                 self.on_invalid_task(None, message, error)
@@ -172,7 +191,8 @@ class Consumer(consumer.Consumer):
         super().on_invalid_task(body, message, exc)
 
     def cancel_active_requests(self) -> None:
-        # Celery sets this only later in its signal handler, which gevent may run in a greenlet that is about to be killed.
+        # Celery sets this only later in its signal handler, which gevent may run in a greenlet that is about to be
+        # killed.
         state.should_terminate = EX_FAILURE
         (getattr(super(), "cancel_active_requests", None) or super().cancel_all_unacked_requests)()
 
@@ -195,7 +215,10 @@ class Consumer(consumer.Consumer):
             if request := request_of(result._accept_callback):
                 request.message.started = True
         super().on_close()
-        if self.task_consumer and _stopping() and (self.pool.flush and self.hub or type(self.pool).__module__ in _IN_PROCESS_POOLS):
+
+        if self.task_consumer and _stopping() and (
+            self.pool.flush and self.hub or type(self.pool).__module__ in _IN_PROCESS_POOLS
+        ):
             self.task_consumer.cancel()
             for message in list(self.task_consumer.channel.unsettled.values()):
                 if not message.started:
@@ -208,7 +231,10 @@ class Consumer(consumer.Consumer):
 
 
 def _untracked(strategy: Callable[..., Any]) -> Callable[..., Any]:
-    """Wraps a task's own Strategy, which does not tell when its messages start. A shutdown releases them only at the end."""
+    """Wraps a task's own Strategy, which does not tell when its messages start.
+
+    A shutdown releases them only at the end.
+    """
     def handle(message: Delivery, *args: Any, **kwargs: Any) -> Any:
         message.channel.release_when_dropped(message)
         return strategy(message, *args, **kwargs)
@@ -219,7 +245,8 @@ def _untracked(strategy: Callable[..., Any]) -> Callable[..., Any]:
 def _guarded(on_apply: Callable[..., Any]) -> Callable[..., Any]:
     """Wraps an in-process pool.
 
-    Unwrapped, it starts its backlog during a shutdown, never settles a task that calls exit, and acks a killed greenlet's task.
+    Unwrapped, it starts its backlog during a shutdown, never settles a task that calls exit, and acks a killed
+    greenlet's task.
     """
     def apply(target: Any, args: Any, kwargs: Any, **options: Any) -> Any:
         if not (request := request_of(options.get("accept_callback"))):
@@ -236,7 +263,8 @@ def _guarded(on_apply: Callable[..., Any]) -> Callable[..., Any]:
                 requeue()
             elif drop_if_lost(request):
                 message.started = False
-            elif (state.revoked_stamps or request.id in state.revoked) and request.revoked():  # while it waited in the pool
+            elif (state.revoked_stamps or request.id in state.revoked) and request.revoked():
+                # It was revoked while it waited in the pool.
                 message.started = False
             else:
                 options["accept_callback"](*details)
@@ -251,9 +279,12 @@ def _guarded(on_apply: Callable[..., Any]) -> Callable[..., Any]:
                     return ExceptionInfo()
 
                 killed = type(error).__name__ == "GreenletExit"
-                exited = isinstance(error, SystemExit) and not _stopping()  # a task's WorkerShutdown would end every worker in turn
-                if not killed and not exited and not isinstance(error, Exception):  # Celery's tracer lets MemoryError through
+                # A task's WorkerShutdown would end every worker in turn.
+                exited = isinstance(error, SystemExit) and not _stopping()
+                # Celery's tracer lets MemoryError through.
+                if not killed and not exited and not isinstance(error, Exception):
                     raise
+
                 if killed and request.cancelled:
                     requeue()
                 elif killed and request.terminated:  # the revocation settles it
