@@ -56,10 +56,8 @@ def _name_option(option: str, value: str | int) -> str:
 
 
 def _group_options(message: GroupedMessage) -> list[str]:
-    options = [
-        _name_option(option, value) for option,
-        value in (("group", message.group), ("key", message.key)) if value is not None
-    ]
+    names = ("group", message.group), ("key", message.key)
+    options = [_name_option(option, value) for option, value in names if value is not None]
     if message.group_limit is not None:
         if not re.fullmatch("[1-9][0-9]*|ordered|none", str(message.group_limit)):
             raise ValueError(
@@ -95,6 +93,10 @@ def _target(queue: str, options: list[str]) -> tuple[str, str]:
     return key, " L" + ",".join(options[split:]) if options[split:] else ""
 
 
+def _seconds(span: float | timedelta | None) -> float:
+    return span.total_seconds() if isinstance(span, timedelta) else span or 0
+
+
 def enqueue(queue: str, message: GroupedMessage, unique: bool, bulk: str = "") -> bytes:
     """Among the commands with one bulk ID, the server lets no job of a group or key overtake a refused one."""
     if unique and message.key is None:
@@ -106,12 +108,9 @@ def enqueue(queue: str, message: GroupedMessage, unique: bool, bulk: str = "") -
     options = _group_options(message)
     if message.trace:
         options.append("trace=" + word("trace", message.trace, 128))
-    options.append(
-        "dedup=" + (os.urandom(16).hex() if message.dedup is None else word("dedup ID", str(message.dedup), 4096))
-    )
-    delay, ttl = (
-        span.total_seconds() if isinstance(span, timedelta) else span or 0 for span in (message.delay, message.ttl)
-    )
+    dedup = os.urandom(16).hex() if message.dedup is None else word("dedup ID", str(message.dedup), 4096)
+    options.append("dedup=" + dedup)
+    delay, ttl = _seconds(message.delay), _seconds(message.ttl)
     if delay:
         options.append("delay=" + duration("delay", delay))
     if message.priority is not None:
@@ -220,9 +219,8 @@ def backoff(seconds: float | None) -> str:
 
 
 def fail(queue: str, receipt: int, reason: str | BaseException, option: str, position: str = "back") -> Versioned:
-    return Versioned(
-        _failure(queue, receipt, reason, f"{option},position={position}"), _failure(queue, receipt, reason, option),
-    )
+    positioned = _failure(queue, receipt, reason, f"{option},position={position}")
+    return Versioned(new=positioned, old=_failure(queue, receipt, reason, option))
 
 
 def bury(job: Job, reason: str | BaseException) -> bytes:

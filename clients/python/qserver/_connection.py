@@ -67,18 +67,16 @@ class Connection:
                 replies = [reply, *(self._read() for _ in rest[1:])]
                 self._old_server = True
                 self._write([command for command in rest if isinstance(command, Versioned)], timeout)
-                yield from (
-                    self._read() if isinstance(command, Versioned) else reply for command, reply in zip(rest, replies)
-                )
+                for sent, first_reply in zip(rest, replies):
+                    yield self._read() if isinstance(sent, Versioned) else first_reply
                 return
             yield reply
 
     def _write(self, commands: Sequence[Command], timeout: float) -> None:
         if self._socket.gettimeout() != timeout:
             self._socket.settimeout(timeout)
-        data = memoryview(
-            b"".join(c if isinstance(c, bytes) else c.old if self._old_server else c.new for c in commands)
-        )
+        forms = (c if isinstance(c, bytes) else (c.old if self._old_server else c.new) for c in commands)
+        data = memoryview(b"".join(forms))
 
         with suppress(ConnectionError, ssl.SSLEOFError):  # the server may have sent its reason before it disconnected
             for start in range(0, len(data), _WRITE_SIZE):
@@ -125,7 +123,9 @@ def _error(line: str) -> Error:
         return Refused(f"{text}: groups and job keys require a newer server")
     if text.startswith(("unauthenticated", "bad authentication")):
         return AuthenticationFailed("authentication failed: the user name or password is wrong or missing")
-    return PermissionDenied(f"permission denied: {text}") if "lacks the right" in text or "not allowed" in text else Refused(text)
+    if "lacks the right" in text or "not allowed" in text:
+        return PermissionDenied(f"permission denied: {text}")
+    return Refused(text)
 
 
 def _dial(url: URL, server: Server, timeout: float) -> socket.socket:

@@ -25,9 +25,8 @@ class Consumer:
         """
         self._concurrent = concurrent
         self._lease = commands.lease_seconds(lease)
-        self.pool = Pool(
-            url, commands.set_name(url.stored_name(queue), name or f"{socket.gethostname()}:{os.getpid()}"),
-        )
+        name = name or f"{socket.gethostname()}:{os.getpid()}"
+        self.pool = Pool(url, commands.set_name(url.stored_name(queue), name))
         self._keeper = Keeper(url, queue, self._lease, fail)
         self.settle = self._keeper.settle
         self._started = False
@@ -47,7 +46,8 @@ class Consumer:
             start = time.monotonic()
             jobs = reserve_batch(self.pool, orders, wait, self._lease, self._concurrent, probe)
         except Error as error:
-            if error is self._keeper.error or self.pool.locked_out or isinstance(error, PermissionDenied if self._started else Refused):
+            fatal = PermissionDenied if self._started else Refused
+            if error is self._keeper.error or self.pool.locked_out or isinstance(error, fatal):
                 raise
             if str(error) not in self._logged:
                 self._logged.add(str(error))

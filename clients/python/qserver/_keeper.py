@@ -17,7 +17,7 @@ from contextlib import suppress
 
 from ._commands import Command
 from ._forks import resume
-from ._keeper_process import Key, Report, Update, frame, unframe
+from ._keeper_process import Connected, Extended, Fatal, Key, LeaseLost, LogLine, Report, Update, frame, unframe
 from .records import Job
 from .url import URL
 
@@ -101,7 +101,7 @@ class Keeper:
                 report = None
                 for report in self._reports():
                     self._apply(report)
-                self._apply(False)
+                self._apply(Connected(False))
                 status = self._process.wait()
 
                 with self._lock:
@@ -117,7 +117,7 @@ class Keeper:
                         self._spawn()
                     self._send([(key, None) for key in self._held.copy()])
         except Exception as error:
-            self._apply(error)
+            self._apply(Fatal(error))
 
     def _reports(self) -> Iterator[Report]:
         """Ends when the keeper exits. Meanwhile, it resumes a stopped keeper before a lease can expire."""
@@ -137,19 +137,20 @@ class Keeper:
                     return
 
     def _apply(self, report: Report) -> None:
-        if isinstance(report, str):
-            log.warning("%s", report)
-        elif isinstance(report, float):
-            self._extended = report
-        elif isinstance(report, tuple):
-            self._held.pop(report, None)
-        elif self.error:
-            return
-        elif isinstance(report, Exception):
-            self.error = report
-            self._decided.set()
-            self._on_failure(report)
-        elif report:
-            self._decided.set()
-        else:
-            self._decided.clear()
+        match report:
+            case LogLine(text):
+                log.warning("%s", text)
+            case Extended(began):
+                self._extended = began
+            case LeaseLost(key):
+                self._held.pop(key, None)
+            case _ if self.error:  # the first error is final
+                pass
+            case Fatal(error):
+                self.error = error
+                self._decided.set()
+                self._on_failure(error)
+            case Connected(True):
+                self._decided.set()
+            case Connected(False):
+                self._decided.clear()

@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
 from . import _commands as commands
 from ._pool import MAX_PIPELINE, Pool, pauses
@@ -20,11 +20,41 @@ from .url import URL
 
 Key = tuple[str, int, int]  # queue, receipt, message ID
 Update = tuple[Key, commands.Command | None]  # the command that settles the job, or None to start extending its lease
-# Whether the keeper is connected, when it last extended all leases, a job that it could not extend, a line to log, or
-# why the worker must exit.
-Report = bool | float | Key | str | Exception
 _BATCH_TIME = 0.005  # acks that arrive within this time share a round trip
 _UNUSED_RECEIPT = 2**53 - 1  # the highest that the server accepts
+
+
+class Connected(NamedTuple):
+    """The keeper has gained or lost its connection."""
+
+    connected: bool
+
+
+class Extended(NamedTuple):
+    """The keeper has extended all leases."""
+
+    began: float  # on the monotonic clock
+
+
+class LeaseLost(NamedTuple):
+    """The server no longer has the job's reservation."""
+
+    key: Key
+
+
+class LogLine(NamedTuple):
+    """A warning for the worker's log."""
+
+    text: str
+
+
+class Fatal(NamedTuple):
+    """The worker must exit."""
+
+    error: Exception
+
+
+Report = Connected | Extended | LeaseLost | LogLine | Fatal
 
 
 def frame(value: object) -> bytes:
@@ -44,6 +74,10 @@ def _report(report: Report) -> None:
         os.write(0, frame(report))
 
 
+def _warn(key: Key, text: str) -> None:
+    _report(LogLine(f"{key[0]}: {text}"))
+
+
 class _Leases:
     def __init__(self, url: URL, queue: str, lease: float, worker: int) -> None:
         # Leave a silent host while the lease can still be extended through another.
@@ -61,7 +95,8 @@ class _Leases:
         due = -math.inf
         began = None  # when the unfinished extensions came due
         while self._read(0 if self._outcomes or self._extensions or not self._connected else 0.1):
-            if self._pauses or not self._connected or time.monotonic() >= due and not self._held:
+            idle_check_due = time.monotonic() >= due and not self._held
+            if self._pauses or not self._connected or idle_check_due:
                 self._check_connection()
 
             if time.monotonic() >= due and not self._extensions:
@@ -72,7 +107,7 @@ class _Leases:
             if began and not self._extensions:
                 # A worker reads nothing while a handler holds the GIL.
                 if self._held and select.select([], [0], [], 0)[1]:
-                    _report(began)
+                    _report(Extended(began))
                 began = None
 
             self._send(self._outcomes)
@@ -85,10 +120,8 @@ class _Leases:
             if self._pool.locked_out:
                 break
 
-        for queue, _, message in self._outcomes:
-            _report(
-                f"{queue}: could not report message {message} before exiting; it will run again when its lease expires"
-            )
+        for key in self._outcomes:
+            _warn(key, f"could not report message {key[2]} before exiting; it will run again when its lease expires")
 
     def _read(self, timeout: float) -> bool:
         """Applies the worker's updates. Returns False once the worker has ended."""
@@ -120,15 +153,15 @@ class _Leases:
         request = [commands.addressed(pending[key], self._pool.url.stored_name(key[0])) for key in keys]
         for key, reply in zip(keys, self._pool.once(request)):
             if isinstance(reply, PermissionDenied):
-                _report(f"{key[0]}: message {key[2]} will run again when its lease expires: {reply}")
-                _report(reply)
+                _warn(key, f"message {key[2]} will run again when its lease expires: {reply}")
+                _report(Fatal(reply))
             elif isinstance(reply, Error):
                 failure = reply
                 continue
             elif reply[0][0] != b"HD":
                 self._held.discard(key)
-                _report(key)
-                _report(f"{key[0]}: the lease of message {key[2]} was lost or already settled; the job may run again")
+                _report(LeaseLost(key))
+                _warn(key, f"the lease of message {key[2]} was lost or already settled; the job may run again")
             del pending[key]
 
         if failure:
@@ -139,10 +172,10 @@ class _Leases:
     def _check_connection(self) -> None:
         """Connects before a job depends on it: a password that is valid now may not be valid later."""
         [reply] = self._pool.once([self._probe])
-        # The worker may have left that queue.
-        if self._connected != (connected := isinstance(reply, (tuple, PermissionDenied))):
+        connected = isinstance(reply, (tuple, PermissionDenied))  # the worker may have left that queue
+        if connected != self._connected:
             self._connected = connected
-            _report(connected)
+            _report(Connected(connected))
 
         if isinstance(reply, Error) and not connected:
             self._back_off(reply)
@@ -151,9 +184,9 @@ class _Leases:
 
     def _back_off(self, failure: Error) -> None:
         if self._pool.locked_out:
-            _report(failure)
+            _report(Fatal(failure))
         elif not self._pauses:
-            _report(f"cannot ack jobs or extend leases, retrying: {failure}")
+            _report(LogLine(f"cannot ack jobs or extend leases, retrying: {failure}"))
         self._pauses = self._pauses or pauses()
         time.sleep(min(next(self._pauses), self._lease / 10))
 

@@ -162,13 +162,17 @@ class Pool:
         deadline = time.monotonic() + limits.retry + call.wait
         try:
             # A waiting get takes no slot: it would hold up enqueues, acks, and the gets of other queues.
-            if not call.wait and not slots.acquire(
-                call, max(limits.retry if limits.pauses is None else 0, limits.timeout),
-            ):
-                return [Unavailable(_BUSY)] * len(call.commands)
+            if not call.wait:
+                retry = limits.retry if limits.pauses is None else 0
+                if not slots.acquire(call, max(retry, limits.timeout)):
+                    return [Unavailable(_BUSY)] * len(call.commands)
+
             self._round(call, math.inf)
             delays = pauses() if limits.pauses is None else iter(limits.pauses)
-            while call.pending and (left := deadline - time.monotonic()) > 0 and (pause := next(delays, None)) is not None:
+            while call.pending and (left := deadline - time.monotonic()) > 0:
+                pause = next(delays, None)
+                if pause is None:
+                    break
                 time.sleep(min(pause, left))
                 self._round(call, deadline)
         finally:
@@ -180,7 +184,10 @@ class Pool:
 
     def _round(self, call: _Call, deadline: float) -> None:
         """Tries each server until no command is pending. After the deadline, the first failure ends the round."""
-        tried = idle.server if (idle := self._take_idle()) and self._send(call, idle) else None
+        tried = None
+        if idle := self._take_idle():
+            was_open = self._send(call, idle)
+            tried = idle.server if was_open else None
         if not call.pending:
             return
 
@@ -262,4 +269,6 @@ class Pool:
 
 
 def _unless_executed(reply: Reply | Error) -> Reply | Error:
-    return OutcomeUnknown(str(reply)) if isinstance(reply, Unavailable) and not str(reply).startswith(_NOT_EXECUTED) else reply
+    if isinstance(reply, Unavailable) and not str(reply).startswith(_NOT_EXECUTED):
+        return OutcomeUnknown(str(reply))
+    return reply

@@ -50,10 +50,12 @@ def _pipeline(
     pool: Pool, orders: Sequence[Queues], wait: float, lease: float, concurrent: bool, probe: bytes, retry: bool,
 ) -> list[Job]:
     request = list(commands.reserve(orders[0], wait, lease, concurrent))
-    for queues in orders[1:_MAX_REQUEST // sum(len(command.new) for command in request)]:
+    max_gets = _MAX_REQUEST // sum(len(command.new) for command in request)
+    for queues in orders[1:max_gets]:
         request += commands.reserve(queues, 0, lease, concurrent)
 
-    replies = (pool.retrying if retry else pool.once)([*request, probe] if probe else request, wait, Resend.ALL)
+    send = pool.retrying if retry else pool.once
+    replies = send([*request, probe] if probe else request, wait, Resend.ALL)
     probed = replies.pop() if probe else None
     checked(replies[0])
 

@@ -52,6 +52,5 @@ class Servers:
     def _resolve(self, host: int) -> list[Server]:
         if isinstance(address := self._hosts[host], str):
             return [Server(host, socket.AF_UNIX, address)]
-        return list(
-            dict.fromkeys(Server(host, entry[0], entry[4]) for entry in socket.getaddrinfo(*address, 0, socket.SOCK_STREAM))
-        )
+        entries = socket.getaddrinfo(*address, 0, socket.SOCK_STREAM)
+        return list(dict.fromkeys(Server(host, entry[0], entry[4]) for entry in entries))

@@ -50,9 +50,8 @@ class Client:
 
         The options are enqueue's.
         """
-        [reply] = self._pool.retrying(
-            [self._enqueue_command(GroupedMessage(queue, body, key=key, **options), unique=True)]
-        )
+        message = GroupedMessage(queue, body, key=key, **options)
+        [reply] = self._pool.retrying([self._enqueue_command(message, unique=True)])
         if _is_taken(reply):
             return False
         _message_id(queue, reply)
@@ -66,7 +65,8 @@ class Client:
 
     def reserve(self, queues: str | Sequence[str], *, wait: float = 0, lease: float = 30) -> Job | None:
         """Reserves a message from the first of the queues that has one."""
-        return next(map(public, reserve_batch(self._pool, [queue_tuple(queues)], wait, lease, retry=True)), None)
+        jobs = reserve_batch(self._pool, [queue_tuple(queues)], wait, lease, retry=True)
+        return public(jobs[0]) if jobs else None
 
     def ack(self, job: Job) -> bool:
         """Deletes a finished job."""
@@ -114,9 +114,9 @@ class Client:
 
     def cancel(self, queue: str, key: str | int) -> bool:
         """Deletes the waiting message that has this key, and returns whether there was one. It is never repeated."""
-        return self._once(
-            commands.cancel(self.url.stored_name(queue), key), f"canceling {key!r} in {queue}",
-        )[0][0] == b"HD"
+        command = commands.cancel(self.url.stored_name(queue), key)
+        words, _ = self._once(command, f"canceling {key!r} in {queue}")
+        return words[0] == b"HD"
 
     def ping(self) -> None:
         """Raises unless a server accepts the connection and the credentials."""

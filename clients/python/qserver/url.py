@@ -52,10 +52,8 @@ class URL(NamedTuple):
 
         tls = scheme == "qservers" or "ca" in options or "cert" in options
         prefix = options.pop("prefix", "")
-        url = cls(
-            tuple(map(_address, hosts.split(","))), user and unquote(user), password and unquote(password), tls,
-            **options,
-        )
+        addresses = tuple(map(_address, hosts.split(",")))
+        url = cls(addresses, user and unquote(user), password and unquote(password), tls, **options)
         return _Prefixed.of(url, prefix) if prefix else url
 
     # Programs unpack this tuple, so this is not a field.

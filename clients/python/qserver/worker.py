@@ -59,7 +59,8 @@ class Worker:
         with ExitStack() as stack:
             if threading.current_thread() is threading.main_thread():
                 for number in STOP_SIGNALS:
-                    stack.callback(signal.signal, number, signal.signal(number, stop_handler(self.stop)))
+                    previous = signal.signal(number, stop_handler(self.stop))
+                    stack.callback(signal.signal, number, previous)
 
             self._consumer = Consumer(
                 self._url, self._queues[0], self._lease, self._name, self._concurrency > 1, self._fail,
@@ -112,8 +113,11 @@ class Worker:
         try:
             with runner as run:
                 while job := self._next_job():
-                    skip = self._stopping or self._consumer.lease_lost(job)
-                    self._consumer.settle(job, commands.requeue(job) if skip else self._outcome(job, run(job)))
+                    if self._stopping or self._consumer.lease_lost(job):
+                        self._consumer.settle(job, commands.requeue(job))
+                    else:
+                        failure = run(job)
+                        self._consumer.settle(job, self._outcome(job, failure))
         except BaseException as error:
             self._fail(error)
 

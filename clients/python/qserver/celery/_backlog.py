@@ -51,7 +51,8 @@ class Outbound(deque[Any]):
         while True:
             call = super().popleft()
             request = request_of(call._accept_callback)
-            if call._accepted or not drop_if_lost(*[request] if request else getattr(call, "qserver_batch", [])):
+            requests = [request] if request else getattr(call, "qserver_batch", [])
+            if call._accepted or not drop_if_lost(*requests):
                 return call
 
             call.discard()

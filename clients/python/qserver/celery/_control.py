@@ -56,9 +56,8 @@ def unpack(mailbox: Any, body: bytes) -> tuple[dict[str, Any], Any]:
     line, _, data = body.partition(b"\n")
     header = json.loads(line)
     mailbox.clock.adjust(header["clock"])
-    return header, serialization.loads(
-        data, header["type"], header["encoding"], serialization.prepare_accept_content(mailbox.accept),
-    )
+    accepted = serialization.prepare_accept_content(mailbox.accept)
+    return header, serialization.loads(data, header["type"], header["encoding"], accepted)
 
 
 def through_qserver(original: Callable[..., Any]) -> Callable[..., Any]:
@@ -105,9 +104,8 @@ def _broadcast(
         if not reply:
             call.send(body, serializer, None)
             return None
-        return call.ask(
-            body, serializer, _MAX_TIMEOUT if timeout is None else min(timeout, _MAX_TIMEOUT), limit, callback,
-        )
+        timeout = _MAX_TIMEOUT if timeout is None else min(timeout, _MAX_TIMEOUT)
+        return call.ask(body, serializer, timeout, limit, callback)
     except Unavailable as error:
         raise OperationalError(str(error)) from error
     except Refused as error:

@@ -41,9 +41,8 @@ class Directory:
         return f"{self.name}.{slot}"
 
     def put(self, queue: str, key: str, body: bytes | str = b"", delay: float = 0, unique: bool = False) -> bytes:
-        return commands.enqueue(
-            self.pool.url.stored_name(queue), GroupedMessage(queue, body, delay, ttl=delay + _TTL, key=key), unique,
-        )
+        message = GroupedMessage(queue, body, delay, ttl=delay + _TTL, key=key)
+        return commands.enqueue(self.pool.url.stored_name(queue), message, unique)
 
     def cancel(self, queue: str, key: str) -> bytes:
         return commands.cancel(self.pool.url.stored_name(queue), key)
@@ -61,10 +60,8 @@ class Directory:
     def look_up(self, queue: str, keys: Iterable[str]) -> dict[str, Any]:
         """Returns the server's descriptions of the keys that exist."""
         keys, stored = list(keys), self.pool.url.stored_name(queue)
-        return {
-            key: json.loads(body) for key,
-            (_, body) in zip(keys, self.run([commands.key_info(stored, key) for key in keys])) if body
-        }
+        replies = self.run([commands.key_info(stored, key) for key in keys])
+        return {key: json.loads(body) for key, (_, body) in zip(keys, replies) if body}
 
     def take(self, queues: tuple[str, ...], wait: float, limit: int = 1) -> list[Job]:
         return reserve_batch(self.pool, [queues] * limit, wait, _LEASE)

@@ -26,7 +26,8 @@ def take_options(message: dict[str, Any]) -> tuple[dict[str, Any], bool]:
     successor = bool(task and task.request.id and task.request.id == properties.get("correlation_id"))
     retry = bool(headers.get("retries"))
     kept = (task.request.headers or {}) if successor and retry else headers  # retry(headers=…) discards them
-    source = next((s for s in ((kept, given) if retry else (given, kept)) if s.get("qserver_group") is not None), given)
+    by_precedence = (kept, given) if retry else (given, kept)
+    source = next((each for each in by_precedence if each.get("qserver_group") is not None), given)
     group, limit = (None if source.get(name) is None else str(source[name]) for name in _KEPT)
     if limit == "ordered":
         raise ValueError(

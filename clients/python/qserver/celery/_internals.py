@@ -56,10 +56,9 @@ def check_replacement(name: str, original: Callable[..., Any], ours: Callable[..
 
 
 def _check(parts: dict[str, str]) -> None:
-    if missing := [
-        f"{owner}.{name}" for owner,
-        names in parts.items() for name in names.split() if not _has(owner, name.split("|"))
-    ]:
+    required = [(owner, name) for owner, names in parts.items() for name in names.split()]
+    missing = [f"{owner}.{name}" for owner, name in required if not _has(owner, name.split("|"))]
+    if missing:
         raise _unsupported(f"cannot find {', '.join(missing)}")
 
 

@@ -95,9 +95,10 @@ def _add_consumer(
     """
     channel, known = state.consumer.task_consumer.channel, state.app.amqp.queues
     route = {"exchange": queue if exchange is None else exchange, "exchange_type": exchange_type or "direct"}
-    wanted = known[queue] if queue in known else Queue.from_dict(
-        queue, routing_key=routing_key or queue, **route, **options,
-    )
+    if queue in known:
+        wanted = known[queue]
+    else:
+        wanted = Queue.from_dict(queue, routing_key=routing_key or queue, **route, **options)
 
     wanted(channel).declare()
     channel.check_permission(queue)  # one get lists all queues, so a forbidden one would block the others
@@ -153,9 +154,8 @@ class _Listener:
             try:
                 if entry := self._register():
                     self._catch_up()
-                    if jobs := directory.take(
-                        (directory.mailbox(entry.slot), directory.name, directory.revoked), _WAIT,
-                    ):
+                    queues = directory.mailbox(entry.slot), directory.name, directory.revoked
+                    if jobs := directory.take(queues, _WAIT):
                         self._receive(jobs[0])
                     else:
                         self._latest_id = self._revocations.latest_id()

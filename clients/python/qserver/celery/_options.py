@@ -35,7 +35,10 @@ _TLS_FILES = {"ca_certs": "ca", "certfile": "cert", "keyfile": "key"}
 
 def check_transport_options(options: dict[str, Any]) -> None:
     others = options.keys() - HONORED - _HARMLESS
-    if (unknown := others - _REPLACED.keys()) and (unknown := unknown - _redis_options()):
+    unknown = others - _REPLACED.keys()
+    if unknown:  # only these justify the slow import
+        unknown -= _redis_options()
+    if unknown:
         raise ValueError(f"unknown broker_transport_options {sorted(unknown)}; use {', '.join(HONORED)}")
 
     for name in sorted(others):

@@ -38,7 +38,9 @@ def connection_limits(url: URL, connection: Any) -> Limits:
     if policy := _policy(options):
         pauses = _pauses(**_PUBLISH_DEFAULTS | policy)
     else:  # as long as the default policy takes if every try times out
-        pauses, retry = None, _shortest(retry, (1 + _PUBLISH_DEFAULTS["max_retries"]) * float(connect or reply or 0))
+        tries = 1 + _PUBLISH_DEFAULTS["max_retries"]
+        retry = _shortest(retry, tries * float(connect or reply or 0))
+        pauses = None
 
     return Limits(retry, _shortest(url.timeout, reply), _shortest(url.timeout, connect or reply, overall), pauses)
 
@@ -53,7 +55,8 @@ def limit_publish(original: Callable[..., Any]) -> Callable[..., Any]:
         send, policy = original, kwargs.get("retry_policy") or {}
         if kwargs.get("retry"):
             # kombu would copy the policy into the transport options, where it would pass for the application's choice.
-            send, kwargs["retry"] = connection.ensure(producer, original, **policy), False
+            send = connection.ensure(producer, original, **policy)
+            kwargs["retry"] = False
             if (chosen := _policy(policy)) and chosen != _PUBLISH_DEFAULTS:
                 limits = limits._replace(pauses=_pauses(**_PUBLISH_DEFAULTS | chosen))
         elif "retry" in kwargs:
@@ -86,7 +89,8 @@ def limit_connect(original: Callable[..., Any]) -> Callable[..., Any]:
 def _limits_of(connection: Any) -> Limits | None:
     """Returns None for other brokers, and in workers and beat."""
     transport: Any = getattr(connection, "transport", None)
-    return transport.qserver._pool.limits if getattr(transport, "driver_name", None) == "qserver" and transport.check_connection else None
+    ours = getattr(transport, "driver_name", None) == "qserver"
+    return transport.qserver._pool.limits if ours and transport.check_connection else None
 
 
 def _policy(options: Mapping[str, Any]) -> dict[str, Any]:

@@ -38,9 +38,8 @@ def store(directory: Directory, method: str, arguments: dict[str, Any]) -> None:
     elif method == "revoke_by_stamped_headers":
         # Convert the stamps to the form in which a task carries them: an enum becomes its value.
         stamps = json.loads(json.dumps(arguments.get("headers") or {}))
-        keys = list(
-            _stamp_keys((text.split("=")[:2] for text in stamps) if isinstance(stamps, list) else stamps.items())
-        )
+        pairs = (text.split("=")[:2] for text in stamps) if isinstance(stamps, list) else stamps.items()
+        keys = list(_stamp_keys(pairs))
 
     if keys:
         directory.run([directory.put(directory.revoked, key, key, _KEPT) for key in keys])
@@ -102,7 +101,10 @@ class Revocations:
         return [job.revoked_id for job in reserved if job.revoked_id]
 
     def _mark(self, jobs: list[Reserved], directory: Directory, probed: Reply | Error | None) -> None:
-        latest = json.loads(probed[1]) if isinstance(probed, tuple) else directory.look_up(directory.revoked, [_LATEST]).get(_LATEST)
+        if isinstance(probed, tuple):
+            latest = json.loads(probed[1])
+        else:
+            latest = directory.look_up(directory.revoked, [_LATEST]).get(_LATEST)
 
         tasks = [(job, *_identify(job)) for job in jobs if latest and self._covers(latest, job)]
         found = directory.look_up(directory.revoked, {key for _, _, keys in tasks for key in keys})

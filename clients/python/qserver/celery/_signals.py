@@ -12,6 +12,10 @@ from celery.worker import state
 from .._forks import call_job
 
 
+def _in_task(frame: FrameType) -> bool:
+    return any(caller.f_code is call_job.__code__ for caller, _ in traceback.walk_stack(frame))
+
+
 def defer_shutdown_handlers(on_signal: Callable[[], None]) -> None:
     """Runs the handlers in a greenlet of their own, and calls on_signal at once.
 
@@ -38,9 +42,7 @@ def defer_shutdown_handlers(on_signal: Callable[[], None]) -> None:
         def handle(number: int, frame: FrameType | None) -> None:
             nonlocal waiting
             on_signal()
-            if waiting or frame and any(
-                caller.f_code is call_job.__code__ for caller, _ in traceback.walk_stack(frame)
-            ):
+            if waiting or (frame and _in_task(frame)):
                 run(number)
             else:
                 waiting = True

@@ -48,7 +48,9 @@ class Transport(virtual.Transport):
 
         A worker reuses the connections of tasks that were sent during its imports.
         """
-        return self._shared.get(self.check_connection) or self._shared.setdefault(self.check_connection, self._find_client())
+        if client := self._shared.get(self.check_connection):
+            return client
+        return self._shared.setdefault(self.check_connection, self._find_client())
 
     def _find_client(self) -> Client:
         """kombu's connections share a client, so that only one waits for a frozen server."""
@@ -113,9 +115,8 @@ class Transport(virtual.Transport):
         while not self._dispatch():
             with selectors.DefaultSelector() as selector:
                 selector.register(self._readable, selectors.EVENT_READ)
-                if self.stopping() or not selector.select(
-                    None if timeout is None else max(0, start + timeout - time.monotonic())
-                ):
+                left = None if timeout is None else max(0, start + timeout - time.monotonic())
+                if self.stopping() or not selector.select(left):
                     raise TimeoutError
 
     def _raise_in_loop(self, error: Exception) -> None:
@@ -127,4 +128,7 @@ class Transport(virtual.Transport):
             self._readable.recv(4096)
         if self._error:
             raise self._error
-        return any([self.run_calls(), *(channel.dispatch(self.stopping) for channel in self.channels)])
+
+        ran_calls = self.run_calls()
+        delivered = [channel.dispatch(self.stopping) for channel in self.channels]
+        return ran_calls or any(delivered)

@@ -56,9 +56,8 @@ def _exit_with(transport: Transport, error: Exception) -> None:
     """Starts a warm shutdown from any thread. An exception in the event loop would let the pool start its backlog."""
     if not _stopping():
         state.should_stop = EX_FAILURE
-        log.critical(
-            "the worker is stopping: %s", describe(error.with_traceback(None) if isinstance(error, Error) else error),
-        )
+        reason = describe(error.with_traceback(None) if isinstance(error, Error) else error)
+        log.critical("the worker is stopping: %s", reason)
         transport.wake()
 
 
@@ -68,9 +67,8 @@ class Consumer(consumer.Consumer):
     shutting_down = False  # Celery sets its own flags only after the receivers of worker_shutting_down have returned
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        self.Blueprint = type(
-            "Blueprint", (self.Blueprint,), {"default_steps": [*self.Blueprint.default_steps, Control]},
-        )
+        steps = [*self.Blueprint.default_steps, Control]
+        self.Blueprint = type("Blueprint", (self.Blueprint,), {"default_steps": steps})
         super().__init__(*args, **kwargs)
 
         self._result_reads = ResultReads()
@@ -81,7 +79,8 @@ class Consumer(consumer.Consumer):
         # Celery implements it only for Redis; with late acks, this is equivalent.
         if self.app.conf.get("worker_disable_prefetch"):
             self.app.conf.worker_disable_prefetch = False
-            self.prefetch_multiplier, self.initial_prefetch_count = 1, self.controller.max_concurrency or self.controller.concurrency
+            self.prefetch_multiplier = 1
+            self.initial_prefetch_count = self.controller.max_concurrency or self.controller.concurrency
 
         wait_for_redis(self.app, _stopping)
         for task in self.app.tasks.values():  # before the pool forks
@@ -126,8 +125,9 @@ class Consumer(consumer.Consumer):
     def _schedule_bucket_request(self, bucket: Any) -> None:
         """Keeps tasks that will not start from using up their rate limit."""
         with suppress(IndexError):
-            while drop_if_lost((entry := bucket.contents.popleft())[0]):
-                pass
+            entry = bucket.contents.popleft()
+            while drop_if_lost(entry[0]):
+                entry = bucket.contents.popleft()
             bucket.contents.appendleft(entry)
         super()._schedule_bucket_request(bucket)
 
@@ -194,7 +194,8 @@ class Consumer(consumer.Consumer):
         # Celery sets this only later in its signal handler, which gevent may run in a greenlet that is about to be
         # killed.
         state.should_terminate = EX_FAILURE
-        (getattr(super(), "cancel_active_requests", None) or super().cancel_all_unacked_requests)()
+        cancel = getattr(super(), "cancel_active_requests", None) or super().cancel_all_unacked_requests
+        cancel()
 
     cancel_all_unacked_requests = cancel_active_requests  # its name in Celery 5.5
 
@@ -216,9 +217,11 @@ class Consumer(consumer.Consumer):
                 request.message.started = True
         super().on_close()
 
-        if self.task_consumer and _stopping() and (
-            self.pool.flush and self.hub or type(self.pool).__module__ in _IN_PROCESS_POOLS
-        ):
+        if not self.task_consumer or not _stopping():
+            return
+
+        backlog_flushed = self.pool.flush and self.hub
+        if backlog_flushed or type(self.pool).__module__ in _IN_PROCESS_POOLS:
             self.task_consumer.cancel()
             for message in list(self.task_consumer.channel.unsettled.values()):
                 if not message.started:
