@@ -138,6 +138,7 @@ func (m *abMix) turn(ctx context.Context, e *env, targets []target, turn int, pr
 	if profile != "" {
 		flags = []string{"-pprof"}
 	}
+
 	return e.started(ctx, targets, func(servers []*server) (err error) {
 		var loads [2]*load
 		var before [2]time.Duration
@@ -151,6 +152,7 @@ func (m *abMix) turn(ctx context.Context, e *env, targets []target, turn int, pr
 			}
 			m.requests[i].Store(0)
 		}
+
 		profiled := make(chan error, 1)
 		go func() {
 			var b []byte
@@ -161,6 +163,7 @@ func (m *abMix) turn(ctx context.Context, e *env, targets []target, turn int, pr
 			}
 			profiled <- err
 		}()
+
 		began := time.Now()
 		m.from = began.Add(e.warm)
 		distance := time.Duration(float64(time.Second) / m.rate) // between two operations
@@ -185,6 +188,7 @@ func (m *abMix) turn(ctx context.Context, e *env, targets []target, turn int, pr
 		if err := errors.Join(err, <-profiled); err != nil {
 			return err
 		}
+
 		for i, l := range loads {
 			cpu, err := l.proc.cpu()
 			memory, err2 := l.proc.memory()
@@ -224,6 +228,7 @@ func (w *abWorker) operation(side int) error {
 	s := w.sessions[side]
 	p := w.random.IntN(100)
 	queue := int64(w.zipf.Uint64())
+
 	switch {
 	case p < 46:
 		return w.timed(side, func() (string, error) {
@@ -281,6 +286,7 @@ func (m *abMix) tables(e *env) {
 		}
 		t.row(row...)
 	}
+
 	t = e.table(what+": what it costs the server", "figure", "A", "B", "B/A")
 	for _, figure := range []struct {
 		name string

@@ -117,6 +117,7 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 		return err
 	}
 	defer l.close()
+
 	workers, holder := l.sessions[:b.connections], l.sessions[b.connections]
 	w := e.watch(s)
 	var full usage
@@ -124,6 +125,7 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	fill := func() error {
 		return together(workers, func(s *session) error { return s.repeat(s.share(b.n), set) })
 	}
+
 	err = inOrder(
 		func() error { return w.fillAndCrash(ctx, l, "filled", b.n, b.n, fill) },
 		w.step("after a checkpoint", 0, func() (err error) { full, err = w.checkpoint(ctx, b.settle); return err }),
@@ -155,6 +157,7 @@ func (b *backlogRun) run(ctx context.Context, e *env, s *server) error {
 	if err != nil {
 		return err
 	}
+
 	after, err := s.disk()
 	t := e.table(s.name+": figures", "figure", "measured", "aim")
 	t.row("anonymous memory, highest, above -memory and an empty server's", w.most.Anon-w.empty.Anon-b.memory, "64 MiB at most")
@@ -189,6 +192,7 @@ func (b *backlogRun) heads(ctx context.Context, e *env, l *load, t *table) error
 			return err
 		}
 		defer empty.close()
+
 		each := max(min(20_000, b.n/int64(8*e.turns))/int64(n), 1)
 		found := make([][]rate, 2)
 		err = inRounds(e.turns, []*load{l, empty}, func(i int, one *load) error {
@@ -206,6 +210,7 @@ func (b *backlogRun) heads(ctx context.Context, e *env, l *load, t *table) error
 		if err != nil {
 			return err
 		}
+
 		t.row(count(n), spreadOf(found[0]), spreadOf(found[1]), ratios(found[0], found[1]), "0.85 at least")
 		if err := empty.complete(); err != nil {
 			return err

@@ -48,11 +48,13 @@ func (c *baselineConn) receive(input []byte, b *baselineBatch) error {
 		if !ok {
 			break
 		}
+
 		if string(bytes.TrimSpace(line)) == "stats" {
 			c.out = fmt.Appendf(c.out, "STAT curr_items %d\r\nEND\r\n", b.stored)
 			rest = after
 			continue
 		}
+
 		n, err := strconv.Atoi(string(line[bytes.LastIndexByte(line, ' ')+1:]))
 		if !bytes.HasPrefix(line, []byte("set ")) || err != nil || n < 0 {
 			return fmt.Errorf("expected set or stats, got %.80q", line)
@@ -60,11 +62,13 @@ func (c *baselineConn) receive(input []byte, b *baselineBatch) error {
 		if len(after)-2 < n {
 			break
 		}
+
 		b.bodies = append(b.bodies, after[:n]...)
 		b.stored++
 		c.out = append(c.out, "STORED\r\n"...)
 		rest = after[n+2:]
 	}
+
 	c.in = append(c.in[:0], rest...)
 	return nil
 }

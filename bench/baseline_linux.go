@@ -32,6 +32,7 @@ func serveBaseline(ctx context.Context, addr, dir string) error {
 		return err
 	}
 	defer file.Close()
+
 	page := make([]byte, os.Getpagesize()) // larger writes would make larger pages in the cache, which each fsync writes whole
 	for range baselineFileBytes / len(page) {
 		if _, err := file.Write(page); err != nil {
@@ -41,6 +42,7 @@ func serveBaseline(ctx context.Context, addr, dir string) error {
 	if err := file.Sync(); err != nil {
 		return err
 	}
+
 	ln, err := net.Listen("tcp", addr)
 	if err != nil {
 		return err
@@ -50,6 +52,7 @@ func serveBaseline(ctx context.Context, addr, dir string) error {
 		return err
 	}
 	defer socket.Close()
+
 	s := &baselineServer{listener: int(socket.Fd()), file: file, conns: make(map[int]*baselineConn)}
 	if s.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
 		return os.NewSyscallError("epoll_create1", err)

@@ -49,6 +49,7 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 	if php {
 		turn = (*load).phpRound
 	}
+
 	sets, takes := make([][]rate, len(all)), make([][]rate, len(all))
 	err = e.sideBySide(ctx, all, 1, loadOptions{queue: "testkey", msg: blogMessage()}, func(loads []*load) error {
 		for _, l := range loads {
@@ -66,6 +67,7 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 	if err != nil {
 		return err
 	}
+
 	t := e.table(fmt.Sprintf("%s messages of %d bytes, operations per second", count(n*e.turns), len(blogBody)),
 		"server", "set", "set, of the blog's", "get+delete", "get+delete, of the blog's")
 	t.row("Kyoto Tycoon, as published", blogSet, nil, blogTake, nil)
@@ -73,6 +75,7 @@ func runBlog(ctx context.Context, e *env, n int, php bool) error {
 		set, take := spreadOf(sets[i]), spreadOf(takes[i])
 		t.row(c.name, set, ratio(set.Median/blogSet), take, ratio(take.Median/blogTake))
 	}
+
 	table := e.compare(all, "one connection")
 	table.add("set", len(blogBody), 1, sets)
 	table.add("get+delete", len(blogBody), 1, takes)
@@ -137,21 +140,25 @@ func (s *server) blogBacklog(ctx context.Context, n int64) ([]any, error) {
 		return nil, err
 	}
 	defer l.close()
+
 	began := time.Now()
 	if err := l.sessions[0].repeat(n, set); err != nil {
 		return nil, err
 	}
 	perSecond := rate(float64(n) / time.Since(began).Seconds())
+
 	m, err := s.proc.memory()
 	full, err2 := s.disk()
 	if err := errors.Join(err, err2, l.checkCount(ctx, n), l.finish(ctx)); err != nil {
 		return nil, err
 	}
+
 	empty, err := s.disk()
 	row := []any{s.name, perSecond, m.RSS, m.Anon, full.total(), empty.total(), nil, nil}
 	if err != nil || !s.ours {
 		return row, err
 	}
+
 	if err := s.proc.stop(); err != nil {
 		return nil, err
 	}

@@ -31,17 +31,20 @@ func (b bystander) during(ctx context.Context, e *env, do func() error) error {
 	for _, s := range b.sessions {
 		s.sent = 0
 	}
+
 	o := b.newOpenLoop(e, taking{mode: "wait", wait: 50 * time.Millisecond}, bystanderRate)
 	o.begin = time.Now()
 	o.warm = 0
 	o.window = 365 * 24 * time.Hour
 	o.started = b.waits
 	o.rest = time.Minute
+
 	done := make(chan error, 1)
 	go func() {
 		defer o.endWindow()
 		done <- do()
 	}()
+
 	err := o.deliver(ctx, func() {})
 	if err == nil {
 		err = b.complete()

@@ -77,6 +77,7 @@ func (c *caller) call(ctx, calling context.Context) {
 			c.Conn = conn
 			connected = true
 		}
+
 		sent := time.Now()
 		_, err := set(c.session)
 		if err != nil {

@@ -75,6 +75,7 @@ func (s *server) claim(ctx context.Context, e *env, t *table, how taking, perSec
 		return err
 	}
 	defer l.close()
+
 	o := l.newOpenLoop(e, how, perSecond)
 	o.warm += job
 	o.job = func(int) error { time.Sleep(job); return nil }
@@ -82,11 +83,13 @@ func (s *server) claim(ctx context.Context, e *env, t *table, how taking, perSec
 	if err := o.run(ctx); err != nil {
 		return err
 	}
+
 	through := rate(float64(o.through.Load()) / o.window.Seconds())
 	// Jobs that never started are recorded with the maximum latency.
 	for missing := o.messages(o.warm+o.window) - o.messages(o.warm) - o.started.count(); missing > 0; missing-- {
 		o.started.add(maxLatency)
 	}
+
 	keptUp := "yes"
 	if float64(through) < 0.95*perSecond || o.started.at(99) >= time.Second {
 		keptUp = fmt.Sprintf("no: %.0f %%", 100*float64(through)/perSecond)

@@ -7,9 +7,6 @@ import (
 	"time"
 )
 
-// Callers hold no lock. Only one measurement may run on a load at a time, with sole use of the sessions it measures.
-// rate and load.each start one goroutine per session, and wait for them before they return.
-
 // errShort means that the messages ran out too soon to measure a rate.
 var errShort = errors.New("the window is too short to measure a rate")
 
@@ -26,12 +23,14 @@ func (t target) warmUp(wanted time.Duration) time.Duration {
 
 // rate repeats an operation on all sessions at once. It returns how many messages a second they handled in a window after a warm-up.
 // If a session runs out of messages the window ends early, and lasted is false.
+// Only one measurement may run on a load at a time, with sole use of its sessions.
 func (l *load) rate(ctx context.Context, e *env, sessions []*session, do operation) (perSecond rate, lasted bool, err error) {
 	ended := make(chan struct{}, len(sessions)) // buffered, so that no session blocks
 	l.stopped = make(chan struct{})
 	l.stop.Store(false)
 	var working sync.WaitGroup
 	errs := make([]error, len(sessions))
+
 	sum := func() (total int64) {
 		for _, s := range sessions {
 			total += s.done.Load()
@@ -48,6 +47,7 @@ func (l *load) rate(ctx context.Context, e *env, sessions []*session, do operati
 		}
 		return false
 	}
+
 	for i, s := range sessions {
 		working.Go(func() {
 			for !l.stop.Load() {
@@ -61,6 +61,7 @@ func (l *load) rate(ctx context.Context, e *env, sessions []*session, do operati
 			ended <- struct{}{}
 		})
 	}
+
 	lasted = wait(l.warmUp(e.warm))
 	cpuBefore := l.cpuIfKnown()
 	from, began := sum(), time.Now()
@@ -70,12 +71,14 @@ func (l *load) rate(ctx context.Context, e *env, sessions []*session, do operati
 	}
 	done, took := sum()-from, time.Since(began)
 	cpu := l.cpuIfKnown() - cpuBefore
+
 	l.stop.Store(true)
 	close(l.stopped)
 	working.Wait()
 	if err := errors.Join(errors.Join(errs...), context.Cause(ctx)); err != nil {
 		return 0, false, err
 	}
+
 	if took < min(e.window, minWindow) {
 		return 0, lasted, errShort
 	}

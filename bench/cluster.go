@@ -76,6 +76,7 @@ func (r *clusterRun) idle(ctx context.Context) error {
 	if err := errors.Join(err, sleep(ctx, r.warm)); err != nil {
 		return err
 	}
+
 	before := make([]time.Duration, len(r.members))
 	for i, s := range r.members {
 		if before[i], err = s.proc.cpu(); err != nil {
@@ -85,6 +86,7 @@ func (r *clusterRun) idle(ctx context.Context) error {
 	if err := sleep(ctx, r.window); err != nil {
 		return err
 	}
+
 	for i, s := range r.members {
 		after, err := s.proc.cpu()
 		if err != nil {
@@ -113,12 +115,14 @@ func (r *clusterRun) transferLeadership(ctx context.Context) error {
 			if _, err := c.answered(ctx, time.Now()); err != nil {
 				return err
 			}
+
 			for _, one := range c.all {
 				gaps.add(one.longestGap(began))
 			}
 			return nil
 		})
 	})
+
 	r.times(gaps, "leadership transfer: time without responses", "", "under 0.3 s")
 	return err
 }
@@ -151,6 +155,7 @@ func (r *clusterRun) failovers(ctx context.Context, around func(ctx context.Cont
 			if err != nil {
 				return err
 			}
+
 			answers, err := c.answered(ctx, killed)
 			if err != nil {
 				return err
@@ -158,6 +163,7 @@ func (r *clusterRun) failovers(ctx context.Context, around func(ctx context.Cont
 			for _, a := range answers {
 				times.add(a.got.Sub(killed))
 			}
+
 			if err := leader.run(ctx, r.env); err != nil {
 				return err
 			}
@@ -191,6 +197,7 @@ func (r *clusterRun) disturb(ctx context.Context, part string, clients int, do f
 		return err
 	}
 	defer c.close()
+
 	for turn := range r.turns {
 		leader, err := r.members.awaitLeader(ctx)
 		if err == nil {
@@ -203,6 +210,7 @@ func (r *clusterRun) disturb(ctx context.Context, part string, clients int, do f
 			fmt.Fprintf(r.stderr, "cluster: %s %d of %d\n", part, done, r.turns)
 		}
 	}
+
 	return r.check(ctx, c)
 }
 

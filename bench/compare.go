@@ -75,14 +75,17 @@ func (e *env) pairUp(all []target) *comparison {
 			}
 			continue
 		}
+
 		for _, p := range pairs {
 			if t.name == p.ours && there(p.theirs) {
 				c.pairs = append(c.pairs, p)
 			}
 		}
+
 		if last := strings.LastIndex(t.name, "+"); last >= 0 && there(t.name[:last]) {
 			c.pairs = append(c.pairs, pair{ours: t.name, theirs: t.name[:last]})
 		}
+
 		for _, other := range all {
 			if t.ours && (other.running != "" || other.name == beforeName+t.name) {
 				c.pairs = append(c.pairs, pair{ours: t.name, theirs: other.name})

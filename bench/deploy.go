@@ -61,11 +61,13 @@ func runDeploy(ctx context.Context, e *env, t target, names []string, o fleetOpt
 		t.keepsPorts = true
 		targets = append(targets, t)
 	}
+
 	return e.started(ctx, targets, func(servers []*server) error {
 		var parts []*deployPart
 		for i, s := range servers {
 			parts = append(parts, &deployPart{name: names[i], members: append(members{s}, s.others...)})
 		}
+
 		var printing sync.Mutex
 		err := together(parts, func(p *deployPart) error {
 			err := p.run(ctx, e, o, func(turn int) {
@@ -81,6 +83,7 @@ func runDeploy(ctx context.Context, e *env, t target, names []string, o fleetOpt
 		if err != nil {
 			return err
 		}
+
 		table := e.table(fmt.Sprintf("%v, %d workers, jobs of %v to %v, %d rounds", t, o.workers, span(shortestJob), span(o.longest), e.turns),
 			"part", "jobs", "acked after a reconnect", "lost", "run twice", "dead", "longest wait for a worker")
 		for _, p := range parts {
@@ -103,6 +106,7 @@ func (p *deployPart) run(ctx context.Context, e *env, o fleetOptions, progress f
 	if err := first.command(ctx, "set", fleetQueue, "max_deliveries=1"); err != nil {
 		return err
 	}
+
 	f := startFleet(ctx, p.members, o)
 	defer f.stop()
 	for turn := 1; turn <= e.turns; turn++ {
@@ -113,6 +117,7 @@ func (p *deployPart) run(ctx context.Context, e *env, o fleetOptions, progress f
 			progress(turn)
 		}
 	}
+
 	f.stopProducing()
 	// A job whose delivery was lost comes back only when its lease lapses.
 	for limit := time.Now().Add(o.lease + o.longest + time.Minute); ; {
@@ -125,6 +130,7 @@ func (p *deployPart) run(ctx context.Context, e *env, o fleetOptions, progress f
 			}
 			return err
 		}
+
 		if time.Now().After(limit) {
 			return errors.Join(err, f.stop(), fmt.Errorf("the workers did not empty the queue: %+v", page.Queues))
 		}
@@ -144,11 +150,13 @@ func (p *deployPart) disturb(ctx context.Context, e *env, f *fleet) error {
 		if err != nil {
 			return err
 		}
+
 		sent := time.Now()
 		leader.proc.kill()
 		p.kills = append(p.kills, kill{sent, time.Now()})
 		return p.startAgain(ctx, e, leader)
 	}
+
 	for _, s := range p.members {
 		if err := errors.Join(sleep(ctx, e.window/time.Duration(len(p.members))), s.proc.stop()); err != nil {
 			return err
@@ -186,6 +194,7 @@ func judge(jobs []fleetJob, kills []kill) (o deployOutcome) {
 		if !j.stored && len(j.runs) == 0 {
 			continue
 		}
+
 		o.jobs++
 		if len(j.runs) == 0 {
 			o.lost++
@@ -195,6 +204,7 @@ func judge(jobs []fleetJob, kills []kill) (o deployOutcome) {
 			o.reconnected++
 		}
 		o.longestWait = max(o.longestWait, j.runs[0].received.Sub(j.sent))
+
 		for i, next := range j.runs[1:] {
 			o.repeats++
 			age, killed := leaseAge(j.runs[i], next, kills)

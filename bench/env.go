@@ -49,6 +49,7 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 		e.published, err = listOf(positive)(list)
 		return err
 	})
+
 	fs.StringVar(&e.servers, "servers", s.servers, serverWords)
 	fs.Func("target", targetWords, func(value string) error {
 		t, err := parseTarget(value)
@@ -61,6 +62,7 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 	fs.StringVar(&e.serverFlags, "server-flags", "", "more `flags` for each qserver, separated by spaces")
 	fs.StringVar(&e.dir, "dir", os.TempDir(), "`directory` for the servers' data; its file system is measured")
 	parsedVar(fs, &e.fsyncDelay, "fsync-delay", s.fsyncDelay.String(), "`time` added to every fsync of every server, as on network block storage; needs strace", parseFsyncDelay)
+
 	seconds := func(p *time.Duration, name string, value float64, usage string) {
 		parsedVar(fs, p, name, fmt.Sprint(value), usage, func(s string) (time.Duration, error) {
 			f, err := strconv.ParseFloat(s, 64)
@@ -86,9 +88,11 @@ func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
 			return err
 		}
 	}
+
 	if e.dir, err = os.MkdirTemp(e.dir, "bench-"); err != nil {
 		return err
 	}
+
 	e.Machine = thisMachine(e.dir)
 	e.Command = "go run ./bench " + s.name
 	fs.Visit(func(f *flag.Flag) {
@@ -104,6 +108,7 @@ func (e *env) open(fs *flag.FlagSet, s scenario) (err error) {
 	for _, t := range e.running {
 		e.Command += " -target " + t.running
 	}
+
 	if busy := busy(e.idleCheck); busy > 0.05 {
 		e.note("the machine was not idle before the run: %.0f %% of its cores were busy; compare ratios only", 100*busy)
 	}
@@ -273,9 +278,11 @@ func (e *env) sideBySide(ctx context.Context, all []target, n int, o loadOptions
 			defer l.close()
 			loads = append(loads, l)
 		}
+
 		if err := do(loads); err != nil {
 			return err
 		}
+
 		for _, l := range loads {
 			if err := l.finish(ctx); err != nil {
 				return fmt.Errorf("%v: %w", l, err)
@@ -309,17 +316,20 @@ func thisMachine(dir string) string {
 		files.Cur = files.Max
 		unix.Setrlimit(unix.RLIMIT_NOFILE, &files)
 	}
+
 	first := func(command string, args ...string) string {
 		out, _ := exec.Command(command, args...).Output()
 		line, _, _ := strings.Cut(string(out), "\n")
 		return strings.TrimSpace(line)
 	}
+
 	words := []string{fmt.Sprintf("%d cores", runtime.NumCPU())}
 	if info, err := os.ReadFile("/proc/cpuinfo"); err == nil {
 		_, rest, _ := strings.Cut(string(info), "model name")
 		model, _, _ := strings.Cut(rest, "\n")
 		words = append(words, strings.TrimLeft(model, "\t :"))
 	}
+
 	kernel, _, _ := strings.Cut(first("uname", "-r"), "-")
 	words = append(words, runtime.GOOS+"/"+runtime.GOARCH+" "+kernel)
 	if runtime.GOOS == "linux" {

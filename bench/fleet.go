@@ -12,9 +12,6 @@ import (
 	"qserver/bench/client"
 )
 
-// The producer and each worker run on their own goroutines and take f.mu through locked. Call every function here,
-// including f.stop and f.stopProducing, without f.mu.
-
 const (
 	fleetQueue  = "deploy"
 	shortestJob = 100 * time.Millisecond
@@ -26,6 +23,7 @@ type fleetOptions struct {
 }
 
 // A fleet is a producer and workers that outlive restarts of their servers. It records every run of every job.
+// Its goroutines take mu through locked. Callers, also of stop and stopProducing, must not hold mu.
 type fleet struct {
 	fleetOptions
 	addresses     []string
@@ -54,6 +52,7 @@ func startFleet(ctx context.Context, servers members, o fleetOptions) *fleet {
 	for _, s := range servers {
 		f.addresses = append(f.addresses, s.addr)
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	var producer, workers sync.WaitGroup
 	var enough atomic.Bool
@@ -61,6 +60,7 @@ func startFleet(ctx context.Context, servers members, o fleetOptions) *fleet {
 	for i := range o.workers {
 		workers.Go(func() { f.work(ctx, i) })
 	}
+
 	f.stopProducing = func() {
 		enough.Store(true)
 		producer.Wait()
@@ -86,6 +86,7 @@ func (f *fleet) produce(ctx context.Context, enough *atomic.Bool) {
 	c := &client.Roaming{Addresses: f.addresses}
 	msg := newMessage(200)
 	defer c.Disconnect()
+
 	for ctx.Err() == nil && !enough.Load() {
 		id := -1
 		f.locked(func() {
@@ -94,6 +95,7 @@ func (f *fleet) produce(ctx context.Context, enough *atomic.Bool) {
 				f.jobs = append(f.jobs, fleetJob{sent: time.Now()})
 			}
 		})
+
 		if id < 0 {
 			time.Sleep(5 * time.Millisecond)
 		} else if c.Try(ctx, func() error { return c.Set([]byte(fleetQueue), msg.flags, msg.number(int64(id))) }) {
@@ -111,11 +113,13 @@ func (f *fleet) work(ctx context.Context, worker int) {
 	msg := newMessage(200)
 	defer c.Disconnect()
 	random := rand.New(rand.NewPCG(1, uint64(worker)))
+
 	for generation := int64(0); ctx.Err() == nil; {
 		if now := f.generation.Load(); now != generation {
 			generation = now
 			c.Disconnect()
 		}
+
 		var job client.Leased
 		asked := time.Now()
 		ok := c.Try(ctx, func() (err error) {
@@ -125,6 +129,7 @@ func (f *fleet) work(ctx context.Context, worker int) {
 		if !ok || job.Body == nil {
 			continue
 		}
+
 		id, err := msg.read(job.Body, job.Flags)
 		first := false
 		f.locked(func() {
@@ -138,10 +143,12 @@ func (f *fleet) work(ctx context.Context, worker int) {
 			first = len(f.jobs[id].runs) == 0
 			f.jobs[id].runs = append(f.jobs[id].runs, jobRun{asked, time.Now()})
 		})
+
 		duration := float64(shortestJob) * math.Pow(float64(f.longest)/float64(shortestJob), random.Float64())
 		if err != nil || sleep(ctx, time.Duration(duration)) != nil {
 			return
 		}
+
 		reconnected := c.Ack(ctx, []byte(fleetQueue), job.Receipt)
 		f.locked(func() {
 			j := &f.jobs[id]

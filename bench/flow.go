@@ -59,6 +59,7 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
+
 	msg := newMessage(f.size)
 	highest := make([][]rate, len(all))
 	loops := make([]map[string][]*openLoop, len(all)) // by what is measured
@@ -67,6 +68,7 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 	}
 	shared := loadOptions{layout: oneQueue, queue: "bench", msg: msg, senders: f.producers}
 	spread := loadOptions{layout: manyQueues, queues: f.many, queue: "many", msg: msg, senders: f.producers}
+
 	err = e.started(ctx, all, func(servers []*server) error {
 		return inRounds(e.turns, servers, func(i int, s *server) error {
 			var most rate
@@ -77,6 +79,7 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 				}
 				highest[i] = append(highest[i], most)
 			}
+
 			open := func(what string, perSecond float64, consumers int, o loadOptions) error {
 				l, err := s.open(ctx, f.producers+consumers, o)
 				if err != nil {
@@ -90,6 +93,7 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 				}
 				return nil
 			}
+
 			for _, word := range f.rates {
 				number, percent := strings.CutSuffix(word, "%")
 				perSecond, _ := positiveFloat(number)
@@ -100,6 +104,7 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 					return err
 				}
 			}
+
 			if f.many == 0 {
 				return nil
 			}
@@ -113,6 +118,7 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 	if err != nil {
 		return err
 	}
+
 	who := fmt.Sprintf("%d producers, %d consumers (%s), bodies of %d bytes", f.producers, f.consumers, f.how.mode, f.size)
 	if f.withHighest {
 		table := e.compare(all, who+": highest rate")
@@ -123,6 +129,7 @@ func (f *flowRun) run(ctx context.Context, e *env) error {
 	if f.many > 0 {
 		f.latencies(e, fmt.Sprintf("%d producers, %d consumers (%s) on as many queues", f.producers, f.many, f.how.mode), all, loops, []string{"many"})
 	}
+
 	compared := e.pairUp(all)
 	f.cpu(e, who, compared, loops)
 	f.tails(e, who, compared, loops)
@@ -185,11 +192,13 @@ func rowsByRound(c *comparison, loops []map[string][]*openLoop, word string, fig
 			figures[s.name] = rounds
 		}
 	}
+
 	for _, s := range c.all {
 		own := figures[s.name]
 		if own == nil {
 			continue
 		}
+
 		before := len(rows)
 		for _, p := range c.pairs {
 			if p.ours == s.name && figures[p.theirs] != nil {
@@ -210,6 +219,7 @@ func (f *flowRun) highest(ctx context.Context, e *env, s *server, o loadOptions)
 		return 0, err
 	}
 	defer l.close()
+
 	inFlight := make(chan struct{}, f.outstanding) // a semaphore that limits the messages in flight
 	both, _, err := l.rate(ctx, e, l.sessions, func(s *session) (int64, error) {
 		if s.i < f.producers {
@@ -220,6 +230,7 @@ func (f *flowRun) highest(ctx context.Context, e *env, s *server, o loadOptions)
 				return 0, nil
 			}
 		}
+
 		for !l.stop.Load() {
 			if id, err := f.how.one(s, s.name); err != nil {
 				return 0, err
@@ -248,6 +259,7 @@ func (f *flowRun) latencies(e *env, who string, all []target, loops []map[string
 			if len(loops[i][word]) == 0 {
 				continue
 			}
+
 			var wanted, through []rate
 			started, stored := newLatencies(), newLatencies()
 			for _, o := range loops[i][word] {
@@ -256,6 +268,7 @@ func (f *flowRun) latencies(e *env, who string, all []target, loops []map[string
 				started.h.Merge(o.started.h)
 				stored.h.Merge(o.stored.h)
 			}
+
 			t.row(append([]any{c.name, spreadOf(wanted).Median, spreadOf(through).Median, "end to end"}, started.percentiles()...)...)
 			t.row(append([]any{c.name, spreadOf(wanted).Median, spreadOf(through).Median, "set response"}, stored.percentiles()...)...)
 		}

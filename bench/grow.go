@@ -121,18 +121,21 @@ func (a growAxis) measure(ctx context.Context, e *env, t *table, one target, wor
 				return err
 			}
 			defer l.close()
+
 			g := &grown{load: l, n: n, times: [3]*latencies{newLatencies(), newLatencies(), newLatencies()}}
 			if err := a.setUp(l, l.sessions[connections], int64(n)); err != nil {
 				return fmt.Errorf("fill %d: %w", n, err)
 			}
 			all = append(all, g)
 		}
+
 		if err := e.rest(ctx, servers); err != nil {
 			return err
 		}
 		if err := inRounds(e.turns, all, func(_ int, g *grown) error { return g.turn(ctx, e, min(workers, g.senders)) }); err != nil {
 			return err
 		}
+
 		for _, g := range all {
 			if err := g.row(ctx, t, a, all[0], drain); err != nil {
 				return fmt.Errorf("%d: %w", g.n, err)
@@ -153,16 +156,19 @@ func (g *grown) turn(ctx context.Context, e *env, workers int) error {
 		if worker.i+next[worker.i]*workers >= g.senders {
 			next[worker.i] = 0
 		}
+
 		began := time.Now()
 		if _, err := set(s); err != nil {
 			return 0, err
 		}
+
 		stored := time.Now()
 		key := s.key(s.sent - 1)
 		id, err := s.get(key, 0)
 		if err != nil || id < 0 {
 			return 1, err
 		}
+
 		got := time.Now()
 		err = s.ack(key)
 		for i, took := range []time.Duration{stored.Sub(began), got.Sub(stored), time.Since(stored)} {
@@ -173,6 +179,7 @@ func (g *grown) turn(ctx context.Context, e *env, workers int) error {
 	if err != nil && !errors.Is(err, errShort) {
 		return err
 	}
+
 	for i, l := range times {
 		if l.count() == 0 {
 			return errors.New("nothing was done within the window")
@@ -189,6 +196,7 @@ func (g *grown) row(ctx context.Context, t *table, a growAxis, first *grown, dra
 	if text := a.aims[g.n]; text != "" && g.ours {
 		aim = text
 	}
+
 	if g.proc != nil {
 		m, err := g.proc.memory()
 		disk, err2 := g.disk()
@@ -199,6 +207,7 @@ func (g *grown) row(ctx context.Context, t *table, a growAxis, first *grown, dra
 	}
 	t.row(g.name, count(g.n), spreadOf(g.rates[0]), span(g.times[0].at(99)), spreadOf(g.rates[1]), span(g.times[1].at(99)), spreadOf(g.rates[2]),
 		ratios(g.rates[0], first.rates[0]), ratios(g.rates[1], first.rates[1]), ratios(g.rates[2], first.rates[2]), aim, rss, onDisk)
+
 	left := int64(0)
 	for _, s := range g.sessions {
 		left += s.sent
@@ -207,6 +216,7 @@ func (g *grown) row(ctx context.Context, t *table, a growAxis, first *grown, dra
 	if left > drain {
 		return g.checkCount(ctx, left)
 	}
+
 	if other := g.sessions[len(g.sessions)-1]; other.took > 0 { // It still holds its message.
 		if err := errors.Join(g.checkCount(ctx, left+1), other.ack(other.name)); err != nil {
 			return err
@@ -229,6 +239,7 @@ func (e *env) rest(ctx context.Context, all []*server) error {
 			busy = busy || err == nil && now-last[i] > each/20
 			last[i] = now
 		}
+
 		if !busy {
 			return nil
 		}
@@ -236,6 +247,7 @@ func (e *env) rest(ctx context.Context, all []*server) error {
 			return err
 		}
 	}
+
 	e.note("a server was still busy %s after it had been filled", limit)
 	return nil
 }

@@ -57,6 +57,7 @@ func (e *env) watchSteal(read func() cpuTimes) (stop func()) {
 	if e.idleCheck == 0 {
 		return func() {}
 	}
+
 	first := read()
 	result := make(chan float64)
 	go func() {
@@ -73,6 +74,7 @@ func (e *env) watchSteal(read func() cpuTimes) (stop func()) {
 			}
 		}
 	}()
+
 	return func() {
 		if worst := <-result; worst >= 0.25 {
 			_, mean := read().since(first)

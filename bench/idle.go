@@ -35,6 +35,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 	if err != nil {
 		return err
 	}
+
 	// look watches the server for a window, after a moment for it to settle, and adds a row.
 	look := func(what string, aim any) error {
 		if err := sleep(ctx, e.warm); err != nil {
@@ -46,6 +47,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 		}
 		after, err := s.proc.cpu()
 		m, err2 := s.proc.memory()
+
 		var each any
 		if what != "none" {
 			each = count(m.RSS-empty.RSS) / count(n)
@@ -56,9 +58,11 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 		t.row(s.name, what, m.RSS, m.Anon, each, share(float64(after-before)/float64(e.window)), aim)
 		return errors.Join(err, err2)
 	}
+
 	if err := look("none", nil); err != nil {
 		return err
 	}
+
 	l, err := s.open(ctx, n+1, o)
 	if err != nil {
 		return err
@@ -72,6 +76,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 	if err := look(fmt.Sprintf("%s idle", count(n)), "RSS under 80 MB (76.3 MiB) at 10,000"); err != nil || !s.ours {
 		return err
 	}
+
 	waiting := make(chan error, 1)
 	go func() {
 		waiting <- together(l.sessions[1:], func(session *session) error {
@@ -88,6 +93,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 		})
 	}()
 	err = look(fmt.Sprintf("%s waiting", count(n)), "RSS under 100 MB (95.4 MiB) at 10,000")
+
 	if err == nil {
 		err = l.sessions[0].repeat(int64(n), set)
 	}
@@ -99,6 +105,7 @@ func (s *server) idle(ctx context.Context, e *env, t *table, n int, o loadOption
 		case <-time.After(time.Second):
 		}
 	}
+
 	l.close()
 	return errors.Join(err, fmt.Errorf("%d of %d connections got their message", l.seen.received(), n), <-waiting)
 }

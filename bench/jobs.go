@@ -85,10 +85,12 @@ func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) 
 	if err != nil {
 		return err
 	}
+
 	fewest := e.table("fewest workers that pass, processes/threads", "server", "kind", "cores", "jobs a second", "workers")
 	highest := e.table("highest rate passed", "server", "kind", "cores", "jobs a second")
 	j.steps = e.table("steps: latency until a job starts, and of the job", "server", "kind", "cores", "jobs a second", "processes/threads", "L = λW",
 		"start p50", "start p99", "job p50", "job p99", "worst frame's p99", "passed")
+
 	for _, t := range all {
 		for _, kind := range kinds {
 			waits, err := shortest(3, func() error { return j.ask(ctx, kind) })
@@ -96,6 +98,7 @@ func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) 
 			if err := errors.Join(err, err2); err != nil {
 				return fmt.Errorf("a job of kind %s: %w", kind, err)
 			}
+
 			for _, n := range cores {
 				grid := j.grid
 				last := 0
@@ -109,6 +112,7 @@ func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) 
 							force:     grid[0],
 							took:      waits + burns,
 						}
+
 						// By Little's law: are there enough workers, and enough cores?
 						enoughWorkers := step.busy() <= float64(grid[0].workers())
 						enoughCores := float64(perSecond)*burns.Seconds() <= float64(min(n, grid[0].processes))
@@ -121,6 +125,7 @@ func (j *jobsRun) run(ctx context.Context, e *env, kinds []string, cores []int) 
 								return fmt.Errorf("%v, %s, %d a second by %v: %w", t, kind, perSecond, grid[0], err)
 							}
 						}
+
 						if passed {
 							fewest.row(t.name, kind, count(n), rate(perSecond), grid[0])
 							last = perSecond
@@ -175,6 +180,7 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 		return false, err
 	}
 	defer l.close()
+
 	o := l.newOpenLoop(e, taking{mode: "wait", wait: j.wait}, float64(j.perSecond))
 	o.warm += 2 * j.took
 	o.frame = j.frame
@@ -182,6 +188,7 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 	for range o.window / o.frame {
 		o.frames = append(o.frames, newLatencies())
 	}
+
 	interpreters := make([]sync.Mutex, j.force.processes)
 	cores := make(chan struct{}, j.cores)
 	o.job = func(worker int) error {
@@ -195,6 +202,7 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 		defer func() { <-cores }()
 		return j.compute(j.kind)
 	}
+
 	var worst time.Duration
 	var judging sync.WaitGroup
 	judged, cancel := context.WithCancel(ctx)
@@ -204,6 +212,7 @@ func (j *jobsStep) run(ctx context.Context, e *env, s *server) (passed bool, err
 		cancel()
 	}
 	judging.Wait()
+
 	passed = worst <= startLimit
 	j.steps.row(s.name, j.kind, count(j.cores), rate(j.perSecond), j.force, ratio(j.busy()), span(o.started.at(50)), span(o.started.at(99)),
 		span(o.finished.at(50)), span(o.finished.at(99)), span(worst), map[bool]string{true: "yes", false: "no"}[passed])

@@ -54,6 +54,7 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 	if o.senders == 0 {
 		o.senders = n
 	}
+
 	l := &load{server: s, loadOptions: o, seen: newLedger(o.senders), ready: max(8, 4*s.prefetch())}
 	l.wait = s.wait(!l.ordered())
 	for i := range n {
@@ -62,6 +63,7 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 			l.close()
 			return nil, fmt.Errorf("connection %d: %w", i+1, err)
 		}
+
 		name := o.queue
 		switch o.layout {
 		case ownQueue:
@@ -71,6 +73,7 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 		case manyQueues, keyEach:
 			name += "-0000000000"
 		}
+
 		session := &session{Conn: c, load: l, i: i, msg: o.msg.clone(), name: []byte(name)}
 		if !slices.Contains([]string{"queue", "memcached"}, s.protocol) {
 			session.msg.flags = 0 // Other protocols do not store client flags.
@@ -81,6 +84,7 @@ func (s *server) open(ctx context.Context, n int, o loadOptions) (*load, error) 
 			return nil, err
 		}
 	}
+
 	var err error
 	if l.base, err = l.count(ctx); err != nil {
 		l.close()
@@ -182,6 +186,7 @@ func (l *load) finish(ctx context.Context) error {
 		}
 		return l.checkCount(ctx, sent)
 	}
+
 	if err := l.each((*session).drain); err != nil {
 		return err
 	}
@@ -192,6 +197,7 @@ func (l *load) finish(ctx context.Context) error {
 			}
 		}
 	}
+
 	return errors.Join(l.complete(), l.checkCount(ctx, 0))
 }
 
@@ -253,9 +259,11 @@ func (l *load) checkCount(ctx context.Context, want int64) error {
 			return err
 		}
 	}
+
 	if l.admin == "" || l.layout != oneQueue && len(l.sessions) > 1 {
 		return nil
 	}
+
 	got, err := l.queueItems(ctx, string(l.sessions[0].name))
 	if err == nil && got != want {
 		err = fmt.Errorf("/api/v1/queues counts %d messages, %d are there", got, want)
@@ -295,6 +303,7 @@ func (s *server) dial(ctx context.Context) (client.Conn, error) {
 	if s.secure {
 		return s.dialSecure(ctx)
 	}
+
 	c, err := client.Dial(ctx, s.protocol, s.clientAddr())
 	if err == nil && s.clustered && s.isRedis() {
 		c = client.WithReplicas(c, clusterSize/2) // a majority, with the primary

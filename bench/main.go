@@ -75,6 +75,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if len(args) > 0 {
 		name, args = strings.TrimLeft(args[0], "-"), args[1:]
 	}
+
 	switch name {
 	case "list", "help", "h":
 		list(stdout)
@@ -84,6 +85,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	case "report":
 		return runReport(ctx, args, stdout, stderr)
 	}
+
 	at := slices.IndexFunc(scenarios, func(s scenario) bool { return s.name == name })
 	if at < 0 {
 		return fmt.Errorf("no scenario %q; -list names them", name)
@@ -116,10 +118,12 @@ func runScenario(ctx context.Context, s scenario, args []string, stdout, stderr 
 	if fs.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q", fs.Arg(0))
 	}
+
 	if err := e.open(fs, s); err != nil {
 		return err
 	}
 	defer os.RemoveAll(e.dir)
+
 	noteSteal := e.watchSteal(readCPUTimes)
 	err := work(ctx, e)
 	noteSteal()
@@ -142,6 +146,7 @@ func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	if err := fs.Parse(args); err != nil {
 		return err
 	}
+
 	var sections []section
 	for file := range strings.SplitSeq(*files, ",") {
 		found, err := readSections(file)
@@ -150,12 +155,14 @@ func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) err
 		}
 		sections = append(sections, found...)
 	}
+
 	wanted := strings.FieldsFunc(*only, func(r rune) bool { return r == ',' })
 	for _, name := range wanted {
 		if !slices.ContainsFunc(sections, func(s section) bool { return s.name == name }) {
 			return fmt.Errorf("-only: no section %q in %s", name, *files)
 		}
 	}
+
 	dir, err := os.MkdirTemp("", "bench-")
 	if err != nil {
 		return err
@@ -164,11 +171,13 @@ func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	// Build once: after the first section is written, a build would report uncommitted changes.
 	shared := env{dir: dir}
 	serverFlag := regexp.MustCompile(`^--?server(=|$)`)
+
 	var errs []error
 	for _, s := range sections {
 		if len(wanted) > 0 && !slices.Contains(wanted, s.name) {
 			continue
 		}
+
 		began := time.Now()
 		args := slices.Concat(s.args, fs.Args(), []string{"-markdown", s.file, "-section", s.name})
 		if !slices.ContainsFunc(args, serverFlag.MatchString) {
@@ -178,6 +187,7 @@ func runReport(ctx context.Context, args []string, stdout, stderr io.Writer) err
 			}
 			args = append(args, "-server", binary)
 		}
+
 		if err := run(ctx, args, stdout, stderr); err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", s.name, err))
 		}

@@ -18,11 +18,13 @@ func (r *report) markdown(introduction string) string {
 			fmt.Fprintf(&b, "| %s |\n", strings.Join(cells(row), " | "))
 		}
 	}
+
 	fmt.Fprintf(&b, "\n`%s` at %s", r.Command, cmp.Or(r.Commit, "an unknown commit"))
 	if !strings.Contains(introduction, r.Machine) {
 		b.WriteString(" on " + r.Machine)
 	}
 	b.WriteString("\n\n")
+
 	for _, note := range r.Notes {
 		if slices.Contains(r.peers, note) || !strings.Contains(introduction, note) && !strings.Contains(note, targetsAre) {
 			fmt.Fprintf(&b, "- %s\n", note)
@@ -99,6 +101,7 @@ func (t *table) narrowed() *table {
 			constants = append(constants, column+": "+values[0])
 			continue
 		}
+
 		if heading, ok := headings[column]; ok {
 			column = heading
 		}
@@ -109,6 +112,7 @@ func (t *table) narrowed() *table {
 			}
 		}
 	}
+
 	if len(constants) > 0 {
 		narrow.Name += " (" + strings.Join(constants, "; ") + ")"
 	}
@@ -134,11 +138,13 @@ func (t *table) byServer() *table {
 		server
 		perSecond
 	)
+
 	pivot := &table{Name: t.Name, Columns: []string{"server"}}
 	servers := t.distinct(server)
 	for _, name := range servers {
 		pivot.row(name)
 	}
+
 	for _, row := range t.Rows {
 		text := cells(row)
 		workload := text[operation]
@@ -151,6 +157,7 @@ func (t *table) byServer() *table {
 		if len(t.distinct(bytes)) > 1 {
 			workload += ", " + text[bytes] + " bytes"
 		}
+
 		if !slices.Contains(pivot.Columns, workload) {
 			pivot.Columns = append(pivot.Columns, workload)
 			for i := range pivot.Rows {

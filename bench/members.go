@@ -31,6 +31,7 @@ func (t target) startCluster(ctx context.Context, e *env, flags ...string) (lead
 			return nil, err
 		}
 	}
+
 	all := make(members, clusterSize)
 	addresses := make([]string, clusterSize)
 	for i := range addresses {
@@ -38,6 +39,7 @@ func (t target) startCluster(ctx context.Context, e *env, flags ...string) (lead
 			return nil, err
 		}
 	}
+
 	err = together(addresses, func(address string) (err error) {
 		i := slices.Index(addresses, address)
 		one := t
@@ -60,6 +62,7 @@ func (t target) startCluster(ctx context.Context, e *env, flags ...string) (lead
 		}
 		return nil, err
 	}
+
 	leader.others = slices.DeleteFunc(slices.Clone(all), func(s *server) bool { return s == leader })
 	return leader, nil
 }

@@ -84,12 +84,14 @@ func (m *message) read(body []byte, flags uint32) (n int64, err error) {
 	if len(body) < end || flags != m.flags {
 		return 0, errBody
 	}
+
 	for _, c := range body[m.at:end] {
 		if c < '0' || c > '9' {
 			return 0, errBody
 		}
 		n = n*10 + int64(c-'0')
 	}
+
 	want := m.body
 	if m.length != nil {
 		want = want[:m.length(n)]
@@ -165,6 +167,7 @@ func (l *ledger) complete(sent []int64) error {
 			}
 		}
 	}
+
 	if missing > 0 {
 		return fmt.Errorf("%d of %d messages were not received, the first of them number %d", missing, total, first)
 	}

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// Callers hold no lock. During deliver, each session has its own goroutine. The histograms and the ledger o.seen are
+// During deliver, each session has its own goroutine. The histograms and the ledger o.seen are
 // safe for concurrent use. watch writes o.cpuTime and o.cpu, so read them only after deliver has returned.
 
 // An openLoop enqueues messages at a fixed rate, whether or not the server keeps up. Every message has an intended
@@ -100,6 +100,7 @@ func (o *openLoop) deliver(ctx context.Context, watch func()) error {
 			})
 		}
 	}
+
 	var others sync.WaitGroup
 	others.Go(watch)
 	for i, s := range o.sessions[o.senders:] {
@@ -110,6 +111,7 @@ func (o *openLoop) deliver(ctx context.Context, watch func()) error {
 		fail(err)
 		return err
 	})
+
 	stored := int64(0)
 	for _, s := range o.sessions {
 		stored += s.sent
@@ -120,6 +122,7 @@ func (o *openLoop) deliver(ctx context.Context, watch func()) error {
 			break
 		}
 	}
+
 	o.quit.Store(true)
 	others.Wait()
 	return first
@@ -216,6 +219,7 @@ func (o *openLoop) take(s *session, i int) error {
 	if o.layout == manyQueues {
 		key = s.numbered(int64(i % o.queues))
 	}
+
 	var ids []int64
 	for !o.quit.Load() {
 		id, err := o.one(s, key)
@@ -229,6 +233,7 @@ func (o *openLoop) take(s *session, i int) error {
 			}
 			continue
 		}
+
 		ids = append(ids[:0], id)
 		if o.mode == "batch" {
 			more, err := s.getMany(int64(o.most-1), func(int64) []byte { return key })
@@ -238,6 +243,7 @@ func (o *openLoop) take(s *session, i int) error {
 			ids = append(ids, more...)
 			o.gets.Add(int64(o.most - 1))
 		}
+
 		for _, id := range ids {
 			began := time.Now()
 			err := o.job(i)
@@ -250,6 +256,7 @@ func (o *openLoop) take(s *session, i int) error {
 			}
 		}
 	}
+
 	if s.holds {
 		s.holds = false
 		return s.ack(key)

@@ -24,6 +24,7 @@ func newPacer(first time.Time, period time.Duration) (*pacer, error) {
 	if err != nil {
 		return nil, os.NewSyscallError("timerfd_create", err)
 	}
+
 	// A preemption between the two clock readings would make every tick early, so take the latest of several results.
 	at := int64(1) // 0 would be no timer
 	for range 5 {
@@ -34,6 +35,7 @@ func newPacer(first time.Time, period time.Duration) (*pacer, error) {
 		}
 		at = max(at, now.Nano()+int64(time.Until(first)))
 	}
+
 	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(at), Interval: unix.NsecToTimespec(int64(period))}
 	if err := unix.TimerfdSettime(fd, unix.TFD_TIMER_ABSTIME, &spec, nil); err != nil {
 		unix.Close(fd)

@@ -41,6 +41,7 @@ func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error
 	if err != nil {
 		return err
 	}
+
 	triples := make([][3]any, rows)
 	for i := range triples {
 		triples[i] = [3]any{i + 1, fmt.Sprintf("user%07d", i), i % 997}
@@ -49,10 +50,12 @@ func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error
 	if err != nil {
 		return err
 	}
+
 	wires := e.table(fmt.Sprintf("%s rows: encoding, and the same bytes to a program that only reads them", count(rows)),
 		"encoding", "bytes", "encoded in", "on the wire", "delayed_job, as published")
 	stored := e.table("stored, got and deleted, one at a time (best of the turns)", "server", "encoding", "bytes", "set", "in the server", "get", "delete",
 		"RSS before", "peak", fmt.Sprintf("after %s", rest))
+
 	for _, argument := range []struct {
 		name      string
 		encode    func() ([]byte, error)
@@ -69,12 +72,14 @@ func runPayload(ctx context.Context, e *env, rows int, rest time.Duration) error
 			return err
 		}
 		encoded := time.Since(began)
+
 		debug.FreeOSMemory()
 		wire, err := onTheWire(ctx, body, e.turns)
 		if err != nil {
 			return fmt.Errorf("%s on the wire: %w", argument.name, err)
 		}
 		wires.row(argument.name, size(len(body)), span(encoded), span(wire), argument.published)
+
 		var flags []string
 		if len(body) > 60<<20 { // Raise qserver's default size limits.
 			flags = []string{"-max-item-size", strconv.Itoa(len(body) + 1<<20), "-body-memory", strconv.Itoa(4 * len(body))}
@@ -109,11 +114,13 @@ func (s *server) payload(ctx context.Context, msg *message, turns int, rest time
 		}
 		s.proc.resetPeak()
 	}
+
 	l, err := s.open(ctx, 1, loadOptions{queue: "payload", msg: msg})
 	if err != nil {
 		return best, resident, err
 	}
 	defer l.close()
+
 	l.overwrites = false
 	one := l.sessions[0]
 	for turn := range turns {
@@ -132,6 +139,7 @@ func (s *server) payload(ctx context.Context, msg *message, turns int, rest time
 			}
 		}
 	}
+
 	if err := l.finish(ctx); err != nil || s.proc == nil {
 		return best, resident, err
 	}
@@ -147,6 +155,7 @@ func onTheWire(ctx context.Context, body []byte, turns int) (time.Duration, erro
 		return 0, err
 	}
 	defer ln.Close()
+
 	go func() {
 		conn, err := ln.Accept()
 		if err != nil {
@@ -161,6 +170,7 @@ func onTheWire(ctx context.Context, body []byte, turns int) (time.Duration, erro
 			io.WriteString(conn, "STORED\r\n")
 		}
 	}()
+
 	c, err := client.Dial(ctx, "queue", ln.Addr().String())
 	if err != nil {
 		return 0, err

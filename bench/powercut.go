@@ -203,6 +203,7 @@ func reportCuts(e *env, rows []*cutRow) {
 			e.note("%s: first failed recovery, whose messages are not counted: %s", r.name, strings.Join(strings.Fields(r.failures[0].Error()), " "))
 		}
 	}
+
 	table = e.table("Ordered groups and job keys after the same cuts", "server", "part", "ordered deliveries", "out of order", "key changes", "wrong keys")
 	for _, r := range rows {
 		if g := r.groups; r.hasGroups() {

@@ -73,6 +73,7 @@ func (r *cutRun) keyProducer() func(client.Conn) error {
 			r.keys[k].Send(version)
 			err = c.Set(fmt.Appendf(jobKey(k), "/group=%d", random.IntN(2)), 0, fmt.Appendf(nil, cutKeyBody, k, version))
 		}
+
 		if err == nil {
 			r.keys[k].Confirm()
 			r.groups.keyChanges++
@@ -89,6 +90,7 @@ func (r *cutRun) checkKeys(ctx context.Context) error {
 		return err
 	}
 	defer c.Close()
+
 	var found [cutKeys]bool
 	for k := range found {
 		info, _, err := c.Get(append(jobKey(k), "/info"...), 0)
@@ -97,6 +99,7 @@ func (r *cutRun) checkKeys(ctx context.Context) error {
 		}
 		found[k] = info != nil
 	}
+
 	var waiting [cutKeys][]int
 	err = r.drain(ctx, cutKeyQueue, func(body []byte) {
 		var k, version int
@@ -106,6 +109,7 @@ func (r *cutRun) checkKeys(ctx context.Context) error {
 		}
 		waiting[k] = append(waiting[k], version)
 	})
+
 	for k, versions := range waiting {
 		if !r.keys[k].Allows(versions) || found[k] != (len(versions) > 0) {
 			r.groups.wrongKeys++

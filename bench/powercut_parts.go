@@ -92,14 +92,17 @@ func (r *cutRun) inCrowd(ctx context.Context) error {
 			}
 		})
 	}
+
 	if err := r.underLoad(ctx); err != nil {
 		return err
 	}
+
 	c, err := r.connect(ctx)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	before, err1 := c.Protocol.(*client.Memcache).Stats("")
 	err2 := sleep(ctx, 10*time.Millisecond)
 	after, err3 := c.Protocol.(*client.Memcache).Stats("")
@@ -116,6 +119,7 @@ func (r *cutRun) during(ctx context.Context, begin func() (ended func() bool, er
 		if err := r.fill(ctx, cutBacklog, r.tenantKey); err != nil {
 			return err
 		}
+
 		ended, err := begin()
 		if err != nil {
 			return err
@@ -128,6 +132,7 @@ func (r *cutRun) during(ctx context.Context, begin func() (ended func() bool, er
 			took = time.Since(began)
 		}
 	}
+
 	return r.sleepUpTo(ctx, took)
 }
 
@@ -181,6 +186,7 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 	if err := s.proc.stop(); err != nil {
 		return err
 	}
+
 	s.flags = slices.Concat(s.flags, []string{"-max-format", "3"})
 	log := filepath.Join(filepath.Dir(r.disks[0].Path()), "migration.log") // beside the disk, so that it survives
 	logged := func(text string) bool {
@@ -192,6 +198,7 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 		step     = "migrating dedup IDs"
 		lastStep = "remaining=0"
 	)
+
 	r.inside = func() bool { return logged(switched) && !logged(lastStep) }
 	r.check = func(ctx context.Context) error { // drain counts these bodies as corrupt if the server has forgotten their IDs
 		c, err := r.connect(ctx)
@@ -201,12 +208,14 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 		defer c.Close()
 		return pipelined(c, ids, func(i int) { c.AppendSet(key(i, 0), 0, []byte("duplicate")) }, func(int) error { return c.ReadStored() })
 	}
+
 	proc, err := r.e.startServer(ctx, log, s.binary, s.commandLine()...)
 	if err != nil {
 		return err
 	}
 	s.proc = proc
 	r.startLoad(ctx)
+
 	await := func(what string, condition func() bool) error {
 		err := poll(ctx, what, func() bool { return condition() || proc.exited() })
 		if err == nil && proc.exited() {
@@ -217,9 +226,11 @@ func (r *cutRun) duringMigration(ctx context.Context) error {
 	if err := await("the format switches", func() bool { return logged(switched) }); err != nil {
 		return err
 	}
+
 	if r.random.IntN(3) == 0 {
 		return r.sleepUpTo(ctx, 5*time.Millisecond)
 	}
+
 	if err := await("the server is ready", func() bool { _, err := s.http(ctx, http.MethodGet, "/readyz"); return err == nil }); err != nil {
 		return err
 	}
@@ -250,6 +261,7 @@ func (r *cutRun) duringBackup(ctx context.Context) error {
 		}
 		return nil
 	}
+
 	return r.during(ctx, func() (func() bool, error) {
 		dir, err := os.MkdirTemp(r.disks[0].Path(), "backup-")
 		if err != nil {
@@ -261,6 +273,7 @@ func (r *cutRun) duringBackup(ctx context.Context) error {
 		if err != nil {
 			return nil, err
 		}
+
 		r.others = append(r.others, backup)
 		r.inside = func() bool { return backup.cmd.ProcessState.ExitCode() < 0 } // killed by the cut
 		return backup.exited, poll(ctx, "the backup writes", func() bool {

@@ -16,7 +16,7 @@ import (
 	"qserver/bench/tally"
 )
 
-// Callers hold no lock. The goroutine of cutRow.cut owns the cutRun; disksMu guards r.disks only while the nodes start.
+// The goroutine of cutRow.cut owns the cutRun; disksMu guards r.disks only while the nodes start.
 // The goroutines in r.clients share r.tally, which does its own locking. r.order, r.keys and r.groups have no lock:
 // each field of them has one writer among the clients, and the owner uses them only after kill has waited for the
 // clients.
@@ -70,12 +70,14 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 		cancel()
 		err = errors.Join(err, together(r.disks, (*loopfs.Disk).Close))
 	}()
+
 	if err := r.start(ctx, row.target, part.flags); err != nil {
 		return err
 	}
 	if err := part.approach(r, ctx); err != nil {
 		return err
 	}
+
 	// A server that outlived its disk could acknowledge messages that no real power cut would let it receive.
 	if !part.keepsRunning {
 		if err := freeze(ctx, r.processes()); err != nil {
@@ -89,15 +91,18 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 	if part.keepsRunning {
 		time.Sleep(100 * time.Millisecond)
 	}
+
 	r.kill()
 	inside := part.hasActivity && r.inside()
 	if err := together(r.disks, (*loopfs.Disk).Remount); err != nil {
 		return err
 	}
+
 	failure := r.recover(ctx)
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return context.Cause(ctx)
 	}
+
 	row.cuts++
 	if inside {
 		row.inside++
@@ -106,6 +111,7 @@ func (row *cutRow) cut(ctx context.Context, e *env, random *rand.Rand) (err erro
 		row.failures = append(row.failures, fmt.Errorf("cut %d: %w", row.cuts, failure))
 		return nil
 	}
+
 	counts := r.tally.Counts(at)
 	row.Add(counts)
 	r.groups.ordered, r.groups.misordered = r.order.Check(&r.tally)
@@ -128,6 +134,7 @@ func (r *cutRun) start(ctx context.Context, t target, flags []string) error {
 		data := filepath.Join(disk.Path(), "data")
 		return data, os.Mkdir(data, 0o700)
 	}
+
 	s, err := t.start(ctx, r.e, flags...)
 	if s != nil {
 		r.members = append(members{s}, s.others...)
@@ -135,6 +142,7 @@ func (r *cutRun) start(ctx context.Context, t target, flags []string) error {
 	if err != nil {
 		return err
 	}
+
 	c, err := r.connect(ctx)
 	if err != nil {
 		return err
@@ -149,6 +157,7 @@ func (r *cutRun) connect(ctx context.Context) (c client.Conn, err error) {
 		if c, err = r.members[0].dial(ctx); err != nil {
 			return r.members[0].proc.exited()
 		}
+
 		if p, ok := c.Protocol.(interface{ Prepare([]byte, int) error }); ok {
 			err = p.Prepare([]byte(cutQueue), 1)
 		} else {
@@ -200,6 +209,7 @@ func (r *cutRun) startLoad(ctx context.Context) {
 			}
 		})
 	}
+
 	for i := range cutProducers {
 		last := time.Now()
 		repeat(r.members[i%len(r.members)], func(c client.Conn) error {
@@ -208,6 +218,7 @@ func (r *cutRun) startLoad(ctx context.Context) {
 			return r.enqueue(c, due, r.tenantKey)
 		})
 	}
+
 	if !r.members[0].ours {
 		return
 	}
@@ -215,6 +226,7 @@ func (r *cutRun) startLoad(ctx context.Context) {
 		repeat(r.members[1%len(r.members)], r.orderedProducer())
 		repeat(r.members[2%len(r.members)], r.keyProducer())
 	}
+
 	taken := 0
 	repeat(r.members[0], func(c client.Conn) error {
 		if 2*taken >= r.tally.Acknowledged() {
@@ -224,6 +236,7 @@ func (r *cutRun) startLoad(ctx context.Context) {
 		if body == nil {
 			return err
 		}
+
 		taken++
 		if r.hasGroups && taken%cutRetryEvery == 0 {
 			r.deliver(body)
@@ -282,6 +295,7 @@ func (r *cutRun) recover(ctx context.Context) error {
 			return err
 		}
 	}
+
 	if r.check != nil {
 		if err := r.check(ctx); err != nil {
 			return err
@@ -292,6 +306,7 @@ func (r *cutRun) recover(ctx context.Context) error {
 			return err
 		}
 	}
+
 	r.order.Restart()
 	return r.drain(ctx, cutQueue, r.finish)
 }
@@ -303,6 +318,7 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 		return err
 	}
 	defer c.Close()
+
 	s := r.members[0]
 	key := []byte(queue)
 	// A miss in a pipeline is confirmed by a single get that waits.
@@ -313,6 +329,7 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 		if err := c.Flush(); err != nil {
 			return err
 		}
+
 		got := 0
 		for range gets {
 			body, _, err := c.ReadValue()
@@ -324,11 +341,13 @@ func (r *cutRun) drain(ctx context.Context, queue string, finish func(body []byt
 				got++
 			}
 		}
+
 		if s.ours {
 			if err := pipelined(c, got, func(int) { c.AppendDelete(key) }, func(int) error { _, err := c.ReadDeleted(); return err }); err != nil {
 				return err
 			}
 		}
+
 		switch {
 		case got > 0:
 			gets, wait = cutBatch, 0

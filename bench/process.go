@@ -184,6 +184,7 @@ func (s *server) disk() (u usage, err error) {
 		if err != nil {
 			return err
 		}
+
 		info, err := d.Info()
 		if err != nil {
 			return nil // The file was deleted after it was listed.
@@ -229,11 +230,13 @@ func httpDo(ctx context.Context, method, url, json string, w io.Writer) error {
 	if json != "" {
 		req.Header.Set("Content-Type", "application/json")
 	}
+
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
+
 	if resp.StatusCode != http.StatusOK {
 		body, _ := io.ReadAll(resp.Body)
 		return fmt.Errorf("%s %s: %s: %.200s", method, url, resp.Status, body)
@@ -295,10 +298,12 @@ func (w *watch) row(name string, n int64, took time.Duration) error {
 	if err != nil {
 		return err
 	}
+
 	if len(w.t.Rows) == 0 {
 		w.empty = m
 	}
 	w.most = memory{RSS: max(w.most.RSS, m.Peak), Anon: max(w.most.Anon, m.Anon)}
+
 	var messages, perSecond any
 	if n > 0 {
 		messages, perSecond = count(n), rate(float64(n)/took.Seconds())

@@ -51,6 +51,7 @@ func (l *load) measureQueues(ctx context.Context, e *env, n int64) error {
 	all := func(do operation) func() error {
 		return func() error { return l.each(func(s *session) error { return s.repeat(s.share(n), do) }) }
 	}
+
 	for _, step := range []func() error{
 		func() error { return w.phase("empty", 0, func() error { return nil }) },
 		func() error { return w.phase("one message each", n, all(set)) },
@@ -65,6 +66,7 @@ func (l *load) measureQueues(ctx context.Context, e *env, n int64) error {
 			return err
 		}
 	}
+
 	filled := w.t.Rows[1][slices.Index(w.t.Columns, "anonymous")].(size) - w.empty.Anon
 	e.note("%s: %d bytes of anonymous memory per queue with its message, %d of them its body", l.name, int64(filled)/n, len(l.msg.body))
 	return nil
@@ -78,6 +80,7 @@ func (l *load) statistics(ctx context.Context, e *env, n int64) error {
 			return len(lines), err
 		}
 	}
+
 	t := e.table(fmt.Sprintf("%s: statistics of %s queues, median of %d", l.name, count(n), e.turns), "command", "took", "answer")
 	for _, command := range []struct {
 		name, unit string
@@ -156,6 +159,7 @@ func (l *load) meanwhile(ctx context.Context, e *env) error {
 func (l *load) commandsBeside(ctx context.Context, e *env, path string) (time.Duration, error) {
 	until, stop := context.WithTimeout(ctx, e.warm+e.window)
 	defer stop()
+
 	var asking sync.WaitGroup
 	var failed error
 	asking.Go(func() {
@@ -163,6 +167,7 @@ func (l *load) commandsBeside(ctx context.Context, e *env, path string) (time.Du
 			failed = httpDo(ctx, http.MethodGet, "http://"+l.admin+path, "", io.Discard)
 		}
 	})
+
 	all := newLatencies()
 	warm := time.Now().Add(e.warm)
 	err := together(l.sessions[:min(4, len(l.sessions))], func(s *session) error {
@@ -187,6 +192,7 @@ func (l *load) commandsBeside(ctx context.Context, e *env, path string) (time.Du
 		}
 		return nil
 	})
+
 	asking.Wait()
 	return all.at(99), errors.Join(err, failed)
 }

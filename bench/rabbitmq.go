@@ -49,6 +49,7 @@ func (c rabbitCluster) start(ctx context.Context, e *env) error {
 	if err := c.awaitMembers(ctx); err != nil {
 		return err
 	}
+
 	conn, err := client.DialRabbitMQ(ctx, c.nodes[0].addr)
 	if err != nil {
 		return err

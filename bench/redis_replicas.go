@@ -22,6 +22,7 @@ func (t target) startWithReplicas(ctx context.Context, e *env) (*server, error) 
 		return nil, err
 	}
 	primary.clustered = true
+
 	host, port, _ := net.SplitHostPort(primary.addr)
 	t.flags = []string{"--replicaof", host, port}
 	for range clusterSize - 1 {
@@ -31,6 +32,7 @@ func (t target) startWithReplicas(ctx context.Context, e *env) (*server, error) 
 		}
 		primary.others = append(primary.others, replica)
 	}
+
 	if err := primary.awaitReplicas(ctx); err != nil {
 		return nil, errors.Join(fmt.Errorf("start %s, which needs version 7.2 or later: %w", t.name, err), primary.stop())
 	}

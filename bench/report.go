@@ -136,11 +136,13 @@ func readSections(file string) (all []section, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for at := 0; ; {
 		_, rest, ok := bytes.Cut(text[at:], []byte("<!-- begin "))
 		if !ok {
 			return all, nil
 		}
+
 		head, _, _ := bytes.Cut(rest, []byte(" -->\n"))
 		name, args, _ := strings.Cut(string(head), ": ")
 		s := section{
@@ -149,6 +151,7 @@ func readSections(file string) (all []section, err error) {
 			args: strings.Fields(args),
 			from: len(text) - len(rest) + len(head) + len(" -->\n"),
 		}
+
 		end := bytes.Index(text[s.from:], []byte("<!-- end "+name+" -->\n"))
 		if end < 0 {
 			return nil, fmt.Errorf("%s: section %q has no end", file, name)

@@ -37,6 +37,7 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	idle, err := r.failovers(ctx, killAtOnce)
 	if err != nil {
 		return err
@@ -44,12 +45,14 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 	t := r.table(fmt.Sprintf("%v: from kill -9 of the leader, with %v jobs retrying", r.members[0], count(r.retries.jobs)),
 		"jobs", "retries/s", "next enqueue, median", "max", "median to idle", "next retry, median", "aim")
 	t.row("none", nil, span(idle.at(50)), span(idle.at(100)), nil, nil, nil)
+
 	for _, kind := range r.retries.kinds {
 		fmt.Fprintf(r.stderr, "cluster: %s retries\n", kind)
 		w := &retryLoad{clusterRun: r, resumed: newLatencies()}
 		if err := w.fill(ctx, retryShapes[kind]); err != nil {
 			return fmt.Errorf("%s: %w", kind, err)
 		}
+
 		times, err := r.failovers(ctx, w.around)
 		if err == nil {
 			err = w.finish(ctx)
@@ -57,6 +60,7 @@ func (r *clusterRun) retrying(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", kind, err)
 		}
+
 		perSecond := rate(float64(w.retried.Load()) / r.window.Seconds() / float64(r.turns))
 		t.row(kind, perSecond, span(times.at(50)), span(times.at(100)), ratio(times.at(50))/ratio(idle.at(50)), span(w.resumed.at(50)), "2 at most")
 	}
@@ -100,6 +104,7 @@ func (w *retryLoad) work(ctx context.Context, s *server, more func(began time.Ti
 		return err
 	}
 	defer c.Close()
+
 	worker := shapeWorker{session: &session{Conn: c}}
 	release := keyOption{"/release=", "ms", func(*shapeWorker) int64 { return 1 + rand.Int64N(int64(w.retries.backoffMS)) }}
 	for key := []byte(w.queue); ; {
@@ -118,6 +123,7 @@ func (w *retryLoad) work(ctx context.Context, s *server, more func(began time.Ti
 		if err != nil {
 			return err
 		}
+
 		for range n {
 			c.AppendDelete(worker.withOption(key, release))
 		}
@@ -136,6 +142,7 @@ func (w *retryLoad) work(ctx context.Context, s *server, more func(began time.Ti
 func (w *retryLoad) around(ctx context.Context, survivors members, kill func() time.Time) error {
 	working, stop := context.WithTimeout(ctx, w.window+time.Minute)
 	defer stop()
+
 	var killed time.Time
 	var down, resumed atomic.Bool
 	more := func(began time.Time, n int) bool {
@@ -146,6 +153,7 @@ func (w *retryLoad) around(ctx context.Context, survivors members, kill func() t
 		}
 		return working.Err() == nil
 	}
+
 	var workers sync.WaitGroup
 	for _, s := range survivors {
 		workers.Go(func() {
@@ -153,10 +161,12 @@ func (w *retryLoad) around(ctx context.Context, survivors members, kill func() t
 			}
 		})
 	}
+
 	err := sleep(ctx, w.window)
 	killed = kill()
 	down.Store(true)
 	workers.Wait()
+
 	if err == nil && !resumed.Load() {
 		err = errors.New("no job was retried within a minute of the kill")
 	}

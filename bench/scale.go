@@ -87,17 +87,20 @@ func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, op
 		if !slices.Contains(ops, op.word) && !slices.Contains(ops, "all") {
 			continue
 		}
+
 		found := make([][]rate, len(loads))
 		cpu := make([][]microseconds, len(loads))
 		err := inRounds(e.turns, loads, func(i int, l *load) error {
 			if !l.can(op.word) || l.protocol == "append" && n > 1 {
 				return nil
 			}
+
 			perSecond, err := l.measure(ctx, e, op.takes, op.do)
 			if errors.Is(err, errShort) {
 				e.note("%s, %s, %d connections, %d bytes: a turn is left out, %v", l.name, op.name, n, bytes, err)
 				return nil
 			}
+
 			found[i] = append(found[i], perSecond)
 			if l.cpuEach > 0 {
 				cpu[i] = append(cpu[i], l.cpuEach)
@@ -107,6 +110,7 @@ func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, op
 		if err != nil {
 			return fmt.Errorf("%s: %w", op.name, err)
 		}
+
 		table.add(op.name, bytes, n, found)
 		table.addCPU(op.name, bytes, n, cpu)
 	}

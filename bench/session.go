@@ -156,6 +156,7 @@ func leaseAck(s *session) (int64, error) {
 	if s.left(1) == 0 {
 		return 0, nil
 	}
+
 	key := s.key(s.took)
 	m, err := s.memcache().Lease(key, 0, time.Minute)
 	if err == nil && m.Body == nil && s.load.ordered() {
@@ -164,6 +165,7 @@ func leaseAck(s *session) (int64, error) {
 	if err != nil || m.Body == nil {
 		return 0, err
 	}
+
 	if _, err := s.receive(m.Body, m.Flags); err != nil {
 		return 0, err
 	}
@@ -235,12 +237,14 @@ func metaTake(s *session) (int64, error) {
 	if n == 0 {
 		return 0, nil
 	}
+
 	for i := range n {
 		s.memcache().AppendMetaTake(s.key(s.took + i))
 	}
 	if err := s.memcache().FlushMeta(); err != nil {
 		return 0, err
 	}
+
 	for took := int64(0); ; took++ {
 		body, flags, err := s.ReadValue()
 		if err == nil && body == nil && took < n && s.load.ordered() {
@@ -304,16 +308,19 @@ func (s *session) drainFrom(key func(sequence int64) []byte, depth int64) error 
 	if s.load.protocol == "kestrel" {
 		depth = 1 // these servers let a connection hold one message
 	}
+
 	for {
 		n := s.left(depth)
 		if n == 0 {
 			return nil
 		}
+
 		first := s.took
 		ids, err := s.getMany(n, func(i int64) []byte { return key(first + i) })
 		if err != nil {
 			return err
 		}
+
 		took := int64(len(ids))
 		for i := range took {
 			s.AppendDelete(key(first + i))
@@ -328,6 +335,7 @@ func (s *session) drainFrom(key func(sequence int64) []byte, depth int64) error 
 				return errors.Join(err, errMissing)
 			}
 		}
+
 		if took < n {
 			if s.load.ordered() {
 				return errMissing
@@ -345,6 +353,7 @@ func (s *session) getMany(n int64, key func(i int64) []byte) (ids []int64, err e
 	if err := s.Flush(); err != nil {
 		return nil, err
 	}
+
 	for range n {
 		body, flags, err := s.ReadValue()
 		if err != nil {

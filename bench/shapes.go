@@ -165,9 +165,11 @@ func (c *shapeCell) phase(e *env, name string, l *shapeLoad, do func() error) (r
 	if err != nil {
 		return 0, err
 	}
+
 	began := time.Now()
 	done := make(chan error)
 	go func() { done <- do() }()
+
 	sample := time.Tick(10 * time.Millisecond)
 	progress := time.Tick(10 * time.Second)
 	for {
@@ -225,12 +227,14 @@ func reportShapes(e *env, cells []*shapeCell) {
 	pauses := newTable("Pauses", "slowest round trip", "of 100 gets", "bystander p99.9", "bystander max", "bystander jobs")
 	relative := []string{"slowest round trip", "bystander p99.9", "CPU, fill + drain", "fill", "drain", "restart"}
 	byShape, bySize := newTable("Relative to ready", relative...), newTable("Relative to the first size", relative...)
+
 	for _, c := range cells {
 		name := c.target.name
 		if !c.target.ours {
 			name += ", " + c.shape.redis
 		}
 		row := func(t *table, values ...any) { t.row(append([]any{c.shape.name, count(c.n), name}, values...)...) }
+
 		var gets any // a sorted set has none
 		if c.getStall > 0 {
 			gets = span(c.getStall)
@@ -238,6 +242,7 @@ func reportShapes(e *env, cells []*shapeCell) {
 		tail := c.bystander.at(99.9)
 		row(costs, spreadOf(c.fill), spreadOf(c.drain), spreadOf(c.restart), c.peak)
 		row(pauses, span(c.stall), gets, span(tail), span(c.bystander.at(100)), count(c.bystander.count()))
+
 		compare := func(t *table, shape string, n int64, targets string) {
 			for _, base := range cells {
 				if base != c && base.target.name == c.target.name && base.shape.name == shape && base.n == n {
@@ -250,6 +255,7 @@ func reportShapes(e *env, cells []*shapeCell) {
 		compare(byShape, "ready", c.n, "4 for the slowest round trip, 2 for the bystander, and in CPU time 4 for groups100k and 3 for delays and restarts")
 		compare(bySize, c.shape.name, cells[0].n, "1.5 in CPU time")
 	}
+
 	reportWrites(e, cells)
 	reportBystanders(e, cells)
 	e.Tables = slices.DeleteFunc(e.Tables, func(t *table) bool { return len(t.Rows) == 0 })

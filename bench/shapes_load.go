@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// Callers hold no lock. During pass, each shapeWorker belongs to its own goroutine, and between passes to the caller of
+// During pass, each shapeWorker belongs to its own goroutine, and between passes to the caller of
 // fill or drain. The workers share the progress counter and the ledger, which are atomic.
 
 // A shape is an order in which messages arrive and leave.
@@ -115,6 +115,7 @@ func openShape(ctx context.Context, s *server, connections int, shape shape, n i
 	if err != nil {
 		return nil, err
 	}
+
 	l := &shapeLoad{
 		load:   opened,
 		shape:  shape,
@@ -238,6 +239,7 @@ func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
 	for i := range int64(shapeBatch) {
 		w.AppendGet(w.reservation(w.gets+i), 0)
 	}
+
 	keep := 0
 	began := time.Now()
 	err = w.exchange(shapeBatch, func() error {
@@ -252,10 +254,12 @@ func (w *shapeWorker) consume(o keyOption) (more bool, err error) {
 		return err
 	})
 	w.getStall = max(w.getStall, time.Since(began))
+
 	n := len(w.held) - keep
 	if err != nil || n <= 0 {
 		return more, err
 	}
+
 	for range n {
 		if w.of.shape.held > 0 {
 			i := w.random.IntN(len(w.held))

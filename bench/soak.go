@@ -75,17 +75,20 @@ func runSoak(ctx context.Context, e *env, single target, rate int) error {
 	master := single
 	master.flags = slices.Concat(single.flags, []string{"-sid", "1"})
 	flags := []string{"-pprof", "-memory", soak.Memory, "-allow-flush-all"}
+
 	return e.started(ctx, []target{master, single, clustered}, func(s []*server) error {
 		host, port, _ := net.SplitHostPort(s[0].admin)
 		slave, err := single.start(ctx, e, append(flags, "-sid", "2", "-mhost", host, "-mport", port)...)
 		if err != nil {
 			return err
 		}
+
 		parts := []*soakPart{
 			{name: "steady", members: s[:1], slave: slave},
 			{name: "restarted", members: s[1:2], restarted: s[1:2]},
 			{name: "cluster", members: append(members{s[2]}, s[2].others...), restarted: s[2].others},
 		}
+
 		progress := log.New(e.stderr, "soak: ", 0).Printf
 		err = together(parts, func(p *soakPart) error {
 			if err := p.run(ctx, e, rate, progress); err != nil {
@@ -117,11 +120,13 @@ func (p *soakPart) run(ctx context.Context, e *env, rate int, progress func(stri
 	for _, s := range p.members {
 		o.Addresses = append(o.Addresses, s.addr)
 	}
+
 	work, err := soak.Start(ctx, o)
 	if err != nil {
 		return err
 	}
 	defer work.Stop()
+
 	p.samples = make(map[string][]int64)
 	began := time.Now()
 	restarts := 0
@@ -132,6 +137,7 @@ func (p *soakPart) run(ctx context.Context, e *env, rate int, progress func(stri
 		if err := p.sample(ctx); err != nil {
 			return err
 		}
+
 		for ; len(p.restarted) > 0 && restarts < i*e.turns/soakSamples; restarts++ {
 			if err := work.Disturb(func() error { return p.restart(ctx, e, restarts) }); err != nil {
 				return fmt.Errorf("restart %d: %w", restarts+1, err)
@@ -141,6 +147,7 @@ func (p *soakPart) run(ctx context.Context, e *env, rate int, progress func(stri
 			progress("%v of %v", time.Since(began).Round(time.Second), e.window)
 		}
 	}
+
 	withBacklog := p.checkSlave(ctx)
 	p.outcome, err = work.Finish(ctx)
 	return errors.Join(err, withBacklog, p.checkSlave(ctx))
@@ -207,6 +214,7 @@ func (p *soakPart) sample(ctx context.Context) error {
 	if err := errors.Join(gcErr, metricsErr, memoryErr, diskErr); err != nil {
 		return err
 	}
+
 	text := fmt.Sprintf("%s\nanon %d\ndisk %d\n", metrics, int64(memory.Anon), int64(disk.total()))
 	for _, r := range soakResources {
 		_, rest, _ := strings.Cut(text, "\n"+r.metric+" ")

@@ -108,6 +108,7 @@ func (e *env) targets(filter func(t target) bool) (all []target, err error) {
 	if slices.Contains(words, "peers") {
 		words = slices.Concat(words, e.installed())
 	}
+
 	found := slices.Clone(e.running)
 	for i, word := range words {
 		if word == "peers" || slices.Contains(words[:i], word) {
@@ -123,6 +124,7 @@ func (e *env) targets(filter func(t target) bool) (all []target, err error) {
 			found = append(found, t)
 		}
 	}
+
 	for _, t := range found {
 		if t.protocol == "append" && e.fsyncDelay > 0 {
 			e.note("append is left out: it is no server, so -fsync-delay does not apply to it")
@@ -135,6 +137,7 @@ func (e *env) targets(filter func(t target) bool) (all []target, err error) {
 		all = append(all, t)
 		e.noteProgram(t)
 	}
+
 	if len(all) == 0 {
 		return nil, errors.New("nothing to measure: -servers and -target name no server for this scenario")
 	}
@@ -195,6 +198,7 @@ func parseTarget(value string) (target, error) {
 	if !slices.Contains(client.Protocols(), protocol) {
 		return target{}, fmt.Errorf("no protocol %q: use one of %s", protocol, strings.Join(client.Protocols(), ", "))
 	}
+
 	cache := protocol == "memcached"
 	return target{
 		name:       name,
@@ -436,6 +440,7 @@ func peerVersion(protocol string) string {
 func parsePeer(kind, setting string) (t target, ok bool) {
 	interval, err := time.ParseDuration(setting)
 	isInterval := err == nil && interval > 0
+
 	switch kind {
 	case "append", "baseline":
 		ok = setting == ""

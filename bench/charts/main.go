@@ -19,6 +19,7 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	for file, read := range pictures {
 		c, err := read(string(results))
 		if err != nil {
@@ -61,6 +62,7 @@ func throughput(results string) (*chart, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	c := &chart{title: "Thousand operations per second (higher is better)", format: "%.1f", categories: t.columns[1:]}
 	for _, s := range throughputSeries {
 		var cells []string
@@ -70,6 +72,7 @@ func throughput(results string) (*chart, error) {
 		if s.optional && len(cells) == 0 {
 			continue
 		}
+
 		c.series = append(c.series, s.label)
 		if err := c.add(s.server, cells, 1000); err != nil {
 			return nil, err

@@ -107,6 +107,7 @@ func (c *beanstalk) Count() (sum int64, err error) {
 	if err := c.Flush(); err != nil {
 		return 0, err
 	}
+
 	rest, err := c.expect("stats", "OK ")
 	if err != nil {
 		return 0, err
@@ -116,6 +117,7 @@ func (c *beanstalk) Count() (sum int64, err error) {
 	if err != nil {
 		return 0, err
 	}
+
 	for _, state := range []string{"ready", "reserved", "delayed", "buried"} {
 		_, rest, ok := bytes.Cut(text, []byte("\ncurrent-jobs-"+state+":"))
 		if n, _ := number(rest); ok && n > 0 {

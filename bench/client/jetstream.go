@@ -108,6 +108,7 @@ func (c *jetStream) reply() (status, ack string, body []byte, err error) {
 		if err != nil {
 			return "", "", nil, err
 		}
+
 		words := bytes.Fields(line) // MSG subject sid [ack] size, or HMSG subject sid [ack] header size
 		switch {
 		case string(line) == "PING":
@@ -121,6 +122,7 @@ func (c *jetStream) reply() (status, ack string, body []byte, err error) {
 			}
 			continue
 		}
+
 		size, _ := strconv.ParseInt(string(words[len(words)-1]), 10, 64)
 		header := 0
 		if string(words[0]) == "HMSG" {
@@ -130,6 +132,7 @@ func (c *jetStream) reply() (status, ack string, body []byte, err error) {
 		if len(words) == 5 {
 			ack = string(words[3])
 		}
+
 		if body, err = c.body("message", size, "\r\n"); err != nil {
 			return "", "", nil, err
 		}

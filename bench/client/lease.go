@@ -18,10 +18,12 @@ func (c *Memcache) Lease(key []byte, wait, lease time.Duration) (m Leased, err e
 	if err := c.Flush(); err != nil {
 		return m, err
 	}
+
 	line, err := c.line()
 	if err != nil || string(line) == "END" {
 		return m, err
 	}
+
 	rest, ok := bytes.CutPrefix(line, []byte("VALUE "))
 	flags, rest := number(rest[bytes.IndexByte(rest, ' ')+1:])
 	n, rest := number(rest)
@@ -30,6 +32,7 @@ func (c *Memcache) Lease(key []byte, wait, lease time.Duration) (m Leased, err e
 	if !ok || !hasNumbers || len(rest) != 0 {
 		return m, replyError("gets", line)
 	}
+
 	body, err := c.body("gets", n, "\r\nEND\r\n")
 	return Leased{body, uint32(flags), receipt}, err
 }

@@ -114,6 +114,7 @@ func (c *Memcache) ReadValue() (body []byte, flags uint32, err error) {
 	if err != nil || string(line) == "END" || string(line) == "MN" {
 		return nil, 0, err
 	}
+
 	var f, n int64
 	end := "\r\n"
 	rest, ok := bytes.CutPrefix(line, []byte("VA ")) // VA 2 f4
@@ -129,6 +130,7 @@ func (c *Memcache) ReadValue() (body []byte, flags uint32, err error) {
 	if !ok || f < 0 || n < 0 || len(rest) != 0 {
 		return nil, 0, replyError("get", line)
 	}
+
 	body, err = c.body("get", n, end)
 	return body, uint32(f), err
 }
@@ -190,6 +192,7 @@ func (c *Memcache) Count() (int64, error) {
 	if items, ok := stats["curr_items"]; ok {
 		return strconv.ParseInt(items, 10, 64)
 	}
+
 	var sum int64
 	for name, value := range stats {
 		if strings.HasPrefix(name, "queue_") && strings.HasSuffix(name, "_items") {

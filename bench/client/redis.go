@@ -108,6 +108,7 @@ func (c *redis) Count() (sum int64, err error) {
 	if err != nil || lists <= 0 {
 		return 0, err
 	}
+
 	for range lists {
 		n, err := c.reply("KEYS", '$')
 		if err != nil {
@@ -123,6 +124,7 @@ func (c *redis) Count() (sum int64, err error) {
 	if err := c.Flush(); err != nil {
 		return 0, err
 	}
+
 	for range lists {
 		n, err := c.reply("LLEN", ':')
 		if err != nil {

@@ -36,9 +36,11 @@ func (c *replicatedRedis) ReadStored() error {
 	if err := c.redis.ReadStored(); err != nil || c.unread > 0 {
 		return err
 	}
+
 	if _, err := c.reply("WAIT", ':'); err != nil {
 		return err
 	}
+
 	if _, err := c.reply("WAITAOF", '*'); err != nil {
 		return err
 	}

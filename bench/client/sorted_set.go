@@ -24,6 +24,7 @@ func (c SortedSet) Pop(key []byte, n int64, receive func(body []byte) error) (in
 	if err := c.Flush(); err != nil {
 		return 0, err
 	}
+
 	items, err := c.reply("ZPOPMIN", '*')
 	for i := range items { // members alternate with scores
 		length, err := c.reply("ZPOPMIN", '$')

@@ -124,6 +124,7 @@ func (c *stream) fill() error {
 		c.r = 0
 		c.in = in
 	}
+
 	n, err := c.conn.Read(c.in[c.w:])
 	c.w += n
 	if n > 0 {

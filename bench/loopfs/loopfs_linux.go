@@ -89,6 +89,7 @@ func attach(image *os.File) (device *os.File, err error) {
 		return nil, err
 	}
 	defer control.Close()
+
 	config := unix.LoopConfig{Fd: uint32(image.Fd()), Info: unix.LoopInfo64{Flags: unix.LO_FLAGS_AUTOCLEAR}}
 	err = whileBusy(func() error { // another process can take the free device first
 		n, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
@@ -101,6 +102,7 @@ func attach(image *os.File) (device *os.File, err error) {
 		} else if err != nil {
 			return err
 		}
+
 		if err := unix.IoctlLoopConfigure(int(free.Fd()), &config); err != nil {
 			free.Close()
 			return err
@@ -157,6 +159,7 @@ func (d *Disk) openRoot() (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var path, image, device unix.Stat_t
 	loop, err := unix.IoctlLoopGetStatus64(int(d.device.Fd()))
 	err = errors.Join(err, unix.Fstat(int(root.Fd()), &path), unix.Stat(d.image(), &image), unix.Fstat(int(d.device.Fd()), &device))
@@ -207,6 +210,7 @@ func (d *Disk) Remount() error {
 	if err := d.unmount(); err != nil {
 		return err
 	}
+
 	// A mount namespace that was created meanwhile has a copy of the mount, which would keep the old page cache alive. Removing the
 	// mount point detaches such copies, and an exclusive open proves that none is left.
 	if err := errors.Join(os.Remove(d.Path()), os.Mkdir(d.Path(), 0o700)); err != nil {
@@ -222,6 +226,7 @@ func (d *Disk) Remount() error {
 	if err != nil {
 		return fmt.Errorf("the disk is still mounted elsewhere: %w", err)
 	}
+
 	return whileBusy(d.mount)
 }
 

@@ -8,9 +8,6 @@ import (
 	"qserver/bench/client"
 )
 
-// These functions run on the goroutine of keepBacklog. Callers must not hold w.mu, because w.record takes it. w.tally
-// does its own locking.
-
 // Memory is a value for the servers' -memory that holds half of the standing backlog.
 const Memory = "8MiB"
 

@@ -14,8 +14,7 @@ import (
 	"qserver/bench/client"
 )
 
-// A chore is a short use of one feature. operate runs the chores one at a time, on its own connection. Callers must not
-// hold w.mu, because w.record takes it. w.tally does its own locking.
+// A chore is a short use of one feature. operate runs the chores one at a time, on its own connection.
 
 const (
 	jobsAPI       = "/api/v1/queues/" + jobs
@@ -46,6 +45,7 @@ var chores = []struct {
 func (w *Workload) operate(ctx, producing context.Context) {
 	c := &client.Roaming{Addresses: w.Addresses}
 	defer c.Disconnect()
+
 	w.every(producing, jobsPerChore, func(i int) {
 		w.try(ctx, c, LargeMessages, func() error {
 			queue := fmt.Append(nil, "large-", i%20) // empty, and so removed, between its uses
@@ -55,6 +55,7 @@ func (w *Workload) operate(ctx, producing context.Context) {
 			_, err := w.takeAll(c, queue, large)
 			return err
 		})
+
 		chore := chores[i%len(chores)]
 		c.Try(ctx, func() error {
 			n, err := chore.run(w, ctx, c, i/len(chores))
@@ -159,11 +160,13 @@ func (w *Workload) http(ctx context.Context, method, path, body string, v any) e
 	if strings.HasSuffix(body, "\n") {
 		req.Header.Set("Content-Type", "application/x-ndjson")
 	}
+
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return err
 	}
 	defer resp.Body.Close()
+
 	answer, err := io.ReadAll(resp.Body)
 	if err == nil && resp.StatusCode/100 != 2 {
 		err = fmt.Errorf("%s %s: %s: %.200s", method, path, resp.Status, answer)

@@ -15,9 +15,6 @@ import (
 	"qserver/bench/client"
 )
 
-// One goroutine runs all scripts, and owns their connection. Callers must not hold w.mu, which recording a result
-// takes.
-
 // Disturb calls restart, which may stop servers and transfer leadership. An unexpected response to a script that
 // overlaps the call does not count as wrong, because a server that is shutting down returns no messages. Calls of
 // Disturb must not overlap.
@@ -72,6 +69,7 @@ func play(send func(string) (string, error), steps []step, queue string, n int) 
 		expand := strings.NewReplacer("$Q", queue, "$N", fmt.Sprintf("%09d", n), "$R", submatch).Replace
 		request := expand(s.request)
 		want := regexp.MustCompile("^" + expand(s.want) + "$")
+
 		got, err := send(request)
 		for limit := time.Now().Add(patience); err == nil && strings.HasPrefix(request, "GET") && !want.MatchString(got) && time.Now().Before(limit); {
 			time.Sleep(pollEvery)
@@ -80,6 +78,7 @@ func play(send func(string) (string, error), steps []step, queue string, n int) 
 		if err != nil {
 			return fmt.Errorf("%s: %w", request, err)
 		}
+
 		history.add("%s: %s", request, got)
 		match := want.FindStringSubmatch(got)
 		if match == nil {
@@ -114,12 +113,14 @@ func sendBinary(address, command, key, body string) (string, error) {
 	}
 	defer conn.Close()
 	conn.SetDeadline(time.Now().Add(patience))
+
 	op := map[string]struct{ code, extras byte }{"get": {0, 0}, "set": {1, 8}, "delete": {4, 0}}[command]
 	payload := append(make([]byte, op.extras), key+body...)
 	header := []byte{0x80, op.code, 3: byte(len(key)), 4: op.extras, 11: byte(len(payload)), 23: 0}
 	if _, err := conn.Write(append(header, payload...)); err != nil {
 		return "", err
 	}
+
 	if _, err := io.ReadFull(conn, header); err != nil {
 		return "", err
 	}

@@ -10,9 +10,6 @@ import (
 	"qserver/bench/tally"
 )
 
-// One goroutine runs all rounds, and owns the connection, each groupRound and w.misordered. Callers must not hold w.mu,
-// because w.record takes it. w.tally does its own locking.
-
 const (
 	grouped      = "grouped"
 	jobsPerRound = 16
@@ -49,6 +46,7 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 		}
 		return err == nil
 	}
+
 	pending, failing := make(map[int]bool), make(map[int]bool)
 	for i := range jobsPerRound {
 		n, body := w.tally.Next()
@@ -63,6 +61,7 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 			pending[n] = true
 		}
 	}
+
 	for progress, connection := time.Now(), c.Next; len(pending) > 0 && ctx.Err() == nil; {
 		began := time.Now()
 		var held []heldJob
@@ -78,11 +77,13 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 				progress = time.Now()
 			}
 		}
+
 		w.record(ctx, groupJobs, len(held), r.checkLimits(held, time.Since(began)))
 		if began.Sub(progress) > patience {
 			w.record(ctx, groupJobs, 0, r.wrong("jobs are not delivered: %v", pending))
 			break
 		}
+
 		w.pace()
 		for _, job := range held {
 			if failing[job.n] {
@@ -100,6 +101,7 @@ func (w *Workload) runGroups(ctx context.Context, c *client.Roaming, round int) 
 			send("incr " + grouped + "/kick 100")
 		}
 	}
+
 	w.checkOrder(ctx, &r)
 }
 

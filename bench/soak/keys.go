@@ -10,9 +10,6 @@ import (
 	"qserver/bench/tally"
 )
 
-// One goroutine runs all rounds, and owns the connection and w.pastKeys. Callers must not hold w.mu, because w.record
-// takes it. w.tally does its own locking.
-
 const (
 	keyed   = "keyed"
 	keyBody = "round %d version %d"
@@ -29,6 +26,7 @@ func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
 		if command != "delete" {
 			request += fmt.Sprintf("/group=%d-%d 0 0 %d|%s", round, rand.N(2), len(body), body) // the same group replaces in place
 		}
+
 		got, err := w.ask(ctx, c, keyChanges, request)
 		k.add("%s: %s, error %v", request, got, err)
 		w.record(ctx, keyChanges, 1, k.change(command, version, got, err))
@@ -37,6 +35,7 @@ func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
 		}
 		w.pace()
 	}
+
 	var versions []int
 	w.drain(ctx, c, keyed, func(body []byte) {
 		var from, version int
@@ -48,6 +47,7 @@ func (w *Workload) runKey(ctx context.Context, c *client.Roaming, round int) {
 			versions = append(versions, version)
 		}
 	})
+
 	w.record(ctx, keyChanges, 0, k.check(versions))
 	w.pastKeys = append(w.pastKeys, k)
 }
@@ -72,6 +72,7 @@ func (k *jobKey) change(command string, version int, got string, err error) erro
 	if err == nil && got != want {
 		return k.wrong("the last response is not %s", want)
 	}
+
 	if changes {
 		k.versions.Send(version)
 		if err == nil {

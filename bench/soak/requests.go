@@ -10,9 +10,6 @@ import (
 	"qserver/bench/client"
 )
 
-// Several goroutines call these functions, each with its own connection. Callers must not hold w.mu, because w.record
-// takes it. The callbacks run without w.mu.
-
 const (
 	patience   = lease + 2*time.Minute // how long to wait without progress before failing
 	pollEvery  = 50 * time.Millisecond

@@ -16,11 +16,6 @@ import (
 	"qserver/bench/tally"
 )
 
-// Except for extendOutageLocked, call these functions without w.mu: record, fails, beginRun and confirmAck take it.
-// Finish reads the guarded fields without it, once all goroutines have ended. w.tally does its own locking, and each
-// connection belongs to one goroutine. Where a function takes two contexts, `producing` ends its loop and ctx covers
-// its requests.
-
 const (
 	jobs          = "jobs"
 	workers       = 4
@@ -44,6 +39,10 @@ type Options struct {
 }
 
 // A Workload is producers, workers and an operator that run until Finish or Stop.
+//
+// Except for extendOutageLocked, its methods and their callbacks are called without mu. Finish reads the guarded fields
+// without it, once all goroutines have ended. The tally does its own locking, and each connection belongs to one
+// goroutine. Where a method takes two contexts, producing ends its loop and ctx covers its requests.
 type Workload struct {
 	Options
 	tally tally.Tally
@@ -79,6 +78,7 @@ func Start(ctx context.Context, o Options) (*Workload, error) {
 		runs:     make(map[int]*run),
 		outages:  make(map[Feature]outage),
 	}
+
 	settings := fmt.Sprintf(`{"max_deliveries": %d, "backoff": "fixed:200ms", "dedup_window": "1m"}`, maxDeliveries)
 	err := errors.Join(
 		w.http(ctx, "PATCH", jobsAPI+"/settings", settings, nil),
@@ -90,6 +90,7 @@ func Start(ctx context.Context, o Options) (*Workload, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, w.stopWorking = context.WithCancel(ctx)
 	var producing context.Context
 	producing, w.stopProducing = context.WithCancel(ctx)
@@ -107,6 +108,7 @@ func Start(ctx context.Context, o Options) (*Workload, error) {
 	w.producers.Go(func() {
 		w.every(producing, jobsPerBackup, func(int) { w.record(ctx, Backups, 1, w.Backup(ctx)) })
 	})
+
 	for i := range workers {
 		w.workers.Go(func() { w.work(ctx, i) })
 	}
@@ -166,6 +168,7 @@ func (w *Workload) pace() { time.Sleep(jobsPerChore * time.Second / time.Duratio
 func (w *Workload) produce(ctx, producing context.Context) {
 	c := &client.Roaming{Addresses: w.Addresses}
 	defer c.Disconnect()
+
 	w.every(producing, 1, func(i int) {
 		n, body := w.tally.Next()
 		feature, option := Priorities, fmt.Sprint("/pri=", i%7)
@@ -175,6 +178,7 @@ func (w *Workload) produce(ctx, producing context.Context) {
 		case 2:
 			feature, option = Duplicates, fmt.Sprint("/dedup=", n)
 		}
+
 		key := []byte(jobs + option)
 		w.try(ctx, c, feature, func() error {
 			if err := c.Set(key, 0, body); err != nil {
@@ -192,11 +196,13 @@ func (w *Workload) produce(ctx, producing context.Context) {
 func (w *Workload) work(ctx context.Context, worker int) {
 	c := &client.Roaming{Addresses: w.Addresses, Next: worker}
 	defer c.Disconnect()
+
 	for i := 1; ctx.Err() == nil; i++ {
 		if i%jobsPerConn == 0 {
 			c.Disconnect()
 			w.record(ctx, Reconnects, 1, nil)
 		}
+
 		var job client.Leased
 		disturbances := w.disturbances.Load()
 		ok := c.Try(ctx, func() (err error) {
@@ -207,6 +213,7 @@ func (w *Workload) work(ctx context.Context, worker int) {
 		if !ok || job.Body == nil {
 			continue
 		}
+
 		n, intact := w.tally.Identify(job.Body)
 		if intact && w.fails(n) {
 			w.try(ctx, c, Failures, func() error {
@@ -294,6 +301,7 @@ func (w *Workload) awaitEmpty(ctx context.Context) error {
 				err = errors.Join(err, fmt.Errorf("%d messages remain in the queue %s", q.Items+q.Dead, q.Name))
 			}
 		}
+
 		if err == nil || ctx.Err() != nil || time.Now().After(limit) {
 			return err
 		}

@@ -29,6 +29,7 @@ func (o *Order) Restart() { o.restarts++ }
 func (o *Order) Check(t *Tally) (checked, wrong int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	positions, sizes := make(map[int]int), make(map[int]int) // positions count from 1 in each group
 	for n, m := range t.messages {
 		if group, ok := o.groups[n]; ok && !m.acknowledged.IsZero() {
@@ -36,6 +37,7 @@ func (o *Order) Check(t *Tally) (checked, wrong int) {
 			positions[n] = sizes[group]
 		}
 	}
+
 	type progress struct{ position, restarts int }
 	reached := make(map[int]progress)
 	for _, d := range o.deliveries {
@@ -44,6 +46,7 @@ func (o *Order) Check(t *Tally) (checked, wrong int) {
 		if position == 0 {
 			continue
 		}
+
 		checked++
 		skipped := position > last.position+1
 		wentBack := position < last.position && d.restarts == last.restarts

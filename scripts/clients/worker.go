@@ -52,15 +52,18 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: go run worker.go QUEUE PROGRAM [ARG]…")
 		os.Exit(64)
 	}
+
 	client, err := qserver.NewClient(serverURL())
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	worker := qserver.Worker{Client: client, Queues: strings.Split(os.Args[1], "/or="), Handler: work}
 	worker.Lease, _ = seconds("LEASE")
 	if backoff, ok := seconds("BACKOFF"); ok {
 		worker.Backoff = cmp.Or(backoff, qserver.QueueBackoff)
 	}
+
 	ctx, cancel := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer cancel()
 	if err := worker.Run(ctx); err != nil {
@@ -86,6 +89,7 @@ func serverURL() string {
 	default:
 		server = strings.ReplaceAll(server, "%", "%25") // an IPv6 zone
 	}
+
 	hosts, query, _ := strings.Cut(server, "?")
 	if user := os.Getenv("SERVER_USER"); user != "" && !strings.Contains(hosts, "@") {
 		hosts = escape(user) + ":" + escape(os.Getenv("SERVER_PASSWORD")) + "@" + hosts
