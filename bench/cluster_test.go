@@ -54,7 +54,7 @@ func TestCallers(t *testing.T) {
 				one.unsure = []int64{message}
 			}
 			if err := c.check(t.Context(), s); (err == nil) != tt.passes {
-				t.Errorf("got %v", err)
+				t.Errorf("check of %+v: got error %v, want passes = %t", tt, err, tt.passes)
 			}
 		})
 	}

@@ -56,7 +56,7 @@ func TestBefore(t *testing.T) {
 	want := []string{"this build against the one before, 3 cells: median 1.00, lowest 0.80, highest 1.20",
 		"under 0.9: 0.80 qserver/never, set, 8 connections, 200 bytes"}
 	if !slices.Equal(e.Notes, want) {
-		t.Errorf("got %q", e.Notes)
+		t.Errorf("notes of the summary: got %q, want %q", e.Notes, want)
 	}
 }
 

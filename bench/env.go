@@ -66,7 +66,7 @@ func newEnv(fs *flag.FlagSet, s scenario, stderr io.Writer) *env {
 	seconds := func(p *time.Duration, name string, value float64, usage string) {
 		parsedVar(fs, p, name, fmt.Sprint(value), usage, func(s string) (time.Duration, error) {
 			f, err := strconv.ParseFloat(s, 64)
-			if err == nil && (f < 0 || f == 0 && name == "seconds") {
+			if err == nil && (f < 0 || (f == 0 && name == "seconds")) {
 				err = errors.New("must be above 0")
 			}
 			return time.Duration(f * float64(time.Second)), err

@@ -236,7 +236,7 @@ func (e *env) rest(ctx context.Context, all []*server) error {
 				continue
 			}
 			now, err := s.proc.cpu()
-			busy = busy || err == nil && now-last[i] > each/20
+			busy = busy || (err == nil && now-last[i] > each/20)
 			last[i] = now
 		}
 

@@ -97,7 +97,7 @@ func (s *session) prepare() error {
 	p, ok := s.Protocol.(interface {
 		Prepare(key []byte, replicas int) error
 	})
-	if !ok || s.load.layout == oneQueue && s.i > 0 { // the first session has made it
+	if !ok || (s.load.layout == oneQueue && s.i > 0) { // the first session has made it
 		return nil
 	}
 	replicas := 1 + len(s.load.others)
@@ -260,7 +260,7 @@ func (l *load) checkCount(ctx context.Context, want int64) error {
 		}
 	}
 
-	if l.admin == "" || l.layout != oneQueue && len(l.sessions) > 1 {
+	if l.admin == "" || (l.layout != oneQueue && len(l.sessions) > 1) {
 		return nil
 	}
 

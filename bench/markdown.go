@@ -26,7 +26,7 @@ func (r *report) markdown(introduction string) string {
 	b.WriteString("\n\n")
 
 	for _, note := range r.Notes {
-		if slices.Contains(r.peers, note) || !strings.Contains(introduction, note) && !strings.Contains(note, targetsAre) {
+		if slices.Contains(r.peers, note) || (!strings.Contains(introduction, note) && !strings.Contains(note, targetsAre)) {
 			fmt.Fprintf(&b, "- %s\n", note)
 		}
 	}

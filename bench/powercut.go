@@ -97,7 +97,7 @@ func (r *cutRow) verdict() error {
 		return nil
 	}
 	err := errors.Join(r.inconclusive(), errors.Join(r.failures...))
-	if r.Corrupt > 0 || r.Lost > 0 && fsyncs(r.target) {
+	if r.Corrupt > 0 || (r.Lost > 0 && fsyncs(r.target)) {
 		err = errors.Join(err, fmt.Errorf("%d acknowledged messages are lost, and %d delivered ones are corrupt", r.Lost, r.Corrupt))
 	}
 	if g := r.groups; g.misordered+g.wrongKeys > 0 && fsyncs(r.target) {
@@ -164,7 +164,7 @@ func runPowercut(ctx context.Context, e *env, parts []string, parallel int, seed
 	slots := make(chan struct{}, parallel)
 	together(rows, func(r *cutRow) error {
 		random := rand.New(rand.NewPCG(seed, crc64.Checksum([]byte(r.String()), crc64.MakeTable(crc64.ISO))))
-		for ctx.Err() == nil && (r.cuts < e.turns || r.inconclusive() != nil && r.cuts < e.turns+extraCuts) {
+		for ctx.Err() == nil && (r.cuts < e.turns || (r.inconclusive() != nil && r.cuts < e.turns+extraCuts)) {
 			slots <- struct{}{}
 			err := r.cut(ctx, e, random)
 			<-slots

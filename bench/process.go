@@ -102,7 +102,10 @@ func freeze(ctx context.Context, all []*process) error {
 	return together(all, func(p *process) error {
 		return eventually(ctx, p.cmd.Path+" stops", func() bool {
 			stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.cmd.Process.Pid))
-			return err != nil || bytes.Contains(stat, []byte(") T ")) || bytes.Contains(stat, []byte(") t ")) && !p.hasActiveThread()
+			if err != nil || bytes.Contains(stat, []byte(") T ")) {
+				return true
+			}
+			return bytes.Contains(stat, []byte(") t ")) && !p.hasActiveThread()
 		})
 	})
 }
@@ -178,7 +181,7 @@ func (u usage) total() size { return u.Log + u.Rest }
 // disk returns the usage of the server's data directory. It skips files that are deleted during the scan.
 func (s *server) disk() (u usage, err error) {
 	err = filepath.WalkDir(s.data, func(path string, d fs.DirEntry, err error) error {
-		if os.IsNotExist(err) || err == nil && d.IsDir() {
+		if os.IsNotExist(err) || (err == nil && d.IsDir()) {
 			return nil
 		}
 		if err != nil {
@@ -330,7 +333,7 @@ func (w *watch) restart(ctx context.Context, l *load, kill bool) error {
 func (w *watch) settle(ctx context.Context, want size, limit time.Duration) (u usage, err error) {
 	const still = 2 * time.Second
 	began := time.Now()
-	for changed := began; time.Since(began) < limit && (time.Since(changed) < still || want > 0 && u.total() > want); {
+	for changed := began; time.Since(began) < limit && (time.Since(changed) < still || (want > 0 && u.total() > want)); {
 		now, err := w.disk()
 		if err != nil {
 			return u, err

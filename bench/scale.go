@@ -91,7 +91,7 @@ func scaleCell(ctx context.Context, e *env, table *comparison, loads []*load, op
 		found := make([][]rate, len(loads))
 		cpu := make([][]microseconds, len(loads))
 		err := inRounds(e.turns, loads, func(i int, l *load) error {
-			if !l.can(op.word) || l.protocol == "append" && n > 1 {
+			if !l.can(op.word) || (l.protocol == "append" && n > 1) {
 				return nil
 			}
 

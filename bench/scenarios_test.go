@@ -100,7 +100,7 @@ func TestJSON(t *testing.T) {
 		t.Fatalf("%v in\n%s", err, out)
 	}
 	if got.Scenario != "noreply" || len(got.Tables) != 1 || len(got.Tables[0].Rows) != 2 {
-		t.Fatalf("got %+v", got)
+		t.Fatalf("JSON report: got %+v, want the scenario noreply with one table of two rows", got)
 	}
 	series, _ := got.Tables[0].Rows[0]["a second"].(map[string]any)
 	if turns, _ := series["turns"].([]any); len(turns) != 2 {

@@ -32,7 +32,7 @@ bystander sends 200 jobs a second through another queue, each timed from when it
 		fs.IntVar(&maxBytes, "max-size", 0, "if above -size, bodies have random sizes up to this many bytes")
 		settle := fs.Duration("settle", 0, "time to wait after the drain, so that the bytes written include the last checkpoint")
 		return func(ctx context.Context, e *env) error {
-			targets, err := e.targets(func(t target) bool { return isStarted(t) && (t.ours && !t.waits || t.protocol == "redis") })
+			targets, err := e.targets(func(t target) bool { return isStarted(t) && ((t.ours && !t.waits) || t.protocol == "redis") })
 			if err != nil {
 				return err
 			}

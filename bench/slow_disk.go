@@ -39,7 +39,7 @@ func (e *env) startServer(ctx context.Context, log, path string, args ...string)
 // parseFsyncDelay reads the value of -fsync-delay.
 func parseFsyncDelay(s string) (time.Duration, error) {
 	d, err := time.ParseDuration(s)
-	if err != nil || d != 0 && d < time.Microsecond {
+	if err != nil || (d != 0 && d < time.Microsecond) {
 		return 0, errors.New("expected 0, or a duration of at least 1us such as 2ms")
 	}
 	return d, nil

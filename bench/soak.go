@@ -253,7 +253,7 @@ func reportSoak(e *env, t target, parts []*soakPart, judged bool) (err error) {
 	for _, p := range parts {
 		for _, r := range soakResources {
 			// A restart resets everything but the disk usage.
-			if len(p.samples[r.metric]) < soakSamples || p.name == "restarted" && r.metric != "disk" {
+			if len(p.samples[r.metric]) < soakSamples || (p.name == "restarted" && r.metric != "disk") {
 				continue
 			}
 			value := func(n int64) any {

@@ -47,7 +47,7 @@ func (t target) can(operation string) bool {
 	known := map[string]string{"queue": "take lease chain noreply meta", "kestrel": "take chain", "memcached": "take noreply meta",
 		"tycoon": "take noreply", "append": "", "baseline": ""}
 	operations, ok := known[t.protocol]
-	return operation == "set" || !ok && operation == "take" || strings.Contains(operations, operation)
+	return operation == "set" || (!ok && operation == "take") || strings.Contains(operations, operation)
 }
 
 // supports reports whether the server may take part in a scenario, which can have conditions of its own.
@@ -130,7 +130,7 @@ func (e *env) targets(filter func(t target) bool) (all []target, err error) {
 			e.note("append is left out: it is no server, so -fsync-delay does not apply to it")
 			continue
 		}
-		if !t.supports(e.Scenario) || filter != nil && !filter(t) {
+		if !t.supports(e.Scenario) || (filter != nil && !filter(t)) {
 			e.note("%s is left out: it does not support this scenario", t.name)
 			continue
 		}
@@ -174,7 +174,7 @@ func parseServer(word string) (t target, err error) {
 	}
 	t.clustered, t.secure, t.viaFollower = clustered, secure, viaFollower
 
-	replicates := kind == "qserver" || kind == "jetstream" || kind == "rabbitmq" || t.isRedis() && setting == "always"
+	replicates := kind == "qserver" || kind == "jetstream" || kind == "rabbitmq" || (t.isRedis() && setting == "always")
 	encrypts := kind == "qserver" || (t.isRedis() && !clustered)
 	forwards := kind == "qserver" && clustered
 	if !ok || (clustered && !replicates) || (secure && !encrypts) || (viaFollower && !forwards) {

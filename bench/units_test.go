@@ -249,8 +249,14 @@ func TestParseTarget(t *testing.T) {
 		if (err == nil) != (tt.name != "") {
 			t.Errorf("%q: error %v", tt.value, err)
 		}
-		if err == nil && (got.name != tt.name || got.addr != tt.addr || got.admin != tt.admin || got.cache != tt.cache) {
-			t.Errorf("%q: got %+v", tt.value, got)
+		if err != nil {
+			continue
+		}
+		if got.name != tt.name || got.cache != tt.cache {
+			t.Errorf("parseTarget(%q): name %q, cache %t; want %q, %t", tt.value, got.name, got.cache, tt.name, tt.cache)
+		}
+		if got.addr != tt.addr || got.admin != tt.admin {
+			t.Errorf("parseTarget(%q): addr %q, admin %q; want %q, %q", tt.value, got.addr, got.admin, tt.addr, tt.admin)
 		}
 	}
 }

@@ -63,7 +63,7 @@ func (c *beanstalk) AppendDelete([]byte) {
 func (c *beanstalk) reply() ([]byte, error) {
 	for {
 		line, err := c.line()
-		if err != nil || !bytes.HasPrefix(line, []byte("USING ")) && !bytes.HasPrefix(line, []byte("WATCHING ")) {
+		if err != nil || (!bytes.HasPrefix(line, []byte("USING ")) && !bytes.HasPrefix(line, []byte("WATCHING "))) {
 			return line, err
 		}
 	}

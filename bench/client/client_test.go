@@ -95,7 +95,7 @@ func TestMemcache(t *testing.T) {
 	}
 	_, err := get(scripted(t, "queue", 100, exchange{"get q\r\n", "SERVER_ERROR no\r\n"}))
 	if e, ok := errors.AsType[*client.ReplyError](err); !ok || e.Command != "get" || e.Reply != "SERVER_ERROR no" {
-		t.Errorf("got %v", err)
+		t.Errorf("get answered by SERVER_ERROR no: got %v, want a ReplyError with that command and reply", err)
 	}
 }
 

@@ -116,7 +116,7 @@ func (c *jetStream) reply() (status, ack string, body []byte, err error) {
 				return "", "", nil, err
 			}
 			continue
-		case len(words) < 4 || string(words[0]) != "MSG" && string(words[0]) != "HMSG":
+		case len(words) < 4 || (string(words[0]) != "MSG" && string(words[0]) != "HMSG"):
 			if bytes.HasPrefix(line, []byte("-ERR")) {
 				return "", "", nil, replyError("nats", line)
 			}

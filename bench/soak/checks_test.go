@@ -108,7 +108,7 @@ func TestCorruptBacklogJob(t *testing.T) {
 	body[len(body)-1]++
 	w.finishCopies(body)
 	if c := w.tally.Counts(time.Time{}); c.Corrupt != 1 {
-		t.Errorf("got %+v", c)
+		t.Errorf("counts after one intact and one changed body: got %+v, want 1 corrupt", c)
 	}
 }
 

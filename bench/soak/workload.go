@@ -251,7 +251,7 @@ func (w *Workload) finish(ctx context.Context, c *client.Roaming, job client.Lea
 func (w *Workload) fails(job int) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if failed := w.failures[job]; job%10 == 1 && failed < 1 || job%50 == 2 && failed < maxDeliveries {
+	if failed := w.failures[job]; (job%10 == 1 && failed < 1) || (job%50 == 2 && failed < maxDeliveries) {
 		w.failures[job]++
 		return true
 	}

@@ -27,7 +27,8 @@ func (k *Key) Allows(waiting []int) bool {
 		waiting = []int{Canceled}
 	}
 	for i, version := range waiting {
-		if version != k.confirmed && !slices.Contains(k.unknown, version) || slices.Contains(waiting[:i], version) {
+		possible := version == k.confirmed || slices.Contains(k.unknown, version)
+		if !possible || slices.Contains(waiting[:i], version) {
 			return false
 		}
 	}
