@@ -24,6 +24,7 @@ func (s *Slave) noteUpstream(list []string) error {
 	if s.id == "" {
 		s.id = rand.Text()
 	}
+
 	own := slices.IndexFunc(list, func(hop string) bool { return strings.HasPrefix(hop, s.id) })
 	if own >= 0 {
 		list = list[:own]
@@ -33,6 +34,7 @@ func (s *Slave) noteUpstream(list []string) error {
 	if own < 0 {
 		return nil
 	}
+
 	addresses := make([]string, len(list))
 	for i, hop := range list {
 		_, addresses[i], _ = strings.Cut(hop, " ")

@@ -81,6 +81,7 @@ func (f *frameReader) next() (kind byte, payload []byte, err error) {
 	if _, err := io.ReadFull(f.r, f.header[:]); err != nil {
 		return 0, nil, err
 	}
+
 	h := f.header[:]
 	kind = h[0]
 	n := int64(binary.LittleEndian.Uint32(h[4:]))
@@ -92,6 +93,7 @@ func (f *frameReader) next() (kind byte, payload []byte, err error) {
 	case n > f.max:
 		return kind, nil, fmt.Errorf("%w: %d bytes for kind %d", ErrFrame, n, kind)
 	}
+
 	if payload, err = f.read(n); err != nil {
 		return kind, nil, err
 	}
@@ -112,6 +114,7 @@ func (f *frameReader) read(n int64) ([]byte, error) {
 		} else {
 			b = b[:from+piece]
 		}
+
 		if _, err := io.ReadFull(f.r, b[from:]); err != nil {
 			if errors.Is(err, io.EOF) {
 				err = io.ErrUnexpectedEOF

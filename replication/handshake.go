@@ -11,9 +11,6 @@ import (
 	"qserver/storage/ulog"
 )
 
-// Locking: callers hold no lock. The store does its own locking. During a handshake, only one goroutine reads the
-// connection.
-
 // negotiate decides how to serve a slave that has sent the hello h. It returns modeStream with the records after the
 // slave's position, which the caller must close, or modeSnapshot if the slave needs a snapshot. A slave that cannot be
 // served gets a *Refused error. The last argument queries the slave's checksums, to find the records that only the
@@ -35,16 +32,19 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, ask AskSums
 				"if the master has lost its data, the slave may have the only copy: stop the master and run qserver promote -force on the slave", h.position.LSN),
 		}
 	}
+
 	own, common := OwnRecords(st.Epochs(), h.epochs, h.position.LSN)
 	if own > 0 || h.position.LSN > mine.LSN {
 		return 0, nil, m.refuse(st, h, min(common, mine.LSN), own > 0, ask)
 	}
+
 	m.mu.Lock()
 	gap := m.gap
 	m.mu.Unlock()
 	if h.position.LSN < gap {
 		return modeSnapshot, nil, checkReplaceable(st, h, name)
 	}
+
 	records, err = st.OpenStream(name, h.position)
 	switch {
 	case errors.Is(err, replica.ErrPositionGone):

@@ -19,9 +19,6 @@ import (
 	"qserver/storage/ulog"
 )
 
-// Locking: callers must not hold Master.mu or connectedSlave.mu, which are taken as needed, in that order. The store
-// does its own locking. Each slave has one goroutine that sends records, and another that runs listen.
-
 // connectedSlave is the master's state for one slave's connection. mu guards the fields after it.
 type connectedSlave struct {
 	name    string
@@ -87,6 +84,7 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 	defer beat.Stop()
 	pause := time.NewTimer(0)
 	defer pause.Stop()
+
 	var buf []byte
 	var syncBy time.Time // deadline for fsyncing the written records; zero: none are waiting
 	for {
@@ -97,6 +95,7 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 		if err != nil {
 			return err
 		}
+
 		more := records.More()
 		wait := time.Duration(-1)
 		switch {
@@ -108,10 +107,12 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 				return err
 			}
 			sl.sentRecords(head.end.LSN, head.synced, records.Place())
+
 			if !sl.sendsTimes.Load() { // otherwise heartbeats also measure its clock
 				beat.Reset(heartbeatEvery)
 			}
 			syncBy = time.Time{}
+
 			full := len(buf) >= sendBytes
 			if cap(buf) > 16*sendBytes {
 				buf = nil // do not keep the memory of a large body
@@ -136,6 +137,7 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 				continue
 			}
 		}
+
 		var over <-chan time.Time
 		if wait >= 0 {
 			pause.Reset(wait)
@@ -167,6 +169,7 @@ func (m *Master) listen(st *storage.Store, sl *connectedSlave, records *replica.
 		if err != nil {
 			return err
 		}
+
 		var a timedAck
 		if kind != kindAck {
 			return fmt.Errorf("%w: kind %d from a slave", ErrFrame, kind)
@@ -178,6 +181,7 @@ func (m *Master) listen(st *storage.Store, sl *connectedSlave, records *replica.
 		if end := st.SyncedLSN(); have > end {
 			return fmt.Errorf("%w: an ack of record %d, but the last available record is %d", ErrFrame, have, end)
 		}
+
 		sl.measureClock(&a, time.UnixMilli(heartbeatTime(st)))
 		more := sl.acked(&a.ack)
 		if more || sl.reads < queue.NewestFormat { // a slave that holds back the format must be seen even while idle
@@ -187,6 +191,7 @@ func (m *Master) listen(st *storage.Store, sl *connectedSlave, records *replica.
 			m.mu.Unlock()
 		}
 		m.reportReplicated(st)
+
 		select {
 		case <-records.Lost():
 			return errLost
@@ -203,6 +208,7 @@ func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.L
 	begin := time.Now()
 	stopBeating, beatErr := startHeartbeats(st, sl.conn)
 	defer stopBeating()
+
 	progress := func(step string, done, total int64) error {
 		sl.set(func() { sl.copied, sl.copySize = done, total })
 		now := time.Now()
@@ -212,6 +218,7 @@ func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.L
 		}
 		return beatErr()
 	}
+
 	for !m.copies.TryLock() {
 		if err := progress("waiting for another slave's snapshot", 0, 0); err != nil {
 			return err
@@ -219,6 +226,7 @@ func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.L
 		time.Sleep(100 * time.Millisecond)
 	}
 	defer m.copies.Unlock()
+
 	path, err := st.WriteCopy(sl.name, func(done, total int64) error { return progress("writing", done, total) })
 	stopBeating()
 	if err != nil {
@@ -228,6 +236,7 @@ func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.L
 		return &Refused{Code: CodeCopy, Text: "the master cannot create a snapshot: " + err.Error()}
 	}
 	defer os.Remove(path)
+
 	size, err := m.sendFile(st, sl, path, func(done, total int64) error { return progress("sending", done, total) })
 	if err != nil {
 		return err
@@ -257,6 +266,7 @@ func startHeartbeats(st *storage.Store, c *connection) (stop func(), failure fun
 			}
 		}
 	})
+
 	stop = sync.OnceFunc(func() {
 		close(stopped)
 		wg.Wait()
@@ -278,6 +288,7 @@ func (m *Master) sendFile(st *storage.Store, sl *connectedSlave, path string, pr
 		return 0, err
 	}
 	defer f.Close()
+
 	fi, err := f.Stat()
 	if err != nil {
 		return 0, err
@@ -287,6 +298,7 @@ func (m *Master) sendFile(st *storage.Store, sl *connectedSlave, path string, pr
 	if err := sl.conn.send(begin.append(nil)); err != nil {
 		return 0, err
 	}
+
 	var sum uint32
 	pace := st.NewPacer()
 	buf := make([]byte, 0, frameHeaderLen+snapshotPiece)
@@ -300,6 +312,7 @@ func (m *Master) sendFile(st *storage.Store, sl *connectedSlave, path string, pr
 		sum = crc32.Update(sum, castagnoli, buf[frameHeaderLen:])
 		endFrame(buf)
 		worked := time.Since(at)
+
 		if err := sl.conn.send(buf); err != nil {
 			return 0, err
 		}
@@ -309,6 +322,7 @@ func (m *Master) sendFile(st *storage.Store, sl *connectedSlave, path string, pr
 		}
 		pace.Rest(2 * worked) // the kernel needs about as long again to send it
 	}
+
 	end := snapshotEnd{uint64(size), sum}
 	return size, sl.conn.send(end.append(nil))
 }

@@ -6,9 +6,6 @@ import (
 	"time"
 )
 
-// The conn methods in this file run on the goroutine that owns the connection, with no lock held. The store does its
-// own locking, also for calls through c.session.
-
 // attemptHint returns one of the hints that a worker adds when it ends a delivery by receipt, as in
 // Prun_us=1500,skipped=terminated. Older servers ignore the flag P, so a client needs no fallback.
 func (c *conn) attemptHint(name string) (value []byte, ok bool) {

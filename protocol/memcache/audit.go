@@ -1,7 +1,5 @@
 package memcache
 
-// The conn methods in this file run on the goroutine that owns the connection, with no lock held.
-
 // Change describes a command that removes or redrives messages on an operator's behalf, for the audit log.
 type Change struct {
 	User, Address string

@@ -59,6 +59,7 @@ func (m *bodyMemory) take(c bodyPeer, n int64) bool {
 		m.grantLocked(c, n)
 		return !m.closed
 	}
+
 	w := &bodyWaiter{
 		c:     c,
 		n:     n,
@@ -75,8 +76,10 @@ func (m *bodyMemory) take(c bodyPeer, n int64) bool {
 		go m.watch()
 	}
 	m.mu.Unlock()
+
 	c.mayWait()
 	<-w.ready
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return !m.closed
@@ -125,6 +128,7 @@ func (m *bodyMemory) serveLocked() {
 			}
 			m.excess = m.waiting[next].c
 		}
+
 		w := m.waiting[next]
 		m.grantLocked(w.c, w.n)
 		m.waiting = slices.Delete(m.waiting, next, next+1)
@@ -173,6 +177,7 @@ func (m *bodyMemory) slowLocked() (slow []bodyPeer) {
 	if len(m.waiting) == 0 {
 		return nil
 	}
+
 	now := int64(time.Since(m.started))
 	for c := range m.held {
 		if c.due().Load() < now {
@@ -180,6 +185,7 @@ func (m *bodyMemory) slowLocked() (slow []bodyPeer) {
 		}
 	}
 	slices.SortFunc(slow, func(a, b bodyPeer) int { return cmp.Compare(a.due().Load(), b.due().Load()) })
+
 	missing := m.missingLocked(m.waiting[0].n, m.waiting[0].size)
 	for i, c := range slow {
 		missing -= m.held[c]

@@ -7,9 +7,6 @@ import (
 	"qserver/storage"
 )
 
-// The conn methods in this file run on the goroutine that owns the connection, with no lock held. The store does its
-// own locking, also for calls through c.session.
-
 // maxRefusedOrders bounds a refusedBulk. Beyond it, all of the bulk's groups and keys count as refused.
 const maxRefusedOrders = 1024
 
@@ -40,6 +37,7 @@ func (c *conn) enqueueInOrder(queue []byte, p *storage.PutRequest) (uint64, erro
 	if name == nil || p.Group == "" && p.Key == "" {
 		return c.session.Enqueue(queue, *p)
 	}
+
 	bulk := maphash.Bytes(bulkSeed, name)
 	refused := &c.ext.refused
 	if refused.id != bulk {
@@ -48,6 +46,7 @@ func (c *conn) enqueueInOrder(queue []byte, p *storage.PutRequest) (uint64, erro
 	if refused.err != nil && (len(refused.orders) == maxRefusedOrders || refused.orders[orderOf(queue, p)]) {
 		return 0, refused.err
 	}
+
 	id, err := c.session.Enqueue(queue, *p)
 	queueFull := errors.Is(err, storage.ErrNotStored) && !errors.Is(err, storage.ErrKeyExists)
 	if queueFull || errors.Is(err, storage.ErrDiskFull) || errors.Is(err, storage.ErrNoMemory) {

@@ -59,11 +59,13 @@ func (c *conn) awaitLone() bool {
 		c.unmute()
 		return false
 	}
+
 	if !c.muted {
 		// Otherwise each command would also wake threads that wait for sockets, on a core that the client may need.
 		c.muted = true
 		c.sock.setLowWater(1 << 15)
 	}
+
 	begin := time.Now()
 	for took := time.Duration(0); took < loneTime && d.lone.served.Load() == c; {
 		syscall.RawSyscall(unix.SYS_SCHED_YIELD, 0, 0, 0)
@@ -71,6 +73,7 @@ func (c *conn) awaitLone() bool {
 		if took > loneSlow {
 			d.lone.slowYield(time.Since(c.srv.started), min(took, loneMost))
 		}
+
 		if err := c.in.fill(true); err == nil {
 			c.late = 0
 			return true
@@ -78,8 +81,10 @@ func (c *conn) awaitLone() bool {
 			break
 		}
 	}
+
 	c.unmute()
 	d.lone.served.CompareAndSwap(c, nil)
+
 	d.mu.Lock()
 	c.late++
 	if c.late < loneTries {

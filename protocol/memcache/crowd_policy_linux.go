@@ -64,6 +64,7 @@ func (p *crowdPolicy) commit(n int, suits bool, now time.Duration) arrangement {
 		p.served = 0
 		p.step = min(p.step, stepBefore-1)
 	}
+
 	if suits {
 		p.until = max(p.until, now+crowdLinger)
 	}
@@ -72,10 +73,12 @@ func (p *crowdPolicy) commit(n int, suits bool, now time.Duration) arrangement {
 		p.won = false
 		p.step = -crowdPause << crowdDoublings
 	}
+
 	if took := now - p.began; took >= crowdWindow {
 		p.endWindow(float64(p.served) / took.Seconds())
 		p.began, p.served = now, 0
 	}
+
 	switch trying := p.step == stepMove || p.step == stepOther; {
 	case now >= p.until:
 		return noCrowd
@@ -96,6 +99,7 @@ func (p *crowdPolicy) endWindow(rate float64) {
 	if p.step < trialSteps {
 		return
 	}
+
 	switch wins := p.rates[stepOther] > crowdMargin*(p.rates[stepBefore]+p.rates[stepAfter])/2; {
 	case wins && p.won:
 		p.spread = !p.spread

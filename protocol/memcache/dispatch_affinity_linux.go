@@ -8,9 +8,8 @@ import (
 	"qserver/internal/spareproc"
 )
 
-// The conn methods in this file run on the goroutine that owns the connection, with no lock held. rest and moveTo take
-// c.moving and dispatcher.mu as needed. A connection "rests" while it waits at a dispatcher without a goroutine. The
-// "crowd" is a large group of producers that has its own dispatcher.
+// A connection "rests" while it waits at a dispatcher without a goroutine. The "crowd" is a large group of producers
+// that has its own dispatcher.
 
 // affinity holds the state from which bestDispatcher chooses a connection's dispatcher. Only the connection's owner
 // uses it.

@@ -12,11 +12,13 @@ func (d *dispatcher) watch() {
 	if d.crowd != nil { // the runtime may need another 20 ms to replace a thread that is in an fsync
 		period /= 2
 	}
+
 	var load saturation
 	served, idle := -1, 0
 	for watching := true; watching; {
 		now := time.Now()
 		time.Sleep(now.Round(period).Add(period).Sub(now)) // aligned, so that all watchdogs share one wake-up
+
 		d.mu.Lock()
 		if d.served != served {
 			served, idle = d.served, 0
@@ -27,6 +29,7 @@ func (d *dispatcher) watch() {
 				d.passLocked()
 			}
 		}
+
 		queued := len(d.ready)+len(d.ran)+len(d.unsynced) > 0 // only the next round would start another watch
 		d.watching = (idle < 3 || queued) && !d.closed
 		watching = d.watching

@@ -10,9 +10,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// The conn methods in this file run on the goroutine that owns the connection, with no lock held. The store does its
-// own locking, also for calls through c.session.
-
 // setJobOptions copies the key's message group, group limit and job key to p.
 func setJobOptions(p *storage.PutRequest, k *wire.Key) (err error) {
 	p.Group, p.Key = k.Group(), k.JobKey()

@@ -10,9 +10,6 @@ import (
 	"qserver/storage"
 )
 
-// The conn methods in this file run on the goroutine that owns the connection, with no lock held. The store does its
-// own locking, also for calls through c.session.
-
 // metaGet handles mg. With the flag v and without u, it reserves a message. With T but no v, it sets the lease of a
 // reserved message. Otherwise it peeks at the head of the queue.
 func (c *conn) metaGet(m *wire.Meta) {
@@ -52,6 +49,7 @@ func (c *conn) metaTouch(m *wire.Meta) {
 		c.fail(err)
 		return
 	}
+
 	c.counts[cmdTouch]++
 	switch err := c.renew(lease); {
 	case err == nil:
@@ -89,6 +87,7 @@ func (c *conn) metaPeek(m *wire.Meta) {
 		c.fail(err)
 		return
 	}
+
 	c.counts[cmdGet]++
 	if ends {
 		if _, ok := c.prepare(&getLine{}, k); ok {
@@ -97,6 +96,7 @@ func (c *conn) metaPeek(m *wire.Meta) {
 		}
 		return
 	}
+
 	d, found, err := c.session.Peek(k.Name)
 	c.metaResult(m, d, found, err)
 }
@@ -143,6 +143,7 @@ func (c *conn) metaReserve(m *wire.Meta) {
 		c.fail(err)
 		return
 	}
+
 	c.counts[cmdGet]++
 	k := &c.cmd.Key
 	q := &c.ext.gets
@@ -152,6 +153,7 @@ func (c *conn) metaReserve(m *wire.Meta) {
 		c.counts[getMisses]++
 		return
 	}
+
 	g := q.opened(quiet)
 	if done, ok := c.prepare(g, k); !ok {
 		return
@@ -160,6 +162,7 @@ func (c *conn) metaReserve(m *wire.Meta) {
 		c.metaMiss(m)
 		return
 	}
+
 	d, found, err := c.obtain(g, k, lease)
 	if err == nil && !found && (quiet || c.waitFor(k) > 0) {
 		c.metaWait(m, quiet)

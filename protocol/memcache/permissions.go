@@ -10,8 +10,6 @@ import (
 	"qserver/storage"
 )
 
-// The conn methods in this file run on the goroutine that owns the connection, with no lock held.
-
 // refusal is the error for a command whose user lacks a permission (an access.Right).
 type refusal struct {
 	user  string

@@ -9,9 +9,6 @@ import (
 	"qserver/storage"
 )
 
-// The conn methods in this file run on the goroutine that owns the connection, with no lock held. The store does its
-// own locking, also for calls through c.session.
-
 // flushAll purges every queue, if that is allowed.
 func (c *conn) flushAll() {
 	switch err := c.cmd.ParseFlushAll(); {
@@ -119,6 +116,7 @@ func (c *conn) deleteDead() bool {
 		c.fail(err)
 		return false
 	}
+
 	if !c.commit() {
 		return false
 	}
@@ -128,6 +126,7 @@ func (c *conn) deleteDead() bool {
 		c.outcome(wire.NotFound)
 		return false
 	}
+
 	if err == nil {
 		c.counts[deleteHits]++
 	}

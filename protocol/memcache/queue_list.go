@@ -7,9 +7,6 @@ import (
 	"qserver/storage"
 )
 
-// The conn methods in this file run on the goroutine that owns the connection, with no lock held. The store does its
-// own locking, also for calls through c.session.
-
 // A key such as high/or=low lists several queues. It is one key because client libraries reorder and shard the keys of
 // a multi-get. They also drop a value whose key they did not ask for, so the response cannot name the queue. Commands
 // on the reservation therefore accept the same list.

@@ -7,9 +7,6 @@ import (
 	"qserver/protocol/memcache/wire"
 )
 
-// The conn methods in this file run on the goroutine that owns the connection, with no lock held. The store does its
-// own locking.
-
 // A producer that enqueues quietly gets no error (noreply), or may never read it (SETQ, ms with q). The store therefore
 // reports such refusals to the operator. Two kinds are left out here: refusals for size or memory, which the store
 // reports anyway, and misses of add or replace, which a correct client expects.

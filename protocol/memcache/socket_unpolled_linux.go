@@ -37,11 +37,13 @@ func (c *conn) leavePoller() {
 	default: // closing another listener's connection may have further effects
 		return
 	}
+
 	var dup int
 	var err error
 	if c.sock.Control(func(fd uintptr) { dup, err = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0) }) != nil || err != nil {
 		return
 	}
+
 	u := &unpolledConn{local: c.nc.LocalAddr(), remote: c.nc.RemoteAddr(), fd: uintptr(dup)}
 	c.nc.Close()
 	c.nc = u

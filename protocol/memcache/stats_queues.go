@@ -9,9 +9,6 @@ import (
 	"qserver/storage"
 )
 
-// The conn methods in this file run on the goroutine that owns the connection, with no lock held. The store does its
-// own locking.
-
 // eachQueue calls fn for every queue whose statistics the user may see. It fetches the queues in pages, and sends long
 // output between pages. It returns false if the connection is closing.
 func (c *conn) eachQueue(fn func(q *storage.QueueStats)) bool {
@@ -55,6 +52,7 @@ func (c *conn) namedQueueStats(names []byte) bool {
 	if len(word) == 0 {
 		return c.queueStats(false)
 	}
+
 	var queues [][]byte
 	for ; len(word) > 0; word, rest = wire.CutWord(rest) {
 		err := c.cmd.Key.Parse(word, 0, c.srv.NoKeyOptions)
@@ -67,6 +65,7 @@ func (c *conn) namedQueueStats(names []byte) bool {
 		}
 		queues = append(queues, c.cmd.Key.Name)
 	}
+
 	for _, name := range queues {
 		if q, ok := c.srv.Store.Queue(name); ok {
 			c.statQueue(&q, false)

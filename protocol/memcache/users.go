@@ -7,8 +7,6 @@ import (
 	"qserver/access"
 )
 
-// Except for renewLocked, the methods in this file take s.mu, so their callers must not hold it.
-
 // Accounts authenticates users and provides their permissions. *access.Accounts implements it.
 type Accounts interface {
 	// Login returns the user with these credentials, or access.ErrWrongLogin. Any other error means that the

@@ -14,6 +14,7 @@ func numericVersion(v string) string {
 		if digits == 0 || n > 255 || parts == 0 && n == 0 {
 			return defaultVersion
 		}
+
 		parts++
 		if parts == 3 {
 			return v[:i]

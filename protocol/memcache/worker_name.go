@@ -8,9 +8,6 @@ import (
 	"qserver/storage"
 )
 
-// The conn methods in this file run on the goroutine that owns the connection, with no lock held. The store does its
-// own locking, also for calls through c.session.
-
 // nameWorker runs `set QUEUE/setname`, whose body is the connection's name. A value in the key, as in setname=NAME,
 // overrides the body. If it returns false, it has replied with the error.
 func (c *conn) nameWorker(body []byte) bool {

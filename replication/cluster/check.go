@@ -9,9 +9,6 @@ import (
 	"time"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. Raft and the store do their own
-// locking.
-
 // A node can stop safely only if the others can commit without it at once. A number of records does not tell that:
 // under load a healthy follower is always behind, and ten large messages can take a minute. So a follower must prove
 // it, by applying within applyTime what the leader had when it was asked. This needs only the LSNs, which every release
@@ -39,6 +36,7 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 		pending := func(m MemberStatus) bool {
 			return m.LSN < target || m.State == StateElecting || leader.State == StateElecting
 		}
+
 		limit := applyTime(cmp.Or(time.Duration(s.TimeoutMS)*time.Millisecond, time.Second))
 		begin := time.Now()
 		for pause := 5 * time.Millisecond; err == nil && s.Err() == nil; pause = min(2*pause, 100*time.Millisecond) {
@@ -49,6 +47,7 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 			if time.Since(begin) > limit || tookOffice {
 				break
 			}
+
 			select {
 			case <-ctx.Done():
 				return s, ctx.Err()
@@ -60,6 +59,7 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 	if err != nil || s.Err() != nil {
 		return s, err
 	}
+
 	for i := range s.Members {
 		switch m := &s.Members[i]; {
 		case m.State == StateElecting && m.Address == s.Leader:
@@ -93,6 +93,7 @@ func (s *Status) Err() error {
 			faulty++
 		}
 	}
+
 	switch {
 	case s.Role == "alone":
 		return errAlone
@@ -124,6 +125,7 @@ func (n *Node) CaughtUp(ctx context.Context) error {
 	if address == "" {
 		return ErrNoLeader
 	}
+
 	leader := n.queryAll(ctx, []string{address})[0]
 	switch {
 	case leader.Err != nil:
@@ -133,6 +135,7 @@ func (n *Node) CaughtUp(ctx context.Context) error {
 	case !slices.ContainsFunc(leader.Info.Members, func(m Member) bool { return m.ID == n.self.ID && m.Voter }):
 		return errors.New("catching up: not a voter yet")
 	}
+
 	for begin := time.Now(); ; {
 		store := n.attachedStore()
 		if err := problemOf(store); err != nil {

@@ -11,9 +11,8 @@ import (
 	"qserver/internal/wallclock"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. The same goes for n.offsets.mu,
-// except that newClockRound, its callees and clockRound's methods run under it. n.clock is safe for concurrent use, and
-// a clockRound belongs to one comparison.
+// newClockRound, its callees and clockRound's methods run under n.offsets.mu. Callers of the other functions must not
+// hold it.
 
 // Every Info carries its node's time. Whenever a node has asked the other voters for theirs, compareClocks derives the
 // majority's time, on which the store then runs. That alone protects the jobs, so clocks play no part in elections. See
@@ -116,10 +115,12 @@ func (n *Node) newClockRound(peers []Peer) clockRound {
 	voters := n.voters()
 	round := clockRound{quorum: len(voters)/2 + 1, readings: make(map[string]clockReport)}
 	round.alone = len(voters) == 1 && string(voters[0].ID) == n.self.ID
+
 	sent := time.Now()
 	own := Peer{Info: Info{ID: n.self.ID, Clock: n.reportClock()}}
 	own.Info.Clock.noteRoundTrip(sent)
 	peers = append([]Peer{own}, peers...)
+
 	for _, voter := range voters {
 		i := slices.IndexFunc(peers, func(p Peer) bool { return p.Err == nil && p.Info.ID == string(voter.ID) })
 		if i < 0 {
@@ -131,6 +132,7 @@ func (n *Node) newClockRound(peers []Peer) clockRound {
 			round.readings[hostPort(voter.Address)] = *p.Info.Clock
 		}
 	}
+
 	round.at = time.Now()
 	return round
 }
@@ -290,6 +292,7 @@ func (n *Node) wrongClockLoop() {
 		if !n.Leads() || !n.reportClock().farOff() {
 			continue
 		}
+
 		peers, _, _ := n.queryVoters()
 		if !n.reportClock().farOff() { // the other clocks were stepped too
 			continue
@@ -298,6 +301,7 @@ func (n *Node) wrongClockLoop() {
 		if i < 0 {
 			continue
 		}
+
 		n.Log.Warn("transferring leadership to another server", "server", peers[i].Address, "reason", "this server's clock is wrong")
 		if err := n.HandOver(peers[i].Address); err != nil {
 			n.Log.Warn("leadership transfer failed", "error", err)

@@ -14,9 +14,6 @@ import (
 	"qserver/internal/httpjson"
 )
 
-// Locking: callers must not hold Node.mu, which is taken as needed, and released before a Server callback runs. Only
-// finishLeading needs a lock: n.changing, the mutex that serializes changes between leading and following.
-
 const (
 	drainPath = ownPaths + "drain"
 	viaPath   = ownPaths + "via"

@@ -46,11 +46,13 @@ func (f files) write(name string, v any) error {
 	if err != nil {
 		return err
 	}
+
 	path := filepath.Join(f.dir, name)
 	file, err := f.fs.OpenFile(path+".tmp", os.O_RDWR|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		return err
 	}
+
 	_, err = file.WriteAt(b, 0)
 	if err == nil {
 		err = file.Sync()
@@ -79,6 +81,7 @@ func (f files) read(name string, v any) (found bool, err error) {
 		return false, err
 	}
 	defer file.Close()
+
 	size, err := file.Size()
 	if err != nil {
 		return false, err
@@ -87,6 +90,7 @@ func (f files) read(name string, v any) (found bool, err error) {
 	if n, err := file.ReadAt(b, 0); n < len(b) {
 		return false, fmt.Errorf("read %s: %w", path, err)
 	}
+
 	var header struct{ Format int }
 	if decodeChecksummed(b, &header) && header.Format > fileFormat {
 		return false, fmt.Errorf("%s: %w (cluster format %d; this version reads up to %d)", path, folder.ErrNewerFormat, header.Format, fileFormat)

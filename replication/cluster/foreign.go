@@ -6,8 +6,6 @@ import (
 	"qserver/internal/shell"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. Raft does its own locking.
-
 // A restore or a recovery founds a new cluster at the old addresses. When a node then returns with its old data, each
 // side finds that the other belongs to another cluster. Nothing records which is newer, so the side that has a leader
 // counts as the live one, and no advice says to delete data.
@@ -26,6 +24,7 @@ func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
 		return n.foreign(&p) && (p.Info.Leader || p.Info.HasLeader != nil && *p.Info.HasLeader)
 	})
 	ours, theirs := s.Leader != "", i >= 0
+
 	var advice string
 	switch {
 	case !slices.ContainsFunc(peers, func(p Peer) bool { return n.foreign(&p) }):
@@ -49,6 +48,7 @@ func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
 	default:
 		s.Advice = "the nodes belong to different clusters, and none has a leader. Delete nothing: start the remaining nodes, and run qserver cluster again"
 	}
+
 	for i := range peers {
 		if n.foreign(&peers[i]) {
 			s.Members[i].Advice = advice

@@ -8,9 +8,7 @@ import (
 	records "qserver/storage/queue"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. Raft and the store do their own
-// locking. upgradeFormat and addPeer take the mutex n.upgrading, so that no node is added while a format is activated.
-// addPeer then takes n.reconfiguring too.
+// upgradeFormat and addPeer take n.upgrading, so that no node is added while a format is activated.
 
 // The leader activates a new record format once every member, with or without a vote, responds that it and its slaves
 // accept that format. Nothing is remembered about a member that is down, because it may come back with an older binary.
@@ -21,6 +19,7 @@ func (n *Node) upgradeFormat() {
 	if store == nil || store.Format() >= store.Reads() {
 		return
 	}
+
 	members, peers := n.queryMembers(n.ctx)
 	common := records.NewestFormat
 	for i, p := range peers {
@@ -29,6 +28,7 @@ func (n *Node) upgradeFormat() {
 		}
 		common = min(common, p.Info.Reads)
 	}
+
 	n.upgrading.Lock()
 	defer n.upgrading.Unlock()
 	if !slices.Equal(members, n.members()) {

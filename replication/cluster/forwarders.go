@@ -9,9 +9,6 @@ import (
 	"time"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. It guards n.forwarders,
-// n.requests and n.contacts.
-
 // A follower that is frozen or partitioned does not close the connections that it forwards, so their unleased jobs
 // would stay reserved. The leader closes them when the follower has responded to no heartbeat for aliveTime plus
 // Options.Timeout. By then a follower that still runs has normally closed its clients' side. The leader also aborts the
@@ -82,6 +79,7 @@ func (n *Node) silentForwarders() (lost []string, tell func(string)) {
 	members := n.members()
 	n.mu.Lock()
 	defer n.mu.Unlock()
+
 	for via, f := range n.forwarders {
 		address, _, _ := strings.Cut(via, "/")
 		var heard time.Duration
@@ -90,12 +88,14 @@ func (n *Node) silentForwarders() (lost []string, tell func(string)) {
 				heard = max(heard, c.sent)
 			}
 		}
+
 		f.silent += ticks
 		if heard != f.heard {
 			f.heard, f.silent = heard, 0
 		}
 		f.clients = f.clients && n.leading.Load()
 		n.forwarders[via] = f
+
 		if f.silent >= aliveTime+n.Timeout {
 			delete(n.forwarders, via)
 			if f.clients {

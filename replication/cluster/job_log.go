@@ -13,9 +13,6 @@ import (
 	"qserver/internal/joblog"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. It guards n.server, and is not
-// held during a search.
-
 const jobLogPath = ownPaths + "job-log"
 
 // OtherJobLogs returns a handle for searching the job log of each other member. Until this node knows the members, it
@@ -28,6 +25,7 @@ func (n *Node) OtherJobLogs() (logs []joblog.Node) {
 	if addresses == nil {
 		addresses = n.Peers
 	}
+
 	for _, address := range slices.Compact(slices.Sorted(slices.Values(addresses))) {
 		if address == n.Address {
 			continue

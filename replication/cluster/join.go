@@ -13,8 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. The methods run on the goroutine
-// of join. Only requestAdmission has other callers too.
+// The methods in this file run on the goroutine of join. Only requestAdmission has other callers too.
 
 // A node that belongs to no cluster requests the Info of every node in Options.Peers. It proceeds in two cases:
 //
@@ -34,12 +33,14 @@ func (n *Node) join() {
 			n.end(err)
 			return
 		}
+
 		n.mu.Lock()
 		n.reason = reason
 		n.mu.Unlock()
 		if reason == "" {
 			return
 		}
+
 		if reason != last {
 			n.Log.Info("not in a cluster yet", "reason", reason)
 			last = reason
@@ -62,6 +63,7 @@ func (n *Node) tryJoin() (reason string, err error) {
 			return "", n.belongTo(p.Info.Cluster)
 		}
 	}
+
 	for _, p := range peers {
 		if p.Err != nil || !p.Info.Leader {
 			continue
@@ -77,6 +79,7 @@ func (n *Node) tryJoin() (reason string, err error) {
 			return "the leader is adding this server", nil
 		}
 	}
+
 	return n.tryCreateCluster(peers)
 }
 
@@ -109,6 +112,7 @@ func (n *Node) tryCreateCluster(peers []Peer) (reason string, err error) {
 	if len(missing) > 0 {
 		return "waiting for " + strings.Join(missing, " and ") + ": the cluster forms once all servers in -cluster have responded", nil
 	}
+
 	var founder string
 	switch len(full) {
 	case 0:
@@ -121,6 +125,7 @@ func (n *Node) tryCreateCluster(peers []Peer) (reason string, err error) {
 	if founder != n.Address {
 		return "waiting for " + founder + ", which will create the cluster", nil
 	}
+
 	for _, p := range peers {
 		if err := n.checkReads(p.Address, p.Info.Reads, p.Info.FormatHeldBy); err != nil {
 			return err.Error(), nil
@@ -154,6 +159,7 @@ func (n *Node) found(peers []Peer) error {
 	for _, p := range peers {
 		c.Servers = append(c.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(p.Info.ID), Address: peerAddress(p.Info.ID, p.Address)})
 	}
+
 	// The snapshot has index 2. Raft treats index 1 as the start of the log, and would send the others no snapshot.
 	s, err := (*snapshots)(n).Create(raft.SnapshotVersionMax, 2, 1, c, 1, nil)
 	if err == nil {
@@ -165,6 +171,7 @@ func (n *Node) found(peers []Peer) error {
 	if err != nil {
 		return err
 	}
+
 	n.Log.Info("creating the cluster", "members", len(peers))
 	if len(peers) == 2 {
 		n.Log.Warn("a cluster of two servers stops if either one fails: use three to tolerate a failure")
@@ -191,6 +198,7 @@ func AwaitOthers(ctx context.Context, o Options) error {
 	o.setDefaults()
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second+8*o.Timeout) // an election can take several rounds
 	defer cancel()
+
 	n := &Node{Options: o, ctx: ctx}
 	var err error
 	if n.key, err = newKey(o.Secret); err != nil {
@@ -198,6 +206,7 @@ func AwaitOthers(ctx context.Context, o Options) error {
 	}
 	n.network = newNetwork(n)
 	defer n.network.close()
+
 	others := slices.DeleteFunc(slices.Clone(o.Peers), func(at string) bool { return at == o.Address })
 	// The first pause lets any lease expire that this node has helped to confirm.
 	for pause := o.Timeout; n.sleep(pause); pause = o.Timeout / 4 {

@@ -7,9 +7,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. Raft and the store do their own
-// locking.
-
 // stalledAfter is how long a follower that is behind may go without any progress.
 const stalledAfter = 15 * time.Second
 
@@ -96,6 +93,7 @@ func (n *Node) pursue(last map[string]*pursuit, lsn, index uint64) map[string]*p
 			addresses = append(addresses, m.Address)
 		}
 	}
+
 	for i, peer := range n.queryAll(n.ctx, addresses) {
 		p := pursuits[ids[i]]
 		now := time.Since(n.began)
@@ -105,6 +103,7 @@ func (n *Node) pursue(last map[string]*pursuit, lsn, index uint64) map[string]*p
 			p.observe(now, peer.Info.LSN, n.contactWith(raft.ServerID(ids[i])))
 		}
 	}
+
 	now := time.Since(n.began)
 	limit := attempts * applyTime(n.Timeout)
 	lags := make(map[string]lag)

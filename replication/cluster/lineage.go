@@ -15,9 +15,6 @@ import (
 	records "qserver/storage/queue"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. Raft, the Raft log (entryLog) and
-// the store do their own locking, except that Node.lineage takes entryLog.mu directly.
-
 // A store holds only committed records, so of any two stores one is a prefix of the other. A node that is restored from
 // an old copy can break that: it has forgotten entries and votes, and may form a majority that lacks committed records.
 // Raft does not notice. It truncates committed entries, installs a snapshot over them, and treats different entries as
@@ -160,11 +157,13 @@ func (n *Node) checkFork() error {
 	if store == nil || n.leading.Load() {
 		return nil
 	}
+
 	own := n.lineage()
 	leader := n.leaderAddress()
 	if folder.CopyReady(n.Dir) || n.attachedStore() != store {
 		return nil // a snapshot replaces the store
 	}
+
 	members := n.members()
 	errs := make([]error, len(members))
 	var wg sync.WaitGroup

@@ -44,12 +44,14 @@ func (l *entryLog) ensureSpace(logs []*raft.Log) error {
 	if l.ulog.Fits(n, rest) {
 		return nil
 	}
+
 	err := l.ulog.PrepareFor(n + rest)
 	if errors.Is(err, syscall.ENOSPC) {
 		if err = l.release(0); err == nil {
 			err = l.ulog.PrepareFor(n + rest)
 		}
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err == nil || l.membershipChangedLocked(logs) {

@@ -26,9 +26,8 @@ import (
 	"qserver/storage"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. Raft and the store do their own
-// locking. Membership changes also take n.reconfiguring, and additions n.upgrading before it, so their callers must
-// hold neither. The methods members and servers are also called under those locks.
+// Membership changes take n.reconfiguring, and additions n.upgrading before it, so their callers must hold neither. The
+// methods members and servers are also called under those locks.
 
 // Info is the state that a node reports to other nodes.
 type Info struct {
@@ -95,12 +94,14 @@ func (n *Node) info() Info {
 	accepts := n.server.Accepts
 	reloadFailure := n.server.ReloadFailure
 	n.mu.Unlock()
+
 	i.Leader = n.leading.Load() && n.Confirmed()
 	i.Process = n.via()
 	i.Last = n.lastEntry()
 	i.Members = n.members()
 	i.Diverged = diverged.list(n.Dir)
 	i.Aside = unusable.list(n.Dir)
+
 	if problem := problemOf(store); problem != nil {
 		i.setProblem(problem)
 	}
@@ -122,12 +123,14 @@ func (n *Node) info() Info {
 	if n.stopping.Load() {
 		i.setProblem(errors.New(shuttingDown))
 	}
+
 	i.HasLeader = new(n.HasLeader())
 	if n.leading.Load() {
 		if lags := n.lags.Load(); lags != nil {
 			i.Lags = *lags
 		}
 	}
+
 	if store != nil {
 		i.Empty = store.Empty()
 		i.LSN = store.AppliedLSN()
@@ -136,6 +139,7 @@ func (n *Node) info() Info {
 			i.Unwritable = err.Error()
 		}
 	}
+
 	i.FormatHeldBy = "starting"
 	if last != nil {
 		i.Reads, i.FormatHeldBy = last.Reads(), last.FormatHeldBy()
@@ -199,12 +203,14 @@ func (n *Node) handler() http.Handler {
 	mux.HandleFunc("POST "+drainPath, n.serveDrain)
 	mux.HandleFunc("GET "+viaPath, n.serveVia)
 	mux.HandleFunc("GET "+jobLogPath, n.serveJobLog)
+
 	followers := &relay.Prober{Alive: n.memberAlive}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasPrefix(r.URL.EscapedPath(), ownPaths) {
 			mux.ServeHTTP(w, r) // only for these: a mux would redirect API paths with queues such as ".." and "a//b"
 			return
 		}
+
 		n.mu.Lock()
 		api := n.server.API
 		n.mu.Unlock()
@@ -212,6 +218,7 @@ func (n *Node) handler() http.Handler {
 			respond(w, errors.New("this server is starting"))
 			return
 		}
+
 		if via := r.Header.Get(viaHeader); via != "" {
 			r = r.WithContext(followers.With(r.Context(), via))
 		}
@@ -242,6 +249,7 @@ func (n *Node) ask(ctx context.Context, method, address, path string, request, a
 	if err != nil {
 		return err
 	}
+
 	var connected atomic.Bool
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }})
 	lost := func(err error) error {
@@ -250,6 +258,7 @@ func (n *Node) ask(ctx context.Context, method, address, path string, request, a
 		}
 		return plain(err)
 	}
+
 	r, err := http.NewRequestWithContext(ctx, method, "https://"+address+path, bytes.NewReader(body))
 	if err != nil {
 		return err
@@ -259,10 +268,12 @@ func (n *Node) ask(ctx context.Context, method, address, path string, request, a
 		return lost(err)
 	}
 	defer got.Body.Close()
+
 	b, err := io.ReadAll(io.LimitReader(got.Body, 1<<20))
 	if err != nil {
 		return lost(err)
 	}
+
 	if got.StatusCode == http.StatusNotFound {
 		return fmt.Errorf("%s: %w", address, ErrUnsupported)
 	}
@@ -317,6 +328,7 @@ func (n *Node) queryAll(ctx context.Context, addresses []string) []Peer {
 func (n *Node) queryExcept(ctx context.Context, addresses []string, own string) []Peer {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
+
 	peers := make([]Peer, len(addresses))
 	var wg sync.WaitGroup
 	for i, at := range addresses {
@@ -356,6 +368,7 @@ func (n *Node) admit(m Member) error {
 	if !n.leading.Load() {
 		return ErrNotLeader
 	}
+
 	known := false // a member has this address
 	moved := false // the member with this ID has another address
 	has := false   // a member has this ID
@@ -372,6 +385,7 @@ func (n *Node) admit(m Member) error {
 	if !has && !known {
 		return fmt.Errorf("%s is not a member's address: add it with qserver cluster add %s", m.Address, shell.Quote(m.Address))
 	}
+
 	if moved || !has {
 		p := n.queryAll(n.ctx, []string{m.Address})[0]
 		if p.Err != nil || p.Info.ID != m.ID {
@@ -386,6 +400,7 @@ func (n *Node) admit(m Member) error {
 			n.Log.Warn("a member has lost its data or was replaced: it will get a snapshot", "address", m.Address)
 		}
 	}
+
 	return n.removeReplaced()
 }
 
@@ -395,6 +410,7 @@ func (n *Node) Add(ctx context.Context, address string) error {
 	if !n.leading.Load() {
 		return ErrNotLeader
 	}
+
 	p := n.queryAll(ctx, []string{address})[0]
 	switch {
 	case p.Err != nil:
@@ -410,6 +426,7 @@ func (n *Node) Add(ctx context.Context, address string) error {
 	case !p.Info.Empty:
 		return fmt.Errorf("%s has messages of its own: %s", address, startEmpty)
 	}
+
 	return n.addPeer(&p)
 }
 
@@ -440,6 +457,7 @@ func (n *Node) memberLoop() {
 	if n.moved() {
 		n.Log.Warn("this server's address has changed", "advice", "if no leader is elected, see "+seeMoved)
 	}
+
 	heard, last := time.Now(), "" // when a leader was last known, and its address
 	for n.tick() {
 		if leader := n.leaderAddress(); leader != "" {
@@ -450,6 +468,7 @@ func (n *Node) memberLoop() {
 		} else if time.Since(heard) > n.Wait {
 			n.closeForwardedExcept("")
 		}
+
 		switch {
 		case n.leading.Load():
 			if n.moved() { // followers forward their clients to the recorded address

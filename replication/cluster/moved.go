@@ -5,8 +5,6 @@ import (
 	"slices"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. Raft does its own locking.
-
 // Raft dials the addresses in its configuration, and only a leader can change those. A node that starts at a new
 // address can still dial the others, so it either finds a leader and reports the address, or is elected and records it
 // itself. If too many have moved for an election, the operator founds the cluster again from its most up-to-date node.

@@ -8,8 +8,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. Raft does its own locking.
-
 var errFollowerSilent = errors.New("the follower is not responding")
 
 // busyTime is how long a follower that responds to heartbeats may show no progress: full socket buffers have to drain,
@@ -26,8 +24,10 @@ func (t *transport) patiently(id raft.ServerID, target raft.ServerAddress, patie
 		return err
 	}
 	defer conn.Close()
+
 	over := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: &dialed{newQueue(n.Address), conn}, Logger: newLogger(n.Log)})
 	defer over.Close()
+
 	done := make(chan error, 1)
 	go func() { done <- request(over) }()
 	for begin := time.Since(n.began); err == nil; {
@@ -36,6 +36,7 @@ func (t *transport) patiently(id raft.ServerID, target raft.ServerAddress, patie
 			return err
 		case <-time.After(ticks):
 		}
+
 		now := time.Since(n.began)
 		c := n.contactWith(id)
 		switch moved := max(begin, c.advanced); {
@@ -45,6 +46,7 @@ func (t *transport) patiently(id raft.ServerID, target raft.ServerAddress, patie
 			err = errors.New("the follower is making no progress")
 		}
 	}
+
 	conn.Close()
 	<-done
 	return err

@@ -7,9 +7,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. sendPieces works on a private
-// copy of the follower's pace, and stores it back when it returns.
-
 // Raft puts up to 8 MiB into a request, which a slow link or disk cannot take within stallTime. So a request is sent in
 // pieces that suit the follower's speed. Each piece has its own deadline, and its response shows that the follower
 // advances. Written bytes would not show that: socket buffers hold megabytes.
@@ -54,6 +51,7 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 	var p pace
 	t.n.updateContact(id, args.Term, func(c *contact) { p = c.pace })
 	defer t.n.updateContact(id, args.Term, func(c *contact) { c.pace = p })
+
 	piece := *args
 	rest := args.Entries
 	skip := func(count int) {
@@ -63,6 +61,7 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 	if p.resume > args.PrevLogEntry { // the follower rejects the piece if it has lost these entries since
 		skip(min(int(p.resume-args.PrevLogEntry), len(rest)))
 	}
+
 	for {
 		count, bytes := p.next(rest)
 		piece.Entries = rest[:count]
@@ -74,6 +73,7 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 			p.bytes = 0
 			return err
 		}
+
 		logsMatch := !resp.NoRetryBackoff && resp.Term == piece.Term && resp.LastLog == piece.PrevLogEntry
 		if !resp.Success && logsMatch {
 			// Raft would take this for a conflict, and go back until it sends a snapshot. The follower has also ignored
@@ -85,6 +85,7 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 			p.resume = 0
 			return nil
 		}
+
 		p.measure(bytes, took)
 		if count == len(rest) {
 			p.resume = 0

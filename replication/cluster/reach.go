@@ -13,9 +13,6 @@ import (
 	"time"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. Raft does its own locking.
-// n.leaderProbes.mu is also taken as needed, and is not held during a request.
-
 // Heartbeats arrive on the leader's connections, so they do not show that a follower can connect to the leader. Nor do
 // pooled connections, which outlive a DNS outage or a new firewall rule. A follower therefore probes its leader on a
 // new connection.
@@ -63,16 +60,19 @@ func (n *Node) remoteLeader() string {
 func (n *Node) probe(ctx context.Context, address string) (info Info, err error) {
 	ctx, cancel := context.WithTimeout(ctx, min(max(n.Wait, time.Second), greetTime))
 	defer cancel()
+
 	request, err := http.NewRequest(http.MethodGet, "https://"+address+infoPath, nil)
 	if err != nil {
 		return info, err
 	}
+
 	c, err := n.dialTLS(ctx, address, protocolHTTP)
 	if err != nil {
 		return info, err
 	}
 	defer c.NetConn().Close()
 	defer context.AfterFunc(ctx, func() { c.SetDeadline(time.Unix(1, 0)) })()
+
 	if err := request.Write(c); err != nil {
 		return info, err
 	}
@@ -83,6 +83,7 @@ func (n *Node) probe(ctx context.Context, address string) (info Info, err error)
 	if err := json.NewDecoder(response.Body).Decode(&info); err != nil {
 		return info, err
 	}
+
 	if !slices.ContainsFunc(n.membersAt(address), func(m Member) bool { return m.ID == info.ID }) {
 		return info, fmt.Errorf("its address leads to another node, %s", info.Address)
 	}
@@ -94,6 +95,7 @@ func (n *Node) probeLeader(leader string) (pending, last *leaderProbe) {
 	probes := &n.leaderProbes
 	probes.mu.Lock()
 	defer probes.mu.Unlock()
+
 	if probes.last != nil && probes.last.leader != leader {
 		probes.last = nil
 	}
@@ -105,6 +107,7 @@ func (n *Node) probeLeader(leader string) (pending, last *leaderProbe) {
 			ctx, cancel := n.untilReplaced(n.ctx, leader, greetTime)
 			defer cancel()
 			p.info, p.err = n.probe(ctx, leader)
+
 			probes.mu.Lock()
 			defer probes.mu.Unlock()
 			if probes.pending == p {
@@ -122,12 +125,14 @@ func (n *Node) checkLeader() error {
 	if leader == "" {
 		return nil
 	}
+
 	p, last := n.probeLeader(leader)
 	select {
 	case <-p.done:
 	case <-time.After(ticks):
 		p = last
 	}
+
 	switch {
 	case p == nil:
 		return unreachable(leader, context.DeadlineExceeded)
@@ -178,6 +183,7 @@ func (n *Node) probeLoop() {
 			<-p.done
 			err = p.err
 		}
+
 		switch {
 		case err == nil:
 			failed = ""
@@ -224,6 +230,7 @@ func (n *Node) reachesMajorityWithout(leader string) bool {
 			})
 		}
 	}
+
 	wg.Wait()
 	return len(reached) > len(voters)/2
 }

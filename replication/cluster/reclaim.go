@@ -14,9 +14,6 @@ import (
 	"qserver/storage/ulog"
 )
 
-// Locking: callers need no lock, and must not hold entryLog.mu or Node.mu. The Raft log, Raft and the other shared
-// objects do their own locking.
-
 // segmentBytes is the size of the Raft log's segments. An idle node keeps three: the current one, the one before, and
 // the spare.
 const segmentBytes = 16 << 20
@@ -30,6 +27,7 @@ const snapshotEvery = 64 << 20
 func (n *Node) snapshotLoop() {
 	for n.tick() {
 		n.keepReserve()
+
 		every := int64(snapshotEvery)
 		err := n.entries.releaseDeferred()
 		if n.entries.starved() { // this node needs the space more than a future follower does
@@ -42,6 +40,7 @@ func (n *Node) snapshotLoop() {
 		if err != nil {
 			n.Log.Warn("cannot compact the Raft log", "error", err)
 		}
+
 		if n.entries.grown(n.entries.scaled(every), maxEntries/8) {
 			if err := n.raft.Load().Snapshot().Error(); err != nil { // also after a start, until an entry is applied
 				n.Log.Debug("cannot truncate the Raft log; retrying", "error", err)
@@ -84,10 +83,12 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 	if first, _ := l.FirstIndex(); err != nil || next <= first+1 || next <= s.meta.ConfigurationIndex {
 		return err
 	}
+
 	var last raft.Log
 	if err := errors.Join(l.GetLog(next-1, &last), store.Sync()); err != nil || last.Term == 0 { // see GetLog's placeholders
 		return err
 	}
+
 	s.meta.Index, s.meta.Term = last.Index, last.Term
 	_ = n.FS.Remove(filepath.Join(n.files.dir, reserveFile)) // it may be missing
 	defer n.keepReserve()

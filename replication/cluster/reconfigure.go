@@ -13,9 +13,8 @@ import (
 	"qserver/storage"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. Raft does its own locking. The
-// mutex n.reconfiguring serializes membership changes. probeMajority runs under it; callers of the other methods must
-// not hold it.
+// n.reconfiguring serializes membership changes. probeMajority runs under it; callers of the other methods must not
+// hold it.
 
 // Raft uses a new configuration as soon as it is in the leader's log, before it is committed. If no majority of the new
 // voters works, the leader steps down and nobody can be elected to undo the change. So every membership change goes
@@ -70,6 +69,7 @@ func (n *Node) probeMajority(voters []raft.Server) error {
 	last := r.LastIndex()
 	deadline := time.Now().Add(probeTime + n.Timeout)
 	r.Barrier(probeTime) // its future tells only about the current voters
+
 	for n.sleep(5*time.Millisecond) && r.State() == raft.Leader && r.CurrentTerm() == term {
 		var missing []string
 		for _, s := range voters {
@@ -77,6 +77,7 @@ func (n *Node) probeMajority(voters []raft.Server) error {
 				missing = append(missing, hostPort(s.Address))
 			}
 		}
+
 		working := len(voters) - len(missing)
 		if working > len(voters)/2 {
 			return nil

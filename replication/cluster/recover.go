@@ -87,6 +87,7 @@ func openStopped(dir string) (*stopped, error) {
 	if err := requireSegment(f); err != nil {
 		return nil, errors.Join(logError(err), lock.Close())
 	}
+
 	m := &stopped{dir: f.dir, lock: lock}
 	m.log, err = openEntryLog(filepath.Join(f.dir, logDirName), logOptions{
 		fs:        f.fs,
@@ -97,6 +98,7 @@ func openStopped(dir string) (*stopped, error) {
 	if err != nil {
 		return nil, errors.Join(logError(err), lock.Close())
 	}
+
 	if err := m.findLast(f); err != nil {
 		return nil, errors.Join(logError(err), m.close())
 	}
@@ -135,11 +137,13 @@ func (m *stopped) findLast(f files) error {
 	} else if found {
 		m.log.follow(s.Index, s.Term)
 	}
+
 	m.last = Position{s.Term, s.Index}
 	last, _ := m.log.LastIndex()
 	if last <= s.Index {
 		return nil
 	}
+
 	var e raft.Log
 	err = m.log.GetLog(last, &e)
 	m.last = Position{e.Term, last}
@@ -213,6 +217,7 @@ func RecoverStore(dir string, look bool, progress func(step string, done, total 
 		return r, err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
+
 	if _, err := os.Stat(folder.TreePath(dir)); err != nil { // opening would create an empty store
 		return r, err
 	}
@@ -224,6 +229,7 @@ func RecoverStore(dir string, look bool, progress func(step string, done, total 
 	if err := store.Close(); err != nil || look {
 		return r, err
 	}
+
 	r.Kept = filepath.Join(dir, folder.CorruptClusterPrefix+time.Now().UTC().Format("-20060102-150405"))
 	if err := os.Rename(f.dir, r.Kept); err != nil {
 		return r, err

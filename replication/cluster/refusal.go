@@ -13,8 +13,6 @@ import (
 	"time"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. Raft does its own locking.
-
 // ErrCopy means that another process runs, or ran, as the same node. Node.Events delivers it when that is detected, and
 // every later Open returns it.
 var ErrCopy = errors.New("this data directory is a copy of another node's")

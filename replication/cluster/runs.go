@@ -88,6 +88,7 @@ func (a *assembly) add(p part) (r replica.Run, whole bool) {
 		*a = assembly{}
 		return p.Run, true
 	}
+
 	switch {
 	case p.number == 1:
 		a.part = p
@@ -99,6 +100,7 @@ func (a *assembly) add(p part) (r replica.Run, whole bool) {
 		*a = assembly{}
 		return r, false
 	}
+
 	if a.number < a.of {
 		return r, false
 	}

@@ -59,6 +59,7 @@ func deriveKey(secret []byte) (k key, err error) {
 	if len(secret) == 0 {
 		return k, errors.New("the cluster needs a secret")
 	}
+
 	// scrypt is slow on purpose, because anyone who can connect could try to guess the secret.
 	b, err := scrypt.Key(secret, []byte("qserver cluster"), scryptCost, 8, 1, 64)
 	if err != nil {
@@ -67,6 +68,7 @@ func deriveKey(secret []byte) (k key, err error) {
 	private := ed25519.NewKeyFromSeed(b[:32])
 	k.mac = b[32:]
 	k.ours = private.Public().(ed25519.PublicKey)
+
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1),
 		Subject:      pkix.Name{CommonName: "qserver cluster"},
@@ -77,6 +79,7 @@ func deriveKey(secret []byte) (k key, err error) {
 	if err != nil {
 		return k, err
 	}
+
 	k.tls = &tls.Config{
 		Certificates:                []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: private}},
 		MinVersion:                  tls.VersionTLS13,

@@ -17,9 +17,6 @@ import (
 	"qserver/storage/ulog"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. Raft, the Raft log (entryLog) and
-// the store do their own locking. A sink is used by one goroutine at a time.
-
 // snapshots is the Node in its role as raft.SnapshotStore. It keeps no data, because the server's store serves as the
 // snapshot. The file "snapshot" only names the index up to which the store has everything on disk. The Raft log need
 // not reach back further.
@@ -77,6 +74,7 @@ func (s *sink) Write(b []byte) (int, error) {
 	if head == len(b) {
 		return len(b), nil
 	}
+
 	if s.file == nil {
 		for s.n.attachedStore() == nil { // opening the store would delete the partial file
 			if !s.n.sleep(10 * time.Millisecond) {
@@ -93,6 +91,7 @@ func (s *sink) Write(b []byte) (int, error) {
 		}
 		s.n.Log.Info("receiving a snapshot from the leader")
 	}
+
 	k, err := s.file.Write(b[head:])
 	s.size += int64(k)
 	if err == nil && s.size-s.synced >= storage.SyncEvery {
@@ -139,6 +138,7 @@ func (s *sink) commit() error {
 		s.n.appliedLSN = max(s.n.appliedLSN, at.LSN) // this node must not lead until its store has reached that LSN
 		s.n.mu.Unlock()
 	}
+
 	s.n.marking.Lock()
 	defer s.n.marking.Unlock()
 	if list, err := (*snapshots)(s.n).List(); err != nil || len(list) > 0 && list[0].Index > s.meta.Index {
@@ -167,6 +167,7 @@ func (s *snapshots) Open(string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 			}
 		}
 	}
+
 	list, err := s.List()
 	if err == nil && len(list) == 0 {
 		err = errors.New("there is no snapshot")
@@ -201,6 +202,7 @@ func (n *Node) snapshotStore(moved func()) (*snapshotReader, error) {
 	if store == nil {
 		return nil, errNoStore
 	}
+
 	n.snapshotting.Lock()
 	release := n.entries.hold()
 	c := &snapshotReader{
@@ -211,6 +213,7 @@ func (n *Node) snapshotStore(moved func()) (*snapshotReader, error) {
 		pace:  store.NewPacer(),
 		moved: moved,
 	}
+
 	if err := c.open(n, store); err != nil {
 		c.release()
 		return nil, err
@@ -231,6 +234,7 @@ func (c *snapshotReader) open(n *Node, store *storage.Store) error {
 	if err != nil {
 		return err
 	}
+
 	if c.file, err = os.Open(path); err != nil {
 		return err
 	}
@@ -238,6 +242,7 @@ func (c *snapshotReader) open(n *Node, store *storage.Store) error {
 	if err != nil {
 		return errors.Join(err, c.file.Close())
 	}
+
 	history := store.History()
 	c.head = history[:]
 	c.size = historyLen + info.Size()

@@ -7,10 +7,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. Raft, the Raft log (entryLog) and
-// the store do their own locking. InstallSnapshot holds n.snapshotting from snapshotStore until it returns, so
-// snapshots are sent one at a time.
-
 const (
 	verifyTime          = 15 * time.Minute // how long a follower may take to verify a snapshot, in addition to reading it at slowestVerify
 	slowestVerify       = 1 << 20          // bytes per second
@@ -29,12 +25,14 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	if err := n.mayOverwrite(hostPort(target)); err != nil {
 		return err
 	}
+
 	defer n.noteSnapshot(id, args.Term, false)
 	c, err := n.snapshotStore(func() { n.noteSnapshot(id, args.Term, true) })
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+
 	request := *args
 	request.Size = c.size
 	err = t.patiently(id, target, func() time.Duration {
@@ -43,6 +41,7 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 		}
 		return busyTime
 	}, func(over *raft.NetworkTransport) error { return over.InstallSnapshot(id, target, &request, resp, c) })
+
 	if err == nil && resp.Success {
 		release := n.entries.hold()
 		n.wg.Go(func() {

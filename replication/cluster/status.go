@@ -18,8 +18,7 @@ import (
 	records "qserver/storage/queue"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. Raft does its own locking. A
-// change also takes n.changing, n.upgrading or n.reconfiguring, so its caller must hold none of them. HandOver calls
+// A change takes n.changing, n.upgrading or n.reconfiguring, so its caller must hold none of them. HandOver calls
 // awaitLeader under n.changing.
 
 // Status is the JSON of /api/v1/cluster. Fields are added, never renamed.
@@ -78,15 +77,18 @@ func (n *Node) Status(ctx context.Context) Status {
 		s.Reason = n.info().Reason
 		return s
 	}
+
 	s.Role = "follower"
 	if n.leading.Load() {
 		s.Role = "leader"
 	}
+
 	members, peers := n.queryMembers(ctx)
 	s.Format = n.format()
 	if s.Format < records.NewestFormat {
 		s.FormatHeldBy = strings.Join(formatBlockers(members, peers), ", ")
 	}
+
 	var leader Info
 	voters, present := 0, 0
 	for i, p := range peers {
@@ -97,6 +99,7 @@ func (n *Node) Status(ctx context.Context) Status {
 				m.Advice = "start all servers and delete nothing: those that differ from the majority keep their records and rejoin. " + seeDiverged
 			}
 		}
+
 		if m.Address == s.Leader {
 			leader = p.Info
 		}
@@ -108,11 +111,13 @@ func (n *Node) Status(ctx context.Context) Status {
 		}
 		s.Members = append(s.Members, m)
 	}
+
 	if needed := voters/2 + 1; s.Leader == "" && present < needed {
 		s.Advice = fmt.Sprintf("%d of %d servers are reachable, and %d are needed. Nothing is stored or delivered until more of them are back with their data. "+
 			"If their addresses have changed, or their disks are lost for good: qserver cluster recover -help", present, voters, needed)
 		n.adviseOnMoved(ctx, &s)
 	}
+
 	for i := range s.Members {
 		if m := &s.Members[i]; m.LSN < leader.LSN {
 			if m.Error == "" || m.Reachable && m.LSN > 0 {
@@ -123,6 +128,7 @@ func (n *Node) Status(ctx context.Context) Status {
 			}
 		}
 	}
+
 	n.adviseOnForeign(&s, peers)
 	for address, text := range n.RefusedCopies() {
 		if m := s.member(address); m != nil && m.Advice == "" { // no Error: the member works, and a rolling restart is safe
@@ -134,6 +140,7 @@ func (n *Node) Status(ctx context.Context) Status {
 			m.Advice = text
 		}
 	}
+
 	slices.SortFunc(s.Members, func(a, b MemberStatus) int { return strings.Compare(a.Address, b.Address) })
 	return s
 }
@@ -287,6 +294,7 @@ func (n *Node) changeHere(ctx context.Context, c change) error {
 	default:
 		err = fmt.Errorf("no such action: %q", c.Action)
 	}
+
 	if err == nil {
 		n.Log.Info("the cluster was changed", "action", c.Action, "address", c.Address)
 	}

@@ -11,8 +11,6 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Locking: callers need no lock, and must not hold Node.mu, which is taken as needed. Raft does its own locking.
-
 // The target of a transfer is elected without waiting for the leader's lease to expire (see Confirmed), and the request
 // that tells it to campaign can arrive at any later time. That request is therefore valid only in its term, and the
 // leader gives up the term even if the transfer fails.

@@ -13,11 +13,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Locking: Raft calls the transport from several goroutines. Callers must not hold Node.mu, network.mu or entryLog.mu,
-// which are taken as needed.
-
 // transport carries Raft's requests. A node's address in Raft's configuration is ID@HOST:PORT. A server that has lost
 // its disk returns with a new ID, and must not receive the requests for its predecessor.
+//
+// Raft calls it from several goroutines.
 type transport struct {
 	*raft.NetworkTransport
 	n     *Node
@@ -151,10 +150,12 @@ func (s *stream) connect(target raft.ServerAddress, timeout time.Duration) (net.
 	if err != nil {
 		return nil, err
 	}
+
 	id, _, _ := strings.Cut(string(target), "@")
 	if _, err := fmt.Fprintf(c, "%s %s\n", s.n.cluster(), id); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
+
 	w := s.n.network
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -69,11 +69,13 @@ func (v *inventory) verify(store *folder.Extent) error {
 	if _, err := v.read(snapshotFile, &v.snapshot); err != nil {
 		return err
 	}
+
 	t := &v.log.entries
 	term := v.snapshot.Term
 	if len(t.list) > 0 {
 		term = max(term, t.list[len(t.list)-1].term)
 	}
+
 	switch {
 	case !v.member && len(t.list) > 0:
 		return mismatch(filepath.Join(v.dir, identityFile), "it is older than the Raft log: it names no cluster")
@@ -82,6 +84,7 @@ func (v *inventory) verify(store *folder.Extent) error {
 	case v.term < term: // a term is durable before any of its entries is accepted
 		return mismatch(filepath.Join(v.dir, votesFile), "it is older than the Raft log: it has term %d, and the log has term %d", v.term, term)
 	}
+
 	if err := v.verifyStart(); err != nil || store == nil {
 		return err
 	}
@@ -107,6 +110,7 @@ func (v *inventory) verifyStore(store folder.Extent) error {
 	data := filepath.Dir(v.dir)
 	log := filepath.Join(v.dir, logDirName)
 	index := v.snapshot.Index
+
 	if store.Absent && index > 0 {
 		return mismatch(folder.TreePath(data), "the tree and the update log are missing")
 	}
@@ -116,6 +120,7 @@ func (v *inventory) verifyStore(store folder.Extent) error {
 		}
 		return nil
 	}
+
 	var needed, logged uint64
 	for i, r := range v.log.runs {
 		if i == 0 {
@@ -128,6 +133,7 @@ func (v *inventory) verifyStore(store folder.Extent) error {
 			}
 		}
 	}
+
 	switch {
 	case store.LSN < needed:
 		return mismatch(folder.LogPath(data), "it ends at LSN %d, but had reached LSN %d: its last segments are lost or outdated", store.LSN, needed)
@@ -163,11 +169,13 @@ func CheckFiles(dir string, store *folder.Extent) error {
 	if found, err := f.read(identityFile, &self); err != nil || !found {
 		return err
 	}
+
 	lock, err := folder.Acquire(f.dir)
 	if err != nil {
 		return err
 	}
 	defer lock.Close()
+
 	v := inventory{files: f, member: self.Cluster != "", log: new(entryLog)}
 	if v.member {
 		if err := requireSegment(f); err != nil {
@@ -182,6 +190,7 @@ func CheckFiles(dir string, store *folder.Extent) error {
 			return err
 		}
 	}
+
 	if err := ulog.CheckAll(filepath.Join(f.dir, logDirName), f.fs, v.log.replay); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return folder.Classify(err)
 	}

@@ -69,6 +69,7 @@ func readVotes(f files, flag int) (*votes, error) {
 		return nil, err
 	}
 	v.file = file
+
 	b := make([]byte, 2*ballotLen)
 	if n, err := file.ReadAt(b, 0); n < len(b) {
 		if errors.Is(err, io.EOF) {
@@ -76,6 +77,7 @@ func readVotes(f files, flag int) (*votes, error) {
 		}
 		return nil, errors.Join(fmt.Errorf("read %s: %w", path, err), file.Close())
 	}
+
 	for _, half := range [][]byte{b[:ballotLen], b[ballotLen:]} {
 		var found ballot
 		if decodeChecksummed(half, &found) && found.Number > v.now.Number {

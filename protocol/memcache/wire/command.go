@@ -128,6 +128,7 @@ func (c *Command) parseStore(key, flags, exptime, length, rest []byte, allowed O
 	if c.Length, ok = parseLength(length); !ok {
 		return ErrLength
 	}
+
 	word, rest := CutWord(rest)
 	var cas []byte
 	if c.Verb == VerbCas {
@@ -143,6 +144,7 @@ func (c *Command) parseStore(key, flags, exptime, length, rest []byte, allowed O
 			return ErrFormat
 		}
 	}
+
 	if c.Verb == VerbCas {
 		if c.CAS, ok = parseUint(cas); !ok {
 			return ErrFormat
@@ -151,6 +153,7 @@ func (c *Command) parseStore(key, flags, exptime, length, rest []byte, allowed O
 	if err := c.Key.Parse(key, allowed, plain); err != nil {
 		return err
 	}
+
 	bits, ok := parseUint(flags)
 	if !ok || bits > 1<<32-1 {
 		return ErrFormat

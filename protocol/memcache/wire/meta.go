@@ -78,6 +78,7 @@ func (m *Meta) Parse(verb Verb, args []byte) error {
 	} else if len(m.Key) == 0 {
 		return ErrUnknown
 	}
+
 	for word, rest := CutWord(m.words); len(word) > 0; word, rest = CutWord(rest) {
 		flag := letter(word[0])
 		switch {
@@ -129,6 +130,7 @@ func (m *Meta) parseFlag(verb Verb, flag byte, value []byte) error {
 	case 'c': // with a value, it is a typo for C, which makes ms replace a message
 		ok = len(value) == 0 || verb != VerbMetaSet
 	}
+
 	if !ok {
 		return ErrToken
 	}
@@ -161,6 +163,7 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 	if !listed && !plain && !m.Has('b') {
 		return k.Parse(m.Key, allowed, plain)
 	}
+
 	key := m.assembled[:0]
 	if m.Has('b') {
 		decoded, err := base64.StdEncoding.Strict().AppendDecode(key, m.Key)
@@ -175,11 +178,13 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 	if len(key) == 0 || len(key) > maxKey {
 		return ErrFormat
 	}
+
 	nameLength := len(key)
 	if plain && needsKeyOptions(key, m.options, listed) {
 		*k = Key{Raw: key, Name: key}
 		return ErrOptionsOff
 	}
+
 	if listed {
 		key = append(key, '/')
 		for _, b := range m.options {
@@ -190,6 +195,7 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 		}
 		m.assembled = key
 	}
+
 	err := k.parseLong(key[:len(key):len(key)], allowed, plain && !listed)
 	if plain {
 		k.Name = k.Raw[:nameLength] // plain keys keep the braces of {NAME}
@@ -245,6 +251,7 @@ func (m *Meta) appendFlags(b []byte, it *Item) []byte {
 				b = append(b, ' ', 'b')
 			}
 		}
+
 		if it == nil {
 			continue
 		}
