@@ -199,9 +199,11 @@ func (s *Store) resumeLocked(p actionProgress) {
 		request:        s.ix.Admin(requestPrefix + p.id),
 		ids:            s.ix.Admin(idsPrefix + p.id),
 	}
+
 	request, err := decodeRequest(r.request)
 	spared, idsErr := decodeIDs(r.ids, &request)
 	err = cmp.Or(err, idsErr, request.check())
+
 	r.mv = request.move()
 	r.rate = request.Rate
 	*r.mv.cutoff.field(r.mv.state) = p.Until
@@ -209,6 +211,7 @@ func (s *Store) resumeLocked(p actionProgress) {
 	if r.mv.deletesWaiting() {
 		s.actions.deletes = append(s.actions.deletes, r.mv)
 	}
+
 	r.launchLocked(func() error {
 		if err != nil {
 			return fmt.Errorf("cannot read the stored request: %w", err)
@@ -237,6 +240,7 @@ func (r *actionRun) passes(resumed bool) (err error) {
 		if pass == passDelayed {
 			mv.state = Delayed
 		}
+
 		switch {
 		case pass == passCameDue && !mv.filter.Live:
 			err = r.s.awaitDue(r.ctx, mv.selection)
@@ -249,6 +253,7 @@ func (r *actionRun) passes(resumed bool) (err error) {
 		if err != nil || !mv.spansStates() {
 			return err
 		}
+
 		if pass == passCameDue {
 			if again, err := r.endRound(); !again {
 				return err
@@ -275,6 +280,7 @@ func (r *actionRun) steps(mv *move) error {
 	if r.rate > 0 {
 		step = int(max(1, min(moveStep, r.rate/10)))
 	}
+
 	for c, due := s.ownSession(), time.Now(); r.ctx.Err() == nil; {
 		if mv.state == Delayed && !mv.spansStates() { // a selection by times can include a message that has failed since the count
 			step = int(min(int64(step), r.Total-r.Done))
@@ -282,6 +288,7 @@ func (r *actionRun) steps(mv *move) error {
 				return nil
 			}
 		}
+
 		s.checkpointer.keepAhead()
 		moved, _, done, err := c.moveSome(mv, r.At, step)
 		switch {
@@ -292,6 +299,7 @@ func (r *actionRun) steps(mv *move) error {
 		case r.rate > 0:
 			due = due.Add(time.Duration(float64(moved) / r.rate * float64(time.Second)))
 		}
+
 		select {
 		case <-r.ctx.Done():
 		case <-time.After(time.Until(due)):

@@ -110,11 +110,13 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 	if err := cmp.Or(r.check(), s.checkFilter(&r.Filter)); err != nil {
 		return Action{}, err
 	}
+
 	mv, c, err := s.confirmedMove(&r)
 	if err != nil {
 		return Action{}, err
 	}
 	defer s.endConfirmation(c)
+
 	if err := (settings.Scope{Name: mv.to}).Check(); err != nil {
 		return Action{}, err
 	}
@@ -123,6 +125,7 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 			return Action{}, err
 		}
 	}
+
 	if err := s.admitAction(); err != nil {
 		return Action{}, err
 	}
@@ -134,6 +137,7 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 			s.actions.forgetDeleteLocked(mv)
 		}
 	}()
+
 	count, err := s.countAndDecide(ctx, &r, mv, c)
 	if err != nil {
 		return Action{}, err

@@ -102,6 +102,7 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 	if err != nil {
 		return next, err
 	}
+
 	r := sel.laneRange(num, from, s.Now())
 	r.Bytes, r.Cut = pageBytes, shownBytes
 	for looked := int64(0); ; {
@@ -110,6 +111,7 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 		if err != nil {
 			return next, err
 		}
+
 		page.Searched += found.Searched
 		looked += found.Looked
 		sel.findings.noteCorrupt(found.Corrupt)
@@ -135,6 +137,7 @@ func (s *Store) checkpointForSearch(name []byte, lane queue.TreeLane) (num uint3
 	if err := s.awaitStaged(); err != nil {
 		return 0, err
 	}
+
 	s.mu.Lock()
 	_, to := s.ix.LastDeath()
 	if lane != queue.LaneDead {
@@ -147,6 +150,7 @@ func (s *Store) checkpointForSearch(name []byte, lane queue.TreeLane) (num uint3
 	if name != nil && num == 0 {
 		return 0, ErrNotFound
 	}
+
 	if err := s.checkpointer.catchUpTo(to); err != nil || lane != queue.LaneReady {
 		return num, err
 	}
@@ -225,6 +229,7 @@ func messageOf(state MessageState, row *queue.Row) Message {
 		Size:       int(row.Size),
 		Body:       row.Body,
 	}
+
 	if state == Delayed {
 		m.Due = timeOf(row.Due)
 	}
@@ -294,6 +299,7 @@ func (s *Store) message(name []byte, id uint64, most int, upToDate bool, in chec
 		if h.msg != nil && h.load(s.loader, most) {
 			return h.message(), nil
 		}
+
 		m, there, err := s.findInTree(name, id, most, upToDate, in)
 		if err != nil || m.ID != 0 {
 			return m, err
@@ -315,8 +321,10 @@ func (s *Store) findInTree(name []byte, id uint64, most int, upToDate bool, in c
 			return m, false, err
 		}
 	}
+
 	s.searching.Lock()
 	defer s.searching.Unlock()
+
 	s.mu.Lock()
 	read := s.beginTreeReadLocked()
 	num := uint32(0)
@@ -327,6 +335,7 @@ func (s *Store) findInTree(name []byte, id uint64, most int, upToDate bool, in c
 	if num == 0 {
 		return m, false, ErrNotFound
 	}
+
 	row, lane, found, err := s.checkpointer.file.FindIn(num, id, most, in)
 	if err != nil {
 		return m, false, s.noteCorruption(err)
@@ -334,12 +343,14 @@ func (s *Store) findInTree(name []byte, id uint64, most int, upToDate bool, in c
 	if !found {
 		return m, false, nil
 	}
+
 	r := checkpoint.LaneRange{Queue: num, Lane: lane, Cut: most}
 	rows, err := s.lockForRows(r, []queue.Row{row}, read, s.lockForBrowsing)
 	if err != nil {
 		return m, false, err
 	}
 	defer s.unlockIndex()
+
 	if q := s.ix.Created(name); q != nil && q.Num == num && len(rows) > 0 {
 		if now, ok := s.ix.LaneNow(q, lane, &rows[0]); ok {
 			m = messageOf(stateOf(now), &rows[0])

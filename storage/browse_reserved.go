@@ -92,16 +92,19 @@ func (s *Store) searchHeld(name []byte, r heldRange) (found foundHeld, err error
 		if err != nil || len(some) == 0 {
 			return found, err
 		}
+
 		next := uint64(0)
 		if len(some) > heldBatch { // start the next batch at an existing receipt, which is quick to find
 			next, some = some[heldBatch].holder.Receipt, some[:heldBatch]
 		}
+
 		for i := range some {
 			h := &some[i]
 			if len(found.held) >= r.rows || r.bytes <= 0 || found.searched >= r.maxSearched || found.looked >= checkpoint.SearchBytes {
 				found.next = h.holder.Receipt
 				return found, nil
 			}
+
 			found.searched++
 			if r.bodies && !h.load(s.loader, math.MaxInt) {
 				continue
@@ -110,12 +113,14 @@ func (s *Store) searchHeld(name []byte, r heldRange) (found foundHeld, err error
 			if r.bodies {
 				found.looked += bodyCost
 			}
+
 			if r.match == nil || r.match(&h.row) {
 				h.cut(r.cut)
 				r.bytes -= len(h.row.Body)
 				found.held = append(found.held, *h)
 			}
 		}
+
 		r.from = next
 		if next == 0 {
 			return found, nil
@@ -128,10 +133,12 @@ func (s *Store) searchHeld(name []byte, r heldRange) (found foundHeld, err error
 func (s *Store) heldFrom(some []held, name []byte, r *heldRange) ([]held, error) {
 	s.lockIndex()
 	defer s.unlockIndex()
+
 	q := s.ix.Created(name)
 	if q == nil {
 		return nil, ErrNotFound
 	}
+
 	add := func(it *queue.Reservation) bool {
 		if it.Receipt > r.until {
 			return false
@@ -143,6 +150,7 @@ func (s *Store) heldFrom(some []held, name []byte, r *heldRange) ([]held, error)
 		s.ix.Reservations(q, r.from, add)
 		return some, nil
 	}
+
 	for _, it := range s.ix.ReservationsOf(q, r.ids) {
 		if it.Receipt >= r.from && !add(it) {
 			break

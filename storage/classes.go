@@ -40,12 +40,14 @@ func (s *Store) classifyResumed() {
 	s.mu.Lock()
 	resumed := s.ix.Working()
 	s.mu.Unlock()
+
 	c := s.ownSession()
 	began := time.Now()
 	for i, r := range resumed {
 		if i >= resumedAtLeast && time.Since(began) > resumedPatience {
 			return
 		}
+
 		s.mu.Lock()
 		h := s.heldLocked(r)
 		s.mu.Unlock()

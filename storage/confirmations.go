@@ -201,6 +201,7 @@ func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
 	if slices.ContainsFunc(as.deletes, func(mv *move) bool { return mv.queue == name && mv.mayDeleteUpdate(old, p) }) {
 		return false
 	}
+
 	as.expireConfirmationsLocked()
 	noted := 0
 	row := old.Row()
@@ -211,6 +212,7 @@ func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
 		if watchesQueue && row.Stamp() <= c.cutoff.arrival && inGroup {
 			c.updated[row.ID] = true
 		}
+
 		if noted+len(c.updated) > updatedIDsKept {
 			c.updated = nil
 		}

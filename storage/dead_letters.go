@@ -34,6 +34,7 @@ func (c *Session) DeleteDead(name []byte, id uint64) error {
 	if err := c.s.awaitStaged(); err != nil {
 		return err
 	}
+
 	c.s.mu.Lock()
 	err := c.s.refusedLocked()
 	died, _ := c.s.ix.LastDeath()
@@ -41,6 +42,7 @@ func (c *Session) DeleteDead(name []byte, id uint64) error {
 	if err == nil {
 		err = c.s.checkpointer.catchUpTo(died) // not checkpointForSearch, which would run a checkpoint for each deletion of a series
 	}
+
 	mv := move{selection: newSelection(string(name), Dead, MessageFilter{IDs: []uint64{id}}), do: Delete, reason: queue.Deleted}
 	var at checkpoint.Place
 	done := false
@@ -61,6 +63,7 @@ func (s *Store) ErrorGroups(name []byte, each func(ErrorGroup)) error {
 	if err != nil {
 		return err
 	}
+
 	var last uint32 // number of the queue whose name is in of; a queue's groups are consecutive
 	var of string
 	s.searching.Lock()
@@ -71,6 +74,7 @@ func (s *Store) ErrorGroups(name []byte, each func(ErrorGroup)) error {
 			last, of = g.Queue, s.ix.NameOf(g.Queue)
 			s.mu.Unlock()
 		}
+
 		if g.Group == 0 {
 			g.Text = "other errors"
 		}
@@ -124,6 +128,7 @@ func (s *Store) expireDead(ctx context.Context) error {
 			last = after == ""
 		}
 		s.unlockIndex()
+
 		for _, o := range old {
 			mv := move{
 				selection:  newSelection(o.Queue, Dead, MessageFilter{}),

@@ -39,11 +39,13 @@ func (c *Session) lockForDedup(name []byte, p *PutRequest, lock func() (int64, e
 	if now, err = lock(); err != nil || len(p.Dedup) == 0 {
 		return now, false, err
 	}
+
 	h := queue.HashDedup(string(name), p.Dedup)
 	duplicate = s.ix.DuplicateInMemory(s.ix.Lookup(name), p.Dedup, h)
 	if duplicate || !file.MayHaveDedup(h) {
 		return now, duplicate, nil
 	}
+
 	s.ix.WatchDedup(h)
 	s.unlockIndex()
 	c.willWait()
@@ -52,6 +54,7 @@ func (c *Session) lockForDedup(name []byte, p *PutRequest, lock func() (int64, e
 		s.damage.Note(err) // the ID counts as new: a repeated job is better than a lost one
 		err = nil
 	}
+
 	if err != nil {
 		err = s.noteCorruption(err)
 	} else {
@@ -102,12 +105,14 @@ func (c *checkpointer) migrateDedup() (more bool) {
 	if m.done || c.file.Records() < queue.Format3 || now.Before(m.retryAt) {
 		return false
 	}
+
 	left, err := c.file.MigrateDedup(c.wall.ExpiredUpTo())
 	if err != nil {
 		c.log.Warn("migration of dedup IDs failed and will be retried", "err", err)
 		m.retryAt = now.Add(10 * time.Second)
 		return false
 	}
+
 	m.done = left == 0
 	if m.done {
 		c.mu.Lock()

@@ -31,6 +31,7 @@ func (c *checkpointer) diskReserveLoop(ctx context.Context) {
 		return
 	}
 	size := min(diskReserveBytes, total/32)
+
 	var reserve ulog.File
 	release := func() {
 		if reserve != nil {
@@ -39,6 +40,7 @@ func (c *checkpointer) diskReserveLoop(ctx context.Context) {
 		}
 	}
 	defer release()
+
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
@@ -47,6 +49,7 @@ func (c *checkpointer) diskReserveLoop(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
+
 		switch {
 		case c.diskBytes() < size:
 			release()

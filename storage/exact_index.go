@@ -23,6 +23,7 @@ func (c *checkpointer) preload(ops []queue.Op) (release func()) {
 	if c.master == "" || c.endedLocked() != nil {
 		return func() {}
 	}
+
 	p := c.ix.BeginPreload(ops)
 	for try := 0; len(p.Cold) > 0 && try < loadAttempts; try++ {
 		read := c.beginTreeReadLocked()
@@ -33,6 +34,7 @@ func (c *checkpointer) preload(ops []queue.Op) (release func()) {
 			c.ix.FillPreload(&p, rows)
 		}
 	}
+
 	return func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -69,6 +71,7 @@ func (c *checkpointer) unloadIndex() error {
 	if !c.approximate() {
 		return nil
 	}
+
 	c.treeMu.Lock()
 	defer c.treeMu.Unlock()
 	rows, err := c.file.LiveQueues()
@@ -79,6 +82,7 @@ func (c *checkpointer) unloadIndex() error {
 	if err != nil {
 		return err
 	}
+
 	c.lockIndex()
 	defer c.unlockIndex()
 	if c.ix.Approximate() && c.ix.Following() && c.tree.lsn == c.staged {

@@ -67,6 +67,7 @@ func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (over bool)
 	if returns {
 		p.back++
 	}
+
 	t := &p.trial
 	if !t.open {
 		return false
@@ -80,6 +81,7 @@ func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (over bool)
 			return false
 		}
 	}
+
 	p.judge(now)
 	return true
 }

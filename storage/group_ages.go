@@ -18,11 +18,13 @@ func (t *timekeeper) refreshGroupAges() {
 	read := t.beginGroupReadLocked(q)
 	r := checkpoint.WindowRange{Queue: q.Num, PurgedID: q.PurgedID(), Rows: ageRows, Bytes: windowBytes, SkipBytes: skipBytes}
 	t.mu.Unlock()
+
 	defer t.file.DropPages()
 	if err := t.file.ReadGroups(r, groups); err != nil {
 		_ = t.noteCorruption(err)
 		return
 	}
+
 	t.lockIndex()
 	defer t.unlockIndex()
 	if t.leadsLocked() && read.validLocked(t.committer) {

@@ -48,6 +48,7 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 	if len(prefix+e.Key) > maxJournalKey || len(e.Value) > maxJournalValue {
 		return ErrTooLarge
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := cmp.Or(s.mayWriteLocked(queue.Format3), s.refusedLocked()); err != nil || s.ix.Admin(prefix+e.Key) != nil {
@@ -56,6 +57,7 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 	if s.admission.full.Load() || !s.admission.bodyFitsLocked(int64(len(e.Value)+2*maxJournalKey)) {
 		return ErrDiskFull
 	}
+
 	n, first := 0, ""
 	for key := range s.ix.AdminRange(prefix) {
 		n++
@@ -69,6 +71,7 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 		}
 		s.setAdminLocked(prefix+first, nil)
 	}
+
 	s.setAdminLocked(prefix+e.Key, e.Value)
 	s.wakeTimer.set()
 	return nil

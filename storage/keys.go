@@ -38,6 +38,7 @@ func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 			return KeyInfo{}, err
 		}
 	}
+
 	var now int64
 	m, err := c.lockForKey(name, &keySearch{KeySearch: queue.KeySearch{Key: key, Use: queue.KeyToShow}}, func() (bool, error) {
 		now = s.lockIndex()
@@ -47,10 +48,12 @@ func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 		return KeyInfo{}, err
 	}
 	defer s.unlockIndex()
+
 	c.pending.applied = max(c.pending.applied, s.staged)
 	if m.Message == nil {
 		return KeyInfo{}, ErrNotFound
 	}
+
 	info := KeyInfo{ID: m.ID, Deliveries: m.Deliveries}
 	switch r := s.ix.HeldMessage(m.Queue(), m.ID); {
 	case r != nil:
@@ -76,6 +79,7 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 		}
 		return true, s.unlockOn(s.refusedLocked())
 	}
+
 	for {
 		m, err := c.lockForKey(name, &search, lock)
 		if err != nil {
@@ -84,6 +88,7 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 		if m.Message == nil {
 			break
 		}
+
 		search.Below = m.ID
 		c.cancelLocked(m)
 		s.unlockIndex()
@@ -97,6 +102,7 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 		}
 	}
 	defer s.unlockIndex()
+
 	if removed == 0 {
 		c.dependOnKeyLocked()
 		return 0, ErrNotFound
@@ -222,6 +228,7 @@ func (c *Session) lockForKey(name []byte, k *keySearch, lock func() (needed bool
 	if err := value.CheckName([]byte(k.Key)); err != nil {
 		return none, fmt.Errorf("%w: key: %w", ErrBadOption, err)
 	}
+
 	for {
 		needed, err := lock()
 		if err != nil {
@@ -230,6 +237,7 @@ func (c *Session) lockForKey(name []byte, k *keySearch, lock func() (needed bool
 		if err := s.unlockOn(s.mayWriteLocked(queue.Format4)); err != nil {
 			return none, fmt.Errorf("key is %w", err)
 		}
+
 		q := s.ix.Created(name)
 		if !needed || q == nil {
 			return none, nil
@@ -239,6 +247,7 @@ func (c *Session) lockForKey(name []byte, k *keySearch, lock func() (needed bool
 		if step == queue.KeyDone {
 			return m, nil
 		}
+
 		num := q.Num
 		s.unlockIndex()
 		c.willWait()

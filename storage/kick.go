@@ -29,6 +29,7 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 	if err := c.s.awaitStaged(); err != nil {
 		return 0, err
 	}
+
 	c.s.mu.Lock()
 	refused := c.s.refusedLocked()
 	q := c.s.ix.Created(name)
@@ -44,6 +45,7 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 		delayed = counts.Delayed
 	}
 	c.s.mu.Unlock()
+
 	if refused != nil {
 		return 0, refused
 	}
@@ -53,6 +55,7 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 	if dead+delayed == 0 {
 		return 0, nil
 	}
+
 	mv := move{selection: newSelection(string(name), Dead, MessageFilter{}), to: string(name)}
 	if dead == 0 {
 		mv.state, until = Delayed, lastDelay
@@ -60,15 +63,18 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 	if err := c.s.checkpointer.catchUpTo(until); err != nil {
 		return 0, err
 	}
+
 	var at checkpoint.Place
 	if last == (kickCursor{num, mv.state, until, last.at}) {
 		at = last.at
 	}
+
 	empty := 0 // steps that found only what others have moved already
 	for done := false; !done && moved < n; {
 		if mv.state == Delayed && at.Order <= uint64(c.Now().UnixMilli()) {
 			at = checkpoint.Place{} // starts after the rows that are due
 		}
+
 		var step int
 		if step, at, done, err = c.moveSome(&mv, at, min(n-moved, moveStep)); err != nil {
 			return moved, err
@@ -78,6 +84,7 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 		if step > 0 {
 			continue
 		}
+
 		empty++
 		if empty%emptySteps == 0 && !done {
 			if _, err = c.s.checkpointForSearch(name, lanes[mv.state]); err != nil { // removes the moved rows from this lane
@@ -85,6 +92,7 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 			}
 		}
 	}
+
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
 	c.s.lastKick = kickCursor{num, mv.state, until, at}

@@ -75,6 +75,7 @@ func (c *committer) logLeases(age, clockAge time.Duration) error {
 	if !c.hasLeases() {
 		return nil
 	}
+
 	w := commitWaiter{wake: make(chan struct{}, 1)}
 	_, begin := c.clock()
 	for {
@@ -83,6 +84,7 @@ func (c *committer) logLeases(age, clockAge time.Duration) error {
 			c.unlockIndex()
 			return nil
 		}
+
 		// New leases leave the room that is reserved for acks. Their age is as of begin, so that later ones can't
 		// prolong the loop.
 		n := min(leaseBatch, 1+c.admission.ackReserveLocked()/leaseBytes)
@@ -90,6 +92,7 @@ func (c *committer) logLeases(age, clockAge time.Duration) error {
 		if !c.admission.bodyFitsLocked(need) {
 			n = 0
 		}
+
 		more := c.ix.AgeLeases(age+c.ix.Mono()-begin, int(n))
 		fits := c.stageLeasesLocked(&w, leaseBatch) && n > 0
 		more = more || c.ix.LeaseChanges() > 0
@@ -97,6 +100,7 @@ func (c *committer) logLeases(age, clockAge time.Duration) error {
 			c.stageLeaseClockLocked(&w, clockAge)
 		}
 		c.unlockIndex()
+
 		if !more {
 			return c.commit(&w)
 		}
@@ -233,15 +237,18 @@ func (s *Store) resumeLeases() {
 	if leases.Left() == 0 {
 		return
 	}
+
 	for leases.Left() > 0 {
 		s.mu.Lock()
 		cold := leases.Cold(leaseBatch)
 		read := s.beginTreeReadLocked()
 		s.mu.Unlock()
+
 		rows, err := s.checkpointer.file.LeasedRows(cold)
 		if err != nil {
 			_ = s.noteCorruption(err)
 		}
+
 		s.lockIndex()
 		if !read.validLocked(s.committer) {
 			rows = nil // out of date
@@ -249,11 +256,13 @@ func (s *Store) resumeLeases() {
 		leases.Resume(leaseBatch, rows)
 		s.mu.Unlock() // not unlockIndex: no record may precede that of a new epoch
 	}
+
 	for _, r := range leases.Keyed() {
 		if err := s.findSuccessor(leases, r); err != nil {
 			_ = s.noteCorruption(err)
 		}
 	}
+
 	s.classifyResumed()
 	s.checkpointer.file.DropPages()
 }

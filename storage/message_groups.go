@@ -50,12 +50,14 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 	if err != nil {
 		return nil, false, err
 	}
+
 	held := 0
 	for _, g := range all {
 		if g.heldBy != 0 {
 			held++
 		}
 	}
+
 	for held = min(held, (limit+1)/2); len(all) > 0 && len(groups) < limit; all = all[1:] {
 		g := all[0]
 		if g.heldBy != 0 {
@@ -71,6 +73,7 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 			complete = false
 			continue
 		}
+
 		if g.Name != "" { // otherwise its last message has just gone
 			groups = append(groups, g.MessageGroup)
 		}
@@ -158,6 +161,7 @@ func (s *Store) reservedIDs(q *queue.Queue) map[uint64]bool {
 	s.mu.Lock()
 	_, last := s.ix.Latest()
 	s.mu.Unlock()
+
 	for from, more := uint64(0), true; more; {
 		more = false
 		left := busySlots

@@ -96,6 +96,7 @@ func (s *Store) purgeChecked(name []byte, checkLocked func(*queue.Queue) error) 
 func (s *Store) proposePurge(name []byte, checkLocked func(*queue.Queue) error) (p Purged, err error) {
 	s.lockIndex()
 	defer s.unlockIndex()
+
 	if err := s.refusedLocked(); err != nil {
 		return p, err
 	}
@@ -106,9 +107,11 @@ func (s *Store) proposePurge(name []byte, checkLocked func(*queue.Queue) error) 
 	if err := checkLocked(q); err != nil {
 		return p, err
 	}
+
 	counts := q.Counts()
 	op, n := s.ix.ProposePurge(q)
 	s.stageSystemLocked(&op)
+
 	// Records that were staged a moment ago are in n, and not in counts.
 	p.Reserved = min(counts.Reserved, n)
 	p.Delayed = min(counts.Delayed, n-p.Reserved)

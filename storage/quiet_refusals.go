@@ -42,11 +42,13 @@ func (s *Store) CountQuietRefusal(name []byte, client, reason string) {
 		Client: client,
 		Reason: strings.Clone(reason[:min(len(reason), maxQuietReason)]),
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.quiet.byQueue == nil {
 		s.quiet.byQueue = make(map[string]*QuietRefusals)
 	}
+
 	all := s.quiet.byQueue
 	if all[r.Queue] == nil {
 		maps.DeleteFunc(all, func(_ string, old *QuietRefusals) bool { return r.Last.Sub(old.Last) > quietKept })
@@ -54,6 +56,7 @@ func (s *Store) CountQuietRefusal(name []byte, client, reason string) {
 			r.Queue = ""
 		}
 	}
+
 	if old := all[r.Queue]; old != nil {
 		r.Count += old.Count
 	}

@@ -106,9 +106,11 @@ func (c *checkpointer) rotateLog() bool {
 		return false
 	}
 	defer c.rotateMu.Unlock()
+
 	if err := c.ulog.PrepareSmall(); err != nil { // a full disk may have had no space for the usual spare
 		return false
 	}
+
 	var rotation *ulog.Batch
 	c.mu.Lock()
 	if c.logUnusedLocked() && c.retention.CaughtUp(c.staged) {
@@ -118,6 +120,7 @@ func (c *checkpointer) rotateLog() bool {
 		c.mu.Unlock()
 		return false
 	}
+
 	c.writeAloneAndUnlock(func() error { return c.ulog.Write(rotation, false) })
 	c.streams.Synced() // they leave the old segment
 	return true

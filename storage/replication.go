@@ -57,10 +57,12 @@ func (s *Store) ApplyMaster(b *replica.Batch) error {
 	if s.admission.removed.Load() && s.opts.Consensus == nil { // in a cluster, the Raft log has already confirmed the records
 		return ErrFilesRemoved
 	}
+
 	s.roleMu.Lock()
 	defer s.roleMu.Unlock()
 	s.checkpointer.rotateMu.Lock()
 	defer s.checkpointer.rotateMu.Unlock()
+
 	for from := 0; from < len(b.Ops); {
 		to, n := s.chunk(b, from)
 		if err := s.admitChunk(n, addedBytes(b, from, to)); err != nil {
@@ -101,6 +103,7 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 		release := s.checkpointer.preload(b.Ops[from:to])
 		defer release()
 	}
+
 	s.lockIndex()
 	err := s.endedLocked()
 	switch {
@@ -115,6 +118,7 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 		s.unlockIndex()
 		return err
 	}
+
 	s.noteMastersTime(b.Ops[from:to])
 	for i := from; i < to; i++ {
 		op, r := &b.Ops[i], &b.Records[i]
@@ -123,6 +127,7 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 			s.timekeeper.wakeAtLocked(op.Due)
 		}
 	}
+
 	f := commitWaiter{applied: s.staged, wake: s.system.wake}
 	s.unlockIndex()
 	return s.awaitApplied(&f)
@@ -154,6 +159,7 @@ func (s *Store) admitChunk(n, added int64) error {
 	if err != nil {
 		return err
 	}
+
 	err = a.awaitMemory(func() error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -169,6 +175,7 @@ func (s *Store) admitChunk(n, added int64) error {
 			s.checkpointer.keepAhead()
 		}
 	}
+
 	switch {
 	case err != nil && !errors.Is(err, ErrDiskFull):
 		return err

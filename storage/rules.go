@@ -27,6 +27,7 @@ func (s *Store) Settings(of settings.Scope) []Setting {
 		set[i] = s.ix.OwnSettings(scopes[i])
 	}
 	s.mu.Unlock()
+
 	defaults := settings.Values{Has: settings.All, Wait: s.opts.Wait, DedupWindow: s.opts.DedupWindow, Priority: DefaultPriority}
 	var out []Setting
 	for _, name := range settings.Names() {
@@ -112,11 +113,13 @@ func (s *Store) ChangeSettings(of settings.Scope, change func(*settings.Values) 
 			return err
 		}
 	}
+
 	c := s.ownSession()
 	for stored := false; !stored; {
 		s.mu.Lock()
 		old := s.ix.OwnSettings(of)
 		s.mu.Unlock()
+
 		v := old
 		if err := change(&v); err != nil {
 			return err
@@ -127,11 +130,13 @@ func (s *Store) ChangeSettings(of settings.Scope, change func(*settings.Values) 
 		if len(v.Pause.Reason) > maxReasonBytes || len(v.Pause.By) > maxReasonBytes {
 			return ErrBadReason
 		}
+
 		var err error
 		if stored, err = c.storeSettings(of, old, v); err != nil {
 			return err
 		}
 	}
+
 	return c.Commit()
 }
 
@@ -143,6 +148,7 @@ func (c *Session) storeSettings(of settings.Scope, old, v settings.Values) (stor
 		return false, err
 	}
 	defer s.unlockIndex()
+
 	if err := s.refusedLocked(); err != nil {
 		return false, err
 	}
@@ -153,6 +159,7 @@ func (c *Session) storeSettings(of settings.Scope, old, v settings.Values) (stor
 		}
 		return false, fmt.Errorf("%s is %w", name, err)
 	}
+
 	switch {
 	case s.ix.OwnSettings(of) != old:
 		return false, nil
@@ -162,6 +169,7 @@ func (c *Session) storeSettings(of settings.Scope, old, v settings.Values) (stor
 	case old.Has == 0 && !s.settingsFitLocked(of):
 		return false, ErrNoMemory
 	}
+
 	if !of.Prefix {
 		if _, create, created := s.ix.ProposeCreate([]byte(of.Name)); created {
 			c.stageLocked(&create, nil)

@@ -92,6 +92,7 @@ func describeSchedule(v *queue.Schedule) Schedule {
 		Last:       timeOf(v.Last),
 		LastID:     v.LastID,
 	}
+
 	out.Line, out.LegacyDays = cron.Describe(v.Line)
 	for _, run := range v.Runs {
 		out.Runs = append(out.Runs, ScheduleRun{timeOf(run.At), run.ID})
@@ -125,6 +126,7 @@ func (s *Store) SetSchedule(v Schedule) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrBadSchedule, err)
 	}
+
 	return s.changeSchedule(v.Name, func(old *queue.Schedule) (*queue.Schedule, error) {
 		w := &queue.Schedule{
 			Name:       v.Name,
@@ -142,6 +144,7 @@ func (s *Store) SetSchedule(v Schedule) error {
 			w.LastID = old.LastID
 			w.Runs = old.Runs
 		}
+
 		switch {
 		case w.Paused:
 		case old != nil && old.Line == w.Line && old.Next != 0:
@@ -184,6 +187,7 @@ func (s *Store) PauseSchedule(name string, paused bool) error {
 		if old.Paused == paused {
 			return old, nil
 		}
+
 		w := *old
 		w.Next, w.Paused = 0, paused
 		if !paused {
@@ -244,6 +248,7 @@ func (c *Session) replaceSchedule(name string, old, v *queue.Schedule) (stored b
 		return false, err
 	}
 	defer s.unlockIndex()
+
 	var op queue.Op
 	switch {
 	case s.ix.Schedule(name) != old:
@@ -261,6 +266,7 @@ func (c *Session) replaceSchedule(name string, old, v *queue.Schedule) (stored b
 		}
 		op = s.ix.ProposeSchedule(v)
 	}
+
 	c.stageLocked(&op, nil)
 	return true, nil
 }
@@ -319,6 +325,7 @@ func (s *Store) scheduleLoop(ctx context.Context) {
 	s.wakeSchedules.set()
 	timer := time.NewTimer(time.Hour) // not 0: see timekeeper.loop
 	defer timer.Stop()
+
 	var rewinder scheduleRewinder
 	for {
 		select {
@@ -329,11 +336,13 @@ func (s *Store) scheduleLoop(ctx context.Context) {
 		case <-s.wakeSchedules:
 		case <-timer.C:
 		}
+
 		rewinder.check(c)
 		wait := c.runSchedules()
 		if s.commit(&c.pending) != nil {
 			return
 		}
+
 		timer.Stop()
 		if wait > 0 {
 			timer.Reset(wait)
@@ -354,11 +363,13 @@ func (c *Session) runSchedules() time.Duration {
 		if v == nil {
 			return 0
 		}
+
 		now := c.Now()
 		if now.UnixMilli() < v.Next {
 			// A second reading of the clock could be past v.Next, and a wait that is not positive stops the timer.
 			return min(time.UnixMilli(v.Next).Sub(now), scheduleRetry) // not longer, since the clock may be set
 		}
+
 		if err := c.runSchedule(v, now); err != nil && !errors.Is(err, errScheduleChanged) {
 			return scheduleRetry
 		}
@@ -383,6 +394,7 @@ func (c *Session) runSchedule(v *queue.Schedule, now time.Time) error {
 		_, err = c.replaceSchedule(v.Name, v, &paused)
 		return err
 	}
+
 	last, id := v.Last, v.LastID
 	if enqueue {
 		_, err = c.enqueueRun(v, next)
@@ -395,6 +407,7 @@ func (c *Session) runSchedule(v *queue.Schedule, now time.Time) error {
 		}
 		last, id = now.UnixMilli(), 0
 	}
+
 	_, err = c.replaceSchedule(v.Name, v, v.Moved(next, last, id))
 	return err
 }

@@ -39,12 +39,14 @@ func (c *Session) rewindSchedules(now time.Time) error {
 	c.s.mu.Lock()
 	all := c.s.ix.Schedules()
 	c.s.mu.Unlock()
+
 	var waiting []*queue.Schedule
 	for _, v := range all {
 		spec, err := cron.ParseStored(v.Line)
 		if err != nil { // runSchedule reports it
 			continue
 		}
+
 		planned := timeOf(v.Next)
 		latest := spec.Next(now.Add(2 * wallclock.Tolerance)) // that another node with a good clock could have planned
 		if latest.IsZero() || !planned.After(latest) {
@@ -54,6 +56,7 @@ func (c *Session) rewindSchedules(now time.Time) error {
 			waiting = append(waiting, v)
 			continue
 		}
+
 		rewound := *v
 		rewound.Next = msOf(spec.Next(now))
 		stored, err := c.replaceSchedule(v.Name, v, &rewound)
@@ -63,6 +66,7 @@ func (c *Session) rewindSchedules(now time.Time) error {
 		c.s.log.Warn("recurring job rescheduled because the clock was set back: runs may repeat",
 			"schedule", v.Name, "planned", planned, "next", timeOf(rewound.Next))
 	}
+
 	for _, v := range waiting { // last, so that retries do not repeat the warnings
 		c.s.log.Warn("recurring job waits because the clock was set back: if the clock is right now, pause and resume the job to run it sooner",
 			"schedule", v.Name, "next", timeOf(v.Next))

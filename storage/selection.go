@@ -227,6 +227,7 @@ func (sel *selection) laneRange(num uint32, from checkpoint.Place, now time.Time
 	if sel.filter.Search != "" {
 		r.MaxLooked = parsedBytes
 	}
+
 	switch {
 	case sel.state == Dead:
 		r.Until, r.Match = sel.cutoff.deathLSN, sel.match
@@ -240,6 +241,7 @@ func (sel *selection) laneRange(num uint32, from checkpoint.Place, now time.Time
 			r.From = checkpoint.Place{Order: orders.From}
 		}
 	}
+
 	if sel.selectedMS != 0 && len(sel.ids) > moveStep { // each step would look up all of them
 		r.IDs = nil
 	}
@@ -422,6 +424,7 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 	if err != nil {
 		return err
 	}
+
 	sel.state, sel.overdue = Delayed, true
 	r := sel.laneRange(num, checkpoint.Place{}, s.Now())
 	r.Until = uint64(s.Now().UnixMilli())
@@ -438,6 +441,7 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 		}
 		time.Sleep(50 * time.Millisecond) // the timekeeper is behind
 	}
+
 	if _, err = s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err == nil {
 		_, err = s.checkpointer.advance(0) // waits for a checkpoint that is moving some of the rows
 	}

@@ -118,6 +118,7 @@ func (p *Snapshot) salvage(progress func(done, total int64) error) error {
 	}
 	path := filepath.Join(dir, "tree-"+rand.Text())
 	defer os.Remove(path)
+
 	err := p.store.checkpointer.file.CopyFileAt(func(use func(*tree.View) error) error { return use(p.view) }, path, progress)
 	if err == nil {
 		p.file, err = os.Open(path)
@@ -125,6 +126,7 @@ func (p *Snapshot) salvage(progress func(done, total int64) error) error {
 	if err != nil {
 		return err
 	}
+
 	info, err := p.file.Stat()
 	if err == nil {
 		p.Size, p.Salvaged = info.Size(), true

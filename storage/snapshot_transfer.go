@@ -37,15 +37,18 @@ func (s *Store) WriteCopy(name string, progress func(done, total int64) error) (
 		return "", err
 	}
 	defer s.wg.Done()
+
 	report := progress
 	progress = func(done, total int64) error { return cmp.Or(report(done, total), s.ended()) }
 	if name != "" {
 		s.retention.Retain(name, s.checkpointer.treeLSN())
 	}
+
 	corrupt, err := s.verifyTree(progress)
 	if err != nil {
 		return "", err
 	}
+
 	dir := folder.OutgoingPath(s.dir)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
@@ -54,6 +57,7 @@ func (s *Store) WriteCopy(name string, progress func(done, total int64) error) (
 	if err != nil {
 		return "", err
 	}
+
 	err = s.writeSnapshot(f, name, progress)
 	if err == nil && corrupt {
 		err = s.checkpointer.file.SalvageCopy(f.Name(), func(done, total int64) { _ = progress(done, total) })
@@ -75,6 +79,7 @@ func (s *Store) writeSnapshot(f *os.File, name string, progress func(done, total
 			return err
 		}
 	}
+
 	c := s.checkpointer
 	for end := s.AppliedLSN(); c.treeLSN() < end; {
 		if _, err := c.advance(end); err != nil {
@@ -84,6 +89,7 @@ func (s *Store) writeSnapshot(f *os.File, name string, progress func(done, total
 			return err
 		}
 	}
+
 	return c.viewWhole(func(v *tree.View, lsn uint64) error {
 		if free, _, err := folder.Space(s.dir); err == nil && free < v.Size() { // the attempt would take the space that acks need
 			return fmt.Errorf("it needs %d MiB: %w", v.Size()>>20+1, syscall.ENOSPC)
@@ -91,6 +97,7 @@ func (s *Store) writeSnapshot(f *os.File, name string, progress func(done, total
 		if name != "" {
 			s.retention.Retain(name, lsn)
 		}
+
 		paced := &pacedFile{f: f, pace: s.NewPacer(), since: time.Now(), total: v.Size(), progress: progress}
 		w := bufio.NewWriterSize(paced, snapshotChunkBytes)
 		if _, err := v.WriteTo(w); err != nil {

@@ -31,20 +31,24 @@ func (c *Session) throttle() {
 	if records < burstRecords {
 		return
 	}
+
 	now := time.Since(c.s.start)
 	spent := max(c.burst.spent+time.Duration(records)*slowRecord, now-time.Second)
 	c.burst = burst{spent: min(spent, now)}
 	if spent <= now {
 		return
 	}
+
 	delay, freed := c.s.admission.chargeBurst(records, now)
 	if delay < minThrottle {
 		return
 	}
+
 	a := c.s.admission
 	a.delays.Add(1)
 	a.throttled.Add(1)
 	defer a.throttled.Add(-1)
+
 	c.willWait()
 	if c.s.awaitApplied(&c.pending) != nil { // others may wait for these records; the request meets the error next
 		return

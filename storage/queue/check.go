@@ -25,12 +25,14 @@ func (ix *Index) Check() error {
 		c.queue(q)
 	}
 	c.processes()
+
 	c.count("receipts", len(ix.receipts), len(ix.held))
 	c.count("delayed messages", ix.due.inMemory, c.delayed)
 	c.groups.maxBare = ix.groups.maxBare
 	if c.groups != ix.groups {
 		c.fail("groups: counted %+v, found %+v", ix.groups, c.groups)
 	}
+
 	if keys := ix.memory.keys.items; keys != nil {
 		scan(keys, func(it keyItem) bool {
 			if it.m.state == Dropped || it.m.Key() == "" {
@@ -95,6 +97,7 @@ func (c *checker) queue(q *Queue) {
 			c.delayed++
 		})
 	}
+
 	c.count("ready messages", q.readyInMemory(), ready)
 	c.count("warm messages", int(q.warm), warm)
 	c.count("reserved messages", int(q.reserved), c.reserved[q])
@@ -115,12 +118,14 @@ func (c *checker) ring(r *ring) {
 		found.countSlot(slot{&recounted, s.due}, 1)
 		copies[s.group] = recounted
 	}
+
 	c.groups.rings++
 	delivering := 0
 	for hash, g := range r.groups {
 		found.account(g, 1)
 		c.count("slots of a group", int(g.slots), int(copies[g].slots))
 		c.count("holds of a group", int(g.holds), int(copies[g].holds))
+
 		refiled := *g
 		refiled.inAges = 0
 		found.fileAge(&refiled)
@@ -130,6 +135,7 @@ func (c *checker) ring(r *ring) {
 				c.fail("the age of group %x is out of date", hash)
 			}
 		}
+
 		if r.full(g) || g.ready.head == nil && g.coldFrom == noCold {
 			continue
 		}
@@ -138,6 +144,7 @@ func (c *checker) ring(r *ring) {
 			c.fail("group %x can deliver, but gets no turn", hash)
 		}
 	}
+
 	c.count("groups that can deliver", r.idle.Len()+len(r.busy), delivering)
 	c.count("ages of held groups", len(r.heldAges), len(found.heldAges))
 	c.count("ages of running groups", len(r.runningAges), len(found.runningAges))

@@ -89,10 +89,12 @@ func (q *Queue) searchUnsuspected() (m *Message, refill bool, cold *group, sweep
 		})
 		return found, blocked || found == nil && cost >= maxSuspectCost
 	}
+
 	m, blocked := search(&q.ready)
 	if !blocked && q.coldBefore(m) {
 		return nil, true, nil, false
 	}
+
 	r := q.ring
 	if r == nil || m != nil && r.ungroupedNext {
 		return m, false, nil, false

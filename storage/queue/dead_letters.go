@@ -88,6 +88,7 @@ func (ix *Index) proposeBury(d Dying) Op {
 	if d.worker != "" && ix.Format() >= Format3 {
 		f.Worker = []byte(d.worker[:min(len(d.worker), MaxWorkerName)])
 	}
+
 	text := d.error
 	if len(text) == 0 && m.more != nil {
 		text = m.more.Error // its row has it
@@ -97,11 +98,13 @@ func (ix *Index) proposeBury(d Dying) Op {
 		f.Error = text
 	}
 	f.GroupText, f.Group = GroupOf(text)
+
 	ix.memory.keys.remove(m)
 	q.stage(-1, m.Size)
 	q.unapplied++
 	q.consumers.burying++
 	q.lastUsed = ix.now
+
 	op := m.op(KindBury)
 	op.Size = m.Size
 	op.Count = m.Deliveries
@@ -120,6 +123,7 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 	if op.Expire != 0 {
 		ix.timers.expiries.Delete(Timer{At: op.Expire, ID: op.ID})
 	}
+
 	m := ix.lookup(q, op)
 	if op.Staged {
 		q.consumers.burying--
@@ -128,6 +132,7 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 	}
 	ix.memory.markMoved(op.ID, op.LSN)
 	ix.provisional.apply(op.ID, &ix.memory)
+
 	if m == nil {
 		ix.leaveCold(q, op.Due, op.ID)
 		return
@@ -150,6 +155,7 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	if old == nil && (lane != LaneDead || ix.memory.isStale(row.ID)) {
 		return Op{}, false
 	}
+
 	f := Fields{Stamp: ix.nextID}
 	if row.More != nil {
 		f.Lease = row.More.Lease
@@ -176,6 +182,7 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 		more:     &f,
 		state:    Staged,
 	}
+
 	op = m.op(KindRedrive)
 	op.Old = old
 	op.From = from.Num
@@ -193,6 +200,7 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 		op.Count = row.Deliveries
 		f.Suspect = old.Suspect()
 	}
+
 	if old != nil {
 		op.Position = row.Position()
 		from.stage(-1, m.Size)
@@ -226,6 +234,7 @@ func (ix *Index) takeOut(q *Queue, lane TreeLane, row *Row) *Message {
 	if !ok || now != lane || lane == LaneDelayed && row.Due <= ix.now {
 		return nil
 	}
+
 	switch {
 	case m == nil:
 		m = q.message(row, lane)
@@ -239,6 +248,7 @@ func (ix *Index) takeOut(q *Queue, lane TreeLane, row *Row) *Message {
 	default:
 		q.take(m)
 	}
+
 	ix.memory.setLeaving(m)
 	return m
 }
@@ -248,6 +258,7 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	m, old := op.Msg, op.Old
 	ix.lastDeadRemoval = op.LSN
 	ix.provisional.forget(op.ID)
+
 	if !op.Staged {
 		m = q.newMessage(op)
 		q.stage(1, m.Size)
@@ -263,10 +274,12 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	if old != nil {
 		ix.drop(old)
 	}
+
 	ix.catalog.count(q, op)
 	q.lastUsed = ix.now
 	ix.memory.markMoved(op.ID, op.LSN)
 	ix.add(m, op)
+
 	if m.state == Leaving { // the record of ProposeKeepDue follows: no waiter may get it
 		q.leaving++
 		return
@@ -322,6 +335,7 @@ func (ix *Index) OldDead(after string) (found []OldDead, next string) {
 	if ix.rules == nil || ix.catalog.all.Dead == 0 {
 		return nil, ""
 	}
+
 	n := 0
 	ix.Queues(after, func(q *Queue) bool {
 		if n == queuesScan {
@@ -334,6 +348,7 @@ func (ix *Index) OldDead(after string) (found []OldDead, next string) {
 		}
 		return true
 	})
+
 	if n < queuesScan {
 		next = ""
 	}

@@ -49,11 +49,13 @@ func (s *delayedSet) Set(m *Message) {
 		s.items.Load(item)
 		return
 	}
+
 	if s.buckets == nil {
 		s.buckets = make(map[uint64][]delayedItem)
 	}
 	g := append(s.buckets[m.ID/delayedBucket], item)
 	s.buckets[m.ID/delayedBucket] = g
+
 	if len(g) == 1 {
 		s.items.Set(item)
 	} else if item.less(g[0]) {
@@ -82,6 +84,7 @@ func (s *delayedSet) Delete(m *Message) {
 	if i < 0 {
 		return
 	}
+
 	last := len(g) - 1
 	g[i], g[last] = g[last], delayedItem{}
 	g = s.setBucket(m.ID/delayedBucket, g[:last])

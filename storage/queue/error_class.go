@@ -41,10 +41,12 @@ func maskLine(line []byte, keepHosts bool) []byte {
 			}
 			continue
 		}
+
 		n := max(1, prefixLen(line, inPath))
 		word := line[:n]
 		status := isStatusCode(text, line)
 		line = line[n:]
+
 		if n > 1 || inPath(word[0]) {
 			if host := addressEnd(line); host > 0 {
 				text, line = append(text, "‹address›"...), line[host:]
@@ -58,6 +60,7 @@ func maskLine(line []byte, keepHosts bool) []byte {
 			}
 			continue
 		}
+
 		if status {
 			text, word = append(text, word[:statusLen]...), word[statusLen:]
 		}

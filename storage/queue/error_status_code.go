@@ -30,6 +30,7 @@ func isStatusCode(before, rest []byte) bool {
 	if prefixLen(rest, isDigit) != statusLen || prefixLen(rest, isAlnum) != statusLen || !strings.Contains(statusCodes, string(rest[:statusLen])) {
 		return false
 	}
+
 	after := rest[statusLen:]
 	next := bytes.TrimLeft(after, " -")
 	enhanced := len(next) > 3 && next[0] == rest[0] && next[1] == '.' && next[3] == '.' // 550 5.1.1
@@ -39,11 +40,13 @@ func isStatusCode(before, rest []byte) bool {
 	if slices.Contains(units, strings.ToLower(string(next[:prefixLen(next, isAlnum)]))) {
 		return false
 	}
+
 	head := strings.ToLower(string(bytes.TrimRight(before, punctuation)))
 	label := head[len(strings.TrimRight(head, "abcdefghijklmnopqrstuvwxyz")):]
 	if head == "" || enhanced || slices.Contains(statusLabels, label) || namesProtocol(label) {
 		return true
 	}
+
 	gap := before[len(bytes.TrimRight(before, punctuation)):]
 	if label != "" && !bytes.ContainsAny(gap, ":(['\"") || strings.HasSuffix(label, "id") { // user 404, order_id: 404
 		return false

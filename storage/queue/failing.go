@@ -110,6 +110,7 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 			h.HeldAge = time.Duration(max(0, now-at)) * time.Millisecond
 		}
 	}
+
 	use := q.consumers
 	if use == nil {
 		return h
@@ -118,6 +119,7 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 	if use.retries != nil {
 		h.Retrying = int64(use.retries.byDue.Len())
 	}
+
 	if s := use.streak; s != nil && ix.isFailing(q, s, now) {
 		h.FailingSince = s.since
 		h.Failures = s.failures
@@ -207,6 +209,7 @@ func (ft *failureTracker) extendStreak(q *Queue, message []byte, now int64) *str
 		q.consumers.streak = s
 		ft.bytes.statistics += streakCost
 	}
+
 	if s.score == 0 && !s.high {
 		s.noticed = now
 	}
@@ -215,6 +218,7 @@ func (ft *failureTracker) extendStreak(q *Queue, message []byte, now int64) *str
 	s.longest = max(s.longest, s.run)
 	s.run = 0
 	s.failures++
+
 	if len(message) > 0 {
 		text, _ := GroupOf(message)
 		ft.countError(s, text)
@@ -229,6 +233,7 @@ func (ft *failureTracker) countSuccess(q *Queue, now int64) {
 	use := q.consumers
 	use.LastAcked = now // also for a get that acks at once
 	use.rate.add(now, false)
+
 	s := use.streak
 	if s == nil {
 		return
@@ -236,6 +241,7 @@ func (ft *failureTracker) countSuccess(q *Queue, now int64) {
 	s.score -= (s.score + 4) / 5
 	s.run = min(s.run+1, longestRun)
 	s.finishes = true
+
 	low := use.rate.share() < lowRate
 	if s.high && (low || s.run >= max(recoveryRun, 2*s.longest)) {
 		s.high = false
@@ -280,6 +286,7 @@ func (ft *failureTracker) countError(s *streak, text []byte) {
 			index = i
 		}
 	}
+
 	old := s.errors()[index]
 	growth := int64(len(text) - len(old))
 	if growth > 0 && ft.bytes.streakTexts+growth > streakTextBudget {
@@ -289,6 +296,7 @@ func (ft *failureTracker) countError(s *streak, text []byte) {
 	if old != string(text) {
 		s.setError(index, string(text))
 	}
+
 	s.counts[index]++
 	if s.counts[index] == 512 { // old errors fade
 		for i := range s.counts {

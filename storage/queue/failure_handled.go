@@ -65,6 +65,7 @@ func (s *FailureGroups) Add(queue string, f *Fields) (slot int) {
 		}
 		s.Restore(slot, FailureGroup{Key: key, Queue: queue, First: f.Died})
 	}
+
 	g := &(*s)[slot]
 	if g.Class == "" && g.Text == "" { // new or erased
 		g.Class, g.Text = string(f.Class), string(text)
@@ -93,6 +94,7 @@ func (s FailureGroups) slotFor(queue string) int {
 			}
 		}
 	}
+
 	switch {
 	case own >= queueFailureGroups:
 		return lowestOwn

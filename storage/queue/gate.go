@@ -56,6 +56,7 @@ func (q *Queue) gate(r *Rules, now int64, mono time.Duration) (open bool, until 
 			return false, until
 		}
 	}
+
 	use := q.consumers
 	switch {
 	case use == nil:

@@ -36,6 +36,7 @@ func (r *ring) fileAge(g *group) {
 			since = earlier(since, g.ready.head.since())
 		}
 	}
+
 	held := g.holds > 0 && r.full(g)
 	if g.inAges != 0 && (since == 0 || held != g.isHeld) {
 		heap.Remove(r.agesOf(g), int(g.inAges-1))
@@ -44,6 +45,7 @@ func (r *ring) fileAge(g *group) {
 	if since == 0 {
 		return
 	}
+
 	ages := r.agesOf(g)
 	if g.inAges == 0 {
 		ages.Push(g)
@@ -117,6 +119,7 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 		if q.ring == nil {
 			continue
 		}
+
 		read := GroupRead{Each: groupsSampled} // the tree may still have the removed rows
 		for _, ages := range [...]groupAges{q.ring.heldAges, q.ring.runningAges} {
 			for _, age := range ages[:min(len(ages), holdsSampled)] {
@@ -142,6 +145,7 @@ func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 		if r == nil || r.groups[hash] == nil || r.groups[hash].coldFrom != from {
 			continue
 		}
+
 		g := r.open(hash)
 		switch i := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoaded(&g.ready, &row) }); {
 		case i >= 0:
@@ -153,6 +157,7 @@ func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 		}
 		r.file(g)
 	}
+
 	ix.groupsChanged(q)
 }
 

@@ -58,10 +58,12 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 	if first == nil {
 		return nil
 	}
+
 	read := &GroupRead{Each: 1 << min(2*first.staleReads, 12), MaxTime: r.readTime()}
 	if r.whole() { // otherwise most groups are forgotten before their next turn
 		read.Each = max(read.Each, r.window(rows, room))
 	}
+
 	add := func(g *group) {
 		read.Groups = append(read.Groups, GroupRows{From: ReadyPlace{OrderOf(g.hash, g.coldFrom.pri), g.coldFrom.id}})
 	}
@@ -129,6 +131,7 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	if r == nil || read.Sweep && (r.whole() || (r.cursor+r.ahead)%ringSize != read.From) {
 		return
 	}
+
 	if read.Sweep {
 		r.ahead += read.To - read.From
 		if read.To == ringSize-1 { // no group has the last hash
@@ -138,9 +141,11 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 			r.coldSince = 0
 		}
 	}
+
 	for i := range read.Groups {
 		ix.fillGroup(q, &read.Groups[i], read.Sweep)
 	}
+
 	r.searching = q.NeedsRefill() && !ix.NothingCold(q)
 	if _, refill := q.first(); refill && r.searching {
 		ix.catalog.bytes.addConsumers(q)
@@ -166,6 +171,7 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 		}
 		return
 	}
+
 	next := noCold
 	if read.Next != (ReadyPlace{}) {
 		_, next = read.Next.split()
@@ -175,6 +181,7 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	if isNew || g.coldFrom.less(next) {
 		g.coldFrom = next
 	}
+
 	ix.noteLoaded(len(read.Rows))
 	g.staleReads = min(g.staleReads+1, 100)
 	for i := range read.Rows {
@@ -193,10 +200,12 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	if !g.needsRefill() {
 		g.staleReads = 0
 	}
+
 	if sweep {
 		r.coldSince = earlier(r.coldSince, g.coldSince)
 	}
 	r.file(g)
+
 	if len(read.Rows) > 0 || next == noCold {
 		return
 	}

@@ -159,6 +159,7 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 	if op.GroupHash == 0 {
 		return nil
 	}
+
 	switch {
 	case op.Kind == KindRelease && op.More.holds():
 		ix.groups.ringOf(q, ix.rules).occupy(op.ID, op.GroupHash, op.NewDue, op.More)
@@ -178,6 +179,7 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 	default:
 		return nil
 	}
+
 	ix.limit.resumeSearch(op.Msg, ix.rules)
 	return q
 }
@@ -214,6 +216,7 @@ func (ix *Index) FreeLostHolds() (freed int) {
 		if q.ring == nil || q.ring.holds == 0 {
 			continue
 		}
+
 		var lost []uint64
 		for id, s := range q.ring.slots {
 			overdue := s.held() && s.due <= ix.now
@@ -225,6 +228,7 @@ func (ix *Index) FreeLostHolds() (freed int) {
 				break
 			}
 		}
+
 		for _, id := range lost {
 			q.ring.vacate(id)
 		}
@@ -253,6 +257,7 @@ func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete boo
 	if r == nil {
 		return nil, true
 	}
+
 	q.ring.setLimit(ix.rules.settingsOf(q).GroupLimit)
 	at := make(map[*group]int)
 	for id, s := range r.slots {
@@ -260,6 +265,7 @@ func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete boo
 		if limit < 0 {
 			return busy, false
 		}
+
 		g := s.group
 		i, known := at[g]
 		if !known {

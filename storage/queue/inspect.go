@@ -30,6 +30,7 @@ func (ix *Index) locate(q *Queue, lane TreeLane, row *Row) (m *Message, now Tree
 	if row.Stamp() <= q.stagedPurgeID {
 		return nil, lane, false
 	}
+
 	m = ix.find(q, row.address(), row.Due, row.ID)
 	if m == nil {
 		return nil, lane, true
@@ -37,10 +38,12 @@ func (ix *Index) locate(q *Queue, lane TreeLane, row *Row) (m *Message, now Tree
 	if m.BodyLSN > ix.lsn { // an update is staged
 		return m, lane, false
 	}
+
 	row.Deliveries = m.Deliveries
 	if m.first != 0 {
 		row.More = row.More.With(&Fields{First: m.firstDelivery()})
 	}
+
 	switch m.state {
 	case Ready:
 		return m, LaneReady, true

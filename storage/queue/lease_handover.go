@@ -120,6 +120,7 @@ func (lr *LeaseResumer) Resume(n int, rows map[uint64]LeasedRow) {
 		} else {
 			return
 		}
+
 		if m == nil {
 			ix.leases.log.changed.push(l.ID)
 			continue
@@ -150,6 +151,7 @@ func (lr *LeaseResumer) reserve(m *Message, l *Lease) {
 	if first {
 		lr.holders[owner] = &Holder{Client: &l.Client, Began: l.Taken, closed: true}
 	}
+
 	r := &Reservation{
 		Msg:     m,
 		Receipt: l.Receipt,
@@ -164,11 +166,13 @@ func (lr *LeaseResumer) reserve(m *Message, l *Lease) {
 	if m.Deliveries < l.Earlier {
 		m.Deliveries, m.countUnsaved = l.Earlier, true
 	}
+
 	ix.groups.occupy(m, ix.rules)
 	ix.hold(r, 0)
 	if first {
 		ix.limit.chargeHolder(r)
 	}
+
 	ix.leases.add(r, max(1, time.Duration(l.Deadline)*time.Millisecond-ix.leases.log.offset-ix.leaseNow), ix.leaseNow)
 	r.log = leaseState{aged: true, logged: true}
 	if m.Key() != "" {

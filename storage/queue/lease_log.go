@@ -118,6 +118,7 @@ func (ix *Index) ProposeLease() Op {
 	if m == nil {
 		return op
 	}
+
 	r := m.res
 	r.log.changed = false
 	r.log.logged = r.log.aged && r.belongsInLog()

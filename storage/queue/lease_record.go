@@ -63,6 +63,7 @@ func DecodeLease(id uint64, b []byte) (*Lease, error) {
 	if len(d.b) != 0 && d.b[0] != 0 {
 		l.Position = d.u64()
 	}
+
 	if len(d.b) != 0 {
 		d.fail(fmt.Errorf("%d trailing bytes", len(d.b)))
 	}

@@ -85,6 +85,7 @@ func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 	if parks {
 		text = parkedError
 	}
+
 	m.state = Leaving
 	op := ix.proposeBury(Dying{m: m, last: r.taken, error: []byte(text), worker: r.Client().Name})
 	switch {

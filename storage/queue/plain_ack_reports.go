@@ -103,6 +103,7 @@ func (s *signReports) report(h *Holder, q *Queue, sign string, now int64) {
 	if h.Client != nil {
 		u.Client = *h.Client
 	}
+
 	var old *UnsafeAck
 	if l := h.list(q); l != nil {
 		old = l.sign
@@ -114,11 +115,13 @@ func (s *signReports) report(h *Holder, q *Queue, sign string, now int64) {
 			s.provisional.revealList(l)
 		}
 	}
+
 	s.catalog.bytes.addConsumers(q)
 	if interval := now / unsafeReportEvery; interval != q.consumers.signLogged && len(s.unlogged) < maxUnsafeReports {
 		s.unlogged = append(s.unlogged, u)
 		q.consumers.signLogged = interval
 	}
+
 	q.consumers.UnsafeAcks++
 	s.stats.UnsafeAcks++
 	s.replace(q, old, u)

@@ -92,10 +92,12 @@ func (l *heldList) watchAck(now, took time.Duration) (sign string) {
 	} else if w.filled == 0 {
 		w.filled = now + fillTime
 	}
+
 	if w.missed || w.acks == levelAcks {
 		return noSign
 	}
 	w.serial = w.serial || w.depth == 1
+
 	growing := false
 	w.acks++
 	switch w.acks {

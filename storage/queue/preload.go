@@ -21,6 +21,7 @@ func (ix *Index) BeginPreload(ops []Op) (p Preload) {
 			continue
 		}
 		seen[op.ID] = true
+
 		q := ix.catalog.nums[op.Source()]
 		if q == nil || op.DiedAt != 0 || p.pin(ix.lookup(q, op)) {
 			continue

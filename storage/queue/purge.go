@@ -51,6 +51,7 @@ func (ix *Index) purgeReserved(queues []*Queue) {
 			ix.memory.purge(m)
 		}
 	}
+
 	unchained := false // such as corrupt messages
 	for _, q := range queues {
 		for r := q.consumers.held.first; r != nil; {
@@ -60,6 +61,7 @@ func (ix *Index) purgeReserved(queues []*Queue) {
 		}
 		unchained = unchained || q.reserved > 0
 	}
+
 	if unchained {
 		for _, m := range ix.held {
 			purge(m)
@@ -76,6 +78,7 @@ func deleteEach[T any](t sortedSet[T], is func(T) bool) {
 		}
 		return true
 	})
+
 	few, size := true, n
 	if rest := t.Len() - n; rest < 8*n {
 		few, size = false, rest // rebuilding a B-tree in order is much cheaper than many deletions
@@ -87,12 +90,14 @@ func deleteEach[T any](t sortedSet[T], is func(T) bool) {
 		}
 		return true
 	})
+
 	if few {
 		for _, v := range listed {
 			t.Delete(v)
 		}
 		return
 	}
+
 	t.Clear()
 	for _, v := range listed {
 		t.Load(v)

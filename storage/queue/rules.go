@@ -91,6 +91,7 @@ func (t *ruleTable) match(name string, below int) (beginning string, p *pattern)
 		if p == nil || strings.HasPrefix(name, beginning) {
 			return beginning, p
 		}
+
 		same := 0 // a longer pattern would come behind this one
 		for same < len(beginning) && beginning[same] == name[same] {
 			same++
@@ -138,6 +139,7 @@ func (t *ruleTable) set(of settings.Scope, v settings.Values) {
 	if !of.Prefix {
 		return
 	}
+
 	entriesOf(t.patterns).Ascend(of.Name, func(name string, p *pattern) bool { // shorter prefixes are rebuilt first
 		if !strings.HasPrefix(name, of.Name) {
 			return false
@@ -167,9 +169,11 @@ func (ix *Index) setRules(of settings.Scope, v settings.Values) {
 	if v.Has&settings.HasWait != 0 {
 		ix.waitsSet.Store(true)
 	}
+
 	old := ix.rules.own(of)
 	ix.catalog.bytes.created += scopeCost(of, &v) - scopeCost(of, &old)
 	ix.rules.set(of, v)
+
 	if of.Prefix {
 		for q := range ix.rules.shut {
 			if strings.HasPrefix(q.Name, of.Name) {
