@@ -6,8 +6,6 @@ import (
 	"qserver/storage/queue"
 )
 
-// Locking: call the Session methods here without the index lock (committer.mu); they take it as needed.
-
 // maxClassRead is the largest body that is read from disk only to find its job class.
 const maxClassRead = 1 << 20
 

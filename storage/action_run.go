@@ -15,10 +15,6 @@ import (
 	"qserver/storage/queue"
 )
 
-// Locking: functions named ...Locked need the index lock (committer.mu). Call the other Store methods here without it;
-// they take it as needed. Once an actionRun is launched, only its own goroutine changes it, and runs its passes without
-// the lock.
-
 const (
 	maxRunningActions = 16      // running at the same time
 	actionsKept       = 100     // including ended ones
@@ -178,7 +174,8 @@ func (s *Store) resumeActionsLocked() {
 	}
 }
 
-// actionRun is the state of the goroutine that runs an action.
+// actionRun is the state of the goroutine that runs an action. Once it is launched, only that goroutine changes it. Its
+// passes run without the index lock.
 type actionRun struct {
 	actionProgress
 	s         *Store

@@ -10,9 +10,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// Locking: call the Store methods here without the index lock (committer.mu); they take it as needed. Some also take
-// checkpointer.treeMu, so do not hold that either.
-
 // ActionKind is what an action does with messages.
 type ActionKind uint8
 

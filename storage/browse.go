@@ -12,9 +12,6 @@ import (
 	"qserver/storage/queue"
 )
 
-// Locking: call the Store methods here without the index lock (committer.mu); they take it as needed. Some also take
-// checkpointer.treeMu, so do not hold that either. Reads of the tree do their own locking.
-
 // This file lists and finds messages without reserving them. Reserved messages come from the index. The others are read
 // from the tree after a checkpoint, and the index then confirms that each is still in its lane. A lane is the ordered
 // ready, delayed or dead messages of one queue.

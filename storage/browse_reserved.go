@@ -8,9 +8,6 @@ import (
 	"qserver/storage/queue"
 )
 
-// Locking: functions named ...Locked need the index lock (committer.mu). Call the other Store methods here without it;
-// they take it as needed. Some also take checkpointer.treeMu, so do not hold that either.
-
 // held is a copy of a reserved message, taken under the index lock for use without it.
 type held struct {
 	row    queue.Row

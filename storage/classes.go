@@ -14,10 +14,6 @@ import (
 	"qserver/storage/queue"
 )
 
-// Locking: unless a comment says otherwise, call the Store and Session methods here without the index lock
-// (committer.mu); they take it as needed. Some also take checkpointer.treeMu, so do not hold that either. A classTally
-// belongs to the goroutine that counts.
-
 // Classes returns delivery statistics by queue and job class, collected since the store last became a master. It may be
 // called with or without the index lock.
 func (s *Store) Classes() *attempts.Classes { return s.ix.Recorder().Classes }
@@ -70,7 +66,7 @@ const (
 var errTallySpent = errors.New("the scan has reached its limit")
 
 // classTally counts the messages of a selection by job class. It reads their bodies during the search, when the index
-// is not locked.
+// is not locked. It belongs to the goroutine that counts.
 type classTally struct {
 	rows, bytes int64                       // the remaining read budget
 	groupOf     func(row *queue.Row) uint64 // returns a row's error group; nil: all are in group 0

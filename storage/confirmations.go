@@ -12,9 +12,6 @@ import (
 	"qserver/storage/queue"
 )
 
-// Locking: functions named ...Locked need the index lock (committer.mu). Call the other Store methods here without it;
-// they take it as needed. Some also take checkpointer.treeMu, so do not hold that either.
-
 // An operator first counts messages, and then confirms their deletion. In between, an update by job key may replace a
 // counted message's job. The message keeps its stamp (its arrival number), so a selection cannot tell the new job from
 // the old one, yet the delete must spare it.

@@ -9,9 +9,6 @@ import (
 	"qserver/storage/schema"
 )
 
-// Locking: call the Store and Session methods here without the index lock (committer.mu); they take it as needed. Some
-// also take checkpointer.treeMu, so do not hold that either. Reads of the tree do their own locking.
-
 // ErrorGroup summarizes the dead letters of a queue whose errors differ only in numbers, IDs and paths.
 type ErrorGroup struct {
 	Queue, Text string

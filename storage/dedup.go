@@ -9,9 +9,6 @@ import (
 	"qserver/storage/tree"
 )
 
-// Locking: call the Session and checkpointer methods here without the index lock (committer.mu); they take it as
-// needed.
-
 // lockForEnqueue locks the index like lockForBody, and also reports whether p repeats a dedup ID. That result is valid
 // while the index stays locked. After an error, the index is not locked.
 //

@@ -12,8 +12,6 @@ import (
 	"qserver/storage/ulog"
 )
 
-// Locking: call the checkpointer methods here without the index lock (committer.mu); they take it as needed.
-
 // Freeing disk space takes disk space: the checkpoint copies the pages that it changes, and a smaller tree or log is a
 // new file. So a store with large files holds a reserve, and releases it when it is drained on a full disk. The reserve
 // is an unlinked file, which the end of the process releases too, in time for the next recovery.

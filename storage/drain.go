@@ -6,9 +6,6 @@ import (
 	"qserver/storage/queue"
 )
 
-// Locking: functions named ...Locked need the index lock (committer.mu). Call the other Store and Session methods here
-// without it; they take it as needed.
-
 // A graceful shutdown stops deliveries and then waits for acks. Unlike a session's other methods, those in this file
 // may be called from any goroutine.
 

@@ -5,8 +5,6 @@ import (
 	"qserver/storage/queue"
 )
 
-// Locking: call runDue without the index lock (committer.mu), which it takes. Reads of the tree do their own locking.
-
 // dueTurns is how many queues share one batch of due messages.
 const dueTurns = 50
 

@@ -2,9 +2,6 @@ package storage
 
 import "qserver/storage/queue"
 
-// Locking: call the checkpointer methods here without the index lock (committer.mu); they take it as needed. Some also
-// take checkpointer.treeMu, so do not hold that either.
-
 // preloadRecords bounds the memory of one preload.
 const preloadRecords = 1024
 

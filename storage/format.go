@@ -11,9 +11,6 @@ import (
 	"qserver/storage/replica"
 )
 
-// Locking: functions named ...Locked need the index lock (committer.mu). Call the other Store methods here without it;
-// they take it as needed.
-
 // ErrOldFormat is returned for an operation that needs a record format that is not active yet.
 var ErrOldFormat = errors.New("not available until all servers are upgraded")
 

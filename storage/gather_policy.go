@@ -5,8 +5,6 @@ import (
 	"time"
 )
 
-// Locking: every method here needs the index lock (committer.mu), which guards the policy.
-
 // gatherPolicy decides whether a round of the group commit waits for more sessions before it starts. A round is one
 // fsync, or one commit of the cluster. Decision 16 has the rationale. The policy has no lock or clock: the committer
 // reports what happens, and when.
@@ -17,6 +15,8 @@ import (
 // Each round that could wait is a trial, which is scored whether or not the round really waits: the sessions that
 // arrive after its start show what a wait would have gained. So traffic that gains nothing is rarely delayed to find
 // that out: see probe.
+//
+// Every method needs the index lock (committer.mu).
 type gatherPolicy struct {
 	pending      []uint64 // for each session that needs a round, the LSN of its first such record; ascending
 	score        int      // 0 to gatherScoreMax: how well waiting has paid recently

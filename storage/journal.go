@@ -6,9 +6,6 @@ import (
 	"qserver/storage/queue"
 )
 
-// Locking: functions named ...Locked need the index lock (committer.mu). Call the other Store methods here without it;
-// they take it as needed.
-
 // JournalEntry belongs to a journal: a named, replicated set that keeps the entries with the greatest keys. Value must
 // not be modified.
 type JournalEntry struct {

@@ -8,10 +8,6 @@ import (
 	"qserver/storage/queue"
 )
 
-// Locking: unless a comment says otherwise, functions named ...Locked need the index lock (committer.mu). Call the
-// other Session and committer methods here without it; they take it as needed. Some also take checkpointer.treeMu, so
-// do not hold that either. Reads of the tree do their own locking.
-
 // ErrKeyExists is returned by a PutAdd whose job key belongs to a ready, delayed or reserved message. It wraps
 // ErrNotStored.
 var ErrKeyExists = fmt.Errorf("%w: a message with this key is waiting or running", ErrNotStored)

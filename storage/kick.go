@@ -6,9 +6,6 @@ import (
 	"qserver/storage/checkpoint"
 )
 
-// Locking: call the Session methods here without the index lock (committer.mu); they take it as needed. Kick may also
-// take checkpointer.treeMu.
-
 // kickCursor is where the last kick stopped. The tree keeps the kicked rows until a checkpoint, so the next kick
 // continues after them, unless the lane may have gained a message.
 type kickCursor struct {

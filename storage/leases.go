@@ -10,10 +10,6 @@ import (
 	"qserver/storage/queue"
 )
 
-// Locking: unless a comment says otherwise, functions named ...Locked need the index lock (committer.mu). Call the
-// other Store, Session and committer methods here without it; they take it as needed. Reads of the tree do their own
-// locking.
-
 // LeaseWindow is the age from which a lease survives a crash or the loss of a leader, if the log has space and keeps
 // up.
 const LeaseWindow = time.Second

@@ -10,9 +10,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// Locking: functions named ...Locked need the index lock (committer.mu). Call the other Store and Session methods here
-// without it; they take it as needed.
-
 // The limits on a message, for every protocol. They apply once, when a client submits it. What the store has accepted
 // is replayed, replicated, moved and enqueued by its schedule whatever the limits are by then, so lowering a limit
 // loses nothing.

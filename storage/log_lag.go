@@ -5,9 +5,6 @@ import (
 	"time"
 )
 
-// Locking: functions named ...Locked need the index lock (committer.mu). Call the other committer methods here without
-// it; they take it as needed.
-
 // A restart replays the records that are not in the tree yet. The memory limit does not bound those, because large
 // bodies leave memory before they are checkpointed. Records with a body therefore wait while the checkpoint lags too
 // far. The checkpoint starts at a lag of three segments at the latest. Large bodies wait from 3.5 segments and small

@@ -10,9 +10,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// Locking: call the Store methods here without the index lock (committer.mu); they take it as needed. Some also take
-// checkpointer.treeMu, so do not hold that either. Reads of the tree do their own locking.
-
 // MessageGroup is the state of one message group.
 type MessageGroup struct {
 	Name     string

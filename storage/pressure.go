@@ -1,7 +1,5 @@
 package storage
 
-// Locking: every function here needs the index lock (committer.mu).
-
 // staleMax is how many rows of the tree may be out of date before a checkpoint is due.
 const staleMax = 128 << 10
 

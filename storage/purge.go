@@ -2,8 +2,6 @@ package storage
 
 import "qserver/storage/queue"
 
-// Locking: call the Store methods here without the index lock (committer.mu); they take it as needed.
-
 // Purge removes the ready, delayed and reserved messages of a queue with a single record, commits, and returns their
 // number. For an unknown queue it returns 0 and no error.
 func (s *Store) Purge(name []byte) (int64, error) {

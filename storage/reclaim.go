@@ -7,8 +7,6 @@ import (
 	"qserver/storage/ulog"
 )
 
-// Locking: call the checkpointer methods here without the index lock (committer.mu); they take it as needed.
-
 const (
 	// idleTreeBytes is the size from which an idle server compacts a mostly empty tree.
 	idleTreeBytes = 8 << 20

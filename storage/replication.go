@@ -10,9 +10,6 @@ import (
 	"qserver/storage/ulog"
 )
 
-// Locking: call the Store methods here without the index lock (committer.mu); they take it as needed. Some also take
-// checkpointer.treeMu, so do not hold that either.
-
 // This is the slave's side of replication. The master's records are staged, written to this store's own log byte for
 // byte, and applied like any others. The resulting log position must equal the master's.
 

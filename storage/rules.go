@@ -10,8 +10,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// Locking: call the Store and Session methods here without the index lock (committer.mu); they take it as needed.
-
 // Setting is one setting of a queue, and where its value comes from.
 type Setting struct {
 	Name, Value string

@@ -11,8 +11,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// Locking: call the Store and Session methods here without the index lock (committer.mu); they take it as needed.
-
 // Schedule is a recurring job: it enqueues a message at the times that Line specifies.
 type Schedule struct {
 	Name, Queue     string

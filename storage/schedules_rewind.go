@@ -9,8 +9,6 @@ import (
 	"qserver/storage/queue"
 )
 
-// Locking: call the Session methods here without the index lock (committer.mu); they take it as needed.
-
 // scheduleRewinder corrects schedules whose next run is far in the future because it was planned while the clock was
 // ahead. Only scheduleLoop uses it, so it has no lock.
 type scheduleRewinder struct {

@@ -15,11 +15,7 @@ import (
 	"qserver/storage/settings"
 )
 
-// Locking: functions named ...Locked need the index lock (committer.mu). Call the other Store methods here without it;
-// they take it as needed. Some also take checkpointer.treeMu, so do not hold that either. The methods of selection take
-// no lock.
-
-// selection describes the messages that a listing, a count or a bulk action applies to.
+// selection describes the messages that a listing, a count or a bulk action applies to. Its methods take no lock.
 type selection struct {
 	queue  string
 	state  MessageState

@@ -15,11 +15,9 @@ import (
 	"qserver/storage/tree"
 )
 
-// Locking: call the Store and checkpointer methods here without the index lock (committer.mu); they take it as needed.
-// Some also take checkpointer.treeMu, so do not hold that either. A Snapshot is for one goroutine.
-
 // Snapshot is the store's state after one record. It is valid only during the callback of Store.Snapshot. Its methods
-// yield to clients (see Pacer), and fail once the context is canceled or the store is closed.
+// yield to clients (see Pacer), and fail once the context is canceled or the store is closed. It is not safe for
+// concurrent use.
 type Snapshot struct {
 	LSN  uint64 // of its last record
 	Size int64  // bytes that WriteTo writes; Verify may change it

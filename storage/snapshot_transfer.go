@@ -15,9 +15,6 @@ import (
 	"qserver/storage/ulog"
 )
 
-// Locking: call the Store methods here without the index lock (committer.mu); they take it as needed. Some also take
-// checkpointer.treeMu, so do not hold that either.
-
 // A slave starts from a snapshot of the master's tree, which the names in this file call a copy. Later records come
 // from the log. The master first writes the snapshot to a file in its outgoing/ directory and sends that, so that a
 // slow network does not keep a read of the tree open. The slave receives it as incoming/tree.part. ReadyCopy verifies

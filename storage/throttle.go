@@ -2,8 +2,6 @@ package storage
 
 import "time"
 
-// Locking: call the Session and committer methods here without the index lock (committer.mu); they take it as needed.
-
 // At the memory limit, every enqueue waits for the checkpoint, which can take hundreds of milliseconds. The throttle
 // keeps memory from getting there. When less than a quarter is free, the sessions that write fast share a rate that
 // falls with the free memory. Other sessions are not delayed.

@@ -10,8 +10,6 @@ import (
 	"qserver/storage/queue"
 )
 
-// Locking: call the Store and Session methods here without the index lock (committer.mu); they take it as needed.
-
 // Worker is a connection that takes messages.
 type Worker = queue.Worker
 

@@ -6,9 +6,6 @@ import (
 	"strings"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // The admin state is a small replicated key-value map, held in memory, for bulk actions, audit entries and marks. Its
 // writers bound its size. A change is visible as soon as it is proposed, and values are immutable.
 

@@ -1,8 +1,5 @@
 package queue
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // Without a Preload, a replica applies records to cold messages without reading them. Its tree is always correct, but
 // its index becomes approximate when it loads a row that such a record has outdated, or has to guess the lane of a cold
 // message. A node with an approximate index must not become master: it would deliver old bodies and attempt counts, or

@@ -2,9 +2,6 @@ package queue
 
 import "cmp"
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // This file proposes the records that save attempt counts and backoffs.
 
 // proposeDelay returns the Op that delays m, which is reserved or leaving, until due, with count as its number of

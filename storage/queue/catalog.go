@@ -1,8 +1,5 @@
 package queue
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // catalog has the queues, their totals and their memory.
 type catalog struct {
 	names      map[string]*Queue // includes queues that are only staged or awaited

@@ -5,9 +5,6 @@ import (
 	"fmt"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // Check recounts the structures of the index, and reports each counter or lookup table that disagrees with them. It
 // visits every message in memory, so it is meant for tests. Records may be staged.
 func (ix *Index) Check() error {

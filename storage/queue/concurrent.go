@@ -7,9 +7,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them, unless a comment says otherwise.
-
 // A suspect is a message that may have crashed its worker, and is normally delivered alone (see suspect.go). A
 // concurrent holder runs several jobs at once, so that would leave most of its capacity idle. Instead, it gets one
 // suspect at a time alongside other messages, and skips further suspects until skipsUntil. If it crashes, the suspect

@@ -5,9 +5,6 @@ import (
 	"time"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // A dead letter is a message that is not delivered until it is kicked or redriven. Dead letters are stored in the tree,
 // and the index only counts them.
 

@@ -6,9 +6,6 @@ import (
 	"encoding/binary"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // DedupHash identifies a dedup ID of a queue. It covers the queue's name and not its number, so an ID outlives an empty
 // queue.
 type DedupHash [16]byte

@@ -1,8 +1,5 @@
 package queue
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // dedupTable holds the dedup IDs of formats 1 and 2, which the tree cannot look up, until they expire or are migrated.
 type dedupTable struct {
 	until map[string]int64

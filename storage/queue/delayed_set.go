@@ -2,9 +2,6 @@ package queue
 
 import "slices"
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // delayedSet holds the delayed messages that a queue has in memory, and finds the first by (due, id).
 //
 // Most fresh messages are evicted long before they are due, so sorting them all would be wasted. They are grouped by id

@@ -6,9 +6,6 @@ import (
 	"unsafe"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // Each queue has its own delayed messages, and the queues take turns to make them ready. With one order for all of
 // them, a million messages that come due in one queue would delay every other.
 

@@ -7,9 +7,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // AtLimit reports whether r's message becomes a dead letter if this attempt fails.
 //
 // Deprecated: End applies the limit.

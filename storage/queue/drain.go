@@ -2,9 +2,6 @@ package queue
 
 import "time"
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // Interrupt records that a server, not the client, is ending h's session. CloseHolder then releases h's unleased
 // messages without counting an attempt. Its leases continue, but the client may never have received their messages, so
 // they do not count an attempt either if they expire without a touch.

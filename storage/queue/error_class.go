@@ -6,8 +6,6 @@ import (
 	"strings"
 )
 
-// The functions in this file use only their arguments, not the Index, and need no lock.
-
 // groupTextMax is how many characters of an error determine its class.
 const groupTextMax = 200
 

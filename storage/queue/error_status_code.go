@@ -6,8 +6,6 @@ import (
 	"strings"
 )
 
-// The functions in this file use only their arguments, not the Index, and need no lock.
-
 // HTTP and SMTP status codes distinguish errors, so GroupOf keeps them while it masks other numbers.
 
 // statusCodes are the failure codes in common use. Keeping only these limits the harm when an id is mistaken for one.

@@ -1,8 +1,5 @@
 package queue
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // A message whose TTL is not longer than its delay or retry backoff expires before it is due. That is usually a
 // configuration mistake.
 

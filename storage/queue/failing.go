@@ -6,9 +6,6 @@ import (
 	"unsafe"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // This file decides when a queue is failing; problems, metrics and alerts report its verdict. Either of two signs
 // suffices, once it has lasted failingAfter:
 //

@@ -4,9 +4,6 @@ import (
 	"slices"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // A handled failure is an ack that reports an error. The message is removed, so the failure is remembered only in a
 // FailureGroup. The index and the tree derive the same groups from the records.
 

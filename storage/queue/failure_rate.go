@@ -2,9 +2,6 @@ package queue
 
 import "math"
 
-// These types do no locking. Values that belong to an Index are guarded by its owner's lock (committer.mu in package
-// storage).
-
 // A queue's failure rate is the failed share of its recent attempts. An attempt loses half its weight each
 // rateHalfLife, but the weights never fade below rateSample in all. The rate of a busy queue thus covers the last
 // minutes, and that of a quiet one its last attempts.

@@ -1,8 +1,5 @@
 package queue
 
-// These types do no locking. Values that belong to an Index are guarded by its owner's lock (committer.mu in package
-// storage).
-
 // fifo is a first-in, first-out list. It is stored in chunks, so it grows and shrinks without moving its items. It is
 // not safe for concurrent use.
 type fifo[T any] struct {

@@ -2,9 +2,6 @@ package queue
 
 import "qserver/storage/settings"
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // Record formats. A server reads every format up to NewestFormat.
 const (
 	// RecordFormat is format 2, the newest one that needs no activation: dead letters, settings, schedules and message fields.

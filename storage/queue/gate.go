@@ -2,9 +2,6 @@ package queue
 
 import "time"
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // gates tracks the queues whose waiters cannot be served for now. A queue's gate is shut while the queue is paused, or
 // has reached its max_reserved or its rate limit.
 type gates struct {

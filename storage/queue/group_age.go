@@ -5,9 +5,6 @@ import (
 	"slices"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // A group at its limit gets no turns, so its messages can grow old unseen. The groups that have slots and ready
 // messages are therefore kept in order of age: in ring.heldAges if a retry blocks them, and otherwise in
 // ring.runningAges.

@@ -2,9 +2,6 @@ package queue
 
 import "time"
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // GroupRead is a read of the tree's ready lane that the message groups of a queue need. The index plans it, and the
 // reader fills in the rows.
 type GroupRead struct {

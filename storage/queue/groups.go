@@ -9,9 +9,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // Message groups share a queue's workers, and may limit how many of their messages are reserved at once. In the tree, a
 // group is a key range of the ready lane. ring.go decides whose turn it is, and group_read.go which rows that needs.
 // This file has the slots.

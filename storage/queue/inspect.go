@@ -6,9 +6,6 @@ import (
 	"time"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // This file lets operators inspect messages and reservations without reserving anything.
 
 // LaneNow returns the current lane of a message that was read as row from the given lane of the tree. ok is false if

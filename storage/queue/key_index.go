@@ -2,9 +2,6 @@ package queue
 
 import "hash/maphash"
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // keyIndex has the keyed messages in memory, from their proposal until their removal is proposed.
 type keyIndex struct {
 	items sortedSet[keyItem] // nil until the first key

@@ -9,9 +9,6 @@ import (
 	"qserver/internal/attempts"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // BeginHandover prepares a leadership transfer. It ends all waits, so that nothing more is reserved while the caller
 // holds the lock, and ends the superseded reservations that have no lease. It returns the leases that no client has
 // received, which the next master must not inherit.

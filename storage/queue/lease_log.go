@@ -2,9 +2,6 @@ package queue
 
 import "time"
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // leaseLog tracks which leases the log has, and which it still lacks. A follower only collects them: its messages stay
 // in their lanes until it leads.
 type leaseLog struct {

@@ -5,8 +5,6 @@ import (
 	"fmt"
 )
 
-// The functions in this file use only their arguments, not the Index, and need no lock.
-
 // Lease is a lease as the log and the tree store it.
 //
 // Clock and Deadline are milliseconds on the lease clock. That clock runs only on a master, which resumes it from the

@@ -2,9 +2,6 @@ package queue
 
 import "time"
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // leaseTable orders the reservations that have a lease, and counts the others. Its times are those of Index.leaseNow.
 type leaseTable struct {
 	byDeadline sortedSet[*Reservation]

@@ -6,9 +6,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // This file handles an operator's changes to a live message, which may be ready, delayed or reserved.
 
 // LoadLive returns the message that the tree has as row in this lane, and brings it into memory if it is cold. It

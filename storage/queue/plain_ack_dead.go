@@ -6,9 +6,6 @@ import (
 	"qserver/internal/attempts"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // An ack that lands on a skipped delivery (see plain_ack.go) makes its message a dead letter. The client may yet prove
 // that it prefetches, and so had meant that message. Until then the dead letter is provisional: it is stored like any
 // other, but raises no alert.

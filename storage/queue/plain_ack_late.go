@@ -1,8 +1,5 @@
 package queue
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // A worker that has skipped a job stays one reply behind (see plain_ack.go). If its leases expire first, placeholders
 // absorb all its acks and its jobs repeat. A slow prefetching client sends the same commands, so the placeholders must
 // stay: without them, its acks would delete jobs that it has not run.

@@ -5,9 +5,6 @@ import (
 	"unsafe"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // This file reports the signs that plain_ack_signs.go finds, and withdraws those that their client disproves. That ends
 // the queue's problem, but lowers no counter, because counters are exported as metrics.
 

@@ -2,9 +2,6 @@ package queue
 
 import "time"
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // This file looks for signs that a client's plain acks, those without a receipt or tag, do not mean the deliveries that
 // they land on. A sign is counted, logged and shown as a problem. It also reveals the client's provisional dead letters
 // or makes them final (see plain_ack_dead.go). After signLapsed, late acks park messages (see plain_ack_late.go).

@@ -1,8 +1,5 @@
 package queue
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // A Preload keeps the messages of a replica's next records in memory until those are applied, so that its index stays
 // exact. A message that it misses only makes the index approximate.
 type Preload struct {

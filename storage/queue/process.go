@@ -2,9 +2,6 @@ package queue
 
 import "unsafe"
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // process is a set of holders that crash together. The rules in suspect.go apply per process. Each holder has its own,
 // unless it joins that of a worker with several connections.
 type process struct {

@@ -1,8 +1,5 @@
 package queue
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // pendingPurges tells endPurges which of the structures that all queues share have purged messages.
 type pendingPurges struct {
 	reserved []*Queue

@@ -1,8 +1,5 @@
 package queue
 
-// These types do no locking. Values that belong to an Index are guarded by its owner's lock (committer.mu in package
-// storage).
-
 // removedSet holds the ids of removed messages until the tree has their removal. It is a sparse bitmap, so a queue that
 // drains in order touches little memory. A message is removed only once.
 type removedSet struct {

@@ -9,9 +9,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // ring decides which message group of a queue is served next. A group has one slot for each message that is reserved,
 // or that blocks it while awaiting a retry (a hold). Idle groups, which have no slots, take turns in hash order as a
 // cursor circles through the hashes. Busy groups are served when no idle one can deliver, those with the fewest slots

@@ -9,9 +9,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them, unless a comment says otherwise.
-
 // Rules are the effective settings of a queue. Its own settings override those of patterns (name prefixes), and a
 // longer pattern overrides a shorter one. For example, the queue "mail.eu" overrides the prefix "mail.", which
 // overrides the prefix "m". Queues without their own settings share the Rules of their pattern.

@@ -7,9 +7,6 @@ import (
 	"slices"
 )
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them. Encoding and decoding need no lock.
-
 // Schedule is a recurring job, which enqueues a message at the times of its cron expression. It is immutable: each run
 // creates a new Schedule.
 type Schedule struct {

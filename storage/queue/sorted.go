@@ -6,9 +6,6 @@ import (
 	"github.com/tidwall/btree"
 )
 
-// These types do no locking. Values that belong to an Index are guarded by its owner's lock (committer.mu in package
-// storage).
-
 // The index keeps its B-trees behind the interfaces in this file, to shorten builds. If a field of Index had the type
 // btree.BTreeG[T], every package that imports Index, even indirectly, would compile all methods of that type again.
 // Together, that takes several seconds per package.

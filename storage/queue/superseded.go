@@ -1,8 +1,5 @@
 package queue
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // A set replaces the waiting message that has its job key, but cannot change a running one. It supersedes that one
 // instead: the message is removed when it would wait again.
 //

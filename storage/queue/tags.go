@@ -2,9 +2,6 @@ package queue
 
 import "slices"
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // tagTable finds reservations by tag. Every worker of a queue may use the same tag, so each list is sorted by receipt.
 type tagTable map[tagKey][]*Reservation
 

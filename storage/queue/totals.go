@@ -1,8 +1,5 @@
 package queue
 
-// These types do no locking. Values that belong to an Index are guarded by its owner's lock (committer.mu in package
-// storage).
-
 // Totals are a queue's durable counters. At all times
 // Enqueued = Acked + Purged + Expired + Live + Dead (I9).
 type Totals struct {

@@ -1,8 +1,5 @@
 package queue
 
-// The Index and its parts do no locking. The caller must hold the lock of the Index's owner (committer.mu in package
-// storage) to use them.
-
 // skipColdCost allows one read 16 refills that find no message.
 const skipColdCost = maxSkipCost / 16
 
