@@ -45,6 +45,7 @@ var ErrBadAction = errors.New("invalid action")
 // check returns an error that wraps ErrBadAction if the fields of r are invalid or cannot be combined.
 func (r *ActionRequest) check() error {
 	elsewhere := r.To != "" && r.To != r.Queue
+	deletesOrLimits := r.Do == Delete || r.GroupLimit != 0
 	switch {
 	case r.Do > MarkDead || r.State > Dead || !r.GroupLimit.Valid():
 		return ErrBadAction
@@ -52,7 +53,7 @@ func (r *ActionRequest) check() error {
 		return fmt.Errorf("%w: only a move or a redrive can change the group limit", ErrBadAction)
 	case r.GroupLimit != 0 && !elsewhere && !r.Filter.Live && r.State != Dead:
 		return fmt.Errorf("%w: to change the group limit within a queue, select the state live", ErrBadAction)
-	case r.Filter.Live && (r.State != Ready || elsewhere || r.Do != Delete && r.GroupLimit == 0):
+	case r.Filter.Live && (r.State != Ready || elsewhere || !deletesOrLimits):
 		return fmt.Errorf("%w: the state live applies only to a delete, or to a change of the group limit within a queue", ErrBadAction)
 	case r.Filter.AndDelayed && (r.Do != Delete || r.State != Ready):
 		return fmt.Errorf("%w: only a delete can cover both ready and delayed messages", ErrBadAction)

@@ -293,8 +293,10 @@ func (s *Store) message(name []byte, id uint64, most int, upToDate bool, in chec
 			}
 		}
 		s.unlockIndex()
-		if h.msg != nil && h.load(s.loader, most) {
-			return h.message(), nil
+		if h.msg != nil {
+			if h.load(s.loader, most) {
+				return h.message(), nil
+			}
 		}
 
 		m, there, err := s.findInTree(name, id, most, upToDate, in)

@@ -103,13 +103,13 @@ func (s *Store) searchHeld(name []byte, r heldRange) (found foundHeld, err error
 			}
 
 			found.searched++
-			if r.bodies && !h.load(s.loader, math.MaxInt) {
-				continue
-			}
-			found.looked += int64(len(h.row.Body))
 			if r.bodies {
+				if !h.load(s.loader, math.MaxInt) {
+					continue
+				}
 				found.looked += bodyCost
 			}
+			found.looked += int64(len(h.row.Body))
 
 			if r.match == nil || r.match(&h.row) {
 				h.cut(r.cut)

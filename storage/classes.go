@@ -47,7 +47,11 @@ func (s *Store) classifyResumed() {
 		s.mu.Lock()
 		h := s.heldLocked(r)
 		s.mu.Unlock()
-		if h.row.Size <= maxClassRead && h.load(s.loader, jobinfo.MaxInput) {
+		if h.row.Size > maxClassRead {
+			continue
+		}
+
+		if h.load(s.loader, jobinfo.MaxInput) {
 			s.loader.dropPages(checkpoint.Window{Rows: []queue.Row{h.row}})
 			c.classify(r, h.row.Body)
 			s.mu.Lock()
@@ -133,7 +137,7 @@ func (t *classTally) endSearch(rows, bytes int64, done bool) error {
 	clear(t.batch)
 	t.rows -= rows
 	t.bytes -= bytes
-	if done || t.rows > 0 && t.bytes > 0 {
+	if done || (t.rows > 0 && t.bytes > 0) {
 		return nil
 	}
 	return errTallySpent

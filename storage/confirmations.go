@@ -176,7 +176,9 @@ func (s *Store) decide(mv *move, c *confirmation) error {
 // the index lock.
 func (mv *move) mayDeleteUpdate(old *queue.Message, p *PutRequest) bool {
 	sel, row := mv.selection, old.Row()
-	if sel.filter.GroupName != "" && sel.filter.GroupName != p.Group || sel.state == Delayed && row.Due == 0 {
+	otherGroup := sel.filter.GroupName != "" && sel.filter.GroupName != p.Group
+	otherState := sel.state == Delayed && row.Due == 0
+	if otherGroup || otherState {
 		return false
 	}
 	// A job that has come due is delayed again if it fails, with an error that is not known yet.

@@ -16,7 +16,7 @@ import (
 // job is not stored.
 func (c *Session) lockForEnqueue(name []byte, p *PutRequest) (now int64, duplicate bool, err error) {
 	now, duplicate, err = c.lockForDedup(name, p, func() (int64, error) { return c.lockForBody(len(p.Body)) })
-	if len(p.Dedup) == 0 || !errors.Is(err, ErrDiskFull) && !errors.Is(err, ErrNoMemory) {
+	if len(p.Dedup) == 0 || (!errors.Is(err, ErrDiskFull) && !errors.Is(err, ErrNoMemory)) {
 		return now, duplicate, err
 	}
 	s := c.s

@@ -40,7 +40,7 @@ func (t *timekeeper) runDue(logFull bool) (more, short bool) {
 			r.Horizon = now
 			r.Bodies = false
 		}
-		if allSlow || used > most/8*5 && turn.InMemory >= t.opts.Window {
+		if allSlow || (used > most/8*5 && turn.InMemory >= t.opts.Window) {
 			r.Rows = max(1, shortBatch/len(turns))
 			short = true
 		}

@@ -35,7 +35,8 @@ func (c *committer) laggingLocked(n int64, waited bool) (advanced <-chan struct{
 	eighth := c.opts.SegmentBytes / 8
 	behind := c.ulog.Behind(c.tree.place)
 	a.lag.credit = min(largeLagEighths*eighth-behind, eighth/8) // records without a body are not charged
-	if behind <= largeLagEighths*eighth || (n < largeBodyBytes || waited) && behind <= smallLagEighths*eighth {
+	countsAsSmall := n < largeBodyBytes || waited
+	if behind <= largeLagEighths*eighth || (countsAsSmall && behind <= smallLagEighths*eighth) {
 		return nil
 	}
 	advanced, _ = a.watchCapacity()

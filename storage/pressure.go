@@ -38,6 +38,7 @@ func (c *committer) countMemoryLocked() int64 {
 // messages, three times as many are allowed, since a backlog that is drained soon need not reach the tree.
 func (c *committer) checkpointDueLocked(memoryShort bool, stale int, length int64) bool {
 	behind := c.ulog.Behind(c.tree.place)
-	return memoryShort || c.admission.full.Load() && behind > 0 || c.ix.StaleRows() > stale ||
-		behind > 3*length || behind > length && c.ix.FreshBytes() < behind/2
+	diskShort := c.admission.full.Load() && behind > 0
+	logTooLong := behind > 3*length || (behind > length && c.ix.FreshBytes() < behind/2)
+	return memoryShort || diskShort || logTooLong || c.ix.StaleRows() > stale
 }

@@ -80,7 +80,9 @@ func (s *Store) chunk(b *replica.Batch, from int) (to int, bytes int64) {
 	for to = from; to < len(b.Records); to++ {
 		r := &b.Records[to]
 		n := int64(len(r.Head) + len(r.Body) + recordCost)
-		if to > from && bytes+n > most || to-from == preloadRecords && s.opts.Consensus != nil {
+		tooLarge := to > from && bytes+n > most
+		preloadFull := to-from == preloadRecords && s.opts.Consensus != nil
+		if tooLarge || preloadFull {
 			break
 		}
 		bytes += n

@@ -133,7 +133,8 @@ func (c *checker) ring(r *ring) {
 			}
 		}
 
-		if r.full(g) || g.ready.head == nil && g.coldFrom == noCold {
+		empty := g.ready.head == nil && g.coldFrom == noCold
+		if r.full(g) || empty {
 			continue
 		}
 		delivering++

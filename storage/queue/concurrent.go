@@ -84,7 +84,7 @@ func (q *Queue) searchUnsuspected() (m *Message, refill bool, cold *group, sweep
 			cost += 1 + next.Size/skipUnit
 			return found == nil && !blocked && cost < maxSuspectCost
 		})
-		return found, blocked || found == nil && cost >= maxSuspectCost
+		return found, blocked || (found == nil && cost >= maxSuspectCost)
 	}
 
 	m, blocked := search(&q.ready)
@@ -93,7 +93,7 @@ func (q *Queue) searchUnsuspected() (m *Message, refill bool, cold *group, sweep
 	}
 
 	r := q.ring
-	if r == nil || m != nil && r.ungroupedNext {
+	if r == nil || (m != nil && r.ungroupedNext) {
 		return m, false, nil, false
 	}
 	r.eachInTurn(maxSuspectCost, func(g *group) bool {

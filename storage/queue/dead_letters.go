@@ -228,7 +228,8 @@ func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 // delivered. It returns nil if the message is no longer in that lane, or is delayed but already due.
 func (ix *Index) takeOut(q *Queue, lane TreeLane, row *Row) *Message {
 	m, now, ok := ix.locate(q, lane, row)
-	if !ok || now != lane || lane == LaneDelayed && row.Due <= ix.now {
+	cameDue := lane == LaneDelayed && row.Due <= ix.now
+	if !ok || now != lane || cameDue {
 		return nil
 	}
 

@@ -94,7 +94,10 @@ func (ix *Index) applyDedup(q *Queue, op *Op) {
 // DuplicateInMemory reports whether the dedup ID id, whose hash is h, is in memory and has not expired. From format 3
 // on, the caller must also check the tree if the result is false. q is nil if the queue does not exist.
 func (ix *Index) DuplicateInMemory(q *Queue, id []byte, h DedupHash) bool {
-	return ix.freshDedup.until[h] > ix.now || q != nil && ix.dedup.bytes > 0 && ix.dedup.seen(q.Num, id, ix.now)
+	if ix.freshDedup.until[h] > ix.now {
+		return true
+	}
+	return q != nil && ix.dedup.bytes > 0 && ix.dedup.seen(q.Num, id, ix.now)
 }
 
 // WatchDedup starts to track enqueues of an ID while the caller reads the tree. A checkpoint could otherwise move the

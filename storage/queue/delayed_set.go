@@ -22,7 +22,9 @@ type delayedItem struct {
 	m   *Message
 }
 
-func (a delayedItem) less(b delayedItem) bool { return a.due < b.due || a.due == b.due && a.id < b.id }
+func (a delayedItem) less(b delayedItem) bool {
+	return a.due < b.due || (a.due == b.due && a.id < b.id)
+}
 
 func newDelayedSet() *delayedSet {
 	return &delayedSet{items: newSortedSet(delayedItem.less)}

@@ -38,7 +38,7 @@ const (
 )
 
 func newDueQueues() dueQueues {
-	less := func(a, b *delays) bool { return a.at < b.at || a.at == b.at && a.turn < b.turn }
+	less := func(a, b *delays) bool { return a.at < b.at || (a.at == b.at && a.turn < b.turn) }
 	return dueQueues{order: newSortedSet(less)}
 }
 

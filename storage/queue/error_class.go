@@ -143,7 +143,7 @@ func isUUID(word []byte) bool {
 	}
 	for i, c := range word[:uuidLen] {
 		dash := i == 8 || i == 13 || i == 18 || i == 23
-		if dash != (c == '-') || !dash && !isHex(c) {
+		if dash != (c == '-') || (!dash && !isHex(c)) {
 			return false
 		}
 	}
@@ -161,8 +161,8 @@ func prefixLen(b []byte, is func(c byte) bool) int {
 }
 
 func isDigit(c byte) bool { return '0' <= c && c <= '9' }
-func isHex(c byte) bool   { return isDigit(c) || 'a' <= c|0x20 && c|0x20 <= 'f' }
-func isAlnum(c byte) bool { return isDigit(c) || 'a' <= c|0x20 && c|0x20 <= 'z' }
+func isHex(c byte) bool   { return isDigit(c) || ('a' <= c|0x20 && c|0x20 <= 'f') }
+func isAlnum(c byte) bool { return isDigit(c) || ('a' <= c|0x20 && c|0x20 <= 'z') }
 func inPath(c byte) bool {
 	return isAlnum(c) || c == '/' || c == '.' || c == '_' || c == '-' || c == '~'
 }

@@ -46,11 +46,12 @@ func isStatusCode(before, rest []byte) bool {
 	}
 
 	gap := before[len(bytes.TrimRight(before, punctuation)):]
-	if label != "" && !bytes.ContainsAny(gap, ":(['\"") || strings.HasSuffix(label, "id") { // user 404, order_id: 404
+	followsWord := label != "" && !bytes.ContainsAny(gap, ":(['\"")
+	if followsWord || strings.HasSuffix(label, "id") { // user 404, order_id: 404
 		return false
 	}
 	reason := len(next) > 0 && 'A' <= next[0] && next[0] <= 'Z' // 503 Service Unavailable
-	return len(gap) > 0 && (reason || namesProtocol(head) && bytes.IndexByte(gap, ' ') >= 0)
+	return len(gap) > 0 && (reason || (namesProtocol(head) && bytes.IndexByte(gap, ' ') >= 0))
 }
 
 func namesProtocol(s string) bool { return strings.Contains(s, "http") || strings.Contains(s, "smtp") }

@@ -135,14 +135,17 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 // isFailing reports whether q, whose streak is s, has a sign of failing that still matters at now.
 func (ix *Index) isFailing(q *Queue, s *streak, now int64) bool {
 	evident := s.high || s.score >= failingScore
-	lasts := now-s.noticed >= failingAfter || now-s.noticed >= spinningAfter && ix.spins(s)
-	if !evident && q.totals.Acked > 0 || !lasts { // a queue that has never had an ack needs only one failure
+	lasts := now-s.noticed >= failingAfter || (now-s.noticed >= spinningAfter && ix.spins(s))
+	if (!evident && q.totals.Acked > 0) || !lasts { // a queue that has never had an ack needs only one failure
 		return false
 	}
+
 	idle := now - s.active
 	due := q.totals.Live - q.delayedCount()
-	return q.hasRetries(ix.now) || due > 0 && idle < streakIdle ||
-		evident && (q.totals.Dead > 0 && idle < dyingIdle || s.finishes && now-q.consumers.rate.at < finishedIdle)
+	working := due > 0 && idle < streakIdle
+	dying := q.totals.Dead > 0 && idle < dyingIdle
+	finishing := s.finishes && now-q.consumers.rate.at < finishedIdle
+	return q.hasRetries(ix.now) || working || (evident && (dying || finishing))
 }
 
 func (q *Queue) hasRetries(now int64) bool { return q.retries() != nil || !q.tracksAllRetries(now) }
@@ -192,7 +195,9 @@ func (ft *failureTracker) rateFailure(q *Queue, message []byte, now int64) *stre
 	rate := &q.consumers.rate
 	rate.add(now, true)
 	s.grace = max(0, s.grace-1)
-	s.high = s.high || s.grace == 0 && rate.failed >= highFailures && rate.share() >= highRate
+	if s.grace == 0 && rate.failed >= highFailures && rate.share() >= highRate {
+		s.high = true
+	}
 	return s
 }
 
@@ -200,7 +205,7 @@ func (ft *failureTracker) rateFailure(q *Queue, message []byte, now int64) *stre
 func (ft *failureTracker) extendStreak(q *Queue, message []byte, now int64) *streak {
 	ft.bytes.addConsumers(q)
 	s := q.streak()
-	if s == nil || now-max(s.active, q.consumers.rate.at) >= streakIdle && !q.hasRetries(now) {
+	if s == nil || (now-max(s.active, q.consumers.rate.at) >= streakIdle && !q.hasRetries(now)) {
 		ft.endStreak(q)
 		s = &streak{since: now}
 		q.consumers.streak = s

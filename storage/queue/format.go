@@ -24,7 +24,7 @@ func (op *Op) Format() int {
 		return Format4
 	case op.More != nil && (op.More.Suspect || len(op.More.Worker) > 0), op.Kind > KindEpoch:
 		return Format3
-	case op.More != nil || op.Kind >= KindBury && op.Kind <= KindSchedule || op.Kind == KindRemove && op.Reason > Expired:
+	case op.More != nil, op.Kind >= KindBury && op.Kind <= KindSchedule, op.Kind == KindRemove && op.Reason > Expired:
 		return RecordFormat
 	}
 	return 1

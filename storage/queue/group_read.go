@@ -125,7 +125,10 @@ func (ix *Index) NothingCold(q *Queue) bool { return q.ColdReady() == 0 && !ix.f
 // must not have changed since the read.
 func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	r := q.ring
-	if r == nil || read.Sweep && (r.whole() || (r.cursor+r.ahead)%ringSize != read.From) {
+	if r == nil {
+		return
+	}
+	if read.Sweep && (r.whole() || (r.cursor+r.ahead)%ringSize != read.From) {
 		return
 	}
 

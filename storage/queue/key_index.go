@@ -20,7 +20,7 @@ type keyItem struct {
 // keyCost is the memory of a keyItem in a node that is half empty.
 const keyCost = 72
 
-func (a keyItem) less(b keyItem) bool { return a.hash < b.hash || a.hash == b.hash && a.id > b.id }
+func (a keyItem) less(b keyItem) bool { return a.hash < b.hash || (a.hash == b.hash && a.id > b.id) }
 
 func (k *keyIndex) hash(q *Queue, key string) uint64 {
 	return maphash.String(k.seed, key) + uint64(q.Num)

@@ -164,7 +164,7 @@ func (ix *Index) ProposeProvenAck() (op Op, ok bool) {
 		all.acked = nil
 	}
 	all.owned--
-	if all.byID[p.id] != p || p.applied && ix.memory.stale[p.id] == leavingLSN {
+	if all.byID[p.id] != p || (p.applied && ix.memory.stale[p.id] == leavingLSN) {
 		return Op{}, false
 	}
 	p.removing = true

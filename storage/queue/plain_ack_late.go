@@ -29,7 +29,9 @@ type lag struct {
 // lapsed notes that r's lease expires. One slow job makes the replies up to lateTo late, but no further ones.
 func (l *heldList) lapsed(r *Reservation) {
 	l.lapsedIdle = l.lapsedIdle || l.watch.missed
-	l.stuck = l.stuck || l.lateIdler && l.watch.missed || l.watch.grew && l.lateTo != 0 && r.Receipt > l.lateTo
+	idledAgain := l.lateIdler && l.watch.missed
+	stillLate := l.watch.grew && l.lateTo != 0 && r.Receipt > l.lateTo
+	l.stuck = l.stuck || idledAgain || stillLate
 }
 
 // idledPastLeases reports whether the client has waited for work while its leases expired, and again after its next

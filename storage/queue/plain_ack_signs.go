@@ -102,7 +102,7 @@ func (l *heldList) watchAck(now, took time.Duration) (sign string) {
 		growing = l.skips() && now > w.filled
 	case levelAcks:
 		w.levels = min(w.levels+1, growingLevels)
-		growing = w.serial && l.skips() && l.working > 1 || min(int(w.levels), len(l.items)) == growingLevels
+		growing = (w.serial && l.skips() && l.working > 1) || min(int(w.levels), len(l.items)) == growingLevels
 	}
 	if growing {
 		return signGrowing
@@ -127,7 +127,7 @@ func (l *heldList) watchGet(now time.Duration) (sign string) {
 
 // watchClose returns the sign, if any, that a client gives by closing its connection now. lateAck is Holder.lateAck.
 func (l *heldList) watchClose(now time.Duration, lateAck bool) (sign string) {
-	if l.stranded() && (l.watch.serial && l.skips() || l.watch.levels >= strandedLevels) {
+	if l.stranded() && ((l.watch.serial && l.skips()) || l.watch.levels >= strandedLevels) {
 		return signClosed
 	}
 	if lateAck && !l.watch.plain && l.working > 0 && now-l.watch.active < droppedWithin {

@@ -13,17 +13,20 @@ func (ix *Index) BeginPreload(ops []Op) (p Preload) {
 	for i := range ops {
 		op := &ops[i]
 		changes := op.Kind == KindRelease || op.Kind == KindReplace || op.Kind == KindCount
-		leaves := op.Kind == KindBury || op.Kind == KindRedrive || op.Kind == KindRemove && op.Due != 0
-		if !changes && !leaves || op.ID >= ix.nextID || seen[op.ID] {
+		leaves := op.Kind == KindBury || op.Kind == KindRedrive || (op.Kind == KindRemove && op.Due != 0)
+		if (!changes && !leaves) || op.ID >= ix.nextID || seen[op.ID] {
 			continue
 		}
 		seen[op.ID] = true
 
 		q := ix.catalog.nums[op.Source()]
-		if q == nil || op.DiedAt != 0 || p.pin(ix.lookup(q, op)) {
+		if q == nil || op.DiedAt != 0 {
 			continue
 		}
-		if changes || op.Due != 0 && !ix.timers.isLoaded(q, op.Due, op.ID) { // leaveCold would have to guess its lane
+		if p.pin(ix.lookup(q, op)) {
+			continue
+		}
+		if changes || (op.Due != 0 && !ix.timers.isLoaded(q, op.Due, op.ID)) { // leaveCold would have to guess its lane
 			p.Cold = append(p.Cold, op)
 		}
 	}

@@ -165,7 +165,7 @@ func (r *ring) file(g *group) {
 	bare := g.slots == 0 && g.ready.head == nil
 	cold := g.coldFrom != noCold
 	crowded := int64(r.bare) >= queueShare*(r.all.maxBare-r.all.bare)
-	forget := bare && (!cold || crowded && g.staleReads == 0) // otherwise the same stale rows would be read forever
+	forget := bare && (!cold || (crowded && g.staleReads == 0)) // otherwise the same stale rows would be read forever
 	delivers := !forget && (cold || g.ready.head != nil) && !r.full(g)
 
 	if idle := delivers && g.slots == 0; idle && !g.isIdle {

@@ -27,7 +27,7 @@ func (r *Rules) Pause(now int64) settings.Pause {
 			all = p
 		default:
 			all.Enqueue, all.Reserve = all.Enqueue || p.Enqueue, all.Reserve || p.Reserve
-			if all.Until == 0 || p.Until != 0 && p.Until < all.Until {
+			if all.Until == 0 || (p.Until != 0 && p.Until < all.Until) {
 				all.Until = p.Until
 			}
 		}
@@ -228,7 +228,7 @@ func (ix *Index) RulesFor(name []byte) *Rules {
 
 // Full reports whether the given number of live messages or of body bytes exceeds the queue's limits.
 func (r *Rules) Full(items, bytes int64) bool {
-	return r.MaxItems > 0 && items > r.MaxItems || r.MaxBytes > 0 && bytes > r.MaxBytes
+	return (r.MaxItems > 0 && items > r.MaxItems) || (r.MaxBytes > 0 && bytes > r.MaxBytes)
 }
 
 // ProposeSettings returns the Op that replaces the settings of one scope. They take effect at once, before the Op is
