@@ -42,12 +42,18 @@ func (c *checkpointer) preload(ops []queue.Op) (release func()) {
 // prepareToLead makes the index of a replica exact. It checkpoints only as many records as that needs, because clients
 // are waiting for a master. The caller must hold Store.roleMu, so that no record is applied meanwhile.
 func (c *checkpointer) prepareToLead() error {
+	// Some records may have changed cold messages. Their rows must be up to date before a master loads them.
 	c.mu.Lock()
 	changed := c.ix.ColdChanged()
 	c.mu.Unlock()
-	if err := c.catchUpTo(changed); err != nil || !c.approximate() {
+	if err := c.catchUpTo(changed); err != nil {
 		return err
 	}
+	if !c.approximate() {
+		return nil
+	}
+
+	// The index itself may be wrong. It can be rebuilt only from a tree that has every record.
 	if err := c.catchUpTo(c.applied.Load()); err != nil {
 		return err
 	}

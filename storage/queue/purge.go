@@ -12,6 +12,7 @@ func (ix *Index) applyPurge(q *Queue, op *Op) {
 	if q.reserved > 0 {
 		ix.purges.reserved = append(ix.purges.reserved, q)
 	}
+
 	ix.catalog.count(q, op)
 	q.purgedID = max(q.purgedID, op.ID)
 	if !op.Staged {
@@ -19,9 +20,11 @@ func (ix *Index) applyPurge(q *Queue, op *Op) {
 		q.stagedBytes = 0
 		q.stagedPurgeID = q.purgedID
 	}
+
 	ix.due.dropAll(q, ix.memory.purge)
 	q.scanReady(func(m *Message) bool { ix.memory.purge(m); return true })
-	ix.resetLanes(q, 0, 0)
+	const delayedRows, firstDue = 0, 0 // the purge also covers the delayed messages in the tree
+	ix.resetLanes(q, delayedRows, firstDue)
 	q.leaving = 0
 }
 
