@@ -65,17 +65,17 @@ func (c *Session) Now() time.Time { return c.s.Now() }
 
 // expiryLocked returns the Unix ms to store for an expiry time. While the clock is not trusted, it adds a margin to
 // future times, in case the clock is behind.
-func (c *committer) expiryLocked(at time.Time) int64 {
-	if c.ix.ExpirySuspended() && at.After(c.wall.Now()) {
-		at = at.Add(c.wall.ExpiryMargin())
+func (cm *committer) expiryLocked(at time.Time) int64 {
+	if cm.ix.ExpirySuspended() && at.After(cm.wall.Now()) {
+		at = at.Add(cm.wall.ExpiryMargin())
 	}
 	return at.UnixMilli()
 }
 
 // clock returns the wall time in Unix ms, for stored times, and the monotonic time since the store was opened, for
 // durations. It needs no lock.
-func (c *committer) clock() (now int64, mono time.Duration) {
+func (cm *committer) clock() (now int64, mono time.Duration) {
 	at := time.Now()
-	wall, _ := c.wall.Read(at)
-	return wall.UnixMilli(), at.Sub(c.start)
+	wall, _ := cm.wall.Read(at)
+	return wall.UnixMilli(), at.Sub(cm.start)
 }

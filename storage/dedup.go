@@ -69,21 +69,21 @@ const dedupStepsPerTick = 8
 
 // maintainDedup does a few steps of migrating and deleting dedup IDs. It runs every second even if nothing is written,
 // because IDs expire, and filters are missing after a start.
-func (c *checkpointer) maintainDedup(ctx context.Context) {
+func (cp *checkpointer) maintainDedup(ctx context.Context) {
 	for i, more := 0, true; more && i < dedupStepsPerTick && ctx.Err() == nil; i++ {
-		c.treeMu.Lock()
-		more = c.migrateDedup()
-		more = c.sweepDedup() || more
-		c.treeMu.Unlock()
+		cp.treeMu.Lock()
+		more = cp.migrateDedup()
+		more = cp.sweepDedup() || more
+		cp.treeMu.Unlock()
 	}
 }
 
 // sweepDedup does one step of deleting expired dedup IDs from the tree, and reports whether another is due. The caller
 // must hold treeMu.
-func (c *checkpointer) sweepDedup() (more bool) {
-	more, err := c.file.SweepDedup(c.wall.ExpiredUpTo(), c.opts.Memory/8)
+func (cp *checkpointer) sweepDedup() (more bool) {
+	more, err := cp.file.SweepDedup(cp.wall.ExpiredUpTo(), cp.opts.Memory/8)
 	if err != nil {
-		c.log.Warn("deletion of expired dedup IDs failed and will be retried", "err", err)
+		cp.log.Warn("deletion of expired dedup IDs failed and will be retried", "err", err)
 	}
 	return more
 }
@@ -96,27 +96,27 @@ type dedupMigration struct {
 
 // migrateDedup takes one step and reports whether another is due. The index keeps all old IDs until the last step, so a
 // failure need not stop checkpoints. The caller holds treeMu.
-func (c *checkpointer) migrateDedup() (more bool) {
-	m := &c.dedupMigration
+func (cp *checkpointer) migrateDedup() (more bool) {
+	m := &cp.dedupMigration
 	now := time.Now()
-	if m.done || c.file.Records() < queue.Format3 || now.Before(m.retryAt) {
+	if m.done || cp.file.Records() < queue.Format3 || now.Before(m.retryAt) {
 		return false
 	}
 
-	left, err := c.file.MigrateDedup(c.wall.ExpiredUpTo())
+	left, err := cp.file.MigrateDedup(cp.wall.ExpiredUpTo())
 	if err != nil {
-		c.log.Warn("migration of dedup IDs failed and will be retried", "err", err)
+		cp.log.Warn("migration of dedup IDs failed and will be retried", "err", err)
 		m.retryAt = now.Add(10 * time.Second)
 		return false
 	}
 
 	m.done = left == 0
 	if m.done {
-		c.mu.Lock()
-		c.ix.DropLegacyDedup()
-		c.countMemoryLocked()
-		c.mu.Unlock()
-		c.admission.wake()
+		cp.mu.Lock()
+		cp.ix.DropLegacyDedup()
+		cp.countMemoryLocked()
+		cp.mu.Unlock()
+		cp.admission.wake()
 	}
 	return !m.done
 }

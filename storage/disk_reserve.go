@@ -23,8 +23,8 @@ const (
 )
 
 // diskReserveLoop checks every second whether to allocate or release the reserve, until ctx is canceled.
-func (c *checkpointer) diskReserveLoop(ctx context.Context) {
-	_, total, err := folder.Space(c.admission.dir)
+func (cp *checkpointer) diskReserveLoop(ctx context.Context) {
+	_, total, err := folder.Space(cp.admission.dir)
 	if err != nil {
 		return
 	}
@@ -49,31 +49,31 @@ func (c *checkpointer) diskReserveLoop(ctx context.Context) {
 		}
 
 		switch {
-		case c.diskBytes() < size:
+		case cp.diskBytes() < size:
 			release()
-		case c.admission.full.Load():
-			if c.drained() && c.admission.fresh.Load() <= size/2 { // a checkpoint of more would use up the reserve
+		case cp.admission.full.Load():
+			if cp.drained() && cp.admission.fresh.Load() <= size/2 { // a checkpoint of more would use up the reserve
 				release()
 			}
-		case reserve == nil && !c.admission.removed.Load() && c.admission.budget.Load() > 2*size:
-			reserve, _ = allocateUnlinked(folder.OutgoingPath(c.admission.dir), size) // retried at the next tick
+		case reserve == nil && !cp.admission.removed.Load() && cp.admission.budget.Load() > 2*size:
+			reserve, _ = allocateUnlinked(folder.OutgoingPath(cp.admission.dir), size) // retried at the next tick
 		}
 	}
 }
 
 // diskBytes is the size of the tree and the log.
-func (c *checkpointer) diskBytes() int64 {
-	tree, _ := c.file.Size()
-	log, _ := c.ulog.Size()
+func (cp *checkpointer) diskBytes() int64 {
+	tree, _ := cp.file.Size()
+	log, _ := cp.ulog.Size()
 	return tree + log
 }
 
 // drained reports whether the remaining messages are few, and take a small part of the store's files.
-func (c *checkpointer) drained() bool {
-	c.mu.Lock()
-	sum := c.ix.Summary()
-	c.mu.Unlock()
-	return sum.Live <= drainedMessages && sum.Bytes <= c.diskBytes()/4
+func (cp *checkpointer) drained() bool {
+	cp.mu.Lock()
+	sum := cp.ix.Summary()
+	cp.mu.Unlock()
+	return sum.Live <= drainedMessages && sum.Bytes <= cp.diskBytes()/4
 }
 
 // allocateUnlinked allocates size bytes in an unlinked file in dir. Closing the file frees the space.

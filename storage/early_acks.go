@@ -8,7 +8,7 @@ import (
 // acksEarly reports whether an ack is confirmed to its client as soon as it is staged. A majority has it a few
 // milliseconds later, so a few messages are delivered again after the loss of a leader. It may be called with or
 // without the index lock.
-func (c *committer) acksEarly() bool { return c.opts.Consensus != nil && c.opts.Sync != SyncAlways }
+func (cm *committer) acksEarly() bool { return cm.opts.Consensus != nil && cm.opts.Sync != SyncAlways }
 
 // maxAckDelay is how long an early ack waits to share another record's commit, before it gets a commit of its own.
 const maxAckDelay = 2 * time.Millisecond
@@ -43,17 +43,17 @@ func (a *ackTimer) stop() {
 
 // ackLoop commits the early acks that no other commit has taken within maxAckDelay. It runs until ctx ends or the log
 // fails. It takes the index lock for each commit.
-func (c *committer) ackLoop(ctx context.Context) {
+func (cm *committer) ackLoop(ctx context.Context) {
 	w := commitWaiter{patient: true, wake: make(chan struct{}, 1)}
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.failed:
+		case <-cm.failed:
 			return
-		case <-c.acks.due.C:
+		case <-cm.acks.due.C:
 		}
-		if c.awaitStagedAs(&w) != nil {
+		if cm.awaitStagedAs(&w) != nil {
 			return
 		}
 	}

@@ -40,8 +40,8 @@ func (s *Store) Reads() int {
 	return s.readsLocked()
 }
 
-func (c *committer) readsLocked() int {
-	return max(c.ix.Format(), min(c.opts.MaxFormat, c.retention.CommonFormat()))
+func (cm *committer) readsLocked() int {
+	return max(cm.ix.Format(), min(cm.opts.MaxFormat, cm.retention.CommonFormat()))
 }
 
 // FormatHeldBy returns a human-readable list of what keeps this server from accepting the newest format. It is empty if
@@ -67,8 +67,8 @@ func (s *Store) FormatHeldBy() string {
 }
 
 // mayWriteLocked returns ErrOldFormat if records of this format must not be written yet.
-func (c *committer) mayWriteLocked(format int) error {
-	if format > c.ix.Format() {
+func (cm *committer) mayWriteLocked(format int) error {
+	if format > cm.ix.Format() {
 		return fmt.Errorf("%w: it needs data format %d; qserver status shows what holds the format back, such as -max-format", ErrOldFormat, format)
 	}
 	return nil

@@ -202,15 +202,15 @@ type keySearch struct {
 
 // dropOutdatedLocked discards the page that was read from the tree if it is out of date. If q is not the queue that was
 // searched so far, the search also starts over. The caller must hold the index lock.
-func (k *keySearch) dropOutdatedLocked(q *queue.Queue, c *committer) {
+func (k *keySearch) dropOutdatedLocked(q *queue.Queue, cm *committer) {
 	if q != k.queue {
 		k.Page = nil
 		k.From = 0
 		k.queue = q
 	}
-	if !k.read.validLocked(c) {
+	if !k.read.validLocked(cm) {
 		k.Page = nil
-		k.read = c.beginTreeReadLocked()
+		k.read = cm.beginTreeReadLocked()
 	}
 }
 
@@ -259,9 +259,9 @@ func (c *Session) lockForKey(name []byte, k *keySearch, lock func() (needed bool
 }
 
 // unlockOn unlocks the index if err is not nil, and returns err. The caller must hold the index lock.
-func (c *committer) unlockOn(err error) error {
+func (cm *committer) unlockOn(err error) error {
 	if err != nil {
-		c.unlockIndex()
+		cm.unlockIndex()
 	}
 	return err
 }

@@ -23,85 +23,85 @@ const (
 )
 
 // leaseLoop logs leases as they age. It sleeps while there are none.
-func (c *committer) leaseLoop(ctx context.Context) {
+func (cm *committer) leaseLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.wakeLeases:
+		case <-cm.wakeLeases:
 		}
-		for ran := time.Duration(0); c.watchLeases(); ran += leaseLogEvery {
+		for ran := time.Duration(0); cm.watchLeases(); ran += leaseLogEvery {
 			select {
 			case <-ctx.Done():
 				return
 			case <-time.After(leaseLogEvery):
 			}
 			// The clock is logged more often at first, so that leases expire even if the server keeps crashing.
-			_ = c.logLeases(leaseLogAge, min(max(ran/2, leaseLogAge), leaseClockEvery)) // on a full disk, the next round tries again
+			_ = cm.logLeases(leaseLogAge, min(max(ran/2, leaseLogAge), leaseClockEvery)) // on a full disk, the next round tries again
 		}
 	}
 }
 
 // watchLeases reports whether leaseLoop has work, and so will keep advancing the leaseTime.
-func (c *committer) watchLeases() bool {
-	c.lockIndex()
-	defer c.mu.Unlock()
-	c.leases.watched = c.hasLeasesLocked()
-	return c.leases.watched
+func (cm *committer) watchLeases() bool {
+	cm.lockIndex()
+	defer cm.mu.Unlock()
+	cm.leases.watched = cm.hasLeasesLocked()
+	return cm.leases.watched
 }
 
-func (c *committer) hasLeases() bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.hasLeasesLocked()
+func (cm *committer) hasLeases() bool {
+	cm.mu.Lock()
+	defer cm.mu.Unlock()
+	return cm.hasLeasesLocked()
 }
 
 // hasLeasesLocked reports whether this store is the master, and has running leases or lease changes to log.
-func (c *committer) hasLeasesLocked() bool {
-	_, some := c.ix.NextLease()
-	return c.leadsLocked() && (some || c.ix.LeaseChanges() > 0)
+func (cm *committer) hasLeasesLocked() bool {
+	_, some := cm.ix.NextLease()
+	return cm.leadsLocked() && (some || cm.ix.LeaseChanges() > 0)
 }
 
 // leadsLocked reports whether the store is an open master or leader whose log works.
-func (c *committer) leadsLocked() bool { return c.err == nil && !c.closed && c.master == "" }
+func (cm *committer) leadsLocked() bool { return cm.err == nil && !cm.closed && cm.master == "" }
 
 // logLeases commits the leases that are at least age old, and the lease clock if its logged value is at least clockAge
 // old.
-func (c *committer) logLeases(age, clockAge time.Duration) error {
-	if !c.hasLeases() {
+func (cm *committer) logLeases(age, clockAge time.Duration) error {
+	if !cm.hasLeases() {
 		return nil
 	}
 
 	w := commitWaiter{wake: make(chan struct{}, 1)}
-	_, begin := c.clock()
+	_, begin := cm.clock()
 	for {
-		c.lockIndex()
-		if !c.leadsLocked() {
-			c.unlockIndex()
+		cm.lockIndex()
+		if !cm.leadsLocked() {
+			cm.unlockIndex()
 			return nil
 		}
 
 		// New leases leave the room that is reserved for acks. Their age is as of begin, so that later ones can't
 		// prolong the loop.
-		n := min(leaseBatch, 1+c.admission.ackReserveLocked()/leaseBytes)
+		n := min(leaseBatch, 1+cm.admission.ackReserveLocked()/leaseBytes)
 		need := n * leaseBytes
-		if !c.admission.bodyFitsLocked(need) {
+		if !cm.admission.bodyFitsLocked(need) {
 			n = 0
 		}
 
-		more := c.ix.AgeLeases(age+c.ix.Mono()-begin, int(n))
-		fits := c.stageLeasesLocked(&w, leaseBatch) && n > 0
-		more = more || c.ix.LeaseChanges() > 0
+		more := cm.ix.AgeLeases(age+cm.ix.Mono()-begin, int(n))
+		fits := cm.stageLeasesLocked(&w, leaseBatch) && n > 0
+		more = more || cm.ix.LeaseChanges() > 0
 		if w.applied == 0 { // otherwise a lease record has just logged the clock
-			c.stageLeaseClockLocked(&w, clockAge)
+			cm.stageLeaseClockLocked(&w, clockAge)
 		}
-		c.unlockIndex()
+		cm.unlockIndex()
 
 		if !more {
-			return c.commit(&w)
+			return cm.commit(&w)
 		}
 		if !fits {
-			if err := c.makeLogSpace(need); err != nil {
+			if err := cm.makeLogSpace(need); err != nil {
 				return err
 			}
 		}
@@ -110,35 +110,35 @@ func (c *committer) logLeases(age, clockAge time.Duration) error {
 
 // stageLeasesLocked stages up to limit pending lease records for w. It returns false if the log ran out of room.
 // Outcomes come first, or a crash could leave a superseded message without its lease.
-func (c *committer) stageLeasesLocked(w *commitWaiter, limit int) (fits bool) {
-	if c.leadsLocked() {
-		c.stageOutcomesLocked(w)
+func (cm *committer) stageLeasesLocked(w *commitWaiter, limit int) (fits bool) {
+	if cm.leadsLocked() {
+		cm.stageOutcomesLocked(w)
 	}
-	for ; limit > 0 && c.ix.LeaseChanges() > 0 && c.leadsLocked(); limit-- {
-		if !c.admission.acksFitLocked(leaseBytes / ackBytes) {
+	for ; limit > 0 && cm.ix.LeaseChanges() > 0 && cm.leadsLocked(); limit-- {
+		if !cm.admission.acksFitLocked(leaseBytes / ackBytes) {
 			return false
 		}
-		op := c.ix.ProposeLease()
-		c.stageForLocked(w, &op, nil)
+		op := cm.ix.ProposeLease()
+		cm.stageForLocked(w, &op, nil)
 	}
 	return true
 }
 
 // stageEndedLeasesLocked stages the lease records that no client waits for, such as those of lapses.
-func (c *committer) stageEndedLeasesLocked() {
-	if n := c.ix.LeaseChanges(); n > 0 {
-		c.stageLeasesLocked(&c.system, leaseBatch)
-		if c.ix.LeaseChanges() < n {
-			c.wakeTimer.set()
+func (cm *committer) stageEndedLeasesLocked() {
+	if n := cm.ix.LeaseChanges(); n > 0 {
+		cm.stageLeasesLocked(&cm.system, leaseBatch)
+		if cm.ix.LeaseChanges() < n {
+			cm.wakeTimer.set()
 		}
 	}
 }
 
 // stageLeaseClockLocked stages a record of the lease clock for w, if its logged value is at least age old and the log
 // has space.
-func (c *committer) stageLeaseClockLocked(w *commitWaiter, age time.Duration) {
-	if op, due := c.ix.ProposeLeaseClock(age); due && c.admission.acksFitLocked(1) {
-		c.stageForLocked(w, &op, nil)
+func (cm *committer) stageLeaseClockLocked(w *commitWaiter, age time.Duration) {
+	if op, due := cm.ix.ProposeLeaseClock(age); due && cm.admission.acksFitLocked(1) {
+		cm.stageForLocked(w, &op, nil)
 	}
 }
 
@@ -202,25 +202,25 @@ func (s *Store) SaveLeases() error {
 
 // prepareLeaseTransfer logs the bulk of the leases while the log can still be extended, which suspendLeasesLocked can't
 // do.
-func (c *committer) prepareLeaseTransfer() {
-	if err := c.logLeases(0, leaseClockEvery); err != nil {
-		c.log.Warn("cannot save all leases: some reserved messages may be redelivered", "err", err)
+func (cm *committer) prepareLeaseTransfer() {
+	if err := cm.logLeases(0, leaseClockEvery); err != nil {
+		cm.log.Warn("cannot save all leases: some reserved messages may be redelivered", "err", err)
 	}
 }
 
 // suspendLeasesLocked stages the records of the remaining leases, so that the next master can resume all of them. The
 // store must stop leading before the index lock is released. Before format 3, it does nothing.
-func (c *committer) suspendLeasesLocked() {
-	if c.ix.Format() < queue.Format3 {
+func (cm *committer) suspendLeasesLocked() {
+	if cm.ix.Format() < queue.Format3 {
 		return
 	}
-	for _, r := range c.ix.BeginHandover() {
-		c.ix.Undeliver(r)
+	for _, r := range cm.ix.BeginHandover() {
+		cm.ix.Undeliver(r)
 	}
-	c.ix.AgeLeases(0, math.MaxInt)
-	c.stageLeasesLocked(&c.system, math.MaxInt)
-	c.stageLeaseClockLocked(&c.system, time.Millisecond)
-	c.ix.SuspendLeases()
+	cm.ix.AgeLeases(0, math.MaxInt)
+	cm.stageLeasesLocked(&cm.system, math.MaxInt)
+	cm.stageLeaseClockLocked(&cm.system, time.Millisecond)
+	cm.ix.SuspendLeases()
 }
 
 // resumeLeases reserves the messages of the logged leases, before the store serves clients as a master. Except during

@@ -26,21 +26,21 @@ type logLag struct {
 // laggingLocked returns nil if a record with a body of n bytes may be staged now. Otherwise it requests a checkpoint,
 // and returns a channel to wait on before checking again. Nothing waits for a checkpoint that fails, or that has no
 // record left to write. If waited is true, the record has already waited, and gets the threshold for small bodies.
-func (c *committer) laggingLocked(n int64, waited bool) (advanced <-chan struct{}) {
-	a := c.admission
+func (cm *committer) laggingLocked(n int64, waited bool) (advanced <-chan struct{}) {
+	a := cm.admission
 	a.lag.credit -= n + messageCost
 	if a.lag.credit >= 0 {
 		return nil
 	}
-	eighth := c.opts.SegmentBytes / 8
-	behind := c.ulog.Behind(c.tree.place)
+	eighth := cm.opts.SegmentBytes / 8
+	behind := cm.ulog.Behind(cm.tree.place)
 	a.lag.credit = min(largeLagEighths*eighth-behind, eighth/8) // records without a body are not charged
 	countsAsSmall := n < largeBodyBytes || waited
 	if behind <= largeLagEighths*eighth || (countsAsSmall && behind <= smallLagEighths*eighth) {
 		return nil
 	}
 	advanced, _ = a.watchCapacity()
-	if !a.lag.checkpointerRuns.Load() || a.checkpointFailed.Load() || c.tree.lsn >= c.applied.Load() {
+	if !a.lag.checkpointerRuns.Load() || a.checkpointFailed.Load() || cm.tree.lsn >= cm.applied.Load() {
 		return nil
 	}
 	a.short.set()
@@ -48,11 +48,11 @@ func (c *committer) laggingLocked(n int64, waited bool) (advanced <-chan struct{
 }
 
 // awaitCheckpoint waits until a record with a body of n bytes need not wait for the checkpoint.
-func (c *committer) awaitCheckpoint(n int64) {
+func (cm *committer) awaitCheckpoint(n int64) {
 	for began := time.Now(); ; {
-		c.mu.Lock()
-		advanced := c.laggingLocked(n, time.Since(began) >= largeBodyYields)
-		c.mu.Unlock()
+		cm.mu.Lock()
+		advanced := cm.laggingLocked(n, time.Since(began) >= largeBodyYields)
+		cm.mu.Unlock()
 		if advanced == nil {
 			return
 		}

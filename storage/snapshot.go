@@ -77,15 +77,15 @@ func (s *Store) ended() error {
 
 // viewWhole calls use with a tree that needs no log. It blocks other checkpoints while it catches up, so the tree
 // should be nearly current.
-func (c *checkpointer) viewWhole(use func(v *tree.View, lsn uint64) error) error {
-	c.treeMu.Lock()
-	unlock := sync.OnceFunc(c.treeMu.Unlock)
+func (cp *checkpointer) viewWhole(use func(v *tree.View, lsn uint64) error) error {
+	cp.treeMu.Lock()
+	unlock := sync.OnceFunc(cp.treeMu.Unlock)
 	defer unlock()
-	if err := c.advanceWholeLocked(); err != nil {
+	if err := cp.advanceWholeLocked(); err != nil {
 		return err
 	}
-	lsn := c.file.Base().Position.LSN
-	return c.file.View(func(v *tree.View) error {
+	lsn := cp.file.Base().Position.LSN
+	return cp.file.View(func(v *tree.View) error {
 		unlock()
 		return use(v, lsn)
 	})

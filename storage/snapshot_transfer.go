@@ -77,9 +77,9 @@ func (s *Store) writeSnapshot(f *os.File, name string, progress func(done, total
 		}
 	}
 
-	c := s.checkpointer
-	for end := s.AppliedLSN(); c.treeLSN() < end; {
-		if _, err := c.advance(end); err != nil {
+	cp := s.checkpointer
+	for end := s.AppliedLSN(); cp.treeLSN() < end; {
+		if _, err := cp.advance(end); err != nil {
 			return err
 		}
 		if err := progress(0, 0); err != nil {
@@ -87,7 +87,7 @@ func (s *Store) writeSnapshot(f *os.File, name string, progress func(done, total
 		}
 	}
 
-	return c.viewWhole(func(v *tree.View, lsn uint64) error {
+	return cp.viewWhole(func(v *tree.View, lsn uint64) error {
 		if free, _, err := folder.Space(s.dir); err == nil && free < v.Size() { // the attempt would take the space that acks need
 			return fmt.Errorf("it needs %d MiB: %w", v.Size()>>20+1, syscall.ENOSPC)
 		}

@@ -87,12 +87,12 @@ func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Du
 
 // runBackgroundBatch runs one batch of background work with the index locked. After a long one, it leaves the lock to
 // the clients for a while. Otherwise each command of a pipeline would wait for a whole batch.
-func (c *committer) runBackgroundBatch(work func()) {
-	c.lockIndex()
+func (cm *committer) runBackgroundBatch(work func()) {
+	cm.lockIndex()
 	began := time.Now()
 	work()
-	c.unlockIndex()
-	if held := time.Since(began); held > minTurn && c.admission.lag.checkpointerRuns.Load() {
+	cm.unlockIndex()
+	if held := time.Since(began); held > minTurn && cm.admission.lag.checkpointerRuns.Load() {
 		time.Sleep(min(held, maxTurn))
 	}
 }

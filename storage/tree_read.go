@@ -11,15 +11,15 @@ import "qserver/storage/queue"
 //
 // Each checkpoint therefore increments treePosition.generation, and readers follow this pattern:
 //
-//	c.lockIndex()
-//	read := c.beginTreeReadLocked()
-//	c.unlockIndex()
+//	cm.lockIndex()
+//	read := cm.beginTreeReadLocked()
+//	cm.unlockIndex()
 //	// Read the rows.
-//	c.lockIndex()
-//	if read.validLocked(c) {
+//	cm.lockIndex()
+//	if read.validLocked(cm) {
 //		// Use the rows before unlocking.
 //	}
-//	c.unlockIndex()
+//	cm.unlockIndex()
 //
 // After an invalid read, a request reads again at once. A background loop may leave that to its next turn.
 //
@@ -33,18 +33,18 @@ type treeRead struct {
 }
 
 // beginTreeReadLocked starts a read that is valid until the generation changes. The caller must hold the index lock.
-func (c *committer) beginTreeReadLocked() treeRead {
-	return treeRead{generation: c.tree.generation}
+func (cm *committer) beginTreeReadLocked() treeRead {
+	return treeRead{generation: cm.tree.generation}
 }
 
 // beginGroupReadLocked is beginTreeReadLocked for the message groups of q. A purge of q also invalidates the read.
-func (c *committer) beginGroupReadLocked(q *queue.Queue) treeRead {
-	return treeRead{generation: c.tree.generation, queue: q, purgedID: q.PurgedID()}
+func (cm *committer) beginGroupReadLocked(q *queue.Queue) treeRead {
+	return treeRead{generation: cm.tree.generation, queue: q, purgedID: q.PurgedID()}
 }
 
 // validLocked reports whether the rows read since r began may be passed to the index. The caller must hold the index
 // lock, and keep it until it has used them.
-func (r treeRead) validLocked(c *committer) bool {
+func (r treeRead) validLocked(cm *committer) bool {
 	purged := r.queue != nil && r.queue.PurgedID() != r.purgedID
-	return r.generation == c.tree.generation && !purged
+	return r.generation == cm.tree.generation && !purged
 }
