@@ -24,8 +24,12 @@ func wantProgress(t *testing.T, s *storage.Store, id string, d time.Duration, do
 	t.Helper()
 	time.Sleep(d)
 	synctest.Wait()
-	if a, ok := s.ActionByID(id); !ok || a.Done != done || a.Left != left || a.Failed != 0 || a.Ended != ended {
-		t.Fatalf("action %s is %+v, want %d done, %d left, ended: %v", id, a, done, left, ended)
+	a, ok := s.ActionByID(id)
+	if !ok || a.Ended != ended {
+		t.Fatalf("action %s is %+v, found: %v, want ended: %v", id, a, ok, ended)
+	}
+	if a.Done != done || a.Left != left || a.Failed != 0 {
+		t.Fatalf("action %s is %+v, want %d done, %d left and none failed", id, a, done, left)
 	}
 }
 

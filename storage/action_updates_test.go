@@ -132,7 +132,7 @@ func TestMoveAndPurgeLoseNoUpdate(t *testing.T) {
 		moved, err := k.s.Messages([]byte("other"), storage.Ready, storage.MessageFilter{}, "", 10)
 		left, _ := list(k.T, k.s, storage.Ready, storage.MessageFilter{}, 10)
 		if all := append(moved.Messages, left...); err != nil || len(all) != 3 || string(all[2].Body) != "new-c" {
-			k.Errorf("got %+v, %v", all, err)
+			k.Errorf("moved and remaining messages: got %+v, %v, want 3 that end with new-c", all, err)
 		}
 		old := k.set("d", "old-d")
 		k.settle()
@@ -258,7 +258,7 @@ func TestSelectionExpires(t *testing.T) {
 		r := selectAll(k.T, k.s, storage.Ready, 1)
 		time.Sleep(61 * time.Minute)
 		if _, err := k.s.StartAction(k.Context(), r); !errors.Is(err, storage.ErrBadAction) {
-			k.Errorf("got %v", err)
+			k.Errorf("StartAction after 61 minutes: got %v, want ErrBadAction", err)
 		}
 	})
 }

@@ -52,23 +52,23 @@ func TestActionsRedriveAndDelete(t *testing.T) {
 		t.Errorf("an action that expects 29 of 30 got %v", err)
 	}
 	if r := carryOut(t, s, storage.ActionRequest{Queue: "q", To: "other", State: storage.Dead, Filter: storage.MessageFilter{Group: group, HasGroup: true}, Expect: 10}); r.Done != 10 || r.Error != "" || r.Left != 0 || r.Failed != 0 {
-		t.Errorf("%+v", r)
+		t.Errorf("redrive of one error group: got %+v, want 10 done, none left or failed, and no error", r)
 	}
 	if got := drain(t, s, "other"); len(got) != 10 || got[1] != "m3" {
 		t.Errorf("moved %q", got)
 	}
 	if r := carryOut(t, s, storage.ActionRequest{Queue: "q", Do: storage.Delete, State: storage.Dead, Filter: storage.MessageFilter{Error: "user"}, Expect: -1}); r.Done != 10 {
-		t.Errorf("%+v", r)
+		t.Errorf("delete by error text: got %+v, want 10 done", r)
 	}
 	if r := carryOut(t, s, storage.ActionRequest{Queue: "q", State: storage.Dead, Expect: -1}); r.Done != 10 {
-		t.Errorf("%+v", r)
+		t.Errorf("redrive of the rest: got %+v, want 10 done", r)
 	}
 	if got := drain(t, s, "q"); len(got) != 10 || got[1] != "m5" {
 		t.Errorf("brought back %q", got)
 	}
 	st, _ := s.Queue(q)
 	if st.Dead != 0 || st.TotalItems != 30 || st.TotalPurged != 20 || st.TotalAcked != 10 {
-		t.Errorf("%+v", st)
+		t.Errorf("after the actions: got %+v, want 0 dead, 30 enqueued, 20 purged and 10 acked", st)
 	}
 	if groups, err := storage.ErrorGroups(s, nil); len(groups) != 0 || err != nil {
 		t.Errorf("groups without dead letters: %+v, %v", groups, err)
@@ -95,7 +95,7 @@ func TestActionAtARate(t *testing.T) {
 		s.StopAction(r.ID)
 		synctest.Wait()
 		if r, _ = s.ActionByID(r.ID); !r.Ended || r.Error != "stopped" {
-			t.Errorf("%+v", r)
+			t.Errorf("after StopAction: got %+v, want it ended with the error stopped", r)
 		}
 	})
 }
@@ -231,7 +231,7 @@ func TestActionsOfEveryState(t *testing.T) {
 			}
 			waitFor(t, "the end of the action", func() bool { return s.Actions()[0].Ended })
 			if r := s.Actions()[0]; r.Error != "" || r.Failed != 0 {
-				t.Errorf("%+v", r)
+				t.Errorf("action %+v: got %+v, want no error or failure", tt.r, r)
 			}
 			got := strings.TrimSpace(strings.Join(drain(t, s, "q"), " ") + " | " + strings.Join(drain(t, s, "other"), " "))
 			if got != tt.want {
@@ -251,7 +251,7 @@ func TestReleasedMessageKeepsItsPlace(t *testing.T) {
 		reserve(t, c, storage.ReserveOptions{})
 	}
 	if r := carryOut(t, s, storage.ActionRequest{Queue: "q", Do: storage.Release, State: storage.Reserved, Filter: storage.MessageFilter{Text: "first"}, Expect: 1}); r.Done != 1 {
-		t.Errorf("%+v", r)
+		t.Errorf("release by text: got %+v, want 1 done", r)
 	}
 	if err := c.Ack(q, storage.Pick{}); !errors.Is(err, storage.ErrNotFound) {
 		t.Errorf("the ack of the first message got %v", err)
@@ -361,7 +361,7 @@ func TestPurgeExpected(t *testing.T) {
 		t.Errorf("a purge of no queue got %v", err)
 	}
 	if st, _ := s.Queue(q); st.Dead != 2 || st.TotalPurged != 4 {
-		t.Errorf("%+v", st)
+		t.Errorf("queue q: got %+v, want 2 dead and 4 purged", st)
 	}
 }
 
@@ -374,7 +374,7 @@ func TestMovedMessageExpires(t *testing.T) {
 		putReq(t, c, "to", storage.PutRequest{})
 		putReq(t, c, "q", storage.PutRequest{Expire: time.Now().Add(time.Minute)})
 		if n, err := s.Purge([]byte("to")); n != 1 || err != nil {
-			t.Fatal(n, err)
+			t.Fatalf("purge of the destination: got %d, %v, want 1", n, err)
 		}
 		carryOut(t, s, storage.ActionRequest{Queue: "q", To: "to", State: storage.Ready, Expect: 1})
 		c.Close()
@@ -385,7 +385,7 @@ func TestMovedMessageExpires(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		synctest.Wait()
 		if st, _ := s.Queue([]byte("to")); st.Items != 0 || st.TotalExpired != 1 {
-			t.Errorf("%+v", st)
+			t.Errorf("destination queue: got %+v, want 0 items and 1 expired", st)
 		}
 	})
 }

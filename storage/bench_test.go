@@ -69,7 +69,7 @@ func benchCycle(b *testing.B, s *storage.Store) {
 			b.Fatal(err)
 		}
 		if _, ok, err := c.Reserve(q, storage.ReserveOptions{}); !ok || err != nil {
-			b.Fatal(ok, err)
+			b.Fatalf("Reserve: got %v, %v, want a message", ok, err)
 		}
 		if err := c.Ack(q, storage.Pick{}); err != nil {
 			b.Fatal(err)

@@ -210,7 +210,7 @@ func TestUnconfirmedLeader(t *testing.T) {
 				close(doubt)
 				for range 2 {
 					if err := <-answers; errors.Is(err, storage.ErrUnknownOutcome) != deposed || (err != nil) != deposed {
-						t.Errorf("got %v", err)
+						t.Errorf("deposed %v: got %v, want ErrUnknownOutcome if deposed, and otherwise nil", deposed, err)
 					}
 				}
 				for _, c := range []*storage.Session{taker, acker, idle} {

@@ -83,7 +83,7 @@ func newSound(t testing.TB, ended bool) *sound {
 		for i := range count {
 			d, ok, err := c.Reserve([]byte("a"), storage.ReserveOptions{})
 			if err != nil || !ok {
-				t.Fatal(ok, err)
+				t.Fatalf("Reserve: got %v, %v, want a message", ok, err)
 			}
 			if i%5 == 0 {
 				err = c.Fail([]byte("a"), storage.Pick{Receipt: d.Receipt}, storage.Failure{How: storage.Bury})

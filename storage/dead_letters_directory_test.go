@@ -63,7 +63,7 @@ func wantDead(t *testing.T, dir, when string) {
 	t.Helper()
 	rep, err := offline.Check(dir, nil)
 	if err != nil || len(rep.Problems) > 0 {
-		t.Fatalf("%s: %v %+v", when, err, rep.Problems)
+		t.Fatalf("check %s: got %+v, %v, want no problems", when, rep.Problems, err)
 	}
 	var got strings.Builder
 	for _, q := range rep.Queues {
@@ -118,6 +118,6 @@ func TestCheckFindsMissingDeadLetters(t *testing.T) {
 	}
 	rep, err := offline.Check(dir, nil)
 	if err != nil || len(rep.Problems) != 1 || !strings.Contains(rep.Problems[0].What, "counts 1 dead letters, but has 1 rows, and its error groups count 0") {
-		t.Errorf("got %v %+v", err, rep.Problems)
+		t.Errorf("check: got %+v, %v, want one problem about the count of the error groups", rep.Problems, err)
 	}
 }

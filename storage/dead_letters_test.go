@@ -47,12 +47,12 @@ func TestKickBringsBackWhatDiedFirst(t *testing.T) {
 	}
 	kick(t, c, 2, 2)
 	if got := drain(t, s, "q"); !slices.Equal(got, []string{"dead0", "dead1"}) {
-		t.Errorf("got %q", got)
+		t.Errorf("after a kick of 2: drained %q, want dead0 and dead1", got)
 	}
 	kick(t, c, 5, 1)
 	kick(t, c, 5, 0)
 	if got := drain(t, s, "q"); !slices.Equal(got, []string{"dead2"}) {
-		t.Errorf("got %q", got)
+		t.Errorf("after a kick of the rest: drained %q, want dead2", got)
 	}
 }
 
@@ -98,7 +98,7 @@ func TestPurgeSparesWhatComesBackLater(t *testing.T) {
 	}
 	s = open(t, dir, storage.Options{})
 	if got := drain(t, s, "q"); !slices.Equal(got, []string{"poison"}) {
-		t.Errorf("got %q", got)
+		t.Errorf("after a restart: drained %q, want poison", got)
 	}
 }
 
@@ -113,7 +113,7 @@ func TestPurgeTakesWhatHasComeBack(t *testing.T) {
 		t.Fatalf("purged %d, %v", n, err)
 	}
 	if got := drain(t, s, "q"); len(got) != 0 {
-		t.Errorf("got %q", got)
+		t.Errorf("drained %q from q, want nothing", got)
 	}
 }
 
@@ -131,11 +131,11 @@ func TestDeadLettersAndTheirGroups(t *testing.T) {
 	}
 	groups, err := storage.ErrorGroups(s, q)
 	if err != nil || len(groups) != 2 {
-		t.Fatalf("%+v, %v", groups, err)
+		t.Fatalf("error groups of q: got %+v, %v, want 2", groups, err)
 	}
 	slices.SortFunc(groups, func(a, b storage.ErrorGroup) int { return int(b.Count - a.Count) })
 	if g := groups[0]; g.Text != "timeout after ‹n› s" || g.Count != 4 || g.Queue != "q" || g.Sample != ids[4] {
-		t.Errorf("%+v", g)
+		t.Errorf("largest error group: got %+v, want 4 timeouts in q with the sample %d", g, ids[4])
 	}
 	var got []uint64
 	all, _ := list(t, s, storage.Dead, storage.MessageFilter{Group: groups[0].Group, HasGroup: true}, 3)

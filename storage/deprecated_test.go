@@ -37,7 +37,7 @@ func TestDeprecatedWaysToRelease(t *testing.T) {
 				t.Fatalf("not committed: %v", err)
 			}
 			if q, _ := store.Queue(name); q.Ready != c.ready || q.Delayed != c.delayed || q.Returned != 1 {
-				t.Errorf("got %+v", q)
+				t.Errorf("queue %s: got %+v, want %d ready, %d delayed and 1 returned", name, q, c.ready, c.delayed)
 			}
 		})
 	}

@@ -36,7 +36,7 @@ func TestMoveKeepsDueTime(t *testing.T) {
 		wantSameMessages(t, s, slave, "q")
 		<-woken
 		if _, d, ok, err := w.Take(); !ok || d.ID != 1 || string(d.Body) != "later" || !time.Now().Equal(due) {
-			t.Fatalf("got %+v, %v, %v after the due time", d, err, time.Since(due))
+			t.Fatalf("Take: got %+v, %v, %v after the due time, want message 1 (later) exactly on time", d, err, time.Since(due))
 		}
 		time.Sleep(2 * time.Second)
 		if got := drain(t, s, "q"); len(got) != n-1 {

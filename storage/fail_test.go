@@ -38,8 +38,11 @@ func TestFailUntilDead(t *testing.T) {
 		for try, wait := range []time.Duration{10 * time.Second, 20 * time.Second, 0} {
 			d := reserve(t, c, storage.ReserveOptions{})
 			i, err := c.Info(q, storage.Pick{})
-			if err != nil || i.Receipt != d.Receipt || int(i.Deliveries) != try || string(i.Trace) != "t-1" || string(i.Error) != last {
-				t.Fatalf("try %d: %+v, %v", try+1, i, err)
+			if err != nil || i.Receipt != d.Receipt || int(i.Deliveries) != try {
+				t.Fatalf("Info at try %d: got %+v, %v, want receipt %d and %d deliveries", try+1, i, err, d.Receipt, try)
+			}
+			if string(i.Trace) != "t-1" || string(i.Error) != last {
+				t.Fatalf("Info at try %d: got trace %q and error %q, want t-1 and %q", try+1, i.Trace, i.Error, last)
 			}
 			last = "no user " + string('0'+rune(try))
 			if err := c.Fail(q, storage.Pick{Receipt: d.Receipt}, storage.Failure{Text: []byte(last)}); err != nil {

@@ -75,9 +75,15 @@ func TestGoldenDeadLetters(t *testing.T) {
 		}
 		for i, body := range []string{"first", "last"} {
 			d := page.Messages[i]
-			if string(d.Body) != body || string(d.Trace) != "trace "+body || string(d.Error) != "error of "+body || d.Deliveries != 3 ||
-				d.Died.UnixMilli() != goldenTime || d.First.Unix() != 1700000000 || d.Last.Unix() != 1700000060 || d.Group != 5 {
-				t.Errorf("%s: got %+v, want %s", name, d, body)
+			if string(d.Body) != body || string(d.Trace) != "trace "+body || string(d.Error) != "error of "+body {
+				t.Errorf("%s: got body %q, trace %q and error %q, want those of %q", name, d.Body, d.Trace, d.Error, body)
+			}
+			if d.Deliveries != 3 || d.Group != 5 {
+				t.Errorf("%s, %s: got %d deliveries and error class %d, want 3 and 5", name, body, d.Deliveries, d.Group)
+			}
+			times := [3]int64{d.First.Unix(), d.Last.Unix(), d.Died.UnixMilli()}
+			if want := [3]int64{1700000000, 1700000060, goldenTime}; times != want {
+				t.Errorf("%s, %s: first delivery, last delivery and death at %v, want %v", name, body, times, want)
 			}
 			if one, err := s.Message(name, d.ID, 100); err != nil || string(one.Body) != body {
 				t.Errorf("%s: message %d is %q, %v, want %s", name, d.ID, one.Body, err, body)
@@ -112,7 +118,14 @@ func TestGoldenDeadLetters(t *testing.T) {
 		t.Errorf("settings %+v", all)
 	}
 	all := s.Schedules()
-	if len(all) != 2 || !bytes.Equal(all[0].Body, []byte("scheduled")) || all[0].Next.UnixMilli() != 1<<42 || all[0].Last.UnixMilli() != goldenTime || all[0].LastID == 0 {
-		t.Errorf("schedules %+v", all)
+	if len(all) != 2 {
+		t.Fatalf("got the schedules %+v, want 2", all)
+	}
+	if !bytes.Equal(all[0].Body, []byte("scheduled")) || all[0].LastID == 0 {
+		t.Errorf("first schedule: got body %q and last ID %d, want scheduled and an ID", all[0].Body, all[0].LastID)
+	}
+	runs := [2]int64{all[0].Last.UnixMilli(), all[0].Next.UnixMilli()}
+	if want := [2]int64{goldenTime, 1 << 42}; runs != want {
+		t.Errorf("first schedule: last and next run at %v, want %v", runs, want)
 	}
 }

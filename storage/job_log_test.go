@@ -142,7 +142,7 @@ func TestRemovingGetIsRecorded(t *testing.T) {
 		reserve(k.T, k.c, storage.ReserveOptions{Remove: true})
 		k.ok(k.c.Commit())
 		if got := k.log.take(); len(got) != 1 || got[0].Outcome != "removed" || string(got[0].Body) != "plain" {
-			k.Errorf("got %+v", got)
+			k.Errorf("job log: got %+v, want one entry with the outcome removed and the body plain", got)
 		}
 	})
 }

@@ -272,8 +272,11 @@ func TestSetKeepsThePlaceOfAReadyMessage(t *testing.T) {
 				k.settle()
 				time.Sleep(2 * time.Minute) // the old expiry is gone
 				m, err := k.s.Message(q, id, 100)
-				if err != nil || m.Flags != 7 || string(m.Trace) != "new trace" || !m.Expires.IsZero() || m.Key != "a" || m.GroupName != group {
-					k.Fatalf("got %+v, %v", m, err)
+				if err != nil || m.Key != "a" || m.GroupName != group {
+					k.Fatalf("message %d: got %+v, %v, want key a and group %q", id, m, err, group)
+				}
+				if m.Flags != 7 || string(m.Trace) != "new trace" || !m.Expires.IsZero() {
+					k.Fatalf("message %d: got %+v, want flags 7, the new trace and no expiry", id, m)
 				}
 				if st, _ := k.s.Queue(q); st.TotalItems != 3 || st.Bytes != int64(len("beforeversion 2after")) {
 					k.Fatalf("a replacement was counted as a message: %+v", st)
@@ -379,7 +382,7 @@ func TestReplacementStartsWithoutAttempts(t *testing.T) {
 				id := k.set("a", "new")
 				k.settle()
 				if m, err := k.s.Message(q, id, 100); err != nil || m.Deliveries != 0 || len(m.Error) > 0 || !m.First.IsZero() {
-					k.Fatalf("got %+v, %v", m, err)
+					k.Fatalf("message %d: got %+v, %v, want no deliveries, error or time of first delivery", id, m, err)
 				}
 				k.ok(k.c.Release(q, k.lease(), 0))
 				k.wantJobs("new")

@@ -74,7 +74,7 @@ func TestLimitsSpareAcceptedMessages(t *testing.T) {
 	}
 	carryOut(t, s, storage.ActionRequest{Queue: "a/b", To: "q", State: storage.Ready, Expect: 2})
 	if got := drain(t, s, "q"); !slices.Equal(got, []string{body, body}) {
-		t.Errorf("got %q", got)
+		t.Errorf("after the move from a/b: drained %q, want %q twice", got, body)
 	}
 }
 
@@ -88,7 +88,7 @@ func TestMoveCreatesNoQueueBeyondMemory(t *testing.T) {
 		err = s.ChangeSettings(settings.Scope{Name: fmt.Sprint(i)}, func(v *settings.Values) error { return v.Parse("rate", "1") })
 	}
 	if a := carryOut(t, s, storage.ActionRequest{Queue: "q", To: "new", State: storage.Ready, Expect: 1}); a.Error != storage.ErrNoMemory.Error() {
-		t.Errorf("got %+v after %v", a, err)
+		t.Errorf("move to a new queue after %v: got %+v, want ErrNoMemory", err, a)
 	}
 	wantCounts(t, s, "q", 1, 1, 0)
 }

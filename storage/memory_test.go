@@ -35,7 +35,7 @@ func TestDueBacklogStaysOnDisk(t *testing.T) {
 		}
 		for i := range n {
 			if got, _ := get(t, c, "q"); got != fmt.Sprintf("m%d", i) {
-				t.Fatalf("got %q at %d", got, i)
+				t.Fatalf("get %d: got %q, want m%d", i, got, i)
 			}
 			ack(t, c, "q")
 		}
@@ -189,7 +189,7 @@ func TestDeadLettersCostNoMemory(t *testing.T) {
 	t.Logf("started in %v", time.Since(began))
 	began = time.Now()
 	if r := carryOut(t, s, storage.ActionRequest{Queue: "q", State: storage.Dead, Expect: int64(n)}); r.Done != int64(n) || r.Error != "" {
-		t.Errorf("%+v", r)
+		t.Errorf("redrive: got %+v, want %d done and no error", r, n)
 	}
 	took := time.Since(began)
 	t.Logf("redriven in %v, %.0f a second", took, float64(n)/took.Seconds())

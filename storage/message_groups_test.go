@@ -125,8 +125,14 @@ func TestMessageGroupsFindsFloodsAmongSmallGroups(t *testing.T) {
 		}
 		for i, g := range groups {
 			all := int64([]int{3 * small, small, 4, 4, 4}[i])
-			if g.Ready > all || g.Ready == 0 || !g.Partial && g.Ready != all || i < 2 && g.Partial != (budget < 1<<20) {
-				t.Errorf("budget %d: %+v has %d messages", budget, g, all)
+			if g.Ready > all || g.Ready == 0 {
+				t.Errorf("budget %d: got %+v, want 1 to %d ready", budget, g, all)
+			}
+			if !g.Partial && g.Ready != all {
+				t.Errorf("budget %d: got the complete count %+v, want %d ready", budget, g, all)
+			}
+			if want := budget < 1<<20; i < 2 && g.Partial != want {
+				t.Errorf("budget %d: got %+v, want partial: %v", budget, g, want)
 			}
 		}
 	}
@@ -154,12 +160,18 @@ func TestGroupFilterReadsOnlyItsGroup(t *testing.T) {
 	for state, want := range map[storage.MessageState]int{storage.Ready: 7, storage.Delayed: 1, storage.Reserved: 1, storage.Dead: 1} {
 		all, searched := list(t, s, state, f, 3)
 		n, err := s.CountMessages(t.Context(), q, state, f)
-		if len(all) != want || n != int64(want) || err != nil || searched > 8 || all[0].GroupName != "a" {
-			t.Errorf("%v: listed %d of %d searched, counted %d, %v; want %d", state, len(all), searched, n, err, want)
+		if n != int64(want) || err != nil {
+			t.Errorf("%v: counted %d, %v, want %d", state, n, err, want)
+		}
+		if len(all) != want || all[0].GroupName != "a" {
+			t.Errorf("%v: listed %+v, want %d of group a", state, all, want)
+		}
+		if searched > 8 {
+			t.Errorf("%v: searched %d messages, want at most 8", state, searched)
 		}
 	}
 	if a := carryOut(t, s, storage.ActionRequest{Queue: "q", To: "slow", Filter: f, Expect: 7}); a.Done != 7 {
-		t.Errorf("%+v", a)
+		t.Errorf("move of group a: got %+v, want 7 done", a)
 	}
 	if page, err := s.Messages([]byte("slow"), storage.Ready, f, "", 10); len(page.Messages) != 7 || err != nil {
 		t.Errorf("the destination has %d messages of the group: %v", len(page.Messages), err)

@@ -109,8 +109,12 @@ func (r *modelRun) run(op modelOp) error {
 		return err
 	}
 	synctest.Wait()
-	if got, _ = r.s.ActionByID(got.ID); got.Done != run.Expect || !got.Ended || got.Error != "" || got.Failed != 0 || got.Left != 0 {
-		return fmt.Errorf("got %+v, want %d", got, run.Expect)
+	got, _ = r.s.ActionByID(got.ID)
+	if !got.Ended || got.Error != "" {
+		return fmt.Errorf("action %+v: got %+v, want it ended without an error", run, got)
+	}
+	if got.Done != run.Expect || got.Failed != 0 || got.Left != 0 {
+		return fmt.Errorf("action %+v: got %+v, want %d done, and none failed or left", run, got, run.Expect)
 	}
 	for _, x := range some {
 		m.act(run, x)

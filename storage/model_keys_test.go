@@ -87,7 +87,9 @@ func (m *model) replace(q string, old *modelMessage, id uint64, p storage.PutReq
 		y.superseded = y.receipt != 0
 	}
 	displaced := old != nil && m.bulk.noteUpdate(old.id) && id != old.id
-	if old != nil && !displaced && old == some[len(some)-1] && old.state(time.Now()) == "ready" && p.Delay == 0 && old.pri == x.pri && old.group == x.group {
+	isNewest := old != nil && !displaced && old == some[len(some)-1]
+	keepsPlace := isNewest && p.Delay == 0 && old.pri == x.pri && old.group == x.group
+	if keepsPlace && old.state(time.Now()) == "ready" {
 		if id != old.id {
 			return fmt.Errorf("got message %d, want an update of %d", id, old.id)
 		}
@@ -166,9 +168,11 @@ func (r *modelRun) compareKeys() error {
 				return fmt.Errorf("key %s of queue %s: got %+v, %v, want %d messages", key, q, got, err, len(some))
 			}
 			x := some[len(some)-1]
-			if got.ID != x.id || got.State.String() != x.state(time.Now()) || got.Deliveries != x.deliveries ||
-				got.State == storage.Delayed && !got.Due.Equal(x.due) {
+			if got.ID != x.id || got.State.String() != x.state(time.Now()) || got.Deliveries != x.deliveries {
 				return fmt.Errorf("key %s of queue %s: got %+v, want %+v", key, q, got, x)
+			}
+			if got.State == storage.Delayed && !got.Due.Equal(x.due) {
+				return fmt.Errorf("key %s of queue %s: due at %v, want %v", key, q, got.Due, x.due)
 			}
 		}
 	}

@@ -416,9 +416,15 @@ func (r *modelRun) deliver(op modelOp, o storage.ReserveOptions, t modelTurn, d 
 		return fmt.Errorf("reserve: got id %d, %d bytes, flags %d, deliveries %d, want %+v", d.ID, len(d.Body), d.Flags, d.Deliveries, want)
 	}
 	i, err := r.sessions[op.Session].Info([]byte(op.Queue), storage.Pick{})
-	if err != nil || i.Receipt != d.Receipt || i.Deliveries != want.deliveries || string(i.Error) != want.err ||
-		i.Group != want.group || i.GroupLimit != m.limitOf(op.Queue, want) || i.Key != want.key {
-		return fmt.Errorf("info: got %+v, %v, want %+v", i, err, want)
+	if err != nil || i.Receipt != d.Receipt {
+		return fmt.Errorf("info: got %+v, %v, want receipt %d", i, err, d.Receipt)
+	}
+	if i.Deliveries != want.deliveries || string(i.Error) != want.err {
+		return fmt.Errorf("info: got %d deliveries and error %q, want %d and %q",
+			i.Deliveries, i.Error, want.deliveries, want.err)
+	}
+	if limit := m.limitOf(op.Queue, want); i.Group != want.group || i.GroupLimit != limit || i.Key != want.key {
+		return fmt.Errorf("info: got %+v, want group %q, limit %v and key %q", i, want.group, limit, want.key)
 	}
 	m.groups[op.Queue].served(t, want)
 	m.bulk.noteTaken(want.id)

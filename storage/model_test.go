@@ -174,7 +174,8 @@ func (m *model) retry(q string, x *modelMessage, due time.Time) {
 
 // place sends x, which was released, to the back if the command or else the given default says so.
 func (m *model) place(q string, x *modelMessage, asked settings.Position, backByDefault bool) {
-	if x != nil && !m.ordered(q, x) && (asked == settings.PositionBack || asked == 0 && backByDefault) {
+	back := asked == settings.PositionBack || (asked == 0 && backByDefault)
+	if x != nil && !m.ordered(q, x) && back {
 		m.positions++
 		x.after, x.position = m.lastID, m.positions
 	}

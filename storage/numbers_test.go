@@ -142,7 +142,7 @@ func TestSessionHoldsMessagesOfManyQueues(t *testing.T) {
 		}
 		workers, _ := s.Workers()
 		if w := workers[0]; len(w.Held) != 100 || w.Held[99].Queue != numberedQueue(order[99]) || len(w.Queues) != 8 {
-			t.Fatalf("got %+v", w)
+			t.Fatalf("worker: got %+v, want 8 queues and 100 held messages, the last from %s", w, numberedQueue(order[99]))
 		}
 		for _, i := range rng.Perm(queues) {
 			ack(t, c, numberedQueue(i))

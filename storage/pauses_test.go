@@ -189,7 +189,7 @@ func TestUnreadableBodyAnnouncesItsWait(t *testing.T) {
 		}
 	}
 	if _, _, err := b.c.Peek(b.name); err == nil || !announced {
-		t.Errorf("got %v; announced: %v", err, announced)
+		t.Errorf("Peek: got %v, announced: %v, want an error, and OnWait called without treeMu", err, announced)
 	}
 }
 

@@ -59,7 +59,7 @@ func TestReceiptKeepsAParkedJob(t *testing.T) {
 				first, second := w.park(), w.park()
 				send := func(d storage.Delivery) {
 					if err := tt.send(c, w.queue, storage.Pick{Receipt: d.Receipt}); !errors.Is(err, storage.ErrReceiptOver) {
-						w.Fatalf("got %v for a parked job", err)
+						w.Fatalf("receipt %d of a parked job: got %v, want ErrReceiptOver", d.Receipt, err)
 					}
 				}
 				if strings.Contains(name, "pipelined") { // before its dead letter is applied
@@ -101,7 +101,7 @@ func TestReceiptFindsAParkedJobAfterAPlainFailure(t *testing.T) {
 		third := w.get(1)[0]
 		w.play("gf")
 		if err := other.Fail(w.queue, storage.Pick{Receipt: second.Receipt}, storage.Failure{}); !errors.Is(err, storage.ErrReceiptOver) {
-			w.Fatalf("got %v for a parked job", err)
+			w.Fatalf("Fail of a parked job: got %v, want ErrReceiptOver", err)
 		}
 		w.finish(third)
 		w.play("fp")

@@ -211,8 +211,14 @@ func TestPrefetchingRaisesNoAlarm(t *testing.T) {
 			fill() // it is stopped during a job
 		}
 		w.reconnect()
-		if st := w.stats(); st.UnsafeAcks > 0 || st.Dead > allowed || batches && st.Dead > 0 || st.Items != int64(len(w.unfinished)) {
-			w.Fatalf("depth %d, sliding %v, batches %v, %d unfinished: %+v", depth, sliding, batches, len(w.unfinished), st)
+		st := w.stats()
+		if st.UnsafeAcks > 0 || st.Items != int64(len(w.unfinished)) {
+			w.Fatalf("depth %d, sliding %v, batches %v: got %+v, want no signs and %d items",
+				depth, sliding, batches, st, len(w.unfinished))
+		}
+		if st.Dead > allowed || (batches && st.Dead > 0) {
+			w.Fatalf("depth %d, sliding %v, batches %v: got %d dead, want at most %d, or none with batches",
+				depth, sliding, batches, st.Dead, allowed)
 		}
 	})
 }
@@ -319,7 +325,7 @@ func TestSkippedJobHasItsErrorGroupInABusyQueue(t *testing.T) {
 		w.play("a")
 		var text string
 		if w.commit(w.s.ErrorGroups(w.queue, func(g storage.ErrorGroup) { text += g.Text })); !strings.HasPrefix(text, "skipped: ") {
-			w.Errorf("got the group %q", text)
+			w.Errorf("got the error group %q, want the prefix %q", text, "skipped: ")
 		}
 	})
 }
@@ -342,7 +348,7 @@ func TestProofRemovesManyDeadLetters(t *testing.T) {
 		w.play("a")
 		synctest.Wait()
 		if st := w.stats(); st.Dead != 0 || st.Provisional != 0 || st.TotalAcked != depth+1 {
-			w.Errorf("%+v", st)
+			w.Errorf("stats: got %+v, want 0 dead, 0 provisional and %d acked", st, depth+1)
 		}
 	})
 }
@@ -370,8 +376,13 @@ func TestClientDisprovesItsSign(t *testing.T) {
 				w.put(tt.jobs)
 				w.play(tt.steps)
 				for _, st := range []storage.QueueStats{w.stats(), w.s.Stats().QueueStats} {
-					if st.Dead != tt.dead || st.Provisional != 0 || st.Died != tt.died || st.UnsafeAcks != tt.signs || (st.LastUnsafeAck != nil) != tt.reported {
-						w.Fatalf("%d dead, %d provisional, %d died, %d signs, the last is %v", st.Dead, st.Provisional, st.Died, st.UnsafeAcks, st.LastUnsafeAck)
+					if st.Dead != tt.dead || st.Provisional != 0 || st.Died != tt.died {
+						w.Fatalf("steps %q: got %d dead, %d provisional and %d died, want %d, 0 and %d",
+							tt.steps, st.Dead, st.Provisional, st.Died, tt.dead, tt.died)
+					}
+					if st.UnsafeAcks != tt.signs || (st.LastUnsafeAck != nil) != tt.reported {
+						w.Fatalf("steps %q: got %d signs, the last is %v, want %d, reported: %v",
+							tt.steps, st.UnsafeAcks, st.LastUnsafeAck, tt.signs, tt.reported)
 					}
 				}
 			})
@@ -397,8 +408,13 @@ func TestWorkerThatNeverAcks(t *testing.T) {
 			w.options.Lease = lease
 			w.put(1200)
 			w.play(strings.Repeat("g", 1200))
-			if st := w.stats(); lease == 0 && (st.UnsafeAcks != 1 || !st.LastUnsafeAck.NeverAcks()) || lease > 0 && st.UnsafeAcks > 0 {
-				w.Errorf("lease %v: %d signs, the last is %v", lease, st.UnsafeAcks, st.LastUnsafeAck)
+			st := w.stats()
+			if lease == 0 && (st.UnsafeAcks != 1 || !st.LastUnsafeAck.NeverAcks()) {
+				w.Errorf("no lease: got %d signs, the last is %v, want one of a worker that never acks",
+					st.UnsafeAcks, st.LastUnsafeAck)
+			}
+			if lease > 0 && st.UnsafeAcks > 0 {
+				w.Errorf("lease %v: got %d signs, the last is %v, want none", lease, st.UnsafeAcks, st.LastUnsafeAck)
 			}
 			w.play("ag")
 			if st := w.stats(); st.LastUnsafeAck != nil || st.Died > 0 {

@@ -42,7 +42,7 @@ func TestRowFromBeforeAReplacementIsIgnored(t *testing.T) {
 					time.Sleep(time.Minute)
 					noErrors(t, storage.RunTimers(s))
 					if got := append(drain(t, s, "other"), drain(t, s, "q")...); !slices.Equal(got, []string{"new", "fills the window"}) {
-						t.Fatalf("got the jobs %q", got)
+						t.Fatalf("drained %q, want %q and %q", got, "new", "fills the window")
 					}
 				})
 			})

@@ -30,7 +30,7 @@ func TestRestartKeepsOrderAndReserved(t *testing.T) {
 			}
 			for i := range 100 {
 				if got, _ := get(t, c, "q"); got != fmt.Sprintf("m%d", i) {
-					t.Fatalf("got %q at %d", got, i)
+					t.Fatalf("get %d: got %q, want m%d", i, got, i)
 				}
 				if i%2 == 0 {
 					ack(t, c, "q")
@@ -51,7 +51,7 @@ func TestRestartKeepsOrderAndReserved(t *testing.T) {
 			c = s.NewSession()
 			for i := range 900 {
 				if got, ok := get(t, c, "q"); got != fmt.Sprintf("m%d", 100+i) {
-					t.Fatalf("got %q %v at %d", got, ok, i)
+					t.Fatalf("get %d: got %q, %v, want m%d", i, got, ok, 100+i)
 				}
 				ack(t, c, "q")
 			}

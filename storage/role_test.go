@@ -185,6 +185,6 @@ func TestPromotedBeforeItsCheckpoint(t *testing.T) {
 		}
 	}
 	if body, ok := get(t, p, "q"); ok {
-		t.Errorf("got %q, too", body)
+		t.Errorf("get from q: got %q, want no further message", body)
 	}
 }

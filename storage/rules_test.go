@@ -154,7 +154,7 @@ func TestWaitingOverAPause(t *testing.T) {
 		pause(t, s, "other", settings.Pause{})
 		for range 2 {
 			if body, _ := get(t, c1, "other"); body != "held" {
-				t.Fatalf("got %q", body)
+				t.Fatalf("get from other: got %q, want held", body)
 			}
 			pause(t, s, "other", settings.Pause{Enqueue: true, Reserve: true})
 			if err := c1.Release([]byte("other"), storage.Pick{}, 0); err != nil {
@@ -191,7 +191,7 @@ func TestPauseOfQueuesToCome(t *testing.T) {
 		defer c.Close()
 		put(t, c, "new", "job")
 		if g := <-got; g.body != "job" || g.after != time.Minute {
-			t.Errorf("%+v", g)
+			t.Errorf("waiting get: got %+v, want job after a minute", g)
 		}
 	})
 }
@@ -214,7 +214,7 @@ func TestRate(t *testing.T) {
 					w := c.Wait([][]byte{q}, make([]storage.ReserveOptions, 1), func() { close(got) })
 					<-got
 					if _, _, ok, err := w.Take(); !ok || err != nil {
-						t.Fatal(ok, err)
+						t.Fatalf("Take: got %v, %v, want a message", ok, err)
 					}
 					ack(t, c, "q")
 					n++
@@ -248,7 +248,7 @@ func TestMaxReservedInAPipeline(t *testing.T) {
 		}
 	}
 	if d, ok, err := c.Reserve(q, storage.ReserveOptions{Remove: true}); !ok || string(d.Body) != "c" || err != nil {
-		t.Fatalf("%q %v %v", d.Body, ok, err)
+		t.Fatalf("Reserve with Remove: got %q, %v, %v, want c", d.Body, ok, err)
 	}
 	put(t, c, "q", "d")
 	if got, _ := get(t, c, "q"); got != "d" {
@@ -273,7 +273,7 @@ func TestGateServesFromTheTree(t *testing.T) {
 		}
 		for range 100 {
 			if g := <-got; g.after > 61*time.Second {
-				t.Errorf("%+v", g)
+				t.Errorf("waiting get: got %+v, want a message within 61s", g)
 			}
 		}
 	})
@@ -303,7 +303,7 @@ func TestFullQueue(t *testing.T) {
 		t.Error("a refused message has made its queue")
 	}
 	if got, _ := get(t, c, "q"); got != "a" {
-		t.Fatalf("got %q", got)
+		t.Fatalf("get from q: got %q, want a", got)
 	}
 	try("q", "c", "", storage.ErrNotStored) // a is in work, and may come back
 	if err := c.Ack(q, storage.Pick{}); err != nil {
@@ -335,19 +335,19 @@ func TestPausedForEnqueue(t *testing.T) {
 		pause(t, s, "mail.*", settings.Pause{Enqueue: true, Reason: "deploy", By: "ann", Until: time.Now().Add(time.Minute).UnixMilli()})
 		for _, name := range []string{"mail.a", "mail.new"} {
 			if _, err := c.Enqueue([]byte(name), testshape.Apply(storage.PutRequest{Body: []byte("x")})); !errors.Is(err, storage.ErrNotStored) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("enqueue to the paused %s: got %v, want ErrNotStored", name, err)
 			}
 		}
 		if st, _ := s.Queue([]byte("mail.a")); !st.Pause.Enqueue || st.Pause.Reason != "deploy" || st.Pause.By != "ann" {
-			t.Errorf("%+v", st.Pause)
+			t.Errorf("pause of mail.a: got %+v, want enqueues paused by ann for deploy", st.Pause)
 		}
 		if got, _ := get(t, c, "mail.a"); got != "before" {
-			t.Errorf("got %q", got)
+			t.Errorf("get from mail.a: got %q, want %q", got, "before")
 		}
 		time.Sleep(time.Minute)
 		put(t, c, "mail.a", "after")
 		if st, _ := s.Queue([]byte("mail.a")); st.Pause != (settings.Pause{}) {
-			t.Errorf("%+v", st.Pause)
+			t.Errorf("pause of mail.a: got %+v, want none", st.Pause)
 		}
 	})
 }
@@ -368,7 +368,7 @@ func TestDefaultsOfAQueue(t *testing.T) {
 		enqueue("asked", storage.PutRequest{Priority: 6, Expire: time.Now().Add(-time.Second)}) // -ttl=off: its own expiry does not count
 		enqueue("plain", storage.PutRequest{Priority: storage.DefaultPriority, Unset: all})
 		if got, _ := get(t, c, "q"); got != "asked" {
-			t.Errorf("got %q before the delay", got)
+			t.Errorf("get before the delay: got %q, want %q", got, "asked")
 		}
 		enqueue("leased", storage.PutRequest{Priority: 7, Lease: 20 * time.Second})
 		time.Sleep(10*time.Second + time.Millisecond)

@@ -303,7 +303,7 @@ func TestSchedulePauseAndRun(t *testing.T) {
 		setSchedule(t, s, storage.Schedule{Line: "every 90s", Body: []byte("new")}) // does not begin anew
 		wantNext(t, s, "00:01:30")
 		if id, err := s.RunSchedule("report"); id == 0 || err != nil {
-			t.Fatal(id, err)
+			t.Fatalf("RunSchedule(report): got %d, %v, want an ID", id, err)
 		}
 		wantNext(t, s, "00:01:30")
 		time.Sleep(time.Minute)

@@ -28,8 +28,11 @@ func wantSpared(t *testing.T, s *storage.Store, r storage.ActionRequest, done in
 	t.Helper()
 	a := carryOut(t, s, r)
 	left, _ := list(t, s, r.State, storage.MessageFilter{}, 10)
-	if a.Done != int64(done) || a.Failed != 0 || a.Error != "" || len(left) != 1 || string(left[0].Body) != spared {
-		t.Errorf("got %+v and %d left, want %d done and %q left", a, len(left), done, spared)
+	if a.Done != int64(done) || a.Failed != 0 || a.Error != "" {
+		t.Errorf("action %+v: got %+v, want %d done, and no failure or error", r, a, done)
+	}
+	if len(left) != 1 || string(left[0].Body) != spared {
+		t.Errorf("action %+v left %+v, want only %q", r, left, spared)
 	}
 }
 

@@ -175,7 +175,7 @@ func TestMissesOfWaits(t *testing.T) {
 			<-woken
 		}
 		if _, _, ok, err := w.Take(); ok != comes || err != nil {
-			t.Fatal(ok, err)
+			t.Fatalf("Take: got %v, %v, want %v", ok, err, comes)
 		}
 		want := before
 		if !comes {

@@ -136,7 +136,7 @@ func TestCloseEndsSnapshot(t *testing.T) {
 		return err
 	})
 	if closeErr := <-closed; !errors.Is(err, storage.ErrClosed) || closeErr != nil {
-		t.Errorf("got %v, and %v from Close", err, closeErr)
+		t.Errorf("snapshot during Close: got %v, and %v from Close, want ErrClosed and nil", err, closeErr)
 	}
 }
 
@@ -150,7 +150,7 @@ func TestCloseEndsCopyForSlave(t *testing.T) {
 		return nil
 	})
 	if closeErr := <-closed; !errors.Is(err, storage.ErrClosed) || closeErr != nil {
-		t.Errorf("got %v, and %v from Close", err, closeErr)
+		t.Errorf("snapshot during Close: got %v, and %v from Close, want ErrClosed and nil", err, closeErr)
 	}
 }
 
@@ -185,7 +185,7 @@ func TestSalvageOfSnapshotStops(t *testing.T) {
 	})
 	left, _ := os.ReadDir(filepath.Join(dir, "outgoing"))
 	if !errors.Is(err, stop) || !s.Damaged() || len(left) > 0 {
-		t.Errorf("got %v, damaged %v, and the files %v", err, s.Damaged(), left)
+		t.Errorf("stopped snapshot: got %v, damaged %v, and the files %v, want %v, true and none", err, s.Damaged(), left, stop)
 	}
 }
 

@@ -85,7 +85,7 @@ func TestCopyInstalls(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := storage.ReadyCopy(dir, master.History(), testMaster, nil); err == nil || folder.CopyReady(dir) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("ReadyCopy, %s: got %v, ready: %v, want an error and false", name, err, folder.CopyReady(dir))
 		}
 	}
 	if err := os.WriteFile(part, whole[:4096], 0o600); err != nil {

@@ -148,7 +148,7 @@ func TestGetSkipsBoundedNumberOfPurgedRows(t *testing.T) {
 				w, _ := wait(c, storage.ReserveOptions{})
 				waitFor(t, "the live message", func() bool { return storage.RunTimers(s) == nil && w.Done() })
 				if _, d, _, err := w.Take(); err != nil || string(d.Body) != "live" {
-					t.Fatalf("got %q, %v", d.Body, err)
+					t.Fatalf("Take: got %q, %v, want live", d.Body, err)
 				}
 				return
 			}

@@ -108,10 +108,10 @@ func TestCounters(t *testing.T) {
 					t.Fatal(err)
 				}
 				if n, err := storage.Move(s, storage.Dead, "q", "", nil, 1); n != 1 || err != nil {
-					t.Fatal(n, err)
+					t.Fatalf("redrive in q: got %d, %v, want 1", n, err)
 				}
 				if n, err := s.Purge(q); n != 1 || err != nil {
-					t.Fatal(n, err)
+					t.Fatalf("purge of q: got %d, %v, want 1", n, err)
 				}
 			}, func(st *storage.QueueStats) {
 				st.Items, st.Delayed, st.Retrying, st.Dead, st.Bytes, st.TotalPurged = 0, 0, 0, 0, 0, 2
@@ -228,7 +228,7 @@ func BenchmarkEachQueue(b *testing.B) {
 			}
 		}
 		if _, ok, err := c.Reserve(name, storage.ReserveOptions{Lease: time.Hour}); !ok || err != nil {
-			b.Fatal(ok, err)
+			b.Fatalf("Reserve(%s): got %v, %v, want a message", name, ok, err)
 		}
 		if i%1000 == 0 {
 			c.Close()

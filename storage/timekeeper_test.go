@@ -23,10 +23,10 @@ func testDelayedMessageServesWaiter(t *testing.T) {
 	putReq(t, c, "q", storage.PutRequest{Body: []byte("gone"), Expire: time.Now().Add(2 * time.Second)})
 	st, _ := s.Queue([]byte("q"))
 	if st.Delayed != 1 || st.Ready != 1 {
-		t.Fatalf("%+v", st)
+		t.Fatalf("queue q: got %+v, want 1 delayed and 1 ready", st)
 	}
 	if got, _ := get(t, c, "q"); got != "gone" {
-		t.Fatalf("got %q", got)
+		t.Fatalf("get from q: got %q, want gone", got)
 	}
 	if err := c.Release([]byte("q"), storage.Pick{}, 0); err != nil {
 		t.Fatal(err)
@@ -39,7 +39,7 @@ func testDelayedMessageServesWaiter(t *testing.T) {
 	<-woken
 	_, got, ok, err := w.Take()
 	if string(got.Body) != "late" || !ok || err != nil {
-		t.Fatalf("got %q %v %v", got.Body, ok, err)
+		t.Fatalf("Take: got %q, %v, %v, want late", got.Body, ok, err)
 	}
 	if err := d.Ack([]byte("q"), storage.Pick{}); err != nil {
 		t.Fatal(err)
@@ -230,7 +230,7 @@ func TestExpiresOnce(t *testing.T) {
 			t.Errorf("expired %d, want 3", st.TotalExpired)
 		}
 		if got := drain(t, s, "q"); len(got) != 1 || got[0] != "stays" {
-			t.Errorf("got %q", got)
+			t.Errorf("drained %q from q, want only %q", got, "stays")
 		}
 	})
 }

@@ -25,7 +25,7 @@ func TestWorkers(t *testing.T) {
 			t.Helper()
 			d, ok, err := c.Reserve([]byte(q), storage.ReserveOptions{Lease: lease})
 			if !ok || err != nil {
-				t.Fatal(ok, err)
+				t.Fatalf("Reserve: got %v, %v, want a message", ok, err)
 			}
 			return d.Receipt
 		}
@@ -107,7 +107,7 @@ func BenchmarkWorkers(b *testing.B) {
 			b.Fatal(err)
 		}
 		if _, ok, err := c.Reserve(q, storage.ReserveOptions{}); !ok || err != nil {
-			b.Fatal(ok, err)
+			b.Fatalf("Reserve: got %v, %v, want a message", ok, err)
 		}
 	}
 	b.ReportAllocs()

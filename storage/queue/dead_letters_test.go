@@ -214,7 +214,7 @@ func TestKickAfterTheClockWasSetBack(t *testing.T) {
 		b.apply(op)
 	}
 	if c := q.Counts(); c.Ready != 1 || c.Delayed != 0 {
-		t.Errorf("%+v", c)
+		t.Errorf("counts: got %+v, want 1 ready and 0 delayed", c)
 	}
 }
 

@@ -14,7 +14,7 @@ func TestHeadOfAnUpdate(t *testing.T) {
 	head := queue.AppendHead(nil, &update)
 	var got queue.Op
 	if err := queue.DecodeHead(head, 6, &got); err != nil || !reflect.DeepEqual(got, update) || got.Format() != queue.Format4 {
-		t.Fatalf("got %+v of format %d, %v", got, got.Format(), err)
+		t.Fatalf("DecodeHead(%x): got %+v of format %d, %v, want %+v of format 4", head, got, got.Format(), err, update)
 	}
 	for n := len(queue.AppendHead(nil, &plain)) + 1; n < len(head); n++ {
 		if queue.DecodeHead(head[:n], 6, &got) == nil {

@@ -155,7 +155,7 @@ func FuzzDecodeHead(f *testing.F) {
 			t.Fatalf("%x decodes, its encoding %x does not: %v", head, b, err)
 		}
 		if c := queue.AppendHead(nil, &again); !bytes.Equal(b, c) {
-			t.Fatalf("%x, %x", b, c)
+			t.Fatalf("head %x: the second encoding is %x, want %x like the first", head, c, b)
 		}
 	})
 }

@@ -20,8 +20,13 @@ func TestRetriesBeyondTheBudget(t *testing.T) {
 		fail(1, id+1)
 	}
 	fail(2, many+1)
-	if h := ix.HealthOf(big, due/2); h.Retrying < 150_000 || h.Retrying == many || ix.TracksAllRetries(big) || h.Failures != many || h.TopError != "x" {
-		t.Errorf("big queue: %+v, tracks all: %v", h, ix.TracksAllRetries(big))
+	health := ix.HealthOf(big, due/2)
+	if health.Retrying < 150_000 || health.Retrying == many || ix.TracksAllRetries(big) {
+		t.Errorf("big queue: %d retrying, tracks all: %v, want at least 150000, but not all",
+			health.Retrying, ix.TracksAllRetries(big))
+	}
+	if health.Failures != many || health.TopError != "x" {
+		t.Errorf("big queue: %d failures with the top error %q, want %d and x", health.Failures, health.TopError, many)
 	}
 	if h := ix.HealthOf(small, due/2); h.Retrying != 1 || !ix.TracksAllRetries(small) {
 		t.Errorf("the big queue crowds out the small one: %+v", h)

@@ -35,8 +35,15 @@ func TestDelayedSetMatchesSortedSlice(t *testing.T) {
 			s.Delete(want[at]) // absent
 			want = slices.Delete(want, at, at+1)
 		}
-		if first, ok := s.Min(); s.Len() != len(want) || ok != (len(want) > 0) || ok && first != want[0] || !ok && len(s.buckets) > 0 {
-			t.Fatalf("step %d: %d messages, want %d; the first is %v", step, s.Len(), len(want), first)
+		first, ok := s.Min()
+		if s.Len() != len(want) || ok != (len(want) > 0) {
+			t.Fatalf("step %d: %d messages, has a first: %v, want %d", step, s.Len(), ok, len(want))
+		}
+		if ok && first != want[0] {
+			t.Fatalf("step %d: the first is %v, want %v", step, first, want[0])
+		}
+		if !ok && len(s.buckets) > 0 {
+			t.Fatalf("step %d: the empty set has %d buckets, want none", step, len(s.buckets))
 		}
 	}
 }
