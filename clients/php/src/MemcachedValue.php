@@ -58,6 +58,7 @@ final class MemcachedValue
         if (!is_callable($decoder)) {
             throw new UnexpectedValueException("the extension that provides $decoder() is missing");
         }
+
         $warning = null;
         set_error_handler(static function (int $level, string $message) use (&$warning): bool {
             $warning = $message;
@@ -68,6 +69,7 @@ final class MemcachedValue
         } finally {
             restore_error_handler();
         }
+
         return $warning !== null && !$value ? throw new UnexpectedValueException($warning) : $value;
     }
 }

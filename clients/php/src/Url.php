@@ -44,6 +44,7 @@ final class Url
         if (str_starts_with($url, '/')) {
             return new self([$url]);
         }
+
         $rest = (string) preg_replace('~^\w+://~', '', $url);
         if (preg_match('~^[^/?]*(?!/?\?(ca|cert|key|timeout|retry|prefix)=)[/?].*@~s', $rest)) {
             throw self::invalid('percent-encode any / or ? in the password, as %2F or %3F');
@@ -51,10 +52,12 @@ final class Url
         if (preg_match('~^[^?]*/[^?]~', $rest)) {
             throw self::invalid('a path such as /0 is not allowed');
         }
+
         $pattern = '~^(?:qserver(s)?://)?(?:([^:/?]+):([^/?]*)@)?([^@/?]+)/?(?:\?(.*))?$~Di';
         if (!preg_match($pattern, $url, $parts, PREG_UNMATCHED_AS_NULL)) {
             throw self::invalid('expected qserver[s]://[user:password@]host[:port][,...][?option=value&...]');
         }
+
         [, $secure, $user, $password, $hosts, $query] = $parts;
         $options = self::options($query ?? '');
         return new self(

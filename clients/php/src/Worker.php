@@ -53,9 +53,11 @@ final class Worker
         if ($problem !== null) {
             throw new InvalidArgumentException($problem);
         }
+
         if (!Process::canFork()) {
             throw new QserverException('the worker requires ext-pcntl and ext-posix');
         }
+
         $this->log = $log ?? error_log(...);
     }
 
@@ -81,7 +83,8 @@ final class Worker
             $this->ranJob = false;
             try {
                 $this->loop($factory(), $stopping, $name, $lifeline);
-            } catch (Throwable $error) { // unless a job has caused it, the next process meets it too, and ends the worker
+            } catch (Throwable $error) {
+                // Unless a job has caused it, the next process meets it too, and ends the worker.
                 $this->ranJob or throw $error;
                 ($this->log)('replacing worker process ' . getmypid() . ' after ' . Reason::of($error));
             }
@@ -120,6 +123,7 @@ final class Worker
             $consumer->fail($job, $reason, backoff: $this->backoff);
         };
         $consumer->onExit($fail);
+
         $pid = getmypid();
         $next = null;
         while ($next !== null || !$stopping()) {
@@ -128,6 +132,7 @@ final class Worker
             if ($job === null) {
                 continue;
             }
+
             [$this->ranJob, $error] = [true, null];
             try {
                 ReturnedWork::finish($handler($job));
@@ -147,6 +152,7 @@ final class Worker
                 $next = $consumer->ackAndReserve($job, $this->queues);
             }
         }
+
         $consumer->close();
     }
 

@@ -46,6 +46,7 @@ final class Admin
                 . 'check QSERVER_ADMIN',
             ));
         }
+
         while ($page !== null) {
             foreach ($page['messages'] as $row) {
                 if ($message = $this->whole($queue, $row)) {

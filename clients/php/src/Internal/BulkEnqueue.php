@@ -41,6 +41,7 @@ final class BulkEnqueue
                         }
                     }
                 }
+
                 foreach ($replies as $index => $reply) {
                     $reply->expect((string) $url->unprefixed($chunk[$index]->queue), 'HD', 'EX');
                 }
@@ -48,6 +49,7 @@ final class BulkEnqueue
         } catch (QserverException | InvalidArgumentException $error) {
             throw new BulkException(array_filter($results, static fn (mixed $id): bool => $id !== false), $error);
         }
+
         return array_values($results);
     }
 

@@ -40,6 +40,7 @@ final class Command
         while (str_contains($list = implode('/', $options), ',')) {
             $key .= '/' . array_shift($options);
         }
+
         $this->line = "$verb $key"
             . ($body === null ? '' : ' ' . strlen($body))
             . ($flags === '' ? '' : " $flags")
@@ -60,6 +61,7 @@ final class Command
         if ($unique && $message->key === null) {
             throw new InvalidArgumentException('a unique message has no key: expected a key that identifies its job');
         }
+
         $options = self::groupOptions($message);
         if ($message->trace !== null) {
             $options[] = 'trace=' . self::word('trace', $message->trace);
@@ -71,6 +73,7 @@ final class Command
         if ($message->priority !== null) {
             $options[] = "pri=$message->priority";
         }
+
         $flags = match (true) {
             $message->ttl === null => 'c',
             $message->ttl < 0 => throw new InvalidArgumentException('the TTL must not be negative'),
@@ -82,6 +85,7 @@ final class Command
         if ($bulk !== null && ($message->group ?? $message->key) !== null) {
             $flags .= " Pbulk=$bulk";
         }
+
         $queue = $url->storedName($message->queue);
         return new self('ms', $queue, $options, $unique ? "$flags ME" : $flags, $message->body);
     }

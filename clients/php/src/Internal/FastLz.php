@@ -22,8 +22,10 @@ final class FastLz
         $next = static function () use ($input, &$position): int {
             return ord($input[$position++] ?? throw new UnexpectedValueException('truncated FastLZ data'));
         };
+
         $first = $next(); // always literals, so its length bits hold the level
         $level2 = $first >> 5 === 1;
+
         $output = '';
         for ($opcode = $first & 31; $opcode >= 0; $opcode = $position < strlen($input) ? $next() : -1) {
             $length = $opcode >> 5;
@@ -32,9 +34,11 @@ final class FastLz
                 $position += $opcode + 1;
                 continue;
             }
+
             for ($more = $length === 7; $more; $more = $level2 && $byte === 255) {
                 $length += $byte = $next();
             }
+
             $distance = ($opcode & 31) << 8 | $next();
             if ($level2 && $distance === self::FAR_DISTANCE) {
                 $distance += $next() << 8 | $next();
@@ -42,6 +46,7 @@ final class FastLz
             if ($distance >= strlen($output)) {
                 throw new UnexpectedValueException('corrupt FastLZ data');
             }
+
             $output .= str_pad('', $length + 2, substr($output, -$distance - 1, $length + 2)); // repeats on overlap
         }
         return $output;

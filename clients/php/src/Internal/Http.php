@@ -58,11 +58,13 @@ final class Http
             $list = $this->list ?: $this->setting('QSERVER_ADMIN');
             $this->addresses = HttpAddress::list($list, $this->url, $this->url->tls || $this->ca !== null);
         }
+
         $body = $json === null ? '' : json_encode($json, JSON_THROW_ON_ERROR);
         $hosts = array_column($this->addresses, 'host');
         $rounds = new Rounds($this->url, $hosts, Clock::now() + $this->url->retry, $this->last);
         $probe = fn (Address $address, float $limit): array
             => $this->exchange($this->open($address, $limit), $address, 'GET', 'readyz?for=workers', '');
+
         foreach ($rounds->reach($probe) as $address => $readiness) {
             $this->last = $address;
             $mayHaveRun = false;
@@ -71,6 +73,7 @@ final class Http
                     $this->rejectSlave($address, ...$readiness);
                 }
                 $this->rejectOtherServer($address);
+
                 $stream = $this->open($address);
                 $mayHaveRun = $method !== 'GET';
                 [$status, $text] = $this->exchange($stream, $address, $method, "api/v1/$path", $body);
@@ -83,6 +86,7 @@ final class Http
                 }
             }
         }
+
         throw new ConnectionException("{$rounds->error()->getMessage()}; " . self::ADVICE, 0, $rounds->error());
     }
 
@@ -136,6 +140,7 @@ final class Http
             . ($this->url->user === null ? '' : "Authorization: Basic $login\r\n")
             . "User-Agent: qserver-php\r\nConnection: close\r\nContent-Type: application/json\r\n"
             . 'Content-Length: ' . strlen($body) . "\r\n\r\n$body");
+
         $head = self::line($stream, $address);
         if (!preg_match('~^HTTP/1\.\d (\d{3})~', $head, $status)) {
             throw new RefusedException("$address->host: expected an HTTP response; " . self::ADVICE);
@@ -143,6 +148,7 @@ final class Http
         while (($line = self::line($stream, $address)) !== "\r\n") {
             $head .= $line;
         }
+
         if (preg_match('/^content-length: *(\d+)/mi', $head, $length)) {
             return [(int) $status[1], self::read($stream, $address, (int) $length[1])];
         }
@@ -161,6 +167,7 @@ final class Http
         if ($status >= 200 && $status < 300) {
             return $text;
         }
+
         $json = json_decode($text, true);
         $reason = is_array($json) && is_string($json['error'] ?? null) ? $json['error'] : null;
         $message = "$address->host: " . ($reason ?? "HTTP $status: " . trim(substr(strtok($text, "\n") ?: '', 0, 200)));

@@ -58,6 +58,7 @@ final class HttpAddress
                 . 'such as https://10.0.0.5:1978 or https://example.com/qserver',
             );
         }
+
         $tls = $scheme === null ? $tls : $scheme === 'https';
         $path = rtrim($path ?? '', '/');
         $port ??= $path === '' ? self::PORT : ($tls ? 443 : 80);

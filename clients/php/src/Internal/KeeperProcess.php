@@ -77,6 +77,7 @@ final class KeeperProcess
         if ($this->connected) {
             return;
         }
+
         @fwrite($this->channel, "connect $queue\n");
         do {
             $answer = $this->receive(self::WAIT_MICROSECONDS);
@@ -84,6 +85,7 @@ final class KeeperProcess
                 throw new QserverException('the helper process ended while it was connecting');
             }
         } while ($answer === null || $answer === LeaseKeeper::DISCONNECTED);
+
         if ($answer !== LeaseKeeper::CONNECTED) {
             /** @var class-string<QserverException> $class */
             [$class, $code, $message] = explode(' ', $answer);
@@ -130,12 +132,14 @@ final class KeeperProcess
             gc_disable();
             set_error_handler(null);
             ini_set('memory_limit', '-1');
+
             // As an orphan, the keeper does not block a job that waits for all its children. But process 1 must then
             // reap it. PHP programs such as Horizon do not, except for the Supervisor.
             $detach = ($this->watchdog->lifeline !== null || !Process::isPhp(1)) && !Process::hasManyZombies(1);
             if ($detach && @pcntl_fork() > 0) {
                 return;
             }
+
             @cli_set_process_title("qserver lease keeper of $this->worker");
             @fwrite($this->channel, posix_getpid() . "\n");
             (new LeaseKeeper($url, $lease, $this->watchdog, $this->worker, $this->channel))->run();
@@ -152,12 +156,14 @@ final class KeeperProcess
         if ($this->pid === 0) {
             return null;
         }
+
         stream_set_timeout($this->channel, 0, $microseconds); // stream_select() fails with many open files
         $line = @fgets($this->channel);
         stream_set_timeout($this->channel, -1);
         if ($line !== false) {
             return substr($line, 0, -1);
         }
+
         if (stream_get_meta_data($this->channel)['eof']) {
             if ($this->isChild) {
                 pcntl_waitpid($this->pid, $status);

@@ -71,13 +71,16 @@ final class LeaseKeeper
                 Process::killTree($this->worker);
                 break;
             }
+
             $this->extendLeases();
             if (Clock::now() >= $this->nextPing && ($error = $this->ping())) {
                 $this->reportDisconnection($error);
             }
+
             usleep(self::BATCH_MICROSECONDS); // so that short jobs do not each wake this process
             Process::readable([$this->channel, ...$lifeline], self::TICK_MICROSECONDS);
         }
+
         $this->reportDeath();
     }
 
@@ -96,6 +99,7 @@ final class LeaseKeeper
                 $this->fail($this->jobs[$receipt], $reason, $this->watchdog->backoff);
                 return true;
             }
+
             if ($overdue >= self::UNBLOCK_AFTER && !isset($this->unblocked[$receipt])) {
                 $this->unblocked[$receipt] = true;
                 array_map(Process::killTree(...), Process::children($this->worker));
@@ -110,11 +114,13 @@ final class LeaseKeeper
         $state = Process::state($this->worker); // its subprocesses can keep the channel open
         $lines = explode("\n", $this->input . stream_get_contents($this->channel));
         $this->input = array_pop($lines);
+
         foreach ($lines as $line) {
             if (str_starts_with($line, 'connect ')) {
                 $this->connect(substr($line, strlen('connect ')));
                 continue;
             }
+
             [$event, $receipt, $time] = $fields = explode(' ', $line);
             unset($this->timeouts[$receipt], $this->unblocked[$receipt]);
             if ($event === 'hold') {
@@ -127,6 +133,7 @@ final class LeaseKeeper
                 unset($this->jobs[$receipt], $this->extensions[$receipt]);
             }
         }
+
         [$wasStopped, $this->workerStopped] = [$this->workerStopped, $state === 'stopped' && $this->jobs !== []];
         if ($this->workerStopped && !$wasStopped) {
             error_log("worker process $this->worker is stopped, so its leases are not extended");
@@ -181,6 +188,7 @@ final class LeaseKeeper
             if ($now < $due || $this->workerStopped) {
                 continue;
             }
+
             try {
                 $held = $this->client->extend($this->jobs[$receipt], $this->lease);
                 $this->extensions[$receipt] = $held ? $now + $this->lease / 3 : INF;

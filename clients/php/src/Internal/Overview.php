@@ -36,10 +36,12 @@ final class Overview
     public function mayHaveHistory(string $history): bool
     {
         $stats = new Command('stats', '');
-        $fits = static fn (Reply $reply): bool => in_array(trim($reply->expect('stats', 'END')->value), ['', $history], true);
+        $fits = static fn (Reply $reply): bool
+            => in_array(trim($reply->expect('stats', 'END')->value), ['', $history], true);
         if ($fits($this->session->call($stats))) {
             return true;
         }
+
         // A new slave has its own until it has copied the master's, so ask every server.
         $rounds = new Rounds($this->url, $this->url->hosts, deadline: 0);
         $open = fn (Address $address, float $limit): Connection => Connection::open($this->url, $address, $limit);

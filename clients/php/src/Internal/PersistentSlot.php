@@ -48,6 +48,7 @@ final class PersistentSlot
             $settings[] = $file && $file[0] !== '/' ? getcwd() . "/$file" : $file;
         }
         $hash = hash('sha256', serialize($settings));
+
         for ($number = 0; $number < self::SLOTS; $number++) {
             $suffix = "/qserver-$hash-$number";
             if ((self::$claimed[$suffix] ?? null)?->get() === null) {

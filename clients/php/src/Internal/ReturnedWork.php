@@ -22,6 +22,7 @@ final class ReturnedWork
             $then = self::publicMethod($work, 'then');
             $isPromise = $then !== null && ($then->getNumberOfParameters() !== 1 || $then->isVariadic());
             $wait = self::publicMethod($work, 'await') ?? ($then === null ? null : self::publicMethod($work, 'wait'));
+
             if ($wait?->getNumberOfRequiredParameters() === 0) {
                 $value = $wait->invoke($work);
                 self::finish($value === $work ? null : $value);

@@ -79,6 +79,7 @@ final class Rounds
         $first = $this->last === null ? 0 : $this->last->index + (int) $this->last->failed;
         $indexes = array_keys($this->hosts);
         $indexes = [...array_slice($indexes, $first), ...array_slice($indexes, 0, $first)];
+
         for ($addresses = $slow = []; $addresses || $indexes || $slow;) {
             if ($this->errors !== [] && Clock::now() >= $deadline) {
                 return;
@@ -87,12 +88,14 @@ final class Rounds
                 $addresses = $this->resolve(array_shift($indexes));
                 continue;
             }
+
             $start = Clock::now();
             $limit = min($this->url->timeout, max(Socket::SHORT_TIMEOUT, $connectBy - $start));
             if (!$addresses && $limit <= Socket::SHORT_TIMEOUT) {
                 $this->fail(...array_shift($slow)); // there is no time for a longer attempt
                 continue;
             }
+
             $hurried = $addresses && (count($addresses) > 1 || $indexes || $slow) && $limit > Socket::SHORT_TIMEOUT;
             $address = array_shift($addresses) ?? array_shift($slow)[0];
             try {
@@ -106,6 +109,7 @@ final class Rounds
                 }
             }
         }
+
         $other = static fn (ConnectionException $error): bool => $error->getCode() !== Socket::BAD_CERTIFICATE;
         $this->certificatesRefused = array_filter($this->errors, $other) === [];
     }

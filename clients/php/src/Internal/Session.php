@@ -89,6 +89,7 @@ final class Session
         $connection = $this->idle[$pid] ?? null;
         unset($this->idle[$pid]);
         $slot = $this->persistent ? $connection?->slot ?? PersistentSlot::claim($this->url) : null;
+
         // An idle connection may have been closed long ago: its failure does not count, and it cannot be trusted
         // with a command that is sent only once, unless resume() has just checked it.
         $connection = ($repeatable ? $connection : null) ?? $this->resume($slot);
@@ -96,8 +97,10 @@ final class Session
         if ($sent && $this->attempt($connection, $commands, $replies, $wait, $repeatable) === null) {
             return;
         }
+
         $rounds = new Rounds($this->url, $this->url->hosts, $deadline, $this->last);
-        $open = fn (Address $address, float $limit): Connection => Connection::open($this->url, $address, $limit, $slot);
+        $open = fn (Address $address, float $limit): Connection
+            => Connection::open($this->url, $address, $limit, $slot);
         foreach ($rounds->reach($open) as $address => $connection) {
             $error = $this->prepare($connection);
             $sent = $sent || $error === null;
@@ -107,6 +110,7 @@ final class Session
             }
             $rounds->fail($address, $error);
         }
+
         [$error, $code] = [$rounds->error(), $rounds->certificatesRefused() ? Socket::BAD_CERTIFICATE : 0];
         throw $sent
             ? new OutcomeUnknownException("{$error->getMessage()}; the outcome is unknown", $code, $error)

@@ -75,6 +75,7 @@ final class Socket
         } finally {
             restore_error_handler();
         }
+
         if ($result === false && $warning !== null) {
             throw new ConnectionException("$host: $warning", match (1) {
                 preg_match(self::CERTIFICATE_ERRORS, $warning) => self::BAD_CERTIFICATE,

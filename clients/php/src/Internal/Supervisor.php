@@ -50,6 +50,7 @@ final class Supervisor
             if (!$this->stopping() && count($this->channels) < $size) {
                 $this->spawn();
             }
+
             $wait = !$this->stopping() && count($this->channels) < $size ? 0 : 200_000;
             foreach (array_keys(Process::readable($this->channels, $wait)) as $pid) {
                 if (!$this->answer($pid)) {
@@ -58,6 +59,7 @@ final class Supervisor
             }
             $this->reap();
         }
+
         if ($this->error !== null) {
             throw new QserverException($this->error);
         }
@@ -80,6 +82,7 @@ final class Supervisor
                 Process::signal($pid, SIGCONT);
                 continue;
             }
+
             if (pcntl_wifsignaled($status)) {
                 ($this->log)("worker process $pid was killed by signal " . pcntl_wtermsig($status));
             }
@@ -110,10 +113,12 @@ final class Supervisor
         fclose($this->lifeline[0]);
         mt_srand();
         stream_set_timeout($channel, $this->patience);
+
         $stop = false;
         $stopping = function () use ($channel, &$stop): bool {
             return $stop = $stop || ($this->signaled)() || !$this->mayContinue($channel);
         };
+
         try {
             ($this->work)($stopping, $this->lifeline[1]);
             return 0;

@@ -41,10 +41,12 @@ final class WorkerCommand
             echo self::USAGE;
             return 0;
         }
+
         try {
             [$options, $queues] = self::parse($arguments);
             $file = array_shift($queues) ?? throw new InvalidArgumentException('missing handler');
             $path = is_file($file) ? realpath($file) : throw new InvalidArgumentException("$file: no such file");
+
             $worker = new Worker(
                 new Client($options['url'] ?? null),
                 $queues === [] ? [] : explode(',', implode(',', $queues)),
@@ -54,6 +56,7 @@ final class WorkerCommand
                 isset($options['backoff']) ? (float) $options['backoff'] : null,
                 $options['name'] ?? null,
             );
+
             $worker->runWithFactory(static function () use ($path): callable {
                 $handler = require $path;
                 return is_callable($handler) ? $handler : throw new QserverException("$path must return a callable");
@@ -82,6 +85,7 @@ final class WorkerCommand
                 $operands[] = $argument;
                 continue;
             }
+
             [$flag, $value] = explode('=', $argument, 2) + [1 => null];
             [$pattern, $expected] = match ($flag) {
                 '--url', '--name' => ['/./', 'a value'],
@@ -89,12 +93,14 @@ final class WorkerCommand
                 '--timeout', '--backoff' => ['/^\d*\.?\d+$/D', 'a number of seconds'],
                 default => throw new InvalidArgumentException("unknown option $flag"),
             };
+
             $value ??= array_shift($arguments) ?? '';
             if (!preg_match($pattern, $value)) {
                 throw new InvalidArgumentException("$flag needs $expected");
             }
             $options[substr($flag, 2)] = $value;
         }
+
         return [$options, [...$operands, ...$arguments]];
     }
 }

@@ -39,6 +39,7 @@ final class Connector implements ConnectorInterface
                 "The qserver connection has no option [$name]. Its options are " . implode(', ', self::OPTIONS) . '.',
             );
         }
+
         $config = array_filter($config, static fn (mixed $value): bool => $value !== null && $value !== '');
         $option = static fn (string $name, mixed $default, int $filter, string $expected, array $range = []): mixed
             => filter_var($config[$name] ?? $default, $filter, ['options' => $range, 'flags' => FILTER_NULL_ON_FAILURE])
@@ -46,6 +47,7 @@ final class Connector implements ConnectorInterface
         $text = static fn (string $name, string $expected): ?string => is_string($config[$name] ?? '')
             ? $config[$name] ?? null
             : throw new InvalidArgumentException("The qserver connection's option [$name] must be $expected.");
+
         $client = new Client($config['url'] ?? null, $option('persistent', false, FILTER_VALIDATE_BOOL, 'true or false'));
         return new QserverQueue(
             $client,

@@ -95,6 +95,7 @@ final class HorizonRecorder
         if (Clock::now() < $this->pausedUntil || !self::isIdentified($payload)) {
             return;
         }
+
         try {
             $event = new (self::EVENTS . $name)(...[...$before, $payload, ...$after]);
             $this->app->make('events')->dispatch($event->connection($this->connection)->queue($queue));
@@ -103,6 +104,7 @@ final class HorizonRecorder
                 $this->app->make(ExceptionHandler::class)->report($error);
                 return;
             }
+
             $this->pausedUntil = Clock::now() + self::PAUSE;
             $effect = 'this process reports no jobs to Horizon for ' . self::PAUSE . ' seconds';
             $this->app->make('log')->warning("qserver: $effect: {$error->getMessage()}");

@@ -136,6 +136,7 @@ trait InspectsJobs
         class_exists($inspected) or throw new BadMethodCallException(
             "This version of Laravel cannot list jobs. Upgrade it, or use qserver's dashboard or HTTP API.",
         );
+
         return LazyCollection::make(function () use ($queues, $state, $inspected): iterable {
             foreach ($queues as $queue) {
                 foreach ($this->admin->messages((string) $queue, $state) as $message) {

@@ -36,6 +36,7 @@ final class MessageGroup
     public static function forPayload(object $job, Closure $warn): array
     {
         $group = isset($job->messageGroup) || self::hasGroupMethod($job) ? self::groupOf($job) : '';
+
         // Laravel 12 copies the group to the job that wraps a listener, mailable or notification, but not the limit.
         $source = match (true) {
             $job instanceof CallQueuedListener && class_exists($job->class) => $job->class,
@@ -44,6 +45,7 @@ final class MessageGroup
             $job instanceof BroadcastEvent => $job->event,
             default => $job,
         };
+
         $limit = null;
         if (self::declaresLimit($source)) { // so messageGroup is meant for the queue, even if it is not public
             [$source, $arguments] = is_string($source)
@@ -55,6 +57,7 @@ final class MessageGroup
                     return []; // this channel is meant to have no group
                 }
             }
+
             $group = $group === '' ? self::groupOf($source, $arguments) : $group;
             if ($group === '') {
                 $warn($source::class . ' has a messageGroupLimit but no group, so it runs without a limit: '
@@ -63,6 +66,7 @@ final class MessageGroup
             }
             $limit = self::read($source, self::LIMIT, $arguments);
         }
+
         return $group === '' ? [] : [self::FIELD => ['group' => $group, 'groupLimit' => $limit]];
     }
 

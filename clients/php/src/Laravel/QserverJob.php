@@ -90,6 +90,7 @@ final class QserverJob extends Job implements JobContract
             $this->fail($error = TimeoutExceededException::forJob($this));
             throw $error; // as the worker does for a job that has no attempts left
         }
+
         $command = $this->decoded['data']['commandName'] ?? null;
         $this->running = true;
         $timeout = $this->backUpTimeout();
@@ -159,6 +160,7 @@ final class QserverJob extends Job implements JobContract
             parent::fail($e);
             return;
         }
+
         $this->failing = true;
         $stored = !$this->container->make('queue.failer') instanceof NullFailedJobProvider;
         try {

@@ -114,6 +114,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
                 $now[] = $entry;
             }
         }
+
         $this->pipeline($now, $queue);
         if ($afterCommit !== []) {
             $this->container->make('db.transactions')->addCallback(fn () => $this->pipeline($afterCommit, $queue));
@@ -135,6 +136,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         $this->consumer ??= $this->newConsumer();
         $name = $this->getQueue($queue);
         $round = $this->worker->popping($name);
+
         while ($delivery = $this->nextDelivery($this->consumer, $name, $round)) {
             $job = new QserverJob(
                 $this->container,
@@ -150,6 +152,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
                 $this->horizon()?->reserved($job);
                 return $job;
             }
+
             $this->log("$delivery->queue: message $delivery->id is not a Laravel job, burying it");
             $this->consumer->bury($delivery, 'InvalidPayload: the body is not a JSON object with "job" and "data"');
         }
@@ -167,6 +170,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         if ($delivery === null) {
             return null;
         }
+
         $mayStart = false;
         try {
             $mayStart = $this->worker->mayStart($this->nameOf($delivery, $round ?? [$queue]));
@@ -249,6 +253,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
             $messages[] = new Message($name, $payload, $this->seconds($delay), ...MessageGroup::fromPayload($payload));
             $this->horizon()?->enqueueing($name, $payload);
         }
+
         try {
             $ids = $this->enqueueMany($messages);
         } catch (BulkException $error) {
@@ -277,6 +282,7 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
             $rest = array_diff_key($messages, $ids);
             $this->mayOmitGroups($error, array_column($rest, 'groupLimit')) or throw $error;
         }
+
         $positions = array_keys($rest);
         $ungrouped = array_map(static fn (Message $m): Message => new Message($m->queue, $m->body, $m->delay), $rest);
         try {

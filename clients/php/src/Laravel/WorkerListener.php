@@ -139,6 +139,7 @@ final class WorkerListener
                 unset($this->jobs[$index]);
             }
         }
+
         [$this->connection, $this->waited] = [(string) $event->connectionName, false];
         $this->spins = $this->round === null ? 0 : $this->spins + 1;
         // Without a long poll, a worker with --sleep=0 would spin: all queues are paused, or each round has other ones.
@@ -146,6 +147,7 @@ final class WorkerListener
             $this->beforeWait();
             usleep($this->round === [] ? 1_000_000 : 100_000);
         }
+
         [$this->emptyRound, $this->round] = [$this->round ?: $this->emptyRound, []];
     }
 

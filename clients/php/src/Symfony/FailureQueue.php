@@ -104,6 +104,7 @@ final class FailureQueue
                 $this->redrive($this->second, $this->name, ['state' => 'ready']);
                 Clock::backOff($round, self::CLAIM_PAUSE);
             }
+
             $message = $this->find($id);
             if ($message === null) {
                 return null;
@@ -113,6 +114,7 @@ final class FailureQueue
                     ? "Message $id was not retried: another command or a worker has reserved it."
                     : "Message $id was not retried: check that $this->second is neither paused nor at a limit.");
             }
+
             if ($message->state === 'reserved' || [$message->queue, $message->state] === [$this->second, 'ready']) {
                 Clock::backOff($round, self::CLAIM_PAUSE);
             } else {

@@ -25,6 +25,7 @@ final class FailureTransportPass implements CompilerPassInterface
             $listener = $container->getDefinition(self::LISTENER);
             $listener->replaceArgument(0, new Definition(FailureSenders::class, [$listener->getArgument(0)]));
         }
+
         foreach (['show', 'remove', 'retry'] as $name) {
             if ($container->hasDefinition(self::COMMAND . $name)) {
                 $command = $container->getDefinition(self::COMMAND . $name);
@@ -32,6 +33,7 @@ final class FailureTransportPass implements CompilerPassInterface
                 $command->replaceArgument(1, new Definition(FailureReceivers::class, $arguments));
             }
         }
+
         $tags = array_merge(...array_values($container->findTaggedServiceIds('messenger.receiver')));
         $failureTags = array_filter($tags, static fn (array $tag): bool => $tag['is_failure_transport'] ?? false);
         $container->getDefinition(TransportFactory::class)->addArgument(array_column($failureTags, 'alias'));

@@ -41,6 +41,7 @@ final class ListingReceiver implements ListableReceiverInterface, MessageCountAw
     {
         [$read, $total] = [0, min($limit ?? PHP_INT_MAX, $this->queue->count())];
         [$this->listing, $this->missed] = [true, 0];
+
         try {
             foreach ($this->queue->messages() as $message) {
                 if (++$read > $total) {
@@ -55,6 +56,7 @@ final class ListingReceiver implements ListableReceiverInterface, MessageCountAw
         } finally {
             [$this->listing, $this->rejected] = [false, []];
         }
+
         if ($this->missed > 0) {
             throw new TransportException(
                 "Another command or a worker has taken $this->missed of the messages. The others were removed.",

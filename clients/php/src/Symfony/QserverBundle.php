@@ -29,6 +29,7 @@ final class QserverBundle extends Bundle
             ->addArgument(new Reference('logger', ContainerInterface::NULL_ON_INVALID_REFERENCE))
             ->addTag('messenger.transport_factory')
             ->addTag('monolog.logger', ['channel' => 'messenger']);
+
         $container->addCompilerPass(new FailureTransportPass(), priority: -32); // after Messenger's
         $container->addCompilerPass(new LockStorePass());
     }

@@ -55,6 +55,7 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
         } else {
             $this->firstCopy ??= $this->offered?->copyId;
         }
+
         for ($attempt = 1; !$envelope = $this->next($onlyRepeats); Clock::backOff($attempt++)) {
             $left = $onlyRepeats ? 0 : $this->getMessageCount();
             if ($left === 0) {
@@ -67,6 +68,7 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
                 );
             }
         }
+
         return [$this->offer($envelope)];
     }
 
@@ -133,6 +135,7 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
                 $onlyRepeats = $streak === 2;
             }
         }
+
         return $sawSkipped ? $this->next($onlyRepeats, takeSkipped: true) : null;
     }
 
@@ -140,7 +143,8 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
     private function wasSkipped(Job $job, Envelope $envelope): bool
     {
         $leftGroup = $job->group === null && isset($envelope->last(QserverStamp::class)->group);
-        return isset($this->skipped[$job->id]) || ($leftGroup && RedeliveryStamp::getRetryCountFromEnvelope($envelope) === 0);
+        return isset($this->skipped[$job->id])
+            || ($leftGroup && RedeliveryStamp::getRetryCountFromEnvelope($envelope) === 0);
     }
 
     /** Includes the repeats of other commands, or two of them would use up each other's retries. */

@@ -47,6 +47,7 @@ final class TransportFactory implements TransportFactoryInterface
         $options = self::validate($options);
         $queue = Command::queueName($options['queue'] ?? $options['transport_name'] ?? 'messages');
         $log = $this->logger === null ? error_log(...) : $this->logger->error(...);
+
         $client = new Client($dsn, filter_var($options['persistent'] ?? false, FILTER_VALIDATE_BOOL));
         $lease = (int) ($options['lease'] ?? 30);
         $consumer = new Consumer(
@@ -57,11 +58,13 @@ final class TransportFactory implements TransportFactoryInterface
             $this->worker->isStopping(...),
             new Watchdog(isset($options['timeout']) ? (float) $options['timeout'] : null),
         );
+
         $failures = null;
         if (in_array($options['transport_name'] ?? null, array_map(strval(...), $this->failureTransports), true)) {
             $admin = new Admin($client->url, $options['admin'] ?? null, $options['admin_ca'] ?? null);
             $failures = new FailureQueue($client, $consumer, $admin, $queue, $lease);
         }
+
         return new Transport($client, $consumer, $queue, new Codec($serializer), $this->worker, $log, $failures);
     }
 

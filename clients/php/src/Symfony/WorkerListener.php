@@ -160,16 +160,19 @@ final class WorkerListener implements EventSubscriberInterface
     public function onReceived(Event\WorkerMessageReceivedEvent $event): void
     {
         $this->checkBatches();
+
         $delivery = $event->getEnvelope()->last(DeliveryStamp::class);
         // A listener may have acked the message already, for at-most-once delivery: it then has no lease, but must run.
         if ($delivery !== null && !$delivery->settled && $delivery->checkLease === null && $event->shouldHandle()) {
             $event->shouldHandle($delivery->consumer->confirmLease($delivery->job));
         }
+
         if ($this->rateLimited) {
             $this->startTimeouts();
         }
         $startedLateAt = $this->rateLimited ? Clock::now() : null;
         $this->rateLimited = false;
+
         if ($delivery === null) {
             return;
         }
