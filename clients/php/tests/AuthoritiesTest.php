@@ -27,12 +27,16 @@ final class AuthoritiesTest extends TestCase
         [, $autoload, $host] = $argv;
         require $autoload;
         echo @stream_socket_client("tls://$host") ? "trusted, " : "refused, ";
-        try {
-            $stream = Socket::open(new Address(0, $host, $host), ["cafile" => getenv("TEST_CA") ?: null], 60);
-            echo isset(stream_context_get_options($stream)["ssl"]["capath"]) ? "fast" : "trusted";
-        } catch (\Qserver\Exception\ConnectionException $error) {
-            echo $error->getCode() === Socket::BAD_CERTIFICATE ? "refused" : $error;
-        }';
+        $tls = ["cafile" => getenv("TEST_CA") ?: null];
+        foreach ([null, PersistentSlot::claim(\Qserver\Url::parse("qservers://$host"))] as $slot) {
+            try {
+                $stream = Socket::open(new Address(0, $host, $host), $tls, 60, $slot);
+                $results[] = isset(stream_context_get_options($stream)["ssl"]["capath"]) ? "fast" : "trusted";
+            } catch (\Qserver\Exception\ConnectionException $error) {
+                $results[] = $error->getCode() === Socket::BAD_CERTIFICATE ? "refused" : "$error";
+            }
+        }
+        echo implode(", but if persistent: ", array_unique($results));';
 
     private string $previousDir;
     private string $dir;
@@ -57,13 +61,16 @@ final class AuthoritiesTest extends TestCase
         return [
             'in both' => [['other', 'ours', 'other'], ['other', 'ours'], 'trusted, fast'],
             'in neither' => [['other'], ['other'], 'refused, refused'],
-            'only in the directory' => [['other'], ['ours'], 'trusted, fast'],
+            'only in the directory' => [['other'], ['other', 'ours'], 'trusted, fast'],
+            'replaced in the bundle' => [['namesake'], ['ours'], 'refused, refused'],
+            'left beside its replacement' => [['namesake'], ['namesake', 'ours'], 'refused, refused'],
+            'under a wrong hash' => [['ours'], ['0000000a' => 'ours'], 'trusted, trusted'],
             'only in the bundle' => [['ours'], ['other'], 'trusted, trusted'],
             'incomplete directory' => [['other', 'ours'], ['ours'], 'trusted, trusted'],
             'no hashed names' => [['ours'], [], 'trusted, trusted'],
             'distrusted in the bundle' => [['rejected'], ['ours'], 'refused, refused'],
-            'SSL_CERT_DIR' => [['other'], ['ours'], 'refused, refused', ['SSL_CERT_DIR=.']],
-            'empty SSL_CERT_DIR' => [['other'], ['ours'], 'refused, refused', ['SSL_CERT_DIR=']],
+            'SSL_CERT_DIR' => [['other'], ['other', 'ours'], 'refused, refused', ['SSL_CERT_DIR=.']],
+            'empty SSL_CERT_DIR' => [['other'], ['other', 'ours'], 'refused, refused', ['SSL_CERT_DIR=']],
             'SSL_CERT_FILE' => [['ours'], ['ours'], 'refused, refused', ['SSL_CERT_FILE=rejected.pem']],
             'openssl.cafile' => [['ours'], ['ours'], 'refused, refused', [], ['-dopenssl.cafile=other.pem']],
             'openssl.capath' => [['ours'], ['ours'], 'refused, refused', [], ['-dopenssl.capath=.']],
@@ -75,22 +82,23 @@ final class AuthoritiesTest extends TestCase
     /**
      * @dataProvider systems
      * @param list<string> $bundle
-     * @param list<string> $directory
-     * @param string $want the result of plain PHP, and that of the package
+     * @param array<string> $directory a string key replaces the certificate's hash
+     * @param string $want the result of plain PHP, and that of the package, with and without persistence
      * @param list<string> $env
      * @param list<string> $flags
      */
     public function testTrust(array $bundle, array $directory, string $want, array $env = [], array $flags = []): void
     {
         self::writeCertificate('ours', '127.0.0.1');
+        self::writeCertificate('namesake', '127.0.0.1');
         self::writeCertificate('other', 'other');
         self::writeRejection();
         foreach ($bundle as $name) {
             file_put_contents('bundle', file_get_contents("$name.pem"), FILE_APPEND);
         }
-        foreach ($directory as $name) {
-            $hash = openssl_x509_parse(file_get_contents("$name.pem"))['hash'];
-            copy("$name.pem", "certs/$hash.0");
+        foreach ($directory as $key => $name) {
+            $hash = is_string($key) ? $key : openssl_x509_parse(file_get_contents("$name.pem"))['hash'];
+            copy("$name.pem", "certs/$hash." . count(glob("certs/$hash.*")));
         }
 
         $server = new Program(PHP_BINARY, '-r', self::SERVER);

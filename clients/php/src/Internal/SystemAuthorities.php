@@ -14,7 +14,7 @@ namespace Qserver\Internal;
  */
 final class SystemAuthorities
 {
-    /** Returns the directory, if PHP trusts it and it seems complete. A CA may still be only in the bundle. */
+    /** Returns the directory, if PHP trusts it and it agrees with the bundle. A stale hash may still hide a CA. */
     public static function directory(): ?string
     {
         if (PHP_OS_FAMILY === 'Windows' || !extension_loaded('openssl')) { // Windows has its own store
@@ -43,6 +43,10 @@ final class SystemAuthorities
         return $chosen === false || ($chosen !== '' && realpath($chosen) === realpath($default));
     }
 
+    /**
+     * OpenSSL consults the directory only for subjects that the bundle lacks. So for each of the bundle's subjects, the
+     * directory must have the same certificates: another one may be a CA that has since been replaced.
+     */
     private static function canReplace(string $directory, string $bundle): bool
     {
         $text = file_get_contents($bundle);
@@ -50,8 +54,38 @@ final class SystemAuthorities
             return false;
         }
 
-        $certificates = array_slice(explode('-----BEGIN ', $text), 1);
-        $hashedNames = preg_grep('/^[0-9a-f]{8}\.\d+$/', scandir($directory, SCANDIR_SORT_NONE) ?: []);
-        return count($hashedNames) >= count(array_unique($certificates));
+        $bundled = $missing = self::certificates($text);
+        foreach (self::readBySubject($directory) as $certificates) {
+            $extra = array_diff_key($certificates, $bundled);
+            if ($extra !== [] && $extra !== $certificates) {
+                return false;
+            }
+            foreach (array_keys($certificates) as $certificate) {
+                unset($missing[$certificate]);
+            }
+        }
+        return $missing === [];
+    }
+
+    /** @return array<array<string, true>> the certificates, by the hash of their subject */
+    private static function readBySubject(string $directory): array
+    {
+        $subjects = [];
+        foreach (preg_grep('/^[0-9a-f]{8}\.\d+$/', scandir($directory, SCANDIR_SORT_NONE) ?: []) as $name) {
+            $hash = substr($name, 0, 8);
+            $subjects[$hash] ??= [];
+            $subjects[$hash] += self::certificates((string) file_get_contents("$directory/$name"));
+        }
+        return $subjects;
+    }
+
+    /** @return array<string, true> the set of PEM blocks. They are compared as text, because parsing is what is slow */
+    private static function certificates(string $pem): array
+    {
+        $blocks = [];
+        foreach (array_slice(explode('-----BEGIN ', $pem), 1) as $block) {
+            $blocks[strstr($block, '-----END ', before_needle: true)] = true;
+        }
+        return $blocks;
     }
 }
