@@ -85,7 +85,9 @@ final class Worker
                 $this->loop($factory(), $stopping, $name, $lifeline);
             } catch (Throwable $error) {
                 // Unless a job has caused it, the next process meets it too, and ends the worker.
-                $this->ranJob or throw $error;
+                if (!$this->ranJob) {
+                    throw $error;
+                }
                 ($this->log)('replacing worker process ' . getmypid() . ' after ' . Reason::of($error));
             }
         };
@@ -133,14 +135,17 @@ final class Worker
                 continue;
             }
 
-            [$this->ranJob, $error] = [true, null];
+            $this->ranJob = true;
+            $error = null;
             try {
                 ReturnedWork::finish($handler($job));
             } catch (Throwable $thrown) {
                 $error = Reason::of($thrown);
             }
             if ($pid !== getmypid()) { // a child that the job forked must neither settle it nor become a worker
-                $error === null or ($this->log)($error);
+                if ($error !== null) {
+                    ($this->log)($error);
+                }
                 exit($error === null ? 0 : 1);
             }
 

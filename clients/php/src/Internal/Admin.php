@@ -41,10 +41,13 @@ final class Admin
         $query = "state=$state&limit=" . self::PAGE;
         $page = $read($query);
         if ($page === null && $this->count($queue, $state) > 0) { // the queue may be new, so look once more
-            $page = $read($query) ?? ($this->count($queue, $state) === 0 ? null : throw new RefusedException(
-                "$queue has messages, but the HTTP port does not know it, so it belongs to another server: "
-                . 'check QSERVER_ADMIN',
-            ));
+            $page = $read($query);
+            if ($page === null && $this->count($queue, $state) !== 0) {
+                throw new RefusedException(
+                    "$queue has messages, but the HTTP port does not know it, so it belongs to another server: "
+                    . 'check QSERVER_ADMIN',
+                );
+            }
         }
 
         while ($page !== null) {
@@ -75,7 +78,9 @@ final class Admin
     {
         $status = $this->json('POST', $this->path($queue, 'actions'), $action);
         for ($polls = 0; $status !== null && !$status['ended']; $polls++) {
-            $polls === 0 or Clock::backOff($polls - 1);
+            if ($polls !== 0) {
+                Clock::backOff($polls - 1);
+            }
             $status = $this->json('GET', "actions/{$status['id']}");
         }
         return isset($status['error'])

@@ -59,14 +59,17 @@ final class BulkEnqueue
      */
     private static function chunks(Url $url, iterable $messages, bool $unique): Generator
     {
-        [$chunk, $bytes, $index] = [[], 0, 0];
+        $chunk = [];
+        $bytes = 0;
+        $index = 0;
         $bulk = bin2hex(random_bytes(8));
         foreach ($messages as $message) {
             $chunk[$index++] = Command::enqueue($url, $message, $unique, $bulk);
             $bytes += strlen($message->body);
             if (count($chunk) === self::CHUNK_MESSAGES || $bytes >= self::CHUNK_BYTES) {
                 yield $chunk;
-                [$chunk, $bytes] = [[], 0];
+                $chunk = [];
+                $bytes = 0;
             }
         }
         if ($chunk !== []) {

@@ -127,11 +127,15 @@ final class Command
      */
     public static function groupQueues(Url $url, array $queues): array
     {
-        [$groups, $group, $bytes] = [[], [], 0];
+        $groups = [];
+        $group = [];
+        $bytes = 0;
         foreach ($queues as $queue) {
             $size = strlen(',or=' . $url->storedName($queue));
             if (($bytes += $size) > self::MAX_QUEUE_LIST) {
-                [$groups[], $group, $bytes] = [$group, [], $size];
+                $groups[] = $group;
+                $group = [];
+                $bytes = $size;
             }
             $group[] = $queue;
         }

@@ -57,7 +57,8 @@ final class Connection
 
     public function logIn(): void
     {
-        [$url, $reply] = [$this->url, $this->firstReply];
+        $url = $this->url;
+        $reply = $this->firstReply;
         if ($url->user !== null && str_contains($reply->line, 'unauthenticated')) {
             $token = "$url->user {$url->password()}";
             $reply = $this->handshake('set login 0 0 ' . strlen($token) . "\r\n$token\r\n");

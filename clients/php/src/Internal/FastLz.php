@@ -36,7 +36,8 @@ final class FastLz
             }
 
             for ($more = $length === 7; $more; $more = $level2 && $byte === 255) {
-                $length += $byte = $next();
+                $byte = $next();
+                $length += $byte;
             }
 
             $distance = ($opcode & 31) << 8 | $next();

@@ -93,8 +93,12 @@ final class Http
     /** A slave's data may be outdated. A reverse proxy may lack these endpoints. */
     private function rejectSlave(Address $address, int $status, string $text): void
     {
+        if ($status !== 503) {
+            return;
+        }
+
         // A master may be unready for the same reason as a slave, such as a shutdown.
-        if ($status === 503 && (str_contains($text, '"read-only') || $this->replication($address, 'role') === 'slave')) {
+        if (str_contains($text, '"read-only') || $this->replication($address, 'role') === 'slave') {
             self::result($address, $status, $text); // throws
         }
     }
@@ -108,7 +112,8 @@ final class Http
         }
         if (!(new Overview($this->url))->mayHaveHistory($history)) {
             throw new RefusedException(
-                "$address->host belongs to another server than the qserver URL: check QSERVER_ADMIN or the option admin",
+                "$address->host belongs to another server than the qserver URL: "
+                . 'check QSERVER_ADMIN or the option admin',
             );
         }
         $this->history = $history;
@@ -124,7 +129,8 @@ final class Http
     private function open(Address $address, ?float $timeout = null)
     {
         $timeout ??= $this->url->timeout;
-        $stream = Socket::open($address, $this->addresses[$address->index]->tls ? ['cafile' => $this->ca] : null, $timeout);
+        $tls = $this->addresses[$address->index]->tls ? ['cafile' => $this->ca] : null;
+        $stream = Socket::open($address, $tls, $timeout);
         stream_set_timeout($stream, (int) $timeout, (int) (fmod($timeout, 1) * 1e6));
         return $stream;
     }
@@ -156,8 +162,11 @@ final class Http
             $text = (string) @stream_get_contents($stream);
             return feof($stream) ? [(int) $status[1], $text] : throw self::broken($stream, $address);
         }
-        for ($text = ''; $size = intval(self::line($stream, $address), 16); self::line($stream, $address)) {
+
+        $text = '';
+        while ($size = intval(self::line($stream, $address), 16)) {
             $text .= self::read($stream, $address, $size);
+            self::line($stream, $address); // the line break after the chunk
         }
         return [(int) $status[1], $text];
     }

@@ -52,7 +52,9 @@ final class HttpAddress
         $pattern = '~^(?:(https?)://)?([\w.-]*|\[[\w:.%]+\])(?::(\d{1,5}))?(/[\w.%\~/-]*)?$~D';
         $valid = preg_match($pattern, $address, $parts, PREG_UNMATCHED_AS_NULL);
         [, $scheme, $name, $port, $path] = $parts + [null, null, null, null, null];
-        if (!$valid || ($scheme === null ? $port === null || $path !== null : $name === '') || $port > 65535) {
+        $isHostAndPort = $scheme === null && $port !== null && $path === null;
+        $isUrl = $scheme !== null && $name !== '';
+        if (!$valid || !($isHostAndPort || $isUrl) || $port > 65535) {
             throw new InvalidArgumentException(
                 "invalid address of qserver's HTTP port: expected host:port, or a URL without credentials, "
                 . 'such as https://10.0.0.5:1978 or https://example.com/qserver',

@@ -73,8 +73,11 @@ final class LeaseKeeper
             }
 
             $this->extendLeases();
-            if (Clock::now() >= $this->nextPing && ($error = $this->ping())) {
-                $this->reportDisconnection($error);
+            if (Clock::now() >= $this->nextPing) {
+                $error = $this->ping();
+                if ($error !== null) {
+                    $this->reportDisconnection($error);
+                }
             }
 
             usleep(self::BATCH_MICROSECONDS); // so that short jobs do not each wake this process
@@ -121,7 +124,8 @@ final class LeaseKeeper
                 continue;
             }
 
-            [$event, $receipt, $time] = $fields = explode(' ', $line);
+            $fields = explode(' ', $line);
+            [$event, $receipt, $time] = $fields;
             unset($this->timeouts[$receipt], $this->unblocked[$receipt]);
             if ($event === 'hold') {
                 [, , , $queue, $id, $attempt] = $fields;
@@ -134,7 +138,8 @@ final class LeaseKeeper
             }
         }
 
-        [$wasStopped, $this->workerStopped] = [$this->workerStopped, $state === 'stopped' && $this->jobs !== []];
+        $wasStopped = $this->workerStopped;
+        $this->workerStopped = $state === 'stopped' && $this->jobs !== [];
         if ($this->workerStopped && !$wasStopped) {
             error_log("worker process $this->worker is stopped, so its leases are not extended");
         }
@@ -143,7 +148,8 @@ final class LeaseKeeper
 
     private function connect(string $queue): void
     {
-        [$this->queue, $this->nextPing] = [$queue, INF];
+        $this->queue = $queue;
+        $this->nextPing = INF;
         $error = $this->ping();
         $this->tell($error === null ? self::CONNECTED : implode(' ', [
             $error::class,

@@ -80,7 +80,9 @@ final class Rounds
         $indexes = array_keys($this->hosts);
         $indexes = [...array_slice($indexes, $first), ...array_slice($indexes, 0, $first)];
 
-        for ($addresses = $slow = []; $addresses || $indexes || $slow;) {
+        $addresses = []; // those of the current host that are still untried
+        $slow = []; // those whose hurried attempt has timed out, with their errors
+        while ($addresses || $indexes || $slow) {
             if ($this->errors !== [] && Clock::now() >= $deadline) {
                 return;
             }
@@ -96,7 +98,8 @@ final class Rounds
                 continue;
             }
 
-            $hurried = $addresses && (count($addresses) > 1 || $indexes || $slow) && $limit > Socket::SHORT_TIMEOUT;
+            $hasAlternative = count($addresses) > 1 || $indexes || $slow;
+            $hurried = $addresses && $hasAlternative && $limit > Socket::SHORT_TIMEOUT;
             $address = array_shift($addresses) ?? array_shift($slow)[0];
             try {
                 yield $address => $open($address, $hurried ? Socket::SHORT_TIMEOUT : $limit);

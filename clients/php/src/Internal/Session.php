@@ -94,8 +94,11 @@ final class Session
         // with a command that is sent only once, unless resume() has just checked it.
         $connection = ($repeatable ? $connection : null) ?? $this->resume($slot);
         $sent = $connection !== null;
-        if ($sent && $this->attempt($connection, $commands, $replies, $wait, $repeatable) === null) {
-            return;
+        if ($connection !== null) {
+            $error = $this->attempt($connection, $commands, $replies, $wait, $repeatable);
+            if ($error === null) {
+                return;
+            }
         }
 
         $rounds = new Rounds($this->url, $this->url->hosts, $deadline, $this->last);
@@ -111,7 +114,8 @@ final class Session
             $rounds->fail($address, $error);
         }
 
-        [$error, $code] = [$rounds->error(), $rounds->certificatesRefused() ? Socket::BAD_CERTIFICATE : 0];
+        $error = $rounds->error();
+        $code = $rounds->certificatesRefused() ? Socket::BAD_CERTIFICATE : 0;
         throw $sent
             ? new OutcomeUnknownException("{$error->getMessage()}; the outcome is unknown", $code, $error)
             : new NotSentException("{$error->getMessage()}; nothing was sent", $code, $error);
@@ -163,7 +167,8 @@ final class Session
             $connection = new Connection($this->url, $address, $stream, $limit, $slot);
             return $this->prepare($connection) === null ? $connection : null;
         } catch (ConnectionException) {
-            [$this->last, $address->failed] = [$address, true];
+            $this->last = $address;
+            $address->failed = true;
             return null;
         }
     }

@@ -17,8 +17,8 @@ final class Socket
     /** Seconds for each step of connecting, while another server could be tried. */
     public const SHORT_TIMEOUT = 0.2;
 
-    private const CERTIFICATE_ERRORS
-        = '/loading cafile|certificate verify|Peer certificate|alert (\w* ?certificate|unknown ca)|Unable to set (local|priv)/';
+    private const CERTIFICATE_ERRORS = '/loading cafile|certificate verify|Peer certificate'
+        . '|alert (\w* ?certificate|unknown ca)|Unable to set (local|priv)/';
 
     /**
      * @param ?array<string, ?string> $tls PHP's SSL context options, or null for no TLS

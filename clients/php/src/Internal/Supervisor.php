@@ -78,7 +78,8 @@ final class Supervisor
                 continue;
             }
             if (pcntl_wifstopped($status)) {
-                ($this->log)("worker process $pid was stopped by signal " . pcntl_wstopsig($status) . ', continuing it');
+                $signal = pcntl_wstopsig($status);
+                ($this->log)("worker process $pid was stopped by signal $signal, continuing it");
                 Process::signal($pid, SIGCONT);
                 continue;
             }
@@ -116,7 +117,8 @@ final class Supervisor
 
         $stop = false;
         $stopping = function () use ($channel, &$stop): bool {
-            return $stop = $stop || ($this->signaled)() || !$this->mayContinue($channel);
+            $stop = $stop || ($this->signaled)() || !$this->mayContinue($channel);
+            return $stop;
         };
 
         try {

@@ -48,7 +48,8 @@ final class Connector implements ConnectorInterface
             ? $config[$name] ?? null
             : throw new InvalidArgumentException("The qserver connection's option [$name] must be $expected.");
 
-        $client = new Client($config['url'] ?? null, $option('persistent', false, FILTER_VALIDATE_BOOL, 'true or false'));
+        $persistent = $option('persistent', false, FILTER_VALIDATE_BOOL, 'true or false');
+        $client = new Client($config['url'] ?? null, $persistent);
         return new QserverQueue(
             $client,
             $this->worker,

@@ -133,9 +133,11 @@ trait InspectsJobs
     private function jobsIn(array $queues, string $state): LazyCollection
     {
         $inspected = 'Illuminate\Queue\Jobs\InspectedJob';
-        class_exists($inspected) or throw new BadMethodCallException(
-            "This version of Laravel cannot list jobs. Upgrade it, or use qserver's dashboard or HTTP API.",
-        );
+        if (!class_exists($inspected)) {
+            throw new BadMethodCallException(
+                "This version of Laravel cannot list jobs. Upgrade it, or use qserver's dashboard or HTTP API.",
+            );
+        }
 
         return LazyCollection::make(function () use ($queues, $state, $inspected): iterable {
             foreach ($queues as $queue) {

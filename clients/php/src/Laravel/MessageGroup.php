@@ -48,9 +48,12 @@ final class MessageGroup
 
         $limit = null;
         if (self::declaresLimit($source)) { // so messageGroup is meant for the queue, even if it is not public
-            [$source, $arguments] = is_string($source)
-                ? [(new ReflectionClass($source))->newInstanceWithoutConstructor(), array_values($job->data)]
-                : [$source, []];
+            $arguments = [];
+            if (is_string($source)) { // a listener's class
+                $source = (new ReflectionClass($source))->newInstanceWithoutConstructor();
+                $arguments = array_values($job->data);
+            }
+
             if ($group === '' && $job instanceof SendQueuedNotifications && method_exists($source, self::GROUPS)) {
                 $group = self::groupOf($source, [$job->notifiables->first(), $job->channels[0] ?? ''], self::GROUPS);
                 if ($group === '') {

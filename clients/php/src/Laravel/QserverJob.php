@@ -87,7 +87,8 @@ final class QserverJob extends Job implements JobContract
     public function fire(): void
     {
         if ($this->shouldFailOnTimeout() && $this->wasKilledByTimeout()) {
-            $this->fail($error = TimeoutExceededException::forJob($this));
+            $error = TimeoutExceededException::forJob($this);
+            $this->fail($error);
             throw $error; // as the worker does for a job that has no attempts left
         }
 

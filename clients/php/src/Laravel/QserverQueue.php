@@ -90,7 +90,9 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         try {
             $id = $client->enqueue($queue, $payload, $seconds, ...$group);
         } catch (RefusedException $error) {
-            $this->mayOmitGroups($error, [$group['groupLimit'] ?? null]) or throw $error;
+            if (!$this->mayOmitGroups($error, [$group['groupLimit'] ?? null])) {
+                throw $error;
+            }
             $id = $client->enqueue($queue, $payload, $seconds);
         }
         $this->horizon()?->enqueued($queue, $payload);
@@ -175,7 +177,9 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         try {
             $mayStart = $this->worker->mayStart($this->nameOf($delivery, $round ?? [$queue]));
         } finally { // also if the cache throws, or the job would stay reserved
-            $mayStart or $consumer->requeue($delivery);
+            if (!$mayStart) {
+                $consumer->requeue($delivery);
+            }
         }
         return $mayStart && $consumer->confirmLease($delivery) ? $delivery : null;
     }
@@ -198,7 +202,8 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         }
         $stopping = $this->worker->isStopping(...);
         $watchdog = new Watchdog(alarm: true);
-        $consumer = new Consumer($this->client, $this->lease, $this->worker->name(), $this->log(...), $stopping, $watchdog);
+        $workerName = $this->worker->name();
+        $consumer = new Consumer($this->client, $this->lease, $workerName, $this->log(...), $stopping, $watchdog);
         $this->container->instance('qserver.consumer.' . spl_object_id($consumer), new ConsumerCloser($consumer));
         return $consumer;
     }
@@ -280,7 +285,9 @@ final class QserverQueue extends Queue implements QueueContract, ClearableQueue
         } catch (BulkException $error) {
             $ids = $error->stored;
             $rest = array_diff_key($messages, $ids);
-            $this->mayOmitGroups($error, array_column($rest, 'groupLimit')) or throw $error;
+            if (!$this->mayOmitGroups($error, array_column($rest, 'groupLimit'))) {
+                throw $error;
+            }
         }
 
         $positions = array_keys($rest);

@@ -21,10 +21,12 @@ use ReflectionProperty;
  */
 final class WorkerListener
 {
-    /** @var ?list<string> the queues popped in this round; null outside of a round */
-    private ?array $round = null;
-    /** @var ?list<string> */
-    private ?array $emptyRound = null;
+    /** A round has begun, and has not found a job. */
+    private bool $inRound = false;
+    /** @var list<string> the queues popped in this round */
+    private array $round = [];
+    /** @var list<string> the queues of the latest round that found no job, if they are known */
+    private array $emptyRound = [];
     /** How many rounds in a row have ended with neither a job nor a wait. */
     private int $spins = 0;
     /** This round has included a long poll or a sleep. */
@@ -58,11 +60,12 @@ final class WorkerListener
      */
     public function popping(string $queue): ?array
     {
-        if ($this->round === null) {
+        if (!$this->inRound) {
             return null;
         }
+
         if ($this->isRoundComplete()) { // a queue was resumed
-            $this->emptyRound = null;
+            $this->emptyRound = [];
         }
         $this->round[] = $queue;
         return $this->isRoundComplete() ? array_values(array_unique($this->round)) : null;
@@ -70,7 +73,8 @@ final class WorkerListener
 
     public function beforeWait(): void
     {
-        [$this->waited, $this->spins] = [true, 0];
+        $this->waited = true;
+        $this->spins = 0;
         $this->lastRestart ??= [$this->restartTime()];
     }
 
@@ -83,17 +87,25 @@ final class WorkerListener
         if (!$this->waited) {
             return true;
         }
+
+        if ($this->worker()?->paused) {
+            return false;
+        }
+        if ($this->app instanceof Application && $this->app->isDownForMaintenance()) {
+            return false;
+        }
+        if ($this->lastRestart !== [$this->restartTime()]) {
+            return false;
+        }
+
         $manager = $this->app->make('queue');
-        return !$this->worker()?->paused
-            && !($this->app instanceof Application && $this->app->isDownForMaintenance())
-            && $this->lastRestart === [$this->restartTime()]
-            && !(self::polls('pausable') && method_exists($manager, 'isPaused')
-                && $manager->isPaused($this->connection, $queue));
+        $pausable = self::polls('pausable') && method_exists($manager, 'isPaused');
+        return !$pausable || !$manager->isPaused($this->connection, $queue);
     }
 
     public function isPopping(): bool
     {
-        return $this->round !== null;
+        return $this->inRound;
     }
 
     public function isStopping(): bool
@@ -111,8 +123,9 @@ final class WorkerListener
 
     private function isRoundComplete(): bool
     {
-        return $this->emptyRound !== null && count($this->round ?? []) === count($this->emptyRound)
-            && array_count_values($this->round ?? []) == array_count_values($this->emptyRound);
+        return $this->emptyRound !== []
+            && count($this->round) === count($this->emptyRound)
+            && array_count_values($this->round) == array_count_values($this->emptyRound);
     }
 
     private function restartTime(): mixed
@@ -140,15 +153,33 @@ final class WorkerListener
             }
         }
 
-        [$this->connection, $this->waited] = [(string) $event->connectionName, false];
-        $this->spins = $this->round === null ? 0 : $this->spins + 1;
-        // Without a long poll, a worker with --sleep=0 would spin: all queues are paused, or each round has other ones.
-        if (($this->round === [] || $this->spins > 2) && $this->usesQserver()) {
-            $this->beforeWait();
-            usleep($this->round === [] ? 1_000_000 : 100_000);
+        $this->connection = (string) $event->connectionName;
+        $this->waited = false;
+        if ($this->inRound) {
+            $this->endEmptyRound();
+        } else {
+            $this->spins = 0;
         }
 
-        [$this->emptyRound, $this->round] = [$this->round ?: $this->emptyRound, []];
+        $this->inRound = true;
+        $this->round = [];
+    }
+
+    private function endEmptyRound(): void
+    {
+        $allPaused = $this->round === [];
+        $this->spins++;
+
+        // Without a long poll, a worker with --sleep=0 would spin: all queues are paused, or each round has other ones.
+        $wouldSpin = $allPaused || $this->spins > 2;
+        if ($wouldSpin && $this->usesQserver()) {
+            $this->beforeWait();
+            usleep($allPaused ? 1_000_000 : 100_000);
+        }
+
+        if (!$allPaused) {
+            $this->emptyRound = $this->round;
+        }
     }
 
     /** A failover connection pops from the first of its connections. */
@@ -161,13 +192,15 @@ final class WorkerListener
 
     private function onStopping(): void
     {
-        [$this->lastRestart, $this->waited] = [null, false];
+        $this->lastRestart = null;
+        $this->waited = false;
     }
 
     private function onPopped(Events\JobPopped $event): void
     {
         if ($event->job !== null) {
-            [$this->round, $this->waited] = [null, false];
+            $this->inRound = false;
+            $this->waited = false;
         }
         if ($event->job instanceof QserverJob) {
             $event->job->notePopByWorker();

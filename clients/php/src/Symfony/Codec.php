@@ -28,7 +28,8 @@ final class Codec
         $envelope = self::withoutPendingHandlers($envelope);
         /** @var array{body: string, headers?: array<string, string>} $encoded */
         $encoded = $this->serializer->encode($envelope->withoutAll(DeliveryStamp::class));
-        [$body, $headers] = [$encoded['body'], $encoded['headers'] ?? []];
+        $body = $encoded['body'];
+        $headers = $encoded['headers'] ?? [];
         if ($headers === [] && !str_starts_with($body, self::PREFIX)) {
             return $body;
         }

@@ -115,7 +115,8 @@ final class FailureQueue
                     : "Message $id was not retried: check that $this->second is neither paused nor at a limit.");
             }
 
-            if ($message->state === 'reserved' || [$message->queue, $message->state] === [$this->second, 'ready']) {
+            $wasMoved = $message->queue === $this->second && $message->state === 'ready';
+            if ($wasMoved || $message->state === 'reserved') {
                 Clock::backOff($round, self::CLAIM_PAUSE);
             } else {
                 $this->redrive($message->queue, $this->second, ['state' => $message->state, 'ids' => [$id]]);

@@ -39,8 +39,10 @@ final class ListingReceiver implements ListableReceiverInterface, MessageCountAw
     /** @return Generator<int, Envelope> no more than were waiting at the start, so that it ends while others arrive */
     public function all(?int $limit = null): Generator
     {
-        [$read, $total] = [0, min($limit ?? PHP_INT_MAX, $this->queue->count())];
-        [$this->listing, $this->missed] = [true, 0];
+        $read = 0;
+        $total = min($limit ?? PHP_INT_MAX, $this->queue->count());
+        $this->listing = true;
+        $this->missed = 0;
 
         try {
             foreach ($this->queue->messages() as $message) {
@@ -54,7 +56,8 @@ final class ListingReceiver implements ListableReceiverInterface, MessageCountAw
             }
             $this->removeRejected();
         } finally {
-            [$this->listing, $this->rejected] = [false, []];
+            $this->listing = false;
+            $this->rejected = [];
         }
 
         if ($this->missed > 0) {

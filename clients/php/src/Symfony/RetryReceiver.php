@@ -56,7 +56,12 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
             $this->firstCopy ??= $this->offered?->copyId;
         }
 
-        for ($attempt = 1; !$envelope = $this->next($onlyRepeats); Clock::backOff($attempt++)) {
+        for ($attempt = 1;; $attempt++) {
+            $envelope = $this->next($onlyRepeats);
+            if ($envelope !== null) {
+                return [$this->offer($envelope)];
+            }
+
             $left = $onlyRepeats ? 0 : $this->getMessageCount();
             if ($left === 0) {
                 return $this->buried === [] ? [] : throw $this->undecodable();
@@ -67,9 +72,8 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
                     . 'check that it is neither paused nor at a limit.',
                 );
             }
+            Clock::backOff($attempt);
         }
-
-        return [$this->offer($envelope)];
     }
 
     public function find(mixed $id): ?Envelope
@@ -120,11 +124,15 @@ final class RetryReceiver implements ListableReceiverInterface, MessageCountAwar
      */
     private function next(?bool &$onlyRepeats, bool $takeSkipped = false): ?Envelope
     {
-        [$seen, $streak, $onlyRepeats, $sawSkipped] = [[], 0, false, false];
+        $seen = [];
+        $streak = 0;
+        $onlyRepeats = false;
+        $sawSkipped = false;
         while (!$onlyRepeats && $job = $this->queue->reserve(0, secondFirst: true)) {
             $envelope = $this->transport->receive($job);
             if ($envelope === null) {
-                [$this->buried[], $seen] = [$job->id, []];
+                $this->buried[] = $job->id;
+                $seen = [];
             } elseif (!$this->isRepeat($job, $envelope) && ($takeSkipped || !$this->wasSkipped($job, $envelope))) {
                 return $envelope;
             } else {

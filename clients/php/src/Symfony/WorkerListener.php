@@ -117,7 +117,8 @@ final class WorkerListener implements EventSubscriberInterface
     public function close(DeliveryStamp $delivery): bool
     {
         unset($this->deliveries[spl_object_id($delivery->job)]);
-        [$open, $delivery->settled] = [!$delivery->settled, true];
+        $open = !$delivery->settled;
+        $delivery->settled = true;
         return $open;
     }
 
@@ -246,7 +247,8 @@ final class WorkerListener implements EventSubscriberInterface
                 }
                 $this->onStopped();
                 throw new TransportException(
-                    "Message $job->id lost its lease in a pending batch, so the batch was released: restart the worker.",
+                    "Message $job->id lost its lease in a pending batch, so the batch was released: "
+                    . 'restart the worker.',
                 );
             }
         }
@@ -254,7 +256,8 @@ final class WorkerListener implements EventSubscriberInterface
 
     public function onStopped(): void
     {
-        [$this->worker, $this->deliveries] = [null, []];
+        $this->worker = null;
+        $this->deliveries = [];
     }
 
     private function failAbandoned(): void
