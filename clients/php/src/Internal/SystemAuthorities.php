@@ -54,38 +54,29 @@ final class SystemAuthorities
             return false;
         }
 
-        $bundled = $missing = self::certificates($text);
+        // Certificates are compared as text, because parsing them is what takes the time.
+        preg_match_all('/-----BEGIN [^-]*+-----[^-]*+(?:-----END [^-]*+-----)?/', $text, $blocks);
+        $bundled = array_flip($blocks[0]);
+        $found = [];
         foreach (self::readBySubject($directory) as $certificates) {
-            $extra = array_diff_key($certificates, $bundled);
-            if ($extra !== [] && $extra !== $certificates) {
+            $shared = array_intersect_key($certificates, $bundled);
+            if ($shared !== [] && $shared !== $certificates) {
                 return false;
             }
-            foreach (array_keys($certificates) as $certificate) {
-                unset($missing[$certificate]);
-            }
+            $found += $shared;
         }
-        return $missing === [];
+        return $bundled !== [] && count($found) === count($bundled);
     }
 
-    /** @return array<array<string, true>> the certificates, by the hash of their subject */
+    /** @return array<array<string, true>> sets of certificates, by the hash of their subject */
     private static function readBySubject(string $directory): array
     {
         $subjects = [];
         foreach (preg_grep('/^[0-9a-f]{8}\.\d+$/', scandir($directory, SCANDIR_SORT_NONE) ?: []) as $name) {
-            $hash = substr($name, 0, 8);
-            $subjects[$hash] ??= [];
-            $subjects[$hash] += self::certificates((string) file_get_contents("$directory/$name"));
+            $text = (string) file_get_contents("$directory/$name");
+            $certificate = rtrim((string) strstr($text, '-----'));
+            $subjects[substr($name, 0, 8)][$certificate] = true;
         }
         return $subjects;
-    }
-
-    /** @return array<string, true> the set of PEM blocks. They are compared as text, because parsing is what is slow */
-    private static function certificates(string $pem): array
-    {
-        $blocks = [];
-        foreach (array_slice(explode('-----BEGIN ', $pem), 1) as $block) {
-            $blocks[strstr($block, '-----END ', before_needle: true)] = true;
-        }
-        return $blocks;
     }
 }
