@@ -108,6 +108,19 @@ class CommandTest < Minitest::Test
     await_output("qserver-worker: a worker process cannot start: RuntimeError: no database")
   end
 
+  def test_replacement_whose_erb_raises_is_tried_again
+    File.write("#{@dir}/config/queue.yml", <<~YAML)
+      <% File.write("boots", ".", mode: "a") %>
+      <% raise "no database" if File.size("boots") == 2 %>
+      workers: [{ queues: #{queue}, threads: 1 }]
+    YAML
+    enqueue("")
+    enqueue("Process.kill('TERM', Process.ppid)")
+    start("--max-jobs", "1")
+    assert_equal [0, {}], [exit_status, counts]
+    await_output("its ERB failed: RuntimeError: no database; starting another process")
+  end
+
   # It also covers a Supervisor that is given workers.
   def test_process_without_a_lease_extender_is_replaced
     enqueue("")

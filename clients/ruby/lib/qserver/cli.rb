@@ -135,7 +135,7 @@ module Qserver
           process.prepared if !config || options[:skip_recurring]
           worker
         rescue ArgumentError, Error => e
-          process.failed(e.message)
+          process.failed(e.message) unless e.is_a?(ERBError) # the supervisor retries that like any other failed boot
           raise
         end
       end

@@ -3,6 +3,7 @@
 require "active_support/core_ext/hash/keys"
 require "erb"
 require "yaml"
+require_relative "errors"
 
 module Qserver
   # A YAML file of a Rails application, with ERB and aliases. Its errors and warnings start with the file's name.
@@ -63,7 +64,7 @@ module Qserver
     def render(text)
       ERB.new(text, trim_mode: "-").tap { |erb| erb.filename = @path.to_s }.result
     rescue StandardError, ScriptError => e
-      invalid("its ERB failed: #{e.class}: #{e.message}")
+      raise ERBError, "#{self}: its ERB failed: #{e.class}: #{e.message}"
     end
   end
 end

@@ -43,4 +43,8 @@ module Qserver
 
   # The recorded reason of a job that exceeded the worker's timeout.
   class TimeoutError < StandardError; end
+
+  # The ERB of a configuration file has raised. Unlike a wrong setting, that may be temporary: ERB can query a database.
+  class ERBError < ArgumentError; end
+  private_constant :ERBError
 end
