@@ -26,6 +26,7 @@ module Qserver
       adapter = ActiveJob::Base.queue_adapter
       configured = adapter.is_a?(Adapter)
       super(queues, url: (configured && !url ? adapter : Adapter.new).client.url, **options) { |job| execute(job) }
+
       log("the default queue adapter is #{adapter.class}, so retries and new jobs may not reach qserver") unless configured
       check_database_pools
       @checked = Concurrent::Set.new
@@ -34,9 +35,11 @@ module Qserver
     def run(**)
       Adapter.worker = self
       ActiveJob::Base.include(SkipDetection)
+
       # Without this, the gem job-iteration would not interrupt its jobs when the worker stops.
       ::JobIteration::InterruptionAdapters.register(:qserver, -> { stopping? }) if defined?(::JobIteration::InterruptionAdapters)
       subscription = ActiveSupport::Notifications.subscribe(EVENTS) { |event, _start, _finish, _id, payload| observe(event, payload) }
+
       ActiveSupport.run_load_hooks(:qserver_worker, self)
       super
     rescue StandardError, ScriptError => e
@@ -63,9 +66,11 @@ module Qserver
 
       data.update("executions" => 0, "exception_executions" => {}) if redriven?(job)
       data.update(RefusedRetry.counts(job))
+
       execution = Execution.new(data["job_id"], job.queue, data[JobGrouping::FIELD], job.group_limit == "ordered")
       execution.trigger = data["job_class"] == TRIGGER
       Thread.current.thread_variable_set(:qserver_execution, execution)
+
       result = ActiveJob::Base.execute(data)
       raise execution.refusal if execution.refusal
     rescue Exception # rubocop:disable Lint/RescueException -- retry_on accepts any exception class
@@ -74,12 +79,13 @@ module Qserver
       interpret(result)
     end
 
-    # Every exception that a worker records uses an attempt, so a first attempt with one means that an operator has reset them.
-    # The server's own errors, such as an expired lease, may use none, but do not start with a class.
+    # Every exception that a worker records uses an attempt, so a first attempt with one means that an operator has
+    # reset them. The server's own errors, such as an expired lease, may use none, but do not start with a class.
     def redriven?(job) = job.attempt == 1 && /\A[[:upper:]]\S*: /.match?(job.previous_error)
 
-    # ActiveJob returns the exception that retry_on, discard_on or rescue_from has handled, and otherwise the value of perform.
-    # An enumerator that is not lazy is an ordinary value there: each_slice with a block, for example, returns one.
+    # ActiveJob returns the exception that retry_on, discard_on or rescue_from has handled, and otherwise the value of
+    # perform. An enumerator that is not lazy is an ordinary value there: each_slice with a block, for example, returns
+    # one.
     def interpret(result)
       raise HandledError, cause: result if Exception === result && result.backtrace
 
@@ -124,6 +130,7 @@ module Qserver
       reason = refused.header
       reason += "\n#{describe(refused.job_error)}" if refused.job_error
       log("#{label(job)} failed on attempt #{job.attempt}: #{reason}")
+
       settle(job) { out_of_retries?(job) ? client.bury(job, reason) : client.fail(job, reason, backoff: refused.backoff(@backoff)) }
     end
 

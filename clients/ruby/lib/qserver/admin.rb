@@ -8,7 +8,8 @@ require_relative "url"
 
 module Qserver
   # Calls the JSON API on the HTTP port of a URL's servers, with that URL's login. It never resends.
-  # It keeps to one server, and is for one thread. Copies of an unused instance each choose theirs, starting with the last that worked.
+  # It keeps to one server, and is for one thread. Copies of an unused instance each choose theirs, starting with the
+  # last that worked.
   class Admin
     PORT = 1978
     ADDRESS = %r{\A(?:(https?)://)?([\w.-]*|\[[\h:.]+\])(?::(\d{1,5}))?(/(?:[\w.~/-]|%\h\h)*)?\z}
@@ -50,8 +51,8 @@ module Qserver
       entries
     end
 
-    # Raises RefusedError if the HTTP port belongs to other servers than the URL. Those of one replication history share their data.
-    # An older server does not report it, and passes. If the comparison fails, it yields the error.
+    # Raises RefusedError if the HTTP port belongs to other servers than the URL. Those of one replication history share
+    # their data. An older server does not report it, and passes. If the comparison fails, it yields the error.
     def verify
       ours = history or return
       theirs = request("GET", "replication")["history"]
@@ -118,6 +119,7 @@ module Qserver
       rescue Error => e
         short_timeout && timeout?(e.cause) ? Servers::Slow.new : e
       end
+
       messages = errors.map { |server, error| (error.is_a?(Error) ? error : unreachable(server, error)).message }
       refused = errors.group_by { |server, _| server.host }.values.all? { |pairs| pairs.map(&:last).any?(RefusedError) }
       raise refused ? RefusedError : UnavailableError, messages.uniq.join("; ")
@@ -144,6 +146,7 @@ module Qserver
       options = { use_ssl: base.scheme == "https", ca_file: @ca, max_retries: 0, ipaddr: server.address.first,
                   **%i[open_timeout read_timeout write_timeout].to_h { |name| [name, timeout || @url[:timeout]] } }
       tls_name = base.hostname.delete_suffix(".") # see Connection#start_tls
+
       Net::HTTP.start(tls_name, base.port, nil, nil, nil, nil, options) do |http|
         http.send_request(method, base.path + path, body && JSON.generate(body), headers)
       end

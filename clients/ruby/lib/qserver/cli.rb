@@ -25,11 +25,13 @@ module Qserver
         options = {}
         file, *queues = parser.parse(argv, into: options)
         options.transform_keys! { |name| name.to_s.tr("-", "_").to_sym }
+
         named = queues.any? || options[:queue]
         usage_error("a handler and a queue are required") unless file && (named || File.basename(file, ".rb") == "environment")
         usage_error("expected either queues or --file, not both") if named && options[:file]
         usage_error("expected queues either as arguments or with -q, not both") if queues.any? && options[:queue]
         check_short_timeout(argv) if queues.empty?
+
         path = [file, "#{file}.rb"].find { |name| File.file?(name) } or usage_error("no such file: #{file}")
         ENV["QSERVER_URL"] = options[:url] if options[:url] # for the clients that jobs create
         launch(File.expand_path(path), queues, options, argv)
@@ -48,7 +50,8 @@ module Qserver
         abort "qserver-worker: #{e.message}"
       end
 
-      # Returns the options of the worker scripts: jobs on the main thread, with LEASE and BACKOFF. LEASE=0 selects the default.
+      # Returns the options of the worker scripts: jobs on the main thread, with LEASE and BACKOFF. LEASE=0 selects the
+      # default.
       def options_from_variables
         options = ENV.slice("LEASE", "BACKOFF").to_h { |name, value| [name.downcase.to_sym, Float(value)] }.merge(inline: true)
         options[:lease]&.zero? ? options.except(:lease) : options
@@ -77,7 +80,8 @@ module Qserver
         end
       end
 
-      # A command without queue arguments may be copied from Sidekiq's. Read as --timeout, its -t would fail every longer job.
+      # A command without queue arguments may be copied from Sidekiq's. Read as --timeout, its -t would fail every
+      # longer job.
       def check_short_timeout(argv)
         return unless argv.any? { |argument| argument.start_with?("-t") }
 
@@ -104,17 +108,21 @@ module Qserver
         end
       end
 
-      # Loads the application before the fork, so that the processes share its memory. If it starts threads, which a fork would
-      # lose, the command starts over without this step. Libraries mark the threads that they restart as fork_safe.
+      # Loads the application before the fork, so that the processes share its memory. If it starts threads, which a
+      # fork would lose, the command starts over without this step. Libraries mark the threads that they restart as
+      # fork_safe.
       def preload(path, argv)
-        return unless File.basename($PROGRAM_NAME) == "qserver-worker" # starting over would lose what another script has set up
+        # Starting over would lose what another script has set up.
+        return unless File.basename($PROGRAM_NAME) == "qserver-worker"
 
         command = [ENV.to_h.merge(NO_PRELOAD => "1"), RbConfig.ruby, "-I", File.dirname(__dir__),
                    File.expand_path("../../exe/qserver-worker", __dir__), *argv, { chdir: Dir.pwd, unsetenv_others: true }]
         before = Thread.list
         require path
+
         # The supervisor needs no database, and SQLite's connections do not survive a fork.
         ::ActiveRecord::Base.connection_handler.connection_pool_list(:all).each(&:disconnect!) if defined?(::ActiveRecord::Base)
+
         thread = (Thread.list - before).find { |candidate| !candidate.thread_variable_get(:fork_safe) } or return
         warn "qserver: each process loads the application itself, because a fork would lose #{thread}"
         $stdout.flush
@@ -130,8 +138,10 @@ module Qserver
           specs = expand(config&.workers || [options[:queue] ? weighted_queues(options[:queue]) : listed_queues(queues)], options)
           spec = specs.fetch(number) { raise ArgumentError, "the configuration has changed since the supervisor started" }
           worker = build_worker(path, spec, options)
+
           (config ? schedule(specs, process, &log) : mention_recurring) if first && !options[:skip_recurring]
           process.configure(specs.size, options[:shutdown_timeout] || config&.shutdown_timeout)
+
           process.prepared if !config || options[:skip_recurring]
           worker
         rescue ArgumentError, Error => e
@@ -147,7 +157,8 @@ module Qserver
         WorkerConfig.load(options[:file], threads: options[:concurrency], &log)
       end
 
-      # If the HTTP port is down, jobs must not wait for it. If this process exits meanwhile, its replacement takes over.
+      # If the HTTP port is down, jobs must not wait for it. If this process exits meanwhile, its replacement takes
+      # over.
       def schedule(specs, process, &log)
         require_relative "recurring"
         update = Recurring.prepare(queues: specs.flat_map { |spec| spec[:queues] }, &log)&.start
@@ -195,7 +206,8 @@ module Qserver
         queues = QueueSelection.new(spec[:queues], weights: spec[:weights])
         options = options.slice(*WORKER_OPTIONS).merge({ concurrency: spec[:threads] }.compact)
         main = TOPLEVEL_BINDING.receiver
-        rails = defined?(::Rails.application) && File.basename(file, ".rb") == "environment" # any of its files may define work
+        # Any of its files may define work.
+        rails = defined?(::Rails.application) && File.basename(file, ".rb") == "environment"
         return Worker.new(queues, **options, &main.method(:work)) if !rails && main.respond_to?(:work, true)
         raise ArgumentError, "#{file} neither defines work(job) nor loads ActiveJob" unless defined?(::ActiveJob)
 

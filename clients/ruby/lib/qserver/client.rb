@@ -16,7 +16,8 @@ module Qserver
   # A message as Client#find_job saw it. Its state is :ready, :delayed, :reserved or :dead.
   StoredJob = Struct.new(:id, :queue, :state, :body, :enqueued_at, :due_at, keyword_init: true)
 
-  # Enqueues and reserves messages. It connects lazily, and is safe across threads, fibers and fork. Durations are in seconds.
+  # Enqueues and reserves messages. It connects lazily, and is safe across threads, fibers and fork. Durations are in
+  # seconds.
   class Client
     BATCH_MESSAGES = 1000
     BATCH_BYTES = 1 << 20
@@ -28,8 +29,8 @@ module Qserver
     attr_reader :url
 
     # options override those of the URL. worker is [queue, name], which names the connections on the dashboard.
-    # process is a token that the clients of one worker process share, so that the server knows which jobs crash together.
-    # admin and admin_ca override QSERVER_ADMIN and QSERVER_ADMIN_CA.
+    # process is a token that the clients of one worker process share, so that the server knows which jobs crash
+    # together. admin and admin_ca override QSERVER_ADMIN and QSERVER_ADMIN_CA.
     def initialize(url = nil, worker: nil, process: nil, admin: nil, admin_ca: nil, **options)
       @get_flags = process ? "v c f P#{Protocol.option("process", process)}" : "v c f"
       @waiting_gets = Slots.new(WAITING_GETS)
@@ -40,25 +41,27 @@ module Qserver
       @pool = Pool.new(@url, worker && command("ms", worker.first, ["setname"], body: worker.last))
     end
 
-    # Returns the message ID, or nil if the message was already stored. Options: delay, priority, ttl, dedup, trace, group,
-    # group_limit, key, unique. A key replaces the waiting message that has it. With unique, the result is instead false, and
-    # nothing is stored, while any unfinished message has the key.
+    # Returns the message ID, or nil if the message was already stored. Options: delay, priority, ttl, dedup, trace,
+    # group, group_limit, key, unique. A key replaces the waiting message that has it. With unique, the result is
+    # instead false, and nothing is stored, while any unfinished message has the key.
     def enqueue(queue, body, **options)
       store([[queue, Protocol.enqueue(queue: url.stored_name(queue), body: body, **options)]], results = [])
       results.first.tap { |result| raise result if result.is_a?(Error) }
     end
 
-    # Pipelines hashes of queue, body and enqueue's options. Returns their IDs, or raises BulkError with each one's result.
-    # If any message is invalid, it raises ArgumentError and sends nothing.
+    # Pipelines hashes of queue, body and enqueue's options. Returns their IDs, or raises BulkError with each one's
+    # result. If any message is invalid, it raises ArgumentError and sends nothing.
     def enqueue_all(messages)
       commands = enqueue_commands(messages.to_a)
       results = []
       refused = {}
+
       begin
         store(commands, results, refused) while results.size < commands.size
       rescue Error => e
         results.fill(e, results.size...commands.size)
       end
+
       results.any?(Error) ? raise(BulkError, results) : results
     end
 
@@ -73,12 +76,14 @@ module Qserver
     def reserve(queues, wait: 0, lease: 30)
       left = seconds = Protocol.seconds("wait", wait)
       backoff = Backoff.new
+
       while left.positive?
         @waiting_gets.request(0) { |granted| return get(queues, left, lease) if granted }
         job = get(queues, 0, lease) and return job
         backoff.pause
         left = seconds - backoff.elapsed
       end
+
       get(queues, 0, lease)
     end
 
@@ -92,6 +97,7 @@ module Qserver
       queue, get = get_command(queues, 0, lease)
       commands = (skipped ? job_command("md", job, flags: "Pskipped") : job_command("md", job)) + get
       acked = nil
+
       @pool.with do |connection|
         break unless acked.nil?
 
@@ -123,7 +129,8 @@ module Qserver
     # Makes the job a dead letter.
     def bury(job, reason) = by_receipt("ms", job, "fail", "bury", body: Protocol.reason(reason))
 
-    # Releases the job without counting an attempt. With a delay it goes to the back of its queue; without, it keeps its position.
+    # Releases the job without counting an attempt. With a delay it goes to the back of its queue; without, it keeps its
+    # position.
     def requeue(job, delay: 0)
       option = Protocol.duration("requeue", delay)
       delay.positive? ? release(:back, "md", job, option) : by_receipt("md", job, option)
@@ -138,8 +145,9 @@ module Qserver
       %i[ready reserved delayed dead].to_h { |state| [state, fields[state.name].to_i] }
     end
 
-    # Returns the whole seconds for which the queue's oldest unfinished job has been due. The age of the next job would hide a backlog
-    # behind urgent ones. As in Solid Queue, it is 0 if no job is ready or all wait for a group's limit, and it grows during a pause.
+    # Returns the whole seconds for which the queue's oldest unfinished job has been due. The age of the next job would
+    # hide a backlog behind urgent ones. As in Solid Queue, it is 0 if no job is ready or all wait for a group's limit,
+    # and it grows during a pause.
     def latency(queue)
       fields = queue_fields(queue)
       return 0 if fields["ready"].to_i.zero?
@@ -148,7 +156,8 @@ module Qserver
       fields["age_ms"].to_i / 1000
     end
 
-    # Returns the StoredJob with this message ID, or nil. It uses the HTTP port. Without a queue, it asks each one within the prefix.
+    # Returns the StoredJob with this message ID, or nil. It uses the HTTP port. Without a queue, it asks each one
+    # within the prefix.
     def find_job(id, queue: nil) = lookup(id) { |job| job.find(queue) }
 
     # Like find_job, but removes the job if it is ready or delayed, and returns whether it did.
@@ -157,7 +166,8 @@ module Qserver
     # Removes all but dead letters, and returns their number. It is never resent, as that could remove newer messages.
     def purge(queue) = once("purge", queue, command("ma", queue, ["purge"], flags: "v"), "VA", "NF").last.to_i
 
-    # Removes the waiting message that has this key, and returns whether there was one. Like a purge, it is never resent.
+    # Removes the waiting message that has this key, and returns whether there was one. Like a purge, it is never
+    # resent.
     def cancel(queue, key)
       once("cancellation", queue, command("md", queue, [Protocol.name_option("key", key)]), "HD", "NF").first == "HD"
     end
@@ -237,8 +247,9 @@ module Qserver
       end
     end
 
-    # Sends the next batch of commands that have no result yet, and appends their results. refused has the error of each order that
-    # has found no space. The server remembers that only for one connection, and the next batch may use another.
+    # Sends the next batch of commands that have no result yet, and appends their results. refused has the error of each
+    # order that has found no space. The server remembers that only for one connection, and the next batch may use
+    # another.
     def store(commands, results, refused = {})
       @pool.with do |connection|
         skipped = refused.dup
@@ -246,6 +257,7 @@ module Qserver
         batch = commands[results.size, BATCH_MESSAGES].take_while do |_, command, order|
           data.bytesize < BATCH_BYTES && (skipped[order] || (data << command))
         end
+
         connection.write(data)
         batch.each do |queue, _, order|
           results << (skipped[order] || enqueue_result(connection.read.first, queue))
@@ -270,7 +282,8 @@ module Qserver
       end
     end
 
-    # Returns the first queue's name, and the commands that reserve a job and describe it. A worker repeats the same ones.
+    # Returns the first queue's name, and the commands that reserve a job and describe it. A worker repeats the same
+    # ones.
     def get_command(queues, wait, lease)
       arguments, result = @last_get
       return result if arguments == [queues, wait, lease]

@@ -3,9 +3,9 @@
 module Qserver
   # Sends jobs once all open database transactions have committed.
   #
-  # After a commit callback has raised, ActiveRecord skips the remaining after_commit blocks, which would lose their jobs. It still
-  # notifies every record, so the hook joins the transactions as a record. It joins last, because a job may depend on the other
-  # records' commit callbacks: Active Storage uploads its files there.
+  # After a commit callback has raised, ActiveRecord skips the remaining after_commit blocks, which would lose their
+  # jobs. It still notifies every record, so the hook joins the transactions as a record. It joins last, because a job
+  # may depend on the other records' commit callbacks: Active Storage uploads its files there.
   class CommitHook
     # Returns whether the job has to wait for a commit.
     def self.defers?(job)
@@ -14,17 +14,19 @@ module Qserver
       ![false, :never].include?(job.class.enqueue_after_transaction_commit) && ::ActiveRecord.all_open_transactions.any?
     end
 
-    # The block receives a hash that the hooks of one commit share. If it raises, the transaction raises after the other hooks.
-    # If any of the transactions rolls back, on_rollback is called instead, once.
+    # The block receives a hash that the hooks of one commit share. If it raises, the transaction raises after the other
+    # hooks. If any of the transactions rolls back, on_rollback is called instead, once.
     def initialize(on_rollback: nil, &block)
       @block = block
       @on_rollback = on_rollback
+
       transactions = ::ActiveRecord.all_open_transactions
       @open = transactions.size
       transactions.each do |transaction|
         transaction.before_commit { transaction.connection.add_transaction_record(self) }
         transaction.after_rollback { rolledback! }
       end
+
       ::ActiveRecord.after_all_transactions_commit { raise @error if @error }
       Thread.current[:qserver_commit] = nil # all hooks of a commit are created before the first one runs
     end

@@ -1,12 +1,13 @@
 # frozen_string_literal: true
 
 module Qserver
-  # Provides Solid Queue's limits_concurrency where that gem is absent. The adapter reads the same attributes from either.
+  # Provides Solid Queue's limits_concurrency where that gem is absent. The adapter reads the same attributes from
+  # either.
   module ConcurrencyControls
     # The class methods of a job.
     module Declaration
-      # key and group are strings, symbols, or procs that receive the job's arguments. The group defaults to the job's class.
-      # A duration is accepted but not needed, because a slot ends with its job's lease.
+      # key and group are strings, symbols, or procs that receive the job's arguments. The group defaults to the job's
+      # class. A duration is accepted but not needed, because a slot ends with its job's lease.
       def limits_concurrency(key:, to: 1, group: proc { self.class.name }, duration: nil, on_conflict: :block) # rubocop:disable Lint/UnusedMethodArgument
         raise ArgumentError, "on_conflict: expected :block or :discard" unless %i[block discard].include?(on_conflict)
         raise ArgumentError, "#{self}: expected to: 1 with on_conflict: :discard" if on_conflict == :discard && (to || 1) != 1
@@ -31,6 +32,7 @@ module Qserver
       group, key = [self.class.concurrency_group, self.class.concurrency_key].map do |part|
         part.is_a?(Proc) ? instance_exec(*arguments, &part) : part
       end
+
       key = [key.class.name, key.id] if defined?(::ActiveRecord::Base) && key.is_a?(::ActiveRecord::Base)
       [group, key].compact.join("/")
     end

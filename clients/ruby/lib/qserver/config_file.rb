@@ -11,7 +11,8 @@ module Qserver
     # The file's top level, with symbols as keys.
     attr_reader :content
 
-    # A relative path starts at the application's root. The block receives warnings. An optional file is empty if it is missing.
+    # A relative path starts at the application's root. The block receives warnings. An optional file is empty if it is
+    # missing.
     def initialize(path, optional: false, &log)
       @path = ::Rails.root.join(path)
       @log = log

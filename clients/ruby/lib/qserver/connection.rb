@@ -33,6 +33,7 @@ module Qserver
       address = Addrinfo.tcp(*server.address)
       @socket = Socket.new(address.afamily, :STREAM)
       @socket.setsockopt(:TCP, :NODELAY, true)
+
       await(:wait_writable) if @socket.connect_nonblock(address, exception: false) == :wait_writable
       errno = @socket.getsockopt(:SOCKET, :ERROR).int
       raise SystemCallError.new("connect(2) for #{address.inspect_sockaddr}", errno) unless errno.zero?
@@ -42,6 +43,7 @@ module Qserver
       name = host.first.delete_suffix(".") # a trailing dot is only for DNS: SNI forbids it, and certificates omit it
       @socket = OpenSSL::SSL::SSLSocket.new(@socket, context)
       @socket.hostname = name
+
       while (state = @socket.connect_nonblock(exception: false)).is_a?(Symbol)
         await(state)
       end
@@ -81,6 +83,7 @@ module Qserver
     # Sends the command stats, and returns the values by name.
     def stats(*arguments)
       write("#{["stats", *arguments].join(" ")}\r\n")
+
       values = {}
       until (line = read.first) == "END"
         word, name, value = line.split

@@ -5,8 +5,8 @@ require "rbconfig"
 require_relative "protocol"
 
 module Qserver
-  # Keeps a LeaseExtender process running, tells it which jobs the worker holds, and knows whether it can extend their leases.
-  # A thread would not do: a job in native code can hold the global VM lock for longer than its lease.
+  # Keeps a LeaseExtender process running, tells it which jobs the worker holds, and knows whether it can extend their
+  # leases. A thread would not do: a job in native code can hold the global VM lock for longer than its lease.
   class Heartbeat
     # lifeline is the Supervisor's, if there is one. The block receives each error, and whether it is beyond repair.
     def initialize(url, queue, lease, backoff, lifeline, &on_error)
@@ -18,6 +18,7 @@ module Qserver
       @leases = {} # the last line of each slot
       @ready = false
       @deaths = 0 # since the last report
+
       start
       @watcher = Thread.new { watch }
     end
@@ -28,7 +29,8 @@ module Qserver
     # Has the job's lease extended instead of the slot's previous one. The job may be nil.
     def hold(slot, job)
       line = job ? "#{slot} #{job.receipt} #{job.queue}\n" : "#{slot}\n"
-      # IO#write would pass the global VM lock to another thread, which costs more than the write. A line this short is never split.
+      # IO#write would pass the global VM lock to another thread, which costs more than the write. A line this short is
+      # never split.
       sleep 0.005 while @mutex.synchronize { @pipe.write_nonblock(@leases[slot] = line, exception: false) } == :wait_writable
     rescue Errno::EPIPE
       nil # the next process gets all leases
@@ -68,7 +70,8 @@ module Qserver
       end
     end
 
-    # Only its parent could see that the process is stopped, but this signal does not affect one that runs. Returns whether it exists.
+    # Only its parent could see that the process is stopped, but this signal does not affect one that runs. Returns
+    # whether it exists.
     def resume
       !@pid.nil? && Process.kill("CONT", @pid).positive?
     rescue Errno::ESRCH, Errno::EPERM
@@ -79,10 +82,12 @@ module Qserver
       @reports&.close
       @reports, output = IO.pipe(binmode: true)
       input, pipe = IO.pipe(binmode: true)
+
       @mutex.synchronize do
         @pipe&.close
         (@pipe = pipe).write(Marshal.dump([*@settings, @leases])) # arguments would expose the password
       end
+
       command = [RbConfig.ruby, "-r", File.join(__dir__, "lease_extender"), "-e", "Qserver::LeaseExtender.main"]
       redirections = { in: input, out: File::NULL, 4 => output }.merge(@descriptors)
       await(Process.spawn({ "RUBYOPT" => nil, "BUNDLER_SETUP" => nil }, *command, redirections))

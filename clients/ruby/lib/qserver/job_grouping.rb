@@ -32,8 +32,9 @@ module Qserver
                              "cannot keep a group ordered"
       end
 
-      # Returns whether a job that the server has refused may be enqueued without its group and key. Older releases coalesce no runs
-      # and ignore the limits of the Solid Queue gem, and an application may be upgraded before its servers.
+      # Returns whether a job that the server has refused may be enqueued without its group and key. Older releases
+      # coalesce no runs and ignore the limits of the Solid Queue gem, and an application may be upgraded before its
+      # servers.
       def omit?(job, result)
         return false unless result.is_a?(RefusedError) && Protocol.lacks_option?(result.message, or_format: true)
         return true if RunCoalescing.name_of(job) && !grouped?(job)
@@ -58,7 +59,8 @@ module Qserver
 
       def solid_queue? = !!defined?(::SolidQueue::Engine)
 
-      # Without Solid Queue, a class may have a concurrency_key for its own purposes. This runs for every job, and try is slow.
+      # Without Solid Queue, a class may have a concurrency_key for its own purposes. This runs for every job, and try
+      # is slow.
       def limited?(job)
         type = job.class
         return false unless type.respond_to?(:concurrency_key)
@@ -66,8 +68,8 @@ module Qserver
         !!(((type.respond_to?(:concurrency_on_conflict) && type.concurrency_on_conflict) || solid_queue?) && type.concurrency_key)
       end
 
-      # A job from ActiveJob::Base.deserialize has no arguments until it runs. If they are gone, it needs no group to fail.
-      # The cause can also be temporary, so it is logged.
+      # A job from ActiveJob::Base.deserialize has no arguments until it runs. If they are gone, it needs no group to
+      # fail. The cause can also be temporary, so it is logged.
       def load_arguments(job)
         job.send(:deserialize_arguments_if_needed)
         true
@@ -93,7 +95,8 @@ module Qserver
         warn_once(job, "unlike in Solid Queue, limits_concurrency applies in each queue separately") if first != job.queue_name
       end
 
-      # The failing job still holds its key, so a unique retry would be dropped. In another queue, the key may be another job's.
+      # The failing job still holds its key, so a unique retry would be dropped. In another queue, the key may be
+      # another job's.
       def of_retry(job, running)
         warn_once(job, "a retry is a new message, so it loses its place in an ordered group") if running.ordered
         running.grouping.transform_keys(&:to_sym).slice(:group, :group_limit, *(:key if job.queue_name == running.queue))
@@ -109,6 +112,7 @@ module Qserver
           warn_once(job, "on_conflict: :discard requires to: 1, so jobs over the limit wait instead")
           return options
         end
+
         warn_once(job, "unlike in Solid Queue, a job with wait: is never discarded") if delayed
         delayed || job.executions.positive? ? options : { **options, key: name, unique: true }
       end

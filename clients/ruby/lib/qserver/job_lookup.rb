@@ -27,9 +27,11 @@ module Qserver
                     enqueued_at: enqueued, due_at: due)
     end
 
-    # The server deletes the message only if it is still in the given state, so one that has just come due takes a second attempt.
+    # The server deletes the message only if it is still in the given state, so one that has just come due takes a
+    # second attempt.
     def cancel(queue)
       name, message = locate(queue)
+
       backoff = Backoff.new
       while message && %w[ready delayed].include?(message["state"])
         return true if delete(name, message["state"], backoff)
@@ -42,7 +44,8 @@ module Qserver
 
     private
 
-    # Returns the queue's name on the server and the message, or nil. A queue that the user cannot see might have the message.
+    # Returns the queue's name on the server and the message, or nil. A queue that the user cannot see might have the
+    # message.
     def locate(queue)
       refusal = nil
       (queue ? [@url.stored_name(queue).sub(/\A\{(.+)\}\z/, '\1')] : occupied_queues).each do |name|

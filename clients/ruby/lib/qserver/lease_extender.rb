@@ -3,8 +3,9 @@
 require_relative "client"
 
 module Qserver
-  # The process that extends a worker's leases. It reads them from the worker's Heartbeat, reports its state there, and ends with the
-  # worker. Under a Supervisor, it also enforces the end of the worker, which may be stuck in native code, and then releases its jobs.
+  # The process that extends a worker's leases. It reads them from the worker's Heartbeat, reports its state there, and
+  # ends with the worker. Under a Supervisor, it also enforces the end of the worker, which may be stuck in native code,
+  # and then releases its jobs.
   class LeaseExtender
     GRACE = 2 # seconds that interrupted jobs have for their ensure clauses
     RELEASE_TIME = 3 # seconds for which it tries to release them
@@ -14,6 +15,7 @@ module Qserver
     def self.main
       %w[TERM INT HUP TTIN].each { |signal| trap(signal, "IGNORE") }
       Thread.abort_on_exception = true
+
       extender = new(*Marshal.load($stdin.binmode)) # rubocop:disable Security/MarshalLoad -- a private pipe
       exit!(true) if fork # a job that waits for all its child processes must not wait for this one
       extender.run
@@ -39,6 +41,7 @@ module Qserver
       report(Process.pid.to_s)
       Process.setproctitle("qserver lease extender for #{@worker_pid}")
       Process.setpgid(0, 0) if @lifeline # leaves the worker's group, which it may kill
+
       reader = Thread.new { read_leases }
       extender = Thread.new { extend_until(reader) }
       await_worker(reader)
@@ -113,6 +116,7 @@ module Qserver
         held = now >= due ? jobs : []
         extended = extend_leases(held.empty? ? [@probe] : held)
         due = now + @interval if extended && now >= due
+
         break if reader.join(extended ? (due - Backoff.now).clamp(0, 1) : [@interval, 0.25].min)
       end
     end
@@ -124,6 +128,7 @@ module Qserver
       rescue PermissionError => e
         refusal = e unless job.equal?(@probe) # a wildcard can lose one queue and keep the others
       end
+
       refusal ? report(refusal.class.name, refusal.message) : report("ready")
       true
     rescue Error => e

@@ -24,7 +24,8 @@ module Qserver
       @idle = []
     end
 
-    # Yields a connection. After a transient error it yields another, until it has tried every server and the URL's retry time is over.
+    # Yields a connection. After a transient error it yields another, until it has tried every server and the URL's
+    # retry time is over.
     def with
       backoff = Backoff.new
       sent = false
@@ -45,8 +46,8 @@ module Qserver
 
     private
 
-    # Yields connections for as long as the block raises transient errors. Once every server has failed, it passes the errors to
-    # give_up after each failure.
+    # Yields connections for as long as the block raises transient errors. Once every server has failed, it passes the
+    # errors to give_up after each failure.
     def each_connection(backoff, give_up, &block)
       errors = {}
       if (idle = take_idle)
@@ -54,6 +55,7 @@ module Qserver
         close # the other idle connections would fail too
         errors[idle.server] = error unless CLOSED.include?(error.class) # a restarted server works again
       end
+
       earlier = nil
       loop do
         @servers.round(errors) do |server, short_timeout|
@@ -112,15 +114,18 @@ module Qserver
       connection.short_timeout = short_timeout
       connection.connect
       connection.start_tls(@tls) if @tls && !connection.unix?
+
       connection.write("stats qserver\r\n") # qserver answers an unknown group with END, and memcached with ERROR
       line, = connection.read
       connection.short_timeout = nil
+
       unless line == "END" # a server without users would enqueue the password
         raise Protocol.error(line, "connecting") unless @url[:user] && line == "CLIENT_ERROR unauthenticated"
 
         login = "#{@url[:user].b} #{@url[:password]&.b}"
         expect(connection, "set login 0 0 #{login.bytesize}\r\n#{login}\r\n", "STORED", "login of #{@url[:user]}")
       end
+
       greet(connection) if @greeting
     end
 

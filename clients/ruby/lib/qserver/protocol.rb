@@ -31,7 +31,8 @@ module Qserver
     }.freeze
 
     class << self
-      # Options that do not fit in the key go into the flag L. Commas separate them there, so those with a comma stay in the key.
+      # Options that do not fit in the key go into the flag L. Commas separate them there, so those with a comma stay in
+      # the key.
       def command(verb, queue, options = [], flags: nil, body: nil)
         words = [queue_name(queue), *options].map(&:b)
         overflow = []
@@ -39,6 +40,7 @@ module Qserver
           overflow.unshift(words.pop)
           raise ArgumentError, "a name or option with a comma must fit in a key of #{MAX_KEY} bytes" if overflow.first.include?(",")
         end
+
         line = body ? "#{verb} #{key} #{body.bytesize}" : "#{verb} #{key}"
         line << " " << flags if flags
         line << " L" << overflow.join(",") if overflow.any?
@@ -61,11 +63,12 @@ module Qserver
         options << option("pri", priority) if priority
         options << duration("delay", delay) if delay
         options << limit_option(group_limit) if group_limit
+
         command("ms", queue, options, flags: enqueue_flags(ttl && expiry(ttl, delay), unique, bulk), body: body)
       end
 
-      # Does enqueue's work in a fraction of the time for a message of just a queue, a UTF-8 body and a priority, such as ActiveJob's.
-      # It returns nil for any other. The caller has validated queue and dedup.
+      # Does enqueue's work in a fraction of the time for a message of just a queue, a UTF-8 body and a priority, such
+      # as ActiveJob's. It returns nil for any other. The caller has validated queue and dedup.
       def plain_enqueue(message, queue, dedup)
         body = message[:body]
         priority = message[:priority]
@@ -121,8 +124,8 @@ module Qserver
       # Tags the bytes as UTF-8 if they are valid, and as binary otherwise.
       def body(bytes) = bytes.force_encoding(Encoding::UTF_8).valid_encoding? ? bytes : bytes.force_encoding(Encoding::BINARY)
 
-      # Reports whether a response, or the message of its error, means that the server's release lacks one of the command's options.
-      # With or_format, a data format that lacks it counts too.
+      # Reports whether a response, or the message of its error, means that the server's release lacks one of the
+      # command's options. With or_format, a data format that lacks it counts too.
       def lacks_option?(text, or_format: false) = UNKNOWN_OPTION.match?(text.b) || (or_format && text.include?("needs data format"))
 
       # Returns the error for an unexpected response. Whatever is not a refusal is worth a retry on another connection.

@@ -3,8 +3,8 @@
 require "rbconfig"
 
 module Qserver
-  # Keeps a Supervisor running beside Puma. It spawns a new program, because a fork would inherit Puma's sockets, signal handlers and
-  # old code. It loads nothing else of the gem, which a phased restart may replace.
+  # Keeps a Supervisor running beside Puma. It spawns a new program, because a fork would inherit Puma's sockets, signal
+  # handlers and old code. It loads nothing else of the gem, which a phased restart may replace.
   class PumaMonitor
     # Only the parent's ID reliably shows that Puma was killed: its forked workers would keep a pipe open.
     PROGRAM = <<~RUBY
@@ -18,7 +18,8 @@ module Qserver
       Qserver::CLI.run(["config/environment.rb"])
     RUBY
     RETIRING = "QSERVER_INTERNAL_RETIRING" # passes the IDs of stopping supervisors through the exec of a hot restart
-    PAUSES = (1..60) # seconds before a supervisor that exited is replaced. It doubles until one outlives the longest pause
+    # Seconds before a supervisor that exited is replaced. It doubles until one outlives the longest pause.
+    PAUSES = (1..60)
     RESTART_TIME = 30 # seconds after which jobs resume even if Puma never reports the end of a phased restart
     private_constant :PROGRAM, :RETIRING, :PAUSES, :RESTART_TIME
 
@@ -69,6 +70,7 @@ module Qserver
         retire
         return @retiring.any?
       end
+
       status = @pid && exit_status(@pid)
       postpone("the supervisor has exited (#{status})") if status
       launch if @pid.nil? && now >= @start_at

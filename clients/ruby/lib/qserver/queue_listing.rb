@@ -14,8 +14,9 @@ module Qserver
       @pool = Pool.new(url.with(retry: 0))
     end
 
-    # Returns the number of ready jobs by queue. The server omits the queues on which the user lacks the permission count.
-    # Names that are not UTF-8 are omitted too: a job reports its queue in JSON, so its ack would go to another queue.
+    # Returns the number of ready jobs by queue. The server omits the queues on which the user lacks the permission
+    # count. Names that are not UTF-8 are omitted too: a job reports its queue in JSON, so its ack would go to another
+    # queue.
     def ready_counts
       @pool.with do |connection|
         connection.write("stats queues\r\n")

@@ -13,15 +13,16 @@ module Qserver
     GET_BYTES = 7000 # of Protocol::MAX_LINE
     private_constant :REFRESH, :REFRESH_COST, :SKIP, :GET_QUEUES, :GET_BYTES
 
-    # Queues are in priority order. A trailing * matches any suffix, unless wildcards is false: mail* stands for its queues in
-    # alphabetical order, and * for all queues in random order. With weights, such as { "default" => 2 }, the list is instead
-    # shuffled for each job, and an entry comes first in proportion to its weight, which defaults to 1.
+    # Queues are in priority order. A trailing * matches any suffix, unless wildcards is false: mail* stands for its
+    # queues in alphabetical order, and * for all queues in random order. With weights, such as { "default" => 2 }, the
+    # list is instead shuffled for each job, and an entry comes first in proportion to its weight, which defaults to 1.
     def initialize(queues, weights: nil, wildcards: true)
       @entries = Array(queues).map { |queue| Protocol.queue_name(queue) }.uniq
       raise ArgumentError, "a worker needs a queue" if @entries.empty?
 
       @weights = weights.to_h.to_h { |queue, weight| [Protocol.queue_name(queue), check_weight(queue, weight)] }
       @patterns = @entries.select { |entry| wildcards && entry.end_with?("*") }
+
       @mutex = Mutex.new # lets one thread refresh; the hashes are replaced, not modified
       @matches = {} # by pattern
       @permitted = {}
@@ -35,7 +36,8 @@ module Qserver
       known_lists(url)
     end
 
-    # Like lists, but never contacts the server. The queue named by favor wins every random choice, but a strict order still applies.
+    # Like lists, but never contacts the server. The queue named by favor wins every random choice, but a strict order
+    # still applies.
     def known_lists(url, favor: nil)
       return [order(favor)] if @patterns.empty?
 
@@ -92,11 +94,13 @@ module Qserver
       started = Backoff.now
       @listing ||= QueueListing.new(url)
       @skipped = @skipped.select { |_, time| time > started }
+
       counts = @listing.ready_counts.select { |queue, _| @patterns.any? { |pattern| match?(pattern, queue) } }
       # These are read as names, which they may be: a user without the permission count sees no queues.
       unmatched = @patterns.reject { |pattern| counts.any? { |queue, _| match?(pattern, queue) } }
       queues = permitted(counts.keys + unmatched, &warning) - @skipped.keys
       report_unmatched(unmatched, url, &warning)
+
       queues -= queues.select { |queue| counts[queue]&.zero? }.last([queues.size - GET_QUEUES, 0].max) # until they have jobs
       @matches = @patterns.to_h { |pattern| [pattern, queues.select { |queue| match?(pattern, queue) }] }
       @refresh_at = Backoff.now + [REFRESH, (Backoff.now - started) * REFRESH_COST].max.clamp(..SKIP)

@@ -29,7 +29,8 @@ module Qserver
     # Rails 8's default is false. With nil in its place, the adapter can tell which classes have opted out.
     ActiveSupport.on_load(:active_job) { self.enqueue_after_transaction_commit ||= nil if respond_to?(:enqueue_after_transaction_commit) }
 
-    # Rails reads config.active_job once, when ActiveJob::Base loads. Setting the adapter after that would leave jobs in memory.
+    # Rails reads config.active_job once, when ActiveJob::Base loads. Setting the adapter after that would leave jobs in
+    # memory.
     config.after_initialize do |app|
       adapter = app.config.try(:active_job)&.queue_adapter
       if adapter.to_s == "qserver" || adapter.is_a?(ActiveJob::QueueAdapters::QserverAdapter)

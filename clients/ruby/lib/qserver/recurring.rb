@@ -11,7 +11,8 @@ module Qserver
     MAX_PAUSE = 60
     private_constant :Adapter, :MAX_PAUSE
 
-    # Returns nil if a worker has nothing to do. queues are its names and patterns. The block receives warnings and progress.
+    # Returns nil if a worker has nothing to do. queues are its names and patterns. The block receives warnings and
+    # progress.
     def self.prepare(queues:, &log)
       return if RecurringTask.skip? || !RecurringTask.file?
 
@@ -24,6 +25,7 @@ module Qserver
       @log = log
       @url = RecurringJob.url
       @owner = RecurringJob.owner
+
       problems = []
       @wanted = RecurringTask.load(&log).each_with_object({}) do |task, wanted|
         wanted[name(task)] = definition(task)
@@ -42,7 +44,8 @@ module Qserver
       end
     end
 
-    # Updates the server in a thread, which it returns. The thread logs errors, and keeps trying while the server is unavailable.
+    # Updates the server in a thread, which it returns. The thread logs errors, and keeps trying while the server is
+    # unavailable.
     def start
       Thread.new do
         pause = 0.5
@@ -60,8 +63,8 @@ module Qserver
       end
     end
 
-    # Stores the tasks that differ, and removes those that the file no longer has. One refused change does not prevent the others.
-    # Unless strict, it needs only the HTTP port, which may be all that a deploy can reach.
+    # Stores the tasks that differ, and removes those that the file no longer has. One refused change does not prevent
+    # the others. Unless strict, it needs only the HTTP port, which may be all that a deploy can reach.
     def update(strict: false)
       admin = Admin.new(@url, Adapter.config.admin, ca: Adapter.config.admin_ca)
       listed = admin.list("cron", "schedules").to_h { |job| [job["name"], job] }
@@ -70,9 +73,11 @@ module Qserver
 
         @log.call("cannot verify that the HTTP port belongs to #{@url}: #{error.message}")
       end
+
       stored = listed.select { |_, job| ours?(job) }
       @listed = true
       mention_unprefixed(listed.keys) unless @url.prefix.empty?
+
       changes = @wanted.reject { |name, job| stored[name]&.slice(*job.keys) == job }.to_a + (stored.keys - @wanted.keys).product([nil])
       refusals = changes.filter_map { |name, job| change(admin, name, job) }
       raise refusals.first.class, refusals.map(&:message).join("\n") if refusals.any?
@@ -89,6 +94,7 @@ module Qserver
       body = { job_class: RecurringJob.name, RecurringRun::FIELD => direct_class, job_id: name(task),
                queue_name: job.queue_name, arguments: [task.key], executions: 0, exception_executions: {},
                RecurringJob::OWNER => @owner }
+
       { "queue" => @url.stored_name(job.queue_name), "line" => task.line, "body" => JSON.generate(body),
         "priority" => RecurringJob.server_adapter.server_priority(job) }
     end

@@ -7,14 +7,15 @@ require_relative "admin"
 require_relative "backoff"
 
 module Qserver
-  # Finds the runs of a recurring job that a later one has superseded. Only the server knows whether it has stored a later run:
-  # judging by the schedule would lose the last run before a pause.
+  # Finds the runs of a recurring job that a later one has superseded. Only the server knows whether it has stored a
+  # later run: judging by the schedule would lose the last run before a pause.
   module RecurringBacklog
     CACHE_SECONDS = 5 # short, because a restored server can reuse message IDs
     FAILURE_SECONDS = 30
     private_constant :CACHE_SECONDS, :FAILURE_SECONDS
 
-    @known = Concurrent::Map.new # by name: the latest run's message ID, or nil after a failure, and when the entry expires
+    # By name: the latest run's message ID, or nil after a failure, and when the entry expires.
+    @known = Concurrent::Map.new
     @awaited = {} # by name: the message ID of the run in whose favor this process skips earlier ones
     @started = Hash.new(0) # by name: the message ID of the last run that this process did not skip
     @mutex = Mutex.new # guards @awaited and @started
@@ -32,6 +33,7 @@ module Qserver
       def skip?(url, name, id, &on_error)
         superseded = superseded?(url, name, id, &on_error)
         latest, = @known[name]
+
         @mutex.synchronize do
           if superseded && latest
             return true if id < @started[name] # another thread has overtaken this one
@@ -39,20 +41,22 @@ module Qserver
             @awaited[name] ||= latest
             return true if latest == @awaited[name]
           end
+
           @awaited.delete(name)
           @started[name] = id
           false
         end
       end
 
-      # Returns whether the recurring job has enqueued a message after the one with this ID. If the server does not tell, it yields
-      # the error and returns false.
+      # Returns whether the recurring job has enqueued a message after the one with this ID. If the server does not
+      # tell, it yields the error and returns false.
       def superseded?(url, name, id)
         last, expiry = @known[name]
         if expiry && Backoff.now < expiry
           return false unless last
           return true if last > id
         end
+
         last = last_id(url, name)
         @known[name] = [last, Backoff.now + CACHE_SECONDS]
         last > id

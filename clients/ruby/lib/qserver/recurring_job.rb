@@ -13,7 +13,8 @@ module Qserver
     # This worker's file lacks the task.
     class UnknownTaskError < StandardError; end
 
-    # The task is another application's. This is not retried with a new message, which would get this application's prefix.
+    # The task is another application's. This is not retried with a new message, which would get this application's
+    # prefix.
     class ForeignTaskError < StandardError; end
 
     # The field of a body that holds its owner.
@@ -75,7 +76,8 @@ module Qserver
 
     private
 
-    # A discarding job would not have piled up, had it been enqueued when it was due. This message's job_id is its recurring job's name.
+    # A discarding job would not have piled up, had it been enqueued when it was due. This message's job_id is its
+    # recurring job's name.
     def skip?(job)
       return false unless RecurringBacklog.latest_only? || JobGrouping.discards?(job)
 
@@ -90,12 +92,13 @@ module Qserver
         raise ForeignTaskError, "the task #{key} belongs to #{@owner}, not to #{RecurringJob.owner}: give each application its own " \
                                 "prefix, or after a rename, remove the old recurring job with qserver cron remove"
       end
+
       RecurringTask[key] || raise(UnknownTaskError, "#{RecurringTask.path} has no task #{key} for #{::Rails.env}")
     end
   end
 
-  # Runs a task's command. As in Solid Queue, it can use the job's methods and return. Its constants are looked up at the top level,
-  # so that this gem's Client or Worker do not hide the application's.
+  # Runs a task's command. As in Solid Queue, it can use the job's methods and return. Its constants are looked up at
+  # the top level, so that this gem's Client or Worker do not hide the application's.
   class RecurringCommandJob < RecurringJob
     queue_as { "solid_queue_recurring" }
 

@@ -36,7 +36,8 @@ module Qserver
 
       private
 
-      # Without a section for this environment, the top level holds the tasks, beside the sections of other environments.
+      # Without a section for this environment, the top level holds the tasks, beside the sections of other
+      # environments.
       def read(file)
         (file.section || file.content).filter_map do |key, entry|
           next if entry.nil? || (!file.section && entry.is_a?(Hash) && entry.values.compact.all?(Hash))
@@ -45,6 +46,7 @@ module Qserver
             file.warn("#{key} is ignored, because it has no schedule")
             next
           end
+
           new(key.to_s, entry, file) unless CLEANUP.match?(entry[:command].to_s)
         end
       end

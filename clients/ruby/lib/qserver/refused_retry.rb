@@ -4,8 +4,9 @@ require "json"
 require_relative "protocol"
 
 module Qserver
-  # A retry that ActiveJob could not enqueue, so that the original message must take its place. That message's body still has the old
-  # counts of executions. The new ones therefore travel in its failure reason, which the server returns with the next delivery.
+  # A retry that ActiveJob could not enqueue, so that the original message must take its place. That message's body
+  # still has the old counts of executions. The new ones therefore travel in its failure reason, which the server
+  # returns with the next delivery.
   class RefusedRetry
     COUNTS = /\ARetryRefused: .*\nCounts: (\{.*\})$/
     private_constant :COUNTS

@@ -3,10 +3,11 @@
 require_relative "protocol"
 
 module Qserver
-  # Makes the server refuse a run of a recurring task while an earlier run is ready, because that one will do the same work.
+  # Makes the server refuse a run of a recurring task while an earlier run is ready, because that one will do the same
+  # work.
   #
-  # A run is enqueued with a unique job key. It keeps that key while it runs or waits for a retry, which must not block the next run,
-  # so each task has several keys. Replacing the earlier run instead would cancel its retries.
+  # A run is enqueued with a unique job key. It keeps that key while it runs or waits for a retry, which must not block
+  # the next run, so each task has several keys. Replacing the earlier run instead would cancel its retries.
   module RunCoalescing
     KEYS = 4 # per task; if all are taken, the run is enqueued without one
     private_constant :KEYS

@@ -14,13 +14,15 @@ module Qserver
       @mutex = Mutex.new # guards @job, @deadline and @killed, so that the thread is killed only during a job
     end
 
-    # Runs the block, which calls perform, on a new thread. If that thread ends during a job, it returns the job and an error.
+    # Runs the block, which calls perform, on a new thread. If that thread ends during a job, it returns the job and an
+    # error.
     def watch(&block)
       @job = @killed = @expiry = nil
       thread = Thread.new do
         (@thread = Thread.current).report_on_exception = false # join raises it
         catch(self) { block.call }
       end
+
       nil until thread.join(@timeout && enforce_timeout)
       [@job, @expiry || ThreadError.new("the job ended its thread")] if @job
     end
@@ -31,6 +33,7 @@ module Qserver
         @job = job
         @deadline = Backoff.now + @timeout if @timeout
       end
+
       error = call(job.dup)
       raise error || SystemExit unless Process.pid == @pid # the job forked, and its child must not go on as a worker
 
@@ -66,8 +69,8 @@ module Qserver
       end
     end
 
-    # Waits for the threads and futures that a job returned. Work that it cannot wait for makes the job a dead letter: a retry
-    # would return the same, and might repeat work that is done.
+    # Waits for the threads and futures that a job returned. Work that it cannot wait for makes the job a dead letter: a
+    # retry would return the same, and might repeat work that is done.
     def finish(result)
       parts = Array === result ? result : [result]
       parts.each { |part| finish_part(part) }

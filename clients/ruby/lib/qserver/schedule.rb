@@ -43,7 +43,8 @@ module Qserver
         raise ArgumentError, 'the server supports seconds only as an even interval around the clock, such as "every 15 seconds"'
       end
 
-      # Ranges and steps keep the line within the server's limit. A day field gets no size, because a leading * changes its meaning.
+      # Ranges and steps keep the line within the server's limit. A day field gets no size, because a leading * changes
+      # its meaning.
       def field(values, size = nil)
         return "*" unless values
 

@@ -6,7 +6,8 @@ module Qserver
   # Decides the order in which a call tries the addresses of several hosts. It is safe across threads.
   class Servers
     SHORT_TIMEOUT = 0.2
-    # host starts with a name and port, or is [path]. address is [IP address, port], or nil for a Unix socket or an unresolved name.
+    # host starts with a name and port, or is [path]. address is [IP address, port], or nil for a Unix socket or an
+    # unresolved name.
     Server = Struct.new(:host, :address)
     # A server has missed the short timeout, which is not a failure.
     class Slow < IOError; end
@@ -19,12 +20,14 @@ module Qserver
       @short_timeout = SHORT_TIMEOUT if timeout > SHORT_TIMEOUT
     end
 
-    # Yields each server that is not in errors yet, and records the error that the block returns. On success, the block must exit.
-    # While another server remains, the block also gets a short timeout for connecting. After Slow, it gets that server again at the end.
+    # Yields each server that is not in errors yet, and records the error that the block returns. On success, the block
+    # must exit. While another server remains, the block also gets a short timeout for connecting. After Slow, it gets
+    # that server again at the end.
     def round(errors)
       first = current
       hosts = @hosts.rotate(@hosts.index(first&.host) || 0)
       slow = []
+
       while (host = hosts.shift)
         servers = resolve(host, errors)
         servers = servers.rotate(servers.index(first) || 0) - errors.keys
@@ -33,6 +36,7 @@ module Qserver
           error.is_a?(Slow) ? slow << server : errors[server] = error
         end
       end
+
       slow.each { |late| errors[late] = yield late, nil }
     end
 

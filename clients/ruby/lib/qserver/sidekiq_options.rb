@@ -1,8 +1,8 @@
 # frozen_string_literal: true
 
 module Qserver
-  # Provides the class methods that the Sidekiq gem adds to ActiveJob, where that gem is absent. The worker reads the same
-  # attributes from either.
+  # Provides the class methods that the Sidekiq gem adds to ActiveJob, where that gem is absent. The worker reads the
+  # same attributes from either.
   module SidekiqOptions
     # The class methods of a job.
     module Declaration
@@ -17,9 +17,11 @@ module Qserver
         base.extend(Declaration)
       end
 
-      # Returns how often a job of this class may be retried after an unhandled exception, or nil to leave that to the queue.
+      # Returns how often a job of this class may be retried after an unhandled exception, or nil to leave that to the
+      # queue.
       def retries(type)
-        options = type.try(:get_sidekiq_options) || type.try(:sidekiq_options_hash) # the gem's method adds its default_job_options
+        # The gem's method adds its default_job_options.
+        options = type.try(:get_sidekiq_options) || type.try(:sidekiq_options_hash)
         limit = options&.fetch("retry", nil)
         limit == false ? 0 : Integer(limit, exception: false)
       end

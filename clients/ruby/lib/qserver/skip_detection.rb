@@ -1,8 +1,8 @@
 # frozen_string_literal: true
 
 module Qserver
-  # Tells ActiveJobWorker when a callback keeps its job from running. ActiveJob's events report throw :abort, but not an around_perform
-  # that does not yield, which is how locks and feature flags usually skip a job.
+  # Tells ActiveJobWorker when a callback keeps its job from running. ActiveJob's events report throw :abort, but not an
+  # around_perform that does not yield, which is how locks and feature flags usually skip a job.
   module SkipDetection
     def run_callbacks(kind, *)
       execution = Thread.current.thread_variable_get(:qserver_execution)

@@ -27,7 +27,8 @@ module Qserver
       turn = ConditionVariable.new
       yield @mutex.synchronize { enter(turn, seconds) }
     ensure
-      Thread.handle_interrupt(UNINTERRUPTED) { @mutex.synchronize { leave(turn) } } # a request's timeout must not leak the slot
+      # A request's timeout must not leak the slot.
+      Thread.handle_interrupt(UNINTERRUPTED) { @mutex.synchronize { leave(turn) } }
     end
 
     private

@@ -30,8 +30,10 @@ module Qserver
       $stdin.tty? ? Process.setsid : Process.setpgid(0, 0)
       trap("TSTP") { nil } # meant for the supervisor, but systemctl kill sends it to every process
       Thread.new { watch_lifeline }
+
       @worker = worker.is_a?(Proc) ? worker.call(self) : worker
       Process.setproctitle("qserver-worker: #{@worker.queues}")
+
       deaths.each { |text| ErrorReport.call(Error.new(text)) }
       @worker.run(supervised: self)
     rescue StandardError, ScriptError => e
@@ -40,7 +42,8 @@ module Qserver
       raise
     end
 
-    # Tells the supervisor what the application's configuration asks for. Only the first call among all processes counts.
+    # Tells the supervisor what the application's configuration asks for. Only the first call among all processes
+    # counts.
     def configure(processes, shutdown_timeout) = report("configure", "#{processes} #{shutdown_timeout}")
 
     # Tells the supervisor that the work which only one process does is finished.

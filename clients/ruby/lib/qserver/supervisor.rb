@@ -8,28 +8,32 @@ require_relative "supervised_process"
 module Qserver
   # Runs each worker in a forked process, and replaces those that die or retire.
   #
-  # The processes and their lease extenders share one end of a socket pair, the lifeline. They send reports over it, and the
-  # supervisor sends nothing: it closes its end when their jobs must stop. So its death has the same effect as the shutdown timeout.
+  # The processes and their lease extenders share one end of a socket pair, the lifeline. They send reports over it, and
+  # the supervisor sends nothing: it closes its end when their jobs must stop. So its death has the same effect as the
+  # shutdown timeout.
   class Supervisor
-    # One worker's processes: the active one, and all that are alive, which includes one that is finishing its last jobs.
-    # tries is the number of starts that are left, or nil until one has succeeded. error is what the last one raised.
+    # One worker's processes: the active one, and all that are alive, which includes one that is finishing its last
+    # jobs. tries is the number of starts that are left, or nil until one has succeeded. error is what the last one
+    # raised.
     Slot = Struct.new(:worker, :active, :pids, :start_at, :pause, :started, :tries, :error)
     SIGNALS = %w[TERM INT QUIT TSTP TTIN CHLD].freeze
-    PAUSES = (0.25..10.0) # seconds before a process that died is replaced. It doubles until one outlives the longest pause
+    # Seconds before a process that died is replaced. It doubles until one outlives the longest pause.
+    PAUSES = (0.25..10.0)
     # A replacement may load the application while its database is down. With PAUSES, its tries span ten minutes.
     # They are limited, because some causes need a new supervisor, such as a release directory that was removed.
     TRIES = 65
     private_constant :Slot, :SIGNALS, :PAUSES, :TRIES
 
-    # A worker that is listed several times gets as many processes. max_memory is in MiB, and a shutdown_timeout of nil is none.
-    # To load the application after the fork, pass one proc that returns a worker. It receives the SupervisedProcess, its number,
-    # and whether it has to do what is needed only once.
+    # A worker that is listed several times gets as many processes. max_memory is in MiB, and a shutdown_timeout of nil
+    # is none. To load the application after the fork, pass one proc that returns a worker. It receives the
+    # SupervisedProcess, its number, and whether it has to do what is needed only once.
     def initialize(workers, shutdown_timeout: 25, max_jobs: nil, max_memory: nil)
       raise ArgumentError, "no workers are configured: expected at least one process" if workers.empty?
 
       @limits = { max_jobs: max_jobs, max_memory: max_memory }.each do |name, limit|
         raise ArgumentError, "#{name}: expected a positive integer" unless limit.nil? || (limit.is_a?(Integer) && limit.positive?)
       end
+
       @shutdown_timeout = shutdown_timeout && Protocol.seconds("shutdown_timeout", shutdown_timeout)
       @slots = workers.map { |worker| Slot.new(worker, nil, [], 0, 0) }
       @signals = []
@@ -37,12 +41,15 @@ module Qserver
       @reports = String.new
     end
 
-    # Returns after SIGTERM, SIGINT or SIGQUIT, once the processes have exited. Raises Error if one cannot start or is refused.
+    # Returns after SIGTERM, SIGINT or SIGQUIT, once the processes have exited. Raises Error if one cannot start or is
+    # refused.
     def run
       @socket, @lifeline = UNIXSocket.pair
       @wakeups, @waker = IO.pipe
+
       signals = @slots.first.worker.is_a?(Proc) ? SIGNALS + %w[USR1 USR2] : SIGNALS # the application traps those after the fork
       @traps = signals.to_h { |signal| [signal, trap(signal) { receive(signal) }] }
+
       configure(@slots.size.to_s) unless @slots.first.worker.is_a?(Proc)
       step until @deadline && (pids.empty? || Backoff.now >= @deadline)
       raise Error, @fatal if @fatal
@@ -62,6 +69,7 @@ module Qserver
     def step
       handle_signal(@signals.shift) until @signals.empty?
       reap
+
       vacant = @quiet ? [] : @slots.select { |slot| slot.active.nil? && slot.pids.size < 2 }
       due = vacant.find { |slot| slot.start_at <= Backoff.now }
       return start(due) if due
@@ -104,6 +112,7 @@ module Qserver
         [@socket, @wakeups, @waker].each(&:close)
         SupervisedProcess.new(@lifeline, **@limits).run(worker_for(slot), @deaths)
       end
+
       @deaths = []
       slot.pids << slot.active
     rescue SystemCallError => e
@@ -167,6 +176,7 @@ module Qserver
         @reports << data
       end
       @released = data.nil?
+
       while (line = @reports.slice!(/\A.*\n/))
         pid, event, text = Protocol.reason(line.chomp).tr("\0", "\n").split(" ", 3)
         handle_report(pid.to_i, event, text)
@@ -211,11 +221,13 @@ module Qserver
       log("processes #{slot.pids.join(" and ")} are both finishing jobs, so the replacement waits until one of them has exited")
     end
 
-    # Stops the remaining jobs, and waits for the lease extenders to release them: a container or service ends with this process.
+    # Stops the remaining jobs, and waits for the lease extenders to release them: a container or service ends with this
+    # process.
     def finish
       @quiet = true
       @lifeline.close
       @socket.close_write
+
       deadline = Backoff.now + LeaseExtender::GRACE + LeaseExtender::RELEASE_TIME
       until Backoff.now >= deadline
         reap
@@ -223,6 +235,7 @@ module Qserver
 
         @released ? sleep(0.01) : wait(deadline)
       end
+
       pids.each { |pid| kill("KILL", pid) }
       @traps.each { |signal, previous| trap(signal, previous) }
       [@socket, @wakeups, @waker].each(&:close)

@@ -30,6 +30,7 @@ module Qserver
     def initialize(text = nil)
       text = [text, ENV.fetch("QSERVER_URL", nil), "127.0.0.1"].map(&:to_s).find { |candidate| !candidate.empty? }
       text = text.strip # a secret from a file often ends in a line break
+
       @options = DEFAULTS
       @tls = false
       text.start_with?("/") ? @hosts = [[text]] : parse(text)
@@ -49,7 +50,8 @@ module Qserver
       name = Protocol.queue_name(queue)
       return name unless self[:prefix]
 
-      name = name.byteslice(1..-2) if name.b.match?(/\A\{.+\}\z/) # the server reads {mail} as mail, but not after a prefix
+      # The server reads {mail} as mail, but not after a prefix.
+      name = name.byteslice(1..-2) if name.b.match?(/\A\{.+\}\z/)
       room = Protocol::MAX_KEY - prefix.bytesize
       raise ArgumentError, "queue #{name.inspect}: expected at most #{room} bytes after the prefix #{prefix}" if name.bytesize > room
 
@@ -68,11 +70,13 @@ module Qserver
     def update(options)
       @options = @options.merge(options.compact)
       invalid("unknown option #{@options.keys.last}") unless @options.size == DEFAULTS.size
+
       %i[user password ca cert key prefix].each { |name| @options[name] &&= String.new(@options[name].to_s) } # such as a Pathname
       %i[timeout retry].each do |name|
         seconds = @options[name] = Float(@options[name], exception: false)
         invalid("#{name} must be a number of seconds") unless seconds&.between?(0, Float::MAX)
       end
+
       invalid("timeout must be positive") if self[:timeout].zero?
       invalid(BAD_PREFIX) if self[:prefix] && !PREFIX.match?(prefix.b)
       self
@@ -83,10 +87,13 @@ module Qserver
     def parse(text)
       check_delimiters(text.sub(%r{\A\w+://}, ""))
       match = SYNTAX.match(text) or invalid("expected qserver://[user:password@]host[:port][,...][?option=value]")
+
       @tls = match[:scheme].to_s.casecmp?("qservers")
       @hosts = match[:hosts].split(",", -1).map { |host| parse_host(decode(host)) }
+
       user, password = match[:login]&.split(":", 2)&.map { |part| decode(part) }
       invalid("expected user:password") if match[:login] && [user, password].any? { |part| part.to_s.empty? }
+
       update({ user: user, password: password, **match[:query].to_s.split("&").to_h { |pair| parse_option(pair) } })
     end
 

@@ -7,7 +7,8 @@ require_relative "queue_selection"
 require_relative "runner"
 
 module Qserver
-  # Runs a block for each job of the queues, which are in priority order. A job is acked when the block returns, and fails when it raises.
+  # Runs a block for each job of the queues, which are in priority order. A job is acked when the block returns, and
+  # fails when it raises.
   class Worker
     WAIT = 1 # seconds per get; an abandoned get could take a lease, so stopping waits for it
     TOKENS = Hash.new { |tokens, pid| tokens[pid] = SecureRandom.hex(12) } # by process ID, so that a fork gets its own
@@ -41,6 +42,7 @@ module Qserver
     def run(signals: %w[TERM INT], supervised: nil)
       traps = signals.to_h { |signal| [signal, stop_on(signal)] }
       (@supervised = supervised)&.started
+
       queue = first_queue
       work(queue) if queue
       raise @fatal if @fatal
@@ -78,7 +80,8 @@ module Qserver
 
     def queue_lists = @queues.lists(@url) { |warning| log(warning) }
 
-    # Returns the signal's previous handler. A process that a job forks inherits the new one, and must not ignore the signal.
+    # Returns the signal's previous handler. A process that a job forks inherits the new one, and must not ignore the
+    # signal.
     def stop_on(signal)
       pid = Process.pid
       previous = trap(signal) do
@@ -91,10 +94,12 @@ module Qserver
 
     def work(queue)
       log("as process 1, this worker adopts its lease extender, so Process.waitall would hang: use docker run --init") if Process.pid == 1
+
       identity = [queue, @name || "#{Socket.gethostname}:#{Process.pid}"]
       process = TOKENS[Process.pid] if @concurrency > 1
       clients = Array.new(@concurrency) { Client.new(@url, retry: 0, worker: identity, process: process) }
       @runners = clients.map { Runner.new(@handler, @timeout) }
+
       @heartbeat = Heartbeat.new(@url, queue, @lease, @backoff, @supervised&.lifeline) do |error, final|
         final || fatal?(error) ? give_up("cannot extend leases", error) : log("cannot extend leases, retrying: #{error.message}")
       end
@@ -146,7 +151,8 @@ module Qserver
       end
     end
 
-    # A job can wait unread for longer than its lease, for example while another job's native code holds the global VM lock.
+    # A job can wait unread for longer than its lease, for example while another job's native code holds the global VM
+    # lock.
     def leased?(client, job, asked_at)
       return true if Backoff.now - asked_at < @lease / 2
       return true if retrying("#{label(job)}: cannot confirm its lease", grace: 0) { client.extend_lease(job, @lease) }
@@ -217,7 +223,8 @@ module Qserver
     # Returns whether a framework has dropped the current thread's job without running it.
     def skipped? = false
 
-    # Returns the queues from which to reserve with the job's ack, or nil if they need a listing, which must not delay the ack.
+    # Returns the queues from which to reserve with the job's ack, or nil if they need a listing, which must not delay
+    # the ack.
     def queues_after(_job)
       @queues.known_lists(@url).first unless @queues.stale?
     end
@@ -248,7 +255,8 @@ module Qserver
       nil
     end
 
-    # Repeats the block through an outage. Returns nil after a fatal error, or once it has failed for grace seconds while stopping.
+    # Repeats the block through an outage. Returns nil after a fatal error, or once it has failed for grace seconds
+    # while stopping.
     def retrying(context, grace:)
       backoff = Backoff.new
       begin

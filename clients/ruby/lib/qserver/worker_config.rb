@@ -29,7 +29,8 @@ module Qserver
 
       private
 
-      # Returns nil if only its recurring tasks show that the application comes from Solid Queue, whose defaults then apply.
+      # Returns nil if only its recurring tasks show that the application comes from Solid Queue, whose defaults then
+      # apply.
       def find
         chosen = ENV.fetch("SOLID_QUEUE_CONFIG", "")
         found = chosen.empty? ? FILES.select { |name| ::Rails.root.join(name).exist? } : [chosen]
@@ -59,10 +60,12 @@ module Qserver
       settings = @file.section || @file.content.reject { |_, value| value.is_a?(Hash) && value.key?(:workers) }
       @file.check_keys(settings.compact, %i[workers dispatchers scheduler])
       check_other_processes(settings)
+
       if (settings.keys & %i[workers dispatchers scheduler]).empty?
         @file.warn("no workers for the environment #{::Rails.env}, so Solid Queue's default worker reads every queue")
         return [solid_queue_worker({})]
       end
+
       workers = list(settings, :workers).map { |worker| solid_queue_worker(worker) }.reject { |worker| worker[:processes].zero? }
       workers.any? ? workers : @file.invalid("expected at least one worker process for the environment #{::Rails.env}")
     end
@@ -97,12 +100,14 @@ module Qserver
     def read_sidekiq
       settings = @file.content.merge(@file.section.to_h)
       @file.check_keys(settings.reject { |key, value| environment?(key, value) }, SIDEKIQ_KEYS + IDLE_SIDEKIQ_KEYS)
+
       @shutdown_timeout = @file.integer(settings[:timeout] || 25, "timeout", min: 0)
       threads = @threads || @file.integer(settings[:concurrency] || ENV.fetch("RAILS_MAX_THREADS", 5), "concurrency", min: 1)
       capsules = @file.mapping(settings[:capsules], "capsules").to_h do |key, capsule|
         @file.check_keys(@file.mapping(capsule, "capsule #{key}"), %i[queues concurrency], "capsule #{key}")
         [key, capsule.to_h]
       end
+
       { default: settings.slice(:queues), **capsules }.values.map do |capsule|
         count = capsule[:concurrency] ? @file.integer(capsule[:concurrency], "concurrency", min: 1) : threads
         { **sidekiq_queues(capsule[:queues]), threads: count, processes: 1 }
@@ -115,13 +120,15 @@ module Qserver
       value.is_a?(Hash) && (value.keys & SIDEKIQ_KEYS).any?
     end
 
-    # An entry is NAME, [NAME, WEIGHT] or "NAME,WEIGHT". Without any weight the order is strict; otherwise the default weight is 1.
+    # An entry is NAME, [NAME, WEIGHT] or "NAME,WEIGHT". Without any weight the order is strict; otherwise the default
+    # weight is 1.
     def sidekiq_queues(value)
       pairs = Array(value).map do |entry|
         queue, weight, *rest = entry.is_a?(Array) ? entry : name(entry).split(",")
         @file.invalid("queues: expected a name or [name, weight], not #{entry.inspect}") if rest.any?
         [name(queue).strip, @file.integer(weight || 0, "the weight of #{queue}", min: 0)]
       end
+
       weights = pairs.group_by(&:first).transform_values { |same| same.sum { |_, weight| [weight, 1].max } }
       { queues: pairs.empty? ? ["default"] : weights.keys, weights: (weights if pairs.any? { |_, weight| weight.positive? }) }
     end

@@ -73,6 +73,7 @@ module ActiveJob
         deferred, immediate = jobs.partition { |job| defers[job.class] }
         snapshots = immediate.map { |job| snapshot(job, job.scheduled_at) }
         defer(deferred, deferred.map(&:scheduled_at), bulk: true) if deferred.any?
+
         results = store_all(snapshots)
         stored = record(immediate, results)
         raise Qserver::BulkError, results unless results.grep(Qserver::Error).all? { |error| quiet?(error) }
@@ -80,8 +81,9 @@ module ActiveJob
         stored + deferred.size
       end
 
-      # Stores a job that another backend has serialized, unchanged and without callbacks. Repeating the call with the same id stores
-      # nothing within the queue's deduplication window. It always raises on a refusal, so that the caller keeps the original.
+      # Stores a job that another backend has serialized, unchanged and without callbacks. Repeating the call with the
+      # same id stores nothing within the queue's deduplication window. It always raises on a refusal, so that the
+      # caller keeps the original.
       def import(data, id:, at: nil)
         fields = message(snapshot(ActiveJob::Base.deserialize(data), at, data))
         client.enqueue(fields[:queue], fields[:body], **fields.except(:queue, :body), dedup: "import-#{id}")
@@ -108,6 +110,7 @@ module ActiveJob
           raise unless e.cause.is_a?(URI::GID::MissingModelIdError) # the transaction may still save that record
         end
         jobs.each { |job| job.successfully_enqueued = true }
+
         Qserver::CommitHook.new(on_rollback: -> { drop(jobs) }) do |outages|
           results = attempt(jobs.size, outages) do
             complete = snapshots.zip(jobs, timestamps).map { |taken, job, timestamp| taken || snapshot(job, timestamp) }
@@ -125,7 +128,8 @@ module ActiveJob
         end
       end
 
-      # Returns the block's results, or its error once for each job. A commit waits for an outage only once, however many jobs it has.
+      # Returns the block's results, or its error once for each job. A commit waits for an outage only once, however
+      # many jobs it has.
       def attempt(count, outages)
         results = begin
           raise Qserver::UnavailableError, "nothing was sent, because an earlier job of the transaction met an outage" if outages[client]
@@ -138,8 +142,8 @@ module ActiveJob
         results
       end
 
-      # The caller has been told of a success, and a transaction can raise only one error, so each failure is also reported.
-      # A refused retry always raises, or the worker would ack the job.
+      # The caller has been told of a success, and a transaction can raise only one error, so each failure is also
+      # reported. A refused retry always raises, or the worker would ack the job.
       def conclude(jobs, results, bulk:)
         record(jobs, results)
         failures = jobs.zip(results).select { |_, result| result.is_a?(StandardError) }
@@ -183,8 +187,10 @@ module ActiveJob
         delayed = !due.nil? && due > Time.now.to_f
         data ||= job.serialize # first, as in Solid Queue: it may add arguments that the concurrency key reads
         grouping = Qserver::JobGrouping.options(job, delayed: delayed).transform_values(&:dup)
+
         data = Qserver::ArgumentMasking.annotate(data, job.class)
         data = data.merge(Qserver::JobGrouping::FIELD => grouping) unless grouping.empty?
+
         # These options are not in the body, because they must not apply to a retry.
         grouping = grouping.merge(Qserver::RunCoalescing.options(job, client)) if Qserver::RunCoalescing.name_of(job) && !delayed
         Snapshot.new(job, queue(job), JSON.generate(data), server_priority(job), due, grouping)
@@ -223,7 +229,8 @@ module ActiveJob
         end
       end
 
-      # Priorities are not shifted by default, so that they keep their order with stored jobs and other producers' messages.
+      # Priorities are not shifted by default, so that they keep their order with stored jobs and other producers'
+      # messages.
       def priority(job)
         offset = Integer(config.priority_offset || 0)
         return DEFAULT_PRIORITY if offset.zero? && job.priority.nil?
@@ -261,6 +268,7 @@ module ActiveJob
           error = translate(result) if result.is_a?(StandardError)
           identify(job, result) unless error
           stored = error.nil? && result != false
+
           job.enqueue_error = error if job.respond_to?(:enqueue_error=)
           job.successfully_enqueued = stored if job.respond_to?(:successfully_enqueued=)
           stored
