@@ -4,7 +4,7 @@ AllCops:
   SuggestExtensions: false
 
 Layout/LineLength:
-  Max: 140
+  Max: 120
 
 Metrics:
   Enabled: false

@@ -25,9 +25,12 @@ module Qserver
       Adapter.config.url = url if url # retries must reach the same servers
       adapter = ActiveJob::Base.queue_adapter
       configured = adapter.is_a?(Adapter)
-      super(queues, url: (configured && !url ? adapter : Adapter.new).client.url, **options) { |job| execute(job) }
+      source = configured && !url ? adapter : Adapter.new
+      super(queues, url: source.client.url, **options) { |job| execute(job) }
 
-      log("the default queue adapter is #{adapter.class}, so retries and new jobs may not reach qserver") unless configured
+      unless configured
+        log("the default queue adapter is #{adapter.class}, so retries and new jobs may not reach qserver")
+      end
       check_database_pools
       @checked = Concurrent::Set.new
     end
@@ -37,8 +40,12 @@ module Qserver
       ActiveJob::Base.include(SkipDetection)
 
       # Without this, the gem job-iteration would not interrupt its jobs when the worker stops.
-      ::JobIteration::InterruptionAdapters.register(:qserver, -> { stopping? }) if defined?(::JobIteration::InterruptionAdapters)
-      subscription = ActiveSupport::Notifications.subscribe(EVENTS) { |event, _start, _finish, _id, payload| observe(event, payload) }
+      if defined?(::JobIteration::InterruptionAdapters)
+        ::JobIteration::InterruptionAdapters.register(:qserver, -> { stopping? })
+      end
+      subscription = ActiveSupport::Notifications.subscribe(EVENTS) do |event, _start, _finish, _id, payload|
+        observe(event, payload)
+      end
 
       ActiveSupport.run_load_hooks(:qserver_worker, self)
       super
@@ -89,7 +96,8 @@ module Qserver
     def interpret(result)
       raise HandledError, cause: result if Exception === result && result.backtrace
 
-      (Array === result ? result : [result]).reject { |part| Fiber === part || (Enumerator === part && !(Enumerator::Lazy === part)) }
+      parts = Array === result ? result : [result]
+      parts.reject { |part| Fiber === part || (Enumerator === part && !(Enumerator::Lazy === part)) }
     end
 
     # This loads the application's classes, so it needs Rails' executor, which the callbacks provide.
@@ -115,7 +123,8 @@ module Qserver
 
     def report_failure(client, job, error)
       execution = Thread.current.thread_variable_get(:qserver_execution)
-      return replace_retry(client, job, execution.refused_retry) if execution&.refused_retry && error.equal?(execution.refusal)
+      refused = execution&.refused_retry
+      return replace_retry(client, job, refused) if refused && error.equal?(execution.refusal)
       return super if !error.is_a?(ForeignMessage) || @queues.named?(job.queue) || job_waiting?(client, job.queue)
 
       # A wildcard can match another application's queue, whose messages must not become dead letters.
@@ -131,7 +140,9 @@ module Qserver
       reason += "\n#{describe(refused.job_error)}" if refused.job_error
       log("#{label(job)} failed on attempt #{job.attempt}: #{reason}")
 
-      settle(job) { out_of_retries?(job) ? client.bury(job, reason) : client.fail(job, reason, backoff: refused.backoff(@backoff)) }
+      settle(job) do
+        out_of_retries?(job) ? client.bury(job, reason) : client.fail(job, reason, backoff: refused.backoff(@backoff))
+      end
     end
 
     # Reports whether one of the queue's next messages is an ActiveJob job, which a stray message would block forever.
@@ -174,7 +185,9 @@ module Qserver
       return unless @checked.add?(type.name)
 
       ignored = SidekiqOptions.ignored(type)
-      log("#{type}: #{ignored.join(" and ")}: no effect with qserver; use retry_on, discard_on or queue_as") if ignored.any?
+      return if ignored.empty?
+
+      log("#{type}: #{ignored.join(" and ")}: no effect with qserver; use retry_on, discard_on or queue_as")
     end
 
     def decode(body)

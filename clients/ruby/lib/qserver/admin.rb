@@ -13,15 +13,18 @@ module Qserver
   class Admin
     PORT = 1978
     ADDRESS = %r{\A(?:(https?)://)?([\w.-]*|\[[\h:.]+\])(?::(\d{1,5}))?(/(?:[\w.~/-]|%\h\h)*)?\z}
-    ERRORS = { 401 => AuthenticationError, 403 => PermissionError, 400 => RefusedError, 404 => RefusedError, 409 => RefusedError }.freeze
-    NETWORK_ERRORS = [IOError, SystemCallError, SocketError, Timeout::Error, Net::ProtocolError, Net::HTTPBadResponse].freeze
+    ERRORS = { 401 => AuthenticationError, 403 => PermissionError,
+               400 => RefusedError, 404 => RefusedError, 409 => RefusedError }.freeze
+    NETWORK_ERRORS = [IOError, SystemCallError, SocketError, Timeout::Error, Net::ProtocolError,
+                      Net::HTTPBadResponse].freeze
     private_constant :PORT, :ADDRESS, :ERRORS, :NETWORK_ERRORS
 
     # addresses are HOST:PORT or HTTP URLs, separated by commas. The defaults are QSERVER_ADMIN and QSERVER_ADMIN_CA.
     def initialize(url, addresses = nil, ca: nil) # rubocop:disable Naming/MethodParameterName
       @url = url
       @ca = setting(ca, "QSERVER_ADMIN_CA") || url[:ca]
-      @uris = (setting(addresses, "QSERVER_ADMIN")&.split(",") || default_addresses).flat_map { |address| parse(address.strip) }
+      addresses = setting(addresses, "QSERVER_ADMIN")&.split(",") || default_addresses
+      @uris = addresses.flat_map { |address| parse(address.strip) }
       @servers = Servers.new(@uris.map { |uri| [uri.hostname, uri.port, uri] }, url[:timeout])
       @pool = Pool.new(url.with(retry: 0))
     end
@@ -47,7 +50,10 @@ module Qserver
     def list(path, field)
       page = request("GET", "#{path}#{path.include?("?") ? "&" : "?"}limit=1000")
       entries = page[field].to_a
-      entries += (page = request("GET", "#{path[/[^?]*/]}?#{URI(page["next"]).query}"))[field].to_a while page["next"]
+      while page["next"]
+        page = request("GET", "#{path[/[^?]*/]}?#{URI(page["next"]).query}")
+        entries += page[field].to_a
+      end
       entries
     end
 
@@ -59,7 +65,9 @@ module Qserver
     rescue Error => e
       yield e
     else
-      raise RefusedError, "#{uri(@server)} is not the HTTP port of #{@url}; check QSERVER_ADMIN" if theirs && theirs != ours
+      if theirs && theirs != ours
+        raise RefusedError, "#{uri(@server)} is not the HTTP port of #{@url}; check QSERVER_ADMIN"
+      end
     end
 
     def inspect = "#<#{self.class} #{@uris.join(",")}>"
@@ -81,7 +89,10 @@ module Qserver
       return value.to_s unless value.to_s.empty?
 
       value = ENV.fetch(variable, "")
-      value unless value.empty? || (!ENV.fetch("QSERVER_URL", "").empty? && (URL.new.hosts & @url.hosts).empty?)
+      return if value.empty?
+
+      other_servers = !ENV.fetch("QSERVER_URL", "").empty? && (URL.new.hosts & @url.hosts).empty?
+      value unless other_servers
     end
 
     # If the memcached port is not the default one, the default HTTP port may belong to another server.
@@ -102,18 +113,21 @@ module Qserver
     # Only an explicit http:// sends the password unencrypted if the URL has TLS.
     def parse(address)
       scheme, host, port, path = ADDRESS.match(address.b)&.captures
-      raise URI::InvalidURIError unless (scheme ? !host.empty? : port && !path) && port.to_i <= 65_535
+      complete = scheme ? !host.empty? : port && !path
+      raise URI::InvalidURIError unless complete && port.to_i <= 65_535
 
       scheme ||= @url.tls? || @ca ? "https" : "http"
       path = path.to_s.sub(%r{/+\z}, "")
       hosts(host).map { |name| URI("#{scheme}://#{name}:#{port || (PORT if path.empty?)}#{path}") }
     rescue URI::InvalidURIError
-      raise ArgumentError, "QSERVER_ADMIN: expected HOST:PORT or a URL without a login, such as https://q1:1978", cause: nil
+      raise ArgumentError, "QSERVER_ADMIN: expected HOST:PORT or a URL without a login, such as https://q1:1978",
+            cause: nil
     end
 
     # A slave is never ready, so its possibly outdated data is not read. Cluster nodes forward requests to their leader.
     def ready_server
-      @servers.round(errors = {}) do |server, short_timeout|
+      errors = {}
+      @servers.round(errors) do |server, short_timeout|
         result(server, transmit(server, "GET", "/readyz?for=workers", nil, short_timeout))
         return @servers.current = server
       rescue Error => e
@@ -125,12 +139,23 @@ module Qserver
       raise refused ? RefusedError : UnavailableError, messages.uniq.join("; ")
     end
 
-    def timeout?(error) = [Timeout::Error, Errno::ETIMEDOUT, *(IO::TimeoutError if defined?(IO::TimeoutError))].any? { error.is_a?(_1) }
+    def timeout?(error)
+      [Timeout::Error, Errno::ETIMEDOUT, *(IO::TimeoutError if defined?(IO::TimeoutError))].any? { error.is_a?(_1) }
+    end
+
     def uri(server) = server.host.last
-    def unreachable(server, error) = UnavailableError.new("#{uri(server)}: #{error.message}; check QSERVER_ADMIN and the server's -admin")
+
+    def unreachable(server, error)
+      UnavailableError.new("#{uri(server)}: #{error.message}; check QSERVER_ADMIN and the server's -admin")
+    end
+
     def call(method, path, body = nil) = transmit(@server ||= ready_server, method, "/api/v1/#{path}", body)
     def missing?(response) = response.code == "404" && !decode(response.body).nil?
-    def result(server, response) = (decode(response.body) if response.is_a?(Net::HTTPSuccess)) || raise(failure(server, response))
+
+    def result(server, response)
+      data = decode(response.body) if response.is_a?(Net::HTTPSuccess)
+      data || raise(failure(server, response))
+    end
 
     def failure(server, response)
       problem = decode(response.body)&.fetch("error", nil) ||
@@ -151,7 +176,8 @@ module Qserver
         http.send_request(method, base.path + path, body && JSON.generate(body), headers)
       end
     rescue OpenSSL::OpenSSLError => e
-      raise UnavailableError, "#{base}: #{e.message}; check QSERVER_ADMIN_CA, or start QSERVER_ADMIN with http:// if this port has no TLS"
+      raise UnavailableError,
+            "#{base}: #{e.message}; check QSERVER_ADMIN_CA, or start QSERVER_ADMIN with http:// if this port has no TLS"
     rescue *NETWORK_ERRORS => e
       raise unreachable(server, e)
     end

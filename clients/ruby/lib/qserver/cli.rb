@@ -27,7 +27,8 @@ module Qserver
         options.transform_keys! { |name| name.to_s.tr("-", "_").to_sym }
 
         named = queues.any? || options[:queue]
-        usage_error("a handler and a queue are required") unless file && (named || File.basename(file, ".rb") == "environment")
+        complete = file && (named || File.basename(file, ".rb") == "environment")
+        usage_error("a handler and a queue are required") unless complete
         usage_error("expected either queues or --file, not both") if named && options[:file]
         usage_error("expected queues either as arguments or with -q, not both") if queues.any? && options[:queue]
         check_short_timeout(argv) if queues.empty?
@@ -36,7 +37,9 @@ module Qserver
         ENV["QSERVER_URL"] = options[:url] if options[:url] # for the clients that jobs create
         launch(File.expand_path(path), queues, options, argv)
       rescue OptionParser::ParseError => e
-        expected = ": expected a number without a unit (N and MIB are integers)" if e.is_a?(OptionParser::InvalidArgument)
+        if e.is_a?(OptionParser::InvalidArgument)
+          expected = ": expected a number without a unit (N and MIB are integers)"
+        end
         usage_error("#{e.reason}: #{e.args.first.to_s[/\A[^=]*/]}#{expected}") # the value may hold a password
       end
 
@@ -53,7 +56,8 @@ module Qserver
       # Returns the options of the worker scripts: jobs on the main thread, with LEASE and BACKOFF. LEASE=0 selects the
       # default.
       def options_from_variables
-        options = ENV.slice("LEASE", "BACKOFF").to_h { |name, value| [name.downcase.to_sym, Float(value)] }.merge(inline: true)
+        options = ENV.slice("LEASE", "BACKOFF").to_h { |name, value| [name.downcase.to_sym, Float(value)] }
+        options[:inline] = true
         options[:lease]&.zero? ? options.except(:lease) : options
       end
 
@@ -85,11 +89,14 @@ module Qserver
       def check_short_timeout(argv)
         return unless argv.any? { |argument| argument.start_with?("-t") }
 
-        usage_error("-t is ambiguous: expected --shutdown-timeout, which is Sidekiq's -t, or --timeout, which limits every job")
+        usage_error("-t is ambiguous: expected --shutdown-timeout, which is Sidekiq's -t, " \
+                    "or --timeout, which limits every job")
       end
 
       def dump_threads
-        Thread.list.each { |thread| $stderr.write("qserver: process #{Process.pid}, #{[thread, *thread.backtrace].join("\n  ")}\n") }
+        Thread.list.each do |thread|
+          $stderr.write("qserver: process #{Process.pid}, #{[thread, *thread.backtrace].join("\n  ")}\n")
+        end
       rescue IOError, SystemCallError
         nil # a broken log must not stop the worker
       end
@@ -116,12 +123,15 @@ module Qserver
         return unless File.basename($PROGRAM_NAME) == "qserver-worker"
 
         command = [ENV.to_h.merge(NO_PRELOAD => "1"), RbConfig.ruby, "-I", File.dirname(__dir__),
-                   File.expand_path("../../exe/qserver-worker", __dir__), *argv, { chdir: Dir.pwd, unsetenv_others: true }]
+                   File.expand_path("../../exe/qserver-worker", __dir__), *argv,
+                   { chdir: Dir.pwd, unsetenv_others: true }]
         before = Thread.list
         require path
 
         # The supervisor needs no database, and SQLite's connections do not survive a fork.
-        ::ActiveRecord::Base.connection_handler.connection_pool_list(:all).each(&:disconnect!) if defined?(::ActiveRecord::Base)
+        if defined?(::ActiveRecord::Base)
+          ::ActiveRecord::Base.connection_handler.connection_pool_list(:all).each(&:disconnect!)
+        end
 
         thread = (Thread.list - before).find { |candidate| !candidate.thread_variable_get(:fork_safe) } or return
         warn "qserver: each process loads the application itself, because a fork would lose #{thread}"
@@ -135,11 +145,14 @@ module Qserver
         begin
           log = ->(line) { $stderr.write("qserver: #{line}\n") if first }
           config = read_config(path, options, &log) unless queues.any? || options[:queue]
-          specs = expand(config&.workers || [options[:queue] ? weighted_queues(options[:queue]) : listed_queues(queues)], options)
-          spec = specs.fetch(number) { raise ArgumentError, "the configuration has changed since the supervisor started" }
+          workers = config&.workers || [options[:queue] ? weighted_queues(options[:queue]) : listed_queues(queues)]
+          specs = expand(workers, options)
+          spec = specs[number] or raise ArgumentError, "the configuration has changed since the supervisor started"
           worker = build_worker(path, spec, options)
 
-          (config ? schedule(specs, process, &log) : mention_recurring) if first && !options[:skip_recurring]
+          if first && !options[:skip_recurring]
+            config ? schedule(specs, process, &log) : mention_recurring
+          end
           process.configure(specs.size, options[:shutdown_timeout] || config&.shutdown_timeout)
 
           process.prepared if !config || options[:skip_recurring]
@@ -151,7 +164,9 @@ module Qserver
       end
 
       def read_config(path, options, &log)
-        raise ArgumentError, "expected a queue, because #{path} does not load a Rails application" unless defined?(::Rails.application)
+        unless defined?(::Rails.application)
+          raise ArgumentError, "expected a queue, because #{path} does not load a Rails application"
+        end
 
         require_relative "worker_config"
         WorkerConfig.load(options[:file], threads: options[:concurrency], &log)
@@ -196,7 +211,9 @@ module Qserver
       # As in Sidekiq, a weight of 0 is none.
       def weighted_queues(arguments)
         pairs = arguments.map do |text|
-          match = /\A([^,]+)(?:,(\d+))?\z/.match(text) or raise ArgumentError, "-q #{text}: expected NAME or NAME,WEIGHT"
+          match = /\A([^,]+)(?:,(\d+))?\z/.match(text)
+          raise ArgumentError, "-q #{text}: expected NAME or NAME,WEIGHT" unless match
+
           [match[1], match[2].to_i]
         end
         { queues: pairs.map(&:first), weights: pairs.to_h.select { |_, weight| weight.positive? } }
@@ -206,7 +223,7 @@ module Qserver
         queues = QueueSelection.new(spec[:queues], weights: spec[:weights])
         options = options.slice(*WORKER_OPTIONS).merge({ concurrency: spec[:threads] }.compact)
         main = TOPLEVEL_BINDING.receiver
-        # Any of its files may define work.
+        # Any file of a Rails application may define work.
         rails = defined?(::Rails.application) && File.basename(file, ".rb") == "environment"
         return Worker.new(queues, **options, &main.method(:work)) if !rails && main.respond_to?(:work, true)
         raise ArgumentError, "#{file} neither defines work(job) nor loads ActiveJob" unless defined?(::ActiveJob)

@@ -6,7 +6,8 @@ require_relative "url"
 
 module Qserver
   # One delivery of a message. The body is tagged as UTF-8 if it is valid UTF-8, and as binary otherwise.
-  Job = Struct.new(:body, :queue, :id, :receipt, :attempt, :trace, :previous_error, :flags, :group, :key, keyword_init: true) do
+  Job = Struct.new(:body, :queue, :id, :receipt, :attempt, :trace, :previous_error, :flags, :group, :key,
+                   keyword_init: true) do
     # The limit that applies to its group: a number as text, "ordered" or "none".
     attr_accessor :group_limit
     # The Unix time in milliseconds at which the server stored the message. It is for RecurringRun.
@@ -45,8 +46,12 @@ module Qserver
     # group, group_limit, key, unique. A key replaces the waiting message that has it. With unique, the result is
     # instead false, and nothing is stored, while any unfinished message has the key.
     def enqueue(queue, body, **options)
-      store([[queue, Protocol.enqueue(queue: url.stored_name(queue), body: body, **options)]], results = [])
-      results.first.tap { |result| raise result if result.is_a?(Error) }
+      command = Protocol.enqueue(queue: url.stored_name(queue), body: body, **options)
+      results = []
+      store([[queue, command]], results)
+      raise results.first if results.first.is_a?(Error)
+
+      results.first
     end
 
     # Pipelines hashes of queue, body and enqueue's options. Returns their IDs, or raises BulkError with each one's
@@ -79,7 +84,9 @@ module Qserver
 
       while left.positive?
         @waiting_gets.request(0) { |granted| return get(queues, left, lease) if granted }
-        job = get(queues, 0, lease) and return job
+        job = get(queues, 0, lease)
+        return job if job
+
         backoff.pause
         left = seconds - backoff.elapsed
       end
@@ -95,7 +102,8 @@ module Qserver
     # With skipped, the ack is that of ack_skipped.
     def ack_and_reserve(job, queues, lease: 30, skipped: false)
       queue, get = get_command(queues, 0, lease)
-      commands = (skipped ? job_command("md", job, flags: "Pskipped") : job_command("md", job)) + get
+      ack = skipped ? job_command("md", job, flags: "Pskipped") : job_command("md", job)
+      commands = ack + get
       acked = nil
 
       @pool.with do |connection|
@@ -137,7 +145,9 @@ module Qserver
     end
 
     # Restarts the lease, rounded up to whole seconds.
-    def extend_lease(job, lease) = by_receipt("mg", job, flags: "T#{Protocol.seconds("lease", lease, positive: true).ceil}")
+    def extend_lease(job, lease)
+      by_receipt("mg", job, flags: "T#{Protocol.seconds("lease", lease, positive: true).ceil}")
+    end
 
     # Returns the numbers of :ready, :reserved, :delayed and :dead messages.
     def counts(queue)
@@ -209,7 +219,9 @@ module Qserver
     # Yields a JobLookup, unless the job has no ID. Another backend's ID, such as "12ab", must not select job 12.
     def lookup(id)
       return if id.nil? || id == false || id == ""
-      raise ArgumentError, "expected a message ID, such as a provider_job_id, not #{id.inspect}" unless id.to_s.match?(/\A\d{1,19}\z/)
+      unless id.to_s.match?(/\A\d{1,19}\z/)
+        raise ArgumentError, "expected a message ID, such as a provider_job_id, not #{id.inspect}"
+      end
 
       require_relative "job_lookup" # net/http is slow to load
       @admin ||= Admin.new(url, @admin_addresses, ca: @admin_ca)
@@ -242,7 +254,8 @@ module Qserver
         plain = Protocol.plain_enqueue(message, names[queue], dedup)
         next [queue, plain, nil] if plain
 
-        order = [names[queue], message[:group].nil?, (message[:group] || message[:key]).to_s] if message[:group] || message[:key]
+        group_or_key = message[:group] || message[:key]
+        order = [names[queue], message[:group].nil?, group_or_key.to_s] if group_or_key
         [queue, Protocol.enqueue(**message, queue: names[queue], dedup: dedup, bulk: order && random), order]
       end
     end
@@ -255,7 +268,10 @@ module Qserver
         skipped = refused.dup
         data = String.new
         batch = commands[results.size, BATCH_MESSAGES].take_while do |_, command, order|
-          data.bytesize < BATCH_BYTES && (skipped[order] || (data << command))
+          next false if data.bytesize >= BATCH_BYTES
+
+          data << command unless skipped[order]
+          true
         end
 
         connection.write(data)
@@ -290,9 +306,14 @@ module Qserver
 
       names = Array(queues).map { |queue| Protocol.queue_name(queue).freeze }
       others = names.drop(1).map { |queue| "or=#{url.stored_name(queue)}" }
-      timing = [Protocol.duration("t", wait), Protocol.duration("lease", Protocol.seconds("lease", lease, positive: true))]
-      get = command("mg", names.first, others + timing, flags: @get_flags) + command("mg", names.first, others + ["info"], flags: "v")
-      [names.first, get].tap { |pair| @last_get = [[names, wait, lease], pair] }
+      timing = [Protocol.duration("t", wait),
+                Protocol.duration("lease", Protocol.seconds("lease", lease, positive: true))]
+      get = command("mg", names.first, others + timing, flags: @get_flags)
+      info = command("mg", names.first, others + ["info"], flags: "v")
+
+      result = [names.first, get + info]
+      @last_get = [[names, wait, lease], result]
+      result
     end
 
     def read_job(connection, queue, wait)
@@ -315,13 +336,18 @@ module Qserver
 
       trace, error, group, key = info.values_at("trace", "error", "group", "key").map { |text| text unless text == "" }
       queue = url.unprefixed(info["queue"]) if info.key?("queue")
-      Job.new(body: Protocol.body(body), queue: queue, id: info["id"], receipt: info["receipt"], attempt: info["deliveries"],
-              trace: trace, previous_error: error, flags: line[/ f(\d+)/, 1].to_i, group: group, key: key)
-         .tap { |job| job.group_limit = info["group_limit"] }
-         .tap { |job| job.enqueued_ms = info["enqueued_ms"] }
+
+      job = Job.new(body: Protocol.body(body), queue: queue, id: info["id"], receipt: info["receipt"],
+                    attempt: info["deliveries"], trace: trace, previous_error: error, flags: line[/ f(\d+)/, 1].to_i,
+                    group: group, key: key)
+      job.group_limit = info["group_limit"]
+      job.enqueued_ms = info["enqueued_ms"]
+      job
     end
 
-    def job_command(verb, job, *options, **rest) = command(verb, job.queue, [Protocol.option("id", job.receipt), *options], **rest)
+    def job_command(verb, job, *options, **rest)
+      command(verb, job.queue, [Protocol.option("id", job.receipt), *options], **rest)
+    end
 
     def by_receipt(verb, job, *options, **rest)
       request(job.queue, job_command(verb, job, *options, **rest), *RECEIPT_CODES).first == "HD"
@@ -330,7 +356,8 @@ module Qserver
     def release(position, verb, job, *options, **rest)
       raise ArgumentError, "position must be :back or :keep" unless %i[back keep].include?(position)
 
-      with_fallback(job, job_command(verb, job, *options, "position=#{position}", **rest), job_command(verb, job, *options, **rest))
+      positioned = job_command(verb, job, *options, "position=#{position}", **rest)
+      with_fallback(job, positioned, job_command(verb, job, *options, **rest))
     end
 
     # Like by_receipt, but sends old_command to a server that lacks the options of command.

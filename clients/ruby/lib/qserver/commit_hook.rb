@@ -32,7 +32,11 @@ module Qserver
     end
 
     def committed!(**)
-      @block.call(Thread.current[:qserver_commit] ||= {}) if (@open -= 1).zero?
+      @open -= 1
+      return unless @open.zero?
+
+      shared = Thread.current[:qserver_commit] ||= {}
+      @block.call(shared)
     rescue StandardError => e
       @error = e
     end

@@ -8,9 +8,12 @@ module Qserver
     module Declaration
       # key and group are strings, symbols, or procs that receive the job's arguments. The group defaults to the job's
       # class. A duration is accepted but not needed, because a slot ends with its job's lease.
-      def limits_concurrency(key:, to: 1, group: proc { self.class.name }, duration: nil, on_conflict: :block) # rubocop:disable Lint/UnusedMethodArgument
+      def limits_concurrency(key:, to: 1, group: proc { self.class.name },
+                             duration: nil, on_conflict: :block) # rubocop:disable Lint/UnusedMethodArgument
         raise ArgumentError, "on_conflict: expected :block or :discard" unless %i[block discard].include?(on_conflict)
-        raise ArgumentError, "#{self}: expected to: 1 with on_conflict: :discard" if on_conflict == :discard && (to || 1) != 1
+        if on_conflict == :discard && (to || 1) != 1
+          raise ArgumentError, "#{self}: expected to: 1 with on_conflict: :discard"
+        end
 
         self.concurrency_group = group
         self.concurrency_key = key

@@ -24,7 +24,9 @@ module Qserver
 
     # Returns the value as a hash. A key without a value counts as an empty one.
     def mapping(value, place)
-      value.nil? || value.is_a?(Hash) ? value.to_h : invalid("#{place}: expected keys with values, not #{value.inspect[0, 60]}")
+      return value.to_h if value.nil? || value.is_a?(Hash)
+
+      invalid("#{place}: expected keys with values, not #{value.inspect[0, 60]}")
     end
 
     # Returns the value as an integer. ERB within quotes yields a string.
@@ -49,14 +51,16 @@ module Qserver
     def parse
       YAML.safe_load(render(read), permitted_classes: [Symbol, Date, Time], aliases: true)
     rescue Psych::SyntaxError => e
-      invalid("line #{e.line}: invalid YAML: #{e.problem} #{e.context}#{'; put * in quotes, as in "*"' if e.context&.include?("alias")}")
+      hint = '; put * in quotes, as in "*"' if e.context&.include?("alias")
+      invalid("line #{e.line}: invalid YAML: #{e.problem} #{e.context}#{hint}")
     rescue Psych::Exception => e
       invalid("invalid YAML: #{e.message}")
     end
 
     def read
       text = File.read(@path, mode: "rb:bom|utf-8").scrub.encode(Encoding::UTF_8, universal_newline: true)
-      line = text.lines.index { |candidate| candidate.match?(/\A[ -]*(:?\w+:)?\u00a0/) } # YAML would take it as part of a key
+      # YAML would take a non-breaking space as part of a key.
+      line = text.lines.index { |candidate| candidate.match?(/\A[ -]*(:?\w+:)?\u00a0/) }
       line ? invalid("line #{line + 1}: expected ordinary spaces, not non-breaking ones") : text
     rescue SystemCallError => e
       invalid("cannot read it: #{e.class.new.message}")

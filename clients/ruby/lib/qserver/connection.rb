@@ -72,7 +72,8 @@ module Qserver
     def read(wait = 0)
       await(receive, wait) until (length = @buffer.index("\r\n"))
       line = consume(length)
-      [line, (read_body(line[3..].to_i) if line.start_with?("VA "))]
+      body = read_body(line[3..].to_i) if line.start_with?("VA ")
+      [line, body]
     end
 
     def read_body(length)
@@ -107,7 +108,8 @@ module Qserver
 
     # Returns nil after reading, or else the event to wait for.
     def receive
-      data = @socket.read_nonblock(CHUNK, @chunk, exception: false) or raise EOFError, "the server closed the connection"
+      data = @socket.read_nonblock(CHUNK, @chunk, exception: false)
+      raise EOFError, "the server closed the connection" unless data
       return data if data.is_a?(Symbol)
 
       @buffer << data
@@ -118,6 +120,8 @@ module Qserver
       timed_out if event && !@socket.to_io.public_send(event, @short_timeout || (@timeout + wait))
     end
 
-    def timed_out = raise(@short_timeout ? Servers::Slow : IOError, "no response within #{@short_timeout || @timeout} s")
+    def timed_out
+      raise(@short_timeout ? Servers::Slow : IOError, "no response within #{@short_timeout || @timeout} s")
+    end
   end
 end

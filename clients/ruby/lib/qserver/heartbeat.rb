@@ -29,9 +29,7 @@ module Qserver
     # Has the job's lease extended instead of the slot's previous one. The job may be nil.
     def hold(slot, job)
       line = job ? "#{slot} #{job.receipt} #{job.queue}\n" : "#{slot}\n"
-      # IO#write would pass the global VM lock to another thread, which costs more than the write. A line this short is
-      # never split.
-      sleep 0.005 while @mutex.synchronize { @pipe.write_nonblock(@leases[slot] = line, exception: false) } == :wait_writable
+      sleep 0.005 until send_lease(slot, line)
     rescue Errno::EPIPE
       nil # the next process gets all leases
     end
@@ -44,11 +42,21 @@ module Qserver
 
     private
 
+    # Returns false if the pipe is full. IO#write would pass the global VM lock to another thread, which costs more
+    # than the write. A line this short is never split.
+    def send_lease(slot, line)
+      @mutex.synchronize do
+        @leases[slot] = line
+        @pipe.write_nonblock(line, exception: false) != :wait_writable
+      end
+    end
+
     def watch
       loop do
         read_reports
         @ready = false
-        raise Error, "the lease extender keeps dying" if (@deaths += 1) > 3
+        @deaths += 1
+        raise Error, "the lease extender keeps dying" if @deaths > 3
 
         @on_error.call(Error.new("the lease extender has died, so another one starts"), false)
         start
@@ -85,7 +93,8 @@ module Qserver
 
       @mutex.synchronize do
         @pipe&.close
-        (@pipe = pipe).write(Marshal.dump([*@settings, @leases])) # arguments would expose the password
+        @pipe = pipe
+        @pipe.write(Marshal.dump([*@settings, @leases])) # arguments would expose the password
       end
 
       command = [RbConfig.ruby, "-r", File.join(__dir__, "lease_extender"), "-e", "Qserver::LeaseExtender.main"]

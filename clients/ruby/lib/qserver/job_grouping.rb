@@ -28,8 +28,8 @@ module Qserver
         check_priority(job) unless options.empty?
         return options unless options[:group_limit].to_s == "ordered"
 
-        raise ArgumentError, "#{job.class}: expected a number as the group's limit: ActiveJob retries with a new message, so it " \
-                             "cannot keep a group ordered"
+        raise ArgumentError, "#{job.class}: expected a number as the group's limit: ActiveJob retries with a new " \
+                             "message, so it cannot keep a group ordered"
       end
 
       # Returns whether a job that the server has refused may be enqueued without its group and key. Older releases
@@ -45,13 +45,17 @@ module Qserver
       end
 
       # Returns whether the job is dropped while another has its concurrency key.
-      def discards?(job) = limited?(job) && job.try(:concurrency_on_conflict).to_s == "discard" && (job.concurrency_limit || 1) == 1
+      def discards?(job)
+        limited?(job) && job.try(:concurrency_on_conflict).to_s == "discard" && (job.concurrency_limit || 1) == 1
+      end
 
       # Returns whether the job's class can give it a group.
       def grouped?(job)
         return true if limited?(job) || job.respond_to?(:qserver_group, true)
 
-        warn_once(job, "qserver_group_limit has no effect without qserver_group") if job.respond_to?(:qserver_group_limit, true)
+        if job.respond_to?(:qserver_group_limit, true)
+          warn_once(job, "qserver_group_limit has no effect without qserver_group")
+        end
         false
       end
 
@@ -65,7 +69,10 @@ module Qserver
         type = job.class
         return false unless type.respond_to?(:concurrency_key)
 
-        !!(((type.respond_to?(:concurrency_on_conflict) && type.concurrency_on_conflict) || solid_queue?) && type.concurrency_key)
+        declared = type.respond_to?(:concurrency_on_conflict) && type.concurrency_on_conflict
+        return false unless declared || solid_queue?
+
+        !!type.concurrency_key
       end
 
       # A job from ActiveJob::Base.deserialize has no arguments until it runs. If they are gone, it needs no group to
@@ -86,20 +93,25 @@ module Qserver
       def check_priority(job)
         return unless job.priority
 
-        warn_once(job, "priority orders only the jobs with the same concurrency key or group; give urgent jobs their own queue")
+        warn_once(job, "priority orders only the jobs with the same concurrency key or group; " \
+                       "give urgent jobs their own queue")
       end
 
       def check_queue(job)
         group = job.class.concurrency_group
-        first = @first_queues.compute_if_absent((group.nil? || group.is_a?(Proc) ? job.class : group).to_s) { job.queue_name }
-        warn_once(job, "unlike in Solid Queue, limits_concurrency applies in each queue separately") if first != job.queue_name
+        group = job.class if group.nil? || group.is_a?(Proc)
+        first = @first_queues.compute_if_absent(group.to_s) { job.queue_name }
+        return if first == job.queue_name
+
+        warn_once(job, "unlike in Solid Queue, limits_concurrency applies in each queue separately")
       end
 
       # The failing job still holds its key, so a unique retry would be dropped. In another queue, the key may be
       # another job's.
       def of_retry(job, running)
         warn_once(job, "a retry is a new message, so it loses its place in an ordered group") if running.ordered
-        running.grouping.transform_keys(&:to_sym).slice(:group, :group_limit, *(:key if job.queue_name == running.queue))
+        kept = job.queue_name == running.queue ? %i[group group_limit key] : %i[group group_limit]
+        running.grouping.transform_keys(&:to_sym).slice(*kept)
       end
 
       # As in Solid Queue, a job that is scheduled for later displaces no other, so a job can schedule its own next run.

@@ -48,7 +48,8 @@ module Qserver
     # message.
     def locate(queue)
       refusal = nil
-      (queue ? [@url.stored_name(queue).sub(/\A\{(.+)\}\z/, '\1')] : occupied_queues).each do |name|
+      names = queue ? [@url.stored_name(queue).sub(/\A\{(.+)\}\z/, '\1')] : occupied_queues
+      names.each do |name|
         message = read(name)
         return [name, message] if message
       rescue PermissionError => e
@@ -99,11 +100,18 @@ module Qserver
       end
       action["error"] ? interrupted(action["error"]) : action["done"].positive?
     rescue UnavailableError => e
-      e.message.include?("actions are running") ? false : raise # the server limits their number, and has not started this one
+      # The server limits the number of actions, and has not started this one.
+      e.message.include?("actions are running") ? false : raise
     end
 
-    def pause(backoff) = backoff.elapsed < @url[:timeout] ? backoff.pause : interrupted("it took over #{@url[:timeout]} s")
-    def interrupted(reason) = raise(UnavailableError, "job #{@id}: the cancellation was interrupted, outcome unknown (#{reason})")
+    def pause(backoff)
+      backoff.elapsed < @url[:timeout] ? backoff.pause : interrupted("it took over #{@url[:timeout]} s")
+    end
+
+    def interrupted(reason)
+      raise(UnavailableError, "job #{@id}: the cancellation was interrupted, outcome unknown (#{reason})")
+    end
+
     def path(name, rest) = "queues/#{name.b.gsub(/\W/) { |byte| format("%%%02X", byte.ord) }}/#{rest}"
   end
 end

@@ -87,7 +87,10 @@ module Qserver
     # Returns the error, if any.
     def release_with(client)
       released = jobs.select { |job| client.requeue(job) }
-      warn(released.map { |job| "qserver: a job of queue #{job.queue} was interrupted, and goes back without using an attempt" })
+      lines = released.map do |job|
+        "qserver: a job of queue #{job.queue} was interrupted, and goes back without using an attempt"
+      end
+      warn(lines)
     rescue Error => e
       e
     end
@@ -99,7 +102,12 @@ module Qserver
       end
     end
 
-    def jobs = @leases.values.map { |line| line.b.split }.filter_map { |_, id, queue| Job.new(queue: queue, receipt: id.to_i) if id }
+    def jobs
+      @leases.values.filter_map do |line|
+        _slot, receipt, queue = line.b.split
+        Job.new(queue: queue, receipt: receipt.to_i) if receipt
+      end
+    end
 
     # A process that a job forked can keep the pipe open after the worker's death.
     def worker_alive?
@@ -117,7 +125,8 @@ module Qserver
         extended = extend_leases(held.empty? ? [@probe] : held)
         due = now + @interval if extended && now >= due
 
-        break if reader.join(extended ? (due - Backoff.now).clamp(0, 1) : [@interval, 0.25].min)
+        pause = extended ? (due - Backoff.now).clamp(0, 1) : [@interval, 0.25].min
+        break if reader.join(pause)
       end
     end
 

@@ -39,7 +39,9 @@ module ActiveJob
       class Connection
         def initialize(server:, **options)
           url = Qserver::URL.from(server).with(**options, retry: 0)
-          raise ArgumentError, "this worker script would ignore the URL's prefix; use qserver-worker instead" if url[:prefix]
+          if url[:prefix]
+            raise ArgumentError, "this worker script would ignore the URL's prefix; use qserver-worker instead"
+          end
 
           @connection = Qserver::Pool.new(url).with(&:itself)
         end
@@ -61,7 +63,8 @@ module ActiveJob
           messages = []
           while (words = line.split).first == "VALUE"
             _, key, _, size, receipt = words
-            messages << ["#{key[%r{\A[^/]+}]}/id=#{receipt}", @connection.read_body(size.to_i).force_encoding(Encoding::UTF_8)]
+            body = @connection.read_body(size.to_i).force_encoding(Encoding::UTF_8)
+            messages << ["#{key[%r{\A[^/]+}]}/id=#{receipt}", body]
           end
           raise "#{keys.first}: #{words.join(" ")}" unless words == ["END"]
 

@@ -9,7 +9,8 @@ module Qserver
   class Pool
     SIZE = 64
     CLOSED = [EOFError, Errno::ECONNRESET, Errno::EPIPE].freeze
-    UNTRUSTED = /\ASSL_.*(certificate verify failed|alert .*certificate|unknown ca)|does not match the server certificate/
+    UNTRUSTED =
+      /\ASSL_.*(certificate verify failed|alert .*certificate|unknown ca)|does not match the server certificate/
     private_constant :SIZE, :CLOSED, :UNTRUSTED
 
     # greeting is a meta command to send on every new connection.
@@ -63,7 +64,9 @@ module Qserver
           give_up.call(earlier.merge(errors, { server => error })) if earlier && !error.is_a?(Servers::Slow)
           error
         end
-        give_up.call(earlier = errors)
+        give_up.call(errors)
+
+        earlier = errors
         errors = {}
         backoff.pause
       end
@@ -93,7 +96,8 @@ module Qserver
 
     # A host's bad certificate counts even if its other addresses refuse connections, as ::1 often does for localhost.
     def give_up_if_due(errors, backoff, sent)
-      hosts = errors.group_by { |server, _| server.host }.transform_values { |pairs| pairs.map { |_, e| Protocol.reason(e.message) } }
+      by_host = errors.group_by { |server, _| server.host }
+      hosts = by_host.transform_values { |pairs| pairs.map { |_, error| Protocol.reason(error.message) } }
       details = hosts.map { |host, messages| "#{host.join(":")}: #{messages.uniq.join(", ")}" }.join("; ")
       raise AuthenticationError, details if !sent && hosts.values.all? { |messages| messages.any?(UNTRUSTED) }
       return if backoff.elapsed < @url[:retry]
@@ -148,7 +152,8 @@ module Qserver
       add_client_certificate(context) if @url[:cert] || @url[:key]
       context.tap(&:setup)
     rescue SystemCallError, OpenSSL::OpenSSLError => e
-      raise ArgumentError, "cannot load the TLS files #{%i[ca cert key].filter_map { |name| @url[name] }.join(", ")}: #{e.message}"
+      files = %i[ca cert key].filter_map { |name| @url[name] }
+      raise ArgumentError, "cannot load the TLS files #{files.join(", ")}: #{e.message}"
     end
 
     def add_client_certificate(context)

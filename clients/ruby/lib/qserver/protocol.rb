@@ -24,7 +24,8 @@ module Qserver
     }.freeze
     HINTS = {
       /\ACLIENT_ERROR (unauthenticated|bad authentication)/ => "the user name or password is wrong or missing",
-      /\ACLIENT_ERROR flush_all/ => "a purge requires -allow-flush-all or, on a server with users, the manage permission",
+      /\ACLIENT_ERROR flush_all/ =>
+        "a purge requires -allow-flush-all or, on a server with users, the manage permission",
       UNKNOWN_OPTION => "groups and job keys require a newer server",
       /\AERROR\z/ => "the server is not qserver; a cache such as memcached would lose the jobs",
       %r{\AHTTP/} => "is this qserver's memcached port?"
@@ -38,7 +39,9 @@ module Qserver
         overflow = []
         while (key = words.join("/")).bytesize > MAX_KEY
           overflow.unshift(words.pop)
-          raise ArgumentError, "a name or option with a comma must fit in a key of #{MAX_KEY} bytes" if overflow.first.include?(",")
+          if overflow.first.include?(",")
+            raise ArgumentError, "a name or option with a comma must fit in a key of #{MAX_KEY} bytes"
+          end
         end
 
         line = body ? "#{verb} #{key} #{body.bytesize}" : "#{verb} #{key}"
@@ -50,8 +53,8 @@ module Qserver
       end
 
       # Among the commands with one bulk ID, the server lets no job of a group or key overtake a refused one.
-      def enqueue(queue:, body:, delay: nil, priority: nil, ttl: nil, dedup: nil, trace: nil, group: nil, group_limit: nil, key: nil,
-                  unique: false, bulk: nil)
+      def enqueue(queue:, body:, delay: nil, priority: nil, ttl: nil, dedup: nil, trace: nil, group: nil,
+                  group_limit: nil, key: nil, unique: false, bulk: nil)
         raise ArgumentError, "the body must be a String, not #{body.class}" unless body.is_a?(String)
         raise ArgumentError, "a unique message has no key: expected a key that identifies its job" if unique && key.nil?
 
@@ -72,7 +75,8 @@ module Qserver
       def plain_enqueue(message, queue, dedup)
         body = message[:body]
         priority = message[:priority]
-        return unless message.size == 3 && priority.is_a?(Integer) && body.is_a?(String) && body.encoding == Encoding::UTF_8
+        return unless message.size == 3 && priority.is_a?(Integer)
+        return unless body.is_a?(String) && body.encoding == Encoding::UTF_8
 
         key = "#{queue}/dedup=#{dedup}/pri=#{priority}"
         "ms #{key} #{body.bytesize} c\r\n#{body}\r\n".force_encoding(Encoding::BINARY) if key.bytesize <= MAX_KEY
@@ -81,8 +85,11 @@ module Qserver
       # Percent-encodes a group name or job key, and shortens a long one. All packages agree on the result.
       def name_option(name, value)
         text = value.to_s
-        text = [Encoding::BINARY, Encoding::US_ASCII].include?(text.encoding) ? utf8(text) : text.encode(Encoding::UTF_8)
-        raise ArgumentError, "#{name}: expected UTF-8 text of at least one character" if text.empty? || !text.valid_encoding?
+        untagged = [Encoding::BINARY, Encoding::US_ASCII].include?(text.encoding)
+        text = untagged ? utf8(text) : text.encode(Encoding::UTF_8)
+        if text.empty? || !text.valid_encoding?
+          raise ArgumentError, "#{name}: expected UTF-8 text of at least one character"
+        end
 
         text = "#{text[0, NAME_PREFIX]}~#{Digest::SHA256.hexdigest(text)[0, 32]}" if text.bytesize > MAX_NAME
         "#{name}=#{text.b.gsub(/[^A-Za-z0-9_.~-]/) { |byte| format("%%%02X", byte.ord) }}"
@@ -90,15 +97,21 @@ module Qserver
 
       def queue_name(queue)
         name = utf8(queue.to_s)
-        raise ArgumentError, "queue #{name.inspect}: a name has 1 to #{MAX_KEY} bytes" unless name.bytesize.between?(1, MAX_KEY)
-        raise ArgumentError, "queue #{name.inspect}: a name has no slash, blank or control character" unless WORD.match?(name.b)
+        unless name.bytesize.between?(1, MAX_KEY)
+          raise ArgumentError, "queue #{name.inspect}: a name has 1 to #{MAX_KEY} bytes"
+        end
+        unless WORD.match?(name.b)
+          raise ArgumentError, "queue #{name.inspect}: a name has no slash, blank or control character"
+        end
 
         name
       end
 
       def option(name, value)
         return "#{name}=#{value}" if value.is_a?(Integer)
-        raise ArgumentError, "#{name} must not be empty or contain a slash, blank or control character" unless WORD.match?(value.to_s.b)
+        unless WORD.match?(value.to_s.b)
+          raise ArgumentError, "#{name} must not be empty or contain a slash, blank or control character"
+        end
 
         "#{name}=#{value}"
       end
@@ -122,11 +135,15 @@ module Qserver
       def utf8(bytes) = bytes.b.force_encoding(Encoding::UTF_8)
 
       # Tags the bytes as UTF-8 if they are valid, and as binary otherwise.
-      def body(bytes) = bytes.force_encoding(Encoding::UTF_8).valid_encoding? ? bytes : bytes.force_encoding(Encoding::BINARY)
+      def body(bytes)
+        bytes.force_encoding(Encoding::UTF_8).valid_encoding? ? bytes : bytes.force_encoding(Encoding::BINARY)
+      end
 
       # Reports whether a response, or the message of its error, means that the server's release lacks one of the
       # command's options. With or_format, a data format that lacks it counts too.
-      def lacks_option?(text, or_format: false) = UNKNOWN_OPTION.match?(text.b) || (or_format && text.include?("needs data format"))
+      def lacks_option?(text, or_format: false)
+        UNKNOWN_OPTION.match?(text.b) || (or_format && text.include?("needs data format"))
+      end
 
       # Returns the error for an unexpected response. Whatever is not a refusal is worth a retry on another connection.
       def error(line, subject)
@@ -139,7 +156,9 @@ module Qserver
 
       private
 
-      def enqueue_flags(expiry, unique, bulk) = "c#{" T#{expiry}" if expiry}#{" ME" if unique}#{" Pbulk=#{bulk}" if bulk}"
+      def enqueue_flags(expiry, unique, bulk)
+        "c#{" T#{expiry}" if expiry}#{" ME" if unique}#{" Pbulk=#{bulk}" if bulk}"
+      end
 
       def limit_option(limit)
         return "group_limit=#{limit}" if limit.to_s.match?(/\A([1-9]\d*|ordered|none)\z/)
@@ -149,7 +168,9 @@ module Qserver
 
       def expiry(ttl, delay)
         ttl = seconds("ttl", ttl)
-        raise ArgumentError, "ttl must exceed the delay, because it starts at enqueue" if ttl.positive? && ttl <= delay.to_f
+        if ttl.positive? && ttl <= delay.to_f
+          raise ArgumentError, "ttl must exceed the delay, because it starts at enqueue"
+        end
 
         ttl > MAX_RELATIVE_TTL ? Time.now.to_i + ttl.ceil : ttl.ceil
       end

@@ -80,7 +80,8 @@ module Qserver
     # Its own process group keeps it from the terminal's signals. Ctrl-Z would otherwise make it quiet for good.
     def launch
       @start_at = now
-      @pid = Process.spawn(RbConfig.ruby, "-e", PROGRAM, @puma.to_s, chdir: @directory, in: File::NULL, pgroup: true, close_others: true)
+      @pid = Process.spawn(RbConfig.ruby, "-e", PROGRAM, @puma.to_s,
+                           chdir: @directory, in: File::NULL, pgroup: true, close_others: true)
     rescue SystemCallError => e
       postpone("cannot start the supervisor (#{e.message})")
     end

@@ -37,7 +37,9 @@ module Qserver
       return {} if queues.empty?
 
       @pool.with do |connection|
-        connection.write(queues.map { |queue| Protocol.command("mg", @url.stored_name(queue), ["info"], flags: "v") }.join)
+        commands = queues.map { |queue| Protocol.command("mg", @url.stored_name(queue), ["info"], flags: "v") }
+        connection.write(commands.join)
+
         queues.to_h do |queue|
           line, = connection.read
           error = Protocol.error(line, "queue #{queue}") unless line == "EN"

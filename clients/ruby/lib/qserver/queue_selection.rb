@@ -32,7 +32,8 @@ module Qserver
 
     # Returns the lists of queues to try in turn, each short enough for one get. It yields warnings.
     def lists(url, &warning)
-      @mutex.synchronize { refresh(url, &warning) if stale? } if stale? && !(@refresh_at && @mutex.locked?)
+      other_thread_refreshes = @refresh_at && @mutex.locked? # all threads wait for the first listing
+      @mutex.synchronize { refresh(url, &warning) if stale? } if stale? && !other_thread_refreshes
       known_lists(url)
     end
 
@@ -72,7 +73,9 @@ module Qserver
     private
 
     def check_weight(queue, weight)
-      weight.is_a?(Integer) && weight.positive? ? weight : raise(ArgumentError, "weight of queue #{queue}: expected a positive integer")
+      return weight if weight.is_a?(Integer) && weight.positive?
+
+      raise ArgumentError, "weight of queue #{queue}: expected a positive integer"
     end
 
     # Sorting by exponentially distributed times is a weighted draw without replacement.
@@ -101,7 +104,11 @@ module Qserver
       queues = permitted(counts.keys + unmatched, &warning) - @skipped.keys
       report_unmatched(unmatched, url, &warning)
 
-      queues -= queues.select { |queue| counts[queue]&.zero? }.last([queues.size - GET_QUEUES, 0].max) # until they have jobs
+      # Empty queues that do not fit in one get are left out until they have jobs.
+      excess = [queues.size - GET_QUEUES, 0].max
+      empty = queues.select { |queue| counts[queue]&.zero? }
+      queues -= empty.last(excess)
+
       @matches = @patterns.to_h { |pattern| [pattern, queues.select { |queue| match?(pattern, queue) }] }
       @refresh_at = Backoff.now + [REFRESH, (Backoff.now - started) * REFRESH_COST].max.clamp(..SKIP)
     end
@@ -112,7 +119,9 @@ module Qserver
     def permitted(queues)
       fresh = @listing.permissions(queues - @permitted.keys)
       denied = fresh.reject { |_, allowed| allowed }.keys - @patterns
-      yield "ignoring #{denied.size} queue(s) without the permission take: #{denied.first(10).join(", ")}" if denied.any?
+      if denied.any?
+        yield "ignoring #{denied.size} queue(s) without the permission take: #{denied.first(10).join(", ")}"
+      end
       @permitted = queues.to_h { |queue| [queue, fresh.fetch(queue) { @permitted[queue] }] }
       queues.select { |queue| @permitted[queue] }
     end
@@ -120,7 +129,8 @@ module Qserver
     def report_unmatched(patterns, url)
       (patterns - @reported).each do |pattern|
         @reported << pattern
-        yield "no queue matches #{pattern} yet#{"; #{url[:user]} needs the permissions count and take on its queues" if url[:user]}"
+        hint = "; #{url[:user]} needs the permissions count and take on its queues" if url[:user]
+        yield "no queue matches #{pattern} yet#{hint}"
       end
     end
 
@@ -129,7 +139,8 @@ module Qserver
       bytes = 0
       queues.each_with_object([]) do |queue, lists|
         size = queue.bytesize + prefix_size + ",or=".size
-        if lists.empty? || lists.last.size == GET_QUEUES || (bytes += size) > GET_BYTES || queue.include?(",")
+        bytes += size
+        if lists.empty? || lists.last.size == GET_QUEUES || bytes > GET_BYTES || queue.include?(",")
           lists << []
           bytes = size
         end

@@ -23,11 +23,16 @@ module Qserver
       sources = Rails.root ? Dir.glob("config/{schedule,sidekiq[-_]{cron,schedule}*}.{yml,yaml}", base: Rails.root) : []
       sources << "sidekiq-cron" if defined?(::Sidekiq::Cron)
       sources << "sidekiq-scheduler" if defined?(::SidekiqScheduler)
-      $stderr.write("qserver: the schedules of #{sources.join(" and ")} are ignored; move them to config/recurring.yml\n") if sources.any?
+      next if sources.empty?
+
+      names = sources.join(" and ")
+      $stderr.write("qserver: the schedules of #{names} are ignored; move them to config/recurring.yml\n")
     end
 
     # Rails 8's default is false. With nil in its place, the adapter can tell which classes have opted out.
-    ActiveSupport.on_load(:active_job) { self.enqueue_after_transaction_commit ||= nil if respond_to?(:enqueue_after_transaction_commit) }
+    ActiveSupport.on_load(:active_job) do
+      self.enqueue_after_transaction_commit ||= nil if respond_to?(:enqueue_after_transaction_commit)
+    end
 
     # Rails reads config.active_job once, when ActiveJob::Base loads. Setting the adapter after that would leave jobs in
     # memory.
@@ -35,7 +40,8 @@ module Qserver
       adapter = app.config.try(:active_job)&.queue_adapter
       if adapter.to_s == "qserver" || adapter.is_a?(ActiveJob::QueueAdapters::QserverAdapter)
         ActiveSupport.on_load(:active_job) do
-          keep = queue_adapter.is_a?(ActiveJob::QueueAdapters::QserverAdapter) || %w[test inline].include?(queue_adapter_name)
+          keep = queue_adapter.is_a?(ActiveJob::QueueAdapters::QserverAdapter) ||
+                 %w[test inline].include?(queue_adapter_name)
           self.queue_adapter = adapter unless keep
         end
       end

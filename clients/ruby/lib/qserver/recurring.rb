@@ -58,7 +58,11 @@ module Qserver
 
           again = e.is_a?(UnavailableError)
           report(e, again)
-          retry if again && sleep(pause = [pause * 2, MAX_PAUSE].min)
+          next unless again
+
+          pause = [pause * 2, MAX_PAUSE].min
+          sleep pause
+          retry
         end
       end
     end
@@ -78,8 +82,10 @@ module Qserver
       @listed = true
       mention_unprefixed(listed.keys) unless @url.prefix.empty?
 
-      changes = @wanted.reject { |name, job| stored[name]&.slice(*job.keys) == job }.to_a + (stored.keys - @wanted.keys).product([nil])
-      refusals = changes.filter_map { |name, job| change(admin, name, job) }
+      changed = @wanted.reject { |name, job| stored[name]&.slice(*job.keys) == job }
+      removed = stored.keys - @wanted.keys
+      refusals = changed.filter_map { |name, job| change(admin, name, job) }
+      refusals += removed.filter_map { |name| change(admin, name, nil) }
       raise refusals.first.class, refusals.map(&:message).join("\n") if refusals.any?
     end
 
@@ -102,8 +108,8 @@ module Qserver
     # They may instead belong to another deployment of the application, so they are not removed.
     def mention_unprefixed(names)
       (@wanted.keys.map { |name| name.delete_prefix(@url.prefix) } & names).each do |name|
-        @log.call("recurring job #{name} also exists, without the prefix: if this application stored it, remove it with " \
-                  "qserver cron remove, or the task runs twice")
+        @log.call("recurring job #{name} also exists, without the prefix: if this application stored it, " \
+                  "remove it with qserver cron remove, or the task runs twice")
       end
     end
 

@@ -24,7 +24,8 @@ module Qserver
       # Returns whether config.qserver.recurring_runs selects the latest run. Raises ArgumentError if it is invalid.
       def latest_only?
         { "all" => false, "latest" => true }.fetch(config.recurring_runs.to_s) do
-          raise ArgumentError, "config.qserver.recurring_runs: expected :all or :latest, not #{config.recurring_runs.inspect}"
+          raise ArgumentError,
+                "config.qserver.recurring_runs: expected :all or :latest, not #{config.recurring_runs.inspect}"
         end
       end
 

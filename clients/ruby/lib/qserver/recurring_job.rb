@@ -82,15 +82,17 @@ module Qserver
       return false unless RecurringBacklog.latest_only? || JobGrouping.discards?(job)
 
       RecurringBacklog.skip?(RecurringJob.url, job_id, provider_job_id.to_i) do |error|
-        logger&.warn("qserver: cannot look up the latest run of #{job_id}, so earlier runs may start too: #{error.message}")
+        logger&.warn("qserver: cannot look up the latest run of #{job_id}, " \
+                     "so earlier runs may start too: #{error.message}")
       end
     end
 
     # Applications often use the same keys, so a wildcard that matches another's queue could run the wrong task.
     def task(key)
       if @owner && @owner != RecurringJob.owner
-        raise ForeignTaskError, "the task #{key} belongs to #{@owner}, not to #{RecurringJob.owner}: give each application its own " \
-                                "prefix, or after a rename, remove the old recurring job with qserver cron remove"
+        raise ForeignTaskError,
+              "the task #{key} belongs to #{@owner}, not to #{RecurringJob.owner}: give each application its own " \
+              "prefix, or after a rename, remove the old recurring job with qserver cron remove"
       end
 
       RecurringTask[key] || raise(UnknownTaskError, "#{RecurringTask.path} has no task #{key} for #{::Rails.env}")
@@ -105,7 +107,8 @@ module Qserver
     def perform(key)
       command = task(key).command or raise UnknownTaskError, "the task #{key} no longer has a command"
       source = "-> { #{command}\n}"
-      body = eval(source, TOPLEVEL_BINDING.dup, "#{RecurringTask.path}:#{key}") # rubocop:disable Security/Eval -- the application's code
+      location = "#{RecurringTask.path}:#{key}"
+      body = eval(source, TOPLEVEL_BINDING.dup, location) # rubocop:disable Security/Eval -- the application's code
       instance_exec(&body)
       nil
     end

@@ -40,7 +40,8 @@ module Qserver
       # environments.
       def read(file)
         (file.section || file.content).filter_map do |key, entry|
-          next if entry.nil? || (!file.section && entry.is_a?(Hash) && entry.values.compact.all?(Hash))
+          other_environment = !file.section && entry.is_a?(Hash) && entry.values.compact.all?(Hash)
+          next if entry.nil? || other_environment
 
           if !entry.is_a?(Hash) || !entry.key?(:schedule)
             file.warn("#{key} is ignored, because it has no schedule")
@@ -72,7 +73,8 @@ module Qserver
 
     # Returns the schedule in the server's form. The default time zone is Solid Queue's.
     def line
-      zone = (::SolidQueue.try(:time_zone) if defined?(::SolidQueue)) || Time.find_zone!(::Rails.application.config.time_zone).tzinfo.name
+      zone = ::SolidQueue.try(:time_zone) if defined?(::SolidQueue)
+      zone ||= Time.find_zone!(::Rails.application.config.time_zone).tzinfo.name
       Schedule.line(@entry[:schedule], zone: zone, seed: key)
     rescue ArgumentError => e
       invalid("schedule #{@entry[:schedule].inspect}: #{e.message}")
@@ -95,7 +97,9 @@ module Qserver
     def job_class
       invalid("expected class or command") if @entry[:class].blank?
       type = @entry[:class].to_s.safe_constantize
-      type.is_a?(Class) && type < ActiveJob::Base ? type : invalid("class: expected an ActiveJob class, not #{@entry[:class]}")
+      return type if type.is_a?(Class) && type < ActiveJob::Base
+
+      invalid("class: expected an ActiveJob class, not #{@entry[:class]}")
     end
 
     # A final hash holds keyword arguments. The copy keeps a job that changes its arguments from affecting the next run.

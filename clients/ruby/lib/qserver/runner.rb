@@ -19,7 +19,8 @@ module Qserver
     def watch(&block)
       @job = @killed = @expiry = nil
       thread = Thread.new do
-        (@thread = Thread.current).report_on_exception = false # join raises it
+        @thread = Thread.current
+        @thread.report_on_exception = false # join raises it
         catch(self) { block.call }
       end
 
@@ -37,7 +38,10 @@ module Qserver
       error = call(job.dup)
       raise error || SystemExit unless Process.pid == @pid # the job forked, and its child must not go on as a worker
 
-      @mutex.synchronize { @killed ? throw(self) : @job = nil } # an ensure clause can cancel a kill by raising
+      @mutex.synchronize do
+        throw(self) if @killed # an ensure clause can cancel a kill by raising
+        @job = nil
+      end
       error
     end
 
@@ -90,6 +94,8 @@ module Qserver
     end
 
     # respond_to? would not do: Hashie::Mash, ActiveSupport::OrderedOptions and null objects claim any method.
-    def defines?(object, name) = Object === object && Kernel.instance_method(:class).bind_call(object).public_method_defined?(name)
+    def defines?(object, name)
+      Object === object && Kernel.instance_method(:class).bind_call(object).public_method_defined?(name)
+    end
   end
 end

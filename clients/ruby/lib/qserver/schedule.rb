@@ -16,8 +16,8 @@ module Qserver
           raise ArgumentError, "the server cannot require both a day and a weekday; for the first Monday, write mon#1"
         end
 
-        [field(cron.minutes, 60), field(cron.hours, 24), days(cron.monthdays), field(cron.months), weekdays(cron.weekdays),
-         cron.timezone ? zone_name(cron.timezone) : zone].join(" ")
+        [field(cron.minutes, 60), field(cron.hours, 24), days(cron.monthdays), field(cron.months),
+         weekdays(cron.weekdays), cron.timezone ? zone_name(cron.timezone) : zone].join(" ")
       end
 
       private
@@ -31,16 +31,20 @@ module Qserver
       rescue LoadError => e
         raise ArgumentError, %(reading it requires Fugit: add gem "fugit" to the Gemfile (#{e.message}))
       rescue ArgumentError, RuntimeError => e
-        raise ArgumentError, e.message.include?("multiple crons") ? "expected times that fit one cron line: use a task for each" : e.message
+        raise ArgumentError, e.message unless e.message.include?("multiple crons")
+
+        raise ArgumentError, "expected times that fit one cron line: use a task for each"
       end
 
       # The server's crontab form has no seconds, but its intervals do.
       def interval(cron)
         seconds = cron.seconds || [*0..59]
         gaps = [*seconds, seconds.first + 60].each_cons(2).map { |from, to| to - from }.uniq
-        return "every #{gaps.first}s" if gaps.one? && [cron.minutes, cron.hours, cron.monthdays, cron.months, cron.weekdays].none?
+        around_the_clock = [cron.minutes, cron.hours, cron.monthdays, cron.months, cron.weekdays].none?
+        return "every #{gaps.first}s" if gaps.one? && around_the_clock
 
-        raise ArgumentError, 'the server supports seconds only as an even interval around the clock, such as "every 15 seconds"'
+        raise ArgumentError,
+              'the server supports seconds only as an even interval around the clock, such as "every 15 seconds"'
       end
 
       # Ranges and steps keep the line within the server's limit. A day field gets no size, because a leading * changes
@@ -52,7 +56,8 @@ module Qserver
         step = values[1].to_i - values[0]
         return "*/#{step}" if size && values.size > 2 && values == 0.step(size - 1, step).to_a
 
-        values.slice_when { |from, to| to > from + 1 }.map { |run| run.size > 2 ? "#{run.first}-#{run.last}" : run }.join(",")
+        runs = values.slice_when { |from, to| to > from + 1 }
+        runs.map { |run| run.size > 2 ? "#{run.first}-#{run.last}" : run }.join(",")
       end
 
       def days(values)
@@ -70,7 +75,9 @@ module Qserver
           when nil then day
           when -1 then "#{day}#L"
           when 1..5 then "#{day}##{week}"
-          else raise ArgumentError, "the server cannot count weeks with % or #-2: run the task weekly, and check the date in the job"
+          else
+            raise ArgumentError,
+                  "the server cannot count weeks with % or #-2: run the task weekly, and check the date in the job"
           end
         end.join(",")
       end
@@ -80,7 +87,9 @@ module Qserver
         return zone.name if ::TZInfo::Timezone.all_identifiers.include?(zone.name)
 
         hours, rest = zone.current_period.utc_total_offset.divmod(3600)
-        rest.zero? ? format("Etc/GMT%+d", -hours) : raise(ArgumentError, "expected a time zone such as Asia/Kolkata, not #{zone.name}")
+        raise ArgumentError, "expected a time zone such as Asia/Kolkata, not #{zone.name}" unless rest.zero?
+
+        format("Etc/GMT%+d", -hours)
       end
     end
   end

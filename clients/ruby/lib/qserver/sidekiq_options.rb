@@ -6,14 +6,18 @@ module Qserver
   module SidekiqOptions
     # The class methods of a job.
     module Declaration
-      def sidekiq_options(options = {}) = self.sidekiq_options_hash = sidekiq_options_hash.to_h.merge(options.transform_keys(&:to_s))
+      def sidekiq_options(options = {})
+        self.sidekiq_options_hash = sidekiq_options_hash.to_h.merge(options.transform_keys(&:to_s))
+      end
+
       def sidekiq_retry_in(&block) = self.sidekiq_retry_in_block = block
       def sidekiq_retries_exhausted(&block) = self.sidekiq_retries_exhausted_block = block
     end
 
     class << self
       def included(base)
-        base.class_attribute :sidekiq_options_hash, :sidekiq_retry_in_block, :sidekiq_retries_exhausted_block, instance_accessor: false
+        base.class_attribute :sidekiq_options_hash, :sidekiq_retry_in_block, :sidekiq_retries_exhausted_block,
+                             instance_accessor: false
         base.extend(Declaration)
       end
 
@@ -37,4 +41,6 @@ module Qserver
   end
 end
 
-ActiveSupport.on_load(:active_job) { include Qserver::SidekiqOptions unless defined?(::Sidekiq::Rails) || respond_to?(:sidekiq_options) }
+ActiveSupport.on_load(:active_job) do
+  include Qserver::SidekiqOptions unless defined?(::Sidekiq::Rails) || respond_to?(:sidekiq_options)
+end

@@ -18,7 +18,9 @@ module Qserver
     # Runs the block in a slot, or raises UnavailableError if none becomes free in time.
     def hold(seconds)
       request(seconds) do |granted|
-        granted ? yield : raise(UnavailableError, "qserver is unavailable, nothing was sent (the client's #{@size} connections are busy)")
+        next yield if granted
+
+        raise UnavailableError, "qserver is unavailable, nothing was sent (the client's #{@size} connections are busy)"
       end
     end
 

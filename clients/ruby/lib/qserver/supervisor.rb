@@ -31,7 +31,9 @@ module Qserver
       raise ArgumentError, "no workers are configured: expected at least one process" if workers.empty?
 
       @limits = { max_jobs: max_jobs, max_memory: max_memory }.each do |name, limit|
-        raise ArgumentError, "#{name}: expected a positive integer" unless limit.nil? || (limit.is_a?(Integer) && limit.positive?)
+        unless limit.nil? || (limit.is_a?(Integer) && limit.positive?)
+          raise ArgumentError, "#{name}: expected a positive integer"
+        end
       end
 
       @shutdown_timeout = shutdown_timeout && Protocol.seconds("shutdown_timeout", shutdown_timeout)
@@ -47,7 +49,8 @@ module Qserver
       @socket, @lifeline = UNIXSocket.pair
       @wakeups, @waker = IO.pipe
 
-      signals = @slots.first.worker.is_a?(Proc) ? SIGNALS + %w[USR1 USR2] : SIGNALS # the application traps those after the fork
+      signals = SIGNALS
+      signals += %w[USR1 USR2] if @slots.first.worker.is_a?(Proc) # the application traps those after the fork
       @traps = signals.to_h { |signal| [signal, trap(signal) { receive(signal) }] }
 
       configure(@slots.size.to_s) unless @slots.first.worker.is_a?(Proc)
@@ -94,7 +97,8 @@ module Qserver
     end
 
     def stop(timeout)
-      log("stopping: running jobs #{timeout ? format("have %g s to finish", timeout) : "finish first"}") unless @deadline
+      allowance = timeout ? format("have %g s to finish", timeout) : "finish first"
+      log("stopping: running jobs #{allowance}") unless @deadline
       @deadline = [@deadline, Backoff.now + (timeout || Float::INFINITY)].compact.min
       quiet
     end
@@ -120,8 +124,10 @@ module Qserver
     end
 
     def worker_for(slot)
+      return slot.worker unless slot.worker.is_a?(Proc)
+
       number = @slots.index { |candidate| candidate.equal?(slot) }
-      slot.worker.is_a?(Proc) ? ->(process) { slot.worker.call(process, number, number.zero? && !@prepared) } : slot.worker
+      ->(process) { slot.worker.call(process, number, number.zero? && !@prepared) }
     end
 
     def postpone(slot, problem)
@@ -162,7 +168,8 @@ module Qserver
 
     def start_failed(slot, status)
       problem = "a worker process cannot start: #{slot.error || status}"
-      slot.tries && (slot.tries -= 1).positive? ? postpone(slot, problem) : give_up(problem)
+      slot.tries -= 1 if slot.tries
+      slot.tries&.positive? ? postpone(slot, problem) : give_up(problem)
     end
 
     def next_exit
@@ -218,7 +225,8 @@ module Qserver
       log("replacing process #{pid}: #{reason}")
       return unless slot && slot.pids.size > 1
 
-      log("processes #{slot.pids.join(" and ")} are both finishing jobs, so the replacement waits until one of them has exited")
+      log("processes #{slot.pids.join(" and ")} are both finishing jobs, " \
+          "so the replacement waits until one of them has exited")
     end
 
     # Stops the remaining jobs, and waits for the lease extenders to release them: a container or service ends with this

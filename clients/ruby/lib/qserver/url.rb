@@ -53,7 +53,9 @@ module Qserver
       # The server reads {mail} as mail, but not after a prefix.
       name = name.byteslice(1..-2) if name.b.match?(/\A\{.+\}\z/)
       room = Protocol::MAX_KEY - prefix.bytesize
-      raise ArgumentError, "queue #{name.inspect}: expected at most #{room} bytes after the prefix #{prefix}" if name.bytesize > room
+      if name.bytesize > room
+        raise ArgumentError, "queue #{name.inspect}: expected at most #{room} bytes after the prefix #{prefix}"
+      end
 
       prefix + name
     end
@@ -71,7 +73,9 @@ module Qserver
       @options = @options.merge(options.compact)
       invalid("unknown option #{@options.keys.last}") unless @options.size == DEFAULTS.size
 
-      %i[user password ca cert key prefix].each { |name| @options[name] &&= String.new(@options[name].to_s) } # such as a Pathname
+      %i[user password ca cert key prefix].each do |name|
+        @options[name] &&= String.new(@options[name].to_s) # such as a Pathname
+      end
       %i[timeout retry].each do |name|
         seconds = @options[name] = Float(@options[name], exception: false)
         invalid("#{name} must be a number of seconds") unless seconds&.between?(0, Float::MAX)
@@ -94,7 +98,8 @@ module Qserver
       user, password = match[:login]&.split(":", 2)&.map { |part| decode(part) }
       invalid("expected user:password") if match[:login] && [user, password].any? { |part| part.to_s.empty? }
 
-      update({ user: user, password: password, **match[:query].to_s.split("&").to_h { |pair| parse_option(pair) } })
+      options = match[:query].to_s.split("&").to_h { |pair| parse_option(pair) }
+      update({ user: user, password: password, **options })
     end
 
     def check_delimiters(text)

@@ -18,10 +18,13 @@ module Qserver
 
     # Queue names are literal. For wildcards or weights, pass a QueueSelection.
     # With inline, jobs run on the thread that calls run, and so see its thread-local state.
-    def initialize(queues, url: nil, concurrency: 1, lease: 30, timeout: nil, backoff: nil, name: nil, logger: nil, inline: false, &handler)
+    def initialize(queues, url: nil, concurrency: 1, lease: 30, timeout: nil, backoff: nil, name: nil, logger: nil,
+                   inline: false, &handler)
       @handler = handler or raise ArgumentError, "a worker needs a block"
       @queues = queues.is_a?(QueueSelection) ? queues : QueueSelection.new(queues, wildcards: false)
-      raise ArgumentError, "concurrency must be a positive integer" unless concurrency.is_a?(Integer) && concurrency.positive?
+      unless concurrency.is_a?(Integer) && concurrency.positive?
+        raise ArgumentError, "concurrency must be a positive integer"
+      end
 
       @url = URL.from(url)
       @concurrency = concurrency
@@ -34,14 +37,17 @@ module Qserver
       raise ArgumentError, "inline allows neither concurrency nor a timeout" if inline && (concurrency > 1 || @timeout)
 
       stars = Array(queues).map(&:to_s).select { |queue| queue.end_with?("*") } unless queues.is_a?(QueueSelection)
-      stars&.each { |queue| log("#{queue} is read as a queue's name. For a wildcard, use qserver-worker or a Qserver::QueueSelection") }
+      stars&.each do |queue|
+        log("#{queue} is read as a queue's name. For a wildcard, use qserver-worker or a Qserver::QueueSelection")
+      end
     end
 
     # Works until stop is called or one of the signals arrives, then finishes the running jobs.
     # Raises RefusedError once the server rejects its login or permissions. supervised is for Supervisor.
     def run(signals: %w[TERM INT], supervised: nil)
       traps = signals.to_h { |signal| [signal, stop_on(signal)] }
-      (@supervised = supervised)&.started
+      @supervised = supervised
+      supervised&.started
 
       queue = first_queue
       work(queue) if queue
@@ -93,7 +99,9 @@ module Qserver
     end
 
     def work(queue)
-      log("as process 1, this worker adopts its lease extender, so Process.waitall would hang: use docker run --init") if Process.pid == 1
+      if Process.pid == 1
+        log("as process 1, this worker adopts its lease extender, so Process.waitall would hang: use docker run --init")
+      end
 
       identity = [queue, @name || "#{Socket.gethostname}:#{Process.pid}"]
       process = TOKENS[Process.pid] if @concurrency > 1
@@ -101,7 +109,11 @@ module Qserver
       @runners = clients.map { Runner.new(@handler, @timeout) }
 
       @heartbeat = Heartbeat.new(@url, queue, @lease, @backoff, @supervised&.lifeline) do |error, final|
-        final || fatal?(error) ? give_up("cannot extend leases", error) : log("cannot extend leases, retrying: #{error.message}")
+        if final || fatal?(error)
+          give_up("cannot extend leases", error)
+        else
+          log("cannot extend leases, retrying: #{error.message}")
+        end
       end
       return consume(clients.first, 0) if @inline
 
@@ -272,7 +284,9 @@ module Qserver
       end
     end
 
-    def fatal?(error) = error.is_a?(AuthenticationError) || error.is_a?(PermissionError) || (error.is_a?(RefusedError) && !@accepted)
+    def fatal?(error)
+      error.is_a?(AuthenticationError) || error.is_a?(PermissionError) || (error.is_a?(RefusedError) && !@accepted)
+    end
 
     # Stops, and makes run raise the error once the running jobs have finished.
     def give_up(context, error)

@@ -11,7 +11,8 @@ module Qserver
     # These configure what qserver does not need, such as polling and daemonizing.
     IDLE_SIDEKIQ_KEYS = %i[verbose pidfile logfile daemon tag labels environment require strict poll_interval_average
                            average_scheduled_poll_interval].freeze
-    IDLE_DISPATCHER_KEYS = %i[polling_interval batch_size concurrency_maintenance concurrency_maintenance_interval].freeze
+    IDLE_DISPATCHER_KEYS = %i[polling_interval batch_size concurrency_maintenance
+                              concurrency_maintenance_interval].freeze
     private_constant :FILES, :SIDEKIQ_KEYS, :IDLE_SIDEKIQ_KEYS, :IDLE_DISPATCHER_KEYS
 
     # Hashes of queues, weights, threads and processes.
@@ -35,7 +36,9 @@ module Qserver
         chosen = ENV.fetch("SOLID_QUEUE_CONFIG", "")
         found = chosen.empty? ? FILES.select { |name| ::Rails.root.join(name).exist? } : [chosen]
         return if found.empty? && RecurringTask.file?
-        raise ArgumentError, "expected queues on the command line, or in config/queue.yml or config/sidekiq.yml" if found.empty?
+        if found.empty?
+          raise ArgumentError, "expected queues on the command line, or in config/queue.yml or config/sidekiq.yml"
+        end
         raise ArgumentError, "the application has #{found.join(" and ")}: choose one with --file" if found.size > 1
 
         found.first
@@ -66,13 +69,17 @@ module Qserver
         return [solid_queue_worker({})]
       end
 
-      workers = list(settings, :workers).map { |worker| solid_queue_worker(worker) }.reject { |worker| worker[:processes].zero? }
+      workers = list(settings, :workers).map { |worker| solid_queue_worker(worker) }
+      workers.reject! { |worker| worker[:processes].zero? }
       workers.any? ? workers : @file.invalid("expected at least one worker process for the environment #{::Rails.env}")
     end
 
     def check_other_processes(settings)
-      list(settings, :dispatchers).each { |dispatcher| @file.check_keys(dispatcher, IDLE_DISPATCHER_KEYS, "dispatchers") }
-      @file.check_keys(@file.mapping(settings[:scheduler], "scheduler").select { |_, value| value }, %i[polling_interval], "scheduler")
+      dispatchers = list(settings, :dispatchers)
+      dispatchers.each { |dispatcher| @file.check_keys(dispatcher, IDLE_DISPATCHER_KEYS, "dispatchers") }
+
+      scheduler = @file.mapping(settings[:scheduler], "scheduler").select { |_, value| value }
+      @file.check_keys(scheduler, %i[polling_interval], "scheduler")
     end
 
     def list(settings, key)
@@ -102,7 +109,8 @@ module Qserver
       @file.check_keys(settings.reject { |key, value| environment?(key, value) }, SIDEKIQ_KEYS + IDLE_SIDEKIQ_KEYS)
 
       @shutdown_timeout = @file.integer(settings[:timeout] || 25, "timeout", min: 0)
-      threads = @threads || @file.integer(settings[:concurrency] || ENV.fetch("RAILS_MAX_THREADS", 5), "concurrency", min: 1)
+      concurrency = settings[:concurrency] || ENV.fetch("RAILS_MAX_THREADS", 5)
+      threads = @threads || @file.integer(concurrency, "concurrency", min: 1)
       capsules = @file.mapping(settings[:capsules], "capsules").to_h do |key, capsule|
         @file.check_keys(@file.mapping(capsule, "capsule #{key}"), %i[queues concurrency], "capsule #{key}")
         [key, capsule.to_h]
@@ -130,11 +138,14 @@ module Qserver
       end
 
       weights = pairs.group_by(&:first).transform_values { |same| same.sum { |_, weight| [weight, 1].max } }
-      { queues: pairs.empty? ? ["default"] : weights.keys, weights: (weights if pairs.any? { |_, weight| weight.positive? }) }
+      weighted = pairs.any? { |_, weight| weight.positive? }
+      { queues: pairs.empty? ? ["default"] : weights.keys, weights: (weights if weighted) }
     end
 
     def name(value)
-      [String, Symbol, Integer].include?(value.class) ? value.to_s : @file.invalid("queues: expected a name, not #{value.inspect}")
+      return value.to_s if [String, Symbol, Integer].include?(value.class)
+
+      @file.invalid("queues: expected a name, not #{value.inspect}")
     end
   end
 end

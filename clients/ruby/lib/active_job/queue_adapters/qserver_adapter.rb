@@ -11,14 +11,16 @@ require_relative "../../qserver/run_coalescing"
 require_relative "../../qserver/sidekiq_options"
 
 # These inherit from ActiveJob::Base, which must not load before the application is configured.
-%i[RecurringJob RecurringCommandJob].each { |name| Qserver.autoload(name, File.expand_path("../../qserver/recurring_job", __dir__)) }
+%i[RecurringJob RecurringCommandJob].each do |name|
+  Qserver.autoload(name, File.expand_path("../../qserver/recurring_job", __dir__))
+end
 
 module ActiveJob
   module QueueAdapters
     # Stores ActiveJob's jobs in qserver: config.active_job.queue_adapter = :qserver
     class QserverAdapter < (defined?(AbstractAdapter) ? AbstractAdapter : Object)
-      Config = Struct.new(:url, :priority_offset, :raise_on_refusal, :priority_order, :admin, :admin_ca, :recurring_runs,
-                          keyword_init: true)
+      Config = Struct.new(:url, :priority_offset, :raise_on_refusal, :priority_order, :admin, :admin_ca,
+                          :recurring_runs, keyword_init: true)
       # A job as it was when the application enqueued it. due is a Unix time or nil.
       Snapshot = Struct.new(:job, :queue, :body, :priority, :due, :grouping)
       DEFAULT_PRIORITY = 1024
@@ -132,7 +134,9 @@ module ActiveJob
       # many jobs it has.
       def attempt(count, outages)
         results = begin
-          raise Qserver::UnavailableError, "nothing was sent, because an earlier job of the transaction met an outage" if outages[client]
+          if outages[client]
+            raise Qserver::UnavailableError, "nothing was sent, because an earlier job of the transaction met an outage"
+          end
 
           yield
         rescue StandardError => e
@@ -155,7 +159,9 @@ module ActiveJob
         raise error unless failures.all? { |job, cause| quiet?(cause) && job.executions.zero? }
       end
 
-      def log_failure(job, error) = job.logger&.error("qserver: #{job.class} #{job.job_id} was not enqueued: #{error.message}")
+      def log_failure(job, error)
+        job.logger&.error("qserver: #{job.class} #{job.job_id} was not enqueued: #{error.message}")
+      end
 
       def store(snapshot)
         fields = message(snapshot)
@@ -169,7 +175,8 @@ module ActiveJob
       rescue Qserver::BulkError => e
         results = e.results.dup
         again = snapshots.each_index.select { |index| omit_group?(snapshots[index], results[index]) }
-        again.zip(store_all(again.map { |index| ungrouped(snapshots[index]) })) { |index, result| results[index] = result }
+        retried = store_all(again.map { |index| ungrouped(snapshots[index]) })
+        again.zip(retried) { |index, result| results[index] = result }
         results
       end
 
@@ -192,7 +199,9 @@ module ActiveJob
         data = data.merge(Qserver::JobGrouping::FIELD => grouping) unless grouping.empty?
 
         # These options are not in the body, because they must not apply to a retry.
-        grouping = grouping.merge(Qserver::RunCoalescing.options(job, client)) if Qserver::RunCoalescing.name_of(job) && !delayed
+        if Qserver::RunCoalescing.name_of(job) && !delayed
+          grouping = grouping.merge(Qserver::RunCoalescing.options(job, client))
+        end
         Snapshot.new(job, queue(job), JSON.generate(data), server_priority(job), due, grouping)
       end
 
@@ -239,7 +248,8 @@ module ActiveJob
         wanted = zero + Integer(job.priority || 0) + offset
         if wanted.negative? && !@warned
           @warned = true
-          job.logger&.warn("qserver: priorities below #{-zero - offset} are equal; raise config.qserver.priority_offset")
+          lowest = -zero - offset
+          job.logger&.warn("qserver: priorities below #{lowest} are equal; raise config.qserver.priority_offset")
         end
         wanted.clamp(PRIORITIES)
       end
@@ -250,7 +260,9 @@ module ActiveJob
         when "solid_queue" then return DEFAULT_PRIORITY
         when "" then warn_of_inversion(job) if Integer(job.priority).between?(0, DEFAULT_PRIORITY - 1)
         when "qserver" then nil
-        else raise ArgumentError, "config.qserver.priority_order: expected :qserver or :solid_queue, not #{config.priority_order.inspect}"
+        else
+          raise ArgumentError,
+                "config.qserver.priority_order: expected :qserver or :solid_queue, not #{config.priority_order.inspect}"
         end
         0
       end
@@ -259,8 +271,9 @@ module ActiveJob
         return if @warned_of_inversion
 
         @warned_of_inversion = true
-        job.logger&.warn("qserver: #{job.class} has priority #{job.priority}, so unlike in Solid Queue it overtakes jobs without a " \
-                         "priority; set config.qserver.priority_order to :solid_queue, or to :qserver to keep this order")
+        job.logger&.warn("qserver: #{job.class} has priority #{job.priority}, so unlike in Solid Queue it overtakes " \
+                         "jobs without a priority; set config.qserver.priority_order to :solid_queue, or to :qserver " \
+                         "to keep this order")
       end
 
       def record(jobs, results)
@@ -275,14 +288,17 @@ module ActiveJob
         end
       end
 
-      def quiet?(error) = !config.raise_on_refusal && error.is_a?(Qserver::RefusedError) && !error.is_a?(Qserver::AuthenticationError)
+      def quiet?(error)
+        !config.raise_on_refusal && error.is_a?(Qserver::RefusedError) && !error.is_a?(Qserver::AuthenticationError)
+      end
 
       # Since version 7, ActiveJob rescues EnqueueError and makes perform_later return false.
       # Applications can tell its causes apart only by the message, so that of a full queue stays "it is full".
       def translate(error)
         return error unless quiet?(error)
 
-        (ActiveJob.const_defined?(:EnqueueError) ? EnqueueError : RuntimeError).new(error.message.delete_suffix(" or paused"))
+        type = ActiveJob.const_defined?(:EnqueueError) ? EnqueueError : RuntimeError
+        type.new(error.message.delete_suffix(" or paused"))
       end
     end
   end
