@@ -154,6 +154,7 @@ func (a passwords) Verify(ctx context.Context, name, password string) bool {
 	if a.Remembers(name, password) {
 		return true
 	}
+
 	select {
 	case a.working <- struct{}{}:
 	case <-ctx.Done():
@@ -168,22 +169,26 @@ func (a passwords) Verify(ctx context.Context, name, password string) bool {
 		}
 		time.AfterFunc(time.Since(begun), func() { <-a.working }) // the pause keeps a flood of wrong logins from using all the CPU
 	}()
+
 	correct = a.Remembers(name, password)
 	if correct {
 		return true
 	}
+
 	f := a.file.Load()
 	u := f.accounts[name]
 	if u == nil || u.token || len(password) > MaxPassword {
 		matches(dummyHash(f.cost), password)
 		return false
 	}
+
 	hash := []byte(u.hash)
 	correct = matches(hash, password)
 	if correct {
 		a.remember(u, password)
 		return true
 	}
+
 	// All wrong logins must take as long as one hash of the file's highest cost. Each step of the cost doubles the
 	// time, so dummy hashes make up the difference. For example, if the user's cost is 10 and the highest is 12, the
 	// real hash and dummies of cost 10 and 11 together take as long as one of cost 12.

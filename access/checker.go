@@ -8,9 +8,6 @@ import (
 	"time"
 )
 
-// Except for forgetLocked, call the methods in this file without Checker.mu: they take it as needed. It is not held
-// during calls to Passwords.
-
 // Passwords verifies credentials for a Checker. Implementations must be safe for concurrent use.
 type Passwords interface {
 	// Remembers quickly reports whether the credentials are known to be correct. If not, Verify decides.
@@ -42,6 +39,8 @@ var ErrTooManyLogins = errors.New("too many logins at a time")
 // guesses even remembered credentials must wait for one.
 //
 // Response times do not reveal whether a user exists, because unknown names are treated like all others.
+//
+// A Checker is safe for concurrent use, and holds no lock during calls to Passwords.
 type Checker struct {
 	Passwords Passwords
 
@@ -71,20 +70,24 @@ func (c *Checker) Check(ctx context.Context, address, user, password string) (co
 	from := source{address: address, user: user}
 	guesses, refused := c.join(from, maxGuesses)
 	defer c.leave(from, guesses)
+
 	if refused == nil && c.mayBypass(guesses) && c.Passwords.Remembers(user, password) {
 		return true, nil
 	}
+
 	if err := guesses.begin(ctx, refused); err == ErrTooManyLogins {
 		return false, err // even for a correct password, which a quick success would reveal
 	} else if err != nil {
 		c.noteAbandoned(from, guesses)
 		return false, err
 	}
+
 	correct, err = c.verify(ctx, address, user, password)
 	if correct {
 		guesses.end()
 		return true, nil
 	}
+
 	c.penalize(guesses)
 	if err == nil {
 		select {

@@ -70,6 +70,7 @@ func (f *File) add(line string) (err error) {
 	if err := CheckName(name); err != nil {
 		return err
 	}
+
 	hash, rights, restricted := strings.Cut(rest, ":")
 	a := &account{User: User{Name: name}}
 	a.hash, a.closes = strings.CutPrefix(hash, closeMark)
@@ -81,12 +82,14 @@ func (f *File) add(line string) (err error) {
 	if err != nil {
 		return err
 	}
+
 	if restricted {
 		if a.Rights, err = Parse(rights); err != nil {
 			return errors.New("expected permissions after the second colon, as space-separated VERBS=QUEUES, such as put,see=mail.*;" +
 				" the verbs are put, take, count, see, manage and all")
 		}
 	}
+
 	if f.accounts[name] != nil {
 		return fmt.Errorf("user %s is listed twice", name)
 	}
@@ -160,6 +163,7 @@ func (f *File) Set(name string, c Change) []byte {
 			rights = old.Rights
 		}
 	}
+
 	line := name + ":" + hash
 	if rights != nil {
 		line += ":" + rights.String()

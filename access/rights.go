@@ -74,6 +74,7 @@ func Parse(text string) (*Rights, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		for name := range strings.SplitSeq(names, ",") {
 			g := grant{rights: rights}
 			g.name, g.prefix = strings.CutSuffix(name, "*")
@@ -87,6 +88,7 @@ func Parse(text string) (*Rights, error) {
 			}
 		}
 	}
+
 	if r.text == "" {
 		return nil, errors.New("no permissions given: write VERBS=QUEUES, such as put,see=mail.*")
 	}
@@ -108,6 +110,7 @@ next:
 		}
 		return 0, fmt.Errorf("%q is not a permission: use put, take, count, see, manage or all", verb)
 	}
+
 	if rights&Manage != 0 {
 		rights |= See
 	}

@@ -18,9 +18,6 @@ import (
 	"qserver/storage"
 )
 
-// Requests run these functions concurrently, and callers need no lock. The store does its own locking, and
-// Server.attached, which holds it, is atomic.
-
 // maxBackups is how many backups may run at once. Each may need a spool of its full size.
 const maxBackups = 4
 
@@ -156,6 +153,7 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 		file, err = backupfile.NewWriter(w, header)
 		return err
 	}
+
 	first := st.Stats().LSN
 	stopReports := reportCheckpoint(st, func(now storage.Stats) error {
 		if err := begin(first); err != nil {
@@ -163,6 +161,7 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 		}
 		return file.Checkpointing(now.LSN - min(now.TreeLSN, now.LSN))
 	})
+
 	err = st.Snapshot(ctx, func(snapshot *storage.Snapshot) (err error) {
 		if err := stopReports(); err != nil {
 			return err
@@ -170,6 +169,7 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 		if err := begin(snapshot.LSN); err != nil {
 			return err
 		}
+
 		reported := time.Now()
 		if err := snapshot.Verify(func(done, total int64) error {
 			if time.Since(reported) < time.Second {
@@ -180,6 +180,7 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 		}); err != nil {
 			return err
 		}
+
 		tree := backupfile.Tree{Bytes: snapshot.Size, Salvaged: snapshot.Salvaged}
 		if snapshot.LSN != header.LSN {
 			tree.LSN = snapshot.LSN
@@ -193,6 +194,7 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 		return file.Finish()
 	})
 	_ = stopReports() // already stopped, unless the snapshot failed
+
 	if errors.Is(err, storage.ErrDamaged) {
 		err = fmt.Errorf("%w; stop the server and run qserver check", err)
 	}
@@ -218,6 +220,7 @@ func reportCheckpoint(st snapshotter, report func(storage.Stats) error) (stop fu
 				return
 			case <-tick.C:
 			}
+
 			now := st.Stats()
 			if now.Checkpoints != batches {
 				batches, advanced = now.Checkpoints, time.Now()
@@ -225,12 +228,14 @@ func reportCheckpoint(st snapshotter, report func(storage.Stats) error) (stop fu
 			if time.Since(advanced) > checkpointStall {
 				continue
 			}
+
 			if err := report(now); err != nil {
 				result <- err
 				return
 			}
 		}
 	}()
+
 	return sync.OnceValue(func() error {
 		close(stopped)
 		return <-result

@@ -33,10 +33,12 @@ func (t *connTable) track(c net.Conn, state http.ConnState) {
 func (t *connTable) note(c net.Conn, state http.ConnState) (oldest net.Conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+
 	if state == http.StateClosed || state == http.StateHijacked {
 		delete(t.open, c)
 		return nil
 	}
+
 	if t.open == nil {
 		t.open = make(map[net.Conn]time.Time)
 	}
@@ -44,6 +46,7 @@ func (t *connTable) note(c net.Conn, state http.ConnState) (oldest net.Conn) {
 		return nil // it has already been evicted
 	}
 	t.open[c] = time.Now()
+
 	if len(t.open) <= t.limit {
 		return nil
 	}

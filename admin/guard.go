@@ -22,6 +22,7 @@ func (s *Server) guard(next http.Handler) http.Handler {
 		h.Set("Referrer-Policy", "no-referrer")
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("X-Frame-Options", "DENY")
+
 		allowed := allowedHost(r.Host, s.hosts) || (s.AllowHost != nil && s.AllowHost(hostName(r.Host)))
 		if !allowed {
 			fail(w, r, http.StatusMisdirectedRequest, "this server does not accept the host name in the request: add it to -admin-hosts")
@@ -31,6 +32,7 @@ func (s *Server) guard(next http.Handler) http.Handler {
 			fail(w, r, http.StatusForbidden, err.Error())
 			return
 		}
+
 		next.ServeHTTP(w, r)
 	})
 }

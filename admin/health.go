@@ -12,9 +12,6 @@ import (
 	"qserver/storage"
 )
 
-// Requests run these functions concurrently, and callers need no lock. The store does its own locking, and
-// Server.attached, which holds it, is atomic.
-
 type healthJSON struct {
 	Status string `json:"status"`          // "ok" or "unavailable"
 	Error  string `json:"error,omitempty"` // why it is unavailable
@@ -49,6 +46,7 @@ func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 		fail(w, r, http.StatusBadRequest, fmt.Sprintf("for=%.40q: expected workers or restart", purpose))
 		return
 	}
+
 	if reason != "" {
 		api.WriteJSON(w, http.StatusServiceUnavailable, healthJSON{"unavailable", reason, advice})
 		return
@@ -143,6 +141,7 @@ func (s *Server) notReadyExcept(tolerated func(error) bool) string {
 			return err.Error()
 		}
 	}
+
 	switch err := st.Writable(); {
 	case err == nil, tolerated(err):
 		return ""

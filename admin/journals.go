@@ -12,8 +12,6 @@ import (
 	"qserver/storage/folder"
 )
 
-// Callers need no lock. The journals, the sessions and the audit log do their own locking.
-
 // shareJournals replicates the entries of a journal.Group until ctx ends, if the store supports that. It
 // starts a goroutine and returns. It modifies its argument a, which must have a history and must not be visible to
 // requests yet.
@@ -22,12 +20,14 @@ func (s *Server) shareJournals(ctx context.Context, a *attached) {
 	if !ok {
 		return
 	}
+
 	a.journals = journal.NewGroup(st)
 	a.audit.Share(a.journals.Audit)
 	a.history.Share(a.journals)
 	a.lastBackup = openBackupRecord(a.journals.Backups, filepath.Join(s.Folder, folder.LastBackupName))
 	shared := &logouts{Journal: a.journals.Logouts, store: st}
 	s.sessions.logouts.Store(shared)
+
 	a.sharing.Go(func() {
 		defer s.sessions.logouts.CompareAndSwap(shared, nil)
 		for {
@@ -36,6 +36,7 @@ func (s *Server) shareJournals(ctx context.Context, a *attached) {
 				return
 			case <-time.After(time.Second):
 			}
+
 			s.sessions.exchangeLogouts()
 			a.journals.Publish(ctx, s.leader)
 			a.audit.Sync()

@@ -12,9 +12,6 @@ import (
 	"qserver/internal/routes"
 )
 
-// These functions run concurrently for different requests, and need no lock. The accounts, the sessions and the audit
-// log do their own locking.
-
 // sender is the identity behind a request. The zero value is an anonymous client.
 type sender struct {
 	access.User
@@ -42,6 +39,7 @@ func (s *Server) identify(w http.ResponseWriter, r *http.Request, route routes.F
 			return from, true
 		}
 	}
+
 	switch {
 	case scheme != "digest" && !s.mustLogin(r, route):
 		return from, true

@@ -35,6 +35,7 @@ func peekFields(r *http.Request) url.Values {
 	if r.ContentLength == 0 {
 		return nil
 	}
+
 	body, err := io.ReadAll(io.LimitReader(r.Body, maxPeek))
 	if err != nil {
 		return nil
@@ -43,6 +44,7 @@ func peekFields(r *http.Request) url.Values {
 		io.Reader
 		io.Closer
 	}{io.MultiReader(bytes.NewReader(body), r.Body), r.Body}
+
 	var object map[string]json.RawMessage
 	if json.Unmarshal(body, &object) != nil {
 		if bytes.HasPrefix(bytes.TrimSpace(body), []byte("{")) { // truncated JSON, or NDJSON
@@ -50,6 +52,7 @@ func peekFields(r *http.Request) url.Values {
 		}
 		return parseForm(string(body))
 	}
+
 	fields := url.Values{}
 	for name, raw := range object {
 		var text string

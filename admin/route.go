@@ -10,9 +10,6 @@ import (
 	"qserver/internal/routes"
 )
 
-// Requests run these functions concurrently, and callers need no lock. The store does its own locking, and
-// Server.attached, which holds it, is atomic.
-
 // route dispatches a request by its raw path. A ServeMux would redirect queue names such as ".." and "a//b".
 func (s *Server) route(w http.ResponseWriter, r *http.Request) { s.routeTo(s.serveChecked, w, r) }
 
@@ -61,6 +58,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, e endpoint, from 
 	if e.Has(routes.MayShowErrors) && from.Name == "" && !from.secret && s.mustLogin(r, routes.ShowsMessages) {
 		from.Rights = countOnly
 	}
+
 	ctx := access.WithUser(r.Context(), from.User)
 	if from.session != nil {
 		var cancel context.CancelFunc
@@ -69,6 +67,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, e endpoint, from 
 		defer context.AfterFunc(from.session, cancel)() // a logout ends the session's event streams
 	}
 	r = r.WithContext(ctx)
+
 	// In the empty cases, the call in the condition has already written the response.
 	switch h := s.handlerOf(e); {
 	case h == nil:

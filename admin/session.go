@@ -19,9 +19,6 @@ import (
 	"qserver/internal/httpjson"
 )
 
-// The methods named …Locked require Sessions.mu. Call the other methods of Sessions and Server without it, except
-// cookies and verify, which work either way. Accounts does its own locking, and may be called under Sessions.mu.
-
 const (
 	sessionTime = 12 * time.Hour
 	maxSessions = 100 // per user
@@ -30,6 +27,9 @@ const (
 
 // Sessions holds the login sessions of browsers. With the zero value, sessions are valid on one server and are lost
 // when the process exits. It is safe for concurrent use.
+//
+// The methods named …Locked require Sessions.mu. Call the other methods of Sessions and Server without it, except
+// cookies and verify, which work either way. Accounts does its own locking, and may be called under Sessions.mu.
 type Sessions struct {
 	key     []byte                  // signs cookies; nil outside a cluster
 	logouts atomic.Pointer[logouts] // nil while no store is attached
@@ -167,6 +167,7 @@ func (s *Sessions) find(accounts Accounts, r *http.Request) (from sender, ok boo
 	if len(values) == 0 {
 		return from, false
 	}
+
 	adopts := s.shares()
 	s.refresh()
 	s.mu.Lock()
@@ -182,6 +183,7 @@ func (s *Sessions) find(accounts Accounts, r *http.Request) (from sender, ok boo
 		if !known || s.isOverLocked(found) {
 			continue
 		}
+
 		if user, ok := s.renewLocked(accounts, found); ok {
 			return sender{User: user, session: found.over, logoutKey: found.logoutKey}, true
 		}
@@ -250,6 +252,7 @@ func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) bool {
 			seeOther(w, "login?"+why+"=1&next="+url.QueryEscape(next))
 			return true
 		}
+
 		http.SetCookie(w, s.sessions.begin(s.Accounts, r, user))
 		seeOther(w, dashboard.Back(next))
 	}

@@ -10,9 +10,6 @@ import (
 	"qserver/storage/folder"
 )
 
-// Calls of Write and finish must not overlap, and only one goroutine may call Read. Each method takes spool.mu itself,
-// and does its file I/O without that lock: the reader only touches bytes that the writer has completed.
-
 const (
 	spoolRewind   = 4 << 20   // from this size on, the file is emptied whenever the reader has caught up
 	spoolUnsynced = 256 << 20 // no fsync below this size: such a spool is usually gone before it reaches the disk
@@ -23,6 +20,9 @@ var errSpoolFull = errors.New("the server's disk is too full to buffer the backu
 
 // spool is a pipe whose writer never waits for the reader. Unread bytes are kept in an unlinked file, which no crash
 // can leave behind.
+//
+// Calls of Write and finish must not overlap, and only one goroutine may call Read. Each method takes spool.mu itself,
+// and does its file I/O without that lock: the reader only touches bytes that the writer has completed.
 type spool struct {
 	dir   string
 	file  *os.File
@@ -64,6 +64,7 @@ func (s *spool) Write(p []byte) (int, error) {
 	}
 	at := s.written
 	s.mu.Unlock()
+
 	if rewind {
 		if err := s.file.Truncate(0); err != nil {
 			return 0, err
@@ -75,6 +76,7 @@ func (s *spool) Write(p []byte) (int, error) {
 			return 0, errSpoolFull
 		}
 	}
+
 	_, err := s.file.WriteAt(p, at)
 	if err == nil && end > spoolUnsynced && end/storage.SyncEvery != at/storage.SyncEvery {
 		err = s.file.Sync()
@@ -82,6 +84,7 @@ func (s *spool) Write(p []byte) (int, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.written = end

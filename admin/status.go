@@ -10,9 +10,6 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// Requests run these functions concurrently, and callers need no lock. The store does its own locking, and
-// Server.attached, which holds it, is atomic.
-
 func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 	reason := s.notReady()
 	traffic := s.traffic()
@@ -33,6 +30,7 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 	if s.Warnings != nil {
 		a.Warnings = s.Warnings()
 	}
+
 	if st := s.attached.Load(); st != nil {
 		v := st.Stats()
 		a.Path = strings.ToValidUTF8(v.Path, "\uFFFD")
@@ -56,6 +54,7 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 			a.Format, a.FormatHeldBy = f.Format(), f.FormatHeldBy()
 		}
 	}
+
 	api.WriteJSON(w, http.StatusOK, a)
 }
 

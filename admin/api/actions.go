@@ -17,8 +17,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// Callers need no lock: the store does its own locking.
-
 type actionRequest apitypes.ActionRequest
 
 func (a *actionRequest) filtered() bool { return a.filtersContent() || a.Filter.Group != nil }
@@ -118,6 +116,7 @@ func (a *actionRequest) request(ctx context.Context, st Store, queue string) (re
 	if request.GroupLimit, err = optionalLimit(a.GroupLimit); err != nil {
 		return request, err
 	}
+
 	ofDead := a.Filter.Error != nil && !f.Retrying || a.Filter.FailedUntil != 0
 	_, known := kinds[a.Do]
 	switch {
@@ -147,6 +146,7 @@ func (a *actionRequest) request(ctx context.Context, st Store, queue string) (re
 	if err != nil {
 		return request, badRequest{err}
 	}
+
 	if request.Filter.GroupName, err = optionalName("group", a.Filter.Group); err != nil {
 		return request, err
 	}
@@ -159,6 +159,7 @@ func (a *actionRequest) request(ctx context.Context, st Store, queue string) (re
 	if a.Filter.FailedUntil != 0 {
 		request.Filter.Until = time.UnixMilli(a.Filter.FailedUntil)
 	}
+
 	if a.Filter.Error == nil {
 		return request, nil
 	}
@@ -221,6 +222,7 @@ func actionOf(r *storage.Action) apitypes.Action {
 	case r.To != "" && r.To != r.Queue, r.Filter.Live:
 		do = "move"
 	}
+
 	a := apitypes.Action{
 		ID:      r.ID,
 		Queue:   text(r.Queue),
@@ -254,9 +256,11 @@ func startAction(r *request) error {
 		return err
 	}
 	r.change.Do, r.change.Text = body.Do, body.String()
+
 	if _, exists := r.store.Queue([]byte(r.of.Name)); !exists {
 		return r.noQueue()
 	}
+
 	if body.Do == "purge" {
 		err := purge(r, &body)
 		if _, grew := errors.AsType[*storage.ChangedError](err); !grew || body.Selection == "" {
@@ -264,6 +268,7 @@ func startAction(r *request) error {
 		}
 		body.Do, body.State = "delete", apitypes.Live
 	}
+
 	request, err := body.request(r.Context(), r.store, r.of.Name)
 	if err != nil {
 		return err
@@ -273,11 +278,13 @@ func startAction(r *request) error {
 			return err
 		}
 	}
+
 	action, err := r.store.StartAction(r.Context(), request) // may be slow: it counts the messages first
 	r.resetWriteDeadline(0)
 	if err != nil {
 		return err
 	}
+
 	r.change.Text = fmt.Sprintf("%d %s", action.Left, r.change.Text)
 	WriteJSON(r.w, http.StatusAccepted, actionOf(&action))
 	return nil
@@ -291,6 +298,7 @@ func purge(r *request, body *actionRequest) (err error) {
 	if selectsSome || hasOptions || hasBothGuards {
 		return badRequest{errors.New("purge deletes all live messages in a queue and accepts only reason, and expect or selection; to filter messages, use delete")}
 	}
+
 	var n storage.Purged
 	if body.Selection != "" {
 		n, err = full(r.store).PurgeSelected([]byte(r.of.Name), body.Selection)
@@ -300,6 +308,7 @@ func purge(r *request, body *actionRequest) (err error) {
 	if err != nil {
 		return err
 	}
+
 	r.change.Text = fmt.Sprintf("%d ready, %d delayed, %d reserved", n.Ready, n.Delayed, n.Reserved)
 	WriteJSON(r.w, http.StatusAccepted, apitypes.Action{
 		Queue:   text(r.of.Name),

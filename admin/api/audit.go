@@ -22,9 +22,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// Unless a function's comment names a lock that the caller must hold, call it with neither Audit.mu nor Audit.writing:
-// it takes what it needs. The journal does its own locking.
-
 // Change is an entry of the audit log: who changed what, from where.
 type Change struct {
 	AtMS   int64  `json:"at_ms"`
@@ -45,6 +42,9 @@ const (
 
 // Audit is the log of changes made by operators and scripts. The zero value keeps the latest entries in memory. Use
 // OpenAudit to keep them across restarts. Its methods are safe for concurrent use.
+//
+// Unless a method's comment names a lock that the caller must hold, call it with neither Audit.mu nor Audit.writing:
+// it takes what it needs. The journal does its own locking.
 type Audit struct {
 	log     *slog.Logger
 	journal *journal.Journal // nil: entries are not replicated
@@ -76,6 +76,7 @@ func OpenAudit(path string, log *slog.Logger) *Audit {
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			log.Warn("cannot read the audit log", "error", err)
 		}
+
 		lines := bufio.NewScanner(bytes.NewReader(text))
 		for lines.Scan() {
 			e := new(auditEntry)
@@ -87,6 +88,7 @@ func OpenAudit(path string, log *slog.Logger) *Audit {
 			}
 		}
 	}
+
 	slices.SortStableFunc(a.all, olderFirst)
 	return a
 }
@@ -153,6 +155,7 @@ func (a *Audit) write(line []byte) error {
 			return err
 		}
 	}
+
 	if a.file == nil {
 		f, err := os.OpenFile(a.path, os.O_APPEND|os.O_CREATE|os.O_RDWR, 0o600)
 		if err != nil {
@@ -167,6 +170,7 @@ func (a *Audit) write(line []byte) error {
 			line = append([]byte{'\n'}, line...)
 		}
 	}
+
 	n, err := a.file.Write(line)
 	a.size += int64(n)
 	return err
@@ -236,6 +240,7 @@ func (r *request) note(do string, err error) {
 	if (lacks || !r.user.Rights.MaySome(access.Manage)) && !r.h.Audit.refusalDue(r.user.Name) {
 		return
 	}
+
 	c := &r.change
 	c.Who = r.user.Name
 	c.From = r.RemoteAddr
@@ -250,6 +255,7 @@ func (r *request) note(do string, err error) {
 	if err != nil {
 		c.Result = err.Error()
 	}
+
 	r.h.Audit.add(*c, lacks && c.Who == "")
 }
 
@@ -285,6 +291,7 @@ func listChanges(r *request) error {
 			return badRequest{errors.New("after is invalid: use the value from the URL of the next page")}
 		}
 	}
+
 	filter := query.Get("filter")
 	next := ""
 	var rows []*Change
@@ -306,6 +313,7 @@ func listChanges(r *request) error {
 	}); err != nil {
 		return err
 	}
+
 	writeList(r.w, "audit", rows, func(c **Change) any { return *c }, next)
 	return nil
 }

@@ -66,12 +66,14 @@ func (a *Audit) importLocked() {
 		}
 	}
 	a.seen = seen
+
 	for i := len(a.all) - 1; i >= 0 && len(fresh) > 0; i-- {
 		delete(fresh, a.all[i].ID)
 	}
 	if len(fresh) == 0 {
 		return
 	}
+
 	a.all = slices.Clone(a.all) // readers hold the old one
 	for _, s := range shared {
 		e := &auditEntry{ID: s.Key}

@@ -27,6 +27,7 @@ func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 	if err != nil || start == 0 {
 		return text, err
 	}
+
 	end := start + wholeCharacters(text[start:])
 	quoted := append(text[start-1:end:end], '"')
 	if !utf8.Valid(quoted) {
@@ -36,6 +37,7 @@ func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 	if err := json.Unmarshal(quoted, &value); err != nil {
 		return nil, err
 	}
+
 	var piece []byte
 	rest := ""
 	if !encoded {
@@ -45,6 +47,7 @@ func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 	}
 	b.pieces = append(b.pieces, piece)
 	b.size += int64(len(piece))
+
 	kept := marshal(rest)
 	return slices.Replace(text, start, end, kept[1:len(kept)-1]...), nil
 }
@@ -58,6 +61,7 @@ func (b *bodyPieces) restore(text []byte, m *newMessage) error {
 	if err != nil {
 		return err
 	}
+
 	last := m.Base64
 	switch {
 	case encoded && last == nil, !encoded && (m.Body == nil || last != nil):
@@ -65,6 +69,7 @@ func (b *bodyPieces) restore(text []byte, m *newMessage) error {
 	case !encoded:
 		last = []byte(*m.Body)
 	}
+
 	m.Body = nil
 	m.Base64 = slices.Concat(append(b.pieces, last)...)
 	b.pieces = nil
@@ -78,12 +83,14 @@ func findBody(text []byte) (start int, encoded bool, err error) {
 	if open, _ := d.Token(); open != json.Delim('{') {
 		return 0, false, nil
 	}
+
 	for {
 		token, _ := d.Token()
 		name, ok := token.(string)
 		if !ok {
 			return start, encoded, nil
 		}
+
 		value := bytes.TrimLeft(text[d.InputOffset():], ": \t\r\n")
 		isBase64 := strings.EqualFold(name, "body_base64")
 		if (isBase64 || strings.EqualFold(name, "body")) && bytes.HasPrefix(value, []byte{'"'}) {
@@ -92,6 +99,7 @@ func findBody(text []byte) (start int, encoded bool, err error) {
 			}
 			start, encoded = len(text)-len(value)+1, isBase64
 		}
+
 		if bytes.Count(value, []byte{'"'}) < 2 || d.Decode(new(json.RawMessage)) != nil { // no further name follows
 			return start, encoded, nil
 		}

@@ -52,6 +52,7 @@ func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time,
 	if kind != apitypes.ProblemClassFailing {
 		return []Problem{p}
 	}
+
 	for _, c := range classes[:min(len(classes), problemsEach)] {
 		p.SinceMS = c.FailingSince
 		p.Failures = c.FailedInARow

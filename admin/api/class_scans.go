@@ -136,11 +136,13 @@ func (r *request) scan(key scanKey, read func(*classScan) error) (s classScan, e
 	if ok {
 		return s, nil
 	}
+
 	err = r.inTurn(r.h.reads, func() error {
 		version := r.h.versionOf(key)
 		if s, ok = r.h.scans.get(key, version); ok { // another request has cached it meanwhile
 			return nil
 		}
+
 		s = classScan{version: version}
 		if err := read(&s); err != nil {
 			return err

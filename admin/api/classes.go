@@ -13,9 +13,6 @@ import (
 	"qserver/storage"
 )
 
-// Callers need no lock: the store does its own locking. request.inTurn runs costly reads of one kind one at a time, so
-// calls for the same kind must not be nested.
-
 // classStore is a Store that knows job classes. Any other would ignore MessageFilter.Class and Search, and so select
 // all messages.
 type classStore interface {
@@ -39,12 +36,14 @@ func selectJobs(st Store, class, search *string, ignoreCase bool, f *storage.Mes
 	if class == nil && search == nil {
 		return nil
 	}
+
 	if class != nil {
 		f.Class = *class
 		if f.Class == "" {
 			return badRequest{errors.New("class is empty; to select all job classes, leave it out")}
 		}
 	}
+
 	if search != nil {
 		f.Search = *search
 		if jobinfo.NewSearch(f.Search).Text() == "" {
@@ -52,6 +51,7 @@ func selectJobs(st Store, class, search *string, ignoreCase bool, f *storage.Mes
 		}
 		f.IgnoreCase = ignoreCase
 	}
+
 	_, err := withClasses(st)
 	return err
 }
@@ -89,6 +89,7 @@ func listClasses(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	classes := st.Classes()
 	all := r.URL.Path == Prefix+"/classes"
 	listed := false
@@ -111,6 +112,7 @@ func listClasses(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	p.write("classes", func(row *apitypes.Class) any {
 		c := *row
 		if f.Class != "" {
@@ -137,6 +139,7 @@ func showBacklog(r *request) error {
 	if err != nil {
 		return badRequest{err}
 	}
+
 	found, err := r.scan(scanKey{queue: r.of.Name, state: state}, func(s *classScan) (err error) {
 		s.backlog, err = st.CountClasses(r.Context(), []byte(r.of.Name), state, storage.MessageFilter{}, scanLimit)
 		return orEmpty(err)

@@ -11,9 +11,6 @@ import (
 	"qserver/storage"
 )
 
-// Callers need no lock: the store does its own locking. request.inTurn runs costly reads of one kind one at a time, so
-// calls for the same kind must not be nested.
-
 const (
 	// maxScheduleBytes is the size of the largest request that changes a schedule. A message of 64 KiB takes six times
 	// as much as JSON if all of its bytes are escaped.
@@ -36,6 +33,7 @@ func scheduleOf(v *storage.Schedule) scheduleJSON {
 		}
 		return t.In(zone).Truncate(time.Second)
 	}
+
 	j := scheduleJSON{
 		Name:       v.Name,
 		Queue:      text(v.Queue),
@@ -80,6 +78,7 @@ func (j *scheduleJSON) schedule(name string) (storage.Schedule, error) {
 	if len(j.Base64) > 0 {
 		v.Body = j.Base64
 	}
+
 	switch {
 	case err != nil:
 		return v, err
@@ -92,6 +91,7 @@ func (j *scheduleJSON) schedule(name string) (storage.Schedule, error) {
 	case j.Missed != "" && j.Missed != "once" && j.Missed != "skip":
 		return v, errors.New("missed must be once or skip")
 	}
+
 	if spec, err := v.Spec(); err == nil { // the store reports an invalid line
 		return v, spec.CheckZone()
 	}
@@ -178,6 +178,7 @@ func putJob(r *request) error {
 	if err != nil {
 		return badRequest{err}
 	}
+
 	if err := r.may(access.Manage, v.Queue); err != nil {
 		return err
 	}
@@ -185,10 +186,12 @@ func putJob(r *request) error {
 	if _, none := errors.AsType[notFound](err); err != nil && !none {
 		return err
 	}
+
 	v.Paused = old.Paused
 	if j.Paused != nil {
 		v.Paused = *j.Paused
 	}
+
 	r.change.Queue, r.change.Text = v.Queue, r.id+": "+v.Line
 	if err := r.store.SetSchedule(v); err != nil {
 		return err
@@ -240,12 +243,14 @@ func listJobs(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	for _, v := range r.store.Schedules() {
 		if r.sees(v.Queue) {
 			p.add(v)
 		}
 	}
 	p.cut()
+
 	var jobs []*storage.Schedule
 	for i := range p.rows {
 		jobs = append(jobs, &p.rows[i].row)
@@ -254,6 +259,7 @@ func listJobs(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	p.write("schedules", func(v *storage.Schedule) any { return withRuns(v, states) })
 	return nil
 }

@@ -13,7 +13,6 @@ import (
 )
 
 // This file has the endpoints that end a delivery. Handler.ServeHTTP has already checked the permission for the queue.
-// They need no lock: the store's session takes the index lock as needed.
 
 // ack acknowledges messages by their receipts, and responds with {"acked": …}.
 func ack(r *request) error {
@@ -60,6 +59,7 @@ func failJobs(r *request) error {
 		return err
 	}
 	e.Error = []byte(body.Error)
+
 	n, err := r.eachReceipt(body.Receipts, func(s *storage.Session, name []byte, p storage.Pick) error {
 		if body.Ack {
 			return s.AckFailed(name, p, e.Error)
@@ -92,6 +92,7 @@ func (r *request) eachReceipt(receipts []uint64, end func(*storage.Session, []by
 	if len(receipts) == 0 || len(receipts) > maxLimit {
 		return 0, badRequest{fmt.Errorf("receipts must have 1 to %d entries", maxLimit)}
 	}
+
 	s := r.store.NewSession()
 	defer s.Close()
 	for _, receipt := range receipts {
@@ -106,5 +107,6 @@ func (r *request) eachReceipt(receipts []uint64, end func(*storage.Session, []by
 			n++
 		}
 	}
+
 	return n, s.Commit()
 }

@@ -43,10 +43,12 @@ func newGroupClasses(r *request, query url.Values, state storage.MessageState, a
 	if err != nil || c.class == "" && c.filter == "" {
 		return c, err
 	}
+
 	if !allQueues {
 		c.load(r.of.Name)
 		return c, nil
 	}
+
 	var queues []string
 	err = r.inTurn(r.h.looks, func() error {
 		r.store.EachQueue("", func(q *storage.QueueStats) bool {
@@ -58,6 +60,7 @@ func newGroupClasses(r *request, query url.Values, state storage.MessageState, a
 		})
 		return nil
 	})
+
 	for _, queue := range queues {
 		c.load(queue)
 	}
@@ -164,6 +167,7 @@ func firstPageClasses(st Store, queue string, state storage.MessageState) (map[u
 			m.Group = storage.RetryGroupOf(string(m.Error))
 		}
 		class := cmp.Or(jobinfo.Describe(m.Body), new(apitypes.Job)).Class
+
 		counts := groups[m.Group].Classes
 		i := slices.IndexFunc(counts, func(c apitypes.ClassCount) bool { return c.Class == class })
 		if i < 0 {
@@ -173,6 +177,7 @@ func firstPageClasses(st Store, queue string, state storage.MessageState) (map[u
 		counts[i].Count++
 		groups[m.Group] = apitypes.Breakdown{Classes: counts}
 	}
+
 	for _, b := range groups {
 		slices.SortStableFunc(b.Classes, func(x, y apitypes.ClassCount) int { return cmp.Compare(y.Count, x.Count) })
 	}

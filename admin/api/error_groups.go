@@ -7,9 +7,6 @@ import (
 	"qserver/storage"
 )
 
-// Callers need no lock. Store.ErrorGroups holds the store's search lock during its callback, which therefore must
-// neither block nor search the store.
-
 type errorGroupJSON struct {
 	apitypes.ErrorGroup
 	id    errorGroupID
@@ -41,7 +38,9 @@ func listErrors(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	err = r.inTurn(r.h.reads, func() error {
+		// The callback runs under the store's search lock, so it must neither block nor search the store.
 		return r.store.ErrorGroups(name, func(g storage.ErrorGroup) {
 			id := errorGroupID{g.Queue, g.Group}
 			if n, ok := classes.match(id, g.Text, g.Count); ok && r.sees(g.Queue) {
@@ -57,6 +56,7 @@ func listErrors(r *request) error {
 			}
 		})
 	})
+
 	if err = orEmpty(err); err == nil {
 		p.each(func(g *errorGroupJSON) {
 			g.Class, g.Breakdown = classes.describe(g.id, g.total, g.Count)

@@ -47,6 +47,7 @@ func statusOf(err error) int {
 	_, state := errors.AsType[conflict](err)
 	_, right := errors.AsType[refused](err)
 	_, changed := errors.AsType[*storage.ChangedError](err)
+
 	switch {
 	case right:
 		return http.StatusForbidden

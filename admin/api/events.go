@@ -11,9 +11,6 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// Each stream belongs to its request's goroutine and needs no lock. The store, the audit log and the summary cache do
-// their own locking.
-
 const (
 	maxStreams    = 64               // concurrent event streams
 	eventsEvery   = 5 * time.Second  // poll interval; a viewer costs 0.05% of a core
@@ -31,6 +28,7 @@ type events struct {
 func (e *events) close() { e.once.Do(func() { close(e.done) }) }
 
 // stream is one client that reads events.
+// It belongs to its request's goroutine.
 type stream struct {
 	r       *request
 	control *http.ResponseController
@@ -51,6 +49,7 @@ func streamEvents(r *request) error {
 	default:
 		return fmt.Errorf("%d clients are already reading events: close some, or poll /summary instead", maxStreams)
 	}
+
 	s := &stream{r: r, control: http.NewResponseController(r.w), actions: make(map[string]apitypes.Action)}
 	s.control.SetReadDeadline(time.Time{}) // the request has been read
 	_, s.change = r.h.Audit.entries()
@@ -59,8 +58,10 @@ func streamEvents(r *request) error {
 			s.actions[a.ID] = a
 		}
 	}
+
 	r.w.Header().Set("Content-Type", "text/event-stream")
 	r.w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx holds events until its buffer is full
+
 	tick := time.NewTicker(eventsEvery)
 	defer tick.Stop()
 	for {
@@ -89,8 +90,10 @@ func (s *stream) sendUpdates() error {
 			return errNoUser
 		}
 	}
+
 	var out bytes.Buffer
 	add := func(event string, v any) { fmt.Fprintf(&out, "event: %s\ndata: %s\n\n", event, marshal(v)) }
+
 	summary := h.summary(r.user.Rights)
 	compared := *summary
 	compared.NowMS, compared.OldestMS = 0, summary.OldestMS/10_000 // otherwise every summary would differ
@@ -98,6 +101,7 @@ func (s *stream) sendUpdates() error {
 		s.summary = text
 		add("summary", summary)
 	}
+
 	if entries, count := h.Audit.entries(); count > s.change {
 		for _, e := range entries {
 			if e.number > s.change && r.mayRead(&e.Change) {
@@ -106,6 +110,7 @@ func (s *stream) sendUpdates() error {
 		}
 		s.change = count
 	}
+
 	known := s.actions
 	s.actions = make(map[string]apitypes.Action) // without those that the store has forgotten
 	for _, action := range r.store.Actions() {
@@ -117,12 +122,14 @@ func (s *stream) sendUpdates() error {
 		}
 		s.actions[a.ID] = a
 	}
+
 	if out.Len() == 0 {
 		if time.Since(s.wrote) < quietFor {
 			return nil
 		}
 		out.WriteString(":\n\n")
 	}
+
 	s.wrote = time.Now()
 	s.control.SetWriteDeadline(s.wrote.Add(eventDeadline))
 	if _, err := r.w.Write(out.Bytes()); err != nil {

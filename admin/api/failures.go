@@ -19,6 +19,7 @@ func listFailures(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	all := r.URL.Path == Prefix+"/failures"
 	filter := p.query.Get("filter")
 	listed := false
@@ -35,6 +36,7 @@ func listFailures(r *request) error {
 			return err
 		}
 	}
+
 	p.write("failures", func(g *storage.FailureGroup) any {
 		return apitypes.FailureGroup{
 			ID:           fmt.Sprintf("%016x", g.Key),

@@ -65,6 +65,9 @@ type Options struct {
 }
 
 // Handler serves the endpoints under Prefix. Create it with New.
+//
+// It is safe for concurrent use. Endpoints need no lock, because the store, the history and the audit log do their own
+// locking. Store.EachQueue runs its callback without the store's lock, so the callback may call the store.
 type Handler struct {
 	Options
 	lists     semaphore    // limits list responses, each of which may hold megabytes
@@ -109,6 +112,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		refuse(w, found)
 		return
 	}
+
 	q := &request{
 		Request: r,
 		w:       w,
@@ -119,6 +123,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		needs:   found.Permission,
 	}
 	defer q.releaseAll()
+
 	if err := q.allowed(found); err != nil {
 		if found.Audit != "" {
 			q.note(found.Audit, err)
@@ -126,6 +131,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		writeError(w, err)
 		return
 	}
+
 	err := serve(q)
 	noted := found.Audit != "" || q.change.Do != ""
 	// A ChangedError only tells the client the current count. Nothing was modified, so it is not audited.

@@ -43,6 +43,7 @@ func showHistory(r *request) error {
 	if !ok {
 		return badRequest{fmt.Errorf("range is %q; it can be hour, day or week", r.URL.Query().Get("range"))}
 	}
+
 	var s history.Series
 	if r.URL.Path == Prefix+"/history" {
 		if err := r.seesAll(); err != nil {
@@ -55,6 +56,7 @@ func showHistory(r *request) error {
 		}
 		s = r.h.History.Series(r.of.Name, over)
 	}
+
 	answer := historyJSON{
 		FromMS: milliseconds(s.From),
 		StepMS: s.Step.Milliseconds(),
@@ -70,6 +72,7 @@ func showHistory(r *request) error {
 		}
 		answer.Series[name] = points
 	}
+
 	for _, m := range r.h.History.Marks() {
 		if !m.At.Before(s.From) {
 			answer.Marks = append(answer.Marks, markOf(m))
@@ -86,6 +89,7 @@ func showHistory(r *request) error {
 		}
 	}
 	slices.SortStableFunc(answer.Marks, func(a, b markJSON) int { return cmp.Compare(b.AtMS, a.AtMS) })
+
 	WriteJSON(r.w, http.StatusOK, answer)
 	return nil
 }

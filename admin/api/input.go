@@ -34,6 +34,7 @@ func (in *input) next() ([]byte, error) {
 		in.r.release(in.r.h.arriving)
 		in.allow(streamTimeout)
 	}
+
 	for {
 		piece, err := in.piece()
 		in.part = append(in.part, piece...)
@@ -44,6 +45,7 @@ func (in *input) next() ([]byte, error) {
 			}
 			in.part = shorter
 		}
+
 		ended := err == nil && in.lines || err == io.EOF && len(in.part) > 0
 		switch {
 		case len(in.part) > in.limit:

@@ -22,6 +22,7 @@ func searchJobLog(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	r.releaseAll() // a search can wait for a silent node, which must not hold up other lists
 	found := apitypes.JobHistory{Jobs: []apitypes.LoggedJob{}, Coverage: []apitypes.Coverage{{Off: true}}}
 	if r.h.JobLog != nil {
@@ -30,6 +31,7 @@ func searchJobLog(r *request) error {
 		}
 	}
 	found.Ignored = routes.Find(r.Method, r.URL).UnusedParameters(r.URL.Query())
+
 	if err := r.acquire(r.h.lists); err != nil {
 		return err
 	}
@@ -44,6 +46,7 @@ func (r *request) jobLogQuery() (q joblog.Query, err error) {
 	if err != nil {
 		return q, err
 	}
+
 	q = joblog.Query{
 		Queue:     []byte(query.Get("queue")),
 		Class:     query.Get("class"),
@@ -67,6 +70,7 @@ func (r *request) jobLogQuery() (q joblog.Query, err error) {
 	if err := errors.Join(readTimeRange(query, &q), readAttemptSelectors(query, &q)); err != nil {
 		return q, badRequest{err}
 	}
+
 	if len(q.Queue) > 0 {
 		return q, r.may(r.needs, string(q.Queue))
 	}

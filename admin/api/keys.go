@@ -21,12 +21,14 @@ func (r *request) withKey(missing string, do func(s *storage.Session, key string
 	if err != nil {
 		return err
 	}
+
 	s := r.store.NewSession()
 	defer s.Close()
 	answer, err := do(s, key)
 	if err := s.Commit(); err != nil {
 		return err
 	}
+
 	if errors.Is(err, storage.ErrNotFound) {
 		return notFound{fmt.Errorf("there is no %s with the key %q in queue %q", missing, key, r.of.Name)}
 	}

@@ -13,9 +13,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// Callers need no lock: the store does its own locking. request.inTurn runs costly reads of one kind one at a time, so
-// calls for the same kind must not be nested.
-
 // listMessageGroups responds with {"groups": […], "complete": …}.
 func listMessageGroups(r *request) error {
 	if err := r.known(); err != nil {
@@ -25,6 +22,7 @@ func listMessageGroups(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	var groups []storage.MessageGroup
 	list := apitypes.MessageGroups{Groups: []apitypes.MessageGroup{}}
 	err = r.inTurn(r.h.reads, func() (err error) {
@@ -35,6 +33,7 @@ func listMessageGroups(r *request) error {
 		return err
 	}
 	list.Complete = list.Complete || err != nil
+
 	for _, g := range groups {
 		j := apitypes.MessageGroup{
 			Group:      text(g.Name),
@@ -49,6 +48,7 @@ func listMessageGroups(r *request) error {
 		}
 		list.Groups = append(list.Groups, j)
 	}
+
 	WriteJSON(r.w, http.StatusOK, list)
 	return nil
 }

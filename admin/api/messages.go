@@ -17,9 +17,6 @@ import (
 	"qserver/storage"
 )
 
-// Callers need no lock: the store does its own locking. request.inTurn runs costly reads of one kind one at a time, so
-// calls for the same kind must not be nested.
-
 func messageOf(m *storage.Message, now time.Time) apitypes.Message {
 	j := apitypes.Message{
 		ID:         m.ID,
@@ -46,6 +43,7 @@ func messageOf(m *storage.Message, now time.Time) apitypes.Message {
 		Body:       bodyText(m.Body),
 		Base64:     nonNil(m.Body),
 	}
+
 	if h := m.Holder; h != nil {
 		j.Holder = &apitypes.Holder{
 			Address: text(h.Address),
@@ -89,6 +87,7 @@ func listMessages(r *request) error {
 	if state := query.Get("state"); state == apitypes.Waiting || state == apitypes.Live {
 		return badRequest{fmt.Errorf("%s messages cannot be listed together; use state=ready, delayed or reserved", state)}
 	}
+
 	turn := r.h.reads
 	if query.Has("search") || query.Get("filter") != "" {
 		turn = r.h.searches
@@ -101,6 +100,7 @@ func listMessages(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	next := ""
 	if page.Next != "" {
 		next = r.next(query, page.Next)
@@ -139,12 +139,14 @@ func (r *request) matching(query url.Values, turn *turns.Turns, look func(storag
 		return err
 	}
 	f.Text = query.Get("filter")
+
 	state := storage.Ready
 	if v := query.Get("state"); v != "" {
 		if state, err = parseState(v, &f); err != nil {
 			return err
 		}
 	}
+
 	if f.IDs, err = parseIDs(query.Get("id")); err != nil {
 		return badRequest{err}
 	}
@@ -158,6 +160,7 @@ func (r *request) matching(query url.Values, turn *turns.Turns, look func(storag
 	if f.HasGroup && state != storage.Dead && !f.Retrying {
 		return badRequest{errors.New("error applies only to dead messages and retries: add state=dead or state=retrying")}
 	}
+
 	return r.inTurn(turn, func() (err error) {
 		if f.HasGroup {
 			err = chooseError(r.Context(), r.store, r.of.Name, query.Get("error"), &f)
@@ -214,6 +217,7 @@ func (r *request) withMessage(whole bool, use func(*storage.Message)) error {
 	if err != nil {
 		return err
 	}
+
 	var m storage.Message
 	load := func(most int) error {
 		return r.inTurn(r.h.reads, func() (err error) {
@@ -229,6 +233,7 @@ func (r *request) withMessage(whole bool, use func(*storage.Message)) error {
 		err = load(math.MaxInt)
 		r.resetWriteDeadline(m.Size)
 	}
+
 	if errors.Is(err, storage.ErrNotFound) && group != "" {
 		return notFound{fmt.Errorf("there is no message %d in group %q of queue %q", id, group, r.of.Name)}
 	}

@@ -13,9 +13,6 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// Each problemLog belongs to one goroutine, LogProblems or watchServer, and needs no lock. A round consists of
-// beginRound, calls of observe and keep for the current problems, and endRound.
-
 // The limits of the problem log.
 const (
 	endsAfter         = 10 * time.Second // a problem has ended once it has not been observed for this long
@@ -46,6 +43,7 @@ type kindLimit struct {
 }
 
 // problemLog turns repeated observations of problems into log lines. It is not safe for concurrent use.
+// A round consists of beginRound, calls of observe and keep for the current problems, and endRound.
 type problemLog struct {
 	log      *slog.Logger
 	describe Describer
@@ -134,6 +132,7 @@ func (l *problemLog) observe(key problemKey, complete func(*Problem), problems .
 		}
 		l.problems[key] = &loggedProblem{gist: gist, began: l.now, seen: l.now, flapping: known != nil}
 	}
+
 	for _, p := range problems {
 		if complete != nil {
 			complete(&p)
@@ -142,6 +141,7 @@ func (l *problemLog) observe(key problemKey, complete func(*Problem), problems .
 		if p.Level == apitypes.LevelNote {
 			level = slog.LevelInfo
 		}
+
 		text, command := l.describe(&p)
 		l.write(level, message, key, slog.String("class", p.Class), slog.String("problem", text),
 			slog.String("advice", p.Advice), slog.String("command", command))

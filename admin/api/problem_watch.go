@@ -12,9 +12,6 @@ import (
 	"qserver/storage"
 )
 
-// LogProblems and watchServer run in separate goroutines. Each owns one problemLog, so the functions that receive one
-// need no lock. The store and the history do their own locking, and EachQueue calls back without the store's lock.
-
 const (
 	watchQueuesEvery = time.Second     // or less often, so that the scans take at most 1% of a core
 	watchServerEvery = 5 * time.Second // it may query other servers
@@ -29,11 +26,13 @@ func (h *Handler) LogProblems(ctx context.Context, log *slog.Logger, describe De
 	if !log.Enabled(ctx, slog.LevelWarn) {
 		return
 	}
+
 	var memory atomic.Pointer[[]Problem]
 	memory.Store(new([]Problem))
 	if h.Problems != nil {
 		go h.watchServer(ctx, newProblemLog(log, describe), &memory)
 	}
+
 	l := newProblemLog(log, describe)
 	var last, previous time.Duration // the faster scan counts, so that one stall does not silence the log
 	for sleepUnlessDone(ctx, max(watchQueuesEvery, 100*min(last, previous))) {
@@ -142,6 +141,7 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 	for _, kind := range kindsOfProblems {
 		fresh[kind] = &newcomers{capacity: l.capacity(kind)}
 	}
+
 	var gone []storage.Departure
 	listed := false
 	explain := func(p *Problem) {
@@ -151,11 +151,13 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 		}
 		h.explain(p, gone)
 	}
+
 	now := h.now()
 	state := h.state()
 	observe := func(kind string, q *storage.QueueStats) {
 		l.observe(problemKey{kind: kind, queue: q.Name}, explain, state.problems(q, kind, now, true)...)
 	}
+
 	var kinds []string
 	visit := func(q *storage.QueueStats) bool {
 		lastRefused = later(lastRefused, q.LastRefused)
@@ -164,6 +166,7 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 				l.keep(problemKey{kind: kind, queue: q.Name})
 			}
 		}
+
 		kinds = h.appendShownKinds(kinds[:0], q, now, state)
 		for _, kind := range kinds {
 			if q.Name == "" {
@@ -178,11 +181,13 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 		}
 		return true
 	}
+
 	h.Store.EachQueue("", visit)
 	for _, q := range h.missingQueues(state) {
 		visit(&q)
 	}
 	took = time.Since(l.now)
+
 	for _, kind := range kindsOfProblems {
 		n := fresh[kind]
 		for i := range n.largest {

@@ -11,9 +11,6 @@ import (
 	"qserver/storage"
 )
 
-// Callers need no lock: the store and the history do their own locking. Store.EachQueue runs its callback without the
-// store's lock, so the callback may call the store.
-
 // Thresholds for the problems of queues. The store itself decides when a queue is failing.
 const (
 	noWorkerFor = time.Minute     // messages are ready, and none has been reserved for this long
@@ -239,6 +236,7 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 		Ready:        q.Ready,
 		Dead:         q.Dead,
 	}
+
 	switch kind {
 	case apitypes.ProblemNoWorker:
 		p.Level = apitypes.LevelStop

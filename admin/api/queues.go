@@ -16,9 +16,6 @@ import (
 	"qserver/storage"
 )
 
-// Callers need no lock: the store and the history do their own locking. Store.EachQueue runs its callback without the
-// store's lock, so the callback may call the store.
-
 // Counts are the counters of one queue, or their sums over all queues.
 type Counts apitypes.Counts
 
@@ -78,6 +75,7 @@ func (h *Handler) queue(q *storage.QueueStats, state serverState) apitypes.Queue
 		GroupsFull:       q.GroupsFull,
 		HeldGroups:       q.HeldGroups,
 	}
+
 	j.Problem = h.problemKind(q, now, state)
 	j.ProblemSinceMS = milliseconds(problemSince(q, j.Problem, now))
 	switch {
@@ -193,6 +191,7 @@ func listQueues(r *request) error {
 		return err
 	}
 	l := queueList{limit: limit, prefix: query.Get("prefix"), filter: strings.ToLower(query.Get("filter"))}
+
 	by := cmp.Or(query.Get("sort"), "name")
 	l.value = r.h.orders(by)
 	if l.value == nil && by != "name" {
@@ -204,6 +203,7 @@ func listQueues(r *request) error {
 	default:
 		return badRequest{fmt.Errorf("order is %q; it can be asc or desc", order)}
 	}
+
 	if err := l.from(query.Get("after")); err != nil {
 		return err
 	}
@@ -213,6 +213,7 @@ func listQueues(r *request) error {
 		}
 		l.counted = true
 	}
+
 	var rows []rankedQueue
 	var more bool
 	if err := r.h.looks.Take(r.Context(), func() error {
@@ -221,6 +222,7 @@ func listQueues(r *request) error {
 	}); err != nil {
 		return err
 	}
+
 	next := ""
 	state := r.h.state()
 	if more {
@@ -234,6 +236,7 @@ func listQueues(r *request) error {
 		}
 		next = r.next(query, after)
 	}
+
 	writeList(r.w, "queues", rows, func(q *rankedQueue) any {
 		j := r.h.queue(&q.queue, state)
 		if j.Paused != nil {
@@ -308,6 +311,7 @@ func (l *queueList) read(r *request) (rows []rankedQueue, more bool) {
 		l.matching = l.total
 		l.counted = true
 	}
+
 	var total, matching int64
 	if l.counted && l.after != nil { // earlier queues need not be scanned
 		from = l.after.queue.Name
@@ -323,9 +327,11 @@ func (l *queueList) read(r *request) (rows []rankedQueue, more bool) {
 		}
 		return !l.counted || len(l.best) <= l.limit
 	})
+
 	if !l.counted {
 		l.total, l.matching = total, matching
 	}
+
 	l.cut()
 	more = len(l.best) > l.limit
 	if more {

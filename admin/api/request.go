@@ -21,8 +21,6 @@ import (
 	"qserver/internal/value"
 )
 
-// Nothing here needs a lock: only one goroutine at a time uses a request and its ResponseWriter.
-
 const (
 	maxBodyBytes = 64 << 10 // of most JSON requests; messages and recurring jobs have their own limits
 	defaultLimit = 100      // rows on a page
@@ -186,6 +184,7 @@ func writeList[T any](w http.ResponseWriter, name string, rows []T, show func(*T
 		}
 	}
 	io.WriteString(w, "]")
+
 	for _, fields := range more {
 		if object := marshal(fields); len(object) > len("{}") {
 			io.WriteString(w, ",")

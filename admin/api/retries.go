@@ -7,9 +7,6 @@ import (
 	"qserver/storage"
 )
 
-// Callers need no lock: the store does its own locking. request.inTurn runs costly reads of one kind one at a time, so
-// calls for the same kind must not be nested.
-
 type retryGroupJSON struct {
 	apitypes.RetryGroup
 	id    errorGroupID
@@ -28,6 +25,7 @@ func listRetries(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	var listing struct {
 		Partial bool `json:"partial,omitempty"` // error classes may be missing
 	}
@@ -50,6 +48,7 @@ func listRetries(r *request) error {
 			}
 		}
 	}
+
 	err = r.inTurn(r.h.looks, func() error {
 		if !all {
 			add(r.of.Name)
@@ -63,6 +62,7 @@ func listRetries(r *request) error {
 		})
 		return nil
 	})
+
 	if err == nil {
 		p.each(func(g *retryGroupJSON) {
 			g.Class, g.Breakdown = classes.describe(g.id, g.total, g.Count)

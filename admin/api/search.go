@@ -10,9 +10,6 @@ import (
 	"qserver/storage"
 )
 
-// Callers need no lock: the store does its own locking. request.inTurn runs costly reads of one kind one at a time, so
-// calls for the same kind must not be nested.
-
 // A page of a search ends once it has reached one of these limits.
 const (
 	searchMessages = 100_000 // that were read
@@ -68,6 +65,7 @@ func (p *searchPage) add(q *storage.QueueStats, at searchCursor) bool {
 				p.next = at.String()
 				return false
 			}
+
 			began := time.Now()
 			page, p.err = p.r.messages(q.Name, at.state, p.filter, at.after, p.limit-len(p.found))
 			p.err = orEmpty(p.err)
@@ -78,10 +76,12 @@ func (p *searchPage) add(q *storage.QueueStats, at searchCursor) bool {
 			p.unread += page.Unread
 			p.spent += time.Since(began)
 		}
+
 		for _, m := range page.Messages {
 			p.found = append(p.found, keyed[storage.Message]{q.Name, m})
 			p.bytes += len(m.Body)
 		}
+
 		at.after = page.Next
 		if at.after == "" {
 			at.state++
@@ -107,6 +107,7 @@ func searchQueues(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	p := searchPage{r: r, filter: f, limit: limit}
 	err = r.inTurn(r.h.searches, func() error {
 		if q, ok := r.store.Queue([]byte(from.queue)); !ok || p.add(&q, from) {
@@ -117,6 +118,7 @@ func searchQueues(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	if p.next != "" {
 		p.next = r.next(query, p.next)
 	}

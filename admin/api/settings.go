@@ -18,9 +18,6 @@ import (
 	"qserver/storage/settings"
 )
 
-// Callers need no lock: the store does its own locking. ChangeSettings runs its callback without the store's lock, and
-// runs it again if the settings have changed meanwhile.
-
 // settingValue encodes a setting's value as a JSON number if it is numeric, and otherwise as a string.
 func settingValue(text string) json.RawMessage {
 	if _, err := strconv.ParseFloat(text, 64); err == nil {
@@ -44,6 +41,8 @@ func changeSettings(r *request) error {
 	if err := r.read(maxBodyBytes, &body); err != nil {
 		return err
 	}
+
+	// The store runs change without its lock, and runs it again if the settings have changed meanwhile.
 	change := func(v *settings.Values) error {
 		var said []string
 		for _, name := range slices.Sorted(maps.Keys(body)) {
@@ -59,6 +58,7 @@ func changeSettings(r *request) error {
 		r.change.Text = strings.Join(said, " ")
 		return nil
 	}
+
 	if err := r.store.ChangeSettings(r.of, change); err != nil {
 		return err
 	}
@@ -94,6 +94,7 @@ func listSettings(r *request) error {
 	if err != nil {
 		return err
 	}
+
 	for of, v := range full(r.store).EachSettings() {
 		if !r.sees(of.Name) && !of.Prefix || of.Prefix && !r.user.Rights.MayAll(access.Count, of.Name) {
 			continue
@@ -102,6 +103,7 @@ func listSettings(r *request) error {
 		if !p.wants(own.key()) {
 			continue
 		}
+
 		own.Name = text(of.String())
 		own.Settings = make(map[string]json.RawMessage)
 		own.Paused = pausedOf(v.Pause, r.h.now())
@@ -114,6 +116,7 @@ func listSettings(r *request) error {
 			p.add(own)
 		}
 	}
+
 	p.write("settings", func(o *ownJSON) any { return o })
 	return nil
 }
@@ -160,6 +163,7 @@ func (p *pauseRequest) pause(now time.Time) (settings.Pause, error) {
 	if p.What != "" && p.What != "reserve" && p.What != "enqueue" && p.What != "both" {
 		return pause, fmt.Errorf("what is %q; it can be reserve, enqueue or both", p.What)
 	}
+
 	if p.Until == "" {
 		return pause, nil
 	}

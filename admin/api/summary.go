@@ -13,9 +13,6 @@ import (
 	"qserver/storage"
 )
 
-// Handler.summary takes summaries.mu and cachedSummary.making, so its caller must hold neither. Where both are held,
-// making is taken first. summarize and explain need no lock: the store and the history do their own locking.
-
 // Problem is a condition that needs an operator's attention. See schemas/Problem in openapi.yaml.
 type Problem struct {
 	Kind         string      `json:"kind"`
@@ -91,6 +88,7 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 	all := rights.MayAll(access.Count, "")
 	stats := st.Stats()
 	lastRefused := time.Time{}
+
 	addProblems := func(q *storage.QueueStats) {
 		for _, kind := range h.appendShownKinds(nil, q, now, state) {
 			affected[kind]++
@@ -102,12 +100,14 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 			found[kind] = list
 		}
 	}
+
 	var failed, attempts float64
 	st.EachQueue("", func(q *storage.QueueStats) bool {
 		lastRefused = later(lastRefused, q.LastRefused)
 		if !all && !rights.May(access.Count, q.Name) {
 			return true
 		}
+
 		s.Queues++
 		s.Retrying += q.Retrying
 		failed += q.FailureRate * q.RateWeight
@@ -124,6 +124,7 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 			s.InPerS += recent.In
 			s.OutPerS += recent.Out
 		}
+
 		addProblems(q)
 		return true
 	})
@@ -132,6 +133,7 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 			addProblems(&q)
 		}
 	}
+
 	if all && h.History != nil {
 		total := h.History.Total()
 		s.InPerS, s.OutPerS = total.In, total.Out
@@ -140,17 +142,20 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 	if attempts > 0 {
 		s.FailureRate = rounded(failed / attempts)
 	}
+
 	for _, g := range full(st).FailureGroups() {
 		if all || rights.May(access.Count, g.Queue) {
 			s.HandledFailures += g.Count
 		}
 	}
+
 	workers, gone := st.Workers()
 	for i := range workers {
 		if w := &workers[i]; w.Waiting || w.HeldCount > 0 || now.Sub(w.LastTaken) <= noWorkerFor {
 			s.Workers++
 		}
 	}
+
 	s.Problems = append(s.Problems, problems...)
 	s.Problems = append(s.Problems, storeProblems(&stats, lastRefused, now)...)
 	for _, kind := range kindsOfProblems {
@@ -167,6 +172,7 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 		s.Problems = append(s.Problems, list...)
 	}
 	s.Problems = append(s.Problems, h.patternProblems(rights, s.Problems, now)...)
+
 	levels := []string{apitypes.LevelStop, apitypes.LevelWarn, apitypes.LevelNote}
 	slices.SortStableFunc(s.Problems, func(a, b Problem) int {
 		return cmp.Compare(slices.Index(levels, a.Level), slices.Index(levels, b.Level))
@@ -190,6 +196,7 @@ func (h *Handler) explain(p *Problem, gone []storage.Departure) {
 	p.MeanMS = inMS(recent.Work)
 	p.UsualWorkers = recent.Workers
 	p.HandledPerS = rounded(recent.Handled)
+
 	if p.Paused != nil {
 		h.namePattern((*apitypes.Paused)(p.Paused), name)
 	}
@@ -197,6 +204,7 @@ func (h *Handler) explain(p *Problem, gone []storage.Departure) {
 	if p.Kind != apitypes.ProblemNoWorker && p.Kind != apitypes.ProblemFailing && p.Kind != apitypes.ProblemClassFailing {
 		return
 	}
+
 	last := time.Time{}
 	for i := range gone {
 		g := &gone[i]
@@ -206,6 +214,7 @@ func (h *Handler) explain(p *Problem, gone []storage.Departure) {
 			p.LastWorker = text(g.Label())
 		}
 	}
+
 	if h.History == nil {
 		return
 	}
@@ -239,6 +248,8 @@ type cachedSummary struct {
 
 // summary returns the cached summary for these permissions, and rebuilds it after about a second. With very many queues
 // it is reused for longer, so that rebuilding takes at most 2% of a core. The caller must not modify it.
+//
+// The caller must hold neither summaries.mu nor cachedSummary.making. Where both are held, making is taken first.
 func (h *Handler) summary(rights *access.Rights) *summaryJSON {
 	h.summaries.mu.Lock()
 	if len(h.summaries.last) > 100 {
@@ -254,6 +265,7 @@ func (h *Handler) summary(rights *access.Rights) *summaryJSON {
 		h.summaries.last[key] = kept
 	}
 	h.summaries.mu.Unlock()
+
 	kept.making.Lock()
 	defer kept.making.Unlock()
 	if !time.Now().Before(kept.until) {
@@ -281,11 +293,13 @@ func (s *summaries) ofServer(ask func() []Problem) []Problem {
 	if ask == nil {
 		return nil
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.refreshing {
 		return s.server
 	}
+
 	s.refreshing = true
 	refreshed := make(chan struct{})
 	go func() {
@@ -297,6 +311,7 @@ func (s *summaries) ofServer(ask func() []Problem) []Problem {
 		s.refreshing = false
 		s.refreshed = time.Now()
 	}()
+
 	patience := 100 * time.Millisecond
 	if time.Since(s.refreshed) > 10*time.Second {
 		patience = 2 * time.Second // otherwise an occasional caller would never learn of a hung server

@@ -14,8 +14,6 @@ import (
 	"qserver/storage"
 )
 
-// Callers need no lock. Each request has its own storage.Session, which takes the store's lock itself.
-
 // The endpoints in this file let producers and workers use queues without a memcached client.
 
 const (
@@ -37,6 +35,7 @@ func (m *newMessage) put(now time.Time) (p storage.PutRequest, err error) {
 	if m.Dedup != "" {
 		p.Dedup = []byte(m.Dedup)
 	}
+
 	var delay, ttl, lease error
 	p.Delay, delay = duration("delay", m.Delay, 0, hundredYears)
 	p.Lease, lease = duration("lease", m.Lease, time.Second, 30*24*time.Hour)
@@ -47,6 +46,7 @@ func (m *newMessage) put(now time.Time) (p storage.PutRequest, err error) {
 	if err := cmp.Or(delay, ttl, lease, m.setNames(&p)); err != nil {
 		return p, err
 	}
+
 	if m.Priority != nil {
 		p.Priority = *m.Priority
 	} else {
@@ -72,6 +72,7 @@ func enqueue(r *request) error {
 	if r.Header.Get("Sec-Fetch-Site") != "" {
 		r.change.Do = "enqueue" // only manual enqueues from a browser are audited
 	}
+
 	s := r.store.NewSession()
 	defer s.Close()
 	messages := newMessageReader(r, s)
@@ -79,6 +80,7 @@ func enqueue(r *request) error {
 	if messages.in.lines && r.h.MaxItemSize > 0 {
 		r.w.Header().Set(apitypes.MaxItemSizeHeader, strconv.FormatInt(r.h.MaxItemSize, 10))
 	}
+
 	ids := []uint64{}
 	// stored counts the committed messages. staged and bytes describe the batch that is not committed yet.
 	var stored, staged, bytes int
@@ -89,6 +91,7 @@ func enqueue(r *request) error {
 		if staged == 0 {
 			batchLine = line
 		}
+
 		if err == nil && len(ids) == maxStream {
 			err = badRequest{fmt.Errorf("a request may have at most %d messages: send the rest in another request", maxStream)}
 		}
@@ -104,6 +107,7 @@ func enqueue(r *request) error {
 				}
 			}
 		}
+
 		if errors.Is(err, storage.ErrNotStored) {
 			err = fmt.Errorf("%w: the queue is paused, or has reached max_items or max_bytes; resume it, raise the limit or try again later", err)
 		}
@@ -111,6 +115,7 @@ func enqueue(r *request) error {
 			s.CountTooLarge([]byte(r.of.Name))
 			err = badRequest{err}
 		}
+
 		if err != nil || staged == commitMessages || bytes > commitBytes || messages.waits() {
 			if commitErr := s.Commit(); commitErr != nil {
 				err = commitErr
@@ -124,6 +129,7 @@ func enqueue(r *request) error {
 			client.SetReadDeadline(time.Now().Add(streamTimeout))
 			client.SetWriteDeadline(time.Now().Add(2 * streamTimeout)) // the response follows the whole stream
 		}
+
 		switch {
 		case err == io.EOF:
 			WriteJSON(r.w, http.StatusOK, apitypes.Enqueued{IDs: ids})
@@ -159,6 +165,7 @@ func reserve(r *request) error {
 	if body.Count < 1 || body.Count > maxLimit {
 		return badRequest{fmt.Errorf("count must be 1 to %d", maxLimit)}
 	}
+
 	s := r.store.NewSession()
 	defer s.Close()
 	s.OnBody = func(int) { // waits even if the client has disconnected, because the delivery cannot be aborted
@@ -173,6 +180,7 @@ func reserve(r *request) error {
 	} else if err != nil {
 		return err
 	}
+
 	name := []byte(r.of.Name)
 	o := storage.ReserveOptions{Lease: lease}
 	found := []storage.Delivery{}
@@ -193,6 +201,7 @@ func reserve(r *request) error {
 		found = append(found, d)
 		size += len(d.Body)
 	}
+
 	if follower, ok := relay.From(r.Context()); ok && len(found) > 0 {
 		// The follower that forwarded this request may die before it passes the response on. Until it is known to have
 		// survived, an expired lease does not count as an attempt.
@@ -202,6 +211,7 @@ func reserve(r *request) error {
 	if err := s.Commit(); err != nil {
 		return err
 	}
+
 	r.resetWriteDeadline(3 * size) // each body is sent both as text and as base64
 	writeList(r.w, "messages", found, func(d *storage.Delivery) any {
 		i := infos[d.Receipt]

@@ -95,6 +95,7 @@ func jobOrPreview(r row) (text, link string) {
 	if !ok {
 		return r.text("preview"), ""
 	}
+
 	arguments, _ := job["arguments"].([]any)
 	var shown []string
 	for _, a := range arguments {
@@ -105,6 +106,7 @@ func jobOrPreview(r row) (text, link string) {
 		}
 		shown = append(shown, value)
 	}
+
 	text = strings.TrimSpace(row(job).text("class") + " " + strings.Join(shown, ", "))
 	if runes := []rune(text); len(runes) > maxJobText {
 		text = string(runes[:maxJobText]) + "…"
@@ -219,6 +221,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 		}
 		return address + "?" + query.Encode()
 	}
+
 	data := struct {
 		Title, Error, Filter, Next, Files, Find, Form string
 		Pages, Head                                   []cell
@@ -231,6 +234,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 		Find:   text("k./"),
 		Keep:   map[string]string{"plain": "1"},
 	}
+
 	for _, path := range []string{"/", "/queues", "/retries", "/failures", "/dead", "/recurring", "/workers", "/log"} {
 		data.Pages = append(data.Pages, cell{
 			Text: text(plainPages[path].title),
@@ -238,6 +242,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 			Here: path == r.URL.Path,
 		})
 	}
+
 	if r.URL.Path == "/" {
 		data.Form = "queues" // that page lists all queues
 	}
@@ -246,6 +251,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 			data.Keep[name] = q.Get(name)
 		}
 	}
+
 	for _, c := range page.columns {
 		head := cell{Text: text(c.label), Number: c.number}
 		if c.sort != "" && r.URL.Path == "/queues" {
@@ -253,6 +259,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 		}
 		data.Head = append(data.Head, head)
 	}
+
 	var answer map[string]any
 	if err := ask(page.from(q), &answer); err != nil {
 		data.Error = visible(err.Error())
@@ -261,6 +268,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	} else if page.list == "retries" && answer["partial"] == true {
 		data.Error = text("retry.partial")
 	}
+
 	rows, _ := answer[page.list].([]any)
 	for _, v := range rows {
 		object, _ := v.(map[string]any)
@@ -274,6 +282,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 		}
 		data.Rows = append(data.Rows, cells)
 	}
+
 	if next, err := url.Parse(fmt.Sprint(answer["next"])); err == nil && next.Query().Has("after") {
 		q.Set("after", next.Query().Get("after"))
 		data.Next = "?" + q.Encode()
@@ -281,6 +290,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 			data.Next = plain("queues", url.Values{})
 		}
 	}
+
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Content-Security-Policy", policy)
 	plainTemplate().Execute(w, data) // fails if the client has disconnected

@@ -116,6 +116,7 @@ func readFrame(f io.ReaderAt, offset int64, buf []byte) ([]byte, error) {
 	if err != nil && (err != io.EOF || n > 0) {
 		return nil, err
 	}
+
 	length := binary.LittleEndian.Uint32(buf[4:])
 	switch {
 	case n == 0 || length == 0 && binary.LittleEndian.Uint32(buf) == 0:
@@ -123,6 +124,7 @@ func readFrame(f io.ReaderAt, offset int64, buf []byte) ([]byte, error) {
 	case int64(length) > int64(len(buf)-frameHead):
 		return nil, errCorrupt
 	}
+
 	frame := buf[:frameHead+length]
 	if n, err := f.ReadAt(frame[frameHead:], offset+frameHead); n < int(length) {
 		return nil, err
@@ -192,6 +194,7 @@ func (r *Recorder) load() {
 			damaged++
 		}
 	}
+
 	for index := firstQueue; index < firstQueue+maxQueues; index++ {
 		read(nameOffset(index), nameSize, func(payload []byte) error {
 			for len(r.tracked) <= index {
@@ -204,6 +207,7 @@ func (r *Recorder) load() {
 			return nil
 		})
 	}
+
 	for i := range uint(marksKept) {
 		read(markOffset(i), markSize, func(payload []byte) error {
 			var m mark
@@ -215,6 +219,7 @@ func (r *Recorder) load() {
 		})
 	}
 	slices.SortFunc(r.marks, func(a, b mark) int { return cmp.Compare(a.Number, b.Number) })
+
 	for over := range r.rings {
 		for i := range ranges[over].points {
 			read(slotOffset(Range(over), i), slotSize, func(payload []byte) error {
@@ -229,12 +234,14 @@ func (r *Recorder) load() {
 			})
 		}
 	}
+
 	for index := range r.tracked {
 		t := &r.tracked[index]
 		for _, s := range r.steps(Week, index) {
 			t.peak = max(t.peak, s.values.score(s.seconds))
 		}
 	}
+
 	if damaged > 0 {
 		r.log.Warn("skipped corrupt parts of the history", "parts", damaged)
 	}
@@ -264,12 +271,14 @@ func (r *Recorder) write() {
 		case <-r.stopped:
 			open = false
 		}
+
 		err := r.flush()
 		if err != nil && !failed {
 			r.log.Warn("cannot write the history: keeping it in memory and retrying", "err", err)
 		}
 		failed = err != nil
 	}
+
 	r.fileErr = r.file.Close()
 }
 
@@ -280,12 +289,14 @@ func (r *Recorder) flush() (err error) {
 	frames := r.unsaved
 	r.unsaved = make(map[int64][]byte)
 	r.mu.Unlock()
+
 	for offset, frame := range frames {
 		if _, err = r.file.WriteAt(frame, offset); err != nil {
 			break
 		}
 		delete(frames, offset)
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for offset, frame := range frames {

@@ -86,6 +86,7 @@ func newRecorder(f file, log *slog.Logger) *Recorder {
 	for over := range r.rings {
 		r.rings[over] = make([]slot, ranges[over].points)
 	}
+
 	r.load()
 	go r.write()
 	return r
@@ -155,6 +156,7 @@ func (r *Recorder) Mark(text, by string) (Mark, error) {
 	if runes := []rune(by); len(runes) > longestText {
 		by = string(runes[:longestText])
 	}
+
 	r.mu.Lock()
 	m := mark{Mark: Mark{At: time.Now().Round(0), Text: text, By: by}} // Round takes the monotonic clock off
 	if n := len(r.marks); n > 0 {
@@ -164,6 +166,7 @@ func (r *Recorder) Mark(text, by string) (Mark, error) {
 	r.marks = r.marks[max(0, len(r.marks)-marksKept):]
 	r.save(markOffset(m.Number), m.encode())
 	r.mu.Unlock()
+
 	if r.shared != nil && r.shared.Marks.Add(m.entry()) {
 		_ = r.shared.Marks.Commit() // after a failure, the next start publishes it from the file
 	}

@@ -156,6 +156,7 @@ func (c *counters) next(q *storage.QueueStats, now time.Time, passed time.Durati
 		workers: float32(q.Working + q.Waiters),
 		oldest:  milliseconds(q.Age),
 	}
+
 	if passed > 0 {
 		v[failed] = float32(grown(n.failed, c.failed))
 		v[handled] = float32(grown(n.handled, c.handled))
@@ -166,6 +167,7 @@ func (c *counters) next(q *storage.QueueStats, now time.Time, passed time.Durati
 		n.outRate = v[out] / seconds
 		n.handledRate = v[handled] / seconds
 	}
+
 	if v[workers] == 0 && !q.LastTaken.IsZero() && now.Sub(q.LastTaken) <= passed+time.Second {
 		v[workers] = 1 // a polling worker
 	}
@@ -303,6 +305,7 @@ func (r *Recorder) record(over Range, seconds float32) {
 	}
 	s.seconds += seconds
 	s.rows = append(s.rows, make([]row, max(0, len(r.tracked)-len(s.rows)))...)
+
 	for index := range r.tracked {
 		t := &r.tracked[index]
 		dst := &s.rows[index]
@@ -311,10 +314,12 @@ func (r *Recorder) record(over Range, seconds float32) {
 			t.recent[over] = histogram.Counts[uint32]{}
 		}
 		dst.values.add(&t.now)
+
 		if begins && over == Week {
 			t.peak *= 0.98 // halves in 34 hours
 		}
 		t.peak = max(t.peak, t.now.score(seconds))
+
 		if t.waited.Total() > 0 {
 			waited := &t.recent[over]
 			waited.Max = max(waited.Max, t.waited.Max)
@@ -325,6 +330,7 @@ func (r *Recorder) record(over Range, seconds float32) {
 			dst.values[p99] = milliseconds(waited.Quantile(0.99))
 		}
 	}
+
 	offset := slotOffset(over, i)
 	r.save(offset, s.encode(r.unsaved[offset][:0]))
 	more := failuresOffset(over, i)

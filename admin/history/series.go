@@ -8,8 +8,6 @@ import (
 	"time"
 )
 
-// The exported methods take Recorder.mu, so their callers must not hold it.
-
 // Range is a span of time that ends now.
 type Range int
 
@@ -135,6 +133,7 @@ func (r *Recorder) fill(s Series, over Range, index int, series []named) {
 			s.Values[c.name][i] = math.NaN()
 		}
 	}
+
 	for i, known := range r.steps(over, index) {
 		for _, c := range series {
 			v := float64(known.values[c.column])
@@ -228,6 +227,7 @@ func (r *Recorder) recent(index int, c *counters) Recent {
 			seconds += s.seconds
 		}
 	}
+
 	if now.Ready != nil {
 		now.Ready[recentPoints-1] = int64(c.ready)
 	}
@@ -238,6 +238,7 @@ func (r *Recorder) recent(index int, c *counters) Recent {
 		}
 		before = now.Ready[i]
 	}
+
 	if seconds > 0 {
 		now.In = float64(minute[in] / seconds)
 		now.Out = float64(minute[out] / seconds)

@@ -8,10 +8,8 @@ import (
 	"qserver/internal/journal"
 )
 
-// Callers need no lock, because the journals do their own locking. Share sets Recorder.shared without a lock, so it
-// must return before other goroutines use marks or events.
-
-// Share replicates the marks, including those from the file, and enables events. Call it before Mark or Marks.
+// Share replicates the marks, including those from the file, and enables events. It takes no lock to do so, and must
+// return before any use of marks or events.
 func (r *Recorder) Share(g *journal.Group) {
 	for _, m := range r.Marks() {
 		g.Marks.Add(m.entry())

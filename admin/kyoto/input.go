@@ -56,6 +56,7 @@ func (c *call) readInput(procedure string) (map[string]string, error) {
 	if c.r.Method != http.MethodPost {
 		return in.values, in.err
 	}
+
 	body, err := c.readBody()
 	if err != nil {
 		return nil, err

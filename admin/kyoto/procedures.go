@@ -16,8 +16,6 @@ import (
 	"qserver/storage"
 )
 
-// Procedures run concurrently, each with its own call value, and need no mutex. The store does its own locking.
-
 // Prefix is the path prefix of every procedure.
 const Prefix = routes.RPCPrefix
 
@@ -85,6 +83,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		Refuse(w, status, why)
 		return
 	}
+
 	c := &call{h: h, w: w, r: r, out: map[string]string{}, slot: &slot{pool: h.large}}
 	defer c.slot.release()
 	err := c.prepare(p, name)
@@ -100,6 +99,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		Refuse(w, refused.code, refused.message)
 		return
 	}
+
 	writeTSV(w, http.StatusOK, c.out)
 }
 
@@ -129,6 +129,7 @@ func (c *call) prepare(p procedure, name string) error {
 			return &rpcError{http.StatusNotImplemented, "not implemented: " + key}
 		}
 	}
+
 	if !p.store {
 		return nil
 	}
@@ -195,10 +196,12 @@ func logRemove(_ context.Context, c *call) error {
 		}
 		before = n
 	}
+
 	old := func(f storage.LogFile) bool { return !f.Needed && f.Modified.UnixNano() <= before }
 	if !slices.ContainsFunc(c.st.LogFiles(), old) {
 		return nil
 	}
+
 	n, err := c.st.RemoveLogs()
 	if err != nil {
 		return systemError(err)

@@ -13,8 +13,6 @@ import (
 	"qserver/storage"
 )
 
-// Procedures run concurrently, each with its own call value, and need no mutex. The store does its own locking.
-
 // diskBytes returns the combined size of the tree and the update log.
 func diskBytes(v storage.Stats) int64 { return v.TreeBytes + v.LogBytes }
 

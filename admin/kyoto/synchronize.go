@@ -15,8 +15,6 @@ import (
 	"qserver/storage/folder"
 )
 
-// Procedures run concurrently, each with its own call value, and need no mutex. The store does its own locking.
-
 const (
 	defaultCommandTimeout = 10 * time.Minute
 	maxCommandOutput      = 1 << 10 // bytes of a command's output that are logged
@@ -30,6 +28,7 @@ func synchronize(ctx context.Context, c *call) error {
 	if run && !isBareName(name) {
 		return &rpcError{http.StatusBadRequest, "command must be the bare name of a program"}
 	}
+
 	ctx, cancel := c.h.detach(ctx, c.w)
 	defer cancel()
 	if err := c.st.Sync(); err != nil {
@@ -40,6 +39,7 @@ func synchronize(ctx context.Context, c *call) error {
 			return systemError(err)
 		}
 	}
+
 	if !run {
 		return nil
 	}
@@ -120,6 +120,7 @@ func (h *Handler) writeSnapshot(ctx context.Context, st Store) (string, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
+
 	path := filepath.Join(dir, filepath.Base(data))
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", err
@@ -145,14 +146,17 @@ func (h *Handler) execute(ctx context.Context, program, data string) error {
 	}
 	cmd.Stdout, cmd.Stderr = &output, &output
 	cmd.WaitDelay = 5 * time.Second
+
 	// Canceling the context also kills the processes that the command has started.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+
 	started := time.Now()
 	err := cmd.Run()
 	if ctx.Err() != nil {
 		err = context.Cause(ctx)
 	}
+
 	name := filepath.Base(program)
 	if errors.Is(err, exec.ErrWaitDelay) { // the command itself has succeeded
 		h.Log.Warn("command left a background process that can no longer write to its output: redirect that output", "command", name)

@@ -18,6 +18,7 @@ func systemUsage() map[string]string {
 		m["sys_ru_utime"] = seconds(time.Duration(u.Utime.Nano()))
 		m["sys_ru_stime"] = seconds(time.Duration(u.Stime.Nano()))
 	}
+
 	total, rss := runtimeMemory()
 	m["sys_mem_peak"] = total
 	m["sys_mem_size"] = total

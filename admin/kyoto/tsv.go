@@ -86,6 +86,7 @@ func unescape(s string, mark byte) string {
 				continue
 			}
 		}
+
 		switch c := s[i]; {
 		case mark == '%' && c == '+':
 			out = append(out, ' ')
@@ -153,10 +154,12 @@ func chooseCodec(m map[string]string) byte {
 			}
 		}
 	}
+
 	for key, value := range m {
 		look(key)
 		look(value)
 	}
+
 	switch {
 	case !encode:
 		return plain

@@ -59,6 +59,7 @@ func listClasses(from Source, wanted filter, rights *access.Rights) (t classTabl
 	if !ok {
 		return t
 	}
+
 	t.named.families, t.failing.families = classFamilies, failingFamilies
 	failing := make(map[string]float64)
 	source.Classes().Each(func(c attempts.Stats) {
@@ -70,6 +71,7 @@ func listClasses(from Source, wanted filter, rights *access.Rights) (t classTabl
 			}
 		}
 	})
+
 	for _, queue := range slices.Sorted(maps.Keys(failing)) {
 		t.failing.add(queue, new(failing[queue]))
 	}

@@ -127,6 +127,7 @@ func (t *table[T]) write(out *bufio.Writer) error {
 	if len(t.rows) == 0 {
 		return nil
 	}
+
 	width := len(t.values) / len(t.rows)
 	column := 0
 	for i := range t.families {
@@ -136,6 +137,7 @@ func (t *table[T]) write(out *bufio.Writer) error {
 			kind = "counter"
 		}
 		fmt.Fprintf(out, "# HELP %s %s\n# TYPE %s %s\n", f.name, f.help, f.name, kind)
+
 		for _, s := range f.series {
 			before, behind := f.name+"{", "} "
 			if f.label != "" {
@@ -212,6 +214,7 @@ func parseFilter(expressions []string) (filter, error) {
 		if total > maxExpression {
 			return nil, fmt.Errorf("queue: the regular expression takes more than %d steps: use fewer repetitions, or select fewer queues", maxExpression)
 		}
+
 		whole, err := regexp.Compile(`^(?s:` + text + `)$`)
 		if err != nil {
 			return nil, fmt.Errorf("queue: %w", err)

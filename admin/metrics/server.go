@@ -163,6 +163,7 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 		e.number("qserver_reload_failed", "1 from a failed reload of this server's users or certificates until one succeeds.",
 			gauge, truth(s.ReloadFailure() != nil))
 	}
+
 	if s.Clients != nil {
 		c := s.Clients()
 		e.number("qserver_connections", "Open memcached connections.", gauge, float64(c.Connections))
@@ -175,12 +176,14 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 	if s.JobLog != nil {
 		emit(e, jobLogFamilies, new(s.JobLog()))
 	}
+
 	source := s.source()
 	e.number("qserver_recovering", "1 during startup, while recovering data or waiting for a "+
 		"first snapshot or the cluster.", gauge, truth(source == nil))
 	if source == nil {
 		return
 	}
+
 	if s.LastBackup != nil {
 		e.number("qserver_last_backup_timestamp_seconds", "When the last complete backup ended, or 0 if there has been none. "+
 			"It survives restarts and failovers.", gauge, float64(max(0, s.LastBackup().UnixMilli()))/1000)
@@ -194,6 +197,7 @@ func (s server) storage(e emitter, source Source) {
 	stats := source.Stats()
 	e.number("qserver_leads", "1 on a standalone server, master or cluster leader. Only these export queue and message metrics.",
 		gauge, truth(leads))
+
 	const writable, help = "qserver_writable", "1 if the server accepts enqueues; 0 if, for example, its disk is full or its " +
 		"cluster has no leader. Absent on slaves."
 	switch {
@@ -202,11 +206,13 @@ func (s server) storage(e emitter, source Source) {
 	case s.HasLeader != nil:
 		e.number(writable, help, gauge, truth(s.HasLeader()))
 	}
+
 	if leads {
 		emit(e, leaderFamilies, &stats)
 		e.histogram("qserver_wait_seconds", "Time from a message becoming due to its delivery. It grows when there are too few workers.", &stats.Wait)
 		e.histogram("qserver_work_seconds", "Time from the delivery of a message to its ack.", &stats.Work)
 	}
+
 	emit(e, storageFamilies, &stats)
 	e.histogram("qserver_commit_seconds", "Time to write a group commit to the update log, including any "+
 		"fsync. High values indicate a slow disk.", &stats.Commit)
@@ -229,12 +235,14 @@ func (s server) replication(e emitter) {
 			}
 		}
 	}
+
 	if s.ClockOffsets != nil {
 		for name, ahead := range s.ClockOffsets() {
 			e.number("qserver_clock_offset_seconds", "How far a cluster node's clock is ahead of the majority, or a slave's ahead of its master; "+
 				"negative if behind. Exported by the leader or master.", gauge, ahead.Seconds(), "server", name)
 		}
 	}
+
 	if s.Master == nil {
 		return
 	}

@@ -31,6 +31,7 @@ func (t *Turns) Take(ctx context.Context, do func() error) (err error) {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+
 	begun := time.Now()
 	defer func() {
 		now := time.Now()
@@ -44,6 +45,7 @@ func (t *Turns) Take(ctx context.Context, do func() error) (err error) {
 			<-t.free
 		}
 	}()
+
 	Aside(func() { err = do() })
 	return err
 }

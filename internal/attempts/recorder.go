@@ -82,9 +82,11 @@ func (r *Recorder) Keep(n *Note, body []byte) {
 	if !needed || r.bodyBytes+cost > capacity {
 		return
 	}
+
 	if cap(body) > jobinfo.MaxInput {
 		body = bytes.Clone(body[:min(len(body), jobinfo.MaxInput)])
 	}
+
 	if last := len(r.free) - 1; last >= 0 {
 		n.body, r.free = r.free[last], r.free[:last]
 	} else {

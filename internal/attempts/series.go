@@ -31,12 +31,14 @@ func (s *series) add(e *Ended, failed, firstSinceMark bool, markedAt int64) {
 	if n := len(*s); n > 0 {
 		at = max(at, (*s)[n-1].at) // the clock may step back
 	}
+
 	if firstSinceMark || at/pointEvery != (*s)[len(*s)-1].at/pointEvery {
 		if len(*s) == maxPoints {
 			*s = s.shrink(at, markedAt)
 		}
 		*s = append(*s, point{})
 	}
+
 	p := &(*s)[len(*s)-1]
 	p.at = at
 	if failed {

@@ -56,6 +56,7 @@ func (t *table) rowFor(queue string, class *name, now int64) *row {
 		t.queues[queue] = q
 	}
 	q.last = now
+
 	key := rowKey{q, class}
 	if r := t.rows[key]; r != nil {
 		return r
@@ -63,6 +64,7 @@ func (t *table) rowFor(queue string, class *name, now int64) *row {
 	if r := t.admit(key, now); r != nil {
 		return r
 	}
+
 	if q.other == nil {
 		q.other = &row{rowKey: rowKey{q, &t.names.unknown}}
 	}
@@ -96,6 +98,7 @@ func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 	if attempts < q.needed && searchedRecently(q.searched, now) {
 		return false
 	}
+
 	var victim *row
 	least := int64(maxWeight)
 	for _, r := range t.rows {
@@ -113,6 +116,7 @@ func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 		q.needed = least
 		return false
 	}
+
 	t.evict(victim)
 	return true
 }

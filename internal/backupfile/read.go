@@ -66,6 +66,7 @@ func NewReader(from io.Reader) (*Reader, error) {
 	case !HasMagic(start):
 		return nil, ErrNoBackup
 	}
+
 	if err := r.readChecksummed(len(magic) + 4); err != nil {
 		return nil, err
 	}
@@ -73,6 +74,7 @@ func NewReader(from io.Reader) (*Reader, error) {
 		return nil, fmt.Errorf("%w (backup format %d; this version reads up to %d)", folder.ErrNewerFormat, v, version)
 	}
 	r.head = slices.Clone(r.buf)
+
 	kind, payload, err := r.next()
 	if err != nil {
 		return nil, err
@@ -138,6 +140,7 @@ func (r *Reader) frames(step string, progress Progress, use func(payload []byte,
 		if err != nil {
 			return err
 		}
+
 		size := 0
 		switch {
 		case kind == kindFailure:
@@ -166,6 +169,7 @@ func (r *Reader) frames(step string, progress Progress, use func(payload []byte,
 		default:
 			return r.corrupt("unexpected frame")
 		}
+
 		if err := use(payload, size); err != nil {
 			return err
 		}
@@ -196,6 +200,7 @@ func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 		return err
 	}
 	defer decoder.Close()
+
 	type chunkBuffer struct {
 		packed, chunk []byte
 		err           error
@@ -204,17 +209,20 @@ func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 	for range unpackers {
 		idle <- &chunkBuffer{chunk: make([]byte, 0, chunkSize+decoderSlack)}
 	}
+
 	var offset int64
 	err = r.frames("unpacking", progress, func(payload []byte, size int) error {
 		if size == 0 {
 			return nil
 		}
+
 		s := <-idle
 		at := offset
 		if s.err != nil {
 			idle <- s
 			return s.err
 		}
+
 		s.packed = append(s.packed[:0], payload...)
 		offset += int64(size)
 		go func() {
@@ -228,6 +236,7 @@ func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 		}()
 		return nil
 	})
+
 	for range unpackers {
 		s := <-idle
 		if err == nil {

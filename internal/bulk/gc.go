@@ -39,6 +39,7 @@ func PostponeGC(size int64) (resume func()) {
 		return func() {}
 	}
 	runtime.GC()
+
 	p := &postponed
 	p.Lock()
 	defer p.Unlock()

@@ -19,6 +19,7 @@ func Check(program string) error {
 	if err != nil {
 		return fmt.Errorf("%w%s", err, adviceFor(program))
 	}
+
 	file, err := os.Open(path)
 	if err != nil {
 		return nil // a binary need not be readable
@@ -28,6 +29,7 @@ func Check(program string) error {
 	if err != nil {
 		return err
 	}
+
 	if len(head) == 0 {
 		return errors.New("it is empty")
 	}
@@ -86,11 +88,13 @@ func checkInterpreter(line string) error {
 	if len(words) == 0 {
 		return errNoInterpreter
 	}
+
 	programs := words[:1]
 	runsThroughEnv := len(words) == 2 && filepath.Base(words[0]) == "env" && !strings.HasPrefix(words[1], "-")
 	if runsThroughEnv {
 		programs = words
 	}
+
 	for _, program := range programs {
 		if strings.Contains(program, "\r") {
 			return errors.New("its lines end in CR or CRLF: convert them to LF")
@@ -108,10 +112,12 @@ func checkLoader(file *os.File) error {
 	if err != nil {
 		return nil
 	}
+
 	for _, segment := range binary.Progs {
 		if segment.Type != elf.PT_INTERP {
 			continue
 		}
+
 		name, err := io.ReadAll(segment.Open())
 		if err != nil {
 			return err

@@ -42,6 +42,7 @@ func StartGuard(stderr io.Writer) (*Guard, error) {
 		return nil, err
 	}
 	defer readEnd.Close()
+
 	cmd := &exec.Cmd{
 		Path:        program,
 		Args:        []string{os.Args[0], GuardArgument},
@@ -53,6 +54,7 @@ func StartGuard(stderr io.Writer) (*Guard, error) {
 		writeEnd.Close()
 		return nil, err
 	}
+
 	g := &Guard{process: cmd.Process, pipe: writeEnd, exited: make(chan struct{})}
 	go func() {
 		cmd.Wait()

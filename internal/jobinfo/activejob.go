@@ -97,6 +97,7 @@ func deserialize(n *node) {
 	for _, f := range n.fields {
 		deserialize(f.value)
 	}
+
 	globalID, serializer := n.get("_aj_globalid").str(), n.get("_aj_serialized").str()
 	n.fields = slices.DeleteFunc(n.fields, func(f field) bool { return strings.HasPrefix(f.name, "_aj_") })
 	class := strings.TrimSuffix(strings.TrimPrefix(serializer, "ActiveJob::Serializers::"), "Serializer")

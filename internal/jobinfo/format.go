@@ -19,6 +19,7 @@ func (c *call) format() *apitypes.Job {
 		Encrypted: c.encrypted,
 		Truncated: c.incomplete,
 	}
+
 	size := 0
 	show := func(n *node, limit int) string {
 		if n.kind == literal && !n.partial && isPlain(n.text, limit) {
@@ -32,6 +33,7 @@ func (c *call) format() *apitypes.Job {
 		size += l.Len()
 		return l.String()
 	}
+
 	job.Class = printableName(c.class)
 	job.ID = printableName(c.id)
 	for i, f := range c.arguments {
@@ -190,12 +192,14 @@ func (l *line) fields(n *node) {
 		if l.full {
 			break
 		}
+
 		count++
 		if l.masker != nil && l.depth > 0 && count > l.detail.elements {
 			l.shortened = true
 			l.write(ellipsis, "")
 			break
 		}
+
 		if n.kind == object || f.name != "" {
 			l.key(f.name)
 		}

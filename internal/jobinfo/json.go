@@ -49,6 +49,7 @@ func (p *jsonParser) value(depth int) *node {
 	case depth < maxDepth && p.skip('{'):
 		return p.container(object, '}', depth)
 	}
+
 	end := literalBytes.prefix(p.rest)
 	if end == len(p.rest) && depth > 0 { // a number at the end may lack digits
 		return nil
@@ -79,10 +80,12 @@ func (p *jsonParser) container(k kind, closing byte, depth int) *node {
 	n := p.nodes.add(node{kind: k, partial: true})
 	fields := make([]field, 0, 32) // on the stack
 	defer func() { n.fields = append(n.fields, fields...) }()
+
 	for !p.skip(closing) {
 		if len(fields) > 0 && !p.skip(',') || k == object && !p.skip('"') {
 			return n
 		}
+
 		tooMany := p.values > p.limit/3 && depth > 0 && len(fields) > 0
 		if k == list && (len(fields) == maxParsedElements || tooMany) {
 			end := closingBracket(p.rest)
@@ -93,6 +96,7 @@ func (p *jsonParser) container(k kind, closing byte, depth int) *node {
 			p.rest = p.rest[end:]
 			continue
 		}
+
 		var f field
 		if k == object {
 			f.name, _ = p.text()
@@ -109,6 +113,7 @@ func (p *jsonParser) container(k kind, closing byte, depth int) *node {
 			return n
 		}
 	}
+
 	n.partial = false
 	return n
 }
@@ -143,6 +148,7 @@ func unquote(raw string) (text string, ok bool) {
 			b = append(b, c)
 			continue
 		}
+
 		switch rest := raw[i+1:]; {
 		case rest != "" && (rest[0] == '"' || rest[0] == '\\' || rest[0] == '/'):
 			c = rest[0]
@@ -161,6 +167,7 @@ func unquote(raw string) (text string, ok bool) {
 		}
 		b = append(b, c)
 	}
+
 	if !utf8.Valid(b) {
 		return unquoteAny(raw)
 	}
@@ -191,6 +198,7 @@ func (n *node) all(yield func(field) bool) {
 			}
 			continue
 		}
+
 		p := jsonParser{rest: f.value.text, limit: int(f.value.limit)}
 		for more := true; more; more = p.skip(',') {
 			p.values = 0

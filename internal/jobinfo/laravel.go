@@ -24,6 +24,7 @@ func laravel(payload *node) *call {
 	if c.class == "" || payload.get("uuid") == nil || !payload.get("job").is(quoted) {
 		return nil
 	}
+
 	data := payload.get("data")
 	switch command := data.get("command").str(); {
 	case data.get("commandName") == nil: // Queue::push('Class@method', $data)

@@ -67,10 +67,12 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 	if !m.isSecret(name) {
 		return 0, 0
 	}
+
 	value := rest[1+spaces.prefix(rest[1:]):]
 	if value == "" || strings.IndexByte("-=:", value[0]) >= 0 || isOption(name) && strings.HasPrefix(strings.TrimLeft(value, `\"'`), "--") {
 		return 0, 0 // a separator or another option follows
 	}
+
 	switch {
 	case rest[0] == ',' && isQuoted:
 		lead = strings.TrimRight(lead, "\"'\\b \t\r\n")

@@ -34,6 +34,7 @@ func (m *Masker) Text(text string) string {
 		}
 		separators = schemeEnds
 	}
+
 	var b []byte
 	copied := 0
 	for i := 0; i < len(text); i++ {
@@ -45,6 +46,7 @@ func (m *Masker) Text(text string) string {
 		if afterLabel && i < copied {
 			continue
 		}
+
 		nearby := text[max(0, i-maxTextName):i]
 		before := nearby
 		if copied <= i {
@@ -54,6 +56,7 @@ func (m *Masker) Text(text string) string {
 		if start >= end || m.keepsAddressInText(before, text[i+start:min(i+end, len(text))]) {
 			continue
 		}
+
 		if i+start > copied { // else it extends the previous mask
 			b = append(b, text[copied:i+start]...)
 			b = append(b, Mask...)
@@ -63,6 +66,7 @@ func (m *Masker) Text(text string) string {
 			i += end - 1
 		}
 	}
+
 	if b == nil {
 		return text
 	}
@@ -81,6 +85,7 @@ func (m *Masker) secretAfter(nearby, before, rest string) (start, end int) {
 	if rest[0] == '%' && !strings.HasPrefix(rest, "%3D") { // the = of a URL inside a URL
 		return 0, 0
 	}
+
 	if rest[0] == '/' {
 		before = strings.TrimRight(before, `\`) // PHP escapes the slashes in JSON
 	}
@@ -88,6 +93,7 @@ func (m *Masker) secretAfter(nearby, before, rest string) (start, end int) {
 	if !m.isSecret(name) && !(isValueName(name) && m.inSecretRecord(nearby, rest)) {
 		return 0, 0
 	}
+
 	switch {
 	case rest[0] == '/':
 		return pathToken(rest)
@@ -151,6 +157,7 @@ func valueRange(text string, from int, ends *byteSet) (start, end int) {
 		start = len(text) - len(opened) + 1
 		return start, start + closingNestedQuote(opened[1:], opened[0], len(value)-len(opened))
 	}
+
 	end = start
 	for _, scheme := range []string{"Bearer ", "Basic "} {
 		if strings.HasPrefix(text[start:], scheme) {

@@ -31,6 +31,7 @@ func (p *phpParser) value(depth int) *node {
 	if p.failed {
 		return nil
 	}
+
 	tag := p.rest[:2]
 	p.rest = p.rest[2:]
 	n := p.nodes.add(node{})
@@ -44,6 +45,7 @@ func (p *phpParser) value(depth int) *node {
 	if tag != "R:" && !p.opaque {
 		p.targets = append(p.targets, n)
 	}
+
 	switch tag {
 	case "r:", "R:":
 	case "N;":
@@ -76,6 +78,7 @@ func (p *phpParser) value(depth int) *node {
 	default:
 		p.failed = true
 	}
+
 	if p.failed {
 		return nil
 	}
@@ -100,6 +103,7 @@ func (p *phpParser) members(n *node, depth int) {
 	}
 	p.expect("}")
 	n.partial = p.failed
+
 	if isList {
 		n.kind = list
 		for i := range n.fields {
@@ -180,6 +184,7 @@ func abbreviateModel(n *node) {
 		n.secret = true // its hidden attributes are not marked
 		return
 	}
+
 	id := attributes.get(n.get("primaryKey").str())
 	if id != nil {
 		n.omitted = attributes
@@ -194,6 +199,7 @@ func abbreviateModel(n *node) {
 			f.value.secret = f.value.secret || hidden[f.name] || unknown
 		}
 	}
+
 	n.kind = instance
 	n.fields = []field{{value: id}}
 }

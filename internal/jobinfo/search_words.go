@@ -38,12 +38,14 @@ func joins(line string, i int, address bool) bool {
 	if i < 1 || i+1 >= len(line) {
 		return false
 	}
+
 	if address && strings.IndexByte("-.+'", line[i]) >= 0 {
 		before, _ := utf8.DecodeLastRuneInString(line[:i])
 		after, _ := utf8.DecodeRuneInString(line[i+1:])
 		pythonQuote := line[i] == '\'' && (before == 'b' || before == 'u') && (i == 1 || !wordBytes[line[i-2]])
 		return inWord(before) && inWord(after) && !pythonQuote
 	}
+
 	switch line[i] {
 	case '.':
 		return hasShape(line, "d.d", i-1)

@@ -57,12 +57,14 @@ func symfonyJSON(payload *node) *call {
 	if encoded := payload.get("base64"); encoded != nil {
 		body = &node{kind: quoted, text: decodeBase64(encoded.str()), partial: encoded.partial}
 	}
+
 	if format == "" && payload.get("headers") != nil { // PhpSerializer has headers only if the message is signed
 		return symfonyPHP([]byte(body.str()))
 	}
 	if c.class == "" || format == "" || !body.is(quoted) && !payload.partial {
 		return nil
 	}
+
 	if format == "application/json" {
 		body = parseJSON(body.str())
 	}

@@ -113,6 +113,7 @@ func unescape(text string) string {
 	if !strings.Contains(text, `\`) {
 		return text
 	}
+
 	var b strings.Builder
 	b.Grow(len(text))
 	for {
@@ -121,6 +122,7 @@ func unescape(text string) string {
 		if !found {
 			return b.String()
 		}
+
 		text = strings.TrimLeft(after, `\`)
 		if r, size := unicodeEscape(text); size > 0 {
 			b.WriteRune(r)

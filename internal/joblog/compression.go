@@ -88,11 +88,13 @@ func (w *writer) compress(fill func(io.Writer) error) (size int64, err error) {
 			return 0, err
 		}
 	}
+
 	out, err := openFile(w.Dir, partName, os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		return 0, err
 	}
 	defer out.Close()
+
 	w.encoder.Reset(out)
 	err = fill(w.encoder)
 	if err := errors.Join(err, w.encoder.Close(), out.Sync()); err != nil {

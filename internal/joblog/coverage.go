@@ -19,11 +19,13 @@ func pageCoverage(logs []apitypes.Coverage, elections []Election, from, to time.
 	for _, c := range logs {
 		page = append(page, narrow(c, from, to))
 	}
+
 	oldest, ok := clusterStart(logs)
 	if !ok {
 		return page
 	}
 	from = later(from, oldest) // the response makes no claim about earlier times
+
 	end := time.Now().UTC()
 	for _, e := range elections {
 		term := apitypes.Gap{From: e.At, To: end, Reason: apitypes.GapRemoved}
@@ -31,6 +33,7 @@ func pageCoverage(logs []apitypes.Coverage, elections []Election, from, to time.
 		if !term.To.After(from) || !term.From.Before(to) {
 			continue
 		}
+
 		isLeader := func(c apitypes.Coverage) bool { return c.Node == e.Node }
 		if i := slices.IndexFunc(logs, isLeader); i >= 0 {
 			if logs[i].From.Before(earlier(term.To, to)) {
@@ -38,6 +41,7 @@ func pageCoverage(logs []apitypes.Coverage, elections []Election, from, to time.
 			}
 			term.To = earlier(term.To, logs[i].From)
 		}
+
 		if !slices.ContainsFunc(page, isLeader) {
 			page = append(page, apitypes.Coverage{Node: e.Node, Error: "it was the leader, but no member has this address now"})
 		}

@@ -36,6 +36,7 @@ func describe(e *attempts.Ended, masker *jobinfo.Masker) apitypes.Attempt {
 	if escaped := escapeQueue(e.Queue); escaped != e.Queue {
 		a.QueueEscaped = escaped
 	}
+
 	switch job, ok := masker.Summarize(e.Body); {
 	case ok:
 		a.Class = job.Class

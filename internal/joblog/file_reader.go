@@ -35,6 +35,7 @@ func (r *fileReader) read(ctx context.Context, f file, use func(line)) error {
 		return err
 	}
 	defer in.Close()
+
 	var size int64
 	corrupt := false
 	err = eachLine(r.lines, func(l line) error {
@@ -46,6 +47,7 @@ func (r *fileReader) read(ctx context.Context, f file, use func(line)) error {
 		}
 		return ctx.Err()
 	})
+
 	truncated := size == 0 || !f.compressed && size < f.size
 	if err == nil && (corrupt || truncated) {
 		return errCorrupt
@@ -67,6 +69,7 @@ func (r *fileReader) open(f file) (io.Closer, error) {
 		}
 		name = r.rotatedName(f)
 	}
+
 	in, err := openFile(r.dir, name, os.O_RDONLY)
 	if err != nil {
 		return nil, err

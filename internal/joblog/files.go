@@ -121,6 +121,7 @@ func (w *writer) open() (err error) {
 	if err := os.Mkdir(w.Dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
+
 	if w.stateFile, err = openFile(w.Dir, stateName, os.O_RDWR|os.O_CREATE); err != nil {
 		return err
 	}
@@ -128,6 +129,7 @@ func (w *writer) open() (err error) {
 	if err := syscall.Flock(int(w.stateFile.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		return fmt.Errorf("lock %s: %w", w.stateFile.Name(), err)
 	}
+
 	if err := w.loadFiles(); err != nil {
 		return err
 	}
@@ -144,6 +146,7 @@ func (w *writer) loadFiles() error {
 	if err != nil {
 		return err
 	}
+
 	active := file{number: 1}
 	if last := len(files) - 1; last >= 0 && files[last].compressed {
 		active.number = files[last].number + 1
@@ -151,6 +154,7 @@ func (w *writer) loadFiles() error {
 		active = files[last]
 		files = files[:last]
 	}
+
 	w.active = active
 	w.closed = files
 	w.closedBytes = 0
@@ -167,6 +171,7 @@ func (w *writer) list() (files []file, err error) {
 		return nil, err
 	}
 	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return e.Name() != parseName(e.Name()).name() })
+
 	for i, e := range entries {
 		f := parseName(e.Name())
 		if f.compressed {
@@ -178,6 +183,7 @@ func (w *writer) list() (files []file, err error) {
 			files = append(files, f)
 			continue
 		}
+
 		if err := w.repair(&f); err != nil {
 			return nil, err
 		}
@@ -199,6 +205,7 @@ func (w *writer) repair(plain *file) error {
 		return err
 	}
 	defer f.Close()
+
 	var offset int64
 	err = eachLine(bufio.NewReaderSize(f, maxLine), func(l line) error {
 		offset += int64(len(l))
@@ -213,6 +220,7 @@ func (w *writer) repair(plain *file) error {
 	if err != nil {
 		return err
 	}
+
 	return f.Truncate(plain.size)
 }
 
@@ -233,10 +241,12 @@ func (w *writer) loadState() {
 		}
 		return
 	}
+
 	down := apitypes.Gap{From: earlier(old.To, own.From), To: own.From, Reason: apitypes.GapCrashed}
 	if old.Stopped {
 		down.Reason = apitypes.GapStopped
 	}
+
 	w.state = old
 	w.state.From = earlier(old.From, own.From)
 	w.state.To = own.To
@@ -252,6 +262,7 @@ func (w *writer) findMissing() {
 	s := &w.state
 	now := time.Now().UTC()
 	shortened := cmp.Or(cmp.Compare(w.active.number, s.Active), cmp.Compare(w.active.size, s.ActiveSize)) < 0
+
 	number, end := s.Removed, s.From
 	for i, f := range append(slices.Clone(w.closed), w.active) {
 		from, to := fromNanos(f.from), fromNanos(f.to)
@@ -269,6 +280,7 @@ func (w *writer) findMissing() {
 	if shortened {
 		w.addGap(unreadable(end.Add(-time.Millisecond), now))
 	}
+
 	s.Removed = min(s.Removed, w.active.number-1)
 	s.Active = w.active.number
 	s.ActiveSize = w.active.size
@@ -283,6 +295,7 @@ func (w *writer) save() error {
 	if _, err := os.Stat(w.path(stateName)); err != nil {
 		return err
 	}
+
 	for _, f := range slices.Concat(w.closed[max(0, len(w.closed)-1):], []file{w.active}) {
 		if f.compressed || f.size == 0 {
 			continue
@@ -291,6 +304,7 @@ func (w *writer) save() error {
 			return err
 		}
 	}
+
 	text, err := json.Marshal(w.state)
 	if err != nil {
 		return err

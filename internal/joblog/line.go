@@ -43,6 +43,7 @@ func appendLine(b []byte, a *apitypes.Attempt) line {
 			b = append(appendEscaped(append(append(b, key...), '"'), value), '"')
 		}
 	}
+
 	b = append(a.Time.UTC().AppendFormat(append(b, linePrefix...), timeLayout), '"')
 	text(queueKey, a.Queue)
 	text(escapedKey, a.QueueEscaped)
@@ -75,6 +76,7 @@ func appendEscaped(b []byte, text string) []byte {
 		if n == len(text) {
 			return b
 		}
+
 		r, size := utf8.DecodeRuneInString(text[n:])
 		text = text[n+size:]
 		switch {

@@ -118,6 +118,7 @@ func (l *Log) Add(ended *attempts.Ended) {
 	if cap(e.Body) > 2*jobinfo.MaxInput {
 		e.Body = bytes.Clone(e.Body)
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(e.Body) > 0 && l.queuedBytes+retained(&e) > maxQueuedBytes*3/4 {
@@ -128,6 +129,7 @@ func (l *Log) Add(ended *attempts.Ended) {
 		l.overflow = join(l.overflow, gapAt(e.Time, apitypes.GapDropped))
 		return
 	}
+
 	l.queue = append(l.queue, e)
 	l.queuedBytes += retained(&e)
 	if len(l.queue) >= maxQueued/8 || l.queuedBytes >= maxQueuedBytes/8 {
@@ -153,12 +155,14 @@ func signal(c chan struct{}) {
 func (l *Log) run(w *writer) {
 	defer close(l.done)
 	defer w.release()
+
 	ticker := time.NewTicker(syncInterval)
 	defer ticker.Stop()
 	var expiry <-chan time.Time
 	if w.Age > 0 {
 		expiry = time.Tick(w.expiryInterval())
 	}
+
 	spare := l.drain(w, make([]attempts.Ended, 0, maxQueued))
 	var delay <-chan time.Time
 	for {

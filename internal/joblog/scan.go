@@ -49,10 +49,12 @@ func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
+
 	s := &scan{log: l, deadline: time.Now().Add(r.Budget)}
 	flushing, cancel := context.WithTimeout(ctx, r.Budget)
 	defer cancel()
 	s.view = l.flush(flushing)
+
 	select {
 	case l.scanning <- struct{}{}:
 	case <-ctx.Done():
@@ -64,6 +66,7 @@ func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
 		defer func() { <-l.scanning }()
 		turns.Aside(func() { s.run(ctx, m, r.Related) })
 	}()
+
 	select {
 	case <-done:
 		return s.Result, ctx.Err()
@@ -170,6 +173,7 @@ func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Rel
 	for _, id := range r.Jobs {
 		jobs[string(appendEscaped(nil, id))] = new(int)
 	}
+
 	distance := func(f file) int64 { return max(f.from-r.Around, r.Around-f.to) }
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(distance(a), distance(b)) })
 	for i, f := range files {
@@ -177,6 +181,7 @@ func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Rel
 			s.Floor = math.MaxInt64
 			break
 		}
+
 		whole := s.read(ctx, f, func(l line) {
 			id, job := l.ids()
 			switch found := cmp.Or(jobs[string(job)], messages[id]); {

@@ -11,9 +11,6 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// A search belongs to the goroutine that called Search, and needs no lock. Only scanNodes starts goroutines: they merge
-// their results under a local mutex, and end before it returns.
-
 const (
 	matchBudget   = 3 * time.Second
 	relatedBudget = 2 * time.Second
@@ -33,6 +30,9 @@ type entry struct {
 }
 
 // search is a Search in progress.
+//
+// A search belongs to the goroutine that called Search, and needs no lock. Only scanNodes starts goroutines: they merge
+// their results under a local mutex, and end before it returns.
 type search struct {
 	*matcher
 	nodes    []Node
@@ -85,6 +85,7 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor int64) {
 	ctx, cancel := context.WithTimeout(ctx, r.Budget+replyTime)
 	defer cancel()
+
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	for i, node := range s.nodes {
@@ -92,6 +93,7 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor
 		if c.Off || c.Error != "" {
 			continue
 		}
+
 		wg.Go(func() {
 			result, err := node.Scan(ctx, r)
 			if err != nil && ctx.Err() != nil {
@@ -101,6 +103,7 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor
 				result = Result{Coverage: apitypes.Coverage{Error: err.Error()}}
 			}
 			result = adaptOlderResult(result, r.Query)
+
 			mu.Lock()
 			defer mu.Unlock()
 			found = append(found, result.decode(node.Name, s.matcher)...)
@@ -113,6 +116,7 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor
 			}
 		})
 	}
+
 	wg.Wait()
 	return found, floor
 }
@@ -139,6 +143,7 @@ func (s *search) withRelated(ctx context.Context, page []entry) []entry {
 		if s.partial || len(r.Messages)+len(r.Jobs) == 0 {
 			break
 		}
+
 		r.Around = page[0].Time.UnixNano()
 		found, _ := s.scanNodes(ctx, Request{Query: s.Query, Related: &r, Budget: relatedBudget})
 		all = newestFirst(append(all, found...))
@@ -175,6 +180,7 @@ func (s *search) groupByJob(page, all []entry) []apitypes.LoggedJob {
 	for _, e := range all {
 		ofMessage[e.ID] = keyOf(e)
 	}
+
 	wanted := make(map[jobKey]bool)
 	for _, e := range page {
 		wanted[keyOf(e)] = true
@@ -187,6 +193,7 @@ func (s *search) groupByJob(page, all []entry) []apitypes.LoggedJob {
 			delete(wanted, keyOf(e))
 		}
 	}
+
 	jobs := []apitypes.LoggedJob{}
 	index := make(map[jobKey]int)
 	for _, e := range all {

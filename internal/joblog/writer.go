@@ -102,6 +102,7 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 			w.expire()
 		}
 	}
+
 	for len(batch) > 0 {
 		var all apitypes.Gap // the period and number of the buffered entries; it becomes a gap only if the write fails
 		w.buffer = w.buffer[:0]
@@ -118,6 +119,7 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 			}
 			all = join(all, gapAt(e.Time, apitypes.GapDropped))
 		}
+
 		if all.Entries > 0 && w.stateFile != nil && w.check(w.appendBuffer()) {
 			written += all.Entries
 			w.active.include(all)
@@ -151,6 +153,7 @@ func (w *writer) appendBuffer() error {
 			return err
 		}
 	}
+
 	f, err := openFile(w.Dir, w.active.plainName(), os.O_WRONLY|os.O_CREATE)
 	if err != nil {
 		return err
@@ -159,6 +162,7 @@ func (w *writer) appendBuffer() error {
 	if size, err := f.Seek(0, io.SeekEnd); err != nil || size != w.active.size {
 		return errors.Join(err, fmt.Errorf("another program has changed %s", f.Name()))
 	}
+
 	if _, err := f.Write(w.buffer); err != nil {
 		return errors.Join(err, f.Truncate(w.active.size))
 	}

@@ -22,9 +22,6 @@ import (
 	"qserver/storage"
 )
 
-// Journal.mu guards the pending entries. Except for mergeLocked, the methods take it as needed. The store does its own
-// locking and is also called under Journal.mu, so callers must not hold the store's locks.
-
 // Store is the part of *storage.Store that holds journals.
 type Store interface {
 	Journal(name string) []Entry
@@ -86,6 +83,9 @@ func (g *Group) Publish(ctx context.Context, leader func() http.Handler) {
 }
 
 // Journal is a replicated journal plus this server's pending entries. It is safe for concurrent use.
+//
+// Journal.mu guards the pending entries. Except for mergeLocked, the methods take it as needed. The store does its own
+// locking and is also called under Journal.mu, so callers must not hold the store's locks.
 type Journal struct {
 	Limit int // how many entries are kept; read-only
 

@@ -52,6 +52,7 @@ func (s *Sorter) sort(items []item, key func(int) []byte) {
 		slices.SortFunc(items, compare)
 		return
 	}
+
 	for i := range items {
 		k := key(int(items[i].index))
 		for d, offset := range offsets {
@@ -61,6 +62,7 @@ func (s *Sorter) sort(items []item, key func(int) []byte) {
 	for d := range slices.Backward(offsets) {
 		s.sortByDigit(items, d)
 	}
+
 	for len(items) > 0 && len(offsets) == digits { // later bytes break the ties
 		n := 1
 		for n < len(items) && items[n].digits == items[0].digits {
@@ -79,6 +81,7 @@ func varying(items []item, key func(int) []byte) (offsets []int) {
 	if len(items) < minRadix || len(first) > maxKeyLen {
 		return nil
 	}
+
 	var differs [maxKeyLen]byte
 	for _, it := range items {
 		k := key(int(it.index))
@@ -89,6 +92,7 @@ func varying(items []item, key func(int) []byte) (offsets []int) {
 			differs[i] |= c ^ first[i]
 		}
 	}
+
 	for i, bits := range differs {
 		if bits != 0 && len(offsets) < digits {
 			offsets = append(offsets, i)

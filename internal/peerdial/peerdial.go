@@ -17,9 +17,6 @@ import (
 	"time"
 )
 
-// A Dialer is safe for concurrent use. Its methods take Dialer.mu as needed, and never hold it during a lookup or a
-// dial.
-
 const (
 	lookupGrace   = 50 * time.Millisecond  // how long a lookup may delay dials that have a previous result
 	lookupTimeout = 30 * time.Second       // a lookup outlives its dial, so that a late result serves the next one
@@ -28,6 +25,7 @@ const (
 )
 
 // Dialer remembers the addresses of every host that it has resolved, so it suits a small set of peers. The zero value is ready to use.
+// It is safe for concurrent use, and holds no lock during a lookup or a dial.
 type Dialer struct {
 	Log     *slog.Logger                                                // nil: failed lookups are not logged
 	Lookup  func(ctx context.Context, host string) ([]string, error)    // nil: the system's resolver
@@ -58,6 +56,7 @@ func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
 	if !ok {
 		return d.connect(ctx, address)
 	}
+
 	h, l := d.startLookup(name)
 	var graceOver <-chan time.Time
 	if len(d.untried(h, nil)) > 0 {
@@ -72,6 +71,7 @@ func (d *Dialer) Dial(ctx context.Context, address string) (net.Conn, error) {
 	case <-ctx.Done():
 		return nil, &net.DNSError{Name: name, Err: "DNS did not respond in time", IsTimeout: true}
 	}
+
 	return d.connectAny(ctx, h, port, l.done)
 }
 
@@ -112,6 +112,7 @@ func (d *Dialer) startLookup(name string) (*host, *lookup) {
 // addresses, or is forgotten if it has none.
 func (d *Dialer) runLookup(name string, h *host, l *lookup) {
 	ips, err := d.resolve(name)
+
 	var failed, recovered bool
 	d.mu.Lock()
 	switch {
@@ -130,6 +131,7 @@ func (d *Dialer) runLookup(name string, h *host, l *lookup) {
 	l.err = err
 	d.mu.Unlock()
 	close(l.done)
+
 	switch {
 	case d.Log == nil:
 	case failed:
@@ -183,6 +185,7 @@ func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved 
 	results := make(chan result)
 	returned := make(chan struct{})
 	defer close(returned)
+
 	attempt := func(ip string) {
 		conn, err := d.connect(ctx, net.JoinHostPort(ip, port))
 		select {
@@ -193,6 +196,7 @@ func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved 
 			}
 		}
 	}
+
 	var tried []string
 	var firstErr error
 	for failures := 0; ; {
@@ -207,6 +211,7 @@ func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved 
 		} else {
 			news = resolved
 		}
+
 		select {
 		case <-next:
 		case <-news:

@@ -99,6 +99,7 @@ func Find(method string, u *url.URL) Match {
 	if strings.HasPrefix(path, RPCPrefix) {
 		refused.Flags = OpenLocally // procedures read by POST too
 	}
+
 	for _, route := range Table {
 		m, ok := route.match(path)
 		if !ok {
@@ -112,6 +113,7 @@ func Find(method string, u *url.URL) Match {
 			m.path = refused.path
 			return m
 		}
+
 		refused.allowed = append(refused.allowed, route.Methods...)
 		refused.Flags |= route.Flags & (Public | NeverAnonymous | SecretOnly)
 	}
@@ -143,6 +145,7 @@ func (r Route) match(path string) (m Match, ok bool) {
 		if !ok || !more {
 			return m, ok && path == ""
 		}
+
 		var variable string
 		variable, pattern, _ = strings.Cut(rest, "}")
 		variable, toEnd := strings.CutSuffix(variable, "...")
@@ -155,6 +158,7 @@ func (r Route) match(path string) (m Match, ok bool) {
 			return m, false
 		}
 		path = path[end:]
+
 		switch variable {
 		case "name":
 			m.Scope, m.Scoped = settings.Scope{Name: value}, true

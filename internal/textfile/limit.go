@@ -51,6 +51,7 @@ func ReadRest(head []byte, f *os.File, limit int64) ([]byte, error) {
 			return nil, TooLargeError{limit}
 		}
 	}
+
 	pieces := [][]byte{head} // a growing buffer would take several times the limit
 	for size <= limit {
 		piece := make([]byte, 64<<10)

@@ -45,6 +45,7 @@ func ParseDuration(text string) (time.Duration, error) {
 	if d, err := time.ParseDuration(text); err == nil {
 		return d, nil
 	}
+
 	rest, negative := cutSign(text)
 	var sum int64
 	var capitalM, clockUnit bool
@@ -63,10 +64,12 @@ func ParseDuration(text string) (time.Duration, error) {
 		case n > math.MaxInt64-sum:
 			return 0, errTooLarge
 		}
+
 		sum += n
 		capitalM = capitalM || name == "M"
 		clockUnit = clockUnit || unit == time.Hour || unit == time.Second
 	}
+
 	if capitalM && !clockUnit {
 		return 0, errors.New("the unit M is ambiguous: write m for minutes, or 30d for a month")
 	}

@@ -290,10 +290,12 @@ func (n *inode) crash(p Policy, rng *rand.Rand) []byte {
 	if p == Mixed {
 		p = Policy(rng.IntN(int(Mixed)))
 	}
+
 	for i := range n.synced {
 		n.durable = n.synced[i].apply(n.durable)
 	}
 	n.synced = nil
+
 	b := append([]byte(nil), n.durable...)
 	var pending []change
 	for _, c := range n.pending {
@@ -307,6 +309,7 @@ func (n *inode) crash(p Policy, rng *rand.Rand) []byte {
 	if len(pending) == 0 {
 		return b
 	}
+
 	switch p {
 	case Kept:
 		for i := range pending {
@@ -360,12 +363,14 @@ func scattered(pending []change, durable []byte, block int64, rng *rand.Rand) []
 			size = len(whole)
 		}
 	}
+
 	longest := int64(max(len(whole), len(durable)))
 	b := append([]byte(nil), durable...)
 	b = resize(b, longest)
 	for n := int64(0); n*block < longest; n++ {
 		versions[n] = rng.IntN(len(pending) + 1)
 	}
+
 	for i := range pending {
 		c := &pending[i]
 		if c.resize {

@@ -192,6 +192,7 @@ func (f *FS) MkdirAll(dir string) error {
 func (f *FS) OpenFile(name string, flag int) (ulog.File, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+
 	name = filepath.Clean(name)
 	n := f.disk.names[name]
 	kind := Open
@@ -201,6 +202,7 @@ func (f *FS) OpenFile(name string, flag int) (ulog.File, error) {
 	if err := f.begin(Op{Kind: kind, Name: name}); err != nil {
 		return nil, err
 	}
+
 	switch {
 	case n == nil && kind == Open:
 		return nil, pathError("open", name, fs.ErrNotExist)
@@ -314,6 +316,7 @@ func (h *file) ReadAt(p []byte, off int64) (int, error) {
 func (h *file) WriteAt(p []byte, off int64) (int, error) {
 	h.fs.mu.Lock()
 	defer h.fs.mu.Unlock()
+
 	err := h.begin(Write, off, int64(len(p)))
 	if err == nil {
 		if maxSize := h.fs.maxSize(h.inode); off+int64(len(p)) > maxSize {
@@ -326,6 +329,7 @@ func (h *file) WriteAt(p []byte, off int64) (int, error) {
 		}
 		p = p[:len(p)/2]
 	}
+
 	if len(p) > 0 {
 		h.fs.do(step{kind: Write, inode: h.inode.id, offset: off, data: append([]byte(nil), p...)})
 	}

@@ -60,6 +60,7 @@ func AwaitLeader(t testing.TB, nodes ...*Process) (leader *Process) {
 			if err := node.GetJSON(cluster.StatusPath, &status); err != nil {
 				return err
 			}
+
 			healthy := 0
 			for _, m := range status.Members {
 				caughtUp := m.LSN > 0 && m.Lag < 10
@@ -74,6 +75,7 @@ func AwaitLeader(t testing.TB, nodes ...*Process) (leader *Process) {
 				leader = node
 			}
 		}
+
 		if leader == nil {
 			return errors.New("no node leads")
 		}

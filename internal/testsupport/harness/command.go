@@ -27,6 +27,7 @@ func (c Command) Run(t testing.TB) (string, error) {
 	if c.Program == "" {
 		c.Program = Binary(t)
 	}
+
 	ctx, cancel := context.WithTimeout(t.Context(), 2*Timeout) // outlasts any wait that runs beside it
 	defer cancel()
 	var stderr strings.Builder
@@ -34,6 +35,7 @@ func (c Command) Run(t testing.TB) (string, error) {
 	cmd.Env = append(Environ(), c.Env...)
 	cmd.Stdin = strings.NewReader(c.Stdin)
 	cmd.Stderr = &stderr
+
 	out, err := cmd.Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() {
 		err = cli.WithCode(exit.ExitCode(), errors.New(strings.TrimPrefix(strings.TrimSpace(stderr.String()), "qserver: ")))

@@ -98,6 +98,7 @@ func (c *Conn) Value() (body string, receipt uint64, ok bool, err error) {
 	if err != nil || l == "END" {
 		return "", 0, false, err
 	}
+
 	f := strings.Fields(l)
 	if len(f) < 4 || f[0] != "VALUE" {
 		return "", 0, false, fmt.Errorf("answer to get: %q", l)
@@ -109,6 +110,7 @@ func (c *Conn) Value() (body string, receipt uint64, ok bool, err error) {
 	if len(f) == 5 {
 		receipt, _ = strconv.ParseUint(f[4], 10, 64)
 	}
+
 	b := make([]byte, n+2)
 	if _, err := io.ReadFull(c.R, b); err != nil {
 		return "", 0, false, err

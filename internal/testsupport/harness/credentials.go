@@ -67,6 +67,7 @@ func (a *Authority) sign(t testing.TB, template *x509.Certificate, file string) 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	parent, signer := a.Cert, a.key
 	if parent == nil {
 		parent, signer = template, key
@@ -76,6 +77,7 @@ func (a *Authority) sign(t testing.TB, template *x509.Certificate, file string) 
 		t.Fatal(err)
 	}
 	writePEM(t, file, "CERTIFICATE", der)
+
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
 		t.Fatal(err)

@@ -61,6 +61,7 @@ func (p *Process) API(t testing.TB, request string, body any) (response map[stri
 	if p.Production == nil {
 		r.SetBasicAuth("ann", "secret of ann") // for servers that require authentication
 	}
+
 	got, err := p.HTTPClient().Do(r)
 	if err != nil {
 		t.Fatal(err)

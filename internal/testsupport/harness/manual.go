@@ -27,6 +27,7 @@ func CodeBlocks(t testing.TB, path string) []CodeBlock {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var blocks []CodeBlock
 	var block *CodeBlock
 	number, file := 0, ""
@@ -49,6 +50,7 @@ func CodeBlocks(t testing.TB, path string) []CodeBlock {
 			}
 		}
 	}
+
 	if block != nil {
 		t.Fatalf("%s: the block of line %d has no end", path, block.Line)
 	}
@@ -64,6 +66,7 @@ func StartNginx(t testing.TB, s *Process, page string, modules ...string) string
 			t.Skip("nginx with its memc module (nginx and libnginx-mod-http-memc on Debian) is not installed: scripts/install-test-tools installs it")
 		}
 	}
+
 	var load strings.Builder
 	for _, module := range modules {
 		load.WriteString("load_module " + module + ";\n")
@@ -79,11 +82,13 @@ func StartNginx(t testing.TB, s *Process, page string, modules ...string) string
 			files["page.conf"] = strings.NewReplacer("11211", s.Port(), "1978", PortOf(s.HTTP)).Replace(b.Text)
 		}
 	}
+
 	for name, text := range files {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	p := Spawn(t, exec.Command(nginx, "-p", dir, "-c", "nginx.conf"))
 	t.Cleanup(func() {
 		if t.Failed() {

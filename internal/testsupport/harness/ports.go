@@ -24,6 +24,7 @@ func FreeAddress(t testing.TB) string {
 	t.Helper()
 	ports.Lock()
 	defer ports.Unlock()
+
 	for firstPort+ports.used < endPort {
 		port := firstPort + ports.used
 		ports.used++
@@ -38,6 +39,7 @@ func FreeAddress(t testing.TB) string {
 			ports.used += blockSize - 1
 		}
 	}
+
 	t.Fatal("no free port was found")
 	return ""
 }

@@ -30,6 +30,7 @@ func StartPostgres(t testing.TB, bin string) *Postgres {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
+
 	p := &Postgres{Dir: dir, t: t, bin: bin, asUser: &syscall.SysProcAttr{}}
 	if os.Getuid() == 0 {
 		account, err := user.Lookup("postgres")
@@ -43,10 +44,12 @@ func StartPostgres(t testing.TB, bin string) *Postgres {
 		}
 		p.asUser.Credential = &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}
 	}
+
 	initdb := p.command("initdb", "-D", "data", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync")
 	if out, err := initdb.CombinedOutput(); err != nil {
 		t.Fatalf("initdb: %v\n%s", err, out)
 	}
+
 	p.Start()
 	t.Cleanup(func() { p.Stop(syscall.SIGINT) })
 	return p

@@ -46,11 +46,13 @@ func (p *Process) Exec(cmd *exec.Cmd) error {
 	p.mu.Lock()
 	p.output.Reset()
 	p.mu.Unlock()
+
 	cmd.Stdout, cmd.Stderr = p, p
 	cmd.WaitDelay = 10 * time.Second // an orphaned grandchild may keep the output pipe open
 	if err := cmd.Start(); err != nil {
 		return err
 	}
+
 	ended := make(chan struct{})
 	p.Cmd = cmd
 	p.Pid = cmd.Process.Pid

@@ -37,6 +37,7 @@ func ReleaseBinary(t testing.TB, release string) string {
 	if _, err := os.Stat(kept); dir != "" && err == nil {
 		return kept
 	}
+
 	source := ReleaseSource(t, release)
 	return releaseFile(t, name, func(path string) error {
 		// -trimpath keeps the temporary source directory out of the build cache's keys. GOGC speeds up the compiler.

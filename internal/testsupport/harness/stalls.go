@@ -35,6 +35,7 @@ func WatchStalls(t testing.TB, processes ...*Process) *Stalls {
 		s.pids = append(s.pids, p.Pid)
 	}
 	s.sample()
+
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
 	wg.Go(func() {

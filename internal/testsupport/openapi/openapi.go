@@ -39,6 +39,7 @@ func Read(t *testing.T, text []byte) *Description {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	d := &Description{
 		t:       t,
 		doc:     doc.(map[string]any),
@@ -97,6 +98,7 @@ func (d *Description) Check(method, target string, status int, contentType strin
 		d.t.Errorf("%s %s is not in the description", method, target)
 		return
 	}
+
 	code := map[int]string{200: "200", 202: "202"}[status]
 	if path == "/readyz" && status == 503 {
 		code = "503"
@@ -106,6 +108,7 @@ func (d *Description) Check(method, target string, status int, contentType strin
 	} else {
 		d.called[method+" "+path] = true
 	}
+
 	schema, where := d.at("paths", path, strings.ToLower(method), "responses", code, "content", "application/json", "schema")
 	if schema == nil {
 		content, _ := d.at("paths", path, strings.ToLower(method), "responses", code, "content")
@@ -115,6 +118,7 @@ func (d *Description) Check(method, target string, status int, contentType strin
 		}
 		return
 	}
+
 	value, err := jsonschema.UnmarshalJSON(bytes.NewReader(body))
 	if err != nil {
 		d.t.Errorf("%s %s: %v in %s", method, target, err, body)
@@ -138,6 +142,7 @@ func (d *Description) markSeen(schema map[string]any, where string, value any) {
 	if either, ok := schema["anyOf"].([]any); ok && value != nil {
 		d.markSeen(either[0].(map[string]any), where+"/anyOf/0", value)
 	}
+
 	switch value := value.(type) {
 	case map[string]any:
 		properties, _ := schema["properties"].(map[string]any)
@@ -176,6 +181,7 @@ func (d *Description) Unseen() (list []string) {
 			visit(items, where+"/items")
 		}
 	}
+
 	schemas, _ := d.at("components", "schemas")
 	for name, s := range schemas {
 		visit(s.(map[string]any), "/components/schemas/"+name)

@@ -81,6 +81,7 @@ func (m Image) Losses(older Image) (losses []Loss) {
 	add := func(name string, other Image, prefixes ...string) {
 		losses = append(losses, Loss{strings.ReplaceAll(name, "/", ":"), m.Replace(other, prefixes...)})
 	}
+
 	logs := make(map[string][]string)
 	for _, name := range m.Names("") {
 		add("no "+name, nil, name)
@@ -91,6 +92,7 @@ func (m Image) Losses(older Image) (losses []Loss) {
 			logs[path.Dir(name)] = append(logs[path.Dir(name)], name)
 		}
 	}
+
 	for _, dir := range slices.Sorted(maps.Keys(logs)) {
 		segments := logs[dir]
 		for n := 2; n < len(segments); n++ {

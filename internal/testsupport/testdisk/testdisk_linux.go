@@ -26,6 +26,7 @@ func UseMemory() {
 func Small(t testing.TB, bytes int64) (dir string, resize func(bytes int64)) {
 	t.Helper()
 	testmode.NeedRoot(t, "mount a small file system")
+
 	dir = t.TempDir()
 	mount := func(flags uintptr, bytes int64) error {
 		return syscall.Mount("none", dir, "tmpfs", flags, fmt.Sprintf("size=%d", bytes))
@@ -39,6 +40,7 @@ func Small(t testing.TB, bytes int64) (dir string, resize func(bytes int64)) {
 			_ = syscall.Unmount(dir, syscall.MNT_DETACH)
 		}
 	})
+
 	return dir, func(bytes int64) {
 		t.Helper()
 		if err := mount(syscall.MS_REMOUNT, bytes); err != nil {

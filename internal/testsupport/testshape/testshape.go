@@ -102,6 +102,7 @@ func Apply(p storage.PutRequest) storage.PutRequest {
 	if r == nil || hasShape || !canBeShaped {
 		return p
 	}
+
 	n := int(r.jobs.Add(1) - 1)
 	names := groupNames()
 	key := strconv.Itoa(n)
