@@ -120,7 +120,7 @@ func (a *Accounts) User(name string) (User, bool) {
 // longer valid: the user was removed, or its password was changed with Change.Close.
 func (a *Accounts) Renew(u User) (User, bool) {
 	now := a.file.Load().accounts[u.Name]
-	if now == nil || now.closes && now.hash != u.hash {
+	if now == nil || (now.closes && now.hash != u.hash) {
 		return User{}, false
 	}
 	u.Rights = now.Rights

@@ -58,7 +58,7 @@ type grant struct {
 }
 
 func (g *grant) covers(queue string) bool {
-	return g.name == queue || g.prefix && strings.HasPrefix(queue, g.name)
+	return g.name == queue || (g.prefix && strings.HasPrefix(queue, g.name))
 }
 
 // Parse parses permissions in the syntax of the package comment. Empty text is an error, since that user could do

@@ -83,7 +83,8 @@ func (s *Sessions) verify(accounts Accounts, value string) (signed session, ok b
 // hasEndedLocked reports whether the signed session with this key counts as revoked. The caller must hold s.mu.
 func (s *Sessions) hasEndedLocked(logoutKey string) bool {
 	i, found := slices.BinarySearch(s.ended, logoutKey)
-	return logoutKey != "" && (found || i == 0 && len(s.ended) == journal.MaxLogouts)
+	mayBeEvicted := i == 0 && len(s.ended) == journal.MaxLogouts
+	return logoutKey != "" && (found || mayBeEvicted)
 }
 
 // noteEndedLocked adds a key to the revoked sessions, and evicts the oldest if the list is full. The caller must hold

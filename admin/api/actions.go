@@ -117,7 +117,7 @@ func (a *actionRequest) request(ctx context.Context, st Store, queue string) (re
 		return request, err
 	}
 
-	ofDead := a.Filter.Error != nil && !f.Retrying || a.Filter.FailedUntil != 0
+	ofDead := (a.Filter.Error != nil && !f.Retrying) || a.Filter.FailedUntil != 0
 	_, known := kinds[a.Do]
 	switch {
 	case !known:

@@ -276,7 +276,8 @@ func (r *request) mayRead(c *Change) bool {
 func (c *Change) Matches(filter string) bool {
 	pattern := settings.ParseScope(c.Queue)
 	entry, quoted := marshal(c), marshal(filter) // JSON escapes characters such as \ and &
-	return pattern.Prefix && strings.HasPrefix(filter, pattern.Name) || bytes.Contains(entry, []byte(filter)) || bytes.Contains(entry, quoted[1:len(quoted)-1])
+	coversQueue := pattern.Prefix && strings.HasPrefix(filter, pattern.Name)
+	return coversQueue || bytes.Contains(entry, []byte(filter)) || bytes.Contains(entry, quoted[1:len(quoted)-1])
 }
 
 // listChanges responds with {"audit": […], "next": "…"}, newest first.
@@ -298,7 +299,7 @@ func listChanges(r *request) error {
 	last := int64(0)
 	if err := r.h.looks.Take(r.Context(), func() error {
 		r.h.Audit.before(after, func(number int64, c *Change) bool {
-			if !r.mayRead(c) || filter != "" && !c.Matches(filter) {
+			if !r.mayRead(c) || (filter != "" && !c.Matches(filter)) {
 				return true
 			}
 			if len(rows) == limit {

@@ -97,7 +97,7 @@ func listClasses(r *request) error {
 	err = r.inTurn(r.h.looks, func() error {
 		list = apitypes.ClassList{SinceMS: classes.Since(), Mark: classes.LastMark()}
 		for _, c := range classes.List() {
-			if all && r.sees(c.Queue) || !all && c.Queue == r.of.Name {
+			if (all && r.sees(c.Queue)) || (!all && c.Queue == r.of.Name) {
 				listed = true
 				if f.Class == "" || c.Class == f.Class {
 					p.add(c)

@@ -40,7 +40,7 @@ type groupClasses struct {
 func newGroupClasses(r *request, query url.Values, state storage.MessageState, allQueues bool) (*groupClasses, error) {
 	f, err := r.queriedJobs(query)
 	c := &groupClasses{r: r, state: state, class: f.Class, filter: query.Get("filter"), scans: make(map[string]classScan)}
-	if err != nil || c.class == "" && c.filter == "" {
+	if err != nil || (c.class == "" && c.filter == "") {
 		return c, err
 	}
 
@@ -52,7 +52,7 @@ func newGroupClasses(r *request, query url.Values, state storage.MessageState, a
 	var queues []string
 	err = r.inTurn(r.h.looks, func() error {
 		r.store.EachQueue("", func(q *storage.QueueStats) bool {
-			hasMessages := state == storage.Dead && q.Dead > 0 || state == storage.Delayed && q.Retrying > 0
+			hasMessages := (state == storage.Dead && q.Dead > 0) || (state == storage.Delayed && q.Retrying > 0)
 			if hasMessages && r.sees(q.Name) {
 				queues = append(queues, q.Name)
 			}
@@ -139,7 +139,7 @@ func (c *groupClasses) describe(id errorGroupID, count, selected int64) (string,
 // sample returns the ID of a message in the group that has the requested job class, or 0 if it finds none. count is the
 // size of the group, selected is how many of its messages have that class, and ofGroup is the group's own sample.
 func (c *groupClasses) sample(id errorGroupID, count, selected int64, ofGroup uint64) uint64 {
-	if c.class == "" || selected == count && !c.of(id, count).ClassesPartial {
+	if c.class == "" || (selected == count && !c.of(id, count).ClassesPartial) {
 		return ofGroup
 	}
 	if selected == 0 || c.spent > classScanBudget {

@@ -24,7 +24,7 @@ func listFailures(r *request) error {
 	filter := p.query.Get("filter")
 	listed := false
 	for _, g := range full(r.store).FailureGroups() {
-		if all && r.sees(g.Queue) || !all && g.Queue == r.of.Name {
+		if (all && r.sees(g.Queue)) || (!all && g.Queue == r.of.Name) {
 			listed = true
 			if (f.Class == "" || g.Class == f.Class) && (strings.Contains(g.Text, filter) || strings.Contains(g.Class, filter)) {
 				p.add(g)

@@ -46,7 +46,7 @@ func (in *input) next() ([]byte, error) {
 			in.part = shorter
 		}
 
-		ended := err == nil && in.lines || err == io.EOF && len(in.part) > 0
+		ended := (err == nil && in.lines) || (err == io.EOF && len(in.part) > 0)
 		switch {
 		case len(in.part) > in.limit:
 			return nil, errLongLine
@@ -99,7 +99,7 @@ func (in *input) startsWith(c byte) (bool, error) {
 // piece reads up to the end of a line or of the buffer.
 func (in *input) piece() ([]byte, error) {
 	piece, err := in.source.ReadSlice('\n')
-	in.unread = err == bufio.ErrBufferFull || err == nil && !in.lines
+	in.unread = err == bufio.ErrBufferFull || (err == nil && !in.lines)
 	return piece, err
 }
 

@@ -56,7 +56,9 @@ func (r *request) jobLogQuery() (q joblog.Query, err error) {
 		Rights:    r.user.Rights.String(),
 		Elections: r.clusterElections(),
 	}
-	if query.Has("class") && q.Class == "" || query.Has("search") && jobinfo.NewSearch(q.Search).Text() == "" {
+	emptyClass := query.Has("class") && q.Class == ""
+	emptySearch := query.Has("search") && jobinfo.NewSearch(q.Search).Text() == ""
+	if emptyClass || emptySearch {
 		return q, badRequest{errors.New("class and search must not be empty; omit them to list all jobs")}
 	}
 	if id := query.Get("id"); id != "" {

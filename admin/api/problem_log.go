@@ -187,7 +187,7 @@ func (l *problemLog) endRound() {
 		case p.ended && gone >= flappingEndsAfter:
 			delete(l.problems, key)
 			l.limit(key.kind).tracked--
-		case !p.ended && (gone >= flappingEndsAfter || gone >= endsAfter && !p.flapping):
+		case !p.ended && (gone >= flappingEndsAfter || (gone >= endsAfter && !p.flapping)):
 			ended = append(ended, key)
 		}
 	}

@@ -57,7 +57,7 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemUnsafeAcks:
 		return hasUnsafeAcks(q, now)
 	case apitypes.ProblemRefused:
-		return q.Refused > 0 && now.Sub(q.LastRefused) < refusedFor || hasQuietRefusals(q, now)
+		return (q.Refused > 0 && now.Sub(q.LastRefused) < refusedFor) || hasQuietRefusals(q, now)
 	case apitypes.ProblemCorrupt:
 		return q.Unreadable > 0
 	case apitypes.ProblemGrowing:
@@ -71,7 +71,7 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemHeld:
 		return waiting && q.HeldAge > heldFor
 	case apitypes.ProblemPaused:
-		return q.Pause.Reserve && q.Ready+q.Retrying+q.Dead > 0 || q.Pause.Enqueue
+		return (q.Pause.Reserve && q.Ready+q.Retrying+q.Dead > 0) || q.Pause.Enqueue
 	case apitypes.ProblemClassFailing:
 		return len(state.failingClasses[q.Name]) > 0
 	case apitypes.ProblemDead:

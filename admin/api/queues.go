@@ -199,7 +199,7 @@ func listQueues(r *request) error {
 	}
 	switch order := query.Get("order"); order {
 	case "", "asc", "desc":
-		l.reverse = order == "desc" && l.value == nil || order == "asc" && l.value != nil
+		l.reverse = (order == "desc" && l.value == nil) || (order == "asc" && l.value != nil)
 	default:
 		return badRequest{fmt.Errorf("order is %q; it can be asc or desc", order)}
 	}
@@ -348,7 +348,10 @@ func (l *queueList) add(q *storage.QueueStats) {
 		row.value = l.value(q)
 	}
 	row.queue.Name = q.Name
-	if l.after != nil && l.compare(&row, l.after) <= 0 || l.full && l.compare(&row, &l.best[l.limit]) >= 0 {
+	if l.after != nil && l.compare(&row, l.after) <= 0 {
+		return
+	}
+	if l.full && l.compare(&row, &l.best[l.limit]) >= 0 {
 		return
 	}
 	row.queue = *q

@@ -205,7 +205,7 @@ func queueName(name, escaped string) (string, error) {
 		return name, nil
 	}
 	plain, err := url.PathUnescape(escaped)
-	if err != nil || name != "" && name != text(plain) {
+	if err != nil || (name != "" && name != text(plain)) {
 		return "", badRequest{fmt.Errorf("the escaped name %q is malformed or does not match %q", escaped, name)}
 	}
 	return plain, nil

@@ -67,7 +67,7 @@ func listRetries(r *request) error {
 		p.each(func(g *retryGroupJSON) {
 			g.Class, g.Breakdown = classes.describe(g.id, g.total, g.Count)
 			g.Sample = classes.sample(g.id, g.total, g.Count, g.Sample)
-			g.Partial = g.Partial || classes.class != "" && g.ClassesPartial
+			g.Partial = g.Partial || (classes.class != "" && g.ClassesPartial)
 		})
 		p.write("retries", func(g *retryGroupJSON) any { return g }, listing)
 	}

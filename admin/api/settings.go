@@ -96,7 +96,9 @@ func listSettings(r *request) error {
 	}
 
 	for of, v := range full(r.store).EachSettings() {
-		if !r.sees(of.Name) && !of.Prefix || of.Prefix && !r.user.Rights.MayAll(access.Count, of.Name) {
+		hiddenQueue := !r.sees(of.Name) && !of.Prefix
+		hiddenPattern := of.Prefix && !r.user.Rights.MayAll(access.Count, of.Name)
+		if hiddenQueue || hiddenPattern {
 			continue
 		}
 		own := ownJSON{NameEscaped: escape(of.String()), Pattern: of.Prefix}
@@ -123,7 +125,9 @@ func listSettings(r *request) error {
 
 // pausedOf returns the JSON form of a pause, or nil if nothing is paused or the pause has expired.
 func pausedOf(p settings.Pause, now time.Time) *apitypes.Paused {
-	if !p.Enqueue && !p.Reserve || p.Until != 0 && p.Until <= now.UnixMilli() {
+	unset := !p.Enqueue && !p.Reserve
+	expired := p.Until != 0 && p.Until <= now.UnixMilli()
+	if unset || expired {
 		return nil
 	}
 	j := &apitypes.Paused{What: "both", Reason: text(p.Reason), By: text(p.By), Since: time.UnixMilli(p.Since).UTC()}

@@ -119,7 +119,7 @@ func readFrame(f io.ReaderAt, offset int64, buf []byte) ([]byte, error) {
 
 	length := binary.LittleEndian.Uint32(buf[4:])
 	switch {
-	case n == 0 || length == 0 && binary.LittleEndian.Uint32(buf) == 0:
+	case n == 0 || (length == 0 && binary.LittleEndian.Uint32(buf) == 0):
 		return nil, nil
 	case int64(length) > int64(len(buf)-frameHead):
 		return nil, errCorrupt

@@ -90,7 +90,7 @@ func unescape(s string, mark byte) string {
 		switch c := s[i]; {
 		case mark == '%' && c == '+':
 			out = append(out, ' ')
-		case c < ' ' || c == 0x7f || mark == '%' && c == ' ':
+		case c < ' ' || c == 0x7f || (mark == '%' && c == ' '):
 		default:
 			out = append(out, c)
 		}
@@ -170,7 +170,7 @@ func chooseCodec(m map[string]string) byte {
 }
 
 func isPlainURL(c byte) bool {
-	return 'A' <= c && c <= 'Z' || 'a' <= c && c <= 'z' || '0' <= c && c <= '9' || strings.IndexByte("_-.~", c) >= 0
+	return ('A' <= c && c <= 'Z') || ('a' <= c && c <= 'z') || ('0' <= c && c <= '9') || strings.IndexByte("_-.~", c) >= 0
 }
 
 // appendTSV appends the records of m, sorted by the bytes of the encoded key.

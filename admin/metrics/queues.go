@@ -168,7 +168,8 @@ func labelText(name string) string {
 	var b strings.Builder
 	for i, r := range name {
 		_, size := utf8.DecodeRuneInString(name[i:])
-		if r == utf8.RuneError && size == 1 || strings.HasPrefix(name[i:], `\x`) {
+		invalid := r == utf8.RuneError && size == 1
+		if invalid || strings.HasPrefix(name[i:], `\x`) {
 			fmt.Fprintf(&b, `\x%02x`, name[i])
 		} else {
 			b.WriteRune(r)

@@ -57,7 +57,7 @@ func (r *binaryReader) text(size uint64) *node {
 // double reads a float, and formats a finite one as Python does.
 func (r *binaryReader) double() *node {
 	value := math.Float64frombits(r.bigEndian(8))
-	if size := math.Abs(value); size >= 1e16 || size > 0 && size < 1e-4 {
+	if size := math.Abs(value); size >= 1e16 || (size > 0 && size < 1e-4) {
 		return &node{text: strconv.FormatFloat(value, 'e', -1, 64)}
 	}
 	text := strconv.FormatFloat(value, 'f', -1, 64)

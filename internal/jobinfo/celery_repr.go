@@ -24,7 +24,8 @@ func isShortened(repr string, value *node) bool {
 		}
 		count++
 	}
-	return m.value(value, 0) && m.shortened || m.atLimit()
+	matched := m.value(value, 0)
+	return (matched && m.shortened) || m.atLimit()
 }
 
 // hidesValues reports whether a repr without gaps differs from the arguments, which may be nil. It is then a signal handler's mask,
@@ -82,7 +83,13 @@ func (m *reprMatcher) elements(n *node, level int) bool {
 	}
 	separator := ""
 	for f := range n.all {
-		if !m.skip(separator) || n.kind == object && !m.key(f.name) || !m.value(f.value, level+1) {
+		if !m.skip(separator) {
+			return false
+		}
+		if n.kind == object && !m.key(f.name) {
+			return false
+		}
+		if !m.value(f.value, level+1) {
 			return false
 		}
 		separator = ", "

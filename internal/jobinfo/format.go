@@ -203,7 +203,7 @@ func (l *line) fields(n *node) {
 		if n.kind == object || f.name != "" {
 			l.key(f.name)
 		}
-		isSecret := l.masker != nil && (l.masker.hides(n, f) || f.name == "" && l.masker.labelsNext(previous.str(), isPair))
+		isSecret := l.masker != nil && (l.masker.hides(n, f) || (f.name == "" && l.masker.labelsNext(previous.str(), isPair)))
 		previous = f.value
 		if isSecret {
 			f.value = l.masker.replacement(f)

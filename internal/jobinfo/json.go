@@ -82,7 +82,10 @@ func (p *jsonParser) container(k kind, closing byte, depth int) *node {
 	defer func() { n.fields = append(n.fields, fields...) }()
 
 	for !p.skip(closing) {
-		if len(fields) > 0 && !p.skip(',') || k == object && !p.skip('"') {
+		if len(fields) > 0 && !p.skip(',') {
+			return n
+		}
+		if k == object && !p.skip('"') {
 			return n
 		}
 

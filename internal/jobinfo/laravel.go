@@ -89,7 +89,10 @@ func laravelArguments(p *phpParser, job *node) []field {
 // ownProperties returns the properties of n, except Laravel's options and the inherited properties that are empty.
 func ownProperties(n *node, inherited ...string) []field {
 	return without(n.members(), func(f field) bool {
-		return slices.Contains(laravelOptions, f.name) || f.value.empty() && (f.name == "job" || slices.Contains(inherited, f.name))
+		if slices.Contains(laravelOptions, f.name) {
+			return true
+		}
+		return f.value.empty() && (f.name == "job" || slices.Contains(inherited, f.name))
 	})
 }
 

@@ -32,7 +32,7 @@ func isOption(text string) bool { return strings.HasPrefix(text, "-") }
 // labelsNext reports whether an element of a list marks the next one as a secret. It must be an option or the first of
 // a pair. A sentence or a mail address is not a label.
 func (m *Masker) labelsNext(element string, isPair bool) bool {
-	if !isPair && !isOption(element) || len(element) > maxTextName {
+	if (!isPair && !isOption(element)) || len(element) > maxTextName {
 		return false
 	}
 	lead, name, _ := cutName(element)
@@ -69,8 +69,11 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 	}
 
 	value := rest[1+spaces.prefix(rest[1:]):]
-	if value == "" || strings.IndexByte("-=:", value[0]) >= 0 || isOption(name) && strings.HasPrefix(strings.TrimLeft(value, `\"'`), "--") {
-		return 0, 0 // a separator or another option follows
+	if value == "" || strings.IndexByte("-=:", value[0]) >= 0 {
+		return 0, 0 // nothing or a separator follows
+	}
+	if isOption(name) && strings.HasPrefix(strings.TrimLeft(value, `\"'`), "--") {
+		return 0, 0 // another option follows
 	}
 
 	switch {

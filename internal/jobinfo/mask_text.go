@@ -142,9 +142,9 @@ func nameStart(text string) int {
 
 // namesCode reports whether a name before a colon is that of a class or file, as in "TokenError: expired" or "token.rb:12".
 func namesCode(lead, name, rest string) bool {
-	isClass := strings.HasPrefix(rest, "::") || strings.HasSuffix(lead, "::") || strings.HasSuffix(lead, `\`) && !isSpaceEscape(`\`+name) ||
+	isClass := strings.HasPrefix(rest, "::") || strings.HasSuffix(lead, "::") || (strings.HasSuffix(lead, `\`) && !isSpaceEscape(`\`+name)) ||
 		strings.HasSuffix(name, "Error") || strings.HasSuffix(name, "Exception")
-	isFile := strings.HasSuffix(lead, "/") || strings.Contains(name, ".") && digits.prefix(rest[1:]) > 0
+	isFile := strings.HasSuffix(lead, "/") || (strings.Contains(name, ".") && digits.prefix(rest[1:]) > 0)
 	return isClass || isFile
 }
 

@@ -94,7 +94,7 @@ func (n *node) incomplete() bool { return n == nil || n.partial }
 
 // empty reports whether n is null or an empty array.
 func (n *node) empty() bool {
-	return n.is(literal) && n.text == "null" || n.is(list) && len(n.fields) == 0
+	return (n.is(literal) && n.text == "null") || (n.is(list) && len(n.fields) == 0)
 }
 
 // arguments returns the fields of a container, or any other value as the only argument.

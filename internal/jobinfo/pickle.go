@@ -177,7 +177,7 @@ func (p *pickleParser) parentOf(values []*node) *node {
 	for _, value := range values {
 		parent.depth = max(parent.depth, value.depth+1)
 	}
-	if parent.depth > maxDepth || !parent.is(list) && !parent.is(object) {
+	if parent.depth > maxDepth || (!parent.is(list) && !parent.is(object)) {
 		p.failed = true
 	}
 	return parent

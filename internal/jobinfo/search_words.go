@@ -70,7 +70,7 @@ next:
 		}
 		for i := range len(shape) {
 			c := line[start+i]
-			if set := placeholders[shape[i]]; set == nil && c != shape[i] || set != nil && !set[c] {
+			if set := placeholders[shape[i]]; (set == nil && c != shape[i]) || (set != nil && !set[c]) {
 				continue next
 			}
 		}

@@ -28,7 +28,7 @@ func (m *Masker) Summarize(body []byte) (s Summary, ok bool) {
 		return s, false
 	}
 	s = Summary{Framework: c.framework, Class: printableName(c.class), ID: printableName(c.id)}
-	if c.encrypted || c.private && len(c.arguments) > 0 {
+	if c.encrypted || (c.private && len(c.arguments) > 0) {
 		s.Truncated = true
 		return s, true
 	}

@@ -61,7 +61,8 @@ func symfonyJSON(payload *node) *call {
 	if format == "" && payload.get("headers") != nil { // PhpSerializer has headers only if the message is signed
 		return symfonyPHP([]byte(body.str()))
 	}
-	if c.class == "" || format == "" || !body.is(quoted) && !payload.partial {
+	lacksBody := !body.is(quoted) && !payload.partial
+	if c.class == "" || format == "" || lacksBody {
 		return nil
 	}
 

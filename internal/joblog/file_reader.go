@@ -48,7 +48,7 @@ func (r *fileReader) read(ctx context.Context, f file, use func(line)) error {
 		return ctx.Err()
 	})
 
-	truncated := size == 0 || !f.compressed && size < f.size
+	truncated := size == 0 || (!f.compressed && size < f.size)
 	if err == nil && (corrupt || truncated) {
 		return errCorrupt
 	}

@@ -42,7 +42,7 @@ func withGap(gaps []apitypes.Gap, g apitypes.Gap) []apitypes.Gap {
 		}
 		previous[g.Reason] = j
 	}
-	if second == 0 || least > time.Second && len(gaps) <= maxGaps {
+	if second == 0 || (least > time.Second && len(gaps) <= maxGaps) {
 		return gaps
 	}
 	gaps[first] = join(gaps[first], gaps[second])

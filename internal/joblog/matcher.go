@@ -58,7 +58,7 @@ func (m *matcher) hasText(l line) bool {
 
 // mightMatch reports whether an entry that does not match could have done so with the parts that were not recorded.
 func (m *matcher) mightMatch(l line) bool {
-	if m.Search == "" && m.Class == "" || !l.truncated() {
+	if (m.Search == "" && m.Class == "") || !l.truncated() {
 		return false
 	}
 	return (m.Class == "" || l.text(classKey) == m.Class || l.text(classKey)+l.text(argumentsKey) == "") && m.inScope(l)

@@ -177,7 +177,8 @@ func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Rel
 	distance := func(f file) int64 { return max(f.from-r.Around, r.Around-f.to) }
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(distance(a), distance(b)) })
 	for i, f := range files {
-		if ctx.Err() != nil || i > 0 && !time.Now().Before(s.deadline) {
+		outOfTime := i > 0 && !time.Now().Before(s.deadline)
+		if ctx.Err() != nil || outOfTime {
 			s.Floor = math.MaxInt64
 			break
 		}

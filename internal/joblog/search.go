@@ -62,7 +62,7 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 
 	h := apitypes.JobHistory{Jobs: s.groupByJob(page, s.withRelated(ctx, page))}
 	hasRange := q.Since != 0 || q.Until != 0
-	h.Partial = s.partial || hasRange && len(h.Jobs) > 0
+	h.Partial = s.partial || (hasRange && len(h.Jobs) > 0)
 	h.Coverage = pageCoverage(s.coverage, q.Elections, fromNanos(max(floor, q.Since)), fromNanos(q.pageEnd()))
 	if floor > q.Since {
 		failed := slices.ContainsFunc(s.coverage, func(c apitypes.Coverage) bool { return c.Error != "" })

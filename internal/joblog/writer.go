@@ -120,7 +120,11 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 			all = join(all, gapAt(e.Time, apitypes.GapDropped))
 		}
 
-		if all.Entries > 0 && w.stateFile != nil && w.check(w.appendBuffer()) {
+		appended := false
+		if all.Entries > 0 && w.stateFile != nil {
+			appended = w.check(w.appendBuffer())
+		}
+		if appended {
 			written += all.Entries
 			w.active.include(all)
 		} else {

@@ -121,7 +121,7 @@ func (r Route) UnusedParameters(query url.Values) []string {
 
 // takes reports whether the endpoint reads this query parameter.
 func (r Route) takes(name string) bool {
-	return slices.Contains(strings.Fields(r.input()), name) || name == "name" && strings.Contains(r.Path, "{name")
+	return slices.Contains(strings.Fields(r.input()), name) || (name == "name" && strings.Contains(r.Path, "{name"))
 }
 
 func (r Route) listsJobs() bool { return r.takes("class") || r.takes("state") }

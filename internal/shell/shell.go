@@ -34,5 +34,8 @@ func Quote(text string) string {
 }
 
 func isLiteral(r rune) bool {
-	return r == '\t' || r == '\n' || strconv.IsPrint(r) && r != utf8.RuneError && !strings.ContainsRune(`'"\`, r)
+	if r == '\t' || r == '\n' {
+		return true
+	}
+	return strconv.IsPrint(r) && r != utf8.RuneError && !strings.ContainsRune(`'"\`, r)
 }

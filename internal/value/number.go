@@ -25,7 +25,7 @@ var errTooLarge = errors.New("is too large")
 func ParseCount[T Integer](text string, low, high T) (T, error) {
 	digits, negative := cutSign(clean(text))
 	n, err := strconv.ParseUint(digits, 10, 64)
-	outOfRange := negative && n > 0 || n < uint64(low) || n > uint64(high)
+	outOfRange := (negative && n > 0) || n < uint64(low) || n > uint64(high)
 	if err != nil || outOfRange {
 		return 0, fmt.Errorf("expected a number from %d to %d", low, high)
 	}

@@ -277,8 +277,8 @@ func (d *disk) crashNames(p Policy, rng *rand.Rand) map[string]*inode {
 	names := maps.Clone(d.durable)
 	survivors := rng.IntN(3) // none, all, some
 	for _, s := range d.pending {
-		keep := survivors == 1 || survivors == 2 && rng.IntN(2) == 0
-		if p == Kept || p != Dropped && keep {
+		keep := survivors == 1 || (survivors == 2 && rng.IntN(2) == 0)
+		if p == Kept || (p != Dropped && keep) {
 			d.rename(names, s)
 		}
 	}
