@@ -194,7 +194,7 @@ func TestAccounts(t *testing.T) {
 		{"bob", long}: true, {"bob", long + "l"}: false, {"bob", "secret"}: false, {"nobody", "secret"}: false, {"", ""}: false,
 	})
 	if u, ok := a.User("ann"); !ok || u.Name != "ann" {
-		t.Errorf("got %v, %v", u, ok)
+		t.Errorf("user ann: got %v, %v, want ann, true", u, ok)
 	}
 	if _, ok := a.User("nobody"); ok {
 		t.Error("there is a user whom the file does not have")

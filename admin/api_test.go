@@ -101,15 +101,24 @@ func TestStatus(t *testing.T) {
 		t.Helper()
 		w := ask(t, s, "GET", "/api/v1/status")
 		if w.Code != 200 {
-			t.Fatalf("got %d %s", w.Code, w.Body)
+			t.Fatalf("GET /api/v1/status: got %d %s, want 200", w.Code, w.Body)
 		}
 		if err := json.Unmarshal(w.Body.Bytes(), &got); err != nil {
 			t.Fatal(err)
 		}
 	}
 	read()
-	if got.Ready || got.Reason != "recovery" || got.Messages != nil || got.Version != "1.2.3" || got.UptimeMS < 3_600_000 || !got.Started.Equal(started) {
-		t.Errorf("while recovering: got %+v", got)
+	if got.Ready || got.Reason != "recovery" {
+		t.Errorf("while recovering: ready is %v for the reason %q, want false and recovery", got.Ready, got.Reason)
+	}
+	if got.Messages != nil {
+		t.Errorf("while recovering: messages are %+v, want none", got.Messages)
+	}
+	if got.Version != "1.2.3" {
+		t.Errorf("while recovering: version is %q, want 1.2.3", got.Version)
+	}
+	if got.UptimeMS < 3_600_000 || !got.Started.Equal(started) {
+		t.Errorf("while recovering: up for %v ms since %v, want at least an hour since %v", got.UptimeMS, got.Started, started)
 	}
 	s.Attach(newStore())
 	got.Reason = ""

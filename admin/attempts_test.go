@@ -44,7 +44,7 @@ func TestForwardedTakeCountsOnlyIfItsFollowerSurvives(t *testing.T) {
 			r.Header.Set("Qserver-Rights", "take=q")
 			w := httptest.NewRecorder()
 			if s.server.Trusted().ServeHTTP(w, r); !strings.Contains(w.Body.String(), "receipt") {
-				s.Fatalf("%d %s", w.Code, w.Body)
+				s.Fatalf("forwarded take: got %d %s, want a receipt", w.Code, w.Body)
 			}
 			time.Sleep(2 * time.Second)
 			s.wantDead(dead)

@@ -256,11 +256,18 @@ func TestFailingJobClassIsOneProblem(t *testing.T) {
 		s.after(time.Second, "problem began kind=class_failing queue=q class=ChargeCard")
 		var summary struct{ Problems []api.Problem }
 		s.get("summary", &summary)
-		if p := summary.Problems; len(p) != 1 || p[0].Class != "ChargeCard" || p[0].Level != "warn" || p[0].Failures != 20 || p[0].Command != "qserver classes q" {
-			s.Fatalf("got %+v", p)
+		if len(summary.Problems) != 1 {
+			s.Fatalf("the summary has the problems %+v, want one", summary.Problems)
+		}
+		p := summary.Problems[0]
+		if p.Class != "ChargeCard" || p.Failures != 20 {
+			s.Errorf("the problem has %d failures of %q, want 20 of ChargeCard", p.Failures, p.Class)
+		}
+		if p.Level != "warn" || p.Command != "qserver classes q" {
+			s.Errorf("the problem has level %q and command %q, want warn and qserver classes q", p.Level, p.Command)
 		}
 		if q := s.queue(); q.Problem != "class_failing" || q.ProblemSinceMS == 0 {
-			s.Errorf("got %+v", q)
+			s.Errorf("the queue is %+v, want the problem class_failing with a start time", q)
 		}
 		s.failJobs(200, "ChargeCard", "retrying")
 		s.after(time.Minute, "problem began kind=failing queue=q class=ChargeCard")

@@ -65,7 +65,7 @@ func (s *scenario) must(err error) {
 func (s *scenario) call(method, path, body string) {
 	s.Helper()
 	if w := askBody(s, s.server, method, "/api/v1/queues/q/"+path, body); w.Code >= 300 {
-		s.Fatalf("%s: %d %s", path, w.Code, w.Body)
+		s.Fatalf("%s %s %s: got %d %s, want success", method, path, body, w.Code, w.Body)
 	}
 }
 

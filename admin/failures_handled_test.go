@@ -142,7 +142,7 @@ func TestErrorGroupsNameTheJobClass(t *testing.T) {
 		s.get("retries", &lists)
 		s.get("errors", &lists)
 		if len(lists.Retries) != 1 || lists.Retries[0].Class != "RetriedJob" || len(lists.Errors) != 1 || lists.Errors[0].Class != "DeadJob" {
-			s.Errorf("got %+v", lists)
+			s.Errorf("the lists are %+v, want only RetriedJob in retries and DeadJob in errors", lists)
 		}
 	})
 }

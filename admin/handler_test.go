@@ -140,7 +140,7 @@ func TestHeaderLimit(t *testing.T) {
 	c := dial(t, serve(t, s))
 	c.send("GET /rpc/void HTTP/1.1\r\nHost: localhost\r\nX: " + strings.Repeat("x", 21<<10))
 	if line, err := c.r.ReadString('\n'); err != nil || !strings.HasPrefix(line, "HTTP/1.1 431 ") {
-		t.Errorf("got %q, %v", line, err)
+		t.Errorf("a header of 21 KiB: got %q, %v, want status 431", line, err)
 	}
 }
 

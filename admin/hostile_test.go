@@ -133,7 +133,7 @@ func TestSlowWriters(t *testing.T) {
 					r.Header.Set("Content-Type", tt.kind)
 					w := httptest.NewRecorder()
 					if s.Handler().ServeHTTP(w, r); w.Code != http.StatusBadRequest {
-						t.Errorf("%s: %d %s", tt.request, w.Code, w.Body)
+						t.Errorf("%s: got %d %s, want 400", tt.request, w.Code, w.Body)
 					}
 				})
 			}

@@ -161,7 +161,8 @@ func TestLists(t *testing.T) {
 		as("boss", "POST /api/v1/queues/"+queue+"/take", `{}`)
 	}
 	for _, target := range []string{"/queues", "/queues?sort=ready", "/settings", "/errors", "/actions", "/cron", "/workers", "/summary"} {
-		if got := as("boss", "GET /api/v1"+target, ""); !strings.Contains(got, "secret") && target != "/errors" && target != "/actions" && target != "/summary" && target != "/workers" {
+		mayOmitQueue := target == "/errors" || target == "/actions" || target == "/summary" || target == "/workers"
+		if got := as("boss", "GET /api/v1"+target, ""); !strings.Contains(got, "secret") && !mayOmitQueue {
 			t.Errorf("%s: the boss does not see the queue secret: %s", target, got)
 		}
 		if got := as("shop", "GET /api/v1"+target, ""); strings.Contains(got, "secret") {

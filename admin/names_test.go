@@ -51,7 +51,7 @@ func TestTakeIsNoWorker(t *testing.T) {
 	defer s.Close()
 	for _, ask := range []string{"messages", "messages", "take"} {
 		if w := askBody(t, s, "POST", "/api/v1/queues/mail/"+ask, "{}"); w.Code != 200 {
-			t.Fatalf("%s: %d %s", ask, w.Code, w.Body)
+			t.Fatalf("%s: got %d %s, want 200", ask, w.Code, w.Body)
 		}
 	}
 	if _, gone := st.Workers(); len(gone) != 0 {

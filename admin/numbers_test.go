@@ -54,7 +54,7 @@ func TestRequestsDoNotRescan(t *testing.T) {
 	for _, request := range []string{"POST queues/q1.0001/pause {}", "POST queues/q1.0004/resume {}", `PUT cron/job {"queue":"q","line":"@yearly"}`} {
 		words := strings.Fields(request)
 		if w := askBody(t, s, words[0], "/api/v1/"+words[1], words[2]); w.Code != 200 {
-			t.Fatalf("%s: %d %s", request, w.Code, w.Body)
+			t.Fatalf("%s: got %d %s, want 200", request, w.Code, w.Body)
 		}
 	}
 	listed := 0
@@ -65,7 +65,7 @@ func TestRequestsDoNotRescan(t *testing.T) {
 			Next            string
 		}
 		if err := json.Unmarshal(askBody(t, s, "GET", next, "").Body.Bytes(), &page); err != nil || page.Total != queues || page.Matching != queues/3 {
-			t.Fatalf("%s: %+v, %v", next, page, err)
+			t.Fatalf("%s: got %+v, %v, want %d matching of %d", next, page, err, queues/3, queues)
 		}
 		for _, q := range page.Queues {
 			if want := fmt.Sprintf("q1.%04d", 3*listed+1); q.Name != want {

@@ -94,7 +94,7 @@ func TestFollowerForwardsALateHeader(t *testing.T) {
 		}
 		defer response.Body.Close()
 		if got, err := io.ReadAll(response.Body); string(got) != "late" || err != nil {
-			t.Errorf("got %q, %v", got, err)
+			t.Errorf("the response body is %q, %v, want late", got, err)
 		}
 	})
 }

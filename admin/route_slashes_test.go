@@ -15,7 +15,7 @@ func TestUnescapedSlashes(t *testing.T) {
 	defer s.Close()
 	for _, name := range []string{"a", "a/b", "a//b/../c", "a/settings"} {
 		if w := as(t, s, "boss", "POST /api/v1/queues/"+url.PathEscape(name)+"/messages", `{"body":"x"}`); w.Code != 200 {
-			t.Fatalf("%s: %d %s", name, w.Code, w.Body)
+			t.Fatalf("enqueue to %s: got %d %s, want 200", name, w.Code, w.Body)
 		}
 	}
 	for _, tt := range []struct {

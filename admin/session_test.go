@@ -71,8 +71,11 @@ func TestLoginPage(t *testing.T) {
 		if got := b.login("ann", "pw", "queue?name=a%2Fb"); got != "./queue?name=a%2Fb" {
 			t.Errorf("a login leads to %q", got)
 		}
-		if c := b.cookies[0]; !c.HttpOnly || c.SameSite != http.SameSiteStrictMode || c.Secure || len(c.Value) < 26 || c.Name != "qserver1978" {
-			t.Errorf("cookie: %v", c)
+		if c := b.cookies[0]; !c.HttpOnly || c.SameSite != http.SameSiteStrictMode || c.Secure {
+			t.Errorf("the cookie is %v, want HttpOnly and SameSite=Strict without Secure", c)
+		}
+		if c := b.cookies[0]; len(c.Value) < 26 || c.Name != "qserver1978" {
+			t.Errorf("the cookie is %v, want qserver1978 with at least 26 characters", c)
 		}
 		me(200)
 

@@ -111,7 +111,7 @@ func TestCommandSurroundings(t *testing.T) {
 	s.Attach(st)
 	before := time.Now()
 	if w := ask(t, s, "POST", "/rpc/synchronize?command=show"); w.Code != 200 {
-		t.Fatalf("got %d %s", w.Code, w.Body)
+		t.Fatalf("command=show: got %d %s, want 200", w.Code, w.Body)
 	}
 	dir := filepath.Join(st.stats.Path, "backup") // where it is by default
 	shown, err := os.ReadFile(filepath.Join(dir, "shown"))
@@ -155,7 +155,7 @@ func TestCommandLeavesChildBehind(t *testing.T) {
 	s := &admin.Server{CmdDir: commands(t), CopyDir: t.TempDir()}
 	s.Attach(newStore())
 	if w := ask(t, s, "POST", "/rpc/synchronize?command=leave"); w.Code != 200 {
-		t.Errorf("got %d %q", w.Code, w.Body)
+		t.Errorf("command=leave: got %d %q, want 200", w.Code, w.Body)
 	}
 	text, _ := os.ReadFile(filepath.Join(s.CopyDir, "child"))
 	child, err := strconv.Atoi(strings.TrimSpace(string(text)))

@@ -27,6 +27,6 @@ func TestDelayHasMillisecondPrecision(t *testing.T) {
 	askBody(t, s, "POST", "/api/v1/queues/q/messages", `{"delay": "1h7ms"}`)
 	m, err := st.Message([]byte("q"), 1, 0)
 	if err != nil || m.State != storage.Delayed || m.Due.Sub(m.Enqueued) != time.Hour+7*time.Millisecond {
-		t.Errorf("got %+v, %v", m, err)
+		t.Errorf("message 1: got %+v, %v, want it delayed by an hour and 7 ms", m, err)
 	}
 }

@@ -10,7 +10,7 @@ func TestEveryQueueProblemHasACommand(t *testing.T) {
 		p := Problem{Kind: kind}
 		new(Handler).advise(&p, "mail*")
 		if p.Advice == "" || len(strings.Fields(p.Command)) != 3 || strings.Contains(p.Command, "resume") { // that would mean the pattern
-			t.Errorf("%s: %q, %q", kind, p.Advice, p.Command)
+			t.Errorf("%s of mail*: got advice %q and command %q, want advice and a command of three words other than resume", kind, p.Advice, p.Command)
 		}
 	}
 }

@@ -48,8 +48,17 @@ func TestBodyPiecesAgreeWithPackageJSON(t *testing.T) {
 		for i := range len(text) + 1 {
 			for j := i; j <= len(text); j++ {
 				got, extracted, err := decodeInPieces(text, i, j)
-				if (err == nil) != (wantErr == nil) || err == nil && (!bytes.Equal(got, want) || j == len(text) && extracted == 0) {
-					t.Fatalf("%s cut at %d and %d: %q, %d extracted, %v; want %q, %v", text, i, j, got, extracted, err, want, wantErr)
+				if (err == nil) != (wantErr == nil) {
+					t.Fatalf("%s cut at %d and %d: got error %v, want %v", text, i, j, err, wantErr)
+				}
+				if err != nil {
+					continue
+				}
+				if !bytes.Equal(got, want) {
+					t.Fatalf("%s cut at %d and %d: got %q, want %q", text, i, j, got, want)
+				}
+				if j == len(text) && extracted == 0 {
+					t.Fatalf("%s cut at %d and at its end: nothing was extracted, want some of the body", text, i)
 				}
 			}
 		}

@@ -13,6 +13,6 @@ func TestOutOfMemoryNamesTheRemedy(t *testing.T) {
 	w := httptest.NewRecorder()
 	writeError(w, storage.ErrNoMemory)
 	if w.Code != http.StatusServiceUnavailable || !strings.Contains(w.Body.String(), `"out of memory: remove unused queues`) {
-		t.Errorf("got %d %s", w.Code, w.Body)
+		t.Errorf("ErrNoMemory: got %d %s, want 503 with advice to remove unused queues", w.Code, w.Body)
 	}
 }

@@ -122,7 +122,7 @@ func TestDamage(t *testing.T) {
 func TestNoFile(t *testing.T) {
 	r, err := history.Open(t.TempDir()+"/missing/history", slog.New(slog.DiscardHandler))
 	if err == nil || !strings.Contains(err.Error(), "memory only") {
-		t.Errorf("got %v", err)
+		t.Errorf("Open in a missing directory: got %v, want an error that says memory only", err)
 	}
 	f := &fake{}
 	f.queue("jobs").Ready = 1
@@ -268,7 +268,7 @@ func FuzzFile(f *testing.F) {
 			t.Error(err)
 		}
 		if got := r.Series("jobs", history.Hour).Values["ready"]; got[119] < 1 {
-			t.Errorf("got %v", got)
+			t.Errorf("the hour's ready counts are %v, want at least 1 at point 119", got)
 		}
 		r.Recent(string(name))
 	})

@@ -101,7 +101,7 @@ func scrape(t *testing.T, o metrics.Options, queues ...string) map[string]*dto.M
 	t.Helper()
 	w := ask(t, metrics.Handler(o), "GET", queues...)
 	if w.Code != http.StatusOK {
-		t.Fatalf("got %d %s", w.Code, w.Body)
+		t.Fatalf("metrics of the queues %q: got %d %s, want 200", queues, w.Code, w.Body)
 	}
 	parser := expfmt.NewTextParser(model.UTF8Validation)
 	families, err := parser.TextToMetricFamilies(w.Body)
@@ -161,9 +161,14 @@ func TestValues(t *testing.T) {
 		}
 	}
 	wait := got["qserver_wait_seconds"].Metric[0].Histogram
-	if n, first, last := wait.GetSampleCount(), wait.Bucket[0], wait.Bucket[22]; n != 3 || first.GetCumulativeCount() != 0 ||
-		first.GetUpperBound() != 0.0001 || last.GetCumulativeCount() != 2 || wait.GetSampleSum() != 48*3600+1.002 {
-		t.Errorf("wait: got %v", wait)
+	if n, sum := wait.GetSampleCount(), wait.GetSampleSum(); n != 3 || sum != 48*3600+1.002 {
+		t.Errorf("wait: got %d samples with a sum of %v s, want 3 with 48 hours and 1.002 s", n, sum)
+	}
+	if first := wait.Bucket[0]; first.GetCumulativeCount() != 0 || first.GetUpperBound() != 0.0001 {
+		t.Errorf("wait: the first bucket is %v, want no samples up to 0.0001", first)
+	}
+	if last := wait.Bucket[22]; last.GetCumulativeCount() != 2 {
+		t.Errorf("wait: the last bucket is %v, want 2 samples", last)
 	}
 }
 

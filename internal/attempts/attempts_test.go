@@ -184,8 +184,11 @@ func TestBeforeAndAfter(t *testing.T) {
 		}
 		f.run("q", "A", time.Second, true)
 		c := f.Classes.List()[0]
-		if c.Succeeded != 3 || c.Failed != 1 || c.WaitMeanMS != 1000 || c.After.Failed != 1 || f.Classes.LastMark().Text != "4" {
-			f.Errorf("got %+v, and %+v after the mark", c, c.After)
+		if c.Succeeded != 3 || c.Failed != 1 || c.WaitMeanMS != 1000 {
+			f.Errorf("class A has %+v, want 3 successes, 1 failure and a mean wait of 1000 ms", c)
+		}
+		if mark := f.Classes.LastMark().Text; c.After.Failed != 1 || mark != "4" {
+			f.Errorf("class A has %d failures after mark %s, want 1 after mark 4", c.After.Failed, mark)
 		}
 		if f.Classes.Restart(); f.Classes.LastMark() != nil {
 			f.Error("a new leader compares with a deploy from before its figures")
@@ -246,8 +249,12 @@ func TestKeepsFailing(t *testing.T) {
 				f.runClasses("q", "good", 10)
 			}
 			time.Sleep(tt.quiet)
-			if got := f.Classes.Failing(); (got != nil) != tt.want || tt.want && (len(got) != 1 || got[0].Class != "Charge" || got[0].FailingSince != since) {
-				f.Errorf("%s: got %+v", name, got)
+			got := f.Classes.Failing()
+			if (got != nil) != tt.want {
+				f.Errorf("%s: the failing classes are %+v, want any: %v", name, got, tt.want)
+			}
+			if tt.want && (len(got) != 1 || got[0].Class != "Charge" || got[0].FailingSince != since) {
+				f.Errorf("%s: the failing classes are %+v, want only Charge since %v", name, got, since)
 			}
 			if f.run("q", "Charge", 0, false); f.Classes.Failing() != nil {
 				f.Errorf("%s: still failing after a success", name)

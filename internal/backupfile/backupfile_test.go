@@ -123,7 +123,7 @@ func TestEveryChangeIsDetected(t *testing.T) {
 func TestNewerVersion(t *testing.T) {
 	preamble := le.AppendUint32([]byte(magic), version+1)
 	if _, err := copyOf(le.AppendUint32(preamble, crc32.Checksum(preamble, castagnoli))); !errors.Is(err, folder.ErrNewerFormat) {
-		t.Errorf("got %v", err)
+		t.Errorf("a backup of the next version: got %v, want ErrNewerFormat", err)
 	}
 }
 
@@ -133,7 +133,7 @@ func TestFailure(t *testing.T) {
 	must(t, err)
 	file.Write(w.Failure(errors.New("disk on fire")))
 	if _, err := copyOf(file.Bytes()); !errors.Is(err, ErrFailed) || !strings.HasSuffix(err.Error(), ": disk on fire") {
-		t.Errorf("got %v", err)
+		t.Errorf("a backup that ends in a failure: got %v, want ErrFailed with disk on fire", err)
 	}
 }
 

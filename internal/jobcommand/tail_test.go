@@ -17,6 +17,6 @@ func TestTailOfEndlessOutput(t *testing.T) {
 	}
 	got := output.summary()
 	if !utf8.ValidString(got) || !strings.HasPrefix(got, "disk full\n\n") || !strings.HasSuffix(got, "紙\r\n  disk full") {
-		t.Errorf("got %q", got)
+		t.Errorf("the summary is %q, want valid UTF-8 with disk full first and the end of the output last", got)
 	}
 }

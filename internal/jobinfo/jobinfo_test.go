@@ -169,7 +169,7 @@ func TestSharedReferencesAreBounded(t *testing.T) {
 		fmt.Fprintf(&properties, `i:%d;a:2:{i:0;R:%d;i:1;R:%[2]d;}`, i, i+1)
 	}
 	if got := describe(t, laravelJob(101, properties.String())); !strings.HasPrefix(got, "Laravel J|0=[]|1=[[], []]|") || !strings.HasSuffix(got, "…|truncated") {
-		t.Errorf("got %s", got)
+		t.Errorf("a job with nested lists: got %s, want its first lists and then truncation", got)
 	}
 }
 

@@ -95,8 +95,14 @@ func TestLineIsJSON(t *testing.T) {
 	l := appendLine(nil, &a)
 	var got apitypes.Attempt
 	must(t, json.Unmarshal(l, &got))
-	if id, _ := l.ids(); got != a || !l.whole() || id != a.ID || l.text(argumentsKey) != odd || l.queue() != odd {
-		t.Errorf("%s reads as %+v", l, got)
+	if got != a {
+		t.Errorf("%s reads as %+v, want %+v", l, got, a)
+	}
+	if id, _ := l.ids(); !l.whole() || id != a.ID {
+		t.Errorf("%s: whole is %v and the ID is %d, want true and %d", l, l.whole(), id, a.ID)
+	}
+	if l.text(argumentsKey) != odd || l.queue() != odd {
+		t.Errorf("%s has arguments %q and queue %q, want %q for both", l, l.text(argumentsKey), l.queue(), odd)
 	}
 }
 

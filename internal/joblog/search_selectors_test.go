@@ -121,7 +121,7 @@ func TestRangeThatOnlyAFollowerCoversIsAGap(t *testing.T) {
 	logs := []apitypes.Coverage{{Node: "leader", From: hour(7), To: hour(9)}, {Node: "follower", From: hour(1), To: hour(9)}}
 	gaps := pageCoverage(logs, []Election{{"leader", hour(1)}}, hour(2), hour(3))[0].Gaps
 	if len(gaps) != 1 || gaps[0] != (apitypes.Gap{From: hour(1), To: hour(7), Reason: apitypes.GapRemoved}) {
-		t.Errorf("got %+v", gaps)
+		t.Errorf("the leader's gaps are %+v, want only hours 1 to 7 as removed", gaps)
 	}
 }
 

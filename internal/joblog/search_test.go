@@ -143,8 +143,17 @@ func TestCoverageOfIncompleteSearch(t *testing.T) {
 		silent := Node{"silent", func(ctx context.Context, _ Request) (Result, error) { <-ctx.Done(); return Result{}, ctx.Err() }}
 		nodes := []Node{hurried(l), silent, {"off", (*Log)(nil).Scan}}
 		h := page(t, Query{ID: 1}, nodes)
-		if c := h.Coverage; len(h.Jobs) > 0 || h.Next == "" || !c[0].From.After(began) || c[1].Node != "silent" || c[1].Error == "" || !c[2].Off {
-			t.Errorf("got %+v", h)
+		if len(h.Jobs) > 0 || h.Next == "" {
+			t.Errorf("the first page has %d jobs and the cursor %q, want no jobs and a cursor", len(h.Jobs), h.Next)
+		}
+		if c := h.Coverage[0]; !c.From.After(began) {
+			t.Errorf("the hurried node searched from %v, want a time after %v", c.From, began)
+		}
+		if c := h.Coverage[1]; c.Node != "silent" || c.Error == "" {
+			t.Errorf("the silent node has coverage %+v, want its name and an error", c)
+		}
+		if c := h.Coverage[2]; !c.Off {
+			t.Errorf("the node without a log has coverage %+v, want Off", c)
 		}
 		if got := idsOf(allPages(t, Query{ID: 1}, nodes)); got != "[[1]]" {
 			t.Errorf("the later pages have %s", got)
