@@ -197,6 +197,6 @@ func TestCurl(t *testing.T) {
 	web := m.serveHTTP()
 	out, err := exec.CommandContext(t.Context(), curl, "-s", "--digest", "-u", "qserver:"+m.out.Token, "-X", "POST", web.URL+"/change").CombinedOutput()
 	if string(out) != "changed" || err != nil {
-		t.Errorf("got %q, %v", out, err)
+		t.Errorf("curl --digest with the token printed %q, %v; want changed", out, err)
 	}
 }

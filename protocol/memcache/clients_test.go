@@ -27,7 +27,7 @@ func TestGomemcache(t *testing.T) {
 	}
 	item, err := c.Get("q")
 	if err != nil || string(item.Value) != "x" || item.Flags != 7 || item.CasID == 0 {
-		t.Fatalf("got %+v, %v", item, err)
+		t.Fatalf("Get(q) = %+v, %v; want x with flags 7 and a receipt", item, err)
 	}
 	if err := c.Delete("q"); err != nil {
 		t.Fatal(err)
@@ -48,7 +48,7 @@ func TestGomemcache(t *testing.T) {
 	}
 	many, err := c.GetMulti([]string{"q/n=1", "q/n=2"})
 	if err != nil || len(many) != 1 || string(many["q/n=1"].Value) != "y" {
-		t.Fatalf("got %v, %v", many, err)
+		t.Fatalf("GetMulti(q/n=1, q/n=2) = %v, %v; want only y, under q/n=1", many, err)
 	}
 }
 

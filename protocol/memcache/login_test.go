@@ -288,7 +288,7 @@ func TestLogHasNoPassword(t *testing.T) {
 	})
 	text := log.String()
 	if strings.Contains(text, "hunter2") || strings.Count(text, "login refused") != 3 || !strings.Contains(text, "user=user") {
-		t.Errorf("got %s", text)
+		t.Errorf("the log is %q, want 3 refused logins, user=user and no password", text)
 	}
 }
 

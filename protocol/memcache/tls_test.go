@@ -228,7 +228,10 @@ func TestPlainClientOnTLSPort(t *testing.T) {
 			if i := strings.Index(string(got), "CLIENT_ERROR"); i > 0 {
 				got = got[i:] // TLS's own alert goes before it
 			}
-			if err != nil || want != "" && string(got) != want || want == "" && strings.Contains(string(got), "TLS") {
+			if want == "" && strings.Contains(string(got), "TLS") {
+				t.Errorf("%q: got %q, want no text about TLS", in, got)
+			}
+			if err != nil || (want != "" && string(got) != want) {
 				t.Errorf("%q: got %q, %v, want %q", in, got, err, want)
 			}
 		}

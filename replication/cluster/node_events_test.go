@@ -8,6 +8,6 @@ func TestFirstReasonToEndIsKept(t *testing.T) {
 	n.end(errForked)
 	n.end(errCorrupt)
 	if got := <-n.Events(); got != errForked {
-		t.Errorf("got %v", got)
+		t.Errorf("after two failures, the event is %v, want the first: %v", got, errForked)
 	}
 }

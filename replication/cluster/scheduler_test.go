@@ -76,8 +76,9 @@ func (s *scheduler) hold(m cluster.Message) cluster.Delay {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, r := range s.rules {
-		if time.Now().Before(r.until) && (m.Response && r.responses || !m.Response && r.requests) && slices.Contains(r.kinds, m.Kind) &&
-			slices.Contains(r.links, link{m.From, m.To}) && s.rng.Float64() < r.share {
+		direction := (m.Response && r.responses) || (!m.Response && r.requests)
+		matches := direction && slices.Contains(r.kinds, m.Kind) && slices.Contains(r.links, link{m.From, m.To})
+		if time.Now().Before(r.until) && matches && s.rng.Float64() < r.share {
 			h := &heldMessage{m, r.file, make(chan struct{})}
 			s.held = append(s.held, h)
 			reset := s.rng.Float64() < r.resets

@@ -40,7 +40,7 @@ func TestFrameLengths(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			var f wire.Frame
 			if !f.Parse(header(tt.opcode, tt.key, tt.extras, tt.value)) || f.Opaque != 9 || f.CAS != 7 {
-				t.Fatalf("got %+v", f)
+				t.Fatalf("the header of %+v parsed as %+v, want a valid frame with opaque 9 and CAS 7", tt, f)
 			}
 			if got := f.Fits(); got != tt.want {
 				t.Errorf("got %v, want %v", got, tt.want)

@@ -60,8 +60,14 @@ func FuzzJobOptions(f *testing.F) {
 		if (err == nil) != (valid(group) && valid(key)) {
 			t.Fatalf("%q, %q: got error %v", group, key, err)
 		}
-		if err == nil && (string(k.Name) != "q" || k.Options != wire.OptGroup|wire.OptKey || k.Group() != group || k.JobKey() != key) {
-			t.Fatalf("%q, %q: got %q, %q in %+v", group, key, k.Group(), k.JobKey(), k)
+		if err != nil {
+			return
+		}
+		if string(k.Name) != "q" || k.Options != wire.OptGroup|wire.OptKey {
+			t.Fatalf("%q, %q: got %+v, want queue q with only a group and a key", group, key, k)
+		}
+		if k.Group() != group || k.JobKey() != key {
+			t.Fatalf("%q, %q: got %q, %q, want both unchanged", group, key, k.Group(), k.JobKey())
 		}
 	})
 }

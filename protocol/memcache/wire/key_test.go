@@ -175,8 +175,9 @@ func TestDetachedKeyOutlivesItsLine(t *testing.T) {
 		}
 		k.Detach()
 		clear(line)
-		if string(k.Raw) != tt.key || string(k.Name) != "queue" || string(k.Tag) != tt.tag || string(k.Dedup) != tt.dedup || string(k.Trace) != tt.trace {
-			t.Errorf("%s: got %q, %q, %q, %q, %q", tt.key, k.Raw, k.Name, k.Tag, k.Dedup, k.Trace)
+		texts := [...]string{string(k.Raw), string(k.Name), string(k.Tag), string(k.Dedup), string(k.Trace)}
+		if want := [...]string{tt.key, "queue", tt.tag, tt.dedup, tt.trace}; texts != want {
+			t.Errorf("%s: raw key, name, tag, dedup and trace are %q, want %q", tt.key, texts, want)
 		}
 	}
 }
@@ -193,11 +194,23 @@ func FuzzKey(f *testing.F) {
 		if k.Parse(raw, wire.OptionSet(allowed), false) != nil {
 			return
 		}
-		if len(k.Name) == 0 || len(raw) > 250 || !bytes.Contains(raw, k.Name) || bytes.IndexByte(k.Name, '/') >= 0 || k.Options&^wire.OptionSet(allowed) != 0 {
-			t.Fatalf("%q: accepted as %+v", raw, k)
+		if len(raw) > 250 {
+			t.Fatalf("%q: accepted %d bytes, want at most 250", raw, len(raw))
 		}
-		if k.Wait < 0 || k.Lease < 0 || k.Delay < 0 || k.Batch < 0 || k.Batch > 10000 || k.Receipt > wire.MaxReceipt {
-			t.Fatalf("%q: out of range: %+v", raw, k)
+		if len(k.Name) == 0 || !bytes.Contains(raw, k.Name) || bytes.IndexByte(k.Name, '/') >= 0 {
+			t.Fatalf("%q: got name %q, want a part of the key without a slash", raw, k.Name)
+		}
+		if k.Options&^wire.OptionSet(allowed) != 0 {
+			t.Fatalf("%q: got options %b, want a subset of %b", raw, k.Options, allowed)
+		}
+		if k.Wait < 0 || k.Lease < 0 || k.Delay < 0 {
+			t.Fatalf("%q: got wait %v, lease %v and delay %v, want none negative", raw, k.Wait, k.Lease, k.Delay)
+		}
+		if k.Batch < 0 || k.Batch > 10000 {
+			t.Fatalf("%q: got batch %d, want 0 to 10000", raw, k.Batch)
+		}
+		if k.Receipt > wire.MaxReceipt {
+			t.Fatalf("%q: got receipt %d, want at most MaxReceipt", raw, k.Receipt)
 		}
 		var name wire.Key
 		if err := name.Parse(k.Name, 0, true); err != nil {
