@@ -73,7 +73,7 @@ func (m *Master) refuse(st *storage.Store, h *hello, common uint64, diverged boo
 	if err != nil {
 		return fmt.Errorf("find the slave's divergent records: %w", err)
 	}
-	if p.Diverged && !p.Known || diverged && p.Common == h.position.LSN {
+	if (p.Diverged && !p.Known) || (diverged && p.Common == h.position.LSN) {
 		return &Refused{Code: CodeDiverged, Text: "the slave has records that this master lacks; their number is unknown because the" +
 			" update logs do not go back to where they diverge"}
 	}

@@ -34,7 +34,7 @@ func orderOf(queue []byte, p *storage.PutRequest) uint64 {
 // are refused too, so that they cannot overtake it.
 func (c *conn) enqueueInOrder(queue []byte, p *storage.PutRequest) (uint64, error) {
 	name := c.hint("bulk=")
-	if name == nil || p.Group == "" && p.Key == "" {
+	if name == nil || (p.Group == "" && p.Key == "") {
 		return c.session.Enqueue(queue, *p)
 	}
 

@@ -86,8 +86,10 @@ func (s *Server) DrainLeader(ctx context.Context) bool {
 	deadline, limited := ctx.Deadline()
 	pollUntil(ctx, func() bool {
 		drainStep(s.servedVia(""), began)
-		return limited && time.Until(deadline) <= maxPause ||
-			!slices.ContainsFunc(s.connsWhere((*conn).servedAsLeader), func(c *conn) bool { return c.session.HoldsUnleased(began) })
+		if limited && time.Until(deadline) <= maxPause {
+			return true
+		}
+		return !slices.ContainsFunc(s.connsWhere((*conn).servedAsLeader), func(c *conn) bool { return c.session.HoldsUnleased(began) })
 	})
 	s.Store.DeliverOnlyLeased()
 	ctx, cancel := context.WithTimeout(ctx, maxPause)

@@ -40,7 +40,8 @@ func (c *conn) leavePoller() {
 
 	var dup int
 	var err error
-	if c.sock.Control(func(fd uintptr) { dup, err = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0) }) != nil || err != nil {
+	closed := c.sock.Control(func(fd uintptr) { dup, err = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0) })
+	if closed != nil || err != nil {
 		return
 	}
 

@@ -11,7 +11,7 @@ func numericVersion(v string) string {
 			i++
 			digits++
 		}
-		if digits == 0 || n > 255 || parts == 0 && n == 0 {
+		if digits == 0 || n > 255 || (parts == 0 && n == 0) {
 			return defaultVersion
 		}
 

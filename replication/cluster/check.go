@@ -87,7 +87,7 @@ func (s *Status) member(address string) *MemberStatus {
 func (s *Status) Err() error {
 	faulty, behind := 0, 0
 	for _, m := range s.Members {
-		if m.State == StateCatchingUp || m.Error == "" && !m.Voter {
+		if m.State == StateCatchingUp || (m.Error == "" && !m.Voter) {
 			behind++
 		} else if m.Error != "" {
 			faulty++

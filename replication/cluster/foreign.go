@@ -21,7 +21,8 @@ func (n *Node) foreign(p *Peer) bool {
 // s.Members.
 func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
 	i := slices.IndexFunc(peers, func(p Peer) bool {
-		return n.foreign(&p) && (p.Info.Leader || p.Info.HasLeader != nil && *p.Info.HasLeader)
+		hasLeader := p.Info.HasLeader != nil && *p.Info.HasLeader
+		return n.foreign(&p) && (p.Info.Leader || hasLeader)
 	})
 	ours, theirs := s.Leader != "", i >= 0
 

@@ -131,7 +131,7 @@ func (n *Node) mayConnect(ctx context.Context, address string) error {
 func (n *Node) mayOverwrite(address string) error {
 	theirs, err := n.lineageOf(n.ctx, address)
 	own := n.lineage()
-	if err == nil && (theirs.forked(own) || theirs.related(own) && theirs.LSN > max(own.LSN, n.loggedLSN())) {
+	if err == nil && (theirs.forked(own) || (theirs.related(own) && theirs.LSN > max(own.LSN, n.loggedLSN()))) {
 		err = fmt.Errorf("%s has records that this server lacks", address)
 	}
 	return err
@@ -168,7 +168,7 @@ func (n *Node) checkFork() error {
 	errs := make([]error, len(members))
 	var wg sync.WaitGroup
 	for i, m := range members {
-		if m.Address == n.Address || leader != "" && m.Address != leader {
+		if m.Address == n.Address || (leader != "" && m.Address != leader) {
 			continue
 		}
 		wg.Go(func() {

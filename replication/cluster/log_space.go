@@ -23,7 +23,7 @@ func (l *entryLog) prepareAhead() {
 
 // starved reports whether this node lacks the disk space to apply its next entry, or to store its leader's. It needs no
 // lock.
-func (l *entryLog) starved() bool { return l.blocked.Load() != 0 || l.full.Load() && !l.leads() }
+func (l *entryLog) starved() bool { return l.blocked.Load() != 0 || (l.full.Load() && !l.leads()) }
 
 // controlBytes is the space that records leave in the log for elections and membership changes.
 const controlBytes = 4 << 10

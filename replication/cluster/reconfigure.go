@@ -47,7 +47,7 @@ func (n *Node) reconfigure(promoted, removed raft.ServerID, submit func(*raft.Ra
 	n.reconfiguring.Lock() // two changes that are each safe may be unsafe together
 	defer n.reconfiguring.Unlock()
 	voters := slices.DeleteFunc(n.servers(), func(s raft.Server) bool {
-		return s.ID == removed || s.Suffrage != raft.Voter && s.ID != promoted
+		return s.ID == removed || (s.Suffrage != raft.Voter && s.ID != promoted)
 	})
 	if promoted != "" && !slices.ContainsFunc(voters, func(s raft.Server) bool { return s.ID == promoted }) {
 		return errors.New("the node has been removed") // AddVoter would add it again

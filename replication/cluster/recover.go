@@ -29,7 +29,7 @@ func IsMember(dir string) bool {
 	}
 	var self identity
 	found, err := files{ulog.OS{}, filepath.Join(dir, clusterDirName)}.read(identityFile, &self)
-	return err != nil || found && self.Cluster != ""
+	return err != nil || (found && self.Cluster != "")
 }
 
 // Position identifies an entry of the Raft log. Among several nodes, the most up to date is the one whose last entry

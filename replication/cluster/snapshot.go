@@ -141,10 +141,15 @@ func (s *sink) commit() error {
 
 	s.n.marking.Lock()
 	defer s.n.marking.Unlock()
-	if list, err := (*snapshots)(s.n).List(); err != nil || len(list) > 0 && list[0].Index > s.meta.Index {
-		return err // a later snapshot was received while this one was being taken
+	list, err := (*snapshots)(s.n).List()
+	if err != nil {
+		return err
 	}
-	err := s.n.files.write(snapshotFile, &s.meta)
+	if len(list) > 0 && list[0].Index > s.meta.Index {
+		return nil // a later snapshot was received while this one was being taken
+	}
+
+	err = s.n.files.write(snapshotFile, &s.meta)
 	if err == nil && s.file != nil { // after an error, Raft still relies on its old entries
 		s.n.entries.follow(s.meta.Index, s.meta.Term)
 	}

@@ -120,7 +120,7 @@ func (n *Node) Status(ctx context.Context) Status {
 
 	for i := range s.Members {
 		if m := &s.Members[i]; m.LSN < leader.LSN {
-			if m.Error == "" || m.Reachable && m.LSN > 0 {
+			if m.Error == "" || (m.Reachable && m.LSN > 0) {
 				m.Lag = leader.LSN - m.LSN
 			}
 			if l, ok := leader.Lags[m.ID]; ok {
@@ -380,7 +380,7 @@ func (n *Node) awaitLeader(ctx context.Context, led bool) string {
 			return at
 		}
 		_, lost := n.nextLeader()
-		timedOut := time.Since(begin) > n.Wait || !lost.IsZero() && time.Since(lost) > n.Wait
+		timedOut := time.Since(begin) > n.Wait || (!lost.IsZero() && time.Since(lost) > n.Wait)
 		if timedOut || ctx.Err() != nil || !n.sleep(10*time.Millisecond) {
 			return ""
 		}

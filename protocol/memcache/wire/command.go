@@ -64,7 +64,7 @@ func lastWord(line []byte) []byte {
 // isHTTP reports whether a line, split after its first word, is part of an HTTP request. The body of such a request
 // must not run as commands. A lower-case get never matches.
 func isHTTP(word, rest []byte) bool {
-	if string(word) == "POST" || len(word) == 5 && word[4] == ':' && bytes.EqualFold(word, []byte("host:")) {
+	if string(word) == "POST" || (len(word) == 5 && word[4] == ':' && bytes.EqualFold(word, []byte("host:"))) {
 		return true
 	}
 	for _, b := range word {

@@ -135,7 +135,7 @@ func (f *Frame) BodyLength() int64 { return int64(f.ExtrasLength+f.KeyLength) + 
 func (f *Frame) Fits() bool {
 	op := &operations[f.Opcode]
 	switch {
-	case f.ValueLength < 0 || f.ValueLength > 0 && !op.value:
+	case f.ValueLength < 0 || (f.ValueLength > 0 && !op.value):
 		return false
 	case f.ExtrasLength != op.extras && !(f.Verb == VerbFlushAll && f.ExtrasLength == 4): // its delay may be left out
 		return false

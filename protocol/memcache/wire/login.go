@@ -9,7 +9,7 @@ const Plain = "PLAIN"
 // must be empty or equal to the user, and the user and password must not be empty.
 func ParsePlain(message string) (user, password string, ok bool) {
 	parts := strings.Split(message, "\x00")
-	if len(parts) != 3 || parts[0] != "" && parts[0] != parts[1] {
+	if len(parts) != 3 || (parts[0] != "" && parts[0] != parts[1]) {
 		return "", "", false
 	}
 	return parts[1], parts[2], parts[1] != "" && parts[2] != ""

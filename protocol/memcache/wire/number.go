@@ -16,7 +16,7 @@ func parseUint(b []byte) (uint64, bool) {
 		if d > 9 {
 			return 0, false
 		}
-		if i == 19 && (n > (1<<64-1)/10 || n == (1<<64-1)/10 && d > 5) {
+		if i == 19 && (n > (1<<64-1)/10 || (n == (1<<64-1)/10 && d > 5)) {
 			return 0, false
 		}
 		n = n*10 + uint64(d)
