@@ -71,10 +71,12 @@ func completion(ctx context.Context, args, environ []string, stdout, _ io.Writer
 		_, err := fmt.Fprintln(stdout, strings.Join(found, "\n"))
 		return err
 	}
+
 	operands, err := cli.Parse(cli.NewFlags("completion"), args, "SHELL")
 	if err != nil {
 		return err
 	}
+
 	script, ok := completionScripts[operands[0]]
 	if !ok {
 		return cli.UsageError("completion: unknown shell %q: use bash, zsh or fish (qserver completion -help)", operands[0])
@@ -94,6 +96,7 @@ func candidates(ctx context.Context, line string, environ []string) []string {
 		return nil
 	}
 	before, word := words[1:len(words)-1], words[len(words)-1]
+
 	var all []string
 	for _, c := range commands() {
 		all = append(all, c.Name)
@@ -115,6 +118,7 @@ func candidates(ctx context.Context, line string, environ []string) []string {
 		}
 		all = argumentCandidates(ctx, c, before[1:], word, environ)
 	}
+
 	return slices.DeleteFunc(all, func(s string) bool { return !strings.HasPrefix(s, word) })
 }
 
@@ -135,6 +139,7 @@ func argumentCandidates(ctx context.Context, c cli.Command, before []string, wor
 	if strings.HasPrefix(word, "-") {
 		return all
 	}
+
 	operands := operandsOf(c.Usage)
 	want := ""
 	for i, w := range append(slices.Clone(before), word) {
@@ -154,6 +159,7 @@ func argumentCandidates(ctx context.Context, c cli.Command, before []string, wor
 			want = ""
 		}
 	}
+
 	switch {
 	case want == "QUEUE" || want == "TO" || want == "FILTER":
 		environ, err := withLocalServer(before, environ, systemFile)

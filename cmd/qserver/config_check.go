@@ -51,6 +51,7 @@ func checkConfig(_ context.Context, args, environ []string, stdout, stderr io.Wr
 		args = append([]string{"-config"}, args...)
 	}
 	environ = append(slices.Clone(environ), "QSERVER_CONFIG="+defaultFile(environ, systemFile))
+
 	limit, _ := containerMemory(memlimit.FromCgroup) // like the server, assume none if it is unknown
 	var effective bytes.Buffer
 	c, err := config.Describe(&effective, limit, args, environ)
@@ -60,10 +61,12 @@ func checkConfig(_ context.Context, args, environ []string, stdout, stderr io.Wr
 	if err != nil {
 		return settingsError(err)
 	}
+
 	s, err := server.New(c, server.Options{})
 	if err := errors.Join(err, checkPaths(c)); err != nil {
 		return err
 	}
+
 	for _, note := range c.Notes {
 		fmt.Fprintln(stderr, "qserver:", note)
 	}
@@ -94,6 +97,7 @@ func checkPaths(c *config.Config) error {
 			errs = append(errs, fmt.Errorf("-%s %s: %w", flag, path, err))
 		}
 	}
+
 	parent := filepath.Clean(c.Data) // the server creates missing directories
 	for missing(parent) && parent != filepath.Dir(parent) {
 		parent = filepath.Dir(parent)
@@ -101,6 +105,7 @@ func checkPaths(c *config.Config) error {
 	if c.CheckData() == nil { // server.New reports a regular file
 		check("data", c.Data, checkDirectory(parent, unix.W_OK))
 	}
+
 	if c.Log != "" && c.Log != "-" {
 		check("log", c.Log, checkWritable(c.Log))
 	}
@@ -110,6 +115,7 @@ func checkPaths(c *config.Config) error {
 			check(f.flag, f.path, checkWritable(f.path))
 		}
 	}
+
 	if c.Programs != "" {
 		check("cmd", c.Programs, checkDirectory(c.Programs, unix.X_OK))
 	}

@@ -56,15 +56,18 @@ func runDemo(ctx context.Context, address string, stdout io.Writer) (err error) 
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+
 	data := filepath.Join(dir, "data")
 	if err := demo.WritePast(data); err != nil {
 		return err
 	}
+
 	c, err := config.Parse([]string{"-data", data, "-admin", availableAddress(address), "-listen", "127.0.0.1:0", "-drain", "1s",
 		"-job-log", "64MiB", "-log", filepath.Join(dir, "log")}, nil)
 	if err != nil {
 		return cli.WithCode(cli.ExitUsage, err)
 	}
+
 	ctx, cancel := signal.NotifyContext(ctx, syscall.SIGTERM, syscall.SIGINT)
 	defer cancel()
 	var shop sync.WaitGroup
@@ -78,6 +81,7 @@ func runDemo(ctx context.Context, address string, stdout io.Writer) (err error) 
 			}
 		})
 	})
+
 	cancel()
 	shop.Wait()
 	return errors.Join(shopErr, err)

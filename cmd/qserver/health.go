@@ -46,6 +46,7 @@ func health(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if *live && *workers {
 		return cli.UsageError("health: use either -live or -workers")
 	}
+
 	port, err := r.Port("")
 	if err != nil {
 		return err
@@ -56,6 +57,7 @@ func health(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	} else if *workers {
 		path, state = "/readyz?for=workers", "ready for workers"
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, healthTimeout)
 	defer cancel()
 	code, body, err := port.Ask(ctx, http.MethodGet, path, nil, 4096)

@@ -69,6 +69,7 @@ func help(args []string, stdout io.Writer) error {
 func writeHelp(w io.Writer) error {
 	var b strings.Builder
 	b.WriteString(helpHead)
+
 	for _, g := range commandGroups() {
 		fmt.Fprintf(&b, "\n%s:\n", g.heading)
 		for _, c := range g.commands {
@@ -78,6 +79,7 @@ func writeHelp(w io.Writer) error {
 	b.WriteString("  qserver help COMMAND                    show help for a command\n")
 	b.WriteString("  qserver help servers                    explain the server list used by -server NAME\n")
 	b.WriteString(helpExample)
+
 	group := ""
 	for _, f := range config.Flags() {
 		if f.Group != group {
@@ -95,6 +97,7 @@ func writeHelp(w io.Writer) error {
 		fmt.Fprintf(&b, "  %-22s %s\n", name, text)
 	}
 	fmt.Fprintf(&b, "  %-22s %s\n  %-22s %s\n", "-help", "print this help", "-version", "print the version")
+
 	b.WriteString(helpFoot)
 	_, err := io.WriteString(w, b.String())
 	return err

@@ -108,6 +108,7 @@ func (q *logQueue) send(batch []byte, dropped int) int {
 	if dropped > 0 {
 		slog.New(slog.NewTextHandler(&notice, nil)).Warn("log lines dropped", "lines", dropped)
 	}
+
 	text := append(notice.Bytes(), batch...)
 	n, err := q.write(text)
 	if n > 0 {
@@ -118,6 +119,7 @@ func (q *logQueue) send(batch []byte, dropped int) int {
 		written := batch[:n-notice.Len()]
 		batch = batch[bytes.LastIndexByte(written, '\n')+1:]
 	}
+
 	if err != nil && q.fallback != nil {
 		if !q.failing {
 			slog.New(slog.NewTextHandler(q.fallback, nil)).Error("cannot write the log; using standard error until that works again", "error", err)

@@ -110,6 +110,7 @@ func (o *output) close(failure error) {
 		}
 		printError(o.stderrAt(journald.Error), failure)
 	}
+
 	if o.lines != o.stderr {
 		o.lines.flush(wait)
 	}

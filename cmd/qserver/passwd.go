@@ -75,6 +75,7 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
+
 	path, user := operands[0], operands[1]
 	if err := access.CheckName(user); err != nil {
 		return cli.UsageError("passwd: %w", err)
@@ -82,6 +83,7 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 	if o.remove && o != (passwdFlags{remove: true}) {
 		return cli.UsageError("passwd: -delete cannot be combined with other flags")
 	}
+
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target // replace the file, not the link to it
 	}
@@ -89,6 +91,7 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 	if err != nil {
 		return fmt.Errorf("passwd: %w", err)
 	}
+
 	var change access.Change
 	token := ""
 	if !o.remove { // before taking the lock: a prompt may stay open for long
@@ -96,10 +99,12 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 			return fmt.Errorf("passwd: %w", err)
 		}
 	}
+
 	done, err := o.update(path, user, change)
 	if err != nil {
 		return fmt.Errorf("passwd: %w", err)
 	}
+
 	message := fmt.Sprintf("user %s %s; send SIGHUP to make a running server reload %s\n", user, done, path)
 	if token == "" {
 		_, err = io.WriteString(stdout, message)
@@ -123,6 +128,7 @@ func (o *passwdFlags) update(path, user string, change access.Change) (done stri
 		return "", err
 	}
 	defer lock.Close()
+
 	file, err := readUsers(path, !o.remove)
 	switch {
 	case err != nil:
@@ -136,6 +142,7 @@ func (o *passwdFlags) update(path, user string, change access.Change) (done stri
 	default:
 		done = "added"
 	}
+
 	text := file.Set(user, change)
 	if len(text) > textfile.MaxListSize { // the server would no longer start
 		return "", cli.WithCode(cli.ExitConfig, fmt.Errorf("%s would be %w", path, textfile.TooLargeError{Limit: textfile.MaxListSize}))
@@ -203,11 +210,13 @@ func askPassword(stdin *os.File, stderr io.Writer) ([]byte, error) {
 		}
 		return line, nil
 	}
+
 	ask := func(prompt string) ([]byte, error) {
 		fmt.Fprint(stderr, prompt)
 		defer fmt.Fprintln(stderr)
 		return term.ReadPassword(int(stdin.Fd()))
 	}
+
 	password, err := ask("Password: ")
 	if err == nil {
 		err = checkPassword(password)
@@ -215,6 +224,7 @@ func askPassword(stdin *os.File, stderr io.Writer) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	again, err := ask("Repeat password: ")
 	if err == nil && !bytes.Equal(password, again) {
 		err = cli.UsageError("the passwords do not match; nothing was changed")

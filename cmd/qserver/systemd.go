@@ -11,8 +11,6 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 )
 
-// The methods of serviceManager may run on any goroutine. They lock mu in notify, so callers must not hold it.
-
 // timeoutMargin is how far each notification postpones systemd's start timeout. A shutdown also gets this much time in
 // addition to -drain.
 const timeoutMargin = time.Minute
@@ -46,6 +44,7 @@ func inBackground(send func(state string)) func(state string) {
 			next()
 		}
 	}()
+
 	return func(state string) {
 		if len(pending) == cap(pending) {
 			select {
@@ -53,11 +52,13 @@ func inBackground(send func(state string)) func(state string) {
 			default:
 			}
 		}
+
 		sent := make(chan struct{})
 		pending <- func() {
 			send(state)
 			close(sent)
 		}
+
 		select {
 		case <-sent:
 		case <-time.After(notifyWait):

@@ -57,6 +57,7 @@ func ExitCode(err error) int {
 	if e, ok := errors.AsType[*codeError](err); ok {
 		return e.code
 	}
+
 	switch {
 	case errors.Is(err, storage.ErrInUse):
 		return ExitInUse
@@ -67,6 +68,7 @@ func ExitCode(err error) int {
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.ENOTDIR), errors.Is(err, syscall.EROFS):
 		return ExitCreate
 	}
+
 	if _, ok := errors.AsType[*fs.PathError](err); ok {
 		return ExitIO
 	}

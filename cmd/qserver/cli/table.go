@@ -65,6 +65,7 @@ func (t *Table) widths(s Screen) (widths []int, excess int) {
 	if s.Width == 0 || excess <= 0 {
 		return widths, 0
 	}
+
 	for i := range t.heads {
 		if !slices.ContainsFunc(t.rows, func(row []cell) bool { return row[i].text != "" }) {
 			excess -= widths[i] + 2
@@ -80,6 +81,7 @@ func (t *Table) Write(s Screen) error {
 	if t.shorten >= 0 {
 		widths[t.shorten] = min(widths[t.shorten], max(widths[t.shorten]-excess, s.Width/5, 8))
 	}
+
 	var b strings.Builder
 	line := func(row []cell) {
 		var line strings.Builder
@@ -92,6 +94,7 @@ func (t *Table) Write(s Screen) error {
 				line.WriteString("  ")
 				remaining -= 2
 			}
+
 			text := c.text
 			if i == t.shorten {
 				text = Shorten(text, widths[i])
@@ -100,6 +103,7 @@ func (t *Table) Write(s Screen) error {
 			n := width(text)
 			pad := strings.Repeat(" ", max(min(widths[i], remaining)-n, 0))
 			remaining -= n + len(pad)
+
 			text = s.Paint(c.style, text)
 			switch {
 			case t.right[i]:
@@ -112,6 +116,7 @@ func (t *Table) Write(s Screen) error {
 		}
 		b.WriteString(strings.TrimRight(line.String(), " ") + "\n")
 	}
+
 	if strings.Join(t.heads, "") != "" {
 		heads := make([]cell, len(t.heads))
 		for i, head := range t.heads {
@@ -122,6 +127,7 @@ func (t *Table) Write(s Screen) error {
 	for _, row := range t.rows {
 		line(row)
 	}
+
 	_, err := io.WriteString(s, b.String())
 	return err
 }

@@ -46,6 +46,7 @@ func (w actionWatcher) watch(ctx context.Context, do string, action *apitypes.Ac
 		limit = cancelLimit
 		since = time.Now()
 	}
+
 	for pause := 10 * time.Millisecond; !action.Ended; pause = min(2*pause, 500*time.Millisecond) {
 		select {
 		case <-time.After(pause):
@@ -54,9 +55,11 @@ func (w actionWatcher) watch(ctx context.Context, do string, action *apitypes.Ac
 		case <-w.interrupts:
 			interrupt()
 		}
+
 		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 		err := w.send(attempt, method, "/api/v1/actions/"+action.ID, nil, action)
 		cancel()
+
 		all := action.Done + action.Left
 		text := fmt.Sprintf("%s: %d of %d", do, action.Done, all)
 		switch {

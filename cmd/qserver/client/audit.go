@@ -72,8 +72,10 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 		return err
 	}
 	filter := strings.Join(operands, "")
+
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	var events *http.Response
 	if *follow { // subscribe before reading the list, so that no change is missed in between
 		if events, err = r.Open(ctx, http.MethodGet, "/api/v1/events", "", nil); err != nil {
@@ -81,6 +83,7 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 		}
 		defer events.Body.Close()
 	}
+
 	var rows []json.RawMessage
 	query := url.Values{"limit": {strconv.Itoa(min(max(n, 1), 1000))}}
 	if filter != "" {
@@ -96,6 +99,7 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	if n > 0 && len(rows) == n && !*follow {
 		fmt.Fprintf(stderr, "showing the last %d, and there may be older entries; raise -n to list them\n", n)
 	}
+
 	slices.Reverse(rows)
 	write := writeLines
 	if !*asJSON {
@@ -104,6 +108,7 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	if err := write(stdout, rows); err != nil || !*follow {
 		return err
 	}
+
 	shown := make(map[string]bool) // a change made just after subscribing is in both the list and the stream
 	for _, row := range rows {
 		shown[string(row)] = true
@@ -125,6 +130,7 @@ func writeChanges(w io.Writer, rows []json.RawMessage) error {
 	if err != nil {
 		return err
 	}
+
 	for _, c := range all {
 		words := []string{wording.Moment(c.AtMS), c.who() + ":", c.Do}
 		if c.Queue != "" {
@@ -136,6 +142,7 @@ func writeChanges(w io.Writer, rows []json.RawMessage) error {
 		if c.Result != "ok" {
 			words = append(words, "- "+cli.Printable(c.Result))
 		}
+
 		if _, err := fmt.Fprintln(w, strings.Join(words, " ")); err != nil {
 			return err
 		}
@@ -160,6 +167,7 @@ func readEvents(ctx context.Context, stream io.Reader, kind string, use func(dat
 			}
 		}
 	}
+
 	if ctx.Err() != nil {
 		return nil
 	}

@@ -51,10 +51,12 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	if err != nil {
 		return err
 	}
+
 	notes := io.Discard // cron mails any output
 	if *verbose {
 		notes = stderr
 	}
+
 	var file *backupfile.Reader
 	err = writeOutput(ctx, operands[0], stdout, func(ctx context.Context, w io.Writer) (err error) {
 		file, err = download(ctx, server, w, cli.NewProgress(notes).Report)
@@ -66,9 +68,11 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	if err != nil {
 		return fmt.Errorf("backup failed: %w", err)
 	}
+
 	if err := confirmBackup(ctx, server); err != nil {
 		fmt.Fprintf(stderr, "warning: the backup is complete, but the server's metrics may not show it: %v\n", err)
 	}
+
 	if slave := file.Header.Slave; slave != nil && !slave.Connected { // the summary has a warning
 		notes = stderr
 	}
@@ -96,6 +100,7 @@ func download(ctx context.Context, server *remote.Server, w io.Writer, progress 
 		cancel(cli.WithCode(cli.ExitUnavailable, fmt.Errorf("the server has sent nothing for %v", backupSilence)))
 	})
 	defer watchdog.Stop()
+
 	var file *backupfile.Reader
 	response, err := server.Open(ctx, http.MethodPost, "/api/v1/backup?confirm=true", "", nil)
 	if err == nil {
@@ -104,6 +109,7 @@ func download(ctx context.Context, server *remote.Server, w io.Writer, progress 
 			err = file.Copy(w, progress)
 		}
 	}
+
 	refused, _ := errors.AsType[*remote.RefusedError](err)
 	switch {
 	case err != nil && ctx.Err() != nil:

@@ -24,6 +24,7 @@ func destination(name string) (string, error) {
 		}
 		path = filepath.Join(path, base)
 	}
+
 	absolute := path
 	if !filepath.IsAbs(path) {
 		cwd, _ := os.Getwd() // may contain links; empty if a parent is inaccessible
@@ -34,6 +35,7 @@ func destination(name string) (string, error) {
 	if dir := folder.Owner(absolute); dir != "" {
 		return "", fmt.Errorf("%s belongs to the data directory %s: choose a file outside it", name, dir)
 	}
+
 	if ok, err := replaceable(path); err != nil {
 		return "", fmt.Errorf("cannot check whether %s is a backup: %w", name, err)
 	} else if !ok {

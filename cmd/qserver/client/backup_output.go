@@ -35,6 +35,7 @@ func writeOutput(ctx context.Context, name string, stdout io.Writer, write func(
 		defer func() { err = errors.Join(err, f.Close()) }()
 		stdout = f
 	}
+
 	if terminal.File(stdout) != nil {
 		return cli.UsageError("refusing to write binary data to a terminal: name a file or redirect the output")
 	}
@@ -47,6 +48,7 @@ func writeOutput(ctx context.Context, name string, stdout io.Writer, write func(
 func replacePrivately(ctx context.Context, path string, write func(context.Context, io.Writer) error) error {
 	ctx, stop := cli.Interruptible(ctx)
 	defer stop()
+
 	path, err := destination(path)
 	if err != nil {
 		return cli.WithCode(cli.ExitCreate, err)
@@ -55,6 +57,7 @@ func replacePrivately(ctx context.Context, path string, write func(context.Conte
 	if err != nil {
 		return cli.WithCode(cli.ExitCreate, directoryError(filepath.Dir(path), err))
 	}
+
 	var salvaged error
 	if err = write(ctx, &syncingFile{f: f}); errors.Is(err, errSalvaged) {
 		if other, refused := destination(path + ".salvaged"); refused != nil {
@@ -65,6 +68,7 @@ func replacePrivately(ctx context.Context, path string, write func(context.Conte
 			err = nil
 		}
 	}
+
 	if err == nil {
 		err = f.Sync()
 	}
@@ -74,6 +78,7 @@ func replacePrivately(ctx context.Context, path string, write func(context.Conte
 	if err != nil {
 		return errors.Join(err, os.Remove(f.Name()))
 	}
+
 	if err := (ulog.OS{}).SyncDir(filepath.Dir(path)); !errors.Is(err, os.ErrPermission) { // a write-only directory cannot be synced
 		return errors.Join(salvaged, err)
 	}

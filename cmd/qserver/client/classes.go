@@ -93,10 +93,12 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	case *state != "ready" && len(operands) == 0:
 		return cli.UsageError("classes: name a QUEUE with -state (qserver classes -help)")
 	}
+
 	report, err := readClasses(ctx, r, operands, *state)
 	if err != nil {
 		return err
 	}
+
 	omit := func(class string) bool {
 		f := selected.Filter
 		return f.Class != nil && class != *f.Class || f.Search != nil && !selected.search().In(class)
@@ -111,6 +113,7 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	if b := report.Backlog; b != nil {
 		b.Classes = limitRows(slices.DeleteFunc(b.Classes, func(c apitypes.ClassCount) bool { return omit(c.Class) }), n, stderr)
 	}
+
 	if *asJSON {
 		return json.NewEncoder(stdout).Encode(report)
 	}
@@ -141,6 +144,7 @@ func readClasses(ctx context.Context, r *remote.Server, operands []string, state
 		report.ClassList = page.ClassList
 		uri = remote.NextPage(uri, page.Next)
 	}
+
 	if len(operands) == 0 {
 		return report, nil
 	}
@@ -190,12 +194,14 @@ func writeComparison(s cli.Screen, report *classReport) error {
 		return nil
 	}
 	fmt.Fprintf(s, "\nbefore and after the mark %s at %s\n", cli.Quoted(report.Mark.Text), wording.Moment(report.Mark.AtMS))
+
 	period := func(f *apitypes.ClassFigures) (run, failed string) {
 		if f == nil || f.Succeeded+f.Failed == 0 {
 			return "-", "-"
 		}
 		return measuredTime(f.RunMeanMS, f.Succeeded), wording.Percent(float64(f.Failed) / float64(f.Succeeded+f.Failed))
 	}
+
 	t := cli.NewTable(">run before", ">after", ">change", ">failed before", ">after", "queue", "class")
 	for _, c := range report.Classes {
 		runBefore, failedBefore := period(c.Before)

@@ -35,12 +35,14 @@ func QueueNames(ctx context.Context, words, environ []string, prefix string) (na
 			return nil
 		}
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
 	defer cancel()
 	rows, _, err := fetchQueues(ctx, r, url.Values{"prefix": {prefix}}, 100)
 	if err != nil {
 		return nil
 	}
+
 	all, _ := remote.Decode[apitypes.Queue](rows)
 	for _, q := range all {
 		// Older servers ignore the prefix parameter, so check it here too.

@@ -63,6 +63,7 @@ func cron(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 		action, args = args[0], args[1:]
 	}
 	flags, r, asJSON := commonFlags("cron", environ)
+
 	switch action {
 	case "list":
 		if _, err := cli.Parse(flags, args); err != nil {
@@ -103,6 +104,7 @@ func parseSchedule(flags *flag.FlagSet, args []string) (name string, v *apitypes
 	flags.StringVar(&v.Missed, "missed", "once", "")
 	flags.Func("pri", "", optionalNumber(&v.Priority))
 	flags.Func("ttl", "", value.Duration(&ttl, 0, 100*365*24*time.Hour))
+
 	operands, err := cli.Parse(flags, args, "NAME", "TIMES")
 	switch {
 	case err != nil:
@@ -116,6 +118,7 @@ func parseSchedule(flags *flag.FlagSet, args []string) (name string, v *apitypes
 	case !slices.Contains([]string{"", "once", "skip"}, v.Missed):
 		return "", nil, cli.UsageError("cron: -missed must be once or skip, not %q", v.Missed)
 	}
+
 	v.Escaped = url.PathEscape(v.Escaped)
 	v.Line = operands[1]
 	v.TTLMS = ttl.Milliseconds()
@@ -145,6 +148,7 @@ func changeSchedule(ctx context.Context, r *remote.Server, action, name string, 
 	default:
 		path += "/" + action
 	}
+
 	var v struct {
 		apitypes.Schedule
 		ID uint64 // of the message that run has enqueued
@@ -152,6 +156,7 @@ func changeSchedule(ctx context.Context, r *remote.Server, action, name string, 
 	if err := decodeOrPrint(ctx, r, method, path, body, &v, asJSON, stdout); err != nil || asJSON {
 		return err
 	}
+
 	text := "is due next at " + clockText(v.Next)
 	switch {
 	case action == "remove":
@@ -178,6 +183,7 @@ func listSchedules(ctx context.Context, r *remote.Server, asJSON bool, s cli.Scr
 		_, err := fmt.Fprintln(s, "there are no recurring jobs")
 		return err
 	}
+
 	t := cli.NewTable("name", "queue", "next", "last", "times")
 	note := ""
 	for _, v := range all {
@@ -196,6 +202,7 @@ func listSchedules(ctx context.Context, r *remote.Server, asJSON bool, s cli.Scr
 		}
 		t.Row(cli.Quoted(v.Name), cli.Quoted(v.Queue), next, last, v.Line)
 	}
+
 	if err := t.Write(s); err != nil {
 		return err
 	}

@@ -52,6 +52,7 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	if err != nil {
 		return err
 	}
+
 	if *messages || body.needsMessages() {
 		if len(operands) != 1 {
 			return cli.UsageError("dead: expected one QUEUE with -messages, -error, -search, -group or -id (qserver dead -help)")
@@ -63,6 +64,7 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		}
 		return err
 	}
+
 	whose := ofClass(body.Filter.Class)
 	if len(operands) == 1 {
 		whose += " in " + cli.Quoted(operands[0])
@@ -71,6 +73,7 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	if err != nil || *asJSON {
 		return err
 	}
+
 	if len(groups) == 0 {
 		_, err := fmt.Fprintf(stdout, "no dead messages%s\n", whose)
 		return err

@@ -37,9 +37,11 @@ func listErrorGroups[T any](ctx context.Context, r *remote.Server, name string, 
 	if err != nil {
 		return nil, err
 	}
+
 	if partial || slices.ContainsFunc(rows, isPartialRow) { // only retries have these fields
 		fmt.Fprintln(stderr, "not all retries were counted, so errors may be missing; -messages lists every retry of a queue")
 	}
+
 	rows = limitRows(rows, n, stderr)
 	if partial && asJSON {
 		return nil, json.NewEncoder(stdout).Encode(map[string]any{name: rows, "partial": true})

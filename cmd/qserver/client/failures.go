@@ -48,10 +48,12 @@ func failures(ctx context.Context, args, environ []string, stdout, stderr io.Wri
 	if selected.Filter.Search != nil || selected.Filter.IgnoreCase {
 		return cli.UsageError("failures: handled failures keep no arguments to search; use -class, or qserver history -search")
 	}
+
 	groups, err := listErrorGroups[apitypes.FailureGroup](ctx, r, "failures", operands, selected.Filter.Class, n, *asJSON, stdout, stderr)
 	if len(groups) > 0 {
 		defer fmt.Fprintln(stderr, "the server keeps a limited number of errors, so old or rare ones may be missing")
 	}
+
 	switch {
 	case err != nil || *asJSON:
 		return err
@@ -61,6 +63,7 @@ func failures(ctx context.Context, args, environ []string, stdout, stderr io.Wri
 	case *full:
 		return writeFullFailures(stdout, groups)
 	}
+
 	t := cli.NewTable(">failures", "first", "last", "queue", "error")
 	for _, g := range groups {
 		t.Row(fmt.Sprint(g.Count), g.First.Local().Format(time.DateTime), g.Last.Local().Format(time.DateTime), cli.Quoted(g.Queue), errorLabel(g.Class, g.Error))

@@ -73,6 +73,7 @@ func writeMessageGroups(s cli.Screen, rows []json.RawMessage) error {
 	if err != nil || len(groups) == 0 {
 		return err
 	}
+
 	fmt.Fprintln(s)
 	t := cli.NewTable(">ready", ">reserved", "limit", "group", "~state")
 	for _, g := range groups {
@@ -96,6 +97,7 @@ func (c *bulkCommand) purgeSelected(ctx context.Context, selected actionBody) er
 		return &actionBody{Do: "delete", State: state, Filter: selected.Filter}
 	}
 	purge := func(state string) error { return c.run(ctx, in(state)) }
+
 	err := purge(apitypes.Waiting)
 	if err == nil && !c.dryRun && selected.Filter.Search == nil { // run has reported what remains of a search
 		what := "group"
@@ -110,6 +112,7 @@ func (c *bulkCommand) purgeSelected(ctx context.Context, selected actionBody) er
 	if !unknownState(err) {
 		return err
 	}
+
 	fmt.Fprintln(c.stderr, "this server is older and misses messages that come due during the purge; check the group afterwards")
 	// Delete the ready messages first: deleting a retry that holds the group would let them run.
 	if err = purge("ready"); err != nil && !errors.Is(err, errSkipped) {

@@ -56,10 +56,12 @@ func (s *attemptSelectors) query(now time.Time) (query url.Values, err error) {
 	if s.job.Filter.IgnoreCase && !s.searchesText() {
 		return nil, cli.UsageError("history: -ignore-case applies only to -search and -error: add one of them, or omit it")
 	}
+
 	query = s.job.query()
 	if len(s.outcomes) > 0 {
 		query.Set("outcome", strings.Join(s.outcomes, ","))
 	}
+
 	var since time.Time
 	if s.since != nil {
 		if since, err = parseRangeTime(*s.since, now, time.Time{}); err != nil {
@@ -68,6 +70,7 @@ func (s *attemptSelectors) query(now time.Time) (query url.Values, err error) {
 		s.rangeText = " since " + since.Local().Format(time.DateTime)
 		query.Set("since", since.UTC().Format(time.RFC3339Nano))
 	}
+
 	if s.until != nil {
 		until, err := parseRangeTime(*s.until, now, since)
 		if err != nil {
@@ -108,6 +111,7 @@ func (s *attemptSelectors) advice(found bool) string {
 	if slices.Contains(s.outcomes, apitypes.OutcomeFailed) && len(s.outcomes) == 1 {
 		b.WriteString("for all failures, including dead letters and those that a framework handled, pass -outcome failed,handled,dead\n")
 	}
+
 	hasRange := s.since != nil || s.until != nil
 	if found {
 		if hasRange {
@@ -115,6 +119,7 @@ func (s *attemptSelectors) advice(found bool) string {
 		}
 		return b.String()
 	}
+
 	if s.searchesText() {
 		b.WriteString("only whole words match: try a complete word, such as SendInvoiceJob for SendInvoice, or fewer words\n")
 		if !s.job.Filter.IgnoreCase {

@@ -92,6 +92,7 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 	if shown < m.Size {
 		size += fmt.Sprintf(", showing the first %d", shown)
 	}
+
 	var b strings.Builder
 	row := func(name, value string) { fmt.Fprintf(&b, "%-12s%s\n", name, value) }
 	moment := func(name string, t time.Time) {
@@ -99,6 +100,7 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 			row(name, t.Local().Format(time.DateTime))
 		}
 	}
+
 	row("message", strconv.FormatUint(m.ID, 10))
 	if m.State != "" && m.State != "dead" {
 		row("state", m.State)
@@ -119,6 +121,7 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 	if m.Match != nil {
 		row("match", matchText(m.Match))
 	}
+
 	if h := m.Holder; h != nil {
 		row("held by", fmt.Sprintf("%s for %v, lease left: %s", workerLabel(h.Name, h.User, h.Address), wording.Duration(h.HeldMS), leaseText(h.LeaseMS)))
 	}
@@ -139,6 +142,7 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 	if m.Trace != "" {
 		row("trace", cli.Printable(m.Trace))
 	}
+
 	row("body", size)
 	_, err := fmt.Fprintf(w, "%s%s\n\n", b.String(), body)
 	return err

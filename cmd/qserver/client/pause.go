@@ -87,6 +87,7 @@ func changePause(ctx context.Context, r *remote.Server, queue, what string, body
 	if err != nil {
 		return cli.UsageError("%s: %w", what, err)
 	}
+
 	var q struct {
 		apitypes.Queue
 		Items *int64 `json:"items"` // absent for a pattern
@@ -94,6 +95,7 @@ func changePause(ctx context.Context, r *remote.Server, queue, what string, body
 	if err := decodeOrPrint(ctx, r, http.MethodPost, scopePath(of, what), body, &q, asJSON, stdout); err != nil || asJSON {
 		return err
 	}
+
 	text := cli.Quoted(queue) + " is " + cmp.Or(wording.Pause(q.Paused), "resumed")
 	switch {
 	case q.Items == nil:

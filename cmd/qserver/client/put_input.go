@@ -79,6 +79,7 @@ func readLine(stdin *bufio.Reader, number int, limit bodyLimit) ([]byte, error) 
 				return nil, err
 			}
 		}
+
 		switch err {
 		case bufio.ErrBufferFull:
 			pieces = append(pieces, bytes.Clone(piece))

@@ -22,8 +22,6 @@ import (
 	"qserver/replication"
 )
 
-// A lineSender needs no lock: one goroutine both reads and sends, and streamReader calls flush from within Read.
-
 // Lines are sent in batches, so that input of any length needs little memory.
 const (
 	batchBytes = 4 << 20
@@ -42,6 +40,8 @@ var errCRLines = cli.WithCode(cli.ExitData, errors.New(`standard input has CR bu
 var errArrayLines = cli.WithCode(cli.ExitData, errors.New("nothing was enqueued: "+arrayAdvice+", or pass -raw to enqueue its lines"))
 
 // lineSender is one run of put -lines.
+//
+// It needs no lock: one goroutine both reads and sends, and streamReader calls flush from within Read.
 type lineSender struct {
 	server   *remote.Server
 	queue    string
@@ -121,6 +121,7 @@ func (s *lineSender) readLines(ctx, requests context.Context, stream *streamRead
 	}
 	lines := bufio.NewReaderSize(input, 64<<10)
 	limit := newBodyLimit(requests, s.server, s.queue)
+
 	for {
 		line, err := readLine(lines, s.read+1, limit)
 		if err == io.EOF {
@@ -129,6 +130,7 @@ func (s *lineSender) readLines(ctx, requests context.Context, stream *streamRead
 		if err != nil {
 			return err
 		}
+
 		if err := s.add(line); err != nil {
 			return err
 		}
@@ -148,6 +150,7 @@ func (s *lineSender) addUnterminated(ctx context.Context, line []byte, stdin *os
 	if s.read == 0 && !s.raw && bytes.ContainsRune(textfile.FirstLine(line), '\r') {
 		return errCRLines
 	}
+
 	// Ctrl-C also kills the program that writes to the pipe, often in the middle of a line. The end of the input can
 	// then arrive just before this process has handled the signal, and that fragment must not become a job.
 	if info, err := stdin.Stat(); err == nil && !info.Mode().IsRegular() {
@@ -160,6 +163,7 @@ func (s *lineSender) addUnterminated(ctx context.Context, line []byte, stdin *os
 			fmt.Fprintf(s.stderr, "qserver: warning: the stream ended without a line end, so line %d may be incomplete\n", s.read+1)
 		}
 	}
+
 	return s.add(line)
 }
 

@@ -59,6 +59,7 @@ func showQueue(ctx context.Context, args, environ []string, stdout, stderr io.Wr
 		return err
 	}
 	name := operands[0]
+
 	var a queueReport
 	if err := r.Send(ctx, http.MethodGet, queuePath(name, ""), nil, &a.Queue); err != nil {
 		return err
@@ -76,6 +77,7 @@ func showQueue(ctx context.Context, args, environ []string, stdout, stderr io.Wr
 	if err != nil && !refusedWith(err, http.StatusNotFound) { // an older server lacks this endpoint
 		return err
 	}
+
 	if *asJSON {
 		return json.NewEncoder(stdout).Encode(a)
 	}
@@ -105,9 +107,11 @@ func writeQueue(s cli.Screen, name string, a *queueReport) error {
 	if err := errors.Join(err, err2, json.Unmarshal(a.Queue, &q), json.Unmarshal(a.Settings, &all)); err != nil {
 		return err
 	}
+
 	row := func(name, format string, args ...any) {
 		fmt.Fprintf(s, "%-10s%s\n", name, fmt.Sprintf(format, args...))
 	}
+
 	trouble, style := troubleOf(&q)
 	fmt.Fprintln(s, s.Paint(cli.Bold, cli.Quoted(name))+strings.TrimRight("  "+s.Paint(style, trouble), " "))
 	if q.ProblemText != "" {
@@ -127,6 +131,7 @@ func writeQueue(s cli.Screen, name string, a *queueReport) error {
 		}
 		row("paused", "since %s, until %s", p.Since.Local().Format(time.DateTime), ends)
 	}
+
 	row("messages", "%d ready, %d reserved, %d delayed, %d dead; %s", q.Ready, q.Reserved, q.Delayed, q.Dead, config.RoundSize(q.Bytes))
 	if q.GroupsFull {
 		row("groups", "%d ready, %s", q.Ready, wording.GroupsFull(q.HeldGroups))
@@ -137,6 +142,7 @@ func writeQueue(s cli.Screen, name string, a *queueReport) error {
 	if q.OldestMS > 0 {
 		row("oldest", "%s", wording.Age(q.OldestMS))
 	}
+
 	row("rate", "%.1f/s in, %.1f/s out", q.InPerS, q.OutPerS)
 	if q.FailedAttemptsTotal > 0 || q.FailureRate > 0 {
 		row("failures", "%s of recent attempts; %d since the server started", wording.Percent(q.FailureRate), q.FailedAttemptsTotal)
@@ -152,6 +158,7 @@ func writeQueue(s cli.Screen, name string, a *queueReport) error {
 		workers += "; a message was last taken at " + wording.Moment(q.LastTakenMS)
 	}
 	row("workers", "%s", workers)
+
 	var set []string
 	for _, name := range settings.Names() {
 		if v, ok := all[name]; ok && v.From != "default" {
@@ -161,9 +168,11 @@ func writeQueue(s cli.Screen, name string, a *queueReport) error {
 	if len(set) > 0 {
 		row("settings", "%s", strings.Join(set, ", "))
 	}
+
 	if err := writeMessageGroups(s, a.Groups); err != nil {
 		return err
 	}
+
 	if len(reserved) > 0 {
 		fmt.Fprintln(s)
 		t := cli.NewTable(">reserved", "held by", ">for", ">lease left", ">failed before", "~body")
@@ -181,6 +190,7 @@ func writeQueue(s cli.Screen, name string, a *queueReport) error {
 			return err
 		}
 	}
+
 	if len(errorGroups) == 0 {
 		return nil
 	}

@@ -51,6 +51,7 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if err != nil {
 		return err
 	}
+
 	query := url.Values{"sort": {*sort}}
 	if len(operands) == 1 {
 		if prefix, ok := strings.CutSuffix(operands[0], "*"); ok {
@@ -63,9 +64,11 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if err != nil {
 		return err
 	}
+
 	if *asJSON {
 		return writeLines(stdout, rows)
 	}
+
 	all, err := remote.Decode[apitypes.Queue](rows)
 	if err != nil {
 		return err
@@ -88,6 +91,7 @@ func writeQueues(s cli.Screen, all []apitypes.Queue, about apitypes.QueueList) e
 	if err := queueTable(all).Write(s); err != nil {
 		return err
 	}
+
 	matching := max(about.Matching, int64(len(all)))
 	text := fmt.Sprintf("%d %s", matching, cli.Plural(int(matching), "queue"))
 	if int64(len(all)) < matching {
@@ -96,6 +100,7 @@ func writeQueues(s cli.Screen, all []apitypes.Queue, about apitypes.QueueList) e
 	if _, err := fmt.Fprintln(s, text); err != nil {
 		return err
 	}
+
 	for _, p := range about.PausedPatterns {
 		pattern := p.Pattern
 		p.Pattern = ""
@@ -113,6 +118,7 @@ func fetchQueues(ctx context.Context, r *remote.Server, query url.Values, n int)
 	uri := "/api/v1/queues"
 	n = cmp.Or(n, math.MaxInt)
 	query.Set("limit", strconv.Itoa(min(n, page)))
+
 	for uri = withQuery(uri, query); uri != "" && len(rows) < n; {
 		var answer struct {
 			Queues []json.RawMessage
@@ -122,6 +128,7 @@ func fetchQueues(ctx context.Context, r *remote.Server, query url.Values, n int)
 		if err := r.Send(ctx, "GET", uri, nil, &answer); err != nil {
 			return nil, about, err
 		}
+
 		rows = append(rows, answer.Queues...)
 		about = answer.QueueList
 		uri = remote.NextPage(uri, answer.Next)
@@ -139,6 +146,7 @@ func queueTable(all []apitypes.Queue) *cli.Table {
 		head = append(head, ">failed", ">retries")
 	}
 	t := cli.NewTable(append(head, "trouble")...)
+
 	for i := range all {
 		q := &all[i]
 		row := []string{queueName(q.NameEscaped), fmt.Sprint(q.Ready), countText(q.Reserved), countText(q.Delayed), countText(q.Dead), wording.Age(q.OldestMS),

@@ -80,6 +80,7 @@ func stopActions(ctx context.Context, r *remote.Server, queue string, asJSON boo
 		return err
 	}
 	all, err := remote.Decode[apitypes.Action](rows)
+
 	stopped := 0
 	for _, a := range all {
 		if name, _ := url.PathUnescape(a.Escaped); name == queue && !a.Ended && err == nil {
@@ -87,6 +88,7 @@ func stopActions(ctx context.Context, r *remote.Server, queue string, asJSON boo
 			stopped++
 		}
 	}
+
 	switch {
 	case err != nil:
 	case asJSON:

@@ -49,6 +49,7 @@ func promote(ctx context.Context, args, environ []string, stdout, _ io.Writer) e
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err
 	}
+
 	path := PromotePath
 	if *force {
 		path += "?force=true"
@@ -57,6 +58,7 @@ func promote(ctx context.Context, args, environ []string, stdout, _ io.Writer) e
 	if err := decodeOrPrint(ctx, a, http.MethodPost, path, nil, &got, *asJSON, stdout); err != nil || *asJSON {
 		return err
 	}
+
 	fmt.Fprintf(stdout, "%s (data directory %s) is the master from record %d, in epoch %d; it was a slave of %s\n", a.Admin, got.Path, got.LSN, got.Epoch, got.Was)
 	if got.Missing > 0 {
 		fmt.Fprintf(stdout, "known to be missing: %d %s from the old master\n", got.Missing, cli.Plural(int(got.Missing), "record"))
@@ -100,11 +102,13 @@ func follow(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	if err := config.Address(&to)(operands[0]); err != nil {
 		return cli.UsageError("follow %s: %w", operands[0], err)
 	}
+
 	var got RoleAnswer
 	uri := FollowPath + "?" + url.Values{"master": {to}, "timeout": {timeout.String()}}.Encode()
 	if err := decodeOrPrint(ctx, r, http.MethodPost, uri, nil, &got, *asJSON, stdout); err != nil || *asJSON {
 		return err
 	}
+
 	_, err = fmt.Fprintf(stdout, "%s (data directory %s) follows %s from record %d\n", r.Admin, got.Path, got.Master, got.LSN)
 	return err
 }

@@ -91,6 +91,7 @@ func (b *actionBody) query() url.Values {
 	if b.Filter.IgnoreCase {
 		query.Set("ignore_case", "true")
 	}
+
 	var ids []string
 	for _, id := range b.IDs {
 		ids = append(ids, strconv.FormatUint(id, 10))
@@ -161,6 +162,7 @@ func (b *actionBody) resolveError(ctx context.Context, r *remote.Server, queue s
 	if b.Filter.Error == nil || list == "" || !strings.ContainsAny(*b.Filter.Error, `[\`) {
 		return nil
 	}
+
 	pasted := *b.Filter.Error
 	groups, err := listErrorGroups[apitypes.ErrorGroup](ctx, r, list, []string{queue}, nil, 0, false, io.Discard, io.Discard)
 	if refusedWith(err, http.StatusForbidden) { // the user may change messages, but has no listing to copy from
@@ -169,11 +171,13 @@ func (b *actionBody) resolveError(ctx context.Context, r *remote.Server, queue s
 	if err != nil || slices.ContainsFunc(groups, func(g apitypes.ErrorGroup) bool { return g.Error == pasted }) {
 		return err
 	}
+
 	for _, g := range groups {
 		for _, c := range append(g.Classes, apitypes.ClassCount{Class: g.Class}, apitypes.ClassCount{}) {
 			if errorLabel(c.Class, g.Error) != cli.Selector(pasted) { // its quotes may be escaped or not
 				continue
 			}
+
 			b.Filter.Error = &g.Error
 			if c.Class == "" {
 				return nil

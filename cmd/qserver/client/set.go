@@ -71,6 +71,7 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 	if len(operands) == 0 {
 		return listSettings(ctx, r, *asJSON, cli.NewScreen(stdout, environ))
 	}
+
 	if name, _, ok := strings.Cut(operands[0], "="); ok && slices.Contains(settings.Names(), name) && !slices.Contains(args, "--") {
 		return cli.UsageError("set: QUEUE is missing before %s (qserver set -help)", operands[0])
 	}
@@ -78,6 +79,7 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 	if err != nil {
 		return cli.UsageError("set: %w", err)
 	}
+
 	method := http.MethodGet
 	var change any
 	if len(operands) > 1 {
@@ -91,6 +93,7 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 		}
 		method, change = http.MethodPatch, values
 	}
+
 	var all map[string]apitypes.Setting
 	if err := decodeOrPrint(ctx, r, method, scopePath(of, "settings"), change, &all, *asJSON, stdout); err != nil || *asJSON {
 		return err
@@ -137,6 +140,7 @@ func listSettings(ctx context.Context, r *remote.Server, asJSON bool, s cli.Scre
 		_, err := fmt.Fprintln(s, "no queue has explicit settings")
 		return err
 	}
+
 	t := cli.NewTable("", "")
 	for _, own := range all {
 		var words []string

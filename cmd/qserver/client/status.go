@@ -63,6 +63,7 @@ func fetchStatus(ctx context.Context, r *remote.Server) (statusReport, error) {
 	if err := r.Send(ctx, http.MethodGet, "/api/v1/status", nil, &answer.Status); err != nil {
 		return answer, err
 	}
+
 	var state apitypes.Status
 	err := json.Unmarshal(answer.Status, &state)
 	if err == nil {
@@ -71,6 +72,7 @@ func fetchStatus(ctx context.Context, r *remote.Server) (statusReport, error) {
 			err = nil
 		}
 	}
+
 	if err == nil && state.Messages != nil {
 		var rows []json.RawMessage
 		rows, answer.about, err = fetchQueues(ctx, r, url.Values{}, 0)
@@ -84,6 +86,7 @@ func fetchStatus(ctx context.Context, r *remote.Server) (statusReport, error) {
 func writeStatus(w cli.Screen, a statusReport, failed error) error {
 	var s apitypes.Status
 	if err := json.Unmarshal(a.Status, &s); err != nil {
+
 		return err
 	}
 	state := "ready"
@@ -98,6 +101,7 @@ func writeStatus(w cli.Screen, a statusReport, failed error) error {
 	if s.Log == nil || s.Tree == nil || s.Memory == nil {
 		return failed
 	}
+
 	fmt.Fprintf(w, "data         %s (tree %s, log %s)\n", s.Path, config.RoundSize(s.Tree.Bytes), config.RoundSize(s.Log.Bytes))
 	if s.FormatHeldBy != "" {
 		fmt.Fprintf(w, "format       %d, held back by %s\n", s.Format, s.FormatHeldBy)
@@ -111,6 +115,7 @@ func writeStatus(w cli.Screen, a statusReport, failed error) error {
 			cli.Plural(int(m.FailedAttemptsTotal), "attempt"), m.HandledFailuresTotal, m.AckedTotal)
 	}
 	fmt.Fprintf(w, "connections  %d, %d busy\n\n", s.Connections.Open, s.Connections.Busy)
+
 	if failed != nil {
 		return failed
 	}

@@ -193,12 +193,14 @@ func writeTop(s cli.Screen, address string, a *topReport) error {
 		return err
 	}
 	countPollers(&sum, all)
+
 	line := func(style cli.Style, text string) {
 		if s.Width > 0 {
 			text = cli.Shorten(text, s.Width)
 		}
 		fmt.Fprintln(s, s.Paint(style, text))
 	}
+
 	failed := ""
 	if sum.FailureRate > 0 {
 		failed = "; " + wording.Percent(sum.FailureRate) + " failed"
@@ -209,6 +211,7 @@ func writeTop(s cli.Screen, address string, a *topReport) error {
 	if a.err != nil {
 		line(cli.Red, "cannot refresh: "+a.err.Error())
 	}
+
 	for i := range sum.Problems {
 		p := &sum.Problems[i]
 		line(map[string]cli.Style{apitypes.LevelStop: cli.Red, apitypes.LevelWarn: cli.Yellow}[p.Level], wording.Problem(p))
@@ -220,6 +223,7 @@ func writeTop(s cli.Screen, address string, a *topReport) error {
 	if len(sum.Problems) == 0 {
 		line("", "no problems")
 	}
+
 	fmt.Fprintln(s)
 	return queueTable(all).Write(s)
 }

@@ -41,6 +41,7 @@ func (c *Config) MemoryWarning() string {
 	if c.ContainerMemory == 0 {
 		return ""
 	}
+
 	var over []string
 	for _, s := range []struct {
 		flag       string
@@ -55,6 +56,7 @@ func (c *Config) MemoryWarning() string {
 			over = append(over, fmt.Sprintf("-%s from %s to at most %s", s.flag, settings.FormatSize(s.size), settings.FormatSize(s.most)))
 		}
 	}
+
 	if len(over) == 0 {
 		return ""
 	}

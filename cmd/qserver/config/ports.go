@@ -22,6 +22,7 @@ func (l *loader) checkPorts() error {
 				return l.conflict(flags, "-%s %s and -%s %s overlap: each needs its own port", a.flag, a.text, b.flag, b.text)
 			}
 		}
+
 		for _, text := range c.Cluster {
 			peer := newListener("cluster", text)
 			samePort := a.port != 0 && a.port == peer.port

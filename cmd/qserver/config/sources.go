@@ -100,6 +100,7 @@ func (l *loader) readArgs(args []string) error {
 		}
 	}
 	kt := newTycoon(l.c, flags)
+
 	operands, err := ParseArgs(flags, args)
 	if err != nil {
 		return err
@@ -135,6 +136,7 @@ func Describe(w io.Writer, containerMemory int64, args, environ []string) (*Conf
 	if err := l.check(); err != nil {
 		return nil, err
 	}
+
 	var b strings.Builder
 	group := ""
 	for _, f := range l.specs {
@@ -152,6 +154,7 @@ func Describe(w io.Writer, containerMemory int64, args, environ []string) (*Conf
 		}
 		fmt.Fprintf(&b, "%-43s # %s\n", f.Name+": "+value, strings.ReplaceAll(s.source, "\n", " "))
 	}
+
 	_, err = io.WriteString(w, b.String()[1:])
 	return l.c, err
 }
@@ -163,6 +166,7 @@ func yamlValue(f Spec, text string) (value string, err error) {
 			return "", err
 		}
 	}
+
 	scalar := func(text string) *yaml.Node {
 		node := &yaml.Node{Kind: yaml.ScalarNode, Value: text}
 		if node.ShortTag() == "!!null" || strings.Contains(text, "\n") {
@@ -170,6 +174,7 @@ func yamlValue(f Spec, text string) (value string, err error) {
 		}
 		return node
 	}
+
 	node := scalar(text)
 	switch {
 	case text == "":
@@ -180,6 +185,7 @@ func yamlValue(f Spec, text string) (value string, err error) {
 			node.Content = append(node.Content, scalar(item))
 		}
 	}
+
 	encoded, err := yaml.Marshal(node)
 	return strings.TrimSpace(string(encoded)), err
 }

@@ -52,6 +52,7 @@ func newTycoon(c *Config, flags *flag.FlagSet) *tycoon {
 			return nil
 		})
 	}
+
 	type option struct {
 		add       func(name string, set func(string) error)
 		name, why string
@@ -74,6 +75,7 @@ func newTycoon(c *Config, flags *flag.FlagSet) *tycoon {
 			return nil
 		})
 	}
+
 	for _, o := range []option{
 		{t.toggle, "ord", "a queue can't be served from a read-only database"},
 		{t.value, "scr", "there are no Lua scripts"},
@@ -164,6 +166,7 @@ func (t *tycoon) plex(s string) error {
 			return fmt.Errorf("%s: %w", field, err)
 		}
 	}
+
 	if !queue {
 		t.note("-plex without opts=q: qserver is always a queue, so get reserves and delete acks")
 	}
@@ -177,11 +180,13 @@ func (t *tycoon) finish(operands []string) error {
 	if err := t.database(given, operands); err != nil {
 		return err
 	}
+
 	for _, name := range []string{"mport", "riv"} {
 		if t.c.MasterHost == "" && given[name] {
 			t.ignore("-"+name, "-mhost is not set")
 		}
 	}
+
 	if err := join(&t.c.Admin, given["admin"], t.host, t.port, "-admin and -host, -port"); err != nil {
 		return err
 	}
@@ -191,6 +196,7 @@ func (t *tycoon) finish(operands []string) error {
 	if t.used && (t.host == "" || t.plexHost == "" && t.memcached) {
 		t.note("without host it listens on loopback only (Kyoto Tycoon: on all addresses)")
 	}
+
 	switch {
 	case !t.memcached || given["wait"]:
 	case t.queueWait >= 0:
@@ -200,6 +206,7 @@ func (t *tycoon) finish(operands []string) error {
 	}
 	t.c.TycoonExptime = t.used
 	t.strengthenSync()
+
 	if len(t.ignored) > 0 {
 		t.note("ignored: %s", strings.Join(t.ignored, ", "))
 	}
@@ -230,6 +237,7 @@ func join(p *string, given bool, host, port, both string) error {
 	if given {
 		return fmt.Errorf("%s name the same address: give one of them", both)
 	}
+
 	oldHost, oldPort, err := net.SplitHostPort(*p)
 	if err != nil {
 		return err
@@ -254,6 +262,7 @@ func (t *tycoon) database(given map[string]bool, operands []string) error {
 	if len(operands) == 0 {
 		return nil
 	}
+
 	word := operands[0]
 	path, parameters, hasParameters := strings.Cut(word, "#")
 	inMemory := slices.Contains([]string{"-", "+", ":", "*", "%"}, path)
@@ -270,6 +279,7 @@ func (t *tycoon) database(given map[string]bool, operands []string) error {
 	case path != "":
 		t.c.Data = path
 	}
+
 	for p := range strings.SplitSeq(parameters, "#") {
 		name, value, _ := strings.Cut(p, "=")
 		switch {

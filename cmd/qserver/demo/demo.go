@@ -24,8 +24,6 @@ import (
 	"github.com/bradfitz/gomemcache/memcache"
 )
 
-// The methods of run need no lock from their callers. run.text locks mu itself.
-
 // queue describes one of the shop's queues, with its producer and workers.
 type queue struct {
 	name    string
@@ -172,10 +170,12 @@ func Run(ctx context.Context, memcached, http string) error {
 	if err := r.setUp(ctx); err != nil {
 		return err
 	}
+
 	leaving, cancel := context.WithTimeout(ctx, hangUpAt)
 	defer cancel()
 	var all sync.WaitGroup
 	defer all.Wait()
+
 	for i := range shop {
 		q := &shop[i]
 		all.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.produce(ctx, c, q) }) })
@@ -188,18 +188,22 @@ func Run(ctx context.Context, memcached, http string) error {
 		}
 	}
 	all.Go(func() { r.flood(ctx) })
+
 	mail := &shop[slices.IndexFunc(shop, func(q queue) bool { return q.name == "mail" })]
 	newsletter := *mail
 	newsletter.perS = 27
 	wait(ctx, newsletterAt)
 	all.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.produce(ctx, c, &newsletter) }) })
+
 	wait(ctx, deployAt-newsletterAt)
 	r.callAPI(ctx, "POST marks", map[string]any{"text": "shop 2026.51.3"})
 	r.deployed.Store(true)
+
 	wait(ctx, comeBackAt-deployAt)
 	for range mail.workers {
 		all.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.work(ctx, c, mail) }) })
 	}
+
 	<-ctx.Done()
 	return nil
 }
@@ -233,11 +237,13 @@ func (r *run) setUp(ctx context.Context) error {
 			return err
 		}
 	}
+
 	for i := range 40 { // delayed reminders about abandoned carts
 		if err := r.callAPI(ctx, "POST queues/cart.abandoned/messages", map[string]any{"body": r.text(order), "delay": fmt.Sprintf("%ds", 600+71*i)}); err != nil {
 			return err
 		}
 	}
+
 	c := r.connect(ctx)
 	defer c.Close()
 	for i := range shop {
@@ -266,11 +272,13 @@ func (r *run) callAPI(ctx context.Context, request string, body any) error {
 	if body == nil {
 		text = nil
 	}
+
 	q, err := http.NewRequestWithContext(ctx, method, "http://"+r.http+"/api/v1/"+path, bytes.NewReader(text))
 	if err != nil {
 		return err
 	}
 	q.Header.Set("User-Agent", "demo")
+
 	response, err := http.DefaultClient.Do(q)
 	if err != nil {
 		return err
@@ -332,8 +340,10 @@ func (r *run) work(ctx context.Context, c *memcache.Client, q *queue) error {
 		} else if err != nil {
 			return err
 		}
+
 		work, fails := q.behavior(item.Value, r.deployed.Load())
 		wait(ctx, time.Duration((0.5+rand.Float64())*float64(work)))
+
 		switch luck := rand.Float64(); {
 		case luck < fails:
 			err = r.set(c, q.permanentFailureKey(), q.reason)

@@ -48,14 +48,17 @@ func (p *past) advanceTo(at time.Time) *past {
 		passed = 1
 	}
 	p.at = at
+
 	p.all.QueueStats = storage.QueueStats{}
 	p.all.LogBytes = 4<<20 + int64(1e6*busy(at))
 	p.all.MemoryBytes = int64(4e5 * busy(at))
 	p.all.Commit.Add(time.Duration(3e5 * (1 + 2*noise(at, "disk"))))
+
 	for i := range shop {
 		q := &shop[i]
 		s := &p.queues[i]
 		t := &p.times[i]
+
 		n := int64(q.perS * busy(at) * passed * (0.85 + 0.3*noise(at, q.name)))
 		s.TotalItems += n
 		s.TotalAcked = s.TotalItems
@@ -66,12 +69,14 @@ func (p *past) advanceTo(at time.Time) *past {
 		s.Waiters = int64(q.workers)
 		s.LastTaken = at
 		s.Age = time.Duration(s.Ready) * q.work
+
 		for k := range 20 { // as many as the percentiles need
 			share := float64(k+1) / 21
 			t.Wait.Add(time.Duration(float64(q.work) * 0.001 * math.Exp(5.5*share) * (0.6 + 0.8*noise(at, q.name))))
 			t.Work.Add(time.Duration(float64(q.work) * (0.5 + share)))
 			p.all.Wait.Add(time.Duration(float64(q.work) * 0.001 * math.Exp(5.5*share)))
 		}
+
 		p.all.TotalItems += s.TotalItems
 		p.all.TotalAcked += s.TotalAcked
 		p.all.Ready += s.Ready

@@ -33,6 +33,7 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 			return nil, cli.WithCode(cli.ExitNoInput, err)
 		}
 	}
+
 	r, w := io.Pipe() // a read of standard input can't be interrupted
 	stop := context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })
 	s := &backupSource{close: func() {
@@ -46,10 +47,12 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 		s.close()
 		return nil, cli.UsageError("expected a backup, not a directory or terminal")
 	}
+
 	go func() {
 		_, err := io.CopyBuffer(w, struct{ io.Reader }{in}, make([]byte, 1<<20))
 		w.CloseWithError(err)
 	}()
+
 	buffered := bufio.NewReaderSize(r, 64<<10)
 	if head, _ := buffered.Peek(tree.HeadLen); tree.IsFile(head) {
 		s.snapshot = buffered
@@ -97,6 +100,7 @@ func DescribeBackup(file *backupfile.Reader) string {
 	if file == nil {
 		return "a snapshot from /rpc/synchronize\n"
 	}
+
 	h := file.Header
 	text := fmt.Sprintf("taken %s at LSN %d by qserver %s\n", h.Created.Format(time.RFC3339), h.LSN, cli.Printable(h.Version))
 	switch s := h.Slave; {
@@ -108,6 +112,7 @@ func DescribeBackup(file *backupfile.Reader) string {
 		text += fmt.Sprintf("warning: from a slave that was not connected to its master %s; it lacks everything that the master wrote after LSN %d\n",
 			cli.Printable(s.Master), h.LSN)
 	}
+
 	if file.Tree.Salvaged {
 		text += "warning: the server's data is corrupt, and the backup omits the affected messages; stop the server and run qserver check\n"
 	}
@@ -134,8 +139,10 @@ func checkBackup(ctx context.Context, name string, asJSON bool, stdout, stderr i
 			err = fmt.Errorf("check %s: %w", name, err)
 		}
 	}()
+
 	ctx, stop := cli.Interruptible(ctx)
 	defer stop()
+
 	source, err := openBackup(ctx, name)
 	if errors.Is(err, backupfile.ErrNoBackup) {
 		return cli.WithCode(cli.ExitNoInput, err)
@@ -143,6 +150,7 @@ func checkBackup(ctx context.Context, name string, asJSON bool, stdout, stderr i
 		return err
 	}
 	defer source.close()
+
 	temp, err := os.CreateTemp("", "qserver-check-")
 	if err != nil {
 		return cli.WithCode(cli.ExitCreate, fmt.Errorf("%w; set TMPDIR to a writable directory", err))
@@ -151,6 +159,7 @@ func checkBackup(ctx context.Context, name string, asJSON bool, stdout, stderr i
 	if err = errors.Join(err, temp.Close(), os.Remove(temp.Name())); err != nil {
 		return err
 	}
+
 	if asJSON {
 		out := newCheckJSON(report.CheckReport)
 		if source.file != nil {

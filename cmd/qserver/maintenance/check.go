@@ -49,9 +49,11 @@ func check(ctx context.Context, args, _ []string, stdout, stderr io.Writer) erro
 	if err != nil {
 		return err
 	}
+
 	if info, err := os.Stat(operands[0]); operands[0] == "-" || err == nil && !info.IsDir() {
 		return checkBackup(ctx, operands[0], *asJSON, stdout, stderr)
 	}
+
 	dir, err := useDataDir(operands[0])
 	if err != nil {
 		return err
@@ -66,6 +68,7 @@ func check(ctx context.Context, args, _ []string, stdout, stderr io.Writer) erro
 	if err := checkCluster(dir, &report); err != nil {
 		return dataDirError("check", operands[0], err)
 	}
+
 	if *asJSON {
 		err = json.NewEncoder(stdout).Encode(newCheckJSON(report))
 	} else {
@@ -110,6 +113,7 @@ func writeCheck(w io.Writer, r offline.CheckReport) error {
 		fmt.Fprintf(t, "%d\t%d\t%d\t%d\t%d\t  %s\n", q.Items, q.Ready+q.Reserved, q.Delayed, q.Dead, q.Bytes, cli.Quoted(q.Name))
 	}
 	err := t.Flush()
+
 	fmt.Fprintf(w, "\n%d %s in %d %s; %d tree rows and %d log records read\n", live, cli.Plural(int(live), "message"),
 		len(r.Queues), cli.Plural(len(r.Queues), "queue"), r.TreeRows, r.Records)
 	if r.CutFrames > 0 {
@@ -118,6 +122,7 @@ func writeCheck(w io.Writer, r offline.CheckReport) error {
 	if r.NoSuccessor && len(r.Problems) == 0 {
 		fmt.Fprintln(w, "warning: the last segment has no successor: this is harmless after a crash or a repair, but a copied directory may be incomplete")
 	}
+
 	last := "no problem found"
 	for _, p := range r.Problems {
 		fmt.Fprintf(w, "\n%s\n", problemText(p))

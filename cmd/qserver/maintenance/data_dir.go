@@ -71,11 +71,13 @@ func actAsOwnerOf(file, dir, path, within string) (string, error) {
 	if owner.Uid == 0 {
 		return path, nil
 	}
+
 	d, err := os.Open(dir)
 	if err != nil {
 		return "", err
 	}
 	defer d.Close()
+
 	uid, gid := int(owner.Uid), int(owner.Gid)
 	if err = syscall.Setgroups([]int{gid}); err == nil {
 		err = syscall.Setgid(gid)

@@ -52,6 +52,7 @@ func findLeftovers(path string) (*leftovers, error) {
 		limits:  map[uint64]settings.GroupLimit{},
 		due:     map[uint64]int64{},
 	}
+
 	return l, l.records(func(rec *offline.LogRecord) error {
 		switch op := &rec.Op; op.Kind {
 		case queue.KindEnqueue:
@@ -102,6 +103,7 @@ func (l *leftovers) records(fn func(*offline.LogRecord) error) error {
 	if !r.Diverged() {
 		return cli.UsageError("ulog: -put takes a file saved by qserver rejoin, but %s is a directory", l.path)
 	}
+
 	for {
 		rec, err := r.Next()
 		if errors.Is(err, io.EOF) {
@@ -178,6 +180,7 @@ func (l *leftovers) each(from uint64, fn func(*leftover) error) (expired, shared
 		if due, changed := l.due[m.op.ID]; changed {
 			m.op.Due = due
 		}
+
 		switch {
 		case m.lsn < from:
 			return nil
@@ -187,12 +190,14 @@ func (l *leftovers) each(from uint64, fn func(*leftover) error) (expired, shared
 		}
 		return fn(&m)
 	}
+
 	jobs, shared := l.sharedJobs()
 	for _, job := range jobs {
 		if err := emit(leftover{queue: job.queue, op: job.op}); err != nil {
 			return expired, shared, err
 		}
 	}
+
 	err = l.records(func(rec *offline.LogRecord) error {
 		op := rec.Op
 		if l.placed[op.ID] != rec.LSN || l.gone(&op) {

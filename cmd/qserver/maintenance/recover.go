@@ -9,9 +9,6 @@ import (
 	"qserver/replication/cluster"
 )
 
-// The functions in this file hold no directory lock. The operations that they call take the locks themselves, and fail
-// if a server is using the directory.
-
 // RecoverMember converts the data directory of a stopped cluster node for standalone use. If look is true, it only
 // prints the position of the Raft log's last entry.
 func RecoverMember(dir string, look bool, stdout, stderr io.Writer) error {
@@ -30,17 +27,20 @@ func RecoverNode(dir string, o RecoverOptions, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
+
 	if err = recoverWithLog(dir, o.Look, stdout, stderr); !errors.Is(err, cluster.ErrLogCorrupt) {
 		return err
 	}
 	if !o.FromStore {
 		return fmt.Errorf("%w; prefer a node with an intact log, or add -from-store to continue without it, which may lose acknowledged messages", err)
 	}
+
 	fmt.Fprintf(stderr, "qserver: %v\n", err)
 	r, err := cluster.RecoverStore(dir, o.Look, cli.NewProgress(stderr).Report)
 	if err != nil {
 		return dataDirError("cluster recover", dir, err)
 	}
+
 	_, err = fmt.Fprintf(stdout, "%s: its store has %d %s, up to LSN %d. Records that were only in the Raft log are missing, even acknowledged ones.\n",
 		dir, r.Messages, cli.Plural(int(r.Messages), "message"), r.LSN)
 	if err == nil && !o.Look {
@@ -65,6 +65,7 @@ func recoverWithLog(dir string, look bool, stdout, stderr io.Writer) error {
 			dir, at.Index, at.Term)
 		return err
 	}
+
 	r, err := cluster.Recover(dir, cli.NewProgress(stderr).Report)
 	if err != nil {
 		return dataDirError("cluster recover", dir, err)

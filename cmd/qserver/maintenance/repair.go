@@ -12,9 +12,6 @@ import (
 	"qserver/storage/offline"
 )
 
-// The functions in this file hold no directory lock. The operations that they call take the locks themselves, and fail
-// if a server is using the directory.
-
 func repairCommand() cli.Command {
 	return cli.Command{
 		Name:  "repair",
@@ -40,6 +37,7 @@ func repair(_ context.Context, args, _ []string, stdout, stderr io.Writer) error
 	if err != nil {
 		return err
 	}
+
 	dir, err := useDataDir(operands[0])
 	if err != nil {
 		return err
@@ -48,6 +46,7 @@ func repair(_ context.Context, args, _ []string, stdout, stderr io.Writer) error
 	if err != nil {
 		return dataDirError("repair", operands[0], err)
 	}
+
 	if !cluster.IsMember(dir) {
 		return writeRepair(stdout, report)
 	}

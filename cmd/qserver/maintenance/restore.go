@@ -41,8 +41,10 @@ func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) er
 	if dir == "" || dir == "-" {
 		return cli.UsageError("restore: %q is not a directory name (qserver restore -help)", dir)
 	}
+
 	ctx, stop := cli.Interruptible(ctx)
 	defer stop()
+
 	var report offline.SnapshotReport
 	source, err := openBackup(ctx, name) // before root's privileges are dropped
 	if err == nil {
@@ -55,6 +57,7 @@ func restore(ctx context.Context, args, _ []string, stdout, stderr io.Writer) er
 	if err != nil {
 		return fmt.Errorf("restore %s into %s: %w; nothing was restored", name, dir, err)
 	}
+
 	var messages, dead int64
 	for _, q := range report.Queues {
 		messages += q.Items
@@ -76,14 +79,17 @@ func restoreInto(ctx context.Context, source *backupSource, dir string, progress
 		return report, err
 	}
 	defer func() { err = errors.Join(err, target.Close()) }()
+
 	synced := syncInBackground(target.File)
 	report, err = source.unpack(ctx, target.File, progress)
 	if err = errors.Join(err, synced()); err != nil {
 		return report, err
 	}
+
 	if err := offline.PrepareSnapshot(target.File.Name(), report, progress); err != nil {
 		return report, err
 	}
+
 	if err := context.Cause(ctx); err != nil {
 		return report, err
 	}
@@ -109,6 +115,7 @@ func syncInBackground(f *os.File) (stop func() error) {
 			}
 		}
 	}()
+
 	return func() error {
 		close(done)
 		return <-result

@@ -72,6 +72,7 @@ func (r *Server) lookUp(name string) error {
 	if twice != "" {
 		return cli.UsageError("give -server %s or -%s, not both: the server list already provides that setting", name, twice)
 	}
+
 	path, err := ServersPath()
 	if err != nil {
 		return err
@@ -80,6 +81,7 @@ func (r *Server) lookUp(name string) error {
 	if err != nil {
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("-server %s: %w (qserver help servers explains the file)", name, err))
 	}
+
 	number := 0
 	for line := range strings.Lines(string(text)) {
 		number++
@@ -120,6 +122,7 @@ func (r *Server) readLine(path string, words []string) error {
 		return err
 	}
 	r.login, r.adminCA = "", ""
+
 	options := make(map[string]string)
 	for _, word := range words[1:] {
 		if strings.HasPrefix(word, "#") {
@@ -131,9 +134,11 @@ func (r *Server) readLine(path string, words []string) error {
 		}
 		options[key] = value
 	}
+
 	if ca := options["ca"]; ca != "" {
 		r.adminCA = resolveRelative(path, ca)
 	}
+
 	password, err := secretOf(path, options, "password")
 	token, tokenErr := secretOf(path, options, "token")
 	switch {

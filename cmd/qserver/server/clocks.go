@@ -9,8 +9,6 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// The functions in this file need no lock: replica.master and the cluster node do their own locking.
-
 // clockOffsets returns how far other servers' clocks are ahead of this one's. It covers this server's slaves and, if it
 // leads a cluster, the voters.
 func (s *instance) clockOffsets() map[string]time.Duration {
@@ -36,6 +34,7 @@ func (s *instance) clockProblems() (all []api.Problem) {
 			texts[name] = offset.Describe("slave "+name, "its master")
 		}
 	}
+
 	for _, server := range slices.Sorted(maps.Keys(texts)) {
 		all = append(all, api.Problem{
 			Kind:   apitypes.ProblemClock,

@@ -13,9 +13,6 @@ import (
 	"qserver/replication/cluster"
 )
 
-// The functions in this file run during instance.shutdown and need no lock. The store, the cluster node and the
-// memcached server do their own locking.
-
 // drain gives workers time to finish, and then closes the memcached port. It serves acks and sets until clients
 // hold no unleased message, limit has elapsed, or the update log fails. A cluster node keeps its role until then,
 // and a leader transfers its leadership afterward.
@@ -31,11 +28,13 @@ func (s *instance) drain(limit time.Duration) {
 		case <-ctx.Done():
 		}
 	})
+
 	if s.cluster == nil {
 		s.store.EndWaits() // from here on, a get responds with END
 	} else if limit > 0 { // a node that only reopens its store does not drain
 		s.cluster.AnnounceStop()
 	}
+
 	held := s.store.Held()
 	s.log.Info("draining", "held", held, "limit", limit)
 	var drained bool
@@ -51,6 +50,7 @@ func (s *instance) drain(limit time.Duration) {
 		cancel()
 		_ = s.mc.Shutdown(ctx)
 	}
+
 	if !drained {
 		s.log.Warn("drain ended with messages held; they will be redelivered")
 	}
@@ -64,6 +64,7 @@ func (s *instance) drainFollower(ctx context.Context, limit time.Duration) bool 
 	if !s.mc.Forwards() {
 		return true
 	}
+
 	// The leader enforces the limit. If it hangs, the next election closes the connections, and there is nothing left
 	// to wait for.
 	requestCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
@@ -79,6 +80,7 @@ func (s *instance) drainFollower(ctx context.Context, limit time.Duration) bool 
 			}
 		}
 	})
+
 	drained, err := s.cluster.Drain(requestCtx, limit)
 	switch {
 	case errors.Is(err, cluster.ErrUnsupported):
@@ -100,10 +102,12 @@ func (s *instance) unleasedHolders(ctx context.Context) (map[string]bool, error)
 	if response.StatusCode != http.StatusOK {
 		return nil, errors.New(response.Status)
 	}
+
 	var list apitypes.Workers
 	if err := json.NewDecoder(response.Body).Decode(&list); err != nil {
 		return nil, err
 	}
+
 	holders := make(map[string]bool)
 	for _, w := range list.Workers {
 		truncated := w.HeldCount > int64(len(w.Held)) // the messages that are not listed may have no lease

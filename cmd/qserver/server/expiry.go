@@ -8,8 +8,6 @@ import (
 	"time"
 )
 
-// The functions in this file need no lock, because a reload replaces the certificates atomically.
-
 // expiryNotice is how long before its expiry a certificate is reported.
 const expiryNotice = 14 * 24 * time.Hour
 

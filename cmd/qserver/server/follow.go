@@ -14,10 +14,6 @@ import (
 	"qserver/storage"
 )
 
-// A role change runs on the goroutine of its HTTP request. follow locks replica.change, so its caller must not hold
-// that lock, and the steps that it calls run with the lock held. No caller may hold replica.mu. The store and
-// replica.master do their own locking.
-
 // switchoverLag is the lag, in records, to which a slave must catch up before a switchover stops writes.
 const switchoverLag = 1000
 
@@ -53,6 +49,7 @@ func (s *instance) follow(ctx context.Context, address string, timeout time.Dura
 		return a, err
 	}
 	defer end()
+
 	id := replication.IdentityOf(st)
 	a.Was = st.Master()
 	a.LSN = id.Position.LSN
@@ -60,6 +57,7 @@ func (s *instance) follow(ctx context.Context, address string, timeout time.Dura
 	if a.Was == address && r.following() != nil {
 		return a, nil
 	}
+
 	if s.config.SID == 0 {
 		return a, refusal(http.StatusConflict, "this server needs -sid to become a slave")
 	}
@@ -72,15 +70,18 @@ func (s *instance) follow(ctx context.Context, address string, timeout time.Dura
 	case peer.History != id.History:
 		return a, refusal(http.StatusConflict, "%s has an unrelated history: neither server is a replica of the other", address)
 	}
+
 	if a.Was != "" {
 		return a, s.switchMaster(st, address, &a)
 	}
+
 	if peer.Role != "slave" {
 		return a, refusal(http.StatusConflict, "%s is already a master: stop this server and start it as a slave; if it has divergent records, run qserver rejoin first", address)
 	}
 	if err := s.transferMasterRole(ctx, st, address, &peer, timeout, &a); err != nil {
 		return a, err
 	}
+
 	s.startFollowing(address)
 	a.Changed = true
 	s.log.Warn("switchover complete: this server is now a slave", "master", address, "lsn", a.LSN)
@@ -116,11 +117,13 @@ func (s *instance) transferMasterRole(ctx context.Context, st *storage.Store, ad
 	if err := s.waitFor(ctx, name, lsn-min(lsn, switchoverLag), timeout); err != nil {
 		return err
 	}
+
 	begin := time.Now()
 	if err := st.StepDown(address); err != nil {
 		return fmt.Errorf("stop writes: %w", err)
 	}
 	a.LSN = st.Position().LSN
+
 	err := s.waitFor(ctx, name, a.LSN, timeout)
 	if err == nil {
 		err = s.writeRole(address) // if this server crashes from here on, it restarts as a slave
@@ -131,6 +134,7 @@ func (s *instance) transferMasterRole(ctx context.Context, st *storage.Store, ad
 	if err := ctx.Err(); err != nil {
 		return s.resumeAsMaster(st, err)
 	}
+
 	// Canceling the request would leave its outcome unknown.
 	if a.Epoch, err = s.promotePeer(context.WithoutCancel(ctx), st, address, max(timeout, replication.HandOverTimeout)); err != nil {
 		return err
@@ -150,12 +154,14 @@ func (s *instance) promotePeer(ctx context.Context, st *storage.Store, address s
 		connected = connected || err == nil
 		return conn, err
 	}
+
 	requestCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var got replication.RoleAnswer
 	if err = remote.Ask(requestCtx, port, http.MethodPost, replication.PromotePath+"?force=true", nil, &got); err == nil {
 		return got.Epoch, nil
 	}
+
 	if connected {
 		_, refused := errors.AsType[*remote.RefusedError](err)
 		now, statusErr := s.fetchPeerStatus(ctx, address)
@@ -190,6 +196,7 @@ func (s *instance) waitFor(ctx context.Context, name string, lsn uint64, timeout
 		case have >= lsn:
 			return nil
 		}
+
 		select {
 		case <-changed:
 		case <-ctx.Done():

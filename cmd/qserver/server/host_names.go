@@ -29,12 +29,14 @@ func AwaitHostNames(ctx context.Context, c *config.Config, lookup func(context.C
 	if len(c.Cluster) == 0 {
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, hostNameWait)
 	defer cancel()
 	for _, host := range []string{hostName(c.Listen), hostName(c.Admin)} {
 		if host == "" {
 			continue
 		}
+
 		_, err := lookup(ctx, host)
 		if err != nil {
 			fmt.Fprintf(stderr, "qserver: %v; retrying for up to %v\n", err, hostNameWait)

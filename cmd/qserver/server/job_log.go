@@ -14,9 +14,6 @@ import (
 	"qserver/storage/folder"
 )
 
-// The functions in this file need no lock: the job log, the accounts and the cluster node do their own locking.
-// Searches call replicas, which locks replica.mu, so their callers must not hold that lock.
-
 const (
 	maxJobSearches = 2 // each holds results of every node in memory
 	jobSearchWait  = 15 * time.Second
@@ -77,11 +74,13 @@ func (s *instance) searchJobLogs(ctx context.Context, q joblog.Query) (apitypes.
 	case <-ctx.Done():
 		return apitypes.JobHistory{}, ctx.Err()
 	}
+
 	nodes := []joblog.Node{{Scan: s.jobLog.Scan}}
 	if s.cluster != nil {
 		nodes[0].Name = s.cluster.Address
 		nodes = append(nodes, s.cluster.OtherJobLogs()...)
 	}
+
 	found, err := joblog.Search(ctx, nodes, q)
 	if s.cluster == nil && s.jobLog != nil && (s.config.SID > 0 || len(s.replicas()) > 0) {
 		found.Coverage = append(found.Coverage, apitypes.Coverage{Node: apitypes.OtherServers,

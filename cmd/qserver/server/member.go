@@ -15,9 +15,6 @@ import (
 	"qserver/storage"
 )
 
-// The methods of Server and instance in this file run on the goroutine of Server.Run, which alone changes
-// Server.cluster. They need no lock: the cluster node, the store and the ports do their own locking.
-
 func (s *Server) clusterOptions() cluster.Options {
 	c := s.config
 	return cluster.Options{
@@ -44,6 +41,7 @@ func (s *Server) openCluster(ctx context.Context) error {
 		}
 		return nil
 	}
+
 	n, err := cluster.Open(s.clusterOptions())
 	if errors.Is(err, storage.ErrDamaged) && !errors.Is(err, cluster.ErrLogMissing) { // a missing log may only be moved or unmounted
 		return s.rejoinEmpty(ctx, err)
@@ -51,10 +49,12 @@ func (s *Server) openCluster(ctx context.Context) error {
 	if err != nil {
 		return clusterError(err)
 	}
+
 	ln, err := s.listenCluster()
 	if err != nil {
 		return errors.Join(err, n.Close())
 	}
+
 	s.log.Info("cluster port open", "address", ln.Addr().String())
 	s.cluster = n
 	go func() { _ = n.Serve(ln) }()
@@ -75,6 +75,7 @@ func (s *Server) listenCluster() (net.Listener, error) {
 	if hostName(address) != "" { // it need not resolve yet: the other nodes look it up each time they connect
 		return s.ports.listen(everywhere)
 	}
+
 	at, err := resolve("cluster-listen", address)
 	if err != nil {
 		return nil, err
@@ -95,6 +96,7 @@ func (s *instance) joinCluster() error {
 	if s.store.NeedsCopy() {
 		return fmt.Errorf("%w: a repair dropped some records", storage.ErrDamaged)
 	}
+
 	err := s.cluster.Attach(cluster.Server{
 		Store:         s.store,
 		ServeClient:   func(nc net.Conn, c cluster.Client) { s.mc.ServeClient(nc, memcache.Client(c)) },
@@ -183,17 +185,20 @@ func (s *Server) rejoinEmpty(ctx context.Context, why error) error {
 		return errors.Join(why, err)
 	}
 	s.cluster = nil
+
 	// The wait is bounded. Canceling it would turn a requested shutdown into a false report that the cluster has no
 	// leader.
 	if err := cluster.AwaitOthers(context.WithoutCancel(ctx), s.clusterOptions()); err != nil {
 		return notReplaced(why, err)
 	}
+
 	aside, err := cluster.SetAsideFor(s.data, why)
 	if err != nil {
 		return errors.Join(why, err)
 	}
 	s.setAside.Store(true)
 	s.log.Error("this server's data is unusable: fetching a snapshot from the other servers; the old data is kept", "error", why, "kept_in", aside)
+
 	if err := s.openCluster(ctx); err != nil {
 		return err
 	}

@@ -55,6 +55,7 @@ func logMissingLeader(ctx context.Context, log *slog.Logger, hasLeader func() bo
 			return
 		case <-time.After(every):
 		}
+
 		if hasLeader() {
 			if misses >= reportAt {
 				log.Info("problem ended", "kind", "no_leader")
@@ -62,6 +63,7 @@ func logMissingLeader(ctx context.Context, log *slog.Logger, hasLeader func() bo
 			misses = 0
 			continue
 		}
+
 		misses++
 		if misses == reportAt {
 			log.Warn("problem began", "kind", "no_leader", "problem", "this node has no leader, so it cannot enqueue or deliver messages",

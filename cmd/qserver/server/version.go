@@ -22,6 +22,7 @@ func buildVersion(info *debug.BuildInfo, ok bool) string {
 	if tag := regexp.MustCompile(`^v(\d+\.\d+\.\d+)(\+|$)`).FindStringSubmatch(info.Main.Version); tag != nil {
 		v = tag[1]
 	}
+
 	settings := make(map[string]string)
 	for _, s := range info.Settings {
 		settings[s.Key] = s.Value

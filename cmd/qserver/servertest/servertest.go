@@ -31,8 +31,10 @@ func Start(t testing.TB, flags ...string) *Server {
 			t.Fatalf("start qserver: %v", err)
 		}
 	}
+
 	c, err := config.Parse(append([]string{"-data", t.TempDir(), "-listen", "127.0.0.1:0", "-admin", "127.0.0.1:0", "-drain", "0s"}, flags...), nil)
 	check(err)
+
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	check(err)
 	t.Cleanup(func() {
@@ -42,6 +44,7 @@ func Start(t testing.TB, flags ...string) *Server {
 			t.Logf("log of qserver %q:\n%s", flags, text)
 		}
 	})
+
 	ready := make(chan struct{})
 	ended := make(chan error, 1)
 	s, err := server.New(c, server.Options{
@@ -49,6 +52,7 @@ func Start(t testing.TB, flags ...string) *Server {
 		OnReady: func(*server.Server) { close(ready) },
 	})
 	check(err)
+
 	ctx, cancel := context.WithCancel(context.Background()) // not t.Context: the test's cleanups may still need the server
 	go func() {
 		ended <- s.Run(ctx)
@@ -61,6 +65,7 @@ func Start(t testing.TB, flags ...string) *Server {
 		}
 	}
 	t.Cleanup(stop)
+
 	select {
 	case <-ready:
 	case err := <-ended:

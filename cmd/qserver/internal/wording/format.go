@@ -30,10 +30,12 @@ func Pause(p *apitypes.Paused) string {
 	if p == nil {
 		return ""
 	}
+
 	text := "paused"
 	if p.Pattern != "" {
 		text += " by pattern " + cli.Quoted(p.Pattern)
 	}
+
 	var why []string
 	switch p.What {
 	case "enqueue":
@@ -50,6 +52,7 @@ func Pause(p *apitypes.Paused) string {
 	if !p.Until.IsZero() {
 		why = append(why, "until "+p.Until.Local().Format(time.DateTime))
 	}
+
 	if len(why) == 0 {
 		return text
 	}

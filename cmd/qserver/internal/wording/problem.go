@@ -75,9 +75,11 @@ func Problem(p *api.Problem) string {
 	default: // a kind without wording here, such as one from a newer server
 		text = cli.Printable(p.Kind + " " + p.Queue)
 	}
+
 	if p.Text != "" {
 		text = cli.Printable(p.Text)
 	}
+
 	if p.Kind == apitypes.ProblemClassFailing { // Text names the job class
 		text += fmt.Sprintf(", %d failed %s in a row", p.Failures, cli.Plural(int(p.Failures), "attempt"))
 	} else if p.Class != "" {
