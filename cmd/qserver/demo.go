@@ -40,7 +40,9 @@ example:
 			if _, err := cli.Parse(flags, args); err != nil {
 				return err
 			}
-			if host, _, err := net.SplitHostPort(*address); err != nil || host != "localhost" && !net.ParseIP(host).IsLoopback() {
+			host, _, err := net.SplitHostPort(*address)
+			loopback := host == "localhost" || net.ParseIP(host).IsLoopback()
+			if err != nil || !loopback {
 				return cli.WithCode(cli.ExitUsage, fmt.Errorf("-admin is %q: the demo has no authentication, so it needs a loopback address, such as 127.0.0.1:1978", *address))
 			}
 			return runDemo(ctx, *address, stdout)

@@ -23,7 +23,7 @@ func writeOutput(ctx context.Context, name string, stdout io.Writer, write func(
 	info, _ := os.Stat(name)
 	switch {
 	case name == "-":
-	case name == "" || os.IsPathSeparator(name[len(name)-1]) || info != nil && info.IsDir():
+	case name == "" || os.IsPathSeparator(name[len(name)-1]) || (info != nil && info.IsDir()):
 		return cli.UsageError("%q is not a file name", name)
 	case info == nil || info.Mode().IsRegular():
 		return replacePrivately(ctx, name, write)

@@ -101,7 +101,10 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 
 	omit := func(class string) bool {
 		f := selected.Filter
-		return f.Class != nil && class != *f.Class || f.Search != nil && !selected.search().In(class)
+		if f.Class != nil && class != *f.Class {
+			return true
+		}
+		return f.Search != nil && !selected.search().In(class)
 	}
 	slices.SortFunc(report.Classes, func(a, b apitypes.Class) int {
 		return cmp.Or(cmp.Compare(key(b), key(a)), cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Class, b.Class))

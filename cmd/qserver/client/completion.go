@@ -25,7 +25,8 @@ func QueueNames(ctx context.Context, words, environ []string, prefix string) (na
 	for i, word := range words {
 		name, value, hasValue := strings.Cut(strings.TrimLeft(word, "-"), "=")
 		isServerFlag := strings.HasPrefix(word, "-") && flags.Lookup(name) != nil
-		if !isServerFlag || !hasValue && i+1 == len(words) {
+		valueMissing := !hasValue && i+1 == len(words)
+		if !isServerFlag || valueMissing {
 			continue
 		}
 		if !hasValue {

@@ -172,23 +172,8 @@ func writeQueue(s cli.Screen, name string, a *queueReport) error {
 	if err := writeMessageGroups(s, a.Groups); err != nil {
 		return err
 	}
-
-	if len(reserved) > 0 {
-		fmt.Fprintln(s)
-		t := cli.NewTable(">reserved", "held by", ">for", ">lease left", ">failed before", "~body")
-		for _, m := range reserved {
-			h := m.Holder
-			if h == nil {
-				h = new(apitypes.Holder)
-			}
-			if m.Job != nil {
-				m.Preview = m.Job.Class + " " + jobinfo.Arguments(m.Job)
-			}
-			t.Row(fmt.Sprint(m.ID), workerLabel(h.Name, h.User, h.Address), wording.Age(h.HeldMS), leaseText(h.LeaseMS), countText(int64(m.Deliveries)), cli.Printable(m.Preview))
-		}
-		if err := t.Write(s); err != nil {
-			return err
-		}
+	if err := writeReserved(s, reserved); err != nil {
+		return err
 	}
 
 	if len(errorGroups) == 0 {
@@ -200,4 +185,25 @@ func writeQueue(s cli.Screen, name string, a *queueReport) error {
 		addErrorRows(t, g.Error, g.Breakdown, nil, fmt.Sprint(g.Count), fmt.Sprint(g.Sample))
 	}
 	return t.Write(unshortened(s))
+}
+
+// writeReserved prints a table of the reserved messages and their holders, if there are any.
+func writeReserved(s cli.Screen, reserved []apitypes.Message) error {
+	if len(reserved) == 0 {
+		return nil
+	}
+
+	fmt.Fprintln(s)
+	t := cli.NewTable(">reserved", "held by", ">for", ">lease left", ">failed before", "~body")
+	for _, m := range reserved {
+		h := m.Holder
+		if h == nil {
+			h = new(apitypes.Holder)
+		}
+		if m.Job != nil {
+			m.Preview = m.Job.Class + " " + jobinfo.Arguments(m.Job)
+		}
+		t.Row(fmt.Sprint(m.ID), workerLabel(h.Name, h.User, h.Address), wording.Age(h.HeldMS), leaseText(h.LeaseMS), countText(int64(m.Deliveries)), cli.Printable(m.Preview))
+	}
+	return t.Write(s)
 }

@@ -97,7 +97,8 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 func writeRetries(s cli.Screen, groups []apitypes.RetryGroup, class *string) error {
 	t := cli.NewTable(">messages", ">attempt", "next due", ">sample", "queue", "error")
 	for _, g := range groups {
-		addErrorRows(t, g.Error, g.Breakdown, class, lowerBound(g.Count, g.Partial || class != nil && g.ClassesPartial),
+		partial := g.Partial || (class != nil && g.ClassesPartial)
+		addErrorRows(t, g.Error, g.Breakdown, class, lowerBound(g.Count, partial),
 			fmt.Sprint(g.Attempt), g.NextDue.Local().Format(time.DateTime), sampleText(g.Sample, g.Breakdown, class), cli.Quoted(g.Queue))
 	}
 	return t.Write(unshortened(s))

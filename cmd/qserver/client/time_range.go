@@ -110,7 +110,8 @@ func checkClockChange(at, clock time.Time) error {
 	_, newOffset := after.Zone()
 	shift := time.Duration(newOffset-oldOffset) * time.Second
 	showsClock := func(t time.Time) bool { return t.Format(time.TimeOnly) == clock.Format(time.TimeOnly) }
-	if shift == 0 || showsClock(at) && !showsClock(at.Add(shift)) && !showsClock(at.Add(-shift)) {
+	occursOnce := showsClock(at) && !showsClock(at.Add(shift)) && !showsClock(at.Add(-shift))
+	if shift == 0 || occursOnce {
 		return nil
 	}
 	return fmt.Errorf("a change of the clocks skips or repeats %s on that day; append a space and %s to the time for before the change, or %s for after it",

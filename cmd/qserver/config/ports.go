@@ -26,7 +26,7 @@ func (l *loader) checkPorts() error {
 		for _, text := range c.Cluster {
 			peer := newListener("cluster", text)
 			samePort := a.port != 0 && a.port == peer.port
-			sameHost := a.host == peer.host || a.everywhere() && peer.ip.IsLoopback()
+			sameHost := a.host == peer.host || (a.everywhere() && peer.ip.IsLoopback())
 			if text != c.ClusterListen && samePort && sameHost {
 				return l.conflict("cluster "+a.flag, "-cluster names %s as another node, but this server's -%s %s listens there", text, a.flag, a.text)
 			}
@@ -59,5 +59,5 @@ func newListener(flag, text string) listener {
 
 // everywhere reports whether the port is opened on all addresses, as it is for a host name in -cluster-listen.
 func (l listener) everywhere() bool {
-	return l.host == "" || l.ip.IsUnspecified() || l.flag == "cluster-listen" && !l.ip.IsValid()
+	return l.host == "" || l.ip.IsUnspecified() || (l.flag == "cluster-listen" && !l.ip.IsValid())
 }

@@ -193,7 +193,8 @@ func (t *tycoon) finish(operands []string) error {
 	if err := join(&t.c.Listen, given["listen"], t.plexHost, t.plexPort, "-listen and -plex"); err != nil {
 		return err
 	}
-	if t.used && (t.host == "" || t.plexHost == "" && t.memcached) {
+	hostMissing := t.host == "" || (t.memcached && t.plexHost == "")
+	if t.used && hostMissing {
 		t.note("without host it listens on loopback only (Kyoto Tycoon: on all addresses)")
 	}
 
@@ -220,7 +221,7 @@ func (t *tycoon) strengthenSync() {
 	case t.syncAlways:
 		c.Sync, c.SyncInterval = storage.SyncAlways, 0
 	case t.syncEvery == 0:
-	case c.Sync == storage.SyncNever || c.Sync == storage.SyncInterval && t.syncEvery < c.SyncInterval:
+	case c.Sync == storage.SyncNever, c.Sync == storage.SyncInterval && t.syncEvery < c.SyncInterval:
 		c.Sync, c.SyncInterval = storage.SyncInterval, t.syncEvery
 	default:
 		t.ignore("-asi, -uasi", "-sync "+c.SyncText()+" is at least as durable")

@@ -43,7 +43,10 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 			in.Close()
 		}
 	}}
-	if info, err := in.Stat(); terminal.File(in) != nil || err == nil && info.IsDir() {
+
+	info, err := in.Stat()
+	isDir := err == nil && info.IsDir()
+	if isDir || terminal.File(in) != nil {
 		s.close()
 		return nil, cli.UsageError("expected a backup, not a directory or terminal")
 	}
@@ -58,7 +61,6 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 		s.snapshot = buffered
 		return s, nil
 	}
-	var err error
 	if s.file, err = backupfile.NewReader(buffered); err != nil {
 		s.close()
 		return nil, err

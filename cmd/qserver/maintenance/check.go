@@ -50,7 +50,9 @@ func check(ctx context.Context, args, _ []string, stdout, stderr io.Writer) erro
 		return err
 	}
 
-	if info, err := os.Stat(operands[0]); operands[0] == "-" || err == nil && !info.IsDir() {
+	info, err := os.Stat(operands[0])
+	isFile := err == nil && !info.IsDir()
+	if operands[0] == "-" || isFile {
 		return checkBackup(ctx, operands[0], *asJSON, stdout, stderr)
 	}
 

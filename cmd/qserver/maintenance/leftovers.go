@@ -134,7 +134,8 @@ func (l *leftovers) keepUpdate(rec *offline.LogRecord) {
 // gone reports whether the file removes the message of op.
 func (l *leftovers) gone(op *queue.Op) bool {
 	_, buried := l.buried[op.ID]
-	return l.removed[op.ID] || op.ID <= l.purged[op.Queue] && !buried
+	purged := op.ID <= l.purged[op.Queue] && !buried
+	return l.removed[op.ID] || purged
 }
 
 // sharedJobs examines the updates of messages that were enqueued before the file begins, which both servers have.

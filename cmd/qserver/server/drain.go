@@ -39,7 +39,8 @@ func (s *instance) drain(limit time.Duration) {
 	s.log.Info("draining", "held", held, "limit", limit)
 	var drained bool
 	if s.cluster == nil {
-		drained = s.mc.Shutdown(ctx) == nil || held == 0
+		err := s.mc.Shutdown(ctx)
+		drained = err == nil || held == 0
 	} else {
 		drained = s.drainFollower(ctx, limit)
 		if s.cluster.Leads() { // it may have been elected meanwhile

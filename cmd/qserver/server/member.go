@@ -110,8 +110,7 @@ func (s *instance) joinCluster() error {
 		RoleChanged: func(leads bool) {
 			if leads {
 				s.markElection()
-			}
-			if !leads {
+			} else {
 				go s.mc.LeadEnded()
 			}
 		},
