@@ -14,7 +14,7 @@ func TestErrorOmitsPasswordOfURL(t *testing.T) {
 	} {
 		var out strings.Builder
 		if printError(&out, err); !strings.Contains(out.String(), `"http://bob:xxxxx@127.0.0.1:0"`) {
-			t.Errorf("got %s", &out)
+			t.Errorf("the error for %s is %q, want the URL with xxxxx as its password", url, &out)
 		}
 	}
 }

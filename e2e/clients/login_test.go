@@ -98,7 +98,7 @@ func TestLoginClients(t *testing.T) {
 			t.Fatal(err)
 		}
 		if item, err := client.Get("gomemcache"); err != nil || string(item.Value) != "body" {
-			t.Errorf("got %v, %v", item, err)
+			t.Errorf(`get gomemcache: got %v, %v, want the value "body"`, item, err)
 		}
 	})
 	talks := func(name, want string, command ...string) {

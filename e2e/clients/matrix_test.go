@@ -37,9 +37,9 @@ func clientMatrix(t *testing.T) map[string][]string {
 		cells := slices.Clone(common)
 		cells[slices.Index(operations, "batch")] = batch
 		for i, operation := range operations {
-			if strings.Contains(notes, "cannot "+operation) ||
-				operation == "ack by receipt" && (receipt == "" || receipt == "none") ||
-				operation == "wait" && (wait == "" || wait == "none") {
+			lacksReceipt := operation == "ack by receipt" && (receipt == "" || receipt == "none")
+			lacksWait := operation == "wait" && (wait == "" || wait == "none")
+			if lacksReceipt || lacksWait || strings.Contains(notes, "cannot "+operation) {
 				cells[i] = "—"
 			}
 		}

@@ -169,7 +169,7 @@ func TestSharedClients(t *testing.T) {
 			s, _, _ := run(t, c.naive...)
 			harness.Await(t, "every sign of unsafe acks", func() error {
 				if got := unsafeAckSigns(t, s, "mail"); got != (ackSigns{problem: true, logged: true, counted: true}) {
-					return fmt.Errorf("got %+v", got)
+					return fmt.Errorf("signs for the queue mail: got %+v, want all true", got)
 				}
 				return nil
 			})

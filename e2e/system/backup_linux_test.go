@@ -70,8 +70,14 @@ func BenchmarkTargetBackup(b *testing.B) {
 	if min(with.quietPercent(), without.quietPercent()) < 50 { // fewer seconds could all precede the compression
 		b.Errorf("inconclusive: the host stole CPU time in most seconds: %v", metrics)
 	}
-	if slowdown > 2 || allSlowdown > 2 || restoreRatio > 3 || serverMiB > 160 || max(backup.mib, restore.mib) > 64 {
-		b.Errorf("got %v, want at most a p99 ratio of 2, a restore ratio of 3, 160 MiB for the server and 64 MiB for a command", metrics)
+	if slowdown > 2 || allSlowdown > 2 {
+		b.Errorf("got %v, want p99 ratios of at most 2", metrics)
+	}
+	if restoreRatio > 3 {
+		b.Errorf("got %v, want a restore ratio of at most 3", metrics)
+	}
+	if serverMiB > 160 || max(backup.mib, restore.mib) > 64 {
+		b.Errorf("got %v, want at most 160 MiB for the server and 64 MiB for a command", metrics)
 	}
 }
 

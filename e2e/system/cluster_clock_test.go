@@ -98,7 +98,7 @@ func TestPipelineWithWrongClock(t *testing.T) {
 			return err
 		}
 		if q.AckedTotal != q.EnqueuedTotal || int(q.EnqueuedTotal) > jobs+mayRepeat || q.ExpiredTotal != 0 {
-			return fmt.Errorf("got %+v", q)
+			return fmt.Errorf("queue jobs: got %+v, want at most %d enqueued, all acked and none expired", q, jobs+mayRepeat)
 		}
 		return nil
 	})
@@ -116,7 +116,7 @@ func (m *member) awaitClockProblem() {
 		}
 		clocks := slices.DeleteFunc(summary.Problems, func(p api.Problem) bool { return p.Kind != apitypes.ProblemClock })
 		if len(clocks) != 1 || clocks[0].Server != m.name || !strings.Contains(clocks[0].Text, "ahead of the majority") {
-			return fmt.Errorf("got %+v", clocks)
+			return fmt.Errorf("clock problems: got %+v, want only that %s is ahead of the majority", clocks, m.name)
 		}
 		return nil
 	})

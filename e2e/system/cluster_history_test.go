@@ -269,7 +269,10 @@ func TestHistory(t *testing.T) {
 				leads = append(leads, at(ms))
 			}
 			errs := h.check(leads, tt.always)
-			if tt.want == "" && len(errs) > 0 || tt.want != "" && (len(errs) != 1 || !strings.Contains(errs[0].Error(), tt.want)) {
+			if tt.want == "" && len(errs) > 0 {
+				t.Errorf("got %v, want no errors", errs)
+			}
+			if tt.want != "" && (len(errs) != 1 || !strings.Contains(errs[0].Error(), tt.want)) {
 				t.Errorf("got %v, want one error with %q", errs, tt.want)
 			}
 		})

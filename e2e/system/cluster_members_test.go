@@ -104,11 +104,12 @@ func (c *members) follows(m *member) {
 			return err
 		}
 		for _, other := range s.Members {
-			if other.Address == m.name && other.Voter && other.Reachable && other.Lag < 100 && other.Error == "" {
+			healthy := other.Reachable && other.Lag < 100 && other.Error == ""
+			if other.Address == m.name && other.Voter && healthy {
 				return nil
 			}
 		}
-		return fmt.Errorf("%+v", s)
+		return fmt.Errorf("the leader reports %+v, want %s as a reachable voter with a lag below 100 and no error", s, m.name)
 	})
 	c.t.Logf("%s follows after %v", m.name, time.Since(begin).Round(time.Millisecond))
 }

@@ -36,7 +36,7 @@ func testClusterPausedLeader(t testing.TB) {
 	fmt.Fprint(holder, "gets jobs\r\n")
 	body, receipt, _, err := holder.Value()
 	if err != nil || body != "1" {
-		t.Fatalf("got %q, %v", body, err)
+		t.Fatalf(`gets jobs: got %q, %v, want "1"`, body, err)
 	}
 	commands := []struct{ send, never string }{
 		{fmt.Sprintf("delete jobs/id=%d\r\n", receipt), "DELETED"},

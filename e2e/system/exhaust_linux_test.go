@@ -225,7 +225,7 @@ func TestLeaderKeepsSpaceOnAMajority(t *testing.T) {
 	d.repeat("enqueues are refused", func(c *harness.Conn) (bool, error) {
 		refusal, err := d.enqueue(c, 10, oneQueue)
 		if !strings.Contains(refusal, "disk full") {
-			return false, fmt.Errorf("got %q, %v", refusal, err)
+			return false, fmt.Errorf(`enqueue: got %q, %v, want a refusal with "disk full"`, refusal, err)
 		}
 		return true, nil
 	})

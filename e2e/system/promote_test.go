@@ -47,9 +47,16 @@ func awaitFollowing(t testing.TB, ask func(admin string) (replicationAnswer, err
 			t.Fatal(err)
 		}
 		s, err := ask(slave)
-		if lsn = s.LSN; err != nil || s.Master == nil || s.Master.State != "following" || s.LSN != m.LSN || s.Chain != m.Chain {
-			return fmt.Errorf("it stands at %+v with %+v (%v), the master at %+v", s, s.Master, err, m)
+		if err != nil {
+			return err
 		}
+		if s.Master == nil || s.Master.State != "following" {
+			return fmt.Errorf("its link to the master is %+v, want the state following", s.Master)
+		}
+		if s.LSN != m.LSN || s.Chain != m.Chain {
+			return fmt.Errorf("it is at LSN %d with chain %v, want the master's %d and %v", s.LSN, s.Chain, m.LSN, m.Chain)
+		}
+		lsn = s.LSN
 		return nil
 	})
 	return lsn

@@ -184,9 +184,14 @@ func (c *trial) retryDetails() {
 			Attempt             int
 		}
 		c.must(json.Unmarshal([]byte(line), &got))
-		if got.Queue != "jobs" || got.Trace != "request-7" || string(got.ID) != id || got.Attempt != i+1 ||
-			strings.Contains(got.Error, "no paper") != (i > 0) {
-			c.Errorf("attempt %d of message %s got %s", i+1, id, line)
+		if got.Queue != "jobs" || got.Trace != "request-7" || string(got.ID) != id {
+			c.Errorf("attempt %d got %s, want message %s of the queue jobs with the trace request-7", i+1, line, id)
+		}
+		if got.Attempt != i+1 {
+			c.Errorf("message %s has the attempt number %d, want %d", id, got.Attempt, i+1)
+		}
+		if strings.Contains(got.Error, "no paper") != (i > 0) {
+			c.Errorf(`attempt %d got the error %q, want "no paper" on every attempt but the first`, i+1, got.Error)
 		}
 	}
 }

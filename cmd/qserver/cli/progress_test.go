@@ -20,6 +20,6 @@ func TestProgress(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	if got := ProgressText("copy", 3072, 0); got != "copy: 3072" {
-		t.Errorf("got %q", got)
+		t.Errorf(`ProgressText("copy", 3072, 0) = %q, want "copy: 3072"`, got)
 	}
 }

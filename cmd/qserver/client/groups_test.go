@@ -63,6 +63,6 @@ func TestGroupPurgeReportsWhatRemains(t *testing.T) {
 	answers := map[string]json.RawMessage{"GET /api/v1/queues/hooks/count?group=a+b&progress=true&state=live": []byte(`{"count": 2}`)}
 	got := runWithAnswers(t, answers, "purge", "hooks", "-group", "a b", "-yes")
 	if !strings.Contains(got, "the group still has 2 messages") || strings.Contains(got, "exit code") {
-		t.Errorf("got %q", got)
+		t.Errorf("purge -group printed %q, want success and a note that the group still has 2 messages", got)
 	}
 }

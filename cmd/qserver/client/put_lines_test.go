@@ -106,7 +106,8 @@ func TestLostResponseNamesTheUncertainLines(t *testing.T) {
 	})
 	err := sender.run(t.Context(), stdin)
 	if cli.ExitCode(err) != cli.ExitUnavailable || !strings.Contains(err.Error(), "lines 2 to 3 may or may not have been stored; to resume at line 2:") {
-		t.Fatalf("got %v", err)
+		t.Fatalf("after a lost response: got %v (exit code %d), want code %d, lines 2 to 3 in doubt and advice to resume at line 2",
+			err, cli.ExitCode(err), cli.ExitUnavailable)
 	}
 	if strings.Contains(err.Error(), "not a qserver") {
 		t.Errorf("a lost connection is reported as %q", err)

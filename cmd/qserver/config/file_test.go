@@ -121,8 +121,17 @@ func TestFileIsOverridden(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c.MaxHeld != 3 || c.MaxConns != 2 || c.Wait != time.Second || c.Memory != 100*mib || c.BodyMemory != 24*mib {
-		t.Errorf("got %+v", c)
+	if c.MaxHeld != 3 {
+		t.Errorf("max-held = %d, want 3 from the flag", c.MaxHeld)
+	}
+	if c.MaxConns != 2 {
+		t.Errorf("max-conns = %d, want 2 from the environment", c.MaxConns)
+	}
+	if c.Wait != time.Second || c.Memory != 100*mib {
+		t.Errorf("wait = %v, memory = %d, want 1s and 100 MiB from the file", c.Wait, c.Memory)
+	}
+	if c.BodyMemory != 24*mib {
+		t.Errorf("body-memory = %d, want 24 MiB from the container's limit", c.BodyMemory)
 	}
 	got := regexp.MustCompile(" +").ReplaceAllString(out.String(), " ")
 	for _, line := range []string{"max-held: 3 # flag", "max-conns: 2 # QSERVER_MAX_CONNS", "wait: 1s # " + path + ":3",

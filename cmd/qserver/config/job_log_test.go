@@ -11,6 +11,6 @@ func TestRepeatedJobLogMaskAddsNames(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !slices.Equal(l.c.JobLogMask, []string{"a", "b", "c"}) {
-		t.Errorf("got %q", l.c.JobLogMask)
+		t.Errorf("-job-log-mask a -job-log-mask b,c: got %q, want a, b and c", l.c.JobLogMask)
 	}
 }

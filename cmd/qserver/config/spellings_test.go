@@ -29,8 +29,12 @@ func TestSpellingsInFlagsAndEnvironment(t *testing.T) {
 func TestSpellingsInSubcommandSwitches(t *testing.T) {
 	flags := flag.NewFlagSet("", flag.ContinueOnError)
 	a, b, c := flags.Bool("a", false, ""), flags.Bool("b", true, ""), flags.Bool("c", false, "")
-	if operands, err := ParseArgs(flags, []string{"-a=Yes", "-b=off", "-c", "no"}); err != nil || !*a || *b || !*c || len(operands) != 1 {
-		t.Errorf("got %v %v %v, operands %q, error %v", *a, *b, *c, operands, err)
+	args := []string{"-a=Yes", "-b=off", "-c", "no"}
+	if operands, err := ParseArgs(flags, args); err != nil || len(operands) != 1 {
+		t.Errorf("ParseArgs(%q) = %q, %v, want one operand", args, operands, err)
+	}
+	if !*a || *b || !*c {
+		t.Errorf("%q set a, b, c to %v, %v, %v, want true, false, true", args, *a, *b, *c)
 	}
 	if _, err := ParseArgs(flags, []string{"-a=maybe"}); err == nil {
 		t.Error("-a=maybe is accepted")

@@ -176,7 +176,7 @@ func TestPutKeepsLeaseAndTrace(t *testing.T) {
 	defer c.Close()
 	items, err := c.GetMulti([]string{"mail", "mail/info"})
 	if err != nil || len(items) != 2 {
-		t.Fatalf("got %v, %v", items, err)
+		t.Fatalf("get mail mail/info: got %v, %v, want 2 items", items, err)
 	}
 	if info := string(items["mail/info"].Value); !strings.Contains(info, `"trace":"r7"`) || !strings.Contains(info, `"lease_ms":3`) {
 		t.Errorf("got %s, want the trace and the lease", info)

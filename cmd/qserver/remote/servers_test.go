@@ -73,8 +73,18 @@ bare
 			}
 			continue
 		}
-		if err != nil || c.Address != tt.address || c.Login != tt.login || (c.TLS != nil) != tt.tls || !strings.HasPrefix(c.Agent, "qserver queues (ann@") {
-			t.Errorf("%s: got %+v, %v, want %+v", tt.name, c, err, tt)
+		if err != nil {
+			t.Errorf("%s: %v", tt.name, err)
+			continue
+		}
+		if hasTLS := c.TLS != nil; c.Address != tt.address || hasTLS != tt.tls {
+			t.Errorf("%s: address = %q, TLS = %v, want %q, %v", tt.name, c.Address, hasTLS, tt.address, tt.tls)
+		}
+		if c.Login != tt.login {
+			t.Errorf("%s: login = %q, want %q", tt.name, c.Login, tt.login)
+		}
+		if want := "qserver queues (ann@"; !strings.HasPrefix(c.Agent, want) {
+			t.Errorf("%s: agent = %q, want the prefix %q", tt.name, c.Agent, want)
 		}
 	}
 	for _, name := range []string{"admin", "admin-ca"} {

@@ -166,7 +166,7 @@ func TestJobLogAfterFailover(t *testing.T) {
 	harness.Await(t, "one job with an attempt on each leader", func() error {
 		h := searchLog(t, nodes[old], "ann", "search=4711", 200)
 		if len(h.Jobs) != 1 || len(h.Jobs[0].Attempts) != 2 || h.Jobs[0].Attempts[1].Node != c.Peers[old] || unsearched(h) != nil {
-			return fmt.Errorf("got %+v", h)
+			return fmt.Errorf("search=4711: got %+v, want all nodes searched and one job with 2 attempts, the second on %s", h, c.Peers[old])
 		}
 		return nil
 	})
