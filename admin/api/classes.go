@@ -90,9 +90,10 @@ func listClasses(r *request) error {
 		return err
 	}
 
+	// Collect the rows of all queues that the user may see, or of the one in the path.
 	classes := st.Classes()
 	all := r.URL.Path == Prefix+"/classes"
-	listed := false
+	listed := false // whether those queues have any row, even of another class than ?class=
 	var list apitypes.ClassList
 	err = r.inTurn(r.h.looks, func() error {
 		list = apitypes.ClassList{SinceMS: classes.Since(), Mark: classes.LastMark()}
@@ -104,7 +105,9 @@ func listClasses(r *request) error {
 				}
 			}
 		}
-		if all || listed { // the counts outlive an idle queue
+
+		// The counts outlive an idle queue, so a missing queue is an error only if it has no rows either.
+		if all || listed {
 			return nil
 		}
 		return r.known()
@@ -113,6 +116,7 @@ func listClasses(r *request) error {
 		return err
 	}
 
+	// Only a request for one class gets its time series.
 	p.write("classes", func(row *apitypes.Class) any {
 		c := *row
 		if f.Class != "" {

@@ -28,12 +28,15 @@ func (n *Node) snapshotLoop() {
 	for n.tick() {
 		n.keepReserve()
 
+		// Release old entries, and choose after how many bytes of new ones a snapshot is due.
 		every := int64(snapshotEvery)
 		err := n.entries.releaseDeferred()
-		if n.entries.starved() { // this node needs the space more than a future follower does
+		if n.entries.starved() {
+			// Retain nothing: this node needs the space more than a future follower does.
 			every = 0
 			err = errors.Join(err, n.entries.release(0))
-		} else if n.diskFull() && !n.followerCatchesUp() { // acks must reuse the log's space, because the store needs the rest to drain
+		} else if n.diskFull() && !n.followerCatchesUp() {
+			// Retain little: acks must reuse the log's space, because the store needs the rest of the disk to drain.
 			every = segmentBytes / 4
 			err = errors.Join(err, n.entries.release(n.entries.worthKeeping(segmentBytes)))
 		}
@@ -42,7 +45,8 @@ func (n *Node) snapshotLoop() {
 		}
 
 		if n.entries.grown(n.entries.scaled(every), maxEntries/8) {
-			if err := n.raft.Load().Snapshot().Error(); err != nil { // also after a start, until an entry is applied
+			if err := n.raft.Load().Snapshot().Error(); err != nil {
+				// This is expected after a start, until an entry has been applied.
 				n.Log.Debug("cannot truncate the Raft log; retrying", "error", err)
 				continue
 			}

@@ -71,8 +71,9 @@ type groupCounter struct {
 // countChosen counts the groups in Wanted and those that a sample of keys shows to be the largest. It counts the
 // smallest first, so that their unused share of the budget goes to the larger ones.
 func (g *groupCounter) countChosen(budget int64) error {
-	hits := make(map[uint64]int)
-	last := make(map[uint64][]byte)
+	// Sample the keys of the queue's grouped messages. The larger a group is, the more often it is hit.
+	hits := make(map[uint64]int)    // by group hash
+	last := make(map[uint64][]byte) // each group's highest sampled key
 	total := 0
 	err := g.v.Sample(schema.Messages, groupStart(g.Queue, queue.FirstGroupHash), schema.LaneGroup(g.Queue, queue.LaneReady+1), groupSamples, func(key []byte) {
 		if order, _, err := schema.DecodeMessageKey(key); err == nil {
@@ -88,6 +89,7 @@ func (g *groupCounter) countChosen(budget int64) error {
 		return err
 	}
 
+	// Choose the groups with the most hits and the wanted ones, each once, smallest first.
 	maps.DeleteFunc(hits, func(_ uint64, n int) bool { return n == 1 }) // a single hit may be chance
 	smaller := func(a, b uint64) int { return cmp.Or(cmp.Compare(hits[a], hits[b]), cmp.Compare(a, b)) }
 	chosen := slices.SortedFunc(maps.Keys(hits), smaller)
@@ -95,6 +97,7 @@ func (g *groupCounter) countChosen(budget int64) error {
 	slices.SortFunc(chosen, smaller)
 	chosen = slices.Compact(chosen)
 
+	// Count each group within an equal share of the remaining budget.
 	for i, hash := range chosen {
 		size := &GroupSize{Share: float64(hits[hash]) / float64(max(1, total))}
 		g.sizes[hash] = size
@@ -105,7 +108,9 @@ func (g *groupCounter) countChosen(budget int64) error {
 
 		ended, err := count(groupStart(g.Queue, hash))
 		size.Partial = !ended
-		sawNoReadyRow := size.Partial && size.Ready == 0 // the group starts with many deleted rows
+
+		// A group can start with so many deleted rows that they use up its share. Try again near its end.
+		sawNoReadyRow := size.Partial && size.Ready == 0
 		if err == nil && sawNoReadyRow && last[hash] != nil {
 			_, err = count(last[hash])
 		}
