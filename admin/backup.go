@@ -52,6 +52,7 @@ func (s *Server) backupHandler(action string) http.Handler {
 			fail(w, r, http.StatusServiceUnavailable, fmt.Sprintf("%d other backups are running: try again later", maxBackups))
 			return
 		}
+
 		c := api.Change{
 			Who:    access.UserOf(r.Context()).Name,
 			From:   r.RemoteAddr,
@@ -67,6 +68,9 @@ func (s *Server) backupHandler(action string) http.Handler {
 			c.Result = err.Error()
 		}
 		a.audit.Add(c)
+
+		// Once bytes are sent, the status cannot change, so a failure breaks the connection instead. A salvaged backup
+		// lacks the corrupt messages, and is not recorded as the last backup.
 		switch {
 		case err != nil && sent == 0:
 			fail(w, r, http.StatusInternalServerError, "backup failed: "+err.Error())
@@ -111,6 +115,9 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 	defer buffer.file.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
+	// Fill the spool in the background. The frame that explains a failure bypasses it, because the spool itself may be
+	// what has failed.
 	failure := make(chan []byte, 1)
 	go func() {
 		file, err := s.writeBackup(ctx, buffer, st)
@@ -142,6 +149,8 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 	if s.Master != nil {
 		master, isSlave = s.Master()
 	}
+
+	// begin writes the header on its first call: for the first progress frame, or else when the snapshot exists.
 	begin := func(lsn uint64) (err error) {
 		if file != nil {
 			return nil
@@ -154,6 +163,7 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 		return err
 	}
 
+	// Until the snapshot exists, report how many records the checkpoint has yet to write.
 	first := st.Stats().LSN
 	stopReports := reportCheckpoint(st, func(now storage.Stats) error {
 		if err := begin(first); err != nil {
@@ -181,6 +191,7 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 			return err
 		}
 
+		// A header that was written during the checkpoint has only a lower bound of the LSN, which the tree corrects.
 		tree := backupfile.Tree{Bytes: snapshot.Size, Salvaged: snapshot.Salvaged}
 		if snapshot.LSN != header.LSN {
 			tree.LSN = snapshot.LSN

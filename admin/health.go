@@ -34,6 +34,8 @@ func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 				reason = err.Error()
 			}
 		}
+
+		// Workers could still use this server, so point out the check that is meant for them.
 		if reason != "" && s.notReadyForWorkers() == "" {
 			advice = apitypes.WorkersCheckAdvice
 			s.warnOfPlainCheck(r.RemoteAddr, reason)

@@ -55,6 +55,7 @@ var countOnly, _ = access.Parse("count=*")
 // serve handles an authenticated request. It forwards the request to the leader if the route requires that. Otherwise
 // it checks the permission and calls the handler, with auditing where the route requires it.
 func (s *Server) serve(w http.ResponseWriter, r *http.Request, e endpoint, from sender) {
+	// An anonymous sender who may not read messages gets the response without their errors and job classes.
 	if e.Has(routes.MayShowErrors) && from.Name == "" && !from.secret && s.mustLogin(r, routes.ShowsMessages) {
 		from.Rights = countOnly
 	}

@@ -70,6 +70,8 @@ func (s *spool) Write(p []byte) (int, error) {
 			return 0, err
 		}
 	}
+
+	// A file this large means that the reader lags. It must not take the disk space that the store needs.
 	end := at + int64(len(p))
 	if end > 2*spoolRewind {
 		if free, total, err := s.space(s.dir); err == nil && free < min(spoolReserve, total/10) {
@@ -77,6 +79,7 @@ func (s *spool) Write(p []byte) (int, error) {
 		}
 	}
 
+	// Sync a large spool whenever it passes a multiple of SyncEvery. More unsynced data would delay the log's fsyncs.
 	_, err := s.file.WriteAt(p, at)
 	if err == nil && end > spoolUnsynced && end/storage.SyncEvery != at/storage.SyncEvery {
 		err = s.file.Sync()

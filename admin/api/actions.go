@@ -32,6 +32,8 @@ func (a *actionRequest) read(r *request) error {
 	if err := r.read(maxBodyBytes, &raw); err != nil {
 		return err
 	}
+
+	// The raw fields tell a null or empty value from one that was left out, which the decoded request cannot.
 	var given struct{ IDs, Filter, Selection json.RawMessage }
 	if err := cmp.Or(decode(raw, a), json.Unmarshal(raw, &given)); err != nil {
 		return badRequest{fmt.Errorf("invalid body: %w", err)}
@@ -164,6 +166,8 @@ func (a *actionRequest) request(ctx context.Context, st Store, queue string) (re
 		return request, nil
 	}
 	err = chooseError(ctx, st, queue, *a.Filter.Error, &request.Filter)
+
+	// If no message has this error any more, a client that counted them first is told that the count is now 0.
 	if (a.Expect != nil || a.Selection != "") && errors.Is(err, errNoError) {
 		err = &storage.ChangedError{Now: 0}
 	}

@@ -67,6 +67,7 @@ func (a *Audit) importLocked() {
 	}
 	a.seen = seen
 
+	// Drop the entries that are already in memory. They are usually recent, so search from the end.
 	for i := len(a.all) - 1; i >= 0 && len(fresh) > 0; i-- {
 		delete(fresh, a.all[i].ID)
 	}
@@ -74,7 +75,8 @@ func (a *Audit) importLocked() {
 		return
 	}
 
-	a.all = slices.Clone(a.all) // readers hold the old one
+	// Readers may still hold the old slice, so extend and sort a copy.
+	a.all = slices.Clone(a.all)
 	for _, s := range shared {
 		e := &auditEntry{ID: s.Key}
 		if fresh[s.Key] && json.Unmarshal(s.Value, &e.Change) == nil {

@@ -28,6 +28,8 @@ func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 		return text, err
 	}
 
+	// Close the string after its last whole character, so that package json can decode it. The capped capacity makes
+	// append copy instead of overwriting text.
 	end := start + wholeCharacters(text[start:])
 	quoted := append(text[start-1:end:end], '"')
 	if !utf8.Valid(quoted) {
@@ -48,6 +50,7 @@ func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 	b.pieces = append(b.pieces, piece)
 	b.size += int64(len(piece))
 
+	// Put the undecoded end of the base64 text back, escaped but without quotes. A plain body leaves nothing.
 	kept := marshal(rest)
 	return slices.Replace(text, start, end, kept[1:len(kept)-1]...), nil
 }
@@ -100,7 +103,9 @@ func findBody(text []byte) (start int, encoded bool, err error) {
 			start, encoded = len(text)-len(value)+1, isBase64
 		}
 
-		if bytes.Count(value, []byte{'"'}) < 2 || d.Decode(new(json.RawMessage)) != nil { // no further name follows
+		// Skip the value to reach the next name. With fewer than two quotes left there is none, which saves parsing a
+		// long, unfinished body.
+		if bytes.Count(value, []byte{'"'}) < 2 || d.Decode(new(json.RawMessage)) != nil {
 			return start, encoded, nil
 		}
 	}

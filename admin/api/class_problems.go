@@ -57,6 +57,8 @@ func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time,
 		p.SinceMS = c.FailingSince
 		p.Failures = c.FailedInARow
 		p.Text = p.Queue + ": a job class is failing"
+
+		// Without their class names the problems would read the same, so one stands for all.
 		if !maySee {
 			return []Problem{p}
 		}

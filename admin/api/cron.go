@@ -251,6 +251,7 @@ func listJobs(r *request) error {
 	}
 	p.cut()
 
+	// Look up the runs of only the jobs on this page, all in one call.
 	var jobs []*storage.Schedule
 	for i := range p.rows {
 		jobs = append(jobs, &p.rows[i].row)

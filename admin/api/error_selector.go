@@ -72,6 +72,8 @@ func errorReadings(st Store, name, message string) (readings []errorReading, has
 	pattern := errorReading{unlisted: exact.unlisted, pattern: message}
 	literal := errorReading{unlisted: group, literal: message}
 
+	// If message is a literal error, its dead letters are listed under its masked text, or under the text that an
+	// earlier release made of it.
 	grouped := text(string(class))
 	earlier := storage.EarlierErrorTexts(grouped)
 	err = st.ErrorGroups([]byte(name), func(g storage.ErrorGroup) {
@@ -83,10 +85,14 @@ func errorReadings(st Store, name, message string) (readings []errorReading, has
 		case shown == grouped, slices.Contains(earlier, shown):
 			literal.listed = append(literal.listed, g.Group)
 		}
+
+		// Group 0 is "other errors": the dead letters whose own group is not listed.
 		hasOthers = hasOthers || g.Group == 0
 	})
 
-	if exact.listed == nil && !strings.Contains(message, "‹") { // without a mask, the other readings add only scans
+	// A text that names no listed group and has no mask such as ‹n› is a literal error. The other readings would only
+	// add scans.
+	if exact.listed == nil && !strings.Contains(message, "‹") {
 		return []errorReading{literal}, hasOthers, err
 	}
 	return []errorReading{exact, pattern, literal}, hasOthers, err

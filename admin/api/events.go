@@ -40,8 +40,9 @@ type stream struct {
 
 // streamEvents sends server-sent events until the client disconnects or the Handler is closed.
 func streamEvents(r *request) error {
+	// A client that announced a body and never sent it would hold its stream for ever.
 	if r.ContentLength != 0 {
-		return badRequest{errors.New("a request for events has no body")} // a client that never sent it would hold its stream for ever
+		return badRequest{errors.New("a request for events has no body")}
 	}
 	select {
 	case r.h.events.streams <- struct{}{}:
@@ -52,8 +53,10 @@ func streamEvents(r *request) error {
 
 	s := &stream{r: r, control: http.NewResponseController(r.w), actions: make(map[string]apitypes.Action)}
 	s.control.SetReadDeadline(time.Time{}) // the request has been read
+
+	// Start from the present: earlier audit entries and actions that have already ended are not reported.
 	_, s.change = r.h.Audit.entries()
-	for _, action := range r.store.Actions() { // do not report actions that have already ended
+	for _, action := range r.store.Actions() {
 		if a := actionOf(&action); a.Ended {
 			s.actions[a.ID] = a
 		}
@@ -94,9 +97,10 @@ func (s *stream) sendUpdates() error {
 	var out bytes.Buffer
 	add := func(event string, v any) { fmt.Fprintf(&out, "event: %s\ndata: %s\n\n", event, marshal(v)) }
 
+	// Time alone would make every summary differ, so compare it without the clock, and its age in steps of 10 seconds.
 	summary := h.summary(r.user.Rights)
 	compared := *summary
-	compared.NowMS, compared.OldestMS = 0, summary.OldestMS/10_000 // otherwise every summary would differ
+	compared.NowMS, compared.OldestMS = 0, summary.OldestMS/10_000
 	if text := marshal(compared); !bytes.Equal(text, s.summary) {
 		s.summary = text
 		add("summary", summary)
@@ -111,8 +115,9 @@ func (s *stream) sendUpdates() error {
 		s.change = count
 	}
 
+	// Rebuild the map, so that it loses the actions that the store has forgotten.
 	known := s.actions
-	s.actions = make(map[string]apitypes.Action) // without those that the store has forgotten
+	s.actions = make(map[string]apitypes.Action)
 	for _, action := range r.store.Actions() {
 		a := actionOf(&action)
 		old, ok := known[a.ID]
@@ -123,6 +128,7 @@ func (s *stream) sendUpdates() error {
 		s.actions[a.ID] = a
 	}
 
+	// After a long silence, send an empty comment to keep the connection alive.
 	if out.Len() == 0 {
 		if time.Since(s.wrote) < quietFor {
 			return nil

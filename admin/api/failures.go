@@ -31,7 +31,9 @@ func listFailures(r *request) error {
 			}
 		}
 	}
-	if !all && !listed { // groups outlive an idle queue
+
+	// Groups outlive an idle queue, so a missing queue is an error only if it has no groups either.
+	if !all && !listed {
 		if err := r.known(); err != nil {
 			return err
 		}

@@ -63,6 +63,8 @@ func showHistory(r *request) error {
 		Series: make(map[string][]*float64),
 		Marks:  []markJSON{},
 	}
+
+	// Unknown values are NaN, which JSON lacks. They stay nil, and are sent as null.
 	for name, values := range s.Values {
 		points := make([]*float64, len(values))
 		for i, v := range values {

@@ -29,6 +29,8 @@ var errLongLine = errors.New("the line is too long")
 // cannot keep the token for long.
 func (in *input) next() ([]byte, error) {
 	in.part = in.part[:0]
+
+	// After a large part, give up its buffer and its token, and return to the deadline of a stream.
 	if cap(in.part) > 2*smallBody {
 		in.part = nil
 		in.r.release(in.r.h.arriving)

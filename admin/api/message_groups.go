@@ -32,6 +32,8 @@ func listMessageGroups(r *request) error {
 	if orEmpty(err) != nil {
 		return err
 	}
+
+	// The only error left is that the store has no such queue, and then the empty list is complete.
 	list.Complete = list.Complete || err != nil
 
 	for _, g := range groups {

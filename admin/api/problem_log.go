@@ -114,6 +114,9 @@ func (l *problemLog) keep(key problemKey) {
 // details first.
 func (l *problemLog) observe(key problemKey, complete func(*Problem), problems ...Problem) {
 	l.keep(key)
+
+	// An open problem is logged again only if its gist has changed, at most once per logPeriod. Any other begins now,
+	// if the limits of its kind allow that. One that is still known has ended recently, so it is flapping.
 	known := l.problems[key]
 	gist := gistOf(problems)
 	message := "problem began"

@@ -142,6 +142,7 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 		fresh[kind] = &newcomers{capacity: l.capacity(kind)}
 	}
 
+	// Fetch the departed workers at most once, and only if a problem needs them.
 	var gone []storage.Departure
 	listed := false
 	explain := func(p *Problem) {
@@ -161,6 +162,8 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 	var kinds []string
 	visit := func(q *storage.QueueStats) bool {
 		lastRefused = later(lastRefused, q.LastRefused)
+
+		// A logged problem stays open while another problem or a pause only hides it.
 		for _, kind := range tracked[q.Name] {
 			if h.hasProblem(q, kind, now, state) || hiddenByPause(q, kind) {
 				l.keep(problemKey{kind: kind, queue: q.Name})
@@ -188,6 +191,7 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 	}
 	took = time.Since(l.now)
 
+	// Only so many problems of a kind may begin now. Log those of the largest queues, and count the rest.
 	for _, kind := range kindsOfProblems {
 		n := fresh[kind]
 		for i := range n.largest {

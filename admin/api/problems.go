@@ -48,7 +48,8 @@ func (h *Handler) problemKind(q *storage.QueueStats, now time.Time, state server
 func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, state serverState) bool {
 	waiting := state.leads && q.Ready > 0 && !q.Pause.Reserve
 	switch kind {
-	case apitypes.ProblemNoWorker: // workers that poll full groups take nothing
+	case apitypes.ProblemNoWorker:
+		// Workers that poll a queue whose groups are full take nothing, so they would seem to be absent.
 		return waiting && !q.GroupsFull && q.Waiters+q.Working == 0 && q.Age > noWorkerFor && now.Sub(q.LastTaken) > noWorkerFor
 	case apitypes.ProblemFailing:
 		return q.FailingSince != 0
@@ -75,6 +76,7 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemClassFailing:
 		return len(state.failingClasses[q.Name]) > 0
 	case apitypes.ProblemDead:
+		// Provisional dead letters do not count, because a prefetching client may yet prove that they were acked.
 		return q.Dead > q.Provisional
 	}
 	return false
@@ -157,6 +159,8 @@ func storeProblems(st *storage.Stats, lastRefused, now time.Time) (problems []Pr
 			Text:  "stored data is corrupt: stop the server and run qserver check",
 		})
 	}
+
+	// A refusal that is later than that of every existing queue is attributed to a queue that was never created.
 	if now.Sub(st.LastRefused) < refusedFor && st.LastRefused.After(lastRefused) {
 		problems = append(problems, Problem{
 			Kind:  apitypes.ProblemRefused,

@@ -199,6 +199,7 @@ func listQueues(r *request) error {
 	}
 	switch order := query.Get("order"); order {
 	case "", "asc", "desc":
+		// By default, names ascend and numbers descend.
 		l.reverse = (order == "desc" && l.value == nil) || (order == "asc" && l.value != nil)
 	default:
 		return badRequest{fmt.Errorf("order is %q; it can be asc or desc", order)}
@@ -207,6 +208,8 @@ func listQueues(r *request) error {
 	if err := l.from(query.Get("after")); err != nil {
 		return err
 	}
+
+	// In a long listing by name, the URL carries the counts of the first page, so that later pages need no full scan.
 	if counted := query.Get("counted"); counted != "" && l.ascendsByName() {
 		if _, err := fmt.Sscanf(counted, "%d.%d", &l.total, &l.matching); err != nil {
 			return badRequest{errors.New("counted is invalid: use the value from the URL of the next page")}
@@ -306,14 +309,18 @@ func (l *queueList) compare(a, b *rankedQueue) int {
 func (l *queueList) read(r *request) (rows []rankedQueue, more bool) {
 	all := r.user.Rights.MayAll(access.Count, "")
 	from := ""
+
+	// If every queue is visible and matches, the store already knows the counts.
 	if l.ascendsByName() && l.filter == "" && l.prefix == "" && all {
 		l.total = r.store.Stats().Queues
 		l.matching = l.total
 		l.counted = true
 	}
 
+	// With known counts, which implies the order by name, the scan starts at the cursor and stops one row past the
+	// page. Otherwise it must visit every queue.
 	var total, matching int64
-	if l.counted && l.after != nil { // earlier queues need not be scanned
+	if l.counted && l.after != nil {
 		from = l.after.queue.Name
 	}
 	r.store.EachQueue(from, func(q *storage.QueueStats) bool {

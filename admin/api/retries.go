@@ -55,7 +55,8 @@ func listRetries(r *request) error {
 			return r.known()
 		}
 		r.store.EachQueue("", func(q *storage.QueueStats) bool {
-			if (q.Retrying > 0 || q.Delayed > 0) && r.sees(q.Name) { // Retrying counts only the tracked retries
+			// Retrying counts only the tracked retries, so any queue with delayed messages may have more.
+			if (q.Retrying > 0 || q.Delayed > 0) && r.sees(q.Name) {
 				add(q.Name)
 			}
 			return true

@@ -58,6 +58,7 @@ type searchPage struct {
 
 // add searches a queue from a cursor on, and reports whether the page continues with the next queue.
 func (p *searchPage) add(q *storage.QueueStats, at searchCursor) bool {
+	// Go through the states in order, of which Dead is the last. When a budget is used up, the page ends at the cursor.
 	for p.r.sees(q.Name) && at.state <= storage.Dead {
 		var page storage.MessagePage
 		if messagesIn(q, at.state) > 0 {
@@ -110,6 +111,7 @@ func searchQueues(r *request) error {
 
 	p := searchPage{r: r, filter: f, limit: limit}
 	err = r.inTurn(r.h.searches, func() error {
+		// Finish the cursor's queue first, if it still exists. EachQueue starts after that name.
 		if q, ok := r.store.Queue([]byte(from.queue)); !ok || p.add(&q, from) {
 			r.store.EachQueue(from.queue, func(q *storage.QueueStats) bool { return p.add(q, searchCursor{queue: q.Name}) })
 		}

@@ -84,11 +84,12 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 	state := h.state()
 	s := &summaryJSON{NowMS: now.UnixMilli(), Master: st.Master(), Problems: []Problem{}}
 	found := make(map[string][]Problem)
-	affected := make(map[string]int) // queues
+	affected := make(map[string]int)
 	all := rights.MayAll(access.Count, "")
 	stats := st.Stats()
 	lastRefused := time.Time{}
 
+	// Keep only the worst problemsEach problems of each kind, but count all queues that have it.
 	addProblems := func(q *storage.QueueStats) {
 		for _, kind := range h.appendShownKinds(nil, q, now, state) {
 			affected[kind]++
@@ -101,6 +102,7 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 		}
 	}
 
+	// Add up the visible queues. The overall failure rate is the mean of theirs, weighted by recent attempts.
 	var failed, attempts float64
 	st.EachQueue("", func(q *storage.QueueStats) bool {
 		lastRefused = later(lastRefused, q.LastRefused)
@@ -149,6 +151,7 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 		}
 	}
 
+	// A worker counts if it waits for a message, holds one, or has taken one recently.
 	workers, gone := st.Workers()
 	for i := range workers {
 		if w := &workers[i]; w.Waiting || w.HeldCount > 0 || now.Sub(w.LastTaken) <= noWorkerFor {
@@ -166,6 +169,8 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 			listed[list[i].QueueEscaped] = true
 			h.explain(&list[i], gone)
 		}
+
+		// The last problem of a kind says how many more queues have it.
 		if len(list) > 0 {
 			list[len(list)-1].More = int64(affected[kind] - len(listed))
 		}
@@ -252,6 +257,8 @@ type cachedSummary struct {
 // The caller must hold neither summaries.mu nor cachedSummary.making. Where both are held, making is taken first.
 func (h *Handler) summary(rights *access.Rights) *summaryJSON {
 	h.summaries.mu.Lock()
+
+	// There is one entry for each set of permissions. Emptying the cache keeps it from growing without limit.
 	if len(h.summaries.last) > 100 {
 		h.summaries.last = nil
 	}
@@ -312,9 +319,10 @@ func (s *summaries) ofServer(ask func() []Problem) []Problem {
 		s.refreshed = time.Now()
 	}()
 
+	// Wait longer if the previous result is stale. Otherwise an occasional caller would never learn of a hung server.
 	patience := 100 * time.Millisecond
 	if time.Since(s.refreshed) > 10*time.Second {
-		patience = 2 * time.Second // otherwise an occasional caller would never learn of a hung server
+		patience = 2 * time.Second
 	}
 	s.mu.Unlock()
 	select {

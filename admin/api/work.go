@@ -69,8 +69,10 @@ func enqueue(r *request) error {
 	if err := r.of.Check(); err != nil {
 		return err
 	}
+
+	// Only browsers send this header. Their enqueues are manual, and are the only ones that are audited.
 	if r.Header.Get("Sec-Fetch-Site") != "" {
-		r.change.Do = "enqueue" // only manual enqueues from a browser are audited
+		r.change.Do = "enqueue"
 	}
 
 	s := r.store.NewSession()
@@ -116,6 +118,8 @@ func enqueue(r *request) error {
 			err = badRequest{err}
 		}
 
+		// Commit at the end of the input (io.EOF), after an error, when the batch is full, and before a read that may
+		// block. If the commit fails, the error is reported for the first line of the batch.
 		if err != nil || staged == commitMessages || bytes > commitBytes || messages.waits() {
 			if commitErr := s.Commit(); commitErr != nil {
 				err = commitErr
@@ -168,7 +172,10 @@ func reserve(r *request) error {
 
 	s := r.store.NewSession()
 	defer s.Close()
-	s.OnBody = func(int) { // waits even if the client has disconnected, because the delivery cannot be aborted
+
+	// A large body needs a token, which limits memory. Wait for it even if the client has disconnected, because the
+	// delivery cannot be aborted.
+	s.OnBody = func(int) {
 		if !r.holds(r.h.large) {
 			r.h.large <- struct{}{}
 			r.tokens = append(r.tokens, r.h.large)
@@ -197,7 +204,10 @@ func reserve(r *request) error {
 		if err != nil || !ok { // return the messages reserved so far
 			break
 		}
-		infos[d.Receipt], _ = s.Info(name, storage.Pick{Receipt: d.Receipt}) // an error means that the delivery has ended already
+
+		// An error from Info means that the delivery has already ended. The message is then sent without its group and
+		// key.
+		infos[d.Receipt], _ = s.Info(name, storage.Pick{Receipt: d.Receipt})
 		found = append(found, d)
 		size += len(d.Body)
 	}

@@ -214,6 +214,8 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	q := r.URL.Query()
 	page := plainPages[r.URL.Path]
 	text := textsFor(r)
+
+	// plain returns a link that stays on the pages without JavaScript, in the same language.
 	plain := func(address string, query url.Values) string {
 		query.Set("plain", "1")
 		if q.Has("lang") {
@@ -264,7 +266,8 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	if err := ask(page.from(q), &answer); err != nil {
 		data.Error = visible(err.Error())
 	} else if answer["search"] != nil && ignoresCase(q) && answer["ignore_case"] != true {
-		data.Error = text("find.words.case") // an older leader
+		// An older leader does not know how to ignore case, and has searched for the exact text.
+		data.Error = text("find.words.case")
 	} else if page.list == "retries" && answer["partial"] == true {
 		data.Error = text("retry.partial")
 	}
@@ -283,6 +286,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 		data.Rows = append(data.Rows, cells)
 	}
 
+	// Carry the API's cursor over to this page's URL. The overview links to the full list of queues instead.
 	if next, err := url.Parse(fmt.Sprint(answer["next"])); err == nil && next.Query().Has("after") {
 		q.Set("after", next.Query().Get("after"))
 		data.Next = "?" + q.Encode()

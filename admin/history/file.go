@@ -195,6 +195,7 @@ func (r *Recorder) load() {
 		}
 	}
 
+	// Restore each queue at its old index, by which the slots refer to it. Nameless trackers fill the gaps.
 	for index := firstQueue; index < firstQueue+maxQueues; index++ {
 		read(nameOffset(index), nameSize, func(payload []byte) error {
 			for len(r.tracked) <= index {
@@ -227,6 +228,8 @@ func (r *Recorder) load() {
 				if err != nil || s.step%ranges[over].points != i {
 					return errCorrupt
 				}
+
+				// buf still holds the slot's frame, whose checksum shows whether these failures belong to it.
 				failures, err := readFrame(r.file, failuresOffset(Range(over), i), failuresBuf)
 				s.decodeFailures(failures, buf)
 				r.rings[over][i] = s
@@ -235,6 +238,7 @@ func (r *Recorder) load() {
 		}
 	}
 
+	// Peaks are not saved, so derive them from the last week.
 	for index := range r.tracked {
 		t := &r.tracked[index]
 		for _, s := range r.steps(Week, index) {

@@ -64,9 +64,12 @@ func (r *Recorder) sample(s Source, now time.Time, passed time.Duration) {
 
 	stats := s.Stats()
 	all, sums := r.all.next(&stats.QueueStats, now, passed)
+
+	// The server's row reuses the columns of queues: ready holds the bytes on disk, and dead those in memory.
 	r.tracked[server].now[ready] = float32(stats.LogBytes + stats.TreeBytes)
 	r.tracked[server].now[dead] = float32(stats.MemoryBytes)
 
+	// Both lists are sorted by name, so one pass pairs each queue with its previous counters.
 	queues := r.spare[:0]
 	before := r.queues
 	var candidates []candidate
@@ -82,6 +85,9 @@ func (r *Recorder) sample(s Source, now time.Time, passed time.Duration) {
 		c, v := last.next(q, now, passed)
 		queues = append(queues, c)
 		sums[oldest] = max(sums[oldest], v[oldest])
+
+		// An untracked queue competes for a tracker. At most maxQueues can win, so the list is cut whenever it has
+		// twice as many, and later queues must beat the weakest that is left.
 		if index, ok := r.indexes[q.Name]; ok {
 			r.tracked[index].now = v
 			r.tracked[index].exists = true
@@ -161,6 +167,8 @@ func (c *counters) next(q *storage.QueueStats, now time.Time, passed time.Durati
 		v[failed] = float32(grown(n.failed, c.failed))
 		v[handled] = float32(grown(n.handled, c.handled))
 		v[in] = float32(grown(n.in, c.in))
+
+		// The store's acks include the handled failures, which the column out does not.
 		v[out] = max(0, float32(grown(n.out, c.out))-v[handled])
 		seconds := float32(passed.Seconds())
 		n.inRate = v[in] / seconds
@@ -168,8 +176,9 @@ func (c *counters) next(q *storage.QueueStats, now time.Time, passed time.Durati
 		n.handledRate = v[handled] / seconds
 	}
 
+	// A worker that polls may be neither working nor waiting right now, but a recent delivery shows that there is one.
 	if v[workers] == 0 && !q.LastTaken.IsZero() && now.Sub(q.LastTaken) <= passed+time.Second {
-		v[workers] = 1 // a polling worker
+		v[workers] = 1
 	}
 	return n, v
 }
@@ -309,17 +318,22 @@ func (r *Recorder) record(over Range, seconds float32) {
 	for index := range r.tracked {
 		t := &r.tracked[index]
 		dst := &s.rows[index]
+
+		// The row starts empty in a new step, and when another queue has taken over this index.
 		if dst.id != t.id {
 			*dst = row{id: t.id}
 			t.recent[over] = histogram.Counts[uint32]{}
 		}
 		dst.values.add(&t.now)
 
+		// A step of the week begins every hour, so the peak halves in 34 hours. A queue that was once busy can thus
+		// lose its tracker.
 		if begins && over == Week {
-			t.peak *= 0.98 // halves in 34 hours
+			t.peak *= 0.98
 		}
 		t.peak = max(t.peak, t.now.score(seconds))
 
+		// Quantiles cannot be added up, so merge the histograms of the step and compute them again.
 		if t.waited.Total() > 0 {
 			waited := &t.recent[over]
 			waited.Max = max(waited.Max, t.waited.Max)

@@ -215,6 +215,8 @@ func (r *Recorder) recent(index int, c *counters) Recent {
 	var hour, minute values
 	var seconds float32
 	points := int(ranges[Hour].points)
+
+	// Several steps share a point of Ready, which shows their maximum. A point without any sample stays at -1.
 	for i, s := range r.steps(Hour, index) {
 		if now.Ready == nil {
 			now.Ready = slices.Repeat([]int64{-1}, recentPoints)
@@ -222,18 +224,21 @@ func (r *Recorder) recent(index int, c *counters) Recent {
 		point := &now.Ready[i*recentPoints/points]
 		*point = max(*point, int64(s.values[ready]))
 		hour.add(&s.values)
+
+		// The rates come from the last two steps, of 30 seconds each.
 		if i >= points-2 {
 			minute.add(&s.values)
 			seconds += s.seconds
 		}
 	}
 
+	// End with the current count, and fill each gap with the point before it.
 	if now.Ready != nil {
 		now.Ready[recentPoints-1] = int64(c.ready)
 	}
 	before := int64(0)
 	for i, n := range now.Ready {
-		if n < 0 { // a gap
+		if n < 0 {
 			now.Ready[i] = before
 		}
 		before = now.Ready[i]

@@ -91,6 +91,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		err = p.run(r.Context(), c)
 	}
 	if err != nil {
+		// An rpcError keeps its own status and message. Any other error is reported as a system error.
 		refused := systemError(err)
 		errors.As(err, &refused)
 		if refused.code == http.StatusInternalServerError {
@@ -188,7 +189,9 @@ func logRemove(_ context.Context, c *call) error {
 	before := time.Now().UnixNano()
 	if ts, ok := c.in["ts"]; ok && ts != "now" {
 		n, err := strconv.ParseInt(ts, 10, 64)
-		if errors.Is(err, strconv.ErrRange) { // n is clamped; clients send 2^64-1 for "all"
+
+		// Clients send 2^64-1 for "all". ParseInt has then clamped n to its maximum, so accept any unsigned value.
+		if errors.Is(err, strconv.ErrRange) {
 			_, err = strconv.ParseUint(ts, 10, 64)
 		}
 		if err != nil || n < 0 {

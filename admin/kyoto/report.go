@@ -57,6 +57,7 @@ func report(_ context.Context, c *call) error {
 	traffic := c.h.Traffic()
 	now := time.Now()
 	c.out["db_0"] = printable(fmt.Sprintf("count=%d size=%d path=%s", v.Items, diskBytes(v), v.Path))
+
 	for key, n := range map[string]int64{
 		"db_total_count": v.Items,
 		"db_total_size":  diskBytes(v),
@@ -77,6 +78,7 @@ func report(_ context.Context, c *call) error {
 	} {
 		c.out[key] = strconv.FormatInt(n, 10)
 	}
+
 	c.out["serv_current_time"] = fmt.Sprintf("%d.%06d", now.Unix(), now.Nanosecond()/1000)
 	c.out["serv_running_term"] = seconds(now.Sub(c.h.Started))
 	c.out["conf_kt_version"] = printable(c.h.Version + " (qserver)")
@@ -85,6 +87,7 @@ func report(_ context.Context, c *call) error {
 	c.out["conf_kc_features"] = "none"
 	c.out["conf_os_name"] = runtime.GOOS
 	maps.Copy(c.out, systemUsage())
+
 	if c.h.Master != nil {
 		if m, ok := c.h.Master(); ok {
 			c.out["repl_master_host"] = printable(m.Host)

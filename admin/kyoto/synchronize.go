@@ -86,12 +86,14 @@ func (h *Handler) runCommand(ctx context.Context, st Store, name string) error {
 	if info, err := os.Stat(program); err != nil || !info.Mode().IsRegular() {
 		return logicError("no such command: " + name)
 	}
+
 	select {
 	case h.command <- struct{}{}:
 		defer func() { <-h.command }()
 	default:
 		return logicError("another command is running")
 	}
+
 	data, err := h.writeSnapshot(ctx, st)
 	if err != nil {
 		return systemError(fmt.Errorf("copy for command %s: %w", name, err))

@@ -96,10 +96,12 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fail(w, http.StatusBadRequest, err.Error())
 		return
 	}
+
 	// A slow reader holds a token of h.scrapes, so the response needs a deadline.
 	end := time.Now().Add(maxTime)
 	_ = http.NewResponseController(w).SetWriteDeadline(end.Add(time.Second)) // leaves time to report a timeout
 
+	// Only a server that has no master exports metrics by queue, and only for the requested queues.
 	queues := table[storage.QueueStats]{families: queueFamilies}
 	var classes classTables
 	if source := h.source(); source != nil && source.Master() == "" && len(wanted) > 0 {
@@ -117,10 +119,12 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
+
 	families, err := h.registry.Gather()
 	if err != nil { // the remaining metrics are still usable
 		h.Log.Warn("some metrics are missing", "error", err)
 	}
+
 	w.Header().Set("Content-Type", string(expfmt.NewFormat(expfmt.TypeTextPlain)))
 	out := bufio.NewWriterSize(w, 64<<10)
 	for _, family := range families {
@@ -128,6 +132,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return // the client has gone
 		}
 	}
+
+	// The tables can be very long, so write them aside from the threads that serve workers and producers.
 	turns.Aside(func() {
 		if queues.write(out) == nil && classes.failing.write(out) == nil && classes.named.write(out) == nil {
 			out.Flush()

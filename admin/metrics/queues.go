@@ -128,6 +128,7 @@ func (t *table[T]) write(out *bufio.Writer) error {
 		return nil
 	}
 
+	// The values are stored row by row, with a column for each series, but must be written column by column.
 	width := len(t.values) / len(t.rows)
 	column := 0
 	for i := range t.families {
