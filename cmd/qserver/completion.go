@@ -140,6 +140,8 @@ func argumentCandidates(ctx context.Context, c cli.Command, before []string, wor
 		return all
 	}
 
+	// Match each argument to its placeholder, so that want ends as that of word. A flag's value takes the flag's
+	// placeholder, and an operand takes the next one in the usage. One that ends in … repeats.
 	operands := operandsOf(c.Usage)
 	want := ""
 	for i, w := range append(slices.Clone(before), word) {
@@ -176,6 +178,7 @@ func argumentCandidates(ctx context.Context, c cli.Command, before []string, wor
 		}
 		return names
 	case want != "" && strings.ToLower(want) == want:
+		// A lower-case placeholder lists the choices themselves.
 		return strings.Split(want, "|")
 	}
 	return nil

@@ -98,7 +98,8 @@ func checkPaths(c *config.Config) error {
 		}
 	}
 
-	parent := filepath.Clean(c.Data) // the server creates missing directories
+	// The server creates missing directories, so check the nearest one that exists.
+	parent := filepath.Clean(c.Data)
 	for missing(parent) && parent != filepath.Dir(parent) {
 		parent = filepath.Dir(parent)
 	}

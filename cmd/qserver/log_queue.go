@@ -114,6 +114,8 @@ func (q *logQueue) send(batch []byte, dropped int) int {
 	if n > 0 {
 		q.midLine = text[n-1] != '\n'
 	}
+
+	// If the notice was written, the earlier losses are reported. Keep only the lines that were not written whole.
 	if n >= notice.Len() {
 		dropped = 0
 		written := batch[:n-notice.Len()]

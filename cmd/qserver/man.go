@@ -46,6 +46,7 @@ func manPage() string {
 	macro("SH", "DESCRIPTION")
 	description, _, _ := strings.Cut(helpHead, "\n\n")
 	paragraphs(description + "\n" + helpFoot)
+
 	macro("SH", "SERVER FLAGS")
 	group := ""
 	for _, f := range config.Flags() {
@@ -59,6 +60,7 @@ func manPage() string {
 		}
 		item("-"+f.Name+" "+f.Unit, text)
 	}
+
 	for _, g := range commandGroups() {
 		macro("SH", strings.ToUpper(g.heading))
 		for _, c := range g.commands {
@@ -66,6 +68,7 @@ func manPage() string {
 			verbatim(c.Help)
 		}
 	}
+
 	macro("SH", "SAVED SERVERS")
 	verbatim(serversHelp)
 	macro("SH", "FILES")

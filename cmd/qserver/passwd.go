@@ -94,7 +94,8 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 
 	var change access.Change
 	token := ""
-	if !o.remove { // before taking the lock: a prompt may stay open for long
+	// Ask for the password before update takes the lock, because a prompt may stay open for long.
+	if !o.remove {
 		if change, token, err = o.change(file.Has(user), stdin, stderr); err != nil {
 			return fmt.Errorf("passwd: %w", err)
 		}
@@ -120,7 +121,8 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 // update rereads, changes and replaces the auth file while it holds a lock on the file's directory. done is "added",
 // "changed" or "removed".
 func (o *passwdFlags) update(path, user string, change access.Change) (done string, err error) {
-	lock, err := lockDirectory(filepath.Dir(path)) // not the file: it is replaced, and may not exist yet
+	// Lock the directory, because the file is replaced and may not exist yet.
+	lock, err := lockDirectory(filepath.Dir(path))
 	if errors.Is(err, fs.ErrNotExist) {
 		err = cli.WithCode(cli.ExitCreate, err)
 	}

@@ -46,6 +46,7 @@ func inBackground(send func(state string)) func(state string) {
 	}()
 
 	return func(state string) {
+		// If the queue is full, drop the oldest notification, so that adding this one cannot block.
 		if len(pending) == cap(pending) {
 			select {
 			case <-pending:

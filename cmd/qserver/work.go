@@ -87,10 +87,12 @@ func parseWorkOptions(args, environ []string) (workOptions, error) {
 	if len(o.command) == 0 && !hasFlag(args, "help", "h") {
 		return o, cli.UsageError("work: put the command after --, as in: qserver work mail -- ./send-mail")
 	}
+
 	operands, err := cli.Parse(flags, args, "QUEUE")
 	if err != nil {
 		return o, err
 	}
+
 	for queue := range strings.SplitSeq(operands[0], ",") {
 		if strings.HasSuffix(queue, "*") {
 			return o, cli.UsageError("work: %q is a pattern: name each queue, as in mail,newsletter", queue)

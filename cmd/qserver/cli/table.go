@@ -79,6 +79,7 @@ func (t *Table) widths(s Screen) (widths []int, excess int) {
 func (t *Table) Write(s Screen) error {
 	widths, excess := t.widths(s)
 	if t.shorten >= 0 {
+		// This column gives up the excess width, but is not cut below a fifth of the screen or 8 cells.
 		widths[t.shorten] = min(widths[t.shorten], max(widths[t.shorten]-excess, s.Width/5, 8))
 	}
 
@@ -87,6 +88,7 @@ func (t *Table) Write(s Screen) error {
 		var line strings.Builder
 		remaining := cmp.Or(s.Width, math.MaxInt)
 		for i, c := range row {
+			// A width of 0 hides the column.
 			if widths[i] == 0 {
 				continue
 			}

@@ -32,6 +32,7 @@ const cancelLimit = 15 * time.Second
 // After an interrupt or the cancellation of ctx, it sends DELETE to cancel the action and then polls again, but
 // tolerates an outage only for cancelLimit. After a second interrupt, it gives up at the next failed request.
 func (w actionWatcher) watch(ctx context.Context, do string, action *apitypes.Action) error {
+	// limit is the longest outage to tolerate, counted from since: the last response or the first interrupt.
 	method := http.MethodGet
 	done := ctx.Done()
 	limit := outageLimit
@@ -56,6 +57,7 @@ func (w actionWatcher) watch(ctx context.Context, do string, action *apitypes.Ac
 			interrupt()
 		}
 
+		// The request must outlive ctx, because it may be the one that cancels the action.
 		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 		err := w.send(attempt, method, "/api/v1/actions/"+action.ID, nil, action)
 		cancel()

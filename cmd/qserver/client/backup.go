@@ -73,9 +73,11 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		fmt.Fprintf(stderr, "warning: the backup is complete, but the server's metrics may not show it: %v\n", err)
 	}
 
-	if slave := file.Header.Slave; slave != nil && !slave.Connected { // the summary has a warning
+	// The summary of a disconnected slave's backup has a warning, so print it even without -verbose.
+	if slave := file.Header.Slave; slave != nil && !slave.Connected {
 		notes = stderr
 	}
+
 	// Standard output may be the backup itself.
 	fmt.Fprintf(notes, "backup complete: %s, %s when restored\n%s", value.RoundSize(file.Size()), value.RoundSize(file.Tree.Bytes),
 		maintenance.DescribeBackup(file))

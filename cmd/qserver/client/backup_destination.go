@@ -18,6 +18,7 @@ import (
 func destination(name string) (string, error) {
 	path, err := filepath.EvalSymlinks(name)
 	if err != nil {
+		// The file may not exist yet, so resolve only its directory.
 		dir, base := filepath.Split(name)
 		if path, err = filepath.EvalSymlinks(cmp.Or(dir, ".")); err != nil {
 			return "", directoryError(filepath.Dir(name), err)
@@ -27,7 +28,8 @@ func destination(name string) (string, error) {
 
 	absolute := path
 	if !filepath.IsAbs(path) {
-		cwd, _ := os.Getwd() // may contain links; empty if a parent is inaccessible
+		// The working directory may contain links too. cwd may be empty if a parent is inaccessible.
+		cwd, _ := os.Getwd()
 		if resolved, err := filepath.EvalSymlinks(cwd); err == nil {
 			absolute = filepath.Join(resolved, path)
 		}

@@ -79,7 +79,8 @@ func replacePrivately(ctx context.Context, path string, write func(context.Conte
 		return errors.Join(err, os.Remove(f.Name()))
 	}
 
-	if err := (ulog.OS{}).SyncDir(filepath.Dir(path)); !errors.Is(err, os.ErrPermission) { // a write-only directory cannot be synced
+	// Make the rename durable. A write-only directory cannot be synced, which is not an error.
+	if err := (ulog.OS{}).SyncDir(filepath.Dir(path)); !errors.Is(err, os.ErrPermission) {
 		return errors.Join(salvaged, err)
 	}
 	return salvaged

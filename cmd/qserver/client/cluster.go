@@ -164,6 +164,7 @@ func writeCluster(w cli.Screen, s *cluster.Status) error {
 		fmt.Fprintf(w, "%s leads %d %s\n\n", s.Leader, len(s.Members), cli.Plural(len(s.Members), "server"))
 	}
 
+	// A lag is known only if both the node and the leader have reported their positions.
 	leaderResponded := slices.ContainsFunc(s.Members, func(m cluster.MemberStatus) bool { return m.Address == s.Leader && m.Reachable })
 	t := cli.NewTable("server", "state", ">records behind", "version")
 	for _, m := range s.Members {
@@ -178,6 +179,7 @@ func writeCluster(w cli.Screen, s *cluster.Status) error {
 	if err := t.Write(w); err != nil {
 		return err
 	}
+
 	for _, m := range s.Members {
 		if m.Error != "" {
 			fmt.Fprintf(w, "\n%s: %s\n", m.Address, m.Error)

@@ -99,7 +99,8 @@ func (c *bulkCommand) purgeSelected(ctx context.Context, selected actionBody) er
 	purge := func(state string) error { return c.run(ctx, in(state)) }
 
 	err := purge(apitypes.Waiting)
-	if err == nil && !c.dryRun && selected.Filter.Search == nil { // run has reported what remains of a search
+	// Report what the purge has left. For a search, run has already done so.
+	if err == nil && !c.dryRun && selected.Filter.Search == nil {
 		what := "group"
 		if selected.selectsJobs() {
 			what = "selection"

@@ -40,7 +40,8 @@ func writeMessages(ctx context.Context, r *remote.Server, queue string, query ur
 // readMessages passes the first limit messages that a query selects to use, page by page, and returns their number.
 // more reports whether it stopped before the end of the list. If a search could not read some bodies, it says so.
 func readMessages(ctx context.Context, r *remote.Server, queue string, query url.Values, limit int, stderr io.Writer, use func([]json.RawMessage) error) (n int, more bool, err error) {
-	unread := new(int64) // nil if a page does not tell
+	// unread counts the bodies that a search could not read. It becomes nil if any page omits that number.
+	unread := new(int64)
 	for uri := withQuery(queuePath(queue, "messages"), query); uri != "" && n < limit && err == nil; {
 		var page struct {
 			Messages []json.RawMessage

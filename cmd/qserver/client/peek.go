@@ -64,11 +64,14 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	if err := checkGroupFilter(ctx, r, group); err != nil {
 		return err
 	}
+
 	queue := operands[0]
 	var name string
 	if group != nil {
 		name = *group
 	}
+
+	// A job key stands for the ID of its message, so look that up and continue as if it had been given.
 	if key != nil {
 		if len(operands) == 2 {
 			return cli.UsageError("peek: give ID or -key, not both")
@@ -79,6 +82,8 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		}
 		operands = append(operands, strconv.FormatUint(job.ID, 10))
 	}
+
+	// With an ID, print that one message.
 	if len(operands) == 2 {
 		var ids []uint64
 		if err := messageIDs(&ids)(operands[1]); err != nil || len(ids) != 1 {
@@ -93,6 +98,8 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		}
 		return writeMessage(stdout, &m)
 	}
+
+	// Otherwise list the matches in each state. -raw stops at the first one.
 	selected.Filter.Text = *filter
 	selected.Filter.Group = group
 	selected.State = *state
@@ -101,6 +108,7 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	if *state == "all" {
 		states = []string{"ready", "reserved", "delayed", "dead"}
 	}
+
 	written := 0
 	for _, state := range states {
 		query.Set("state", state)
@@ -124,6 +132,7 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	if written > 0 {
 		return nil
 	}
+
 	none := fmt.Errorf("%s has no matching message that is %s", cli.Quoted(queue), strings.Join(states, " or "))
 	defer selected.hintWiderSearch(stderr)
 	if *raw {

@@ -71,6 +71,7 @@ func readLine(stdin *bufio.Reader, number int, limit bodyLimit) ([]byte, error) 
 			if err != nil {
 				return nil, err
 			}
+			// size includes the line end, which does not count toward the limit.
 			if size-int64(len("\r\n")) > most {
 				err := inputError(fmt.Sprintf("line %d of standard input", number), textfile.TooLargeError{Limit: most})
 				if number == 1 && arrayStart.Match(pieces[0]) {

@@ -68,6 +68,8 @@ func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
 	if err != nil {
 		return err
 	}
+
+	// Requests outlive ctx by sendGrace, so that the lines that were read before a signal are still sent.
 	requests, cancel := outlast(ctx, sendGrace)
 	defer cancel()
 

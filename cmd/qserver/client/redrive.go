@@ -68,7 +68,9 @@ func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	if body.State == "reserved" && body.Do == "redrive" && body.To == "" {
 		body.Do = "release"
 	}
-	ask := body.Do == "delete" || (body.Do == "release" && body.IDs == nil) // workers may still be running the released jobs
+
+	// Ask before deleting, and before releasing jobs without -id, because workers may still be running them.
+	ask := body.Do == "delete" || (body.Do == "release" && body.IDs == nil)
 	c.yes = c.yes || !ask
 	return c.run(ctx, &body)
 }

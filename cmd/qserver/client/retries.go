@@ -57,6 +57,7 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	if err != nil {
 		return err
 	}
+
 	for do, given := range actions {
 		if !*given {
 			continue
@@ -82,6 +83,7 @@ func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return cli.UsageError("retries: name a QUEUE to list or change messages (qserver retries -help)")
 	case body.Do != "":
 		c.queue = operands[0]
+		// Only -bury and -delete ask for confirmation.
 		c.yes = c.yes || body.Do == "redrive"
 		return c.run(ctx, &body)
 	default:

@@ -159,13 +159,15 @@ func (b *actionBody) checkJobSelectors(ctx context.Context, r *remote.Server, qu
 // row matches, the filter is unchanged.
 func (b *actionBody) resolveError(ctx context.Context, r *remote.Server, queue string) error {
 	list := map[string]string{"dead": "errors", apitypes.Retrying: "retries"}[b.State]
+	// Text without a bracket or a backslash has neither a class prefix nor an escape.
 	if b.Filter.Error == nil || list == "" || !strings.ContainsAny(*b.Filter.Error, `[\`) {
 		return nil
 	}
 
 	pasted := *b.Filter.Error
 	groups, err := listErrorGroups[apitypes.ErrorGroup](ctx, r, list, []string{queue}, nil, 0, false, io.Discard, io.Discard)
-	if refusedWith(err, http.StatusForbidden) { // the user may change messages, but has no listing to copy from
+	// A user who may change messages but not list them has no listing to copy from.
+	if refusedWith(err, http.StatusForbidden) {
 		return nil
 	}
 	if err != nil || slices.ContainsFunc(groups, func(g apitypes.ErrorGroup) bool { return g.Error == pasted }) {
@@ -173,6 +175,7 @@ func (b *actionBody) resolveError(ctx context.Context, r *remote.Server, queue s
 	}
 
 	for _, g := range groups {
+		// Try each label that a listing can show: with one of the row's job classes, or with none.
 		for _, c := range append(g.Classes, apitypes.ClassCount{Class: g.Class}, apitypes.ClassCount{}) {
 			if errorLabel(c.Class, g.Error) != cli.Selector(pasted) { // its quotes may be escaped or not
 				continue

@@ -72,6 +72,7 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 		return listSettings(ctx, r, *asJSON, cli.NewScreen(stdout, environ))
 	}
 
+	// A first operand such as lease=30s means that the queue was forgotten. With "--", it counts as a queue's name.
 	if name, _, ok := strings.Cut(operands[0], "="); ok && slices.Contains(settings.Names(), name) && !slices.Contains(args, "--") {
 		return cli.UsageError("set: QUEUE is missing before %s (qserver set -help)", operands[0])
 	}

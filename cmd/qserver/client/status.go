@@ -86,9 +86,9 @@ func fetchStatus(ctx context.Context, r *remote.Server) (statusReport, error) {
 func writeStatus(w cli.Screen, a statusReport, failed error) error {
 	var s apitypes.Status
 	if err := json.Unmarshal(a.Status, &s); err != nil {
-
 		return err
 	}
+
 	state := "ready"
 	if !s.Ready {
 		state = "not ready: " + s.Reason

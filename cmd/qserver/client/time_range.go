@@ -38,6 +38,7 @@ func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
 		return now, nil
 	}
 
+	// 09:00-10:00 may be a range or a time with a UTC offset. Text that fits both is judged below, once it is parsed.
 	mayBeRange := timeRange.MatchString(text)
 	if mayBeRange && !attachedOffset.MatchString(text) {
 		return time.Time{}, errTimeRange
@@ -51,6 +52,7 @@ func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
 	if err != nil {
 		return time.Time{}, err
 	}
+
 	on := func(day time.Time, daysLater int) time.Time {
 		return time.Date(day.Year(), day.Month(), day.Day()+daysLater, clock.Hour(), clock.Minute(), clock.Second(), clock.Nanosecond(), zone)
 	}
@@ -140,6 +142,8 @@ func cutDate(text string, now time.Time) (day time.Time, rest string, found bool
 			}
 		}
 	}
+
+	// Otherwise expect a numeric date, which ends at a space or at the T of ISO 8601.
 	date, rest, _ := strings.Cut(text, " ")
 	if strings.Contains(date, "T") {
 		date, rest, _ = strings.Cut(text, "T")

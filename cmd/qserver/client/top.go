@@ -131,6 +131,8 @@ func runTopDisplay(ctx context.Context, r *remote.Server, a topReport, environ [
 			} else {
 				last = a
 			}
+
+			// If the user changed the order during this refresh, fetch again at once.
 			if a.sort != sort {
 				ask()
 				continue

@@ -23,6 +23,7 @@ func (l *loader) checkPorts() error {
 			}
 		}
 
+		// Another node's address must not lead to one of this server's own ports.
 		for _, text := range c.Cluster {
 			peer := newListener("cluster", text)
 			samePort := a.port != 0 && a.port == peer.port

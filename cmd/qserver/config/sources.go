@@ -155,6 +155,7 @@ func Describe(w io.Writer, containerMemory int64, args, environ []string) (*Conf
 		fmt.Fprintf(&b, "%-43s # %s\n", f.Name+": "+value, strings.ReplaceAll(s.source, "\n", " "))
 	}
 
+	// Omit the blank line before the first heading.
 	_, err = io.WriteString(w, b.String()[1:])
 	return l.c, err
 }
@@ -169,6 +170,7 @@ func yamlValue(f Spec, text string) (value string, err error) {
 
 	scalar := func(text string) *yaml.Node {
 		node := &yaml.Node{Kind: yaml.ScalarNode, Value: text}
+		// Without quotes, text such as "null" would be read as no value, and a line break would span lines.
 		if node.ShortTag() == "!!null" || strings.Contains(text, "\n") {
 			node.Style = yaml.DoubleQuotedStyle
 		}

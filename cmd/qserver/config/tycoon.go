@@ -57,6 +57,8 @@ func newTycoon(c *Config, flags *flag.FlagSet) *tycoon {
 		add       func(name string, set func(string) error)
 		name, why string
 	}
+
+	// These options are accepted, but have no effect.
 	for _, o := range []option{
 		{t.value, "rts", "a slave's position is stored in its data directory"},
 		{t.value, "th", "connections do not need a thread each"},
@@ -76,6 +78,7 @@ func newTycoon(c *Config, flags *flag.FlagSet) *tycoon {
 		})
 	}
 
+	// These options are refused.
 	for _, o := range []option{
 		{t.toggle, "ord", "a queue can't be served from a read-only database"},
 		{t.value, "scr", "there are no Lua scripts"},
@@ -198,6 +201,7 @@ func (t *tycoon) finish(operands []string) error {
 		t.note("without host it listens on loopback only (Kyoto Tycoon: on all addresses)")
 	}
 
+	// With the memcached plug-in, qtout sets the wait unless -wait is given. queueWait is negative without qtout.
 	switch {
 	case !t.memcached || given["wait"]:
 	case t.queueWait >= 0:
@@ -285,6 +289,7 @@ func (t *tycoon) database(given map[string]bool, operands []string) error {
 		name, value, _ := strings.Cut(p, "=")
 		switch {
 		case name == "ktopts" && strings.Contains(value, "p"):
+			// ktopts=p turns expiry off, unless -ttl is given.
 			t.c.TTL = t.c.TTL && given["ttl"]
 		case p != "":
 			t.ignore("#"+name, "")

@@ -176,6 +176,7 @@ func Run(ctx context.Context, memcached, http string) error {
 	var all sync.WaitGroup
 	defer all.Wait()
 
+	// Start each queue's producer and workers. The workers of mail leave at hangUpAt, which causes the outage.
 	for i := range shop {
 		q := &shop[i]
 		all.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.produce(ctx, c, q) }) })
@@ -189,6 +190,7 @@ func Run(ctx context.Context, memcached, http string) error {
 	}
 	all.Go(func() { r.flood(ctx) })
 
+	// Play the story: a newsletter adds to the mail, a deploy follows, and much later the workers return.
 	mail := &shop[slices.IndexFunc(shop, func(q queue) bool { return q.name == "mail" })]
 	newsletter := *mail
 	newsletter.perS = 27
@@ -244,6 +246,7 @@ func (r *run) setUp(ctx context.Context) error {
 		}
 	}
 
+	// Create the initial failures by enqueuing, taking and failing one job at a time.
 	c := r.connect(ctx)
 	defer c.Close()
 	for i := range shop {

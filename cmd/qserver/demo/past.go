@@ -59,6 +59,8 @@ func (p *past) advanceTo(at time.Time) *past {
 		s := &p.queues[i]
 		t := &p.times[i]
 
+		// The number of jobs follows the time of day, give or take 15%. For failures, adding noise before truncating
+		// rounds at random, so that small rates do not always yield 0.
 		n := int64(q.perS * busy(at) * passed * (0.85 + 0.3*noise(at, q.name)))
 		s.TotalItems += n
 		s.TotalAcked = s.TotalItems
@@ -70,7 +72,9 @@ func (p *past) advanceTo(at time.Time) *past {
 		s.LastTaken = at
 		s.Age = time.Duration(s.Ready) * q.work
 
-		for k := range 20 { // as many as the percentiles need
+		// Add enough samples for percentiles. Waits spread exponentially from about 0.1% to 20% of the usual work time,
+		// and work times evenly from about 50% to 150%.
+		for k := range 20 {
 			share := float64(k+1) / 21
 			t.Wait.Add(time.Duration(float64(q.work) * 0.001 * math.Exp(5.5*share) * (0.6 + 0.8*noise(at, q.name))))
 			t.Work.Add(time.Duration(float64(q.work) * (0.5 + share)))

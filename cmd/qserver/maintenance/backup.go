@@ -34,7 +34,8 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 		}
 	}
 
-	r, w := io.Pipe() // a read of standard input can't be interrupted
+	// A read of standard input cannot be interrupted, so read through a pipe that the end of ctx closes.
+	r, w := io.Pipe()
 	stop := context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })
 	s := &backupSource{close: func() {
 		stop()
@@ -52,6 +53,7 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 	}
 
 	go func() {
+		// The wrapper hides the file's WriteTo method, with which CopyBuffer would ignore the large buffer.
 		_, err := io.CopyBuffer(w, struct{ io.Reader }{in}, make([]byte, 1<<20))
 		w.CloseWithError(err)
 	}()

@@ -72,12 +72,14 @@ func actAsOwnerOf(file, dir, path, within string) (string, error) {
 		return path, nil
 	}
 
+	// Open the directory while still root, because the owner may be unable to reach it by its path.
 	d, err := os.Open(dir)
 	if err != nil {
 		return "", err
 	}
 	defer d.Close()
 
+	// Change the groups first: after Setuid, the process may no longer do so.
 	uid, gid := int(owner.Uid), int(owner.Gid)
 	if err = syscall.Setgroups([]int{gid}); err == nil {
 		err = syscall.Setgid(gid)

@@ -64,6 +64,8 @@ func findLeftovers(path string) (*leftovers, error) {
 			delete(l.updates, op.ID)
 		case queue.KindPurge:
 			l.purged[op.Queue] = max(l.purged[op.Queue], op.ID)
+
+			// A dead letter survives a purge, unless it was redriven into this queue before.
 			for id, back := range l.buried {
 				l.removed[id] = l.removed[id] || back == op.Queue
 			}
@@ -161,6 +163,7 @@ func (l *leftovers) sharedJobs() (jobs []*leftover, others int) {
 // its lsn. each returns the numbers that it skipped: messages that have since expired, and updates without a job key to
 // messages that both servers have.
 func (l *leftovers) each(from uint64, fn func(*leftover) error) (expired, shared int, err error) {
+	// emit brings a message to its final state, and passes it to fn unless it is skipped.
 	emit := func(m leftover) error {
 		if u := l.updates[m.op.ID]; u != nil {
 			m.op.Flags = u.op.Flags
@@ -192,6 +195,7 @@ func (l *leftovers) each(from uint64, fn func(*leftover) error) (expired, shared
 		return fn(&m)
 	}
 
+	// Jobs that were enqueued before the file begins come first.
 	jobs, shared := l.sharedJobs()
 	for _, job := range jobs {
 		if err := emit(leftover{queue: job.queue, op: job.op}); err != nil {
@@ -199,6 +203,7 @@ func (l *leftovers) each(from uint64, fn func(*leftover) error) (expired, shared
 		}
 	}
 
+	// Each other message is emitted at the record that last placed it in a queue.
 	err = l.records(func(rec *offline.LogRecord) error {
 		op := rec.Op
 		if l.placed[op.ID] != rec.LSN || l.gone(&op) {

@@ -76,6 +76,7 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	if err != nil {
 		return err
 	}
+
 	dir := operands[0]
 	var master string
 	if err := config.Address(&master)(operands[1]); err != nil {
@@ -94,6 +95,7 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	if dir, err = useDataDir(dir); err != nil {
 		return err
 	}
+
 	peer, epochs, err := fetchEpochs(ctx, port)
 	if err != nil {
 		return err
@@ -105,6 +107,9 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	if fmt.Sprintf("%x", at.History) != peer.History {
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it has an unrelated history and shares no records with %s; nothing was changed", dir, master))
 	}
+
+	// common is the last LSN that both servers share, and own counts the directory's records after it. The checksums
+	// correct both if the servers wrote different records within one epoch.
 	own, common := replication.OwnRecords(epochs, at.Epochs, at.Position.LSN)
 	mine := func(lsns []uint64) (ulog.Sums, error) { return ulog.SumsOf(folder.LogPath(dir), at.Position, lsns) }
 	theirs := func(lsns []uint64) (ulog.Sums, error) { return fetchChecksums(ctx, port, lsns) }
@@ -113,6 +118,7 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		own = at.Position.LSN - divergence.Common
 		common = divergence.Common
 	}
+
 	switch {
 	case err != nil:
 		return dataDirError("rejoin", dir, err)
@@ -129,6 +135,8 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		_, err := fmt.Fprintf(stdout, "%s has no divergent records\nStart the server with -sid, -mhost and -mport to follow the new master.\n", dir)
 		return err
 	}
+
+	// Save the divergent records before discarding the data.
 	path := exportPath(dir, common+1, at.Position.LSN)
 	if err := offline.ExportDiverged(dir, path, at.History, common, at.Position, at.Names); err != nil {
 		if errors.Is(err, offline.ErrLogTooShort) {
@@ -140,6 +148,7 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	if err := folder.Discard(dir); err != nil {
 		return dataDirError("rejoin", dir, err)
 	}
+
 	_, err = fmt.Fprintf(stdout, "%d %s that %s lacks, moved to %s\nTo see them: qserver ulog %s\n"+
 		"To enqueue their messages on the new master: qserver ulog %s -put HOST:PORT\n"+
 		"Start the server with -sid, -mhost and -mport to follow the new master.\n",

@@ -121,6 +121,8 @@ func (r *Server) readLine(path string, words []string) error {
 	if err := r.setURL(words[0]); err != nil {
 		return err
 	}
+
+	// The entry replaces any earlier login and CA, even if it names none.
 	r.login, r.adminCA = "", ""
 
 	options := make(map[string]string)

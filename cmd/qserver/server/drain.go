@@ -46,6 +46,8 @@ func (s *instance) drain(limit time.Duration) {
 		if s.cluster.Leads() { // it may have been elected meanwhile
 			drained = s.mc.DrainLeader(ctx)
 		}
+
+		// The time for acks is over. Give up any leadership, and shut down with a canceled ctx so as not to wait again.
 		s.cluster.Detach()
 		s.store.EndWaits()
 		cancel()

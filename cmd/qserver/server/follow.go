@@ -147,6 +147,7 @@ func (s *instance) transferMasterRole(ctx context.Context, st *storage.Store, ad
 // After a failure, it resumes as master only if the request was never sent, or was refused. A request without a
 // response may still take effect, even after the peer has reported that it is a slave.
 func (s *instance) promotePeer(ctx context.Context, st *storage.Store, address string, timeout time.Duration) (epoch uint64, err error) {
+	// Note whether a connection was ever made. Without one, the request cannot have reached the peer.
 	port := s.port(address)
 	connected := false
 	port.Connect = func(ctx context.Context, address string) (net.Conn, error) {
@@ -162,6 +163,7 @@ func (s *instance) promotePeer(ctx context.Context, st *storage.Store, address s
 		return got.Epoch, nil
 	}
 
+	// The peer may have been promoted despite the error, so ask for its role.
 	if connected {
 		_, refused := errors.AsType[*remote.RefusedError](err)
 		now, statusErr := s.fetchPeerStatus(ctx, address)

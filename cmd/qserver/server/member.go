@@ -43,7 +43,8 @@ func (s *Server) openCluster(ctx context.Context) error {
 	}
 
 	n, err := cluster.Open(s.clusterOptions())
-	if errors.Is(err, storage.ErrDamaged) && !errors.Is(err, cluster.ErrLogMissing) { // a missing log may only be moved or unmounted
+	// Corrupt data is replaced, but a missing log is not: it may only have been moved or unmounted.
+	if errors.Is(err, storage.ErrDamaged) && !errors.Is(err, cluster.ErrLogMissing) {
 		return s.rejoinEmpty(ctx, err)
 	}
 	if err != nil {

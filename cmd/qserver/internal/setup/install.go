@@ -36,6 +36,7 @@ func install(ctx context.Context, b *bundle, node string, m *machine, out report
 		out.warn("kept %s, which differs from the bundle's; all nodes and the setup directory should have the same", m.path(name))
 	}
 
+	// A configuration that was edited, or is already up to date, is only checked.
 	keep := found.config.edited || found.config.text == wanted
 	if keep {
 		err = m.check(ctx, m.path(configFile))

@@ -67,7 +67,8 @@ func printChangeSteps(d directory, previous, next plan, out report) {
 
 	if previous.isCluster() && len(added)+len(removed) > 0 {
 		out.say("\nIf the cluster already runs, change its members:\n")
-		if len(removed) > 0 { // a new node must have the leader in its list
+		// A new node must have the leader in its list, so first move the leadership to a node that stays.
+		if len(removed) > 0 {
 			out.say("  ssh %s sudo qserver cluster lead %s", staying[0], shell.Quote(clusterAddress(staying[0])))
 		}
 		for _, host := range added {

@@ -25,6 +25,8 @@ func prepare(ctx context.Context, d directory, change planChange, out report) er
 	if err != nil {
 		return err
 	}
+
+	// Removing the CA's two files is how an operator asks for a new CA.
 	onlyCAWasRemoved := d.lacks(caFile) && d.lacks(caKeyFile) && !d.lacks(secretFile) && !d.lacks(bundleFile)
 	if onlyCAWasRemoved {
 		if err := d.createCA(); err != nil {
