@@ -150,7 +150,8 @@ func (a passwords) Remembers(name, password string) bool {
 // Verify reports whether the password is the user's. It waits for the semaphore a.working, and returns false if ctx
 // is done first.
 func (a passwords) Verify(ctx context.Context, name, password string) bool {
-	// After a restart, many clients send the same login at once. Another may have verified it during either wait: for a turn, or for a core.
+	// After a restart, many clients send the same login at once. Another may have verified it while this one waited for
+	// its turn in the Checker. The check is repeated below, after the wait for the semaphore.
 	if a.Remembers(name, password) {
 		return true
 	}
@@ -160,6 +161,8 @@ func (a passwords) Verify(ctx context.Context, name, password string) bool {
 	case <-ctx.Done():
 		return false
 	}
+
+	// A wrong login keeps the semaphore for twice as long as it took, so that a flood of them cannot use all the CPU.
 	begun := time.Now()
 	correct := false
 	defer func() {
@@ -167,7 +170,7 @@ func (a passwords) Verify(ctx context.Context, name, password string) bool {
 			<-a.working
 			return
 		}
-		time.AfterFunc(time.Since(begun), func() { <-a.working }) // the pause keeps a flood of wrong logins from using all the CPU
+		time.AfterFunc(time.Since(begun), func() { <-a.working })
 	}()
 
 	correct = a.Remembers(name, password)
@@ -178,6 +181,7 @@ func (a passwords) Verify(ctx context.Context, name, password string) bool {
 	f := a.file.Load()
 	u := f.accounts[name]
 	if u == nil || u.token || len(password) > MaxPassword {
+		// Hash anyway, so that the response time does not reveal whether the user exists.
 		matches(dummyHash(f.cost), password)
 		return false
 	}

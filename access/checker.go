@@ -71,6 +71,7 @@ func (c *Checker) Check(ctx context.Context, address, user, password string) (co
 	guesses, refused := c.join(from, maxGuesses)
 	defer c.leave(from, guesses)
 
+	// Remembered credentials need no turn, unless the queue is crowded.
 	if refused == nil && c.mayBypass(guesses) && c.Passwords.Remembers(user, password) {
 		return true, nil
 	}
@@ -88,6 +89,7 @@ func (c *Checker) Check(ctx context.Context, address, user, password string) (co
 		return true, nil
 	}
 
+	// A timer ends the turn of a failed login, so a client gains nothing by leaving before the delayed response.
 	c.penalize(guesses)
 	if err == nil {
 		select {

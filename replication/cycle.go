@@ -25,6 +25,8 @@ func (s *Slave) noteUpstream(list []string) error {
 		s.id = rand.Text()
 	}
 
+	// Put this server in front of the list. If it is already listed, cut the list there, which leaves one lap of the
+	// cycle.
 	own := slices.IndexFunc(list, func(hop string) bool { return strings.HasPrefix(hop, s.id) })
 	if own >= 0 {
 		list = list[:own]

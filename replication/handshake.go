@@ -33,11 +33,13 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, ask AskSums
 		}
 	}
 
+	// Refuse a slave that has records that this master lacks, be they from another epoch or beyond the end of its log.
 	own, common := OwnRecords(st.Epochs(), h.epochs, h.position.LSN)
 	if own > 0 || h.position.LSN > mine.LSN {
 		return 0, nil, m.refuse(st, h, min(common, mine.LSN), own > 0, ask)
 	}
 
+	// A stream cannot cross a gap that a repair has left in the log.
 	m.mu.Lock()
 	gap := m.gap
 	m.mu.Unlock()

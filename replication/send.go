@@ -96,6 +96,7 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 			return err
 		}
 
+		// Send the records, if there are any, and decide what to wait for. A negative wait sets no timer.
 		more := records.More()
 		wait := time.Duration(-1)
 		switch {
@@ -108,7 +109,8 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 			}
 			sl.sentRecords(head.end.LSN, head.synced, records.Place())
 
-			if !sl.sendsTimes.Load() { // otherwise heartbeats also measure its clock
+			// Records make a heartbeat unnecessary, unless heartbeats also measure this slave's clock.
+			if !sl.sendsTimes.Load() {
 				beat.Reset(heartbeatEvery)
 			}
 			syncBy = time.Time{}
@@ -120,11 +122,14 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 			if full {
 				continue
 			}
+
+			// The frame was not full. Ignore new records for a moment, so that they share a frame.
 			more = nil
 			wait = m.gather()
 		case !st.Unsynced():
 			syncBy = time.Time{}
 		case syncBy.IsZero():
+			// Records are written but not fsynced. Give a client's fsync the chance to cover them.
 			syncBy = time.Now().Add(syncWithin)
 			wait = syncWithin
 		default:

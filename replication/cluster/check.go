@@ -30,6 +30,9 @@ const attempts = 3
 func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 	s, err := ask()
 	var target uint64
+
+	// Each attempt takes the leader's current LSN as the target, and polls until every member has reached it. An
+	// attempt ends early if the elected node starts leading, so that the next one sees it in office.
 	for attempt := 0; attempt < attempts && err == nil && s.Err() == nil; attempt++ {
 		leader := *s.member(s.Leader)
 		target = leader.LSN
@@ -60,6 +63,7 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 		return s, err
 	}
 
+	// No attempt has succeeded. Mark the members that the last one was waiting for.
 	for i := range s.Members {
 		switch m := &s.Members[i]; {
 		case m.State == StateElecting && m.Address == s.Leader:

@@ -222,6 +222,8 @@ func (n *Node) setClock(r *clockRound) time.Time {
 		return clock.System(r.at)
 	}
 
+	// Start from the majority's time as this node or another voter remembers it, or else from the system clock. A
+	// median on which a majority agrees in this round overrides that.
 	now, known := clock.Majority(r.at)
 	if !known {
 		now, known = r.remembered(clock.System(r.at))
@@ -231,6 +233,7 @@ func (n *Node) setClock(r *clockRound) time.Time {
 		now, known = median, true
 	}
 
+	// The round is complete if a majority has reported a time. answered also counts older releases, which report none.
 	complete := len(r.readings) >= r.quorum
 	answered := len(r.readings)+r.older >= r.quorum
 	if answered {
@@ -245,6 +248,7 @@ func (n *Node) setClock(r *clockRound) time.Time {
 		clock.SetMajority(now, r.at)
 		clock.SetDoubted(disputed.Load())
 	case complete:
+		// The clocks disagree, and there is no earlier majority's time to fall back on.
 		clock.SetDoubted(true)
 	case answered:
 		// Among older nodes there may never be a majority of readings, so it is enough that none contradicts this node.

@@ -81,6 +81,8 @@ func (n *Node) silentForwarders() (lost []string, tell func(string)) {
 	defer n.mu.Unlock()
 
 	for via, f := range n.forwarders {
+		// Find the send time of the last Raft request that a member at this address has accepted. The follower is
+		// silent for as long as that time stays the same.
 		address, _, _ := strings.Cut(via, "/")
 		var heard time.Duration
 		for id, c := range n.contacts {

@@ -55,6 +55,8 @@ func (n *Node) join() {
 // the node is waiting for. An error is fatal.
 func (n *Node) tryJoin() (reason string, err error) {
 	peers := n.queryAll(n.ctx, n.Peers)
+
+	// If a cluster already lists this node as a member, adopt that cluster.
 	for _, p := range peers {
 		if p.Err != nil || p.Info.Cluster == "" {
 			continue
@@ -64,6 +66,7 @@ func (n *Node) tryJoin() (reason string, err error) {
 		}
 	}
 
+	// Otherwise ask a leader for admission, if there is one. A later attempt then finds this node listed.
 	for _, p := range peers {
 		if p.Err != nil || !p.Info.Leader {
 			continue
@@ -113,6 +116,7 @@ func (n *Node) tryCreateCluster(peers []Peer) (reason string, err error) {
 		return "waiting for " + strings.Join(missing, " and ") + ": the cluster forms once all servers in -cluster have responded", nil
 	}
 
+	// full lists the servers that have messages. The cluster starts with its founder's data, so at most one may.
 	var founder string
 	switch len(full) {
 	case 0:

@@ -104,6 +104,8 @@ func (n *Node) pursue(last map[string]*pursuit, lsn, index uint64) map[string]*p
 		}
 	}
 
+	// Report the followers that have not kept up for as long as Check would wait. A target is due only once a healthy
+	// follower would have applied it.
 	now := time.Since(n.began)
 	limit := attempts * applyTime(n.Timeout)
 	lags := make(map[string]lag)

@@ -164,6 +164,7 @@ func (n *Node) checkFork() error {
 		return nil // a snapshot replaces the store
 	}
 
+	// Ask the leader or, if this node knows of none, every other member.
 	members := n.members()
 	errs := make([]error, len(members))
 	var wg sync.WaitGroup
@@ -173,7 +174,8 @@ func (n *Node) checkFork() error {
 		}
 		wg.Go(func() {
 			theirs, err := n.lineageOf(n.ctx, m.Address)
-			if err == nil && !theirs.Leader && theirs.LeaderAt != "" && theirs.forked(own) { // that leader may have moved since the fork
+			if err == nil && !theirs.Leader && theirs.LeaderAt != "" && theirs.forked(own) {
+				// Only a leader's records decide. Ask this member's leader, which may have moved since the fork.
 				m.Address = theirs.LeaderAt
 				theirs, err = n.lineageOf(n.ctx, m.Address)
 			}

@@ -140,6 +140,8 @@ func (n *Node) info() Info {
 		}
 	}
 
+	// Unlike store, `last` stays set while the store is reopened, so the format is unknown only before the first
+	// Attach.
 	i.FormatHeldBy = "starting"
 	if last != nil {
 		i.Reads, i.FormatHeldBy = last.Reads(), last.FormatHeldBy()
@@ -250,6 +252,7 @@ func (n *Node) ask(ctx context.Context, method, address, path string, request, a
 		return err
 	}
 
+	// A POST may have taken effect once it has had a connection. An earlier failure is known to have changed nothing.
 	var connected atomic.Bool
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }})
 	lost := func(err error) error {
@@ -386,6 +389,7 @@ func (n *Node) admit(m Member) error {
 		return fmt.Errorf("%s is not a member's address: add it with qserver cluster add %s", m.Address, shell.Quote(m.Address))
 	}
 
+	// Before the membership changes, make sure that the address really leads to the node with m's ID.
 	if moved || !has {
 		p := n.queryAll(n.ctx, []string{m.Address})[0]
 		if p.Err != nil || p.Info.ID != m.ID {
@@ -481,6 +485,7 @@ func (n *Node) memberLoop() {
 			}
 			n.promoteMembers()
 		case time.Since(heard) > 2*time.Second && n.removed():
+			// The leader sends nothing to a removed node, which therefore has to ask once it hears of no leader.
 			n.end(ErrRemoved)
 			return
 		}

@@ -25,6 +25,7 @@ func (t *transport) patiently(id raft.ServerID, target raft.ServerAddress, patie
 	}
 	defer conn.Close()
 
+	// This transport uses only that connection and has no timeout. Closing the connection aborts the request.
 	over := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: &dialed{newQueue(n.Address), conn}, Logger: newLogger(n.Log)})
 	defer over.Close()
 
@@ -37,6 +38,7 @@ func (t *transport) patiently(id raft.ServerID, target raft.ServerAddress, patie
 		case <-time.After(ticks):
 		}
 
+		// moved is the time of the last progress. An accepted heartbeat (c.sent) shows only that the follower is alive.
 		now := time.Since(n.began)
 		c := n.contactWith(id)
 		switch moved := max(begin, c.advanced); {

@@ -58,7 +58,10 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 		piece.PrevLogEntry, piece.PrevLogTerm = rest[count-1].Index, rest[count-1].Term
 		rest = rest[count:]
 	}
-	if p.resume > args.PrevLogEntry { // the follower rejects the piece if it has lost these entries since
+
+	// Skip what the follower accepted before the last request failed. If it has lost those entries since, it rejects
+	// the piece.
+	if p.resume > args.PrevLogEntry {
 		skip(min(int(p.resume-args.PrevLogEntry), len(rest)))
 	}
 
@@ -68,12 +71,16 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 		begin := time.Now()
 		err := t.sendPiece(id, target, piece, resp, p.slow)
 		took := time.Since(begin)
+
+		// Twice pieceTime is four fifths of the deadline, stallTime. After such a close call, the next piece gets more
+		// time.
 		p.slow = took > 2*pieceTime
 		if err != nil {
 			p.bytes = 0
 			return err
 		}
 
+		// If the follower rejects a piece that continues its log, it has failed to store it.
 		logsMatch := !resp.NoRetryBackoff && resp.Term == piece.Term && resp.LastLog == piece.PrevLogEntry
 		if !resp.Success && logsMatch {
 			// Raft would take this for a conflict, and go back until it sends a snapshot. The follower has also ignored
@@ -81,7 +88,8 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 			piece.Entries = nil
 			return errors.Join(errors.New("the follower could not store the entries"), t.sendPiece(id, target, piece, resp, false))
 		}
-		if !resp.Success { // whatever its term: Raft takes a success to cover the whole request
+		if !resp.Success {
+			// Leave every other rejection to Raft, whatever its term. Raft takes a success to cover the whole request.
 			p.resume = 0
 			return nil
 		}

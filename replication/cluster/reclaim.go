@@ -78,21 +78,29 @@ func (n *Node) keepReserve() {
 func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) error {
 	s := pending.(*sink)
 	l := n.entries
+
+	// Find the first entry that the store still needs. Entries without records are skipped, since they need no space.
 	next, err := firstMissing(l, store, min(cmp.Or(l.blocked.Load(), s.meta.Index), s.meta.Index))
-	for ; err == nil && next <= s.meta.Index; next++ { // entries without records need no space in the store
+	for ; err == nil && next <= s.meta.Index; next++ {
 		if _, records, err := readPart(l, next); records || err != nil {
 			break
 		}
 	}
+
+	// The snapshot will end at next-1, and that entry stays in the log. Give up if there is none before it to release,
+	// or if the snapshot's membership comes from a later entry.
 	if first, _ := l.FirstIndex(); err != nil || next <= first+1 || next <= s.meta.ConfigurationIndex {
 		return err
 	}
 
+	// The store must have the records on disk before the log drops them. Term 0 marks a placeholder of GetLog, at which
+	// no snapshot can end.
 	var last raft.Log
-	if err := errors.Join(l.GetLog(next-1, &last), store.Sync()); err != nil || last.Term == 0 { // see GetLog's placeholders
+	if err := errors.Join(l.GetLog(next-1, &last), store.Sync()); err != nil || last.Term == 0 {
 		return err
 	}
 
+	// Save the snapshot in the space of the reserve file, which is created again once the entries are released.
 	s.meta.Index, s.meta.Term = last.Index, last.Term
 	_ = n.FS.Remove(filepath.Join(n.files.dir, reserveFile)) // it may be missing
 	defer n.keepReserve()

@@ -68,7 +68,10 @@ func (n *Node) probeMajority(voters []raft.Server) error {
 	term := r.CurrentTerm()
 	last := r.LastIndex()
 	deadline := time.Now().Add(probeTime + n.Timeout)
-	r.Barrier(probeTime) // its future tells only about the current voters
+
+	// The barrier is the empty entry. Its future tells only about the current voters, so the loop below watches for the
+	// given ones to get past `last`.
+	r.Barrier(probeTime)
 
 	for n.sleep(5*time.Millisecond) && r.State() == raft.Leader && r.CurrentTerm() == term {
 		var missing []string

@@ -33,6 +33,8 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	}
 	defer c.Close()
 
+	// Once the whole snapshot is sent, the follower verifies it without showing progress. The time allowed for that
+	// grows with the size.
 	request := *args
 	request.Size = c.size
 	err = t.patiently(id, target, func() time.Duration {

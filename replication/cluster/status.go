@@ -118,6 +118,8 @@ func (n *Node) Status(ctx context.Context) Status {
 		n.adviseOnMoved(ctx, &s)
 	}
 
+	// Add how far each member is behind the leader. One with an error gets a count only if it has reported an LSN of
+	// its own.
 	for i := range s.Members {
 		if m := &s.Members[i]; m.LSN < leader.LSN {
 			if m.Error == "" || (m.Reachable && m.LSN > 0) {
@@ -130,8 +132,10 @@ func (n *Node) Status(ctx context.Context) Status {
 	}
 
 	n.adviseOnForeign(&s, peers)
+
+	// Refused copies and wrong clocks yield advice but no Error: the member works, and a rolling restart is safe.
 	for address, text := range n.RefusedCopies() {
-		if m := s.member(address); m != nil && m.Advice == "" { // no Error: the member works, and a rolling restart is safe
+		if m := s.member(address); m != nil && m.Advice == "" {
 			m.Advice = text
 		}
 	}
@@ -158,6 +162,9 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 
 		ReloadError: p.Info.ReloadError,
 	}
+
+	// Explain why the member is not reachable. In the cases after m.Reachable, a node with another ID has responded at
+	// its address.
 	switch {
 	case errors.Is(p.Err, errSecret):
 		m.Error, m.Advice = "it has a different secret", "give it the same -cluster-secret-file, and start it again"
@@ -180,6 +187,8 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 			m.Error += ", and is fetching a snapshot"
 		}
 	}
+
+	// Add the problems that show in the response itself.
 	if err := n.checkReads(p.Address, p.Info.Reads, p.Info.FormatHeldBy); err != nil && p.Err == nil && p.Info.Problem == "" {
 		m.Error = err.Error()
 	}
@@ -190,6 +199,7 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 		m.Error = "it had records that the cluster may lack, so acknowledged messages may be missing; they are kept in " + strings.Join(p.Info.Diverged, " and ")
 		m.Advice = "recover the messages, then move or delete what was kept. " + seeDiverged
 	}
+
 	switch {
 	case p.Err != nil:
 		m.State = StateUnreachable
@@ -200,6 +210,7 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 	case !m.Voter:
 		m.catchingUp()
 	case m.Address == leader && !p.Info.Leader, p.Info.HasLeader != nil && !*p.Info.HasLeader:
+		// It was elected but is not a confirmed leader, or it knows of no leader.
 		m.State = StateElecting
 	default:
 		m.State = StateOK

@@ -114,6 +114,9 @@ func (v *inventory) verifyStore(store folder.Extent) error {
 	if store.Absent && index > 0 {
 		return mismatch(folder.TreePath(data), "the tree and the update log are missing")
 	}
+
+	// A log that does not connect to the snapshot is normal after a snapshot was installed or the cluster was founded.
+	// Once an installed store has received records, though, the log must have them too.
 	if !v.log.entries.continues(index, v.snapshot.Term) {
 		if store.Written && index > foundingIndex {
 			return storeAhead(log, "it ends before entry %d, which the store has: its last segments are lost or outdated", index)
@@ -121,6 +124,8 @@ func (v *inventory) verifyStore(store folder.Extent) error {
 		return nil
 	}
 
+	// The store must have reached the LSN `needed`: all records that precede the log or that the snapshot covers.
+	// logged is the LSN at which the log's last complete run ends.
 	var needed, logged uint64
 	for i, r := range v.log.runs {
 		if i == 0 {
