@@ -49,6 +49,8 @@ func parseURL(raw string) (*config, error) {
 	if _, err := url.PathUnescape(raw); err != nil {
 		return nil, errors.New("malformed percent-encoding; write % as %25")
 	}
+
+	// An @ after the first / or ? suggests that this character is part of the password, unless the options start there.
 	if i := strings.IndexAny(raw, "/?"); i >= 0 && strings.Contains(raw[i:], "@") && !queryStart.MatchString(raw[i:]) {
 		return nil, errors.New("percent-encode any / or ? in the password, as %2F or %3F")
 	}
@@ -140,6 +142,7 @@ func (c *config) setOption(name, value string) error {
 	}
 	seconds, err := strconv.ParseFloat(value, 64)
 	*duration = time.Duration(seconds * float64(time.Second))
+	// The negated range also rejects NaN, and its upper end fits a Duration. retry may be 0, but timeout may not.
 	if err != nil || !(seconds >= 0 && seconds <= 1e9) || c.timeout == 0 {
 		return fmt.Errorf("%s must be a positive number of seconds", name)
 	}

@@ -95,12 +95,13 @@ func (t *table) admit(key rowKey, now int64) *row {
 // evictRowFor tries to evict a row in favor of a class of q with the given number of attempts, and reports whether it
 // did.
 func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
+	// A search reads the whole table, so repeat a failed one early only for a class that would have succeeded in it.
 	if attempts < q.needed && searchedRecently(q.searched, now) {
 		return false
 	}
 
 	var victim *row
-	least := int64(maxWeight)
+	least := int64(maxWeight) // the fewest attempts that would replace any row
 	for _, r := range t.rows {
 		needed := q.attemptsToReplace(r, now)
 		least = min(least, needed)

@@ -67,6 +67,7 @@ func NewReader(from io.Reader) (*Reader, error) {
 		return nil, ErrNoBackup
 	}
 
+	// The preamble is the magic and a 4-byte format version.
 	if err := r.readChecksummed(len(magic) + 4); err != nil {
 		return nil, err
 	}
@@ -154,6 +155,7 @@ func (r *Reader) frames(step string, progress Progress, use func(payload []byte,
 				progress("verifying on the server", n, total)
 			}
 		case kind == kindTree && r.Tree.Bytes == 0 && json.Unmarshal(payload, &r.Tree) == nil:
+			// A header that was sent before the snapshot existed has only a lower bound of the LSN.
 			r.Header.LSN = max(r.Header.LSN, r.Tree.LSN)
 		case kind == kindData && done < r.Tree.Bytes:
 			size = int(min(chunkSize, r.Tree.Bytes-done))
@@ -201,6 +203,8 @@ func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 	}
 	defer decoder.Close()
 
+	// Chunks are decompressed and written in parallel. Each goroutine borrows a buffer from idle, which limits their
+	// number, and returns it with its error.
 	type chunkBuffer struct {
 		packed, chunk []byte
 		err           error
@@ -237,6 +241,7 @@ func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 		return nil
 	})
 
+	// Wait for the remaining writes by taking back every buffer.
 	for range unpackers {
 		s := <-idle
 		if err == nil {

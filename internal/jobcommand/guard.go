@@ -94,7 +94,8 @@ func RunGuard(worker io.Reader, stderr io.Writer) error {
 	for lines.Scan() {
 		verb, number, _ := strings.Cut(lines.Text(), " ")
 		group, err := strconv.Atoi(number)
-		if err != nil || group <= 1 { // to kill, these numbers mean something other than one group
+		// For kill(2), a group of 1 or less would mean all processes, the guard's own group or a single process.
+		if err != nil || group <= 1 {
 			return fmt.Errorf("%s is for qserver work only: unexpected input %q", GuardArgument, lines.Text())
 		}
 		if verb == "add" {
@@ -103,6 +104,8 @@ func RunGuard(worker io.Reader, stderr io.Writer) error {
 			delete(running, group)
 		}
 	}
+
+	// The input ends when the worker does, so any group that is still listed has lost its worker.
 	for group := range running {
 		signalGroup(group, syscall.SIGKILL)
 	}

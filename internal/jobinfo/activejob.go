@@ -34,6 +34,9 @@ func activeJob(payload *node) *call {
 	c.private = payload.get("qserver_private") != nil // clients/ruby sets it for log_arguments = false
 
 	positional := arguments
+
+	// A mail job's arguments are the mailer, its method, the delivery method and, usually, a hash whose "args" are the
+	// arguments of the mailer's method.
 	mailer, action := arguments.at(0).name(), arguments.at(1).name()
 	isMail := slices.Contains(mailJobs, c.class) || slices.Contains(deliveryMethods, arguments.at(2).name())
 	if isMail && mailer != "" && action != "" {
@@ -42,11 +45,14 @@ func activeJob(payload *node) *call {
 			positional = args
 		}
 	} else if slices.Contains(mailJobs, c.class) && c.incomplete {
+		// The body is cut off before the names that make up the class.
 		return nil
 	}
 	c.parameters = nameArguments(payload.get("qserver_parameters"), positional.members())
 
 	for _, f := range arguments.members() {
+		// Keyword arguments arrive as one marked hash, and are listed singly. Look for the mark before deserialize
+		// drops it.
 		keywords := f.value.get("_aj_ruby2_keywords") != nil
 		deserialize(f.value)
 		if keywords {

@@ -24,6 +24,8 @@ func celery(payload *node) *call {
 	c.unlisted = func() []field { return c.celeryUnlisted(body) }
 	canListBody := !payload.partial && body.binaryParser() == nil
 	for i, part := range celeryParts {
+		// Celery writes "..." where it shortens a header. The body's value replaces such a header only if the two agree
+		// otherwise, because any other difference may be a mask.
 		repr := headers.get(part.repr)
 		hasGaps := strings.Contains(repr.str(), "...")
 		var whole *node
@@ -36,6 +38,7 @@ func celery(payload *node) *call {
 			continue
 		}
 
+		// Otherwise display the header, unless it is empty. A search still covers the body's value, if that was read.
 		c.incomplete = c.incomplete || repr.incomplete() || hasGaps
 		if !slices.Contains([]string{"", "()", "[]", "{}"}, repr.str()) {
 			c.arguments = append(c.arguments, field{part.name, &node{text: repr.text, partial: repr.partial, omitted: whole}})

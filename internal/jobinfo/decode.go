@@ -45,7 +45,7 @@ var syntaxBytes = newByteSet(`"'\[]{}aOC`)
 
 // text copies free text and the JSON and serialized PHP in it. With escaped, strings have escapes even outside of JSON.
 func (d *decoder) text(text string, escaped bool) {
-	brackets := 0 // of JSON that are open
+	brackets := 0 // how many brackets of JSON are open
 	afterQuote := escaped
 	for {
 		plain := syntaxBytes.index(text)
@@ -70,6 +70,8 @@ func (d *decoder) text(text string, escaped bool) {
 		case ']', '}':
 			brackets = max(0, brackets-1)
 		case '\\':
+			// After a quote outside of JSON, a backslash may or may not start an escape. Record that, so that the
+			// caller can try both readings.
 			if afterQuote && d.level == 0 {
 				d.ambiguous = true
 				if d.assumeEscapes {
@@ -78,6 +80,7 @@ func (d *decoder) text(text string, escaped bool) {
 				}
 			}
 		default:
+			// The letters a, O and C can start a serialized array or object.
 			if startsPHP(text) {
 				text = d.php(text)
 				continue

@@ -24,12 +24,12 @@ func phpHeader(text string) phpToken {
 	number := digits
 	end := ";"
 	switch text[0] {
-	case 'b', 'r', 'R':
-	case 'i', 'd':
+	case 'b', 'r', 'R': // a boolean or a reference
+	case 'i', 'd': // an integer or a float
 		number = phpNumberBytes
-	case 'a':
+	case 'a': // an array
 		end = ":{"
-	case 's', 'E', 'O', 'C':
+	case 's', 'E', 'O', 'C': // a string, an enum case or an object
 		end = `:"`
 	default:
 		return phpToken{}
@@ -99,6 +99,9 @@ func (d *decoder) php(text string) (rest string) {
 		last := len(levels) - 1
 		level := &levels[last]
 		t := nextPHPToken(text)
+
+		// Copy what is not a token byte by byte, such as a closing brace or the job log's mask. A mask after a key
+		// counts as that key's value.
 		if t.tag == 0 {
 			if isCutHeader(text) {
 				return ""
@@ -106,7 +109,7 @@ func (d *decoder) php(text string) (rest string) {
 			if text[0] == '}' {
 				levels = levels[:last]
 			} else if strings.HasPrefix(text, Mask) {
-				level.tokens += level.tokens % 2 // it stands for a value
+				level.tokens += level.tokens % 2
 			}
 			d.out.WriteByte(text[0])
 			text = text[1:]
@@ -114,6 +117,8 @@ func (d *decoder) php(text string) (rest string) {
 		}
 
 		text = t.rest
+
+		// Keys and values alternate. An array counts as a list for as long as each key equals its position.
 		isKey := last > 0 && level.tokens%2 == 0
 		if isKey && (t.tag != 'i' || t.text != strconv.Itoa(level.tokens/2)) {
 			level.isMap = true

@@ -20,8 +20,9 @@ func (c *call) format() *apitypes.Job {
 		Truncated: c.incomplete,
 	}
 
-	size := 0
+	size := 0 // bytes of the names and values so far
 	show := func(n *node, limit int) string {
+		// A plain literal needs no formatting. It is cloned so that the result does not keep the parsed text alive.
 		if n.kind == literal && !n.partial && isPlain(n.text, limit) {
 			size += len(n.text)
 			return strings.Clone(n.text)
@@ -85,6 +86,7 @@ type line struct {
 
 // value writes n, which must not be nil. For a search, it also collects n.omitted in l.omitted.
 func (l *line) value(n *node) {
+	// Switch to Python's syntax for this value and all that it contains.
 	if n.python && !l.python && !l.neutral {
 		l.wrotePython = true
 		l.python = true
@@ -96,6 +98,7 @@ func (l *line) value(n *node) {
 		n = pythonValue(n)
 	}
 
+	// References can repeat a value many times. A search needs it only once, so a long line skips the repetitions.
 	if l.repeatLimit > 0 {
 		if n.written && l.Len() > l.repeatLimit {
 			return
@@ -105,6 +108,7 @@ func (l *line) value(n *node) {
 		}
 		n.written = true
 	}
+
 	switch n.kind {
 	case literal:
 		l.write(l.text(n), "")
@@ -184,7 +188,10 @@ func (l *line) arguments(arguments []field) { l.fields(&node{kind: list, fields:
 func (l *line) fields(n *node) {
 	count := 0
 	var previous *node
-	isPair := l.depth > 0 && n.kind == list && len(n.fields) == 2 // two arguments are no pair
+
+	// In a pair such as ["Authorization", "S"], the first element can mark the second as a secret. The job's own
+	// arguments, at depth 0, are not a pair.
+	isPair := l.depth > 0 && n.kind == list && len(n.fields) == 2
 	for f := range n.all {
 		if count > 0 {
 			l.punctuate(", ")
@@ -250,12 +257,16 @@ func (l *line) write(text, special string) {
 	case "'":
 		verbatim = pythonBytes
 	}
+
 	for text != "" && !l.full {
+		// Copy a run of bytes that need no escape, as far as it fits.
 		if n := verbatim.prefix(text[:min(len(text), l.limit-l.Len())]); n > 0 {
 			l.WriteString(text[:n])
 			text = text[n:]
 			continue
 		}
+
+		// The next character, or its escape, is written whole or not at all.
 		r, size := utf8.DecodeRuneInString(text)
 		char := text[:size]
 		text = text[size:]

@@ -89,11 +89,15 @@ func (p *jsonParser) container(k kind, closing byte, depth int) *node {
 			return n
 		}
 
+		// Once a third of the allowed values is used, the rest of every inner list stays unparsed. That leaves room for
+		// the fields after it.
 		tooMany := p.values > p.limit/3 && depth > 0 && len(fields) > 0
 		if k == list && (len(fields) == maxParsedElements || tooMany) {
 			end := closingBracket(p.rest)
 			elements := p.rest[:min(end+1, len(p.rest))]
-			limit := int32(p.limit / 2) // the elements of nested lists are in memory together
+
+			// Each level of unparsed lists gets half the limit, because their elements are in memory together.
+			limit := int32(p.limit / 2)
 			rest := p.nodes.add(node{kind: unparsed, text: elements, limit: limit, depth: uint8(depth + 1)})
 			fields = append(fields, field{value: rest})
 			p.rest = p.rest[end:]

@@ -78,6 +78,8 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 
 	switch {
 	case rest[0] == ',' && isQuoted:
+		// To see whether the label is first in a list, as in ["password", "S"], strip its opening quote and the b of
+		// Python's bytes.
 		lead = strings.TrimRight(lead, "\"'\\b \t\r\n")
 		isFirst := strings.HasSuffix(lead, "[") || strings.HasSuffix(lead, "(")
 		if m.labelsNext(strings.TrimRight(name, `\`), isFirst) {
@@ -86,9 +88,11 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 	case rest[0] == ' ' && isOption(name):
 		return optionValue(rest)
 	case rest[0] == ' ' && !isQuoted && opensString(value):
+		// A word before a quoted value, as in token 'S'. The quoted text may itself name a secret that follows, as in
+		// secret 'api_key': S, and is then left to the separator after it.
 		start, end = valueRange(rest, 1, spaces)
 		isName := strings.IndexAny(strings.TrimLeft(rest[end:min(len(rest), end+8)], `\"' `), ":=") == 0
-		if !isName || !m.isSecret(rest[start:end]) { // else the secret follows, as in secret 'api_key': S
+		if !isName || !m.isSecret(rest[start:end]) {
 			return start, end
 		}
 	}

@@ -27,6 +27,8 @@ var (
 // serialized PHP write them, and as Python, Ruby and PHP print them. It also masks the password in scheme://user:password@host.
 func (m *Masker) Text(text string) string {
 	m = cmp.Or(m, defaultMasker)
+
+	// Without a secret's name in the text, only a URL can hold a secret, so only colons need a look.
 	separators := separatorStarts
 	if !m.mayNameSecret(text) {
 		if !mayHaveURLPassword(text) {
@@ -35,6 +37,7 @@ func (m *Masker) Text(text string) string {
 		separators = schemeEnds
 	}
 
+	// At each separator, check whether the text before it names a secret. b is the masked form of text[:copied].
 	var b []byte
 	copied := 0
 	for i := 0; i < len(text); i++ {
@@ -57,12 +60,16 @@ func (m *Masker) Text(text string) string {
 			continue
 		}
 
-		if i+start > copied { // else it extends the previous mask
+		// A secret that touches or overlaps the previous one shares its mask.
+		if i+start > copied {
 			b = append(b, text[copied:i+start]...)
 			b = append(b, Mask...)
 		}
 		copied = max(copied, i+end)
-		if !afterLabel { // the end of a labeled value is a guess, so the value may include the next secret's name
+
+		// Skip the secret, unless it follows a label. Its end is then a guess, so it may include the next secret's
+		// name.
+		if !afterLabel {
 			i += end - 1
 		}
 	}
@@ -82,7 +89,9 @@ func (m *Masker) secretAfter(nearby, before, rest string) (start, end int) {
 	if labelEnds[rest[0]] {
 		return m.secretAfterLabel(before, rest)
 	}
-	if rest[0] == '%' && !strings.HasPrefix(rest, "%3D") { // the = of a URL inside a URL
+
+	// The only percent escape that separates is %3D, the = of a URL inside a URL.
+	if rest[0] == '%' && !strings.HasPrefix(rest, "%3D") {
 		return 0, 0
 	}
 
@@ -95,13 +104,13 @@ func (m *Masker) secretAfter(nearby, before, rest string) (start, end int) {
 	}
 
 	switch {
-	case rest[0] == '/':
+	case rest[0] == '/': // /reset-password/S
 		return pathToken(rest)
-	case rest[0] == '%':
+	case rest[0] == '%': // password%3DS
 		return valueRange(rest, len("%3D"), parameterEnds)
-	case rest[0] == '>' && strings.HasSuffix(lead, "<"):
+	case rest[0] == '>' && strings.HasSuffix(lead, "<"): // <password>S</password>
 		return elementRange(rest, name)
-	case rest[0] == ';' && isQuoted:
+	case rest[0] == ';' && isQuoted: // s:8:"password";s:1:"S";
 		return serializedRange(rest)
 	case strings.HasPrefix(rest, "=>"):
 		return valueRange(rest, len("=>"), literalEnds)

@@ -35,6 +35,9 @@ func (p *phpParser) value(depth int) *node {
 	tag := p.rest[:2]
 	p.rest = p.rest[2:]
 	n := p.nodes.add(node{})
+
+	// A reference gives the number of an earlier value, and is shown as an ellipsis if that is unknown. PHP numbers all
+	// values, including object references (r), but not references made with & (R).
 	if tag == "r:" || tag == "R:" {
 		n = &node{text: ellipsis}
 		if i := p.number(";"); i >= 1 && i <= len(p.targets) {
@@ -58,9 +61,9 @@ func (p *phpParser) value(depth int) *node {
 		n.kind, n.text = quoted, p.sized(`"`, `";`)
 		n.partial = p.failed
 		return n
-	case "E:":
+	case "E:": // an enum case, written as Class:Case
 		n.text = strings.Replace(p.sized(`"`, `";`), ":", "::", 1)
-	case "C:":
+	case "C:": // a Serializable object, whose contents have a format of its own
 		n.text = p.sized(`"`, `":`) + " {" + ellipsis + "}"
 		p.opaque = true
 		n.omitted = &node{kind: quoted, text: p.sized("{", "}")}
@@ -180,8 +183,10 @@ func abbreviate(n *node) {
 // abbreviateModel reduces an Eloquent model to its key or, if it has none, to its attributes.
 func abbreviateModel(n *node) {
 	attributes := n.get("attributes")
+
+	// Marking the hidden attributes again for each reference would take quadratic time, so hide the whole model.
 	if attributes.isShared() || n.get("hidden").isShared() {
-		n.secret = true // its hidden attributes are not marked
+		n.secret = true
 		return
 	}
 
@@ -189,8 +194,10 @@ func abbreviateModel(n *node) {
 	if id != nil {
 		n.omitted = attributes
 	} else {
+		// All attributes are displayed, so mark those in the model's list "hidden" as secrets. If the body is cut off
+		// before the end of that list, mark them all.
 		id = attributes
-		unknown := n.partial && n.get("hidden").incomplete() // the body is cut off before the list
+		unknown := n.partial && n.get("hidden").incomplete()
 		hidden := make(map[string]bool)
 		for _, f := range n.get("hidden").members() {
 			hidden[shorten(f.value.str(), maxName)] = true

@@ -130,6 +130,7 @@ func (s Search) findInText(text string, escaped bool) occurrence {
 		return occurrence{}
 	}
 
+	// Read ambiguous backslashes literally first, as in 'C:\new'. If there were any, try them as escapes too.
 	for _, assumeEscapes := range []bool{false, true} {
 		d := decoder{out: new(strings.Builder), assumeEscapes: assumeEscapes}
 		d.out.Grow(len(text))
@@ -146,6 +147,7 @@ func (s Search) findInText(text string, escaped bool) occurrence {
 		}
 	}
 
+	// A search text that has encoding of its own may have been copied from a listing.
 	if s.encoded {
 		return s.findInDisplay(text)
 	}
@@ -236,12 +238,15 @@ func (s Search) index(line string, boundary boundaryFunc) int {
 			matched = len(s.pattern)
 			end += i + matched
 		}
+
 		if matched == len(s.pattern) {
 			if boundary(line, end-matched, s.address) && (s.open || boundary(line, end, s.address)) {
 				rest, byChance := insideBase64(line, end-matched, end)
 				if !byChance {
 					return end - matched
 				}
+
+				// The match is an accident of base64 data, so skip the rest of that data.
 				end += rest
 				matched = 0
 			}

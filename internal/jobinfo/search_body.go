@@ -35,12 +35,17 @@ func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread 
 	}
 
 	found = s.findInValues(c.searchable(len(body)))
-	unread = c.unread || c.encrypted || (c.incomplete && c.framework != "Celery") // Celery shortens only its headers
+
+	// An incomplete Celery task does not count as unread, because Celery shortens only its headers.
+	unread = c.unread || c.encrypted || (c.incomplete && c.framework != "Celery")
+
+	// If the values do not match, try the other spellings of the job from which the text may have been copied.
 	if !found.ok() {
 		found = s.findInCeleryHeaders(c)
 	}
 	if !found.ok() && s.encoded {
-		c = parse(body) // a line marks the nodes that it has written
+		// Parse again, because the first search has marked the nodes as written.
+		c = parse(body)
 		found = s.findInDisplay(c.fullText(len(body), &line{}))
 	}
 	if !found.ok() && s.neutral && c.wrotePython {

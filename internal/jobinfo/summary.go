@@ -38,13 +38,15 @@ func (m *Masker) Summarize(body []byte) (s Summary, ok bool) {
 		f.value.secret = f.value.secret || m.hidesByName(f)
 	}
 
+	// Write the arguments with less and less detail until they fit. A line that ends within the longest escape of the
+	// limit may have been cut off there.
 	for _, d := range details {
 		l := line{limit: maxOutput, masker: m, detail: d}
 		l.Grow(min(len(body)/4, maxOutput))
 		l.arguments(c.arguments)
 		s.Arguments = l.String()
 		s.Truncated = c.incomplete || l.shortened || l.full
-		if l.Len() < maxOutput-len(`\U00000000`) { // else the next character may not have fit
+		if l.Len() < maxOutput-len(`\U00000000`) {
 			break
 		}
 	}
@@ -82,6 +84,7 @@ func shortenJSON(text string, limit int) string {
 		case ']', '}':
 			starts = starts[:max(0, len(starts)-1)]
 		case ',':
+			// Skip the rest of an inner list once it has taken half of the limit.
 			if last := len(starts) - 1; last > 0 && b[starts[last]] == '[' && len(b)-starts[last] > limit/2 {
 				b = append(b, ellipsis...)
 				text = text[closingBracket(text):]

@@ -23,6 +23,8 @@ func abbreviateMail(n *node) bool {
 		n.text = ""
 		n.fields = n.get("headers").members()
 	case strings.HasPrefix(class, `Header\`):
+		// Replace a header with its value, whose property depends on the header's class. A shared value must not be
+		// copied, so it is wrapped in a list.
 		value := cmp.Or(n.get("addresses"), n.get("address"), n.get("value"), n.get("ids"), n.get("dateTime"))
 		if value.isShared() {
 			*n = node{kind: list, fields: []field{{value: value}}, partial: n.partial}

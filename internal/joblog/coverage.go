@@ -26,6 +26,7 @@ func pageCoverage(logs []apitypes.Coverage, elections []Election, from, to time.
 	}
 	from = later(from, oldest) // the response makes no claim about earlier times
 
+	// Go back through the terms. Each ends at the next election, and the latest ends now.
 	end := time.Now().UTC()
 	for _, e := range elections {
 		term := apitypes.Gap{From: e.At, To: end, Reason: apitypes.GapRemoved}

@@ -49,6 +49,7 @@ func describe(e *attempts.Ended, masker *jobinfo.Masker) apitypes.Attempt {
 			a.JobID = ""
 		}
 	case e.NoBody || e.Class != "" || jobinfo.MayBeFramework(e.Body):
+		// The body is missing, or may be a framework's payload whose raw bytes would reveal masked arguments.
 		a.Truncated = true
 	default:
 		a.Arguments = masker.SummarizePlain(e.Body, maxText)

@@ -170,6 +170,8 @@ func (w *writer) list() (files []file, err error) {
 	if err != nil {
 		return nil, err
 	}
+
+	// Ignore files whose names are not of the log's making.
 	entries = slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return e.Name() != parseName(e.Name()).name() })
 
 	for i, e := range entries {
@@ -187,8 +189,11 @@ func (w *writer) list() (files []file, err error) {
 		if err := w.repair(&f); err != nil {
 			return nil, err
 		}
+
+		// Remove a plain file that has already been compressed, or that is empty without being the newest. findMissing
+		// reports the hole that the latter leaves.
 		isDuplicate := len(files) > 0 && files[len(files)-1].number == f.number
-		isLost := f.size == 0 && i < len(entries)-1 // findMissing reports it
+		isLost := f.size == 0 && i < len(entries)-1
 		if !isDuplicate && !isLost {
 			files = append(files, f)
 		} else if err := w.remove(f.name()); err != nil {
@@ -228,7 +233,7 @@ func (w *writer) repair(plain *file) error {
 // saved state is unreadable, the whole period of the existing files becomes a gap.
 func (w *writer) loadState() {
 	w.loaded = true
-	own := w.state
+	own := w.state // what this process has recorded since it started
 	var old state
 	if err := json.NewDecoder(io.LimitReader(w.stateFile, stateBytes)).Decode(&old); err != nil || old.From.IsZero() {
 		oldest := w.active
@@ -261,11 +266,17 @@ func (w *writer) loadState() {
 func (w *writer) findMissing() {
 	s := &w.state
 	now := time.Now().UTC()
+
+	// The log has lost its end if the active file has a lower number than was saved, or the same number and fewer
+	// bytes.
 	shortened := cmp.Or(cmp.Compare(w.active.number, s.Active), cmp.Compare(w.active.size, s.ActiveSize)) < 0
 
+	// number and end describe the previous file.
 	number, end := s.Removed, s.From
 	for i, f := range append(slices.Clone(w.closed), w.active) {
 		from, to := fromNanos(f.from), fromNanos(f.to)
+
+		// An empty file has no period. A hole before it lasts until now, and end stays as it is.
 		if f.to == 0 {
 			from, to = now, end
 		}
@@ -278,6 +289,7 @@ func (w *writer) findMissing() {
 		number, end = f.number, to
 	}
 	if shortened {
+		// end is exclusive, and lost entries may share the millisecond of the last one that remains.
 		w.addGap(unreadable(end.Add(-time.Millisecond), now))
 	}
 

@@ -115,12 +115,16 @@ func (l *Log) Stats() Stats {
 func (l *Log) Add(ended *attempts.Ended) {
 	e := *ended
 	e.Error = bytes.Clone(e.Error[:min(len(e.Error), maxText)])
+
+	// The body may be the start of a much larger buffer, which the queue should not keep alive.
 	if cap(e.Body) > 2*jobinfo.MaxInput {
 		e.Body = bytes.Clone(e.Body)
 	}
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
+
+	// Bodies may fill only three quarters of the memory, which leaves room to record further attempts without theirs.
 	if len(e.Body) > 0 && l.queuedBytes+retained(&e) > maxQueuedBytes*3/4 {
 		e.Body, e.NoBody = nil, true
 	}
@@ -132,6 +136,9 @@ func (l *Log) Add(ended *attempts.Ended) {
 
 	l.queue = append(l.queue, e)
 	l.queuedBytes += retained(&e)
+
+	// The first attempt starts the writer's delay, so that a batch can gather. At an eighth of either limit, wake the
+	// writer at once, long before anything must be dropped.
 	if len(l.queue) >= maxQueued/8 || l.queuedBytes >= maxQueuedBytes/8 {
 		signal(l.now)
 	} else if len(l.queue) == 1 {

@@ -55,6 +55,7 @@ func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
 	defer cancel()
 	s.view = l.flush(flushing)
 
+	// One scan runs at a time. Its goroutine holds the semaphore until it ends, even if the caller has given up.
 	select {
 	case l.scanning <- struct{}{}:
 	case <-ctx.Done():
@@ -105,21 +106,28 @@ func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 	limit := max(1, m.Limit)
 	files = slices.DeleteFunc(files, func(f file) bool { return f.from >= before })
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(b.to, a.to) })
+
 	var unsure, masked apitypes.Gap
 	for i, f := range files {
 		if f.to <= s.Floor || ctx.Err() != nil {
 			break
 		}
-		if i > 0 && f.to < before && !time.Now().Before(s.deadline) { // each page must advance
+
+		// Stop at the deadline, but only after one file and with a floor below the page's end. Otherwise the next page
+		// would not advance.
+		if i > 0 && f.to < before && !time.Now().Before(s.deadline) {
 			s.Floor = f.to
 			break
 		}
+
 		low, high := timestampOf(max(s.Floor, m.Since)), timestampOf(before)
 		s.read(ctx, f, func(l line) {
 			switch {
 			case bytes.Compare(l.timestamp(), low) < 0 || bytes.Compare(l.timestamp(), high) >= 0:
 			case m.matches(l):
 				s.keep(l)
+
+				// Bound the memory within a file too. Pruning sorts, so let twice the result's size gather first.
 				if s.bytes > 2*maxResultBytes {
 					s.prune(limit)
 				}
@@ -166,7 +174,8 @@ func (s *scan) prune(limit int) {
 // findRelated collects the attempts with the IDs of r in s.Lines. It sets s.Floor to math.MaxInt64 if any may be
 // missing because of a limit, the deadline or an unreadable file.
 func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Related) {
-	messages, jobs := make(map[uint64]*int), make(map[string]*int) // how many attempts were found
+	// Count the attempts found for each wanted ID. Job IDs are compared in the escaped form that lines have.
+	messages, jobs := make(map[uint64]*int), make(map[string]*int)
 	for _, id := range r.Messages {
 		messages[id] = new(int)
 	}
@@ -174,6 +183,7 @@ func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Rel
 		jobs[string(appendEscaped(nil, id))] = new(int)
 	}
 
+	// Read the files nearest to r.Around first, in case time runs out.
 	distance := func(f file) int64 { return max(f.from-r.Around, r.Around-f.to) }
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(distance(a), distance(b)) })
 	for i, f := range files {

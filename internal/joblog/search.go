@@ -47,10 +47,14 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 	if err != nil {
 		return apitypes.JobHistory{}, err
 	}
+
 	s := &search{matcher: m, nodes: nodes, coverage: make([]apitypes.Coverage, len(nodes))}
 	first := Request{Query: q, Budget: matchBudget}
 	first.After.Before = q.pageEnd() // makes a node of 1.4 apply Until
 	page, floor := s.scanNodes(ctx, first)
+
+	// Each node has applied the limit only to its own matches, so raise the floor to apply it to all. Entries with the
+	// same time stay together, because pages are delimited by time.
 	page = newestFirst(page)
 	for i := max(1, q.Limit); i < len(page); i++ {
 		if page[i].Time.Before(page[i-1].Time) {
@@ -61,9 +65,13 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 	page = slices.DeleteFunc(page, func(e entry) bool { return e.Time.UnixNano() < floor })
 
 	h := apitypes.JobHistory{Jobs: s.groupByJob(page, s.withRelated(ctx, page))}
+
+	// With a time range, any job may have further attempts outside it.
 	hasRange := q.Since != 0 || q.Until != 0
 	h.Partial = s.partial || (hasRange && len(h.Jobs) > 0)
 	h.Coverage = pageCoverage(s.coverage, q.Elections, fromNanos(max(floor, q.Since)), fromNanos(q.pageEnd()))
+
+	// Matches below the floor were omitted, so the next page ends there.
 	if floor > q.Since {
 		failed := slices.ContainsFunc(s.coverage, func(c apitypes.Coverage) bool { return c.Error != "" })
 		newest := floor - 1
@@ -108,6 +116,8 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor
 			defer mu.Unlock()
 			found = append(found, result.decode(node.Name, s.matcher)...)
 			floor = max(floor, result.Floor)
+
+			// The first pass determines the node's coverage. A later one can only make the result partial.
 			if r.Related == nil {
 				*c = result.Coverage
 				c.Node = node.Name
@@ -127,6 +137,8 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor
 // from a job to its other messages, and one from those messages to their attempts.
 func (s *search) withRelated(ctx context.Context, page []entry) []entry {
 	all := slices.Clone(page)
+
+	// These are the IDs that were already requested. The empty job ID is among them, so that it never is.
 	messages, jobs := make(map[uint64]bool), map[string]bool{"": true}
 	for range 2 {
 		var r Related
@@ -170,6 +182,7 @@ type jobKey struct {
 // groupByJob returns the jobs of the page's entries, except those that an earlier page has listed in full. The slice
 // `all` is the result of withRelated, and determines the order of the jobs and their attempts.
 func (s *search) groupByJob(page, all []entry) []apitypes.LoggedJob {
+	// An entry without a job ID takes it from another attempt of the same message, if any has one.
 	ofMessage := make(map[uint64]jobKey)
 	keyOf := func(e entry) jobKey {
 		if e.JobID != "" {
@@ -185,6 +198,9 @@ func (s *search) groupByJob(page, all []entry) []apitypes.LoggedJob {
 	for _, e := range page {
 		wanted[keyOf(e)] = true
 	}
+
+	// A job with a match in the period of the earlier pages was listed there. Repeat it only if those pages may have
+	// lacked some of its attempts.
 	listed := func(e entry) bool {
 		return e.matches && e.Time.UnixNano() >= s.After.Before && e.Time.UnixNano() <= s.After.Newest
 	}

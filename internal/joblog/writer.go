@@ -149,7 +149,9 @@ func (w *writer) distinctTime(ms int64) time.Time {
 // and so notices if another program has removed or truncated it.
 func (w *writer) appendBuffer() error {
 	n := int64(len(w.buffer))
-	if !w.hasFreeSpace(n + w.active.size) { // with the compressed copy
+
+	// Leave room for the compressed copy of the active file, which exists beside it for a moment.
+	if !w.hasFreeSpace(n + w.active.size) {
 		return errNoFreeSpace
 	}
 	if w.active.size+n > w.fileBytes() {

@@ -59,11 +59,14 @@ func (s *Sorter) sort(items []item, key func(int) []byte) {
 			items[i].digits[d] = k[offset]
 		}
 	}
+
+	// Each pass is stable, so sorting from the last digit to the first orders the items by all of them.
 	for d := range slices.Backward(offsets) {
 		s.sortByDigit(items, d)
 	}
 
-	for len(items) > 0 && len(offsets) == digits { // later bytes break the ties
+	// Later bytes break the ties. If fewer bytes vary than an item holds, tied keys are equal.
+	for len(items) > 0 && len(offsets) == digits {
 		n := 1
 		for n < len(items) && items[n].digits == items[0].digits {
 			n++

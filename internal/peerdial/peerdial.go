@@ -200,6 +200,8 @@ func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved 
 	var tried []string
 	var firstErr error
 	for failures := 0; ; {
+		// Dial one more address in each round, and give it a head start that any failure cuts short. With none left,
+		// wait for the running attempts, or for the lookup to bring new addresses.
 		var next <-chan time.Time
 		var news <-chan struct{}
 		if ips := d.untried(h, tried); len(ips) > 0 {
@@ -215,7 +217,7 @@ func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved 
 		select {
 		case <-next:
 		case <-news:
-			resolved = nil
+			resolved = nil // a closed channel would be ready in every round
 		case r := <-results:
 			if r.err == nil {
 				d.mu.Lock()

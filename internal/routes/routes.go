@@ -106,6 +106,9 @@ func Find(method string, u *url.URL) Match {
 			continue
 		}
 		allowed := slices.Contains(route.Methods, method)
+
+		// A fallback row serves only its own methods, on a path that no earlier row has and that was not built from
+		// ?name=.
 		if route.Fallback() && (!allowed || byQuery || refused.allowed != nil) {
 			continue
 		}
@@ -114,6 +117,8 @@ func Find(method string, u *url.URL) Match {
 			return m
 		}
 
+		// Only the method is wrong. Collect the right ones for the Allow header, and the row's rules on who must
+		// authenticate to see the refusal.
 		refused.allowed = append(refused.allowed, route.Methods...)
 		refused.Flags |= route.Flags & (Public | NeverAnonymous | SecretOnly)
 	}
@@ -139,6 +144,8 @@ func (r Route) Fallback() bool { return strings.HasSuffix(r.Path, "...}") }
 // match reports whether an escaped path fits r.Path, and extracts its variables. It does not check the method.
 func (r Route) match(path string) (m Match, ok bool) {
 	m.Route = r
+
+	// Each round consumes the pattern's literal text up to the next variable, and then that variable's value.
 	for pattern := r.Path; ; {
 		literal, rest, more := strings.Cut(pattern, "{")
 		path, ok = strings.CutPrefix(path, literal)
