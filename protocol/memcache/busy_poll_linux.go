@@ -85,10 +85,12 @@ func (c *conn) awaitLone() bool {
 	c.unmute()
 	d.lone.served.CompareAndSwap(c, nil)
 
+	// The polling found nothing. Let the next command restart it, or postpone it after loneTries such failures in a
+	// row.
 	d.mu.Lock()
 	c.late++
 	if c.late < loneTries {
-		d.rounds = min(d.rounds, loneRounds-1) // its next command restarts the polling
+		d.rounds = min(d.rounds, loneRounds-1)
 	} else {
 		d.rounds = -loneAgain
 	}

@@ -68,6 +68,9 @@ func (p *crowdPolicy) commit(n int, suits bool, now time.Duration) arrangement {
 	if suits {
 		p.until = max(p.until, now+crowdLinger)
 	}
+
+	// A group this large saturates the crowd's dispatcher. Spread without a trial, and put the next trial off for the
+	// longest pause.
 	if suits && n >= crowdMax {
 		p.spread = true
 		p.won = false
@@ -79,6 +82,7 @@ func (p *crowdPolicy) commit(n int, suits bool, now time.Duration) arrangement {
 		p.began, p.served = now, 0
 	}
 
+	// While trying, use the opposite of the arrangement that p.spread selects.
 	switch trying := p.step == stepMove || p.step == stepOther; {
 	case now >= p.until:
 		return noCrowd

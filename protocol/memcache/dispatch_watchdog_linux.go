@@ -30,7 +30,8 @@ func (d *dispatcher) watch() {
 			}
 		}
 
-		queued := len(d.ready)+len(d.ran)+len(d.unsynced) > 0 // only the next round would start another watch
+		// Keep watching while this round has work left, because only the next round would start another watchdog.
+		queued := len(d.ready)+len(d.ran)+len(d.unsynced) > 0
 		d.watching = (idle < 3 || queued) && !d.closed
 		watching = d.watching
 		d.saturated.Store(load.sample(!d.polling) && watching)

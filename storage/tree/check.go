@@ -110,6 +110,8 @@ func (c *checker) all() error {
 	if err := c.account(); err != nil {
 		return err
 	}
+
+	// No plain row is left to trigger the delivery of the remaining packed rows. prefixGroup sorts after every table.
 	if err := c.found(c.packed.until([]byte{prefixGroup})); err != nil {
 		return err
 	}
@@ -157,7 +159,9 @@ func (c *checker) account() error {
 		return err
 	}
 
+	// Look for unclaimed pages, unless the free list was corrupt: free pages would then be reported too.
 	for id := uint64(2); id < m.pages && free == nil; id++ {
+		// A leaf that was not read has claimed only its first page. Read it now, since this may be its overflow.
 		if c.uses[id] == useNone && c.uses[id-1] == useLeaf {
 			p, err := m.load(id-1, nil)
 			c.touch(len(p.buf))

@@ -32,6 +32,7 @@ func (c *copier) copy() error {
 	c.tally.tables = c.v.tables
 	c.manifests = make(map[byte]*manifest)
 
+	// In the copy, each packed table starts with an empty base run, and keeps its count of earlier losses.
 	var packed []*packedTable
 	for table := range c.v.tables {
 		p, err := c.v.packed(table)
@@ -93,6 +94,7 @@ func (c *copier) copyPlain() error {
 		return err
 	}
 
+	// groupRecord has deducted the corrupt rows that a manifest can record as lost. Any other one fails the copy.
 	if c.skipped > 0 {
 		return c.corrupt
 	}
@@ -110,7 +112,9 @@ func (c *copier) plainBatch(b *bbolt.Bucket, cur *cursor) (more bool, err error)
 		if !ok {
 			return false, nil
 		}
-		if c.done >= end && !isSpacer(c.v.tables, key) { // without its spacers, the next batch would rewrite a huge row
+
+		// Never end a batch before a spacer. Without its spacers, the next batch would rewrite a huge row.
+		if c.done >= end && !isSpacer(c.v.tables, key) {
 			return true, nil
 		}
 
@@ -136,10 +140,12 @@ func (c *copier) verify(cur *cursor) []byte {
 	value, sum, intact := verifyValue(key, stored)
 	switch {
 	case key[0] == prefixManifest || bytes.HasPrefix(key, []byte{prefixGroup, prefixCount}):
+		// copyRuns writes new manifests and row counts.
 		return nil
 	case isSpacer(c.v.tables, key):
 		return withChecksum(key, make([]byte, len(value)))
 	case !intact || !c.tally.add(key, value, sum):
+		// A block that can be salvaged still counts toward its run's record. Any other corrupt row is skipped.
 		c.corrupt = cmp.Or(c.corrupt, cur.checksumError(cur.leaf().i))
 		if _, _, salvaged := openBlock(key, stored); salvaged && !intact {
 			c.tally.group(key[:runPrefixLen]).rows.add(rowHash(originalChecksum(key, value, sum), len(value)))
@@ -148,10 +154,12 @@ func (c *copier) verify(cur *cursor) []byte {
 		}
 		return nil
 	case key[0] == prefixBlock || bytes.HasPrefix(key, []byte{prefixGroup, prefixBlock}):
+		// Blocks and their records are only tallied here, because copyRuns builds new ones.
 		return nil
 	case key[0] == prefixGroup && c.manifests[key[1]] != nil:
 		return c.groupRecord(key)
 	case c.v.hides(key):
+		// The row is marked as deleted. Leave it out, and let groupRecord subtract it from its group.
 		c.tally.group(key[:1+c.v.tables[key[0]-prefixTable].GroupLen]).hidden.add(rowHash(sum, len(value)))
 		return nil
 	}

@@ -82,19 +82,23 @@ func (s *source) load(id uint64, first []byte) (page, error) {
 		if err := p.verify(s.pageSize, id == s.root, first); err != nil {
 			return page{}, s.corrupt(id, "%v", err)
 		}
-		if s.writing && p.restored { // bbolt would use the corrupt key
+
+		// bbolt reads the page from the file and would use the corrupt key, so write the corrected one there.
+		if s.writing && p.restored {
 			if err := s.patch(int64(id)*int64(s.pageSize), b, p.buf); err != nil {
 				return page{}, errors.Join(s.corruptBlockKey(id), err)
 			}
 		}
 
+		// Remember that the page is verified. A reader keeps only its latest leaves, and none with a corrected key,
+		// because that correction exists only in p.
 		if s.writing || !p.leaf {
 			if s.verified == nil {
 				s.verified = make(map[uint64]struct{})
 			}
 			s.verified[id] = struct{}{}
 			s.mayCopy(len(b))
-		} else if !p.restored { // the corrected key exists only in p
+		} else if !p.restored {
 			copy(s.recent[1:], s.recent[:])
 			s.recent[0] = id
 		}

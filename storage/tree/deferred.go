@@ -72,6 +72,7 @@ func (p *packedTx) reclaim(stored []byte) (gone bool, err error) {
 		return false, nil
 	}
 
+	// Weigh the leaf's deleted bytes against its live ones. Spacers and the rows of other tables count as neither.
 	leaf := &p.probe.cur.leaf().page
 	dead := [][]byte{stored}
 	var deadBytes, liveBytes int
@@ -91,6 +92,7 @@ func (p *packedTx) reclaim(stored []byte) (gone bool, err error) {
 		}
 	}
 
+	// Unless the sweep is forced, only a leaf that is mostly dead is worth an extra rewrite.
 	switch {
 	case due: // the leaf is rewritten anyway
 	case !found:
@@ -143,6 +145,8 @@ func (p *packedTx) sweepMarks() (removed bool, err error) {
 		return false, nil // a read that needs these marks reports the error
 	}
 
+	// Collect the next marks, and note where to resume. The scan also passes the tombstones of removed marks, so the
+	// number of entries that it looks at is limited as well.
 	looked, most := 0, sweptMarks
 	if p.forced > 0 {
 		most = forcedMarks
@@ -165,6 +169,7 @@ func (p *packedTx) sweepMarks() (removed bool, err error) {
 	})
 
 	for _, stored := range keys {
+		// Reclaiming an earlier row of the same leaf may have removed this one too.
 		if !p.marked(stored[1:]) {
 			continue
 		}

@@ -63,6 +63,7 @@ func (r *packedRows) findRuns() *packedTable {
 		p = v.newPackedTable(r.table, &manifest{})
 	}
 
+	// Find one usable block of each run, read the run's ID from its key, and seek to the next ID.
 	c := cursor{s: p.src, damaged: func(*CorruptError) {}}
 	from := runPrefix(r.table, 0)
 	for _ = c.seek(from); ; {
@@ -83,6 +84,7 @@ func (r *packedRows) findRuns() *packedTable {
 			p.runs = slices.Insert(p.runs, i, runInfo{id: id})
 		}
 
+		// No run can follow the largest ID, and the seek would wrap around.
 		if id+1 == 0 {
 			break
 		}

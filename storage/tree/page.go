@@ -136,7 +136,10 @@ func (p *page) verify(pageSize int, root bool, first []byte) error {
 		if !ok {
 			return fmt.Errorf("page %d: element %d is at the wrong offset", p.id, i)
 		}
-		if p.leaf && len(last) > 0 && last[0] >= prefixManifest { // blocks follow the manifests
+
+		// This row's own key may be corrupt, so the previous key tells whether it can be a block. Blocks follow the
+		// manifests.
+		if p.leaf && len(last) > 0 && last[0] >= prefixManifest {
 			p.restoreBlockKey(i)
 			key = p.key(i)
 		}
@@ -146,6 +149,7 @@ func (p *page) verify(pageSize int, root bool, first []byte) error {
 		last, end = key, next
 	}
 
+	// The content, rounded up to whole pages, must equal the length that the header claims.
 	if len(p.buf) != (end+pageSize-1)/pageSize*pageSize {
 		return fmt.Errorf("page %d takes %d bytes but claims %d", p.id, end, len(p.buf))
 	}

@@ -131,6 +131,7 @@ func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
 		return nil, e.live(), cmp.Or(err, corrupt)
 	}
 
+	// The runs have no live entry, but the row may be stored plain. If it is, damage in the runs does not matter.
 	value, found, err = x.getPlain()
 	if !found {
 		err = cmp.Or(err, corrupt)

@@ -113,6 +113,9 @@ func (c *runCursor) load(err error) error {
 		c.stored, c.page = key, c.pages.leaf().page.id
 		c.block, c.lost, ok = openBlock(key, value)
 		inRun := bytes.HasPrefix(key, c.prefix)
+
+		// A sound row outside the run ends it, and a sound block of the run must follow the previous one in key order.
+		// Anything else is corruption.
 		if ok && !inRun && c.pages.withinLeaf(key) == nil {
 			return nil
 		}

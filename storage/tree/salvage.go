@@ -157,6 +157,8 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 		if !intact || !ok {
 			return nil, v.cur.checksumError(v.cur.leaf().i)
 		}
+
+		// The base run has ID 0, and is already listed.
 		if id := binary.BigEndian.Uint64(key[len(prefix):]); id != 0 {
 			m.runs = append(m.runs, runInfo{id: id})
 		}

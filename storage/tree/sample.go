@@ -21,6 +21,7 @@ func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) er
 		return err
 	}
 
+	// The rows may be stored plain or in any run, and each of these places has its own key prefix.
 	first, end := scanRange(table, from, to)
 	ranges := []storedRange{{first, end, 1}}
 	if p != nil {
@@ -30,6 +31,7 @@ func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) er
 		}
 	}
 
+	// spreadKeys may return more than n keys, so pick from them at even intervals.
 	keys, err := v.spreadKeys(ranges, n)
 	for i := range min(n, len(keys)) {
 		key := keys[i*len(keys)/min(n, len(keys))]
@@ -63,6 +65,8 @@ func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error
 			}
 
 			for i := range p.count {
+				// Element i covers the keys up to high. For a branch's last child, high stays nil, which means no
+				// bound.
 				var high []byte
 				if p.leaf {
 					high = p.key(i)

@@ -137,6 +137,7 @@ func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
 			return v.cur.checksumError(v.cur.leaf().i)
 		}
 
+		// Report progress every 64 KiB, and release the mapped pages from resident memory every 16 MiB.
 		done += int64(elementLen + len(key) + len(stored))
 		if done>>16 == reported>>16 {
 			continue

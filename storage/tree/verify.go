@@ -52,13 +52,16 @@ func (m *image) findMeta(size int64) error {
 			found[1], m.metas[1] = parseMeta(m.data[at:])
 		}
 	} else {
+		// Without the first meta page, the page size is unknown. Look for the second at each size from 1 KiB to 16 MiB.
 		for at := int64(1024); at <= 1<<24 && at < size && !m.metas[1]; at *= 2 {
 			found[1], m.metas[1] = parseMeta(m.data[at:])
 			m.metas[1] = m.metas[1] && int64(found[1].pageSize) == at
 		}
 	}
 
-	if m.metas[0] && m.metas[1] && found[0] == found[1] { // a misdirected write: both headers have the number of the original
+	// Identical meta pages result from a misdirected write. Both headers then have the page number of the original, and
+	// only that one counts as valid.
+	if m.metas[0] && m.metas[1] && found[0] == found[1] {
 		original := order.Uint64(m.data)
 		m.metas = [2]bool{original == 0, original != 0}
 	}
@@ -75,6 +78,8 @@ func (m *image) findMeta(size int64) error {
 	m.pageSize = m.meta.pageSize
 	m.pages = m.meta.pages
 	m.root = m.meta.root
+
+	// The smallest file has four pages: two meta pages, the free list and the root.
 	if m.pages < 4 || m.pages > uint64(size)/uint64(m.pageSize) {
 		return m.corruptFile("the file has %d bytes; its %d pages need %d", size, m.pages, m.pages*uint64(m.pageSize))
 	}
@@ -120,6 +125,7 @@ func (m *image) claimFree(uses []byte) error {
 		return err
 	}
 
+	// If the count does not fit the header's 16 bits, bbolt writes 0xffff there and the count before the list.
 	count, at := uint64(order.Uint16(b[10:])), headerLen
 	if count == 0xffff {
 		count, at = order.Uint64(b[headerLen:]), headerLen+8
@@ -128,6 +134,7 @@ func (m *image) claimFree(uses []byte) error {
 		return m.corrupt(id, "page %d: a list of %d free pages does not fit", id, count)
 	}
 
+	// The IDs must ascend, and begin after the meta pages 0 and 1.
 	last := uint64(1)
 	for i := range int(count) {
 		free := order.Uint64(b[at+8*i:])

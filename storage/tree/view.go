@@ -150,9 +150,11 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 		runs = nil // the runs hold only deletion marks
 	}
 
+	// Keep the run cursors for the next scan, unless they meet corruption. A cursor reports that only when it gets
+	// there, and the next scan must report it too.
 	var packed *packedScan
 	reusable := runs != nil && !v.src.writing
-	if report := damaged; report != nil { // a cursor reports corruption only when it gets there, and the next scan must report it too
+	if report := damaged; report != nil {
 		damaged = func(damage *CorruptError) {
 			reusable = false
 			report(damage)
@@ -171,6 +173,7 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 	packed.deleted = deleted
 	defer v.deleted.note(table, packed)
 
+	// yield marks the time in fn, so that a panic there is not mistaken for corruption.
 	yield := func(key, value []byte) error {
 		v.src.outside = true
 		err := fn(key, value)
@@ -185,6 +188,7 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 		return stopped(packed.until(to, yield))
 	}
 
+	// Merge the two kinds of rows in key order: before each plain row, yield the packed rows that precede it.
 	first, end := scanRange(table, from, to)
 	c := cursor{s: v.src, damaged: damaged}
 	for err = c.seek(first); err == nil; err = c.next() {

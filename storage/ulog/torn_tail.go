@@ -94,6 +94,8 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) erro
 	if started || e.LSN <= e.Highest || (w.known && w.pos.LSN < w.after.LSN) {
 		return e
 	}
+
+	// The scan began in the middle of this segment and found no record, so the file may be an outdated copy.
 	if i == 0 && w.pos == w.after && offset > firstRecordOffset {
 		if err := w.checkReaches(s, offset); err != nil {
 			return err
@@ -128,6 +130,8 @@ func (w *scan) scanRest(i int, offset int64, e *CorruptError) (t tornTail, start
 				return t, started, fmt.Errorf("segment %s: %w", s.path, err)
 			}
 
+			// Every frame records what was synced before it. A start frame or a seal also vouches for its own LSN,
+			// because it is written only after a sync.
 			e.Highest = max(e.Highest, f.synced)
 			switch f.kind {
 			case kindRecord, kindGap:

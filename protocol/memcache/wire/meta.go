@@ -156,10 +156,14 @@ func (m *Meta) parseMode(value []byte, modes string, wrong error) error {
 
 // ParseKey parses the command's key into k, together with the options of L. k is valid until the next call.
 func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
+	// The flag I releases the message, so the options of a release are valid with it. With T-1 it buries instead.
 	if m.Has('I') && allowed&OptRelease != 0 && m.Exptime != -1 {
 		allowed |= impliedRelease
 	}
-	listed := len(m.options) > 0 && (!plain || firstOption(m.options, ^optionBits(0)) != "") // any other L is a hint for a proxy
+
+	// listed means that the flag L carries key options. With plain keys, an L that names no known option is a hint for
+	// a proxy, and is ignored.
+	listed := len(m.options) > 0 && (!plain || firstOption(m.options, ^optionBits(0)) != "")
 	if !listed && !plain && !m.Has('b') {
 		return k.Parse(m.Key, allowed, plain)
 	}
@@ -185,6 +189,7 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 		return ErrOptionsOff
 	}
 
+	// Append the list in the syntax of a key: `jobs Lt=500,open` becomes `jobs/t=500/open`.
 	if listed {
 		key = append(key, '/')
 		for _, b := range m.options {
@@ -270,6 +275,7 @@ func (m *Meta) appendFlags(b []byte, it *Item) []byte {
 		case 's':
 			n = it.Size
 		case 't':
+			// The lease is rounded up to whole seconds, and -1 means that there is none.
 			n = -1
 			if it.Lease > 0 {
 				n = int64((it.Lease + time.Second - 1) / time.Second)
