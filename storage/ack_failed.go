@@ -27,6 +27,7 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	h := s.heldLocked(r)
 	s.unlockIndex()
 
+	// If the delivery has no class yet, take it from the body. That may read the disk, so the index is unlocked.
 	class := []byte(s.Classes().Of(r.Note()))
 	if len(class) == 0 {
 		class = c.classOf(&h)
@@ -36,9 +37,13 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 		return err
 	}
 	defer s.unlockIndex()
-	if r, err = c.pickLocked(queue.ToTouch, name, Pick{Receipt: h.holder.Receipt}); err != nil { // ToAck would count as a second reply
+
+	// The reservation may have ended meanwhile, so pick it again. ToAck would count as a second reply.
+	if r, err = c.pickLocked(queue.ToTouch, name, Pick{Receipt: h.holder.Receipt}); err != nil {
 		return err
 	}
+
+	// If the log is short of space, the ack goes ahead without the class.
 	if !s.admission.acksFitLocked(failedRecords + int64(len(class))/ackBytes + int64(len(reason))/ackBytes) {
 		class = nil
 	}

@@ -18,6 +18,8 @@ type actionCount struct {
 // *ChangedError if r expects another number. Otherwise it calls decide, so that a delete spares the jobs that were
 // updated by job key. The index must not be locked.
 func (s *Store) countAndDecide(ctx context.Context, r *ActionRequest, mv *move, c *confirmation) (count actionCount, err error) {
+	// A cutoff does not keep older messages from joining the selection, by failing or by getting a new body. Where that
+	// matters, list the counted IDs, unless a token or the filter has chosen them already.
 	canGrow := mv.state == Delayed || (mv.deletesWaiting() && mv.filter.readsBodies())
 	lists := r.Selection == "" && mv.ids == nil && canGrow
 
@@ -43,6 +45,7 @@ func (s *Store) countAndDecide(ctx context.Context, r *ActionRequest, mv *move, 
 		return count, &ChangedError{count.matches}
 	}
 
+	// Limit the move to what was counted.
 	mv.cutoff = sel.cutoff
 	mv.counted = sel.counted
 	mv.running = sel.running

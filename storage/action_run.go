@@ -79,6 +79,7 @@ func (s *Store) beginAction(r ActionRequest, mv *move, count actionCount) (Actio
 		return Action{}, fmt.Errorf("%w: %w", ErrBadAction, err)
 	}
 
+	// Store the IDs to leave alone with the request, so that they are also spared after a restart.
 	spared := map[uint64]bool{}
 	maps.Copy(spared, mv.spared)
 	maps.Copy(spared, count.uncounted)
@@ -238,6 +239,7 @@ func (r *actionRun) passes(resumed bool) (err error) {
 			mv.state = Delayed
 		}
 
+		// The steps search the tree, so bring it up to date. For the first pass of a new action, the count has done so.
 		switch {
 		case pass == passCameDue && !mv.filter.Live:
 			err = r.s.awaitDue(r.ctx, mv.selection)
@@ -273,13 +275,17 @@ func (r *actionRun) endRound() (again bool, err error) {
 // steps moves the remaining messages of one pass in batches, and sleeps between them to keep to the action's rate.
 func (r *actionRun) steps(mv *move) error {
 	s := r.s
+
+	// With a rate, a step moves about a tenth of a second's worth of messages.
 	step := moveStep
 	if r.rate > 0 {
 		step = int(max(1, min(moveStep, r.rate/10)))
 	}
 
 	for c, due := s.ownSession(), time.Now(); r.ctx.Err() == nil; {
-		if mv.state == Delayed && !mv.spansStates() { // a selection by times can include a message that has failed since the count
+		// Stop at the counted total, because a selection by times can include a message that has failed since the
+		// count.
+		if mv.state == Delayed && !mv.spansStates() {
 			step = int(min(int64(step), r.Total-r.Done))
 			if step <= 0 {
 				return nil

@@ -343,6 +343,7 @@ func (s *Store) findInTree(name []byte, id uint64, most int, upToDate bool, in c
 		return m, false, nil
 	}
 
+	// The tree lags behind the index, so ask the index whether the row is still current, and in which state.
 	r := checkpoint.LaneRange{Queue: num, Lane: lane, Cut: most}
 	rows, err := s.lockForRows(r, []queue.Row{row}, read, s.lockForBrowsing)
 	if err != nil {

@@ -140,7 +140,9 @@ func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
 		return nil, nil, err
 	}
 
-	storesIDs := r.Filter.IDs != nil || !s.admission.full.Load() // a full disk needs its log space for removals
+	// Put the counted IDs into the request, so that they survive a restart. A full disk needs its log space for
+	// removals, so there they only replace a list that the request already has.
+	storesIDs := r.Filter.IDs != nil || !s.admission.full.Load()
 	if ids := c.counted.list(maxStoredIDs); ids != nil && storesIDs {
 		r.Filter.IDs = ids
 	}

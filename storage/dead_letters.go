@@ -37,7 +37,9 @@ func (c *Session) DeleteDead(name []byte, id uint64) error {
 	died, _ := c.s.ix.LastDeath()
 	c.s.mu.Unlock()
 	if err == nil {
-		err = c.s.checkpointer.catchUpTo(died) // not checkpointForSearch, which would run a checkpoint for each deletion of a series
+		// The tree only needs to have every dead letter. checkpointForSearch would also wait for earlier deletions, and
+		// so run a checkpoint for each one of a series.
+		err = c.s.checkpointer.catchUpTo(died)
 	}
 
 	mv := move{selection: newSelection(string(name), Dead, MessageFilter{IDs: []uint64{id}}), do: Delete, reason: queue.Deleted}

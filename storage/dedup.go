@@ -43,6 +43,7 @@ func (c *Session) lockForDedup(name []byte, p *PutRequest, lock func() (int64, e
 		return now, duplicate, nil
 	}
 
+	// Only the tree can tell. While it is read without the lock, the watch catches other enqueues of the same ID.
 	s.ix.WatchDedup(h)
 	s.unlockIndex()
 	c.willWait()
@@ -57,6 +58,8 @@ func (c *Session) lockForDedup(name []byte, p *PutRequest, lock func() (int64, e
 	} else {
 		now, err = lock()
 	}
+
+	// The watch must end even after an error, and that needs the lock.
 	if err != nil {
 		s.lockIndex()
 		defer s.unlockIndex()

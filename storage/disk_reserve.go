@@ -52,7 +52,8 @@ func (cp *checkpointer) diskReserveLoop(ctx context.Context) {
 		case cp.diskBytes() < size:
 			release()
 		case cp.admission.full.Load():
-			if cp.drained() && cp.admission.fresh.Load() <= size/2 { // a checkpoint of more would use up the reserve
+			// Keep the reserve while over half its size waits for a checkpoint, which would use up the freed space.
+			if cp.drained() && cp.admission.fresh.Load() <= size/2 {
 				release()
 			}
 		case reserve == nil && !cp.admission.removed.Load() && cp.admission.budget.Load() > 2*size:

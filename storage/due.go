@@ -24,6 +24,9 @@ func (t *timekeeper) runDue(logFull bool) (more, short bool) {
 	}
 	turns := t.ix.DueTurns(n)
 	read := t.beginTreeReadLocked()
+
+	// Plan each queue's share. One queue gets at most a quarter of the batch's rows, and all of them together load
+	// about 1/64 of the memory budget.
 	ranges := make([]checkpoint.DelayedRange, len(turns))
 	for i, turn := range turns {
 		r := checkpoint.DelayedRange{
@@ -36,6 +39,9 @@ func (t *timekeeper) runDue(logFull bool) (more, short bool) {
 			ReadBytes: skipBytes / int64(len(turns)),
 			Bodies:    true,
 		}
+
+		// Above five eighths of the budget, where a checkpoint is due, load neither bodies nor rows that are not due
+		// yet.
 		if used > most/8*5 {
 			r.Horizon = now
 			r.Bodies = false
@@ -51,6 +57,7 @@ func (t *timekeeper) runDue(logFull bool) (more, short bool) {
 		return false, false
 	}
 
+	// Read the delayed messages that are only in the tree, without the lock.
 	rows := make([][]queue.Row, len(turns))
 	next := make([]queue.TimeKey, len(turns))
 	for i := range turns {
@@ -72,6 +79,8 @@ func (t *timekeeper) runDue(logFull bool) (more, short bool) {
 				t.ix.FillDelayed(&turns[i], rows[i], next[i])
 			}
 			t.ix.MakeReady(turns[i].Queue, ranges[i].Rows)
+
+			// A queue that was slowed down is no reason to run the next batch at once.
 			more = more || ranges[i].Rows > shortBatch
 		}
 		t.pressureLocked()

@@ -51,6 +51,8 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 	if err := cmp.Or(s.mayWriteLocked(queue.Format3), s.refusedLocked()); err != nil || s.ix.Admin(prefix+e.Key) != nil {
 		return err
 	}
+
+	// The log needs space for the value and two keys: those of the new entry and of an evicted one.
 	if s.admission.full.Load() || !s.admission.bodyFitsLocked(int64(len(e.Value)+2*maxJournalKey)) {
 		return ErrDiskFull
 	}
@@ -63,6 +65,7 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 		}
 	}
 	if n >= limit {
+		// An entry that sorts before all others would itself be the one to evict.
 		if e.Key < first {
 			return nil
 		}

@@ -45,6 +45,7 @@ func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	}
 	defer s.unlockIndex()
 
+	// The answer may reflect records that other sessions have only staged, so Commit must wait for them.
 	c.pending.applied = max(c.pending.applied, s.staged)
 	if m.Message == nil {
 		return KeyInfo{}, ErrNotFound
@@ -76,6 +77,7 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 		return true, s.unlockOn(s.refusedLocked())
 	}
 
+	// Remove the messages from the newest to the oldest. The search that finds no more leaves the index locked.
 	for {
 		m, err := c.lockForKey(name, &search, lock)
 		if err != nil {

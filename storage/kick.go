@@ -57,10 +57,13 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 	if dead == 0 {
 		mv.state, until = Delayed, lastDelay
 	}
+
+	// until is the last record that may have added a message to the chosen lane, so the tree needs nothing later.
 	if err := c.s.checkpointer.catchUpTo(until); err != nil {
 		return 0, err
 	}
 
+	// Continue where the previous kick stopped, if it was in the same lane and nothing has been added since.
 	var at checkpoint.Place
 	if last == (kickCursor{num, mv.state, until, last.at}) {
 		at = last.at

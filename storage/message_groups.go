@@ -55,6 +55,8 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 		}
 	}
 
+	// From here on, held is the number of entries that are still set aside for held groups. A group that is not held is
+	// left out if it would take one of them.
 	for held = min(held, (limit+1)/2); len(all) > 0 && len(groups) < limit; all = all[1:] {
 		g := all[0]
 		if g.heldBy != 0 {
@@ -93,6 +95,7 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*groupRe
 	if _, err := s.checkpointForSearch(name, queue.LaneReady); err != nil {
 		return nil, false, err
 	}
+
 	count := checkpoint.GroupCount{Queue: q.Num, Reserved: s.reservedIDs(q), Largest: limit, Budget: budget}
 	s.lockIndex()
 	busy, allBusy := s.ix.BusyGroups(q, busySlots)
@@ -104,12 +107,15 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*groupRe
 	count.PurgedID = q.PurgedID()
 	s.unlockIndex()
 
-	slices.SortFunc(busy, func(a, b queue.BusyGroup) int { // the oldest holds, then the most reservations
+	// Choose the busy groups that are counted in any case: the oldest holds, then the most reservations. Subtracting 1
+	// wraps a HeldBy of 0 around, so that groups without a hold sort last.
+	slices.SortFunc(busy, func(a, b queue.BusyGroup) int {
 		return cmp.Or(cmp.Compare(a.HeldBy-1, b.HeldBy-1), cmp.Compare(b.Reserved, a.Reserved), cmp.Compare(a.Hash, b.Hash))
 	})
 	for _, b := range busy[:min(len(busy), 2*limit)] {
 		count.Wanted = append(count.Wanted, b.Hash)
 	}
+
 	s.searching.Lock()
 	sizes, allSizes, err := s.checkpointer.file.GroupSizes(count)
 	s.searching.Unlock()
@@ -117,6 +123,7 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*groupRe
 		return nil, false, s.noteCorruption(err)
 	}
 
+	// Merge the index's busy groups with the tree's sizes. A partly counted group is ranked by its estimated size.
 	add := func(b queue.BusyGroup, size *checkpoint.GroupSize) {
 		g := &groupReading{
 			hash:   b.Hash,
@@ -136,6 +143,7 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*groupRe
 		}
 		all = append(all, g)
 	}
+
 	for _, b := range busy {
 		add(b, cmp.Or(sizes[b.Hash], &checkpoint.GroupSize{Partial: !allSizes}))
 		delete(sizes, b.Hash)
@@ -146,6 +154,7 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*groupRe
 			add(queue.BusyGroup{Hash: hash}, size)
 		}
 	}
+
 	slices.SortFunc(all, func(a, b *groupReading) int {
 		return cmp.Or(cmp.Compare(b.weight, a.weight), cmp.Compare(a.heldBy-1, b.heldBy-1), cmp.Compare(a.Name, b.Name))
 	})

@@ -49,6 +49,7 @@ func (s *Store) CountQuietRefusal(name []byte, client, reason string) {
 		s.quiet.byQueue = make(map[string]*QuietRefusals)
 	}
 
+	// A new name first clears out old entries. Invalid names, and those beyond the limit, share the entry "".
 	all := s.quiet.byQueue
 	if all[r.Queue] == nil {
 		maps.DeleteFunc(all, func(_ string, old *QuietRefusals) bool { return r.Last.Sub(old.Last) > quietKept })

@@ -168,13 +168,17 @@ func (s *Store) admitChunk(n, added int64) error {
 		}
 		return err
 	})
-	if errors.Is(err, ErrNoMemory) { // only later records can free it, and the master's limits bound it
+
+	// Go on although memory is exhausted: only later records can free it, and the master's limits bound its use.
+	if errors.Is(err, ErrNoMemory) {
 		err = nil
 		if a.fresh.Load() > chunkBytes {
 			s.checkpointer.keepAhead()
 		}
 	}
 
+	// A chunk that adds nothing to the backlog passes here. One for which the disk lacks room is charged to a limited
+	// overdraft, which is cleared as soon as a chunk fits again.
 	switch {
 	case err != nil && !errors.Is(err, ErrDiskFull):
 		return err

@@ -393,6 +393,7 @@ func (c *Session) runSchedule(v *queue.Schedule, now time.Time) error {
 		return err
 	}
 
+	// A run that its queue refuses is skipped, not retried. It is recorded with its time and a message ID of 0.
 	last, id := v.Last, v.LastID
 	if enqueue {
 		_, err = c.enqueueRun(v, next)

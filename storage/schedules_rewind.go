@@ -46,7 +46,10 @@ func (c *Session) rewindSchedules(now time.Time) error {
 		}
 
 		planned := timeOf(v.Next)
-		latest := spec.Next(now.Add(2 * wallclock.Tolerance)) // that another node with a good clock could have planned
+
+		// latest is the furthest run that another node with a good clock could have planned. Each of the two clocks may
+		// be off by the tolerance.
+		latest := spec.Next(now.Add(2 * wallclock.Tolerance))
 		if latest.IsZero() || !planned.After(latest) {
 			continue
 		}

@@ -229,8 +229,10 @@ func (sel *selection) laneRange(num uint32, from checkpoint.Place, now time.Time
 		r.Until, r.Match = sel.cutoff.deathLSN, sel.match
 		return r
 	case sel.state == Delayed && !sel.overdue && from == checkpoint.Place{}:
+		// The delayed lane is ordered by due time. Start after the rows that are due already.
 		r.From.Order = uint64(now.UnixMilli()) + 1
 	case sel.state == Ready && sel.filter.GroupName != "":
+		// A group's rows are adjacent in the ready lane, so only that part is searched.
 		orders := groupOrders(queue.HashGroup(sel.filter.GroupName))
 		r.Until = orders.Until
 		if from.Order < orders.From {
@@ -238,7 +240,8 @@ func (sel *selection) laneRange(num uint32, from checkpoint.Place, now time.Time
 		}
 	}
 
-	if sel.selectedMS != 0 && len(sel.ids) > moveStep { // each step would look up all of them
+	// Each step would look up every ID of a long list. Scan the lane instead; sel.covers still checks the IDs.
+	if sel.selectedMS != 0 && len(sel.ids) > moveStep {
 		r.IDs = nil
 	}
 	return r
@@ -323,6 +326,8 @@ func (s *Store) countRows(ctx context.Context, sel *selection, num uint32) (n in
 		})
 	}
 
+	// Count the delayed lane first. A message that comes due meanwhile shows up again in the ready lane, where the list
+	// of IDs, or else dueBefore, keeps it from being counted twice.
 	if sel.spansStates() && sel.state == Ready {
 		now := s.Now()
 		delayed := *sel

@@ -71,7 +71,8 @@ func (s *Store) WriteCopy(name string, progress func(done, total int64) error) (
 // writeSnapshot writes a tree that is consistent without the log: the slave may be backed up or promoted before it gets
 // another record.
 func (s *Store) writeSnapshot(f *os.File, name string, progress func(done, total int64) error) error {
-	if s.opts.Consensus == nil { // in a cluster, staged records may be waiting for the very follower that needs this snapshot
+	// Do not flush in a cluster, where staged records may be waiting for the very follower that needs this snapshot.
+	if s.opts.Consensus == nil {
 		if err := s.flush(); err != nil {
 			return err
 		}
@@ -88,7 +89,8 @@ func (s *Store) writeSnapshot(f *os.File, name string, progress func(done, total
 	}
 
 	return cp.viewWhole(func(v *tree.View, lsn uint64) error {
-		if free, _, err := folder.Space(s.dir); err == nil && free < v.Size() { // the attempt would take the space that acks need
+		// Do not start a copy that cannot fit, because the attempt would take the space that acks need.
+		if free, _, err := folder.Space(s.dir); err == nil && free < v.Size() {
 			return fmt.Errorf("it needs %d MiB: %w", v.Size()>>20+1, syscall.ENOSPC)
 		}
 		if name != "" {

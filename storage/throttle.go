@@ -30,6 +30,8 @@ func (c *Session) throttle() {
 		return
 	}
 
+	// Each record uses up slowRecord of the session's allowance, which grows with the clock and holds at most a second.
+	// Only a session that has overdrawn it is charged to the shared rate.
 	now := time.Since(c.s.start)
 	spent := max(c.burst.spent+time.Duration(records)*slowRecord, now-time.Second)
 	c.burst = burst{spent: min(spent, now)}
@@ -48,7 +50,10 @@ func (c *Session) throttle() {
 	defer a.throttled.Add(-1)
 
 	c.willWait()
-	if c.s.awaitApplied(&c.pending) != nil { // others may wait for these records; the request meets the error next
+
+	// Write the session's records before sleeping, because others may wait for them. If that fails, the request meets
+	// the error in its next step.
+	if c.s.awaitApplied(&c.pending) != nil {
 		return
 	}
 	select {

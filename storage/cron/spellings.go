@@ -39,6 +39,7 @@ func respell(words []string) (_ []string, err error) {
 		words[0] = first
 	}
 
+	// zoneAt is the index of the optional time zone, which follows the five fields or the short form.
 	zoneAt := 5
 	switch {
 	case words[0] == "every" || words[0] == "at":

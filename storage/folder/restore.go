@@ -48,6 +48,7 @@ func BeginRestore(dir string) (*Restore, error) {
 }
 
 func (r *Restore) begin() error {
+	// Note which directories MkdirAll is about to create.
 	for d := filepath.Clean(r.dir); d != filepath.Dir(d); d = filepath.Dir(d) {
 		if _, err := os.Lstat(d); !errors.Is(err, fs.ErrNotExist) {
 			break
@@ -58,7 +59,8 @@ func (r *Restore) begin() error {
 		return err
 	}
 
-	if err := r.wantEmpty(); err != nil { // before Acquire, which writes a file
+	// Check before Acquire, which writes a file, and again under the lock, because another process may have come first.
+	if err := r.wantEmpty(); err != nil {
 		return err
 	}
 	lock, err := Acquire(r.dir)

@@ -51,6 +51,7 @@ func OpenLog(path string, from uint64) (*LogReader, error) {
 		return nil, fmt.Errorf("%s is not a qserver data directory: %w", path, err)
 	}
 
+	// The log can be read without the queues' names, so a tree that is in use, missing or damaged is no obstacle.
 	names, err := queueNames(path)
 	if err != nil && !errors.Is(err, folder.ErrInUse) && !errors.Is(err, os.ErrNotExist) && !errors.Is(folder.Classify(err), folder.ErrDamaged) {
 		return nil, folder.Classify(err)

@@ -38,10 +38,14 @@ func CheckSnapshot(ctx context.Context, path string, progress Progress) (Snapsho
 	if err != nil {
 		return SnapshotReport{}, folder.Classify(err)
 	}
-	if problems := c.report.Problems; len(problems) > c.lost { // tree.Check lists lost rows last
+
+	// Rows that the server had already lost do not make the snapshot corrupt. tree.Check lists them last, so the first
+	// problem is a real one.
+	if problems := c.report.Problems; len(problems) > c.lost {
 		return SnapshotReport{}, fmt.Errorf("%w: %s", folder.ErrDamaged, problems[0].What)
 	}
 
+	// Wrong counters only call for a recount. The report gives the numbers of the actual rows.
 	c.compare()
 	r := SnapshotReport{NeedsLog: c.needsLog(), Recount: c.recount || len(c.report.Problems) > 0, Lossy: c.lost > 0}
 	for _, q := range c.queues {

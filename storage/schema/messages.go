@@ -209,6 +209,7 @@ func DecodeTime(key, b []byte) (queue.TimeRow, error) {
 	t.Size = uint32(d.u())
 	t.Due = int64(d.u())
 
+	// The last two numbers are optional. AppendTime omits a zero position, and then also a stamp that equals the ID.
 	t.Stamp = t.ID
 	if len(d.b) > 0 {
 		t.Stamp = d.u()
