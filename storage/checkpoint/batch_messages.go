@@ -42,6 +42,7 @@ func (b *batch) enqueue(op *queue.Op) error {
 		More:     queue.KeptFields(op.More),
 	}}
 
+	// op.Body is valid only during this call. Unless the body is stored apart, the encoded row ends with a copy of it.
 	r.Apart = b.storesApart(op.Body)
 	r.value = b.encode(&r.Row)
 	if r.Apart {
@@ -60,6 +61,7 @@ func (b *batch) change(op *queue.Op) error {
 		b.addDedup(op)
 	}
 
+	// A message that predates the batch is looked up later, together with the other removals and in key order.
 	if op.Kind == queue.KindRemove && op.ID < b.first {
 		b.removeLater(op)
 		return nil
@@ -94,6 +96,7 @@ func (b *batch) change(op *queue.Op) error {
 // row returns the batch's mutable copy of op's message, and loads it from the tree on first use. It returns nil if
 // the message has no row, normally because a later record removes it. For a corrupt row, see corruptRow.
 func (b *batch) row(op *queue.Op) (row *newRow, err error) {
+	// A message that this batch has enqueued can only be in newRows.
 	if op.ID >= b.first {
 		i, found := sort.Find(len(b.newRows), func(i int) int { return cmp.Compare(op.ID, b.newRows[i].ID) })
 		if !found {
@@ -128,8 +131,11 @@ func (b *batch) row(op *queue.Op) (row *newRow, err error) {
 		r.old.Body = nil
 		b.bytes += r.More.Bytes()
 		if schema.LaneOf(key) == queue.LaneReady {
-			r.cameDue, r.Due = r.Due, 0 // it has come due, and must stay in the ready lane, where readers look for it
+			// The message has come due. Clearing Due keeps it in the ready lane, where readers look for it.
+			r.cameDue, r.Due = r.Due, 0
 		}
+
+		// These records rewrite the row with its old body. The others replace the body or remove the message.
 		if op.Kind == queue.KindRelease || op.Kind == queue.KindCount || op.Kind == queue.KindBury {
 			b.bytes += int64(len(r.Body))
 			r.Body = b.keep(r.Body)
@@ -221,6 +227,7 @@ func (b *batch) putMessage(row *queue.Row, value []byte, isNew bool) {
 func (b *batch) putChanged(r *changedRow) {
 	b.putChangedBody(r)
 
+	// Delete the old rows that the message no longer needs. putMessage overwrites the others.
 	var keep []queue.TimeKey
 	if !r.removed {
 		keep = schema.TimeKeys(&r.Row)
@@ -247,6 +254,7 @@ func (b *batch) putChanged(r *changedRow) {
 		return
 	}
 
+	// batch.row cleared Due to keep the key in the ready lane, but the stored value must still have the due time.
 	var value []byte
 	if r.Due == 0 && r.cameDue != 0 {
 		row := r.Row

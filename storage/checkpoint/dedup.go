@@ -112,6 +112,7 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 		maxDeletes: min(dedupSweepDeletes, int(f.maxBytes/dedupRowBytes)),
 	}
 
+	// Visit each shard at most once, starting where the previous call stopped.
 	var swept []int
 	for range d.shards {
 		more = s.read >= dedupSweepReads || len(s.expired) == s.maxDeletes
@@ -126,13 +127,15 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 		}
 	}
 
+	// Release the mapped pages that this sweep, or the lookups since the last one, have touched.
 	wasRead := f.dedupRead.Swap(false)
 	if wasRead || s.read > 0 {
 		defer f.DropPages()
 	}
 
 	if err = cmp.Or(f.deleteDedup(s.expired), err); err != nil {
-		for _, i := range swept { // retry later
+		// Sweep these shards again, but only after a pause. A shard without room would be due at once.
+		for _, i := range swept {
 			shard := &d.shards[i]
 			shard.room = max(shard.room, minShardRoom)
 			shard.earliest = now

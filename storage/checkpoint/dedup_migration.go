@@ -75,6 +75,7 @@ func (f *File) convertDedup(v *tree.View, keys [][]byte, now int64) ([]schema.De
 		}
 	}
 
+	// An ID that was renewed in format 3 already has a row in DedupHashes, whose later end must not be overwritten.
 	latest := rows[:0]
 	for _, r := range sortDedup(rows) {
 		until, err := f.dedupUntil(v, r.Hash)

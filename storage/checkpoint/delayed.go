@@ -22,6 +22,8 @@ type DelayedRange struct {
 // ReadDelayed reads the intact messages that r selects. next is where the following read begins.
 func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey, err error) {
 	next = queue.TimesEnd
+
+	// pass sees deleted rows as well as live ones. It ends the read at a limit, and otherwise charges for the row.
 	pass := func(key []byte, size int) error {
 		due, id, err := schema.DecodeMessageKey(key)
 		if err != nil {

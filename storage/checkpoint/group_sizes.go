@@ -136,6 +136,7 @@ func (g *groupCounter) countOthers(budget int64) (complete bool, err error) {
 		return current
 	}
 
+	// Scan the gaps between the groups that are already counted. The final 0 stands for the end of the lane.
 	for _, counted := range append(slices.Sorted(maps.Keys(g.sizes)), 0) {
 		to := groupStart(g.Queue, counted)
 		if counted == 0 {
@@ -178,7 +179,9 @@ func (g *groupCounter) scan(from, to []byte, until int64, sizeOf func(hash uint6
 		hash, _ := queue.SplitOrder(order)
 		size := sizeOf(hash)
 
-		if size.Name == "" || id <= g.PurgedID { // a stamp is at least the ID
+		// Decode the row only to learn the group's name, or if it may be purged. A stamp is never less than the ID, so
+		// a higher ID rules that out.
+		if size.Name == "" || id <= g.PurgedID {
 			row, err := schema.DecodeMessage(key, value)
 			if err != nil {
 				return g.f.corrupt("message row", err)

@@ -75,7 +75,9 @@ func (g *groupReader) take(rows *queue.GroupRows, at queue.ReadyPlace, key, valu
 		if err != nil {
 			return g.f.corrupt("message row", err)
 		}
-		if row.Order() != at.Order { // the index would put it into one group, and take it out of another
+
+		// If key and fields disagree, the index would put the message into one group and take it out of another.
+		if row.Order() != at.Order {
 			return g.f.skipCorrupt(g.f.corrupt("message row", fmt.Errorf("message %d is stored outside its group or priority", row.ID)))
 		}
 		if row.Stamp() > g.left.PurgedID {
@@ -88,6 +90,7 @@ func (g *groupReader) take(rows *queue.GroupRows, at queue.ReadyPlace, key, valu
 		}
 	}
 
+	// The row is skipped. That has a budget too, which bounds the time spent on a long run of deleted rows.
 	g.left.SkipBytes -= int64(skipOverhead + size)
 	if g.left.SkipBytes <= 0 {
 		rows.Next = queue.ReadyPlace{Order: at.Order, ID: at.ID + 1}
@@ -142,6 +145,7 @@ func (g *groupReader) sweep() error {
 		}
 	}
 
+	// Each round is one seek, followed by a scan that lasts until it meets a long group.
 	for from, more := max(g.read.From, queue.FirstGroupHash), true; more && from < g.read.To; {
 		more = false
 		passed := 0
@@ -161,6 +165,8 @@ func (g *groupReader) sweep() error {
 				return g.take(&rows, at, key, value, size)
 			}
 
+			// No more rows of this group are needed. Step over a few, which is cheaper than a seek if the group is
+			// short. Otherwise seek to the next group, and expect the following ones to be long too.
 			passed++
 			switch {
 			case assumedLong > 0:

@@ -34,6 +34,7 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 		return err
 	}
 
+	// Messages are stored in lane order, so collect a large chunk and sort it into the order of the table IDs.
 	var rows []idRow
 	for from, done := []byte{}, int64(0); from != nil; {
 		for rows = rows[:0]; from != nil && len(rows) < sortedIDs; {

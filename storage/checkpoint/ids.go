@@ -35,6 +35,8 @@ func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row,
 		var found Found
 		err := f.View(func(v *tree.View) error {
 			key, err := f.keyByID(v, num, id)
+
+			// If the table IDs has the message, search from that exact place. Otherwise key is nil and fails to decode.
 			if order, _, bad := schema.DecodeMessageKey(key); bad == nil {
 				r := ready
 				r.Lane = schema.LaneOf(key)
@@ -87,6 +89,7 @@ func (f *File) placesOf(v *tree.View, r *LaneRange) (nextPlace, error) {
 	slices.SortFunc(places, compare)
 
 	return func(at Place) (next Place, ok bool) {
+		// In the ready lane, try the next wanted ID at this priority, or else the lowest one at the next priority.
 		ok = r.Lane == queue.LaneReady && len(ids) > 0
 		if ok {
 			next = Place{at.Order + 1, ids[0]}
@@ -95,6 +98,7 @@ func (f *File) placesOf(v *tree.View, r *LaneRange) (nextPlace, error) {
 			}
 		}
 
+		// An exact place wins if it comes earlier.
 		if i, _ := slices.BinarySearchFunc(places, at, compare); i < len(places) && (!ok || compare(places[i], next) < 0) {
 			return places[i], true
 		}

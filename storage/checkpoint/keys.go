@@ -46,7 +46,8 @@ func (f *File) ReadKey(num uint32, jobKey string, from uint64) (*queue.KeyPage, 
 	first := schema.AppendKeyRow(nil, num, jobKey, cmp.Or(from, math.MaxUint64))
 	end := schema.AppendKeyRow(nil, num, jobKey, 0)
 
-	defer f.dedupRead.Store(true) // so that the mapped pages are dropped
+	// The flag makes the next SweepDedup release the pages that this read maps.
+	defer f.dedupRead.Store(true)
 	return page, f.View(func(v *tree.View) error {
 		return v.ScanIntact(schema.Keys, first, end, func(key, value []byte) error {
 			_, id, order, err := schema.DecodeKeyRow(key, value)

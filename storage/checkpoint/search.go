@@ -72,7 +72,9 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 	}
 	found.Done = true
 	end := schema.LaneGroup(r.Queue, r.Lane+1)
-	if r.Until < math.MaxUint64 { // the next row may be behind many deleted ones
+
+	// End the scan by its key range, because the first row past r.Until may lie behind many deleted ones.
+	if r.Until < math.MaxUint64 {
 		end = schema.MessageKey(r.Queue, r.Lane, r.Until+1, 0)
 	}
 	damaged := func(damage *tree.CorruptError) {
@@ -80,6 +82,7 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 		f.damaged(damage)
 	}
 
+	// Each round is one seek and a scan. Only a search by ID needs more than one.
 	for more && err == nil && at.Order <= r.Until {
 		more = false
 		passed := 0
@@ -88,14 +91,18 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 			if err != nil {
 				return f.corrupt("message row", err)
 			}
+
 			spent := found.Searched >= cmp.Or(r.MaxSearched, SearchRows) || found.Looked >= cmp.Or(r.MaxLooked, SearchBytes)
 			if len(found.Rows) == r.Rows || r.Bytes <= 0 || spent {
 				found.Next, found.Done = Place{order, schema.PlaceInOrder(key)}, false
 				return tree.ErrStop
 			}
 			found.Searched++
+
+			// Step over a few unwanted rows, and then seek to the next place where a wanted one may be.
 			if r.IDs != nil && !r.IDs[id] {
-				if r.Lane == queue.LaneReady && order != at.Order { // a seek cannot skip a whole priority or group
+				// A seek cannot skip a whole priority or group, so the count restarts with each.
+				if r.Lane == queue.LaneReady && order != at.Order {
 					passed = 0
 					at.Order = order
 				}
@@ -106,6 +113,7 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 				at, more = next(Place{order, schema.PlaceInOrder(key)})
 				return tree.ErrStop
 			}
+
 			row, chosen, err := f.choose(v, &r, key, value, damaged)
 			found.Looked += max(int64(len(value)), int64(row.Size))
 			if chosen {

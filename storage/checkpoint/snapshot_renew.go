@@ -19,6 +19,7 @@ func Renew(path string, receipts uint64, recount bool) error {
 		return err
 	}
 
+	// Collect the leases to delete. Row 0 is the lease clock, which stays.
 	var leases [][]byte
 	err = f.View(func(v *tree.View) error {
 		return v.Scan(schema.Leases, schema.LeaseKey(1), nil, func(key, _ []byte) error {

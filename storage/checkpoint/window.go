@@ -37,6 +37,8 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 			return nil
 		}
 
+		// The budget for skipped rows is spent. If no message was found, report this row's place, so that the next read
+		// can continue behind it.
 		row, err := schema.DecodeMessage(key, schema.NoMessage)
 		pri, _, _ := schema.DecodeMessageKey(key)
 		if err != nil {

@@ -123,6 +123,7 @@ func (c *checker) ring(r *ring) {
 		c.count("slots of a group", int(g.slots), int(copies[g].slots))
 		c.count("holds of a group", int(g.holds), int(copies[g].holds))
 
+		// File a copy of g in the scratch ring, to learn which entry g should have in the age heaps.
 		refiled := *g
 		refiled.inAges = 0
 		found.fileAge(&refiled)

@@ -73,6 +73,8 @@ func (q *Queue) firstUnsuspected() (m *Message, refill bool) {
 // searchUnsuspected returns the first message that is no suspect, or else what must be read to find it: the ungrouped
 // messages (refill), a group (cold), or further groups (sweep).
 func (q *Queue) searchUnsuspected() (m *Message, refill bool, cold *group, sweep bool) {
+	// search returns the first message of a lane that is no suspect. blocked means that reading more of the lane would
+	// not help, because its group is ordered or the budget, which all lanes share, is spent.
 	var cost uint32
 	search := func(l *lane) (found *Message, blocked bool) {
 		l.scan(func(next *Message) bool {
@@ -96,6 +98,8 @@ func (q *Queue) searchUnsuspected() (m *Message, refill bool, cold *group, sweep
 	if r == nil || (m != nil && r.ungroupedNext) {
 		return m, false, nil, false
 	}
+
+	// Try the groups in turn. A message counts only if none of its group's cold messages may come before it.
 	r.eachInTurn(maxSuspectCost, func(g *group) bool {
 		switch found, blocked := search(&g.ready); {
 		case g.coldFrom.follows(found):
@@ -107,6 +111,8 @@ func (q *Queue) searchUnsuspected() (m *Message, refill bool, cold *group, sweep
 		}
 		return false
 	})
+
+	// A sweep is needed if the known groups gave nothing, some budget is left, and the tree may have further groups.
 	return m, false, cold, m == nil && cold == nil && cost < maxSuspectCost && !r.whole()
 }
 

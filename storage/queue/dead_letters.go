@@ -86,9 +86,11 @@ func (ix *Index) proposeBury(d Dying) Op {
 		f.Worker = []byte(d.worker[:min(len(d.worker), MaxWorkerName)])
 	}
 
+	// Classify the dead letter by this delivery's error, or else by an earlier one, or else by how the delivery ended.
+	// The record need not repeat an earlier error, because the message's row has it.
 	text := d.error
 	if len(text) == 0 && m.more != nil {
-		text = m.more.Error // its row has it
+		text = m.more.Error
 	}
 	if len(text) == 0 {
 		text = []byte(d.why)
@@ -145,6 +147,7 @@ func (ix *Index) applyBury(q *Queue, op *Op) {
 // The delivery count is reset, except for a delayed message that stays in its queue. ok is false if the message is no
 // longer in that lane.
 func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op, ok bool) {
+	// old is the live message that is replaced. It stays nil for a dead letter, which the index does not keep.
 	var old *Message
 	if lane != LaneDead {
 		old = ix.takeOut(from, lane, row)
@@ -153,6 +156,7 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 		return Op{}, false
 	}
 
+	// Build the new message. Its new stamp protects it from earlier purges of the destination.
 	f := Fields{Stamp: ix.nextID}
 	if row.More != nil {
 		f.Lease = row.More.Lease
@@ -188,6 +192,7 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	op.setContent(m)
 	switch {
 	case old == nil:
+		// A dead letter's age restarts, and it leaves its error group.
 		f.Back = ix.now
 		if row.More != nil {
 			op.Group = row.More.Group

@@ -31,6 +31,7 @@ func GroupNumber(text []byte) uint64 {
 func maskLine(line []byte, keepHosts bool) []byte {
 	text := make([]byte, 0, len(line)+16)
 	for len(line) > 0 {
+		// Keep the host of a URL, except for its numbers, and mask the path.
 		if n := hostEnd(line); n > 0 && keepHosts {
 			text, line = appendMasked(text, line[:n]), line[n:]
 			n = prefixLen(line, inPath)
@@ -40,20 +41,24 @@ func maskLine(line []byte, keepHosts bool) []byte {
 			continue
 		}
 
+		// Take the next word, or a single byte if no word starts here.
 		n := max(1, prefixLen(line, inPath))
 		word := line[:n]
 		status := isStatusCode(text, line)
 		line = line[n:]
 
+		// A word followed by "@domain" is an email address.
 		if n > 1 || inPath(word[0]) {
 			if host := addressEnd(line); host > 0 {
 				text, line = append(text, "‹address›"...), line[host:]
 				continue
 			}
 		}
+
+		// A word with a slash is a path. A line number after it, as in "app/job.rb:17", is masked with it.
 		if n > 1 && bytes.IndexByte(word, '/') >= 0 {
 			text = append(text, "‹path›"...)
-			if len(line) > 1 && line[0] == ':' { // a line's number
+			if len(line) > 1 && line[0] == ':' {
 				line = line[1+prefixLen(line[1:], isDigit):]
 			}
 			continue

@@ -29,28 +29,34 @@ func isStatusCode(before, rest []byte) bool {
 		return false
 	}
 
+	// Reject a part of a longer number ("500.25", "404-1234") and a quantity ("500 ms"). Digits may follow only as a
+	// separate word or as an enhanced SMTP code ("550-5.1.1").
 	after := rest[statusLen:]
 	next := bytes.TrimLeft(after, " -")
-	enhanced := len(next) > 3 && next[0] == rest[0] && next[1] == '.' && next[3] == '.' // 550 5.1.1
-	if len(after) > 1 && after[0] != ' ' && isDigit(after[1]) && !enhanced {            // 500.25, 404-1234
+	enhanced := len(next) > 3 && next[0] == rest[0] && next[1] == '.' && next[3] == '.'
+	if len(after) > 1 && after[0] != ' ' && isDigit(after[1]) && !enhanced {
 		return false
 	}
 	if slices.Contains(units, strings.ToLower(string(next[:prefixLen(next, isAlnum)]))) {
 		return false
 	}
 
+	// Accept a code that starts the line, has an enhanced code, or follows a word such as "status" or "HTTP".
 	head := strings.ToLower(string(bytes.TrimRight(before, punctuation)))
 	label := head[len(strings.TrimRight(head, "abcdefghijklmnopqrstuvwxyz")):]
 	if head == "" || enhanced || slices.Contains(statusLabels, label) || namesProtocol(label) {
 		return true
 	}
 
+	// Reject what looks like an ID, as in "user 404" or "order_id: 404".
 	gap := before[len(bytes.TrimRight(before, punctuation)):]
 	followsWord := label != "" && !bytes.ContainsAny(gap, ":(['\"")
-	if followsWord || strings.HasSuffix(label, "id") { // user 404, order_id: 404
+	if followsWord || strings.HasSuffix(label, "id") {
 		return false
 	}
-	reason := len(next) > 0 && 'A' <= next[0] && next[0] <= 'Z' // 503 Service Unavailable
+
+	// Any other number needs a reason phrase ("503 Service Unavailable"), or a protocol's name earlier in the line.
+	reason := len(next) > 0 && 'A' <= next[0] && next[0] <= 'Z'
 	return len(gap) > 0 && (reason || (namesProtocol(head) && bytes.IndexByte(gap, ' ') >= 0))
 }
 

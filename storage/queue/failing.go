@@ -212,6 +212,7 @@ func (ft *failureTracker) extendStreak(q *Queue, message []byte, now int64) *str
 		ft.bytes.statistics += streakCost
 	}
 
+	// If both signs of failing had cleared, the wait of failingAfter starts over.
 	if s.score == 0 && !s.high {
 		s.noticed = now
 	}
@@ -300,7 +301,9 @@ func (ft *failureTracker) countError(s *streak, text []byte) {
 	}
 
 	s.counts[index]++
-	if s.counts[index] == 512 { // old errors fade
+
+	// Halve all counts now and then, so that old errors fade.
+	if s.counts[index] == 512 {
 		for i := range s.counts {
 			s.counts[i] /= 2
 		}

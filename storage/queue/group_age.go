@@ -107,6 +107,7 @@ func (r *ring) doubtAge(op *Op) {
 // PlanAgeRead returns a read of the oldest groups with slots whose age is in doubt, for one random queue that has some;
 // or nil.
 func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
+	// left limits the queues and groups that one call examines. The map's order makes them a random sample.
 	left := holdsSampled
 	for _, q := range ix.catalog.nums {
 		left--
@@ -117,7 +118,8 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 			continue
 		}
 
-		read := GroupRead{Each: groupsSampled} // the tree may still have the removed rows
+		// One live row gives a group's age, but removed rows that the tree still has may come before it.
+		read := GroupRead{Each: groupsSampled}
 		for _, ages := range [...]groupAges{q.ring.heldAges, q.ring.runningAges} {
 			for _, age := range ages[:min(len(ages), holdsSampled)] {
 				if g := age.group; g.ageUnsure && g.coldFrom != noCold && len(read.Groups) < groupsRead {

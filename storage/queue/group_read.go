@@ -43,6 +43,7 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 	r := q.ring
 	first, sweep := q.groupToRead()
 	if sweep {
+		// Read the first message of each group beyond the known arc, up to the arc's other end or the last hash.
 		from := (r.cursor + r.ahead) % ringSize
 		return &GroupRead{
 			Sweep:   true,
@@ -56,8 +57,11 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 		return nil
 	}
 
+	// Each read that found only stale rows quadruples the rows per group, up to 4096, to get past them.
 	read := &GroupRead{Each: 1 << min(2*first.staleReads, 12), MaxTime: r.readTime()}
-	if r.whole() { // otherwise most groups are forgotten before their next turn
+
+	// Read ahead only if all groups are in memory. Otherwise most are forgotten before their next turn.
+	if r.whole() {
 		read.Each = max(read.Each, r.window(rows, room))
 	}
 
@@ -65,6 +69,8 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 		read.Groups = append(read.Groups, GroupRows{From: ReadyPlace{OrderOf(g.hash, g.coldFrom.pri), g.coldFrom.id}})
 	}
 	add(first)
+
+	// Use the same read for the idle groups whose turns come next, if they need a refill too.
 	looked := 0
 	r.eachIdle(func(g *group) bool {
 		looked++
@@ -128,6 +134,8 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	if r == nil {
 		return
 	}
+
+	// A sweep is outdated unless it begins where the known arc now ends.
 	if read.Sweep && (r.whole() || (r.cursor+r.ahead)%ringSize != read.From) {
 		return
 	}
@@ -146,6 +154,7 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 		ix.fillGroup(q, &read.Groups[i], read.Sweep)
 	}
 
+	// If the next message is still unknown, charge this read to the SkipBudget, so that a get's search is bounded.
 	r.searching = q.NeedsRefill() && !ix.NothingCold(q)
 	if _, refill := q.first(); refill && r.searching {
 		ix.catalog.bytes.addConsumers(q)
@@ -165,7 +174,8 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 		return
 	}
 	if g != nil && r.full(g) {
-		if g.coldSince == 0 && len(read.Rows) > 0 { // after a start, nothing else tells how long its messages have waited
+		// After a start, nothing else tells how long the group's messages have waited.
+		if g.coldSince == 0 && len(read.Rows) > 0 {
 			g.coldSince = read.Rows[0].Since()
 			r.fileAge(g)
 		}
@@ -183,6 +193,8 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	}
 
 	ix.noteLoaded(len(read.Rows))
+
+	// Count the read as stale until a row proves usable. The cap keeps the uint8 from overflowing, even when doubled.
 	g.staleReads = min(g.staleReads+1, 100)
 	for i := range read.Rows {
 		row := &read.Rows[i]
@@ -206,6 +218,7 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	}
 	r.file(g)
 
+	// If the read reached its limit without finding a row, end the group's turn so that it does not hold up the others.
 	if len(read.Rows) > 0 || next == noCold {
 		return
 	}

@@ -216,6 +216,8 @@ func (ix *Index) FreeLostHolds() (freed int) {
 
 		var lost []uint64
 		for id, s := range q.ring.slots {
+			// A retry is lost if its part of the delayed lane has been read, yet it is not in memory and no record has
+			// outdated its row.
 			overdue := s.held() && s.due <= ix.now
 			if overdue && ix.timers.isLoaded(q, s.due, id) && q.findDelayed(s.due, id) == nil && !ix.memory.isStale(id) {
 				lost = append(lost, id)

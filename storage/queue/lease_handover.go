@@ -143,6 +143,8 @@ func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
 // reserve recreates the reservation of l. It is excused: its worker may have finished, and been unable to ack.
 func (lr *LeaseResumer) reserve(m *Message, l *Lease) {
 	ix := lr.ix
+
+	// The original sessions are gone, so the leases of one client in one queue share a holder that is already closed.
 	owner := leaseOwner{l.Client, l.Queue}
 	first := lr.holders[owner] == nil
 	if first {
@@ -170,6 +172,7 @@ func (lr *LeaseResumer) reserve(m *Message, l *Lease) {
 		ix.limit.chargeHolder(r)
 	}
 
+	// Convert the deadline on the lease clock to the time left. An expired lease gets 1 ns, because 0 means no lease.
 	ix.leases.add(r, max(1, time.Duration(l.Deadline)*time.Millisecond-ix.leases.log.offset-ix.leaseNow), ix.leaseNow)
 	r.log = leaseState{aged: true, logged: true}
 	if m.Key() != "" {

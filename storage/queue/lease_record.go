@@ -58,6 +58,8 @@ func DecodeLease(id uint64, b []byte) (*Lease, error) {
 	for _, s := range [...]*string{&l.Tag, &l.Client.Address, &l.Client.User, &l.Client.Name} {
 		*s = string(d.bytes())
 	}
+
+	// The position is optional and never encoded as 0, so a zero byte counts as trailing data.
 	if len(d.b) != 0 && d.b[0] != 0 {
 		l.Position = d.u64()
 	}

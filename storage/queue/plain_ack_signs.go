@@ -90,6 +90,7 @@ func (l *heldList) watchAck(now, took time.Duration) (sign string) {
 		w.filled = now + fillTime
 	}
 
+	// Count the acks at the current depth, unless the last get found nothing or this level is already counted.
 	if w.missed || w.acks == levelAcks {
 		return noSign
 	}
@@ -98,9 +99,12 @@ func (l *heldList) watchAck(now, took time.Duration) (sign string) {
 	growing := false
 	w.acks++
 	switch w.acks {
-	case 1: // the depth has just risen
+	case 1:
+		// The depth has just risen. A client that prefetches would have reached its full depth within fillTime.
 		growing = l.skips() && now > w.filled
 	case levelAcks:
+		// The client has settled on a level. One that used to take a job at a time should not hold several, and no
+		// client should settle on many levels without catching up.
 		w.levels = min(w.levels+1, growingLevels)
 		growing = (w.serial && l.skips() && l.working > 1) || min(int(w.levels), len(l.items)) == growingLevels
 	}

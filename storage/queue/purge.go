@@ -79,9 +79,11 @@ func deleteEach[T any](t sortedSet[T], is func(T) bool) {
 		return true
 	})
 
+	// Rebuilding a B-tree in order is much cheaper per item than deleting. Delete one by one only if at least eight
+	// items stay for each that goes.
 	few, size := true, n
 	if rest := t.Len() - n; rest < 8*n {
-		few, size = false, rest // rebuilding a B-tree in order is much cheaper than many deletions
+		few, size = false, rest
 	}
 	listed := make([]T, 0, size) // those to be deleted if they are few, else those that stay
 	scan(t, func(v T) bool {

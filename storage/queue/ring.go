@@ -164,8 +164,11 @@ func (r *ring) open(hash uint64) *group {
 func (r *ring) file(g *group) {
 	bare := g.slots == 0 && g.ready.head == nil
 	cold := g.coldFrom != noCold
+
+	// A queue's bare groups may number queueShare times the unused part of the limit. A group whose last read was stale
+	// stays even beyond that, or the same stale rows would be read forever.
 	crowded := int64(r.bare) >= queueShare*(r.all.maxBare-r.all.bare)
-	forget := bare && (!cold || (crowded && g.staleReads == 0)) // otherwise the same stale rows would be read forever
+	forget := bare && (!cold || (crowded && g.staleReads == 0))
 	delivers := !forget && (cold || g.ready.head != nil) && !r.full(g)
 
 	if idle := delivers && g.slots == 0; idle && !g.isIdle {
@@ -174,6 +177,7 @@ func (r *ring) file(g *group) {
 		r.idle.Delete(g.hash)
 	}
 	g.isIdle = delivers && g.slots == 0
+
 	switch busy := delivers && g.slots > 0; {
 	case busy && g.inBusy == 0:
 		heap.Push(&r.busy, g)
@@ -183,6 +187,7 @@ func (r *ring) file(g *group) {
 		heap.Remove(&r.busy, int(g.inBusy-1))
 	}
 	r.fileAge(g)
+
 	if g.slots == 0 {
 		g.name = ""
 	}

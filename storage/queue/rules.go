@@ -137,7 +137,9 @@ func (t *ruleTable) set(of settings.Scope, v settings.Values) {
 		return
 	}
 
-	entriesOf(t.patterns).Ascend(of.Name, func(name string, p *pattern) bool { // shorter prefixes are rebuilt first
+	// Rebuild the rules of this pattern and of all that extend it. In key order, each comes after the shorter pattern
+	// that it builds on.
+	entriesOf(t.patterns).Ascend(of.Name, func(name string, p *pattern) bool {
 		if !strings.HasPrefix(name, of.Name) {
 			return false
 		}

@@ -40,6 +40,8 @@ func (op *Op) CountIn(of func(queue uint32) *Totals) {
 			from.Live--
 			from.Bytes -= size
 		}
+
+		// A move counts as purged in the source and as enqueued in the destination, so that both totals still add up.
 		if op.From != op.Queue {
 			from.Purged++
 			t.Enqueued++
