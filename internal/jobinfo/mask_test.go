@@ -15,6 +15,7 @@ func TestTextIsMasked(t *testing.T) {
 		`{"private key":"«cut off»`,
 		`user%5Bpassword%5D=«a,b»&token=&id=1`,
 		`GET https://example.com:8080/?api-key=«k»&next=%2F%3Ftoken%3D«t» failed`,
+		`GET https://example.com/?next=%2f%3ftoken%3d«t» failed`,
 		`postgres://ann:«p@ss»@db/shop redis:\/\/:«p»@cache amqp://ann:«cut»…`,
 		"Authorization: «Bearer t»\r\nCookie: «a=1; b=2»\nHost: shop",
 		`https://example.com/reset-password/«0123456789abcdef0123456789abcdef»?email=ann@example.com`,

@@ -91,7 +91,7 @@ func (m *Masker) secretAfter(nearby, before, rest string) (start, end int) {
 	}
 
 	// The only percent escape that separates is %3D, the = of a URL inside a URL.
-	if rest[0] == '%' && !strings.HasPrefix(rest, "%3D") {
+	if rest[0] == '%' && !strings.HasPrefix(rest, "%3D") && !strings.HasPrefix(rest, "%3d") {
 		return 0, 0
 	}
 
