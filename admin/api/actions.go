@@ -314,6 +314,10 @@ func purge(r *request, body *actionRequest) (err error) {
 	}
 
 	r.change.Text = fmt.Sprintf("%d ready, %d delayed, %d reserved", n.Ready, n.Delayed, n.Reserved)
+	if body.Reason != "" {
+		r.change.Text += ": " + body.Reason
+	}
+
 	WriteJSON(r.w, http.StatusAccepted, apitypes.Action{
 		Queue:   text(r.of.Name),
 		Escaped: escape(r.of.Name),
