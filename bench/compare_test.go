@@ -114,11 +114,12 @@ func TestREADME(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for line := range strings.Lines(string(readme)) {
-		for _, name := range []string{"jobs", "claim", "payload", "ab", "noreply", "dead"} {
-			if args := strings.Fields(line); len(args) > 3 && strings.Join(args[:4], " ") == "go run ./bench "+name {
-				sections = append(sections, section{name: name, args: args[3:]})
-			}
+	_, others, _ := strings.Cut(string(readme), "### Other scenarios")
+	others, _, _ = strings.Cut(others, "\n## ")
+	for line := range strings.Lines(others) {
+		if command, ok := strings.CutPrefix(line, "go run ./bench "); ok {
+			args := strings.Fields(command)
+			sections = append(sections, section{name: args[0], args: args})
 		}
 	}
 	there := make(map[string]bool)
