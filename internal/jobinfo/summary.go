@@ -21,31 +21,36 @@ const shortText = 100
 // details are tried in order until the arguments fit, so long values make way for short ones.
 var details = []detail{{maxValue, 1000}, {shortText, 1000}, {shortText, 50}, {shortText, 10}}
 
-// Summarize returns the job in the first MaxInput bytes of a body, if it recognizes one.
+// Summarize returns the job in the first MaxInput bytes of a body, if it recognizes one. Secrets in its arguments are
+// masked. A nil m masks the default names.
 func (m *Masker) Summarize(body []byte) (s Summary, ok bool) {
 	c := parse(body[:min(len(body), MaxInput)])
 	if c == nil {
 		return s, false
 	}
+
+	// Omit the arguments if they cannot be read, or must not outlive the job.
 	s = Summary{Framework: c.framework, Class: printableName(c.class), ID: printableName(c.id)}
 	if c.encrypted || (c.private && len(c.arguments) > 0) {
 		s.Truncated = true
 		return s, true
 	}
 
+	// Positional arguments are written without names, so mark the secret ones now, by their parameters' names.
 	m = cmp.Or(m, defaultMasker)
 	for _, f := range c.parameters {
 		f.value.secret = f.value.secret || m.hidesByName(f)
 	}
 
-	// Write the arguments with less and less detail until they fit. A line that ends within the longest escape of the
-	// limit may have been cut off there.
+	// Write the arguments with less and less detail until they fit.
 	for _, d := range details {
 		l := line{limit: maxOutput, masker: m, detail: d}
 		l.Grow(min(len(body)/4, maxOutput))
 		l.arguments(c.arguments)
 		s.Arguments = l.String()
 		s.Truncated = c.incomplete || l.shortened || l.full
+
+		// If even the longest escape sequence would still fit, the limit has not cut the line off.
 		if l.Len() < maxOutput-len(`\U00000000`) {
 			break
 		}

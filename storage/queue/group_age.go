@@ -104,8 +104,11 @@ func (r *ring) doubtAge(op *Op) {
 	}
 }
 
-// PlanAgeRead returns a read of the oldest groups with slots whose age is in doubt, for one random queue that has some;
-// or nil.
+// PlanAgeRead plans a read of the tree that corrects the ages of one queue's groups. The caller performs the read and
+// passes it to FillAges. Both results are nil if a random sample of queues has no age to correct.
+//
+// A group remembers the age of its oldest cold message, which is only on disk. That age is in doubt once doubtAge has
+// seen a removal that may have been of this message.
 func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 	// left limits the queues and groups that one call examines. The map's order makes them a random sample.
 	left := holdsSampled
@@ -120,6 +123,9 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 
 		// One live row gives a group's age, but removed rows that the tree still has may come before it.
 		read := GroupRead{Each: groupsSampled}
+
+		// Look near the top of both heaps, where the oldest groups are. Read each group that is in doubt from where its
+		// cold messages begin.
 		for _, ages := range [...]groupAges{q.ring.heldAges, q.ring.runningAges} {
 			for _, age := range ages[:min(len(ages), holdsSampled)] {
 				if g := age.group; g.ageUnsure && g.coldFrom != noCold && len(read.Groups) < groupsRead {

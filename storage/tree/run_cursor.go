@@ -101,6 +101,7 @@ func (c *runCursor) next() error {
 // load moves to the first entry of the block at c.pages, or sets c.entry to nil at the end of the run. err is the
 // result of moving c.pages there, as in c.load(c.pages.next()). Unusable blocks are skipped if tolerate allows it.
 func (c *runCursor) load(err error) error {
+	// Each row of c.pages stores one block. Advance until a block is usable, which the first normally is.
 	for c.entry, c.offset = nil, 0; ; err = c.pages.next() {
 		if err := c.tolerate(err); err != nil {
 			return err
@@ -114,19 +115,23 @@ func (c *runCursor) load(err error) error {
 		c.block, c.lost, ok = openBlock(key, value)
 		inRun := bytes.HasPrefix(key, c.prefix)
 
-		// A sound row outside the run ends it, and a sound block of the run must follow the previous one in key order.
-		// Anything else is corruption.
+		// ok means that the row's key can be trusted. A key outside the run ends it, unless it belongs to a later leaf.
 		if ok && !inRun && c.pages.withinLeaf(key) == nil {
 			return nil
 		}
+
+		// A block of the run is usable if it follows the previous entry in key order.
 		if ok && inRun && (c.previous == nil || bytes.Compare(c.previous, firstEntry(c.block).key()) < 0) {
 			break
 		}
+
+		// Anything else is corruption.
 		if err := c.tolerate(c.misplaced(c.page)); err != nil {
 			return err
 		}
 	}
 
+	// openBlock may have salvaged only a part of the block. Use that part, and report the loss.
 	c.entry = firstEntry(c.block)
 	if c.lost && c.onLoss != nil {
 		return c.onLoss(c.corruptRow([]byte{}))
