@@ -11,7 +11,7 @@ import (
 const (
 	maxKey      = 250
 	maxLine     = 8<<10 - len("\r\n")
-	maxRelative = 30 * 24 * time.Hour // the protocol reads a longer time as a Unix time
+	maxRelative = 30 * 24 * time.Hour // the longest lease; servers before 1.3 read a longer TTL as a Unix time
 	maxDelay    = 10 * 365 * 24 * time.Hour
 )
 
