@@ -33,17 +33,17 @@ func (c *config) newRequest(verb, queue, flags string, body []byte, options ...s
 
 	// The flag L can hold longer options than the key, but splits them at commas. So the options up to the last one
 	// with a comma go in the key.
-	inKey := 0
+	optionsInKey := 0
 	for i, option := range options {
 		if strings.ContainsFunc(option, isSeparator) {
 			return request{}, invalid("%q contains a slash, space or control character", option)
 		}
 		if strings.Contains(option, ",") {
-			inKey = i + 1
+			optionsInKey = i + 1
 		}
 	}
 
-	key := strings.Join(slices.Concat([]string{queue}, options[:inKey]), "/")
+	key := strings.Join(slices.Concat([]string{queue}, options[:optionsInKey]), "/")
 	if len(key) > maxKey {
 		return request{}, invalid("names and options that contain commas are limited to %d bytes in total", maxKey)
 	}
@@ -55,8 +55,8 @@ func (c *config) newRequest(verb, queue, flags string, body []byte, options ...s
 	if flags != "" {
 		r.line += " " + flags
 	}
-	if inKey < len(options) {
-		r.line += " L" + strings.Join(options[inKey:], ",")
+	if optionsInKey < len(options) {
+		r.line += " L" + strings.Join(options[optionsInKey:], ",")
 	}
 	if len(r.line) > maxLine {
 		return request{}, invalid("the command with its names and options exceeds %d bytes", maxLine)

@@ -101,10 +101,10 @@ func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 	}
 
 	var victim *row
-	least := int64(maxWeight) // the fewest attempts that would replace any row
+	minNeeded := int64(maxWeight) // the fewest attempts that would replace any row
 	for _, r := range t.rows {
 		needed := q.attemptsToReplace(r, now)
-		least = min(least, needed)
+		minNeeded = min(minNeeded, needed)
 		if attempts < needed {
 			continue
 		}
@@ -114,7 +114,7 @@ func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 	}
 	if victim == nil {
 		q.searched = now
-		q.needed = least
+		q.needed = minNeeded
 		return false
 	}
 

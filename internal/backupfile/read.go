@@ -136,7 +136,7 @@ func (r *Reader) next() (kind byte, payload []byte, err error) {
 // frames calls use for each remaining frame, but for the end frame only if the whole file is valid. size is the
 // uncompressed size of a data frame, and 0 for other frames. step is the name that progress gets for data frames.
 func (r *Reader) frames(step string, progress Progress, use func(payload []byte, size int) error) error {
-	for done := int64(0); ; {
+	for treeOffset := int64(0); ; {
 		kind, payload, err := r.next()
 		if err != nil {
 			return err
@@ -147,21 +147,21 @@ func (r *Reader) frames(step string, progress Progress, use func(payload []byte,
 		case kind == kindFailure:
 			return fmt.Errorf("%w: %s", ErrFailed, payload)
 		case kind == kindProgress && len(payload) == 16:
-			n := int64(le.Uint64(payload))
+			count := int64(le.Uint64(payload))
 			total := int64(le.Uint64(payload[8:]))
 			if total == 0 {
-				progress("records left for the server's checkpoint", n, 0)
+				progress("records left for the server's checkpoint", count, 0)
 			} else {
-				progress("verifying on the server", n, total)
+				progress("verifying on the server", count, total)
 			}
 		case kind == kindTree && r.Tree.Bytes == 0 && json.Unmarshal(payload, &r.Tree) == nil:
 			// A header that was sent before the snapshot existed has only a lower bound of the LSN.
 			r.Header.LSN = max(r.Header.LSN, r.Tree.LSN)
-		case kind == kindData && done < r.Tree.Bytes:
-			size = int(min(chunkSize, r.Tree.Bytes-done))
-			done += int64(size)
-			progress(step, done, r.Tree.Bytes)
-		case kind == kindEnd && done == r.Tree.Bytes && done > 0:
+		case kind == kindData && treeOffset < r.Tree.Bytes:
+			size = int(min(chunkSize, r.Tree.Bytes-treeOffset))
+			treeOffset += int64(size)
+			progress(step, treeOffset, r.Tree.Bytes)
+		case kind == kindEnd && treeOffset == r.Tree.Bytes && treeOffset > 0:
 			if _, err := r.r.ReadByte(); err == nil {
 				return invalid(fmt.Sprintf("the backup is followed by other data at offset %d", r.offset))
 			} else if err != io.EOF {
@@ -209,9 +209,9 @@ func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 		packed, chunk []byte
 		err           error
 	}
-	idle := make(chan *chunkBuffer, unpackers)
+	freeBuffers := make(chan *chunkBuffer, unpackers)
 	for range unpackers {
-		idle <- &chunkBuffer{chunk: make([]byte, 0, chunkSize+decoderSlack)}
+		freeBuffers <- &chunkBuffer{chunk: make([]byte, 0, chunkSize+decoderSlack)}
 	}
 
 	var offset int64
@@ -220,32 +220,32 @@ func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 			return nil
 		}
 
-		s := <-idle
-		at := offset
-		if s.err != nil {
-			idle <- s
-			return s.err
+		buf := <-freeBuffers
+		chunkOffset := offset
+		if buf.err != nil {
+			freeBuffers <- buf
+			return buf.err
 		}
 
-		s.packed = append(s.packed[:0], payload...)
+		buf.packed = append(buf.packed[:0], payload...)
 		offset += int64(size)
 		go func() {
-			defer func() { idle <- s }()
-			s.chunk, s.err = decoder.DecodeAll(s.packed, s.chunk[:0])
-			if s.err != nil || len(s.chunk) != size {
-				s.err = invalid(fmt.Sprintf("the backup is corrupt: cannot decompress the data for offset %d", at))
+			defer func() { freeBuffers <- buf }()
+			buf.chunk, buf.err = decoder.DecodeAll(buf.packed, buf.chunk[:0])
+			if buf.err != nil || len(buf.chunk) != size {
+				buf.err = invalid(fmt.Sprintf("the backup is corrupt: cannot decompress the data for offset %d", chunkOffset))
 				return
 			}
-			_, s.err = w.WriteAt(s.chunk, at)
+			_, buf.err = w.WriteAt(buf.chunk, chunkOffset)
 		}()
 		return nil
 	})
 
 	// Wait for the remaining writes by taking back every buffer.
 	for range unpackers {
-		s := <-idle
+		returned := <-freeBuffers
 		if err == nil {
-			err = s.err
+			err = returned.err
 		}
 	}
 	return err

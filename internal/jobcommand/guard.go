@@ -89,7 +89,7 @@ func RunGuard(worker io.Reader, stderr io.Writer) error {
 	// A service manager may signal all processes at once, and the worker then still finishes its jobs.
 	signal.Ignore(syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP)
 
-	running := make(map[int]bool)
+	groups := make(map[int]bool)
 	lines := bufio.NewScanner(worker)
 	for lines.Scan() {
 		verb, number, _ := strings.Cut(lines.Text(), " ")
@@ -99,18 +99,18 @@ func RunGuard(worker io.Reader, stderr io.Writer) error {
 			return fmt.Errorf("%s is for qserver work only: unexpected input %q", GuardArgument, lines.Text())
 		}
 		if verb == "add" {
-			running[group] = true
+			groups[group] = true
 		} else {
-			delete(running, group)
+			delete(groups, group)
 		}
 	}
 
 	// The input ends when the worker does, so any group that is still listed has lost its worker.
-	for group := range running {
+	for group := range groups {
 		signalGroup(group, syscall.SIGKILL)
 	}
-	if len(running) > 0 {
-		fmt.Fprintf(stderr, "qserver: the worker died, so its running commands (%d) were killed; their jobs return when their leases expire\n", len(running))
+	if len(groups) > 0 {
+		fmt.Fprintf(stderr, "qserver: the worker died, so its running commands (%d) were killed; their jobs return when their leases expire\n", len(groups))
 	}
 	return lines.Err()
 }

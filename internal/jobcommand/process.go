@@ -31,32 +31,32 @@ type process struct {
 // startProcess starts cmd with body as its standard input. The caller must then run copyStderr and wait.
 func startProcess(cmd *exec.Cmd, body []byte) (*process, error) {
 	// With a pipe made by os/exec, Wait would either wait for the command's background processes or break their pipe.
-	readEnd, writeEnd, err := os.Pipe()
+	stderrReader, stderrWriter, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
-	defer writeEnd.Close()
+	defer stderrWriter.Close()
 
 	stdin, err := openInput(body)
 	if err != nil {
-		readEnd.Close()
+		stderrReader.Close()
 		return nil, err
 	}
 
 	cmd.Stdin = stdin.readEnd
-	cmd.Stderr = writeEnd
+	cmd.Stderr = stderrWriter
 	// A new session is also a new process group. It has no terminal, so Ctrl-C does not reach the command, and a password prompt
 	// fails instead of waiting forever.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	killWithParent(cmd.SysProcAttr)
 	if err := cmd.Start(); err != nil {
-		readEnd.Close()
+		stderrReader.Close()
 		stdin.discard()
 		return nil, err
 	}
 
 	stdin.readEnd.Close()
-	return &process{cmd: cmd, stdin: stdin, stderrPipe: readEnd, stderrEnded: make(chan struct{})}, nil
+	return &process{cmd: cmd, stdin: stdin, stderrPipe: stderrReader, stderrEnded: make(chan struct{})}, nil
 }
 
 // group returns the ID of the command's process group.

@@ -54,29 +54,29 @@ func (r *Runner) Handle(ctx context.Context, job *qserver.Job) error {
 	if r.Newline {
 		body = withLineEnd(body)
 	}
-	p, err := startProcess(r.commandFor(job), body)
+	proc, err := startProcess(r.commandFor(job), body)
 	if err != nil {
 		return fmt.Errorf("%w: %w", qserver.ErrCannotWork, err)
 	}
-	r.Guard.add(p.group())
-	defer r.Guard.remove(p.group())
+	r.Guard.add(proc.group())
+	defer r.Guard.remove(proc.group())
 
-	go p.copyStderr(ctx, r.Stderr)
-	failure := p.wait(ctx)
-	outputEnded := p.awaitOutput()
-	if p.stderrLost.Load() {
+	go proc.copyStderr(ctx, r.Stderr)
+	commandErr := proc.wait(ctx)
+	outputEnded := proc.awaitOutput()
+	if proc.stderrLost.Load() {
 		r.Logger.Warn("standard error was blocked, so some of the command's output may be missing", "queue", job.Queue, "id", job.ID)
 	}
 
-	if failure == nil {
+	if commandErr == nil {
 		if !outputEnded {
 			r.Logger.Warn("the command succeeded, but its standard error is still open; the job does not wait for background processes",
 				"queue", job.Queue, "id", job.ID)
 		}
 		return nil
 	}
-	p.terminate()
-	return jobError(failure, p.stderrTail.summary())
+	proc.terminate()
+	return jobError(commandErr, proc.stderrTail.summary())
 }
 
 func (r *Runner) commandFor(job *qserver.Job) *exec.Cmd {

@@ -13,55 +13,55 @@ var deliveryMethods = []string{"deliver_now", "deliver_now!"}
 
 // activeJob returns the job in an ActiveJob payload, or nil if it finds none. A mail job gets the class Mailer#method.
 func activeJob(payload *node) *call {
-	c := &call{framework: "ActiveJob", class: payload.get("job_class").name(), id: payload.get("job_id").name()}
-	if c.class == "" || payload.get("job_id") == nil {
+	job := &call{framework: "ActiveJob", class: payload.get("job_class").name(), id: payload.get("job_id").name()}
+	if job.class == "" || payload.get("job_id") == nil {
 		return nil
 	}
 	// A recurring task's trigger from clients/ruby runs this class. Its own job ID is the same in every run.
 	if class := payload.get("qserver_class").name(); class != "" {
-		c.class = class
-		c.id = ""
+		job.class = class
+		job.id = ""
 		// Only the worker knows the class's arguments. The trigger holds the task's key instead.
 		for _, f := range payload.get("arguments").members() {
-			c.arguments = append(c.arguments, field{"recurring_task", f.value})
+			job.arguments = append(job.arguments, field{"recurring_task", f.value})
 		}
-		c.incomplete = payload.get("arguments").incomplete()
-		return c
+		job.incomplete = payload.get("arguments").incomplete()
+		return job
 	}
 
 	arguments := payload.get("arguments")
-	c.incomplete = arguments.incomplete()
-	c.private = payload.get("qserver_private") != nil // clients/ruby sets it for log_arguments = false
+	job.incomplete = arguments.incomplete()
+	job.private = payload.get("qserver_private") != nil // clients/ruby sets it for log_arguments = false
 
 	positional := arguments
 
 	// A mail job's arguments are the mailer, its method, the delivery method and, usually, a hash whose "args" are the
 	// arguments of the mailer's method.
 	mailer, action := arguments.at(0).name(), arguments.at(1).name()
-	isMail := slices.Contains(mailJobs, c.class) || slices.Contains(deliveryMethods, arguments.at(2).name())
+	isMail := slices.Contains(mailJobs, job.class) || slices.Contains(deliveryMethods, arguments.at(2).name())
 	if isMail && mailer != "" && action != "" {
-		c.class = mailer + "#" + action
+		job.class = mailer + "#" + action
 		if args := arguments.at(3).get("args"); args.is(list) {
 			positional = args
 		}
-	} else if slices.Contains(mailJobs, c.class) && c.incomplete {
+	} else if slices.Contains(mailJobs, job.class) && job.incomplete {
 		// The body is cut off before the names that make up the class.
 		return nil
 	}
-	c.parameters = nameArguments(payload.get("qserver_parameters"), positional.members())
+	job.parameters = nameArguments(payload.get("qserver_parameters"), positional.members())
 
-	for _, f := range arguments.members() {
+	for _, argument := range arguments.members() {
 		// Keyword arguments arrive as one marked hash, and are listed singly. Look for the mark before deserialize
 		// drops it.
-		keywords := f.value.get("_aj_ruby2_keywords") != nil
-		deserialize(f.value)
-		if keywords {
-			c.arguments = append(c.arguments, f.value.fields...)
+		isKeywordHash := argument.value.get("_aj_ruby2_keywords") != nil
+		deserialize(argument.value)
+		if isKeywordHash {
+			job.arguments = append(job.arguments, argument.value.fields...)
 		} else {
-			c.arguments = append(c.arguments, f)
+			job.arguments = append(job.arguments, argument)
 		}
 	}
-	return c
+	return job
 }
 
 // nameArguments pairs arguments with the list of their parameters' names that clients/ruby adds. The last name applies

@@ -10,41 +10,41 @@ import (
 // the body's values only where Celery itself has shortened a header.
 func celery(payload *node) *call {
 	headers := payload.get("headers")
-	c := &call{framework: "Celery", class: headers.get("task").name(), id: headers.get("id").name()}
-	if c.class == "" || headers.get("argsrepr") == nil {
+	task := &call{framework: "Celery", class: headers.get("task").name(), id: headers.get("id").name()}
+	if task.class == "" || headers.get("argsrepr") == nil {
 		return nil
 	}
-	c.private = isRetry(headers)
+	task.private = isRetry(headers)
 	if shadow := headers.get("shadow").name(); shadow != "" {
-		c.class = shadow
-		c.arguments = []field{{"(task)", headers.get("task")}}
+		task.class = shadow
+		task.arguments = []field{{"(task)", headers.get("task")}}
 	}
 
 	body := &celeryBody{payload: payload}
-	c.unlisted = func() []field { return c.celeryUnlisted(body) }
+	task.unlisted = func() []field { return task.celeryUnlisted(body) }
 	canListBody := !payload.partial && body.binaryParser() == nil
 	for i, part := range celeryParts {
 		// Celery writes "..." where it shortens a header. The body's value replaces such a header only if the two agree
 		// otherwise, because any other difference may be a mask.
 		repr := headers.get(part.repr)
-		hasGaps := strings.Contains(repr.str(), "...")
-		var whole *node
-		if hasGaps && canListBody && !isMasked(payload.get("properties"), part.repr) {
-			whole = inPython(body.value().at(i))
+		hasEllipsis := strings.Contains(repr.str(), "...")
+		var bodyValue *node
+		if hasEllipsis && canListBody && !isMasked(payload.get("properties"), part.repr) {
+			bodyValue = inPython(body.value().at(i))
 		}
-		if !whole.incomplete() && isShortened(repr.text, whole) {
-			c.arguments = append(c.arguments, field{part.name, whole})
-			c.replacedHeaders = append(c.replacedHeaders, repr.text)
+		if !bodyValue.incomplete() && isShortened(repr.text, bodyValue) {
+			task.arguments = append(task.arguments, field{part.name, bodyValue})
+			task.replacedHeaders = append(task.replacedHeaders, repr.text)
 			continue
 		}
 
 		// Otherwise display the header, unless it is empty. A search still covers the body's value, if that was read.
-		c.incomplete = c.incomplete || repr.incomplete() || hasGaps
+		task.incomplete = task.incomplete || repr.incomplete() || hasEllipsis
 		if !slices.Contains([]string{"", "()", "[]", "{}"}, repr.str()) {
-			c.arguments = append(c.arguments, field{part.name, &node{text: repr.text, partial: repr.partial, omitted: whole}})
+			task.arguments = append(task.arguments, field{part.name, &node{text: repr.text, partial: repr.partial, omitted: bodyValue}})
 		}
 	}
-	return c
+	return task
 }
 
 // celeryParts pairs the positional and keyword arguments with their headers, in the order in which the body has them.

@@ -45,30 +45,30 @@ var syntaxBytes = newByteSet(`"'\[]{}aOC`)
 
 // text copies free text and the JSON and serialized PHP in it. With escaped, strings have escapes even outside of JSON.
 func (d *decoder) text(text string, escaped bool) {
-	brackets := 0 // how many brackets of JSON are open
+	jsonDepth := 0 // how many brackets of JSON are open
 	afterQuote := escaped
 	for {
-		plain := syntaxBytes.index(text)
-		d.out.WriteString(text[:plain])
-		text = text[plain:]
+		plainLen := syntaxBytes.index(text)
+		d.out.WriteString(text[:plainLen])
+		text = text[plainLen:]
 		if text == "" {
 			return
 		}
 
 		switch c := text[0]; c {
 		case '"', '\'':
-			if c == '"' && (escaped || brackets > 0) {
+			if c == '"' && (escaped || jsonDepth > 0) {
 				text = d.quoted(text[1:])
 				continue
 			}
 			afterQuote = true
 			escaped = false // Celery's strings are in single quotes, and their backslashes are not escaped
 		case '[', '{':
-			if brackets > 0 || startsJSON(text) {
-				brackets++
+			if jsonDepth > 0 || startsJSON(text) {
+				jsonDepth++
 			}
 		case ']', '}':
-			brackets = max(0, brackets-1)
+			jsonDepth = max(0, jsonDepth-1)
 		case '\\':
 			// After a quote outside of JSON, a backslash may or may not start an escape. Record that, so that the
 			// caller can try both readings.

@@ -21,22 +21,22 @@ func phpHeader(text string) phpToken {
 		return phpToken{}
 	}
 
-	number := digits
-	end := ";"
+	numberBytes := digits
+	terminator := ";"
 	switch text[0] {
 	case 'b', 'r', 'R': // a boolean or a reference
 	case 'i', 'd': // an integer or a float
-		number = phpNumberBytes
+		numberBytes = phpNumberBytes
 	case 'a': // an array
-		end = ":{"
+		terminator = ":{"
 	case 's', 'E', 'O', 'C': // a string, an enum case or an object
-		end = `:"`
+		terminator = `:"`
 	default:
 		return phpToken{}
 	}
 
-	size := number.prefix(text[2:])
-	rest, ok := strings.CutPrefix(text[2+size:], end)
+	size := numberBytes.prefix(text[2:])
+	rest, ok := strings.CutPrefix(text[2+size:], terminator)
 	if !ok || size == 0 {
 		return phpToken{}
 	}
@@ -96,18 +96,18 @@ type phpLevel struct {
 func (d *decoder) php(text string) (rest string) {
 	levels := make([]phpLevel, 1, 16)
 	for text != "" && (len(levels) > 1 || levels[0].tokens == 0) {
-		last := len(levels) - 1
-		level := &levels[last]
-		t := nextPHPToken(text)
+		depth := len(levels) - 1
+		level := &levels[depth]
+		token := nextPHPToken(text)
 
 		// Copy what is not a token byte by byte, such as a closing brace or the job log's mask. A mask after a key
 		// counts as that key's value.
-		if t.tag == 0 {
+		if token.tag == 0 {
 			if isCutHeader(text) {
 				return ""
 			}
 			if text[0] == '}' {
-				levels = levels[:last]
+				levels = levels[:depth]
 			} else if strings.HasPrefix(text, Mask) {
 				level.tokens += level.tokens % 2
 			}
@@ -116,34 +116,34 @@ func (d *decoder) php(text string) (rest string) {
 			continue
 		}
 
-		text = t.rest
+		text = token.rest
 
 		// Keys and values alternate. An array counts as a list for as long as each key equals its position.
-		isKey := last > 0 && level.tokens%2 == 0
-		if isKey && (t.tag != 'i' || t.text != strconv.Itoa(level.tokens/2)) {
+		isKey := depth > 0 && level.tokens%2 == 0
+		if isKey && (token.tag != 'i' || token.text != strconv.Itoa(level.tokens/2)) {
 			level.isMap = true
 		}
 		level.tokens++
 
 		switch {
 		case isKey && !level.isMap: // a list's index
-		case t.tag == 's':
-			if isKey && strings.HasPrefix(t.text, "\x00") { // a private or protected property
-				t.text = t.text[strings.LastIndexByte(t.text, 0)+1:]
+		case token.tag == 's':
+			if isKey && strings.HasPrefix(token.text, "\x00") { // a private or protected property
+				token.text = token.text[strings.LastIndexByte(token.text, 0)+1:]
 			}
 			d.out.WriteByte('"')
-			d.inner(t.text)
+			d.inner(token.text)
 			d.out.WriteString(`";`)
-		case t.tag == 'a' || t.tag == 'O' || t.tag == 'C':
-			if t.text != "" {
-				d.out.WriteString(`"` + t.text + `":`)
+		case token.tag == 'a' || token.tag == 'O' || token.tag == 'C':
+			if token.text != "" {
+				d.out.WriteString(`"` + token.text + `":`)
 			}
 			d.out.WriteByte('{')
 			if len(levels) <= maxPHPDepth {
 				levels = append(levels, phpLevel{})
 			}
 		default:
-			d.out.WriteString(t.text)
+			d.out.WriteString(token.text)
 			d.out.WriteByte(';')
 		}
 	}

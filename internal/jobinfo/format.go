@@ -20,30 +20,30 @@ func (c *call) format() *apitypes.Job {
 		Truncated: c.incomplete,
 	}
 
-	size := 0 // bytes of the names and values so far
-	show := func(n *node, limit int) string {
+	outputBytes := 0 // bytes of the names and values so far
+	render := func(n *node, limit int) string {
 		// A plain literal needs no formatting. It is cloned so that the result does not keep the parsed text alive.
 		if n.kind == literal && !n.partial && isPlain(n.text, limit) {
-			size += len(n.text)
+			outputBytes += len(n.text)
 			return strings.Clone(n.text)
 		}
 		l := line{limit: limit}
 		l.Grow(64)
 		l.value(n)
 		job.Truncated = job.Truncated || l.full
-		size += l.Len()
+		outputBytes += l.Len()
 		return l.String()
 	}
 
 	job.Class = printableName(c.class)
 	job.ID = printableName(c.id)
 	for i, f := range c.arguments {
-		if i == maxArguments || size >= maxOutput {
+		if i == maxArguments || outputBytes >= maxOutput {
 			job.Truncated = true
 			break
 		}
-		job.Arguments = append(job.Arguments, apitypes.Argument{Name: printableName(f.name), Value: show(f.value, maxValue)})
-		size += len(job.Arguments[i].Name)
+		job.Arguments = append(job.Arguments, apitypes.Argument{Name: printableName(f.name), Value: render(f.value, maxValue)})
+		outputBytes += len(job.Arguments[i].Name)
 	}
 	return job
 }

@@ -148,11 +148,11 @@ func (p *jsonParser) text() (text string, complete bool) {
 // unquote decodes the contents of a JSON string. It handles the escapes that are common in serialized PHP and HTML, and
 // falls back to unquoteAny for any other. ok is false if the string is malformed.
 func unquote(raw string) (text string, ok bool) {
-	b := make([]byte, 0, 2048) // on the stack
+	decoded := make([]byte, 0, 2048) // on the stack
 	for i := 0; i < len(raw); i++ {
 		c := raw[i]
 		if c != '\\' {
-			b = append(b, c)
+			decoded = append(decoded, c)
 			continue
 		}
 
@@ -168,17 +168,17 @@ func unquote(raw string) (text string, ok bool) {
 			if size == 0 {
 				return unquoteAny(raw)
 			}
-			b = utf8.AppendRune(b, r)
+			decoded = utf8.AppendRune(decoded, r)
 			i += size
 			continue
 		}
-		b = append(b, c)
+		decoded = append(decoded, c)
 	}
 
-	if !utf8.Valid(b) {
+	if !utf8.Valid(decoded) {
 		return unquoteAny(raw)
 	}
-	return string(b), true
+	return string(decoded), true
 }
 
 func unquoteAny(raw string) (text string, ok bool) {

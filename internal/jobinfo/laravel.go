@@ -20,29 +20,29 @@ const encryptedPrefix = "eyJpdiI6"
 
 // laravel returns the job in a Laravel payload, or nil if it finds none.
 func laravel(payload *node) *call {
-	c := &call{framework: "Laravel", class: payload.get("displayName").name(), id: payload.get("uuid").name()}
-	if c.class == "" || payload.get("uuid") == nil || !payload.get("job").is(quoted) {
+	result := &call{framework: "Laravel", class: payload.get("displayName").name(), id: payload.get("uuid").name()}
+	if result.class == "" || payload.get("uuid") == nil || !payload.get("job").is(quoted) {
 		return nil
 	}
 
 	data := payload.get("data")
 	switch command := data.get("command").str(); {
 	case data.get("commandName") == nil: // Queue::push('Class@method', $data)
-		c.incomplete = data.incomplete()
+		result.incomplete = data.incomplete()
 		if data != nil && !(data.is(quoted) && data.text == "") {
-			c.arguments = data.arguments()
+			result.arguments = data.arguments()
 		}
 	case strings.HasPrefix(command, encryptedPrefix):
-		c.encrypted = true
+		result.encrypted = true
 	default:
-		p := new(phpParser)
-		job := p.parse(command)
-		c.arguments = laravelArguments(p, job)
-		c.incomplete = job.incomplete()
-		c.unread = p.failed
-		c.unlisted = func() []field { return c.laravelChain(p, job) }
+		parser := new(phpParser)
+		job := parser.parse(command)
+		result.arguments = laravelArguments(parser, job)
+		result.incomplete = job.incomplete()
+		result.unread = parser.failed
+		result.unlisted = func() []field { return result.laravelChain(parser, job) }
 	}
-	return c
+	return result
 }
 
 // laravelChain returns the arguments of the jobs that are chained to a job. It sets c.unread if any are missing.

@@ -63,7 +63,7 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 	if strings.HasSuffix(before, " ") {
 		return 0, 0
 	}
-	lead, name, isQuoted := cutName(before)
+	beforeName, name, isQuoted := cutName(before)
 	if !m.isSecret(name) {
 		return 0, 0
 	}
@@ -80,9 +80,9 @@ func (m *Masker) secretAfterLabel(before, rest string) (start, end int) {
 	case rest[0] == ',' && isQuoted:
 		// To see whether the label is first in a list, as in ["password", "S"], strip its opening quote and the b of
 		// Python's bytes.
-		lead = strings.TrimRight(lead, "\"'\\b \t\r\n")
-		isFirst := strings.HasSuffix(lead, "[") || strings.HasSuffix(lead, "(")
-		if m.labelsNext(strings.TrimRight(name, `\`), isFirst) {
+		beforeName = strings.TrimRight(beforeName, "\"'\\b \t\r\n")
+		isFirstInList := strings.HasSuffix(beforeName, "[") || strings.HasSuffix(beforeName, "(")
+		if m.labelsNext(strings.TrimRight(name, `\`), isFirstInList) {
 			return elementAfter(name, rest)
 		}
 	case rest[0] == ' ' && isOption(name):

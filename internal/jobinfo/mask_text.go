@@ -38,7 +38,7 @@ func (m *Masker) Text(text string) string {
 	}
 
 	// At each separator, check whether the text before it names a secret. b is the masked form of text[:copied].
-	var b []byte
+	var masked []byte
 	copied := 0
 	for i := 0; i < len(text); i++ {
 		i += separators.index(text[i:])
@@ -62,8 +62,8 @@ func (m *Masker) Text(text string) string {
 
 		// A secret that touches or overlaps the previous one shares its mask.
 		if i+start > copied {
-			b = append(b, text[copied:i+start]...)
-			b = append(b, Mask...)
+			masked = append(masked, text[copied:i+start]...)
+			masked = append(masked, Mask...)
 		}
 		copied = max(copied, i+end)
 
@@ -74,10 +74,10 @@ func (m *Masker) Text(text string) string {
 		}
 	}
 
-	if b == nil {
+	if masked == nil {
 		return text
 	}
-	return string(b) + text[copied:]
+	return string(masked) + text[copied:]
 }
 
 // secretAfter returns the range of a secret in rest, if before ends with its name and rest starts with a separator. before starts
@@ -98,7 +98,7 @@ func (m *Masker) secretAfter(nearby, before, rest string) (start, end int) {
 	if rest[0] == '/' {
 		before = strings.TrimRight(before, `\`) // PHP escapes the slashes in JSON
 	}
-	lead, name, isQuoted := cutName(before)
+	beforeName, name, isQuoted := cutName(before)
 	if !m.isSecret(name) && !(isValueName(name) && m.inSecretRecord(nearby, rest)) {
 		return 0, 0
 	}
@@ -108,7 +108,7 @@ func (m *Masker) secretAfter(nearby, before, rest string) (start, end int) {
 		return pathToken(rest)
 	case rest[0] == '%': // password%3DS
 		return valueRange(rest, len("%3D"), parameterEnds)
-	case rest[0] == '>' && strings.HasSuffix(lead, "<"): // <password>S</password>
+	case rest[0] == '>' && strings.HasSuffix(beforeName, "<"): // <password>S</password>
 		return elementRange(rest, name)
 	case rest[0] == ';' && isQuoted: // s:8:"password";s:1:"S";
 		return serializedRange(rest)
@@ -118,7 +118,7 @@ func (m *Masker) secretAfter(nearby, before, rest string) (start, end int) {
 		return valueRange(rest, 1, parameterEnds)
 	case rest[0] == ':' && isQuoted:
 		return valueRange(rest, 1, literalEnds)
-	case rest[0] == ':' && !namesCode(lead, name, rest):
+	case rest[0] == ':' && !namesCode(beforeName, name, rest):
 		return valueRange(rest, 1, headerEnds)
 	}
 	return 0, 0

@@ -190,23 +190,23 @@ func abbreviateModel(n *node) {
 		return
 	}
 
-	id := attributes.get(n.get("primaryKey").str())
-	if id != nil {
+	displayed := attributes.get(n.get("primaryKey").str())
+	if displayed != nil {
 		n.omitted = attributes
 	} else {
 		// All attributes are displayed, so mark those in the model's list "hidden" as secrets. If the body is cut off
 		// before the end of that list, mark them all.
-		id = attributes
-		unknown := n.partial && n.get("hidden").incomplete()
+		displayed = attributes
+		hideAll := n.partial && n.get("hidden").incomplete()
 		hidden := make(map[string]bool)
 		for _, f := range n.get("hidden").members() {
 			hidden[shorten(f.value.str(), maxName)] = true
 		}
 		for _, f := range attributes.fields {
-			f.value.secret = f.value.secret || hidden[f.name] || unknown
+			f.value.secret = f.value.secret || hidden[f.name] || hideAll
 		}
 	}
 
 	n.kind = instance
-	n.fields = []field{{value: id}}
+	n.fields = []field{{value: displayed}}
 }

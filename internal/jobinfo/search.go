@@ -220,7 +220,7 @@ func prefixLike(text, other string) (length int) {
 
 // index returns the offset of the pattern between two boundaries, or -1. After an occurrence inside a word, it continues as
 // Knuth-Morris-Pratt does, so overlapping occurrences take linear time too.
-func (s Search) index(line string, boundary boundaryFunc) int {
+func (s Search) index(line string, isBoundary boundaryFunc) int {
 	if s.pattern == "" {
 		return -1
 	}
@@ -240,14 +240,14 @@ func (s Search) index(line string, boundary boundaryFunc) int {
 		}
 
 		if matched == len(s.pattern) {
-			if boundary(line, end-matched, s.address) && (s.open || boundary(line, end, s.address)) {
-				rest, byChance := insideBase64(line, end-matched, end)
-				if !byChance {
+			if isBoundary(line, end-matched, s.address) && (s.open || isBoundary(line, end, s.address)) {
+				base64Left, inBase64 := insideBase64(line, end-matched, end)
+				if !inBase64 {
 					return end - matched
 				}
 
 				// The match is an accident of base64 data, so skip the rest of that data.
-				end += rest
+				end += base64Left
 				matched = 0
 			}
 			matched = s.borders[matched]

@@ -26,33 +26,33 @@ func (s Search) Check(body []byte, flags uint32) Result {
 
 // findInBody returns the first occurrence in a body. If there is none, unread reports whether one may have been missed.
 func (s Search) findInBody(body []byte, flags uint32) (found occurrence, unread bool) {
-	c := parse(body)
-	if c == nil {
+	parsed := parse(body)
+	if parsed == nil {
 		return s.findInPlainBody(body, flags)
 	}
-	if s.isID(printableName(c.id)) {
-		return entire(c.id), false
+	if s.isID(printableName(parsed.id)) {
+		return entire(parsed.id), false
 	}
 
-	found = s.findInValues(c.searchable(len(body)))
+	found = s.findInValues(parsed.searchable(len(body)))
 
 	// An incomplete Celery task does not count as unread, because Celery shortens only its headers.
-	unread = c.unread || c.encrypted || (c.incomplete && c.framework != "Celery")
+	unread = parsed.unread || parsed.encrypted || (parsed.incomplete && parsed.framework != "Celery")
 
 	// If the values do not match, try the other spellings of the job from which the text may have been copied.
 	if !found.ok() {
-		found = s.findInCeleryHeaders(c)
+		found = s.findInCeleryHeaders(parsed)
 	}
 	if !found.ok() && s.encoded {
 		// Parse again, because the first search has marked the nodes as written.
-		c = parse(body)
-		found = s.findInDisplay(c.fullText(len(body), &line{}))
+		parsed = parse(body)
+		found = s.findInDisplay(parsed.fullText(len(body), &line{}))
 	}
-	if !found.ok() && s.neutral && c.wrotePython {
+	if !found.ok() && s.neutral && parsed.wrotePython {
 		found = s.findInNeutralSyntax(body)
 	}
 	if !found.ok() && strings.Contains(s.text, ellipsis) { // it may span a shortened argument and the next one
-		job := c.format()
+		job := parsed.format()
 		found = s.findInDisplay(job.Class + " " + Arguments(job))
 	}
 	return found, unread

@@ -24,31 +24,31 @@ var details = []detail{{maxValue, 1000}, {shortText, 1000}, {shortText, 50}, {sh
 // Summarize returns the job in the first MaxInput bytes of a body, if it recognizes one. Secrets in its arguments are
 // masked. A nil m masks the default names.
 func (m *Masker) Summarize(body []byte) (s Summary, ok bool) {
-	c := parse(body[:min(len(body), MaxInput)])
-	if c == nil {
+	job := parse(body[:min(len(body), MaxInput)])
+	if job == nil {
 		return s, false
 	}
 
 	// Omit the arguments if they cannot be read, or must not outlive the job.
-	s = Summary{Framework: c.framework, Class: printableName(c.class), ID: printableName(c.id)}
-	if c.encrypted || (c.private && len(c.arguments) > 0) {
+	s = Summary{Framework: job.framework, Class: printableName(job.class), ID: printableName(job.id)}
+	if job.encrypted || (job.private && len(job.arguments) > 0) {
 		s.Truncated = true
 		return s, true
 	}
 
 	// Positional arguments are written without names, so mark the secret ones now, by their parameters' names.
 	m = cmp.Or(m, defaultMasker)
-	for _, f := range c.parameters {
+	for _, f := range job.parameters {
 		f.value.secret = f.value.secret || m.hidesByName(f)
 	}
 
 	// Write the arguments with less and less detail until they fit.
-	for _, d := range details {
-		l := line{limit: maxOutput, masker: m, detail: d}
+	for _, level := range details {
+		l := line{limit: maxOutput, masker: m, detail: level}
 		l.Grow(min(len(body)/4, maxOutput))
-		l.arguments(c.arguments)
+		l.arguments(job.arguments)
 		s.Arguments = l.String()
-		s.Truncated = c.incomplete || l.shortened || l.full
+		s.Truncated = job.incomplete || l.shortened || l.full
 
 		// If even the longest escape sequence would still fit, the limit has not cut the line off.
 		if l.Len() < maxOutput-len(`\U00000000`) {
@@ -72,29 +72,29 @@ func (m *Masker) SummarizePlain(body []byte, limit int) string {
 
 // shortenJSON returns up to limit bytes of text, in which long strings and inner lists end early to leave room for what follows them.
 func shortenJSON(text string, limit int) string {
-	b := make([]byte, 0, limit+2*shortText)
-	var starts []int // the offsets in b of the open brackets
-	for text != "" && len(b) < limit {
+	out := make([]byte, 0, limit+2*shortText)
+	var openBrackets []int // the offsets in b of the open brackets
+	for text != "" && len(out) < limit {
 		c := text[0]
 		text = text[1:]
-		b = append(b, c)
+		out = append(out, c)
 		switch c {
 		case '"':
 			end := closingQuote(text, c)
-			b = append(b, shorten(text[:end], shortText)...)
-			b = append(b, c)
+			out = append(out, shorten(text[:end], shortText)...)
+			out = append(out, c)
 			text = text[min(end+1, len(text)):]
 		case '[', '{':
-			starts = append(starts, len(b)-1)
+			openBrackets = append(openBrackets, len(out)-1)
 		case ']', '}':
-			starts = starts[:max(0, len(starts)-1)]
+			openBrackets = openBrackets[:max(0, len(openBrackets)-1)]
 		case ',':
 			// Skip the rest of an inner list once it has taken half of the limit.
-			if last := len(starts) - 1; last > 0 && b[starts[last]] == '[' && len(b)-starts[last] > limit/2 {
-				b = append(b, ellipsis...)
+			if last := len(openBrackets) - 1; last > 0 && out[openBrackets[last]] == '[' && len(out)-openBrackets[last] > limit/2 {
+				out = append(out, ellipsis...)
 				text = text[closingBracket(text):]
 			}
 		}
 	}
-	return string(b[:min(len(b), limit)])
+	return string(out[:min(len(out), limit)])
 }

@@ -27,15 +27,15 @@ func pageCoverage(logs []apitypes.Coverage, elections []Election, from, to time.
 	from = later(from, oldest) // the response makes no claim about earlier times
 
 	// Go back through the terms. Each ends at the next election, and the latest ends now.
-	end := time.Now().UTC()
-	for _, e := range elections {
-		term := apitypes.Gap{From: e.At, To: end, Reason: apitypes.GapRemoved}
-		end = e.At
+	termEnd := time.Now().UTC()
+	for _, election := range elections {
+		term := apitypes.Gap{From: election.At, To: termEnd, Reason: apitypes.GapRemoved}
+		termEnd = election.At
 		if !term.To.After(from) || !term.From.Before(to) {
 			continue
 		}
 
-		isLeader := func(c apitypes.Coverage) bool { return c.Node == e.Node }
+		isLeader := func(c apitypes.Coverage) bool { return c.Node == election.Node }
 		if i := slices.IndexFunc(logs, isLeader); i >= 0 {
 			if logs[i].From.Before(earlier(term.To, to)) {
 				continue // its own coverage says how much of the term was searched
@@ -44,7 +44,7 @@ func pageCoverage(logs []apitypes.Coverage, elections []Election, from, to time.
 		}
 
 		if !slices.ContainsFunc(page, isLeader) {
-			page = append(page, apitypes.Coverage{Node: e.Node, Error: "it was the leader, but no member has this address now"})
+			page = append(page, apitypes.Coverage{Node: election.Node, Error: "it was the leader, but no member has this address now"})
 		}
 		leader := &page[slices.IndexFunc(page, isLeader)]
 		leader.Gaps = withGap(leader.Gaps, term)

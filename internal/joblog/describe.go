@@ -20,42 +20,42 @@ const maxText = 1024
 const recurringClass = "Qserver::RecurringJob"
 
 // describe returns an attempt's entry, without its time.
-func describe(e *attempts.Ended, masker *jobinfo.Masker) apitypes.Attempt {
-	a := apitypes.Attempt{
-		Queue:   e.Queue,
-		ID:      e.ID,
-		Attempt: e.Attempt,
-		Class:   e.Class,
-		Outcome: e.Outcome,
-		Error:   masker.Text(string(e.Error)),
-		WaitMS:  e.Wait.Milliseconds(),
-		RunMS:   float64(e.Run.Microseconds()) / 1000,
-		Worker:  e.Worker,
-		Trace:   e.Trace,
+func describe(ended *attempts.Ended, masker *jobinfo.Masker) apitypes.Attempt {
+	attempt := apitypes.Attempt{
+		Queue:   ended.Queue,
+		ID:      ended.ID,
+		Attempt: ended.Attempt,
+		Class:   ended.Class,
+		Outcome: ended.Outcome,
+		Error:   masker.Text(string(ended.Error)),
+		WaitMS:  ended.Wait.Milliseconds(),
+		RunMS:   float64(ended.Run.Microseconds()) / 1000,
+		Worker:  ended.Worker,
+		Trace:   ended.Trace,
 	}
-	if escaped := escapeQueue(e.Queue); escaped != e.Queue {
-		a.QueueEscaped = escaped
+	if escaped := escapeQueue(ended.Queue); escaped != ended.Queue {
+		attempt.QueueEscaped = escaped
 	}
 
-	switch job, ok := masker.Summarize(e.Body); {
-	case ok:
-		a.Class = job.Class
-		a.JobID = job.ID
-		a.Arguments = job.Arguments
-		a.Truncated = job.Truncated
+	switch job, recognized := masker.Summarize(ended.Body); {
+	case recognized:
+		attempt.Class = job.Class
+		attempt.JobID = job.ID
+		attempt.Arguments = job.Arguments
+		attempt.Truncated = job.Truncated
 		if job.Framework == "Symfony" {
-			a.JobID = symfonyJobID(e)
+			attempt.JobID = symfonyJobID(ended)
 		} else if job.Class == recurringClass {
-			a.JobID = ""
+			attempt.JobID = ""
 		}
-	case e.NoBody || e.Class != "" || jobinfo.MayBeFramework(e.Body):
+	case ended.NoBody || ended.Class != "" || jobinfo.MayBeFramework(ended.Body):
 		// The body is missing, or may be a framework's payload whose raw bytes would reveal masked arguments.
-		a.Truncated = true
+		attempt.Truncated = true
 	default:
-		a.Arguments = masker.SummarizePlain(e.Body, maxText)
-		a.Truncated = len(e.Body) > maxText
+		attempt.Arguments = masker.SummarizePlain(ended.Body, maxText)
+		attempt.Truncated = len(ended.Body) > maxText
 	}
-	return a
+	return attempt
 }
 
 // escapeQueue spells a name as the API's queue_escaped does.

@@ -36,10 +36,10 @@ func (r *fileReader) read(ctx context.Context, f file, use func(line)) error {
 	}
 	defer in.Close()
 
-	var size int64
+	var bytesRead int64
 	corrupt := false
 	err = eachLine(r.lines, func(l line) error {
-		size += int64(len(l))
+		bytesRead += int64(len(l))
 		if l.whole() {
 			use(l)
 		} else {
@@ -48,7 +48,7 @@ func (r *fileReader) read(ctx context.Context, f file, use func(line)) error {
 		return ctx.Err()
 	})
 
-	truncated := size == 0 || (!f.compressed && size < f.size)
+	truncated := bytesRead == 0 || (!f.compressed && bytesRead < f.size)
 	if err == nil && (corrupt || truncated) {
 		return errCorrupt
 	}

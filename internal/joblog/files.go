@@ -233,30 +233,30 @@ func (w *writer) repair(plain *file) error {
 // saved state is unreadable, the whole period of the existing files becomes a gap.
 func (w *writer) loadState() {
 	w.loaded = true
-	own := w.state // what this process has recorded since it started
-	var old state
-	if err := json.NewDecoder(io.LimitReader(w.stateFile, stateBytes)).Decode(&old); err != nil || old.From.IsZero() {
+	sinceStart := w.state // what this process has recorded since it started
+	var saved state
+	if err := json.NewDecoder(io.LimitReader(w.stateFile, stateBytes)).Decode(&saved); err != nil || saved.From.IsZero() {
 		oldest := w.active
 		if len(w.closed) > 0 {
 			oldest = w.closed[0]
 		}
 		if oldest.size > 0 { // their gaps are unknown
 			w.state.From = fromNanos(oldest.from)
-			w.addGap(unreadable(w.state.From, own.From))
+			w.addGap(unreadable(w.state.From, sinceStart.From))
 		}
 		return
 	}
 
-	down := apitypes.Gap{From: earlier(old.To, own.From), To: own.From, Reason: apitypes.GapCrashed}
-	if old.Stopped {
-		down.Reason = apitypes.GapStopped
+	downtime := apitypes.Gap{From: earlier(saved.To, sinceStart.From), To: sinceStart.From, Reason: apitypes.GapCrashed}
+	if saved.Stopped {
+		downtime.Reason = apitypes.GapStopped
 	}
 
-	w.state = old
-	w.state.From = earlier(old.From, own.From)
-	w.state.To = own.To
+	w.state = saved
+	w.state.From = earlier(saved.From, sinceStart.From)
+	w.state.To = sinceStart.To
 	w.state.Stopped = false
-	for _, g := range append(slices.Clone(own.Gaps), down) {
+	for _, g := range append(slices.Clone(sinceStart.Gaps), downtime) {
 		w.addGap(g)
 	}
 }
@@ -264,38 +264,38 @@ func (w *writer) loadState() {
 // findMissing compares the files with the state, and records a gap for each hole in their numbering and for a truncated
 // active file. If the oldest files are missing, it moves the start of the log forward instead.
 func (w *writer) findMissing() {
-	s := &w.state
+	saved := &w.state
 	now := time.Now().UTC()
 
 	// The log has lost its end if the active file has a lower number than was saved, or the same number and fewer
 	// bytes.
-	shortened := cmp.Or(cmp.Compare(w.active.number, s.Active), cmp.Compare(w.active.size, s.ActiveSize)) < 0
+	tailLost := cmp.Or(cmp.Compare(w.active.number, saved.Active), cmp.Compare(w.active.size, saved.ActiveSize)) < 0
 
 	// number and end describe the previous file.
-	number, end := s.Removed, s.From
+	prevNumber, prevEnd := saved.Removed, saved.From
 	for i, f := range append(slices.Clone(w.closed), w.active) {
 		from, to := fromNanos(f.from), fromNanos(f.to)
 
 		// An empty file has no period. A hole before it lasts until now, and end stays as it is.
 		if f.to == 0 {
-			from, to = now, end
+			from, to = now, prevEnd
 		}
-		if f.number > number+1 && i == 0 {
-			s.From = from
-			s.Removed = f.number - 1
-		} else if f.number > number+1 {
-			w.addGap(unreadable(end, from))
+		if f.number > prevNumber+1 && i == 0 {
+			saved.From = from
+			saved.Removed = f.number - 1
+		} else if f.number > prevNumber+1 {
+			w.addGap(unreadable(prevEnd, from))
 		}
-		number, end = f.number, to
+		prevNumber, prevEnd = f.number, to
 	}
-	if shortened {
+	if tailLost {
 		// end is exclusive, and lost entries may share the millisecond of the last one that remains.
-		w.addGap(unreadable(end.Add(-time.Millisecond), now))
+		w.addGap(unreadable(prevEnd.Add(-time.Millisecond), now))
 	}
 
-	s.Removed = min(s.Removed, w.active.number-1)
-	s.Active = w.active.number
-	s.ActiveSize = w.active.size
+	saved.Removed = min(saved.Removed, w.active.number-1)
+	saved.Active = w.active.number
+	saved.ActiveSize = w.active.size
 }
 
 // save fsyncs the entries, and only then writes and fsyncs the state, which claims that they exist. It does nothing if

@@ -38,26 +38,26 @@ const (
 type line []byte
 
 func appendLine(b []byte, a *apitypes.Attempt) line {
-	text := func(key, value string) {
+	appendString := func(key, value string) {
 		if value != "" {
 			b = append(appendEscaped(append(append(b, key...), '"'), value), '"')
 		}
 	}
 
 	b = append(a.Time.UTC().AppendFormat(append(b, linePrefix...), timeLayout), '"')
-	text(queueKey, a.Queue)
-	text(escapedKey, a.QueueEscaped)
+	appendString(queueKey, a.Queue)
+	appendString(escapedKey, a.QueueEscaped)
 	b = strconv.AppendUint(append(b, idKey...), a.ID, 10)
-	text(jobIDKey, a.JobID)
+	appendString(jobIDKey, a.JobID)
 	b = strconv.AppendUint(append(b, `,"attempt":`...), uint64(a.Attempt), 10)
-	text(classKey, a.Class)
-	text(outcomeKey, a.Outcome)
-	text(errorKey, a.Error)
+	appendString(classKey, a.Class)
+	appendString(outcomeKey, a.Outcome)
+	appendString(errorKey, a.Error)
 	b = strconv.AppendInt(append(b, `,"wait_ms":`...), a.WaitMS, 10)
 	b = strconv.AppendFloat(append(b, `,"run_ms":`...), a.RunMS, 'f', -1, 64)
-	text(`,"worker":`, a.Worker)
-	text(traceKey, a.Trace)
-	text(argumentsKey, a.Arguments)
+	appendString(`,"worker":`, a.Worker)
+	appendString(traceKey, a.Trace)
+	appendString(argumentsKey, a.Arguments)
 	if a.Truncated {
 		b = append(b, truncatedField...)
 	}

@@ -113,29 +113,29 @@ func (l *Log) Stats() Stats {
 // Add queues an attempt. If memory is short, it omits first the body and then the attempt. It runs under the store's
 // lock, so it never waits for the writer goroutine's I/O.
 func (l *Log) Add(ended *attempts.Ended) {
-	e := *ended
-	e.Error = bytes.Clone(e.Error[:min(len(e.Error), maxText)])
+	attempt := *ended
+	attempt.Error = bytes.Clone(attempt.Error[:min(len(attempt.Error), maxText)])
 
 	// The body may be the start of a much larger buffer, which the queue should not keep alive.
-	if cap(e.Body) > 2*jobinfo.MaxInput {
-		e.Body = bytes.Clone(e.Body)
+	if cap(attempt.Body) > 2*jobinfo.MaxInput {
+		attempt.Body = bytes.Clone(attempt.Body)
 	}
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 
 	// Bodies may fill only three quarters of the memory, which leaves room to record further attempts without theirs.
-	if len(e.Body) > 0 && l.queuedBytes+retained(&e) > maxQueuedBytes*3/4 {
-		e.Body, e.NoBody = nil, true
+	if len(attempt.Body) > 0 && l.queuedBytes+retained(&attempt) > maxQueuedBytes*3/4 {
+		attempt.Body, attempt.NoBody = nil, true
 	}
-	if len(l.queue) == maxQueued || l.queuedBytes+retained(&e) > maxQueuedBytes {
+	if len(l.queue) == maxQueued || l.queuedBytes+retained(&attempt) > maxQueuedBytes {
 		l.stats.Dropped++
-		l.overflow = join(l.overflow, gapAt(e.Time, apitypes.GapDropped))
+		l.overflow = join(l.overflow, gapAt(attempt.Time, apitypes.GapDropped))
 		return
 	}
 
-	l.queue = append(l.queue, e)
-	l.queuedBytes += retained(&e)
+	l.queue = append(l.queue, attempt)
+	l.queuedBytes += retained(&attempt)
 
 	// The first attempt starts the writer's delay, so that a batch can gather. At an eighth of either limit, wake the
 	// writer at once, long before anything must be dropped.
@@ -163,34 +163,34 @@ func (l *Log) run(w *writer) {
 	defer close(l.done)
 	defer w.release()
 
-	ticker := time.NewTicker(syncInterval)
-	defer ticker.Stop()
+	syncTicker := time.NewTicker(syncInterval)
+	defer syncTicker.Stop()
 	var expiry <-chan time.Time
 	if w.Age > 0 {
 		expiry = time.Tick(w.expiryInterval())
 	}
 
-	spare := l.drain(w, make([]attempts.Ended, 0, maxQueued))
-	var delay <-chan time.Time
+	spareQueue := l.drain(w, make([]attempts.Ended, 0, maxQueued))
+	var writeDue <-chan time.Time
 	for {
 		select {
 		case <-l.soon:
-			delay = time.After(writeDelay)
-		case <-delay:
-			spare = l.drain(w, spare)
+			writeDue = time.After(writeDelay)
+		case <-writeDue:
+			spareQueue = l.drain(w, spareQueue)
 		case <-l.now:
-			spare = l.drain(w, spare)
+			spareQueue = l.drain(w, spareQueue)
 		case flushed := <-l.flushes:
-			spare = l.drain(w, spare)
+			spareQueue = l.drain(w, spareQueue)
 			close(flushed)
-		case <-ticker.C:
-			spare = l.drain(w, spare)
+		case <-syncTicker.C:
+			spareQueue = l.drain(w, spareQueue)
 			w.check(w.save())
 		case <-expiry:
 			w.expire()
-			spare = l.drain(w, spare)
+			spareQueue = l.drain(w, spareQueue)
 		case <-l.stop:
-			l.drain(w, spare)
+			l.drain(w, spareQueue)
 			w.stop()
 			return
 		}

@@ -51,9 +51,9 @@ func (l *Log) Scan(ctx context.Context, r Request) (Result, error) {
 	}
 
 	s := &scan{log: l, deadline: time.Now().Add(r.Budget)}
-	flushing, cancel := context.WithTimeout(ctx, r.Budget)
+	flushCtx, cancel := context.WithTimeout(ctx, r.Budget)
 	defer cancel()
-	s.view = l.flush(flushing)
+	s.view = l.flush(flushCtx)
 
 	// One scan runs at a time. Its goroutine holds the semaphore until it ends, even if the caller has given up.
 	select {
@@ -102,12 +102,12 @@ func (s *scan) run(ctx context.Context, m *matcher, related *Related) {
 // findNewest collects the newest matches before the end of the page in s.Lines. If it reaches a limit or the deadline,
 // it sets s.Floor. Entries that might have matched, had they been recorded in full and unmasked, are reported as gaps.
 func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
-	before := m.pageEnd()
+	pageEnd := m.pageEnd()
 	limit := max(1, m.Limit)
-	files = slices.DeleteFunc(files, func(f file) bool { return f.from >= before })
+	files = slices.DeleteFunc(files, func(f file) bool { return f.from >= pageEnd })
 	slices.SortFunc(files, func(a, b file) int { return cmp.Compare(b.to, a.to) })
 
-	var unsure, masked apitypes.Gap
+	var noArgumentsGap, maskedGap apitypes.Gap
 	for i, f := range files {
 		if f.to <= s.Floor || ctx.Err() != nil {
 			break
@@ -115,12 +115,12 @@ func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 
 		// Stop at the deadline, but only after one file and with a floor below the page's end. Otherwise the next page
 		// would not advance.
-		if i > 0 && f.to < before && !time.Now().Before(s.deadline) {
+		if i > 0 && f.to < pageEnd && !time.Now().Before(s.deadline) {
 			s.Floor = f.to
 			break
 		}
 
-		low, high := timestampOf(max(s.Floor, m.Since)), timestampOf(before)
+		low, high := timestampOf(max(s.Floor, m.Since)), timestampOf(pageEnd)
 		s.read(ctx, f, func(l line) {
 			switch {
 			case bytes.Compare(l.timestamp(), low) < 0 || bytes.Compare(l.timestamp(), high) >= 0:
@@ -133,16 +133,16 @@ func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 				}
 			case m.mightMatch(l):
 				ns, _ := l.nanos()
-				unsure = join(unsure, gapAt(ns/1e6, apitypes.GapNoArguments))
+				noArgumentsGap = join(noArgumentsGap, gapAt(ns/1e6, apitypes.GapNoArguments))
 			case m.mightMatchUnmasked(l):
 				ns, _ := l.nanos()
-				masked = join(masked, gapAt(ns/1e6, apitypes.GapMasked))
+				maskedGap = join(maskedGap, gapAt(ns/1e6, apitypes.GapMasked))
 			}
 		})
 		s.prune(limit)
 	}
 
-	for _, gap := range []apitypes.Gap{unsure, masked} {
+	for _, gap := range []apitypes.Gap{noArgumentsGap, maskedGap} {
 		if gap.Entries > 0 {
 			s.Coverage.Gaps = withGap(s.Coverage.Gaps, gap)
 		}
@@ -175,12 +175,12 @@ func (s *scan) prune(limit int) {
 // missing because of a limit, the deadline or an unreadable file.
 func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Related) {
 	// Count the attempts found for each wanted ID. Job IDs are compared in the escaped form that lines have.
-	messages, jobs := make(map[uint64]*int), make(map[string]*int)
+	countByMessage, countByJob := make(map[uint64]*int), make(map[string]*int)
 	for _, id := range r.Messages {
-		messages[id] = new(int)
+		countByMessage[id] = new(int)
 	}
 	for _, id := range r.Jobs {
-		jobs[string(appendEscaped(nil, id))] = new(int)
+		countByJob[string(appendEscaped(nil, id))] = new(int)
 	}
 
 	// Read the files nearest to r.Around first, in case time runs out.
@@ -193,18 +193,18 @@ func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Rel
 			break
 		}
 
-		whole := s.read(ctx, f, func(l line) {
-			id, job := l.ids()
-			switch found := cmp.Or(jobs[string(job)], messages[id]); {
-			case found == nil || !m.permits(l) || !m.inRange(l):
-			case *found == maxRelated || s.bytes+len(l) > 2*maxResultBytes:
+		fullyRead := s.read(ctx, f, func(l line) {
+			messageID, jobID := l.ids()
+			switch count := cmp.Or(countByJob[string(jobID)], countByMessage[messageID]); {
+			case count == nil || !m.permits(l) || !m.inRange(l):
+			case *count == maxRelated || s.bytes+len(l) > 2*maxResultBytes:
 				s.Floor = math.MaxInt64
 			default:
-				*found++
+				*count++
 				s.keep(l)
 			}
 		})
-		if !whole {
+		if !fullyRead {
 			s.Floor = math.MaxInt64
 		}
 	}

@@ -49,9 +49,9 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 	}
 
 	s := &search{matcher: m, nodes: nodes, coverage: make([]apitypes.Coverage, len(nodes))}
-	first := Request{Query: q, Budget: matchBudget}
-	first.After.Before = q.pageEnd() // makes a node of 1.4 apply Until
-	page, floor := s.scanNodes(ctx, first)
+	firstPass := Request{Query: q, Budget: matchBudget}
+	firstPass.After.Before = q.pageEnd() // makes a node of 1.4 apply Until
+	page, floor := s.scanNodes(ctx, firstPass)
 
 	// Each node has applied the limit only to its own matches, so raise the floor to apply it to all. Entries with the
 	// same time stay together, because pages are delimited by time.
@@ -64,27 +64,27 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 	}
 	page = slices.DeleteFunc(page, func(e entry) bool { return e.Time.UnixNano() < floor })
 
-	h := apitypes.JobHistory{Jobs: s.groupByJob(page, s.withRelated(ctx, page))}
+	history := apitypes.JobHistory{Jobs: s.groupByJob(page, s.withRelated(ctx, page))}
 
 	// With a time range, any job may have further attempts outside it.
 	hasRange := q.Since != 0 || q.Until != 0
-	h.Partial = s.partial || (hasRange && len(h.Jobs) > 0)
-	h.Coverage = pageCoverage(s.coverage, q.Elections, fromNanos(max(floor, q.Since)), fromNanos(q.pageEnd()))
+	history.Partial = s.partial || (hasRange && len(history.Jobs) > 0)
+	history.Coverage = pageCoverage(s.coverage, q.Elections, fromNanos(max(floor, q.Since)), fromNanos(q.pageEnd()))
 
 	// Matches below the floor were omitted, so the next page ends there.
 	if floor > q.Since {
-		failed := slices.ContainsFunc(s.coverage, func(c apitypes.Coverage) bool { return c.Error != "" })
+		nodeFailed := slices.ContainsFunc(s.coverage, func(c apitypes.Coverage) bool { return c.Error != "" })
 		newest := floor - 1
 		if len(page) > 0 {
 			newest = page[0].Time.UnixNano()
 		}
-		h.Next = Cursor{
+		history.Next = Cursor{
 			Before:  floor,
 			Newest:  cmp.Or(q.After.Newest, newest),
-			Partial: q.After.Partial || s.partial || failed,
+			Partial: q.After.Partial || s.partial || nodeFailed,
 		}.String()
 	}
-	return h, ctx.Err()
+	return history, ctx.Err()
 }
 
 // scanNodes sends a request to the nodes that have not failed, and returns their entries and their highest floor. A
@@ -97,8 +97,8 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	for i, node := range s.nodes {
-		c := &s.coverage[i]
-		if c.Off || c.Error != "" {
+		coverage := &s.coverage[i]
+		if coverage.Off || coverage.Error != "" {
 			continue
 		}
 
@@ -119,8 +119,8 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor
 
 			// The first pass determines the node's coverage. A later one can only make the result partial.
 			if r.Related == nil {
-				*c = result.Coverage
-				c.Node = node.Name
+				*coverage = result.Coverage
+				coverage.Node = node.Name
 			} else if result.Floor != 0 || result.Coverage.Error != "" {
 				s.partial = true
 			}
@@ -136,31 +136,31 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor
 // s.partial is set and no further pass runs. An entry without a body has no job ID, so two passes can be needed: one
 // from a job to its other messages, and one from those messages to their attempts.
 func (s *search) withRelated(ctx context.Context, page []entry) []entry {
-	all := slices.Clone(page)
+	entries := slices.Clone(page)
 
 	// These are the IDs that were already requested. The empty job ID is among them, so that it never is.
-	messages, jobs := make(map[uint64]bool), map[string]bool{"": true}
+	requestedMessages, requestedJobs := make(map[uint64]bool), map[string]bool{"": true}
 	for range 2 {
-		var r Related
-		for _, e := range all {
-			if !messages[e.ID] {
-				messages[e.ID] = true
-				r.Messages = append(r.Messages, e.ID)
+		var related Related
+		for _, e := range entries {
+			if !requestedMessages[e.ID] {
+				requestedMessages[e.ID] = true
+				related.Messages = append(related.Messages, e.ID)
 			}
-			if id := e.JobID; !jobs[id] {
-				jobs[id] = true
-				r.Jobs = append(r.Jobs, id)
+			if id := e.JobID; !requestedJobs[id] {
+				requestedJobs[id] = true
+				related.Jobs = append(related.Jobs, id)
 			}
 		}
-		if s.partial || len(r.Messages)+len(r.Jobs) == 0 {
+		if s.partial || len(related.Messages)+len(related.Jobs) == 0 {
 			break
 		}
 
-		r.Around = page[0].Time.UnixNano()
-		found, _ := s.scanNodes(ctx, Request{Query: s.Query, Related: &r, Budget: relatedBudget})
-		all = newestFirst(append(all, found...))
+		related.Around = page[0].Time.UnixNano()
+		found, _ := s.scanNodes(ctx, Request{Query: s.Query, Related: &related, Budget: relatedBudget})
+		entries = newestFirst(append(entries, found...))
 	}
-	return all
+	return entries
 }
 
 // newestFirst sorts entries and removes duplicates, both in place, and returns the shortened slice.
@@ -181,17 +181,17 @@ type jobKey struct {
 
 // groupByJob returns the jobs of the page's entries, except those that an earlier page has listed in full. The slice
 // `all` is the result of withRelated, and determines the order of the jobs and their attempts.
-func (s *search) groupByJob(page, all []entry) []apitypes.LoggedJob {
+func (s *search) groupByJob(page, entries []entry) []apitypes.LoggedJob {
 	// An entry without a job ID takes it from another attempt of the same message, if any has one.
-	ofMessage := make(map[uint64]jobKey)
+	keyByMessage := make(map[uint64]jobKey)
 	keyOf := func(e entry) jobKey {
 		if e.JobID != "" {
 			return jobKey{class: e.Class, jobID: e.JobID}
 		}
-		return cmp.Or(ofMessage[e.ID], jobKey{message: e.ID})
+		return cmp.Or(keyByMessage[e.ID], jobKey{message: e.ID})
 	}
-	for _, e := range all {
-		ofMessage[e.ID] = keyOf(e)
+	for _, e := range entries {
+		keyByMessage[e.ID] = keyOf(e)
 	}
 
 	wanted := make(map[jobKey]bool)
@@ -201,27 +201,27 @@ func (s *search) groupByJob(page, all []entry) []apitypes.LoggedJob {
 
 	// A job with a match in the period of the earlier pages was listed there. Repeat it only if those pages may have
 	// lacked some of its attempts.
-	listed := func(e entry) bool {
+	onEarlierPage := func(e entry) bool {
 		return e.matches && e.Time.UnixNano() >= s.After.Before && e.Time.UnixNano() <= s.After.Newest
 	}
-	for _, e := range all {
-		if listed(e) && !s.After.Partial {
+	for _, e := range entries {
+		if onEarlierPage(e) && !s.After.Partial {
 			delete(wanted, keyOf(e))
 		}
 	}
 
 	jobs := []apitypes.LoggedJob{}
-	index := make(map[jobKey]int)
-	for _, e := range all {
+	jobIndex := make(map[jobKey]int)
+	for _, e := range entries {
 		key := keyOf(e)
 		if !wanted[key] {
 			continue
 		}
-		if _, ok := index[key]; !ok {
-			index[key] = len(jobs)
+		if _, ok := jobIndex[key]; !ok {
+			jobIndex[key] = len(jobs)
 			jobs = append(jobs, apitypes.LoggedJob{})
 		}
-		job := &jobs[index[key]]
+		job := &jobs[jobIndex[key]]
 		job.Attempts = append(job.Attempts, *e.Attempt)
 	}
 	return jobs

@@ -104,31 +104,31 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 	}
 
 	for len(batch) > 0 {
-		var all apitypes.Gap // the period and number of the buffered entries; it becomes a gap only if the write fails
+		var buffered apitypes.Gap // the period and number of the buffered entries; it becomes a gap only if the write fails
 		w.buffer = w.buffer[:0]
 		for ; len(batch) > 0 && len(w.buffer) < writeBytes; batch = batch[1:] {
-			e := &batch[0]
-			start := len(w.buffer)
-			a := describe(e, w.Masker)
-			a.Time = w.distinctTime(e.Time)
-			w.buffer = appendLine(w.buffer, &a)
-			if len(w.buffer)-start > maxLine {
-				w.buffer = w.buffer[:start]
-				w.addGap(gapAt(e.Time, apitypes.GapDropped))
+			ended := &batch[0]
+			lineStart := len(w.buffer)
+			attempt := describe(ended, w.Masker)
+			attempt.Time = w.distinctTime(ended.Time)
+			w.buffer = appendLine(w.buffer, &attempt)
+			if len(w.buffer)-lineStart > maxLine {
+				w.buffer = w.buffer[:lineStart]
+				w.addGap(gapAt(ended.Time, apitypes.GapDropped))
 				continue
 			}
-			all = join(all, gapAt(e.Time, apitypes.GapDropped))
+			buffered = join(buffered, gapAt(ended.Time, apitypes.GapDropped))
 		}
 
 		appended := false
-		if all.Entries > 0 && w.stateFile != nil {
+		if buffered.Entries > 0 && w.stateFile != nil {
 			appended = w.check(w.appendBuffer())
 		}
 		if appended {
-			written += all.Entries
-			w.active.include(all)
+			written += buffered.Entries
+			w.active.include(buffered)
 		} else {
-			w.addGap(all)
+			w.addGap(buffered)
 		}
 		runtime.Gosched()
 	}
@@ -148,13 +148,13 @@ func (w *writer) distinctTime(ms int64) time.Time {
 // appendBuffer appends w.buffer to the active file, after rotating if it would not fit. It opens the file each time,
 // and so notices if another program has removed or truncated it.
 func (w *writer) appendBuffer() error {
-	n := int64(len(w.buffer))
+	newBytes := int64(len(w.buffer))
 
 	// Leave room for the compressed copy of the active file, which exists beside it for a moment.
-	if !w.hasFreeSpace(n + w.active.size) {
+	if !w.hasFreeSpace(newBytes + w.active.size) {
 		return errNoFreeSpace
 	}
-	if w.active.size+n > w.fileBytes() {
+	if w.active.size+newBytes > w.fileBytes() {
 		if err := w.rotate(); err != nil {
 			return err
 		}
@@ -172,7 +172,7 @@ func (w *writer) appendBuffer() error {
 	if _, err := f.Write(w.buffer); err != nil {
 		return errors.Join(err, f.Truncate(w.active.size))
 	}
-	w.active.size += n
+	w.active.size += newBytes
 	w.state.Active, w.state.ActiveSize = w.active.number, w.active.size
 	return nil
 }

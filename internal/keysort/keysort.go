@@ -67,14 +67,14 @@ func (s *Sorter) sort(items []item, key func(int) []byte) {
 
 	// Later bytes break the ties. If fewer bytes vary than an item holds, tied keys are equal.
 	for len(items) > 0 && len(offsets) == digits {
-		n := 1
-		for n < len(items) && items[n].digits == items[0].digits {
-			n++
+		tied := 1
+		for tied < len(items) && items[tied].digits == items[0].digits {
+			tied++
 		}
-		if n > 1 {
-			s.sort(items[:n], key)
+		if tied > 1 {
+			s.sort(items[:tied], key)
 		}
-		items = items[n:]
+		items = items[tied:]
 	}
 }
 

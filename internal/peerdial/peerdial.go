@@ -113,7 +113,7 @@ func (d *Dialer) startLookup(name string) (*host, *lookup) {
 func (d *Dialer) runLookup(name string, h *host, l *lookup) {
 	ips, err := d.resolve(name)
 
-	var failed, recovered bool
+	var shouldWarn, recovered bool
 	d.mu.Lock()
 	switch {
 	case err == nil:
@@ -123,7 +123,7 @@ func (d *Dialer) runLookup(name string, h *host, l *lookup) {
 	case len(h.ips) == 0: // the caller reports the error
 		delete(d.hosts, name)
 	case time.Since(h.warnedAt) >= warnInterval:
-		failed = true
+		shouldWarn = true
 		h.warnedAt, h.warned = time.Now(), true
 	}
 	ips = h.ips
@@ -134,7 +134,7 @@ func (d *Dialer) runLookup(name string, h *host, l *lookup) {
 
 	switch {
 	case d.Log == nil:
-	case failed:
+	case shouldWarn:
 		d.Log.Warn("cannot resolve a peer's host name: using its last known address", "host", name, "addresses", ips, "error", err)
 	case recovered:
 		d.Log.Info("a peer's host name resolves again", "host", name, "addresses", ips)
@@ -186,7 +186,7 @@ func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved 
 	returned := make(chan struct{})
 	defer close(returned)
 
-	attempt := func(ip string) {
+	dial := func(ip string) {
 		conn, err := d.connect(ctx, net.JoinHostPort(ip, port))
 		select {
 		case results <- result{ip, conn, err}:
@@ -202,21 +202,21 @@ func (d *Dialer) connectAny(ctx context.Context, h *host, port string, resolved 
 	for failures := 0; ; {
 		// Dial one more address in each round, and give it a head start that any failure cuts short. With none left,
 		// wait for the running attempts, or for the lookup to bring new addresses.
-		var next <-chan time.Time
-		var news <-chan struct{}
+		var nextDialDue <-chan time.Time
+		var lookupDone <-chan struct{}
 		if ips := d.untried(h, tried); len(ips) > 0 {
 			tried = append(tried, ips[0])
-			next = time.After(headStart)
-			go attempt(ips[0])
+			nextDialDue = time.After(headStart)
+			go dial(ips[0])
 		} else if failures == len(tried) {
 			return nil, firstErr
 		} else {
-			news = resolved
+			lookupDone = resolved
 		}
 
 		select {
-		case <-next:
-		case <-news:
+		case <-nextDialDue:
+		case <-lookupDone:
 			resolved = nil // a closed channel would be ready in every round
 		case r := <-results:
 			if r.err == nil {

@@ -95,9 +95,9 @@ type Match struct {
 // Find looks up a request by its path as sent. It does not clean the path, because ".." and "a//b" are valid queue names.
 func Find(method string, u *url.URL) Match {
 	path, byQuery := canonical(u)
-	refused := Match{Route: Route{Flags: MethodFlags(method)}, path: u.EscapedPath()}
+	refusal := Match{Route: Route{Flags: MethodFlags(method)}, path: u.EscapedPath()}
 	if strings.HasPrefix(path, RPCPrefix) {
-		refused.Flags = OpenLocally // procedures read by POST too
+		refusal.Flags = OpenLocally // procedures read by POST too
 	}
 
 	for _, route := range Table {
@@ -105,24 +105,24 @@ func Find(method string, u *url.URL) Match {
 		if !ok {
 			continue
 		}
-		allowed := slices.Contains(route.Methods, method)
+		methodAllowed := slices.Contains(route.Methods, method)
 
 		// A fallback row serves only its own methods, on a path that no earlier row has and that was not built from
 		// ?name=.
-		if route.Fallback() && (!allowed || byQuery || refused.allowed != nil) {
+		if route.Fallback() && (!methodAllowed || byQuery || refusal.allowed != nil) {
 			continue
 		}
-		if allowed {
-			m.path = refused.path
+		if methodAllowed {
+			m.path = refusal.path
 			return m
 		}
 
 		// Only the method is wrong. Collect the right ones for the Allow header, and the row's rules on who must
 		// authenticate to see the refusal.
-		refused.allowed = append(refused.allowed, route.Methods...)
-		refused.Flags |= route.Flags & (Public | NeverAnonymous | SecretOnly)
+		refusal.allowed = append(refusal.allowed, route.Methods...)
+		refusal.Flags |= route.Flags & (Public | NeverAnonymous | SecretOnly)
 	}
-	return refused
+	return refusal
 }
 
 // canonical returns the path as Table spells it. Many clients rewrite the segments "." and "..", so /queue/settings?name=.. stands for
@@ -147,17 +147,17 @@ func (r Route) match(path string) (m Match, ok bool) {
 
 	// Each round consumes the pattern's literal text up to the next variable, and then that variable's value.
 	for pattern := r.Path; ; {
-		literal, rest, more := strings.Cut(pattern, "{")
+		literal, rest, hasVariable := strings.Cut(pattern, "{")
 		path, ok = strings.CutPrefix(path, literal)
-		if !ok || !more {
+		if !ok || !hasVariable {
 			return m, ok && path == ""
 		}
 
 		var variable string
 		variable, pattern, _ = strings.Cut(rest, "}")
-		variable, toEnd := strings.CutSuffix(variable, "...")
+		variable, isCatchAll := strings.CutSuffix(variable, "...")
 		end := strings.IndexByte(path, '/')
-		if end < 0 || toEnd {
+		if end < 0 || isCatchAll {
 			end = len(path)
 		}
 		value, err := url.PathUnescape(path[:end])

@@ -47,36 +47,36 @@ func ParseDuration(text string) (time.Duration, error) {
 	}
 
 	rest, negative := cutSign(text)
-	var sum int64
-	var capitalM, clockUnit bool
+	var totalNanos int64
+	var hasCapitalM, hasClockUnit bool
 	for part := 0; part == 0 || rest != ""; part++ {
-		var number, name string
-		number, name, rest = cutQuantity(rest)
-		unit := durationUnit(name)
-		n, err := scale(number, int64(unit), ErrDuration)
+		var number, unitName string
+		number, unitName, rest = cutQuantity(rest)
+		unit := durationUnit(unitName)
+		nanos, err := scale(number, int64(unit), ErrDuration)
 		switch {
 		case err != nil:
 			return 0, err
-		case part == 0 && name == "" && rest == "":
+		case part == 0 && unitName == "" && rest == "":
 			return 0, fmt.Errorf("the unit is missing: %ss or %sms", text, text)
 		case unit == 0 || part == maxParts:
 			return 0, ErrDuration
-		case n > math.MaxInt64-sum:
+		case nanos > math.MaxInt64-totalNanos:
 			return 0, errTooLarge
 		}
 
-		sum += n
-		capitalM = capitalM || name == "M"
-		clockUnit = clockUnit || unit == time.Hour || unit == time.Second
+		totalNanos += nanos
+		hasCapitalM = hasCapitalM || unitName == "M"
+		hasClockUnit = hasClockUnit || unit == time.Hour || unit == time.Second
 	}
 
-	if capitalM && !clockUnit {
+	if hasCapitalM && !hasClockUnit {
 		return 0, errors.New("the unit M is ambiguous: write m for minutes, or 30d for a month")
 	}
 	if negative {
-		sum = -sum
+		totalNanos = -totalNanos
 	}
-	return time.Duration(sum), nil
+	return time.Duration(totalNanos), nil
 }
 
 // ParsePeriod parses what follows "per" or "every": a duration, or a unit alone.
