@@ -92,8 +92,8 @@ func (t *table) admit(key rowKey, now int64) *row {
 	return r
 }
 
-// evictRowFor tries to evict a row in favor of a class of q with the given number of attempts, and reports whether it
-// did.
+// evictRowFor frees space in the table for a job class of q that has the given number of attempts. It reports whether
+// it found a row to evict.
 func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 	// A search reads the whole table, so repeat a failed one early only for a class that would have succeeded in it.
 	if attempts < q.needed && searchedRecently(q.searched, now) {
@@ -101,7 +101,7 @@ func (t *table) evictRowFor(q *queueRows, attempts, now int64) bool {
 	}
 
 	var victim *row
-	minNeeded := int64(maxWeight) // the fewest attempts that would replace any row
+	minNeeded := int64(maxWeight)
 	for _, r := range t.rows {
 		needed := q.attemptsToReplace(r, now)
 		minNeeded = min(minNeeded, needed)

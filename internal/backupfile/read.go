@@ -52,7 +52,7 @@ const MagicLen = int64(len(magic))
 // HasMagic reports whether a file is a backup, possibly truncated. head is its first MagicLen bytes, or all of a shorter file.
 func HasMagic(head []byte) bool { return bytes.HasPrefix([]byte(magic), head) }
 
-// NewReader reads the preamble and the header.
+// NewReader checks that from starts like a backup in a supported format, and reads its header.
 func NewReader(from io.Reader) (*Reader, error) {
 	r := &Reader{r: bufio.NewReaderSize(from, 64<<10)}
 	start, err := r.r.Peek(len(magic))
@@ -133,8 +133,9 @@ func (r *Reader) next() (kind byte, payload []byte, err error) {
 	return r.buf[0], r.buf[headLen:][:n], nil
 }
 
-// frames calls use for each remaining frame, but for the end frame only if the whole file is valid. size is the
-// uncompressed size of a data frame, and 0 for other frames. step is the name that progress gets for data frames.
+// frames reads and validates the rest of the backup. It calls use for each frame, but for the end frame only if the
+// whole file is valid. size is the uncompressed size of a data frame, and 0 for other frames. step is the name that
+// progress gets for data frames.
 func (r *Reader) frames(step string, progress Progress, use func(payload []byte, size int) error) error {
 	for treeOffset := int64(0); ; {
 		kind, payload, err := r.next()
@@ -203,7 +204,7 @@ func (r *Reader) Unpack(w io.WriterAt, progress Progress) error {
 	}
 	defer decoder.Close()
 
-	// Chunks are decompressed and written in parallel. Each goroutine borrows a buffer from idle, which limits their
+	// Chunks are decompressed and written in parallel. Each goroutine borrows one of freeBuffers, which limits their
 	// number, and returns it with its error.
 	type chunkBuffer struct {
 		packed, chunk []byte

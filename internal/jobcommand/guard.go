@@ -31,7 +31,7 @@ type Guard struct {
 	exited  chan struct{}
 }
 
-// StartGuard starts the guard as a copy of the current program.
+// StartGuard starts a copy of the current program that kills the running commands if the worker dies.
 func StartGuard(stderr io.Writer) (*Guard, error) {
 	program, err := ownExecutable()
 	if err != nil {

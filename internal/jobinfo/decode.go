@@ -45,7 +45,7 @@ var syntaxBytes = newByteSet(`"'\[]{}aOC`)
 
 // text copies free text and the JSON and serialized PHP in it. With escaped, strings have escapes even outside of JSON.
 func (d *decoder) text(text string, escaped bool) {
-	jsonDepth := 0 // how many brackets of JSON are open
+	jsonDepth := 0
 	afterQuote := escaped
 	for {
 		plainLen := syntaxBytes.index(text)

@@ -20,7 +20,7 @@ func (c *call) format() *apitypes.Job {
 		Truncated: c.incomplete,
 	}
 
-	outputBytes := 0 // bytes of the names and values so far
+	outputBytes := 0
 	render := func(n *node, limit int) string {
 		// A plain literal needs no formatting. It is cloned so that the result does not keep the parsed text alive.
 		if n.kind == literal && !n.partial && isPlain(n.text, limit) {

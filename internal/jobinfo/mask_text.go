@@ -37,7 +37,7 @@ func (m *Masker) Text(text string) string {
 		separators = schemeEnds
 	}
 
-	// At each separator, check whether the text before it names a secret. b is the masked form of text[:copied].
+	// At each separator, check whether the text before it names a secret. masked is the output for text[:copied].
 	var masked []byte
 	copied := 0
 	for i := 0; i < len(text); i++ {

@@ -73,7 +73,7 @@ func (m *Masker) SummarizePlain(body []byte, limit int) string {
 // shortenJSON returns up to limit bytes of text, in which long strings and inner lists end early to leave room for what follows them.
 func shortenJSON(text string, limit int) string {
 	out := make([]byte, 0, limit+2*shortText)
-	var openBrackets []int // the offsets in b of the open brackets
+	var openBrackets []int // offsets in out
 	for text != "" && len(out) < limit {
 		c := text[0]
 		text = text[1:]

@@ -19,7 +19,7 @@ const maxText = 1024
 // recurringClass, of clients/ruby, has the same job ID in every run. It is omitted, so that the runs do not appear as one job.
 const recurringClass = "Qserver::RecurringJob"
 
-// describe returns an attempt's entry, without its time.
+// describe builds the log entry of a finished attempt, with its secrets masked. The caller sets the entry's time.
 func describe(ended *attempts.Ended, masker *jobinfo.Masker) apitypes.Attempt {
 	attempt := apitypes.Attempt{
 		Queue:   ended.Queue,

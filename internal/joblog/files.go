@@ -233,7 +233,7 @@ func (w *writer) repair(plain *file) error {
 // saved state is unreadable, the whole period of the existing files becomes a gap.
 func (w *writer) loadState() {
 	w.loaded = true
-	sinceStart := w.state // what this process has recorded since it started
+	sinceStart := w.state
 	var saved state
 	if err := json.NewDecoder(io.LimitReader(w.stateFile, stateBytes)).Decode(&saved); err != nil || saved.From.IsZero() {
 		oldest := w.active
@@ -261,8 +261,8 @@ func (w *writer) loadState() {
 	}
 }
 
-// findMissing compares the files with the state, and records a gap for each hole in their numbering and for a truncated
-// active file. If the oldest files are missing, it moves the start of the log forward instead.
+// findMissing detects lost log data. It records a gap for each hole in the files' numbering and for a truncated active
+// file. If the oldest files are missing, it moves the start of the log forward instead.
 func (w *writer) findMissing() {
 	saved := &w.state
 	now := time.Now().UTC()
@@ -271,12 +271,11 @@ func (w *writer) findMissing() {
 	// bytes.
 	tailLost := cmp.Or(cmp.Compare(w.active.number, saved.Active), cmp.Compare(w.active.size, saved.ActiveSize)) < 0
 
-	// number and end describe the previous file.
 	prevNumber, prevEnd := saved.Removed, saved.From
 	for i, f := range append(slices.Clone(w.closed), w.active) {
 		from, to := fromNanos(f.from), fromNanos(f.to)
 
-		// An empty file has no period. A hole before it lasts until now, and end stays as it is.
+		// An empty file has no period. A hole before it lasts until now, and prevEnd stays as it is.
 		if f.to == 0 {
 			from, to = now, prevEnd
 		}
@@ -289,7 +288,7 @@ func (w *writer) findMissing() {
 		prevNumber, prevEnd = f.number, to
 	}
 	if tailLost {
-		// end is exclusive, and lost entries may share the millisecond of the last one that remains.
+		// prevEnd is exclusive, and lost entries may share the millisecond of the last one that remains.
 		w.addGap(unreadable(prevEnd.Add(-time.Millisecond), now))
 	}
 

@@ -174,7 +174,7 @@ func (s *scan) prune(limit int) {
 // findRelated collects the attempts with the IDs of r in s.Lines. It sets s.Floor to math.MaxInt64 if any may be
 // missing because of a limit, the deadline or an unreadable file.
 func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Related) {
-	// Count the attempts found for each wanted ID. Job IDs are compared in the escaped form that lines have.
+	// Job IDs are compared in the escaped form that lines have.
 	countByMessage, countByJob := make(map[uint64]*int), make(map[string]*int)
 	for _, id := range r.Messages {
 		countByMessage[id] = new(int)

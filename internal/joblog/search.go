@@ -138,7 +138,7 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor
 func (s *search) withRelated(ctx context.Context, page []entry) []entry {
 	entries := slices.Clone(page)
 
-	// These are the IDs that were already requested. The empty job ID is among them, so that it never is.
+	// The empty job ID counts as requested, so that it never is.
 	requestedMessages, requestedJobs := make(map[uint64]bool), map[string]bool{"": true}
 	for range 2 {
 		var related Related
@@ -180,7 +180,7 @@ type jobKey struct {
 }
 
 // groupByJob returns the jobs of the page's entries, except those that an earlier page has listed in full. The slice
-// `all` is the result of withRelated, and determines the order of the jobs and their attempts.
+// entries is the result of withRelated, and determines the order of the jobs and their attempts.
 func (s *search) groupByJob(page, entries []entry) []apitypes.LoggedJob {
 	// An entry without a job ID takes it from another attempt of the same message, if any has one.
 	keyByMessage := make(map[uint64]jobKey)

@@ -104,7 +104,7 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 	}
 
 	for len(batch) > 0 {
-		var buffered apitypes.Gap // the period and number of the buffered entries; it becomes a gap only if the write fails
+		var buffered apitypes.Gap // the entries' period and count; it becomes a gap only if the write fails
 		w.buffer = w.buffer[:0]
 		for ; len(batch) > 0 && len(w.buffer) < writeBytes; batch = batch[1:] {
 			ended := &batch[0]
