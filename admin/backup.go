@@ -31,17 +31,17 @@ type snapshotter interface {
 // the client announces with ?confirm=true that it will do so once it has saved the file.
 func (s *Server) backupHandler(action string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		a := s.attached.Load()
-		if a == nil {
+		backend := s.attached.Load()
+		if backend == nil {
 			fail(w, r, http.StatusServiceUnavailable, s.recovering())
 			return
 		}
-		st, ok := a.Store.(snapshotter)
+		st, ok := backend.Store.(snapshotter)
 		if !ok {
 			fail(w, r, http.StatusConflict, "this server's store does not support backups")
 			return
 		}
-		confirms, err := strconv.ParseBool(cmp.Or(r.URL.Query().Get("confirm"), "false"))
+		clientConfirms, err := strconv.ParseBool(cmp.Or(r.URL.Query().Get("confirm"), "false"))
 		if err != nil {
 			fail(w, r, http.StatusBadRequest, "confirm: expected true or false")
 			return
@@ -53,21 +53,21 @@ func (s *Server) backupHandler(action string) http.Handler {
 			return
 		}
 
-		c := api.Change{
+		auditEntry := api.Change{
 			Who:    access.UserOf(r.Context()).Name,
 			From:   r.RemoteAddr,
 			Via:    r.UserAgent(),
 			Do:     action,
 			Result: "ok",
 		}
-		s.log.Info("backup started", "who", c.Who, "from", c.From)
+		s.log.Info("backup started", "who", auditEntry.Who, "from", auditEntry.From)
 		source := &salvageWatcher{snapshotter: st}
 		sent, err := s.sendBackup(r.Context(), w, source, st.Stats().Path)
-		c.Text = fmt.Sprintf("%d bytes", sent)
+		auditEntry.Text = fmt.Sprintf("%d bytes", sent)
 		if err != nil {
-			c.Result = err.Error()
+			auditEntry.Result = err.Error()
 		}
-		a.audit.Add(c)
+		backend.audit.Add(auditEntry)
 
 		// Once bytes are sent, the status cannot change, so a failure breaks the connection instead. A salvaged backup
 		// lacks the corrupt messages, and is not recorded as the last backup.
@@ -76,7 +76,7 @@ func (s *Server) backupHandler(action string) http.Handler {
 			fail(w, r, http.StatusInternalServerError, "backup failed: "+err.Error())
 		case err != nil:
 			abort(w)
-		case !confirms && !source.salvaged:
+		case !clientConfirms && !source.salvaged:
 			s.recordBackup()
 		}
 	})
@@ -107,8 +107,8 @@ func abort(w http.ResponseWriter) {
 
 // sendBackup streams a backup as the response body, and returns the number of bytes sent. The backup passes through a
 // spool in the data directory, data, so that a slow client does not keep the snapshot open.
-func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snapshotter, data string) (sent int64, err error) {
-	buffer, err := newSpool(data)
+func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snapshotter, dataDir string) (sent int64, err error) {
+	buffer, err := newSpool(dataDir)
 	if err != nil {
 		return 0, err
 	}
@@ -118,14 +118,14 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 
 	// Fill the spool in the background. The frame that explains a failure bypasses it, because the spool itself may be
 	// what has failed.
-	failure := make(chan []byte, 1)
+	failureFrame := make(chan []byte, 1)
 	go func() {
 		file, err := s.writeBackup(ctx, buffer, st)
 		buffer.finish(err)
 		if err != nil && file != nil {
-			failure <- file.Failure(err)
+			failureFrame <- file.Failure(err)
 		}
-		close(failure)
+		close(failureFrame)
 	}()
 
 	w.Header().Set("Content-Type", "application/octet-stream")
@@ -133,7 +133,7 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 	out := flushed{streamingWriter{w}}
 	sent, err = io.CopyBuffer(out, buffer, make([]byte, 256<<10))
 	cancel()
-	if frame := <-failure; frame != nil {
+	if frame := <-failureFrame; frame != nil {
 		_, _ = out.Write(frame) // the client may be gone
 	}
 	return sent, err
@@ -151,7 +151,7 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 	}
 
 	// begin writes the header on its first call: for the first progress frame, or else when the snapshot exists.
-	begin := func(lsn uint64) (err error) {
+	ensureHeader := func(lsn uint64) (err error) {
 		if file != nil {
 			return nil
 		}
@@ -164,28 +164,28 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 	}
 
 	// Until the snapshot exists, report how many records the checkpoint has yet to write.
-	first := st.Stats().LSN
-	stopReports := reportCheckpoint(st, func(now storage.Stats) error {
-		if err := begin(first); err != nil {
+	startLSN := st.Stats().LSN
+	stopReports := reportCheckpoint(st, func(stats storage.Stats) error {
+		if err := ensureHeader(startLSN); err != nil {
 			return err
 		}
-		return file.Checkpointing(now.LSN - min(now.TreeLSN, now.LSN))
+		return file.Checkpointing(stats.LSN - min(stats.TreeLSN, stats.LSN))
 	})
 
 	err = st.Snapshot(ctx, func(snapshot *storage.Snapshot) (err error) {
 		if err := stopReports(); err != nil {
 			return err
 		}
-		if err := begin(snapshot.LSN); err != nil {
+		if err := ensureHeader(snapshot.LSN); err != nil {
 			return err
 		}
 
-		reported := time.Now()
+		lastReport := time.Now()
 		if err := snapshot.Verify(func(done, total int64) error {
-			if time.Since(reported) < time.Second {
+			if time.Since(lastReport) < time.Second {
 				return nil
 			}
-			reported = time.Now()
+			lastReport = time.Now()
 			return file.Progress(done, total)
 		}); err != nil {
 			return err
@@ -225,22 +225,22 @@ func reportCheckpoint(st snapshotter, report func(storage.Stats) error) (stop fu
 		defer close(result)
 		tick := time.NewTicker(time.Second)
 		defer tick.Stop()
-		for batches, advanced := int64(0), time.Now(); ; {
+		for checkpoints, lastProgress := int64(0), time.Now(); ; {
 			select {
 			case <-stopped:
 				return
 			case <-tick.C:
 			}
 
-			now := st.Stats()
-			if now.Checkpoints != batches {
-				batches, advanced = now.Checkpoints, time.Now()
+			stats := st.Stats()
+			if stats.Checkpoints != checkpoints {
+				checkpoints, lastProgress = stats.Checkpoints, time.Now()
 			}
-			if time.Since(advanced) > checkpointStall {
+			if time.Since(lastProgress) > checkpointStall {
 				continue
 			}
 
-			if err := report(now); err != nil {
+			if err := report(stats); err != nil {
 				result <- err
 				return
 			}

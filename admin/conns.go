@@ -50,8 +50,8 @@ func (t *connTable) note(c net.Conn, state http.ConnState) (oldest net.Conn) {
 	if len(t.open) <= t.limit {
 		return nil
 	}
-	for other, changed := range t.open {
-		if other != c && (oldest == nil || changed.Before(t.open[oldest])) {
+	for other, changedAt := range t.open {
+		if other != c && (oldest == nil || changedAt.Before(t.open[oldest])) {
 			oldest = other
 		}
 	}

@@ -25,11 +25,11 @@ func (s *Server) shareJournals(ctx context.Context, a *attached) {
 	a.audit.Share(a.journals.Audit)
 	a.history.Share(a.journals)
 	a.lastBackup = openBackupRecord(a.journals.Backups, filepath.Join(s.Folder, folder.LastBackupName))
-	shared := &logouts{Journal: a.journals.Logouts, store: st}
-	s.sessions.logouts.Store(shared)
+	sharedLogouts := &logouts{Journal: a.journals.Logouts, store: st}
+	s.sessions.logouts.Store(sharedLogouts)
 
 	a.sharing.Go(func() {
-		defer s.sessions.logouts.CompareAndSwap(shared, nil)
+		defer s.sessions.logouts.CompareAndSwap(sharedLogouts, nil)
 		for {
 			select {
 			case <-ctx.Done():

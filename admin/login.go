@@ -23,20 +23,20 @@ type sender struct {
 
 // identify authenticates a request by token, password, session cookie or the server's secret. It accepts an anonymous
 // sender if the route needs no authentication. If ok is false, it has already written the error response.
-func (s *Server) identify(w http.ResponseWriter, r *http.Request, route routes.Flags) (from sender, ok bool) {
+func (s *Server) identify(w http.ResponseWriter, r *http.Request, route routes.Flags) (caller sender, ok bool) {
 	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	scheme = strings.ToLower(scheme)
 	switch {
 	case s.Accounts != nil && scheme == "bearer":
-		if from.User, ok = s.Accounts.Token(strings.TrimSpace(token)); !ok {
+		if caller.User, ok = s.Accounts.Token(strings.TrimSpace(token)); !ok {
 			s.writeUnauthorized(w, r, "no user has this token")
 		}
-		return from, ok
+		return caller, ok
 	case s.Accounts != nil && scheme == "basic":
 		return s.withPassword(w, r)
 	case s.Accounts != nil && scheme == "":
-		if from, ok = s.sessions.find(s.Accounts, r); ok {
-			return from, true
+		if caller, ok = s.sessions.find(s.Accounts, r); ok {
+			return caller, true
 		}
 	}
 
@@ -44,13 +44,13 @@ func (s *Server) identify(w http.ResponseWriter, r *http.Request, route routes.F
 	// for browsers refuse instead, because a Digest challenge would block the page on a password prompt.
 	switch {
 	case scheme != "digest" && !s.mustLogin(r, route):
-		return from, true
+		return caller, true
 	case s.Accounts != nil && scheme != "digest" && fromBrowser(r):
 		s.writeUnauthorized(w, r, "log in as a user of this server")
-		return from, false
+		return caller, false
 	case scheme != "digest" && fromBrowser(r) && proxied(r):
 		s.writeUnauthorized(w, r, "requests through a proxy need a login, and the server has no users: start it with -auth-file, or with -insecure to show statistics only")
-		return from, false
+		return caller, false
 	}
 	return s.withSecret(w, r)
 }

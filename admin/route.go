@@ -54,34 +54,34 @@ var countOnly, _ = access.Parse("count=*")
 
 // serve handles an authenticated request. It forwards the request to the leader if the route requires that. Otherwise
 // it checks the permission and calls the handler, with auditing where the route requires it.
-func (s *Server) serve(w http.ResponseWriter, r *http.Request, e endpoint, from sender) {
+func (s *Server) serve(w http.ResponseWriter, r *http.Request, route endpoint, caller sender) {
 	// An anonymous sender who may not read messages gets the response without their errors and job classes.
-	if e.Has(routes.MayShowErrors) && from.Name == "" && !from.secret && s.mustLogin(r, routes.ShowsMessages) {
-		from.Rights = countOnly
+	if route.Has(routes.MayShowErrors) && caller.Name == "" && !caller.secret && s.mustLogin(r, routes.ShowsMessages) {
+		caller.Rights = countOnly
 	}
 
-	ctx := access.WithUser(r.Context(), from.User)
-	if from.session != nil {
+	ctx := access.WithUser(r.Context(), caller.User)
+	if caller.session != nil {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithCancel(ctx)
 		defer cancel()
-		defer context.AfterFunc(from.session, cancel)() // a logout ends the session's event streams
+		defer context.AfterFunc(caller.session, cancel)() // a logout ends the session's event streams
 	}
 	r = r.WithContext(ctx)
 
 	// In the empty cases, the call in the condition has already written the response.
-	switch h := s.handlerOf(e); {
+	switch h := s.handlerOf(route); {
 	case h == nil:
-		refuse(w, r, e)
-	case e.Has(routes.Leader) && !s.checkForwardedSession(w, r, from):
-	case e.Has(routes.Leader) && s.forwardToLeader(w, r, from):
-	case e.Handler == routes.API: // it applies the row's permission and audit name per queue
+		refuse(w, r, route)
+	case route.Has(routes.Leader) && !s.checkForwardedSession(w, r, caller):
+	case route.Has(routes.Leader) && s.forwardToLeader(w, r, caller):
+	case route.Handler == routes.API: // it applies the row's permission and audit name per queue
 		h.ServeHTTP(w, r)
-	case !s.allowed(w, r, from, e):
-	case e.Handler == routes.Backup: // it writes its own audit entry: a backup can fail after its status is sent
+	case !s.allowed(w, r, caller, route):
+	case route.Handler == routes.Backup: // it writes its own audit entry: a backup can fail after its status is sent
 		h.ServeHTTP(w, r)
-	case e.Audit != "":
-		s.audit().Recorded(e.Audit, from.Name, h).ServeHTTP(w, r)
+	case route.Audit != "":
+		s.audit().Recorded(route.Audit, caller.Name, h).ServeHTTP(w, r)
 	default:
 		h.ServeHTTP(w, r)
 	}

@@ -162,33 +162,33 @@ func cookie(r *http.Request, id string, age time.Duration) *http.Cookie {
 
 // find authenticates a request by its session cookie, and returns the sender with its current permissions. A valid
 // cookie that another node has signed opens the session on this node too. ok is false if there is no valid session.
-func (s *Sessions) find(accounts Accounts, r *http.Request) (from sender, ok bool) {
-	values := s.cookies(r)
-	if len(values) == 0 {
-		return from, false
+func (s *Sessions) find(accounts Accounts, r *http.Request) (caller sender, ok bool) {
+	cookieValues := s.cookies(r)
+	if len(cookieValues) == 0 {
+		return caller, false
 	}
 
-	adopts := s.shares()
+	sharesSessions := s.shares()
 	s.refresh()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, value := range values {
-		found, known := s.open[hashCookie(value)]
-		if !known && adopts {
-			found, known = s.verify(accounts, value)
-			if known && !s.isOverLocked(found) {
-				found = s.openLocked(found)
+	for _, value := range cookieValues {
+		sess, known := s.open[hashCookie(value)]
+		if !known && sharesSessions {
+			sess, known = s.verify(accounts, value)
+			if known && !s.isOverLocked(sess) {
+				sess = s.openLocked(sess)
 			}
 		}
-		if !known || s.isOverLocked(found) {
+		if !known || s.isOverLocked(sess) {
 			continue
 		}
 
-		if user, ok := s.renewLocked(accounts, found); ok {
-			return sender{User: user, session: found.over, logoutKey: found.logoutKey}, true
+		if user, ok := s.renewLocked(accounts, sess); ok {
+			return sender{User: user, session: sess.over, logoutKey: sess.logoutKey}, true
 		}
 	}
-	return from, false
+	return caller, false
 }
 
 // RenewUsers revokes the browser sessions that the auth file no longer allows, such as those of removed users. Call it
@@ -245,11 +245,11 @@ func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) bool {
 		next := r.PostFormValue("next")
 		user, err := s.checkPassword(r, r.PostFormValue("user"), r.PostFormValue("password"))
 		if err != nil {
-			why := "busy"
+			reason := "busy"
 			if errors.Is(err, access.ErrWrongLogin) {
-				why = "wrong"
+				reason = "wrong"
 			}
-			seeOther(w, "login?"+why+"=1&next="+url.QueryEscape(next))
+			seeOther(w, "login?"+reason+"=1&next="+url.QueryEscape(next))
 			return true
 		}
 

@@ -62,7 +62,7 @@ func (s *spool) Write(p []byte) (int, error) {
 	if rewind {
 		s.read, s.written = 0, 0
 	}
-	at := s.written
+	offset := s.written
 	s.mu.Unlock()
 
 	if rewind {
@@ -72,7 +72,7 @@ func (s *spool) Write(p []byte) (int, error) {
 	}
 
 	// A file this large means that the reader lags. It must not take the disk space that the store needs.
-	end := at + int64(len(p))
+	end := offset + int64(len(p))
 	if end > 2*spoolRewind {
 		if free, total, err := s.space(s.dir); err == nil && free < min(spoolReserve, total/10) {
 			return 0, errSpoolFull
@@ -80,8 +80,8 @@ func (s *spool) Write(p []byte) (int, error) {
 	}
 
 	// Sync a large spool whenever it passes a multiple of SyncEvery. More unsynced data would delay the log's fsyncs.
-	_, err := s.file.WriteAt(p, at)
-	if err == nil && end > spoolUnsynced && end/storage.SyncEvery != at/storage.SyncEvery {
+	_, err := s.file.WriteAt(p, offset)
+	if err == nil && end > spoolUnsynced && end/storage.SyncEvery != offset/storage.SyncEvery {
 		err = s.file.Sync()
 	}
 	if err != nil {

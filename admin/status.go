@@ -13,7 +13,7 @@ import (
 func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 	reason := s.notReady()
 	traffic := s.traffic()
-	a := apitypes.Status{
+	status := apitypes.Status{
 		Version:   s.Version,
 		PID:       os.Getpid(),
 		StartedAt: s.started.UTC(),
@@ -28,34 +28,34 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 		},
 	}
 	if s.Warnings != nil {
-		a.Warnings = s.Warnings()
+		status.Warnings = s.Warnings()
 	}
 
 	if st := s.attached.Load(); st != nil {
-		v := st.Stats()
-		a.Path = strings.ToValidUTF8(v.Path, "\uFFFD")
-		a.Messages = &apitypes.Messages{
-			Queues:            v.Queues,
-			Sessions:          v.Sessions,
-			Counts:            apitypes.Counts(api.CountsOf(&v.QueueStats)),
-			LeasesLapsedTotal: v.Lapsed,
-			HeldLimitTotal:    v.HeldLimit,
+		stats := st.Stats()
+		status.Path = strings.ToValidUTF8(stats.Path, "\uFFFD")
+		status.Messages = &apitypes.Messages{
+			Queues:            stats.Queues,
+			Sessions:          stats.Sessions,
+			Counts:            apitypes.Counts(api.CountsOf(&stats.QueueStats)),
+			LeasesLapsedTotal: stats.Lapsed,
+			HeldLimitTotal:    stats.HeldLimit,
 		}
-		a.Log = &apitypes.Log{
-			LSN:         v.LSN,
-			SyncedLSN:   v.Synced,
-			Bytes:       v.LogBytes,
-			SyncsTotal:  v.Syncs,
-			Checkpoints: v.Checkpoints,
+		status.Log = &apitypes.Log{
+			LSN:         stats.LSN,
+			SyncedLSN:   stats.Synced,
+			Bytes:       stats.LogBytes,
+			SyncsTotal:  stats.Syncs,
+			Checkpoints: stats.Checkpoints,
 		}
-		a.Tree = &apitypes.Tree{LSN: v.TreeLSN, Bytes: v.TreeBytes, UsedBytes: v.TreeUsed}
-		a.Memory = &apitypes.Memory{Bytes: v.MemoryBytes, LimitBytes: v.MemoryLimit}
+		status.Tree = &apitypes.Tree{LSN: stats.TreeLSN, Bytes: stats.TreeBytes, UsedBytes: stats.TreeUsed}
+		status.Memory = &apitypes.Memory{Bytes: stats.MemoryBytes, LimitBytes: stats.MemoryLimit}
 		if f, ok := st.Store.(formatReporter); ok {
-			a.Format, a.FormatHeldBy = f.Format(), f.FormatHeldBy()
+			status.Format, status.FormatHeldBy = f.Format(), f.FormatHeldBy()
 		}
 	}
 
-	api.WriteJSON(w, http.StatusOK, a)
+	api.WriteJSON(w, http.StatusOK, status)
 }
 
 // formatReporter is an optional part of Store.

@@ -34,19 +34,19 @@ func (a *actionRequest) read(r *request) error {
 	}
 
 	// The raw fields tell a null or empty value from one that was left out, which the decoded request cannot.
-	var given struct{ IDs, Filter, Selection json.RawMessage }
-	if err := cmp.Or(decode(raw, a), json.Unmarshal(raw, &given)); err != nil {
+	var rawFields struct{ IDs, Filter, Selection json.RawMessage }
+	if err := cmp.Or(decode(raw, a), json.Unmarshal(raw, &rawFields)); err != nil {
 		return badRequest{fmt.Errorf("invalid body: %w", err)}
 	}
 	switch {
 	case a.Expect != nil && *a.Expect < 0:
 		return badRequest{errors.New("expect must not be negative")}
-	case given.Selection != nil && a.Selection == "":
+	case rawFields.Selection != nil && a.Selection == "":
 		return badRequest{errors.New("selection is empty; to select all messages, leave it out")}
 	case a.IDs != nil || a.filtered():
-	case given.IDs != nil:
+	case rawFields.IDs != nil:
 		return badRequest{errors.New("ids is null; to select all messages, leave it out")}
-	case given.Filter != nil:
+	case rawFields.Filter != nil:
 		return badRequest{errors.New("filter is empty; to select all messages, leave it out")}
 	}
 
@@ -99,8 +99,8 @@ func (a *actionRequest) state() string {
 
 // request validates a and converts it into the store's request for the given queue.
 func (a *actionRequest) request(ctx context.Context, st Store, queue string) (request storage.ActionRequest, err error) {
-	f := storage.MessageFilter{Text: a.Filter.Text, IDs: a.IDs}
-	state, err := parseState(a.state(), &f)
+	filter := storage.MessageFilter{Text: a.Filter.Text, IDs: a.IDs}
+	state, err := parseState(a.state(), &filter)
 	if err != nil {
 		return request, err
 	}
@@ -111,7 +111,7 @@ func (a *actionRequest) request(ctx context.Context, st Store, queue string) (re
 		To:        a.To,
 		Expect:    -1,
 		Rate:      a.Rate,
-		Filter:    f,
+		Filter:    filter,
 		KeepDue:   a.Do == "move" && state == storage.Delayed,
 		Selection: a.Selection,
 	}
@@ -119,10 +119,10 @@ func (a *actionRequest) request(ctx context.Context, st Store, queue string) (re
 		return request, err
 	}
 
-	ofDead := (a.Filter.Error != nil && !f.Retrying) || a.Filter.FailedUntil != 0
-	_, known := kinds[a.Do]
+	hasDeadFilter := (a.Filter.Error != nil && !filter.Retrying) || a.Filter.FailedUntil != 0
+	_, knownAction := kinds[a.Do]
 	switch {
-	case !known:
+	case !knownAction:
 		err = fmt.Errorf("do is %q; it can be redrive, move, delete, release, bury or purge", a.Do)
 	case a.Do == "move" && a.To == "":
 		err = errors.New("to is missing: name the destination queue")
@@ -136,7 +136,7 @@ func (a *actionRequest) request(ctx context.Context, st Store, queue string) (re
 		err = errors.New("only retrying and delayed messages can be buried")
 	case a.Do == "redrive" && a.To == "" && state == storage.Ready:
 		err = errors.New("these messages are already ready")
-	case ofDead && state != storage.Dead:
+	case hasDeadFilter && state != storage.Dead:
 		err = errors.New("error and failed_until_ms apply only to dead messages")
 	case a.IDs != nil && len(a.IDs) == 0: // an empty list must not select all messages
 		err = errors.New("ids is empty")
@@ -214,38 +214,38 @@ func (a *actionRequest) String() string {
 func pasteable(s string) string { return strings.ReplaceAll(strconv.Quote(s), `\\`, `\`) }
 
 // actionOf converts an action to its JSON form.
-func actionOf(r *storage.Action) apitypes.Action {
-	do := "redrive"
+func actionOf(action *storage.Action) apitypes.Action {
+	verb := "redrive"
 	switch {
-	case r.Do == storage.Delete:
-		do = "delete"
-	case r.Do == storage.Release:
-		do = "release"
-	case r.Do == storage.MarkDead:
-		do = "bury"
-	case r.To != "" && r.To != r.Queue, r.Filter.Live:
-		do = "move"
+	case action.Do == storage.Delete:
+		verb = "delete"
+	case action.Do == storage.Release:
+		verb = "release"
+	case action.Do == storage.MarkDead:
+		verb = "bury"
+	case action.To != "" && action.To != action.Queue, action.Filter.Live:
+		verb = "move"
 	}
 
-	a := apitypes.Action{
-		ID:      r.ID,
-		Queue:   text(r.Queue),
-		Escaped: escape(r.Queue),
-		Do:      do,
-		State:   r.State.String(),
-		Done:    r.Done,
-		Left:    r.Left,
-		Failed:  r.Failed,
-		Unread:  r.Unread,
-		Ended:   r.Ended,
-		Error:   r.Error,
+	result := apitypes.Action{
+		ID:      action.ID,
+		Queue:   text(action.Queue),
+		Escaped: escape(action.Queue),
+		Do:      verb,
+		State:   action.State.String(),
+		Done:    action.Done,
+		Left:    action.Left,
+		Failed:  action.Failed,
+		Unread:  action.Unread,
+		Ended:   action.Ended,
+		Error:   action.Error,
 	}
-	if r.Filter.Live {
-		a.State = apitypes.Live
-	} else if r.Filter.AndDelayed {
-		a.States = map[string]int64{"ready": r.Done - r.DoneDelayed, "delayed": r.DoneDelayed}
+	if action.Filter.Live {
+		result.State = apitypes.Live
+	} else if action.Filter.AndDelayed {
+		result.States = map[string]int64{"ready": action.Done - action.DoneDelayed, "delayed": action.DoneDelayed}
 	}
-	return a
+	return result
 }
 
 // startAction starts a bulk action on the queue in the path, and responds with 202. If a purge has a selection and the
@@ -267,7 +267,7 @@ func startAction(r *request) error {
 
 	if body.Do == "purge" {
 		err := purge(r, &body)
-		if _, grew := errors.AsType[*storage.ChangedError](err); !grew || body.Selection == "" {
+		if _, queueChanged := errors.AsType[*storage.ChangedError](err); !queueChanged || body.Selection == "" {
 			return err
 		}
 		body.Do, body.State = "delete", apitypes.Live
@@ -303,17 +303,17 @@ func purge(r *request, body *actionRequest) (err error) {
 		return badRequest{errors.New("purge deletes all live messages in a queue and accepts only reason, and expect or selection; to filter messages, use delete")}
 	}
 
-	var n storage.Purged
+	var purged storage.Purged
 	if body.Selection != "" {
-		n, err = full(r.store).PurgeSelected([]byte(r.of.Name), body.Selection)
+		purged, err = full(r.store).PurgeSelected([]byte(r.of.Name), body.Selection)
 	} else {
-		n, err = r.store.PurgeExpected([]byte(r.of.Name), *cmp.Or(body.Expect, new(int64(-1))))
+		purged, err = r.store.PurgeExpected([]byte(r.of.Name), *cmp.Or(body.Expect, new(int64(-1))))
 	}
 	if err != nil {
 		return err
 	}
 
-	r.change.Text = fmt.Sprintf("%d ready, %d delayed, %d reserved", n.Ready, n.Delayed, n.Reserved)
+	r.change.Text = fmt.Sprintf("%d ready, %d delayed, %d reserved", purged.Ready, purged.Delayed, purged.Reserved)
 	if body.Reason != "" {
 		r.change.Text += ": " + body.Reason
 	}
@@ -322,9 +322,9 @@ func purge(r *request, body *actionRequest) (err error) {
 		Queue:   text(r.of.Name),
 		Escaped: escape(r.of.Name),
 		Do:      "purge",
-		Done:    n.Ready + n.Delayed + n.Reserved,
+		Done:    purged.Ready + purged.Delayed + purged.Reserved,
 		Ended:   true,
-		States:  map[string]int64{"ready": n.Ready, "delayed": n.Delayed, "reserved": n.Reserved},
+		States:  map[string]int64{"ready": purged.Ready, "delayed": purged.Delayed, "reserved": purged.Reserved},
 	})
 	return nil
 }

@@ -294,20 +294,20 @@ func listChanges(r *request) error {
 	}
 
 	filter := query.Get("filter")
-	next := ""
+	nextURL := ""
 	var rows []*Change
-	last := int64(0)
+	lastNumber := int64(0)
 	if err := r.h.looks.Take(r.Context(), func() error {
 		r.h.Audit.before(after, func(number int64, c *Change) bool {
 			if !r.mayRead(c) || (filter != "" && !c.Matches(filter)) {
 				return true
 			}
 			if len(rows) == limit {
-				next = r.next(query, strconv.FormatInt(last, 10))
+				nextURL = r.next(query, strconv.FormatInt(lastNumber, 10))
 				return false
 			}
 			rows = append(rows, c)
-			last = number
+			lastNumber = number
 			return true
 		})
 		return nil
@@ -315,7 +315,7 @@ func listChanges(r *request) error {
 		return err
 	}
 
-	writeList(r.w, "audit", rows, func(c **Change) any { return *c }, next)
+	writeList(r.w, "audit", rows, func(c **Change) any { return *c }, nextURL)
 	return nil
 }
 

@@ -56,30 +56,30 @@ func (a *Audit) entries() (all []*auditEntry, count int64) {
 // importLocked adds the entries that have appeared in the journal since the last call, except those already in memory.
 // The caller must hold a.mu.
 func (a *Audit) importLocked() {
-	shared := a.journal.Entries()
+	journalEntries := a.journal.Entries()
 	seen := make(map[string]bool)
-	fresh := make(map[string]bool)
-	for _, e := range shared {
+	newKeys := make(map[string]bool)
+	for _, e := range journalEntries {
 		seen[e.Key] = true
 		if !a.seen[e.Key] {
-			fresh[e.Key] = true
+			newKeys[e.Key] = true
 		}
 	}
 	a.seen = seen
 
 	// Drop the entries that are already in memory. They are usually recent, so search from the end.
-	for i := len(a.all) - 1; i >= 0 && len(fresh) > 0; i-- {
-		delete(fresh, a.all[i].ID)
+	for i := len(a.all) - 1; i >= 0 && len(newKeys) > 0; i-- {
+		delete(newKeys, a.all[i].ID)
 	}
-	if len(fresh) == 0 {
+	if len(newKeys) == 0 {
 		return
 	}
 
 	// Readers may still hold the old slice, so extend and sort a copy.
 	a.all = slices.Clone(a.all)
-	for _, s := range shared {
-		e := &auditEntry{ID: s.Key}
-		if fresh[s.Key] && json.Unmarshal(s.Value, &e.Change) == nil {
+	for _, source := range journalEntries {
+		e := &auditEntry{ID: source.Key}
+		if newKeys[source.Key] && json.Unmarshal(source.Value, &e.Change) == nil {
 			a.keepLocked(e)
 			a.unwritten = append(a.unwritten, e)
 		}

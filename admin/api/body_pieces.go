@@ -23,7 +23,7 @@ var errTwoBodies = errors.New("give one body or body_base64, not several")
 // extract decodes and keeps the part of the body that has arrived. text is the start of a message's JSON. extract
 // removes the decoded part from it in place, and returns the rest.
 func (b *bodyPieces) extract(text []byte) ([]byte, error) {
-	start, encoded, err := findBody(text)
+	start, isBase64, err := findBody(text)
 	if err != nil || start == 0 {
 		return text, err
 	}
@@ -41,18 +41,18 @@ func (b *bodyPieces) extract(text []byte) ([]byte, error) {
 	}
 
 	var piece []byte
-	rest := ""
-	if !encoded {
+	undecoded := ""
+	if !isBase64 {
 		piece = []byte(value)
-	} else if piece, rest, err = cutBase64(value); err != nil {
+	} else if piece, undecoded, err = cutBase64(value); err != nil {
 		return nil, fmt.Errorf("body_base64: %w", err)
 	}
 	b.pieces = append(b.pieces, piece)
 	b.size += int64(len(piece))
 
 	// Put the undecoded end of the base64 text back, escaped but without quotes. A plain body leaves nothing.
-	kept := marshal(rest)
-	return slices.Replace(text, start, end, kept[1:len(kept)-1]...), nil
+	requoted := marshal(undecoded)
+	return slices.Replace(text, start, end, requoted[1:len(requoted)-1]...), nil
 }
 
 // restore puts the extracted pieces in front of the body of m, which was decoded from the remaining text.
@@ -81,32 +81,32 @@ func (b *bodyPieces) restore(text []byte, m *newMessage) error {
 
 // findBody returns the offset after the opening quote of the body in text, or 0, and whether it is base64. text may be
 // incomplete.
-func findBody(text []byte) (start int, encoded bool, err error) {
-	d := json.NewDecoder(bytes.NewReader(text))
-	if open, _ := d.Token(); open != json.Delim('{') {
+func findBody(text []byte) (start int, isBase64 bool, err error) {
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	if open, _ := decoder.Token(); open != json.Delim('{') {
 		return 0, false, nil
 	}
 
 	for {
-		token, _ := d.Token()
+		token, _ := decoder.Token()
 		name, ok := token.(string)
 		if !ok {
-			return start, encoded, nil
+			return start, isBase64, nil
 		}
 
-		value := bytes.TrimLeft(text[d.InputOffset():], ": \t\r\n")
-		isBase64 := strings.EqualFold(name, "body_base64")
-		if (isBase64 || strings.EqualFold(name, "body")) && bytes.HasPrefix(value, []byte{'"'}) {
+		value := bytes.TrimLeft(text[decoder.InputOffset():], ": \t\r\n")
+		isBase64Field := strings.EqualFold(name, "body_base64")
+		if (isBase64Field || strings.EqualFold(name, "body")) && bytes.HasPrefix(value, []byte{'"'}) {
 			if start != 0 {
 				return 0, false, errTwoBodies
 			}
-			start, encoded = len(text)-len(value)+1, isBase64
+			start, isBase64 = len(text)-len(value)+1, isBase64Field
 		}
 
 		// Skip the value to reach the next name. With fewer than two quotes left there is none, which saves parsing a
 		// long, unfinished body.
-		if bytes.Count(value, []byte{'"'}) < 2 || d.Decode(new(json.RawMessage)) != nil {
-			return start, encoded, nil
+		if bytes.Count(value, []byte{'"'}) < 2 || decoder.Decode(new(json.RawMessage)) != nil {
+			return start, isBase64, nil
 		}
 	}
 }

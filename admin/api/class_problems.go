@@ -41,30 +41,30 @@ func (s serverState) showsFailingClasses(q *storage.QueueStats) bool {
 
 // problems returns a queue's problem of one kind. For failing job classes, it returns one per class, up to
 // problemsEach. Error texts and class names are included only if maySee is true.
-func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time, maySee bool) (list []Problem) {
-	p := queueProblem(q, kind, now)
+func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time, withDetails bool) (list []Problem) {
+	problem := queueProblem(q, kind, now)
 	classes := s.failingClasses[q.Name]
-	if !maySee {
-		p.Error = ""
+	if !withDetails {
+		problem.Error = ""
 	} else if kind == apitypes.ProblemFailing && len(classes) == 1 {
-		p.Class = classes[0].Class
+		problem.Class = classes[0].Class
 	}
 	if kind != apitypes.ProblemClassFailing {
-		return []Problem{p}
+		return []Problem{problem}
 	}
 
 	for _, c := range classes[:min(len(classes), problemsEach)] {
-		p.SinceMS = c.FailingSince
-		p.Failures = c.FailedInARow
-		p.Text = p.Queue + ": a job class is failing"
+		problem.SinceMS = c.FailingSince
+		problem.Failures = c.FailedInARow
+		problem.Text = problem.Queue + ": a job class is failing"
 
 		// Without their class names the problems would read the same, so one stands for all.
-		if !maySee {
-			return []Problem{p}
+		if !withDetails {
+			return []Problem{problem}
 		}
-		p.Class = c.Class
-		p.Text = fmt.Sprintf("%s: job class %s is failing", p.Queue, c.Class)
-		list = append(list, p)
+		problem.Class = c.Class
+		problem.Text = fmt.Sprintf("%s: job class %s is failing", problem.Queue, c.Class)
+		list = append(list, problem)
 	}
 	return list
 }

@@ -81,33 +81,33 @@ func listClasses(r *request) error {
 	if err != nil {
 		return err
 	}
-	p, err := newPager(r, func(c *apitypes.Class) string { return escape(c.Queue) + " " + c.Class })
+	page, err := newPager(r, func(c *apitypes.Class) string { return escape(c.Queue) + " " + c.Class })
 	if err != nil {
 		return err
 	}
-	f, err := r.queriedJobs(p.query)
+	jobFilter, err := r.queriedJobs(page.query)
 	if err != nil {
 		return err
 	}
 
 	// Collect the rows of all queues that the user may see, or of the one in the path.
 	classes := st.Classes()
-	all := r.URL.Path == Prefix+"/classes"
-	listed := false // whether those queues have any row, even of another class than ?class=
+	allQueues := r.URL.Path == Prefix+"/classes"
+	hasAnyClass := false // whether those queues have any row, even of another class than ?class=
 	var list apitypes.ClassList
 	err = r.inTurn(r.h.looks, func() error {
 		list = apitypes.ClassList{SinceMS: classes.Since(), Mark: classes.LastMark()}
 		for _, c := range classes.List() {
-			if (all && r.sees(c.Queue)) || (!all && c.Queue == r.of.Name) {
-				listed = true
-				if f.Class == "" || c.Class == f.Class {
-					p.add(c)
+			if (allQueues && r.sees(c.Queue)) || (!allQueues && c.Queue == r.of.Name) {
+				hasAnyClass = true
+				if jobFilter.Class == "" || c.Class == jobFilter.Class {
+					page.add(c)
 				}
 			}
 		}
 
 		// The counts outlive an idle queue, so a missing queue is an error only if it has no rows either.
-		if all || listed {
+		if allQueues || hasAnyClass {
 			return nil
 		}
 		return r.known()
@@ -117,9 +117,9 @@ func listClasses(r *request) error {
 	}
 
 	// Only a request for one class gets its time series.
-	p.write("classes", func(row *apitypes.Class) any {
+	page.write("classes", func(row *apitypes.Class) any {
 		c := *row
-		if f.Class != "" {
+		if jobFilter.Class != "" {
 			c.Series = classes.Series(c.Queue, c.Class)
 		}
 		c.Queue, c.QueueEscaped = text(c.Queue), escape(c.Queue)

@@ -59,18 +59,18 @@ func countMessages(r *request) error {
 	if err != nil {
 		return err
 	}
-	o, err := r.countOptions(query)
+	options, err := r.countOptions(query)
 	if err != nil {
 		return err
 	}
 
-	if o.progress {
-		p := &countProgress{r: r}
-		o.Progress = p.update
-		return p.respond(func() (apitypes.Count, error) { return r.count(query, o) })
+	if options.progress {
+		progress := &countProgress{r: r}
+		options.Progress = progress.update
+		return progress.respond(func() (apitypes.Count, error) { return r.count(query, options) })
 	}
 
-	count, err := r.count(query, o)
+	count, err := r.count(query, options)
 	if err == nil {
 		WriteJSON(r.w, http.StatusOK, count)
 	}

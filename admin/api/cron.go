@@ -22,47 +22,47 @@ const (
 type scheduleJSON apitypes.Schedule
 
 // scheduleOf converts a recurring job to its JSON form, with times in the job's time zone.
-func scheduleOf(v *storage.Schedule) scheduleJSON {
+func scheduleOf(job *storage.Schedule) scheduleJSON {
 	zone := time.UTC
-	if spec, err := v.Spec(); err == nil {
+	if spec, err := job.Spec(); err == nil {
 		zone = spec.Zone()
 	}
-	in := func(t time.Time) time.Time {
+	inZone := func(t time.Time) time.Time {
 		if t.IsZero() {
 			return t
 		}
 		return t.In(zone).Truncate(time.Second)
 	}
 
-	j := scheduleJSON{
-		Name:       v.Name,
-		Queue:      text(v.Queue),
-		Escaped:    escape(v.Queue),
-		Line:       v.Line,
-		Flags:      v.Flags,
-		Priority:   &v.Priority,
-		TTLMS:      v.TTL.Milliseconds(),
+	result := scheduleJSON{
+		Name:       job.Name,
+		Queue:      text(job.Queue),
+		Escaped:    escape(job.Queue),
+		Line:       job.Line,
+		Flags:      job.Flags,
+		Priority:   &job.Priority,
+		TTLMS:      job.TTL.Milliseconds(),
 		Missed:     "once",
-		Paused:     &v.Paused,
-		Next:       in(v.Next),
-		Last:       in(v.Last),
-		LastID:     v.LastID,
-		LegacyDays: v.LegacyDays,
+		Paused:     &job.Paused,
+		Next:       inZone(job.Next),
+		Last:       inZone(job.Last),
+		LastID:     job.LastID,
+		LegacyDays: job.LegacyDays,
 	}
-	if v.SkipMissed {
-		j.Missed = "skip"
+	if job.SkipMissed {
+		result.Missed = "skip"
 	}
-	j.Body = bodyText(v.Body)
-	if j.Body == "" {
-		j.Base64 = v.Body
+	result.Body = bodyText(job.Body)
+	if result.Body == "" {
+		result.Base64 = job.Body
 	}
-	return j
+	return result
 }
 
 // schedule validates j and converts it into the store's form. name is the job's name from the URL.
 func (j *scheduleJSON) schedule(name string) (storage.Schedule, error) {
 	queue, err := queueName(j.Queue, j.Escaped)
-	v := storage.Schedule{
+	job := storage.Schedule{
 		Name:       name,
 		Queue:      queue,
 		Line:       j.Line,
@@ -73,29 +73,29 @@ func (j *scheduleJSON) schedule(name string) (storage.Schedule, error) {
 		SkipMissed: j.Missed == "skip",
 	}
 	if j.Priority != nil {
-		v.Priority = *j.Priority
+		job.Priority = *j.Priority
 	}
 	if len(j.Base64) > 0 {
-		v.Body = j.Base64
+		job.Body = j.Base64
 	}
 
 	switch {
 	case err != nil:
-		return v, err
+		return job, err
 	case j.Name != "" && j.Name != name:
-		return v, errors.New("the name in the body does not match the name in the URL")
+		return job, errors.New("the name in the body does not match the name in the URL")
 	case j.Body != "" && len(j.Base64) > 0:
-		return v, errors.New("give body or body_base64, not both")
+		return job, errors.New("give body or body_base64, not both")
 	case j.TTLMS < 0 || j.TTLMS > hundredYears.Milliseconds():
-		return v, errors.New("ttl_ms must be 0 to 100 years")
+		return job, errors.New("ttl_ms must be 0 to 100 years")
 	case j.Missed != "" && j.Missed != "once" && j.Missed != "skip":
-		return v, errors.New("missed must be once or skip")
+		return job, errors.New("missed must be once or skip")
 	}
 
-	if spec, err := v.Spec(); err == nil { // the store reports an invalid line
-		return v, spec.CheckZone()
+	if spec, err := job.Spec(); err == nil { // the store reports an invalid line
+		return job, spec.CheckZone()
 	}
-	return v, nil
+	return job, nil
 }
 
 // job returns the recurring job named in the path, or an error if the sender lacks the permission for its queue. It
@@ -170,30 +170,30 @@ func withRuns(v *storage.Schedule, states runStates) scheduleJSON {
 // putJob creates or replaces a recurring job. The sender must be allowed to manage both its old and its new queue. A
 // paused job stays paused unless the body says otherwise.
 func putJob(r *request) error {
-	var j scheduleJSON
-	if err := r.read(maxScheduleBytes, &j); err != nil {
+	var body scheduleJSON
+	if err := r.read(maxScheduleBytes, &body); err != nil {
 		return err
 	}
-	v, err := j.schedule(r.id)
+	job, err := body.schedule(r.id)
 	if err != nil {
 		return badRequest{err}
 	}
 
-	if err := r.may(access.Manage, v.Queue); err != nil {
+	if err := r.may(access.Manage, job.Queue); err != nil {
 		return err
 	}
 	old, err := r.job(access.Manage)
-	if _, none := errors.AsType[notFound](err); err != nil && !none {
+	if _, isNew := errors.AsType[notFound](err); err != nil && !isNew {
 		return err
 	}
 
-	v.Paused = old.Paused
-	if j.Paused != nil {
-		v.Paused = *j.Paused
+	job.Paused = old.Paused
+	if body.Paused != nil {
+		job.Paused = *body.Paused
 	}
 
-	r.change.Queue, r.change.Text = v.Queue, r.id+": "+v.Line
-	if err := r.store.SetSchedule(v); err != nil {
+	r.change.Queue, r.change.Text = job.Queue, r.id+": "+job.Line
+	if err := r.store.SetSchedule(job); err != nil {
 		return err
 	}
 	return showJob(r)
@@ -239,28 +239,28 @@ func setJobPaused(r *request, paused bool) error {
 
 // listJobs responds with {"schedules": […], "next": "…"}, by name.
 func listJobs(r *request) error {
-	p, err := newPager(r, func(v *storage.Schedule) string { return v.Name })
+	page, err := newPager(r, func(v *storage.Schedule) string { return v.Name })
 	if err != nil {
 		return err
 	}
 
 	for _, v := range r.store.Schedules() {
 		if r.sees(v.Queue) {
-			p.add(v)
+			page.add(v)
 		}
 	}
-	p.cut()
+	page.cut()
 
 	// Look up the runs of only the jobs on this page, all in one call.
 	var jobs []*storage.Schedule
-	for i := range p.rows {
-		jobs = append(jobs, &p.rows[i].row)
+	for i := range page.rows {
+		jobs = append(jobs, &page.rows[i].row)
 	}
 	states, err := r.statesOfRuns(jobs...)
 	if err != nil {
 		return err
 	}
 
-	p.write("schedules", func(v *storage.Schedule) any { return withRuns(v, states) })
+	page.write("schedules", func(v *storage.Schedule) any { return withRuns(v, states) })
 	return nil
 }

@@ -54,20 +54,20 @@ func failJobs(r *request) error {
 	if body.Ack && body.Delay+body.Position != "" {
 		return badRequest{errors.New("ack removes the messages, so it cannot be combined with delay or position")}
 	}
-	e, err := report(queue.CauseFailed, body.Delay, body.Position)
+	failure, err := report(queue.CauseFailed, body.Delay, body.Position)
 	if err != nil {
 		return err
 	}
-	e.Error = []byte(body.Error)
+	failure.Error = []byte(body.Error)
 
-	n, err := r.eachReceipt(body.Receipts, func(s *storage.Session, name []byte, p storage.Pick) error {
+	count, err := r.eachReceipt(body.Receipts, func(s *storage.Session, name []byte, pick storage.Pick) error {
 		if body.Ack {
-			return s.AckFailed(name, p, e.Error)
+			return s.AckFailed(name, pick, failure.Error)
 		}
-		return s.End(name, p, e)
+		return s.End(name, pick, failure)
 	})
 	if err == nil {
-		WriteJSON(r.w, http.StatusOK, apitypes.Failed{Failed: n})
+		WriteJSON(r.w, http.StatusOK, apitypes.Failed{Failed: count})
 	}
 	return err
 }

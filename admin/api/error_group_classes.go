@@ -38,8 +38,8 @@ type groupClasses struct {
 // newGroupClasses prepares a listing for all visible queues, or for the one in the path. With ?class= or ?filter=, job
 // classes decide which rows match, so it scans the queues now. Otherwise describe later scans only those on the page.
 func newGroupClasses(r *request, query url.Values, state storage.MessageState, allQueues bool) (*groupClasses, error) {
-	f, err := r.queriedJobs(query)
-	c := &groupClasses{r: r, state: state, class: f.Class, filter: query.Get("filter"), scans: make(map[string]classScan)}
+	jobFilter, err := r.queriedJobs(query)
+	c := &groupClasses{r: r, state: state, class: jobFilter.Class, filter: query.Get("filter"), scans: make(map[string]classScan)}
 	if err != nil || (c.class == "" && c.filter == "") {
 		return c, err
 	}

@@ -30,11 +30,11 @@ func listErrors(r *request) error {
 		}
 		name = []byte(r.of.Name)
 	}
-	p, err := newPager(r, (*errorGroupJSON).key)
+	page, err := newPager(r, (*errorGroupJSON).key)
 	if err != nil {
 		return err
 	}
-	classes, err := newGroupClasses(r, p.query, storage.Dead, name == nil)
+	classes, err := newGroupClasses(r, page.query, storage.Dead, name == nil)
 	if err != nil {
 		return err
 	}
@@ -43,12 +43,12 @@ func listErrors(r *request) error {
 		// The callback runs under the store's search lock, so it must neither block nor search the store.
 		return r.store.ErrorGroups(name, func(g storage.ErrorGroup) {
 			id := errorGroupID{g.Queue, g.Group}
-			if n, ok := classes.match(id, g.Text, g.Count); ok && r.sees(g.Queue) {
-				p.add(errorGroupJSON{apitypes.ErrorGroup{
+			if count, ok := classes.match(id, g.Text, g.Count); ok && r.sees(g.Queue) {
+				page.add(errorGroupJSON{apitypes.ErrorGroup{
 					Queue:        text(g.Queue),
 					QueueEscaped: escape(g.Queue),
 					Error:        text(g.Text),
-					Count:        n,
+					Count:        count,
 					First:        g.First.UTC(),
 					Last:         g.Last.UTC(),
 					Sample:       g.Sample,
@@ -58,11 +58,11 @@ func listErrors(r *request) error {
 	})
 
 	if err = orEmpty(err); err == nil {
-		p.each(func(g *errorGroupJSON) {
+		page.each(func(g *errorGroupJSON) {
 			g.Class, g.Breakdown = classes.describe(g.id, g.total, g.Count)
 			g.Sample = classes.sample(g.id, g.total, g.Count, g.Sample)
 		})
-		p.write("errors", func(g *errorGroupJSON) any { return g })
+		page.write("errors", func(g *errorGroupJSON) any { return g })
 	}
 	return err
 }

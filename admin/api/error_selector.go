@@ -21,9 +21,9 @@ type errorReading struct {
 }
 
 // apply adds the reading to f. hasOthers reports whether the queue has "other errors".
-func (e *errorReading) apply(f *storage.MessageFilter, hasOthers bool) {
+func (e *errorReading) apply(f *storage.MessageFilter, hasUnlisted bool) {
 	groups := e.listed
-	if hasOthers && !slices.Contains(groups, 0) {
+	if hasUnlisted && !slices.Contains(groups, 0) {
 		groups = append(groups, e.unlisted)
 		f.Unlisted = true
 		f.UnlistedPattern = e.pattern
@@ -39,26 +39,26 @@ func (e *errorReading) apply(f *storage.MessageFilter, hasOthers bool) {
 // exactly that group. Otherwise "HTTP ‹n›" selects the groups of every status code, "https:‹path›" those of every host,
 // and a literal error selects the messages that have it, including those that an earlier release grouped without its
 // code or host.
-func chooseError(ctx context.Context, st Store, name, message string, f *storage.MessageFilter) error {
+func chooseError(ctx context.Context, st Store, name, errorText string, f *storage.MessageFilter) error {
 	if f.Retrying {
-		chooseRetryError(st, name, message, f)
+		chooseRetryError(st, name, errorText, f)
 		return nil
 	}
 
-	readings, hasOthers, err := errorReadings(st, name, message)
+	readings, hasUnlisted, err := errorReadings(st, name, errorText)
 	if err != nil {
 		return err
 	}
 
 	for _, reading := range readings {
 		found := reading.listed != nil
-		if !found && hasOthers {
+		if !found && hasUnlisted {
 			if found, err = reading.matchesUnlisted(ctx, st, name); err != nil {
 				return err
 			}
 		}
 		if found {
-			reading.apply(f, hasOthers)
+			reading.apply(f, hasUnlisted)
 			return nil
 		}
 	}
@@ -66,36 +66,36 @@ func chooseError(ctx context.Context, st Store, name, message string, f *storage
 }
 
 // errorReadings returns the readings of message in the order of their precedence.
-func errorReadings(st Store, name, message string) (readings []errorReading, hasOthers bool, err error) {
-	class, group := queue.GroupOf([]byte(message))
-	exact := errorReading{unlisted: queue.GroupNumber([]byte(message))}
-	pattern := errorReading{unlisted: exact.unlisted, pattern: message}
-	literal := errorReading{unlisted: group, literal: message}
+func errorReadings(st Store, name, errorText string) (readings []errorReading, hasUnlisted bool, err error) {
+	masked, group := queue.GroupOf([]byte(errorText))
+	exact := errorReading{unlisted: queue.GroupNumber([]byte(errorText))}
+	pattern := errorReading{unlisted: exact.unlisted, pattern: errorText}
+	literal := errorReading{unlisted: group, literal: errorText}
 
 	// If message is a literal error, its dead letters are listed under its masked text, or under the text that an
 	// earlier release made of it.
-	grouped := text(string(class))
-	earlier := storage.EarlierErrorTexts(grouped)
+	maskedText := text(string(masked))
+	legacyTexts := storage.EarlierErrorTexts(maskedText)
 	err = st.ErrorGroups([]byte(name), func(g storage.ErrorGroup) {
-		switch shown := text(g.Text); {
-		case shown == message:
+		switch groupText := text(g.Text); {
+		case groupText == errorText:
 			exact.listed = append(exact.listed, g.Group)
-		case storage.MatchesErrorPattern(shown, message):
+		case storage.MatchesErrorPattern(groupText, errorText):
 			pattern.listed = append(pattern.listed, g.Group)
-		case shown == grouped, slices.Contains(earlier, shown):
+		case groupText == maskedText, slices.Contains(legacyTexts, groupText):
 			literal.listed = append(literal.listed, g.Group)
 		}
 
 		// Group 0 is "other errors": the dead letters whose own group is not listed.
-		hasOthers = hasOthers || g.Group == 0
+		hasUnlisted = hasUnlisted || g.Group == 0
 	})
 
 	// A text that names no listed group and has no mask such as ‹n› is a literal error. The other readings would only
 	// add scans.
-	if exact.listed == nil && !strings.Contains(message, "‹") {
-		return []errorReading{literal}, hasOthers, err
+	if exact.listed == nil && !strings.Contains(errorText, "‹") {
+		return []errorReading{literal}, hasUnlisted, err
 	}
-	return []errorReading{exact, pattern, literal}, hasOthers, err
+	return []errorReading{exact, pattern, literal}, hasUnlisted, err
 }
 
 // matchesUnlisted reads a queue's dead letters until it finds one that e selects.

@@ -95,7 +95,7 @@ func (s *stream) sendUpdates() error {
 	}
 
 	var out bytes.Buffer
-	add := func(event string, v any) { fmt.Fprintf(&out, "event: %s\ndata: %s\n\n", event, marshal(v)) }
+	addEvent := func(event string, v any) { fmt.Fprintf(&out, "event: %s\ndata: %s\n\n", event, marshal(v)) }
 
 	// Time alone would make every summary differ, so compare it without the clock, and its age in steps of 10 seconds.
 	summary := h.summary(r.user.Rights)
@@ -103,27 +103,27 @@ func (s *stream) sendUpdates() error {
 	compared.NowMS, compared.OldestMS = 0, summary.OldestMS/10_000
 	if text := marshal(compared); !bytes.Equal(text, s.summary) {
 		s.summary = text
-		add("summary", summary)
+		addEvent("summary", summary)
 	}
 
 	if entries, count := h.Audit.entries(); count > s.change {
 		for _, e := range entries {
 			if e.number > s.change && r.mayRead(&e.Change) {
-				add("audit", &e.Change)
+				addEvent("audit", &e.Change)
 			}
 		}
 		s.change = count
 	}
 
 	// Rebuild the map, so that it loses the actions that the store has forgotten.
-	known := s.actions
+	previous := s.actions
 	s.actions = make(map[string]apitypes.Action)
 	for _, action := range r.store.Actions() {
 		a := actionOf(&action)
-		old, ok := known[a.ID]
+		old, ok := previous[a.ID]
 		changed := !ok || old.Done != a.Done || old.Failed != a.Failed || old.Ended != a.Ended
 		if r.sees(action.Queue) && changed {
-			add("action", a)
+			addEvent("action", a)
 		}
 		s.actions[a.ID] = a
 	}

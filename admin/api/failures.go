@@ -11,35 +11,35 @@ import (
 
 // listFailures responds with {"failures": […], "next": "…"}, for the queue in the path or for all queues.
 func listFailures(r *request) error {
-	p, err := newPager(r, func(g *storage.FailureGroup) string { return errorGroupKey(g.Count, "", g.Key) })
+	page, err := newPager(r, func(g *storage.FailureGroup) string { return errorGroupKey(g.Count, "", g.Key) })
 	if err != nil {
 		return err
 	}
-	f, err := r.queriedJobs(p.query)
+	jobs, err := r.queriedJobs(page.query)
 	if err != nil {
 		return err
 	}
 
-	all := r.URL.Path == Prefix+"/failures"
-	filter := p.query.Get("filter")
-	listed := false
+	allQueues := r.URL.Path == Prefix+"/failures"
+	filter := page.query.Get("filter")
+	hasAnyGroup := false
 	for _, g := range full(r.store).FailureGroups() {
-		if (all && r.sees(g.Queue)) || (!all && g.Queue == r.of.Name) {
-			listed = true
-			if (f.Class == "" || g.Class == f.Class) && (strings.Contains(g.Text, filter) || strings.Contains(g.Class, filter)) {
-				p.add(g)
+		if (allQueues && r.sees(g.Queue)) || (!allQueues && g.Queue == r.of.Name) {
+			hasAnyGroup = true
+			if (jobs.Class == "" || g.Class == jobs.Class) && (strings.Contains(g.Text, filter) || strings.Contains(g.Class, filter)) {
+				page.add(g)
 			}
 		}
 	}
 
 	// Groups outlive an idle queue, so a missing queue is an error only if it has no groups either.
-	if !all && !listed {
+	if !allQueues && !hasAnyGroup {
 		if err := r.known(); err != nil {
 			return err
 		}
 	}
 
-	p.write("failures", func(g *storage.FailureGroup) any {
+	page.write("failures", func(g *storage.FailureGroup) any {
 		return apitypes.FailureGroup{
 			ID:           fmt.Sprintf("%016x", g.Key),
 			Queue:        text(g.Queue),

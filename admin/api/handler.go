@@ -106,37 +106,37 @@ func (h *Handler) Close() { h.events.close() }
 // ServeHTTP serves an API request on behalf of the user in its context (see access.UserOf). The caller must
 // authenticate that user first. ServeHTTP checks the permissions and audits changes.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	found := routes.Find(r.Method, r.URL)
-	serve := handlerOf(found.Route)
+	match := routes.Find(r.Method, r.URL)
+	serve := handlerOf(match.Route)
 	if serve == nil {
-		refuse(w, found)
+		refuse(w, match)
 		return
 	}
 
-	q := &request{
+	req := &request{
 		Request: r,
 		w:       w,
 		h:       h,
 		store:   h.Store,
 		user:    access.UserOf(r.Context()),
-		names:   names{found.Scope, found.ID},
-		needs:   found.Permission,
+		names:   names{match.Scope, match.ID},
+		needs:   match.Permission,
 	}
-	defer q.releaseAll()
+	defer req.releaseAll()
 
-	if err := q.allowed(found); err != nil {
-		if found.Audit != "" {
-			q.note(found.Audit, err)
+	if err := req.allowed(match); err != nil {
+		if match.Audit != "" {
+			req.note(match.Audit, err)
 		}
 		writeError(w, err)
 		return
 	}
 
-	err := serve(q)
-	noted := found.Audit != "" || q.change.Do != ""
+	err := serve(req)
+	audited := match.Audit != "" || req.change.Do != ""
 	// A ChangedError only tells the client the current count. Nothing was modified, so it is not audited.
-	if _, changed := errors.AsType[*storage.ChangedError](err); noted && !changed {
-		q.note(found.Audit, err)
+	if _, staleCount := errors.AsType[*storage.ChangedError](err); audited && !staleCount {
+		req.note(match.Audit, err)
 	}
 	if _, written := errors.AsType[responded](err); err != nil && !written {
 		writeError(w, err)

@@ -34,7 +34,7 @@ func showHistory(r *request) error {
 	if r.h.History == nil {
 		return errNoHistory
 	}
-	over, ok := map[string]history.Range{
+	timeRange, ok := map[string]history.Range{
 		"":     history.Hour,
 		"hour": history.Hour,
 		"day":  history.Day,
@@ -44,45 +44,45 @@ func showHistory(r *request) error {
 		return badRequest{fmt.Errorf("range is %q; it can be hour, day or week", r.URL.Query().Get("range"))}
 	}
 
-	var s history.Series
+	var series history.Series
 	if r.URL.Path == Prefix+"/history" {
 		if err := r.seesAll(); err != nil {
 			return err
 		}
-		s = r.h.History.TotalSeries(over)
+		series = r.h.History.TotalSeries(timeRange)
 	} else {
 		if err := r.known(); err != nil {
 			return err
 		}
-		s = r.h.History.Series(r.of.Name, over)
+		series = r.h.History.Series(r.of.Name, timeRange)
 	}
 
-	answer := historyJSON{
-		FromMS: milliseconds(s.From),
-		StepMS: s.Step.Milliseconds(),
+	response := historyJSON{
+		FromMS: milliseconds(series.From),
+		StepMS: series.Step.Milliseconds(),
 		Series: make(map[string][]*float64),
 		Marks:  []markJSON{},
 	}
 
 	// Unknown values are NaN, which JSON lacks. They stay nil, and are sent as null.
-	for name, values := range s.Values {
+	for name, values := range series.Values {
 		points := make([]*float64, len(values))
 		for i, v := range values {
 			if !math.IsNaN(v) {
 				points[i] = &values[i]
 			}
 		}
-		answer.Series[name] = points
+		response.Series[name] = points
 	}
 
 	for _, m := range r.h.History.Marks() {
-		if !m.At.Before(s.From) {
-			answer.Marks = append(answer.Marks, markOf(m))
+		if !m.At.Before(series.From) {
+			response.Marks = append(response.Marks, markOf(m))
 		}
 	}
 	for _, e := range r.h.History.Events() {
-		if !e.At.Before(s.From) {
-			answer.Marks = append(answer.Marks, markJSON{
+		if !e.At.Before(series.From) {
+			response.Marks = append(response.Marks, markJSON{
 				AtMS:   milliseconds(e.At),
 				Text:   string(e.Kind) + " " + e.Server,
 				Kind:   string(e.Kind),
@@ -90,9 +90,9 @@ func showHistory(r *request) error {
 			})
 		}
 	}
-	slices.SortStableFunc(answer.Marks, func(a, b markJSON) int { return cmp.Compare(b.AtMS, a.AtMS) })
+	slices.SortStableFunc(response.Marks, func(a, b markJSON) int { return cmp.Compare(b.AtMS, a.AtMS) })
 
-	WriteJSON(r.w, http.StatusOK, answer)
+	WriteJSON(r.w, http.StatusOK, response)
 	return nil
 }
 

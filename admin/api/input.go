@@ -48,11 +48,11 @@ func (in *input) next() ([]byte, error) {
 			in.part = shorter
 		}
 
-		ended := (err == nil && in.lines) || (err == io.EOF && len(in.part) > 0)
+		complete := (err == nil && in.lines) || (err == io.EOF && len(in.part) > 0)
 		switch {
 		case len(in.part) > in.limit:
 			return nil, errLongLine
-		case ended:
+		case complete:
 			return in.part, nil
 		case err != nil && err != bufio.ErrBufferFull:
 			return nil, err

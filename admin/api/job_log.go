@@ -42,34 +42,34 @@ func searchJobLog(r *request) error {
 
 // jobLogQuery parses the parameters of a job log search, and checks the permission if they name a queue.
 func (r *request) jobLogQuery() (q joblog.Query, err error) {
-	query, limit, err := r.list()
+	params, limit, err := r.list()
 	if err != nil {
 		return q, err
 	}
 
 	q = joblog.Query{
-		Queue:     []byte(query.Get("queue")),
-		Class:     query.Get("class"),
-		Search:    query.Get("search"),
+		Queue:     []byte(params.Get("queue")),
+		Class:     params.Get("class"),
+		Search:    params.Get("search"),
 		Limit:     limit,
 		User:      r.user.Name,
 		Rights:    r.user.Rights.String(),
 		Elections: r.clusterElections(),
 	}
-	emptyClass := query.Has("class") && q.Class == ""
-	emptySearch := query.Has("search") && jobinfo.NewSearch(q.Search).Text() == ""
+	emptyClass := params.Has("class") && q.Class == ""
+	emptySearch := params.Has("search") && jobinfo.NewSearch(q.Search).Text() == ""
 	if emptyClass || emptySearch {
 		return q, badRequest{errors.New("class and search must not be empty; omit them to list all jobs")}
 	}
-	if id := query.Get("id"); id != "" {
+	if id := params.Get("id"); id != "" {
 		if q.ID, err = strconv.ParseUint(id, 10, 64); err != nil || q.ID == 0 {
 			return q, badRequest{fmt.Errorf("id is %q; it must be the number of a message; use search for a framework's job ID", id)}
 		}
 	}
-	if q.After, err = joblog.ParseCursor(query.Get("after")); err != nil {
+	if q.After, err = joblog.ParseCursor(params.Get("after")); err != nil {
 		return q, badRequest{err}
 	}
-	if err := errors.Join(readTimeRange(query, &q), readAttemptSelectors(query, &q)); err != nil {
+	if err := errors.Join(readTimeRange(params, &q), readAttemptSelectors(params, &q)); err != nil {
 		return q, badRequest{err}
 	}
 

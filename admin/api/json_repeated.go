@@ -16,15 +16,15 @@ func checkRepeatedFields(object []byte, depth int) error {
 	if depth == 0 || !bytes.HasPrefix(bytes.TrimSpace(object), []byte("{")) {
 		return nil
 	}
-	d := json.NewDecoder(bytes.NewReader(object))
-	d.Token() // the opening brace
+	decoder := json.NewDecoder(bytes.NewReader(object))
+	decoder.Token() // the opening brace
 
 	seen := map[string]json.RawMessage{}
-	for d.More() {
-		token, _ := d.Token()
+	for decoder.More() {
+		token, _ := decoder.Token()
 		name, ok := token.(string)
 		var value json.RawMessage
-		if !ok || d.Decode(&value) != nil {
+		if !ok || decoder.Decode(&value) != nil {
 			break
 		}
 

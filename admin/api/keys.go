@@ -12,7 +12,7 @@ import (
 // withKey calls do with a new session and the job key from the query, commits, and responds with the result. The key is
 // a query parameter because a path cannot carry keys such as "..". If do returns storage.ErrNotFound, missing is the
 // noun for the error message, such as "waiting message".
-func (r *request) withKey(missing string, do func(s *storage.Session, key string) (any, error)) error {
+func (r *request) withKey(noun string, do func(s *storage.Session, key string) (any, error)) error {
 	query, err := r.query()
 	if err != nil {
 		return err
@@ -24,16 +24,16 @@ func (r *request) withKey(missing string, do func(s *storage.Session, key string
 
 	s := r.store.NewSession()
 	defer s.Close()
-	answer, err := do(s, key)
+	response, err := do(s, key)
 	if err := s.Commit(); err != nil {
 		return err
 	}
 
 	if errors.Is(err, storage.ErrNotFound) {
-		return notFound{fmt.Errorf("there is no %s with the key %q in queue %q", missing, key, r.of.Name)}
+		return notFound{fmt.Errorf("there is no %s with the key %q in queue %q", noun, key, r.of.Name)}
 	}
 	if err == nil {
-		WriteJSON(r.w, http.StatusOK, answer)
+		WriteJSON(r.w, http.StatusOK, response)
 	}
 	return err
 }

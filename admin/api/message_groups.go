@@ -37,7 +37,7 @@ func listMessageGroups(r *request) error {
 	list.Complete = list.Complete || err != nil
 
 	for _, g := range groups {
-		j := apitypes.MessageGroup{
+		row := apitypes.MessageGroup{
 			Group:      text(g.Name),
 			GroupLimit: g.Limit.String(),
 			Ready:      g.Ready,
@@ -46,9 +46,9 @@ func listMessageGroups(r *request) error {
 			Full:       g.Full,
 		}
 		if m := g.HeldBy; m != nil {
-			j.HeldBy = &apitypes.Hold{ID: m.ID, Deliveries: m.Deliveries, Due: m.Due.UTC(), Error: text(string(m.Error))}
+			row.HeldBy = &apitypes.Hold{ID: m.ID, Deliveries: m.Deliveries, Due: m.Due.UTC(), Error: text(string(m.Error))}
 		}
-		list.Groups = append(list.Groups, j)
+		list.Groups = append(list.Groups, row)
 	}
 
 	WriteJSON(r.w, http.StatusOK, list)

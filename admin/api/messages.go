@@ -18,7 +18,7 @@ import (
 )
 
 func messageOf(m *storage.Message, now time.Time) apitypes.Message {
-	j := apitypes.Message{
+	result := apitypes.Message{
 		ID:         m.ID,
 		State:      m.State.String(),
 		Priority:   m.Priority,
@@ -45,7 +45,7 @@ func messageOf(m *storage.Message, now time.Time) apitypes.Message {
 	}
 
 	if h := m.Holder; h != nil {
-		j.Holder = &apitypes.Holder{
+		result.Holder = &apitypes.Holder{
 			Address: text(h.Address),
 			User:    text(h.User),
 			Name:    text(h.Name),
@@ -54,7 +54,7 @@ func messageOf(m *storage.Message, now time.Time) apitypes.Message {
 			Receipt: h.Receipt,
 		}
 	}
-	return j
+	return result
 }
 
 // preview returns the first 240 characters of a body as one printable line.
@@ -88,12 +88,12 @@ func listMessages(r *request) error {
 		return badRequest{fmt.Errorf("%s messages cannot be listed together; use state=ready, delayed or reserved", state)}
 	}
 
-	turn := r.h.reads
+	limiter := r.h.reads
 	if query.Has("search") || query.Get("filter") != "" {
-		turn = r.h.searches
+		limiter = r.h.searches
 	}
 	var page storage.MessagePage
-	err = r.matching(query, turn, func(state storage.MessageState, f storage.MessageFilter) (err error) {
+	err = r.matching(query, limiter, func(state storage.MessageState, f storage.MessageFilter) (err error) {
 		page, err = r.messages(r.of.Name, state, f, query.Get("after"), limit)
 		return err
 	})
@@ -101,11 +101,11 @@ func listMessages(r *request) error {
 		return err
 	}
 
-	next := ""
+	nextURL := ""
 	if page.Next != "" {
-		next = r.next(query, page.Next)
+		nextURL = r.next(query, page.Next)
 	}
-	writeList(r.w, "messages", page.Messages, func(m *storage.Message) any { return messageOf(m, r.h.now()) }, next,
+	writeList(r.w, "messages", page.Messages, func(m *storage.Message) any { return messageOf(m, r.h.now()) }, nextURL,
 		apitypes.MessageList{
 			Searched:   page.Searched,
 			Unread:     r.unread(query.Get("search"), page.Unread),
@@ -133,40 +133,40 @@ func (r *request) messages(queue string, state storage.MessageState, f storage.M
 
 // matching parses the message state and filter from query, waits for its turn, and calls look with them. It treats
 // storage.ErrNotFound as an empty result.
-func (r *request) matching(query url.Values, turn *turns.Turns, look func(storage.MessageState, storage.MessageFilter) error) (err error) {
-	f, err := r.queriedJobs(query)
+func (r *request) matching(query url.Values, limiter *turns.Turns, scan func(storage.MessageState, storage.MessageFilter) error) (err error) {
+	filter, err := r.queriedJobs(query)
 	if err != nil {
 		return err
 	}
-	f.Text = query.Get("filter")
+	filter.Text = query.Get("filter")
 
 	state := storage.Ready
 	if v := query.Get("state"); v != "" {
-		if state, err = parseState(v, &f); err != nil {
+		if state, err = parseState(v, &filter); err != nil {
 			return err
 		}
 	}
 
-	if f.IDs, err = parseIDs(query.Get("id")); err != nil {
+	if filter.IDs, err = parseIDs(query.Get("id")); err != nil {
 		return badRequest{err}
 	}
-	if f.GroupName, err = queriedName(query, "group"); err != nil {
+	if filter.GroupName, err = queriedName(query, "group"); err != nil {
 		return err
 	}
-	if f.Until, err = parseFailedUntil(query, state); err != nil {
+	if filter.Until, err = parseFailedUntil(query, state); err != nil {
 		return err
 	}
-	f.HasGroup = query.Has("error")
-	if f.HasGroup && state != storage.Dead && !f.Retrying {
+	filter.HasGroup = query.Has("error")
+	if filter.HasGroup && state != storage.Dead && !filter.Retrying {
 		return badRequest{errors.New("error applies only to dead messages and retries: add state=dead or state=retrying")}
 	}
 
-	return r.inTurn(turn, func() (err error) {
-		if f.HasGroup {
-			err = chooseError(r.Context(), r.store, r.of.Name, query.Get("error"), &f)
+	return r.inTurn(limiter, func() (err error) {
+		if filter.HasGroup {
+			err = chooseError(r.Context(), r.store, r.of.Name, query.Get("error"), &filter)
 		}
 		if err == nil {
-			err = look(state, f)
+			err = scan(state, filter)
 		}
 		return orEmpty(err)
 	})
@@ -208,7 +208,7 @@ const shownBytes = 64 << 10
 
 // withMessage loads the message named in the path and passes it to use. The body is truncated to shownBytes unless
 // whole is true. Loading a longer body waits for a token of Handler.large.
-func (r *request) withMessage(whole bool, use func(*storage.Message)) error {
+func (r *request) withMessage(wholeBody bool, use func(*storage.Message)) error {
 	id, err := strconv.ParseUint(r.id, 10, 64)
 	if err != nil {
 		return badRequest{errors.New("the message ID must be a number")}
@@ -219,14 +219,14 @@ func (r *request) withMessage(whole bool, use func(*storage.Message)) error {
 	}
 
 	var m storage.Message
-	load := func(most int) error {
+	load := func(maxBytes int) error {
 		return r.inTurn(r.h.reads, func() (err error) {
-			m, err = r.message(group, id, most)
+			m, err = r.message(group, id, maxBytes)
 			return err
 		})
 	}
 	err = load(shownBytes)
-	if err == nil && whole && m.Size > len(m.Body) {
+	if err == nil && wholeBody && m.Size > len(m.Body) {
 		if err := r.acquire(r.h.large); err != nil {
 			return err
 		}

@@ -112,33 +112,33 @@ func (l *problemLog) keep(key problemKey) {
 
 // observe logs the problems that have one key, if they are new or have changed. complete, unless nil, adds costly
 // details first.
-func (l *problemLog) observe(key problemKey, complete func(*Problem), problems ...Problem) {
+func (l *problemLog) observe(key problemKey, addDetails func(*Problem), problems ...Problem) {
 	l.keep(key)
 
 	// An open problem is logged again only if its gist has changed, at most once per logPeriod. Any other begins now,
 	// if the limits of its kind allow that. One that is still known has ended recently, so it is flapping.
-	known := l.problems[key]
+	logged := l.problems[key]
 	gist := gistOf(problems)
 	message := "problem began"
 	switch open := l.isOpen(key); {
-	case open && gist != known.gist && l.now.Sub(known.changed) >= logPeriod:
-		known.gist = gist
-		known.changed = l.now
+	case open && gist != logged.gist && l.now.Sub(logged.changed) >= logPeriod:
+		logged.gist = gist
+		logged.changed = l.now
 		message = "problem changed"
 	case open || l.capacity(key.kind) == 0:
 		return
 	default:
-		k := l.limit(key.kind)
-		k.begins++
-		if known == nil {
-			k.tracked++
+		quota := l.limit(key.kind)
+		quota.begins++
+		if logged == nil {
+			quota.tracked++
 		}
-		l.problems[key] = &loggedProblem{gist: gist, began: l.now, seen: l.now, flapping: known != nil}
+		l.problems[key] = &loggedProblem{gist: gist, began: l.now, seen: l.now, flapping: logged != nil}
 	}
 
 	for _, p := range problems {
-		if complete != nil {
-			complete(&p)
+		if addDetails != nil {
+			addDetails(&p)
 		}
 		level := slog.LevelWarn
 		if p.Level == apitypes.LevelNote {

@@ -133,24 +133,24 @@ func (n *newcomers) add(q *storage.QueueStats) {
 // observeQueues observes the problems of all queues. It returns the problems that name no queue, the latest refusal by
 // any queue, and how long the scan took.
 func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused time.Time, took time.Duration) {
-	tracked := make(map[string][]string) // kinds by queue
+	loggedKinds := make(map[string][]string) // kinds by queue
 	for key := range l.problems {
-		tracked[key.queue] = append(tracked[key.queue], key.kind)
+		loggedKinds[key.queue] = append(loggedKinds[key.queue], key.kind)
 	}
-	fresh := make(map[string]*newcomers)
+	newByKind := make(map[string]*newcomers)
 	for _, kind := range kindsOfProblems {
-		fresh[kind] = &newcomers{capacity: l.capacity(kind)}
+		newByKind[kind] = &newcomers{capacity: l.capacity(kind)}
 	}
 
 	// Fetch the departed workers at most once, and only if a problem needs them.
-	var gone []storage.Departure
-	listed := false
+	var departed []storage.Departure
+	fetched := false
 	explain := func(p *Problem) {
-		if !listed && p.Kind == apitypes.ProblemNoWorker {
-			_, gone = h.Store.Workers()
-			listed = true
+		if !fetched && p.Kind == apitypes.ProblemNoWorker {
+			_, departed = h.Store.Workers()
+			fetched = true
 		}
-		h.explain(p, gone)
+		h.explain(p, departed)
 	}
 
 	now := h.now()
@@ -164,7 +164,7 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 		lastRefused = later(lastRefused, q.LastRefused)
 
 		// A logged problem stays open while another problem or a pause only hides it.
-		for _, kind := range tracked[q.Name] {
+		for _, kind := range loggedKinds[q.Name] {
 			if h.hasProblem(q, kind, now, state) || hiddenByPause(q, kind) {
 				l.keep(problemKey{kind: kind, queue: q.Name})
 			}
@@ -179,7 +179,7 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 			} else if l.isOpen(problemKey{kind: kind, queue: q.Name}) {
 				observe(kind, q)
 			} else {
-				fresh[kind].add(q)
+				newByKind[kind].add(q)
 			}
 		}
 		return true
@@ -193,11 +193,11 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 
 	// Only so many problems of a kind may begin now. Log those of the largest queues, and count the rest.
 	for _, kind := range kindsOfProblems {
-		n := fresh[kind]
-		for i := range n.largest {
-			observe(kind, &n.largest[i])
+		candidates := newByKind[kind]
+		for i := range candidates.largest {
+			observe(kind, &candidates.largest[i])
 		}
-		l.countUnnamed(kind, n.count-len(n.largest))
+		l.countUnnamed(kind, candidates.count-len(candidates.largest))
 	}
 	return unnamed, lastRefused, took
 }

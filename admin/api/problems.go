@@ -46,15 +46,15 @@ func (h *Handler) problemKind(q *storage.QueueStats, now time.Time, state server
 
 // hasProblem reports whether the condition of a problem holds, whatever other problems the queue has.
 func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, state serverState) bool {
-	waiting := state.leads && q.Ready > 0 && !q.Pause.Reserve
+	hasBacklog := state.leads && q.Ready > 0 && !q.Pause.Reserve
 	switch kind {
 	case apitypes.ProblemNoWorker:
 		// Workers that poll a queue whose groups are full take nothing, so they would seem to be absent.
-		return waiting && !q.GroupsFull && q.Waiters+q.Working == 0 && q.Age > noWorkerFor && now.Sub(q.LastTaken) > noWorkerFor
+		return hasBacklog && !q.GroupsFull && q.Waiters+q.Working == 0 && q.Age > noWorkerFor && now.Sub(q.LastTaken) > noWorkerFor
 	case apitypes.ProblemFailing:
 		return q.FailingSince != 0
 	case apitypes.ProblemStuck:
-		return waiting && h.stuck(q.Name, now.Sub(problemSince(q, kind, now)))
+		return hasBacklog && h.stuck(q.Name, now.Sub(problemSince(q, kind, now)))
 	case apitypes.ProblemUnsafeAcks:
 		return hasUnsafeAcks(q, now)
 	case apitypes.ProblemRefused:
@@ -62,7 +62,7 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemCorrupt:
 		return q.Unreadable > 0
 	case apitypes.ProblemGrowing:
-		return waiting && q.Age > growingFor && h.grows(q.Name)
+		return hasBacklog && q.Age > growingFor && h.grows(q.Name)
 	case apitypes.ProblemExpiredEarly:
 		return q.ExpiredEarly > 0 && now.Sub(q.LastExpiredEarly) < expiredFor
 	case apitypes.ProblemExpired:
@@ -70,7 +70,7 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemOverdue:
 		return q.OldestReserved > overdueFor && q.OldestReserved > 10*h.usualWork(q.Name)
 	case apitypes.ProblemHeld:
-		return waiting && q.HeldAge > heldFor
+		return hasBacklog && q.HeldAge > heldFor
 	case apitypes.ProblemPaused:
 		return (q.Pause.Reserve && q.Ready+q.Retrying+q.Dead > 0) || q.Pause.Enqueue
 	case apitypes.ProblemClassFailing:
@@ -112,47 +112,47 @@ func problemSince(q *storage.QueueStats, kind string, now time.Time) time.Time {
 
 // storeProblems returns the problems of the store that belong to no queue. lastRefused is the latest refusal by any
 // existing queue.
-func storeProblems(st *storage.Stats, lastRefused, now time.Time) (problems []Problem) {
+func storeProblems(stats *storage.Stats, lastRefused, now time.Time) (problems []Problem) {
 	const queuesFull = "the limit on queues, settings and recurring jobs is reached: remove some, or raise -memory"
-	if now.Sub(st.LastNoMemory) < refusedFor {
+	if now.Sub(stats.LastNoMemory) < refusedFor {
 		advice := "raise -memory"
-		if st.QueuesFull {
+		if stats.QueuesFull {
 			advice = queuesFull
 		}
 		problems = append(problems, Problem{
 			Kind:    apitypes.ProblemOutOfMemory,
 			Level:   apitypes.LevelStop,
-			Refused: st.NoMemory,
-			Text:    fmt.Sprintf("enqueues refused for lack of memory: %d; %s", st.NoMemory, advice),
+			Refused: stats.NoMemory,
+			Text:    fmt.Sprintf("enqueues refused for lack of memory: %d; %s", stats.NoMemory, advice),
 		})
 	}
-	if st.QueuesFull && now.Sub(st.LastNoMemory) >= refusedFor {
+	if stats.QueuesFull && now.Sub(stats.LastNoMemory) >= refusedFor {
 		problems = append(problems, Problem{Kind: apitypes.ProblemMemory, Level: apitypes.LevelWarn, Text: queuesFull})
 	}
-	if now.Sub(st.LastHoldLimit) < refusedFor {
+	if now.Sub(stats.LastHoldLimit) < refusedFor {
 		problems = append(problems, Problem{
 			Kind:       apitypes.ProblemMemory,
 			Level:      apitypes.LevelWarn,
-			HeldGroups: st.Holds,
+			HeldGroups: stats.Holds,
 			Text: fmt.Sprintf("ordered jobs wait because too many groups are held by retries (%d now, and %d reservations): "+
-				"fix the failures and run qserver retries QUEUE -now, or raise -memory", st.Holds, st.Reserved),
+				"fix the failures and run qserver retries QUEUE -now, or raise -memory", stats.Holds, stats.Reserved),
 		})
 	}
-	if now.Sub(st.LastReservationLimit) < refusedFor && st.LastReservationLimit.After(st.LastHoldLimit) {
+	if now.Sub(stats.LastReservationLimit) < refusedFor && stats.LastReservationLimit.After(stats.LastHoldLimit) {
 		problems = append(problems, Problem{
 			Kind:  apitypes.ProblemMemory,
 			Level: apitypes.LevelWarn,
-			Text:  fmt.Sprintf("gets refused because too many messages are reserved (%d now): ack or release them, or raise -memory", st.Reserved),
+			Text:  fmt.Sprintf("gets refused because too many messages are reserved (%d now): ack or release them, or raise -memory", stats.Reserved),
 		})
 	}
-	if now.Sub(st.LastWaitLimit) < refusedFor {
+	if now.Sub(stats.LastWaitLimit) < refusedFor {
 		problems = append(problems, Problem{
 			Kind:  apitypes.ProblemMemory,
 			Level: apitypes.LevelWarn,
 			Text:  "gets wait for too many nonexistent queues, so some are not woken: wait for fewer, or raise -memory",
 		})
 	}
-	if st.Damaged {
+	if stats.Damaged {
 		problems = append(problems, Problem{
 			Kind:  apitypes.ProblemDamaged,
 			Level: apitypes.LevelWarn,
@@ -161,7 +161,7 @@ func storeProblems(st *storage.Stats, lastRefused, now time.Time) (problems []Pr
 	}
 
 	// A refusal that is later than that of every existing queue is attributed to a queue that was never created.
-	if now.Sub(st.LastRefused) < refusedFor && st.LastRefused.After(lastRefused) {
+	if now.Sub(stats.LastRefused) < refusedFor && stats.LastRefused.After(lastRefused) {
 		problems = append(problems, Problem{
 			Kind:  apitypes.ProblemRefused,
 			Level: apitypes.LevelWarn,

@@ -46,7 +46,7 @@ func CountsOf(q *storage.QueueStats) Counts {
 func (h *Handler) queue(q *storage.QueueStats, state serverState) apitypes.Queue {
 	recent := h.recent(q.Name)
 	now := h.now()
-	j := apitypes.Queue{
+	result := apitypes.Queue{
 		Name:             text(q.Name),
 		NameEscaped:      escape(q.Name),
 		Counts:           apitypes.Counts(CountsOf(q)),
@@ -76,24 +76,24 @@ func (h *Handler) queue(q *storage.QueueStats, state serverState) apitypes.Queue
 		HeldGroups:       q.HeldGroups,
 	}
 
-	j.Problem = h.problemKind(q, now, state)
-	j.ProblemSinceMS = milliseconds(problemSince(q, j.Problem, now))
+	result.Problem = h.problemKind(q, now, state)
+	result.ProblemSinceMS = milliseconds(problemSince(q, result.Problem, now))
 	switch {
-	case j.Problem == apitypes.ProblemClassFailing:
-		j.ProblemSinceMS = state.failingClasses[q.Name][0].FailingSince
-	case j.Problem == apitypes.ProblemUnsafeAcks:
-		j.ProblemText = unsafeAcksText(q)
-	case j.Problem == apitypes.ProblemRefused && hasQuietRefusals(q, now):
-		j.ProblemText = quietRefusalsText(q)
-	case j.Problem == apitypes.ProblemFailing && q.SpinningJob != 0:
-		p := queueProblem(q, j.Problem, now)
+	case result.Problem == apitypes.ProblemClassFailing:
+		result.ProblemSinceMS = state.failingClasses[q.Name][0].FailingSince
+	case result.Problem == apitypes.ProblemUnsafeAcks:
+		result.ProblemText = unsafeAcksText(q)
+	case result.Problem == apitypes.ProblemRefused && hasQuietRefusals(q, now):
+		result.ProblemText = quietRefusalsText(q)
+	case result.Problem == apitypes.ProblemFailing && q.SpinningJob != 0:
+		p := queueProblem(q, result.Problem, now)
 		h.advise(&p, q.Name)
-		j.ProblemJob = p.Job
-		j.ProblemAttempts = p.Attempts
-		j.ProblemAdvice = p.Advice
-		j.ProblemCommand = p.Command
+		result.ProblemJob = p.Job
+		result.ProblemAttempts = p.Attempts
+		result.ProblemAdvice = p.Advice
+		result.ProblemCommand = p.Command
 	}
-	return j
+	return result
 }
 
 // recent returns a queue's recent activity, or the zero value if no history is recorded.
@@ -190,63 +190,63 @@ func listQueues(r *request) error {
 	if err != nil {
 		return err
 	}
-	l := queueList{limit: limit, prefix: query.Get("prefix"), filter: strings.ToLower(query.Get("filter"))}
+	list := queueList{limit: limit, prefix: query.Get("prefix"), filter: strings.ToLower(query.Get("filter"))}
 
-	by := cmp.Or(query.Get("sort"), "name")
-	l.value = r.h.orders(by)
-	if l.value == nil && by != "name" {
-		return badRequest{fmt.Errorf("sort is %q; it can be name, trouble, ready, reserved, delayed, retrying, dead, bytes, age, in, out, failure_rate or workers", by)}
+	sortBy := cmp.Or(query.Get("sort"), "name")
+	list.value = r.h.orders(sortBy)
+	if list.value == nil && sortBy != "name" {
+		return badRequest{fmt.Errorf("sort is %q; it can be name, trouble, ready, reserved, delayed, retrying, dead, bytes, age, in, out, failure_rate or workers", sortBy)}
 	}
 	switch order := query.Get("order"); order {
 	case "", "asc", "desc":
 		// By default, names ascend and numbers descend.
-		l.reverse = (order == "desc" && l.value == nil) || (order == "asc" && l.value != nil)
+		list.reverse = (order == "desc" && list.value == nil) || (order == "asc" && list.value != nil)
 	default:
 		return badRequest{fmt.Errorf("order is %q; it can be asc or desc", order)}
 	}
 
-	if err := l.from(query.Get("after")); err != nil {
+	if err := list.from(query.Get("after")); err != nil {
 		return err
 	}
 
 	// In a long listing by name, the URL carries the counts of the first page, so that later pages need no full scan.
-	if counted := query.Get("counted"); counted != "" && l.ascendsByName() {
-		if _, err := fmt.Sscanf(counted, "%d.%d", &l.total, &l.matching); err != nil {
+	if counted := query.Get("counted"); counted != "" && list.ascendsByName() {
+		if _, err := fmt.Sscanf(counted, "%d.%d", &list.total, &list.matching); err != nil {
 			return badRequest{errors.New("counted is invalid: use the value from the URL of the next page")}
 		}
-		l.counted = true
+		list.counted = true
 	}
 
 	var rows []rankedQueue
-	var more bool
+	var hasMore bool
 	if err := r.h.looks.Take(r.Context(), func() error {
-		rows, more = l.read(r)
+		rows, hasMore = list.read(r)
 		return nil
 	}); err != nil {
 		return err
 	}
 
-	next := ""
+	nextURL := ""
 	state := r.h.state()
-	if more {
+	if hasMore {
 		last := &rows[len(rows)-1]
 		after := last.queue.Name
-		if l.value != nil {
+		if list.value != nil {
 			after = strconv.FormatInt(last.value, 10) + "." + after
 		}
-		if l.ascendsByName() && l.total > countedPerPage {
-			query.Set("counted", fmt.Sprintf("%d.%d", l.total, l.matching))
+		if list.ascendsByName() && list.total > countedPerPage {
+			query.Set("counted", fmt.Sprintf("%d.%d", list.total, list.matching))
 		}
-		next = r.next(query, after)
+		nextURL = r.next(query, after)
 	}
 
 	writeList(r.w, "queues", rows, func(q *rankedQueue) any {
-		j := r.h.queue(&q.queue, state)
-		if j.Paused != nil {
-			r.h.namePattern(j.Paused, q.queue.Name)
+		row := r.h.queue(&q.queue, state)
+		if row.Paused != nil {
+			r.h.namePattern(row.Paused, q.queue.Name)
 		}
-		return j
-	}, next, apitypes.QueueList{PausedPatterns: r.patternPauses(), Total: l.total, Matching: l.matching})
+		return row
+	}, nextURL, apitypes.QueueList{PausedPatterns: r.patternPauses(), Total: list.total, Matching: list.matching})
 	return nil
 }
 
@@ -306,12 +306,12 @@ func (l *queueList) compare(a, b *rankedQueue) int {
 }
 
 // read returns the page, and whether another one follows.
-func (l *queueList) read(r *request) (rows []rankedQueue, more bool) {
-	all := r.user.Rights.MayAll(access.Count, "")
-	from := ""
+func (l *queueList) read(r *request) (rows []rankedQueue, hasMore bool) {
+	seesAll := r.user.Rights.MayAll(access.Count, "")
+	startAfter := ""
 
 	// If every queue is visible and matches, the store already knows the counts.
-	if l.ascendsByName() && l.filter == "" && l.prefix == "" && all {
+	if l.ascendsByName() && l.filter == "" && l.prefix == "" && seesAll {
 		l.total = r.store.Stats().Queues
 		l.matching = l.total
 		l.counted = true
@@ -321,10 +321,10 @@ func (l *queueList) read(r *request) (rows []rankedQueue, more bool) {
 	// page. Otherwise it must visit every queue.
 	var total, matching int64
 	if l.counted && l.after != nil {
-		from = l.after.queue.Name
+		startAfter = l.after.queue.Name
 	}
-	r.store.EachQueue(from, func(q *storage.QueueStats) bool {
-		if !all && !r.sees(q.Name) {
+	r.store.EachQueue(startAfter, func(q *storage.QueueStats) bool {
+		if !seesAll && !r.sees(q.Name) {
 			return true
 		}
 		total++
@@ -340,12 +340,12 @@ func (l *queueList) read(r *request) (rows []rankedQueue, more bool) {
 	}
 
 	l.cut()
-	more = len(l.best) > l.limit
-	if more {
+	hasMore = len(l.best) > l.limit
+	if hasMore {
 		l.best = l.best[:l.limit]
 	}
 	l.best = slices.Clone(l.best) // a slow client would keep the spare capacity alive
-	return l.best, more
+	return l.best, hasMore
 }
 
 // add keeps a copy of q if it can still be on the page.

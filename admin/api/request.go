@@ -172,28 +172,28 @@ func marshal(v any) []byte {
 // in `more` must encode as a JSON object, whose fields are added to the response. Rows are encoded one at a time,
 // because a page can take many megabytes, which a stalled client must not keep in memory. If a row cannot be written,
 // writeList stops silently, because the response has already begun.
-func writeList[T any](w http.ResponseWriter, name string, rows []T, show func(*T) any, next string, more ...any) {
+func writeList[T any](w http.ResponseWriter, name string, rows []T, toJSON func(*T) any, nextURL string, extras ...any) {
 	w.Header().Set("Content-Type", "application/json")
 	io.WriteString(w, `{"`+name+`":[`)
 	for i := range rows {
 		if i > 0 {
 			io.WriteString(w, ",")
 		}
-		if _, err := w.Write(marshal(show(&rows[i]))); err != nil {
+		if _, err := w.Write(marshal(toJSON(&rows[i]))); err != nil {
 			return
 		}
 	}
 	io.WriteString(w, "]")
 
-	for _, fields := range more {
+	for _, fields := range extras {
 		if object := marshal(fields); len(object) > len("{}") {
 			io.WriteString(w, ",")
 			w.Write(object[1 : len(object)-1])
 		}
 	}
-	if next != "" {
+	if nextURL != "" {
 		io.WriteString(w, `,"next":`)
-		w.Write(marshal(next))
+		w.Write(marshal(nextURL))
 	}
 	io.WriteString(w, "}\n")
 }

@@ -16,12 +16,12 @@ type retryGroupJSON struct {
 // listRetries responds with {"retries": […], "partial": true, "next": "…"}, for the queue in the path or for all
 // queues.
 func listRetries(r *request) error {
-	p, err := newPager(r, func(g *retryGroupJSON) string { return errorGroupKey(g.Count, g.QueueEscaped, g.id.group) })
+	page, err := newPager(r, func(g *retryGroupJSON) string { return errorGroupKey(g.Count, g.QueueEscaped, g.id.group) })
 	if err != nil {
 		return err
 	}
-	all := r.URL.Path == Prefix+"/retries"
-	classes, err := newGroupClasses(r, p.query, storage.Delayed, all)
+	allQueues := r.URL.Path == Prefix+"/retries"
+	classes, err := newGroupClasses(r, page.query, storage.Delayed, allQueues)
 	if err != nil {
 		return err
 	}
@@ -29,17 +29,17 @@ func listRetries(r *request) error {
 	var listing struct {
 		Partial bool `json:"partial,omitempty"` // error classes may be missing
 	}
-	add := func(queue string) {
+	addQueue := func(queue string) {
 		groups, complete := full(r.store).RetryGroups([]byte(queue))
 		listing.Partial = listing.Partial || !complete
 		for _, g := range groups {
 			id := errorGroupID{queue, g.Group}
-			if n, ok := classes.match(id, g.Text, g.Count); ok {
-				p.add(retryGroupJSON{apitypes.RetryGroup{
+			if count, ok := classes.match(id, g.Text, g.Count); ok {
+				page.add(retryGroupJSON{apitypes.RetryGroup{
 					Queue:        text(queue),
 					QueueEscaped: escape(queue),
 					Error:        text(g.Text),
-					Count:        n,
+					Count:        count,
 					Partial:      !complete,
 					Attempt:      int64(g.Failed) + 1,
 					NextDue:      time.UnixMilli(g.NextDue).UTC(),
@@ -50,14 +50,14 @@ func listRetries(r *request) error {
 	}
 
 	err = r.inTurn(r.h.looks, func() error {
-		if !all {
-			add(r.of.Name)
+		if !allQueues {
+			addQueue(r.of.Name)
 			return r.known()
 		}
 		r.store.EachQueue("", func(q *storage.QueueStats) bool {
 			// Retrying counts only the tracked retries, so any queue with delayed messages may have more.
 			if (q.Retrying > 0 || q.Delayed > 0) && r.sees(q.Name) {
-				add(q.Name)
+				addQueue(q.Name)
 			}
 			return true
 		})
@@ -65,12 +65,12 @@ func listRetries(r *request) error {
 	})
 
 	if err == nil {
-		p.each(func(g *retryGroupJSON) {
+		page.each(func(g *retryGroupJSON) {
 			g.Class, g.Breakdown = classes.describe(g.id, g.total, g.Count)
 			g.Sample = classes.sample(g.id, g.total, g.Count, g.Sample)
 			g.Partial = g.Partial || (classes.class != "" && g.ClassesPartial)
 		})
-		p.write("retries", func(g *retryGroupJSON) any { return g }, listing)
+		page.write("retries", func(g *retryGroupJSON) any { return g }, listing)
 	}
 	return err
 }

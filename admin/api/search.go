@@ -57,18 +57,18 @@ type searchPage struct {
 }
 
 // add searches a queue from a cursor on, and reports whether the page continues with the next queue.
-func (p *searchPage) add(q *storage.QueueStats, at searchCursor) bool {
+func (p *searchPage) add(q *storage.QueueStats, cursor searchCursor) bool {
 	// Go through the states in order, of which Dead is the last. When a budget is used up, the page ends at the cursor.
-	for p.r.sees(q.Name) && at.state <= storage.Dead {
+	for p.r.sees(q.Name) && cursor.state <= storage.Dead {
 		var page storage.MessagePage
-		if messagesIn(q, at.state) > 0 {
+		if messagesIn(q, cursor.state) > 0 {
 			if len(p.found) >= p.limit || p.searched >= searchMessages || p.bytes >= searchBytes || p.spent >= searchTime {
-				p.next = at.String()
+				p.next = cursor.String()
 				return false
 			}
 
 			began := time.Now()
-			page, p.err = p.r.messages(q.Name, at.state, p.filter, at.after, p.limit-len(p.found))
+			page, p.err = p.r.messages(q.Name, cursor.state, p.filter, cursor.after, p.limit-len(p.found))
 			p.err = orEmpty(p.err)
 			if p.err != nil {
 				return false
@@ -83,9 +83,9 @@ func (p *searchPage) add(q *storage.QueueStats, at searchCursor) bool {
 			p.bytes += len(m.Body)
 		}
 
-		at.after = page.Next
-		if at.after == "" {
-			at.state++
+		cursor.after = page.Next
+		if cursor.after == "" {
+			cursor.state++
 		}
 	}
 	return true
@@ -97,43 +97,43 @@ func searchQueues(r *request) error {
 	if err != nil {
 		return err
 	}
-	f, err := r.queriedJobs(query)
+	filter, err := r.queriedJobs(query)
 	if err != nil {
 		return err
 	}
-	if f.Class == "" && f.Search == "" {
+	if filter.Class == "" && filter.Search == "" {
 		return badRequest{errors.New("give search, class or both")}
 	}
-	from, err := parseSearchCursor(query.Get("after"))
+	cursor, err := parseSearchCursor(query.Get("after"))
 	if err != nil {
 		return err
 	}
 
-	p := searchPage{r: r, filter: f, limit: limit}
+	page := searchPage{r: r, filter: filter, limit: limit}
 	err = r.inTurn(r.h.searches, func() error {
 		// Finish the cursor's queue first, if it still exists. EachQueue starts after that name.
-		if q, ok := r.store.Queue([]byte(from.queue)); !ok || p.add(&q, from) {
-			r.store.EachQueue(from.queue, func(q *storage.QueueStats) bool { return p.add(q, searchCursor{queue: q.Name}) })
+		if q, ok := r.store.Queue([]byte(cursor.queue)); !ok || page.add(&q, cursor) {
+			r.store.EachQueue(cursor.queue, func(q *storage.QueueStats) bool { return page.add(q, searchCursor{queue: q.Name}) })
 		}
-		return p.err
+		return page.err
 	})
 	if err != nil {
 		return err
 	}
 
-	if p.next != "" {
-		p.next = r.next(query, p.next)
+	if page.next != "" {
+		page.next = r.next(query, page.next)
 	}
-	writeList(r.w, "messages", p.found, func(m *keyed[storage.Message]) any {
-		j := messageOf(&m.row, r.h.now())
-		j.Queue, j.QueueEscaped = text(m.key), escape(m.key)
-		return j
-	}, p.next, apitypes.MessageList{
-		Searched:   p.searched,
-		Unread:     r.unread(f.Search, p.unread),
-		Class:      f.Class,
-		Search:     f.Search,
-		IgnoreCase: f.IgnoreCase,
+	writeList(r.w, "messages", page.found, func(m *keyed[storage.Message]) any {
+		row := messageOf(&m.row, r.h.now())
+		row.Queue, row.QueueEscaped = text(m.key), escape(m.key)
+		return row
+	}, page.next, apitypes.MessageList{
+		Searched:   page.searched,
+		Unread:     r.unread(filter.Search, page.unread),
+		Class:      filter.Class,
+		Search:     filter.Search,
+		IgnoreCase: filter.IgnoreCase,
 	})
 	return nil
 }

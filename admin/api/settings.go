@@ -44,7 +44,7 @@ func changeSettings(r *request) error {
 
 	// The store runs change without its lock, and runs it again if the settings have changed meanwhile.
 	change := func(v *settings.Values) error {
-		var said []string
+		var assignments []string
 		for _, name := range slices.Sorted(maps.Keys(body)) {
 			value, err := settingText(body[name])
 			if err == nil {
@@ -53,9 +53,9 @@ func changeSettings(r *request) error {
 			if err != nil {
 				return badRequest{err}
 			}
-			said = append(said, name+"="+cmp.Or(value, "none"))
+			assignments = append(assignments, name+"="+cmp.Or(value, "none"))
 		}
-		r.change.Text = strings.Join(said, " ")
+		r.change.Text = strings.Join(assignments, " ")
 		return nil
 	}
 
@@ -90,36 +90,36 @@ func (o *ownJSON) key() string {
 // listSettings responds with {"settings": […], "next": "…"}: the settings of each queue and pattern, without inherited
 // ones.
 func listSettings(r *request) error {
-	p, err := newPager(r, (*ownJSON).key)
+	page, err := newPager(r, (*ownJSON).key)
 	if err != nil {
 		return err
 	}
 
-	for of, v := range full(r.store).EachSettings() {
-		hiddenQueue := !r.sees(of.Name) && !of.Prefix
-		hiddenPattern := of.Prefix && !r.user.Rights.MayAll(access.Count, of.Name)
+	for scope, values := range full(r.store).EachSettings() {
+		hiddenQueue := !r.sees(scope.Name) && !scope.Prefix
+		hiddenPattern := scope.Prefix && !r.user.Rights.MayAll(access.Count, scope.Name)
 		if hiddenQueue || hiddenPattern {
 			continue
 		}
-		own := ownJSON{NameEscaped: escape(of.String()), Pattern: of.Prefix}
-		if !p.wants(own.key()) {
+		row := ownJSON{NameEscaped: escape(scope.String()), Pattern: scope.Prefix}
+		if !page.wants(row.key()) {
 			continue
 		}
 
-		own.Name = text(of.String())
-		own.Settings = make(map[string]json.RawMessage)
-		own.Paused = pausedOf(v.Pause, r.h.now())
+		row.Name = text(scope.String())
+		row.Settings = make(map[string]json.RawMessage)
+		row.Paused = pausedOf(values.Pause, r.h.now())
 		for _, name := range settings.Names() {
-			if value := v.Text(name); value != "" {
-				own.Settings[name] = settingValue(value)
+			if value := values.Text(name); value != "" {
+				row.Settings[name] = settingValue(value)
 			}
 		}
-		if len(own.Settings) > 0 || own.Paused != nil {
-			p.add(own)
+		if len(row.Settings) > 0 || row.Paused != nil {
+			page.add(row)
 		}
 	}
 
-	p.write("settings", func(o *ownJSON) any { return o })
+	page.write("settings", func(o *ownJSON) any { return o })
 	return nil
 }
 
@@ -172,7 +172,7 @@ func (p *pauseRequest) pause(now time.Time) (settings.Pause, error) {
 		return pause, nil
 	}
 	until, err := time.Parse(time.RFC3339, p.Until)
-	if d, notDuration := value.ParseDuration(p.Until); notDuration == nil {
+	if d, durationErr := value.ParseDuration(p.Until); durationErr == nil {
 		until, err = now.Add(d), nil
 	}
 	if err != nil || !until.After(now) || until.UTC().Year() > 9999 { // JSON has no later years

@@ -78,27 +78,27 @@ const problemsEach = 5
 
 // summarize builds the totals and problems of all queues that are visible with the given permissions. It adds problems,
 // which are server-wide. It scans every queue, so requests use the cached Handler.summary instead.
-func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJSON {
+func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *summaryJSON {
 	now := h.now()
 	st := h.Store
 	state := h.state()
-	s := &summaryJSON{NowMS: now.UnixMilli(), Master: st.Master(), Problems: []Problem{}}
-	found := make(map[string][]Problem)
-	affected := make(map[string]int)
-	all := rights.MayAll(access.Count, "")
+	summary := &summaryJSON{NowMS: now.UnixMilli(), Master: st.Master(), Problems: []Problem{}}
+	worstByKind := make(map[string][]Problem)
+	queuesAffected := make(map[string]int)
+	seesAll := rights.MayAll(access.Count, "")
 	stats := st.Stats()
 	lastRefused := time.Time{}
 
 	// Keep only the worst problemsEach problems of each kind, but count all queues that have it.
 	addProblems := func(q *storage.QueueStats) {
 		for _, kind := range h.appendShownKinds(nil, q, now, state) {
-			affected[kind]++
-			list := append(found[kind], state.problems(q, kind, now, rights.May(access.See, q.Name))...)
+			queuesAffected[kind]++
+			list := append(worstByKind[kind], state.problems(q, kind, now, rights.May(access.See, q.Name))...)
 			if len(list) > problemsEach {
 				slices.SortStableFunc(list, worse)
 				list = list[:problemsEach]
 			}
-			found[kind] = list
+			worstByKind[kind] = list
 		}
 	}
 
@@ -106,83 +106,83 @@ func (h *Handler) summarize(rights *access.Rights, problems []Problem) *summaryJ
 	var failed, attempts float64
 	st.EachQueue("", func(q *storage.QueueStats) bool {
 		lastRefused = later(lastRefused, q.LastRefused)
-		if !all && !rights.May(access.Count, q.Name) {
+		if !seesAll && !rights.May(access.Count, q.Name) {
 			return true
 		}
 
-		s.Queues++
-		s.Retrying += q.Retrying
+		summary.Queues++
+		summary.Retrying += q.Retrying
 		failed += q.FailureRate * q.RateWeight
 		attempts += q.RateWeight
-		s.Ready += q.Ready
-		s.Reserved += q.Reserved
-		s.Delayed += q.Delayed
-		s.Dead += q.Dead
+		summary.Ready += q.Ready
+		summary.Reserved += q.Reserved
+		summary.Delayed += q.Delayed
+		summary.Dead += q.Dead
 		if !q.Pause.Reserve {
-			s.OldestMS = max(s.OldestMS, q.Age.Milliseconds())
+			summary.OldestMS = max(summary.OldestMS, q.Age.Milliseconds())
 		}
-		if !all {
+		if !seesAll {
 			recent := h.recent(q.Name)
-			s.InPerS += recent.In
-			s.OutPerS += recent.Out
+			summary.InPerS += recent.In
+			summary.OutPerS += recent.Out
 		}
 
 		addProblems(q)
 		return true
 	})
 	for _, q := range h.missingQueues(state) {
-		if all || rights.May(access.Count, q.Name) {
+		if seesAll || rights.May(access.Count, q.Name) {
 			addProblems(&q)
 		}
 	}
 
-	if all && h.History != nil {
+	if seesAll && h.History != nil {
 		total := h.History.Total()
-		s.InPerS, s.OutPerS = total.In, total.Out
+		summary.InPerS, summary.OutPerS = total.In, total.Out
 	}
-	s.InPerS, s.OutPerS = rounded(s.InPerS), rounded(s.OutPerS)
+	summary.InPerS, summary.OutPerS = rounded(summary.InPerS), rounded(summary.OutPerS)
 	if attempts > 0 {
-		s.FailureRate = rounded(failed / attempts)
+		summary.FailureRate = rounded(failed / attempts)
 	}
 
 	for _, g := range full(st).FailureGroups() {
-		if all || rights.May(access.Count, g.Queue) {
-			s.HandledFailures += g.Count
+		if seesAll || rights.May(access.Count, g.Queue) {
+			summary.HandledFailures += g.Count
 		}
 	}
 
 	// A worker counts if it waits for a message, holds one, or has taken one recently.
-	workers, gone := st.Workers()
+	workers, departed := st.Workers()
 	for i := range workers {
 		if w := &workers[i]; w.Waiting || w.HeldCount > 0 || now.Sub(w.LastTaken) <= noWorkerFor {
-			s.Workers++
+			summary.Workers++
 		}
 	}
 
-	s.Problems = append(s.Problems, problems...)
-	s.Problems = append(s.Problems, storeProblems(&stats, lastRefused, now)...)
+	summary.Problems = append(summary.Problems, serverProblems...)
+	summary.Problems = append(summary.Problems, storeProblems(&stats, lastRefused, now)...)
 	for _, kind := range kindsOfProblems {
-		list := found[kind]
+		list := worstByKind[kind]
 		slices.SortStableFunc(list, worse)
-		listed := make(map[string]bool)
+		queuesListed := make(map[string]bool)
 		for i := range list {
-			listed[list[i].QueueEscaped] = true
-			h.explain(&list[i], gone)
+			queuesListed[list[i].QueueEscaped] = true
+			h.explain(&list[i], departed)
 		}
 
 		// The last problem of a kind says how many more queues have it.
 		if len(list) > 0 {
-			list[len(list)-1].More = int64(affected[kind] - len(listed))
+			list[len(list)-1].More = int64(queuesAffected[kind] - len(queuesListed))
 		}
-		s.Problems = append(s.Problems, list...)
+		summary.Problems = append(summary.Problems, list...)
 	}
-	s.Problems = append(s.Problems, h.patternProblems(rights, s.Problems, now)...)
+	summary.Problems = append(summary.Problems, h.patternProblems(rights, summary.Problems, now)...)
 
 	levels := []string{apitypes.LevelStop, apitypes.LevelWarn, apitypes.LevelNote}
-	slices.SortStableFunc(s.Problems, func(a, b Problem) int {
+	slices.SortStableFunc(summary.Problems, func(a, b Problem) int {
 		return cmp.Compare(slices.Index(levels, a.Level), slices.Index(levels, b.Level))
 	})
-	return s
+	return summary
 }
 
 // worse sorts problems of one kind: the most messages first.
@@ -193,7 +193,7 @@ func worse(a, b Problem) int {
 // explain adds context to a queue's problem: advice, recent rates and the pattern that paused it. If the queue has no
 // worker, it names the last one in gone that served it. For missing workers and failures, it also adds the latest mark
 // from the 15 minutes before the problem began.
-func (h *Handler) explain(p *Problem, gone []storage.Departure) {
+func (h *Handler) explain(p *Problem, departed []storage.Departure) {
 	name, _ := url.PathUnescape(p.QueueEscaped) // no error: escape has written it
 	recent := h.recent(name)
 	p.InPerS = rounded(recent.In)
@@ -210,13 +210,13 @@ func (h *Handler) explain(p *Problem, gone []storage.Departure) {
 		return
 	}
 
-	last := time.Time{}
-	for i := range gone {
-		g := &gone[i]
-		here := slices.ContainsFunc(g.Queues, func(name string) bool { return escape(name) == p.QueueEscaped })
-		if here && p.Kind == apitypes.ProblemNoWorker && g.At.After(last) {
-			last = g.At
-			p.LastWorker = text(g.Label())
+	lastDeparture := time.Time{}
+	for i := range departed {
+		worker := &departed[i]
+		servedQueue := slices.ContainsFunc(worker.Queues, func(name string) bool { return escape(name) == p.QueueEscaped })
+		if servedQueue && p.Kind == apitypes.ProblemNoWorker && worker.At.After(lastDeparture) {
+			lastDeparture = worker.At
+			p.LastWorker = text(worker.Label())
 		}
 	}
 
@@ -224,9 +224,9 @@ func (h *Handler) explain(p *Problem, gone []storage.Departure) {
 		return
 	}
 	for _, m := range h.History.Marks() { // newest first
-		if before := p.SinceMS - milliseconds(m.At); before >= 0 {
+		if gapMS := p.SinceMS - milliseconds(m.At); gapMS >= 0 {
 			mark := markOf(m)
-			if before < (15 * time.Minute).Milliseconds() {
+			if gapMS < (15 * time.Minute).Milliseconds() {
 				p.Mark = &mark
 			}
 			return
@@ -266,22 +266,22 @@ func (h *Handler) summary(rights *access.Rights) *summaryJSON {
 		h.summaries.last = make(map[string]*cachedSummary)
 	}
 	key := rights.String()
-	kept := h.summaries.last[key]
-	if kept == nil {
-		kept = new(cachedSummary)
-		h.summaries.last[key] = kept
+	cached := h.summaries.last[key]
+	if cached == nil {
+		cached = new(cachedSummary)
+		h.summaries.last[key] = cached
 	}
 	h.summaries.mu.Unlock()
 
-	kept.making.Lock()
-	defer kept.making.Unlock()
-	if !time.Now().Before(kept.until) {
+	cached.making.Lock()
+	defer cached.making.Unlock()
+	if !time.Now().Before(cached.until) {
 		problems := h.summaries.ofServer(h.Problems)
-		begun := time.Now()
-		kept.summary = h.summarize(rights, problems)
-		kept.until = begun.Add(kept.lifetime(time.Since(begun)))
+		start := time.Now()
+		cached.summary = h.summarize(rights, problems)
+		cached.until = start.Add(cached.lifetime(time.Since(start)))
 	}
-	return kept.summary
+	return cached.summary
 }
 
 // lifetime records that building the summary lasted for the duration `took`, and returns how long to reuse the summary.
@@ -296,8 +296,8 @@ func (k *cachedSummary) lifetime(took time.Duration) time.Duration {
 // ofServer returns the server-wide problems. ask may have to query other servers, so it runs in the background, one
 // call at a time. If it is slow or already running, ofServer returns the previous result. It takes s.mu, and releases
 // it while waiting.
-func (s *summaries) ofServer(ask func() []Problem) []Problem {
-	if ask == nil {
+func (s *summaries) ofServer(fetch func() []Problem) []Problem {
+	if fetch == nil {
 		return nil
 	}
 
@@ -311,7 +311,7 @@ func (s *summaries) ofServer(ask func() []Problem) []Problem {
 	refreshed := make(chan struct{})
 	go func() {
 		defer close(refreshed)
-		problems := ask()
+		problems := fetch()
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.server = problems
@@ -320,14 +320,14 @@ func (s *summaries) ofServer(ask func() []Problem) []Problem {
 	}()
 
 	// Wait longer if the previous result is stale. Otherwise an occasional caller would never learn of a hung server.
-	patience := 100 * time.Millisecond
+	timeout := 100 * time.Millisecond
 	if time.Since(s.refreshed) > 10*time.Second {
-		patience = 2 * time.Second
+		timeout = 2 * time.Second
 	}
 	s.mu.Unlock()
 	select {
 	case <-refreshed:
-	case <-time.After(patience):
+	case <-time.After(timeout):
 	}
 	s.mu.Lock()
 	return s.server

@@ -27,40 +27,40 @@ const (
 type newMessage apitypes.NewMessage
 
 // put validates m and converts it into the store's request. The TTL starts at now.
-func (m *newMessage) put(now time.Time) (p storage.PutRequest, err error) {
-	p = storage.PutRequest{Body: m.Base64, Flags: m.Flags, Priority: storage.DefaultPriority, Trace: []byte(m.Trace)}
+func (m *newMessage) put(now time.Time) (req storage.PutRequest, err error) {
+	req = storage.PutRequest{Body: m.Base64, Flags: m.Flags, Priority: storage.DefaultPriority, Trace: []byte(m.Trace)}
 	if m.Body != nil {
-		p.Body = []byte(*m.Body)
+		req.Body = []byte(*m.Body)
 	}
 	if m.Dedup != "" {
-		p.Dedup = []byte(m.Dedup)
+		req.Dedup = []byte(m.Dedup)
 	}
 
-	var delay, ttl, lease error
-	p.Delay, delay = duration("delay", m.Delay, 0, hundredYears)
-	p.Lease, lease = duration("lease", m.Lease, time.Second, 30*24*time.Hour)
-	left, ttl := duration("ttl", m.TTL, time.Millisecond, hundredYears)
+	var delayErr, ttlErr, leaseErr error
+	req.Delay, delayErr = duration("delay", m.Delay, 0, hundredYears)
+	req.Lease, leaseErr = duration("lease", m.Lease, time.Second, 30*24*time.Hour)
+	lifetime, ttlErr := duration("ttl", m.TTL, time.Millisecond, hundredYears)
 	if m.Body != nil && m.Base64 != nil {
-		return p, badRequest{errors.New("give body or body_base64, not both")}
+		return req, badRequest{errors.New("give body or body_base64, not both")}
 	}
-	if err := cmp.Or(delay, ttl, lease, m.setNames(&p)); err != nil {
-		return p, err
+	if err := cmp.Or(delayErr, ttlErr, leaseErr, m.setNames(&req)); err != nil {
+		return req, err
 	}
 
 	if m.Priority != nil {
-		p.Priority = *m.Priority
+		req.Priority = *m.Priority
 	} else {
-		p.Unset |= storage.UnsetPriority
+		req.Unset |= storage.UnsetPriority
 	}
 	if m.Delay == "" {
-		p.Unset |= storage.UnsetDelay
+		req.Unset |= storage.UnsetDelay
 	}
 	if m.TTL == "" {
-		p.Unset |= storage.UnsetExpire
+		req.Unset |= storage.UnsetExpire
 	} else {
-		p.Expire = now.Add(left)
+		req.Expire = now.Add(lifetime)
 	}
-	return p, nil
+	return req, nil
 }
 
 // enqueue stores one JSON message, or an NDJSON stream of them, and responds with {"ids": […]}. A stream is committed
@@ -75,9 +75,9 @@ func enqueue(r *request) error {
 		r.change.Do = "enqueue"
 	}
 
-	s := r.store.NewSession()
-	defer s.Close()
-	messages := newMessageReader(r, s)
+	session := r.store.NewSession()
+	defer session.Close()
+	messages := newMessageReader(r, session)
 	defer messages.release()
 	if messages.in.lines && r.h.MaxItemSize > 0 {
 		r.w.Header().Set(apitypes.MaxItemSizeHeader, strconv.FormatInt(r.h.MaxItemSize, 10))
@@ -85,27 +85,27 @@ func enqueue(r *request) error {
 
 	ids := []uint64{}
 	// stored counts the committed messages. staged and bytes describe the batch that is not committed yet.
-	var stored, staged, bytes int
-	batchLine := 0 // where that batch starts
+	var committed, batchCount, batchBytes int
+	batchFirstLine := 0 // where that batch starts
 	for {
 		m, err := messages.next()
 		line := messages.line
-		if staged == 0 {
-			batchLine = line
+		if batchCount == 0 {
+			batchFirstLine = line
 		}
 
 		if err == nil && len(ids) == maxStream {
 			err = badRequest{fmt.Errorf("a request may have at most %d messages: send the rest in another request", maxStream)}
 		}
 		if err == nil {
-			var p storage.PutRequest
-			if p, err = m.put(s.Now()); err == nil {
+			var put storage.PutRequest
+			if put, err = m.put(session.Now()); err == nil {
 				var id uint64
-				if id, err = s.Enqueue([]byte(r.of.Name), p); err == nil || errors.Is(err, storage.ErrKeyExists) {
+				if id, err = session.Enqueue([]byte(r.of.Name), put); err == nil || errors.Is(err, storage.ErrKeyExists) {
 					err = nil // a taken key gives the ID 0, like a known dedup ID, so that a stream goes on
 					ids = append(ids, id)
-					staged++
-					bytes += len(p.Body)
+					batchCount++
+					batchBytes += len(put.Body)
 				}
 			}
 		}
@@ -114,24 +114,24 @@ func enqueue(r *request) error {
 			err = fmt.Errorf("%w: the queue is paused, or has reached max_items or max_bytes; resume it, raise the limit or try again later", err)
 		}
 		if errors.Is(err, storage.ErrTooLarge) {
-			s.CountTooLarge([]byte(r.of.Name))
+			session.CountTooLarge([]byte(r.of.Name))
 			err = badRequest{err}
 		}
 
 		// Commit at the end of the input (io.EOF), after an error, when the batch is full, and before a read that may
 		// block. If the commit fails, the error is reported for the first line of the batch.
-		if err != nil || staged == commitMessages || bytes > commitBytes || messages.waits() {
-			if commitErr := s.Commit(); commitErr != nil {
+		if err != nil || batchCount == commitMessages || batchBytes > commitBytes || messages.waits() {
+			if commitErr := session.Commit(); commitErr != nil {
 				err = commitErr
-				ids = ids[:stored]
-				line = batchLine
+				ids = ids[:committed]
+				line = batchFirstLine
 			}
-			stored = len(ids)
-			staged = 0
-			bytes = 0
-			client := http.NewResponseController(r.w)
-			client.SetReadDeadline(time.Now().Add(streamTimeout))
-			client.SetWriteDeadline(time.Now().Add(2 * streamTimeout)) // the response follows the whole stream
+			committed = len(ids)
+			batchCount = 0
+			batchBytes = 0
+			controller := http.NewResponseController(r.w)
+			controller.SetReadDeadline(time.Now().Add(streamTimeout))
+			controller.SetWriteDeadline(time.Now().Add(2 * streamTimeout)) // the response follows the whole stream
 		}
 
 		switch {
@@ -170,35 +170,35 @@ func reserve(r *request) error {
 		return badRequest{fmt.Errorf("count must be 1 to %d", maxLimit)}
 	}
 
-	s := r.store.NewSession()
-	defer s.Close()
+	session := r.store.NewSession()
+	defer session.Close()
 
 	// A large body needs a token, which limits memory. Wait for it even if the client has disconnected, because the
 	// delivery cannot be aborted.
-	s.OnBody = func(int) {
+	session.OnBody = func(int) {
 		if !r.holds(r.h.large) {
 			r.h.large <- struct{}{}
 			r.tokens = append(r.tokens, r.h.large)
 		}
 	}
-	s.SetClient(storage.Client{Address: r.RemoteAddr, User: r.user.Name, Brief: true})
-	if err := s.SetName(body.Worker); errors.Is(err, storage.ErrWorkerName) {
+	session.SetClient(storage.Client{Address: r.RemoteAddr, User: r.user.Name, Brief: true})
+	if err := session.SetName(body.Worker); errors.Is(err, storage.ErrWorkerName) {
 		return badRequest{fmt.Errorf("worker: %w", err)}
 	} else if err != nil {
 		return err
 	}
 
 	name := []byte(r.of.Name)
-	o := storage.ReserveOptions{Lease: lease}
-	found := []storage.Delivery{}
-	size := 0
+	options := storage.ReserveOptions{Lease: lease}
+	deliveries := []storage.Delivery{}
+	bodyBytes := 0
 	infos := make(map[uint64]storage.Info)
-	for len(found) < body.Count && size < maxTaken {
-		d, ok, err := s.Reserve(name, o)
-		if err == nil && !ok && len(found) == 0 && wait > 0 {
-			d, ok, err = r.await(s, o, wait)
+	for len(deliveries) < body.Count && bodyBytes < maxTaken {
+		d, ok, err := session.Reserve(name, options)
+		if err == nil && !ok && len(deliveries) == 0 && wait > 0 {
+			d, ok, err = r.await(session, options, wait)
 		}
-		if err != nil && len(found) == 0 {
+		if err != nil && len(deliveries) == 0 {
 			return err
 		}
 		if err != nil || !ok { // return the messages reserved so far
@@ -207,32 +207,32 @@ func reserve(r *request) error {
 
 		// An error from Info means that the delivery has already ended. The message is then sent without its group and
 		// key.
-		infos[d.Receipt], _ = s.Info(name, storage.Pick{Receipt: d.Receipt})
-		found = append(found, d)
-		size += len(d.Body)
+		infos[d.Receipt], _ = session.Info(name, storage.Pick{Receipt: d.Receipt})
+		deliveries = append(deliveries, d)
+		bodyBytes += len(d.Body)
 	}
 
-	if follower, ok := relay.From(r.Context()); ok && len(found) > 0 {
+	if follower, ok := relay.From(r.Context()); ok && len(deliveries) > 0 {
 		// The follower that forwarded this request may die before it passes the response on. Until it is known to have
 		// survived, an expired lease does not count as an attempt.
-		confirm := s.Excuse(found)
+		confirm := session.Excuse(deliveries)
 		defer follower.IfSurvives(confirm)
 	}
-	if err := s.Commit(); err != nil {
+	if err := session.Commit(); err != nil {
 		return err
 	}
 
-	r.resetWriteDeadline(3 * size) // each body is sent both as text and as base64
-	writeList(r.w, "messages", found, func(d *storage.Delivery) any {
-		i := infos[d.Receipt]
+	r.resetWriteDeadline(3 * bodyBytes) // each body is sent both as text and as base64
+	writeList(r.w, "messages", deliveries, func(d *storage.Delivery) any {
+		info := infos[d.Receipt]
 		return apitypes.TakenMessage{
 			ID:         d.ID,
 			Receipt:    d.Receipt,
 			Flags:      d.Flags,
 			Deliveries: d.Deliveries,
-			Group:      text(i.Group),
-			GroupLimit: limitText(i.GroupLimit),
-			Key:        text(i.Key),
+			Group:      text(info.Group),
+			GroupLimit: limitText(info.GroupLimit),
+			Key:        text(info.Key),
 			AgeMS:      d.Age.Milliseconds(),
 			LeaseMS:    d.Lease.Milliseconds(),
 			Size:       len(d.Body),

@@ -211,15 +211,15 @@ type cell struct {
 // ServePlain renders the page for a request that satisfies IsPlain. ask must fetch a path relative to /api/v1 with the
 // sender's permissions, and decode the JSON response into answer.
 func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string, answer any) error) {
-	q := r.URL.Query()
+	params := r.URL.Query()
 	page := plainPages[r.URL.Path]
-	text := textsFor(r)
+	translate := textsFor(r)
 
 	// plain returns a link that stays on the pages without JavaScript, in the same language.
-	plain := func(address string, query url.Values) string {
+	plainLink := func(address string, query url.Values) string {
 		query.Set("plain", "1")
-		if q.Has("lang") {
-			query.Set("lang", q.Get("lang"))
+		if params.Has("lang") {
+			query.Set("lang", params.Get("lang"))
 		}
 		return address + "?" + query.Encode()
 	}
@@ -230,17 +230,17 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 		Rows                                          [][]cell
 		Keep                                          map[string]string // parameters that the filter form preserves
 	}{
-		Title:  text(page.title),
-		Filter: q.Get("filter"),
+		Title:  translate(page.title),
+		Filter: params.Get("filter"),
 		Files:  filesPrefix[1:] + loaded().version,
-		Find:   text("k./"),
+		Find:   translate("k./"),
 		Keep:   map[string]string{"plain": "1"},
 	}
 
 	for _, path := range []string{"/", "/queues", "/retries", "/failures", "/dead", "/recurring", "/workers", "/log"} {
 		data.Pages = append(data.Pages, cell{
-			Text: text(plainPages[path].title),
-			Link: plain("."+path, url.Values{}),
+			Text: translate(plainPages[path].title),
+			Link: plainLink("."+path, url.Values{}),
 			Here: path == r.URL.Path,
 		})
 	}
@@ -249,30 +249,30 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 		data.Form = "queues" // that page lists all queues
 	}
 	for _, name := range []string{"name", "show", "class", "search", "case", "group", "sort", "order", "lang"} {
-		if q.Has(name) {
-			data.Keep[name] = q.Get(name)
+		if params.Has(name) {
+			data.Keep[name] = params.Get(name)
 		}
 	}
 
 	for _, c := range page.columns {
-		head := cell{Text: text(c.label), Number: c.number}
+		head := cell{Text: translate(c.label), Number: c.number}
 		if c.sort != "" && r.URL.Path == "/queues" {
-			head.Link = plain("queues", url.Values{"sort": {c.sort}, "filter": {data.Filter}})
+			head.Link = plainLink("queues", url.Values{"sort": {c.sort}, "filter": {data.Filter}})
 		}
 		data.Head = append(data.Head, head)
 	}
 
-	var answer map[string]any
-	if err := ask(page.from(q), &answer); err != nil {
+	var response map[string]any
+	if err := ask(page.from(params), &response); err != nil {
 		data.Error = visible(err.Error())
-	} else if answer["search"] != nil && ignoresCase(q) && answer["ignore_case"] != true {
+	} else if response["search"] != nil && ignoresCase(params) && response["ignore_case"] != true {
 		// An older leader does not know how to ignore case, and has searched for the exact text.
-		data.Error = text("find.words.case")
-	} else if page.list == "retries" && answer["partial"] == true {
-		data.Error = text("retry.partial")
+		data.Error = translate("find.words.case")
+	} else if page.list == "retries" && response["partial"] == true {
+		data.Error = translate("retry.partial")
 	}
 
-	rows, _ := answer[page.list].([]any)
+	rows, _ := response[page.list].([]any)
 	for _, v := range rows {
 		object, _ := v.(map[string]any)
 		var cells []cell
@@ -287,11 +287,11 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	}
 
 	// Carry the API's cursor over to this page's URL. The overview links to the full list of queues instead.
-	if next, err := url.Parse(fmt.Sprint(answer["next"])); err == nil && next.Query().Has("after") {
-		q.Set("after", next.Query().Get("after"))
-		data.Next = "?" + q.Encode()
+	if next, err := url.Parse(fmt.Sprint(response["next"])); err == nil && next.Query().Has("after") {
+		params.Set("after", next.Query().Get("after"))
+		data.Next = "?" + params.Encode()
 		if r.URL.Path == "/" {
-			data.Next = plain("queues", url.Values{})
+			data.Next = plainLink("queues", url.Values{})
 		}
 	}
 

@@ -183,25 +183,25 @@ func (m *mark) encode() []byte {
 
 // load restores the history from the file, skipping corrupt frames. It runs before r is shared, so it needs no lock.
 func (r *Recorder) load() {
-	damaged := 0
+	corruptFrames := 0
 	buf, failuresBuf := make([]byte, slotSize), make([]byte, failuresSize)
-	read := func(offset int64, size int, use func(payload []byte) error) {
+	loadFrame := func(offset int64, size int, use func(payload []byte) error) {
 		payload, err := readFrame(r.file, offset, buf[:size])
 		if err == nil && payload != nil {
 			err = use(payload)
 		}
 		if err != nil {
-			damaged++
+			corruptFrames++
 		}
 	}
 
 	// Restore each queue at its old index, by which the slots refer to it. Nameless trackers fill the gaps.
 	for index := firstQueue; index < firstQueue+maxQueues; index++ {
-		read(nameOffset(index), nameSize, func(payload []byte) error {
+		loadFrame(nameOffset(index), nameSize, func(payload []byte) error {
 			for len(r.tracked) <= index {
 				r.tracked = append(r.tracked, newTracker(""))
 			}
-			if _, twice := r.indexes[string(payload)]; !twice {
+			if _, duplicate := r.indexes[string(payload)]; !duplicate {
 				r.tracked[index] = newTracker(string(payload))
 				r.indexes[string(payload)] = index
 			}
@@ -210,7 +210,7 @@ func (r *Recorder) load() {
 	}
 
 	for i := range uint(marksKept) {
-		read(markOffset(i), markSize, func(payload []byte) error {
+		loadFrame(markOffset(i), markSize, func(payload []byte) error {
 			var m mark
 			if err := json.Unmarshal(payload, &m); err != nil || m.Number%marksKept != i {
 				return errCorrupt
@@ -221,18 +221,18 @@ func (r *Recorder) load() {
 	}
 	slices.SortFunc(r.marks, func(a, b mark) int { return cmp.Compare(a.Number, b.Number) })
 
-	for over := range r.rings {
-		for i := range ranges[over].points {
-			read(slotOffset(Range(over), i), slotSize, func(payload []byte) error {
+	for timeRange := range r.rings {
+		for i := range ranges[timeRange].points {
+			loadFrame(slotOffset(Range(timeRange), i), slotSize, func(payload []byte) error {
 				s, err := decodeSlot(payload)
-				if err != nil || s.step%ranges[over].points != i {
+				if err != nil || s.step%ranges[timeRange].points != i {
 					return errCorrupt
 				}
 
 				// buf still holds the slot's frame, whose checksum shows whether these failures belong to it.
-				failures, err := readFrame(r.file, failuresOffset(Range(over), i), failuresBuf)
+				failures, err := readFrame(r.file, failuresOffset(Range(timeRange), i), failuresBuf)
 				s.decodeFailures(failures, buf)
-				r.rings[over][i] = s
+				r.rings[timeRange][i] = s
 				return err
 			})
 		}
@@ -246,8 +246,8 @@ func (r *Recorder) load() {
 		}
 	}
 
-	if damaged > 0 {
-		r.log.Warn("skipped corrupt parts of the history", "parts", damaged)
+	if corruptFrames > 0 {
+		r.log.Warn("skipped corrupt parts of the history", "parts", corruptFrames)
 	}
 	r.save(0, finishFrame(append(make([]byte, frameHead), magic...)))
 }

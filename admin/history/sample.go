@@ -53,17 +53,17 @@ type candidate struct {
 // sample records the current state of s and the activity since the previous sample. passed is the time since then, or 0
 // for the first sample. Only one goroutine may sample. It takes r.mu, but never holds it while calling s. s.EachQueue
 // must list the queues sorted by name.
-func (r *Recorder) sample(s Source, now time.Time, passed time.Duration) {
+func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 	_, threshold := r.vacancy()
 	for index := range r.tracked {
 		t := &r.tracked[index]
 		t.now = values{}
 		t.exists = false
-		t.timed = t.timed && passed > 0
+		t.timed = t.timed && elapsed > 0
 	}
 
-	stats := s.Stats()
-	all, sums := r.all.next(&stats.QueueStats, now, passed)
+	stats := source.Stats()
+	totalCounters, totalValues := r.all.next(&stats.QueueStats, now, elapsed)
 
 	// The server's row reuses the columns of queues: ready holds the bytes on disk, and dead those in memory.
 	r.tracked[server].now[ready] = float32(stats.LogBytes + stats.TreeBytes)
@@ -71,28 +71,28 @@ func (r *Recorder) sample(s Source, now time.Time, passed time.Duration) {
 
 	// Both lists are sorted by name, so one pass pairs each queue with its previous counters.
 	queues := r.spare[:0]
-	before := r.queues
+	previous := r.queues
 	var candidates []candidate
-	s.EachQueue("", func(q *storage.QueueStats) bool {
-		for len(before) > 0 && before[0].name < q.Name {
-			before = before[1:]
+	source.EachQueue("", func(q *storage.QueueStats) bool {
+		for len(previous) > 0 && previous[0].name < q.Name {
+			previous = previous[1:]
 		}
 		var last counters
-		known := len(before) > 0 && before[0].name == q.Name
-		if known {
-			last = before[0]
+		sampledBefore := len(previous) > 0 && previous[0].name == q.Name
+		if sampledBefore {
+			last = previous[0]
 		}
-		c, v := last.next(q, now, passed)
-		queues = append(queues, c)
-		sums[oldest] = max(sums[oldest], v[oldest])
+		current, measured := last.next(q, now, elapsed)
+		queues = append(queues, current)
+		totalValues[oldest] = max(totalValues[oldest], measured[oldest])
 
 		// An untracked queue competes for a tracker. At most maxQueues can win, so the list is cut whenever it has
 		// twice as many, and later queues must beat the weakest that is left.
 		if index, ok := r.indexes[q.Name]; ok {
-			r.tracked[index].now = v
+			r.tracked[index].now = measured
 			r.tracked[index].exists = true
-		} else if score := v.score(float32(passed.Seconds())); score > threshold {
-			candidates = append(candidates, candidate{q.Name, score, v, !known && passed > 0})
+		} else if score := measured.score(float32(elapsed.Seconds())); score > threshold {
+			candidates = append(candidates, candidate{q.Name, score, measured, !sampledBefore && elapsed > 0})
 			if len(candidates) == 2*maxQueues {
 				candidates = best(candidates)
 				threshold = candidates[len(candidates)-1].score
@@ -100,24 +100,24 @@ func (r *Recorder) sample(s Source, now time.Time, passed time.Duration) {
 		}
 		return true
 	})
-	r.tracked[total].now = sums
+	r.tracked[total].now = totalValues
 	r.admit(best(candidates))
 
 	r.tracked[total].time(storage.QueueTimes{Wait: narrow(&stats.Wait), Work: narrow(&stats.Work)})
 	r.tracked[server].time(storage.QueueTimes{Wait: narrow(&stats.Commit)})
 	for index := firstQueue; index < len(r.tracked); index++ {
-		times, _ := s.QueueTimes([]byte(r.tracked[index].name)) // empty if the queue has been removed
+		times, _ := source.QueueTimes([]byte(r.tracked[index].name)) // empty if the queue has been removed
 		r.tracked[index].time(times)
 	}
-	r.boundWaits(s)
+	r.boundWaits(source)
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.all = all
+	r.all = totalCounters
 	r.queues, r.spare = queues, r.queues
-	r.last = now.Add(-min(passed, time.Nanosecond)) // the last moment that the sample covers
-	for over := range r.rings {
-		r.record(Range(over), float32(passed.Seconds()))
+	r.last = now.Add(-min(elapsed, time.Nanosecond)) // the last moment that the sample covers
+	for timeRange := range r.rings {
+		r.record(Range(timeRange), float32(elapsed.Seconds()))
 	}
 }
 
@@ -147,8 +147,8 @@ func (r *Recorder) boundWaits(s Source) {
 }
 
 // next returns the current counters of q, and its values for the interval since c was sampled.
-func (c *counters) next(q *storage.QueueStats, now time.Time, passed time.Duration) (counters, values) {
-	n := counters{
+func (c *counters) next(q *storage.QueueStats, now time.Time, elapsed time.Duration) (counters, values) {
+	current := counters{
 		name:    q.Name,
 		in:      uint32(q.TotalItems),
 		out:     uint32(q.TotalAcked),
@@ -156,31 +156,31 @@ func (c *counters) next(q *storage.QueueStats, now time.Time, passed time.Durati
 		failed:  uint32(q.FailedAttempts),
 		handled: uint32(q.TotalHandled),
 	}
-	v := values{
+	measured := values{
 		ready:   float32(q.Ready),
 		dead:    float32(q.Dead),
 		workers: float32(q.Working + q.Waiters),
 		oldest:  milliseconds(q.Age),
 	}
 
-	if passed > 0 {
-		v[failed] = float32(grown(n.failed, c.failed))
-		v[handled] = float32(grown(n.handled, c.handled))
-		v[in] = float32(grown(n.in, c.in))
+	if elapsed > 0 {
+		measured[failed] = float32(grown(current.failed, c.failed))
+		measured[handled] = float32(grown(current.handled, c.handled))
+		measured[in] = float32(grown(current.in, c.in))
 
 		// The store's acks include the handled failures, which the column out does not.
-		v[out] = max(0, float32(grown(n.out, c.out))-v[handled])
-		seconds := float32(passed.Seconds())
-		n.inRate = v[in] / seconds
-		n.outRate = v[out] / seconds
-		n.handledRate = v[handled] / seconds
+		measured[out] = max(0, float32(grown(current.out, c.out))-measured[handled])
+		seconds := float32(elapsed.Seconds())
+		current.inRate = measured[in] / seconds
+		current.outRate = measured[out] / seconds
+		current.handledRate = measured[handled] / seconds
 	}
 
 	// A worker that polls may be neither working nor waiting right now, but a recent delivery shows that there is one.
-	if v[workers] == 0 && !q.LastTaken.IsZero() && now.Sub(q.LastTaken) <= passed+time.Second {
-		v[workers] = 1
+	if measured[workers] == 0 && !q.LastTaken.IsZero() && now.Sub(q.LastTaken) <= elapsed+time.Second {
+		measured[workers] = 1
 	}
-	return n, v
+	return current, measured
 }
 
 // grown returns the increase of a counter that may wrap around. A decrease means that the queue was recreated, so that
@@ -253,7 +253,7 @@ func (r *Recorder) vacancy() (index int, threshold float32) {
 	}
 
 	quietest := firstQueue
-	var removed, quietestRemoved int
+	var removedCount, quietestRemoved int
 	for i := firstQueue; i < len(r.tracked); i++ {
 		t := &r.tracked[i]
 		if t.peak < r.tracked[quietest].peak {
@@ -262,13 +262,13 @@ func (r *Recorder) vacancy() (index int, threshold float32) {
 		if t.exists {
 			continue
 		}
-		if removed == 0 || t.peak < r.tracked[quietestRemoved].peak {
+		if removedCount == 0 || t.peak < r.tracked[quietestRemoved].peak {
 			quietestRemoved = i
 		}
-		removed++
+		removedCount++
 	}
 
-	if removed > maxQueues/2 {
+	if removedCount > maxQueues/2 {
 		return quietestRemoved, -1
 	}
 	return quietest, 2 * r.tracked[quietest].peak
@@ -304,38 +304,38 @@ func (r *Recorder) admit(candidates []candidate) {
 // record adds the current sample, which covers the given seconds, to one range, and queues the changed frames for
 // saving. The sample goes into the step in which it ended, so that no step includes later activity. The caller must
 // hold r.mu.
-func (r *Recorder) record(over Range, seconds float32) {
-	step := over.stepAt(r.last)
-	i := step % ranges[over].points
-	s := &r.rings[over][i]
-	begins := s.step != step
-	if begins {
-		*s = slot{step: step, rows: s.rows[:0]}
+func (r *Recorder) record(timeRange Range, seconds float32) {
+	step := timeRange.stepAt(r.last)
+	slotIndex := step % ranges[timeRange].points
+	current := &r.rings[timeRange][slotIndex]
+	isNewStep := current.step != step
+	if isNewStep {
+		*current = slot{step: step, rows: current.rows[:0]}
 	}
-	s.seconds += seconds
-	s.rows = append(s.rows, make([]row, max(0, len(r.tracked)-len(s.rows)))...)
+	current.seconds += seconds
+	current.rows = append(current.rows, make([]row, max(0, len(r.tracked)-len(current.rows)))...)
 
 	for index := range r.tracked {
 		t := &r.tracked[index]
-		dst := &s.rows[index]
+		dst := &current.rows[index]
 
 		// The row starts empty in a new step, and when another queue has taken over this index.
 		if dst.id != t.id {
 			*dst = row{id: t.id}
-			t.recent[over] = histogram.Counts[uint32]{}
+			t.recent[timeRange] = histogram.Counts[uint32]{}
 		}
 		dst.values.add(&t.now)
 
 		// A step of the week begins every hour, so the peak halves in 34 hours. A queue that was once busy can thus
 		// lose its tracker.
-		if begins && over == Week {
+		if isNewStep && timeRange == Week {
 			t.peak *= 0.98
 		}
 		t.peak = max(t.peak, t.now.score(seconds))
 
 		// Quantiles cannot be added up, so merge the histograms of the step and compute them again.
 		if t.waited.Total() > 0 {
-			waited := &t.recent[over]
+			waited := &t.recent[timeRange]
 			waited.Max = max(waited.Max, t.waited.Max)
 			for b, n := range t.waited.Buckets {
 				waited.Buckets[b] += n
@@ -345,8 +345,8 @@ func (r *Recorder) record(over Range, seconds float32) {
 		}
 	}
 
-	offset := slotOffset(over, i)
-	r.save(offset, s.encode(r.unsaved[offset][:0]))
-	more := failuresOffset(over, i)
-	r.save(more, s.encodeFailures(r.unsaved[more][:0], r.unsaved[offset]))
+	offset := slotOffset(timeRange, slotIndex)
+	r.save(offset, current.encode(r.unsaved[offset][:0]))
+	failuresAt := failuresOffset(timeRange, slotIndex)
+	r.save(failuresAt, current.encodeFailures(r.unsaved[failuresAt][:0], r.unsaved[offset]))
 }

@@ -210,50 +210,50 @@ func (r *Recorder) Total() Recent {
 
 // recent summarizes the last hour of one tracker. c holds its latest counters, which are the only source if the index
 // is -1. The caller must hold r.mu.
-func (r *Recorder) recent(index int, c *counters) Recent {
-	now := Recent{In: float64(c.inRate), Out: float64(c.outRate), Handled: float64(c.handledRate)}
-	var hour, minute values
+func (r *Recorder) recent(index int, latest *counters) Recent {
+	summary := Recent{In: float64(latest.inRate), Out: float64(latest.outRate), Handled: float64(latest.handledRate)}
+	var lastHour, lastMinute values
 	var seconds float32
-	points := int(ranges[Hour].points)
+	stepCount := int(ranges[Hour].points)
 
 	// Several steps share a point of Ready, which shows their maximum. A point without any sample stays at -1.
 	for i, s := range r.steps(Hour, index) {
-		if now.Ready == nil {
-			now.Ready = slices.Repeat([]int64{-1}, recentPoints)
+		if summary.Ready == nil {
+			summary.Ready = slices.Repeat([]int64{-1}, recentPoints)
 		}
-		point := &now.Ready[i*recentPoints/points]
+		point := &summary.Ready[i*recentPoints/stepCount]
 		*point = max(*point, int64(s.values[ready]))
-		hour.add(&s.values)
+		lastHour.add(&s.values)
 
 		// The rates come from the last two steps, of 30 seconds each.
-		if i >= points-2 {
-			minute.add(&s.values)
+		if i >= stepCount-2 {
+			lastMinute.add(&s.values)
 			seconds += s.seconds
 		}
 	}
 
 	// End with the current count, and fill each gap with the point before it.
-	if now.Ready != nil {
-		now.Ready[recentPoints-1] = int64(c.ready)
+	if summary.Ready != nil {
+		summary.Ready[recentPoints-1] = int64(latest.ready)
 	}
-	before := int64(0)
-	for i, n := range now.Ready {
+	previous := int64(0)
+	for i, n := range summary.Ready {
 		if n < 0 {
-			now.Ready[i] = before
+			summary.Ready[i] = previous
 		}
-		before = now.Ready[i]
+		previous = summary.Ready[i]
 	}
 
 	if seconds > 0 {
-		now.In = float64(minute[in] / seconds)
-		now.Out = float64(minute[out] / seconds)
-		now.Handled = float64(minute[handled] / seconds)
+		summary.In = float64(lastMinute[in] / seconds)
+		summary.Out = float64(lastMinute[out] / seconds)
+		summary.Handled = float64(lastMinute[handled] / seconds)
 	}
-	if hour[worked] > 0 {
-		now.Work = time.Duration(float64(hour[work]) / float64(hour[worked]) * float64(time.Second))
+	if lastHour[worked] > 0 {
+		summary.Work = time.Duration(float64(lastHour[work]) / float64(lastHour[worked]) * float64(time.Second))
 	}
-	now.Workers = int64(hour[workers])
-	return now
+	summary.Workers = int64(lastHour[workers])
+	return summary
 }
 
 // add adds the sums of w to those of v, and keeps the higher one of the other values.

@@ -77,27 +77,27 @@ func logicError(message string) *rpcError {
 // ServeHTTP calls the procedure that the path names.
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	name := strings.TrimPrefix(r.URL.Path, Prefix)
-	p, ok := procedures[name]
+	proc, ok := procedures[name]
 	if route := find(r.Method, name); !ok || route.Handler != routes.RPC {
-		status, why := route.Refusal(w.Header())
-		Refuse(w, status, why)
+		status, reason := route.Refusal(w.Header())
+		Refuse(w, status, reason)
 		return
 	}
 
 	c := &call{h: h, w: w, r: r, out: map[string]string{}, slot: &slot{pool: h.large}}
 	defer c.slot.release()
-	err := c.prepare(p, name)
+	err := c.prepare(proc, name)
 	if err == nil {
-		err = p.run(r.Context(), c)
+		err = proc.run(r.Context(), c)
 	}
 	if err != nil {
 		// An rpcError keeps its own status and message. Any other error is reported as a system error.
-		refused := systemError(err)
-		errors.As(err, &refused)
-		if refused.code == http.StatusInternalServerError {
+		rpcErr := systemError(err)
+		errors.As(err, &rpcErr)
+		if rpcErr.code == http.StatusInternalServerError {
 			h.Log.Error("procedure failed", "procedure", name, "peer", r.RemoteAddr, "error", err)
 		}
-		Refuse(w, refused.code, refused.message)
+		Refuse(w, rpcErr.code, rpcErr.message)
 		return
 	}
 
@@ -186,7 +186,7 @@ func logList(_ context.Context, c *call) error {
 // logRemove implements ulog_remove. It removes all unneeded update log files if any of them was last modified at or
 // before ts (Unix ns, by default now). The server may remove such files at any time, so ts cannot protect newer ones.
 func logRemove(_ context.Context, c *call) error {
-	before := time.Now().UnixNano()
+	cutoff := time.Now().UnixNano()
 	if ts, ok := c.in["ts"]; ok && ts != "now" {
 		n, err := strconv.ParseInt(ts, 10, 64)
 
@@ -197,19 +197,19 @@ func logRemove(_ context.Context, c *call) error {
 		if err != nil || n < 0 {
 			return &rpcError{http.StatusBadRequest, "ts must be nanoseconds since 1970, or now"}
 		}
-		before = n
+		cutoff = n
 	}
 
-	old := func(f storage.LogFile) bool { return !f.Needed && f.Modified.UnixNano() <= before }
-	if !slices.ContainsFunc(c.st.LogFiles(), old) {
+	removable := func(f storage.LogFile) bool { return !f.Needed && f.Modified.UnixNano() <= cutoff }
+	if !slices.ContainsFunc(c.st.LogFiles(), removable) {
 		return nil
 	}
 
-	n, err := c.st.RemoveLogs()
+	removed, err := c.st.RemoveLogs()
 	if err != nil {
 		return systemError(err)
 	}
-	c.h.Log.Info("update log files removed", "files", n, "peer", c.r.RemoteAddr)
+	c.h.Log.Info("update log files removed", "files", removed, "peer", c.r.RemoteAddr)
 	return nil
 }
 

@@ -19,32 +19,32 @@ func diskBytes(v storage.Stats) int64 { return v.TreeBytes + v.LogBytes }
 // status describes the store as a Kyoto Tycoon database, and adds queue statistics. No value needs encoding, because
 // python-kyototycoon does not decode them.
 func status(_ context.Context, c *call) error {
-	v := c.st.Stats()
-	c.out["path"] = printable(v.Path)
+	stats := c.st.Stats()
+	c.out["path"] = printable(stats.Path)
 	c.out["type"] = "queue"
 	for key, n := range map[string]int64{
-		"count":    v.Items,
-		"size":     diskBytes(v),
-		"queues":   v.Queues,
-		"ready":    v.Ready,
-		"delayed":  v.Delayed,
-		"reserved": v.Reserved,
-		"dead":     v.Dead,
-		"bytes":    v.Bytes,
-		"age_ms":   v.Age.Milliseconds(),
-		"waiters":  v.Waiters,
+		"count":    stats.Items,
+		"size":     diskBytes(stats),
+		"queues":   stats.Queues,
+		"ready":    stats.Ready,
+		"delayed":  stats.Delayed,
+		"reserved": stats.Reserved,
+		"dead":     stats.Dead,
+		"bytes":    stats.Bytes,
+		"age_ms":   stats.Age.Milliseconds(),
+		"waiters":  stats.Waiters,
 
-		"tree_size":  v.TreeBytes,
-		"tree_used":  v.TreeUsed,
-		"log_size":   v.LogBytes,
-		"lsn":        int64(v.LSN),
-		"synced_lsn": int64(v.Synced),
-		"tree_lsn":   int64(v.TreeLSN),
+		"tree_size":  stats.TreeBytes,
+		"tree_used":  stats.TreeUsed,
+		"log_size":   stats.LogBytes,
+		"lsn":        int64(stats.LSN),
+		"synced_lsn": int64(stats.Synced),
+		"tree_lsn":   int64(stats.TreeLSN),
 
-		"total_items":   v.TotalItems,
-		"total_acked":   v.TotalAcked,
-		"total_purged":  v.TotalPurged,
-		"total_expired": v.TotalExpired,
+		"total_items":   stats.TotalItems,
+		"total_acked":   stats.TotalAcked,
+		"total_purged":  stats.TotalPurged,
+		"total_expired": stats.TotalExpired,
 	} {
 		c.out[key] = strconv.FormatInt(n, 10)
 	}
@@ -53,14 +53,14 @@ func status(_ context.Context, c *call) error {
 
 // report describes the server, using Kyoto Tycoon's keys.
 func report(_ context.Context, c *call) error {
-	v := c.st.Stats()
+	stats := c.st.Stats()
 	traffic := c.h.Traffic()
 	now := time.Now()
-	c.out["db_0"] = printable(fmt.Sprintf("count=%d size=%d path=%s", v.Items, diskBytes(v), v.Path))
+	c.out["db_0"] = printable(fmt.Sprintf("count=%d size=%d path=%s", stats.Items, diskBytes(stats), stats.Path))
 
 	for key, n := range map[string]int64{
-		"db_total_count": v.Items,
-		"db_total_size":  diskBytes(v),
+		"db_total_count": stats.Items,
+		"db_total_size":  diskBytes(stats),
 
 		"serv_conn_count":   traffic.Connections + c.h.Connections(),
 		"serv_task_count":   traffic.Busy,

@@ -94,13 +94,13 @@ func (h *Handler) runCommand(ctx context.Context, st Store, name string) error {
 		return logicError("another command is running")
 	}
 
-	data, err := h.writeSnapshot(ctx, st)
+	snapshotPath, err := h.writeSnapshot(ctx, st)
 	if err != nil {
 		return systemError(fmt.Errorf("copy for command %s: %w", name, err))
 	}
-	defer os.Remove(data)
+	defer os.Remove(snapshotPath)
 
-	err = h.execute(ctx, program, data)
+	err = h.execute(ctx, program, snapshotPath)
 	if err == nil && h.BackedUp != nil {
 		h.BackedUp()
 	}
@@ -136,10 +136,10 @@ func (h *Handler) writeSnapshot(ctx context.Context, st Store) (string, error) {
 
 // execute runs the program on the snapshot at data, and waits for it to exit. It passes on only a few environment
 // variables, because the others may hold secrets. The caller must hold the token of h.command, for which Close waits.
-func (h *Handler) execute(ctx context.Context, program, data string) error {
+func (h *Handler) execute(ctx context.Context, program, snapshotPath string) error {
 	var output tail
-	cmd := exec.CommandContext(ctx, program, data, fmt.Sprintf("%020d", time.Now().UnixNano()))
-	cmd.Dir = filepath.Dir(data)
+	cmd := exec.CommandContext(ctx, program, snapshotPath, fmt.Sprintf("%020d", time.Now().UnixNano()))
+	cmd.Dir = filepath.Dir(snapshotPath)
 	cmd.Env = []string{} // nil would pass on all variables
 	for _, key := range []string{"PATH", "HOME", "USER", "LANG", "LC_ALL", "TZ", "TMPDIR"} {
 		if value, ok := os.LookupEnv(key); ok {
@@ -168,7 +168,7 @@ func (h *Handler) execute(ctx context.Context, program, data string) error {
 		h.Log.Error("command failed", "command", name, "error", err, "output", string(output.kept))
 		return logicError("command failed: " + err.Error())
 	}
-	h.Log.Info("command finished", "command", name, "copy", data, "seconds", time.Since(started).Seconds())
+	h.Log.Info("command finished", "command", name, "copy", snapshotPath, "seconds", time.Since(started).Seconds())
 	return nil
 }
 

@@ -135,13 +135,13 @@ func mediaType(header string) (kind string, codec byte) {
 // control byte. Otherwise it picks the shorter of base64 and percent-encoding, estimated from the first 255 bytes of
 // each string.
 func chooseCodec(m map[string]string) byte {
-	encode := false
+	needsEncoding := false
 	base64Size := 0
 	urlSize := 0
-	look := func(s string) {
+	measure := func(s string) {
 		if len(s) > maxPlain {
 			s = s[:maxPlain]
-			encode = true
+			needsEncoding = true
 		}
 		base64Size += len(s)*6/4 + 3
 		for i := range len(s) {
@@ -150,18 +150,18 @@ func chooseCodec(m map[string]string) byte {
 				urlSize++
 			default:
 				urlSize += 3
-				encode = encode || c < ' ' || c == 0x7f
+				needsEncoding = needsEncoding || c < ' ' || c == 0x7f
 			}
 		}
 	}
 
 	for key, value := range m {
-		look(key)
-		look(value)
+		measure(key)
+		measure(value)
 	}
 
 	switch {
-	case !encode:
+	case !needsEncoding:
 		return plain
 	case base64Size < urlSize:
 		return base64B

@@ -91,20 +91,20 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		fail(w, http.StatusMethodNotAllowed, "method not allowed; allowed: GET, HEAD")
 		return
 	}
-	wanted, err := parseFilter(r.URL.Query()["queue"])
+	queueFilter, err := parseFilter(r.URL.Query()["queue"])
 	if err != nil {
 		fail(w, http.StatusBadRequest, err.Error())
 		return
 	}
 
 	// A slow reader holds a token of h.scrapes, so the response needs a deadline.
-	end := time.Now().Add(maxTime)
-	_ = http.NewResponseController(w).SetWriteDeadline(end.Add(time.Second)) // leaves time to report a timeout
+	deadline := time.Now().Add(maxTime)
+	_ = http.NewResponseController(w).SetWriteDeadline(deadline.Add(time.Second)) // leaves time to report a timeout
 
 	// Only a server that has no master exports metrics by queue, and only for the requested queues.
 	queues := table[storage.QueueStats]{families: queueFamilies}
 	var classes classTables
-	if source := h.source(); source != nil && source.Master() == "" && len(wanted) > 0 {
+	if source := h.source(); source != nil && source.Master() == "" && len(queueFilter) > 0 {
 		select {
 		case h.scrapes <- struct{}{}:
 			defer func() { <-h.scrapes }()
@@ -112,9 +112,9 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			fail(w, http.StatusServiceUnavailable, fmt.Sprintf("%d other requests are listing queues: try again later", maxScrapes))
 			return
 		}
-		ctx, cancel := context.WithDeadline(r.Context(), end)
+		ctx, cancel := context.WithDeadline(r.Context(), deadline)
 		defer cancel()
-		if h.list(ctx, source, wanted, &queues, &classes) != nil {
+		if h.list(ctx, source, queueFilter, &queues, &classes) != nil {
 			fail(w, http.StatusServiceUnavailable, "listing the queues took too long: request fewer queues, or use a simpler expression")
 			return
 		}

@@ -140,15 +140,15 @@ func (t *table[T]) write(out *bufio.Writer) error {
 		fmt.Fprintf(out, "# HELP %s %s\n# TYPE %s %s\n", f.name, f.help, f.name, kind)
 
 		for _, s := range f.series {
-			before, behind := f.name+"{", "} "
+			prefix, suffix := f.name+"{", "} "
 			if f.label != "" {
-				behind = "," + labelPair(f.label, s.value) + "} "
+				suffix = "," + labelPair(f.label, s.value) + "} "
 			}
 			for row, labels := range t.rows {
 				if row%rowsAtOnce == 0 {
 					runtime.Gosched() // clients of the queues come first
 				}
-				line := append(append(append(out.AvailableBuffer(), before...), labels...), behind...)
+				line := append(append(append(out.AvailableBuffer(), prefix...), labels...), suffix...)
 				line = append(strconv.AppendFloat(line, t.values[row*width+column], 'f', -1, 64), '\n')
 				if _, err := out.Write(line); err != nil {
 					return err

@@ -154,9 +154,9 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 		e.number("qserver_http_connections", "Open HTTP connections.", gauge, float64(s.HTTPConnections()))
 	}
 	if s.Certificates != nil {
-		for flag, at := range s.Certificates() {
+		for flag, expiry := range s.Certificates() {
 			e.number("qserver_certificate_expiry_timestamp_seconds", "Earliest expiry of the certificates loaded from tls-cert, tls-ca or admin-ca.",
-				gauge, float64(at.Unix()), "flag", flag)
+				gauge, float64(expiry.Unix()), "flag", flag)
 		}
 	}
 	if s.ReloadFailure != nil {
@@ -165,10 +165,10 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 	}
 
 	if s.Clients != nil {
-		c := s.Clients()
-		e.number("qserver_connections", "Open memcached connections.", gauge, float64(c.Connections))
-		emit(e, clientFamilies, &c)
-		for kind, times := range c.Commands {
+		clients := s.Clients()
+		e.number("qserver_connections", "Open memcached connections.", gauge, float64(clients.Connections))
+		emit(e, clientFamilies, &clients)
+		for kind, times := range clients.Commands {
 			e.histogram("qserver_command_seconds", "Command latency from request to response, excluding the time a get waits for a message.",
 				&times, "command", kind)
 		}
