@@ -106,7 +106,7 @@ func abort(w http.ResponseWriter) {
 }
 
 // sendBackup streams a backup as the response body, and returns the number of bytes sent. The backup passes through a
-// spool in the data directory, data, so that a slow client does not keep the snapshot open.
+// spool in dataDir, so that a slow client does not keep the snapshot open.
 func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snapshotter, dataDir string) (sent int64, err error) {
 	buffer, err := newSpool(dataDir)
 	if err != nil {
@@ -150,7 +150,7 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 		master, isSlave = s.Master()
 	}
 
-	// begin writes the header on its first call: for the first progress frame, or else when the snapshot exists.
+	// The header is written once: for the first progress frame, or else when the snapshot exists.
 	ensureHeader := func(lsn uint64) (err error) {
 		if file != nil {
 			return nil

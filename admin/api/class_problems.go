@@ -40,7 +40,7 @@ func (s serverState) showsFailingClasses(q *storage.QueueStats) bool {
 }
 
 // problems returns a queue's problem of one kind. For failing job classes, it returns one per class, up to
-// problemsEach. Error texts and class names are included only if maySee is true.
+// problemsEach. Error texts and class names are included only if withDetails is true.
 func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time, withDetails bool) (list []Problem) {
 	problem := queueProblem(q, kind, now)
 	classes := s.failingClasses[q.Name]

@@ -74,8 +74,7 @@ func parameter(query url.Values, name string) *string {
 	return new(query.Get(name))
 }
 
-// listClasses responds with {"classes": […], "since_ms": …, "mark": …, "next": "…"}, for the queue in the path or for
-// all queues.
+// listClasses responds with a page of statistics by job class, for the queue in the path or for all queues.
 func listClasses(r *request) error {
 	st, err := withClasses(r.store)
 	if err != nil {
@@ -93,7 +92,7 @@ func listClasses(r *request) error {
 	// Collect the rows of all queues that the user may see, or of the one in the path.
 	classes := st.Classes()
 	allQueues := r.URL.Path == Prefix+"/classes"
-	hasAnyClass := false // whether those queues have any row, even of another class than ?class=
+	hasAnyClass := false // even one that ?class= excludes
 	var list apitypes.ClassList
 	err = r.inTurn(r.h.looks, func() error {
 		list = apitypes.ClassList{SinceMS: classes.Since(), Mark: classes.LastMark()}

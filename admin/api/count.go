@@ -50,7 +50,7 @@ func (r *request) countOptions(query url.Values) (countOptions, error) {
 	return o, nil
 }
 
-// countMessages responds with {"count": …}. With progress=true, lines of progress may precede that.
+// countMessages responds with the number of matching messages. With progress=true, progress lines may come first.
 func countMessages(r *request) error {
 	if err := r.known(); err != nil {
 		return err

@@ -237,7 +237,7 @@ func setJobPaused(r *request, paused bool) error {
 	return showJob(r)
 }
 
-// listJobs responds with {"schedules": […], "next": "…"}, by name.
+// listJobs responds with a page of the recurring jobs that the user may see, sorted by name.
 func listJobs(r *request) error {
 	page, err := newPager(r, func(v *storage.Schedule) string { return v.Name })
 	if err != nil {

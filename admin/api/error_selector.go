@@ -20,7 +20,7 @@ type errorReading struct {
 	literal  string   // see MessageFilter.Error
 }
 
-// apply adds the reading to f. hasOthers reports whether the queue has "other errors".
+// apply adds the reading to f. hasUnlisted reports whether the queue has "other errors".
 func (e *errorReading) apply(f *storage.MessageFilter, hasUnlisted bool) {
 	groups := e.listed
 	if hasUnlisted && !slices.Contains(groups, 0) {
@@ -65,14 +65,14 @@ func chooseError(ctx context.Context, st Store, name, errorText string, f *stora
 	return errNoError
 }
 
-// errorReadings returns the readings of message in the order of their precedence.
+// errorReadings returns the ways to interpret errorText, by precedence: as a group's text, a pattern or a literal.
 func errorReadings(st Store, name, errorText string) (readings []errorReading, hasUnlisted bool, err error) {
 	masked, group := queue.GroupOf([]byte(errorText))
 	exact := errorReading{unlisted: queue.GroupNumber([]byte(errorText))}
 	pattern := errorReading{unlisted: exact.unlisted, pattern: errorText}
 	literal := errorReading{unlisted: group, literal: errorText}
 
-	// If message is a literal error, its dead letters are listed under its masked text, or under the text that an
+	// If errorText is a literal error, its dead letters are listed under its masked text, or under the text that an
 	// earlier release made of it.
 	maskedText := text(string(masked))
 	legacyTexts := storage.EarlierErrorTexts(maskedText)

@@ -9,7 +9,7 @@ import (
 	"qserver/storage"
 )
 
-// listFailures responds with {"failures": […], "next": "…"}, for the queue in the path or for all queues.
+// listFailures responds with a page of handled failures, grouped by job class and error, for one queue or for all.
 func listFailures(r *request) error {
 	page, err := newPager(r, func(g *storage.FailureGroup) string { return errorGroupKey(g.Count, "", g.Key) })
 	if err != nil {

@@ -10,8 +10,8 @@ import (
 )
 
 // withKey calls do with a new session and the job key from the query, commits, and responds with the result. The key is
-// a query parameter because a path cannot carry keys such as "..". If do returns storage.ErrNotFound, missing is the
-// noun for the error message, such as "waiting message".
+// a query parameter because a path cannot carry keys such as "..". If do returns storage.ErrNotFound, noun says what is
+// missing in the error message, such as "waiting message".
 func (r *request) withKey(noun string, do func(s *storage.Session, key string) (any, error)) error {
 	query, err := r.query()
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 	"qserver/storage/settings"
 )
 
-// listMessageGroups responds with {"groups": […], "complete": …}.
+// listMessageGroups responds with a queue's message groups, their counts, and any retry that holds each of them.
 func listMessageGroups(r *request) error {
 	if err := r.known(); err != nil {
 		return err

@@ -75,7 +75,7 @@ func preview(body []byte) string {
 	return b.String()
 }
 
-// listMessages responds with {"messages": […], "searched": …, "next": "…"}.
+// listMessages responds with a page of a queue's messages that are in one state and match the query.
 func listMessages(r *request) error {
 	if err := r.known(); err != nil {
 		return err
@@ -131,7 +131,7 @@ func (r *request) messages(queue string, state storage.MessageState, f storage.M
 	return r.store.Messages([]byte(queue), state, f, after, limit)
 }
 
-// matching parses the message state and filter from query, waits for its turn, and calls look with them. It treats
+// matching parses the message state and filter from query, waits for limiter, and calls scan with them. It treats
 // storage.ErrNotFound as an empty result.
 func (r *request) matching(query url.Values, limiter *turns.Turns, scan func(storage.MessageState, storage.MessageFilter) error) (err error) {
 	filter, err := r.queriedJobs(query)
@@ -207,7 +207,7 @@ func parseIDs(list string) (ids []uint64, err error) {
 const shownBytes = 64 << 10
 
 // withMessage loads the message named in the path and passes it to use. The body is truncated to shownBytes unless
-// whole is true. Loading a longer body waits for a token of Handler.large.
+// wholeBody is true. Loading a longer body waits for a token of Handler.large.
 func (r *request) withMessage(wholeBody bool, use func(*storage.Message)) error {
 	id, err := strconv.ParseUint(r.id, 10, 64)
 	if err != nil {

@@ -110,8 +110,7 @@ func (l *problemLog) keep(key problemKey) {
 	}
 }
 
-// observe logs the problems that have one key, if they are new or have changed. complete, unless nil, adds costly
-// details first.
+// observe logs the problems that have one key, if they are new or have changed. addDetails may be nil.
 func (l *problemLog) observe(key problemKey, addDetails func(*Problem), problems ...Problem) {
 	l.keep(key)
 

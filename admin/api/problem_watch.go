@@ -133,7 +133,7 @@ func (n *newcomers) add(q *storage.QueueStats) {
 // observeQueues observes the problems of all queues. It returns the problems that name no queue, the latest refusal by
 // any queue, and how long the scan took.
 func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused time.Time, took time.Duration) {
-	loggedKinds := make(map[string][]string) // kinds by queue
+	loggedKinds := make(map[string][]string) // by queue
 	for key := range l.problems {
 		loggedKinds[key.queue] = append(loggedKinds[key.queue], key.kind)
 	}

@@ -184,7 +184,7 @@ func (h *Handler) trouble() func(q *storage.QueueStats) int64 {
 	}
 }
 
-// listQueues responds with {"queues": […], "total": …, "matching": …, "next": "…"}.
+// listQueues responds with a page of the queues that the user may see, filtered and sorted as the query says.
 func listQueues(r *request) error {
 	query, limit, err := r.list()
 	if err != nil {

@@ -167,11 +167,10 @@ func marshal(v any) []byte {
 	return b
 }
 
-// writeList responds with {NAME: […], "next": "…"}. name is written unescaped, so it must be safe in a JSON string. The
-// function show converts a row to its JSON form. next is the URL of the next page, and is omitted if empty. Each value
-// in `more` must encode as a JSON object, whose fields are added to the response. Rows are encoded one at a time,
-// because a page can take many megabytes, which a stalled client must not keep in memory. If a row cannot be written,
-// writeList stops silently, because the response has already begun.
+// writeList responds with {NAME: […], "next": "…"}. name is written unescaped, so it must be safe in a JSON string. An
+// empty nextURL is omitted. Each value in extras must encode as a JSON object, whose fields are added to the response.
+// Rows are encoded one at a time, because a page can take many megabytes, which a stalled client must not keep in
+// memory. If a row cannot be written, writeList stops silently, because the response has already begun.
 func writeList[T any](w http.ResponseWriter, name string, rows []T, toJSON func(*T) any, nextURL string, extras ...any) {
 	w.Header().Set("Content-Type", "application/json")
 	io.WriteString(w, `{"`+name+`":[`)

@@ -13,8 +13,7 @@ type retryGroupJSON struct {
 	total int64 // of all job classes
 }
 
-// listRetries responds with {"retries": […], "partial": true, "next": "…"}, for the queue in the path or for all
-// queues.
+// listRetries responds with a page of pending retries, grouped by error, for the queue in the path or for all queues.
 func listRetries(r *request) error {
 	page, err := newPager(r, func(g *retryGroupJSON) string { return errorGroupKey(g.Count, g.QueueEscaped, g.id.group) })
 	if err != nil {

@@ -91,7 +91,7 @@ func (p *searchPage) add(q *storage.QueueStats, cursor searchCursor) bool {
 	return true
 }
 
-// searchQueues responds with {"messages": […], "searched": …, "next": "…"} for all queues and states.
+// searchQueues searches all visible queues and all states by text or job class, and responds with a page of messages.
 func searchQueues(r *request) error {
 	query, limit, err := r.list()
 	if err != nil {

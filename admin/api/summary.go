@@ -76,8 +76,8 @@ type summaryJSON = apitypes.Summary[Problem]
 // problemsEach is how many problems of one kind are listed; the others are counted.
 const problemsEach = 5
 
-// summarize builds the totals and problems of all queues that are visible with the given permissions. It adds problems,
-// which are server-wide. It scans every queue, so requests use the cached Handler.summary instead.
+// summarize builds the totals and problems of all queues that are visible with the given permissions. It scans every
+// queue, so requests use the cached Handler.summary instead.
 func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *summaryJSON {
 	now := h.now()
 	st := h.Store
@@ -191,8 +191,8 @@ func worse(a, b Problem) int {
 }
 
 // explain adds context to a queue's problem: advice, recent rates and the pattern that paused it. If the queue has no
-// worker, it names the last one in gone that served it. For missing workers and failures, it also adds the latest mark
-// from the 15 minutes before the problem began.
+// worker, it names the last one in departed that served it. For missing workers and failures, it also adds the latest
+// mark from the 15 minutes before the problem began.
 func (h *Handler) explain(p *Problem, departed []storage.Departure) {
 	name, _ := url.PathUnescape(p.QueueEscaped) // no error: escape has written it
 	recent := h.recent(name)
@@ -293,7 +293,7 @@ func (k *cachedSummary) lifetime(took time.Duration) time.Duration {
 	return max(900*time.Millisecond, 50*cost)
 }
 
-// ofServer returns the server-wide problems. ask may have to query other servers, so it runs in the background, one
+// ofServer returns the server-wide problems. fetch may have to query other servers, so it runs in the background, one
 // call at a time. If it is slow or already running, ofServer returns the previous result. It takes s.mu, and releases
 // it while waiting.
 func (s *summaries) ofServer(fetch func() []Problem) []Problem {

@@ -84,9 +84,8 @@ func enqueue(r *request) error {
 	}
 
 	ids := []uint64{}
-	// stored counts the committed messages. staged and bytes describe the batch that is not committed yet.
 	var committed, batchCount, batchBytes int
-	batchFirstLine := 0 // where that batch starts
+	batchFirstLine := 0
 	for {
 		m, err := messages.next()
 		line := messages.line

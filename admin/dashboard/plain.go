@@ -215,7 +215,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	page := plainPages[r.URL.Path]
 	translate := textsFor(r)
 
-	// plain returns a link that stays on the pages without JavaScript, in the same language.
+	// plainLink returns a link that stays on the pages without JavaScript, in the same language.
 	plainLink := func(address string, query url.Values) string {
 		query.Set("plain", "1")
 		if params.Has("lang") {

@@ -50,9 +50,9 @@ type candidate struct {
 	created bool // it is new since the previous sample, so its histograms started at 0
 }
 
-// sample records the current state of s and the activity since the previous sample. passed is the time since then, or 0
-// for the first sample. Only one goroutine may sample. It takes r.mu, but never holds it while calling s. s.EachQueue
-// must list the queues sorted by name.
+// sample records the current state of source and the activity since the previous sample. elapsed is the time since
+// then, or 0 for the first sample. Only one goroutine may sample. It takes r.mu, but never holds it while calling
+// source, whose EachQueue must list the queues sorted by name.
 func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 	_, threshold := r.vacancy()
 	for index := range r.tracked {

@@ -208,8 +208,8 @@ func (r *Recorder) Total() Recent {
 	return r.recent(total, &r.all)
 }
 
-// recent summarizes the last hour of one tracker. c holds its latest counters, which are the only source if the index
-// is -1. The caller must hold r.mu.
+// recent summarizes the last hour of one tracker. If index is -1, it uses only the latest counters. The caller must
+// hold r.mu.
 func (r *Recorder) recent(index int, latest *counters) Recent {
 	summary := Recent{In: float64(latest.inRate), Out: float64(latest.outRate), Handled: float64(latest.handledRate)}
 	var lastHour, lastMinute values

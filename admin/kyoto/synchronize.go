@@ -134,8 +134,8 @@ func (h *Handler) writeSnapshot(ctx context.Context, st Store) (string, error) {
 	return path, nil
 }
 
-// execute runs the program on the snapshot at data, and waits for it to exit. It passes on only a few environment
-// variables, because the others may hold secrets. The caller must hold the token of h.command, for which Close waits.
+// execute runs the program on a snapshot, and waits for it to exit. It passes on only a few environment variables,
+// because the others may hold secrets. The caller must hold the token of h.command, for which Close waits.
 func (h *Handler) execute(ctx context.Context, program, snapshotPath string) error {
 	var output tail
 	cmd := exec.CommandContext(ctx, program, snapshotPath, fmt.Sprintf("%020d", time.Now().UnixNano()))
