@@ -163,14 +163,14 @@ func (a passwords) Verify(ctx context.Context, name, password string) bool {
 	}
 
 	// A wrong login keeps the semaphore for twice as long as it took, so that a flood of them cannot use all the CPU.
-	begun := time.Now()
+	start := time.Now()
 	correct := false
 	defer func() {
 		if correct {
 			<-a.working
 			return
 		}
-		time.AfterFunc(time.Since(begun), func() { <-a.working })
+		time.AfterFunc(time.Since(start), func() { <-a.working })
 	}()
 
 	correct = a.Remembers(name, password)
@@ -178,25 +178,25 @@ func (a passwords) Verify(ctx context.Context, name, password string) bool {
 		return true
 	}
 
-	f := a.file.Load()
-	u := f.accounts[name]
-	if u == nil || u.token || len(password) > MaxPassword {
+	file := a.file.Load()
+	user := file.accounts[name]
+	if user == nil || user.token || len(password) > MaxPassword {
 		// Hash anyway, so that the response time does not reveal whether the user exists.
-		matches(dummyHash(f.cost), password)
+		matches(dummyHash(file.cost), password)
 		return false
 	}
 
-	hash := []byte(u.hash)
+	hash := []byte(user.hash)
 	correct = matches(hash, password)
 	if correct {
-		a.remember(u, password)
+		a.remember(user, password)
 		return true
 	}
 
 	// All wrong logins must take as long as one hash of the file's highest cost. Each step of the cost doubles the
 	// time, so dummy hashes make up the difference. For example, if the user's cost is 10 and the highest is 12, the
 	// real hash and dummies of cost 10 and 11 together take as long as one of cost 12.
-	for cost, _ := bcrypt.Cost(hash); cost < f.cost; cost++ {
+	for cost, _ := bcrypt.Cost(hash); cost < file.cost; cost++ {
 		matches(dummyHash(cost), password)
 	}
 	return false

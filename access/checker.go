@@ -68,29 +68,29 @@ type queue struct {
 func (c *Checker) Check(ctx context.Context, address, user, password string) (correct bool, err error) {
 	address = network(address)
 	from := source{address: address, user: user}
-	guesses, refused := c.join(from, maxGuesses)
-	defer c.leave(from, guesses)
+	loginQueue, refused := c.join(from, maxGuesses)
+	defer c.leave(from, loginQueue)
 
 	// Remembered credentials need no turn, unless the queue is crowded.
-	if refused == nil && c.mayBypass(guesses) && c.Passwords.Remembers(user, password) {
+	if refused == nil && c.mayBypass(loginQueue) && c.Passwords.Remembers(user, password) {
 		return true, nil
 	}
 
-	if err := guesses.begin(ctx, refused); err == ErrTooManyLogins {
+	if err := loginQueue.begin(ctx, refused); err == ErrTooManyLogins {
 		return false, err // even for a correct password, which a quick success would reveal
 	} else if err != nil {
-		c.noteAbandoned(from, guesses)
+		c.noteAbandoned(from, loginQueue)
 		return false, err
 	}
 
 	correct, err = c.verify(ctx, address, user, password)
 	if correct {
-		guesses.end()
+		loginQueue.end()
 		return true, nil
 	}
 
 	// A timer ends the turn of a failed login, so a client gains nothing by leaving before the delayed response.
-	c.penalize(guesses)
+	c.penalize(loginQueue)
 	if err == nil {
 		select {
 		case <-time.After(penalty):
@@ -98,7 +98,7 @@ func (c *Checker) Check(ctx context.Context, address, user, password string) (co
 		case <-ctx.Done():
 		}
 	}
-	c.noteAbandoned(from, guesses)
+	c.noteAbandoned(from, loginQueue)
 	return false, err
 }
 

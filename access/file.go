@@ -72,19 +72,19 @@ func (f *File) add(line string) (err error) {
 	}
 
 	hash, rights, restricted := strings.Cut(rest, ":")
-	a := &account{User: User{Name: name}}
-	a.hash, a.closes = strings.CutPrefix(hash, closeMark)
-	if sum, ok := strings.CutPrefix(a.hash, tokenMark); ok {
-		err = f.addToken(a, sum)
+	user := &account{User: User{Name: name}}
+	user.hash, user.closes = strings.CutPrefix(hash, closeMark)
+	if sum, ok := strings.CutPrefix(user.hash, tokenMark); ok {
+		err = f.addToken(user, sum)
 	} else {
-		err = f.addPassword(a.hash)
+		err = f.addPassword(user.hash)
 	}
 	if err != nil {
 		return err
 	}
 
 	if restricted {
-		if a.Rights, err = Parse(rights); err != nil {
+		if user.Rights, err = Parse(rights); err != nil {
 			return errors.New("expected permissions after the second colon, as space-separated VERBS=QUEUES, such as put,see=mail.*;" +
 				" the verbs are put, take, count, see, manage and all")
 		}
@@ -93,7 +93,7 @@ func (f *File) add(line string) (err error) {
 	if f.accounts[name] != nil {
 		return fmt.Errorf("user %s is listed twice", name)
 	}
-	f.accounts[name] = a
+	f.accounts[name] = user
 	return nil
 }
 

@@ -66,16 +66,16 @@ func (g *grant) covers(queue string) bool {
 func Parse(text string) (*Rights, error) {
 	r := &Rights{text: strings.Join(strings.Fields(text), " ")}
 	for part := range strings.FieldsSeq(text) {
-		list, names, ok := strings.Cut(part, "=")
-		if !ok || names == "" {
+		verbList, queueList, ok := strings.Cut(part, "=")
+		if !ok || queueList == "" {
 			return nil, fmt.Errorf("%q is not a permission: write VERBS=QUEUES, such as put,see=mail.*", part)
 		}
-		rights, err := parseVerbs(list)
+		rights, err := parseVerbs(verbList)
 		if err != nil {
 			return nil, err
 		}
 
-		for name := range strings.SplitSeq(names, ",") {
+		for name := range strings.SplitSeq(queueList, ",") {
 			g := grant{rights: rights}
 			g.name, g.prefix = strings.CutSuffix(name, "*")
 			if g.name == "" && !g.prefix {

@@ -17,7 +17,7 @@ const maxUpstream = 16
 
 // noteUpstream records the list that the master has sent, for this server's own slaves. It returns an error if the list
 // shows a cycle. Only Run's goroutine calls it, so s.id needs no lock.
-func (s *Slave) noteUpstream(list []string) error {
+func (s *Slave) noteUpstream(hops []string) error {
 	if s.Serves == nil {
 		return nil
 	}
@@ -27,18 +27,18 @@ func (s *Slave) noteUpstream(list []string) error {
 
 	// Put this server in front of the list. If it is already listed, cut the list there, which leaves one lap of the
 	// cycle.
-	own := slices.IndexFunc(list, func(hop string) bool { return strings.HasPrefix(hop, s.id) })
-	if own >= 0 {
-		list = list[:own]
+	selfIndex := slices.IndexFunc(hops, func(hop string) bool { return strings.HasPrefix(hop, s.id) })
+	if selfIndex >= 0 {
+		hops = hops[:selfIndex]
 	}
-	list = append([]string{s.id + " " + s.address()}, list[:min(len(list), maxUpstream)]...)
-	s.Serves.upstream.Store(&list)
-	if own < 0 {
+	hops = append([]string{s.id + " " + s.address()}, hops[:min(len(hops), maxUpstream)]...)
+	s.Serves.upstream.Store(&hops)
+	if selfIndex < 0 {
 		return nil
 	}
 
-	addresses := make([]string, len(list))
-	for i, hop := range list {
+	addresses := make([]string, len(hops))
+	for i, hop := range hops {
 		_, addresses[i], _ = strings.Cut(hop, " ")
 	}
 	return fmt.Errorf("replication cycle: this server follows %s, which is this server, so there is no master; dual masters are not supported: "+

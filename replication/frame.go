@@ -82,22 +82,22 @@ func (f *frameReader) next() (kind byte, payload []byte, err error) {
 		return 0, nil, err
 	}
 
-	h := f.header[:]
-	kind = h[0]
-	n := int64(binary.LittleEndian.Uint32(h[4:]))
+	header := f.header[:]
+	kind = header[0]
+	size := int64(binary.LittleEndian.Uint32(header[4:]))
 	switch {
-	case h[1] != frameVersion:
-		return kind, nil, fmt.Errorf("%w: version %d; this server speaks %d", ErrFrame, h[1], frameVersion)
-	case h[2] != 0 || h[3] != 0 || kind == 0 || kind > kindSums:
+	case header[1] != frameVersion:
+		return kind, nil, fmt.Errorf("%w: version %d; this server speaks %d", ErrFrame, header[1], frameVersion)
+	case header[2] != 0 || header[3] != 0 || kind == 0 || kind > kindSums:
 		return kind, nil, fmt.Errorf("%w: kind %d", ErrFrame, kind)
-	case n > f.max:
-		return kind, nil, fmt.Errorf("%w: %d bytes for kind %d", ErrFrame, n, kind)
+	case size > f.max:
+		return kind, nil, fmt.Errorf("%w: %d bytes for kind %d", ErrFrame, size, kind)
 	}
 
-	if payload, err = f.read(n); err != nil {
+	if payload, err = f.read(size); err != nil {
 		return kind, nil, err
 	}
-	if sumOf(h, payload) != binary.LittleEndian.Uint32(h[8:]) {
+	if sumOf(header, payload) != binary.LittleEndian.Uint32(header[8:]) {
 		return kind, nil, errSum
 	}
 	return kind, payload, nil

@@ -15,12 +15,12 @@ import (
 // slave's position, which the caller must close, or modeSnapshot if the slave needs a snapshot. A slave that cannot be
 // served gets a *Refused error. The last argument queries the slave's checksums, to find the records that only the
 // slave has.
-func (m *Master) negotiate(st *storage.Store, h *hello, name string, ask AskSums) (mode byte, records *replica.Stream, err error) {
-	mine := st.Position()
+func (m *Master) negotiate(st *storage.Store, h *hello, name string, slaveSums AskSums) (mode byte, records *replica.Stream, err error) {
+	masterPos := st.Position()
 	switch {
 	case m.SID != 0 && int(h.sid) == m.SID:
 		return 0, nil, &Refused{Code: CodeSID, Text: fmt.Sprintf("master and slave both have -sid %d: give each its own", m.SID)}
-	case mine.LSN == 0:
+	case masterPos.LSN == 0:
 		return 0, nil, &Refused{Code: CodeNotReady, Text: "this server has no data yet: it is waiting for a snapshot itself"}
 	case h.position.LSN == 0:
 		return modeSnapshot, nil, nil
@@ -34,9 +34,9 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, ask AskSums
 	}
 
 	// Refuse a slave that has records that this master lacks, be they from another epoch or beyond the end of its log.
-	own, common := OwnRecords(st.Epochs(), h.epochs, h.position.LSN)
-	if own > 0 || h.position.LSN > mine.LSN {
-		return 0, nil, m.refuse(st, h, min(common, mine.LSN), own > 0, ask)
+	slaveOnly, commonLSN := OwnRecords(st.Epochs(), h.epochs, h.position.LSN)
+	if slaveOnly > 0 || h.position.LSN > masterPos.LSN {
+		return 0, nil, m.refuse(st, h, min(commonLSN, masterPos.LSN), slaveOnly > 0, slaveSums)
 	}
 
 	// A stream cannot cross a gap that a repair has left in the log.
@@ -52,7 +52,7 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, ask AskSums
 	case errors.Is(err, replica.ErrPositionGone):
 		return modeSnapshot, nil, checkReplaceable(st, h, name)
 	case errors.Is(err, replica.ErrDiverged):
-		return 0, nil, m.refuse(st, h, h.position.LSN, true, ask)
+		return 0, nil, m.refuse(st, h, h.position.LSN, true, slaveSums)
 	}
 	return modeStream, records, err
 }

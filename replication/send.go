@@ -79,14 +79,14 @@ func (m *Master) serveStream(st *storage.Store, sl *connectedSlave, records *rep
 // sendRecords sends records and heartbeats until an error occurs, or until listen sends its error to failed. It puts
 // that error back for the caller. Only fsynced records are sent, so it fsyncs the log itself if no client does so
 // within syncWithin.
-func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *replica.Stream, failed chan error) error {
-	beat := time.NewTimer(0) // the slave reports that it follows only after the first frame
-	defer beat.Stop()
-	pause := time.NewTimer(0)
-	defer pause.Stop()
+func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *replica.Stream, listenErr chan error) error {
+	heartbeatTimer := time.NewTimer(0) // the slave reports that it follows only after the first frame
+	defer heartbeatTimer.Stop()
+	waitTimer := time.NewTimer(0)
+	defer waitTimer.Stop()
 
 	var buf []byte
-	var syncBy time.Time // deadline for fsyncing the written records; zero: none are waiting
+	var syncDeadline time.Time // deadline for fsyncing the written records; zero: none are waiting
 	for {
 		var head recordsHead
 		var count int
@@ -97,7 +97,7 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 		}
 
 		// Send the records, if there are any, and decide what to wait for. A negative wait sets no timer.
-		more := records.More()
+		newRecords := records.More()
 		wait := time.Duration(-1)
 		switch {
 		case count > 0:
@@ -111,31 +111,31 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 
 			// Records make a heartbeat unnecessary, unless heartbeats also measure this slave's clock.
 			if !sl.sendsTimes.Load() {
-				beat.Reset(heartbeatEvery)
+				heartbeatTimer.Reset(heartbeatEvery)
 			}
-			syncBy = time.Time{}
+			syncDeadline = time.Time{}
 
-			full := len(buf) >= sendBytes
+			frameFull := len(buf) >= sendBytes
 			if cap(buf) > 16*sendBytes {
 				buf = nil // do not keep the memory of a large body
 			}
-			if full {
+			if frameFull {
 				continue
 			}
 
 			// The frame was not full. Ignore new records for a moment, so that they share a frame.
-			more = nil
+			newRecords = nil
 			wait = m.gather()
 		case !st.Unsynced():
-			syncBy = time.Time{}
-		case syncBy.IsZero():
+			syncDeadline = time.Time{}
+		case syncDeadline.IsZero():
 			// Records are written but not fsynced. Give a client's fsync the chance to cover them.
-			syncBy = time.Now().Add(syncWithin)
+			syncDeadline = time.Now().Add(syncWithin)
 			wait = syncWithin
 		default:
-			wait = time.Until(syncBy)
+			wait = time.Until(syncDeadline)
 			if wait <= 0 {
-				syncBy = time.Time{}
+				syncDeadline = time.Time{}
 				if err := st.SyncWritten(head.end.LSN); err != nil {
 					return err
 				}
@@ -143,24 +143,24 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 			}
 		}
 
-		var over <-chan time.Time
+		var waitElapsed <-chan time.Time
 		if wait >= 0 {
-			pause.Reset(wait)
-			over = pause.C
+			waitTimer.Reset(wait)
+			waitElapsed = waitTimer.C
 		}
 		select {
-		case <-more:
-		case <-over:
-		case <-beat.C:
+		case <-newRecords:
+		case <-waitElapsed:
+		case <-heartbeatTimer.C:
 			h := heartbeat{st.SyncedLSN(), uint64(records.Behind()), uint64(heartbeatTime(st))}
 			if err := sl.conn.stream(h.append(nil)); err != nil {
 				return err
 			}
-			beat.Reset(heartbeatEvery)
+			heartbeatTimer.Reset(heartbeatEvery)
 		case <-records.Lost():
 			return errLost
-		case err := <-failed:
-			failed <- err
+		case err := <-listenErr:
+			listenErr <- err
 			return err
 		}
 	}
@@ -182,14 +182,14 @@ func (m *Master) listen(st *storage.Store, sl *connectedSlave, records *replica.
 		if err := a.parse(payload); err != nil {
 			return err
 		}
-		have := max(a.applied, a.durable)
-		if end := st.SyncedLSN(); have > end {
-			return fmt.Errorf("%w: an ack of record %d, but the last available record is %d", ErrFrame, have, end)
+		ackedLSN := max(a.applied, a.durable)
+		if syncedLSN := st.SyncedLSN(); ackedLSN > syncedLSN {
+			return fmt.Errorf("%w: an ack of record %d, but the last available record is %d", ErrFrame, ackedLSN, syncedLSN)
 		}
 
 		sl.measureClock(&a, time.UnixMilli(heartbeatTime(st)))
-		more := sl.acked(&a.ack)
-		if more || sl.reads < queue.NewestFormat { // a slave that holds back the format must be seen even while idle
+		advanced := sl.acked(&a.ack)
+		if advanced || sl.reads < queue.NewestFormat { // a slave that holds back the format must be seen even while idle
 			st.Retention().Retain(sl.name, a.durable)
 			m.mu.Lock()
 			m.changedLocked()
@@ -209,19 +209,19 @@ func (m *Master) listen(st *storage.Store, sl *connectedSlave, records *replica.
 // reconnects. It takes m.copies, so it first waits for any other slave's snapshot.
 func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.Logger) error {
 	sl.set(func() { sl.state = StateCopying })
-	var told time.Time
+	var lastLogged time.Time
 	begin := time.Now()
-	stopBeating, beatErr := startHeartbeats(st, sl.conn)
-	defer stopBeating()
+	stopHeartbeats, heartbeatErr := startHeartbeats(st, sl.conn)
+	defer stopHeartbeats()
 
 	progress := func(step string, done, total int64) error {
 		sl.set(func() { sl.copied, sl.copySize = done, total })
 		now := time.Now()
-		if now.Sub(told) > progressLogInterval {
-			told = now
+		if now.Sub(lastLogged) > progressLogInterval {
+			lastLogged = now
 			log.Info("preparing a snapshot for the slave", "step", step, "bytes", done, "of", total)
 		}
-		return beatErr()
+		return heartbeatErr()
 	}
 
 	for !m.copies.TryLock() {
@@ -233,7 +233,7 @@ func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.L
 	defer m.copies.Unlock()
 
 	path, err := st.WriteCopy(sl.name, func(done, total int64) error { return progress("writing", done, total) })
-	stopBeating()
+	stopHeartbeats()
 	if err != nil {
 		if ended(err) || errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
@@ -254,7 +254,7 @@ func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.L
 // startHeartbeats sends heartbeats until stop is called, because a snapshot reports no progress while it waits for a
 // checkpoint. failure returns the error that has stopped the heartbeats, if any.
 func startHeartbeats(st *storage.Store, c *connection) (stop func(), failure func() error) {
-	failed, fail := context.WithCancelCause(context.Background())
+	errCtx, fail := context.WithCancelCause(context.Background())
 	stopped := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -276,7 +276,7 @@ func startHeartbeats(st *storage.Store, c *connection) (stop func(), failure fun
 		close(stopped)
 		wg.Wait()
 	})
-	failure = func() error { return context.Cause(failed) }
+	failure = func() error { return context.Cause(errCtx) }
 	return stop, failure
 }
 
@@ -299,35 +299,35 @@ func (m *Master) sendFile(st *storage.Store, sl *connectedSlave, path string, pr
 		return 0, err
 	}
 	size = fi.Size()
-	begin := snapshotBegin{st.History(), uint64(size)}
-	if err := sl.conn.send(begin.append(nil)); err != nil {
+	header := snapshotBegin{st.History(), uint64(size)}
+	if err := sl.conn.send(header.append(nil)); err != nil {
 		return 0, err
 	}
 
 	var sum uint32
-	pace := st.NewPacer()
+	pacer := st.NewPacer()
 	buf := make([]byte, 0, frameHeaderLen+snapshotPiece)
-	for done := int64(0); done < size; {
-		at := time.Now()
-		n := min(snapshotPiece, size-done)
+	for sent := int64(0); sent < size; {
+		readStart := time.Now()
+		n := min(snapshotPiece, size-sent)
 		buf = beginFrame(buf[:0], kindSnapshotData)[:frameHeaderLen+n]
 		if _, err := io.ReadFull(f, buf[frameHeaderLen:]); err != nil {
 			return 0, err
 		}
 		sum = crc32.Update(sum, castagnoli, buf[frameHeaderLen:])
 		endFrame(buf)
-		worked := time.Since(at)
+		readTime := time.Since(readStart)
 
 		if err := sl.conn.send(buf); err != nil {
 			return 0, err
 		}
-		done += n
-		if err := progress(done, size); err != nil {
+		sent += n
+		if err := progress(sent, size); err != nil {
 			return 0, err
 		}
-		pace.Rest(2 * worked) // the kernel needs about as long again to send it
+		pacer.Rest(2 * readTime) // the kernel needs about as long again to send it
 	}
 
-	end := snapshotEnd{uint64(size), sum}
-	return size, sl.conn.send(end.append(nil))
+	trailer := snapshotEnd{uint64(size), sum}
+	return size, sl.conn.send(trailer.append(nil))
 }

@@ -29,25 +29,25 @@ const attempts = 3
 // more can lose any one node.
 func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 	s, err := ask()
-	var target uint64
+	var targetLSN uint64
 
 	// Each attempt takes the leader's current LSN as the target, and polls until every member has reached it. An
 	// attempt ends early if the elected node starts leading, so that the next one sees it in office.
 	for attempt := 0; attempt < attempts && err == nil && s.Err() == nil; attempt++ {
 		leader := *s.member(s.Leader)
-		target = leader.LSN
+		targetLSN = leader.LSN
 		pending := func(m MemberStatus) bool {
-			return m.LSN < target || m.State == StateElecting || leader.State == StateElecting
+			return m.LSN < targetLSN || m.State == StateElecting || leader.State == StateElecting
 		}
 
-		limit := applyTime(cmp.Or(time.Duration(s.TimeoutMS)*time.Millisecond, time.Second))
+		timeout := applyTime(cmp.Or(time.Duration(s.TimeoutMS)*time.Millisecond, time.Second))
 		begin := time.Now()
 		for pause := 5 * time.Millisecond; err == nil && s.Err() == nil; pause = min(2*pause, 100*time.Millisecond) {
 			if !slices.ContainsFunc(s.Members, pending) {
 				return s, nil
 			}
-			tookOffice := leader.State == StateElecting && s.member(s.Leader).State != StateElecting
-			if time.Since(begin) > limit || tookOffice {
+			startedLeading := leader.State == StateElecting && s.member(s.Leader).State != StateElecting
+			if time.Since(begin) > timeout || startedLeading {
 				break
 			}
 
@@ -72,7 +72,7 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 			m.State = StateFaulty
 			m.Error = "it gets no heartbeats from the leader"
 			m.Advice = "check the network between it and " + s.Leader
-		case m.LSN < target:
+		case m.LSN < targetLSN:
 			m.catchingUp()
 		}
 	}

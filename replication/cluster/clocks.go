@@ -234,12 +234,12 @@ func (n *Node) setClock(r *clockRound) time.Time {
 	}
 
 	// The round is complete if a majority has reported a time. answered also counts older releases, which report none.
-	complete := len(r.readings) >= r.quorum
-	answered := len(r.readings)+r.older >= r.quorum
-	if answered {
+	quorumReportedTime := len(r.readings) >= r.quorum
+	quorumResponded := len(r.readings)+r.older >= r.quorum
+	if quorumResponded {
 		clock.SetExpiryMargin(r.furthestAhead(now))
 	}
-	if known && complete {
+	if known && quorumReportedTime {
 		disputed.Store(!agreed && !r.upholds(now))
 	}
 
@@ -247,10 +247,10 @@ func (n *Node) setClock(r *clockRound) time.Time {
 	case known:
 		clock.SetMajority(now, r.at)
 		clock.SetDoubted(disputed.Load())
-	case complete:
+	case quorumReportedTime:
 		// The clocks disagree, and there is no earlier majority's time to fall back on.
 		clock.SetDoubted(true)
-	case answered:
+	case quorumResponded:
 		// Among older nodes there may never be a majority of readings, so it is enough that none contradicts this node.
 		clock.SetDoubted(r.agreeing(now) < len(r.readings))
 	}

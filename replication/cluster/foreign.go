@@ -20,21 +20,21 @@ func (n *Node) foreign(p *Peer) bool {
 // adviseOnForeign says which side is stale if some members belong to another cluster. peers are in the order of
 // s.Members.
 func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
-	i := slices.IndexFunc(peers, func(p Peer) bool {
+	witness := slices.IndexFunc(peers, func(p Peer) bool {
 		hasLeader := p.Info.HasLeader != nil && *p.Info.HasLeader
 		return n.foreign(&p) && (p.Info.Leader || hasLeader)
 	})
-	ours, theirs := s.Leader != "", i >= 0
+	weHaveLeader, theyHaveLeader := s.Leader != "", witness >= 0
 
 	var advice string
 	switch {
 	case !slices.ContainsFunc(peers, func(p Peer) bool { return n.foreign(&p) }):
 		return
-	case ours && theirs:
+	case weHaveLeader && theyHaveLeader:
 		advice = "two clusters are serving clients. Delete nothing: stop the nodes of the one that was replaced, and keep their data until its messages are processed"
-	case ours:
+	case weHaveLeader:
 		advice = startEmpty + ". Keep that data: it may have messages that this cluster lacks"
-	case theirs:
+	case theyHaveLeader:
 		advice = "leave it running"
 		s.Advice = "this node is the stale one: the others serve clients as another cluster, as after a restore. Leave them running. " +
 			"If you restored nothing, they may have started empty: keep this node's data, which may be the only copy of its messages"
@@ -42,8 +42,8 @@ func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
 			self.State = StateFaulty
 			self.Error = "it has old data: its cluster has been replaced"
 			self.Advice = startEmpty
-			if !slices.ContainsFunc(peers[i].Info.Members, func(m Member) bool { return m.Address == n.Address }) {
-				self.Advice += "; then run qserver cluster add " + shell.Quote(n.Address) + " on " + peers[i].Address
+			if !slices.ContainsFunc(peers[witness].Info.Members, func(m Member) bool { return m.Address == n.Address }) {
+				self.Advice += "; then run qserver cluster add " + shell.Quote(n.Address) + " on " + peers[witness].Address
 			}
 		}
 	default:

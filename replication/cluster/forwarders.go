@@ -75,7 +75,7 @@ func (n *Node) forwarderLoop() {
 
 // silentForwarders is called once per tick. It aborts the requests of lost forwarders. It returns those that had
 // memcached connections, each once, and Server.FollowerLost.
-func (n *Node) silentForwarders() (lost []string, tell func(string)) {
+func (n *Node) silentForwarders() (lost []string, onLost func(string)) {
 	members := n.members()
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -84,16 +84,16 @@ func (n *Node) silentForwarders() (lost []string, tell func(string)) {
 		// Find the send time of the last Raft request that a member at this address has accepted. The follower is
 		// silent for as long as that time stays the same.
 		address, _, _ := strings.Cut(via, "/")
-		var heard time.Duration
+		var lastContact time.Duration
 		for id, c := range n.contacts {
 			if slices.ContainsFunc(members, func(m Member) bool { return m.ID == string(id) && m.Address == address }) {
-				heard = max(heard, c.sent)
+				lastContact = max(lastContact, c.sent)
 			}
 		}
 
 		f.silent += ticks
-		if heard != f.heard {
-			f.heard, f.silent = heard, 0
+		if lastContact != f.heard {
+			f.heard, f.silent = lastContact, 0
 		}
 		f.clients = f.clients && n.leading.Load()
 		n.forwarders[via] = f

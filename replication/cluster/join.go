@@ -26,7 +26,7 @@ import (
 
 // join repeats tryJoin until this node belongs to a cluster or closes. An error stops the node.
 func (n *Node) join() {
-	last := ""
+	loggedReason := ""
 	for {
 		reason, err := n.tryJoin()
 		if err != nil {
@@ -41,9 +41,9 @@ func (n *Node) join() {
 			return
 		}
 
-		if reason != last {
+		if reason != loggedReason {
 			n.Log.Info("not in a cluster yet", "reason", reason)
-			last = reason
+			loggedReason = reason
 		}
 		if !n.sleep(200 * time.Millisecond) {
 			return
@@ -96,7 +96,7 @@ func (n *Node) requestAdmission(leader string) error {
 // tryCreateCluster creates a cluster if all peers are ready and this node is the chosen founder. Its results are those
 // of tryJoin.
 func (n *Node) tryCreateCluster(peers []Peer) (reason string, err error) {
-	var full, missing []string
+	var withMessages, missing []string
 	for _, p := range peers {
 		switch {
 		case p.Err != nil:
@@ -109,7 +109,7 @@ func (n *Node) tryCreateCluster(peers []Peer) (reason string, err error) {
 			return fmt.Sprintf("%s has a different list: -cluster must be the same on all servers; it has %s, and this server has %s", p.Address,
 				strings.Join(p.Info.Peers, ","), strings.Join(n.Peers, ",")), nil
 		case !p.Info.Empty:
-			full = append(full, p.Address)
+			withMessages = append(withMessages, p.Address)
 		}
 	}
 	if len(missing) > 0 {
@@ -118,13 +118,13 @@ func (n *Node) tryCreateCluster(peers []Peer) (reason string, err error) {
 
 	// full lists the servers that have messages. The cluster starts with its founder's data, so at most one may.
 	var founder string
-	switch len(full) {
+	switch len(withMessages) {
 	case 0:
 		founder = emptyFounder(peers)
 	case 1:
-		founder = full[0]
+		founder = withMessages[0]
 	default:
-		return fmt.Sprintf("%s have messages, but only one server may; move the data of the others away, and start them with empty data directories", strings.Join(full, " and ")), nil
+		return fmt.Sprintf("%s have messages, but only one server may; move the data of the others away, and start them with empty data directories", strings.Join(withMessages, " and ")), nil
 	}
 	if founder != n.Address {
 		return "waiting for " + founder + ", which will create the cluster", nil

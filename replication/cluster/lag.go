@@ -77,15 +77,15 @@ func (n *Node) lagLoop() {
 
 // pursue asks the followers that may lack records up to lsn how far they are, and publishes the lags. It returns the
 // pursuits of the current members.
-func (n *Node) pursue(last map[string]*pursuit, lsn, index uint64) map[string]*pursuit {
+func (n *Node) pursue(previous map[string]*pursuit, lsn, index uint64) map[string]*pursuit {
 	pursuits := make(map[string]*pursuit)
 	var ids, addresses []string
 	for _, m := range n.members() {
 		if m.ID == n.self.ID {
 			continue
 		}
-		pursuits[m.ID] = last[m.ID]
-		if last[m.ID] == nil {
+		pursuits[m.ID] = previous[m.ID]
+		if previous[m.ID] == nil {
 			pursuits[m.ID] = &pursuit{keptUp: time.Since(n.began)}
 		}
 		if pursuits[m.ID].lsn < lsn {

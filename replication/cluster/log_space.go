@@ -36,21 +36,21 @@ const controlBytes = 4 << 10
 func (l *entryLog) ensureSpace(logs []*raft.Log) error {
 	// The entries need n bytes. If they hold records, another `rest` bytes must stay free for elections and membership
 	// changes.
-	var n, rest int64
+	var size, reserve int64
 	for _, e := range logs {
-		n += int64(len(e.Data)) + entryCost
+		size += int64(len(e.Data)) + entryCost
 		if e.Type == raft.LogCommand {
-			rest = controlBytes
+			reserve = controlBytes
 		}
 	}
-	if l.ulog.Fits(n, rest) {
+	if l.ulog.Fits(size, reserve) {
 		return nil
 	}
 
-	err := l.ulog.PrepareFor(n + rest)
+	err := l.ulog.PrepareFor(size + reserve)
 	if errors.Is(err, syscall.ENOSPC) {
 		if err = l.release(0); err == nil {
-			err = l.ulog.PrepareFor(n + rest)
+			err = l.ulog.PrepareFor(size + reserve)
 		}
 	}
 

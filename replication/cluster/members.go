@@ -81,7 +81,7 @@ type Member struct {
 // info returns this node's current Info. It takes n.mu.
 func (n *Node) info() Info {
 	n.mu.Lock()
-	i := Info{
+	info := Info{
 		ID:      n.self.ID,
 		Address: n.Address,
 		Version: n.Version,
@@ -90,63 +90,63 @@ func (n *Node) info() Info {
 		Reason:  n.reason,
 	}
 	store := n.store
-	last := n.server.Store
+	lastStore := n.server.Store
 	accepts := n.server.Accepts
 	reloadFailure := n.server.ReloadFailure
 	n.mu.Unlock()
 
-	i.Leader = n.leading.Load() && n.Confirmed()
-	i.Process = n.via()
-	i.Last = n.lastEntry()
-	i.Members = n.members()
-	i.Diverged = diverged.list(n.Dir)
-	i.Aside = unusable.list(n.Dir)
+	info.Leader = n.leading.Load() && n.Confirmed()
+	info.Process = n.via()
+	info.Last = n.lastEntry()
+	info.Members = n.members()
+	info.Diverged = diverged.list(n.Dir)
+	info.Aside = unusable.list(n.Dir)
 
 	if problem := problemOf(store); problem != nil {
-		i.setProblem(problem)
+		info.setProblem(problem)
 	}
 	if err := n.stalledHere(); err != nil {
-		i.Stalled = err.Error()
+		info.Stalled = err.Error()
 	}
 	if accepts != nil {
 		if err := accepts(); err != nil {
-			i.Refuses = err.Error()
+			info.Refuses = err.Error()
 		}
 	}
 	if reloadFailure != nil {
 		if err := reloadFailure(); err != nil {
-			i.ReloadError = err.Error()
+			info.ReloadError = err.Error()
 		}
 	}
-	i.ForwardFault = n.forwardFault()
-	i.Clock = n.reportClock()
+	info.ForwardFault = n.forwardFault()
+	info.Clock = n.reportClock()
 	if n.stopping.Load() {
-		i.setProblem(errors.New(shuttingDown))
+		info.setProblem(errors.New(shuttingDown))
 	}
 
-	i.HasLeader = new(n.HasLeader())
+	info.HasLeader = new(n.HasLeader())
 	if n.leading.Load() {
 		if lags := n.lags.Load(); lags != nil {
-			i.Lags = *lags
+			info.Lags = *lags
 		}
 	}
 
 	if store != nil {
-		i.Empty = store.Empty()
-		i.LSN = store.AppliedLSN()
-		i.Slaves = store.Retention().Connected()
+		info.Empty = store.Empty()
+		info.LSN = store.AppliedLSN()
+		info.Slaves = store.Retention().Connected()
 		if err := store.Writable(); err != nil && !errors.Is(err, storage.ErrReadOnly) {
-			i.Unwritable = err.Error()
+			info.Unwritable = err.Error()
 		}
 	}
 
 	// Unlike store, `last` stays set while the store is reopened, so the format is unknown only before the first
 	// Attach.
-	i.FormatHeldBy = "starting"
-	if last != nil {
-		i.Reads, i.FormatHeldBy = last.Reads(), last.FormatHeldBy()
+	info.FormatHeldBy = "starting"
+	if lastStore != nil {
+		info.Reads, info.FormatHeldBy = lastStore.Reads(), lastStore.FormatHeldBy()
 	}
-	return i
+	return info
 }
 
 // cluster returns the cluster's ID, or "" if this node belongs to none yet.
@@ -246,7 +246,7 @@ func respond(w http.ResponseWriter, err error) {
 
 // ask sends request as JSON to the node at address, and decodes the response into answer. If the response to a POST is
 // lost, the error wraps storage.ErrUnknownOutcome. If the node lacks the endpoint, it wraps ErrUnsupported.
-func (n *Node) ask(ctx context.Context, method, address, path string, request, answer any) error {
+func (n *Node) ask(ctx context.Context, method, address, path string, request, result any) error {
 	body, err := json.Marshal(request)
 	if err != nil {
 		return err
@@ -255,35 +255,35 @@ func (n *Node) ask(ctx context.Context, method, address, path string, request, a
 	// A POST may have taken effect once it has had a connection. An earlier failure is known to have changed nothing.
 	var connected atomic.Bool
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }})
-	lost := func(err error) error {
+	transportError := func(err error) error {
 		if method == http.MethodPost && connected.Load() {
 			return outcome(plain(err))
 		}
 		return plain(err)
 	}
 
-	r, err := http.NewRequestWithContext(ctx, method, "https://"+address+path, bytes.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, method, "https://"+address+path, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
-	got, err := n.network.client.Do(r)
+	resp, err := n.network.client.Do(req)
 	if err != nil {
-		return lost(err)
+		return transportError(err)
 	}
-	defer got.Body.Close()
+	defer resp.Body.Close()
 
-	b, err := io.ReadAll(io.LimitReader(got.Body, 1<<20))
+	respBody, err := io.ReadAll(io.LimitReader(resp.Body, 1<<20))
 	if err != nil {
-		return lost(err)
+		return transportError(err)
 	}
 
-	if got.StatusCode == http.StatusNotFound {
+	if resp.StatusCode == http.StatusNotFound {
 		return fmt.Errorf("%s: %w", address, ErrUnsupported)
 	}
-	if got.StatusCode != http.StatusOK {
+	if resp.StatusCode != http.StatusOK {
 		var refused struct{ Error string }
-		_ = json.Unmarshal(b, &refused)
-		switch got.StatusCode {
+		_ = json.Unmarshal(respBody, &refused)
+		switch resp.StatusCode {
 		case http.StatusGone:
 			return remoteError{refused.Error, ErrCopy}
 		case http.StatusGatewayTimeout:
@@ -291,7 +291,7 @@ func (n *Node) ask(ctx context.Context, method, address, path string, request, a
 		}
 		return fmt.Errorf("%s: %s", address, refused.Error)
 	}
-	return json.Unmarshal(b, answer)
+	return json.Unmarshal(respBody, result)
 }
 
 // plain shortens a network error for operators, by stripping the URL, the network operation and the system call.
@@ -372,12 +372,12 @@ func (n *Node) admit(m Member) error {
 		return ErrNotLeader
 	}
 
-	known := false // a member has this address
-	moved := false // the member with this ID has another address
-	has := false   // a member has this ID
+	knownAddress := false // a member has this address
+	moved := false        // the member with this ID has another address
+	knownID := false      // a member has this ID
 	for _, old := range n.members() {
-		known = known || old.Address == m.Address
-		has = has || old.ID == m.ID
+		knownAddress = knownAddress || old.Address == m.Address
+		knownID = knownID || old.ID == m.ID
 		if old.ID == m.ID && old.Address != m.Address {
 			if err := n.requireVacated(old, m.Address); err != nil {
 				return err
@@ -385,12 +385,12 @@ func (n *Node) admit(m Member) error {
 			moved = true
 		}
 	}
-	if !has && !known {
+	if !knownID && !knownAddress {
 		return fmt.Errorf("%s is not a member's address: add it with qserver cluster add %s", m.Address, shell.Quote(m.Address))
 	}
 
 	// Before the membership changes, make sure that the address really leads to the node with m's ID.
-	if moved || !has {
+	if moved || !knownID {
 		p := n.queryAll(n.ctx, []string{m.Address})[0]
 		if p.Err != nil || p.Info.ID != m.ID {
 			return fmt.Errorf("%s is unreachable or belongs to another server: -cluster-listen must be this server's own address", m.Address)
@@ -462,14 +462,14 @@ func (n *Node) memberLoop() {
 		n.Log.Warn("this server's address has changed", "advice", "if no leader is elected, see "+seeMoved)
 	}
 
-	heard, last := time.Now(), "" // when a leader was last known, and its address
+	leaderSeenAt, lastLeader := time.Now(), "" // when a leader was last known, and its address
 	for n.tick() {
 		if leader := n.leaderAddress(); leader != "" {
-			if leader == last { // connections to the old leader may have been opened during the election
+			if leader == lastLeader { // connections to the old leader may have been opened during the election
 				n.closeForwardedExcept(leader)
 			}
-			heard, last = time.Now(), leader
-		} else if time.Since(heard) > n.Wait {
+			leaderSeenAt, lastLeader = time.Now(), leader
+		} else if time.Since(leaderSeenAt) > n.Wait {
 			n.closeForwardedExcept("")
 		}
 
@@ -484,7 +484,7 @@ func (n *Node) memberLoop() {
 				n.Log.Warn("a replaced member was not removed; retrying", "error", err)
 			}
 			n.promoteMembers()
-		case time.Since(heard) > 2*time.Second && n.removed():
+		case time.Since(leaderSeenAt) > 2*time.Second && n.removed():
 			// The leader sends nothing to a removed node, which therefore has to ask once it hears of no leader.
 			n.end(ErrRemoved)
 			return

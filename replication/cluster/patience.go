@@ -26,11 +26,11 @@ func (t *transport) patiently(id raft.ServerID, target raft.ServerAddress, patie
 	defer conn.Close()
 
 	// This transport uses only that connection and has no timeout. Closing the connection aborts the request.
-	over := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: &dialed{newQueue(n.Address), conn}, Logger: newLogger(n.Log)})
-	defer over.Close()
+	dedicated := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: &dialed{newQueue(n.Address), conn}, Logger: newLogger(n.Log)})
+	defer dedicated.Close()
 
 	done := make(chan error, 1)
-	go func() { done <- request(over) }()
+	go func() { done <- request(dedicated) }()
 	for begin := time.Since(n.began); err == nil; {
 		select {
 		case err := <-done:
@@ -41,10 +41,10 @@ func (t *transport) patiently(id raft.ServerID, target raft.ServerAddress, patie
 		// moved is the time of the last progress. An accepted heartbeat (c.sent) shows only that the follower is alive.
 		now := time.Since(n.began)
 		c := n.contactWith(id)
-		switch moved := max(begin, c.advanced); {
-		case now-max(moved, c.sent) > stallTime+n.Timeout: // the interval of heartbeats grows with Timeout
+		switch lastProgress := max(begin, c.advanced); {
+		case now-max(lastProgress, c.sent) > stallTime+n.Timeout: // the interval of heartbeats grows with Timeout
 			err = errFollowerSilent
-		case now-moved > patience():
+		case now-lastProgress > patience():
 			err = errors.New("the follower is making no progress")
 		}
 	}

@@ -48,35 +48,35 @@ func (p *pace) measure(bytes int, took time.Duration) {
 // resumes after the last accepted piece. Raft has one such request in flight per follower. The entries must have
 // consecutive indexes.
 func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	var p pace
-	t.n.updateContact(id, args.Term, func(c *contact) { p = c.pace })
-	defer t.n.updateContact(id, args.Term, func(c *contact) { c.pace = p })
+	var pacing pace
+	t.n.updateContact(id, args.Term, func(c *contact) { pacing = c.pace })
+	defer t.n.updateContact(id, args.Term, func(c *contact) { c.pace = pacing })
 
 	piece := *args
-	rest := args.Entries
+	unsent := args.Entries
 	skip := func(count int) {
-		piece.PrevLogEntry, piece.PrevLogTerm = rest[count-1].Index, rest[count-1].Term
-		rest = rest[count:]
+		piece.PrevLogEntry, piece.PrevLogTerm = unsent[count-1].Index, unsent[count-1].Term
+		unsent = unsent[count:]
 	}
 
 	// Skip what the follower accepted before the last request failed. If it has lost those entries since, it rejects
 	// the piece.
-	if p.resume > args.PrevLogEntry {
-		skip(min(int(p.resume-args.PrevLogEntry), len(rest)))
+	if pacing.resume > args.PrevLogEntry {
+		skip(min(int(pacing.resume-args.PrevLogEntry), len(unsent)))
 	}
 
 	for {
-		count, bytes := p.next(rest)
-		piece.Entries = rest[:count]
+		count, bytes := pacing.next(unsent)
+		piece.Entries = unsent[:count]
 		begin := time.Now()
-		err := t.sendPiece(id, target, piece, resp, p.slow)
+		err := t.sendPiece(id, target, piece, resp, pacing.slow)
 		took := time.Since(begin)
 
 		// Twice pieceTime is four fifths of the deadline, stallTime. After such a close call, the next piece gets more
 		// time.
-		p.slow = took > 2*pieceTime
+		pacing.slow = took > 2*pieceTime
 		if err != nil {
-			p.bytes = 0
+			pacing.bytes = 0
 			return err
 		}
 
@@ -90,17 +90,17 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 		}
 		if !resp.Success {
 			// Leave every other rejection to Raft, whatever its term. Raft takes a success to cover the whole request.
-			p.resume = 0
+			pacing.resume = 0
 			return nil
 		}
 
-		p.measure(bytes, took)
-		if count == len(rest) {
-			p.resume = 0
+		pacing.measure(bytes, took)
+		if count == len(unsent) {
+			pacing.resume = 0
 			return nil
 		}
 		skip(count)
-		p.resume = piece.PrevLogEntry
+		pacing.resume = piece.PrevLogEntry
 	}
 }
 

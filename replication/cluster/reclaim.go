@@ -29,22 +29,22 @@ func (n *Node) snapshotLoop() {
 		n.keepReserve()
 
 		// Release old entries, and choose after how many bytes of new ones a snapshot is due.
-		every := int64(snapshotEvery)
+		thresholdBytes := int64(snapshotEvery)
 		err := n.entries.releaseDeferred()
 		if n.entries.starved() {
 			// Retain nothing: this node needs the space more than a future follower does.
-			every = 0
+			thresholdBytes = 0
 			err = errors.Join(err, n.entries.release(0))
 		} else if n.diskFull() && !n.followerCatchesUp() {
 			// Retain little: acks must reuse the log's space, because the store needs the rest of the disk to drain.
-			every = segmentBytes / 4
+			thresholdBytes = segmentBytes / 4
 			err = errors.Join(err, n.entries.release(n.entries.worthKeeping(segmentBytes)))
 		}
 		if err != nil {
 			n.Log.Warn("cannot compact the Raft log", "error", err)
 		}
 
-		if n.entries.grown(n.entries.scaled(every), maxEntries/8) {
+		if n.entries.grown(n.entries.scaled(thresholdBytes), maxEntries/8) {
 			if err := n.raft.Load().Snapshot().Error(); err != nil {
 				// This is expected after a start, until an entry has been applied.
 				n.Log.Debug("cannot truncate the Raft log; retrying", "error", err)
@@ -76,35 +76,35 @@ func (n *Node) keepReserve() {
 // commit index, which the store may not reach without that space. So this saves the pending snapshot with an earlier
 // index, which only Raft's next start needs.
 func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) error {
-	s := pending.(*sink)
+	snapshot := pending.(*sink)
 	l := n.entries
 
 	// Find the first entry that the store still needs. Entries without records are skipped, since they need no space.
-	next, err := firstMissing(l, store, min(cmp.Or(l.blocked.Load(), s.meta.Index), s.meta.Index))
-	for ; err == nil && next <= s.meta.Index; next++ {
-		if _, records, err := readPart(l, next); records || err != nil {
+	firstNeeded, err := firstMissing(l, store, min(cmp.Or(l.blocked.Load(), snapshot.meta.Index), snapshot.meta.Index))
+	for ; err == nil && firstNeeded <= snapshot.meta.Index; firstNeeded++ {
+		if _, hasRecords, err := readPart(l, firstNeeded); hasRecords || err != nil {
 			break
 		}
 	}
 
 	// The snapshot will end at next-1, and that entry stays in the log. Give up if there is none before it to release,
 	// or if the snapshot's membership comes from a later entry.
-	if first, _ := l.FirstIndex(); err != nil || next <= first+1 || next <= s.meta.ConfigurationIndex {
+	if first, _ := l.FirstIndex(); err != nil || firstNeeded <= first+1 || firstNeeded <= snapshot.meta.ConfigurationIndex {
 		return err
 	}
 
 	// The store must have the records on disk before the log drops them. Term 0 marks a placeholder of GetLog, at which
 	// no snapshot can end.
 	var last raft.Log
-	if err := errors.Join(l.GetLog(next-1, &last), store.Sync()); err != nil || last.Term == 0 {
+	if err := errors.Join(l.GetLog(firstNeeded-1, &last), store.Sync()); err != nil || last.Term == 0 {
 		return err
 	}
 
 	// Save the snapshot in the space of the reserve file, which is created again once the entries are released.
-	s.meta.Index, s.meta.Term = last.Index, last.Term
+	snapshot.meta.Index, snapshot.meta.Term = last.Index, last.Term
 	_ = n.FS.Remove(filepath.Join(n.files.dir, reserveFile)) // it may be missing
 	defer n.keepReserve()
-	if err = s.Close(); err == nil {
+	if err = snapshot.Close(); err == nil {
 		l.mu.Lock()
 		l.releasable = max(l.releasable, last.Index-1)
 		l.mu.Unlock()

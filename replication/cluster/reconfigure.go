@@ -66,7 +66,7 @@ func (n *Node) reconfigure(promoted, removed raft.ServerID, submit func(*raft.Ra
 func (n *Node) probeMajority(voters []raft.Server) error {
 	r := n.raft.Load()
 	term := r.CurrentTerm()
-	last := r.LastIndex()
+	indexBefore := r.LastIndex()
 	deadline := time.Now().Add(probeTime + n.Timeout)
 
 	// The barrier is the empty entry. Its future tells only about the current voters, so the loop below watches for the
@@ -76,7 +76,7 @@ func (n *Node) probeMajority(voters []raft.Server) error {
 	for n.sleep(5*time.Millisecond) && r.State() == raft.Leader && r.CurrentTerm() == term {
 		var missing []string
 		for _, s := range voters {
-			if string(s.ID) != n.self.ID && n.contactWith(s.ID).index <= last {
+			if string(s.ID) != n.self.ID && n.contactWith(s.ID).index <= indexBefore {
 				missing = append(missing, hostPort(s.Address))
 			}
 		}

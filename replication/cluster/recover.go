@@ -88,8 +88,8 @@ func openStopped(dir string) (*stopped, error) {
 		return nil, errors.Join(logError(err), lock.Close())
 	}
 
-	m := &stopped{dir: f.dir, lock: lock}
-	m.log, err = openEntryLog(filepath.Join(f.dir, logDirName), logOptions{
+	node := &stopped{dir: f.dir, lock: lock}
+	node.log, err = openEntryLog(filepath.Join(f.dir, logDirName), logOptions{
 		fs:        f.fs,
 		keepBytes: 1 << 62,
 		log:       slog.New(slog.DiscardHandler),
@@ -99,10 +99,10 @@ func openStopped(dir string) (*stopped, error) {
 		return nil, errors.Join(logError(err), lock.Close())
 	}
 
-	if err := m.findLast(f); err != nil {
-		return nil, errors.Join(logError(err), m.close())
+	if err := node.findLast(f); err != nil {
+		return nil, errors.Join(logError(err), node.close())
 	}
-	return m, nil
+	return node, nil
 }
 
 // ErrLogMissing is wrapped, together with storage.ErrDamaged, by the error for a member whose Raft log has been

@@ -83,7 +83,7 @@ type assembly struct{ part }
 
 // add adds the next part, and returns the run and true once it is complete. A first part, or a part out of sequence,
 // discards what was collected before.
-func (a *assembly) add(p part) (r replica.Run, whole bool) {
+func (a *assembly) add(p part) (r replica.Run, complete bool) {
 	if p.of == 1 {
 		*a = assembly{}
 		return p.Run, true

@@ -61,12 +61,12 @@ func deriveKey(secret []byte) (k key, err error) {
 	}
 
 	// scrypt is slow on purpose, because anyone who can connect could try to guess the secret.
-	b, err := scrypt.Key(secret, []byte("qserver cluster"), scryptCost, 8, 1, 64)
+	keyMaterial, err := scrypt.Key(secret, []byte("qserver cluster"), scryptCost, 8, 1, 64)
 	if err != nil {
 		return k, err
 	}
-	private := ed25519.NewKeyFromSeed(b[:32])
-	k.mac = b[32:]
+	private := ed25519.NewKeyFromSeed(keyMaterial[:32])
+	k.mac = keyMaterial[32:]
 	k.ours = private.Public().(ed25519.PublicKey)
 
 	template := &x509.Certificate{

@@ -69,9 +69,9 @@ func (s *sink) ID() string { return s.meta.ID }
 // Write keeps the first historyLen bytes as the history's ID, and appends the rest to the incoming tree file, which it
 // fsyncs periodically. Before it creates that file, it waits until a store is attached.
 func (s *sink) Write(b []byte) (int, error) {
-	head := min(historyLen-len(s.history), len(b))
-	s.history = append(s.history, b[:head]...)
-	if head == len(b) {
+	headLen := min(historyLen-len(s.history), len(b))
+	s.history = append(s.history, b[:headLen]...)
+	if headLen == len(b) {
 		return len(b), nil
 	}
 
@@ -92,13 +92,13 @@ func (s *sink) Write(b []byte) (int, error) {
 		s.n.Log.Info("receiving a snapshot from the leader")
 	}
 
-	k, err := s.file.Write(b[head:])
-	s.size += int64(k)
+	written, err := s.file.Write(b[headLen:])
+	s.size += int64(written)
 	if err == nil && s.size-s.synced >= storage.SyncEvery {
 		err = s.file.Sync()
 		s.synced = s.size
 	}
-	return head + k, err
+	return headLen + written, err
 }
 
 // Cancel aborts the snapshot, and deletes what has been received.
@@ -129,23 +129,23 @@ func (s *sink) commit() error {
 		if err := errors.Join(s.file.Sync(), s.file.Close()); err != nil {
 			return err
 		}
-		at, err := storage.ReadyCopy(s.n.Dir, [historyLen]byte(s.history), "cluster", nil)
+		position, err := storage.ReadyCopy(s.n.Dir, [historyLen]byte(s.history), "cluster", nil)
 		if err != nil {
 			return err
 		}
-		s.n.Log.Info("snapshot received from the leader", "bytes", s.size, "lsn", at.LSN)
+		s.n.Log.Info("snapshot received from the leader", "bytes", s.size, "lsn", position.LSN)
 		s.n.mu.Lock()
-		s.n.appliedLSN = max(s.n.appliedLSN, at.LSN) // this node must not lead until its store has reached that LSN
+		s.n.appliedLSN = max(s.n.appliedLSN, position.LSN) // this node must not lead until its store has reached that LSN
 		s.n.mu.Unlock()
 	}
 
 	s.n.marking.Lock()
 	defer s.n.marking.Unlock()
-	list, err := (*snapshots)(s.n).List()
+	saved, err := (*snapshots)(s.n).List()
 	if err != nil {
 		return err
 	}
-	if len(list) > 0 && list[0].Index > s.meta.Index {
+	if len(saved) > 0 && saved[0].Index > s.meta.Index {
 		return nil // a later snapshot was received while this one was being taken
 	}
 

@@ -27,22 +27,24 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	}
 
 	defer n.noteSnapshot(id, args.Term, false)
-	c, err := n.snapshotStore(func() { n.noteSnapshot(id, args.Term, true) })
+	snapshot, err := n.snapshotStore(func() { n.noteSnapshot(id, args.Term, true) })
 	if err != nil {
 		return err
 	}
-	defer c.Close()
+	defer snapshot.Close()
 
 	// Once the whole snapshot is sent, the follower verifies it without showing progress. The time allowed for that
 	// grows with the size.
 	request := *args
-	request.Size = c.size
+	request.Size = snapshot.size
 	err = t.patiently(id, target, func() time.Duration {
-		if c.allRead.Load() {
-			return verifyTime + time.Duration(c.size/slowestVerify)*time.Second
+		if snapshot.allRead.Load() {
+			return verifyTime + time.Duration(snapshot.size/slowestVerify)*time.Second
 		}
 		return busyTime
-	}, func(over *raft.NetworkTransport) error { return over.InstallSnapshot(id, target, &request, resp, c) })
+	}, func(via *raft.NetworkTransport) error {
+		return via.InstallSnapshot(id, target, &request, resp, snapshot)
+	})
 
 	if err == nil && resp.Success {
 		release := n.entries.hold()

@@ -90,7 +90,7 @@ func (n *Node) Status(ctx context.Context) Status {
 	}
 
 	var leader Info
-	voters, present := 0, 0
+	voters, reachable := 0, 0
 	for i, p := range peers {
 		m := n.memberStatus(members[i], &p, s.Leader)
 		if m.Reachable && m.Address != n.Address {
@@ -106,15 +106,15 @@ func (n *Node) Status(ctx context.Context) Status {
 		if m.Voter {
 			voters++
 			if m.Reachable {
-				present++
+				reachable++
 			}
 		}
 		s.Members = append(s.Members, m)
 	}
 
-	if needed := voters/2 + 1; s.Leader == "" && present < needed {
+	if needed := voters/2 + 1; s.Leader == "" && reachable < needed {
 		s.Advice = fmt.Sprintf("%d of %d servers are reachable, and %d are needed. Nothing is stored or delivered until more of them are back with their data. "+
-			"If their addresses have changed, or their disks are lost for good: qserver cluster recover -help", present, voters, needed)
+			"If their addresses have changed, or their disks are lost for good: qserver cluster recover -help", reachable, voters, needed)
 		n.adviseOnMoved(ctx, &s)
 	}
 
@@ -152,7 +152,7 @@ func (n *Node) Status(ctx context.Context) Status {
 // memberStatus derives a member's state, error and advice from p, the response from its address. leader is the leader's
 // address, or "" if there is none.
 func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus {
-	led := leader != ""
+	hasLeader := leader != ""
 	m := MemberStatus{
 		Member:    member,
 		Reachable: p.Err == nil && p.Info.ID == member.ID,
@@ -170,7 +170,7 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 		m.Error, m.Advice = "it has a different secret", "give it the same -cluster-secret-file, and start it again"
 	case p.Err != nil:
 		m.Error, m.Advice = "it is not responding: "+p.Err.Error(), "start it again"
-		if led {
+		if hasLeader {
 			m.Advice += "; if its disk is lost, use an empty data directory, and it will fetch a snapshot. If the machine is permanently lost, run qserver cluster remove " + shell.Quote(member.Address)
 		}
 	case m.Reachable:
@@ -183,7 +183,7 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 		m.Advice = "to complete a restore, stop the other nodes and move their data away; to keep the cluster's messages instead, " + startEmpty
 	default:
 		m.Error = "it has lost its data"
-		if led {
+		if hasLeader {
 			m.Error += ", and is fetching a snapshot"
 		}
 	}

@@ -70,19 +70,19 @@ func (v *inventory) verify(store *folder.Extent) error {
 		return err
 	}
 
-	t := &v.log.entries
-	term := v.snapshot.Term
-	if len(t.list) > 0 {
-		term = max(term, t.list[len(t.list)-1].term)
+	entries := &v.log.entries
+	logTerm := v.snapshot.Term
+	if len(entries.list) > 0 {
+		logTerm = max(logTerm, entries.list[len(entries.list)-1].term)
 	}
 
 	switch {
-	case !v.member && len(t.list) > 0:
+	case !v.member && len(entries.list) > 0:
 		return mismatch(filepath.Join(v.dir, identityFile), "it is older than the Raft log: it names no cluster")
 	case !v.member:
 		return nil
-	case v.term < term: // a term is durable before any of its entries is accepted
-		return mismatch(filepath.Join(v.dir, votesFile), "it is older than the Raft log: it has term %d, and the log has term %d", v.term, term)
+	case v.term < logTerm: // a term is durable before any of its entries is accepted
+		return mismatch(filepath.Join(v.dir, votesFile), "it is older than the Raft log: it has term %d, and the log has term %d", v.term, logTerm)
 	}
 
 	if err := v.verifyStart(); err != nil || store == nil {
@@ -107,43 +107,43 @@ const foundingIndex = 2
 // durable in the store before a snapshot covers it. Only a store that was installed from a snapshot can be ahead of the
 // log.
 func (v *inventory) verifyStore(store folder.Extent) error {
-	data := filepath.Dir(v.dir)
-	log := filepath.Join(v.dir, logDirName)
-	index := v.snapshot.Index
+	dataDir := filepath.Dir(v.dir)
+	logDir := filepath.Join(v.dir, logDirName)
+	snapshotIndex := v.snapshot.Index
 
-	if store.Absent && index > 0 {
-		return mismatch(folder.TreePath(data), "the tree and the update log are missing")
+	if store.Absent && snapshotIndex > 0 {
+		return mismatch(folder.TreePath(dataDir), "the tree and the update log are missing")
 	}
 
 	// A log that does not connect to the snapshot is normal after a snapshot was installed or the cluster was founded.
 	// Once an installed store has received records, though, the log must have them too.
-	if !v.log.entries.continues(index, v.snapshot.Term) {
-		if store.Written && index > foundingIndex {
-			return storeAhead(log, "it ends before entry %d, which the store has: its last segments are lost or outdated", index)
+	if !v.log.entries.continues(snapshotIndex, v.snapshot.Term) {
+		if store.Written && snapshotIndex > foundingIndex {
+			return storeAhead(logDir, "it ends before entry %d, which the store has: its last segments are lost or outdated", snapshotIndex)
 		}
 		return nil
 	}
 
 	// The store must have reached the LSN `needed`: all records that precede the log or that the snapshot covers.
 	// logged is the LSN at which the log's last complete run ends.
-	var needed, logged uint64
+	var minStoreLSN, logEndLSN uint64
 	for i, r := range v.log.runs {
 		if i == 0 {
-			needed = r.after
+			minStoreLSN = r.after
 		}
 		if r.complete {
-			logged = r.end
-			if r.index <= index {
-				needed = r.end
+			logEndLSN = r.end
+			if r.index <= snapshotIndex {
+				minStoreLSN = r.end
 			}
 		}
 	}
 
 	switch {
-	case store.LSN < needed:
-		return mismatch(folder.LogPath(data), "it ends at LSN %d, but had reached LSN %d: its last segments are lost or outdated", store.LSN, needed)
-	case store.Written && logged > 0 && store.LSN > logged:
-		return storeAhead(log, "it ends at LSN %d, but the store has LSN %d: its last segments are lost or outdated", logged, store.LSN)
+	case store.LSN < minStoreLSN:
+		return mismatch(folder.LogPath(dataDir), "it ends at LSN %d, but had reached LSN %d: its last segments are lost or outdated", store.LSN, minStoreLSN)
+	case store.Written && logEndLSN > 0 && store.LSN > logEndLSN:
+		return storeAhead(logDir, "it ends at LSN %d, but the store has LSN %d: its last segments are lost or outdated", logEndLSN, store.LSN)
 	}
 	return nil
 }
