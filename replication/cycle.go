@@ -15,8 +15,8 @@ const upstreamHeader = "Qserver-Upstream"
 // maxUpstream limits that list.
 const maxUpstream = 16
 
-// noteUpstream records the list that the master has sent, for this server's own slaves. It returns an error if the list
-// shows a cycle. Only Run's goroutine calls it, so s.id needs no lock.
+// noteUpstream detects replication cycles, for which it returns an error. It records the upstream servers that the
+// master has listed, for this server's own slaves. Only Run's goroutine calls it, so s.id needs no lock.
 func (s *Slave) noteUpstream(hops []string) error {
 	if s.Serves == nil {
 		return nil

@@ -13,8 +13,7 @@ import (
 
 // negotiate decides how to serve a slave that has sent the hello h. It returns modeStream with the records after the
 // slave's position, which the caller must close, or modeSnapshot if the slave needs a snapshot. A slave that cannot be
-// served gets a *Refused error. The last argument queries the slave's checksums, to find the records that only the
-// slave has.
+// served gets a *Refused error. slaveSums is used to find the records that only the slave has.
 func (m *Master) negotiate(st *storage.Store, h *hello, name string, slaveSums AskSums) (mode byte, records *replica.Stream, err error) {
 	masterPos := st.Position()
 	switch {

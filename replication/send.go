@@ -76,7 +76,7 @@ func (m *Master) serveStream(st *storage.Store, sl *connectedSlave, records *rep
 	return err
 }
 
-// sendRecords sends records and heartbeats until an error occurs, or until listen sends its error to failed. It puts
+// sendRecords sends records and heartbeats until an error occurs, or until listen sends its error to listenErr. It puts
 // that error back for the caller. Only fsynced records are sent, so it fsyncs the log itself if no client does so
 // within syncWithin.
 func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *replica.Stream, listenErr chan error) error {
@@ -86,7 +86,7 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 	defer waitTimer.Stop()
 
 	var buf []byte
-	var syncDeadline time.Time // deadline for fsyncing the written records; zero: none are waiting
+	var syncDeadline time.Time // zero if no records are waiting for an fsync
 	for {
 		var head recordsHead
 		var count int

@@ -233,7 +233,7 @@ func (n *Node) setClock(r *clockRound) time.Time {
 		now, known = median, true
 	}
 
-	// The round is complete if a majority has reported a time. answered also counts older releases, which report none.
+	// Older releases respond, but report no time.
 	quorumReportedTime := len(r.readings) >= r.quorum
 	quorumResponded := len(r.readings)+r.older >= r.quorum
 	if quorumResponded {

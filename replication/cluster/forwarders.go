@@ -73,8 +73,8 @@ func (n *Node) forwarderLoop() {
 	}
 }
 
-// silentForwarders is called once per tick. It aborts the requests of lost forwarders. It returns those that had
-// memcached connections, each once, and Server.FollowerLost.
+// silentForwarders finds the followers that forwarded clients here and have stopped responding, and aborts their
+// requests. It returns those that had memcached connections, each once, and Server.FollowerLost. It runs once per tick.
 func (n *Node) silentForwarders() (lost []string, onLost func(string)) {
 	members := n.members()
 	n.mu.Lock()

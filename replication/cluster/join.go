@@ -116,7 +116,7 @@ func (n *Node) tryCreateCluster(peers []Peer) (reason string, err error) {
 		return "waiting for " + strings.Join(missing, " and ") + ": the cluster forms once all servers in -cluster have responded", nil
 	}
 
-	// full lists the servers that have messages. The cluster starts with its founder's data, so at most one may.
+	// The cluster starts with its founder's data, so at most one server may have messages.
 	var founder string
 	switch len(withMessages) {
 	case 0:

@@ -75,8 +75,8 @@ func (n *Node) lagLoop() {
 	}
 }
 
-// pursue asks the followers that may lack records up to lsn how far they are, and publishes the lags. It returns the
-// pursuits of the current members.
+// pursue measures replication lag: it queries the followers that may lack records up to lsn, and updates n.lags. It
+// returns each follower's progress, for the next call.
 func (n *Node) pursue(previous map[string]*pursuit, lsn, index uint64) map[string]*pursuit {
 	pursuits := make(map[string]*pursuit)
 	var ids, addresses []string

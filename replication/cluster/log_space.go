@@ -34,8 +34,7 @@ const controlBytes = 4 << 10
 // It never refuses entries that change the membership, because Raft would use a membership that differs from its log's.
 // If their write fails, that is final: the node exits, and its next start reads the membership from the log.
 func (l *entryLog) ensureSpace(logs []*raft.Log) error {
-	// The entries need n bytes. If they hold records, another `rest` bytes must stay free for elections and membership
-	// changes.
+	// Entries with records must leave a reserve for elections and membership changes.
 	var size, reserve int64
 	for _, e := range logs {
 		size += int64(len(e.Data)) + entryCost

@@ -140,7 +140,7 @@ func (n *Node) info() Info {
 		}
 	}
 
-	// Unlike store, `last` stays set while the store is reopened, so the format is unknown only before the first
+	// Unlike store, lastStore stays set while the store is reopened, so the format is unknown only before the first
 	// Attach.
 	info.FormatHeldBy = "starting"
 	if lastStore != nil {
@@ -244,7 +244,7 @@ func respond(w http.ResponseWriter, err error) {
 	}
 }
 
-// ask sends request as JSON to the node at address, and decodes the response into answer. If the response to a POST is
+// ask sends request as JSON to the node at address, and decodes the response into result. If the response to a POST is
 // lost, the error wraps storage.ErrUnknownOutcome. If the node lacks the endpoint, it wraps ErrUnsupported.
 func (n *Node) ask(ctx context.Context, method, address, path string, request, result any) error {
 	body, err := json.Marshal(request)
@@ -372,9 +372,9 @@ func (n *Node) admit(m Member) error {
 		return ErrNotLeader
 	}
 
-	knownAddress := false // a member has this address
-	moved := false        // the member with this ID has another address
-	knownID := false      // a member has this ID
+	knownAddress := false
+	moved := false // the member with this ID has another address
+	knownID := false
 	for _, old := range n.members() {
 		knownAddress = knownAddress || old.Address == m.Address
 		knownID = knownID || old.ID == m.ID
@@ -462,7 +462,7 @@ func (n *Node) memberLoop() {
 		n.Log.Warn("this server's address has changed", "advice", "if no leader is elected, see "+seeMoved)
 	}
 
-	leaderSeenAt, lastLeader := time.Now(), "" // when a leader was last known, and its address
+	leaderSeenAt, lastLeader := time.Now(), ""
 	for n.tick() {
 		if leader := n.leaderAddress(); leader != "" {
 			if leader == lastLeader { // connections to the old leader may have been opened during the election

@@ -38,7 +38,7 @@ func (t *transport) patiently(id raft.ServerID, target raft.ServerAddress, patie
 		case <-time.After(ticks):
 		}
 
-		// moved is the time of the last progress. An accepted heartbeat (c.sent) shows only that the follower is alive.
+		// An accepted heartbeat (c.sent) shows only that the follower is alive.
 		now := time.Since(n.began)
 		c := n.contactWith(id)
 		switch lastProgress := max(begin, c.advanced); {

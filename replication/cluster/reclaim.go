@@ -79,7 +79,7 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 	snapshot := pending.(*sink)
 	l := n.entries
 
-	// Find the first entry that the store still needs. Entries without records are skipped, since they need no space.
+	// Entries without records are skipped, since they need no space.
 	firstNeeded, err := firstMissing(l, store, min(cmp.Or(l.blocked.Load(), snapshot.meta.Index), snapshot.meta.Index))
 	for ; err == nil && firstNeeded <= snapshot.meta.Index; firstNeeded++ {
 		if _, hasRecords, err := readPart(l, firstNeeded); hasRecords || err != nil {
@@ -87,8 +87,8 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 		}
 	}
 
-	// The snapshot will end at next-1, and that entry stays in the log. Give up if there is none before it to release,
-	// or if the snapshot's membership comes from a later entry.
+	// The snapshot will end at firstNeeded-1, and that entry stays in the log. Give up if there is none before it to
+	// release, or if the snapshot's membership comes from a later entry.
 	if first, _ := l.FirstIndex(); err != nil || firstNeeded <= first+1 || firstNeeded <= snapshot.meta.ConfigurationIndex {
 		return err
 	}

@@ -70,7 +70,7 @@ func (n *Node) probeMajority(voters []raft.Server) error {
 	deadline := time.Now().Add(probeTime + n.Timeout)
 
 	// The barrier is the empty entry. Its future tells only about the current voters, so the loop below watches for the
-	// given ones to get past `last`.
+	// given ones to get past indexBefore.
 	r.Barrier(probeTime)
 
 	for n.sleep(5*time.Millisecond) && r.State() == raft.Leader && r.CurrentTerm() == term {

@@ -124,8 +124,7 @@ func (v *inventory) verifyStore(store folder.Extent) error {
 		return nil
 	}
 
-	// The store must have reached the LSN `needed`: all records that precede the log or that the snapshot covers.
-	// logged is the LSN at which the log's last complete run ends.
+	// The store must have all records that precede the log or that the snapshot covers.
 	var minStoreLSN, logEndLSN uint64
 	for i, r := range v.log.runs {
 		if i == 0 {
