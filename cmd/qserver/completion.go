@@ -97,29 +97,29 @@ func candidates(ctx context.Context, line string, environ []string) []string {
 	}
 	before, word := words[1:len(words)-1], words[len(words)-1]
 
-	var all []string
+	var choices []string
 	for _, c := range commands() {
-		all = append(all, c.Name)
+		choices = append(choices, c.Name)
 	}
 	switch {
 	case len(before) == 0 && strings.HasPrefix(word, "-"):
-		all = nil
+		choices = nil
 		for _, f := range config.Flags() {
-			all = append(all, "-"+f.Name)
+			choices = append(choices, "-"+f.Name)
 		}
 	case len(before) == 0:
-		all = append(all, "help")
+		choices = append(choices, "help")
 	case before[0] == "help":
-		all = append(all, "servers")
+		choices = append(choices, "servers")
 	default:
 		c, ok := findCommand(before[0])
 		if !ok {
 			return nil
 		}
-		all = argumentCandidates(ctx, c, before[1:], word, environ)
+		choices = argumentCandidates(ctx, c, before[1:], word, environ)
 	}
 
-	return slices.DeleteFunc(all, func(s string) bool { return !strings.HasPrefix(s, word) })
+	return slices.DeleteFunc(choices, func(s string) bool { return !strings.HasPrefix(s, word) })
 }
 
 // flagLine matches a flag in a command's help. It captures the flag and the placeholder of its value, if it takes one.
@@ -130,56 +130,56 @@ var flagLine = regexp.MustCompile(`(?m)^  (-[\w-]+)(?: (\S+))?(?:  |$)`)
 //
 // The placeholder at the position of word, in the command's usage or help, determines the candidates. For example,
 // QUEUE completes to the server's queue names, and "bash|zsh|fish" to those three words.
-func argumentCandidates(ctx context.Context, c cli.Command, before []string, word string, environ []string) (all []string) {
-	values := make(map[string]string) // maps each flag to its value's placeholder, or "" if it takes no value
+func argumentCandidates(ctx context.Context, c cli.Command, before []string, word string, environ []string) (flagNames []string) {
+	flagPlaceholders := make(map[string]string) // maps each flag to its value's placeholder, or "" if it takes no value
 	for _, m := range flagLine.FindAllStringSubmatch(c.Help, -1) {
-		values[m[1]] = m[2]
-		all = append(all, m[1])
+		flagPlaceholders[m[1]] = m[2]
+		flagNames = append(flagNames, m[1])
 	}
 	if strings.HasPrefix(word, "-") {
-		return all
+		return flagNames
 	}
 
 	// Match each argument to its placeholder, so that want ends as that of word. A flag's value takes the flag's
 	// placeholder, and an operand takes the next one in the usage. One that ends in … repeats.
 	operands := operandsOf(c.Usage)
-	want := ""
-	for i, w := range append(slices.Clone(before), word) {
+	placeholder := ""
+	for i, arg := range append(slices.Clone(before), word) {
 		switch {
-		case i > 0 && strings.HasPrefix(before[i-1], "-") && values[before[i-1]] != "":
-			want = values[before[i-1]]
+		case i > 0 && strings.HasPrefix(before[i-1], "-") && flagPlaceholders[before[i-1]] != "":
+			placeholder = flagPlaceholders[before[i-1]]
 			if before[i-1] == "-server" {
-				want = "SERVER"
+				placeholder = "SERVER"
 			}
-		case strings.HasPrefix(w, "-"):
+		case strings.HasPrefix(arg, "-"):
 		case len(operands) > 0:
-			want = operands[0]
-			if !strings.HasSuffix(want, "…") {
+			placeholder = operands[0]
+			if !strings.HasSuffix(placeholder, "…") {
 				operands = operands[1:]
 			}
 		default:
-			want = ""
+			placeholder = ""
 		}
 	}
 
 	switch {
-	case want == "QUEUE" || want == "TO" || want == "FILTER":
+	case placeholder == "QUEUE" || placeholder == "TO" || placeholder == "FILTER":
 		environ, err := withLocalServer(before, environ, systemFile)
 		if err != nil {
 			return nil
 		}
 		return client.QueueNames(ctx, before, environ, word)
-	case want == "SERVER":
+	case placeholder == "SERVER":
 		return remote.ServerNames()
-	case strings.HasPrefix(want, "NAME=VALUE"):
+	case strings.HasPrefix(placeholder, "NAME=VALUE"):
 		names := settings.Names()
 		for i := range names {
 			names[i] += "="
 		}
 		return names
-	case want != "" && strings.ToLower(want) == want:
+	case placeholder != "" && strings.ToLower(placeholder) == placeholder:
 		// A lower-case placeholder lists the choices themselves.
-		return strings.Split(want, "|")
+		return strings.Split(placeholder, "|")
 	}
 	return nil
 }

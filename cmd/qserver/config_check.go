@@ -52,9 +52,9 @@ func checkConfig(_ context.Context, args, environ []string, stdout, stderr io.Wr
 	}
 	environ = append(slices.Clone(environ), "QSERVER_CONFIG="+defaultFile(environ, systemFile))
 
-	limit, _ := containerMemory(memlimit.FromCgroup) // like the server, assume none if it is unknown
+	memoryLimit, _ := containerMemory(memlimit.FromCgroup) // like the server, assume none if it is unknown
 	var effective bytes.Buffer
-	c, err := config.Describe(&effective, limit, args, environ)
+	c, err := config.Describe(&effective, memoryLimit, args, environ)
 	if word, ok := errors.AsType[config.WordError](err); ok {
 		return cli.UsageError("config: unexpected argument %q; FILE comes before the flags (qserver config -help)", string(word))
 	}

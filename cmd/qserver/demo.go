@@ -72,21 +72,21 @@ func runDemo(ctx context.Context, address string, stdout io.Writer) (err error) 
 
 	ctx, cancel := signal.NotifyContext(ctx, syscall.SIGTERM, syscall.SIGINT)
 	defer cancel()
-	var shop sync.WaitGroup
-	var shopErr error
+	var simulation sync.WaitGroup
+	var simulationErr error
 	err = serve(ctx, c, io.Discard, io.Discard, func(s *server.Server) {
 		fmt.Fprintf(stdout, "Open http://%s in a browser.\nMemcached clients connect to %s.\nA simulated outage begins in about a minute. Press Ctrl-C to stop the demo.\n", s.AdminAddr(), s.Addr())
-		shop.Go(func() {
+		simulation.Go(func() {
 			defer cancel()
 			if err := demo.Run(ctx, s.Addr(), s.AdminAddr()); ctx.Err() == nil { // an interrupted setup is no error
-				shopErr = err
+				simulationErr = err
 			}
 		})
 	})
 
 	cancel()
-	shop.Wait()
-	return errors.Join(shopErr, err)
+	simulation.Wait()
+	return errors.Join(simulationErr, err)
 }
 
 // availableAddress returns address if it can be listened on, and otherwise a loopback address that selects a free port.

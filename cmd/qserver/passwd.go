@@ -62,13 +62,13 @@ type passwdFlags struct {
 }
 
 func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
-	var o passwdFlags
+	var options passwdFlags
 	flags := cli.NewFlags("passwd")
-	flags.BoolVar(&o.token, "token", false, "")
-	flags.BoolVar(&o.close, "close", false, "")
-	flags.BoolVar(&o.remove, "delete", false, "")
+	flags.BoolVar(&options.token, "token", false, "")
+	flags.BoolVar(&options.close, "close", false, "")
+	flags.BoolVar(&options.remove, "delete", false, "")
 	flags.Func("rights", "", func(text string) (err error) { // rejects "", which may be a script's unset variable
-		o.rights, err = access.Parse(text)
+		options.rights, err = access.Parse(text)
 		return err
 	})
 	operands, err := cli.Parse(flags, args, "FILE", "USER")
@@ -80,14 +80,14 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 	if err := access.CheckName(user); err != nil {
 		return cli.UsageError("passwd: %w", err)
 	}
-	if o.remove && o != (passwdFlags{remove: true}) {
+	if options.remove && options != (passwdFlags{remove: true}) {
 		return cli.UsageError("passwd: -delete cannot be combined with other flags")
 	}
 
 	if target, err := filepath.EvalSymlinks(path); err == nil {
 		path = target // replace the file, not the link to it
 	}
-	file, err := readUsers(path, !o.remove)
+	file, err := readUsers(path, !options.remove)
 	if err != nil {
 		return fmt.Errorf("passwd: %w", err)
 	}
@@ -95,18 +95,18 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 	var change access.Change
 	token := ""
 	// Ask for the password before update takes the lock, because a prompt may stay open for long.
-	if !o.remove {
-		if change, token, err = o.change(file.Has(user), stdin, stderr); err != nil {
+	if !options.remove {
+		if change, token, err = options.change(file.Has(user), stdin, stderr); err != nil {
 			return fmt.Errorf("passwd: %w", err)
 		}
 	}
 
-	done, err := o.update(path, user, change)
+	outcome, err := options.update(path, user, change)
 	if err != nil {
 		return fmt.Errorf("passwd: %w", err)
 	}
 
-	message := fmt.Sprintf("user %s %s; send SIGHUP to make a running server reload %s\n", user, done, path)
+	message := fmt.Sprintf("user %s %s; send SIGHUP to make a running server reload %s\n", user, outcome, path)
 	if token == "" {
 		_, err = io.WriteString(stdout, message)
 		return err
@@ -120,7 +120,7 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 
 // update rereads, changes and replaces the auth file while it holds a lock on the file's directory. done is "added",
 // "changed" or "removed".
-func (o *passwdFlags) update(path, user string, change access.Change) (done string, err error) {
+func (o *passwdFlags) update(path, user string, change access.Change) (outcome string, err error) {
 	// Lock the directory, because the file is replaced and may not exist yet.
 	lock, err := lockDirectory(filepath.Dir(path))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -140,16 +140,16 @@ func (o *passwdFlags) update(path, user string, change access.Change) (done stri
 	case o.remove:
 		return "removed", folder.WriteFile(path, file.Remove(user))
 	case file.Has(user):
-		done = "changed"
+		outcome = "changed"
 	default:
-		done = "added"
+		outcome = "added"
 	}
 
 	text := file.Set(user, change)
 	if len(text) > textfile.MaxListSize { // the server would no longer start
 		return "", cli.WithCode(cli.ExitConfig, fmt.Errorf("%s would be %w", path, textfile.TooLargeError{Limit: textfile.MaxListSize}))
 	}
-	return done, folder.WriteFile(path, text)
+	return outcome, folder.WriteFile(path, text)
 }
 
 // lockDirectory waits for an exclusive lock on dir. Closing the result releases it.
@@ -227,8 +227,8 @@ func askPassword(stdin *os.File, stderr io.Writer) ([]byte, error) {
 		return nil, err
 	}
 
-	again, err := ask("Repeat password: ")
-	if err == nil && !bytes.Equal(password, again) {
+	repeated, err := ask("Repeat password: ")
+	if err == nil && !bytes.Equal(password, repeated) {
 		err = cli.UsageError("the passwords do not match; nothing was changed")
 	}
 	return password, err

@@ -123,18 +123,18 @@ func work(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	return nil
 }
 
-func runWorker(ctx context.Context, o workOptions, environ []string, stdout, stderr io.Writer, logger *slog.Logger) error {
-	client, err := qserver.NewClient(o.url)
+func runWorker(ctx context.Context, options workOptions, environ []string, stdout, stderr io.Writer, logger *slog.Logger) error {
+	client, err := qserver.NewClient(options.url)
 	if err != nil {
 		return cli.UsageError("work: %w", err)
 	}
 	defer client.Close()
 
-	if err := cmp.Or(jobcommand.Check(o.command[0]), jobcommand.CheckScript(o.command)); err != nil {
-		return cli.WithCode(cli.ExitNoInput, fmt.Errorf("work: cannot start %q: %w", o.command[0], err))
+	if err := cmp.Or(jobcommand.Check(options.command[0]), jobcommand.CheckScript(options.command)); err != nil {
+		return cli.WithCode(cli.ExitNoInput, fmt.Errorf("work: cannot start %q: %w", options.command[0], err))
 	}
-	if o.url != "" { // so that a command that uses a client package enqueues on the same server
-		environ = append(slices.Clone(environ), "QSERVER_URL="+o.url)
+	if options.url != "" { // so that a command that uses a client package enqueues on the same server
+		environ = append(slices.Clone(environ), "QSERVER_URL="+options.url)
 	}
 
 	guard, err := jobcommand.StartGuard(stderr)
@@ -147,10 +147,10 @@ func runWorker(ctx context.Context, o workOptions, environ []string, stdout, std
 		logger.Warn("the worker is process 1, and does not reap the orphans of its commands; run it under an init, as with docker run --init")
 	}
 	runner := jobcommand.Runner{
-		Command: o.command,
-		Newline: o.newline,
+		Command: options.command,
+		Newline: options.newline,
 		Environ: environ,
-		Timeout: o.timeout,
+		Timeout: options.timeout,
 		Stdout:  stdout,
 		Stderr:  jobcommand.NewOutput(stderr, ctx.Done()),
 		Logger:  logger,
@@ -158,13 +158,13 @@ func runWorker(ctx context.Context, o workOptions, environ []string, stdout, std
 	}
 	worker := qserver.Worker{
 		Client:      client,
-		Queues:      o.queues,
+		Queues:      options.queues,
 		Handler:     runner.Handle,
-		Concurrency: o.concurrency,
-		Lease:       o.lease,
+		Concurrency: options.concurrency,
+		Lease:       options.lease,
 		Logger:      logger,
 	}
-	logger.Info("worker starting", "server", client.String(), "queues", strings.Join(o.queues, ","), "concurrency", o.concurrency)
+	logger.Info("worker starting", "server", client.String(), "queues", strings.Join(options.queues, ","), "concurrency", options.concurrency)
 	err = runWhileGuarded(ctx, worker, guard)
 	if errors.Is(err, qserver.ErrAuth) {
 		err = fmt.Errorf("%w; the login and CA go into the URL, as in QSERVER_URL=qserver://USER:PASSWORD@HOST?ca=FILE", err)

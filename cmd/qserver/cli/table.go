@@ -84,7 +84,7 @@ func (t *Table) Write(s Screen) error {
 	}
 
 	var b strings.Builder
-	line := func(row []cell) {
+	writeRow := func(row []cell) {
 		var line strings.Builder
 		remaining := cmp.Or(s.Width, math.MaxInt)
 		for i, c := range row {
@@ -102,9 +102,9 @@ func (t *Table) Write(s Screen) error {
 				text = Shorten(text, widths[i])
 			}
 			text = Shorten(text, remaining)
-			n := width(text)
-			pad := strings.Repeat(" ", max(min(widths[i], remaining)-n, 0))
-			remaining -= n + len(pad)
+			textWidth := width(text)
+			pad := strings.Repeat(" ", max(min(widths[i], remaining)-textWidth, 0))
+			remaining -= textWidth + len(pad)
 
 			text = s.Paint(c.style, text)
 			switch {
@@ -124,10 +124,10 @@ func (t *Table) Write(s Screen) error {
 		for i, head := range t.heads {
 			heads[i] = cell{head, Bold}
 		}
-		line(heads)
+		writeRow(heads)
 	}
 	for _, row := range t.rows {
-		line(row)
+		writeRow(row)
 	}
 
 	_, err := io.WriteString(s, b.String())

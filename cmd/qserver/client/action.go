@@ -169,41 +169,41 @@ func (b *actionBody) shortfall(queue string, action apitypes.Action) (err error)
 
 // report prints the result of an action in one line. For the state waiting, it prints one line for the ready messages
 // and one for the delayed ones.
-func (b *actionBody) report(w io.Writer, queue string, a apitypes.Action, asJSON bool) error {
+func (b *actionBody) report(w io.Writer, queue string, result apitypes.Action, asJSON bool) error {
 	if b.State == apitypes.Waiting {
-		delayed := a.States["delayed"]
+		delayed := result.States["delayed"]
 		part := *b
 		part.State = "ready"
-		a.State = "ready"
-		a.Done -= delayed
-		a.States = nil
-		if err := part.report(w, queue, a, asJSON); err != nil {
+		result.State = "ready"
+		result.Done -= delayed
+		result.States = nil
+		if err := part.report(w, queue, result, asJSON); err != nil {
 			return err
 		}
 		part.State = "delayed"
-		a.State = "delayed"
-		a.Done = delayed
-		a.Left = 0
-		a.Failed = 0
-		a.Unread = nil // the first line has it for both states
-		return part.report(w, queue, a, asJSON)
+		result.State = "delayed"
+		result.Done = delayed
+		result.Left = 0
+		result.Failed = 0
+		result.Unread = nil // the first line has it for both states
+		return part.report(w, queue, result, asJSON)
 	}
 	if asJSON {
-		return writeAction(w, a)
+		return writeAction(w, result)
 	}
 	if b.Do == "purge" {
-		_, err := fmt.Fprintf(w, "%d %s removed from %s: %d ready, %d delayed, %d reserved\n", a.Done, cli.Plural(int(a.Done), "message"), cli.Quoted(queue),
-			a.States["ready"], a.States["delayed"], a.States["reserved"])
+		_, err := fmt.Fprintf(w, "%d %s removed from %s: %d ready, %d delayed, %d reserved\n", result.Done, cli.Plural(int(result.Done), "message"), cli.Quoted(queue),
+			result.States["ready"], result.States["delayed"], result.States["reserved"])
 		return err
 	}
 
-	done := map[string]string{"redrive": "redriven", "release": "released", "delete": "deleted", "bury": "buried"}[b.Do]
+	verb := map[string]string{"redrive": "redriven", "release": "released", "delete": "deleted", "bury": "buried"}[b.Do]
 	if b.inPlace() {
-		done = "changed to " + b.newLimit()
+		verb = "changed to " + b.newLimit()
 	} else if b.To != "" {
-		done = "moved to " + b.target()
+		verb = "moved to " + b.target()
 	}
-	_, err := fmt.Fprintf(w, "%s %s\n", b.counted(queue, a.Done), done)
+	_, err := fmt.Fprintf(w, "%s %s\n", b.counted(queue, result.Done), verb)
 	return err
 }
 

@@ -31,51 +31,51 @@ const cancelLimit = 15 * time.Second
 //
 // After an interrupt or the cancellation of ctx, it sends DELETE to cancel the action and then polls again, but
 // tolerates an outage only for cancelLimit. After a second interrupt, it gives up at the next failed request.
-func (w actionWatcher) watch(ctx context.Context, do string, action *apitypes.Action) error {
+func (w actionWatcher) watch(ctx context.Context, actionName string, action *apitypes.Action) error {
 	// limit is the longest outage to tolerate, counted from since: the last response or the first interrupt.
 	method := http.MethodGet
-	done := ctx.Done()
-	limit := outageLimit
-	since := time.Now()
+	ctxDone := ctx.Done()
+	maxOutage := outageLimit
+	outageStart := time.Now()
 	interrupt := func() {
-		if limit != outageLimit { // already interrupted
-			limit = 0
+		if maxOutage != outageLimit { // already interrupted
+			maxOutage = 0
 			return
 		}
 		method = http.MethodDelete
-		done = nil
-		limit = cancelLimit
-		since = time.Now()
+		ctxDone = nil
+		maxOutage = cancelLimit
+		outageStart = time.Now()
 	}
 
 	for pause := 10 * time.Millisecond; !action.Ended; pause = min(2*pause, 500*time.Millisecond) {
 		select {
 		case <-time.After(pause):
-		case <-done:
+		case <-ctxDone:
 			interrupt()
 		case <-w.interrupts:
 			interrupt()
 		}
 
 		// The request must outlive ctx, because it may be the one that cancels the action.
-		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
-		err := w.send(attempt, method, "/api/v1/actions/"+action.ID, nil, action)
+		requestCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+		err := w.send(requestCtx, method, "/api/v1/actions/"+action.ID, nil, action)
 		cancel()
 
-		all := action.Done + action.Left
-		text := fmt.Sprintf("%s: %d of %d", do, action.Done, all)
+		total := action.Done + action.Left
+		status := fmt.Sprintf("%s: %d of %d", actionName, action.Done, total)
 		switch {
 		case err == nil:
 			method = http.MethodGet
-			since = time.Now()
+			outageStart = time.Now()
 		case !isOutage(err):
-			return fmt.Errorf("%s: %w", text, err)
-		case time.Since(since) >= limit:
-			return fmt.Errorf("%s: %w; the action was not canceled and may continue: stop it with %s", text, err, commandLine("redrive", action.Queue, "-stop"))
+			return fmt.Errorf("%s: %w", status, err)
+		case time.Since(outageStart) >= maxOutage:
+			return fmt.Errorf("%s: %w; the action was not canceled and may continue: stop it with %s", status, err, commandLine("redrive", action.Queue, "-stop"))
 		default:
-			text += " (waiting for the server)"
+			status += " (waiting for the server)"
 		}
-		w.progress.Report(text, action.Done, all)
+		w.progress.Report(status, action.Done, total)
 	}
 	return nil
 }

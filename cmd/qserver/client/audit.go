@@ -65,8 +65,8 @@ func (c *changeView) who() string {
 func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("audit", environ)
 	follow := flags.Bool("f", false, "")
-	n := 20
-	flags.Func("n", "", cli.Number(&n, 0))
+	limit := 20
+	flags.Func("n", "", cli.Number(&limit, 0))
 	operands, err := cli.Parse(flags, args, "[FILTER]")
 	if err != nil {
 		return err
@@ -85,19 +85,19 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 	}
 
 	var rows []json.RawMessage
-	query := url.Values{"limit": {strconv.Itoa(min(max(n, 1), 1000))}}
+	query := url.Values{"limit": {strconv.Itoa(min(max(limit, 1), 1000))}}
 	if filter != "" {
 		query.Set("filter", filter)
 	}
-	_, err = readRows(ctx, r, withQuery("/api/v1/audit", query), "audit", n, func(page []json.RawMessage) error {
+	_, err = readRows(ctx, r, withQuery("/api/v1/audit", query), "audit", limit, func(page []json.RawMessage) error {
 		rows = append(rows, page...)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	if n > 0 && len(rows) == n && !*follow {
-		fmt.Fprintf(stderr, "showing the last %d, and there may be older entries; raise -n to list them\n", n)
+	if limit > 0 && len(rows) == limit && !*follow {
+		fmt.Fprintf(stderr, "showing the last %d, and there may be older entries; raise -n to list them\n", limit)
 	}
 
 	slices.Reverse(rows)
@@ -114,11 +114,11 @@ func audit(ctx context.Context, args, environ []string, stdout, stderr io.Writer
 		shown[string(row)] = true
 	}
 	return readEvents(ctx, events.Body, "audit", func(data []byte) error {
-		var c api.Change
-		if err := json.Unmarshal(data, &c); err != nil {
+		var change api.Change
+		if err := json.Unmarshal(data, &change); err != nil {
 			return err
 		}
-		if shown[string(data)] || !c.Matches(filter) {
+		if shown[string(data)] || !change.Matches(filter) {
 			return nil
 		}
 		return write(stdout, []json.RawMessage{data})

@@ -52,14 +52,14 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		return err
 	}
 
-	notes := io.Discard // cron mails any output
+	statusOutput := io.Discard // cron mails any output
 	if *verbose {
-		notes = stderr
+		statusOutput = stderr
 	}
 
 	var file *backupfile.Reader
 	err = writeOutput(ctx, operands[0], stdout, func(ctx context.Context, w io.Writer) (err error) {
-		file, err = download(ctx, server, w, cli.NewProgress(notes).Report)
+		file, err = download(ctx, server, w, cli.NewProgress(statusOutput).Report)
 		if err == nil && file.Tree.Salvaged {
 			return errSalvaged
 		}
@@ -75,11 +75,11 @@ func backup(ctx context.Context, args, environ []string, stdout, stderr io.Write
 
 	// The summary of a disconnected slave's backup has a warning, so print it even without -verbose.
 	if slave := file.Header.Slave; slave != nil && !slave.Connected {
-		notes = stderr
+		statusOutput = stderr
 	}
 
 	// Standard output may be the backup itself.
-	fmt.Fprintf(notes, "backup complete: %s, %s when restored\n%s", value.RoundSize(file.Size()), value.RoundSize(file.Tree.Bytes),
+	fmt.Fprintf(statusOutput, "backup complete: %s, %s when restored\n%s", value.RoundSize(file.Size()), value.RoundSize(file.Tree.Bytes),
 		maintenance.DescribeBackup(file))
 	return nil
 }

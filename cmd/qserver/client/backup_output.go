@@ -53,37 +53,37 @@ func replacePrivately(ctx context.Context, path string, write func(context.Conte
 	if err != nil {
 		return cli.WithCode(cli.ExitCreate, err)
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), ".qserver-partial-")
+	temp, err := os.CreateTemp(filepath.Dir(path), ".qserver-partial-")
 	if err != nil {
 		return cli.WithCode(cli.ExitCreate, directoryError(filepath.Dir(path), err))
 	}
 
-	var salvaged error
-	if err = write(ctx, &syncingFile{f: f}); errors.Is(err, errSalvaged) {
-		if other, refused := destination(path + ".salvaged"); refused != nil {
-			err = fmt.Errorf("%w; nothing was saved: %v", err, refused)
+	var salvagedErr error
+	if err = write(ctx, &syncingFile{f: temp}); errors.Is(err, errSalvaged) {
+		if salvagedPath, pathErr := destination(path + ".salvaged"); pathErr != nil {
+			err = fmt.Errorf("%w; nothing was saved: %v", err, pathErr)
 		} else {
-			path = other
-			salvaged = fmt.Errorf("%w; all other messages are in %s", err, other)
+			path = salvagedPath
+			salvagedErr = fmt.Errorf("%w; all other messages are in %s", err, salvagedPath)
 			err = nil
 		}
 	}
 
 	if err == nil {
-		err = f.Sync()
+		err = temp.Sync()
 	}
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = os.Rename(f.Name(), path)
+	if err = errors.Join(err, temp.Close()); err == nil {
+		err = os.Rename(temp.Name(), path)
 	}
 	if err != nil {
-		return errors.Join(err, os.Remove(f.Name()))
+		return errors.Join(err, os.Remove(temp.Name()))
 	}
 
 	// Make the rename durable. A write-only directory cannot be synced, which is not an error.
 	if err := (ulog.OS{}).SyncDir(filepath.Dir(path)); !errors.Is(err, os.ErrPermission) {
-		return errors.Join(salvaged, err)
+		return errors.Join(salvagedErr, err)
 	}
-	return salvaged
+	return salvagedErr
 }
 
 // syncingFile fsyncs after every storage.SyncEvery bytes. One large fsync at the end would delay a server that shares

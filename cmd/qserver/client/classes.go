@@ -76,19 +76,19 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	flags, r, asJSON := commonFlags("classes", environ)
 	sort := flags.String("sort", "name", "")
 	state := flags.String("state", "ready", "")
-	n := 0
-	flags.Func("n", "", cli.Number(&n, 0))
+	limit := 0
+	flags.Func("n", "", cli.Number(&limit, 0))
 	var selected actionBody
 	selected.declareJob(flags)
 	selected.declareCase(flags)
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
-	key := classSortKeys[*sort]
+	sortKey := classSortKeys[*sort]
 	switch {
 	case err != nil:
 		return err
 	case selected.Filter.IgnoreCase && selected.Filter.Search == nil:
 		return errCaseWithoutSearch
-	case key == nil:
+	case sortKey == nil:
 		return cli.UsageError("classes: unknown sort key %q; use one of %s", *sort, strings.Join(slices.Sorted(maps.Keys(classSortKeys)), ", "))
 	case *state != "ready" && len(operands) == 0:
 		return cli.UsageError("classes: name a QUEUE with -state (qserver classes -help)")
@@ -107,14 +107,14 @@ func classes(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return f.Search != nil && !selected.search().In(class)
 	}
 	slices.SortFunc(report.Classes, func(a, b apitypes.Class) int {
-		return cmp.Or(cmp.Compare(key(b), key(a)), cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Class, b.Class))
+		return cmp.Or(cmp.Compare(sortKey(b), sortKey(a)), cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Class, b.Class))
 	})
-	report.Classes = limitRows(slices.DeleteFunc(report.Classes, func(c apitypes.Class) bool { return omit(c.Class) }), n, stderr)
+	report.Classes = limitRows(slices.DeleteFunc(report.Classes, func(c apitypes.Class) bool { return omit(c.Class) }), limit, stderr)
 	if len(report.Classes) == 0 && selected.Filter.Search != nil {
 		defer fmt.Fprintln(stderr, "-search matches whole words of a name, in the same case unless you add -ignore-case; omit it to list all")
 	}
 	if b := report.Backlog; b != nil {
-		b.Classes = limitRows(slices.DeleteFunc(b.Classes, func(c apitypes.ClassCount) bool { return omit(c.Class) }), n, stderr)
+		b.Classes = limitRows(slices.DeleteFunc(b.Classes, func(c apitypes.ClassCount) bool { return omit(c.Class) }), limit, stderr)
 	}
 
 	if *asJSON {
@@ -166,13 +166,13 @@ func writeClasses(s cli.Screen, report *classReport) error {
 	}
 	fmt.Fprintf(s, "attempts since %s\n", wording.Moment(report.SinceMS))
 
-	head := []string{">succeeded", ">failed"}
+	headers := []string{">succeeded", ">failed"}
 	anySkipped := slices.ContainsFunc(report.Classes, func(c apitypes.Class) bool { return c.Skipped > 0 })
 	if anySkipped {
-		head = append(head, ">skipped")
+		headers = append(headers, ">skipped")
 	}
 
-	t := cli.NewTable(append(head, ">wait", ">run", ">p95", "trouble", "queue", "class")...)
+	t := cli.NewTable(append(headers, ">wait", ">run", ">p95", "trouble", "queue", "class")...)
 	for _, c := range report.Classes {
 		trouble := ""
 		if c.FailingSinceMS != 0 {
@@ -198,7 +198,7 @@ func writeComparison(s cli.Screen, report *classReport) error {
 	}
 	fmt.Fprintf(s, "\nbefore and after the mark %s at %s\n", cli.Quoted(report.Mark.Text), wording.Moment(report.Mark.AtMS))
 
-	period := func(f *apitypes.ClassFigures) (run, failed string) {
+	formatPeriod := func(f *apitypes.ClassFigures) (run, failed string) {
 		if f == nil || f.Succeeded+f.Failed == 0 {
 			return "-", "-"
 		}
@@ -207,8 +207,8 @@ func writeComparison(s cli.Screen, report *classReport) error {
 
 	t := cli.NewTable(">run before", ">after", ">change", ">failed before", ">after", "queue", "class")
 	for _, c := range report.Classes {
-		runBefore, failedBefore := period(c.Before)
-		runAfter, failedAfter := period(c.After)
+		runBefore, failedBefore := formatPeriod(c.Before)
+		runAfter, failedAfter := formatPeriod(c.After)
 		change := "-"
 		if factor := slowdown(c); factor > 0 {
 			change = fmt.Sprintf("%.2fx", factor)

@@ -109,11 +109,11 @@ func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.W
 		return err
 	}
 
-	var at string
-	if err := config.Address(&at)(operands[1]); err != nil {
+	var address string
+	if err := config.Address(&address)(operands[1]); err != nil {
 		return cli.UsageError("cluster %s %s: %w", action, operands[1], err)
 	}
-	err = decodeOrPrint(ctx, r, change.method, change.path+"?"+url.Values{"address": {at}}.Encode(), nil, new(any), *asJSON, stdout)
+	err = decodeOrPrint(ctx, r, change.method, change.path+"?"+url.Values{"address": {address}}.Encode(), nil, new(any), *asJSON, stdout)
 	if refused, ok := errors.AsType[*remote.RefusedError](err); ok && refused.Status == http.StatusNotFound {
 		// Only the nodes of a cluster have these endpoints.
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("cluster %s: this server was started without -cluster; select a cluster node with -admin", action))
@@ -121,7 +121,7 @@ func runCluster(ctx context.Context, args, environ []string, stdout, stderr io.W
 	if err != nil || *asJSON {
 		return err
 	}
-	_, err = fmt.Fprintf(stdout, change.done, at)
+	_, err = fmt.Fprintf(stdout, change.done, address)
 	return err
 }
 
@@ -152,23 +152,23 @@ func printClusterJSON(ctx context.Context, r *remote.Server, stdout io.Writer) e
 
 // writeCluster prints the cluster's status as text. It returns an error if the cluster is unhealthy, so that scripts
 // can check the exit code.
-func writeCluster(w cli.Screen, s *cluster.Status) error {
-	switch s.Role {
+func writeCluster(w cli.Screen, status *cluster.Status) error {
+	switch status.Role {
 	case "alone":
 		_, err := fmt.Fprintln(w, "This server is not in a cluster: it was started without -cluster.")
 		return err
 	case "joining":
-		return verdict(s)
+		return verdict(status)
 	}
-	if s.Leader != "" {
-		fmt.Fprintf(w, "%s leads %d %s\n\n", s.Leader, len(s.Members), cli.Plural(len(s.Members), "server"))
+	if status.Leader != "" {
+		fmt.Fprintf(w, "%s leads %d %s\n\n", status.Leader, len(status.Members), cli.Plural(len(status.Members), "server"))
 	}
 
 	// A lag is known only if both the node and the leader have reported their positions.
-	leaderResponded := slices.ContainsFunc(s.Members, func(m cluster.MemberStatus) bool { return m.Address == s.Leader && m.Reachable })
+	leaderResponded := slices.ContainsFunc(status.Members, func(m cluster.MemberStatus) bool { return m.Address == status.Leader && m.Reachable })
 	t := cli.NewTable("server", "state", ">records behind", "version")
-	for _, m := range s.Members {
-		state := memberState(&m, s.Leader)
+	for _, m := range status.Members {
+		state := memberState(&m, status.Leader)
 		behind := fmt.Sprint(m.Lag)
 		storeNotOpen := m.State == cluster.StateCatchingUp && m.LSN == 0 && m.Lag == 0
 		if !m.Reachable || storeNotOpen || !leaderResponded {
@@ -180,7 +180,7 @@ func writeCluster(w cli.Screen, s *cluster.Status) error {
 		return err
 	}
 
-	for _, m := range s.Members {
+	for _, m := range status.Members {
 		if m.Error != "" {
 			fmt.Fprintf(w, "\n%s: %s\n", m.Address, m.Error)
 		}
@@ -188,13 +188,13 @@ func writeCluster(w cli.Screen, s *cluster.Status) error {
 			fmt.Fprintf(w, "  %s\n", m.Advice)
 		}
 	}
-	if s.FormatHeldBy != "" {
-		fmt.Fprintf(w, "\nThe data format is held at %d by %s.\n", s.Format, s.FormatHeldBy)
+	if status.FormatHeldBy != "" {
+		fmt.Fprintf(w, "\nThe data format is held at %d by %s.\n", status.Format, status.FormatHeldBy)
 	}
-	if len(s.Members) < 3 {
+	if len(status.Members) < 3 {
 		fmt.Fprintln(w, "\nWith fewer than three servers, stopping any of them stops the cluster.")
 	}
-	return verdict(s)
+	return verdict(status)
 }
 
 // verdict returns the cluster's problem with the exit code ExitNotDone, or nil if it is healthy.

@@ -71,11 +71,11 @@ func cron(ctx context.Context, args, environ []string, stdout, _ io.Writer) erro
 		}
 		return listSchedules(ctx, r, *asJSON, cli.NewScreen(stdout, environ))
 	case "add":
-		name, v, err := parseSchedule(flags, args)
+		name, schedule, err := parseSchedule(flags, args)
 		if err != nil {
 			return err
 		}
-		return changeSchedule(ctx, r, action, name, v, *asJSON, stdout)
+		return changeSchedule(ctx, r, action, name, schedule, *asJSON, stdout)
 	case "remove", "run", "pause", "resume":
 		operands, err := cli.Parse(flags, args, "NAME")
 		if err != nil {
@@ -95,35 +95,35 @@ const maxScheduleBody = 64 << 10
 
 // parseSchedule parses the arguments of qserver cron add. It returns the job's name separately, for use in the URL,
 // because JSON cannot carry arbitrary bytes.
-func parseSchedule(flags *flag.FlagSet, args []string) (name string, v *apitypes.Schedule, err error) {
-	v = new(apitypes.Schedule)
+func parseSchedule(flags *flag.FlagSet, args []string) (name string, schedule *apitypes.Schedule, err error) {
+	schedule = new(apitypes.Schedule)
 	var ttl time.Duration
-	flags.StringVar(&v.Escaped, "queue", "", "")
-	flags.Func("body", "", func(text string) error { v.Base64 = []byte(text); return nil })
-	file := flags.String("body-file", "", "")
-	flags.StringVar(&v.Missed, "missed", "once", "")
-	flags.Func("pri", "", optionalNumber(&v.Priority))
+	flags.StringVar(&schedule.Escaped, "queue", "", "")
+	flags.Func("body", "", func(text string) error { schedule.Base64 = []byte(text); return nil })
+	bodyFile := flags.String("body-file", "", "")
+	flags.StringVar(&schedule.Missed, "missed", "once", "")
+	flags.Func("pri", "", optionalNumber(&schedule.Priority))
 	flags.Func("ttl", "", value.Duration(&ttl, 0, 100*365*24*time.Hour))
 
 	operands, err := cli.Parse(flags, args, "NAME", "TIMES")
 	switch {
 	case err != nil:
 		return "", nil, err
-	case v.Escaped == "":
+	case schedule.Escaped == "":
 		return "", nil, cli.UsageError("cron: -queue is missing (qserver cron -help)")
-	case v.Base64 == nil && *file == "":
+	case schedule.Base64 == nil && *bodyFile == "":
 		return "", nil, cli.UsageError("cron: -body or -body-file is missing (qserver cron -help)")
-	case v.Base64 != nil && *file != "":
+	case schedule.Base64 != nil && *bodyFile != "":
 		return "", nil, cli.UsageError("cron: give -body or -body-file, not both")
-	case !slices.Contains([]string{"", "once", "skip"}, v.Missed):
-		return "", nil, cli.UsageError("cron: -missed must be once or skip, not %q", v.Missed)
+	case !slices.Contains([]string{"", "once", "skip"}, schedule.Missed):
+		return "", nil, cli.UsageError("cron: -missed must be once or skip, not %q", schedule.Missed)
 	}
 
-	v.Escaped = url.PathEscape(v.Escaped)
-	v.Line = operands[1]
-	v.TTLMS = ttl.Milliseconds()
-	if *file != "" {
-		v.Base64, err = textfile.ReadBytes(*file, maxScheduleBody)
+	schedule.Escaped = url.PathEscape(schedule.Escaped)
+	schedule.Line = operands[1]
+	schedule.TTLMS = ttl.Milliseconds()
+	if *bodyFile != "" {
+		schedule.Base64, err = textfile.ReadBytes(*bodyFile, maxScheduleBody)
 		if _, ok := errors.AsType[textfile.TooLargeError](err); ok {
 			return "", nil, cli.WithCode(cli.ExitNotDone, err) // as when the server refuses the body
 		}
@@ -131,43 +131,43 @@ func parseSchedule(flags *flag.FlagSet, args []string) (name string, v *apitypes
 			return "", nil, cli.WithCode(cli.ExitNoInput, err)
 		}
 	}
-	return operands[0], v, nil
+	return operands[0], schedule, nil
 }
 
 // changeSchedule performs an action on the named recurring job and prints the result. add is the job's definition for
 // the action "add", and nil otherwise.
-func changeSchedule(ctx context.Context, r *remote.Server, action, name string, add *apitypes.Schedule, asJSON bool, stdout io.Writer) error {
+func changeSchedule(ctx context.Context, r *remote.Server, action, name string, definition *apitypes.Schedule, asJSON bool, stdout io.Writer) error {
 	method := http.MethodPost
 	path := cronPath + "/" + url.PathEscape(name)
 	var body any
 	switch action {
 	case "add":
-		method, body = http.MethodPut, add
+		method, body = http.MethodPut, definition
 	case "remove":
 		method = http.MethodDelete
 	default:
 		path += "/" + action
 	}
 
-	var v struct {
+	var response struct {
 		apitypes.Schedule
 		ID uint64 // of the message that run has enqueued
 	}
-	if err := decodeOrPrint(ctx, r, method, path, body, &v, asJSON, stdout); err != nil || asJSON {
+	if err := decodeOrPrint(ctx, r, method, path, body, &response, asJSON, stdout); err != nil || asJSON {
 		return err
 	}
 
-	text := "is due next at " + clockText(v.Next)
+	text := "is due next at " + clockText(response.Next)
 	switch {
 	case action == "remove":
 		text = "is removed"
 	case action == "run":
-		text = fmt.Sprintf("has enqueued message %d", v.ID)
+		text = fmt.Sprintf("has enqueued message %d", response.ID)
 	case action == "pause":
 		text = "is paused"
-	case v.Paused != nil && *v.Paused:
+	case response.Paused != nil && *response.Paused:
 		text = "is still paused: " + commandLine("cron resume", name)
-	case v.Next.IsZero():
+	case response.Next.IsZero():
 		text = "is finished: its time has passed"
 	}
 	_, err := fmt.Fprintf(stdout, "%s %s\n", cli.Quoted(name), text)
@@ -175,32 +175,32 @@ func changeSchedule(ctx context.Context, r *remote.Server, action, name string, 
 }
 
 func listSchedules(ctx context.Context, r *remote.Server, asJSON bool, s cli.Screen) error {
-	all, err := listOrPrint[apitypes.Schedule](ctx, r, cronPath, "schedules", asJSON, s)
+	schedules, err := listOrPrint[apitypes.Schedule](ctx, r, cronPath, "schedules", asJSON, s)
 	if err != nil || asJSON {
 		return err
 	}
-	if len(all) == 0 {
+	if len(schedules) == 0 {
 		_, err := fmt.Fprintln(s, "there are no recurring jobs")
 		return err
 	}
 
 	t := cli.NewTable("name", "queue", "next", "last", "times")
 	note := ""
-	for _, v := range all {
-		next, last := clockText(v.Next), clockText(v.Last)
-		if v.Paused != nil && *v.Paused {
+	for _, schedule := range schedules {
+		next, last := clockText(schedule.Next), clockText(schedule.Last)
+		if schedule.Paused != nil && *schedule.Paused {
 			next = "paused"
-		} else if v.Next.IsZero() {
+		} else if schedule.Next.IsZero() {
 			next = "finished"
 		}
-		if !v.Last.IsZero() && v.LastID == 0 {
+		if !schedule.Last.IsZero() && schedule.LastID == 0 {
 			last += " (not stored)"
 		}
-		if v.LegacyDays {
-			v.Line += " (legacy)"
+		if schedule.LegacyDays {
+			schedule.Line += " (legacy)"
 			note = legacyDaysNote
 		}
-		t.Row(cli.Quoted(v.Name), cli.Quoted(v.Queue), next, last, v.Line)
+		t.Row(cli.Quoted(schedule.Name), cli.Quoted(schedule.Queue), next, last, schedule.Line)
 	}
 
 	if err := t.Write(s); err != nil {

@@ -39,25 +39,25 @@ Use qserver redrive QUEUE to retry them.
 
 func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("dead", environ)
-	messages := flags.Bool("messages", false, "")
+	listMessages := flags.Bool("messages", false, "")
 	body := actionBody{State: "dead"}
 	body.declareJob(flags)
 	body.declareCase(flags)
 	flags.Func("error", "", func(text string) error { body.Filter.Error = &text; return nil })
 	flags.Func("group", "", nameFlag(&body.Filter.Group))
 	flags.Func("id", "", messageIDs(&body.IDs))
-	n := 0
-	flags.Func("n", "", cli.Number(&n, 0))
+	limit := 0
+	flags.Func("n", "", cli.Number(&limit, 0))
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
 	if err != nil {
 		return err
 	}
 
-	if *messages || body.needsMessages() {
+	if *listMessages || body.needsMessages() {
 		if len(operands) != 1 {
 			return cli.UsageError("dead: expected one QUEUE with -messages, -error, -search, -group or -id (qserver dead -help)")
 		}
-		found, err := body.writeSelected(ctx, r, operands[0], n, *asJSON, stdout, stderr)
+		found, err := body.writeSelected(ctx, r, operands[0], limit, *asJSON, stdout, stderr)
 		if err == nil && found == 0 && !*asJSON {
 			_, err = fmt.Fprintf(stdout, "no dead message in %s matches\n", cli.Quoted(operands[0]))
 			body.hintWiderSearch(stderr)
@@ -65,17 +65,17 @@ func dead(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		return err
 	}
 
-	whose := ofClass(body.Filter.Class)
+	scopeText := ofClass(body.Filter.Class)
 	if len(operands) == 1 {
-		whose += " in " + cli.Quoted(operands[0])
+		scopeText += " in " + cli.Quoted(operands[0])
 	}
-	groups, err := listErrorGroups[apitypes.ErrorGroup](ctx, r, "errors", operands, body.Filter.Class, n, *asJSON, stdout, stderr)
+	groups, err := listErrorGroups[apitypes.ErrorGroup](ctx, r, "errors", operands, body.Filter.Class, limit, *asJSON, stdout, stderr)
 	if err != nil || *asJSON {
 		return err
 	}
 
 	if len(groups) == 0 {
-		_, err := fmt.Fprintf(stdout, "no dead messages%s\n", whose)
+		_, err := fmt.Fprintf(stdout, "no dead messages%s\n", scopeText)
 		return err
 	}
 	return writeErrors(cli.NewScreen(stdout, environ), groups, body.Filter.Class)

@@ -36,8 +36,8 @@ message. The message is gone from qserver, so retry it with the framework's tool
 func failures(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
 	flags, r, asJSON := commonFlags("failures", environ)
 	full := flags.Bool("full", false, "")
-	n := 0
-	flags.Func("n", "", cli.Number(&n, 0))
+	limit := 0
+	flags.Func("n", "", cli.Number(&limit, 0))
 	var selected actionBody
 	selected.declareJob(flags)
 	selected.declareCase(flags)
@@ -49,7 +49,7 @@ func failures(ctx context.Context, args, environ []string, stdout, stderr io.Wri
 		return cli.UsageError("failures: handled failures keep no arguments to search; use -class, or qserver history -search")
 	}
 
-	groups, err := listErrorGroups[apitypes.FailureGroup](ctx, r, "failures", operands, selected.Filter.Class, n, *asJSON, stdout, stderr)
+	groups, err := listErrorGroups[apitypes.FailureGroup](ctx, r, "failures", operands, selected.Filter.Class, limit, *asJSON, stdout, stderr)
 	if len(groups) > 0 {
 		defer fmt.Fprintln(stderr, "the server keeps a limited number of errors, so old or rare ones may be missing")
 	}

@@ -93,21 +93,21 @@ func writeMessageGroups(s cli.Screen, rows []json.RawMessage) error {
 // purgeSelected deletes the ready and delayed messages that match a message group, a job class or a search. If the
 // server is too old to select both states at once, it runs one action for each.
 func (c *bulkCommand) purgeSelected(ctx context.Context, selected actionBody) error {
-	in := func(state string) *actionBody {
+	deletionFor := func(state string) *actionBody {
 		return &actionBody{Do: "delete", State: state, Filter: selected.Filter}
 	}
-	purge := func(state string) error { return c.run(ctx, in(state)) }
+	purge := func(state string) error { return c.run(ctx, deletionFor(state)) }
 
 	err := purge(apitypes.Waiting)
 	// Report what the purge has left. For a search, run has already done so.
 	if err == nil && !c.dryRun && selected.Filter.Search == nil {
-		what := "group"
+		noun := "group"
 		if selected.selectsJobs() {
-			what = "selection"
+			noun = "selection"
 		}
-		left, err := requestCount(ctx, c.server, c.queue, in(apitypes.Live).query(), c.stderr)
+		left, err := requestCount(ctx, c.server, c.queue, deletionFor(apitypes.Live).query(), c.stderr)
 		if err == nil && left.Count > 0 { // the purge has succeeded even if this count fails
-			fmt.Fprintf(c.stderr, "the %s still has %d %s: running, just retried or newly enqueued\n", what, left.Count, cli.Plural(int(left.Count), "message"))
+			fmt.Fprintf(c.stderr, "the %s still has %d %s: running, just retried or newly enqueued\n", noun, left.Count, cli.Plural(int(left.Count), "message"))
 		}
 	}
 	if !unknownState(err) {

@@ -73,23 +73,23 @@ func (b *actionBody) hintRemainingMatches(ctx context.Context, r *remote.Server,
 	if b.Filter.IgnoreCase {
 		flags = append(flags, "-ignore-case")
 	}
-	peek := commandLine("peek", queue, append([]string{"-state", "all"}, flags...)...)
+	peekCommandLine := commandLine("peek", queue, append([]string{"-state", "all"}, flags...)...)
 
 	for _, state := range []string{apitypes.Waiting, "reserved", "dead"} {
-		rest := actionBody{State: state}
-		rest.Filter.Search = b.Filter.Search
-		rest.Filter.IgnoreCase = b.Filter.IgnoreCase
-		left, err := requestCount(ctx, r, queue, rest.query(), stderr)
+		selection := actionBody{State: state}
+		selection.Filter.Search = b.Filter.Search
+		selection.Filter.IgnoreCase = b.Filter.IgnoreCase
+		remaining, err := requestCount(ctx, r, queue, selection.query(), stderr)
 		if err != nil {
 			fmt.Fprintf(stderr, "cannot count the %s messages that still match: %s\n", state, cli.Printable(err.Error()))
 			continue
 		}
 
-		if left.Count > 0 {
-			fmt.Fprintf(stderr, "the text remains in %s: %s\n", rest.counted(queue, left.Count), peek)
+		if remaining.Count > 0 {
+			fmt.Fprintf(stderr, "the text remains in %s: %s\n", selection.counted(queue, remaining.Count), peekCommandLine)
 		}
-		if left.Unread != nil && *left.Unread > 0 {
-			fmt.Fprintf(stderr, "the text may remain in %s, which the search could not read\n", rest.counted(queue, *left.Unread))
+		if remaining.Unread != nil && *remaining.Unread > 0 {
+			fmt.Fprintf(stderr, "the text may remain in %s, which the search could not read\n", selection.counted(queue, *remaining.Unread))
 		}
 	}
 	b.hintRecurringMatches(ctx, r, stderr)

@@ -82,21 +82,21 @@ func writeTexts(w io.Writer, rows []json.RawMessage) error {
 
 func writeMessage(w io.Writer, m *apitypes.Message) error {
 	size := fmt.Sprintf("%d %s", m.Size, cli.Plural(m.Size, "byte"))
-	shown := len(m.Base64)
+	shownBytes := len(m.Base64)
 	body := ""
 	if m.Body != "" {
-		shown = len(m.Body)
+		shownBytes = len(m.Body)
 		body = cli.PrintableLines(m.Body)
-	} else if shown > 0 {
+	} else if shownBytes > 0 {
 		body = strconv.Quote(string(m.Base64))
 	}
-	if shown < m.Size {
-		size += fmt.Sprintf(", showing the first %d", shown)
+	if shownBytes < m.Size {
+		size += fmt.Sprintf(", showing the first %d", shownBytes)
 	}
 
 	var b strings.Builder
 	row := func(name, value string) { fmt.Fprintf(&b, "%-12s%s\n", name, value) }
-	moment := func(name string, t time.Time) {
+	timeRow := func(name string, t time.Time) {
 		if !t.IsZero() {
 			row(name, t.Local().Format(time.DateTime))
 		}
@@ -129,17 +129,17 @@ func writeMessage(w io.Writer, m *apitypes.Message) error {
 	if m.Error != "" {
 		row("error", indented(m.Error))
 	}
-	moment("died", m.Died)
+	timeRow("died", m.Died)
 	if m.LastWorker != "" {
 		row("last worker", cli.Printable(m.LastWorker))
 	}
-	moment("due", m.Due)
+	timeRow("due", m.Due)
 	failed := "never"
 	if m.Deliveries > 0 {
 		failed = fmt.Sprintf("%d %s", m.Deliveries, cli.Plural(int(m.Deliveries), "time"))
 	}
 	row("failed", failed)
-	moment("enqueued", m.Enqueued)
+	timeRow("enqueued", m.Enqueued)
 	if m.Trace != "" {
 		row("trace", cli.Printable(m.Trace))
 	}

@@ -82,17 +82,17 @@ func resume(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 }
 
 // changePause pauses or resumes a queue or pattern, and prints its new state. what is "pause" or "resume".
-func changePause(ctx context.Context, r *remote.Server, queue, what string, body any, asJSON bool, stdout io.Writer) error {
-	of, err := parseScope(queue)
+func changePause(ctx context.Context, r *remote.Server, queue, action string, body any, asJSON bool, stdout io.Writer) error {
+	scope, err := parseScope(queue)
 	if err != nil {
-		return cli.UsageError("%s: %w", what, err)
+		return cli.UsageError("%s: %w", action, err)
 	}
 
 	var q struct {
 		apitypes.Queue
 		Items *int64 `json:"items"` // absent for a pattern
 	}
-	if err := decodeOrPrint(ctx, r, http.MethodPost, scopePath(of, what), body, &q, asJSON, stdout); err != nil || asJSON {
+	if err := decodeOrPrint(ctx, r, http.MethodPost, scopePath(scope, action), body, &q, asJSON, stdout); err != nil || asJSON {
 		return err
 	}
 

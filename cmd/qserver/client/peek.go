@@ -52,8 +52,8 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	var group, key *string
 	flags.Func("key", "", nameFlag(&key))
 	flags.Func("group", "", nameFlag(&group))
-	n := 10
-	flags.Func("n", "", cli.Number(&n, 0))
+	limit := 10
+	flags.Func("n", "", cli.Number(&limit, 0))
 	operands, err := cli.Parse(flags, args, "QUEUE", "[ID]")
 	if err != nil {
 		return err
@@ -66,9 +66,9 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 	}
 
 	queue := operands[0]
-	var name string
+	var groupName string
 	if group != nil {
-		name = *group
+		groupName = *group
 	}
 
 	// A job key stands for the ID of its message, so look that up and continue as if it had been given.
@@ -90,10 +90,10 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 			return cli.UsageError("peek: expected the ID of one message, not %q (qserver peek -help)", operands[1])
 		}
 		if *raw {
-			return writeBody(ctx, r, queue, name, ids[0], stdout)
+			return writeBody(ctx, r, queue, groupName, ids[0], stdout)
 		}
 		var m apitypes.Message
-		if err := decodeOrPrint(ctx, r, http.MethodGet, messagePath(queue, name, ids[0], ""), nil, &m, *asJSON, stdout); err != nil || *asJSON {
+		if err := decodeOrPrint(ctx, r, http.MethodGet, messagePath(queue, groupName, ids[0], ""), nil, &m, *asJSON, stdout); err != nil || *asJSON {
 			return err
 		}
 		return writeMessage(stdout, &m)
@@ -118,7 +118,7 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 			}
 			continue
 		}
-		found, err := writeMessages(ctx, r, queue, query, n, *asJSON, stdout, stderr)
+		found, err := writeMessages(ctx, r, queue, query, limit, *asJSON, stdout, stderr)
 		if err != nil {
 			return err
 		}
@@ -133,12 +133,12 @@ func peek(ctx context.Context, args, environ []string, stdout, stderr io.Writer)
 		return nil
 	}
 
-	none := fmt.Errorf("%s has no matching message that is %s", cli.Quoted(queue), strings.Join(states, " or "))
+	noMatchErr := fmt.Errorf("%s has no matching message that is %s", cli.Quoted(queue), strings.Join(states, " or "))
 	defer selected.hintWiderSearch(stderr)
 	if *raw {
-		return cli.WithCode(cli.ExitNotDone, none)
+		return cli.WithCode(cli.ExitNotDone, noMatchErr)
 	}
-	_, err = fmt.Fprintln(stderr, none)
+	_, err = fmt.Fprintln(stderr, noMatchErr)
 	return err
 }
 

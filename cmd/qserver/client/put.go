@@ -58,19 +58,19 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 	flags, r, asJSON := commonFlags("put", environ)
 	lines := flags.Bool("lines", false, "")
 	raw := flags.Bool("raw", false, "")
-	var m newMessage
-	m.declare(flags)
+	var message newMessage
+	message.declare(flags)
 	operands, err := cli.Parse(flags, args, "QUEUE", "[BODY]")
 	switch {
 	case err != nil:
 		return err
 	case *lines && len(operands) == 2:
 		return cli.UsageError("put: give BODY or -lines, not both")
-	case *lines && m.Dedup != "":
+	case *lines && message.Dedup != "":
 		return cli.UsageError("put: -dedup with -lines would keep only the first line")
-	case *lines && m.Key != nil:
+	case *lines && message.Key != nil:
 		return cli.UsageError("put: -key with -lines would keep only one line")
-	case m.Unique && m.Key == nil:
+	case message.Unique && message.Key == nil:
 		return cli.UsageError("put: -unique needs -key")
 	case *lines:
 		ctx, stop := cli.Stoppable(ctx)
@@ -78,7 +78,7 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 		sender := lineSender{
 			server:   r,
 			queue:    operands[0],
-			template: m,
+			template: message,
 			raw:      *raw,
 			asJSON:   *asJSON,
 			stdout:   stdout,
@@ -86,24 +86,24 @@ func put(ctx context.Context, args, environ []string, stdout, stderr io.Writer) 
 		}
 		return sender.run(ctx, os.Stdin)
 	case len(operands) == 2:
-		m.Base64 = []byte(operands[1])
+		message.Base64 = []byte(operands[1])
 		if operands[1] == "-" {
 			fmt.Fprintln(stderr, `qserver: warning: the body is the character "-"; to enqueue standard input, omit BODY`)
 		}
 	default:
-		if m.Base64, err = readBody(os.Stdin, newBodyLimit(ctx, r, operands[0])); err != nil {
+		if message.Base64, err = readBody(os.Stdin, newBodyLimit(ctx, r, operands[0])); err != nil {
 			return err
 		}
 	}
 
-	var answer apitypes.Enqueued
-	if err := r.Send(ctx, http.MethodPost, queuePath(operands[0], "messages"), m, &answer); err != nil {
+	var response apitypes.Enqueued
+	if err := r.Send(ctx, http.MethodPost, queuePath(operands[0], "messages"), message, &response); err != nil {
 		return err
 	}
 
-	outcome := m.outcome(operands[0], answer)
+	outcome := message.outcome(operands[0], response)
 	if *asJSON {
-		err = json.NewEncoder(stdout).Encode(answer)
+		err = json.NewEncoder(stdout).Encode(response)
 	} else {
 		_, err = fmt.Fprintln(stdout, outcome)
 	}

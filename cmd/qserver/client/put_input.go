@@ -61,20 +61,20 @@ func readBody(stdin *os.File, limit bodyLimit) ([]byte, error) {
 
 // readLine returns the next line of standard input, including its line end. The last line has none, and is returned
 // with io.EOF. A line longer than smallBody is checked against limit. number is the line's number, for errors.
-func readLine(stdin *bufio.Reader, number int, limit bodyLimit) ([]byte, error) {
+func readLine(stdin *bufio.Reader, lineNumber int, limit bodyLimit) ([]byte, error) {
 	var pieces [][]byte
 	for size := int64(0); ; {
 		piece, err := stdin.ReadSlice('\n')
 		size += int64(len(piece))
 		if size > smallBody {
-			most, err := limit()
+			maxSize, err := limit()
 			if err != nil {
 				return nil, err
 			}
 			// size includes the line end, which does not count toward the limit.
-			if size-int64(len("\r\n")) > most {
-				err := inputError(fmt.Sprintf("line %d of standard input", number), textfile.TooLargeError{Limit: most})
-				if number == 1 && arrayStart.Match(pieces[0]) {
+			if size-int64(len("\r\n")) > maxSize {
+				err := inputError(fmt.Sprintf("line %d of standard input", lineNumber), textfile.TooLargeError{Limit: maxSize})
+				if lineNumber == 1 && arrayStart.Match(pieces[0]) {
 					err = fmt.Errorf("%w; %s", err, arrayAdvice)
 				}
 				return nil, err

@@ -70,12 +70,12 @@ func (s *lineSender) run(ctx context.Context, stdin *os.File) error {
 	}
 
 	// Requests outlive ctx by sendGrace, so that the lines that were read before a signal are still sent.
-	requests, cancel := outlast(ctx, sendGrace)
+	sendCtx, cancel := outlast(ctx, sendGrace)
 	defer cancel()
 
-	stream := &streamReader{ctx: ctx, file: stdin, flush: func() error { return s.flush(requests) }}
-	readErr := s.readLines(ctx, requests, stream)
-	sendErr := s.flush(requests)
+	stream := &streamReader{ctx: ctx, file: stdin, flush: func() error { return s.flush(sendCtx) }}
+	readErr := s.readLines(ctx, sendCtx, stream)
+	sendErr := s.flush(sendCtx)
 	err = cmp.Or(sendErr, readErr)
 	if s.blank > 0 && !s.raw && sendErr == nil {
 		fmt.Fprintf(s.stderr, "qserver: warning: %d blank %s enqueued too; filter such lines out with grep '[^[:space:]]'\n", s.blank, cli.Plural(s.blank, "line"))
@@ -116,13 +116,13 @@ func outlast(ctx context.Context, grace time.Duration) (context.Context, context
 
 // readLines adds lines to the batch, and sends it whenever it is full or the input pauses. The caller must send the
 // last batch. Canceling ctx stops the reading, and canceling requests stops the sending.
-func (s *lineSender) readLines(ctx, requests context.Context, stream *streamReader) error {
+func (s *lineSender) readLines(ctx, sendCtx context.Context, stream *streamReader) error {
 	var input io.Reader = stream
 	if !s.raw {
 		input = textfile.NewReader(input)
 	}
 	lines := bufio.NewReaderSize(input, 64<<10)
-	limit := newBodyLimit(requests, s.server, s.queue)
+	limit := newBodyLimit(sendCtx, s.server, s.queue)
 
 	for {
 		line, err := readLine(lines, s.read+1, limit)
@@ -137,7 +137,7 @@ func (s *lineSender) readLines(ctx, requests context.Context, stream *streamRead
 			return err
 		}
 		if s.read-s.stored == batchLines || s.batch.Len() >= batchBytes {
-			if err := s.flush(requests); err != nil {
+			if err := s.flush(sendCtx); err != nil {
 				return err
 			}
 		}

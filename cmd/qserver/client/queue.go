@@ -60,31 +60,31 @@ func showQueue(ctx context.Context, args, environ []string, stdout, stderr io.Wr
 	}
 	name := operands[0]
 
-	var a queueReport
-	if err := r.Send(ctx, http.MethodGet, queuePath(name, ""), nil, &a.Queue); err != nil {
+	var report queueReport
+	if err := r.Send(ctx, http.MethodGet, queuePath(name, ""), nil, &report.Queue); err != nil {
 		return err
 	}
-	if err := r.Send(ctx, http.MethodGet, queuePath(name, "settings"), nil, &a.Settings); err != nil {
+	if err := r.Send(ctx, http.MethodGet, queuePath(name, "settings"), nil, &report.Settings); err != nil {
 		return err
 	}
-	if a.Errors, err = firstPage(ctx, r, queuePath(name, "errors"), url.Values{}, "errors"); err != nil {
+	if report.Errors, err = firstPage(ctx, r, queuePath(name, "errors"), url.Values{}, "errors"); err != nil {
 		return err
 	}
-	if a.Reserved, err = firstPage(ctx, r, queuePath(name, "messages"), url.Values{"state": {"reserved"}}, "messages"); err != nil {
+	if report.Reserved, err = firstPage(ctx, r, queuePath(name, "messages"), url.Values{"state": {"reserved"}}, "messages"); err != nil {
 		return err
 	}
-	a.Groups, err = firstPage(ctx, r, queuePath(name, "groups"), url.Values{}, "groups")
+	report.Groups, err = firstPage(ctx, r, queuePath(name, "groups"), url.Values{}, "groups")
 	if err != nil && !refusedWith(err, http.StatusNotFound) { // an older server lacks this endpoint
 		return err
 	}
 
 	if *asJSON {
-		return json.NewEncoder(stdout).Encode(a)
+		return json.NewEncoder(stdout).Encode(report)
 	}
-	if max(len(a.Groups), len(a.Reserved), len(a.Errors)) >= shownRows {
+	if max(len(report.Groups), len(report.Reserved), len(report.Errors)) >= shownRows {
 		defer fmt.Fprintf(stderr, "each table shows at most %d rows; qserver peek and qserver dead list more\n", shownRows)
 	}
-	return writeQueue(cli.NewScreen(stdout, environ), name, &a)
+	return writeQueue(cli.NewScreen(stdout, environ), name, &report)
 }
 
 // firstPage requests the first shownRows rows of a list. name is the response's field that holds the rows.
@@ -99,12 +99,12 @@ func firstPage(ctx context.Context, r *remote.Server, uri string, query url.Valu
 	return rows, err
 }
 
-func writeQueue(s cli.Screen, name string, a *queueReport) error {
+func writeQueue(s cli.Screen, name string, report *queueReport) error {
 	var q apitypes.Queue
-	var all map[string]apitypes.Setting
-	errorGroups, err := remote.Decode[apitypes.ErrorGroup](a.Errors)
-	reserved, err2 := remote.Decode[apitypes.Message](a.Reserved)
-	if err := errors.Join(err, err2, json.Unmarshal(a.Queue, &q), json.Unmarshal(a.Settings, &all)); err != nil {
+	var queueSettings map[string]apitypes.Setting
+	errorGroups, err := remote.Decode[apitypes.ErrorGroup](report.Errors)
+	reserved, reservedErr := remote.Decode[apitypes.Message](report.Reserved)
+	if err := errors.Join(err, reservedErr, json.Unmarshal(report.Queue, &q), json.Unmarshal(report.Settings, &queueSettings)); err != nil {
 		return err
 	}
 
@@ -125,11 +125,11 @@ func writeQueue(s cli.Screen, name string, a *queueReport) error {
 		row("", "to %s: %s", cli.Printable(q.ProblemAdvice), cli.Printable(q.ProblemCommand))
 	}
 	if p := q.Paused; p != nil {
-		ends := "it is resumed"
+		until := "it is resumed"
 		if !p.Until.IsZero() {
-			ends = p.Until.Local().Format(time.DateTime)
+			until = p.Until.Local().Format(time.DateTime)
 		}
-		row("paused", "since %s, until %s", p.Since.Local().Format(time.DateTime), ends)
+		row("paused", "since %s, until %s", p.Since.Local().Format(time.DateTime), until)
 	}
 
 	row("messages", "%d ready, %d reserved, %d delayed, %d dead; %s", q.Ready, q.Reserved, q.Delayed, q.Dead, config.RoundSize(q.Bytes))
@@ -159,17 +159,17 @@ func writeQueue(s cli.Screen, name string, a *queueReport) error {
 	}
 	row("workers", "%s", workers)
 
-	var set []string
+	var nonDefault []string
 	for _, name := range settings.Names() {
-		if v, ok := all[name]; ok && v.From != "default" {
-			set = append(set, name+"="+settingText(v.Value)+" ("+v.From+")")
+		if v, ok := queueSettings[name]; ok && v.From != "default" {
+			nonDefault = append(nonDefault, name+"="+settingText(v.Value)+" ("+v.From+")")
 		}
 	}
-	if len(set) > 0 {
-		row("settings", "%s", strings.Join(set, ", "))
+	if len(nonDefault) > 0 {
+		row("settings", "%s", strings.Join(nonDefault, ", "))
 	}
 
-	if err := writeMessageGroups(s, a.Groups); err != nil {
+	if err := writeMessageGroups(s, report.Groups); err != nil {
 		return err
 	}
 	if err := writeReserved(s, reserved); err != nil {

@@ -45,8 +45,8 @@ attempts and the number of retries.
 func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
 	flags, r, asJSON := commonFlags("queues", environ)
 	sort := flags.String("sort", "name", "")
-	n := 0
-	flags.Func("n", "", cli.Number(&n, 0))
+	limit := 0
+	flags.Func("n", "", cli.Number(&limit, 0))
 	operands, err := cli.Parse(flags, args, "[FILTER]")
 	if err != nil {
 		return err
@@ -60,7 +60,7 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 			query.Set("filter", operands[0])
 		}
 	}
-	rows, about, err := fetchQueues(ctx, r, query, n)
+	rows, about, err := fetchQueues(ctx, r, query, limit)
 	if err != nil {
 		return err
 	}
@@ -69,14 +69,14 @@ func queues(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 		return writeLines(stdout, rows)
 	}
 
-	all, err := remote.Decode[apitypes.Queue](rows)
+	listed, err := remote.Decode[apitypes.Queue](rows)
 	if err != nil {
 		return err
 	}
-	if len(operands) == 0 && n == 0 {
-		all = slices.DeleteFunc(all, isHealthyControlQueue)
+	if len(operands) == 0 && limit == 0 {
+		listed = slices.DeleteFunc(listed, isHealthyControlQueue)
 	}
-	if err = writeQueues(cli.NewScreen(stdout, environ), all, about); err == nil && len(all) < len(rows) {
+	if err = writeQueues(cli.NewScreen(stdout, environ), listed, about); err == nil && len(listed) < len(rows) {
 		_, err = fmt.Fprintln(stdout, "to list Celery's control queues, run: qserver queues .pidbox")
 	}
 	return err

@@ -42,7 +42,7 @@ not undone. Releasing a reserved message does not count as a failed attempt.
 }
 
 func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, c := bulkFlags("redrive", environ, stdout, stderr)
+	flags, bulk := bulkFlags("redrive", environ, stdout, stderr)
 	body := actionBody{Do: "redrive"}
 	body.declare(flags)
 	flags.StringVar(&body.To, "to", "", "")
@@ -54,12 +54,12 @@ func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 		return err
 	}
 
-	c.queue = operands[0]
+	bulk.queue = operands[0]
 	if *stop {
 		if err := cli.OnlyFlags(flags, "redrive -stop", remote.Flags+" json stop yes"); err != nil {
 			return err
 		}
-		return stopActions(ctx, c.server, c.queue, c.asJSON, stdout)
+		return stopActions(ctx, bulk.server, bulk.queue, bulk.asJSON, stdout)
 	}
 
 	if *remove {
@@ -70,9 +70,9 @@ func redrive(ctx context.Context, args, environ []string, stdout, stderr io.Writ
 	}
 
 	// Ask before deleting, and before releasing jobs without -id, because workers may still be running them.
-	ask := body.Do == "delete" || (body.Do == "release" && body.IDs == nil)
-	c.yes = c.yes || !ask
-	return c.run(ctx, &body)
+	needsConfirmation := body.Do == "delete" || (body.Do == "release" && body.IDs == nil)
+	bulk.yes = bulk.yes || !needsConfirmation
+	return bulk.run(ctx, &body)
 }
 
 // stopActions cancels every running bulk action on a queue, and prints how many there were.

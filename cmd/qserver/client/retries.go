@@ -42,54 +42,54 @@ highest upcoming attempt and the next due time. A count that ends in + is a lowe
 }
 
 func retries(ctx context.Context, args, environ []string, stdout, stderr io.Writer) error {
-	flags, c := bulkFlags("retries", environ, stdout, stderr)
+	flags, bulk := bulkFlags("retries", environ, stdout, stderr)
 	body := actionBody{State: apitypes.Retrying}
 	body.declare(flags)
-	actions := map[string]*bool{
+	actionFlags := map[string]*bool{
 		"redrive": flags.Bool("now", false, ""),
 		"bury":    flags.Bool("bury", false, ""),
 		"delete":  flags.Bool("delete", false, ""),
 	}
-	messages := flags.Bool("messages", false, "")
-	n := 0
-	flags.Func("n", "", cli.Number(&n, 0))
+	listMessages := flags.Bool("messages", false, "")
+	limit := 0
+	flags.Func("n", "", cli.Number(&limit, 0))
 	operands, err := cli.Parse(flags, args, "[QUEUE]")
 	if err != nil {
 		return err
 	}
 
-	for do, given := range actions {
+	for action, given := range actionFlags {
 		if !*given {
 			continue
 		}
-		if body.Do != "" || *messages || n > 0 {
+		if body.Do != "" || *listMessages || limit > 0 {
 			return cli.UsageError("retries: -now, -bury and -delete cannot be combined with each other, -messages or -n")
 		}
-		body.Do = do
+		body.Do = action
 	}
-	if c.dryRun && body.Do == "" {
+	if bulk.dryRun && body.Do == "" {
 		return cli.UsageError("retries: -dry-run needs the action to preview: add -now, -bury or -delete")
 	}
 
 	found := 0
 	switch {
-	case body.Do == "" && !*messages && !body.needsMessages():
+	case body.Do == "" && !*listMessages && !body.needsMessages():
 		var groups []apitypes.RetryGroup
-		groups, err = listErrorGroups[apitypes.RetryGroup](ctx, c.server, "retries", operands, body.Filter.Class, n, c.asJSON, stdout, stderr)
+		groups, err = listErrorGroups[apitypes.RetryGroup](ctx, bulk.server, "retries", operands, body.Filter.Class, limit, bulk.asJSON, stdout, stderr)
 		if err == nil && len(groups) > 0 {
 			return writeRetries(cli.NewScreen(stdout, environ), groups, body.Filter.Class)
 		}
 	case len(operands) == 0:
 		return cli.UsageError("retries: name a QUEUE to list or change messages (qserver retries -help)")
 	case body.Do != "":
-		c.queue = operands[0]
+		bulk.queue = operands[0]
 		// Only -bury and -delete ask for confirmation.
-		c.yes = c.yes || body.Do == "redrive"
-		return c.run(ctx, &body)
+		bulk.yes = bulk.yes || body.Do == "redrive"
+		return bulk.run(ctx, &body)
 	default:
-		found, err = body.writeSelected(ctx, c.server, operands[0], n, c.asJSON, stdout, stderr)
+		found, err = body.writeSelected(ctx, bulk.server, operands[0], limit, bulk.asJSON, stdout, stderr)
 	}
-	if err == nil && found == 0 && !c.asJSON {
+	if err == nil && found == 0 && !bulk.asJSON {
 		_, err = fmt.Fprintln(stdout, "no retries found")
 		body.hintWiderSearch(stderr)
 	}

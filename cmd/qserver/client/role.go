@@ -44,7 +44,7 @@ Promotion fails if the lag exceeds -promote-lag records or is unknown.
 }
 
 func promote(ctx context.Context, args, environ []string, stdout, _ io.Writer) error {
-	flags, a, asJSON := commonFlags("promote", environ)
+	flags, server, asJSON := commonFlags("promote", environ)
 	force := flags.Bool("force", false, "")
 	if _, err := cli.Parse(flags, args); err != nil {
 		return err
@@ -54,17 +54,17 @@ func promote(ctx context.Context, args, environ []string, stdout, _ io.Writer) e
 	if *force {
 		path += "?force=true"
 	}
-	var got RoleAnswer
-	if err := decodeOrPrint(ctx, a, http.MethodPost, path, nil, &got, *asJSON, stdout); err != nil || *asJSON {
+	var result RoleAnswer
+	if err := decodeOrPrint(ctx, server, http.MethodPost, path, nil, &result, *asJSON, stdout); err != nil || *asJSON {
 		return err
 	}
 
-	fmt.Fprintf(stdout, "%s (data directory %s) is the master from record %d, in epoch %d; it was a slave of %s\n", a.Admin, got.Path, got.LSN, got.Epoch, got.Was)
-	if got.Missing > 0 {
-		fmt.Fprintf(stdout, "known to be missing: %d %s from the old master\n", got.Missing, cli.Plural(int(got.Missing), "record"))
+	fmt.Fprintf(stdout, "%s (data directory %s) is the master from record %d, in epoch %d; it was a slave of %s\n", server.Admin, result.Path, result.LSN, result.Epoch, result.Was)
+	if result.Missing > 0 {
+		fmt.Fprintf(stdout, "known to be missing: %d %s from the old master\n", result.Missing, cli.Plural(int(result.Missing), "record"))
 	}
-	if got.Warning != "" {
-		fmt.Fprintf(stdout, "WARNING: %s\n", got.Warning)
+	if result.Warning != "" {
+		fmt.Fprintf(stdout, "WARNING: %s\n", result.Warning)
 	}
 	return nil
 }

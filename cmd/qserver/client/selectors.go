@@ -158,14 +158,14 @@ func (b *actionBody) checkJobSelectors(ctx context.Context, r *remote.Server, qu
 // the listed row, and sets b.Filter to that row's error and job class. If an error has exactly the given text, or no
 // row matches, the filter is unchanged.
 func (b *actionBody) resolveError(ctx context.Context, r *remote.Server, queue string) error {
-	list := map[string]string{"dead": "errors", apitypes.Retrying: "retries"}[b.State]
+	endpoint := map[string]string{"dead": "errors", apitypes.Retrying: "retries"}[b.State]
 	// Text without a bracket or a backslash has neither a class prefix nor an escape.
-	if b.Filter.Error == nil || list == "" || !strings.ContainsAny(*b.Filter.Error, `[\`) {
+	if b.Filter.Error == nil || endpoint == "" || !strings.ContainsAny(*b.Filter.Error, `[\`) {
 		return nil
 	}
 
 	pasted := *b.Filter.Error
-	groups, err := listErrorGroups[apitypes.ErrorGroup](ctx, r, list, []string{queue}, nil, 0, false, io.Discard, io.Discard)
+	groups, err := listErrorGroups[apitypes.ErrorGroup](ctx, r, endpoint, []string{queue}, nil, 0, false, io.Discard, io.Discard)
 	// A user who may change messages but not list them has no listing to copy from.
 	if refusedWith(err, http.StatusForbidden) {
 		return nil

@@ -76,7 +76,7 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 	if name, _, ok := strings.Cut(operands[0], "="); ok && slices.Contains(settings.Names(), name) && !slices.Contains(args, "--") {
 		return cli.UsageError("set: QUEUE is missing before %s (qserver set -help)", operands[0])
 	}
-	of, err := parseScope(operands[0])
+	scope, err := parseScope(operands[0])
 	if err != nil {
 		return cli.UsageError("set: %w", err)
 	}
@@ -87,7 +87,7 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 		values := make(map[string]string)
 		for _, word := range operands[1:] {
 			name, value, ok := strings.Cut(word, "=")
-			if _, twice := values[name]; !ok || twice {
+			if _, duplicate := values[name]; !ok || duplicate {
 				return cli.UsageError("set: expected NAME=VALUE, with each name only once, not %q (qserver set -help)", word)
 			}
 			values[name] = value
@@ -95,11 +95,11 @@ func set(ctx context.Context, args, environ []string, stdout, _ io.Writer) error
 		method, change = http.MethodPatch, values
 	}
 
-	var all map[string]apitypes.Setting
-	if err := decodeOrPrint(ctx, r, method, scopePath(of, "settings"), change, &all, *asJSON, stdout); err != nil || *asJSON {
+	var effective map[string]apitypes.Setting
+	if err := decodeOrPrint(ctx, r, method, scopePath(scope, "settings"), change, &effective, *asJSON, stdout); err != nil || *asJSON {
 		return err
 	}
-	return writeSettings(cli.NewScreen(stdout, environ), all)
+	return writeSettings(cli.NewScreen(stdout, environ), effective)
 }
 
 // parseScope parses a queue name or a pattern such as "mail.*". It rejects a * before the end, which would be taken
@@ -133,27 +133,27 @@ func settingText(value json.RawMessage) string {
 }
 
 func listSettings(ctx context.Context, r *remote.Server, asJSON bool, s cli.Screen) error {
-	all, err := listOrPrint[apitypes.OwnSettings](ctx, r, "/api/v1/settings", "settings", asJSON, s)
+	entries, err := listOrPrint[apitypes.OwnSettings](ctx, r, "/api/v1/settings", "settings", asJSON, s)
 	if err != nil || asJSON {
 		return err
 	}
-	if len(all) == 0 {
+	if len(entries) == 0 {
 		_, err := fmt.Fprintln(s, "no queue has explicit settings")
 		return err
 	}
 
 	t := cli.NewTable("", "")
-	for _, own := range all {
+	for _, entry := range entries {
 		var words []string
 		for _, name := range settings.Names() {
-			if value, ok := own.Settings[name]; ok {
+			if value, ok := entry.Settings[name]; ok {
 				words = append(words, name+"="+settingText(value))
 			}
 		}
-		if own.Paused != nil {
-			words = append(words, "("+wording.Pause(own.Paused)+")")
+		if entry.Paused != nil {
+			words = append(words, "("+wording.Pause(entry.Paused)+")")
 		}
-		t.Row(queueName(own.NameEscaped), strings.Join(words, " "))
+		t.Row(queueName(entry.NameEscaped), strings.Join(words, " "))
 	}
 	return t.Write(s)
 }

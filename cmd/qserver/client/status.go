@@ -83,9 +83,9 @@ func fetchStatus(ctx context.Context, r *remote.Server) (statusReport, error) {
 
 // writeStatus prints the server's status and its queues. It omits the queues while the server is recovering. failed is
 // the error from fetchStatus: if it is not nil, writeStatus omits the queues and returns it.
-func writeStatus(w cli.Screen, a statusReport, failed error) error {
+func writeStatus(w cli.Screen, report statusReport, fetchErr error) error {
 	var s apitypes.Status
-	if err := json.Unmarshal(a.Status, &s); err != nil {
+	if err := json.Unmarshal(report.Status, &s); err != nil {
 		return err
 	}
 
@@ -97,9 +97,9 @@ func writeStatus(w cli.Screen, a statusReport, failed error) error {
 	for _, text := range s.Warnings {
 		fmt.Fprintf(w, "warning      %s\n", cli.Printable(text))
 	}
-	failed = cmp.Or(failed, writeReplication(w, a.Replication))
+	fetchErr = cmp.Or(fetchErr, writeReplication(w, report.Replication))
 	if s.Log == nil || s.Tree == nil || s.Memory == nil {
-		return failed
+		return fetchErr
 	}
 
 	fmt.Fprintf(w, "data         %s (tree %s, log %s)\n", s.Path, config.RoundSize(s.Tree.Bytes), config.RoundSize(s.Log.Bytes))
@@ -116,14 +116,14 @@ func writeStatus(w cli.Screen, a statusReport, failed error) error {
 	}
 	fmt.Fprintf(w, "connections  %d, %d busy\n\n", s.Connections.Open, s.Connections.Busy)
 
-	if failed != nil {
-		return failed
+	if fetchErr != nil {
+		return fetchErr
 	}
-	all, err := remote.Decode[apitypes.Queue](a.Queues)
+	all, err := remote.Decode[apitypes.Queue](report.Queues)
 	if err != nil {
 		return err
 	}
-	return writeQueues(w, all, a.about)
+	return writeQueues(w, all, report.about)
 }
 
 // peer is a master or slave in /api/v1/replication.

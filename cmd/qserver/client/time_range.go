@@ -53,29 +53,29 @@ func parseRangeTime(text string, now, start time.Time) (time.Time, error) {
 		return time.Time{}, err
 	}
 
-	on := func(day time.Time, daysLater int) time.Time {
+	clockOn := func(day time.Time, daysLater int) time.Time {
 		return time.Date(day.Year(), day.Month(), day.Day()+daysLater, clock.Hour(), clock.Minute(), clock.Second(), clock.Nanosecond(), zone)
 	}
-	var at time.Time
+	var parsed time.Time
 	switch {
 	case hasDate:
-		at = on(day, 0)
+		parsed = clockOn(day, 0)
 	case start.IsZero():
-		at = on(now.In(zone), 0)
-		if at.After(now) {
-			at = on(now.In(zone), -1)
+		parsed = clockOn(now.In(zone), 0)
+		if parsed.After(now) {
+			parsed = clockOn(now.In(zone), -1)
 		}
 	default:
-		at = on(start.In(zone), 0)
-		if !at.After(start) {
-			at = on(start.In(zone), 1)
+		parsed = clockOn(start.In(zone), 0)
+		if !parsed.After(start) {
+			parsed = clockOn(start.In(zone), 1)
 		}
 	}
 
-	if mayBeRange && !isClearlyOffset(at, now.Location(), hasDate) {
+	if mayBeRange && !isClearlyOffset(parsed, now.Location(), hasDate) {
 		return time.Time{}, errTimeRange
 	}
-	return at, checkClockChange(at, clock)
+	return parsed, checkClockChange(parsed, clock)
 }
 
 // isClearlyOffset reports whether the negative offset of at can be trusted not to be the end of a range. Either it is the
@@ -134,11 +134,11 @@ func cutDate(text string, now time.Time) (day time.Time, rest string, found bool
 
 	words := strings.Fields(text)
 	for _, layout := range []string{"Jan 2", "2 Jan", "1月2日"} {
-		n := min(len(strings.Fields(layout)), len(words))
+		dateWords := min(len(strings.Fields(layout)), len(words))
 		for _, year := range []int{now.Year() + 1, now.Year(), now.Year() - 1} {
-			day, err := time.Parse("2006 "+layout, fmt.Sprintf("%d %s", year, strings.Join(words[:n], " ")))
+			day, err := time.Parse("2006 "+layout, fmt.Sprintf("%d %s", year, strings.Join(words[:dateWords], " ")))
 			if err == nil && day.Before(now.AddDate(0, 1, 0)) {
-				return day, strings.Join(words[n:], " "), true
+				return day, strings.Join(words[dateWords:], " "), true
 			}
 		}
 	}

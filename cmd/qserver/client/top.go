@@ -87,66 +87,66 @@ func fetchTop(ctx context.Context, r *remote.Server, sort string) topReport {
 
 // runTopDisplay runs the interactive display, starting with the report `a`, until the user quits, a signal arrives or
 // ctx is canceled. It then restores the terminal. Refreshes run in the background, one at a time.
-func runTopDisplay(ctx context.Context, r *remote.Server, a topReport, environ []string, stdout io.Writer) error {
+func runTopDisplay(ctx context.Context, r *remote.Server, initial topReport, environ []string, stdout io.Writer) error {
 	stdin := int(os.Stdin.Fd())
-	before, err := term.MakeRaw(stdin)
+	terminalState, err := term.MakeRaw(stdin)
 	if err != nil {
 		return fmt.Errorf("top: %w", err)
 	}
-	defer term.Restore(stdin, before)
+	defer term.Restore(stdin, terminalState)
 	io.WriteString(stdout, "\x1b[?1049h\x1b[?25l") // switch to the alternate screen and hide the cursor
 	defer io.WriteString(stdout, "\x1b[?25h\x1b[?1049l")
 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	ends, resized := make(chan os.Signal, 1), make(chan os.Signal, 1)
-	signal.Notify(ends, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+	stopSignals, resized := make(chan os.Signal, 1), make(chan os.Signal, 1)
+	signal.Notify(stopSignals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	signal.Notify(resized, syscall.SIGWINCH)
-	defer signal.Stop(ends)
+	defer signal.Stop(stopSignals)
 	defer signal.Stop(resized)
 	keys := make(chan byte)
 	go readKeys(ctx, os.Stdin, keys)
 
 	reports := make(chan topReport, 1)
-	sort := a.sort
-	last := a
-	ask := func() { go func(sort string) { reports <- fetchTop(ctx, r, sort) }(sort) }
-	again := time.NewTimer(topInterval)
-	defer again.Stop()
+	sort := initial.sort
+	displayed := initial
+	startRefresh := func() { go func(sort string) { reports <- fetchTop(ctx, r, sort) }(sort) }
+	refreshTimer := time.NewTimer(topInterval)
+	defer refreshTimer.Stop()
 	for {
-		if err := draw(cli.NewScreen(stdout, environ), r.Admin, &last); err != nil {
+		if err := draw(cli.NewScreen(stdout, environ), r.Admin, &displayed); err != nil {
 			return err
 		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-ends:
+		case <-stopSignals:
 			return nil
 		case <-resized:
-		case <-again.C:
-			ask()
-		case a := <-reports:
-			if a.err != nil { // keep showing the last successful refresh
-				last.err = a.err
+		case <-refreshTimer.C:
+			startRefresh()
+		case report := <-reports:
+			if report.err != nil { // keep showing the last successful refresh
+				displayed.err = report.err
 			} else {
-				last = a
+				displayed = report
 			}
 
 			// If the user changed the order during this refresh, fetch again at once.
-			if a.sort != sort {
-				ask()
+			if report.sort != sort {
+				startRefresh()
 				continue
 			}
-			again.Reset(topInterval)
+			refreshTimer.Reset(topInterval)
 		case key, ok := <-keys:
 			const ctrlC = 3
 			if !ok || key == 'q' || key == ctrlC {
 				return nil
 			}
-			if by := sortKeys[key]; by != "" {
-				sort = by
-				if again.Stop() { // otherwise a refresh is in flight, and its response triggers the next
-					ask()
+			if newSort := sortKeys[key]; newSort != "" {
+				sort = newSort
+				if refreshTimer.Stop() { // otherwise a refresh is in flight, and its response triggers the next
+					startRefresh()
 				}
 			}
 		}
@@ -185,18 +185,18 @@ func draw(s cli.Screen, address string, a *topReport) error {
 	return err
 }
 
-func writeTop(s cli.Screen, address string, a *topReport) error {
+func writeTop(s cli.Screen, address string, report *topReport) error {
 	var sum apitypes.Summary[api.Problem]
-	if err := json.Unmarshal(a.Summary, &sum); err != nil {
+	if err := json.Unmarshal(report.Summary, &sum); err != nil {
 		return err
 	}
-	all, err := remote.Decode[apitypes.Queue](a.Queues)
+	queueRows, err := remote.Decode[apitypes.Queue](report.Queues)
 	if err != nil {
 		return err
 	}
-	countPollers(&sum, all)
+	countPollers(&sum, queueRows)
 
-	line := func(style cli.Style, text string) {
+	writeLine := func(style cli.Style, text string) {
 		if s.Width > 0 {
 			text = cli.Shorten(text, s.Width)
 		}
@@ -207,27 +207,27 @@ func writeTop(s cli.Screen, address string, a *topReport) error {
 	if sum.FailureRate > 0 {
 		failed = "; " + wording.Percent(sum.FailureRate) + " failed"
 	}
-	line(cli.Bold, fmt.Sprintf("%s at %s: %d %s, %d ready, %d reserved, %d delayed, %d dead; %d %s; %.1f/s in, %.1f/s out%s",
+	writeLine(cli.Bold, fmt.Sprintf("%s at %s: %d %s, %d ready, %d reserved, %d delayed, %d dead; %d %s; %.1f/s in, %.1f/s out%s",
 		address, time.UnixMilli(sum.NowMS).Local().Format(time.TimeOnly), sum.Queues, cli.Plural(int(sum.Queues), "queue"), sum.Ready, sum.Reserved,
 		sum.Delayed, sum.Dead, sum.Workers, cli.Plural(sum.Workers, "worker"), sum.InPerS, sum.OutPerS, failed))
-	if a.err != nil {
-		line(cli.Red, "cannot refresh: "+a.err.Error())
+	if report.err != nil {
+		writeLine(cli.Red, "cannot refresh: "+report.err.Error())
 	}
 
 	for i := range sum.Problems {
 		p := &sum.Problems[i]
-		line(map[string]cli.Style{apitypes.LevelStop: cli.Red, apitypes.LevelWarn: cli.Yellow}[p.Level], wording.Problem(p))
+		writeLine(map[string]cli.Style{apitypes.LevelStop: cli.Red, apitypes.LevelWarn: cli.Yellow}[p.Level], wording.Problem(p))
 		if p.Job != 0 {
-			line("", "  to "+cli.Printable(p.Advice)+":")
-			line("", "    "+cli.Printable(p.Command))
+			writeLine("", "  to "+cli.Printable(p.Advice)+":")
+			writeLine("", "    "+cli.Printable(p.Command))
 		}
 	}
 	if len(sum.Problems) == 0 {
-		line("", "no problems")
+		writeLine("", "no problems")
 	}
 
 	fmt.Fprintln(s)
-	return queueTable(all).Write(s)
+	return queueTable(queueRows).Write(s)
 }
 
 // countPollers gives each queue that has just delivered a message at least one worker, as the dashboard's charts do. A

@@ -42,7 +42,7 @@ func (c *Config) MemoryWarning() string {
 		return ""
 	}
 
-	var over []string
+	var reductions []string
 	for _, s := range []struct {
 		flag       string
 		size, most int64
@@ -53,15 +53,15 @@ func (c *Config) MemoryWarning() string {
 		{"max-item-size", c.MaxItemSize, containerShare(c.ContainerMemory, itemCopies)},
 	} {
 		if s.size > s.most {
-			over = append(over, fmt.Sprintf("-%s from %s to at most %s", s.flag, settings.FormatSize(s.size), settings.FormatSize(s.most)))
+			reductions = append(reductions, fmt.Sprintf("-%s from %s to at most %s", s.flag, settings.FormatSize(s.size), settings.FormatSize(s.most)))
 		}
 	}
 
-	if len(over) == 0 {
+	if len(reductions) == 0 {
 		return ""
 	}
 	return fmt.Sprintf("the server may be killed for exceeding the container memory limit of %s: raise the limit, or lower %s",
-		RoundSize(c.ContainerMemory), strings.Join(over, ", "))
+		RoundSize(c.ContainerMemory), strings.Join(reductions, ", "))
 }
 
 // containerShare returns 1/n of what a container's limit leaves for data, rounded down to whole MiB but at least

@@ -10,9 +10,9 @@ import (
 // checkPorts refuses addresses that would need the same port on this machine. It looks up no names.
 func (l *loader) checkPorts() error {
 	c := l.c
-	own := []listener{newListener("listen", c.Listen), newListener("admin", c.Admin), newListener("cluster-listen", c.ClusterListen)}
-	for i, a := range own {
-		for _, b := range own[i+1:] {
+	listeners := []listener{newListener("listen", c.Listen), newListener("admin", c.Admin), newListener("cluster-listen", c.ClusterListen)}
+	for i, a := range listeners {
+		for _, b := range listeners[i+1:] {
 			flags := a.flag + " " + b.flag
 			switch {
 			case a.port == 0 || a.port != b.port:
@@ -24,12 +24,12 @@ func (l *loader) checkPorts() error {
 		}
 
 		// Another node's address must not lead to one of this server's own ports.
-		for _, text := range c.Cluster {
-			peer := newListener("cluster", text)
+		for _, peerAddress := range c.Cluster {
+			peer := newListener("cluster", peerAddress)
 			samePort := a.port != 0 && a.port == peer.port
 			sameHost := a.host == peer.host || (a.everywhere() && peer.ip.IsLoopback())
-			if text != c.ClusterListen && samePort && sameHost {
-				return l.conflict("cluster "+a.flag, "-cluster names %s as another node, but this server's -%s %s listens there", text, a.flag, a.text)
+			if peerAddress != c.ClusterListen && samePort && sameHost {
+				return l.conflict("cluster "+a.flag, "-cluster names %s as another node, but this server's -%s %s listens there", peerAddress, a.flag, a.text)
 			}
 		}
 	}

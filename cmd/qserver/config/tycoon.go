@@ -144,7 +144,7 @@ func (t *tycoon) plugin(s string) error {
 // plex reads 'host=H#port=P#tout=S#th=N#opts=fq#qtout=S'. A comma may stand for "#".
 func (t *tycoon) plex(s string) error {
 	t.memcached = true
-	queue := false
+	queueMode := false
 	for field := range strings.FieldsFuncSeq(s, func(r rune) bool { return r == '#' || r == ',' }) {
 		name, value, _ := strings.Cut(field, "=")
 		var err error
@@ -161,7 +161,7 @@ func (t *tycoon) plex(s string) error {
 			if strings.Contains(value, "r") {
 				err = errors.New("r is not supported: a queue can't be read-only")
 			}
-			queue = strings.Contains(value, "q")
+			queueMode = strings.Contains(value, "q")
 		default:
 			t.ignore("-plex "+name, "")
 		}
@@ -170,7 +170,7 @@ func (t *tycoon) plex(s string) error {
 		}
 	}
 
-	if !queue {
+	if !queueMode {
 		t.note("-plex without opts=q: qserver is always a queue, so get reserves and delete acks")
 	}
 	return nil
@@ -285,13 +285,13 @@ func (t *tycoon) database(given map[string]bool, operands []string) error {
 		t.c.Data = path
 	}
 
-	for p := range strings.SplitSeq(parameters, "#") {
-		name, value, _ := strings.Cut(p, "=")
+	for parameter := range strings.SplitSeq(parameters, "#") {
+		name, value, _ := strings.Cut(parameter, "=")
 		switch {
 		case name == "ktopts" && strings.Contains(value, "p"):
 			// ktopts=p turns expiry off, unless -ttl is given.
 			t.c.TTL = t.c.TTL && given["ttl"]
-		case p != "":
+		case parameter != "":
 			t.ignore("#"+name, "")
 		}
 	}

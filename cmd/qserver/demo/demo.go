@@ -171,31 +171,31 @@ func Run(ctx context.Context, memcached, http string) error {
 		return err
 	}
 
-	leaving, cancel := context.WithTimeout(ctx, hangUpAt)
+	untilOutage, cancel := context.WithTimeout(ctx, hangUpAt)
 	defer cancel()
-	var all sync.WaitGroup
-	defer all.Wait()
+	var wg sync.WaitGroup
+	defer wg.Wait()
 
 	// Start each queue's producer and workers. The workers of mail leave at hangUpAt, which causes the outage.
 	for i := range shop {
 		q := &shop[i]
-		all.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.produce(ctx, c, q) }) })
-		employed := ctx
+		wg.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.produce(ctx, c, q) }) })
+		workerCtx := ctx
 		if q.name == "mail" {
-			employed = leaving
+			workerCtx = untilOutage
 		}
 		for range q.workers {
-			all.Go(func() { r.keepConnected(employed, func(c *memcache.Client) error { return r.work(employed, c, q) }) })
+			wg.Go(func() { r.keepConnected(workerCtx, func(c *memcache.Client) error { return r.work(workerCtx, c, q) }) })
 		}
 	}
-	all.Go(func() { r.flood(ctx) })
+	wg.Go(func() { r.flood(ctx) })
 
 	// Play the story: a newsletter adds to the mail, a deploy follows, and much later the workers return.
 	mail := &shop[slices.IndexFunc(shop, func(q queue) bool { return q.name == "mail" })]
 	newsletter := *mail
 	newsletter.perS = 27
 	wait(ctx, newsletterAt)
-	all.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.produce(ctx, c, &newsletter) }) })
+	wg.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.produce(ctx, c, &newsletter) }) })
 
 	wait(ctx, deployAt-newsletterAt)
 	r.callAPI(ctx, "POST marks", map[string]any{"text": "shop 2026.51.3"})
@@ -203,7 +203,7 @@ func Run(ctx context.Context, memcached, http string) error {
 
 	wait(ctx, comeBackAt-deployAt)
 	for range mail.workers {
-		all.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.work(ctx, c, mail) }) })
+		wg.Go(func() { r.keepConnected(ctx, func(c *memcache.Client) error { return r.work(ctx, c, mail) }) })
 	}
 
 	<-ctx.Done()
@@ -221,7 +221,7 @@ type run struct {
 
 // setUp creates the initial state: queue settings, recurring jobs, delayed messages and failed jobs.
 func (r *run) setUp(ctx context.Context) error {
-	for _, a := range []struct {
+	for _, call := range []struct {
 		request string
 		body    map[string]any
 	}{
@@ -235,7 +235,7 @@ func (r *run) setUp(ctx context.Context) error {
 		{"PUT cron/sitemap", map[string]any{"queue": "search.index", "line": "15 4 * * *", "body": `{"sitemap":true}`}},
 		{"POST cron/sitemap/pause", nil},
 	} {
-		if err := r.callAPI(ctx, a.request, a.body); err != nil {
+		if err := r.callAPI(ctx, call.request, call.body); err != nil {
 			return err
 		}
 	}
@@ -268,21 +268,21 @@ func (r *run) setUp(ctx context.Context) error {
 // callAPI sends a request such as "POST marks" to the HTTP API, with body as JSON unless it is nil.
 func (r *run) callAPI(ctx context.Context, request string, body any) error {
 	method, path, _ := strings.Cut(request, " ")
-	text, err := json.Marshal(body)
+	encoded, err := json.Marshal(body)
 	if err != nil {
 		return err
 	}
 	if body == nil {
-		text = nil
+		encoded = nil
 	}
 
-	q, err := http.NewRequestWithContext(ctx, method, "http://"+r.http+"/api/v1/"+path, bytes.NewReader(text))
+	req, err := http.NewRequestWithContext(ctx, method, "http://"+r.http+"/api/v1/"+path, bytes.NewReader(encoded))
 	if err != nil {
 		return err
 	}
-	q.Header.Set("User-Agent", "demo")
+	req.Header.Set("User-Agent", "demo")
 
-	response, err := http.DefaultClient.Do(q)
+	response, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return err
 	}
@@ -344,13 +344,13 @@ func (r *run) work(ctx context.Context, c *memcache.Client, q *queue) error {
 			return err
 		}
 
-		work, fails := q.behavior(item.Value, r.deployed.Load())
-		wait(ctx, time.Duration((0.5+rand.Float64())*float64(work)))
+		runTime, failureRate := q.behavior(item.Value, r.deployed.Load())
+		wait(ctx, time.Duration((0.5+rand.Float64())*float64(runTime)))
 
-		switch luck := rand.Float64(); {
-		case luck < fails:
+		switch roll := rand.Float64(); {
+		case roll < failureRate:
 			err = r.set(c, q.permanentFailureKey(), q.reason)
-		case luck < fails+q.retries:
+		case roll < failureRate+q.retries:
 			err = r.set(c, q.name+"/fail", q.reason)
 		default:
 			err = c.Delete(q.name)

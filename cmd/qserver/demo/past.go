@@ -43,9 +43,9 @@ type past struct {
 
 // advanceTo advances the simulated statistics to the given time, and returns p.
 func (p *past) advanceTo(at time.Time) *past {
-	passed := at.Sub(p.at).Seconds()
-	if p.at.IsZero() || passed < 0 {
-		passed = 1
+	elapsedSeconds := at.Sub(p.at).Seconds()
+	if p.at.IsZero() || elapsedSeconds < 0 {
+		elapsedSeconds = 1
 	}
 	p.at = at
 
@@ -56,34 +56,34 @@ func (p *past) advanceTo(at time.Time) *past {
 
 	for i := range shop {
 		q := &shop[i]
-		s := &p.queues[i]
-		t := &p.times[i]
+		stats := &p.queues[i]
+		times := &p.times[i]
 
 		// The number of jobs follows the time of day, give or take 15%. For failures, adding noise before truncating
 		// rounds at random, so that small rates do not always yield 0.
-		n := int64(q.perS * busy(at) * passed * (0.85 + 0.3*noise(at, q.name)))
-		s.TotalItems += n
-		s.TotalAcked = s.TotalItems
-		failed := int64(float64(n)*(q.fails+q.retries/10) + noise(at, q.name+"fails"))
-		s.FailedAttempts += failed
-		p.all.FailedAttempts += s.FailedAttempts
-		s.Ready = int64(3 * noise(at, q.name+"ready") * q.perS * q.work.Seconds())
-		s.Waiters = int64(q.workers)
-		s.LastTaken = at
-		s.Age = time.Duration(s.Ready) * q.work
+		jobs := int64(q.perS * busy(at) * elapsedSeconds * (0.85 + 0.3*noise(at, q.name)))
+		stats.TotalItems += jobs
+		stats.TotalAcked = stats.TotalItems
+		failed := int64(float64(jobs)*(q.fails+q.retries/10) + noise(at, q.name+"fails"))
+		stats.FailedAttempts += failed
+		p.all.FailedAttempts += stats.FailedAttempts
+		stats.Ready = int64(3 * noise(at, q.name+"ready") * q.perS * q.work.Seconds())
+		stats.Waiters = int64(q.workers)
+		stats.LastTaken = at
+		stats.Age = time.Duration(stats.Ready) * q.work
 
 		// Add enough samples for percentiles. Waits spread exponentially from about 0.1% to 20% of the usual work time,
 		// and work times evenly from about 50% to 150%.
 		for k := range 20 {
-			share := float64(k+1) / 21
-			t.Wait.Add(time.Duration(float64(q.work) * 0.001 * math.Exp(5.5*share) * (0.6 + 0.8*noise(at, q.name))))
-			t.Work.Add(time.Duration(float64(q.work) * (0.5 + share)))
-			p.all.Wait.Add(time.Duration(float64(q.work) * 0.001 * math.Exp(5.5*share)))
+			quantile := float64(k+1) / 21
+			times.Wait.Add(time.Duration(float64(q.work) * 0.001 * math.Exp(5.5*quantile) * (0.6 + 0.8*noise(at, q.name))))
+			times.Work.Add(time.Duration(float64(q.work) * (0.5 + quantile)))
+			p.all.Wait.Add(time.Duration(float64(q.work) * 0.001 * math.Exp(5.5*quantile)))
 		}
 
-		p.all.TotalItems += s.TotalItems
-		p.all.TotalAcked += s.TotalAcked
-		p.all.Ready += s.Ready
+		p.all.TotalItems += stats.TotalItems
+		p.all.TotalAcked += stats.TotalAcked
+		p.all.Ready += stats.Ready
 	}
 	return p
 }

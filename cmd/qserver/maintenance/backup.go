@@ -37,7 +37,7 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 	// A read of standard input cannot be interrupted, so read through a pipe that the end of ctx closes.
 	r, w := io.Pipe()
 	stop := context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })
-	s := &backupSource{close: func() {
+	source := &backupSource{close: func() {
 		stop()
 		r.Close()
 		if in != os.Stdin {
@@ -48,7 +48,7 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 	info, err := in.Stat()
 	isDir := err == nil && info.IsDir()
 	if isDir || terminal.File(in) != nil {
-		s.close()
+		source.close()
 		return nil, cli.UsageError("expected a backup, not a directory or terminal")
 	}
 
@@ -60,14 +60,14 @@ func openBackup(ctx context.Context, name string) (*backupSource, error) {
 
 	buffered := bufio.NewReaderSize(r, 64<<10)
 	if head, _ := buffered.Peek(tree.HeadLen); tree.IsFile(head) {
-		s.snapshot = buffered
-		return s, nil
+		source.snapshot = buffered
+		return source, nil
 	}
-	if s.file, err = backupfile.NewReader(buffered); err != nil {
-		s.close()
+	if source.file, err = backupfile.NewReader(buffered); err != nil {
+		source.close()
 		return nil, err
 	}
-	return s, nil
+	return source, nil
 }
 
 // unpack writes the tree to the empty file `to` and verifies every row.

@@ -125,13 +125,13 @@ func writeCheck(w io.Writer, r offline.CheckReport) error {
 		fmt.Fprintln(w, "warning: the last segment has no successor: this is harmless after a crash or a repair, but a copied directory may be incomplete")
 	}
 
-	last := "no problem found"
+	conclusion := "no problem found"
 	for _, p := range r.Problems {
 		fmt.Fprintf(w, "\n%s\n", problemText(p))
-		last = "\n" + folder.BeforeRepair
+		conclusion = "\n" + folder.BeforeRepair
 	}
-	_, e := fmt.Fprintln(w, last)
-	return errors.Join(err, e)
+	_, writeErr := fmt.Fprintln(w, conclusion)
+	return errors.Join(err, writeErr)
 }
 
 func problemText(p offline.Problem) string {

@@ -62,7 +62,7 @@ func actAsOwner(path string) (string, error) {
 // actAsOwnerOf permanently switches to the owner of file, if the process runs as root. It normally returns path. If the
 // owner cannot reach file, it changes the working directory to dir and returns the argument `within`, which must be
 // path relative to dir.
-func actAsOwnerOf(file, dir, path, within string) (string, error) {
+func actAsOwnerOf(file, dir, path, relativePath string) (string, error) {
 	info, err := os.Lstat(file)
 	if err != nil || os.Geteuid() != 0 {
 		return path, nil // if the file is missing, the command reports that later
@@ -73,11 +73,11 @@ func actAsOwnerOf(file, dir, path, within string) (string, error) {
 	}
 
 	// Open the directory while still root, because the owner may be unable to reach it by its path.
-	d, err := os.Open(dir)
+	openDir, err := os.Open(dir)
 	if err != nil {
 		return "", err
 	}
-	defer d.Close()
+	defer openDir.Close()
 
 	// Change the groups first: after Setuid, the process may no longer do so.
 	uid, gid := int(owner.Uid), int(owner.Gid)
@@ -88,9 +88,9 @@ func actAsOwnerOf(file, dir, path, within string) (string, error) {
 		err = syscall.Setuid(uid)
 	}
 	if err == nil {
-		if _, unreachable := os.Lstat(file); unreachable != nil {
-			path = within
-			err = d.Chdir()
+		if _, statErr := os.Lstat(file); statErr != nil {
+			path = relativePath
+			err = openDir.Chdir()
 		}
 	}
 	if err != nil {

@@ -66,8 +66,8 @@ func findLeftovers(path string) (*leftovers, error) {
 			l.purged[op.Queue] = max(l.purged[op.Queue], op.ID)
 
 			// A dead letter survives a purge, unless it was redriven into this queue before.
-			for id, back := range l.buried {
-				l.removed[id] = l.removed[id] || back == op.Queue
+			for id, redrivenTo := range l.buried {
+				l.removed[id] = l.removed[id] || redrivenTo == op.Queue
 			}
 		case queue.KindReplace:
 			l.keepUpdate(rec)
@@ -162,15 +162,15 @@ func (l *leftovers) sharedJobs() (jobs []*leftover, others int) {
 // content. A message that was enqueued before l.start, but updated at or after it, is marked early and gets l.start as
 // its lsn. each returns the numbers that it skipped: messages that have since expired, and updates without a job key to
 // messages that both servers have.
-func (l *leftovers) each(from uint64, fn func(*leftover) error) (expired, shared int, err error) {
+func (l *leftovers) each(fromLSN uint64, fn func(*leftover) error) (expired, shared int, err error) {
 	// emit brings a message to its final state, and passes it to fn unless it is skipped.
 	emit := func(m leftover) error {
-		if u := l.updates[m.op.ID]; u != nil {
-			m.op.Flags = u.op.Flags
-			m.op.Expire = u.op.Expire
-			m.op.More = cmp.Or(u.op.More, m.op.More)
-			m.body = u.body
-			if m.lsn < l.start && l.start <= u.lsn {
+		if update := l.updates[m.op.ID]; update != nil {
+			m.op.Flags = update.op.Flags
+			m.op.Expire = update.op.Expire
+			m.op.More = cmp.Or(update.op.More, m.op.More)
+			m.body = update.body
+			if m.lsn < l.start && l.start <= update.lsn {
 				m.lsn = l.start
 				m.early = true
 			}
@@ -178,7 +178,7 @@ func (l *leftovers) each(from uint64, fn func(*leftover) error) (expired, shared
 		if limit := l.limits[m.op.ID]; limit != 0 {
 			m.op.More = m.op.More.With(&queue.Fields{GroupLimit: limit})
 		}
-		if back, buried := l.buried[m.op.ID]; buried && back == 0 {
+		if redrivenTo, buried := l.buried[m.op.ID]; buried && redrivenTo == 0 {
 			m.op.Expire = 0 // a burial ends the TTL, as it does in the store
 		}
 		if due, changed := l.due[m.op.ID]; changed {
@@ -186,7 +186,7 @@ func (l *leftovers) each(from uint64, fn func(*leftover) error) (expired, shared
 		}
 
 		switch {
-		case m.lsn < from:
+		case m.lsn < fromLSN:
 			return nil
 		case m.op.Expire != 0 && m.op.Expire <= time.Now().UnixMilli():
 			expired++

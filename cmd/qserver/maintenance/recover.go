@@ -36,15 +36,15 @@ func RecoverNode(dir string, o RecoverOptions, stdout, stderr io.Writer) error {
 	}
 
 	fmt.Fprintf(stderr, "qserver: %v\n", err)
-	r, err := cluster.RecoverStore(dir, o.Look, cli.NewProgress(stderr).Report)
+	recovered, err := cluster.RecoverStore(dir, o.Look, cli.NewProgress(stderr).Report)
 	if err != nil {
 		return dataDirError("cluster recover", dir, err)
 	}
 
 	_, err = fmt.Fprintf(stdout, "%s: its store has %d %s, up to LSN %d. Records that were only in the Raft log are missing, even acknowledged ones.\n",
-		dir, r.Messages, cli.Plural(int(r.Messages), "message"), r.LSN)
+		dir, recovered.Messages, cli.Plural(int(recovered.Messages), "message"), recovered.LSN)
 	if err == nil && !o.Look {
-		_, err = fmt.Fprintf(stdout, "It no longer belongs to a cluster. The corrupt log is kept in %s.\n%s", r.Kept, startRecovered)
+		_, err = fmt.Fprintf(stdout, "It no longer belongs to a cluster. The corrupt log is kept in %s.\n%s", recovered.Kept, startRecovered)
 	}
 	return err
 }

@@ -100,23 +100,23 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	if err != nil {
 		return err
 	}
-	at, err := offline.ReadState(dir, master, cli.NewProgress(stderr).Report)
+	local, err := offline.ReadState(dir, master, cli.NewProgress(stderr).Report)
 	if err != nil {
 		return dataDirError("rejoin", dir, err)
 	}
-	if fmt.Sprintf("%x", at.History) != peer.History {
+	if fmt.Sprintf("%x", local.History) != peer.History {
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it has an unrelated history and shares no records with %s; nothing was changed", dir, master))
 	}
 
 	// common is the last LSN that both servers share, and own counts the directory's records after it. The checksums
 	// correct both if the servers wrote different records within one epoch.
-	own, common := replication.OwnRecords(epochs, at.Epochs, at.Position.LSN)
-	mine := func(lsns []uint64) (ulog.Sums, error) { return ulog.SumsOf(folder.LogPath(dir), at.Position, lsns) }
-	theirs := func(lsns []uint64) (ulog.Sums, error) { return fetchChecksums(ctx, port, lsns) }
-	divergence, err := replication.FindDivergence(mine, theirs, min(common, peer.LSN))
+	divergentCount, commonLSN := replication.OwnRecords(epochs, local.Epochs, local.Position.LSN)
+	localSums := func(lsns []uint64) (ulog.Sums, error) { return ulog.SumsOf(folder.LogPath(dir), local.Position, lsns) }
+	masterSums := func(lsns []uint64) (ulog.Sums, error) { return fetchChecksums(ctx, port, lsns) }
+	divergence, err := replication.FindDivergence(localSums, masterSums, min(commonLSN, peer.LSN))
 	if divergence.Diverged {
-		own = at.Position.LSN - divergence.Common
-		common = divergence.Common
+		divergentCount = local.Position.LSN - divergence.Common
+		commonLSN = divergence.Common
 	}
 
 	switch {
@@ -124,11 +124,11 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		return dataDirError("rejoin", dir, err)
 	case divergence.Diverged && !divergence.Known:
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it and %s have different records in the same epoch, already at %d, and one of the update logs"+
-			" does not go back further; nothing was changed; to keep its data, move the directory away and start with an empty one", dir, master, common))
-	case own == 0 && at.Position.LSN > peer.LSN:
+			" does not go back further; nothing was changed; to keep its data, move the directory away and start with an empty one", dir, master, commonLSN))
+	case divergentCount == 0 && local.Position.LSN > peer.LSN:
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it is at record %d, but %s is only at %d in the same epoch: that server is not a new master, or is"+
-			" behind; nothing was changed", dir, at.Position.LSN, master, peer.LSN))
-	case own == 0:
+			" behind; nothing was changed", dir, local.Position.LSN, master, peer.LSN))
+	case divergentCount == 0:
 		if err := RemoveRole(dir); err != nil { // the role file could make the server a master again
 			return dataDirError("rejoin", dir, err)
 		}
@@ -137,11 +137,11 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	}
 
 	// Save the divergent records before discarding the data.
-	path := exportPath(dir, common+1, at.Position.LSN)
-	if err := offline.ExportDiverged(dir, path, at.History, common, at.Position, at.Names); err != nil {
+	path := exportPath(dir, commonLSN+1, local.Position.LSN)
+	if err := offline.ExportDiverged(dir, path, local.History, commonLSN, local.Position, local.Names); err != nil {
 		if errors.Is(err, offline.ErrLogTooShort) {
 			return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: %d divergent records after %d: %w; nothing was changed; to keep its data, move the directory"+
-				" away and start with an empty one", dir, own, common, err))
+				" away and start with an empty one", dir, divergentCount, commonLSN, err))
 		}
 		return dataDirError("rejoin", dir, err)
 	}
@@ -152,7 +152,7 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 	_, err = fmt.Fprintf(stdout, "%d %s that %s lacks, moved to %s\nTo see them: qserver ulog %s\n"+
 		"To enqueue their messages on the new master: qserver ulog %s -put HOST:PORT\n"+
 		"Start the server with -sid, -mhost and -mport to follow the new master.\n",
-		own, cli.Plural(int(own), "record"), master, path, shell.Quote(path), shell.Quote(path))
+		divergentCount, cli.Plural(int(divergentCount), "record"), master, path, shell.Quote(path), shell.Quote(path))
 	return err
 }
 

@@ -80,9 +80,9 @@ func restoreInto(ctx context.Context, source *backupSource, dir string, progress
 	}
 	defer func() { err = errors.Join(err, target.Close()) }()
 
-	synced := syncInBackground(target.File)
+	finishSync := syncInBackground(target.File)
 	report, err = source.unpack(ctx, target.File, progress)
-	if err = errors.Join(err, synced()); err != nil {
+	if err = errors.Join(err, finishSync()); err != nil {
 		return report, err
 	}
 

@@ -63,14 +63,14 @@ func ServerNames() (names []string) {
 
 // lookUp sets r's address and credentials from the saved server with this name.
 func (r *Server) lookUp(name string) error {
-	twice := ""
+	conflictingFlag := ""
 	r.flags.Visit(func(f *flag.Flag) {
 		if f.Name == "admin" || f.Name == "admin-ca" {
-			twice = f.Name
+			conflictingFlag = f.Name
 		}
 	})
-	if twice != "" {
-		return cli.UsageError("give -server %s or -%s, not both: the server list already provides that setting", name, twice)
+	if conflictingFlag != "" {
+		return cli.UsageError("give -server %s or -%s, not both: the server list already provides that setting", name, conflictingFlag)
 	}
 
 	path, err := ServersPath()
@@ -82,15 +82,15 @@ func (r *Server) lookUp(name string) error {
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("-server %s: %w (qserver help servers explains the file)", name, err))
 	}
 
-	number := 0
+	lineNumber := 0
 	for line := range strings.Lines(string(text)) {
-		number++
+		lineNumber++
 		words := splitEntry(line)
 		if len(words) == 0 || words[0] != name {
 			continue
 		}
 		if err := r.readLine(path, words[1:]); err != nil {
-			return cli.WithCode(cli.ExitConfig, fmt.Errorf("%s:%d: %w (qserver help servers)", path, number, err))
+			return cli.WithCode(cli.ExitConfig, fmt.Errorf("%s:%d: %w (qserver help servers)", path, lineNumber, err))
 		}
 		return nil
 	}

@@ -16,8 +16,8 @@ import (
 // drain gives workers time to finish, and then closes the memcached port. It serves acks and sets until clients
 // hold no unleased message, limit has elapsed, or the update log fails. A cluster node keeps its role until then,
 // and a leader transfers its leadership afterward.
-func (s *instance) drain(limit time.Duration) {
-	ctx, cancel := context.WithTimeout(context.Background(), limit)
+func (s *instance) drain(timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
@@ -31,18 +31,18 @@ func (s *instance) drain(limit time.Duration) {
 
 	if s.cluster == nil {
 		s.store.EndWaits() // from here on, a get responds with END
-	} else if limit > 0 { // a node that only reopens its store does not drain
+	} else if timeout > 0 { // a node that only reopens its store does not drain
 		s.cluster.AnnounceStop()
 	}
 
 	held := s.store.Held()
-	s.log.Info("draining", "held", held, "limit", limit)
+	s.log.Info("draining", "held", held, "limit", timeout)
 	var drained bool
 	if s.cluster == nil {
 		err := s.mc.Shutdown(ctx)
 		drained = err == nil || held == 0
 	} else {
-		drained = s.drainFollower(ctx, limit)
+		drained = s.drainFollower(ctx, timeout)
 		if s.cluster.Leads() { // it may have been elected meanwhile
 			drained = s.mc.DrainLeader(ctx)
 		}
@@ -62,7 +62,7 @@ func (s *instance) drain(limit time.Duration) {
 // drainFollower stops accepting clients, and drains the connections that this node forwards to the leader. It
 // returns false if they still held messages after limit. If the request to the leader fails, it logs that and
 // returns true.
-func (s *instance) drainFollower(ctx context.Context, limit time.Duration) bool {
+func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) bool {
 	s.mc.StopAccepting()
 	if !s.mc.Forwards() {
 		return true
@@ -84,7 +84,7 @@ func (s *instance) drainFollower(ctx context.Context, limit time.Duration) bool 
 		}
 	})
 
-	drained, err := s.cluster.Drain(requestCtx, limit)
+	drained, err := s.cluster.Drain(requestCtx, timeout)
 	switch {
 	case errors.Is(err, cluster.ErrUnsupported):
 		return s.mc.DrainForwarded(ctx, s.unleasedHolders)

@@ -43,65 +43,65 @@ func (s *instance) fetchPeerStatus(ctx context.Context, address string) (p remot
 // timeout. follow holds replica.change throughout.
 func (s *instance) follow(ctx context.Context, address string, timeout time.Duration) (replication.RoleAnswer, error) {
 	r := s.replica
-	a := replication.RoleAnswer{Role: "slave", Master: address}
-	st, ctx, end, err := r.beginChange(ctx)
+	result := replication.RoleAnswer{Role: "slave", Master: address}
+	store, ctx, endChange, err := r.beginChange(ctx)
 	if err != nil {
-		return a, err
+		return result, err
 	}
-	defer end()
+	defer endChange()
 
-	id := replication.IdentityOf(st)
-	a.Was = st.Master()
-	a.LSN = id.Position.LSN
-	a.Epoch = id.Epoch
-	if a.Was == address && r.following() != nil {
-		return a, nil
+	self := replication.IdentityOf(store)
+	result.Was = store.Master()
+	result.LSN = self.Position.LSN
+	result.Epoch = self.Epoch
+	if result.Was == address && r.following() != nil {
+		return result, nil
 	}
 
 	if s.config.SID == 0 {
-		return a, refusal(http.StatusConflict, "this server needs -sid to become a slave")
+		return result, refusal(http.StatusConflict, "this server needs -sid to become a slave")
 	}
 	peer, err := s.fetchPeerStatus(ctx, address)
 	switch {
 	case err != nil:
-		return a, refusal(http.StatusBadGateway, "%v", err)
-	case peer.Node == id.Node:
-		return a, refusal(http.StatusConflict, "%s is this server itself", address)
-	case peer.History != id.History:
-		return a, refusal(http.StatusConflict, "%s has an unrelated history: neither server is a replica of the other", address)
+		return result, refusal(http.StatusBadGateway, "%v", err)
+	case peer.Node == self.Node:
+		return result, refusal(http.StatusConflict, "%s is this server itself", address)
+	case peer.History != self.History:
+		return result, refusal(http.StatusConflict, "%s has an unrelated history: neither server is a replica of the other", address)
 	}
 
-	if a.Was != "" {
-		return a, s.switchMaster(st, address, &a)
+	if result.Was != "" {
+		return result, s.switchMaster(store, address, &result)
 	}
 
 	if peer.Role != "slave" {
-		return a, refusal(http.StatusConflict, "%s is already a master: stop this server and start it as a slave; if it has divergent records, run qserver rejoin first", address)
+		return result, refusal(http.StatusConflict, "%s is already a master: stop this server and start it as a slave; if it has divergent records, run qserver rejoin first", address)
 	}
-	if err := s.transferMasterRole(ctx, st, address, &peer, timeout, &a); err != nil {
-		return a, err
+	if err := s.transferMasterRole(ctx, store, address, &peer, timeout, &result); err != nil {
+		return result, err
 	}
 
 	s.startFollowing(address)
-	a.Changed = true
-	s.log.Warn("switchover complete: this server is now a slave", "master", address, "lsn", a.LSN)
-	return a, nil
+	result.Changed = true
+	s.log.Warn("switchover complete: this server is now a slave", "master", address, "lsn", result.LSN)
+	return result, nil
 }
 
 // switchMaster makes a slave follow a different master, and sets a.Changed. The caller holds replica.change.
-func (s *instance) switchMaster(st *storage.Store, address string, a *replication.RoleAnswer) error {
+func (s *instance) switchMaster(store *storage.Store, address string, result *replication.RoleAnswer) error {
 	if err := s.writeRole(address); err != nil {
 		return fmt.Errorf("save the role in the data directory: %w", err)
 	}
 	s.stopFollowing()
-	if err := st.SwitchMaster(address); err != nil {
+	if err := store.SwitchMaster(address); err != nil {
 		return err
 	}
 	if !s.reopenIfSnapshotReady() {
 		s.startFollowing(address)
 	}
-	a.Changed = true
-	s.log.Warn("this slave now follows a different master", "master", address, "was_slave_of", a.Was)
+	result.Changed = true
+	s.log.Warn("this slave now follows a different master", "master", address, "was_slave_of", result.Was)
 	return nil
 }
 
@@ -111,42 +111,42 @@ func (s *instance) switchMaster(st *storage.Store, address string, a *replicatio
 //
 // If a step fails, this server remains the master. The exception is when it cannot find out whether the slave was
 // promoted. It then keeps refusing writes, because there must never be two masters.
-func (s *instance) transferMasterRole(ctx context.Context, st *storage.Store, address string, peer *remote.PeerStatus, timeout time.Duration, a *replication.RoleAnswer) error {
-	name := fmt.Sprint(peer.SID)
-	lsn := st.SyncedLSN()
-	if err := s.waitFor(ctx, name, lsn-min(lsn, switchoverLag), timeout); err != nil {
+func (s *instance) transferMasterRole(ctx context.Context, store *storage.Store, address string, peer *remote.PeerStatus, timeout time.Duration, result *replication.RoleAnswer) error {
+	slaveName := fmt.Sprint(peer.SID)
+	lsn := store.SyncedLSN()
+	if err := s.waitFor(ctx, slaveName, lsn-min(lsn, switchoverLag), timeout); err != nil {
 		return err
 	}
 
-	begin := time.Now()
-	if err := st.StepDown(address); err != nil {
+	writesStoppedAt := time.Now()
+	if err := store.StepDown(address); err != nil {
 		return fmt.Errorf("stop writes: %w", err)
 	}
-	a.LSN = st.Position().LSN
+	result.LSN = store.Position().LSN
 
-	err := s.waitFor(ctx, name, a.LSN, timeout)
+	err := s.waitFor(ctx, slaveName, result.LSN, timeout)
 	if err == nil {
 		err = s.writeRole(address) // if this server crashes from here on, it restarts as a slave
 	}
 	if err != nil {
-		return s.resumeAsMaster(st, err)
+		return s.resumeAsMaster(store, err)
 	}
 	if err := ctx.Err(); err != nil {
-		return s.resumeAsMaster(st, err)
+		return s.resumeAsMaster(store, err)
 	}
 
 	// Canceling the request would leave its outcome unknown.
-	if a.Epoch, err = s.promotePeer(context.WithoutCancel(ctx), st, address, max(timeout, replication.HandOverTimeout)); err != nil {
+	if result.Epoch, err = s.promotePeer(context.WithoutCancel(ctx), store, address, max(timeout, replication.HandOverTimeout)); err != nil {
 		return err
 	}
-	s.log.Info("the slave was promoted", "master", address, "lsn", a.LSN, "seconds_without_writes", time.Since(begin).Seconds())
+	s.log.Info("the slave was promoted", "master", address, "lsn", result.LSN, "seconds_without_writes", time.Since(writesStoppedAt).Seconds())
 	return nil
 }
 
 // promotePeer promotes the slave at address and returns its epoch. This server must already have stepped down.
 // After a failure, it resumes as master only if the request was never sent, or was refused. A request without a
 // response may still take effect, even after the peer has reported that it is a slave.
-func (s *instance) promotePeer(ctx context.Context, st *storage.Store, address string, timeout time.Duration) (epoch uint64, err error) {
+func (s *instance) promotePeer(ctx context.Context, store *storage.Store, address string, timeout time.Duration) (epoch uint64, err error) {
 	// Note whether a connection was ever made. Without one, the request cannot have reached the peer.
 	port := s.port(address)
 	connected := false
@@ -158,25 +158,25 @@ func (s *instance) promotePeer(ctx context.Context, st *storage.Store, address s
 
 	requestCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	var got replication.RoleAnswer
-	if err = remote.Ask(requestCtx, port, http.MethodPost, replication.PromotePath+"?force=true", nil, &got); err == nil {
-		return got.Epoch, nil
+	var response replication.RoleAnswer
+	if err = remote.Ask(requestCtx, port, http.MethodPost, replication.PromotePath+"?force=true", nil, &response); err == nil {
+		return response.Epoch, nil
 	}
 
 	// The peer may have been promoted despite the error, so ask for its role.
 	if connected {
 		_, refused := errors.AsType[*remote.RefusedError](err)
-		now, statusErr := s.fetchPeerStatus(ctx, address)
+		peer, statusErr := s.fetchPeerStatus(ctx, address)
 		switch {
-		case statusErr == nil && now.Role == "master":
-			return now.Epoch, nil
+		case statusErr == nil && peer.Role == "master":
+			return peer.Epoch, nil
 		case statusErr != nil || !refused:
 			return 0, refusal(http.StatusBadGateway, "%s has all records, but may or may not have been promoted: %v. This server is not accepting writes."+
 				" When %[1]s is reachable again, run qserver promote -force on it unless it is the master, and repeat this command."+
 				" Or stop it, and promote this server", address, err)
 		}
 	}
-	return 0, s.resumeAsMaster(st, refusal(http.StatusBadGateway, "%s has all records but was not promoted: %v", address, err))
+	return 0, s.resumeAsMaster(store, refusal(http.StatusBadGateway, "%s has all records but was not promoted: %v", address, err))
 }
 
 // resumeAsMaster makes this server the master again after StepDown. It returns err, joined with any errors of its own.

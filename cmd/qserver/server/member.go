@@ -42,7 +42,7 @@ func (s *Server) openCluster(ctx context.Context) error {
 		return nil
 	}
 
-	n, err := cluster.Open(s.clusterOptions())
+	node, err := cluster.Open(s.clusterOptions())
 	// Corrupt data is replaced, but a missing log is not: it may only have been moved or unmounted.
 	if errors.Is(err, storage.ErrDamaged) && !errors.Is(err, cluster.ErrLogMissing) {
 		return s.rejoinEmpty(ctx, err)
@@ -53,12 +53,12 @@ func (s *Server) openCluster(ctx context.Context) error {
 
 	ln, err := s.listenCluster()
 	if err != nil {
-		return errors.Join(err, n.Close())
+		return errors.Join(err, node.Close())
 	}
 
 	s.log.Info("cluster port open", "address", ln.Addr().String())
-	s.cluster = n
-	go func() { _ = n.Serve(ln) }()
+	s.cluster = node
+	go func() { _ = node.Serve(ln) }()
 	return nil
 }
 

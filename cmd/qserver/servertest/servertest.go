@@ -46,7 +46,7 @@ func Start(t testing.TB, flags ...string) *Server {
 	})
 
 	ready := make(chan struct{})
-	ended := make(chan error, 1)
+	runErr := make(chan error, 1)
 	s, err := server.New(c, server.Options{
 		Log:     slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: c.LogLevel})),
 		OnReady: func(*server.Server) { close(ready) },
@@ -55,12 +55,12 @@ func Start(t testing.TB, flags ...string) *Server {
 
 	ctx, cancel := context.WithCancel(context.Background()) // not t.Context: the test's cleanups may still need the server
 	go func() {
-		ended <- s.Run(ctx)
-		close(ended)
+		runErr <- s.Run(ctx)
+		close(runErr)
 	}()
 	stop := func() {
 		cancel()
-		if err := <-ended; err != nil {
+		if err := <-runErr; err != nil {
 			t.Errorf("qserver: %v", err)
 		}
 	}
@@ -68,7 +68,7 @@ func Start(t testing.TB, flags ...string) *Server {
 
 	select {
 	case <-ready:
-	case err := <-ended:
+	case err := <-runErr:
 		check(err)
 	case <-time.After(time.Minute):
 		t.Fatal("qserver is not ready after a minute")

@@ -14,48 +14,48 @@ import (
 
 // install makes the machine the bundle's host with the name node, and starts the server.
 func install(ctx context.Context, b *bundle, node string, m *machine, out report) error {
-	found, err := inspect(b, m)
+	existing, err := inspect(b, m)
 	if err != nil {
 		return err
 	}
-	wanted := configuration(b.Plan, node, m.data())
-	changes := found.config.lacks(wanted)
-	if err := found.conflict(b.Plan, node, changes, m); err != nil {
+	newConfig := configuration(b.Plan, node, m.data())
+	changes := existing.config.lacks(newConfig)
+	if err := existing.conflict(b.Plan, node, changes, m); err != nil {
 		return cli.WithCode(cli.ExitConfig, fmt.Errorf("nothing was changed, because %w", err))
 	}
 
 	if err := m.makeDirectories(); err != nil {
 		return err
 	}
-	for _, name := range found.missing {
+	for _, name := range existing.missing {
 		if err := m.write(name, b.Files[name]); err != nil {
 			return err
 		}
 	}
-	for _, name := range found.different {
+	for _, name := range existing.different {
 		out.warn("kept %s, which differs from the bundle's; all nodes and the setup directory should have the same", m.path(name))
 	}
 
 	// A configuration that was edited, or is already up to date, is only checked.
-	keep := found.config.edited || found.config.text == wanted
-	if keep {
+	keepConfig := existing.config.edited || existing.config.text == newConfig
+	if keepConfig {
 		err = m.check(ctx, m.path(configFile))
 	} else {
-		err = replaceConfiguration(ctx, m, found.config, wanted)
+		err = replaceConfiguration(ctx, m, existing.config, newConfig)
 	}
 	if err != nil {
 		return err
 	}
 
-	if keep && len(changes) > 0 {
+	if keepConfig && len(changes) > 0 {
 		out.warn("kept %s, which was edited; a new one would have:\n  %s", m.path(configFile), strings.Join(changes, "\n  "))
 	}
 	out.say("Installed %s in %s, for %s.", node, m.path(""), b.Plan)
 
 	// A running cluster keeps its own list of members, so a new list alone needs no restart.
 	onlyMembers := len(changes) == 1 && strings.HasPrefix(changes[0], "cluster:")
-	hasNewSettings := !keep && len(changes) > 0 && !onlyMembers
-	return m.start(ctx, hasNewSettings || len(found.missing) > 0, out)
+	hasNewSettings := !keepConfig && len(changes) > 0 && !onlyMembers
+	return m.start(ctx, hasNewSettings || len(existing.missing) > 0, out)
 }
 
 // findings is how the machine's files compare with a bundle's.

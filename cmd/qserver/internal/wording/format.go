@@ -36,27 +36,27 @@ func Pause(p *apitypes.Paused) string {
 		text += " by pattern " + cli.Quoted(p.Pattern)
 	}
 
-	var why []string
+	var details []string
 	switch p.What {
 	case "enqueue":
-		why = append(why, "nothing is enqueued")
+		details = append(details, "nothing is enqueued")
 	case "both":
-		why = append(why, "nothing is enqueued or delivered")
+		details = append(details, "nothing is enqueued or delivered")
 	}
 	if p.Reason != "" {
-		why = append(why, cli.Quoted(p.Reason))
+		details = append(details, cli.Quoted(p.Reason))
 	}
 	if p.By != "" {
-		why = append(why, "by "+cli.Quoted(p.By))
+		details = append(details, "by "+cli.Quoted(p.By))
 	}
 	if !p.Until.IsZero() {
-		why = append(why, "until "+p.Until.Local().Format(time.DateTime))
+		details = append(details, "until "+p.Until.Local().Format(time.DateTime))
 	}
 
-	if len(why) == 0 {
+	if len(details) == 0 {
 		return text
 	}
-	return text + ": " + strings.Join(why, ", ")
+	return text + ": " + strings.Join(details, ", ")
 }
 
 // Age formats milliseconds in their two largest units, such as 3h12m. It returns "" unless ms is positive.
