@@ -131,7 +131,7 @@ var flagLine = regexp.MustCompile(`(?m)^  (-[\w-]+)(?: (\S+))?(?:  |$)`)
 // The placeholder at the position of word, in the command's usage or help, determines the candidates. For example,
 // QUEUE completes to the server's queue names, and "bash|zsh|fish" to those three words.
 func argumentCandidates(ctx context.Context, c cli.Command, before []string, word string, environ []string) (flagNames []string) {
-	flagPlaceholders := make(map[string]string) // maps each flag to its value's placeholder, or "" if it takes no value
+	flagPlaceholders := make(map[string]string) // "" for a flag that takes no value
 	for _, m := range flagLine.FindAllStringSubmatch(c.Help, -1) {
 		flagPlaceholders[m[1]] = m[2]
 		flagNames = append(flagNames, m[1])
@@ -140,8 +140,8 @@ func argumentCandidates(ctx context.Context, c cli.Command, before []string, wor
 		return flagNames
 	}
 
-	// Match each argument to its placeholder, so that want ends as that of word. A flag's value takes the flag's
-	// placeholder, and an operand takes the next one in the usage. One that ends in … repeats.
+	// Match each argument to its placeholder, ending with that of word. A flag's value takes the flag's placeholder,
+	// and an operand takes the next one in the usage. One that ends in … repeats.
 	operands := operandsOf(c.Usage)
 	placeholder := ""
 	for i, arg := range append(slices.Clone(before), word) {

@@ -118,7 +118,7 @@ func passwd(args []string, stdin *os.File, stdout, stderr io.Writer) error {
 	return err
 }
 
-// update rereads, changes and replaces the auth file while it holds a lock on the file's directory. done is "added",
+// update rereads, changes and replaces the auth file while it holds a lock on the file's directory. outcome is "added",
 // "changed" or "removed".
 func (o *passwdFlags) update(path, user string, change access.Change) (outcome string, err error) {
 	// Lock the directory, because the file is replaced and may not exist yet.

@@ -26,13 +26,13 @@ type actionWatcher struct {
 // cancelLimit is how long an interrupted command tries to cancel its action.
 const cancelLimit = 15 * time.Second
 
-// watch polls the server and updates *action until the action has finished. do is its name in progress reports. It
-// tolerates an unavailable server for outageLimit.
+// watch polls the server and updates *action until the action has finished. It tolerates an unavailable server for
+// outageLimit.
 //
 // After an interrupt or the cancellation of ctx, it sends DELETE to cancel the action and then polls again, but
 // tolerates an outage only for cancelLimit. After a second interrupt, it gives up at the next failed request.
 func (w actionWatcher) watch(ctx context.Context, actionName string, action *apitypes.Action) error {
-	// limit is the longest outage to tolerate, counted from since: the last response or the first interrupt.
+	// An outage is counted from the last response or the first interrupt.
 	method := http.MethodGet
 	ctxDone := ctx.Done()
 	maxOutage := outageLimit

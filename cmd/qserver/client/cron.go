@@ -134,8 +134,8 @@ func parseSchedule(flags *flag.FlagSet, args []string) (name string, schedule *a
 	return operands[0], schedule, nil
 }
 
-// changeSchedule performs an action on the named recurring job and prints the result. add is the job's definition for
-// the action "add", and nil otherwise.
+// changeSchedule performs an action on the named recurring job and prints the result. definition is nil unless the
+// action is "add".
 func changeSchedule(ctx context.Context, r *remote.Server, action, name string, definition *apitypes.Schedule, asJSON bool, stdout io.Writer) error {
 	method := http.MethodPost
 	path := cronPath + "/" + url.PathEscape(name)

@@ -81,7 +81,7 @@ func resume(ctx context.Context, args, environ []string, stdout, _ io.Writer) er
 	return changePause(ctx, r, operands[0], "resume", nil, *asJSON, stdout)
 }
 
-// changePause pauses or resumes a queue or pattern, and prints its new state. what is "pause" or "resume".
+// changePause pauses or resumes a queue or pattern, and prints its new state. action is "pause" or "resume".
 func changePause(ctx context.Context, r *remote.Server, queue, action string, body any, asJSON bool, stdout io.Writer) error {
 	scope, err := parseScope(queue)
 	if err != nil {

@@ -60,7 +60,7 @@ func readBody(stdin *os.File, limit bodyLimit) ([]byte, error) {
 }
 
 // readLine returns the next line of standard input, including its line end. The last line has none, and is returned
-// with io.EOF. A line longer than smallBody is checked against limit. number is the line's number, for errors.
+// with io.EOF. A line longer than smallBody is checked against limit.
 func readLine(stdin *bufio.Reader, lineNumber int, limit bodyLimit) ([]byte, error) {
 	var pieces [][]byte
 	for size := int64(0); ; {

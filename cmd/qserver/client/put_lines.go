@@ -115,7 +115,7 @@ func outlast(ctx context.Context, grace time.Duration) (context.Context, context
 }
 
 // readLines adds lines to the batch, and sends it whenever it is full or the input pauses. The caller must send the
-// last batch. Canceling ctx stops the reading, and canceling requests stops the sending.
+// last batch. Canceling ctx stops the reading, and canceling sendCtx stops the sending.
 func (s *lineSender) readLines(ctx, sendCtx context.Context, stream *streamReader) error {
 	var input io.Reader = stream
 	if !s.raw {

@@ -81,8 +81,8 @@ func fetchStatus(ctx context.Context, r *remote.Server) (statusReport, error) {
 	return answer, err
 }
 
-// writeStatus prints the server's status and its queues. It omits the queues while the server is recovering. failed is
-// the error from fetchStatus: if it is not nil, writeStatus omits the queues and returns it.
+// writeStatus prints the server's status and its queues. It omits the queues while the server is recovering. If
+// fetchErr is not nil, it omits them too, and returns that error.
 func writeStatus(w cli.Screen, report statusReport, fetchErr error) error {
 	var s apitypes.Status
 	if err := json.Unmarshal(report.Status, &s); err != nil {

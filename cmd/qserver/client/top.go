@@ -85,8 +85,8 @@ func fetchTop(ctx context.Context, r *remote.Server, sort string) topReport {
 	return a
 }
 
-// runTopDisplay runs the interactive display, starting with the report `a`, until the user quits, a signal arrives or
-// ctx is canceled. It then restores the terminal. Refreshes run in the background, one at a time.
+// runTopDisplay runs the interactive display of qserver top until the user quits, a signal arrives or ctx is canceled.
+// It then restores the terminal. Refreshes run in the background, one at a time.
 func runTopDisplay(ctx context.Context, r *remote.Server, initial topReport, environ []string, stdout io.Writer) error {
 	stdin := int(os.Stdin.Fd())
 	terminalState, err := term.MakeRaw(stdin)

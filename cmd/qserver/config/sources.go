@@ -123,8 +123,8 @@ func ParseHTTPPort(file string, environ []string) (*Config, error) {
 	return l.c, l.readEnvironment(environ)
 }
 
-// Describe is ParseWithin, and also writes the effective values to w as a configuration file, each with its source in a
-// comment.
+// Describe loads the configuration as ParseWithin does, and writes the effective values to w as a configuration file,
+// each with its source in a comment.
 func Describe(w io.Writer, containerMemory int64, args, environ []string) (*Config, error) {
 	l, err := load(containerMemory, args, environ)
 	if err != nil {
@@ -160,7 +160,7 @@ func Describe(w io.Writer, containerMemory int64, args, environ []string) (*Conf
 	return l.c, err
 }
 
-// yamlValue is the inverse of flagText. Its result is one line.
+// yamlValue formats a flag's value as one line of YAML. It is the inverse of flagText.
 func yamlValue(f Spec, text string) (value string, err error) {
 	if f.isPath(text) {
 		if text, err = filepath.Abs(text); err != nil {

@@ -141,7 +141,8 @@ func (t *tycoon) plugin(s string) error {
 	return nil
 }
 
-// plex reads 'host=H#port=P#tout=S#th=N#opts=fq#qtout=S'. A comma may stand for "#".
+// plex parses -plex, the options of ktserver's memcached plug-in: 'host=H#port=P#tout=S#th=N#opts=fq#qtout=S'. A comma
+// may stand for "#".
 func (t *tycoon) plex(s string) error {
 	t.memcached = true
 	queueMode := false
@@ -176,7 +177,7 @@ func (t *tycoon) plex(s string) error {
 	return nil
 }
 
-// finish completes the Config after all flags have been read.
+// finish applies ktserver's options and database argument to the Config, after all flags have been read.
 func (t *tycoon) finish(operands []string) error {
 	given := make(map[string]bool)
 	t.flags.Visit(func(f *flag.Flag) { given[f.Name] = true })

@@ -60,8 +60,8 @@ func actAsOwner(path string) (string, error) {
 }
 
 // actAsOwnerOf permanently switches to the owner of file, if the process runs as root. It normally returns path. If the
-// owner cannot reach file, it changes the working directory to dir and returns the argument `within`, which must be
-// path relative to dir.
+// owner cannot reach file, it changes the working directory to dir and returns relativePath, which must be path
+// relative to dir.
 func actAsOwnerOf(file, dir, path, relativePath string) (string, error) {
 	info, err := os.Lstat(file)
 	if err != nil || os.Geteuid() != 0 {

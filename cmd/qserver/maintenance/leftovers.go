@@ -40,7 +40,8 @@ type leftovers struct {
 	due     map[uint64]int64               // by id: the due time, if a record after the enqueue has changed it
 }
 
-// findLeftovers reads the whole file. This also verifies it, before anything is enqueued.
+// findLeftovers works out which messages in a file saved by qserver rejoin remain to be enqueued. Reading the whole
+// file also verifies it, before anything is enqueued.
 func findLeftovers(path string) (*leftovers, error) {
 	l := &leftovers{
 		path:    path,
@@ -158,7 +159,7 @@ func (l *leftovers) sharedJobs() (jobs []*leftover, others int) {
 	return jobs, others
 }
 
-// each calls fn for the leftover messages whose lsn is at least the LSN `from`, in enqueue order and with their latest
+// each calls fn for the leftover messages whose lsn is at least fromLSN, in enqueue order and with their latest
 // content. A message that was enqueued before l.start, but updated at or after it, is marked early and gets l.start as
 // its lsn. each returns the numbers that it skipped: messages that have since expired, and updates without a job key to
 // messages that both servers have.

@@ -21,7 +21,7 @@ type RecoverOptions struct {
 	FromStore bool // continue without a corrupt Raft log
 }
 
-// RecoverNode is RecoverMember with all its options.
+// RecoverNode implements qserver cluster recover, which converts a stopped node's data directory for standalone use.
 func RecoverNode(dir string, o RecoverOptions, stdout, stderr io.Writer) error {
 	dir, err := useDataDir(dir)
 	if err != nil {

@@ -108,8 +108,7 @@ func rejoin(ctx context.Context, args, environ []string, stdout, stderr io.Write
 		return cli.WithCode(cli.ExitNotDone, fmt.Errorf("rejoin %s: it has an unrelated history and shares no records with %s; nothing was changed", dir, master))
 	}
 
-	// common is the last LSN that both servers share, and own counts the directory's records after it. The checksums
-	// correct both if the servers wrote different records within one epoch.
+	// The checksums correct the result from the epochs if the servers wrote different records within one epoch.
 	divergentCount, commonLSN := replication.OwnRecords(epochs, local.Epochs, local.Position.LSN)
 	localSums := func(lsns []uint64) (ulog.Sums, error) { return ulog.SumsOf(folder.LogPath(dir), local.Position, lsns) }
 	masterSums := func(lsns []uint64) (ulog.Sums, error) { return fetchChecksums(ctx, port, lsns) }

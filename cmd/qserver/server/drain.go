@@ -13,9 +13,9 @@ import (
 	"qserver/replication/cluster"
 )
 
-// drain gives workers time to finish, and then closes the memcached port. It serves acks and sets until clients
-// hold no unleased message, limit has elapsed, or the update log fails. A cluster node keeps its role until then,
-// and a leader transfers its leadership afterward.
+// drain gives workers time to finish, and then closes the memcached port. It serves acks and sets until clients hold no
+// unleased message, timeout has elapsed, or the update log fails. A cluster node keeps its role until then, and a
+// leader transfers its leadership afterward.
 func (s *instance) drain(timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	var wg sync.WaitGroup
@@ -59,16 +59,15 @@ func (s *instance) drain(timeout time.Duration) {
 	}
 }
 
-// drainFollower stops accepting clients, and drains the connections that this node forwards to the leader. It
-// returns false if they still held messages after limit. If the request to the leader fails, it logs that and
-// returns true.
+// drainFollower stops accepting clients, and drains the connections that this node forwards to the leader. It returns
+// false if they still held messages after timeout. If the request to the leader fails, it logs that and returns true.
 func (s *instance) drainFollower(ctx context.Context, timeout time.Duration) bool {
 	s.mc.StopAccepting()
 	if !s.mc.Forwards() {
 		return true
 	}
 
-	// The leader enforces the limit. If it hangs, the next election closes the connections, and there is nothing left
+	// The leader enforces the timeout. If it hangs, the next election closes the connections, and there is nothing left
 	// to wait for.
 	requestCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup

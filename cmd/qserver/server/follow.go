@@ -88,7 +88,7 @@ func (s *instance) follow(ctx context.Context, address string, timeout time.Dura
 	return result, nil
 }
 
-// switchMaster makes a slave follow a different master, and sets a.Changed. The caller holds replica.change.
+// switchMaster makes a slave follow a different master, and sets result.Changed. The caller holds replica.change.
 func (s *instance) switchMaster(store *storage.Store, address string, result *replication.RoleAnswer) error {
 	if err := s.writeRole(address); err != nil {
 		return fmt.Errorf("save the role in the data directory: %w", err)
@@ -105,9 +105,9 @@ func (s *instance) switchMaster(store *storage.Store, address string, result *re
 	return nil
 }
 
-// transferMasterRole transfers the master role to the slave at address, and sets a.LSN and a.Epoch. It waits until the
-// slave has nearly caught up, stops writes, waits for the remaining records, saves its own new role, and promotes the
-// slave. timeout applies to each wait. The caller holds replica.change.
+// transferMasterRole transfers the master role to the slave at address, and sets result.LSN and result.Epoch. It waits
+// until the slave has nearly caught up, stops writes, waits for the remaining records, saves its own new role, and
+// promotes the slave. timeout applies to each wait. The caller holds replica.change.
 //
 // If a step fails, this server remains the master. The exception is when it cannot find out whether the slave was
 // promoted. It then keeps refusing writes, because there must never be two masters.
