@@ -18,19 +18,19 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 		return err
 	}
 	if skipped {
-		kept := s.keptErrorLocked(reason)
-		s.ix.CountUnloggedFailure(r.Msg.Queue(), kept)
-		c.keepSkippedLocked(r, true, kept)
+		keptReason := s.keptErrorLocked(reason)
+		s.ix.CountUnloggedFailure(r.Msg.Queue(), keptReason)
+		c.keepSkippedLocked(r, true, keptReason)
 		s.unlockIndex()
 		return nil
 	}
-	h := s.heldLocked(r)
+	reserved := s.heldLocked(r)
 	s.unlockIndex()
 
 	// If the delivery has no class yet, take it from the body. That may read the disk, so the index is unlocked.
 	class := []byte(s.Classes().Of(r.Note()))
 	if len(class) == 0 {
-		class = c.classOf(&h)
+		class = c.classOf(&reserved)
 	}
 
 	if err := c.lockForAcks(failedRecords); err != nil {
@@ -39,7 +39,7 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	defer s.unlockIndex()
 
 	// The reservation may have ended meanwhile, so pick it again. ToAck would count as a second reply.
-	if r, err = c.pickLocked(queue.ToTouch, name, Pick{Receipt: h.holder.Receipt}); err != nil {
+	if r, err = c.pickLocked(queue.ToTouch, name, Pick{Receipt: reserved.holder.Receipt}); err != nil {
 		return err
 	}
 
@@ -47,10 +47,10 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	if !s.admission.acksFitLocked(failedRecords + int64(len(class))/ackBytes + int64(len(reason))/ackBytes) {
 		class = nil
 	}
-	kept := s.keptErrorLocked(reason)
+	loggedReason := s.keptErrorLocked(reason)
 	s.ix.CountWork(r)
-	s.ix.Record(r, apitypes.OutcomeHandled, true, kept)
-	c.stageAckLocked(r, s.ix.ProposeAckFailed(r, kept, class))
+	s.ix.Record(r, apitypes.OutcomeHandled, true, loggedReason)
+	c.stageAckLocked(r, s.ix.ProposeAckFailed(r, loggedReason, class))
 	s.stageProvenAcksLocked(&c.pending)
 	return nil
 }

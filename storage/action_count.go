@@ -17,31 +17,31 @@ type actionCount struct {
 // countAndDecide counts the messages of an action, and adds to r what identifies them after a restart. It returns a
 // *ChangedError if r expects another number. Otherwise it calls decide, so that a delete spares the jobs that were
 // updated by job key. The index must not be locked.
-func (s *Store) countAndDecide(ctx context.Context, r *ActionRequest, mv *move, c *confirmation) (count actionCount, err error) {
+func (s *Store) countAndDecide(ctx context.Context, req *ActionRequest, mv *move, confirm *confirmation) (count actionCount, err error) {
 	// A cutoff does not keep older messages from joining the selection, by failing or by getting a new body. Where that
 	// matters, list the counted IDs, unless a token or the filter has chosen them already.
 	canGrow := mv.state == Delayed || (mv.deletesWaiting() && mv.filter.readsBodies())
-	lists := r.Selection == "" && mv.ids == nil && canGrow
+	listsIDs := req.Selection == "" && mv.ids == nil && canGrow
 
 	// If any count is acceptable, decide first. During a long count, updates by job key could exceed updatedIDsKept and
 	// fail the delete.
-	decidesFirst := !lists && r.Expect < 0 && mv.deletesWaiting()
+	decidesFirst := !listsIDs && req.Expect < 0 && mv.deletesWaiting()
 	if decidesFirst {
-		if err := s.decide(mv, c); err != nil {
+		if err := s.decide(mv, confirm); err != nil {
 			return count, err
 		}
 	}
 
 	sel := mv.selection // decide publishes mv, which must not be written afterwards
-	if r.Selection != "" {
-		count, err = s.recount(ctx, &sel, c)
+	if req.Selection != "" {
+		count, err = s.recount(ctx, &sel, confirm)
 	} else {
-		count, err = s.countUnconfirmed(ctx, &sel, lists)
+		count, err = s.countUnconfirmed(ctx, &sel, listsIDs)
 	}
 	if err != nil || decidesFirst {
 		return count, err
 	}
-	if r.Expect >= 0 && r.Expect != count.matches {
+	if req.Expect >= 0 && req.Expect != count.matches {
 		return count, &ChangedError{count.matches}
 	}
 
@@ -50,11 +50,11 @@ func (s *Store) countAndDecide(ctx context.Context, r *ActionRequest, mv *move, 
 	mv.counted = sel.counted
 	mv.running = sel.running
 	mv.selectedMS = sel.selectedMS
-	r.SelectedMS = sel.selectedMS
-	if lists && !s.admission.full.Load() { // a full disk needs its log space for removals, not IDs
-		r.Filter.IDs = mv.counted.list(maxStoredIDs)
+	req.SelectedMS = sel.selectedMS
+	if listsIDs && !s.admission.full.Load() { // a full disk needs its log space for removals, not IDs
+		req.Filter.IDs = mv.counted.list(maxStoredIDs)
 	}
-	return count, s.decide(mv, c)
+	return count, s.decide(mv, confirm)
 }
 
 // countUnconfirmed counts the messages of an action without a token. If lists is true, it narrows sel to them.

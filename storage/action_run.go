@@ -73,8 +73,8 @@ func (s *Store) admitAction() error {
 }
 
 // beginAction records and starts an action for the counted messages of mv.
-func (s *Store) beginAction(r ActionRequest, mv *move, count actionCount) (Action, error) {
-	request, err := encodeRequest(r)
+func (s *Store) beginAction(req ActionRequest, mv *move, count actionCount) (Action, error) {
+	encoded, err := encodeRequest(req)
 	if err != nil {
 		return Action{}, fmt.Errorf("%w: %w", ErrBadAction, err)
 	}
@@ -83,7 +83,7 @@ func (s *Store) beginAction(r ActionRequest, mv *move, count actionCount) (Actio
 	spared := map[uint64]bool{}
 	maps.Copy(spared, mv.spared)
 	maps.Copy(spared, count.uncounted)
-	run := &actionRun{s: s, mv: mv, rate: r.Rate, request: request, ids: encodeIDs(&r, spared)}
+	run := &actionRun{s: s, mv: mv, rate: req.Rate, request: encoded, ids: encodeIDs(&req, spared)}
 	size := run.size()
 
 	if err := s.ownSession().lockForAcks(requestRecords(size)); err != nil {
@@ -93,7 +93,7 @@ func (s *Store) beginAction(r ActionRequest, mv *move, count actionCount) (Actio
 	if err == nil && mv.deletesWaiting() && !slices.Contains(s.actions.deletes, mv) {
 		err = errSelectionExpired // the master changed during the count
 	}
-	if err == nil && r.Do == Redrive && count.matches > 0 && s.quorum.refuses() {
+	if err == nil && req.Do == Redrive && count.matches > 0 && s.quorum.refuses() {
 		err = ErrFewSlaves // a running action would wait for them
 	}
 	if err != nil {
@@ -101,28 +101,28 @@ func (s *Store) beginAction(r ActionRequest, mv *move, count actionCount) (Actio
 		return Action{}, err
 	}
 
-	p := actionProgress{
+	progress := actionProgress{
 		Number:   1,
 		Until:    *mv.cutoff.field(mv.state),
 		Total:    count.matches,
 		Volatile: !s.canLogActionLocked(size),
 	}
-	if r.Filter.Search != "" {
-		p.Unread = new(count.unread)
+	if req.Filter.Search != "" {
+		progress.Unread = new(count.unread)
 	}
-	all := s.allProgressLocked()
-	if len(all) > 0 {
-		p.Number += all[len(all)-1].Number
+	existing := s.allProgressLocked()
+	if len(existing) > 0 {
+		progress.Number += existing[len(existing)-1].Number
 	}
-	p.id = strconv.FormatInt(time.Now().UnixMilli(), 36) + "-" + strconv.FormatInt(p.Number, 10)
+	progress.id = strconv.FormatInt(time.Now().UnixMilli(), 36) + "-" + strconv.FormatInt(progress.Number, 10)
 
-	s.pruneActionsLocked(all)
-	run.actionProgress = p
+	s.pruneActionsLocked(existing)
+	run.actionProgress = progress
 	run.saveLocked()
 	run.launchLocked(func() error { return run.passes(false) })
 	s.unlockIndex()
-	r.Filter.IDs = nil
-	return p.action(r), s.commitAdmin()
+	req.Filter.IDs = nil
+	return progress.action(req), s.commitAdmin()
 }
 
 // requestRecords is the log space for starting an action whose request has size bytes, in units of ackBytes.
@@ -191,31 +191,31 @@ type actionRun struct {
 // resumeLocked continues a stored action. It decodes the request under the lock, because the next update by job key
 // depends on it.
 func (s *Store) resumeLocked(p actionProgress) {
-	r := &actionRun{
+	run := &actionRun{
 		actionProgress: p,
 		s:              s,
 		request:        s.ix.Admin(requestPrefix + p.id),
 		ids:            s.ix.Admin(idsPrefix + p.id),
 	}
 
-	request, err := decodeRequest(r.request)
-	spared, idsErr := decodeIDs(r.ids, &request)
+	request, err := decodeRequest(run.request)
+	spared, idsErr := decodeIDs(run.ids, &request)
 	err = cmp.Or(err, idsErr, request.check())
 
-	r.mv = request.move()
-	r.rate = request.Rate
-	*r.mv.cutoff.field(r.mv.state) = p.Until
-	r.mv.spared = spared
-	if r.mv.deletesWaiting() {
-		s.actions.deletes = append(s.actions.deletes, r.mv)
+	run.mv = request.move()
+	run.rate = request.Rate
+	*run.mv.cutoff.field(run.mv.state) = p.Until
+	run.mv.spared = spared
+	if run.mv.deletesWaiting() {
+		s.actions.deletes = append(s.actions.deletes, run.mv)
 	}
 
-	r.launchLocked(func() error {
+	run.launchLocked(func() error {
 		if err != nil {
 			return fmt.Errorf("cannot read the stored request: %w", err)
 		}
-		s.log.Info("resuming an action", "id", r.id, "queue", request.Queue, "done", r.Done, "total", r.Total)
-		return r.passes(true)
+		s.log.Info("resuming an action", "id", run.id, "queue", request.Queue, "done", run.Done, "total", run.Total)
+		return run.passes(true)
 	})
 }
 
@@ -277,35 +277,35 @@ func (r *actionRun) steps(mv *move) error {
 	s := r.s
 
 	// With a rate, a step moves about a tenth of a second's worth of messages.
-	step := moveStep
+	batchSize := moveStep
 	if r.rate > 0 {
-		step = int(max(1, min(moveStep, r.rate/10)))
+		batchSize = int(max(1, min(moveStep, r.rate/10)))
 	}
 
-	for c, due := s.ownSession(), time.Now(); r.ctx.Err() == nil; {
+	for session, nextStepAt := s.ownSession(), time.Now(); r.ctx.Err() == nil; {
 		// Stop at the counted total, because a selection by times can include a message that has failed since the
 		// count.
 		if mv.state == Delayed && !mv.spansStates() {
-			step = int(min(int64(step), r.Total-r.Done))
-			if step <= 0 {
+			batchSize = int(min(int64(batchSize), r.Total-r.Done))
+			if batchSize <= 0 {
 				return nil
 			}
 		}
 
 		s.checkpointer.keepAhead()
-		moved, _, done, err := c.moveSome(mv, r.At, step)
+		moved, _, done, err := session.moveSome(mv, r.At, batchSize)
 		switch {
 		case errors.Is(err, ErrFewSlaves): // normal around a restart or a promotion
-			due = time.Now().Add(time.Second)
+			nextStepAt = time.Now().Add(time.Second)
 		case err != nil || done:
 			return err
 		case r.rate > 0:
-			due = due.Add(time.Duration(float64(moved) / r.rate * float64(time.Second)))
+			nextStepAt = nextStepAt.Add(time.Duration(float64(moved) / r.rate * float64(time.Second)))
 		}
 
 		select {
 		case <-r.ctx.Done():
-		case <-time.After(time.Until(due)):
+		case <-time.After(time.Until(nextStepAt)):
 		}
 	}
 	return r.ctx.Err()

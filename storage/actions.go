@@ -44,16 +44,16 @@ var ErrBadAction = errors.New("invalid action")
 
 // check returns an error that wraps ErrBadAction if the fields of r are invalid or cannot be combined.
 func (r *ActionRequest) check() error {
-	elsewhere := r.To != "" && r.To != r.Queue
+	toOtherQueue := r.To != "" && r.To != r.Queue
 	deletesOrLimits := r.Do == Delete || r.GroupLimit != 0
 	switch {
 	case r.Do > MarkDead || r.State > Dead || !r.GroupLimit.Valid():
 		return ErrBadAction
 	case r.GroupLimit != 0 && r.Do != Redrive:
 		return fmt.Errorf("%w: only a move or a redrive can change the group limit", ErrBadAction)
-	case r.GroupLimit != 0 && !elsewhere && !r.Filter.Live && r.State != Dead:
+	case r.GroupLimit != 0 && !toOtherQueue && !r.Filter.Live && r.State != Dead:
 		return fmt.Errorf("%w: to change the group limit within a queue, select the state live", ErrBadAction)
-	case r.Filter.Live && (r.State != Ready || elsewhere || !deletesOrLimits):
+	case r.Filter.Live && (r.State != Ready || toOtherQueue || !deletesOrLimits):
 		return fmt.Errorf("%w: the state live applies only to a delete, or to a change of the group limit within a queue", ErrBadAction)
 	case r.Filter.AndDelayed && (r.Do != Delete || r.State != Ready):
 		return fmt.Errorf("%w: only a delete can cover both ready and delayed messages", ErrBadAction)
@@ -63,9 +63,9 @@ func (r *ActionRequest) check() error {
 		return fmt.Errorf("%w: only reserved messages can be released", ErrBadAction)
 	case r.Do != Release && r.State == Reserved:
 		return fmt.Errorf("%w: reserved messages can only be released; do that first", ErrBadAction)
-	case r.Do != Redrive && elsewhere:
+	case r.Do != Redrive && toOtherQueue:
 		return fmt.Errorf("%w: only a redrive can have a destination queue", ErrBadAction)
-	case r.Do == Redrive && r.State == Ready && !elsewhere && !r.Filter.Live:
+	case r.Do == Redrive && r.State == Ready && !toOtherQueue && !r.Filter.Live:
 		return fmt.Errorf("%w: these messages are already ready; the destination must be another queue", ErrBadAction)
 	}
 	return nil
@@ -109,11 +109,11 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 		return Action{}, err
 	}
 
-	mv, c, err := s.confirmedMove(&r)
+	mv, confirm, err := s.confirmedMove(&r)
 	if err != nil {
 		return Action{}, err
 	}
-	defer s.endConfirmation(c)
+	defer s.endConfirmation(confirm)
 
 	if err := (settings.Scope{Name: mv.to}).Check(); err != nil {
 		return Action{}, err
@@ -136,7 +136,7 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 		}
 	}()
 
-	count, err := s.countAndDecide(ctx, &r, mv, c)
+	count, err := s.countAndDecide(ctx, &r, mv, confirm)
 	if err != nil {
 		return Action{}, err
 	}

@@ -95,36 +95,36 @@ func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Pla
 // where the next page starts, or zero at the end of the lane.
 func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Place, limit int) (next checkpoint.Place, err error) {
 	name := []byte(sel.queue)
-	num, err := s.checkpointForSearch(name, lanes[sel.state])
+	queueNum, err := s.checkpointForSearch(name, lanes[sel.state])
 	if err != nil {
 		return next, err
 	}
 
-	r := sel.laneRange(num, from, s.Now())
-	r.Bytes, r.Cut = pageBytes, shownBytes
-	for looked := int64(0); ; {
-		r.Rows = limit - len(page.Messages)
-		found, read, err := s.searchQueue(name, r, &sel.filter)
+	query := sel.laneRange(queueNum, from, s.Now())
+	query.Bytes, query.Cut = pageBytes, shownBytes
+	for scanned := int64(0); ; {
+		query.Rows = limit - len(page.Messages)
+		found, read, err := s.searchQueue(name, query, &sel.filter)
 		if err != nil {
 			return next, err
 		}
 
 		page.Searched += found.Searched
-		looked += found.Looked
+		scanned += found.Looked
 		sel.findings.noteCorrupt(found.Corrupt)
-		err = s.eachCurrent(name, r, found, read, func(row *queue.Row) {
+		err = s.eachCurrent(name, query, found, read, func(row *queue.Row) {
 			page.Messages = append(page.Messages, messageOf(sel.state, row))
-			r.Bytes -= int64(len(row.Body))
+			query.Bytes -= int64(len(row.Body))
 		})
 		switch {
 		case err != nil:
 			return next, err
 		case found.Done:
 			return next, nil
-		case len(page.Messages) >= limit, r.Bytes <= 0, page.Searched >= r.MaxSearched, looked >= checkpoint.SearchBytes:
+		case len(page.Messages) >= limit, query.Bytes <= 0, page.Searched >= query.MaxSearched, scanned >= checkpoint.SearchBytes:
 			return found.Next, nil
 		}
-		r.From = found.Next
+		query.From = found.Next
 	}
 }
 
@@ -283,7 +283,7 @@ func (s *Store) States(of []MessageID) (map[MessageID]MessageState, error) {
 // message implements Message. It looks among the reservations, and then in the tree. If upToDate is true, the caller
 // has just brought the tree up to date, so the first attempt needs no checkpoint. in is the part of the ready lane to
 // search.
-func (s *Store) message(name []byte, id uint64, most int, upToDate bool, in checkpoint.Orders) (Message, error) {
+func (s *Store) message(name []byte, id uint64, maxBody int, upToDate bool, orders checkpoint.Orders) (Message, error) {
 	for range findAttempts {
 		s.lockIndex()
 		var h held
@@ -294,16 +294,16 @@ func (s *Store) message(name []byte, id uint64, most int, upToDate bool, in chec
 		}
 		s.unlockIndex()
 		if h.msg != nil {
-			if h.load(s.loader, most) {
+			if h.load(s.loader, maxBody) {
 				return h.message(), nil
 			}
 		}
 
-		m, there, err := s.findInTree(name, id, most, upToDate, in)
+		m, hasRow, err := s.findInTree(name, id, maxBody, upToDate, orders)
 		if err != nil || m.ID != 0 {
 			return m, err
 		}
-		if !there {
+		if !hasRow {
 			break
 		}
 		upToDate = false
@@ -314,7 +314,7 @@ func (s *Store) message(name []byte, id uint64, most int, upToDate bool, in chec
 // findInTree looks for an unreserved message; the parameters are those of message. m.ID is 0 if it finds none. The
 // result there reports whether the tree had a row for it. A row without a message means that its state has just
 // changed, so the caller should retry.
-func (s *Store) findInTree(name []byte, id uint64, most int, upToDate bool, in checkpoint.Orders) (m Message, there bool, err error) {
+func (s *Store) findInTree(name []byte, id uint64, maxBody int, upToDate bool, orders checkpoint.Orders) (m Message, hasRow bool, err error) {
 	if !upToDate {
 		if _, err := s.checkpointForSearch(name, queue.LaneReady); err != nil {
 			return m, false, err
@@ -326,16 +326,16 @@ func (s *Store) findInTree(name []byte, id uint64, most int, upToDate bool, in c
 
 	s.mu.Lock()
 	read := s.beginTreeReadLocked()
-	num := uint32(0)
+	queueNum := uint32(0)
 	if q := s.ix.Created(name); q != nil {
-		num = q.Num
+		queueNum = q.Num
 	}
 	s.mu.Unlock()
-	if num == 0 {
+	if queueNum == 0 {
 		return m, false, ErrNotFound
 	}
 
-	row, lane, found, err := s.checkpointer.file.FindIn(num, id, most, in)
+	row, lane, found, err := s.checkpointer.file.FindIn(queueNum, id, maxBody, orders)
 	if err != nil {
 		return m, false, s.noteCorruption(err)
 	}
@@ -344,16 +344,16 @@ func (s *Store) findInTree(name []byte, id uint64, most int, upToDate bool, in c
 	}
 
 	// The tree lags behind the index, so ask the index whether the row is still current, and in which state.
-	r := checkpoint.LaneRange{Queue: num, Lane: lane, Cut: most}
+	r := checkpoint.LaneRange{Queue: queueNum, Lane: lane, Cut: maxBody}
 	rows, err := s.lockForRows(r, []queue.Row{row}, read, s.lockForBrowsing)
 	if err != nil {
 		return m, false, err
 	}
 	defer s.unlockIndex()
 
-	if q := s.ix.Created(name); q != nil && q.Num == num && len(rows) > 0 {
-		if now, ok := s.ix.LaneNow(q, lane, &rows[0]); ok {
-			m = messageOf(stateOf(now), &rows[0])
+	if q := s.ix.Created(name); q != nil && q.Num == queueNum && len(rows) > 0 {
+		if currentLane, ok := s.ix.LaneNow(q, lane, &rows[0]); ok {
+			m = messageOf(stateOf(currentLane), &rows[0])
 		}
 	}
 	return m, true, nil

@@ -83,20 +83,20 @@ const bodyCost = 4 << 10
 // searchHeld returns the reserved messages that r selects, oldest reservation first. It stops at the limits of r,
 // possibly before it has found any; continue at found.next. It locks the index for one batch at a time.
 func (s *Store) searchHeld(name []byte, r heldRange) (found foundHeld, err error) {
-	batch := make([]held, 0, heldBatch+1)
+	buf := make([]held, 0, heldBatch+1)
 	for {
-		some, err := s.heldFrom(batch, name, &r)
-		if err != nil || len(some) == 0 {
+		batch, err := s.heldFrom(buf, name, &r)
+		if err != nil || len(batch) == 0 {
 			return found, err
 		}
 
-		next := uint64(0)
-		if len(some) > heldBatch { // start the next batch at an existing receipt, which is quick to find
-			next, some = some[heldBatch].holder.Receipt, some[:heldBatch]
+		nextReceipt := uint64(0)
+		if len(batch) > heldBatch { // start the next batch at an existing receipt, which is quick to find
+			nextReceipt, batch = batch[heldBatch].holder.Receipt, batch[:heldBatch]
 		}
 
-		for i := range some {
-			h := &some[i]
+		for i := range batch {
+			h := &batch[i]
 			if len(found.held) >= r.rows || r.bytes <= 0 || found.searched >= r.maxSearched || found.looked >= checkpoint.SearchBytes {
 				found.next = h.holder.Receipt
 				return found, nil
@@ -118,8 +118,8 @@ func (s *Store) searchHeld(name []byte, r heldRange) (found foundHeld, err error
 			}
 		}
 
-		r.from = next
-		if next == 0 {
+		r.from = nextReceipt
+		if nextReceipt == 0 {
 			return found, nil
 		}
 	}
@@ -127,7 +127,7 @@ func (s *Store) searchHeld(name []byte, r heldRange) (found foundHeld, err error
 
 // heldFrom appends to some, up to its capacity, copies of the queue's reservations that match the receipts and IDs of
 // r. It takes the index lock.
-func (s *Store) heldFrom(some []held, name []byte, r *heldRange) ([]held, error) {
+func (s *Store) heldFrom(dst []held, name []byte, r *heldRange) ([]held, error) {
 	s.lockIndex()
 	defer s.unlockIndex()
 
@@ -136,24 +136,24 @@ func (s *Store) heldFrom(some []held, name []byte, r *heldRange) ([]held, error)
 		return nil, ErrNotFound
 	}
 
-	add := func(it *queue.Reservation) bool {
-		if it.Receipt > r.until {
+	add := func(res *queue.Reservation) bool {
+		if res.Receipt > r.until {
 			return false
 		}
-		some = append(some, s.heldLocked(it))
-		return len(some) < cap(some)
+		dst = append(dst, s.heldLocked(res))
+		return len(dst) < cap(dst)
 	}
 	if r.ids == nil {
 		s.ix.Reservations(q, r.from, add)
-		return some, nil
+		return dst, nil
 	}
 
-	for _, it := range s.ix.ReservationsOf(q, r.ids) {
-		if it.Receipt >= r.from && !add(it) {
+	for _, listed := range s.ix.ReservationsOf(q, r.ids) {
+		if listed.Receipt >= r.from && !add(listed) {
 			break
 		}
 	}
-	return some, nil
+	return dst, nil
 }
 
 // listReserved fills page with up to limit selected reservations, starting at the receipt from. It returns the receipt

@@ -45,17 +45,17 @@ func (s *Store) classifyResumed() {
 		}
 
 		s.mu.Lock()
-		h := s.heldLocked(r)
+		reserved := s.heldLocked(r)
 		s.mu.Unlock()
-		if h.row.Size > maxClassRead {
+		if reserved.row.Size > maxClassRead {
 			continue
 		}
 
-		if h.load(s.loader, jobinfo.MaxInput) {
-			s.loader.dropPages(checkpoint.Window{Rows: []queue.Row{h.row}})
-			c.classify(r, h.row.Body)
+		if reserved.load(s.loader, jobinfo.MaxInput) {
+			s.loader.dropPages(checkpoint.Window{Rows: []queue.Row{reserved.row}})
+			c.classify(r, reserved.row.Body)
 			s.mu.Lock()
-			s.ix.Recorder().Keep(r.Note(), h.row.Body)
+			s.ix.Recorder().Keep(r.Note(), reserved.row.Body)
 			s.mu.Unlock()
 		}
 	}

@@ -131,8 +131,8 @@ func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
 		return mv, s.beginConfirmation(&mv.selection), nil
 	}
 	s.mu.Lock()
-	c, err := s.actions.confirmationLocked(r)
-	if err == nil && c.outdated {
+	confirm, err := s.actions.confirmationLocked(r)
+	if err == nil && confirm.outdated {
 		err = errSelectionExpired
 	}
 	s.mu.Unlock()
@@ -143,15 +143,15 @@ func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
 	// Put the counted IDs into the request, so that they survive a restart. A full disk needs its log space for
 	// removals, so there they only replace a list that the request already has.
 	storesIDs := r.Filter.IDs != nil || !s.admission.full.Load()
-	if ids := c.counted.list(maxStoredIDs); ids != nil && storesIDs {
+	if ids := confirm.counted.list(maxStoredIDs); ids != nil && storesIDs {
 		r.Filter.IDs = ids
 	}
-	r.SelectedMS = c.atMS
+	r.SelectedMS = confirm.atMS
 	mv := r.move()
-	mv.cutoff = c.cutoff
-	mv.counted = c.counted
-	mv.running = c.running
-	return mv, c, nil
+	mv.cutoff = confirm.cutoff
+	mv.counted = confirm.counted
+	mv.running = confirm.running
+	return mv, confirm, nil
 }
 
 // deletesWaiting reports whether mv deletes ready or delayed messages.

@@ -34,22 +34,22 @@ func (c *Session) DeleteDead(name []byte, id uint64) error {
 
 	c.s.mu.Lock()
 	err := c.s.refusedLocked()
-	died, _ := c.s.ix.LastDeath()
+	lastDeathLSN, _ := c.s.ix.LastDeath()
 	c.s.mu.Unlock()
 	if err == nil {
 		// The tree only needs to have every dead letter. checkpointForSearch would also wait for earlier deletions, and
 		// so run a checkpoint for each one of a series.
-		err = c.s.checkpointer.catchUpTo(died)
+		err = c.s.checkpointer.catchUpTo(lastDeathLSN)
 	}
 
 	mv := move{selection: newSelection(string(name), Dead, MessageFilter{IDs: []uint64{id}}), do: Delete, reason: queue.Deleted}
-	var at checkpoint.Place
+	var cursor checkpoint.Place
 	done := false
-	for n := 0; n == 0 && err == nil; {
+	for deleted := 0; deleted == 0 && err == nil; {
 		if done {
 			return ErrNotFound
 		}
-		n, at, done, err = c.moveSome(&mv, at, 1)
+		deleted, cursor, done, err = c.moveSome(&mv, cursor, 1)
 	}
 	return err
 }
@@ -63,14 +63,14 @@ func (s *Store) ErrorGroups(name []byte, each func(ErrorGroup)) error {
 		return err
 	}
 
-	var last uint32 // number of the queue whose name is in of; a queue's groups are consecutive
-	var of string
+	var queueNum uint32 // number of the queue whose name is in of; a queue's groups are consecutive
+	var queueName string
 	s.searching.Lock()
 	defer s.searching.Unlock()
 	err = s.checkpointer.file.ErrorGroups(num, func(g *schema.ErrorGroup) {
-		if g.Queue != last {
+		if g.Queue != queueNum {
 			s.mu.Lock()
-			last, of = g.Queue, s.ix.NameOf(g.Queue)
+			queueNum, queueName = g.Queue, s.ix.NameOf(g.Queue)
 			s.mu.Unlock()
 		}
 
@@ -78,7 +78,7 @@ func (s *Store) ErrorGroups(name []byte, each func(ErrorGroup)) error {
 			g.Text = "other errors"
 		}
 		each(ErrorGroup{
-			Queue:  of,
+			Queue:  queueName,
 			Text:   g.Text,
 			Group:  g.Group,
 			Count:  int64(g.Count),
@@ -118,29 +118,29 @@ func (s *Store) expireDeadLoop(ctx context.Context) {
 // trusted.
 func (s *Store) expireDead(ctx context.Context) error {
 	c := s.ownSession()
-	for after, last := "", false; !last; {
+	for after, lastBatch := "", false; !lastBatch; {
 		now := s.lockIndex()
-		var old []queue.OldDead
-		last = s.refusedLocked() != nil || s.ix.ExpirySuspended()
-		if !last {
-			old, after = s.ix.OldDead(after)
-			last = after == ""
+		var expired []queue.OldDead
+		lastBatch = s.refusedLocked() != nil || s.ix.ExpirySuspended()
+		if !lastBatch {
+			expired, after = s.ix.OldDead(after)
+			lastBatch = after == ""
 		}
 		s.unlockIndex()
 
-		for _, o := range old {
+		for _, o := range expired {
 			mv := move{
 				selection:  newSelection(o.Queue, Dead, MessageFilter{}),
 				do:         Delete,
 				reason:     queue.Expired,
 				diedBefore: now - o.TTL.Milliseconds(),
 			}
-			for done, at := false, (checkpoint.Place{}); !done; {
+			for done, cursor := false, (checkpoint.Place{}); !done; {
 				if ctx.Err() != nil {
 					return ctx.Err()
 				}
 				var err error
-				if _, at, done, err = c.moveSome(&mv, at, moveStep); err != nil {
+				if _, cursor, done, err = c.moveSome(&mv, cursor, moveStep); err != nil {
 					return err
 				}
 			}

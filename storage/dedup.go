@@ -37,17 +37,17 @@ func (c *Session) lockForDedup(name []byte, p *PutRequest, lock func() (int64, e
 		return now, false, err
 	}
 
-	h := queue.HashDedup(string(name), p.Dedup)
-	duplicate = s.ix.DuplicateInMemory(s.ix.Lookup(name), p.Dedup, h)
-	if duplicate || !file.MayHaveDedup(h) {
+	hash := queue.HashDedup(string(name), p.Dedup)
+	duplicate = s.ix.DuplicateInMemory(s.ix.Lookup(name), p.Dedup, hash)
+	if duplicate || !file.MayHaveDedup(hash) {
 		return now, duplicate, nil
 	}
 
 	// Only the tree can tell. While it is read without the lock, the watch catches other enqueues of the same ID.
-	s.ix.WatchDedup(h)
+	s.ix.WatchDedup(hash)
 	s.unlockIndex()
 	c.willWait()
-	until, err := file.DedupUntil(h)
+	expiresAt, err := file.DedupUntil(hash)
 	if _, corrupt := errors.AsType[*tree.CorruptError](err); corrupt {
 		s.damage.Note(err) // the ID counts as new: a repeated job is better than a lost one
 		err = nil
@@ -64,7 +64,7 @@ func (c *Session) lockForDedup(name []byte, p *PutRequest, lock func() (int64, e
 		s.lockIndex()
 		defer s.unlockIndex()
 	}
-	return now, max(until, s.ix.UnwatchDedup(h)) > now, err
+	return now, max(expiresAt, s.ix.UnwatchDedup(hash)) > now, err
 }
 
 // dedupStepsPerTick bounds the maintenance between two checks for memory pressure.

@@ -13,16 +13,16 @@ const dueTurns = 50
 //
 // more reports that the caller should run another batch at once. short reports that a queue got less than its share,
 // for lack of capacity or because a read failed.
-func (t *timekeeper) runDue(logFull bool) (more, short bool) {
+func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 	now := t.lockIndex()
-	used, most := t.ix.Bytes(), t.memoryLocked()
+	used, budget := t.ix.Bytes(), t.memoryLocked()
 	// Messages that came due cannot be evicted before a checkpoint has moved their rows. When memory runs short, the
 	// queues that have plenty of ready messages are slowed down first.
-	n, allSlow := dueTurns, logFull || used > most/8*7
-	if allSlow {
-		n = shortBatch
+	maxQueues, throttleAll := dueTurns, logFull || used > budget/8*7
+	if throttleAll {
+		maxQueues = shortBatch
 	}
-	turns := t.ix.DueTurns(n)
+	turns := t.ix.DueTurns(maxQueues)
 	read := t.beginTreeReadLocked()
 
 	// Plan each queue's share. One queue gets at most a quarter of the batch's rows, and all of them together load
@@ -35,20 +35,20 @@ func (t *timekeeper) runDue(logFull bool) (more, short bool) {
 			Horizon:   now + timesAhead.Milliseconds(),
 			PurgedID:  turn.PurgedID,
 			Rows:      timeBatch / max(len(turns), 4),
-			Bytes:     most / 64 / int64(len(turns)),
+			Bytes:     budget / 64 / int64(len(turns)),
 			ReadBytes: skipBytes / int64(len(turns)),
 			Bodies:    true,
 		}
 
 		// Above five eighths of the budget, where a checkpoint is due, load neither bodies nor rows that are not due
 		// yet.
-		if used > most/8*5 {
+		if used > budget/8*5 {
 			r.Horizon = now
 			r.Bodies = false
 		}
-		if allSlow || (used > most/8*5 && turn.InMemory >= t.opts.Window) {
+		if throttleAll || (used > budget/8*5 && turn.InMemory >= t.opts.Window) {
 			r.Rows = max(1, shortBatch/len(turns))
-			short = true
+			postponed = true
 		}
 		ranges[i] = r
 	}
@@ -69,7 +69,7 @@ func (t *timekeeper) runDue(logFull bool) (more, short bool) {
 			_ = t.noteCorruption(err)
 			turns[i].Cold = false
 			ranges[i].Rows = shortBatch
-			short = true // the read is repeated after a pause
+			postponed = true // the read is repeated after a pause
 		}
 	}
 
@@ -85,5 +85,5 @@ func (t *timekeeper) runDue(logFull bool) (more, short bool) {
 		}
 		t.pressureLocked()
 	})
-	return more, short
+	return more, postponed
 }

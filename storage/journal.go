@@ -57,19 +57,19 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 		return ErrDiskFull
 	}
 
-	n, first := 0, ""
+	entries, firstKey := 0, ""
 	for key := range s.ix.AdminRange(prefix) {
-		n++
-		if n == 1 {
-			first = key
+		entries++
+		if entries == 1 {
+			firstKey = key
 		}
 	}
-	if n >= limit {
+	if entries >= limit {
 		// An entry that sorts before all others would itself be the one to evict.
-		if e.Key < first {
+		if e.Key < firstKey {
 			return nil
 		}
-		s.setAdminLocked(prefix+first, nil)
+		s.setAdminLocked(prefix+firstKey, nil)
 	}
 
 	s.setAdminLocked(prefix+e.Key, e.Value)

@@ -25,12 +25,12 @@ type KeyInfo struct {
 func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	s := c.s
 	s.mu.Lock()
-	changed := s.ix.ColdChanged()
-	behind := s.ix.ColdChanged() > s.tree.lsn
+	changedLSN := s.ix.ColdChanged()
+	treeBehind := s.ix.ColdChanged() > s.tree.lsn
 	s.mu.Unlock()
-	if behind { // a replica applies records to cold messages without reading their rows
+	if treeBehind { // a replica applies records to cold messages without reading their rows
 		c.willWait()
-		if err := s.checkpointer.catchUpTo(changed); err != nil {
+		if err := s.checkpointer.catchUpTo(changedLSN); err != nil {
 			return KeyInfo{}, err
 		}
 	}
@@ -221,9 +221,9 @@ func (k *keySearch) dropOutdatedLocked(q *queue.Queue, cm *committer) {
 //
 // It locks the index by calling lock, which can skip the search by returning false. It unlocks the index to read the
 // tree or to wait, and then calls lock again. After an error, the index is not locked.
-func (c *Session) lockForKey(name []byte, k *keySearch, lock func() (needed bool, err error)) (none queue.Keyed, err error) {
+func (c *Session) lockForKey(name []byte, search *keySearch, lock func() (needed bool, err error)) (none queue.Keyed, err error) {
 	s := c.s
-	if err := value.CheckName([]byte(k.Key)); err != nil {
+	if err := value.CheckName([]byte(search.Key)); err != nil {
 		return none, fmt.Errorf("%w: key: %w", ErrBadOption, err)
 	}
 
@@ -240,18 +240,18 @@ func (c *Session) lockForKey(name []byte, k *keySearch, lock func() (needed bool
 		if !needed || q == nil {
 			return none, nil
 		}
-		k.dropOutdatedLocked(q, s.committer)
-		m, step := s.ix.FindKey(q, &k.KeySearch)
+		search.dropOutdatedLocked(q, s.committer)
+		m, step := s.ix.FindKey(q, &search.KeySearch)
 		if step == queue.KeyDone {
 			return m, nil
 		}
 
-		num := q.Num
+		queueNum := q.Num
 		s.unlockIndex()
 		c.willWait()
 		if step == queue.KeyAwaitStaged {
 			err = s.awaitStaged()
-		} else if k.Page, err = s.checkpointer.file.ReadKey(num, k.Key, k.From); err != nil {
+		} else if search.Page, err = s.checkpointer.file.ReadKey(queueNum, search.Key, search.From); err != nil {
 			err = s.noteCorruption(err)
 		}
 		if err != nil {

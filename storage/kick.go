@@ -30,14 +30,14 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 	c.s.mu.Lock()
 	refused := c.s.refusedLocked()
 	q := c.s.ix.Created(name)
-	until, _ := c.s.ix.LastDeath()
-	last := c.s.lastKick
-	lastDelay := min(c.s.delayed, c.s.applied.Load())
-	var num uint32
+	lastAddLSN, _ := c.s.ix.LastDeath()
+	previous := c.s.lastKick
+	lastDelayLSN := min(c.s.delayed, c.s.applied.Load())
+	var queueNum uint32
 	var dead, delayed int64
 	if q != nil {
 		counts := q.Counts()
-		num = q.Num
+		queueNum = q.Num
 		dead = counts.Dead
 		delayed = counts.Delayed
 	}
@@ -55,38 +55,38 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 
 	mv := move{selection: newSelection(string(name), Dead, MessageFilter{}), to: string(name)}
 	if dead == 0 {
-		mv.state, until = Delayed, lastDelay
+		mv.state, lastAddLSN = Delayed, lastDelayLSN
 	}
 
 	// until is the last record that may have added a message to the chosen lane, so the tree needs nothing later.
-	if err := c.s.checkpointer.catchUpTo(until); err != nil {
+	if err := c.s.checkpointer.catchUpTo(lastAddLSN); err != nil {
 		return 0, err
 	}
 
 	// Continue where the previous kick stopped, if it was in the same lane and nothing has been added since.
-	var at checkpoint.Place
-	if last == (kickCursor{num, mv.state, until, last.at}) {
-		at = last.at
+	var cursor checkpoint.Place
+	if previous == (kickCursor{queueNum, mv.state, lastAddLSN, previous.at}) {
+		cursor = previous.at
 	}
 
-	empty := 0 // steps that found only what others have moved already
+	stepsWithoutMove := 0 // steps that found only what others have moved already
 	for done := false; !done && moved < n; {
-		if mv.state == Delayed && at.Order <= uint64(c.Now().UnixMilli()) {
-			at = checkpoint.Place{} // starts after the rows that are due
+		if mv.state == Delayed && cursor.Order <= uint64(c.Now().UnixMilli()) {
+			cursor = checkpoint.Place{} // starts after the rows that are due
 		}
 
-		var step int
-		if step, at, done, err = c.moveSome(&mv, at, min(n-moved, moveStep)); err != nil {
+		var stepMoved int
+		if stepMoved, cursor, done, err = c.moveSome(&mv, cursor, min(n-moved, moveStep)); err != nil {
 			return moved, err
 		}
 		runtime.Gosched()
-		moved += step
-		if step > 0 {
+		moved += stepMoved
+		if stepMoved > 0 {
 			continue
 		}
 
-		empty++
-		if empty%emptySteps == 0 && !done {
+		stepsWithoutMove++
+		if stepsWithoutMove%emptySteps == 0 && !done {
 			if _, err = c.s.checkpointForSearch(name, lanes[mv.state]); err != nil { // removes the moved rows from this lane
 				return moved, err
 			}
@@ -95,6 +95,6 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
-	c.s.lastKick = kickCursor{num, mv.state, until, at}
+	c.s.lastKick = kickCursor{queueNum, mv.state, lastAddLSN, cursor}
 	return moved, nil
 }

@@ -72,7 +72,7 @@ func (cm *committer) logLeases(age, clockAge time.Duration) error {
 		return nil
 	}
 
-	w := commitWaiter{wake: make(chan struct{}, 1)}
+	waiter := commitWaiter{wake: make(chan struct{}, 1)}
 	_, begin := cm.clock()
 	for {
 		cm.lockIndex()
@@ -83,25 +83,25 @@ func (cm *committer) logLeases(age, clockAge time.Duration) error {
 
 		// New leases leave the room that is reserved for acks. Their age is as of begin, so that later ones can't
 		// prolong the loop.
-		n := min(leaseBatch, 1+cm.admission.ackReserveLocked()/leaseBytes)
-		need := n * leaseBytes
-		if !cm.admission.bodyFitsLocked(need) {
-			n = 0
+		batchSize := min(leaseBatch, 1+cm.admission.ackReserveLocked()/leaseBytes)
+		logBytes := batchSize * leaseBytes
+		if !cm.admission.bodyFitsLocked(logBytes) {
+			batchSize = 0
 		}
 
-		more := cm.ix.AgeLeases(age+cm.ix.Mono()-begin, int(n))
-		fits := cm.stageLeasesLocked(&w, leaseBatch) && n > 0
+		more := cm.ix.AgeLeases(age+cm.ix.Mono()-begin, int(batchSize))
+		fits := cm.stageLeasesLocked(&waiter, leaseBatch) && batchSize > 0
 		more = more || cm.ix.LeaseChanges() > 0
-		if w.applied == 0 { // otherwise a lease record has just logged the clock
-			cm.stageLeaseClockLocked(&w, clockAge)
+		if waiter.applied == 0 { // otherwise a lease record has just logged the clock
+			cm.stageLeaseClockLocked(&waiter, clockAge)
 		}
 		cm.unlockIndex()
 
 		if !more {
-			return cm.commit(&w)
+			return cm.commit(&waiter)
 		}
 		if !fits {
-			if err := cm.makeLogSpace(need); err != nil {
+			if err := cm.makeLogSpace(logBytes); err != nil {
 				return err
 			}
 		}

@@ -48,19 +48,19 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 		return nil, false, err
 	}
 
-	held := 0
+	heldSlots := 0
 	for _, g := range all {
 		if g.heldBy != 0 {
-			held++
+			heldSlots++
 		}
 	}
 
 	// From here on, held is the number of entries that are still set aside for held groups. A group that is not held is
 	// left out if it would take one of them.
-	for held = min(held, (limit+1)/2); len(all) > 0 && len(groups) < limit; all = all[1:] {
+	for heldSlots = min(heldSlots, (limit+1)/2); len(all) > 0 && len(groups) < limit; all = all[1:] {
 		g := all[0]
 		if g.heldBy != 0 {
-			held--
+			heldSlots--
 			m, err := s.message(name, g.heldBy, 0, true, groupOrders(g.hash))
 			if err != nil && !errors.Is(err, ErrNotFound) {
 				return nil, false, err
@@ -68,7 +68,7 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 			if err == nil {
 				g.Name, g.HeldBy = m.GroupName, &m
 			}
-		} else if len(groups)+held >= limit {
+		} else if len(groups)+heldSlots >= limit {
 			complete = false
 			continue
 		}
@@ -96,15 +96,15 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*groupRe
 		return nil, false, err
 	}
 
-	count := checkpoint.GroupCount{Queue: q.Num, Reserved: s.reservedIDs(q), Largest: limit, Budget: budget}
+	query := checkpoint.GroupCount{Queue: q.Num, Reserved: s.reservedIDs(q), Largest: limit, Budget: budget}
 	s.lockIndex()
-	busy, allBusy := s.ix.BusyGroups(q, busySlots)
+	busy, busyComplete := s.ix.BusyGroups(q, busySlots)
 	ready := q.Counts().Ready
-	setting := settings.GroupLimit(0)
+	queueLimit := settings.GroupLimit(0)
 	if rules := s.ix.RulesOf(q); rules != nil {
-		setting = rules.GroupLimit
+		queueLimit = rules.GroupLimit
 	}
-	count.PurgedID = q.PurgedID()
+	query.PurgedID = q.PurgedID()
 	s.unlockIndex()
 
 	// Choose the busy groups that are counted in any case: the oldest holds, then the most reservations. Subtracting 1
@@ -113,11 +113,11 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*groupRe
 		return cmp.Or(cmp.Compare(a.HeldBy-1, b.HeldBy-1), cmp.Compare(b.Reserved, a.Reserved), cmp.Compare(a.Hash, b.Hash))
 	})
 	for _, b := range busy[:min(len(busy), 2*limit)] {
-		count.Wanted = append(count.Wanted, b.Hash)
+		query.Wanted = append(query.Wanted, b.Hash)
 	}
 
 	s.searching.Lock()
-	sizes, allSizes, err := s.checkpointer.file.GroupSizes(count)
+	sizes, sizesComplete, err := s.checkpointer.file.GroupSizes(query)
 	s.searching.Unlock()
 	if err != nil {
 		return nil, false, s.noteCorruption(err)
@@ -131,7 +131,7 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*groupRe
 			weight: size.Ready + b.Reserved,
 			MessageGroup: MessageGroup{
 				Name:     cmp.Or(b.Name, size.Name),
-				Limit:    cmp.Or(b.Limit, size.Limit, setting, settings.GroupUnlimited),
+				Limit:    cmp.Or(b.Limit, size.Limit, queueLimit, settings.GroupUnlimited),
 				Ready:    size.Ready,
 				Partial:  size.Partial,
 				Reserved: b.Reserved,
@@ -145,11 +145,11 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*groupRe
 	}
 
 	for _, b := range busy {
-		add(b, cmp.Or(sizes[b.Hash], &checkpoint.GroupSize{Partial: !allSizes}))
+		add(b, cmp.Or(sizes[b.Hash], &checkpoint.GroupSize{Partial: !sizesComplete}))
 		delete(sizes, b.Hash)
 	}
 	for hash, size := range sizes {
-		allSizes = allSizes && (size.Ready > 0 || !size.Partial)
+		sizesComplete = sizesComplete && (size.Ready > 0 || !size.Partial)
 		if size.Ready > 0 {
 			add(queue.BusyGroup{Hash: hash}, size)
 		}
@@ -158,7 +158,7 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*groupRe
 	slices.SortFunc(all, func(a, b *groupReading) int {
 		return cmp.Or(cmp.Compare(b.weight, a.weight), cmp.Compare(a.heldBy-1, b.heldBy-1), cmp.Compare(a.Name, b.Name))
 	})
-	return all, allBusy && allSizes, nil
+	return all, busyComplete && sizesComplete, nil
 }
 
 // reservedIDs returns the IDs of the reserved messages of q, a few under each lock.

@@ -43,10 +43,10 @@ func (s *Store) PreviewMessages(ctx context.Context, name []byte, state MessageS
 		sel.tally = newClassTally(math.MaxInt64, math.MaxInt64)
 	}
 
-	var c *confirmation
+	var confirm *confirmation
 	if o.Select {
-		c = s.beginConfirmation(&sel)
-		defer s.endConfirmation(c)
+		confirm = s.beginConfirmation(&sel)
+		defer s.endConfirmation(confirm)
 	} else {
 		s.mu.Lock()
 		s.excludeLaterLocked(&sel)
@@ -55,7 +55,7 @@ func (s *Store) PreviewMessages(ctx context.Context, name []byte, state MessageS
 
 	p, err := s.preview(ctx, &sel, o)
 	if err == nil && o.Select {
-		p.Token = s.issueToken(c, &sel, &p)
+		p.Token = s.issueToken(confirm, &sel, &p)
 	}
 	return p, err
 }
@@ -65,20 +65,20 @@ func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (
 	if err := s.awaitStaged(); err != nil { // the cutoff includes staged messages, but the queue's counters do not
 		return p, err
 	}
-	q, exists := s.Queue([]byte(sel.queue))
-	t := &previewTally{PreviewOptions: o, states: map[MessageState]int64{}}
+	stats, exists := s.Queue([]byte(sel.queue))
+	tally := &previewTally{PreviewOptions: o, states: map[MessageState]int64{}}
 	for _, state := range sel.states() {
-		t.states[state] = 0
-		t.total += q.inState(state)
+		tally.states[state] = 0
+		tally.total += stats.inState(state)
 	}
-	p.States = t.states
+	p.States = tally.states
 
 	if exists && sel.isPurge() {
-		p.Count = q.Items
+		p.Count = stats.Items
 		sel.selectedMS = s.Now().UnixMilli()
-		err = s.previewPurge(ctx, *sel, &q, t)
+		err = s.previewPurge(ctx, *sel, &stats, tally)
 	} else {
-		sel.preview = t
+		sel.preview = tally
 		p.Count, err = s.countAndList(ctx, sel)
 	}
 	if err != nil {
@@ -86,7 +86,7 @@ func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (
 	}
 
 	p.Unread = sel.findings.unread
-	candidates := slices.Concat(t.candidates[:]...)
+	candidates := slices.Concat(tally.candidates[:]...)
 	sel.findings.explain(candidates)
 	p.Samples = chooseSamples(candidates, o.Samples)
 	if sel.tally != nil {

@@ -47,21 +47,21 @@ func (k sampleKind) repetition(shown []sampleKind) []int {
 // chooseSamples returns up to n candidates in their order, and prefers those that differ.
 func chooseSamples(candidates []Message, n int) (samples []Message) {
 	var kinds []sampleKind
-	var left []int
+	var remaining []int
 	for i := range candidates {
 		kinds = append(kinds, sampleKindOf(&candidates[i]))
-		left = append(left, i)
+		remaining = append(remaining, i)
 	}
 
-	var shown []sampleKind
+	var chosenKinds []sampleKind
 	var chosen []int
 	for range min(n, len(candidates)) {
-		best := slices.MinFunc(left, func(a, b int) int {
-			return slices.Compare(kinds[a].repetition(shown), kinds[b].repetition(shown))
+		best := slices.MinFunc(remaining, func(a, b int) int {
+			return slices.Compare(kinds[a].repetition(chosenKinds), kinds[b].repetition(chosenKinds))
 		})
-		shown = append(shown, kinds[best])
+		chosenKinds = append(chosenKinds, kinds[best])
 		chosen = append(chosen, best)
-		left = slices.DeleteFunc(left, func(i int) bool { return i == best })
+		remaining = slices.DeleteFunc(remaining, func(i int) bool { return i == best })
 	}
 
 	slices.Sort(chosen)

@@ -107,12 +107,12 @@ func (s *Store) proposePurge(name []byte, checkLocked func(*queue.Queue) error) 
 	}
 
 	counts := q.Counts()
-	op, n := s.ix.ProposePurge(q)
+	op, total := s.ix.ProposePurge(q)
 	s.stageSystemLocked(&op)
 
 	// Records that were staged a moment ago are in n, and not in counts.
-	p.Reserved = min(counts.Reserved, n)
-	p.Delayed = min(counts.Delayed, n-p.Reserved)
-	p.Ready = n - p.Reserved - p.Delayed
+	p.Reserved = min(counts.Reserved, total)
+	p.Delayed = min(counts.Delayed, total-p.Reserved)
+	p.Ready = total - p.Reserved - p.Delayed
 	return p, nil
 }

@@ -35,7 +35,7 @@ type quietRefusals struct {
 // CountQuietRefusal counts a refused enqueue whose producer does not wait for a reply. It is not for those that a size
 // or memory limit refused, which the store counts for every producer. name may be invalid or empty.
 func (s *Store) CountQuietRefusal(name []byte, client, reason string) {
-	r := &QuietRefusals{
+	entry := &QuietRefusals{
 		Queue:  string(name),
 		Count:  1,
 		Last:   s.Now(),
@@ -50,18 +50,18 @@ func (s *Store) CountQuietRefusal(name []byte, client, reason string) {
 	}
 
 	// A new name first clears out old entries. Invalid names, and those beyond the limit, share the entry "".
-	all := s.quiet.byQueue
-	if all[r.Queue] == nil {
-		maps.DeleteFunc(all, func(_ string, old *QuietRefusals) bool { return r.Last.Sub(old.Last) > quietKept })
-		if len(all) >= maxQuietQueues || (settings.Scope{Name: r.Queue}).Check() != nil {
-			r.Queue = ""
+	byQueue := s.quiet.byQueue
+	if byQueue[entry.Queue] == nil {
+		maps.DeleteFunc(byQueue, func(_ string, old *QuietRefusals) bool { return entry.Last.Sub(old.Last) > quietKept })
+		if len(byQueue) >= maxQuietQueues || (settings.Scope{Name: entry.Queue}).Check() != nil {
+			entry.Queue = ""
 		}
 	}
 
-	if old := all[r.Queue]; old != nil {
-		r.Count += old.Count
+	if old := byQueue[entry.Queue]; old != nil {
+		entry.Count += old.Count
 	}
-	all[r.Queue] = r
+	byQueue[entry.Queue] = entry
 	s.quiet.total++
 }
 

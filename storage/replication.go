@@ -127,9 +127,9 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 		}
 	}
 
-	f := commitWaiter{applied: s.staged, wake: s.system.wake}
+	waiter := commitWaiter{applied: s.staged, wake: s.system.wake}
 	s.unlockIndex()
-	return s.awaitApplied(&f)
+	return s.awaitApplied(&waiter)
 }
 
 // addedBytes estimates how much these records add to the backlog. It is 0 for acks, leases and the like.
@@ -148,13 +148,13 @@ func addedBytes(b *replica.Batch, from, to int) (n int64) {
 // The threshold for enqueues does not apply. A replica cannot skip a record, so refusing one also blocks the acks after
 // it, which would free the disk. It refuses messages only to keep the space that it needs for a restart or a promotion.
 // The caller must hold roleMu and checkpointer.rotateMu.
-func (s *Store) admitChunk(n, added int64) error {
+func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 	a := s.admission
-	s.awaitCheckpoint(n)
-	if a.spendDisk(n) && !a.full.Load() { // the timekeeper watches a full disk
+	s.awaitCheckpoint(logBytes)
+	if a.spendDisk(logBytes) && !a.full.Load() { // the timekeeper watches a full disk
 		a.watchDisk()
 	}
-	usesAckSpace, err := s.makeLogSpaceForChunk(n)
+	usesAckSpace, err := s.makeLogSpaceForChunk(logBytes)
 	if err != nil {
 		return err
 	}
@@ -182,13 +182,13 @@ func (s *Store) admitChunk(n, added int64) error {
 	switch {
 	case err != nil && !errors.Is(err, ErrDiskFull):
 		return err
-	case added == 0:
-	case err == nil && !usesAckSpace && (!a.full.Load() || a.checkpointFits(added)):
+	case backlogBytes == 0:
+	case err == nil && !usesAckSpace && (!a.full.Load() || a.checkpointFits(backlogBytes)):
 		a.overdraft = 0
-	case a.overdraft+added > min(maxOverdraft, s.opts.SegmentBytes/4):
+	case a.overdraft+backlogBytes > min(maxOverdraft, s.opts.SegmentBytes/4):
 		return ErrDiskFull
 	default:
-		a.overdraft += added
+		a.overdraft += backlogBytes
 	}
 	return nil
 }

@@ -20,26 +20,26 @@ type Setting struct {
 func (s *Store) Settings(of settings.Scope) []Setting {
 	s.mu.Lock()
 	scopes := s.ix.Scopes(of)
-	set := make([]settings.Values, len(scopes))
+	explicit := make([]settings.Values, len(scopes))
 	for i := range scopes {
-		set[i] = s.ix.OwnSettings(scopes[i])
+		explicit[i] = s.ix.OwnSettings(scopes[i])
 	}
 	s.mu.Unlock()
 
 	defaults := settings.Values{Has: settings.All, Wait: s.opts.Wait, DedupWindow: s.opts.DedupWindow, Priority: DefaultPriority}
 	var out []Setting
 	for _, name := range settings.Names() {
-		found := Setting{Name: name, Value: defaults.Text(name), From: "default"}
+		setting := Setting{Name: name, Value: defaults.Text(name), From: "default"}
 		for i := range scopes {
-			if text := set[i].Text(name); text != "" {
-				found.Value, found.From = text, "queue"
+			if text := explicit[i].Text(name); text != "" {
+				setting.Value, setting.From = text, "queue"
 				if scopes[i].Prefix {
-					found.From = "pattern " + scopes[i].String()
+					setting.From = "pattern " + scopes[i].String()
 				}
 				break
 			}
 		}
-		out = append(out, found)
+		out = append(out, setting)
 	}
 	return out
 }
@@ -118,19 +118,19 @@ func (s *Store) ChangeSettings(of settings.Scope, change func(*settings.Values) 
 		old := s.ix.OwnSettings(of)
 		s.mu.Unlock()
 
-		v := old
-		if err := change(&v); err != nil {
+		updated := old
+		if err := change(&updated); err != nil {
 			return err
 		}
-		if !v.Pause.Enqueue && !v.Pause.Reserve {
-			v.Has, v.Pause = v.Has&^settings.HasPause, settings.Pause{}
+		if !updated.Pause.Enqueue && !updated.Pause.Reserve {
+			updated.Has, updated.Pause = updated.Has&^settings.HasPause, settings.Pause{}
 		}
-		if len(v.Pause.Reason) > maxReasonBytes || len(v.Pause.By) > maxReasonBytes {
+		if len(updated.Pause.Reason) > maxReasonBytes || len(updated.Pause.By) > maxReasonBytes {
 			return ErrBadReason
 		}
 
 		var err error
-		if stored, err = c.storeSettings(of, old, v); err != nil {
+		if stored, err = c.storeSettings(of, old, updated); err != nil {
 			return err
 		}
 	}
@@ -140,7 +140,7 @@ func (s *Store) ChangeSettings(of settings.Scope, change func(*settings.Values) 
 
 // storeSettings stages the record that changes a scope's settings from old to v. stored is false if the settings no
 // longer equal old. The caller must commit.
-func (c *Session) storeSettings(of settings.Scope, old, v settings.Values) (stored bool, err error) {
+func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Values) (stored bool, err error) {
 	s := c.s
 	if err := c.lockForAck(); err != nil {
 		return false, err
@@ -150,30 +150,30 @@ func (c *Session) storeSettings(of settings.Scope, old, v settings.Values) (stor
 	if err := s.refusedLocked(); err != nil {
 		return false, err
 	}
-	if err := s.mayWriteLocked(queue.Format4); err != nil && v.Has&queue.Format4Settings != 0 {
+	if err := s.mayWriteLocked(queue.Format4); err != nil && updated.Has&queue.Format4Settings != 0 {
 		name := "retry_position"
-		if v.Has&settings.HasGroupLimit != 0 {
+		if updated.Has&settings.HasGroupLimit != 0 {
 			name = "group_limit"
 		}
 		return false, fmt.Errorf("%s is %w", name, err)
 	}
 
 	switch {
-	case s.ix.OwnSettings(of) != old:
+	case s.ix.OwnSettings(scope) != old:
 		return false, nil
-	case v == old:
+	case updated == old:
 		c.dependOnLocked(s.staged) // it may be set by a record that is not committed yet
 		return true, nil
-	case old.Has == 0 && !s.settingsFitLocked(of):
+	case old.Has == 0 && !s.settingsFitLocked(scope):
 		return false, ErrNoMemory
 	}
 
-	if !of.Prefix {
-		if _, create, created := s.ix.ProposeCreate([]byte(of.Name)); created {
+	if !scope.Prefix {
+		if _, create, created := s.ix.ProposeCreate([]byte(scope.Name)); created {
 			c.stageLocked(&create, nil)
 		}
 	}
-	op := s.ix.ProposeSettings(of, v)
+	op := s.ix.ProposeSettings(scope, updated)
 	c.stageLocked(&op, nil)
 	return true, nil
 }

@@ -126,7 +126,7 @@ func (s *Store) SetSchedule(v Schedule) error {
 	}
 
 	return s.changeSchedule(v.Name, func(old *queue.Schedule) (*queue.Schedule, error) {
-		w := &queue.Schedule{
+		updated := &queue.Schedule{
 			Name:       v.Name,
 			Queue:      v.Queue,
 			Line:       spec.Stored(),
@@ -138,19 +138,19 @@ func (s *Store) SetSchedule(v Schedule) error {
 			Paused:     v.Paused,
 		}
 		if old != nil {
-			w.Last = old.Last
-			w.LastID = old.LastID
-			w.Runs = old.Runs
+			updated.Last = old.Last
+			updated.LastID = old.LastID
+			updated.Runs = old.Runs
 		}
 
 		switch {
-		case w.Paused:
-		case old != nil && old.Line == w.Line && old.Next != 0:
-			w.Next = old.Next
+		case updated.Paused:
+		case old != nil && old.Line == updated.Line && old.Next != 0:
+			updated.Next = old.Next
 		default:
-			w.Next = msOf(spec.Next(s.Now()))
+			updated.Next = msOf(spec.Next(s.Now()))
 		}
-		return w, nil
+		return updated, nil
 	})
 }
 
@@ -236,11 +236,11 @@ func (s *Store) schedule(name string) *queue.Schedule {
 
 // replaceSchedule stages the record that replaces the schedule old with v. A nil old creates the schedule, and a nil v
 // removes it. stored is false if old is no longer current. The caller must commit.
-func (c *Session) replaceSchedule(name string, old, v *queue.Schedule) (stored bool, err error) {
+func (c *Session) replaceSchedule(name string, old, updated *queue.Schedule) (stored bool, err error) {
 	s := c.s
 	size := 0
-	if v != nil {
-		size = len(v.Body)
+	if updated != nil {
+		size = len(updated.Body)
 	}
 	if _, err := c.lockForBody(size); err != nil {
 		return false, err
@@ -251,18 +251,18 @@ func (c *Session) replaceSchedule(name string, old, v *queue.Schedule) (stored b
 	switch {
 	case s.ix.Schedule(name) != old:
 		return false, nil
-	case v == old:
+	case updated == old:
 		c.dependOnLocked(s.staged) // its record may not be committed yet
 		return true, nil
-	case v == nil:
+	case updated == nil:
 		op = s.ix.ProposeUnschedule(name)
 	case old == nil && s.ix.ScheduleCount() >= maxSchedules:
 		return false, fmt.Errorf("%w: the limit of %d recurring jobs is reached", ErrBadSchedule, maxSchedules)
 	default:
-		if err := s.admitScheduleLocked(old, v); err != nil {
+		if err := s.admitScheduleLocked(old, updated); err != nil {
 			return false, err
 		}
-		op = s.ix.ProposeSchedule(v)
+		op = s.ix.ProposeSchedule(updated)
 	}
 
 	c.stageLocked(&op, nil)
@@ -351,29 +351,29 @@ func (s *Store) scheduleLoop(ctx context.Context) {
 // runSchedules runs all schedules that are due. It returns how long to sleep, or 0 to sleep until wakeSchedules is set.
 // The caller must commit.
 func (c *Session) runSchedules() time.Duration {
-	for staged := 0; ; {
+	for stagedBytes := 0; ; {
 		c.s.mu.Lock()
-		v := c.s.ix.NextSchedule()
+		schedule := c.s.ix.NextSchedule()
 		if c.s.master != "" {
-			v = nil // the master runs it; takeOver wakes the loop
+			schedule = nil // the master runs it; takeOver wakes the loop
 		}
 		c.s.mu.Unlock()
-		if v == nil {
+		if schedule == nil {
 			return 0
 		}
 
 		now := c.Now()
-		if now.UnixMilli() < v.Next {
+		if now.UnixMilli() < schedule.Next {
 			// A second reading of the clock could be past v.Next, and a wait that is not positive stops the timer.
-			return min(time.UnixMilli(v.Next).Sub(now), scheduleRetry) // not longer, since the clock may be set
+			return min(time.UnixMilli(schedule.Next).Sub(now), scheduleRetry) // not longer, since the clock may be set
 		}
 
-		if err := c.runSchedule(v, now); err != nil && !errors.Is(err, errScheduleChanged) {
+		if err := c.runSchedule(schedule, now); err != nil && !errors.Is(err, errScheduleChanged) {
 			return scheduleRetry
 		}
-		staged += len(v.Body)
-		if staged >= scheduleStep {
-			staged = 0
+		stagedBytes += len(schedule.Body)
+		if stagedBytes >= scheduleStep {
+			stagedBytes = 0
 			if c.s.commit(&c.pending) != nil {
 				return scheduleRetry
 			}
@@ -383,31 +383,31 @@ func (c *Session) runSchedules() time.Duration {
 
 // runSchedule enqueues or skips the due run of v, and advances the schedule. It pauses a schedule that cannot be
 // parsed. After an error, the run is still due.
-func (c *Session) runSchedule(v *queue.Schedule, now time.Time) error {
-	enqueue, next, err := plan(v, now)
+func (c *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
+	enqueue, next, err := plan(sched, now)
 	if err != nil {
-		c.s.log.Error("recurring job paused: its schedule can no longer be parsed", "schedule", v.Name, "err", err)
-		paused := *v
+		c.s.log.Error("recurring job paused: its schedule can no longer be parsed", "schedule", sched.Name, "err", err)
+		paused := *sched
 		paused.Next, paused.Paused = 0, true
-		_, err = c.replaceSchedule(v.Name, v, &paused)
+		_, err = c.replaceSchedule(sched.Name, sched, &paused)
 		return err
 	}
 
 	// A run that its queue refuses is skipped, not retried. It is recorded with its time and a message ID of 0.
-	last, id := v.Last, v.LastID
+	lastRun, lastID := sched.Last, sched.LastID
 	if enqueue {
-		_, err = c.enqueueRun(v, next)
+		_, err = c.enqueueRun(sched, next)
 		c.pending.replicated = 0 // no client waits for a response
 		if !errors.Is(err, ErrNotStored) && !errors.Is(err, ErrNoMemory) {
 			return err
 		}
-		if v.LastID != 0 || v.Last == 0 { // warn only for the first of consecutive skipped runs
-			c.s.log.Warn("recurring job skipped: its queue is paused or full", "schedule", v.Name, "queue", v.Queue, "err", err)
+		if sched.LastID != 0 || sched.Last == 0 { // warn only for the first of consecutive skipped runs
+			c.s.log.Warn("recurring job skipped: its queue is paused or full", "schedule", sched.Name, "queue", sched.Queue, "err", err)
 		}
-		last, id = now.UnixMilli(), 0
+		lastRun, lastID = now.UnixMilli(), 0
 	}
 
-	_, err = c.replaceSchedule(v.Name, v, v.Moved(next, last, id))
+	_, err = c.replaceSchedule(sched.Name, sched, sched.Moved(next, lastRun, lastID))
 	return err
 }
 

@@ -39,13 +39,13 @@ func (c *Session) rewindSchedules(now time.Time) error {
 	c.s.mu.Unlock()
 
 	var waiting []*queue.Schedule
-	for _, v := range all {
-		spec, err := cron.ParseStored(v.Line)
+	for _, schedule := range all {
+		spec, err := cron.ParseStored(schedule.Line)
 		if err != nil { // runSchedule reports it
 			continue
 		}
 
-		planned := timeOf(v.Next)
+		planned := timeOf(schedule.Next)
 
 		// latest is the furthest run that another node with a good clock could have planned. Each of the two clocks may
 		// be off by the tolerance.
@@ -54,23 +54,23 @@ func (c *Session) rewindSchedules(now time.Time) error {
 			continue
 		}
 		if !spec.TooFar(planned, now) {
-			waiting = append(waiting, v)
+			waiting = append(waiting, schedule)
 			continue
 		}
 
-		rewound := *v
+		rewound := *schedule
 		rewound.Next = msOf(spec.Next(now))
-		stored, err := c.replaceSchedule(v.Name, v, &rewound)
+		stored, err := c.replaceSchedule(schedule.Name, schedule, &rewound)
 		if !stored {
 			return cmp.Or(err, errScheduleChanged)
 		}
 		c.s.log.Warn("recurring job rescheduled because the clock was set back: runs may repeat",
-			"schedule", v.Name, "planned", planned, "next", timeOf(rewound.Next))
+			"schedule", schedule.Name, "planned", planned, "next", timeOf(rewound.Next))
 	}
 
-	for _, v := range waiting { // last, so that retries do not repeat the warnings
+	for _, job := range waiting { // last, so that retries do not repeat the warnings
 		c.s.log.Warn("recurring job waits because the clock was set back: if the clock is right now, pause and resume the job to run it sooner",
-			"schedule", v.Name, "next", timeOf(v.Next))
+			"schedule", job.Name, "next", timeOf(job.Next))
 	}
 	return nil
 }

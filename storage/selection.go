@@ -432,12 +432,12 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 	for {
 		s.mu.Lock()
 		refused := s.refusedLocked()
-		delayed := false
+		stillDelayed := false
 		s.mu.Unlock()
-		if err := cmp.Or(refused, s.scan(ctx, &sel, r, func(*queue.Row) { delayed = true })); err != nil {
+		if err := cmp.Or(refused, s.scan(ctx, &sel, r, func(*queue.Row) { stillDelayed = true })); err != nil {
 			return err
 		}
-		if !delayed {
+		if !stillDelayed {
 			break
 		}
 		time.Sleep(50 * time.Millisecond) // the timekeeper is behind

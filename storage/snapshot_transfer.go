@@ -70,7 +70,7 @@ func (s *Store) WriteCopy(name string, progress func(done, total int64) error) (
 
 // writeSnapshot writes a tree that is consistent without the log: the slave may be backed up or promoted before it gets
 // another record.
-func (s *Store) writeSnapshot(f *os.File, name string, progress func(done, total int64) error) error {
+func (s *Store) writeSnapshot(f *os.File, slave string, progress func(done, total int64) error) error {
 	// Do not flush in a cluster, where staged records may be waiting for the very follower that needs this snapshot.
 	if s.opts.Consensus == nil {
 		if err := s.flush(); err != nil {
@@ -93,8 +93,8 @@ func (s *Store) writeSnapshot(f *os.File, name string, progress func(done, total
 		if free, _, err := folder.Space(s.dir); err == nil && free < v.Size() {
 			return fmt.Errorf("it needs %d MiB: %w", v.Size()>>20+1, syscall.ENOSPC)
 		}
-		if name != "" {
-			s.retention.Retain(name, lsn)
+		if slave != "" {
+			s.retention.Retain(slave, lsn)
 		}
 
 		paced := &pacedFile{f: f, pace: s.NewPacer(), since: time.Now(), total: v.Size(), progress: progress}

@@ -75,50 +75,50 @@ func lineError(line string, err error) error {
 }
 
 // parse reads the stored form of a line. Its grammar is part of the data format: a new spelling belongs in respell.
-func parse(line string) (s Spec, err error) {
+func parse(line string) (spec Spec, err error) {
 	if len(line) > MaxLine {
-		return s, errLong
+		return spec, errLong
 	}
 
-	s.stored = line
+	spec.stored = line
 	words := strings.Fields(line)
 	switch {
 	case len(words) == 2 && words[0] == "every":
-		if s.every, err = time.ParseDuration(words[1]); err != nil || s.every < time.Second {
+		if spec.every, err = time.ParseDuration(words[1]); err != nil || spec.every < time.Second {
 			err = intervalError(words[1])
 		}
-		return s, err
+		return spec, err
 	case len(words) == 2 && words[0] == "at":
-		if s.at, err = time.Parse(time.RFC3339, words[1]); err != nil || s.at.UTC().Year() > 9999 {
+		if spec.at, err = time.Parse(time.RFC3339, words[1]); err != nil || spec.at.UTC().Year() > 9999 {
 			err = fmt.Errorf("write the time as 2030-01-02T03:04:05Z, not %q", words[1])
 		}
-		return s, err
+		return spec, err
 	case len(words) > 0 && shortForms[words[0]] != "":
 		words = append(strings.Fields(shortForms[words[0]]), words[1:]...)
 	}
 
 	if strings.Contains(line, "TZ=") {
-		return s, errors.New("write the time zone after the fields, without TZ=")
+		return spec, errors.New("write the time zone after the fields, without TZ=")
 	}
 	if len(words) != 5 && len(words) != 6 {
-		return s, errForm
+		return spec, errForm
 	}
 
-	s.zone = time.UTC
+	spec.zone = time.UTC
 	if len(words) == 6 {
-		if s.zone, err = time.LoadLocation(words[5]); err != nil || s.zone == time.Local {
-			return s, fmt.Errorf("unknown time zone %q: write one like Europe/Berlin", words[5])
+		if spec.zone, err = time.LoadLocation(words[5]); err != nil || spec.zone == time.Local {
+			return spec, fmt.Errorf("unknown time zone %q: write one like Europe/Berlin", words[5])
 		}
 	}
 
-	if s.fields, err = parseFields(words[:5]); err != nil {
-		return s, wrongField(words, err)
+	if spec.fields, err = parseFields(words[:5]); err != nil {
+		return spec, wrongField(words, err)
 	}
-	s.fields.DowOrDom = !strings.HasSuffix(line, bothDays)
-	if s.Next(time.Unix(0, 0)).IsZero() {
-		return s, errors.New("that date never occurs")
+	spec.fields.DowOrDom = !strings.HasSuffix(line, bothDays)
+	if spec.Next(time.Unix(0, 0)).IsZero() {
+		return spec, errors.New("that date never occurs")
 	}
-	return s, nil
+	return spec, nil
 }
 
 func parseFields(words []string) (*cron.SpecSchedule, error) {

@@ -57,11 +57,11 @@ func OpenLog(path string, from uint64) (*LogReader, error) {
 		return nil, folder.Classify(err)
 	}
 
-	o, err := ulog.OpenTailer(dir, nil, from)
+	tailer, err := ulog.OpenTailer(dir, nil, from)
 	if err != nil {
 		return nil, err
 	}
-	return &LogReader{names: names, from: from, next: o.Next, close: o.Close}, nil
+	return &LogReader{names: names, from: from, next: tailer.Next, close: tailer.Close}, nil
 }
 
 // queueNames locks a data directory and reads the queue names, by number, from its tree. The map is usable even

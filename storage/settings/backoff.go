@@ -62,17 +62,17 @@ var errBackoff = errors.New("expected none, fixed:10s, double:10s..1h or sidekiq
 
 func parseBackoff(text string) (Backoff, error) {
 	kind, rest, _ := strings.Cut(text, ":")
-	from, to, both := strings.Cut(rest, "..")
+	from, to, isRange := strings.Cut(rest, "..")
 	b := Backoff{}
 	switch {
 	case value.IsNone(text):
 		return b, nil
 	case value.Word(text) == "sidekiq":
 		return Backoff{Kind: BackoffSidekiq}, nil
-	case value.Word(kind) == "fixed" && !both:
+	case value.Word(kind) == "fixed" && !isRange:
 		b.Kind = BackoffFixed
 		to = from
-	case value.Word(kind) == "double" && both:
+	case value.Word(kind) == "double" && isRange:
 		b.Kind = BackoffDouble
 	default:
 		return Backoff{}, errBackoff

@@ -36,14 +36,14 @@ func Append(b []byte, v *Values) []byte {
 		case *GroupLimit:
 			b = appendBytes(b, appendNumbers(nil, p.Number()))
 		case *Pause:
-			what := uint64(0)
+			flags := uint64(0)
 			if p.Enqueue {
-				what |= 1
+				flags |= 1
 			}
 			if p.Reserve {
-				what |= 2
+				flags |= 2
 			}
-			pause := appendNumbers(nil, what, uint64(p.Since), uint64(p.Until))
+			pause := appendNumbers(nil, flags, uint64(p.Since), uint64(p.Until))
 			b = appendBytes(b, appendBytes(appendBytes(pause, []byte(p.Reason)), []byte(p.By)))
 		}
 	}
@@ -94,8 +94,8 @@ type decoder struct {
 }
 
 // value decodes one setting into the field of Values to which at points.
-func (d *decoder) value(at any) {
-	switch p := at.(type) {
+func (d *decoder) value(field any) {
+	switch p := field.(type) {
 	case *time.Duration:
 		*p = d.duration()
 	case *uint32:
@@ -130,10 +130,10 @@ func (d *decoder) value(at any) {
 		d.end(in)
 	case *Pause:
 		in := decoder{b: d.bytes(), err: d.err}
-		what := in.number(3)
+		flags := in.number(3)
 		*p = Pause{
-			Enqueue: what&1 != 0,
-			Reserve: what&2 != 0,
+			Enqueue: flags&1 != 0,
+			Reserve: flags&2 != 0,
 			Since:   int64(in.number(math.MaxInt64)),
 			Until:   int64(in.number(math.MaxInt64)),
 			Reason:  string(in.bytes()),
