@@ -14,8 +14,8 @@ type actionCount struct {
 	uncounted map[uint64]bool
 }
 
-// countAndDecide counts the messages of an action, and adds to r what identifies them after a restart. It returns a
-// *ChangedError if r expects another number. Otherwise it calls decide, so that a delete spares the jobs that were
+// countAndDecide counts the messages of an action, and adds to req what identifies them after a restart. It returns a
+// *ChangedError if req expects another number. Otherwise it calls decide, so that a delete spares the jobs that were
 // updated by job key. The index must not be locked.
 func (s *Store) countAndDecide(ctx context.Context, req *ActionRequest, mv *move, confirm *confirmation) (count actionCount, err error) {
 	// A cutoff does not keep older messages from joining the selection, by failing or by getting a new body. Where that

@@ -280,9 +280,9 @@ func (s *Store) States(of []MessageID) (map[MessageID]MessageState, error) {
 	return states, nil
 }
 
-// message implements Message. It looks among the reservations, and then in the tree. If upToDate is true, the caller
-// has just brought the tree up to date, so the first attempt needs no checkpoint. in is the part of the ready lane to
-// search.
+// message finds a message by its ID. It looks among the reservations, and then in the tree. If upToDate is true, the
+// caller has just brought the tree up to date, so the first attempt needs no checkpoint. orders is the part of the
+// ready lane to search.
 func (s *Store) message(name []byte, id uint64, maxBody int, upToDate bool, orders checkpoint.Orders) (Message, error) {
 	for range findAttempts {
 		s.lockIndex()
@@ -312,7 +312,7 @@ func (s *Store) message(name []byte, id uint64, maxBody int, upToDate bool, orde
 }
 
 // findInTree looks for an unreserved message; the parameters are those of message. m.ID is 0 if it finds none. The
-// result there reports whether the tree had a row for it. A row without a message means that its state has just
+// result hasRow reports whether the tree had a row for it. A row without a message means that its state has just
 // changed, so the caller should retry.
 func (s *Store) findInTree(name []byte, id uint64, maxBody int, upToDate bool, orders checkpoint.Orders) (m Message, hasRow bool, err error) {
 	if !upToDate {

@@ -125,8 +125,8 @@ func (s *Store) searchHeld(name []byte, r heldRange) (found foundHeld, err error
 	}
 }
 
-// heldFrom appends to some, up to its capacity, copies of the queue's reservations that match the receipts and IDs of
-// r. It takes the index lock.
+// heldFrom appends to dst, up to its capacity, copies of the queue's reservations that match the receipts and IDs of r.
+// It takes the index lock.
 func (s *Store) heldFrom(dst []held, name []byte, r *heldRange) ([]held, error) {
 	s.lockIndex()
 	defer s.unlockIndex()

@@ -63,7 +63,7 @@ func (s *Store) ErrorGroups(name []byte, each func(ErrorGroup)) error {
 		return err
 	}
 
-	var queueNum uint32 // number of the queue whose name is in of; a queue's groups are consecutive
+	var queueNum uint32 // a queue's groups are consecutive, so its name is looked up once
 	var queueName string
 	s.searching.Lock()
 	defer s.searching.Unlock()
@@ -114,7 +114,7 @@ func (s *Store) expireDeadLoop(ctx context.Context) {
 	}
 }
 
-// expireDead makes one pass of expireDeadLoop over all queues. It does nothing on a slave, or while the clock is not
+// expireDead deletes the expired dead letters of all queues. It does nothing on a slave, or while the clock is not
 // trusted.
 func (s *Store) expireDead(ctx context.Context) error {
 	c := s.ownSession()

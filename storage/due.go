@@ -11,8 +11,8 @@ const dueTurns = 50
 // runDue makes one batch of delayed messages ready, divided evenly among the queues that have due ones. If logFull is
 // true, the batch is small, because messages that turn out to have expired need log space.
 //
-// more reports that the caller should run another batch at once. short reports that a queue got less than its share,
-// for lack of capacity or because a read failed.
+// more reports that the caller should run another batch at once. postponed reports that a queue got less than its
+// share, for lack of capacity or because a read failed.
 func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 	now := t.lockIndex()
 	used, budget := t.ix.Bytes(), t.memoryLocked()

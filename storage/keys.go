@@ -216,8 +216,8 @@ func (k *keySearch) dropOutdatedLocked(q *queue.Queue, cm *committer) {
 	}
 }
 
-// lockForKey finds the message with the job key of k, and returns with the index locked. The result's Message is nil if
-// there is none.
+// lockForKey finds the message with the job key search.Key, and returns with the index locked. The result's Message is
+// nil if there is none.
 //
 // It locks the index by calling lock, which can skip the search by returning false. It unlocks the index to read the
 // tree or to wait, and then calls lock again. After an error, the index is not locked.

@@ -58,7 +58,7 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 		mv.state, lastAddLSN = Delayed, lastDelayLSN
 	}
 
-	// until is the last record that may have added a message to the chosen lane, so the tree needs nothing later.
+	// Later records have added nothing to the chosen lane, so the tree does not need them.
 	if err := c.s.checkpointer.catchUpTo(lastAddLSN); err != nil {
 		return 0, err
 	}

@@ -41,7 +41,7 @@ func (s *Store) MessageGroups(name []byte, limit int) (groups []MessageGroup, co
 	return s.messageGroups(name, limit, groupCountBytes)
 }
 
-// messageGroups implements MessageGroups, reading about budget bytes of the tree at most.
+// messageGroups lists up to limit message groups of a queue, reading about budget bytes of the tree at most.
 func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []MessageGroup, complete bool, err error) {
 	all, complete, err := s.readGroups(name, limit, budget)
 	if err != nil {
@@ -55,8 +55,8 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 		}
 	}
 
-	// From here on, held is the number of entries that are still set aside for held groups. A group that is not held is
-	// left out if it would take one of them.
+	// Set aside up to half of the entries for held groups. A group that is not held is left out if it would take one of
+	// them.
 	for heldSlots = min(heldSlots, (limit+1)/2); len(all) > 0 && len(groups) < limit; all = all[1:] {
 		g := all[0]
 		if g.heldBy != 0 {

@@ -110,7 +110,7 @@ func (s *Store) proposePurge(name []byte, checkLocked func(*queue.Queue) error) 
 	op, total := s.ix.ProposePurge(q)
 	s.stageSystemLocked(&op)
 
-	// Records that were staged a moment ago are in n, and not in counts.
+	// Records that were staged a moment ago are in total, and not in counts.
 	p.Reserved = min(counts.Reserved, total)
 	p.Delayed = min(counts.Delayed, total-p.Reserved)
 	p.Ready = total - p.Reserved - p.Delayed

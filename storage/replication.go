@@ -142,7 +142,7 @@ func addedBytes(b *replica.Batch, from, to int) (n int64) {
 	return n
 }
 
-// admitChunk waits until there is capacity for records that take n bytes in the log, and add `added` bytes to the
+// admitChunk waits until there is capacity for records that take logBytes in the log, and add backlogBytes to the
 // backlog.
 //
 // The threshold for enqueues does not apply. A replica cannot skip a record, so refusing one also blocks the acks after

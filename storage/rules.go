@@ -138,8 +138,8 @@ func (s *Store) ChangeSettings(of settings.Scope, change func(*settings.Values) 
 	return c.Commit()
 }
 
-// storeSettings stages the record that changes a scope's settings from old to v. stored is false if the settings no
-// longer equal old. The caller must commit.
+// storeSettings stages the record that changes a scope's settings from old to updated. stored is false if the settings
+// no longer equal old. The caller must commit.
 func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Values) (stored bool, err error) {
 	s := c.s
 	if err := c.lockForAck(); err != nil {

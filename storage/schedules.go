@@ -234,8 +234,8 @@ func (s *Store) schedule(name string) *queue.Schedule {
 	return s.ix.Schedule(name)
 }
 
-// replaceSchedule stages the record that replaces the schedule old with v. A nil old creates the schedule, and a nil v
-// removes it. stored is false if old is no longer current. The caller must commit.
+// replaceSchedule stages the record that replaces the schedule old with updated. A nil old creates the schedule, and a
+// nil updated removes it. stored is false if old is no longer current. The caller must commit.
 func (c *Session) replaceSchedule(name string, old, updated *queue.Schedule) (stored bool, err error) {
 	s := c.s
 	size := 0
@@ -364,7 +364,8 @@ func (c *Session) runSchedules() time.Duration {
 
 		now := c.Now()
 		if now.UnixMilli() < schedule.Next {
-			// A second reading of the clock could be past v.Next, and a wait that is not positive stops the timer.
+			// A second reading of the clock could be past schedule.Next, and a wait that is not positive stops the
+			// timer.
 			return min(time.UnixMilli(schedule.Next).Sub(now), scheduleRetry) // not longer, since the clock may be set
 		}
 
@@ -381,8 +382,8 @@ func (c *Session) runSchedules() time.Duration {
 	}
 }
 
-// runSchedule enqueues or skips the due run of v, and advances the schedule. It pauses a schedule that cannot be
-// parsed. After an error, the run is still due.
+// runSchedule enqueues or skips the due run of sched, and advances it. It pauses a schedule that cannot be parsed.
+// After an error, the run is still due.
 func (c *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
 	enqueue, next, err := plan(sched, now)
 	if err != nil {

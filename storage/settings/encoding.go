@@ -93,7 +93,7 @@ type decoder struct {
 	err error
 }
 
-// value decodes one setting into the field of Values to which at points.
+// value decodes one setting into field, a pointer to a field of Values.
 func (d *decoder) value(field any) {
 	switch p := field.(type) {
 	case *time.Duration:
