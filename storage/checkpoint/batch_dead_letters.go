@@ -30,13 +30,13 @@ func (b *batch) changeDead(op *queue.Op) (err error) {
 		return err
 	}
 
-	r, err := b.row(op)
-	if err != nil || r == nil {
+	pending, err := b.row(op)
+	if err != nil || pending == nil {
 		return err
 	}
 
-	r.value, r.cameDue = nil, 0
-	row := &r.Row
+	pending.value, pending.cameDue = nil, 0
+	row := &pending.Row
 	switch op.Kind {
 	case queue.KindBury:
 		row.Deliveries = op.Count
@@ -62,7 +62,7 @@ func (b *batch) changeDead(op *queue.Op) (err error) {
 			More:       queue.KeptFields(op.More),
 		}
 	case queue.KindDiscard:
-		r.removed = true
+		pending.removed = true
 	}
 	return nil
 }
@@ -81,24 +81,24 @@ type errorGroupCounts struct {
 }
 
 // get returns the batch's mutable copy of an error group of queue num. Its Count is 0 if it does not exist.
-func (c *errorGroupCounts) get(num uint32, group uint64) (*schema.ErrorGroup, error) {
-	if g := c.changed[errorGroupKey{num, group}]; g != nil {
+func (c *errorGroupCounts) get(queueNum uint32, group uint64) (*schema.ErrorGroup, error) {
+	if g := c.changed[errorGroupKey{queueNum, group}]; g != nil {
 		return g, nil
 	}
 
 	if c.changed == nil {
 		c.changed, c.rows = make(map[errorGroupKey]*schema.ErrorGroup), make(map[uint32]uint64)
 	}
-	if _, known := c.rows[num]; !known {
-		n, err := c.tx.Count(schema.Errors, schema.QueueKey(num))
+	if _, known := c.rows[queueNum]; !known {
+		n, err := c.tx.Count(schema.Errors, schema.QueueKey(queueNum))
 		if err != nil {
 			return nil, err
 		}
-		c.rows[num] = n
+		c.rows[queueNum] = n
 	}
 
-	key := schema.ErrorGroupKey(num, group)
-	g := schema.ErrorGroup{Queue: num, Group: group}
+	key := schema.ErrorGroupKey(queueNum, group)
+	g := schema.ErrorGroup{Queue: queueNum, Group: group}
 	value, found, err := c.tx.Get(schema.Errors, key)
 	if err == nil && found {
 		g, err = schema.DecodeErrorGroup(key, value)
@@ -107,19 +107,19 @@ func (c *errorGroupCounts) get(num uint32, group uint64) (*schema.ErrorGroup, er
 		return nil, err
 	}
 
-	c.changed[errorGroupKey{num, group}] = &g
+	c.changed[errorGroupKey{queueNum, group}] = &g
 	return &g, nil
 }
 
 // join counts the dead letter of op, a KindBury record, and returns its error group. Once the queue has
 // queue.MaxErrorGroups groups, new error classes go to the catch-all group 0.
 func (c *errorGroupCounts) join(op *queue.Op) (group uint64, err error) {
-	var f queue.Fields
+	var fields queue.Fields
 	if op.More != nil {
-		f = *op.More
+		fields = *op.More
 	}
 
-	g, err := c.get(op.Queue, f.Group)
+	g, err := c.get(op.Queue, fields.Group)
 	if err == nil && g.Count == 0 && g.Group != 0 && c.rows[op.Queue] >= queue.MaxErrorGroups {
 		g, err = c.get(op.Queue, 0)
 	}
@@ -129,13 +129,13 @@ func (c *errorGroupCounts) join(op *queue.Op) (group uint64, err error) {
 
 	if g.Count == 0 {
 		c.rows[op.Queue]++
-		g.First = f.Died
+		g.First = fields.Died
 		if g.Group != 0 {
-			g.Text = string(f.GroupText)
+			g.Text = string(fields.GroupText)
 		}
 	}
 	g.Count++
-	g.Last, g.Sample = f.Died, op.ID
+	g.Last, g.Sample = fields.Died, op.ID
 	return g.Group, nil
 }
 

@@ -29,7 +29,7 @@ func (b *batch) enqueue(op *queue.Op) error {
 	}
 
 	b.bytes += int64(len(op.Body))
-	r := newRow{Row: queue.Row{
+	row := newRow{Row: queue.Row{
 		ID:       op.ID,
 		Queue:    op.Queue,
 		Pri:      op.Pri,
@@ -43,15 +43,15 @@ func (b *batch) enqueue(op *queue.Op) error {
 	}}
 
 	// op.Body is valid only during this call. Unless the body is stored apart, the encoded row ends with a copy of it.
-	r.Apart = b.storesApart(op.Body)
-	r.value = b.encode(&r.Row)
-	if r.Apart {
-		r.Body = b.keep(op.Body)
+	row.Apart = b.storesApart(op.Body)
+	row.value = b.encode(&row.Row)
+	if row.Apart {
+		row.Body = b.keep(op.Body)
 	} else {
-		r.Body = r.value[len(r.value)-len(op.Body):]
+		row.Body = row.value[len(row.value)-len(op.Body):]
 	}
 
-	b.newRows = append(b.newRows, r)
+	b.newRows = append(b.newRows, row)
 	return nil
 }
 
@@ -67,17 +67,17 @@ func (b *batch) change(op *queue.Op) error {
 		return nil
 	}
 
-	r, err := b.row(op)
-	if err != nil || r == nil {
+	pending, err := b.row(op)
+	if err != nil || pending == nil {
 		return err
 	}
 	if op.Kind == queue.KindRemove {
-		r.removed = true
+		pending.removed = true
 		return nil
 	}
 
-	row := &r.Row
-	r.value = nil
+	row := &pending.Row
+	pending.value = nil
 	row.Deliveries = op.Count
 	row.More = row.More.After(op)
 	switch op.Kind {
@@ -123,27 +123,27 @@ func (b *batch) row(op *queue.Op) (row *newRow, err error) {
 			continue
 		}
 
-		r := &changedRow{oldKey: key}
-		if r.Row, err = schema.DecodeMessage(key, value); err != nil {
+		loaded := &changedRow{oldKey: key}
+		if loaded.Row, err = schema.DecodeMessage(key, value); err != nil {
 			return nil, err
 		}
-		r.old = r.Row
-		r.old.Body = nil
-		b.bytes += r.More.Bytes()
+		loaded.old = loaded.Row
+		loaded.old.Body = nil
+		b.bytes += loaded.More.Bytes()
 		if schema.LaneOf(key) == queue.LaneReady {
 			// The message has come due. Clearing Due keeps it in the ready lane, where readers look for it.
-			r.cameDue, r.Due = r.Due, 0
+			loaded.cameDue, loaded.Due = loaded.Due, 0
 		}
 
 		// These records rewrite the row with its old body. The others replace the body or remove the message.
 		if op.Kind == queue.KindRelease || op.Kind == queue.KindCount || op.Kind == queue.KindBury {
-			b.bytes += int64(len(r.Body))
-			r.Body = b.keep(r.Body)
+			b.bytes += int64(len(loaded.Body))
+			loaded.Body = b.keep(loaded.Body)
 		}
 
-		b.changed[op.ID] = r
-		b.inOrder = append(b.inOrder, r)
-		return &r.newRow, nil
+		b.changed[op.ID] = loaded
+		b.inOrder = append(b.inOrder, loaded)
+		return &loaded.newRow, nil
 	}
 	return nil, nil
 }
@@ -228,24 +228,24 @@ func (b *batch) putChanged(r *changedRow) {
 	b.putChangedBody(r)
 
 	// Delete the old rows that the message no longer needs. putMessage overwrites the others.
-	var keep []queue.TimeKey
+	var keptTimeKeys []queue.TimeKey
 	if !r.removed {
-		keep = schema.TimeKeys(&r.Row)
+		keptTimeKeys = schema.TimeKeys(&r.Row)
 	}
 	for _, k := range schema.TimeKeys(&r.old) {
-		if !slices.Contains(keep, k) {
+		if !slices.Contains(keptTimeKeys, k) {
 			b.del(schema.Times, b.timeKey(k))
 		}
 	}
 
-	key := b.messageKey(&r.Row)
-	if r.removed || !bytes.Equal(key, r.oldKey) {
+	newKey := b.messageKey(&r.Row)
+	if r.removed || !bytes.Equal(newKey, r.oldKey) {
 		b.del(schema.Messages, r.oldKey)
 	}
-	if schema.NeedsIDRow(r.oldKey) && (r.removed || !schema.NeedsIDRow(key) || r.Queue != r.old.Queue) {
+	if schema.NeedsIDRow(r.oldKey) && (r.removed || !schema.NeedsIDRow(newKey) || r.Queue != r.old.Queue) {
 		b.del(schema.IDs, b.idKey(&r.old))
 	}
-	if r.removed || !schema.HasHold(key, &r.Row) || r.Queue != r.old.Queue {
+	if r.removed || !schema.HasHold(newKey, &r.Row) || r.Queue != r.old.Queue {
 		b.deleteHold(r.oldKey, &r.old)
 	}
 	b.releaseKey(r)
@@ -261,7 +261,7 @@ func (b *batch) putChanged(r *changedRow) {
 		row.Due = r.cameDue
 		value = b.encode(&row)
 	}
-	b.putMessage(&r.Row, value, !bytes.Equal(key, r.oldKey))
+	b.putMessage(&r.Row, value, !bytes.Equal(newKey, r.oldKey))
 }
 
 // purge marks the batch's messages of q as removed, except for dead letters. Later batches sweep the purged rows
@@ -288,12 +288,12 @@ func (r *newRow) purge(q uint32) {
 // them. It leaves in b.moves those that it has not reached. A corrupt row stays where it is.
 func (b *batch) moveRows(maxBytes int64) error {
 	for n := 0; len(b.moves) > 0 && n < b.maxRows && b.bytes < maxBytes; n++ {
-		m := b.moves[0]
+		move := b.moves[0]
 		b.moves = b.moves[1:]
 
-		delayed := queue.Row{ID: m.ID, Queue: m.Queue, Due: m.Due}
-		old := schema.MessageKey(m.Queue, queue.LaneDelayed, uint64(m.Due), m.ID)
-		value, found, err := b.tx.Get(schema.Messages, old)
+		delayed := queue.Row{ID: move.ID, Queue: move.Queue, Due: move.Due}
+		delayedKey := schema.MessageKey(move.Queue, queue.LaneDelayed, uint64(move.Due), move.ID)
+		value, found, err := b.tx.Get(schema.Messages, delayedKey)
 		if err != nil && !isCorrupt(err) {
 			return err
 		}
@@ -301,23 +301,23 @@ func (b *batch) moveRows(maxBytes int64) error {
 			continue
 		}
 
-		if err := b.execute(schema.Messages, &treeWrite{key: old, del: true}); err != nil {
+		if err := b.execute(schema.Messages, &treeWrite{key: delayedKey, del: true}); err != nil {
 			return err
 		}
 
-		key := b.readyKey(m.Queue, queue.OrderOf(m.GroupHash, m.Pri), m.Position, m.ID)
-		if m.Holds {
+		readyKey := b.readyKey(move.Queue, queue.OrderOf(move.GroupHash, move.Pri), move.Position, move.ID)
+		if move.Holds {
 			b.del(schema.Holds, b.idKey(&delayed))
 		}
-		b.del(schema.Times, b.timeKey(queue.TimeKey{At: m.Due, ID: m.ID, Kind: queue.TimeDue}))
-		if schema.NeedsIDRow(key) {
-			b.put(schema.IDs, b.idKey(&delayed), b.cut(schema.AppendID(b.smallRoom(), key)))
+		b.del(schema.Times, b.timeKey(queue.TimeKey{At: move.Due, ID: move.ID, Kind: queue.TimeDue}))
+		if schema.NeedsIDRow(readyKey) {
+			b.put(schema.IDs, b.idKey(&delayed), b.cut(schema.AppendID(b.smallRoom(), readyKey)))
 		} else {
 			b.del(schema.IDs, b.idKey(&delayed))
 		}
 
 		b.bytes += int64(len(value))
-		b.writes[schema.Messages] = append(b.writes[schema.Messages], treeWrite{key: key, value: value, isNew: true})
+		b.writes[schema.Messages] = append(b.writes[schema.Messages], treeWrite{key: readyKey, value: value, isNew: true})
 	}
 
 	return b.flush()

@@ -105,38 +105,38 @@ type dedupSweep struct {
 // filterBytes is the approximate limit for all filters together, and now is in Unix ms. It reports whether more
 // shards may be due. The caller must hold the writer lock (see File).
 func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
-	d := &f.dedup
-	s := dedupSweep{
+	filters := &f.dedup
+	sweep := dedupSweep{
 		now:        now,
 		maxWords:   int(filterBytes / 8 / shardCount),
 		maxDeletes: min(dedupSweepDeletes, int(f.maxBytes/dedupRowBytes)),
 	}
 
 	// Visit each shard at most once, starting where the previous call stopped.
-	var swept []int
-	for range d.shards {
-		more = s.read >= dedupSweepReads || len(s.expired) == s.maxDeletes
+	var sweptShards []int
+	for range filters.shards {
+		more = sweep.read >= dedupSweepReads || len(sweep.expired) == sweep.maxDeletes
 		if more {
 			break
 		}
-		i := d.next
-		d.next = (i + 1) % shardCount
-		if d.shards[i].due(now) {
-			swept = append(swept, i)
-			err = cmp.Or(err, f.sweepShard(&s, i))
+		i := filters.next
+		filters.next = (i + 1) % shardCount
+		if filters.shards[i].due(now) {
+			sweptShards = append(sweptShards, i)
+			err = cmp.Or(err, f.sweepShard(&sweep, i))
 		}
 	}
 
 	// Release the mapped pages that this sweep, or the lookups since the last one, have touched.
 	wasRead := f.dedupRead.Swap(false)
-	if wasRead || s.read > 0 {
+	if wasRead || sweep.read > 0 {
 		defer f.DropPages()
 	}
 
-	if err = cmp.Or(f.deleteDedup(s.expired), err); err != nil {
+	if err = cmp.Or(f.deleteDedup(sweep.expired), err); err != nil {
 		// Sweep these shards again, but only after a pause. A shard without room would be due at once.
-		for _, i := range swept {
-			shard := &d.shards[i]
+		for _, i := range sweptShards {
+			shard := &filters.shards[i]
 			shard.room = max(shard.room, minShardRoom)
 			shard.earliest = now
 			shard.rested = now + sweepPeriod
@@ -150,7 +150,7 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 // not all fit, the shard stays due. The caller must hold the writer lock (see File).
 func (f *File) sweepShard(s *dedupSweep, i int) error {
 	s.live = s.live[:0]
-	complete := true
+	allExpiredFit := true
 	err := f.View(func(v *tree.View) error {
 		return v.ScanIntact(schema.DedupHashes, shardStart(i), shardStart(i+1), func(key, value []byte) error {
 			s.read++
@@ -162,7 +162,7 @@ func (f *File) sweepShard(s *dedupSweep, i int) error {
 			case len(s.expired) < s.maxDeletes:
 				s.expired = append(s.expired, r.Hash)
 			default:
-				complete = false
+				allExpiredFit = false
 			}
 			return nil
 		}, f.damaged)
@@ -175,7 +175,7 @@ func (f *File) sweepShard(s *dedupSweep, i int) error {
 	for _, r := range s.live {
 		shard.add(r)
 	}
-	if !complete {
+	if !allExpiredFit {
 		shard.room = 0
 	}
 	f.dedup.replace(i, shard)

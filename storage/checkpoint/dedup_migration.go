@@ -12,28 +12,28 @@ import (
 // Each call is one transaction, so a crash leaves every ID in one of the two tables. now is in Unix ms. The tree
 // must be in format 3, and the caller must hold the writer lock (see File).
 func (f *File) MigrateDedup(now int64) (left uint64, err error) {
-	var keys [][]byte
-	var rows []schema.DedupHashRow
+	var oldKeys [][]byte
+	var newRows []schema.DedupHashRow
 	err = f.View(func(v *tree.View) error {
 		if left, err = v.Count(schema.Dedup, nil); err != nil || left == 0 {
 			return err
 		}
 
-		budget := f.maxBytes / 4
+		bytesLeft := f.maxBytes / 4
 		err := v.Scan(schema.Dedup, nil, nil, func(key, _ []byte) error {
-			keys = append(keys, bytes.Clone(key))
-			budget -= int64(writeOverhead + len(key))
-			if budget <= 0 {
+			oldKeys = append(oldKeys, bytes.Clone(key))
+			bytesLeft -= int64(writeOverhead + len(key))
+			if bytesLeft <= 0 {
 				return tree.ErrStop
 			}
 			return nil
 		})
 		if err == nil {
-			rows, err = f.convertDedup(v, keys, now)
+			newRows, err = f.convertDedup(v, oldKeys, now)
 		}
 		return err
 	})
-	if err != nil || len(keys) == 0 {
+	if err != nil || len(oldKeys) == 0 {
 		return 0, err
 	}
 
@@ -41,36 +41,36 @@ func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 		if err := tx.Pack(); err != nil {
 			return err
 		}
-		for _, key := range keys {
+		for _, key := range oldKeys {
 			if err := tx.Discard(schema.Dedup, key); err != nil {
 				return err
 			}
 		}
-		return f.putDedup(tx, rows)
+		return f.putDedup(tx, newRows)
 	})
 	if err != nil {
 		return 0, err
 	}
 
-	f.merge(len(rows) * dedupRowBytes)
-	left -= uint64(len(keys))
-	f.log.Info("migrating dedup IDs to data format 3", "migrated", len(keys), "remaining", left)
+	f.merge(len(newRows) * dedupRowBytes)
+	left -= uint64(len(oldKeys))
+	f.log.Info("migrating dedup IDs to data format 3", "migrated", len(oldKeys), "remaining", left)
 	return left, nil
 }
 
 // convertDedup returns the sorted rows for keys of the table Dedup. It omits IDs that have expired, have been renewed, or ended with their queue.
 func (f *File) convertDedup(v *tree.View, keys [][]byte, now int64) ([]schema.DedupHashRow, error) {
 	var rows []schema.DedupHashRow
-	names := make(map[uint32]string)
+	queueNames := make(map[uint32]string)
 	for _, key := range keys {
 		until, num, id, err := schema.DecodeDedupKey(key)
-		if _, known := names[num]; !known && err == nil {
-			names[num], err = queueName(v, num)
+		if _, known := queueNames[num]; !known && err == nil {
+			queueNames[num], err = queueName(v, num)
 		}
 		if err != nil {
 			return nil, err
 		}
-		if name := names[num]; name != "" && until > now {
+		if name := queueNames[num]; name != "" && until > now {
 			rows = append(rows, schema.DedupHashRow{Hash: queue.HashDedup(name, id), Until: until})
 		}
 	}
@@ -78,11 +78,11 @@ func (f *File) convertDedup(v *tree.View, keys [][]byte, now int64) ([]schema.De
 	// An ID that was renewed in format 3 already has a row in DedupHashes, whose later end must not be overwritten.
 	latest := rows[:0]
 	for _, r := range sortDedup(rows) {
-		until, err := f.dedupUntil(v, r.Hash)
+		storedUntil, err := f.dedupUntil(v, r.Hash)
 		if err = f.skipCorrupt(err); err != nil {
 			return nil, err
 		}
-		if r.Until > until {
+		if r.Until > storedUntil {
 			latest = append(latest, r)
 		}
 	}

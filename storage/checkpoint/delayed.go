@@ -24,7 +24,7 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 	next = queue.TimesEnd
 
 	// pass sees deleted rows as well as live ones. It ends the read at a limit, and otherwise charges for the row.
-	pass := func(key []byte, size int) error {
+	chargeRow := func(key []byte, size int) error {
 		due, id, err := schema.DecodeMessageKey(key)
 		if err != nil {
 			return f.corrupt("message row", err)
@@ -37,8 +37,8 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 		return nil
 	}
 
-	take := func(key, value []byte) error {
-		if err := pass(key, len(value)); err != nil {
+	collectRow := func(key, value []byte) error {
+		if err := chargeRow(key, len(value)); err != nil {
 			return err
 		}
 		row, err := schema.DecodeMessage(key, value)
@@ -61,6 +61,8 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 
 	from := schema.MessageKey(r.Queue, queue.LaneDelayed, uint64(r.From.At), r.From.ID)
 	to := schema.LaneGroup(r.Queue, queue.LaneDelayed+1)
-	err = f.View(func(v *tree.View) error { return v.ScanWithDeleted(schema.Messages, from, to, take, pass, f.damaged) })
+	err = f.View(func(v *tree.View) error {
+		return v.ScanWithDeleted(schema.Messages, from, to, collectRow, chargeRow, f.damaged)
+	})
 	return rows, next, err
 }

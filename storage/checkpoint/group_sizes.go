@@ -72,16 +72,16 @@ type groupCounter struct {
 // smallest first, so that their unused share of the budget goes to the larger ones.
 func (g *groupCounter) countChosen(budget int64) error {
 	// Sample the keys of the queue's grouped messages. The larger a group is, the more often it is hit.
-	hits := make(map[uint64]int)    // by group hash
-	last := make(map[uint64][]byte) // each group's highest sampled key
-	total := 0
+	hits := make(map[uint64]int)              // by group hash
+	lastSampledKey := make(map[uint64][]byte) // each group's highest sampled key
+	totalHits := 0
 	err := g.v.Sample(schema.Messages, groupStart(g.Queue, queue.FirstGroupHash), schema.LaneGroup(g.Queue, queue.LaneReady+1), groupSamples, func(key []byte) {
 		if order, _, err := schema.DecodeMessageKey(key); err == nil {
 			hash, _ := queue.SplitOrder(order)
 			hits[hash]++
-			total++
-			if slices.Compare(key, last[hash]) > 0 {
-				last[hash] = key
+			totalHits++
+			if slices.Compare(key, lastSampledKey[hash]) > 0 {
+				lastSampledKey[hash] = key
 			}
 		}
 	})
@@ -91,28 +91,28 @@ func (g *groupCounter) countChosen(budget int64) error {
 
 	// Choose the groups with the most hits and the wanted ones, each once, smallest first.
 	maps.DeleteFunc(hits, func(_ uint64, n int) bool { return n == 1 }) // a single hit may be chance
-	smaller := func(a, b uint64) int { return cmp.Or(cmp.Compare(hits[a], hits[b]), cmp.Compare(a, b)) }
-	chosen := slices.SortedFunc(maps.Keys(hits), smaller)
+	byHits := func(a, b uint64) int { return cmp.Or(cmp.Compare(hits[a], hits[b]), cmp.Compare(a, b)) }
+	chosen := slices.SortedFunc(maps.Keys(hits), byHits)
 	chosen = append(chosen[max(0, len(chosen)-g.Largest):], g.Wanted...)
-	slices.SortFunc(chosen, smaller)
+	slices.SortFunc(chosen, byHits)
 	chosen = slices.Compact(chosen)
 
 	// Count each group within an equal share of the remaining budget.
 	for i, hash := range chosen {
-		size := &GroupSize{Share: float64(hits[hash]) / float64(max(1, total))}
+		size := &GroupSize{Share: float64(hits[hash]) / float64(max(1, totalHits))}
 		g.sizes[hash] = size
-		share := max(0, budget-g.spent) / int64(len(chosen)-i)
-		count := func(from []byte) (ended bool, err error) {
-			return g.scan(from, groupStart(g.Queue, hash+1), g.spent+share, func(uint64) *GroupSize { return size })
+		groupBudget := max(0, budget-g.spent) / int64(len(chosen)-i)
+		countFrom := func(from []byte) (complete bool, err error) {
+			return g.scan(from, groupStart(g.Queue, hash+1), g.spent+groupBudget, func(uint64) *GroupSize { return size })
 		}
 
-		ended, err := count(groupStart(g.Queue, hash))
-		size.Partial = !ended
+		reachedEnd, err := countFrom(groupStart(g.Queue, hash))
+		size.Partial = !reachedEnd
 
 		// A group can start with so many deleted rows that they use up its share. Try again near its end.
 		sawNoReadyRow := size.Partial && size.Ready == 0
-		if err == nil && sawNoReadyRow && last[hash] != nil {
-			_, err = count(last[hash])
+		if err == nil && sawNoReadyRow && lastSampledKey[hash] != nil {
+			_, err = countFrom(lastSampledKey[hash])
 		}
 		if err != nil {
 			return err
@@ -123,7 +123,7 @@ func (g *groupCounter) countChosen(budget int64) error {
 
 // countOthers counts the remaining groups in the order of their hashes, and reports whether it has reached the last.
 func (g *groupCounter) countOthers(budget int64) (complete bool, err error) {
-	until := g.spent + budget
+	maxSpent := g.spent + budget
 	from := groupStart(g.Queue, queue.FirstGroupHash)
 	var current *GroupSize
 	sizeOf := func(hash uint64) *GroupSize {
@@ -137,30 +137,30 @@ func (g *groupCounter) countOthers(budget int64) (complete bool, err error) {
 	}
 
 	// Scan the gaps between the groups that are already counted. The final 0 stands for the end of the lane.
-	for _, counted := range append(slices.Sorted(maps.Keys(g.sizes)), 0) {
-		to := groupStart(g.Queue, counted)
-		if counted == 0 {
+	for _, countedHash := range append(slices.Sorted(maps.Keys(g.sizes)), 0) {
+		to := groupStart(g.Queue, countedHash)
+		if countedHash == 0 {
 			to = schema.LaneGroup(g.Queue, queue.LaneReady+1)
 		}
 
 		current = nil
-		if ended, err := g.scan(from, to, until, sizeOf); !ended || err != nil {
+		if reachedEnd, err := g.scan(from, to, maxSpent, sizeOf); !reachedEnd || err != nil {
 			if current != nil {
 				current.Partial = true
 			}
 			return false, err
 		}
-		from = groupStart(g.Queue, counted+1)
+		from = groupStart(g.Queue, countedHash+1)
 	}
 	return true, nil
 }
 
 // scan adds the ready messages of a key range to the sizes of their groups. ended is false if it stopped because g.spent reached until.
-func (g *groupCounter) scan(from, to []byte, until int64, sizeOf func(hash uint64) *GroupSize) (ended bool, err error) {
-	ended = true
-	charge := func(_ []byte, size int) error {
-		if g.spent > until {
-			ended = false
+func (g *groupCounter) scan(from, to []byte, maxSpent int64, sizeOf func(hash uint64) *GroupSize) (complete bool, err error) {
+	complete = true
+	chargeRow := func(_ []byte, size int) error {
+		if g.spent > maxSpent {
+			complete = false
 			return tree.ErrStop
 		}
 		g.spent += int64(countedRowCost + size)
@@ -168,7 +168,7 @@ func (g *groupCounter) scan(from, to []byte, until int64, sizeOf func(hash uint6
 	}
 
 	err = g.v.ScanWithDeleted(schema.Messages, from, to, func(key, value []byte) error {
-		if err := charge(key, len(value)); err != nil {
+		if err := chargeRow(key, len(value)); err != nil {
 			return err
 		}
 
@@ -198,8 +198,8 @@ func (g *groupCounter) scan(from, to []byte, until int64, sizeOf func(hash uint6
 			size.Ready++
 		}
 		return nil
-	}, charge, g.f.damaged)
+	}, chargeRow, g.f.damaged)
 
 	g.spent += countSeekCost
-	return ended, err
+	return complete, err
 }

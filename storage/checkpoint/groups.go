@@ -137,28 +137,28 @@ const longNeighbors = 7
 // a long group. If it runs into its limits, it lowers g.read.To to the first group that it has not read.
 func (g *groupReader) sweep() error {
 	var rows queue.GroupRows
-	var current uint64 // the hash of rows
-	assumedLong := 0
-	finish := func() {
+	var currentHash uint64 // the hash of rows
+	eagerSeeksLeft := 0
+	finishGroup := func() {
 		if len(rows.Rows) > 0 || ended(&rows) {
 			g.read.Groups = append(g.read.Groups, rows)
 		}
 	}
 
 	// Each round is one seek, followed by a scan that lasts until it meets a long group.
-	for from, more := max(g.read.From, queue.FirstGroupHash), true; more && from < g.read.To; {
-		more = false
-		passed := 0
-		err := g.scan(queue.ReadyPlace{Order: queue.OrderOf(from, 0)}, g.read.To, func(at queue.ReadyPlace, key, value []byte, size int) error {
-			if hash, _ := queue.SplitOrder(at.Order); hash != current {
-				if current != 0 && g.spent() {
+	for fromHash, seekAgain := max(g.read.From, queue.FirstGroupHash), true; seekAgain && fromHash < g.read.To; {
+		seekAgain = false
+		skippedRows := 0
+		err := g.scan(queue.ReadyPlace{Order: queue.OrderOf(fromHash, 0)}, g.read.To, func(at queue.ReadyPlace, key, value []byte, size int) error {
+			if hash, _ := queue.SplitOrder(at.Order); hash != currentHash {
+				if currentHash != 0 && g.spent() {
 					g.read.To = hash
 					return tree.ErrStop
 				}
-				finish()
+				finishGroup()
 				rows = queue.GroupRows{From: at}
-				current = hash
-				passed = 0
+				currentHash = hash
+				skippedRows = 0
 			}
 
 			if !ended(&rows) {
@@ -167,16 +167,16 @@ func (g *groupReader) sweep() error {
 
 			// No more rows of this group are needed. Step over a few, which is cheaper than a seek if the group is
 			// short. Otherwise seek to the next group, and expect the following ones to be long too.
-			passed++
+			skippedRows++
 			switch {
-			case assumedLong > 0:
-				assumedLong--
-			case passed < 2*seekAfter:
+			case eagerSeeksLeft > 0:
+				eagerSeeksLeft--
+			case skippedRows < 2*seekAfter:
 				return nil
 			default:
-				assumedLong = longNeighbors
+				eagerSeeksLeft = longNeighbors
 			}
-			from, more = current+1, true
+			fromHash, seekAgain = currentHash+1, true
 			return tree.ErrStop
 		})
 		if err != nil {
@@ -184,7 +184,7 @@ func (g *groupReader) sweep() error {
 		}
 	}
 
-	finish()
+	finishGroup()
 	return nil
 }
 

@@ -36,7 +36,7 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 
 	// Messages are stored in lane order, so collect a large chunk and sort it into the order of the table IDs.
 	var rows []idRow
-	for from, done := []byte{}, int64(0); from != nil; {
+	for from, indexed := []byte{}, int64(0); from != nil; {
 		for rows = rows[:0]; from != nil && len(rows) < sortedIDs; {
 			if rows, from, err = f.appendIDRows(rows, from); err != nil {
 				return err
@@ -44,16 +44,16 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 		}
 		slices.SortFunc(rows, func(a, b idRow) int { return cmp.Or(cmp.Compare(a.queue, b.queue), cmp.Compare(a.id, b.id)) })
 
-		for rest := rows; len(rest) > 0; {
-			n, err := f.putIDRows(rest)
+		for unwritten := rows; len(unwritten) > 0; {
+			n, err := f.putIDRows(unwritten)
 			if err != nil {
 				return err
 			}
-			rest = rest[n:]
-			done += int64(n)
+			unwritten = unwritten[n:]
+			indexed += int64(n)
 			f.merge(n * writeOverhead)
 			f.DropPages()
-			progress(done)
+			progress(indexed)
 		}
 	}
 
@@ -63,7 +63,7 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 // appendIDRows appends the messages that need a row from the given key on. Before format 4, it skips ready lanes. next is where the
 // following call begins, or nil at the end.
 func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, err error) {
-	read := 0
+	bytesRead := 0
 	err = f.View(func(v *tree.View) error {
 		return v.ScanIntact(schema.Messages, from, nil, func(key, value []byte) error {
 			order, id, err := schema.DecodeMessageKey(key)
@@ -72,10 +72,10 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 				return f.corrupt("message row", err)
 			case schema.LaneOf(key) == queue.LaneReady && f.format < queue.Format4:
 				next = schema.LaneGroup(num, queue.LaneDelayed)
-			case len(rows) == sortedIDs || read >= BatchBytes:
+			case len(rows) == sortedIDs || bytesRead >= BatchBytes:
 				next = bytes.Clone(key)
 			default:
-				read += len(value)
+				bytesRead += len(value)
 				if schema.NeedsIDRow(key) {
 					rows = append(rows, idRow{id, order, schema.PlaceInOrder(key), num, schema.LaneOf(key)})
 				}
@@ -85,7 +85,7 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 		}, f.damaged)
 	})
 
-	if read >= BatchBytes {
+	if bytesRead >= BatchBytes {
 		f.DropPages()
 	}
 	return rows, next, err

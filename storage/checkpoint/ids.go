@@ -21,7 +21,7 @@ var AllOrders = Orders{0, math.MaxUint64}
 // priority of each message group, so it uses many short transactions. Each consults the table IDs first, since the
 // message may have left the ready lane meanwhile. It needs no lock.
 func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
-	ready := LaneRange{
+	readyRange := LaneRange{
 		Queue: num,
 		From:  Place{Order: in.From},
 		Until: in.Until,
@@ -37,17 +37,17 @@ func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row,
 			key, err := f.keyByID(v, num, id)
 
 			// If the table IDs has the message, search from that exact place. Otherwise key is nil and fails to decode.
-			if order, _, bad := schema.DecodeMessageKey(key); bad == nil {
-				r := ready
-				r.Lane = schema.LaneOf(key)
-				r.From = Place{order, schema.PlaceInOrder(key)}
-				r.Until = order
-				found, err = f.search(v, r)
-				lane = r.Lane
+			if order, _, decodeErr := schema.DecodeMessageKey(key); decodeErr == nil {
+				exactRange := readyRange
+				exactRange.Lane = schema.LaneOf(key)
+				exactRange.From = Place{order, schema.PlaceInOrder(key)}
+				exactRange.Until = order
+				found, err = f.search(v, exactRange)
+				lane = exactRange.Lane
 			}
 
 			if err == nil && len(found.Rows) == 0 {
-				found, err = f.search(v, ready)
+				found, err = f.search(v, readyRange)
 				lane = queue.LaneReady
 			}
 			return err
@@ -60,7 +60,7 @@ func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row,
 			return row, lane, false, f.skipCorrupt(err)
 		}
 
-		ready.From = found.Next
+		readyRange.From = found.Next
 		f.DropPages()
 	}
 }
@@ -74,19 +74,19 @@ type nextPlace func(at Place) (next Place, ok bool)
 // search must try each priority.
 func (f *File) placesOf(v *tree.View, r *LaneRange) (nextPlace, error) {
 	ids := slices.Sorted(maps.Keys(r.IDs))
-	var places []Place
+	var exactPlaces []Place
 	for _, id := range ids {
 		key, err := f.keyByID(v, r.Queue, id)
 		if err != nil {
 			return nil, err
 		}
 		if order, _, err := schema.DecodeMessageKey(key); err == nil && schema.LaneOf(key) == r.Lane {
-			places = append(places, Place{order, schema.PlaceInOrder(key)})
+			exactPlaces = append(exactPlaces, Place{order, schema.PlaceInOrder(key)})
 		}
 	}
 
 	compare := func(a, b Place) int { return cmp.Or(cmp.Compare(a.Order, b.Order), cmp.Compare(a.ID, b.ID)) }
-	slices.SortFunc(places, compare)
+	slices.SortFunc(exactPlaces, compare)
 
 	return func(at Place) (next Place, ok bool) {
 		// In the ready lane, try the next wanted ID at this priority, or else the lowest one at the next priority.
@@ -99,8 +99,8 @@ func (f *File) placesOf(v *tree.View, r *LaneRange) (nextPlace, error) {
 		}
 
 		// An exact place wins if it comes earlier.
-		if i, _ := slices.BinarySearchFunc(places, at, compare); i < len(places) && (!ok || compare(places[i], next) < 0) {
-			return places[i], true
+		if i, _ := slices.BinarySearchFunc(exactPlaces, at, compare); i < len(exactPlaces) && (!ok || compare(exactPlaces[i], next) < 0) {
+			return exactPlaces[i], true
 		}
 		return next, ok
 	}, nil

@@ -42,21 +42,21 @@ const keyPageRows = 64
 // Corrupt rows are logged and left out, because a repeated job is better than a lost one.
 func (f *File) ReadKey(num uint32, jobKey string, from uint64) (*queue.KeyPage, error) {
 	page := new(queue.KeyPage)
-	looked := 0
-	first := schema.AppendKeyRow(nil, num, jobKey, cmp.Or(from, math.MaxUint64))
-	end := schema.AppendKeyRow(nil, num, jobKey, 0)
+	examined := 0
+	startKey := schema.AppendKeyRow(nil, num, jobKey, cmp.Or(from, math.MaxUint64))
+	endKey := schema.AppendKeyRow(nil, num, jobKey, 0)
 
 	// The flag makes the next SweepDedup release the pages that this read maps.
 	defer f.dedupRead.Store(true)
 	return page, f.View(func(v *tree.View) error {
-		return v.ScanIntact(schema.Keys, first, end, func(key, value []byte) error {
+		return v.ScanIntact(schema.Keys, startKey, endKey, func(key, value []byte) error {
 			_, id, order, err := schema.DecodeKeyRow(key, value)
 			if err != nil {
 				return f.skipCorrupt(f.corrupt("job key row", err))
 			}
 
-			looked++
-			if looked > keyPageRows {
+			examined++
+			if examined > keyPageRows {
 				page.Next = id
 				return tree.ErrStop
 			}

@@ -62,13 +62,13 @@ func (f *File) Search(r LaneRange) (found Found, err error) {
 }
 
 func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
-	var next nextPlace
-	at, more := r.From, true
+	var nextCandidate nextPlace
+	cursor, mustSeek := r.From, true
 	if r.IDs != nil {
-		if next, err = f.placesOf(v, &r); err != nil {
+		if nextCandidate, err = f.placesOf(v, &r); err != nil {
 			return found, err
 		}
-		at, more = next(at)
+		cursor, mustSeek = nextCandidate(cursor)
 	}
 	found.Done = true
 	end := schema.LaneGroup(r.Queue, r.Lane+1)
@@ -77,23 +77,23 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 	if r.Until < math.MaxUint64 {
 		end = schema.MessageKey(r.Queue, r.Lane, r.Until+1, 0)
 	}
-	damaged := func(damage *tree.CorruptError) {
+	onCorrupt := func(damage *tree.CorruptError) {
 		found.Corrupt++
 		f.damaged(damage)
 	}
 
 	// Each round is one seek and a scan. Only a search by ID needs more than one.
-	for more && err == nil && at.Order <= r.Until {
-		more = false
-		passed := 0
-		err = v.ScanIntact(schema.Messages, schema.MessageKey(r.Queue, r.Lane, at.Order, at.ID), end, func(key, value []byte) error {
+	for mustSeek && err == nil && cursor.Order <= r.Until {
+		mustSeek = false
+		skippedRows := 0
+		err = v.ScanIntact(schema.Messages, schema.MessageKey(r.Queue, r.Lane, cursor.Order, cursor.ID), end, func(key, value []byte) error {
 			order, id, err := schema.DecodeMessageKey(key)
 			if err != nil {
 				return f.corrupt("message row", err)
 			}
 
-			spent := found.Searched >= cmp.Or(r.MaxSearched, SearchRows) || found.Looked >= cmp.Or(r.MaxLooked, SearchBytes)
-			if len(found.Rows) == r.Rows || r.Bytes <= 0 || spent {
+			overBudget := found.Searched >= cmp.Or(r.MaxSearched, SearchRows) || found.Looked >= cmp.Or(r.MaxLooked, SearchBytes)
+			if len(found.Rows) == r.Rows || r.Bytes <= 0 || overBudget {
 				found.Next, found.Done = Place{order, schema.PlaceInOrder(key)}, false
 				return tree.ErrStop
 			}
@@ -102,19 +102,19 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 			// Step over a few unwanted rows, and then seek to the next place where a wanted one may be.
 			if r.IDs != nil && !r.IDs[id] {
 				// A seek cannot skip a whole priority or group, so the count restarts with each.
-				if r.Lane == queue.LaneReady && order != at.Order {
-					passed = 0
-					at.Order = order
+				if r.Lane == queue.LaneReady && order != cursor.Order {
+					skippedRows = 0
+					cursor.Order = order
 				}
-				passed++
-				if passed < seekAfter {
+				skippedRows++
+				if skippedRows < seekAfter {
 					return nil
 				}
-				at, more = next(Place{order, schema.PlaceInOrder(key)})
+				cursor, mustSeek = nextCandidate(Place{order, schema.PlaceInOrder(key)})
 				return tree.ErrStop
 			}
 
-			row, chosen, err := f.choose(v, &r, key, value, damaged)
+			row, chosen, err := f.choose(v, &r, key, value, onCorrupt)
 			found.Looked += max(int64(len(value)), int64(row.Size))
 			if chosen {
 				r.Bytes -= int64(len(row.Body))
@@ -124,7 +124,7 @@ func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
 				found.Rows = append(found.Rows, row)
 			}
 			return err
-		}, damaged)
+		}, onCorrupt)
 	}
 	return found, err
 }

@@ -48,10 +48,10 @@ func (f *File) BackupAt(view tree.Viewer, path string) error {
 // detach marks the snapshot at path as independent of any log, by clearing Base.Place, and returns its log
 // position. Without that mark, a tree that lacks its log is treated as corrupt, because many later records may have
 // been lost. change may edit the base and write more rows in the same transaction.
-func detach(path string, change func(*tree.Tx, *schema.Base) error) (at ulog.Position, err error) {
+func detach(path string, change func(*tree.Tx, *schema.Base) error) (position ulog.Position, err error) {
 	t, err := tree.Open(path, tree.Options{Tables: schema.Specs()})
 	if err != nil {
-		return at, fmt.Errorf("open the snapshot: %w", err)
+		return position, fmt.Errorf("open the snapshot: %w", err)
 	}
 
 	err = t.Update(func(tx *tree.Tx) error {
@@ -68,7 +68,7 @@ func detach(path string, change func(*tree.Tx, *schema.Base) error) (at ulog.Pos
 		}
 
 		base.Place = ulog.Place{}
-		at = base.Position
+		position = base.Position
 		if err := change(tx, &base); err != nil {
 			return err
 		}
@@ -77,9 +77,9 @@ func detach(path string, change func(*tree.Tx, *schema.Base) error) (at ulog.Pos
 		return errors.Join(tx.Put(schema.Meta, schema.BaseKey, meta), tx.Put(schema.MetaCopy, schema.BaseKey, meta))
 	})
 	if err = errors.Join(err, t.Close()); err != nil {
-		return at, fmt.Errorf("prepare the snapshot: %w", err)
+		return position, fmt.Errorf("prepare the snapshot: %w", err)
 	}
-	return at, nil
+	return position, nil
 }
 
 // EditAdmin changes the table Admin of the closed tree at path. edit returns the new value of a key, or nil to keep it.

@@ -20,10 +20,10 @@ func Renew(path string, receipts uint64, recount bool) error {
 	}
 
 	// Collect the leases to delete. Row 0 is the lease clock, which stays.
-	var leases [][]byte
+	var leaseKeys [][]byte
 	err = f.View(func(v *tree.View) error {
 		return v.Scan(schema.Leases, schema.LeaseKey(1), nil, func(key, _ []byte) error {
-			leases = append(leases, bytes.Clone(key))
+			leaseKeys = append(leaseKeys, bytes.Clone(key))
 			return nil
 		})
 	})
@@ -39,7 +39,7 @@ func Renew(path string, receipts uint64, recount bool) error {
 
 	_, err = detach(path, func(tx *tree.Tx, base *schema.Base) error {
 		base.Receipts += receipts
-		for _, key := range leases {
+		for _, key := range leaseKeys {
 			if _, _, err := tx.Delete(schema.Leases, key); err != nil {
 				return err
 			}

@@ -30,8 +30,8 @@ type Window struct {
 
 // ReadWindow reads the intact messages that r selects.
 func (f *File) ReadWindow(r WindowRange) (Window, error) {
-	w := Window{Rows: make([]queue.Row, 0, r.Rows), Complete: true}
-	skip := func(key []byte, size int) error {
+	window := Window{Rows: make([]queue.Row, 0, r.Rows), Complete: true}
+	skipRow := func(key []byte, size int) error {
 		r.SkipBytes -= int64(skipOverhead + size)
 		if r.SkipBytes > 0 {
 			return nil
@@ -44,17 +44,17 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 		if err != nil {
 			return f.corrupt("message row", err)
 		}
-		w.Complete = false
-		if len(w.Rows) == 0 {
-			w.Skipped = &queue.Row{Pri: uint32(pri), ID: row.ID, More: row.More}
+		window.Complete = false
+		if len(window.Rows) == 0 {
+			window.Skipped = &queue.Row{Pri: uint32(pri), ID: row.ID, More: row.More}
 		}
 		return tree.ErrStop
 	}
 
 	var view *tree.View
-	take := func(key, value []byte) error {
-		if len(w.Rows) == r.Rows || r.Bytes <= 0 {
-			w.Complete = false
+	collectRow := func(key, value []byte) error {
+		if len(window.Rows) == r.Rows || r.Bytes <= 0 {
+			window.Complete = false
 			return tree.ErrStop
 		}
 
@@ -63,13 +63,13 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 			return f.corrupt("message row", err)
 		}
 		if row.Stamp() <= r.PurgedID {
-			return skip(key, len(value))
+			return skipRow(key, len(value))
 		}
 
 		if err := f.attachBody(view, &row); err != nil {
 			return f.skipCorrupt(err)
 		}
-		w.Rows = append(w.Rows, r.keep(row))
+		window.Rows = append(window.Rows, r.keep(row))
 		return nil
 	}
 
@@ -77,9 +77,9 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 	to := groupStart(r.Queue, queue.FirstGroupHash)
 	err := f.View(func(v *tree.View) error {
 		view = v
-		return v.ScanWithDeleted(schema.Messages, from, to, take, skip, f.damaged)
+		return v.ScanWithDeleted(schema.Messages, from, to, collectRow, skipRow, f.damaged)
 	})
-	return w, err
+	return window, err
 }
 
 // keep returns row with a copy of its body, and subtracts the size of its body and fields from r.Bytes.

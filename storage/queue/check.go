@@ -105,30 +105,30 @@ func (c *checker) queue(q *Queue) {
 
 // ring recounts the slots, ages and turns of r's groups in a scratch ring, and reports any difference.
 func (c *checker) ring(r *ring) {
-	found := ring{all: &c.groups, limit: r.limit}
+	scratch := ring{all: &c.groups, limit: r.limit}
 	copies := make(map[*group]group)
 	for id, s := range r.slots {
 		if r.groups[s.group.hash] != s.group {
 			c.fail("message %d has a slot in a forgotten group", id)
 		}
 		recounted := copies[s.group]
-		found.countSlot(slot{&recounted, s.due}, 1)
+		scratch.countSlot(slot{&recounted, s.due}, 1)
 		copies[s.group] = recounted
 	}
 
 	c.groups.rings++
-	delivering := 0
+	deliverable := 0
 	for hash, g := range r.groups {
-		found.account(g, 1)
+		scratch.account(g, 1)
 		c.count("slots of a group", int(g.slots), int(copies[g].slots))
 		c.count("holds of a group", int(g.holds), int(copies[g].holds))
 
 		// File a copy of g in the scratch ring, to learn which entry g should have in the age heaps.
 		refiled := *g
 		refiled.inAges = 0
-		found.fileAge(&refiled)
+		scratch.fileAge(&refiled)
 		if refiled.inAges != 0 {
-			want := groupAge{(*found.agesOf(&refiled))[refiled.inAges-1].since, g}
+			want := groupAge{(*scratch.agesOf(&refiled))[refiled.inAges-1].since, g}
 			if g.inAges == 0 || (*r.agesOf(g))[g.inAges-1] != want {
 				c.fail("the age of group %x is out of date", hash)
 			}
@@ -138,18 +138,18 @@ func (c *checker) ring(r *ring) {
 		if r.full(g) || empty {
 			continue
 		}
-		delivering++
+		deliverable++
 		if idle, _ := r.idle.Get(hash); idle != g && (g.inBusy == 0 || r.busy[g.inBusy-1] != g) {
 			c.fail("group %x can deliver, but gets no turn", hash)
 		}
 	}
 
-	c.count("groups that can deliver", r.idle.Len()+len(r.busy), delivering)
-	c.count("ages of held groups", len(r.heldAges), len(found.heldAges))
-	c.count("ages of running groups", len(r.runningAges), len(found.runningAges))
-	c.count("bare groups", r.bare, found.bare)
-	c.count("cold groups", r.cold, found.cold)
-	c.count("holds", int(r.holds), int(found.holds))
+	c.count("groups that can deliver", r.idle.Len()+len(r.busy), deliverable)
+	c.count("ages of held groups", len(r.heldAges), len(scratch.heldAges))
+	c.count("ages of running groups", len(r.runningAges), len(scratch.runningAges))
+	c.count("bare groups", r.bare, scratch.bare)
+	c.count("cold groups", r.cold, scratch.cold)
+	c.count("holds", int(r.holds), int(scratch.holds))
 }
 
 func (c *checker) processes() {

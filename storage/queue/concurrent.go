@@ -72,11 +72,11 @@ func (q *Queue) firstUnsuspected() (m *Message, refill bool) {
 
 // searchUnsuspected returns the first message that is no suspect, or else what must be read to find it: the ungrouped
 // messages (refill), a group (cold), or further groups (sweep).
-func (q *Queue) searchUnsuspected() (m *Message, refill bool, cold *group, sweep bool) {
+func (q *Queue) searchUnsuspected() (m *Message, refill bool, coldGroup *group, sweep bool) {
 	// search returns the first message of a lane that is no suspect. blocked means that reading more of the lane would
 	// not help, because its group is ordered or the budget, which all lanes share, is spent.
 	var cost uint32
-	search := func(l *lane) (found *Message, blocked bool) {
+	searchLane := func(l *lane) (found *Message, blocked bool) {
 		l.scan(func(next *Message) bool {
 			if !next.Suspect() {
 				found = next
@@ -89,7 +89,7 @@ func (q *Queue) searchUnsuspected() (m *Message, refill bool, cold *group, sweep
 		return found, blocked || (found == nil && cost >= maxSuspectCost)
 	}
 
-	m, blocked := search(&q.ready)
+	m, blocked := searchLane(&q.ready)
 	if !blocked && q.coldBefore(m) {
 		return nil, true, nil, false
 	}
@@ -101,11 +101,11 @@ func (q *Queue) searchUnsuspected() (m *Message, refill bool, cold *group, sweep
 
 	// Try the groups in turn. A message counts only if none of its group's cold messages may come before it.
 	r.eachInTurn(maxSuspectCost, func(g *group) bool {
-		switch found, blocked := search(&g.ready); {
+		switch found, blocked := searchLane(&g.ready); {
 		case g.coldFrom.follows(found):
 			m = found
 		case !blocked && g.coldFrom != noCold:
-			m, cold = nil, g
+			m, coldGroup = nil, g
 		default:
 			return cost < maxSuspectCost
 		}
@@ -113,7 +113,7 @@ func (q *Queue) searchUnsuspected() (m *Message, refill bool, cold *group, sweep
 	})
 
 	// A sweep is needed if the known groups gave nothing, some budget is left, and the tree may have further groups.
-	return m, false, cold, m == nil && cold == nil && cost < maxSuspectCost && !r.whole()
+	return m, false, coldGroup, m == nil && coldGroup == nil && cost < maxSuspectCost && !r.whole()
 }
 
 // behindSuspects is like Head, but passes over suspects.

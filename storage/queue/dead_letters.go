@@ -81,22 +81,22 @@ func (ix *Index) ProposeBury(d Dying) Op {
 // proposeBury is ProposeBury without counting the dead letter in the statistics.
 func (ix *Index) proposeBury(d Dying) Op {
 	m, q := d.m, d.m.queue
-	f := &Fields{First: cmp.Or(m.firstDelivery(), d.last), Last: d.last, Died: ix.timeOfDeath(q), Error: d.error}
+	fields := &Fields{First: cmp.Or(m.firstDelivery(), d.last), Last: d.last, Died: ix.timeOfDeath(q), Error: d.error}
 	if d.worker != "" && ix.Format() >= Format3 {
-		f.Worker = []byte(d.worker[:min(len(d.worker), MaxWorkerName)])
+		fields.Worker = []byte(d.worker[:min(len(d.worker), MaxWorkerName)])
 	}
 
 	// Classify the dead letter by this delivery's error, or else by an earlier one, or else by how the delivery ended.
 	// The record need not repeat an earlier error, because the message's row has it.
-	text := d.error
-	if len(text) == 0 && m.more != nil {
-		text = m.more.Error
+	errorText := d.error
+	if len(errorText) == 0 && m.more != nil {
+		errorText = m.more.Error
 	}
-	if len(text) == 0 {
-		text = []byte(d.why)
-		f.Error = text
+	if len(errorText) == 0 {
+		errorText = []byte(d.why)
+		fields.Error = errorText
 	}
-	f.GroupText, f.Group = GroupOf(text)
+	fields.GroupText, fields.Group = GroupOf(errorText)
 
 	ix.memory.keys.remove(m)
 	q.stage(-1, m.Size)
@@ -108,7 +108,7 @@ func (ix *Index) proposeBury(d Dying) Op {
 	op.Size = m.Size
 	op.Count = m.Deliveries
 	op.Expire = m.Expire
-	op.More = f
+	op.More = fields
 	return op
 }
 
@@ -157,18 +157,18 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	}
 
 	// Build the new message. Its new stamp protects it from earlier purges of the destination.
-	f := Fields{Stamp: ix.nextID}
+	fields := Fields{Stamp: ix.nextID}
 	if row.More != nil {
-		f.Lease = row.More.Lease
-		f.Trace = row.More.Trace
-		f.Error = row.More.Error
-		f.First = row.More.First
-		f.Last = row.More.Last
-		f.Back = row.More.Back
-		f.GroupName = row.More.GroupName
-		f.GroupHash = row.More.GroupHash
-		f.GroupLimit = row.More.GroupLimit
-		f.Key = row.More.Key
+		fields.Lease = row.More.Lease
+		fields.Trace = row.More.Trace
+		fields.Error = row.More.Error
+		fields.First = row.More.First
+		fields.Last = row.More.Last
+		fields.Back = row.More.Back
+		fields.GroupName = row.More.GroupName
+		fields.GroupHash = row.More.GroupHash
+		fields.GroupLimit = row.More.GroupLimit
+		fields.Key = row.More.Key
 	}
 	m := &Message{
 		ID:       row.ID,
@@ -180,7 +180,7 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 		Body:     row.Body,
 		BodySum:  row.BodySum,
 		queue:    to,
-		more:     &f,
+		more:     &fields,
 		state:    Staged,
 	}
 
@@ -193,14 +193,14 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	switch {
 	case old == nil:
 		// A dead letter's age restarts, and it leaves its error group.
-		f.Back = ix.now
+		fields.Back = ix.now
 		if row.More != nil {
 			op.Group = row.More.Group
 		}
 	case from == to:
 		m.Deliveries = row.Deliveries
 		op.Count = row.Deliveries
-		f.Suspect = old.Suspect()
+		fields.Suspect = old.Suspect()
 	}
 
 	if old != nil {
@@ -211,7 +211,7 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	ix.memory.keys.add(m)
 	ix.memory.markLeaving(m.ID)
 	ix.nextID++
-	to.stagedStamp = f.Stamp
+	to.stagedStamp = fields.Stamp
 	to.stage(1, m.Size)
 	to.unapplied++
 	return op, true
@@ -266,11 +266,11 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 		m = q.newMessage(op)
 		q.stage(1, m.Size)
 		ix.nextID = max(ix.nextID, m.stamp()+1)
-		if from := ix.catalog.nums[op.From]; from != nil && op.DiedAt == 0 {
-			from.stage(-1, m.Size)
-			old = ix.find(from, op.address(), op.Due, op.ID)
+		if source := ix.catalog.nums[op.From]; source != nil && op.DiedAt == 0 {
+			source.stage(-1, m.Size)
+			old = ix.find(source, op.address(), op.Due, op.ID)
 			if old == nil {
-				ix.leaveCold(from, op.Due, op.ID)
+				ix.leaveCold(source, op.Due, op.ID)
 			}
 		}
 	}

@@ -29,47 +29,47 @@ func GroupNumber(text []byte) uint64 {
 
 // maskLine returns the text of the error class for the first line of an error.
 func maskLine(line []byte, keepHosts bool) []byte {
-	text := make([]byte, 0, len(line)+16)
+	masked := make([]byte, 0, len(line)+16)
 	for len(line) > 0 {
 		// Keep the host of a URL, except for its numbers, and mask the path.
 		if n := hostEnd(line); n > 0 && keepHosts {
-			text, line = appendMasked(text, line[:n]), line[n:]
+			masked, line = appendMasked(masked, line[:n]), line[n:]
 			n = prefixLen(line, inPath)
 			if n > 1 {
-				text, line = append(text, "/‹path›"...), line[n:]
+				masked, line = append(masked, "/‹path›"...), line[n:]
 			}
 			continue
 		}
 
 		// Take the next word, or a single byte if no word starts here.
-		n := max(1, prefixLen(line, inPath))
-		word := line[:n]
-		status := isStatusCode(text, line)
-		line = line[n:]
+		wordLen := max(1, prefixLen(line, inPath))
+		word := line[:wordLen]
+		hasStatusCode := isStatusCode(masked, line)
+		line = line[wordLen:]
 
 		// A word followed by "@domain" is an email address.
-		if n > 1 || inPath(word[0]) {
-			if host := addressEnd(line); host > 0 {
-				text, line = append(text, "‹address›"...), line[host:]
+		if wordLen > 1 || inPath(word[0]) {
+			if domainLen := addressEnd(line); domainLen > 0 {
+				masked, line = append(masked, "‹address›"...), line[domainLen:]
 				continue
 			}
 		}
 
 		// A word with a slash is a path. A line number after it, as in "app/job.rb:17", is masked with it.
-		if n > 1 && bytes.IndexByte(word, '/') >= 0 {
-			text = append(text, "‹path›"...)
+		if wordLen > 1 && bytes.IndexByte(word, '/') >= 0 {
+			masked = append(masked, "‹path›"...)
 			if len(line) > 1 && line[0] == ':' {
 				line = line[1+prefixLen(line[1:], isDigit):]
 			}
 			continue
 		}
 
-		if status {
-			text, word = append(text, word[:statusLen]...), word[statusLen:]
+		if hasStatusCode {
+			masked, word = append(masked, word[:statusLen]...), word[statusLen:]
 		}
-		text = appendMasked(text, word)
+		masked = appendMasked(masked, word)
 	}
-	return text
+	return masked
 }
 
 // appendMasked appends word with its numbers and ids masked: digits, UUIDs, and hexadecimal words of eight or more

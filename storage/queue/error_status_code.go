@@ -32,32 +32,32 @@ func isStatusCode(before, rest []byte) bool {
 	// Reject a part of a longer number ("500.25", "404-1234") and a quantity ("500 ms"). Digits may follow only as a
 	// separate word or as an enhanced SMTP code ("550-5.1.1").
 	after := rest[statusLen:]
-	next := bytes.TrimLeft(after, " -")
-	enhanced := len(next) > 3 && next[0] == rest[0] && next[1] == '.' && next[3] == '.'
-	if len(after) > 1 && after[0] != ' ' && isDigit(after[1]) && !enhanced {
+	nextWords := bytes.TrimLeft(after, " -")
+	hasSMTPCode := len(nextWords) > 3 && nextWords[0] == rest[0] && nextWords[1] == '.' && nextWords[3] == '.'
+	if len(after) > 1 && after[0] != ' ' && isDigit(after[1]) && !hasSMTPCode {
 		return false
 	}
-	if slices.Contains(units, strings.ToLower(string(next[:prefixLen(next, isAlnum)]))) {
+	if slices.Contains(units, strings.ToLower(string(nextWords[:prefixLen(nextWords, isAlnum)]))) {
 		return false
 	}
 
 	// Accept a code that starts the line, has an enhanced code, or follows a word such as "status" or "HTTP".
-	head := strings.ToLower(string(bytes.TrimRight(before, punctuation)))
-	label := head[len(strings.TrimRight(head, "abcdefghijklmnopqrstuvwxyz")):]
-	if head == "" || enhanced || slices.Contains(statusLabels, label) || namesProtocol(label) {
+	leadingText := strings.ToLower(string(bytes.TrimRight(before, punctuation)))
+	prevWord := leadingText[len(strings.TrimRight(leadingText, "abcdefghijklmnopqrstuvwxyz")):]
+	if leadingText == "" || hasSMTPCode || slices.Contains(statusLabels, prevWord) || namesProtocol(prevWord) {
 		return true
 	}
 
 	// Reject what looks like an ID, as in "user 404" or "order_id: 404".
-	gap := before[len(bytes.TrimRight(before, punctuation)):]
-	followsWord := label != "" && !bytes.ContainsAny(gap, ":(['\"")
-	if followsWord || strings.HasSuffix(label, "id") {
+	separator := before[len(bytes.TrimRight(before, punctuation)):]
+	followsWord := prevWord != "" && !bytes.ContainsAny(separator, ":(['\"")
+	if followsWord || strings.HasSuffix(prevWord, "id") {
 		return false
 	}
 
 	// Any other number needs a reason phrase ("503 Service Unavailable"), or a protocol's name earlier in the line.
-	reason := len(next) > 0 && 'A' <= next[0] && next[0] <= 'Z'
-	return len(gap) > 0 && (reason || (namesProtocol(head) && bytes.IndexByte(gap, ' ') >= 0))
+	hasReason := len(nextWords) > 0 && 'A' <= nextWords[0] && nextWords[0] <= 'Z'
+	return len(separator) > 0 && (hasReason || (namesProtocol(leadingText) && bytes.IndexByte(separator, ' ') >= 0))
 }
 
 func namesProtocol(s string) bool { return strings.Contains(s, "http") || strings.Contains(s, "smtp") }

@@ -99,37 +99,37 @@ type Health struct {
 
 // HealthOf returns the health of q at now, Unix ms.
 func (ix *Index) HealthOf(q *Queue, now int64) Health {
-	h := Health{Unreadable: q.unreadable}
+	health := Health{Unreadable: q.unreadable}
 	if q.ring != nil {
-		h.GroupsFull = ix.GroupsFull(q)
-		h.HeldGroups = q.ring.holds
-		if at := q.ring.heldAges.oldest(q.ColdReady() > 0); at != 0 {
-			h.HeldAge = time.Duration(max(0, now-at)) * time.Millisecond
+		health.GroupsFull = ix.GroupsFull(q)
+		health.HeldGroups = q.ring.holds
+		if heldSince := q.ring.heldAges.oldest(q.ColdReady() > 0); heldSince != 0 {
+			health.HeldAge = time.Duration(max(0, now-heldSince)) * time.Millisecond
 		}
 	}
 
-	use := q.consumers
-	if use == nil {
-		return h
+	consumers := q.consumers
+	if consumers == nil {
+		return health
 	}
-	h.Unreadable += int64(use.quarantined)
-	if use.retries != nil {
-		h.Retrying = int64(use.retries.byDue.Len())
+	health.Unreadable += int64(consumers.quarantined)
+	if consumers.retries != nil {
+		health.Retrying = int64(consumers.retries.byDue.Len())
 	}
 
-	if s := use.streak; s != nil && ix.isFailing(q, s, now) {
-		h.FailingSince = s.since
-		h.Failures = s.failures
-		h.TopError = s.topError()
+	if s := consumers.streak; s != nil && ix.isFailing(q, s, now) {
+		health.FailingSince = s.since
+		health.Failures = s.failures
+		health.TopError = s.topError()
 		if ix.spins(s) {
-			h.SpinningJob, h.SpinningAttempts = s.spinID, int64(s.spinAttempts)
+			health.SpinningJob, health.SpinningAttempts = s.spinID, int64(s.spinAttempts)
 		}
 	}
-	if h.FailingSince != 0 || now-use.rate.at < streakIdle {
-		h.FailureRate = use.rate.share()
-		h.RateWeight = use.rate.attempts * use.rate.fading(now)
+	if health.FailingSince != 0 || now-consumers.rate.at < streakIdle {
+		health.FailureRate = consumers.rate.share()
+		health.RateWeight = consumers.rate.attempts * consumers.rate.fading(now)
 	}
-	return h
+	return health
 }
 
 // isFailing reports whether q, whose streak is s, has a sign of failing that still matters at now.
@@ -202,7 +202,7 @@ func (ft *failureTracker) rateFailure(q *Queue, message []byte, now int64) *stre
 }
 
 // extendStreak adds a failure to q's streak. It starts a new streak if there is none or the old one has gone idle.
-func (ft *failureTracker) extendStreak(q *Queue, message []byte, now int64) *streak {
+func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *streak {
 	ft.bytes.addConsumers(q)
 	s := q.streak()
 	if s == nil || (now-max(s.active, q.consumers.rate.at) >= streakIdle && !q.hasRetries(now)) {
@@ -222,9 +222,9 @@ func (ft *failureTracker) extendStreak(q *Queue, message []byte, now int64) *str
 	s.run = 0
 	s.failures++
 
-	if len(message) > 0 {
-		text, _ := GroupOf(message)
-		ft.countError(s, text)
+	if len(errorText) > 0 {
+		errorClass, _ := GroupOf(errorText)
+		ft.countError(s, errorClass)
 	}
 	return s
 }
@@ -290,13 +290,13 @@ func (ft *failureTracker) countError(s *streak, text []byte) {
 		}
 	}
 
-	old := s.errors()[index]
-	growth := int64(len(text) - len(old))
-	if growth > 0 && ft.bytes.streakTexts+growth > streakTextBudget {
+	oldText := s.errors()[index]
+	addedBytes := int64(len(text) - len(oldText))
+	if addedBytes > 0 && ft.bytes.streakTexts+addedBytes > streakTextBudget {
 		return
 	}
-	ft.bytes.streakTexts += growth
-	if old != string(text) {
+	ft.bytes.streakTexts += addedBytes
+	if oldText != string(text) {
 		s.setError(index, string(text))
 	}
 

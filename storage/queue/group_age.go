@@ -26,20 +26,20 @@ func (r *ring) agesOf(g *group) *groupAges {
 
 // fileAge adds g to the appropriate age heap, updates its entry, or removes it if g has no slots or no ready messages.
 func (r *ring) fileAge(g *group) {
-	var since int64
+	var oldestReady int64
 	if g.slots > 0 {
-		since = g.oldestCold()
+		oldestReady = g.oldestCold()
 		if g.ready.head != nil {
-			since = earlier(since, g.ready.head.since())
+			oldestReady = earlier(oldestReady, g.ready.head.since())
 		}
 	}
 
 	held := g.holds > 0 && r.full(g)
-	if g.inAges != 0 && (since == 0 || held != g.isHeld) {
+	if g.inAges != 0 && (oldestReady == 0 || held != g.isHeld) {
 		heap.Remove(r.agesOf(g), int(g.inAges-1))
 	}
 	g.isHeld = held
-	if since == 0 {
+	if oldestReady == 0 {
 		return
 	}
 
@@ -47,7 +47,7 @@ func (r *ring) fileAge(g *group) {
 	if g.inAges == 0 {
 		ages.Push(g)
 	}
-	(*ages)[g.inAges-1].since = since
+	(*ages)[g.inAges-1].since = oldestReady
 	heap.Fix(ages, int(g.inAges-1))
 }
 
@@ -111,10 +111,10 @@ func (r *ring) doubtAge(op *Op) {
 // seen a removal that may have been of this message.
 func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 	// left limits the queues and groups that one call examines. The map's order makes them a random sample.
-	left := holdsSampled
+	samplesLeft := holdsSampled
 	for _, q := range ix.catalog.nums {
-		left--
-		if left < 0 || ix.groups.slots == 0 {
+		samplesLeft--
+		if samplesLeft < 0 || ix.groups.slots == 0 {
 			break
 		}
 		if q.ring == nil {
@@ -131,7 +131,7 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 				if g := age.group; g.ageUnsure && g.coldFrom != noCold && len(read.Groups) < groupsRead {
 					read.Groups = append(read.Groups, GroupRows{From: ReadyPlace{OrderOf(g.hash, g.coldFrom.pri), g.coldFrom.id}})
 				}
-				left--
+				samplesLeft--
 			}
 		}
 		if read.Groups != nil {

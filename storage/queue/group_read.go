@@ -41,7 +41,7 @@ const (
 // groups.
 func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 	r := q.ring
-	first, sweep := q.groupToRead()
+	firstGroup, sweep := q.groupToRead()
 	if sweep {
 		// Read the first message of each group beyond the known arc, up to the arc's other end or the last hash.
 		from := (r.cursor + r.ahead) % ringSize
@@ -53,32 +53,32 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 			MaxTime: r.readTime(),
 		}
 	}
-	if first == nil {
+	if firstGroup == nil {
 		return nil
 	}
 
 	// Each read that found only stale rows quadruples the rows per group, up to 4096, to get past them.
-	read := &GroupRead{Each: 1 << min(2*first.staleReads, 12), MaxTime: r.readTime()}
+	read := &GroupRead{Each: 1 << min(2*firstGroup.staleReads, 12), MaxTime: r.readTime()}
 
 	// Read ahead only if all groups are in memory. Otherwise most are forgotten before their next turn.
 	if r.whole() {
 		read.Each = max(read.Each, r.window(rows, room))
 	}
 
-	add := func(g *group) {
+	addGroup := func(g *group) {
 		read.Groups = append(read.Groups, GroupRows{From: ReadyPlace{OrderOf(g.hash, g.coldFrom.pri), g.coldFrom.id}})
 	}
-	add(first)
+	addGroup(firstGroup)
 
 	// Use the same read for the idle groups whose turns come next, if they need a refill too.
-	looked := 0
+	examined := 0
 	r.eachIdle(func(g *group) bool {
-		looked++
-		if looked > 2*groupsRead || len(read.Groups) >= min(groupsRead, rows/read.Each) {
+		examined++
+		if examined > 2*groupsRead || len(read.Groups) >= min(groupsRead, rows/read.Each) {
 			return false
 		}
-		if g != first && g.needsRefill() {
-			add(g)
+		if g != firstGroup && g.needsRefill() {
+			addGroup(g)
 		}
 		return true
 	})
@@ -168,9 +168,9 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 // group's cold messages no longer begin where the read did.
 func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	r := q.ring
-	hash, from := read.From.split()
+	hash, readFrom := read.From.split()
 	g := r.groups[hash]
-	if !sweep && (g == nil || g.coldFrom != from) {
+	if !sweep && (g == nil || g.coldFrom != readFrom) {
 		return
 	}
 	if g != nil && r.full(g) {
@@ -182,14 +182,14 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 		return
 	}
 
-	next := noCold
+	nextCold := noCold
 	if read.Next != (ReadyPlace{}) {
-		_, next = read.Next.split()
+		_, nextCold = read.Next.split()
 	}
 	isNew := g == nil
 	g = r.open(hash)
-	if isNew || g.coldFrom.less(next) {
-		g.coldFrom = next
+	if isNew || g.coldFrom.less(nextCold) {
+		g.coldFrom = nextCold
 	}
 
 	ix.noteLoaded(len(read.Rows))
@@ -219,7 +219,7 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	r.file(g)
 
 	// If the read reached its limit without finding a row, end the group's turn so that it does not hold up the others.
-	if len(read.Rows) > 0 || next == noCold {
+	if len(read.Rows) > 0 || nextCold == noCold {
 		return
 	}
 	if first, _ := r.next(); first == g {

@@ -168,7 +168,7 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 		q.ring.doubtAge(op)
 		q.ring.vacate(op.ID)
 	case op.Kind == KindCount && op.More != nil && op.More.GroupLimit != 0 && q.ring != nil:
-		if _, has := q.ring.slots[op.ID]; has {
+		if _, hasSlot := q.ring.slots[op.ID]; hasSlot {
 			g := q.ring.open(op.GroupHash)
 			g.limit = op.More.GroupLimit
 			q.ring.file(g)
@@ -204,35 +204,35 @@ const holdsSampled = 2048
 // FreeLostHolds frees slots whose retries are due, but were not found in the tree. Only damage causes that, and it
 // would otherwise block their groups until a repair. It returns how many it has freed.
 func (ix *Index) FreeLostHolds() (freed int) {
-	left := holdsSampled
+	samplesLeft := holdsSampled
 	for _, q := range ix.catalog.nums {
-		left--
-		if left < 0 || ix.groups.holds == 0 {
+		samplesLeft--
+		if samplesLeft < 0 || ix.groups.holds == 0 {
 			break
 		}
 		if q.ring == nil || q.ring.holds == 0 {
 			continue
 		}
 
-		var lost []uint64
+		var lostIDs []uint64
 		for id, s := range q.ring.slots {
 			// A retry is lost if its part of the delayed lane has been read, yet it is not in memory and no record has
 			// outdated its row.
 			overdue := s.held() && s.due <= ix.now
 			if overdue && ix.timers.isLoaded(q, s.due, id) && q.findDelayed(s.due, id) == nil && !ix.memory.isStale(id) {
-				lost = append(lost, id)
+				lostIDs = append(lostIDs, id)
 			}
-			left--
-			if left < 0 {
+			samplesLeft--
+			if samplesLeft < 0 {
 				break
 			}
 		}
 
-		for _, id := range lost {
+		for _, id := range lostIDs {
 			q.ring.vacate(id)
 		}
-		freed += len(lost)
-		if lost != nil {
+		freed += len(lostIDs)
+		if lostIDs != nil {
 			ix.groupsChanged(q)
 		}
 	}
@@ -258,7 +258,7 @@ func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete boo
 	}
 
 	q.ring.setLimit(ix.rules.settingsOf(q).GroupLimit)
-	at := make(map[*group]int)
+	indexOf := make(map[*group]int)
 	for id, s := range r.slots {
 		limit--
 		if limit < 0 {
@@ -266,9 +266,9 @@ func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete boo
 		}
 
 		g := s.group
-		i, known := at[g]
+		i, known := indexOf[g]
 		if !known {
-			i, at[g] = len(busy), len(busy)
+			i, indexOf[g] = len(busy), len(busy)
 			busy = append(busy, BusyGroup{
 				Hash:     g.hash,
 				Name:     g.name,

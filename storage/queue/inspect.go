@@ -17,7 +17,7 @@ func (ix *Index) LaneNow(q *Queue, lane TreeLane, row *Row) (now TreeLane, ok bo
 }
 
 // locate is LaneNow that also returns the message, if it is in memory and not a dead letter.
-func (ix *Index) locate(q *Queue, lane TreeLane, row *Row) (m *Message, now TreeLane, ok bool) {
+func (ix *Index) locate(q *Queue, lane TreeLane, row *Row) (m *Message, currentLane TreeLane, ok bool) {
 	if ix.memory.isStale(row.ID) {
 		return nil, lane, false
 	}

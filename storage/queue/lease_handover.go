@@ -141,39 +141,39 @@ func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
 }
 
 // reserve recreates the reservation of l. It is excused: its worker may have finished, and been unable to ack.
-func (lr *LeaseResumer) reserve(m *Message, l *Lease) {
+func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 	ix := lr.ix
 
 	// The original sessions are gone, so the leases of one client in one queue share a holder that is already closed.
-	owner := leaseOwner{l.Client, l.Queue}
-	first := lr.holders[owner] == nil
-	if first {
-		lr.holders[owner] = &Holder{Client: &l.Client, Began: l.Taken, closed: true}
+	owner := leaseOwner{lease.Client, lease.Queue}
+	isNewHolder := lr.holders[owner] == nil
+	if isNewHolder {
+		lr.holders[owner] = &Holder{Client: &lease.Client, Began: lease.Taken, closed: true}
 	}
 
 	r := &Reservation{
 		Msg:     m,
-		Receipt: l.Receipt,
-		Tag:     l.Tag,
+		Receipt: lease.Receipt,
+		Tag:     lease.Tag,
 		holder:  lr.holders[owner],
-		counted: m.Deliveries > l.Earlier,
+		counted: m.Deliveries > lease.Earlier,
 		excused: true,
-		since:   ix.mono - time.Duration(max(0, ix.now-l.Taken))*time.Millisecond,
-		taken:   uint32(l.Taken / 1000),
+		since:   ix.mono - time.Duration(max(0, ix.now-lease.Taken))*time.Millisecond,
+		taken:   uint32(lease.Taken / 1000),
 	}
-	r.note = attempts.NewNote(time.Duration(l.Taken-m.since()) * time.Millisecond)
-	if m.Deliveries < l.Earlier {
-		m.Deliveries, m.countUnsaved = l.Earlier, true
+	r.note = attempts.NewNote(time.Duration(lease.Taken-m.since()) * time.Millisecond)
+	if m.Deliveries < lease.Earlier {
+		m.Deliveries, m.countUnsaved = lease.Earlier, true
 	}
 
 	ix.groups.occupy(m, ix.rules)
 	ix.hold(r, 0)
-	if first {
+	if isNewHolder {
 		ix.limit.chargeHolder(r)
 	}
 
 	// Convert the deadline on the lease clock to the time left. An expired lease gets 1 ns, because 0 means no lease.
-	ix.leases.add(r, max(1, time.Duration(l.Deadline)*time.Millisecond-ix.leases.log.offset-ix.leaseNow), ix.leaseNow)
+	ix.leases.add(r, max(1, time.Duration(lease.Deadline)*time.Millisecond-ix.leases.log.offset-ix.leaseNow), ix.leaseNow)
 	r.log = leaseState{aged: true, logged: true}
 	if m.Key() != "" {
 		lr.keyed = append(lr.keyed, r)

@@ -109,8 +109,8 @@ func (ix *Index) LeaseChanges() int { return ix.leases.log.changed.len() }
 // ProposeLease returns the record for the next pending change. LeaseChanges must be positive. It describes the
 // message's lease as it is now, so it is correct however long the change had to wait for room in the log.
 func (ix *Index) ProposeLease() Op {
-	ll := &ix.leases.log
-	op := Op{Kind: KindLeaseEnd, ID: ll.changed.pop()}
+	log := &ix.leases.log
+	op := Op{Kind: KindLeaseEnd, ID: log.changed.pop()}
 	m := ix.held[op.ID]
 	if m == nil {
 		return op
@@ -130,7 +130,7 @@ func (ix *Index) ProposeLease() Op {
 			Receipt:   r.Receipt,
 			Earlier:   r.Earlier(),
 			Clock:     ix.leases.log.clockAt(ix.leaseNow),
-			Deadline:  r.deadlineOn(ll.offset),
+			Deadline:  r.deadlineOn(log.offset),
 			Taken:     max(0, ix.Since(r).UnixMilli()),
 			Tag:       r.Tag,
 			Client:    r.Client(),

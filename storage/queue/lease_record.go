@@ -42,11 +42,11 @@ func AppendLease(b []byte, l *Lease) []byte {
 // DecodeLease decodes the lease on message id. The result does not refer to b.
 func DecodeLease(id uint64, b []byte) (*Lease, error) {
 	d := decoder{b: b}
-	var hash uint64
-	l := &Lease{
+	var groupHash uint64
+	lease := &Lease{
 		ID:       id,
 		Queue:    d.u32(),
-		Pri:      d.order(&hash),
+		Pri:      d.order(&groupHash),
 		Due:      d.time(),
 		Receipt:  d.u64(),
 		Earlier:  d.u32(),
@@ -54,14 +54,14 @@ func DecodeLease(id uint64, b []byte) (*Lease, error) {
 		Deadline: d.time(),
 		Taken:    d.time(),
 	}
-	l.GroupHash = hash
-	for _, s := range [...]*string{&l.Tag, &l.Client.Address, &l.Client.User, &l.Client.Name} {
+	lease.GroupHash = groupHash
+	for _, s := range [...]*string{&lease.Tag, &lease.Client.Address, &lease.Client.User, &lease.Client.Name} {
 		*s = string(d.bytes())
 	}
 
 	// The position is optional and never encoded as 0, so a zero byte counts as trailing data.
 	if len(d.b) != 0 && d.b[0] != 0 {
-		l.Position = d.u64()
+		lease.Position = d.u64()
 	}
 
 	if len(d.b) != 0 {
@@ -70,7 +70,7 @@ func DecodeLease(id uint64, b []byte) (*Lease, error) {
 	if d.err != nil {
 		return nil, fmt.Errorf("lease on message %d: %w", id, d.err)
 	}
-	return l, nil
+	return lease, nil
 }
 
 // OfLease reports whether records of this kind change only leases.

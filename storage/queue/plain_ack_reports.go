@@ -96,32 +96,32 @@ func (s *signReports) note(h *Holder, q *Queue, sign string, now int64) {
 // report counts a sign of unsafe acks by h's client on q, and queues it for rate-limited logging. It makes the client's
 // provisional dead letters final, except that signIdle only reveals them.
 func (s *signReports) report(h *Holder, q *Queue, sign string, now int64) {
-	u := &UnsafeAck{Queue: q.Name, Sign: sign, At: now}
+	latest := &UnsafeAck{Queue: q.Name, Sign: sign, At: now}
 	if h.Client != nil {
-		u.Client = *h.Client
+		latest.Client = *h.Client
 	}
 
-	var old *UnsafeAck
+	var previous *UnsafeAck
 	if l := h.list(q); l != nil {
-		old = l.sign
-		l.sign = u
+		previous = l.sign
+		l.sign = latest
 		l.needs = max(l.needs, disproof(sign))
 		if sign != signIdle {
 			s.provisional.finalizeList(l)
-		} else if old == nil {
+		} else if previous == nil {
 			s.provisional.revealList(l)
 		}
 	}
 
 	s.catalog.bytes.addConsumers(q)
 	if interval := now / unsafeReportEvery; interval != q.consumers.signLogged && len(s.unlogged) < maxUnsafeReports {
-		s.unlogged = append(s.unlogged, u)
+		s.unlogged = append(s.unlogged, latest)
 		q.consumers.signLogged = interval
 	}
 
 	q.consumers.UnsafeAcks++
 	s.stats.UnsafeAcks++
-	s.replace(q, old, u)
+	s.replace(q, previous, latest)
 }
 
 // withdraw is called when l's client has disproved its signs.

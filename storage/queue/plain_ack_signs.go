@@ -80,33 +80,33 @@ func (w *ackWatch) idleLimit() time.Duration { return max(idleFor, idleFactor*w.
 
 // watchAck records a plain ack for a delivery in l. It returns signGrowing if the client keeps falling further behind,
 // and otherwise noSign. took is the time since the previous delivery or reply.
-func (l *heldList) watchAck(now, took time.Duration) (sign string) {
-	w := &l.watch
-	w.plain = true
-	w.slowest = max(w.slowest, took)
+func (l *heldList) watchAck(now, elapsed time.Duration) (sign string) {
+	watch := &l.watch
+	watch.plain = true
+	watch.slowest = max(watch.slowest, elapsed)
 	if !l.skips() {
-		w.filled = 0
-	} else if w.filled == 0 {
-		w.filled = now + fillTime
+		watch.filled = 0
+	} else if watch.filled == 0 {
+		watch.filled = now + fillTime
 	}
 
 	// Count the acks at the current depth, unless the last get found nothing or this level is already counted.
-	if w.missed || w.acks == levelAcks {
+	if watch.missed || watch.acks == levelAcks {
 		return noSign
 	}
-	w.serial = w.serial || w.depth == 1
+	watch.serial = watch.serial || watch.depth == 1
 
 	growing := false
-	w.acks++
-	switch w.acks {
+	watch.acks++
+	switch watch.acks {
 	case 1:
 		// The depth has just risen. A client that prefetches would have reached its full depth within fillTime.
-		growing = l.skips() && now > w.filled
+		growing = l.skips() && now > watch.filled
 	case levelAcks:
 		// The client has settled on a level. One that used to take a job at a time should not hold several, and no
 		// client should settle on many levels without catching up.
-		w.levels = min(w.levels+1, growingLevels)
-		growing = (w.serial && l.skips() && l.working > 1) || min(int(w.levels), len(l.items)) == growingLevels
+		watch.levels = min(watch.levels+1, growingLevels)
+		growing = (watch.serial && l.skips() && l.working > 1) || min(int(watch.levels), len(l.items)) == growingLevels
 	}
 	if growing {
 		return signGrowing

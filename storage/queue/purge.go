@@ -70,38 +70,38 @@ func (ix *Index) purgeReserved(queues []*Queue) {
 }
 
 // deleteEach deletes the items of t that satisfy the predicate.
-func deleteEach[T any](t sortedSet[T], is func(T) bool) {
-	n := 0
-	scan(t, func(v T) bool {
-		if is(v) {
-			n++
+func deleteEach[T any](set sortedSet[T], matches func(T) bool) {
+	matchCount := 0
+	scan(set, func(v T) bool {
+		if matches(v) {
+			matchCount++
 		}
 		return true
 	})
 
 	// Rebuilding a B-tree in order is much cheaper per item than deleting. Delete one by one only if at least eight
 	// items stay for each that goes.
-	few, size := true, n
-	if rest := t.Len() - n; rest < 8*n {
-		few, size = false, rest
+	deleteSingly, size := true, matchCount
+	if keepCount := set.Len() - matchCount; keepCount < 8*matchCount {
+		deleteSingly, size = false, keepCount
 	}
 	listed := make([]T, 0, size) // those to be deleted if they are few, else those that stay
-	scan(t, func(v T) bool {
-		if is(v) == few {
+	scan(set, func(v T) bool {
+		if matches(v) == deleteSingly {
 			listed = append(listed, v)
 		}
 		return true
 	})
 
-	if few {
+	if deleteSingly {
 		for _, v := range listed {
-			t.Delete(v)
+			set.Delete(v)
 		}
 		return
 	}
 
-	t.Clear()
+	set.Clear()
 	for _, v := range listed {
-		t.Load(v)
+		set.Load(v)
 	}
 }

@@ -162,23 +162,23 @@ func (r *ring) open(hash uint64) *group {
 // file completes a change that open began. It lists g as idle or busy if g can deliver. A group with neither slots nor
 // messages in memory is dropped if it has no cold messages either, or if memory for such groups is short.
 func (r *ring) file(g *group) {
-	bare := g.slots == 0 && g.ready.head == nil
-	cold := g.coldFrom != noCold
+	isBare := g.slots == 0 && g.ready.head == nil
+	hasCold := g.coldFrom != noCold
 
 	// A queue's bare groups may number queueShare times the unused part of the limit. A group whose last read was stale
 	// stays even beyond that, or the same stale rows would be read forever.
-	crowded := int64(r.bare) >= queueShare*(r.all.maxBare-r.all.bare)
-	forget := bare && (!cold || (crowded && g.staleReads == 0))
-	delivers := !forget && (cold || g.ready.head != nil) && !r.full(g)
+	tooManyBare := int64(r.bare) >= queueShare*(r.all.maxBare-r.all.bare)
+	forget := isBare && (!hasCold || (tooManyBare && g.staleReads == 0))
+	canDeliver := !forget && (hasCold || g.ready.head != nil) && !r.full(g)
 
-	if idle := delivers && g.slots == 0; idle && !g.isIdle {
+	if idle := canDeliver && g.slots == 0; idle && !g.isIdle {
 		r.idle.Set(g.hash, g)
 	} else if !idle && g.isIdle {
 		r.idle.Delete(g.hash)
 	}
-	g.isIdle = delivers && g.slots == 0
+	g.isIdle = canDeliver && g.slots == 0
 
-	switch busy := delivers && g.slots > 0; {
+	switch busy := canDeliver && g.slots > 0; {
 	case busy && g.inBusy == 0:
 		heap.Push(&r.busy, g)
 	case busy:

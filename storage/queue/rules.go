@@ -121,33 +121,33 @@ func (t *ruleTable) controlRules(name string, below int) *Rules {
 }
 
 // set replaces the settings of one scope.
-func (t *ruleTable) set(of settings.Scope, v settings.Values) {
+func (t *ruleTable) set(scope settings.Scope, values settings.Values) {
 	t.version++
 	switch {
-	case !of.Prefix && v.Has == 0:
-		t.queues.Delete(of.Name)
-	case !of.Prefix:
-		t.queues.Set(of.Name, &v)
-	case v.Has == 0:
-		t.patterns.Delete(of.Name)
+	case !scope.Prefix && values.Has == 0:
+		t.queues.Delete(scope.Name)
+	case !scope.Prefix:
+		t.queues.Set(scope.Name, &values)
+	case values.Has == 0:
+		t.patterns.Delete(scope.Name)
 	default:
-		t.patterns.Set(of.Name, &pattern{own: v})
+		t.patterns.Set(scope.Name, &pattern{own: values})
 	}
-	if !of.Prefix {
+	if !scope.Prefix {
 		return
 	}
 
 	// Rebuild the rules of this pattern and of all that extend it. In key order, each comes after the shorter pattern
 	// that it builds on.
-	entriesOf(t.patterns).Ascend(of.Name, func(name string, p *pattern) bool {
-		if !strings.HasPrefix(name, of.Name) {
+	entriesOf(t.patterns).Ascend(scope.Name, func(name string, p *pattern) bool {
+		if !strings.HasPrefix(name, scope.Name) {
 			return false
 		}
-		var under *Rules
+		var inherited *Rules
 		if _, shorter := t.match(name, len(name)); shorter != nil {
-			under = shorter.rules
+			inherited = shorter.rules
 		}
-		p.rules = rulesOver(p.own, under)
+		p.rules = rulesOver(p.own, inherited)
 		return true
 	})
 }

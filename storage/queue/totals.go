@@ -12,45 +12,45 @@ type Totals struct {
 // CountIn adds op to the totals of its queue, or of both queues if it moves a message. The callback returns the totals
 // for a queue number. The index, checkpoints and the data directory check all use CountIn, so their totals agree.
 func (op *Op) CountIn(of func(queue uint32) *Totals) {
-	t := of(op.Queue)
+	totals := of(op.Queue)
 	size := int64(op.Size)
 	switch op.Kind {
 	case KindEnqueue:
-		t.Enqueued++
-		t.Live++
-		t.Bytes += size
+		totals.Enqueued++
+		totals.Live++
+		totals.Bytes += size
 	case KindRemove:
-		t.Live--
-		t.Bytes -= size
-		t.removed(op.Reason)
+		totals.Live--
+		totals.Bytes -= size
+		totals.removed(op.Reason)
 	case KindReplace:
-		t.Bytes += size - int64(op.OldSize)
+		totals.Bytes += size - int64(op.OldSize)
 	case KindPurge:
-		t.Purged += t.Live
-		t.Live, t.Bytes = 0, 0
+		totals.Purged += totals.Live
+		totals.Live, totals.Bytes = 0, 0
 	case KindBury:
-		t.Live--
-		t.Dead++
-		t.Bytes -= size
+		totals.Live--
+		totals.Dead++
+		totals.Bytes -= size
 	case KindRedrive:
-		from := of(op.From)
+		source := of(op.From)
 		if op.DiedAt != 0 {
-			from.Dead--
+			source.Dead--
 		} else {
-			from.Live--
-			from.Bytes -= size
+			source.Live--
+			source.Bytes -= size
 		}
 
 		// A move counts as purged in the source and as enqueued in the destination, so that both totals still add up.
 		if op.From != op.Queue {
-			from.Purged++
-			t.Enqueued++
+			source.Purged++
+			totals.Enqueued++
 		}
-		t.Live++
-		t.Bytes += size
+		totals.Live++
+		totals.Bytes += size
 	case KindDiscard:
-		t.Dead--
-		t.removed(op.Reason)
+		totals.Dead--
+		totals.removed(op.Reason)
 	}
 }
 
