@@ -80,7 +80,7 @@ type errorGroupCounts struct {
 	rows    map[uint32]uint64 // how many groups a queue has
 }
 
-// get returns the batch's mutable copy of an error group of queue num. Its Count is 0 if it does not exist.
+// get returns the batch's mutable copy of a queue's error group. Its Count is 0 if it does not exist.
 func (c *errorGroupCounts) get(queueNum uint32, group uint64) (*schema.ErrorGroup, error) {
 	if g := c.changed[errorGroupKey{queueNum, group}]; g != nil {
 		return g, nil

@@ -19,11 +19,11 @@ type DelayedRange struct {
 	Bodies    bool  // keep small bodies, which saves a lookup for each delivery
 }
 
-// ReadDelayed reads the intact messages that r selects. next is where the following read begins.
+// ReadDelayed reads a page of a queue's delayed messages, skipping corrupt ones. next is where the next page begins.
 func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey, err error) {
 	next = queue.TimesEnd
 
-	// pass sees deleted rows as well as live ones. It ends the read at a limit, and otherwise charges for the row.
+	// Deleted rows are charged as well as live ones.
 	chargeRow := func(key []byte, size int) error {
 		due, id, err := schema.DecodeMessageKey(key)
 		if err != nil {

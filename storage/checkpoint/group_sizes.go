@@ -72,8 +72,8 @@ type groupCounter struct {
 // smallest first, so that their unused share of the budget goes to the larger ones.
 func (g *groupCounter) countChosen(budget int64) error {
 	// Sample the keys of the queue's grouped messages. The larger a group is, the more often it is hit.
-	hits := make(map[uint64]int)              // by group hash
-	lastSampledKey := make(map[uint64][]byte) // each group's highest sampled key
+	hits := make(map[uint64]int) // by group hash
+	lastSampledKey := make(map[uint64][]byte)
 	totalHits := 0
 	err := g.v.Sample(schema.Messages, groupStart(g.Queue, queue.FirstGroupHash), schema.LaneGroup(g.Queue, queue.LaneReady+1), groupSamples, func(key []byte) {
 		if order, _, err := schema.DecodeMessageKey(key); err == nil {
@@ -155,7 +155,7 @@ func (g *groupCounter) countOthers(budget int64) (complete bool, err error) {
 	return true, nil
 }
 
-// scan adds the ready messages of a key range to the sizes of their groups. ended is false if it stopped because g.spent reached until.
+// scan adds the ready messages of a key range to the sizes of their groups. It stops once g.spent exceeds maxSpent.
 func (g *groupCounter) scan(from, to []byte, maxSpent int64, sizeOf func(hash uint64) *GroupSize) (complete bool, err error) {
 	complete = true
 	chargeRow := func(_ []byte, size int) error {

@@ -137,7 +137,7 @@ const longNeighbors = 7
 // a long group. If it runs into its limits, it lowers g.read.To to the first group that it has not read.
 func (g *groupReader) sweep() error {
 	var rows queue.GroupRows
-	var currentHash uint64 // the hash of rows
+	var currentHash uint64
 	eagerSeeksLeft := 0
 	finishGroup := func() {
 		if len(rows.Rows) > 0 || ended(&rows) {

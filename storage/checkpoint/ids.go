@@ -17,8 +17,8 @@ type Orders struct{ From, Until uint64 }
 // AllOrders is a whole lane.
 var AllOrders = Orders{0, math.MaxUint64}
 
-// FindIn is like Find, but searches only the given part of the ready lane. The search needs a seek for each
-// priority of each message group, so it uses many short transactions. Each consults the table IDs first, since the
+// FindIn looks up a message by ID like Find, but in only the given part of the ready lane. The search needs a seek for
+// each priority of each message group, so it uses many short transactions. Each consults the table IDs first, since the
 // message may have left the ready lane meanwhile. It needs no lock.
 func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row, lane queue.TreeLane, ok bool, err error) {
 	readyRange := LaneRange{

@@ -28,7 +28,7 @@ type Window struct {
 	Skipped  *queue.Row // if SkipBytes ran out before the first message: Pri, ID and position of the last row skipped
 }
 
-// ReadWindow reads the intact messages that r selects.
+// ReadWindow reads a page of a queue's ungrouped ready messages, skipping corrupt ones.
 func (f *File) ReadWindow(r WindowRange) (Window, error) {
 	window := Window{Rows: make([]queue.Row, 0, r.Rows), Complete: true}
 	skipRow := func(key []byte, size int) error {

@@ -71,10 +71,10 @@ func (q *Queue) firstUnsuspected() (m *Message, refill bool) {
 }
 
 // searchUnsuspected returns the first message that is no suspect, or else what must be read to find it: the ungrouped
-// messages (refill), a group (cold), or further groups (sweep).
+// messages (refill), coldGroup, or further groups (sweep).
 func (q *Queue) searchUnsuspected() (m *Message, refill bool, coldGroup *group, sweep bool) {
-	// search returns the first message of a lane that is no suspect. blocked means that reading more of the lane would
-	// not help, because its group is ordered or the budget, which all lanes share, is spent.
+	// searchLane returns the first message of a lane that is no suspect. blocked means that reading more of the lane
+	// would not help, because its group is ordered or the budget, which all lanes share, is spent.
 	var cost uint32
 	searchLane := func(l *lane) (found *Message, blocked bool) {
 		l.scan(func(next *Message) bool {

@@ -78,7 +78,7 @@ func (ix *Index) ProposeBury(d Dying) Op {
 	return ix.proposeBury(d)
 }
 
-// proposeBury is ProposeBury without counting the dead letter in the statistics.
+// proposeBury returns the Op that makes d's message a dead letter. Unlike ProposeBury, it updates no statistics.
 func (ix *Index) proposeBury(d Dying) Op {
 	m, q := d.m, d.m.queue
 	fields := &Fields{First: cmp.Or(m.firstDelivery(), d.last), Last: d.last, Died: ix.timeOfDeath(q), Error: d.error}

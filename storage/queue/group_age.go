@@ -110,7 +110,7 @@ func (r *ring) doubtAge(op *Op) {
 // A group remembers the age of its oldest cold message, which is only on disk. That age is in doubt once doubtAge has
 // seen a removal that may have been of this message.
 func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
-	// left limits the queues and groups that one call examines. The map's order makes them a random sample.
+	// The map's order makes the sample random.
 	samplesLeft := holdsSampled
 	for _, q := range ix.catalog.nums {
 		samplesLeft--

@@ -16,7 +16,7 @@ func (ix *Index) LaneNow(q *Queue, lane TreeLane, row *Row) (now TreeLane, ok bo
 	return now, ok
 }
 
-// locate is LaneNow that also returns the message, if it is in memory and not a dead letter.
+// locate returns the current lane of row's message (see LaneNow), and the message if it is live and in memory.
 func (ix *Index) locate(q *Queue, lane TreeLane, row *Row) (m *Message, currentLane TreeLane, ok bool) {
 	if ix.memory.isStale(row.ID) {
 		return nil, lane, false

@@ -140,7 +140,7 @@ func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
 	return m
 }
 
-// reserve recreates the reservation of l. It is excused: its worker may have finished, and been unable to ack.
+// reserve recreates the reservation of a lease. It is excused: its worker may have finished, and been unable to ack.
 func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 	ix := lr.ix
 

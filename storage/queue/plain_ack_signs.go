@@ -79,7 +79,7 @@ func (w *ackWatch) delivered(n int, now time.Duration) {
 func (w *ackWatch) idleLimit() time.Duration { return max(idleFor, idleFactor*w.slowest) }
 
 // watchAck records a plain ack for a delivery in l. It returns signGrowing if the client keeps falling further behind,
-// and otherwise noSign. took is the time since the previous delivery or reply.
+// and otherwise noSign. elapsed is the time since the previous delivery or reply.
 func (l *heldList) watchAck(now, elapsed time.Duration) (sign string) {
 	watch := &l.watch
 	watch.plain = true

@@ -69,7 +69,7 @@ func (ix *Index) purgeReserved(queues []*Queue) {
 	}
 }
 
-// deleteEach deletes the items of t that satisfy the predicate.
+// deleteEach deletes the matching items of set.
 func deleteEach[T any](set sortedSet[T], matches func(T) bool) {
 	matchCount := 0
 	scan(set, func(v T) bool {
@@ -85,7 +85,7 @@ func deleteEach[T any](set sortedSet[T], matches func(T) bool) {
 	if keepCount := set.Len() - matchCount; keepCount < 8*matchCount {
 		deleteSingly, size = false, keepCount
 	}
-	listed := make([]T, 0, size) // those to be deleted if they are few, else those that stay
+	listed := make([]T, 0, size) // the matches if deleteSingly, else those that stay
 	scan(set, func(v T) bool {
 		if matches(v) == deleteSingly {
 			listed = append(listed, v)

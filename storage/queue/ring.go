@@ -159,8 +159,9 @@ func (r *ring) open(hash uint64) *group {
 	return g
 }
 
-// file completes a change that open began. It lists g as idle or busy if g can deliver. A group with neither slots nor
-// messages in memory is dropped if it has no cold messages either, or if memory for such groups is short.
+// file puts g back into the delivery order after a change that open began. It lists g as idle or busy if g can deliver.
+// A group with neither slots nor messages in memory is dropped if it has no cold messages either, or if memory for such
+// groups is short.
 func (r *ring) file(g *group) {
 	isBare := g.slots == 0 && g.ready.head == nil
 	hasCold := g.coldFrom != noCold
