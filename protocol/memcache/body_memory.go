@@ -60,7 +60,7 @@ func (m *bodyMemory) take(c bodyPeer, n int64) bool {
 		return !m.closed
 	}
 
-	w := &bodyWaiter{
+	waiter := &bodyWaiter{
 		c:     c,
 		n:     n,
 		size:  m.held[c] + n,
@@ -70,8 +70,8 @@ func (m *bodyMemory) take(c bodyPeer, n int64) bool {
 	c.due().Store(math.MaxInt64) // waiting for memory does not make the peer slow
 
 	// Searching for size+1 puts w behind the earlier waiters of the same size.
-	at, _ := slices.BinarySearchFunc(m.waiting, w.size+1, func(o *bodyWaiter, size int64) int { return cmp.Compare(o.size, size) })
-	m.waiting = slices.Insert(m.waiting, at, w)
+	at, _ := slices.BinarySearchFunc(m.waiting, waiter.size+1, func(o *bodyWaiter, size int64) int { return cmp.Compare(o.size, size) })
+	m.waiting = slices.Insert(m.waiting, at, waiter)
 	m.serveLocked()
 	if len(m.waiting) > 0 && !m.watching {
 		m.watching = true
@@ -80,7 +80,7 @@ func (m *bodyMemory) take(c bodyPeer, n int64) bool {
 	m.mu.Unlock()
 
 	c.mayWait()
-	<-w.ready
+	<-waiter.ready
 
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -32,28 +32,28 @@ func orderOf(queue []byte, p *storage.PutRequest) uint64 {
 // enqueueInOrder enqueues p and returns its ID. Clients mark the jobs of one bulk enqueue with the meta flag Pbulk=ID,
 // which older servers ignore. Once a job is refused for lack of space, the bulk's later jobs with the same group or key
 // are refused too, so that they cannot overtake it.
-func (c *conn) enqueueInOrder(queue []byte, p *storage.PutRequest) (uint64, error) {
-	name := c.hint("bulk=")
-	if name == nil || (p.Group == "" && p.Key == "") {
-		return c.session.Enqueue(queue, *p)
+func (c *conn) enqueueInOrder(queue []byte, req *storage.PutRequest) (uint64, error) {
+	bulkName := c.hint("bulk=")
+	if bulkName == nil || (req.Group == "" && req.Key == "") {
+		return c.session.Enqueue(queue, *req)
 	}
 
-	bulk := maphash.Bytes(bulkSeed, name)
+	bulkID := maphash.Bytes(bulkSeed, bulkName)
 	refused := &c.ext.refused
-	if refused.id != bulk {
-		*refused = refusedBulk{id: bulk}
+	if refused.id != bulkID {
+		*refused = refusedBulk{id: bulkID}
 	}
-	if refused.err != nil && (len(refused.orders) == maxRefusedOrders || refused.orders[orderOf(queue, p)]) {
+	if refused.err != nil && (len(refused.orders) == maxRefusedOrders || refused.orders[orderOf(queue, req)]) {
 		return 0, refused.err
 	}
 
-	id, err := c.session.Enqueue(queue, *p)
+	id, err := c.session.Enqueue(queue, *req)
 	queueFull := errors.Is(err, storage.ErrNotStored) && !errors.Is(err, storage.ErrKeyExists)
 	if queueFull || errors.Is(err, storage.ErrDiskFull) || errors.Is(err, storage.ErrNoMemory) {
 		if refused.orders == nil {
 			refused.orders = make(map[uint64]bool)
 		}
-		refused.orders[orderOf(queue, p)] = true
+		refused.orders[orderOf(queue, req)] = true
 		refused.err = err
 	}
 	return id, err

@@ -54,24 +54,24 @@ const (
 
 // commit counts a commit for n connections, and returns the arrangement from now on. suits means that the group is
 // large and the disk fast.
-func (p *crowdPolicy) commit(n int, suits bool, now time.Duration) arrangement {
+func (p *crowdPolicy) commit(conns int, worthGathering bool, now time.Duration) arrangement {
 	if now-p.until > crowdMemory {
 		*p = crowdPolicy{}
 	}
-	p.served += n
+	p.served += conns
 	if now >= p.until { // an interrupted trial begins again
 		p.began = now
 		p.served = 0
 		p.step = min(p.step, stepBefore-1)
 	}
 
-	if suits {
+	if worthGathering {
 		p.until = max(p.until, now+crowdLinger)
 	}
 
 	// A group this large saturates the crowd's dispatcher. Spread without a trial, and put the next trial off for the
 	// longest pause.
-	if suits && n >= crowdMax {
+	if worthGathering && conns >= crowdMax {
 		p.spread = true
 		p.won = false
 		p.step = -crowdPause << crowdDoublings
@@ -83,10 +83,10 @@ func (p *crowdPolicy) commit(n int, suits bool, now time.Duration) arrangement {
 	}
 
 	// While trying, use the opposite of the arrangement that p.spread selects.
-	switch trying := p.step == stepMove || p.step == stepOther; {
+	switch inTrial := p.step == stepMove || p.step == stepOther; {
 	case now >= p.until:
 		return noCrowd
-	case p.spread == trying:
+	case p.spread == inTrial:
 		return crowdGathered
 	}
 	return crowdSpread

@@ -14,16 +14,16 @@ func (d *dispatcher) watch() {
 	}
 
 	var load saturation
-	served, idle := -1, 0
+	lastServed, idlePeriods := -1, 0
 	for watching := true; watching; {
 		now := time.Now()
 		time.Sleep(now.Round(period).Add(period).Sub(now)) // aligned, so that all watchdogs share one wake-up
 
 		d.mu.Lock()
-		if d.served != served {
-			served, idle = d.served, 0
+		if d.served != lastServed {
+			lastServed, idlePeriods = d.served, 0
 		} else {
-			idle++
+			idlePeriods++
 			if d.serving {
 				d.late.Store(true)
 				d.passLocked()
@@ -31,8 +31,8 @@ func (d *dispatcher) watch() {
 		}
 
 		// Keep watching while this round has work left, because only the next round would start another watchdog.
-		queued := len(d.ready)+len(d.ran)+len(d.unsynced) > 0
-		d.watching = (idle < 3 || queued) && !d.closed
+		workLeft := len(d.ready)+len(d.ran)+len(d.unsynced) > 0
+		d.watching = (idlePeriods < 3 || workLeft) && !d.closed
 		watching = d.watching
 		d.saturated.Store(load.sample(!d.polling) && watching)
 		d.mu.Unlock()

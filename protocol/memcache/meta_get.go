@@ -75,13 +75,13 @@ func (c *conn) metaMiss(m *wire.Meta) {
 func (c *conn) metaPeek(m *wire.Meta) {
 	err := c.parseMetaKey(wire.LookOptions)
 	k := &c.cmd.Key
-	ends := k.Options&(wire.OptClose|wire.OptAbort) != 0
-	right := access.See
-	if ends {
-		right = access.Take
+	endsReservation := k.Options&(wire.OptClose|wire.OptAbort) != 0
+	permission := access.See
+	if endsReservation {
+		permission = access.Take
 	}
 	if err == nil {
-		err = c.allowed(right)
+		err = c.allowed(permission)
 	}
 	if err != nil {
 		c.fail(err)
@@ -89,7 +89,7 @@ func (c *conn) metaPeek(m *wire.Meta) {
 	}
 
 	c.counts[cmdGet]++
-	if ends {
+	if endsReservation {
 		if _, ok := c.prepare(&getLine{}, k); ok {
 			c.counts[getMisses]++
 			c.metaMiss(m)
@@ -145,17 +145,17 @@ func (c *conn) metaReserve(m *wire.Meta) {
 	}
 
 	c.counts[cmdGet]++
-	k := &c.cmd.Key
-	q := &c.ext.gets
+	key := &c.cmd.Key
+	gets := &c.ext.gets
 	quiet := m.Has('q')
-	once := quiet && metaForm{}.once(c)
-	if once && q.done.has(c.cmd.Args) {
+	skipRepeats := quiet && metaForm{}.once(c)
+	if skipRepeats && gets.done.has(c.cmd.Args) {
 		c.counts[getMisses]++
 		return
 	}
 
-	g := q.opened(quiet)
-	if done, ok := c.prepare(g, k); !ok {
+	line := gets.opened(quiet)
+	if done, ok := c.prepare(line, key); !ok {
 		return
 	} else if done {
 		c.counts[getMisses]++
@@ -163,14 +163,14 @@ func (c *conn) metaReserve(m *wire.Meta) {
 		return
 	}
 
-	d, found, err := c.obtain(g, k, lease)
-	if err == nil && !found && (quiet || c.waitFor(k) > 0) {
+	delivery, found, err := c.obtain(line, key, lease)
+	if err == nil && !found && (quiet || c.waitFor(key) > 0) {
 		c.metaWait(m, quiet)
 		return
 	}
-	c.metaResult(m, d, found, err)
-	if once && found {
-		q.done.add(bytes.Clone(c.cmd.Args))
+	c.metaResult(m, delivery, found, err)
+	if skipRepeats && found {
+		gets.done.add(bytes.Clone(c.cmd.Args))
 	}
 }
 

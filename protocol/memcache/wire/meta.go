@@ -163,8 +163,8 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 
 	// listed means that the flag L carries key options. With plain keys, an L that names no known option is a hint for
 	// a proxy, and is ignored.
-	listed := len(m.options) > 0 && (!plain || firstOption(m.options, ^optionBits(0)) != "")
-	if !listed && !plain && !m.Has('b') {
+	hasOptionList := len(m.options) > 0 && (!plain || firstOption(m.options, ^optionBits(0)) != "")
+	if !hasOptionList && !plain && !m.Has('b') {
 		return k.Parse(m.Key, allowed, plain)
 	}
 
@@ -184,13 +184,13 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 	}
 
 	nameLength := len(key)
-	if plain && needsKeyOptions(key, m.options, listed) {
+	if plain && needsKeyOptions(key, m.options, hasOptionList) {
 		*k = Key{Raw: key, Name: key}
 		return ErrOptionsOff
 	}
 
 	// Append the list in the syntax of a key: `jobs Lt=500,open` becomes `jobs/t=500/open`.
-	if listed {
+	if hasOptionList {
 		key = append(key, '/')
 		for _, b := range m.options {
 			if b == ',' {
@@ -201,7 +201,7 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 		m.assembled = key
 	}
 
-	err := k.parseLong(key[:len(key):len(key)], allowed, plain && !listed)
+	err := k.parseLong(key[:len(key):len(key)], allowed, plain && !hasOptionList)
 	if plain {
 		k.Name = k.Raw[:nameLength] // plain keys keep the braces of {NAME}
 	}
@@ -245,7 +245,7 @@ func (m *Meta) AppendValue(b []byte, it *Item) []byte {
 	return append(m.appendFlags(b, it), '\r', '\n')
 }
 
-func (m *Meta) appendFlags(b []byte, it *Item) []byte {
+func (m *Meta) appendFlags(b []byte, item *Item) []byte {
 	for word, rest := CutWord(m.words); len(word) > 0; word, rest = CutWord(rest) {
 		switch word[0] {
 		case 'O':
@@ -257,33 +257,33 @@ func (m *Meta) appendFlags(b []byte, it *Item) []byte {
 			}
 		}
 
-		if it == nil {
+		if item == nil {
 			continue
 		}
-		n := int64(0)
+		value := int64(0)
 		switch word[0] {
 		case 'c':
-			n = int64(it.Receipt)
+			value = int64(item.Receipt)
 		case 'f':
-			n = int64(it.Flags)
+			value = int64(item.Flags)
 		case 'h':
-			if it.Redelivered {
-				n = 1
+			if item.Redelivered {
+				value = 1
 			}
 		case 'l':
-			n = int64(it.Age / time.Second)
+			value = int64(item.Age / time.Second)
 		case 's':
-			n = it.Size
+			value = item.Size
 		case 't':
 			// The lease is rounded up to whole seconds, and -1 means that there is none.
-			n = -1
-			if it.Lease > 0 {
-				n = int64((it.Lease + time.Second - 1) / time.Second)
+			value = -1
+			if item.Lease > 0 {
+				value = int64((item.Lease + time.Second - 1) / time.Second)
 			}
 		default:
 			continue
 		}
-		b = strconv.AppendInt(append(b, ' ', word[0]), n, 10)
+		b = strconv.AppendInt(append(b, ' ', word[0]), value, 10)
 	}
 	return b
 }
