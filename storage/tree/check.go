@@ -94,11 +94,11 @@ func (c *checker) file(f *os.File) (err error) {
 
 // all checks the meta pages, the format row, every page and row, and finally the group records.
 func (c *checker) all() error {
-	m := c.image
-	for i, ok := range m.metas {
-		if !ok {
-			c.problem(&CorruptError{File: c.path, Offset: int64(i * m.pageSize),
-				What: fmt.Sprintf("meta page %d is corrupt; the newest transaction may be lost, using transaction %d", i, m.meta.txid)})
+	img := c.image
+	for i, valid := range img.metas {
+		if !valid {
+			c.problem(&CorruptError{File: c.path, Offset: int64(i * img.pageSize),
+				What: fmt.Sprintf("meta page %d is corrupt; the newest transaction may be lost, using transaction %d", i, img.meta.txid)})
 		}
 	}
 
@@ -106,7 +106,7 @@ func (c *checker) all() error {
 		return err
 	}
 
-	c.view = newView(c.tally.tables, &m.source)
+	c.view = newView(c.tally.tables, &img.source)
 	if err := c.account(); err != nil {
 		return err
 	}
@@ -116,8 +116,8 @@ func (c *checker) all() error {
 		return err
 	}
 
-	for _, what := range c.tally.compare(true) {
-		c.problem(&CorruptError{File: c.path, Offset: -1, What: what})
+	for _, mismatch := range c.tally.compare(true) {
+		c.problem(&CorruptError{File: c.path, Offset: -1, What: mismatch})
 	}
 
 	for i := range c.report.Rows {
@@ -146,34 +146,34 @@ func (c *checker) format() error {
 // account records the use of every page by walking the free list and the tree. It reports pages that are used twice or
 // not at all.
 func (c *checker) account() error {
-	m := c.image
-	c.uses = make([]byte, m.pages)
+	img := c.image
+	c.uses = make([]byte, img.pages)
 	c.uses[0], c.uses[1] = useSome, useSome // the meta pages
 
-	free := m.claimFree(c.uses)
-	if err := c.found(free); err != nil {
+	freelistErr := img.claimFree(c.uses)
+	if err := c.found(freelistErr); err != nil {
 		return err
 	}
 
-	if err := c.subtree(m.root, nil, nil, 0); err != nil {
+	if err := c.subtree(img.root, nil, nil, 0); err != nil {
 		return err
 	}
 
 	// Look for unclaimed pages, unless the free list was corrupt: free pages would then be reported too.
-	for id := uint64(2); id < m.pages && free == nil; id++ {
+	for id := uint64(2); id < img.pages && freelistErr == nil; id++ {
 		// A leaf that was not read has claimed only its first page. Read it now, since this may be its overflow.
 		if c.uses[id] == useNone && c.uses[id-1] == useLeaf {
-			p, err := m.load(id-1, nil)
+			p, err := img.load(id-1, nil)
 			c.touch(len(p.buf))
 			if err == nil {
-				err = m.claim(c.uses, id, uint64(len(p.buf)/m.pageSize)-1, useSome)
+				err = img.claim(c.uses, id, uint64(len(p.buf)/img.pageSize)-1, useSome)
 			}
 			if err := c.found(err); err != nil {
 				return err
 			}
 		}
 		if c.uses[id] == useNone {
-			c.problem(m.corrupt(id, "page %d is neither free nor in use", id))
+			c.problem(img.corrupt(id, "page %d is neither free nor in use", id))
 		}
 	}
 	return nil
@@ -181,32 +181,32 @@ func (c *checker) account() error {
 
 // subtree checks page id and its descendants, whose keys must lie in [first, end). A nil bound is open.
 func (c *checker) subtree(id uint64, first, end []byte, depth int) error {
-	m := c.image
+	img := c.image
 	if depth+1 == c.unread {
-		return c.found(m.claim(c.uses, id, 1, useLeaf))
+		return c.found(img.claim(c.uses, id, 1, useLeaf))
 	}
 
-	p, err := m.load(id, first)
+	p, err := img.load(id, first)
 	if err != nil {
 		return c.found(err)
 	}
 	if depth == maxDepth {
-		return c.found(m.corrupt(id, "the tree is deeper than %d levels", maxDepth))
+		return c.found(img.corrupt(id, "the tree is deeper than %d levels", maxDepth))
 	}
-	if err := m.claim(c.uses, id, uint64(len(p.buf)/m.pageSize), useSome); err != nil {
+	if err := img.claim(c.uses, id, uint64(len(p.buf)/img.pageSize), useSome); err != nil {
 		return c.found(err) // do not descend into a page twice
 	}
 
 	if c.unread > 0 && p.leaf {
-		return c.found(m.corrupt(id, "page %d is a leaf among branches", id))
+		return c.found(img.corrupt(id, "page %d is a leaf among branches", id))
 	}
 	if c.unread == 0 && end != nil && p.count > 0 && string(p.key(p.count-1)) >= string(end) {
-		c.problem(m.corrupt(id, "page %d overlaps the key range of the next page", id))
+		c.problem(img.corrupt(id, "page %d overlaps the key range of the next page", id))
 	}
 
 	c.pages++
 	if c.progress != nil && c.pages%1024 == 0 {
-		c.progress(c.pages*int64(m.pageSize), int64(m.pages)*int64(m.pageSize))
+		c.progress(c.pages*int64(img.pageSize), int64(img.pages)*int64(img.pageSize))
 	}
 	c.touch(len(p.buf))
 
@@ -214,11 +214,11 @@ func (c *checker) subtree(id uint64, first, end []byte, depth int) error {
 		return c.rows(&p)
 	}
 	for i := range p.count {
-		below := end
+		childEnd := end
 		if i+1 < p.count {
-			below = p.key(i + 1)
+			childEnd = p.key(i + 1)
 		}
-		if err := c.subtree(p.child(i), p.key(i), below, depth+1); err != nil {
+		if err := c.subtree(p.child(i), p.key(i), childEnd, depth+1); err != nil {
 			return err
 		}
 	}
@@ -317,11 +317,11 @@ func (t *tally) add(key, value []byte, sum uint32) bool {
 		return false
 	}
 
-	n := t.tables[key[0]-prefixTable].GroupLen
-	if len(key) < 1+n {
+	groupLen := t.tables[key[0]-prefixTable].GroupLen
+	if len(key) < 1+groupLen {
 		return false
 	}
-	t.group(key[:1+n]).rows.add(rowHash(sum, len(value)))
+	t.group(key[:1+groupLen]).rows.add(rowHash(sum, len(value)))
 	return true
 }
 

@@ -98,23 +98,23 @@ func (c *copier) copyPlain() error {
 	if c.skipped > 0 {
 		return c.corrupt
 	}
-	for _, what := range c.tally.compare(false) {
-		return &CorruptError{File: c.t.path, Offset: -1, What: what}
+	for _, mismatch := range c.tally.compare(false) {
+		return &CorruptError{File: c.t.path, Offset: -1, What: mismatch}
 	}
 	return nil
 }
 
 // plainBatch reads about copyBatch bytes of rows from cur, and writes those that belong in the copy to b.
-func (c *copier) plainBatch(b *bbolt.Bucket, cur *cursor) (more bool, err error) {
-	b.FillPercent = 1
-	for end := c.done + copyBatch; err == nil; err = cur.next() {
+func (c *copier) plainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, err error) {
+	bucket.FillPercent = 1
+	for batchEnd := c.done + copyBatch; err == nil; err = cur.next() {
 		key, stored, ok := cur.row()
 		if !ok {
 			return false, nil
 		}
 
 		// Never end a batch before a spacer. Without its spacers, the next batch would rewrite a huge row.
-		if c.done >= end && !isSpacer(c.v.tables, key) {
+		if c.done >= batchEnd && !isSpacer(c.v.tables, key) {
 			return true, nil
 		}
 
@@ -126,7 +126,7 @@ func (c *copier) plainBatch(b *bbolt.Bucket, cur *cursor) (more bool, err error)
 
 		stored = c.verify(cur)
 		if stored != nil {
-			if err := b.Put(key, stored); err != nil {
+			if err := bucket.Put(key, stored); err != nil {
 				return false, err
 			}
 		}
@@ -216,9 +216,9 @@ func (c *copier) copyRuns(from *packedTable) (err error) {
 func (c *copier) runBatch(p *packedTx, scan *packedScan) error {
 	p.changed = true // makes the commit store the manifest
 	w := p.newRunWriter(0)
-	end := c.done + copyBatch/2
+	batchEnd := c.done + copyBatch/2
 
-	for c.done < end && len(scan.heads) > 0 {
+	for c.done < batchEnd && len(scan.heads) > 0 {
 		e := scan.heads[0].entry
 		if e.live() && !p.deferred {
 			if err := w.write(e); err != nil {

@@ -65,27 +65,27 @@ func (s *source) raw(id uint64) ([]byte, error) {
 }
 
 // load verifies and returns the page with this id. Unless the key `first` is nil, the page must begin with that key.
-func (s *source) load(id uint64, first []byte) (page, error) {
+func (s *source) load(id uint64, firstKey []byte) (page, error) {
 	_, verified := s.verified[id]
 	verified = verified || slices.Contains(s.recent[:], id)
 	if s.random && !verified {
 		defer s.endLoad(s.beginLoad(id))
 	}
 
-	b, err := s.raw(id)
+	raw, err := s.raw(id)
 	if err != nil {
 		return page{}, err
 	}
-	p := page{id: id, buf: b, count: int(order.Uint16(b[10:])), leaf: order.Uint16(b[8:]) == flagLeaf}
+	p := page{id: id, buf: raw, count: int(order.Uint16(raw[10:])), leaf: order.Uint16(raw[8:]) == flagLeaf}
 
 	if !verified {
-		if err := p.verify(s.pageSize, id == s.root, first); err != nil {
+		if err := p.verify(s.pageSize, id == s.root, firstKey); err != nil {
 			return page{}, s.corrupt(id, "%v", err)
 		}
 
 		// bbolt reads the page from the file and would use the corrupt key, so write the corrected one there.
 		if s.writing && p.restored {
-			if err := s.patch(int64(id)*int64(s.pageSize), b, p.buf); err != nil {
+			if err := s.patch(int64(id)*int64(s.pageSize), raw, p.buf); err != nil {
 				return page{}, errors.Join(s.corruptBlockKey(id), err)
 			}
 		}
@@ -97,14 +97,14 @@ func (s *source) load(id uint64, first []byte) (page, error) {
 				s.verified = make(map[uint64]struct{})
 			}
 			s.verified[id] = struct{}{}
-			s.mayCopy(len(b))
+			s.mayCopy(len(raw))
 		} else if !p.restored {
 			copy(s.recent[1:], s.recent[:])
 			s.recent[0] = id
 		}
 	}
 
-	return p, s.matches(&p, first)
+	return p, s.matches(&p, firstKey)
 }
 
 // enter marks the start of code that reads pages, as opposed to a caller's callback. It returns the previous state for

@@ -58,7 +58,7 @@ func (p *packedTx) discardLater(stored []byte) error {
 
 // reclaim removes a deleted row and the marked rows of its leaf, if that is cheap enough. gone is also true if there is
 // no such row. A corrupt leaf is left alone.
-func (p *packedTx) reclaim(stored []byte) (gone bool, err error) {
+func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 	x := p.x
 	p.visits++
 	if p.visits%dropAfter == 0 {
@@ -68,24 +68,24 @@ func (p *packedTx) reclaim(stored []byte) (gone bool, err error) {
 	if p.probe == nil {
 		p.probe = &writeCursor{cur: cursor{s: &x.src}}
 	}
-	if p.probe.moveTo(stored) != nil {
+	if p.probe.moveTo(storedKey) != nil {
 		return false, nil
 	}
 
 	// Weigh the leaf's deleted bytes against its live ones. Spacers and the rows of other tables count as neither.
 	leaf := &p.probe.cur.leaf().page
-	dead := [][]byte{stored}
+	deadKeys := [][]byte{storedKey}
 	var deadBytes, liveBytes int
-	_, due := x.dirty[leaf.id]
+	_, leafDirty := x.dirty[leaf.id]
 	found := false
 	for i := range leaf.count {
 		switch key, size := leaf.key(i), len(leaf.value(i)); {
-		case bytes.Equal(key, stored):
+		case bytes.Equal(key, storedKey):
 			found = true
 			deadBytes += size
-		case key[0] != stored[0] || isSpacer(x.t.tables, key):
+		case key[0] != storedKey[0] || isSpacer(x.t.tables, key):
 		case len(key) > p.groupLen && p.marked(key[1:]):
-			dead = append(dead, key)
+			deadKeys = append(deadKeys, key)
 			deadBytes += size
 		default:
 			liveBytes += size
@@ -94,16 +94,16 @@ func (p *packedTx) reclaim(stored []byte) (gone bool, err error) {
 
 	// Unless the sweep is forced, only a leaf that is mostly dead is worth an extra rewrite.
 	switch {
-	case due: // the leaf is rewritten anyway
+	case leafDirty: // the leaf is rewritten anyway
 	case !found:
-		dead = dead[:1]
+		deadKeys = deadKeys[:1]
 	case deadBytes < deadPerLive*liveBytes && p.forced == 0:
 		return false, nil
-	case len(dead) == leaf.count:
+	case len(deadKeys) == leaf.count:
 		x.willFree(&p.probe.cur)
 	}
 
-	for _, key := range dead {
+	for _, key := range deadKeys {
 		if _, _, err := x.removePlain(p.table, key); err != nil {
 			return false, err
 		}
@@ -137,52 +137,52 @@ func (x *Tx) willFree(c *cursor) {
 func (p *packedTx) sweepMarks() (removed bool, err error) {
 	defer p.src.rescue(&err, p.src.enter())
 
-	from := &p.x.t.sweptTo[p.table]
-	var keys [][]byte
-	scan, err := p.scan(*from, func(*CorruptError) {})
-	*from = nil
+	resumeKey := &p.x.t.sweptTo[p.table]
+	var markedKeys [][]byte
+	scan, err := p.scan(*resumeKey, func(*CorruptError) {})
+	*resumeKey = nil
 	if err != nil {
 		return false, nil // a read that needs these marks reports the error
 	}
 
 	// Collect the next marks, and note where to resume. The scan also passes the tombstones of removed marks, so the
 	// number of entries that it looks at is limited as well.
-	looked, most := 0, sweptMarks
+	visited, maxMarks := 0, sweptMarks
 	if p.forced > 0 {
-		most = forcedMarks
+		maxMarks = forcedMarks
 	}
-	next := func(key []byte, _ int) error {
-		looked++
-		if len(keys) < most && looked < 64*most {
+	stopAtLimit := func(key []byte, _ int) error {
+		visited++
+		if len(markedKeys) < maxMarks && visited < 64*maxMarks {
 			return nil
 		}
-		*from = bytes.Clone(key)
+		*resumeKey = bytes.Clone(key)
 		return ErrStop
 	}
-	scan.deleted = next
+	scan.deleted = stopAtLimit
 	_ = scan.until(nil, func(key, _ []byte) error {
-		err := next(key, 0)
+		err := stopAtLimit(key, 0)
 		if err == nil {
-			keys = append(keys, slices.Concat([]byte{byte(prefixTable + p.table)}, key))
+			markedKeys = append(markedKeys, slices.Concat([]byte{byte(prefixTable + p.table)}, key))
 		}
 		return err
 	})
 
-	for _, stored := range keys {
+	for _, storedKey := range markedKeys {
 		// Reclaiming an earlier row of the same leaf may have removed this one too.
-		if !p.marked(stored[1:]) {
+		if !p.marked(storedKey[1:]) {
 			continue
 		}
 		if p.forced > 0 && p.x.dirtyPages*p.src.pageSize >= p.forced {
-			*from = stored[1:]
+			*resumeKey = storedKey[1:]
 			break
 		}
 
-		gone, err := p.reclaim(stored)
+		reclaimed, err := p.reclaim(storedKey)
 		if err != nil {
 			return false, err
 		}
-		removed = removed || gone
+		removed = removed || reclaimed
 	}
 	return removed, nil
 }
@@ -203,7 +203,7 @@ func (t *Tree) RemoveAnyDeleted() (more bool, err error) {
 // removeDeleted runs forceSweep on each table with DeferDeletes for which due returns true. due's rows includes the
 // marked rows. more reports whether any table was swept. It acquires t.merging and t.writer, so the caller must
 // hold neither.
-func (t *Tree) removeDeleted(due func(marks, rows uint64) bool) (more bool, err error) {
+func (t *Tree) removeDeleted(needsSweep func(marks, rows uint64) bool) (more bool, err error) {
 	t.merging.Lock()
 	defer t.merging.Unlock()
 
@@ -227,15 +227,15 @@ func (t *Tree) removeDeleted(due func(marks, rows uint64) bool) (more bool, err 
 		if futile.marks != marks {
 			*futile = futileSweeps{marks: marks}
 		}
-		if !due(marks, rows) || futile.ends >= 2 {
+		if !needsSweep(marks, rows) || futile.ends >= 2 {
 			continue
 		}
 
-		removed, ended, err := t.forceSweep(table, forcedBytes)
+		removed, reachedEnd, err := t.forceSweep(table, forcedBytes)
 		if errors.Is(err, syscall.ENOSPC) { // a single leaf may still fit, and frees pages for the next ones
-			removed, ended, err = t.forceSweep(table, 1)
+			removed, reachedEnd, err = t.forceSweep(table, 1)
 		}
-		if _, corrupt := errors.AsType[*CorruptError](err); corrupt || (ended && !removed) {
+		if _, corrupt := errors.AsType[*CorruptError](err); corrupt || (reachedEnd && !removed) {
 			futile.ends++
 		} else if removed && err == nil {
 			futile.ends = 0

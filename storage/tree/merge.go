@@ -96,7 +96,7 @@ type mergeID struct {
 // caller must hold t.merging.
 func (t *Tree) nextMerge() (next mergeID, found bool, err error) {
 	failures := make(map[mergeID]int) // without the merges that have ended
-	var least int64
+	var nextSize int64
 	err = t.View(func(v *View) (unreadable error) {
 		for table := range t.tables {
 			p, err := v.packed(table)
@@ -109,10 +109,10 @@ func (t *Tree) nextMerge() (next mergeID, found bool, err error) {
 				id := mergeID{table, p.runs[target].id}
 				size := p.runs[target+1].bytes
 				failures[id] = t.mergeFailures[id]
-				winsTie := failures[id] == failures[next] && table != next.table && size < least
+				winsTie := failures[id] == failures[next] && table != next.table && size < nextSize
 				if !found || failures[id] < failures[next] || winsTie {
 					next = id
-					least = size
+					nextSize = size
 					found = true
 				}
 			}

@@ -65,17 +65,17 @@ func (r *packedRows) findRuns() *packedTable {
 
 	// Find one usable block of each run, read the run's ID from its key, and seek to the next ID.
 	c := cursor{s: p.src, damaged: func(*CorruptError) {}}
-	from := runPrefix(r.table, 0)
-	for _ = c.seek(from); ; {
+	seekKey := runPrefix(r.table, 0)
+	for _ = c.seek(seekKey); ; {
 		key, stored, ok := c.row()
 		if !ok {
 			break
 		}
-		if _, _, ok := openBlock(key, stored); !ok || bytes.Compare(key, from) < 0 {
+		if _, _, ok := openBlock(key, stored); !ok || bytes.Compare(key, seekKey) < 0 {
 			_ = c.next()
 			continue
 		}
-		if len(key) < runPrefixLen || !bytes.HasPrefix(key, from[:2]) {
+		if len(key) < runPrefixLen || !bytes.HasPrefix(key, seekKey[:2]) {
 			break
 		}
 
@@ -88,8 +88,8 @@ func (r *packedRows) findRuns() *packedTable {
 		if id+1 == 0 {
 			break
 		}
-		from = runPrefix(r.table, id+1)
-		_ = c.seek(from)
+		seekKey = runPrefix(r.table, id+1)
+		_ = c.seek(seekKey)
 	}
 	return p
 }

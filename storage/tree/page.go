@@ -114,44 +114,44 @@ func (p *page) searchBranch(key []byte) int {
 // keys and values thus has only one valid value. first is the key that the parent records for the page, or nil.
 //
 // If it can restore the corrupt key of a block, verify replaces p.buf with a corrected copy.
-func (p *page) verify(pageSize int, root bool, first []byte) error {
+func (p *page) verify(pageSize int, isRoot bool, firstKey []byte) error {
 	if got := order.Uint64(p.buf); got != p.id {
 		return fmt.Errorf("page %d has the ID %d in its header", p.id, got)
 	}
 	if flags := order.Uint16(p.buf[8:]); flags != flagLeaf && flags != flagBranch {
 		return fmt.Errorf("page %d is of kind %#x, not a branch or leaf", p.id, flags)
 	}
-	if p.count == 0 && (!root || !p.leaf) {
+	if p.count == 0 && (!isRoot || !p.leaf) {
 		return fmt.Errorf("page %d is empty", p.id)
 	}
 
-	end := headerLen + elementLen*p.count
-	if end > len(p.buf) {
+	contentEnd := headerLen + elementLen*p.count
+	if contentEnd > len(p.buf) {
 		return fmt.Errorf("page %d: %d elements do not fit in the page", p.id, p.count)
 	}
 
-	last := first
+	prevKey := firstKey
 	for i := range p.count {
-		key, next, ok := p.verifyElement(i, end)
+		key, elementEnd, ok := p.verifyElement(i, contentEnd)
 		if !ok {
 			return fmt.Errorf("page %d: element %d is at the wrong offset", p.id, i)
 		}
 
 		// This row's own key may be corrupt, so the previous key tells whether it can be a block. Blocks follow the
 		// manifests.
-		if p.leaf && len(last) > 0 && last[0] >= prefixManifest {
+		if p.leaf && len(prevKey) > 0 && prevKey[0] >= prefixManifest {
 			p.restoreBlockKey(i)
 			key = p.key(i)
 		}
-		if i > 0 && bytes.Compare(last, key) >= 0 {
+		if i > 0 && bytes.Compare(prevKey, key) >= 0 {
 			return fmt.Errorf("page %d: key %d is out of order", p.id, i)
 		}
-		last, end = key, next
+		prevKey, contentEnd = key, elementEnd
 	}
 
 	// The content, rounded up to whole pages, must equal the length that the header claims.
-	if len(p.buf) != (end+pageSize-1)/pageSize*pageSize {
-		return fmt.Errorf("page %d takes %d bytes but claims %d", p.id, end, len(p.buf))
+	if len(p.buf) != (contentEnd+pageSize-1)/pageSize*pageSize {
+		return fmt.Errorf("page %d takes %d bytes but claims %d", p.id, contentEnd, len(p.buf))
 	}
 	return nil
 }

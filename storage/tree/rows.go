@@ -15,7 +15,7 @@ func (x *Tx) Insert(table int, key, value []byte) error { return x.store(table, 
 
 // store implements Put and Insert. isNew means that the key is known not to exist.
 func (x *Tx) store(table int, key, value []byte, isNew bool) error {
-	p, err := x.address(table, key)
+	packed, err := x.address(table, key)
 	if err != nil {
 		return err
 	}
@@ -24,13 +24,13 @@ func (x *Tx) store(table int, key, value []byte, isNew bool) error {
 	}
 
 	spec := &x.t.tables[table]
-	if p == nil && spec.Packable && spec.Stage > 0 {
-		if p, err = x.pack(table); err != nil {
+	if packed == nil && spec.Packable && spec.Stage > 0 {
+		if packed, err = x.pack(table); err != nil {
 			return err
 		}
 	}
-	if p != nil {
-		return p.put(x.key, value, isNew)
+	if packed != nil {
+		return packed.put(x.key, value, isNew)
 	}
 
 	if spec.Lazy {
@@ -108,33 +108,33 @@ func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, 
 // Get is like View.Get, but sees this transaction's writes. found is meaningful even with a *CorruptError: true means
 // that the row exists and is corrupt, and false that corruption may be hiding it.
 func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
-	p, err := x.address(table, key)
+	packed, err := x.address(table, key)
 	if err != nil {
 		return nil, false, err
 	}
 
-	if p == nil {
+	if packed == nil {
 		return x.getPlain()
 	}
-	if p.deferred {
-		if p.marked(key) {
+	if packed.deferred {
+		if packed.marked(key) {
 			return nil, false, nil
 		}
 		return x.getPlain()
 	}
 
-	e, corrupt, err := p.find(key)
+	e, corruptErr, err := packed.find(key)
 	switch {
-	case e.live() && corrupt == nil:
+	case e.live() && corruptErr == nil:
 		return e.value(), true, nil
-	case e.live() || err != nil || !p.hasPlain:
-		return nil, e.live(), cmp.Or(err, corrupt)
+	case e.live() || err != nil || !packed.hasPlain:
+		return nil, e.live(), cmp.Or(err, corruptErr)
 	}
 
 	// The runs have no live entry, but the row may be stored plain. If it is, damage in the runs does not matter.
 	value, found, err = x.getPlain()
 	if !found {
-		err = cmp.Or(err, corrupt)
+		err = cmp.Or(err, corruptErr)
 	}
 	return value, found, err
 }

@@ -66,22 +66,22 @@ func (c *runCursor) search(key []byte) error {
 	if err := c.pages.descend(c.sought); err != nil {
 		return c.load(c.pages.skipCorrupt(err))
 	}
-	l := *c.pages.leaf()
+	leaf := *c.pages.leaf()
 	var err error
-	if l.i == l.page.count {
+	if leaf.i == leaf.page.count {
 		err = c.pages.nextLeaf()
 	}
 	if err := c.load(err); err != nil {
 		return err
 	}
-	if l.i == 0 || (c.entry != nil && bytes.Compare(c.entry.key(), key) <= 0) {
+	if leaf.i == 0 || (c.entry != nil && bytes.Compare(c.entry.key(), key) <= 0) {
 		return nil
 	}
 
 	// The entry could be in the block to the left, if corruption has lowered that block's key.
-	if left, value := l.page.key(l.i-1), l.page.value(l.i-1); len(value) <= maxNeighbourCheck {
-		if _, _, ok := openBlock(left, value); !ok && mayBelongTo(prefixBlock, left, value) {
-			return c.tolerate(c.misplaced(l.page.id))
+	if leftKey, value := leaf.page.key(leaf.i-1), leaf.page.value(leaf.i-1); len(value) <= maxNeighbourCheck {
+		if _, _, ok := openBlock(leftKey, value); !ok && mayBelongTo(prefixBlock, leftKey, value) {
+			return c.tolerate(c.misplaced(leaf.page.id))
 		}
 	}
 	return nil

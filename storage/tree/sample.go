@@ -16,7 +16,7 @@ type storedRange struct {
 // reads fewer than n pages per level of the tree. The keys are hints in no order: a row may be deleted, and a key need
 // not be well-formed.
 func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) error {
-	p, err := v.packed(table)
+	packed, err := v.packed(table)
 	if err != nil {
 		return err
 	}
@@ -24,8 +24,8 @@ func (v *View) Sample(table int, from, to []byte, n int, fn func(key []byte)) er
 	// The rows may be stored plain or in any run, and each of these places has its own key prefix.
 	first, end := scanRange(table, from, to)
 	ranges := []storedRange{{first, end, 1}}
-	if p != nil {
-		for _, run := range p.runs {
+	if packed != nil {
+		for _, run := range packed.runs {
 			prefix := runPrefix(table, run.id)
 			ranges = append(ranges, storedRange{slices.Concat(prefix, from), slices.Concat(prefix, to), len(prefix)})
 		}
@@ -56,7 +56,7 @@ func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error
 
 	pages := []uint64{v.src.root}
 	for depth := 0; len(pages) > 0 && len(keys) < n && depth < maxDepth; depth++ {
-		var below []uint64
+		var children []uint64
 		keys = keys[:0]
 		for _, id := range pages {
 			p, err := v.src.load(id, nil)
@@ -67,23 +67,23 @@ func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error
 			for i := range p.count {
 				// Element i covers the keys up to high. For a branch's last child, high stays nil, which means no
 				// bound.
-				var high []byte
+				var upperBound []byte
 				if p.leaf {
-					high = p.key(i)
+					upperBound = p.key(i)
 				} else if i+1 < p.count {
-					high = p.key(i + 1)
+					upperBound = p.key(i + 1)
 				}
-				if !slices.ContainsFunc(ranges, func(r storedRange) bool { return r.overlaps(p.key(i), high) }) {
+				if !slices.ContainsFunc(ranges, func(r storedRange) bool { return r.overlaps(p.key(i), upperBound) }) {
 					continue
 				}
 
 				keys = append(keys, p.key(i))
 				if !p.leaf {
-					below = append(below, p.child(i))
+					children = append(children, p.child(i))
 				}
 			}
 		}
-		pages = below
+		pages = children
 	}
 	return keys, nil
 }

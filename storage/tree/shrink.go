@@ -23,18 +23,18 @@ func (t *Tree) shrink(progress func(done, total int64) error) error {
 		return fmt.Errorf("shrink %s: %w", t.path, t.failed)
 	}
 
-	temp := t.path + shrinkSuffix
-	fresh, err := t.copyTo(t.View, temp, progress)
+	tempPath := t.path + shrinkSuffix
+	newHandle, err := t.copyTo(t.View, tempPath, progress)
 	if err != nil {
 		return fmt.Errorf("shrink %s: %w", t.path, err)
 	}
 	if info, err := os.Stat(t.path); err == nil { // keep any permissions that an operator has granted
-		_ = fresh.file.Chmod(info.Mode().Perm())
+		_ = newHandle.file.Chmod(info.Mode().Perm())
 	}
 
 	t.step("rename")
-	if err := os.Rename(temp, t.path); err != nil {
-		return fmt.Errorf("shrink %s: %w", t.path, errors.Join(err, fresh.db.Close(), os.RemoveAll(temp)))
+	if err := os.Rename(tempPath, t.path); err != nil {
+		return fmt.Errorf("shrink %s: %w", t.path, errors.Join(err, newHandle.db.Close(), os.RemoveAll(tempPath)))
 	}
 
 	t.step("sync directory")
@@ -45,12 +45,12 @@ func (t *Tree) shrink(progress func(done, total int64) error) error {
 
 	t.step("swap")
 	t.mu.Lock()
-	old := t.h
-	t.h = fresh
+	oldHandle := t.h
+	t.h = newHandle
 	t.mu.Unlock()
 	t.step("swapped")
 
-	if err := errors.Join(t.failed, t.retire(old)); err != nil {
+	if err := errors.Join(t.failed, t.retire(oldHandle)); err != nil {
 		return fmt.Errorf("shrink %s: %w", t.path, err)
 	}
 	return nil
@@ -72,8 +72,8 @@ func (t *Tree) retire(old *handle) error {
 
 // copyTo verifies the rows that view selects and writes them to a new file at temp, which it returns synced and open.
 // On an error it removes the file. The caller must not hold t.mu.
-func (t *Tree) copyTo(view Viewer, temp string, progress func(done, total int64) error) (*handle, error) {
-	if err := os.RemoveAll(temp); err != nil {
+func (t *Tree) copyTo(view Viewer, tempPath string, progress func(done, total int64) error) (*handle, error) {
+	if err := os.RemoveAll(tempPath); err != nil {
 		return nil, err
 	}
 
@@ -81,14 +81,14 @@ func (t *Tree) copyTo(view Viewer, temp string, progress func(done, total int64)
 	t.mu.RLock()
 	pageSize := t.h.pageSize
 	t.mu.RUnlock()
-	h, err := openHandle(temp, pageSize, true, t.opts.Log)
+	h, err := openHandle(tempPath, pageSize, true, t.opts.Log)
 	if err != nil {
-		return nil, errors.Join(err, os.RemoveAll(temp))
+		return nil, errors.Join(err, os.RemoveAll(tempPath))
 	}
 
 	h.db.NoSync = true // one sync at the end is enough
 	err = view(func(v *View) error {
-		to := &Tree{path: temp, tables: t.tables, opts: t.opts, h: h, packing: defaultPacking(pageSize)}
+		to := &Tree{path: tempPath, tables: t.tables, opts: t.opts, h: h, packing: defaultPacking(pageSize)}
 		c := copier{t: t, v: v, to: to, progress: progress}
 		return c.copy()
 	})
@@ -99,7 +99,7 @@ func (t *Tree) copyTo(view Viewer, temp string, progress func(done, total int64)
 		err = h.file.Sync()
 	}
 	if err != nil {
-		return nil, errors.Join(err, h.db.Close(), os.RemoveAll(temp))
+		return nil, errors.Join(err, h.db.Close(), os.RemoveAll(tempPath))
 	}
 	return h, nil
 }

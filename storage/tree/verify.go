@@ -44,33 +44,33 @@ func (m *image) corruptFile(format string, args ...any) *CorruptError {
 
 // findMeta selects the newest valid meta page, as bbolt does, and checks that a file of size bytes has all its pages.
 func (m *image) findMeta(size int64) error {
-	var found [2]meta
-	found[0], m.metas[0] = parseMeta(m.data)
+	var parsed [2]meta
+	parsed[0], m.metas[0] = parseMeta(m.data)
 	if m.metas[0] {
-		at := int64(found[0].pageSize)
-		if at < size {
-			found[1], m.metas[1] = parseMeta(m.data[at:])
+		offset := int64(parsed[0].pageSize)
+		if offset < size {
+			parsed[1], m.metas[1] = parseMeta(m.data[offset:])
 		}
 	} else {
 		// Without the first meta page, the page size is unknown. Look for the second at each size from 1 KiB to 16 MiB.
-		for at := int64(1024); at <= 1<<24 && at < size && !m.metas[1]; at *= 2 {
-			found[1], m.metas[1] = parseMeta(m.data[at:])
-			m.metas[1] = m.metas[1] && int64(found[1].pageSize) == at
+		for guess := int64(1024); guess <= 1<<24 && guess < size && !m.metas[1]; guess *= 2 {
+			parsed[1], m.metas[1] = parseMeta(m.data[guess:])
+			m.metas[1] = m.metas[1] && int64(parsed[1].pageSize) == guess
 		}
 	}
 
 	// Identical meta pages result from a misdirected write. Both headers then have the page number of the original, and
 	// only that one counts as valid.
-	if m.metas[0] && m.metas[1] && found[0] == found[1] {
+	if m.metas[0] && m.metas[1] && parsed[0] == parsed[1] {
 		original := order.Uint64(m.data)
 		m.metas = [2]bool{original == 0, original != 0}
 	}
 
 	switch {
-	case m.metas[0] && (!m.metas[1] || found[0].txid >= found[1].txid):
-		m.meta = found[0]
+	case m.metas[0] && (!m.metas[1] || parsed[0].txid >= parsed[1].txid):
+		m.meta = parsed[0]
 	case m.metas[1]:
-		m.meta = found[1]
+		m.meta = parsed[1]
 	default:
 		return m.corruptFile("both of its meta pages are corrupt")
 	}
@@ -112,39 +112,39 @@ func (m *image) claimFree(uses []byte) error {
 	if m.meta.freelist == noFreelist {
 		return m.corruptFile("it has no list of free pages")
 	}
-	b, err := m.raw(m.meta.freelist)
+	raw, err := m.raw(m.meta.freelist)
 	if err != nil {
 		return err
 	}
 
 	id := m.meta.freelist
-	if got, flags := order.Uint64(b), order.Uint16(b[8:]); got != id || flags != flagFreelist {
+	if got, flags := order.Uint64(raw), order.Uint16(raw[8:]); got != id || flags != flagFreelist {
 		return m.corrupt(id, "page %d is not the list of free pages: its header has ID %d, kind %#x", id, got, flags)
 	}
-	if err := m.claim(uses, id, uint64(len(b)/m.pageSize), useSome); err != nil {
+	if err := m.claim(uses, id, uint64(len(raw)/m.pageSize), useSome); err != nil {
 		return err
 	}
 
 	// If the count does not fit the header's 16 bits, bbolt writes 0xffff there and the count before the list.
-	count, at := uint64(order.Uint16(b[10:])), headerLen
+	count, listOffset := uint64(order.Uint16(raw[10:])), headerLen
 	if count == 0xffff {
-		count, at = order.Uint64(b[headerLen:]), headerLen+8
+		count, listOffset = order.Uint64(raw[headerLen:]), headerLen+8
 	}
-	if count > uint64(len(b)-at)/8 {
+	if count > uint64(len(raw)-listOffset)/8 {
 		return m.corrupt(id, "page %d: a list of %d free pages does not fit", id, count)
 	}
 
 	// The IDs must ascend, and begin after the meta pages 0 and 1.
-	last := uint64(1)
+	prevID := uint64(1)
 	for i := range int(count) {
-		free := order.Uint64(b[at+8*i:])
-		if free <= last || free >= m.pages {
+		freeID := order.Uint64(raw[listOffset+8*i:])
+		if freeID <= prevID || freeID >= m.pages {
 			return m.corrupt(id, "page %d: entry %d of the list of free pages is wrong", id, i)
 		}
-		if err := m.claim(uses, free, 1, useSome); err != nil {
+		if err := m.claim(uses, freeID, 1, useSome); err != nil {
 			return err
 		}
-		last = free
+		prevID = freeID
 	}
 	return nil
 }

@@ -75,34 +75,34 @@ func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) 
 	if v.key, err = appendKey(v.key[:0], v.tables, table, key); err != nil {
 		return nil, false, err
 	}
-	p, err := v.packed(table)
+	packed, err := v.packed(table)
 	if err != nil {
 		return nil, false, err
 	}
 
-	if p.hides(key) {
+	if packed.hides(key) {
 		return nil, false, nil
 	}
-	if p != nil && p.deferred {
+	if packed != nil && packed.deferred {
 		if err := v.readAhead(v.key); err != nil {
 			return nil, false, err
 		}
 	}
-	if p == nil || p.deferred {
+	if packed == nil || packed.deferred {
 		return v.getRaw(v.key)
 	}
 
-	e, corrupt, err := p.get(key)
-	if e.live() && corrupt == nil {
+	e, corruptErr, err := packed.get(key)
+	if e.live() && corruptErr == nil {
 		return e.value(), true, nil
 	}
 
-	if p.hasPlain {
+	if packed.hasPlain {
 		if value, found, err := v.getRaw(v.key); found || err != nil {
 			return value, found, err
 		}
 	}
-	return nil, false, cmp.Or(err, corrupt)
+	return nil, false, cmp.Or(err, corruptErr)
 }
 
 // getRaw returns the verified value under a stored key. It ignores sorted runs and deferred deletes.
@@ -152,26 +152,26 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 
 	// Keep the run cursors for the next scan, unless they meet corruption. A cursor reports that only when it gets
 	// there, and the next scan must report it too.
-	var packed *packedScan
-	reusable := runs != nil && !v.src.writing
+	var runScan *packedScan
+	keepCursors := runs != nil && !v.src.writing
 	if report := damaged; report != nil {
 		damaged = func(damage *CorruptError) {
-			reusable = false
+			keepCursors = false
 			report(damage)
 		}
 	}
 	defer func() {
-		if reusable && err == nil && packed != nil {
-			runs.resting = packed.cursors
+		if keepCursors && err == nil && runScan != nil {
+			runs.resting = runScan.cursors
 		}
 	}()
 
 	defer v.src.rescue(&err, v.src.enter())
-	if packed, err = runs.scan(from, damaged); err != nil {
+	if runScan, err = runs.scan(from, damaged); err != nil {
 		return err
 	}
-	packed.deleted = deleted
-	defer v.deleted.note(table, packed)
+	runScan.deleted = deleted
+	defer v.deleted.note(table, runScan)
 
 	// yield marks the time in fn, so that a panic there is not mistaken for corruption.
 	yield := func(key, value []byte) error {
@@ -185,17 +185,17 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 	}
 
 	if p != nil && !p.hasPlain {
-		return stopped(packed.until(to, yield))
+		return stopped(runScan.until(to, yield))
 	}
 
 	// Merge the two kinds of rows in key order: before each plain row, yield the packed rows that precede it.
 	first, end := scanRange(table, from, to)
-	c := cursor{s: v.src, damaged: damaged}
-	for err = c.seek(first); err == nil; err = c.next() {
-		key, stored, ok := c.row()
+	plain := cursor{s: v.src, damaged: damaged}
+	for err = plain.seek(first); err == nil; err = plain.next() {
+		key, stored, ok := plain.row()
 		if !ok || bytes.Compare(key, end) >= 0 {
-			if err = packed.until(to, yield); err == nil && ok {
-				err = c.endsScan(first[0], end)
+			if err = runScan.until(to, yield); err == nil && ok {
+				err = plain.endsScan(first[0], end)
 			}
 			break
 		}
@@ -206,16 +206,16 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 		if len(key) > v.tables[table].GroupLen && p.hides(key[1:]) {
 			continue
 		}
-		if err = packed.until(key[1:], yield); err != nil {
+		if err = runScan.until(key[1:], yield); err != nil {
 			break
 		}
 
 		if value, _, ok := verifyValue(key, stored); ok {
 			err = yield(key[1:], value)
 		} else {
-			damage := c.checksumError(c.leaf().i)
+			damage := plain.checksumError(plain.leaf().i)
 			damage.Key = bytes.Clone(key[1:])
-			err = packed.report(damage)
+			err = runScan.report(damage)
 		}
 		if err != nil {
 			break
