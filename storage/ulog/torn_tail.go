@@ -84,15 +84,15 @@ func (w *scan) checkAfterSeal(i int, offset int64, end *logEnd) error {
 // tail is recorded in end. See "Torn tail or damage" in doc.go.
 func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) error {
 	s := w.segments[i]
-	e := w.corrupt(s.path, offset, cause)
-	t, started, err := w.scanRest(i, offset, e)
+	corruptErr := w.corrupt(s.path, offset, cause)
+	tail, successorBegun, err := w.scanRest(i, offset, corruptErr)
 	if err != nil {
 		return err
 	}
 
 	// A segment is begun only when the one before it is finished and synced, so then all of it must be there.
-	if started || e.LSN <= e.Highest || (w.known && w.pos.LSN < w.after.LSN) {
-		return e
+	if successorBegun || corruptErr.LSN <= corruptErr.Highest || (w.known && w.pos.LSN < w.after.LSN) {
+		return corruptErr
 	}
 
 	// The scan began in the middle of this segment and found no record, so the file may be an outdated copy.
@@ -102,18 +102,18 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) erro
 		}
 	}
 
-	t.index, t.offset = i, offset
-	if err := w.measureTorn(s, offset, &t); err != nil {
+	tail.index, tail.offset = i, offset
+	if err := w.measureTorn(s, offset, &tail); err != nil {
 		return err
 	}
-	end.torn = t
+	end.torn = tail
 	return w.atEnd(*end)
 }
 
 // scanRest searches the rest of the log, from offset in segment i, for intact frames. It records in e how many later
 // records exist and the highest LSN known to be synced. t describes the same frames as a torn tail, and started reports
 // whether a later segment begins with a start frame.
-func (w *scan) scanRest(i int, offset int64, e *CorruptError) (t tornTail, started bool, err error) {
+func (w *scan) scanRest(i int, offset int64, corruptErr *CorruptError) (tail tornTail, successorBegun bool, err error) {
 	for j := i; j < len(w.segments); j++ {
 		s := w.segments[j]
 		if s.bad != nil {
@@ -121,48 +121,48 @@ func (w *scan) scanRest(i int, offset int64, e *CorruptError) (t tornTail, start
 		}
 
 		w.in.reset(s.file, s.size)
-		for off := offset; ; {
-			at, f, err := w.in.find(off, s.state, w.pos.LSN)
+		for searchFrom := offset; ; {
+			frameOffset, f, err := w.in.find(searchFrom, s.state, w.pos.LSN)
 			if errors.Is(err, io.EOF) {
 				break
 			}
 			if err != nil {
-				return t, started, fmt.Errorf("segment %s: %w", s.path, err)
+				return tail, successorBegun, fmt.Errorf("segment %s: %w", s.path, err)
 			}
 
 			// Every frame records what was synced before it. A start frame or a seal also vouches for its own LSN,
 			// because it is written only after a sync.
-			e.Highest = max(e.Highest, f.synced)
+			corruptErr.Highest = max(corruptErr.Highest, f.synced)
 			switch f.kind {
 			case kindRecord, kindGap:
 				if f.lsn <= w.pos.LSN {
 					break
 				}
-				e.Later++
-				if e.LaterLSN == 0 {
-					e.LaterLSN = f.lsn
+				corruptErr.Later++
+				if corruptErr.LaterLSN == 0 {
+					corruptErr.LaterLSN = f.lsn
 				}
-				t.frames++
-				t.found = true
+				tail.frames++
+				tail.found = true
 			case kindStart:
-				e.Highest = max(e.Highest, f.lsn)
-				if j > i && at == segmentHeaderLen {
-					started = true
+				corruptErr.Highest = max(corruptErr.Highest, f.lsn)
+				if j > i && frameOffset == segmentHeaderLen {
+					successorBegun = true
 				}
 			case kindSeal:
-				e.Highest = max(e.Highest, f.lsn)
+				corruptErr.Highest = max(corruptErr.Highest, f.lsn)
 			}
 
-			off = at + f.len()
+			searchFrom = frameOffset + f.len()
 			if j == i {
-				t.bytes = off - offset
+				tail.bytes = searchFrom - offset
 			}
 		}
 		offset = segmentHeaderLen
 	}
 
-	w.highest = max(w.highest, e.Highest)
-	return t, started, nil
+	w.highest = max(w.highest, corruptErr.Highest)
+	return tail, successorBegun, nil
 }
 
 // measureTorn adds the partial frame at offset to t. It leaves t unchanged if nothing was written there.
