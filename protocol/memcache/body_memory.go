@@ -69,7 +69,7 @@ func (m *bodyMemory) take(c bodyPeer, n int64) bool {
 	}
 	c.due().Store(math.MaxInt64) // waiting for memory does not make the peer slow
 
-	// Searching for size+1 puts w behind the earlier waiters of the same size.
+	// Searching for size+1 puts waiter after the earlier ones of the same size.
 	at, _ := slices.BinarySearchFunc(m.waiting, waiter.size+1, func(o *bodyWaiter, size int64) int { return cmp.Compare(o.size, size) })
 	m.waiting = slices.Insert(m.waiting, at, waiter)
 	m.serveLocked()

@@ -29,9 +29,9 @@ func orderOf(queue []byte, p *storage.PutRequest) uint64 {
 	return maphash.Comparable(bulkSeed, [3]string{string(queue), "", p.Key})
 }
 
-// enqueueInOrder enqueues p and returns its ID. Clients mark the jobs of one bulk enqueue with the meta flag Pbulk=ID,
-// which older servers ignore. Once a job is refused for lack of space, the bulk's later jobs with the same group or key
-// are refused too, so that they cannot overtake it.
+// enqueueInOrder enqueues req and returns its ID. Clients mark the jobs of one bulk enqueue with the meta flag
+// Pbulk=ID, which older servers ignore. Once a job is refused for lack of space, the bulk's later jobs with the same
+// group or key are refused too, so that they cannot overtake it.
 func (c *conn) enqueueInOrder(queue []byte, req *storage.PutRequest) (uint64, error) {
 	bulkName := c.hint("bulk=")
 	if bulkName == nil || (req.Group == "" && req.Key == "") {

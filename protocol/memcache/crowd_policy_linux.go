@@ -52,8 +52,8 @@ const (
 	crowdDoublings = 3
 )
 
-// commit counts a commit for n connections, and returns the arrangement from now on. suits means that the group is
-// large and the disk fast.
+// commit records a group commit, and decides whether producers now share one dispatcher or stay spread. worthGathering
+// means that the group is large and the disk fast.
 func (p *crowdPolicy) commit(conns int, worthGathering bool, now time.Duration) arrangement {
 	if now-p.until > crowdMemory {
 		*p = crowdPolicy{}
@@ -82,7 +82,7 @@ func (p *crowdPolicy) commit(conns int, worthGathering bool, now time.Duration) 
 		p.began, p.served = now, 0
 	}
 
-	// While trying, use the opposite of the arrangement that p.spread selects.
+	// A trial uses the opposite of the arrangement that p.spread selects.
 	switch inTrial := p.step == stepMove || p.step == stepOther; {
 	case now >= p.until:
 		return noCrowd

@@ -104,7 +104,7 @@ func (c *copier) copyPlain() error {
 	return nil
 }
 
-// plainBatch reads about copyBatch bytes of rows from cur, and writes those that belong in the copy to b.
+// plainBatch reads about copyBatch bytes of rows from cur, and writes those that belong in the copy to bucket.
 func (c *copier) plainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, err error) {
 	bucket.FillPercent = 1
 	for batchEnd := c.done + copyBatch; err == nil; err = cur.next() {

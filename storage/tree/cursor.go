@@ -64,7 +64,7 @@ func (s *source) raw(id uint64) ([]byte, error) {
 	return b[:n*uint64(s.pageSize)], nil
 }
 
-// load verifies and returns the page with this id. Unless the key `first` is nil, the page must begin with that key.
+// load verifies and returns the page with this id. Unless firstKey is nil, the page must begin with that key.
 func (s *source) load(id uint64, firstKey []byte) (page, error) {
 	_, verified := s.verified[id]
 	verified = verified || slices.Contains(s.recent[:], id)

@@ -56,8 +56,8 @@ func (p *packedTx) discardLater(stored []byte) error {
 	return nil
 }
 
-// reclaim removes a deleted row and the marked rows of its leaf, if that is cheap enough. gone is also true if there is
-// no such row. A corrupt leaf is left alone.
+// reclaim removes a deleted row and the marked rows of its leaf, if that is cheap enough. removed is also true if there
+// is no such row. A corrupt leaf is left alone.
 func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 	x := p.x
 	p.visits++
@@ -200,9 +200,9 @@ func (t *Tree) RemoveAnyDeleted() (more bool, err error) {
 	return t.removeDeleted(func(marks, _ uint64) bool { return marks > 0 })
 }
 
-// removeDeleted runs forceSweep on each table with DeferDeletes for which due returns true. due's rows includes the
-// marked rows. more reports whether any table was swept. It acquires t.merging and t.writer, so the caller must
-// hold neither.
+// removeDeleted frees the space of rows marked as deleted. It runs forceSweep on each table with DeferDeletes for which
+// needsSweep returns true; rows includes the marked rows. more reports whether any table was swept. It acquires
+// t.merging and t.writer, so the caller must hold neither.
 func (t *Tree) removeDeleted(needsSweep func(marks, rows uint64) bool) (more bool, err error) {
 	t.merging.Lock()
 	defer t.merging.Unlock()

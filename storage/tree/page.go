@@ -111,7 +111,7 @@ func (p *page) searchBranch(key []byte) int {
 
 // verify checks everything about a page that does not depend on other pages. bbolt writes keys and values after the
 // elements, in key order and without gaps, and uses no more overflow pages than it needs. Nearly every byte outside the
-// keys and values thus has only one valid value. first is the key that the parent records for the page, or nil.
+// keys and values thus has only one valid value. firstKey is the key that the parent records for the page, or nil.
 //
 // If it can restore the corrupt key of a block, verify replaces p.buf with a corrected copy.
 func (p *page) verify(pageSize int, isRoot bool, firstKey []byte) error {

@@ -65,8 +65,7 @@ func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error
 			}
 
 			for i := range p.count {
-				// Element i covers the keys up to high. For a branch's last child, high stays nil, which means no
-				// bound.
+				// A branch's last child has no upper bound.
 				var upperBound []byte
 				if p.leaf {
 					upperBound = p.key(i)

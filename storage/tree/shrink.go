@@ -70,8 +70,8 @@ func (t *Tree) retire(old *handle) error {
 	return nil
 }
 
-// copyTo verifies the rows that view selects and writes them to a new file at temp, which it returns synced and open.
-// On an error it removes the file. The caller must not hold t.mu.
+// copyTo verifies the rows that view selects and writes them to a new file at tempPath, which it returns synced and
+// open. On an error it removes the file. The caller must not hold t.mu.
 func (t *Tree) copyTo(view Viewer, tempPath string, progress func(done, total int64) error) (*handle, error) {
 	if err := os.RemoveAll(tempPath); err != nil {
 		return nil, err

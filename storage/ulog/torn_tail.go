@@ -79,9 +79,9 @@ func (w *scan) checkAfterSeal(i int, offset int64, end *logEnd) error {
 	return w.atEnd(*end)
 }
 
-// tornOrCorrupt is called when no valid frame continues the log at offset in segment i, for the reason cause. If there
-// is evidence that the missing data was synced, it returns a *CorruptError. Otherwise the log ends here, and any torn
-// tail is recorded in end. See "Torn tail or damage" in doc.go.
+// tornOrCorrupt tells an interrupted write from corruption, when the frame at offset in segment i fails with cause. If
+// there is evidence that the missing data was synced, it returns a *CorruptError. Otherwise the log ends here, and any
+// torn tail is recorded in end. See "Torn tail or damage" in doc.go.
 func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) error {
 	s := w.segments[i]
 	corruptErr := w.corrupt(s.path, offset, cause)
@@ -110,9 +110,9 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) erro
 	return w.atEnd(*end)
 }
 
-// scanRest searches the rest of the log, from offset in segment i, for intact frames. It records in e how many later
-// records exist and the highest LSN known to be synced. t describes the same frames as a torn tail, and started reports
-// whether a later segment begins with a start frame.
+// scanRest searches the rest of the log, from offset in segment i, for intact frames. It records in corruptErr how many
+// later records exist and the highest LSN known to be synced. tail describes the same frames as a torn tail, and
+// successorBegun reports whether a later segment begins with a start frame.
 func (w *scan) scanRest(i int, offset int64, corruptErr *CorruptError) (tail tornTail, successorBegun bool, err error) {
 	for j := i; j < len(w.segments); j++ {
 		s := w.segments[j]

@@ -161,8 +161,7 @@ func (m *Meta) ParseKey(k *Key, allowed OptionSet, plain bool) error {
 		allowed |= impliedRelease
 	}
 
-	// listed means that the flag L carries key options. With plain keys, an L that names no known option is a hint for
-	// a proxy, and is ignored.
+	// With plain keys, a flag L that names no known option is a hint for a proxy, and is ignored.
 	hasOptionList := len(m.options) > 0 && (!plain || firstOption(m.options, ^optionBits(0)) != "")
 	if !hasOptionList && !plain && !m.Has('b') {
 		return k.Parse(m.Key, allowed, plain)
