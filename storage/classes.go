@@ -51,9 +51,11 @@ func (s *Store) classifyResumed() {
 			continue
 		}
 
+		// Reading and parsing the body can be slow, so they happen without the index lock.
 		if reserved.load(s.loader, jobinfo.MaxInput) {
 			s.loader.dropPages(checkpoint.Window{Rows: []queue.Row{reserved.row}})
 			c.classify(r, reserved.row.Body)
+
 			s.mu.Lock()
 			s.ix.Recorder().Keep(r.Note(), reserved.row.Body)
 			s.mu.Unlock()
