@@ -58,7 +58,8 @@ func TestNewestRuby(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if bootsRails.Match(source) {
+		needsNokogiri := strings.Contains(string(source), `require "action_mailer"`) // a native gem
+		if bootsRails.Match(source) || needsNokogiri {
 			continue
 		}
 		name := strings.TrimSuffix(filepath.Base(file), "_test.rb")
