@@ -1,7 +1,7 @@
 # frozen_string_literal: true
 
 # Each scenario combines features, and lists the jobs that start. solid_queue and sidekiq are the results of Solid Queue 1.5.0 and
-# Sidekiq 7.3.2. Where qserver has another result, a table in docs/rails-migration.md or docs/rails.md has the difference.
+# Sidekiq 7.3.2. Where qserver has another result, docs/rails-migration.md or docs/rails.md has the difference.
 # A backend supplies start_workers, stop_workers, idle?, make_due for scheduled jobs, and trigger for a recurring task.
 module CompatibilityScenarios
   SCENARIOS = {}
