@@ -15,7 +15,7 @@ const maxAckDelay = 2 * time.Millisecond
 
 // ackTimer times the oldest early ack that is in no commit yet. Its methods need the index lock.
 type ackTimer struct {
-	due     *time.Timer // fires maxAckDelay after that ack was staged
+	due     *time.Timer // fires when that ack has waited for maxAckDelay
 	pending bool        // there is such an ack
 }
 
@@ -29,6 +29,14 @@ func newAckTimer() ackTimer {
 func (a *ackTimer) start() {
 	if !a.pending {
 		a.pending = true
+		a.due.Reset(maxAckDelay)
+	}
+}
+
+// restart is called when a commit for early acks ends. The acks that were staged meanwhile begin their wait now.
+// Otherwise a steady stream of acks would cause commits back to back, each of which costs every node an fsync.
+func (a *ackTimer) restart() {
+	if a.pending {
 		a.due.Reset(maxAckDelay)
 	}
 }
@@ -53,8 +61,13 @@ func (cm *committer) ackLoop(ctx context.Context) {
 			return
 		case <-cm.acks.due.C:
 		}
+
 		if cm.awaitStagedAs(&w) != nil {
 			return
 		}
+
+		cm.mu.Lock()
+		cm.acks.restart()
+		cm.mu.Unlock()
 	}
 }

@@ -11,22 +11,26 @@ import (
 	"qserver/storage/replica"
 )
 
-// An early ack shares the next commit. If none comes, it gets its own after 2 ms, however many acks follow it.
+// An early ack shares the next commit. If none comes, it gets its own after 2 ms, however many acks follow it. Those
+// 2 ms begin when the previous such commit ends, so a slow cluster does not commit back to back.
 func TestEarlyAcksShareCommits(t *testing.T) {
 	const step = 600 * time.Microsecond
 	const maxDelay = 2 * time.Millisecond
+	const slow = 3 * time.Millisecond
 	for name, tt := range map[string]struct {
 		steps   []string
-		commits []time.Duration
+		delay   time.Duration   // of each commit
+		commits []time.Duration // when each ends
 	}{
-		"idle":         {[]string{"ack"}, []time.Duration{maxDelay}},
-		"only acks":    {[]string{"ack", "ack", "ack", "ack", "ack"}, []time.Duration{maxDelay, 4*step + maxDelay}},
-		"shared":       {[]string{"ack", "set", "ack", "", "set"}, []time.Duration{step, 4 * step}},
-		"shared, idle": {[]string{"ack", "set", "ack"}, []time.Duration{step, 2*step + maxDelay}},
+		"idle":         {[]string{"ack"}, 0, []time.Duration{maxDelay}},
+		"only acks":    {[]string{"ack", "ack", "ack", "ack", "ack"}, 0, []time.Duration{maxDelay, 4*step + maxDelay}},
+		"shared":       {[]string{"ack", "set", "ack", "", "set"}, 0, []time.Duration{step, 4 * step}},
+		"shared, idle": {[]string{"ack", "set", "ack"}, 0, []time.Duration{step, 2*step + maxDelay}},
+		"slow commits": {slices.Repeat([]string{"ack"}, 11), slow, []time.Duration{maxDelay + slow, 2 * (maxDelay + slow)}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				cluster := &fakeConsensus{}
+				cluster := &fakeConsensus{delay: tt.delay}
 				c := lead(t, cluster, storage.Options{}).NewSession()
 				defer c.Close()
 				do := func(command string) {
