@@ -7,6 +7,9 @@
 // there is none. QSERVER_TEST_RELEASES may name a directory of prebuilt binaries, qserver-COMMIT. Such tests run with the previous
 // release, or, if QSERVER_TEST_MATRIX is set, with all older ones.
 //
+// The recorded clusters use ports 17351 to 17353, so concurrent runs can collide. The recorded delays, holds and dedup
+// IDs expire in December 2036, and must be recorded again before then.
+//
 // To add a release, append its commit to harness.Releases and its format to newestFormat, raise nextRelease in cmd/qserver/server, and
 // record it. The data directories contain the host name, so record them in a UTS namespace:
 //

@@ -61,7 +61,9 @@ func TestDemoPrintsMemcachedAddress(t *testing.T) {
 }
 
 // TestDemo waits for what goes wrong in the demonstration, and looks at it. With -update it makes the pictures of docs/dashboard.md.
-// The pictures need a Japanese font, such as Debian's fonts-noto-cjk.
+// The pictures need a Japanese font, such as Debian's fonts-noto-cjk. To regenerate all of docs/pictures:
+//
+//	go test -tags e2e ./e2e/dashboard -run 'TestDemo$|JobClasses' -update
 func TestDemo(t *testing.T) {
 	t.Parallel()
 	b := openBrowser(t, startDemo(t))

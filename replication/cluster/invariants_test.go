@@ -76,7 +76,8 @@ func (v *Invariants) Watch(n *Node, report func(string), hold func(Message) Dela
 	}
 }
 
-// Forget is for a stopped node whose files a test replaces with older ones.
+// Forget is for a stopped node whose files a test replaces with older ones. The node then forgets what it has
+// confirmed, which the checks would otherwise report as a bug.
 func (v *Invariants) Forget(address string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

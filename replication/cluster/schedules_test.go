@@ -20,7 +20,7 @@ import (
 var schedules = flag.Uint64("cluster.schedules", 0, "how many consecutive seeds TestScheduler runs; 0: a few")
 
 // TestScheduler overlaps random faults, late messages and crashes inside recoveries. Raft's invariants must hold throughout. Afterwards the
-// cluster must recover by itself, with every confirmed job.
+// cluster must recover by itself, with every confirmed job. The simulated power cuts do not affect the tree.
 func TestScheduler(t *testing.T) {
 	first, count, steps := testmode.Seed(t), *schedules, testmode.Size(60, 15)
 	if count == 0 {
