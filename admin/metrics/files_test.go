@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the table of metrics into docs/metrics.md")
+var update = flag.Bool("update", false, "update the tables of docs/metrics.md")
 
 func readFile(t *testing.T, path string) string {
 	t.Helper()
@@ -22,40 +22,52 @@ func readFile(t *testing.T, path string) string {
 	return string(text)
 }
 
-// TestTable holds the table of docs/metrics.md against what a server answers. -update writes it.
-func TestTable(t *testing.T) {
-	const page, begin, end = "docs/metrics.md", "<!-- metrics -->\n", "<!-- end of metrics -->\n"
-	families := scrape(t, full(t), ".*")
-	lines := []string{"| metric | labels | type | description |", "| --- | --- | --- | --- |"}
-	for _, name := range slices.Sorted(maps.Keys(families)) {
+// metricRows returns the row that docs/metrics.md should have for each metric, by name.
+func metricRows(t *testing.T) map[string]string {
+	rows := map[string]string{}
+	for name, f := range scrape(t, full(t), ".*") {
 		if !strings.HasPrefix(name, "qserver_") {
 			continue
 		}
-		f := families[name]
 		if f.GetHelp() == "" {
 			t.Errorf("%s has no help", name)
 		}
+
 		labels := map[string]bool{}
 		for _, m := range f.Metric {
 			for _, l := range m.Label {
 				labels["`"+l.GetName()+"`"] = true
 			}
 		}
-		lines = append(lines, fmt.Sprintf("| `%s` | %s | %s | %s |", name, strings.Join(slices.Sorted(maps.Keys(labels)), ", "),
-			strings.ToLower(f.GetType().String()), f.GetHelp()))
+		rows[name] = fmt.Sprintf("| `%s` | %s | %s | %s |\n", name, strings.Join(slices.Sorted(maps.Keys(labels)), ", "),
+			strings.ToLower(f.GetType().String()), f.GetHelp())
 	}
-	table := strings.Join(lines, "\n") + "\n"
-	before, rest, ok := strings.Cut(readFile(t, page), begin)
-	old, after, ok2 := strings.Cut(rest, end)
-	switch {
-	case !ok || !ok2:
-		t.Fatalf("%s has no place for the table, between %q and %q", page, begin, end)
-	case *update:
-		if err := os.WriteFile("../../"+page, []byte(before+begin+table+end+after), 0o644); err != nil {
+	return rows
+}
+
+// TestTable checks that docs/metrics.md has exactly one current row for each metric. -update rewrites the existing rows.
+func TestTable(t *testing.T) {
+	const page = "docs/metrics.md"
+	rowPattern := regexp.MustCompile("(?m)^\\| `(qserver_\\w+)` .*\n")
+	unlisted := metricRows(t)
+
+	got := readFile(t, page)
+	want := rowPattern.ReplaceAllStringFunc(got, func(old string) string {
+		name := rowPattern.FindStringSubmatch(old)[1]
+		row := unlisted[name]
+		delete(unlisted, name)
+		return row
+	})
+	for _, row := range unlisted {
+		t.Errorf("add this row to a table of %s:\n%s", page, row)
+	}
+
+	if *update {
+		if err := os.WriteFile("../../"+page, []byte(want), 0o644); err != nil {
 			t.Fatal(err)
 		}
-	case old != table:
-		t.Errorf("the table of %s is out of date: go test ./admin/metrics -run Table -update", page)
+	} else if got != want {
+		t.Errorf("the tables of %s are out of date: go test ./admin/metrics -run Table -update", page)
 	}
 }
 

@@ -72,7 +72,7 @@ var leaderFamilies = []family[storage.Stats]{
 			return float64(max(0, s.LastExpired.Unix(), s.LastExpiredEarly.Unix()))
 		})},
 	{"qserver_died_total", "Messages that became dead letters.", counter, "", one(func(s *storage.Stats) float64 { return float64(s.Died) })},
-	{"qserver_provisional_dead_letters", "Dead letters of skipped jobs whose worker may yet prove that it prefetches. The other metrics of dead letters omit them.",
+	{"qserver_provisional_dead_letters", "Dead letters from an ambiguous ack without a receipt, which later acks may clear. The other metrics of dead letters omit them.",
 		gauge, "", one(func(s *storage.Stats) float64 { return float64(s.Provisional) })},
 	{"qserver_unsafe_acks_total", "Signs that a client's acks without a receipt can delete the wrong job.", counter, "",
 		one(func(s *storage.Stats) float64 { return float64(s.UnsafeAcks) })},
