@@ -13,6 +13,7 @@ ActiveJob::Base.logger = Logger.new(nil)
 class AccountMailer < ActionMailer::Base
   cattr_accessor :received
 
+  def greet(user, text); end
   def reset(user, token, _options = {}) = self.received = [user, token]
 end
 
@@ -38,6 +39,10 @@ class LoginJob < ActiveJob::Base
   def perform(password_reset_email, credentials); end
 end
 
+class ChangingJob < ActiveJob::Base
+  def perform(user); end
+end
+
 class JobLogTest < Minitest::Test
   include Support
 
@@ -52,6 +57,11 @@ class JobLogTest < Minitest::Test
   def logged_arguments(job)
     job.enqueue(queue: queue)
     entry.fetch("arguments")
+  end
+
+  def enqueue_all(jobs)
+    jobs.each { |job| job.queue_name = queue }
+    ActiveJob::Base.queue_adapter.enqueue_all(jobs)
   end
 
   def test_mail
@@ -70,6 +80,38 @@ class JobLogTest < Minitest::Test
   def test_optional_and_keyword_parameters
     assert_equal "7, [masked], cents: 5", logged_arguments(PayJob.new(7, "DE89", cents: 5))
     assert_equal '7, "rent", [masked]', logged_arguments(PayJob.new(7, "rent", "DE89"))
+  end
+
+  def test_mixed_batch
+    mail = ->(action) { OwnDeliveryJob.new("AccountMailer", action, "deliver_now", args: [7, "hi"]) }
+    wanted = {
+      PayJob.new(7, "DE89") => "7, [masked]",
+      PayJob.new(7, "rent", "DE89") => '7, "rent", [masked]',
+      PayJob.new(7, "DE89", cents: 5) => "7, [masked], cents: 5",
+      RevokeJob.new(7, "hunter2", "hunter3") => "7, [masked], [masked]",
+      mail.call("greet") => '7, "hi"',
+      mail.call("reset") => "7, [masked]"
+    }
+
+    enqueue_all(wanted.keys)
+    wanted.each_value { |arguments| assert_includes entry.fetch("arguments"), arguments }
+  end
+
+  def test_a_batch_inspects_a_class_once
+    calls = 0
+    trace = TracePoint.new(:c_call) { |call| calls += 1 if call.method_id == :instance_method && call.self == PayJob }
+    trace.enable { enqueue_all(Array.new(10) { |user| PayJob.new(user, "DE89") }) }
+
+    assert_equal 1, calls, "lookups of perform for 10 jobs"
+  end
+
+  def test_class_changed_between_batches
+    enqueue_all([ChangingJob.new(7)])
+    assert_equal "7", entry.fetch("arguments")
+
+    ChangingJob.prepend(Module.new { def perform(token); end })
+    enqueue_all([ChangingJob.new("hunter2")])
+    assert_equal "[masked]", entry.fetch("arguments")
   end
 
   def test_splat

@@ -73,7 +73,8 @@ module ActiveJob
       def enqueue_all(jobs)
         defers = jobs.uniq(&:class).to_h { |job| [job.class, Qserver::CommitHook.defers?(job)] }
         deferred, immediate = jobs.partition { |job| defers[job.class] }
-        snapshots = immediate.map { |job| snapshot(job, job.scheduled_at) }
+        masking = Qserver::ArgumentMasking.new
+        snapshots = immediate.map { |job| snapshot(job, job.scheduled_at, masking: masking) }
         defer(deferred, deferred.map(&:scheduled_at), bulk: true) if deferred.any?
 
         results = store_all(snapshots)
@@ -106,8 +107,9 @@ module ActiveJob
 
       # A worker could otherwise start a job before its records are visible.
       def defer(jobs, timestamps, bulk:)
+        masking = Qserver::ArgumentMasking.new
         snapshots = jobs.zip(timestamps).map do |job, timestamp|
-          snapshot(job, timestamp)
+          snapshot(job, timestamp, masking: masking)
         rescue SerializationError => e
           raise unless e.cause.is_a?(URI::GID::MissingModelIdError) # the transaction may still save that record
         end
@@ -189,13 +191,13 @@ module ActiveJob
         end
       end
 
-      def snapshot(job, timestamp, data = nil)
+      def snapshot(job, timestamp, data = nil, masking: Qserver::ArgumentMasking.new)
         due = timestamp&.to_f
         delayed = !due.nil? && due > Time.now.to_f
         data ||= job.serialize # first, as in Solid Queue: it may add arguments that the concurrency key reads
         grouping = Qserver::JobGrouping.options(job, delayed: delayed).transform_values(&:dup)
 
-        data = Qserver::ArgumentMasking.annotate(data, job.class)
+        data = masking.annotate(data, job.class)
         data = data.merge(Qserver::JobGrouping::FIELD => grouping) unless grouping.empty?
 
         # These options are not in the body, because they must not apply to a retry.
