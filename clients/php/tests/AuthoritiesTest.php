@@ -4,14 +4,27 @@ declare(strict_types=1);
 
 namespace Qserver\Tests;
 
+use Qserver\Internal\Certificate;
+use UnexpectedValueException;
+
 /** Without ca=, the package trusts what PHP trusts. */
 final class AuthoritiesTest extends TestCase
 {
     /** In DER, OpenSSL's addition to a certificate that rejects it for servers. */
     private const REJECTED = "\x30\x0c\xa0\x0a\x06\x08\x2b\x06\x01\x05\x05\x07\x03\x01";
 
+    private const CONFIG = '
+        [req]
+        distinguished_name = name
+        x509_extensions = extensions
+        [name]
+        [extensions]
+        subjectKeyIdentifier = hash
+        authorityKeyIdentifier = keyid:always
+        basicConstraints = CA:true';
+
     private const SERVER = '
-        $context = stream_context_create(["ssl" => ["local_cert" => "ours.pem", "local_pk" => "ours.key"]]);
+        $context = stream_context_create(["ssl" => ["local_cert" => "sent", "local_pk" => "ours.key"]]);
         $server = stream_socket_server("tls://127.0.0.1:0", context: $context);
         echo stream_socket_get_name($server, false), "\n";
         for ($clients = [];;) {
@@ -27,7 +40,8 @@ final class AuthoritiesTest extends TestCase
         [, $autoload, $host] = $argv;
         require $autoload;
         echo @stream_socket_client("tls://$host") ? "trusted, " : "refused, ";
-        $tls = ["cafile" => getenv("TEST_CA") ?: null];
+        $tls = ["cafile" => getenv("TEST_CA") ?: null, "local_cert" => getenv("TEST_CERT") ?: null];
+        $tls["local_pk"] = "other.key";
         foreach ([null, PersistentSlot::claim(\Qserver\Url::parse("qservers://$host"))] as $slot) {
             try {
                 $stream = Socket::open(new Address(0, $host, $host), $tls, 60, $slot);
@@ -61,7 +75,7 @@ final class AuthoritiesTest extends TestCase
         return [
             'in both' => [['other', 'ours', 'other'], ['other', 'ours'], 'trusted, fast'],
             'in neither' => [['other'], ['other'], 'refused, refused'],
-            'only in the directory' => [['other'], ['other', 'ours'], 'trusted, fast'],
+            'only in the directory' => [['other'], ['other', 'ours'], 'trusted, trusted'],
             'replaced in the bundle' => [['namesake'], ['ours'], 'refused, refused'],
             'left beside its replacement' => [['namesake'], ['namesake', 'ours'], 'refused, refused'],
             'under a wrong hash' => [['ours'], ['0000000a' => 'ours'], 'trusted, trusted'],
@@ -76,6 +90,7 @@ final class AuthoritiesTest extends TestCase
             'openssl.capath' => [['ours'], ['ours'], 'refused, refused', [], ['-dopenssl.capath=.']],
             'open_basedir' => [['ours'], ['ours'], 'trusted, trusted', [], ['-dopen_basedir=' . dirname(__DIR__)]],
             'ca=' => [['ours'], ['ours'], 'trusted, refused', ['TEST_CA=other.pem']],
+            'cert=' => [['ours'], ['ours'], 'trusted, trusted', ['TEST_CERT=other.pem']],
         ];
     }
 
@@ -93,6 +108,87 @@ final class AuthoritiesTest extends TestCase
         self::writeCertificate('namesake', '127.0.0.1');
         self::writeCertificate('other', 'other');
         self::writeRejection();
+        self::install($bundle, $directory);
+
+        self::assertSame($want, self::connect(['ours'], $env, $flags));
+    }
+
+    /** @return array<string, list<mixed>> the arguments of testChain() */
+    public static function chains(): array
+    {
+        return [
+            'intermediate sent' => [['middle'], ['root'], ['root'], 'trusted, fast'],
+            'intermediate installed' => [[], ['middle', 'root'], ['middle', 'root'], 'trusted, fast'],
+            'cross-signed by an unknown CA' => [['middle', 'crossed'], ['root'], ['root'], 'trusted, fast'],
+            'root replaced' => [['middle'], ['namesake'], ['root'], 'refused, refused'],
+            'root replaced in another spelling' => [['middle'], ['capitals'], ['root'], 'refused, refused'],
+            'root replaced, intermediate installed' =>
+                [[], ['middle', 'namesake'], ['middle', 'root'], 'refused, refused'],
+            'root replaced, a trusted one sent' =>
+                [['middle', 'other'], ['namesake', 'other'], ['root', 'other'], 'refused, refused'],
+            'the bundle leads to an unknown CA' =>
+                [['middle'], ['detour', 'root'], ['root', 'ours'], 'refused, refused'],
+        ];
+    }
+
+    /**
+     * @dataProvider chains
+     * @param list<string> $sent what follows the server's own certificate
+     * @param list<string> $bundle
+     * @param list<string> $directory
+     */
+    public function testChain(array $sent, array $bundle, array $directory, string $want): void
+    {
+        self::writeCertificate('root', 'root');
+        self::writeCertificate('middle', 'middle', issuer: 'root');
+        self::writeCertificate('ours', '127.0.0.1', issuer: 'middle');
+        self::writeCertificate('namesake', 'root');
+        self::writeCertificate('capitals', 'ROOT');
+        self::writeCertificate('other', 'other');
+        self::writeCertificate('crossed', 'root', issuer: 'other', keyOf: 'root');
+        self::writeCertificate('detour', 'middle', issuer: 'other', keyOf: 'middle');
+        self::install($bundle, $directory);
+
+        self::assertSame($want, self::connect(['ours', ...$sent]));
+    }
+
+    /** @return array<string, array{string, bool}> 10 bytes of DER, and whether the package can hash that name */
+    public static function names(): array
+    {
+        return [
+            'spaces' => ["\x0c\x08 A\t\v b\r\n", true],
+            'UTF-8' => ["\x0c\x08ÀàŐZ\0", true],
+            'PrintableString' => ["\x13\x08Root  X1", true],
+            'T61String' => ["\x14\x08Root_CA1", true],
+            'IA5String' => ["\x16\x08CA@a.org", true],
+            'padded length' => ["\x0c\x82\x00\x06RootCA", true],
+            'Latin-1' => ["\x14\x08Root CA\xc0", false],
+            'BMPString' => ["\x1e\x08\0R\0o\0o\0t", false],
+            'indefinite length' => ["\x2c\x80\x0c\x04Root\0\0", false],
+        ];
+    }
+
+    /** @dataProvider names */
+    public function testIssuerHash(string $name, bool $supported): void
+    {
+        self::writeCertificate('root', 'template');
+        $der = preg_replace('/.\x08template/s', $name, Certificate::decode(file_get_contents('root.pem'))[0]);
+        $body = chunk_split(base64_encode($der), 64, "\n");
+        $parsed = openssl_x509_parse("-----BEGIN CERTIFICATE-----\n$body-----END CERTIFICATE-----\n");
+
+        if (!$supported) {
+            $this->expectException(UnexpectedValueException::class);
+        }
+        $got = (new Certificate($der))->issuerHash();
+        self::assertSame($parsed['hash'], $got);
+    }
+
+    /**
+     * @param list<string> $bundle
+     * @param array<string> $directory
+     */
+    private static function install(array $bundle, array $directory): void
+    {
         foreach ($bundle as $name) {
             file_put_contents('bundle', file_get_contents("$name.pem"), FILE_APPEND);
         }
@@ -100,22 +196,39 @@ final class AuthoritiesTest extends TestCase
             $hash = is_string($key) ? $key : openssl_x509_parse(file_get_contents("$name.pem"))['hash'];
             copy("$name.pem", "certs/$hash." . count(glob("certs/$hash.*")));
         }
+    }
+
+    /**
+     * @param list<string> $chain
+     * @param list<string> $env
+     * @param list<string> $flags
+     */
+    private static function connect(array $chain, array $env = [], array $flags = []): string
+    {
+        foreach ($chain as $name) {
+            file_put_contents('sent', file_get_contents("$name.pem"), FILE_APPEND);
+        }
 
         $server = new Program(PHP_BINARY, '-r', self::SERVER);
         $host = trim($server->expect("\n"));
         $php = [PHP_BINARY, '-dopenssl.cafile=', '-dopenssl.capath=', ...$flags];
         $script = ['-r', self::CLIENT, __DIR__ . '/../autoload.php', $host];
         $client = new Program('env', 'SSL_CERT_FILE=bundle', 'SSL_CERT_DIR=certs', ...$env, ...$php, ...$script);
-        self::assertSame($want, $client->finish());
+        return $client->finish();
     }
 
-    private static function writeCertificate(string $file, string $name): void
+    private static function writeCertificate(string $file, string $name, string $issuer = '', string $keyOf = ''): void
     {
-        $key = openssl_pkey_new(['private_key_type' => OPENSSL_KEYTYPE_EC, 'curve_name' => 'prime256v1']);
-        $options = ['digest_alg' => 'sha256'];
-        $request = openssl_csr_new(['commonName' => $name], $key, $options);
-        openssl_x509_export_to_file(openssl_csr_sign($request, null, $key, 1, $options), "$file.pem");
+        $key = $keyOf === ''
+            ? openssl_pkey_new(['private_key_type' => OPENSSL_KEYTYPE_EC, 'curve_name' => 'prime256v1'])
+            : openssl_pkey_get_private("file://$keyOf.key");
         openssl_pkey_export_to_file($key, "$file.key");
+
+        file_put_contents('config', self::CONFIG);
+        $options = ['digest_alg' => 'sha256', 'config' => 'config'];
+        $request = openssl_csr_new(['commonName' => $name], $key, $options);
+        [$parent, $signer] = $issuer === '' ? [null, $key] : ["file://$issuer.pem", "file://$issuer.key"];
+        openssl_x509_export_to_file(openssl_csr_sign($request, $parent, $signer, 1, $options), "$file.pem");
     }
 
     private static function writeRejection(): void

@@ -26,22 +26,39 @@ final class Socket
      */
     public static function open(Address $address, ?array $tls, float $timeout, ?PersistentSlot $slot = null)
     {
-        $directory = $tls !== null && !isset($tls['cafile']) ? SystemAuthorities::directory() : null;
-        if ($directory !== null) {
-            try {
-                return self::connect($address, [...$tls, 'capath' => $directory], $timeout, $slot);
-            } catch (ConnectionException $error) {
-                if (!str_contains($error->getMessage(), 'certificate verify')) { // the bundle would not help
-                    throw $error;
-                }
-            }
-        }
-
-        return self::connect($address, $tls, $timeout, $slot);
+        // The handshake would show a client certificate to a server that the bundle may yet refuse.
+        $usesDefaults = $tls !== null && !isset($tls['cafile']) && !isset($tls['local_cert']);
+        $stream = $usesDefaults ? self::connectWithoutBundle($address, $tls, $timeout, $slot) : null;
+        return $stream ?? self::connect($address, $tls, $timeout, $slot);
     }
 
     /**
-     * @param ?array<string, ?string> $tls
+     * @param array<string, ?string> $tls
+     * @return ?resource null if the system's bundle of CAs has to decide
+     */
+    private static function connectWithoutBundle(Address $address, array $tls, float $timeout, ?PersistentSlot $slot)
+    {
+        $authorities = SystemAuthorities::find();
+        if ($authorities === null) {
+            return null;
+        }
+
+        $options = [...$tls, 'capath' => $authorities->directory, 'capture_peer_cert_chain' => true];
+        try {
+            $stream = self::connect($address, $options, $timeout, $slot);
+        } catch (ConnectionException $error) {
+            return str_contains($error->getMessage(), 'certificate verify') ? null : throw $error;
+        }
+
+        if (!$authorities->agreeOn(stream_context_get_options($stream)['ssl']['peer_certificate_chain'] ?? [])) {
+            fclose($stream);
+            return null;
+        }
+        return $stream;
+    }
+
+    /**
+     * @param ?array<string, string|bool|null> $tls
      * @return resource
      */
     private static function connect(Address $address, ?array $tls, float $timeout, ?PersistentSlot $slot)

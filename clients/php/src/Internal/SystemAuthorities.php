@@ -4,18 +4,34 @@ declare(strict_types=1);
 
 namespace Qserver\Internal;
 
+use Closure;
+use OpenSSLCertificate;
+use UnexpectedValueException;
+
 /**
  * Finds a cheap way to the CAs that PHP trusts by default.
  *
  * OpenSSL trusts both a bundle and a directory, which usually hold the same CAs. It parses the whole bundle for each
- * connection, but reads from the directory only the CA that it needs.
+ * connection, but reads from the directory only the CA that it needs. It consults the directory only for subjects that
+ * the bundle lacks, so the directory alone could accept a CA that the bundle has replaced.
  *
  * @internal
  */
 final class SystemAuthorities
 {
-    /** Returns the directory, if PHP trusts it and it agrees with the bundle. A stale hash may still hide a CA. */
-    public static function directory(): ?string
+    /**
+     * @param array<string> $files the directory's hashed names
+     * @param array<string> $bundled the bundle's certificates, as DER
+     */
+    private function __construct(
+        public readonly string $directory,
+        private readonly array $files,
+        private readonly array $bundled,
+    ) {
+    }
+
+    /** Returns null unless PHP trusts the directory, and it looks complete enough to be worth a handshake. */
+    public static function find(): ?self
     {
         if (PHP_OS_FAMILY === 'Windows' || !extension_loaded('openssl')) { // Windows has its own store
             return null;
@@ -24,16 +40,43 @@ final class SystemAuthorities
             return null;
         }
 
-        ['default_cert_file' => $bundle, 'default_cert_dir' => $directory] = openssl_get_cert_locations();
+        return self::attempt(self::read(...));
+    }
+
+    /**
+     * Reports whether the bundle has the same certificates as the directory, for each issuer that OpenSSL may have
+     * looked up to verify a server.
+     *
+     * @param list<OpenSSLCertificate> $chain what the server has sent
+     */
+    public function agreeOn(array $chain): bool
+    {
+        return self::attempt(fn (): bool => $this->compareIssuers($chain)) ?? false;
+    }
+
+    /** Returns null if the work meets a file or certificate that it cannot read. */
+    private static function attempt(Closure $work): mixed
+    {
         set_error_handler(static fn (): bool => true); // the paths may be missing, or outside open_basedir
         try {
-            $usable = self::isInEffect($bundle, 'SSL_CERT_FILE')
-                && self::isInEffect($directory, 'SSL_CERT_DIR')
-                && self::canReplace($directory, $bundle);
-            return $usable ? $directory : null;
+            return $work();
+        } catch (UnexpectedValueException) {
+            return null;
         } finally {
             restore_error_handler();
         }
+    }
+
+    private static function read(): ?self
+    {
+        ['default_cert_file' => $bundle, 'default_cert_dir' => $directory] = openssl_get_cert_locations();
+        if (!self::isInEffect($bundle, 'SSL_CERT_FILE') || !self::isInEffect($directory, 'SSL_CERT_DIR')) {
+            return null;
+        }
+
+        $files = preg_grep('/^[0-9a-f]{8}\.\d+$/', scandir($directory, SCANDIR_SORT_NONE) ?: []);
+        $bundled = array_unique(Certificate::decode((string) file_get_contents($bundle)));
+        return count($files) >= count($bundled) ? new self($directory, $files, $bundled) : null;
     }
 
     /** Other paths are left to OpenSSL, which ignores the variables in a privileged program, as after setcap. */
@@ -43,40 +86,50 @@ final class SystemAuthorities
         return $chosen === false || ($chosen !== '' && realpath($chosen) === realpath($default));
     }
 
-    /**
-     * OpenSSL consults the directory only for subjects that the bundle lacks. So for each of the bundle's subjects, the
-     * directory must have the same certificates: another one may be a CA that has since been replaced.
-     */
-    private static function canReplace(string $directory, string $bundle): bool
+    /** @param list<OpenSSLCertificate> $chain */
+    private function compareIssuers(array $chain): bool
     {
-        $text = file_get_contents($bundle);
-        if ($text === false || str_contains($text, 'BEGIN TRUSTED')) { // such an entry can distrust a CA
-            return false;
+        $pending = [];
+        foreach ($chain as $sent) {
+            $pending[] = Certificate::decode(openssl_x509_export($sent, $pem) ? $pem : '')[0];
         }
 
-        // Certificates are compared as text, because parsing them is what takes the time.
-        preg_match_all('/-----BEGIN [^-]*+-----[^-]*+(?:-----END [^-]*+-----)?/', $text, $blocks);
-        $bundled = array_flip($blocks[0]);
-        $found = [];
-        foreach (self::readBySubject($directory) as $certificates) {
-            $shared = array_intersect_key($certificates, $bundled);
-            if ($shared !== [] && $shared !== $certificates) {
+        $compared = [];
+        while ($pending !== []) {
+            $certificate = new Certificate(array_pop($pending));
+            if (isset($compared[$certificate->issuer])) {
+                continue;
+            }
+
+            $hashed = $this->inDirectory($certificate->issuerHash());
+            $bundled = $this->inBundle($certificate->issuer);
+            if (array_diff($hashed, $bundled) !== [] || array_diff($bundled, $hashed) !== []) {
                 return false;
             }
-            $found += $shared;
+
+            $compared[$certificate->issuer] = true;
+            array_push($pending, ...$hashed); // an intermediate CA leads to another issuer
         }
-        return $bundled !== [] && count($found) === count($bundled);
+        return $compared !== [];
     }
 
-    /** @return array<array<string, true>> sets of certificates, by the hash of their subject */
-    private static function readBySubject(string $directory): array
+    /** @return list<string> */
+    private function inDirectory(string $hash): array
     {
-        $subjects = [];
-        foreach (preg_grep('/^[0-9a-f]{8}\.\d+$/', scandir($directory, SCANDIR_SORT_NONE) ?: []) as $name) {
-            $text = (string) file_get_contents("$directory/$name");
-            $certificate = rtrim((string) strstr($text, '-----'));
-            $subjects[substr($name, 0, 8)][$certificate] = true;
+        $certificates = [];
+        foreach ($this->files as $file) {
+            if (str_starts_with($file, $hash)) {
+                $pem = (string) file_get_contents("$this->directory/$file");
+                array_push($certificates, ...Certificate::decode($pem));
+            }
         }
-        return $subjects;
+        return $certificates;
+    }
+
+    /** @return array<string> */
+    private function inBundle(string $subject): array
+    {
+        $matches = array_filter($this->bundled, static fn (string $der): bool => str_contains($der, $subject));
+        return array_filter($matches, static fn (string $der): bool => (new Certificate($der))->subject === $subject);
     }
 }
