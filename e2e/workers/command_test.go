@@ -39,13 +39,18 @@ var commandScenarios = []string{
 
 func TestCommandConformance(t *testing.T) {
 	t.Parallel()
-	for _, name := range commandScenarios {
+	testScenarios(t, commandSubject, commandScenarios...)
+}
+
+// testScenarios runs part of the conformance suite, for a subject that is not registered.
+func testScenarios(t *testing.T, s subject, names ...string) {
+	for _, name := range names {
 		i := slices.IndexFunc(scenarios, func(row scenario) bool { return row.name == name })
 		if i < 0 {
 			t.Fatalf("there is no scenario %q", name)
 		}
-		if row := scenarios[i]; row.only == nil || row.only(commandSubject) {
-			t.Run(name, func(t *testing.T) { row.test(t, commandSubject, nil) })
+		if row := scenarios[i]; row.only == nil || row.only(s) {
+			t.Run(name, func(t *testing.T) { row.test(t, s, nil) })
 		}
 	}
 }

@@ -60,6 +60,25 @@ func phpReasons(t *testing.T, s *harness.Process, queue, state string) (reasons 
 	return reasons
 }
 
+// TestPHPScriptConformance covers worker.php's step from one job to the next. It has no supervisor to receive its signals.
+func TestPHPScriptConformance(t *testing.T) {
+	t.Parallel()
+	script, err := filepath.Abs("../../scripts/clients/worker.php")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	s := subject{
+		name: "worker.php",
+		worker: func(t *testing.T, o workerOptions) *exec.Cmd {
+			cmd := phpCommand(t, script, "jobs", "contract_work.php")
+			cmd.Env = append(cmd.Env, "SERVER=", "QSERVER_URL="+o.url, fmt.Sprint("LEASE=", o.lease))
+			return cmd
+		},
+	}
+	testScenarios(t, s, "ack: one round trip per job", "ack: refused", "ack: SIGTERM before the next job", "ack: empty queue")
+}
+
 // TestPHPPackage runs the package's own tests.
 func TestPHPPackage(t *testing.T) {
 	t.Parallel()

@@ -101,13 +101,14 @@ final class Worker
      *
      * @param callable(Job): mixed $handler
      * @param ?Closure(): bool $until an additional reason to stop
+     * @param bool $untilIsFlag $until only reads a variable, so it may run before an ack, which saves a round trip
      */
-    public function runInProcess(callable $handler, ?Closure $until = null): void
+    public function runInProcess(callable $handler, ?Closure $until = null, bool $untilIsFlag = false): void
     {
         $stopping = fn (): bool => $this->isStopped() || ($until !== null && $until());
         $this->trapSignals();
         $deferring = static fn (Job $job) => Signals::defer(static fn () => ReturnedWork::finish($handler($job)));
-        $this->loop($deferring, $stopping, $this->name, null, ackAlone: $until !== null);
+        $this->loop($deferring, $stopping, $this->name, null, ackAlone: $until !== null && !$untilIsFlag);
     }
 
     /**
