@@ -22,11 +22,19 @@ final class Overview
         $this->session = new Session($url);
     }
 
-    /** @return list<string> the queues within the URL's prefix on which the user has the count permission */
-    public function queueNames(): array
+    /**
+     * A follower answers stats from its own data, which lacks the newest queues, until a command on the connection has
+     * needed the leader. So this first counts $anyQueue, which has that effect even if the leader refuses it.
+     *
+     * @return list<string> the queues within the URL's prefix on which the user has the count permission
+     */
+    public function queueNames(string $anyQueue): array
     {
-        $reply = $this->session->call(new Command('stats', 'queues'))->expect('stats queues', 'END');
-        $stored = explode("\n", $reply->value, -1);
+        $reachLeader = new Command('me', $this->url->storedName($anyQueue));
+        $replies = [];
+        $this->session->pipeline([$reachLeader, new Command('stats', 'queues')], $replies);
+
+        $stored = explode("\n", $replies[1]->expect('stats queues', 'END')->value, -1);
         $names = array_map($this->url->unprefixed(...), $stored);
         // Other clients can create names that this package cannot address.
         return array_values(preg_grep('~^[^\x00-\x20\x7f/]+$~D', array_filter($names, is_string(...))) ?: []);

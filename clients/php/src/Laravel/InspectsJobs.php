@@ -177,7 +177,7 @@ trait InspectsJobs
     /** @return Collection<string, Counts> by queue */
     private function allCounts(): Collection
     {
-        $names = $this->overview()->queueNames();
+        $names = $this->overview()->queueNames($this->getQueue(null));
         if ($names === []) {
             $this->counts(null); // throws if the list is empty for lack of the count permission
         }

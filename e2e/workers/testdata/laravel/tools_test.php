@@ -33,6 +33,13 @@ $tests['totals'] = function () use ($connect): void {
     $start = time();
     $shop->pushOn('mail', new Script());
     same(true, $shop->creationTimeOfOldestPendingJob('mail') >= $start - 1); // not that of the running job
+
+    // A follower learns of a queue later than the client that created it.
+    $blog = $connect('blog', ['url' => getenv('QSERVER_URL') . '&prefix=blog.']);
+    foreach (range(1, 3) as $count) {
+        $blog->pushOn("new$count", new Script());
+        same($count, $blog->totalSize());
+    }
 };
 
 $tests['unknown counts'] = function () use ($connect): void {
