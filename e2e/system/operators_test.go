@@ -82,8 +82,8 @@ func TestMoveSurvivesElections(t *testing.T) {
 
 	elected.MustRun(t, "cluster", "lead", prod.Peer(prod.Follower()))
 	harness.Await(t, "the former leader's audit entry arrives", func() error {
-		if audit := old.MustRun(t, "audit"); !strings.Contains(audit, "change leader") {
-			return fmt.Errorf("audit log:\n%s", audit)
+		if audit, err := old.Run(t, "audit"); err != nil || !strings.Contains(audit, "change leader") {
+			return fmt.Errorf("audit log:\n%s%s", audit, harness.ErrText(err)) // the node may not know the new leader yet
 		}
 		return nil
 	})

@@ -113,9 +113,15 @@ func (p *Production) Start(serverFlags ...string) {
 			p.t.Fatalf("the node at %s did not start", node.HTTP)
 		}
 	}
-	p.awaitNewestFormat()
+	p.awaitNewestFormat(p.Leader())
 
 	p.Follower().MustRun(p.t, "apply", "-yes", p.File("queues.yaml"))
+
+	// A follower's own format decides whether it shares logins and accepts -group. Without the write above, it could
+	// take two election timeouts to learn of the upgrade.
+	for _, node := range p.Nodes {
+		p.awaitNewestFormat(node)
+	}
 }
 
 func (p *Production) logIfFailed() {
@@ -127,16 +133,15 @@ func (p *Production) logIfFailed() {
 	}
 }
 
-func (p *Production) awaitNewestFormat() {
+func (p *Production) awaitNewestFormat(node *Process) {
 	p.t.Helper()
-	leader := p.Leader()
 	Await(p.t, "the newest data format", func() error {
 		var status cluster.Status
-		if err := leader.GetJSON(cluster.StatusPath, &status); err != nil {
+		if err := node.GetJSON(cluster.StatusPath, &status); err != nil {
 			return err
 		}
 		if status.Format != queue.NewestFormat {
-			return fmt.Errorf("the leader reports %+v", status)
+			return fmt.Errorf("%s reports %+v", node.HTTP, status)
 		}
 		return nil
 	})
