@@ -50,13 +50,27 @@ type pumaSite struct {
 	address string
 }
 
+// pumaSignalFix avoids a hang that Puma 6.6 and 8.0 have on Ruby 3.3, also without the plugin: https://github.com/puma/puma/issues/3677.
+// A signal handler writes to a pipe, which the server's thread then closes. If the write has not returned yet, the close never
+// does. write_nonblock keeps Ruby's global lock, so the two cannot overlap.
+const pumaSignalFix = `require "puma/server"
+Puma::Server.prepend(Module.new do
+  def notify_safely(message)
+    @notify&.write_nonblock(message)
+  rescue IOError, Errno::EPIPE
+    nil # the server is already stopping
+  end
+end)
+`
+
 func (s *pumaSite) install(config string) {
 	dir := filepath.Join(s.TempDir(), "shop")
 	cp := exec.Command("sh", "-c", `mkdir "$0" && cp -R app bin config config.ru Gemfile* "$0" && cp ../actions.rb "$0/.."`, dir)
 	cp.Dir, s.cmd.Dir = s.cmd.Dir, dir
 	s.must(cp.Run())
 	s.cmd.Env = append(s.cmd.Env, "DISABLE_BOOTSNAP=1")
-	s.write("config/puma.rb", fmt.Sprintf("%s\nbind 'tcp://%s'\nraise_exception_on_sigterm false\nplugin :qserver\n", config, s.address))
+	config += fmt.Sprintf("\nbind 'tcp://%s'\nraise_exception_on_sigterm false\nplugin :qserver\n", s.address)
+	s.write("config/puma.rb", pumaSignalFix+config)
 	s.write("config.ru", "require_relative 'config/environment'\nrun ->(_) { [200, {}, []] }\n")
 	s.write("config/sidekiq.yml", "{queues: [jobs], concurrency: 1, timeout: 600}")
 	s.deploy("old")
