@@ -23,8 +23,10 @@ type doomedServer struct {
 
 func startDoomedServer(t *testing.T) *doomedServer {
 	t.Helper()
+	dir := harness.DataDir(t) // unlike t.TempDir, it tolerates a late write: after a failure, Run may return before all files are closed
+
 	// Unlike port 0, FreeAddress keeps other tests from getting the ports once this server has exited.
-	flags := []string{"-data", t.TempDir(), "-listen", harness.FreeAddress(t), "-admin", harness.FreeAddress(t), "-drain", "0s", "-ulim", "1MiB"}
+	flags := []string{"-data", dir, "-listen", harness.FreeAddress(t), "-admin", harness.FreeAddress(t), "-drain", "0s", "-ulim", "1MiB"}
 	c, err := config.Parse(flags, nil)
 	if err != nil {
 		t.Fatal(err)

@@ -129,6 +129,10 @@ var (
 	localProgram = regexp.MustCompile(` \./([\w.-]+)`)
 )
 
+// ncInOneWrite makes nc send all of its input at once, although bash prints it line by line. A line that arrived after
+// the server's exit would reset the connection, and nc would then discard the reply.
+const ncInOneWrite = `nc() { cat >request; command nc "$@" <request; }` + "\n"
+
 // command returns a shell that runs the idiom against s, in a directory with the files that it needs.
 func (c idiom) command(t *testing.T, s *doomedServer) *exec.Cmd {
 	script := productionOnly.ReplaceAllString(c.script, "")
@@ -144,7 +148,7 @@ func (c idiom) command(t *testing.T, s *doomedServer) *exec.Cmd {
 	}
 	script = strings.NewReplacer("@HTTP", s.AdminAddr(), "@NC", strings.Replace(s.Addr(), ":", " ", 1)).Replace(script)
 
-	cmd := exec.Command("bash", "-c", script)
+	cmd := exec.Command("bash", "-c", ncInOneWrite+script)
 	cmd.Dir = c.prepareFiles(t)
 	cmd.Env = append(harness.Environ(), "PATH="+filepath.Dir(harness.Binary(t))+":"+os.Getenv("PATH"),
 		"QSERVER_ADMIN="+s.AdminAddr(), "QSERVER_URL="+s.Addr())
