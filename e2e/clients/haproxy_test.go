@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -22,11 +23,11 @@ func TestHAProxy(t *testing.T) {
 	address := harness.FreeAddress(t)
 	haproxy := harness.Spawn(t, exec.Command(program, "-db", "-f", writeHAProxyConfig(t, production, address)))
 
-	// HAProxy takes a server for healthy until its first check.
+	// HAProxy takes a server for healthy until its first check. If that times out, a single success does not bring it back.
 	for i := range production.Nodes {
-		passed := fmt.Sprintf("qserver/q%d succeeded", i+1)
-		harness.Await(t, passed, func() error {
-			if out := haproxy.Output(); !strings.Contains(out, passed) {
+		passed := regexp.MustCompile(fmt.Sprintf("qserver/q%d succeeded.* UP", i+1))
+		harness.Await(t, passed.String(), func() error {
+			if out := haproxy.Output(); !passed.MatchString(out) {
 				return fmt.Errorf("HAProxy printed:\n%s", out)
 			}
 			return nil
