@@ -36,6 +36,9 @@ func TestProductionOffersAllOfASingleServer(t *testing.T) {
 		return regexp.MustCompile(`(?m)^STAT \S+`).FindAllString(s.Talk(t, "stats\r\nstats queues\r\nquit\r\n"), -1)
 	})
 
+	// A follower is ready only after its first probe of the leader.
+	harness.Await(t, "the follower is ready", func() error { return follower.GetJSON("/readyz", new(any)) })
+
 	var changes, purges []routes.Route
 	for _, route := range routes.Table {
 		switch {
@@ -50,6 +53,8 @@ func TestProductionOffersAllOfASingleServer(t *testing.T) {
 		}
 	}
 
+	// Changes are compared only once. Some respond with the queue, which gains a field whenever its server first samples it.
+	harness.Eventually(t, "the cluster has a history of q", func() bool { return follower.API(t, "GET queues/q", nil)["hour"] != nil })
 	for _, route := range append(changes, purges...) {
 		if err := lacksNames(callRoute(t, follower, route), callRoute(t, single, route)); err != nil {
 			t.Errorf("%s %s: %v", route.Methods[0], route.Path, err)
@@ -117,7 +122,7 @@ func callRoute(t *testing.T, s *harness.Process, route routes.Route) []string {
 	id := "1"
 	if route.Path == "/api/v1/actions/{id}" {
 		var list struct{ Actions []struct{ ID string } }
-		noError(t, s.GetJSON("/api/v1/actions", &list))
+		noError(t, json.Unmarshal(s.Fetch(t, "/api/v1/actions"), &list))
 		id = list.Actions[0].ID
 	}
 
