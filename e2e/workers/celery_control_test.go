@@ -86,8 +86,14 @@ func TestCeleryControlSurvivesFailover(t *testing.T) {
 
 	prod.Leader().Kill()
 	runCelery(t, url, "status", "-t", "50")
+}
 
-	// Unlike the other commands, purge needs the permission manage.
+// Unlike the other commands, purge needs the permission manage. It is never repeated, so it also needs a stable leader.
+func TestCeleryPurgeInProduction(t *testing.T) {
+	t.Parallel()
+	prod := harness.StartProduction(t)
+	url := clusterURL(t, prod)
+
 	runCelery(t, url, "call", "tasks.perform", "--args", `["later"]`, "--countdown", "3600")
 	out := runCelery(t, url, "purge", "--force")
 	if left := prod.Follower().State(t, "celery").Items; left != 0 {
