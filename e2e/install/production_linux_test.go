@@ -34,7 +34,6 @@ func TestProductionPage(t *testing.T) {
 		run  func(*testing.T)
 	}{
 		{"cluster", p.startCluster},
-		{"election timeout", p.preventElections},
 		{"worker", p.startWorker},
 		{"monitoring and backup", p.monitorAndBackUp},
 		{"producer", p.startProducer},
@@ -81,21 +80,6 @@ func (p *production) startCluster(t *testing.T) {
 	p.follow(t, "apt-get install")
 	p.follow(t, "qserver init q1 q2 q3")
 	contains(t, p.follow(t, "qserver cluster"), "leads 3 servers")
-}
-
-// setElectionTimeout gives a node the timeout of [harness.Production] from its next start on.
-const setElectionTimeout = `printf '[Service]\nEnvironment=QSERVER_CLUSTER_TIMEOUT=3s\n' |
-	sudo install -D -m 644 /dev/stdin /etc/systemd/system/qserver.service.d/test.conf
-sudo systemctl daemon-reload
-`
-
-// preventElections keeps a loaded machine from deposing the leader, which would fail the command that is running. It comes after
-// startCluster, because qserver apply would not wait long enough for the first election.
-func (p *production) preventElections(t *testing.T) {
-	for _, node := range productionNodes {
-		p.run(t, node, setElectionTimeout+"sudo systemctl restart qserver")
-	}
-	p.await(t, "q1", "sudo qserver cluster")
 }
 
 func (p *production) startWorker(t *testing.T) {
@@ -258,7 +242,6 @@ func (p *production) replaceLeader(t *testing.T) {
 
 	output(t, p.command(t, "up", "q3"))
 	p.run(t, "q3", "test ! -e /var/lib/qserver")
-	p.run(t, "q3", setElectionTimeout)
 	contains(t, p.follow(t, "init -node q3"), "leads 3 servers")
 
 	p.lead(t, "q3") // so that the backlog comes from the new node's data
