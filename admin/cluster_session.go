@@ -157,7 +157,7 @@ func (s *Server) checkForwardedSession(w http.ResponseWriter, r *http.Request, f
 	ended := s.sessions.hasEndedLocked(r.Header.Get(sessionHeader))
 	s.sessions.mu.Unlock()
 	if ended {
-		s.writeUnauthorized(w, r, "this session has expired: log in again")
+		s.writeUnauthorized(w, r, sessionExpired)
 	}
 	return !ended
 }

@@ -74,7 +74,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, route endpoint, c
 	case h == nil:
 		refuse(w, r, route)
 	case route.Has(routes.Leader) && !s.checkForwardedSession(w, r, caller):
-	case route.Has(routes.Leader) && s.forwardToLeader(w, r, caller):
+	case route.Has(routes.Leader) && s.forwardToLeader(w, r, route.Flags, caller):
 	case route.Handler == routes.API: // it applies the row's permission and audit name per queue
 		h.ServeHTTP(w, r)
 	case !s.allowed(w, r, caller, route):

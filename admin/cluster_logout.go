@@ -1,0 +1,43 @@
+package admin
+
+import (
+	"context"
+	"net/http"
+)
+
+// sessionExpired is the error for a request whose session has ended.
+const sessionExpired = "this session has expired: log in again"
+
+// logoutWriter writes the response to a forwarded read. A logout cancels the session's requests, which the proxy reports
+// as a failure of the leader. logoutWriter replaces that response.
+type logoutWriter struct {
+	http.ResponseWriter
+	session  context.Context
+	refuse   func() // writes the replacement
+	replaced bool
+}
+
+// reportingLogout returns a writer that responds with 401 if the session ends before the leader has responded.
+func (s *Server) reportingLogout(session context.Context, w http.ResponseWriter, r *http.Request) http.ResponseWriter {
+	refuse := func() { s.writeUnauthorized(w, r, sessionExpired) }
+	return &logoutWriter{ResponseWriter: w, session: session, refuse: refuse}
+}
+
+func (w *logoutWriter) WriteHeader(status int) {
+	if status == http.StatusBadGateway && w.session.Err() != nil {
+		w.replaced = true
+		w.refuse()
+		return
+	}
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *logoutWriter) Write(p []byte) (int, error) {
+	if w.replaced {
+		return len(p), nil
+	}
+	return w.ResponseWriter.Write(p)
+}
+
+// Unwrap lets an http.ResponseController find the connection.
+func (w *logoutWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
