@@ -9,15 +9,7 @@ import (
 // visits every message in memory, so it is meant for tests. Records may be staged.
 func (ix *Index) Check() error {
 	c := checker{ix: ix, reserved: make(map[*Queue]int)}
-	for id, m := range ix.held {
-		c.reserved[m.queue]++
-		if m.ID != id || m.res == nil || ix.receipts[m.res.Receipt] != m.res {
-			c.fail("message %d is held without its receipt", id)
-		}
-		if m.state != Leaving {
-			c.message(m, Reserved)
-		}
-	}
+	c.checkReserved()
 	for _, q := range ix.catalog.nums {
 		c.queue(q)
 	}
@@ -30,15 +22,35 @@ func (ix *Index) Check() error {
 		c.fail("groups: counted %+v, found %+v", ix.groups, c.groups)
 	}
 
-	if keys := ix.memory.keys.items; keys != nil {
-		scan(keys, func(it keyItem) bool {
-			if it.m.state == Dropped || it.m.Key() == "" {
-				c.fail("the key index has message %d, which is gone", it.id)
-			}
-			return true
-		})
-	}
+	c.checkKeyIndex()
 	return c.err
+}
+
+// checkReserved checks the reserved messages, and counts them by queue.
+func (c *checker) checkReserved() {
+	ix := c.ix
+	for id, m := range ix.held {
+		c.reserved[m.queue]++
+		if m.ID != id || m.res == nil || ix.receipts[m.res.Receipt] != m.res {
+			c.fail("message %d is held without its receipt", id)
+		}
+		if m.state != Leaving {
+			c.message(m, Reserved)
+		}
+	}
+}
+
+func (c *checker) checkKeyIndex() {
+	keys := c.ix.memory.keys.items
+	if keys == nil {
+		return
+	}
+	scan(keys, func(it keyItem) bool {
+		if it.m.state == Dropped || it.m.Key() == "" {
+			c.fail("the key index has message %d, which is gone", it.id)
+		}
+		return true
+	})
 }
 
 // checker has what Index.Check has found so far.
@@ -122,24 +134,16 @@ func (c *checker) ring(r *ring) {
 		scratch.account(g, 1)
 		c.count("slots of a group", int(g.slots), int(copies[g].slots))
 		c.count("holds of a group", int(g.holds), int(copies[g].holds))
-
-		// File a copy of g in the scratch ring, to learn which entry g should have in the age heaps.
-		refiled := *g
-		refiled.inAges = 0
-		scratch.fileAge(&refiled)
-		if refiled.inAges != 0 {
-			want := groupAge{(*scratch.agesOf(&refiled))[refiled.inAges-1].since, g}
-			if g.inAges == 0 || (*r.agesOf(g))[g.inAges-1] != want {
-				c.fail("the age of group %x is out of date", hash)
-			}
-		}
+		c.checkAge(r, &scratch, g, hash)
 
 		empty := g.ready.head == nil && g.coldFrom == noCold
 		if r.full(g) || empty {
 			continue
 		}
 		deliverable++
-		if idle, _ := r.idle.Get(hash); idle != g && (g.inBusy == 0 || r.busy[g.inBusy-1] != g) {
+		idle, _ := r.idle.Get(hash)
+		getsTurn := idle == g || (g.inBusy != 0 && r.busy[g.inBusy-1] == g)
+		if !getsTurn {
 			c.fail("group %x can deliver, but gets no turn", hash)
 		}
 	}
@@ -150,6 +154,19 @@ func (c *checker) ring(r *ring) {
 	c.count("bare groups", r.bare, scratch.bare)
 	c.count("cold groups", r.cold, scratch.cold)
 	c.count("holds", int(r.holds), int(scratch.holds))
+}
+
+// checkAge compares g's entry in the age heaps of r with the one that a copy of g gets in the scratch ring.
+func (c *checker) checkAge(r, scratch *ring, g *group, hash uint64) {
+	refiled := *g
+	refiled.inAges = 0
+	scratch.fileAge(&refiled)
+	if refiled.inAges != 0 {
+		want := groupAge{(*scratch.agesOf(&refiled))[refiled.inAges-1].since, g}
+		if g.inAges == 0 || (*r.agesOf(g))[g.inAges-1] != want {
+			c.fail("the age of group %x is out of date", hash)
+		}
+	}
 }
 
 func (c *checker) processes() {

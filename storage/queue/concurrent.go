@@ -73,23 +73,8 @@ func (q *Queue) firstUnsuspected() (m *Message, refill bool) {
 // searchUnsuspected returns the first message that is no suspect, or else what must be read to find it: the ungrouped
 // messages (refill), coldGroup, or further groups (sweep).
 func (q *Queue) searchUnsuspected() (m *Message, refill bool, coldGroup *group, sweep bool) {
-	// searchLane returns the first message of a lane that is no suspect. blocked means that reading more of the lane
-	// would not help, because its group is ordered or the budget, which all lanes share, is spent.
-	var cost uint32
-	searchLane := func(l *lane) (found *Message, blocked bool) {
-		l.scan(func(next *Message) bool {
-			if !next.Suspect() {
-				found = next
-			} else if next.more.GroupHash != 0 && cmp.Or(next.more.GroupLimit, q.ring.limit) == settings.GroupOrdered {
-				blocked = true // nothing may overtake it
-			}
-			cost += 1 + next.Size/skipUnit
-			return found == nil && !blocked && cost < maxSuspectCost
-		})
-		return found, blocked || (found == nil && cost >= maxSuspectCost)
-	}
-
-	m, blocked := searchLane(&q.ready)
+	var cost uint32 // of all lanes together
+	m, blocked := q.searchLane(&q.ready, &cost)
 	if !blocked && q.coldBefore(m) {
 		return nil, true, nil, false
 	}
@@ -101,7 +86,7 @@ func (q *Queue) searchUnsuspected() (m *Message, refill bool, coldGroup *group, 
 
 	// Try the groups in turn. A message counts only if none of its group's cold messages may come before it.
 	r.eachInTurn(maxSuspectCost, func(g *group) bool {
-		switch found, blocked := searchLane(&g.ready); {
+		switch found, blocked := q.searchLane(&g.ready, &cost); {
 		case g.coldFrom.follows(found):
 			m = found
 		case !blocked && g.coldFrom != noCold:
@@ -113,7 +98,24 @@ func (q *Queue) searchUnsuspected() (m *Message, refill bool, coldGroup *group, 
 	})
 
 	// A sweep is needed if the known groups gave nothing, some budget is left, and the tree may have further groups.
-	return m, false, coldGroup, m == nil && coldGroup == nil && cost < maxSuspectCost && !r.whole()
+	foundNothing := m == nil && coldGroup == nil
+	sweep = foundNothing && cost < maxSuspectCost && !r.whole()
+	return m, false, coldGroup, sweep
+}
+
+// searchLane returns the first message of l that is no suspect, and adds its work to cost. blocked means that reading
+// more of the lane would not help, because its group is ordered or cost has reached maxSuspectCost.
+func (q *Queue) searchLane(l *lane, cost *uint32) (found *Message, blocked bool) {
+	l.scan(func(next *Message) bool {
+		if !next.Suspect() {
+			found = next
+		} else if next.more.GroupHash != 0 && cmp.Or(next.more.GroupLimit, q.ring.limit) == settings.GroupOrdered {
+			blocked = true // nothing may overtake it
+		}
+		*cost += 1 + next.Size/skipUnit
+		return found == nil && !blocked && *cost < maxSuspectCost
+	})
+	return found, blocked || (found == nil && *cost >= maxSuspectCost)
 }
 
 // behindSuspects is like Head, but passes over suspects.

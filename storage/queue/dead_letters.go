@@ -81,6 +81,25 @@ func (ix *Index) ProposeBury(d Dying) Op {
 // proposeBury returns the Op that makes d's message a dead letter. Unlike ProposeBury, it updates no statistics.
 func (ix *Index) proposeBury(d Dying) Op {
 	m, q := d.m, d.m.queue
+	fields := ix.deadLetterFields(&d)
+
+	ix.memory.keys.remove(m)
+	q.stage(-1, m.Size)
+	q.unapplied++
+	q.consumers.burying++
+	q.lastUsed = ix.now
+
+	op := m.op(KindBury)
+	op.Size = m.Size
+	op.Count = m.Deliveries
+	op.Expire = m.Expire
+	op.More = fields
+	return op
+}
+
+// deadLetterFields returns the fields that say when, where and why d's message has died.
+func (ix *Index) deadLetterFields(d *Dying) *Fields {
+	m, q := d.m, d.m.queue
 	fields := &Fields{First: cmp.Or(m.firstDelivery(), d.last), Last: d.last, Died: ix.timeOfDeath(q), Error: d.error}
 	if d.worker != "" && ix.Format() >= Format3 {
 		fields.Worker = []byte(d.worker[:min(len(d.worker), MaxWorkerName)])
@@ -97,19 +116,7 @@ func (ix *Index) proposeBury(d Dying) Op {
 		fields.Error = errorText
 	}
 	fields.GroupText, fields.Group = GroupOf(errorText)
-
-	ix.memory.keys.remove(m)
-	q.stage(-1, m.Size)
-	q.unapplied++
-	q.consumers.burying++
-	q.lastUsed = ix.now
-
-	op := m.op(KindBury)
-	op.Size = m.Size
-	op.Count = m.Deliveries
-	op.Expire = m.Expire
-	op.More = fields
-	return op
+	return fields
 }
 
 // LastDeath returns the LSN of the last record in this run that created a dead letter, so a tree checkpointed up to lsn
@@ -151,38 +158,15 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	var old *Message
 	if lane != LaneDead {
 		old = ix.takeOut(from, lane, row)
-	}
-	if old == nil && (lane != LaneDead || ix.memory.isStale(row.ID)) {
+		if old == nil {
+			return Op{}, false
+		}
+	} else if ix.memory.isStale(row.ID) {
 		return Op{}, false
 	}
 
-	// Build the new message. Its new stamp protects it from earlier purges of the destination.
-	fields := Fields{Stamp: ix.nextID}
-	if row.More != nil {
-		fields.Lease = row.More.Lease
-		fields.Trace = row.More.Trace
-		fields.Error = row.More.Error
-		fields.First = row.More.First
-		fields.Last = row.More.Last
-		fields.Back = row.More.Back
-		fields.GroupName = row.More.GroupName
-		fields.GroupHash = row.More.GroupHash
-		fields.GroupLimit = row.More.GroupLimit
-		fields.Key = row.More.Key
-	}
-	m := &Message{
-		ID:       row.ID,
-		Pri:      row.Pri,
-		Flags:    row.Flags,
-		Size:     row.Size,
-		Enqueued: row.Enqueued,
-		Expire:   row.Expire,
-		Body:     row.Body,
-		BodySum:  row.BodySum,
-		queue:    to,
-		more:     &fields,
-		state:    Staged,
-	}
+	m := newRedrivenMessage(to, row, ix.nextID)
+	fields := m.more
 
 	op = m.op(KindRedrive)
 	op.Old = old
@@ -217,6 +201,38 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	return op, true
 }
 
+// newRedrivenMessage builds the message that row becomes in the queue to. Its new stamp protects it from earlier purges
+// of that queue.
+func newRedrivenMessage(to *Queue, row *Row, stamp uint64) *Message {
+	fields := Fields{Stamp: stamp}
+	if row.More != nil {
+		fields.Lease = row.More.Lease
+		fields.Trace = row.More.Trace
+		fields.Error = row.More.Error
+		fields.First = row.More.First
+		fields.Last = row.More.Last
+		fields.Back = row.More.Back
+		fields.GroupName = row.More.GroupName
+		fields.GroupHash = row.More.GroupHash
+		fields.GroupLimit = row.More.GroupLimit
+		fields.Key = row.More.Key
+	}
+
+	return &Message{
+		ID:       row.ID,
+		Pri:      row.Pri,
+		Flags:    row.Flags,
+		Size:     row.Size,
+		Enqueued: row.Enqueued,
+		Expire:   row.Expire,
+		Body:     row.Body,
+		BodySum:  row.BodySum,
+		queue:    to,
+		more:     &fields,
+		state:    Staged,
+	}
+}
+
 // ProposeKeepDue returns the Op that delays the redriven message until its original due time. Stage it right after
 // redrive, without releasing the lock, so that both are applied together. If a crash truncates the log between the two,
 // the message becomes ready early.
@@ -232,9 +248,9 @@ func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 // takeOut removes the live message that row describes from its lane and marks it as Leaving, so that it cannot be
 // delivered. It returns nil if the message is no longer in that lane, or is delayed but already due.
 func (ix *Index) takeOut(q *Queue, lane TreeLane, row *Row) *Message {
-	m, now, ok := ix.locate(q, lane, row)
+	m, currentLane, ok := ix.locate(q, lane, row)
 	cameDue := lane == LaneDelayed && row.Due <= ix.now
-	if !ok || now != lane || cameDue {
+	if !ok || currentLane != lane || cameDue {
 		return nil
 	}
 
@@ -266,7 +282,8 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 		m = q.newMessage(op)
 		q.stage(1, m.Size)
 		ix.nextID = max(ix.nextID, m.stamp()+1)
-		if source := ix.catalog.nums[op.From]; source != nil && op.DiedAt == 0 {
+		wasLive := op.DiedAt == 0
+		if source := ix.catalog.nums[op.From]; source != nil && wasLive {
 			source.stage(-1, m.Size)
 			old = ix.find(source, op.address(), op.Due, op.ID)
 			if old == nil {

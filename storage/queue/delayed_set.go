@@ -44,7 +44,8 @@ func (s *delayedSet) Len() int { return s.n }
 func (s *delayedSet) Set(m *Message) {
 	s.n++
 	item := delayedItem{m.Due, m.ID, m}
-	if m.LSN == 0 || s.n <= delayedBucket { // the tree is read in due order
+	fromTree := m.LSN == 0
+	if fromTree || s.n <= delayedBucket { // the tree is read in due order
 		s.items.Load(item)
 		return
 	}
@@ -72,7 +73,9 @@ func (s *delayedSet) bucket(due int64, id uint64) ([]delayedItem, int) {
 
 func (s *delayedSet) Delete(m *Message) {
 	g, i := s.bucket(m.Due, m.ID)
-	if i <= 0 {
+	inBucket := i >= 0
+	leadsBucket := i == 0
+	if !inBucket || leadsBucket { // only these are in s.items
 		if first, _ := s.Min(); first == m {
 			s.items.PopMin()
 		} else if _, found := s.items.Delete(delayedItem{due: m.Due, id: m.ID}); !found {
@@ -80,14 +83,14 @@ func (s *delayedSet) Delete(m *Message) {
 		}
 	}
 	s.n--
-	if i < 0 {
+	if !inBucket {
 		return
 	}
 
 	last := len(g) - 1
 	g[i], g[last] = g[last], delayedItem{}
 	g = s.setBucket(m.ID/delayedBucket, g[:last])
-	if i == 0 {
+	if leadsBucket {
 		s.sortLeast(g)
 	}
 }

@@ -81,20 +81,30 @@ func appendMasked(text, word []byte) []byte {
 		case isUUID(word):
 			n = uuidLen
 			text = append(text, "‹n›"...)
-		case n >= 8 && prefixLen(part, isHex) == n && bytes.ContainsAny(part, "0123456789"):
+		case isHexID(part):
 			text = append(text, "‹n›"...)
 		default:
-			for len(part) > 0 {
-				if digits := prefixLen(part, isDigit); digits > 0 {
-					text, part = append(text, "‹n›"...), part[digits:]
-					continue
-				}
-				text, part = append(text, part[0]), part[1:]
-			}
+			text = appendMaskingDigits(text, part)
 		}
 		word = word[n:]
 	}
 	return text
+}
+
+// appendMaskingDigits appends part with each run of digits masked.
+func appendMaskingDigits(text, part []byte) []byte {
+	for len(part) > 0 {
+		if digits := prefixLen(part, isDigit); digits > 0 {
+			text, part = append(text, "‹n›"...), part[digits:]
+			continue
+		}
+		text, part = append(text, part[0]), part[1:]
+	}
+	return text
+}
+
+func isHexID(word []byte) bool {
+	return len(word) >= 8 && prefixLen(word, isHex) == len(word) && bytes.ContainsAny(word, "0123456789")
 }
 
 // hostEnd returns the offset in b at which a URL's host and port end. It returns 0 if b does not start with "://" and a
@@ -102,14 +112,21 @@ func appendMasked(text, word []byte) []byte {
 // nothing.
 func hostEnd(b []byte) int {
 	host, ok := bytes.CutPrefix(b, []byte("://"))
-	if !ok || bytes.IndexByte(host[:prefixLen(host, func(c byte) bool { return c > ' ' && c != '/' })], '@') >= 0 {
+	if !ok {
 		return 0
 	}
+	authority := host[:prefixLen(host, func(c byte) bool { return c > ' ' && c != '/' })]
+	if bytes.IndexByte(authority, '@') >= 0 {
+		return 0
+	}
+
 	for rest := host; ; {
+		inName := len(rest) > 0 && inPath(rest[0]) && rest[0] != '/'
+		startsPort := len(rest) > 1 && rest[0] == ':' && isDigit(rest[1])
 		switch {
 		case bytes.HasPrefix(rest, []byte("‹n›")):
 			rest = rest[len("‹n›"):]
-		case len(rest) > 0 && inPath(rest[0]) && rest[0] != '/', len(rest) > 1 && rest[0] == ':' && isDigit(rest[1]):
+		case inName, startsPort:
 			rest = rest[1:]
 		case len(rest) == len(host):
 			return 0

@@ -25,7 +25,8 @@ const (
 
 // isStatusCode reports whether rest begins with a status code. before is the masked text that precedes it.
 func isStatusCode(before, rest []byte) bool {
-	if prefixLen(rest, isDigit) != statusLen || prefixLen(rest, isAlnum) != statusLen || !strings.Contains(statusCodes, string(rest[:statusLen])) {
+	isThreeDigits := prefixLen(rest, isDigit) == statusLen && prefixLen(rest, isAlnum) == statusLen
+	if !isThreeDigits || !strings.Contains(statusCodes, string(rest[:statusLen])) {
 		return false
 	}
 
@@ -34,17 +35,23 @@ func isStatusCode(before, rest []byte) bool {
 	after := rest[statusLen:]
 	nextWords := bytes.TrimLeft(after, " -")
 	hasSMTPCode := len(nextWords) > 3 && nextWords[0] == rest[0] && nextWords[1] == '.' && nextWords[3] == '.'
-	if len(after) > 1 && after[0] != ' ' && isDigit(after[1]) && !hasSMTPCode {
+	numberContinues := len(after) > 1 && after[0] != ' ' && isDigit(after[1])
+	if numberContinues && !hasSMTPCode {
 		return false
 	}
 	if slices.Contains(units, strings.ToLower(string(nextWords[:prefixLen(nextWords, isAlnum)]))) {
 		return false
 	}
 
-	// Accept a code that starts the line, has an enhanced code, or follows a word such as "status" or "HTTP".
+	return hasSMTPCode || contextSuggestsStatus(before, nextWords)
+}
+
+// contextSuggestsStatus reports whether the text before and after a number marks it as a status code.
+func contextSuggestsStatus(before, nextWords []byte) bool {
+	// Accept a code that starts the line, or follows a word such as "status" or "HTTP".
 	leadingText := strings.ToLower(string(bytes.TrimRight(before, punctuation)))
 	prevWord := leadingText[len(strings.TrimRight(leadingText, "abcdefghijklmnopqrstuvwxyz")):]
-	if leadingText == "" || hasSMTPCode || slices.Contains(statusLabels, prevWord) || namesProtocol(prevWord) {
+	if leadingText == "" || slices.Contains(statusLabels, prevWord) || namesProtocol(prevWord) {
 		return true
 	}
 

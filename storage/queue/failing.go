@@ -205,7 +205,8 @@ func (ft *failureTracker) rateFailure(q *Queue, message []byte, now int64) *stre
 func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *streak {
 	ft.bytes.addConsumers(q)
 	s := q.streak()
-	if s == nil || (now-max(s.active, q.consumers.rate.at) >= streakIdle && !q.hasRetries(now)) {
+	wentIdle := s != nil && now-max(s.active, q.consumers.rate.at) >= streakIdle && !q.hasRetries(now)
+	if s == nil || wentIdle {
 		ft.endStreak(q)
 		s = &streak{since: now}
 		q.consumers.streak = s
@@ -246,7 +247,8 @@ func (ft *failureTracker) countSuccess(q *Queue, now int64) {
 	s.finishes = true
 
 	low := use.rate.share() < lowRate
-	if s.high && (low || s.run >= max(recoveryRun, 2*s.longest)) {
+	longRun := s.run >= max(recoveryRun, 2*s.longest)
+	if s.high && (low || longRun) {
 		s.high = false
 		s.grace = highFailures
 	}
@@ -280,16 +282,7 @@ func (s *streak) setError(index int, text string) {
 // countError counts text among the three most frequent errors of s. A new error replaces the least frequent one and
 // inherits its count, unless its text would exceed streakTextBudget.
 func (ft *failureTracker) countError(s *streak, text []byte) {
-	index := 0
-	for i, known := range s.errors() {
-		if known == string(text) {
-			index = i
-			break
-		} else if s.counts[i] < s.counts[index] {
-			index = i
-		}
-	}
-
+	index := s.slotForError(text)
 	oldText := s.errors()[index]
 	addedBytes := int64(len(text) - len(oldText))
 	if addedBytes > 0 && ft.bytes.streakTexts+addedBytes > streakTextBudget {
@@ -308,6 +301,20 @@ func (ft *failureTracker) countError(s *streak, text []byte) {
 			s.counts[i] /= 2
 		}
 	}
+}
+
+// slotForError returns the index of text among the errors of s, or else that of the least frequent one.
+func (s *streak) slotForError(text []byte) int {
+	rarest := 0
+	for i, known := range s.errors() {
+		if known == string(text) {
+			return i
+		}
+		if s.counts[i] < s.counts[rarest] {
+			rarest = i
+		}
+	}
+	return rarest
 }
 
 func (ft *failureTracker) forgetError(s *streak, text string) {

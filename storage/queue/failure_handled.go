@@ -54,12 +54,13 @@ func (s *FailureGroups) Restore(slot int, g FailureGroup) {
 // Add counts the failure that f describes with Error, Class and Died, and returns the slot of its group.
 func (s *FailureGroups) Add(queue string, f *Fields) (slot int) {
 	text, _ := GroupOf(f.Error)
-	key := GroupNumber(append(appendBytes(appendBytes(make([]byte, 0, 512), []byte(queue)), f.Class), text...))
+	key := failureGroupKey(queue, f.Class, text)
 	slot = slices.IndexFunc(*s, func(g FailureGroup) bool { return g.Key == key })
-	if slot < 0 || (*s)[slot].expired(f.Died) {
-		if slot < 0 {
-			slot = s.slotFor(queue)
-		}
+	isNew := slot < 0
+	if isNew {
+		slot = s.slotFor(queue)
+	}
+	if isNew || (*s)[slot].expired(f.Died) {
 		s.Restore(slot, FailureGroup{Key: key, Queue: queue, First: f.Died})
 	}
 
@@ -73,6 +74,12 @@ func (s *FailureGroups) Add(queue string, f *Fields) (slot int) {
 		g.Error = string(f.Error)
 	}
 	return slot
+}
+
+func failureGroupKey(queue string, class, text []byte) uint64 {
+	b := appendBytes(make([]byte, 0, 512), []byte(queue))
+	b = appendBytes(b, class)
+	return GroupNumber(append(b, text...))
 }
 
 // slotFor returns the slot for a new group of queue: the next one, or at a limit that of the group to evict.

@@ -121,24 +121,28 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 			continue
 		}
 
-		// One live row gives a group's age, but removed rows that the tree still has may come before it.
-		read := GroupRead{Each: groupsSampled}
-
-		// Look near the top of both heaps, where the oldest groups are. Read each group that is in doubt from where its
-		// cold messages begin.
-		for _, ages := range [...]groupAges{q.ring.heldAges, q.ring.runningAges} {
-			for _, age := range ages[:min(len(ages), holdsSampled)] {
-				if g := age.group; g.ageUnsure && g.coldFrom != noCold && len(read.Groups) < groupsRead {
-					read.Groups = append(read.Groups, GroupRows{From: ReadyPlace{OrderOf(g.hash, g.coldFrom.pri), g.coldFrom.id}})
-				}
-				samplesLeft--
-			}
-		}
-		if read.Groups != nil {
-			return q, new(read)
+		groups, sampled := q.ring.groupsOfUnsureAge()
+		samplesLeft -= sampled
+		if groups != nil {
+			// One live row gives a group's age, but removed rows that the tree still has may come before it.
+			return q, &GroupRead{Groups: groups, Each: groupsSampled}
 		}
 	}
 	return nil, nil
+}
+
+// groupsOfUnsureAge returns a read for each group whose age is in doubt, and how many groups it has sampled. It looks
+// near the top of both heaps, where the oldest groups are.
+func (r *ring) groupsOfUnsureAge() (reads []GroupRows, sampled int) {
+	for _, ages := range [...]groupAges{r.heldAges, r.runningAges} {
+		for _, age := range ages[:min(len(ages), holdsSampled)] {
+			if g := age.group; g.ageUnsure && g.coldFrom != noCold && len(reads) < groupsRead {
+				reads = append(reads, g.nextRead())
+			}
+			sampled++
+		}
+	}
+	return reads, sampled
 }
 
 // FillAges updates the ages of groups from a read that PlanAgeRead planned. It loads no messages. The tree must not
@@ -147,16 +151,20 @@ func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 	r := q.ring
 	for _, found := range read.Groups {
 		hash, from := found.From.split()
-		if r == nil || r.groups[hash] == nil || r.groups[hash].coldFrom != from {
+		outdated := r == nil || r.groups[hash] == nil || r.groups[hash].coldFrom != from
+		if outdated {
 			continue
 		}
 
 		g := r.open(hash)
-		switch i := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoaded(&g.ready, &row) }); {
-		case i >= 0:
-			g.coldSince, g.ageUnsure = found.Rows[i].Since(), false
-		case found.Next == ReadyPlace{}:
-			g.coldFrom, g.ageUnsure = noCold, false
+		firstCold := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoaded(&g.ready, &row) })
+		switch {
+		case firstCold >= 0:
+			g.coldSince = found.Rows[firstCold].Since()
+			g.ageUnsure = false
+		case found.Next == ReadyPlace{}: // the group has ended
+			g.coldFrom = noCold
+			g.ageUnsure = false
 		default:
 			_, g.coldFrom = found.Next.split()
 		}

@@ -43,15 +43,7 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 	r := q.ring
 	firstGroup, sweep := q.groupToRead()
 	if sweep {
-		// Read the first message of each group beyond the known arc, up to the arc's other end or the last hash.
-		from := (r.cursor + r.ahead) % ringSize
-		return &GroupRead{
-			Sweep:   true,
-			From:    from,
-			To:      min(ringSize-1, from+ringSize-r.ahead-r.behind),
-			Each:    1,
-			MaxTime: r.readTime(),
-		}
+		return r.planSweep()
 	}
 	if firstGroup == nil {
 		return nil
@@ -65,10 +57,7 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 		read.Each = max(read.Each, r.window(rows, room))
 	}
 
-	addGroup := func(g *group) {
-		read.Groups = append(read.Groups, GroupRows{From: ReadyPlace{OrderOf(g.hash, g.coldFrom.pri), g.coldFrom.id}})
-	}
-	addGroup(firstGroup)
+	read.Groups = append(read.Groups, firstGroup.nextRead())
 
 	// Use the same read for the idle groups whose turns come next, if they need a refill too.
 	examined := 0
@@ -78,11 +67,29 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 			return false
 		}
 		if g != firstGroup && g.needsRefill() {
-			addGroup(g)
+			read.Groups = append(read.Groups, g.nextRead())
 		}
 		return true
 	})
 	return read
+}
+
+// planSweep plans to read the first message of each group beyond the known arc, up to the arc's other end or the last
+// hash.
+func (r *ring) planSweep() *GroupRead {
+	from := (r.cursor + r.ahead) % ringSize
+	return &GroupRead{
+		Sweep:   true,
+		From:    from,
+		To:      min(ringSize-1, from+ringSize-r.ahead-r.behind),
+		Each:    1,
+		MaxTime: r.readTime(),
+	}
+}
+
+// nextRead returns the read that starts where the cold messages of g begin.
+func (g *group) nextRead() GroupRows {
+	return GroupRows{From: ReadyPlace{OrderOf(g.hash, g.coldFrom.pri), g.coldFrom.id}}
 }
 
 // readTime limits how long a get waits for groups that it does not need: outside the page cache, each costs several
@@ -135,19 +142,12 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 		return
 	}
 
-	// A sweep is outdated unless it begins where the known arc now ends.
-	if read.Sweep && (r.whole() || (r.cursor+r.ahead)%ringSize != read.From) {
-		return
-	}
-
 	if read.Sweep {
-		r.ahead += read.To - read.From
-		if read.To == ringSize-1 { // no group has the last hash
-			r.ahead++
+		continuesKnownArc := !r.whole() && (r.cursor+r.ahead)%ringSize == read.From
+		if !continuesKnownArc {
+			return
 		}
-		if len(read.Groups) > 0 {
-			r.coldSince = 0
-		}
+		r.extendKnownArc(read)
 	}
 
 	for i := range read.Groups {
@@ -162,6 +162,17 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	}
 	ix.cold.findNextGroup(q)
 	ix.groupsChanged(q)
+}
+
+// extendKnownArc adds the hashes that a sweep has covered to the known arc.
+func (r *ring) extendKnownArc(read *GroupRead) {
+	r.ahead += read.To - read.From
+	if read.To == ringSize-1 { // no group has the last hash
+		r.ahead++
+	}
+	if len(read.Groups) > 0 {
+		r.coldSince = 0
+	}
 }
 
 // fillGroup loads the rows of one group. It loads nothing if the group is at its limit or, outside a sweep, if the
@@ -192,6 +203,23 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 		g.coldFrom = nextCold
 	}
 
+	ix.loadGroupRows(q, g, read)
+	if sweep {
+		r.coldSince = earlier(r.coldSince, g.coldSince)
+	}
+	r.file(g)
+
+	// If the read reached its limit without finding a row, end the group's turn so that it does not hold up the others.
+	if len(read.Rows) > 0 || nextCold == noCold {
+		return
+	}
+	if first, _ := r.next(); first == g {
+		r.skipped(hash, groupReadCost)
+	}
+}
+
+// loadGroupRows adds the rows that are current and not yet in memory to the ready messages of g.
+func (ix *Index) loadGroupRows(q *Queue, g *group, read *GroupRows) {
 	ix.noteLoaded(len(read.Rows))
 
 	// Count the read as stale until a row proves usable. The cap keeps the uint8 from overflowing, even when doubled.
@@ -211,18 +239,5 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	}
 	if !g.needsRefill() {
 		g.staleReads = 0
-	}
-
-	if sweep {
-		r.coldSince = earlier(r.coldSince, g.coldSince)
-	}
-	r.file(g)
-
-	// If the read reached its limit without finding a row, end the group's turn so that it does not hold up the others.
-	if len(read.Rows) > 0 || nextCold == noCold {
-		return
-	}
-	if first, _ := r.next(); first == g {
-		r.skipped(hash, groupReadCost)
 	}
 }

@@ -157,6 +157,7 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 		return nil
 	}
 
+	setsGroupLimit := op.Kind == KindCount && op.More != nil && op.More.GroupLimit != 0
 	switch {
 	case op.Kind == KindRelease && op.More.holds():
 		ix.groups.ringOf(q, ix.rules).occupy(op.ID, op.GroupHash, op.NewDue, op.More)
@@ -167,7 +168,7 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 		q = ix.catalog.nums[op.From]
 		q.ring.doubtAge(op)
 		q.ring.vacate(op.ID)
-	case op.Kind == KindCount && op.More != nil && op.More.GroupLimit != 0 && q.ring != nil:
+	case setsGroupLimit && q.ring != nil:
 		if _, hasSlot := q.ring.slots[op.ID]; hasSlot {
 			g := q.ring.open(op.GroupHash)
 			g.limit = op.More.GroupLimit
@@ -216,10 +217,7 @@ func (ix *Index) FreeLostHolds() (freed int) {
 
 		var lostIDs []uint64
 		for id, s := range q.ring.slots {
-			// A retry is lost if its part of the delayed lane has been read, yet it is not in memory and no record has
-			// outdated its row.
-			overdue := s.held() && s.due <= ix.now
-			if overdue && ix.timers.isLoaded(q, s.due, id) && q.findDelayed(s.due, id) == nil && !ix.memory.isStale(id) {
+			if ix.isLostHold(q, id, s) {
 				lostIDs = append(lostIDs, id)
 			}
 			samplesLeft--
@@ -237,6 +235,13 @@ func (ix *Index) FreeLostHolds() (freed int) {
 		}
 	}
 	return freed
+}
+
+// isLostHold reports whether s belongs to a retry that is due but missing: its part of the delayed lane has been read,
+// yet it is not in memory and no record has outdated its row.
+func (ix *Index) isLostHold(q *Queue, id uint64, s slot) bool {
+	overdue := s.held() && s.due <= ix.now
+	return overdue && ix.timers.isLoaded(q, s.due, id) && q.findDelayed(s.due, id) == nil && !ix.memory.isStale(id)
 }
 
 // BusyGroup is a message group that has reserved messages, or a retry that holds it.
@@ -268,7 +273,8 @@ func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete boo
 		g := s.group
 		i, known := indexOf[g]
 		if !known {
-			i, indexOf[g] = len(busy), len(busy)
+			i = len(busy)
+			indexOf[g] = i
 			busy = append(busy, BusyGroup{
 				Hash:     g.hash,
 				Name:     g.name,

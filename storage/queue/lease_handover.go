@@ -104,7 +104,7 @@ func (lr *LeaseResumer) inMemory(l *Lease) *Message {
 // since. A lease without a message ends.
 func (lr *LeaseResumer) Resume(n int, rows map[uint64]LeasedRow) {
 	ix := lr.ix
-	for ; n > 0 && len(lr.rest) > 0; n, lr.rest = n-1, lr.rest[1:] {
+	for ; n > 0 && len(lr.rest) > 0; n-- {
 		l := lr.rest[0]
 		m := lr.inMemory(l)
 		if m != nil {
@@ -120,9 +120,10 @@ func (lr *LeaseResumer) Resume(n int, rows map[uint64]LeasedRow) {
 
 		if m == nil {
 			ix.leases.log.changed.push(l.ID)
-			continue
+		} else {
+			lr.reserve(m, l)
 		}
-		lr.reserve(m, l)
+		lr.rest = lr.rest[1:]
 	}
 }
 
@@ -163,7 +164,8 @@ func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 	}
 	r.note = attempts.NewNote(time.Duration(lease.Taken-m.since()) * time.Millisecond)
 	if m.Deliveries < lease.Earlier {
-		m.Deliveries, m.countUnsaved = lease.Earlier, true
+		m.Deliveries = lease.Earlier
+		m.countUnsaved = true
 	}
 
 	ix.groups.occupy(m, ix.rules)
@@ -173,7 +175,8 @@ func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 	}
 
 	// Convert the deadline on the lease clock to the time left. An expired lease gets 1 ns, because 0 means no lease.
-	ix.leases.add(r, max(1, time.Duration(lease.Deadline)*time.Millisecond-ix.leases.log.offset-ix.leaseNow), ix.leaseNow)
+	timeLeft := time.Duration(lease.Deadline)*time.Millisecond - ix.leases.log.offset - ix.leaseNow
+	ix.leases.add(r, max(1, timeLeft), ix.leaseNow)
 	r.log = leaseState{aged: true, logged: true}
 	if m.Key() != "" {
 		lr.keyed = append(lr.keyed, r)

@@ -1,9 +1,6 @@
 package queue
 
-import (
-	"encoding/binary"
-	"fmt"
-)
+import "fmt"
 
 // Lease is a lease as the log and the tree store it.
 //
@@ -27,14 +24,13 @@ type Lease struct {
 
 // AppendLease appends the encoding of l, without its ID.
 func AppendLease(b []byte, l *Lease) []byte {
-	u := binary.AppendUvarint
-	b = u(u(u(u(u(b, uint64(l.Queue)), OrderOf(l.GroupHash, l.Pri)), uint64(l.Due)), l.Receipt), uint64(l.Earlier))
-	b = u(u(u(b, uint64(l.Clock)), uint64(l.Deadline)), uint64(l.Taken))
+	b = appendUvarints(b, uint64(l.Queue), OrderOf(l.GroupHash, l.Pri), uint64(l.Due), l.Receipt, uint64(l.Earlier))
+	b = appendUvarints(b, uint64(l.Clock), uint64(l.Deadline), uint64(l.Taken))
 	for _, s := range [...]string{l.Tag, l.Client.Address, l.Client.User, l.Client.Name} {
 		b = appendBytes(b, []byte(s))
 	}
 	if l.Position != 0 {
-		b = u(b, l.Position)
+		b = appendUvarints(b, l.Position)
 	}
 	return b
 }

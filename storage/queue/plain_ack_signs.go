@@ -106,7 +106,9 @@ func (l *heldList) watchAck(now, elapsed time.Duration) (sign string) {
 		// The client has settled on a level. One that used to take a job at a time should not hold several, and no
 		// client should settle on many levels without catching up.
 		watch.levels = min(watch.levels+1, growingLevels)
-		growing = (watch.serial && l.skips() && l.working > 1) || min(int(watch.levels), len(l.items)) == growingLevels
+		noLongerSerial := watch.serial && l.skips() && l.working > 1
+		tooManyLevels := min(int(watch.levels), len(l.items)) == growingLevels
+		growing = noLongerSerial || tooManyLevels
 	}
 	if growing {
 		return signGrowing

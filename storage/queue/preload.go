@@ -14,13 +14,15 @@ func (ix *Index) BeginPreload(ops []Op) (p Preload) {
 		op := &ops[i]
 		changes := op.Kind == KindRelease || op.Kind == KindReplace || op.Kind == KindCount
 		leaves := op.Kind == KindBury || op.Kind == KindRedrive || (op.Kind == KindRemove && op.Due != 0)
-		if (!changes && !leaves) || op.ID >= ix.nextID || seen[op.ID] {
+		affectsExisting := (changes || leaves) && op.ID < ix.nextID
+		if !affectsExisting || seen[op.ID] {
 			continue
 		}
 		seen[op.ID] = true
 
 		q := ix.catalog.nums[op.Source()]
-		if q == nil || op.DiedAt != 0 {
+		isDeadLetter := op.DiedAt != 0
+		if q == nil || isDeadLetter {
 			continue
 		}
 		if p.pin(ix.lookup(q, op)) {

@@ -81,27 +81,29 @@ func deleteEach[T any](set sortedSet[T], matches func(T) bool) {
 
 	// Rebuilding a B-tree in order is much cheaper per item than deleting. Delete one by one only if at least eight
 	// items stay for each that goes.
-	deleteSingly, size := true, matchCount
-	if keepCount := set.Len() - matchCount; keepCount < 8*matchCount {
-		deleteSingly, size = false, keepCount
-	}
-	listed := make([]T, 0, size) // the matches if deleteSingly, else those that stay
-	scan(set, func(v T) bool {
-		if matches(v) == deleteSingly {
-			listed = append(listed, v)
-		}
-		return true
-	})
-
-	if deleteSingly {
-		for _, v := range listed {
+	keepCount := set.Len() - matchCount
+	if keepCount >= 8*matchCount {
+		for _, v := range collect(set, matchCount, matches) {
 			set.Delete(v)
 		}
 		return
 	}
 
+	kept := collect(set, keepCount, func(v T) bool { return !matches(v) })
 	set.Clear()
-	for _, v := range listed {
+	for _, v := range kept {
 		set.Load(v)
 	}
+}
+
+// collect returns the matching items of set, in order. count is how many there are.
+func collect[T any](set sortedSet[T], count int, matches func(T) bool) []T {
+	items := make([]T, 0, count)
+	scan(set, func(v T) bool {
+		if matches(v) {
+			items = append(items, v)
+		}
+		return true
+	})
+	return items
 }

@@ -172,21 +172,8 @@ func (r *ring) file(g *group) {
 	forget := isBare && (!hasCold || (tooManyBare && g.staleReads == 0))
 	canDeliver := !forget && (hasCold || g.ready.head != nil) && !r.full(g)
 
-	if idle := canDeliver && g.slots == 0; idle && !g.isIdle {
-		r.idle.Set(g.hash, g)
-	} else if !idle && g.isIdle {
-		r.idle.Delete(g.hash)
-	}
-	g.isIdle = canDeliver && g.slots == 0
-
-	switch busy := canDeliver && g.slots > 0; {
-	case busy && g.inBusy == 0:
-		heap.Push(&r.busy, g)
-	case busy:
-		heap.Fix(&r.busy, int(g.inBusy-1))
-	case g.inBusy != 0:
-		heap.Remove(&r.busy, int(g.inBusy-1))
-	}
+	r.setIdle(g, canDeliver && g.slots == 0)
+	r.setBusy(g, canDeliver && g.slots > 0)
 	r.fileAge(g)
 
 	if g.slots == 0 {
@@ -196,6 +183,28 @@ func (r *ring) file(g *group) {
 		r.forget(g)
 	} else {
 		r.account(g, 1)
+	}
+}
+
+// setIdle adds g to the idle groups, or removes it.
+func (r *ring) setIdle(g *group, idle bool) {
+	if idle && !g.isIdle {
+		r.idle.Set(g.hash, g)
+	} else if !idle && g.isIdle {
+		r.idle.Delete(g.hash)
+	}
+	g.isIdle = idle
+}
+
+// setBusy adds g to the heap of busy groups, updates its place there, or removes it.
+func (r *ring) setBusy(g *group, busy bool) {
+	switch {
+	case busy && g.inBusy == 0:
+		heap.Push(&r.busy, g)
+	case busy:
+		heap.Fix(&r.busy, int(g.inBusy-1))
+	case g.inBusy != 0:
+		heap.Remove(&r.busy, int(g.inBusy-1))
 	}
 }
 

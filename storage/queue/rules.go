@@ -133,12 +133,14 @@ func (t *ruleTable) set(scope settings.Scope, values settings.Values) {
 	default:
 		t.patterns.Set(scope.Name, &pattern{own: values})
 	}
-	if !scope.Prefix {
-		return
+	if scope.Prefix {
+		t.rebuildPatterns(scope)
 	}
+}
 
-	// Rebuild the rules of this pattern and of all that extend it. In key order, each comes after the shorter pattern
-	// that it builds on.
+// rebuildPatterns recomputes the rules of a pattern and of all that extend it. In key order, each comes after the
+// shorter pattern that it builds on.
+func (t *ruleTable) rebuildPatterns(scope settings.Scope) {
 	entriesOf(t.patterns).Ascend(scope.Name, func(name string, p *pattern) bool {
 		if !strings.HasPrefix(name, scope.Name) {
 			return false
