@@ -97,6 +97,12 @@ func parse(line string) (spec Spec, err error) {
 		words = append(strings.Fields(shortForms[words[0]]), words[1:]...)
 	}
 
+	return parseCrontab(line, words)
+}
+
+// parseCrontab reads a stored line whose words are five fields and an optional time zone.
+func parseCrontab(line string, words []string) (spec Spec, err error) {
+	spec.stored = line
 	if strings.Contains(line, "TZ=") {
 		return spec, errors.New("write the time zone after the fields, without TZ=")
 	}

@@ -29,14 +29,8 @@ func respell(words []string) (_ []string, err error) {
 		return nil, errForm
 	}
 
-	first := value.Word(words[0])
-	first = cmp.Or(aliases[first], first)
-	if first == "every" {
-		if words, err = respellEvery(words[1:]); err != nil {
-			return nil, err
-		}
-	} else if first == "at" || shortForms[first] != "" {
-		words[0] = first
+	if words, err = respellKeyword(words); err != nil {
+		return nil, err
 	}
 
 	// zoneAt is the index of the optional time zone, which follows the five fields or the short form.
@@ -67,6 +61,19 @@ func respell(words []string) (_ []string, err error) {
 	}
 	if len(words) > zoneAt && slices.Contains([]string{"utc", "gmt"}, value.Word(words[zoneAt])) {
 		words[zoneAt] = strings.ToUpper(words[zoneAt])
+	}
+	return words, nil
+}
+
+// respellKeyword normalizes a line that starts with "every", "at" or a short form. It may modify words.
+func respellKeyword(words []string) ([]string, error) {
+	first := value.Word(words[0])
+	first = cmp.Or(aliases[first], first)
+	if first == "every" {
+		return respellEvery(words[1:])
+	}
+	if first == "at" || shortForms[first] != "" {
+		words[0] = first
 	}
 	return words, nil
 }

@@ -12,7 +12,7 @@ import (
 // bodyLedger matches the messages whose bodies are stored apart with the table Bodies, in one pass over the tree. It takes 24 bytes
 // for each, which is under 1% of their size.
 type bodyLedger struct {
-	refs    []bodyRef // sorted by ID on the first call of ref
+	refs    []bodyRef // sorted by ID before the first search
 	sorted  bool
 	orphans int64
 	orphan  uint64 // ID of the first one
@@ -43,15 +43,22 @@ func (l *bodyLedger) message(row *queue.Row, purgedID uint64) {
 // ref returns the first reference to this body, or nil. Only corruption leaves several, and they then share the
 // result.
 func (l *bodyLedger) ref(id uint64, size uint32) *bodyRef {
-	compare := func(a, b bodyRef) int { return cmp.Or(cmp.Compare(a.id, b.id), cmp.Compare(a.size, b.size)) }
-	if !l.sorted {
-		slices.SortFunc(l.refs, compare)
-		l.sorted = true
-	}
-	if i, ok := slices.BinarySearchFunc(l.refs, bodyRef{id: id, size: size}, compare); ok {
+	l.sort()
+	if i, ok := slices.BinarySearchFunc(l.refs, bodyRef{id: id, size: size}, compareBodyRefs); ok {
 		return &l.refs[i]
 	}
 	return nil
+}
+
+func (l *bodyLedger) sort() {
+	if !l.sorted {
+		slices.SortFunc(l.refs, compareBodyRefs)
+		l.sorted = true
+	}
+}
+
+func compareBodyRefs(a, b bodyRef) int {
+	return cmp.Or(cmp.Compare(a.id, b.id), cmp.Compare(a.size, b.size))
 }
 
 // body matches a row of the table Bodies with its message. All messages must have been recorded first.
@@ -70,7 +77,7 @@ func (l *bodyLedger) body(key, value []byte) error {
 
 // missing returns the messages that lack their bodies.
 func (l *bodyLedger) missing() (refs []bodyRef) {
-	l.ref(0, 0) // sorts
+	l.sort()
 	for _, r := range l.refs {
 		if !r.found && !l.ref(r.id, r.size).found {
 			refs = append(refs, r)

@@ -42,22 +42,29 @@ func DefragWithLog(dir string, progress Progress, log *slog.Logger) (before, aft
 	treeBytes, logBytes, err := sizes(dir)
 	before = treeBytes + logBytes
 
-	// The server recognizes a backup by its missing log, and a received snapshot replaces the log.
-	if err == nil && logBytes > 0 && !folder.CopyReady(dir) {
-		err = trimLog(dir, progress)
-		if err == nil {
-			err = checkpoint.EditAdmin(folder.TreePath(dir), eraseExpiredFailure)
-		}
-	}
-
 	if err == nil {
-		_, _, err = tree.Defrag(folder.TreePath(dir), tree.Options{Tables: schema.Specs(), Log: log}, stepOf(progress, "defrag"))
+		err = compactFiles(dir, logBytes, progress, log)
 	}
-
 	if err == nil {
 		treeBytes, logBytes, err = sizes(dir)
 	}
 	return before, treeBytes + logBytes, folder.Classify(err)
+}
+
+// compactFiles trims the update log and compacts the tree. The caller must hold the directory's lock.
+func compactFiles(dir string, logBytes int64, progress Progress, log *slog.Logger) error {
+	// The server recognizes a backup by its missing log, and a received snapshot replaces the log.
+	if logBytes > 0 && !folder.CopyReady(dir) {
+		if err := trimLog(dir, progress); err != nil {
+			return err
+		}
+		if err := checkpoint.EditAdmin(folder.TreePath(dir), eraseExpiredFailure); err != nil {
+			return err
+		}
+	}
+
+	_, _, err := tree.Defrag(folder.TreePath(dir), tree.Options{Tables: schema.Specs(), Log: log}, stepOf(progress, "defrag"))
+	return err
 }
 
 // eraseExpiredFailure returns the row of an expired group of handled failures without its texts, and nil for any other row.

@@ -53,7 +53,7 @@ func OpenLog(path string, from uint64) (*LogReader, error) {
 
 	// The log can be read without the queues' names, so a tree that is in use, missing or damaged is no obstacle.
 	names, err := queueNames(path)
-	if err != nil && !errors.Is(err, folder.ErrInUse) && !errors.Is(err, os.ErrNotExist) && !errors.Is(folder.Classify(err), folder.ErrDamaged) {
+	if err != nil && !isTreeUnavailable(err) {
 		return nil, folder.Classify(err)
 	}
 
@@ -62,6 +62,10 @@ func OpenLog(path string, from uint64) (*LogReader, error) {
 		return nil, err
 	}
 	return &LogReader{names: names, from: from, next: tailer.Next, close: tailer.Close}, nil
+}
+
+func isTreeUnavailable(err error) bool {
+	return errors.Is(err, folder.ErrInUse) || errors.Is(err, os.ErrNotExist) || errors.Is(folder.Classify(err), folder.ErrDamaged)
 }
 
 // queueNames locks a data directory and reads the queue names, by number, from its tree. The map is usable even
@@ -108,26 +112,33 @@ func (r *LogReader) Next() (*LogRecord, error) {
 			return &r.rec, nil
 		}
 
-		op := &r.rec.Op
-		if err := schema.DecodeOp(rec, op); err != nil {
+		if err := r.decode(rec); err != nil {
 			return nil, folder.Classify(err)
 		}
-
-		if op.Kind == queue.KindCreate {
-			r.names[op.Queue] = string(op.Name)
-		}
-		r.rec.Name = r.names[op.Queue]
-		if op.Source() != op.Queue {
-			r.rec.From = r.names[op.From]
-		}
-		if op.Kind == queue.KindEnqueue || op.Kind == queue.KindReplace || op.Kind == queue.KindRedrive {
-			r.rec.Body = rec.Body
-		}
-
 		if rec.LSN >= r.from {
 			return &r.rec, nil
 		}
 	}
+}
+
+// decode fills in the Op, queue names and body of r.rec, and learns the name of a queue that rec creates.
+func (r *LogReader) decode(rec *ulog.Record) error {
+	op := &r.rec.Op
+	if err := schema.DecodeOp(rec, op); err != nil {
+		return err
+	}
+
+	if op.Kind == queue.KindCreate {
+		r.names[op.Queue] = string(op.Name)
+	}
+	r.rec.Name = r.names[op.Queue]
+	if op.Source() != op.Queue {
+		r.rec.From = r.names[op.From]
+	}
+	if op.Kind == queue.KindEnqueue || op.Kind == queue.KindReplace || op.Kind == queue.KindRedrive {
+		r.rec.Body = rec.Body
+	}
+	return nil
 }
 
 // Close closes the files. For a file of diverged records, a second call returns an error.

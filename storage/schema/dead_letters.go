@@ -27,8 +27,7 @@ func ErrorGroupKey(q uint32, group uint64) []byte {
 
 // AppendErrorGroup appends the value of a row in the table Errors.
 func AppendErrorGroup(b []byte, g *ErrorGroup) []byte {
-	u := binary.AppendUvarint
-	b = u(u(u(u(b, g.Count), uint64(g.First)), uint64(g.Last)), g.Sample)
+	b = appendUvarints(b, g.Count, uint64(g.First), uint64(g.Last), g.Sample)
 	return append(b, g.Text...)
 }
 

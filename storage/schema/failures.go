@@ -22,10 +22,9 @@ func IsFailureGroup(key []byte) bool { return bytes.HasPrefix(key, []byte(failur
 
 // AppendFailureGroup appends the value of a group's row.
 func AppendFailureGroup(b []byte, g *queue.FailureGroup) []byte {
-	u := binary.AppendUvarint
-	b = u(u(u(u(b, g.Key), uint64(g.Count)), uint64(g.First)), uint64(g.Last))
+	b = appendUvarints(b, g.Key, uint64(g.Count), uint64(g.First), uint64(g.Last))
 	for _, s := range [...]string{g.Queue, g.Class, g.Text, g.Error} {
-		b = append(u(b, uint64(len(s))), s...)
+		b = append(appendUvarints(b, uint64(len(s))), s...)
 	}
 	return b
 }

@@ -2,7 +2,6 @@ package schema
 
 import (
 	"cmp"
-	"encoding/binary"
 
 	"qserver/storage/queue"
 	"qserver/storage/settings"
@@ -18,8 +17,7 @@ func HasHold(key []byte, row *queue.Row) bool {
 
 // AppendHold appends the value of a message's row in the table Holds. HasHold must be true of the message.
 func AppendHold(b []byte, row *queue.Row) []byte {
-	u := binary.AppendUvarint
-	return u(u(u(u(b, row.More.GroupHash), row.Stamp()), uint64(row.Due)), row.More.GroupLimit.Number())
+	return appendUvarints(b, row.More.GroupHash, row.Stamp(), uint64(row.Due), row.More.GroupLimit.Number())
 }
 
 // DecodeHold decodes a row of the table Holds.

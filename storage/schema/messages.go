@@ -108,7 +108,6 @@ func PossibleKeys(q uint32, order, position uint64, due int64, id uint64) [][]by
 
 // AppendMessage appends the value of a message's row.
 func AppendMessage(b []byte, r *queue.Row) []byte {
-	u := binary.AppendUvarint
 	flags := uint64(r.Flags)
 	if r.More != nil {
 		flags |= hasFields
@@ -117,15 +116,15 @@ func AppendMessage(b []byte, r *queue.Row) []byte {
 		flags |= bodyApart
 	}
 
-	b = u(u(u(b, r.Order()), flags), uint64(r.Deliveries))
-	b = u(u(u(b, uint64(r.Enqueued)), uint64(r.Due)), uint64(r.Expire))
+	b = appendUvarints(b, r.Order(), flags, uint64(r.Deliveries))
+	b = appendUvarints(b, uint64(r.Enqueued), uint64(r.Due), uint64(r.Expire))
 	if r.More != nil {
 		more := queue.AppendFields(make([]byte, 0, 128), r.More)
-		b = append(u(b, uint64(len(more))), more...)
+		b = append(appendUvarints(b, uint64(len(more))), more...)
 	}
 
 	if r.Apart {
-		return u(b, uint64(r.Size))
+		return appendUvarints(b, uint64(r.Size))
 	}
 	return bulk.Append(b, r.Body)
 }
@@ -180,13 +179,12 @@ func AppendTimeKey(b []byte, k queue.TimeKey) []byte {
 
 // AppendTime appends the value of a row in the table Times.
 func AppendTime(b []byte, row *queue.Row) []byte {
-	u := binary.AppendUvarint
-	b = u(u(u(u(b, uint64(row.Queue)), row.Order()), uint64(row.Size)), uint64(row.Due))
+	b = appendUvarints(b, uint64(row.Queue), row.Order(), uint64(row.Size), uint64(row.Due))
 	stamp := row.Stamp()
 	if row.Position() != 0 {
-		b = u(u(b, stamp), row.Position())
+		b = appendUvarints(b, stamp, row.Position())
 	} else if stamp != row.ID {
-		b = u(b, stamp)
+		b = appendUvarints(b, stamp)
 	}
 	return b
 }

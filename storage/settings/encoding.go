@@ -36,18 +36,28 @@ func Append(b []byte, v *Values) []byte {
 		case *GroupLimit:
 			b = appendBytes(b, appendNumbers(nil, p.Number()))
 		case *Pause:
-			flags := uint64(0)
-			if p.Enqueue {
-				flags |= 1
-			}
-			if p.Reserve {
-				flags |= 2
-			}
-			pause := appendNumbers(nil, flags, uint64(p.Since), uint64(p.Until))
-			b = appendBytes(b, appendBytes(appendBytes(pause, []byte(p.Reason)), []byte(p.By)))
+			b = appendBytes(b, encodePause(p))
 		}
 	}
 	return b
+}
+
+// Flags of an encoded Pause.
+const (
+	pausesEnqueue = 1
+	pausesReserve = 2
+)
+
+func encodePause(p *Pause) []byte {
+	flags := uint64(0)
+	if p.Enqueue {
+		flags |= pausesEnqueue
+	}
+	if p.Reserve {
+		flags |= pausesReserve
+	}
+	pause := appendNumbers(nil, flags, uint64(p.Since), uint64(p.Until))
+	return appendBytes(appendBytes(pause, []byte(p.Reason)), []byte(p.By))
 }
 
 func appendNumbers(b []byte, numbers ...uint64) []byte {
@@ -109,14 +119,7 @@ func (d *decoder) value(field any) {
 		}
 		*p = f
 	case *Backoff:
-		in := decoder{b: d.bytes(), err: d.err}
-		*p = Backoff{Kind: BackoffKind(in.number(uint64(BackoffSidekiq))), From: in.duration(), To: in.duration()}
-		reversed := p.From > p.To && p.Kind == BackoffDouble
-		lacksDelay := p.From == 0 && (p.Kind == BackoffFixed || p.Kind == BackoffDouble)
-		if reversed || lacksDelay {
-			in.fail(errors.New("backoff out of range"))
-		}
-		d.end(in)
+		d.readBackoff(p)
 	case *Position:
 		in := decoder{b: d.bytes(), err: d.err}
 		*p = Position(in.number(uint64(PositionBack)))
@@ -129,18 +132,33 @@ func (d *decoder) value(field any) {
 		}
 		d.end(in)
 	case *Pause:
-		in := decoder{b: d.bytes(), err: d.err}
-		flags := in.number(3)
-		*p = Pause{
-			Enqueue: flags&1 != 0,
-			Reserve: flags&2 != 0,
-			Since:   int64(in.number(math.MaxInt64)),
-			Until:   int64(in.number(math.MaxInt64)),
-			Reason:  string(in.bytes()),
-			By:      string(in.bytes()),
-		}
-		d.end(in)
+		d.readPause(p)
 	}
+}
+
+func (d *decoder) readBackoff(p *Backoff) {
+	in := decoder{b: d.bytes(), err: d.err}
+	*p = Backoff{Kind: BackoffKind(in.number(uint64(BackoffSidekiq))), From: in.duration(), To: in.duration()}
+	reversed := p.From > p.To && p.Kind == BackoffDouble
+	lacksDelay := p.From == 0 && (p.Kind == BackoffFixed || p.Kind == BackoffDouble)
+	if reversed || lacksDelay {
+		in.fail(errors.New("backoff out of range"))
+	}
+	d.end(in)
+}
+
+func (d *decoder) readPause(p *Pause) {
+	in := decoder{b: d.bytes(), err: d.err}
+	flags := in.number(pausesEnqueue | pausesReserve)
+	*p = Pause{
+		Enqueue: flags&pausesEnqueue != 0,
+		Reserve: flags&pausesReserve != 0,
+		Since:   int64(in.number(math.MaxInt64)),
+		Until:   int64(in.number(math.MaxInt64)),
+		Reason:  string(in.bytes()),
+		By:      string(in.bytes()),
+	}
+	d.end(in)
 }
 
 // number reads a number up to high.
