@@ -118,7 +118,7 @@ func parseCrontab(line string, words []string) (spec Spec, err error) {
 	}
 
 	if spec.fields, err = parseFields(words[:5]); err != nil {
-		return spec, wrongField(words, err)
+		return spec, fieldError(words, err)
 	}
 	spec.fields.DowOrDom = !strings.HasSuffix(line, bothDays)
 	if spec.Next(time.Unix(0, 0)).IsZero() {
@@ -139,9 +139,9 @@ func parseFields(words []string) (*cron.SpecSchedule, error) {
 	return fields, nil
 }
 
-// wrongField returns an error that names the first invalid field. If each field is valid alone, it returns err, the
+// fieldError returns an error that names the first invalid field. If each field is valid alone, it returns err, the
 // parser's error for the whole line.
-func wrongField(words []string, err error) error {
+func fieldError(words []string, err error) error {
 	for i, name := range [...]string{"minute", "hour", "day", "month", "weekday"} {
 		alone := []string{"*", "*", "*", "*", "*"}
 		alone[i] = words[i]

@@ -12,10 +12,10 @@ import (
 // bodyLedger matches the messages whose bodies are stored apart with the table Bodies, in one pass over the tree. It takes 24 bytes
 // for each, which is under 1% of their size.
 type bodyLedger struct {
-	refs    []bodyRef // sorted by ID before the first search
-	sorted  bool
-	orphans int64
-	orphan  uint64 // ID of the first one
+	refs          []bodyRef // sorted by ID before the first search
+	sorted        bool
+	orphans       int64
+	firstOrphanID uint64 // ID of the first one
 }
 
 // bodyRef is a message's reference to a body that is stored apart.
@@ -26,8 +26,8 @@ type bodyRef struct {
 	found, kept bool // the body exists; a repair has kept the message
 }
 
-// message records a message's reference to its body, if that is stored apart.
-func (l *bodyLedger) message(row *queue.Row, purgedID uint64) {
+// addMessage records a message's reference to its body, if that is stored apart.
+func (l *bodyLedger) addMessage(row *queue.Row, purgedID uint64) {
 	dead := row.Died != 0
 	if row.Apart {
 		l.refs = append(l.refs, bodyRef{
@@ -40,9 +40,9 @@ func (l *bodyLedger) message(row *queue.Row, purgedID uint64) {
 	}
 }
 
-// ref returns the first reference to this body, or nil. Only corruption leaves several, and they then share the
+// findRef returns the first reference to this body, or nil. Only corruption leaves several, and they then share the
 // result.
-func (l *bodyLedger) ref(id uint64, size uint32) *bodyRef {
+func (l *bodyLedger) findRef(id uint64, size uint32) *bodyRef {
 	l.sort()
 	if i, ok := slices.BinarySearchFunc(l.refs, bodyRef{id: id, size: size}, compareBodyRefs); ok {
 		return &l.refs[i]
@@ -61,15 +61,15 @@ func compareBodyRefs(a, b bodyRef) int {
 	return cmp.Or(cmp.Compare(a.id, b.id), cmp.Compare(a.size, b.size))
 }
 
-// body matches a row of the table Bodies with its message. All messages must have been recorded first.
-func (l *bodyLedger) body(key, value []byte) error {
+// addBody matches a row of the table Bodies with its message. All messages must have been recorded first.
+func (l *bodyLedger) addBody(key, value []byte) error {
 	id, err := schema.DecodeBodyKey(key)
-	if r := l.ref(id, uint32(len(value))); r != nil {
+	if r := l.findRef(id, uint32(len(value))); r != nil {
 		r.found = true
 	} else {
 		l.orphans++
 		if l.orphans == 1 {
-			l.orphan = id
+			l.firstOrphanID = id
 		}
 	}
 	return err
@@ -79,7 +79,7 @@ func (l *bodyLedger) body(key, value []byte) error {
 func (l *bodyLedger) missing() (refs []bodyRef) {
 	l.sort()
 	for _, r := range l.refs {
-		if !r.found && !l.ref(r.id, r.size).found {
+		if !r.found && !l.findRef(r.id, r.size).found {
 			refs = append(refs, r)
 		}
 	}
@@ -94,7 +94,7 @@ func (l *bodyLedger) problems() (found []Problem) {
 	}
 	if l.orphans > 0 {
 		found = append(found, Problem{Offset: -1,
-			What: fmt.Sprintf("%d bodies belong to no message, starting with that of message %d", l.orphans, l.orphan)})
+			What: fmt.Sprintf("%d bodies belong to no message, starting with that of message %d", l.orphans, l.firstOrphanID)})
 	}
 	return found
 }
@@ -105,7 +105,7 @@ func (l *bodyLedger) keepMessage(row *queue.Row) bool {
 	if !row.Apart {
 		return true
 	}
-	r := l.ref(row.ID, row.Size)
+	r := l.findRef(row.ID, row.Size)
 	if r != nil {
 		r.kept = r.found
 	}
@@ -114,7 +114,7 @@ func (l *bodyLedger) keepMessage(row *queue.Row) bool {
 
 func (l *bodyLedger) keepsBody(key, value []byte) bool {
 	id, _ := schema.DecodeBodyKey(key)
-	r := l.ref(id, uint32(len(value)))
+	r := l.findRef(id, uint32(len(value)))
 	return r != nil && r.kept
 }
 
@@ -122,8 +122,8 @@ func (l *bodyLedger) keepsBody(key, value []byte) bool {
 func (c *checker) compareBodies(path string) {
 	for _, p := range c.bodies.problems() {
 		p.File = path
-		c.problem(p)
-		c.lost++
+		c.addProblem(p)
+		c.lossProblems++
 	}
 	for _, r := range c.bodies.missing() {
 		q := c.queues[r.queue]

@@ -39,14 +39,14 @@ func DefragWithLog(dir string, progress Progress, log *slog.Logger) (before, aft
 		progress = func(string, int64, int64) {}
 	}
 
-	treeBytes, logBytes, err := sizes(dir)
+	treeBytes, logBytes, err := fileSizes(dir)
 	before = treeBytes + logBytes
 
 	if err == nil {
 		err = compactFiles(dir, logBytes, progress, log)
 	}
 	if err == nil {
-		treeBytes, logBytes, err = sizes(dir)
+		treeBytes, logBytes, err = fileSizes(dir)
 	}
 	return before, treeBytes + logBytes, folder.Classify(err)
 }
@@ -63,7 +63,7 @@ func compactFiles(dir string, logBytes int64, progress Progress, log *slog.Logge
 		}
 	}
 
-	_, _, err := tree.Defrag(folder.TreePath(dir), tree.Options{Tables: schema.Specs(), Log: log}, stepOf(progress, "defrag"))
+	_, _, err := tree.Defrag(folder.TreePath(dir), tree.Options{Tables: schema.Specs(), Log: log}, stepProgress(progress, "defrag"))
 	return err
 }
 
@@ -79,7 +79,7 @@ func eraseExpiredFailure(key string, value []byte) []byte {
 	return schema.AppendFailureGroup(nil, &g)
 }
 
-func sizes(dir string) (treeBytes, logBytes int64, err error) {
+func fileSizes(dir string) (treeBytes, logBytes int64, err error) {
 	files, err := os.ReadDir(folder.LogPath(dir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, 0, err
@@ -116,7 +116,7 @@ func trimLog(dir string, progress Progress) (err error) {
 	defer func() { err = errors.Join(err, file.Close()) }()
 
 	log, _, err := ulog.Open(folder.LogPath(dir), file.Base().Position, file.Base().Place,
-		ulog.Options{KeepOld: true, Progress: stepOf(progress, "reading the update log")}, nil)
+		ulog.Options{KeepOld: true, Progress: stepProgress(progress, "reading the update log")}, nil)
 	if err != nil {
 		return err
 	}
@@ -171,7 +171,7 @@ func hasReplicated(dir string, file *checkpoint.File) (bool, error) {
 func catchUp(file *checkpoint.File, ix *queue.Index, progress Progress) error {
 	err := file.IndexIDs(func(done int64) { progress("indexing message IDs", done, 0) })
 	if err == nil {
-		err = file.Replay(checkpoint.BatchBytes, stepOf(progress, "replaying the update log"))
+		err = file.Replay(checkpoint.BatchBytes, stepProgress(progress, "replaying the update log"))
 	}
 	if err == nil {
 		err = file.Restore(ix, time.Now().UnixMilli()) // finds the unfinished purges

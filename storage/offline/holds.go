@@ -39,8 +39,8 @@ func correctKey(key []byte, row *queue.Row) []byte {
 	return schema.AppendReadyKey(nil, row.Queue, row.Order(), row.Position(), row.ID)
 }
 
-// message checks the key of a row of the table Messages, and counts the hold that it should have.
-func (g *groupCheck) message(key []byte, row *queue.Row) {
+// addMessage checks the key of a row of the table Messages, and counts the hold that it should have.
+func (g *groupCheck) addMessage(key []byte, row *queue.Row) {
 	if !bytes.Equal(key, correctKey(key, row)) && len(g.misplaced) < maxMisplaced {
 		g.misplaced = append(g.misplaced, fmt.Sprintf("message %d is stored outside its group or priority", row.ID))
 	}
@@ -49,21 +49,21 @@ func (g *groupCheck) message(key []byte, row *queue.Row) {
 	}
 }
 
-// hold counts a row of the table Holds.
-func (g *groupCheck) hold(key, value []byte) error {
+// addHold counts a row of the table Holds.
+func (g *groupCheck) addHold(key, value []byte) error {
 	h, err := schema.DecodeHold(key, value)
 	g.count(h.Queue, func(s *holdSums) { s.have.add(key, value) })
 	return err
 }
 
-// row passes an undecoded row to message or hold, and ignores rows of other tables.
-func (g *groupCheck) row(table int, key, value []byte) {
+// addRow passes an undecoded row to addMessage or addHold, and ignores rows of other tables.
+func (g *groupCheck) addRow(table int, key, value []byte) {
 	switch table {
 	case schema.Holds:
-		_ = g.hold(key, value) // an invalid row matches no message
+		_ = g.addHold(key, value) // an invalid row matches no message
 	case schema.Messages:
 		if row, err := schema.DecodeMessage(key, value); err == nil {
-			g.message(key, &row)
+			g.addMessage(key, &row)
 		}
 	}
 }

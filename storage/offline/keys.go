@@ -25,12 +25,12 @@ type keySum struct{ rows, sum int64 }
 func (s *keySum) add(key, value []byte) {
 	if key != nil {
 		s.rows++
-		s.sum += sumOf(append(key[:len(key):len(key)], value...))
+		s.sum += checksum(append(key[:len(key):len(key)], value...))
 	}
 }
 
-// keyRow checks a row of the table Keys.
-func (c *checker) keyRow(key, value []byte) error {
+// checkKeyRow checks a row of the table Keys.
+func (c *checker) checkKeyRow(key, value []byte) error {
 	num, _, _, err := schema.DecodeKeyRow(key, value)
 	if err != nil {
 		return err
@@ -38,14 +38,14 @@ func (c *checker) keyRow(key, value []byte) error {
 	if c.queues[num] == nil {
 		return errors.New("job key row: its queue does not exist")
 	}
-	c.queues[num].keyRows.add(key, value)
+	c.queues[num].haveKeys.add(key, value)
 	return nil
 }
 
 func (c *checker) compareKeys(q *checkedQueue) {
-	if q.keyed != q.keyRows {
-		c.problem(Problem{File: folder.TreePath(c.dir), Offset: -1,
-			What: fmt.Sprintf("queue %q: its %d messages with a job key do not match the %d rows of its key index", q.Name, q.keyed.rows, q.keyRows.rows)})
+	if q.wantKeys != q.haveKeys {
+		c.addProblem(Problem{File: folder.TreePath(c.dir), Offset: -1,
+			What: fmt.Sprintf("queue %q: its %d messages with a job key do not match the %d rows of its key index", q.Name, q.wantKeys.rows, q.haveKeys.rows)})
 	}
 }
 
@@ -59,7 +59,7 @@ func (s *salvage) rebuildKey(row *queue.Row) {
 // keyLedger compares the whole table Keys with the messages, so that a repair knows whether to rebuild it.
 type keyLedger struct{ want, have keySum }
 
-func (l *keyLedger) row(table int, key, value []byte) {
+func (l *keyLedger) addRow(table int, key, value []byte) {
 	switch table {
 	case schema.Keys:
 		l.have.add(key, value)

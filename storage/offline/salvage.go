@@ -11,7 +11,7 @@ import (
 
 // salvage writes the intact rows of a corrupt tree into a new one.
 type salvage struct {
-	to       *tree.Tree
+	newTree  *tree.Tree
 	base     schema.Base
 	versions *versions
 	bodies   *bodyLedger
@@ -27,13 +27,13 @@ type tableRow struct {
 	key, value []byte
 }
 
-// row copies an intact row to the new tree, unless it is obsolete or is rebuilt from the messages. It is a callback
+// copyRow copies an intact row to the new tree, unless it is obsolete or is rebuilt from the messages. It is a callback
 // for tree.Check.
-func (s *salvage) row(table int, key, value []byte) error {
+func (s *salvage) copyRow(table int, key, value []byte) error {
 	switch {
 	case table == schema.Messages:
 		if row, err := schema.DecodeMessage(key, value); err == nil {
-			if !s.message(key, &row) {
+			if !s.keepMessage(key, &row) {
 				return nil
 			}
 			key = correctKey(key, &row)
@@ -64,8 +64,8 @@ func (s *salvage) row(table int, key, value []byte) error {
 // also when it is due. Before format 3, the tree has no sorted runs, and rebuilding would write a page per row.
 func (s *salvage) rebuildsTimes() bool { return s.format >= queue.Format3 }
 
-// message reports whether a row of the table Messages is kept, and adds what depends on it.
-func (s *salvage) message(key []byte, row *queue.Row) bool {
+// keepMessage reports whether a row of the table Messages is kept, and adds what depends on it.
+func (s *salvage) keepMessage(key []byte, row *queue.Row) bool {
 	s.base.NextID = max(s.base.NextID, row.ID+1, row.Stamp()+1, row.Position()+1)
 	s.base.NextQueue = max(s.base.NextQueue, row.Queue+1)
 	if s.versions.outdated(key, row) || !s.bodies.keepMessage(row) {
@@ -89,7 +89,7 @@ func (s *salvage) put(table int, key, value []byte) {
 }
 
 func (s *salvage) flush() error {
-	err := s.to.Update(func(tx *tree.Tx) error {
+	err := s.newTree.Update(func(tx *tree.Tx) error {
 		if s.format >= queue.Format3 {
 			if err := tx.Pack(); err != nil {
 				return err
@@ -106,7 +106,7 @@ func (s *salvage) flush() error {
 	s.batch, s.size = nil, 0
 
 	for more := true; more && err == nil; {
-		more, err = s.to.Merge(checkpoint.BatchBytes)
+		more, err = s.newTree.Merge(checkpoint.BatchBytes)
 	}
 	return err
 }

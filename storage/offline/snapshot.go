@@ -21,7 +21,7 @@ type SnapshotReport struct {
 func CheckSnapshot(ctx context.Context, path string, progress Progress) (SnapshotReport, error) {
 	c := &checker{queues: make(map[uint32]*checkedQueue), noLog: true}
 	var rows, messages int64
-	err := c.tree(path, progress, func(table int) error {
+	err := c.checkTree(path, progress, func(table int) error {
 		if table == schema.Messages {
 			messages++
 		}
@@ -41,20 +41,20 @@ func CheckSnapshot(ctx context.Context, path string, progress Progress) (Snapsho
 
 	// Rows that the server had already lost do not make the snapshot corrupt. tree.Check lists them last, so the first
 	// problem is a real one.
-	if problems := c.report.Problems; len(problems) > c.lost {
+	if problems := c.report.Problems; len(problems) > c.lossProblems {
 		return SnapshotReport{}, fmt.Errorf("%w: %s", folder.ErrDamaged, problems[0].What)
 	}
 
 	// Wrong counters only call for a recount. The report gives the numbers of the actual rows.
-	c.compare()
-	r := SnapshotReport{NeedsLog: c.needsLog(), Recount: c.recount || len(c.report.Problems) > 0, Lossy: c.lost > 0}
+	c.compareCounters()
+	r := SnapshotReport{NeedsLog: c.needsLog(), Recount: c.recount || len(c.report.Problems) > 0, Lossy: c.lossProblems > 0}
 	for _, q := range c.queues {
 		q.Totals.Live = q.rows
 		q.Totals.Bytes = q.bytes
 		q.Totals.Dead = q.dead
 	}
 
-	c.list()
+	c.reportQueues()
 	r.CheckReport, r.Problems = c.report, nil
 	return r, nil
 }
@@ -63,7 +63,7 @@ func CheckSnapshot(ctx context.Context, path string, progress Progress) (Snapsho
 // A lossy one is repaired first, which leaves other files whose names begin with path.
 func PrepareSnapshot(path string, r SnapshotReport, progress Progress) error {
 	if r.Lossy {
-		if _, err := new(RepairReport).tree(path, progress); err != nil {
+		if _, err := new(RepairReport).repairTree(path, progress); err != nil {
 			return folder.Classify(err)
 		}
 	}

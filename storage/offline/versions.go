@@ -29,7 +29,8 @@ func (a version) compare(b version) int {
 		cmp.Compare(a.deliveries, b.deliveries), cmp.Compare(a.due, b.due), cmp.Compare(b.key, a.key))
 }
 
-// add notes a row of the tree. If a pass over all rows leaves entries in latest, they need a second pass with choose.
+// add notes a row of the tree. If a pass over all rows leaves entries in latest, they need a second pass with
+// chooseLatest.
 func (v *versions) add(key []byte) {
 	_, id, err := schema.DecodeMessageKey(key)
 	if err != nil {
@@ -44,8 +45,8 @@ func (v *versions) add(key []byte) {
 	v.seen[id/64] |= 1 << (id % 64)
 }
 
-// choose remembers the latest row of each message that has several. It is a callback for tree.Check.
-func (v *versions) choose(table int, key, value []byte) error {
+// chooseLatest remembers the latest row of each message that has several. It is a callback for tree.Check.
+func (v *versions) chooseLatest(table int, key, value []byte) error {
 	row, err := schema.DecodeMessage(key, value)
 	if latest, several := v.latest[row.ID]; several && table == schema.Messages && err == nil {
 		this := version{row.Stamp(), row.Died, row.Position(), row.Deliveries, row.Due, string(key)}
@@ -56,7 +57,7 @@ func (v *versions) choose(table int, key, value []byte) error {
 	return nil
 }
 
-// outdated reports whether choose has found a later row of the same message.
+// outdated reports whether chooseLatest has found a later row of the same message.
 func (v *versions) outdated(key []byte, row *queue.Row) bool {
 	latest, several := v.latest[row.ID]
 	return several && latest.key != string(key)

@@ -10,7 +10,7 @@ func (ix *Index) Approximate() bool { return ix.approximate }
 
 // noteLoaded is called when n rows are loaded from the tree. It marks the index as approximate if they may be outdated.
 func (ix *Index) noteLoaded(n int) {
-	if n > 0 && ix.coldChanged > ix.memory.treeLSN {
+	if n > 0 && ix.coldChangedLSN > ix.memory.treeLSN {
 		ix.approximate = true
 	}
 }
@@ -18,8 +18,8 @@ func (ix *Index) noteLoaded(n int) {
 // Unload makes all messages of a replica cold, as after a restart. The tree must have every applied record, and rows
 // must be its queues. RestoreHold must follow for its holds.
 func (ix *Index) Unload(rows map[uint32]QueueRow) {
-	for num, q := range ix.catalog.nums {
-		ix.due.dropAll(q, ix.memory.drop)
+	for num, q := range ix.catalog.byNumber {
+		ix.delayed.dropAll(q, ix.memory.drop)
 		q.scanReady(func(m *Message) bool { ix.memory.drop(m); return true })
 		row := rows[num]
 		ix.resetLanes(q, row.Delayed, row.FirstDue)
@@ -35,8 +35,8 @@ func (ix *Index) Unload(rows map[uint32]QueueRow) {
 // resetLanes resets the lanes of q after its ready and delayed messages have been dropped from memory. delayed is the
 // number of rows in the tree's delayed lane, none of which is due before firstDue.
 func (ix *Index) resetLanes(q *Queue, delayed, firstDue int64) {
-	ix.due.addCold(q, delayed-q.coldDelayed())
-	ix.due.unload(q, TimeKey{At: firstDue})
+	ix.delayed.addCold(q, delayed-q.coldDelayed())
+	ix.delayed.rereadFrom(q, TimeKey{At: firstDue})
 	ix.unreadable -= q.unreadable
 	ix.groups.dropRing(q)
 	q.ready = lane{}

@@ -8,11 +8,11 @@ import "cmp"
 // failed deliveries.
 func (ix *Index) proposeDelay(m *Message, count uint32, due int64, f *Fields) Op {
 	m.state = Leaving
-	m.queue.unapplied++
-	op := m.op(KindRelease)
+	m.queue.unappliedOps++
+	op := m.newOp(KindRelease)
 	op.Count = count
 	op.NewDue = due
-	op.More = ix.rules.holding(m, f)
+	op.More = ix.rules.withHoldIfOrdered(m, f)
 	return op
 }
 
@@ -26,11 +26,11 @@ func (ix *Index) ProposeOutcome(d Dying) Op {
 	}
 	var text []byte
 	if _, reported := d.m.Told(); len(reported) == 0 {
-		text = []byte(d.why)
+		text = []byte(d.fallbackError)
 	}
-	op := ix.proposeDelay(d.m, d.m.Deliveries, d.retryAt, ix.deliveryFields(d.m, d.last, text))
+	op := ix.proposeDelay(d.m, d.m.Deliveries, d.retryAt, ix.deliveryFields(d.m, d.lastDelivery, text))
 	if d.failure {
-		ix.markFailure(&op, d.why)
+		ix.markFailure(&op, d.fallbackError)
 	}
 	return op
 }
@@ -62,15 +62,15 @@ func releaseFailure(op *Op) []byte {
 }
 
 // HasAttempts reports whether ProposeAttempt has work.
-func (ix *Index) HasAttempts() bool { return len(ix.memory.attempts) > 0 }
+func (ix *Index) HasAttempts() bool { return len(ix.memory.unloggedAttempts) > 0 }
 
 // ProposeAttempt dequeues one failed attempt or new suspect, and returns the record that saves it. HasAttempts must be
 // true. ok is false if no record is needed any more, or if room is false because the log is full. In the latter case,
 // ProposeCounts saves the count later.
 func (ix *Index) ProposeAttempt(room bool) (op Op, ok bool) {
-	m := ix.memory.attempts[0]
-	ix.memory.attempts[0] = nil
-	ix.memory.attempts = ix.memory.attempts[1:]
+	m := ix.memory.unloggedAttempts[0]
+	ix.memory.unloggedAttempts[0] = nil
+	ix.memory.unloggedAttempts = ix.memory.unloggedAttempts[1:]
 	readyOrReserved := m.state == Ready || m.state == Reserved
 	if !room || !m.countUnsaved || !readyOrReserved || m.stamp() <= m.queue.stagedPurgeID {
 		return Op{}, false

@@ -2,90 +2,90 @@ package queue
 
 // catalog has the queues, their totals and their memory.
 type catalog struct {
-	names      map[string]*Queue // includes queues that are only staged or awaited
-	nums       map[uint32]*Queue // queues whose creation is applied
-	sorted     sortedSet[*Queue] // the queues of nums, by name
+	byName     map[string]*Queue // includes queues that are only staged or awaited
+	byNumber   map[uint32]*Queue // queues whose creation is applied
+	sorted     sortedSet[*Queue] // the queues of byNumber, by name
 	nextNum    uint32            // where takeNum continues
 	forgetFrom string            // ProposeForget continues after this name
 	forgotten  Totals            // of forgotten queues
-	all        Totals            // of all queues, including the forgotten ones
+	totals     Totals            // of all queues, including the forgotten ones
 	bytes      queueMemory
 }
 
 func newCatalog() catalog {
 	byName := func(a, b *Queue) bool { return a.Name < b.Name }
 	return catalog{
-		names:   make(map[string]*Queue),
-		nums:    make(map[uint32]*Queue),
-		sorted:  newSortedSet(byName),
-		nextNum: 1,
+		byName:   make(map[string]*Queue),
+		byNumber: make(map[uint32]*Queue),
+		sorted:   newSortedSet(byName),
+		nextNum:  1,
 	}
 }
 
 // addName registers q under its name, replacing any other queue of that name.
 func (c *catalog) addName(q *Queue) {
-	if old := c.names[q.Name]; old != nil {
+	if old := c.byName[q.Name]; old != nil {
 		c.bytes.account(old, -1)
 	}
 	c.bytes.account(q, 1)
-	c.names[q.Name] = q
+	c.byName[q.Name] = q
 }
 
 func (c *catalog) dropName(q *Queue) {
-	delete(c.names, q.Name)
+	delete(c.byName, q.Name)
 	c.bytes.account(q, -1)
 }
 
 // dropUncreated forgets q when no enqueue has created it and nobody waits in it.
 func (c *catalog) dropUncreated(q *Queue) {
-	if q.Num == 0 && !q.HasWaiters() && c.names[q.Name] == q {
+	if q.Num == 0 && !q.HasWaiters() && c.byName[q.Name] == q {
 		c.dropName(q)
 	}
 }
 
 func (c *catalog) applyCreate(op *Op) {
-	q := c.names[string(op.Name)]
+	q := c.byName[string(op.Name)]
 	if q == nil || q.Num != op.Queue { // another node proposed it
 		c.nextNum = op.Queue + 1
 		q = &Queue{Name: string(op.Name), Num: op.Queue}
 		c.addName(q)
 	}
-	c.nums[q.Num] = q
+	c.byNumber[q.Num] = q
 	c.sorted.Set(q)
 }
 
 // restore adds a queue that was read from the tree.
 func (c *catalog) restore(q *Queue) {
-	c.all.Add(q.totals)
+	c.totals.Add(q.totals)
 	c.addName(q)
-	c.nums[q.Num] = q
+	c.byNumber[q.Num] = q
 	c.sorted.Set(q)
 }
 
 // forget removes q, but keeps its totals.
 func (c *catalog) forget(q *Queue) {
 	c.forgotten.Add(q.totals)
-	delete(c.nums, q.Num)
+	delete(c.byNumber, q.Num)
 	c.sorted.Delete(q)
-	if c.names[q.Name] == q {
+	if c.byName[q.Name] == q {
 		c.dropName(q)
 	}
 }
 
-// count adds op to the totals of q, to the server's totals and, for a redrive, to those of the source queue.
-func (c *catalog) count(q *Queue, op *Op) {
+// updateTotals adds op to the totals of q, to the server's totals and, for a redrive, to those of the source queue.
+func (c *catalog) updateTotals(q *Queue, op *Op) {
 	if op.Kind == KindPurge { // CountIn would count the messages of all queues as purged
-		c.all.Purged += q.totals.Live
-		c.all.Live -= q.totals.Live
-		c.all.Bytes -= q.totals.Bytes
+		c.totals.Purged += q.totals.Live
+		c.totals.Live -= q.totals.Live
+		c.totals.Bytes -= q.totals.Bytes
 	} else {
-		op.CountIn(func(uint32) *Totals { return &c.all })
+		op.CountIn(func(uint32) *Totals { return &c.totals })
 	}
 	op.CountIn(func(num uint32) *Totals {
 		if num == q.Num {
 			return &q.totals
 		}
-		if from := c.nums[num]; from != nil {
+		if from := c.byNumber[num]; from != nil {
 			return &from.totals
 		}
 		return new(Totals)
@@ -120,8 +120,8 @@ func (b *queueMemory) account(q *Queue, sign int64) {
 	}
 }
 
-// addConsumers allocates and counts q.consumers, unless it exists.
-func (b *queueMemory) addConsumers(q *Queue) {
+// ensureConsumers allocates and counts q.consumers, unless it exists.
+func (b *queueMemory) ensureConsumers(q *Queue) {
 	if q.consumers == nil {
 		q.consumers = new(consumers)
 		b.statistics += consumersCost

@@ -10,13 +10,13 @@ import (
 func (ix *Index) Check() error {
 	c := checker{ix: ix, reserved: make(map[*Queue]int)}
 	c.checkReserved()
-	for _, q := range ix.catalog.nums {
-		c.queue(q)
+	for _, q := range ix.catalog.byNumber {
+		c.checkQueue(q)
 	}
-	c.processes()
+	c.checkProcesses()
 
-	c.count("receipts", len(ix.receipts), len(ix.held))
-	c.count("delayed messages", ix.due.inMemory, c.delayed)
+	c.checkCount("receipts", len(ix.receipts), len(ix.reservedByID))
+	c.checkCount("delayed messages", ix.delayed.inMemory, c.delayed)
 	c.groups.maxBare = ix.groups.maxBare
 	if c.groups != ix.groups {
 		c.fail("groups: counted %+v, found %+v", ix.groups, c.groups)
@@ -29,13 +29,13 @@ func (ix *Index) Check() error {
 // checkReserved checks the reserved messages, and counts them by queue.
 func (c *checker) checkReserved() {
 	ix := c.ix
-	for id, m := range ix.held {
+	for id, m := range ix.reservedByID {
 		c.reserved[m.queue]++
-		if m.ID != id || m.res == nil || ix.receipts[m.res.Receipt] != m.res {
+		if m.ID != id || m.reservation == nil || ix.receipts[m.reservation.Receipt] != m.reservation {
 			c.fail("message %d is held without its receipt", id)
 		}
 		if m.state != Leaving {
-			c.message(m, Reserved)
+			c.checkMessage(m, Reserved)
 		}
 	}
 }
@@ -66,18 +66,18 @@ func (c *checker) fail(format string, args ...any) {
 	c.err = errors.Join(c.err, fmt.Errorf("index: "+format, args...))
 }
 
-func (c *checker) count(what string, counted, found int) {
+func (c *checker) checkCount(what string, counted, found int) {
 	if counted != found {
 		c.fail("%s: counted %d, found %d", what, counted, found)
 	}
 }
 
-// message checks m, which was found among the messages of this state.
-func (c *checker) message(m *Message, state State) {
+// checkMessage checks m, which was found among the messages of this state.
+func (c *checker) checkMessage(m *Message, state State) {
 	if m.state != state {
 		c.fail("message %d has state %d among those of state %d", m.ID, m.state, state)
 	}
-	if m.more.groupHash() != 0 && state != Delayed {
+	if m.fields.groupHash() != 0 && state != Delayed {
 		if r := m.queue.ring; r == nil || (r.slots[m.ID].group != nil) != (state == Reserved) {
 			c.fail("the slot of message %d does not match its state %d", m.ID, state)
 		}
@@ -90,33 +90,33 @@ func (c *checker) message(m *Message, state State) {
 	}
 }
 
-func (c *checker) queue(q *Queue) {
+func (c *checker) checkQueue(q *Queue) {
 	var ready, warm int
 	q.scanReady(func(m *Message) bool {
-		c.message(m, Ready)
+		c.checkMessage(m, Ready)
 		ready++
 		if m.LSN == 0 {
 			warm++
 		}
 		return true
 	})
-	if q.memDelayed() > 0 {
+	if q.delayedInMemory() > 0 {
 		q.delays.set.each(func(m *Message) {
-			c.message(m, Delayed)
+			c.checkMessage(m, Delayed)
 			c.delayed++
 		})
 	}
 
-	c.count("ready messages", q.readyInMemory(), ready)
-	c.count("warm messages", int(q.warm), warm)
-	c.count("reserved messages", int(q.reserved), c.reserved[q])
+	c.checkCount("ready messages", q.readyInMemory(), ready)
+	c.checkCount("warm messages", int(q.warm), warm)
+	c.checkCount("reserved messages", int(q.reserved), c.reserved[q])
 	if q.ring != nil {
-		c.ring(q.ring)
+		c.checkRing(q.ring)
 	}
 }
 
-// ring recounts the slots, ages and turns of r's groups in a scratch ring, and reports any difference.
-func (c *checker) ring(r *ring) {
+// checkRing recounts the slots, ages and turns of r's groups in a scratch ring, and reports any difference.
+func (c *checker) checkRing(r *ring) {
 	scratch := ring{all: &c.groups, limit: r.limit}
 	copies := make(map[*group]group)
 	for id, s := range r.slots {
@@ -132,50 +132,50 @@ func (c *checker) ring(r *ring) {
 	deliverable := 0
 	for hash, g := range r.groups {
 		scratch.account(g, 1)
-		c.count("slots of a group", int(g.slots), int(copies[g].slots))
-		c.count("holds of a group", int(g.holds), int(copies[g].holds))
+		c.checkCount("slots of a group", int(g.slots), int(copies[g].slots))
+		c.checkCount("holds of a group", int(g.holds), int(copies[g].holds))
 		c.checkAge(r, &scratch, g, hash)
 
 		empty := g.ready.head == nil && g.coldFrom == noCold
-		if r.full(g) || empty {
+		if r.atLimit(g) || empty {
 			continue
 		}
 		deliverable++
 		idle, _ := r.idle.Get(hash)
-		getsTurn := idle == g || (g.inBusy != 0 && r.busy[g.inBusy-1] == g)
+		getsTurn := idle == g || (g.busyHeapPos != 0 && r.busy[g.busyHeapPos-1] == g)
 		if !getsTurn {
 			c.fail("group %x can deliver, but gets no turn", hash)
 		}
 	}
 
-	c.count("groups that can deliver", r.idle.Len()+len(r.busy), deliverable)
-	c.count("ages of held groups", len(r.heldAges), len(scratch.heldAges))
-	c.count("ages of running groups", len(r.runningAges), len(scratch.runningAges))
-	c.count("bare groups", r.bare, scratch.bare)
-	c.count("cold groups", r.cold, scratch.cold)
-	c.count("holds", int(r.holds), int(scratch.holds))
+	c.checkCount("groups that can deliver", r.idle.Len()+len(r.busy), deliverable)
+	c.checkCount("ages of held groups", len(r.heldAges), len(scratch.heldAges))
+	c.checkCount("ages of running groups", len(r.runningAges), len(scratch.runningAges))
+	c.checkCount("bare groups", r.bareGroups, scratch.bareGroups)
+	c.checkCount("cold groups", r.coldGroups, scratch.coldGroups)
+	c.checkCount("holds", int(r.holds), int(scratch.holds))
 }
 
 // checkAge compares g's entry in the age heaps of r with the one that a copy of g gets in the scratch ring.
 func (c *checker) checkAge(r, scratch *ring, g *group, hash uint64) {
 	refiled := *g
-	refiled.inAges = 0
-	scratch.fileAge(&refiled)
-	if refiled.inAges != 0 {
-		want := groupAge{(*scratch.agesOf(&refiled))[refiled.inAges-1].since, g}
-		if g.inAges == 0 || (*r.agesOf(g))[g.inAges-1] != want {
+	refiled.ageHeapPos = 0
+	scratch.updateAgeHeap(&refiled)
+	if refiled.ageHeapPos != 0 {
+		want := groupAge{(*scratch.agesOf(&refiled))[refiled.ageHeapPos-1].since, g}
+		if g.ageHeapPos == 0 || (*r.agesOf(g))[g.ageHeapPos-1] != want {
 			c.fail("the age of group %x is out of date", hash)
 		}
 	}
 }
 
-func (c *checker) processes() {
+func (c *checker) checkProcesses() {
 	held := make(map[*process]int)
-	for r := c.ix.working.first; r != nil; r = r.links[ofAll].next {
+	for r := c.ix.working.first; r != nil; r = r.links[indexChain].next {
 		held[r.holder.process()]++
 	}
 	for p, n := range held {
-		c.count("reservations of a process", p.held, n)
+		c.checkCount("reservations of a process", p.held, n)
 	}
 	for id, p := range c.ix.processes {
 		if p.holders == 0 && held[p] == 0 {

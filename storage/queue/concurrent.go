@@ -43,26 +43,26 @@ func (t *ruleTable) noteSuspect(m *Message) {
 
 // runsAlone reports whether m is a suspect that h gets only alone.
 func (t *ruleTable) runsAlone(h *Holder, m *Message) bool {
-	return t.isolated(m) && (!h.concurrent || t.repeaters[m.ID])
+	return t.needsIsolation(m) && (!h.concurrent || t.repeaters[m.ID])
 }
 
-// skips reports whether h must pass over m, the head of its queue, and the suspects behind it.
-func (t *ruleTable) skips(h *Holder, m *Message, mono time.Duration) bool {
-	return mono < h.process().skipsUntil() && t.isolated(m)
+// mustSkipSuspect reports whether h must pass over m, the head of its queue, and the suspects behind it.
+func (t *ruleTable) mustSkipSuspect(h *Holder, m *Message, mono time.Duration) bool {
+	return mono < h.process().skipsUntil() && t.needsIsolation(m)
 }
 
 // skipsUntil is when p may start a further suspect, on the monotonic clock. Without a limit, long jobs that a deploy
 // has killed together would run one after another.
 func (p *process) skipsUntil() time.Duration {
-	if p.beside == nil {
+	if p.concurrentSuspect == nil {
 		return 0
 	}
-	return p.beside.since + isolationWait
+	return p.concurrentSuspect.since + isolationWait
 }
 
-// firstUnsuspected is like first, but passes over suspects. If there are too many, it finds nothing.
+// firstUnsuspected is like firstReady, but passes over suspects. If there are too many, it finds nothing.
 func (q *Queue) firstUnsuspected() (m *Message, refill bool) {
-	m, refill = q.first()
+	m, refill = q.firstReady()
 	if m == nil || !m.Suspect() {
 		return m, refill
 	}
@@ -75,7 +75,7 @@ func (q *Queue) firstUnsuspected() (m *Message, refill bool) {
 func (q *Queue) searchUnsuspected() (m *Message, refill bool, coldGroup *group, sweep bool) {
 	var cost uint32 // of all lanes together
 	m, blocked := q.searchLane(&q.ready, &cost)
-	if !blocked && q.coldBefore(m) {
+	if !blocked && q.mayHaveColdBefore(m) {
 		return nil, true, nil, false
 	}
 
@@ -87,7 +87,7 @@ func (q *Queue) searchUnsuspected() (m *Message, refill bool, coldGroup *group, 
 	// Try the groups in turn. A message counts only if none of its group's cold messages may come before it.
 	r.eachInTurn(maxSuspectCost, func(g *group) bool {
 		switch found, blocked := q.searchLane(&g.ready, &cost); {
-		case g.coldFrom.follows(found):
+		case g.coldFrom.isAfter(found):
 			m = found
 		case !blocked && g.coldFrom != noCold:
 			m, coldGroup = nil, g
@@ -99,7 +99,7 @@ func (q *Queue) searchUnsuspected() (m *Message, refill bool, coldGroup *group, 
 
 	// A sweep is needed if the known groups gave nothing, some budget is left, and the tree may have further groups.
 	foundNothing := m == nil && coldGroup == nil
-	sweep = foundNothing && cost < maxSuspectCost && !r.whole()
+	sweep = foundNothing && cost < maxSuspectCost && !r.allGroupsKnown()
 	return m, false, coldGroup, sweep
 }
 
@@ -109,7 +109,7 @@ func (q *Queue) searchLane(l *lane, cost *uint32) (found *Message, blocked bool)
 	l.scan(func(next *Message) bool {
 		if !next.Suspect() {
 			found = next
-		} else if next.more.GroupHash != 0 && cmp.Or(next.more.GroupLimit, q.ring.limit) == settings.GroupOrdered {
+		} else if next.fields.GroupHash != 0 && cmp.Or(next.fields.GroupLimit, q.ring.limit) == settings.GroupOrdered {
 			blocked = true // nothing may overtake it
 		}
 		*cost += 1 + next.Size/skipUnit
@@ -118,11 +118,11 @@ func (q *Queue) searchLane(l *lane, cost *uint32) (found *Message, blocked bool)
 	return found, blocked || (found == nil && *cost >= maxSuspectCost)
 }
 
-// behindSuspects is like Head, but passes over suspects.
-func (ix *Index) behindSuspects(q *Queue) (m *Message, refill bool) {
-	m, refill = ix.head(q, true)
+// nextNonSuspect is like Head, but passes over suspects.
+func (ix *Index) nextNonSuspect(q *Queue) (m *Message, refill bool) {
+	m, refill = ix.nextReady(q, true)
 	if refill {
-		ix.catalog.bytes.addConsumers(q)
+		ix.catalog.bytes.ensureConsumers(q)
 		q.consumers.skipCost += refillCost // ends a read whose suspects are evicted as fast as they are loaded
 	}
 	return m, refill

@@ -54,12 +54,12 @@ func testPatternOverManyQueues(t testing.TB) {
 		fastest = min(fastest, time.Since(begin))
 	}
 	testmode.Target(t, "a setting for 100,000 queues", fastest, time.Millisecond)
-	for _, q := range ix.catalog.nums {
+	for _, q := range ix.catalog.byNumber {
 		if q.rulesVersion != 0 {
 			t.Fatalf("the rules of %s were resolved before its next use", q.Name)
 		}
 	}
-	if r := ix.rules.of(ix.Lookup([]byte("mail.77"))); r == nil || r.MaxItems != 10 {
+	if r := ix.rules.forQueue(ix.Lookup([]byte("mail.77"))); r == nil || r.MaxItems != 10 {
 		t.Errorf("rules of one of them: %+v", r)
 	}
 }
@@ -67,19 +67,19 @@ func testPatternOverManyQueues(t testing.TB) {
 func TestGroupBytesAreWhatGroupsTake(t *testing.T) {
 	const n = 20_000
 	grouped := func(ix *Index, num uint32, hash, id uint64) {
-		ix.groups.ringOf(ix.catalog.nums[num], ix.rules)
-		m := &Message{ID: id, queue: ix.catalog.nums[num], more: &Fields{GroupHash: FirstGroupHash + hash}}
-		ix.memory.count(m)
-		ix.put(m)
+		ix.groups.ringOf(ix.catalog.byNumber[num], ix.rules)
+		m := &Message{ID: id, queue: ix.catalog.byNumber[num], fields: &Fields{GroupHash: FirstGroupHash + hash}}
+		ix.memory.track(m)
+		ix.addToReadyLane(m)
 	}
 	for name, add := range map[string]func(ix *Index, i uint64){
 		"one message":  func(ix *Index, i uint64) { grouped(ix, 1, i, i) },
 		"two messages": func(ix *Index, i uint64) { grouped(ix, 1, i, 2*i); grouped(ix, 1, i, 2*i+1) },
 		"only cold messages": func(ix *Index, i uint64) {
-			r := ix.groups.ringOf(ix.catalog.nums[1], ix.rules)
-			g := r.open(FirstGroupHash + i)
+			r := ix.groups.ringOf(ix.catalog.byNumber[1], ix.rules)
+			g := r.beginUpdate(FirstGroupHash + i)
 			g.coldFrom = laneKey{}
-			r.file(g)
+			r.endUpdate(g)
 		},
 		"a hold": func(ix *Index, i uint64) {
 			ix.RestoreHold(Hold{ID: i, Stamp: 1, GroupHash: FirstGroupHash + i, Due: 1, Queue: 1})

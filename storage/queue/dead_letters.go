@@ -10,27 +10,29 @@ import (
 
 // Dying is a message whose delivery has ended, and that ProposeOutcome will bury, delay or remove.
 type Dying struct {
-	m     *Message
-	last  uint32 // Unix s when its last delivery was made
-	error []byte // why its last delivery failed; nil if no error was reported
-	why   string // the error to record if the message has none
+	m             *Message
+	lastDelivery  uint32 // Unix s when its last delivery was made
+	error         []byte // why its last delivery failed; nil if no error was reported
+	fallbackError string // the error to record if the message has none
 
 	retryAt int64  // Unix ms when its backoff ends; 0 buries it, and neverRetried removes it
 	worker  string // name of the worker that held it
 	failure bool   // the backoff follows an attempt that counts as a failure
 }
 
-// stage adds n messages of the given size to q's staged totals, which include unapplied records. n may be negative.
-func (q *Queue) stage(n int64, size uint32) {
+// addToStagedTotals adds n messages of the given size to q's staged totals, which include unapplied records. n may be
+// negative.
+func (q *Queue) addToStagedTotals(n int64, size uint32) {
 	q.stagedLive += n
 	q.stagedBytes += n * int64(size)
 }
 
-// die ends r and queues its message to become a dead letter. text is the worker's error, and why is the fallback.
-func (ix *Index) die(r *Reservation, text []byte, why string) {
+// retireAsDead ends r and queues its message to become a dead letter. text is the worker's error, and why is the
+// fallback.
+func (ix *Index) retireAsDead(r *Reservation, text []byte, why string) {
 	m := r.Msg
 	worker := r.Client().Name
-	ix.retire(Dying{m: m, last: r.taken, error: text, why: why, worker: worker})
+	ix.retire(Dying{m: m, lastDelivery: r.reservedAtUnix, error: text, fallbackError: why, worker: worker})
 }
 
 // retire ends the reservation of d's message, and keeps the message for TakeDying.
@@ -69,7 +71,7 @@ func (ix *Index) Spare(d Dying) {
 	if m.LSN != 0 {
 		ix.memory.markStale(m.ID, m.LSN)
 	}
-	ix.putBack(m)
+	ix.returnOrExpire(m)
 }
 
 // ProposeBury returns the Op that makes d's message a dead letter.
@@ -84,12 +86,12 @@ func (ix *Index) proposeBury(d Dying) Op {
 	fields := ix.deadLetterFields(&d)
 
 	ix.memory.keys.remove(m)
-	q.stage(-1, m.Size)
-	q.unapplied++
-	q.consumers.burying++
+	q.addToStagedTotals(-1, m.Size)
+	q.unappliedOps++
+	q.consumers.stagedBurials++
 	q.lastUsed = ix.now
 
-	op := m.op(KindBury)
+	op := m.newOp(KindBury)
 	op.Size = m.Size
 	op.Count = m.Deliveries
 	op.Expire = m.Expire
@@ -100,7 +102,7 @@ func (ix *Index) proposeBury(d Dying) Op {
 // deadLetterFields returns the fields that say when, where and why d's message has died.
 func (ix *Index) deadLetterFields(d *Dying) *Fields {
 	m, q := d.m, d.m.queue
-	fields := &Fields{First: cmp.Or(m.firstDelivery(), d.last), Last: d.last, Died: ix.timeOfDeath(q), Error: d.error}
+	fields := &Fields{First: cmp.Or(m.firstDelivery(), d.lastDelivery), Last: d.lastDelivery, Died: ix.timeOfDeath(q), Error: d.error}
 	if d.worker != "" && ix.Format() >= Format3 {
 		fields.Worker = []byte(d.worker[:min(len(d.worker), MaxWorkerName)])
 	}
@@ -108,11 +110,11 @@ func (ix *Index) deadLetterFields(d *Dying) *Fields {
 	// Classify the dead letter by this delivery's error, or else by an earlier one, or else by how the delivery ended.
 	// The record need not repeat an earlier error, because the message's row has it.
 	errorText := d.error
-	if len(errorText) == 0 && m.more != nil {
-		errorText = m.more.Error
+	if len(errorText) == 0 && m.fields != nil {
+		errorText = m.fields.Error
 	}
 	if len(errorText) == 0 {
-		errorText = []byte(d.why)
+		errorText = []byte(d.fallbackError)
 		fields.Error = errorText
 	}
 	fields.GroupText, fields.Group = GroupOf(errorText)
@@ -121,26 +123,28 @@ func (ix *Index) deadLetterFields(d *Dying) *Fields {
 
 // LastDeath returns the LSN of the last record in this run that created a dead letter, so a tree checkpointed up to lsn
 // contains them all. A tree checkpointed up to changed also reflects every redrive and discard.
-func (ix *Index) LastDeath() (lsn, changed uint64) { return ix.died, max(ix.died, ix.lastDeadRemoval) }
+func (ix *Index) LastDeath() (lsn, changed uint64) {
+	return ix.lastBuryLSN, max(ix.lastBuryLSN, ix.lastDeadRemoval)
+}
 
 func (ix *Index) applyBury(q *Queue, op *Op) {
-	ix.died = op.LSN
-	ix.catalog.count(q, op)
+	ix.lastBuryLSN = op.LSN
+	ix.catalog.updateTotals(q, op)
 	if op.Expire != 0 {
 		ix.timers.expiries.Delete(Timer{At: op.Expire, ID: op.ID})
 	}
 
-	m := ix.lookup(q, op)
+	m := ix.messageOf(q, op)
 	if op.Staged {
-		q.consumers.burying--
+		q.consumers.stagedBurials--
 	} else {
-		q.stage(-1, op.Size)
+		q.addToStagedTotals(-1, op.Size)
 	}
 	ix.memory.markMoved(op.ID, op.LSN)
 	ix.provisional.apply(op.ID, &ix.memory)
 
 	if m == nil {
-		ix.leaveCold(q, op.Due, op.ID)
+		ix.uncountColdDelayed(q, op.Due, op.ID)
 		return
 	}
 	ix.detach(m)
@@ -157,7 +161,7 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	// old is the live message that is replaced. It stays nil for a dead letter, which the index does not keep.
 	var old *Message
 	if lane != LaneDead {
-		old = ix.takeOut(from, lane, row)
+		old = ix.takeOutOfLane(from, lane, row)
 		if old == nil {
 			return Op{}, false
 		}
@@ -166,9 +170,9 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 	}
 
 	m := newRedrivenMessage(to, row, ix.nextID)
-	fields := m.more
+	fields := m.fields
 
-	op = m.op(KindRedrive)
+	op = m.newOp(KindRedrive)
 	op.Old = old
 	op.From = from.Num
 	op.Due = row.Due
@@ -189,15 +193,15 @@ func (ix *Index) ProposeRedrive(from, to *Queue, lane TreeLane, row *Row) (op Op
 
 	if old != nil {
 		op.Position = row.Position()
-		from.stage(-1, m.Size)
+		from.addToStagedTotals(-1, m.Size)
 		ix.memory.keys.remove(old)
 	}
 	ix.memory.keys.add(m)
 	ix.memory.markLeaving(m.ID)
 	ix.nextID++
 	to.stagedStamp = fields.Stamp
-	to.stage(1, m.Size)
-	to.unapplied++
+	to.addToStagedTotals(1, m.Size)
+	to.unappliedOps++
 	return op, true
 }
 
@@ -228,7 +232,7 @@ func newRedrivenMessage(to *Queue, row *Row, stamp uint64) *Message {
 		Body:     row.Body,
 		BodySum:  row.BodySum,
 		queue:    to,
-		more:     &fields,
+		fields:   &fields,
 		state:    Staged,
 	}
 }
@@ -239,15 +243,15 @@ func newRedrivenMessage(to *Queue, row *Row, stamp uint64) *Message {
 func (ix *Index) ProposeKeepDue(redrive *Op) Op {
 	m := redrive.Msg
 	m.state = Leaving
-	m.queue.unapplied++
-	op := m.op(KindRelease)
+	m.queue.unappliedOps++
+	op := m.newOp(KindRelease)
 	op.Count, op.NewDue = m.Deliveries, redrive.Due
 	return op
 }
 
-// takeOut removes the live message that row describes from its lane and marks it as Leaving, so that it cannot be
+// takeOutOfLane removes the live message that row describes from its lane and marks it as Leaving, so that it cannot be
 // delivered. It returns nil if the message is no longer in that lane, or is delayed but already due.
-func (ix *Index) takeOut(q *Queue, lane TreeLane, row *Row) *Message {
+func (ix *Index) takeOutOfLane(q *Queue, lane TreeLane, row *Row) *Message {
 	m, currentLane, ok := ix.locate(q, lane, row)
 	cameDue := lane == LaneDelayed && row.Due <= ix.now
 	if !ok || currentLane != lane || cameDue {
@@ -256,16 +260,16 @@ func (ix *Index) takeOut(q *Queue, lane TreeLane, row *Row) *Message {
 
 	switch {
 	case m == nil:
-		m = q.message(row, lane)
+		m = q.messageFromRow(row, lane)
 		m.Body = nil
-		ix.memory.count(m)
+		ix.memory.track(m)
 		if lane == LaneDelayed {
-			ix.due.addCold(q, -1)
+			ix.delayed.addCold(q, -1)
 		}
 	case lane == LaneDelayed:
-		ix.due.take(m)
+		ix.delayed.remove(m)
 	default:
-		q.take(m)
+		q.removeReady(m)
 	}
 
 	ix.memory.setLeaving(m)
@@ -279,40 +283,40 @@ func (ix *Index) applyRedrive(q *Queue, op *Op) {
 	ix.provisional.forget(op.ID)
 
 	if !op.Staged {
-		m = q.newMessage(op)
-		q.stage(1, m.Size)
+		m = q.messageFromOp(op)
+		q.addToStagedTotals(1, m.Size)
 		ix.nextID = max(ix.nextID, m.stamp()+1)
 		wasLive := op.DiedAt == 0
-		if source := ix.catalog.nums[op.From]; source != nil && wasLive {
-			source.stage(-1, m.Size)
-			old = ix.find(source, op.address(), op.Due, op.ID)
+		if source := ix.catalog.byNumber[op.From]; source != nil && wasLive {
+			source.addToStagedTotals(-1, m.Size)
+			old = ix.findInMemory(source, op.address(), op.Due, op.ID)
 			if old == nil {
-				ix.leaveCold(source, op.Due, op.ID)
+				ix.uncountColdDelayed(source, op.Due, op.ID)
 			}
 		}
 	}
 	if old != nil {
-		ix.drop(old)
+		ix.dropMessage(old)
 	}
 
-	ix.catalog.count(q, op)
+	ix.catalog.updateTotals(q, op)
 	q.lastUsed = ix.now
 	ix.memory.markMoved(op.ID, op.LSN)
-	ix.add(m, op)
+	ix.registerMessage(m, op)
 
 	if m.state == Leaving { // the record of ProposeKeepDue follows: no waiter may get it
 		q.leaving++
 		return
 	}
-	ix.put(m)
-	ix.serve(q)
+	ix.addToReadyLane(m)
+	ix.serveWaiters(q)
 }
 
 // ProposeDiscard returns the Op that permanently removes an unreserved message of q. row is the message as read from
 // the given lane of the tree. ok is false if it is no longer in that lane.
 func (ix *Index) ProposeDiscard(q *Queue, lane TreeLane, row *Row, why Reason) (op Op, ok bool) {
 	if lane != LaneDead {
-		m := ix.takeOut(q, lane, row)
+		m := ix.takeOutOfLane(q, lane, row)
 		if m == nil {
 			return Op{}, false
 		}
@@ -332,14 +336,14 @@ func (ix *Index) ProposeDiscard(q *Queue, lane TreeLane, row *Row, why Reason) (
 // made.
 func (ix *Index) proposeDiscardDead(q *Queue, id, died, group uint64, why Reason) Op {
 	ix.memory.markLeaving(id)
-	q.unapplied++
+	q.unappliedOps++
 	return Op{Kind: KindDiscard, Reason: why, Staged: true, Queue: q.Num, ID: id, DiedAt: died, Group: group}
 }
 
 func (ix *Index) applyDiscard(q *Queue, op *Op) {
 	ix.lastDeadRemoval = op.LSN
 	ix.provisional.forget(op.ID)
-	ix.catalog.count(q, op)
+	ix.catalog.updateTotals(q, op)
 	ix.memory.markMoved(op.ID, op.LSN)
 }
 
@@ -352,24 +356,24 @@ type OldDead struct {
 // OldDead scans one batch of queues whose names sort after the given one, and returns those that have dead letters with
 // a TTL. Pass next to the following call. It is empty when the scan is complete.
 func (ix *Index) OldDead(after string) (found []OldDead, next string) {
-	if ix.rules == nil || ix.catalog.all.Dead == 0 {
+	if ix.rules == nil || ix.catalog.totals.Dead == 0 {
 		return nil, ""
 	}
 
 	n := 0
 	ix.Queues(after, func(q *Queue) bool {
-		if n == queuesScan {
+		if n == maxQueuesPerScan {
 			return false
 		}
 		n++
 		next = q.Name
-		if r := ix.rules.of(q); q.totals.Dead > 0 && r != nil && r.DeadTTL > 0 {
+		if r := ix.rules.forQueue(q); q.totals.Dead > 0 && r != nil && r.DeadTTL > 0 {
 			found = append(found, OldDead{q.Name, r.DeadTTL})
 		}
 		return true
 	})
 
-	if n < queuesScan {
+	if n < maxQueuesPerScan {
 		next = ""
 	}
 	return found, next

@@ -84,7 +84,7 @@ func (ix *Index) applyDedup(q *Queue, op *Op) {
 	h := HashDedup(q.Name, op.Dedup)
 	if ix.Format() < Format3 {
 		d.remove(h, op.DedupUntil)
-		ix.dedup.add(q.Num, op.Dedup, op.DedupUntil)
+		ix.legacyDedup.add(q.Num, op.Dedup, op.DedupUntil)
 		return
 	}
 	d.add(h, op.DedupUntil)
@@ -97,7 +97,7 @@ func (ix *Index) DuplicateInMemory(q *Queue, id []byte, h DedupHash) bool {
 	if ix.freshDedup.until[h] > ix.now {
 		return true
 	}
-	return q != nil && ix.dedup.bytes > 0 && ix.dedup.seen(q.Num, id, ix.now)
+	return q != nil && ix.legacyDedup.bytes > 0 && ix.legacyDedup.seen(q.Num, id, ix.now)
 }
 
 // WatchDedup starts to track enqueues of an ID while the caller reads the tree. A checkpoint could otherwise move the

@@ -42,7 +42,7 @@ func (d *dedupTable) seen(queue uint32, key []byte, now int64) bool {
 }
 
 // PruneDedup removes the expired dedup IDs of formats 1 and 2.
-func (ix *Index) PruneDedup() { ix.dedup.prune(ix.now) }
+func (ix *Index) PruneDedup() { ix.legacyDedup.prune(ix.now) }
 
 // prune removes the IDs that have expired by now, in Unix ms.
 func (d *dedupTable) prune(now int64) {
@@ -56,14 +56,16 @@ func (d *dedupTable) prune(now int64) {
 }
 
 // RestoreDedup adds a dedup ID of format 1 or 2 that was read from the tree. It expires at until, in Unix ms.
-func (ix *Index) RestoreDedup(queue uint32, key []byte, until int64) { ix.dedup.add(queue, key, until) }
+func (ix *Index) RestoreDedup(queue uint32, key []byte, until int64) {
+	ix.legacyDedup.add(queue, key, until)
+}
 
 // LegacyDedupBytes is the memory that the dedup IDs of formats 1 and 2 take.
-func (ix *Index) LegacyDedupBytes() int64 { return ix.dedup.bytes }
+func (ix *Index) LegacyDedupBytes() int64 { return ix.legacyDedup.bytes }
 
 // DropLegacyDedup frees the dedup IDs of formats 1 and 2. The tree must have migrated all of them.
 func (ix *Index) DropLegacyDedup() {
-	if ix.dedup.bytes > 0 && ix.Format() >= Format3 {
-		ix.dedup = newDedupTable()
+	if ix.legacyDedup.bytes > 0 && ix.Format() >= Format3 {
+		ix.legacyDedup = newDedupTable()
 	}
 }

@@ -91,7 +91,7 @@ func (s *delayedSet) Delete(m *Message) {
 	g[i], g[last] = g[last], delayedItem{}
 	g = s.setBucket(m.ID/delayedBucket, g[:last])
 	if leadsBucket {
-		s.sortLeast(g)
+		s.indexEarliest(g)
 	}
 }
 
@@ -108,8 +108,8 @@ func (s *delayedSet) setBucket(number uint64, g []delayedItem) []delayedItem {
 	return g
 }
 
-// sortLeast moves the least item of g, if any, to its front and into s.items.
-func (s *delayedSet) sortLeast(g []delayedItem) {
+// indexEarliest moves the least item of g, if any, to its front and into s.items.
+func (s *delayedSet) indexEarliest(g []delayedItem) {
 	if len(g) == 0 {
 		return
 	}

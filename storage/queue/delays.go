@@ -42,7 +42,7 @@ func newDueQueues() dueQueues {
 	return dueQueues{order: newSortedSet(less)}
 }
 
-func (q *Queue) memDelayed() int {
+func (q *Queue) delayedInMemory() int {
 	if q.delays == nil || q.delays.set == nil {
 		return 0
 	}
@@ -56,11 +56,11 @@ func (q *Queue) coldDelayed() int64 {
 	return q.delays.cold
 }
 
-func (q *Queue) delayedCount() int64 { return int64(q.memDelayed()) + q.coldDelayed() }
+func (q *Queue) delayedCount() int64 { return int64(q.delayedInMemory()) + q.coldDelayed() }
 
 // findDelayed returns a delayed message that is in memory, or nil.
 func (q *Queue) findDelayed(due int64, id uint64) (m *Message) {
-	if q.memDelayed() > 0 {
+	if q.delayedInMemory() > 0 {
 		m, _ = q.delays.set.Get(&Message{Due: due, ID: id})
 	}
 	return m
@@ -115,8 +115,8 @@ func (dq *dueQueues) add(m *Message) {
 	dq.scheduleBy(d, m.Due)
 }
 
-// take is the reverse of add.
-func (dq *dueQueues) take(m *Message) {
+// remove is the reverse of add.
+func (dq *dueQueues) remove(m *Message) {
 	d := m.queue.delays
 	before := d.set.bytes()
 	d.set.Delete(m)
@@ -130,7 +130,7 @@ func (dq *dueQueues) take(m *Message) {
 
 // dropAll takes all delayed messages of q out of memory, and calls drop for each.
 func (dq *dueQueues) dropAll(q *Queue, drop func(*Message)) {
-	if d := q.delays; q.memDelayed() > 0 {
+	if d := q.delays; q.delayedInMemory() > 0 {
 		d.set.each(drop)
 		dq.inMemory -= d.set.Len()
 		dq.setBytes -= d.set.bytes()
@@ -146,8 +146,8 @@ func (dq *dueQueues) addCold(q *Queue, n int64) {
 	dq.prune(q)
 }
 
-// unload notes that the delayed lane of q must be read again from k on.
-func (dq *dueQueues) unload(q *Queue, k TimeKey) {
+// rereadFrom notes that the delayed lane of q must be read again from k on.
+func (dq *dueQueues) rereadFrom(q *Queue, k TimeKey) {
 	if d := q.delays; d != nil && k.less(d.from) {
 		d.from = k
 		dq.scheduleBy(d, k.At)
@@ -182,7 +182,7 @@ type DueTurn struct {
 
 // DueTurns returns the next turns, up to n. Each must be ended by MakeReady.
 func (ix *Index) DueTurns(n int) (turns []DueTurn) {
-	scan(ix.due.order, func(d *delays) bool {
+	scan(ix.delayed.order, func(d *delays) bool {
 		if d.at > ix.now || len(turns) == n {
 			return false
 		}
@@ -223,41 +223,41 @@ func (ix *Index) FillDelayed(turn *DueTurn, rows []Row, next TimeKey) {
 
 // loadDelayed takes a row of the delayed lane into memory, unless it is there or out of date.
 func (ix *Index) loadDelayed(q *Queue, row *Row) {
-	if row.Stamp() <= q.purgedID || ix.memory.isStale(row.ID) || ix.find(q, row.address(), row.Due, row.ID) != nil {
+	if row.Stamp() <= q.purgedID || ix.memory.isStale(row.ID) || ix.findInMemory(q, row.address(), row.Due, row.ID) != nil {
 		return
 	}
-	m := q.message(row, LaneDelayed)
-	ix.memory.count(m)
-	ix.due.add(m)
-	ix.due.addCold(q, -min(1, q.coldDelayed())) // an approximate index may have counted it out already
+	m := q.messageFromRow(row, LaneDelayed)
+	ix.memory.track(m)
+	ix.delayed.add(m)
+	ix.delayed.addCold(q, -min(1, q.coldDelayed())) // an approximate index may have counted it out already
 }
 
 // MakeReady makes up to limit due messages of q ready, and sends q behind the other queues that have due messages. It
 // returns how many messages it has handled.
 func (ix *Index) MakeReady(q *Queue, limit int) (n int) {
-	for ; n < limit && q.memDelayed() > 0 && q.delays.firstInMemory().At <= ix.now; n++ {
+	for ; n < limit && q.delayedInMemory() > 0 && q.delays.firstInMemory().At <= ix.now; n++ {
 		m, _ := q.delays.set.Min()
-		ix.makeReady(m)
+		ix.promoteDue(m)
 	}
 	if d := q.delays; d != nil {
 		if d.cold == 0 {
 			d.from = TimesEnd
 		}
-		ix.due.schedule(d, max(ix.now, min(d.firstInMemory().At, d.from.At)))
+		ix.delayed.schedule(d, max(ix.now, min(d.firstInMemory().At, d.from.At)))
 	}
 	return n
 }
 
-// makeReady moves m, which is due, from the delayed messages to its lane, unless it has expired.
-func (ix *Index) makeReady(m *Message) {
+// promoteDue moves m, which is due, from the delayed messages to its lane, unless it has expired.
+func (ix *Index) promoteDue(m *Message) {
 	if ix.expired(m.Expire) && !ix.following {
 		ix.expire(m)
 		return
 	}
 	q := m.queue
-	ix.due.take(m)
+	ix.delayed.remove(m)
 	ix.failures.untrackRetry(q, m.Due, m.ID, ix.now)
-	ix.put(m)
+	ix.addToReadyLane(m)
 	ix.memory.noteLaneMove(m)
-	ix.serve(q)
+	ix.serveWaiters(q)
 }

@@ -11,7 +11,7 @@ import (
 //
 // Deprecated: End applies the limit.
 func (ix *Index) AtLimit(r *Reservation) bool {
-	return exhausted(ix.rules.settingsOf(r.Msg.queue), r.deliveries())
+	return attemptsExhausted(ix.rules.settingsOf(r.Msg.queue), r.attemptNumber())
 }
 
 // ProposeDelivery returns the Op that counts r before it ends. ok is false if its queue has no limit of deliveries, or
@@ -69,16 +69,16 @@ func (ix *Index) Requeue(r *Reservation, due int64) (op Op, ok bool) {
 //
 // Deprecated: use End.
 func (ix *Index) ProposeRelease(r *Reservation, due int64, text []byte) Op {
-	ix.unlist(r)
-	ix.tally(r, &Report{Cause: CauseFailed}, outcome{counts: true})
-	return ix.proposeDelay(r.Msg, r.deliveries(), due, ix.deliveryFields(r.Msg, r.taken, text))
+	ix.removeFromHolder(r)
+	ix.countOutcome(r, &Report{Cause: CauseFailed}, outcome{countsAsAttempt: true})
+	return ix.proposeDelay(r.Msg, r.attemptNumber(), due, ix.deliveryFields(r.Msg, r.reservedAtUnix, text))
 }
 
 // MakeDueReady makes up to limit due messages that are in memory ready. It reports whether more may be due.
 //
 // Deprecated: use DueTurns and MakeReady.
 func (ix *Index) MakeDueReady(limit int) (more bool) {
-	for _, turn := range ix.DueTurns(ix.due.order.Len()) {
+	for _, turn := range ix.DueTurns(ix.delayed.order.Len()) {
 		limit -= ix.MakeReady(turn.Queue, limit)
 	}
 	return limit <= 0

@@ -27,7 +27,7 @@ func (ix *Index) SetExcused(receipt uint64, excused bool) {
 func (h *Holder) HoldsUnleased(at time.Duration) bool {
 	for i := range h.lists {
 		for _, r := range h.lists[i].items {
-			if r.current() && r.deadline == 0 && r.since <= at {
+			if r.isCurrent() && r.deadline == 0 && r.since <= at {
 				return true
 			}
 		}

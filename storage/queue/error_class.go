@@ -34,7 +34,7 @@ func maskLine(line []byte, keepHosts bool) []byte {
 		// Keep the host of a URL, except for its numbers, and mask the path.
 		if n := hostEnd(line); n > 0 && keepHosts {
 			masked, line = appendMasked(masked, line[:n]), line[n:]
-			n = prefixLen(line, inPath)
+			n = prefixLen(line, isPathByte)
 			if n > 1 {
 				masked, line = append(masked, "/‹path›"...), line[n:]
 			}
@@ -42,13 +42,13 @@ func maskLine(line []byte, keepHosts bool) []byte {
 		}
 
 		// Take the next word, or a single byte if no word starts here.
-		wordLen := max(1, prefixLen(line, inPath))
+		wordLen := max(1, prefixLen(line, isPathByte))
 		word := line[:wordLen]
 		hasStatusCode := isStatusCode(masked, line)
 		line = line[wordLen:]
 
 		// A word followed by "@domain" is an email address.
-		if wordLen > 1 || inPath(word[0]) {
+		if wordLen > 1 || isPathByte(word[0]) {
 			if domainLen := addressEnd(line); domainLen > 0 {
 				masked, line = append(masked, "‹address›"...), line[domainLen:]
 				continue
@@ -121,7 +121,7 @@ func hostEnd(b []byte) int {
 	}
 
 	for rest := host; ; {
-		inName := len(rest) > 0 && inPath(rest[0]) && rest[0] != '/'
+		inName := len(rest) > 0 && isPathByte(rest[0]) && rest[0] != '/'
 		startsPort := len(rest) > 1 && rest[0] == ':' && isDigit(rest[1])
 		switch {
 		case bytes.HasPrefix(rest, []byte("‹n›")):
@@ -149,7 +149,7 @@ func addressEnd(b []byte) int {
 	if len(b) < 2 || b[0] != '@' {
 		return 0
 	}
-	n := prefixLen(b[1:], inPath)
+	n := prefixLen(b[1:], isPathByte)
 	if n == 0 {
 		return 0
 	}
@@ -185,7 +185,7 @@ func prefixLen(b []byte, is func(c byte) bool) int {
 func isDigit(c byte) bool { return '0' <= c && c <= '9' }
 func isHex(c byte) bool   { return isDigit(c) || ('a' <= c|0x20 && c|0x20 <= 'f') }
 func isAlnum(c byte) bool { return isDigit(c) || ('a' <= c|0x20 && c|0x20 <= 'z') }
-func inPath(c byte) bool {
+func isPathByte(c byte) bool {
 	return isAlnum(c) || c == '/' || c == '.' || c == '_' || c == '-' || c == '~'
 }
 

@@ -42,16 +42,16 @@ const SpinAttempts = 5
 // streak is a period in which a queue has a score, or a failure rate of at least lowRate. Times are Unix ms.
 // Every queue may have one, so it is kept small.
 type streak struct {
-	score        int8
-	high         bool   // the failure rate is high
-	grace        int8   // failures that it takes to make the rate high again after a recovery
-	finishes     bool   // workers have acked a job in this streak
-	run, longest uint16 // successes since the last failure, and the most between two failures
+	score                         int8
+	rateIsHigh                    bool   // the failure rate is high
+	grace                         int8   // failures that it takes to make the rate high again after a recovery
+	hasAcks                       bool   // workers have acked a job in this streak
+	successRun, longestSuccessRun uint16 // successes since the last failure, and the most between two failures
 
-	failures int64
-	since    int64 // of the first failure
-	noticed  int64 // when this server saw the score or the rate rise
-	active   int64 // of the last failure, or when a retry last came due
+	failures   int64
+	since      int64 // of the first failure
+	noticedAt  int64 // when this server saw the score or the rate rise
+	lastActive int64 // of the last failure, or when a retry last came due
 
 	texts  string    // the three most frequent errors, by the space-saving algorithm; joined to save two string headers
 	starts [2]uint16 // offsets of the second and third error in texts
@@ -72,10 +72,10 @@ func (s *streak) noteOutcome(m *Message, o outcome) {
 	}
 }
 
-// spins reports whether s has a spinning job that is still ready or reserved.
-func (ix *Index) spins(s *streak) bool {
-	_, ready := ix.memory.returned[s.spinID]
-	return ready || ix.held[s.spinID] != nil
+// hasSpinningJob reports whether s has a spinning job that is still ready or reserved.
+func (ix *Index) hasSpinningJob(s *streak) bool {
+	_, ready := ix.memory.releasedAt[s.spinID]
+	return ready || ix.reservedByID[s.spinID] != nil
 }
 
 // Health describes work that a queue is not getting done.
@@ -121,30 +121,30 @@ func (ix *Index) HealthOf(q *Queue, now int64) Health {
 		health.FailingSince = s.since
 		health.Failures = s.failures
 		health.TopError = s.topError()
-		if ix.spins(s) {
+		if ix.hasSpinningJob(s) {
 			health.SpinningJob, health.SpinningAttempts = s.spinID, int64(s.spinAttempts)
 		}
 	}
 	if health.FailingSince != 0 || now-consumers.rate.at < streakIdle {
 		health.FailureRate = consumers.rate.share()
-		health.RateWeight = consumers.rate.attempts * consumers.rate.fading(now)
+		health.RateWeight = consumers.rate.attempts * consumers.rate.decayFactor(now)
 	}
 	return health
 }
 
 // isFailing reports whether q, whose streak is s, has a sign of failing that still matters at now.
 func (ix *Index) isFailing(q *Queue, s *streak, now int64) bool {
-	evident := s.high || s.score >= failingScore
-	lasts := now-s.noticed >= failingAfter || (now-s.noticed >= spinningAfter && ix.spins(s))
+	evident := s.rateIsHigh || s.score >= failingScore
+	lasts := now-s.noticedAt >= failingAfter || (now-s.noticedAt >= spinningAfter && ix.hasSpinningJob(s))
 	if (!evident && q.totals.Acked > 0) || !lasts { // a queue that has never had an ack needs only one failure
 		return false
 	}
 
-	idle := now - s.active
+	idle := now - s.lastActive
 	due := q.totals.Live - q.delayedCount()
 	working := due > 0 && idle < streakIdle
 	dying := q.totals.Dead > 0 && idle < dyingIdle
-	finishing := s.finishes && now-q.consumers.rate.at < finishedIdle
+	finishing := s.hasAcks && now-q.consumers.rate.at < finishedIdle
 	return q.hasRetries(ix.now) || working || (evident && (dying || finishing))
 }
 
@@ -173,7 +173,7 @@ type failureTracker struct {
 
 // countFailure counts a failed attempt of q. message is its error, if known.
 func (ft *failureTracker) countFailure(q *Queue, message []byte, now int64) *streak {
-	ft.bytes.addConsumers(q)
+	ft.bytes.ensureConsumers(q)
 	q.consumers.FailedAttempts++
 	ft.stats.FailedAttempts++
 	return ft.rateFailure(q, message, now)
@@ -196,16 +196,16 @@ func (ft *failureTracker) rateFailure(q *Queue, message []byte, now int64) *stre
 	rate.add(now, true)
 	s.grace = max(0, s.grace-1)
 	if s.grace == 0 && rate.failed >= highFailures && rate.share() >= highRate {
-		s.high = true
+		s.rateIsHigh = true
 	}
 	return s
 }
 
 // extendStreak adds a failure to q's streak. It starts a new streak if there is none or the old one has gone idle.
 func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *streak {
-	ft.bytes.addConsumers(q)
+	ft.bytes.ensureConsumers(q)
 	s := q.streak()
-	wentIdle := s != nil && now-max(s.active, q.consumers.rate.at) >= streakIdle && !q.hasRetries(now)
+	wentIdle := s != nil && now-max(s.lastActive, q.consumers.rate.at) >= streakIdle && !q.hasRetries(now)
 	if s == nil || wentIdle {
 		ft.endStreak(q)
 		s = &streak{since: now}
@@ -214,13 +214,13 @@ func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *s
 	}
 
 	// If both signs of failing had cleared, the wait of failingAfter starts over.
-	if s.score == 0 && !s.high {
-		s.noticed = now
+	if s.score == 0 && !s.rateIsHigh {
+		s.noticedAt = now
 	}
 	s.score = min(s.score+1, maxScore)
-	s.active = now
-	s.longest = max(s.longest, s.run)
-	s.run = 0
+	s.lastActive = now
+	s.longestSuccessRun = max(s.longestSuccessRun, s.successRun)
+	s.successRun = 0
 	s.failures++
 
 	if len(errorText) > 0 {
@@ -233,7 +233,7 @@ func (ft *failureTracker) extendStreak(q *Queue, errorText []byte, now int64) *s
 // countSuccess counts an ack without a failure. The rate takes minutes to fall after a fix, so a run of successes that
 // is twice as long as any other in the streak also shows that the queue has recovered.
 func (ft *failureTracker) countSuccess(q *Queue, now int64) {
-	ft.bytes.addConsumers(q) // a replica has made no delivery
+	ft.bytes.ensureConsumers(q) // a replica has made no delivery
 	use := q.consumers
 	use.LastAcked = now // also for a get that acks at once
 	use.rate.add(now, false)
@@ -243,13 +243,13 @@ func (ft *failureTracker) countSuccess(q *Queue, now int64) {
 		return
 	}
 	s.score -= (s.score + 4) / 5
-	s.run = min(s.run+1, longestRun)
-	s.finishes = true
+	s.successRun = min(s.successRun+1, longestRun)
+	s.hasAcks = true
 
 	low := use.rate.share() < lowRate
-	longRun := s.run >= max(recoveryRun, 2*s.longest)
-	if s.high && (low || longRun) {
-		s.high = false
+	longRun := s.successRun >= max(recoveryRun, 2*s.longestSuccessRun)
+	if s.rateIsHigh && (low || longRun) {
+		s.rateIsHigh = false
 		s.grace = highFailures
 	}
 	if low && s.score == 0 {
@@ -342,7 +342,7 @@ func (ix *Index) CountRefusal(q *Queue) {
 	ix.stats.Refused++
 	ix.stats.LastRefused = ix.now
 	if q != nil {
-		ix.catalog.bytes.addConsumers(q)
+		ix.catalog.bytes.ensureConsumers(q)
 		q.consumers.Refused++
 		q.consumers.LastRefused = ix.now
 	}

@@ -113,9 +113,9 @@ func (s FailureGroups) slotFor(queue string) int {
 func (ix *Index) countHandled(q *Queue, op *Op) {
 	ix.failureGroups.Add(q.Name, op.More)
 	if op.Staged {
-		ix.failures.countFailure(q, op.More.Error, ix.now).finishes = true
+		ix.failures.countFailure(q, op.More.Error, ix.now).hasAcks = true
 	} else if ix.now-op.More.Died < finishedIdle {
-		ix.replayFailure(q, op.More.Error).finishes = true
+		ix.replayFailure(q, op.More.Error).hasAcks = true
 	}
 	if op.Staged && op.Reason != Failed {
 		q.consumers.HandledUnlogged++
@@ -126,7 +126,7 @@ func (ix *Index) countHandled(q *Queue, op *Op) {
 // CountUnloggedFailure counts a handled failure that no record carries, because its ack has landed on a skipped
 // delivery.
 func (ix *Index) CountUnloggedFailure(q *Queue, reason []byte) {
-	ix.failures.countFailure(q, reason, ix.now).finishes = true
+	ix.failures.countFailure(q, reason, ix.now).hasAcks = true
 }
 
 // RestoreFailureGroup adds a group that the tree has.

@@ -18,7 +18,7 @@ type failureRate struct {
 // add counts an attempt that ends at now, Unix ms.
 func (r *failureRate) add(now int64, failed bool) {
 	if now-r.at >= 1000 || now < r.at {
-		keep := min(1, max(r.fading(now), rateSample/r.attempts))
+		keep := min(1, max(r.decayFactor(now), rateSample/r.attempts))
 		r.failed *= keep
 		r.attempts *= keep
 		r.at = now
@@ -29,8 +29,8 @@ func (r *failureRate) add(now int64, failed bool) {
 	}
 }
 
-// fading is the factor by which the weights have shrunk at now.
-func (r *failureRate) fading(now int64) float64 {
+// decayFactor is the factor by which the weights have shrunk at now.
+func (r *failureRate) decayFactor(now int64) float64 {
 	return math.Exp2(-float64(max(0, now-r.at)) / rateHalfLife)
 }
 

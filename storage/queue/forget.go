@@ -2,8 +2,8 @@ package queue
 
 import "qserver/storage/settings"
 
-// queuesScan is the maximum number of queues that one call of ProposeForget or OldDead examines.
-const queuesScan = 5000
+// maxQueuesPerScan is the maximum number of queues that one call of ProposeForget or OldDead examines.
+const maxQueuesPerScan = 5000
 
 // ProposeForget returns up to limit Ops that delete what has been unused since before, in Unix ms: empty queues, and
 // settings that consist of an ended pause. Queues that are paused, or have waiters or other settings of their own, are
@@ -22,10 +22,10 @@ func (ix *Index) ProposeForget(before int64, limit int) []Op {
 		if op, ok := ix.proposeForgetQueue(q, before); ok {
 			ops = append(ops, op)
 		}
-		return n < queuesScan && len(ops) < limit
+		return n < maxQueuesPerScan && len(ops) < limit
 	})
 
-	if n < queuesScan && len(ops) < limit {
+	if n < maxQueuesPerScan && len(ops) < limit {
 		last = "" // that was the last queue
 	}
 	ix.catalog.forgetFrom = last
@@ -34,17 +34,17 @@ func (ix *Index) ProposeForget(before int64, limit int) []Op {
 
 // proposeForgetQueue returns the next step in removing q, if it is unused: first its ended pause goes, and then q.
 func (ix *Index) proposeForgetQueue(q *Queue, before int64) (op Op, ok bool) {
-	idle := q.stagedLive == 0 && q.totals.Live == 0 && q.totals.Dead == 0 && q.unapplied == 0 && !q.HasWaiters()
-	if !idle || q.lastUsed > before || ix.catalog.names[q.Name] != q {
+	idle := q.stagedLive == 0 && q.totals.Live == 0 && q.totals.Dead == 0 && q.unappliedOps == 0 && !q.HasWaiters()
+	if !idle || q.lastUsed > before || ix.catalog.byName[q.Name] != q {
 		return Op{}, false
 	}
 
 	of := settings.Scope{Name: q.Name}
-	own := ix.rules.own(of)
+	own := ix.rules.ownSettings(of)
 	if ix.onlyEndedPause(&own, before) {
 		return ix.ProposeSettings(of, settings.Values{}), true
 	}
-	if own.Has != 0 || ix.rules.isPaused(q, ix.now) || ix.catalog.comesSoon(q.Num) {
+	if own.Has != 0 || ix.rules.isPaused(q, ix.now) || ix.catalog.reusesSoon(q.Num) {
 		return Op{}, false
 	}
 
@@ -61,7 +61,7 @@ func (ix *Index) obsoletePatterns(before int64, limit int) (found []settings.Sco
 
 	n, next := 0, ""
 	entriesOf(t.patterns).Ascend(t.forgetFrom, func(prefix string, p *pattern) bool {
-		if n == queuesScan || len(found) == limit {
+		if n == maxQueuesPerScan || len(found) == limit {
 			next = prefix
 			return false
 		}

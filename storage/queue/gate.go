@@ -5,10 +5,10 @@ import "time"
 // gates tracks the queues whose waiters cannot be served for now. A queue's gate is shut while the queue is paused, or
 // has reached its max_reserved or its rate limit.
 type gates struct {
-	shut     map[*Queue]struct{} // queues with waiters whose gate was shut; some may be open by now
-	openings sortedSet[opening]  // when the clock may open a gate
-	reopened []*Queue            // queues whose gate an ack, an expired lease or a setting may have opened
-	wake     bool                // the earliest opening has changed since OpenGates
+	blocked   map[*Queue]struct{} // queues with waiters whose gate was shut; some may be open by now
+	openings  sortedSet[opening]  // when the clock may open a gate
+	toRecheck []*Queue            // queues whose gate an ack, an expired lease or a setting may have opened
+	wake      bool                // the earliest opening has changed since OpenGates
 }
 
 // opening is a time at which a queue may be able to deliver again.
@@ -24,7 +24,7 @@ func newGates() gates {
 		}
 		return a.queue.Num < b.queue.Num
 	}
-	return gates{shut: make(map[*Queue]struct{}), openings: newSortedSet(less)}
+	return gates{blocked: make(map[*Queue]struct{}), openings: newSortedSet(less)}
 }
 
 const (
@@ -32,19 +32,19 @@ const (
 	openEvery = 5 * time.Millisecond  // openings are rounded up to this, so that deliveries share a wake-up
 )
 
-// open reports whether q, whose rules are r, may deliver now. If not, it arranges for q's waiters to be served when the
-// gate may have opened.
-func (g *gates) open(q *Queue, r *Rules, now int64, mono time.Duration) bool {
-	open, until := q.gate(r, now, mono)
+// mayDeliver reports whether q, whose rules are r, may deliver now. If not, it arranges for q's waiters to be served
+// when the gate may have opened.
+func (g *gates) mayDeliver(q *Queue, r *Rules, now int64, mono time.Duration) bool {
+	open, until := q.checkGate(r, now, mono)
 	if !open && q.HasWaiters() && q.Num != 0 { // a queue that no enqueue has created has nothing to deliver
-		g.shutUntil(q, until)
+		g.blockUntil(q, until)
 	}
 	return open
 }
 
-// gate reports whether q may deliver now. If not, until is the monotonic time at which to check again, or 0 if time
-// alone will not open the gate.
-func (q *Queue) gate(r *Rules, now int64, mono time.Duration) (open bool, until time.Duration) {
+// checkGate reports whether q may deliver now. If not, until is the monotonic time at which to check again, or 0 if
+// time alone will not open the gate.
+func (q *Queue) checkGate(r *Rules, now int64, mono time.Duration) (open bool, until time.Duration) {
 	if len(r.pauses) > 0 {
 		if p := r.Pause(now); p.Reserve {
 			if p.Until != 0 {
@@ -60,52 +60,52 @@ func (q *Queue) gate(r *Rules, now int64, mono time.Duration) (open bool, until 
 		return true, 0
 	case r.MaxReserved > 0 && int64(q.reserved)-int64(use.quarantined) >= int64(r.MaxReserved):
 		return false, 0
-	case r.Rate > 0 && use.rateAt > mono:
-		return false, (use.rateAt/openEvery + 1) * openEvery
+	case r.Rate > 0 && use.nextDeliveryAt > mono:
+		return false, (use.nextDeliveryAt/openEvery + 1) * openEvery
 	}
 	return true, 0
 }
 
 // CountsReserved reports whether q has a max_reserved limit.
 func (ix *Index) CountsReserved(q *Queue) bool {
-	r := ix.rules.of(q)
+	r := ix.rules.forQueue(q)
 	return r != nil && r.MaxReserved > 0
 }
 
 // spendRate counts a delivery against q's rate.
 func (q *Queue) spendRate(r *Rules, mono time.Duration) {
 	if rate := r.Rate; rate > 0 {
-		q.consumers.rateAt = max(q.consumers.rateAt, mono-rateBurst) + time.Duration(float64(time.Second)/rate)
+		q.consumers.nextDeliveryAt = max(q.consumers.nextDeliveryAt, mono-rateBurst) + time.Duration(float64(time.Second)/rate)
 	}
 }
 
-// shutUntil records that q has waiters but cannot deliver before the monotonic time until. With 0, no opening is
+// blockUntil records that q has waiters but cannot deliver before the monotonic time until. With 0, no opening is
 // scheduled.
-func (g *gates) shutUntil(q *Queue, until time.Duration) {
-	g.shut[q] = struct{}{}
-	if until == 0 || until == q.consumers.opens {
+func (g *gates) blockUntil(q *Queue, until time.Duration) {
+	g.blocked[q] = struct{}{}
+	if until == 0 || until == q.consumers.gateOpensAt {
 		return
 	}
-	g.openings.Delete(opening{q.consumers.opens, q})
-	q.consumers.opens = until
+	g.openings.Delete(opening{q.consumers.gateOpensAt, q})
+	q.consumers.gateOpensAt = until
 	g.openings.Set(opening{until, q})
 	if first, _ := g.openings.Min(); first.queue == q {
 		g.wake = true
 	}
 }
 
-// forget stops tracking q after its last waiter has left.
-func (g *gates) forget(q *Queue) {
-	delete(g.shut, q)
-	g.openings.Delete(opening{q.consumers.opens, q})
-	q.consumers.opens = 0
+// forgetGate stops tracking q after its last waiter has left.
+func (g *gates) forgetGate(q *Queue) {
+	delete(g.blocked, q)
+	g.openings.Delete(opening{q.consumers.gateOpensAt, q})
+	q.consumers.gateOpensAt = 0
 }
 
-// reopen makes the next OpenGates serve q's waiters, if it has any. Call it when a reservation ends or q's rules
-// change.
-func (g *gates) reopen(q *Queue) {
+// scheduleRecheck makes the next OpenGates serve q's waiters, if it has any. Call it when a reservation ends or q's
+// rules change.
+func (g *gates) scheduleRecheck(q *Queue) {
 	if q.HasWaiters() {
-		g.reopened = append(g.reopened, q)
+		g.toRecheck = append(g.toRecheck, q)
 	}
 }
 
@@ -113,8 +113,8 @@ func (g *gates) reopen(q *Queue) {
 // earlier than before, or that TakeCold has new queues.
 func (ix *Index) OpenGates() (wake bool) {
 	wake = ix.rules != nil && ix.openGates()
-	wake = wake || ix.cold.grown
-	ix.cold.grown = false
+	wake = wake || ix.refills.grown
+	ix.refills.grown = false
 	return wake
 }
 
@@ -126,14 +126,14 @@ func (ix *Index) openGates() (wake bool) {
 			break
 		}
 		g.openings.PopMin()
-		first.queue.consumers.opens = 0
-		g.reopened = append(g.reopened, first.queue)
+		first.queue.consumers.gateOpensAt = 0
+		g.toRecheck = append(g.toRecheck, first.queue)
 	}
-	for _, q := range g.reopened {
-		ix.serve(q)
+	for _, q := range g.toRecheck {
+		ix.serveWaiters(q)
 	}
-	clear(g.reopened)
-	g.reopened = g.reopened[:0]
+	clear(g.toRecheck)
+	g.toRecheck = g.toRecheck[:0]
 	wake, g.wake = g.wake, false
 	return wake
 }

@@ -24,19 +24,20 @@ func (r *ring) agesOf(g *group) *groupAges {
 	return &r.runningAges
 }
 
-// fileAge adds g to the appropriate age heap, updates its entry, or removes it if g has no slots or no ready messages.
-func (r *ring) fileAge(g *group) {
+// updateAgeHeap adds g to the appropriate age heap, updates its entry, or removes it if g has no slots or no ready
+// messages.
+func (r *ring) updateAgeHeap(g *group) {
 	var oldestReady int64
 	if g.slots > 0 {
 		oldestReady = g.oldestCold()
 		if g.ready.head != nil {
-			oldestReady = earlier(oldestReady, g.ready.head.since())
+			oldestReady = earlier(oldestReady, g.ready.head.deliverableSince())
 		}
 	}
 
-	held := g.holds > 0 && r.full(g)
-	if g.inAges != 0 && (oldestReady == 0 || held != g.isHeld) {
-		heap.Remove(r.agesOf(g), int(g.inAges-1))
+	held := g.holds > 0 && r.atLimit(g)
+	if g.ageHeapPos != 0 && (oldestReady == 0 || held != g.isHeld) {
+		heap.Remove(r.agesOf(g), int(g.ageHeapPos-1))
 	}
 	g.isHeld = held
 	if oldestReady == 0 {
@@ -44,11 +45,11 @@ func (r *ring) fileAge(g *group) {
 	}
 
 	ages := r.agesOf(g)
-	if g.inAges == 0 {
+	if g.ageHeapPos == 0 {
 		ages.Push(g)
 	}
-	(*ages)[g.inAges-1].since = oldestReady
-	heap.Fix(ages, int(g.inAges-1))
+	(*ages)[g.ageHeapPos-1].since = oldestReady
+	heap.Fix(ages, int(g.ageHeapPos-1))
 }
 
 func (g *group) oldestCold() int64 {
@@ -75,7 +76,7 @@ func (r *ring) oldest(cold bool) int64 {
 		at = earlier(at, g.oldest(cold))
 		return true
 	})
-	if cold && !r.whole() {
+	if cold && !r.allGroupsKnown() {
 		at = earlier(at, r.coldSince)
 	}
 	return at
@@ -84,7 +85,7 @@ func (r *ring) oldest(cold bool) int64 {
 // oldest returns the earliest group.oldest near the top of the heap, or 0. It checks several groups, because the cold
 // messages of the first may be gone.
 func (h groupAges) oldest(cold bool) (at int64) {
-	for i, age := range h[:min(len(h), holdsSampled)] {
+	for i, age := range h[:min(len(h), maxSamples)] {
 		at = earlier(at, age.group.oldest(cold))
 		if at != 0 && i >= groupsSampled {
 			break
@@ -93,9 +94,9 @@ func (h groupAges) oldest(cold bool) (at int64) {
 	return at
 }
 
-// doubtAge is called before op takes a message out of its group. A message without a slot may be the oldest cold one,
-// so the group's age is marked for PlanAgeRead to verify. r may be nil.
-func (r *ring) doubtAge(op *Op) {
+// markAgeUnsure is called before op takes a message out of its group. A message without a slot may be the oldest cold
+// one, so the group's age is marked for PlanAgeRead to verify. r may be nil.
+func (r *ring) markAgeUnsure(op *Op) {
 	if r == nil || r.slots[op.ID].group != nil {
 		return
 	}
@@ -107,12 +108,12 @@ func (r *ring) doubtAge(op *Op) {
 // PlanAgeRead plans a read of the tree that corrects the ages of one queue's groups. The caller performs the read and
 // passes it to FillAges. Both results are nil if a random sample of queues has no age to correct.
 //
-// A group remembers the age of its oldest cold message, which is only on disk. That age is in doubt once doubtAge has
-// seen a removal that may have been of this message.
+// A group remembers the age of its oldest cold message, which is only on disk. That age is in doubt once markAgeUnsure
+// has seen a removal that may have been of this message.
 func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 	// The map's order makes the sample random.
-	samplesLeft := holdsSampled
-	for _, q := range ix.catalog.nums {
+	samplesLeft := maxSamples
+	for _, q := range ix.catalog.byNumber {
 		samplesLeft--
 		if samplesLeft < 0 || ix.groups.slots == 0 {
 			break
@@ -135,8 +136,8 @@ func (ix *Index) PlanAgeRead() (*Queue, *GroupRead) {
 // near the top of both heaps, where the oldest groups are.
 func (r *ring) groupsOfUnsureAge() (reads []GroupRows, sampled int) {
 	for _, ages := range [...]groupAges{r.heldAges, r.runningAges} {
-		for _, age := range ages[:min(len(ages), holdsSampled)] {
-			if g := age.group; g.ageUnsure && g.coldFrom != noCold && len(reads) < groupsRead {
+		for _, age := range ages[:min(len(ages), maxSamples)] {
+			if g := age.group; g.ageUnsure && g.coldFrom != noCold && len(reads) < maxGroupsPerRead {
 				reads = append(reads, g.nextRead())
 			}
 			sampled++
@@ -156,8 +157,8 @@ func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 			continue
 		}
 
-		g := r.open(hash)
-		firstCold := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoaded(&g.ready, &row) })
+		g := r.beginUpdate(hash)
+		firstCold := slices.IndexFunc(found.Rows, func(row Row) bool { return !ix.isLoadedOrStale(&g.ready, &row) })
 		switch {
 		case firstCold >= 0:
 			g.coldSince = found.Rows[firstCold].Since()
@@ -168,7 +169,7 @@ func (ix *Index) FillAges(q *Queue, read *GroupRead) {
 		default:
 			_, g.coldFrom = found.Next.split()
 		}
-		r.file(g)
+		r.endUpdate(g)
 	}
 
 	ix.groupsChanged(q)
@@ -179,20 +180,20 @@ func (h groupAges) Less(i, j int) bool { return h[i].since < h[j].since }
 
 func (h groupAges) Swap(i, j int) {
 	h[i], h[j] = h[j], h[i]
-	h[i].group.inAges, h[j].group.inAges = int32(i+1), int32(j+1)
+	h[i].group.ageHeapPos, h[j].group.ageHeapPos = int32(i+1), int32(j+1)
 }
 
 func (h *groupAges) Push(x any) {
 	g := x.(*group)
 	*h = append(*h, groupAge{group: g})
-	g.inAges = int32(len(*h))
+	g.ageHeapPos = int32(len(*h))
 }
 
 func (h *groupAges) Pop() any {
 	last := len(*h) - 1
 	g := (*h)[last].group
 	(*h)[last] = groupAge{}
-	g.inAges = 0
+	g.ageHeapPos = 0
 	*h = (*h)[:last]
 	return g
 }

@@ -32,8 +32,8 @@ func (p ReadyPlace) split() (hash uint64, k laneKey) {
 }
 
 const (
-	groupsRead    = 256              // refilled at once, at most
-	groupReadCost = maxSkipCost / 32 // of a read after which the next message is still unknown; see SkipBudget
+	maxGroupsPerRead = 256              // refilled at once, at most
+	groupReadCost    = maxSkipCost / 32 // of a read after which the next message is still unknown; see SkipBudget
 )
 
 // PlanGroupRead plans the read that NeedsRefill asks for. It returns nil if no group needs one, as when the ungrouped
@@ -53,8 +53,8 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 	read := &GroupRead{Each: 1 << min(2*firstGroup.staleReads, 12), MaxTime: r.readTime()}
 
 	// Read ahead only if all groups are in memory. Otherwise most are forgotten before their next turn.
-	if r.whole() {
-		read.Each = max(read.Each, r.window(rows, room))
+	if r.allGroupsKnown() {
+		read.Each = max(read.Each, r.rowsPerGroup(rows, room))
 	}
 
 	read.Groups = append(read.Groups, firstGroup.nextRead())
@@ -63,7 +63,7 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 	examined := 0
 	r.eachIdle(func(g *group) bool {
 		examined++
-		if examined > 2*groupsRead || len(read.Groups) >= min(groupsRead, rows/read.Each) {
+		if examined > 2*maxGroupsPerRead || len(read.Groups) >= min(maxGroupsPerRead, rows/read.Each) {
 			return false
 		}
 		if g != firstGroup && g.needsRefill() {
@@ -77,11 +77,11 @@ func (q *Queue) PlanGroupRead(rows int, room int64) *GroupRead {
 // planSweep plans to read the first message of each group beyond the known arc, up to the arc's other end or the last
 // hash.
 func (r *ring) planSweep() *GroupRead {
-	from := (r.cursor + r.ahead) % ringSize
+	from := (r.cursor + r.knownAhead) % ringSize
 	return &GroupRead{
 		Sweep:   true,
 		From:    from,
-		To:      min(ringSize-1, from+ringSize-r.ahead-r.behind),
+		To:      min(ringSize-1, from+ringSize-r.knownAhead-r.knownBehind),
 		Each:    1,
 		MaxTime: r.readTime(),
 	}
@@ -102,13 +102,13 @@ func (r *ring) readTime() time.Duration {
 	return 20 * time.Millisecond
 }
 
-// window returns how many rows the next read brings per group. Groups with equal windows run dry in the same round, and
-// a few gets would then have to read the windows of all. So a read that soon follows a full one spreads its rows over
-// many groups, which staggers them.
-func (r *ring) window(rows int, room int64) int {
+// rowsPerGroup returns how many rows the next read brings per group. Groups with equal windows run dry in the same
+// round, and a few gets would then have to read the windows of all. So a read that soon follows a full one spreads its
+// rows over many groups, which staggers them.
+func (r *ring) rowsPerGroup(rows int, room int64) int {
 	share := int(min(room/int64(len(r.groups)), int64(rows)))
 	if r.turns < r.nextFullRead {
-		return min(share, rows/min(len(r.groups), groupsRead))
+		return min(share, rows/min(len(r.groups), maxGroupsPerRead))
 	}
 	r.nextFullRead = r.turns + uint64(rows/4)
 	return share
@@ -119,14 +119,14 @@ func (q *Queue) groupToRead() (g *group, sweep bool) {
 	if q.ring == nil {
 		return nil, false
 	}
-	if m, _ := q.first(); m != nil { // a suspect
+	if m, _ := q.firstReady(); m != nil { // a suspect
 		_, _, g, sweep = q.searchUnsuspected()
 		return g, sweep
 	}
 	if _, refill := q.firstUngrouped(); refill && q.ring.ungroupedNext {
 		return nil, false
 	}
-	return q.ring.next()
+	return q.ring.nextGroup()
 }
 
 // NothingCold reports whether a GroupRead of q would find no message, so that FillGroups may take it unread. Groups do
@@ -143,7 +143,7 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 	}
 
 	if read.Sweep {
-		continuesKnownArc := !r.whole() && (r.cursor+r.ahead)%ringSize == read.From
+		continuesKnownArc := !r.allGroupsKnown() && (r.cursor+r.knownAhead)%ringSize == read.From
 		if !continuesKnownArc {
 			return
 		}
@@ -156,19 +156,19 @@ func (ix *Index) FillGroups(q *Queue, read *GroupRead) {
 
 	// If the next message is still unknown, charge this read to the SkipBudget, so that a get's search is bounded.
 	r.searching = q.NeedsRefill() && !ix.NothingCold(q)
-	if _, refill := q.first(); refill && r.searching {
-		ix.catalog.bytes.addConsumers(q)
+	if _, refill := q.firstReady(); refill && r.searching {
+		ix.catalog.bytes.ensureConsumers(q)
 		q.consumers.skipCost += groupReadCost
 	}
-	ix.cold.findNextGroup(q)
+	ix.refills.findNextGroup(q)
 	ix.groupsChanged(q)
 }
 
 // extendKnownArc adds the hashes that a sweep has covered to the known arc.
 func (r *ring) extendKnownArc(read *GroupRead) {
-	r.ahead += read.To - read.From
+	r.knownAhead += read.To - read.From
 	if read.To == ringSize-1 { // no group has the last hash
-		r.ahead++
+		r.knownAhead++
 	}
 	if len(read.Groups) > 0 {
 		r.coldSince = 0
@@ -184,11 +184,11 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	if !sweep && (g == nil || g.coldFrom != readFrom) {
 		return
 	}
-	if g != nil && r.full(g) {
+	if g != nil && r.atLimit(g) {
 		// After a start, nothing else tells how long the group's messages have waited.
 		if g.coldSince == 0 && len(read.Rows) > 0 {
 			g.coldSince = read.Rows[0].Since()
-			r.fileAge(g)
+			r.updateAgeHeap(g)
 		}
 		return
 	}
@@ -198,7 +198,7 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 		_, nextCold = read.Next.split()
 	}
 	isNew := g == nil
-	g = r.open(hash)
+	g = r.beginUpdate(hash)
 	if isNew || g.coldFrom.less(nextCold) {
 		g.coldFrom = nextCold
 	}
@@ -207,14 +207,14 @@ func (ix *Index) fillGroup(q *Queue, read *GroupRows, sweep bool) {
 	if sweep {
 		r.coldSince = earlier(r.coldSince, g.coldSince)
 	}
-	r.file(g)
+	r.endUpdate(g)
 
 	// If the read reached its limit without finding a row, end the group's turn so that it does not hold up the others.
 	if len(read.Rows) > 0 || nextCold == noCold {
 		return
 	}
-	if first, _ := r.next(); first == g {
-		r.skipped(hash, groupReadCost)
+	if first, _ := r.nextGroup(); first == g {
+		r.skipTurn(hash, groupReadCost)
 	}
 }
 
@@ -226,14 +226,14 @@ func (ix *Index) loadGroupRows(q *Queue, g *group, read *GroupRows) {
 	g.staleReads = min(g.staleReads+1, 100)
 	for i := range read.Rows {
 		row := &read.Rows[i]
-		if ix.isLoaded(&g.ready, row) {
+		if ix.isLoadedOrStale(&g.ready, row) {
 			continue
 		}
-		m := q.message(row, LaneReady)
-		ix.memory.count(m)
+		m := q.messageFromRow(row, LaneReady)
+		ix.memory.track(m)
 		m.state = Ready
 		g.staleReads = 0
-		g.coldSince = m.since()
+		g.coldSince = m.deliverableSince()
 		g.ready.put(m)
 		q.warm++
 	}

@@ -55,10 +55,10 @@ func SplitOrder(order uint64) (groupHash uint64, pri uint32) {
 // group.
 func (m *Message) SetGroup(name string, limit settings.GroupLimit) {
 	if name != "" {
-		m.more = cmp.Or(m.more, new(Fields))
-		m.more.GroupName = name
-		m.more.GroupHash = HashGroup(name)
-		m.more.GroupLimit = limit
+		m.fields = cmp.Or(m.fields, new(Fields))
+		m.fields.GroupName = name
+		m.fields.GroupHash = HashGroup(name)
+		m.fields.GroupLimit = limit
 	}
 }
 
@@ -66,10 +66,10 @@ func (m *Message) SetGroup(name string, limit settings.GroupLimit) {
 func (ix *Index) GroupLimitOf(m *Message) settings.GroupLimit { return ix.rules.groupLimitOf(m) }
 
 func (t *ruleTable) groupLimitOf(m *Message) settings.GroupLimit {
-	if m.more.groupHash() == 0 {
+	if m.fields.groupHash() == 0 {
 		return 0
 	}
-	return cmp.Or(m.more.GroupLimit, t.settingsOf(m.queue).GroupLimit, settings.GroupUnlimited)
+	return cmp.Or(m.fields.GroupLimit, t.settingsOf(m.queue).GroupLimit, settings.GroupUnlimited)
 }
 
 // slot is the part of its group's limit that one message takes.
@@ -90,17 +90,17 @@ type Hold struct {
 	Limit     settings.GroupLimit // the message's own
 }
 
-// occupy gives m, which is being reserved, a slot if it has a group.
-func (all *allRings) occupy(m *Message, rules *ruleTable) {
-	if hash := m.more.groupHash(); hash != 0 {
-		all.ringOf(m.queue, rules).occupy(m.ID, hash, 0, m.more)
+// takeSlot gives m, which is being reserved, a slot if it has a group.
+func (all *allRings) takeSlot(m *Message, rules *ruleTable) {
+	if hash := m.fields.groupHash(); hash != 0 {
+		all.ringOf(m.queue, rules).takeSlot(m.ID, hash, 0, m.fields)
 	}
 }
 
-// occupy gives message id a slot, or changes the kind of the one that it has. f has its limit, and may have its group's
-// name.
-func (r *ring) occupy(id, hash uint64, due int64, f *Fields) {
-	g := r.open(hash)
+// takeSlot gives message id a slot, or changes the kind of the one that it has. f has its limit, and may have its
+// group's name.
+func (r *ring) takeSlot(id, hash uint64, due int64, f *Fields) {
+	g := r.beginUpdate(hash)
 	old, had := r.slots[id]
 	if had {
 		r.countSlot(old, -1)
@@ -113,20 +113,20 @@ func (r *ring) occupy(id, hash uint64, due int64, f *Fields) {
 	}
 	r.slots[id] = slot{g, due}
 	r.countSlot(slot{g, due}, 1)
-	r.file(g)
+	r.endUpdate(g)
 }
 
-// vacate frees the slot of message id, if it has one. r may be nil.
-func (r *ring) vacate(id uint64) {
+// freeSlot frees the slot of message id, if it has one. r may be nil.
+func (r *ring) freeSlot(id uint64) {
 	if r == nil {
 		return
 	}
 	if s, had := r.slots[id]; had {
 		delete(r.slots, id)
 		r.shrink()
-		r.open(s.group.hash)
+		r.beginUpdate(s.group.hash)
 		r.countSlot(s, -1)
-		r.file(s.group)
+		r.endUpdate(s.group)
 	}
 }
 
@@ -140,13 +140,13 @@ func (r *ring) countSlot(s slot, n int32) {
 	}
 }
 
-// holding returns the fields f of a record that delays m, with a hold if m's group is ordered.
-func (t *ruleTable) holding(m *Message, f *Fields) *Fields {
+// withHoldIfOrdered returns the fields f of a record that delays m, with a hold if m's group is ordered.
+func (t *ruleTable) withHoldIfOrdered(m *Message, f *Fields) *Fields {
 	if t.groupLimitOf(m) != settings.GroupOrdered {
 		return f
 	}
 	f = cmp.Or(f, new(Fields))
-	f.Holds, f.GroupLimit = true, m.more.GroupLimit
+	f.Holds, f.GroupLimit = true, m.fields.GroupLimit
 	return f
 }
 
@@ -160,19 +160,19 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 	setsGroupLimit := op.Kind == KindCount && op.More != nil && op.More.GroupLimit != 0
 	switch {
 	case op.Kind == KindRelease && op.More.holds():
-		ix.groups.ringOf(q, ix.rules).occupy(op.ID, op.GroupHash, op.NewDue, op.More)
+		ix.groups.ringOf(q, ix.rules).takeSlot(op.ID, op.GroupHash, op.NewDue, op.More)
 	case op.Kind == KindRelease, op.Kind == KindRemove, op.Kind == KindBury:
-		q.ring.doubtAge(op)
-		q.ring.vacate(op.ID)
-	case op.Kind == KindRedrive && ix.catalog.nums[op.From] != nil:
-		q = ix.catalog.nums[op.From]
-		q.ring.doubtAge(op)
-		q.ring.vacate(op.ID)
+		q.ring.markAgeUnsure(op)
+		q.ring.freeSlot(op.ID)
+	case op.Kind == KindRedrive && ix.catalog.byNumber[op.From] != nil:
+		q = ix.catalog.byNumber[op.From]
+		q.ring.markAgeUnsure(op)
+		q.ring.freeSlot(op.ID)
 	case setsGroupLimit && q.ring != nil:
 		if _, hasSlot := q.ring.slots[op.ID]; hasSlot {
-			g := q.ring.open(op.GroupHash)
+			g := q.ring.beginUpdate(op.GroupHash)
 			g.limit = op.More.GroupLimit
-			q.ring.file(g)
+			q.ring.endUpdate(g)
 		}
 	default:
 		return nil
@@ -184,29 +184,29 @@ func (ix *Index) applyToSlots(q *Queue, op *Op) *Queue {
 
 // groupsChanged serves the waiters of q, whose groups may have a free slot, and forgets its ring once that is empty.
 func (ix *Index) groupsChanged(q *Queue) {
-	ix.serve(q)
-	if r := q.ring; r != nil && len(r.groups) == 0 && r.whole() {
+	ix.serveWaiters(q)
+	if r := q.ring; r != nil && len(r.groups) == 0 && r.allGroupsKnown() {
 		ix.groups.dropRing(q)
 	}
 }
 
 // RestoreHold adds a hold that was read from the tree. Call it after RestoreQueue or Unload.
 func (ix *Index) RestoreHold(h Hold) {
-	if q := ix.catalog.nums[h.Queue]; q != nil && h.Stamp > q.purgedID {
-		ix.groups.ringOf(q, ix.rules).occupy(h.ID, h.GroupHash, h.Due, &Fields{GroupLimit: h.Limit})
-		ix.cold.findNextGroup(q)
+	if q := ix.catalog.byNumber[h.Queue]; q != nil && h.Stamp > q.purgedID {
+		ix.groups.ringOf(q, ix.rules).takeSlot(h.ID, h.GroupHash, h.Due, &Fields{GroupLimit: h.Limit})
+		ix.refills.findNextGroup(q)
 	}
 }
 
-// holdsSampled is how many queues and slots one call of FreeLostHolds looks at. The order of a map makes them a random
+// maxSamples is how many queues and slots one call of FreeLostHolds looks at. The order of a map makes them a random
 // sample.
-const holdsSampled = 2048
+const maxSamples = 2048
 
 // FreeLostHolds frees slots whose retries are due, but were not found in the tree. Only damage causes that, and it
 // would otherwise block their groups until a repair. It returns how many it has freed.
 func (ix *Index) FreeLostHolds() (freed int) {
-	samplesLeft := holdsSampled
-	for _, q := range ix.catalog.nums {
+	samplesLeft := maxSamples
+	for _, q := range ix.catalog.byNumber {
 		samplesLeft--
 		if samplesLeft < 0 || ix.groups.holds == 0 {
 			break
@@ -227,7 +227,7 @@ func (ix *Index) FreeLostHolds() (freed int) {
 		}
 
 		for _, id := range lostIDs {
-			q.ring.vacate(id)
+			q.ring.freeSlot(id)
 		}
 		freed += len(lostIDs)
 		if lostIDs != nil {
@@ -280,7 +280,7 @@ func (ix *Index) BusyGroups(q *Queue, limit int) (busy []BusyGroup, complete boo
 				Name:     g.name,
 				Limit:    r.limitOf(g),
 				Reserved: int64(g.slots),
-				Full:     r.full(g),
+				Full:     r.atLimit(g),
 			})
 		}
 		if s.held() {
@@ -297,6 +297,6 @@ func (ix *Index) GroupsFull(q *Queue) bool {
 		return false
 	}
 	q.ring.setLimit(ix.rules.settingsOf(q).GroupLimit)
-	m, refill := q.first()
+	m, refill := q.firstReady()
 	return m == nil && !refill
 }

@@ -28,7 +28,7 @@ func (ix *Index) locate(q *Queue, lane TreeLane, row *Row) (m *Message, currentL
 		return nil, lane, false
 	}
 
-	m = ix.find(q, row.address(), row.Due, row.ID)
+	m = ix.findInMemory(q, row.address(), row.Due, row.ID)
 	if m == nil {
 		return nil, lane, true
 	}
@@ -37,7 +37,7 @@ func (ix *Index) locate(q *Queue, lane TreeLane, row *Row) (m *Message, currentL
 	}
 
 	row.Deliveries = m.Deliveries
-	if m.first != 0 {
+	if m.firstDeliveredAt != 0 {
 		row.More = row.More.With(&Fields{First: m.firstDelivery()})
 	}
 
@@ -63,7 +63,7 @@ func (m *Message) Row() Row {
 		Due:        m.Due,
 		Expire:     m.Expire,
 		Body:       m.Body,
-		More:       m.more,
+		More:       m.fields,
 	}
 }
 
@@ -77,8 +77,8 @@ func (ix *Index) Reservations(q *Queue, from uint64, use func(r *Reservation) bo
 	if at := ix.receipts[from]; at != nil && at.Msg.queue == q && at.working {
 		r = at
 	}
-	for ; r != nil; r = r.links[ofQueue].next {
-		if r.Receipt >= from && r.current() && !use(r) {
+	for ; r != nil; r = r.links[queueChain].next {
+		if r.Receipt >= from && r.isCurrent() && !use(r) {
 			return
 		}
 	}
@@ -97,14 +97,14 @@ func (ix *Index) ReservationsOf(q *Queue, ids map[uint64]bool) (found []*Reserva
 }
 
 // Latest returns the last stamp and the last receipt so far: messages and deliveries that come later have greater ones.
-func (ix *Index) Latest() (stamp, receipt uint64) { return ix.nextID - 1, ix.receipt - 1 }
+func (ix *Index) Latest() (stamp, receipt uint64) { return ix.nextID - 1, ix.nextReceipt - 1 }
 
 // Return releases the delivery with this receipt on behalf of an operator, without counting an attempt. A placeholder
 // stays in the holder's list, so that the worker's next ack does not remove a different message. ok is false if the
 // delivery has ended or the message is unreadable.
 func (ix *Index) Return(q *Queue, receipt uint64) (ok bool) {
 	r := ix.receipts[receipt]
-	if r == nil || r.Msg.queue != q || !r.current() || r.quarantined {
+	if r == nil || r.Msg.queue != q || !r.isCurrent() || r.quarantined {
 		return false
 	}
 	ix.abandon(r, CauseOperator)
@@ -113,8 +113,8 @@ func (ix *Index) Return(q *Queue, receipt uint64) (ok bool) {
 
 // HeldMessage returns the current reservation of the message of q with this id, or nil.
 func (ix *Index) HeldMessage(q *Queue, id uint64) *Reservation {
-	if m := ix.held[id]; m != nil && m.queue == q && m.res != nil && m.res.current() {
-		return m.res
+	if m := ix.reservedByID[id]; m != nil && m.queue == q && m.reservation != nil && m.reservation.isCurrent() {
+		return m.reservation
 	}
 	return nil
 }

@@ -16,10 +16,10 @@ func (ix *Index) BeginHandover() (unsent []*Reservation) {
 	ix.endWaits()
 	for next := ix.working.first; next != nil; {
 		r := next
-		next = r.links[ofAll].next
+		next = r.links[indexChain].next
 		if r.log.unsent && r.leased() {
 			unsent = append(unsent, r)
-		} else if r.superseded && r.deadline == 0 && r.current() {
+		} else if r.superseded && r.deadline == 0 && r.isCurrent() {
 			ix.abandon(r, CauseServer)
 		}
 	}
@@ -29,12 +29,12 @@ func (ix *Index) BeginHandover() (unsent []*Reservation) {
 // SuspendLeases leaves the logged leases to the next master. Their messages return to their lanes unchanged, as on a
 // follower.
 func (ix *Index) SuspendLeases() {
-	for _, m := range ix.held {
-		if r := m.res; r.log.logged && r.leased() {
+	for _, m := range ix.reservedByID {
+		if r := m.reservation; r.log.logged && r.leased() {
 			r.log = leaseState{}
 			ix.recorder.Discard(&r.note)
 			ix.endReservation(m)
-			ix.put(m)
+			ix.addToReadyLane(m)
 		}
 	}
 }
@@ -51,7 +51,7 @@ func (ix *Index) RestoreLease(l *Lease) {
 // its methods need the index's lock.
 type LeaseResumer struct {
 	ix      *Index
-	rest    []*Lease // ordered by receipt
+	pending []*Lease // ordered by receipt
 	holders map[leaseOwner]*Holder
 	keyed   []*Reservation
 }
@@ -63,15 +63,15 @@ type leaseOwner struct {
 
 // ResumeLeases starts the lease clock at its last logged value.
 func (ix *Index) ResumeLeases() *LeaseResumer {
-	if ix.catalog.all.Live > 0 {
-		ix.tookOver = ix.now
+	if ix.catalog.totals.Live > 0 {
+		ix.leaderSince = ix.now
 	}
 	ll := &ix.leases.log
 	ll.offset = time.Duration(ll.clock)*time.Millisecond - ix.leaseNow
 	ll.changed = fifo[uint64]{}
 	ll.stopped = false
 	rest := slices.SortedFunc(maps.Values(ll.applied), func(a, b *Lease) int { return cmp.Compare(a.Receipt, b.Receipt) })
-	return &LeaseResumer{ix: ix, rest: rest, holders: make(map[leaseOwner]*Holder)}
+	return &LeaseResumer{ix: ix, pending: rest, holders: make(map[leaseOwner]*Holder)}
 }
 
 // LeasedRow is the result of looking up a leased message in the tree.
@@ -81,11 +81,11 @@ type LeasedRow struct {
 }
 
 // Left is how many leases remain.
-func (lr *LeaseResumer) Left() int { return len(lr.rest) }
+func (lr *LeaseResumer) Left() int { return len(lr.pending) }
 
 // Cold returns those of the next n leases whose messages are not in memory.
 func (lr *LeaseResumer) Cold(n int) (cold []*Lease) {
-	for _, l := range lr.rest[:min(n, len(lr.rest))] {
+	for _, l := range lr.pending[:min(n, len(lr.pending))] {
 		if lr.inMemory(l) == nil {
 			cold = append(cold, l)
 		}
@@ -94,8 +94,8 @@ func (lr *LeaseResumer) Cold(n int) (cold []*Lease) {
 }
 
 func (lr *LeaseResumer) inMemory(l *Lease) *Message {
-	if q := lr.ix.catalog.nums[l.Queue]; q != nil {
-		return lr.ix.find(q, l.address(), l.Due, l.ID)
+	if q := lr.ix.catalog.byNumber[l.Queue]; q != nil {
+		return lr.ix.findInMemory(q, l.address(), l.Due, l.ID)
 	}
 	return nil
 }
@@ -104,8 +104,8 @@ func (lr *LeaseResumer) inMemory(l *Lease) *Message {
 // since. A lease without a message ends.
 func (lr *LeaseResumer) Resume(n int, rows map[uint64]LeasedRow) {
 	ix := lr.ix
-	for ; n > 0 && len(lr.rest) > 0; n-- {
-		l := lr.rest[0]
+	for ; n > 0 && len(lr.pending) > 0; n-- {
+		l := lr.pending[0]
 		m := lr.inMemory(l)
 		if m != nil {
 			if m.state == Delayed { // by this node's clock
@@ -113,7 +113,7 @@ func (lr *LeaseResumer) Resume(n int, rows map[uint64]LeasedRow) {
 			}
 			ix.detach(m)
 		} else if found, ok := rows[l.ID]; ok {
-			m = ix.loadLeased(ix.catalog.nums[l.Queue], found)
+			m = ix.loadLeased(ix.catalog.byNumber[l.Queue], found)
 		} else {
 			return
 		}
@@ -123,7 +123,7 @@ func (lr *LeaseResumer) Resume(n int, rows map[uint64]LeasedRow) {
 		} else {
 			lr.reserve(m, l)
 		}
-		lr.rest = lr.rest[1:]
+		lr.pending = lr.pending[1:]
 	}
 }
 
@@ -132,10 +132,10 @@ func (ix *Index) loadLeased(q *Queue, found LeasedRow) *Message {
 	if q == nil || found.Row == nil || found.Row.Stamp() <= q.purgedID || ix.memory.isStale(found.Row.ID) {
 		return nil
 	}
-	m := q.message(found.Row, found.Lane)
-	ix.memory.count(m)
+	m := q.messageFromRow(found.Row, found.Lane)
+	ix.memory.track(m)
 	if found.Lane == LaneDelayed {
-		ix.due.addCold(q, -1)
+		ix.delayed.addCold(q, -1)
 		ix.memory.noteLaneMove(m)
 	}
 	return m
@@ -153,23 +153,23 @@ func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 	}
 
 	r := &Reservation{
-		Msg:     m,
-		Receipt: lease.Receipt,
-		Tag:     lease.Tag,
-		holder:  lr.holders[owner],
-		counted: m.Deliveries > lease.Earlier,
-		excused: true,
-		since:   ix.mono - time.Duration(max(0, ix.now-lease.Taken))*time.Millisecond,
-		taken:   uint32(lease.Taken / 1000),
+		Msg:            m,
+		Receipt:        lease.Receipt,
+		Tag:            lease.Tag,
+		holder:         lr.holders[owner],
+		counted:        m.Deliveries > lease.Earlier,
+		excused:        true,
+		since:          ix.mono - time.Duration(max(0, ix.now-lease.Taken))*time.Millisecond,
+		reservedAtUnix: uint32(lease.Taken / 1000),
 	}
-	r.note = attempts.NewNote(time.Duration(lease.Taken-m.since()) * time.Millisecond)
+	r.note = attempts.NewNote(time.Duration(lease.Taken-m.deliverableSince()) * time.Millisecond)
 	if m.Deliveries < lease.Earlier {
 		m.Deliveries = lease.Earlier
 		m.countUnsaved = true
 	}
 
-	ix.groups.occupy(m, ix.rules)
-	ix.hold(r, 0)
+	ix.groups.takeSlot(m, ix.rules)
+	ix.registerReservation(r, 0)
 	if isNewHolder {
 		ix.limit.chargeHolder(r)
 	}
@@ -185,9 +185,9 @@ func (lr *LeaseResumer) reserve(m *Message, lease *Lease) {
 
 // SkipReceipts leaves out the next n receipts. The record of ProposeReceipts must follow.
 func (ix *Index) SkipReceipts(n uint64) {
-	next := max(ix.receiptsEnd, ix.receiptsAsked) + n
-	ix.receipt = next
+	next := max(ix.receiptsEnd, ix.receiptsStagedEnd) + n
+	ix.nextReceipt = next
 	ix.receiptsEnd = next
-	ix.receiptsAsked = next
+	ix.receiptsStagedEnd = next
 	ix.firstIssued = next
 }

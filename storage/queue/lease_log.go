@@ -10,10 +10,10 @@ type leaseLog struct {
 	clock   int64             // the last applied value of the lease clock
 
 	// On a master:
-	offset  time.Duration // the lease clock minus Index.leaseNow
-	young   *Reservation  // the first one in Index.working that AgeLeases has not visited
-	changed fifo[uint64]  // messages that need a lease record
-	stopped bool          // no more clock records
+	offset    time.Duration // the lease clock minus Index.leaseNow
+	nextToAge *Reservation  // the first one in Index.working that AgeLeases has not visited
+	changed   fifo[uint64]  // messages that need a lease record
+	stopped   bool          // no more clock records
 }
 
 // bytes is the approximate memory of an entry of leaseLog.applied.
@@ -45,7 +45,7 @@ func (r *Reservation) leased() bool { return r.deadline != 0 && r.belongsInLog()
 // belongsInLog reports whether r is logged once it has aged. A superseded reservation without a lease is logged with a
 // deadline in the past, so the next master ends it at once.
 func (r *Reservation) belongsInLog() bool {
-	return (r.deadline != 0 || r.superseded) && !r.quarantined && r.current()
+	return (r.deadline != 0 || r.superseded) && !r.quarantined && r.isCurrent()
 }
 
 func (ll *leaseLog) apply(op *Op) {
@@ -74,8 +74,8 @@ func (ll *leaseLog) add(l *Lease) {
 	ll.applied[l.ID] = l
 }
 
-// note schedules a record for r, whose lease has aged, changed or ended, if it needs one.
-func (ll *leaseLog) note(r *Reservation) {
+// scheduleRecord schedules a record for r, whose lease has aged, changed or ended, if it needs one.
+func (ll *leaseLog) scheduleRecord(r *Reservation) {
 	if r.log.aged && !r.log.changed && (r.log.logged || r.belongsInLog()) {
 		r.log.changed = true
 		ll.changed.push(r.Msg.ID)
@@ -89,15 +89,15 @@ func (ix *Index) AgeLeases(age time.Duration, limit int) (more bool) {
 		return false
 	}
 	ll := &ix.leases.log
-	for r := ll.young; r != nil && max(0, ix.mono-r.since) >= age; r = ll.young {
+	for r := ll.nextToAge; r != nil && max(0, ix.mono-r.since) >= age; r = ll.nextToAge {
 		limit--
 		if limit < 0 {
 			return true
 		}
-		ll.young = r.links[ofAll].next
+		ll.nextToAge = r.links[indexChain].next
 		if !r.log.aged {
 			r.log.aged = true
-			ll.note(r)
+			ll.scheduleRecord(r)
 		}
 	}
 	return false
@@ -111,12 +111,12 @@ func (ix *Index) LeaseChanges() int { return ix.leases.log.changed.len() }
 func (ix *Index) ProposeLease() Op {
 	log := &ix.leases.log
 	op := Op{Kind: KindLeaseEnd, ID: log.changed.pop()}
-	m := ix.held[op.ID]
+	m := ix.reservedByID[op.ID]
 	if m == nil {
 		return op
 	}
 
-	r := m.res
+	r := m.reservation
 	r.log.changed = false
 	r.log.logged = r.log.aged && r.belongsInLog()
 	if r.log.logged {
@@ -124,8 +124,8 @@ func (ix *Index) ProposeLease() Op {
 		op.Value = AppendLease(make([]byte, 0, 64), &Lease{
 			Queue:     m.queue.Num,
 			Pri:       m.Pri,
-			Position:  m.more.position(),
-			GroupHash: m.more.groupHash(),
+			Position:  m.fields.position(),
+			GroupHash: m.fields.groupHash(),
 			Due:       m.Due,
 			Receipt:   r.Receipt,
 			Earlier:   r.Earlier(),

@@ -28,7 +28,7 @@ func (t *leaseTable) add(r *Reservation, d, now time.Duration) {
 		r.deadline = now + d
 		t.byDeadline.Set(r)
 	}
-	t.log.note(r)
+	t.log.scheduleRecord(r)
 }
 
 // remove unregisters r, whether or not it has a lease, and clears its deadline.

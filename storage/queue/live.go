@@ -11,16 +11,16 @@ import (
 // LoadLive returns the message that the tree has as row in this lane, and brings it into memory if it is cold. It
 // returns nil if the message is leaving, has moved, or has another body by now.
 func (ix *Index) LoadLive(q *Queue, lane TreeLane, row *Row) *Message {
-	switch m := ix.find(q, row.address(), row.Due, row.ID); {
+	switch m := ix.findInMemory(q, row.address(), row.Due, row.ID); {
 	case row.Stamp() <= q.stagedPurgeID:
 	case m == nil && !ix.memory.isStale(row.ID):
-		m = q.message(row, lane)
+		m = q.messageFromRow(row, lane)
 		m.Body = nil
 		m.state = Ready
 		if lane == LaneDelayed {
 			m.state = Delayed
 		}
-		return ix.load(Keyed{Message: m, cold: true})
+		return ix.loadIfCold(Keyed{Message: m, cold: true})
 	case m != nil && m.state != Leaving && ix.BodyInTree(m):
 		return m
 	}
@@ -40,7 +40,7 @@ func (ix *Index) ProposeDelete(m *Message) Op {
 func (ix *Index) ProposeGroupLimit(m *Message, limit settings.GroupLimit) Op {
 	f := cmp.Or(ix.deliveryFields(m, 0, nil), new(Fields))
 	f.GroupLimit = limit
-	ix.memory.setMore(m, m.more.With(f))
+	ix.memory.setFields(m, m.fields.With(f))
 	return m.proposeCount(f)
 }
 

@@ -14,11 +14,11 @@ func (c *catalog) takeNum() uint32 {
 	for {
 		num := c.nextNum
 		c.nextNum++
-		if num != 0 && num != math.MaxUint32 && c.nums[num] == nil {
+		if num != 0 && num != math.MaxUint32 && c.byNumber[num] == nil {
 			return num
 		}
 	}
 }
 
-// comesSoon reports whether the cycle is less than reuseDistance before num.
-func (c *catalog) comesSoon(num uint32) bool { return num-c.nextNum < reuseDistance }
+// reusesSoon reports whether the cycle is less than reuseDistance before num.
+func (c *catalog) reusesSoon(num uint32) bool { return num-c.nextNum < reuseDistance }

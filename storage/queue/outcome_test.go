@@ -13,8 +13,8 @@ func TestDecide(t *testing.T) {
 	const limit, back = "max_deliveries=3 backoff=fixed:60s", "retry_position=back"
 	const second, minute = time.Second, time.Minute
 	first, third := delivery{attempt: 1}, delivery{attempt: 3}
-	dead := outcome{counts: true, failure: true, dead: true}
-	failed := func(delay time.Duration) outcome { return outcome{counts: true, failure: true, delay: delay} }
+	dead := outcome{countsAsAttempt: true, failure: true, dead: true}
+	failed := func(delay time.Duration) outcome { return outcome{countsAsAttempt: true, failure: true, delay: delay} }
 	for _, tt := range []struct {
 		name, settings string
 		report         Report
@@ -23,10 +23,10 @@ func TestDecide(t *testing.T) {
 	}{
 		{"fail", limit, Report{Cause: CauseFailed}, first, failed(minute)},
 		{"fail with a delay", limit, Report{Cause: CauseFailed, Retry: RetryAfterDelay, Delay: second}, first, failed(second)},
-		{"release=0", limit, Report{Cause: CauseReleased}, first, outcome{counts: true}},
+		{"release=0", limit, Report{Cause: CauseReleased}, first, outcome{countsAsAttempt: true}},
 		{"closed connection", limit, Report{Cause: CauseDisconnected}, first, failed(minute)},
 		{"expired lease", limit, Report{Cause: CauseLapsed}, first, failed(minute)},
-		{"open", limit, Report{Cause: CauseReopened}, first, outcome{counts: true}},
+		{"open", limit, Report{Cause: CauseReopened}, first, outcome{countsAsAttempt: true}},
 		{"requeue", limit, Report{Cause: CauseRequeued, Delay: second}, third, outcome{delay: second}},
 		{"cas", limit, Report{Cause: CauseSaved}, third, outcome{}},
 		{"operator", limit, Report{Cause: CauseOperator}, third, outcome{}},
@@ -43,11 +43,11 @@ func TestDecide(t *testing.T) {
 
 		{"crash with others", limit, Report{Cause: CauseDisconnected}, delivery{attempt: 3, sharesBlame: true}, outcome{suspect: true, delay: minute}},
 		{"suspect's crash", limit, Report{Cause: CauseLapsed}, delivery{attempt: 1, sharesBlame: true, suspect: true}, failed(minute)},
-		{"crash without a limit", "", Report{Cause: CauseDisconnected}, delivery{attempt: 1, sharesBlame: true}, outcome{counts: true}},
+		{"crash without a limit", "", Report{Cause: CauseDisconnected}, delivery{attempt: 1, sharesBlame: true}, outcome{countsAsAttempt: true}},
 		{"second crash", "", Report{Cause: CauseDisconnected}, delivery{attempt: 2}, failed(0)},
-		{"expected", "", Report{Cause: CauseFailed, Retry: RetryAfterDelay, Delay: second, Expected: true}, third, outcome{counts: true, delay: second}},
+		{"expected", "", Report{Cause: CauseFailed, Retry: RetryAfterDelay, Delay: second, Expected: true}, third, outcome{countsAsAttempt: true, delay: second}},
 
-		{"superseded", limit + " " + back, Report{Cause: CauseFailed}, delivery{attempt: 1, superseded: true}, outcome{counts: true, failure: true, removed: true}},
+		{"superseded", limit + " " + back, Report{Cause: CauseFailed}, delivery{attempt: 1, superseded: true}, outcome{countsAsAttempt: true, failure: true, removed: true}},
 		{"superseded requeue", "", Report{Cause: CauseRequeued, Delay: second}, delivery{attempt: 1, superseded: true}, outcome{removed: true}},
 		{"superseded last fail", limit, Report{Cause: CauseFailed}, delivery{attempt: 3, superseded: true}, dead},
 
@@ -57,12 +57,12 @@ func TestDecide(t *testing.T) {
 		{"default backoff", "", Report{Retry: RetryDefaultBackoff, Delay: second}, third, failed(4 * second)},
 		{"default backoff yields", "backoff=none", Report{Retry: RetryDefaultBackoff, Delay: second}, third, failed(0)},
 
-		{"back by option", "", Report{Cause: CauseReleased, Position: settings.PositionBack}, first, outcome{counts: true, back: true}},
-		{"back by setting", back, Report{Cause: CauseFailed}, first, outcome{counts: true, failure: true, back: true}},
+		{"back by option", "", Report{Cause: CauseReleased, Position: settings.PositionBack}, first, outcome{countsAsAttempt: true, toBack: true}},
+		{"back by setting", back, Report{Cause: CauseFailed}, first, outcome{countsAsAttempt: true, failure: true, toBack: true}},
 		{"option over setting", back, Report{Cause: CauseFailed, Position: settings.PositionKeep}, first, failed(0)},
 		{"requeue ignores the setting", back, Report{Cause: CauseRequeued}, first, outcome{}},
-		{"requeue to the back", "", Report{Cause: CauseRequeued, Position: settings.PositionBack}, first, outcome{back: true}},
-		{"crash ignores the setting", back, Report{Cause: CauseDisconnected}, first, outcome{counts: true}},
+		{"requeue to the back", "", Report{Cause: CauseRequeued, Position: settings.PositionBack}, first, outcome{toBack: true}},
+		{"crash ignores the setting", back, Report{Cause: CauseDisconnected}, first, outcome{countsAsAttempt: true}},
 		{"shutdown ignores the setting", back, Report{Cause: CauseServer}, first, outcome{}},
 	} {
 		var set settings.Values

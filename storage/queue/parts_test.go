@@ -19,10 +19,10 @@ func TestCatalogCountsQueueMemory(t *testing.T) {
 		want queueMemory
 	}{
 		{"awaited", func() { c.addName(awaited) }, queueMemory{awaited: cost}},
-		{"with consumers", func() { c.bytes.addConsumers(awaited) }, queueMemory{awaited: cost, statistics: consumersCost}},
+		{"with consumers", func() { c.bytes.ensureConsumers(awaited) }, queueMemory{awaited: cost, statistics: consumersCost}},
 		{"created by another node", func() { c.applyCreate(&Op{Queue: 7, Name: []byte("q")}) }, queueMemory{created: cost}},
 		{"no longer awaited", func() { c.dropUncreated(awaited) }, queueMemory{created: cost}},
-		{"forgotten", func() { c.forget(c.nums[7]) }, queueMemory{}},
+		{"forgotten", func() { c.forget(c.byNumber[7]) }, queueMemory{}},
 	} {
 		if step.do(); c.bytes != step.want {
 			t.Fatalf("%s: got %+v, want %+v", step.name, c.bytes, step.want)
@@ -41,8 +41,8 @@ func TestDueQueuesTakeTurns(t *testing.T) {
 		{"one message", func() { due.add(late) }, "a"},
 		{"an earlier message", func() { due.add(early) }, "b"},
 		{"a tie", func() { due.schedule(b.delays, 20) }, "a"},
-		{"an earlier cold message", func() { due.addCold(b, 1); due.unload(b, TimeKey{At: 5}) }, "b"},
-		{"only the cold message", func() { due.take(late); due.take(early) }, "b"},
+		{"an earlier cold message", func() { due.addCold(b, 1); due.rereadFrom(b, TimeKey{At: 5}) }, "b"},
+		{"only the cold message", func() { due.remove(late); due.remove(early) }, "b"},
 		{"no message", func() { due.addCold(b, -1) }, ""},
 	} {
 		step.do()
@@ -64,7 +64,7 @@ func TestAwaitedTimeIsReadAfterItsCheckpoint(t *testing.T) {
 	for treeLSN, want := range map[uint64]TimeKey{4: TimesEnd, 5: key, 6: key} {
 		times, due, q := timeTable{loaded: TimesEnd}, newDueQueues(), new(Queue)
 		due.addCold(q, 1)
-		times.await(q, key, 5)
+		times.expectRow(q, key, 5)
 		times.unloadAwaited(treeLSN, &due)
 		if times.loaded != want || q.delays.from != want {
 			t.Errorf("tree at %d: reads begin at %v and %v, want %v", treeLSN, times.loaded, q.delays.from, want)
@@ -106,15 +106,15 @@ func TestSuspectIsWithheldFromBusyHolder(t *testing.T) {
 		after  time.Duration
 		want   bool
 	}{
-		{"no settings", nil, Holder{own: busy}, 0, false},
+		{"no settings", nil, Holder{ownProcess: busy}, 0, false},
 		{"idle", limited, Holder{}, 0, false},
-		{"busy", limited, Holder{own: busy}, isolationWait - 1, true},
-		{"never idle", limited, Holder{own: busy}, isolationWait, false},
-		{"concurrent", limited, Holder{own: busy, concurrent: true}, 0, false},
+		{"busy", limited, Holder{ownProcess: busy}, isolationWait - 1, true},
+		{"never idle", limited, Holder{ownProcess: busy}, isolationWait, false},
+		{"concurrent", limited, Holder{ownProcess: busy, concurrent: true}, 0, false},
 	} {
-		m := &Message{queue: &Queue{Name: "q"}, more: &Fields{Suspect: true}}
-		c.rules.withholds(&c.holder, m, 0)
-		if got := c.rules.withholds(&c.holder, m, c.after); got != c.want {
+		m := &Message{queue: &Queue{Name: "q"}, fields: &Fields{Suspect: true}}
+		c.rules.mustWithhold(&c.holder, m, 0)
+		if got := c.rules.mustWithhold(&c.holder, m, c.after); got != c.want {
 			t.Errorf("%s: got %v, want %v", c.name, got, c.want)
 		}
 	}
@@ -137,7 +137,7 @@ func TestSuccessesEndAStreak(t *testing.T) {
 		for range c.successes {
 			ft.countSuccess(q, 1)
 		}
-		if s := q.streak(); (s != nil) != c.streak || s != nil && s.high != c.high {
+		if s := q.streak(); (s != nil) != c.streak || s != nil && s.rateIsHigh != c.high {
 			t.Errorf("%+v: got %+v", c, s)
 		}
 		if !c.streak && *ft.bytes != (queueMemory{statistics: consumersCost}) {

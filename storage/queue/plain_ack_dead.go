@@ -63,20 +63,20 @@ type provisionalLetters struct {
 // Skipped reports whether r's client may have given up on the job, so that an ack without a receipt or tag must not
 // delete it.
 func (r *Reservation) Skipped() bool {
-	return r.skipped && r.holder.list(r.Msg.queue).style != prefetches
+	return r.skipped && r.holder.listFor(r.Msg.queue).style != prefetches
 }
 
 // MaySkip reports whether h may have a skipped delivery from q.
 func (h *Holder) MaySkip(q *Queue) bool {
-	l := h.list(q)
-	return l != nil && l.skips()
+	l := h.listFor(q)
+	return l != nil && l.maySkipJobs()
 }
 
 // ProposeSkipped is ProposeAck for a skipped delivery, or one from PickToPark.
 // It calls stage with the Op that makes the message a dead letter; stage must set the LSN.
 func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 	m, q := r.Msg, r.Msg.queue
-	l := r.holder.list(q)
+	l := r.holder.listFor(q)
 	parks := !r.skipped
 	text := skippedError
 	if parks {
@@ -84,29 +84,29 @@ func (ix *Index) ProposeSkipped(r *Reservation, stage func(*Op)) {
 	}
 
 	m.state = Leaving
-	op := ix.proposeBury(Dying{m: m, last: r.taken, error: []byte(text), worker: r.Client().Name})
+	op := ix.proposeBury(Dying{m: m, lastDelivery: r.reservedAtUnix, error: []byte(text), worker: r.Client().Name})
 	switch {
 	case parks:
 		ix.park(l, r, ix.provisional.add(m, &op, stage))
 		return
-	case l.sign != nil || !ix.provisional.fits(provisionalShare, ix.limit.total):
+	case l.sign != nil || !ix.provisional.hasRoom(provisionalShare, ix.limit.total):
 		ix.stats.countDeath(q)
 		stage(&op)
 	default:
 		l.provisional = append(l.provisional, ix.provisional.add(m, &op, stage))
 	}
-	ix.unlist(r)
+	ix.removeFromHolder(r)
 }
 
-// fits reports whether the provisional dead letters take less than limit/share, where limit is that on reservations.
-func (all *provisionalLetters) fits(share, limit int64) bool {
+// hasRoom reports whether the provisional dead letters take less than limit/share, where limit is that on reservations.
+func (all *provisionalLetters) hasRoom(share, limit int64) bool {
 	return limit <= 0 || all.owned < limit/share
 }
 
 // add stages op, which buries m, and tracks the dead letter.
 func (all *provisionalLetters) add(m *Message, op *Op, stage func(*Op)) *provisionalLetter {
 	q := m.queue
-	if q.totals.Dead+int64(q.consumers.burying) > MaxErrorGroups { // the tree might choose group 0, and the removal must name the same group
+	if q.totals.Dead+int64(q.consumers.stagedBurials) > MaxErrorGroups { // the tree might choose group 0, and the removal must name the same group
 		op.More.Group, op.More.GroupText = 0, nil
 	}
 	stage(op)

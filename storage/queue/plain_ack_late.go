@@ -18,43 +18,44 @@ const parkedSurcharge = 4
 
 // lag tracks how far a client's replies have fallen behind its leases since its list was last empty.
 type lag struct {
-	lateTo     uint64 // the newest receipt when replies began to land on placeholders; 0: the last reply was in time
-	lapsedIdle bool   // a lease has expired while the client found no work
-	lateIdler  bool   // a reply has been late since lapsedIdle was set
-	stuck      bool   // its replies will not catch up with its leases: see heldList.lapsed
-	lagging    bool   // it has been reported, and its late acks park messages
-	mayPark    bool   // the last command was a lagging client's late ack, and the first reply to the newest delivery
+	lateUpToReceipt  uint64 // the newest receipt when replies began to land on placeholders; 0: the last reply was in time
+	expiredWhileIdle bool   // a lease has expired while the client found no work
+	lateAfterIdle    bool   // a reply has been late since expiredWhileIdle was set
+	stuck            bool   // its replies will not catch up with its leases: see heldList.noteLeaseExpiry
+	lagging          bool   // it has been reported, and its late acks park messages
+	mayPark          bool   // the last command was a lagging client's late ack, and the first reply to the newest delivery
 }
 
-// lapsed notes that r's lease expires. One slow job makes the replies up to lateTo late, but no further ones.
-func (l *heldList) lapsed(r *Reservation) {
-	l.lapsedIdle = l.lapsedIdle || l.watch.missed
-	idledAgain := l.lateIdler && l.watch.missed
-	stillLate := l.watch.grew && l.lateTo != 0 && r.Receipt > l.lateTo
+// noteLeaseExpiry notes that r's lease expires. One slow job makes the replies up to lateUpToReceipt late, but no
+// further ones.
+func (l *heldList) noteLeaseExpiry(r *Reservation) {
+	l.expiredWhileIdle = l.expiredWhileIdle || l.watch.lastGetMissed
+	idledAgain := l.lateAfterIdle && l.watch.lastGetMissed
+	stillLate := l.watch.depthGrew && l.lateUpToReceipt != 0 && r.Receipt > l.lateUpToReceipt
 	l.stuck = l.stuck || idledAgain || stillLate
 }
 
 // idledPastLeases reports whether the client has waited for work while its leases expired, and again after its next
 // reply.
 func (l *heldList) idledPastLeases() bool {
-	return l.lateIdler && l.watch.waited && l.working == 0 && len(l.items) > 0 && l.skips()
+	return l.lateAfterIdle && l.watch.waited && l.working == 0 && len(l.items) > 0 && l.maySkipJobs()
 }
 
 // noteLagging reports a client whose replies stay behind its leases. Another report needs further expired leases.
 func (s *signReports) noteLagging(h *Holder, l *heldList, now int64) {
 	l.lag = lag{lagging: true}
-	s.note(h, l.queue, signLapsed, now)
+	s.reportIfAny(h, l.queue, signLapsed, now)
 }
 
 // PickToPark follows a PickFor that found nothing for a plain ack. It returns the reservation to pass to
 // ProposeSkipped, or nil.
 func (ix *Index) PickToPark(h *Holder, q *Queue) *Reservation {
-	l := h.list(q)
+	l := h.listFor(q)
 	if l == nil || !l.mayPark || l.style != overlaps || len(l.items) == 0 {
 		return nil
 	}
 	r := l.items[len(l.items)-1]
-	if !r.current() || r.skipped || !ix.provisional.fits(2*provisionalShare, ix.limit.total) { // leave room for other clients
+	if !r.isCurrent() || r.skipped || !ix.provisional.hasRoom(2*provisionalShare, ix.limit.total) { // leave room for other clients
 		return nil
 	}
 	return r
@@ -72,9 +73,9 @@ func (ix *Index) park(l *heldList, r *Reservation, p *provisionalLetter) {
 	placeholder := &Reservation{Msg: &Message{ID: p.id, queue: q}, Receipt: r.Receipt, holder: h, ended: true}
 	l.parked[placeholder] = p
 	ix.provisional.parked[r.Receipt] = placeholder
-	l.notFound = false // the late ack succeeds after all
-	ix.unlist(r)
-	l = h.list(q) // emptying a list can move it
+	l.gotNotFound = false // the late ack succeeds after all
+	ix.removeFromHolder(r)
+	l = h.listFor(q) // emptying a list can move it
 	l.items = append(l.items, placeholder)
 	ix.provisional.owned += parkedSurcharge
 }
@@ -103,12 +104,12 @@ func (all *provisionalLetters) ackParked(l *heldList, r *Reservation) {
 	}
 }
 
-// nameParked handles a command, from any connection, with the receipt of the parked placeholder r.
-func (ix *Index) nameParked(intent Intent, r *Reservation) {
+// handleParkedReceipt handles a command, from any connection, with the receipt of the parked placeholder r.
+func (ix *Index) handleParkedReceipt(intent Intent, r *Reservation) {
 	if intent == ToTouch {
-		ix.provisional.stopParking(r.holder.list(r.Msg.queue))
+		ix.provisional.stopParking(r.holder.listFor(r.Msg.queue))
 	} else {
-		ix.unlist(r) // this was its reply, so the next plain ack means another job
+		ix.removeFromHolder(r) // this was its reply, so the next plain ack means another job
 	}
 }
 

@@ -39,7 +39,9 @@ func disproof(sign string) evidence {
 }
 
 // CountRefusedAck counts a plain ack that the server refuses. With noreply, nothing else would reveal it.
-func (ix *Index) CountRefusedAck(h *Holder, q *Queue) { ix.signs.note(h, q, signRefused, ix.now) }
+func (ix *Index) CountRefusedAck(h *Holder, q *Queue) {
+	ix.unsafeAcks.reportIfAny(h, q, signRefused, ix.now)
+}
 
 // UnsafeAck is a sign that a client's plain acks may delete the wrong jobs. It is immutable.
 type UnsafeAck struct {
@@ -86,8 +88,8 @@ type signReports struct {
 	provisional *provisionalLetters
 }
 
-// note reports a sign, if there is one. It is small enough to be inlined into every get and ack.
-func (s *signReports) note(h *Holder, q *Queue, sign string, now int64) {
+// reportIfAny reports a sign, if there is one. It is small enough to be inlined into every get and ack.
+func (s *signReports) reportIfAny(h *Holder, q *Queue, sign string, now int64) {
 	if sign != noSign {
 		s.report(h, q, sign, now)
 	}
@@ -102,10 +104,10 @@ func (s *signReports) report(h *Holder, q *Queue, sign string, now int64) {
 	}
 
 	var previous *UnsafeAck
-	if l := h.list(q); l != nil {
+	if l := h.listFor(q); l != nil {
 		previous = l.sign
 		l.sign = latest
-		l.needs = max(l.needs, disproof(sign))
+		l.evidenceNeeded = max(l.evidenceNeeded, disproof(sign))
 		if sign != signIdle {
 			s.provisional.finalizeList(l)
 		} else if previous == nil {
@@ -113,7 +115,7 @@ func (s *signReports) report(h *Holder, q *Queue, sign string, now int64) {
 		}
 	}
 
-	s.catalog.bytes.addConsumers(q)
+	s.catalog.bytes.ensureConsumers(q)
 	if interval := now / unsafeReportEvery; interval != q.consumers.signLogged && len(s.unlogged) < maxUnsafeReports {
 		s.unlogged = append(s.unlogged, latest)
 		q.consumers.signLogged = interval
@@ -127,10 +129,10 @@ func (s *signReports) report(h *Holder, q *Queue, sign string, now int64) {
 // withdraw is called when l's client has disproved its signs.
 func (s *signReports) withdraw(l *heldList) {
 	if l.sign.Sign == signIdle { // the next such pause is no sign
-		l.watch.slowest = l.watch.idleLimit()
+		l.watch.slowestAck = l.watch.idleLimit()
 	}
 	s.replace(l.queue, l.sign, nil)
-	l.sign, l.needs = nil, noEvidence
+	l.sign, l.evidenceNeeded = nil, noEvidence
 }
 
 func (s *signReports) replace(q *Queue, old, u *UnsafeAck) {
@@ -138,13 +140,13 @@ func (s *signReports) replace(q *Queue, old, u *UnsafeAck) {
 	before := use.signs.bytes()
 	use.LastUnsafeAck = use.signs.replace(old, u)
 	s.stats.LastUnsafeAck = s.recent.replace(old, u)
-	if s.catalog.names[q.Name] == q { // a forgotten queue is no longer accounted for
+	if s.catalog.byName[q.Name] == q { // a forgotten queue is no longer accounted for
 		s.catalog.bytes.statistics += use.signs.bytes() - before
 	}
 }
 
 // TakeUnsafeAcks returns the signs that are to be logged since the last call.
 func (ix *Index) TakeUnsafeAcks() (found []*UnsafeAck) {
-	found, ix.signs.unlogged = ix.signs.unlogged, nil
+	found, ix.unsafeAcks.unlogged = ix.unsafeAcks.unlogged, nil
 	return found
 }

@@ -44,69 +44,69 @@ const (
 
 // ackWatch is what a heldList remembers to find the signs.
 type ackWatch struct {
-	active  time.Duration // monotonic: the last delivery or reply
-	slowest time.Duration // the longest time from active to a plain ack
-	warnAt  time.Duration // monotonic: signNoAcks is not repeated before
-	filled  time.Duration // monotonic: the end of fillTime; 0 unless the client skips
+	lastActive   time.Duration // monotonic: the last delivery or reply
+	slowestAck   time.Duration // the longest time from lastActive to a plain ack
+	warnAt       time.Duration // monotonic: signNoAcks is not repeated before
+	fillDeadline time.Duration // monotonic: the end of fillTime; 0 unless the client skips
 
-	depth  int32 // the most unanswered deliveries so far
-	acks   uint8 // since depth last rose, up to levelAcks
-	levels uint8 // the depths on which the client has settled since it last caught up, up to growingLevels
+	depth       int32 // the most unanswered deliveries so far
+	acksAtDepth uint8 // since depth last rose, up to levelAcks
+	levels      uint8 // the depths on which the client has settled since it last caught up, up to growingLevels
 
-	plain   bool // the client uses plain acks
-	serial  bool // it has acked its only delivery without asking for another, which a client that prefetches does not
-	missed  bool // its last get found nothing
-	waited  bool // since the last delivery, it has begun to wait for a message, or has asked again after a miss
-	grew    bool // its depth has risen since its first plain ack
-	replies bool // it has acked or released a delivery, in any way
+	usesPlainAcks bool // the client uses plain acks
+	serial        bool // it has acked its only delivery without asking for another, which a client that prefetches does not
+	lastGetMissed bool // its last get found nothing
+	waited        bool // since the last delivery, it has begun to wait for a message, or has asked again after a miss
+	depthGrew     bool // its depth has risen since its first plain ack
+	hasReplied    bool // it has acked or released a delivery, in any way
 }
 
-// delivered notes a delivery, with which the client has n unanswered ones.
-func (w *ackWatch) delivered(n int, now time.Duration) {
-	w.active = now
-	w.missed = false
+// noteDelivery notes a delivery, with which the client has n unanswered ones.
+func (w *ackWatch) noteDelivery(n int, now time.Duration) {
+	w.lastActive = now
+	w.lastGetMissed = false
 	w.waited = false
 	if n == 1 && w.depth > 1 {
-		w.levels, w.acks = 0, 0
+		w.levels, w.acksAtDepth = 0, 0
 	}
 	if n > int(w.depth) {
 		w.depth = int32(n)
-		w.acks = 0
-		w.grew = w.plain
+		w.acksAtDepth = 0
+		w.depthGrew = w.usesPlainAcks
 	}
 }
 
-func (w *ackWatch) idleLimit() time.Duration { return max(idleFor, idleFactor*w.slowest) }
+func (w *ackWatch) idleLimit() time.Duration { return max(idleFor, idleFactor*w.slowestAck) }
 
 // watchAck records a plain ack for a delivery in l. It returns signGrowing if the client keeps falling further behind,
 // and otherwise noSign. elapsed is the time since the previous delivery or reply.
 func (l *heldList) watchAck(now, elapsed time.Duration) (sign string) {
 	watch := &l.watch
-	watch.plain = true
-	watch.slowest = max(watch.slowest, elapsed)
-	if !l.skips() {
-		watch.filled = 0
-	} else if watch.filled == 0 {
-		watch.filled = now + fillTime
+	watch.usesPlainAcks = true
+	watch.slowestAck = max(watch.slowestAck, elapsed)
+	if !l.maySkipJobs() {
+		watch.fillDeadline = 0
+	} else if watch.fillDeadline == 0 {
+		watch.fillDeadline = now + fillTime
 	}
 
 	// Count the acks at the current depth, unless the last get found nothing or this level is already counted.
-	if watch.missed || watch.acks == levelAcks {
+	if watch.lastGetMissed || watch.acksAtDepth == levelAcks {
 		return noSign
 	}
 	watch.serial = watch.serial || watch.depth == 1
 
 	growing := false
-	watch.acks++
-	switch watch.acks {
+	watch.acksAtDepth++
+	switch watch.acksAtDepth {
 	case 1:
 		// The depth has just risen. A client that prefetches would have reached its full depth within fillTime.
-		growing = l.skips() && now > watch.filled
+		growing = l.maySkipJobs() && now > watch.fillDeadline
 	case levelAcks:
 		// The client has settled on a level. One that used to take a job at a time should not hold several, and no
 		// client should settle on many levels without catching up.
 		watch.levels = min(watch.levels+1, growingLevels)
-		noLongerSerial := watch.serial && l.skips() && l.working > 1
+		noLongerSerial := watch.serial && l.maySkipJobs() && l.working > 1
 		tooManyLevels := min(int(watch.levels), len(l.items)) == growingLevels
 		growing = noLongerSerial || tooManyLevels
 	}
@@ -117,45 +117,45 @@ func (l *heldList) watchAck(now, elapsed time.Duration) (sign string) {
 }
 
 // watchGet records a get before its result is known, and returns signIdle, signNoAcks or noSign. The get counts as a
-// miss until ackWatch.delivered is called.
+// miss until ackWatch.noteDelivery is called.
 func (l *heldList) watchGet(now time.Duration) (sign string) {
 	w := &l.watch
-	if l.stranded() && now-w.active > w.idleLimit() {
-		w.active = now
+	if l.idleWithUnanswered() && now-w.lastActive > w.idleLimit() {
+		w.lastActive = now
 		sign = signIdle
-	} else if !w.replies && l.owed == 0 && l.working >= noAcksDepth && l.items[len(l.items)-1].deadline == 0 && now >= w.warnAt {
+	} else if !w.hasReplied && l.repliesOwed == 0 && l.working >= noAcksDepth && l.items[len(l.items)-1].deadline == 0 && now >= w.warnAt {
 		w.warnAt = now + idleFor
 		sign = signNoAcks
 	}
-	w.missed = true
+	w.lastGetMissed = true
 	return sign
 }
 
 // watchClose returns the sign, if any, that a client gives by closing its connection now. lateAck is Holder.lateAck.
 func (l *heldList) watchClose(now time.Duration, lateAck bool) (sign string) {
-	if l.stranded() && ((l.watch.serial && l.skips()) || l.watch.levels >= strandedLevels) {
+	if l.idleWithUnanswered() && ((l.watch.serial && l.maySkipJobs()) || l.watch.levels >= strandedLevels) {
 		return signClosed
 	}
-	if lateAck && !l.watch.plain && l.working > 0 && now-l.watch.active < droppedWithin {
+	if lateAck && !l.watch.usesPlainAcks && l.working > 0 && now-l.watch.lastActive < droppedWithin {
 		return signStray
 	}
 	return noSign
 }
 
-// stranded reports whether a client with plain acks and overlapping deliveries has unanswered ones, although the queue
-// has no more work for it.
-func (l *heldList) stranded() bool {
-	return l.watch.plain && l.watch.missed && l.working > 0 && l.style != oneAtATime
+// idleWithUnanswered reports whether a client with plain acks and overlapping deliveries has unanswered ones, although
+// the queue has no more work for it.
+func (l *heldList) idleWithUnanswered() bool {
+	return l.watch.usesPlainAcks && l.watch.lastGetMissed && l.working > 0 && l.style != oneAtATime
 }
 
-// watchStray examines a plain ack of a holder that has no delivery from q. That happens in a connection pool. It is
+// checkStrayAck examines a plain ack of a holder that has no delivery from q. That happens in a connection pool. It is
 // harmless if no job is running, and expected from a client that has just reconnected.
-func (ix *Index) watchStray(h *Holder, q *Queue) {
+func (ix *Index) checkStrayAck(h *Holder, q *Queue) {
 	if q.consumers == nil || q.consumers.Working == 0 {
 		return
 	}
-	if h.list(q) != nil || ix.now-max(1000*int64(q.consumers.orphaned), ix.tookOver) > lateAckFor {
-		ix.signs.note(h, q, signStray, ix.now)
+	if h.listFor(q) != nil || ix.now-max(1000*int64(q.consumers.lastOrphanedAt), ix.leaderSince) > lateAckFor {
+		ix.unsafeAcks.reportIfAny(h, q, signStray, ix.now)
 	} else {
 		h.lateAck = true
 	}

@@ -20,8 +20,8 @@ func firstSign(steps string, pause time.Duration) (sign string) {
 				l.working++
 			}
 		case 'a':
-			sign = cmp.Or(sign, l.watchAck(now, now-l.watch.active))
-			l.items, l.working, l.single, l.watch.active = l.items[1:], l.working-1, 0, now
+			sign = cmp.Or(sign, l.watchAck(now, now-l.watch.lastActive))
+			l.items, l.working, l.singleReceipt, l.watch.lastActive = l.items[1:], l.working-1, 0, now
 		case 'w':
 			now += pause
 		case 'c', 'C':

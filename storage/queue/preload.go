@@ -20,15 +20,15 @@ func (ix *Index) BeginPreload(ops []Op) (p Preload) {
 		}
 		seen[op.ID] = true
 
-		q := ix.catalog.nums[op.Source()]
+		q := ix.catalog.byNumber[op.Source()]
 		isDeadLetter := op.DiedAt != 0
 		if q == nil || isDeadLetter {
 			continue
 		}
-		if p.pin(ix.lookup(q, op)) {
+		if p.pin(ix.messageOf(q, op)) {
 			continue
 		}
-		if changes || (op.Due != 0 && !ix.timers.isLoaded(q, op.Due, op.ID)) { // leaveCold would have to guess its lane
+		if changes || (op.Due != 0 && !ix.timers.isLoaded(q, op.Due, op.ID)) { // uncountColdDelayed would have to guess its lane
 			p.Cold = append(p.Cold, op)
 		}
 	}
@@ -38,7 +38,7 @@ func (ix *Index) BeginPreload(ops []Op) (p Preload) {
 // pin prevents the eviction of m until EndPreload. It returns false if m is nil.
 func (p *Preload) pin(m *Message) bool {
 	if m != nil {
-		m.countsStaged++
+		m.pinCount++
 		p.pinned = append(p.pinned, m)
 	}
 	return m != nil
@@ -50,17 +50,17 @@ func (ix *Index) FillPreload(p *Preload, rows []LeasedRow) {
 	ix.noteLoaded(len(rows))
 	for i, found := range rows {
 		op := p.Cold[i]
-		q := ix.catalog.nums[op.Source()]
+		q := ix.catalog.byNumber[op.Source()]
 		switch {
-		case found.Row == nil || ix.lookup(q, op) != nil:
+		case found.Row == nil || ix.messageOf(q, op) != nil:
 		case found.Lane == LaneDelayed:
 			ix.loadDelayed(q, found.Row)
 		default:
 			if m := ix.loadLeased(q, found); m != nil {
-				ix.put(m)
+				ix.addToReadyLane(m)
 			}
 		}
-		p.pin(ix.lookup(q, op))
+		p.pin(ix.messageOf(q, op))
 	}
 	p.Cold = nil
 }
@@ -68,6 +68,6 @@ func (ix *Index) FillPreload(p *Preload, rows []LeasedRow) {
 // EndPreload allows the messages of p to be evicted again.
 func (ix *Index) EndPreload(p *Preload) {
 	for _, m := range p.pinned {
-		m.countsStaged--
+		m.pinCount--
 	}
 }

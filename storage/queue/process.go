@@ -8,11 +8,11 @@ type process struct {
 	id      uint64 // its key in Index.processes
 	holders int    // open holders that have joined it
 
-	held      int          // reservations that are worked on
-	jointTo   uint64       // deliveries before this receipt were held during a crash with several messages
-	beside    *Reservation // the latest suspect that it runs beside other messages
-	isolation isolation
-	withheld  list[*Waiter] // the waiting gets from which a message was withheld
+	held              int          // reservations that are worked on
+	sharedBlameEnd    uint64       // deliveries before this receipt were held during a crash with several messages
+	concurrentSuspect *Reservation // the latest suspect that it runs beside other messages
+	isolation         isolation
+	withheld          list[*Waiter] // the waiting gets from which a message was withheld
 }
 
 const processCost = int64(unsafe.Sizeof(process{})) + 40 // with its map entry
@@ -28,17 +28,17 @@ func (all processes) dropIfUnused(p *process) {
 }
 
 func (h *Holder) process() *process {
-	if h.shared != nil {
-		return h.shared
+	if h.sharedProcess != nil {
+		return h.sharedProcess
 	}
-	return &h.own
+	return &h.ownProcess
 }
 
 // JoinProcess makes h a concurrent holder that crashes together with the others of this ID. It has no effect if h has
 // joined a process already, or while its own process has a reservation or a withheld get.
 func (ix *Index) JoinProcess(h *Holder, id uint64) (joined bool) {
-	if h.shared != nil || h.held > 0 || h.own.withheld.first != nil || h.closed {
-		return h.shared != nil
+	if h.sharedProcess != nil || h.heldCount > 0 || h.ownProcess.withheld.first != nil || h.closed {
+		return h.sharedProcess != nil
 	}
 	if ix.processes == nil {
 		ix.processes = processes{}
@@ -46,8 +46,8 @@ func (ix *Index) JoinProcess(h *Holder, id uint64) (joined bool) {
 	if ix.processes[id] == nil {
 		ix.processes[id] = &process{id: id}
 	}
-	h.shared = ix.processes[id]
+	h.sharedProcess = ix.processes[id]
 	h.concurrent = true
-	h.shared.holders++
+	h.sharedProcess.holders++
 	return true
 }

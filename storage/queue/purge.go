@@ -13,7 +13,7 @@ func (ix *Index) applyPurge(q *Queue, op *Op) {
 		ix.purges.reserved = append(ix.purges.reserved, q)
 	}
 
-	ix.catalog.count(q, op)
+	ix.catalog.updateTotals(q, op)
 	q.purgedID = max(q.purgedID, op.ID)
 	if !op.Staged {
 		q.stagedLive = 0
@@ -21,7 +21,7 @@ func (ix *Index) applyPurge(q *Queue, op *Op) {
 		q.stagedPurgeID = q.purgedID
 	}
 
-	ix.due.dropAll(q, ix.memory.purge)
+	ix.delayed.dropAll(q, ix.memory.purge)
 	q.scanReady(func(m *Message) bool { ix.memory.purge(m); return true })
 	const delayedRows, firstDue = 0, 0 // the purge also covers the delayed messages in the tree
 	ix.resetLanes(q, delayedRows, firstDue)
@@ -56,14 +56,14 @@ func (ix *Index) purgeReserved(queues []*Queue) {
 	for _, q := range queues {
 		for r := q.consumers.held.first; r != nil; {
 			m := r.Msg
-			r = r.links[ofQueue].next
+			r = r.links[queueChain].next
 			purge(m)
 		}
 		unchained = unchained || q.reserved > 0
 	}
 
 	if unchained {
-		for _, m := range ix.held {
+		for _, m := range ix.reservedByID {
 			purge(m)
 		}
 	}

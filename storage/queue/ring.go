@@ -27,22 +27,22 @@ type ring struct {
 
 	heldAges, runningAges groupAges
 
-	cursor        uint64
-	behind, ahead uint64 // the known arc
-	turns         uint64
-	nextFullRead  uint64 // in turns; see window
-	ungroupedNext bool   // groups and the queue's other messages alternate
-	searching     bool   // the last read has left the next message unknown
+	cursor                  uint64
+	knownBehind, knownAhead uint64 // the known arc
+	turns                   uint64
+	nextFullRead            uint64 // in turns; see rowsPerGroup
+	ungroupedNext           bool   // groups and the queue's other messages alternate
+	searching               bool   // the last read has left the next message unknown
 
-	skipCost uint32 // since the last delivery, as in SkipBudget
-	skipping uint64 // hash of the group that last added to skipCost
+	skipCost        uint32 // since the last delivery, as in SkipBudget
+	lastSkippedHash uint64 // hash of the group that last added to skipCost
 
 	limit     settings.GroupLimit // the queue's setting, by which the groups are filed
 	coldSince int64               // like Queue.coldSince, for the groups outside the arc
 
 	messages    int // ready messages in memory
-	bare        int // groups with neither slots nor messages in memory
-	cold        int // groups that may have cold messages
+	bareGroups  int // groups with neither slots nor messages in memory
+	coldGroups  int // groups that may have cold messages
 	holds       int64
 	mostEntries int // of groups and slots together, since they were made
 	all         *allRings
@@ -59,15 +59,15 @@ type group struct {
 	coldSince int64
 	turn      uint64 // of its latest delivery
 
-	slots      int32
-	holds      int32               // slots that retries keep
-	limit      settings.GroupLimit // the option of its latest delivery
-	inBusy     int32               // its index in ring.busy, plus one
-	inAges     int32               // its index in ring.heldAges or ring.runningAges, plus one
-	isIdle     bool
-	isHeld     bool
-	ageUnsure  bool  // coldSince may be that of a removed message
-	staleReads uint8 // reads in a row that found only rows which are out of date
+	slots       int32
+	holds       int32               // slots that retries keep
+	limit       settings.GroupLimit // the option of its latest delivery
+	busyHeapPos int32               // its index in ring.busy, plus one
+	ageHeapPos  int32               // its index in ring.heldAges or ring.runningAges, plus one
+	isIdle      bool
+	isHeld      bool
+	ageUnsure   bool  // coldSince may be that of a removed message
+	staleReads  uint8 // reads in a row that found only rows which are out of date
 }
 
 // allRings creates and drops the rings of all queues, and sums up what they hold.
@@ -98,7 +98,7 @@ func (all *allRings) ringOf(q *Queue, rules *ruleTable) *ring {
 			groups:        make(map[uint64]*group),
 			slots:         make(map[uint64]slot),
 			idle:          newSortedMap[uint64, *group](),
-			ahead:         ringSize,
+			knownAhead:    ringSize,
 			ungroupedNext: true,
 			all:           all,
 		}
@@ -128,53 +128,53 @@ func (all *allRings) dropRing(q *Queue) {
 func (all *allRings) restoreRing(q *Queue, row *QueueRow, rules *ruleTable) {
 	if row.Grouped {
 		r := all.ringOf(q, rules)
-		r.ahead = 0
+		r.knownAhead = 0
 		r.coldSince = row.Since
 	}
 }
 
-// whole reports whether the known arc covers all hashes, so that every group with cold messages is in memory.
-func (r *ring) whole() bool                 { return r.behind+r.ahead >= ringSize }
+// allGroupsKnown reports whether the known arc covers all hashes, so that every group with cold messages is in memory.
+func (r *ring) allGroupsKnown() bool        { return r.knownBehind+r.knownAhead >= ringSize }
 func (r *ring) distance(hash uint64) uint64 { return (hash - r.cursor) % ringSize }
 
-// knows reports whether hash lies within the known arc.
-func (r *ring) knows(hash uint64) bool {
+// inKnownArc reports whether hash lies within the known arc.
+func (r *ring) inKnownArc(hash uint64) bool {
 	d := r.distance(hash)
-	return d < r.ahead || ringSize-d <= r.behind
+	return d < r.knownAhead || ringSize-d <= r.knownBehind
 }
 
-// open returns the group with this hash, creating it if necessary, and takes it out of the accounting. The caller may
-// change the group, and must then pass it to file.
-func (r *ring) open(hash uint64) *group {
+// beginUpdate returns the group with this hash, creating it if necessary, and takes it out of the accounting. The
+// caller may change the group, and must then pass it to endUpdate.
+func (r *ring) beginUpdate(hash uint64) *group {
 	g := r.groups[hash]
 	if g != nil {
 		r.account(g, -1)
 		return g
 	}
 	g = &group{hash: hash}
-	if r.knows(hash) {
+	if r.inKnownArc(hash) {
 		g.coldFrom = noCold
 	}
 	r.groups[hash] = g
 	return g
 }
 
-// file puts g back into the delivery order after a change that open began. It lists g as idle or busy if g can deliver.
-// A group with neither slots nor messages in memory is dropped if it has no cold messages either, or if memory for such
-// groups is short.
-func (r *ring) file(g *group) {
+// endUpdate puts g back into the delivery order after a change that beginUpdate began. It lists g as idle or busy if g
+// can deliver. A group with neither slots nor messages in memory is dropped if it has no cold messages either, or if
+// memory for such groups is short.
+func (r *ring) endUpdate(g *group) {
 	isBare := g.slots == 0 && g.ready.head == nil
 	hasCold := g.coldFrom != noCold
 
 	// A queue's bare groups may number queueShare times the unused part of the limit. A group whose last read was stale
 	// stays even beyond that, or the same stale rows would be read forever.
-	tooManyBare := int64(r.bare) >= queueShare*(r.all.maxBare-r.all.bare)
+	tooManyBare := int64(r.bareGroups) >= queueShare*(r.all.maxBare-r.all.bare)
 	forget := isBare && (!hasCold || (tooManyBare && g.staleReads == 0))
-	canDeliver := !forget && (hasCold || g.ready.head != nil) && !r.full(g)
+	canDeliver := !forget && (hasCold || g.ready.head != nil) && !r.atLimit(g)
 
 	r.setIdle(g, canDeliver && g.slots == 0)
 	r.setBusy(g, canDeliver && g.slots > 0)
-	r.fileAge(g)
+	r.updateAgeHeap(g)
 
 	if g.slots == 0 {
 		g.name = ""
@@ -199,12 +199,12 @@ func (r *ring) setIdle(g *group, idle bool) {
 // setBusy adds g to the heap of busy groups, updates its place there, or removes it.
 func (r *ring) setBusy(g *group, busy bool) {
 	switch {
-	case busy && g.inBusy == 0:
+	case busy && g.busyHeapPos == 0:
 		heap.Push(&r.busy, g)
 	case busy:
-		heap.Fix(&r.busy, int(g.inBusy-1))
-	case g.inBusy != 0:
-		heap.Remove(&r.busy, int(g.inBusy-1))
+		heap.Fix(&r.busy, int(g.busyHeapPos-1))
+	case g.busyHeapPos != 0:
+		heap.Remove(&r.busy, int(g.busyHeapPos-1))
 	}
 }
 
@@ -231,14 +231,14 @@ func (r *ring) forget(g *group) {
 		return
 	}
 	switch d := r.distance(g.hash); {
-	case r.whole():
-		r.ahead = d
-		r.behind = ringSize - d - 1
+	case r.allGroupsKnown():
+		r.knownAhead = d
+		r.knownBehind = ringSize - d - 1
 		r.coldSince = 0
-	case d < r.ahead:
-		r.ahead = d
-	case ringSize-d <= r.behind:
-		r.behind = ringSize - d - 1
+	case d < r.knownAhead:
+		r.knownAhead = d
+	case ringSize-d <= r.knownBehind:
+		r.knownBehind = ringSize - d - 1
 	}
 	r.coldSince = earlier(r.coldSince, g.coldSince)
 }
@@ -247,7 +247,7 @@ func (r *ring) forget(g *group) {
 func (r *ring) account(g *group, sign int) {
 	r.messages += sign * g.ready.len()
 	if g.coldFrom != noCold {
-		r.cold += sign
+		r.coldGroups += sign
 	}
 	switch {
 	case g.ready.rest != nil:
@@ -255,7 +255,7 @@ func (r *ring) account(g *group, sign int) {
 	case g.ready.head != nil:
 		r.all.readyBytes += int64(sign * messageGroupCost)
 	case g.slots == 0:
-		r.bare += sign
+		r.bareGroups += sign
 		r.all.bare += int64(sign)
 	}
 }
@@ -264,7 +264,7 @@ func (r *ring) limitOf(g *group) settings.GroupLimit {
 	return cmp.Or(g.limit, r.limit, settings.GroupUnlimited)
 }
 
-func (r *ring) full(g *group) bool {
+func (r *ring) atLimit(g *group) bool {
 	most := r.limitOf(g).Slots()
 	return most > 0 && g.slots >= most
 }
@@ -274,7 +274,7 @@ func (r *ring) setLimit(limit settings.GroupLimit) {
 	if limit != r.limit {
 		r.limit = limit
 		for _, s := range r.slots {
-			r.file(r.open(s.group.hash))
+			r.endUpdate(r.beginUpdate(s.group.hash))
 		}
 	}
 }
@@ -288,17 +288,17 @@ func (r *ring) eachIdle(use func(*group) bool) {
 	}
 }
 
-// next returns the group whose turn it is, or nil if none can deliver. If sweep is true, the caller must first extend
-// the known arc by reading the tree.
-func (r *ring) next() (g *group, sweep bool) {
+// nextGroup returns the group whose turn it is, or nil if none can deliver. If sweep is true, the caller must first
+// extend the known arc by reading the tree.
+func (r *ring) nextGroup() (g *group, sweep bool) {
 	if r.skipCost >= maxSkipCost/2 { // a get is about to give up, although a busy group could deliver
-		if i := slices.IndexFunc(r.busy, func(g *group) bool { return g.hash != r.skipping }); i >= 0 {
+		if i := slices.IndexFunc(r.busy, func(g *group) bool { return g.hash != r.lastSkippedHash }); i >= 0 {
 			return r.busy[i], false
 		}
 	}
 	r.eachIdle(func(first *group) bool { g = first; return false })
 	switch {
-	case !r.whole() && (g == nil || r.distance(g.hash) >= r.ahead):
+	case !r.allGroupsKnown() && (g == nil || r.distance(g.hash) >= r.knownAhead):
 		return nil, true
 	case g == nil && len(r.busy) > 0:
 		return r.busy[0], false
@@ -306,42 +306,42 @@ func (r *ring) next() (g *group, sweep bool) {
 	return g, false
 }
 
-// delivered ends the turn of the group with this hash, or with 0 that of the ungrouped messages. r may be nil.
-func (r *ring) delivered(hash uint64) {
+// noteDelivery ends the turn of the group with this hash, or with 0 that of the ungrouped messages. r may be nil.
+func (r *ring) noteDelivery(hash uint64) {
 	if r != nil {
 		r.skipCost = 0
-		r.pass(hash)
+		r.endTurn(hash)
 	}
 }
 
-// skipped ends a turn that delivered nothing, for example because its messages had expired, so that it does not hold up
-// other groups. It adds cost to skipCost. r may be nil.
-func (r *ring) skipped(hash uint64, cost uint32) {
+// skipTurn ends a turn that delivered nothing, for example because its messages had expired, so that it does not hold
+// up other groups. It adds cost to skipCost. r may be nil.
+func (r *ring) skipTurn(hash uint64, cost uint32) {
 	if r != nil {
 		r.skipCost = min(r.skipCost+cost, maxSkipCost)
-		r.skipping = hash
-		r.pass(hash)
+		r.lastSkippedHash = hash
+		r.endTurn(hash)
 	}
 }
 
-// pass ends the turn of a group, or of the ungrouped messages if hash is 0. The cursor moves past the group if that is
-// idle and was served in turn.
-func (r *ring) pass(hash uint64) {
+// endTurn ends the turn of a group, or of the ungrouped messages if hash is 0. The cursor moves past the group if that
+// is idle and was served in turn.
+func (r *ring) endTurn(hash uint64) {
 	r.ungroupedNext = hash != 0
 	if g := r.groups[hash]; g == nil || !g.isIdle {
 		return
 	}
-	if !r.whole() {
+	if !r.allGroupsKnown() {
 		d := r.distance(hash) + 1
-		if d > r.ahead { // served out of turn
+		if d > r.knownAhead { // served out of turn
 			return
 		}
-		r.behind, r.ahead = r.behind+d, r.ahead-d
+		r.knownBehind, r.knownAhead = r.knownBehind+d, r.knownAhead-d
 	}
 	r.cursor = hash + 1
 }
 
-func (g *group) needsRefill() bool { return g.coldFrom != noCold && !g.coldFrom.follows(g.ready.head) }
+func (g *group) needsRefill() bool { return g.coldFrom != noCold && !g.coldFrom.isAfter(g.ready.head) }
 
 // groupsSampled is how many groups one estimate looks at.
 const groupsSampled = 64
@@ -371,20 +371,20 @@ func (h busyGroups) Less(i, j int) bool {
 
 func (h busyGroups) Swap(i, j int) {
 	h[i], h[j] = h[j], h[i]
-	h[i].inBusy, h[j].inBusy = int32(i+1), int32(j+1)
+	h[i].busyHeapPos, h[j].busyHeapPos = int32(i+1), int32(j+1)
 }
 
 func (h *busyGroups) Push(x any) {
 	g := x.(*group)
 	*h = append(*h, g)
-	g.inBusy = int32(len(*h))
+	g.busyHeapPos = int32(len(*h))
 }
 
 func (h *busyGroups) Pop() any {
 	last := len(*h) - 1
 	g := (*h)[last]
 	(*h)[last] = nil
-	g.inBusy = 0
+	g.busyHeapPos = 0
 	*h = (*h)[:last]
 	return g
 }

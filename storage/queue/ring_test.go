@@ -12,7 +12,7 @@ func restoredWithGroups(limit settings.GroupLimit) (*Index, *Queue) {
 	ix := NewIndex()
 	ix.RestoreSettings(settings.Scope{Name: "q"}, settings.Values{Has: settings.HasGroupLimit, GroupLimit: limit})
 	ix.RestoreQueue(QueueRow{Num: 1, Name: "q", Totals: Totals{Live: 1 << 20}, Grouped: true}, 0)
-	return ix, ix.catalog.nums[1]
+	return ix, ix.catalog.byNumber[1]
 }
 
 // Otherwise the search after a start loads the head of every held group, and the first get files all of them again under the lock.
@@ -35,17 +35,17 @@ func TestSlotsAreCopiedOnlyOnceMostAreFree(t *testing.T) {
 			do(id)
 		}
 	}
-	each(0, slots, func(id uint64) { r.occupy(id, FirstGroupHash, 0, &Fields{}) })
+	each(0, slots, func(id uint64) { r.takeSlot(id, FirstGroupHash, 0, &Fields{}) })
 	large := reflect.ValueOf(r.slots).UnsafePointer()
 
-	each(slots, slots+200, func(id uint64) { r.occupy(id, FirstGroupHash+id, 0, &Fields{}) })
-	each(slots, slots+200, r.vacate)
+	each(slots, slots+200, func(id uint64) { r.takeSlot(id, FirstGroupHash+id, 0, &Fields{}) })
+	each(slots, slots+200, r.freeSlot)
 	if reflect.ValueOf(r.slots).UnsafePointer() != large {
 		t.Errorf("200 short-lived groups caused a copy of %d slots", slots)
 	}
 
 	large = reflect.ValueOf(r.slots).UnsafePointer()
-	each(1, slots, r.vacate)
+	each(1, slots, r.freeSlot)
 	if reflect.ValueOf(r.slots).UnsafePointer() == large || len(r.slots) != 1 {
 		t.Errorf("%d slots are left, in the memory for %d; want 1 in a smaller map", len(r.slots), slots)
 	}

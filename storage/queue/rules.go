@@ -48,8 +48,9 @@ func rulesOver(own settings.Values, under *Rules) *Rules {
 	return r
 }
 
-// ruleTable holds all settings, including staged ones. It is nil until the first setting. ruleTable.of and
-// ruleTable.own accept a nil receiver, as does any method that uses the table only after they have found a rule.
+// ruleTable holds all settings, including staged ones. It is nil until the first setting. ruleTable.forQueue and
+// ruleTable.ownSettings accept a nil receiver, as does any method that uses the table only after they have found a
+// rule.
 type ruleTable struct {
 	queues   sortedMap[string, *settings.Values]
 	patterns sortedMap[string, *pattern] // by prefix
@@ -74,8 +75,8 @@ type pattern struct {
 	rules *Rules
 }
 
-// match returns the longest pattern of fewer than `below` bytes that name begins with, or nil.
-func (t *ruleTable) match(name string, below int) (beginning string, p *pattern) {
+// longestPattern returns the longest pattern of fewer than `below` bytes that name begins with, or nil.
+func (t *ruleTable) longestPattern(name string, below int) (beginning string, p *pattern) {
 	if below == 0 {
 		return "", nil
 	}
@@ -97,12 +98,12 @@ func (t *ruleTable) match(name string, below int) (beginning string, p *pattern)
 	}
 }
 
-// rules computes the effective settings of the named queue, or returns nil if none apply.
-func (t *ruleTable) rules(name string) *Rules {
+// resolve computes the effective settings of the named queue, or returns nil if none apply.
+func (t *ruleTable) resolve(name string) *Rules {
 	var under *Rules
 	if settings.IsControlQueue(name) {
 		under = t.controlRules(name, len(name)+1)
-	} else if _, p := t.match(name, len(name)+1); p != nil {
+	} else if _, p := t.longestPattern(name, len(name)+1); p != nil {
 		under = p.rules
 	}
 	if own, ok := t.queues.Get(name); ok {
@@ -113,7 +114,7 @@ func (t *ruleTable) rules(name string) *Rules {
 
 // controlRules combines the patterns of fewer than `below` bytes that apply to a control queue.
 func (t *ruleTable) controlRules(name string, below int) *Rules {
-	prefix, p := t.match(name, below)
+	prefix, p := t.longestPattern(name, below)
 	if p == nil || (settings.Scope{Name: name}).Exempt(prefix) {
 		return nil
 	}
@@ -146,7 +147,7 @@ func (t *ruleTable) rebuildPatterns(scope settings.Scope) {
 			return false
 		}
 		var inherited *Rules
-		if _, shorter := t.match(name, len(name)); shorter != nil {
+		if _, shorter := t.longestPattern(name, len(name)); shorter != nil {
 			inherited = shorter.rules
 		}
 		p.rules = rulesOver(p.own, inherited)
@@ -171,27 +172,27 @@ func (ix *Index) setRules(of settings.Scope, v settings.Values) {
 		ix.waitsSet.Store(true)
 	}
 
-	old := ix.rules.own(of)
+	old := ix.rules.ownSettings(of)
 	ix.catalog.bytes.created += scopeCost(of, &v) - scopeCost(of, &old)
 	ix.rules.set(of, v)
 
 	if of.Prefix {
-		for q := range ix.rules.shut {
+		for q := range ix.rules.blocked {
 			if strings.HasPrefix(q.Name, of.Name) {
-				ix.rules.reopen(q)
+				ix.rules.scheduleRecheck(q)
 			}
 		}
-	} else if q := ix.catalog.names[of.Name]; q != nil {
+	} else if q := ix.catalog.byName[of.Name]; q != nil {
 		q.lastUsed = ix.now // one that has lost its settings is not forgotten at once
-		ix.rules.reopen(q)
+		ix.rules.scheduleRecheck(q)
 	}
 }
 
 // RulesOf returns the effective settings of q, or nil if none apply.
-func (ix *Index) RulesOf(q *Queue) *Rules { return ix.rules.of(q) }
+func (ix *Index) RulesOf(q *Queue) *Rules { return ix.rules.forQueue(q) }
 
-// of returns the rules of q, or nil if nothing is set.
-func (t *ruleTable) of(q *Queue) *Rules {
+// forQueue returns the rules of q, or nil if nothing is set.
+func (t *ruleTable) forQueue(q *Queue) *Rules {
 	if t == nil {
 		return nil
 	}
@@ -200,7 +201,7 @@ func (t *ruleTable) of(q *Queue) *Rules {
 
 func (t *ruleTable) cached(q *Queue) *Rules {
 	if q.rulesVersion != t.version {
-		q.rules, q.rulesVersion = t.rules(q.Name), t.version
+		q.rules, q.rulesVersion = t.resolve(q.Name), t.version
 	}
 	return q.rules
 }
@@ -209,7 +210,7 @@ var noSettings settings.Values
 
 // settingsOf returns the effective settings of q. The result is never nil, and must not be modified.
 func (t *ruleTable) settingsOf(q *Queue) *settings.Values {
-	if rules := t.of(q); rules != nil {
+	if rules := t.forQueue(q); rules != nil {
 		return &rules.Values
 	}
 	return &noSettings
@@ -225,9 +226,9 @@ func (ix *Index) RulesFor(name []byte) *Rules {
 		return nil
 	}
 	if q := ix.Created(name); q != nil {
-		return ix.rules.of(q)
+		return ix.rules.forQueue(q)
 	}
-	return ix.rules.rules(string(name))
+	return ix.rules.resolve(string(name))
 }
 
 // Full reports whether the given number of live messages or of body bytes exceeds the queue's limits.
@@ -255,9 +256,9 @@ func (ix *Index) applySettings(op *Op) {
 func (ix *Index) RestoreSettings(of settings.Scope, v settings.Values) { ix.setRules(of, v) }
 
 // OwnSettings returns what is set for this scope itself.
-func (ix *Index) OwnSettings(of settings.Scope) settings.Values { return ix.rules.own(of) }
+func (ix *Index) OwnSettings(of settings.Scope) settings.Values { return ix.rules.ownSettings(of) }
 
-func (t *ruleTable) own(of settings.Scope) settings.Values {
+func (t *ruleTable) ownSettings(of settings.Scope) settings.Values {
 	switch {
 	case t == nil:
 	case !of.Prefix:
@@ -283,7 +284,7 @@ func (ix *Index) Scopes(of settings.Scope) []settings.Scope {
 		below++
 	}
 	for {
-		name, p := ix.rules.match(of.Name, below)
+		name, p := ix.rules.longestPattern(of.Name, below)
 		if p == nil || of.Exempt(name) {
 			return scopes
 		}
@@ -316,7 +317,7 @@ func (ix *Index) SettingsSnapshot() iter.Seq2[settings.Scope, settings.Values] {
 
 // isPaused reports whether q is paused, directly or through a pattern.
 func (t *ruleTable) isPaused(q *Queue, now int64) bool {
-	r := t.of(q)
+	r := t.forQueue(q)
 	return r != nil && r.Pause(now) != settings.Pause{}
 }
 

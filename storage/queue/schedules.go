@@ -141,8 +141,8 @@ func (all *schedules) apply(op *Op) {
 	}
 }
 
-// move advances the schedule that enqueued op's message.
-func (all *schedules) move(op *Op) {
+// advance advances the schedule that enqueued op's message.
+func (all *schedules) advance(op *Op) {
 	if s := all.get(string(op.More.Schedule)); s != nil {
 		all.set(s.Moved(op.More.Next, op.Enqueued, op.ID))
 	}
@@ -199,5 +199,5 @@ func (ix *Index) ProposeUnschedule(name string) Op {
 // record makes the two atomic (I6).
 func (ix *Index) MoveSchedule(op *Op, v *Schedule, next int64) {
 	op.More = &Fields{Schedule: []byte(v.Name), Next: next}
-	ix.schedules.move(op)
+	ix.schedules.advance(op)
 }

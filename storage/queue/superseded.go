@@ -13,12 +13,12 @@ func (ix *Index) Supersede(q *Queue, key string) (marked bool) {
 		return false
 	}
 	ix.memory.keys.each(q, key, ix.nextID, func(it keyItem) bool {
-		if r := it.m.res; it.m.state == Reserved && !r.superseded {
+		if r := it.m.reservation; it.m.state == Reserved && !r.superseded {
 			r.superseded = true
 			r.log.aged = true
 			marked = true
 			if !r.log.logged {
-				ix.leases.log.note(r)
+				ix.leases.log.scheduleRecord(r)
 			}
 		}
 		return true

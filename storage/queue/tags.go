@@ -17,7 +17,7 @@ func (t tagTable) find(h *Holder, q *Queue, tag []byte) *Reservation {
 	if len(candidates) == 1 {
 		return candidates[0]
 	}
-	own := h.list(q)
+	own := h.listFor(q)
 	if own == nil {
 		return nil
 	}

@@ -13,9 +13,9 @@ func (ix *Index) SkipCold(q *Queue, pri uint32, id uint64, last *Row) bool {
 		return false
 	}
 	q.coldFrom = last.key().next()
-	ix.catalog.bytes.addConsumers(q)
+	ix.catalog.bytes.ensureConsumers(q)
 	q.consumers.skipCost += skipColdCost
-	q.ring.skipped(0, skipColdCost)
-	ix.serve(q)
+	q.ring.skipTurn(0, skipColdCost)
+	ix.serveWaiters(q)
 	return true
 }

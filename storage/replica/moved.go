@@ -9,7 +9,7 @@ import (
 func (r *Retention) Connected() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.Sorted(maps.Keys(r.sending))
+	return slices.Sorted(maps.Keys(r.connections))
 }
 
 // ForgetMoved forgets the disconnected slaves that now follow another server. That server retains the log for them,
@@ -38,13 +38,13 @@ func (r *Retention) forget(s Retained) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	current := r.slaves[s.Name]
-	if current == nil || *current != s || r.sending[s.Name] > 0 {
+	if current == nil || *current != s || r.connections[s.Name] > 0 {
 		return false
 	}
 
 	delete(r.slaves, s.Name)
-	delete(r.reads, s.Name)
-	delete(r.heard, s.Name)
+	delete(r.formats, s.Name)
+	delete(r.lastHeard, s.Name)
 	r.changed = true
 	return true
 }

@@ -10,7 +10,7 @@ func (r *Retention) Sent(name string) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch lsn, known := r.sent[name]; {
-	case r.sending[name] > 0, !known && len(r.sending) > 0:
+	case r.connections[name] > 0, !known && len(r.connections) > 0:
 		return r.log.Written().LSN
 	case known:
 		return lsn
@@ -22,13 +22,13 @@ func (r *Retention) Sent(name string) uint64 {
 func (r *Retention) BeginSending(name string) (end func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.sending[name]++ // its previous connection may still be closing
+	r.connections[name]++ // its previous connection may still be closing
 	return func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		r.sending[name]--
-		if r.sending[name] == 0 {
-			delete(r.sending, name)
+		r.connections[name]--
+		if r.connections[name] == 0 {
+			delete(r.connections, name)
 		}
 		r.sentAny = r.log.Written().LSN
 		r.sent[name] = r.sentAny

@@ -19,8 +19,8 @@ func (r *Retention) Reads(name string, format int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.changed = r.changed || r.formatLocked(name) != format
-	r.reads[name] = format
-	r.heard[name] = time.Now()
+	r.formats[name] = format
+	r.lastHeard[name] = time.Now()
 }
 
 // OldReader always reports false.
@@ -31,7 +31,7 @@ func (r *Retention) OldReader() (name string, old bool) { return "", false }
 // formatLocked returns the newest format that the named slave reads. A slave that has not reported one is assumed
 // to run this version. The caller must hold r.mu.
 func (r *Retention) formatLocked(name string) int {
-	if format, known := r.reads[name]; known {
+	if format, known := r.formats[name]; known {
 		return format
 	}
 	return queue.NewestFormat
@@ -59,16 +59,16 @@ func (r *Retention) ExpectMaster() {
 	defer r.mu.Unlock()
 	name := cmp.Or(r.master, UnnamedMaster)
 	r.master = ""
-	r.reads[name] = queue.RecordFormat
-	r.heard[name] = time.Now()
+	r.formats[name] = queue.RecordFormat
+	r.lastHeard[name] = time.Now()
 }
 
 // holdingBackLocked yields the slaves that do not accept the newest format, each with the one that it accepts. A disconnected one counts
 // until this server has run for readerTimeout without hearing from it.
 // The caller must hold r.mu.
 func (r *Retention) holdingBackLocked(yield func(name string, format int) bool) {
-	for name, format := range r.reads {
-		holdsBack := format < queue.NewestFormat && name != r.master && time.Since(r.heard[name]) < readerTimeout
+	for name, format := range r.formats {
+		holdsBack := format < queue.NewestFormat && name != r.master && time.Since(r.lastHeard[name]) < readerTimeout
 		if holdsBack && !yield(name, format) {
 			return
 		}

@@ -37,14 +37,14 @@ func DecodeErrorGroup(key, b []byte) (ErrorGroup, error) {
 		return ErrorGroup{}, errors.New("error group row: wrong key length")
 	}
 	g := ErrorGroup{Queue: binary.BigEndian.Uint32(key), Group: binary.BigEndian.Uint64(key[4:])}
-	d := fields{b: b}
-	g.Count = d.u()
-	g.First = int64(d.u())
-	g.Last = int64(d.u())
-	g.Sample = d.u()
-	g.Text = string(d.b)
-	d.b = nil
-	return g, d.end("error group row")
+	d := decoder{rest: b}
+	g.Count = d.uvarint()
+	g.First = int64(d.uvarint())
+	g.Last = int64(d.uvarint())
+	g.Sample = d.uvarint()
+	g.Text = string(d.rest)
+	d.rest = nil
+	return g, d.finish("error group row")
 }
 
 // SettingsKey returns the key in the table Settings for the named queue or, if prefix is set, for all queues with

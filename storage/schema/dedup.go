@@ -23,7 +23,7 @@ func DecodeDedupHash(key, value []byte) (r DedupHashRow, err error) {
 	if len(key) != len(r.Hash) {
 		return r, errors.New("dedup hash row: wrong key length")
 	}
-	d := fields{b: value}
-	r = DedupHashRow{queue.DedupHash(key), int64(d.u())}
-	return r, d.end("dedup hash row")
+	d := decoder{rest: value}
+	r = DedupHashRow{queue.DedupHash(key), int64(d.uvarint())}
+	return r, d.finish("dedup hash row")
 }

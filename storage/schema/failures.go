@@ -35,14 +35,14 @@ func DecodeFailureGroup(key, b []byte) (slot int, g queue.FailureGroup, err erro
 	if len(key) != 2 || binary.BigEndian.Uint16(key) >= queue.MaxFailureGroups {
 		return 0, g, errors.New("failure group row: invalid slot")
 	}
-	d := fields{b: b}
-	g.Key = d.u()
-	g.Count = int64(d.u())
-	g.First = int64(d.u())
-	g.Last = int64(d.u())
+	d := decoder{rest: b}
+	g.Key = d.uvarint()
+	g.Count = int64(d.uvarint())
+	g.First = int64(d.uvarint())
+	g.Last = int64(d.uvarint())
 	g.Queue = string(d.bytes())
 	g.Class = string(d.bytes())
 	g.Text = string(d.bytes())
 	g.Error = string(d.bytes())
-	return int(binary.BigEndian.Uint16(key)), g, d.end("failure group row")
+	return int(binary.BigEndian.Uint16(key)), g, d.finish("failure group row")
 }

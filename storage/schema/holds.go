@@ -25,10 +25,10 @@ func DecodeHold(key, b []byte) (h queue.Hold, err error) {
 	if h.Queue, h.ID, err = DecodeIDKey(key); err != nil {
 		return h, err
 	}
-	d := fields{b: b}
-	h.GroupHash = d.u()
-	h.Stamp = d.u()
-	h.Due = int64(d.u())
-	h.Limit, err = settings.GroupLimitOf(d.u())
-	return h, cmp.Or(err, d.end("hold row"))
+	d := decoder{rest: b}
+	h.GroupHash = d.uvarint()
+	h.Stamp = d.uvarint()
+	h.Due = int64(d.uvarint())
+	h.Limit, err = settings.GroupLimitOf(d.uvarint())
+	return h, cmp.Or(err, d.finish("hold row"))
 }

@@ -43,15 +43,15 @@ func DecodeID(key, b []byte) (message []byte, err error) {
 	if err != nil || len(b) == 0 {
 		return nil, errors.Join(err, errNoLane)
 	}
-	d := fields{b: b[1:]}
+	d := decoder{rest: b[1:]}
 	lane := queue.TreeLane(b[0])
-	order := d.u()
-	if lane == queue.LaneReady && len(d.b) > 0 {
-		message = AppendReadyKey(nil, q, order, d.u(), id)
+	order := d.uvarint()
+	if lane == queue.LaneReady && len(d.rest) > 0 {
+		message = AppendReadyKey(nil, q, order, d.uvarint(), id)
 	} else {
 		message = MessageKey(q, lane, order, id)
 	}
-	return message, d.end("id row")
+	return message, d.finish("id row")
 }
 
 var errNoLane = errors.New("id row: the lane is missing")

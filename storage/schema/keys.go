@@ -34,7 +34,7 @@ func DecodeKeyRow(key, b []byte) (q uint32, id, order uint64, err error) {
 	if len(key) != keyRowLen {
 		return 0, 0, 0, errors.New("job key row: wrong key length")
 	}
-	d := fields{b: b}
-	order = d.u()
-	return binary.BigEndian.Uint32(key), ^binary.BigEndian.Uint64(key[keyPrefixLen:]), order, d.end("job key row")
+	d := decoder{rest: b}
+	order = d.uvarint()
+	return binary.BigEndian.Uint32(key), ^binary.BigEndian.Uint64(key[keyPrefixLen:]), order, d.finish("job key row")
 }

@@ -140,32 +140,32 @@ func DecodeMessage(key, b []byte) (queue.Row, error) {
 	}
 
 	r := queue.Row{ID: id, Queue: binary.BigEndian.Uint32(key)}
-	d := fields{b: b}
+	d := decoder{rest: b}
 	if LaneOf(key) == queue.LaneDead {
 		r.Died = order
 	}
-	_, r.Pri = queue.SplitOrder(d.u())
-	flags := d.u()
+	_, r.Pri = queue.SplitOrder(d.uvarint())
+	flags := d.uvarint()
 	r.Flags = uint32(flags)
-	r.Deliveries = uint32(d.u())
-	r.Enqueued = int64(d.u())
-	r.Due = int64(d.u())
-	r.Expire = int64(d.u())
+	r.Deliveries = uint32(d.uvarint())
+	r.Enqueued = int64(d.uvarint())
+	r.Due = int64(d.uvarint())
+	r.Expire = int64(d.uvarint())
 
 	if flags&hasFields != 0 {
-		r.More = d.more()
+		r.More = d.messageFields()
 	} else if len(key) == positionedKeyLen { // NoMessage
 		r.More = &queue.Fields{Position: PlaceInOrder(key)}
 	}
 
 	r.Apart = flags&bodyApart != 0
 	if r.Apart {
-		r.Size = uint32(d.u())
-		return r, d.end("message row")
+		r.Size = uint32(d.uvarint())
+		return r, d.finish("message row")
 	}
-	r.Body, r.Size = d.b, uint32(len(d.b))
-	d.b = nil
-	return r, d.end("message row")
+	r.Body, r.Size = d.rest, uint32(len(d.rest))
+	d.rest = nil
+	return r, d.finish("message row")
 }
 
 // TimeKey is the key of a row in the table Times.
@@ -201,19 +201,19 @@ func DecodeTime(key, b []byte) (queue.TimeRow, error) {
 		Kind: queue.TimeKind(key[16]),
 	}}
 
-	d := fields{b: b}
-	t.Queue = uint32(d.u())
-	t.GroupHash, t.Pri = queue.SplitOrder(d.u())
-	t.Size = uint32(d.u())
-	t.Due = int64(d.u())
+	d := decoder{rest: b}
+	t.Queue = uint32(d.uvarint())
+	t.GroupHash, t.Pri = queue.SplitOrder(d.uvarint())
+	t.Size = uint32(d.uvarint())
+	t.Due = int64(d.uvarint())
 
 	// The last two numbers are optional. AppendTime omits a zero position, and then also a stamp that equals the ID.
 	t.Stamp = t.ID
-	if len(d.b) > 0 {
-		t.Stamp = d.u()
+	if len(d.rest) > 0 {
+		t.Stamp = d.uvarint()
 	}
-	if len(d.b) > 0 {
-		t.Position = d.u()
+	if len(d.rest) > 0 {
+		t.Position = d.uvarint()
 	}
-	return t, d.end("time row")
+	return t, d.finish("time row")
 }

@@ -41,7 +41,7 @@ func (b Backoff) Delay(tries uint32, random float64) time.Duration {
 	case BackoffSidekiq:
 		n := float64(max(tries, 1) - 1)
 		seconds := n*n*n*n + 15 + random*10*(n+1)
-		return time.Duration(min(seconds, longest.Seconds()) * float64(time.Second))
+		return time.Duration(min(seconds, maxDuration.Seconds()) * float64(time.Second))
 	}
 	return 0
 }
@@ -79,8 +79,8 @@ func parseBackoff(text string) (Backoff, error) {
 	}
 
 	var err, errTo error
-	b.From, err = parseDuration(from, longest)
-	b.To, errTo = parseDuration(to, longest)
+	b.From, err = parseDuration(from, maxDuration)
+	b.To, errTo = parseDuration(to, maxDuration)
 	if err = errors.Join(err, errTo); err != nil || b.From == 0 || b.To == 0 {
 		return Backoff{}, errBackoff
 	}

@@ -86,7 +86,7 @@ func Decode(b []byte) (Values, error) {
 			return Values{}, fmt.Errorf("setting with tag %d is unknown, or out of order", tag)
 		}
 
-		d.value(table[next].at(&v))
+		d.readSetting(table[next].at(&v))
 		v.Has |= 1 << next
 		next++
 	}
@@ -103,18 +103,18 @@ type decoder struct {
 	err error
 }
 
-// value decodes one setting into field, a pointer to a field of Values.
-func (d *decoder) value(field any) {
+// readSetting decodes one setting into field, a pointer to a field of Values.
+func (d *decoder) readSetting(field any) {
 	switch p := field.(type) {
 	case *time.Duration:
 		*p = d.duration()
 	case *uint32:
-		*p = uint32(d.number(math.MaxUint32))
+		*p = uint32(d.numberUpTo(math.MaxUint32))
 	case *int64:
-		*p = int64(d.number(math.MaxInt64))
+		*p = int64(d.numberUpTo(math.MaxInt64))
 	case *float64:
-		f := math.Float64frombits(d.number(math.MaxUint64))
-		if f != 0 && !(f >= slowest && f <= fastest) {
+		f := math.Float64frombits(d.numberUpTo(math.MaxUint64))
+		if f != 0 && !(f >= minRate && f <= maxRate) {
 			d.fail(errors.New("rate out of range"))
 		}
 		*p = f
@@ -122,15 +122,15 @@ func (d *decoder) value(field any) {
 		d.readBackoff(p)
 	case *Position:
 		in := decoder{b: d.bytes(), err: d.err}
-		*p = Position(in.number(uint64(PositionBack)))
-		d.end(in)
+		*p = Position(in.numberUpTo(uint64(PositionBack)))
+		d.finishNested(in)
 	case *GroupLimit:
 		in := decoder{b: d.bytes(), err: d.err}
 		var err error
-		if *p, err = GroupLimitOf(in.number(math.MaxUint64)); err != nil {
+		if *p, err = GroupLimitOf(in.numberUpTo(math.MaxUint64)); err != nil {
 			in.fail(err)
 		}
-		d.end(in)
+		d.finishNested(in)
 	case *Pause:
 		d.readPause(p)
 	}
@@ -138,31 +138,31 @@ func (d *decoder) value(field any) {
 
 func (d *decoder) readBackoff(p *Backoff) {
 	in := decoder{b: d.bytes(), err: d.err}
-	*p = Backoff{Kind: BackoffKind(in.number(uint64(BackoffSidekiq))), From: in.duration(), To: in.duration()}
+	*p = Backoff{Kind: BackoffKind(in.numberUpTo(uint64(BackoffSidekiq))), From: in.duration(), To: in.duration()}
 	reversed := p.From > p.To && p.Kind == BackoffDouble
 	lacksDelay := p.From == 0 && (p.Kind == BackoffFixed || p.Kind == BackoffDouble)
 	if reversed || lacksDelay {
 		in.fail(errors.New("backoff out of range"))
 	}
-	d.end(in)
+	d.finishNested(in)
 }
 
 func (d *decoder) readPause(p *Pause) {
 	in := decoder{b: d.bytes(), err: d.err}
-	flags := in.number(pausesEnqueue | pausesReserve)
+	flags := in.numberUpTo(pausesEnqueue | pausesReserve)
 	*p = Pause{
 		Enqueue: flags&pausesEnqueue != 0,
 		Reserve: flags&pausesReserve != 0,
-		Since:   int64(in.number(math.MaxInt64)),
-		Until:   int64(in.number(math.MaxInt64)),
+		Since:   int64(in.numberUpTo(math.MaxInt64)),
+		Until:   int64(in.numberUpTo(math.MaxInt64)),
 		Reason:  string(in.bytes()),
 		By:      string(in.bytes()),
 	}
-	d.end(in)
+	d.finishNested(in)
 }
 
-// number reads a number up to high.
-func (d *decoder) number(high uint64) uint64 {
+// numberUpTo reads a number up to high.
+func (d *decoder) numberUpTo(high uint64) uint64 {
 	v, n := binary.Uvarint(d.b)
 	if n <= 0 {
 		d.fail(errors.New("truncated"))
@@ -177,11 +177,11 @@ func (d *decoder) number(high uint64) uint64 {
 }
 
 func (d *decoder) duration() time.Duration {
-	return time.Duration(d.number(uint64(longest.Milliseconds()))) * time.Millisecond
+	return time.Duration(d.numberUpTo(uint64(maxDuration.Milliseconds()))) * time.Millisecond
 }
 
 func (d *decoder) bytes() []byte {
-	n := d.number(uint64(len(d.b)))
+	n := d.numberUpTo(uint64(len(d.b)))
 	if n > uint64(len(d.b)) {
 		d.fail(errors.New("truncated"))
 		return nil
@@ -191,8 +191,8 @@ func (d *decoder) bytes() []byte {
 	return s
 }
 
-// end finishes a nested value that was read with in. It fails d if in has an error or unread bytes.
-func (d *decoder) end(in decoder) {
+// finishNested finishes a nested value that was read with in. It fails d if in has an error or unread bytes.
+func (d *decoder) finishNested(in decoder) {
 	if in.err == nil && len(in.b) > 0 {
 		in.err = errors.New("trailing bytes")
 	}

@@ -126,12 +126,12 @@ func TestBackoffDelay(t *testing.T) {
 		{"double:10s..1m", 2, 0, 20 * time.Second},
 		{"double:10s..1m", 3, 0, 40 * time.Second},
 		{"double:10s..1m", 4, 0, time.Minute},
-		{"double:1ms..87600h", 1<<32 - 1, 0, longest},
+		{"double:1ms..87600h", 1<<32 - 1, 0, maxDuration},
 		{"sidekiq", 0, 0, 15 * time.Second},
 		{"sidekiq", 1, 0, 15 * time.Second},
 		{"sidekiq", 1, 1, 25 * time.Second},
 		{"sidekiq", 3, 0.5, (16 + 15 + 15) * time.Second},
-		{"sidekiq", 1<<32 - 1, 1, longest},
+		{"sidekiq", 1<<32 - 1, 1, maxDuration},
 	} {
 		v := values(t, "backoff="+tt.text)
 		if got := v.Backoff.Delay(tt.tries, tt.random); got != tt.want {
