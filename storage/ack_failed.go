@@ -18,13 +18,13 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 		return err
 	}
 	if skipped {
-		keptReason := s.keptErrorLocked(reason)
+		keptReason := s.truncateErrorLocked(reason)
 		s.ix.CountUnloggedFailure(r.Msg.Queue(), keptReason)
-		c.keepSkippedLocked(r, true, keptReason)
+		c.burySkippedLocked(r, true, keptReason)
 		s.unlockIndex()
 		return nil
 	}
-	reserved := s.heldLocked(r)
+	reserved := s.copyReservedLocked(r)
 	s.unlockIndex()
 
 	// If the delivery has no class yet, take it from the body. That may read the disk, so the index is unlocked.
@@ -47,7 +47,7 @@ func (c *Session) AckFailed(name []byte, p Pick, reason []byte) error {
 	if !s.admission.acksFitLocked(failedRecords + int64(len(class))/ackBytes + int64(len(reason))/ackBytes) {
 		class = nil
 	}
-	loggedReason := s.keptErrorLocked(reason)
+	loggedReason := s.truncateErrorLocked(reason)
 	s.ix.CountWork(r)
 	s.ix.Record(r, apitypes.OutcomeHandled, true, loggedReason)
 	c.stageAckLocked(r, s.ix.ProposeAckFailed(r, loggedReason, class))
@@ -60,13 +60,13 @@ const failedRecords = 3
 
 // classOf returns the job class in the payload of a reserved message, or nil. It may read the body from disk, so the
 // index must not be locked.
-func (c *Session) classOf(h *held) []byte {
+func (c *Session) classOf(h *reservedMessage) []byte {
 	if h.row.Body == nil {
 		if h.row.Size > maxClassRead {
 			return nil
 		}
-		c.willWait()
-		h.load(c.s.loader, maxClassRead)
+		c.beforeBlocking()
+		h.loadBody(c.s.loader, maxClassRead)
 	}
 	return jobinfo.AppendClass(nil, h.row.Body)
 }

@@ -14,31 +14,31 @@ type actionCount struct {
 	uncounted map[uint64]bool
 }
 
-// countAndDecide counts the messages of an action, and adds to req what identifies them after a restart. It returns a
-// *ChangedError if req expects another number. Otherwise it calls decide, so that a delete spares the jobs that were
-// updated by job key. The index must not be locked.
-func (s *Store) countAndDecide(ctx context.Context, req *ActionRequest, mv *move, confirm *confirmation) (count actionCount, err error) {
+// countAndRegister counts the messages of an action, and adds to req what identifies them after a restart. It returns a
+// *ChangedError if req expects another number. Otherwise it calls registerDelete, so that a delete spares the jobs that
+// were updated by job key. The index must not be locked.
+func (s *Store) countAndRegister(ctx context.Context, req *ActionRequest, mv *move, confirm *confirmation) (count actionCount, err error) {
 	// A cutoff does not keep older messages from joining the selection, by failing or by getting a new body. Where that
 	// matters, list the counted IDs, unless a token or the filter has chosen them already.
 	canGrow := mv.state == Delayed || (mv.deletesWaiting() && mv.filter.readsBodies())
 	listsIDs := req.Selection == "" && mv.ids == nil && canGrow
 
-	// If any count is acceptable, decide first. During a long count, updates by job key could exceed updatedIDsKept and
-	// fail the delete.
-	decidesFirst := !listsIDs && req.Expect < 0 && mv.deletesWaiting()
-	if decidesFirst {
-		if err := s.decide(mv, confirm); err != nil {
+	// If any count is acceptable, register first. During a long count, updates by job key could exceed updatedIDsKept
+	// and fail the delete.
+	registersFirst := !listsIDs && req.Expect < 0 && mv.deletesWaiting()
+	if registersFirst {
+		if err := s.registerDelete(mv, confirm); err != nil {
 			return count, err
 		}
 	}
 
-	sel := mv.selection // decide publishes mv, which must not be written afterwards
+	sel := mv.selection // registerDelete publishes mv, which must not be written afterwards
 	if req.Selection != "" {
 		count, err = s.recount(ctx, &sel, confirm)
 	} else {
 		count, err = s.countUnconfirmed(ctx, &sel, listsIDs)
 	}
-	if err != nil || decidesFirst {
+	if err != nil || registersFirst {
 		return count, err
 	}
 	if req.Expect >= 0 && req.Expect != count.matches {
@@ -51,15 +51,15 @@ func (s *Store) countAndDecide(ctx context.Context, req *ActionRequest, mv *move
 	mv.running = sel.running
 	mv.selectedMS = sel.selectedMS
 	req.SelectedMS = sel.selectedMS
-	if listsIDs && !s.admission.full.Load() { // a full disk needs its log space for removals, not IDs
+	if listsIDs && !s.admission.diskFull.Load() { // a full disk needs its log space for removals, not IDs
 		req.Filter.IDs = mv.counted.list(maxStoredIDs)
 	}
-	return count, s.decide(mv, confirm)
+	return count, s.registerDelete(mv, confirm)
 }
 
 // countUnconfirmed counts the messages of an action without a token. If lists is true, it narrows sel to them.
 func (s *Store) countUnconfirmed(ctx context.Context, sel *selection, lists bool) (count actionCount, err error) {
-	sel.observe(ctx)
+	sel.collectFindings(ctx)
 	if lists {
 		count.matches, err = s.countAndList(ctx, sel)
 	} else {

@@ -57,7 +57,7 @@ func TestOlderSelectorResumesOnlyWithItsIDs(t *testing.T) {
 func TestStoredCutoff(t *testing.T) {
 	c := cutoff{arrival: 1, receipt: 2, deathLSN: 3}
 	for state, want := range map[MessageState]uint64{Ready: 1, Delayed: 1, Reserved: 2, Dead: 3} {
-		if got := *c.field(state); got != want {
+		if got := *c.forState(state); got != want {
 			t.Errorf("state %v stores %d of %+v, want %d", state, got, c, want)
 		}
 	}

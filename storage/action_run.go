@@ -57,7 +57,7 @@ func (as *actions) forgetDeleteLocked(mv *move) {
 func (s *Store) admitAction() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.refusedLocked(); err != nil {
+	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
 	if n := len(s.actions.running) + s.actions.counting; n >= maxRunningActions {
@@ -86,10 +86,10 @@ func (s *Store) beginAction(req ActionRequest, mv *move, count actionCount) (Act
 	run := &actionRun{s: s, mv: mv, rate: req.Rate, request: encoded, ids: encodeIDs(&req, spared)}
 	size := run.size()
 
-	if err := s.ownSession().lockForAcks(requestRecords(size)); err != nil {
+	if err := s.internalSession().lockForAcks(requestRecords(size)); err != nil {
 		return Action{}, err
 	}
-	err = s.refusedLocked()
+	err = s.checkAcceptsChangesLocked()
 	if err == nil && mv.deletesWaiting() && !slices.Contains(s.actions.deletes, mv) {
 		err = errSelectionExpired // the master changed during the count
 	}
@@ -103,7 +103,7 @@ func (s *Store) beginAction(req ActionRequest, mv *move, count actionCount) (Act
 
 	progress := actionProgress{
 		Number:   1,
-		Until:    *mv.cutoff.field(mv.state),
+		Until:    *mv.cutoff.forState(mv.state),
 		Total:    count.matches,
 		Volatile: !s.canLogActionLocked(size),
 	}
@@ -119,7 +119,7 @@ func (s *Store) beginAction(req ActionRequest, mv *move, count actionCount) (Act
 	s.pruneActionsLocked(existing)
 	run.actionProgress = progress
 	run.saveLocked()
-	run.launchLocked(func() error { return run.passes(false) })
+	run.launchLocked(func() error { return run.runPasses(false) })
 	s.unlockIndex()
 	req.Filter.IDs = nil
 	return progress.action(req), s.commitAdmin()
@@ -162,7 +162,7 @@ func (s *Store) resumeActionsLocked() {
 		c.outdated = true
 	}
 	s.actions.deletes = nil
-	if !s.actions.resume || s.refusedLocked() != nil {
+	if !s.actions.resume || s.checkAcceptsChangesLocked() != nil {
 		return
 	}
 	for id := range s.actions.running { // left over from an earlier term
@@ -204,7 +204,7 @@ func (s *Store) resumeLocked(p actionProgress) {
 
 	run.mv = request.move()
 	run.rate = request.Rate
-	*run.mv.cutoff.field(run.mv.state) = p.Until
+	*run.mv.cutoff.forState(run.mv.state) = p.Until
 	run.mv.spared = spared
 	if run.mv.deletesWaiting() {
 		s.actions.deletes = append(s.actions.deletes, run.mv)
@@ -215,7 +215,7 @@ func (s *Store) resumeLocked(p actionProgress) {
 			return fmt.Errorf("cannot read the stored request: %w", err)
 		}
 		s.log.Info("resuming an action", "id", run.id, "queue", request.Queue, "done", run.Done, "total", run.Total)
-		return run.passes(true)
+		return run.runPasses(true)
 	})
 }
 
@@ -223,14 +223,14 @@ func (s *Store) resumeLocked(p actionProgress) {
 func (r *actionRun) launchLocked(run func() error) {
 	r.ctx, r.interrupt = context.WithCancel(r.s.actions.ctx)
 	r.s.actions.running[r.id] = r
-	r.mv.run = r
+	r.mv.action = r
 	r.s.wg.Go(func() { r.finish(run()) })
 }
 
-// passes moves the remaining messages. An action on a single state takes one pass. An action on several states takes
+// runPasses moves the remaining messages. An action on a single state takes one pass. An action on several states takes
 // rounds of three passes (ready, delayed, and ready again) until no message is left, or for at most maxRounds. resumed
 // is true if the action continues after a restart or a change of master.
-func (r *actionRun) passes(resumed bool) (err error) {
+func (r *actionRun) runPasses(resumed bool) (err error) {
 	for ; ; r.Pass, r.At = r.Pass+1, (checkpoint.Place{}) {
 		mv := *r.mv
 		pass := r.Pass % passesPerRound
@@ -247,7 +247,7 @@ func (r *actionRun) passes(resumed bool) (err error) {
 			_, err = r.s.checkpointForSearch([]byte(mv.queue), lanes[mv.state])
 		}
 		if err == nil || errors.Is(err, ErrNotFound) {
-			err = r.steps(&mv)
+			err = r.runSteps(&mv)
 		}
 		if err != nil || !mv.spansStates() {
 			return err
@@ -272,8 +272,8 @@ func (r *actionRun) endRound() (again bool, err error) {
 	return left > 0 && r.Pass+1 < maxRounds*passesPerRound, nil
 }
 
-// steps moves the remaining messages of one pass in batches, and sleeps between them to keep to the action's rate.
-func (r *actionRun) steps(mv *move) error {
+// runSteps moves the remaining messages of one pass in batches, and sleeps between them to keep to the action's rate.
+func (r *actionRun) runSteps(mv *move) error {
 	s := r.s
 
 	// With a rate, a step moves about a tenth of a second's worth of messages.
@@ -282,7 +282,7 @@ func (r *actionRun) steps(mv *move) error {
 		batchSize = int(max(1, min(moveStep, r.rate/10)))
 	}
 
-	for session, nextStepAt := s.ownSession(), time.Now(); r.ctx.Err() == nil; {
+	for session, nextStepAt := s.internalSession(), time.Now(); r.ctx.Err() == nil; {
 		// Stop at the counted total, because a selection by times can include a message that has failed since the
 		// count.
 		if mv.state == Delayed && !mv.spansStates() {
@@ -292,8 +292,8 @@ func (r *actionRun) steps(mv *move) error {
 			}
 		}
 
-		s.checkpointer.keepAhead()
-		moved, _, done, err := session.moveSome(mv, r.At, batchSize)
+		s.checkpointer.catchUpIfMemoryLow()
+		moved, _, done, err := session.moveBatch(mv, r.At, batchSize)
 		switch {
 		case errors.Is(err, ErrFewSlaves): // normal around a restart or a promotion
 			nextStepAt = time.Now().Add(time.Second)
@@ -324,7 +324,7 @@ func (r *actionRun) interrupted() error {
 // settleActionsLocked can count them after a crash.
 func (r *actionRun) beginStepLocked() {
 	if r != nil {
-		r.StepLSN = r.s.staged + 1
+		r.StepLSN = r.s.stagedLSN + 1
 		r.s.saveProgressLocked(&r.actionProgress)
 	}
 }
@@ -347,14 +347,14 @@ func (r *actionRun) endStepLocked(c *Session, moved int, next checkpoint.Place) 
 	} else {
 		s.saveProgressLocked(&r.actionProgress)
 	}
-	c.pending.applied = s.staged
+	c.pending.applied = s.stagedLSN
 }
 
 // finish records the result, unless the action was canceled or is left to the next master.
 func (r *actionRun) finish(err error) {
 	s := r.s
 	s.mu.Lock()
-	ends := r.ctx.Err() == nil && (r.Volatile || s.refusedLocked() == nil)
+	ends := r.ctx.Err() == nil && (r.Volatile || s.checkAcceptsChangesLocked() == nil)
 	if ends {
 		s.endActionLocked(&r.actionProgress, err)
 	}
@@ -369,7 +369,7 @@ func (r *actionRun) finish(err error) {
 func (s *Store) CancelAction(id string) error {
 	s.mu.Lock()
 	p, ok := s.progressLocked(id)
-	refused := s.refusedLocked()
+	refused := s.checkAcceptsChangesLocked()
 	if ok && !p.Ended && (p.Volatile || refused == nil) {
 		s.endActionLocked(&p, errors.New("stopped"))
 	}

@@ -119,7 +119,7 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 		return Action{}, err
 	}
 	if mv.to != mv.queue {
-		if err := s.checkTarget([]byte(mv.to)); err != nil {
+		if err := s.checkQueueName([]byte(mv.to)); err != nil {
 			return Action{}, err
 		}
 	}
@@ -131,12 +131,12 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.actions.counting--
-		if mv.run == nil {
+		if mv.action == nil {
 			s.actions.forgetDeleteLocked(mv)
 		}
 	}()
 
-	count, err := s.countAndDecide(ctx, &r, mv, confirm)
+	count, err := s.countAndRegister(ctx, &r, mv, confirm)
 	if err != nil {
 		return Action{}, err
 	}

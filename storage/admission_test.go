@@ -15,14 +15,14 @@ func TestAwaitMemory(t *testing.T) {
 		end  func(a *admission, refused *error)
 		want error
 	}{
-		{"memory is freed", func(a *admission, _ *error) { a.memory.Store(1); a.wake() }, nil},
-		{"nothing can be freed", func(a *admission, _ *error) { a.setExhausted(true) }, ErrNoMemory},
+		{"memory is freed", func(a *admission, _ *error) { a.memoryUsed.Store(1); a.wake() }, nil},
+		{"nothing can be freed", func(a *admission, _ *error) { a.setMemoryExhausted(true) }, ErrNoMemory},
 		{"the store takes nothing any more", func(a *admission, refused *error) { *refused = refusal; a.wake() }, refusal},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				a := newAdmission(t.Name(), &Options{Memory: 100, Log: slog.New(slog.DiscardHandler)})
-				a.memory.Store(100)
+				a.memoryUsed.Store(100)
 				var refused error
 				got := make(chan error, 1)
 				go func() { got <- a.awaitMemory(func() error { return refused }) }()
@@ -30,7 +30,7 @@ func TestAwaitMemory(t *testing.T) {
 				select {
 				case err := <-got:
 					t.Fatalf("it did not wait: %v", err)
-				case <-a.short:
+				case <-a.wakeCheckpointer:
 				}
 				a.wake() // nothing has changed: it goes on waiting
 				synctest.Wait()

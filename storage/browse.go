@@ -63,13 +63,13 @@ func (s *Store) MessagesContext(ctx context.Context, name []byte, state MessageS
 	}
 
 	sel := newSelection(string(name), state, f)
-	sel.overdue = true
+	sel.includeOverdue = true
 	return s.listPage(ctx, sel, from, limit)
 }
 
 // listPage returns up to limit selected messages of the state sel.state, starting at the position `from`.
 func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Place, limit int) (page MessagePage, err error) {
-	sel.observe(ctx)
+	sel.collectFindings(ctx)
 	sel.findings.displays = true
 
 	var next checkpoint.Place
@@ -84,7 +84,7 @@ func (s *Store) listPage(ctx context.Context, sel selection, from checkpoint.Pla
 
 	s.countUnread(&sel, sel.state)
 	page.Unread = sel.findings.unread
-	sel.findings.explain(page.Messages)
+	sel.findings.locateMatches(page.Messages)
 	if next != (checkpoint.Place{}) {
 		page.Next = fmt.Sprintf("%d.%d", next.Order, next.ID)
 	}
@@ -155,7 +155,7 @@ func (s *Store) checkpointForSearch(name []byte, lane queue.TreeLane) (num uint3
 }
 
 // search calls File.Search while holding turn, which limits concurrent searches. Pass its results to eachCurrent or
-// lockForRows, which check that the rows are still valid.
+// lockAndRefreshRows, which check that the rows are still valid.
 func (s *Store) search(turn *sync.Mutex, r checkpoint.LaneRange) (found checkpoint.Found, read treeRead, err error) {
 	turn.Lock()
 	defer turn.Unlock()
@@ -171,7 +171,7 @@ func (s *Store) search(turn *sync.Mutex, r checkpoint.LaneRange) (found checkpoi
 // eachCurrent calls use, with the index locked, for those messages that a search for r has found and that are still in
 // this lane of the queue.
 func (s *Store) eachCurrent(name []byte, r checkpoint.LaneRange, found checkpoint.Found, read treeRead, use func(row *queue.Row)) error {
-	rows, err := s.lockForRows(r, found.Rows, read, s.lockForBrowsing)
+	rows, err := s.lockAndRefreshRows(r, found.Rows, read, s.lockForBrowsing)
 	if err != nil {
 		return err
 	}
@@ -188,16 +188,16 @@ func (s *Store) eachCurrent(name []byte, r checkpoint.LaneRange, found checkpoin
 	return nil
 }
 
-// lockForBrowsing locks the index. It is the lock function of lockForRows for callers that need no log space.
+// lockForBrowsing locks the index. It is the lock function of lockAndRefreshRows for callers that need no log space.
 func (s *Store) lockForBrowsing([]queue.Row) error {
 	s.lockIndex()
 	return nil
 }
 
-// lockForRows locks the index by calling lock, and returns the current version of the rows that a search for r has
-// found. If a checkpoint has run since they were read, it unlocks the index, reads them again and retries. After an
+// lockAndRefreshRows locks the index by calling lock, and returns the current version of the rows that a search for r
+// has found. If a checkpoint has run since they were read, it unlocks the index, reads them again and retries. After an
 // error, the index is not locked.
-func (s *Store) lockForRows(r checkpoint.LaneRange, rows []queue.Row, read treeRead, lock func([]queue.Row) error) ([]queue.Row, error) {
+func (s *Store) lockAndRefreshRows(r checkpoint.LaneRange, rows []queue.Row, read treeRead, lock func([]queue.Row) error) ([]queue.Row, error) {
 	for {
 		if err := lock(rows); err != nil {
 			return nil, err
@@ -251,7 +251,7 @@ const findAttempts = 4
 // Message returns the message with this ID in the named queue, whatever its state. The parameter most limits the
 // returned body, in bytes. It returns ErrNotFound if there is no such message.
 func (s *Store) Message(name []byte, id uint64, most int) (Message, error) {
-	return s.message(name, id, most, false, checkpoint.AllOrders)
+	return s.findMessage(name, id, most, false, checkpoint.AllOrders)
 }
 
 // MessageID names a message.
@@ -269,7 +269,7 @@ func (s *Store) States(of []MessageID) (map[MessageID]MessageState, error) {
 	}
 	states := make(map[MessageID]MessageState, len(of))
 	for _, m := range of {
-		found, err := s.message([]byte(m.Queue), m.ID, 0, true, groupOrders(0))
+		found, err := s.findMessage([]byte(m.Queue), m.ID, 0, true, groupOrders(0))
 		switch {
 		case err == nil:
 			states[m] = found.State
@@ -280,21 +280,21 @@ func (s *Store) States(of []MessageID) (map[MessageID]MessageState, error) {
 	return states, nil
 }
 
-// message finds a message by its ID. It looks among the reservations, and then in the tree. If upToDate is true, the
-// caller has just brought the tree up to date, so the first attempt needs no checkpoint. orders is the part of the
+// findMessage finds a message by its ID. It looks among the reservations, and then in the tree. If upToDate is true,
+// the caller has just brought the tree up to date, so the first attempt needs no checkpoint. orders is the part of the
 // ready lane to search.
-func (s *Store) message(name []byte, id uint64, maxBody int, upToDate bool, orders checkpoint.Orders) (Message, error) {
+func (s *Store) findMessage(name []byte, id uint64, maxBody int, upToDate bool, orders checkpoint.Orders) (Message, error) {
 	for range findAttempts {
 		s.lockIndex()
-		var h held
+		var h reservedMessage
 		if q := s.ix.Created(name); q != nil {
 			if r := s.ix.HeldMessage(q, id); r != nil {
-				h = s.heldLocked(r)
+				h = s.copyReservedLocked(r)
 			}
 		}
 		s.unlockIndex()
 		if h.msg != nil {
-			if h.load(s.loader, maxBody) {
+			if h.loadBody(s.loader, maxBody) {
 				return h.message(), nil
 			}
 		}
@@ -311,7 +311,7 @@ func (s *Store) message(name []byte, id uint64, maxBody int, upToDate bool, orde
 	return Message{}, ErrNotFound
 }
 
-// findInTree looks for an unreserved message; the parameters are those of message. m.ID is 0 if it finds none. The
+// findInTree looks for an unreserved message; the parameters are those of findMessage. m.ID is 0 if it finds none. The
 // result hasRow reports whether the tree had a row for it. A row without a message means that its state has just
 // changed, so the caller should retry.
 func (s *Store) findInTree(name []byte, id uint64, maxBody int, upToDate bool, orders checkpoint.Orders) (m Message, hasRow bool, err error) {
@@ -321,8 +321,8 @@ func (s *Store) findInTree(name []byte, id uint64, maxBody int, upToDate bool, o
 		}
 	}
 
-	s.searching.Lock()
-	defer s.searching.Unlock()
+	s.searchMu.Lock()
+	defer s.searchMu.Unlock()
 
 	s.mu.Lock()
 	read := s.beginTreeReadLocked()
@@ -345,7 +345,7 @@ func (s *Store) findInTree(name []byte, id uint64, maxBody int, upToDate bool, o
 
 	// The tree lags behind the index, so ask the index whether the row is still current, and in which state.
 	r := checkpoint.LaneRange{Queue: queueNum, Lane: lane, Cut: maxBody}
-	rows, err := s.lockForRows(r, []queue.Row{row}, read, s.lockForBrowsing)
+	rows, err := s.lockAndRefreshRows(r, []queue.Row{row}, read, s.lockForBrowsing)
 	if err != nil {
 		return m, false, err
 	}

@@ -8,24 +8,24 @@ import (
 	"qserver/storage/queue"
 )
 
-// held is a copy of a reserved message, taken under the index lock for use without it.
-type held struct {
+// reservedMessage is a copy of a reserved message, taken under the index lock for use without it.
+type reservedMessage struct {
 	row    queue.Row
 	holder Holder
 	msg    *queue.Message
 	src    bodySource
 }
 
-func (s *Store) heldLocked(r *queue.Reservation) held {
-	h := held{row: r.Msg.Row(), msg: r.Msg, src: s.loader.bodySourceLocked(r.Msg)}
+func (s *Store) copyReservedLocked(r *queue.Reservation) reservedMessage {
+	h := reservedMessage{row: r.Msg.Row(), msg: r.Msg, src: s.loader.bodySourceLocked(r.Msg)}
 	h.holder = Holder{Client: r.Client(), Since: s.ix.Since(r), Lease: s.ix.LeaseLeft(r), Receipt: r.Receipt}
 	h.row.Deliveries = r.Earlier()
 	return h
 }
 
-// load reads the message's body if it is not in memory, and truncates it to the given number of bytes. ok is false if
-// the message was removed meanwhile. An unreadable body is left nil. The index must not be locked.
-func (h *held) load(l *loader, most int) (ok bool) {
+// loadBody reads the message's body if it is not in memory, and truncates it to the given number of bytes. ok is false
+// if the message was removed meanwhile. An unreadable body is left nil. The index must not be locked.
+func (h *reservedMessage) loadBody(l *loader, most int) (ok bool) {
 	if h.row.Body == nil && most > 0 {
 		var d Delivery
 		ok, err := l.loadBody(&d, h.msg, h.src, func() {})
@@ -34,87 +34,87 @@ func (h *held) load(l *loader, most int) (ok bool) {
 		}
 		h.row.Body = d.Body
 	}
-	h.cut(most)
+	h.truncateBody(most)
 	return true
 }
 
-// cut shortens the body to n bytes.
-func (h *held) cut(n int) {
+// truncateBody shortens the body to n bytes.
+func (h *reservedMessage) truncateBody(n int) {
 	if len(h.row.Body) > n {
 		h.row.Body = bulk.Append([]byte{}, h.row.Body[:n])
 	}
 }
 
-func (h *held) message() Message {
+func (h *reservedMessage) message() Message {
 	m := messageOf(Reserved, &h.row)
 	m.Holder = &h.holder
 	return m
 }
 
-// heldRange selects the reserved messages that searchHeld returns.
-type heldRange struct {
+// reservedQuery selects the reserved messages that searchReserved returns.
+type reservedQuery struct {
 	from, until uint64 // the first and last receipt
 
-	ids    map[uint64]bool           // filter by ID; nil: all
-	match  func(row *queue.Row) bool // additional filter; nil: all
-	bodies bool                      // load the bodies, for match or for the caller
+	ids        map[uint64]bool           // filter by ID; nil: all
+	match      func(row *queue.Row) bool // additional filter; nil: all
+	loadBodies bool                      // load the bodies, for match or for the caller
 
-	rows  int // limit on the messages returned
-	bytes int // approximate limit on their body bytes
-	cut   int // bodies are returned up to this length
+	maxMessages int // limit on the messages returned
+	maxBytes    int // approximate limit on their body bytes
+	maxBody     int // bodies are returned up to this length
 
 	maxSearched int64
 }
 
-// foundHeld is what searchHeld has found.
-type foundHeld struct {
-	held     []held
-	searched int64
-	looked   int64  // bytes
-	next     uint64 // where the following search begins; 0: there are no more
+// reservedResult is what searchReserved has found.
+type reservedResult struct {
+	messages      []reservedMessage
+	searched      int64
+	bytesSearched int64  // bytes
+	next          uint64 // where the following search begins; 0: there are no more
 }
 
-// heldBatch is how many reservations are copied under one lock.
-const heldBatch = 250
+// reservedBatch is how many reservations are copied under one lock.
+const reservedBatch = 250
 
 // bodyCost is the overhead of finding one body, as the approximate number of bytes that could be searched in that time.
 const bodyCost = 4 << 10
 
-// searchHeld returns the reserved messages that r selects, oldest reservation first. It stops at the limits of r,
+// searchReserved returns the reserved messages that r selects, oldest reservation first. It stops at the limits of r,
 // possibly before it has found any; continue at found.next. It locks the index for one batch at a time.
-func (s *Store) searchHeld(name []byte, r heldRange) (found foundHeld, err error) {
-	buf := make([]held, 0, heldBatch+1)
+func (s *Store) searchReserved(name []byte, r reservedQuery) (found reservedResult, err error) {
+	buf := make([]reservedMessage, 0, reservedBatch+1)
 	for {
-		batch, err := s.heldFrom(buf, name, &r)
+		batch, err := s.appendReserved(buf, name, &r)
 		if err != nil || len(batch) == 0 {
 			return found, err
 		}
 
 		nextReceipt := uint64(0)
-		if len(batch) > heldBatch { // start the next batch at an existing receipt, which is quick to find
-			nextReceipt, batch = batch[heldBatch].holder.Receipt, batch[:heldBatch]
+		if len(batch) > reservedBatch { // start the next batch at an existing receipt, which is quick to find
+			nextReceipt, batch = batch[reservedBatch].holder.Receipt, batch[:reservedBatch]
 		}
 
 		for i := range batch {
 			h := &batch[i]
-			if len(found.held) >= r.rows || r.bytes <= 0 || found.searched >= r.maxSearched || found.looked >= checkpoint.SearchBytes {
+			if len(found.messages) >= r.maxMessages || r.maxBytes <= 0 || found.searched >= r.maxSearched || found.bytesSearched >= checkpoint.SearchBytes {
 				found.next = h.holder.Receipt
 				return found, nil
 			}
 
 			found.searched++
-			if r.bodies {
-				if !h.load(s.loader, math.MaxInt) {
+			if r.loadBodies {
+				if !h.loadBody(s.loader, math.MaxInt) {
 					continue
 				}
-				found.looked += bodyCost
+				found.bytesSearched += bodyCost
 			}
-			found.looked += int64(len(h.row.Body))
+			found.bytesSearched += int64(len(h.row.Body))
 
 			if r.match == nil || r.match(&h.row) {
-				h.cut(r.cut)
-				r.bytes -= len(h.row.Body)
-				found.held = append(found.held, *h)
+				h.truncateBody(r.maxBody)
+				r.maxBytes -= len(h.row.Body)
+				found.messages = append(found.messages, *h)
 			}
 		}
 
@@ -125,9 +125,9 @@ func (s *Store) searchHeld(name []byte, r heldRange) (found foundHeld, err error
 	}
 }
 
-// heldFrom appends to dst, up to its capacity, copies of the queue's reservations that match the receipts and IDs of r.
-// It takes the index lock.
-func (s *Store) heldFrom(dst []held, name []byte, r *heldRange) ([]held, error) {
+// appendReserved appends to dst, up to its capacity, copies of the queue's reservations that match the receipts and IDs
+// of r. It takes the index lock.
+func (s *Store) appendReserved(dst []reservedMessage, name []byte, r *reservedQuery) ([]reservedMessage, error) {
 	s.lockIndex()
 	defer s.unlockIndex()
 
@@ -140,7 +140,7 @@ func (s *Store) heldFrom(dst []held, name []byte, r *heldRange) ([]held, error) 
 		if res.Receipt > r.until {
 			return false
 		}
-		dst = append(dst, s.heldLocked(res))
+		dst = append(dst, s.copyReservedLocked(res))
 		return len(dst) < cap(dst)
 	}
 	if r.ids == nil {
@@ -159,13 +159,13 @@ func (s *Store) heldFrom(dst []held, name []byte, r *heldRange) ([]held, error) 
 // listReserved fills page with up to limit selected reservations, starting at the receipt from. It returns the receipt
 // at which the next page starts, or 0 after the last page.
 func (s *Store) listReserved(page *MessagePage, sel *selection, from uint64, limit int) (next uint64, err error) {
-	r := sel.heldRange(from, limit)
-	r.bodies = true
-	r.bytes = pageBytes
-	r.cut = shownBytes
-	found, err := s.searchHeld([]byte(sel.queue), r)
-	for i := range found.held {
-		page.Messages = append(page.Messages, found.held[i].message())
+	r := sel.reservedQuery(from, limit)
+	r.loadBodies = true
+	r.maxBytes = pageBytes
+	r.maxBody = shownBytes
+	found, err := s.searchReserved([]byte(sel.queue), r)
+	for i := range found.messages {
+		page.Messages = append(page.Messages, found.messages[i].message())
 	}
 	page.Searched = found.searched
 	return found.next, err

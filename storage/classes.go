@@ -37,7 +37,7 @@ func (s *Store) classifyResumed() {
 	resumed := s.ix.Working()
 	s.mu.Unlock()
 
-	c := s.ownSession()
+	c := s.internalSession()
 	began := time.Now()
 	for i, r := range resumed {
 		if i >= resumedAtLeast && time.Since(began) > resumedPatience {
@@ -45,14 +45,14 @@ func (s *Store) classifyResumed() {
 		}
 
 		s.mu.Lock()
-		reserved := s.heldLocked(r)
+		reserved := s.copyReservedLocked(r)
 		s.mu.Unlock()
 		if reserved.row.Size > maxClassRead {
 			continue
 		}
 
 		// Reading and parsing the body can be slow, so they happen without the index lock.
-		if reserved.load(s.loader, jobinfo.MaxInput) {
+		if reserved.loadBody(s.loader, jobinfo.MaxInput) {
 			s.loader.dropPages(checkpoint.Window{Rows: []queue.Row{reserved.row}})
 			c.classify(r, reserved.row.Body)
 
@@ -97,8 +97,8 @@ func newClassTally(rows, bytes int64) *classTally {
 	}
 }
 
-// reading returns match, which may be nil, extended to note the job class of each match.
-func (t *classTally) reading(match func(*queue.Row) bool) func(*queue.Row) bool {
+// wrapMatch returns match, which may be nil, extended to note the job class of each match.
+func (t *classTally) wrapMatch(match func(*queue.Row) bool) func(*queue.Row) bool {
 	var class []byte
 	return func(row *queue.Row) bool {
 		if match != nil && !match(row) {

@@ -35,7 +35,7 @@ var errSelectionExpired = fmt.Errorf("%w: the selection has expired, or is for a
 // found. The API calls its token a selection too: see ActionRequest.Selection.
 type confirmation struct {
 	token   string        // "" during the count
-	of      ActionRequest // its queue, state and filter
+	request ActionRequest // its queue, state and filter
 	cutoff  cutoff
 	atMS    int64           // when the messages were counted, in Unix ms
 	issued  time.Time       // of the token
@@ -71,7 +71,7 @@ func (s *Store) issueToken(c *confirmation, sel *selection, p *Preview) string {
 	kept, listed := 0, 0
 	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool {
 		kept++
-		listed += len(other.counted) + len(other.running) + len(other.of.Filter.IDs)
+		listed += len(other.counted) + len(other.running) + len(other.request.Filter.IDs)
 		return other != c && other.token != "" && (kept > confirmationsKept || listed > listedWordsKept)
 	})
 	return c.token
@@ -85,7 +85,7 @@ func (s *Store) beginConfirmation(sel *selection) *confirmation {
 	s.actions.expireConfirmationsLocked()
 	s.excludeLaterLocked(sel)
 	c := &confirmation{
-		of: ActionRequest{
+		request: ActionRequest{
 			Queue:  sel.queue,
 			State:  sel.state,
 			Filter: sel.filter,
@@ -115,7 +115,7 @@ func (as *actions) expireConfirmationsLocked() {
 func (as *actions) confirmationLocked(r *ActionRequest) (*confirmation, error) {
 	as.expireConfirmationsLocked()
 	for _, c := range as.confirmations {
-		if c.token != "" && c.token == r.Selection && reflect.DeepEqual(c.of, ActionRequest{Queue: r.Queue, State: r.State, Filter: r.Filter}) {
+		if c.token != "" && c.token == r.Selection && reflect.DeepEqual(c.request, ActionRequest{Queue: r.Queue, State: r.State, Filter: r.Filter}) {
 			return c, nil
 		}
 	}
@@ -142,7 +142,7 @@ func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
 
 	// Put the counted IDs into the request, so that they survive a restart. A full disk needs its log space for
 	// removals, so there they only replace a list that the request already has.
-	storesIDs := r.Filter.IDs != nil || !s.admission.full.Load()
+	storesIDs := r.Filter.IDs != nil || !s.admission.diskFull.Load()
 	if ids := confirm.counted.list(maxStoredIDs); ids != nil && storesIDs {
 		r.Filter.IDs = ids
 	}
@@ -155,12 +155,12 @@ func (s *Store) confirmedMove(r *ActionRequest) (*move, *confirmation, error) {
 }
 
 // deletesWaiting reports whether mv deletes ready or delayed messages.
-func (mv *move) deletesWaiting() bool { return mv.do == Delete && mv.waits() }
+func (mv *move) deletesWaiting() bool { return mv.do == Delete && mv.selectsWaiting() }
 
-// decide makes a delete of waiting messages spare the updates that c has noted, and all later ones. It does nothing for
-// other moves, and returns errSelectionExpired if c no longer knows its updates. It takes the index lock to add mv to
-// actions.deletes; call forgetDeleteLocked when the delete ends or fails to start.
-func (s *Store) decide(mv *move, c *confirmation) error {
+// registerDelete makes a delete of waiting messages spare the updates that c has noted, and all later ones. It does
+// nothing for other moves, and returns errSelectionExpired if c no longer knows its updates. It takes the index lock to
+// add mv to actions.deletes; call forgetDeleteLocked when the delete ends or fails to start.
+func (s *Store) registerDelete(mv *move, c *confirmation) error {
 	if !mv.deletesWaiting() {
 		return nil
 	}
@@ -207,8 +207,8 @@ func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
 	noted := 0
 	row := old.Row()
 	for _, c := range as.confirmations {
-		group := c.of.Filter.GroupName
-		watchesQueue := c.updated != nil && c.of.Queue == name && c.of.State <= Delayed
+		group := c.request.Filter.GroupName
+		watchesQueue := c.updated != nil && c.request.Queue == name && c.request.State <= Delayed
 		inGroup := group == "" || group == p.Group
 		if watchesQueue && row.Stamp() <= c.cutoff.arrival && inGroup {
 			c.updated[row.ID] = true

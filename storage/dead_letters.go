@@ -27,13 +27,13 @@ func ErrorText(message string) string {
 // DeleteDead removes the dead letter with this ID and commits. It returns ErrNotFound if the queue has none, even if a
 // live message has the ID.
 func (c *Session) DeleteDead(name []byte, id uint64) error {
-	c.willWait()
+	c.beforeBlocking()
 	if err := c.s.awaitStaged(); err != nil {
 		return err
 	}
 
 	c.s.mu.Lock()
-	err := c.s.refusedLocked()
+	err := c.s.checkAcceptsChangesLocked()
 	lastDeathLSN, _ := c.s.ix.LastDeath()
 	c.s.mu.Unlock()
 	if err == nil {
@@ -49,14 +49,14 @@ func (c *Session) DeleteDead(name []byte, id uint64) error {
 		if done {
 			return ErrNotFound
 		}
-		deleted, cursor, done, err = c.moveSome(&mv, cursor, 1)
+		deleted, cursor, done, err = c.moveBatch(&mv, cursor, 1)
 	}
 	return err
 }
 
 // ErrorGroups calls each for every error group of the named queue's dead letters. A nil name selects all queues, which
 // may have millions of groups. each must not block, because other searches wait meanwhile. ErrorGroups returns
-// ErrNotFound if the queue does not exist. The callback runs under Store.searching, so it must not start a search.
+// ErrNotFound if the queue does not exist. The callback runs under Store.searchMu, so it must not start a search.
 func (s *Store) ErrorGroups(name []byte, each func(ErrorGroup)) error {
 	num, err := s.checkpointForSearch(name, queue.LaneDead)
 	if err != nil {
@@ -65,8 +65,8 @@ func (s *Store) ErrorGroups(name []byte, each func(ErrorGroup)) error {
 
 	var queueNum uint32 // a queue's groups are consecutive, so its name is looked up once
 	var queueName string
-	s.searching.Lock()
-	defer s.searching.Unlock()
+	s.searchMu.Lock()
+	defer s.searchMu.Unlock()
 	err = s.checkpointer.file.ErrorGroups(num, func(g *schema.ErrorGroup) {
 		if g.Queue != queueNum {
 			s.mu.Lock()
@@ -117,11 +117,11 @@ func (s *Store) expireDeadLoop(ctx context.Context) {
 // expireDead deletes the expired dead letters of all queues. It does nothing on a slave, or while the clock is not
 // trusted.
 func (s *Store) expireDead(ctx context.Context) error {
-	c := s.ownSession()
+	c := s.internalSession()
 	for after, lastBatch := "", false; !lastBatch; {
 		now := s.lockIndex()
 		var expired []queue.OldDead
-		lastBatch = s.refusedLocked() != nil || s.ix.ExpirySuspended()
+		lastBatch = s.checkAcceptsChangesLocked() != nil || s.ix.ExpirySuspended()
 		if !lastBatch {
 			expired, after = s.ix.OldDead(after)
 			lastBatch = after == ""
@@ -140,7 +140,7 @@ func (s *Store) expireDead(ctx context.Context) error {
 					return ctx.Err()
 				}
 				var err error
-				if _, cursor, done, err = c.moveSome(&mv, cursor, moveStep); err != nil {
+				if _, cursor, done, err = c.moveBatch(&mv, cursor, moveStep); err != nil {
 					return err
 				}
 			}

@@ -9,29 +9,29 @@ import (
 	"qserver/storage/tree"
 )
 
-// lockForEnqueue locks the index like lockForBody, and also reports whether p repeats a dedup ID. That result is valid
-// while the index stays locked. After an error, the index is not locked.
+// lockAndCheckDuplicate locks the index like lockForBody, and also reports whether p repeats a dedup ID. That result is
+// valid while the index stays locked. After an error, the index is not locked.
 //
 // A duplicate succeeds even if disk or memory is full. A refusal would tell a client that resends a stored job that the
 // job is not stored.
-func (c *Session) lockForEnqueue(name []byte, p *PutRequest) (now int64, duplicate bool, err error) {
-	now, duplicate, err = c.lockForDedup(name, p, func() (int64, error) { return c.lockForBody(len(p.Body)) })
+func (c *Session) lockAndCheckDuplicate(name []byte, p *PutRequest) (now int64, duplicate bool, err error) {
+	now, duplicate, err = c.lockAndLookUpDedup(name, p, func() (int64, error) { return c.lockForBody(len(p.Body)) })
 	if len(p.Dedup) == 0 || (!errors.Is(err, ErrDiskFull) && !errors.Is(err, ErrNoMemory)) {
 		return now, duplicate, err
 	}
 	s := c.s
 	noSpace := err
-	now, duplicate, err = c.lockForDedup(name, p, func() (int64, error) { return s.lockIndex(), s.unlockOn(s.refusedLocked()) })
+	now, duplicate, err = c.lockAndLookUpDedup(name, p, func() (int64, error) { return s.lockIndex(), s.unlockOnError(s.checkAcceptsChangesLocked()) })
 	if err == nil && !duplicate {
-		err = s.unlockOn(noSpace)
+		err = s.unlockOnError(noSpace)
 	}
 	return now, duplicate, err
 }
 
-// lockForDedup locks the index by calling lock, and reports whether p's dedup ID is known. If it has to read the tree,
-// it unlocks the index and calls lock again afterwards. lock must return the time in Unix ms, and leave the index
+// lockAndLookUpDedup locks the index by calling lock, and reports whether p's dedup ID is known. If it has to read the
+// tree, it unlocks the index and calls lock again afterwards. lock must return the time in Unix ms, and leave the index
 // unlocked if it fails. After an error, the index is not locked.
-func (c *Session) lockForDedup(name []byte, p *PutRequest, lock func() (int64, error)) (now int64, duplicate bool, err error) {
+func (c *Session) lockAndLookUpDedup(name []byte, p *PutRequest, lock func() (int64, error)) (now int64, duplicate bool, err error) {
 	s, file := c.s, c.s.checkpointer.file
 	if now, err = lock(); err != nil || len(p.Dedup) == 0 {
 		return now, false, err
@@ -46,7 +46,7 @@ func (c *Session) lockForDedup(name []byte, p *PutRequest, lock func() (int64, e
 	// Only the tree can tell. While it is read without the lock, the watch catches other enqueues of the same ID.
 	s.ix.WatchDedup(hash)
 	s.unlockIndex()
-	c.willWait()
+	c.beforeBlocking()
 	expiresAt, err := file.DedupUntil(hash)
 	if _, corrupt := errors.AsType[*tree.CorruptError](err); corrupt {
 		s.damage.Note(err) // the ID counts as new: a repeated job is better than a lost one
@@ -117,7 +117,7 @@ func (cp *checkpointer) migrateDedup() (more bool) {
 	if m.done {
 		cp.mu.Lock()
 		cp.ix.DropLegacyDedup()
-		cp.countMemoryLocked()
+		cp.publishMemoryUseLocked()
 		cp.mu.Unlock()
 		cp.admission.wake()
 	}

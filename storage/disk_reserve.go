@@ -51,12 +51,12 @@ func (cp *checkpointer) diskReserveLoop(ctx context.Context) {
 		switch {
 		case cp.diskBytes() < size:
 			release()
-		case cp.admission.full.Load():
+		case cp.admission.diskFull.Load():
 			// Keep the reserve while over half its size waits for a checkpoint, which would use up the freed space.
-			if cp.drained() && cp.admission.fresh.Load() <= size/2 {
+			if cp.drained() && cp.admission.uncheckpointedBytes.Load() <= size/2 {
 				release()
 			}
-		case reserve == nil && !cp.admission.removed.Load() && cp.admission.budget.Load() > 2*size:
+		case reserve == nil && !cp.admission.filesRemoved.Load() && cp.admission.diskBudget.Load() > 2*size:
 			reserve, _ = allocateUnlinked(folder.OutgoingPath(cp.admission.dir), size) // retried at the next tick
 		}
 	}

@@ -24,7 +24,7 @@ func (c *Session) EndWaits() {
 func (c *Session) HoldsUnleased(at time.Time) bool {
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
-	return c.held.HoldsUnleased(at.Sub(c.s.start))
+	return c.holder.HoldsUnleased(at.Sub(c.s.start))
 }
 
 // Interrupt marks the session as ended by a server, not by its client. Call it before Close. Its deliveries then count
@@ -32,7 +32,7 @@ func (c *Session) HoldsUnleased(at time.Time) bool {
 func (c *Session) Interrupt() {
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
-	c.s.ix.Interrupt(&c.held)
+	c.s.ix.Interrupt(&c.holder)
 }
 
 // Excuse marks leased deliveries that may never reach their client. Until confirm is called, they count no attempt if

@@ -15,7 +15,7 @@ const dueTurns = 50
 // share, for lack of capacity or because a read failed.
 func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 	now := t.lockIndex()
-	used, budget := t.ix.Bytes(), t.memoryLocked()
+	used, budget := t.ix.Bytes(), t.memoryBudgetLocked()
 	// Messages that came due cannot be evicted before a checkpoint has moved their rows. When memory runs short, the
 	// queues that have plenty of ready messages are slowed down first.
 	maxQueues, throttleAll := dueTurns, logFull || used > budget/8*7
@@ -83,7 +83,7 @@ func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 			// A queue that was slowed down is no reason to run the next batch at once.
 			more = more || ranges[i].Rows > shortBatch
 		}
-		t.pressureLocked()
+		t.checkPressureLocked()
 	})
 	return more, postponed
 }

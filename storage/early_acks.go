@@ -52,14 +52,14 @@ func (a *ackTimer) stop() {
 // ackLoop commits the early acks that no other commit has taken within maxAckDelay. It runs until ctx ends or the log
 // fails. It takes the index lock for each commit.
 func (cm *committer) ackLoop(ctx context.Context) {
-	w := commitWaiter{patient: true, wake: make(chan struct{}, 1)}
+	w := commitWaiter{waitsForGroup: true, wake: make(chan struct{}, 1)}
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-cm.failed:
 			return
-		case <-cm.acks.due.C:
+		case <-cm.earlyAckTimer.due.C:
 		}
 
 		if cm.awaitStagedAs(&w) != nil {
@@ -67,7 +67,7 @@ func (cm *committer) ackLoop(ctx context.Context) {
 		}
 
 		cm.mu.Lock()
-		cm.acks.restart()
+		cm.earlyAckTimer.restart()
 		cm.mu.Unlock()
 	}
 }

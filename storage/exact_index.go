@@ -17,7 +17,7 @@ func (cp *checkpointer) preloads() bool {
 func (cp *checkpointer) preload(ops []queue.Op) (release func()) {
 	cp.lockIndex()
 	defer cp.unlockIndex()
-	if cp.master == "" || cp.endedLocked() != nil {
+	if cp.master == "" || cp.checkOpenLocked() != nil {
 		return func() {}
 	}
 
@@ -49,7 +49,7 @@ func (cp *checkpointer) prepareToLead() error {
 	if err := cp.catchUpTo(changed); err != nil {
 		return err
 	}
-	if !cp.approximate() {
+	if !cp.indexIsApproximate() {
 		return nil
 	}
 
@@ -60,9 +60,9 @@ func (cp *checkpointer) prepareToLead() error {
 	return cp.unloadIndex()
 }
 
-// approximate reports whether the index needs correcting before this replica can lead: see queue.Index.Approximate. It
-// takes the index lock.
-func (cp *checkpointer) approximate() bool {
+// indexIsApproximate reports whether the index needs correcting before this replica can lead: see
+// queue.Index.Approximate. It takes the index lock.
+func (cp *checkpointer) indexIsApproximate() bool {
 	cp.mu.Lock()
 	defer cp.mu.Unlock()
 	return cp.ix.Approximate()
@@ -71,7 +71,7 @@ func (cp *checkpointer) approximate() bool {
 // unloadIndex corrects an approximate index, if the tree has every record. See queue.Index.Unload. It takes treeMu and
 // the index lock.
 func (cp *checkpointer) unloadIndex() error {
-	if !cp.approximate() {
+	if !cp.indexIsApproximate() {
 		return nil
 	}
 
@@ -88,13 +88,13 @@ func (cp *checkpointer) unloadIndex() error {
 
 	cp.lockIndex()
 	defer cp.unlockIndex()
-	if cp.ix.Approximate() && cp.ix.Following() && cp.tree.lsn == cp.staged {
+	if cp.ix.Approximate() && cp.ix.Following() && cp.tree.lsn == cp.stagedLSN {
 		cp.ix.Unload(rows)
 		for _, h := range holds {
 			cp.ix.RestoreHold(h)
 		}
 		cp.tree.generation++ // reads in progress are for the old windows
-		cp.countMemoryLocked()
+		cp.publishMemoryUseLocked()
 	}
 	return nil
 }

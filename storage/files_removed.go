@@ -22,7 +22,7 @@ var ErrFilesRemoved = errors.New("the data files were removed or moved")
 const SaveBacklog = "do not stop this server, which may have the only copy of its messages: first run qserver backup FILE, " +
 	"then restore that into a new directory"
 
-// rememberFiles enables watchFiles, unless the log is on a simulated file system.
+// rememberFiles enables checkFilesPresent, unless the log is on a simulated file system.
 func (a *admission) rememberFiles() {
 	if _, err := os.Stat(a.ulog.ActivePath()); err == nil {
 		a.logDir, _ = os.Stat(folder.LogPath(a.dir))
@@ -44,14 +44,14 @@ func (a *admission) missingFile() string {
 	return ""
 }
 
-// watchFiles updates a.removed. It may wait for the disk.
-func (a *admission) watchFiles() {
+// checkFilesPresent updates a.filesRemoved. It may wait for the disk.
+func (a *admission) checkFilesPresent() {
 	if a.logDir == nil {
 		return
 	}
 	path := a.missingFile()
 	switch removed := path != ""; {
-	case a.removed.Swap(removed) == removed:
+	case a.filesRemoved.Swap(removed) == removed:
 	case removed:
 		a.log.Error("the data files were removed or moved: enqueues are refused", "file", path, "advice", SaveBacklog)
 		a.wake()

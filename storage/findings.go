@@ -25,9 +25,9 @@ type findings struct {
 	unread     int64
 }
 
-// observe makes sel record its findings, and stop parsing bodies once ctx has ended. The caller must then discard the
-// result. Only one goroutine may use sel afterwards.
-func (sel *selection) observe(ctx context.Context) {
+// collectFindings makes sel record its findings, and stop parsing bodies once ctx has ended. The caller must then
+// discard the result. Only one goroutine may use sel afterwards.
+func (sel *selection) collectFindings(ctx context.Context) {
 	f := &findings{filter: sel.filter, search: sel.filter.search(), large: map[uint64]*apitypes.Match{}}
 	sel.findings = f
 	if !sel.filter.searchesText() {
@@ -99,8 +99,8 @@ func (s *Store) stateLocked(name string, searched MessageState, row *queue.Row) 
 	return stateOf(lane), true
 }
 
-// explain sets the Match of messages that the scan has found. It parses bodies, so the index must not be locked.
-func (f *findings) explain(messages []Message) {
+// locateMatches sets the Match of messages that the scan has found. It parses bodies, so the index must not be locked.
+func (f *findings) locateMatches(messages []Message) {
 	if !f.filter.searchesText() {
 		return
 	}

@@ -26,7 +26,7 @@ func (s *Store) Format() int {
 func (s *Store) NoteReader(name string, format int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if format < max(s.records, queue.RecordFormat) {
+	if format < max(s.stagedFormat, queue.RecordFormat) {
 		return false
 	}
 	s.retention.Reads(name, format)
@@ -37,10 +37,10 @@ func (s *Store) NoteReader(name string, format int) bool {
 func (s *Store) Reads() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.readsLocked()
+	return s.readableFormatLocked()
 }
 
-func (cm *committer) readsLocked() int {
+func (cm *committer) readableFormatLocked() int {
 	return max(cm.ix.Format(), min(cm.opts.MaxFormat, cm.retention.CommonFormat()))
 }
 
@@ -66,8 +66,8 @@ func (s *Store) FormatHeldBy() string {
 	return strings.Join(blockers, ", ")
 }
 
-// mayWriteLocked returns ErrOldFormat if records of this format must not be written yet.
-func (cm *committer) mayWriteLocked(format int) error {
+// checkFormatLocked returns ErrOldFormat if records of this format must not be written yet.
+func (cm *committer) checkFormatLocked(format int) error {
 	if format > cm.ix.Format() {
 		return fmt.Errorf("%w: it needs data format %d; qserver status shows what holds the format back, such as -max-format", ErrOldFormat, format)
 	}
@@ -81,8 +81,8 @@ func (s *Store) UpgradeFormat() error { return s.UpgradeFormatTo(queue.NewestFor
 // UpgradeFormatTo is UpgradeFormat that goes no further than the given format.
 func (s *Store) UpgradeFormatTo(format int) error {
 	s.lockIndex()
-	format = min(format, s.readsLocked())
-	due := format > max(s.records, queue.RecordFormat) && s.refusedLocked() == nil && !s.admission.full.Load()
+	format = min(format, s.readableFormatLocked())
+	due := format > max(s.stagedFormat, queue.RecordFormat) && s.checkAcceptsChangesLocked() == nil && !s.admission.diskFull.Load()
 	if due {
 		s.stageSystemLocked(&queue.Op{Kind: queue.KindFormat, ID: uint64(format)})
 	}

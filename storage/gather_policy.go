@@ -18,17 +18,17 @@ import (
 //
 // Every method needs the index lock (committer.mu).
 type gatherPolicy struct {
-	pending      []uint64 // for each session that needs a round, the LSN of its first such record; ascending
-	score        int      // 0 to gatherScoreMax: how well waiting has paid recently
-	trial        gatherTrial
-	slow, probes int // see probe: trials since the last one, and how many have failed in a row
+	pending            []uint64 // for each session that needs a round, the LSN of its first such record; ascending
+	score              int      // 0 to gatherScoreMax: how well waiting has paid recently
+	trial              gatherTrial
+	slowTrials, probes int // see probe: trials since the last one, and how many have failed in a row
 
-	took            [3]time.Duration // how long the last rounds took
-	ended           time.Duration    // when the last round ended
-	before, durable uint64           // it covered the records after the first LSN, up to the second
-	answered        int              // sessions that it covered
-	back            int              // those of them that are pending again
-	target          int              // pending sessions that make the next group complete
+	roundTimes           [3]time.Duration // how long the last rounds took
+	ended                time.Duration    // when the last round ended
+	prevDurable, durable uint64           // it covered the records after the first LSN, up to the second
+	answered             int              // sessions that it covered
+	returned             int              // those of them that are pending again
+	target               int              // pending sessions that make the next group complete
 }
 
 const (
@@ -55,7 +55,7 @@ type gatherTrial struct {
 
 // roundTime is the median of the last three rounds, so a single stall does not change it.
 func (p *gatherPolicy) roundTime() time.Duration {
-	a, b, c := p.took[0], p.took[1], p.took[2]
+	a, b, c := p.roundTimes[0], p.roundTimes[1], p.roundTimes[2]
 	return max(min(a, b), min(max(a, b), c))
 }
 
@@ -63,9 +63,9 @@ func (p *gatherPolicy) roundTime() time.Duration {
 // or 0. It reports whether that ends the wait.
 func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (over bool) {
 	p.pending = append(p.pending, lsn)
-	returns := previous > p.before && previous <= p.durable
+	returns := previous > p.prevDurable && previous <= p.durable
 	if returns {
-		p.back++
+		p.returned++
 	}
 
 	t := &p.trial
@@ -82,14 +82,14 @@ func (p *gatherPolicy) join(lsn, previous uint64, now time.Duration) (over bool)
 		}
 	}
 
-	p.judge(now)
+	p.scoreTrial(now)
 	return true
 }
 
 // begin notes that a round could start, and returns how long it should wait at most. Records up to durable need no
 // round.
 func (p *gatherPolicy) begin(durable uint64, now time.Duration) (wait time.Duration) {
-	p.drop(durable)
+	p.dropDurable(durable)
 	round := p.roundTime()
 	if len(p.pending) >= p.target || now-p.ended > gatherStale*round {
 		return 0
@@ -107,33 +107,33 @@ func (p *gatherPolicy) begin(durable uint64, now time.Duration) (wait time.Durat
 // the round before.
 func (p *gatherPolicy) end(durable uint64, began, now time.Duration, lagging bool) {
 	if p.trial.open {
-		p.judge(p.trial.deadline)
+		p.scoreTrial(p.trial.deadline)
 	}
-	covered := p.drop(durable)
+	covered := p.dropDurable(durable)
 	returning := covered
 	if lagging {
-		returning = max(p.answered-p.back, 0)
+		returning = max(p.answered-p.returned, 0)
 	}
 	group := len(p.pending) + returning
 	p.target = group - group/8 // a few slow clients must not hold up the others
-	p.took = [3]time.Duration{now - began, p.took[0], p.took[1]}
+	p.roundTimes = [3]time.Duration{now - began, p.roundTimes[0], p.roundTimes[1]}
 	p.ended = now
 	p.answered = covered
-	p.before = p.durable
+	p.prevDurable = p.durable
 	p.durable = durable
-	p.back = 0
+	p.returned = 0
 }
 
-// drop removes and counts the sessions whose records are durable.
-func (p *gatherPolicy) drop(durable uint64) int {
+// dropDurable removes and counts the sessions whose records are durable.
+func (p *gatherPolicy) dropDurable(durable uint64) int {
 	n, _ := slices.BinarySearch(p.pending, durable+1)
 	p.pending = slices.Delete(p.pending, 0, n)
 	return n
 }
 
-// judge ends the trial and scores it. A wait pays if it completes the group, and the sessions join clearly faster than
-// a round would have served those that were there. Arrivals that do not depend on replies join about equally fast.
-func (p *gatherPolicy) judge(now time.Duration) {
+// scoreTrial ends the trial and scores it. A wait pays if it completes the group, and the sessions join clearly faster
+// than a round would have served those that were there. Arrivals that do not depend on replies join about equally fast.
+func (p *gatherPolicy) scoreTrial(now time.Duration) {
 	t := &p.trial
 	t.open = false
 	complete := t.present+t.joined >= p.target
@@ -156,10 +156,10 @@ func (p *gatherPolicy) judge(now time.Duration) {
 // probe counts a trial in which the same clients returned, but too slowly, and now and then lets a few rounds wait
 // anyway. Where an fsync competes with the clients for CPU time, only a real wait shows how quickly they can return.
 func (p *gatherPolicy) probe() {
-	p.slow++
-	if p.slow >= gatherProbeAfter<<p.probes {
+	p.slowTrials++
+	if p.slowTrials >= gatherProbeAfter<<p.probes {
 		p.score = gatherScoreOn + gatherPenalty
-		p.slow = 0
+		p.slowTrials = 0
 		p.probes = min(p.probes+1, gatherProbeDoublings)
 	}
 }

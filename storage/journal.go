@@ -48,12 +48,12 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := cmp.Or(s.mayWriteLocked(queue.Format3), s.refusedLocked()); err != nil || s.ix.Admin(prefix+e.Key) != nil {
+	if err := cmp.Or(s.checkFormatLocked(queue.Format3), s.checkAcceptsChangesLocked()); err != nil || s.ix.Admin(prefix+e.Key) != nil {
 		return err
 	}
 
 	// The log needs space for the value and two keys: those of the new entry and of an evicted one.
-	if s.admission.full.Load() || !s.admission.bodyFitsLocked(int64(len(e.Value)+2*maxJournalKey)) {
+	if s.admission.diskFull.Load() || !s.admission.bodyFitsLocked(int64(len(e.Value)+2*maxJournalKey)) {
 		return ErrDiskFull
 	}
 
@@ -73,7 +73,7 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 	}
 
 	s.setAdminLocked(prefix+e.Key, e.Value)
-	s.wakeTimer.set()
+	s.wakeTimekeeper.notify()
 	return nil
 }
 

@@ -29,16 +29,16 @@ func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	treeBehind := s.ix.ColdChanged() > s.tree.lsn
 	s.mu.Unlock()
 	if treeBehind { // a replica applies records to cold messages without reading their rows
-		c.willWait()
+		c.beforeBlocking()
 		if err := s.checkpointer.catchUpTo(changedLSN); err != nil {
 			return KeyInfo{}, err
 		}
 	}
 
 	var now int64
-	m, err := c.lockForKey(name, &keySearch{KeySearch: queue.KeySearch{Key: key, Use: queue.KeyToShow}}, func() (bool, error) {
+	m, err := c.lockAndFindKey(name, &keySearch{KeySearch: queue.KeySearch{Key: key, Use: queue.KeyToShow}}, func() (bool, error) {
 		now = s.lockIndex()
-		return true, s.unlockOn(s.endedLocked())
+		return true, s.unlockOnError(s.checkOpenLocked())
 	})
 	if err != nil {
 		return KeyInfo{}, err
@@ -46,7 +46,7 @@ func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	defer s.unlockIndex()
 
 	// The answer may reflect records that other sessions have only staged, so Commit must wait for them.
-	c.pending.applied = max(c.pending.applied, s.staged)
+	c.pending.applied = max(c.pending.applied, s.stagedLSN)
 	if m.Message == nil {
 		return KeyInfo{}, ErrNotFound
 	}
@@ -74,12 +74,12 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 		if err := c.lockForAck(); err != nil {
 			return false, err
 		}
-		return true, s.unlockOn(s.refusedLocked())
+		return true, s.unlockOnError(s.checkAcceptsChangesLocked())
 	}
 
 	// Remove the messages from the newest to the oldest. The search that finds no more leaves the index locked.
 	for {
-		m, err := c.lockForKey(name, &search, lock)
+		m, err := c.lockAndFindKey(name, &search, lock)
 		if err != nil {
 			return removed, err
 		}
@@ -92,11 +92,11 @@ func (c *Session) Cancel(name []byte, key string) (removed int, err error) {
 		s.unlockIndex()
 		removed++
 		if removed%cancelStep == 0 {
-			c.willWait()
+			c.beforeBlocking()
 			if err := c.Commit(); err != nil {
 				return removed, err
 			}
-			s.checkpointer.keepAhead()
+			s.checkpointer.catchUpIfMemoryLow()
 		}
 	}
 	defer s.unlockIndex()
@@ -114,14 +114,14 @@ func (c *Session) cancelLocked(m queue.Keyed) {
 	op := c.s.ix.ProposeCancel(m)
 	c.stageLocked(&op, nil)
 	c.dependOnLocked(op.LSN)
-	c.readAfter = op.LSN
+	c.readAfterLSN = op.LSN
 }
 
 // dependOnKeyLocked prepares the next Commit for a response that stages no record of its own. Such a response may
 // depend on any staged record and, in a cluster, on this server still being the leader. Commit then waits for both.
 func (c *Session) dependOnKeyLocked() {
-	c.dependOnLocked(c.s.staged)
-	c.unconfirmed = c.s.opts.Consensus != nil
+	c.dependOnLocked(c.s.stagedLSN)
+	c.mustConfirmLeader = c.s.opts.Consensus != nil
 }
 
 // updateLocked stages the record that gives old the content of job, and returns its ID.
@@ -129,7 +129,7 @@ func (c *Session) updateLocked(old queue.Keyed, job *queue.Message, dedup []byte
 	op := c.s.ix.ProposeUpdate(old, job, dedup, until)
 	c.stageLocked(&op, op.Body)
 	c.s.ix.UpdateStaged(&op)
-	c.readAfter = op.LSN
+	c.readAfterLSN = op.LSN
 	return op.ID
 }
 
@@ -138,15 +138,15 @@ func (c *Session) updateLocked(old queue.Keyed, job *queue.Message, dedup []byte
 func (c *Session) supersedeLocked(q *queue.Queue, key string) {
 	if c.s.ix.Supersede(q, key) {
 		c.s.stageLeasesLocked(&c.pending, leaseBatch)
-		c.dependOnLocked(c.s.staged)
+		c.dependOnLocked(c.s.stagedLSN)
 	}
 }
 
-// lockForPut is lockForEnqueue that also finds the message that has p's job key: any live one for PutAdd, otherwise the
-// one to replace.
-func (c *Session) lockForPut(name []byte, p *PutRequest) (now int64, duplicate bool, old queue.Keyed, err error) {
+// lockAndFindConflicts is lockAndCheckDuplicate that also finds the message that has p's job key: any live one for
+// PutAdd, otherwise the one to replace.
+func (c *Session) lockAndFindConflicts(name []byte, p *PutRequest) (now int64, duplicate bool, old queue.Keyed, err error) {
 	if p.Key == "" {
-		now, duplicate, err = c.lockForEnqueue(name, p)
+		now, duplicate, err = c.lockAndCheckDuplicate(name, p)
 		return now, duplicate, old, err
 	}
 	search := keySearch{KeySearch: queue.KeySearch{Key: p.Key, Use: queue.KeyToUpdate}}
@@ -155,14 +155,14 @@ func (c *Session) lockForPut(name []byte, p *PutRequest) (now int64, duplicate b
 	} else if p.Delay > 0 {
 		search.Use = queue.KeyToRemove
 	}
-	old, err = c.lockForKey(name, &search, func() (needed bool, err error) {
-		now, duplicate, err = c.lockForEnqueue(name, p)
+	old, err = c.lockAndFindKey(name, &search, func() (needed bool, err error) {
+		now, duplicate, err = c.lockAndCheckDuplicate(name, p)
 		return !duplicate, err
 	})
 	return now, duplicate, old, err
 }
 
-// admitKeyedLocked is admitLocked for a message with a job key. old is what lockForPut has found.
+// admitKeyedLocked is admitLocked for a message with a job key. old is what lockAndFindConflicts has found.
 func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rules, now int64, duplicate bool, old queue.Keyed) (store bool, err error) {
 	q := c.s.ix.Lookup(name)
 	found := old.Message != nil
@@ -172,19 +172,19 @@ func (c *Session) admitKeyedLocked(name []byte, p *PutRequest, rules *queue.Rule
 		err = ErrKeyExists
 	case p.Mode == PutReplace && !found, rules != nil && rules.Pause(now).Enqueue:
 		err = ErrNotStored
-	case rules != nil && exceeds(rules, q, old, int64(len(p.Body))):
+	case rules != nil && exceedsQueueLimits(rules, q, old, int64(len(p.Body))):
 		c.s.ix.CountRefusal(q)
 		err = ErrNotStored
-	case !p.probes(now):
+	case !p.isExistenceProbe(now):
 		return true, nil
 	}
 	c.dependOnKeyLocked()
 	return false, err
 }
 
-// exceeds reports whether a body of this size, which replaces old if there is one, is beyond the limits of q. q may be
-// nil.
-func exceeds(rules *queue.Rules, q *queue.Queue, old queue.Keyed, size int64) bool {
+// exceedsQueueLimits reports whether a body of this size, which replaces old if there is one, is beyond the limits of
+// q. q may be nil.
+func exceedsQueueLimits(rules *queue.Rules, q *queue.Queue, old queue.Keyed, size int64) bool {
 	switch {
 	case q == nil:
 		return rules.Full(1, size)
@@ -216,12 +216,12 @@ func (k *keySearch) dropOutdatedLocked(q *queue.Queue, cm *committer) {
 	}
 }
 
-// lockForKey finds the message with the job key search.Key, and returns with the index locked. The result's Message is
-// nil if there is none.
+// lockAndFindKey finds the message with the job key search.Key, and returns with the index locked. The result's Message
+// is nil if there is none.
 //
 // It locks the index by calling lock, which can skip the search by returning false. It unlocks the index to read the
 // tree or to wait, and then calls lock again. After an error, the index is not locked.
-func (c *Session) lockForKey(name []byte, search *keySearch, lock func() (needed bool, err error)) (none queue.Keyed, err error) {
+func (c *Session) lockAndFindKey(name []byte, search *keySearch, lock func() (needed bool, err error)) (none queue.Keyed, err error) {
 	s := c.s
 	if err := value.CheckName([]byte(search.Key)); err != nil {
 		return none, fmt.Errorf("%w: key: %w", ErrBadOption, err)
@@ -232,7 +232,7 @@ func (c *Session) lockForKey(name []byte, search *keySearch, lock func() (needed
 		if err != nil {
 			return none, err
 		}
-		if err := s.unlockOn(s.mayWriteLocked(queue.Format4)); err != nil {
+		if err := s.unlockOnError(s.checkFormatLocked(queue.Format4)); err != nil {
 			return none, fmt.Errorf("key is %w", err)
 		}
 
@@ -248,7 +248,7 @@ func (c *Session) lockForKey(name []byte, search *keySearch, lock func() (needed
 
 		queueNum := q.Num
 		s.unlockIndex()
-		c.willWait()
+		c.beforeBlocking()
 		if step == queue.KeyAwaitStaged {
 			err = s.awaitStaged()
 		} else if search.Page, err = s.checkpointer.file.ReadKey(queueNum, search.Key, search.From); err != nil {
@@ -260,8 +260,8 @@ func (c *Session) lockForKey(name []byte, search *keySearch, lock func() (needed
 	}
 }
 
-// unlockOn unlocks the index if err is not nil, and returns err. The caller must hold the index lock.
-func (cm *committer) unlockOn(err error) error {
+// unlockOnError unlocks the index if err is not nil, and returns err. The caller must hold the index lock.
+func (cm *committer) unlockOnError(err error) error {
 	if err != nil {
 		cm.unlockIndex()
 	}

@@ -22,17 +22,17 @@ const emptySteps = 32
 // makes up to n delayed messages ready. It returns how many it moved, or ErrNotFound if the queue does not exist. Other
 // errors are as for Enqueue.
 func (c *Session) Kick(name []byte, n int) (moved int, err error) {
-	c.willWait()
+	c.beforeBlocking()
 	if err := c.s.awaitStaged(); err != nil {
 		return 0, err
 	}
 
 	c.s.mu.Lock()
-	refused := c.s.refusedLocked()
+	refused := c.s.checkAcceptsChangesLocked()
 	q := c.s.ix.Created(name)
 	lastAddLSN, _ := c.s.ix.LastDeath()
 	previous := c.s.lastKick
-	lastDelayLSN := min(c.s.delayed, c.s.applied.Load())
+	lastDelayLSN := min(c.s.lastDelayLSN, c.s.applied.Load())
 	var queueNum uint32
 	var dead, delayed int64
 	if q != nil {
@@ -76,7 +76,7 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 		}
 
 		var stepMoved int
-		if stepMoved, cursor, done, err = c.moveSome(&mv, cursor, min(n-moved, moveStep)); err != nil {
+		if stepMoved, cursor, done, err = c.moveBatch(&mv, cursor, min(n-moved, moveStep)); err != nil {
 			return moved, err
 		}
 		runtime.Gosched()

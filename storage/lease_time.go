@@ -25,20 +25,20 @@ type leaseTime struct {
 	skipped time.Duration // stalls since the last housekeeping
 	watched bool          // leaseLoop is awake; otherwise a gap only means that the store is idle
 
-	write, sync time.Duration // monotonic: when the write or fsync in progress becomes a stall; 0: there is none
+	writeStallsAt, syncStallsAt time.Duration // monotonic: when the write or fsync in progress becomes a stall; 0: there is none
 }
 
-// limit returns the monotonic time at which a wait that begins now becomes a stall.
-func (t *leaseTime) limit() time.Duration { return t.seen + stallAfter }
+// stallDeadline returns the monotonic time at which a wait that begins now becomes a stall.
+func (t *leaseTime) stallDeadline() time.Duration { return t.seen + stallAfter }
 
 // runsUntil returns the monotonic time at which the lease time stops, or has stopped, unless the store makes progress.
 func (t *leaseTime) runsUntil() time.Duration {
-	until := t.limit()
-	if t.write != 0 {
-		until = min(until, t.write)
+	until := t.stallDeadline()
+	if t.writeStallsAt != 0 {
+		until = min(until, t.writeStallsAt)
 	}
-	if t.sync != 0 {
-		until = min(until, t.sync)
+	if t.syncStallsAt != 0 {
+		until = min(until, t.syncStallsAt)
 	}
 	return until
 }

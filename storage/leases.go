@@ -46,8 +46,8 @@ func (cm *committer) leaseLoop(ctx context.Context) {
 func (cm *committer) watchLeases() bool {
 	cm.lockIndex()
 	defer cm.mu.Unlock()
-	cm.leases.watched = cm.hasLeasesLocked()
-	return cm.leases.watched
+	cm.leaseClock.watched = cm.hasLeasesLocked()
+	return cm.leaseClock.watched
 }
 
 func (cm *committer) hasLeases() bool {
@@ -127,9 +127,9 @@ func (cm *committer) stageLeasesLocked(w *commitWaiter, limit int) (fits bool) {
 // stageEndedLeasesLocked stages the lease records that no client waits for, such as those of lapses.
 func (cm *committer) stageEndedLeasesLocked() {
 	if n := cm.ix.LeaseChanges(); n > 0 {
-		cm.stageLeasesLocked(&cm.system, leaseBatch)
+		cm.stageLeasesLocked(&cm.systemWaiter, leaseBatch)
 		if cm.ix.LeaseChanges() < n {
-			cm.wakeTimer.set()
+			cm.wakeTimekeeper.notify()
 		}
 	}
 }
@@ -149,13 +149,14 @@ func (c *Session) unlockIndex() {
 	c.s.unlockIndex()
 }
 
-// sendLocked prepares to send r to the client. In a cluster, that happens only if Commit confirms the leadership.
-func (c *Session) sendLocked(r *queue.Reservation) {
+// prepareSendLocked prepares to send r to the client. In a cluster, that happens only if Commit confirms the
+// leadership.
+func (c *Session) prepareSendLocked(r *queue.Reservation) {
 	if c.s.ix.SupersedesLease(r) { // a crash must not make the old receipt valid again
-		c.pending.applied = c.s.staged
+		c.pending.applied = c.s.stagedLSN
 	}
 	if c.s.opts.Consensus != nil && r.Deadline() != 0 {
-		c.unsent = append(c.unsent, r)
+		c.unsentLeases = append(c.unsentLeases, r)
 	} else {
 		r.MarkSent()
 	}
@@ -164,7 +165,7 @@ func (c *Session) sendLocked(r *queue.Reservation) {
 // confirmLeases marks the session's new leases as sent, or fails if this server is no longer the leader. That settles
 // the race with a leadership transfer: either the client gets its leases and the next leader has them, or neither does.
 func (c *Session) confirmLeases() error {
-	if len(c.unsent) == 0 {
+	if len(c.unsentLeases) == 0 {
 		return nil
 	}
 	c.s.mu.Lock()
@@ -172,11 +173,11 @@ func (c *Session) confirmLeases() error {
 	if !c.s.leadsLocked() {
 		return fmt.Errorf("%w: %w", ErrUnknownOutcome, ErrDeposed)
 	}
-	for _, r := range c.unsent {
+	for _, r := range c.unsentLeases {
 		r.MarkSent()
 	}
-	clear(c.unsent)
-	c.unsent = c.unsent[:0]
+	clear(c.unsentLeases)
+	c.unsentLeases = c.unsentLeases[:0]
 	return nil
 }
 
@@ -218,8 +219,8 @@ func (cm *committer) suspendLeasesLocked() {
 		cm.ix.Undeliver(r)
 	}
 	cm.ix.AgeLeases(0, math.MaxInt)
-	cm.stageLeasesLocked(&cm.system, math.MaxInt)
-	cm.stageLeaseClockLocked(&cm.system, time.Millisecond)
+	cm.stageLeasesLocked(&cm.systemWaiter, math.MaxInt)
+	cm.stageLeaseClockLocked(&cm.systemWaiter, time.Millisecond)
 	cm.ix.SuspendLeases()
 }
 
@@ -263,7 +264,7 @@ func (s *Store) resumeLeases() {
 	s.checkpointer.file.DropPages()
 }
 
-// findSuccessor finds out whether a resumed reservation is superseded. Unlike lockForKey, it stages no record.
+// findSuccessor finds out whether a resumed reservation is superseded. Unlike lockAndFindKey, it stages no record.
 func (s *Store) findSuccessor(leases *queue.LeaseResumer, r *queue.Reservation) (err error) {
 	for k := new(keySearch); err == nil; {
 		s.lockIndex()
@@ -290,7 +291,7 @@ func (s *Store) SkipReceipts() error {
 	s.lockIndex()
 	if s.leadsLocked() {
 		s.ix.SkipReceipts(receiptGap())
-		s.receiptsLocked()
+		s.replenishReceiptsLocked()
 	}
 	s.unlockIndex()
 	return s.flush()

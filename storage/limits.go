@@ -23,7 +23,7 @@ const maxDedup = 8 << 10
 // checkMessage returns an error if p may not be submitted to the named queue.
 func (s *Store) checkMessage(name []byte, p *PutRequest) error {
 	if !p.FromKey {
-		if err := s.checkTarget(name); err != nil {
+		if err := s.checkQueueName(name); err != nil {
 			return err
 		}
 	}
@@ -55,7 +55,7 @@ func (s *Store) checkGroupLocked(p *PutRequest) error {
 	if err := value.CheckName([]byte(p.Group)); err != nil {
 		return fmt.Errorf("%w: group: %w", ErrBadOption, err)
 	}
-	if err := s.mayWriteLocked(queue.Format4); err != nil {
+	if err := s.checkFormatLocked(queue.Format4); err != nil {
 		return fmt.Errorf("group is %w", err)
 	}
 	return nil
@@ -82,8 +82,8 @@ func (c *Session) CountTooLarge(name []byte) {
 	s.admission.tooLarge.Add(1)
 }
 
-// checkTarget returns a settings.ErrName if workers could not address the named queue.
-func (s *Store) checkTarget(name []byte) error {
+// checkQueueName returns a settings.ErrName if workers could not address the named queue.
+func (s *Store) checkQueueName(name []byte) error {
 	if s.opts.CheckQueueName == nil {
 		return nil
 	}
@@ -140,8 +140,8 @@ func (o *Options) maxReservations() int64 {
 	return max(o.Memory/queue.SlotBytes, 2*int64(min(o.MaxHeld, math.MaxInt32)))
 }
 
-// targetLocked returns the named queue, and stages its creation if it does not exist.
-func (c *Session) targetLocked(name []byte) (*queue.Queue, error) {
+// ensureQueueLocked returns the named queue, and stages its creation if it does not exist.
+func (c *Session) ensureQueueLocked(name []byte) (*queue.Queue, error) {
 	s := c.s
 	if q := s.ix.Created(name); q != nil {
 		return q, nil

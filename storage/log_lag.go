@@ -43,7 +43,7 @@ func (cm *committer) laggingLocked(n int64, waited bool) (advanced <-chan struct
 	if !a.lag.checkpointerRuns.Load() || a.checkpointFailed.Load() || cm.tree.lsn >= cm.applied.Load() {
 		return nil
 	}
-	a.short.set()
+	a.wakeCheckpointer.notify()
 	return advanced
 }
 
@@ -60,8 +60,8 @@ func (cm *committer) awaitCheckpoint(n int64) {
 	}
 }
 
-// setRelieving records whether the checkpointer's loop is running, and wakes the waiters.
-func (a *admission) setRelieving(runs bool) {
+// setCheckpointerRunning records whether the checkpointer's loop is running, and wakes the waiters.
+func (a *admission) setCheckpointerRunning(runs bool) {
 	a.lag.checkpointerRuns.Store(runs)
 	a.wake()
 }

@@ -26,8 +26,8 @@ const (
 	busySlots       = 5000      // looked at under one lock
 )
 
-// groupReading is a MessageGroup that is being put together.
-type groupReading struct {
+// rankedGroup is a MessageGroup that is being put together.
+type rankedGroup struct {
 	MessageGroup
 	hash, heldBy uint64
 	weight       int64 // its messages, or an estimate if there are too many to count
@@ -61,7 +61,7 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 		g := all[0]
 		if g.heldBy != 0 {
 			heldSlots--
-			m, err := s.message(name, g.heldBy, 0, true, groupOrders(g.hash))
+			m, err := s.findMessage(name, g.heldBy, 0, true, groupOrders(g.hash))
 			if err != nil && !errors.Is(err, ErrNotFound) {
 				return nil, false, err
 			}
@@ -81,7 +81,7 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 }
 
 // readGroups returns the busy groups and those whose messages it finds in the tree, the largest first.
-func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*groupReading, complete bool, err error) {
+func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*rankedGroup, complete bool, err error) {
 	s.mu.Lock()
 	q := s.ix.Created(name)
 	grouped := q != nil && s.ix.MayHaveGroups(q)
@@ -116,16 +116,16 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*groupRe
 		query.Wanted = append(query.Wanted, b.Hash)
 	}
 
-	s.searching.Lock()
+	s.searchMu.Lock()
 	sizes, sizesComplete, err := s.checkpointer.file.GroupSizes(query)
-	s.searching.Unlock()
+	s.searchMu.Unlock()
 	if err != nil {
 		return nil, false, s.noteCorruption(err)
 	}
 
 	// Merge the index's busy groups with the tree's sizes. A partly counted group is ranked by its estimated size.
 	add := func(b queue.BusyGroup, size *checkpoint.GroupSize) {
-		g := &groupReading{
+		g := &rankedGroup{
 			hash:   b.Hash,
 			heldBy: b.HeldBy,
 			weight: size.Ready + b.Reserved,
@@ -155,7 +155,7 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*groupRe
 		}
 	}
 
-	slices.SortFunc(all, func(a, b *groupReading) int {
+	slices.SortFunc(all, func(a, b *rankedGroup) int {
 		return cmp.Or(cmp.Compare(b.weight, a.weight), cmp.Compare(a.heldBy-1, b.heldBy-1), cmp.Compare(a.Name, b.Name))
 	})
 	return all, busyComplete && sizesComplete, nil
@@ -186,7 +186,7 @@ func (s *Store) reservedIDs(q *queue.Queue) map[uint64]bool {
 
 // MessageInGroup is Message for a message of a known group. Message has to look into every group for a ready one.
 func (s *Store) MessageInGroup(name []byte, group string, id uint64, most int) (Message, error) {
-	m, err := s.message(name, id, most, false, groupOrders(queue.HashGroup(group)))
+	m, err := s.findMessage(name, id, most, false, groupOrders(queue.HashGroup(group)))
 	if err == nil && m.GroupName != group {
 		return Message{}, ErrNotFound
 	}

@@ -138,7 +138,7 @@ func TestSweepSkipsAckedRows(t *testing.T) {
 func TestRefillDoesNotWaitForAnotherQueue(t *testing.T) {
 	b := newBacklog(t, Options{})
 	b.putCold(1, 1)
-	busy := b.loader.readingOf(b.ix.Lookup(b.name))
+	busy := b.loader.refillMutex(b.ix.Lookup(b.name))
 	busy.Lock()
 	timeout := time.AfterFunc(time.Minute, busy.Unlock)
 	b.name = []byte("other")

@@ -3,19 +3,19 @@ package storage
 // staleMax is how many rows of the tree may be out of date before a checkpoint is due.
 const staleMax = 128 << 10
 
-// pressureLocked keeps memory within its budget. Above half of the budget it drops bodies, and above five eighths it
-// requests a checkpoint. It also requests one for the other reasons of checkpointDueLocked.
-func (cm *committer) pressureLocked() {
-	most := cm.memoryLocked()
+// checkPressureLocked keeps memory within its budget. Above half of the budget it drops bodies, and above five eighths
+// it requests a checkpoint. It also requests one for the other reasons of checkpointDueLocked.
+func (cm *committer) checkPressureLocked() {
+	most := cm.memoryBudgetLocked()
 	cm.ix.DropBodies(most / 2)
-	if cm.checkpointDueLocked(cm.countMemoryLocked() > most/8*5, staleMax, cm.opts.SegmentBytes) {
-		cm.admission.short.set()
+	if cm.checkpointDueLocked(cm.publishMemoryUseLocked() > most/8*5, staleMax, cm.opts.SegmentBytes) {
+		cm.admission.wakeCheckpointer.notify()
 	}
 }
 
-// memoryLocked returns the memory budget for messages: Options.Memory minus what queues and reservations use, but at
-// least a quarter of Options.Memory.
-func (cm *committer) memoryLocked() int64 {
+// memoryBudgetLocked returns the memory budget for messages: Options.Memory minus what queues and reservations use, but
+// at least a quarter of Options.Memory.
+func (cm *committer) memoryBudgetLocked() int64 {
 	least := cm.opts.Memory / 4
 	if cm.master != "" { // a replica that old dedup IDs have filled must still receive the activation that frees them
 		least += cm.ix.LegacyDedupBytes()
@@ -23,13 +23,13 @@ func (cm *committer) memoryLocked() int64 {
 	return max(cm.opts.Memory-cm.ix.QueueBytes()-cm.ix.ReservedBytes(), least)
 }
 
-// countMemoryLocked tells admission how much memory messages take, and returns it.
-func (cm *committer) countMemoryLocked() int64 {
+// publishMemoryUseLocked tells admission how much memory messages take, and returns it.
+func (cm *committer) publishMemoryUseLocked() int64 {
 	n := cm.ix.Bytes()
-	cm.admission.memory.Store(n)
-	cm.admission.memoryLimit.Store(cm.memoryLocked())
-	cm.admission.stale.Store(cm.ix.StaleBytes())
-	cm.admission.fresh.Store(cm.ix.FreshBytes())
+	cm.admission.memoryUsed.Store(n)
+	cm.admission.memoryLimit.Store(cm.memoryBudgetLocked())
+	cm.admission.staleBytes.Store(cm.ix.StaleBytes())
+	cm.admission.uncheckpointedBytes.Store(cm.ix.FreshBytes())
 	return n
 }
 
@@ -38,7 +38,7 @@ func (cm *committer) countMemoryLocked() int64 {
 // messages, three times as many are allowed, since a backlog that is drained soon need not reach the tree.
 func (cm *committer) checkpointDueLocked(memoryShort bool, stale int, length int64) bool {
 	behind := cm.ulog.Behind(cm.tree.place)
-	diskShort := cm.admission.full.Load() && behind > 0
+	diskShort := cm.admission.diskFull.Load() && behind > 0
 	logTooLong := behind > 3*length || (behind > length && cm.ix.FreshBytes() < behind/2)
 	return memoryShort || diskShort || logTooLong || cm.ix.StaleRows() > stale
 }

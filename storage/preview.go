@@ -38,7 +38,7 @@ func (s *Store) PreviewMessages(ctx context.Context, name []byte, state MessageS
 	}
 
 	sel := newSelection(string(name), state, f)
-	sel.observe(ctx)
+	sel.collectFindings(ctx)
 	if o.Classes {
 		sel.tally = newClassTally(math.MaxInt64, math.MaxInt64)
 	}
@@ -87,7 +87,7 @@ func (s *Store) preview(ctx context.Context, sel *selection, o PreviewOptions) (
 
 	p.Unread = sel.findings.unread
 	candidates := slices.Concat(tally.candidates[:]...)
-	sel.findings.explain(candidates)
+	sel.findings.locateMatches(candidates)
 	p.Samples = chooseSamples(candidates, o.Samples)
 	if sel.tally != nil {
 		p.Classes = sel.tally.breakdown(0)
@@ -158,7 +158,7 @@ func (s *Store) previewRowLocked(sel *selection, searched MessageState, row *que
 	}
 	sel.preview.add(state, row, func() Holder {
 		q := s.ix.Created([]byte(sel.queue))
-		return s.heldLocked(s.ix.HeldMessage(q, row.ID)).holder
+		return s.copyReservedLocked(s.ix.HeldMessage(q, row.ID)).holder
 	})
 }
 

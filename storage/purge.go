@@ -35,7 +35,7 @@ func (s *Store) PurgeAll() (purged int64, err error) {
 // index locked.
 func (s *Store) purge(queuesLocked func() []*queue.Queue) (n int64, err error) {
 	s.lockIndex()
-	if err := s.refusedLocked(); err != nil {
+	if err := s.checkAcceptsChangesLocked(); err != nil {
 		s.unlockIndex()
 		return 0, err
 	}
@@ -95,7 +95,7 @@ func (s *Store) proposePurge(name []byte, checkLocked func(*queue.Queue) error) 
 	s.lockIndex()
 	defer s.unlockIndex()
 
-	if err := s.refusedLocked(); err != nil {
+	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return p, err
 	}
 	q := s.ix.Created(name)

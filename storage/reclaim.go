@@ -32,7 +32,7 @@ func (cp *checkpointer) reclaim() {
 func (cp *checkpointer) freeDeletedBodies() {
 	a := cp.admission
 	for range freeingSteps {
-		if !a.tight.Load() && !a.full.Load() {
+		if !a.diskLow.Load() && !a.diskFull.Load() {
 			return
 		}
 		cp.treeMu.Lock()
@@ -42,15 +42,15 @@ func (cp *checkpointer) freeDeletedBodies() {
 			return
 		}
 		cp.file.DropPages()
-		a.watchDisk()
+		a.refreshDiskBudget()
 	}
-	a.short.set()
+	a.wakeCheckpointer.notify()
 }
 
 // compactFrom rewrites a mostly empty tree, unless its file is smaller than least bytes. It does not rewrite it if the
 // disk lacks space even for the live bodies, because the attempt would fill the disk. The caller must hold treeMu.
 func (cp *checkpointer) compactFrom(least int64) {
-	if cp.admission.removed.Load() {
+	if cp.admission.filesRemoved.Load() {
 		return
 	}
 	cp.mu.Lock()
@@ -75,16 +75,16 @@ func (cp *checkpointer) reclaimLog() error {
 	if active <= ulog.SmallBytes || !cp.rotateLog() {
 		return nil
 	}
-	cp.admission.prepareSpare()
+	cp.admission.prepareSpareSegment()
 	return cp.retention.Save() // after a crash, a slave whose saved position was released would count as lost
 }
 
 // mayReclaimLog reports whether an idle store can do without its large and old log segments. It takes the index lock.
 func (cp *checkpointer) mayReclaimLog() bool {
-	if _, used := cp.file.Size(); used >= largeTreeBytes || cp.opts.RetainAll || cp.admission.removed.Load() {
+	if _, used := cp.file.Size(); used >= largeTreeBytes || cp.opts.RetainAll || cp.admission.filesRemoved.Load() {
 		return false
 	}
-	if cp.admission.full.Load() {
+	if cp.admission.diskFull.Load() {
 		return cp.drained() // otherwise acks need the space
 	}
 	if cp.opts.LogSegments == 0 {
@@ -111,7 +111,7 @@ func (cp *checkpointer) rotateLog() bool {
 
 	var rotation *ulog.Batch
 	cp.mu.Lock()
-	if cp.logUnusedLocked() && cp.retention.CaughtUp(cp.staged) {
+	if cp.logUnusedLocked() && cp.retention.CaughtUp(cp.stagedLSN) {
 		rotation = cp.ulog.Rotate()
 	}
 	if rotation == nil {

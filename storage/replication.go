@@ -51,7 +51,7 @@ func (s *Store) MakeDurable() (uint64, error) {
 // Errors: ErrNotFollowing, replica.ErrStream if the batch starts elsewhere, ErrDiskFull, ErrClosed, and the log's
 // failure.
 func (s *Store) ApplyMaster(b *replica.Batch) error {
-	if s.admission.removed.Load() && s.opts.Consensus == nil { // in a cluster, the Raft log has already confirmed the records
+	if s.admission.filesRemoved.Load() && s.opts.Consensus == nil { // in a cluster, the Raft log has already confirmed the records
 		return ErrFilesRemoved
 	}
 
@@ -61,7 +61,7 @@ func (s *Store) ApplyMaster(b *replica.Batch) error {
 	defer s.checkpointer.rotateMu.Unlock()
 
 	for from := 0; from < len(b.Ops); {
-		to, n := s.chunk(b, from)
+		to, n := s.nextChunk(b, from)
 		if err := s.admitChunk(n, addedBytes(b, from, to)); err != nil {
 			return err
 		}
@@ -73,9 +73,9 @@ func (s *Store) ApplyMaster(b *replica.Batch) error {
 	return nil
 }
 
-// chunk chooses the records b.Records[from:to] to stage under one hold of the index lock, and returns their size in the
-// log.
-func (s *Store) chunk(b *replica.Batch, from int) (to int, bytes int64) {
+// nextChunk chooses the records b.Records[from:to] to stage under one hold of the index lock, and returns their size in
+// the log.
+func (s *Store) nextChunk(b *replica.Batch, from int) (to int, bytes int64) {
 	most := min(chunkBytes, s.opts.SegmentBytes/8)
 	for to = from; to < len(b.Records); to++ {
 		r := &b.Records[to]
@@ -104,7 +104,7 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 	}
 
 	s.lockIndex()
-	err := s.endedLocked()
+	err := s.checkOpenLocked()
 	switch {
 	case err != nil:
 	case s.master == "":
@@ -127,7 +127,7 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 		}
 	}
 
-	waiter := commitWaiter{applied: s.staged, wake: s.system.wake}
+	waiter := commitWaiter{applied: s.stagedLSN, wake: s.systemWaiter.wake}
 	s.unlockIndex()
 	return s.awaitApplied(&waiter)
 }
@@ -151,8 +151,8 @@ func addedBytes(b *replica.Batch, from, to int) (n int64) {
 func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 	a := s.admission
 	s.awaitCheckpoint(logBytes)
-	if a.spendDisk(logBytes) && !a.full.Load() { // the timekeeper watches a full disk
-		a.watchDisk()
+	if a.spendDisk(logBytes) && !a.diskFull.Load() { // the timekeeper watches a full disk
+		a.refreshDiskBudget()
 	}
 	usesAckSpace, err := s.makeLogSpaceForChunk(logBytes)
 	if err != nil {
@@ -162,8 +162,8 @@ func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 	err = a.awaitMemory(func() error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		err := s.endedLocked()
-		if err == nil && a.full.Load() && a.checkpointFailed.Load() {
+		err := s.checkOpenLocked()
+		if err == nil && a.diskFull.Load() && a.checkpointFailed.Load() {
 			return ErrDiskFull // waiting frees no memory
 		}
 		return err
@@ -172,8 +172,8 @@ func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 	// Go on although memory is exhausted: only later records can free it, and the master's limits bound its use.
 	if errors.Is(err, ErrNoMemory) {
 		err = nil
-		if a.fresh.Load() > chunkBytes {
-			s.checkpointer.keepAhead()
+		if a.uncheckpointedBytes.Load() > chunkBytes {
+			s.checkpointer.catchUpIfMemoryLow()
 		}
 	}
 
@@ -183,7 +183,7 @@ func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 	case err != nil && !errors.Is(err, ErrDiskFull):
 		return err
 	case backlogBytes == 0:
-	case err == nil && !usesAckSpace && (!a.full.Load() || a.checkpointFits(backlogBytes)):
+	case err == nil && !usesAckSpace && (!a.diskFull.Load() || a.checkpointFits(backlogBytes)):
 		a.overdraft = 0
 	case a.overdraft+backlogBytes > min(maxOverdraft, s.opts.SegmentBytes/4):
 		return ErrDiskFull

@@ -107,12 +107,12 @@ func (s *Store) ChangeSettings(of settings.Scope, change func(*settings.Values) 
 		return err
 	}
 	if _, exists := s.Queue([]byte(of.Name)); !of.Prefix && !exists {
-		if err := s.checkTarget([]byte(of.Name)); err != nil {
+		if err := s.checkQueueName([]byte(of.Name)); err != nil {
 			return err
 		}
 	}
 
-	c := s.ownSession()
+	c := s.internalSession()
 	for stored := false; !stored; {
 		s.mu.Lock()
 		old := s.ix.OwnSettings(of)
@@ -147,10 +147,10 @@ func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Valu
 	}
 	defer s.unlockIndex()
 
-	if err := s.refusedLocked(); err != nil {
+	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return false, err
 	}
-	if err := s.mayWriteLocked(queue.Format4); err != nil && updated.Has&queue.Format4Settings != 0 {
+	if err := s.checkFormatLocked(queue.Format4); err != nil && updated.Has&queue.Format4Settings != 0 {
 		name := "retry_position"
 		if updated.Has&settings.HasGroupLimit != 0 {
 			name = "group_limit"
@@ -162,7 +162,7 @@ func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Valu
 	case s.ix.OwnSettings(scope) != old:
 		return false, nil
 	case updated == old:
-		c.dependOnLocked(s.staged) // it may be set by a record that is not committed yet
+		c.dependOnLocked(s.stagedLSN) // it may be set by a record that is not committed yet
 		return true, nil
 	case old.Has == 0 && !s.settingsFitLocked(scope):
 		return false, ErrNoMemory

@@ -213,7 +213,7 @@ func (s *Store) RemoveSchedule(name string) error {
 // not exist, and a nil result removes it. change must not modify old. It is called again if the schedule changes or
 // runs concurrently.
 func (s *Store) changeSchedule(name string, change func(old *queue.Schedule) (*queue.Schedule, error)) error {
-	c := s.ownSession()
+	c := s.internalSession()
 	for stored := false; !stored; {
 		old := s.schedule(name)
 		v, err := change(old)
@@ -224,7 +224,7 @@ func (s *Store) changeSchedule(name string, change func(old *queue.Schedule) (*q
 			return err
 		}
 	}
-	s.wakeSchedules.set()
+	s.wakeSchedules.notify()
 	return c.Commit()
 }
 
@@ -252,7 +252,7 @@ func (c *Session) replaceSchedule(name string, old, updated *queue.Schedule) (st
 	case s.ix.Schedule(name) != old:
 		return false, nil
 	case updated == old:
-		c.dependOnLocked(s.staged) // its record may not be committed yet
+		c.dependOnLocked(s.stagedLSN) // its record may not be committed yet
 		return true, nil
 	case updated == nil:
 		op = s.ix.ProposeUnschedule(name)
@@ -269,8 +269,8 @@ func (c *Session) replaceSchedule(name string, old, updated *queue.Schedule) (st
 	return true, nil
 }
 
-// run marks a PutRequest as a run of a recurring job.
-type run struct {
+// recurringRun marks a PutRequest as a run of a recurring job.
+type recurringRun struct {
 	schedule *queue.Schedule
 	next     int64 // Unix ms when it is due again; 0: never
 }
@@ -281,7 +281,7 @@ var errScheduleChanged = errors.New("the schedule has changed")
 // enqueueRun enqueues the message of v. The same record advances the schedule to next (Unix ms), so a crash cannot
 // separate the two.
 func (c *Session) enqueueRun(v *queue.Schedule, next int64) (id uint64, err error) {
-	p := PutRequest{Body: v.Body, Flags: v.Flags, Priority: v.Pri, Unset: UnsetDelay, run: &run{v, next}}
+	p := PutRequest{Body: v.Body, Flags: v.Flags, Priority: v.Pri, Unset: UnsetDelay, recurring: &recurringRun{v, next}}
 	if v.Pri == DefaultPriority {
 		p.Unset |= UnsetPriority
 	}
@@ -296,7 +296,7 @@ func (c *Session) enqueueRun(v *queue.Schedule, next int64) (id uint64, err erro
 // RunSchedule enqueues the message of a recurring job now, even if the job is paused. Its next run time is unchanged.
 // It returns ErrNotFound if the job does not exist, and the errors of Session.Enqueue.
 func (s *Store) RunSchedule(name string) (id uint64, err error) {
-	c := s.ownSession()
+	c := s.internalSession()
 	for err = errScheduleChanged; errors.Is(err, errScheduleChanged); {
 		v := s.schedule(name)
 		if v == nil {
@@ -319,8 +319,8 @@ func noSchedule(name string) error {
 
 // scheduleLoop enqueues the messages of schedules when they are due. Unlike the timekeeper it may wait for room.
 func (s *Store) scheduleLoop(ctx context.Context) {
-	c := s.ownSession()
-	s.wakeSchedules.set()
+	c := s.internalSession()
+	s.wakeSchedules.notify()
 	timer := time.NewTimer(time.Hour) // not 0: see timekeeper.loop
 	defer timer.Stop()
 
@@ -385,7 +385,7 @@ func (c *Session) runSchedules() time.Duration {
 // runSchedule enqueues or skips the due run of sched, and advances it. It pauses a schedule that cannot be parsed.
 // After an error, the run is still due.
 func (c *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
-	enqueue, next, err := plan(sched, now)
+	enqueue, next, err := planRun(sched, now)
 	if err != nil {
 		c.s.log.Error("recurring job paused: its schedule can no longer be parsed", "schedule", sched.Name, "err", err)
 		paused := *sched
@@ -412,12 +412,13 @@ func (c *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
 	return err
 }
 
-// plan decides whether v, which is due, enqueues a message now. next is its next run in Unix ms, or 0 if there is none.
+// planRun decides whether v, which is due, enqueues a message now. next is its next run in Unix ms, or 0 if there is
+// none.
 //
 // A run that is at most lateAfter overdue gets its own message. Older runs are missed, and share a single message. With
 // SkipMissed they get none, and the schedule continues with its latest run within the past lateAfter, or else with its
 // next future run.
-func plan(v *queue.Schedule, now time.Time) (enqueue bool, next int64, err error) {
+func planRun(v *queue.Schedule, now time.Time) (enqueue bool, next int64, err error) {
 	spec, err := cron.ParseStored(v.Line)
 	if err != nil {
 		return false, 0, err

@@ -28,7 +28,7 @@ func TestStoredScheduleKeepsItsDayRule(t *testing.T) {
 			v := s.Schedules()[0]
 			spec, err := v.Spec()
 			must(err)
-			_, planned, err := plan(s.schedule("job"), v.Next)
+			_, planned, err := planRun(s.schedule("job"), v.Next)
 			must(err)
 			got := v.Next.UTC().Format("Jan 2, ") + timeOf(planned).UTC().Format("Jan 2")
 			if v.Line != line || v.LegacyDays != legacy || got != want || msOf(spec.Next(v.Next)) != planned {

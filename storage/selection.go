@@ -23,18 +23,18 @@ type selection struct {
 	ids    map[uint64]bool           // the filter's IDs; nil: all
 	match  func(row *queue.Row) bool // the filter's conditions other than IDs; nil: all
 
-	cutoff     cutoff
-	selectedMS int64               // see ActionRequest.SelectedMS
-	counted    idSet               // the IDs that countAndList found, in memory only; nil: not listed
-	running    idSet               // the IDs that countAndList left out as reserved; they matter only without counted
-	spared     map[uint64]bool     // IDs that were updated by job key before a delete was decided
-	overdue    bool                // include delayed messages that are due, but not ready yet
-	newLimit   settings.GroupLimit // if set, selects only grouped messages with a different limit
+	cutoff         cutoff
+	selectedMS     int64               // see ActionRequest.SelectedMS
+	counted        idSet               // the IDs that countAndList found, in memory only; nil: not listed
+	running        idSet               // the IDs that countAndList left out as reserved; they matter only without counted
+	spared         map[uint64]bool     // IDs that were updated by job key before a delete was decided
+	includeOverdue bool                // include delayed messages that are due, but not ready yet
+	newLimit       settings.GroupLimit // if set, selects only grouped messages with a different limit
 
 	// A count fills those of the following that are set.
 	tally     *classTally     // the job classes of the counted messages
 	preview   *previewTally   // their states and some samples; needs findings
-	findings  *findings       // see observe
+	findings  *findings       // see collectFindings
 	listing   idSet           // their IDs; dropped when it outgrows listedWordsKept
 	skipped   idSet           // the reserved IDs, from which it removes those that it counts after all
 	uncounted map[uint64]bool // the IDs that only the list in counted excludes
@@ -49,8 +49,8 @@ type cutoff struct {
 
 var noCutoff = cutoff{math.MaxUint64, math.MaxUint64, math.MaxUint64}
 
-// field returns the field that applies to a state. A stored action keeps only that one.
-func (c *cutoff) field(state MessageState) *uint64 {
+// forState returns the field that applies to a state. A stored action keeps only that one.
+func (c *cutoff) forState(state MessageState) *uint64 {
 	switch state {
 	case Reserved:
 		return &c.receipt
@@ -91,18 +91,18 @@ func (s idSet) list(limit int) (ids []uint64) {
 // newSelection selects the messages that match f, whenever they arrive.
 func newSelection(name string, state MessageState, f MessageFilter) selection {
 	return selection{
-		queue:   name,
-		state:   state,
-		filter:  f,
-		ids:     f.ids(),
-		match:   f.match(nil),
-		cutoff:  noCutoff,
-		overdue: f.Live,
+		queue:          name,
+		state:          state,
+		filter:         f,
+		ids:            f.ids(),
+		match:          f.match(nil),
+		cutoff:         noCutoff,
+		includeOverdue: f.Live,
 	}
 }
 
-// waits reports whether the selection is of waiting messages: ready or delayed ones.
-func (sel *selection) waits() bool { return sel.state == Ready || sel.state == Delayed }
+// selectsWaiting reports whether the selection is of waiting messages: ready or delayed ones.
+func (sel *selection) selectsWaiting() bool { return sel.state == Ready || sel.state == Delayed }
 
 // arrival orders waiting messages by when they were enqueued, redriven or sent to the back. A selection of several
 // states follows a message through its retries.
@@ -169,13 +169,13 @@ func (sel *selection) coversByTime(row *queue.Row) bool {
 // parsedRows replaces checkpoint.SearchRows for a search that parses bodies, because other searches wait for it.
 const parsedRows = 10_000
 
-// parsedBytes replaces checkpoint.SearchBytes for MessageFilter.Search, which parses whole bodies. lockForRows must be
-// able to parse the matches again between two checkpoints.
+// parsedBytes replaces checkpoint.SearchBytes for MessageFilter.Search, which parses whole bodies. lockAndRefreshRows
+// must be able to parse the matches again between two checkpoints.
 const parsedBytes = 4 << 20
 
 // rememberLargeMatch wraps check so that it recognizes the last matching body of parsedBytes or more by its hash.
-// Parsing such a body can outlast the interval between checkpoints, so lockForRows might never finish. Each call of
-// Store.search reads at most one.
+// Parsing such a body can outlast the interval between checkpoints, so lockAndRefreshRows might never finish. Each call
+// of Store.search reads at most one.
 func rememberLargeMatch(check func(body []byte, flags uint32) jobinfo.Result) func([]byte, uint32) jobinfo.Result {
 	seed := maphash.MakeSeed()
 	var last atomic.Uint64
@@ -228,7 +228,7 @@ func (sel *selection) laneRange(num uint32, from checkpoint.Place, now time.Time
 	case sel.state == Dead:
 		r.Until, r.Match = sel.cutoff.deathLSN, sel.match
 		return r
-	case sel.state == Delayed && !sel.overdue && from == checkpoint.Place{}:
+	case sel.state == Delayed && !sel.includeOverdue && from == checkpoint.Place{}:
 		// The delayed lane is ordered by due time. Start after the rows that are due already.
 		r.From.Order = uint64(now.UnixMilli()) + 1
 	case sel.state == Ready && sel.filter.GroupName != "":
@@ -247,21 +247,21 @@ func (sel *selection) laneRange(num uint32, from checkpoint.Place, now time.Time
 	return r
 }
 
-// heldRange returns the parameters with which searchHeld finds up to rows selected reservations, starting at the
-// receipt from.
-func (sel *selection) heldRange(from uint64, rows int) heldRange {
-	r := heldRange{
+// reservedQuery returns the parameters with which searchReserved finds up to rows selected reservations, starting at
+// the receipt from.
+func (sel *selection) reservedQuery(from uint64, rows int) reservedQuery {
+	r := reservedQuery{
 		from:        from,
 		until:       sel.cutoff.receipt,
 		ids:         sel.ids,
 		match:       sel.match,
-		bodies:      sel.filter.readsBodies(),
-		rows:        rows,
-		bytes:       math.MaxInt,
+		loadBodies:  sel.filter.readsBodies(),
+		maxMessages: rows,
+		maxBytes:    math.MaxInt,
 		maxSearched: sel.maxSearched(),
 	}
 	if sel.tally != nil {
-		r.match, r.bodies = sel.tally.reading(r.match), true
+		r.match, r.loadBodies = sel.tally.wrapMatch(r.match), true
 	}
 	return r
 }
@@ -286,15 +286,15 @@ func (s *Store) count(ctx context.Context, sel *selection) (int64, error) {
 // countReserved counts the selected reservations.
 func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err error) {
 	for from := uint64(0); ; {
-		r := sel.heldRange(from, moveStep)
-		r.bytes = pageBytes
-		r.cut = sel.beginSearch(Reserved)
-		r.bodies = r.bodies || r.cut > 0
-		found, err := s.searchHeld([]byte(sel.queue), r)
+		r := sel.reservedQuery(from, moveStep)
+		r.maxBytes = pageBytes
+		r.maxBody = sel.beginSearch(Reserved)
+		r.loadBodies = r.loadBodies || r.maxBody > 0
+		found, err := s.searchReserved([]byte(sel.queue), r)
 
-		n += int64(len(found.held))
-		for i := range found.held {
-			h := &found.held[i]
+		n += int64(len(found.messages))
+		for i := range found.messages {
+			h := &found.messages[i]
 			sel.tally.add(h.row.ID)
 			if sel.preview != nil {
 				sel.preview.add(Reserved, &h.row, func() Holder { return h.holder })
@@ -304,7 +304,7 @@ func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err
 		sel.preview.endSearch(found.searched)
 
 		from = found.next
-		if err = cmp.Or(err, ctx.Err(), sel.tally.endSearch(found.searched, found.looked, from == 0)); err != nil || from == 0 {
+		if err = cmp.Or(err, ctx.Err(), sel.tally.endSearch(found.searched, found.bytesSearched, from == 0)); err != nil || from == 0 {
 			return n, err
 		}
 	}
@@ -319,7 +319,7 @@ func (s *Store) countRows(ctx context.Context, sel *selection, num uint32) (n in
 				return // counted while it was delayed
 			}
 			n++
-			sel.list(row.ID)
+			sel.addToListing(row.ID)
 			sel.skipped.remove(row.ID)
 			sel.tally.add(row.ID)
 			s.previewRowLocked(sel, stateOf(r.Lane), row)
@@ -332,7 +332,7 @@ func (s *Store) countRows(ctx context.Context, sel *selection, num uint32) (n in
 		now := s.Now()
 		delayed := *sel
 		delayed.state = Delayed
-		delayed.overdue = sel.overdue || sel.listing != nil // the list prevents counting them twice
+		delayed.includeOverdue = sel.includeOverdue || sel.listing != nil // the list prevents counting them twice
 		if err := countLane(delayed.laneRange(num, checkpoint.Place{}, now)); err != nil {
 			return n, err
 		}
@@ -348,8 +348,8 @@ func (s *Store) countRows(ctx context.Context, sel *selection, num uint32) (n in
 	return n, err
 }
 
-// list adds an ID to sel.listing, if any.
-func (sel *selection) list(id uint64) {
+// addToListing adds an ID to sel.listing, if any.
+func (sel *selection) addToListing(id uint64) {
 	if len(sel.listing) == listedWordsKept {
 		sel.listing = nil
 	}
@@ -376,14 +376,14 @@ func (s *Store) countAndList(ctx context.Context, sel *selection) (int64, error)
 // needsList reports whether an old message can begin to match, because it comes due, fails or is updated by job key.
 // The cutoff is enough for live messages that are selected by group or ID.
 func (sel *selection) needsList() bool {
-	return sel.waits() && (!sel.filter.Live || sel.filter.readsBodies() || sel.filter.testsFailure())
+	return sel.selectsWaiting() && (!sel.filter.Live || sel.filter.readsBodies() || sel.filter.testsFailure())
 }
 
 // scan calls use, with the index locked, for each message in r, which is a range of sel.
 func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange, use func(row *queue.Row)) error {
 	r.Rows, r.Bytes = moveStep, pageBytes
 	if sel.tally != nil {
-		r.Match = sel.tally.reading(r.Match)
+		r.Match = sel.tally.wrapMatch(r.Match)
 	}
 
 	for {
@@ -426,12 +426,12 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 		return err
 	}
 
-	sel.state, sel.overdue = Delayed, true
+	sel.state, sel.includeOverdue = Delayed, true
 	r := sel.laneRange(num, checkpoint.Place{}, s.Now())
 	r.Until = uint64(s.Now().UnixMilli())
 	for {
 		s.mu.Lock()
-		refused := s.refusedLocked()
+		refused := s.checkAcceptsChangesLocked()
 		stillDelayed := false
 		s.mu.Unlock()
 		if err := cmp.Or(refused, s.scan(ctx, &sel, r, func(*queue.Row) { stillDelayed = true })); err != nil {
@@ -444,7 +444,7 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 	}
 
 	if _, err = s.checkpointForSearch([]byte(sel.queue), queue.LaneReady); err == nil {
-		_, err = s.checkpointer.advance(0) // waits for a checkpoint that is moving some of the rows
+		_, err = s.checkpointer.checkpointBatch(0) // waits for a checkpoint that is moving some of the rows
 	}
 	return err
 }

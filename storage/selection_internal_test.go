@@ -7,7 +7,8 @@ import (
 	"qserver/storage/queue"
 )
 
-// lockForRows matches its rows again after each checkpoint. Parsing a body allocates, which shows whether it was repeated.
+// lockAndRefreshRows matches its rows again after each checkpoint. Parsing a body allocates, which shows whether it was
+// repeated.
 func TestLargeMatchIsParsedOnce(t *testing.T) {
 	sel := newSelection("q", Ready, MessageFilter{Search: "dora"})
 	row := &queue.Row{Body: append([]byte("dora"), bytes.Repeat([]byte(" "), parsedBytes)...)}

@@ -35,7 +35,7 @@ type Snapshot struct {
 // Snapshot calls use with a state that includes everything acknowledged so far. The tree reuses no pages until use
 // returns, so use must not wait for the network.
 func (s *Store) Snapshot(ctx context.Context, use func(*Snapshot) error) error {
-	return folder.Classify(s.viewWhole(ctx, func(v *tree.View, lsn uint64) error {
+	return folder.Classify(s.viewStandalone(ctx, func(v *tree.View, lsn uint64) error {
 		p := &Snapshot{LSN: lsn, Size: v.Size(), ctx: ctx, store: s, view: v, pace: s.NewPacer(), since: time.Now()}
 		defer func() {
 			if p.file != nil {
@@ -46,8 +46,8 @@ func (s *Store) Snapshot(ctx context.Context, use func(*Snapshot) error) error {
 	}))
 }
 
-// viewWhole calls use with a tree that has every record so far and needs no log. Close waits for it.
-func (s *Store) viewWhole(ctx context.Context, use func(v *tree.View, lsn uint64) error) error {
+// viewStandalone calls use with a tree that has every record so far and needs no log. Close waits for it.
+func (s *Store) viewStandalone(ctx context.Context, use func(v *tree.View, lsn uint64) error) error {
 	if err := s.delayClose(); err != nil {
 		return err
 	}
@@ -55,33 +55,33 @@ func (s *Store) viewWhole(ctx context.Context, use func(v *tree.View, lsn uint64
 	if err := s.Checkpoint(ctx); err != nil {
 		return err
 	}
-	return s.checkpointer.viewWhole(use)
+	return s.checkpointer.viewStandalone(use)
 }
 
 // delayClose makes Close wait until the caller calls s.wg.Done. It fails if the store has been closed or has failed.
 func (s *Store) delayClose() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	err := s.endedLocked()
+	err := s.checkOpenLocked()
 	if err == nil {
 		s.wg.Add(1)
 	}
 	return err
 }
 
-func (s *Store) ended() error {
+func (s *Store) checkOpen() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.endedLocked()
+	return s.checkOpenLocked()
 }
 
-// viewWhole calls use with a tree that needs no log. It blocks other checkpoints while it catches up, so the tree
+// viewStandalone calls use with a tree that needs no log. It blocks other checkpoints while it catches up, so the tree
 // should be nearly current.
-func (cp *checkpointer) viewWhole(use func(v *tree.View, lsn uint64) error) error {
+func (cp *checkpointer) viewStandalone(use func(v *tree.View, lsn uint64) error) error {
 	cp.treeMu.Lock()
 	unlock := sync.OnceFunc(cp.treeMu.Unlock)
 	defer unlock()
-	if err := cp.advanceWholeLocked(); err != nil {
+	if err := cp.checkpointStandaloneLocked(); err != nil {
 		return err
 	}
 	lsn := cp.file.Base().Position.LSN
@@ -148,7 +148,7 @@ func (p *Snapshot) pause() error {
 	if err := context.Cause(p.ctx); err != nil {
 		return err
 	}
-	return p.store.ended()
+	return p.store.checkOpen()
 }
 
 type pacedSnapshot struct {

@@ -36,7 +36,7 @@ func (s *Store) WriteCopy(name string, progress func(done, total int64) error) (
 	defer s.wg.Done()
 
 	report := progress
-	progress = func(done, total int64) error { return cmp.Or(report(done, total), s.ended()) }
+	progress = func(done, total int64) error { return cmp.Or(report(done, total), s.checkOpen()) }
 	if name != "" {
 		s.retention.Retain(name, s.checkpointer.treeLSN())
 	}
@@ -80,7 +80,7 @@ func (s *Store) writeSnapshot(f *os.File, slave string, progress func(done, tota
 
 	cp := s.checkpointer
 	for end := s.AppliedLSN(); cp.treeLSN() < end; {
-		if _, err := cp.advance(end); err != nil {
+		if _, err := cp.checkpointBatch(end); err != nil {
 			return err
 		}
 		if err := progress(0, 0); err != nil {
@@ -88,7 +88,7 @@ func (s *Store) writeSnapshot(f *os.File, slave string, progress func(done, tota
 		}
 	}
 
-	return cp.viewWhole(func(v *tree.View, lsn uint64) error {
+	return cp.viewStandalone(func(v *tree.View, lsn uint64) error {
 		// Do not start a copy that cannot fit, because the attempt would take the space that acks need.
 		if free, _, err := folder.Space(s.dir); err == nil && free < v.Size() {
 			return fmt.Errorf("it needs %d MiB: %w", v.Size()>>20+1, syscall.ENOSPC)

@@ -45,11 +45,11 @@ func (c *Session) throttle() {
 	}
 
 	a := c.s.admission
-	a.delays.Add(1)
+	a.throttleDelays.Add(1)
 	a.throttled.Add(1)
 	defer a.throttled.Add(-1)
 
-	c.willWait()
+	c.beforeBlocking()
 
 	// Write the session's records before sleeping, because others may wait for them. If that fails, the request meets
 	// the error in its next step.
@@ -65,7 +65,7 @@ func (c *Session) throttle() {
 // throttleGet is throttle for a worker, whose acks take memory until the tree has them. It applies only while acks use
 // over a quarter of the limit, so that producers do not slow down workers.
 func (c *Session) throttleGet() {
-	if a := c.s.admission; a.stale.Load() > a.memoryLimit.Load()/4 {
+	if a := c.s.admission; a.staleBytes.Load() > a.memoryLimit.Load()/4 {
 		c.throttle()
 	}
 }
@@ -74,7 +74,7 @@ func (c *Session) throttleGet() {
 // may end early when freed is closed. now is the time since the store's start.
 func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Duration, freed <-chan struct{}) {
 	most := a.memoryLimit.Load()
-	free := max(1, most-a.memory.Load())
+	free := max(1, most-a.memoryUsed.Load())
 	if free >= most/4 || a.checkpointFailed.Load() || !a.lag.checkpointerRuns.Load() {
 		return 0, nil
 	}
@@ -83,7 +83,7 @@ func (a *admission) chargeBurst(records int64, now time.Duration) (delay time.Du
 	if a.exhausted {
 		return 0, nil
 	}
-	a.short.set()
+	a.wakeCheckpointer.notify()
 	onset := delayTimesFreeBytes / time.Duration(most/4) // subtracted, so that the delay rises from zero
 	each := min(delayTimesFreeBytes/time.Duration(free)-onset, maxThrottle)
 	a.throttledUntil = min(max(a.throttledUntil, now)+time.Duration(min(records, moveStep))*each, now+maxThrottle)

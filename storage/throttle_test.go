@@ -10,10 +10,10 @@ import (
 
 func TestThrottleGrowsWithMemory(t *testing.T) {
 	a := newAdmission("", &Options{Memory: 64 << 20})
-	a.setRelieving(true)
+	a.setCheckpointerRunning(true)
 	delayAt := func(percent int64) time.Duration {
 		a.wake()
-		a.memory.Store(64 << 20 * percent / 100)
+		a.memoryUsed.Store(64 << 20 * percent / 100)
 		delay, _ := a.chargeBurst(burstRecords, time.Hour)
 		return delay
 	}
@@ -62,10 +62,10 @@ func TestThrottleDelaysOnlyItsCause(t *testing.T) {
 				time.Sleep(tt.age)
 				b.c.burst.records = tt.records
 				a, waited := b.admission, false
-				a.setRelieving(true)
-				a.memory.Store(a.memoryLimit.Load() - 1)
+				a.setCheckpointerRunning(true)
+				a.memoryUsed.Store(a.memoryLimit.Load() - 1)
 				if tt.acks {
-					a.stale.Store(a.memoryLimit.Load() / 2)
+					a.staleBytes.Store(a.memoryLimit.Load() / 2)
 				}
 				var meanwhile int64
 				b.c.OnWait = func() { waited, meanwhile = true, max(meanwhile, a.throttled.Load()) }
@@ -85,8 +85,8 @@ func TestIdleSessionSavesOneSecondOfAllowance(t *testing.T) {
 		b := newBacklog(t, Options{})
 		time.Sleep(time.Hour)
 		a, waited := b.admission, false
-		a.setRelieving(true)
-		a.memory.Store(a.memoryLimit.Load() - 1)
+		a.setCheckpointerRunning(true)
+		a.memoryUsed.Store(a.memoryLimit.Load() - 1)
 		b.c.OnWait = func() { waited = true }
 		records := 0
 		for ; !waited && records < 2000; records++ {
@@ -135,8 +135,8 @@ func TestThrottleCountsEveryEnding(t *testing.T) {
 				b.put(n, func(int) PutRequest { return PutRequest{} })
 				b.c = s.NewSession()
 				a, began := b.admission, time.Now()
-				a.setRelieving(true)
-				fillMemory := func() { a.memory.Store(a.memoryLimit.Load() - 1000); a.stale.Store(a.memoryLimit.Load() / 2) }
+				a.setCheckpointerRunning(true)
+				fillMemory := func() { a.memoryUsed.Store(a.memoryLimit.Load() - 1000); a.staleBytes.Store(a.memoryLimit.Load() / 2) }
 				for range n {
 					fillMemory()
 					_, _, err := b.c.Reserve(b.name, ReserveOptions{})

@@ -14,8 +14,8 @@ func TestTreeCapacity(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	s.admission.capacity.Store(capacity)
-	s.admission.watchDisk()
+	s.admission.treeCapacity.Store(capacity)
+	s.admission.refreshDiskBudget()
 	c, name := s.NewSession(), []byte("q")
 	defer c.Close()
 	enqueue := func() error {
@@ -44,7 +44,7 @@ func TestTreeCapacity(t *testing.T) {
 	if err := s.Checkpoint(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	s.admission.watchDisk()
+	s.admission.refreshDiskBudget()
 	if err := enqueue(); err != nil {
 		t.Errorf("enqueue after draining: %v", err)
 	}

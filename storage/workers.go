@@ -31,15 +31,15 @@ func (c *Session) SetName(name string) error {
 	}
 	c.s.mu.Lock()
 	defer c.s.mu.Unlock()
-	if err := c.s.refusedLocked(); err != nil {
+	if err := c.s.checkAcceptsChangesLocked(); err != nil {
 		return err
 	}
 	var client Client
-	if c.held.Client != nil {
-		client = *c.held.Client
+	if c.holder.Client != nil {
+		client = *c.holder.Client
 	}
 	client.Name = strings.Clone(name)
-	c.held.Client = &client
+	c.holder.Client = &client
 	return nil
 }
 
