@@ -53,7 +53,7 @@ func (as *actions) forgetDeleteLocked(mv *move) {
 }
 
 // admitAction counts a new action against the limit on running actions. It fails at the limit, or if the store
-// accepts no changes. After success, the caller must decrement actions.counting under the index lock.
+// accepts no changes. After success, the caller must call endCounting.
 func (s *Store) admitAction() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -89,32 +89,17 @@ func (s *Store) beginAction(req ActionRequest, mv *move, count actionCount) (Act
 	if err := s.internalSession().lockForAcks(requestRecords(size)); err != nil {
 		return Action{}, err
 	}
-	err = s.checkAcceptsChangesLocked()
-	if err == nil && mv.deletesWaiting() && !slices.Contains(s.actions.deletes, mv) {
-		err = errSelectionExpired // the master changed during the count
-	}
-	if err == nil && req.Do == Redrive && count.matches > 0 && s.quorum.refuses() {
-		err = ErrFewSlaves // a running action would wait for them
-	}
-	if err != nil {
+	if err := s.checkActionStartLocked(&req, mv, count); err != nil {
 		s.unlockIndex()
 		return Action{}, err
 	}
 
-	progress := actionProgress{
-		Number:   1,
-		Until:    *mv.cutoff.forState(mv.state),
-		Total:    count.matches,
-		Volatile: !s.canLogActionLocked(size),
-	}
+	existing := s.allProgressLocked()
+	progress := newActionProgress(mv, count, existing)
+	progress.Volatile = !s.canLogActionLocked(size)
 	if req.Filter.Search != "" {
 		progress.Unread = new(count.unread)
 	}
-	existing := s.allProgressLocked()
-	if len(existing) > 0 {
-		progress.Number += existing[len(existing)-1].Number
-	}
-	progress.id = strconv.FormatInt(time.Now().UnixMilli(), 36) + "-" + strconv.FormatInt(progress.Number, 10)
 
 	s.pruneActionsLocked(existing)
 	run.actionProgress = progress
@@ -123,6 +108,30 @@ func (s *Store) beginAction(req ActionRequest, mv *move, count actionCount) (Act
 	s.unlockIndex()
 	req.Filter.IDs = nil
 	return progress.action(req), s.commitAdmin()
+}
+
+// checkActionStartLocked returns an error if an action cannot start now that its messages are counted.
+func (s *Store) checkActionStartLocked(req *ActionRequest, mv *move, count actionCount) error {
+	if err := s.checkAcceptsChangesLocked(); err != nil {
+		return err
+	}
+	if mv.deletesWaiting() && !slices.Contains(s.actions.deletes, mv) {
+		return errSelectionExpired // the master changed during the count
+	}
+	if req.Do == Redrive && count.matches > 0 && s.quorum.refuses() {
+		return ErrFewSlaves // a running action would wait for them
+	}
+	return nil
+}
+
+// newActionProgress returns the initial progress of an action, with a number and an ID that follow the existing ones.
+func newActionProgress(mv *move, count actionCount, existing []actionProgress) actionProgress {
+	progress := actionProgress{Number: 1, Until: *mv.cutoff.forState(mv.state), Total: count.matches}
+	if len(existing) > 0 {
+		progress.Number += existing[len(existing)-1].Number
+	}
+	progress.id = strconv.FormatInt(time.Now().UnixMilli(), 36) + "-" + strconv.FormatInt(progress.Number, 10)
+	return progress
 }
 
 // requestRecords is the log space for starting an action whose request has size bytes, in units of ackBytes.
@@ -230,35 +239,43 @@ func (r *actionRun) launchLocked(run func() error) {
 // runPasses moves the remaining messages. An action on a single state takes one pass. An action on several states takes
 // rounds of three passes (ready, delayed, and ready again) until no message is left, or for at most maxRounds. resumed
 // is true if the action continues after a restart or a change of master.
-func (r *actionRun) runPasses(resumed bool) (err error) {
-	for ; ; r.Pass, r.At = r.Pass+1, (checkpoint.Place{}) {
-		mv := *r.mv
-		pass := r.Pass % passesPerRound
-		mv.skipReserved = r.Pass == passReady && mv.do == Delete
-		if pass == passDelayed {
-			mv.state = Delayed
-		}
-
-		// The steps search the tree, so bring it up to date. For the first pass of a new action, the count has done so.
-		switch {
-		case pass == passCameDue && !mv.filter.Live:
-			err = r.s.awaitDue(r.ctx, mv.selection)
-		case pass != passReady, resumed && mv.state != Reserved:
-			_, err = r.s.checkpointForSearch([]byte(mv.queue), lanes[mv.state])
-		}
-		if err == nil || errors.Is(err, ErrNotFound) {
-			err = r.runSteps(&mv)
-		}
-		if err != nil || !mv.spansStates() {
+func (r *actionRun) runPasses(resumed bool) error {
+	for {
+		if err := r.runPass(resumed); err != nil || !r.mv.spansStates() {
 			return err
 		}
-
-		if pass == passCameDue {
+		if r.Pass%passesPerRound == passCameDue {
 			if again, err := r.endRound(); !again {
 				return err
 			}
 		}
+
+		r.Pass++
+		r.At = checkpoint.Place{}
 	}
+}
+
+// runPass moves the remaining messages of the current pass.
+func (r *actionRun) runPass(resumed bool) (err error) {
+	mv := *r.mv
+	pass := r.Pass % passesPerRound
+	mv.skipReserved = r.Pass == passReady && mv.do == Delete
+	if pass == passDelayed {
+		mv.state = Delayed
+	}
+
+	// The steps search the tree, so bring it up to date. For the first pass of a new action, the count has done so.
+	switch {
+	case pass == passCameDue && !mv.filter.Live:
+		err = r.s.awaitDue(r.ctx, mv.selection)
+	case pass != passReady, resumed && mv.state != Reserved:
+		_, err = r.s.checkpointForSearch([]byte(mv.queue), lanes[mv.state])
+	}
+	if err != nil && !errors.Is(err, ErrNotFound) {
+		return err
+	}
+
+	return r.runSteps(&mv)
 }
 
 // endRound reports whether messages remain for another round. Those that workers have taken out of the selected states
@@ -282,7 +299,9 @@ func (r *actionRun) runSteps(mv *move) error {
 		batchSize = int(max(1, min(moveStep, r.rate/10)))
 	}
 
-	for session, nextStepAt := s.internalSession(), time.Now(); r.ctx.Err() == nil; {
+	session := s.internalSession()
+	nextStepAt := time.Now()
+	for r.ctx.Err() == nil {
 		// Stop at the counted total, because a selection by times can include a message that has failed since the
 		// count.
 		if mv.state == Delayed && !mv.spansStates() {

@@ -127,20 +127,23 @@ func (s *Store) StartAction(ctx context.Context, r ActionRequest) (started Actio
 	if err := s.admitAction(); err != nil {
 		return Action{}, err
 	}
-	defer func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.actions.counting--
-		if mv.action == nil {
-			s.actions.forgetDeleteLocked(mv)
-		}
-	}()
+	defer s.endCounting(mv)
 
 	count, err := s.countAndRegister(ctx, &r, mv, confirm)
 	if err != nil {
 		return Action{}, err
 	}
 	return s.beginAction(r, mv, count)
+}
+
+// endCounting reverses admitAction. If no action has started for mv, it also reverses registerDelete.
+func (s *Store) endCounting(mv *move) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.actions.counting--
+	if mv.action == nil {
+		s.actions.forgetDeleteLocked(mv)
+	}
 }
 
 // move returns the operation that each batch of the action applies.

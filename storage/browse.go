@@ -116,12 +116,13 @@ func (s *Store) listLane(page *MessagePage, sel *selection, from checkpoint.Plac
 			page.Messages = append(page.Messages, messageOf(sel.state, row))
 			query.Bytes -= int64(len(row.Body))
 		})
-		switch {
-		case err != nil:
+		if err != nil || found.Done {
 			return next, err
-		case found.Done:
-			return next, nil
-		case len(page.Messages) >= limit, query.Bytes <= 0, page.Searched >= query.MaxSearched, scanned >= checkpoint.SearchBytes:
+		}
+
+		pageFull := len(page.Messages) >= limit || query.Bytes <= 0
+		budgetSpent := page.Searched >= query.MaxSearched || scanned >= checkpoint.SearchBytes
+		if pageFull || budgetSpent {
 			return found.Next, nil
 		}
 		query.From = found.Next
@@ -285,18 +286,8 @@ func (s *Store) States(of []MessageID) (map[MessageID]MessageState, error) {
 // ready lane to search.
 func (s *Store) findMessage(name []byte, id uint64, maxBody int, upToDate bool, orders checkpoint.Orders) (Message, error) {
 	for range findAttempts {
-		s.lockIndex()
-		var h reservedMessage
-		if q := s.ix.Created(name); q != nil {
-			if r := s.ix.HeldMessage(q, id); r != nil {
-				h = s.copyReservedLocked(r)
-			}
-		}
-		s.unlockIndex()
-		if h.msg != nil {
-			if h.loadBody(s.loader, maxBody) {
-				return h.message(), nil
-			}
+		if m, ok := s.findReserved(name, id, maxBody); ok {
+			return m, nil
 		}
 
 		m, hasRow, err := s.findInTree(name, id, maxBody, upToDate, orders)
@@ -309,6 +300,23 @@ func (s *Store) findMessage(name []byte, id uint64, maxBody int, upToDate bool, 
 		upToDate = false
 	}
 	return Message{}, ErrNotFound
+}
+
+// findReserved returns the reserved message with this ID, with up to maxBody bytes of its body.
+func (s *Store) findReserved(name []byte, id uint64, maxBody int) (m Message, ok bool) {
+	s.lockIndex()
+	var reserved reservedMessage
+	if q := s.ix.Created(name); q != nil {
+		if r := s.ix.HeldMessage(q, id); r != nil {
+			reserved = s.copyReservedLocked(r)
+		}
+	}
+	s.unlockIndex()
+
+	if reserved.msg == nil || !reserved.loadBody(s.loader, maxBody) {
+		return Message{}, false
+	}
+	return reserved.message(), true
 }
 
 // findInTree looks for an unreserved message; the parameters are those of findMessage. m.ID is 0 if it finds none. The

@@ -92,12 +92,15 @@ func (s *Store) searchReserved(name []byte, r reservedQuery) (found reservedResu
 
 		nextReceipt := uint64(0)
 		if len(batch) > reservedBatch { // start the next batch at an existing receipt, which is quick to find
-			nextReceipt, batch = batch[reservedBatch].holder.Receipt, batch[:reservedBatch]
+			nextReceipt = batch[reservedBatch].holder.Receipt
+			batch = batch[:reservedBatch]
 		}
 
 		for i := range batch {
 			h := &batch[i]
-			if len(found.messages) >= r.maxMessages || r.maxBytes <= 0 || found.searched >= r.maxSearched || found.bytesSearched >= checkpoint.SearchBytes {
+			pageFull := len(found.messages) >= r.maxMessages || r.maxBytes <= 0
+			budgetSpent := found.searched >= r.maxSearched || found.bytesSearched >= checkpoint.SearchBytes
+			if pageFull || budgetSpent {
 				found.next = h.holder.Receipt
 				return found, nil
 			}

@@ -43,24 +43,30 @@ func (s *Store) classifyResumed() {
 		if i >= resumedAtLeast && time.Since(began) > resumedPatience {
 			return
 		}
-
-		s.mu.Lock()
-		reserved := s.copyReservedLocked(r)
-		s.mu.Unlock()
-		if reserved.row.Size > maxClassRead {
-			continue
-		}
-
-		// Reading and parsing the body can be slow, so they happen without the index lock.
-		if reserved.loadBody(s.loader, jobinfo.MaxInput) {
-			s.loader.dropPages(checkpoint.Window{Rows: []queue.Row{reserved.row}})
-			c.classify(r, reserved.row.Body)
-
-			s.mu.Lock()
-			s.ix.Recorder().Keep(r.Note(), reserved.row.Body)
-			s.mu.Unlock()
-		}
+		c.classifyFromDisk(r)
 	}
+}
+
+// classifyFromDisk loads the body of r, unless it is too large, to find its job class and keep it for the job log.
+// Reading and parsing can be slow, so they happen without the index lock.
+func (c *Session) classifyFromDisk(r *queue.Reservation) {
+	s := c.s
+	s.mu.Lock()
+	reserved := s.copyReservedLocked(r)
+	s.mu.Unlock()
+	if reserved.row.Size > maxClassRead {
+		return
+	}
+
+	if !reserved.loadBody(s.loader, jobinfo.MaxInput) {
+		return
+	}
+	s.loader.dropPages(checkpoint.Window{Rows: []queue.Row{reserved.row}})
+	c.classify(r, reserved.row.Body)
+
+	s.mu.Lock()
+	s.ix.Recorder().Keep(r.Note(), reserved.row.Body)
+	s.mu.Unlock()
 }
 
 const (

@@ -68,13 +68,18 @@ func (s *Store) issueToken(c *confirmation, sel *selection, p *Preview) string {
 	c.unread = p.Unread
 	c.issued = time.Now()
 
+	s.actions.trimConfirmationsLocked(c)
+	return c.token
+}
+
+// trimConfirmationsLocked drops the oldest confirmations beyond the limits, except for keep and those still counting.
+func (as *actions) trimConfirmationsLocked(keep *confirmation) {
 	kept, listed := 0, 0
-	s.actions.confirmations = slices.DeleteFunc(s.actions.confirmations, func(other *confirmation) bool {
+	as.confirmations = slices.DeleteFunc(as.confirmations, func(other *confirmation) bool {
 		kept++
 		listed += len(other.counted) + len(other.running) + len(other.request.Filter.IDs)
-		return other != c && other.token != "" && (kept > confirmationsKept || listed > listedWordsKept)
+		return other != keep && other.token != "" && (kept > confirmationsKept || listed > listedWordsKept)
 	})
-	return c.token
 }
 
 // beginConfirmation limits sel to the messages that exist now, and starts to note their updates. endConfirmation must
@@ -204,6 +209,14 @@ func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
 	}
 
 	as.expireConfirmationsLocked()
+	as.noteUpdateLocked(old, p)
+	return true
+}
+
+// noteUpdateLocked adds old, which p updates, to the confirmations that may have counted it. Those that exceed
+// updatedIDsKept lose track of their updates.
+func (as *actions) noteUpdateLocked(old *queue.Message, p *PutRequest) {
+	name := old.Queue().Name
 	noted := 0
 	row := old.Row()
 	for _, c := range as.confirmations {
@@ -219,5 +232,4 @@ func (as *actions) admitUpdateLocked(old *queue.Message, p *PutRequest) bool {
 		}
 		noted += len(c.updated)
 	}
-	return true
 }

@@ -36,22 +36,28 @@ func (c *Session) DeleteDead(name []byte, id uint64) error {
 	err := c.s.checkAcceptsChangesLocked()
 	lastDeathLSN, _ := c.s.ix.LastDeath()
 	c.s.mu.Unlock()
-	if err == nil {
-		// The tree only needs to have every dead letter. checkpointForSearch would also wait for earlier deletions, and
-		// so run a checkpoint for each one of a series.
-		err = c.s.checkpointer.catchUpTo(lastDeathLSN)
+	if err != nil {
+		return err
+	}
+
+	// The tree only needs to have every dead letter. checkpointForSearch would also wait for earlier deletions, and so
+	// run a checkpoint for each one of a series.
+	if err := c.s.checkpointer.catchUpTo(lastDeathLSN); err != nil {
+		return err
 	}
 
 	mv := move{selection: newSelection(string(name), Dead, MessageFilter{IDs: []uint64{id}}), do: Delete, reason: queue.Deleted}
 	var cursor checkpoint.Place
-	done := false
-	for deleted := 0; deleted == 0 && err == nil; {
+	for {
+		deleted, next, done, err := c.moveBatch(&mv, cursor, 1)
+		if err != nil || deleted > 0 {
+			return err
+		}
 		if done {
 			return ErrNotFound
 		}
-		deleted, cursor, done, err = c.moveBatch(&mv, cursor, 1)
+		cursor = next
 	}
-	return err
 }
 
 // ErrorGroups calls each for every error group of the named queue's dead letters. A nil name selects all queues, which
@@ -129,24 +135,32 @@ func (s *Store) expireDead(ctx context.Context) error {
 		s.unlockIndex()
 
 		for _, o := range expired {
-			mv := move{
-				selection:  newSelection(o.Queue, Dead, MessageFilter{}),
-				do:         Delete,
-				reason:     queue.Expired,
-				diedBefore: now - o.TTL.Milliseconds(),
-			}
-			for done, cursor := false, (checkpoint.Place{}); !done; {
-				if ctx.Err() != nil {
-					return ctx.Err()
-				}
-				var err error
-				if _, cursor, done, err = c.moveBatch(&mv, cursor, moveStep); err != nil {
-					return err
-				}
+			if err := c.expireDeadBefore(ctx, o.Queue, now-o.TTL.Milliseconds()); err != nil {
+				return err
 			}
 		}
 	}
 	return nil
+}
+
+// expireDeadBefore deletes the named queue's dead letters that died no later than diedBefore, in Unix ms.
+func (c *Session) expireDeadBefore(ctx context.Context, name string, diedBefore int64) error {
+	mv := move{
+		selection:  newSelection(name, Dead, MessageFilter{}),
+		do:         Delete,
+		reason:     queue.Expired,
+		diedBefore: diedBefore,
+	}
+
+	var cursor checkpoint.Place
+	for ctx.Err() == nil {
+		_, next, done, err := c.moveBatch(&mv, cursor, moveStep)
+		if err != nil || done {
+			return err
+		}
+		cursor = next
+	}
+	return ctx.Err()
 }
 
 // oldDeadLetters returns the leading rows that died no later than limit, and whether a younger one follows. It skips

@@ -47,15 +47,8 @@ func (c *Session) lockAndLookUpDedup(name []byte, p *PutRequest, lock func() (in
 	s.ix.WatchDedup(hash)
 	s.unlockIndex()
 	c.beforeBlocking()
-	expiresAt, err := file.DedupUntil(hash)
-	if _, corrupt := errors.AsType[*tree.CorruptError](err); corrupt {
-		s.damage.Note(err) // the ID counts as new: a repeated job is better than a lost one
-		err = nil
-	}
-
-	if err != nil {
-		err = s.noteCorruption(err)
-	} else {
+	expiresAt, err := s.readDedupExpiry(hash)
+	if err == nil {
 		now, err = lock()
 	}
 
@@ -64,7 +57,22 @@ func (c *Session) lockAndLookUpDedup(name []byte, p *PutRequest, lock func() (in
 		s.lockIndex()
 		defer s.unlockIndex()
 	}
-	return now, max(expiresAt, s.ix.UnwatchDedup(hash)) > now, err
+	expiresAt = max(expiresAt, s.ix.UnwatchDedup(hash))
+	return now, expiresAt > now, err
+}
+
+// readDedupExpiry reads from the tree until when a dedup ID is remembered, in Unix ms. A corrupt entry counts as
+// unknown: a repeated job is better than a lost one.
+func (s *Store) readDedupExpiry(hash queue.DedupHash) (int64, error) {
+	expiresAt, err := s.checkpointer.file.DedupUntil(hash)
+	if _, corrupt := errors.AsType[*tree.CorruptError](err); corrupt {
+		s.damage.Note(err)
+		return expiresAt, nil
+	}
+	if err != nil {
+		return expiresAt, s.noteCorruption(err)
+	}
+	return expiresAt, nil
 }
 
 // dedupStepsPerTick bounds the maintenance between two checks for memory pressure.

@@ -15,43 +15,8 @@ const dueTurns = 50
 // share, for lack of capacity or because a read failed.
 func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 	now := t.lockIndex()
-	used, budget := t.ix.Bytes(), t.memoryBudgetLocked()
-	// Messages that came due cannot be evicted before a checkpoint has moved their rows. When memory runs short, the
-	// queues that have plenty of ready messages are slowed down first.
-	maxQueues, throttleAll := dueTurns, logFull || used > budget/8*7
-	if throttleAll {
-		maxQueues = shortBatch
-	}
-	turns := t.ix.DueTurns(maxQueues)
+	turns, ranges, postponed := t.planDueLocked(now, logFull)
 	read := t.beginTreeReadLocked()
-
-	// Plan each queue's share. One queue gets at most a quarter of the batch's rows, and all of them together load
-	// about 1/64 of the memory budget.
-	ranges := make([]checkpoint.DelayedRange, len(turns))
-	for i, turn := range turns {
-		r := checkpoint.DelayedRange{
-			Queue:     turn.Queue.Num,
-			From:      turn.From,
-			Horizon:   now + timesAhead.Milliseconds(),
-			PurgedID:  turn.PurgedID,
-			Rows:      timeBatch / max(len(turns), 4),
-			Bytes:     budget / 64 / int64(len(turns)),
-			ReadBytes: skipBytes / int64(len(turns)),
-			Bodies:    true,
-		}
-
-		// Above five eighths of the budget, where a checkpoint is due, load neither bodies nor rows that are not due
-		// yet.
-		if used > budget/8*5 {
-			r.Horizon = now
-			r.Bodies = false
-		}
-		if throttleAll || (used > budget/8*5 && turn.InMemory >= t.opts.Window) {
-			r.Rows = max(1, shortBatch/len(turns))
-			postponed = true
-		}
-		ranges[i] = r
-	}
 	t.unlockIndex()
 	if len(turns) == 0 {
 		return false, false
@@ -86,4 +51,48 @@ func (t *timekeeper) runDue(logFull bool) (more, postponed bool) {
 		t.checkPressureLocked()
 	})
 	return more, postponed
+}
+
+// planDueLocked chooses the queues for one batch of runDue, and the range of delayed messages to read for each.
+// postponed reports that a queue gets less than its share.
+func (t *timekeeper) planDueLocked(now int64, logFull bool) (turns []queue.DueTurn, ranges []checkpoint.DelayedRange, postponed bool) {
+	used, budget := t.ix.Bytes(), t.memoryBudgetLocked()
+	checkpointDue := used > budget/8*5
+
+	// Messages that came due cannot be evicted before a checkpoint has moved their rows. When memory runs short, the
+	// queues that have plenty of ready messages are slowed down first.
+	throttleAll := logFull || used > budget/8*7
+	maxQueues := dueTurns
+	if throttleAll {
+		maxQueues = shortBatch
+	}
+	turns = t.ix.DueTurns(maxQueues)
+
+	// Plan each queue's share. One queue gets at most a quarter of the batch's rows, and all of them together load
+	// about 1/64 of the memory budget.
+	ranges = make([]checkpoint.DelayedRange, len(turns))
+	for i, turn := range turns {
+		r := checkpoint.DelayedRange{
+			Queue:     turn.Queue.Num,
+			From:      turn.From,
+			Horizon:   now + timesAhead.Milliseconds(),
+			PurgedID:  turn.PurgedID,
+			Rows:      timeBatch / max(len(turns), 4),
+			Bytes:     budget / 64 / int64(len(turns)),
+			ReadBytes: skipBytes / int64(len(turns)),
+			Bodies:    true,
+		}
+
+		// Save memory: load neither bodies nor rows that are not due yet.
+		if checkpointDue {
+			r.Horizon = now
+			r.Bodies = false
+		}
+		if throttleAll || (checkpointDue && turn.InMemory >= t.opts.Window) {
+			r.Rows = max(1, shortBatch/len(turns))
+			postponed = true
+		}
+		ranges[i] = r
+	}
+	return turns, ranges, postponed
 }

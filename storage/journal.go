@@ -48,8 +48,11 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := cmp.Or(s.checkFormatLocked(queue.Format3), s.checkAcceptsChangesLocked()); err != nil || s.ix.Admin(prefix+e.Key) != nil {
+	if err := cmp.Or(s.checkFormatLocked(queue.Format3), s.checkAcceptsChangesLocked()); err != nil {
 		return err
+	}
+	if s.ix.Admin(prefix+e.Key) != nil {
+		return nil
 	}
 
 	// The log needs space for the value and two keys: those of the new entry and of an evicted one.
@@ -57,13 +60,7 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 		return ErrDiskFull
 	}
 
-	entries, firstKey := 0, ""
-	for key := range s.ix.AdminRange(prefix) {
-		entries++
-		if entries == 1 {
-			firstKey = key
-		}
-	}
+	entries, firstKey := s.countJournalLocked(prefix)
 	if entries >= limit {
 		// An entry that sorts before all others would itself be the one to evict.
 		if e.Key < firstKey {
@@ -75,6 +72,17 @@ func (s *Store) AddToJournal(name string, limit int, e JournalEntry) error {
 	s.setAdminLocked(prefix+e.Key, e.Value)
 	s.wakeTimekeeper.notify()
 	return nil
+}
+
+// countJournalLocked returns the number of entries in the journal with this prefix, and the smallest key.
+func (s *Store) countJournalLocked(prefix string) (entries int, firstKey string) {
+	for key := range s.ix.AdminRange(prefix) {
+		entries++
+		if entries == 1 {
+			firstKey = key
+		}
+	}
+	return entries, firstKey
 }
 
 // CommitJournals waits until the entries added so far are as durable as a change of settings.

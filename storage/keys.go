@@ -24,15 +24,8 @@ type KeyInfo struct {
 // Commit must precede the answer. Errors: ErrNotFound, ErrBadOption, ErrOldFormat, ErrDamaged, ErrClosed, ErrFailed.
 func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 	s := c.s
-	s.mu.Lock()
-	changedLSN := s.ix.ColdChanged()
-	treeBehind := s.ix.ColdChanged() > s.tree.lsn
-	s.mu.Unlock()
-	if treeBehind { // a replica applies records to cold messages without reading their rows
-		c.beforeBlocking()
-		if err := s.checkpointer.catchUpTo(changedLSN); err != nil {
-			return KeyInfo{}, err
-		}
+	if err := c.checkpointColdChanges(); err != nil {
+		return KeyInfo{}, err
 	}
 
 	var now int64
@@ -59,6 +52,22 @@ func (c *Session) KeyInfo(name []byte, key string) (KeyInfo, error) {
 		info.State, info.Due = Delayed, timeOf(m.Due)
 	}
 	return info, nil
+}
+
+// checkpointColdChanges brings the rows of cold (on-disk) messages up to date. A replica applies records to such
+// messages without reading their rows.
+func (c *Session) checkpointColdChanges() error {
+	s := c.s
+	s.mu.Lock()
+	changedLSN := s.ix.ColdChanged()
+	treeBehind := changedLSN > s.tree.lsn
+	s.mu.Unlock()
+	if !treeBehind {
+		return nil
+	}
+
+	c.beforeBlocking()
+	return s.checkpointer.catchUpTo(changedLSN)
 }
 
 // cancelStep is how many removals Cancel stages before it commits them.
@@ -250,12 +259,15 @@ func (c *Session) lockAndFindKey(name []byte, search *keySearch, lock func() (ne
 		s.unlockIndex()
 		c.beforeBlocking()
 		if step == queue.KeyAwaitStaged {
-			err = s.awaitStaged()
-		} else if search.Page, err = s.checkpointer.file.ReadKey(queueNum, search.Key, search.From); err != nil {
-			err = s.noteCorruption(err)
+			if err := s.awaitStaged(); err != nil {
+				return none, err
+			}
+			continue
 		}
+
+		search.Page, err = s.checkpointer.file.ReadKey(queueNum, search.Key, search.From)
 		if err != nil {
-			return none, err
+			return none, s.noteCorruption(err)
 		}
 	}
 }

@@ -27,48 +27,62 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 		return 0, err
 	}
 
-	c.s.mu.Lock()
-	refused := c.s.checkAcceptsChangesLocked()
-	q := c.s.ix.Created(name)
-	lastAddLSN, _ := c.s.ix.LastDeath()
-	previous := c.s.lastKick
-	lastDelayLSN := min(c.s.lastDelayLSN, c.s.applied.Load())
-	var queueNum uint32
-	var dead, delayed int64
-	if q != nil {
-		counts := q.Counts()
-		queueNum = q.Num
-		dead = counts.Dead
-		delayed = counts.Delayed
-	}
-	c.s.mu.Unlock()
-
-	if refused != nil {
-		return 0, refused
-	}
-	if q == nil {
-		return 0, ErrNotFound
-	}
-	if dead+delayed == 0 {
-		return 0, nil
-	}
-
-	mv := move{selection: newSelection(string(name), Dead, MessageFilter{}), to: string(name)}
-	if dead == 0 {
-		mv.state, lastAddLSN = Delayed, lastDelayLSN
-	}
-
-	// Later records have added nothing to the chosen lane, so the tree does not need them.
-	if err := c.s.checkpointer.catchUpTo(lastAddLSN); err != nil {
+	kick, ok, err := c.s.planKick(name)
+	if err != nil || !ok {
 		return 0, err
 	}
 
-	// Continue where the previous kick stopped, if it was in the same lane and nothing has been added since.
-	var cursor checkpoint.Place
-	if previous == (kickCursor{queueNum, mv.state, lastAddLSN, previous.at}) {
-		cursor = previous.at
+	// Later records have added nothing to the chosen lane, so the tree does not need them.
+	if err := c.s.checkpointer.catchUpTo(kick.until); err != nil {
+		return 0, err
 	}
 
+	moved, kick.at, err = c.kickFrom(name, kick.state, kick.at, n)
+	if err != nil {
+		return moved, err
+	}
+
+	c.s.mu.Lock()
+	defer c.s.mu.Unlock()
+	c.s.lastKick = kick
+	return moved, nil
+}
+
+// planKick returns where a kick of the named queue starts. ok is false if it has no dead or delayed messages.
+func (s *Store) planKick(name []byte) (kick kickCursor, ok bool, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	if err := s.checkAcceptsChangesLocked(); err != nil {
+		return kick, false, err
+	}
+	q := s.ix.Created(name)
+	if q == nil {
+		return kick, false, ErrNotFound
+	}
+	counts := q.Counts()
+	if counts.Dead+counts.Delayed == 0 {
+		return kick, false, nil
+	}
+
+	if counts.Dead == 0 {
+		kick = kickCursor{queue: q.Num, state: Delayed, until: min(s.lastDelayLSN, s.applied.Load())}
+	} else {
+		lastDeathLSN, _ := s.ix.LastDeath()
+		kick = kickCursor{queue: q.Num, state: Dead, until: lastDeathLSN}
+	}
+
+	// Continue where the previous kick stopped, if it was in the same lane and nothing has been added since.
+	previous := s.lastKick
+	if previous.queue == kick.queue && previous.state == kick.state && previous.until == kick.until {
+		kick.at = previous.at
+	}
+	return kick, true, nil
+}
+
+// kickFrom makes up to n messages in this state ready, starting at cursor. It also returns where it has stopped.
+func (c *Session) kickFrom(name []byte, state MessageState, cursor checkpoint.Place, n int) (moved int, next checkpoint.Place, err error) {
+	mv := move{selection: newSelection(string(name), state, MessageFilter{}), to: string(name)}
 	stepsWithoutMove := 0 // steps that found only what others have moved already
 	for done := false; !done && moved < n; {
 		if mv.state == Delayed && cursor.Order <= uint64(c.Now().UnixMilli()) {
@@ -77,7 +91,7 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 
 		var stepMoved int
 		if stepMoved, cursor, done, err = c.moveBatch(&mv, cursor, min(n-moved, moveStep)); err != nil {
-			return moved, err
+			return moved, cursor, err
 		}
 		runtime.Gosched()
 		moved += stepMoved
@@ -88,13 +102,9 @@ func (c *Session) Kick(name []byte, n int) (moved int, err error) {
 		stepsWithoutMove++
 		if stepsWithoutMove%emptySteps == 0 && !done {
 			if _, err = c.s.checkpointForSearch(name, lanes[mv.state]); err != nil { // removes the moved rows from this lane
-				return moved, err
+				return moved, cursor, err
 			}
 		}
 	}
-
-	c.s.mu.Lock()
-	defer c.s.mu.Unlock()
-	c.s.lastKick = kickCursor{queueNum, mv.state, lastAddLSN, cursor}
-	return moved, nil
+	return moved, cursor, nil
 }

@@ -236,22 +236,7 @@ func (s *Store) resumeLeases() {
 	}
 
 	for leases.Left() > 0 {
-		s.mu.Lock()
-		cold := leases.Cold(leaseBatch)
-		read := s.beginTreeReadLocked()
-		s.mu.Unlock()
-
-		rows, err := s.checkpointer.file.LeasedRows(cold)
-		if err != nil {
-			_ = s.noteCorruption(err)
-		}
-
-		s.lockIndex()
-		if !read.validLocked(s.committer) {
-			rows = nil // out of date
-		}
-		leases.Resume(leaseBatch, rows)
-		s.mu.Unlock() // not unlockIndex: no record may precede that of a new epoch
+		s.resumeLeaseBatch(leases)
 	}
 
 	for _, r := range leases.Keyed() {
@@ -262,6 +247,26 @@ func (s *Store) resumeLeases() {
 
 	s.classifyResumed()
 	s.checkpointer.file.DropPages()
+}
+
+// resumeLeaseBatch resumes up to leaseBatch leases, after reading those of their messages that are only in the tree.
+func (s *Store) resumeLeaseBatch(leases *queue.LeaseResumer) {
+	s.mu.Lock()
+	cold := leases.Cold(leaseBatch)
+	read := s.beginTreeReadLocked()
+	s.mu.Unlock()
+
+	rows, err := s.checkpointer.file.LeasedRows(cold)
+	if err != nil {
+		_ = s.noteCorruption(err)
+	}
+
+	s.lockIndex()
+	if !read.validLocked(s.committer) {
+		rows = nil // out of date
+	}
+	leases.Resume(leaseBatch, rows)
+	s.mu.Unlock() // not unlockIndex: no record may precede that of a new epoch
 }
 
 // findSuccessor finds out whether a resumed reservation is superseded. Unlike lockAndFindKey, it stages no record.

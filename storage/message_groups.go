@@ -57,7 +57,8 @@ func (s *Store) messageGroups(name []byte, limit int, budget int64) (groups []Me
 
 	// Set aside up to half of the entries for held groups. A group that is not held is left out if it would take one of
 	// them.
-	for heldSlots = min(heldSlots, (limit+1)/2); len(all) > 0 && len(groups) < limit; all = all[1:] {
+	heldSlots = min(heldSlots, (limit+1)/2)
+	for ; len(all) > 0 && len(groups) < limit; all = all[1:] {
 		g := all[0]
 		if g.heldBy != 0 {
 			heldSlots--
@@ -123,7 +124,14 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*rankedG
 		return nil, false, s.noteCorruption(err)
 	}
 
-	// Merge the index's busy groups with the tree's sizes. A partly counted group is ranked by its estimated size.
+	all, sizesComplete = rankGroups(busy, sizes, sizesComplete, ready, queueLimit)
+	return all, busyComplete && sizesComplete, nil
+}
+
+// rankGroups merges the index's busy groups with the tree's sizes, which it consumes, and sorts them largest first. A
+// partly counted group is ranked by its estimated share of the queue's ready messages. complete is sizesComplete,
+// unless a group that may have ready messages is left out.
+func rankGroups(busy []queue.BusyGroup, sizes map[uint64]*checkpoint.GroupSize, sizesComplete bool, ready int64, queueLimit settings.GroupLimit) (all []*rankedGroup, complete bool) {
 	add := func(b queue.BusyGroup, size *checkpoint.GroupSize) {
 		g := &rankedGroup{
 			hash:   b.Hash,
@@ -149,16 +157,17 @@ func (s *Store) readGroups(name []byte, limit int, budget int64) (all []*rankedG
 		delete(sizes, b.Hash)
 	}
 	for hash, size := range sizes {
-		sizesComplete = sizesComplete && (size.Ready > 0 || !size.Partial)
 		if size.Ready > 0 {
 			add(queue.BusyGroup{Hash: hash}, size)
+		} else if size.Partial {
+			sizesComplete = false
 		}
 	}
 
 	slices.SortFunc(all, func(a, b *rankedGroup) int {
 		return cmp.Or(cmp.Compare(b.weight, a.weight), cmp.Compare(a.heldBy-1, b.heldBy-1), cmp.Compare(a.Name, b.Name))
 	})
-	return all, busyComplete && sizesComplete, nil
+	return all, sizesComplete
 }
 
 // reservedIDs returns the IDs of the reserved messages of q, a few under each lock.

@@ -104,16 +104,7 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 	}
 
 	s.lockIndex()
-	err := s.checkOpenLocked()
-	switch {
-	case err != nil:
-	case s.master == "":
-		err = ErrNotFollowing
-	case from == 0 && s.ulog.Staged() != b.After:
-		err = fmt.Errorf("%w: they follow LSN %d with checksum %08x, but this log is at LSN %d with checksum %08x", replica.ErrStream,
-			b.After.LSN, b.After.Chain, s.ulog.Staged().LSN, s.ulog.Staged().Chain)
-	}
-	if err != nil {
+	if err := s.checkChunkLocked(b, from); err != nil {
 		s.unlockIndex()
 		return err
 	}
@@ -130,6 +121,21 @@ func (s *Store) applyChunk(b *replica.Batch, from, to int) error {
 	waiter := commitWaiter{applied: s.stagedLSN, wake: s.systemWaiter.wake}
 	s.unlockIndex()
 	return s.awaitApplied(&waiter)
+}
+
+// checkChunkLocked returns an error unless this store is an open replica whose log b.Records[from:] continues.
+func (s *Store) checkChunkLocked(b *replica.Batch, from int) error {
+	err := s.checkOpenLocked()
+	switch {
+	case err != nil:
+		return err
+	case s.master == "":
+		return ErrNotFollowing
+	case from == 0 && s.ulog.Staged() != b.After:
+		return fmt.Errorf("%w: they follow LSN %d with checksum %08x, but this log is at LSN %d with checksum %08x", replica.ErrStream,
+			b.After.LSN, b.After.Chain, s.ulog.Staged().LSN, s.ulog.Staged().Chain)
+	}
+	return nil
 }
 
 // addedBytes estimates how much these records add to the backlog. It is 0 for acks, leases and the like.
@@ -159,7 +165,33 @@ func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 		return err
 	}
 
-	err = a.awaitMemory(func() error {
+	err = s.awaitMemoryForChunk()
+	if err != nil && !errors.Is(err, ErrDiskFull) {
+		return err
+	}
+	if backlogBytes == 0 {
+		return nil
+	}
+
+	// A chunk for which the disk lacks room is charged to a limited overdraft, which is cleared as soon as one fits
+	// again.
+	fitsMemoryAndLog := err == nil && !usesAckSpace
+	if fitsMemoryAndLog && (!a.diskFull.Load() || a.checkpointFits(backlogBytes)) {
+		a.overdraft = 0
+		return nil
+	}
+	if a.overdraft+backlogBytes > min(maxOverdraft, s.opts.SegmentBytes/4) {
+		return ErrDiskFull
+	}
+	a.overdraft += backlogBytes
+	return nil
+}
+
+// awaitMemoryForChunk waits while a checkpoint can free the memory that a replica lacks. It returns ErrDiskFull if
+// checkpoints fail on a full disk.
+func (s *Store) awaitMemoryForChunk() error {
+	a := s.admission
+	err := a.awaitMemory(func() error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		err := s.checkOpenLocked()
@@ -176,21 +208,7 @@ func (s *Store) admitChunk(logBytes, backlogBytes int64) error {
 			s.checkpointer.catchUpIfMemoryLow()
 		}
 	}
-
-	// A chunk that adds nothing to the backlog passes here. One for which the disk lacks room is charged to a limited
-	// overdraft, which is cleared as soon as a chunk fits again.
-	switch {
-	case err != nil && !errors.Is(err, ErrDiskFull):
-		return err
-	case backlogBytes == 0:
-	case err == nil && !usesAckSpace && (!a.diskFull.Load() || a.checkpointFits(backlogBytes)):
-		a.overdraft = 0
-	case a.overdraft+backlogBytes > min(maxOverdraft, s.opts.SegmentBytes/4):
-		return ErrDiskFull
-	default:
-		a.overdraft += backlogBytes
-	}
-	return nil
+	return err
 }
 
 // maxOverdraft is how many bytes of messages a replica accepts although its disk is exhausted. It covers those that

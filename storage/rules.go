@@ -123,7 +123,8 @@ func (s *Store) ChangeSettings(of settings.Scope, change func(*settings.Values) 
 			return err
 		}
 		if !updated.Pause.Enqueue && !updated.Pause.Reserve {
-			updated.Has, updated.Pause = updated.Has&^settings.HasPause, settings.Pause{}
+			updated.Has &^= settings.HasPause
+			updated.Pause = settings.Pause{}
 		}
 		if len(updated.Pause.Reason) > maxReasonBytes || len(updated.Pause.By) > maxReasonBytes {
 			return ErrBadReason
@@ -150,12 +151,8 @@ func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Valu
 	if err := s.checkAcceptsChangesLocked(); err != nil {
 		return false, err
 	}
-	if err := s.checkFormatLocked(queue.Format4); err != nil && updated.Has&queue.Format4Settings != 0 {
-		name := "retry_position"
-		if updated.Has&settings.HasGroupLimit != 0 {
-			name = "group_limit"
-		}
-		return false, fmt.Errorf("%s is %w", name, err)
+	if err := s.checkSettingsFormatLocked(&updated); err != nil {
+		return false, err
 	}
 
 	switch {
@@ -176,6 +173,18 @@ func (c *Session) storeSettings(scope settings.Scope, old, updated settings.Valu
 	op := s.ix.ProposeSettings(scope, updated)
 	c.stageLocked(&op, nil)
 	return true, nil
+}
+
+// checkSettingsFormatLocked returns an ErrOldFormat that names a setting of v that the active format cannot store.
+func (s *Store) checkSettingsFormatLocked(v *settings.Values) error {
+	if err := s.checkFormatLocked(queue.Format4); err != nil && v.Has&queue.Format4Settings != 0 {
+		name := "retry_position"
+		if v.Has&settings.HasGroupLimit != 0 {
+			name = "group_limit"
+		}
+		return fmt.Errorf("%s is %w", name, err)
+	}
+	return nil
 }
 
 // DefaultWait returns how long a get of this queue waits if its client specifies no timeout. That is the queue's wait

@@ -186,16 +186,17 @@ func (s *Store) PauseSchedule(name string, paused bool) error {
 			return old, nil
 		}
 
-		w := *old
-		w.Next, w.Paused = 0, paused
+		updated := *old
+		updated.Next = 0
+		updated.Paused = paused
 		if !paused {
 			spec, err := cron.ParseStored(old.Line)
 			if err != nil {
 				return nil, err
 			}
-			w.Next = msOf(spec.Next(s.Now()))
+			updated.Next = msOf(spec.Next(s.Now()))
 		}
-		return &w, nil
+		return &updated, nil
 	})
 }
 
@@ -352,12 +353,7 @@ func (s *Store) scheduleLoop(ctx context.Context) {
 // The caller must commit.
 func (c *Session) runSchedules() time.Duration {
 	for stagedBytes := 0; ; {
-		c.s.mu.Lock()
-		schedule := c.s.ix.NextSchedule()
-		if c.s.master != "" {
-			schedule = nil // the master runs it; takeOver wakes the loop
-		}
-		c.s.mu.Unlock()
+		schedule := c.s.nextScheduleToRun()
 		if schedule == nil {
 			return 0
 		}
@@ -382,6 +378,17 @@ func (c *Session) runSchedules() time.Duration {
 	}
 }
 
+// nextScheduleToRun returns the schedule that is due first, or nil if this server has none to run.
+func (s *Store) nextScheduleToRun() *queue.Schedule {
+	s.mu.Lock()
+	schedule := s.ix.NextSchedule()
+	if s.master != "" {
+		schedule = nil // the master runs it; takeOver wakes the loop
+	}
+	s.mu.Unlock()
+	return schedule
+}
+
 // runSchedule enqueues or skips the due run of sched, and advances it. It pauses a schedule that cannot be parsed.
 // After an error, the run is still due.
 func (c *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
@@ -389,7 +396,8 @@ func (c *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
 	if err != nil {
 		c.s.log.Error("recurring job paused: its schedule can no longer be parsed", "schedule", sched.Name, "err", err)
 		paused := *sched
-		paused.Next, paused.Paused = 0, true
+		paused.Next = 0
+		paused.Paused = true
 		_, err = c.replaceSchedule(sched.Name, sched, &paused)
 		return err
 	}
@@ -399,7 +407,8 @@ func (c *Session) runSchedule(sched *queue.Schedule, now time.Time) error {
 	if enqueue {
 		_, err = c.enqueueRun(sched, next)
 		c.pending.replicated = 0 // no client waits for a response
-		if !errors.Is(err, ErrNotStored) && !errors.Is(err, ErrNoMemory) {
+		refused := errors.Is(err, ErrNotStored) || errors.Is(err, ErrNoMemory)
+		if !refused {
 			return err
 		}
 		if sched.LastID != 0 || sched.Last == 0 { // warn only for the first of consecutive skipped runs

@@ -303,10 +303,12 @@ func (s *Store) countReserved(ctx context.Context, sel *selection) (n int64, err
 		s.countUnread(sel, Reserved)
 		sel.preview.endSearch(found.searched)
 
-		from = found.next
-		if err = cmp.Or(err, ctx.Err(), sel.tally.endSearch(found.searched, found.bytesSearched, from == 0)); err != nil || from == 0 {
+		done := found.next == 0
+		tallyErr := sel.tally.endSearch(found.searched, found.bytesSearched, done)
+		if err := cmp.Or(err, ctx.Err(), tallyErr); err != nil || done {
 			return n, err
 		}
+		from = found.next
 	}
 }
 
@@ -399,7 +401,8 @@ func (s *Store) scan(ctx context.Context, sel *selection, r checkpoint.LaneRange
 		s.countUnread(sel, stateOf(r.Lane))
 		sel.preview.endSearch(found.Searched)
 
-		if err = cmp.Or(err, ctx.Err(), sel.tally.endSearch(found.Searched, found.Looked, found.Done)); err != nil || found.Done {
+		tallyErr := sel.tally.endSearch(found.Searched, found.Looked, found.Done)
+		if err := cmp.Or(err, ctx.Err(), tallyErr); err != nil || found.Done {
 			return err
 		}
 		r.From = found.Next
@@ -426,15 +429,18 @@ func (s *Store) awaitDue(ctx context.Context, sel selection) error {
 		return err
 	}
 
-	sel.state, sel.includeOverdue = Delayed, true
+	sel.state = Delayed
+	sel.includeOverdue = true
 	r := sel.laneRange(num, checkpoint.Place{}, s.Now())
 	r.Until = uint64(s.Now().UnixMilli())
 	for {
 		s.mu.Lock()
 		refused := s.checkAcceptsChangesLocked()
-		stillDelayed := false
 		s.mu.Unlock()
-		if err := cmp.Or(refused, s.scan(ctx, &sel, r, func(*queue.Row) { stillDelayed = true })); err != nil {
+
+		stillDelayed := false
+		scanErr := s.scan(ctx, &sel, r, func(*queue.Row) { stillDelayed = true })
+		if err := cmp.Or(refused, scanErr); err != nil {
 			return err
 		}
 		if !stillDelayed {

@@ -30,12 +30,8 @@ func (c *Session) throttle() {
 		return
 	}
 
-	// Each record uses up slowRecord of the session's allowance, which grows with the clock and holds at most a second.
-	// Only a session that has overdrawn it is charged to the shared rate.
 	now := time.Since(c.s.start)
-	spent := max(c.burst.spent+time.Duration(records)*slowRecord, now-time.Second)
-	c.burst = burst{spent: min(spent, now)}
-	if spent <= now {
+	if overdrawn := c.burst.spendAllowance(now); !overdrawn {
 		return
 	}
 
@@ -60,6 +56,14 @@ func (c *Session) throttle() {
 	case <-freed:
 	case <-time.After(delay):
 	}
+}
+
+// spendAllowance charges the records since the last check to the session's allowance, which grows with the clock and
+// holds at most a second. Only a session that has overdrawn it is charged to the shared rate.
+func (b *burst) spendAllowance(now time.Duration) (overdrawn bool) {
+	spent := max(b.spent+time.Duration(b.records)*slowRecord, now-time.Second)
+	*b = burst{spent: min(spent, now)}
+	return spent > now
 }
 
 // throttleGet is throttle for a worker, whose acks take memory until the tree has them. It applies only while acks use
