@@ -173,11 +173,13 @@ func (a passwords) Verify(ctx context.Context, name, password string) bool {
 		time.AfterFunc(time.Since(start), func() { <-a.working })
 	}()
 
-	correct = a.Remembers(name, password)
-	if correct {
-		return true
-	}
+	correct = a.Remembers(name, password) || a.checkHash(name, password)
+	return correct
+}
 
+// checkHash compares password with the user's bcrypt hash, and remembers it if it matches. Every failure takes the same
+// time.
+func (a *Accounts) checkHash(name, password string) bool {
 	file := a.file.Load()
 	user := file.accounts[name]
 	if user == nil || user.token || len(password) > MaxPassword {
@@ -187,8 +189,7 @@ func (a passwords) Verify(ctx context.Context, name, password string) bool {
 	}
 
 	hash := []byte(user.hash)
-	correct = matches(hash, password)
-	if correct {
+	if matches(hash, password) {
 		a.remember(user, password)
 		return true
 	}

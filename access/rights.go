@@ -12,6 +12,7 @@ package access
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"unsafe"
 )
@@ -96,19 +97,16 @@ func Parse(text string) (*Rights, error) {
 }
 
 func parseVerbs(list string) (rights Right, err error) {
-next:
 	for verb := range strings.SplitSeq(list, ",") {
 		if verb == "all" {
 			rights |= Everything
 			continue
 		}
-		for i, name := range verbs {
-			if verb == name {
-				rights |= 1 << i
-				continue next
-			}
+		bit := slices.Index(verbs[:], verb)
+		if bit < 0 {
+			return 0, fmt.Errorf("%q is not a permission: use put, take, count, see, manage or all", verb)
 		}
-		return 0, fmt.Errorf("%q is not a permission: use put, take, count, see, manage or all", verb)
+		rights |= 1 << bit
 	}
 
 	if rights&Manage != 0 {

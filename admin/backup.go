@@ -53,21 +53,8 @@ func (s *Server) backupHandler(action string) http.Handler {
 			return
 		}
 
-		auditEntry := api.Change{
-			Who:    access.UserOf(r.Context()).Name,
-			From:   r.RemoteAddr,
-			Via:    r.UserAgent(),
-			Do:     action,
-			Result: "ok",
-		}
-		s.log.Info("backup started", "who", auditEntry.Who, "from", auditEntry.From)
 		source := &salvageWatcher{snapshotter: st}
-		sent, err := s.sendBackup(r.Context(), w, source, st.Stats().Path)
-		auditEntry.Text = fmt.Sprintf("%d bytes", sent)
-		if err != nil {
-			auditEntry.Result = err.Error()
-		}
-		backend.audit.Add(auditEntry)
+		sent, err := s.sendAuditedBackup(w, r, source, backend.audit, action)
 
 		// Once bytes are sent, the status cannot change, so a failure breaks the connection instead. A salvaged backup
 		// lacks the corrupt messages, and is not recorded as the last backup.
@@ -80,6 +67,26 @@ func (s *Server) backupHandler(action string) http.Handler {
 			s.recordBackup()
 		}
 	})
+}
+
+// sendAuditedBackup calls sendBackup, and adds the result to the audit log under the name action.
+func (s *Server) sendAuditedBackup(w http.ResponseWriter, r *http.Request, st snapshotter, audit *api.Audit, action string) (int64, error) {
+	auditEntry := api.Change{
+		Who:    access.UserOf(r.Context()).Name,
+		From:   r.RemoteAddr,
+		Via:    r.UserAgent(),
+		Do:     action,
+		Result: "ok",
+	}
+	s.log.Info("backup started", "who", auditEntry.Who, "from", auditEntry.From)
+
+	sent, err := s.sendBackup(r.Context(), w, st, st.Stats().Path)
+	auditEntry.Text = fmt.Sprintf("%d bytes", sent)
+	if err != nil {
+		auditEntry.Result = err.Error()
+	}
+	audit.Add(auditEntry)
+	return sent, err
 }
 
 // salvageWatcher notes whether a snapshot omits corrupt messages.
@@ -179,30 +186,10 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 		if err := ensureHeader(snapshot.LSN); err != nil {
 			return err
 		}
-
-		lastReport := time.Now()
-		if err := snapshot.Verify(func(done, total int64) error {
-			if time.Since(lastReport) < time.Second {
-				return nil
-			}
-			lastReport = time.Now()
-			return file.Progress(done, total)
-		}); err != nil {
+		if err := verifyWithProgress(snapshot, file); err != nil {
 			return err
 		}
-
-		// A header that was written during the checkpoint has only a lower bound of the LSN, which the tree corrects.
-		tree := backupfile.Tree{Bytes: snapshot.Size, Salvaged: snapshot.Salvaged}
-		if snapshot.LSN != header.LSN {
-			tree.LSN = snapshot.LSN
-		}
-		if err := file.BeginTree(tree); err != nil {
-			return err
-		}
-		if _, err := snapshot.WriteTo(file); err != nil {
-			return err
-		}
-		return file.Finish()
+		return writeTree(file, snapshot, header.LSN)
 	})
 	_ = stopReports() // already stopped, unless the snapshot failed
 
@@ -210,6 +197,34 @@ func (s *Server) writeBackup(ctx context.Context, w io.Writer, st snapshotter) (
 		err = fmt.Errorf("%w; stop the server and run qserver check", err)
 	}
 	return file, err
+}
+
+// verifyWithProgress verifies a snapshot, and writes a progress frame to file at most once a second.
+func verifyWithProgress(snapshot *storage.Snapshot, file *backupfile.Writer) error {
+	lastReport := time.Now()
+	return snapshot.Verify(func(done, total int64) error {
+		if time.Since(lastReport) < time.Second {
+			return nil
+		}
+		lastReport = time.Now()
+		return file.Progress(done, total)
+	})
+}
+
+// writeTree writes the snapshot to file, and finishes the backup.
+func writeTree(file *backupfile.Writer, snapshot *storage.Snapshot, headerLSN uint64) error {
+	// A header that was written during the checkpoint has only a lower bound of the LSN, which the tree corrects.
+	tree := backupfile.Tree{Bytes: snapshot.Size, Salvaged: snapshot.Salvaged}
+	if snapshot.LSN != headerLSN {
+		tree.LSN = snapshot.LSN
+	}
+	if err := file.BeginTree(tree); err != nil {
+		return err
+	}
+	if _, err := snapshot.WriteTo(file); err != nil {
+		return err
+	}
+	return file.Finish()
 }
 
 // checkpointStall is how long a checkpoint may go without finishing a batch before a backup stops reporting, so that
@@ -225,7 +240,10 @@ func reportCheckpoint(st snapshotter, report func(storage.Stats) error) (stop fu
 		defer close(result)
 		tick := time.NewTicker(time.Second)
 		defer tick.Stop()
-		for checkpoints, lastProgress := int64(0), time.Now(); ; {
+
+		var checkpoints int64
+		lastProgress := time.Now()
+		for {
 			select {
 			case <-stopped:
 				return

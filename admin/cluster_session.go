@@ -65,19 +65,23 @@ func (s *Sessions) verify(accounts Accounts, value string) (signed session, ok b
 	if s.key == nil || len(parts) != 4 {
 		return signed, false
 	}
+
 	// A part that cannot be parsed fails the comparison, which also allows only one spelling of a cookie.
 	ms, _ := strconv.ParseInt(parts[0], 10, 64)
 	name, _ := cookieEncoding.DecodeString(parts[1])
 	user, exists := accounts.User(string(name))
-	if began := time.UnixMilli(ms); hmac.Equal([]byte(value), []byte(s.sign(user, parts[2], began))) && exists {
-		return session{
-			value:     value,
-			user:      user,
-			until:     began.Add(sessionTime),
-			logoutKey: journal.Key(ms, []byte(value)),
-		}, true
+	began := time.UnixMilli(ms)
+	expected := s.sign(user, parts[2], began)
+	if !hmac.Equal([]byte(value), []byte(expected)) || !exists {
+		return signed, false
 	}
-	return signed, false
+
+	return session{
+		value:     value,
+		user:      user,
+		until:     began.Add(sessionTime),
+		logoutKey: journal.Key(ms, []byte(value)),
+	}, true
 }
 
 // hasEndedLocked reports whether the signed session with this key counts as revoked. The caller must hold s.mu.

@@ -28,12 +28,7 @@ func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 	var reason, advice string
 	switch purpose := r.URL.Query().Get("for"); purpose {
 	case "":
-		reason = s.notReady()
-		if reason == "" {
-			if err := s.acceptsClients(); err != nil {
-				reason = err.Error()
-			}
-		}
+		reason = s.notReadyForClients()
 
 		// Workers could still use this server, so point out the check that is meant for them.
 		if reason != "" && s.notReadyForWorkers() == "" {
@@ -54,6 +49,17 @@ func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	api.WriteJSON(w, http.StatusOK, healthJSON{Status: "ok"})
+}
+
+// notReadyForClients is like notReady, but also checks that a new memcached client would be accepted.
+func (s *Server) notReadyForClients() string {
+	if reason := s.notReady(); reason != "" {
+		return reason
+	}
+	if err := s.acceptsClients(); err != nil {
+		return err.Error()
+	}
+	return ""
 }
 
 // plainCheckWarningEvery limits the warnings of warnOfPlainCheck, because load balancers check every few seconds.

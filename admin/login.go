@@ -40,15 +40,19 @@ func (s *Server) identify(w http.ResponseWriter, r *http.Request, route routes.F
 		}
 	}
 
-	// No user has been identified. If a login is needed, the server's secret remains, which uses Digest. The two cases
-	// for browsers refuse instead, because a Digest challenge would block the page on a password prompt.
-	switch {
-	case scheme != "digest" && !s.mustLogin(r, route):
+	if scheme == "digest" {
+		return s.withSecret(w, r)
+	}
+	if !s.mustLogin(r, route) {
 		return caller, true
-	case s.Accounts != nil && scheme != "digest" && fromBrowser(r):
+	}
+
+	// Ask for the server's secret, except in a browser where the challenge would block the page on a password prompt.
+	switch {
+	case s.Accounts != nil && fromBrowser(r):
 		s.writeUnauthorized(w, r, "log in as a user of this server")
 		return caller, false
-	case scheme != "digest" && fromBrowser(r) && proxied(r):
+	case fromBrowser(r) && proxied(r):
 		s.writeUnauthorized(w, r, "requests through a proxy need a login, and the server has no users: start it with -auth-file, or with -insecure to show statistics only")
 		return caller, false
 	}

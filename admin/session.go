@@ -231,32 +231,43 @@ func (s *Server) serveLogin(w http.ResponseWriter, r *http.Request) bool {
 	case s.Accounts == nil: // there are no users to log in as
 		seeOther(w, "./")
 	case path == logoutPath:
-		if httpjson.AllowMethods(w, r, http.MethodPost) {
-			if s.sessions.end(s.Accounts, r) {
-				s.publishLogouts(r.Context())
-			}
-			http.SetCookie(w, cookie(r, "", -time.Second))
-			seeOther(w, "login")
-		}
+		s.logOut(w, r)
 	case r.Method != http.MethodPost:
 		return false
 	default:
-		r.Body = http.MaxBytesReader(w, r.Body, maxHeaderBytes)
-		next := r.PostFormValue("next")
-		user, err := s.checkPassword(r, r.PostFormValue("user"), r.PostFormValue("password"))
-		if err != nil {
-			reason := "busy"
-			if errors.Is(err, access.ErrWrongLogin) {
-				reason = "wrong"
-			}
-			seeOther(w, "login?"+reason+"=1&next="+url.QueryEscape(next))
-			return true
-		}
-
-		http.SetCookie(w, s.sessions.begin(s.Accounts, r, user))
-		seeOther(w, dashboard.Back(next))
+		s.logIn(w, r)
 	}
 	return true
+}
+
+// logOut ends the request's sessions, deletes the cookie, and redirects to the login page.
+func (s *Server) logOut(w http.ResponseWriter, r *http.Request) {
+	if !httpjson.AllowMethods(w, r, http.MethodPost) {
+		return
+	}
+	if s.sessions.end(s.Accounts, r) {
+		s.publishLogouts(r.Context())
+	}
+	http.SetCookie(w, cookie(r, "", -time.Second))
+	seeOther(w, "login")
+}
+
+// logIn checks the login form. It opens a session and redirects to the requested page, or else back to the form.
+func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
+	r.Body = http.MaxBytesReader(w, r.Body, maxHeaderBytes)
+	next := r.PostFormValue("next")
+	user, err := s.checkPassword(r, r.PostFormValue("user"), r.PostFormValue("password"))
+	if err != nil {
+		reason := "busy"
+		if errors.Is(err, access.ErrWrongLogin) {
+			reason = "wrong"
+		}
+		seeOther(w, "login?"+reason+"=1&next="+url.QueryEscape(next))
+		return
+	}
+
+	http.SetCookie(w, s.sessions.begin(s.Accounts, r, user))
+	seeOther(w, dashboard.Back(next))
 }
 
 // seeOther redirects a browser. The URL is relative, so that a proxy can serve the dashboard under a path prefix.

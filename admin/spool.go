@@ -80,8 +80,9 @@ func (s *spool) Write(p []byte) (int, error) {
 	}
 
 	// Sync a large spool whenever it passes a multiple of SyncEvery. More unsynced data would delay the log's fsyncs.
+	needsSync := end > spoolUnsynced && end/storage.SyncEvery != offset/storage.SyncEvery
 	_, err := s.file.WriteAt(p, offset)
-	if err == nil && end > spoolUnsynced && end/storage.SyncEvery != offset/storage.SyncEvery {
+	if err == nil && needsSync {
 		err = s.file.Sync()
 	}
 	if err != nil {

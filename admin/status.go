@@ -32,30 +32,35 @@ func (s *Server) serveStatus(w http.ResponseWriter, r *http.Request) {
 	}
 
 	if st := s.attached.Load(); st != nil {
-		stats := st.Stats()
-		status.Path = strings.ToValidUTF8(stats.Path, "\uFFFD")
-		status.Messages = &apitypes.Messages{
-			Queues:            stats.Queues,
-			Sessions:          stats.Sessions,
-			Counts:            apitypes.Counts(api.CountsOf(&stats.QueueStats)),
-			LeasesLapsedTotal: stats.Lapsed,
-			HeldLimitTotal:    stats.HeldLimit,
-		}
-		status.Log = &apitypes.Log{
-			LSN:         stats.LSN,
-			SyncedLSN:   stats.Synced,
-			Bytes:       stats.LogBytes,
-			SyncsTotal:  stats.Syncs,
-			Checkpoints: stats.Checkpoints,
-		}
-		status.Tree = &apitypes.Tree{LSN: stats.TreeLSN, Bytes: stats.TreeBytes, UsedBytes: stats.TreeUsed}
-		status.Memory = &apitypes.Memory{Bytes: stats.MemoryBytes, LimitBytes: stats.MemoryLimit}
-		if f, ok := st.Store.(formatReporter); ok {
-			status.Format, status.FormatHeldBy = f.Format(), f.FormatHeldBy()
-		}
+		addStoreStatus(&status, st.Store)
 	}
 
 	api.WriteJSON(w, http.StatusOK, status)
+}
+
+// addStoreStatus fills in the parts of status that are known only after recovery.
+func addStoreStatus(status *apitypes.Status, st Store) {
+	stats := st.Stats()
+	status.Path = strings.ToValidUTF8(stats.Path, "\uFFFD")
+	status.Messages = &apitypes.Messages{
+		Queues:            stats.Queues,
+		Sessions:          stats.Sessions,
+		Counts:            apitypes.Counts(api.CountsOf(&stats.QueueStats)),
+		LeasesLapsedTotal: stats.Lapsed,
+		HeldLimitTotal:    stats.HeldLimit,
+	}
+	status.Log = &apitypes.Log{
+		LSN:         stats.LSN,
+		SyncedLSN:   stats.Synced,
+		Bytes:       stats.LogBytes,
+		SyncsTotal:  stats.Syncs,
+		Checkpoints: stats.Checkpoints,
+	}
+	status.Tree = &apitypes.Tree{LSN: stats.TreeLSN, Bytes: stats.TreeBytes, UsedBytes: stats.TreeUsed}
+	status.Memory = &apitypes.Memory{Bytes: stats.MemoryBytes, LimitBytes: stats.MemoryLimit}
+	if f, ok := st.(formatReporter); ok {
+		status.Format, status.FormatHeldBy = f.Format(), f.FormatHeldBy()
+	}
 }
 
 // formatReporter is an optional part of Store.

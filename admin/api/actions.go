@@ -38,15 +38,16 @@ func (a *actionRequest) read(r *request) error {
 	if err := cmp.Or(decode(raw, a), json.Unmarshal(raw, &rawFields)); err != nil {
 		return badRequest{fmt.Errorf("invalid body: %w", err)}
 	}
+
+	selectsAll := a.IDs == nil && !a.filtered()
 	switch {
 	case a.Expect != nil && *a.Expect < 0:
 		return badRequest{errors.New("expect must not be negative")}
 	case rawFields.Selection != nil && a.Selection == "":
 		return badRequest{errors.New("selection is empty; to select all messages, leave it out")}
-	case a.IDs != nil || a.filtered():
-	case rawFields.IDs != nil:
+	case selectsAll && rawFields.IDs != nil:
 		return badRequest{errors.New("ids is null; to select all messages, leave it out")}
-	case rawFields.Filter != nil:
+	case selectsAll && rawFields.Filter != nil:
 		return badRequest{errors.New("filter is empty; to select all messages, leave it out")}
 	}
 
@@ -70,9 +71,12 @@ func (a *actionRequest) checkEmptyFields(raw []byte) error {
 		return err
 	}
 
+	if a.IDs != nil || a.Selection != "" || a.Expect != nil {
+		return nil // nothing can widen what was listed or counted
+	}
+
 	takesAnyState := a.Do == "delete" || a.Do == "move"
 	switch {
-	case a.IDs != nil, a.Selection != "", a.Expect != nil: // nothing can widen what was listed or counted
 	case takesAnyState && given.State != nil && a.State == "":
 		return errors.New("state is empty; name the state of the messages")
 	case given.Filter.Text != nil && a.Filter.Text == "":
@@ -119,33 +123,7 @@ func (a *actionRequest) request(ctx context.Context, st Store, queue string) (re
 		return request, err
 	}
 
-	hasDeadFilter := (a.Filter.Error != nil && !filter.Retrying) || a.Filter.FailedUntil != 0
-	_, knownAction := kinds[a.Do]
-	switch {
-	case !knownAction:
-		err = fmt.Errorf("do is %q; it can be redrive, move, delete, release, bury or purge", a.Do)
-	case a.Do == "move" && a.To == "":
-		err = errors.New("to is missing: name the destination queue")
-	case a.Do != "move" && a.Do != "redrive" && a.To != "":
-		err = fmt.Errorf("to does not apply to %s: leave it out", a.Do)
-	case a.Do == "release" && state != storage.Reserved:
-		err = errors.New("only reserved messages can be released")
-	case a.Do != "release" && state == storage.Reserved:
-		err = errors.New("a worker has these messages: release them first")
-	case a.Do == "bury" && state != storage.Delayed:
-		err = errors.New("only retrying and delayed messages can be buried")
-	case a.Do == "redrive" && a.To == "" && state == storage.Ready:
-		err = errors.New("these messages are already ready")
-	case hasDeadFilter && state != storage.Dead:
-		err = errors.New("error and failed_until_ms apply only to dead messages")
-	case a.IDs != nil && len(a.IDs) == 0: // an empty list must not select all messages
-		err = errors.New("ids is empty")
-	case a.IDs != nil && a.filtersContent(): // a group is allowed: it tells the store where to look
-		err = errors.New("give ids or a filter, not both")
-	case a.Rate != 0 && (a.Rate < 0.001 || a.Rate > 1e6):
-		err = errors.New("rate must be 0.001 to 1000000 messages a second")
-	}
-	if err != nil {
+	if err := a.validate(state, filter.Retrying); err != nil {
 		return request, badRequest{err}
 	}
 
@@ -168,11 +146,44 @@ func (a *actionRequest) request(ctx context.Context, st Store, queue string) (re
 	err = chooseError(ctx, st, queue, *a.Filter.Error, &request.Filter)
 
 	// If no message has this error any more, a client that counted them first is told that the count is now 0.
-	if (a.Expect != nil || a.Selection != "") && errors.Is(err, errNoError) {
+	countedFirst := a.Expect != nil || a.Selection != ""
+	if countedFirst && errors.Is(err, errNoError) {
 		err = &storage.ChangedError{Now: 0}
 	}
 	request.Filter.HasGroup = true
 	return request, err
+}
+
+// validate checks that the action, its options and its filter go together for messages in the given state. onlyRetries
+// means that the request selects only those delayed messages that wait for a retry.
+func (a *actionRequest) validate(state storage.MessageState, onlyRetries bool) error {
+	hasDeadFilter := (a.Filter.Error != nil && !onlyRetries) || a.Filter.FailedUntil != 0
+	_, knownAction := kinds[a.Do]
+	switch {
+	case !knownAction:
+		return fmt.Errorf("do is %q; it can be redrive, move, delete, release, bury or purge", a.Do)
+	case a.Do == "move" && a.To == "":
+		return errors.New("to is missing: name the destination queue")
+	case a.Do != "move" && a.Do != "redrive" && a.To != "":
+		return fmt.Errorf("to does not apply to %s: leave it out", a.Do)
+	case a.Do == "release" && state != storage.Reserved:
+		return errors.New("only reserved messages can be released")
+	case a.Do != "release" && state == storage.Reserved:
+		return errors.New("a worker has these messages: release them first")
+	case a.Do == "bury" && state != storage.Delayed:
+		return errors.New("only retrying and delayed messages can be buried")
+	case a.Do == "redrive" && a.To == "" && state == storage.Ready:
+		return errors.New("these messages are already ready")
+	case hasDeadFilter && state != storage.Dead:
+		return errors.New("error and failed_until_ms apply only to dead messages")
+	case a.IDs != nil && len(a.IDs) == 0: // an empty list must not select all messages
+		return errors.New("ids is empty")
+	case a.IDs != nil && a.filtersContent(): // a group is allowed: it tells the store where to look
+		return errors.New("give ids or a filter, not both")
+	case a.Rate != 0 && (a.Rate < 0.001 || a.Rate > 1e6):
+		return errors.New("rate must be 0.001 to 1000000 messages a second")
+	}
+	return nil
 }
 
 // String describes the request for the audit log. It omits the texts that are searched for, which are often personal
@@ -215,23 +226,11 @@ func pasteable(s string) string { return strings.ReplaceAll(strconv.Quote(s), `\
 
 // actionOf converts an action to its JSON form.
 func actionOf(action *storage.Action) apitypes.Action {
-	verb := "redrive"
-	switch {
-	case action.Do == storage.Delete:
-		verb = "delete"
-	case action.Do == storage.Release:
-		verb = "release"
-	case action.Do == storage.MarkDead:
-		verb = "bury"
-	case action.To != "" && action.To != action.Queue, action.Filter.Live:
-		verb = "move"
-	}
-
 	result := apitypes.Action{
 		ID:      action.ID,
 		Queue:   text(action.Queue),
 		Escaped: escape(action.Queue),
-		Do:      verb,
+		Do:      actionVerb(action),
 		State:   action.State.String(),
 		Done:    action.Done,
 		Left:    action.Left,
@@ -246,6 +245,21 @@ func actionOf(action *storage.Action) apitypes.Action {
 		result.States = map[string]int64{"ready": action.Done - action.DoneDelayed, "delayed": action.DoneDelayed}
 	}
 	return result
+}
+
+// actionVerb returns the API's name for what an action does. The store treats a move as a redrive.
+func actionVerb(action *storage.Action) string {
+	switch {
+	case action.Do == storage.Delete:
+		return "delete"
+	case action.Do == storage.Release:
+		return "release"
+	case action.Do == storage.MarkDead:
+		return "bury"
+	case action.To != "" && action.To != action.Queue, action.Filter.Live:
+		return "move"
+	}
+	return "redrive"
 }
 
 // startAction starts a bulk action on the queue in the path, and responds with 202. If a purge has a selection and the
@@ -307,7 +321,11 @@ func purge(r *request, body *actionRequest) (err error) {
 	if body.Selection != "" {
 		purged, err = full(r.store).PurgeSelected([]byte(r.of.Name), body.Selection)
 	} else {
-		purged, err = r.store.PurgeExpected([]byte(r.of.Name), *cmp.Or(body.Expect, new(int64(-1))))
+		expected := int64(-1) // any number
+		if body.Expect != nil {
+			expected = *body.Expect
+		}
+		purged, err = r.store.PurgeExpected([]byte(r.of.Name), expected)
 	}
 	if err != nil {
 		return err

@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"net/http"
+	"net/url"
 	"os"
 	"slices"
 	"strconv"
@@ -71,26 +72,30 @@ func NewAudit(log *slog.Logger) *Audit { return &Audit{log: log} }
 // only logged as warnings.
 func OpenAudit(path string, log *slog.Logger) *Audit {
 	a := &Audit{log: log, path: path}
-	for _, path := range []string{path + ".1", path} {
-		text, err := os.ReadFile(path)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			log.Warn("cannot read the audit log", "error", err)
-		}
-
-		lines := bufio.NewScanner(bytes.NewReader(text))
-		for lines.Scan() {
-			e := new(auditEntry)
-			if json.Unmarshal(lines.Bytes(), e) == nil { // a crash may have truncated a line
-				if e.ID == "" { // written by an older release
-					e.ID = journal.Key(e.AtMS, lines.Bytes())
-				}
-				a.keepLocked(e)
-			}
-		}
-	}
-
+	a.loadFile(path + ".1")
+	a.loadFile(path)
 	slices.SortStableFunc(a.all, olderFirst)
 	return a
+}
+
+// loadFile adds the entries of an audit file to those in memory. It runs before a is shared, so it needs no lock.
+func (a *Audit) loadFile(path string) {
+	text, err := os.ReadFile(path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		a.log.Warn("cannot read the audit log", "error", err)
+	}
+
+	lines := bufio.NewScanner(bytes.NewReader(text))
+	for lines.Scan() {
+		e := new(auditEntry)
+		if json.Unmarshal(lines.Bytes(), e) != nil {
+			continue // a crash may have truncated the line
+		}
+		if e.ID == "" { // written by an older release
+			e.ID = journal.Key(e.AtMS, lines.Bytes())
+		}
+		a.keepLocked(e)
+	}
 }
 
 // keepLocked numbers e and adds it to the entries in memory, dropping old ones if necessary. The caller must hold a.mu.
@@ -236,8 +241,9 @@ func (a *Audit) refusalDue(who string) bool {
 // Denied requests, and those of users who manage no queue, are recorded at most once a minute per user, so that they
 // cannot push other entries out of the log.
 func (r *request) note(do string, err error) {
-	_, lacks := errors.AsType[refused](err)
-	if (lacks || !r.user.Rights.MaySome(access.Manage)) && !r.h.Audit.refusalDue(r.user.Name) {
+	_, denied := errors.AsType[refused](err)
+	rateLimited := denied || !r.user.Rights.MaySome(access.Manage)
+	if rateLimited && !r.h.Audit.refusalDue(r.user.Name) {
 		return
 	}
 
@@ -256,7 +262,8 @@ func (r *request) note(do string, err error) {
 		c.Result = err.Error()
 	}
 
-	r.h.Audit.add(*c, lacks && c.Who == "")
+	localOnly := denied && c.Who == ""
+	r.h.Audit.add(*c, localOnly)
 }
 
 // mayRead reports whether the sender may see an entry. That requires the manage permission for the entry's queue or
@@ -293,23 +300,10 @@ func listChanges(r *request) error {
 		}
 	}
 
-	filter := query.Get("filter")
 	nextURL := ""
 	var rows []*Change
-	lastNumber := int64(0)
 	if err := r.h.looks.Take(r.Context(), func() error {
-		r.h.Audit.before(after, func(number int64, c *Change) bool {
-			if !r.mayRead(c) || (filter != "" && !c.Matches(filter)) {
-				return true
-			}
-			if len(rows) == limit {
-				nextURL = r.next(query, strconv.FormatInt(lastNumber, 10))
-				return false
-			}
-			rows = append(rows, c)
-			lastNumber = number
-			return true
-		})
+		rows, nextURL = r.auditPage(query, after, limit)
 		return nil
 	}); err != nil {
 		return err
@@ -317,6 +311,26 @@ func listChanges(r *request) error {
 
 	writeList(r.w, "audit", rows, func(c **Change) any { return *c }, nextURL)
 	return nil
+}
+
+// auditPage returns up to limit entries that the sender may read and that match ?filter=, newest first. They are older
+// than entry number `after`, unless that is 0. nextURL is empty on the last page.
+func (r *request) auditPage(query url.Values, after int64, limit int) (rows []*Change, nextURL string) {
+	filter := query.Get("filter")
+	lastNumber := int64(0)
+	r.h.Audit.before(after, func(number int64, c *Change) bool {
+		if !r.mayRead(c) || (filter != "" && !c.Matches(filter)) {
+			return true
+		}
+		if len(rows) == limit {
+			nextURL = r.next(query, strconv.FormatInt(lastNumber, 10))
+			return false
+		}
+		rows = append(rows, c)
+		lastNumber = number
+		return true
+	})
+	return rows, nextURL
 }
 
 // Recorded wraps h so that each request is audited with its result. do is the one-word name of the action, and who is

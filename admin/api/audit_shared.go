@@ -57,20 +57,7 @@ func (a *Audit) entries() (all []*auditEntry, count int64) {
 // The caller must hold a.mu.
 func (a *Audit) importLocked() {
 	journalEntries := a.journal.Entries()
-	seen := make(map[string]bool)
-	newKeys := make(map[string]bool)
-	for _, e := range journalEntries {
-		seen[e.Key] = true
-		if !a.seen[e.Key] {
-			newKeys[e.Key] = true
-		}
-	}
-	a.seen = seen
-
-	// Drop the entries that are already in memory. They are usually recent, so search from the end.
-	for i := len(a.all) - 1; i >= 0 && len(newKeys) > 0; i-- {
-		delete(newKeys, a.all[i].ID)
-	}
+	newKeys := a.markSeenLocked(journalEntries)
 	if len(newKeys) == 0 {
 		return
 	}
@@ -85,4 +72,24 @@ func (a *Audit) importLocked() {
 		}
 	}
 	slices.SortStableFunc(a.all, olderFirst)
+}
+
+// markSeenLocked replaces a.seen with the keys of journalEntries. It returns those that were neither seen before nor
+// are in memory.
+func (a *Audit) markSeenLocked(journalEntries []journal.Entry) map[string]bool {
+	seen := make(map[string]bool)
+	newKeys := make(map[string]bool)
+	for _, e := range journalEntries {
+		seen[e.Key] = true
+		if !a.seen[e.Key] {
+			newKeys[e.Key] = true
+		}
+	}
+	a.seen = seen
+
+	// Drop the entries that are already in memory. They are usually recent, so search from the end.
+	for i := len(a.all) - 1; i >= 0 && len(newKeys) > 0; i-- {
+		delete(newKeys, a.all[i].ID)
+	}
+	return newKeys
 }

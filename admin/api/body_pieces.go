@@ -60,17 +60,20 @@ func (b *bodyPieces) restore(text []byte, m *newMessage) error {
 	if b.pieces == nil {
 		return nil
 	}
-	_, encoded, err := findBody(text)
+	_, isBase64, err := findBody(text)
 	if err != nil {
 		return err
 	}
 
-	last := m.Base64
+	// The end of the body is in the field that the pieces came from.
+	var last []byte
 	switch {
-	case encoded && last == nil, !encoded && (m.Body == nil || last != nil):
-		return errTwoBodies
-	case !encoded:
+	case isBase64 && m.Base64 != nil:
+		last = m.Base64
+	case !isBase64 && m.Body != nil && m.Base64 == nil:
 		last = []byte(*m.Body)
+	default:
+		return errTwoBodies
 	}
 
 	m.Body = nil
@@ -96,7 +99,8 @@ func findBody(text []byte) (start int, isBase64 bool, err error) {
 
 		value := bytes.TrimLeft(text[decoder.InputOffset():], ": \t\r\n")
 		isBase64Field := strings.EqualFold(name, "body_base64")
-		if (isBase64Field || strings.EqualFold(name, "body")) && bytes.HasPrefix(value, []byte{'"'}) {
+		isBodyField := isBase64Field || strings.EqualFold(name, "body")
+		if isBodyField && bytes.HasPrefix(value, []byte{'"'}) {
 			if start != 0 {
 				return 0, false, errTwoBodies
 			}
@@ -122,12 +126,12 @@ func wholeCharacters(s []byte) (n int) {
 			if utf8.RuneStart(c) {
 				n = i
 			}
-		case i+1 < len(s) && s[i+1] != 'u':
+		case i+1 < len(s) && s[i+1] != 'u': // a short escape, such as \n
 			n = i
 			i++
-		case i+5 >= len(s):
+		case i+5 >= len(s): // an incomplete escape
 			return n
-		default:
+		default: // \uXXXX; low surrogates are DC00 to DFFF, in either case
 			if lowSurrogate := s[i+2]|0x20 == 'd' && s[i+3]|0x20 >= 'c'; !lowSurrogate {
 				n = i
 			}

@@ -97,11 +97,12 @@ func listClasses(r *request) error {
 	err = r.inTurn(r.h.looks, func() error {
 		list = apitypes.ClassList{SinceMS: classes.Since(), Mark: classes.LastMark()}
 		for _, c := range classes.List() {
-			if (allQueues && r.sees(c.Queue)) || (!allQueues && c.Queue == r.of.Name) {
-				hasAnyClass = true
-				if jobFilter.Class == "" || c.Class == jobFilter.Class {
-					page.add(c)
-				}
+			if !r.inListScope(c.Queue, allQueues) {
+				continue
+			}
+			hasAnyClass = true
+			if jobFilter.Class == "" || c.Class == jobFilter.Class {
+				page.add(c)
 			}
 		}
 
@@ -125,6 +126,15 @@ func listClasses(r *request) error {
 		return c
 	}, list)
 	return nil
+}
+
+// inListScope reports whether a list covers queue. It covers either all queues that the sender may see, or the one in
+// the path.
+func (r *request) inListScope(queue string, allQueues bool) bool {
+	if allQueues {
+		return r.sees(queue)
+	}
+	return queue == r.of.Name
 }
 
 // showBacklog responds with the number of messages per job class, for one state of the queue in the path. The result

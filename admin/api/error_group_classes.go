@@ -49,7 +49,15 @@ func newGroupClasses(r *request, query url.Values, state storage.MessageState, a
 		return c, nil
 	}
 
-	var queues []string
+	queues, err := r.queuesWithErrors(state)
+	for _, queue := range queues {
+		c.load(queue)
+	}
+	return c, err
+}
+
+// queuesWithErrors returns the visible queues that have dead letters or, if state is Delayed, retries.
+func (r *request) queuesWithErrors(state storage.MessageState) (queues []string, err error) {
 	err = r.inTurn(r.h.looks, func() error {
 		r.store.EachQueue("", func(q *storage.QueueStats) bool {
 			hasMessages := (state == storage.Dead && q.Dead > 0) || (state == storage.Delayed && q.Retrying > 0)
@@ -60,11 +68,7 @@ func newGroupClasses(r *request, query url.Values, state storage.MessageState, a
 		})
 		return nil
 	})
-
-	for _, queue := range queues {
-		c.load(queue)
-	}
-	return c, err
+	return queues, err
 }
 
 // load scans a queue, unless it is already loaded or classScanBudget is spent. The rows of a queue whose scan was
@@ -145,8 +149,10 @@ func (c *groupClasses) sample(id errorGroupID, count, selected int64, ofGroup ui
 	if selected == 0 || c.spent > classScanBudget {
 		return 0
 	}
+
 	began := time.Now()
-	found, _ := c.r.scan(scanKey{id.queue, c.state, true, c.class, id.group}, func(s *classScan) error {
+	key := scanKey{queue: id.queue, state: c.state, byError: true, sampleOf: c.class, group: id.group}
+	found, _ := c.r.scan(key, func(s *classScan) error {
 		f := storage.MessageFilter{Class: c.class, HasGroup: true, Group: id.group, Retrying: c.state == storage.Delayed}
 		page, err := c.r.store.Messages([]byte(id.queue), c.state, f, "", 1)
 		if len(page.Messages) > 0 {

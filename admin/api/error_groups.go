@@ -23,8 +23,9 @@ func errorGroupKey(count int64, queue string, group uint64) string {
 // listErrors lists dead letters grouped by error, for the queue in the path or for all queues. It responds with
 // {"errors": […], "next": "…"}. ?filter= selects the groups whose error or job class contains the text.
 func listErrors(r *request) error {
-	var name []byte
-	if r.URL.Path != Prefix+"/errors" {
+	allQueues := r.URL.Path == Prefix+"/errors"
+	var name []byte // nil for all queues
+	if !allQueues {
 		if err := r.known(); err != nil {
 			return err
 		}
@@ -34,7 +35,7 @@ func listErrors(r *request) error {
 	if err != nil {
 		return err
 	}
-	classes, err := newGroupClasses(r, page.query, storage.Dead, name == nil)
+	classes, err := newGroupClasses(r, page.query, storage.Dead, allQueues)
 	if err != nil {
 		return err
 	}
@@ -44,25 +45,32 @@ func listErrors(r *request) error {
 		return r.store.ErrorGroups(name, func(g storage.ErrorGroup) {
 			id := errorGroupID{g.Queue, g.Group}
 			if count, ok := classes.match(id, g.Text, g.Count); ok && r.sees(g.Queue) {
-				page.add(errorGroupJSON{apitypes.ErrorGroup{
-					Queue:        text(g.Queue),
-					QueueEscaped: escape(g.Queue),
-					Error:        text(g.Text),
-					Count:        count,
-					First:        g.First.UTC(),
-					Last:         g.Last.UTC(),
-					Sample:       g.Sample,
-				}, id, g.Count})
+				page.add(newErrorGroupRow(g, count))
 			}
 		})
 	})
-
-	if err = orEmpty(err); err == nil {
-		page.each(func(g *errorGroupJSON) {
-			g.Class, g.Breakdown = classes.describe(g.id, g.total, g.Count)
-			g.Sample = classes.sample(g.id, g.total, g.Count, g.Sample)
-		})
-		page.write("errors", func(g *errorGroupJSON) any { return g })
+	if err := orEmpty(err); err != nil {
+		return err
 	}
-	return err
+
+	page.each(func(g *errorGroupJSON) {
+		g.Class, g.Breakdown = classes.describe(g.id, g.total, g.Count)
+		g.Sample = classes.sample(g.id, g.total, g.Count, g.Sample)
+	})
+	page.write("errors", func(g *errorGroupJSON) any { return g })
+	return nil
+}
+
+// newErrorGroupRow returns the row for g, of whose dead letters the request selects count.
+func newErrorGroupRow(g storage.ErrorGroup, count int64) errorGroupJSON {
+	group := apitypes.ErrorGroup{
+		Queue:        text(g.Queue),
+		QueueEscaped: escape(g.Queue),
+		Error:        text(g.Text),
+		Count:        count,
+		First:        g.First.UTC(),
+		Last:         g.Last.UTC(),
+		Sample:       g.Sample,
+	}
+	return errorGroupJSON{ErrorGroup: group, id: errorGroupID{g.Queue, g.Group}, total: g.Count}
 }

@@ -42,20 +42,20 @@ func statusOf(err error) int {
 	is := func(kinds ...error) bool {
 		return slices.ContainsFunc(kinds, func(kind error) bool { return errors.Is(err, kind) })
 	}
-	_, bad := errors.AsType[badRequest](err)
-	_, none := errors.AsType[notFound](err)
-	_, state := errors.AsType[conflict](err)
-	_, right := errors.AsType[refused](err)
+	_, invalid := errors.AsType[badRequest](err)
+	_, missing := errors.AsType[notFound](err)
+	_, conflicts := errors.AsType[conflict](err)
+	_, denied := errors.AsType[refused](err)
 	_, changed := errors.AsType[*storage.ChangedError](err)
 
 	switch {
-	case right:
+	case denied:
 		return http.StatusForbidden
-	case bad || is(storage.ErrBadSchedule, settings.ErrName, storage.ErrBadReason, storage.ErrBadPage, storage.ErrBadAction, storage.ErrBadOption):
+	case invalid || is(storage.ErrBadSchedule, settings.ErrName, storage.ErrBadReason, storage.ErrBadPage, storage.ErrBadAction, storage.ErrBadOption):
 		return http.StatusBadRequest
-	case none || is(storage.ErrNotFound):
+	case missing || is(storage.ErrNotFound):
 		return http.StatusNotFound
-	case state || changed || is(storage.ErrOldFormat, storage.ErrNotStored):
+	case conflicts || changed || is(storage.ErrOldFormat, storage.ErrNotStored):
 		return http.StatusConflict
 	case is(storage.ErrReadOnly):
 		return http.StatusMisdirectedRequest

@@ -53,14 +53,7 @@ func streamEvents(r *request) error {
 
 	s := &stream{r: r, control: http.NewResponseController(r.w), actions: make(map[string]apitypes.Action)}
 	s.control.SetReadDeadline(time.Time{}) // the request has been read
-
-	// Start from the present: earlier audit entries and actions that have already ended are not reported.
-	_, s.change = r.h.Audit.entries()
-	for _, action := range r.store.Actions() {
-		if a := actionOf(&action); a.Ended {
-			s.actions[a.ID] = a
-		}
-	}
+	s.skipPastEvents()
 
 	r.w.Header().Set("Content-Type", "text/event-stream")
 	r.w.Header().Set("X-Accel-Buffering", "no") // otherwise nginx holds events until its buffer is full
@@ -81,6 +74,16 @@ func streamEvents(r *request) error {
 	}
 }
 
+// skipPastEvents keeps the stream from reporting existing audit entries, and actions that have already ended.
+func (s *stream) skipPastEvents() {
+	_, s.change = s.r.h.Audit.entries()
+	for _, action := range s.r.store.Actions() {
+		if a := actionOf(&action); a.Ended {
+			s.actions[a.ID] = a
+		}
+	}
+}
+
 var errNoUser = errors.New("the user's account has been removed")
 
 // sendUpdates sends the summary, audit entries and actions that have changed since its last call. It first refreshes
@@ -95,38 +98,9 @@ func (s *stream) sendUpdates() error {
 	}
 
 	var out bytes.Buffer
-	addEvent := func(event string, v any) { fmt.Fprintf(&out, "event: %s\ndata: %s\n\n", event, marshal(v)) }
-
-	// Time alone would make every summary differ, so compare it without the clock, and its age in steps of 10 seconds.
-	summary := h.summary(r.user.Rights)
-	compared := *summary
-	compared.NowMS, compared.OldestMS = 0, summary.OldestMS/10_000
-	if text := marshal(compared); !bytes.Equal(text, s.summary) {
-		s.summary = text
-		addEvent("summary", summary)
-	}
-
-	if entries, count := h.Audit.entries(); count > s.change {
-		for _, e := range entries {
-			if e.number > s.change && r.mayRead(&e.Change) {
-				addEvent("audit", &e.Change)
-			}
-		}
-		s.change = count
-	}
-
-	// Rebuild the map, so that it loses the actions that the store has forgotten.
-	previous := s.actions
-	s.actions = make(map[string]apitypes.Action)
-	for _, action := range r.store.Actions() {
-		a := actionOf(&action)
-		old, ok := previous[a.ID]
-		changed := !ok || old.Done != a.Done || old.Failed != a.Failed || old.Ended != a.Ended
-		if r.sees(action.Queue) && changed {
-			addEvent("action", a)
-		}
-		s.actions[a.ID] = a
-	}
+	s.writeChangedSummary(&out)
+	s.writeNewAuditEntries(&out)
+	s.writeChangedActions(&out)
 
 	// After a long silence, send an empty comment to keep the connection alive.
 	if out.Len() == 0 {
@@ -142,4 +116,46 @@ func (s *stream) sendUpdates() error {
 		return err
 	}
 	return s.control.Flush()
+}
+
+func (s *stream) writeChangedSummary(out *bytes.Buffer) {
+	// Time alone would make every summary differ, so compare it without the clock, and its age in steps of 10 seconds.
+	summary := s.r.h.summary(s.r.user.Rights)
+	compared := *summary
+	compared.NowMS, compared.OldestMS = 0, summary.OldestMS/10_000
+	if text := marshal(compared); !bytes.Equal(text, s.summary) {
+		s.summary = text
+		writeEvent(out, "summary", summary)
+	}
+}
+
+func (s *stream) writeNewAuditEntries(out *bytes.Buffer) {
+	if entries, count := s.r.h.Audit.entries(); count > s.change {
+		for _, e := range entries {
+			if e.number > s.change && s.r.mayRead(&e.Change) {
+				writeEvent(out, "audit", &e.Change)
+			}
+		}
+		s.change = count
+	}
+}
+
+func (s *stream) writeChangedActions(out *bytes.Buffer) {
+	// Rebuild the map, so that it loses the actions that the store has forgotten.
+	previous := s.actions
+	s.actions = make(map[string]apitypes.Action)
+	for _, action := range s.r.store.Actions() {
+		a := actionOf(&action)
+		old, ok := previous[a.ID]
+		changed := !ok || old.Done != a.Done || old.Failed != a.Failed || old.Ended != a.Ended
+		if s.r.sees(action.Queue) && changed {
+			writeEvent(out, "action", a)
+		}
+		s.actions[a.ID] = a
+	}
+}
+
+// writeEvent formats a server-sent event with JSON data.
+func writeEvent(out *bytes.Buffer, event string, data any) {
+	fmt.Fprintf(out, "event: %s\ndata: %s\n\n", event, marshal(data))
 }

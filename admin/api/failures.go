@@ -24,11 +24,15 @@ func listFailures(r *request) error {
 	filter := page.query.Get("filter")
 	hasAnyGroup := false
 	for _, g := range full(r.store).FailureGroups() {
-		if (allQueues && r.sees(g.Queue)) || (!allQueues && g.Queue == r.of.Name) {
-			hasAnyGroup = true
-			if (jobs.Class == "" || g.Class == jobs.Class) && (strings.Contains(g.Text, filter) || strings.Contains(g.Class, filter)) {
-				page.add(g)
-			}
+		if !r.inListScope(g.Queue, allQueues) {
+			continue
+		}
+		hasAnyGroup = true
+
+		matchesClass := jobs.Class == "" || g.Class == jobs.Class
+		matchesFilter := strings.Contains(g.Text, filter) || strings.Contains(g.Class, filter)
+		if matchesClass && matchesFilter {
+			page.add(g)
 		}
 	}
 
@@ -39,18 +43,20 @@ func listFailures(r *request) error {
 		}
 	}
 
-	page.write("failures", func(g *storage.FailureGroup) any {
-		return apitypes.FailureGroup{
-			ID:           fmt.Sprintf("%016x", g.Key),
-			Queue:        text(g.Queue),
-			QueueEscaped: escape(g.Queue),
-			Class:        text(g.Class),
-			Error:        text(g.Text),
-			LastError:    text(g.Error),
-			Count:        g.Count,
-			First:        time.UnixMilli(g.First).UTC(),
-			Last:         time.UnixMilli(g.Last).UTC(),
-		}
-	})
+	page.write("failures", func(g *storage.FailureGroup) any { return failureGroupToJSON(g) })
 	return nil
+}
+
+func failureGroupToJSON(g *storage.FailureGroup) apitypes.FailureGroup {
+	return apitypes.FailureGroup{
+		ID:           fmt.Sprintf("%016x", g.Key),
+		Queue:        text(g.Queue),
+		QueueEscaped: escape(g.Queue),
+		Class:        text(g.Class),
+		Error:        text(g.Text),
+		LastError:    text(g.Error),
+		Count:        g.Count,
+		First:        time.UnixMilli(g.First).UTC(),
+		Last:         time.UnixMilli(g.Last).UTC(),
+	}
 }

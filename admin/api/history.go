@@ -7,6 +7,7 @@ import (
 	"math"
 	"net/http"
 	"slices"
+	"time"
 
 	"qserver/admin/history"
 	"qserver/internal/apitypes"
@@ -60,11 +61,17 @@ func showHistory(r *request) error {
 	response := historyJSON{
 		FromMS: milliseconds(series.From),
 		StepMS: series.Step.Milliseconds(),
-		Series: make(map[string][]*float64),
-		Marks:  []markJSON{},
+		Series: nullableSeries(series),
+		Marks:  r.h.marksSince(series.From),
 	}
 
-	// Unknown values are NaN, which JSON lacks. They stay nil, and are sent as null.
+	WriteJSON(r.w, http.StatusOK, response)
+	return nil
+}
+
+// nullableSeries replaces the unknown values, which are NaN, with nil. JSON has no NaN.
+func nullableSeries(series history.Series) map[string][]*float64 {
+	result := make(map[string][]*float64)
 	for name, values := range series.Values {
 		points := make([]*float64, len(values))
 		for i, v := range values {
@@ -72,17 +79,22 @@ func showHistory(r *request) error {
 				points[i] = &values[i]
 			}
 		}
-		response.Series[name] = points
+		result[name] = points
 	}
+	return result
+}
 
-	for _, m := range r.h.History.Marks() {
-		if !m.At.Before(series.From) {
-			response.Marks = append(response.Marks, markOf(m))
+// marksSince returns the users' marks and the servers' events from start on, newest first.
+func (h *Handler) marksSince(start time.Time) []markJSON {
+	marks := []markJSON{}
+	for _, m := range h.History.Marks() {
+		if !m.At.Before(start) {
+			marks = append(marks, markOf(m))
 		}
 	}
-	for _, e := range r.h.History.Events() {
-		if !e.At.Before(series.From) {
-			response.Marks = append(response.Marks, markJSON{
+	for _, e := range h.History.Events() {
+		if !e.At.Before(start) {
+			marks = append(marks, markJSON{
 				AtMS:   milliseconds(e.At),
 				Text:   string(e.Kind) + " " + e.Server,
 				Kind:   string(e.Kind),
@@ -90,10 +102,9 @@ func showHistory(r *request) error {
 			})
 		}
 	}
-	slices.SortStableFunc(response.Marks, func(a, b markJSON) int { return cmp.Compare(b.AtMS, a.AtMS) })
 
-	WriteJSON(r.w, http.StatusOK, response)
-	return nil
+	slices.SortStableFunc(marks, func(a, b markJSON) int { return cmp.Compare(b.AtMS, a.AtMS) })
+	return marks
 }
 
 func listMarks(r *request) error {

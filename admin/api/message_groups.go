@@ -37,22 +37,26 @@ func listMessageGroups(r *request) error {
 	list.Complete = list.Complete || err != nil
 
 	for _, g := range groups {
-		row := apitypes.MessageGroup{
-			Group:      text(g.Name),
-			GroupLimit: g.Limit.String(),
-			Ready:      g.Ready,
-			Partial:    g.Partial,
-			Reserved:   g.Reserved,
-			Full:       g.Full,
-		}
-		if m := g.HeldBy; m != nil {
-			row.HeldBy = &apitypes.Hold{ID: m.ID, Deliveries: m.Deliveries, Due: m.Due.UTC(), Error: text(string(m.Error))}
-		}
-		list.Groups = append(list.Groups, row)
+		list.Groups = append(list.Groups, messageGroupToJSON(g))
 	}
 
 	WriteJSON(r.w, http.StatusOK, list)
 	return nil
+}
+
+func messageGroupToJSON(g storage.MessageGroup) apitypes.MessageGroup {
+	row := apitypes.MessageGroup{
+		Group:      text(g.Name),
+		GroupLimit: g.Limit.String(),
+		Ready:      g.Ready,
+		Partial:    g.Partial,
+		Reserved:   g.Reserved,
+		Full:       g.Full,
+	}
+	if m := g.HeldBy; m != nil {
+		row.HeldBy = &apitypes.Hold{ID: m.ID, Deliveries: m.Deliveries, Due: m.Due.UTC(), Error: text(string(m.Error))}
+	}
+	return row
 }
 
 // message looks up a message of the queue in the path. `most` limits the bytes of its body. group is its message group,

@@ -134,31 +134,9 @@ func (r *request) messages(queue string, state storage.MessageState, f storage.M
 // matching parses the message state and filter from query, waits for limiter, and calls scan with them. It treats
 // storage.ErrNotFound as an empty result.
 func (r *request) matching(query url.Values, limiter *turns.Turns, scan func(storage.MessageState, storage.MessageFilter) error) (err error) {
-	filter, err := r.queriedJobs(query)
+	state, filter, err := r.parseMessageSelection(query)
 	if err != nil {
 		return err
-	}
-	filter.Text = query.Get("filter")
-
-	state := storage.Ready
-	if v := query.Get("state"); v != "" {
-		if state, err = parseState(v, &filter); err != nil {
-			return err
-		}
-	}
-
-	if filter.IDs, err = parseIDs(query.Get("id")); err != nil {
-		return badRequest{err}
-	}
-	if filter.GroupName, err = queriedName(query, "group"); err != nil {
-		return err
-	}
-	if filter.Until, err = parseFailedUntil(query, state); err != nil {
-		return err
-	}
-	filter.HasGroup = query.Has("error")
-	if filter.HasGroup && state != storage.Dead && !filter.Retrying {
-		return badRequest{errors.New("error applies only to dead messages and retries: add state=dead or state=retrying")}
 	}
 
 	return r.inTurn(limiter, func() (err error) {
@@ -170,6 +148,38 @@ func (r *request) matching(query url.Values, limiter *turns.Turns, scan func(sto
 		}
 		return orEmpty(err)
 	})
+}
+
+// parseMessageSelection returns the state and the filter that query asks for. For ?error= it only sets filter.HasGroup,
+// because finding the error's group needs the store.
+func (r *request) parseMessageSelection(query url.Values) (state storage.MessageState, filter storage.MessageFilter, err error) {
+	filter, err = r.queriedJobs(query)
+	if err != nil {
+		return state, filter, err
+	}
+	filter.Text = query.Get("filter")
+
+	state = storage.Ready
+	if v := query.Get("state"); v != "" {
+		if state, err = parseState(v, &filter); err != nil {
+			return state, filter, err
+		}
+	}
+
+	if filter.IDs, err = parseIDs(query.Get("id")); err != nil {
+		return state, filter, badRequest{err}
+	}
+	if filter.GroupName, err = queriedName(query, "group"); err != nil {
+		return state, filter, err
+	}
+	if filter.Until, err = parseFailedUntil(query, state); err != nil {
+		return state, filter, err
+	}
+	filter.HasGroup = query.Has("error")
+	if filter.HasGroup && state != storage.Dead && !filter.Retrying {
+		return state, filter, badRequest{errors.New("error applies only to dead messages and retries: add state=dead or state=retrying")}
+	}
+	return state, filter, nil
 }
 
 // parseFailedUntil returns the time in the parameter failed_until_ms, or zero without it.
@@ -240,10 +250,12 @@ func (r *request) withMessage(wholeBody bool, use func(*storage.Message)) error 
 	if errors.Is(err, storage.ErrNotFound) {
 		return notFound{fmt.Errorf("there is no message %d in queue %q: it was acked, deleted or moved, or never existed", id, r.of.Name)}
 	}
-	if err == nil {
-		use(&m)
+	if err != nil {
+		return err
 	}
-	return err
+
+	use(&m)
+	return nil
 }
 
 func showMessage(r *request) error {

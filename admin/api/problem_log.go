@@ -114,25 +114,9 @@ func (l *problemLog) keep(key problemKey) {
 func (l *problemLog) observe(key problemKey, addDetails func(*Problem), problems ...Problem) {
 	l.keep(key)
 
-	// An open problem is logged again only if its gist has changed, at most once per logPeriod. Any other begins now,
-	// if the limits of its kind allow that. One that is still known has ended recently, so it is flapping.
-	logged := l.problems[key]
-	gist := gistOf(problems)
-	message := "problem began"
-	switch open := l.isOpen(key); {
-	case open && gist != logged.gist && l.now.Sub(logged.changed) >= logPeriod:
-		logged.gist = gist
-		logged.changed = l.now
-		message = "problem changed"
-	case open || l.capacity(key.kind) == 0:
+	message, shouldLog := l.track(key, gistOf(problems))
+	if !shouldLog {
 		return
-	default:
-		quota := l.limit(key.kind)
-		quota.begins++
-		if logged == nil {
-			quota.tracked++
-		}
-		l.problems[key] = &loggedProblem{gist: gist, began: l.now, seen: l.now, flapping: logged != nil}
 	}
 
 	for _, p := range problems {
@@ -148,6 +132,32 @@ func (l *problemLog) observe(key problemKey, addDetails func(*Problem), problems
 		l.write(level, message, key, slog.String("class", p.Class), slog.String("problem", text),
 			slog.String("advice", p.Advice), slog.String("command", command))
 	}
+}
+
+// track records that a problem has begun or changed, and returns the message for the log. shouldLog is false if there
+// is nothing new, or if a rate limit applies.
+func (l *problemLog) track(key problemKey, gist string) (message string, shouldLog bool) {
+	logged := l.problems[key]
+	if l.isOpen(key) {
+		if gist == logged.gist || l.now.Sub(logged.changed) < logPeriod {
+			return "", false
+		}
+		logged.gist = gist
+		logged.changed = l.now
+		return "problem changed", true
+	}
+
+	if l.capacity(key.kind) == 0 {
+		return "", false
+	}
+	endedRecently := logged != nil
+	quota := l.limit(key.kind)
+	quota.begins++
+	if !endedRecently {
+		quota.tracked++
+	}
+	l.problems[key] = &loggedProblem{gist: gist, began: l.now, seen: l.now, flapping: endedRecently}
+	return "problem began", true
 }
 
 // gistOf returns a fingerprint of the problems. A change of it is logged as "problem changed", so it omits counts,

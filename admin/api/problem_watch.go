@@ -133,26 +133,13 @@ func (n *newcomers) add(q *storage.QueueStats) {
 // observeQueues observes the problems of all queues. It returns the problems that name no queue, the latest refusal by
 // any queue, and how long the scan took.
 func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused time.Time, took time.Duration) {
-	loggedKinds := make(map[string][]string) // by queue
-	for key := range l.problems {
-		loggedKinds[key.queue] = append(loggedKinds[key.queue], key.kind)
-	}
+	loggedKinds := l.kindsByQueue()
 	newByKind := make(map[string]*newcomers)
 	for _, kind := range kindsOfProblems {
 		newByKind[kind] = &newcomers{capacity: l.capacity(kind)}
 	}
 
-	// Fetch the departed workers at most once, and only if a problem needs them.
-	var departed []storage.Departure
-	fetched := false
-	explain := func(p *Problem) {
-		if !fetched && p.Kind == apitypes.ProblemNoWorker {
-			_, departed = h.Store.Workers()
-			fetched = true
-		}
-		h.explain(p, departed)
-	}
-
+	explain := h.newExplainer()
 	now := h.now()
 	state := h.state()
 	observe := func(kind string, q *storage.QueueStats) {
@@ -200,4 +187,27 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 		l.countUnnamed(kind, candidates.count-len(candidates.largest))
 	}
 	return unnamed, lastRefused, took
+}
+
+// newExplainer returns a function that calls Handler.explain. It fetches the departed workers at most once, and only if
+// a problem needs them.
+func (h *Handler) newExplainer() func(*Problem) {
+	var departed []storage.Departure
+	fetched := false
+	return func(p *Problem) {
+		if !fetched && p.Kind == apitypes.ProblemNoWorker {
+			_, departed = h.Store.Workers()
+			fetched = true
+		}
+		h.explain(p, departed)
+	}
+}
+
+// kindsByQueue returns the kinds of the tracked problems of each queue.
+func (l *problemLog) kindsByQueue() map[string][]string {
+	kinds := make(map[string][]string)
+	for key := range l.problems {
+		kinds[key.queue] = append(kinds[key.queue], key.kind)
+	}
+	return kinds
 }

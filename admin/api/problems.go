@@ -50,7 +50,8 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	switch kind {
 	case apitypes.ProblemNoWorker:
 		// Workers that poll a queue whose groups are full take nothing, so they would seem to be absent.
-		return hasBacklog && !q.GroupsFull && q.Waiters+q.Working == 0 && q.Age > noWorkerFor && now.Sub(q.LastTaken) > noWorkerFor
+		workersAbsent := !q.GroupsFull && q.Waiters+q.Working == 0
+		return hasBacklog && workersAbsent && q.Age > noWorkerFor && now.Sub(q.LastTaken) > noWorkerFor
 	case apitypes.ProblemFailing:
 		return q.FailingSince != 0
 	case apitypes.ProblemStuck:
@@ -113,45 +114,7 @@ func problemSince(q *storage.QueueStats, kind string, now time.Time) time.Time {
 // storeProblems returns the problems of the store that belong to no queue. lastRefused is the latest refusal by any
 // existing queue.
 func storeProblems(stats *storage.Stats, lastRefused, now time.Time) (problems []Problem) {
-	const queuesFull = "the limit on queues, settings and recurring jobs is reached: remove some, or raise -memory"
-	if now.Sub(stats.LastNoMemory) < refusedFor {
-		advice := "raise -memory"
-		if stats.QueuesFull {
-			advice = queuesFull
-		}
-		problems = append(problems, Problem{
-			Kind:    apitypes.ProblemOutOfMemory,
-			Level:   apitypes.LevelStop,
-			Refused: stats.NoMemory,
-			Text:    fmt.Sprintf("enqueues refused for lack of memory: %d; %s", stats.NoMemory, advice),
-		})
-	}
-	if stats.QueuesFull && now.Sub(stats.LastNoMemory) >= refusedFor {
-		problems = append(problems, Problem{Kind: apitypes.ProblemMemory, Level: apitypes.LevelWarn, Text: queuesFull})
-	}
-	if now.Sub(stats.LastHoldLimit) < refusedFor {
-		problems = append(problems, Problem{
-			Kind:       apitypes.ProblemMemory,
-			Level:      apitypes.LevelWarn,
-			HeldGroups: stats.Holds,
-			Text: fmt.Sprintf("ordered jobs wait because too many groups are held by retries (%d now, and %d reservations): "+
-				"fix the failures and run qserver retries QUEUE -now, or raise -memory", stats.Holds, stats.Reserved),
-		})
-	}
-	if now.Sub(stats.LastReservationLimit) < refusedFor && stats.LastReservationLimit.After(stats.LastHoldLimit) {
-		problems = append(problems, Problem{
-			Kind:  apitypes.ProblemMemory,
-			Level: apitypes.LevelWarn,
-			Text:  fmt.Sprintf("gets refused because too many messages are reserved (%d now): ack or release them, or raise -memory", stats.Reserved),
-		})
-	}
-	if now.Sub(stats.LastWaitLimit) < refusedFor {
-		problems = append(problems, Problem{
-			Kind:  apitypes.ProblemMemory,
-			Level: apitypes.LevelWarn,
-			Text:  "gets wait for too many nonexistent queues, so some are not woken: wait for fewer, or raise -memory",
-		})
-	}
+	problems = memoryProblems(stats, now)
 	if stats.Damaged {
 		problems = append(problems, Problem{
 			Kind:  apitypes.ProblemDamaged,
@@ -166,6 +129,53 @@ func storeProblems(stats *storage.Stats, lastRefused, now time.Time) (problems [
 			Kind:  apitypes.ProblemRefused,
 			Level: apitypes.LevelWarn,
 			Text:  "the first message of a new queue was refused: it exceeds max_bytes or -max-item-size",
+		})
+	}
+	return problems
+}
+
+// memoryProblems returns a problem for each limit on memory that the store has reached recently.
+func memoryProblems(stats *storage.Stats, now time.Time) (problems []Problem) {
+	isRecent := func(t time.Time) bool { return now.Sub(t) < refusedFor }
+
+	const queuesFull = "the limit on queues, settings and recurring jobs is reached: remove some, or raise -memory"
+	if isRecent(stats.LastNoMemory) {
+		advice := "raise -memory"
+		if stats.QueuesFull {
+			advice = queuesFull
+		}
+		problems = append(problems, Problem{
+			Kind:    apitypes.ProblemOutOfMemory,
+			Level:   apitypes.LevelStop,
+			Refused: stats.NoMemory,
+			Text:    fmt.Sprintf("enqueues refused for lack of memory: %d; %s", stats.NoMemory, advice),
+		})
+	}
+	if stats.QueuesFull && !isRecent(stats.LastNoMemory) {
+		problems = append(problems, Problem{Kind: apitypes.ProblemMemory, Level: apitypes.LevelWarn, Text: queuesFull})
+	}
+
+	if isRecent(stats.LastHoldLimit) {
+		problems = append(problems, Problem{
+			Kind:       apitypes.ProblemMemory,
+			Level:      apitypes.LevelWarn,
+			HeldGroups: stats.Holds,
+			Text: fmt.Sprintf("ordered jobs wait because too many groups are held by retries (%d now, and %d reservations): "+
+				"fix the failures and run qserver retries QUEUE -now, or raise -memory", stats.Holds, stats.Reserved),
+		})
+	}
+	if isRecent(stats.LastReservationLimit) && stats.LastReservationLimit.After(stats.LastHoldLimit) {
+		problems = append(problems, Problem{
+			Kind:  apitypes.ProblemMemory,
+			Level: apitypes.LevelWarn,
+			Text:  fmt.Sprintf("gets refused because too many messages are reserved (%d now): ack or release them, or raise -memory", stats.Reserved),
+		})
+	}
+	if isRecent(stats.LastWaitLimit) {
+		problems = append(problems, Problem{
+			Kind:  apitypes.ProblemMemory,
+			Level: apitypes.LevelWarn,
+			Text:  "gets wait for too many nonexistent queues, so some are not woken: wait for fewer, or raise -memory",
 		})
 	}
 	return problems
@@ -266,14 +276,7 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 	case apitypes.ProblemRefused:
 		p.Refused = q.Refused
 		if hasQuietRefusals(q, now) {
-			p.Refused += q.Quiet.Count
-			p.QuietRefused = q.Quiet.Count
-			p.Client = text(q.Quiet.Client)
-			p.Error = text(q.Quiet.Reason)
-			p.Text = quietRefusalsText(q)
-			if p.Queue != "" {
-				p.Text = p.Queue + ": " + p.Text
-			}
+			p.addQuietRefusals(q)
 		}
 	case apitypes.ProblemCorrupt:
 		p.Corrupt = q.Unreadable
@@ -286,6 +289,18 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 		p.ExpiredEarly = q.ExpiredEarly
 	}
 	return p
+}
+
+// addQuietRefusals adds the refused noreply enqueues of q to p. q.Quiet must not be nil.
+func (p *Problem) addQuietRefusals(q *storage.QueueStats) {
+	p.Refused += q.Quiet.Count
+	p.QuietRefused = q.Quiet.Count
+	p.Client = text(q.Quiet.Client)
+	p.Error = text(q.Quiet.Reason)
+	p.Text = quietRefusalsText(q)
+	if p.Queue != "" {
+		p.Text = p.Queue + ": " + p.Text
+	}
 }
 
 func quietRefusalsText(q *storage.QueueStats) string {

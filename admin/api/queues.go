@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -76,6 +77,12 @@ func (h *Handler) queue(q *storage.QueueStats, state serverState) apitypes.Queue
 		HeldGroups:       q.HeldGroups,
 	}
 
+	h.setWorstProblem(&result, q, now, state)
+	return result
+}
+
+// setWorstProblem fills in the fields of result that describe the most severe problem of q.
+func (h *Handler) setWorstProblem(result *apitypes.Queue, q *storage.QueueStats, now time.Time, state serverState) {
 	result.Problem = h.problemKind(q, now, state)
 	result.ProblemSinceMS = milliseconds(problemSince(q, result.Problem, now))
 	switch {
@@ -93,7 +100,6 @@ func (h *Handler) queue(q *storage.QueueStats, state serverState) apitypes.Queue
 		result.ProblemAdvice = p.Advice
 		result.ProblemCommand = p.Command
 	}
-	return result
 }
 
 // recent returns a queue's recent activity, or the zero value if no history is recorded.
@@ -192,29 +198,14 @@ func listQueues(r *request) error {
 	}
 	list := queueList{limit: limit, prefix: query.Get("prefix"), filter: strings.ToLower(query.Get("filter"))}
 
-	sortBy := cmp.Or(query.Get("sort"), "name")
-	list.value = r.h.orders(sortBy)
-	if list.value == nil && sortBy != "name" {
-		return badRequest{fmt.Errorf("sort is %q; it can be name, trouble, ready, reserved, delayed, retrying, dead, bytes, age, in, out, failure_rate or workers", sortBy)}
+	if err := list.parseOrder(r.h, query); err != nil {
+		return err
 	}
-	switch order := query.Get("order"); order {
-	case "", "asc", "desc":
-		// By default, names ascend and numbers descend.
-		list.reverse = (order == "desc" && list.value == nil) || (order == "asc" && list.value != nil)
-	default:
-		return badRequest{fmt.Errorf("order is %q; it can be asc or desc", order)}
-	}
-
 	if err := list.from(query.Get("after")); err != nil {
 		return err
 	}
-
-	// In a long listing by name, the URL carries the counts of the first page, so that later pages need no full scan.
-	if counted := query.Get("counted"); counted != "" && list.ascendsByName() {
-		if _, err := fmt.Sscanf(counted, "%d.%d", &list.total, &list.matching); err != nil {
-			return badRequest{errors.New("counted is invalid: use the value from the URL of the next page")}
-		}
-		list.counted = true
+	if err := list.parseCounts(query.Get("counted")); err != nil {
+		return err
 	}
 
 	var rows []rankedQueue
@@ -229,24 +220,18 @@ func listQueues(r *request) error {
 	nextURL := ""
 	state := r.h.state()
 	if hasMore {
-		last := &rows[len(rows)-1]
-		after := last.queue.Name
-		if list.value != nil {
-			after = strconv.FormatInt(last.value, 10) + "." + after
-		}
-		if list.ascendsByName() && list.total > countedPerPage {
-			query.Set("counted", fmt.Sprintf("%d.%d", list.total, list.matching))
-		}
-		nextURL = r.next(query, after)
+		nextURL = list.urlAfter(r, query, &rows[len(rows)-1])
 	}
 
-	writeList(r.w, "queues", rows, func(q *rankedQueue) any {
+	toJSON := func(q *rankedQueue) any {
 		row := r.h.queue(&q.queue, state)
 		if row.Paused != nil {
 			r.h.namePattern(row.Paused, q.queue.Name)
 		}
 		return row
-	}, nextURL, apitypes.QueueList{PausedPatterns: r.patternPauses(), Total: list.total, Matching: list.matching})
+	}
+	totals := apitypes.QueueList{PausedPatterns: r.patternPauses(), Total: list.total, Matching: list.matching}
+	writeList(r.w, "queues", rows, toJSON, nextURL, totals)
 	return nil
 }
 
@@ -270,11 +255,58 @@ type queueList struct {
 // takes linear time.
 const countedPerPage = 2000
 
-func (l *queueList) ascendsByName() bool { return l.value == nil && !l.reverse }
+func (l *queueList) sortsByName() bool { return l.value == nil }
+
+func (l *queueList) ascendsByName() bool { return l.sortsByName() && !l.reverse }
 
 type rankedQueue struct {
 	value int64
 	queue storage.QueueStats
+}
+
+// parseOrder reads the parameters sort and order.
+func (l *queueList) parseOrder(h *Handler, query url.Values) error {
+	sortBy := cmp.Or(query.Get("sort"), "name")
+	l.value = h.orders(sortBy)
+	if l.value == nil && sortBy != "name" {
+		return badRequest{fmt.Errorf("sort is %q; it can be name, trouble, ready, reserved, delayed, retrying, dead, bytes, age, in, out, failure_rate or workers", sortBy)}
+	}
+
+	switch order := query.Get("order"); order {
+	case "": // names ascend and numbers descend
+	case "asc":
+		l.reverse = !l.sortsByName()
+	case "desc":
+		l.reverse = l.sortsByName()
+	default:
+		return badRequest{fmt.Errorf("order is %q; it can be asc or desc", order)}
+	}
+	return nil
+}
+
+// parseCounts reads TOTAL.MATCHING. In a long listing by name, the URL carries these counts of the first page, so that
+// later pages need no full scan.
+func (l *queueList) parseCounts(counted string) error {
+	if counted == "" || !l.ascendsByName() {
+		return nil
+	}
+	if _, err := fmt.Sscanf(counted, "%d.%d", &l.total, &l.matching); err != nil {
+		return badRequest{errors.New("counted is invalid: use the value from the URL of the next page")}
+	}
+	l.counted = true
+	return nil
+}
+
+// urlAfter returns the URL of the page that follows the row last. It modifies query.
+func (l *queueList) urlAfter(r *request, query url.Values, last *rankedQueue) string {
+	after := last.queue.Name
+	if !l.sortsByName() {
+		after = strconv.FormatInt(last.value, 10) + "." + after
+	}
+	if l.ascendsByName() && l.total > countedPerPage {
+		query.Set("counted", fmt.Sprintf("%d.%d", l.total, l.matching))
+	}
+	return r.next(query, after)
 }
 
 // from parses the cursor of the page. It is NAME, or VALUE.NAME if the list is sorted by a number.
@@ -284,7 +316,7 @@ func (l *queueList) from(after string) error {
 	}
 	l.after = new(rankedQueue)
 	l.after.queue.Name = after
-	if l.value == nil {
+	if l.sortsByName() {
 		return nil
 	}
 	number, name, ok := strings.Cut(after, ".")
@@ -328,7 +360,7 @@ func (l *queueList) read(r *request) (rows []rankedQueue, hasMore bool) {
 			return true
 		}
 		total++
-		if strings.HasPrefix(q.Name, l.prefix) && (l.filter == "" || strings.Contains(strings.ToLower(q.Name), l.filter)) {
+		if l.matchesName(q.Name) {
 			matching++
 			l.add(q)
 		}
@@ -348,10 +380,14 @@ func (l *queueList) read(r *request) (rows []rankedQueue, hasMore bool) {
 	return l.best, hasMore
 }
 
+func (l *queueList) matchesName(name string) bool {
+	return strings.HasPrefix(name, l.prefix) && (l.filter == "" || strings.Contains(strings.ToLower(name), l.filter))
+}
+
 // add keeps a copy of q if it can still be on the page.
 func (l *queueList) add(q *storage.QueueStats) {
 	row := rankedQueue{}
-	if l.value != nil {
+	if !l.sortsByName() {
 		row.value = l.value(q)
 	}
 	row.queue.Name = q.Name

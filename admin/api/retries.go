@@ -34,16 +34,9 @@ func listRetries(r *request) error {
 		for _, g := range groups {
 			id := errorGroupID{queue, g.Group}
 			if count, ok := classes.match(id, g.Text, g.Count); ok {
-				page.add(retryGroupJSON{apitypes.RetryGroup{
-					Queue:        text(queue),
-					QueueEscaped: escape(queue),
-					Error:        text(g.Text),
-					Count:        count,
-					Partial:      !complete,
-					Attempt:      int64(g.Failed) + 1,
-					NextDue:      time.UnixMilli(g.NextDue).UTC(),
-					Sample:       g.Sample,
-				}, id, g.Count})
+				row := newRetryGroupRow(queue, g, count)
+				row.Partial = !complete
+				page.add(row)
 			}
 		}
 	}
@@ -62,16 +55,31 @@ func listRetries(r *request) error {
 		})
 		return nil
 	})
-
-	if err == nil {
-		page.each(func(g *retryGroupJSON) {
-			g.Class, g.Breakdown = classes.describe(g.id, g.total, g.Count)
-			g.Sample = classes.sample(g.id, g.total, g.Count, g.Sample)
-			g.Partial = g.Partial || (classes.class != "" && g.ClassesPartial)
-		})
-		page.write("retries", func(g *retryGroupJSON) any { return g }, listing)
+	if err != nil {
+		return err
 	}
-	return err
+
+	page.each(func(g *retryGroupJSON) {
+		g.Class, g.Breakdown = classes.describe(g.id, g.total, g.Count)
+		g.Sample = classes.sample(g.id, g.total, g.Count, g.Sample)
+		g.Partial = g.Partial || (classes.class != "" && g.ClassesPartial)
+	})
+	page.write("retries", func(g *retryGroupJSON) any { return g }, listing)
+	return nil
+}
+
+// newRetryGroupRow returns the row for g, of whose retries the request selects count.
+func newRetryGroupRow(queue string, g storage.RetryGroup, count int64) retryGroupJSON {
+	group := apitypes.RetryGroup{
+		Queue:        text(queue),
+		QueueEscaped: escape(queue),
+		Error:        text(g.Text),
+		Count:        count,
+		Attempt:      int64(g.Failed) + 1,
+		NextDue:      time.UnixMilli(g.NextDue).UTC(),
+		Sample:       g.Sample,
+	}
+	return retryGroupJSON{RetryGroup: group, id: errorGroupID{queue, g.Group}, total: g.Count}
 }
 
 // parseState parses a state. For apitypes.Retrying, Waiting and Live, it also sets their flag in f.

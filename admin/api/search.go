@@ -58,37 +58,52 @@ type searchPage struct {
 
 // add searches a queue from a cursor on, and reports whether the page continues with the next queue.
 func (p *searchPage) add(q *storage.QueueStats, cursor searchCursor) bool {
-	// Go through the states in order, of which Dead is the last. When a budget is used up, the page ends at the cursor.
-	for p.r.sees(q.Name) && cursor.state <= storage.Dead {
-		var page storage.MessagePage
+	if !p.r.sees(q.Name) {
+		return true
+	}
+
+	// Go through the states in order, of which Dead is the last.
+	for cursor.state <= storage.Dead {
+		next := ""
 		if messagesIn(q, cursor.state) > 0 {
-			if len(p.found) >= p.limit || p.searched >= searchMessages || p.bytes >= searchBytes || p.spent >= searchTime {
+			if p.budgetSpent() {
 				p.next = cursor.String()
 				return false
 			}
-
-			began := time.Now()
-			page, p.err = p.r.messages(q.Name, cursor.state, p.filter, cursor.after, p.limit-len(p.found))
-			p.err = orEmpty(p.err)
-			if p.err != nil {
+			if next, p.err = p.searchBatch(q.Name, cursor); p.err != nil {
 				return false
 			}
-			p.searched += page.Searched
-			p.unread += page.Unread
-			p.spent += time.Since(began)
 		}
 
-		for _, m := range page.Messages {
-			p.found = append(p.found, keyed[storage.Message]{q.Name, m})
-			p.bytes += len(m.Body)
-		}
-
-		cursor.after = page.Next
-		if cursor.after == "" {
+		cursor.after = next
+		if next == "" {
 			cursor.state++
 		}
 	}
 	return true
+}
+
+// budgetSpent reports whether the page has reached one of its limits.
+func (p *searchPage) budgetSpent() bool {
+	return len(p.found) >= p.limit || p.searched >= searchMessages || p.bytes >= searchBytes || p.spent >= searchTime
+}
+
+// searchBatch adds the matches of one call to the store. It returns where to continue, or "" at the end of the state.
+func (p *searchPage) searchBatch(queue string, cursor searchCursor) (next string, err error) {
+	began := time.Now()
+	page, err := p.r.messages(queue, cursor.state, p.filter, cursor.after, p.limit-len(p.found))
+	if err := orEmpty(err); err != nil {
+		return "", err
+	}
+	p.searched += page.Searched
+	p.unread += page.Unread
+	p.spent += time.Since(began)
+
+	for _, m := range page.Messages {
+		p.found = append(p.found, keyed[storage.Message]{queue, m})
+		p.bytes += len(m.Body)
+	}
+	return page.Next, nil
 }
 
 // searchQueues searches all visible queues and all states by text or job class, and responds with a page of messages.
@@ -110,13 +125,7 @@ func searchQueues(r *request) error {
 	}
 
 	page := searchPage{r: r, filter: filter, limit: limit}
-	err = r.inTurn(r.h.searches, func() error {
-		// Finish the cursor's queue first, if it still exists. EachQueue starts after that name.
-		if q, ok := r.store.Queue([]byte(cursor.queue)); !ok || page.add(&q, cursor) {
-			r.store.EachQueue(cursor.queue, func(q *storage.QueueStats) bool { return page.add(q, searchCursor{queue: q.Name}) })
-		}
-		return page.err
-	})
+	err = r.inTurn(r.h.searches, func() error { return page.fill(cursor) })
 	if err != nil {
 		return err
 	}
@@ -124,11 +133,12 @@ func searchQueues(r *request) error {
 	if page.next != "" {
 		page.next = r.next(query, page.next)
 	}
-	writeList(r.w, "messages", page.found, func(m *keyed[storage.Message]) any {
+	toJSON := func(m *keyed[storage.Message]) any {
 		row := messageOf(&m.row, r.h.now())
 		row.Queue, row.QueueEscaped = text(m.key), escape(m.key)
 		return row
-	}, page.next, apitypes.MessageList{
+	}
+	writeList(r.w, "messages", page.found, toJSON, page.next, apitypes.MessageList{
 		Searched:   page.searched,
 		Unread:     r.unread(filter.Search, page.unread),
 		Class:      filter.Class,
@@ -136,4 +146,14 @@ func searchQueues(r *request) error {
 		IgnoreCase: filter.IgnoreCase,
 	})
 	return nil
+}
+
+// fill searches the queues in order from cursor on, until the page ends.
+func (p *searchPage) fill(cursor searchCursor) error {
+	// Finish the cursor's queue first, if it still exists. EachQueue starts after that name.
+	if q, exists := p.r.store.Queue([]byte(cursor.queue)); exists && !p.add(&q, cursor) {
+		return p.err
+	}
+	p.r.store.EachQueue(cursor.queue, func(q *storage.QueueStats) bool { return p.add(q, searchCursor{queue: q.Name}) })
+	return p.err
 }

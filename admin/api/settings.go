@@ -171,15 +171,24 @@ func (p *pauseRequest) pause(now time.Time) (settings.Pause, error) {
 	if p.Until == "" {
 		return pause, nil
 	}
-	until, err := time.Parse(time.RFC3339, p.Until)
-	if d, durationErr := value.ParseDuration(p.Until); durationErr == nil {
-		until, err = now.Add(d), nil
-	}
-	if err != nil || !until.After(now) || until.UTC().Year() > 9999 { // JSON has no later years
-		return pause, fmt.Errorf("until is %q; it must be a future time, such as 2030-01-02T03:04:05Z, or a duration, such as 30m", p.Until)
+	until, err := parsePauseEnd(p.Until, now)
+	if err != nil {
+		return pause, err
 	}
 	pause.Until = until.UnixMilli()
 	return pause, nil
+}
+
+// parsePauseEnd parses a future time, given in RFC 3339 or as a duration from now.
+func parsePauseEnd(given string, now time.Time) (time.Time, error) {
+	until, err := time.Parse(time.RFC3339, given)
+	if d, durationErr := value.ParseDuration(given); durationErr == nil {
+		until, err = now.Add(d), nil
+	}
+	if err != nil || !until.After(now) || until.UTC().Year() > 9999 { // JSON has no later years
+		return time.Time{}, fmt.Errorf("until is %q; it must be a future time, such as 2030-01-02T03:04:05Z, or a duration, such as 30m", given)
+	}
+	return until, nil
 }
 
 func pause(r *request) error {

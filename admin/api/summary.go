@@ -83,22 +83,16 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 	st := h.Store
 	state := h.state()
 	summary := &summaryJSON{NowMS: now.UnixMilli(), Master: st.Master(), Problems: []Problem{}}
-	worstByKind := make(map[string][]Problem)
-	queuesAffected := make(map[string]int)
+	worst := worstProblems{byKind: make(map[string][]Problem), queuesAffected: make(map[string]int)}
 	seesAll := rights.MayAll(access.Count, "")
+	isVisible := func(queue string) bool { return seesAll || rights.May(access.Count, queue) }
 	stats := st.Stats()
 	lastRefused := time.Time{}
 
-	// Keep only the worst problemsEach problems of each kind, but count all queues that have it.
 	addProblems := func(q *storage.QueueStats) {
 		for _, kind := range h.appendShownKinds(nil, q, now, state) {
-			queuesAffected[kind]++
-			list := append(worstByKind[kind], state.problems(q, kind, now, rights.May(access.See, q.Name))...)
-			if len(list) > problemsEach {
-				slices.SortStableFunc(list, worse)
-				list = list[:problemsEach]
-			}
-			worstByKind[kind] = list
+			withDetails := rights.May(access.See, q.Name)
+			worst.addQueue(kind, state.problems(q, kind, now, withDetails))
 		}
 	}
 
@@ -106,21 +100,13 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 	var failed, attempts float64
 	st.EachQueue("", func(q *storage.QueueStats) bool {
 		lastRefused = later(lastRefused, q.LastRefused)
-		if !seesAll && !rights.May(access.Count, q.Name) {
+		if !isVisible(q.Name) {
 			return true
 		}
 
-		summary.Queues++
-		summary.Retrying += q.Retrying
+		addQueueCounts(summary, q)
 		failed += q.FailureRate * q.RateWeight
 		attempts += q.RateWeight
-		summary.Ready += q.Ready
-		summary.Reserved += q.Reserved
-		summary.Delayed += q.Delayed
-		summary.Dead += q.Dead
-		if !q.Pause.Reserve {
-			summary.OldestMS = max(summary.OldestMS, q.Age.Milliseconds())
-		}
 		if !seesAll {
 			recent := h.recent(q.Name)
 			summary.InPerS += recent.In
@@ -131,7 +117,7 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 		return true
 	})
 	for _, q := range h.missingQueues(state) {
-		if seesAll || rights.May(access.Count, q.Name) {
+		if isVisible(q.Name) {
 			addProblems(&q)
 		}
 	}
@@ -146,23 +132,66 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 	}
 
 	for _, g := range full(st).FailureGroups() {
-		if seesAll || rights.May(access.Count, g.Queue) {
+		if isVisible(g.Queue) {
 			summary.HandledFailures += g.Count
 		}
 	}
 
-	// A worker counts if it waits for a message, holds one, or has taken one recently.
 	workers, departed := st.Workers()
-	for i := range workers {
-		if w := &workers[i]; w.Waiting || w.HeldCount > 0 || now.Sub(w.LastTaken) <= noWorkerFor {
-			summary.Workers++
-		}
-	}
+	summary.Workers = countActiveWorkers(workers, now)
 
 	summary.Problems = append(summary.Problems, serverProblems...)
 	summary.Problems = append(summary.Problems, storeProblems(&stats, lastRefused, now)...)
+	summary.Problems = append(summary.Problems, h.explainWorst(worst, departed)...)
+	summary.Problems = append(summary.Problems, h.patternProblems(rights, summary.Problems, now)...)
+
+	sortByLevel(summary.Problems)
+	return summary
+}
+
+func addQueueCounts(summary *summaryJSON, q *storage.QueueStats) {
+	summary.Queues++
+	summary.Retrying += q.Retrying
+	summary.Ready += q.Ready
+	summary.Reserved += q.Reserved
+	summary.Delayed += q.Delayed
+	summary.Dead += q.Dead
+	if !q.Pause.Reserve {
+		summary.OldestMS = max(summary.OldestMS, q.Age.Milliseconds())
+	}
+}
+
+// countActiveWorkers counts the workers that wait for a message, hold one, or have taken one recently.
+func countActiveWorkers(workers []storage.Worker, now time.Time) (active int) {
+	for i := range workers {
+		if w := &workers[i]; w.Waiting || w.HeldCount > 0 || now.Sub(w.LastTaken) <= noWorkerFor {
+			active++
+		}
+	}
+	return active
+}
+
+// worstProblems keeps the worst problemsEach problems of each kind, and counts all queues that have that kind.
+type worstProblems struct {
+	byKind         map[string][]Problem
+	queuesAffected map[string]int // by kind
+}
+
+// addQueue adds one queue's problems of one kind.
+func (w *worstProblems) addQueue(kind string, problems []Problem) {
+	w.queuesAffected[kind]++
+	list := append(w.byKind[kind], problems...)
+	if len(list) > problemsEach {
+		slices.SortStableFunc(list, worse)
+		list = list[:problemsEach]
+	}
+	w.byKind[kind] = list
+}
+
+// explainWorst returns the kept problems with their context and advice, the most severe kind first.
+func (h *Handler) explainWorst(worst worstProblems, departed []storage.Departure) (problems []Problem) {
 	for _, kind := range kindsOfProblems {
-		list := worstByKind[kind]
+		list := worst.byKind[kind]
 		slices.SortStableFunc(list, worse)
 		queuesListed := make(map[string]bool)
 		for i := range list {
@@ -172,17 +201,19 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 
 		// The last problem of a kind says how many more queues have it.
 		if len(list) > 0 {
-			list[len(list)-1].More = int64(queuesAffected[kind] - len(queuesListed))
+			list[len(list)-1].More = int64(worst.queuesAffected[kind] - len(queuesListed))
 		}
-		summary.Problems = append(summary.Problems, list...)
+		problems = append(problems, list...)
 	}
-	summary.Problems = append(summary.Problems, h.patternProblems(rights, summary.Problems, now)...)
+	return problems
+}
 
+// sortByLevel puts the most urgent problems first, and keeps the order within each level.
+func sortByLevel(problems []Problem) {
 	levels := []string{apitypes.LevelStop, apitypes.LevelWarn, apitypes.LevelNote}
-	slices.SortStableFunc(summary.Problems, func(a, b Problem) int {
+	slices.SortStableFunc(problems, func(a, b Problem) int {
 		return cmp.Compare(slices.Index(levels, a.Level), slices.Index(levels, b.Level))
 	})
-	return summary
 }
 
 // worse sorts problems of one kind: the most messages first.
@@ -206,20 +237,31 @@ func (h *Handler) explain(p *Problem, departed []storage.Departure) {
 		h.namePattern((*apitypes.Paused)(p.Paused), name)
 	}
 	h.advise(p, name)
-	if p.Kind != apitypes.ProblemNoWorker && p.Kind != apitypes.ProblemFailing && p.Kind != apitypes.ProblemClassFailing {
-		return
-	}
 
+	switch p.Kind {
+	case apitypes.ProblemNoWorker:
+		p.setLastWorker(departed)
+		h.setPrecedingMark(p)
+	case apitypes.ProblemFailing, apitypes.ProblemClassFailing:
+		h.setPrecedingMark(p)
+	}
+}
+
+// setLastWorker names the worker of p's queue that departed last, if any.
+func (p *Problem) setLastWorker(departed []storage.Departure) {
 	lastDeparture := time.Time{}
 	for i := range departed {
 		worker := &departed[i]
 		servedQueue := slices.ContainsFunc(worker.Queues, func(name string) bool { return escape(name) == p.QueueEscaped })
-		if servedQueue && p.Kind == apitypes.ProblemNoWorker && worker.At.After(lastDeparture) {
+		if servedQueue && worker.At.After(lastDeparture) {
 			lastDeparture = worker.At
 			p.LastWorker = text(worker.Label())
 		}
 	}
+}
 
+// setPrecedingMark adds the latest mark from the 15 minutes before p began, if any.
+func (h *Handler) setPrecedingMark(p *Problem) {
 	if h.History == nil {
 		return
 	}
@@ -256,22 +298,7 @@ type cachedSummary struct {
 //
 // The caller must hold neither summaries.mu nor cachedSummary.making. Where both are held, making is taken first.
 func (h *Handler) summary(rights *access.Rights) *summaryJSON {
-	h.summaries.mu.Lock()
-
-	// There is one entry for each set of permissions. Emptying the cache keeps it from growing without limit.
-	if len(h.summaries.last) > 100 {
-		h.summaries.last = nil
-	}
-	if h.summaries.last == nil {
-		h.summaries.last = make(map[string]*cachedSummary)
-	}
-	key := rights.String()
-	cached := h.summaries.last[key]
-	if cached == nil {
-		cached = new(cachedSummary)
-		h.summaries.last[key] = cached
-	}
-	h.summaries.mu.Unlock()
+	cached := h.summaries.entryFor(rights)
 
 	cached.making.Lock()
 	defer cached.making.Unlock()
@@ -282,6 +309,27 @@ func (h *Handler) summary(rights *access.Rights) *summaryJSON {
 		cached.until = start.Add(cached.lifetime(time.Since(start)))
 	}
 	return cached.summary
+}
+
+// entryFor returns the cache entry for these permissions, which it creates if needed.
+func (s *summaries) entryFor(rights *access.Rights) *cachedSummary {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	// There is one entry for each set of permissions. Emptying the cache keeps it from growing without limit.
+	if len(s.last) > 100 {
+		s.last = nil
+	}
+	if s.last == nil {
+		s.last = make(map[string]*cachedSummary)
+	}
+	key := rights.String()
+	cached := s.last[key]
+	if cached == nil {
+		cached = new(cachedSummary)
+		s.last[key] = cached
+	}
+	return cached
 }
 
 // lifetime records that building the summary lasted for the duration `took`, and returns how long to reuse the summary.

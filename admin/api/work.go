@@ -83,6 +83,23 @@ func enqueue(r *request) error {
 		r.w.Header().Set(apitypes.MaxItemSizeHeader, strconv.FormatInt(r.h.MaxItemSize, 10))
 	}
 
+	ids, line, err := r.storeMessages(session, messages)
+	switch {
+	case err == io.EOF:
+		WriteJSON(r.w, http.StatusOK, apitypes.Enqueued{IDs: ids})
+		return nil
+	case len(ids) == 0:
+		return err
+	}
+
+	failure := fmt.Errorf("line %d: %s; the messages before it are stored", line, text(err.Error()))
+	WriteJSON(r.w, statusOf(err), apitypes.Error{Error: failure.Error(), IDs: ids})
+	return responded{failure}
+}
+
+// storeMessages enqueues messages and commits them in batches, until an error occurs. It returns the committed IDs, the
+// line of the error, and the error, which is io.EOF if all messages are stored.
+func (r *request) storeMessages(session *storage.Session, messages *messageReader) ([]uint64, int, error) {
 	ids := []uint64{}
 	var committed, batchCount, batchBytes int
 	batchFirstLine := 0
@@ -97,15 +114,12 @@ func enqueue(r *request) error {
 			err = badRequest{fmt.Errorf("a request may have at most %d messages: send the rest in another request", maxStream)}
 		}
 		if err == nil {
-			var put storage.PutRequest
-			if put, err = m.put(session.Now()); err == nil {
-				var id uint64
-				if id, err = session.Enqueue([]byte(r.of.Name), put); err == nil || errors.Is(err, storage.ErrKeyExists) {
-					err = nil // a taken key gives the ID 0, like a known dedup ID, so that a stream goes on
-					ids = append(ids, id)
-					batchCount++
-					batchBytes += len(put.Body)
-				}
+			var id uint64
+			var size int
+			if id, size, err = r.enqueueMessage(session, m); err == nil {
+				ids = append(ids, id)
+				batchCount++
+				batchBytes += size
 			}
 		}
 
@@ -119,7 +133,8 @@ func enqueue(r *request) error {
 
 		// Commit at the end of the input (io.EOF), after an error, when the batch is full, and before a read that may
 		// block. If the commit fails, the error is reported for the first line of the batch.
-		if err != nil || batchCount == commitMessages || batchBytes > commitBytes || messages.waits() {
+		batchFull := batchCount == commitMessages || batchBytes > commitBytes
+		if err != nil || batchFull || messages.waits() {
 			if commitErr := session.Commit(); commitErr != nil {
 				err = commitErr
 				ids = ids[:committed]
@@ -128,23 +143,34 @@ func enqueue(r *request) error {
 			committed = len(ids)
 			batchCount = 0
 			batchBytes = 0
-			controller := http.NewResponseController(r.w)
-			controller.SetReadDeadline(time.Now().Add(streamTimeout))
-			controller.SetWriteDeadline(time.Now().Add(2 * streamTimeout)) // the response follows the whole stream
+			r.extendStreamDeadlines()
 		}
 
-		switch {
-		case err == io.EOF:
-			WriteJSON(r.w, http.StatusOK, apitypes.Enqueued{IDs: ids})
-			return nil
-		case err != nil && len(ids) == 0:
-			return err
-		case err != nil:
-			failure := fmt.Errorf("line %d: %s; the messages before it are stored", line, text(err.Error()))
-			WriteJSON(r.w, statusOf(err), apitypes.Error{Error: failure.Error(), IDs: ids})
-			return responded{failure}
+		if err != nil {
+			return ids, line, err
 		}
 	}
+}
+
+// enqueueMessage enqueues m without committing it, and returns its ID and the size of its body. A taken key gives the
+// ID 0, like a known dedup ID, so that a stream goes on.
+func (r *request) enqueueMessage(session *storage.Session, m *newMessage) (id uint64, size int, err error) {
+	put, err := m.put(session.Now())
+	if err != nil {
+		return 0, 0, err
+	}
+	id, err = session.Enqueue([]byte(r.of.Name), put)
+	if err != nil && !errors.Is(err, storage.ErrKeyExists) {
+		return 0, 0, err
+	}
+	return id, len(put.Body), nil
+}
+
+// extendStreamDeadlines gives the client time to send the next batch.
+func (r *request) extendStreamDeadlines() {
+	controller := http.NewResponseController(r.w)
+	controller.SetReadDeadline(time.Now().Add(streamTimeout))
+	controller.SetWriteDeadline(time.Now().Add(2 * streamTimeout)) // the response follows the whole stream
 }
 
 // maxTaken is the total body size at which a request stops reserving further messages.
@@ -153,20 +179,9 @@ const maxTaken = 1 << 20
 // reserve reserves up to count messages, optionally waiting for the first, and responds with {"messages": […]}. They
 // are redelivered if their lease expires.
 func reserve(r *request) error {
-	body := apitypes.TakeRequest{Count: 1}
-	if err := r.readOptional(maxBodyBytes, &body); err != nil {
-		return err
-	}
-	lease, err := duration("lease", cmp.Or(body.Lease, "1m"), time.Second, 24*time.Hour)
+	params, err := r.readReserveParams()
 	if err != nil {
 		return err
-	}
-	wait, err := duration("wait", body.Wait, 0, 30*time.Second)
-	if err != nil {
-		return err
-	}
-	if body.Count < 1 || body.Count > maxLimit {
-		return badRequest{fmt.Errorf("count must be 1 to %d", maxLimit)}
 	}
 
 	session := r.store.NewSession()
@@ -181,24 +196,84 @@ func reserve(r *request) error {
 		}
 	}
 	session.SetClient(storage.Client{Address: r.RemoteAddr, User: r.user.Name, Brief: true})
-	if err := session.SetName(body.Worker); errors.Is(err, storage.ErrWorkerName) {
+	if err := session.SetName(params.worker); errors.Is(err, storage.ErrWorkerName) {
 		return badRequest{fmt.Errorf("worker: %w", err)}
 	} else if err != nil {
 		return err
 	}
 
+	batch, err := r.reserveBatch(session, params)
+	if err != nil {
+		return err
+	}
+
+	if follower, ok := relay.From(r.Context()); ok && len(batch.deliveries) > 0 {
+		// The follower that forwarded this request may die before it passes the response on. Until it is known to have
+		// survived, an expired lease does not count as an attempt.
+		confirm := session.Excuse(batch.deliveries)
+		defer follower.IfSurvives(confirm)
+	}
+	if err := session.Commit(); err != nil {
+		return err
+	}
+
+	r.resetWriteDeadline(3 * batch.bodyBytes) // each body is sent both as text and as base64
+	writeList(r.w, "messages", batch.deliveries, func(d *storage.Delivery) any {
+		return deliveryToJSON(d, batch.infos[d.Receipt])
+	}, "")
+	return nil
+}
+
+// reserveParams is a validated apitypes.TakeRequest.
+type reserveParams struct {
+	count       int
+	lease, wait time.Duration
+	worker      string
+}
+
+func (r *request) readReserveParams() (reserveParams, error) {
+	body := apitypes.TakeRequest{Count: 1}
+	if err := r.readOptional(maxBodyBytes, &body); err != nil {
+		return reserveParams{}, err
+	}
+	lease, err := duration("lease", cmp.Or(body.Lease, "1m"), time.Second, 24*time.Hour)
+	if err != nil {
+		return reserveParams{}, err
+	}
+	wait, err := duration("wait", body.Wait, 0, 30*time.Second)
+	if err != nil {
+		return reserveParams{}, err
+	}
+	if body.Count < 1 || body.Count > maxLimit {
+		return reserveParams{}, badRequest{fmt.Errorf("count must be 1 to %d", maxLimit)}
+	}
+	return reserveParams{count: body.Count, lease: lease, wait: wait, worker: body.Worker}, nil
+}
+
+// reservedBatch holds the messages that one request has reserved.
+type reservedBatch struct {
+	deliveries []storage.Delivery
+	infos      map[uint64]storage.Info // by receipt
+	bodyBytes  int
+}
+
+// reserveBatch reserves up to params.count messages without committing. It waits only for the first one, and returns an
+// error only if it has reserved none.
+func (r *request) reserveBatch(session *storage.Session, params reserveParams) (reservedBatch, error) {
 	name := []byte(r.of.Name)
-	options := storage.ReserveOptions{Lease: lease}
+	options := storage.ReserveOptions{Lease: params.lease}
 	deliveries := []storage.Delivery{}
 	bodyBytes := 0
 	infos := make(map[uint64]storage.Info)
-	for len(deliveries) < body.Count && bodyBytes < maxTaken {
+
+	for len(deliveries) < params.count && bodyBytes < maxTaken {
+		isFirst := len(deliveries) == 0
 		d, ok, err := session.Reserve(name, options)
-		if err == nil && !ok && len(deliveries) == 0 && wait > 0 {
-			d, ok, err = r.await(session, options, wait)
+		if err == nil && !ok && isFirst && params.wait > 0 {
+			d, ok, err = r.await(session, options, params.wait)
 		}
-		if err != nil && len(deliveries) == 0 {
-			return err
+		if err != nil && isFirst {
+			return reservedBatch{}, err
 		}
 		if err != nil || !ok { // return the messages reserved so far
 			break
@@ -210,36 +285,24 @@ func reserve(r *request) error {
 		deliveries = append(deliveries, d)
 		bodyBytes += len(d.Body)
 	}
+	return reservedBatch{deliveries: deliveries, infos: infos, bodyBytes: bodyBytes}, nil
+}
 
-	if follower, ok := relay.From(r.Context()); ok && len(deliveries) > 0 {
-		// The follower that forwarded this request may die before it passes the response on. Until it is known to have
-		// survived, an expired lease does not count as an attempt.
-		confirm := session.Excuse(deliveries)
-		defer follower.IfSurvives(confirm)
+func deliveryToJSON(d *storage.Delivery, info storage.Info) apitypes.TakenMessage {
+	return apitypes.TakenMessage{
+		ID:         d.ID,
+		Receipt:    d.Receipt,
+		Flags:      d.Flags,
+		Deliveries: d.Deliveries,
+		Group:      text(info.Group),
+		GroupLimit: limitText(info.GroupLimit),
+		Key:        text(info.Key),
+		AgeMS:      d.Age.Milliseconds(),
+		LeaseMS:    d.Lease.Milliseconds(),
+		Size:       len(d.Body),
+		Body:       bodyText(d.Body),
+		Base64:     nonNil(d.Body),
 	}
-	if err := session.Commit(); err != nil {
-		return err
-	}
-
-	r.resetWriteDeadline(3 * bodyBytes) // each body is sent both as text and as base64
-	writeList(r.w, "messages", deliveries, func(d *storage.Delivery) any {
-		info := infos[d.Receipt]
-		return apitypes.TakenMessage{
-			ID:         d.ID,
-			Receipt:    d.Receipt,
-			Flags:      d.Flags,
-			Deliveries: d.Deliveries,
-			Group:      text(info.Group),
-			GroupLimit: limitText(info.GroupLimit),
-			Key:        text(info.Key),
-			AgeMS:      d.Age.Milliseconds(),
-			LeaseMS:    d.Lease.Milliseconds(),
-			Size:       len(d.Body),
-			Body:       bodyText(d.Body),
-			Base64:     nonNil(d.Body),
-		}
-	}, "")
-	return nil
 }
 
 // nonNil makes an empty body encode as "" rather than null in JSON.

@@ -208,6 +208,14 @@ type cell struct {
 	Here       bool
 }
 
+// plainView is the data of the template plain.html.
+type plainView struct {
+	Title, Error, Filter, Next, Files, Find, Form string
+	Pages, Head                                   []cell
+	Rows                                          [][]cell
+	Keep                                          map[string]string // parameters that the filter form preserves
+}
+
 // ServePlain renders the page for a request that satisfies IsPlain. ask must fetch a path relative to /api/v1 with the
 // sender's permissions, and decode the JSON response into answer.
 func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string, answer any) error) {
@@ -215,51 +223,18 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	page := plainPages[r.URL.Path]
 	translate := textsFor(r)
 
-	// plainLink returns a link that stays on the pages without JavaScript, in the same language.
-	plainLink := func(address string, query url.Values) string {
-		query.Set("plain", "1")
-		if params.Has("lang") {
-			query.Set("lang", params.Get("lang"))
-		}
-		return address + "?" + query.Encode()
-	}
-
-	data := struct {
-		Title, Error, Filter, Next, Files, Find, Form string
-		Pages, Head                                   []cell
-		Rows                                          [][]cell
-		Keep                                          map[string]string // parameters that the filter form preserves
-	}{
+	data := plainView{
 		Title:  translate(page.title),
 		Filter: params.Get("filter"),
 		Files:  filesPrefix[1:] + loaded().version,
 		Find:   translate("k./"),
-		Keep:   map[string]string{"plain": "1"},
-	}
-
-	for _, path := range []string{"/", "/queues", "/retries", "/failures", "/dead", "/recurring", "/workers", "/log"} {
-		data.Pages = append(data.Pages, cell{
-			Text: translate(plainPages[path].title),
-			Link: plainLink("."+path, url.Values{}),
-			Here: path == r.URL.Path,
-		})
+		Keep:   keptParameters(params),
+		Pages:  navigationLinks(r.URL.Path, params, translate),
+		Head:   page.headings(r.URL.Path, params, translate),
 	}
 
 	if r.URL.Path == "/" {
 		data.Form = "queues" // that page lists all queues
-	}
-	for _, name := range []string{"name", "show", "class", "search", "case", "group", "sort", "order", "lang"} {
-		if params.Has(name) {
-			data.Keep[name] = params.Get(name)
-		}
-	}
-
-	for _, c := range page.columns {
-		head := cell{Text: translate(c.label), Number: c.number}
-		if c.sort != "" && r.URL.Path == "/queues" {
-			head.Link = plainLink("queues", url.Values{"sort": {c.sort}, "filter": {data.Filter}})
-		}
-		data.Head = append(data.Head, head)
 	}
 
 	var response map[string]any
@@ -272,32 +247,83 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 		data.Error = translate("retry.partial")
 	}
 
-	rows, _ := response[page.list].([]any)
-	for _, v := range rows {
-		object, _ := v.(map[string]any)
-		var cells []cell
-		for _, c := range page.columns {
-			value, link := c.show(object)
-			if link != "" {
-				link += "&plain=1"
-			}
-			cells = append(cells, cell{Text: visible(value), Link: link, Number: c.number})
-		}
-		data.Rows = append(data.Rows, cells)
-	}
+	data.Rows = page.tableRows(response)
 
 	// Carry the API's cursor over to this page's URL. The overview links to the full list of queues instead.
 	if next, err := url.Parse(fmt.Sprint(response["next"])); err == nil && next.Query().Has("after") {
 		params.Set("after", next.Query().Get("after"))
 		data.Next = "?" + params.Encode()
 		if r.URL.Path == "/" {
-			data.Next = plainLink("queues", url.Values{})
+			data.Next = plainLink(params, "queues", url.Values{})
 		}
 	}
 
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	w.Header().Set("Content-Security-Policy", policy)
 	plainTemplate().Execute(w, data) // fails if the client has disconnected
+}
+
+// plainLink returns a link that stays on the pages without JavaScript. It keeps the language of params, which are the
+// current page's parameters.
+func plainLink(params url.Values, address string, query url.Values) string {
+	query.Set("plain", "1")
+	if params.Has("lang") {
+		query.Set("lang", params.Get("lang"))
+	}
+	return address + "?" + query.Encode()
+}
+
+// navigationLinks returns the links to the main pages.
+func navigationLinks(currentPath string, params url.Values, translate func(string) string) (links []cell) {
+	for _, path := range []string{"/", "/queues", "/retries", "/failures", "/dead", "/recurring", "/workers", "/log"} {
+		links = append(links, cell{
+			Text: translate(plainPages[path].title),
+			Link: plainLink(params, "."+path, url.Values{}),
+			Here: path == currentPath,
+		})
+	}
+	return links
+}
+
+// keptParameters returns the parameters that the filter form preserves.
+func keptParameters(params url.Values) map[string]string {
+	kept := map[string]string{"plain": "1"}
+	for _, name := range []string{"name", "show", "class", "search", "case", "group", "sort", "order", "lang"} {
+		if params.Has(name) {
+			kept[name] = params.Get(name)
+		}
+	}
+	return kept
+}
+
+// headings returns the table's headings. On the list of queues, they are links that sort it.
+func (p plainPage) headings(path string, params url.Values, translate func(string) string) (cells []cell) {
+	for _, c := range p.columns {
+		head := cell{Text: translate(c.label), Number: c.number}
+		if c.sort != "" && path == "/queues" {
+			head.Link = plainLink(params, "queues", url.Values{"sort": {c.sort}, "filter": {params.Get("filter")}})
+		}
+		cells = append(cells, head)
+	}
+	return cells
+}
+
+// tableRows converts the list in an API response to the cells of the table.
+func (p plainPage) tableRows(response map[string]any) (table [][]cell) {
+	rows, _ := response[p.list].([]any)
+	for _, v := range rows {
+		object, _ := v.(map[string]any)
+		var cells []cell
+		for _, c := range p.columns {
+			value, link := c.show(object)
+			if link != "" {
+				link += "&plain=1"
+			}
+			cells = append(cells, cell{Text: visible(value), Link: link, Number: c.number})
+		}
+		table = append(table, cells)
+	}
+	return table
 }
 
 var plainTemplate = sync.OnceValue(func() *template.Template { return template.Must(template.ParseFS(files, "plain.html")) })

@@ -113,15 +113,18 @@ func checkMagic(f io.ReaderAt) error {
 // fit the longest frame of that kind.
 func readFrame(f io.ReaderAt, offset int64, buf []byte) ([]byte, error) {
 	n, err := f.ReadAt(buf[:frameHead], offset)
-	if err != nil && (err != io.EOF || n > 0) {
+	pastEnd := err == io.EOF && n == 0
+	if err != nil && !pastEnd {
 		return nil, err
 	}
 
+	checksum := binary.LittleEndian.Uint32(buf)
 	length := binary.LittleEndian.Uint32(buf[4:])
-	switch {
-	case n == 0 || (length == 0 && binary.LittleEndian.Uint32(buf) == 0):
+	neverWritten := n == 0 || (length == 0 && checksum == 0)
+	if neverWritten {
 		return nil, nil
-	case int64(length) > int64(len(buf)-frameHead):
+	}
+	if int64(length) > int64(len(buf)-frameHead) {
 		return nil, errCorrupt
 	}
 
@@ -129,7 +132,7 @@ func readFrame(f io.ReaderAt, offset int64, buf []byte) ([]byte, error) {
 	if n, err := f.ReadAt(frame[frameHead:], offset+frameHead); n < int(length) {
 		return nil, err
 	}
-	if crc32.Checksum(frame[4:], castagnoli) != binary.LittleEndian.Uint32(frame) {
+	if crc32.Checksum(frame[4:], castagnoli) != checksum {
 		return nil, errCorrupt
 	}
 	return frame[frameHead:], nil
@@ -183,21 +186,47 @@ func (m *mark) encode() []byte {
 
 // load restores the history from the file, skipping corrupt frames. It runs before r is shared, so it needs no lock.
 func (r *Recorder) load() {
-	corruptFrames := 0
-	buf, failuresBuf := make([]byte, slotSize), make([]byte, failuresSize)
-	loadFrame := func(offset int64, size int, use func(payload []byte) error) {
-		payload, err := readFrame(r.file, offset, buf[:size])
-		if err == nil && payload != nil {
-			err = use(payload)
-		}
-		if err != nil {
-			corruptFrames++
+	frames := &frameLoader{file: r.file, buf: make([]byte, slotSize)}
+	r.loadTrackers(frames)
+	r.loadMarks(frames)
+	r.loadSlots(frames)
+
+	// Peaks are not saved, so derive them from the last week.
+	for index := range r.tracked {
+		t := &r.tracked[index]
+		for _, s := range r.steps(Week, index) {
+			t.peak = max(t.peak, s.values.score(s.seconds))
 		}
 	}
 
-	// Restore each queue at its old index, by which the slots refer to it. Nameless trackers fill the gaps.
+	if frames.corrupt > 0 {
+		r.log.Warn("skipped corrupt parts of the history", "parts", frames.corrupt)
+	}
+	r.save(0, finishFrame(append(make([]byte, frameHead), magic...)))
+}
+
+// frameLoader reads frames into one buffer, and counts those that cannot be used.
+type frameLoader struct {
+	file    io.ReaderAt
+	buf     []byte // begins with the frame that was read last
+	corrupt int
+}
+
+// load passes the payload of the frame at offset to use, unless the frame is missing or corrupt.
+func (l *frameLoader) load(offset int64, size int, use func(payload []byte) error) {
+	payload, err := readFrame(l.file, offset, l.buf[:size])
+	if err == nil && payload != nil {
+		err = use(payload)
+	}
+	if err != nil {
+		l.corrupt++
+	}
+}
+
+// loadTrackers restores each queue at its old index, by which the slots refer to it. Nameless trackers fill the gaps.
+func (r *Recorder) loadTrackers(frames *frameLoader) {
 	for index := firstQueue; index < firstQueue+maxQueues; index++ {
-		loadFrame(nameOffset(index), nameSize, func(payload []byte) error {
+		frames.load(nameOffset(index), nameSize, func(payload []byte) error {
 			for len(r.tracked) <= index {
 				r.tracked = append(r.tracked, newTracker(""))
 			}
@@ -208,9 +237,11 @@ func (r *Recorder) load() {
 			return nil
 		})
 	}
+}
 
+func (r *Recorder) loadMarks(frames *frameLoader) {
 	for i := range uint(marksKept) {
-		loadFrame(markOffset(i), markSize, func(payload []byte) error {
+		frames.load(markOffset(i), markSize, func(payload []byte) error {
 			var m mark
 			if err := json.Unmarshal(payload, &m); err != nil || m.Number%marksKept != i {
 				return errCorrupt
@@ -220,36 +251,27 @@ func (r *Recorder) load() {
 		})
 	}
 	slices.SortFunc(r.marks, func(a, b mark) int { return cmp.Compare(a.Number, b.Number) })
+}
 
+// loadSlots restores the ring buffer of each range.
+func (r *Recorder) loadSlots(frames *frameLoader) {
+	failuresBuf := make([]byte, failuresSize)
 	for timeRange := range r.rings {
 		for i := range ranges[timeRange].points {
-			loadFrame(slotOffset(Range(timeRange), i), slotSize, func(payload []byte) error {
+			frames.load(slotOffset(Range(timeRange), i), slotSize, func(payload []byte) error {
 				s, err := decodeSlot(payload)
 				if err != nil || s.step%ranges[timeRange].points != i {
 					return errCorrupt
 				}
 
-				// buf still holds the slot's frame, whose checksum shows whether these failures belong to it.
+				// frames.buf still holds the slot's frame, whose checksum shows whether these failures belong to it.
 				failures, err := readFrame(r.file, failuresOffset(Range(timeRange), i), failuresBuf)
-				s.decodeFailures(failures, buf)
+				s.decodeFailures(failures, frames.buf)
 				r.rings[timeRange][i] = s
 				return err
 			})
 		}
 	}
-
-	// Peaks are not saved, so derive them from the last week.
-	for index := range r.tracked {
-		t := &r.tracked[index]
-		for _, s := range r.steps(Week, index) {
-			t.peak = max(t.peak, s.values.score(s.seconds))
-		}
-	}
-
-	if corruptFrames > 0 {
-		r.log.Warn("skipped corrupt parts of the history", "parts", corruptFrames)
-	}
-	r.save(0, finishFrame(append(make([]byte, frameHead), magic...)))
 }
 
 // save queues a frame for the next flush. The caller must hold r.mu.
@@ -265,7 +287,9 @@ func (r *Recorder) save(offset int64, frame []byte) {
 // closes the file.
 func (r *Recorder) write() {
 	defer close(r.written)
-	for open, failed := true, false; open; {
+
+	var stopping, alreadyWarned bool
+	for !stopping {
 		select {
 		case <-r.changed:
 		case <-r.stopped:
@@ -273,14 +297,14 @@ func (r *Recorder) write() {
 		select {
 		case <-time.After(time.Minute):
 		case <-r.stopped:
-			open = false
+			stopping = true
 		}
 
 		err := r.flush()
-		if err != nil && !failed {
+		if err != nil && !alreadyWarned {
 			r.log.Warn("cannot write the history: keeping it in memory and retrying", "err", err)
 		}
-		failed = err != nil
+		alreadyWarned = err != nil
 	}
 
 	r.fileErr = r.file.Close()

@@ -64,12 +64,33 @@ func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 
 	stats := source.Stats()
 	totalCounters, totalValues := r.all.next(&stats.QueueStats, now, elapsed)
+	r.tracked[total].now = totalValues
 
 	// The server's row reuses the columns of queues: ready holds the bytes on disk, and dead those in memory.
 	r.tracked[server].now[ready] = float32(stats.LogBytes + stats.TreeBytes)
 	r.tracked[server].now[dead] = float32(stats.MemoryBytes)
 
-	// Both lists are sorted by name, so one pass pairs each queue with its previous counters.
+	queues, candidates := r.sampleQueues(source, now, elapsed, threshold)
+	r.admit(best(candidates))
+
+	r.sampleTimes(source, &stats)
+
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.all = totalCounters
+	r.queues, r.spare = queues, r.queues
+	r.last = now.Add(-min(elapsed, time.Nanosecond)) // the last moment that the sample covers
+	for timeRange := range r.rings {
+		r.record(Range(timeRange), float32(elapsed.Seconds()))
+	}
+}
+
+// sampleQueues measures every queue, and updates the trackers, including the total's oldest age. It returns the counters
+// of all queues, and the untracked queues whose score exceeds threshold.
+func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Duration, threshold float32) ([]counters, []candidate) {
+	totalValues := &r.tracked[total].now
+
+	// The old and new queues are sorted by name, so one pass pairs each queue with its previous counters.
 	queues := r.spare[:0]
 	previous := r.queues
 	var candidates []candidate
@@ -92,7 +113,8 @@ func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 			r.tracked[index].now = measured
 			r.tracked[index].exists = true
 		} else if score := measured.score(float32(elapsed.Seconds())); score > threshold {
-			candidates = append(candidates, candidate{q.Name, score, measured, !sampledBefore && elapsed > 0})
+			isNew := !sampledBefore && elapsed > 0
+			candidates = append(candidates, candidate{name: q.Name, score: score, now: measured, created: isNew})
 			if len(candidates) == 2*maxQueues {
 				candidates = best(candidates)
 				threshold = candidates[len(candidates)-1].score
@@ -100,9 +122,11 @@ func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 		}
 		return true
 	})
-	r.tracked[total].now = totalValues
-	r.admit(best(candidates))
+	return queues, candidates
+}
 
+// sampleTimes updates the wait and run times of every tracker. The server's wait times are those of its commits.
+func (r *Recorder) sampleTimes(source Source, stats *storage.Stats) {
 	r.tracked[total].time(storage.QueueTimes{Wait: narrow(&stats.Wait), Work: narrow(&stats.Work)})
 	r.tracked[server].time(storage.QueueTimes{Wait: narrow(&stats.Commit)})
 	for index := firstQueue; index < len(r.tracked); index++ {
@@ -110,15 +134,6 @@ func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 		r.tracked[index].time(times)
 	}
 	r.boundWaits(source)
-
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.all = totalCounters
-	r.queues, r.spare = queues, r.queues
-	r.last = now.Add(-min(elapsed, time.Nanosecond)) // the last moment that the sample covers
-	for timeRange := range r.rings {
-		r.record(Range(timeRange), float32(elapsed.Seconds()))
-	}
 }
 
 // maxSource is an optional part of Source.
@@ -317,14 +332,7 @@ func (r *Recorder) record(timeRange Range, seconds float32) {
 
 	for index := range r.tracked {
 		t := &r.tracked[index]
-		dst := &current.rows[index]
-
-		// The row starts empty in a new step, and when another queue has taken over this index.
-		if dst.id != t.id {
-			*dst = row{id: t.id}
-			t.recent[timeRange] = histogram.Counts[uint32]{}
-		}
-		dst.values.add(&t.now)
+		t.addToRow(&current.rows[index], timeRange)
 
 		// A step of the week begins every hour, so the peak halves in 34 hours. A queue that was once busy can thus
 		// lose its tracker.
@@ -332,21 +340,31 @@ func (r *Recorder) record(timeRange Range, seconds float32) {
 			t.peak *= 0.98
 		}
 		t.peak = max(t.peak, t.now.score(seconds))
-
-		// Quantiles cannot be added up, so merge the histograms of the step and compute them again.
-		if t.waited.Total() > 0 {
-			waited := &t.recent[timeRange]
-			waited.Max = max(waited.Max, t.waited.Max)
-			for b, n := range t.waited.Buckets {
-				waited.Buckets[b] += n
-			}
-			dst.values[p50] = milliseconds(waited.Quantile(0.5))
-			dst.values[p99] = milliseconds(waited.Quantile(0.99))
-		}
 	}
 
 	offset := slotOffset(timeRange, slotIndex)
 	r.save(offset, current.encode(r.unsaved[offset][:0]))
 	failuresAt := failuresOffset(timeRange, slotIndex)
 	r.save(failuresAt, current.encodeFailures(r.unsaved[failuresAt][:0], r.unsaved[offset]))
+}
+
+// addToRow adds the tracker's current sample to dst, its row in the newest step of a range.
+func (t *tracker) addToRow(dst *row, timeRange Range) {
+	// The row starts empty in a new step, and when another queue has taken over this index.
+	if dst.id != t.id {
+		*dst = row{id: t.id}
+		t.recent[timeRange] = histogram.Counts[uint32]{}
+	}
+	dst.values.add(&t.now)
+
+	// Quantiles cannot be added up, so merge the histograms of the step and compute them again.
+	if t.waited.Total() > 0 {
+		waited := &t.recent[timeRange]
+		waited.Max = max(waited.Max, t.waited.Max)
+		for b, n := range t.waited.Buckets {
+			waited.Buckets[b] += n
+		}
+		dst.values[p50] = milliseconds(waited.Quantile(0.5))
+		dst.values[p99] = milliseconds(waited.Quantile(0.99))
+	}
 }

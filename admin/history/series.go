@@ -140,9 +140,9 @@ func (r *Recorder) fill(s Series, over Range, index int, series []named) {
 			switch {
 			case c.name == "failure_rate":
 				v /= v + float64(known.values[out]) // NaN without attempts
-			case c.column <= out || c.column == failed:
+			case c.column == in, c.column == out, c.column == failed:
 				v /= float64(known.seconds) // NaN if nothing but the first sample is there
-			case c.column >= p50 && v == 0:
+			case (c.column == p50 || c.column == p99) && v == 0: // nothing was measured
 				v = math.NaN()
 			}
 			s.Values[c.name][i] = v
@@ -232,17 +232,11 @@ func (r *Recorder) recent(index int, latest *counters) Recent {
 		}
 	}
 
-	// End with the current count, and fill each gap with the point before it.
+	// End with the current count.
 	if summary.Ready != nil {
 		summary.Ready[recentPoints-1] = int64(latest.ready)
 	}
-	previous := int64(0)
-	for i, n := range summary.Ready {
-		if n < 0 {
-			summary.Ready[i] = previous
-		}
-		previous = summary.Ready[i]
-	}
+	fillGaps(summary.Ready)
 
 	if seconds > 0 {
 		summary.In = float64(lastMinute[in] / seconds)
@@ -254,6 +248,17 @@ func (r *Recorder) recent(index int, latest *counters) Recent {
 	}
 	summary.Workers = int64(lastHour[workers])
 	return summary
+}
+
+// fillGaps replaces each negative point with the one before it, or with 0 at the start.
+func fillGaps(points []int64) {
+	previous := int64(0)
+	for i, n := range points {
+		if n < 0 {
+			points[i] = previous
+		}
+		previous = points[i]
+	}
 }
 
 // add adds the sums of w to those of v, and keeps the higher one of the other values.

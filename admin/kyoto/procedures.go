@@ -188,16 +188,10 @@ func logList(_ context.Context, c *call) error {
 func logRemove(_ context.Context, c *call) error {
 	cutoff := time.Now().UnixNano()
 	if ts, ok := c.in["ts"]; ok && ts != "now" {
-		n, err := strconv.ParseInt(ts, 10, 64)
-
-		// Clients send 2^64-1 for "all". ParseInt has then clamped n to its maximum, so accept any unsigned value.
-		if errors.Is(err, strconv.ErrRange) {
-			_, err = strconv.ParseUint(ts, 10, 64)
+		var err error
+		if cutoff, err = parseTimestamp(ts); err != nil {
+			return err
 		}
-		if err != nil || n < 0 {
-			return &rpcError{http.StatusBadRequest, "ts must be nanoseconds since 1970, or now"}
-		}
-		cutoff = n
 	}
 
 	removable := func(f storage.LogFile) bool { return !f.Needed && f.Modified.UnixNano() <= cutoff }
@@ -211,6 +205,20 @@ func logRemove(_ context.Context, c *call) error {
 	}
 	c.h.Log.Info("update log files removed", "files", removed, "peer", c.r.RemoteAddr)
 	return nil
+}
+
+// parseTimestamp parses a time in Unix ns.
+func parseTimestamp(ts string) (int64, error) {
+	n, err := strconv.ParseInt(ts, 10, 64)
+
+	// Clients send 2^64-1 for "all". ParseInt has then clamped n to its maximum, so accept any unsigned value.
+	if errors.Is(err, strconv.ErrRange) {
+		_, err = strconv.ParseUint(ts, 10, 64)
+	}
+	if err != nil || n < 0 {
+		return 0, &rpcError{http.StatusBadRequest, "ts must be nanoseconds since 1970, or now"}
+	}
+	return n, nil
 }
 
 // printable makes a value that clients need not decode: at most 255 bytes, control bytes shown as '?'.

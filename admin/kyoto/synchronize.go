@@ -23,9 +23,8 @@ const (
 // synchronize fsyncs the log. With "hard" it also runs a checkpoint, and with "command" it runs that program from
 // CmdDir on a snapshot. It continues if the client disconnects, because many clients time out after a second.
 func synchronize(ctx context.Context, c *call) error {
-	name, run := c.in["command"]
-	run = run && name != ""
-	if run && !isBareName(name) {
+	name := c.in["command"]
+	if name != "" && !isBareName(name) {
 		return &rpcError{http.StatusBadRequest, "command must be the bare name of a program"}
 	}
 
@@ -40,7 +39,7 @@ func synchronize(ctx context.Context, c *call) error {
 		}
 	}
 
-	if !run {
+	if name == "" {
 		return nil
 	}
 	return c.h.runCommand(ctx, c.st, name)
@@ -140,12 +139,7 @@ func (h *Handler) execute(ctx context.Context, program, snapshotPath string) err
 	var output tail
 	cmd := exec.CommandContext(ctx, program, snapshotPath, fmt.Sprintf("%020d", time.Now().UnixNano()))
 	cmd.Dir = filepath.Dir(snapshotPath)
-	cmd.Env = []string{} // nil would pass on all variables
-	for _, key := range []string{"PATH", "HOME", "USER", "LANG", "LC_ALL", "TZ", "TMPDIR"} {
-		if value, ok := os.LookupEnv(key); ok {
-			cmd.Env = append(cmd.Env, key+"="+value)
-		}
-	}
+	cmd.Env = commandEnvironment()
 	cmd.Stdout, cmd.Stderr = &output, &output
 	cmd.WaitDelay = 5 * time.Second
 
@@ -170,6 +164,17 @@ func (h *Handler) execute(ctx context.Context, program, snapshotPath string) err
 	}
 	h.Log.Info("command finished", "command", name, "copy", snapshotPath, "seconds", time.Since(started).Seconds())
 	return nil
+}
+
+// commandEnvironment returns the few environment variables that a command inherits.
+func commandEnvironment() []string {
+	env := []string{} // nil would pass on all variables
+	for _, key := range []string{"PATH", "HOME", "USER", "LANG", "LC_ALL", "TZ", "TMPDIR"} {
+		if value, ok := os.LookupEnv(key); ok {
+			env = append(env, key+"="+value)
+		}
+	}
+	return env
 }
 
 // tail keeps the end of what is written to it.

@@ -90,7 +90,7 @@ func unescape(s string, mark byte) string {
 		switch c := s[i]; {
 		case mark == '%' && c == '+':
 			out = append(out, ' ')
-		case c < ' ' || c == 0x7f || (mark == '%' && c == ' '):
+		case c < ' ' || c == 0x7f || (mark == '%' && c == ' '): // dropped
 		default:
 			out = append(out, c)
 		}

@@ -120,6 +120,11 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 
+	h.writeMetrics(w, &queues, &classes)
+}
+
+// writeMetrics responds with the server-wide metrics, followed by those of the given queues and job classes.
+func (h *handler) writeMetrics(w http.ResponseWriter, queues *table[storage.QueueStats], classes *classTables) {
 	families, err := h.registry.Gather()
 	if err != nil { // the remaining metrics are still usable
 		h.Log.Warn("some metrics are missing", "error", err)

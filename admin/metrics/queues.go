@@ -129,7 +129,6 @@ func (t *table[T]) write(out *bufio.Writer) error {
 	}
 
 	// The values are stored row by row, with a column for each series, but must be written column by column.
-	width := len(t.values) / len(t.rows)
 	column := 0
 	for i := range t.families {
 		f := &t.families[i]
@@ -144,17 +143,29 @@ func (t *table[T]) write(out *bufio.Writer) error {
 			if f.label != "" {
 				suffix = "," + labelPair(f.label, s.value) + "} "
 			}
-			for row, labels := range t.rows {
-				if row%rowsAtOnce == 0 {
-					runtime.Gosched() // clients of the queues come first
-				}
-				line := append(append(append(out.AvailableBuffer(), prefix...), labels...), suffix...)
-				line = append(strconv.AppendFloat(line, t.values[row*width+column], 'f', -1, 64), '\n')
-				if _, err := out.Write(line); err != nil {
-					return err
-				}
+			if err := t.writeColumn(out, column, prefix, suffix); err != nil {
+				return err
 			}
 			column++
+		}
+	}
+	return nil
+}
+
+// writeColumn writes one line per row: prefix, the row's labels, suffix, and its value in the column.
+func (t *table[T]) writeColumn(out *bufio.Writer, column int, prefix, suffix string) error {
+	width := len(t.values) / len(t.rows)
+	for row, labels := range t.rows {
+		if row%rowsAtOnce == 0 {
+			runtime.Gosched() // clients of the queues come first
+		}
+
+		line := append(out.AvailableBuffer(), prefix...)
+		line = append(line, labels...)
+		line = append(line, suffix...)
+		line = append(strconv.AppendFloat(line, t.values[row*width+column], 'f', -1, 64), '\n')
+		if _, err := out.Write(line); err != nil {
+			return err
 		}
 	}
 	return nil

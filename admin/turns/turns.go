@@ -33,19 +33,22 @@ func (t *Turns) Take(ctx context.Context, do func() error) (err error) {
 	}
 
 	begun := time.Now()
-	defer func() {
-		now := time.Now()
-		if t.until.Before(begun) {
-			t.until = begun
-		}
-		t.until = t.until.Add(2 * now.Sub(begun))
-		if pause := t.until.Sub(now) - burst; pause > 0 {
-			time.AfterFunc(pause, func() { <-t.free })
-		} else {
-			<-t.free
-		}
-	}()
+	defer t.endTurn(begun)
 
 	Aside(func() { err = do() })
 	return err
+}
+
+// endTurn charges the call that started at begun, and frees the turn after any pause that is due.
+func (t *Turns) endTurn(begun time.Time) {
+	now := time.Now()
+	if t.until.Before(begun) {
+		t.until = begun
+	}
+	t.until = t.until.Add(2 * now.Sub(begun))
+	if pause := t.until.Sub(now) - burst; pause > 0 {
+		time.AfterFunc(pause, func() { <-t.free })
+	} else {
+		<-t.free
+	}
 }
