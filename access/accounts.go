@@ -37,23 +37,23 @@ var ErrWrongLogin = errors.New("wrong user or password")
 
 // Accounts holds the users of an auth file. It is safe for concurrent use.
 type Accounts struct {
-	path    string
-	file    atomic.Pointer[File]
-	checker Checker
-	working chan struct{} // semaphore that limits concurrent password hashing
-	key     []byte        // random HMAC key for known
+	path      string
+	file      atomic.Pointer[File]
+	checker   Checker
+	hashSlots chan struct{} // semaphore that limits concurrent password hashing
+	key       []byte        // random HMAC key for verifiedLogins
 
-	mu    sync.Mutex                   // guards known; only Remembers and remember take it
-	known map[string][sha256.Size]byte // HMAC of each user's last successful login, so that the next needs no bcrypt
+	mu             sync.Mutex                   // guards verifiedLogins; only Remembers and remember take it
+	verifiedLogins map[string][sha256.Size]byte // HMAC of each user's last successful login, so that the next needs no bcrypt
 }
 
 // Open reads an auth file. At most half of the cores check passwords at a time.
 func Open(path string) (*Accounts, error) {
 	a := &Accounts{
-		path:    path,
-		working: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)),
-		key:     make([]byte, sha256.Size),
-		known:   make(map[string][sha256.Size]byte),
+		path:           path,
+		hashSlots:      make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)),
+		key:            make([]byte, sha256.Size),
+		verifiedLogins: make(map[string][sha256.Size]byte),
 	}
 	a.checker.Passwords = passwords{a}
 	rand.Read(a.key)
@@ -120,7 +120,7 @@ func (a *Accounts) User(name string) (User, bool) {
 // longer valid: the user was removed, or its password was changed with Change.Close.
 func (a *Accounts) Renew(u User) (User, bool) {
 	now := a.file.Load().accounts[u.Name]
-	if now == nil || (now.closes && now.hash != u.hash) {
+	if now == nil || (now.revokesOldLogins && now.hash != u.hash) {
 		return User{}, false
 	}
 	u.Rights = now.Rights
@@ -137,17 +137,17 @@ func (a passwords) Remembers(name, password string) bool {
 	if u == nil {
 		return false
 	}
-	if u.token {
+	if u.isToken {
 		return f.tokens[sha256.Sum256([]byte(password))] == u
 	}
-	sum := a.sum(u, password)
+	sum := a.loginMAC(u, password)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	known, ok := a.known[name]
+	known, ok := a.verifiedLogins[name]
 	return ok && hmac.Equal(known[:], sum[:])
 }
 
-// Verify reports whether the password is the user's. It waits for the semaphore a.working, and returns false if ctx
+// Verify reports whether the password is the user's. It waits for the semaphore a.hashSlots, and returns false if ctx
 // is done first.
 func (a passwords) Verify(ctx context.Context, name, password string) bool {
 	// After a restart, many clients send the same login at once. Another may have verified it while this one waited for
@@ -157,7 +157,7 @@ func (a passwords) Verify(ctx context.Context, name, password string) bool {
 	}
 
 	select {
-	case a.working <- struct{}{}:
+	case a.hashSlots <- struct{}{}:
 	case <-ctx.Done():
 		return false
 	}
@@ -167,10 +167,10 @@ func (a passwords) Verify(ctx context.Context, name, password string) bool {
 	correct := false
 	defer func() {
 		if correct {
-			<-a.working
+			<-a.hashSlots
 			return
 		}
-		time.AfterFunc(time.Since(start), func() { <-a.working })
+		time.AfterFunc(time.Since(start), func() { <-a.hashSlots })
 	}()
 
 	correct = a.Remembers(name, password) || a.checkHash(name, password)
@@ -182,14 +182,14 @@ func (a passwords) Verify(ctx context.Context, name, password string) bool {
 func (a *Accounts) checkHash(name, password string) bool {
 	file := a.file.Load()
 	user := file.accounts[name]
-	if user == nil || user.token || len(password) > MaxPassword {
+	if user == nil || user.isToken || len(password) > MaxPassword {
 		// Hash anyway, so that the response time does not reveal whether the user exists.
-		matches(dummyHash(file.cost), password)
+		matchesHash(dummyHash(file.highestCost), password)
 		return false
 	}
 
 	hash := []byte(user.hash)
-	if matches(hash, password) {
+	if matchesHash(hash, password) {
 		a.remember(user, password)
 		return true
 	}
@@ -197,8 +197,8 @@ func (a *Accounts) checkHash(name, password string) bool {
 	// All wrong logins must take as long as one hash of the file's highest cost. Each step of the cost doubles the
 	// time, so dummy hashes make up the difference. For example, if the user's cost is 10 and the highest is 12, the
 	// real hash and dummies of cost 10 and 11 together take as long as one of cost 12.
-	for cost, _ := bcrypt.Cost(hash); cost < file.cost; cost++ {
-		matches(dummyHash(cost), password)
+	for cost, _ := bcrypt.Cost(hash); cost < file.highestCost; cost++ {
+		matchesHash(dummyHash(cost), password)
 	}
 	return false
 }
@@ -208,12 +208,12 @@ func dummyHash(cost int) []byte {
 	return fmt.Appendf(nil, "$2a$%02d$7EqJtq98hPqEX7fNZaFWoOhi5CXP4CKnFzWc6oyWJzr1nB9pE8xTe", cost)
 }
 
-func matches(hash []byte, password string) bool {
+func matchesHash(hash []byte, password string) bool {
 	return bcrypt.CompareHashAndPassword(hash, []byte(password[:min(len(password), MaxPassword)])) == nil
 }
 
-// sum is a keyed hash of a login. It includes the stored hash, so it changes with the password.
-func (a *Accounts) sum(u *account, password string) (sum [sha256.Size]byte) {
+// loginMAC is a keyed hash of a login. It includes the stored hash, so it changes with the password.
+func (a *Accounts) loginMAC(u *account, password string) (sum [sha256.Size]byte) {
 	h := hmac.New(sha256.New, a.key)
 	for _, part := range []string{u.Name, u.hash, password} { // name and hash have no NUL, so the parts can't be confused
 		h.Write([]byte(part))
@@ -225,8 +225,8 @@ func (a *Accounts) sum(u *account, password string) (sum [sha256.Size]byte) {
 
 // remember records a verified password, so that the user's next login needs no bcrypt.
 func (a *Accounts) remember(u *account, password string) {
-	sum := a.sum(u, password)
+	sum := a.loginMAC(u, password)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.known[u.Name] = sum
+	a.verifiedLogins[u.Name] = sum
 }

@@ -309,8 +309,8 @@ func TestVerifyIsBounded(t *testing.T) {
 	if !(passwords{a}).Verify(t.Context(), "ann", "secret") {
 		t.Fatal("the right password is refused")
 	}
-	for range cap(a.working) {
-		a.working <- struct{}{}
+	for range cap(a.hashSlots) {
+		a.hashSlots <- struct{}{}
 	}
 	if !(passwords{a}).Remembers("ann", "secret") || (passwords{a}).Remembers("ann", "wrong") || (passwords{a}).Remembers("nobody", "") {
 		t.Error("only the right password should be remembered")
@@ -328,8 +328,8 @@ func TestVerifyIsBounded(t *testing.T) {
 			}
 		})
 	}
-	for range cap(a.working) {
-		<-a.working
+	for range cap(a.hashSlots) {
+		<-a.hashSlots
 	}
 	wg.Wait()
 }
@@ -360,8 +360,8 @@ func TestWaitingLoginIsNotHashedAgain(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for range cap(a.working) {
-			a.working <- struct{}{}
+		for range cap(a.hashSlots) {
+			a.hashSlots <- struct{}{}
 		}
 		const password = "one that bcrypt would refuse"
 		var wg sync.WaitGroup
@@ -374,7 +374,7 @@ func TestWaitingLoginIsNotHashedAgain(t *testing.T) {
 		}
 		synctest.Wait()
 		a.remember(a.file.Load().accounts["ann"], password)
-		<-a.working
+		<-a.hashSlots
 		wg.Wait()
 	})
 }

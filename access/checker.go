@@ -24,7 +24,7 @@ const (
 	maxHashing = 4           // logins from one address whose password is being verified
 	penalty    = time.Second // how long a wrong login takes beyond the verification
 
-	allTurns = maxWaiting / maxGuesses * penalty // how long the last of maxWaiting logins waits behind wrong ones
+	longestWait = maxWaiting / maxGuesses * penalty // how long the last of maxWaiting logins waits behind wrong ones
 )
 
 // ErrTooManyLogins is returned by Check when too many logins of the same name wait behind wrong ones.
@@ -45,38 +45,38 @@ type Checker struct {
 	Passwords Passwords
 
 	mu     sync.Mutex // guards the map and the counts of each queue
-	queues map[source]*queue
+	queues map[loginSource]*queue
 }
 
-// source identifies the logins that share a queue: those from one address, for one user or for all users.
-type source struct {
+// loginSource identifies the logins that share a queue: those from one address, for one user or for all users.
+type loginSource struct {
 	address, user string
 	allUsers      bool
 }
 
 // queue limits how many logins of one source are checked at once. Checker.mu guards all fields except running.
 type queue struct {
-	running chan struct{} // semaphore with an element for each turn in use
-	users   int           // logins that run or wait
-	quit    int           // logins abandoned by their clients within the last allTurns
-	wrong   int           // running logins that serve their penalty
-	jammed  chan struct{} // closed while wrong is maxGuesses
+	running   chan struct{} // semaphore with an element for each turn in use
+	logins    int           // logins that run or wait
+	abandoned int           // logins abandoned by their clients within the last longestWait
+	penalized int           // running logins that serve their penalty
+	jammed    chan struct{} // closed while penalized is maxGuesses
 }
 
 // Check reports whether the credentials are correct. It may block while it waits for a turn, hashes the password,
 // or delays a wrong login. If it cannot decide, it returns the error of ctx or ErrTooManyLogins.
 func (c *Checker) Check(ctx context.Context, address, user, password string) (correct bool, err error) {
-	address = network(address)
-	from := source{address: address, user: user}
-	loginQueue, refused := c.join(from, maxGuesses)
-	defer c.leave(from, loginQueue)
+	address = clientNetwork(address)
+	from := loginSource{address: address, user: user}
+	loginQueue, refused := c.joinQueue(from, maxGuesses)
+	defer c.leaveQueue(from, loginQueue)
 
 	// Remembered credentials need no turn, unless the queue is crowded.
 	if refused == nil && c.mayBypass(loginQueue) && c.Passwords.Remembers(user, password) {
 		return true, nil
 	}
 
-	if err := loginQueue.begin(ctx, refused); err == ErrTooManyLogins {
+	if err := loginQueue.awaitTurn(ctx, refused); err == ErrTooManyLogins {
 		return false, err // even for a correct password, which a quick success would reveal
 	} else if err != nil {
 		c.noteAbandoned(from, loginQueue)
@@ -85,7 +85,7 @@ func (c *Checker) Check(ctx context.Context, address, user, password string) (co
 
 	correct, err = c.verify(ctx, address, user, password)
 	if correct {
-		loginQueue.end()
+		loginQueue.endTurn()
 		return true, nil
 	}
 
@@ -106,18 +106,18 @@ func (c *Checker) Check(ctx context.Context, address, user, password string) (co
 func (c *Checker) penalize(q *queue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	q.wrong++
-	if q.wrong == maxGuesses {
+	q.penalized++
+	if q.penalized == maxGuesses {
 		close(q.jammed)
 	}
 	time.AfterFunc(penalty, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if q.wrong == maxGuesses {
+		if q.penalized == maxGuesses {
 			q.jammed = make(chan struct{})
 		}
-		q.wrong--
-		q.end()
+		q.penalized--
+		q.endTurn()
 	})
 }
 
@@ -126,76 +126,76 @@ func (c *Checker) penalize(q *queue) {
 func (c *Checker) mayBypass(q *queue) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return q.users+q.quit <= maxGuesses+maxWaiting
+	return q.logins+q.abandoned <= maxGuesses+maxWaiting
 }
 
-// noteAbandoned counts an abandoned login against q for allTurns, the time that it might have had to wait. It takes
+// noteAbandoned counts an abandoned login against q for longestWait, the time that it might have had to wait. It takes
 // c.mu.
-func (c *Checker) noteAbandoned(s source, q *queue) {
+func (c *Checker) noteAbandoned(s loginSource, q *queue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	q.quit++
-	time.AfterFunc(allTurns, func() {
+	q.abandoned++
+	time.AfterFunc(longestWait, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		q.quit--
+		q.abandoned--
 		c.forgetLocked(s, q)
 	})
 }
 
 // verify calls Passwords.Verify, for at most maxHashing logins of one address at a time.
 func (c *Checker) verify(ctx context.Context, address, user, password string) (correct bool, err error) {
-	from := source{address: address, allUsers: true}
-	hashing, _ := c.join(from, maxHashing)
-	defer c.leave(from, hashing)
-	if err := hashing.begin(ctx, nil); err != nil {
+	from := loginSource{address: address, allUsers: true}
+	hashing, _ := c.joinQueue(from, maxHashing)
+	defer c.leaveQueue(from, hashing)
+	if err := hashing.awaitTurn(ctx, nil); err != nil {
 		return false, err
 	}
-	defer hashing.end()
+	defer hashing.endTurn()
 	if c.Passwords.Verify(ctx, user, password) {
 		return true, nil
 	}
 	return false, ctx.Err()
 }
 
-// join adds a login to the queue of s, which it creates with limit turns if needed. It takes c.mu, and the caller
-// must call leave later. refused is nil unless maxWaiting other logins are already waiting. It is closed only once
+// joinQueue adds a login to the queue of s, which it creates with limit turns if needed. It takes c.mu, and the caller
+// must call leaveQueue later. refused is nil unless maxWaiting other logins are already waiting. It is closed only once
 // wrong logins hold every turn, because until then the waiting ones may all be correct.
-func (c *Checker) join(s source, limit int) (q *queue, refused <-chan struct{}) {
+func (c *Checker) joinQueue(s loginSource, limit int) (q *queue, refused <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	q = c.queues[s]
 	if q == nil {
 		if c.queues == nil {
-			c.queues = make(map[source]*queue)
+			c.queues = make(map[loginSource]*queue)
 		}
 		q = &queue{running: make(chan struct{}, limit), jammed: make(chan struct{})}
 		c.queues[s] = q
 	}
-	q.users++
-	if q.users > limit+maxWaiting {
+	q.logins++
+	if q.logins > limit+maxWaiting {
 		return q, q.jammed
 	}
 	return q, nil
 }
 
-// leave undoes join, and deletes q if it is no longer needed.
-func (c *Checker) leave(s source, q *queue) {
+// leaveQueue undoes joinQueue, and deletes q if it is no longer needed.
+func (c *Checker) leaveQueue(s loginSource, q *queue) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	q.users--
+	q.logins--
 	c.forgetLocked(s, q)
 }
 
 // forgetLocked deletes q if it has no active or recently abandoned logins. The caller must hold c.mu.
-func (c *Checker) forgetLocked(s source, q *queue) {
-	if q.users == 0 && q.quit == 0 {
+func (c *Checker) forgetLocked(s loginSource, q *queue) {
+	if q.logins == 0 && q.abandoned == 0 {
 		delete(c.queues, s)
 	}
 }
 
-// begin waits for a turn, in order of arrival. If it returns nil, the caller must release the turn with end.
-func (q *queue) begin(ctx context.Context, refused <-chan struct{}) error {
+// awaitTurn waits for a turn, in order of arrival. If it returns nil, the caller must release the turn with endTurn.
+func (q *queue) awaitTurn(ctx context.Context, refused <-chan struct{}) error {
 	select {
 	case q.running <- struct{}{}:
 		return nil
@@ -206,11 +206,11 @@ func (q *queue) begin(ctx context.Context, refused <-chan struct{}) error {
 	}
 }
 
-func (q *queue) end() { <-q.running }
+func (q *queue) endTurn() { <-q.running }
 
-// network returns the part of an address that a client cannot vary: all of an IPv4 address, or the first 64 bits of an
-// IPv6 address. Any other string is returned unchanged.
-func network(address string) string {
+// clientNetwork returns the part of an address that a client cannot vary: all of an IPv4 address, or the first 64 bits
+// of an IPv6 address. Any other string is returned unchanged.
+func clientNetwork(address string) string {
 	addr, err := netip.ParseAddr(address)
 	if err != nil {
 		return address

@@ -29,17 +29,17 @@ const (
 
 // File is a parsed auth file. It is immutable.
 type File struct {
-	text     string
-	accounts map[string]*account
-	tokens   map[[sha256.Size]byte]*account
-	cost     int // the highest of all bcrypt hashes: each wrong login takes as long as that one
+	text        string
+	accounts    map[string]*account
+	tokens      map[[sha256.Size]byte]*account
+	highestCost int // the highest of all bcrypt hashes: each wrong login takes as long as that one
 }
 
 // account is a line of the file.
 type account struct {
 	User
-	closes bool // see closeMark
-	token  bool // hash is that of a token
+	revokesOldLogins bool // see closeMark
+	isToken          bool // hash is that of a token
 }
 
 // ParseFile parses the text of an auth file. Errors begin with path:line. They quote nothing from the line except
@@ -57,15 +57,15 @@ func ParseFile(path string, text []byte) (*File, error) {
 		if line == "" || line[0] == '#' {
 			continue
 		}
-		if err := f.add(line); err != nil {
+		if err := f.addUser(line); err != nil {
 			return nil, fmt.Errorf("%s:%d: %w", path, number, err)
 		}
 	}
 	return f, nil
 }
 
-// add adds the user of a line.
-func (f *File) add(line string) (err error) {
+// addUser adds the user of a line.
+func (f *File) addUser(line string) (err error) {
 	name, rest, _ := strings.Cut(line, ":")
 	if err := CheckName(name); err != nil {
 		return err
@@ -73,7 +73,7 @@ func (f *File) add(line string) (err error) {
 
 	hash, rights, restricted := strings.Cut(rest, ":")
 	user := &account{User: User{Name: name}}
-	user.hash, user.closes = strings.CutPrefix(hash, closeMark)
+	user.hash, user.revokesOldLogins = strings.CutPrefix(hash, closeMark)
 	if sum, ok := strings.CutPrefix(user.hash, tokenMark); ok {
 		err = f.addToken(user, sum)
 	} else {
@@ -107,7 +107,7 @@ func (f *File) addToken(a *account, text string) error {
 		return fmt.Errorf("users %s and %s have the same token", other.Name, a.Name)
 	}
 	f.tokens[key] = a
-	a.token = true
+	a.isToken = true
 	return nil
 }
 
@@ -120,7 +120,7 @@ func (f *File) addPassword(hash string) error {
 	if cost > maxCost {
 		return fmt.Errorf("a bcrypt hash of cost %d takes too long to check: use a cost of at most %d", cost, maxCost)
 	}
-	f.cost = max(f.cost, cost)
+	f.highestCost = max(f.highestCost, cost)
 	return nil
 }
 
@@ -155,7 +155,7 @@ func (f *File) Set(name string, c Change) []byte {
 	if old := f.accounts[name]; old != nil {
 		if c.Hash == "" {
 			hash = old.hash
-			if old.closes {
+			if old.revokesOldLogins {
 				hash = closeMark + hash
 			}
 		}
@@ -168,15 +168,15 @@ func (f *File) Set(name string, c Change) []byte {
 	if rights != nil {
 		line += ":" + rights.String()
 	}
-	return f.replace(name, line+"\n")
+	return f.replaceLine(name, line+"\n")
 }
 
 // Remove returns the file's text without a user.
-func (f *File) Remove(name string) []byte { return f.replace(name, "") }
+func (f *File) Remove(name string) []byte { return f.replaceLine(name, "") }
 
-// replace returns the file's text with the user's line replaced, or removed if with is empty. A new user's line is
+// replaceLine returns the file's text with the user's line replaced, or removed if with is empty. A new user's line is
 // appended.
-func (f *File) replace(name, with string) []byte {
+func (f *File) replaceLine(name, with string) []byte {
 	var b bytes.Buffer
 	for line := range strings.Lines(f.text) {
 		if of, _, _ := strings.Cut(strings.TrimSpace(line), ":"); of == name {

@@ -64,8 +64,8 @@ func testWrongPasswordTakesAsLongAsUnknownUser(t testing.TB) {
 			if took := used(t) - start; fastest[user] == 0 || took < fastest[user] {
 				fastest[user] = took
 			}
-			a.working <- struct{}{} // the pause after a wrong one is over
-			<-a.working
+			a.hashSlots <- struct{}{} // the pause after a wrong one is over
+			<-a.hashSlots
 		}
 	}
 	for _, user := range []string{"cheap", "costly"} {

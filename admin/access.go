@@ -13,8 +13,8 @@ type endpoint struct {
 	mounted http.Handler // serves a row of routes.Mounted; nil: the program supplies none
 }
 
-// find looks up a request in routes.Table. Each entry of Parts and Handlers adds a row of its own.
-func (s *Server) find(r *http.Request) endpoint {
+// findEndpoint looks up a request in routes.Table. Each entry of Parts and Handlers adds a row of its own.
+func (s *Server) findEndpoint(r *http.Request) endpoint {
 	path := r.URL.EscapedPath()
 	e := endpoint{routes.Find(r.Method, r.URL), s.Endpoints[path]}
 	if e.Handler == routes.Health || e.Handler == routes.Ready {
@@ -68,7 +68,7 @@ func (s *Server) authenticate(w http.ResponseWriter, r *http.Request, route rout
 	}
 	from, ok = s.identify(w, r, route)
 	if ok && route.Has(routes.SecretOnly) && !from.secret {
-		return s.withSecret(w, r)
+		return s.authenticateSecret(w, r)
 	}
 	return from, ok
 }

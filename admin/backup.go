@@ -33,23 +33,23 @@ func (s *Server) backupHandler(action string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		backend := s.attached.Load()
 		if backend == nil {
-			fail(w, r, http.StatusServiceUnavailable, s.recovering())
+			writeError(w, r, http.StatusServiceUnavailable, s.recoveryProgress())
 			return
 		}
 		st, ok := backend.Store.(snapshotter)
 		if !ok {
-			fail(w, r, http.StatusConflict, "this server's store does not support backups")
+			writeError(w, r, http.StatusConflict, "this server's store does not support backups")
 			return
 		}
 		clientConfirms, err := strconv.ParseBool(cmp.Or(r.URL.Query().Get("confirm"), "false"))
 		if err != nil {
-			fail(w, r, http.StatusBadRequest, "confirm: expected true or false")
+			writeError(w, r, http.StatusBadRequest, "confirm: expected true or false")
 			return
 		}
 
-		defer s.backups.Add(-1)
-		if s.backups.Add(1) > maxBackups {
-			fail(w, r, http.StatusServiceUnavailable, fmt.Sprintf("%d other backups are running: try again later", maxBackups))
+		defer s.runningBackups.Add(-1)
+		if s.runningBackups.Add(1) > maxBackups {
+			writeError(w, r, http.StatusServiceUnavailable, fmt.Sprintf("%d other backups are running: try again later", maxBackups))
 			return
 		}
 
@@ -60,9 +60,9 @@ func (s *Server) backupHandler(action string) http.Handler {
 		// lacks the corrupt messages, and is not recorded as the last backup.
 		switch {
 		case err != nil && sent == 0:
-			fail(w, r, http.StatusInternalServerError, "backup failed: "+err.Error())
+			writeError(w, r, http.StatusInternalServerError, "backup failed: "+err.Error())
 		case err != nil:
-			abort(w)
+			abortResponse(w)
 		case !clientConfirms && !source.salvaged:
 			s.recordBackup()
 		}
@@ -103,8 +103,8 @@ func (w *salvageWatcher) Snapshot(ctx context.Context, use func(*storage.Snapsho
 	})
 }
 
-// abort ends a response so that every client reports an error.
-func abort(w http.ResponseWriter) {
+// abortResponse ends a response so that every client reports an error.
+func abortResponse(w http.ResponseWriter) {
 	if conn, _, err := http.NewResponseController(w).Hijack(); err == nil {
 		conn.Close()
 		return
@@ -137,7 +137,7 @@ func (s *Server) sendBackup(ctx context.Context, w http.ResponseWriter, st snaps
 
 	w.Header().Set("Content-Type", "application/octet-stream")
 	w.Header().Set("X-Accel-Buffering", "no") // keeps nginx from writing messages to its own disk
-	out := flushed{streamingWriter{w}}
+	out := flushingWriter{streamingWriter{w}}
 	sent, err = io.CopyBuffer(out, buffer, make([]byte, 256<<10))
 	cancel()
 	if frame := <-failureFrame; frame != nil {
@@ -284,10 +284,10 @@ func slaveLag(m Master, lsn uint64) *backupfile.Slave {
 	return lag
 }
 
-// flushed is a writer that flushes the response after each write.
-type flushed struct{ w http.ResponseWriter }
+// flushingWriter is a writer that flushes the response after each write.
+type flushingWriter struct{ w http.ResponseWriter }
 
-func (f flushed) Write(p []byte) (int, error) {
+func (f flushingWriter) Write(p []byte) (int, error) {
 	n, err := f.w.Write(p)
 	if err == nil {
 		err = http.NewResponseController(f.w).Flush()

@@ -85,7 +85,7 @@ func (s *Server) recordBackup() {
 // serveConfirmBackup records a backup that its client has saved.
 func (s *Server) serveConfirmBackup(w http.ResponseWriter, r *http.Request) {
 	if s.attached.Load() == nil {
-		fail(w, r, http.StatusServiceUnavailable, s.recovering())
+		writeError(w, r, http.StatusServiceUnavailable, s.recoveryProgress())
 		return
 	}
 	s.recordBackup()

@@ -16,8 +16,9 @@ import (
 	"qserver/storage/queue"
 )
 
-// exchangeLogouts, refresh, publishLogouts and checkForwardedSession may take Sessions.mu, so their callers must not
-// hold it. shares, sign and verify work with or without it. The journal and the store do their own locking.
+// exchangeLogouts, refreshLogouts, publishLogouts and checkForwardedSession may take Sessions.mu, so their callers must
+// not hold it. sharesLogouts, sign and verifyCookie work with or without it. The journal and the store do their own
+// locking.
 
 // In a cluster, a session's cookie is signed, so any node can verify it at once and without a leader:
 //
@@ -42,12 +43,12 @@ func NewClusterSessions(key []byte) *Sessions { return &Sessions{key: key} }
 type logouts struct {
 	*journal.Journal
 	store journal.Store
-	seen  atomic.Uint64 // one more than the version that refresh has read
+	seen  atomic.Uint64 // one more than the version that refreshLogouts has read
 }
 
-// shares reports whether this node can exchange logouts with the others. Until it can, it issues no signed cookies and
-// accepts none that it has not seen before.
-func (s *Sessions) shares() bool {
+// sharesLogouts reports whether this node can exchange logouts with the others. Until it can, it issues no signed
+// cookies and accepts none that it has not seen before.
+func (s *Sessions) sharesLogouts() bool {
 	l := s.logouts.Load()
 	return s.key != nil && l != nil && l.store.Format() >= queue.Format3
 }
@@ -58,9 +59,9 @@ func (s *Sessions) sign(user access.User, id string, began time.Time) string {
 	return claim + "." + cookieEncoding.EncodeToString(user.Sign(s.key, claim))
 }
 
-// verify returns the session that a signed cookie describes, or false if the signature or the user is invalid. It does
-// not check whether the session has expired or been revoked.
-func (s *Sessions) verify(accounts Accounts, value string) (signed session, ok bool) {
+// verifyCookie returns the session that a signed cookie describes, or false if the signature or the user is invalid. It
+// does not check whether the session has expired or been revoked.
+func (s *Sessions) verifyCookie(accounts Accounts, value string) (signed session, ok bool) {
 	parts := strings.Split(value, ".")
 	if s.key == nil || len(parts) != 4 {
 		return signed, false
@@ -79,7 +80,7 @@ func (s *Sessions) verify(accounts Accounts, value string) (signed session, ok b
 	return session{
 		value:     value,
 		user:      user,
-		until:     began.Add(sessionTime),
+		expires:   began.Add(sessionTime),
 		logoutKey: journal.Key(ms, []byte(value)),
 	}, true
 }
@@ -122,8 +123,8 @@ func (s *Sessions) exchangeLogouts() {
 	}
 }
 
-// refresh calls exchangeLogouts if the journal may have changed.
-func (s *Sessions) refresh() {
+// refreshLogouts calls exchangeLogouts if the journal may have changed.
+func (s *Sessions) refreshLogouts() {
 	if l := s.logouts.Load(); s.key != nil && l != nil {
 		if version := l.Version() + 1; version != l.seen.Load() {
 			s.exchangeLogouts()
@@ -135,13 +136,13 @@ func (s *Sessions) refresh() {
 // publishLogouts waits briefly until the leader has this node's logouts.
 func (s *Server) publishLogouts(ctx context.Context) {
 	a := s.attached.Load()
-	if !s.sessions.shares() || a == nil || a.journals == nil {
+	if !s.sessions.sharesLogouts() || a == nil || a.journals == nil {
 		return
 	}
 	s.sessions.exchangeLogouts()
 	ctx, cancel := context.WithTimeout(ctx, logoutWait)
 	defer cancel()
-	a.journals.Publish(ctx, s.leader)
+	a.journals.Publish(ctx, s.leaderProxy)
 	_ = a.journals.Logouts.Commit() // after a failure, exchangeLogouts adds them again
 }
 
@@ -149,14 +150,14 @@ func (s *Server) publishLogouts(ctx context.Context) {
 // the request is forwarded. For a forwarded request, it checks that header: if the session has been revoked, it
 // responds with 401 and returns false.
 func (s *Server) checkForwardedSession(w http.ResponseWriter, r *http.Request, from sender) (ok bool) {
-	if !isTrusted(r) {
+	if !isForwarded(r) {
 		r.Header.Del(sessionHeader)
 		if from.logoutKey != "" {
 			r.Header.Set(sessionHeader, from.logoutKey)
 		}
 		return true
 	}
-	s.sessions.refresh()
+	s.sessions.refreshLogouts()
 	s.sessions.mu.Lock()
 	ended := s.sessions.hasEndedLocked(r.Header.Get(sessionHeader))
 	s.sessions.mu.Unlock()

@@ -17,9 +17,9 @@ type connTable struct {
 }
 
 // track is the http.Server.ConnState callback. It closes the evicted connection, if any. net/http calls track from many
-// goroutines. The caller must not hold t.mu, which note takes.
+// goroutines. The caller must not hold t.mu, which recordState takes.
 func (t *connTable) track(c net.Conn, state http.ConnState) {
-	excess := t.note(c, state)
+	excess := t.recordState(c, state)
 	if overTLS, ok := excess.(*tls.Conn); ok {
 		excess = overTLS.NetConn() // tls.Conn.Close may block on the peer
 	}
@@ -28,9 +28,9 @@ func (t *connTable) track(c net.Conn, state http.ConnState) {
 	}
 }
 
-// note records a state change of c. It returns the connection that the caller must close to stay within the limit, or
-// nil. It takes t.mu, and has already removed the returned connection from the table.
-func (t *connTable) note(c net.Conn, state http.ConnState) (oldest net.Conn) {
+// recordState records a state change of c. It returns the connection that the caller must close to stay within the
+// limit, or nil. It takes t.mu, and has already removed the returned connection from the table.
+func (t *connTable) recordState(c net.Conn, state http.ConnState) (oldest net.Conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 

@@ -25,11 +25,11 @@ func (s *Server) guard(next http.Handler) http.Handler {
 
 		allowed := allowedHost(r.Host, s.hosts) || (s.AllowHost != nil && s.AllowHost(hostName(r.Host)))
 		if !allowed {
-			fail(w, r, http.StatusMisdirectedRequest, "this server does not accept the host name in the request: add it to -admin-hosts")
+			writeError(w, r, http.StatusMisdirectedRequest, "this server does not accept the host name in the request: add it to -admin-hosts")
 			return
 		}
 		if err := cross.Check(r); err != nil {
-			fail(w, r, http.StatusForbidden, err.Error())
+			writeError(w, r, http.StatusForbidden, err.Error())
 			return
 		}
 
@@ -37,8 +37,8 @@ func (s *Server) guard(next http.Handler) http.Handler {
 	})
 }
 
-// fail writes an error response: a TSV record for Kyoto Tycoon's paths, and JSON for all others.
-func fail(w http.ResponseWriter, r *http.Request, code int, message string) {
+// writeError writes an error response: a TSV record for Kyoto Tycoon's paths, and JSON for all others.
+func writeError(w http.ResponseWriter, r *http.Request, code int, message string) {
 	if strings.HasPrefix(r.URL.Path, kyoto.Prefix) {
 		kyoto.Refuse(w, code, message)
 		return

@@ -40,7 +40,7 @@ func (s *Server) serveReady(w http.ResponseWriter, r *http.Request) {
 	case "restart":
 		reason = s.notReadyForRestart(r.Context())
 	default:
-		fail(w, r, http.StatusBadRequest, fmt.Sprintf("for=%.40q: expected workers or restart", purpose))
+		writeError(w, r, http.StatusBadRequest, fmt.Sprintf("for=%.40q: expected workers or restart", purpose))
 		return
 	}
 
@@ -142,7 +142,7 @@ func (s *Server) notReadyExcept(tolerated func(error) bool) string {
 	}
 	st := s.attached.Load()
 	if st == nil {
-		return s.recovering()
+		return s.recoveryProgress()
 	}
 	if c, ok := s.Cluster.(stallReporter); ok {
 		if err := c.Stalled(); err != nil {
@@ -167,8 +167,8 @@ func (s *Server) notReadyExcept(tolerated func(error) bool) string {
 	}
 }
 
-// recovering returns the text that describes the progress of recovery. It is never empty.
-func (s *Server) recovering() string {
+// recoveryProgress returns the text that describes the progress of recovery. It is never empty.
+func (s *Server) recoveryProgress() string {
 	if s.Recovery != nil {
 		if text := s.Recovery(); text != "" {
 			return text

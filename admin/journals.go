@@ -38,22 +38,22 @@ func (s *Server) shareJournals(ctx context.Context, a *attached) {
 			}
 
 			s.sessions.exchangeLogouts()
-			a.journals.Publish(ctx, s.leader)
+			a.journals.Publish(ctx, s.leaderProxy)
 			a.audit.Sync()
 		}
 	})
 }
 
-// leader returns a proxy to the cluster's leader, or nil if this server leads or belongs to no cluster.
-func (s *Server) leader() http.Handler {
+// leaderProxy returns a proxy to the cluster's leader, or nil if this server leads or belongs to no cluster.
+func (s *Server) leaderProxy() http.Handler {
 	if s.Cluster == nil {
 		return nil
 	}
 	return s.Cluster.Leader()
 }
 
-// servedJournal serves a cluster node's request if it forwards a journal entry, and reports whether it did.
-func (s *Server) servedJournal(w http.ResponseWriter, r *http.Request) bool {
+// tryServeJournal serves a cluster node's request if it forwards a journal entry, and reports whether it did.
+func (s *Server) tryServeJournal(w http.ResponseWriter, r *http.Request) bool {
 	a := s.attached.Load()
 	if routes.Find(r.Method, r.URL).Handler != routes.Journal || a == nil || a.journals == nil {
 		return false

@@ -33,15 +33,15 @@ func (s *Server) identify(w http.ResponseWriter, r *http.Request, route routes.F
 		}
 		return caller, ok
 	case s.Accounts != nil && scheme == "basic":
-		return s.withPassword(w, r)
+		return s.authenticatePassword(w, r)
 	case s.Accounts != nil && scheme == "":
-		if caller, ok = s.sessions.find(s.Accounts, r); ok {
+		if caller, ok = s.sessions.authenticate(s.Accounts, r); ok {
 			return caller, true
 		}
 	}
 
 	if scheme == "digest" {
-		return s.withSecret(w, r)
+		return s.authenticateSecret(w, r)
 	}
 	if !s.mustLogin(r, route) {
 		return caller, true
@@ -56,12 +56,12 @@ func (s *Server) identify(w http.ResponseWriter, r *http.Request, route routes.F
 		s.writeUnauthorized(w, r, "requests through a proxy need a login, and the server has no users: start it with -auth-file, or with -insecure to show statistics only")
 		return caller, false
 	}
-	return s.withSecret(w, r)
+	return s.authenticateSecret(w, r)
 }
 
-// withPassword authenticates a request with HTTP Basic credentials. The response to a wrong password is delayed. If ok
-// is false, it has already written the error response.
-func (s *Server) withPassword(w http.ResponseWriter, r *http.Request) (from sender, ok bool) {
+// authenticatePassword authenticates a request with HTTP Basic credentials. The response to a wrong password is
+// delayed. If ok is false, it has already written the error response.
+func (s *Server) authenticatePassword(w http.ResponseWriter, r *http.Request) (from sender, ok bool) {
 	name, password, _ := r.BasicAuth()
 	var err error
 	from.User, err = s.checkPassword(r, name, password)
@@ -69,7 +69,7 @@ func (s *Server) withPassword(w http.ResponseWriter, r *http.Request) (from send
 	case errors.Is(err, access.ErrWrongLogin):
 		s.writeUnauthorized(w, r, "wrong user or password")
 	case err != nil:
-		fail(w, r, http.StatusServiceUnavailable, "the password could not be checked: "+err.Error()+"; try again later")
+		writeError(w, r, http.StatusServiceUnavailable, "the password could not be checked: "+err.Error()+"; try again later")
 	}
 	return from, err == nil
 }
@@ -85,13 +85,13 @@ func (s *Server) checkPassword(r *http.Request, name, password string) (access.U
 	}
 	user, err := s.Accounts.Login(ctx, address.Addr().String(), name, password)
 	if errors.Is(err, access.ErrWrongLogin) {
-		s.wrongLogin(address.Addr())
+		s.recordWrongLogin(address.Addr())
 	}
 	return user, err
 }
 
-// wrongLogin counts a wrong password, and logs a warning at most once a minute.
-func (s *Server) wrongLogin(from netip.Addr) {
+// recordWrongLogin counts a wrong password, and logs a warning at most once a minute.
+func (s *Server) recordWrongLogin(from netip.Addr) {
 	n := s.wrongLogins.Add(1)
 	now := time.Now().UnixNano()
 	if last := s.wrongLogged.Load(); now-last >= int64(time.Minute) && s.wrongLogged.CompareAndSwap(last, now) {
@@ -99,10 +99,10 @@ func (s *Server) wrongLogin(from netip.Addr) {
 	}
 }
 
-// withSecret authenticates a request with the server's secret (HTTP Digest), which grants full access. If ok is false,
-// it has already written the error response. s.Authorize writes that response itself, so a server with accounts adds
-// its Basic challenge beforehand, and removes the challenge on success.
-func (s *Server) withSecret(w http.ResponseWriter, r *http.Request) (from sender, ok bool) {
+// authenticateSecret authenticates a request with the server's secret (HTTP Digest), which grants full access. If ok is
+// false, it has already written the error response. s.Authorize writes that response itself, so a server with accounts
+// adds its Basic challenge beforehand, and removes the challenge on success.
+func (s *Server) authenticateSecret(w http.ResponseWriter, r *http.Request) (from sender, ok bool) {
 	if s.Authorize == nil {
 		s.writeUnauthorized(w, r, "this request needs a login, and the server has no users: start it with -auth-file")
 		return from, false
@@ -134,11 +134,11 @@ func (s *Server) writeUnauthorized(w http.ResponseWriter, r *http.Request, why s
 		}
 		w.Header().Set("WWW-Authenticate", challenge)
 	}
-	fail(w, r, http.StatusUnauthorized, why)
+	writeError(w, r, http.StatusUnauthorized, why)
 }
 
-// renew returns a function that looks up a user's current permissions, or nil if the server has no accounts.
-func (s *Server) renew() func(access.User) (access.User, bool) {
+// userRenewer returns a function that looks up a user's current permissions, or nil if the server has no accounts.
+func (s *Server) userRenewer() func(access.User) (access.User, bool) {
 	if s.Accounts == nil {
 		return nil
 	}
@@ -150,9 +150,9 @@ func (s *Server) renew() func(access.User) (access.User, bool) {
 	}
 }
 
-// allowed reports whether the sender has the endpoint's permission for all queues. If not, it has already responded
-// with 403.
-func (s *Server) allowed(w http.ResponseWriter, r *http.Request, from sender, e endpoint) bool {
+// checkPermission reports whether the sender has the endpoint's permission for all queues. If not, it has already
+// responded with 403.
+func (s *Server) checkPermission(w http.ResponseWriter, r *http.Request, from sender, e endpoint) bool {
 	need := e.Permission
 	if need == 0 || from.Rights.MayAll(need, "") {
 		return true
@@ -161,6 +161,6 @@ func (s *Server) allowed(w http.ResponseWriter, r *http.Request, from sender, e 
 	if e.Audit != "" {
 		s.audit().Denied(e.Audit, from.Name, r, why)
 	}
-	fail(w, r, http.StatusForbidden, why)
+	writeError(w, r, http.StatusForbidden, why)
 	return false
 }

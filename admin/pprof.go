@@ -14,7 +14,7 @@ func (s *Server) servePprof(w http.ResponseWriter, r *http.Request) {
 	handler := pprof.Index
 	switch strings.TrimPrefix(r.URL.Path, pprofPrefix) {
 	case "cmdline":
-		fail(w, r, http.StatusNotFound, "no such endpoint")
+		writeError(w, r, http.StatusNotFound, "no such endpoint")
 		return
 	case "profile":
 		handler = pprof.Profile

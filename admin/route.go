@@ -16,7 +16,7 @@ func (s *Server) route(w http.ResponseWriter, r *http.Request) { s.routeTo(s.ser
 // routeTo authenticates a request and passes it to serve.
 func (s *Server) routeTo(serve func(http.ResponseWriter, *http.Request, endpoint, sender), w http.ResponseWriter, r *http.Request) {
 	r.URL.RawPath = escapeRest(r.URL.RawPath)
-	e := s.find(r)
+	e := s.findEndpoint(r)
 	if e.Handler != routes.Health {
 		s.awaitRelease(r.Context())
 	}
@@ -28,7 +28,7 @@ func (s *Server) routeTo(serve func(http.ResponseWriter, *http.Request, endpoint
 // serveChecked calls serve, unless the request has a parameter that the endpoint would silently ignore.
 func (s *Server) serveChecked(w http.ResponseWriter, r *http.Request, e endpoint, from sender) {
 	if err := checkInput(r, e.Match); err != nil {
-		fail(w, r, http.StatusBadRequest, err.Error())
+		writeError(w, r, http.StatusBadRequest, err.Error())
 		return
 	}
 	s.serve(w, r, e, from)
@@ -72,12 +72,12 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, route endpoint, c
 	// In the empty cases, the call in the condition has already written the response.
 	switch h := s.handlerOf(route); {
 	case h == nil:
-		refuse(w, r, route)
+		writeNoRoute(w, r, route)
 	case route.Has(routes.Leader) && !s.checkForwardedSession(w, r, caller):
 	case route.Has(routes.Leader) && s.forwardToLeader(w, r, route.Flags, caller):
 	case route.Handler == routes.API: // it applies the row's permission and audit name per queue
 		h.ServeHTTP(w, r)
-	case !s.allowed(w, r, caller, route):
+	case !s.checkPermission(w, r, caller, route):
 	case route.Handler == routes.Backup: // it writes its own audit entry: a backup can fail after its status is sent
 		h.ServeHTTP(w, r)
 	case route.Audit != "":
@@ -122,12 +122,12 @@ func (s *Server) serveAPI(w http.ResponseWriter, r *http.Request) {
 	if a := s.attached.Load(); a != nil {
 		a.api.ServeHTTP(w, r)
 	} else {
-		fail(w, r, http.StatusServiceUnavailable, s.recovering())
+		writeError(w, r, http.StatusServiceUnavailable, s.recoveryProgress())
 	}
 }
 
-// refuse writes the error for an unknown endpoint or an unsupported method.
-func refuse(w http.ResponseWriter, r *http.Request, e endpoint) {
+// writeNoRoute writes the error for an unknown endpoint or an unsupported method.
+func writeNoRoute(w http.ResponseWriter, r *http.Request, e endpoint) {
 	status, why := e.Refusal(w.Header())
-	fail(w, r, status, why)
+	writeError(w, r, status, why)
 }

@@ -29,7 +29,7 @@ const (
 // when the process exits. It is safe for concurrent use.
 //
 // The methods named …Locked require Sessions.mu. Call the other methods of Sessions and Server without it, except
-// cookies and verify, which work either way. Accounts does its own locking, and may be called under Sessions.mu.
+// cookies and verifyCookie, which work either way. Accounts does its own locking, and may be called under Sessions.mu.
 type Sessions struct {
 	key     []byte                  // signs cookies; nil outside a cluster
 	logouts atomic.Pointer[logouts] // nil while no store is attached
@@ -43,9 +43,9 @@ type session struct {
 	value     string // of the cookie
 	logoutKey string // "" unless the cookie is signed
 	user      access.User
-	until     time.Time
-	over      context.Context // done when the session expires or is closed
-	end       context.CancelFunc
+	expires   time.Time
+	ctx       context.Context // done when the session expires or is closed
+	cancel    context.CancelFunc
 }
 
 func hashCookie(value string) [sha256.Size]byte { return sha256.Sum256([]byte(value)) }
@@ -61,12 +61,12 @@ func (s *Sessions) openLocked(added session) session {
 		}
 	}
 	if len(mine) >= maxSessions {
-		s.revokeLocked(slices.MinFunc(mine, func(a, b session) int { return a.until.Compare(b.until) }))
+		s.revokeLocked(slices.MinFunc(mine, func(a, b session) int { return a.expires.Compare(b.expires) }))
 	}
 	if s.open == nil {
 		s.open = make(map[[sha256.Size]byte]session)
 	}
-	added.over, added.end = context.WithDeadline(context.Background(), added.until)
+	added.ctx, added.cancel = context.WithDeadline(context.Background(), added.expires)
 	s.open[hashCookie(added.value)] = added
 	return added
 }
@@ -74,7 +74,7 @@ func (s *Sessions) openLocked(added session) session {
 // closeLocked forgets the session with this cookie value, and cancels its running requests.
 func (s *Sessions) closeLocked(value string) {
 	if open, ok := s.open[hashCookie(value)]; ok {
-		open.end()
+		open.cancel()
 		delete(s.open, hashCookie(value))
 	}
 }
@@ -88,7 +88,7 @@ func (s *Sessions) revokeLocked(old session) {
 }
 
 func (s *Sessions) isOverLocked(old session) bool {
-	return time.Now().After(old.until) || s.hasEndedLocked(old.logoutKey)
+	return time.Now().After(old.expires) || s.hasEndedLocked(old.logoutKey)
 }
 
 // sweepLocked closes the sessions that have expired, or ended on another node.
@@ -105,7 +105,7 @@ func (s *Sessions) sweepLocked() {
 func (s *Sessions) renewLocked(accounts Accounts, open session) (access.User, bool) {
 	user, ok := accounts.Renew(open.user)
 	if ok && open.logoutKey != "" {
-		_, ok = s.verify(accounts, open.value)
+		_, ok = s.verifyCookie(accounts, open.value)
 	}
 	if !ok {
 		s.revokeLocked(open)
@@ -137,18 +137,18 @@ func (s *Sessions) cookies(r *http.Request) (values []string) {
 
 // begin opens a session, and returns its cookie.
 func (s *Sessions) begin(accounts Accounts, r *http.Request, user access.User) *http.Cookie {
-	added := session{value: rand.Text(), user: user, until: time.Now().Add(sessionTime)}
-	if s.shares() {
-		if signed, ok := s.verify(accounts, s.sign(user, added.value, time.Now())); ok { // else the password has just changed
+	added := session{value: rand.Text(), user: user, expires: time.Now().Add(sessionTime)}
+	if s.sharesLogouts() {
+		if signed, ok := s.verifyCookie(accounts, s.sign(user, added.value, time.Now())); ok { // else the password has just changed
 			added = signed
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return cookie(r, s.openLocked(added).value, sessionTime)
+	return sessionCookie(r, s.openLocked(added).value, sessionTime)
 }
 
-func cookie(r *http.Request, id string, age time.Duration) *http.Cookie {
+func sessionCookie(r *http.Request, id string, age time.Duration) *http.Cookie {
 	return &http.Cookie{
 		Name:     cookieName(r),
 		Value:    id,
@@ -160,22 +160,22 @@ func cookie(r *http.Request, id string, age time.Duration) *http.Cookie {
 	}
 }
 
-// find authenticates a request by its session cookie, and returns the sender with its current permissions. A valid
+// authenticate identifies a request by its session cookie, and returns the sender with its current permissions. A valid
 // cookie that another node has signed opens the session on this node too. ok is false if there is no valid session.
-func (s *Sessions) find(accounts Accounts, r *http.Request) (caller sender, ok bool) {
+func (s *Sessions) authenticate(accounts Accounts, r *http.Request) (caller sender, ok bool) {
 	cookieValues := s.cookies(r)
 	if len(cookieValues) == 0 {
 		return caller, false
 	}
 
-	sharesSessions := s.shares()
-	s.refresh()
+	sharesSessions := s.sharesLogouts()
+	s.refreshLogouts()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, value := range cookieValues {
 		sess, known := s.open[hashCookie(value)]
 		if !known && sharesSessions {
-			sess, known = s.verify(accounts, value)
+			sess, known = s.verifyCookie(accounts, value)
 			if known && !s.isOverLocked(sess) {
 				sess = s.openLocked(sess)
 			}
@@ -185,7 +185,7 @@ func (s *Sessions) find(accounts Accounts, r *http.Request) (caller sender, ok b
 		}
 
 		if user, ok := s.renewLocked(accounts, sess); ok {
-			return sender{User: user, session: sess.over, logoutKey: sess.logoutKey}, true
+			return sender{User: user, session: sess.ctx, logoutKey: sess.logoutKey}, true
 		}
 	}
 	return caller, false
@@ -205,14 +205,14 @@ func (s *Server) RenewUsers() {
 	}
 }
 
-// end revokes the sessions of a request, and reports whether it had any.
-func (s *Sessions) end(accounts Accounts, r *http.Request) (had bool) {
+// revokeAll revokes the sessions of a request, and reports whether it had any.
+func (s *Sessions) revokeAll(accounts Accounts, r *http.Request) (had bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, value := range s.cookies(r) {
 		found, ok := s.open[hashCookie(value)]
 		if !ok {
-			found, ok = s.verify(accounts, value)
+			found, ok = s.verifyCookie(accounts, value)
 		}
 		if ok {
 			s.revokeLocked(found)
@@ -245,10 +245,10 @@ func (s *Server) logOut(w http.ResponseWriter, r *http.Request) {
 	if !httpjson.AllowMethods(w, r, http.MethodPost) {
 		return
 	}
-	if s.sessions.end(s.Accounts, r) {
+	if s.sessions.revokeAll(s.Accounts, r) {
 		s.publishLogouts(r.Context())
 	}
-	http.SetCookie(w, cookie(r, "", -time.Second))
+	http.SetCookie(w, sessionCookie(r, "", -time.Second))
 	seeOther(w, "login")
 }
 

@@ -31,7 +31,7 @@ type spool struct {
 	mu            sync.Mutex // guards what follows
 	changed       sync.Cond
 	written, read int64 // offsets in file
-	end           error // returned once everything is read
+	finalErr      error // returned once everything is read
 }
 
 // newSpool creates a spool under the data directory, or in the temporary directory if that is missing. It supports one
@@ -100,9 +100,9 @@ func (s *spool) Write(p []byte) (int, error) {
 func (s *spool) finish(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.end = err
+	s.finalErr = err
 	if err == nil {
-		s.end = io.EOF
+		s.finalErr = io.EOF
 	}
 	s.changed.Signal()
 }
@@ -110,12 +110,12 @@ func (s *spool) finish(err error) {
 // Read blocks until there are unread bytes or finish has been called.
 func (s *spool) Read(p []byte) (int, error) {
 	s.mu.Lock()
-	for s.read == s.written && s.end == nil {
+	for s.read == s.written && s.finalErr == nil {
 		s.changed.Wait()
 	}
 	at := s.read
 	unread := s.written - s.read
-	end := s.end
+	end := s.finalErr
 	s.mu.Unlock()
 	if unread == 0 {
 		return 0, end

@@ -29,13 +29,13 @@ func (a *actionRequest) filtersContent() bool {
 // one is given. They would select all messages, and are what a script sends when a variable is unset.
 func (a *actionRequest) read(r *request) error {
 	var raw json.RawMessage
-	if err := r.read(maxBodyBytes, &raw); err != nil {
+	if err := r.readJSON(maxBodyBytes, &raw); err != nil {
 		return err
 	}
 
 	// The raw fields tell a null or empty value from one that was left out, which the decoded request cannot.
 	var rawFields struct{ IDs, Filter, Selection json.RawMessage }
-	if err := cmp.Or(decode(raw, a), json.Unmarshal(raw, &rawFields)); err != nil {
+	if err := cmp.Or(decodeStrict(raw, a), json.Unmarshal(raw, &rawFields)); err != nil {
 		return badRequest{fmt.Errorf("invalid body: %w", err)}
 	}
 
@@ -87,8 +87,8 @@ func (a *actionRequest) checkEmptyFields(raw []byte) error {
 	return nil
 }
 
-// kinds maps the "do" field of a request to the store's kind of action.
-var kinds = map[string]storage.ActionKind{
+// actionKinds maps the "do" field of a request to the store's kind of action.
+var actionKinds = map[string]storage.ActionKind{
 	"redrive": storage.Redrive,
 	"move":    storage.Redrive,
 	"delete":  storage.Delete,
@@ -101,8 +101,8 @@ func (a *actionRequest) state() string {
 	return cmp.Or(a.State, map[string]string{"release": "reserved", "bury": apitypes.Retrying, "purge": "all"}[a.Do], "dead")
 }
 
-// request validates a and converts it into the store's request for the given queue.
-func (a *actionRequest) request(ctx context.Context, st Store, queue string) (request storage.ActionRequest, err error) {
+// toStoreRequest validates a and converts it into the store's request for the given queue.
+func (a *actionRequest) toStoreRequest(ctx context.Context, st Store, queue string) (request storage.ActionRequest, err error) {
 	filter := storage.MessageFilter{Text: a.Filter.Text, IDs: a.IDs}
 	state, err := parseState(a.state(), &filter)
 	if err != nil {
@@ -110,7 +110,7 @@ func (a *actionRequest) request(ctx context.Context, st Store, queue string) (re
 	}
 	request = storage.ActionRequest{
 		Queue:     queue,
-		Do:        kinds[a.Do],
+		Do:        actionKinds[a.Do],
 		State:     state,
 		To:        a.To,
 		Expect:    -1,
@@ -130,7 +130,7 @@ func (a *actionRequest) request(ctx context.Context, st Store, queue string) (re
 	if request.Filter.GroupName, err = optionalName("group", a.Filter.Group); err != nil {
 		return request, err
 	}
-	if err := selectJobs(st, a.Filter.Class, a.Filter.Search, a.Filter.IgnoreCase, &request.Filter); err != nil {
+	if err := addJobFilter(st, a.Filter.Class, a.Filter.Search, a.Filter.IgnoreCase, &request.Filter); err != nil {
 		return request, err
 	}
 	if a.Expect != nil {
@@ -143,11 +143,11 @@ func (a *actionRequest) request(ctx context.Context, st Store, queue string) (re
 	if a.Filter.Error == nil {
 		return request, nil
 	}
-	err = chooseError(ctx, st, queue, *a.Filter.Error, &request.Filter)
+	err = addErrorFilter(ctx, st, queue, *a.Filter.Error, &request.Filter)
 
 	// If no message has this error any more, a client that counted them first is told that the count is now 0.
 	countedFirst := a.Expect != nil || a.Selection != ""
-	if countedFirst && errors.Is(err, errNoError) {
+	if countedFirst && errors.Is(err, errNoSuchErrorGroup) {
 		err = &storage.ChangedError{Now: 0}
 	}
 	request.Filter.HasGroup = true
@@ -158,7 +158,7 @@ func (a *actionRequest) request(ctx context.Context, st Store, queue string) (re
 // means that the request selects only those delayed messages that wait for a retry.
 func (a *actionRequest) validate(state storage.MessageState, onlyRetries bool) error {
 	hasDeadFilter := (a.Filter.Error != nil && !onlyRetries) || a.Filter.FailedUntil != 0
-	_, knownAction := kinds[a.Do]
+	_, knownAction := actionKinds[a.Do]
 	switch {
 	case !knownAction:
 		return fmt.Errorf("do is %q; it can be redrive, move, delete, release, bury or purge", a.Do)
@@ -192,7 +192,7 @@ func (a *actionRequest) String() string {
 	var b strings.Builder
 	b.WriteString(a.state())
 	if a.To != "" {
-		fmt.Fprintf(&b, " to %s", text(a.To))
+		fmt.Fprintf(&b, " to %s", validUTF8(a.To))
 	}
 	if limit, _ := optionalLimit(a.GroupLimit); limit != 0 {
 		fmt.Fprintf(&b, " (group_limit=%s)", limit)
@@ -224,12 +224,12 @@ func (a *actionRequest) String() string {
 // pasteable quotes a text without doubling its backslashes, so that a search of the audit log finds App\Jobs\Mail.
 func pasteable(s string) string { return strings.ReplaceAll(strconv.Quote(s), `\\`, `\`) }
 
-// actionOf converts an action to its JSON form.
-func actionOf(action *storage.Action) apitypes.Action {
+// actionToJSON converts an action to its JSON form.
+func actionToJSON(action *storage.Action) apitypes.Action {
 	result := apitypes.Action{
 		ID:      action.ID,
-		Queue:   text(action.Queue),
-		Escaped: escape(action.Queue),
+		Queue:   validUTF8(action.Queue),
+		Escaped: escapeName(action.Queue),
 		Do:      actionVerb(action),
 		State:   action.State.String(),
 		Done:    action.Done,
@@ -275,8 +275,8 @@ func startAction(r *request) error {
 	}
 	r.change.Do, r.change.Text = body.Do, body.String()
 
-	if _, exists := r.store.Queue([]byte(r.of.Name)); !exists {
-		return r.noQueue()
+	if _, exists := r.store.Queue([]byte(r.scope.Name)); !exists {
+		return r.queueNotFound()
 	}
 
 	if body.Do == "purge" {
@@ -287,12 +287,12 @@ func startAction(r *request) error {
 		body.Do, body.State = "delete", apitypes.Live
 	}
 
-	request, err := body.request(r.Context(), r.store, r.of.Name)
+	request, err := body.toStoreRequest(r.Context(), r.store, r.scope.Name)
 	if err != nil {
 		return err
 	}
 	if body.To != "" {
-		if err := r.may(access.Manage, body.To); err != nil {
+		if err := r.checkPermission(access.Manage, body.To); err != nil {
 			return err
 		}
 	}
@@ -304,7 +304,7 @@ func startAction(r *request) error {
 	}
 
 	r.change.Text = fmt.Sprintf("%d %s", action.Left, r.change.Text)
-	WriteJSON(r.w, http.StatusAccepted, actionOf(&action))
+	WriteJSON(r.w, http.StatusAccepted, actionToJSON(&action))
 	return nil
 }
 
@@ -319,13 +319,13 @@ func purge(r *request, body *actionRequest) (err error) {
 
 	var purged storage.Purged
 	if body.Selection != "" {
-		purged, err = full(r.store).PurgeSelected([]byte(r.of.Name), body.Selection)
+		purged, err = withFallbacks(r.store).PurgeSelected([]byte(r.scope.Name), body.Selection)
 	} else {
 		expected := int64(-1) // any number
 		if body.Expect != nil {
 			expected = *body.Expect
 		}
-		purged, err = r.store.PurgeExpected([]byte(r.of.Name), expected)
+		purged, err = r.store.PurgeExpected([]byte(r.scope.Name), expected)
 	}
 	if err != nil {
 		return err
@@ -337,8 +337,8 @@ func purge(r *request, body *actionRequest) (err error) {
 	}
 
 	WriteJSON(r.w, http.StatusAccepted, apitypes.Action{
-		Queue:   text(r.of.Name),
-		Escaped: escape(r.of.Name),
+		Queue:   validUTF8(r.scope.Name),
+		Escaped: escapeName(r.scope.Name),
 		Do:      "purge",
 		Done:    purged.Ready + purged.Delayed + purged.Reserved,
 		Ended:   true,
@@ -351,22 +351,22 @@ func purge(r *request, body *actionRequest) (err error) {
 func listActions(r *request) error {
 	all := []apitypes.Action{}
 	for _, action := range r.store.Actions() {
-		if r.sees(action.Queue) {
-			all = append(all, actionOf(&action))
+		if r.canSee(action.Queue) {
+			all = append(all, actionToJSON(&action))
 		}
 	}
 	WriteJSON(r.w, http.StatusOK, map[string]any{"actions": all})
 	return nil
 }
 
-// action returns the action named in the path, or an error if the sender lacks the permission for its queue. It sets
-// r.of to that queue, for the audit log.
-func (r *request) action(need access.Right) (storage.Action, error) {
+// authorizedAction returns the action named in the path, or an error if the sender lacks the permission for its queue.
+// It sets r.scope to that queue, for the audit log.
+func (r *request) authorizedAction(need access.Right) (storage.Action, error) {
 	action, ok := r.store.ActionByID(r.id)
 	if !ok {
 		return action, errNoAction
 	}
-	r.of = settings.Scope{Name: action.Queue}
+	r.scope = settings.Scope{Name: action.Queue}
 	if !r.user.Rights.May(need, action.Queue) {
 		return action, r.forbidden(need, "the queue of this action")
 	}
@@ -374,19 +374,19 @@ func (r *request) action(need access.Right) (storage.Action, error) {
 }
 
 func showAction(r *request) error {
-	action, err := r.action(access.Count)
+	action, err := r.authorizedAction(access.Count)
 	if err == nil {
-		WriteJSON(r.w, http.StatusOK, actionOf(&action))
+		WriteJSON(r.w, http.StatusOK, actionToJSON(&action))
 	}
 	return err
 }
 
 func stopAction(r *request) error {
 	r.change.Text = r.id
-	if _, err := r.action(access.Manage); err != nil {
+	if _, err := r.authorizedAction(access.Manage); err != nil {
 		return err
 	}
-	if err := full(r.store).CancelAction(r.id); err != nil {
+	if err := withFallbacks(r.store).CancelAction(r.id); err != nil {
 		return err
 	}
 	return showAction(r)

@@ -8,7 +8,7 @@ import (
 func TestEveryQueueProblemHasACommand(t *testing.T) {
 	for _, kind := range kindsOfProblems {
 		p := Problem{Kind: kind}
-		new(Handler).advise(&p, "mail*")
+		new(Handler).addAdvice(&p, "mail*")
 		if p.Advice == "" || len(strings.Fields(p.Command)) != 3 || strings.Contains(p.Command, "resume") { // that would mean the pattern
 			t.Errorf("%s of mail*: got advice %q and command %q, want advice and a command of three words other than resume", kind, p.Advice, p.Command)
 		}

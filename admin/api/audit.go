@@ -56,8 +56,8 @@ type Audit struct {
 	size    int64
 
 	mu      sync.Mutex           // guards what follows
-	all     []*auditEntry        // the latest entries, oldest first
-	count   int64                // of all entries ever added to all
+	recent  []*auditEntry        // the latest entries, oldest first
+	count   int64                // of all entries ever added to recent
 	refused map[string]time.Time // when each user's last denied request was recorded
 
 	unwritten []*auditEntry   // not yet in the file
@@ -74,7 +74,7 @@ func OpenAudit(path string, log *slog.Logger) *Audit {
 	a := &Audit{log: log, path: path}
 	a.loadFile(path + ".1")
 	a.loadFile(path)
-	slices.SortStableFunc(a.all, olderFirst)
+	slices.SortStableFunc(a.recent, olderFirst)
 	return a
 }
 
@@ -100,12 +100,12 @@ func (a *Audit) loadFile(path string) {
 
 // keepLocked numbers e and adds it to the entries in memory, dropping old ones if necessary. The caller must hold a.mu.
 func (a *Audit) keepLocked(e *auditEntry) {
-	if len(a.all) >= 2*changesKept {
-		a.all = slices.Clone(a.all[changesKept:])
+	if len(a.recent) >= 2*changesKept {
+		a.recent = slices.Clone(a.recent[changesKept:])
 	}
 	a.count++
 	e.number = a.count
-	a.all = append(a.all, e)
+	a.recent = append(a.recent, e)
 }
 
 // Add records a change in the audit log and in the server's log. It sets the time and truncates long fields.
@@ -116,7 +116,7 @@ func (a *Audit) Add(c Change) { a.add(c, false) }
 func (a *Audit) add(c Change, local bool) {
 	c.AtMS = time.Now().UnixMilli()
 	for _, s := range []*string{&c.Who, &c.From, &c.Via, &c.Do, &c.Queue, &c.Text, &c.Result} {
-		*s = text((*s)[:min(len(*s), longestText)])
+		*s = validUTF8((*s)[:min(len(*s), longestText)])
 	}
 	if a.log != nil {
 		a.log.Info("change", "who", c.Who, "from", c.From, "via", c.Via, "do", c.Do, "queue", c.Queue, "what", c.Text, "result", c.Result)
@@ -127,7 +127,7 @@ func (a *Audit) add(c Change, local bool) {
 	a.unwritten = append(a.unwritten, e)
 	a.mu.Unlock()
 	if a.journal != nil && !local {
-		a.journal.Add(e.shared())
+		a.journal.Add(e.journalEntry())
 	}
 	a.flush()
 }
@@ -207,9 +207,9 @@ func (a *Audit) Close() {
 	a.closeFile()
 }
 
-// before calls use for each entry older than entry number n, newest first, until use returns false. If n is 0, it
+// eachBefore calls use for each entry older than entry number n, newest first, until use returns false. If n is 0, it
 // starts with the newest entry. The callback runs without a.mu, and must not modify the entry.
-func (a *Audit) before(n int64, use func(number int64, c *Change) bool) {
+func (a *Audit) eachBefore(n int64, use func(number int64, c *Change) bool) {
 	all, _ := a.entries()
 	if n != 0 {
 		all = all[:max(0, slices.IndexFunc(all, func(e *auditEntry) bool { return e.number == n }))]
@@ -221,9 +221,9 @@ func (a *Audit) before(n int64, use func(number int64, c *Change) bool) {
 	}
 }
 
-// refusalDue reports whether a denied request of this user should be recorded. It returns true at most once a minute
-// per user.
-func (a *Audit) refusalDue(who string) bool {
+// shouldRecordRefusal reports whether a denied request of this user should be recorded. It returns true at most once a
+// minute per user.
+func (a *Audit) shouldRecordRefusal(who string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.refused == nil {
@@ -237,13 +237,13 @@ func (a *Audit) refusalDue(who string) bool {
 	return true
 }
 
-// note audits the change that the request made or attempted. do is the default name of the action, and err its result.
+// audit audits the change that the request made or attempted. do is the default name of the action, and err its result.
 // Denied requests, and those of users who manage no queue, are recorded at most once a minute per user, so that they
 // cannot push other entries out of the log.
-func (r *request) note(do string, err error) {
-	_, denied := errors.AsType[refused](err)
+func (r *request) audit(do string, err error) {
+	_, denied := errors.AsType[permissionDenied](err)
 	rateLimited := denied || !r.user.Rights.MaySome(access.Manage)
-	if rateLimited && !r.h.Audit.refusalDue(r.user.Name) {
+	if rateLimited && !r.h.Audit.shouldRecordRefusal(r.user.Name) {
 		return
 	}
 
@@ -255,7 +255,7 @@ func (r *request) note(do string, err error) {
 		c.Do = do
 	}
 	if c.Queue == "" {
-		c.Queue = r.of.String()
+		c.Queue = r.scope.String()
 	}
 	c.Result = "ok"
 	if err != nil {
@@ -289,7 +289,7 @@ func (c *Change) Matches(filter string) bool {
 
 // listChanges responds with {"audit": […], "next": "…"}, newest first.
 func listChanges(r *request) error {
-	query, limit, err := r.list()
+	query, limit, err := r.beginList()
 	if err != nil {
 		return err
 	}
@@ -302,7 +302,7 @@ func listChanges(r *request) error {
 
 	nextURL := ""
 	var rows []*Change
-	if err := r.h.looks.Take(r.Context(), func() error {
+	if err := r.h.scanTurns.Take(r.Context(), func() error {
 		rows, nextURL = r.auditPage(query, after, limit)
 		return nil
 	}); err != nil {
@@ -318,12 +318,12 @@ func listChanges(r *request) error {
 func (r *request) auditPage(query url.Values, after int64, limit int) (rows []*Change, nextURL string) {
 	filter := query.Get("filter")
 	lastNumber := int64(0)
-	r.h.Audit.before(after, func(number int64, c *Change) bool {
+	r.h.Audit.eachBefore(after, func(number int64, c *Change) bool {
 		if !r.mayRead(c) || (filter != "" && !c.Matches(filter)) {
 			return true
 		}
 		if len(rows) == limit {
-			nextURL = r.next(query, strconv.FormatInt(lastNumber, 10))
+			nextURL = r.nextPageURL(query, strconv.FormatInt(lastNumber, 10))
 			return false
 		}
 		rows = append(rows, c)
@@ -350,7 +350,7 @@ func (a *Audit) Recorded(do, who string, h http.Handler) http.Handler {
 
 // Denied records that who lacks the permission for the action do, at most once a minute per user.
 func (a *Audit) Denied(do, who string, r *http.Request, why string) {
-	if a.refusalDue(who) {
+	if a.shouldRecordRefusal(who) {
 		a.add(Change{Who: who, From: r.RemoteAddr, Via: r.UserAgent(), Do: do, Text: r.URL.RawQuery, Result: why}, who == "")
 	}
 }

@@ -23,7 +23,7 @@ func TestAuditStaysBounded(t *testing.T) {
 
 	a.Add(Change{Do: "pause"})
 	a.Add(Change{Do: "resume"})
-	if got, want := len(a.all), changesKept+1; got != want {
+	if got, want := len(a.recent), changesKept+1; got != want {
 		t.Errorf("%d entries are in memory after one beyond the limit, want %d", got, want)
 	}
 	if files, _ := filepath.Glob(path + "*"); len(files) != 2 {

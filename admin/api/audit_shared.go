@@ -17,7 +17,7 @@ type auditEntry struct {
 	number int64 // in order of arrival at this server, from 1
 }
 
-func (e *auditEntry) shared() journal.Entry {
+func (e *auditEntry) journalEntry() journal.Entry {
 	return journal.Entry{Key: e.ID, Value: marshal(e.Change)}
 }
 
@@ -26,9 +26,9 @@ func olderFirst(a, b *auditEntry) int { return cmp.Compare(a.AtMS, b.AtMS) }
 // Share replicates the newest entries, including those from the file. Call it before any other method.
 func (a *Audit) Share(j *journal.Journal) {
 	a.journal = j
-	shared := slices.DeleteFunc(slices.Clone(a.all), func(e *auditEntry) bool { return e.Local })
+	shared := slices.DeleteFunc(slices.Clone(a.recent), func(e *auditEntry) bool { return e.Local })
 	for _, e := range shared[max(0, len(shared)-j.Limit):] {
-		j.Add(e.shared())
+		j.Add(e.journalEntry())
 	}
 }
 
@@ -50,7 +50,7 @@ func (a *Audit) entries() (all []*auditEntry, count int64) {
 			a.importLocked()
 		}
 	}
-	return a.all, a.count
+	return a.recent, a.count
 }
 
 // importLocked adds the entries that have appeared in the journal since the last call, except those already in memory.
@@ -63,7 +63,7 @@ func (a *Audit) importLocked() {
 	}
 
 	// Readers may still hold the old slice, so extend and sort a copy.
-	a.all = slices.Clone(a.all)
+	a.recent = slices.Clone(a.recent)
 	for _, source := range journalEntries {
 		e := &auditEntry{ID: source.Key}
 		if newKeys[source.Key] && json.Unmarshal(source.Value, &e.Change) == nil {
@@ -71,7 +71,7 @@ func (a *Audit) importLocked() {
 			a.unwritten = append(a.unwritten, e)
 		}
 	}
-	slices.SortStableFunc(a.all, olderFirst)
+	slices.SortStableFunc(a.recent, olderFirst)
 }
 
 // markSeenLocked replaces a.seen with the keys of journalEntries. It returns those that were neither seen before nor
@@ -88,8 +88,8 @@ func (a *Audit) markSeenLocked(journalEntries []journal.Entry) map[string]bool {
 	a.seen = seen
 
 	// Drop the entries that are already in memory. They are usually recent, so search from the end.
-	for i := len(a.all) - 1; i >= 0 && len(newKeys) > 0; i-- {
-		delete(newKeys, a.all[i].ID)
+	for i := len(a.recent) - 1; i >= 0 && len(newKeys) > 0; i-- {
+		delete(newKeys, a.recent[i].ID)
 	}
 	return newKeys
 }

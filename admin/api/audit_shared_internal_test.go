@@ -32,7 +32,7 @@ func TestAuditLogsAreMerged(t *testing.T) {
 		var got []string
 		for after, more := int64(0), true; more; { // in pages of one
 			more = false
-			a.before(after, func(n int64, c *Change) bool {
+			a.eachBefore(after, func(n int64, c *Change) bool {
 				got, after, more = append(got, c.Do), n, true
 				return false
 			})

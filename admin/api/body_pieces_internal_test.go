@@ -19,13 +19,13 @@ func decodeInPieces(text string, cuts ...int) (body []byte, extracted int64, err
 	}
 	buffer = append(buffer, text[from:]...)
 	var m newMessage
-	if err := decode(buffer, &m); err != nil {
+	if err := decodeStrict(buffer, &m); err != nil {
 		return nil, 0, err
 	}
 	if err := b.restore(buffer, &m); err != nil {
 		return nil, 0, err
 	}
-	p, err := m.put(time.Now())
+	p, err := m.toPutRequest(time.Now())
 	return p.Body, b.size, err
 }
 

@@ -18,8 +18,8 @@ type serverState struct {
 	failingClasses map[string][]attempts.Stats // by queue; the one that began to fail first comes first
 }
 
-func (h *Handler) state() serverState {
-	s := serverState{leads: h.leads(), failingClasses: make(map[string][]attempts.Stats)}
+func (h *Handler) currentState() serverState {
+	s := serverState{leads: h.isLeader(), failingClasses: make(map[string][]attempts.Stats)}
 	if st, ok := h.Store.(classStore); ok && s.leads {
 		for _, c := range st.Classes().Failing() {
 			s.failingClasses[c.Queue] = append(s.failingClasses[c.Queue], c)
@@ -40,7 +40,7 @@ func (s serverState) showsFailingClasses(q *storage.QueueStats) bool {
 }
 
 // problems returns a queue's problem of one kind. For failing job classes, it returns one per class, up to
-// problemsEach. Error texts and class names are included only if withDetails is true.
+// maxProblemsPerKind. Error texts and class names are included only if withDetails is true.
 func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time, withDetails bool) (list []Problem) {
 	problem := queueProblem(q, kind, now)
 	classes := s.failingClasses[q.Name]
@@ -53,7 +53,7 @@ func (s serverState) problems(q *storage.QueueStats, kind string, now time.Time,
 		return []Problem{problem}
 	}
 
-	for _, c := range classes[:min(len(classes), problemsEach)] {
+	for _, c := range classes[:min(len(classes), maxProblemsPerKind)] {
 		problem.SinceMS = c.FailingSince
 		problem.Failures = c.FailedInARow
 		problem.Text = problem.Queue + ": a job class is failing"

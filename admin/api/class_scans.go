@@ -128,16 +128,16 @@ func (h *Handler) versionOf(key scanKey) scanVersion {
 	return v
 }
 
-// scan returns the cached scan for key. On a miss, it waits for its turn among the requests that read messages, calls
-// read to fill in a new scan, and caches that. The caller must not already have a turn of Handler.reads. The function
-// read runs without the cache's lock. Requests share the result's maps and slices, and must not modify them.
-func (r *request) scan(key scanKey, read func(*classScan) error) (s classScan, err error) {
+// cachedScan returns the cached scan for key. On a miss, it waits for its turn among the requests that read messages,
+// calls read to fill in a new scan, and caches that. The caller must not already have a turn of Handler.readTurns. The
+// function read runs without the cache's lock. Requests share the result's maps and slices, and must not modify them.
+func (r *request) cachedScan(key scanKey, read func(*classScan) error) (s classScan, err error) {
 	s, ok := r.h.scans.get(key, r.h.versionOf(key))
 	if ok {
 		return s, nil
 	}
 
-	err = r.inTurn(r.h.reads, func() error {
+	err = r.inTurn(r.h.readTurns, func() error {
 		version := r.h.versionOf(key)
 		if s, ok = r.h.scans.get(key, version); ok { // another request has cached it meanwhile
 			return nil

@@ -24,15 +24,15 @@ type classStore interface {
 
 var _ classStore = (*storage.Store)(nil)
 
-func withClasses(st Store) (classStore, error) {
+func asClassStore(st Store) (classStore, error) {
 	if c, ok := st.(classStore); ok {
 		return c, nil
 	}
 	return nil, badRequest{errors.New("this server's store supports neither job classes nor search")}
 }
 
-// selectJobs adds a job class and a search to f, unless they are nil.
-func selectJobs(st Store, class, search *string, ignoreCase bool, f *storage.MessageFilter) error {
+// addJobFilter adds a job class and a search to f, unless they are nil.
+func addJobFilter(st Store, class, search *string, ignoreCase bool, f *storage.MessageFilter) error {
 	if class == nil && search == nil {
 		return nil
 	}
@@ -52,22 +52,22 @@ func selectJobs(st Store, class, search *string, ignoreCase bool, f *storage.Mes
 		f.IgnoreCase = ignoreCase
 	}
 
-	_, err := withClasses(st)
+	_, err := asClassStore(st)
 	return err
 }
 
-// queriedJobs returns the filter for the parameters class, search and ignore_case.
-func (r *request) queriedJobs(query url.Values) (f storage.MessageFilter, err error) {
+// parseJobFilter returns the filter for the parameters class, search and ignore_case.
+func (r *request) parseJobFilter(query url.Values) (f storage.MessageFilter, err error) {
 	ignoreCase := cmp.Or(query.Get("ignore_case"), "false")
 	if ignoreCase != "true" && ignoreCase != "false" {
 		return f, badRequest{errors.New("ignore_case must be true or false")}
 	}
-	err = selectJobs(r.store, parameter(query, "class"), parameter(query, "search"), ignoreCase == "true", &f)
+	err = addJobFilter(r.store, optionalParameter(query, "class"), optionalParameter(query, "search"), ignoreCase == "true", &f)
 	return f, err
 }
 
-// parameter returns the value of a query parameter, or nil if it is absent.
-func parameter(query url.Values, name string) *string {
+// optionalParameter returns the value of a query parameter, or nil if it is absent.
+func optionalParameter(query url.Values, name string) *string {
 	if !query.Has(name) {
 		return nil
 	}
@@ -76,15 +76,15 @@ func parameter(query url.Values, name string) *string {
 
 // listClasses responds with a page of statistics by job class, for the queue in the path or for all queues.
 func listClasses(r *request) error {
-	st, err := withClasses(r.store)
+	st, err := asClassStore(r.store)
 	if err != nil {
 		return err
 	}
-	page, err := newPager(r, func(c *apitypes.Class) string { return escape(c.Queue) + " " + c.Class })
+	page, err := newPager(r, func(c *apitypes.Class) string { return escapeName(c.Queue) + " " + c.Class })
 	if err != nil {
 		return err
 	}
-	jobFilter, err := r.queriedJobs(page.query)
+	jobFilter, err := r.parseJobFilter(page.query)
 	if err != nil {
 		return err
 	}
@@ -94,7 +94,7 @@ func listClasses(r *request) error {
 	allQueues := r.URL.Path == Prefix+"/classes"
 	hasAnyClass := false // even one that ?class= excludes
 	var list apitypes.ClassList
-	err = r.inTurn(r.h.looks, func() error {
+	err = r.inTurn(r.h.scanTurns, func() error {
 		list = apitypes.ClassList{SinceMS: classes.Since(), Mark: classes.LastMark()}
 		for _, c := range classes.List() {
 			if !r.inListScope(c.Queue, allQueues) {
@@ -110,7 +110,7 @@ func listClasses(r *request) error {
 		if allQueues || hasAnyClass {
 			return nil
 		}
-		return r.known()
+		return r.checkQueueExists()
 	})
 	if err != nil {
 		return err
@@ -122,7 +122,7 @@ func listClasses(r *request) error {
 		if jobFilter.Class != "" {
 			c.Series = classes.Series(c.Queue, c.Class)
 		}
-		c.Queue, c.QueueEscaped = text(c.Queue), escape(c.Queue)
+		c.Queue, c.QueueEscaped = validUTF8(c.Queue), escapeName(c.Queue)
 		return c
 	}, list)
 	return nil
@@ -132,19 +132,19 @@ func listClasses(r *request) error {
 // the path.
 func (r *request) inListScope(queue string, allQueues bool) bool {
 	if allQueues {
-		return r.sees(queue)
+		return r.canSee(queue)
 	}
-	return queue == r.of.Name
+	return queue == r.scope.Name
 }
 
 // showBacklog responds with the number of messages per job class, for one state of the queue in the path. The result
 // may come from the scan cache.
 func showBacklog(r *request) error {
-	st, err := withClasses(r.store)
-	if err = cmp.Or(r.known(), err); err != nil {
+	st, err := asClassStore(r.store)
+	if err = cmp.Or(r.checkQueueExists(), err); err != nil {
 		return err
 	}
-	query, err := r.query()
+	query, err := r.parseQuery()
 	if err != nil {
 		return err
 	}
@@ -153,9 +153,9 @@ func showBacklog(r *request) error {
 		return badRequest{err}
 	}
 
-	found, err := r.scan(scanKey{queue: r.of.Name, state: state}, func(s *classScan) (err error) {
-		s.backlog, err = st.CountClasses(r.Context(), []byte(r.of.Name), state, storage.MessageFilter{}, scanLimit)
-		return orEmpty(err)
+	found, err := r.cachedScan(scanKey{queue: r.scope.Name, state: state}, func(s *classScan) (err error) {
+		s.backlog, err = st.CountClasses(r.Context(), []byte(r.scope.Name), state, storage.MessageFilter{}, scanLimit)
+		return ignoreNotFound(err)
 	})
 	if err == nil {
 		WriteJSON(r.w, http.StatusOK, found.backlog)

@@ -35,7 +35,7 @@ type countOptions struct {
 // countOptions parses the options of a count, and limits them to what the sender may see.
 func (r *request) countOptions(query url.Values) (countOptions, error) {
 	o := countOptions{preview: query.Get("preview") == "true", progress: query.Get("progress") == "true"}
-	if err := r.may(access.See, r.of.Name); err != nil {
+	if err := r.checkPermission(access.See, r.scope.Name); err != nil {
 		if i := slices.IndexFunc(revealingSelectors, query.Has); i >= 0 {
 			return o, fmt.Errorf("cannot count by %s: %w", revealingSelectors[i], err)
 		}
@@ -52,10 +52,10 @@ func (r *request) countOptions(query url.Values) (countOptions, error) {
 
 // countMessages responds with the number of matching messages. With progress=true, progress lines may come first.
 func countMessages(r *request) error {
-	if err := r.known(); err != nil {
+	if err := r.checkQueueExists(); err != nil {
 		return err
 	}
-	query, err := r.query()
+	query, err := r.parseQuery()
 	if err != nil {
 		return err
 	}
@@ -81,15 +81,15 @@ func countMessages(r *request) error {
 func (r *request) count(query url.Values, o countOptions) (count apitypes.Count, err error) {
 	st, previews := r.store.(previewStore)
 	detailed := o.preview || o.progress || query.Has("search")
-	err = r.matching(query, r.h.counts, func(state storage.MessageState, f storage.MessageFilter) (err error) {
+	err = r.scanMatching(query, r.h.countTurns, func(state storage.MessageState, f storage.MessageFilter) (err error) {
 		if !previews || !detailed {
-			count, err = r.plainCount(state, f, o)
+			count, err = r.countWithoutPreview(state, f, o)
 			return err
 		}
 
-		p, err := st.PreviewMessages(r.Context(), []byte(r.of.Name), state, f, o.PreviewOptions)
-		count = r.countOf(&p, o)
-		count.Unread = r.unread(f.Search, p.Unread)
+		p, err := st.PreviewMessages(r.Context(), []byte(r.scope.Name), state, f, o.PreviewOptions)
+		count = r.previewToJSON(&p, o)
+		count.Unread = r.unreadField(f.Search, p.Unread)
 		return err
 	})
 
@@ -99,8 +99,8 @@ func (r *request) count(query url.Values, o countOptions) (count apitypes.Count,
 	return count, err
 }
 
-// countOf converts a preview to its JSON form.
-func (r *request) countOf(p *storage.Preview, o countOptions) apitypes.Count {
+// previewToJSON converts a preview to its JSON form.
+func (r *request) previewToJSON(p *storage.Preview, o countOptions) apitypes.Count {
 	count := apitypes.Count{Count: p.Count, Selection: p.Token, Breakdown: p.Classes}
 	if !o.preview {
 		return count
@@ -111,14 +111,14 @@ func (r *request) countOf(p *storage.Preview, o countOptions) apitypes.Count {
 		count.States[state.String()] = n
 	}
 	for i := range p.Samples {
-		count.Samples = append(count.Samples, messageOf(&p.Samples[i], r.h.now()))
+		count.Samples = append(count.Samples, messageToJSON(&p.Samples[i], r.h.now()))
 	}
 	return count
 }
 
-// plainCount counts with the methods that a Store of an earlier release has.
-func (r *request) plainCount(state storage.MessageState, f storage.MessageFilter, o countOptions) (count apitypes.Count, err error) {
-	name := []byte(r.of.Name)
+// countWithoutPreview counts with the methods that a Store of an earlier release has.
+func (r *request) countWithoutPreview(state storage.MessageState, f storage.MessageFilter, o countOptions) (count apitypes.Count, err error) {
+	name := []byte(r.scope.Name)
 	st, hasClasses := r.store.(classStore)
 	switch classes := hasClasses && o.Classes; {
 	case classes && o.Select:
@@ -131,15 +131,16 @@ func (r *request) plainCount(state storage.MessageState, f storage.MessageFilter
 			count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
 		}
 	case o.Select:
-		count.Count, count.Selection, err = full(r.store).SelectMessages(r.Context(), name, state, f)
+		count.Count, count.Selection, err = withFallbacks(r.store).SelectMessages(r.Context(), name, state, f)
 	default:
 		count.Count, err = r.store.CountMessages(r.Context(), name, state, f)
 	}
 	return count, err
 }
 
-// unread returns n as the field unread, which is omitted without a search, or if the store does not count such bodies.
-func (r *request) unread(search string, n int64) *int64 {
+// unreadField returns n as the field unread, which is omitted without a search, or if the store does not count such
+// bodies.
+func (r *request) unreadField(search string, n int64) *int64 {
 	if _, counts := r.store.(previewStore); !counts || search == "" {
 		return nil
 	}

@@ -25,11 +25,11 @@ func (p *countProgress) update(searched, total, matches int64) {
 
 // respond writes the progress of count, and then its result. A quick count gets an ordinary response.
 func (p *countProgress) respond(count func() (apitypes.Count, error)) error {
-	result, err := p.during(count)
+	result, err := p.reportWhile(count)
 	switch {
 	case p.started && err != nil:
-		p.writeLine(apitypes.Error{Error: text(err.Error())})
-		return responded{err}
+		p.writeLine(apitypes.Error{Error: validUTF8(err.Error())})
+		return alreadyResponded{err}
 	case p.started:
 		p.writeLine(result)
 	case err == nil:
@@ -38,8 +38,8 @@ func (p *countProgress) respond(count func() (apitypes.Count, error)) error {
 	return err
 }
 
-// during writes lines of progress until count returns.
-func (p *countProgress) during(count func() (apitypes.Count, error)) (apitypes.Count, error) {
+// reportWhile writes lines of progress until count returns.
+func (p *countProgress) reportWhile(count func() (apitypes.Count, error)) (apitypes.Count, error) {
 	var writer sync.WaitGroup
 	defer writer.Wait()
 	done := make(chan struct{})

@@ -21,8 +21,8 @@ const (
 
 type scheduleJSON apitypes.Schedule
 
-// scheduleOf converts a recurring job to its JSON form, with times in the job's time zone.
-func scheduleOf(job *storage.Schedule) scheduleJSON {
+// scheduleToJSON converts a recurring job to its JSON form, with times in the job's time zone.
+func scheduleToJSON(job *storage.Schedule) scheduleJSON {
 	zone := time.UTC
 	if spec, err := job.Spec(); err == nil {
 		zone = spec.Zone()
@@ -36,8 +36,8 @@ func scheduleOf(job *storage.Schedule) scheduleJSON {
 
 	result := scheduleJSON{
 		Name:       job.Name,
-		Queue:      text(job.Queue),
-		Escaped:    escape(job.Queue),
+		Queue:      validUTF8(job.Queue),
+		Escaped:    escapeName(job.Queue),
 		Line:       job.Line,
 		Flags:      job.Flags,
 		Priority:   &job.Priority,
@@ -59,8 +59,8 @@ func scheduleOf(job *storage.Schedule) scheduleJSON {
 	return result
 }
 
-// schedule validates j and converts it into the store's form. name is the job's name from the URL.
-func (j *scheduleJSON) schedule(name string) (storage.Schedule, error) {
+// toSchedule validates j and converts it into the store's form. name is the job's name from the URL.
+func (j *scheduleJSON) toSchedule(name string) (storage.Schedule, error) {
 	queue, err := queueName(j.Queue, j.Escaped)
 	job := storage.Schedule{
 		Name:       name,
@@ -98,10 +98,10 @@ func (j *scheduleJSON) schedule(name string) (storage.Schedule, error) {
 	return job, nil
 }
 
-// job returns the recurring job named in the path, or an error if the sender lacks the permission for its queue. It
-// sets r.change.Queue, for the audit log.
-func (r *request) job(need access.Right) (storage.Schedule, error) {
-	v, ok := full(r.store).ScheduleByName(r.id)
+// authorizedSchedule returns the recurring job named in the path, or an error if the sender lacks the permission for
+// its queue. It sets r.change.Queue, for the audit log.
+func (r *request) authorizedSchedule(need access.Right) (storage.Schedule, error) {
+	v, ok := withFallbacks(r.store).ScheduleByName(r.id)
 	if !ok {
 		return v, notFound{fmt.Errorf("there is no recurring job %q", r.id)}
 	}
@@ -113,7 +113,7 @@ func (r *request) job(need access.Right) (storage.Schedule, error) {
 }
 
 func showJob(r *request) error {
-	v, err := r.job(access.See)
+	v, err := r.authorizedSchedule(access.See)
 	if err != nil {
 		return err
 	}
@@ -140,7 +140,7 @@ func (r *request) statesOfRuns(jobs ...*storage.Schedule) (states runStates, err
 	if len(messages) == 0 {
 		return nil, nil
 	}
-	err = r.inTurn(r.h.reads, func() (err error) {
+	err = r.inTurn(r.h.readTurns, func() (err error) {
 		states, err = r.store.States(messages)
 		return err
 	})
@@ -149,7 +149,7 @@ func (r *request) statesOfRuns(jobs ...*storage.Schedule) (states runStates, err
 
 // withRuns returns the JSON form of a job with its recent runs, the states of their messages, and its upcoming runs.
 func withRuns(v *storage.Schedule, states runStates) scheduleJSON {
-	j := scheduleOf(v)
+	j := scheduleToJSON(v)
 	for _, run := range v.Runs {
 		how := "done"
 		if state, there := states[storage.MessageID{Queue: v.Queue, ID: run.ID}]; there {
@@ -171,18 +171,18 @@ func withRuns(v *storage.Schedule, states runStates) scheduleJSON {
 // paused job stays paused unless the body says otherwise.
 func putJob(r *request) error {
 	var body scheduleJSON
-	if err := r.read(maxScheduleBytes, &body); err != nil {
+	if err := r.readJSON(maxScheduleBytes, &body); err != nil {
 		return err
 	}
-	job, err := body.schedule(r.id)
+	job, err := body.toSchedule(r.id)
 	if err != nil {
 		return badRequest{err}
 	}
 
-	if err := r.may(access.Manage, job.Queue); err != nil {
+	if err := r.checkPermission(access.Manage, job.Queue); err != nil {
 		return err
 	}
-	old, err := r.job(access.Manage)
+	old, err := r.authorizedSchedule(access.Manage)
 	if _, isNew := errors.AsType[notFound](err); err != nil && !isNew {
 		return err
 	}
@@ -201,7 +201,7 @@ func putJob(r *request) error {
 
 func removeJob(r *request) error {
 	r.change.Text = r.id
-	if _, err := r.job(access.Manage); err != nil {
+	if _, err := r.authorizedSchedule(access.Manage); err != nil {
 		return err
 	}
 	if err := r.store.RemoveSchedule(r.id); err != nil {
@@ -213,7 +213,7 @@ func removeJob(r *request) error {
 
 func runJob(r *request) error {
 	r.change.Text = r.id
-	if _, err := r.job(access.Manage); err != nil {
+	if _, err := r.authorizedSchedule(access.Manage); err != nil {
 		return err
 	}
 	id, err := r.store.RunSchedule(r.id)
@@ -228,7 +228,7 @@ func resumeJob(r *request) error { return setJobPaused(r, false) }
 
 func setJobPaused(r *request, paused bool) error {
 	r.change.Text = r.id
-	if _, err := r.job(access.Manage); err != nil {
+	if _, err := r.authorizedSchedule(access.Manage); err != nil {
 		return err
 	}
 	if err := r.store.PauseSchedule(r.id, paused); err != nil {
@@ -245,11 +245,11 @@ func listJobs(r *request) error {
 	}
 
 	for _, v := range r.store.Schedules() {
-		if r.sees(v.Queue) {
+		if r.canSee(v.Queue) {
 			page.add(v)
 		}
 	}
-	page.cut()
+	page.sortAndTrim()
 
 	// Look up the runs of only the jobs on this page, all in one call.
 	var jobs []*storage.Schedule

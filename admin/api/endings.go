@@ -17,10 +17,10 @@ import (
 // ack acknowledges messages by their receipts, and responds with {"acked": …}.
 func ack(r *request) error {
 	var body apitypes.AckRequest
-	if err := r.read(maxBodyBytes, &body); err != nil {
+	if err := r.readJSON(maxBodyBytes, &body); err != nil {
 		return err
 	}
-	n, err := r.eachReceipt(body.Receipts, (*storage.Session).Ack)
+	n, err := r.endDeliveries(body.Receipts, (*storage.Session).Ack)
 	if err == nil {
 		WriteJSON(r.w, http.StatusOK, apitypes.Acked{Acked: n})
 	}
@@ -30,14 +30,14 @@ func ack(r *request) error {
 // requeue returns reserved messages to their queue, and responds with {"requeued": …}.
 func requeue(r *request) error {
 	var body apitypes.RequeueRequest
-	if err := r.read(maxBodyBytes, &body); err != nil {
+	if err := r.readJSON(maxBodyBytes, &body); err != nil {
 		return err
 	}
-	e, err := report(queue.CauseRequeued, body.Delay, body.Position)
+	e, err := parseReport(queue.CauseRequeued, body.Delay, body.Position)
 	if err != nil {
 		return err
 	}
-	n, err := r.eachReceipt(body.Receipts, func(s *storage.Session, name []byte, p storage.Pick) error { return s.End(name, p, e) })
+	n, err := r.endDeliveries(body.Receipts, func(s *storage.Session, name []byte, p storage.Pick) error { return s.End(name, p, e) })
 	if err == nil {
 		WriteJSON(r.w, http.StatusOK, apitypes.Requeued{Requeued: n})
 	}
@@ -48,19 +48,19 @@ func requeue(r *request) error {
 // removed.
 func failJobs(r *request) error {
 	var body apitypes.FailRequest
-	if err := r.read(maxBodyBytes, &body); err != nil {
+	if err := r.readJSON(maxBodyBytes, &body); err != nil {
 		return err
 	}
 	if body.Ack && body.Delay+body.Position != "" {
 		return badRequest{errors.New("ack removes the messages, so it cannot be combined with delay or position")}
 	}
-	failure, err := report(queue.CauseFailed, body.Delay, body.Position)
+	failure, err := parseReport(queue.CauseFailed, body.Delay, body.Position)
 	if err != nil {
 		return err
 	}
 	failure.Error = []byte(body.Error)
 
-	count, err := r.eachReceipt(body.Receipts, func(s *storage.Session, name []byte, pick storage.Pick) error {
+	count, err := r.endDeliveries(body.Receipts, func(s *storage.Session, name []byte, pick storage.Pick) error {
 		if body.Ack {
 			return s.AckFailed(name, pick, failure.Error)
 		}
@@ -72,8 +72,8 @@ func failJobs(r *request) error {
 	return err
 }
 
-// report parses the optional fields delay and position.
-func report(cause queue.Cause, delay, position string) (e queue.Report, err error) {
+// parseReport parses the optional fields delay and position.
+func parseReport(cause queue.Cause, delay, position string) (e queue.Report, err error) {
 	e.Cause = cause
 	if position != "" {
 		if e.Position, err = settings.ParsePosition(position); err != nil {
@@ -82,13 +82,13 @@ func report(cause queue.Cause, delay, position string) (e queue.Report, err erro
 	}
 	if delay != "" {
 		e.Retry = queue.RetryAfterDelay
-		e.Delay, err = duration("delay", delay, 0, hundredYears)
+		e.Delay, err = parseDurationField("delay", delay, 0, hundredYears)
 	}
 	return e, err
 }
 
-// eachReceipt calls end for each receipt, commits, and returns how many receipts were valid.
-func (r *request) eachReceipt(receipts []uint64, end func(*storage.Session, []byte, storage.Pick) error) (n int, err error) {
+// endDeliveries calls end for each receipt, commits, and returns how many receipts were valid.
+func (r *request) endDeliveries(receipts []uint64, end func(*storage.Session, []byte, storage.Pick) error) (n int, err error) {
 	if len(receipts) == 0 || len(receipts) > maxLimit {
 		return 0, badRequest{fmt.Errorf("receipts must have 1 to %d entries", maxLimit)}
 	}
@@ -99,7 +99,7 @@ func (r *request) eachReceipt(receipts []uint64, end func(*storage.Session, []by
 		if receipt == 0 || receipt > math.MaxInt64 {
 			continue
 		}
-		err := end(s, []byte(r.of.Name), storage.Pick{Receipt: receipt})
+		err := end(s, []byte(r.scope.Name), storage.Pick{Receipt: receipt})
 		if err != nil && !errors.Is(err, storage.ErrNotFound) {
 			return 0, errors.Join(err, s.Commit())
 		}

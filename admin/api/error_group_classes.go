@@ -13,8 +13,8 @@ import (
 )
 
 // A groupClasses belongs to one request and needs no lock; the store does its own locking. newGroupClasses, load,
-// describe and sample may wait for a turn of Handler.reads (see package turns), and newGroupClasses also for one of
-// Handler.looks, so their callers must not have those turns. The methods `of` and match never wait.
+// describe and sample may wait for a turn of Handler.readTurns (see package turns), and newGroupClasses also for one of
+// Handler.scanTurns, so their callers must not have those turns. The methods breakdown and match never wait.
 
 // classScanBudget is the scanning time after which a listing starts no further scans. A later request gets further,
 // because the scans are cached.
@@ -38,14 +38,14 @@ type groupClasses struct {
 // newGroupClasses prepares a listing for all visible queues, or for the one in the path. With ?class= or ?filter=, job
 // classes decide which rows match, so it scans the queues now. Otherwise describe later scans only those on the page.
 func newGroupClasses(r *request, query url.Values, state storage.MessageState, allQueues bool) (*groupClasses, error) {
-	jobFilter, err := r.queriedJobs(query)
+	jobFilter, err := r.parseJobFilter(query)
 	c := &groupClasses{r: r, state: state, class: jobFilter.Class, filter: query.Get("filter"), scans: make(map[string]classScan)}
 	if err != nil || (c.class == "" && c.filter == "") {
 		return c, err
 	}
 
 	if !allQueues {
-		c.load(r.of.Name)
+		c.load(r.scope.Name)
 		return c, nil
 	}
 
@@ -58,10 +58,10 @@ func newGroupClasses(r *request, query url.Values, state storage.MessageState, a
 
 // queuesWithErrors returns the visible queues that have dead letters or, if state is Delayed, retries.
 func (r *request) queuesWithErrors(state storage.MessageState) (queues []string, err error) {
-	err = r.inTurn(r.h.looks, func() error {
+	err = r.inTurn(r.h.scanTurns, func() error {
 		r.store.EachQueue("", func(q *storage.QueueStats) bool {
 			hasMessages := (state == storage.Dead && q.Dead > 0) || (state == storage.Delayed && q.Retrying > 0)
-			if hasMessages && r.sees(q.Name) {
+			if hasMessages && r.canSee(q.Name) {
 				queues = append(queues, q.Name)
 			}
 			return true
@@ -78,7 +78,7 @@ func (c *groupClasses) load(queue string) {
 		return
 	}
 	began := time.Now()
-	found, err := c.r.scan(scanKey{queue: queue, state: c.state, byError: true}, func(s *classScan) (err error) {
+	found, err := c.r.cachedScan(scanKey{queue: queue, state: c.state, byError: true}, func(s *classScan) (err error) {
 		if st, ok := c.r.store.(classStore); ok {
 			s.byError, err = st.ErrorClasses(c.r.Context(), []byte(queue), c.state, scanLimit)
 		} else {
@@ -93,8 +93,8 @@ func (c *groupClasses) load(queue string) {
 	c.spent += time.Since(began)
 }
 
-// of returns the job classes of a group that has count messages now.
-func (c *groupClasses) of(id errorGroupID, count int64) apitypes.Breakdown {
+// breakdown returns the job classes of a group that has count messages now.
+func (c *groupClasses) breakdown(id errorGroupID, count int64) apitypes.Breakdown {
 	s := c.scans[id.queue]
 	b := s.byError[id.group]
 	for _, class := range b.Classes {
@@ -107,7 +107,7 @@ func (c *groupClasses) of(id errorGroupID, count int64) apitypes.Breakdown {
 // match reports whether a group is listed, and how many of its messages are selected. A partly read group may have the
 // requested job class although none was found, so it is listed with a count of 0.
 func (c *groupClasses) match(id errorGroupID, errorText string, count int64) (selected int64, ok bool) {
-	b := c.of(id, count)
+	b := c.breakdown(id, count)
 	ok = strings.Contains(errorText, c.filter)
 	for _, class := range b.Classes {
 		ok = ok || strings.Contains(class.Class, c.filter)
@@ -125,7 +125,7 @@ func (c *groupClasses) match(id errorGroupID, errorText string, count int64) (se
 // its messages has a job class. count is the size of the group, and selected is the result of match.
 func (c *groupClasses) describe(id errorGroupID, count, selected int64) (string, apitypes.Breakdown) {
 	c.load(id.queue)
-	b := c.of(id, count)
+	b := c.breakdown(id, count)
 	if c.class != "" {
 		b.Classes = []apitypes.ClassCount{{Class: c.class, Count: selected}}
 	}
@@ -143,7 +143,7 @@ func (c *groupClasses) describe(id errorGroupID, count, selected int64) (string,
 // sample returns the ID of a message in the group that has the requested job class, or 0 if it finds none. count is the
 // size of the group, selected is how many of its messages have that class, and ofGroup is the group's own sample.
 func (c *groupClasses) sample(id errorGroupID, count, selected int64, ofGroup uint64) uint64 {
-	if c.class == "" || (selected == count && !c.of(id, count).ClassesPartial) {
+	if c.class == "" || (selected == count && !c.breakdown(id, count).ClassesPartial) {
 		return ofGroup
 	}
 	if selected == 0 || c.spent > classScanBudget {
@@ -152,7 +152,7 @@ func (c *groupClasses) sample(id errorGroupID, count, selected int64, ofGroup ui
 
 	began := time.Now()
 	key := scanKey{queue: id.queue, state: c.state, byError: true, sampleOf: c.class, group: id.group}
-	found, _ := c.r.scan(key, func(s *classScan) error {
+	found, _ := c.r.cachedScan(key, func(s *classScan) error {
 		f := storage.MessageFilter{Class: c.class, HasGroup: true, Group: id.group, Retrying: c.state == storage.Delayed}
 		page, err := c.r.store.Messages([]byte(id.queue), c.state, f, "", 1)
 		if len(page.Messages) > 0 {

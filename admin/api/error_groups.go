@@ -26,10 +26,10 @@ func listErrors(r *request) error {
 	allQueues := r.URL.Path == Prefix+"/errors"
 	var name []byte // nil for all queues
 	if !allQueues {
-		if err := r.known(); err != nil {
+		if err := r.checkQueueExists(); err != nil {
 			return err
 		}
-		name = []byte(r.of.Name)
+		name = []byte(r.scope.Name)
 	}
 	page, err := newPager(r, (*errorGroupJSON).key)
 	if err != nil {
@@ -40,16 +40,16 @@ func listErrors(r *request) error {
 		return err
 	}
 
-	err = r.inTurn(r.h.reads, func() error {
+	err = r.inTurn(r.h.readTurns, func() error {
 		// The callback runs under the store's search lock, so it must neither block nor search the store.
 		return r.store.ErrorGroups(name, func(g storage.ErrorGroup) {
 			id := errorGroupID{g.Queue, g.Group}
-			if count, ok := classes.match(id, g.Text, g.Count); ok && r.sees(g.Queue) {
+			if count, ok := classes.match(id, g.Text, g.Count); ok && r.canSee(g.Queue) {
 				page.add(newErrorGroupRow(g, count))
 			}
 		})
 	})
-	if err := orEmpty(err); err != nil {
+	if err := ignoreNotFound(err); err != nil {
 		return err
 	}
 
@@ -61,12 +61,12 @@ func listErrors(r *request) error {
 	return nil
 }
 
-// newErrorGroupRow returns the row for g, of whose dead letters the request selects count.
+// newErrorGroupRow returns the row for g. count is how many of its dead letters the request selects.
 func newErrorGroupRow(g storage.ErrorGroup, count int64) errorGroupJSON {
 	group := apitypes.ErrorGroup{
-		Queue:        text(g.Queue),
-		QueueEscaped: escape(g.Queue),
-		Error:        text(g.Text),
+		Queue:        validUTF8(g.Queue),
+		QueueEscaped: escapeName(g.Queue),
+		Error:        validUTF8(g.Text),
 		Count:        count,
 		First:        g.First.UTC(),
 		Last:         g.Last.UTC(),

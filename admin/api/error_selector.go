@@ -10,7 +10,7 @@ import (
 	"qserver/storage/queue"
 )
 
-var errNoError = notFound{errors.New("no dead message in this queue has this error")}
+var errNoSuchErrorGroup = notFound{errors.New("no dead message in this queue has this error")}
 
 // errorReading is one way to understand the text of an error selector.
 type errorReading struct {
@@ -35,13 +35,13 @@ func (e *errorReading) apply(f *storage.MessageFilter, hasUnlisted bool) {
 	f.Error = e.literal
 }
 
-// chooseError makes f select dead letters by error, whether or not their group is listed. The text of a group selects
-// exactly that group. Otherwise "HTTP ‹n›" selects the groups of every status code, "https:‹path›" those of every host,
-// and a literal error selects the messages that have it, including those that an earlier release grouped without its
-// code or host.
-func chooseError(ctx context.Context, st Store, name, errorText string, f *storage.MessageFilter) error {
+// addErrorFilter makes f select dead letters by error, whether or not their group is listed. The text of a group
+// selects exactly that group. Otherwise "HTTP ‹n›" selects the groups of every status code, "https:‹path›" those of
+// every host, and a literal error selects the messages that have it, including those that an earlier release grouped
+// without its code or host.
+func addErrorFilter(ctx context.Context, st Store, name, errorText string, f *storage.MessageFilter) error {
 	if f.Retrying {
-		chooseRetryError(st, name, errorText, f)
+		addRetryErrorFilter(st, name, errorText, f)
 		return nil
 	}
 
@@ -62,7 +62,7 @@ func chooseError(ctx context.Context, st Store, name, errorText string, f *stora
 			return nil
 		}
 	}
-	return errNoError
+	return errNoSuchErrorGroup
 }
 
 // errorReadings returns the ways to interpret errorText, by precedence: as a group's text, a pattern or a literal.
@@ -74,10 +74,10 @@ func errorReadings(st Store, name, errorText string) (readings []errorReading, h
 
 	// If errorText is a literal error, its dead letters are listed under its masked text, or under the text that an
 	// earlier release made of it.
-	maskedText := text(string(masked))
+	maskedText := validUTF8(string(masked))
 	legacyTexts := storage.EarlierErrorTexts(maskedText)
 	err = st.ErrorGroups([]byte(name), func(g storage.ErrorGroup) {
-		switch groupText := text(g.Text); {
+		switch groupText := validUTF8(g.Text); {
 		case groupText == errorText:
 			exact.listed = append(exact.listed, g.Group)
 		case storage.MatchesErrorPattern(groupText, errorText):

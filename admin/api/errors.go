@@ -12,22 +12,22 @@ import (
 
 // These types classify the errors of a request. statusOf maps them to HTTP status codes.
 type (
-	badRequest struct{ error } // the request is invalid
-	notFound   struct{ error } // the resource does not exist
-	conflict   struct{ error } // the current state does not allow the request
-	refused    struct{ error } // the sender lacks a permission
+	badRequest       struct{ error } // the request is invalid
+	notFound         struct{ error } // the resource does not exist
+	conflict         struct{ error } // the current state does not allow the request
+	permissionDenied struct{ error } // the sender lacks a permission
 )
 
 func (e badRequest) Unwrap() error { return e.error }
 
 var errNoAction = notFound{errors.New("no such action, or the server has restarted since it began")}
 
-// responded is the error of an endpoint that has already written its response. Handler.ServeHTTP only audits it.
-type responded struct{ error }
+// alreadyResponded is the error of an endpoint that has already written its response. Handler.ServeHTTP only audits it.
+type alreadyResponded struct{ error }
 
 // writeError writes err as a JSON response with the matching status code.
 func writeError(w http.ResponseWriter, err error) {
-	answer := apitypes.Error{Error: text(err.Error())}
+	answer := apitypes.Error{Error: validUTF8(err.Error())}
 	if changed, ok := errors.AsType[*storage.ChangedError](err); ok {
 		answer.Count = &changed.Now
 	}
@@ -45,7 +45,7 @@ func statusOf(err error) int {
 	_, invalid := errors.AsType[badRequest](err)
 	_, missing := errors.AsType[notFound](err)
 	_, conflicts := errors.AsType[conflict](err)
-	_, denied := errors.AsType[refused](err)
+	_, denied := errors.AsType[permissionDenied](err)
 	_, changed := errors.AsType[*storage.ChangedError](err)
 
 	switch {

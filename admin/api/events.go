@@ -12,10 +12,10 @@ import (
 )
 
 const (
-	maxStreams    = 64               // concurrent event streams
-	eventsEvery   = 5 * time.Second  // poll interval; a viewer costs 0.05% of a core
-	quietFor      = 15 * time.Second // after this much silence, a comment keeps the connection alive
-	eventDeadline = 10 * time.Second // a client that blocks a write for longer is disconnected
+	maxStreams     = 64               // concurrent event streams
+	eventsEvery    = 5 * time.Second  // poll interval; a viewer costs 0.05% of a core
+	keepAliveAfter = 15 * time.Second // after this much silence, a comment keeps the connection alive
+	eventDeadline  = 10 * time.Second // a client that blocks a write for longer is disconnected
 )
 
 // events limits and stops the streams of server-sent events. Each stream polls for changes on its own.
@@ -30,12 +30,12 @@ func (e *events) close() { e.once.Do(func() { close(e.done) }) }
 // stream is one client that reads events.
 // It belongs to its request's goroutine.
 type stream struct {
-	r       *request
-	control *http.ResponseController
-	summary []byte                     // the last summary sent, without its constantly changing times
-	change  int64                      // number of the last audit entry handled
-	actions map[string]apitypes.Action // as they were sent last
-	wrote   time.Time
+	r               *request
+	control         *http.ResponseController
+	lastSummary     []byte                     // the last summary sent, without its constantly changing times
+	lastAuditNumber int64                      // number of the last audit entry handled
+	sentActions     map[string]apitypes.Action // as they were sent last
+	lastWrite       time.Time
 }
 
 // streamEvents sends server-sent events until the client disconnects or the Handler is closed.
@@ -51,7 +51,7 @@ func streamEvents(r *request) error {
 		return fmt.Errorf("%d clients are already reading events: close some, or poll /summary instead", maxStreams)
 	}
 
-	s := &stream{r: r, control: http.NewResponseController(r.w), actions: make(map[string]apitypes.Action)}
+	s := &stream{r: r, control: http.NewResponseController(r.w), sentActions: make(map[string]apitypes.Action)}
 	s.control.SetReadDeadline(time.Time{}) // the request has been read
 	s.skipPastEvents()
 
@@ -76,10 +76,10 @@ func streamEvents(r *request) error {
 
 // skipPastEvents keeps the stream from reporting existing audit entries, and actions that have already ended.
 func (s *stream) skipPastEvents() {
-	_, s.change = s.r.h.Audit.entries()
+	_, s.lastAuditNumber = s.r.h.Audit.entries()
 	for _, action := range s.r.store.Actions() {
-		if a := actionOf(&action); a.Ended {
-			s.actions[a.ID] = a
+		if a := actionToJSON(&action); a.Ended {
+			s.sentActions[a.ID] = a
 		}
 	}
 }
@@ -104,14 +104,14 @@ func (s *stream) sendUpdates() error {
 
 	// After a long silence, send an empty comment to keep the connection alive.
 	if out.Len() == 0 {
-		if time.Since(s.wrote) < quietFor {
+		if time.Since(s.lastWrite) < keepAliveAfter {
 			return nil
 		}
 		out.WriteString(":\n\n")
 	}
 
-	s.wrote = time.Now()
-	s.control.SetWriteDeadline(s.wrote.Add(eventDeadline))
+	s.lastWrite = time.Now()
+	s.control.SetWriteDeadline(s.lastWrite.Add(eventDeadline))
 	if _, err := r.w.Write(out.Bytes()); err != nil {
 		return err
 	}
@@ -123,35 +123,35 @@ func (s *stream) writeChangedSummary(out *bytes.Buffer) {
 	summary := s.r.h.summary(s.r.user.Rights)
 	compared := *summary
 	compared.NowMS, compared.OldestMS = 0, summary.OldestMS/10_000
-	if text := marshal(compared); !bytes.Equal(text, s.summary) {
-		s.summary = text
+	if text := marshal(compared); !bytes.Equal(text, s.lastSummary) {
+		s.lastSummary = text
 		writeEvent(out, "summary", summary)
 	}
 }
 
 func (s *stream) writeNewAuditEntries(out *bytes.Buffer) {
-	if entries, count := s.r.h.Audit.entries(); count > s.change {
+	if entries, count := s.r.h.Audit.entries(); count > s.lastAuditNumber {
 		for _, e := range entries {
-			if e.number > s.change && s.r.mayRead(&e.Change) {
+			if e.number > s.lastAuditNumber && s.r.mayRead(&e.Change) {
 				writeEvent(out, "audit", &e.Change)
 			}
 		}
-		s.change = count
+		s.lastAuditNumber = count
 	}
 }
 
 func (s *stream) writeChangedActions(out *bytes.Buffer) {
 	// Rebuild the map, so that it loses the actions that the store has forgotten.
-	previous := s.actions
-	s.actions = make(map[string]apitypes.Action)
+	previous := s.sentActions
+	s.sentActions = make(map[string]apitypes.Action)
 	for _, action := range s.r.store.Actions() {
-		a := actionOf(&action)
+		a := actionToJSON(&action)
 		old, ok := previous[a.ID]
 		changed := !ok || old.Done != a.Done || old.Failed != a.Failed || old.Ended != a.Ended
-		if s.r.sees(action.Queue) && changed {
+		if s.r.canSee(action.Queue) && changed {
 			writeEvent(out, "action", a)
 		}
-		s.actions[a.ID] = a
+		s.sentActions[a.ID] = a
 	}
 }
 

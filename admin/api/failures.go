@@ -15,7 +15,7 @@ func listFailures(r *request) error {
 	if err != nil {
 		return err
 	}
-	jobs, err := r.queriedJobs(page.query)
+	jobs, err := r.parseJobFilter(page.query)
 	if err != nil {
 		return err
 	}
@@ -23,7 +23,7 @@ func listFailures(r *request) error {
 	allQueues := r.URL.Path == Prefix+"/failures"
 	filter := page.query.Get("filter")
 	hasAnyGroup := false
-	for _, g := range full(r.store).FailureGroups() {
+	for _, g := range withFallbacks(r.store).FailureGroups() {
 		if !r.inListScope(g.Queue, allQueues) {
 			continue
 		}
@@ -38,7 +38,7 @@ func listFailures(r *request) error {
 
 	// Groups outlive an idle queue, so a missing queue is an error only if it has no groups either.
 	if !allQueues && !hasAnyGroup {
-		if err := r.known(); err != nil {
+		if err := r.checkQueueExists(); err != nil {
 			return err
 		}
 	}
@@ -50,11 +50,11 @@ func listFailures(r *request) error {
 func failureGroupToJSON(g *storage.FailureGroup) apitypes.FailureGroup {
 	return apitypes.FailureGroup{
 		ID:           fmt.Sprintf("%016x", g.Key),
-		Queue:        text(g.Queue),
-		QueueEscaped: escape(g.Queue),
-		Class:        text(g.Class),
-		Error:        text(g.Text),
-		LastError:    text(g.Error),
+		Queue:        validUTF8(g.Queue),
+		QueueEscaped: escapeName(g.Queue),
+		Class:        validUTF8(g.Class),
+		Error:        validUTF8(g.Text),
+		LastError:    validUTF8(g.Error),
 		Count:        g.Count,
 		First:        time.UnixMilli(g.First).UTC(),
 		Last:         time.UnixMilli(g.Last).UTC(),

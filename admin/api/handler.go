@@ -70,16 +70,16 @@ type Options struct {
 // locking. Store.EachQueue runs its callback without the store's lock, so the callback may call the store.
 type Handler struct {
 	Options
-	lists     semaphore    // limits list responses, each of which may hold megabytes
-	large     semaphore    // limits responses with large message bodies
-	arriving  semaphore    // limits large request bodies that are being read
-	looks     *turns.Turns // serializes scans of many queues or audit entries
-	reads     *turns.Turns // serializes reads of messages, which may wait for the disk
-	searches  *turns.Turns // serializes text searches, so that no other listing waits for them
-	counts    *turns.Turns // serializes counts that read a whole queue, which may take minutes
-	events    events
-	summaries summaries
-	scans     scanCache
+	listSlots          semaphore    // limits list responses, each of which may hold megabytes
+	largeResponseSlots semaphore    // limits responses with large message bodies
+	largeRequestSlots  semaphore    // limits large request bodies that are being read
+	scanTurns          *turns.Turns // serializes scans of many queues or audit entries
+	readTurns          *turns.Turns // serializes reads of messages, which may wait for the disk
+	searchTurns        *turns.Turns // serializes text searches, so that no other listing waits for them
+	countTurns         *turns.Turns // serializes counts that read a whole queue, which may take minutes
+	events             events
+	summaries          summaries
+	scans              scanCache
 }
 
 // New returns a Handler.
@@ -88,15 +88,15 @@ func New(o Options) *Handler {
 		o.Audit = new(Audit)
 	}
 	return &Handler{
-		Options:  o,
-		lists:    make(semaphore, 32),
-		large:    make(semaphore, 2),
-		arriving: make(semaphore, 4),
-		looks:    turns.New(),
-		reads:    turns.New(),
-		searches: turns.New(),
-		counts:   turns.New(),
-		events:   events{streams: make(chan struct{}, maxStreams), done: make(chan struct{})},
+		Options:            o,
+		listSlots:          make(semaphore, 32),
+		largeResponseSlots: make(semaphore, 2),
+		largeRequestSlots:  make(semaphore, 4),
+		scanTurns:          turns.New(),
+		readTurns:          turns.New(),
+		searchTurns:        turns.New(),
+		countTurns:         turns.New(),
+		events:             events{streams: make(chan struct{}, maxStreams), done: make(chan struct{})},
 	}
 }
 
@@ -109,24 +109,24 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	match := routes.Find(r.Method, r.URL)
 	serve := handlerOf(match.Route)
 	if serve == nil {
-		refuse(w, match)
+		writeNoRoute(w, match)
 		return
 	}
 
 	req := &request{
-		Request: r,
-		w:       w,
-		h:       h,
-		store:   h.Store,
-		user:    access.UserOf(r.Context()),
-		names:   names{match.Scope, match.ID},
-		needs:   match.Permission,
+		Request:    r,
+		w:          w,
+		h:          h,
+		store:      h.Store,
+		user:       access.UserOf(r.Context()),
+		names:      names{match.Scope, match.ID},
+		permission: match.Permission,
 	}
 	defer req.releaseAll()
 
-	if err := req.allowed(match); err != nil {
+	if err := req.authorize(match); err != nil {
 		if match.Audit != "" {
-			req.note(match.Audit, err)
+			req.audit(match.Audit, err)
 		}
 		writeError(w, err)
 		return
@@ -136,30 +136,30 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	audited := match.Audit != "" || req.change.Do != ""
 	// A ChangedError only tells the client the current count. Nothing was modified, so it is not audited.
 	if _, staleCount := errors.AsType[*storage.ChangedError](err); audited && !staleCount {
-		req.note(match.Audit, err)
+		req.audit(match.Audit, err)
 	}
-	if _, written := errors.AsType[responded](err); err != nil && !written {
+	if _, written := errors.AsType[alreadyResponded](err); err != nil && !written {
 		writeError(w, err)
 	}
 }
 
-// refuse writes the error for an unknown endpoint or an unsupported method.
-func refuse(w http.ResponseWriter, m routes.Match) {
+// writeNoRoute writes the error for an unknown endpoint or an unsupported method.
+func writeNoRoute(w http.ResponseWriter, m routes.Match) {
 	status, why := m.Refusal(w.Header())
 	httpjson.WriteError(w, status, why)
 }
 
-// allowed returns an error if the sender lacks the endpoint's permission for the queue or pattern in the path. If the
+// authorize returns an error if the sender lacks the endpoint's permission for the queue or pattern in the path. If the
 // path names neither, having the permission for any queue is sufficient.
-func (r *request) allowed(a routes.Match) error {
+func (r *request) authorize(a routes.Match) error {
 	rights := r.user.Rights
 	ok, of := true, "any queue"
 	switch {
 	case a.Permission == 0:
-	case r.of.Prefix:
-		ok, of = rights.MayAll(a.Permission, r.of.Name), "all queues "+text(r.of.String())
+	case r.scope.Prefix:
+		ok, of = rights.MayAll(a.Permission, r.scope.Name), "all queues "+validUTF8(r.scope.String())
 	case a.Scoped:
-		ok, of = rights.May(a.Permission, r.of.Name), "queue "+text(r.of.Name)
+		ok, of = rights.May(a.Permission, r.scope.Name), "queue "+validUTF8(r.scope.Name)
 	default:
 		ok = rights.MaySome(a.Permission)
 	}
@@ -171,30 +171,31 @@ func (r *request) allowed(a routes.Match) error {
 
 // forbidden returns the error for a missing permission. of names the queues concerned, such as "queue mail".
 func (r *request) forbidden(need access.Right, of string) error {
-	return refused{fmt.Errorf("user %s has no right to %s %s, only: %s", r.user.Name, need, of, r.user.Rights)}
+	return permissionDenied{fmt.Errorf("user %s has no right to %s %s, only: %s", r.user.Name, need, of, r.user.Rights)}
 }
 
-// may returns an error if the sender lacks a permission for queue. Use it for queues that the path does not name.
-func (r *request) may(need access.Right, queue string) error {
+// checkPermission returns an error if the sender lacks a permission for queue. Use it for queues that the path does not
+// name.
+func (r *request) checkPermission(need access.Right, queue string) error {
 	if r.user.Rights.May(need, queue) {
 		return nil
 	}
-	return r.forbidden(need, "queue "+text(queue))
+	return r.forbidden(need, "queue "+validUTF8(queue))
 }
 
-// sees reports whether the sender has the endpoint's permission for queue. Lists omit all other queues.
-func (r *request) sees(queue string) bool { return r.user.Rights.May(r.needs, queue) }
+// canSee reports whether the sender has the endpoint's permission for queue. Lists omit all other queues.
+func (r *request) canSee(queue string) bool { return r.user.Rights.May(r.permission, queue) }
 
-// seesAll returns an error unless the sender has the endpoint's permission for all queues.
-func (r *request) seesAll() error {
-	if r.user.Rights.MayAll(r.needs, "") {
+// checkSeesAll returns an error unless the sender has the endpoint's permission for all queues.
+func (r *request) checkSeesAll() error {
+	if r.user.Rights.MayAll(r.permission, "") {
 		return nil
 	}
-	return r.forbidden(r.needs, "all queues")
+	return r.forbidden(r.permission, "all queues")
 }
 
-// describe serves the OpenAPI spec.
-func describe(r *request) error {
+// serveOpenAPI serves the OpenAPI spec.
+func serveOpenAPI(r *request) error {
 	r.w.Header().Set("Content-Type", "application/yaml")
 	r.w.Write(Description)
 	return nil

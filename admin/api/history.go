@@ -24,8 +24,8 @@ type historyJSON struct {
 
 type markJSON apitypes.Mark
 
-func markOf(m history.Mark) markJSON {
-	return markJSON{AtMS: milliseconds(m.At), Text: m.Text, By: m.By}
+func markToJSON(m history.Mark) markJSON {
+	return markJSON{AtMS: unixMilliOrZero(m.At), Text: m.Text, By: m.By}
 }
 
 var errNoHistory = errors.New("this server records no history")
@@ -47,19 +47,19 @@ func showHistory(r *request) error {
 
 	var series history.Series
 	if r.URL.Path == Prefix+"/history" {
-		if err := r.seesAll(); err != nil {
+		if err := r.checkSeesAll(); err != nil {
 			return err
 		}
 		series = r.h.History.TotalSeries(timeRange)
 	} else {
-		if err := r.known(); err != nil {
+		if err := r.checkQueueExists(); err != nil {
 			return err
 		}
-		series = r.h.History.Series(r.of.Name, timeRange)
+		series = r.h.History.Series(r.scope.Name, timeRange)
 	}
 
 	response := historyJSON{
-		FromMS: milliseconds(series.From),
+		FromMS: unixMilliOrZero(series.From),
 		StepMS: series.Step.Milliseconds(),
 		Series: nullableSeries(series),
 		Marks:  r.h.marksSince(series.From),
@@ -89,13 +89,13 @@ func (h *Handler) marksSince(start time.Time) []markJSON {
 	marks := []markJSON{}
 	for _, m := range h.History.Marks() {
 		if !m.At.Before(start) {
-			marks = append(marks, markOf(m))
+			marks = append(marks, markToJSON(m))
 		}
 	}
 	for _, e := range h.History.Events() {
 		if !e.At.Before(start) {
 			marks = append(marks, markJSON{
-				AtMS:   milliseconds(e.At),
+				AtMS:   unixMilliOrZero(e.At),
 				Text:   string(e.Kind) + " " + e.Server,
 				Kind:   string(e.Kind),
 				Server: e.Server,
@@ -111,7 +111,7 @@ func listMarks(r *request) error {
 	marks := []markJSON{}
 	if r.h.History != nil {
 		for _, m := range r.h.History.Marks() {
-			marks = append(marks, markOf(m))
+			marks = append(marks, markToJSON(m))
 		}
 	}
 	WriteJSON(r.w, http.StatusOK, map[string]any{"marks": marks})
@@ -120,7 +120,7 @@ func listMarks(r *request) error {
 
 func addMark(r *request) error {
 	var body apitypes.MarkRequest
-	if err := r.read(maxBodyBytes, &body); err != nil {
+	if err := r.readJSON(maxBodyBytes, &body); err != nil {
 		return err
 	}
 	if r.h.History == nil {
@@ -132,9 +132,9 @@ func addMark(r *request) error {
 		return badRequest{err}
 	}
 	if st, ok := r.store.(classStore); ok {
-		st.Classes().Mark(apitypes.Mark(markOf(m)))
+		st.Classes().Mark(apitypes.Mark(markToJSON(m)))
 	}
-	WriteJSON(r.w, http.StatusOK, markOf(m))
+	WriteJSON(r.w, http.StatusOK, markToJSON(m))
 	return nil
 }
 
@@ -151,18 +151,18 @@ type histogramJSON struct {
 	P99    float64  `json:"p99_ms"`
 }
 
-func histogramOf(c *histogram.Counts[uint32]) histogramJSON {
-	return histogramJSON{c.Buckets[:], inMS(c.Quantile(0.5)), inMS(c.Quantile(0.99))}
+func histogramToJSON(c *histogram.Counts[uint32]) histogramJSON {
+	return histogramJSON{c.Buckets[:], fractionalMillis(c.Quantile(0.5)), fractionalMillis(c.Quantile(0.99))}
 }
 
 func showTimes(r *request) error {
-	if err := r.known(); err != nil {
+	if err := r.checkQueueExists(); err != nil {
 		return err
 	}
-	t, _ := r.store.QueueTimes([]byte(r.of.Name))
-	answer := timesJSON{Wait: histogramOf(&t.Wait), Work: histogramOf(&t.Work)}
+	t, _ := r.store.QueueTimes([]byte(r.scope.Name))
+	answer := timesJSON{Wait: histogramToJSON(&t.Wait), Work: histogramToJSON(&t.Work)}
 	for _, bound := range histogram.Bounds {
-		answer.Bounds = append(answer.Bounds, inMS(bound))
+		answer.Bounds = append(answer.Bounds, fractionalMillis(bound))
 	}
 	WriteJSON(r.w, http.StatusOK, answer)
 	return nil

@@ -8,37 +8,37 @@ import (
 	"time"
 )
 
-// smallBody is how much of a body, or of one line, a request may buffer without a token of Handler.arriving.
+// smallBody is how much of a body, or of one line, a request may buffer without a token of Handler.largeRequestSlots.
 const smallBody = 16 << 10
 
 // input reads the body of a request: as a whole, or line by line.
 type input struct {
-	r      *request
-	source *bufio.Reader
-	lines  bool                              // read line by line
-	limit  int                               // maximum bytes in part
-	part   []byte                            // the current line, or the body
-	unread bool                              // the current line, or the body, has more bytes
-	shrink func(part []byte) ([]byte, error) // shortens a part that exceeds limit; may be nil
+	r       *request
+	source  *bufio.Reader
+	byLine  bool                              // read line by line
+	limit   int                               // maximum bytes in part
+	part    []byte                            // the current line, or the body
+	hasMore bool                              // the current line, or the body, has more bytes
+	shrink  func(part []byte) ([]byte, error) // shortens a part that exceeds limit; may be nil
 }
 
 var errLongLine = errors.New("the line is too long")
 
 // next returns the next line or the whole body, and io.EOF at the end. The result is valid until the next call. To read
-// more than smallBody, it waits for a token of Handler.arriving and shortens the read deadline, so that a slow client
-// cannot keep the token for long.
+// more than smallBody, it waits for a token of Handler.largeRequestSlots and shortens the read deadline, so that a slow
+// client cannot keep the token for long.
 func (in *input) next() ([]byte, error) {
 	in.part = in.part[:0]
 
 	// After a large part, give up its buffer and its token, and return to the deadline of a stream.
 	if cap(in.part) > 2*smallBody {
 		in.part = nil
-		in.r.release(in.r.h.arriving)
-		in.allow(streamTimeout)
+		in.r.release(in.r.h.largeRequestSlots)
+		in.setReadTimeout(streamTimeout)
 	}
 
 	for {
-		piece, err := in.piece()
+		piece, err := in.readChunk()
 		in.part = append(in.part, piece...)
 		if len(in.part) > in.limit && in.shrink != nil {
 			shorter, err := in.shrink(in.part)
@@ -48,7 +48,7 @@ func (in *input) next() ([]byte, error) {
 			in.part = shorter
 		}
 
-		complete := (err == nil && in.lines) || (err == io.EOF && len(in.part) > 0)
+		complete := (err == nil && in.byLine) || (err == io.EOF && len(in.part) > 0)
 		switch {
 		case len(in.part) > in.limit:
 			return nil, errLongLine
@@ -56,30 +56,30 @@ func (in *input) next() ([]byte, error) {
 			return in.part, nil
 		case err != nil && err != bufio.ErrBufferFull:
 			return nil, err
-		case len(in.part) > smallBody && !in.r.holds(in.r.h.arriving):
-			if err := in.r.acquire(in.r.h.arriving); err != nil {
+		case len(in.part) > smallBody && !in.r.holds(in.r.h.largeRequestSlots):
+			if err := in.r.acquire(in.r.h.largeRequestSlots); err != nil {
 				return nil, err
 			}
-			in.allow(transferTimeout)
+			in.setReadTimeout(transferTimeout)
 		}
 	}
 }
 
-// skip discards the rest of a refused line or body, within the read deadline. A client that is still sending would
-// otherwise get a connection reset instead of the response.
-func (in *input) skip() {
+// discardRest discards the rest of a refused line or body, within the read deadline. A client that is still sending
+// would otherwise get a connection reset instead of the response.
+func (in *input) discardRest() {
 	in.part = nil
-	in.r.release(in.r.h.arriving)
-	for in.unread {
-		in.piece()
+	in.r.release(in.r.h.largeRequestSlots)
+	for in.hasMore {
+		in.readChunk()
 	}
 }
 
-// skipBody is skip for all remaining lines.
-func (in *input) skipBody() {
-	in.lines, in.unread = false, true
-	in.allow(transferTimeout)
-	in.skip()
+// discardBody is discardRest for all remaining lines.
+func (in *input) discardBody() {
+	in.byLine, in.hasMore = false, true
+	in.setReadTimeout(transferTimeout)
+	in.discardRest()
 }
 
 // startsWith reports whether c is the next byte after any white space. It consumes nothing.
@@ -98,14 +98,14 @@ func (in *input) startsWith(c byte) (bool, error) {
 	}
 }
 
-// piece reads up to the end of a line or of the buffer.
-func (in *input) piece() ([]byte, error) {
+// readChunk reads up to the end of a line or of the buffer.
+func (in *input) readChunk() ([]byte, error) {
 	piece, err := in.source.ReadSlice('\n')
-	in.unread = err == bufio.ErrBufferFull || (err == nil && !in.lines)
+	in.hasMore = err == bufio.ErrBufferFull || (err == nil && !in.byLine)
 	return piece, err
 }
 
-// allow sets the read deadline to the current time plus the duration `pause`.
-func (in *input) allow(pause time.Duration) {
+// setReadTimeout sets the read deadline to the current time plus the duration `pause`.
+func (in *input) setReadTimeout(pause time.Duration) {
 	http.NewResponseController(in.r.w).SetReadDeadline(time.Now().Add(pause))
 }

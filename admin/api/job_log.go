@@ -32,7 +32,7 @@ func searchJobLog(r *request) error {
 	}
 	found.Ignored = routes.Find(r.Method, r.URL).UnusedParameters(r.URL.Query())
 
-	if err := r.acquire(r.h.lists); err != nil {
+	if err := r.acquire(r.h.listSlots); err != nil {
 		return err
 	}
 	r.resetWriteDeadline(0)
@@ -42,7 +42,7 @@ func searchJobLog(r *request) error {
 
 // jobLogQuery parses the parameters of a job log search, and checks the permission if they name a queue.
 func (r *request) jobLogQuery() (q joblog.Query, err error) {
-	params, limit, err := r.list()
+	params, limit, err := r.beginList()
 	if err != nil {
 		return q, err
 	}
@@ -74,7 +74,7 @@ func (r *request) jobLogQuery() (q joblog.Query, err error) {
 	}
 
 	if len(q.Queue) > 0 {
-		return q, r.may(r.needs, string(q.Queue))
+		return q, r.checkPermission(r.permission, string(q.Queue))
 	}
 	return q, nil
 }

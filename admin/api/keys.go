@@ -13,7 +13,7 @@ import (
 // a query parameter because a path cannot carry keys such as "..". If do returns storage.ErrNotFound, noun says what is
 // missing in the error message, such as "waiting message".
 func (r *request) withKey(noun string, do func(s *storage.Session, key string) (any, error)) error {
-	query, err := r.query()
+	query, err := r.parseQuery()
 	if err != nil {
 		return err
 	}
@@ -30,7 +30,7 @@ func (r *request) withKey(noun string, do func(s *storage.Session, key string) (
 	}
 
 	if errors.Is(err, storage.ErrNotFound) {
-		return notFound{fmt.Errorf("there is no %s with the key %q in queue %q", noun, key, r.of.Name)}
+		return notFound{fmt.Errorf("there is no %s with the key %q in queue %q", noun, key, r.scope.Name)}
 	}
 	if err == nil {
 		WriteJSON(r.w, http.StatusOK, response)
@@ -40,14 +40,14 @@ func (r *request) withKey(noun string, do func(s *storage.Session, key string) (
 
 func showKeyedJob(r *request) error {
 	return r.withKey("message", func(s *storage.Session, key string) (any, error) {
-		i, err := s.KeyInfo([]byte(r.of.Name), key)
+		i, err := s.KeyInfo([]byte(r.scope.Name), key)
 		return apitypes.KeyedJob{ID: i.ID, State: i.State.String(), Deliveries: i.Deliveries, Due: i.Due.UTC()}, err
 	})
 }
 
 func cancelKeyedJob(r *request) error {
 	return r.withKey("waiting message", func(s *storage.Session, key string) (any, error) {
-		n, err := s.Cancel([]byte(r.of.Name), key)
+		n, err := s.Cancel([]byte(r.scope.Name), key)
 		r.change.Text = fmt.Sprintf("key %q, %d canceled", key, n)
 		return apitypes.Canceled{Canceled: n}, err
 	})

@@ -15,21 +15,21 @@ import (
 
 // listMessageGroups responds with a queue's message groups, their counts, and any retry that holds each of them.
 func listMessageGroups(r *request) error {
-	if err := r.known(); err != nil {
+	if err := r.checkQueueExists(); err != nil {
 		return err
 	}
-	_, limit, err := r.list()
+	_, limit, err := r.beginList()
 	if err != nil {
 		return err
 	}
 
 	var groups []storage.MessageGroup
 	list := apitypes.MessageGroups{Groups: []apitypes.MessageGroup{}}
-	err = r.inTurn(r.h.reads, func() (err error) {
-		groups, list.Complete, err = full(r.store).MessageGroups([]byte(r.of.Name), limit)
+	err = r.inTurn(r.h.readTurns, func() (err error) {
+		groups, list.Complete, err = withFallbacks(r.store).MessageGroups([]byte(r.scope.Name), limit)
 		return err
 	})
-	if orEmpty(err) != nil {
+	if ignoreNotFound(err) != nil {
 		return err
 	}
 
@@ -46,7 +46,7 @@ func listMessageGroups(r *request) error {
 
 func messageGroupToJSON(g storage.MessageGroup) apitypes.MessageGroup {
 	row := apitypes.MessageGroup{
-		Group:      text(g.Name),
+		Group:      validUTF8(g.Name),
 		GroupLimit: g.Limit.String(),
 		Ready:      g.Ready,
 		Partial:    g.Partial,
@@ -54,18 +54,18 @@ func messageGroupToJSON(g storage.MessageGroup) apitypes.MessageGroup {
 		Full:       g.Full,
 	}
 	if m := g.HeldBy; m != nil {
-		row.HeldBy = &apitypes.Hold{ID: m.ID, Deliveries: m.Deliveries, Due: m.Due.UTC(), Error: text(string(m.Error))}
+		row.HeldBy = &apitypes.Hold{ID: m.ID, Deliveries: m.Deliveries, Due: m.Due.UTC(), Error: validUTF8(string(m.Error))}
 	}
 	return row
 }
 
-// message looks up a message of the queue in the path. `most` limits the bytes of its body. group is its message group,
-// or "" if that is unknown.
-func (r *request) message(group string, id uint64, most int) (storage.Message, error) {
+// loadMessage looks up a message of the queue in the path. `most` limits the bytes of its body. group is its message
+// group, or "" if that is unknown.
+func (r *request) loadMessage(group string, id uint64, most int) (storage.Message, error) {
 	if group != "" {
-		return full(r.store).MessageInGroup([]byte(r.of.Name), group, id, most)
+		return withFallbacks(r.store).MessageInGroup([]byte(r.scope.Name), group, id, most)
 	}
-	return r.store.Message([]byte(r.of.Name), id, most)
+	return r.store.Message([]byte(r.scope.Name), id, most)
 }
 
 // optionalName validates an optional message group or job key, and returns "" if it is absent. An empty name is
@@ -82,11 +82,11 @@ func optionalName(field string, given *string) (string, error) {
 
 // queriedName is optionalName for a parameter of the query.
 func queriedName(query url.Values, field string) (string, error) {
-	return optionalName(field, parameter(query, field))
+	return optionalName(field, optionalParameter(query, field))
 }
 
-// setNames copies the group of m, its limit and its job key to p.
-func (m *newMessage) setNames(p *storage.PutRequest) (err error) {
+// copyGroupAndKey copies the group of m, its limit and its job key to p.
+func (m *newMessage) copyGroupAndKey(p *storage.PutRequest) (err error) {
 	if p.Group, err = optionalName("group", m.Group); err != nil {
 		return err
 	}

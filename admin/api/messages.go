@@ -17,7 +17,7 @@ import (
 	"qserver/storage"
 )
 
-func messageOf(m *storage.Message, now time.Time) apitypes.Message {
+func messageToJSON(m *storage.Message, now time.Time) apitypes.Message {
 	result := apitypes.Message{
 		ID:         m.ID,
 		State:      m.State.String(),
@@ -30,12 +30,12 @@ func messageOf(m *storage.Message, now time.Time) apitypes.Message {
 		First:      m.First.UTC(),
 		Last:       m.Last.UTC(),
 		Died:       m.Died.UTC(),
-		Trace:      text(string(m.Trace)),
-		Error:      text(string(m.Error)),
-		LastWorker: text(m.LastWorker),
-		Group:      text(m.GroupName),
+		Trace:      validUTF8(string(m.Trace)),
+		Error:      validUTF8(string(m.Error)),
+		LastWorker: validUTF8(m.LastWorker),
+		Group:      validUTF8(m.GroupName),
 		GroupLimit: limitText(m.GroupLimit),
-		Key:        text(m.Key),
+		Key:        validUTF8(m.Key),
 		Size:       m.Size,
 		Job:        jobinfo.Describe(m.Body),
 		Match:      m.Match,
@@ -46,9 +46,9 @@ func messageOf(m *storage.Message, now time.Time) apitypes.Message {
 
 	if h := m.Holder; h != nil {
 		result.Holder = &apitypes.Holder{
-			Address: text(h.Address),
-			User:    text(h.User),
-			Name:    text(h.Name),
+			Address: validUTF8(h.Address),
+			User:    validUTF8(h.User),
+			Name:    validUTF8(h.Name),
 			HeldMS:  now.Sub(h.Since).Milliseconds(),
 			LeaseMS: h.Lease.Milliseconds(),
 			Receipt: h.Receipt,
@@ -77,10 +77,10 @@ func preview(body []byte) string {
 
 // listMessages responds with a page of a queue's messages that are in one state and match the query.
 func listMessages(r *request) error {
-	if err := r.known(); err != nil {
+	if err := r.checkQueueExists(); err != nil {
 		return err
 	}
-	query, limit, err := r.list()
+	query, limit, err := r.beginList()
 	if err != nil {
 		return err
 	}
@@ -88,13 +88,13 @@ func listMessages(r *request) error {
 		return badRequest{fmt.Errorf("%s messages cannot be listed together; use state=ready, delayed or reserved", state)}
 	}
 
-	limiter := r.h.reads
+	limiter := r.h.readTurns
 	if query.Has("search") || query.Get("filter") != "" {
-		limiter = r.h.searches
+		limiter = r.h.searchTurns
 	}
 	var page storage.MessagePage
-	err = r.matching(query, limiter, func(state storage.MessageState, f storage.MessageFilter) (err error) {
-		page, err = r.messages(r.of.Name, state, f, query.Get("after"), limit)
+	err = r.scanMatching(query, limiter, func(state storage.MessageState, f storage.MessageFilter) (err error) {
+		page, err = r.messagePage(r.scope.Name, state, f, query.Get("after"), limit)
 		return err
 	})
 	if err != nil {
@@ -103,12 +103,12 @@ func listMessages(r *request) error {
 
 	nextURL := ""
 	if page.Next != "" {
-		nextURL = r.next(query, page.Next)
+		nextURL = r.nextPageURL(query, page.Next)
 	}
-	writeList(r.w, "messages", page.Messages, func(m *storage.Message) any { return messageOf(m, r.h.now()) }, nextURL,
+	writeList(r.w, "messages", page.Messages, func(m *storage.Message) any { return messageToJSON(m, r.h.now()) }, nextURL,
 		apitypes.MessageList{
 			Searched:   page.Searched,
-			Unread:     r.unread(query.Get("search"), page.Unread),
+			Unread:     r.unreadField(query.Get("search"), page.Unread),
 			Class:      query.Get("class"),
 			Search:     query.Get("search"),
 			IgnoreCase: searchIgnoresCase(query),
@@ -120,8 +120,8 @@ func searchIgnoresCase(query url.Values) bool {
 	return query.Has("search") && query.Get("ignore_case") == "true"
 }
 
-// messages returns a page of a queue's messages. A search stops when the client has left.
-func (r *request) messages(queue string, state storage.MessageState, f storage.MessageFilter, after string, limit int) (storage.MessagePage, error) {
+// messagePage returns a page of a queue's messages. A search stops when the client has left.
+func (r *request) messagePage(queue string, state storage.MessageState, f storage.MessageFilter, after string, limit int) (storage.MessagePage, error) {
 	if err := r.Context().Err(); err != nil {
 		return storage.MessagePage{}, err
 	}
@@ -131,9 +131,9 @@ func (r *request) messages(queue string, state storage.MessageState, f storage.M
 	return r.store.Messages([]byte(queue), state, f, after, limit)
 }
 
-// matching parses the message state and filter from query, waits for limiter, and calls scan with them. It treats
+// scanMatching parses the message state and filter from query, waits for limiter, and calls scan with them. It treats
 // storage.ErrNotFound as an empty result.
-func (r *request) matching(query url.Values, limiter *turns.Turns, scan func(storage.MessageState, storage.MessageFilter) error) (err error) {
+func (r *request) scanMatching(query url.Values, limiter *turns.Turns, scan func(storage.MessageState, storage.MessageFilter) error) (err error) {
 	state, filter, err := r.parseMessageSelection(query)
 	if err != nil {
 		return err
@@ -141,19 +141,19 @@ func (r *request) matching(query url.Values, limiter *turns.Turns, scan func(sto
 
 	return r.inTurn(limiter, func() (err error) {
 		if filter.HasGroup {
-			err = chooseError(r.Context(), r.store, r.of.Name, query.Get("error"), &filter)
+			err = addErrorFilter(r.Context(), r.store, r.scope.Name, query.Get("error"), &filter)
 		}
 		if err == nil {
 			err = scan(state, filter)
 		}
-		return orEmpty(err)
+		return ignoreNotFound(err)
 	})
 }
 
 // parseMessageSelection returns the state and the filter that query asks for. For ?error= it only sets filter.HasGroup,
 // because finding the error's group needs the store.
 func (r *request) parseMessageSelection(query url.Values) (state storage.MessageState, filter storage.MessageFilter, err error) {
-	filter, err = r.queriedJobs(query)
+	filter, err = r.parseJobFilter(query)
 	if err != nil {
 		return state, filter, err
 	}
@@ -217,7 +217,7 @@ func parseIDs(list string) (ids []uint64, err error) {
 const shownBytes = 64 << 10
 
 // withMessage loads the message named in the path and passes it to use. The body is truncated to shownBytes unless
-// wholeBody is true. Loading a longer body waits for a token of Handler.large.
+// wholeBody is true. Loading a longer body waits for a token of Handler.largeResponseSlots.
 func (r *request) withMessage(wholeBody bool, use func(*storage.Message)) error {
 	id, err := strconv.ParseUint(r.id, 10, 64)
 	if err != nil {
@@ -230,14 +230,14 @@ func (r *request) withMessage(wholeBody bool, use func(*storage.Message)) error 
 
 	var m storage.Message
 	load := func(maxBytes int) error {
-		return r.inTurn(r.h.reads, func() (err error) {
-			m, err = r.message(group, id, maxBytes)
+		return r.inTurn(r.h.readTurns, func() (err error) {
+			m, err = r.loadMessage(group, id, maxBytes)
 			return err
 		})
 	}
 	err = load(shownBytes)
 	if err == nil && wholeBody && m.Size > len(m.Body) {
-		if err := r.acquire(r.h.large); err != nil {
+		if err := r.acquire(r.h.largeResponseSlots); err != nil {
 			return err
 		}
 		err = load(math.MaxInt)
@@ -245,10 +245,10 @@ func (r *request) withMessage(wholeBody bool, use func(*storage.Message)) error 
 	}
 
 	if errors.Is(err, storage.ErrNotFound) && group != "" {
-		return notFound{fmt.Errorf("there is no message %d in group %q of queue %q", id, group, r.of.Name)}
+		return notFound{fmt.Errorf("there is no message %d in group %q of queue %q", id, group, r.scope.Name)}
 	}
 	if errors.Is(err, storage.ErrNotFound) {
-		return notFound{fmt.Errorf("there is no message %d in queue %q: it was acked, deleted or moved, or never existed", id, r.of.Name)}
+		return notFound{fmt.Errorf("there is no message %d in queue %q: it was acked, deleted or moved, or never existed", id, r.scope.Name)}
 	}
 	if err != nil {
 		return err
@@ -259,7 +259,7 @@ func (r *request) withMessage(wholeBody bool, use func(*storage.Message)) error 
 }
 
 func showMessage(r *request) error {
-	return r.withMessage(false, func(m *storage.Message) { WriteJSON(r.w, http.StatusOK, messageOf(m, r.h.now())) })
+	return r.withMessage(false, func(m *storage.Message) { WriteJSON(r.w, http.StatusOK, messageToJSON(m, r.h.now())) })
 }
 
 func showBody(r *request) error {

@@ -24,7 +24,7 @@ type keyed[T any] struct {
 }
 
 func newPager[T any](r *request, key func(*T) string) (*pager[T], error) {
-	query, limit, err := r.list()
+	query, limit, err := r.beginList()
 	if err != nil {
 		return nil, err
 	}
@@ -41,12 +41,12 @@ func (p *pager[T]) add(row T) {
 	}
 	p.rows = append(p.rows, keyed[T]{key, row})
 	if len(p.rows) > 2*maxLimit {
-		p.cut()
+		p.sortAndTrim()
 	}
 }
 
-// cut sorts the rows and keeps at most limit+1. The extra row shows that there is a next page.
-func (p *pager[T]) cut() {
+// sortAndTrim sorts the rows and keeps at most limit+1. The extra row shows that there is a next page.
+func (p *pager[T]) sortAndTrim() {
 	slices.SortFunc(p.rows, func(a, b keyed[T]) int { return strings.Compare(a.key, b.key) })
 	if len(p.rows) > p.limit {
 		clear(p.rows[p.limit+1:])
@@ -57,7 +57,7 @@ func (p *pager[T]) cut() {
 
 // each calls use for the rows of the page.
 func (p *pager[T]) each(use func(*T)) {
-	p.cut()
+	p.sortAndTrim()
 	for i := range min(len(p.rows), p.limit) {
 		use(&p.rows[i].row)
 	}
@@ -66,11 +66,11 @@ func (p *pager[T]) each(use func(*T)) {
 // write responds with {NAME: […], "next": "…"}, without next on the last page. show converts a row to its JSON form,
 // and the fields of the structs in more are added to the response.
 func (p *pager[T]) write(name string, show func(*T) any, more ...any) {
-	p.cut()
+	p.sortAndTrim()
 	next := ""
 	if len(p.rows) > p.limit {
 		p.rows = p.rows[:p.limit]
-		next = p.r.next(p.query, p.rows[p.limit-1].key)
+		next = p.r.nextPageURL(p.query, p.rows[p.limit-1].key)
 	}
 	writeList(p.r.w, name, p.rows, func(k *keyed[T]) any { return show(&k.row) }, next, more...)
 }

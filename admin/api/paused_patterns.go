@@ -13,23 +13,23 @@ import (
 
 // queueStats returns the queue in the path. One that does not exist is shown as empty while a pattern pauses it.
 func (r *request) queueStats() (storage.QueueStats, bool) {
-	q, ok := r.store.Queue([]byte(r.of.Name))
-	if !ok && r.of.Check() == nil {
-		return full(r.store).PausedQueue([]byte(r.of.Name))
+	q, ok := r.store.Queue([]byte(r.scope.Name))
+	if !ok && r.scope.Check() == nil {
+		return withFallbacks(r.store).PausedQueue([]byte(r.scope.Name))
 	}
 	return q, ok
 }
 
 // pausedPatterns returns the paused patterns that are visible with the given permissions.
 func (h *Handler) pausedPatterns(rights *access.Rights) []storage.PausedPattern {
-	return slices.DeleteFunc(full(h.Store).PausedPatterns(), func(p storage.PausedPattern) bool { return !rights.MayAll(access.Count, p.Scope.Name) })
+	return slices.DeleteFunc(withFallbacks(h.Store).PausedPatterns(), func(p storage.PausedPattern) bool { return !rights.MayAll(access.Count, p.Scope.Name) })
 }
 
 // patternPause returns the JSON form of a pattern's pause, or nil if the pause has ended.
 func patternPause(p storage.PausedPattern, now time.Time) *apitypes.Paused {
-	j := pausedOf(p.Pause, now)
+	j := pauseToJSON(p.Pause, now)
 	if j != nil {
-		j.Pattern = text(p.Scope.String())
+		j.Pattern = validUTF8(p.Scope.String())
 	}
 	return j
 }
@@ -50,8 +50,8 @@ func (h *Handler) patternProblems(rights *access.Rights, shown []Problem, now ti
 		j := patternPause(p, now)
 		switch {
 		case j == nil || slices.ContainsFunc(shown, func(o Problem) bool { return o.Paused != nil && o.Paused.Pattern == j.Pattern }):
-		case len(problems) == problemsEach:
-			problems[problemsEach-1].More++
+		case len(problems) == maxProblemsPerKind:
+			problems[maxProblemsPerKind-1].More++
 		default:
 			problems = append(problems, h.patternProblem(p, j, now))
 		}
@@ -64,10 +64,10 @@ func (h *Handler) patternProblem(p storage.PausedPattern, j *apitypes.Paused, no
 		Kind:         apitypes.ProblemPaused,
 		Level:        pauseLevel(now.Sub(j.Since)),
 		Queue:        j.Pattern,
-		QueueEscaped: escape(p.Scope.String()),
+		QueueEscaped: escapeName(p.Scope.String()),
 		SinceMS:      p.Pause.Since,
 		Paused:       (*pausedJSON)(j),
 	}
-	h.advise(&problem, p.Scope.String())
+	h.addAdvice(&problem, p.Scope.String())
 	return problem
 }

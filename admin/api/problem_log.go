@@ -27,7 +27,7 @@ type problemKey struct{ kind, queue, server string }
 
 // loggedProblem is a problem whose beginning is in the log.
 type loggedProblem struct {
-	gist                 string // as last logged
+	fingerprint          string // as last logged
 	began, changed, seen time.Time
 	ended, flapping      bool
 }
@@ -43,7 +43,7 @@ type kindLimit struct {
 }
 
 // problemLog turns repeated observations of problems into log lines. It is not safe for concurrent use.
-// A round consists of beginRound, calls of observe and keep for the current problems, and endRound.
+// A round consists of beginRound, calls of observe and keepOpen for the current problems, and endRound.
 type problemLog struct {
 	log      *slog.Logger
 	describe Describer
@@ -103,8 +103,8 @@ func (l *problemLog) isOpen(key problemKey) bool {
 	return p != nil && !p.ended
 }
 
-// keep notes that a problem has not ended, although it may be hidden.
-func (l *problemLog) keep(key problemKey) {
+// keepOpen notes that a problem has not ended, although it may be hidden.
+func (l *problemLog) keepOpen(key problemKey) {
 	if l.isOpen(key) {
 		l.problems[key].seen = l.now
 	}
@@ -112,9 +112,9 @@ func (l *problemLog) keep(key problemKey) {
 
 // observe logs the problems that have one key, if they are new or have changed. addDetails may be nil.
 func (l *problemLog) observe(key problemKey, addDetails func(*Problem), problems ...Problem) {
-	l.keep(key)
+	l.keepOpen(key)
 
-	message, shouldLog := l.track(key, gistOf(problems))
+	message, shouldLog := l.track(key, fingerprintOf(problems))
 	if !shouldLog {
 		return
 	}
@@ -136,13 +136,13 @@ func (l *problemLog) observe(key problemKey, addDetails func(*Problem), problems
 
 // track records that a problem has begun or changed, and returns the message for the log. shouldLog is false if there
 // is nothing new, or if a rate limit applies.
-func (l *problemLog) track(key problemKey, gist string) (message string, shouldLog bool) {
+func (l *problemLog) track(key problemKey, fingerprint string) (message string, shouldLog bool) {
 	logged := l.problems[key]
 	if l.isOpen(key) {
-		if gist == logged.gist || l.now.Sub(logged.changed) < logPeriod {
+		if fingerprint == logged.fingerprint || l.now.Sub(logged.changed) < logPeriod {
 			return "", false
 		}
-		logged.gist = gist
+		logged.fingerprint = fingerprint
 		logged.changed = l.now
 		return "problem changed", true
 	}
@@ -156,24 +156,24 @@ func (l *problemLog) track(key problemKey, gist string) (message string, shouldL
 	if !endedRecently {
 		quota.tracked++
 	}
-	l.problems[key] = &loggedProblem{gist: gist, began: l.now, seen: l.now, flapping: endedRecently}
+	l.problems[key] = &loggedProblem{fingerprint: fingerprint, began: l.now, seen: l.now, flapping: endedRecently}
 	return "problem began", true
 }
 
-// gistOf returns a fingerprint of the problems. A change of it is logged as "problem changed", so it omits counts,
-// times and clients, which change constantly.
-func gistOf(problems []Problem) string {
-	var gist []byte
+// fingerprintOf returns a fingerprint of the problems. A change of it is logged as "problem changed", so it omits
+// counts, times and clients, which change constantly.
+func fingerprintOf(problems []Problem) string {
+	var fingerprint []byte
 	for _, p := range problems {
-		gist = fmt.Appendln(gist, p.Level, p.Job, p.Disconnected, p.NeverAcks, p.QuietRefused > 0)
+		fingerprint = fmt.Appendln(fingerprint, p.Level, p.Job, p.Disconnected, p.NeverAcks, p.QuietRefused > 0)
 		if p.Kind == apitypes.ProblemClassFailing {
-			gist = fmt.Appendln(gist, p.Class)
+			fingerprint = fmt.Appendln(fingerprint, p.Class)
 		}
 		if p.Queue == "" {
-			gist = fmt.Appendln(gist, slices.DeleteFunc(strings.Fields(p.Text), func(word string) bool { return strings.ContainsFunc(word, unicode.IsDigit) }))
+			fingerprint = fmt.Appendln(fingerprint, slices.DeleteFunc(strings.Fields(p.Text), func(word string) bool { return strings.ContainsFunc(word, unicode.IsDigit) }))
 		}
 	}
-	return string(gist)
+	return string(fingerprint)
 }
 
 // countUnnamed logs how many queues have a problem that the limits keep out of the log.

@@ -36,10 +36,10 @@ func (h *Handler) LogProblems(ctx context.Context, log *slog.Logger, describe De
 	l := newProblemLog(log, describe)
 	var last, previous time.Duration // the faster scan counts, so that one stall does not silence the log
 	for sleepUnlessDone(ctx, max(watchQueuesEvery, 100*min(last, previous))) {
-		l.beginRound(h.leads())
+		l.beginRound(h.isLeader())
 		unnamed, lastRefused, took := h.observeQueues(l)
 		last, previous = took, last
-		if ctx.Err() == nil && h.leads() == l.leads {
+		if ctx.Err() == nil && h.isLeader() == l.leads {
 			h.observeStore(l, lastRefused, append(unnamed, *memory.Load()...))
 			l.endRound()
 		}
@@ -59,7 +59,7 @@ func sleepUnlessDone(ctx context.Context, d time.Duration) bool {
 // store has that kind too.
 func (h *Handler) watchServer(ctx context.Context, l *problemLog, memory *atomic.Pointer[[]Problem]) {
 	for sleepUnlessDone(ctx, watchServerEvery) {
-		leads := h.leads()
+		leads := h.isLeader()
 		var problems, ofMemory []Problem
 		for _, p := range h.Problems() {
 			if p.Kind == apitypes.ProblemMemory {
@@ -69,7 +69,7 @@ func (h *Handler) watchServer(ctx context.Context, l *problemLog, memory *atomic
 			}
 		}
 		memory.Store(&ofMemory)
-		if ctx.Err() == nil && h.leads() == leads {
+		if ctx.Err() == nil && h.isLeader() == leads {
 			l.beginRound(leads)
 			observeAll(l, problems)
 			l.endRound()
@@ -98,28 +98,28 @@ func (h *Handler) observeStore(l *problemLog, lastRefused time.Time, others []Pr
 	now := h.now()
 	stats := h.Store.Stats()
 	problems := append(storeProblems(&stats, lastRefused, now), others...)
-	for _, p := range full(h.Store).PausedPatterns() {
+	for _, p := range withFallbacks(h.Store).PausedPatterns() {
 		if j := patternPause(p, now); j != nil {
 			problems = append(problems, h.patternProblem(p, j, now))
 		}
 	}
 	observeAll(l, problems)
 	if stats.QueuesFull { // out_of_memory can hide it
-		l.keep(problemKey{kind: apitypes.ProblemMemory})
+		l.keepOpen(problemKey{kind: apitypes.ProblemMemory})
 	}
 	if now.Sub(stats.LastRefused) < refusedFor { // a later refusal by an existing queue can hide it
-		l.keep(problemKey{kind: apitypes.ProblemRefused})
+		l.keepOpen(problemKey{kind: apitypes.ProblemRefused})
 	}
 }
 
-// newcomers are the queues that have a problem of one kind which is not in the log yet.
-type newcomers struct {
+// unloggedQueues are the queues that have a problem of one kind which is not in the log yet.
+type unloggedQueues struct {
 	count, capacity int
 	largest         []storage.QueueStats // at most capacity, the most messages first
 }
 
 // add counts q, and keeps a copy if it is among the largest queues.
-func (n *newcomers) add(q *storage.QueueStats) {
+func (n *unloggedQueues) add(q *storage.QueueStats) {
 	n.count++
 	i := len(n.largest)
 	for i > 0 && cmp.Or(cmp.Compare(q.Items, n.largest[i-1].Items), cmp.Compare(q.Dead, n.largest[i-1].Dead)) > 0 {
@@ -134,14 +134,14 @@ func (n *newcomers) add(q *storage.QueueStats) {
 // any queue, and how long the scan took.
 func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused time.Time, took time.Duration) {
 	loggedKinds := l.kindsByQueue()
-	newByKind := make(map[string]*newcomers)
+	newByKind := make(map[string]*unloggedQueues)
 	for _, kind := range kindsOfProblems {
-		newByKind[kind] = &newcomers{capacity: l.capacity(kind)}
+		newByKind[kind] = &unloggedQueues{capacity: l.capacity(kind)}
 	}
 
 	explain := h.newExplainer()
 	now := h.now()
-	state := h.state()
+	state := h.currentState()
 	observe := func(kind string, q *storage.QueueStats) {
 		l.observe(problemKey{kind: kind, queue: q.Name}, explain, state.problems(q, kind, now, true)...)
 	}
@@ -153,7 +153,7 @@ func (h *Handler) observeQueues(l *problemLog) (unnamed []Problem, lastRefused t
 		// A logged problem stays open while another problem or a pause only hides it.
 		for _, kind := range loggedKinds[q.Name] {
 			if h.hasProblem(q, kind, now, state) || hiddenByPause(q, kind) {
-				l.keep(problemKey{kind: kind, queue: q.Name})
+				l.keepOpen(problemKey{kind: kind, queue: q.Name})
 			}
 		}
 

@@ -31,11 +31,12 @@ var kindsOfProblems = []string{
 	apitypes.ProblemHeld, apitypes.ProblemPaused, apitypes.ProblemClassFailing, apitypes.ProblemDead,
 }
 
-// leads reports whether this server delivers messages, unlike a slave or follower. Only then does it know the workers.
-func (h *Handler) leads() bool { return !errors.Is(h.Store.Writable(), storage.ErrReadOnly) }
+// isLeader reports whether this server delivers messages, unlike a slave or follower. Only then does it know the
+// workers.
+func (h *Handler) isLeader() bool { return !errors.Is(h.Store.Writable(), storage.ErrReadOnly) }
 
-// problemKind returns the most severe problem of a queue, or "". It is called for every queue.
-func (h *Handler) problemKind(q *storage.QueueStats, now time.Time, state serverState) string {
+// worstProblemKind returns the most severe problem of a queue, or "". It is called for every queue.
+func (h *Handler) worstProblemKind(q *storage.QueueStats, now time.Time, state serverState) string {
 	for _, kind := range kindsOfProblems {
 		if h.hasProblem(q, kind, now, state) && !hiddenByPause(q, kind) {
 			return kind
@@ -55,7 +56,7 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemFailing:
 		return q.FailingSince != 0
 	case apitypes.ProblemStuck:
-		return hasBacklog && h.stuck(q.Name, now.Sub(problemSince(q, kind, now)))
+		return hasBacklog && h.isStuck(q.Name, now.Sub(problemSince(q, kind, now)))
 	case apitypes.ProblemUnsafeAcks:
 		return hasUnsafeAcks(q, now)
 	case apitypes.ProblemRefused:
@@ -63,13 +64,13 @@ func (h *Handler) hasProblem(q *storage.QueueStats, kind string, now time.Time, 
 	case apitypes.ProblemCorrupt:
 		return q.Unreadable > 0
 	case apitypes.ProblemGrowing:
-		return hasBacklog && q.Age > growingFor && h.grows(q.Name)
+		return hasBacklog && q.Age > growingFor && h.isGrowing(q.Name)
 	case apitypes.ProblemExpiredEarly:
 		return q.ExpiredEarly > 0 && now.Sub(q.LastExpiredEarly) < expiredFor
 	case apitypes.ProblemExpired:
 		return q.TotalExpired > 0 && now.Sub(q.LastExpired) < expiredFor
 	case apitypes.ProblemOverdue:
-		return q.OldestReserved > overdueFor && q.OldestReserved > 10*h.usualWork(q.Name)
+		return q.OldestReserved > overdueFor && q.OldestReserved > 10*h.meanRunTime(q.Name)
 	case apitypes.ProblemHeld:
 		return hasBacklog && q.HeldAge > heldFor
 	case apitypes.ProblemPaused:
@@ -222,7 +223,7 @@ func (h *Handler) missingQueues(state serverState) (queues []storage.QueueStats)
 // appendShownKinds appends the most severe problem of a queue, if any. It also appends those that another problem must
 // not hide: unsafe acks and refused noreply enqueues, which lose jobs unnoticed, and failing job classes.
 func (h *Handler) appendShownKinds(kinds []string, q *storage.QueueStats, now time.Time, state serverState) []string {
-	kind := h.problemKind(q, now, state)
+	kind := h.worstProblemKind(q, now, state)
 	if kind != "" {
 		kinds = append(kinds, kind)
 	}
@@ -244,9 +245,9 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 	p := Problem{
 		Kind:         kind,
 		Level:        apitypes.LevelWarn,
-		SinceMS:      milliseconds(since),
-		Queue:        text(q.Name),
-		QueueEscaped: escape(q.Name),
+		SinceMS:      unixMilliOrZero(since),
+		Queue:        validUTF8(q.Name),
+		QueueEscaped: escapeName(q.Name),
 		Ready:        q.Ready,
 		Dead:         q.Dead,
 	}
@@ -265,12 +266,12 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 		p.Level = apitypes.LevelStop
 		p.Failures = q.Failures
 		p.Retrying = q.Retrying
-		p.Error = text(q.TopError)
-		p.FailureRate = rounded(q.FailureRate)
+		p.Error = validUTF8(q.TopError)
+		p.FailureRate = roundRate(q.FailureRate)
 		p.Handled = q.TotalHandled
 		p.Job, p.Attempts = q.SpinningJob, q.SpinningAttempts
 	case apitypes.ProblemUnsafeAcks:
-		p.UnsafeAcks, p.Client = q.UnsafeAcks, text(q.LastUnsafeAck.Client.Label())
+		p.UnsafeAcks, p.Client = q.UnsafeAcks, validUTF8(q.LastUnsafeAck.Client.Label())
 		p.Text = p.Queue + ": " + unsafeAcksText(q)
 		p.NeverAcks = q.LastUnsafeAck.NeverAcks()
 	case apitypes.ProblemRefused:
@@ -281,10 +282,10 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 	case apitypes.ProblemCorrupt:
 		p.Corrupt = q.Unreadable
 	case apitypes.ProblemExpired:
-		p.LastExpiredMS = milliseconds(q.LastExpired)
+		p.LastExpiredMS = unixMilliOrZero(q.LastExpired)
 	case apitypes.ProblemPaused:
 		p.Level = pauseLevel(now.Sub(since))
-		p.Paused = (*pausedJSON)(pausedOf(q.Pause, now))
+		p.Paused = (*pausedJSON)(pauseToJSON(q.Pause, now))
 	case apitypes.ProblemExpiredEarly:
 		p.ExpiredEarly = q.ExpiredEarly
 	}
@@ -295,8 +296,8 @@ func queueProblem(q *storage.QueueStats, kind string, now time.Time) Problem {
 func (p *Problem) addQuietRefusals(q *storage.QueueStats) {
 	p.Refused += q.Quiet.Count
 	p.QuietRefused = q.Quiet.Count
-	p.Client = text(q.Quiet.Client)
-	p.Error = text(q.Quiet.Reason)
+	p.Client = validUTF8(q.Quiet.Client)
+	p.Error = validUTF8(q.Quiet.Reason)
 	p.Text = quietRefusalsText(q)
 	if p.Queue != "" {
 		p.Text = p.Queue + ": " + p.Text
@@ -304,16 +305,16 @@ func (p *Problem) addQuietRefusals(q *storage.QueueStats) {
 }
 
 func quietRefusalsText(q *storage.QueueStats) string {
-	return fmt.Sprintf("enqueues with noreply were refused, so their jobs may be lost: %d, the last from %s", q.Quiet.Count, text(q.Quiet.Client))
+	return fmt.Sprintf("enqueues with noreply were refused, so their jobs may be lost: %d, the last from %s", q.Quiet.Count, validUTF8(q.Quiet.Client))
 }
 
 func unsafeAcksText(q *storage.QueueStats) string {
 	if q.LastUnsafeAck.NeverAcks() {
 		return fmt.Sprintf("client %s %s, so they all run again when it disconnects; delete each finished job, or start the server with -get remove",
-			text(q.LastUnsafeAck.Client.Label()), q.LastUnsafeAck.Sign)
+			validUTF8(q.LastUnsafeAck.Client.Label()), q.LastUnsafeAck.Sign)
 	}
 	return fmt.Sprintf("acks without a receipt can delete the wrong job, and client %s %s; reserve with gets and a lease, then ack or fail each job with id=RECEIPT",
-		text(q.LastUnsafeAck.Client.Label()), q.LastUnsafeAck.Sign)
+		validUTF8(q.LastUnsafeAck.Client.Label()), q.LastUnsafeAck.Sign)
 }
 
 // pauseLevel is the level of a pause of this age.
@@ -324,19 +325,19 @@ func pauseLevel(age time.Duration) string {
 	return apitypes.LevelWarn
 }
 
-// stuck reports whether idle, the time in which a queue's workers have finished nothing, is unusually long.
-func (h *Handler) stuck(queue string, idle time.Duration) bool {
-	return idle > stuckFor && idle > 3*h.usualWork(queue)
+// isStuck reports whether idle, the time in which a queue's workers have finished nothing, is unusually long.
+func (h *Handler) isStuck(queue string, idle time.Duration) bool {
+	return idle > stuckFor && idle > 3*h.meanRunTime(queue)
 }
 
-// grows reports whether clearly more messages come in than are acked.
-func (h *Handler) grows(queue string) bool {
-	recent := h.recent(queue)
+// isGrowing reports whether clearly more messages come in than are acked.
+func (h *Handler) isGrowing(queue string) bool {
+	recent := h.recentActivity(queue)
 	return recent.In > 1.1*(recent.Out+recent.Handled)
 }
 
-// usualWork returns the mean time from delivery to ack in a queue, or 0 if it is unknown.
-func (h *Handler) usualWork(queue string) time.Duration {
+// meanRunTime returns the mean time from delivery to ack in a queue, or 0 if it is unknown.
+func (h *Handler) meanRunTime(queue string) time.Duration {
 	times, _ := h.Store.QueueTimes([]byte(queue))
 	n := times.Work.Total()
 	if n == 0 {

@@ -43,24 +43,24 @@ func CountsOf(q *storage.QueueStats) Counts {
 	}
 }
 
-// queue returns the JSON form of a queue, with its recent rates and its most severe problem.
-func (h *Handler) queue(q *storage.QueueStats, state serverState) apitypes.Queue {
-	recent := h.recent(q.Name)
+// queueToJSON returns the JSON form of a queue, with its recent rates and its most severe problem.
+func (h *Handler) queueToJSON(q *storage.QueueStats, state serverState) apitypes.Queue {
+	recent := h.recentActivity(q.Name)
 	now := h.now()
 	result := apitypes.Queue{
-		Name:             text(q.Name),
-		NameEscaped:      escape(q.Name),
+		Name:             validUTF8(q.Name),
+		NameEscaped:      escapeName(q.Name),
 		Counts:           apitypes.Counts(CountsOf(q)),
-		Paused:           pausedOf(q.Pause, now),
+		Paused:           pauseToJSON(q.Pause, now),
 		OldestMS:         q.Age.Milliseconds(),
 		OldestReservedMS: q.OldestReserved.Milliseconds(),
-		LastTakenMS:      milliseconds(q.LastTaken),
+		LastTakenMS:      unixMilliOrZero(q.LastTaken),
 		ConsumersWaiting: q.Waiters,
 		ConsumersWorking: q.Working,
 		UsualWorkers:     recent.Workers,
-		InPerS:           rounded(recent.In),
-		OutPerS:          rounded(recent.Out),
-		MeanMS:           inMS(recent.Work),
+		InPerS:           roundRate(recent.In),
+		OutPerS:          roundRate(recent.Out),
+		MeanMS:           fractionalMillis(recent.Work),
 		Hour:             recent.Ready,
 		Delivered:        q.Gets,
 		Redelivered:      q.Redelivered,
@@ -70,9 +70,9 @@ func (h *Handler) queue(q *storage.QueueStats, state serverState) apitypes.Queue
 		Died:             q.Died,
 		ExpiredEarly:     q.ExpiredEarly,
 		Retrying:         q.Retrying,
-		RetryingPartial:  q.Delayed > q.Retrying && !full(h.Store).TracksAllRetries([]byte(q.Name)),
-		FailureRate:      rounded(q.FailureRate),
-		HandledPerS:      rounded(recent.Handled),
+		RetryingPartial:  q.Delayed > q.Retrying && !withFallbacks(h.Store).TracksAllRetries([]byte(q.Name)),
+		FailureRate:      roundRate(q.FailureRate),
+		HandledPerS:      roundRate(recent.Handled),
 		GroupsFull:       q.GroupsFull,
 		HeldGroups:       q.HeldGroups,
 	}
@@ -83,8 +83,8 @@ func (h *Handler) queue(q *storage.QueueStats, state serverState) apitypes.Queue
 
 // setWorstProblem fills in the fields of result that describe the most severe problem of q.
 func (h *Handler) setWorstProblem(result *apitypes.Queue, q *storage.QueueStats, now time.Time, state serverState) {
-	result.Problem = h.problemKind(q, now, state)
-	result.ProblemSinceMS = milliseconds(problemSince(q, result.Problem, now))
+	result.Problem = h.worstProblemKind(q, now, state)
+	result.ProblemSinceMS = unixMilliOrZero(problemSince(q, result.Problem, now))
 	switch {
 	case result.Problem == apitypes.ProblemClassFailing:
 		result.ProblemSinceMS = state.failingClasses[q.Name][0].FailingSince
@@ -94,7 +94,7 @@ func (h *Handler) setWorstProblem(result *apitypes.Queue, q *storage.QueueStats,
 		result.ProblemText = quietRefusalsText(q)
 	case result.Problem == apitypes.ProblemFailing && q.SpinningJob != 0:
 		p := queueProblem(q, result.Problem, now)
-		h.advise(&p, q.Name)
+		h.addAdvice(&p, q.Name)
 		result.ProblemJob = p.Job
 		result.ProblemAttempts = p.Attempts
 		result.ProblemAdvice = p.Advice
@@ -102,61 +102,63 @@ func (h *Handler) setWorstProblem(result *apitypes.Queue, q *storage.QueueStats,
 	}
 }
 
-// recent returns a queue's recent activity, or the zero value if no history is recorded.
-func (h *Handler) recent(name string) history.Recent {
+// recentActivity returns a queue's recent activity, or the zero value if no history is recorded.
+func (h *Handler) recentActivity(name string) history.Recent {
 	if h.History == nil {
 		return history.Recent{}
 	}
 	return h.History.Recent(name)
 }
 
-// rounded rounds a rate to three decimal places.
-func rounded(rate float64) float64 {
+// roundRate rounds a rate to three decimal places.
+func roundRate(rate float64) float64 {
 	v, _ := strconv.ParseFloat(strconv.FormatFloat(rate, 'f', 3, 64), 64)
 	return v
 }
 
-// inMS converts d to milliseconds with three decimal places.
-func inMS(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
+// fractionalMillis converts d to milliseconds with three decimal places.
+func fractionalMillis(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
 func showQueue(r *request) error {
 	q, ok := r.queueStats()
 	if !ok {
-		return r.noQueue()
+		return r.queueNotFound()
 	}
-	j := r.h.queue(&q, r.h.state())
+	j := r.h.queueToJSON(&q, r.h.currentState())
 	if j.Paused != nil {
-		r.h.namePattern(j.Paused, r.of.Name)
+		r.h.setPausingPattern(j.Paused, r.scope.Name)
 	}
 	WriteJSON(r.w, http.StatusOK, j)
 	return nil
 }
 
-// known returns a notFound error unless the queue in the path exists or is paused by a pattern.
-func (r *request) known() error {
+// checkQueueExists returns a notFound error unless the queue in the path exists or is paused by a pattern.
+func (r *request) checkQueueExists() error {
 	if _, ok := r.queueStats(); !ok {
-		return r.noQueue()
+		return r.queueNotFound()
 	}
 	return nil
 }
 
-// orEmpty turns storage.ErrNotFound into nil. A queue that passes request.known may not exist in the store, and then
-// counts as empty.
-func orEmpty(err error) error {
+// ignoreNotFound turns storage.ErrNotFound into nil. A queue that passes request.checkQueueExists may not exist in the
+// store, and then counts as empty.
+func ignoreNotFound(err error) error {
 	if errors.Is(err, storage.ErrNotFound) {
 		return nil
 	}
 	return err
 }
 
-func (r *request) noQueue() error { return notFound{fmt.Errorf("there is no queue %q", r.of.Name)} }
+func (r *request) queueNotFound() error {
+	return notFound{fmt.Errorf("there is no queue %q", r.scope.Name)}
+}
 
-// orders returns the function that computes a queue's sort value for ?sort=by. It returns nil for "name" and for
+// sortValueFunc returns the function that computes a queue's sort value for ?sort=by. It returns nil for "name" and for
 // unknown values.
-func (h *Handler) orders(by string) func(q *storage.QueueStats) int64 {
+func (h *Handler) sortValueFunc(by string) func(q *storage.QueueStats) int64 {
 	perHour := func(rate float64) int64 { return int64(rate * 3600) }
 	return map[string]func(q *storage.QueueStats) int64{
-		"trouble":      h.trouble(),
+		"trouble":      h.urgencyFunc(),
 		"ready":        func(q *storage.QueueStats) int64 { return q.Ready },
 		"reserved":     func(q *storage.QueueStats) int64 { return q.Reserved },
 		"delayed":      func(q *storage.QueueStats) int64 { return q.Delayed },
@@ -166,19 +168,19 @@ func (h *Handler) orders(by string) func(q *storage.QueueStats) int64 {
 		"bytes":        func(q *storage.QueueStats) int64 { return q.Bytes },
 		"age":          func(q *storage.QueueStats) int64 { return q.Age.Milliseconds() },
 		"workers":      func(q *storage.QueueStats) int64 { return q.Waiters + q.Working },
-		"in":           func(q *storage.QueueStats) int64 { return perHour(h.recent(q.Name).In) },
-		"out":          func(q *storage.QueueStats) int64 { return perHour(h.recent(q.Name).Out) },
+		"in":           func(q *storage.QueueStats) int64 { return perHour(h.recentActivity(q.Name).In) },
+		"out":          func(q *storage.QueueStats) int64 { return perHour(h.recentActivity(q.Name).Out) },
 	}[by]
 }
 
-// trouble returns a function that scores how urgently a queue needs attention. A more severe problem scores higher, and
-// the number of messages breaks ties.
-func (h *Handler) trouble() func(q *storage.QueueStats) int64 {
+// urgencyFunc returns a function that scores how urgently a queue needs attention. A more severe problem scores higher,
+// and the number of messages breaks ties.
+func (h *Handler) urgencyFunc() func(q *storage.QueueStats) int64 {
 	now := h.now()
-	state := h.state()
+	state := h.currentState()
 	return func(q *storage.QueueStats) int64 {
 		const grade = int64(1) << 40
-		kind := h.problemKind(q, now, state)
+		kind := h.worstProblemKind(q, now, state)
 		if kind == "" {
 			return min(q.Ready, grade-1)
 		}
@@ -192,7 +194,7 @@ func (h *Handler) trouble() func(q *storage.QueueStats) int64 {
 
 // listQueues responds with a page of the queues that the user may see, filtered and sorted as the query says.
 func listQueues(r *request) error {
-	query, limit, err := r.list()
+	query, limit, err := r.beginList()
 	if err != nil {
 		return err
 	}
@@ -201,7 +203,7 @@ func listQueues(r *request) error {
 	if err := list.parseOrder(r.h, query); err != nil {
 		return err
 	}
-	if err := list.from(query.Get("after")); err != nil {
+	if err := list.parseCursor(query.Get("after")); err != nil {
 		return err
 	}
 	if err := list.parseCounts(query.Get("counted")); err != nil {
@@ -210,23 +212,23 @@ func listQueues(r *request) error {
 
 	var rows []rankedQueue
 	var hasMore bool
-	if err := r.h.looks.Take(r.Context(), func() error {
-		rows, hasMore = list.read(r)
+	if err := r.h.scanTurns.Take(r.Context(), func() error {
+		rows, hasMore = list.readPage(r)
 		return nil
 	}); err != nil {
 		return err
 	}
 
 	nextURL := ""
-	state := r.h.state()
+	state := r.h.currentState()
 	if hasMore {
 		nextURL = list.urlAfter(r, query, &rows[len(rows)-1])
 	}
 
 	toJSON := func(q *rankedQueue) any {
-		row := r.h.queue(&q.queue, state)
+		row := r.h.queueToJSON(&q.queue, state)
 		if row.Paused != nil {
-			r.h.namePattern(row.Paused, q.queue.Name)
+			r.h.setPausingPattern(row.Paused, q.queue.Name)
 		}
 		return row
 	}
@@ -240,22 +242,22 @@ func listQueues(r *request) error {
 type queueList struct {
 	limit          int
 	prefix, filter string                          // filter in lower case
-	value          func(*storage.QueueStats) int64 // sorts by it; nil: by name
+	sortValue      func(*storage.QueueStats) int64 // sorts by it; nil: by name
 	reverse        bool
 
-	after    *rankedQueue  // the page starts after this row; nil for the first page
-	best     []rankedQueue // candidates for the page
-	full     bool          // cut has left limit+1 rows, so rows after best[limit] cannot be on the page
-	total    int64
-	matching int64
-	counted  bool // total and matching are known without a scan
+	after       *rankedQueue  // the page starts after this row; nil for the first page
+	candidates  []rankedQueue // rows that may be on the page
+	full        bool          // trimmed to limit+1 rows, so none after candidates[limit] can be on the page
+	total       int64
+	matching    int64
+	countsKnown bool // total and matching are known without a scan
 }
 
 // countedPerPage is the number of queues above which later pages reuse the counts of the first, so that a full listing
 // takes linear time.
 const countedPerPage = 2000
 
-func (l *queueList) sortsByName() bool { return l.value == nil }
+func (l *queueList) sortsByName() bool { return l.sortValue == nil }
 
 func (l *queueList) ascendsByName() bool { return l.sortsByName() && !l.reverse }
 
@@ -267,8 +269,8 @@ type rankedQueue struct {
 // parseOrder reads the parameters sort and order.
 func (l *queueList) parseOrder(h *Handler, query url.Values) error {
 	sortBy := cmp.Or(query.Get("sort"), "name")
-	l.value = h.orders(sortBy)
-	if l.value == nil && sortBy != "name" {
+	l.sortValue = h.sortValueFunc(sortBy)
+	if l.sortValue == nil && sortBy != "name" {
 		return badRequest{fmt.Errorf("sort is %q; it can be name, trouble, ready, reserved, delayed, retrying, dead, bytes, age, in, out, failure_rate or workers", sortBy)}
 	}
 
@@ -293,7 +295,7 @@ func (l *queueList) parseCounts(counted string) error {
 	if _, err := fmt.Sscanf(counted, "%d.%d", &l.total, &l.matching); err != nil {
 		return badRequest{errors.New("counted is invalid: use the value from the URL of the next page")}
 	}
-	l.counted = true
+	l.countsKnown = true
 	return nil
 }
 
@@ -306,11 +308,11 @@ func (l *queueList) urlAfter(r *request, query url.Values, last *rankedQueue) st
 	if l.ascendsByName() && l.total > countedPerPage {
 		query.Set("counted", fmt.Sprintf("%d.%d", l.total, l.matching))
 	}
-	return r.next(query, after)
+	return r.nextPageURL(query, after)
 }
 
-// from parses the cursor of the page. It is NAME, or VALUE.NAME if the list is sorted by a number.
-func (l *queueList) from(after string) error {
+// parseCursor parses the cursor of the page. It is NAME, or VALUE.NAME if the list is sorted by a number.
+func (l *queueList) parseCursor(after string) error {
 	if after == "" {
 		return nil
 	}
@@ -337,8 +339,8 @@ func (l *queueList) compare(a, b *rankedQueue) int {
 	return c
 }
 
-// read returns the page, and whether another one follows.
-func (l *queueList) read(r *request) (rows []rankedQueue, hasMore bool) {
+// readPage returns the page, and whether another one follows.
+func (l *queueList) readPage(r *request) (rows []rankedQueue, hasMore bool) {
 	seesAll := r.user.Rights.MayAll(access.Count, "")
 	startAfter := ""
 
@@ -346,17 +348,17 @@ func (l *queueList) read(r *request) (rows []rankedQueue, hasMore bool) {
 	if l.ascendsByName() && l.filter == "" && l.prefix == "" && seesAll {
 		l.total = r.store.Stats().Queues
 		l.matching = l.total
-		l.counted = true
+		l.countsKnown = true
 	}
 
 	// With known counts, which implies the order by name, the scan starts at the cursor and stops one row past the
 	// page. Otherwise it must visit every queue.
 	var total, matching int64
-	if l.counted && l.after != nil {
+	if l.countsKnown && l.after != nil {
 		startAfter = l.after.queue.Name
 	}
 	r.store.EachQueue(startAfter, func(q *storage.QueueStats) bool {
-		if !seesAll && !r.sees(q.Name) {
+		if !seesAll && !r.canSee(q.Name) {
 			return true
 		}
 		total++
@@ -364,20 +366,20 @@ func (l *queueList) read(r *request) (rows []rankedQueue, hasMore bool) {
 			matching++
 			l.add(q)
 		}
-		return !l.counted || len(l.best) <= l.limit
+		return !l.countsKnown || len(l.candidates) <= l.limit
 	})
 
-	if !l.counted {
+	if !l.countsKnown {
 		l.total, l.matching = total, matching
 	}
 
-	l.cut()
-	hasMore = len(l.best) > l.limit
+	l.sortAndTrim()
+	hasMore = len(l.candidates) > l.limit
 	if hasMore {
-		l.best = l.best[:l.limit]
+		l.candidates = l.candidates[:l.limit]
 	}
-	l.best = slices.Clone(l.best) // a slow client would keep the spare capacity alive
-	return l.best, hasMore
+	l.candidates = slices.Clone(l.candidates) // a slow client would keep the spare capacity alive
+	return l.candidates, hasMore
 }
 
 func (l *queueList) matchesName(name string) bool {
@@ -388,27 +390,27 @@ func (l *queueList) matchesName(name string) bool {
 func (l *queueList) add(q *storage.QueueStats) {
 	row := rankedQueue{}
 	if !l.sortsByName() {
-		row.value = l.value(q)
+		row.value = l.sortValue(q)
 	}
 	row.queue.Name = q.Name
 	if l.after != nil && l.compare(&row, l.after) <= 0 {
 		return
 	}
-	if l.full && l.compare(&row, &l.best[l.limit]) >= 0 {
+	if l.full && l.compare(&row, &l.candidates[l.limit]) >= 0 {
 		return
 	}
 	row.queue = *q
-	l.best = append(l.best, row)
-	if len(l.best) > 2*l.limit+100 {
-		l.cut()
+	l.candidates = append(l.candidates, row)
+	if len(l.candidates) > 2*l.limit+100 {
+		l.sortAndTrim()
 	}
 }
 
-// cut sorts the candidates and keeps at most limit+1. The extra row shows that there is a next page.
-func (l *queueList) cut() {
-	slices.SortFunc(l.best, func(a, b rankedQueue) int { return l.compare(&a, &b) })
-	if len(l.best) > l.limit {
-		l.best = l.best[:l.limit+1]
+// sortAndTrim sorts the candidates and keeps at most limit+1. The extra row shows that there is a next page.
+func (l *queueList) sortAndTrim() {
+	slices.SortFunc(l.candidates, func(a, b rankedQueue) int { return l.compare(&a, &b) })
+	if len(l.candidates) > l.limit {
+		l.candidates = l.candidates[:l.limit+1]
 		l.full = true
 	}
 }

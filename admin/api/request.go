@@ -35,18 +35,18 @@ type request struct {
 	store Store
 	user  access.User
 	names
-	needs  access.Right // the permission that the endpoint requires
-	change Change       // what the handler has changed, for the audit log
-	tokens []semaphore  // the semaphores that the request has acquired
+	permission access.Right // the permission that the endpoint requires
+	change     Change       // what the handler has changed, for the audit log
+	tokens     []semaphore  // the semaphores that the request has acquired
 }
 
-// read decodes a JSON body of at most limit bytes into v. Unknown or repeated fields and trailing data are errors.
-func (r *request) read(limit int64, v any) error {
+// readJSON decodes a JSON body of at most limit bytes into v. Unknown or repeated fields and trailing data are errors.
+func (r *request) readJSON(limit int64, v any) error {
 	in := input{r: r, source: bufio.NewReader(http.MaxBytesReader(r.w, r.Body, limit)), limit: int(limit)}
 	body, err := in.next()
 	if err == nil {
 		body = textfile.Decode(body)
-		err = cmp.Or(checkRepeatedFields(body, requestDepth), decode(body, v))
+		err = cmp.Or(checkRepeatedFields(body, requestDepth), decodeStrict(body, v))
 	}
 	if err == io.EOF {
 		err = errors.New("it is empty")
@@ -59,8 +59,8 @@ func (r *request) read(limit int64, v any) error {
 
 var errNotUTF8 = errors.New("it is not UTF-8; a field whose name ends in _escaped can have a queue's name percent-encoded, with any bytes")
 
-// decode reads one JSON value into v.
-func decode(body []byte, v any) error {
+// decodeStrict reads one JSON value into v.
+func decodeStrict(body []byte, v any) error {
 	if !utf8.Valid(body) { // package json would change the bytes
 		return errNotUTF8
 	}
@@ -75,15 +75,15 @@ func decode(body []byte, v any) error {
 	return nil
 }
 
-// readOptional is read for a body that may be empty.
-func (r *request) readOptional(limit int64, v any) error {
+// readOptionalJSON is readJSON for a body that may be empty.
+func (r *request) readOptionalJSON(limit int64, v any) error {
 	if r.ContentLength == 0 {
 		return nil
 	}
-	return r.read(limit, v)
+	return r.readJSON(limit, v)
 }
 
-func (r *request) query() (url.Values, error) {
+func (r *request) parseQuery() (url.Values, error) {
 	query, err := url.ParseQuery(r.URL.RawQuery)
 	if err != nil {
 		return nil, badRequest{errors.New("malformed query")}
@@ -91,13 +91,13 @@ func (r *request) query() (url.Values, error) {
 	return query, nil
 }
 
-// list begins a list request, and returns its query and page size. It waits for a token of Handler.lists and sets the
-// write deadline.
-func (r *request) list() (query url.Values, limit int, err error) {
-	if query, err = r.query(); err != nil {
+// beginList begins a list request, and returns its query and page size. It waits for a token of Handler.listSlots and
+// sets the write deadline.
+func (r *request) beginList() (query url.Values, limit int, err error) {
+	if query, err = r.parseQuery(); err != nil {
 		return nil, 0, err
 	}
-	if err := r.acquire(r.h.lists); err != nil {
+	if err := r.acquire(r.h.listSlots); err != nil {
 		return nil, 0, err
 	}
 	r.resetWriteDeadline(0)
@@ -111,14 +111,15 @@ func (r *request) list() (query url.Values, limit int, err error) {
 	return query, limit, nil
 }
 
-// next returns the URL of the page that follows the cursor `after`. It modifies query.
-func (r *request) next(query url.Values, after string) string {
+// nextPageURL returns the URL of the page that follows the cursor `after`. It modifies query.
+func (r *request) nextPageURL(query url.Values, after string) string {
 	query.Set("after", after)
 	return r.proxyPrefix() + r.URL.EscapedPath() + "?" + query.Encode()
 }
 
-// duration parses the value of the named field as a duration in the range [least, most]. An empty value yields 0.
-func duration(name, given string, least, most time.Duration) (d time.Duration, err error) {
+// parseDurationField parses the value of the named field as a duration in the range [least, most]. An empty value
+// yields 0.
+func parseDurationField(name, given string, least, most time.Duration) (d time.Duration, err error) {
 	if given != "" && value.Duration(&d, least, most)(given) != nil {
 		return 0, badRequest{fmt.Errorf("%s is %q; it must be a duration from %s to %s, such as 10s", name, given,
 			value.FormatDuration(least), value.FormatDuration(most))}
@@ -126,12 +127,12 @@ func duration(name, given string, least, most time.Duration) (d time.Duration, e
 	return d, nil
 }
 
-// text makes a name or error valid UTF-8.
-func text(name string) string { return strings.ToValidUTF8(name, "\uFFFD") }
+// validUTF8 makes a name or error valid UTF-8.
+func validUTF8(name string) string { return strings.ToValidUTF8(name, "\uFFFD") }
 
-// escape percent-encodes a name for paths and queries. Every byte except A-Z a-z 0-9 - _ . ~ becomes %XX, as do the
+// escapeName percent-encodes a name for paths and queries. Every byte except A-Z a-z 0-9 - _ . ~ becomes %XX, as do the
 // dots of the names "." and "..".
-func escape(name string) string {
+func escapeName(name string) string {
 	if name == "." || name == ".." {
 		return strings.Repeat("%2E", len(name))
 	}
@@ -146,8 +147,8 @@ func bodyText(body []byte) string {
 	return ""
 }
 
-// milliseconds returns t in Unix milliseconds, or 0 for the zero time.
-func milliseconds(t time.Time) int64 {
+// unixMilliOrZero returns t in Unix milliseconds, or 0 for the zero time.
+func unixMilliOrZero(t time.Time) int64 {
 	if t.IsZero() {
 		return 0
 	}
@@ -204,7 +205,7 @@ func queueName(name, escaped string) (string, error) {
 		return name, nil
 	}
 	plain, err := url.PathUnescape(escaped)
-	if err != nil || (name != "" && name != text(plain)) {
+	if err != nil || (name != "" && name != validUTF8(plain)) {
 		return "", badRequest{fmt.Errorf("the escaped name %q is malformed or does not match %q", escaped, name)}
 	}
 	return plain, nil

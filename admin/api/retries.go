@@ -29,7 +29,7 @@ func listRetries(r *request) error {
 		Partial bool `json:"partial,omitempty"` // error classes may be missing
 	}
 	addQueue := func(queue string) {
-		groups, complete := full(r.store).RetryGroups([]byte(queue))
+		groups, complete := withFallbacks(r.store).RetryGroups([]byte(queue))
 		listing.Partial = listing.Partial || !complete
 		for _, g := range groups {
 			id := errorGroupID{queue, g.Group}
@@ -41,14 +41,14 @@ func listRetries(r *request) error {
 		}
 	}
 
-	err = r.inTurn(r.h.looks, func() error {
+	err = r.inTurn(r.h.scanTurns, func() error {
 		if !allQueues {
-			addQueue(r.of.Name)
-			return r.known()
+			addQueue(r.scope.Name)
+			return r.checkQueueExists()
 		}
 		r.store.EachQueue("", func(q *storage.QueueStats) bool {
 			// Retrying counts only the tracked retries, so any queue with delayed messages may have more.
-			if (q.Retrying > 0 || q.Delayed > 0) && r.sees(q.Name) {
+			if (q.Retrying > 0 || q.Delayed > 0) && r.canSee(q.Name) {
 				addQueue(q.Name)
 			}
 			return true
@@ -68,12 +68,12 @@ func listRetries(r *request) error {
 	return nil
 }
 
-// newRetryGroupRow returns the row for g, of whose retries the request selects count.
+// newRetryGroupRow returns the row for g. count is how many of its retries the request selects.
 func newRetryGroupRow(queue string, g storage.RetryGroup, count int64) retryGroupJSON {
 	group := apitypes.RetryGroup{
-		Queue:        text(queue),
-		QueueEscaped: escape(queue),
-		Error:        text(g.Text),
+		Queue:        validUTF8(queue),
+		QueueEscaped: escapeName(queue),
+		Error:        validUTF8(g.Text),
 		Count:        count,
 		Attempt:      int64(g.Failed) + 1,
 		NextDue:      time.UnixMilli(g.NextDue).UTC(),
@@ -99,18 +99,18 @@ func parseState(name string, f *storage.MessageFilter) (state storage.MessageSta
 	return state, err
 }
 
-// chooseRetryError makes f select the retries of a group, or those that have a literal error. The group need not be
+// addRetryErrorFilter makes f select the retries of a group, or those that have a literal error. The group need not be
 // listed, because groups come and go as their messages are delivered.
-func chooseRetryError(st Store, queue, message string, f *storage.MessageFilter) {
+func addRetryErrorFilter(st Store, queue, message string, f *storage.MessageFilter) {
 	f.HasGroup = true
-	groups, _ := full(st).RetryGroups([]byte(queue))
+	groups, _ := withFallbacks(st).RetryGroups([]byte(queue))
 	var hosts []uint64 // the groups that an earlier release listed as one, with this text
 	for _, g := range groups {
-		if text(g.Text) == message {
+		if validUTF8(g.Text) == message {
 			f.Group = g.Group
 			return
 		}
-		if storage.EarlierErrorTexts(text(g.Text))[0] == message {
+		if storage.EarlierErrorTexts(validUTF8(g.Text))[0] == message {
 			hosts = append(hosts, g.Group)
 		}
 	}

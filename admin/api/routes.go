@@ -19,7 +19,7 @@ const Prefix = routes.APIPrefix
 
 // handlers serve the API rows of routes.Table. A handler without a row is unreachable.
 var handlers = map[string]func(*request) error{
-	"GET /openapi.yaml": describe,
+	"GET /openapi.yaml": serveOpenAPI,
 	"GET /me":           showUser,
 	"GET /summary":      showSummary,
 	"GET /events":       streamEvents,
@@ -93,8 +93,8 @@ func handlerOf(route routes.Route) func(*request) error {
 // showUnescapedQueue serves /queues/a/b as /queues/a%2Fb. If there is no such queue, the path is more likely a mistyped
 // endpoint.
 func showUnescapedQueue(r *request) error {
-	if _, ok := r.store.Queue([]byte(r.of.Name)); !ok {
-		refuse(r.w, routes.Find(r.Method, r.URL))
+	if _, ok := r.store.Queue([]byte(r.scope.Name)); !ok {
+		writeNoRoute(r.w, routes.Find(r.Method, r.URL))
 		return nil
 	}
 	return showQueue(r)
@@ -102,8 +102,8 @@ func showUnescapedQueue(r *request) error {
 
 // names holds the values of a path's variables.
 type names struct {
-	of settings.Scope // the queue or pattern
-	id string         // of a message, an action or a recurring job
+	scope settings.Scope // the queue or pattern
+	id    string         // of a message, an action or a recurring job
 }
 
 // Sensitive reports whether a request makes a change or reveals the contents of messages. Such a request may need

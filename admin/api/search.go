@@ -25,7 +25,7 @@ type searchCursor struct {
 }
 
 func (c searchCursor) String() string {
-	return escape(c.queue) + "/" + c.state.String() + "/" + c.after
+	return escapeName(c.queue) + "/" + c.state.String() + "/" + c.after
 }
 
 func parseSearchCursor(after string) (searchCursor, error) {
@@ -56,9 +56,9 @@ type searchPage struct {
 	err      error
 }
 
-// add searches a queue from a cursor on, and reports whether the page continues with the next queue.
-func (p *searchPage) add(q *storage.QueueStats, cursor searchCursor) bool {
-	if !p.r.sees(q.Name) {
+// searchQueue searches a queue from a cursor on, and reports whether the page continues with the next queue.
+func (p *searchPage) searchQueue(q *storage.QueueStats, cursor searchCursor) bool {
+	if !p.r.canSee(q.Name) {
 		return true
 	}
 
@@ -91,8 +91,8 @@ func (p *searchPage) budgetSpent() bool {
 // searchBatch adds the matches of one call to the store. It returns where to continue, or "" at the end of the state.
 func (p *searchPage) searchBatch(queue string, cursor searchCursor) (next string, err error) {
 	began := time.Now()
-	page, err := p.r.messages(queue, cursor.state, p.filter, cursor.after, p.limit-len(p.found))
-	if err := orEmpty(err); err != nil {
+	page, err := p.r.messagePage(queue, cursor.state, p.filter, cursor.after, p.limit-len(p.found))
+	if err := ignoreNotFound(err); err != nil {
 		return "", err
 	}
 	p.searched += page.Searched
@@ -108,11 +108,11 @@ func (p *searchPage) searchBatch(queue string, cursor searchCursor) (next string
 
 // searchQueues searches all visible queues and all states by text or job class, and responds with a page of messages.
 func searchQueues(r *request) error {
-	query, limit, err := r.list()
+	query, limit, err := r.beginList()
 	if err != nil {
 		return err
 	}
-	filter, err := r.queriedJobs(query)
+	filter, err := r.parseJobFilter(query)
 	if err != nil {
 		return err
 	}
@@ -125,22 +125,22 @@ func searchQueues(r *request) error {
 	}
 
 	page := searchPage{r: r, filter: filter, limit: limit}
-	err = r.inTurn(r.h.searches, func() error { return page.fill(cursor) })
+	err = r.inTurn(r.h.searchTurns, func() error { return page.fill(cursor) })
 	if err != nil {
 		return err
 	}
 
 	if page.next != "" {
-		page.next = r.next(query, page.next)
+		page.next = r.nextPageURL(query, page.next)
 	}
 	toJSON := func(m *keyed[storage.Message]) any {
-		row := messageOf(&m.row, r.h.now())
-		row.Queue, row.QueueEscaped = text(m.key), escape(m.key)
+		row := messageToJSON(&m.row, r.h.now())
+		row.Queue, row.QueueEscaped = validUTF8(m.key), escapeName(m.key)
 		return row
 	}
 	writeList(r.w, "messages", page.found, toJSON, page.next, apitypes.MessageList{
 		Searched:   page.searched,
-		Unread:     r.unread(filter.Search, page.unread),
+		Unread:     r.unreadField(filter.Search, page.unread),
 		Class:      filter.Class,
 		Search:     filter.Search,
 		IgnoreCase: filter.IgnoreCase,
@@ -151,9 +151,9 @@ func searchQueues(r *request) error {
 // fill searches the queues in order from cursor on, until the page ends.
 func (p *searchPage) fill(cursor searchCursor) error {
 	// Finish the cursor's queue first, if it still exists. EachQueue starts after that name.
-	if q, exists := p.r.store.Queue([]byte(cursor.queue)); exists && !p.add(&q, cursor) {
+	if q, exists := p.r.store.Queue([]byte(cursor.queue)); exists && !p.searchQueue(&q, cursor) {
 		return p.err
 	}
-	p.r.store.EachQueue(cursor.queue, func(q *storage.QueueStats) bool { return p.add(q, searchCursor{queue: q.Name}) })
+	p.r.store.EachQueue(cursor.queue, func(q *storage.QueueStats) bool { return p.searchQueue(q, searchCursor{queue: q.Name}) })
 	return p.err
 }

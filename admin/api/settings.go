@@ -28,8 +28,8 @@ func settingValue(text string) json.RawMessage {
 
 func showSettings(r *request) error {
 	answer := make(map[string]apitypes.Setting)
-	for _, v := range r.store.Settings(r.of) {
-		answer[v.Name] = apitypes.Setting{Value: settingValue(v.Value), From: text(v.From)}
+	for _, v := range r.store.Settings(r.scope) {
+		answer[v.Name] = apitypes.Setting{Value: settingValue(v.Value), From: validUTF8(v.From)}
 	}
 	WriteJSON(r.w, http.StatusOK, answer)
 	return nil
@@ -38,7 +38,7 @@ func showSettings(r *request) error {
 // changeSettings applies a body such as {"lease": "30s", "max_deliveries": 3, "backoff": null}. null unsets a setting.
 func changeSettings(r *request) error {
 	var body map[string]json.RawMessage
-	if err := r.read(maxBodyBytes, &body); err != nil {
+	if err := r.readJSON(maxBodyBytes, &body); err != nil {
 		return err
 	}
 
@@ -59,7 +59,7 @@ func changeSettings(r *request) error {
 		return nil
 	}
 
-	if err := r.store.ChangeSettings(r.of, change); err != nil {
+	if err := r.store.ChangeSettings(r.scope, change); err != nil {
 		return err
 	}
 	return showSettings(r)
@@ -76,11 +76,11 @@ func settingText(value json.RawMessage) (text string, err error) {
 	return string(value), nil
 }
 
-type ownJSON apitypes.OwnSettings
+type ownSettingsJSON apitypes.OwnSettings
 
 // key returns the pager key. A pattern gets a trailing space, which no escaped name contains, to distinguish it from a
 // queue of the same name.
-func (o *ownJSON) key() string {
+func (o *ownSettingsJSON) key() string {
 	if o.Pattern {
 		return o.NameEscaped + " "
 	}
@@ -90,25 +90,25 @@ func (o *ownJSON) key() string {
 // listSettings responds with {"settings": […], "next": "…"}: the settings of each queue and pattern, without inherited
 // ones.
 func listSettings(r *request) error {
-	page, err := newPager(r, (*ownJSON).key)
+	page, err := newPager(r, (*ownSettingsJSON).key)
 	if err != nil {
 		return err
 	}
 
-	for scope, values := range full(r.store).EachSettings() {
-		hiddenQueue := !r.sees(scope.Name) && !scope.Prefix
+	for scope, values := range withFallbacks(r.store).EachSettings() {
+		hiddenQueue := !r.canSee(scope.Name) && !scope.Prefix
 		hiddenPattern := scope.Prefix && !r.user.Rights.MayAll(access.Count, scope.Name)
 		if hiddenQueue || hiddenPattern {
 			continue
 		}
-		row := ownJSON{NameEscaped: escape(scope.String()), Pattern: scope.Prefix}
+		row := ownSettingsJSON{NameEscaped: escapeName(scope.String()), Pattern: scope.Prefix}
 		if !page.wants(row.key()) {
 			continue
 		}
 
-		row.Name = text(scope.String())
+		row.Name = validUTF8(scope.String())
 		row.Settings = make(map[string]json.RawMessage)
-		row.Paused = pausedOf(values.Pause, r.h.now())
+		row.Paused = pauseToJSON(values.Pause, r.h.now())
 		for _, name := range settings.Names() {
 			if value := values.Text(name); value != "" {
 				row.Settings[name] = settingValue(value)
@@ -119,18 +119,18 @@ func listSettings(r *request) error {
 		}
 	}
 
-	page.write("settings", func(o *ownJSON) any { return o })
+	page.write("settings", func(o *ownSettingsJSON) any { return o })
 	return nil
 }
 
-// pausedOf returns the JSON form of a pause, or nil if nothing is paused or the pause has expired.
-func pausedOf(p settings.Pause, now time.Time) *apitypes.Paused {
+// pauseToJSON returns the JSON form of a pause, or nil if nothing is paused or the pause has expired.
+func pauseToJSON(p settings.Pause, now time.Time) *apitypes.Paused {
 	unset := !p.Enqueue && !p.Reserve
 	expired := p.Until != 0 && p.Until <= now.UnixMilli()
 	if unset || expired {
 		return nil
 	}
-	j := &apitypes.Paused{What: "both", Reason: text(p.Reason), By: text(p.By), Since: time.UnixMilli(p.Since).UTC()}
+	j := &apitypes.Paused{What: "both", Reason: validUTF8(p.Reason), By: validUTF8(p.By), Since: time.UnixMilli(p.Since).UTC()}
 	switch {
 	case !p.Enqueue:
 		j.What = "reserve"
@@ -143,20 +143,21 @@ func pausedOf(p settings.Pause, now time.Time) *apitypes.Paused {
 	return j
 }
 
-// namePattern sets j.Pattern to the longest pattern that pauses the queue, unless the queue has a pause of its own.
-func (h *Handler) namePattern(j *apitypes.Paused, queue string) {
+// setPausingPattern sets j.Pattern to the longest pattern that pauses the queue, unless the queue has a pause of its
+// own.
+func (h *Handler) setPausingPattern(j *apitypes.Paused, queue string) {
 	of := settings.Scope{Name: queue}
-	all := full(h.Store).SettingsFor(of)
+	all := withFallbacks(h.Store).SettingsFor(of)
 	now := h.now()
-	if above := pausedPatterns(all, of, now); len(above) > 0 && pausedOf(all[of].Pause, now) == nil {
-		j.Pattern = text(above[0].String())
+	if above := pausedPatterns(all, of, now); len(above) > 0 && pauseToJSON(all[of].Pause, now) == nil {
+		j.Pattern = validUTF8(above[0].String())
 	}
 }
 
 type pauseRequest apitypes.PauseRequest
 
-// pause validates the request and converts it into a pause that starts at now.
-func (p *pauseRequest) pause(now time.Time) (settings.Pause, error) {
+// toPause validates the request and converts it into a pause that starts at now.
+func (p *pauseRequest) toPause(now time.Time) (settings.Pause, error) {
 	pause := settings.Pause{
 		Enqueue: p.What == "enqueue" || p.What == "both",
 		Reserve: p.What != "enqueue",
@@ -193,23 +194,23 @@ func parsePauseEnd(given string, now time.Time) (time.Time, error) {
 
 func pause(r *request) error {
 	var body pauseRequest
-	if err := r.readOptional(maxBodyBytes, &body); err != nil {
+	if err := r.readOptionalJSON(maxBodyBytes, &body); err != nil {
 		return err
 	}
 	if r.user.Account() { // nobody pauses in the name of another user
 		body.By = r.user.Name
 	}
 	body.By = cmp.Or(body.By, r.user.Name)
-	p, err := body.pause(r.h.now())
+	p, err := body.toPause(r.h.now())
 	if err != nil {
 		return badRequest{err}
 	}
-	r.change.Text = body.text()
+	r.change.Text = body.auditText()
 	return changePause(r, p)
 }
 
-// text describes the pause for the audit log, as in "both for 30m: ticket 12".
-func (p *pauseRequest) text() string {
+// auditText describes the pause for the audit log, as in "both for 30m: ticket 12".
+func (p *pauseRequest) auditText() string {
 	var words []string
 	if p.What != "" && p.What != "reserve" {
 		words = append(words, p.What)
@@ -229,7 +230,7 @@ func (p *pauseRequest) text() string {
 // pausedPatterns returns the other paused patterns that cover a queue or pattern, longest first.
 func pausedPatterns(all map[settings.Scope]settings.Values, of settings.Scope, now time.Time) (patterns []settings.Scope) {
 	for other, v := range all {
-		if other.Prefix && other != of && strings.HasPrefix(of.Name, other.Name) && pausedOf(v.Pause, now) != nil {
+		if other.Prefix && other != of && strings.HasPrefix(of.Name, other.Name) && pauseToJSON(v.Pause, now) != nil {
 			patterns = append(patterns, other)
 		}
 	}
@@ -240,16 +241,16 @@ func pausedPatterns(all map[settings.Scope]settings.Values, of settings.Scope, n
 // resume ends the pause of a queue or pattern. It refuses if another paused pattern covers it, because that pause would
 // still apply. It also refuses to end only a part of a pause.
 func resume(r *request) error {
-	all := full(r.store).SettingsFor(r.of)
-	if above := pausedPatterns(all, r.of, r.h.now()); len(above) > 0 {
-		return conflict{fmt.Errorf("%s is paused by the pattern %s: resume the pattern instead", r.of, above[0])}
+	all := withFallbacks(r.store).SettingsFor(r.scope)
+	if above := pausedPatterns(all, r.scope, r.h.now()); len(above) > 0 {
+		return conflict{fmt.Errorf("%s is paused by the pattern %s: resume the pattern instead", r.scope, above[0])}
 	}
 	body := struct{ What string }{r.URL.Query().Get("what")}
 	if r.ContentLength != 0 {
 		_ = json.NewDecoder(io.LimitReader(r.Body, smallBody)).Decode(&body) // any other body is ignored
 	}
 	resumesPart := body.What == "enqueue" || body.What == "reserve"
-	if p := pausedOf(all[r.of].Pause, r.h.now()); p != nil && p.What != body.What && resumesPart {
+	if p := pauseToJSON(all[r.scope].Pause, r.h.now()); p != nil && p.What != body.What && resumesPart {
 		return badRequest{fmt.Errorf("what would be ignored: resume ends the whole pause (%s); to keep a part, pause again with that part", p.What)}
 	}
 	return changePause(r, settings.Pause{})
@@ -257,7 +258,7 @@ func resume(r *request) error {
 
 // changePause sets a pause, or ends it if p is zero. It responds with the queue, or with a pattern's name and pause.
 func changePause(r *request, p settings.Pause) error {
-	err := r.store.ChangeSettings(r.of, func(v *settings.Values) error {
+	err := r.store.ChangeSettings(r.scope, func(v *settings.Values) error {
 		v.Has |= settings.HasPause
 		v.Pause = p
 		return nil
@@ -265,11 +266,11 @@ func changePause(r *request, p settings.Pause) error {
 	if err != nil {
 		return err
 	}
-	if r.of.Prefix {
+	if r.scope.Prefix {
 		WriteJSON(r.w, http.StatusOK, struct {
 			Name   string           `json:"name"`
 			Paused *apitypes.Paused `json:"paused"`
-		}{text(r.of.String()), pausedOf(p, r.h.now())})
+		}{validUTF8(r.scope.String()), pauseToJSON(p, r.h.now())})
 		return nil
 	}
 	return showQueue(r)

@@ -73,15 +73,15 @@ type pausedJSON apitypes.Paused
 
 type summaryJSON = apitypes.Summary[Problem]
 
-// problemsEach is how many problems of one kind are listed; the others are counted.
-const problemsEach = 5
+// maxProblemsPerKind is how many problems of one kind are listed; the others are counted.
+const maxProblemsPerKind = 5
 
 // summarize builds the totals and problems of all queues that are visible with the given permissions. It scans every
 // queue, so requests use the cached Handler.summary instead.
 func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *summaryJSON {
 	now := h.now()
 	st := h.Store
-	state := h.state()
+	state := h.currentState()
 	summary := &summaryJSON{NowMS: now.UnixMilli(), Master: st.Master(), Problems: []Problem{}}
 	worst := worstProblems{byKind: make(map[string][]Problem), queuesAffected: make(map[string]int)}
 	seesAll := rights.MayAll(access.Count, "")
@@ -108,7 +108,7 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 		failed += q.FailureRate * q.RateWeight
 		attempts += q.RateWeight
 		if !seesAll {
-			recent := h.recent(q.Name)
+			recent := h.recentActivity(q.Name)
 			summary.InPerS += recent.In
 			summary.OutPerS += recent.Out
 		}
@@ -126,12 +126,12 @@ func (h *Handler) summarize(rights *access.Rights, serverProblems []Problem) *su
 		total := h.History.Total()
 		summary.InPerS, summary.OutPerS = total.In, total.Out
 	}
-	summary.InPerS, summary.OutPerS = rounded(summary.InPerS), rounded(summary.OutPerS)
+	summary.InPerS, summary.OutPerS = roundRate(summary.InPerS), roundRate(summary.OutPerS)
 	if attempts > 0 {
-		summary.FailureRate = rounded(failed / attempts)
+		summary.FailureRate = roundRate(failed / attempts)
 	}
 
-	for _, g := range full(st).FailureGroups() {
+	for _, g := range withFallbacks(st).FailureGroups() {
 		if isVisible(g.Queue) {
 			summary.HandledFailures += g.Count
 		}
@@ -171,7 +171,7 @@ func countActiveWorkers(workers []storage.Worker, now time.Time) (active int) {
 	return active
 }
 
-// worstProblems keeps the worst problemsEach problems of each kind, and counts all queues that have that kind.
+// worstProblems keeps the worst maxProblemsPerKind problems of each kind, and counts all queues that have that kind.
 type worstProblems struct {
 	byKind         map[string][]Problem
 	queuesAffected map[string]int // by kind
@@ -181,9 +181,9 @@ type worstProblems struct {
 func (w *worstProblems) addQueue(kind string, problems []Problem) {
 	w.queuesAffected[kind]++
 	list := append(w.byKind[kind], problems...)
-	if len(list) > problemsEach {
-		slices.SortStableFunc(list, worse)
-		list = list[:problemsEach]
+	if len(list) > maxProblemsPerKind {
+		slices.SortStableFunc(list, compareSeverity)
+		list = list[:maxProblemsPerKind]
 	}
 	w.byKind[kind] = list
 }
@@ -192,7 +192,7 @@ func (w *worstProblems) addQueue(kind string, problems []Problem) {
 func (h *Handler) explainWorst(worst worstProblems, departed []storage.Departure) (problems []Problem) {
 	for _, kind := range kindsOfProblems {
 		list := worst.byKind[kind]
-		slices.SortStableFunc(list, worse)
+		slices.SortStableFunc(list, compareSeverity)
 		queuesListed := make(map[string]bool)
 		for i := range list {
 			queuesListed[list[i].QueueEscaped] = true
@@ -216,8 +216,8 @@ func sortByLevel(problems []Problem) {
 	})
 }
 
-// worse sorts problems of one kind: the most messages first.
-func worse(a, b Problem) int {
+// compareSeverity sorts problems of one kind: the most messages first.
+func compareSeverity(a, b Problem) int {
 	return cmp.Or(cmp.Compare(b.Ready+b.Retrying, a.Ready+a.Retrying), cmp.Compare(b.Failures, a.Failures), cmp.Compare(b.Dead, a.Dead))
 }
 
@@ -225,18 +225,18 @@ func worse(a, b Problem) int {
 // worker, it names the last one in departed that served it. For missing workers and failures, it also adds the latest
 // mark from the 15 minutes before the problem began.
 func (h *Handler) explain(p *Problem, departed []storage.Departure) {
-	name, _ := url.PathUnescape(p.QueueEscaped) // no error: escape has written it
-	recent := h.recent(name)
-	p.InPerS = rounded(recent.In)
-	p.OutPerS = rounded(recent.Out)
-	p.MeanMS = inMS(recent.Work)
+	name, _ := url.PathUnescape(p.QueueEscaped) // no error: escapeName has written it
+	recent := h.recentActivity(name)
+	p.InPerS = roundRate(recent.In)
+	p.OutPerS = roundRate(recent.Out)
+	p.MeanMS = fractionalMillis(recent.Work)
 	p.UsualWorkers = recent.Workers
-	p.HandledPerS = rounded(recent.Handled)
+	p.HandledPerS = roundRate(recent.Handled)
 
 	if p.Paused != nil {
-		h.namePattern((*apitypes.Paused)(p.Paused), name)
+		h.setPausingPattern((*apitypes.Paused)(p.Paused), name)
 	}
-	h.advise(p, name)
+	h.addAdvice(p, name)
 
 	switch p.Kind {
 	case apitypes.ProblemNoWorker:
@@ -252,10 +252,10 @@ func (p *Problem) setLastWorker(departed []storage.Departure) {
 	lastDeparture := time.Time{}
 	for i := range departed {
 		worker := &departed[i]
-		servedQueue := slices.ContainsFunc(worker.Queues, func(name string) bool { return escape(name) == p.QueueEscaped })
+		servedQueue := slices.ContainsFunc(worker.Queues, func(name string) bool { return escapeName(name) == p.QueueEscaped })
 		if servedQueue && worker.At.After(lastDeparture) {
 			lastDeparture = worker.At
-			p.LastWorker = text(worker.Label())
+			p.LastWorker = validUTF8(worker.Label())
 		}
 	}
 }
@@ -266,8 +266,8 @@ func (h *Handler) setPrecedingMark(p *Problem) {
 		return
 	}
 	for _, m := range h.History.Marks() { // newest first
-		if gapMS := p.SinceMS - milliseconds(m.At); gapMS >= 0 {
-			mark := markOf(m)
+		if gapMS := p.SinceMS - unixMilliOrZero(m.At); gapMS >= 0 {
+			mark := markToJSON(m)
 			if gapMS < (15 * time.Minute).Milliseconds() {
 				p.Mark = &mark
 			}
@@ -280,7 +280,7 @@ func (h *Handler) setPrecedingMark(p *Problem) {
 // scans every queue.
 type summaries struct {
 	mu         sync.Mutex // guards all
-	last       map[string]*cachedSummary
+	byRights   map[string]*cachedSummary
 	server     []Problem // the latest result of Options.Problems
 	refreshing bool      // a call of Options.Problems is running
 	refreshed  time.Time // when server was last updated
@@ -303,7 +303,7 @@ func (h *Handler) summary(rights *access.Rights) *summaryJSON {
 	cached.making.Lock()
 	defer cached.making.Unlock()
 	if !time.Now().Before(cached.until) {
-		problems := h.summaries.ofServer(h.Problems)
+		problems := h.summaries.serverProblems(h.Problems)
 		start := time.Now()
 		cached.summary = h.summarize(rights, problems)
 		cached.until = start.Add(cached.lifetime(time.Since(start)))
@@ -317,17 +317,17 @@ func (s *summaries) entryFor(rights *access.Rights) *cachedSummary {
 	defer s.mu.Unlock()
 
 	// There is one entry for each set of permissions. Emptying the cache keeps it from growing without limit.
-	if len(s.last) > 100 {
-		s.last = nil
+	if len(s.byRights) > 100 {
+		s.byRights = nil
 	}
-	if s.last == nil {
-		s.last = make(map[string]*cachedSummary)
+	if s.byRights == nil {
+		s.byRights = make(map[string]*cachedSummary)
 	}
 	key := rights.String()
-	cached := s.last[key]
+	cached := s.byRights[key]
 	if cached == nil {
 		cached = new(cachedSummary)
-		s.last[key] = cached
+		s.byRights[key] = cached
 	}
 	return cached
 }
@@ -341,10 +341,10 @@ func (k *cachedSummary) lifetime(took time.Duration) time.Duration {
 	return max(900*time.Millisecond, 50*cost)
 }
 
-// ofServer returns the server-wide problems. fetch may have to query other servers, so it runs in the background, one
-// call at a time. If it is slow or already running, ofServer returns the previous result. It takes s.mu, and releases
-// it while waiting.
-func (s *summaries) ofServer(fetch func() []Problem) []Problem {
+// serverProblems returns the server-wide problems. fetch may have to query other servers, so it runs in the background,
+// one call at a time. If it is slow or already running, serverProblems returns the previous result. It takes s.mu, and
+// releases it while waiting.
+func (s *summaries) serverProblems(fetch func() []Problem) []Problem {
 	if fetch == nil {
 		return nil
 	}

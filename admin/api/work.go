@@ -17,17 +17,17 @@ import (
 // The endpoints in this file let producers and workers use queues without a memcached client.
 
 const (
-	commitMessages = 1000             // a stream is committed after this many messages
-	commitBytes    = 1 << 20          // or once their bodies exceed this size
-	maxStream      = 1_000_000        // maximum messages per request
-	streamTimeout  = 30 * time.Second // time that a client has to send the next batch
-	hundredYears   = 100 * 365 * 24 * time.Hour
+	commitMessages    = 1000             // a stream is committed after this many messages
+	commitBytes       = 1 << 20          // or once their bodies exceed this size
+	maxStreamMessages = 1_000_000        // maximum messages per request
+	streamTimeout     = 30 * time.Second // time that a client has to send the next batch
+	hundredYears      = 100 * 365 * 24 * time.Hour
 )
 
 type newMessage apitypes.NewMessage
 
-// put validates m and converts it into the store's request. The TTL starts at now.
-func (m *newMessage) put(now time.Time) (req storage.PutRequest, err error) {
+// toPutRequest validates m and converts it into the store's request. The TTL starts at now.
+func (m *newMessage) toPutRequest(now time.Time) (req storage.PutRequest, err error) {
 	req = storage.PutRequest{Body: m.Base64, Flags: m.Flags, Priority: storage.DefaultPriority, Trace: []byte(m.Trace)}
 	if m.Body != nil {
 		req.Body = []byte(*m.Body)
@@ -37,13 +37,13 @@ func (m *newMessage) put(now time.Time) (req storage.PutRequest, err error) {
 	}
 
 	var delayErr, ttlErr, leaseErr error
-	req.Delay, delayErr = duration("delay", m.Delay, 0, hundredYears)
-	req.Lease, leaseErr = duration("lease", m.Lease, time.Second, 30*24*time.Hour)
-	lifetime, ttlErr := duration("ttl", m.TTL, time.Millisecond, hundredYears)
+	req.Delay, delayErr = parseDurationField("delay", m.Delay, 0, hundredYears)
+	req.Lease, leaseErr = parseDurationField("lease", m.Lease, time.Second, 30*24*time.Hour)
+	lifetime, ttlErr := parseDurationField("ttl", m.TTL, time.Millisecond, hundredYears)
 	if m.Body != nil && m.Base64 != nil {
 		return req, badRequest{errors.New("give body or body_base64, not both")}
 	}
-	if err := cmp.Or(delayErr, ttlErr, leaseErr, m.setNames(&req)); err != nil {
+	if err := cmp.Or(delayErr, ttlErr, leaseErr, m.copyGroupAndKey(&req)); err != nil {
 		return req, err
 	}
 
@@ -66,7 +66,7 @@ func (m *newMessage) put(now time.Time) (req storage.PutRequest, err error) {
 // enqueue stores one JSON message, or an NDJSON stream of them, and responds with {"ids": […]}. A stream is committed
 // in batches. If a line fails, the earlier messages stay stored, and the error response lists their IDs.
 func enqueue(r *request) error {
-	if err := r.of.Check(); err != nil {
+	if err := r.scope.Check(); err != nil {
 		return err
 	}
 
@@ -79,7 +79,7 @@ func enqueue(r *request) error {
 	defer session.Close()
 	messages := newMessageReader(r, session)
 	defer messages.release()
-	if messages.in.lines && r.h.MaxItemSize > 0 {
+	if messages.in.byLine && r.h.MaxItemSize > 0 {
 		r.w.Header().Set(apitypes.MaxItemSizeHeader, strconv.FormatInt(r.h.MaxItemSize, 10))
 	}
 
@@ -92,9 +92,9 @@ func enqueue(r *request) error {
 		return err
 	}
 
-	failure := fmt.Errorf("line %d: %s; the messages before it are stored", line, text(err.Error()))
+	failure := fmt.Errorf("line %d: %s; the messages before it are stored", line, validUTF8(err.Error()))
 	WriteJSON(r.w, statusOf(err), apitypes.Error{Error: failure.Error(), IDs: ids})
-	return responded{failure}
+	return alreadyResponded{failure}
 }
 
 // storeMessages enqueues messages and commits them in batches, until an error occurs. It returns the committed IDs, the
@@ -110,8 +110,8 @@ func (r *request) storeMessages(session *storage.Session, messages *messageReade
 			batchFirstLine = line
 		}
 
-		if err == nil && len(ids) == maxStream {
-			err = badRequest{fmt.Errorf("a request may have at most %d messages: send the rest in another request", maxStream)}
+		if err == nil && len(ids) == maxStreamMessages {
+			err = badRequest{fmt.Errorf("a request may have at most %d messages: send the rest in another request", maxStreamMessages)}
 		}
 		if err == nil {
 			var id uint64
@@ -127,14 +127,14 @@ func (r *request) storeMessages(session *storage.Session, messages *messageReade
 			err = fmt.Errorf("%w: the queue is paused, or has reached max_items or max_bytes; resume it, raise the limit or try again later", err)
 		}
 		if errors.Is(err, storage.ErrTooLarge) {
-			session.CountTooLarge([]byte(r.of.Name))
+			session.CountTooLarge([]byte(r.scope.Name))
 			err = badRequest{err}
 		}
 
 		// Commit at the end of the input (io.EOF), after an error, when the batch is full, and before a read that may
 		// block. If the commit fails, the error is reported for the first line of the batch.
 		batchFull := batchCount == commitMessages || batchBytes > commitBytes
-		if err != nil || batchFull || messages.waits() {
+		if err != nil || batchFull || messages.mayBlock() {
 			if commitErr := session.Commit(); commitErr != nil {
 				err = commitErr
 				ids = ids[:committed]
@@ -155,11 +155,11 @@ func (r *request) storeMessages(session *storage.Session, messages *messageReade
 // enqueueMessage enqueues m without committing it, and returns its ID and the size of its body. A taken key gives the
 // ID 0, like a known dedup ID, so that a stream goes on.
 func (r *request) enqueueMessage(session *storage.Session, m *newMessage) (id uint64, size int, err error) {
-	put, err := m.put(session.Now())
+	put, err := m.toPutRequest(session.Now())
 	if err != nil {
 		return 0, 0, err
 	}
-	id, err = session.Enqueue([]byte(r.of.Name), put)
+	id, err = session.Enqueue([]byte(r.scope.Name), put)
 	if err != nil && !errors.Is(err, storage.ErrKeyExists) {
 		return 0, 0, err
 	}
@@ -173,8 +173,8 @@ func (r *request) extendStreamDeadlines() {
 	controller.SetWriteDeadline(time.Now().Add(2 * streamTimeout)) // the response follows the whole stream
 }
 
-// maxTaken is the total body size at which a request stops reserving further messages.
-const maxTaken = 1 << 20
+// maxReservedBytes is the total body size at which a request stops reserving further messages.
+const maxReservedBytes = 1 << 20
 
 // reserve reserves up to count messages, optionally waiting for the first, and responds with {"messages": […]}. They
 // are redelivered if their lease expires.
@@ -190,9 +190,9 @@ func reserve(r *request) error {
 	// A large body needs a token, which limits memory. Wait for it even if the client has disconnected, because the
 	// delivery cannot be aborted.
 	session.OnBody = func(int) {
-		if !r.holds(r.h.large) {
-			r.h.large <- struct{}{}
-			r.tokens = append(r.tokens, r.h.large)
+		if !r.holds(r.h.largeResponseSlots) {
+			r.h.largeResponseSlots <- struct{}{}
+			r.tokens = append(r.tokens, r.h.largeResponseSlots)
 		}
 	}
 	session.SetClient(storage.Client{Address: r.RemoteAddr, User: r.user.Name, Brief: true})
@@ -233,14 +233,14 @@ type reserveParams struct {
 
 func (r *request) readReserveParams() (reserveParams, error) {
 	body := apitypes.TakeRequest{Count: 1}
-	if err := r.readOptional(maxBodyBytes, &body); err != nil {
+	if err := r.readOptionalJSON(maxBodyBytes, &body); err != nil {
 		return reserveParams{}, err
 	}
-	lease, err := duration("lease", cmp.Or(body.Lease, "1m"), time.Second, 24*time.Hour)
+	lease, err := parseDurationField("lease", cmp.Or(body.Lease, "1m"), time.Second, 24*time.Hour)
 	if err != nil {
 		return reserveParams{}, err
 	}
-	wait, err := duration("wait", body.Wait, 0, 30*time.Second)
+	wait, err := parseDurationField("wait", body.Wait, 0, 30*time.Second)
 	if err != nil {
 		return reserveParams{}, err
 	}
@@ -260,17 +260,17 @@ type reservedBatch struct {
 // reserveBatch reserves up to params.count messages without committing. It waits only for the first one, and returns an
 // error only if it has reserved none.
 func (r *request) reserveBatch(session *storage.Session, params reserveParams) (reservedBatch, error) {
-	name := []byte(r.of.Name)
+	name := []byte(r.scope.Name)
 	options := storage.ReserveOptions{Lease: params.lease}
 	deliveries := []storage.Delivery{}
 	bodyBytes := 0
 	infos := make(map[uint64]storage.Info)
 
-	for len(deliveries) < params.count && bodyBytes < maxTaken {
+	for len(deliveries) < params.count && bodyBytes < maxReservedBytes {
 		isFirst := len(deliveries) == 0
 		d, ok, err := session.Reserve(name, options)
 		if err == nil && !ok && isFirst && params.wait > 0 {
-			d, ok, err = r.await(session, options, params.wait)
+			d, ok, err = r.awaitDelivery(session, options, params.wait)
 		}
 		if err != nil && isFirst {
 			return reservedBatch{}, err
@@ -294,9 +294,9 @@ func deliveryToJSON(d *storage.Delivery, info storage.Info) apitypes.TakenMessag
 		Receipt:    d.Receipt,
 		Flags:      d.Flags,
 		Deliveries: d.Deliveries,
-		Group:      text(info.Group),
+		Group:      validUTF8(info.Group),
 		GroupLimit: limitText(info.GroupLimit),
-		Key:        text(info.Key),
+		Key:        validUTF8(info.Key),
 		AgeMS:      d.Age.Milliseconds(),
 		LeaseMS:    d.Lease.Milliseconds(),
 		Size:       len(d.Body),
@@ -313,11 +313,11 @@ func nonNil(body []byte) []byte {
 	return body
 }
 
-// await waits up to wait for a message, and returns false if none arrives. If the client disconnects, closing the
-// session releases any message that arrived for it.
-func (r *request) await(s *storage.Session, o storage.ReserveOptions, wait time.Duration) (storage.Delivery, bool, error) {
+// awaitDelivery waits up to wait for a message, and returns false if none arrives. If the client disconnects, closing
+// the session releases any message that arrived for it.
+func (r *request) awaitDelivery(s *storage.Session, o storage.ReserveOptions, wait time.Duration) (storage.Delivery, bool, error) {
 	came := make(chan struct{}, 1)
-	w := s.Wait([][]byte{[]byte(r.of.Name)}, []storage.ReserveOptions{o}, func() { came <- struct{}{} })
+	w := s.Wait([][]byte{[]byte(r.scope.Name)}, []storage.ReserveOptions{o}, func() { came <- struct{}{} })
 	select {
 	case <-came:
 	case <-time.After(wait):

@@ -33,12 +33,12 @@ type column struct {
 	show        func(r row) (text, link string)
 }
 
-// plainPage defines a page with one table. from returns the API path for the page's query, list names the response
-// field with the rows, and title is a key in texts.js.
+// plainPage defines a page with one table. apiPath returns the API path for the page's query, rowsField names the
+// response field with the rows, and title is a key in texts.js.
 type plainPage struct {
-	title, list string
-	from        func(q url.Values) string
-	columns     []column
+	title, rowsField string
+	apiPath          func(q url.Values) string
+	columns          []column
 }
 
 func field(label, name string) column {
@@ -142,8 +142,8 @@ func (r row) text(name string) string {
 	}
 }
 
-// pick returns a query string with the named parameters of q, omitting empty ones.
-func pick(q url.Values, names ...string) string {
+// encodeParameters returns a query string with the named parameters of q, omitting empty ones.
+func encodeParameters(q url.Values, names ...string) string {
 	some := url.Values{}
 	for _, name := range names {
 		if v := q.Get(name); v != "" {
@@ -167,28 +167,28 @@ var queueColumns = []column{
 var plainPages = map[string]plainPage{
 	"/": {"nav.index", "queues", func(url.Values) string { return "/queues?sort=trouble&limit=20" }, queueColumns},
 	"/queues": {"nav.queues", "queues", func(q url.Values) string {
-		return "/queues?sort=" + cmp.Or(q.Get("sort"), "trouble") + "&" + pick(q, "filter", "order", "after")
+		return "/queues?sort=" + cmp.Or(q.Get("sort"), "trouble") + "&" + encodeParameters(q, "filter", "order", "after")
 	}, queueColumns},
 	"/queue": {"q.messages", "messages", func(q url.Values) string {
-		selectors := pick(q, "name", "filter", "class", "search", "group", "after")
+		selectors := encodeParameters(q, "name", "filter", "class", "search", "group", "after")
 		if ignoresCase(q) {
 			selectors += "&ignore_case=true"
 		}
 		return "/queue/messages?limit=50&state=" + cmp.Or(q.Get("show"), "ready") + "&" + selectors
 	}, []column{field("msg.id", "id"), {label: "msg.body", show: jobOrPreview}, moment("msg.since", "enqueued"), field("d.error", "error"),
 		number("msg.size", "size", ""), field("g.group", "group")}},
-	"/retries": {"nav.retries", "retries", func(q url.Values) string { return "/retries?" + pick(q, "filter", "class", "after") },
+	"/retries": {"nav.retries", "retries", func(q url.Values) string { return "/retries?" + encodeParameters(q, "filter", "class", "after") },
 		[]column{number("nav.retries", "count", ""), field("d.error", "error"), {label: "job.class", show: classCounts}, {"q.name", "", false, func(r row) (string, string) {
 			return r.text("queue"), "queue?show=retrying&name=" + r.text("queue_escaped")
 		}}, number("msg.try", "attempt", ""), moment("msg.due", "next_due")}},
-	"/failures": {"nav.failures", "failures", func(q url.Values) string { return "/failures?" + pick(q, "filter", "class", "after") },
+	"/failures": {"nav.failures", "failures", func(q url.Values) string { return "/failures?" + encodeParameters(q, "filter", "class", "after") },
 		[]column{number("nav.failures", "count", ""), field("d.error", "error"), field("job.class", "class"), toQueue("queue", "queue_escaped", ""),
 			moment("msg.failed", "last")}},
-	"/dead": {"nav.dead", "errors", func(q url.Values) string { return "/errors?" + pick(q, "filter", "class", "after") },
+	"/dead": {"nav.dead", "errors", func(q url.Values) string { return "/errors?" + encodeParameters(q, "filter", "class", "after") },
 		[]column{number("q.dead", "count", ""), field("d.error", "error"), {label: "job.class", show: classCounts}, {"q.name", "", false, func(r row) (string, string) {
 			return r.text("queue"), "queue?show=dead&name=" + r.text("queue_escaped")
 		}}, moment("msg.failed", "last")}},
-	"/recurring": {"nav.recurring", "schedules", func(q url.Values) string { return "/cron?" + pick(q, "after") },
+	"/recurring": {"nav.recurring", "schedules", func(q url.Values) string { return "/cron?" + encodeParameters(q, "after") },
 		[]column{field("r.job", "name"), toQueue("queue", "", ""), field("nav.recurring", "line"), moment("r.last", "last"), moment("r.next", "next")}},
 	"/workers": {"nav.workers", "workers", func(url.Values) string { return "/workers" },
 		[]column{{"w.worker", "", false, func(r row) (string, string) {
@@ -197,7 +197,7 @@ var plainPages = map[string]plainPage{
 			}
 			return r.text("address"), ""
 		}}, field("q.name", "queues"), number("w.job", "held_count", ""), number("w.taken", "taken_total", ""), moment("w.since", "since_ms")}},
-	"/log": {"nav.log", "audit", func(q url.Values) string { return "/audit?" + pick(q, "filter", "after") },
+	"/log": {"nav.log", "audit", func(q url.Values) string { return "/audit?" + encodeParameters(q, "filter", "after") },
 		[]column{moment("l.at", "at_ms"), field("l.who", "who"), field("l.what", "do"), toQueue("queue", "", ""), field("l.what", "text"), field("l.from", "from")}},
 }
 
@@ -226,7 +226,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	data := plainView{
 		Title:  translate(page.title),
 		Filter: params.Get("filter"),
-		Files:  filesPrefix[1:] + loaded().version,
+		Files:  filesPrefix[1:] + loadAssets().version,
 		Find:   translate("k./"),
 		Keep:   keptParameters(params),
 		Pages:  navigationLinks(r.URL.Path, params, translate),
@@ -238,12 +238,12 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	}
 
 	var response map[string]any
-	if err := ask(page.from(params), &response); err != nil {
-		data.Error = visible(err.Error())
+	if err := ask(page.apiPath(params), &response); err != nil {
+		data.Error = showControlChars(err.Error())
 	} else if response["search"] != nil && ignoresCase(params) && response["ignore_case"] != true {
 		// An older leader does not know how to ignore case, and has searched for the exact text.
 		data.Error = translate("find.words.case")
-	} else if page.list == "retries" && response["partial"] == true {
+	} else if page.rowsField == "retries" && response["partial"] == true {
 		data.Error = translate("retry.partial")
 	}
 
@@ -259,7 +259,7 @@ func ServePlain(w http.ResponseWriter, r *http.Request, ask func(address string,
 	}
 
 	w.Header().Set("Content-Type", "text/html; charset=utf-8")
-	w.Header().Set("Content-Security-Policy", policy)
+	w.Header().Set("Content-Security-Policy", contentSecurityPolicy)
 	plainTemplate().Execute(w, data) // fails if the client has disconnected
 }
 
@@ -310,7 +310,7 @@ func (p plainPage) headings(path string, params url.Values, translate func(strin
 
 // tableRows converts the list in an API response to the cells of the table.
 func (p plainPage) tableRows(response map[string]any) (table [][]cell) {
-	rows, _ := response[p.list].([]any)
+	rows, _ := response[p.rowsField].([]any)
 	for _, v := range rows {
 		object, _ := v.(map[string]any)
 		var cells []cell
@@ -319,7 +319,7 @@ func (p plainPage) tableRows(response map[string]any) (table [][]cell) {
 			if link != "" {
 				link += "&plain=1"
 			}
-			cells = append(cells, cell{Text: visible(value), Link: link, Number: c.number})
+			cells = append(cells, cell{Text: showControlChars(value), Link: link, Number: c.number})
 		}
 		table = append(table, cells)
 	}
@@ -328,8 +328,9 @@ func (p plainPage) tableRows(response map[string]any) (table [][]cell) {
 
 var plainTemplate = sync.OnceValue(func() *template.Template { return template.Must(template.ParseFS(files, "plain.html")) })
 
-// visible replaces control and bidirectional characters, except tab and newline, with the same symbols as base.js.
-func visible(s string) string {
+// showControlChars replaces control and bidirectional characters, except tab and newline, with the same symbols as
+// base.js.
+func showControlChars(s string) string {
 	var b strings.Builder
 	for _, c := range s {
 		switch {
@@ -347,7 +348,7 @@ func visible(s string) string {
 // texts returns the English and Japanese text for each key in texts.js.
 var texts = sync.OnceValue(func() map[string][]string {
 	all := make(map[string][]string)
-	for _, m := range regexp.MustCompile(`(?m)^  '([^']+)': \['([^']+)', '([^']+)'\],$`).FindAllSubmatch(loaded().files["texts.js"].plain, -1) {
+	for _, m := range regexp.MustCompile(`(?m)^  '([^']+)': \['([^']+)', '([^']+)'\],$`).FindAllSubmatch(loadAssets().files["texts.js"].plain, -1) {
 		all[string(m[1])] = []string{string(m[2]), string(m[3])}
 	}
 	return all

@@ -62,8 +62,8 @@ func slotOffset(over Range, i uint64) int64 {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// identify hashes a queue name to a row id. The result is never 0, which marks an unused row.
-func identify(name string) uint32 { return crc32.Checksum([]byte(name), castagnoli) | 1 }
+// rowID hashes a queue name to a row id. The result is never 0, which marks an unused row.
+func rowID(name string) uint32 { return crc32.Checksum([]byte(name), castagnoli) | 1 }
 
 type file interface {
 	io.ReaderAt
@@ -195,14 +195,14 @@ func (r *Recorder) load() {
 	for index := range r.tracked {
 		t := &r.tracked[index]
 		for _, s := range r.steps(Week, index) {
-			t.peak = max(t.peak, s.values.score(s.seconds))
+			t.peakScore = max(t.peakScore, s.values.score(s.seconds))
 		}
 	}
 
 	if frames.corrupt > 0 {
 		r.log.Warn("skipped corrupt parts of the history", "parts", frames.corrupt)
 	}
-	r.save(0, finishFrame(append(make([]byte, frameHead), magic...)))
+	r.queueFrame(0, finishFrame(append(make([]byte, frameHead), magic...)))
 }
 
 // frameLoader reads frames into one buffer, and counts those that cannot be used.
@@ -274,8 +274,8 @@ func (r *Recorder) loadSlots(frames *frameLoader) {
 	}
 }
 
-// save queues a frame for the next flush. The caller must hold r.mu.
-func (r *Recorder) save(offset int64, frame []byte) {
+// queueFrame queues a frame for the next flush. The caller must hold r.mu.
+func (r *Recorder) queueFrame(offset int64, frame []byte) {
 	r.unsaved[offset] = frame
 	select {
 	case r.changed <- struct{}{}:
@@ -283,10 +283,10 @@ func (r *Recorder) save(offset int64, frame []byte) {
 	}
 }
 
-// write is the goroutine that flushes frames once a minute, while there are any. After r.stop, it flushes once more and
-// closes the file.
-func (r *Recorder) write() {
-	defer close(r.written)
+// flushLoop is the goroutine that flushes frames once a minute, while there are any. After r.stop, it flushes once more
+// and closes the file.
+func (r *Recorder) flushLoop() {
+	defer close(r.flusherDone)
 
 	var stopping, alreadyWarned bool
 	for !stopping {
@@ -329,7 +329,7 @@ func (r *Recorder) flush() (err error) {
 	defer r.mu.Unlock()
 	for offset, frame := range frames {
 		if r.unsaved[offset] == nil {
-			r.save(offset, frame)
+			r.queueFrame(offset, frame)
 		}
 	}
 	return err

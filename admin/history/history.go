@@ -34,28 +34,28 @@ type Source interface {
 
 // Recorder holds the history of a server. It is safe for concurrent use. Only Close and Mark wait for the disk.
 type Recorder struct {
-	log     *slog.Logger
-	shared  *journal.Group // nil: marks are not replicated
-	file    file
-	stop    func()
-	stopped chan struct{} // closed by stop, to make the writing goroutine exit
-	written chan struct{} // closed when that goroutine has exited
-	changed chan struct{} // tells that goroutine that there are unsaved frames
-	fileErr error         // of closing the file
+	log         *slog.Logger
+	shared      *journal.Group // nil: marks are not replicated
+	file        file
+	stop        func()
+	stopped     chan struct{} // closed by stop, to make the writing goroutine exit
+	flusherDone chan struct{} // closed when that goroutine has exited
+	changed     chan struct{} // tells that goroutine that there are unsaved frames
+	fileErr     error         // of closing the file
 
 	spare []counters // buffer for the next sample; only Run uses it
 
 	// mu guards the fields below. Only Run changes tracked, indexes, queues and all, so it reads them without the lock.
 	// It also updates a tracker's sampling state without the lock, because queries read only the tracker's id.
-	mu      sync.Mutex
-	last    time.Time // the time of the newest point of each series
-	rings   [len(ranges)][]slot
-	tracked []tracker
-	indexes map[string]int   // index in tracked, by queue name
-	queues  []counters       // of each queue, in the order of names
-	all     counters         // of all queues together
-	marks   []mark           // the oldest first
-	unsaved map[int64][]byte // frames for the file, by their offsets
+	mu           sync.Mutex
+	lastSampleAt time.Time // the time of the newest point of each series
+	rings        [len(ranges)][]slot
+	tracked      []tracker
+	indexes      map[string]int   // index in tracked, by queue name
+	queues       []counters       // of each queue, in the order of names
+	all          counters         // of all queues together
+	marks        []mark           // the oldest first
+	unsaved      map[int64][]byte // frames for the file, by their offsets
 }
 
 // Open returns a Recorder that continues the history in the file at path. A file with a corrupt or foreign header is
@@ -72,15 +72,15 @@ func Open(path string, log *slog.Logger) (*Recorder, error) {
 // newRecorder loads the history from f and starts the writing goroutine, which eventually closes f.
 func newRecorder(f file, log *slog.Logger) *Recorder {
 	r := &Recorder{
-		log:     log,
-		file:    f,
-		last:    time.Now(),
-		indexes: make(map[string]int),
-		unsaved: make(map[int64][]byte),
-		tracked: []tracker{total: newTracker(""), server: newTracker("")},
-		stopped: make(chan struct{}),
-		changed: make(chan struct{}, 1),
-		written: make(chan struct{}),
+		log:          log,
+		file:         f,
+		lastSampleAt: time.Now(),
+		indexes:      make(map[string]int),
+		unsaved:      make(map[int64][]byte),
+		tracked:      []tracker{totalIndex: newTracker(""), serverIndex: newTracker("")},
+		stopped:      make(chan struct{}),
+		changed:      make(chan struct{}, 1),
+		flusherDone:  make(chan struct{}),
 	}
 	r.stop = sync.OnceFunc(func() { close(r.stopped) })
 	for over := range r.rings {
@@ -88,7 +88,7 @@ func newRecorder(f file, log *slog.Logger) *Recorder {
 	}
 
 	r.load()
-	go r.write()
+	go r.flushLoop()
 	return r
 }
 
@@ -124,7 +124,7 @@ func (r *Recorder) Replay(from time.Time, step time.Duration, at func(time.Time)
 func (r *Recorder) Close() error {
 	r.stop()
 	select {
-	case <-r.written:
+	case <-r.flusherDone:
 		return r.fileErr
 	case <-time.After(5 * time.Second):
 		return errors.New("the last minute of the history was not saved: the disk is not responding")
@@ -164,7 +164,7 @@ func (r *Recorder) Mark(text, by string) (Mark, error) {
 	}
 	r.marks = append(r.marks, m)
 	r.marks = r.marks[max(0, len(r.marks)-marksKept):]
-	r.save(markOffset(m.Number), m.encode())
+	r.queueFrame(markOffset(m.Number), m.encode())
 	r.mu.Unlock()
 
 	if r.shared != nil && r.shared.Marks.Add(m.entry()) {

@@ -27,26 +27,26 @@ type counters struct {
 // tracker holds the sampling state of one recorded queue. The first two trackers stand for the total of all queues and
 // for the server.
 type tracker struct {
-	name string
-	id   uint32  // of the name
-	peak float32 // its highest score, which decays over time
+	name      string
+	id        uint32  // of the name
+	peakScore float32 // its highest score, which decays over time
 
 	// The remaining fields are updated by each sample.
-	exists bool // the store has the queue
-	now    values
-	seen   storage.QueueTimes                    // the store's cumulative histograms
-	timed  bool                                  // seen is known
-	waited histogram.Counts[uint32]              // wait times since the previous sample
-	recent [len(ranges)]histogram.Counts[uint32] // wait times in the newest step of each range
+	exists       bool // the store has the queue
+	current      values
+	lastTimes    storage.QueueTimes                    // the store's cumulative histograms
+	hasLastTimes bool                                  // lastTimes is known
+	waited       histogram.Counts[uint32]              // wait times since the previous sample
+	stepWaits    [len(ranges)]histogram.Counts[uint32] // wait times in the newest step of each range
 }
 
-func newTracker(name string) tracker { return tracker{name: name, id: identify(name)} }
+func newTracker(name string) tracker { return tracker{name: name, id: rowID(name)} }
 
 // candidate is an untracked queue whose score may earn it a tracker.
 type candidate struct {
 	name    string
 	score   float32
-	now     values
+	current values
 	created bool // it is new since the previous sample, so its histograms started at 0
 }
 
@@ -54,24 +54,24 @@ type candidate struct {
 // then, or 0 for the first sample. Only one goroutine may sample. It takes r.mu, but never holds it while calling
 // source, whose EachQueue must list the queues sorted by name.
 func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
-	_, threshold := r.vacancy()
+	_, threshold := r.nextTrackerIndex()
 	for index := range r.tracked {
 		t := &r.tracked[index]
-		t.now = values{}
+		t.current = values{}
 		t.exists = false
-		t.timed = t.timed && elapsed > 0
+		t.hasLastTimes = t.hasLastTimes && elapsed > 0
 	}
 
 	stats := source.Stats()
-	totalCounters, totalValues := r.all.next(&stats.QueueStats, now, elapsed)
-	r.tracked[total].now = totalValues
+	totalCounters, totalValues := r.all.measure(&stats.QueueStats, now, elapsed)
+	r.tracked[totalIndex].current = totalValues
 
 	// The server's row reuses the columns of queues: ready holds the bytes on disk, and dead those in memory.
-	r.tracked[server].now[ready] = float32(stats.LogBytes + stats.TreeBytes)
-	r.tracked[server].now[dead] = float32(stats.MemoryBytes)
+	r.tracked[serverIndex].current[ready] = float32(stats.LogBytes + stats.TreeBytes)
+	r.tracked[serverIndex].current[dead] = float32(stats.MemoryBytes)
 
 	queues, candidates := r.sampleQueues(source, now, elapsed, threshold)
-	r.admit(best(candidates))
+	r.startTracking(topCandidates(candidates))
 
 	r.sampleTimes(source, &stats)
 
@@ -79,16 +79,16 @@ func (r *Recorder) sample(source Source, now time.Time, elapsed time.Duration) {
 	defer r.mu.Unlock()
 	r.all = totalCounters
 	r.queues, r.spare = queues, r.queues
-	r.last = now.Add(-min(elapsed, time.Nanosecond)) // the last moment that the sample covers
+	r.lastSampleAt = now.Add(-min(elapsed, time.Nanosecond)) // the last moment that the sample covers
 	for timeRange := range r.rings {
 		r.record(Range(timeRange), float32(elapsed.Seconds()))
 	}
 }
 
-// sampleQueues measures every queue, and updates the trackers, including the total's oldest age. It returns the counters
-// of all queues, and the untracked queues whose score exceeds threshold.
+// sampleQueues measures every queue, and updates the trackers, including the total's oldest age. It returns the
+// counters of all queues, and the untracked queues whose score exceeds threshold.
 func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Duration, threshold float32) ([]counters, []candidate) {
-	totalValues := &r.tracked[total].now
+	totalValues := &r.tracked[totalIndex].current
 
 	// The old and new queues are sorted by name, so one pass pairs each queue with its previous counters.
 	queues := r.spare[:0]
@@ -103,20 +103,20 @@ func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Durat
 		if sampledBefore {
 			last = previous[0]
 		}
-		current, measured := last.next(q, now, elapsed)
+		current, measured := last.measure(q, now, elapsed)
 		queues = append(queues, current)
 		totalValues[oldest] = max(totalValues[oldest], measured[oldest])
 
 		// An untracked queue competes for a tracker. At most maxQueues can win, so the list is cut whenever it has
 		// twice as many, and later queues must beat the weakest that is left.
 		if index, ok := r.indexes[q.Name]; ok {
-			r.tracked[index].now = measured
+			r.tracked[index].current = measured
 			r.tracked[index].exists = true
 		} else if score := measured.score(float32(elapsed.Seconds())); score > threshold {
 			isNew := !sampledBefore && elapsed > 0
-			candidates = append(candidates, candidate{name: q.Name, score: score, now: measured, created: isNew})
+			candidates = append(candidates, candidate{name: q.Name, score: score, current: measured, created: isNew})
 			if len(candidates) == 2*maxQueues {
-				candidates = best(candidates)
+				candidates = topCandidates(candidates)
 				threshold = candidates[len(candidates)-1].score
 			}
 		}
@@ -127,11 +127,11 @@ func (r *Recorder) sampleQueues(source Source, now time.Time, elapsed time.Durat
 
 // sampleTimes updates the wait and run times of every tracker. The server's wait times are those of its commits.
 func (r *Recorder) sampleTimes(source Source, stats *storage.Stats) {
-	r.tracked[total].time(storage.QueueTimes{Wait: narrow(&stats.Wait), Work: narrow(&stats.Work)})
-	r.tracked[server].time(storage.QueueTimes{Wait: narrow(&stats.Commit)})
+	r.tracked[totalIndex].updateTimes(storage.QueueTimes{Wait: to32Bit(&stats.Wait), Work: to32Bit(&stats.Work)})
+	r.tracked[serverIndex].updateTimes(storage.QueueTimes{Wait: to32Bit(&stats.Commit)})
 	for index := firstQueue; index < len(r.tracked); index++ {
 		times, _ := source.QueueTimes([]byte(r.tracked[index].name)) // empty if the queue has been removed
-		r.tracked[index].time(times)
+		r.tracked[index].updateTimes(times)
 	}
 	r.boundWaits(source)
 }
@@ -155,14 +155,14 @@ func (r *Recorder) boundWaits(s Source) {
 		names[index] = r.tracked[index].name
 	}
 	commit, wait, longest := source.TakeLongest(names)
-	longest[server], longest[total] = commit, wait
+	longest[serverIndex], longest[totalIndex] = commit, wait
 	for index, d := range longest {
 		r.tracked[index].waited.Max = max(d, 2) // a maximum or median of 0 ns would mean unknown
 	}
 }
 
-// next returns the current counters of q, and its values for the interval since c was sampled.
-func (c *counters) next(q *storage.QueueStats, now time.Time, elapsed time.Duration) (counters, values) {
+// measure returns the current counters of q, and its values for the interval since c was sampled.
+func (c *counters) measure(q *storage.QueueStats, now time.Time, elapsed time.Duration) (counters, values) {
 	current := counters{
 		name:    q.Name,
 		in:      uint32(q.TotalItems),
@@ -179,12 +179,12 @@ func (c *counters) next(q *storage.QueueStats, now time.Time, elapsed time.Durat
 	}
 
 	if elapsed > 0 {
-		measured[failed] = float32(grown(current.failed, c.failed))
-		measured[handled] = float32(grown(current.handled, c.handled))
-		measured[in] = float32(grown(current.in, c.in))
+		measured[failed] = float32(counterIncrease(current.failed, c.failed))
+		measured[handled] = float32(counterIncrease(current.handled, c.handled))
+		measured[in] = float32(counterIncrease(current.in, c.in))
 
 		// The store's acks include the handled failures, which the column out does not.
-		measured[out] = max(0, float32(grown(current.out, c.out))-measured[handled])
+		measured[out] = max(0, float32(counterIncrease(current.out, c.out))-measured[handled])
 		seconds := float32(elapsed.Seconds())
 		current.inRate = measured[in] / seconds
 		current.outRate = measured[out] / seconds
@@ -198,9 +198,9 @@ func (c *counters) next(q *storage.QueueStats, now time.Time, elapsed time.Durat
 	return current, measured
 }
 
-// grown returns the increase of a counter that may wrap around. A decrease means that the queue was recreated, so that
-// its counter restarted at 0.
-func grown(now, before uint32) uint32 {
+// counterIncrease returns the increase of a counter that may wrap around. A decrease means that the queue was
+// recreated, so that its counter restarted at 0.
+func counterIncrease(now, before uint32) uint32 {
 	if d := now - before; int32(d) >= 0 {
 		return d
 	}
@@ -209,19 +209,19 @@ func grown(now, before uint32) uint32 {
 
 func milliseconds(d time.Duration) float32 { return float32(d.Seconds() * 1000) }
 
-// time derives the wait and run times since the previous sample from the store's cumulative histograms.
-func (t *tracker) time(times storage.QueueTimes) {
+// updateTimes derives the wait and run times since the previous sample from the store's cumulative histograms.
+func (t *tracker) updateTimes(times storage.QueueTimes) {
 	t.waited = histogram.Counts[uint32]{}
-	if t.timed {
-		t.waited = since(&times.Wait, &t.seen.Wait)
-		ended := since(&times.Work, &t.seen.Work)
-		t.now[work], t.now[worked] = float32(ended.Sum), float32(ended.Total())
+	if t.hasLastTimes {
+		t.waited = histogramDelta(&times.Wait, &t.lastTimes.Wait)
+		ended := histogramDelta(&times.Work, &t.lastTimes.Work)
+		t.current[work], t.current[worked] = float32(ended.Sum), float32(ended.Total())
 	}
-	t.seen, t.timed = times, true
+	t.lastTimes, t.hasLastTimes = times, true
 }
 
-// since returns the difference between two readings of a cumulative histogram.
-func since(now, before *histogram.Counts[uint32]) histogram.Counts[uint32] {
+// histogramDelta returns the difference between two readings of a cumulative histogram.
+func histogramDelta(now, before *histogram.Counts[uint32]) histogram.Counts[uint32] {
 	d := histogram.Counts[uint32]{Sum: now.Sum - before.Sum, Max: now.Max}
 	for i, n := range now.Buckets {
 		d.Buckets[i] = n - before.Buckets[i]
@@ -232,8 +232,8 @@ func since(now, before *histogram.Counts[uint32]) histogram.Counts[uint32] {
 	return d
 }
 
-// narrow converts a histogram to 32-bit buckets, which may wrap around.
-func narrow(c *histogram.Counts[uint64]) (n histogram.Counts[uint32]) {
+// to32Bit converts a histogram to 32-bit buckets, which may wrap around.
+func to32Bit(c *histogram.Counts[uint64]) (n histogram.Counts[uint32]) {
 	n.Sum, n.Max = c.Sum, c.Max
 	for i, v := range c.Buckets {
 		n.Buckets[i] = uint32(v)
@@ -251,18 +251,19 @@ func (v *values) score(seconds float32) float32 {
 	return score
 }
 
-// best sorts the candidates in place by descending score, and returns at most maxQueues of them.
-func best(candidates []candidate) []candidate {
+// topCandidates sorts the candidates in place by descending score, and returns at most maxQueues of them.
+func topCandidates(candidates []candidate) []candidate {
 	slices.SortFunc(candidates, func(a, b candidate) int { return cmp.Compare(b.score, a.score) })
 	return candidates[:min(len(candidates), maxQueues)]
 }
 
-// vacancy returns the index for the next tracked queue, and the score that the queue must exceed, or -1 if any will do.
+// nextTrackerIndex returns the index for the next tracked queue, and the score that the queue must exceed, or -1 if any
+// will do.
 //
 // A full table gives up its quietest queue, for twice its peak. Without that margin, two queues could keep evicting each
 // other, and neither would have a history. Removed queues may return, as that of a nightly job does, but give way to
 // any other while they take over half of the table.
-func (r *Recorder) vacancy() (index int, threshold float32) {
+func (r *Recorder) nextTrackerIndex() (index int, threshold float32) {
 	if len(r.tracked) < firstQueue+maxQueues {
 		return len(r.tracked), -1
 	}
@@ -271,13 +272,13 @@ func (r *Recorder) vacancy() (index int, threshold float32) {
 	var removedCount, quietestRemoved int
 	for i := firstQueue; i < len(r.tracked); i++ {
 		t := &r.tracked[i]
-		if t.peak < r.tracked[quietest].peak {
+		if t.peakScore < r.tracked[quietest].peakScore {
 			quietest = i
 		}
 		if t.exists {
 			continue
 		}
-		if removedCount == 0 || t.peak < r.tracked[quietestRemoved].peak {
+		if removedCount == 0 || t.peakScore < r.tracked[quietestRemoved].peakScore {
 			quietestRemoved = i
 		}
 		removedCount++
@@ -286,16 +287,16 @@ func (r *Recorder) vacancy() (index int, threshold float32) {
 	if removedCount > maxQueues/2 {
 		return quietestRemoved, -1
 	}
-	return quietest, 2 * r.tracked[quietest].peak
+	return quietest, 2 * r.tracked[quietest].peakScore
 }
 
-// admit starts tracking the candidates above the threshold, and evicts the quietest queues if necessary. candidates
-// must be sorted by descending score. It takes r.mu.
-func (r *Recorder) admit(candidates []candidate) {
+// startTracking starts tracking the candidates above the threshold, and evicts the quietest queues if necessary.
+// candidates must be sorted by descending score. It takes r.mu.
+func (r *Recorder) startTracking(candidates []candidate) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, c := range candidates {
-		index, threshold := r.vacancy()
+		index, threshold := r.nextTrackerIndex()
 		if c.score <= threshold {
 			return
 		}
@@ -306,13 +307,13 @@ func (r *Recorder) admit(candidates []candidate) {
 			delete(r.indexes, r.tracked[index].name)
 		}
 		t := newTracker(c.name)
-		t.peak = c.score
+		t.peakScore = c.score
 		t.exists = true
-		t.now = c.now
-		t.timed = c.created
+		t.current = c.current
+		t.hasLastTimes = c.created
 		r.tracked[index] = t
 		r.indexes[c.name] = index
-		r.save(nameOffset(index), finishFrame(append(make([]byte, frameHead), c.name...)))
+		r.queueFrame(nameOffset(index), finishFrame(append(make([]byte, frameHead), c.name...)))
 	}
 }
 
@@ -320,7 +321,7 @@ func (r *Recorder) admit(candidates []candidate) {
 // saving. The sample goes into the step in which it ended, so that no step includes later activity. The caller must
 // hold r.mu.
 func (r *Recorder) record(timeRange Range, seconds float32) {
-	step := timeRange.stepAt(r.last)
+	step := timeRange.stepAt(r.lastSampleAt)
 	slotIndex := step % ranges[timeRange].points
 	current := &r.rings[timeRange][slotIndex]
 	isNewStep := current.step != step
@@ -337,15 +338,15 @@ func (r *Recorder) record(timeRange Range, seconds float32) {
 		// A step of the week begins every hour, so the peak halves in 34 hours. A queue that was once busy can thus
 		// lose its tracker.
 		if isNewStep && timeRange == Week {
-			t.peak *= 0.98
+			t.peakScore *= 0.98
 		}
-		t.peak = max(t.peak, t.now.score(seconds))
+		t.peakScore = max(t.peakScore, t.current.score(seconds))
 	}
 
 	offset := slotOffset(timeRange, slotIndex)
-	r.save(offset, current.encode(r.unsaved[offset][:0]))
+	r.queueFrame(offset, current.encode(r.unsaved[offset][:0]))
 	failuresAt := failuresOffset(timeRange, slotIndex)
-	r.save(failuresAt, current.encodeFailures(r.unsaved[failuresAt][:0], r.unsaved[offset]))
+	r.queueFrame(failuresAt, current.encodeFailures(r.unsaved[failuresAt][:0], r.unsaved[offset]))
 }
 
 // addToRow adds the tracker's current sample to dst, its row in the newest step of a range.
@@ -353,13 +354,13 @@ func (t *tracker) addToRow(dst *row, timeRange Range) {
 	// The row starts empty in a new step, and when another queue has taken over this index.
 	if dst.id != t.id {
 		*dst = row{id: t.id}
-		t.recent[timeRange] = histogram.Counts[uint32]{}
+		t.stepWaits[timeRange] = histogram.Counts[uint32]{}
 	}
-	dst.values.add(&t.now)
+	dst.values.add(&t.current)
 
 	// Quantiles cannot be added up, so merge the histograms of the step and compute them again.
 	if t.waited.Total() > 0 {
-		waited := &t.recent[timeRange]
+		waited := &t.stepWaits[timeRange]
 		waited.Max = max(waited.Max, t.waited.Max)
 		for b, n := range t.waited.Buckets {
 			waited.Buckets[b] += n

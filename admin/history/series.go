@@ -68,21 +68,21 @@ const (
 // The fixed indexes of Recorder.tracked. The server's row reuses the columns of queues: ready holds bytes on disk, dead
 // holds bytes in memory, and p99 holds the commit latency.
 const (
-	total = iota
-	server
+	totalIndex = iota
+	serverIndex
 	firstQueue
 )
 
-// named is a series and the column that it comes from.
-type named struct {
+// seriesColumn is a series and the column that it comes from.
+type seriesColumn struct {
 	name   string
 	column int
 }
 
 var (
-	queueSeries = []named{{"in", in}, {"out", out}, {"ready", ready}, {"dead", dead},
+	queueSeries = []seriesColumn{{"in", in}, {"out", out}, {"ready", ready}, {"dead", dead},
 		{"wait_p50_ms", p50}, {"wait_p99_ms", p99}, {"oldest_ms", oldest}, {"failed", failed}, {"failure_rate", failed}}
-	serverSeries = []named{{"disk_bytes", ready}, {"memory_bytes", dead}, {"commit_p99_ms", p99}}
+	serverSeries = []seriesColumn{{"disk_bytes", ready}, {"memory_bytes", dead}, {"commit_p99_ms", p99}}
 )
 
 // Series is a set of named time series with one value per step. The last step is still in progress. NaN means that a
@@ -113,20 +113,20 @@ func (r *Recorder) TotalSeries(over Range) Series {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := r.newSeries(over)
-	r.fill(s, over, total, queueSeries)
-	r.fill(s, over, server, serverSeries)
+	r.fill(s, over, totalIndex, queueSeries)
+	r.fill(s, over, serverIndex, serverSeries)
 	return s
 }
 
 // newSeries returns an empty Series that ends with the latest sample. The caller must hold r.mu.
 func (r *Recorder) newSeries(over Range) Series {
 	step := ranges[over].step
-	first := over.stepAt(r.last) - ranges[over].points + 1
+	first := over.stepAt(r.lastSampleAt) - ranges[over].points + 1
 	return Series{From: time.Unix(int64(first)*int64(step/time.Second), 0), Step: step, Values: make(map[string][]float64)}
 }
 
 // fill adds the given series of one tracker to s. For the index -1, all values are NaN. The caller must hold r.mu.
-func (r *Recorder) fill(s Series, over Range, index int, series []named) {
+func (r *Recorder) fill(s Series, over Range, index int, series []seriesColumn) {
 	for _, c := range series {
 		s.Values[c.name] = make([]float64, ranges[over].points)
 		for i := range s.Values[c.name] {
@@ -161,7 +161,7 @@ type step struct {
 func (r *Recorder) steps(over Range, index int) iter.Seq2[int, step] {
 	return func(yield func(int, step) bool) {
 		points := ranges[over].points
-		first := over.stepAt(r.last) - points + 1 // wraps around if the clock is near 1970, but so does first+i
+		first := over.stepAt(r.lastSampleAt) - points + 1 // wraps around if the clock is near 1970, but so does first+i
 		for i := range points {
 			s := &r.rings[over][(first+i)%points]
 			if s.step != first+i || index < 0 || index >= len(s.rows) || s.rows[index].id != r.tracked[index].id {
@@ -205,7 +205,7 @@ func (r *Recorder) Recent(queue string) Recent {
 func (r *Recorder) Total() Recent {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.recent(total, &r.all)
+	return r.recent(totalIndex, &r.all)
 }
 
 // recent summarizes the last hour of one tracker. If index is -1, it uses only the latest counters. The caller must

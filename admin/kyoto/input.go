@@ -51,7 +51,7 @@ func (in *input) refuse(key, why string) {
 
 // readInput merges the query with the body of a POST, which takes precedence.
 func (c *call) readInput(procedure string) (map[string]string, error) {
-	in := input{route: find(http.MethodPost, procedure).Route, values: map[string]string{}}
+	in := input{route: findRoute(http.MethodPost, procedure).Route, values: map[string]string{}}
 	decodeForm(in.add, c.r.URL.RawQuery)
 	if c.r.Method != http.MethodPost {
 		return in.values, in.err

@@ -24,32 +24,32 @@ const statusLogic = 450
 
 // call is one call of a procedure.
 type call struct {
-	h   *Handler
-	w   http.ResponseWriter
-	r   *http.Request
-	in  map[string]string
-	out map[string]string
-	st  Store // nil where the procedure needs none
+	h     *Handler
+	w     http.ResponseWriter
+	r     *http.Request
+	in    map[string]string
+	out   map[string]string
+	store Store // nil where the procedure needs none
 
 	slot *slot
 }
 
 // procedure describes one RPC. run fills in call.out or returns a *rpcError.
 type procedure struct {
-	store    bool // needs the store
-	database bool // has a DB argument, which must name ours
-	run      func(context.Context, *call) error
+	needsStore bool // needs the store
+	takesDB    bool // has a DB argument, which must name ours
+	run        func(context.Context, *call) error
 }
 
 var procedures = map[string]procedure{
 	"void":        {run: func(context.Context, *call) error { return nil }},
 	"echo":        {run: echo},
-	"report":      {store: true, run: report},
-	"status":      {store: true, database: true, run: status},
-	"clear":       {store: true, database: true, run: purge},
-	"synchronize": {store: true, database: true, run: synchronize},
-	"ulog_list":   {store: true, run: logList},
-	"ulog_remove": {store: true, run: logRemove},
+	"report":      {needsStore: true, run: report},
+	"status":      {needsStore: true, takesDB: true, run: status},
+	"clear":       {needsStore: true, takesDB: true, run: purge},
+	"synchronize": {needsStore: true, takesDB: true, run: synchronize},
+	"ulog_list":   {needsStore: true, run: logList},
+	"ulog_remove": {needsStore: true, run: logRemove},
 }
 
 // rpcError is an error with the HTTP status that Kyoto Tycoon's clients expect.
@@ -78,7 +78,7 @@ func logicError(message string) *rpcError {
 func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	name := strings.TrimPrefix(r.URL.Path, Prefix)
 	proc, ok := procedures[name]
-	if route := find(r.Method, name); !ok || route.Handler != routes.RPC {
+	if route := findRoute(r.Method, name); !ok || route.Handler != routes.RPC {
 		status, reason := route.Refusal(w.Header())
 		Refuse(w, status, reason)
 		return
@@ -112,10 +112,10 @@ func Refuse(w http.ResponseWriter, code int, message string) {
 // Changes reports whether the procedure at path can modify the store. Pass the decoded path, because /rpc/%63lear also
 // calls clear.
 func Changes(path string) bool {
-	return find(http.MethodPost, strings.TrimPrefix(path, Prefix)).Has(routes.Mutates)
+	return findRoute(http.MethodPost, strings.TrimPrefix(path, Prefix)).Has(routes.Mutates)
 }
 
-func find(method, procedure string) routes.Match {
+func findRoute(method, procedure string) routes.Match {
 	return routes.Find(method, &url.URL{Path: Prefix + procedure})
 }
 
@@ -131,14 +131,14 @@ func (c *call) prepare(p procedure, name string) error {
 		}
 	}
 
-	if !p.store {
+	if !p.needsStore {
 		return nil
 	}
-	c.st = c.h.Store()
-	if c.st == nil {
+	c.store = c.h.Store()
+	if c.store == nil {
 		return &rpcError{http.StatusServiceUnavailable, c.h.Recovering()}
 	}
-	if p.database && !isDatabase(c.in["DB"], c.st.Stats().Path) {
+	if p.takesDB && !isDatabase(c.in["DB"], c.store.Stats().Path) {
 		return &rpcError{http.StatusBadRequest, "no such database"}
 	}
 	return nil
@@ -167,7 +167,7 @@ func purge(_ context.Context, c *call) error {
 	if !c.h.AllowClear {
 		return dbError(statusLogic, 4, "no permission", "clear not allowed")
 	}
-	n, err := c.st.PurgeAll()
+	n, err := c.store.PurgeAll()
 	if err != nil {
 		return systemError(err)
 	}
@@ -177,7 +177,7 @@ func purge(_ context.Context, c *call) error {
 
 // logList implements ulog_list. It maps the path of each update log file to "SIZE:MTIME", in bytes and Unix ns.
 func logList(_ context.Context, c *call) error {
-	for _, f := range c.st.LogFiles() {
+	for _, f := range c.store.LogFiles() {
 		c.out[f.Path] = fmt.Sprintf("%d:%d", f.Size, f.Modified.UnixNano())
 	}
 	return nil
@@ -195,11 +195,11 @@ func logRemove(_ context.Context, c *call) error {
 	}
 
 	removable := func(f storage.LogFile) bool { return !f.Needed && f.Modified.UnixNano() <= cutoff }
-	if !slices.ContainsFunc(c.st.LogFiles(), removable) {
+	if !slices.ContainsFunc(c.store.LogFiles(), removable) {
 		return nil
 	}
 
-	removed, err := c.st.RemoveLogs()
+	removed, err := c.store.RemoveLogs()
 	if err != nil {
 		return systemError(err)
 	}

@@ -19,7 +19,7 @@ func diskBytes(v storage.Stats) int64 { return v.TreeBytes + v.LogBytes }
 // status describes the store as a Kyoto Tycoon database, and adds queue statistics. No value needs encoding, because
 // python-kyototycoon does not decode them.
 func status(_ context.Context, c *call) error {
-	stats := c.st.Stats()
+	stats := c.store.Stats()
 	c.out["path"] = printable(stats.Path)
 	c.out["type"] = "queue"
 	for key, n := range map[string]int64{
@@ -53,7 +53,7 @@ func status(_ context.Context, c *call) error {
 
 // report describes the server, using Kyoto Tycoon's keys.
 func report(_ context.Context, c *call) error {
-	stats := c.st.Stats()
+	stats := c.store.Stats()
 	traffic := c.h.Traffic()
 	now := time.Now()
 	c.out["db_0"] = printable(fmt.Sprintf("count=%d size=%d path=%s", stats.Items, diskBytes(stats), stats.Path))
@@ -80,7 +80,7 @@ func report(_ context.Context, c *call) error {
 	}
 
 	c.out["serv_current_time"] = fmt.Sprintf("%d.%06d", now.Unix(), now.Nanosecond()/1000)
-	c.out["serv_running_term"] = seconds(now.Sub(c.h.Started))
+	c.out["serv_running_term"] = formatSeconds(now.Sub(c.h.Started))
 	c.out["conf_kt_version"] = printable(c.h.Version + " (qserver)")
 	c.out["conf_kt_features"] = "(queue)(atomic)(durable)"
 	c.out["conf_kc_version"] = "none"
@@ -93,12 +93,12 @@ func report(_ context.Context, c *call) error {
 			c.out["repl_master_host"] = printable(m.Host)
 			c.out["repl_master_port"] = strconv.Itoa(m.Port)
 			c.out["repl_timestamp"] = strconv.FormatInt(m.Position.UnixNano(), 10)
-			c.out["repl_interval"] = seconds(m.Interval)
-			c.out["repl_delay"] = seconds(m.Delay)
+			c.out["repl_interval"] = formatSeconds(m.Interval)
+			c.out["repl_delay"] = formatSeconds(m.Delay)
 		}
 	}
 	return nil
 }
 
-// seconds formats d with six decimal places, as Kyoto Tycoon does.
-func seconds(d time.Duration) string { return strconv.FormatFloat(d.Seconds(), 'f', 6, 64) }
+// formatSeconds formats d with six decimal places, as Kyoto Tycoon does.
+func formatSeconds(d time.Duration) string { return strconv.FormatFloat(d.Seconds(), 'f', 6, 64) }

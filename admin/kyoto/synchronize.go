@@ -30,11 +30,11 @@ func synchronize(ctx context.Context, c *call) error {
 
 	ctx, cancel := c.h.detach(ctx, c.w)
 	defer cancel()
-	if err := c.st.Sync(); err != nil {
+	if err := c.store.Sync(); err != nil {
 		return systemError(err)
 	}
 	if _, hard := c.in["hard"]; hard {
-		if err := c.st.Checkpoint(ctx); err != nil {
+		if err := c.store.Checkpoint(ctx); err != nil {
 			return systemError(err)
 		}
 	}
@@ -42,7 +42,7 @@ func synchronize(ctx context.Context, c *call) error {
 	if name == "" {
 		return nil
 	}
-	return c.h.runCommand(ctx, c.st, name)
+	return c.h.runCommand(ctx, c.store, name)
 }
 
 // detach returns a context that outlives the request, and is canceled after CommandTimeout or by Close. It extends the
@@ -87,8 +87,8 @@ func (h *Handler) runCommand(ctx context.Context, st Store, name string) error {
 	}
 
 	select {
-	case h.command <- struct{}{}:
-		defer func() { <-h.command }()
+	case h.commandSlot <- struct{}{}:
+		defer func() { <-h.commandSlot }()
 	default:
 		return logicError("another command is running")
 	}
@@ -107,7 +107,7 @@ func (h *Handler) runCommand(ctx context.Context, st Store, name string) error {
 }
 
 // writeSnapshot writes the snapshot for a command, replacing any older one, and returns its absolute path. The caller
-// must hold the token of h.command, because every snapshot has the same path.
+// must hold the token of h.commandSlot, because every snapshot has the same path.
 func (h *Handler) writeSnapshot(ctx context.Context, st Store) (string, error) {
 	data := st.Stats().Path
 	dir := h.CopyDir
@@ -134,9 +134,9 @@ func (h *Handler) writeSnapshot(ctx context.Context, st Store) (string, error) {
 }
 
 // execute runs the program on a snapshot, and waits for it to exit. It passes on only a few environment variables,
-// because the others may hold secrets. The caller must hold the token of h.command, for which Close waits.
+// because the others may hold secrets. The caller must hold the token of h.commandSlot, for which Close waits.
 func (h *Handler) execute(ctx context.Context, program, snapshotPath string) error {
-	var output tail
+	var output tailWriter
 	cmd := exec.CommandContext(ctx, program, snapshotPath, fmt.Sprintf("%020d", time.Now().UnixNano()))
 	cmd.Dir = filepath.Dir(snapshotPath)
 	cmd.Env = commandEnvironment()
@@ -177,10 +177,10 @@ func commandEnvironment() []string {
 	return env
 }
 
-// tail keeps the end of what is written to it.
-type tail struct{ kept []byte }
+// tailWriter keeps the end of what is written to it.
+type tailWriter struct{ kept []byte }
 
-func (t *tail) Write(p []byte) (int, error) {
+func (t *tailWriter) Write(p []byte) (int, error) {
 	t.kept = append(t.kept, p[max(0, len(p)-maxCommandOutput):]...)
 	t.kept = append(t.kept[:0], t.kept[max(0, len(t.kept)-maxCommandOutput):]...)
 	return len(p), nil

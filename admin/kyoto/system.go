@@ -15,8 +15,8 @@ func systemUsage() map[string]string {
 	m := map[string]string{}
 	var u syscall.Rusage
 	if syscall.Getrusage(syscall.RUSAGE_SELF, &u) == nil {
-		m["sys_ru_utime"] = seconds(time.Duration(u.Utime.Nano()))
-		m["sys_ru_stime"] = seconds(time.Duration(u.Stime.Nano()))
+		m["sys_ru_utime"] = formatSeconds(time.Duration(u.Utime.Nano()))
+		m["sys_ru_stime"] = formatSeconds(time.Duration(u.Stime.Nano()))
 	}
 
 	total, rss := runtimeMemory()

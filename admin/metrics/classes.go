@@ -20,7 +20,7 @@ type FullSource interface {
 // would multiply the series.
 var classFamilies = []family[attempts.Stats]{
 	{"qserver_class_failing", "1 while the job class is failing.", gauge, "",
-		one(func(c *attempts.Stats) float64 { return truth(c.FailingSince != 0) })},
+		one(func(c *attempts.Stats) float64 { return boolToFloat(c.FailingSince != 0) })},
 	{"qserver_class_attempts_total", "Attempts of the job class, by whether they succeeded or failed.", counter, "outcome", []series[attempts.Stats]{
 		{"succeeded", func(c *attempts.Stats) float64 { return float64(c.Succeeded) }},
 		{"failed", func(c *attempts.Stats) float64 { return float64(c.Failed) }},
@@ -65,7 +65,7 @@ func listClasses(from Source, wanted filter, rights *access.Rights) (t classTabl
 	source.Classes().Each(func(c attempts.Stats) {
 		if name := labelText(c.Queue); wanted.match(name) {
 			queue := labelPair("queue", name)
-			failing[queue] += truth(c.FailingSince != 0)
+			failing[queue] += boolToFloat(c.FailingSince != 0)
 			if rights.May(access.See, c.Queue) {
 				t.named.add(queue+","+labelPair("class", labelText(c.Class)), &c)
 			}

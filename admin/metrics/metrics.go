@@ -88,12 +88,12 @@ func Handler(o Options) http.Handler {
 func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {
 		w.Header().Set("Allow", "GET, HEAD")
-		fail(w, http.StatusMethodNotAllowed, "method not allowed; allowed: GET, HEAD")
+		writeError(w, http.StatusMethodNotAllowed, "method not allowed; allowed: GET, HEAD")
 		return
 	}
 	queueFilter, err := parseFilter(r.URL.Query()["queue"])
 	if err != nil {
-		fail(w, http.StatusBadRequest, err.Error())
+		writeError(w, http.StatusBadRequest, err.Error())
 		return
 	}
 
@@ -109,13 +109,13 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		case h.scrapes <- struct{}{}:
 			defer func() { <-h.scrapes }()
 		default:
-			fail(w, http.StatusServiceUnavailable, fmt.Sprintf("%d other requests are listing queues: try again later", maxScrapes))
+			writeError(w, http.StatusServiceUnavailable, fmt.Sprintf("%d other requests are listing queues: try again later", maxScrapes))
 			return
 		}
 		ctx, cancel := context.WithDeadline(r.Context(), deadline)
 		defer cancel()
-		if h.list(ctx, source, queueFilter, &queues, &classes) != nil {
-			fail(w, http.StatusServiceUnavailable, "listing the queues took too long: request fewer queues, or use a simpler expression")
+		if h.collectQueues(ctx, source, queueFilter, &queues, &classes) != nil {
+			writeError(w, http.StatusServiceUnavailable, "listing the queues took too long: request fewer queues, or use a simpler expression")
 			return
 		}
 	}
@@ -146,9 +146,9 @@ func (h *handler) writeMetrics(w http.ResponseWriter, queues *table[storage.Queu
 	})
 }
 
-// list adds the wanted queues to t, and their job classes to classes. It fails if the scan exceeds maxList or ctx is
-// done. It waits for a turn of h.turns, which the caller must not have already. The Source does its own locking.
-func (h *handler) list(ctx context.Context, from Source, wanted filter, t *table[storage.QueueStats], classes *classTables) error {
+// collectQueues adds the wanted queues to t, and their job classes to classes. It fails if the scan exceeds maxList or
+// ctx is done. It waits for a turn of h.turns, which the caller must not have already. The Source does its own locking.
+func (h *handler) collectQueues(ctx context.Context, from Source, wanted filter, t *table[storage.QueueStats], classes *classTables) error {
 	return h.turns.Take(ctx, func() error {
 		ctx, cancel := context.WithTimeout(ctx, maxList)
 		defer cancel()
@@ -170,8 +170,8 @@ func (o *Options) source() Source {
 	return o.Store()
 }
 
-// fail writes a JSON error response, in the same format as the API.
-func fail(w http.ResponseWriter, code int, message string) {
+// writeError writes a JSON error response, in the same format as the API.
+func writeError(w http.ResponseWriter, code int, message string) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(code)
 	_ = json.NewEncoder(w).Encode(map[string]string{"error": message})

@@ -52,11 +52,11 @@ var queueFamilies = []family[storage.QueueStats]{
 	{"qserver_queue_working_consumers", "Clients holding reservations in the queue.",
 		gauge, "", one(func(q *storage.QueueStats) float64 { return float64(q.Working) })},
 	{"qserver_queue_paused", "1 while delivery is paused.",
-		gauge, "", one(func(q *storage.QueueStats) float64 { return truth(q.Pause.Reserve) })},
+		gauge, "", one(func(q *storage.QueueStats) float64 { return boolToFloat(q.Pause.Reserve) })},
 	{"qserver_queue_enqueue_paused", "1 while enqueues are paused.",
-		gauge, "", one(func(q *storage.QueueStats) float64 { return truth(q.Pause.Enqueue) })},
+		gauge, "", one(func(q *storage.QueueStats) float64 { return boolToFloat(q.Pause.Enqueue) })},
 	{"qserver_queue_failing", "1 while the queue is failing: many recent attempts have failed. It stays 1 during their backoff.",
-		gauge, "", one(func(q *storage.QueueStats) float64 { return truth(q.FailingSince != 0) })},
+		gauge, "", one(func(q *storage.QueueStats) float64 { return boolToFloat(q.FailingSince != 0) })},
 	{"qserver_queue_failure_ratio", "The failed share of recent attempts, 0 to 1.",
 		gauge, "", one(func(q *storage.QueueStats) float64 { return q.FailureRate })},
 	{"qserver_queue_retrying_messages", "Delayed messages that wait for another attempt.",
@@ -66,7 +66,7 @@ var queueFamilies = []family[storage.QueueStats]{
 	{"qserver_queue_oldest_held_seconds", "Age of the oldest ready message in a held group, or 0 if there is none.",
 		gauge, "", one(func(q *storage.QueueStats) float64 { return q.HeldAge.Seconds() })},
 	{"qserver_queue_groups_full", "1 while all ready messages wait behind the limits of their groups.",
-		gauge, "", one(func(q *storage.QueueStats) float64 { return truth(q.GroupsFull) })},
+		gauge, "", one(func(q *storage.QueueStats) float64 { return boolToFloat(q.GroupsFull) })},
 	{"qserver_queue_enqueued_total", "Messages enqueued. Its rate is the queue's load.",
 		counter, "", one(func(q *storage.QueueStats) float64 { return float64(q.TotalItems) })},
 	{"qserver_queue_delivered_total", "Deliveries, including redeliveries.",
@@ -90,7 +90,7 @@ var messagesByState = []series[storage.QueueStats]{
 	{"dead", func(q *storage.QueueStats) float64 { return float64(q.Dead - q.Provisional) }}, // alerts watch it
 }
 
-func truth(is bool) float64 {
+func boolToFloat(is bool) float64 {
 	if is {
 		return 1
 	}
@@ -195,15 +195,15 @@ type filter []*regexp.Regexp
 
 const maxExpression = 1000 // bytes, and steps after repetitions such as {100} are written out
 
-// steps estimates the size of an expression with its repetitions expanded. Matching may take that many steps for each
-// byte of a name.
-func steps(e *syntax.Regexp) int {
+// matchCost estimates the size of an expression with its repetitions expanded. Matching may take that many steps for
+// each byte of a name.
+func matchCost(e *syntax.Regexp) int {
 	n := max(1, len(e.Rune))
 	if e.Op == syntax.OpCharClass {
 		n = 1
 	}
 	for _, part := range e.Sub {
-		n += steps(part)
+		n += matchCost(part)
 	}
 	if e.Op == syntax.OpRepeat {
 		n *= max(1, e.Min, e.Max)
@@ -223,7 +223,7 @@ func parseFilter(expressions []string) (filter, error) {
 		if err != nil {
 			return nil, fmt.Errorf("queue: %w", err)
 		}
-		total += steps(parsed)
+		total += matchCost(parsed)
 		if total > maxExpression {
 			return nil, fmt.Errorf("queue: the regular expression takes more than %d steps: use fewer repetitions, or select fewer queues", maxExpression)
 		}

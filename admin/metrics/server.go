@@ -102,7 +102,7 @@ var storageFamilies = []family[storage.Stats]{
 		one(func(s *storage.Stats) float64 { return float64(s.Throttled) })},
 	{"qserver_throttled_total", "Times that a connection was throttled, for up to 50 ms each.", counter, "",
 		one(func(s *storage.Stats) float64 { return float64(s.ThrottleDelays) })},
-	{"qserver_damaged", "1 if corrupt data was found since startup.", gauge, "", one(func(s *storage.Stats) float64 { return truth(s.Damaged) })},
+	{"qserver_damaged", "1 if corrupt data was found since startup.", gauge, "", one(func(s *storage.Stats) float64 { return boolToFloat(s.Damaged) })},
 	{"qserver_log_lsn", "Sequence number of the last applied record. Equal on servers that are in sync.", gauge, "",
 		one(func(s *storage.Stats) float64 { return float64(s.LSN) })},
 	{"qserver_log_bytes", "Size of the update log. It grows while a slave is disconnected.", gauge, "",
@@ -161,7 +161,7 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 	}
 	if s.ReloadFailure != nil {
 		e.number("qserver_reload_failed", "1 from a failed reload of this server's users or certificates until one succeeds.",
-			gauge, truth(s.ReloadFailure() != nil))
+			gauge, boolToFloat(s.ReloadFailure() != nil))
 	}
 
 	if s.Clients != nil {
@@ -179,7 +179,7 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 
 	source := s.source()
 	e.number("qserver_recovering", "1 during startup, while recovering data or waiting for a "+
-		"first snapshot or the cluster.", gauge, truth(source == nil))
+		"first snapshot or the cluster.", gauge, boolToFloat(source == nil))
 	if source == nil {
 		return
 	}
@@ -188,23 +188,23 @@ func (s server) Collect(out chan<- prometheus.Metric) {
 		e.number("qserver_last_backup_timestamp_seconds", "When the last complete backup ended, or 0 if there has been none. "+
 			"It survives restarts and failovers.", gauge, float64(max(0, s.LastBackup().UnixMilli()))/1000)
 	}
-	s.replication(e)
-	s.storage(e, source)
+	s.collectReplication(e)
+	s.collectStorage(e, source)
 }
 
-func (s server) storage(e emitter, source Source) {
+func (s server) collectStorage(e emitter, source Source) {
 	leads := source.Master() == ""
 	stats := source.Stats()
 	e.number("qserver_leads", "1 on a standalone server, master or cluster leader. Only these export queue and message metrics.",
-		gauge, truth(leads))
+		gauge, boolToFloat(leads))
 
 	const writable, help = "qserver_writable", "1 if the server accepts enqueues; 0 if, for example, its disk is full or its " +
 		"cluster has no leader. Absent on slaves."
 	switch {
 	case leads:
-		e.number(writable, help, gauge, truth(source.Writable() == nil))
+		e.number(writable, help, gauge, boolToFloat(source.Writable() == nil))
 	case s.HasLeader != nil:
-		e.number(writable, help, gauge, truth(s.HasLeader()))
+		e.number(writable, help, gauge, boolToFloat(s.HasLeader()))
 	}
 
 	if leads {
@@ -222,10 +222,10 @@ func (s server) storage(e emitter, source Source) {
 	}
 }
 
-func (s server) replication(e emitter) {
+func (s server) collectReplication(e emitter) {
 	if s.Replicas != nil {
 		for _, r := range s.Replicas() {
-			e.number("qserver_replica_connected", "1 if the slave or cluster node is connected.", gauge, truth(r.Connected), "replica", r.Name)
+			e.number("qserver_replica_connected", "1 if the slave or cluster node is connected.", gauge, boolToFloat(r.Connected), "replica", r.Name)
 			if r.Records >= 0 {
 				e.number("qserver_replica_lag_records", "Replication lag of the slave or "+
 					"cluster node, in records.", gauge, float64(r.Records), "replica", r.Name)
@@ -247,7 +247,7 @@ func (s server) replication(e emitter) {
 		return
 	}
 	if m, ok := s.Master(); ok {
-		e.number("qserver_master_connected", "1 if this slave is replicating from its master.", gauge, truth(m.Connected))
+		e.number("qserver_master_connected", "1 if this slave is replicating from its master.", gauge, boolToFloat(m.Connected))
 		e.number("qserver_master_lag_seconds", "How long this slave has been behind its master, as far as it knows.", gauge, m.Lag.Seconds())
 	}
 }

@@ -15,19 +15,19 @@ const burst = 200 * time.Millisecond
 // the next one waits until the charged time is at most burst ahead of the clock. For example, a single call of 500 ms
 // is followed by a pause of 300 ms. It is safe for concurrent use.
 type Turns struct {
-	free  chan struct{} // holds a token during a call and the pause after it
-	until time.Time     // the end of the time charged so far; guarded by the token
+	token        chan struct{} // holds a token during a call and the pause after it
+	chargedUntil time.Time     // the end of the time charged so far; guarded by the token
 }
 
 // New returns an idle Turns.
-func New() *Turns { return &Turns{free: make(chan struct{}, 1)} }
+func New() *Turns { return &Turns{token: make(chan struct{}, 1)} }
 
 // Take waits for the caller's turn, runs do through Aside, and returns its error. If ctx is done while it waits, it
 // returns ctx.Err() without calling do. The function do must not call Take on the same Turns, because it would wait for
 // itself.
 func (t *Turns) Take(ctx context.Context, do func() error) (err error) {
 	select {
-	case t.free <- struct{}{}:
+	case t.token <- struct{}{}:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -42,13 +42,13 @@ func (t *Turns) Take(ctx context.Context, do func() error) (err error) {
 // endTurn charges the call that started at begun, and frees the turn after any pause that is due.
 func (t *Turns) endTurn(begun time.Time) {
 	now := time.Now()
-	if t.until.Before(begun) {
-		t.until = begun
+	if t.chargedUntil.Before(begun) {
+		t.chargedUntil = begun
 	}
-	t.until = t.until.Add(2 * now.Sub(begun))
-	if pause := t.until.Sub(now) - burst; pause > 0 {
-		time.AfterFunc(pause, func() { <-t.free })
+	t.chargedUntil = t.chargedUntil.Add(2 * now.Sub(begun))
+	if pause := t.chargedUntil.Sub(now) - burst; pause > 0 {
+		time.AfterFunc(pause, func() { <-t.token })
 	} else {
-		<-t.free
+		<-t.token
 	}
 }
