@@ -1,8 +1,6 @@
 package checkpoint
 
 import (
-	"errors"
-
 	"qserver/storage/schema"
 	"qserver/storage/tree"
 	"qserver/storage/ulog"
@@ -16,18 +14,22 @@ import (
 func (f *File) AdoptOldBackup() (bool, error) {
 	var indexed, repaired bool
 	err := f.View(func(v *tree.View) (err error) {
-		if _, indexed, err = v.Get(schema.Meta, schema.IDsKey); err == nil {
-			_, repaired, err = v.Get(schema.Meta, schema.RecountKey)
+		if _, indexed, err = v.Get(schema.Meta, schema.IDsKey); err != nil {
+			return err
 		}
+		_, repaired, err = v.Get(schema.Meta, schema.RecountKey)
 		return err
 	})
-	if err != nil || indexed || repaired || f.base.Place == (ulog.Place{}) {
+	if err != nil {
 		return false, err
 	}
+
+	fromLaterRelease := indexed || repaired
+	if fromLaterRelease || f.base.Place == (ulog.Place{}) {
+		return false, nil
+	}
+
 	f.base.Place = ulog.Place{}
-	meta := schema.AppendBase(nil, &f.base)
-	err = f.Update(func(tx *tree.Tx) error {
-		return errors.Join(tx.Put(schema.Meta, schema.BaseKey, meta), tx.Put(schema.MetaCopy, schema.BaseKey, meta))
-	})
+	err = f.Update(func(tx *tree.Tx) error { return putBase(tx, &f.base) })
 	return err == nil, err
 }

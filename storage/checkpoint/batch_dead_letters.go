@@ -19,13 +19,8 @@ func keysOf(op *queue.Op) [][]byte {
 // changeDead applies a bury, redrive or discard record. It updates the error groups even if the message has no row
 // because a later record removes it. Every node therefore has the same error groups, wherever its batches end
 // (invariant I2 of package storage).
-func (b *batch) changeDead(op *queue.Op) (err error) {
-	group := op.Group
-	if op.Kind == queue.KindBury {
-		group, err = b.groups.join(op)
-	} else if op.DiedAt != 0 {
-		err = b.groups.leave(op.Source(), group)
-	}
+func (b *batch) changeDead(op *queue.Op) error {
+	group, err := b.groups.apply(op)
 	if err != nil {
 		return err
 	}
@@ -111,6 +106,17 @@ func (c *errorGroupCounts) get(queueNum uint32, group uint64) (*schema.ErrorGrou
 	return &g, nil
 }
 
+// apply counts a bury, redrive or discard record, and returns the error group of its message.
+func (c *errorGroupCounts) apply(op *queue.Op) (group uint64, err error) {
+	if op.Kind == queue.KindBury {
+		return c.join(op)
+	}
+	if wasDead := op.DiedAt != 0; wasDead {
+		err = c.leave(op.Source(), op.Group)
+	}
+	return op.Group, err
+}
+
 // join counts the dead letter of op, a KindBury record, and returns its error group. Once the queue has
 // queue.MaxErrorGroups groups, new error classes go to the catch-all group 0.
 func (c *errorGroupCounts) join(op *queue.Op) (group uint64, err error) {
@@ -120,11 +126,14 @@ func (c *errorGroupCounts) join(op *queue.Op) (group uint64, err error) {
 	}
 
 	g, err := c.get(op.Queue, fields.Group)
-	if err == nil && g.Count == 0 && g.Group != 0 && c.rows[op.Queue] >= queue.MaxErrorGroups {
-		g, err = c.get(op.Queue, 0)
-	}
 	if err != nil {
 		return 0, err
+	}
+	isNewClass := g.Count == 0 && g.Group != 0
+	if isNewClass && c.rows[op.Queue] >= queue.MaxErrorGroups {
+		if g, err = c.get(op.Queue, 0); err != nil {
+			return 0, err
+		}
 	}
 
 	if g.Count == 0 {

@@ -3,6 +3,7 @@ package checkpoint
 import (
 	"qserver/storage/queue"
 	"qserver/storage/schema"
+	"qserver/storage/tree"
 )
 
 // failureChanges holds the groups of handled failures. A batch loads them when it meets the first such failure.
@@ -15,22 +16,34 @@ type failureChanges struct {
 func (b *batch) countHandled(queueName string, op *queue.Op) error {
 	c := &b.failures
 	if c.changed == nil {
-		c.changed = make(map[int]bool)
-		for slot := range queue.MaxFailureGroups {
-			key := schema.FailureGroupKey(slot)
-			value, found, err := b.tx.Get(schema.Admin, key)
-			if err == nil && found {
-				var g queue.FailureGroup
-				_, g, err = schema.DecodeFailureGroup(key, value)
-				c.groups.Restore(slot, g)
-			}
-			if err != nil {
-				return err
-			}
+		if err := c.load(b.tx); err != nil {
+			return err
 		}
 	}
 
 	c.changed[c.groups.Add(queueName, op.More)] = true
+	return nil
+}
+
+// load reads the stored failure groups.
+func (c *failureChanges) load(tx *tree.Tx) error {
+	c.changed = make(map[int]bool)
+	for slot := range queue.MaxFailureGroups {
+		key := schema.FailureGroupKey(slot)
+		value, found, err := tx.Get(schema.Admin, key)
+		if err != nil {
+			return err
+		}
+		if !found {
+			continue
+		}
+
+		_, g, err := schema.DecodeFailureGroup(key, value)
+		c.groups.Restore(slot, g)
+		if err != nil {
+			return err
+		}
+	}
 	return nil
 }
 

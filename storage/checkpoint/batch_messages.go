@@ -18,7 +18,8 @@ func (b *batch) enqueue(op *queue.Op) error {
 	if len(op.Dedup) > 0 {
 		b.addDedup(op)
 	}
-	if op.More != nil && len(op.More.Schedule) > 0 {
+	fromRecurringJob := op.More != nil && len(op.More.Schedule) > 0
+	if fromRecurringJob {
 		if err := b.advanceSchedule(op); err != nil {
 			return err
 		}
@@ -111,41 +112,43 @@ func (b *batch) row(op *queue.Op) (row *newRow, err error) {
 
 	for _, key := range keysOf(op) {
 		value, found, err := b.tx.Get(schema.Messages, key)
-		if damaged := isCorrupt(err); damaged && found {
+		switch corrupt := isCorrupt(err); {
+		case corrupt && found:
 			return b.corruptRow(op, key), nil
-		} else if damaged { // the corruption is nearby, and the row may be intact under the next key
-			continue
-		}
-		if err != nil {
+		case corrupt:
+			continue // the corruption is nearby, and the row may be intact under the next key
+		case err != nil:
 			return nil, err
+		case found:
+			return b.addChangedRow(op, key, value)
 		}
-		if !found {
-			continue
-		}
-
-		loaded := &changedRow{oldKey: key}
-		if loaded.Row, err = schema.DecodeMessage(key, value); err != nil {
-			return nil, err
-		}
-		loaded.old = loaded.Row
-		loaded.old.Body = nil
-		b.bytes += loaded.More.Bytes()
-		if schema.LaneOf(key) == queue.LaneReady {
-			// The message has come due. Clearing Due keeps it in the ready lane, where readers look for it.
-			loaded.cameDue, loaded.Due = loaded.Due, 0
-		}
-
-		// These records rewrite the row with its old body. The others replace the body or remove the message.
-		if op.Kind == queue.KindRelease || op.Kind == queue.KindCount || op.Kind == queue.KindBury {
-			b.bytes += int64(len(loaded.Body))
-			loaded.Body = b.keep(loaded.Body)
-		}
-
-		b.changed[op.ID] = loaded
-		b.inOrder = append(b.inOrder, loaded)
-		return &loaded.newRow, nil
 	}
 	return nil, nil
+}
+
+// addChangedRow decodes the stored row of op's message, and returns the batch's mutable copy of it.
+func (b *batch) addChangedRow(op *queue.Op, key, value []byte) (row *newRow, err error) {
+	loaded := &changedRow{oldKey: key}
+	if loaded.Row, err = schema.DecodeMessage(key, value); err != nil {
+		return nil, err
+	}
+	loaded.old = loaded.Row
+	loaded.old.Body = nil
+	b.bytes += loaded.More.Bytes()
+	if schema.LaneOf(key) == queue.LaneReady {
+		// The message has come due. Clearing Due keeps it in the ready lane, where readers look for it.
+		loaded.cameDue, loaded.Due = loaded.Due, 0
+	}
+
+	// These records rewrite the row with its old body. The others replace the body or remove the message.
+	if op.Kind == queue.KindRelease || op.Kind == queue.KindCount || op.Kind == queue.KindBury {
+		b.bytes += int64(len(loaded.Body))
+		loaded.Body = b.keep(loaded.Body)
+	}
+
+	b.changed[op.ID] = loaded
+	b.inOrder = append(b.inOrder, loaded)
+	return &loaded.newRow, nil
 }
 
 // corruptRow returns a stand-in for the corrupt row under key, if op discards the message or supplies a new body.
@@ -228,6 +231,38 @@ func (b *batch) putChanged(r *changedRow) {
 	b.putChangedBody(r)
 
 	// Delete the old rows that the message no longer needs. putMessage overwrites the others.
+	b.deleteStaleTimes(r)
+	newKey := b.messageKey(&r.Row)
+	keyChanged := !bytes.Equal(newKey, r.oldKey)
+	if r.removed || keyChanged {
+		b.del(schema.Messages, r.oldKey)
+	}
+
+	leftQueue := r.removed || r.Queue != r.old.Queue
+	if schema.NeedsIDRow(r.oldKey) && (leftQueue || !schema.NeedsIDRow(newKey)) {
+		b.del(schema.IDs, b.idKey(&r.old))
+	}
+	if leftQueue || !schema.HasHold(newKey, &r.Row) {
+		b.deleteHold(r.oldKey, &r.old)
+	}
+	b.releaseKey(r)
+
+	if r.removed {
+		return
+	}
+
+	// addChangedRow cleared Due to keep the key in the ready lane, but the stored value must still have the due time.
+	var value []byte
+	if r.Due == 0 && r.cameDue != 0 {
+		row := r.Row
+		row.Due = r.cameDue
+		value = b.encode(&row)
+	}
+	b.putMessage(&r.Row, value, keyChanged)
+}
+
+// deleteStaleTimes deletes the rows of the due and expiry times that the message no longer has.
+func (b *batch) deleteStaleTimes(r *changedRow) {
 	var keptTimeKeys []queue.TimeKey
 	if !r.removed {
 		keptTimeKeys = schema.TimeKeys(&r.Row)
@@ -237,31 +272,6 @@ func (b *batch) putChanged(r *changedRow) {
 			b.del(schema.Times, b.timeKey(k))
 		}
 	}
-
-	newKey := b.messageKey(&r.Row)
-	if r.removed || !bytes.Equal(newKey, r.oldKey) {
-		b.del(schema.Messages, r.oldKey)
-	}
-	if schema.NeedsIDRow(r.oldKey) && (r.removed || !schema.NeedsIDRow(newKey) || r.Queue != r.old.Queue) {
-		b.del(schema.IDs, b.idKey(&r.old))
-	}
-	if r.removed || !schema.HasHold(newKey, &r.Row) || r.Queue != r.old.Queue {
-		b.deleteHold(r.oldKey, &r.old)
-	}
-	b.releaseKey(r)
-
-	if r.removed {
-		return
-	}
-
-	// batch.row cleared Due to keep the key in the ready lane, but the stored value must still have the due time.
-	var value []byte
-	if r.Due == 0 && r.cameDue != 0 {
-		row := r.Row
-		row.Due = r.cameDue
-		value = b.encode(&row)
-	}
-	b.putMessage(&r.Row, value, !bytes.Equal(newKey, r.oldKey))
 }
 
 // purge marks the batch's messages of q as removed, except for dead letters. Later batches sweep the purged rows
@@ -291,34 +301,42 @@ func (b *batch) moveRows(maxBytes int64) error {
 		move := b.moves[0]
 		b.moves = b.moves[1:]
 
-		delayed := queue.Row{ID: move.ID, Queue: move.Queue, Due: move.Due}
-		delayedKey := schema.MessageKey(move.Queue, queue.LaneDelayed, uint64(move.Due), move.ID)
-		value, found, err := b.tx.Get(schema.Messages, delayedKey)
-		if err != nil && !isCorrupt(err) {
+		if err := b.moveToReadyLane(move); err != nil {
 			return err
 		}
-		if err != nil || !found {
-			continue
-		}
-
-		if err := b.execute(schema.Messages, &treeWrite{key: delayedKey, del: true}); err != nil {
-			return err
-		}
-
-		readyKey := b.readyKey(move.Queue, queue.OrderOf(move.GroupHash, move.Pri), move.Position, move.ID)
-		if move.Holds {
-			b.del(schema.Holds, b.idKey(&delayed))
-		}
-		b.del(schema.Times, b.timeKey(queue.TimeKey{At: move.Due, ID: move.ID, Kind: queue.TimeDue}))
-		if schema.NeedsIDRow(readyKey) {
-			b.put(schema.IDs, b.idKey(&delayed), b.cut(schema.AppendID(b.smallRoom(), readyKey)))
-		} else {
-			b.del(schema.IDs, b.idKey(&delayed))
-		}
-
-		b.bytes += int64(len(value))
-		b.writes[schema.Messages] = append(b.writes[schema.Messages], treeWrite{key: readyKey, value: value, isNew: true})
 	}
 
 	return b.flush()
+}
+
+// moveToReadyLane moves one delayed row and updates its index rows. It does nothing if the row is missing or corrupt.
+func (b *batch) moveToReadyLane(move queue.LaneMove) error {
+	delayed := queue.Row{ID: move.ID, Queue: move.Queue, Due: move.Due}
+	delayedKey := schema.MessageKey(move.Queue, queue.LaneDelayed, uint64(move.Due), move.ID)
+	value, found, err := b.tx.Get(schema.Messages, delayedKey)
+	if err != nil && !isCorrupt(err) {
+		return err
+	}
+	if err != nil || !found {
+		return nil
+	}
+
+	if err := b.execute(schema.Messages, &treeWrite{key: delayedKey, del: true}); err != nil {
+		return err
+	}
+
+	readyKey := b.readyKey(move.Queue, queue.OrderOf(move.GroupHash, move.Pri), move.Position, move.ID)
+	if move.Holds {
+		b.del(schema.Holds, b.idKey(&delayed))
+	}
+	b.del(schema.Times, b.timeKey(queue.TimeKey{At: move.Due, ID: move.ID, Kind: queue.TimeDue}))
+	if schema.NeedsIDRow(readyKey) {
+		b.put(schema.IDs, b.idKey(&delayed), b.cut(schema.AppendID(b.smallRoom(), readyKey)))
+	} else {
+		b.del(schema.IDs, b.idKey(&delayed))
+	}
+
+	b.bytes += int64(len(value))
+	b.writes[schema.Messages] = append(b.writes[schema.Messages], treeWrite{key: readyKey, value: value, isNew: true})
+	return nil
 }

@@ -134,13 +134,7 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 	}
 
 	if err = cmp.Or(f.deleteDedup(sweep.expired), err); err != nil {
-		// Sweep these shards again, but only after a pause. A shard without room would be due at once.
-		for _, i := range sweptShards {
-			shard := &filters.shards[i]
-			shard.room = max(shard.room, minShardRoom)
-			shard.earliest = now
-			shard.rested = now + sweepPeriod
-		}
+		filters.retryLater(sweptShards, now)
 		return false, f.skipCorrupt(err)
 	}
 	return more, nil

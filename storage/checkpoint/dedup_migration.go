@@ -19,18 +19,10 @@ func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 			return err
 		}
 
-		bytesLeft := f.maxBytes / 4
-		err := v.Scan(schema.Dedup, nil, nil, func(key, _ []byte) error {
-			oldKeys = append(oldKeys, bytes.Clone(key))
-			bytesLeft -= int64(writeOverhead + len(key))
-			if bytesLeft <= 0 {
-				return tree.ErrStop
-			}
-			return nil
-		})
-		if err == nil {
-			newRows, err = f.convertDedup(v, oldKeys, now)
+		if oldKeys, err = firstDedupKeys(v, f.maxBytes/4); err != nil {
+			return err
 		}
+		newRows, err = f.convertDedup(v, oldKeys, now)
 		return err
 	})
 	if err != nil || len(oldKeys) == 0 {
@@ -58,17 +50,33 @@ func (f *File) MigrateDedup(now int64) (left uint64, err error) {
 	return left, nil
 }
 
+// firstDedupKeys returns as many keys of the table Dedup as can be deleted with about maxBytes of writes.
+func firstDedupKeys(v *tree.View, maxBytes int64) (keys [][]byte, err error) {
+	bytesLeft := maxBytes
+	err = v.Scan(schema.Dedup, nil, nil, func(key, _ []byte) error {
+		keys = append(keys, bytes.Clone(key))
+		bytesLeft -= int64(writeOverhead + len(key))
+		if bytesLeft <= 0 {
+			return tree.ErrStop
+		}
+		return nil
+	})
+	return keys, err
+}
+
 // convertDedup returns the sorted rows for keys of the table Dedup. It omits IDs that have expired, have been renewed, or ended with their queue.
 func (f *File) convertDedup(v *tree.View, keys [][]byte, now int64) ([]schema.DedupHashRow, error) {
 	var rows []schema.DedupHashRow
 	queueNames := make(map[uint32]string)
 	for _, key := range keys {
 		until, num, id, err := schema.DecodeDedupKey(key)
-		if _, known := queueNames[num]; !known && err == nil {
-			queueNames[num], err = queueName(v, num)
-		}
 		if err != nil {
 			return nil, err
+		}
+		if _, known := queueNames[num]; !known {
+			if queueNames[num], err = queueName(v, num); err != nil {
+				return nil, err
+			}
 		}
 		if name := queueNames[num]; name != "" && until > now {
 			rows = append(rows, schema.DedupHashRow{Hash: queue.HashDedup(name, id), Until: until})

@@ -86,6 +86,16 @@ func (d *dedupShards) replace(i int, s dedupShard) {
 	d.shards[i] = s
 }
 
+// retryLater makes these shards due again, but only after a pause. A shard without room would be due at once.
+func (d *dedupShards) retryLater(shards []int, now int64) {
+	for _, i := range shards {
+		shard := &d.shards[i]
+		shard.room = max(shard.room, minShardRoom)
+		shard.earliest = now
+		shard.rested = now + sweepPeriod
+	}
+}
+
 // MayHaveDedup returns false if the tree certainly has no unexpired row for h. It does no I/O, and is valid after Restore.
 func (f *File) MayHaveDedup(h queue.DedupHash) bool {
 	d := &f.dedup

@@ -29,7 +29,8 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 		if err != nil {
 			return f.corrupt("message row", err)
 		}
-		if int64(due) > r.Horizon || len(rows) == r.Rows || r.Bytes <= 0 || r.ReadBytes <= 0 {
+		pageFull := len(rows) == r.Rows || r.Bytes <= 0 || r.ReadBytes <= 0
+		if pageFull || int64(due) > r.Horizon {
 			next = queue.TimeKey{At: int64(due), ID: id}
 			return tree.ErrStop
 		}
@@ -49,7 +50,8 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 			return nil
 		}
 
-		if r.Bodies && len(row.Body) < smallBody && !row.Apart {
+		hasSmallBody := len(row.Body) < smallBody && !row.Apart
+		if r.Bodies && hasSmallBody {
 			row.Body = append([]byte{}, row.Body...)
 		} else {
 			row.Body = nil

@@ -71,54 +71,78 @@ type groupCounter struct {
 // countChosen counts the groups in Wanted and those that a sample of keys shows to be the largest. It counts the
 // smallest first, so that their unused share of the budget goes to the larger ones.
 func (g *groupCounter) countChosen(budget int64) error {
-	// Sample the keys of the queue's grouped messages. The larger a group is, the more often it is hit.
-	hits := make(map[uint64]int) // by group hash
-	lastSampledKey := make(map[uint64][]byte)
-	totalHits := 0
-	err := g.v.Sample(schema.Messages, groupStart(g.Queue, queue.FirstGroupHash), schema.LaneGroup(g.Queue, queue.LaneReady+1), groupSamples, func(key []byte) {
-		if order, _, err := schema.DecodeMessageKey(key); err == nil {
-			hash, _ := queue.SplitOrder(order)
-			hits[hash]++
-			totalHits++
-			if slices.Compare(key, lastSampledKey[hash]) > 0 {
-				lastSampledKey[hash] = key
-			}
-		}
-	})
+	sample, err := g.sampleGroups()
 	if err != nil {
 		return err
 	}
-
-	// Choose the groups with the most hits and the wanted ones, each once, smallest first.
-	maps.DeleteFunc(hits, func(_ uint64, n int) bool { return n == 1 }) // a single hit may be chance
-	byHits := func(a, b uint64) int { return cmp.Or(cmp.Compare(hits[a], hits[b]), cmp.Compare(a, b)) }
-	chosen := slices.SortedFunc(maps.Keys(hits), byHits)
-	chosen = append(chosen[max(0, len(chosen)-g.Largest):], g.Wanted...)
-	slices.SortFunc(chosen, byHits)
-	chosen = slices.Compact(chosen)
+	chosen := g.chooseGroups(sample.hits)
 
 	// Count each group within an equal share of the remaining budget.
 	for i, hash := range chosen {
-		size := &GroupSize{Share: float64(hits[hash]) / float64(max(1, totalHits))}
-		g.sizes[hash] = size
+		g.sizes[hash] = &GroupSize{Share: float64(sample.hits[hash]) / float64(max(1, sample.totalHits))}
 		groupBudget := max(0, budget-g.spent) / int64(len(chosen)-i)
-		countFrom := func(from []byte) (complete bool, err error) {
-			return g.scan(from, groupStart(g.Queue, hash+1), g.spent+groupBudget, func(uint64) *GroupSize { return size })
-		}
-
-		reachedEnd, err := countFrom(groupStart(g.Queue, hash))
-		size.Partial = !reachedEnd
-
-		// A group can start with so many deleted rows that they use up its share. Try again near its end.
-		sawNoReadyRow := size.Partial && size.Ready == 0
-		if err == nil && sawNoReadyRow && lastSampledKey[hash] != nil {
-			_, err = countFrom(lastSampledKey[hash])
-		}
-		if err != nil {
+		if err := g.countGroup(hash, sample.lastKey[hash], groupBudget); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// groupSample summarizes a sample of the keys of grouped messages. The larger a group is, the more often it is hit.
+type groupSample struct {
+	hits      map[uint64]int    // by group hash
+	lastKey   map[uint64][]byte // the highest sampled key, by group hash
+	totalHits int
+}
+
+func (g *groupCounter) sampleGroups() (groupSample, error) {
+	s := groupSample{hits: make(map[uint64]int), lastKey: make(map[uint64][]byte)}
+	from, to := groupStart(g.Queue, queue.FirstGroupHash), schema.LaneGroup(g.Queue, queue.LaneReady+1)
+	err := g.v.Sample(schema.Messages, from, to, groupSamples, func(key []byte) {
+		order, _, err := schema.DecodeMessageKey(key)
+		if err != nil {
+			return
+		}
+		hash, _ := queue.SplitOrder(order)
+		s.hits[hash]++
+		s.totalHits++
+		if slices.Compare(key, s.lastKey[hash]) > 0 {
+			s.lastKey[hash] = key
+		}
+	})
+
+	maps.DeleteFunc(s.hits, func(_ uint64, n int) bool { return n == 1 }) // a single hit may be chance
+	return s, err
+}
+
+// chooseGroups returns the hashes of the groups with the most hits and of the wanted ones, each once, smallest first.
+func (g *groupCounter) chooseGroups(hits map[uint64]int) []uint64 {
+	byHits := func(a, b uint64) int { return cmp.Or(cmp.Compare(hits[a], hits[b]), cmp.Compare(a, b)) }
+	chosen := slices.SortedFunc(maps.Keys(hits), byHits)
+	chosen = append(chosen[max(0, len(chosen)-g.Largest):], g.Wanted...)
+	slices.SortFunc(chosen, byHits)
+	return slices.Compact(chosen)
+}
+
+// countGroup counts the ready messages of one group into g.sizes[hash]. lastSampledKey may be nil.
+func (g *groupCounter) countGroup(hash uint64, lastSampledKey []byte, budget int64) error {
+	size := g.sizes[hash]
+	countFrom := func(from []byte) (complete bool, err error) {
+		return g.scan(from, groupStart(g.Queue, hash+1), g.spent+budget, func(uint64) *GroupSize { return size })
+	}
+
+	reachedEnd, err := countFrom(groupStart(g.Queue, hash))
+	size.Partial = !reachedEnd
+	if err != nil {
+		return err
+	}
+
+	// A group can start with so many deleted rows that they use up its budget. Try again near its end.
+	sawNoReadyRow := size.Partial && size.Ready == 0
+	if sawNoReadyRow && lastSampledKey != nil {
+		_, err = countFrom(lastSampledKey)
+	}
+	return err
 }
 
 // countOthers counts the remaining groups in the order of their hashes, and reports whether it has reached the last.
@@ -172,34 +196,39 @@ func (g *groupCounter) scan(from, to []byte, maxSpent int64, sizeOf func(hash ui
 			return err
 		}
 
-		order, id, err := schema.DecodeMessageKey(key)
-		if err != nil {
-			return g.f.corrupt("message row", err)
-		}
-		hash, _ := queue.SplitOrder(order)
-		size := sizeOf(hash)
-
-		// Decode the row only to learn the group's name, or if it may be purged. A stamp is never less than the ID, so
-		// a higher ID rules that out.
-		if size.Name == "" || id <= g.PurgedID {
-			row, err := schema.DecodeMessage(key, value)
-			if err != nil {
-				return g.f.corrupt("message row", err)
-			}
-			if row.Stamp() <= g.PurgedID || row.More == nil {
-				return nil
-			}
-			if size.Name == "" {
-				size.Name, size.Limit = row.More.GroupName, row.More.GroupLimit
-			}
-		}
-
-		if !g.Reserved[id] {
-			size.Ready++
-		}
-		return nil
+		return g.countRow(key, value, sizeOf)
 	}, chargeRow, g.f.damaged)
 
 	g.spent += countSeekCost
 	return complete, err
+}
+
+// countRow adds a message to the size of its group, unless it is purged or reserved.
+func (g *groupCounter) countRow(key, value []byte, sizeOf func(hash uint64) *GroupSize) error {
+	order, id, err := schema.DecodeMessageKey(key)
+	if err != nil {
+		return g.f.corrupt("message row", err)
+	}
+	hash, _ := queue.SplitOrder(order)
+	size := sizeOf(hash)
+
+	// Decode the row only to learn the group's name, or if it may be purged. A stamp is never less than the ID, so
+	// a higher ID rules that out.
+	if size.Name == "" || id <= g.PurgedID {
+		row, err := schema.DecodeMessage(key, value)
+		if err != nil {
+			return g.f.corrupt("message row", err)
+		}
+		if row.Stamp() <= g.PurgedID || row.More == nil {
+			return nil
+		}
+		if size.Name == "" {
+			size.Name, size.Limit = row.More.GroupName, row.More.GroupLimit
+		}
+	}
+
+	if !g.Reserved[id] {
+		size.Ready++
+	}
+	return nil
 }

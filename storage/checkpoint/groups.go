@@ -64,38 +64,47 @@ func groupStart(q uint32, hash uint64) []byte {
 // take appends a message to rows, unless it is deleted, purged, corrupt or reported by g.read.Removed. When a limit
 // ends the read of this group, it sets rows.Next to where the next read resumes.
 func (g *groupReader) take(rows *queue.GroupRows, at queue.ReadyPlace, key, value []byte, size int) error {
+	deleted := value == nil
 	full := len(rows.Rows) == g.read.Each || (len(rows.Rows) > 0 && g.left.Bytes <= 0)
-	if value != nil && full {
+	if full && !deleted {
 		rows.Next = at
 		return nil
 	}
 
-	if value != nil && !g.removed(key) {
-		row, err := schema.DecodeMessage(key, value)
-		if err != nil {
-			return g.f.corrupt("message row", err)
-		}
-
-		// If key and fields disagree, the index would put the message into one group and take it out of another.
-		if row.Order() != at.Order {
-			return g.f.skipCorrupt(g.f.corrupt("message row", fmt.Errorf("message %d is stored outside its group or priority", row.ID)))
-		}
-		if row.Stamp() > g.left.PurgedID {
-			if err := g.f.attachBody(g.v, &row); err != nil {
-				return g.f.skipCorrupt(err)
-			}
-			g.left.Rows--
-			rows.Rows = append(rows.Rows, g.left.keep(row))
-			return nil
-		}
+	if deleted || g.removed(key) {
+		g.chargeSkippedRow(rows, at, size)
+		return nil
 	}
 
-	// The row is skipped. That has a budget too, which bounds the time spent on a long run of deleted rows.
+	row, err := schema.DecodeMessage(key, value)
+	if err != nil {
+		return g.f.corrupt("message row", err)
+	}
+
+	// If key and fields disagree, the index would put the message into one group and take it out of another.
+	if row.Order() != at.Order {
+		return g.f.skipCorrupt(g.f.corrupt("message row", fmt.Errorf("message %d is stored outside its group or priority", row.ID)))
+	}
+	if row.Stamp() <= g.left.PurgedID {
+		g.chargeSkippedRow(rows, at, size)
+		return nil
+	}
+
+	if err := g.f.attachBody(g.v, &row); err != nil {
+		return g.f.skipCorrupt(err)
+	}
+	g.left.Rows--
+	rows.Rows = append(rows.Rows, g.left.keep(row))
+	return nil
+}
+
+// chargeSkippedRow ends the read of a group once the budget for skipped rows is spent. That bounds the time taken by a
+// long run of deleted rows.
+func (g *groupReader) chargeSkippedRow(rows *queue.GroupRows, at queue.ReadyPlace, size int) {
 	g.left.SkipBytes -= int64(skipOverhead + size)
 	if g.left.SkipBytes <= 0 {
 		rows.Next = queue.ReadyPlace{Order: at.Order, ID: at.ID + 1}
 	}
-	return nil
 }
 
 func (g *groupReader) removed(key []byte) bool {
@@ -118,10 +127,13 @@ func (g *groupReader) refill() error {
 		rows := &g.read.Groups[i]
 		hash, _ := queue.SplitOrder(rows.From.Order)
 		err := g.scan(rows.From, hash+1, func(at queue.ReadyPlace, key, value []byte, size int) error {
-			if err := g.take(rows, at, key, value, size); err != nil || !ended(rows) {
+			if err := g.take(rows, at, key, value, size); err != nil {
 				return err
 			}
-			return tree.ErrStop
+			if ended(rows) {
+				return tree.ErrStop
+			}
+			return nil
 		})
 		if err != nil {
 			return err
@@ -136,56 +148,76 @@ const longNeighbors = 7
 // sweep reads the first messages of each group with a hash in [g.read.From, g.read.To), and seeks past the rest of
 // a long group. If it runs into its limits, it lowers g.read.To to the first group that it has not read.
 func (g *groupReader) sweep() error {
-	var rows queue.GroupRows
-	var currentHash uint64
-	eagerSeeksLeft := 0
-	finishGroup := func() {
-		if len(rows.Rows) > 0 || ended(&rows) {
-			g.read.Groups = append(g.read.Groups, rows)
-		}
-	}
+	s := groupSweep{reader: g, seekHash: max(g.read.From, queue.FirstGroupHash), mustSeek: true}
 
 	// Each round is one seek, followed by a scan that lasts until it meets a long group.
-	for fromHash, seekAgain := max(g.read.From, queue.FirstGroupHash), true; seekAgain && fromHash < g.read.To; {
-		seekAgain = false
-		skippedRows := 0
-		err := g.scan(queue.ReadyPlace{Order: queue.OrderOf(fromHash, 0)}, g.read.To, func(at queue.ReadyPlace, key, value []byte, size int) error {
-			if hash, _ := queue.SplitOrder(at.Order); hash != currentHash {
-				if currentHash != 0 && g.spent() {
-					g.read.To = hash
-					return tree.ErrStop
-				}
-				finishGroup()
-				rows = queue.GroupRows{From: at}
-				currentHash = hash
-				skippedRows = 0
-			}
-
-			if !ended(&rows) {
-				return g.take(&rows, at, key, value, size)
-			}
-
-			// No more rows of this group are needed. Step over a few, which is cheaper than a seek if the group is
-			// short. Otherwise seek to the next group, and expect the following ones to be long too.
-			skippedRows++
-			switch {
-			case eagerSeeksLeft > 0:
-				eagerSeeksLeft--
-			case skippedRows < 2*seekAfter:
-				return nil
-			default:
-				eagerSeeksLeft = longNeighbors
-			}
-			fromHash, seekAgain = currentHash+1, true
-			return tree.ErrStop
-		})
-		if err != nil {
+	for s.mustSeek && s.seekHash < g.read.To {
+		s.mustSeek = false
+		s.skippedRows = 0
+		if err := g.scan(queue.ReadyPlace{Order: queue.OrderOf(s.seekHash, 0)}, g.read.To, s.visitRow); err != nil {
 			return err
 		}
 	}
 
-	finishGroup()
+	s.finishGroup()
 	return nil
+}
+
+// groupSweep is the state of one groupReader.sweep.
+type groupSweep struct {
+	reader *groupReader
+
+	currentHash uint64          // of the group being read; 0 before the first
+	rows        queue.GroupRows // read from that group
+	skippedRows int             // stepped over in that group
+
+	mustSeek       bool // the sweep continues with a seek to seekHash
+	seekHash       uint64
+	eagerSeeksLeft int // see longNeighbors
+}
+
+// visitRow adds a row to its group, or skips it if enough of that group has been read.
+func (s *groupSweep) visitRow(at queue.ReadyPlace, key, value []byte, size int) error {
+	if hash, _ := queue.SplitOrder(at.Order); hash != s.currentHash {
+		if s.currentHash != 0 && s.reader.spent() {
+			s.reader.read.To = hash
+			return tree.ErrStop
+		}
+		s.finishGroup()
+		s.rows = queue.GroupRows{From: at}
+		s.currentHash = hash
+		s.skippedRows = 0
+	}
+
+	if ended(&s.rows) {
+		return s.skipRow()
+	}
+	return s.reader.take(&s.rows, at, key, value, size)
+}
+
+// skipRow steps over a few rows, which is cheaper than a seek if the group is short. After that it stops the scan for
+// a seek to the next group, and expects the following ones to be long too.
+func (s *groupSweep) skipRow() error {
+	s.skippedRows++
+	switch {
+	case s.eagerSeeksLeft > 0:
+		s.eagerSeeksLeft--
+	case s.skippedRows < 2*seekAfter:
+		return nil
+	default:
+		s.eagerSeeksLeft = longNeighbors
+	}
+
+	s.mustSeek = true
+	s.seekHash = s.currentHash + 1
+	return tree.ErrStop
+}
+
+// finishGroup adds the current group to the result, unless it is known to be empty.
+func (s *groupSweep) finishGroup() {
+	if len(s.rows.Rows) > 0 || ended(&s.rows) {
+		s.reader.read.Groups = append(s.reader.read.Groups, s.rows)
+	}
 }
 
 // mayHaveGroups reports whether the ready lane of a queue has grouped messages. A deleted one counts, because skipping those can take long.

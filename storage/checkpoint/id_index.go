@@ -34,15 +34,12 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 		return err
 	}
 
-	// Messages are stored in lane order, so collect a large chunk and sort it into the order of the table IDs.
 	var rows []idRow
-	for from, indexed := []byte{}, int64(0); from != nil; {
-		for rows = rows[:0]; from != nil && len(rows) < sortedIDs; {
-			if rows, from, err = f.appendIDRows(rows, from); err != nil {
-				return err
-			}
+	var indexed int64
+	for from := []byte{}; from != nil; {
+		if rows, from, err = f.readSortedIDRows(rows[:0], from); err != nil {
+			return err
 		}
-		slices.SortFunc(rows, func(a, b idRow) int { return cmp.Or(cmp.Compare(a.queue, b.queue), cmp.Compare(a.id, b.id)) })
 
 		for unwritten := rows; len(unwritten) > 0; {
 			n, err := f.putIDRows(unwritten)
@@ -60,28 +57,45 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 	return f.Update(func(tx *tree.Tx) error { return tx.Put(schema.Meta, schema.IDsKey, nil) })
 }
 
+// readSortedIDRows fills the empty slice rows with a large chunk of messages, starting at the key from, and sorts them
+// from lane order into that of the table IDs. next is where the following chunk begins, or nil at the end.
+func (f *File) readSortedIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, err error) {
+	for from != nil && len(rows) < sortedIDs {
+		if rows, from, err = f.appendIDRows(rows, from); err != nil {
+			return nil, nil, err
+		}
+	}
+	slices.SortFunc(rows, func(a, b idRow) int { return cmp.Or(cmp.Compare(a.queue, b.queue), cmp.Compare(a.id, b.id)) })
+	return rows, from, nil
+}
+
 // appendIDRows appends the messages that need a row from the given key on. Before format 4, it skips ready lanes. next is where the
 // following call begins, or nil at the end.
 func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, err error) {
 	bytesRead := 0
 	err = f.View(func(v *tree.View) error {
 		return v.ScanIntact(schema.Messages, from, nil, func(key, value []byte) error {
+			queueNum := binary.BigEndian.Uint32(key)
 			order, id, err := schema.DecodeMessageKey(key)
-			switch num := binary.BigEndian.Uint32(key); {
-			case err != nil:
+			if err != nil {
 				return f.corrupt("message row", err)
-			case schema.LaneOf(key) == queue.LaneReady && f.format < queue.Format4:
-				next = schema.LaneGroup(num, queue.LaneDelayed)
-			case len(rows) == sortedIDs || bytesRead >= BatchBytes:
-				next = bytes.Clone(key)
-			default:
-				bytesRead += len(value)
-				if schema.NeedsIDRow(key) {
-					rows = append(rows, idRow{id, order, schema.PlaceInOrder(key), num, schema.LaneOf(key)})
-				}
-				return nil
 			}
-			return tree.ErrStop
+
+			lane := schema.LaneOf(key)
+			if lane == queue.LaneReady && f.format < queue.Format4 {
+				next = schema.LaneGroup(queueNum, queue.LaneDelayed)
+				return tree.ErrStop
+			}
+			if len(rows) == sortedIDs || bytesRead >= BatchBytes {
+				next = bytes.Clone(key)
+				return tree.ErrStop
+			}
+
+			bytesRead += len(value)
+			if schema.NeedsIDRow(key) {
+				rows = append(rows, idRow{id: id, order: order, position: schema.PlaceInOrder(key), queue: queueNum, lane: lane})
+			}
+			return nil
 		}, f.damaged)
 	})
 

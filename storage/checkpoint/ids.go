@@ -52,12 +52,14 @@ func (f *File) FindIn(num uint32, id uint64, cut int, in Orders) (row queue.Row,
 			}
 			return err
 		})
-
-		switch {
-		case err == nil && len(found.Rows) > 0:
-			return found.Rows[0], lane, true, nil
-		case err != nil || found.Done:
+		if err != nil {
 			return row, lane, false, f.skipCorrupt(err)
+		}
+		if len(found.Rows) > 0 {
+			return found.Rows[0], lane, true, nil
+		}
+		if found.Done {
+			return row, lane, false, nil
 		}
 
 		readyRange.From = found.Next
@@ -74,19 +76,10 @@ type nextPlace func(at Place) (next Place, ok bool)
 // search must try each priority.
 func (f *File) placesOf(v *tree.View, r *LaneRange) (nextPlace, error) {
 	ids := slices.Sorted(maps.Keys(r.IDs))
-	var exactPlaces []Place
-	for _, id := range ids {
-		key, err := f.keyByID(v, r.Queue, id)
-		if err != nil {
-			return nil, err
-		}
-		if order, _, err := schema.DecodeMessageKey(key); err == nil && schema.LaneOf(key) == r.Lane {
-			exactPlaces = append(exactPlaces, Place{order, schema.PlaceInOrder(key)})
-		}
+	exactPlaces, err := f.indexedPlaces(v, r, ids)
+	if err != nil {
+		return nil, err
 	}
-
-	compare := func(a, b Place) int { return cmp.Or(cmp.Compare(a.Order, b.Order), cmp.Compare(a.ID, b.ID)) }
-	slices.SortFunc(exactPlaces, compare)
 
 	return func(at Place) (next Place, ok bool) {
 		// In the ready lane, try the next wanted ID at this priority, or else the lowest one at the next priority.
@@ -99,11 +92,33 @@ func (f *File) placesOf(v *tree.View, r *LaneRange) (nextPlace, error) {
 		}
 
 		// An exact place wins if it comes earlier.
-		if i, _ := slices.BinarySearchFunc(exactPlaces, at, compare); i < len(exactPlaces) && (!ok || compare(exactPlaces[i], next) < 0) {
+		i, _ := slices.BinarySearchFunc(exactPlaces, at, comparePlaces)
+		if i < len(exactPlaces) && (!ok || comparePlaces(exactPlaces[i], next) < 0) {
 			return exactPlaces[i], true
 		}
 		return next, ok
 	}, nil
+}
+
+// indexedPlaces returns the sorted places that the table IDs has for these messages in the queue and lane of r.
+func (f *File) indexedPlaces(v *tree.View, r *LaneRange, ids []uint64) ([]Place, error) {
+	var places []Place
+	for _, id := range ids {
+		key, err := f.keyByID(v, r.Queue, id)
+		if err != nil {
+			return nil, err
+		}
+		if order, _, err := schema.DecodeMessageKey(key); err == nil && schema.LaneOf(key) == r.Lane {
+			places = append(places, Place{order, schema.PlaceInOrder(key)})
+		}
+	}
+
+	slices.SortFunc(places, comparePlaces)
+	return places, nil
+}
+
+func comparePlaces(a, b Place) int {
+	return cmp.Or(cmp.Compare(a.Order, b.Order), cmp.Compare(a.ID, b.ID))
 }
 
 // keyByID looks up a message in the table IDs, and returns its key in Messages, or nil if it has no intact row

@@ -8,6 +8,9 @@ import (
 	"qserver/storage/tree"
 )
 
+// leaseClockID identifies the row of the table Leases that holds the lease clock.
+const leaseClockID = 0
+
 // leaseChanges are a batch's changes to the table Leases.
 type leaseChanges struct {
 	stored bool              // the tree has leases
@@ -20,7 +23,7 @@ func (b *batch) beginLeases() error {
 	b.leases = leaseChanges{rows: make(map[uint64][]byte)}
 	n, err := b.tx.Count(schema.Leases, nil)
 	if n == 1 { // usually the clock, but a repair may have dropped that row
-		if _, found, _ := b.tx.Get(schema.Leases, schema.LeaseKey(0)); found {
+		if _, found, _ := b.tx.Get(schema.Leases, schema.LeaseKey(leaseClockID)); found {
 			n = 0
 		}
 	}
@@ -28,7 +31,7 @@ func (b *batch) beginLeases() error {
 	return err
 }
 
-// applyToLeases applies a record of any kind to the leases. The row with ID 0 holds the lease clock.
+// applyToLeases applies a record of any kind to the leases.
 func (b *batch) applyToLeases(op *queue.Op) error {
 	rows := b.leases.rows
 	switch {
@@ -38,12 +41,13 @@ func (b *batch) applyToLeases(op *queue.Op) error {
 			return err
 		}
 		rows[op.ID] = bytes.Clone(op.Value)
-		rows[0] = queue.AppendLease(rows[0][:0], &queue.Lease{Clock: l.Clock})
+		rows[leaseClockID] = queue.AppendLease(rows[leaseClockID][:0], &queue.Lease{Clock: l.Clock})
 	case op.Kind == queue.KindLeaseClock:
-		rows[0] = queue.AppendLease(rows[0][:0], &queue.Lease{Clock: int64(op.ID)})
+		rows[leaseClockID] = queue.AppendLease(rows[leaseClockID][:0], &queue.Lease{Clock: int64(op.ID)})
 	case op.Kind.EndsLease():
 		delete(rows, op.ID)
-		if b.leases.stored && (op.ID < b.first || op.Kind == queue.KindLeaseEnd) {
+		mayBeInTree := b.leases.stored && (op.ID < b.first || op.Kind == queue.KindLeaseEnd)
+		if mayBeInTree {
 			if _, found, _ := b.tx.Get(schema.Leases, schema.LeaseKey(op.ID)); found { // corrupt or not
 				rows[op.ID] = nil
 			}

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"syscall"
 
-	"qserver/storage/schema"
 	"qserver/storage/tree"
 	"qserver/storage/ulog"
 )
@@ -18,10 +17,7 @@ func (f *File) RequireLog() error {
 	}
 	base := f.base
 	base.Place = f.ulog.End()
-	meta := schema.AppendBase(nil, &base)
-	err := f.Update(func(tx *tree.Tx) error {
-		return errors.Join(tx.Put(schema.Meta, schema.BaseKey, meta), tx.Put(schema.MetaCopy, schema.BaseKey, meta))
-	})
+	err := f.Update(func(tx *tree.Tx) error { return putBase(tx, &base) })
 	if err == nil {
 		f.base = base
 	} else if errors.Is(err, syscall.ENOSPC) {

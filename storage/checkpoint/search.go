@@ -61,72 +61,100 @@ func (f *File) Search(r LaneRange) (found Found, err error) {
 	return found, err
 }
 
+// search is Search within an open view.
 func (f *File) search(v *tree.View, r LaneRange) (found Found, err error) {
-	var nextCandidate nextPlace
-	cursor, mustSeek := r.From, true
+	s := laneSearch{file: f, view: v, query: r, cursor: r.From, mustSeek: true}
 	if r.IDs != nil {
-		if nextCandidate, err = f.placesOf(v, &r); err != nil {
+		if s.nextCandidate, err = f.placesOf(v, &r); err != nil {
 			return found, err
 		}
-		cursor, mustSeek = nextCandidate(cursor)
+		s.cursor, s.mustSeek = s.nextCandidate(s.cursor)
 	}
-	found.Done = true
-	end := schema.LaneGroup(r.Queue, r.Lane+1)
+	s.found.Done = true
 
 	// End the scan by its key range, because the first row past r.Until may lie behind many deleted ones.
+	end := schema.LaneGroup(r.Queue, r.Lane+1)
 	if r.Until < math.MaxUint64 {
 		end = schema.MessageKey(r.Queue, r.Lane, r.Until+1, 0)
 	}
-	onCorrupt := func(damage *tree.CorruptError) {
-		found.Corrupt++
-		f.damaged(damage)
-	}
 
 	// Each round is one seek and a scan. Only a search by ID needs more than one.
-	for mustSeek && err == nil && cursor.Order <= r.Until {
-		mustSeek = false
-		skippedRows := 0
-		err = v.ScanIntact(schema.Messages, schema.MessageKey(r.Queue, r.Lane, cursor.Order, cursor.ID), end, func(key, value []byte) error {
-			order, id, err := schema.DecodeMessageKey(key)
-			if err != nil {
-				return f.corrupt("message row", err)
-			}
-
-			overBudget := found.Searched >= cmp.Or(r.MaxSearched, SearchRows) || found.Looked >= cmp.Or(r.MaxLooked, SearchBytes)
-			if len(found.Rows) == r.Rows || r.Bytes <= 0 || overBudget {
-				found.Next, found.Done = Place{order, schema.PlaceInOrder(key)}, false
-				return tree.ErrStop
-			}
-			found.Searched++
-
-			// Step over a few unwanted rows, and then seek to the next place where a wanted one may be.
-			if r.IDs != nil && !r.IDs[id] {
-				// A seek cannot skip a whole priority or group, so the count restarts with each.
-				if r.Lane == queue.LaneReady && order != cursor.Order {
-					skippedRows = 0
-					cursor.Order = order
-				}
-				skippedRows++
-				if skippedRows < seekAfter {
-					return nil
-				}
-				cursor, mustSeek = nextCandidate(Place{order, schema.PlaceInOrder(key)})
-				return tree.ErrStop
-			}
-
-			row, chosen, err := f.choose(v, &r, key, value, onCorrupt)
-			found.Looked += max(int64(len(value)), int64(row.Size))
-			if chosen {
-				r.Bytes -= int64(len(row.Body))
-				if found.Rows == nil {
-					found.Rows = make([]queue.Row, 0, min(max(r.Rows, 1), usualRows))
-				}
-				found.Rows = append(found.Rows, row)
-			}
-			return err
-		}, onCorrupt)
+	for s.mustSeek && err == nil && s.cursor.Order <= r.Until {
+		s.mustSeek = false
+		s.skippedRows = 0
+		from := schema.MessageKey(r.Queue, r.Lane, s.cursor.Order, s.cursor.ID)
+		err = v.ScanIntact(schema.Messages, from, end, s.visitRow, s.noteCorrupt)
 	}
-	return found, err
+	return s.found, err
+}
+
+// laneSearch is the state of one File.search.
+type laneSearch struct {
+	file  *File
+	view  *tree.View
+	query LaneRange // Bytes is what is left of that limit
+	found Found
+
+	mustSeek      bool // the search continues with a seek to cursor
+	cursor        Place
+	nextCandidate nextPlace // set for a search by ID
+	skippedRows   int       // unwanted rows since the last seek
+}
+
+// visitRow adds a message to s.found if the query selects it. It stops the scan at a limit, or for a seek.
+func (s *laneSearch) visitRow(key, value []byte) error {
+	order, id, err := schema.DecodeMessageKey(key)
+	if err != nil {
+		return s.file.corrupt("message row", err)
+	}
+
+	if s.limitReached() {
+		s.found.Next = Place{order, schema.PlaceInOrder(key)}
+		s.found.Done = false
+		return tree.ErrStop
+	}
+	s.found.Searched++
+	if s.query.IDs != nil && !s.query.IDs[id] {
+		return s.skipRow(key, order)
+	}
+
+	row, matches, err := s.file.choose(s.view, &s.query, key, value, s.noteCorrupt)
+	s.found.Looked += max(int64(len(value)), int64(row.Size))
+	if matches {
+		s.query.Bytes -= int64(len(row.Body))
+		if s.found.Rows == nil {
+			s.found.Rows = make([]queue.Row, 0, min(max(s.query.Rows, 1), usualRows))
+		}
+		s.found.Rows = append(s.found.Rows, row)
+	}
+	return err
+}
+
+func (s *laneSearch) limitReached() bool {
+	r, found := &s.query, &s.found
+	overBudget := found.Searched >= cmp.Or(r.MaxSearched, SearchRows) || found.Looked >= cmp.Or(r.MaxLooked, SearchBytes)
+	return len(found.Rows) == r.Rows || r.Bytes <= 0 || overBudget
+}
+
+// skipRow steps over a few unwanted rows, and then stops the scan for a seek to where a wanted one may be.
+func (s *laneSearch) skipRow(key []byte, order uint64) error {
+	// A seek cannot skip a whole priority or group, so the count restarts with each.
+	if s.query.Lane == queue.LaneReady && order != s.cursor.Order {
+		s.skippedRows = 0
+		s.cursor.Order = order
+	}
+
+	s.skippedRows++
+	if s.skippedRows < seekAfter {
+		return nil
+	}
+	s.cursor, s.mustSeek = s.nextCandidate(Place{order, schema.PlaceInOrder(key)})
+	return tree.ErrStop
+}
+
+func (s *laneSearch) noteCorrupt(damage *tree.CorruptError) {
+	s.found.Corrupt++
+	s.file.damaged(damage)
 }
 
 // usualRows is how many rows a search allocates at once.

@@ -73,13 +73,18 @@ func detach(path string, change func(*tree.Tx, *schema.Base) error) (position ul
 			return err
 		}
 
-		meta := schema.AppendBase(nil, &base)
-		return errors.Join(tx.Put(schema.Meta, schema.BaseKey, meta), tx.Put(schema.MetaCopy, schema.BaseKey, meta))
+		return putBase(tx, &base)
 	})
 	if err = errors.Join(err, t.Close()); err != nil {
 		return position, fmt.Errorf("prepare the snapshot: %w", err)
 	}
 	return position, nil
+}
+
+// putBase writes both copies of the row that holds the log position and the counters.
+func putBase(tx *tree.Tx, base *schema.Base) error {
+	meta := schema.AppendBase(nil, base)
+	return errors.Join(tx.Put(schema.Meta, schema.BaseKey, meta), tx.Put(schema.MetaCopy, schema.BaseKey, meta))
 }
 
 // EditAdmin changes the table Admin of the closed tree at path. edit returns the new value of a key, or nil to keep it.

@@ -19,19 +19,9 @@ func Renew(path string, receipts uint64, recount bool) error {
 		return err
 	}
 
-	// Collect the leases to delete. Row 0 is the lease clock, which stays.
-	var leaseKeys [][]byte
-	err = f.View(func(v *tree.View) error {
-		return v.Scan(schema.Leases, schema.LeaseKey(1), nil, func(key, _ []byte) error {
-			leaseKeys = append(leaseKeys, bytes.Clone(key))
-			return nil
-		})
-	})
-
+	leaseKeys, err := f.leaseKeys()
 	if err == nil && recount {
-		if err = f.Update(func(tx *tree.Tx) error { return tx.Put(schema.Meta, schema.RecountKey, nil) }); err == nil {
-			_, err = f.Recount(false)
-		}
+		err = f.forceRecount()
 	}
 	if err = errors.Join(err, f.Close()); err != nil {
 		return err
@@ -50,5 +40,25 @@ func Renew(path string, receipts uint64, recount bool) error {
 		_, _, err := tx.Delete(schema.Meta, schema.MasterKey)
 		return errors.Join(err, tx.Put(schema.Meta, schema.HistoryKey, history[:]))
 	})
+	return err
+}
+
+// leaseKeys returns the keys of all leases, without that of the lease clock.
+func (f *File) leaseKeys() (keys [][]byte, err error) {
+	err = f.View(func(v *tree.View) error {
+		return v.Scan(schema.Leases, schema.LeaseKey(leaseClockID+1), nil, func(key, _ []byte) error {
+			keys = append(keys, bytes.Clone(key))
+			return nil
+		})
+	})
+	return keys, err
+}
+
+// forceRecount runs Recount even if no repair has asked for it.
+func (f *File) forceRecount() error {
+	if err := f.Update(func(tx *tree.Tx) error { return tx.Put(schema.Meta, schema.RecountKey, nil) }); err != nil {
+		return err
+	}
+	_, err := f.Recount(false)
 	return err
 }
