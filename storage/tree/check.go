@@ -40,11 +40,7 @@ func Check(path string, o Options, progress func(done, total int64), fn func(tab
 	c.packed.c = c
 	c.report.Rows = make([]int64, len(o.Tables))
 
-	err = c.file(f)
-	if damage, ok := errors.AsType[*CorruptError](err); ok && !c.callback {
-		c.problem(damage)
-		err = nil
-	}
+	err = c.found(c.file(f))
 	if err != nil {
 		err = fmt.Errorf("check %s: %w", path, err)
 	}
@@ -94,19 +90,12 @@ func (c *checker) file(f *os.File) (err error) {
 
 // all checks the meta pages, the format row, every page and row, and finally the group records.
 func (c *checker) all() error {
-	img := c.image
-	for i, valid := range img.metas {
-		if !valid {
-			c.problem(&CorruptError{File: c.path, Offset: int64(i * img.pageSize),
-				What: fmt.Sprintf("meta page %d is corrupt; the newest transaction may be lost, using transaction %d", i, img.meta.txid)})
-		}
-	}
-
+	c.checkMetaPages()
 	if err := c.format(); err != nil {
 		return err
 	}
 
-	c.view = newView(c.tally.tables, &img.source)
+	c.view = newView(c.tally.tables, &c.image.source)
 	if err := c.account(); err != nil {
 		return err
 	}
@@ -116,6 +105,22 @@ func (c *checker) all() error {
 		return err
 	}
 
+	c.reportTally()
+	return nil
+}
+
+func (c *checker) checkMetaPages() {
+	img := c.image
+	for i, valid := range img.metas {
+		if !valid {
+			c.problem(&CorruptError{File: c.path, Offset: int64(i * img.pageSize),
+				What: fmt.Sprintf("meta page %d is corrupt; the newest transaction may be lost, using transaction %d", i, img.meta.txid)})
+		}
+	}
+}
+
+// reportTally adds to the report the row counts, the lost rows and the groups that differ from their records.
+func (c *checker) reportTally() {
 	for _, mismatch := range c.tally.compare(true) {
 		c.problem(&CorruptError{File: c.path, Offset: -1, What: mismatch})
 	}
@@ -127,7 +132,6 @@ func (c *checker) all() error {
 				What: fmt.Sprintf("table %s has %d corrupt rows and lost rows in %d places", c.tally.tables[i].Name, loss.rows, loss.blocks)})
 		}
 	}
-	return nil
 }
 
 // format reads the format row. Only a file of another format is an error here.
@@ -159,8 +163,16 @@ func (c *checker) account() error {
 		return err
 	}
 
-	// Look for unclaimed pages, unless the free list was corrupt: free pages would then be reported too.
-	for id := uint64(2); id < img.pages && freelistErr == nil; id++ {
+	if freelistErr != nil {
+		return nil // free pages would be reported as unclaimed
+	}
+	return c.reportUnclaimedPages()
+}
+
+// reportUnclaimedPages reports the pages that belong to neither the free list nor the tree.
+func (c *checker) reportUnclaimedPages() error {
+	img := c.image
+	for id := uint64(2); id < img.pages; id++ {
 		// A leaf that was not read has claimed only its first page. Read it now, since this may be its overflow.
 		if c.uses[id] == useNone && c.uses[id-1] == useLeaf {
 			p, err := img.load(id-1, nil)
@@ -197,18 +209,15 @@ func (c *checker) subtree(id uint64, first, end []byte, depth int) error {
 		return c.found(err) // do not descend into a page twice
 	}
 
-	if c.unread > 0 && p.leaf {
+	readsLeaves := c.unread == 0
+	if !readsLeaves && p.leaf {
 		return c.found(img.corrupt(id, "page %d is a leaf among branches", id))
 	}
-	if c.unread == 0 && end != nil && p.count > 0 && string(p.key(p.count-1)) >= string(end) {
+	if readsLeaves && end != nil && !p.endsBefore(end) {
 		c.problem(img.corrupt(id, "page %d overlaps the key range of the next page", id))
 	}
 
-	c.pages++
-	if c.progress != nil && c.pages%1024 == 0 {
-		c.progress(c.pages*int64(img.pageSize), int64(img.pages)*int64(img.pageSize))
-	}
-	c.touch(len(p.buf))
+	c.notePageRead(len(p.buf))
 
 	if p.leaf {
 		return c.rows(&p)
@@ -223,6 +232,16 @@ func (c *checker) subtree(id uint64, first, end []byte, depth int) error {
 		}
 	}
 	return nil
+}
+
+// notePageRead counts a page of size bytes, and reports progress periodically.
+func (c *checker) notePageRead(size int) {
+	img := c.image
+	c.pages++
+	if c.progress != nil && c.pages%1024 == 0 {
+		c.progress(c.pages*int64(img.pageSize), int64(img.pages)*int64(img.pageSize))
+	}
+	c.touch(size)
 }
 
 // touch counts bytes read, and releases the mapped pages after every 16 MiB to bound the process's resident memory.

@@ -26,8 +26,12 @@ func (t *Tree) commit(tx *bbolt.Tx) error {
 		// bbolt panicked, so its state in memory is unreliable. The file is safe, because no meta page was written.
 		t.failed = damage
 		_ = guarded(t.path, "roll back", tx.Rollback)
-	} else if committed, again := t.settle(id); again != nil {
-		t.failed = fmt.Errorf("the tree must be reopened: %w", again)
+		return fmt.Errorf("update %s: %w", t.path, err)
+	}
+
+	committed, syncErr := t.settle(id)
+	if syncErr != nil {
+		t.failed = fmt.Errorf("the tree must be reopened: %w", syncErr)
 	} else if committed {
 		t.h.readersExposed = true
 		t.opts.Log.Warn("the tree's meta page was written again after a disk error", "file", t.path, "err", err)

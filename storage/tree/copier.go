@@ -98,8 +98,8 @@ func (c *copier) copyPlain() error {
 	if c.skipped > 0 {
 		return c.corrupt
 	}
-	for _, mismatch := range c.tally.compare(false) {
-		return &CorruptError{File: c.t.path, Offset: -1, What: mismatch}
+	if mismatches := c.tally.compare(false); len(mismatches) > 0 {
+		return &CorruptError{File: c.t.path, Offset: -1, What: mismatches[0]}
 	}
 	return nil
 }

@@ -79,32 +79,45 @@ func (s *source) load(id uint64, firstKey []byte) (page, error) {
 	p := page{id: id, buf: raw, count: int(order.Uint16(raw[10:])), leaf: order.Uint16(raw[8:]) == flagLeaf}
 
 	if !verified {
-		if err := p.verify(s.pageSize, id == s.root, firstKey); err != nil {
-			return page{}, s.corrupt(id, "%v", err)
+		if err := s.verifyAndPatch(&p, firstKey); err != nil {
+			return page{}, err
 		}
-
-		// bbolt reads the page from the file and would use the corrupt key, so write the corrected one there.
-		if s.writing && p.restored {
-			if err := s.patch(int64(id)*int64(s.pageSize), raw, p.buf); err != nil {
-				return page{}, errors.Join(s.corruptBlockKey(id), err)
-			}
-		}
-
-		// Remember that the page is verified. A reader keeps only its latest leaves, and none with a corrected key,
-		// because that correction exists only in p.
-		if s.writing || !p.leaf {
-			if s.verified == nil {
-				s.verified = make(map[uint64]struct{})
-			}
-			s.verified[id] = struct{}{}
-			s.mayCopy(len(raw))
-		} else if !p.restored {
-			copy(s.recent[1:], s.recent[:])
-			s.recent[0] = id
-		}
+		s.rememberVerified(&p)
 	}
 
 	return p, s.matches(&p, firstKey)
+}
+
+// verifyAndPatch verifies p. In a write transaction, it also stores any block key that the verification has corrected.
+func (s *source) verifyAndPatch(p *page, firstKey []byte) error {
+	id := p.id
+	raw := p.buf
+	if err := p.verify(s.pageSize, id == s.root, firstKey); err != nil {
+		return s.corrupt(id, "%v", err)
+	}
+
+	// bbolt reads the page from the file and would use the corrupt key, so write the corrected one there.
+	if s.writing && p.restored {
+		if err := s.patch(int64(id)*int64(s.pageSize), raw, p.buf); err != nil {
+			return errors.Join(s.corruptBlockKey(id), err)
+		}
+	}
+	return nil
+}
+
+// rememberVerified saves later loads of p the verification. A reader keeps only its latest leaves, and none with a
+// corrected key, because that correction exists only in p.
+func (s *source) rememberVerified(p *page) {
+	if s.writing || !p.leaf {
+		if s.verified == nil {
+			s.verified = make(map[uint64]struct{})
+		}
+		s.verified[p.id] = struct{}{}
+		s.mayCopy(len(p.buf))
+	} else if !p.restored {
+		copy(s.recent[1:], s.recent[:])
+		s.recent[0] = p.id
+	}
 }
 
 // enter marks the start of code that reads pages, as opposed to a caller's callback. It returns the previous state for

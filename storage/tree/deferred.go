@@ -72,32 +72,16 @@ func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 		return false, nil
 	}
 
-	// Weigh the leaf's deleted bytes against its live ones. Spacers and the rows of other tables count as neither.
 	leaf := &p.probe.cur.leaf().page
-	deadKeys := [][]byte{storedKey}
-	var deadBytes, liveBytes int
 	_, leafDirty := x.dirty[leaf.id]
-	found := false
-	for i := range leaf.count {
-		switch key, size := leaf.key(i), len(leaf.value(i)); {
-		case bytes.Equal(key, storedKey):
-			found = true
-			deadBytes += size
-		case key[0] != storedKey[0] || isSpacer(x.t.tables, key):
-		case len(key) > p.groupLen && p.marked(key[1:]):
-			deadKeys = append(deadKeys, key)
-			deadBytes += size
-		default:
-			liveBytes += size
-		}
-	}
+	deadKeys, found, mostlyDead := p.appendMarkedKeys([][]byte{storedKey}, leaf, storedKey)
 
 	// Unless the sweep is forced, only a leaf that is mostly dead is worth an extra rewrite.
 	switch {
 	case leafDirty: // the leaf is rewritten anyway
 	case !found:
 		deadKeys = deadKeys[:1]
-	case deadBytes < deadPerLive*liveBytes && p.forced == 0:
+	case !mostlyDead && p.forced == 0:
 		return false, nil
 	case len(deadKeys) == leaf.count:
 		x.willFree(&p.probe.cur)
@@ -110,6 +94,27 @@ func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 		p.unmark(key[1:])
 	}
 	return true, nil
+}
+
+// appendMarkedKeys appends the stored keys of the marked rows in leaf, other than deletedKey. It reports whether the
+// leaf has deletedKey, and whether all these rows outweigh the live ones by the factor deadPerLive.
+func (p *packedTx) appendMarkedKeys(keys [][]byte, leaf *page, deletedKey []byte) (_ [][]byte, found, mostlyDead bool) {
+	var deadBytes, liveBytes int
+	for i := range leaf.count {
+		switch key, size := leaf.key(i), len(leaf.value(i)); {
+		case bytes.Equal(key, deletedKey):
+			found = true
+			deadBytes += size
+		case key[0] != deletedKey[0] || isSpacer(p.x.t.tables, key):
+			continue // rows of other tables and spacers count as neither
+		case len(key) > p.groupLen && p.marked(key[1:]):
+			keys = append(keys, key)
+			deadBytes += size
+		default:
+			liveBytes += size
+		}
+	}
+	return keys, found, deadBytes >= deadPerLive*liveBytes
 }
 
 // unmark removes the deletion mark of key, if it has one.
@@ -137,16 +142,37 @@ func (x *Tx) willFree(c *cursor) {
 func (p *packedTx) sweepMarks() (removed bool, err error) {
 	defer p.src.rescue(&err, p.src.enter())
 
+	for _, storedKey := range p.nextMarkedKeys() {
+		// Reclaiming an earlier row of the same leaf may have removed this one too.
+		if !p.marked(storedKey[1:]) {
+			continue
+		}
+		budgetSpent := p.forced > 0 && p.x.dirtyPages*p.src.pageSize >= p.forced
+		if budgetSpent {
+			p.x.t.sweptTo[p.table] = storedKey[1:]
+			break
+		}
+
+		reclaimed, err := p.reclaim(storedKey)
+		if err != nil {
+			return false, err
+		}
+		removed = removed || reclaimed
+	}
+	return removed, nil
+}
+
+// nextMarkedKeys returns the stored keys of the next few marked rows, and advances Tree.sweptTo past them.
+func (p *packedTx) nextMarkedKeys() [][]byte {
 	resumeKey := &p.x.t.sweptTo[p.table]
 	var markedKeys [][]byte
 	scan, err := p.scan(*resumeKey, func(*CorruptError) {})
 	*resumeKey = nil
 	if err != nil {
-		return false, nil // a read that needs these marks reports the error
+		return nil // a read that needs these marks reports the error
 	}
 
-	// Collect the next marks, and note where to resume. The scan also passes the tombstones of removed marks, so the
-	// number of entries that it looks at is limited as well.
+	// The scan also passes the tombstones of removed marks, so the number of entries visited is limited as well.
 	visited, maxMarks := 0, sweptMarks
 	if p.forced > 0 {
 		maxMarks = forcedMarks
@@ -167,24 +193,7 @@ func (p *packedTx) sweepMarks() (removed bool, err error) {
 		}
 		return err
 	})
-
-	for _, storedKey := range markedKeys {
-		// Reclaiming an earlier row of the same leaf may have removed this one too.
-		if !p.marked(storedKey[1:]) {
-			continue
-		}
-		if p.forced > 0 && p.x.dirtyPages*p.src.pageSize >= p.forced {
-			*resumeKey = storedKey[1:]
-			break
-		}
-
-		reclaimed, err := p.reclaim(storedKey)
-		if err != nil {
-			return false, err
-		}
-		removed = removed || reclaimed
-	}
-	return removed, nil
+	return markedKeys
 }
 
 // RemoveDeleted rewrites some leaves of each table with DeferDeletes in which the marked rows outnumber the live ones.
@@ -212,13 +221,7 @@ func (t *Tree) removeDeleted(needsSweep func(marks, rows uint64) bool) (more boo
 			continue
 		}
 
-		var marks, rows uint64
-		err := t.View(func(v *View) error {
-			var marksErr, rowsErr error
-			marks, marksErr = v.sumGroups(prefixCount, byte(prefixTable+table))
-			rows, rowsErr = v.sumGroups(byte(prefixTable + table))
-			return cmp.Or(marksErr, rowsErr)
-		})
+		marks, rows, err := t.countMarks(table)
 		if err != nil {
 			return false, err
 		}
@@ -227,25 +230,44 @@ func (t *Tree) removeDeleted(needsSweep func(marks, rows uint64) bool) (more boo
 		if futile.marks != marks {
 			*futile = futileSweeps{marks: marks}
 		}
-		if !needsSweep(marks, rows) || futile.ends >= 2 {
+		triedEveryMark := futile.ends >= 2
+		if !needsSweep(marks, rows) || triedEveryMark {
 			continue
 		}
 
-		removed, reachedEnd, err := t.forceSweep(table, forcedBytes)
-		if errors.Is(err, syscall.ENOSPC) { // a single leaf may still fit, and frees pages for the next ones
-			removed, reachedEnd, err = t.forceSweep(table, 1)
-		}
-		if _, corrupt := errors.AsType[*CorruptError](err); corrupt || (reachedEnd && !removed) {
-			futile.ends++
-		} else if removed && err == nil {
-			futile.ends = 0
-		}
-		if err != nil {
+		if err := t.sweepTable(table); err != nil {
 			return false, err
 		}
 		more = true
 	}
 	return more, nil
+}
+
+// countMarks returns the number of deletion marks in a table, and that of its rows, including the marked ones.
+func (t *Tree) countMarks(table int) (marks, rows uint64, err error) {
+	err = t.View(func(v *View) error {
+		var marksErr, rowsErr error
+		marks, marksErr = v.sumGroups(prefixCount, byte(prefixTable+table))
+		rows, rowsErr = v.sumGroups(byte(prefixTable + table))
+		return cmp.Or(marksErr, rowsErr)
+	})
+	return marks, rows, err
+}
+
+// sweepTable runs forceSweep, and records in t.futile whether it made progress. The caller must hold t.merging.
+func (t *Tree) sweepTable(table int) error {
+	removed, reachedEnd, err := t.forceSweep(table, forcedBytes)
+	if errors.Is(err, syscall.ENOSPC) { // a single leaf may still fit, and frees pages for the next ones
+		removed, reachedEnd, err = t.forceSweep(table, 1)
+	}
+
+	futile := &t.futile[table]
+	if _, corrupt := errors.AsType[*CorruptError](err); corrupt || (reachedEnd && !removed) {
+		futile.ends++
+	} else if removed && err == nil {
+		futile.ends = 0
+	}
+	return err
 }
 
 // futileSweeps ends the search for marks that cannot be removed, because their leaves are corrupt, until their number
@@ -314,8 +336,12 @@ func (v *View) readAhead(stored []byte) (err error) {
 	defer v.src.rescue(&err, v.src.enter())
 
 	c := &v.cur
-	if err := c.descend(stored); err != nil || c.depth < 2 || c.leaf().page.id == v.lastLeaf {
+	if err := c.descend(stored); err != nil {
 		return err
+	}
+	leafIsRoot := c.depth < 2
+	if leafIsRoot || c.leaf().page.id == v.lastLeaf {
+		return nil
 	}
 
 	leaf, parent := &c.leaf().page, &c.path[c.depth-2]
@@ -324,8 +350,10 @@ func (v *View) readAhead(stored []byte) (err error) {
 
 	size := v.src.pageSize
 	if _, value, ok := c.row(); ok && !ascends {
-		start := cap(leaf.buf) - cap(value)
-		v.src.willNeed(leaf.id+uint64(start/size), uint64((start%size+len(value))/size+1))
+		start := cap(leaf.buf) - cap(value) // offset of the value in the leaf
+		firstPage := leaf.id + uint64(start/size)
+		pageCount := uint64((start%size+len(value))/size + 1)
+		v.src.willNeed(firstPage, pageCount)
 	} else if ascends {
 		c.ahead.next(v.src, parent)
 		if len(leaf.buf) > size {

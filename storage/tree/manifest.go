@@ -108,7 +108,8 @@ func (m *manifest) planMerge(minBytes int64) {
 		newer.tombstones += r.tombstones
 	}
 
-	if first == 0 && 3*newer.tombstones >= newer.rows {
+	noMergeRunning := first == 0
+	if noMergeRunning && 3*newer.tombstones >= newer.rows {
 		target = 0
 	}
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/binary"
+	"math"
 	"slices"
 )
 
@@ -66,7 +67,8 @@ func (r *packedRows) findRuns() *packedTable {
 	// Find one usable block of each run, read the run's ID from its key, and seek to the next ID.
 	c := cursor{s: p.src, damaged: func(*CorruptError) {}}
 	seekKey := runPrefix(r.table, 0)
-	for _ = c.seek(seekKey); ; {
+	_ = c.seek(seekKey)
+	for {
 		key, stored, ok := c.row()
 		if !ok {
 			break
@@ -80,18 +82,24 @@ func (r *packedRows) findRuns() *packedTable {
 		}
 
 		id := binary.BigEndian.Uint64(key[2:])
-		if i, listed := slices.BinarySearchFunc(p.runs, id, func(r runInfo, id uint64) int { return cmp.Compare(r.id, id) }); !listed {
-			p.runs = slices.Insert(p.runs, i, runInfo{id: id})
-		}
+		p.ensureRun(id)
 
 		// No run can follow the largest ID, and the seek would wrap around.
-		if id+1 == 0 {
+		if id == math.MaxUint64 {
 			break
 		}
 		seekKey = runPrefix(r.table, id+1)
 		_ = c.seek(seekKey)
 	}
 	return p
+}
+
+// ensureRun adds a run with this ID to the list, unless it is there.
+func (m *manifest) ensureRun(id uint64) {
+	i, listed := slices.BinarySearchFunc(m.runs, id, func(r runInfo, id uint64) int { return cmp.Compare(r.id, id) })
+	if !listed {
+		m.runs = slices.Insert(m.runs, i, runInfo{id: id})
+	}
 }
 
 // addManifest records how many blocks each run should have, and reports whether the manifest is valid.

@@ -116,17 +116,20 @@ func (p *packedTable) get(key []byte) (e entry, corrupt, err error) {
 		if err := c.seek(key); err != nil {
 			return nil, nil, err
 		}
-		switch {
-		case c.entry == nil:
-		case !bytes.Equal(c.entry.key(), key):
+		if c.entry == nil {
+			continue
+		}
+		if !bytes.Equal(c.entry.key(), key) {
 			if c.lost {
 				corrupt = c.corruptRow(nil)
 			}
-		case c.entry.kind() == kindCorrupt:
-			return c.entry, c.corruptRow(nil), nil
-		default:
-			return c.entry, nil, nil
+			continue
 		}
+
+		if c.entry.kind() == kindCorrupt {
+			return c.entry, c.corruptRow(nil), nil
+		}
+		return c.entry, nil, nil
 	}
 	return nil, corrupt, nil
 }
@@ -191,7 +194,10 @@ func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptErro
 	requested := false
 	for i, c := range s.cursors {
 		p.src.yielder.Step()
-		requested = requested || p.src.willSeek(s.cursors[i:], from) // any run may be the first with an uncached page
+		if !requested { // any run may be the first with an uncached page
+			requested = p.src.willSeek(s.cursors[i:], from)
+		}
+
 		c.pages.damaged = s.damaged
 		c.pages.ahead = ahead{}
 		c.onLoss = onLoss

@@ -109,20 +109,19 @@ func (p *page) searchBranch(key []byte) int {
 	return i
 }
 
+// endsBefore reports whether all keys of the page sort before key.
+func (p *page) endsBefore(key []byte) bool {
+	return p.count == 0 || bytes.Compare(p.key(p.count-1), key) < 0
+}
+
 // verify checks everything about a page that does not depend on other pages. bbolt writes keys and values after the
 // elements, in key order and without gaps, and uses no more overflow pages than it needs. Nearly every byte outside the
 // keys and values thus has only one valid value. firstKey is the key that the parent records for the page, or nil.
 //
 // If it can restore the corrupt key of a block, verify replaces p.buf with a corrected copy.
 func (p *page) verify(pageSize int, isRoot bool, firstKey []byte) error {
-	if got := order.Uint64(p.buf); got != p.id {
-		return fmt.Errorf("page %d has the ID %d in its header", p.id, got)
-	}
-	if flags := order.Uint16(p.buf[8:]); flags != flagLeaf && flags != flagBranch {
-		return fmt.Errorf("page %d is of kind %#x, not a branch or leaf", p.id, flags)
-	}
-	if p.count == 0 && (!isRoot || !p.leaf) {
-		return fmt.Errorf("page %d is empty", p.id)
+	if err := p.verifyHeader(isRoot); err != nil {
+		return err
 	}
 
 	contentEnd := headerLen + elementLen*p.count
@@ -139,7 +138,8 @@ func (p *page) verify(pageSize int, isRoot bool, firstKey []byte) error {
 
 		// This row's own key may be corrupt, so the previous key tells whether it can be a block. Blocks follow the
 		// manifests.
-		if p.leaf && len(prevKey) > 0 && prevKey[0] >= prefixManifest {
+		mayBeBlock := p.leaf && len(prevKey) > 0 && prevKey[0] >= prefixManifest
+		if mayBeBlock {
 			p.restoreBlockKey(i)
 			key = p.key(i)
 		}
@@ -152,6 +152,20 @@ func (p *page) verify(pageSize int, isRoot bool, firstKey []byte) error {
 	// The content, rounded up to whole pages, must equal the length that the header claims.
 	if len(p.buf) != (contentEnd+pageSize-1)/pageSize*pageSize {
 		return fmt.Errorf("page %d takes %d bytes but claims %d", p.id, contentEnd, len(p.buf))
+	}
+	return nil
+}
+
+// verifyHeader checks the page's ID and kind, and that only a root leaf is empty.
+func (p *page) verifyHeader(isRoot bool) error {
+	if got := order.Uint64(p.buf); got != p.id {
+		return fmt.Errorf("page %d has the ID %d in its header", p.id, got)
+	}
+	if flags := order.Uint16(p.buf[8:]); flags != flagLeaf && flags != flagBranch {
+		return fmt.Errorf("page %d is of kind %#x, not a branch or leaf", p.id, flags)
+	}
+	if p.count == 0 && (!isRoot || !p.leaf) {
+		return fmt.Errorf("page %d is empty", p.id)
 	}
 	return nil
 }

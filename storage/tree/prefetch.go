@@ -89,16 +89,21 @@ func (a *ahead) next(s *source, l *level) {
 		return // most lookups and short scans end in this leaf
 	}
 
+	// Request more once half of the last request has been used.
 	if l.i < a.to-a.n/2 {
 		return
 	}
 	a.n = min(max(2*a.n, 4), maxAhead)
 	from := max(a.to, l.i)
 	a.to = min(from+a.n, l.page.count)
+	s.prefetchChildren(&l.page, from, a.to)
+}
 
-	for from < a.to {
-		first, n := l.page.child(from), uint64(1)
-		for from++; from < a.to && l.page.child(from) == first+n; from++ {
+// prefetchChildren requests the children [from, to) of a branch, with one call for each series of adjacent pages.
+func (s *source) prefetchChildren(branch *page, from, to int) {
+	for from < to {
+		first, n := branch.child(from), uint64(1)
+		for from++; from < to && branch.child(from) == first+n; from++ {
 			n++
 		}
 		s.willNeed(first, n)

@@ -84,21 +84,30 @@ func (x *Tx) Discard(table int, key []byte) error {
 // delete implements Delete and Discard. blind means that the caller needs neither old nor found.
 func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, err error) {
 	p, err := x.address(table, key)
-	if err == nil && p != nil && p.deferred {
+	if err != nil {
+		return nil, false, err
+	}
+	if p == nil {
+		return x.removePlain(table, x.key)
+	}
+
+	if p.deferred {
 		if !blind {
 			return nil, false, fmt.Errorf("table %s defers deletes: expected Discard", x.t.tables[table].Name)
 		}
 		return nil, false, p.discardLater(x.key)
 	}
 
-	if err == nil && (p == nil || p.hasPlain) {
-		old, found, err = x.removePlain(table, x.key)
+	if p.hasPlain {
+		if old, found, err = x.removePlain(table, x.key); err != nil || found {
+			return old, found, err
+		}
 	}
 
-	switch {
-	case err != nil || found || p == nil || len(key) > maxPackedKey:
-		return old, found, err
-	case blind && !p.counted():
+	if len(key) > maxPackedKey {
+		return nil, false, nil
+	}
+	if blind && !p.counted() {
 		p.addTombstone(key, 0)
 		return nil, false, nil
 	}

@@ -74,17 +74,26 @@ func (c *runCursor) search(key []byte) error {
 	if err := c.load(err); err != nil {
 		return err
 	}
-	if leaf.i == 0 || (c.entry != nil && bytes.Compare(c.entry.key(), key) <= 0) {
+
+	blockCoversKey := c.entry != nil && bytes.Compare(c.entry.key(), key) <= 0
+	if leaf.i == 0 || blockCoversKey {
 		return nil
 	}
 
 	// The entry could be in the block to the left, if corruption has lowered that block's key.
-	if leftKey, value := leaf.page.key(leaf.i-1), leaf.page.value(leaf.i-1); len(value) <= maxNeighbourCheck {
-		if _, _, ok := openBlock(leftKey, value); !ok && mayBelongTo(prefixBlock, leftKey, value) {
-			return c.tolerate(c.misplaced(leaf.page.id))
-		}
+	if mayBeMisplacedBlock(leaf.page.key(leaf.i-1), leaf.page.value(leaf.i-1)) {
+		return c.tolerate(c.misplaced(leaf.page.id))
 	}
 	return nil
+}
+
+// mayBeMisplacedBlock reports whether a stored row may be a block with a corrupt key. A large row is not examined.
+func mayBeMisplacedBlock(key, stored []byte) bool {
+	if len(stored) > maxNeighbourCheck {
+		return false
+	}
+	_, _, keyTrusted := openBlock(key, stored)
+	return !keyTrusted && mayBelongTo(prefixBlock, key, stored)
 }
 
 // next goes to the next entry.
@@ -101,37 +110,54 @@ func (c *runCursor) next() error {
 // load moves to the first entry of the block at c.pages, or sets c.entry to nil at the end of the run. err is the
 // result of moving c.pages there, as in c.load(c.pages.next()). Unusable blocks are skipped if tolerate allows it.
 func (c *runCursor) load(err error) error {
+	c.entry = nil
+	c.offset = 0
+
 	// Each row of c.pages stores one block. Advance until a block is usable, which the first normally is.
-	for c.entry, c.offset = nil, 0; ; err = c.pages.next() {
+	for ; ; err = c.pages.next() {
 		if err := c.tolerate(err); err != nil {
 			return err
 		}
-		key, value, ok := c.pages.row()
-		if !ok {
+
+		usable, runEnded := c.readBlock()
+		if runEnded {
 			return nil
 		}
-
-		c.stored, c.page = key, c.pages.leaf().page.id
-		c.block, c.lost, ok = openBlock(key, value)
-		inRun := bytes.HasPrefix(key, c.prefix)
-
-		// ok means that the row's key can be trusted. A key outside the run ends it, unless it belongs to a later leaf.
-		if ok && !inRun && c.pages.withinLeaf(key) == nil {
-			return nil
+		if usable {
+			return c.enterBlock()
 		}
-
-		// A block of the run is usable if it follows the previous entry in key order.
-		if ok && inRun && (c.previous == nil || bytes.Compare(c.previous, firstEntry(c.block).key()) < 0) {
-			break
-		}
-
-		// Anything else is corruption.
 		if err := c.tolerate(c.misplaced(c.page)); err != nil {
 			return err
 		}
 	}
+}
 
-	// openBlock may have salvaged only a part of the block. Use that part, and report the loss.
+// readBlock opens the row at c.pages as the current block. A row that is neither usable nor ends the run is corrupt.
+func (c *runCursor) readBlock() (usable, runEnded bool) {
+	key, value, ok := c.pages.row()
+	if !ok {
+		return false, true
+	}
+
+	c.stored = key
+	c.page = c.pages.leaf().page.id
+	var keyTrusted bool
+	c.block, c.lost, keyTrusted = openBlock(key, value)
+	if !keyTrusted {
+		return false, false
+	}
+
+	// A key outside the run ends it, unless it belongs to a later leaf.
+	if !bytes.HasPrefix(key, c.prefix) {
+		return false, c.pages.withinLeaf(key) == nil
+	}
+
+	inKeyOrder := c.previous == nil || bytes.Compare(c.previous, firstEntry(c.block).key()) < 0
+	return inKeyOrder, false
+}
+
+// enterBlock moves to the first entry of the current block. If only a part of it was salvaged, it reports the loss.
+func (c *runCursor) enterBlock() error {
 	c.entry = firstEntry(c.block)
 	if c.lost && c.onLoss != nil {
 		return c.onLoss(c.corruptRow([]byte{}))

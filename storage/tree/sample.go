@@ -65,14 +65,7 @@ func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error
 			}
 
 			for i := range p.count {
-				// A branch's last child has no upper bound.
-				var upperBound []byte
-				if p.leaf {
-					upperBound = p.key(i)
-				} else if i+1 < p.count {
-					upperBound = p.key(i + 1)
-				}
-				if !slices.ContainsFunc(ranges, func(r storedRange) bool { return r.overlaps(p.key(i), upperBound) }) {
+				if !p.elementOverlaps(i, ranges) {
 					continue
 				}
 
@@ -85,4 +78,16 @@ func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error
 		pages = children
 	}
 	return keys, nil
+}
+
+// elementOverlaps reports whether row i of a leaf, or the subtree of child i of a branch, overlaps one of ranges.
+func (p *page) elementOverlaps(i int, ranges []storedRange) bool {
+	// A branch's last child has no upper bound.
+	var upperBound []byte
+	if p.leaf {
+		upperBound = p.key(i)
+	} else if i+1 < p.count {
+		upperBound = p.key(i + 1)
+	}
+	return slices.ContainsFunc(ranges, func(r storedRange) bool { return r.overlaps(p.key(i), upperBound) })
 }

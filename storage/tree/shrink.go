@@ -127,6 +127,11 @@ func (t *Tree) VerifyRows(progress func(done, total int64) error) error {
 
 // VerifyRows is Tree.VerifyRows for this state.
 func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
+	const (
+		progressInterval = 64 << 10
+		releaseInterval  = 16 << 20 // bounds the resident memory of the mapped pages
+	)
+
 	var done, reported int64
 	for err = v.cur.descend(nil); err == nil; err = v.cur.next() {
 		key, stored, ok := v.cur.row()
@@ -137,12 +142,11 @@ func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
 			return v.cur.checksumError(v.cur.leaf().i)
 		}
 
-		// Report progress every 64 KiB, and release the mapped pages from resident memory every 16 MiB.
 		done += int64(elementLen + len(key) + len(stored))
-		if done>>16 == reported>>16 {
+		if done/progressInterval == reported/progressInterval {
 			continue
 		}
-		if done>>24 != reported>>24 {
+		if done/releaseInterval != reported/releaseInterval {
 			drop(v.src.data)
 		}
 		reported = done

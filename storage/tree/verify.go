@@ -44,6 +44,29 @@ func (m *image) corruptFile(format string, args ...any) *CorruptError {
 
 // findMeta selects the newest valid meta page, as bbolt does, and checks that a file of size bytes has all its pages.
 func (m *image) findMeta(size int64) error {
+	parsed := m.parseMetaPages(size)
+	switch {
+	case m.metas[0] && (!m.metas[1] || parsed[0].txid >= parsed[1].txid):
+		m.meta = parsed[0]
+	case m.metas[1]:
+		m.meta = parsed[1]
+	default:
+		return m.corruptFile("both of its meta pages are corrupt")
+	}
+
+	m.pageSize = m.meta.pageSize
+	m.pages = m.meta.pages
+	m.root = m.meta.root
+
+	// The smallest file has four pages: two meta pages, the free list and the root.
+	if m.pages < 4 || m.pages > uint64(size)/uint64(m.pageSize) {
+		return m.corruptFile("the file has %d bytes; its %d pages need %d", size, m.pages, m.pages*uint64(m.pageSize))
+	}
+	return nil
+}
+
+// parseMetaPages decodes both meta pages of a file of size bytes, and records in m.metas which are valid.
+func (m *image) parseMetaPages(size int64) [2]meta {
 	var parsed [2]meta
 	parsed[0], m.metas[0] = parseMeta(m.data)
 	if m.metas[0] {
@@ -65,25 +88,7 @@ func (m *image) findMeta(size int64) error {
 		original := order.Uint64(m.data)
 		m.metas = [2]bool{original == 0, original != 0}
 	}
-
-	switch {
-	case m.metas[0] && (!m.metas[1] || parsed[0].txid >= parsed[1].txid):
-		m.meta = parsed[0]
-	case m.metas[1]:
-		m.meta = parsed[1]
-	default:
-		return m.corruptFile("both of its meta pages are corrupt")
-	}
-
-	m.pageSize = m.meta.pageSize
-	m.pages = m.meta.pages
-	m.root = m.meta.root
-
-	// The smallest file has four pages: two meta pages, the free list and the root.
-	if m.pages < 4 || m.pages > uint64(size)/uint64(m.pageSize) {
-		return m.corruptFile("the file has %d bytes; its %d pages need %d", size, m.pages, m.pages*uint64(m.pageSize))
-	}
-	return nil
+	return parsed
 }
 
 // These values record how each page is used while a file is checked.
@@ -124,6 +129,13 @@ func (m *image) claimFree(uses []byte) error {
 	if err := m.claim(uses, id, uint64(len(raw)/m.pageSize), useSome); err != nil {
 		return err
 	}
+
+	return m.claimListedPages(uses, raw)
+}
+
+// claimListedPages claims the pages in the free list, whose own page is raw.
+func (m *image) claimListedPages(uses, raw []byte) error {
+	id := m.meta.freelist
 
 	// If the count does not fit the header's 16 bits, bbolt writes 0xffff there and the count before the list.
 	count, listOffset := uint64(order.Uint16(raw[10:])), headerLen

@@ -80,15 +80,16 @@ func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) 
 		return nil, false, err
 	}
 
-	if packed.hides(key) {
-		return nil, false, nil
+	if packed == nil {
+		return v.getRaw(v.key)
 	}
-	if packed != nil && packed.deferred {
+	if packed.deferred {
+		if packed.hides(key) {
+			return nil, false, nil
+		}
 		if err := v.readAhead(v.key); err != nil {
 			return nil, false, err
 		}
-	}
-	if packed == nil || packed.deferred {
 		return v.getRaw(v.key)
 	}
 
@@ -188,16 +189,21 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 		return stopped(runScan.until(to, yield))
 	}
 
-	// Merge the two kinds of rows in key order: before each plain row, yield the packed rows that precede it.
+	return stopped(v.scanMerged(table, p, runScan, from, to, yield))
+}
+
+// scanMerged yields a table's plain rows and those of runScan in key order: before each plain row, the packed rows that
+// precede it. p is nil if the table is not packed.
+func (v *View) scanMerged(table int, p *packedTable, runScan *packedScan, from, to []byte, yield func(key, value []byte) error) (err error) {
 	first, end := scanRange(table, from, to)
-	plain := cursor{s: v.src, damaged: damaged}
+	plain := cursor{s: v.src, damaged: runScan.damaged}
 	for err = plain.seek(first); err == nil; err = plain.next() {
 		key, stored, ok := plain.row()
 		if !ok || bytes.Compare(key, end) >= 0 {
 			if err = runScan.until(to, yield); err == nil && ok {
 				err = plain.endsScan(first[0], end)
 			}
-			break
+			return err
 		}
 
 		if isSpacer(v.tables, key) {
@@ -207,7 +213,7 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 			continue
 		}
 		if err = runScan.until(key[1:], yield); err != nil {
-			break
+			return err
 		}
 
 		if value, _, ok := verifyValue(key, stored); ok {
@@ -218,10 +224,10 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 			err = runScan.report(damage)
 		}
 		if err != nil {
-			break
+			return err
 		}
 	}
-	return stopped(err)
+	return err
 }
 
 // endsScan returns an error if the cursor's row is beyond the end of a scan only because its key may be corrupt. table
