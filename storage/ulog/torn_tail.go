@@ -2,6 +2,7 @@ package ulog
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -91,7 +92,9 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) erro
 	}
 
 	// A segment is begun only when the one before it is finished and synced, so then all of it must be there.
-	if successorBegun || corruptErr.LSN <= corruptErr.Highest || (w.known && w.pos.LSN < w.after.LSN) {
+	wasSynced := successorBegun || corruptErr.LSN <= corruptErr.Highest
+	endsBeforeTree := w.known && w.pos.LSN < w.after.LSN
+	if wasSynced || endsBeforeTree {
 		return corruptErr
 	}
 
@@ -130,27 +133,16 @@ func (w *scan) scanRest(i int, offset int64, corruptErr *CorruptError) (tail tor
 				return tail, successorBegun, fmt.Errorf("segment %s: %w", s.path, err)
 			}
 
-			// Every frame records what was synced before it. A start frame or a seal also vouches for its own LSN,
-			// because it is written only after a sync.
-			corruptErr.Highest = max(corruptErr.Highest, f.synced)
-			switch f.kind {
-			case kindRecord, kindGap:
-				if f.lsn <= w.pos.LSN {
-					break
-				}
+			corruptErr.Highest = max(corruptErr.Highest, f.provenSyncedLSN())
+			isLaterRecord := (f.kind == kindRecord || f.kind == kindGap) && f.lsn > w.pos.LSN
+			if isLaterRecord {
 				corruptErr.Later++
-				if corruptErr.LaterLSN == 0 {
-					corruptErr.LaterLSN = f.lsn
-				}
+				corruptErr.LaterLSN = cmp.Or(corruptErr.LaterLSN, f.lsn)
 				tail.frames++
 				tail.found = true
-			case kindStart:
-				corruptErr.Highest = max(corruptErr.Highest, f.lsn)
-				if j > i && frameOffset == segmentHeaderLen {
-					successorBegun = true
-				}
-			case kindSeal:
-				corruptErr.Highest = max(corruptErr.Highest, f.lsn)
+			}
+			if f.kind == kindStart && j > i && frameOffset == segmentHeaderLen {
+				successorBegun = true
 			}
 
 			searchFrom = frameOffset + f.len()
@@ -163,6 +155,15 @@ func (w *scan) scanRest(i int, offset int64, corruptErr *CorruptError) (tail tor
 
 	w.highest = max(w.highest, corruptErr.Highest)
 	return tail, successorBegun, nil
+}
+
+// provenSyncedLSN returns the highest LSN that the frame shows to have been synced. A start frame or a seal also
+// vouches for its own LSN, because it is written only after a sync.
+func (h *frameHeader) provenSyncedLSN() uint64 {
+	if h.kind == kindStart || h.kind == kindSeal {
+		return max(h.synced, h.lsn)
+	}
+	return h.synced
 }
 
 // measureTorn adds the partial frame at offset to t. It leaves t unchanged if nothing was written there.
