@@ -47,14 +47,9 @@ func BeginRestore(dir string) (*Restore, error) {
 	return r, nil
 }
 
+// begin creates and locks the directory, and durably creates r.File in it.
 func (r *Restore) begin() error {
-	// Note which directories MkdirAll is about to create.
-	for d := filepath.Clean(r.dir); d != filepath.Dir(d); d = filepath.Dir(d) {
-		if _, err := os.Lstat(d); !errors.Is(err, fs.ErrNotExist) {
-			break
-		}
-		r.created = append(r.created, d)
-	}
+	r.created = missingDirs(r.dir)
 	if err := (ulog.OS{}).MkdirAll(r.dir); err != nil {
 		return err
 	}
@@ -76,6 +71,17 @@ func (r *Restore) begin() error {
 		return err
 	}
 	return ulog.OS{}.SyncDir(r.dir)
+}
+
+// missingDirs returns the directories that MkdirAll would create for dir, innermost first.
+func missingDirs(dir string) (missing []string) {
+	for d := filepath.Clean(dir); d != filepath.Dir(d); d = filepath.Dir(d) {
+		if _, err := os.Lstat(d); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+		missing = append(missing, d)
+	}
+	return missing
 }
 
 func (r *Restore) wantEmpty() error {
