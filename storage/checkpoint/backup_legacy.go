@@ -9,8 +9,8 @@ import (
 // AdoptOldBackup lets a backup made by release ae20f92 start a log of its own, and reports whether the tree is such a backup. Call it
 // before Follow, and only if the data directory has no log.
 //
-// That release did not mark its backups (see detach), so any tree that it wrote last is accepted. Every later release writes
-// schema.IDsKey when it starts; a repair replaces that row with schema.RecountKey.
+// That release did not mark its backups (see detachFromLog), so any tree that it wrote last is accepted. Every later
+// release writes schema.IDsKey when it starts; a repair replaces that row with schema.RecountKey.
 func (f *File) AdoptOldBackup() (bool, error) {
 	var indexed, repaired bool
 	err := f.View(func(v *tree.View) (err error) {

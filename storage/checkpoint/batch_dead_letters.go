@@ -8,29 +8,29 @@ import (
 
 // This file applies the records of dead letters, settings and schedules to a batch.
 
-// keysOf returns the keys under which op's message may be stored, the most likely first.
-func keysOf(op *queue.Op) [][]byte {
+// possibleKeys returns the keys under which op's message may be stored, the most likely first.
+func possibleKeys(op *queue.Op) [][]byte {
 	if op.DiedAt != 0 {
 		return [][]byte{schema.DeadKey(op.Source(), op.DiedAt, op.ID)}
 	}
 	return schema.PossibleKeys(op.Source(), op.Order(), op.Position, op.Due, op.ID)
 }
 
-// changeDead applies a bury, redrive or discard record. It updates the error groups even if the message has no row
-// because a later record removes it. Every node therefore has the same error groups, wherever its batches end
+// applyToDeadLetter applies a bury, redrive or discard record. It updates the error groups even if the message has no
+// row because a later record removes it. Every node therefore has the same error groups, wherever its batches end
 // (invariant I2 of package storage).
-func (b *batch) changeDead(op *queue.Op) error {
-	group, err := b.groups.apply(op)
+func (b *batch) applyToDeadLetter(op *queue.Op) error {
+	group, err := b.errorGroups.apply(op)
 	if err != nil {
 		return err
 	}
 
-	pending, err := b.row(op)
+	pending, err := b.loadRow(op)
 	if err != nil || pending == nil {
 		return err
 	}
 
-	pending.value, pending.cameDue = nil, 0
+	pending.encoded, pending.pastDue = nil, 0
 	row := &pending.Row
 	switch op.Kind {
 	case queue.KindBury:
@@ -43,7 +43,7 @@ func (b *batch) changeDead(op *queue.Op) error {
 			row.More.Group = group
 		}
 	case queue.KindRedrive:
-		b.bytes += int64(len(op.Body))
+		b.heldBytes += int64(len(op.Body))
 		*row = queue.Row{
 			ID:         op.ID,
 			Queue:      op.Queue,
@@ -53,7 +53,7 @@ func (b *batch) changeDead(op *queue.Op) error {
 			Deliveries: op.Count,
 			Enqueued:   op.Enqueued,
 			Expire:     op.Expire,
-			Body:       b.keep(op.Body),
+			Body:       b.copyToSlab(op.Body),
 			More:       queue.KeptFields(op.More),
 		}
 	case queue.KindDiscard:
@@ -70,9 +70,9 @@ type errorGroupKey struct {
 // errorGroupCounts tracks the error groups that a batch changes. An error group counts a queue's dead letters of one
 // error class.
 type errorGroupCounts struct {
-	tx      *tree.Tx
-	changed map[errorGroupKey]*schema.ErrorGroup
-	rows    map[uint32]uint64 // how many groups a queue has
+	tx             *tree.Tx
+	changed        map[errorGroupKey]*schema.ErrorGroup
+	groupsPerQueue map[uint32]uint64 // how many groups a queue has
 }
 
 // get returns the batch's mutable copy of a queue's error group. Its Count is 0 if it does not exist.
@@ -82,14 +82,14 @@ func (c *errorGroupCounts) get(queueNum uint32, group uint64) (*schema.ErrorGrou
 	}
 
 	if c.changed == nil {
-		c.changed, c.rows = make(map[errorGroupKey]*schema.ErrorGroup), make(map[uint32]uint64)
+		c.changed, c.groupsPerQueue = make(map[errorGroupKey]*schema.ErrorGroup), make(map[uint32]uint64)
 	}
-	if _, known := c.rows[queueNum]; !known {
+	if _, known := c.groupsPerQueue[queueNum]; !known {
 		n, err := c.tx.Count(schema.Errors, schema.QueueKey(queueNum))
 		if err != nil {
 			return nil, err
 		}
-		c.rows[queueNum] = n
+		c.groupsPerQueue[queueNum] = n
 	}
 
 	key := schema.ErrorGroupKey(queueNum, group)
@@ -109,17 +109,17 @@ func (c *errorGroupCounts) get(queueNum uint32, group uint64) (*schema.ErrorGrou
 // apply counts a bury, redrive or discard record, and returns the error group of its message.
 func (c *errorGroupCounts) apply(op *queue.Op) (group uint64, err error) {
 	if op.Kind == queue.KindBury {
-		return c.join(op)
+		return c.addDeadLetter(op)
 	}
 	if wasDead := op.DiedAt != 0; wasDead {
-		err = c.leave(op.Source(), op.Group)
+		err = c.removeDeadLetter(op.Source(), op.Group)
 	}
 	return op.Group, err
 }
 
-// join counts the dead letter of op, a KindBury record, and returns its error group. Once the queue has
+// addDeadLetter counts the dead letter of op, a KindBury record, and returns its error group. Once the queue has
 // queue.MaxErrorGroups groups, new error classes go to the catch-all group 0.
-func (c *errorGroupCounts) join(op *queue.Op) (group uint64, err error) {
+func (c *errorGroupCounts) addDeadLetter(op *queue.Op) (group uint64, err error) {
 	var fields queue.Fields
 	if op.More != nil {
 		fields = *op.More
@@ -130,14 +130,14 @@ func (c *errorGroupCounts) join(op *queue.Op) (group uint64, err error) {
 		return 0, err
 	}
 	isNewClass := g.Count == 0 && g.Group != 0
-	if isNewClass && c.rows[op.Queue] >= queue.MaxErrorGroups {
+	if isNewClass && c.groupsPerQueue[op.Queue] >= queue.MaxErrorGroups {
 		if g, err = c.get(op.Queue, 0); err != nil {
 			return 0, err
 		}
 	}
 
 	if g.Count == 0 {
-		c.rows[op.Queue]++
+		c.groupsPerQueue[op.Queue]++
 		g.First = fields.Died
 		if g.Group != 0 {
 			g.Text = string(fields.GroupText)
@@ -148,21 +148,21 @@ func (c *errorGroupCounts) join(op *queue.Op) (group uint64, err error) {
 	return g.Group, nil
 }
 
-// leave takes a dead letter out of its group.
-func (c *errorGroupCounts) leave(num uint32, group uint64) error {
+// removeDeadLetter takes a dead letter out of its group.
+func (c *errorGroupCounts) removeDeadLetter(num uint32, group uint64) error {
 	g, err := c.get(num, group)
 	if err != nil || g.Count == 0 {
 		return err
 	}
 	g.Count--
 	if g.Count == 0 {
-		c.rows[num]--
+		c.groupsPerQueue[num]--
 	}
 	return nil
 }
 
 func (b *batch) writeErrorGroups() {
-	for k, g := range b.groups.changed {
+	for k, g := range b.errorGroups.changed {
 		key := schema.ErrorGroupKey(k.queue, k.group)
 		if g.Count == 0 {
 			b.del(schema.Errors, key)
@@ -206,7 +206,7 @@ func (b *batch) advanceSchedule(op *queue.Op) error {
 	if err != nil {
 		return err
 	}
-	b.bytes += int64(len(value))
+	b.heldBytes += int64(len(value))
 	b.latest[k] = queue.AppendSchedule(nil, v.Moved(op.More.Next, op.Enqueued, op.ID))
 	return nil
 }

@@ -12,8 +12,8 @@ type failureChanges struct {
 	changed map[int]bool // indexes into groups
 }
 
-// countHandled adds the handled failure of op to its group.
-func (b *batch) countHandled(queueName string, op *queue.Op) error {
+// countHandledFailure adds the handled failure of op to its group.
+func (b *batch) countHandledFailure(queueName string, op *queue.Op) error {
 	c := &b.failures
 	if c.changed == nil {
 		if err := c.load(b.tx); err != nil {

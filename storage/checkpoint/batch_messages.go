@@ -13,8 +13,8 @@ import (
 
 // This file applies the records of live messages to a batch, and writes the rows of live and dead messages.
 
-// enqueue applies an enqueue record. Its dedup ID and recurring job are updated even if the message is skipped.
-func (b *batch) enqueue(op *queue.Op) error {
+// applyEnqueue applies an enqueue record. Its dedup ID and recurring job are updated even if the message is skipped.
+func (b *batch) applyEnqueue(op *queue.Op) error {
 	if len(op.Dedup) > 0 {
 		b.addDedup(op)
 	}
@@ -29,7 +29,7 @@ func (b *batch) enqueue(op *queue.Op) error {
 		return nil
 	}
 
-	b.bytes += int64(len(op.Body))
+	b.heldBytes += int64(len(op.Body))
 	row := newRow{Row: queue.Row{
 		ID:       op.ID,
 		Queue:    op.Queue,
@@ -45,30 +45,30 @@ func (b *batch) enqueue(op *queue.Op) error {
 
 	// op.Body is valid only during this call. Unless the body is stored apart, the encoded row ends with a copy of it.
 	row.Apart = b.storesApart(op.Body)
-	row.value = b.encode(&row.Row)
+	row.encoded = b.encode(&row.Row)
 	if row.Apart {
-		row.Body = b.keep(op.Body)
+		row.Body = b.copyToSlab(op.Body)
 	} else {
-		row.Body = row.value[len(row.value)-len(op.Body):]
+		row.Body = row.encoded[len(row.encoded)-len(op.Body):]
 	}
 
 	b.newRows = append(b.newRows, row)
 	return nil
 }
 
-// change applies a remove, release, replace or count record to its message's row.
-func (b *batch) change(op *queue.Op) error {
+// applyToLiveMessage applies a remove, release, replace or count record to its message's row.
+func (b *batch) applyToLiveMessage(op *queue.Op) error {
 	if len(op.Dedup) > 0 {
 		b.addDedup(op)
 	}
 
 	// A message that predates the batch is looked up later, together with the other removals and in key order.
-	if op.Kind == queue.KindRemove && op.ID < b.first {
+	if op.Kind == queue.KindRemove && op.ID < b.firstNewID {
 		b.removeLater(op)
 		return nil
 	}
 
-	pending, err := b.row(op)
+	pending, err := b.loadRow(op)
 	if err != nil || pending == nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (b *batch) change(op *queue.Op) error {
 	}
 
 	row := &pending.Row
-	pending.value = nil
+	pending.encoded = nil
 	row.Deliveries = op.Count
 	row.More = row.More.After(op)
 	switch op.Kind {
@@ -86,19 +86,19 @@ func (b *batch) change(op *queue.Op) error {
 		row.Due = op.NewDue
 	case queue.KindReplace:
 		row.Flags, row.Expire = op.Flags, op.Expire
-		row.Body = b.keep(op.Body)
+		row.Body = b.copyToSlab(op.Body)
 		row.Size = op.Size
 		row.Apart = false
-		b.bytes += int64(len(op.Body))
+		b.heldBytes += int64(len(op.Body))
 	}
 	return nil
 }
 
-// row returns the batch's mutable copy of op's message, and loads it from the tree on first use. It returns nil if
-// the message has no row, normally because a later record removes it. For a corrupt row, see corruptRow.
-func (b *batch) row(op *queue.Op) (row *newRow, err error) {
+// loadRow returns the batch's mutable copy of op's message, and loads it from the tree on first use. It returns nil if
+// the message has no row, normally because a later record removes it. For a corrupt row, see standInForCorruptRow.
+func (b *batch) loadRow(op *queue.Op) (row *newRow, err error) {
 	// A message that this batch has enqueued can only be in newRows.
-	if op.ID >= b.first {
+	if op.ID >= b.firstNewID {
 		i, found := sort.Find(len(b.newRows), func(i int) int { return cmp.Compare(op.ID, b.newRows[i].ID) })
 		if !found {
 			return nil, nil
@@ -110,11 +110,11 @@ func (b *batch) row(op *queue.Op) (row *newRow, err error) {
 		return &r.newRow, nil
 	}
 
-	for _, key := range keysOf(op) {
+	for _, key := range possibleKeys(op) {
 		value, found, err := b.tx.Get(schema.Messages, key)
 		switch corrupt := isCorrupt(err); {
 		case corrupt && found:
-			return b.corruptRow(op, key), nil
+			return b.standInForCorruptRow(op, key), nil
 		case corrupt:
 			continue // the corruption is nearby, and the row may be intact under the next key
 		case err != nil:
@@ -134,26 +134,26 @@ func (b *batch) addChangedRow(op *queue.Op, key, value []byte) (row *newRow, err
 	}
 	loaded.old = loaded.Row
 	loaded.old.Body = nil
-	b.bytes += loaded.More.Bytes()
+	b.heldBytes += loaded.More.Bytes()
 	if schema.LaneOf(key) == queue.LaneReady {
 		// The message has come due. Clearing Due keeps it in the ready lane, where readers look for it.
-		loaded.cameDue, loaded.Due = loaded.Due, 0
+		loaded.pastDue, loaded.Due = loaded.Due, 0
 	}
 
 	// These records rewrite the row with its old body. The others replace the body or remove the message.
 	if op.Kind == queue.KindRelease || op.Kind == queue.KindCount || op.Kind == queue.KindBury {
-		b.bytes += int64(len(loaded.Body))
-		loaded.Body = b.keep(loaded.Body)
+		b.heldBytes += int64(len(loaded.Body))
+		loaded.Body = b.copyToSlab(loaded.Body)
 	}
 
 	b.changed[op.ID] = loaded
-	b.inOrder = append(b.inOrder, loaded)
+	b.changedInLogOrder = append(b.changedInLogOrder, loaded)
 	return &loaded.newRow, nil
 }
 
-// corruptRow returns a stand-in for the corrupt row under key, if op discards the message or supplies a new body.
-// For any other record it returns nil, and the row stays unchanged.
-func (b *batch) corruptRow(op *queue.Op, key []byte) *newRow {
+// standInForCorruptRow returns a stand-in for the corrupt row under key, if op discards the message or supplies a new
+// body. For any other record it returns nil, and the row stays unchanged.
+func (b *batch) standInForCorruptRow(op *queue.Op, key []byte) *newRow {
 	r := &changedRow{oldKey: key}
 	r.Row, _ = schema.DecodeMessage(key, schema.NoMessage)
 	r.Pri = op.Pri
@@ -174,7 +174,7 @@ func (b *batch) corruptRow(op *queue.Op, key []byte) *newRow {
 	}
 
 	b.changed[op.ID] = r
-	b.inOrder = append(b.inOrder, r)
+	b.changedInLogOrder = append(b.changedInLogOrder, r)
 	return &r.newRow
 }
 
@@ -187,32 +187,34 @@ func (b *batch) encode(row *queue.Row) []byte {
 	if row.More != nil {
 		n += queue.MaxFieldsLen + len(row.More.Worker) + len(row.More.GroupName) + len(row.More.Key) + 3*binary.MaxVarintLen64
 	}
-	return b.cut(schema.AppendMessage(b.room(n), row))
+	return b.takeAppended(schema.AppendMessage(b.reserveSlab(n), row))
 }
 
 // messageKey returns the key under which row belongs.
 func (b *batch) messageKey(row *queue.Row) []byte {
-	return b.cut(schema.AppendMessageKey(b.smallRoom(), row))
+	return b.takeAppended(schema.AppendMessageKey(b.reserveSmall(), row))
 }
 
 func (b *batch) readyKey(q uint32, order, position, id uint64) []byte {
-	return b.cut(schema.AppendReadyKey(b.smallRoom(), q, order, position, id))
+	return b.takeAppended(schema.AppendReadyKey(b.reserveSmall(), q, order, position, id))
 }
 
-func (b *batch) timeKey(k queue.TimeKey) []byte { return b.cut(schema.AppendTimeKey(b.smallRoom(), k)) }
+func (b *batch) timeKey(k queue.TimeKey) []byte {
+	return b.takeAppended(schema.AppendTimeKey(b.reserveSmall(), k))
+}
 
 func (b *batch) idKey(row *queue.Row) []byte {
-	return b.cut(schema.AppendIDKey(b.smallRoom(), row.Queue, row.ID))
+	return b.takeAppended(schema.AppendIDKey(b.reserveSmall(), row.Queue, row.ID))
 }
 
-// smallRoom returns a slab with capacity for any key of a message, or for its value in Times or IDs.
-func (b *batch) smallRoom() []byte { return b.room(schema.MaxMessageOverhead) }
+// reserveSmall returns a slab with capacity for any key of a message, or for its value in Times or IDs.
+func (b *batch) reserveSmall() []byte { return b.reserveSlab(schema.MaxMessageOverhead) }
 
 // putMessage adds the writes for a message's row and the index rows that refer to it. value is the encoded row, or
 // nil to encode it here. isNew asserts that the tree has no row under the message's key.
 func (b *batch) putMessage(row *queue.Row, value []byte, isNew bool) {
 	for _, k := range schema.TimeKeys(row) {
-		b.put(schema.Times, b.timeKey(k), b.cut(schema.AppendTime(b.smallRoom(), row)))
+		b.put(schema.Times, b.timeKey(k), b.takeAppended(schema.AppendTime(b.reserveSmall(), row)))
 	}
 	if value == nil {
 		value = b.encode(row)
@@ -220,9 +222,9 @@ func (b *batch) putMessage(row *queue.Row, value []byte, isNew bool) {
 	key := b.messageKey(row)
 	b.writes[schema.Messages] = append(b.writes[schema.Messages], treeWrite{key: key, value: value, isNew: isNew})
 	b.putHold(key, row)
-	b.putKey(row)
+	b.putJobKey(row)
 	if schema.NeedsIDRow(key) {
-		b.put(schema.IDs, b.idKey(row), b.cut(schema.AppendID(b.smallRoom(), key)))
+		b.put(schema.IDs, b.idKey(row), b.takeAppended(schema.AppendID(b.reserveSmall(), key)))
 	}
 }
 
@@ -245,7 +247,7 @@ func (b *batch) putChanged(r *changedRow) {
 	if leftQueue || !schema.HasHold(newKey, &r.Row) {
 		b.deleteHold(r.oldKey, &r.old)
 	}
-	b.releaseKey(r)
+	b.releaseJobKey(r)
 
 	if r.removed {
 		return
@@ -253,9 +255,9 @@ func (b *batch) putChanged(r *changedRow) {
 
 	// addChangedRow cleared Due to keep the key in the ready lane, but the stored value must still have the due time.
 	var value []byte
-	if r.Due == 0 && r.cameDue != 0 {
+	if r.Due == 0 && r.pastDue != 0 {
 		row := r.Row
-		row.Due = r.cameDue
+		row.Due = r.pastDue
 		value = b.encode(&row)
 	}
 	b.putMessage(&r.Row, value, keyChanged)
@@ -274,9 +276,9 @@ func (b *batch) deleteStaleTimes(r *changedRow) {
 	}
 }
 
-// purge marks the batch's messages of q as removed, except for dead letters. Later batches sweep the purged rows
+// applyPurge marks the batch's messages of q as removed, except for dead letters. Later batches sweep the purged rows
 // that are already in the tree.
-func (b *batch) purge(q *changedQueue, op *queue.Op) {
+func (b *batch) applyPurge(q *changedQueue, op *queue.Op) {
 	q.PurgedID = op.ID
 	q.Sweep = true
 	q.purged = true
@@ -297,7 +299,7 @@ func (r *newRow) purge(q uint32) {
 // moveRows moves the rows of messages that came due from the delayed lane to the ready lane, until the batch has maxBytes of
 // them. It leaves in b.moves those that it has not reached. A corrupt row stays where it is.
 func (b *batch) moveRows(maxBytes int64) error {
-	for n := 0; len(b.moves) > 0 && n < b.maxRows && b.bytes < maxBytes; n++ {
+	for n := 0; len(b.moves) > 0 && n < b.maxRows && b.heldBytes < maxBytes; n++ {
 		move := b.moves[0]
 		b.moves = b.moves[1:]
 
@@ -331,12 +333,12 @@ func (b *batch) moveToReadyLane(move queue.LaneMove) error {
 	}
 	b.del(schema.Times, b.timeKey(queue.TimeKey{At: move.Due, ID: move.ID, Kind: queue.TimeDue}))
 	if schema.NeedsIDRow(readyKey) {
-		b.put(schema.IDs, b.idKey(&delayed), b.cut(schema.AppendID(b.smallRoom(), readyKey)))
+		b.put(schema.IDs, b.idKey(&delayed), b.takeAppended(schema.AppendID(b.reserveSmall(), readyKey)))
 	} else {
 		b.del(schema.IDs, b.idKey(&delayed))
 	}
 
-	b.bytes += int64(len(value))
+	b.heldBytes += int64(len(value))
 	b.writes[schema.Messages] = append(b.writes[schema.Messages], treeWrite{key: readyKey, value: value, isNew: true})
 	return nil
 }

@@ -67,7 +67,7 @@ func (b *batch) deleteMessage(r *removal) (found bool, err error) {
 	if err != nil || !found {
 		return false, err
 	}
-	b.volume += len(value)
+	b.writtenBytes += len(value)
 	b.deleteBody(&row)
 	b.deleteReferences(r.key, &row)
 	return true, b.execute(schema.Messages, &treeWrite{key: r.key, del: true})
@@ -77,7 +77,7 @@ func (b *batch) deleteMessage(r *removal) (found bool, err error) {
 func (b *batch) deleteReferences(key []byte, row *queue.Row) {
 	ready := schema.LaneOf(key) == queue.LaneReady
 	b.deleteHold(key, row)
-	b.deleteKey(row)
+	b.deleteJobKey(row)
 	if schema.NeedsIDRow(key) {
 		b.del(schema.IDs, b.idKey(row))
 	}

@@ -15,8 +15,8 @@ const (
 	writeOverhead = 32 // approximate bytes of a write in addition to its key and value
 )
 
-// errScattered aborts a batch that has dirtied more than maxDirtyPages. It is retried with fewer rows.
-var errScattered = errors.New("batch dirties too many pages")
+// errTooManyDirtyPages aborts a batch that has dirtied more than maxDirtyPages. It is retried with fewer rows.
+var errTooManyDirtyPages = errors.New("batch dirties too many pages")
 
 type treeWrite struct {
 	key, value []byte
@@ -48,12 +48,12 @@ func (b *batch) flush() error {
 	return nil
 }
 
-// execute performs one write in the batch's transaction, or returns errScattered if the batch must be split.
+// execute performs one write in the batch's transaction, or returns errTooManyDirtyPages if the batch must be split.
 func (b *batch) execute(table int, w *treeWrite) error {
-	b.volume += writeOverhead + len(w.key) + len(w.value)
+	b.writtenBytes += writeOverhead + len(w.key) + len(w.value)
 	switch {
 	case b.tx.DirtyPages() > maxDirtyPages && b.maxRows > minBatchRows:
-		return errScattered
+		return errTooManyDirtyPages
 	case w.del:
 		return b.tx.Discard(table, w.key)
 	case w.isNew:
@@ -66,9 +66,9 @@ func (b *batch) execute(table int, w *treeWrite) error {
 // File).
 func (f *File) LimitNextBatch(bytes int64) { f.maxBytes = min(f.maxBytes, bytes) }
 
-// resize sets the size of the next batch from the pages that the last one dirtied. The caller must hold the writer lock
-// (see File).
-func (f *File) resize(dirtyPages int) {
+// adjustMaxRows sets the size of the next batch from the pages that the last one dirtied. The caller must hold the
+// writer lock (see File).
+func (f *File) adjustMaxRows(dirtyPages int) {
 	switch {
 	case dirtyPages > maxDirtyPages:
 		f.maxRows /= 4

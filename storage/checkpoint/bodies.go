@@ -32,11 +32,13 @@ func (b *batch) storesApart(body []byte) bool {
 	return b.isLarge(body) && b.format >= queue.Format4
 }
 
-func (b *batch) bodyKey(id uint64) []byte { return b.cut(schema.AppendBodyKey(b.smallRoom(), id)) }
+func (b *batch) bodyKey(id uint64) []byte {
+	return b.takeAppended(schema.AppendBodyKey(b.reserveSmall(), id))
+}
 
 // putNewBody adds the write for the body of a message that the batch enqueues, if it is stored apart.
 func (b *batch) putNewBody(r *newRow) {
-	if r.value == nil { // a later record may have replaced the body
+	if r.encoded == nil { // a later record may have replaced the body
 		r.Apart = b.storesApart(r.Body)
 	}
 	if r.Apart {
@@ -74,12 +76,12 @@ func (b *batch) deleteBody(row *queue.Row) {
 // reports whether another call may free more.
 func (f *File) FreeDeletedBodies() (more bool) {
 	more, err := f.RemoveAnyDeleted()
-	f.noteUnremoved(err)
+	f.logRemovalFailure(err)
 	return more
 }
 
-// noteUnremoved logs why deleted bodies were not removed. A failure loses nothing.
-func (f *File) noteUnremoved(err error) {
+// logRemovalFailure logs why deleted bodies were not removed. A failure loses nothing.
+func (f *File) logRemovalFailure(err error) {
 	if err := f.skipCorrupt(err); err != nil && !errors.Is(err, syscall.ENOSPC) {
 		f.log.Warn("deleted bodies were not removed from the tree; will retry", "err", err)
 	}
@@ -94,7 +96,7 @@ func (f *File) attachBody(v *tree.View, row *queue.Row) error {
 	var key [8]byte
 	body, found, err := v.Get(schema.Bodies, schema.AppendBodyKey(key[:0], row.ID))
 	if err == nil && (!found || len(body) != int(row.Size)) {
-		err = f.corrupt("body row", fmt.Errorf("message %d lacks its body of %d bytes", row.ID, row.Size))
+		err = f.corruptError("body row", fmt.Errorf("message %d lacks its body of %d bytes", row.ID, row.Size))
 	}
 	row.Body, row.Apart = body, false
 	return err

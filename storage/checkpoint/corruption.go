@@ -39,11 +39,11 @@ func (f *File) Damaged() bool { return f.damage.Any() }
 // unchanged.
 func (f *File) skipCorrupt(err error) error {
 	if damage, ok := errors.AsType[*tree.CorruptError](err); ok {
-		f.damaged(damage)
+		f.logCorrupt(damage)
 		return nil
 	}
 	return err
 }
 
-// damaged is the callback by which a scan logs the corrupt rows that it skips.
-func (f *File) damaged(err *tree.CorruptError) { f.damage.Note(err) }
+// logCorrupt is the callback by which a scan logs the corrupt rows that it skips.
+func (f *File) logCorrupt(err *tree.CorruptError) { f.damage.Note(err) }

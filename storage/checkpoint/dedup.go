@@ -24,7 +24,7 @@ func (b *batch) addDedup(op *queue.Op) {
 		b.put(schema.Dedup, schema.DedupKey(op.DedupUntil, op.Queue, op.Dedup), nil)
 	} else if op.DedupUntil > b.expiredUpTo {
 		b.dedup = append(b.dedup, schema.DedupHashRow{Hash: queue.HashDedup(b.queues[op.Queue].Name, op.Dedup), Until: op.DedupUntil})
-		b.volume += dedupRowBytes
+		b.writtenBytes += dedupRowBytes
 	}
 }
 
@@ -56,7 +56,7 @@ func (f *File) DedupUntil(h queue.DedupHash) (until int64, err error) {
 		until, err = f.dedupUntil(v, h)
 		return err
 	})
-	f.dedupRead.Store(true)
+	f.lookupMappedPages.Store(true)
 	return until, err
 }
 
@@ -67,7 +67,7 @@ func (f *File) dedupUntil(v *tree.View, h queue.DedupHash) (int64, error) {
 	}
 	r, err := schema.DecodeDedupHash(h[:], value)
 	if err != nil {
-		return 0, f.corrupt("dedup hash row", err)
+		return 0, f.corruptError("dedup hash row", err)
 	}
 	return r.Until, nil
 }
@@ -78,7 +78,7 @@ func (f *File) restoreDedup(v *tree.View, ix *queue.Index, now int64) error {
 	err := v.ScanIntact(schema.DedupHashes, nil, nil, func(_, _ []byte) error {
 		f.dedup.shards = make([]dedupShard, shardCount)
 		return tree.ErrStop
-	}, f.damaged)
+	}, f.logCorrupt)
 	if err != nil {
 		return err
 	}
@@ -96,7 +96,7 @@ type dedupSweep struct {
 	now        int64
 	maxWords   int // of one filter
 	maxDeletes int
-	read       int
+	rowsRead   int
 	live       []schema.DedupHashRow // of the current shard
 	expired    []queue.DedupHash
 }
@@ -115,21 +115,21 @@ func (f *File) SweepDedup(now, filterBytes int64) (more bool, err error) {
 	// Visit each shard at most once, starting where the previous call stopped.
 	var sweptShards []int
 	for range filters.shards {
-		more = sweep.read >= dedupSweepReads || len(sweep.expired) == sweep.maxDeletes
+		more = sweep.rowsRead >= dedupSweepReads || len(sweep.expired) == sweep.maxDeletes
 		if more {
 			break
 		}
 		i := filters.next
 		filters.next = (i + 1) % shardCount
-		if filters.shards[i].due(now) {
+		if filters.shards[i].needsSweep(now) {
 			sweptShards = append(sweptShards, i)
 			err = cmp.Or(err, f.sweepShard(&sweep, i))
 		}
 	}
 
 	// Release the mapped pages that this sweep, or the lookups since the last one, have touched.
-	wasRead := f.dedupRead.Swap(false)
-	if wasRead || sweep.read > 0 {
+	wasRead := f.lookupMappedPages.Swap(false)
+	if wasRead || sweep.rowsRead > 0 {
 		defer f.DropPages()
 	}
 
@@ -147,10 +147,10 @@ func (f *File) sweepShard(s *dedupSweep, i int) error {
 	allExpiredFit := true
 	err := f.View(func(v *tree.View) error {
 		return v.ScanIntact(schema.DedupHashes, shardStart(i), shardStart(i+1), func(key, value []byte) error {
-			s.read++
+			s.rowsRead++
 			switch r, err := schema.DecodeDedupHash(key, value); {
 			case err != nil:
-				return f.skipCorrupt(f.corrupt("dedup hash row", err))
+				return f.skipCorrupt(f.corruptError("dedup hash row", err))
 			case r.Until > s.now:
 				s.live = append(s.live, r)
 			case len(s.expired) < s.maxDeletes:
@@ -159,7 +159,7 @@ func (f *File) sweepShard(s *dedupSweep, i int) error {
 				allExpiredFit = false
 			}
 			return nil
-		}, f.damaged)
+		}, f.logCorrupt)
 	})
 	if err != nil {
 		return err

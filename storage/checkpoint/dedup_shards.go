@@ -29,20 +29,20 @@ type dedupShards struct {
 
 // dedupShard describes one range. The zero value is a range that has not been read yet.
 type dedupShard struct {
-	filter   bloom
-	room     int   // IDs that may be added before the filter must be rebuilt
-	earliest int64 // Unix ms of the first expiry
-	rested   int64 // Unix ms before which expiry does not cause a sweep
+	filter        bloom
+	room          int   // IDs that may be added before the filter must be rebuilt
+	firstExpiry   int64 // Unix ms of the first expiry
+	noSweepBefore int64 // Unix ms before which expiry does not cause a sweep
 }
 
 // newShard returns an empty shard sized for the given number of IDs plus headroom. The caller then adds them.
 func newShard(ids, maxWords int, now int64) dedupShard {
 	room := ids + ids/2 + minShardRoom
 	return dedupShard{
-		filter:   make(bloom, max(1, min(room/idsPerWord, maxWords))),
-		room:     room,
-		earliest: math.MaxInt64,
-		rested:   now + int64(ids)*restPerID,
+		filter:        make(bloom, max(1, min(room/idsPerWord, maxWords))),
+		room:          room,
+		firstExpiry:   math.MaxInt64,
+		noSweepBefore: now + int64(ids)*restPerID,
 	}
 }
 
@@ -52,13 +52,13 @@ func (s *dedupShard) add(r schema.DedupHashRow) {
 		*word |= mask
 	}
 	s.room--
-	s.earliest = min(s.earliest, r.Until)
+	s.firstExpiry = min(s.firstExpiry, r.Until)
 }
 
-// due reports whether the shard needs a sweep: its filter is full or not built yet, or it has expired IDs and its
-// rest period is over.
-func (s *dedupShard) due(now int64) bool {
-	return s.room <= 0 || max(s.earliest, s.rested) <= now-now%sweepPeriod
+// needsSweep reports whether the shard needs a sweep: its filter is full or not built yet, or it has expired IDs and
+// its rest period is over.
+func (s *dedupShard) needsSweep(now int64) bool {
+	return s.room <= 0 || max(s.firstExpiry, s.noSweepBefore) <= now-now%sweepPeriod
 }
 
 func shardOf(h queue.DedupHash) int { return int(binary.BigEndian.Uint16(h[:]) >> (16 - shardBits)) }
@@ -91,8 +91,8 @@ func (d *dedupShards) retryLater(shards []int, now int64) {
 	for _, i := range shards {
 		shard := &d.shards[i]
 		shard.room = max(shard.room, minShardRoom)
-		shard.earliest = now
-		shard.rested = now + sweepPeriod
+		shard.firstExpiry = now
+		shard.noSweepBefore = now + sweepPeriod
 	}
 }
 

@@ -27,7 +27,7 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 	chargeRow := func(key []byte, size int) error {
 		due, id, err := schema.DecodeMessageKey(key)
 		if err != nil {
-			return f.corrupt("message row", err)
+			return f.corruptError("message row", err)
 		}
 		pageFull := len(rows) == r.Rows || r.Bytes <= 0 || r.ReadBytes <= 0
 		if pageFull || int64(due) > r.Horizon {
@@ -44,7 +44,7 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 		}
 		row, err := schema.DecodeMessage(key, value)
 		if err != nil {
-			return f.corrupt("message row", err)
+			return f.corruptError("message row", err)
 		}
 		if row.Stamp() <= r.PurgedID {
 			return nil
@@ -64,7 +64,7 @@ func (f *File) ReadDelayed(r DelayedRange) (rows []queue.Row, next queue.TimeKey
 	from := schema.MessageKey(r.Queue, queue.LaneDelayed, uint64(r.From.At), r.From.ID)
 	to := schema.LaneGroup(r.Queue, queue.LaneDelayed+1)
 	err = f.View(func(v *tree.View) error {
-		return v.ScanWithDeleted(schema.Messages, from, to, collectRow, chargeRow, f.damaged)
+		return v.ScanWithDeleted(schema.Messages, from, to, collectRow, chargeRow, f.logCorrupt)
 	})
 	return rows, next, err
 }

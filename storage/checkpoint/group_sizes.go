@@ -45,9 +45,9 @@ const (
 // GroupSizes counts the ready messages of message groups, keyed by group hash. If complete is true, the groups that
 // are missing from sizes have no ready messages. It needs no lock.
 func (f *File) GroupSizes(c GroupCount) (sizes map[uint64]*GroupSize, complete bool, err error) {
-	g := groupCounter{GroupCount: c, f: f, sizes: make(map[uint64]*GroupSize)}
+	g := groupCounter{GroupCount: c, file: f, sizes: make(map[uint64]*GroupSize)}
 	err = f.View(func(v *tree.View) (err error) {
-		g.v = v
+		g.view = v
 		if err = g.countChosen(c.Budget / 4 * 3); err == nil {
 			complete, err = g.countOthers(c.Budget / 4)
 		}
@@ -62,8 +62,8 @@ func (f *File) GroupSizes(c GroupCount) (sizes map[uint64]*GroupSize, complete b
 // groupCounter is one call of GroupSizes.
 type groupCounter struct {
 	GroupCount
-	f     *File
-	v     *tree.View
+	file  *File
+	view  *tree.View
 	sizes map[uint64]*GroupSize
 	spent int64
 }
@@ -98,7 +98,7 @@ type groupSample struct {
 func (g *groupCounter) sampleGroups() (groupSample, error) {
 	s := groupSample{hits: make(map[uint64]int), lastKey: make(map[uint64][]byte)}
 	from, to := groupStart(g.Queue, queue.FirstGroupHash), schema.LaneGroup(g.Queue, queue.LaneReady+1)
-	err := g.v.Sample(schema.Messages, from, to, groupSamples, func(key []byte) {
+	err := g.view.Sample(schema.Messages, from, to, groupSamples, func(key []byte) {
 		order, _, err := schema.DecodeMessageKey(key)
 		if err != nil {
 			return
@@ -191,13 +191,13 @@ func (g *groupCounter) scan(from, to []byte, maxSpent int64, sizeOf func(hash ui
 		return nil
 	}
 
-	err = g.v.ScanWithDeleted(schema.Messages, from, to, func(key, value []byte) error {
+	err = g.view.ScanWithDeleted(schema.Messages, from, to, func(key, value []byte) error {
 		if err := chargeRow(key, len(value)); err != nil {
 			return err
 		}
 
 		return g.countRow(key, value, sizeOf)
-	}, chargeRow, g.f.damaged)
+	}, chargeRow, g.file.logCorrupt)
 
 	g.spent += countSeekCost
 	return complete, err
@@ -207,7 +207,7 @@ func (g *groupCounter) scan(from, to []byte, maxSpent int64, sizeOf func(hash ui
 func (g *groupCounter) countRow(key, value []byte, sizeOf func(hash uint64) *GroupSize) error {
 	order, id, err := schema.DecodeMessageKey(key)
 	if err != nil {
-		return g.f.corrupt("message row", err)
+		return g.file.corruptError("message row", err)
 	}
 	hash, _ := queue.SplitOrder(order)
 	size := sizeOf(hash)
@@ -217,7 +217,7 @@ func (g *groupCounter) countRow(key, value []byte, sizeOf func(hash uint64) *Gro
 	if size.Name == "" || id <= g.PurgedID {
 		row, err := schema.DecodeMessage(key, value)
 		if err != nil {
-			return g.f.corrupt("message row", err)
+			return g.file.corruptError("message row", err)
 		}
 		if row.Stamp() <= g.PurgedID || row.More == nil {
 			return nil

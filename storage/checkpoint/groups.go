@@ -16,7 +16,7 @@ import (
 // the index lock.
 func (f *File) ReadGroups(r WindowRange, read *queue.GroupRead) error {
 	return f.View(func(v *tree.View) error {
-		g := groupReader{f: f, v: v, left: r, read: read, began: time.Now()}
+		g := groupReader{file: f, view: v, budget: r, read: read, began: time.Now()}
 		if read.Sweep {
 			return g.sweep()
 		}
@@ -27,17 +27,17 @@ func (f *File) ReadGroups(r WindowRange, read *queue.GroupRead) error {
 // groupReader is the state of one ReadGroups call. It always makes progress on its first group, whatever the
 // limits.
 type groupReader struct {
-	f    *File
-	v    *tree.View
-	left WindowRange // what is left of the limits
-	read *queue.GroupRead
+	file   *File
+	view   *tree.View
+	budget WindowRange // what is left of the limits
+	read   *queue.GroupRead
 
 	began time.Time
 }
 
-// spent reports whether the read has reached one of its limits on rows, bytes or time.
-func (g *groupReader) spent() bool {
-	limitReached := g.left.Rows <= 0 || g.left.Bytes <= 0 || g.left.SkipBytes <= 0
+// budgetSpent reports whether the read has reached one of its limits on rows, bytes or time.
+func (g *groupReader) budgetSpent() bool {
+	limitReached := g.budget.Rows <= 0 || g.budget.Bytes <= 0 || g.budget.SkipBytes <= 0
 	return limitReached || (g.read.MaxTime > 0 && time.Since(g.began) > g.read.MaxTime)
 }
 
@@ -47,13 +47,13 @@ func (g *groupReader) scan(from queue.ReadyPlace, end uint64, visit func(at queu
 	each := func(key, value []byte, size int) error {
 		order, _, err := schema.DecodeMessageKey(key)
 		if err != nil {
-			return g.f.corrupt("message row", err)
+			return g.file.corruptError("message row", err)
 		}
 		return visit(queue.ReadyPlace{Order: order, ID: schema.PlaceInOrder(key)}, key, value, size)
 	}
-	return g.v.ScanWithDeleted(schema.Messages, schema.MessageKey(g.left.Queue, queue.LaneReady, from.Order, from.ID), groupStart(g.left.Queue, end),
+	return g.view.ScanWithDeleted(schema.Messages, schema.MessageKey(g.budget.Queue, queue.LaneReady, from.Order, from.ID), groupStart(g.budget.Queue, end),
 		func(key, value []byte) error { return each(key, value, len(value)) },
-		func(key []byte, size int) error { return each(key, nil, size) }, g.f.damaged)
+		func(key []byte, size int) error { return each(key, nil, size) }, g.file.logCorrupt)
 }
 
 // groupStart returns a lower bound for the keys of the message group with this hash.
@@ -61,11 +61,11 @@ func groupStart(q uint32, hash uint64) []byte {
 	return schema.MessageKey(q, queue.LaneReady, queue.OrderOf(hash, 0), 0)
 }
 
-// take appends a message to rows, unless it is deleted, purged, corrupt or reported by g.read.Removed. When a limit
-// ends the read of this group, it sets rows.Next to where the next read resumes.
-func (g *groupReader) take(rows *queue.GroupRows, at queue.ReadyPlace, key, value []byte, size int) error {
+// collectRow appends a message to rows, unless it is deleted, purged, corrupt or reported by g.read.Removed. When a
+// limit ends the read of this group, it sets rows.Next to where the next read resumes.
+func (g *groupReader) collectRow(rows *queue.GroupRows, at queue.ReadyPlace, key, value []byte, size int) error {
 	deleted := value == nil
-	full := len(rows.Rows) == g.read.Each || (len(rows.Rows) > 0 && g.left.Bytes <= 0)
+	full := len(rows.Rows) == g.read.Each || (len(rows.Rows) > 0 && g.budget.Bytes <= 0)
 	if full && !deleted {
 		rows.Next = at
 		return nil
@@ -78,31 +78,31 @@ func (g *groupReader) take(rows *queue.GroupRows, at queue.ReadyPlace, key, valu
 
 	row, err := schema.DecodeMessage(key, value)
 	if err != nil {
-		return g.f.corrupt("message row", err)
+		return g.file.corruptError("message row", err)
 	}
 
 	// If key and fields disagree, the index would put the message into one group and take it out of another.
 	if row.Order() != at.Order {
-		return g.f.skipCorrupt(g.f.corrupt("message row", fmt.Errorf("message %d is stored outside its group or priority", row.ID)))
+		return g.file.skipCorrupt(g.file.corruptError("message row", fmt.Errorf("message %d is stored outside its group or priority", row.ID)))
 	}
-	if row.Stamp() <= g.left.PurgedID {
+	if row.Stamp() <= g.budget.PurgedID {
 		g.chargeSkippedRow(rows, at, size)
 		return nil
 	}
 
-	if err := g.f.attachBody(g.v, &row); err != nil {
-		return g.f.skipCorrupt(err)
+	if err := g.file.attachBody(g.view, &row); err != nil {
+		return g.file.skipCorrupt(err)
 	}
-	g.left.Rows--
-	rows.Rows = append(rows.Rows, g.left.keep(row))
+	g.budget.Rows--
+	rows.Rows = append(rows.Rows, g.budget.copyAndCharge(row))
 	return nil
 }
 
 // chargeSkippedRow ends the read of a group once the budget for skipped rows is spent. That bounds the time taken by a
 // long run of deleted rows.
 func (g *groupReader) chargeSkippedRow(rows *queue.GroupRows, at queue.ReadyPlace, size int) {
-	g.left.SkipBytes -= int64(skipOverhead + size)
-	if g.left.SkipBytes <= 0 {
+	g.budget.SkipBytes -= int64(skipOverhead + size)
+	if g.budget.SkipBytes <= 0 {
 		rows.Next = queue.ReadyPlace{Order: at.Order, ID: at.ID + 1}
 	}
 }
@@ -112,14 +112,14 @@ func (g *groupReader) removed(key []byte) bool {
 	return g.read.Removed != nil && g.read.Removed(id)
 }
 
-// ended reports whether a limit has stopped the read of a group, which may therefore have more rows.
-func ended(rows *queue.GroupRows) bool { return rows.Next != queue.ReadyPlace{} }
+// hitLimit reports whether a limit has stopped the read of a group, which may therefore have more rows.
+func hitLimit(rows *queue.GroupRows) bool { return rows.Next != queue.ReadyPlace{} }
 
 // refill reads the next messages of each group in g.read.Groups. If it runs into its limits, it truncates that list
 // to the groups that it has read.
 func (g *groupReader) refill() error {
 	for i := range g.read.Groups {
-		if i > 0 && g.spent() {
+		if i > 0 && g.budgetSpent() {
 			g.read.Groups = g.read.Groups[:i]
 			break
 		}
@@ -127,10 +127,10 @@ func (g *groupReader) refill() error {
 		rows := &g.read.Groups[i]
 		hash, _ := queue.SplitOrder(rows.From.Order)
 		err := g.scan(rows.From, hash+1, func(at queue.ReadyPlace, key, value []byte, size int) error {
-			if err := g.take(rows, at, key, value, size); err != nil {
+			if err := g.collectRow(rows, at, key, value, size); err != nil {
 				return err
 			}
-			if ended(rows) {
+			if hitLimit(rows) {
 				return tree.ErrStop
 			}
 			return nil
@@ -179,7 +179,7 @@ type groupSweep struct {
 // visitRow adds a row to its group, or skips it if enough of that group has been read.
 func (s *groupSweep) visitRow(at queue.ReadyPlace, key, value []byte, size int) error {
 	if hash, _ := queue.SplitOrder(at.Order); hash != s.currentHash {
-		if s.currentHash != 0 && s.reader.spent() {
+		if s.currentHash != 0 && s.reader.budgetSpent() {
 			s.reader.read.To = hash
 			return tree.ErrStop
 		}
@@ -189,10 +189,10 @@ func (s *groupSweep) visitRow(at queue.ReadyPlace, key, value []byte, size int) 
 		s.skippedRows = 0
 	}
 
-	if ended(&s.rows) {
+	if hitLimit(&s.rows) {
 		return s.skipRow()
 	}
-	return s.reader.take(&s.rows, at, key, value, size)
+	return s.reader.collectRow(&s.rows, at, key, value, size)
 }
 
 // skipRow steps over a few rows, which is cheaper than a seek if the group is short. After that it stops the scan for
@@ -202,7 +202,7 @@ func (s *groupSweep) skipRow() error {
 	switch {
 	case s.eagerSeeksLeft > 0:
 		s.eagerSeeksLeft--
-	case s.skippedRows < 2*seekAfter:
+	case s.skippedRows < 2*skipsBeforeSeek:
 		return nil
 	default:
 		s.eagerSeeksLeft = longNeighbors
@@ -215,7 +215,7 @@ func (s *groupSweep) skipRow() error {
 
 // finishGroup adds the current group to the result, unless it is known to be empty.
 func (s *groupSweep) finishGroup() {
-	if len(s.rows.Rows) > 0 || ended(&s.rows) {
+	if len(s.rows.Rows) > 0 || hitLimit(&s.rows) {
 		s.reader.read.Groups = append(s.reader.read.Groups, s.rows)
 	}
 }
@@ -227,6 +227,6 @@ func (f *File) mayHaveGroups(v *tree.View, num uint32) (found bool, err error) {
 		return tree.ErrStop
 	}
 	err = v.ScanWithDeleted(schema.Messages, groupStart(num, queue.FirstGroupHash), schema.LaneGroup(num, queue.LaneReady+1),
-		func(key, _ []byte) error { return stop(key, 0) }, stop, f.damaged)
+		func(key, _ []byte) error { return stop(key, 0) }, stop, f.logCorrupt)
 	return found, err
 }

@@ -10,7 +10,7 @@ import (
 // slot of its ordered message group.
 func (b *batch) putHold(key []byte, row *queue.Row) {
 	if schema.HasHold(key, row) {
-		b.put(schema.Holds, b.idKey(row), b.cut(schema.AppendHold(b.smallRoom(), row)))
+		b.put(schema.Holds, b.idKey(row), b.takeAppended(schema.AppendHold(b.reserveSmall(), row)))
 	}
 }
 
@@ -36,9 +36,9 @@ func (f *File) eachHold(v *tree.View, use func(queue.Hold)) error {
 	return v.ScanIntact(schema.Holds, nil, nil, func(key, value []byte) error {
 		h, err := schema.DecodeHold(key, value)
 		if err != nil {
-			return f.corrupt("hold row", err)
+			return f.corruptError("hold row", err)
 		}
 		use(h)
 		return nil
-	}, f.damaged)
+	}, f.logCorrupt)
 }

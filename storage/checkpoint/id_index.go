@@ -11,8 +11,8 @@ import (
 	"qserver/storage/tree"
 )
 
-// sortedIDs is how many messages IndexIDs sorts at once, in 32 MiB. Each such chunk may rewrite the whole table.
-const sortedIDs = 1 << 20
+// idChunkRows is how many messages IndexIDs sorts at once, in 32 MiB. Each such chunk may rewrite the whole table.
+const idChunkRows = 1 << 20
 
 // idRow is a row of the table IDs.
 type idRow struct {
@@ -60,7 +60,7 @@ func (f *File) IndexIDs(progress func(done int64)) error {
 // readSortedIDRows fills the empty slice rows with a large chunk of messages, starting at the key from, and sorts them
 // from lane order into that of the table IDs. next is where the following chunk begins, or nil at the end.
 func (f *File) readSortedIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, err error) {
-	for from != nil && len(rows) < sortedIDs {
+	for from != nil && len(rows) < idChunkRows {
 		if rows, from, err = f.appendIDRows(rows, from); err != nil {
 			return nil, nil, err
 		}
@@ -78,7 +78,7 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 			queueNum := binary.BigEndian.Uint32(key)
 			order, id, err := schema.DecodeMessageKey(key)
 			if err != nil {
-				return f.corrupt("message row", err)
+				return f.corruptError("message row", err)
 			}
 
 			lane := schema.LaneOf(key)
@@ -86,7 +86,7 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 				next = schema.LaneGroup(queueNum, queue.LaneDelayed)
 				return tree.ErrStop
 			}
-			if len(rows) == sortedIDs || bytesRead >= BatchBytes {
+			if len(rows) == idChunkRows || bytesRead >= BatchBytes {
 				next = bytes.Clone(key)
 				return tree.ErrStop
 			}
@@ -96,7 +96,7 @@ func (f *File) appendIDRows(rows []idRow, from []byte) (_ []idRow, next []byte, 
 				rows = append(rows, idRow{id: id, order: order, position: schema.PlaceInOrder(key), queue: queueNum, lane: lane})
 			}
 			return nil
-		}, f.damaged)
+		}, f.logCorrupt)
 	})
 
 	if bytesRead >= BatchBytes {

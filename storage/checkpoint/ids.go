@@ -131,7 +131,7 @@ func (f *File) keyByID(v *tree.View, q uint32, id uint64) ([]byte, error) {
 	}
 	message, err := schema.DecodeID(key, value)
 	if err != nil {
-		return nil, f.corrupt("id row", err)
+		return nil, f.corruptError("id row", err)
 	}
 	return message, nil
 }

@@ -9,29 +9,29 @@ import (
 	"qserver/storage/tree"
 )
 
-// putKey adds the row of a message's job key, if it has one.
-func (b *batch) putKey(row *queue.Row) {
+// putJobKey adds the row of a message's job key, if it has one.
+func (b *batch) putJobKey(row *queue.Row) {
 	if schema.HasKeyRow(row) {
-		b.put(schema.Keys, b.keyRow(row), b.cut(schema.AppendKeyValue(b.smallRoom(), row)))
+		b.put(schema.Keys, b.keyRow(row), b.takeAppended(schema.AppendKeyValue(b.reserveSmall(), row)))
 	}
 }
 
-// deleteKey is the reverse of putKey.
-func (b *batch) deleteKey(row *queue.Row) {
+// deleteJobKey is the reverse of putJobKey.
+func (b *batch) deleteJobKey(row *queue.Row) {
 	if schema.HasKeyRow(row) {
 		b.del(schema.Keys, b.keyRow(row))
 	}
 }
 
-// releaseKey deletes the job key of a message that is removed, buried or moved to another queue.
-func (b *batch) releaseKey(r *changedRow) {
+// releaseJobKey deletes the job key of a message that is removed, buried or moved to another queue.
+func (b *batch) releaseJobKey(r *changedRow) {
 	if r.removed || r.Died != 0 || r.Queue != r.old.Queue {
-		b.deleteKey(&r.old)
+		b.deleteJobKey(&r.old)
 	}
 }
 
 func (b *batch) keyRow(row *queue.Row) []byte {
-	return b.cut(schema.AppendKeyRow(b.smallRoom(), row.Queue, row.More.Key, row.ID))
+	return b.takeAppended(schema.AppendKeyRow(b.reserveSmall(), row.Queue, row.More.Key, row.ID))
 }
 
 // keyPageRows is how many rows one call of ReadKey looks at.
@@ -47,12 +47,12 @@ func (f *File) ReadKey(num uint32, jobKey string, from uint64) (*queue.KeyPage, 
 	endKey := schema.AppendKeyRow(nil, num, jobKey, 0)
 
 	// The flag makes the next SweepDedup release the pages that this read maps.
-	defer f.dedupRead.Store(true)
+	defer f.lookupMappedPages.Store(true)
 	return page, f.View(func(v *tree.View) error {
 		return v.ScanIntact(schema.Keys, startKey, endKey, func(key, value []byte) error {
 			_, id, order, err := schema.DecodeKeyRow(key, value)
 			if err != nil {
-				return f.skipCorrupt(f.corrupt("job key row", err))
+				return f.skipCorrupt(f.corruptError("job key row", err))
 			}
 
 			examined++
@@ -66,7 +66,7 @@ func (f *File) ReadKey(num uint32, jobKey string, from uint64) (*queue.KeyPage, 
 				page.Rows = append(page.Rows, row)
 			}
 			return f.skipCorrupt(err)
-		}, f.damaged)
+		}, f.logCorrupt)
 	})
 }
 
@@ -84,7 +84,7 @@ func (f *File) keyedMessage(v *tree.View, num uint32, id, order uint64) (row que
 		return row, err
 	}
 	if row.Row, err = schema.DecodeMessage(key, value); err != nil {
-		return row, f.corrupt("message row", err)
+		return row, f.corruptError("message row", err)
 	}
 	row.Lane, row.Body = schema.LaneOf(key), nil
 	return row, nil

@@ -13,7 +13,7 @@ func (f *File) LiveQueues() (map[uint32]queue.QueueRow, error) {
 		return v.Scan(schema.Queues, nil, nil, func(key, value []byte) error {
 			r, err := schema.DecodeQueue(key, value)
 			if err != nil {
-				return f.corrupt("queue row", err)
+				return f.corruptError("queue row", err)
 			}
 			err = f.readLanes(v, &r)
 			if r.Totals.Live > 0 {
@@ -29,7 +29,7 @@ func (f *File) readLanes(v *tree.View, r *schema.Queue) (err error) {
 	if r.Totals.Live == 0 {
 		return nil
 	}
-	if r.Delayed, err = f.delayedRows(v, r); err == nil {
+	if r.Delayed, err = f.countDelayed(v, r); err == nil {
 		r.Since, err = f.oldestSince(v, r)
 	}
 	if err == nil && r.Totals.Live > r.Delayed {
@@ -49,6 +49,6 @@ func (f *File) firstDue(v *tree.View, num uint32) (at int64, err error) {
 		return tree.ErrStop
 	}
 	from, to := schema.LaneGroup(num, queue.LaneDelayed), schema.LaneGroup(num, queue.LaneDelayed+1)
-	err = v.ScanWithDeleted(schema.Messages, from, to, func(key, _ []byte) error { return first(key, 0) }, first, f.damaged)
+	err = v.ScanWithDeleted(schema.Messages, from, to, func(key, _ []byte) error { return first(key, 0) }, first, f.logCorrupt)
 	return at, err
 }

@@ -46,7 +46,7 @@ func (b *batch) applyToLeases(op *queue.Op) error {
 		rows[leaseClockID] = queue.AppendLease(rows[leaseClockID][:0], &queue.Lease{Clock: int64(op.ID)})
 	case op.Kind.EndsLease():
 		delete(rows, op.ID)
-		mayBeInTree := b.leases.stored && (op.ID < b.first || op.Kind == queue.KindLeaseEnd)
+		mayBeInTree := b.leases.stored && (op.ID < b.firstNewID || op.Kind == queue.KindLeaseEnd)
 		if mayBeInTree {
 			if _, found, _ := b.tx.Get(schema.Leases, schema.LeaseKey(op.ID)); found { // corrupt or not
 				rows[op.ID] = nil
@@ -71,11 +71,11 @@ func (f *File) restoreLeases(v *tree.View, ix *queue.Index) error {
 	return v.ScanIntact(schema.Leases, nil, nil, func(key, value []byte) error {
 		l, err := schema.DecodeLease(key, value)
 		if err != nil {
-			return f.corrupt("lease row", err)
+			return f.corruptError("lease row", err)
 		}
 		ix.RestoreLease(l)
 		return nil
-	}, f.damaged)
+	}, f.logCorrupt)
 }
 
 // LeasedRows looks up the messages of leases. The result has an entry for each message ID, even after an error.
@@ -101,7 +101,7 @@ func (f *File) RowsOf(ops []*queue.Op) ([]queue.LeasedRow, error) {
 	rows := make([]queue.LeasedRow, len(ops))
 	return rows, f.View(func(v *tree.View) (err error) {
 		for i := 0; i < len(ops) && err == nil; i++ {
-			rows[i], err = f.firstRow(v, keysOf(ops[i]))
+			rows[i], err = f.firstRow(v, possibleKeys(ops[i]))
 		}
 		return err
 	})

@@ -9,5 +9,5 @@ func (f *File) UnpinLog() error {
 	if f.ulog.End().Segment == f.base.Place.Segment || f.ulog.Written() != f.base.Position {
 		return nil
 	}
-	return f.dropReader()
+	return f.closeReader()
 }

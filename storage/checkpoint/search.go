@@ -105,7 +105,7 @@ type laneSearch struct {
 func (s *laneSearch) visitRow(key, value []byte) error {
 	order, id, err := schema.DecodeMessageKey(key)
 	if err != nil {
-		return s.file.corrupt("message row", err)
+		return s.file.corruptError("message row", err)
 	}
 
 	if s.limitReached() {
@@ -118,7 +118,7 @@ func (s *laneSearch) visitRow(key, value []byte) error {
 		return s.skipRow(key, order)
 	}
 
-	row, matches, err := s.file.choose(s.view, &s.query, key, value, s.noteCorrupt)
+	row, matches, err := s.file.decodeIfMatching(s.view, &s.query, key, value, s.noteCorrupt)
 	s.found.Looked += max(int64(len(value)), int64(row.Size))
 	if matches {
 		s.query.Bytes -= int64(len(row.Body))
@@ -145,7 +145,7 @@ func (s *laneSearch) skipRow(key []byte, order uint64) error {
 	}
 
 	s.skippedRows++
-	if s.skippedRows < seekAfter {
+	if s.skippedRows < skipsBeforeSeek {
 		return nil
 	}
 	s.cursor, s.mustSeek = s.nextCandidate(Place{order, schema.PlaceInOrder(key)})
@@ -154,21 +154,21 @@ func (s *laneSearch) skipRow(key []byte, order uint64) error {
 
 func (s *laneSearch) noteCorrupt(damage *tree.CorruptError) {
 	s.found.Corrupt++
-	s.file.damaged(damage)
+	s.file.logCorrupt(damage)
 }
 
 // usualRows is how many rows a search allocates at once.
 const usualRows = 256
 
-// seekAfter is how many rows a search by ID skips before it seeks instead. A seek costs about as much as those
+// skipsBeforeSeek is how many rows a search by ID skips before it seeks instead. A seek costs about as much as those
 // rows.
-const seekAfter = 8
+const skipsBeforeSeek = 8
 
-// choose decodes a message and reports whether r.Match accepts it. If so, row has a copy of the body, truncated to
-// r.Cut. A message with a corrupt body is reported to damaged and not chosen.
-func (f *File) choose(v *tree.View, r *LaneRange, key, value []byte, damaged func(*tree.CorruptError)) (row queue.Row, chosen bool, err error) {
+// decodeIfMatching decodes a message and reports whether r.Match accepts it. If so, row has a copy of the body,
+// truncated to r.Cut. A message with a corrupt body is reported to damaged and not chosen.
+func (f *File) decodeIfMatching(v *tree.View, r *LaneRange, key, value []byte, damaged func(*tree.CorruptError)) (row queue.Row, chosen bool, err error) {
 	if row, err = schema.DecodeMessage(key, value); err != nil {
-		return row, false, f.corrupt("message row", err)
+		return row, false, f.corruptError("message row", err)
 	}
 	if err := f.attachBody(v, &row); err != nil {
 		if damage, ok := errors.AsType[*tree.CorruptError](err); ok {
@@ -189,7 +189,7 @@ func (f *File) choose(v *tree.View, r *LaneRange, key, value []byte, damaged fun
 func (f *File) Reread(r LaneRange, rows []queue.Row) (now []queue.Row, err error) {
 	err = f.View(func(v *tree.View) error {
 		for i := range rows {
-			key := keyIn(r.Queue, r.Lane, &rows[i])
+			key := keyInLane(r.Queue, r.Lane, &rows[i])
 			value, found, err := v.Get(schema.Messages, key)
 			if err = f.skipCorrupt(err); err != nil {
 				return err
@@ -198,7 +198,7 @@ func (f *File) Reread(r LaneRange, rows []queue.Row) (now []queue.Row, err error
 				continue
 			}
 
-			row, chosen, err := f.choose(v, &r, key, value, f.damaged)
+			row, chosen, err := f.decodeIfMatching(v, &r, key, value, f.logCorrupt)
 			if err != nil {
 				return err
 			}
@@ -211,7 +211,7 @@ func (f *File) Reread(r LaneRange, rows []queue.Row) (now []queue.Row, err error
 	return now, err
 }
 
-func keyIn(q uint32, lane queue.TreeLane, row *queue.Row) []byte {
+func keyInLane(q uint32, lane queue.TreeLane, row *queue.Row) []byte {
 	switch lane {
 	case queue.LaneReady:
 		return schema.AppendReadyKey(nil, q, row.Order(), row.Position(), row.ID)
@@ -238,10 +238,10 @@ func (f *File) ErrorGroups(num uint32, each func(g *schema.ErrorGroup)) error {
 		return v.ScanIntact(schema.Errors, from, to, func(key, value []byte) error {
 			g, err := schema.DecodeErrorGroup(key, value)
 			if err != nil {
-				return f.corrupt("error group row", err)
+				return f.corruptError("error group row", err)
 			}
 			each(&g)
 			return nil
-		}, f.damaged)
+		}, f.logCorrupt)
 	})
 }

@@ -22,7 +22,7 @@ func AdoptCopy(path string, history [16]byte, master string, progress func(done,
 	if err != nil {
 		return at, fmt.Errorf("verify the snapshot: %w", err)
 	}
-	return detach(path, func(tx *tree.Tx, _ *schema.Base) error {
+	return detachFromLog(path, func(tx *tree.Tx, _ *schema.Base) error {
 		return errors.Join(tx.Put(schema.Meta, schema.HistoryKey, history[:]), tx.Put(schema.Meta, schema.MasterKey, []byte(master)))
 	})
 }
@@ -41,14 +41,14 @@ func (f *File) BackupAt(view tree.Viewer, path string) error {
 	if err := f.CopyFileAt(view, path, nil); err != nil {
 		return err
 	}
-	_, err := detach(path, func(*tree.Tx, *schema.Base) error { return nil })
+	_, err := detachFromLog(path, func(*tree.Tx, *schema.Base) error { return nil })
 	return err
 }
 
-// detach marks the snapshot at path as independent of any log, by clearing Base.Place, and returns its log
+// detachFromLog marks the snapshot at path as independent of any log, by clearing Base.Place, and returns its log
 // position. Without that mark, a tree that lacks its log is treated as corrupt, because many later records may have
 // been lost. change may edit the base and write more rows in the same transaction.
-func detach(path string, change func(*tree.Tx, *schema.Base) error) (position ulog.Position, err error) {
+func detachFromLog(path string, change func(*tree.Tx, *schema.Base) error) (position ulog.Position, err error) {
 	t, err := tree.Open(path, tree.Options{Tables: schema.Specs()})
 	if err != nil {
 		return position, fmt.Errorf("open the snapshot: %w", err)

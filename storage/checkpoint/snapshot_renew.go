@@ -27,7 +27,7 @@ func Renew(path string, receipts uint64, recount bool) error {
 		return err
 	}
 
-	_, err = detach(path, func(tx *tree.Tx, base *schema.Base) error {
+	_, err = detachFromLog(path, func(tx *tree.Tx, base *schema.Base) error {
 		base.Receipts += receipts
 		for _, key := range leaseKeys {
 			if _, _, err := tx.Delete(schema.Leases, key); err != nil {

@@ -42,7 +42,7 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 		row, err := schema.DecodeMessage(key, schema.NoMessage)
 		pri, _, _ := schema.DecodeMessageKey(key)
 		if err != nil {
-			return f.corrupt("message row", err)
+			return f.corruptError("message row", err)
 		}
 		window.Complete = false
 		if len(window.Rows) == 0 {
@@ -60,7 +60,7 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 
 		row, err := schema.DecodeMessage(key, value)
 		if err != nil {
-			return f.corrupt("message row", err)
+			return f.corruptError("message row", err)
 		}
 		if row.Stamp() <= r.PurgedID {
 			return skipRow(key, len(value))
@@ -69,7 +69,7 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 		if err := f.attachBody(view, &row); err != nil {
 			return f.skipCorrupt(err)
 		}
-		window.Rows = append(window.Rows, r.keep(row))
+		window.Rows = append(window.Rows, r.copyAndCharge(row))
 		return nil
 	}
 
@@ -77,13 +77,13 @@ func (f *File) ReadWindow(r WindowRange) (Window, error) {
 	to := groupStart(r.Queue, queue.FirstGroupHash)
 	err := f.View(func(v *tree.View) error {
 		view = v
-		return v.ScanWithDeleted(schema.Messages, from, to, collectRow, skipRow, f.damaged)
+		return v.ScanWithDeleted(schema.Messages, from, to, collectRow, skipRow, f.logCorrupt)
 	})
 	return window, err
 }
 
-// keep returns row with a copy of its body, and subtracts the size of its body and fields from r.Bytes.
-func (r *WindowRange) keep(row queue.Row) queue.Row {
+// copyAndCharge returns row with a copy of its body, and subtracts the size of its body and fields from r.Bytes.
+func (r *WindowRange) copyAndCharge(row queue.Row) queue.Row {
 	r.Bytes -= int64(len(row.Body)) + row.More.Bytes()
 	row.Body = bulk.Append(bulk.Make(len(row.Body))[:0], row.Body)
 	return row
