@@ -12,9 +12,9 @@ type buffers struct {
 	rest  []byte // unused part of the last slab in use
 }
 
-// take returns n bytes, not necessarily zeroed, that stay reserved until the transaction ends. bbolt requires that of
+// alloc returns n bytes, not necessarily zeroed, that stay reserved until the transaction ends. bbolt requires that of
 // values.
-func (b *buffers) take(n int) []byte {
+func (b *buffers) alloc(n int) []byte {
 	if n > slabBytes/8 {
 		return bulk.Make(n)
 	}

@@ -37,10 +37,10 @@ func Check(path string, o Options, progress func(done, total int64), fn func(tab
 
 	c := &checker{path: path, fn: fn, progress: progress}
 	c.tally.tables = o.Tables
-	c.packed.c = c
+	c.packed.checker = c
 	c.report.Rows = make([]int64, len(o.Tables))
 
-	err = c.found(c.file(f))
+	err = c.recordIfCorrupt(c.checkFile(f))
 	if err != nil {
 		err = fmt.Errorf("check %s: %w", path, err)
 	}
@@ -49,59 +49,60 @@ func Check(path string, o Options, progress func(done, total int64), fn func(tab
 
 // checker holds the state of one pass over a file, by Check or Open. It is used by a single goroutine.
 type checker struct {
-	path     string
-	image    *image
-	view     *View
-	tally    tally
-	packed   packedRows
-	uses     []byte // by page: useNone, useSome or useLeaf
-	report   Report
-	fn       func(table int, key, value []byte) error
-	callback bool // fn has failed, so the error being returned is not a problem of the file
-	progress func(done, total int64)
-	pages    int64 // read so far
-	touched  int   // bytes read since the mapping was last dropped
-	unread   int   // the level of the leaves (the root is 1) to skip reading them; 0 to read them
+	path           string
+	image          *image
+	view           *View
+	tally          tally
+	packed         packedRows
+	pageUses       []byte // by page: useNone, useSome or useLeaf
+	report         Report
+	fn             func(table int, key, value []byte) error
+	callbackFailed bool // fn has failed, so the error being returned is not a problem of the file
+	progress       func(done, total int64)
+	pagesRead      int64 // read so far
+	touched        int   // bytes read since the mapping was last dropped
+	skipLevel      int   // the level of the leaves (the root is 1) to skip reading them; 0 to read them
 }
 
-func (c *checker) problem(p *CorruptError) {
+func (c *checker) addProblem(p *CorruptError) {
 	if len(c.report.Problems) < maxProblems {
 		c.report.Problems = append(c.report.Problems, p)
 	}
 }
 
-// found adds err to the report and returns nil if it is corruption of the file. It returns any other error unchanged.
-func (c *checker) found(err error) error {
-	if damage, ok := errors.AsType[*CorruptError](err); ok && !c.callback {
-		c.problem(damage)
+// recordIfCorrupt adds err to the report and returns nil if it is corruption of the file. It returns any other error
+// unchanged.
+func (c *checker) recordIfCorrupt(err error) error {
+	if damage, ok := errors.AsType[*CorruptError](err); ok && !c.callbackFailed {
+		c.addProblem(damage)
 		return nil
 	}
 	return err
 }
 
-// file maps f and runs all checks on it.
-func (c *checker) file(f *os.File) (err error) {
+// checkFile maps f and runs all checks on it.
+func (c *checker) checkFile(f *os.File) (err error) {
 	if c.image, err = openImage(f, c.path); err != nil {
 		return err
 	}
-	err = catchFaults(c.path, &c.image.source, c.all)
+	err = catchFaults(c.path, &c.image.source, c.checkAll)
 	return errors.Join(err, c.image.close())
 }
 
-// all checks the meta pages, the format row, every page and row, and finally the group records.
-func (c *checker) all() error {
+// checkAll checks the meta pages, the format row, every page and row, and finally the group records.
+func (c *checker) checkAll() error {
 	c.checkMetaPages()
-	if err := c.format(); err != nil {
+	if err := c.checkFormat(); err != nil {
 		return err
 	}
 
 	c.view = newView(c.tally.tables, &c.image.source)
-	if err := c.account(); err != nil {
+	if err := c.checkPageUse(); err != nil {
 		return err
 	}
 
 	// No plain row is left to trigger the delivery of the remaining packed rows. prefixGroup sorts after every table.
-	if err := c.found(c.packed.until([]byte{prefixGroup})); err != nil {
+	if err := c.recordIfCorrupt(c.packed.deliverBefore([]byte{prefixGroup})); err != nil {
 		return err
 	}
 
@@ -111,9 +112,9 @@ func (c *checker) all() error {
 
 func (c *checker) checkMetaPages() {
 	img := c.image
-	for i, valid := range img.metas {
+	for i, valid := range img.metaValid {
 		if !valid {
-			c.problem(&CorruptError{File: c.path, Offset: int64(i * img.pageSize),
+			c.addProblem(&CorruptError{File: c.path, Offset: int64(i * img.pageSize),
 				What: fmt.Sprintf("meta page %d is corrupt; the newest transaction may be lost, using transaction %d", i, img.meta.txid)})
 		}
 	}
@@ -121,21 +122,21 @@ func (c *checker) checkMetaPages() {
 
 // reportTally adds to the report the row counts, the lost rows and the groups that differ from their records.
 func (c *checker) reportTally() {
-	for _, mismatch := range c.tally.compare(true) {
-		c.problem(&CorruptError{File: c.path, Offset: -1, What: mismatch})
+	for _, mismatch := range c.tally.mismatches(true) {
+		c.addProblem(&CorruptError{File: c.path, Offset: -1, What: mismatch})
 	}
 
 	for i := range c.report.Rows {
 		c.report.Rows[i] = c.tally.rows[prefixTable+i]
 		if loss := c.tally.losses[prefixTable+i]; loss.rows > 0 || loss.blocks > 0 {
-			c.problem(&CorruptError{File: c.path, Offset: -1, Err: ErrRowsLost,
+			c.addProblem(&CorruptError{File: c.path, Offset: -1, Err: ErrRowsLost,
 				What: fmt.Sprintf("table %s has %d corrupt rows and lost rows in %d places", c.tally.tables[i].Name, loss.rows, loss.blocks)})
 		}
 	}
 }
 
-// format reads the format row. Only a file of another format is an error here.
-func (c *checker) format() error {
+// checkFormat reads the format row. Only a file of another format is an error here.
+func (c *checker) checkFormat() error {
 	value, found, err := newView(nil, &c.image.source).getRaw(formatKey)
 	if err != nil || !found {
 		return nil // the walk over the pages will find out why
@@ -147,19 +148,19 @@ func (c *checker) format() error {
 	return checkTables(stored, c.tally.tables)
 }
 
-// account records the use of every page by walking the free list and the tree. It reports pages that are used twice or
-// not at all.
-func (c *checker) account() error {
+// checkPageUse records the use of every page by walking the free list and the tree. It reports pages that are used
+// twice or not at all.
+func (c *checker) checkPageUse() error {
 	img := c.image
-	c.uses = make([]byte, img.pages)
-	c.uses[0], c.uses[1] = useSome, useSome // the meta pages
+	c.pageUses = make([]byte, img.pages)
+	c.pageUses[0], c.pageUses[1] = useSome, useSome // the meta pages
 
-	freelistErr := img.claimFree(c.uses)
-	if err := c.found(freelistErr); err != nil {
+	freelistErr := img.claimFree(c.pageUses)
+	if err := c.recordIfCorrupt(freelistErr); err != nil {
 		return err
 	}
 
-	if err := c.subtree(img.root, nil, nil, 0); err != nil {
+	if err := c.checkSubtree(img.root, nil, nil, 0); err != nil {
 		return err
 	}
 
@@ -174,60 +175,60 @@ func (c *checker) reportUnclaimedPages() error {
 	img := c.image
 	for id := uint64(2); id < img.pages; id++ {
 		// A leaf that was not read has claimed only its first page. Read it now, since this may be its overflow.
-		if c.uses[id] == useNone && c.uses[id-1] == useLeaf {
+		if c.pageUses[id] == useNone && c.pageUses[id-1] == useLeaf {
 			p, err := img.load(id-1, nil)
-			c.touch(len(p.buf))
+			c.noteBytesRead(len(p.buf))
 			if err == nil {
-				err = img.claim(c.uses, id, uint64(len(p.buf)/img.pageSize)-1, useSome)
+				err = img.claim(c.pageUses, id, uint64(len(p.buf)/img.pageSize)-1, useSome)
 			}
-			if err := c.found(err); err != nil {
+			if err := c.recordIfCorrupt(err); err != nil {
 				return err
 			}
 		}
-		if c.uses[id] == useNone {
-			c.problem(img.corrupt(id, "page %d is neither free nor in use", id))
+		if c.pageUses[id] == useNone {
+			c.addProblem(img.corruptError(id, "page %d is neither free nor in use", id))
 		}
 	}
 	return nil
 }
 
-// subtree checks page id and its descendants, whose keys must lie in [first, end). A nil bound is open.
-func (c *checker) subtree(id uint64, first, end []byte, depth int) error {
+// checkSubtree checks page id and its descendants, whose keys must lie in [first, end). A nil bound is open.
+func (c *checker) checkSubtree(id uint64, first, end []byte, depth int) error {
 	img := c.image
-	if depth+1 == c.unread {
-		return c.found(img.claim(c.uses, id, 1, useLeaf))
+	if depth+1 == c.skipLevel {
+		return c.recordIfCorrupt(img.claim(c.pageUses, id, 1, useLeaf))
 	}
 
 	p, err := img.load(id, first)
 	if err != nil {
-		return c.found(err)
+		return c.recordIfCorrupt(err)
 	}
 	if depth == maxDepth {
-		return c.found(img.corrupt(id, "the tree is deeper than %d levels", maxDepth))
+		return c.recordIfCorrupt(img.corruptError(id, "the tree is deeper than %d levels", maxDepth))
 	}
-	if err := img.claim(c.uses, id, uint64(len(p.buf)/img.pageSize), useSome); err != nil {
-		return c.found(err) // do not descend into a page twice
+	if err := img.claim(c.pageUses, id, uint64(len(p.buf)/img.pageSize), useSome); err != nil {
+		return c.recordIfCorrupt(err) // do not descend into a page twice
 	}
 
-	readsLeaves := c.unread == 0
+	readsLeaves := c.skipLevel == 0
 	if !readsLeaves && p.leaf {
-		return c.found(img.corrupt(id, "page %d is a leaf among branches", id))
+		return c.recordIfCorrupt(img.corruptError(id, "page %d is a leaf among branches", id))
 	}
 	if readsLeaves && end != nil && !p.endsBefore(end) {
-		c.problem(img.corrupt(id, "page %d overlaps the key range of the next page", id))
+		c.addProblem(img.corruptError(id, "page %d overlaps the key range of the next page", id))
 	}
 
 	c.notePageRead(len(p.buf))
 
 	if p.leaf {
-		return c.rows(&p)
+		return c.checkLeaf(&p)
 	}
 	for i := range p.count {
 		childEnd := end
 		if i+1 < p.count {
 			childEnd = p.key(i + 1)
 		}
-		if err := c.subtree(p.child(i), p.key(i), childEnd, depth+1); err != nil {
+		if err := c.checkSubtree(p.child(i), p.key(i), childEnd, depth+1); err != nil {
 			return err
 		}
 	}
@@ -237,44 +238,45 @@ func (c *checker) subtree(id uint64, first, end []byte, depth int) error {
 // notePageRead counts a page of size bytes, and reports progress periodically.
 func (c *checker) notePageRead(size int) {
 	img := c.image
-	c.pages++
-	if c.progress != nil && c.pages%1024 == 0 {
-		c.progress(c.pages*int64(img.pageSize), int64(img.pages)*int64(img.pageSize))
+	c.pagesRead++
+	if c.progress != nil && c.pagesRead%1024 == 0 {
+		c.progress(c.pagesRead*int64(img.pageSize), int64(img.pages)*int64(img.pageSize))
 	}
-	c.touch(size)
+	c.noteBytesRead(size)
 }
 
-// touch counts bytes read, and releases the mapped pages after every 16 MiB to bound the process's resident memory.
-func (c *checker) touch(bytes int) {
+// noteBytesRead counts bytes read, and releases the mapped pages after every 16 MiB to bound the process's resident
+// memory.
+func (c *checker) noteBytesRead(bytes int) {
 	c.touched += bytes
 	if c.touched >= 16<<20 {
 		c.touched = 0
-		drop(c.image.data)
+		dropPages(c.image.data)
 	}
 }
 
-// rows verifies and tallies the rows of a leaf. It delivers the live plain rows, each after the packed rows that
+// checkLeaf verifies and tallies the rows of a leaf. It delivers the live plain rows, each after the packed rows that
 // precede it.
-func (c *checker) rows(p *page) error {
+func (c *checker) checkLeaf(p *page) error {
 	if p.restored {
-		c.problem(c.image.corruptBlockKey(p.id))
+		c.addProblem(c.image.corruptBlockKey(p.id))
 	}
 
 	for i := range p.count {
 		key := p.key(i)
 		value, sum, ok := verifyValue(key, p.value(i))
 		if !ok || !c.tally.add(key, value, sum) {
-			c.problem(c.image.corrupt(p.id, "row %d of page %d fails its checksum", i, p.id))
+			c.addProblem(c.image.corruptError(p.id, "row %d of page %d fails its checksum", i, p.id))
 			continue
 		}
 		if !c.tally.isTable(key[0]) || isSpacer(c.tally.tables, key) {
 			continue
 		}
 
-		if err := c.found(c.packed.until(key)); err != nil {
+		if err := c.recordIfCorrupt(c.packed.deliverBefore(key)); err != nil {
 			return err
 		}
-		if c.view.hides(key) {
+		if c.view.isMarkedDeleted(key) {
 			c.tally.rows[key[0]]--
 			continue
 		}
@@ -289,7 +291,7 @@ func (c *checker) rows(p *page) error {
 func (c *checker) deliver(table int, key, value []byte) (err error) {
 	if c.fn != nil {
 		err = c.fn(table, key, value)
-		c.callback = err != nil
+		c.callbackFailed = err != nil
 	}
 	return err
 }
@@ -301,7 +303,7 @@ type tally struct {
 	groups map[string]*tallied
 	last   *tallied
 	prefix []byte
-	losses [256]struct{ rows, blocks uint64 } // kindCorrupt entries and manifest.lossy, indexed like rows
+	losses [256]struct{ rows, blocks uint64 } // kindCorrupt entries and manifest.losses, indexed like rows
 }
 
 // tallied holds the totals of one row group, both as counted from its rows and as stored in its record.
@@ -372,9 +374,9 @@ func (t *tally) group(prefix []byte) *tallied {
 	return g
 }
 
-// compare returns a message for each group whose rows do not match its record. Set packedRows if the rows inside blocks
-// were counted too.
-func (t *tally) compare(packedRows bool) []string {
+// mismatches returns a message for each group whose rows do not match its record. Set packedRows if the rows inside
+// blocks were counted too.
+func (t *tally) mismatches(packedRows bool) []string {
 	var wrong []string
 	for _, prefix := range slices.Sorted(maps.Keys(t.groups)) {
 		switch g := t.groups[prefix]; {

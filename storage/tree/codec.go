@@ -136,8 +136,8 @@ func parseFormat(value []byte) ([]TableSpec, error) {
 	return tables, nil
 }
 
-// eager returns the tables that are not Lazy. The format row lists them even if they were never used.
-func eager(tables []TableSpec) []TableSpec {
+// eagerTables returns the tables that are not Lazy. The format row lists them even if they were never used.
+func eagerTables(tables []TableSpec) []TableSpec {
 	for len(tables) > 0 && tables[len(tables)-1].Lazy {
 		tables = tables[:len(tables)-1]
 	}
@@ -182,8 +182,8 @@ func scanRange(table int, from, to []byte) (first, end []byte) {
 	return first, append([]byte{byte(prefixTable + table)}, to...)
 }
 
-// stopped converts a callback's error into the result of its scan: ErrStop becomes nil.
-func stopped(err error) error {
+// ignoreStop converts a callback's error into the result of its scan: ErrStop becomes nil.
+func ignoreStop(err error) error {
 	if errors.Is(err, ErrStop) {
 		return nil
 	}

@@ -29,22 +29,22 @@ func (t *Tree) commit(tx *bbolt.Tx) error {
 		return fmt.Errorf("update %s: %w", t.path, err)
 	}
 
-	committed, syncErr := t.settle(id)
+	committed, syncErr := t.syncAfterFailedCommit(id)
 	if syncErr != nil {
 		t.failed = fmt.Errorf("the tree must be reopened: %w", syncErr)
 	} else if committed {
-		t.h.readersExposed = true
+		t.handle.readersExposed = true
 		t.opts.Log.Warn("the tree's meta page was written again after a disk error", "file", t.path, "err", err)
 		return nil
 	}
 	return fmt.Errorf("update %s: %w", t.path, err)
 }
 
-// settle makes the visible state durable after transaction id has failed to commit, and reports whether that state
-// includes it. bbolt's rollback does not undo a meta page that it has written. All other pages were synced before that
-// one. The caller must hold t.writer.
-func (t *Tree) settle(id int) (committed bool, err error) {
-	if err := guarded(t.path, "settle", func() error { return rewriteMeta(t.h.file) }); err != nil {
+// syncAfterFailedCommit makes the visible state durable after transaction id has failed to commit, and reports whether
+// that state includes it. bbolt's rollback does not undo a meta page that it has written. All other pages were synced
+// before that one. The caller must hold t.writer.
+func (t *Tree) syncAfterFailedCommit(id int) (committed bool, err error) {
+	if err := guarded(t.path, "settle", func() error { return rewriteMeta(t.handle.file) }); err != nil {
 		return false, err
 	}
 	tx, err := t.begin(false)

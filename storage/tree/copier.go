@@ -14,35 +14,35 @@ const copyBatch = 4 << 20
 // ones, and then merges each packed table into one run. Corrupt rows of packed tables are recorded as lost. Other
 // corruption is an error. It starts its own write transactions on the destination, so none may be open there.
 type copier struct {
-	t     *Tree
-	v     *View
-	to    *Tree
+	tree  *Tree
+	view  *View
+	dest  *Tree
 	tally tally
 
-	manifests map[byte]*manifest // of the copy, by the first byte of a table's stored keys
-	skipped   uint64             // corrupt rows that no group record of a packed table has accounted for yet
-	corrupt   *CorruptError      // the first corrupt row
+	manifests    map[byte]*manifest // of the copy, by the first byte of a table's stored keys
+	skipped      uint64             // corrupt rows that no group record of a packed table has accounted for yet
+	firstCorrupt *CorruptError      // the first corrupt row
 
 	progress    func(done, total int64) error
 	done, total int64
 }
 
 func (c *copier) copy() error {
-	c.total = usedSize(c.v.tx)
-	c.tally.tables = c.v.tables
+	c.total = usedSize(c.view.tx)
+	c.tally.tables = c.view.tables
 	c.manifests = make(map[byte]*manifest)
 
 	// In the copy, each packed table starts with an empty base run, and keeps its count of earlier losses.
 	var packed []*packedTable
-	for table := range c.v.tables {
-		p, err := c.v.packed(table)
+	for table := range c.view.tables {
+		p, err := c.view.packed(table)
 		if err != nil {
 			return err
 		}
 		if p != nil {
 			packed = append(packed, p)
 			c.tally.addManifest(manifestKey(table), p.append(nil))
-			c.manifests[byte(prefixTable+table)] = &manifest{lossy: p.lossy, runs: []runInfo{{}}}
+			c.manifests[byte(prefixTable+table)] = &manifest{losses: p.losses, runs: []runInfo{{}}}
 		}
 	}
 
@@ -55,17 +55,17 @@ func (c *copier) copy() error {
 		}
 	}
 
-	if c.corrupt != nil {
-		c.t.opts.Log.Error("the copy of the tree omits corrupt data: run qserver check", "err", c.corrupt)
+	if c.firstCorrupt != nil {
+		c.tree.opts.Log.Error("the copy of the tree omits corrupt data: run qserver check", "err", c.firstCorrupt)
 	}
 	return nil
 }
 
-// repeat calls batch until it fails or has nothing left, and reports progress after each call.
-func (c *copier) repeat(batch func() (more bool, err error)) (err error) {
+// runBatches calls batch until it fails or has nothing left, and reports progress after each call.
+func (c *copier) runBatches(batch func() (more bool, err error)) (err error) {
 	for more := true; more && err == nil; {
 		more, err = batch()
-		c.t.step("copied")
+		c.tree.testHook("copied")
 		if err == nil && c.progress != nil {
 			err = c.progress(min(c.done, c.total), c.total)
 		}
@@ -76,15 +76,15 @@ func (c *copier) repeat(batch func() (more bool, err error)) (err error) {
 // copyPlain verifies every stored row, copies those outside sorted runs, and compares the rows with their group
 // records.
 func (c *copier) copyPlain() error {
-	cur := cursor{s: c.v.src}
+	cur := cursor{src: c.view.src}
 	if err := cur.descend(nil); err != nil {
 		return err
 	}
 
-	err := c.repeat(func() (more bool, err error) {
-		err = guarded(c.t.path, "copy", func() error {
-			return c.to.h.db.Update(func(tx *bbolt.Tx) error {
-				more, err = c.plainBatch(tx.Cursor().Bucket(), &cur)
+	err := c.runBatches(func() (more bool, err error) {
+		err = guarded(c.tree.path, "copy", func() error {
+			return c.dest.handle.db.Update(func(tx *bbolt.Tx) error {
+				more, err = c.copyPlainBatch(tx.Cursor().Bucket(), &cur)
 				return err
 			})
 		})
@@ -94,18 +94,18 @@ func (c *copier) copyPlain() error {
 		return err
 	}
 
-	// groupRecord has deducted the corrupt rows that a manifest can record as lost. Any other one fails the copy.
+	// adjustedGroupRecord has deducted the corrupt rows that a manifest can record as lost. Any other one fails the copy.
 	if c.skipped > 0 {
-		return c.corrupt
+		return c.firstCorrupt
 	}
-	if mismatches := c.tally.compare(false); len(mismatches) > 0 {
-		return &CorruptError{File: c.t.path, Offset: -1, What: mismatches[0]}
+	if mismatches := c.tally.mismatches(false); len(mismatches) > 0 {
+		return &CorruptError{File: c.tree.path, Offset: -1, What: mismatches[0]}
 	}
 	return nil
 }
 
-// plainBatch reads about copyBatch bytes of rows from cur, and writes those that belong in the copy to bucket.
-func (c *copier) plainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, err error) {
+// copyPlainBatch reads about copyBatch bytes of rows from cur, and writes those that belong in the copy to bucket.
+func (c *copier) copyPlainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, err error) {
 	bucket.FillPercent = 1
 	for batchEnd := c.done + copyBatch; err == nil; err = cur.next() {
 		key, stored, ok := cur.row()
@@ -114,7 +114,7 @@ func (c *copier) plainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, err e
 		}
 
 		// Never end a batch before a spacer. Without its spacers, the next batch would rewrite a huge row.
-		if c.done >= batchEnd && !isSpacer(c.v.tables, key) {
+		if c.done >= batchEnd && !isSpacer(c.view.tables, key) {
 			return true, nil
 		}
 
@@ -124,7 +124,7 @@ func (c *copier) plainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, err e
 		}
 		c.done += size
 
-		stored = c.verify(cur)
+		stored = c.verifyRow(cur)
 		if stored != nil {
 			if err := bucket.Put(key, stored); err != nil {
 				return false, err
@@ -134,19 +134,19 @@ func (c *copier) plainBatch(bucket *bbolt.Bucket, cur *cursor) (more bool, err e
 	return true, err
 }
 
-// verify tallies the cursor's row. It returns the stored value for the copy, or nil if the row is not copied.
-func (c *copier) verify(cur *cursor) []byte {
+// verifyRow tallies the cursor's row. It returns the stored value for the copy, or nil if the row is not copied.
+func (c *copier) verifyRow(cur *cursor) []byte {
 	key, stored, _ := cur.row()
 	value, sum, intact := verifyValue(key, stored)
 	switch {
 	case key[0] == prefixManifest || bytes.HasPrefix(key, []byte{prefixGroup, prefixCount}):
 		// copyRuns writes new manifests and row counts.
 		return nil
-	case isSpacer(c.v.tables, key):
+	case isSpacer(c.view.tables, key):
 		return withChecksum(key, make([]byte, len(value)))
 	case !intact || !c.tally.add(key, value, sum):
 		// A block that can be salvaged still counts toward its run's record. Any other corrupt row is skipped.
-		c.corrupt = cmp.Or(c.corrupt, cur.checksumError(cur.leaf().i))
+		c.firstCorrupt = cmp.Or(c.firstCorrupt, cur.checksumError(cur.leaf().index))
 		if _, _, salvaged := openBlock(key, stored); salvaged && !intact {
 			c.tally.group(key[:runPrefixLen]).rows.add(rowHash(originalChecksum(key, value, sum), len(value)))
 		} else {
@@ -157,22 +157,22 @@ func (c *copier) verify(cur *cursor) []byte {
 		// Blocks and their records are only tallied here, because copyRuns builds new ones.
 		return nil
 	case key[0] == prefixGroup && c.manifests[key[1]] != nil:
-		return c.groupRecord(key)
-	case c.v.hides(key):
-		// The row is marked as deleted. Leave it out, and let groupRecord subtract it from its group.
-		c.tally.group(key[:1+c.v.tables[key[0]-prefixTable].GroupLen]).hidden.add(rowHash(sum, len(value)))
+		return c.adjustedGroupRecord(key)
+	case c.view.isMarkedDeleted(key):
+		// The row is marked as deleted. Leave it out, and let adjustedGroupRecord subtract it from its group.
+		c.tally.group(key[:1+c.view.tables[key[0]-prefixTable].GroupLen]).hidden.add(rowHash(sum, len(value)))
 		return nil
 	}
 	return stored
 }
 
-// groupRecord returns the record for a group of plain rows in a packed table, without the rows that were skipped. Only
-// the records tell which groups these belong to, because their keys may be corrupt.
-func (c *copier) groupRecord(key []byte) []byte {
+// adjustedGroupRecord returns the record for a group of plain rows in a packed table, without the rows that were
+// skipped. Only the records tell which groups these belong to, because their keys may be corrupt.
+func (c *copier) adjustedGroupRecord(key []byte) []byte {
 	g := c.tally.group(key[1:])
 	if missing := g.record.count - g.rows.count; missing > 0 && missing <= c.skipped {
 		c.skipped -= missing
-		c.manifests[key[1]].lossy += missing
+		c.manifests[key[1]].losses += missing
 		g.record = g.rows
 	}
 	copied := groupTotals{g.record.count - g.hidden.count, g.record.digest - g.hidden.digest}
@@ -191,46 +191,46 @@ func withChecksum(key, value []byte) []byte {
 
 // copyRuns writes the live entries of a table as its base run, with a new manifest and new records.
 func (c *copier) copyRuns(from *packedTable) (err error) {
-	defer from.src.rescue(&err, from.src.enter())
+	defer from.src.recoverCorrupt(&err, from.src.beginRead())
 	m := c.manifests[byte(prefixTable+from.table)]
 	scan := new(packedScan)
 	countLoss := func(*CorruptError) error {
-		m.lossy++
+		m.losses++
 		return nil
 	}
 	if err := scan.start(from, nil, countLoss); err != nil {
 		return err
 	}
-	return c.repeat(func() (bool, error) {
-		err := c.to.Update(func(x *Tx) error {
-			return c.runBatch(x.newPackedTx(x.view.newPackedTable(from.table, m)), scan)
+	return c.runBatches(func() (bool, error) {
+		err := c.dest.Update(func(x *Tx) error {
+			return c.copyRunBatch(x.newPackedTx(x.view.newPackedTable(from.table, m)), scan)
 		})
 		return len(scan.heads) > 0, err
 	})
 }
 
-// runBatch appends the next batch of live entries from scan to the base run of p. It omits deferred-delete marks,
+// copyRunBatch appends the next batch of live entries from scan to the base run of p. It omits deferred-delete marks,
 // because their rows were not copied.
 //
-// Blocks are read twice, by plainBatch and here, so each pass adds half of their size to the progress, c.done.
-func (c *copier) runBatch(p *packedTx, scan *packedScan) error {
+// Blocks are read twice, by copyPlainBatch and here, so each pass adds half of their size to the progress, c.done.
+func (c *copier) copyRunBatch(p *packedTx, scan *packedScan) error {
 	p.changed = true // makes the commit store the manifest
 	w := p.newRunWriter(0)
 	batchEnd := c.done + copyBatch/2
 
 	for c.done < batchEnd && len(scan.heads) > 0 {
 		e := scan.heads[0].entry
-		if e.live() && !p.deferred {
+		if e.live() && !p.defersDeletes {
 			if err := w.write(e); err != nil {
 				return err
 			}
-			if p.counted() {
-				group := p.count(e.key())
+			if p.keepsCounts() {
+				group := p.countDelta(e.key())
 				group.count++
 			}
 		}
 
-		size, err := scan.pass()
+		size, err := scan.skipKey()
 		if err != nil {
 			return err
 		}

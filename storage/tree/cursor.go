@@ -21,45 +21,45 @@ type source struct {
 	pages    uint64
 	root     uint64
 
-	random  bool // data is bbolt's mapping, in which the kernel does not read ahead
-	fetches int  // how many more pages beginLoad fetches
-	levels  int  // of the tree; 0 before the first descent
+	noReadAhead bool // data is bbolt's mapping, in which the kernel does not read ahead
+	fetches     int  // how many more pages beginLoad fetches
+	levels      int  // of the tree; 0 before the first descent
 
 	yielder bulk.Yielder // of scans
 
-	writing  bool                // in a write transaction, where verified holds leaves as well as branches
-	verified map[uint64]struct{} // pages that need not be verified again
-	recent   [16]uint64          // likewise, for a reader: its last leaves, newest first
-	outside  bool                // a caller's callback is running, and its panics must propagate
-	large    int64               // total size of the large pages and values that a commit may copy
+	writing      bool                // in a write transaction, where verified holds leaves as well as branches
+	verified     map[uint64]struct{} // pages that need not be verified again
+	recentLeaves [16]uint64          // likewise, for a reader: its last leaves, newest first
+	inCallback   bool                // a caller's callback is running, and its panics must propagate
+	largeBytes   int64               // total size of the large pages and values that a commit may copy
 
 	patch func(offset int64, mapped, restored []byte) error // Tree.patchPage, if writing
 }
 
-// mayCopy notes the size of a page or value that a commit may copy.
-func (s *source) mayCopy(size int) {
+// noteIfLarge notes the size of a page or value that a commit may copy.
+func (s *source) noteIfLarge(size int) {
 	if size >= bulk.Large {
-		s.large += int64(size)
+		s.largeBytes += int64(size)
 	}
 }
 
-func (s *source) corrupt(id uint64, format string, args ...any) *CorruptError {
+func (s *source) corruptError(id uint64, format string, args ...any) *CorruptError {
 	return &CorruptError{File: s.file, Offset: int64(id) * int64(s.pageSize), What: fmt.Sprintf(format, args...)}
 }
 
 func (s *source) corruptBlockKey(id uint64) *CorruptError {
-	return s.corrupt(id, "the key of a block in page %d is corrupt", id)
+	return s.corruptError(id, "the key of a block in page %d is corrupt", id)
 }
 
-// raw returns page id with its overflow pages. It verifies only that they lie inside the file.
-func (s *source) raw(id uint64) ([]byte, error) {
+// rawPage returns page id with its overflow pages. It verifies only that they lie inside the file.
+func (s *source) rawPage(id uint64) ([]byte, error) {
 	if id < 2 || id >= s.pages {
 		return nil, &CorruptError{File: s.file, Offset: -1, What: fmt.Sprintf("a reference to page %d of %d", id, s.pages)}
 	}
 	b := s.data[id*uint64(s.pageSize) : s.pages*uint64(s.pageSize)]
-	n := uint64(order.Uint32(b[12:])) + 1
+	n := uint64(byteOrder.Uint32(b[12:])) + 1
 	if n > s.pages-id {
-		return nil, s.corrupt(id, "page %d: %d overflow pages extend past the end of the file", id, n-1)
+		return nil, s.corruptError(id, "page %d: %d overflow pages extend past the end of the file", id, n-1)
 	}
 	return b[:n*uint64(s.pageSize)], nil
 }
@@ -67,16 +67,16 @@ func (s *source) raw(id uint64) ([]byte, error) {
 // load verifies and returns the page with this id. Unless firstKey is nil, the page must begin with that key.
 func (s *source) load(id uint64, firstKey []byte) (page, error) {
 	_, verified := s.verified[id]
-	verified = verified || slices.Contains(s.recent[:], id)
-	if s.random && !verified {
+	verified = verified || slices.Contains(s.recentLeaves[:], id)
+	if s.noReadAhead && !verified {
 		defer s.endLoad(s.beginLoad(id))
 	}
 
-	raw, err := s.raw(id)
+	raw, err := s.rawPage(id)
 	if err != nil {
 		return page{}, err
 	}
-	p := page{id: id, buf: raw, count: int(order.Uint16(raw[10:])), leaf: order.Uint16(raw[8:]) == flagLeaf}
+	p := page{id: id, buf: raw, count: int(byteOrder.Uint16(raw[10:])), leaf: byteOrder.Uint16(raw[8:]) == flagLeaf}
 
 	if !verified {
 		if err := s.verifyAndPatch(&p, firstKey); err != nil {
@@ -85,7 +85,7 @@ func (s *source) load(id uint64, firstKey []byte) (page, error) {
 		s.rememberVerified(&p)
 	}
 
-	return p, s.matches(&p, firstKey)
+	return p, s.checkFirstKey(&p, firstKey)
 }
 
 // verifyAndPatch verifies p. In a write transaction, it also stores any block key that the verification has corrected.
@@ -93,7 +93,7 @@ func (s *source) verifyAndPatch(p *page, firstKey []byte) error {
 	id := p.id
 	raw := p.buf
 	if err := p.verify(s.pageSize, id == s.root, firstKey); err != nil {
-		return s.corrupt(id, "%v", err)
+		return s.corruptError(id, "%v", err)
 	}
 
 	// bbolt reads the page from the file and would use the corrupt key, so write the corrected one there.
@@ -105,7 +105,7 @@ func (s *source) verifyAndPatch(p *page, firstKey []byte) error {
 	return nil
 }
 
-// rememberVerified saves later loads of p the verification. A reader keeps only its latest leaves, and none with a
+// rememberVerified lets later loads of p skip verification. A reader keeps only its latest leaves, and none with a
 // corrected key, because that correction exists only in p.
 func (s *source) rememberVerified(p *page) {
 	if s.writing || !p.leaf {
@@ -113,56 +113,57 @@ func (s *source) rememberVerified(p *page) {
 			s.verified = make(map[uint64]struct{})
 		}
 		s.verified[p.id] = struct{}{}
-		s.mayCopy(len(p.buf))
+		s.noteIfLarge(len(p.buf))
 	} else if !p.restored {
-		copy(s.recent[1:], s.recent[:])
-		s.recent[0] = p.id
+		copy(s.recentLeaves[1:], s.recentLeaves[:])
+		s.recentLeaves[0] = p.id
 	}
 }
 
-// enter marks the start of code that reads pages, as opposed to a caller's callback. It returns the previous state for
-// rescue to restore:
+// beginRead marks the start of code that reads pages, as opposed to a caller's callback. It returns the previous state
+// for recoverCorrupt to restore:
 //
-//	defer s.rescue(&err, s.enter())
-func (s *source) enter() (was bool) {
-	was, s.outside = s.outside, false
+//	defer s.recoverCorrupt(&err, s.beginRead())
+func (s *source) beginRead() (was bool) {
+	was, s.inCallback = s.inCallback, false
 	return was
 }
 
-// rescue, when deferred, turns a panic into a *CorruptError in *err, unless a caller's callback raised it. Even a
-// verified page can cause a panic, because a failing disk may return different bytes on the next read.
-func (s *source) rescue(err *error, was bool) {
-	outside := s.outside
-	s.outside = was
+// recoverCorrupt, when deferred, turns a panic into a *CorruptError in *err, unless a caller's callback raised it. Even
+// a verified page can cause a panic, because a failing disk may return different bytes on the next read.
+func (s *source) recoverCorrupt(err *error, was bool) {
+	outside := s.inCallback
+	s.inCallback = was
 	if outside {
 		return
 	}
 	if r := recover(); r != nil {
-		*err = damage(s.file, "read a page", r)
+		*err = panicToError(s.file, "read a page", r)
 	}
 }
 
-// matches returns an error unless p begins with first, the key recorded in its parent. A nil first matches any page.
-func (s *source) matches(p *page, first []byte) error {
+// checkFirstKey returns an error unless p begins with first, the key recorded in its parent. A nil first matches any
+// page.
+func (s *source) checkFirstKey(p *page, first []byte) error {
 	if first != nil && (p.count == 0 || !bytes.Equal(p.key(0), first)) {
-		return s.corrupt(p.id, "page %d does not begin with the key recorded in its parent", p.id)
+		return s.corruptError(p.id, "page %d does not begin with the key recorded in its parent", p.id)
 	}
 	return nil
 }
 
 // cursor walks over the rows of a source in the order of their keys. Pages that stay in its path are verified once.
 type cursor struct {
-	s     *source
-	path  []level // from the root to the leaf
-	depth int     // levels in use
-	ahead ahead
+	src        *source
+	path       []level // from the root to the leaf
+	depth      int     // levels in use
+	prefetcher leafPrefetcher
 
-	damaged func(*CorruptError) // called for a corrupt page, which is then skipped; if nil, such a page is an error
+	onCorrupt func(*CorruptError) // called for a corrupt page, which is then skipped; if nil, such a page is an error
 }
 
 type level struct {
-	page page
-	i    int // element of the row, or of the child that is the next level
+	page  page
+	index int // element of the row, or of the child that is the next level
 }
 
 // row returns the stored key and value that the cursor is at, or false at the end.
@@ -171,10 +172,10 @@ func (c *cursor) row() (key, value []byte, ok bool) {
 		return nil, nil, false
 	}
 	l := &c.path[c.depth-1]
-	if l.i >= l.page.count {
+	if l.index >= l.page.count {
 		return nil, nil, false
 	}
-	return l.page.key(l.i), l.page.value(l.i), true
+	return l.page.key(l.index), l.page.value(l.index), true
 }
 
 // leaf returns the last level of the path, which between calls is the leaf's.
@@ -184,26 +185,26 @@ func (c *cursor) leaf() *level { return &c.path[c.depth-1] }
 // leaf, so the cursor may end up past the leaf's last row.
 func (c *cursor) descend(key []byte) error {
 	c.depth = 0
-	id, first := c.s.root, []byte(nil)
+	id, first := c.src.root, []byte(nil)
 	for {
 		l, err := c.push(id, first)
 		if err != nil {
 			return err
 		}
 		if l.page.leaf {
-			l.i = l.page.search(0, key)
-			c.s.levels = c.depth
+			l.index = l.page.search(0, key)
+			c.src.levels = c.depth
 			return nil
 		}
-		l.i = l.page.searchBranch(key)
-		id, first = l.page.child(l.i), l.page.key(l.i)
+		l.index = l.page.searchBranch(key)
+		id, first = l.page.child(l.index), l.page.key(l.index)
 	}
 }
 
 // push adds page id to the path. A page that was there before is not verified again.
 func (c *cursor) push(id uint64, first []byte) (*level, error) {
 	if c.depth == maxDepth {
-		return nil, c.s.corrupt(id, "the tree is deeper than %d levels", maxDepth)
+		return nil, c.src.corruptError(id, "the tree is deeper than %d levels", maxDepth)
 	}
 
 	if c.depth == len(c.path) {
@@ -211,17 +212,17 @@ func (c *cursor) push(id uint64, first []byte) (*level, error) {
 	}
 	l := &c.path[c.depth]
 	if l.page.buf == nil || l.page.id != id {
-		p, err := c.s.load(id, first)
+		p, err := c.src.load(id, first)
 		if err != nil {
 			l.page.buf = nil
 			return nil, err
 		}
 		l.page = p
-	} else if err := c.s.matches(&l.page, first); err != nil {
+	} else if err := c.src.checkFirstKey(&l.page, first); err != nil {
 		return nil, err
 	}
 
-	l.i = 0
+	l.index = 0
 	c.depth++
 	return l, nil
 }
@@ -231,10 +232,10 @@ func (c *cursor) seek(key []byte) error {
 	if err := c.descend(key); err != nil {
 		return c.skipCorrupt(err)
 	}
-	if err := c.absent(key); err != nil && c.damaged == nil {
+	if err := c.checkKeyNotHidden(key); err != nil && c.onCorrupt == nil {
 		return err
 	}
-	if l := c.leaf(); l.i >= l.page.count {
+	if l := c.leaf(); l.index >= l.page.count {
 		return c.nextLeaf()
 	}
 	return nil
@@ -243,8 +244,8 @@ func (c *cursor) seek(key []byte) error {
 // next goes to the next row.
 func (c *cursor) next() error {
 	l := c.leaf()
-	l.i++
-	if l.i < l.page.count {
+	l.index++
+	if l.index < l.page.count {
 		return nil
 	}
 	return c.nextLeaf()
@@ -254,46 +255,46 @@ func (c *cursor) next() error {
 func (c *cursor) nextLeaf() error {
 	leaf := c.leaf().page
 	c.depth--
-	if err := c.skipCorrupt(c.forward()); err != nil || c.depth == 0 {
+	if err := c.skipCorrupt(c.nextSubtree()); err != nil || c.depth == 0 {
 		return err
 	}
-	if next := &c.leaf().page; !c.s.inOrder(&leaf, next) {
-		return c.s.corrupt(leaf.id, "page %d overlaps the key range of page %d", leaf.id, next.id)
+	if next := &c.leaf().page; !c.src.inOrder(&leaf, next) {
+		return c.src.corruptError(leaf.id, "page %d overlaps the key range of page %d", leaf.id, next.id)
 	}
 	return nil
 }
 
-// forward moves to the first row of the next subtree. The path must end at a branch; if that has no further child,
-// forward climbs to an ancestor that does. At the end of the tree, c.depth becomes 0.
-func (c *cursor) forward() (err error) {
+// nextSubtree moves to the first row of the next subtree. The path must end at a branch; if that has no further child,
+// it climbs to an ancestor that does. At the end of the tree, c.depth becomes 0.
+func (c *cursor) nextSubtree() (err error) {
 	parent := c.depth
-	for c.depth > 0 && c.leaf().i+1 >= c.leaf().page.count {
+	for c.depth > 0 && c.leaf().index+1 >= c.leaf().page.count {
 		c.depth--
 	}
 	if c.depth == 0 {
 		return nil
 	}
 	l := c.leaf()
-	l.i++
+	l.index++
 	if c.depth == parent {
-		c.ahead.next(c.s, l)
+		c.prefetcher.next(c.src, l)
 	}
 	for err == nil && !l.page.leaf {
-		l, err = c.push(l.page.child(l.i), l.page.key(l.i))
+		l, err = c.push(l.page.child(l.index), l.page.key(l.index))
 	}
 	return err
 }
 
-// skipCorrupt handles err, the result of loading a page. If it is corruption and c.damaged is set, skipCorrupt reports
-// it and moves to the next readable leaf. Otherwise it returns err. A corrupt root cannot be skipped.
+// skipCorrupt handles err, the result of loading a page. If it is corruption and c.onCorrupt is set, skipCorrupt
+// reports it and moves to the next readable leaf. Otherwise it returns err. A corrupt root cannot be skipped.
 func (c *cursor) skipCorrupt(err error) error {
-	for c.damaged != nil && c.depth > 0 {
+	for c.onCorrupt != nil && c.depth > 0 {
 		damage, ok := errors.AsType[*CorruptError](err)
 		if !ok {
 			break
 		}
-		c.damaged(damage)
-		err = c.forward()
+		c.onCorrupt(damage)
+		err = c.nextSubtree()
 	}
 	return err
 }
@@ -307,14 +308,14 @@ func (s *source) inOrder(p, q *page) bool {
 // plain row can be the neighbour of millions of packed ones.
 const maxNeighbourCheck = 64 << 10
 
-// absent checks that corruption does not hide key. A nil result does not say whether the key exists. The cursor must
-// already be where key belongs, and key must be a stored key, whose first byte identifies its table. A row with a
-// corrupted key would be next to the cursor, so absent verifies the row at the cursor and the one before it, within the
-// leaf. It returns an error if one fails its checksum and may belong to the same table. Rows larger than
+// checkKeyNotHidden checks that corruption does not hide key. A nil result does not say whether the key exists. The
+// cursor must already be where key belongs, and key must be a stored key, whose first byte identifies its table. A row
+// with a corrupted key would be next to the cursor, so it verifies the row at the cursor and the one before it, within
+// the leaf. It returns an error if one fails its checksum and may belong to the same table. Rows larger than
 // maxNeighbourCheck are not verified.
-func (c *cursor) absent(key []byte) error {
+func (c *cursor) checkKeyNotHidden(key []byte) error {
 	l := c.leaf()
-	for i := max(l.i-1, 0); i <= l.i && i < l.page.count; i++ {
+	for i := max(l.index-1, 0); i <= l.index && i < l.page.count; i++ {
 		if len(l.page.value(i)) > maxNeighbourCheck {
 			continue
 		}
@@ -340,23 +341,23 @@ func mayBelongTo(prefix byte, key, stored []byte) bool {
 // If so, that row can appear to lie after end only because its key is corrupt. Other rows need no such check, because
 // the order within a leaf is verified. The cursor is unusable afterwards.
 func (c *cursor) nextLeafStartsBefore(end []byte) bool {
-	if l := c.leaf(); l.i+1 < l.page.count {
+	if l := c.leaf(); l.index+1 < l.page.count {
 		return false
 	}
 	c.depth--
-	if c.forward() != nil {
+	if c.nextSubtree() != nil {
 		return false // a read that needs that page reports the corruption
 	}
 	key, _, ok := c.row()
 	return ok && bytes.Compare(key, end) < 0
 }
 
-// withinLeaf returns an error if key belongs to a later leaf. A misdirected write can put a row with a valid checksum
-// there.
-func (c *cursor) withinLeaf(key []byte) error {
+// checkWithinLeaf returns an error if key belongs to a later leaf. A misdirected write can put a row with a valid
+// checksum there.
+func (c *cursor) checkWithinLeaf(key []byte) error {
 	if _, to := c.bounds(); to != nil && bytes.Compare(key, to) >= 0 {
 		id := c.leaf().page.id
-		return c.s.corrupt(id, "page %d overlaps the key range of the next page", id)
+		return c.src.corruptError(id, "page %d overlaps the key range of the next page", id)
 	}
 	return nil
 }
@@ -364,29 +365,29 @@ func (c *cursor) withinLeaf(key []byte) error {
 // checksumError returns the error for a checksum mismatch in row i of the current leaf.
 func (c *cursor) checksumError(i int) *CorruptError {
 	l := c.leaf()
-	return c.s.corrupt(l.page.id, "row %d of page %d fails its checksum", i, l.page.id)
+	return c.src.corruptError(l.page.id, "row %d of page %d fails its checksum", i, l.page.id)
 }
 
-// neighbours verifies the left and right siblings of each page on the path, so that bbolt can safely merge with them.
-// Together with absent, it proves that a key missing from the leaf is missing from the tree.
-func (c *cursor) neighbours() error {
+// verifySiblings verifies the left and right siblings of each page on the path, so that bbolt can safely merge with
+// them. Together with checkKeyNotHidden, it proves that a key missing from the leaf is missing from the tree.
+func (c *cursor) verifySiblings() error {
 	for d := range c.depth - 1 {
 		l, below := &c.path[d], &c.path[d+1].page
-		for _, i := range [2]int{l.i - 1, l.i + 1} {
+		for _, i := range [2]int{l.index - 1, l.index + 1} {
 			if i < 0 || i >= l.page.count {
 				continue
 			}
-			p, err := c.s.load(l.page.child(i), l.page.key(i))
+			p, err := c.src.load(l.page.child(i), l.page.key(i))
 			if err != nil {
 				return err
 			}
 
 			left, right := &p, below
-			if i > l.i {
+			if i > l.index {
 				left, right = below, &p
 			}
-			if p.leaf != below.leaf || !c.s.inOrder(left, right) {
-				return c.s.corrupt(p.id, "page %d is inconsistent with its neighbor, page %d", p.id, below.id)
+			if p.leaf != below.leaf || !c.src.inOrder(left, right) {
+				return c.src.corruptError(p.id, "page %d is inconsistent with its neighbor, page %d", p.id, below.id)
 			}
 		}
 	}
@@ -397,11 +398,11 @@ func (c *cursor) neighbours() error {
 func (c *cursor) bounds() (from, to []byte) {
 	for d := range c.depth - 1 {
 		l := &c.path[d]
-		if l.i > 0 {
-			from = l.page.key(l.i)
+		if l.index > 0 {
+			from = l.page.key(l.index)
 		}
-		if l.i+1 < l.page.count {
-			to = l.page.key(l.i + 1)
+		if l.index+1 < l.page.count {
+			to = l.page.key(l.index + 1)
 		}
 	}
 	return from, to

@@ -21,52 +21,53 @@ const (
 	dropAfter   = 128     // leaves that a transaction visits before it unmaps their pages
 )
 
-// hides reports whether the plain row with this key is marked as deleted. If the mark is corrupt, the row reappears.
-func (p *packedTable) hides(key []byte) bool {
-	if p == nil || !p.deferred {
+// isMarkedDeleted reports whether the plain row with this key is marked as deleted. If the mark is corrupt, the row
+// reappears.
+func (p *packedTable) isMarkedDeleted(key []byte) bool {
+	if p == nil || !p.defersDeletes {
 		return false
 	}
 	e, corrupt, _ := p.get(key)
 	return e.live() && corrupt == nil
 }
 
-// hides is packedTable.hides for a stored key of any kind.
-func (v *View) hides(stored []byte) bool {
+// isMarkedDeleted is packedTable.isMarkedDeleted for a stored key of any kind.
+func (v *View) isMarkedDeleted(stored []byte) bool {
 	p, _ := v.packed(int(stored[0]) - prefixTable)
-	return p.hides(stored[1:])
+	return p.isMarkedDeleted(stored[1:])
 }
 
-// marked is packedTable.hides including the transaction's own edits.
-func (p *packedTx) marked(key []byte) bool {
+// hasDeleteMark is packedTable.isMarkedDeleted including the transaction's own edits.
+func (p *packedTx) hasDeleteMark(key []byte) bool {
 	if e := p.buffer.get(key); e != nil {
 		return e.live()
 	}
-	return p.hides(key)
+	return p.isMarkedDeleted(key)
 }
 
 // discardLater deletes a row of a table with DeferDeletes. It removes the row now if that is cheap, and otherwise marks
 // it.
 func (p *packedTx) discardLater(stored []byte) error {
 	key := stored[1:]
-	if gone, err := p.reclaim(stored); gone || err != nil || p.marked(key) {
+	if gone, err := p.reclaim(stored); gone || err != nil || p.hasDeleteMark(key) {
 		return err
 	}
-	p.count(key).count++
-	p.buffer.add(edit{entry: appendEntry(p.x.buffers.take(entryHeaderLen + len(key))[:0], kindValue, key, nil)})
+	p.countDelta(key).count++
+	p.buffer.add(edit{entry: appendEntry(p.tx.buffers.alloc(entryHeaderLen + len(key))[:0], kindValue, key, nil)})
 	return nil
 }
 
 // reclaim removes a deleted row and the marked rows of its leaf, if that is cheap enough. removed is also true if there
 // is no such row. A corrupt leaf is left alone.
 func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
-	x := p.x
+	x := p.tx
 	p.visits++
 	if p.visits%dropAfter == 0 {
-		drop(x.src.data)
+		dropPages(x.src.data)
 	}
 
 	if p.probe == nil {
-		p.probe = &writeCursor{cur: cursor{s: &x.src}}
+		p.probe = &writeCursor{cur: cursor{src: &x.src}}
 	}
 	if p.probe.moveTo(storedKey) != nil {
 		return false, nil
@@ -81,7 +82,7 @@ func (p *packedTx) reclaim(storedKey []byte) (removed bool, err error) {
 	case leafDirty: // the leaf is rewritten anyway
 	case !found:
 		deadKeys = deadKeys[:1]
-	case !mostlyDead && p.forced == 0:
+	case !mostlyDead && p.forcedSweepBytes == 0:
 		return false, nil
 	case len(deadKeys) == leaf.count:
 		x.willFree(&p.probe.cur)
@@ -105,9 +106,9 @@ func (p *packedTx) appendMarkedKeys(keys [][]byte, leaf *page, deletedKey []byte
 		case bytes.Equal(key, deletedKey):
 			found = true
 			deadBytes += size
-		case key[0] != deletedKey[0] || isSpacer(p.x.t.tables, key):
+		case key[0] != deletedKey[0] || isSpacer(p.tx.tree.tables, key):
 			continue // rows of other tables and spacers count as neither
-		case len(key) > p.groupLen && p.marked(key[1:]):
+		case len(key) > p.groupLen && p.hasDeleteMark(key[1:]):
 			keys = append(keys, key)
 			deadBytes += size
 		default:
@@ -119,8 +120,8 @@ func (p *packedTx) appendMarkedKeys(keys [][]byte, leaf *page, deletedKey []byte
 
 // unmark removes the deletion mark of key, if it has one.
 func (p *packedTx) unmark(key []byte) {
-	if p.marked(key) {
-		p.count(key).count--
+	if p.hasDeleteMark(key) {
+		p.countDelta(key).count--
 		p.addTombstone(key, entryHeaderLen+len(key))
 	}
 }
@@ -140,16 +141,16 @@ func (x *Tx) willFree(c *cursor) {
 // has only marked rows, which no later delete would reach. It resumes at Tree.sweptTo, and reports whether it removed
 // any mark. It runs inside Update, which holds Tree.writer.
 func (p *packedTx) sweepMarks() (removed bool, err error) {
-	defer p.src.rescue(&err, p.src.enter())
+	defer p.src.recoverCorrupt(&err, p.src.beginRead())
 
 	for _, storedKey := range p.nextMarkedKeys() {
 		// Reclaiming an earlier row of the same leaf may have removed this one too.
-		if !p.marked(storedKey[1:]) {
+		if !p.hasDeleteMark(storedKey[1:]) {
 			continue
 		}
-		budgetSpent := p.forced > 0 && p.x.dirtyPages*p.src.pageSize >= p.forced
+		budgetSpent := p.forcedSweepBytes > 0 && p.tx.dirtyPages*p.src.pageSize >= p.forcedSweepBytes
 		if budgetSpent {
-			p.x.t.sweptTo[p.table] = storedKey[1:]
+			p.tx.tree.sweptTo[p.table] = storedKey[1:]
 			break
 		}
 
@@ -164,7 +165,7 @@ func (p *packedTx) sweepMarks() (removed bool, err error) {
 
 // nextMarkedKeys returns the stored keys of the next few marked rows, and advances Tree.sweptTo past them.
 func (p *packedTx) nextMarkedKeys() [][]byte {
-	resumeKey := &p.x.t.sweptTo[p.table]
+	resumeKey := &p.tx.tree.sweptTo[p.table]
 	var markedKeys [][]byte
 	scan, err := p.scan(*resumeKey, func(*CorruptError) {})
 	*resumeKey = nil
@@ -174,7 +175,7 @@ func (p *packedTx) nextMarkedKeys() [][]byte {
 
 	// The scan also passes the tombstones of removed marks, so the number of entries visited is limited as well.
 	visited, maxMarks := 0, sweptMarks
-	if p.forced > 0 {
+	if p.forcedSweepBytes > 0 {
 		maxMarks = forcedMarks
 	}
 	stopAtLimit := func(key []byte, _ int) error {
@@ -185,8 +186,8 @@ func (p *packedTx) nextMarkedKeys() [][]byte {
 		*resumeKey = bytes.Clone(key)
 		return ErrStop
 	}
-	scan.deleted = stopAtLimit
-	_ = scan.until(nil, func(key, _ []byte) error {
+	scan.onDeleted = stopAtLimit
+	_ = scan.yieldBefore(nil, func(key, _ []byte) error {
 		err := stopAtLimit(key, 0)
 		if err == nil {
 			markedKeys = append(markedKeys, slices.Concat([]byte{byte(prefixTable + p.table)}, key))
@@ -283,8 +284,8 @@ func (t *Tree) forceSweep(table, maxBytes int) (removed, ended bool, err error) 
 	err = t.Update(func(x *Tx) error {
 		p, err := x.packed(table)
 		if p != nil {
-			p.forced = maxBytes
-			x.join = true
+			p.forcedSweepBytes = maxBytes
+			x.mayJoinLeaves = true
 			removed, err = p.sweepMarks()
 		}
 		ended = t.sweptTo[table] == nil
@@ -299,18 +300,18 @@ func (t *Tree) forceSweep(table, maxBytes int) (removed, ended bool, err error) 
 	return removed, ended, err
 }
 
-// joinLeaves makes the commit pack the leaves that lost rows, if Tx.join is set. bbolt joins such a leaf with its
-// neighbor if it has less than FillPercent/2 pages, and splits the result into pages. Its usual threshold leaves a
+// joinLeaves makes the commit pack the leaves that lost rows, if Tx.mayJoinLeaves is set. bbolt joins such a leaf with
+// its neighbor if it has less than FillPercent/2 pages, and splits the result into pages. Its usual threshold leaves a
 // quarter of the space unused. A higher one overrides the spacers, so it is not used beside a huge row.
 func (x *Tx) joinLeaves() {
-	if x.join && x.src.large == 0 {
-		x.b.FillPercent = 2 * joinedPages
+	if x.mayJoinLeaves && x.src.largeBytes == 0 {
+		x.bucket.FillPercent = 2 * joinedPages
 	}
 }
 
 // sumGroups adds up the counts of the group records whose names begin with a prefix.
 func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
-	defer v.src.rescue(&err, v.src.enter())
+	defer v.src.recoverCorrupt(&err, v.src.beginRead())
 	prefix = append([]byte{prefixGroup}, prefix...)
 	for err = v.cur.seek(prefix); err == nil; err = v.cur.next() {
 		key, stored, _ := v.cur.row()
@@ -320,7 +321,7 @@ func (v *View) sumGroups(prefix ...byte) (count uint64, err error) {
 		value, _, intact := verifyValue(key, stored)
 		g, ok := parseGroup(value)
 		if !intact || !ok {
-			return 0, v.cur.checksumError(v.cur.leaf().i)
+			return 0, v.cur.checksumError(v.cur.leaf().index)
 		}
 		count += g.count
 	}
@@ -333,7 +334,7 @@ func (c *cursor) parentID() uint64 { return c.path[max(c.depth-2, 0)].page.id }
 // readAhead asks the kernel to read the row with this stored key in one piece. While lookups ascend, it requests the
 // row's leaf and the following ones instead. bbolt has turned off the kernel's own read-ahead.
 func (v *View) readAhead(stored []byte) (err error) {
-	defer v.src.rescue(&err, v.src.enter())
+	defer v.src.recoverCorrupt(&err, v.src.beginRead())
 
 	c := &v.cur
 	if err := c.descend(stored); err != nil {
@@ -345,7 +346,7 @@ func (v *View) readAhead(stored []byte) (err error) {
 	}
 
 	leaf, parent := &c.leaf().page, &c.path[c.depth-2]
-	ascends := parent.i > 0 && parent.page.child(parent.i-1) == v.lastLeaf
+	ascends := parent.index > 0 && parent.page.child(parent.index-1) == v.lastLeaf
 	v.lastLeaf = leaf.id
 
 	size := v.src.pageSize
@@ -355,7 +356,7 @@ func (v *View) readAhead(stored []byte) (err error) {
 		pageCount := uint64((start%size+len(value))/size + 1)
 		v.src.willNeed(firstPage, pageCount)
 	} else if ascends {
-		c.ahead.next(v.src, parent)
+		c.prefetcher.next(v.src, parent)
 		if len(leaf.buf) > size {
 			v.src.willNeed(leaf.id, uint64(len(leaf.buf)/size))
 		}

@@ -8,7 +8,7 @@ func (v *View) Size() int64 { return v.tx.Size() }
 // WriteTo writes this state as a tree file, page by page and unverified. Free pages are written as zeros: they hold
 // deleted rows.
 func (v *View) WriteTo(w io.Writer) (int64, error) {
-	b := &blanker{w: w, image: image{source: *v.src}}
+	b := &freePageZeroer{w: w, image: image{source: *v.src}}
 	n, err := v.tx.WriteTo(b)
 	if b.err != nil { // bbolt does not wrap it
 		err = b.err
@@ -16,8 +16,8 @@ func (v *View) WriteTo(w io.Writer) (int64, error) {
 	return n, err
 }
 
-// blanker forwards a tree file to w with its free pages zeroed. The first Write must contain the meta page.
-type blanker struct {
+// freePageZeroer forwards a tree file to w with its free pages zeroed. The first Write must contain the meta page.
+type freePageZeroer struct {
 	w      io.Writer
 	image  image
 	free   []byte // by page: useNone if it is not free
@@ -26,7 +26,7 @@ type blanker struct {
 	err    error
 }
 
-func (b *blanker) Write(p []byte) (int, error) {
+func (b *freePageZeroer) Write(p []byte) (int, error) {
 	if b.free == nil {
 		b.err = b.findFree(p)
 		if b.err != nil {
@@ -51,7 +51,7 @@ func (b *blanker) Write(p []byte) (int, error) {
 }
 
 // findFree fills b.free from the free list that metaPage refers to.
-func (b *blanker) findFree(metaPage []byte) error {
+func (b *freePageZeroer) findFree(metaPage []byte) error {
 	m := &b.image
 	var ok bool
 	m.meta, ok = parseMeta(metaPage)
@@ -62,7 +62,7 @@ func (b *blanker) findFree(metaPage []byte) error {
 	if err := m.claimFree(b.free); err != nil {
 		return err
 	}
-	list, err := m.raw(m.meta.freelist)
+	list, err := m.rawPage(m.meta.freelist)
 	clear(b.free[m.meta.freelist:][:len(list)/m.pageSize]) // claimFree includes the list's own pages
 	return err
 }
@@ -72,5 +72,5 @@ const HeadLen = headerLen + 4
 
 // IsFile reports whether head is the start of a tree file.
 func IsFile(head []byte) bool {
-	return len(head) >= HeadLen && order.Uint32(head[headerLen:]) == metaMagic
+	return len(head) >= HeadLen && byteOrder.Uint32(head[headerLen:]) == metaMagic
 }

@@ -14,11 +14,11 @@ import (
 
 // CopyRuns copies the file without its free pages. Unlike CopyFile, it keeps the sorted runs as they are.
 func (t *Tree) CopyRuns(path string) error {
-	h, err := openHandle(path, t.h.pageSize, true, t.opts.Log)
+	h, err := openHandle(path, t.handle.pageSize, true, t.opts.Log)
 	if err != nil {
 		return err
 	}
-	return errors.Join(t.h.db.View(func(from *bbolt.Tx) error {
+	return errors.Join(t.handle.db.View(func(from *bbolt.Tx) error {
 		return h.db.Update(func(to *bbolt.Tx) error {
 			b := to.Cursor().Bucket()
 			b.FillPercent = 1
@@ -28,7 +28,7 @@ func (t *Tree) CopyRuns(path string) error {
 }
 
 // SetStep has f called before each step of Shrink.
-func (t *Tree) SetStep(f func(name string)) { t.step = f }
+func (t *Tree) SetStep(f func(name string)) { t.testHook = f }
 
 // SetVersion makes the file one of another format version.
 func (t *Tree) SetVersion(version byte) error {
@@ -40,7 +40,7 @@ func (t *Tree) SetVersion(version byte) error {
 }
 
 // ReadTransactions returns how many read transactions have been started.
-func (t *Tree) ReadTransactions() int { return t.h.db.Stats().TxN }
+func (t *Tree) ReadTransactions() int { return t.handle.db.Stats().TxN }
 
 // RunStats describes the sorted runs of a table.
 type RunStats struct {
@@ -89,18 +89,18 @@ func EncodeTombstone(key []byte) []byte { return appendEntry(nil, kindTombstone,
 
 // BytesWritten returns the size of all pages that write transactions have allocated.
 func (t *Tree) BytesWritten() int64 {
-	stats := t.h.db.Stats()
+	stats := t.handle.db.Stats()
 	return stats.TxStats.GetPageAlloc()
 }
 
 // FailNextMeta makes the next commit fail at its meta page. If the page is written first, bbolt takes the same path as after a failed
 // fdatasync, for which it has no hook.
 func (t *Tree) FailNextMeta(written bool) {
-	field := reflect.ValueOf(t.h.db).Elem().FieldByName("ops").FieldByName("writeAt")
+	field := reflect.ValueOf(t.handle.db).Elem().FieldByName("ops").FieldByName("writeAt")
 	hook := reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Interface().(*func([]byte, int64) (int, error))
 	write := *hook
 	*hook = func(b []byte, at int64) (n int, err error) {
-		if at >= 2*int64(t.h.pageSize) {
+		if at >= 2*int64(t.handle.pageSize) {
 			return write(b, at)
 		}
 		if *hook = write; written {

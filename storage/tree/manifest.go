@@ -7,8 +7,8 @@ import (
 
 // manifest lists the sorted runs of a packed table.
 type manifest struct {
-	lossy uint64    // blocks that lost entries, and corrupt plain rows that a copy omitted; Check reports them
-	runs  []runInfo // oldest first. The first is the base run, which may be empty and has no tombstones.
+	losses uint64    // blocks that lost entries, and corrupt plain rows that a copy omitted; Check reports them
+	runs   []runInfo // oldest first. The first is the base run, which may be empty and has no tombstones.
 
 	rebuilt bool // the stored manifest is corrupt; see rebuildManifest
 }
@@ -29,7 +29,7 @@ func runPrefix(table int, id uint64) []byte {
 }
 
 func (m *manifest) append(dst []byte) []byte {
-	dst = binary.LittleEndian.AppendUint64(dst, m.lossy)
+	dst = binary.LittleEndian.AppendUint64(dst, m.losses)
 	for _, r := range m.runs {
 		for _, n := range [...]int64{int64(r.id), r.blocks, r.bytes, r.rows, r.tombstones} {
 			dst = binary.LittleEndian.AppendUint64(dst, uint64(n))
@@ -46,7 +46,7 @@ func parseManifest(value []byte) (m *manifest, ok bool) {
 	if len(value) < 8+runInfoLen || (len(value)-8)%runInfoLen != 0 {
 		return nil, false
 	}
-	m = &manifest{lossy: binary.LittleEndian.Uint64(value), runs: make([]runInfo, 0, len(value)/runInfoLen)}
+	m = &manifest{losses: binary.LittleEndian.Uint64(value), runs: make([]runInfo, 0, len(value)/runInfoLen)}
 	for b := range slices.Chunk(value[8:], runInfoLen) {
 		n := func(i int) int64 { return int64(binary.LittleEndian.Uint64(b[8*i:])) }
 		m.runs = append(m.runs, runInfo{

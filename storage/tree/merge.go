@@ -127,14 +127,14 @@ func (t *Tree) nextMerge() (next mergeID, found bool, err error) {
 // merge moves the first entries of runs[target+1:end] into runs[target]. The sources shrink from the front, so a merge
 // needs no saved position and little extra space.
 func (p *packedTx) merge(target, end, maxBytes int) (err error) {
-	defer p.src.rescue(&err, p.src.enter())
+	defer p.src.recoverCorrupt(&err, p.src.beginRead())
 	p.changed = true
 	r := p.newRewrite(target, end)
 	if err := r.skipTo(nil); err != nil {
 		return err
 	}
 	if len(r.heads) < len(r.runs)-1 {
-		return p.src.corrupt(p.src.root, "table %s: a sorted run has lost its blocks", p.x.t.tables[p.table].Name)
+		return p.src.corruptError(p.src.root, "table %s: a sorted run has lost its blocks", p.tx.tree.tables[p.table].Name)
 	}
 	if _, err := r.moveThrough(nil, maxBytes); err != nil {
 		return err
@@ -174,7 +174,7 @@ func (r *rewrite) skipTo(key []byte) error {
 // first. In that case done is false.
 func (r *rewrite) moveThrough(last []byte, maxBytes int) (done bool, err error) {
 	for len(r.heads) > 0 && (last == nil || bytes.Compare(r.heads[0].entry.key(), last) <= 0) {
-		if max(r.runs[0].p.written, r.read/2) >= maxBytes { // reading uses less memory than writing, but also needs a bound
+		if max(r.runs[0].table.written, r.read/2) >= maxBytes { // reading uses less memory than writing, but also needs a bound
 			return false, nil
 		}
 		e := r.heads[0].entry
@@ -209,7 +209,7 @@ func (r *rewrite) apply(span []edit) error {
 // put removes the key of e from all runs, and adds e to the target.
 func (r *rewrite) put(e entry) error {
 	target, key := r.runs[0], e.key()
-	if err := r.heads.pass(key, func(c *runCursor) error { return r.runs[c.age-target.age].drop() }); err != nil {
+	if err := r.heads.advancePast(key, func(c *runCursor) error { return r.runs[c.age-target.age].dropEntry() }); err != nil {
 		return err
 	}
 	if err := target.skipTo(key); err != nil {
@@ -219,9 +219,9 @@ func (r *rewrite) put(e entry) error {
 	keep := e.live() || target.age > 0 // in the base run, a tombstone has nothing to hide
 	var err error
 	if target.entry != nil && bytes.Equal(target.entry.key(), key) {
-		err = target.drop()
+		err = target.dropEntry()
 	} else if target.entry != nil && keep {
-		err = target.open()
+		err = target.openForRewrite()
 	}
 
 	if err != nil || !keep {

@@ -11,61 +11,61 @@ import (
 // packedRows feeds the rows of packed tables into a check, between the plain rows that its walk over the pages finds.
 // It ignores corruption, which that walk reports.
 type packedRows struct {
-	c     *checker
-	table int
-	scan  *packedScan // of table; nil: not started
-	group []byte
+	checker *checker
+	table   int
+	scan    *packedScan // of table; nil: not started
+	group   []byte
 }
 
-// until tallies and delivers the remaining packed rows that precede a stored key. Successive keys must ascend.
-func (r *packedRows) until(stored []byte) (err error) {
-	src := &r.c.image.source
-	defer src.rescue(&err, src.enter())
-	for ; r.table < len(r.c.tally.tables) && prefixTable+r.table <= int(stored[0]); r.table, r.scan = r.table+1, nil {
+// deliverBefore tallies and delivers the remaining packed rows that precede a stored key. Successive keys must ascend.
+func (r *packedRows) deliverBefore(stored []byte) (err error) {
+	src := &r.checker.image.source
+	defer src.recoverCorrupt(&err, src.beginRead())
+	for ; r.table < len(r.checker.tally.tables) && prefixTable+r.table <= int(stored[0]); r.table, r.scan = r.table+1, nil {
 		if r.scan == nil {
 			if r.scan, err = r.findRuns().scan(nil, func(*CorruptError) {}); err != nil {
 				return err
 			}
 		}
 		if prefixTable+r.table == int(stored[0]) {
-			return r.scan.until(stored[1:], r.row)
+			return r.scan.yieldBefore(stored[1:], r.deliverRow)
 		}
-		if err := r.scan.until(nil, r.row); err != nil {
+		if err := r.scan.yieldBefore(nil, r.deliverRow); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// row tallies one packed row and passes it to Check's callback, unless it is a deferred-delete mark.
-func (r *packedRows) row(key, value []byte) error {
-	t := &r.c.tally
+// deliverRow tallies one packed row and passes it to Check's callback, unless it is a deferred-delete mark.
+func (r *packedRows) deliverRow(key, value []byte) error {
+	t := &r.checker.tally
 	if n := t.tables[r.table].GroupLen; n > 0 {
 		r.group = append(append(r.group[:0], prefixCount, byte(prefixTable+r.table)), key[:n]...)
 		t.group(r.group).rows.count++
 	}
-	r.c.touch(len(key) + len(value))
+	r.checker.noteBytesRead(len(key) + len(value))
 	if t.tables[r.table].DeferDeletes { // a mark
 		return nil
 	}
 	t.rows[prefixTable+r.table]++
-	r.c.image.outside = true
-	err := r.c.deliver(r.table, key, value)
-	r.c.image.outside = false
+	r.checker.image.inCallback = true
+	err := r.checker.deliver(r.table, key, value)
+	r.checker.image.inCallback = false
 	return err
 }
 
 // findRuns returns the runs that the manifest lists or that have blocks, so that a repair does not depend on the
 // manifest.
 func (r *packedRows) findRuns() *packedTable {
-	v := newView(r.c.tally.tables, &r.c.image.source)
+	v := newView(r.checker.tally.tables, &r.checker.image.source)
 	p, _ := v.packed(r.table)
 	if p == nil {
 		p = v.newPackedTable(r.table, &manifest{})
 	}
 
 	// Find one usable block of each run, read the run's ID from its key, and seek to the next ID.
-	c := cursor{s: p.src, damaged: func(*CorruptError) {}}
+	c := cursor{src: p.src, onCorrupt: func(*CorruptError) {}}
 	seekKey := runPrefix(r.table, 0)
 	_ = c.seek(seekKey)
 	for {
@@ -112,7 +112,7 @@ func (t *tally) addManifest(key, value []byte) bool {
 	for _, r := range m.runs {
 		t.group(runPrefix(table, r.id)).listed = uint64(r.blocks)
 	}
-	t.losses[key[1]].blocks = m.lossy
+	t.losses[key[1]].blocks = m.losses
 	return true
 }
 

@@ -5,11 +5,11 @@ import "bytes"
 // packedTable reads the sorted runs of a table as they were when the transaction began. It belongs to that
 // transaction's goroutine.
 type packedTable struct {
-	src      *source
-	table    int
-	groupLen int
-	hasPlain bool // the table may also have plain rows
-	deferred bool // see TableSpec.DeferDeletes
+	src           *source
+	table         int
+	groupLen      int
+	hasPlain      bool // the table may also have plain rows
+	defersDeletes bool // see TableSpec.DeferDeletes
 	*manifest
 
 	// Lookups tend to ascend within a group while they alternate between groups, so each group has its own cursors.
@@ -17,7 +17,7 @@ type packedTable struct {
 	lookups map[string][]runCursor
 
 	// The cursors of the last scan. A scan that begins shortly after it finds most of them in the right block already.
-	resting []*runCursor
+	idleCursors []*runCursor
 }
 
 // maxLookupCursors bounds the memory of packedTable.lookups.
@@ -46,7 +46,7 @@ func (v *View) packed(table int) (*packedTable, error) {
 
 // loadPacked is packed without the cache. It rebuilds an unreadable manifest in memory if it can.
 func (v *View) loadPacked(table int) (p *packedTable, err error) {
-	defer v.src.rescue(&err, v.src.enter())
+	defer v.src.recoverCorrupt(&err, v.src.beginRead())
 	m, err := v.readManifest(table)
 	if err != nil {
 		if rebuilt, again := v.rebuildManifest(table); again == nil {
@@ -71,11 +71,11 @@ func (v *View) readManifest(table int) (*manifest, error) {
 		if m, ok := parseManifest(value); intact && ok {
 			return m, nil
 		}
-		return nil, v.cur.checksumError(v.cur.leaf().i)
+		return nil, v.cur.checksumError(v.cur.leaf().index)
 	}
 	found, err := v.seekPrefix([]byte{prefixBlock, byte(prefixTable + table)})
 	if found {
-		err = v.src.corrupt(v.src.root, "table %s: the list of its sorted runs is missing", v.tables[table].Name)
+		err = v.src.corruptError(v.src.root, "table %s: the list of its sorted runs is missing", v.tables[table].Name)
 	}
 	return nil, err
 }
@@ -91,24 +91,24 @@ func (v *View) seekPrefix(prefix []byte) (bool, error) {
 
 func (v *View) newPackedTable(table int, m *manifest) *packedTable {
 	return &packedTable{
-		src:      v.src,
-		hasPlain: true,
-		table:    table,
-		groupLen: v.tables[table].GroupLen,
-		deferred: v.tables[table].DeferDeletes,
-		manifest: m,
+		src:           v.src,
+		hasPlain:      true,
+		table:         table,
+		groupLen:      v.tables[table].GroupLen,
+		defersDeletes: v.tables[table].DeferDeletes,
+		manifest:      m,
 	}
 }
 
 // cursor returns an unpositioned cursor for p.runs[age]. Age 0 is the oldest run.
 func (p *packedTable) cursor(age int) *runCursor {
-	return &runCursor{pages: &cursor{s: p.src}, prefix: runPrefix(p.table, p.runs[age].id), age: age}
+	return &runCursor{pages: &cursor{src: p.src}, prefix: runPrefix(p.table, p.runs[age].id), age: age}
 }
 
 // get returns the newest entry for key, or nil. corrupt is set if that entry is corrupt, or if there is none and it may
 // have been lost. err is set for an unreadable page.
 func (p *packedTable) get(key []byte) (e entry, corrupt, err error) {
-	defer p.src.rescue(&err, p.src.enter())
+	defer p.src.recoverCorrupt(&err, p.src.beginRead())
 
 	cursors := p.lookupCursors(key[:p.groupLen])
 	for i := len(cursors) - 1; i >= 0; i-- {
@@ -120,14 +120,14 @@ func (p *packedTable) get(key []byte) (e entry, corrupt, err error) {
 			continue
 		}
 		if !bytes.Equal(c.entry.key(), key) {
-			if c.lost {
-				corrupt = c.corruptRow(nil)
+			if c.lostEntries {
+				corrupt = c.corruptRowError(nil)
 			}
 			continue
 		}
 
 		if c.entry.kind() == kindCorrupt {
-			return c.entry, c.corruptRow(nil), nil
+			return c.entry, c.corruptRowError(nil), nil
 		}
 		return c.entry, nil, nil
 	}
@@ -160,10 +160,10 @@ func (p *packedTable) lookupCursors(group []byte) []runCursor {
 
 // packedScan yields the rows of a table's runs in key order. The caller interleaves them with the table's plain rows.
 type packedScan struct {
-	cursors []*runCursor // by age
-	heads   merger
-	damaged func(*CorruptError)              // nil: corruption is an error
-	deleted func(key []byte, size int) error // may be nil
+	cursors   []*runCursor // by age
+	heads     merger
+	onCorrupt func(*CorruptError)              // nil: corruption is an error
+	onDeleted func(key []byte, size int) error // may be nil
 
 	rows, tombstones          int // passed so far
 	firstDeleted, lastDeleted []byte
@@ -171,7 +171,7 @@ type packedScan struct {
 
 // scan starts a scan at the key from. A nil table has no rows.
 func (p *packedTable) scan(from []byte, damaged func(*CorruptError)) (*packedScan, error) {
-	s := &packedScan{damaged: damaged}
+	s := &packedScan{onCorrupt: damaged}
 	if p == nil {
 		return s, nil
 	}
@@ -184,8 +184,8 @@ func (p *packedTable) scan(from []byte, damaged func(*CorruptError)) (*packedSca
 // start positions a cursor at from in each run, reusing those of the last scan. onLoss is called for each block that
 // has lost entries.
 func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptError) error) error {
-	s.cursors = p.resting
-	p.resting = nil
+	s.cursors = p.idleCursors
+	p.idleCursors = nil
 	s.heads = make(merger, 0, len(p.runs))
 	for age := len(s.cursors); age < len(p.runs); age++ {
 		s.cursors = append(s.cursors, p.cursor(age))
@@ -195,11 +195,11 @@ func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptErro
 	for i, c := range s.cursors {
 		p.src.yielder.Step()
 		if !requested { // any run may be the first with an uncached page
-			requested = p.src.willSeek(s.cursors[i:], from)
+			requested = p.src.prefetchForSeek(s.cursors[i:], from)
 		}
 
-		c.pages.damaged = s.damaged
-		c.pages.ahead = ahead{}
+		c.pages.onCorrupt = s.onCorrupt
+		c.pages.prefetcher = leafPrefetcher{}
 		c.onLoss = onLoss
 		if err := c.seek(from); err != nil {
 			return err
@@ -209,19 +209,19 @@ func (s *packedScan) start(p *packedTable, from []byte, onLoss func(*CorruptErro
 	return nil
 }
 
-// report passes corruption to s.damaged, or returns it as an error if that is nil.
+// report passes corruption to s.onCorrupt, or returns it as an error if that is nil.
 func (s *packedScan) report(damage *CorruptError) error {
-	if s.damaged == nil {
+	if s.onCorrupt == nil {
 		return damage
 	}
-	s.damaged(damage)
+	s.onCorrupt(damage)
 	return nil
 }
 
-// until calls fn for the rows before the key end (nil: all).
-func (s *packedScan) until(end []byte, fn func(key, value []byte) error) (err error) {
+// yieldBefore calls fn for the rows before the key end (nil: all).
+func (s *packedScan) yieldBefore(end []byte, fn func(key, value []byte) error) (err error) {
 	for err == nil && len(s.heads) > 0 {
-		s.heads[0].pages.s.yielder.Step()
+		s.heads[0].pages.src.yielder.Step()
 		e := s.heads[0].entry
 		switch {
 		case end != nil && bytes.Compare(e.key(), end) >= 0:
@@ -230,36 +230,36 @@ func (s *packedScan) until(end []byte, fn func(key, value []byte) error) (err er
 			s.rows++
 			err = fn(e.key(), e.value())
 		case e.kind() == kindCorrupt:
-			err = s.report(s.heads[0].corruptRow(e.key()))
+			err = s.report(s.heads[0].corruptRowError(e.key()))
 		default:
 			err = s.skipTombstone(e.key())
 			continue
 		}
 
 		if err == nil {
-			err = s.heads.pass(e.key(), (*runCursor).next)
+			err = s.heads.advancePast(e.key(), (*runCursor).next)
 		}
 	}
 	return err
 }
 
-// skipTombstone skips the current key, which is deleted, and reports it to s.deleted.
+// skipTombstone skips the current key, which is deleted, and reports it to s.onDeleted.
 func (s *packedScan) skipTombstone(key []byte) error {
 	s.tombstones++
 	if s.tombstones == 1 {
 		s.firstDeleted = key
 	}
 	s.lastDeleted = key
-	size, err := s.pass()
-	if err != nil || s.deleted == nil {
+	size, err := s.skipKey()
+	if err != nil || s.onDeleted == nil {
 		return err
 	}
-	return s.deleted(key, size)
+	return s.onDeleted(key, size)
 }
 
-// pass skips the current key in all runs, and returns the size of its entries.
-func (s *packedScan) pass() (size int, err error) {
-	err = s.heads.pass(s.heads[0].entry.key(), func(c *runCursor) error {
+// skipKey skips the current key in all runs, and returns the size of its entries.
+func (s *packedScan) skipKey() (size int, err error) {
+	err = s.heads.advancePast(s.heads[0].entry.key(), func(c *runCursor) error {
 		size += len(c.entry)
 		return c.next()
 	})

@@ -23,7 +23,7 @@ const (
 	noFreelist  = ^uint64(0)
 )
 
-var order = binary.NativeEndian // bbolt maps its structs onto the file
+var byteOrder = binary.NativeEndian // bbolt maps its structs onto the file
 
 // meta is the content of one of the file's two meta pages.
 type meta struct {
@@ -43,13 +43,13 @@ func parseMeta(b []byte) (meta, bool) {
 	sum := fnv.New64a()
 	sum.Write(b[:56])
 	m := meta{
-		pageSize: int(order.Uint32(b[8:])),
-		root:     order.Uint64(b[16:]),
-		freelist: order.Uint64(b[32:]),
-		pages:    order.Uint64(b[40:]),
-		txid:     order.Uint64(b[48:]),
+		pageSize: int(byteOrder.Uint32(b[8:])),
+		root:     byteOrder.Uint64(b[16:]),
+		freelist: byteOrder.Uint64(b[32:]),
+		pages:    byteOrder.Uint64(b[40:]),
+		txid:     byteOrder.Uint64(b[48:]),
 	}
-	ok := order.Uint32(b) == metaMagic && order.Uint32(b[4:]) == metaVersion && order.Uint64(b[56:]) == sum.Sum64() &&
+	ok := byteOrder.Uint32(b) == metaMagic && byteOrder.Uint32(b[4:]) == metaVersion && byteOrder.Uint64(b[56:]) == sum.Sum64() &&
 		m.pageSize >= 1024 && m.pageSize <= 1<<24 && m.pageSize&(m.pageSize-1) == 0
 	return m, ok
 }
@@ -72,19 +72,19 @@ func (p *page) key(i int) []byte {
 	if p.leaf {
 		e = e[4:]
 	}
-	start := headerLen + elementLen*i + int(order.Uint32(e))
-	return p.buf[start:][:order.Uint32(e[4:])]
+	start := headerLen + elementLen*i + int(byteOrder.Uint32(e))
+	return p.buf[start:][:byteOrder.Uint32(e[4:])]
 }
 
 // value returns the stored value of element i of a leaf.
 func (p *page) value(i int) []byte {
 	e := p.element(i)
-	start := headerLen + elementLen*i + int(order.Uint32(e[4:])) + int(order.Uint32(e[8:]))
-	return p.buf[start:][:order.Uint32(e[12:])]
+	start := headerLen + elementLen*i + int(byteOrder.Uint32(e[4:])) + int(byteOrder.Uint32(e[8:]))
+	return p.buf[start:][:byteOrder.Uint32(e[12:])]
 }
 
 // child returns the page that element i of a branch points to.
-func (p *page) child(i int) uint64 { return order.Uint64(p.element(i)[8:]) }
+func (p *page) child(i int) uint64 { return byteOrder.Uint64(p.element(i)[8:]) }
 
 // search returns the first element whose key is not below key, looking from element i on.
 func (p *page) search(i int, key []byte) int {
@@ -158,10 +158,10 @@ func (p *page) verify(pageSize int, isRoot bool, firstKey []byte) error {
 
 // verifyHeader checks the page's ID and kind, and that only a root leaf is empty.
 func (p *page) verifyHeader(isRoot bool) error {
-	if got := order.Uint64(p.buf); got != p.id {
+	if got := byteOrder.Uint64(p.buf); got != p.id {
 		return fmt.Errorf("page %d has the ID %d in its header", p.id, got)
 	}
-	if flags := order.Uint16(p.buf[8:]); flags != flagLeaf && flags != flagBranch {
+	if flags := byteOrder.Uint16(p.buf[8:]); flags != flagLeaf && flags != flagBranch {
 		return fmt.Errorf("page %d is of kind %#x, not a branch or leaf", p.id, flags)
 	}
 	if p.count == 0 && (!isRoot || !p.leaf) {
@@ -176,13 +176,13 @@ func (p *page) verifyElement(i, start int) (key []byte, end int, ok bool) {
 	e := p.element(i)
 	values := 0
 	if p.leaf {
-		if order.Uint32(e) != 0 {
+		if byteOrder.Uint32(e) != 0 {
 			return nil, 0, false
 		}
-		values = int(order.Uint32(e[12:]))
+		values = int(byteOrder.Uint32(e[12:]))
 		e = e[4:]
 	}
-	pos, keyLen := int(order.Uint32(e)), int(order.Uint32(e[4:]))
+	pos, keyLen := int(byteOrder.Uint32(e)), int(byteOrder.Uint32(e[4:]))
 	room := len(p.buf) - start // a corrupt length can be negative in a 32-bit int, and a sum can overflow
 	keyFits := keyLen > 0 && keyLen <= room
 	valueFits := values >= 0 && values <= room-keyLen

@@ -35,9 +35,10 @@ func (s *source) endLoad(began time.Time) {
 	}
 }
 
-// willSeek requests the leaves that a seek to key needs from all these runs at once, so that their disk reads overlap.
-// It returns false and does nothing while pages seem to be cached, and in a writer, whose loads have side effects.
-func (s *source) willSeek(runs []*runCursor, key []byte) bool {
+// prefetchForSeek requests the leaves that a seek to key needs from all these runs at once, so that their disk reads
+// overlap. It returns false and does nothing while pages seem to be cached, and in a writer, whose loads have side
+// effects.
+func (s *source) prefetchForSeek(runs []*runCursor, key []byte) bool {
 	if s.fetches == 0 || s.writing {
 		return false
 	}
@@ -71,30 +72,31 @@ func (s *source) leafOf(stored []byte) (id uint64, ok bool) {
 // maxAhead is how many leaves are read ahead: 1 MiB of pages of 16 KiB.
 const maxAhead = 64
 
-// ahead prefetches the leaves that a sequential walk will reach. It starts with a few and then doubles the number, so
-// that a short walk stays cheap. Ascending lookups count as a walk only while they stay among the prefetched leaves.
-type ahead struct {
+// leafPrefetcher prefetches the leaves that a sequential walk will reach. It starts with a few and then doubles the
+// number, so that a short walk stays cheap. Ascending lookups count as a walk only while they stay among the prefetched
+// leaves.
+type leafPrefetcher struct {
 	parent uint64 // branch above the leaves
 	to     int    // index in parent of the first leaf not requested yet
 	n      int    // number of leaves in the last request
 }
 
 // next is called when the walk has moved on to another leaf below the branch l.
-func (a *ahead) next(s *source, l *level) {
-	if a.parent != l.page.id && a.n > 0 && l.i == 1 { // the walk has entered the next branch
-		a.parent, a.to = l.page.id, l.i
+func (a *leafPrefetcher) next(s *source, l *level) {
+	if a.parent != l.page.id && a.n > 0 && l.index == 1 { // the walk has entered the next branch
+		a.parent, a.to = l.page.id, l.index
 	}
-	if a.parent != l.page.id || l.i > a.to+1 { // a new walk, or a seek beyond the requested leaves
-		*a = ahead{parent: l.page.id, to: l.i}
+	if a.parent != l.page.id || l.index > a.to+1 { // a new walk, or a seek beyond the requested leaves
+		*a = leafPrefetcher{parent: l.page.id, to: l.index}
 		return // most lookups and short scans end in this leaf
 	}
 
 	// Request more once half of the last request has been used.
-	if l.i < a.to-a.n/2 {
+	if l.index < a.to-a.n/2 {
 		return
 	}
 	a.n = min(max(2*a.n, 4), maxAhead)
-	from := max(a.to, l.i)
+	from := max(a.to, l.index)
 	a.to = min(from+a.n, l.page.count)
 	s.prefetchChildren(&l.page, from, a.to)
 }

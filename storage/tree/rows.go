@@ -15,15 +15,15 @@ func (x *Tx) Insert(table int, key, value []byte) error { return x.store(table, 
 
 // store implements Put and Insert. isNew means that the key is known not to exist.
 func (x *Tx) store(table int, key, value []byte, isNew bool) error {
-	packed, err := x.address(table, key)
+	packed, err := x.selectKey(table, key)
 	if err != nil {
 		return err
 	}
-	if isSpacer(x.t.tables, x.key) {
-		return fmt.Errorf("table %s: key %x is reserved for spacers", x.t.tables[table].Name, key)
+	if isSpacer(x.tree.tables, x.key) {
+		return fmt.Errorf("table %s: key %x is reserved for spacers", x.tree.tables[table].Name, key)
 	}
 
-	spec := &x.t.tables[table]
+	spec := &x.tree.tables[table]
 	if packed == nil && spec.Packable && spec.Stage > 0 {
 		if packed, err = x.pack(table); err != nil {
 			return err
@@ -38,12 +38,12 @@ func (x *Tx) store(table int, key, value []byte, isNew bool) error {
 			return err
 		}
 	}
-	return x.put(x.key, value, x.group(table, x.key))
+	return x.put(x.key, value, x.groupDelta(table, x.key))
 }
 
-// address sets x.key to the stored form of key, and returns the table if it is packed.
-func (x *Tx) address(table int, key []byte) (p *packedTx, err error) {
-	if x.key, err = appendKey(x.key[:0], x.t.tables, table, key); err != nil {
+// selectKey sets x.key to the stored form of key, and returns the table if it is packed.
+func (x *Tx) selectKey(table int, key []byte) (p *packedTx, err error) {
+	if x.key, err = appendKey(x.key[:0], x.tree.tables, table, key); err != nil {
 		return nil, err
 	}
 	return x.packed(table)
@@ -51,22 +51,22 @@ func (x *Tx) address(table int, key []byte) (p *packedTx, err error) {
 
 // listLazyTables adds the tables up to a stage to the format row. It never shortens the list.
 func (x *Tx) listLazyTables(stage int) error {
-	tables := x.t.tables
+	tables := x.tree.tables
 	for tables[len(tables)-1].Stage > stage {
 		tables = tables[:len(tables)-1]
 	}
-	if x.listed == 0 {
+	if x.listedTables == 0 {
 		if value, found, err := x.view.getRaw(formatKey); found && err == nil {
 			stored, _ := parseFormat(value)
-			x.listed = len(stored)
+			x.listedTables = len(stored)
 		} else {
-			tables = x.t.tables // the row is corrupt, and may have listed them all
+			tables = x.tree.tables // the row is corrupt, and may have listed them all
 		}
 	}
-	if x.listed >= len(tables) {
+	if x.listedTables >= len(tables) {
 		return nil
 	}
-	x.listed = len(tables)
+	x.listedTables = len(tables)
 	return x.putRaw(formatKey, appendFormat(nil, tables))
 }
 
@@ -83,7 +83,7 @@ func (x *Tx) Discard(table int, key []byte) error {
 
 // delete implements Delete and Discard. blind means that the caller needs neither old nor found.
 func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, err error) {
-	p, err := x.address(table, key)
+	p, err := x.selectKey(table, key)
 	if err != nil {
 		return nil, false, err
 	}
@@ -91,9 +91,9 @@ func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, 
 		return x.removePlain(table, x.key)
 	}
 
-	if p.deferred {
+	if p.defersDeletes {
 		if !blind {
-			return nil, false, fmt.Errorf("table %s defers deletes: expected Discard", x.t.tables[table].Name)
+			return nil, false, fmt.Errorf("table %s defers deletes: expected Discard", x.tree.tables[table].Name)
 		}
 		return nil, false, p.discardLater(x.key)
 	}
@@ -107,7 +107,7 @@ func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, 
 	if len(key) > maxPackedKey {
 		return nil, false, nil
 	}
-	if blind && !p.counted() {
+	if blind && !p.keepsCounts() {
 		p.addTombstone(key, 0)
 		return nil, false, nil
 	}
@@ -117,7 +117,7 @@ func (x *Tx) delete(table int, key []byte, blind bool) (old []byte, found bool, 
 // Get is like View.Get, but sees this transaction's writes. found is meaningful even with a *CorruptError: true means
 // that the row exists and is corrupt, and false that corruption may be hiding it.
 func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
-	packed, err := x.address(table, key)
+	packed, err := x.selectKey(table, key)
 	if err != nil {
 		return nil, false, err
 	}
@@ -125,8 +125,8 @@ func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
 	if packed == nil {
 		return x.getPlain()
 	}
-	if packed.deferred {
-		if packed.marked(key) {
+	if packed.defersDeletes {
+		if packed.hasDeleteMark(key) {
 			return nil, false, nil
 		}
 		return x.getPlain()
@@ -150,13 +150,13 @@ func (x *Tx) Get(table int, key []byte) (value []byte, found bool, err error) {
 
 // Count is like View.Count, but includes this transaction's writes.
 func (x *Tx) Count(table int, prefix []byte) (count uint64, err error) {
-	groups, err := countedGroups(x.t.tables, table, prefix)
+	groups, err := countedGroups(x.tree.tables, table, prefix)
 	for _, name := range groups {
 		g, err := x.readGroup(append([]byte{prefixGroup}, name...))
 		if err != nil {
 			return 0, err
 		}
-		count += g.count + x.groupAt(name).count
+		count += g.count + x.groupDeltaAt(name).count
 	}
 	return count, err
 }

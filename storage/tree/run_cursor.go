@@ -12,15 +12,15 @@ type runCursor struct {
 	prefix []byte  // of the run's stored keys
 	age    int     // index in the manifest
 
-	stored []byte // the block's stored key
-	block  []byte
-	page   uint64
-	lost   bool  // the block is corrupt, and entries may be missing from it
-	offset int   // of entry in block
-	entry  entry // nil at the end of the run
+	blockKey    []byte // the block's stored key
+	block       []byte
+	page        uint64
+	lostEntries bool  // the block is corrupt, and entries may be missing from it
+	offset      int   // of entry in block
+	entry       entry // nil at the end of the run
 
-	sought   []byte // the stored key for which seek last searched the pages
-	previous []byte // key of the entry before entry; nil if the cursor has not passed one since that search
+	sought  []byte // the stored key for which seek last searched the pages
+	prevKey []byte // key of the entry before entry; nil if the cursor has not passed one since that search
 
 	onLoss func(*CorruptError) error // called for each block that has lost entries; may be nil
 }
@@ -29,7 +29,7 @@ type runCursor struct {
 func (c *runCursor) seek(key []byte) error {
 	if c.needsSearch(key) {
 		if err := c.search(key); err != nil {
-			c.sought, c.previous = nil, nil
+			c.sought, c.prevKey = nil, nil
 			return err
 		}
 	}
@@ -45,8 +45,8 @@ func (c *runCursor) seek(key []byte) error {
 // current block.
 func (c *runCursor) needsSearch(key []byte) bool {
 	ahead := false
-	if c.previous != nil {
-		ahead = bytes.Compare(key, c.previous) > 0
+	if c.prevKey != nil {
+		ahead = bytes.Compare(key, c.prevKey) > 0
 	} else if len(c.sought) > 0 {
 		ahead = bytes.Compare(key, c.sought[runPrefixLen:]) >= 0
 	}
@@ -54,13 +54,13 @@ func (c *runCursor) needsSearch(key []byte) bool {
 		return true
 	}
 
-	return c.entry != nil && bytes.Compare(key, c.entry.key()) > 0 && bytes.Compare(key, c.stored[runPrefixLen:]) > 0
+	return c.entry != nil && bytes.Compare(key, c.entry.key()) > 0 && bytes.Compare(key, c.blockKey[runPrefixLen:]) > 0
 }
 
 // search goes to the first block whose last key is not below key.
 func (c *runCursor) search(key []byte) error {
 	c.sought = append(append(c.sought[:0], c.prefix...), key...)
-	c.previous = nil
+	c.prevKey = nil
 	c.entry = nil
 
 	if err := c.pages.descend(c.sought); err != nil {
@@ -68,7 +68,7 @@ func (c *runCursor) search(key []byte) error {
 	}
 	leaf := *c.pages.leaf()
 	var err error
-	if leaf.i == leaf.page.count {
+	if leaf.index == leaf.page.count {
 		err = c.pages.nextLeaf()
 	}
 	if err := c.load(err); err != nil {
@@ -76,13 +76,13 @@ func (c *runCursor) search(key []byte) error {
 	}
 
 	blockCoversKey := c.entry != nil && bytes.Compare(c.entry.key(), key) <= 0
-	if leaf.i == 0 || blockCoversKey {
+	if leaf.index == 0 || blockCoversKey {
 		return nil
 	}
 
 	// The entry could be in the block to the left, if corruption has lowered that block's key.
-	if mayBeMisplacedBlock(leaf.page.key(leaf.i-1), leaf.page.value(leaf.i-1)) {
-		return c.tolerate(c.misplaced(leaf.page.id))
+	if mayBeMisplacedBlock(leaf.page.key(leaf.index-1), leaf.page.value(leaf.index-1)) {
+		return c.skipIfCorrupt(c.misplacedBlockError(leaf.page.id))
 	}
 	return nil
 }
@@ -98,7 +98,7 @@ func mayBeMisplacedBlock(key, stored []byte) bool {
 
 // next goes to the next entry.
 func (c *runCursor) next() error {
-	c.previous = c.entry.key()
+	c.prevKey = c.entry.key()
 	c.offset += len(c.entry)
 	if c.offset < len(c.block) {
 		c.entry = firstEntry(c.block[c.offset:])
@@ -108,14 +108,14 @@ func (c *runCursor) next() error {
 }
 
 // load moves to the first entry of the block at c.pages, or sets c.entry to nil at the end of the run. err is the
-// result of moving c.pages there, as in c.load(c.pages.next()). Unusable blocks are skipped if tolerate allows it.
+// result of moving c.pages there, as in c.load(c.pages.next()). Unusable blocks are skipped if skipIfCorrupt allows it.
 func (c *runCursor) load(err error) error {
 	c.entry = nil
 	c.offset = 0
 
 	// Each row of c.pages stores one block. Advance until a block is usable, which the first normally is.
 	for ; ; err = c.pages.next() {
-		if err := c.tolerate(err); err != nil {
+		if err := c.skipIfCorrupt(err); err != nil {
 			return err
 		}
 
@@ -126,7 +126,7 @@ func (c *runCursor) load(err error) error {
 		if usable {
 			return c.enterBlock()
 		}
-		if err := c.tolerate(c.misplaced(c.page)); err != nil {
+		if err := c.skipIfCorrupt(c.misplacedBlockError(c.page)); err != nil {
 			return err
 		}
 	}
@@ -139,49 +139,49 @@ func (c *runCursor) readBlock() (usable, runEnded bool) {
 		return false, true
 	}
 
-	c.stored = key
+	c.blockKey = key
 	c.page = c.pages.leaf().page.id
 	var keyTrusted bool
-	c.block, c.lost, keyTrusted = openBlock(key, value)
+	c.block, c.lostEntries, keyTrusted = openBlock(key, value)
 	if !keyTrusted {
 		return false, false
 	}
 
 	// A key outside the run ends it, unless it belongs to a later leaf.
 	if !bytes.HasPrefix(key, c.prefix) {
-		return false, c.pages.withinLeaf(key) == nil
+		return false, c.pages.checkWithinLeaf(key) == nil
 	}
 
-	inKeyOrder := c.previous == nil || bytes.Compare(c.previous, firstEntry(c.block).key()) < 0
+	inKeyOrder := c.prevKey == nil || bytes.Compare(c.prevKey, firstEntry(c.block).key()) < 0
 	return inKeyOrder, false
 }
 
 // enterBlock moves to the first entry of the current block. If only a part of it was salvaged, it reports the loss.
 func (c *runCursor) enterBlock() error {
 	c.entry = firstEntry(c.block)
-	if c.lost && c.onLoss != nil {
-		return c.onLoss(c.corruptRow([]byte{}))
+	if c.lostEntries && c.onLoss != nil {
+		return c.onLoss(c.corruptRowError([]byte{}))
 	}
 	return nil
 }
 
-// tolerate reports corruption and returns nil if the cursor skips corrupt pages. Otherwise it returns err.
-func (c *runCursor) tolerate(err error) error {
-	if damage, ok := errors.AsType[*CorruptError](err); ok && c.pages.damaged != nil {
-		c.pages.damaged(damage)
+// skipIfCorrupt reports corruption and returns nil if the cursor skips corrupt pages. Otherwise it returns err.
+func (c *runCursor) skipIfCorrupt(err error) error {
+	if damage, ok := errors.AsType[*CorruptError](err); ok && c.pages.onCorrupt != nil {
+		c.pages.onCorrupt(damage)
 		return nil
 	}
 	return err
 }
 
-// misplaced returns the error for a block whose key is corrupt or out of order.
-func (c *runCursor) misplaced(page uint64) *CorruptError {
-	return c.pages.s.corrupt(page, "a block of rows in page %d fails its checksum", page)
+// misplacedBlockError returns the error for a block whose key is corrupt or out of order.
+func (c *runCursor) misplacedBlockError(page uint64) *CorruptError {
+	return c.pages.src.corruptError(page, "a block of rows in page %d fails its checksum", page)
 }
 
-// corruptRow returns the error for a row of the current block.
-func (c *runCursor) corruptRow(key []byte) *CorruptError {
-	err := c.pages.s.corrupt(c.page, "a row of page %d fails its checksum", c.page)
+// corruptRowError returns the error for a row of the current block.
+func (c *runCursor) corruptRowError(key []byte) *CorruptError {
+	err := c.pages.src.corruptError(c.page, "a row of page %d fails its checksum", c.page)
 	err.Key = key
 	return err
 }
@@ -191,11 +191,11 @@ type merger []*runCursor
 
 func (m *merger) add(c *runCursor) {
 	*m = slices.Insert(*m, 0, c)
-	m.settle()
+	m.reorderFirst()
 }
 
-// settle restores the order after the first cursor has moved, or removes that cursor at the end of its run.
-func (m *merger) settle() {
+// reorderFirst restores the order after the first cursor has moved, or removes that cursor at the end of its run.
+func (m *merger) reorderFirst() {
 	heads := *m
 	c := heads[0]
 	if c.entry == nil {
@@ -213,13 +213,13 @@ func (m *merger) settle() {
 	heads[i] = c
 }
 
-// pass calls advance for each cursor that is at key.
-func (m *merger) pass(key []byte, advance func(*runCursor) error) error {
+// advancePast calls advance for each cursor that is at key.
+func (m *merger) advancePast(key []byte, advance func(*runCursor) error) error {
 	for len(*m) > 0 && bytes.Equal((*m)[0].entry.key(), key) {
 		if err := advance((*m)[0]); err != nil {
 			return err
 		}
-		m.settle()
+		m.reorderFirst()
 	}
 	return nil
 }

@@ -125,7 +125,7 @@ func (t *Tree) patchPage(offset int64, mapped, restored []byte) error {
 		if mapped[i] == restored[i] {
 			continue
 		}
-		if _, err := t.h.file.WriteAt(restored[i:i+1], offset+int64(i)); err != nil {
+		if _, err := t.handle.file.WriteAt(restored[i:i+1], offset+int64(i)); err != nil {
 			return err
 		}
 	}
@@ -155,7 +155,7 @@ func (v *View) rebuildManifest(table int) (*manifest, error) {
 
 		record, ok := parseGroup(value)
 		if !intact || !ok {
-			return nil, v.cur.checksumError(v.cur.leaf().i)
+			return nil, v.cur.checksumError(v.cur.leaf().index)
 		}
 
 		// The base run has ID 0, and is already listed.
@@ -172,7 +172,7 @@ func (p *packedTable) recount() error {
 	for age := range p.runs {
 		var stats blockStats
 		c := p.cursor(age)
-		c.pages.damaged = func(*CorruptError) {}
+		c.pages.onCorrupt = func(*CorruptError) {}
 		err := c.seek(nil)
 		for ; err == nil && c.entry != nil; err = c.load(c.pages.next()) {
 			stats.add(c.block, 1)

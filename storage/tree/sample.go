@@ -52,7 +52,7 @@ func (r storedRange) overlaps(low, high []byte) bool {
 // spreadKeys descends the tree level by level until a level has at least n keys that overlap ranges, or it reaches the
 // leaves. It returns that level's overlapping keys.
 func (v *View) spreadKeys(ranges []storedRange, n int) (keys [][]byte, err error) {
-	defer v.src.rescue(&err, v.src.enter())
+	defer v.src.recoverCorrupt(&err, v.src.beginRead())
 
 	pages := []uint64{v.src.root}
 	for depth := 0; len(pages) > 0 && len(keys) < n && depth < maxDepth; depth++ {

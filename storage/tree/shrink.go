@@ -32,33 +32,33 @@ func (t *Tree) shrink(progress func(done, total int64) error) error {
 		_ = newHandle.file.Chmod(info.Mode().Perm())
 	}
 
-	t.step("rename")
+	t.testHook("rename")
 	if err := os.Rename(tempPath, t.path); err != nil {
 		return fmt.Errorf("shrink %s: %w", t.path, errors.Join(err, newHandle.db.Close(), os.RemoveAll(tempPath)))
 	}
 
-	t.step("sync directory")
+	t.testHook("sync directory")
 	// Without this sync, a power failure could restore the old file after later updates went to the new one.
 	if err := syncDir(t.path); err != nil {
 		t.failed = fmt.Errorf("the tree must be reopened: sync directory: %w", err)
 	}
 
-	t.step("swap")
+	t.testHook("swap")
 	t.mu.Lock()
-	oldHandle := t.h
-	t.h = newHandle
+	oldHandle := t.handle
+	t.handle = newHandle
 	t.mu.Unlock()
-	t.step("swapped")
+	t.testHook("swapped")
 
-	if err := errors.Join(t.failed, t.retire(oldHandle)); err != nil {
+	if err := errors.Join(t.failed, t.closeAfterReaders(oldHandle)); err != nil {
 		return fmt.Errorf("shrink %s: %w", t.path, err)
 	}
 	return nil
 }
 
-// retire closes a replaced file. It does not wait for readers: a snapshot may take minutes, and would block every
-// Update.
-func (t *Tree) retire(old *handle) error {
+// closeAfterReaders closes a replaced file. It does not wait for readers: a snapshot may take minutes, and would block
+// every Update.
+func (t *Tree) closeAfterReaders(old *handle) error {
 	if old.db.Stats().OpenTxN == 0 {
 		return old.db.Close()
 	}
@@ -77,9 +77,9 @@ func (t *Tree) copyTo(view Viewer, tempPath string, progress func(done, total in
 		return nil, err
 	}
 
-	t.step("create")
+	t.testHook("create")
 	t.mu.RLock()
-	pageSize := t.h.pageSize
+	pageSize := t.handle.pageSize
 	t.mu.RUnlock()
 	h, err := openHandle(tempPath, pageSize, true, t.opts.Log)
 	if err != nil {
@@ -88,13 +88,13 @@ func (t *Tree) copyTo(view Viewer, tempPath string, progress func(done, total in
 
 	h.db.NoSync = true // one sync at the end is enough
 	err = view(func(v *View) error {
-		to := &Tree{path: tempPath, tables: t.tables, opts: t.opts, h: h, packing: defaultPacking(pageSize)}
-		c := copier{t: t, v: v, to: to, progress: progress}
+		to := &Tree{path: tempPath, tables: t.tables, opts: t.opts, handle: h, packing: defaultPacking(pageSize)}
+		c := copier{tree: t, view: v, dest: to, progress: progress}
 		return c.copy()
 	})
 
 	if err == nil {
-		t.step("sync")
+		t.testHook("sync")
 		h.db.NoSync = false
 		err = h.file.Sync()
 	}
@@ -139,7 +139,7 @@ func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
 			break
 		}
 		if _, _, intact := verifyValue(key, stored); !intact || v.cur.leaf().page.restored {
-			return v.cur.checksumError(v.cur.leaf().i)
+			return v.cur.checksumError(v.cur.leaf().index)
 		}
 
 		done += int64(elementLen + len(key) + len(stored))
@@ -147,7 +147,7 @@ func (v *View) VerifyRows(progress func(done, total int64) error) (err error) {
 			continue
 		}
 		if done/releaseInterval != reported/releaseInterval {
-			drop(v.src.data)
+			dropPages(v.src.data)
 		}
 		reported = done
 		if err := progress(done, v.tx.Size()); err != nil {

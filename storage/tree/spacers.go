@@ -37,7 +37,7 @@ const (
 
 // rowSpacerKeys returns the stored keys of the spacers that follow a plain row.
 func (x *Tx) rowSpacerKeys(table int, stored, value []byte) (keys [][]byte) {
-	if len(value) >= hugeRowBytes && len(stored)+len(rowSpacerMark) <= maxKeyLen && x.t.tables[table].hasSpacers() {
+	if len(value) >= hugeRowBytes && len(stored)+len(rowSpacerMark) <= maxKeyLen && x.tree.tables[table].hasSpacers() {
 		for i := range byte(rowSpacers) {
 			keys = append(keys, slices.Concat(stored, []byte(rowSpacerMark), []byte{i}))
 		}
@@ -47,7 +47,7 @@ func (x *Tx) rowSpacerKeys(table int, stored, value []byte) (keys [][]byte) {
 
 // insertPlain adds a plain row and its spacers to a packed table.
 func (x *Tx) insertPlain(table int, stored, value []byte) error {
-	err := x.put(stored, value, x.group(table, stored))
+	err := x.put(stored, value, x.groupDelta(table, stored))
 	for _, key := range x.rowSpacerKeys(table, stored, value) {
 		if err == nil {
 			err = x.putRaw(key, nil)
@@ -58,7 +58,7 @@ func (x *Tx) insertPlain(table int, stored, value []byte) error {
 
 // removePlain removes a plain row, and its spacers if it has any.
 func (x *Tx) removePlain(table int, stored []byte) (old []byte, found bool, err error) {
-	old, found, err = x.remove(stored, x.group(table, stored))
+	old, found, err = x.remove(stored, x.groupDelta(table, stored))
 	for _, key := range x.rowSpacerKeys(table, stored, old) {
 		if err == nil {
 			_, _, err = x.remove(key, nil)
@@ -69,7 +69,7 @@ func (x *Tx) removePlain(table int, stored []byte) (old []byte, found bool, err 
 
 // putSpacers writes the spacers at both ends of a table, if it is a kind of table that has them.
 func (x *Tx) putSpacers(table int) error {
-	if !x.t.tables[table].hasSpacers() {
+	if !x.tree.tables[table].hasSpacers() {
 		return nil
 	}
 	for i, key := range spacerKeys {
@@ -89,7 +89,7 @@ func (v *View) mayHavePlainRows(table int) bool {
 	first, _ := scanRange(table, make([]byte, v.tables[table].GroupLen), nil)
 	for err := v.cur.seek(first); err == nil; err = v.cur.next() {
 		if key, _, ok := v.cur.row(); !ok || key[0] != first[0] {
-			return ok && v.cur.withinLeaf(key) != nil
+			return ok && v.cur.checkWithinLeaf(key) != nil
 		} else if !isSpacer(v.tables, key) {
 			break
 		}

@@ -78,7 +78,7 @@ func (t *Tree) compactDeleted(maxBytes int) (compacted bool, err error) {
 // compact merges the sorted ranges into the base run, which drops their tombstones. It stops after about maxBytes and
 // requeues the unfinished ranges.
 func (p *packedTx) compact(ranges []deletedRange, maxBytes int) (err error) {
-	defer p.src.rescue(&err, p.src.enter())
+	defer p.src.recoverCorrupt(&err, p.src.beginRead())
 	p.changed = true
 	r := p.newRewrite(0, len(p.runs))
 	for i, keys := range ranges {
@@ -90,7 +90,7 @@ func (p *packedTx) compact(ranges []deletedRange, maxBytes int) (err error) {
 			return err
 		}
 		if !done {
-			p.x.t.deleted.add(ranges[i:]...)
+			p.tx.tree.deleted.add(ranges[i:]...)
 			break
 		}
 	}

@@ -10,9 +10,9 @@ import (
 // reads must not change meanwhile.
 type image struct {
 	source
-	meta  meta
-	metas [2]bool // which meta pages are valid
-	unmap func() error
+	meta      meta
+	metaValid [2]bool // which meta pages are valid
+	unmap     func() error
 }
 
 func (m *image) close() error { return m.unmap() }
@@ -46,9 +46,9 @@ func (m *image) corruptFile(format string, args ...any) *CorruptError {
 func (m *image) findMeta(size int64) error {
 	parsed := m.parseMetaPages(size)
 	switch {
-	case m.metas[0] && (!m.metas[1] || parsed[0].txid >= parsed[1].txid):
+	case m.metaValid[0] && (!m.metaValid[1] || parsed[0].txid >= parsed[1].txid):
 		m.meta = parsed[0]
-	case m.metas[1]:
+	case m.metaValid[1]:
 		m.meta = parsed[1]
 	default:
 		return m.corruptFile("both of its meta pages are corrupt")
@@ -65,28 +65,28 @@ func (m *image) findMeta(size int64) error {
 	return nil
 }
 
-// parseMetaPages decodes both meta pages of a file of size bytes, and records in m.metas which are valid.
+// parseMetaPages decodes both meta pages of a file of size bytes, and records in m.metaValid which are valid.
 func (m *image) parseMetaPages(size int64) [2]meta {
 	var parsed [2]meta
-	parsed[0], m.metas[0] = parseMeta(m.data)
-	if m.metas[0] {
+	parsed[0], m.metaValid[0] = parseMeta(m.data)
+	if m.metaValid[0] {
 		offset := int64(parsed[0].pageSize)
 		if offset < size {
-			parsed[1], m.metas[1] = parseMeta(m.data[offset:])
+			parsed[1], m.metaValid[1] = parseMeta(m.data[offset:])
 		}
 	} else {
 		// Without the first meta page, the page size is unknown. Look for the second at each size from 1 KiB to 16 MiB.
-		for guess := int64(1024); guess <= 1<<24 && guess < size && !m.metas[1]; guess *= 2 {
-			parsed[1], m.metas[1] = parseMeta(m.data[guess:])
-			m.metas[1] = m.metas[1] && int64(parsed[1].pageSize) == guess
+		for guess := int64(1024); guess <= 1<<24 && guess < size && !m.metaValid[1]; guess *= 2 {
+			parsed[1], m.metaValid[1] = parseMeta(m.data[guess:])
+			m.metaValid[1] = m.metaValid[1] && int64(parsed[1].pageSize) == guess
 		}
 	}
 
 	// Identical meta pages result from a misdirected write. Both headers then have the page number of the original, and
 	// only that one counts as valid.
-	if m.metas[0] && m.metas[1] && parsed[0] == parsed[1] {
-		original := order.Uint64(m.data)
-		m.metas = [2]bool{original == 0, original != 0}
+	if m.metaValid[0] && m.metaValid[1] && parsed[0] == parsed[1] {
+		original := byteOrder.Uint64(m.data)
+		m.metaValid = [2]bool{original == 0, original != 0}
 	}
 	return parsed
 }
@@ -105,7 +105,7 @@ func (m *image) claim(uses []byte, id, n uint64, use byte) error {
 			return m.corruptFile("a reference to page %d of %d", id, len(uses))
 		}
 		if uses[id] != useNone {
-			return m.corrupt(id, "page %d is used twice, or is free and in use", id)
+			return m.corruptError(id, "page %d is used twice, or is free and in use", id)
 		}
 		uses[id] = use
 	}
@@ -117,14 +117,14 @@ func (m *image) claimFree(uses []byte) error {
 	if m.meta.freelist == noFreelist {
 		return m.corruptFile("it has no list of free pages")
 	}
-	raw, err := m.raw(m.meta.freelist)
+	raw, err := m.rawPage(m.meta.freelist)
 	if err != nil {
 		return err
 	}
 
 	id := m.meta.freelist
-	if got, flags := order.Uint64(raw), order.Uint16(raw[8:]); got != id || flags != flagFreelist {
-		return m.corrupt(id, "page %d is not the list of free pages: its header has ID %d, kind %#x", id, got, flags)
+	if got, flags := byteOrder.Uint64(raw), byteOrder.Uint16(raw[8:]); got != id || flags != flagFreelist {
+		return m.corruptError(id, "page %d is not the list of free pages: its header has ID %d, kind %#x", id, got, flags)
 	}
 	if err := m.claim(uses, id, uint64(len(raw)/m.pageSize), useSome); err != nil {
 		return err
@@ -138,20 +138,20 @@ func (m *image) claimListedPages(uses, raw []byte) error {
 	id := m.meta.freelist
 
 	// If the count does not fit the header's 16 bits, bbolt writes 0xffff there and the count before the list.
-	count, listOffset := uint64(order.Uint16(raw[10:])), headerLen
+	count, listOffset := uint64(byteOrder.Uint16(raw[10:])), headerLen
 	if count == 0xffff {
-		count, listOffset = order.Uint64(raw[headerLen:]), headerLen+8
+		count, listOffset = byteOrder.Uint64(raw[headerLen:]), headerLen+8
 	}
 	if count > uint64(len(raw)-listOffset)/8 {
-		return m.corrupt(id, "page %d: a list of %d free pages does not fit", id, count)
+		return m.corruptError(id, "page %d: a list of %d free pages does not fit", id, count)
 	}
 
 	// The IDs must ascend, and begin after the meta pages 0 and 1.
 	prevID := uint64(1)
 	for i := range int(count) {
-		freeID := order.Uint64(raw[listOffset+8*i:])
+		freeID := byteOrder.Uint64(raw[listOffset+8*i:])
 		if freeID <= prevID || freeID >= m.pages {
-			return m.corrupt(id, "page %d: entry %d of the list of free pages is wrong", id, i)
+			return m.corruptError(id, "page %d: entry %d of the list of free pages is wrong", id, i)
 		}
 		if err := m.claim(uses, freeID, 1, useSome); err != nil {
 			return err
@@ -169,8 +169,8 @@ func (m *image) verify() error {
 	if err != nil {
 		return err
 	}
-	c := checker{image: m, unread: depth + 1}
-	if err := c.account(); err != nil {
+	c := checker{image: m, skipLevel: depth + 1}
+	if err := c.checkPageUse(); err != nil {
 		return err
 	}
 	if len(c.report.Problems) > 0 {
@@ -192,5 +192,5 @@ func (m *image) height() (int, error) {
 		}
 		id = p.child(0)
 	}
-	return 0, m.corrupt(m.root, "the tree is deeper than %d levels", maxDepth)
+	return 0, m.corruptError(m.root, "the tree is deeper than %d levels", maxDepth)
 }

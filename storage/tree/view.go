@@ -26,7 +26,7 @@ type View struct {
 }
 
 func newView(tables []TableSpec, src *source) *View {
-	return &View{tables: tables, src: src, cur: cursor{s: src}}
+	return &View{tables: tables, src: src, cur: cursor{src: src}}
 }
 
 // View runs fn on the state after the last Update and returns its error. Readers don't wait for the writer, but pages
@@ -61,7 +61,7 @@ func catchFaults(file string, src *source, f func() error) (err error) {
 			if r.Addr() < base || r.Addr()-base >= uintptr(len(src.data)) {
 				panic(r)
 			}
-			err = src.corrupt(uint64(r.Addr()-base)/uint64(src.pageSize), "a page can't be read")
+			err = src.corruptError(uint64(r.Addr()-base)/uint64(src.pageSize), "a page can't be read")
 		default:
 			panic(r)
 		}
@@ -83,8 +83,8 @@ func (v *View) Get(table int, key []byte) (value []byte, found bool, err error) 
 	if packed == nil {
 		return v.getRaw(v.key)
 	}
-	if packed.deferred {
-		if packed.hides(key) {
+	if packed.defersDeletes {
+		if packed.isMarkedDeleted(key) {
 			return nil, false, nil
 		}
 		if err := v.readAhead(v.key); err != nil {
@@ -111,17 +111,17 @@ func (v *View) getRaw(stored []byte) (value []byte, found bool, err error) {
 	if v.src.data == nil {
 		return nil, false, ErrClosed
 	}
-	defer v.src.rescue(&err, v.src.enter())
+	defer v.src.recoverCorrupt(&err, v.src.beginRead())
 	if err := v.cur.descend(stored); err != nil {
 		return nil, false, err
 	}
 	key, storedValue, ok := v.cur.row()
 	if !ok || !bytes.Equal(key, stored) {
-		return nil, false, errors.Join(v.cur.absent(stored), v.cur.neighbours())
+		return nil, false, errors.Join(v.cur.checkKeyNotHidden(stored), v.cur.verifySiblings())
 	}
 	value, _, ok = verifyValue(key, storedValue)
 	if !ok {
-		return nil, false, v.cur.checksumError(v.cur.leaf().i)
+		return nil, false, v.cur.checksumError(v.cur.leaf().index)
 	}
 	return value, true, nil
 }
@@ -147,7 +147,7 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 		return err
 	}
 	runs := p
-	if p != nil && p.deferred {
+	if p != nil && p.defersDeletes {
 		runs = nil // the runs hold only deletion marks
 	}
 
@@ -163,22 +163,22 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 	}
 	defer func() {
 		if keepCursors && err == nil && runScan != nil {
-			runs.resting = runScan.cursors
+			runs.idleCursors = runScan.cursors
 		}
 	}()
 
-	defer v.src.rescue(&err, v.src.enter())
+	defer v.src.recoverCorrupt(&err, v.src.beginRead())
 	if runScan, err = runs.scan(from, damaged); err != nil {
 		return err
 	}
-	runScan.deleted = deleted
+	runScan.onDeleted = deleted
 	defer v.deleted.note(table, runScan)
 
 	// yield marks the time in fn, so that a panic there is not mistaken for corruption.
 	yield := func(key, value []byte) error {
-		v.src.outside = true
+		v.src.inCallback = true
 		err := fn(key, value)
-		v.src.outside = false
+		v.src.inCallback = false
 		if err == nil && v.src.data == nil {
 			return ErrClosed
 		}
@@ -186,22 +186,22 @@ func (v *View) ScanWithDeleted(table int, from, to []byte, fn func(key, value []
 	}
 
 	if p != nil && !p.hasPlain {
-		return stopped(runScan.until(to, yield))
+		return ignoreStop(runScan.yieldBefore(to, yield))
 	}
 
-	return stopped(v.scanMerged(table, p, runScan, from, to, yield))
+	return ignoreStop(v.scanMerged(table, p, runScan, from, to, yield))
 }
 
 // scanMerged yields a table's plain rows and those of runScan in key order: before each plain row, the packed rows that
 // precede it. p is nil if the table is not packed.
 func (v *View) scanMerged(table int, p *packedTable, runScan *packedScan, from, to []byte, yield func(key, value []byte) error) (err error) {
 	first, end := scanRange(table, from, to)
-	plain := cursor{s: v.src, damaged: runScan.damaged}
+	plain := cursor{src: v.src, onCorrupt: runScan.onCorrupt}
 	for err = plain.seek(first); err == nil; err = plain.next() {
 		key, stored, ok := plain.row()
 		if !ok || bytes.Compare(key, end) >= 0 {
-			if err = runScan.until(to, yield); err == nil && ok {
-				err = plain.endsScan(first[0], end)
+			if err = runScan.yieldBefore(to, yield); err == nil && ok {
+				err = plain.checkScanEnd(first[0], end)
 			}
 			return err
 		}
@@ -209,17 +209,17 @@ func (v *View) scanMerged(table int, p *packedTable, runScan *packedScan, from, 
 		if isSpacer(v.tables, key) {
 			continue
 		}
-		if len(key) > v.tables[table].GroupLen && p.hides(key[1:]) {
+		if len(key) > v.tables[table].GroupLen && p.isMarkedDeleted(key[1:]) {
 			continue
 		}
-		if err = runScan.until(key[1:], yield); err != nil {
+		if err = runScan.yieldBefore(key[1:], yield); err != nil {
 			return err
 		}
 
 		if value, _, ok := verifyValue(key, stored); ok {
 			err = yield(key[1:], value)
 		} else {
-			damage := plain.checksumError(plain.leaf().i)
+			damage := plain.checksumError(plain.leaf().index)
 			damage.Key = bytes.Clone(key[1:])
 			err = runScan.report(damage)
 		}
@@ -230,18 +230,18 @@ func (v *View) scanMerged(table int, p *packedTable, runScan *packedScan, from, 
 	return err
 }
 
-// endsScan returns an error if the cursor's row is beyond the end of a scan only because its key may be corrupt. table
-// is the first byte of the scanned keys.
-func (c *cursor) endsScan(table byte, end []byte) error {
+// checkScanEnd returns an error if the cursor's row is beyond the end of a scan only because its key may be corrupt.
+// table is the first byte of the scanned keys.
+func (c *cursor) checkScanEnd(table byte, end []byte) error {
 	key, stored, _ := c.row()
 	suspect := false
 	if len(stored) <= maxNeighbourCheck {
 		if _, _, ok := verifyValue(key, stored); ok {
-			return c.withinLeaf(key)
+			return c.checkWithinLeaf(key)
 		}
-		suspect = c.damaged == nil && mayBelongTo(table, key, stored)
+		suspect = c.onCorrupt == nil && mayBelongTo(table, key, stored)
 	}
-	damage := c.checksumError(c.leaf().i) // before the next call moves the cursor
+	damage := c.checksumError(c.leaf().index) // before the next call moves the cursor
 	if suspect || c.nextLeafStartsBefore(end) {
 		return damage
 	}
@@ -260,7 +260,7 @@ func (v *View) Count(table int, prefix []byte) (count uint64, err error) {
 		}
 		g, ok := parseGroup(value)
 		if found && !ok {
-			return 0, v.cur.checksumError(v.cur.leaf().i)
+			return 0, v.cur.checksumError(v.cur.leaf().index)
 		}
 		count += g.count
 	}
