@@ -15,7 +15,7 @@ const linkOffset = 512
 
 // linkState returns the initial CRC value of a link. It differs from that of frames, because otherwise a misdirected
 // write of the link could end the segment early.
-func (s *segment) linkState() uint32 { return ^s.state }
+func (s *segment) linkState() uint32 { return ^s.crcState }
 
 // readLink sets s.linked from the file. A torn link, or a stale one in a recycled file, fails its checksum and is
 // ignored.
@@ -38,11 +38,11 @@ func (s *segment) writeLink(next *segment) error {
 	return nil
 }
 
-// linkTo writes the link into the predecessor of next, unless that is gone or already linked. next must have been
-// synced. The caller must hold l.syncMu but not l.mu.
-func (l *Log) linkTo(next *segment) error {
+// linkPredecessor writes the link into the predecessor of next, unless that is gone or already linked. next must have
+// been synced. The caller must hold l.syncMu but not l.mu.
+func (l *Log) linkPredecessor(next *segment) error {
 	l.mu.Lock()
-	s := l.findLocked(next.sequence - 1)
+	s := l.segmentLocked(next.sequence - 1)
 	due := s != nil && !s.linked
 	l.mu.Unlock()
 	if !due {
@@ -62,7 +62,7 @@ func (l *Log) linkTo(next *segment) error {
 func (l *Log) linkBefore(p Place) error {
 	l.mu.Lock()
 	n := len(l.segments)
-	due := n > 1 && !l.segments[n-2].linked && l.segments[n-2].before(p)
+	due := n > 1 && !l.segments[n-2].linked && l.segments[n-2].endsBefore(p)
 	l.mu.Unlock()
 	if !due {
 		return nil
@@ -90,12 +90,12 @@ func linkAll(segs []*segment) error {
 
 // checkTail returns a *CorruptError if a link or a lone spare proves that the newest segment is missing.
 func (w *scan) checkTail(end logEnd) error {
-	if end.last < 0 {
-		if first := w.segments[0]; first.sequence > 1 && !first.begun && first.bad == nil { // only the spare is left
-			return w.missing(first.sequence - 1)
+	if end.lastSegment < 0 {
+		if first := w.segments[0]; first.sequence > 1 && !first.begun && first.headerErr == nil { // only the spare is left
+			return w.missingSegmentError(first.sequence - 1)
 		}
-	} else if s := w.segments[end.last]; end.ended && s.linked {
-		return w.missing(s.sequence + 1)
+	} else if s := w.segments[end.lastSegment]; end.ended && s.linked {
+		return w.missingSegmentError(s.sequence + 1)
 	}
 	return nil
 }
@@ -105,10 +105,10 @@ var errBeforeTree = errors.New("log ends before the position of the tree")
 // checkReaches returns a *CorruptError if s lacks the record after which the scan started. This detects an outdated
 // copy of s, which has only zeros at the scan's starting offset and would otherwise look like the end of the log.
 func (w *scan) checkReaches(s *segment, offset int64) error {
-	w.in.reset(s.file, s.size)
-	_, f, err := w.in.find(segmentHeaderLen, s.state, w.after.LSN)
+	w.frames.reset(s.file, s.size)
+	_, f, err := w.frames.findFrame(segmentHeaderLen, s.crcState, w.after.LSN)
 	if errors.Is(err, io.EOF) || (err == nil && f.position() != w.after) {
-		return w.corrupt(s.path, offset, errBeforeTree)
+		return w.corruptError(s.path, offset, errBeforeTree)
 	}
 	return err
 }

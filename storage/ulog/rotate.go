@@ -28,7 +28,7 @@ func (l *Log) Size() (total, active int64) {
 func (l *Log) PrepareSmall() error {
 	l.allocateMu.Lock()
 	defer l.allocateMu.Unlock()
-	spare, sequence, _, err := l.spareWanted(0)
+	spare, sequence, _, err := l.planSpare(0)
 	if err != nil || spare != nil {
 		return err
 	}
@@ -52,9 +52,9 @@ func (l *Log) Rotate() *Batch {
 		return nil
 	}
 	l.rollOver(l.sizeAfter(0, 0))
-	l.open.last = l.staged
-	l.open.end = l.tail
-	l.open.rotation = true
+	l.openBatch.last = l.staged
+	l.openBatch.end = l.tail
+	l.openBatch.rotation = true
 	return l.Take()
 }
 
@@ -65,7 +65,7 @@ func (l *Log) shrinkSpare(spare *segment, size int64) (*segment, error) {
 		return spare, nil
 	}
 	small, err := newSegment(l.fs, l.dir, l.headerFor(spare.sequence, size), nil)
-	if err != nil && !errors.Is(err, errInPlace) {
+	if err != nil && !errors.Is(err, errAlreadyRenamed) {
 		l.log.Warn("cannot shrink the spare log segment", "err", err)
 		return spare, nil
 	}

@@ -17,9 +17,9 @@ type tornTail struct {
 	found  bool
 }
 
-// badHeader handles segment i, whose header is unusable. If it is the newest segment and never held data, the log ends
-// before it. Otherwise badHeader returns a *CorruptError.
-func (w *scan) badHeader(i int, end *logEnd) error {
+// handleBadHeader handles segment i, whose header is unusable. If it is the newest segment and never held data, the log
+// ends before it. Otherwise handleBadHeader returns a *CorruptError.
+func (w *scan) handleBadHeader(i int, end *logEnd) error {
 	s := w.segments[i]
 	if i == len(w.segments)-1 && s.header.bytes <= s.size {
 		empty, err := neverWritten(s)
@@ -30,14 +30,14 @@ func (w *scan) badHeader(i int, end *logEnd) error {
 			if s.size > 0 || i == 0 {
 				end.torn = tornTail{index: i, bytes: s.size, found: true}
 			}
-			return w.atEnd(*end)
+			return w.checkComplete(*end)
 		}
 	}
-	return w.damage(i, w.corrupt(s.path, 0, s.bad))
+	return w.describeDamage(i, w.corruptError(s.path, 0, s.headerErr))
 }
 
-// damage adds the details of the intact records from segment i on to e, and returns e or an I/O error.
-func (w *scan) damage(i int, e *CorruptError) error {
+// describeDamage adds the details of the intact records from segment i on to e, and returns e or an I/O error.
+func (w *scan) describeDamage(i int, e *CorruptError) error {
 	if _, _, err := w.scanRest(i, segmentHeaderLen, e); err != nil {
 		return err
 	}
@@ -49,7 +49,7 @@ func neverWritten(s *segment) (bool, error) {
 	if s.size < segmentHeaderLen {
 		return true, nil
 	}
-	if s.bad != errHeader {
+	if s.headerErr != errHeader {
 		return false, nil
 	}
 
@@ -57,7 +57,7 @@ func neverWritten(s *segment) (bool, error) {
 	in.reset(s.file, s.size)
 	for off := int64(0); off < s.size; {
 		n := int(min(int64(len(in.buf)), s.size-off))
-		b, err := in.bytes(off, n)
+		b, err := in.readBytes(off, n)
 		if err != nil {
 			return false, err
 		}
@@ -73,11 +73,11 @@ func neverWritten(s *segment) (bool, error) {
 // overwritten the seal first.
 func (w *scan) checkAfterSeal(i int, offset int64, end *logEnd) error {
 	for _, s := range w.segments[i+1:] {
-		if s.bad == nil && s.begun {
-			return w.damage(i+1, w.corrupt(w.segments[i].path, offset, errors.New("log continues after a seal")))
+		if s.headerErr == nil && s.begun {
+			return w.describeDamage(i+1, w.corruptError(w.segments[i].path, offset, errors.New("log continues after a seal")))
 		}
 	}
-	return w.atEnd(*end)
+	return w.checkComplete(*end)
 }
 
 // tornOrCorrupt tells an interrupted write from corruption, when the frame at offset in segment i fails with cause. If
@@ -85,7 +85,7 @@ func (w *scan) checkAfterSeal(i int, offset int64, end *logEnd) error {
 // torn tail is recorded in end. See "Torn tail or damage" in doc.go.
 func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) error {
 	s := w.segments[i]
-	corruptErr := w.corrupt(s.path, offset, cause)
+	corruptErr := w.corruptError(s.path, offset, cause)
 	tail, successorBegun, err := w.scanRest(i, offset, corruptErr)
 	if err != nil {
 		return err
@@ -93,7 +93,7 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) erro
 
 	// A segment is begun only when the one before it is finished and synced, so then all of it must be there.
 	wasSynced := successorBegun || corruptErr.LSN <= corruptErr.Highest
-	endsBeforeTree := w.known && w.pos.LSN < w.after.LSN
+	endsBeforeTree := w.posKnown && w.pos.LSN < w.after.LSN
 	if wasSynced || endsBeforeTree {
 		return corruptErr
 	}
@@ -110,7 +110,7 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) erro
 		return err
 	}
 	end.torn = tail
-	return w.atEnd(*end)
+	return w.checkComplete(*end)
 }
 
 // scanRest searches the rest of the log, from offset in segment i, for intact frames. It records in corruptErr how many
@@ -119,13 +119,13 @@ func (w *scan) tornOrCorrupt(i int, offset int64, cause error, end *logEnd) erro
 func (w *scan) scanRest(i int, offset int64, corruptErr *CorruptError) (tail tornTail, successorBegun bool, err error) {
 	for j := i; j < len(w.segments); j++ {
 		s := w.segments[j]
-		if s.bad != nil {
+		if s.headerErr != nil {
 			continue
 		}
 
-		w.in.reset(s.file, s.size)
+		w.frames.reset(s.file, s.size)
 		for searchFrom := offset; ; {
-			frameOffset, f, err := w.in.find(searchFrom, s.state, w.pos.LSN)
+			frameOffset, f, err := w.frames.findFrame(searchFrom, s.crcState, w.pos.LSN)
 			if errors.Is(err, io.EOF) {
 				break
 			}
@@ -153,7 +153,7 @@ func (w *scan) scanRest(i int, offset int64, corruptErr *CorruptError) (tail tor
 		offset = segmentHeaderLen
 	}
 
-	w.highest = max(w.highest, corruptErr.Highest)
+	w.highestSynced = max(w.highestSynced, corruptErr.Highest)
 	return tail, successorBegun, nil
 }
 
@@ -168,8 +168,8 @@ func (h *frameHeader) provenSyncedLSN() uint64 {
 
 // measureTorn adds the partial frame at offset to t. It leaves t unchanged if nothing was written there.
 func (w *scan) measureTorn(s *segment, offset int64, t *tornTail) error {
-	w.in.reset(s.file, s.size)
-	b, err := w.in.bytes(offset, frameHeaderLen)
+	w.frames.reset(s.file, s.size)
+	b, err := w.frames.readBytes(offset, frameHeaderLen)
 	if errors.Is(err, errShort) {
 		t.found = true // a complete segment has space for a header after its last record
 		return nil
@@ -183,7 +183,7 @@ func (w *scan) measureTorn(s *segment, offset int64, t *tornTail) error {
 
 	t.found = true
 	t.bytes = max(t.bytes, frameHeaderLen)
-	h, err := decodeFrameHeader(b, s.state)
+	h, err := decodeFrameHeader(b, s.crcState)
 	if err == nil && offset+h.len() <= s.size {
 		t.bytes = max(t.bytes, h.len())
 	}
