@@ -11,15 +11,15 @@ import (
 // The entries of a data directory. discardedNames and SetAsideNames list those that are deleted or moved away when a
 // node starts over; all others are kept.
 const (
-	lockFile   = "lock"           // locked by the process that has the directory open; contains its pid
-	treeFile   = "tree"           // checkpointed messages: see packages tree and schema
-	logDir     = "ulog"           // the update log's segments: see package ulog
-	slavesFile = "slaves"         // the log position retained for each slave: see package replica
-	roleFile   = "role"           // the role set by qserver promote or qserver follow
-	incoming   = "incoming"       // a snapshot being received
-	outgoing   = "outgoing"       // snapshots being sent, and other temporary files; deleted on every start
-	discarded  = "discarded"      // marks a Discard in progress, which the next start completes after a crash
-	restoring  = "tree.restoring" // the tree that qserver restore is writing; no server starts while it exists
+	lockFile      = "lock"           // locked by the process that has the directory open; contains its pid
+	treeFile      = "tree"           // checkpointed messages: see packages tree and schema
+	logDir        = "ulog"           // the update log's segments: see package ulog
+	slavesFile    = "slaves"         // the log position retained for each slave: see package replica
+	roleFile      = "role"           // the role set by qserver promote or qserver follow
+	incomingDir   = "incoming"       // a snapshot being received
+	outgoingDir   = "outgoing"       // snapshots being sent, and other temporary files; deleted on every start
+	discardMarker = "discarded"      // marks a Discard in progress, which the next start completes after a crash
+	restoringFile = "tree.restoring" // the tree that qserver restore is writing; no server starts while it exists
 
 	ClusterName = "cluster"   // the Raft log, votes and node identity
 	TokenName   = "token"     // authenticates local commands and slaves
@@ -38,10 +38,12 @@ const (
 )
 
 // discardedNames lists what Discard deletes. Installing a snapshot (Prepare) replaces only the tree, the log and the slaves' positions.
-var discardedNames = []string{logDir, incoming, outgoing, slavesFile, roleFile, treeFile}
+var discardedNames = []string{logDir, incomingDir, outgoingDir, slavesFile, roleFile, treeFile}
 
 // SetAsideNames lists, in order, what a cluster node moves away before it rejoins as a new node.
-func SetAsideNames() []string { return []string{ClusterName, logDir, treeFile, slavesFile, incoming} }
+func SetAsideNames() []string {
+	return []string{ClusterName, logDir, treeFile, slavesFile, incomingDir}
+}
 
 // TreePath returns the path of the tree file in the data directory dir.
 func TreePath(dir string) string { return filepath.Join(dir, treeFile) }
@@ -53,13 +55,13 @@ func LogPath(dir string) string { return filepath.Join(dir, logDir) }
 func SlavesPath(dir string) string { return filepath.Join(dir, slavesFile) }
 
 // OutgoingPath returns the directory for snapshots that are being sent to slaves.
-func OutgoingPath(dir string) string { return filepath.Join(dir, outgoing) }
+func OutgoingPath(dir string) string { return filepath.Join(dir, outgoingDir) }
 
 // IncomingPart returns the path to which a snapshot is downloaded.
-func IncomingPart(dir string) string { return filepath.Join(dir, incoming, "tree.part") }
+func IncomingPart(dir string) string { return filepath.Join(dir, incomingDir, "tree.part") }
 
 // IncomingTree is a received snapshot that the next start installs.
-func IncomingTree(dir string) string { return filepath.Join(dir, incoming, treeFile) }
+func IncomingTree(dir string) string { return filepath.Join(dir, incomingDir, treeFile) }
 
 // RolePath returns the file that stores the role set by qserver promote or qserver follow.
 func RolePath(data string) string { return filepath.Join(data, roleFile) }

@@ -7,7 +7,7 @@ import (
 )
 
 // reservedNames are the entries that a server reads, replaces or deletes in its data directory.
-var reservedNames = append([]string{lockFile, discarded, restoring, ClusterName, TokenName, AuditName, HistoryName, JobLogName, BackupName, LastBackupName}, discardedNames...)
+var reservedNames = append([]string{lockFile, discardMarker, restoringFile, ClusterName, TokenName, AuditName, HistoryName, JobLogName, BackupName, LastBackupName}, discardedNames...)
 
 // Owner returns the data directory whose server uses path, or "" if there is none. path is absolute, contains no symbolic link, and need
 // not exist.
@@ -25,5 +25,5 @@ func isDataDir(dir string) bool {
 		info, err := os.Lstat(filepath.Join(dir, name))
 		return err == nil && info.Mode().IsRegular()
 	}
-	return isFile(lockFile) && (isFile(treeFile) || isFile(restoring))
+	return isFile(lockFile) && (isFile(treeFile) || isFile(restoringFile))
 }

@@ -22,7 +22,7 @@ var (
 // RefuseUnfinishedRestore returns an error that wraps ErrUnfinishedRestore if a restore into dir is running or was
 // killed. A server would otherwise start there without its messages.
 func RefuseUnfinishedRestore(dir string) error {
-	if _, err := os.Lstat(filepath.Join(dir, restoring)); err == nil {
+	if _, err := os.Lstat(filepath.Join(dir, restoringFile)); err == nil {
 		return fmt.Errorf("%w: run qserver restore again", ErrUnfinishedRestore)
 	}
 	return nil
@@ -55,19 +55,19 @@ func (r *Restore) begin() error {
 	}
 
 	// Check before Acquire, which writes a file, and again under the lock, because another process may have come first.
-	if err := r.wantEmpty(); err != nil {
+	if err := r.checkEmpty(); err != nil {
 		return err
 	}
 	lock, err := Acquire(r.dir)
 	if err != nil {
 		return err
 	}
-	if err := r.wantEmpty(); err != nil {
+	if err := r.checkEmpty(); err != nil {
 		return errors.Join(err, lock.Close())
 	}
 	r.lock = lock
 
-	if r.File, err = os.OpenFile(filepath.Join(r.dir, restoring), os.O_RDWR|os.O_CREATE|os.O_TRUNC|syscall.O_NOFOLLOW, 0o600); err != nil {
+	if r.File, err = os.OpenFile(filepath.Join(r.dir, restoringFile), os.O_RDWR|os.O_CREATE|os.O_TRUNC|syscall.O_NOFOLLOW, 0o600); err != nil {
 		return err
 	}
 	return ulog.OS{}.SyncDir(r.dir)
@@ -84,10 +84,10 @@ func missingDirs(dir string) (missing []string) {
 	return missing
 }
 
-func (r *Restore) wantEmpty() error {
+func (r *Restore) checkEmpty() error {
 	entries, err := os.ReadDir(r.dir)
 	for _, e := range entries {
-		if name := e.Name(); name != "lost+found" && name != lockFile && !strings.HasPrefix(name, restoring) {
+		if name := e.Name(); name != "lost+found" && name != lockFile && !strings.HasPrefix(name, restoringFile) {
 			return fmt.Errorf("%w: it contains %q", ErrNotEmpty, e.Name())
 		}
 	}
@@ -98,7 +98,7 @@ func (r *Restore) wantEmpty() error {
 func (r *Restore) removeScratch() error {
 	entries, err := os.ReadDir(r.dir)
 	for _, e := range entries {
-		if strings.HasPrefix(e.Name(), restoring+".") {
+		if strings.HasPrefix(e.Name(), restoringFile+".") {
 			err = errors.Join(err, os.Remove(filepath.Join(r.dir, e.Name())))
 		}
 	}
@@ -122,7 +122,7 @@ func (r *Restore) Close() (err error) {
 	}
 	if r.lock != nil {
 		if !r.committed {
-			err = errors.Join(err, r.removeScratch(), removeAll(r.dir, treeFile, restoring, lockFile))
+			err = errors.Join(err, r.removeScratch(), removeAll(r.dir, treeFile, restoringFile, lockFile))
 		}
 		err = errors.Join(err, r.lock.Close())
 	}
