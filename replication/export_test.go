@@ -6,11 +6,11 @@ import (
 )
 
 // Once is one connection of a slave.
-func Once(s *Slave, ctx context.Context) error { return s.once(ctx) }
+func Once(s *Slave, ctx context.Context) error { return s.connectAndReplicate(ctx) }
 
 // ReadFrames reads frames until an error and returns their kinds.
 func ReadFrames(r io.Reader) (kinds []byte, err error) {
-	f := frameReader{r: r, max: maxRecords}
+	f := frameReader{r: r, maxPayload: maxRecords}
 	for {
 		kind, _, err := f.next()
 		if err != nil {

@@ -57,22 +57,22 @@ func beginFrame(dst []byte, kind byte) []byte {
 // endFrame fills in the length and checksum of the frame in dst, which must hold exactly one frame.
 func endFrame(dst []byte) []byte {
 	binary.LittleEndian.PutUint32(dst[4:], uint32(len(dst)-frameHeaderLen))
-	binary.LittleEndian.PutUint32(dst[8:], sumOf(dst, dst[frameHeaderLen:]))
+	binary.LittleEndian.PutUint32(dst[8:], frameChecksum(dst, dst[frameHeaderLen:]))
 	return dst
 }
 
-// sumOf returns a frame's checksum, which covers the first 8 bytes of the header and the payload.
-func sumOf(header, payload []byte) uint32 {
+// frameChecksum returns a frame's checksum, which covers the first 8 bytes of the header and the payload.
+func frameChecksum(header, payload []byte) uint32 {
 	return crc32.Update(crc32.Checksum(header[:8], castagnoli), castagnoli, payload)
 }
 
 // frameReader reads frames into a reused buffer. A payload is valid until the next read, unless the caller keeps it
-// with take. It is not safe for concurrent use.
+// with replaceBuffer. It is not safe for concurrent use.
 type frameReader struct {
-	r      io.Reader
-	max    int64 // largest payload that is expected
-	header [frameHeaderLen]byte
-	buf    []byte
+	r          io.Reader
+	maxPayload int64 // largest payload that is expected
+	header     [frameHeaderLen]byte
+	buf        []byte
 }
 
 // next reads a frame. It returns io.EOF if the input ends between two frames, and io.ErrUnexpectedEOF if it ends within
@@ -90,14 +90,14 @@ func (f *frameReader) next() (kind byte, payload []byte, err error) {
 		return kind, nil, fmt.Errorf("%w: version %d; this server speaks %d", ErrFrame, header[1], frameVersion)
 	case header[2] != 0 || header[3] != 0 || kind == 0 || kind > kindSums:
 		return kind, nil, fmt.Errorf("%w: kind %d", ErrFrame, kind)
-	case size > f.max:
+	case size > f.maxPayload:
 		return kind, nil, fmt.Errorf("%w: %d bytes for kind %d", ErrFrame, size, kind)
 	}
 
 	if payload, err = f.read(size); err != nil {
 		return kind, nil, err
 	}
-	if sumOf(header, payload) != binary.LittleEndian.Uint32(header[8:]) {
+	if frameChecksum(header, payload) != binary.LittleEndian.Uint32(header[8:]) {
 		return kind, nil, errSum
 	}
 	return kind, payload, nil
@@ -126,13 +126,13 @@ func (f *frameReader) read(n int64) ([]byte, error) {
 	return b, nil
 }
 
-// take replaces the buffer, so that the caller can keep the last payload.
-func (f *frameReader) take(other []byte) { f.buf = other }
+// replaceBuffer replaces the buffer, so that the caller can keep the last payload.
+func (f *frameReader) replaceBuffer(other []byte) { f.buf = other }
 
 // Intervals and timeouts of the protocol.
 const (
 	heartbeatEvery = time.Second
-	silence        = 10 * time.Second // a peer that sends nothing for this long is considered gone
+	idleTimeout    = 10 * time.Second // a peer that sends nothing for this long is considered gone
 	stepTimeout    = 10 * time.Second // for each step of the handshake
 	searchTimeout  = 30 * time.Second // for sums, which are read from the log
 	sendTimeout    = time.Minute      // for writing one frame to a busy peer
@@ -141,10 +141,10 @@ const (
 // connection sends and receives frames. Several goroutines may send, but only one may read.
 type connection struct {
 	net.Conn
-	since time.Time
-	in    frameReader
-	flow  *flowReader // the source of in
-	mu    sync.Mutex  // held while a frame is written
+	since  time.Time
+	in     frameReader
+	source *idleTimeoutReader // the source of in
+	mu     sync.Mutex         // held while a frame is written
 
 	lastHeartbeat atomic.Pointer[heartbeatTimes] // on a slave; nil before the first
 }
@@ -157,8 +157,8 @@ func newConnection(conn net.Conn, r io.Reader) *connection {
 	if r == nil {
 		r = bufio.NewReaderSize(conn, 64<<10)
 	}
-	flow := &flowReader{r: r, conn: conn}
-	return &connection{Conn: conn, since: time.Now(), in: frameReader{r: flow, max: maxMessage}, flow: flow}
+	flow := &idleTimeoutReader{r: r, conn: conn}
+	return &connection{Conn: conn, since: time.Now(), in: frameReader{r: flow, maxPayload: maxMessage}, source: flow}
 }
 
 // Close never waits for the peer, as closing a TLS connection can. Frames need no TLS alert to show that they are
@@ -170,16 +170,16 @@ func (c *connection) Close() error {
 	return c.Conn.Close()
 }
 
-// flowReader renews a connection's read deadline before each read.
-type flowReader struct {
-	r     io.Reader
-	conn  net.Conn
-	pause time.Duration // the longest wait for more bytes; 0: the deadline is left alone
+// idleTimeoutReader renews a connection's read deadline before each read.
+type idleTimeoutReader struct {
+	r       io.Reader
+	conn    net.Conn
+	timeout time.Duration // the longest wait for more bytes; 0: the deadline is left alone
 }
 
-func (f *flowReader) Read(b []byte) (int, error) {
-	if f.pause > 0 {
-		if err := f.conn.SetReadDeadline(time.Now().Add(f.pause)); err != nil {
+func (f *idleTimeoutReader) Read(b []byte) (int, error) {
+	if f.timeout > 0 {
+		if err := f.conn.SetReadDeadline(time.Now().Add(f.timeout)); err != nil {
 			return 0, err
 		}
 	}
@@ -189,9 +189,9 @@ func (f *flowReader) Read(b []byte) (int, error) {
 // send writes a frame of limited size, and fails after sendTimeout.
 func (c *connection) send(frame []byte) error { return c.sendBy(time.Now().Add(sendTimeout), frame) }
 
-// stream writes a whole frame of any size, however long that takes. The caller closes the connection when the other
-// side falls silent.
-func (c *connection) stream(frame []byte) error { return c.sendBy(time.Time{}, frame) }
+// sendWithoutDeadline writes a whole frame of any size, however long that takes. The caller closes the connection when
+// the other side falls silent.
+func (c *connection) sendWithoutDeadline(frame []byte) error { return c.sendBy(time.Time{}, frame) }
 
 func (c *connection) sendBy(deadline time.Time, frame []byte) error {
 	c.mu.Lock()
@@ -203,18 +203,18 @@ func (c *connection) sendBy(deadline time.Time, frame []byte) error {
 	return err
 }
 
-// next reads the next frame, which must come within the given time.
-func (c *connection) next(within time.Duration) (kind byte, payload []byte, err error) {
+// nextWithin reads the next frame, which must come within the given time.
+func (c *connection) nextWithin(within time.Duration) (kind byte, payload []byte, err error) {
 	if err := c.SetReadDeadline(time.Now().Add(within)); err != nil {
 		return 0, nil, err
 	}
 	return c.in.next()
 }
 
-// nextFlowing reads the next frame, however long that takes, unless the other side falls silent.
-func (c *connection) nextFlowing() (kind byte, payload []byte, err error) {
-	c.flow.pause = silence
-	defer func() { c.flow.pause = 0 }()
+// nextUnlessIdle reads the next frame, however long that takes, unless the other side falls silent.
+func (c *connection) nextUnlessIdle() (kind byte, payload []byte, err error) {
+	c.source.timeout = idleTimeout
+	defer func() { c.source.timeout = 0 }()
 	return c.in.next()
 }
 
@@ -227,7 +227,7 @@ func (c *connection) expect(kind byte, m parser) (payload []byte, err error) {
 }
 
 func (c *connection) expectWithin(within time.Duration, kind byte, m parser) (payload []byte, err error) {
-	got, payload, err := c.next(within)
+	got, payload, err := c.nextWithin(within)
 	if err != nil {
 		return nil, err
 	}
@@ -250,7 +250,7 @@ func loopback(addr net.Addr) bool {
 	return ok && tcp.IP.IsLoopback()
 }
 
-// ended reports whether err only means that either side has closed the connection.
-func ended(err error) bool {
+// isConnClosed reports whether err only means that either side has closed the connection.
+func isConnClosed(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, net.ErrClosed) || errors.Is(err, io.ErrClosedPipe)
 }

@@ -35,12 +35,12 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, slaveSums A
 	// Refuse a slave that has records that this master lacks, be they from another epoch or beyond the end of its log.
 	slaveOnly, commonLSN := OwnRecords(st.Epochs(), h.epochs, h.position.LSN)
 	if slaveOnly > 0 || h.position.LSN > masterPos.LSN {
-		return 0, nil, m.refuse(st, h, min(commonLSN, masterPos.LSN), slaveOnly > 0, slaveSums)
+		return 0, nil, m.refuseExtraRecords(st, h, min(commonLSN, masterPos.LSN), slaveOnly > 0, slaveSums)
 	}
 
 	// A stream cannot cross a gap that a repair has left in the log.
 	m.mu.Lock()
-	gap := m.gap
+	gap := m.logGapEnd
 	m.mu.Unlock()
 	if h.position.LSN < gap {
 		return modeSnapshot, nil, checkReplaceable(st, h, name)
@@ -51,7 +51,7 @@ func (m *Master) negotiate(st *storage.Store, h *hello, name string, slaveSums A
 	case errors.Is(err, replica.ErrPositionGone):
 		return modeSnapshot, nil, checkReplaceable(st, h, name)
 	case errors.Is(err, replica.ErrDiverged):
-		return 0, nil, m.refuse(st, h, h.position.LSN, true, slaveSums)
+		return 0, nil, m.refuseExtraRecords(st, h, h.position.LSN, true, slaveSums)
 	}
 	return modeStream, records, err
 }
@@ -66,10 +66,10 @@ func checkReplaceable(st *storage.Store, h *hello, name string) error {
 		" keep it, and start the slave empty"}
 }
 
-// refuse counts the records that only the slave has, and returns a *Refused that reports them. According to their
-// epochs, both logs agree at most up to the LSN common. If diverged is set, they are known to differ; otherwise the
-// slave may merely be ahead of the master.
-func (m *Master) refuse(st *storage.Store, h *hello, common uint64, diverged bool, ask AskSums) error {
+// refuseExtraRecords counts the records that only the slave has, and returns a *Refused that reports them. According to
+// their epochs, both logs agree at most up to the LSN common. If diverged is set, they are known to differ; otherwise
+// the slave may merely be ahead of the master.
+func (m *Master) refuseExtraRecords(st *storage.Store, h *hello, common uint64, diverged bool, ask AskSums) error {
 	p, err := FindDivergence(st.Sums, ask, common)
 	if err != nil {
 		return fmt.Errorf("find the slave's divergent records: %w", err)
@@ -141,8 +141,8 @@ func (s *Slave) handshake(c *connection) (*welcome, error) {
 // awaitWelcome serves the master's requests for checksums until it receives the welcome, which it parses into w, or a
 // refusal, which it returns as a *Refused.
 func (s *Slave) awaitWelcome(c *connection, w *welcome) error {
-	for range maxAsks {
-		kind, payload, err := c.next(searchTimeout)
+	for range maxHandshakeFrames {
+		kind, payload, err := c.nextWithin(searchTimeout)
 		switch {
 		case err != nil:
 			return err
@@ -163,5 +163,6 @@ func (s *Slave) awaitWelcome(c *connection, w *welcome) error {
 	return fmt.Errorf("%w: the master sent too many handshake requests", ErrFrame)
 }
 
-// maxAsks is how many frames a slave reads before the master must have decided. A search in 2^64 records needs fewer.
-const maxAsks = 64
+// maxHandshakeFrames is how many frames a slave reads before the master must have decided. A search in 2^64 records
+// needs fewer.
+const maxHandshakeFrames = 64

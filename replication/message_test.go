@@ -40,7 +40,7 @@ func messages() map[string]message {
 		"1 hello": h, "1 hello empty": new(hello), "2 welcome": w,
 		"3 refused":   &Refused{Code: CodeDiverged, Own: 3, Common: 1 << 33, Text: "why"},
 		"5 heartbeat": &heartbeat{1, 2, 3}, "6 ack": &ack{1 << 63, 5}, "7 copy begin": b, "9 copy end": &snapshotEnd{7, 0x01020304},
-		"10 ask": &ask{[]uint64{1, 1 << 40}}, "11 sums": &sums{After: 5, At: []ulog.Position{{LSN: 6, Chain: 0xdeadbeef}}},
+		"10 ask": &sumsRequest{[]uint64{1, 1 << 40}}, "11 sums": &sums{After: 5, At: []ulog.Position{{LSN: 6, Chain: 0xdeadbeef}}},
 	}
 }
 
@@ -118,11 +118,11 @@ func TestAnnouncedLengthCostsNothing(t *testing.T) {
 	frame := beginFrame(nil, kindRecords)
 	le.PutUint32(frame[4:], 1<<32-1)
 	asked := newConnection(&scripted{in: bytes.NewReader(frame)}, nil)
-	if _, _, err := asked.next(0); !errors.Is(err, ErrFrame) || cap(asked.in.buf) > 0 {
+	if _, _, err := asked.nextWithin(0); !errors.Is(err, ErrFrame) || cap(asked.in.buf) > 0 {
 		t.Errorf("where messages are expected: %v, and %d bytes are taken", err, cap(asked.in.buf))
 	}
 	const arrived = 3 << 20
-	follows := frameReader{r: bytes.NewReader(append(frame, make([]byte, arrived)...)), max: maxRecords}
+	follows := frameReader{r: bytes.NewReader(append(frame, make([]byte, arrived)...)), maxPayload: maxRecords}
 	if _, _, err := follows.next(); err != io.ErrUnexpectedEOF || cap(follows.buf) > 2*arrived {
 		t.Errorf("where records are expected: %v, and %d bytes are taken for %d", err, cap(follows.buf), arrived)
 	}
@@ -135,7 +135,7 @@ func FuzzFrame(f *testing.F) {
 		f.Add(m.append(nil))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
-		r := frameReader{r: bytes.NewReader(b), max: maxRecords}
+		r := frameReader{r: bytes.NewReader(b), maxPayload: maxRecords}
 		for {
 			kind, payload, err := r.next()
 			if err != nil {

@@ -21,14 +21,14 @@ import (
 
 // connectedSlave is the master's state for one slave's connection. mu guards the fields after it.
 type connectedSlave struct {
-	name    string
-	sid     int
-	node    [16]byte
-	reads   int // newest format of records that it reads
-	address string
-	version string
-	since   time.Time
-	conn    *connection
+	name      string
+	sid       int
+	node      [16]byte
+	maxFormat int // newest format of records that it reads
+	address   string
+	version   string
+	since     time.Time
+	conn      *connection
 
 	sendsTimes atomic.Bool // see timedAck
 
@@ -49,35 +49,35 @@ type sentBatch struct {
 	at  ulog.Place
 }
 
-// set calls change with sl.mu held.
-func (sl *connectedSlave) set(change func()) {
+// withLock calls change with sl.mu held.
+func (sl *connectedSlave) withLock(change func()) {
 	sl.mu.Lock()
 	defer sl.mu.Unlock()
 	change()
 }
 
 const (
-	sendBytes  = 256 << 10            // target size of the records in a frame
-	syncWithin = 3 * time.Millisecond // how long records wait for a client's fsync before sendRecords starts one
+	targetFrameBytes = 256 << 10            // target size of the records in a frame
+	syncWithin       = 3 * time.Millisecond // how long records wait for a client's fsync before sendRecords starts one
 )
 
 // serveStream sends records to a slave and reads its acks, until either fails. It closes the connection.
 func (m *Master) serveStream(st *storage.Store, sl *connectedSlave, records *replica.Stream) error {
 	failed := make(chan error, 1)
 	m.wg.Go(func() {
-		failed <- m.listen(st, sl, records)
+		failed <- m.readAcks(st, sl, records)
 		sl.conn.Close() // interrupts a write, which has no deadline: a slave that acks may be slow, but is alive
 	})
 	err := m.sendRecords(st, sl, records, failed)
 	sl.conn.Close()
-	if got := <-failed; err == nil || ended(err) {
+	if got := <-failed; err == nil || isConnClosed(err) {
 		err = got
 	}
 	return err
 }
 
-// sendRecords sends records and heartbeats until an error occurs, or until listen sends its error to listenErr. It puts
-// that error back for the caller. Only fsynced records are sent, so it fsyncs the log itself if no client does so
+// sendRecords sends records and heartbeats until an error occurs, or until readAcks sends its error to listenErr. It
+// puts that error back for the caller. Only fsynced records are sent, so it fsyncs the log itself if no client does so
 // within syncWithin.
 func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *replica.Stream, listenErr chan error) error {
 	heartbeatTimer := time.NewTimer(0) // the slave reports that it follows only after the first frame
@@ -91,7 +91,7 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 		var head recordsHead
 		var count int
 		var err error
-		buf, count, head.end, err = records.Append(beginRecords(buf[:0]), sendBytes)
+		buf, count, head.end, err = records.Append(beginRecords(buf[:0]), targetFrameBytes)
 		if err != nil {
 			return err
 		}
@@ -104,10 +104,10 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 			head.count = uint32(count)
 			head.synced = st.SyncedLSN()
 			head.behind = uint64(records.Behind())
-			if err := sl.conn.stream(head.endRecords(buf)); err != nil {
+			if err := sl.conn.sendWithoutDeadline(head.endRecords(buf)); err != nil {
 				return err
 			}
-			sl.sentRecords(head.end.LSN, head.synced, records.Place())
+			sl.recordSent(head.end.LSN, head.synced, records.Place())
 
 			// Records make a heartbeat unnecessary, unless heartbeats also measure this slave's clock.
 			if !sl.sendsTimes.Load() {
@@ -115,8 +115,8 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 			}
 			syncDeadline = time.Time{}
 
-			frameFull := len(buf) >= sendBytes
-			if cap(buf) > 16*sendBytes {
+			frameFull := len(buf) >= targetFrameBytes
+			if cap(buf) > 16*targetFrameBytes {
 				buf = nil // do not keep the memory of a large body
 			}
 			if frameFull {
@@ -125,7 +125,7 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 
 			// The frame was not full. Ignore new records for a moment, so that they share a frame.
 			newRecords = nil
-			wait = m.gather()
+			wait = m.batchDelay()
 		case !st.Unsynced():
 			syncDeadline = time.Time{}
 		case syncDeadline.IsZero():
@@ -153,12 +153,12 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 		case <-waitElapsed:
 		case <-heartbeatTimer.C:
 			h := heartbeat{st.SyncedLSN(), uint64(records.Behind()), uint64(heartbeatTime(st))}
-			if err := sl.conn.stream(h.append(nil)); err != nil {
+			if err := sl.conn.sendWithoutDeadline(h.append(nil)); err != nil {
 				return err
 			}
 			heartbeatTimer.Reset(heartbeatEvery)
 		case <-records.Lost():
-			return errLost
+			return errLogNotRetained
 		case err := <-listenErr:
 			listenErr <- err
 			return err
@@ -166,11 +166,11 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 	}
 }
 
-// listen reads the slave's acks, and passes its progress to log retention and to waiting commits. It returns when the
+// readAcks reads the slave's acks, and passes its progress to log retention and to waiting commits. It returns when the
 // connection fails or falls silent, or when the log is no longer retained for the slave.
-func (m *Master) listen(st *storage.Store, sl *connectedSlave, records *replica.Stream) error {
+func (m *Master) readAcks(st *storage.Store, sl *connectedSlave, records *replica.Stream) error {
 	for {
-		kind, payload, err := sl.conn.next(silence)
+		kind, payload, err := sl.conn.nextWithin(idleTimeout)
 		if err != nil {
 			return err
 		}
@@ -188,34 +188,34 @@ func (m *Master) listen(st *storage.Store, sl *connectedSlave, records *replica.
 		}
 
 		sl.measureClock(&a, time.UnixMilli(heartbeatTime(st)))
-		advanced := sl.acked(&a.ack)
-		if advanced || sl.reads < queue.NewestFormat { // a slave that holds back the format must be seen even while idle
+		advanced := sl.recordAck(&a.ack)
+		if advanced || sl.maxFormat < queue.NewestFormat { // a slave that holds back the format must be seen even while idle
 			st.Retention().Retain(sl.name, a.durable)
 			m.mu.Lock()
-			m.changedLocked()
+			m.notifyChangeLocked()
 			m.mu.Unlock()
 		}
 		m.reportReplicated(st)
 
 		select {
 		case <-records.Lost():
-			return errLost
+			return errLogNotRetained
 		default:
 		}
 	}
 }
 
 // sendSnapshot writes a snapshot of the tree to a temporary file and sends it. The slave then installs it and
-// reconnects. It takes m.copies, so it first waits for any other slave's snapshot.
+// reconnects. It takes m.snapshotMu, so it first waits for any other slave's snapshot.
 func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.Logger) error {
-	sl.set(func() { sl.state = StateCopying })
+	sl.withLock(func() { sl.state = StateCopying })
 	var lastLogged time.Time
 	begin := time.Now()
 	stopHeartbeats, heartbeatErr := startHeartbeats(st, sl.conn)
 	defer stopHeartbeats()
 
 	progress := func(step string, done, total int64) error {
-		sl.set(func() { sl.copied, sl.copySize = done, total })
+		sl.withLock(func() { sl.copied, sl.copySize = done, total })
 		now := time.Now()
 		if now.Sub(lastLogged) > progressLogInterval {
 			lastLogged = now
@@ -224,18 +224,18 @@ func (m *Master) sendSnapshot(st *storage.Store, sl *connectedSlave, log *slog.L
 		return heartbeatErr()
 	}
 
-	for !m.copies.TryLock() {
+	for !m.snapshotMu.TryLock() {
 		if err := progress("waiting for another slave's snapshot", 0, 0); err != nil {
 			return err
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	defer m.copies.Unlock()
+	defer m.snapshotMu.Unlock()
 
 	path, err := st.WriteCopy(sl.name, func(done, total int64) error { return progress("writing", done, total) })
 	stopHeartbeats()
 	if err != nil {
-		if ended(err) || errors.Is(err, os.ErrDeadlineExceeded) {
+		if isConnClosed(err) || errors.Is(err, os.ErrDeadlineExceeded) {
 			return err
 		}
 		return &Refused{Code: CodeCopy, Text: "the master cannot create a snapshot: " + err.Error()}

@@ -63,23 +63,23 @@ func (w *writer) copyEntries(out io.Writer, f file, cutoff int64) error {
 	if errors.As(readErr, new(*fs.PathError)) && !errors.Is(readErr, fs.ErrNotExist) {
 		return readErr // the file may be intact, as when the process is out of file descriptors
 	}
-	w.addGap(unreadable(fromNanos(cutoff), fromNanos(f.to)))
-	return w.save()
+	w.addGap(unreadableGap(fromNanos(cutoff), fromNanos(f.to)))
+	return w.saveState()
 }
 
 // writeCompressed atomically creates or replaces a compressed file with the lines that fill writes, and returns its size.
 func (w *writer) writeCompressed(f file, fill func(io.Writer) error) (int64, error) {
 	size, err := w.compress(fill)
 	if err == nil {
-		err = os.Rename(w.path(partName), w.path(f.compressedName()))
+		err = os.Rename(w.path(tempName), w.path(f.compressedName()))
 	}
 	if err != nil {
-		return 0, errors.Join(err, w.remove(partName))
+		return 0, errors.Join(err, w.remove(tempName))
 	}
 	return size, syncFile(w.Dir)
 }
 
-// compress writes the output of fill to the temporary file partName, fsyncs it, and returns its compressed size.
+// compress writes the output of fill to the temporary file tempName, fsyncs it, and returns its compressed size.
 func (w *writer) compress(fill func(io.Writer) error) (size int64, err error) {
 	if w.encoder == nil {
 		w.encoder, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderConcurrency(1),
@@ -89,7 +89,7 @@ func (w *writer) compress(fill func(io.Writer) error) (size int64, err error) {
 		}
 	}
 
-	out, err := openFile(w.Dir, partName, os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
+	out, err := openFile(w.Dir, tempName, os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
 	if err != nil {
 		return 0, err
 	}

@@ -17,7 +17,7 @@ type Election struct {
 // whose leader has left the cluster, or whose leader's log begins too late. elections must be sorted newest first.
 func pageCoverage(logs []apitypes.Coverage, elections []Election, from, to time.Time) (page []apitypes.Coverage) {
 	for _, c := range logs {
-		page = append(page, narrow(c, from, to))
+		page = append(page, clipCoverage(c, from, to))
 	}
 
 	oldest, ok := clusterStart(logs)
@@ -62,8 +62,8 @@ func clusterStart(logs []apitypes.Coverage) (oldest time.Time, ok bool) {
 	return oldest, !oldest.IsZero()
 }
 
-// narrow limits a log's coverage to a period. If the two do not overlap, the result has no period.
-func narrow(c apitypes.Coverage, from, to time.Time) apitypes.Coverage {
+// clipCoverage limits a log's coverage to a period. If the two do not overlap, the result has no period.
+func clipCoverage(c apitypes.Coverage, from, to time.Time) apitypes.Coverage {
 	if c.From.IsZero() {
 		return c
 	}

@@ -40,7 +40,7 @@ func (r *fileReader) read(ctx context.Context, f file, use func(line)) error {
 	corrupt := false
 	err = eachLine(r.lines, func(l line) error {
 		bytesRead += int64(len(l))
-		if l.whole() {
+		if l.wellFormed() {
 			use(l)
 		} else {
 			corrupt = true
@@ -64,7 +64,7 @@ func (r *fileReader) open(f file) (io.Closer, error) {
 		limit = f.size
 		in, err := openFile(r.dir, f.plainName(), os.O_RDONLY)
 		if !errors.Is(err, fs.ErrNotExist) {
-			r.lines.Reset(&yielding{Reader: io.LimitReader(in, limit)})
+			r.lines.Reset(&yieldingReader{Reader: io.LimitReader(in, limit)})
 			return in, err
 		}
 		name = r.rotatedName(f)
@@ -77,7 +77,7 @@ func (r *fileReader) open(f file) (io.Closer, error) {
 	if err := r.decoder.Reset(in); err != nil {
 		return nil, errors.Join(err, in.Close())
 	}
-	r.lines.Reset(&yielding{Reader: io.LimitReader(r.decoder, limit)})
+	r.lines.Reset(&yieldingReader{Reader: io.LimitReader(r.decoder, limit)})
 	return in, nil
 }
 
@@ -95,13 +95,14 @@ func (r *fileReader) rotatedName(plain file) string {
 	return plain.compressedName()
 }
 
-// yielding lets other goroutines run after about a millisecond of work. Yielding more often costs as much as the work.
-type yielding struct {
+// yieldingReader lets other goroutines run after about a millisecond of work. Yielding more often costs as much as the
+// work.
+type yieldingReader struct {
 	io.Reader
 	read int
 }
 
-func (y *yielding) Read(p []byte) (int, error) {
+func (y *yieldingReader) Read(p []byte) (int, error) {
 	y.read += len(p)
 	if y.read >= 512<<10 {
 		y.read = 0

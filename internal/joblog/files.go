@@ -29,7 +29,7 @@ import (
 const (
 	plainSuffix      = ".ndjson"
 	compressedSuffix = ".ndjson.zst"
-	partName         = "compressing"
+	tempName         = "compressing"
 	stateName        = "coverage"
 	nameLayout       = "20060102T150405.000Z"
 
@@ -70,8 +70,8 @@ func parseName(name string) (f file) {
 	return f
 }
 
-// include extends the file's period to cover that of g.
-func (f *file) include(g apitypes.Gap) {
+// extendPeriod extends the file's period to cover that of g.
+func (f *file) extendPeriod(g apitypes.Gap) {
 	if f.to == 0 {
 		f.from = g.From.UnixNano()
 	}
@@ -133,16 +133,16 @@ func (w *writer) open() (err error) {
 	if err := w.loadFiles(); err != nil {
 		return err
 	}
-	if !w.loaded {
+	if !w.stateLoaded {
 		w.loadState()
 	}
-	w.findMissing()
-	return errors.Join(w.remove(partName), w.trim(), w.save())
+	w.recordMissingFiles()
+	return errors.Join(w.remove(tempName), w.enforceSizeLimit(), w.saveState())
 }
 
 // loadFiles finds the closed files and the active one, which need not exist.
 func (w *writer) loadFiles() error {
-	files, err := w.list()
+	files, err := w.listFiles()
 	if err != nil {
 		return err
 	}
@@ -164,8 +164,9 @@ func (w *writer) loadFiles() error {
 	return nil
 }
 
-// list returns the files of entries, oldest first. It repairs the plain ones, and removes those that are no longer needed.
-func (w *writer) list() (files []file, err error) {
+// listFiles returns the files of entries, oldest first. It repairs the plain ones, and removes those that are no longer
+// needed.
+func (w *writer) listFiles() (files []file, err error) {
 	entries, err := os.ReadDir(w.Dir) // sorted, so a compressed file precedes the plain file that it was made from
 	if err != nil {
 		return nil, err
@@ -190,8 +191,8 @@ func (w *writer) list() (files []file, err error) {
 			return nil, err
 		}
 
-		// Remove a plain file that has already been compressed, or that is empty without being the newest. findMissing
-		// reports the hole that the latter leaves.
+		// Remove a plain file that has already been compressed, or that is empty without being the newest.
+		// recordMissingFiles reports the hole that the latter leaves.
 		isDuplicate := len(files) > 0 && files[len(files)-1].number == f.number
 		isLost := f.size == 0 && i < len(entries)-1
 		if !isDuplicate && !isLost {
@@ -214,9 +215,9 @@ func (w *writer) repair(plain *file) error {
 	var offset int64
 	err = eachLine(bufio.NewReaderSize(f, maxLine), func(l line) error {
 		offset += int64(len(l))
-		if l.whole() {
+		if l.wellFormed() {
 			if ns, ok := l.nanos(); ok {
-				plain.include(gapAt(ns/1e6, ""))
+				plain.extendPeriod(gapAt(ns/1e6, ""))
 				plain.size = offset
 			}
 		}
@@ -232,7 +233,7 @@ func (w *writer) repair(plain *file) error {
 // loadState merges the state saved by the previous process into w.state, and records the downtime as a gap. If the
 // saved state is unreadable, the whole period of the existing files becomes a gap.
 func (w *writer) loadState() {
-	w.loaded = true
+	w.stateLoaded = true
 	sinceStart := w.state
 	var saved state
 	if err := json.NewDecoder(io.LimitReader(w.stateFile, stateBytes)).Decode(&saved); err != nil || saved.From.IsZero() {
@@ -242,7 +243,7 @@ func (w *writer) loadState() {
 		}
 		if oldest.size > 0 { // their gaps are unknown
 			w.state.From = fromNanos(oldest.from)
-			w.addGap(unreadable(w.state.From, sinceStart.From))
+			w.addGap(unreadableGap(w.state.From, sinceStart.From))
 		}
 		return
 	}
@@ -261,9 +262,9 @@ func (w *writer) loadState() {
 	}
 }
 
-// findMissing detects lost log data. It records a gap for each hole in the files' numbering and for a truncated active
-// file. If the oldest files are missing, it moves the start of the log forward instead.
-func (w *writer) findMissing() {
+// recordMissingFiles detects lost log data. It records a gap for each hole in the files' numbering and for a truncated
+// active file. If the oldest files are missing, it moves the start of the log forward instead.
+func (w *writer) recordMissingFiles() {
 	saved := &w.state
 	now := time.Now().UTC()
 
@@ -283,13 +284,13 @@ func (w *writer) findMissing() {
 			saved.From = from
 			saved.Removed = f.number - 1
 		} else if f.number > prevNumber+1 {
-			w.addGap(unreadable(prevEnd, from))
+			w.addGap(unreadableGap(prevEnd, from))
 		}
 		prevNumber, prevEnd = f.number, to
 	}
 	if tailLost {
 		// prevEnd is exclusive, and lost entries may share the millisecond of the last one that remains.
-		w.addGap(unreadable(prevEnd.Add(-time.Millisecond), now))
+		w.addGap(unreadableGap(prevEnd.Add(-time.Millisecond), now))
 	}
 
 	saved.Removed = min(saved.Removed, w.active.number-1)
@@ -297,9 +298,9 @@ func (w *writer) findMissing() {
 	saved.ActiveSize = w.active.size
 }
 
-// save fsyncs the entries, and only then writes and fsyncs the state, which claims that they exist. It does nothing if
-// the directory is not open.
-func (w *writer) save() error {
+// saveState fsyncs the entries, and only then writes and fsyncs the state, which claims that they exist. It does
+// nothing if the directory is not open.
+func (w *writer) saveState() error {
 	if w.stateFile == nil {
 		return nil
 	}
@@ -324,8 +325,8 @@ func (w *writer) save() error {
 	return errors.Join(err, w.stateFile.Sync())
 }
 
-// release unlocks the directory. Closing is not enough, because a child process may have the file open for a moment.
-func (w *writer) release() {
+// unlockDir unlocks the directory. Closing is not enough, because a child process may have the file open for a moment.
+func (w *writer) unlockDir() {
 	if w.stateFile != nil {
 		_ = syscall.Flock(int(w.stateFile.Fd()), syscall.LOCK_UN)
 		w.stateFile.Close()

@@ -15,12 +15,12 @@ func gapAt(ms int64, reason string) apitypes.Gap {
 	return apitypes.Gap{From: time.UnixMilli(ms).UTC(), To: time.UnixMilli(ms + 1).UTC(), Reason: reason, Entries: 1}
 }
 
-func unreadable(from, to time.Time) apitypes.Gap {
+func unreadableGap(from, to time.Time) apitypes.Gap {
 	return apitypes.Gap{From: earlier(from, to), To: later(from, to), Reason: apitypes.GapUnreadable}
 }
 
-// join returns a gap that spans both. a may be zero.
-func join(a, b apitypes.Gap) apitypes.Gap {
+// mergeGaps returns a gap that spans both. a may be zero.
+func mergeGaps(a, b apitypes.Gap) apitypes.Gap {
 	if a.Reason == "" {
 		return b
 	}
@@ -45,7 +45,7 @@ func withGap(gaps []apitypes.Gap, g apitypes.Gap) []apitypes.Gap {
 	if second == 0 || (least > time.Second && len(gaps) <= maxGaps) {
 		return gaps
 	}
-	gaps[first] = join(gaps[first], gaps[second])
+	gaps[first] = mergeGaps(gaps[first], gaps[second])
 	return slices.Delete(gaps, second, second+1)
 }
 

@@ -69,7 +69,7 @@ func appendLine(b []byte, a *apitypes.Attempt) line {
 func appendEscaped(b []byte, text string) []byte {
 	for {
 		n := 0
-		for n < len(text) && verbatim[text[n]] {
+		for n < len(text) && needsNoEscape[text[n]] {
 			n++
 		}
 		b = append(b, text[:n]...)
@@ -92,16 +92,17 @@ func appendEscaped(b []byte, text string) []byte {
 	}
 }
 
-// verbatim holds the ASCII characters that need no escape.
-var verbatim = func() (set [256]bool) {
+// needsNoEscape holds the ASCII characters that need no escape.
+var needsNoEscape = func() (set [256]bool) {
 	for c := ' '; c <= '~'; c++ {
 		set[c] = c != '"' && c != '\\'
 	}
 	return set
 }()
 
-// whole reports whether l starts and ends like an entry, and has no NUL byte. The other methods assume that it does.
-func (l line) whole() bool {
+// wellFormed reports whether l starts and ends like an entry, and has no NUL byte. The other methods assume that it
+// does.
+func (l line) wellFormed() bool {
 	return len(l) > timeEnd && bytes.HasPrefix(l, []byte(linePrefix)) && bytes.HasSuffix(l, []byte("}\n")) && bytes.IndexByte(l, 0) < 0
 }
 

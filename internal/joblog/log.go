@@ -51,12 +51,12 @@ type Stats struct {
 
 // Log is an attempts.Log. Its methods are safe for concurrent use.
 type Log struct {
-	opts       Options
-	started    sync.Once
-	soon, now  chan struct{}      // wake the writer after writeDelay, or immediately
-	flushes    chan chan struct{} // the writer closes each once it has written the queue
-	stop, done chan struct{}
-	scanning   chan struct{} // a semaphore, which bounds the memory and CPU time of searches
+	opts              Options
+	started           sync.Once
+	wakeSoon, wakeNow chan struct{}      // wake the writer after writeDelay, or immediately
+	flushes           chan chan struct{} // the writer closes each once it has written the queue
+	stop, done        chan struct{}
+	scanning          chan struct{} // a semaphore, which bounds the memory and CPU time of searches
 
 	mu          sync.Mutex // guards the fields below; methods take it themselves, and it is never held during I/O
 	queue       []attempts.Ended
@@ -78,8 +78,8 @@ func New(o Options) *Log {
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	l := &Log{
 		opts:     o,
-		soon:     make(chan struct{}, 1),
-		now:      make(chan struct{}, 1),
+		wakeSoon: make(chan struct{}, 1),
+		wakeNow:  make(chan struct{}, 1),
 		flushes:  make(chan chan struct{}),
 		stop:     make(chan struct{}),
 		done:     make(chan struct{}),
@@ -125,29 +125,29 @@ func (l *Log) Add(ended *attempts.Ended) {
 	defer l.mu.Unlock()
 
 	// Bodies may fill only three quarters of the memory, which leaves room to record further attempts without theirs.
-	if len(attempt.Body) > 0 && l.queuedBytes+retained(&attempt) > maxQueuedBytes*3/4 {
+	if len(attempt.Body) > 0 && l.queuedBytes+retainedBytes(&attempt) > maxQueuedBytes*3/4 {
 		attempt.Body, attempt.NoBody = nil, true
 	}
-	if len(l.queue) == maxQueued || l.queuedBytes+retained(&attempt) > maxQueuedBytes {
+	if len(l.queue) == maxQueued || l.queuedBytes+retainedBytes(&attempt) > maxQueuedBytes {
 		l.stats.Dropped++
-		l.overflow = join(l.overflow, gapAt(attempt.Time, apitypes.GapDropped))
+		l.overflow = mergeGaps(l.overflow, gapAt(attempt.Time, apitypes.GapDropped))
 		return
 	}
 
 	l.queue = append(l.queue, attempt)
-	l.queuedBytes += retained(&attempt)
+	l.queuedBytes += retainedBytes(&attempt)
 
 	// The first attempt starts the writer's delay, so that a batch can gather. At an eighth of either limit, wake the
 	// writer at once, long before anything must be dropped.
 	if len(l.queue) >= maxQueued/8 || l.queuedBytes >= maxQueuedBytes/8 {
-		signal(l.now)
+		signal(l.wakeNow)
 	} else if len(l.queue) == 1 {
-		signal(l.soon)
+		signal(l.wakeSoon)
 	}
 }
 
-// retained returns the bytes of memory that a queued attempt keeps alive.
-func retained(e *attempts.Ended) int {
+// retainedBytes returns the bytes of memory that a queued attempt keeps alive.
+func retainedBytes(e *attempts.Ended) int {
 	return cap(e.Body) + cap(e.Error) + len(e.Queue) + len(e.Class) + len(e.Worker) + len(e.Trace)
 }
 
@@ -161,7 +161,7 @@ func signal(c chan struct{}) {
 // run is the writer goroutine, the only one that uses w. It returns after Close.
 func (l *Log) run(w *writer) {
 	defer close(l.done)
-	defer w.release()
+	defer w.unlockDir()
 
 	syncTicker := time.NewTicker(syncInterval)
 	defer syncTicker.Stop()
@@ -170,36 +170,36 @@ func (l *Log) run(w *writer) {
 		expiry = time.Tick(w.expiryInterval())
 	}
 
-	spareQueue := l.drain(w, make([]attempts.Ended, 0, maxQueued))
+	spareQueue := l.writeQueued(w, make([]attempts.Ended, 0, maxQueued))
 	var writeDue <-chan time.Time
 	for {
 		select {
-		case <-l.soon:
+		case <-l.wakeSoon:
 			writeDue = time.After(writeDelay)
 		case <-writeDue:
-			spareQueue = l.drain(w, spareQueue)
-		case <-l.now:
-			spareQueue = l.drain(w, spareQueue)
+			spareQueue = l.writeQueued(w, spareQueue)
+		case <-l.wakeNow:
+			spareQueue = l.writeQueued(w, spareQueue)
 		case flushed := <-l.flushes:
-			spareQueue = l.drain(w, spareQueue)
+			spareQueue = l.writeQueued(w, spareQueue)
 			close(flushed)
 		case <-syncTicker.C:
-			spareQueue = l.drain(w, spareQueue)
-			w.check(w.save())
+			spareQueue = l.writeQueued(w, spareQueue)
+			w.handleResult(w.saveState())
 		case <-expiry:
 			w.expire()
-			spareQueue = l.drain(w, spareQueue)
+			spareQueue = l.writeQueued(w, spareQueue)
 		case <-l.stop:
-			l.drain(w, spareQueue)
+			l.writeQueued(w, spareQueue)
 			w.stop()
 			return
 		}
 	}
 }
 
-// drain swaps the queue for the empty slice spare, writes the queued attempts, and publishes a new view. It returns the
-// emptied batch as the next spare. It runs on the writer goroutine, and takes l.mu itself.
-func (l *Log) drain(w *writer, spare []attempts.Ended) []attempts.Ended {
+// writeQueued swaps the queue for the empty slice spare, writes the queued attempts, and publishes a new view. It
+// returns the emptied batch as the next spare. It runs on the writer goroutine, and takes l.mu itself.
+func (l *Log) writeQueued(w *writer, spare []attempts.Ended) []attempts.Ended {
 	now := time.Now().UTC()
 	l.mu.Lock()
 	batch := l.queue

@@ -98,8 +98,8 @@ func TestLineIsJSON(t *testing.T) {
 	if got != a {
 		t.Errorf("%s reads as %+v, want %+v", l, got, a)
 	}
-	if id, _ := l.ids(); !l.whole() || id != a.ID {
-		t.Errorf("%s: whole is %v and the ID is %d, want true and %d", l, l.whole(), id, a.ID)
+	if id, _ := l.ids(); !l.wellFormed() || id != a.ID {
+		t.Errorf("%s: whole is %v and the ID is %d, want true and %d", l, l.wellFormed(), id, a.ID)
 	}
 	if l.text(argumentsKey) != odd || l.queue() != odd {
 		t.Errorf("%s has arguments %q and queue %q, want %q for both", l, l.text(argumentsKey), l.queue(), odd)
@@ -163,7 +163,7 @@ func TestRestart(t *testing.T) {
 			return edit(stateName, strings.NewReplacer(`"stopped":true`, `"stopped":false`).Replace)
 		}},
 		{"torn line", stopped, func(v view) error { return edit(v.active.plainName(), func(s string) string { return s + s[:50] }) }},
-		{"while compressing", stopped, func(view) error { return os.WriteFile(partName, []byte("x"), 0o600) }},
+		{"while compressing", stopped, func(view) error { return os.WriteFile(tempName, []byte("x"), 0o600) }},
 		{"after compressing", stopped, func(v view) error { return os.WriteFile(v.closed[2].plainName(), []byte("x"), 0o600) }},
 		{"missing file", damaged, func(v view) error { return os.Remove(v.closed[1].compressedName()) }},
 		{"empty file", damaged, func(v view) error { return os.Truncate(v.closed[1].compressedName(), 0) }},

@@ -56,8 +56,9 @@ func (m *matcher) hasText(l line) bool {
 	return m.search.Matches(l.text(classKey), l.text(jobIDKey), l.text(argumentsKey)) || m.search.In(l.text(traceKey))
 }
 
-// mightMatch reports whether an entry that does not match could have done so with the parts that were not recorded.
-func (m *matcher) mightMatch(l line) bool {
+// mightMatchUntruncated reports whether an entry that does not match could have done so with the parts that were not
+// recorded.
+func (m *matcher) mightMatchUntruncated(l line) bool {
 	if (m.Search == "" && m.Class == "") || !l.truncated() {
 		return false
 	}

@@ -8,10 +8,11 @@ import (
 	"qserver/internal/apitypes"
 )
 
-// trim removes the oldest files until at most maxFiles remain, and w.Size leaves space for a full active file and the
-// compressed copy of any file. Like all methods of writer, it runs on the writer goroutine and needs no lock.
-func (w *writer) trim() error {
-	for len(w.closed) > 0 && (len(w.closed) > maxFiles || stateBytes+w.closedBytes+2*w.fileBytes() > w.Size) {
+// enforceSizeLimit removes the oldest files until at most maxFiles remain, and w.Size leaves space for a full active
+// file and the compressed copy of any file. Like all methods of writer, it runs on the writer goroutine and needs no
+// lock.
+func (w *writer) enforceSizeLimit() error {
+	for len(w.closed) > 0 && (len(w.closed) > maxFiles || stateBytes+w.closedBytes+2*w.rotationSize() > w.Size) {
 		end := fromNanos(w.closed[0].to)
 		if err := w.removeClosed(0); err != nil {
 			return err
@@ -34,7 +35,7 @@ func (w *writer) expire() {
 	if err := w.removeExpired(); err != nil {
 		w.warn(&w.expiryWarnAt, "the job log cannot remove some entries that are older than -job-log-age", err)
 	}
-	w.check(w.save())
+	w.handleResult(w.saveState())
 }
 
 // removeExpired deletes the files that have expired entirely, and rewrites those that have expired in part. It

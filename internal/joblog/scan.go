@@ -131,12 +131,12 @@ func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 				if s.bytes > 2*maxResultBytes {
 					s.prune(limit)
 				}
-			case m.mightMatch(l):
+			case m.mightMatchUntruncated(l):
 				ns, _ := l.nanos()
-				noArgumentsGap = join(noArgumentsGap, gapAt(ns/1e6, apitypes.GapNoArguments))
+				noArgumentsGap = mergeGaps(noArgumentsGap, gapAt(ns/1e6, apitypes.GapNoArguments))
 			case m.mightMatchUnmasked(l):
 				ns, _ := l.nanos()
-				maskedGap = join(maskedGap, gapAt(ns/1e6, apitypes.GapMasked))
+				maskedGap = mergeGaps(maskedGap, gapAt(ns/1e6, apitypes.GapMasked))
 			}
 		})
 		s.prune(limit)
@@ -222,7 +222,7 @@ func (s *scan) read(ctx context.Context, f file, use func(line)) (whole bool) {
 		s.Coverage.From = later(s.Coverage.From, current.coverage.From)
 		return true
 	}
-	s.Coverage.Gaps = withGap(s.Coverage.Gaps, unreadable(fromNanos(f.from), fromNanos(f.to)))
+	s.Coverage.Gaps = withGap(s.Coverage.Gaps, unreadableGap(fromNanos(f.from), fromNanos(f.to)))
 	return false
 }
 
@@ -240,8 +240,8 @@ func (v view) hasExpired(f file) bool {
 func (r *Result) decode(node string, m *matcher) (found []entry) {
 	for _, l := range r.Lines {
 		var a apitypes.Attempt
-		if !line(l).whole() || json.Unmarshal(l, &a) != nil {
-			r.Coverage.Gaps = withGap(r.Coverage.Gaps, unreadable(r.Coverage.From, r.Coverage.To))
+		if !line(l).wellFormed() || json.Unmarshal(l, &a) != nil {
+			r.Coverage.Gaps = withGap(r.Coverage.Gaps, unreadableGap(r.Coverage.From, r.Coverage.To))
 		} else if m.permits(l) && m.inRange(l) {
 			a.Node = node
 			found = append(found, entry{&a, m.matches(l)})

@@ -28,9 +28,9 @@ var errNoFreeSpace = errors.New("the disk's free space is needed for messages")
 // Only the goroutine of Log.run uses it, so it has no lock.
 type writer struct {
 	Options
-	stateFile *os.File // nil: the directory is not open
-	loaded    bool     // the saved state has been merged into state
-	state     state
+	stateFile   *os.File // nil: the directory is not open
+	stateLoaded bool     // the saved state has been merged into state
+	state       state
 
 	closed      []file // oldest first
 	closedBytes int64
@@ -52,13 +52,13 @@ func newWriter(o Options) *writer {
 
 func (w *writer) size() int64 { return stateBytes + w.closedBytes + w.active.size }
 
-// fileBytes returns the size at which the active file is rotated.
-func (w *writer) fileBytes() int64 { return min(w.Size/8, maxFileBytes) }
+// rotationSize returns the size at which the active file is rotated.
+func (w *writer) rotationSize() int64 { return min(w.Size/8, maxFileBytes) }
 
 func (w *writer) hasFreeSpace(n int64) bool { return w.Room == nil || w.Room() >= n }
 
 func (w *writer) view() view {
-	if !w.loaded {
+	if !w.stateLoaded {
 		return view{coverage: apitypes.Coverage{Error: "cannot open the job log: " + w.err.Error()}}
 	}
 	return view{w.closed, w.active, apitypes.Coverage{From: w.state.From, To: w.state.To, Gaps: w.state.Gaps}}
@@ -71,15 +71,15 @@ func (w *writer) addGap(g apitypes.Gap) {
 	}
 }
 
-// check reports whether err is nil. If not, it logs a rate-limited warning. Unless the error is errNoFreeSpace, it also
-// releases the directory, so that a later write reopens and repairs it.
-func (w *writer) check(err error) bool {
+// handleResult reports whether err is nil. If not, it logs a rate-limited warning. Unless the error is errNoFreeSpace,
+// it also releases the directory, so that a later write reopens and repairs it.
+func (w *writer) handleResult(err error) bool {
 	if err == nil {
 		return true
 	}
 	w.err = err
 	if !errors.Is(err, errNoFreeSpace) {
-		w.release()
+		w.unlockDir()
 	}
 	w.warn(&w.warnAt, "the job log cannot be written, and drops entries; jobs are not affected", err)
 	return false
@@ -98,7 +98,7 @@ func (w *writer) warn(next *time.Time, message string, err error) {
 func (w *writer) write(batch []attempts.Ended) (written int64) {
 	if w.stateFile == nil && time.Since(w.openedAt) >= reopenDelay {
 		w.openedAt = time.Now()
-		if w.check(w.open()) {
+		if w.handleResult(w.open()) {
 			w.expire()
 		}
 	}
@@ -117,16 +117,16 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 				w.addGap(gapAt(ended.Time, apitypes.GapDropped))
 				continue
 			}
-			buffered = join(buffered, gapAt(ended.Time, apitypes.GapDropped))
+			buffered = mergeGaps(buffered, gapAt(ended.Time, apitypes.GapDropped))
 		}
 
 		appended := false
 		if buffered.Entries > 0 && w.stateFile != nil {
-			appended = w.check(w.appendBuffer())
+			appended = w.handleResult(w.appendBuffer())
 		}
 		if appended {
 			written += buffered.Entries
-			w.active.include(buffered)
+			w.active.extendPeriod(buffered)
 		} else {
 			w.addGap(buffered)
 		}
@@ -154,7 +154,7 @@ func (w *writer) appendBuffer() error {
 	if !w.hasFreeSpace(newBytes + w.active.size) {
 		return errNoFreeSpace
 	}
-	if w.active.size+newBytes > w.fileBytes() {
+	if w.active.size+newBytes > w.rotationSize() {
 		if err := w.rotate(); err != nil {
 			return err
 		}
@@ -187,19 +187,19 @@ func (w *writer) rotate() error {
 	}
 	defer created.Close()
 	firstPlain := w.active.number
-	if w.active.size > w.fileBytes() { // Size was lowered
+	if w.active.size > w.rotationSize() { // Size was lowered
 		firstPlain = next.number
 	}
 	w.closed = append(w.closed, w.active)
 	w.closedBytes += w.active.size
 	w.active = next
-	return errors.Join(w.compressBefore(firstPlain), w.trim())
+	return errors.Join(w.compressBefore(firstPlain), w.enforceSizeLimit())
 }
 
 // stop records a clean stop. It leaves only one plain file, because release 1.4 would ignore a second.
 func (w *writer) stop() {
 	w.state.Stopped = true
-	if w.stateFile != nil && w.check(w.save()) {
-		w.check(w.compressBefore(w.active.number))
+	if w.stateFile != nil && w.handleResult(w.saveState()) {
+		w.handleResult(w.compressBefore(w.active.number))
 	}
 }

@@ -11,18 +11,18 @@ import (
 
 // A node can stop safely only if the others can commit without it at once. A number of records does not tell that:
 // under load a healthy follower is always behind, and ten large messages can take a minute. So a follower must prove
-// it, by applying within applyTime what the leader had when it was asked. This needs only the LSNs, which every release
-// reports.
+// it, by applying within applyTimeout what the leader had when it was asked. This needs only the LSNs, which every
+// release reports.
 
-// applyTime is how long a healthy follower may take to apply a committed record. Unless another record follows, Raft
+// applyTimeout is how long a healthy follower may take to apply a committed record. Unless another record follows, Raft
 // tells it of the commit after up to two election timeouts.
-func applyTime(electionTimeout time.Duration) time.Duration {
+func applyTimeout(electionTimeout time.Duration) time.Duration {
 	return 2*electionTimeout + 500*time.Millisecond
 }
 
-// attempts is how many such periods in a row a follower must miss before it counts as behind. A checkpoint or a slow
-// fsync can cost it one.
-const attempts = 3
+// catchUpAttempts is how many such periods in a row a follower must miss before it counts as behind. A checkpoint or a
+// slow fsync can cost it one.
+const catchUpAttempts = 3
 
 // Check returns the cluster's status once its followers have proven that they keep up, or have failed to. ask returns
 // the current status of one node, which may run an older release. If Err of the result is nil, a cluster of three or
@@ -33,14 +33,14 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 
 	// Each attempt takes the leader's current LSN as the target, and polls until every member has reached it. An
 	// attempt ends early if the elected node starts leading, so that the next one sees it in office.
-	for attempt := 0; attempt < attempts && err == nil && s.Err() == nil; attempt++ {
+	for attempt := 0; attempt < catchUpAttempts && err == nil && s.Err() == nil; attempt++ {
 		leader := *s.member(s.Leader)
 		targetLSN = leader.LSN
 		pending := func(m MemberStatus) bool {
 			return m.LSN < targetLSN || m.State == StateElecting || leader.State == StateElecting
 		}
 
-		timeout := applyTime(cmp.Or(time.Duration(s.TimeoutMS)*time.Millisecond, time.Second))
+		timeout := applyTimeout(cmp.Or(time.Duration(s.TimeoutMS)*time.Millisecond, time.Second))
 		begin := time.Now()
 		for pause := 5 * time.Millisecond; err == nil && s.Err() == nil; pause = min(2*pause, 100*time.Millisecond) {
 			if !slices.ContainsFunc(s.Members, pending) {
@@ -73,7 +73,7 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 			m.Error = "it gets no heartbeats from the leader"
 			m.Advice = "check the network between it and " + s.Leader
 		case m.LSN < targetLSN:
-			m.catchingUp()
+			m.markCatchingUp()
 		}
 	}
 	return s, nil
@@ -142,14 +142,14 @@ func (n *Node) CaughtUp(ctx context.Context) error {
 
 	for begin := time.Now(); ; {
 		store := n.attachedStore()
-		if err := problemOf(store); err != nil {
+		if err := storeProblem(store); err != nil {
 			return err
 		}
 		lsn := store.AppliedLSN()
 		if lsn >= leader.Info.LSN {
 			return nil
 		}
-		if time.Since(begin) > applyTime(n.Timeout) || ctx.Err() != nil || !n.sleep(10*time.Millisecond) {
+		if time.Since(begin) > applyTimeout(n.Timeout) || ctx.Err() != nil || !n.sleep(10*time.Millisecond) {
 			return fmt.Errorf("catching up: %d records behind", leader.Info.LSN-lsn)
 		}
 	}

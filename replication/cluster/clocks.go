@@ -103,11 +103,11 @@ func (n *Node) reportClock() *clockReport {
 
 // clockRound is the input of one comparison.
 type clockRound struct {
-	at       time.Time              // when they are compared
-	quorum   int                    // the size of a majority
-	readings map[string]clockReport // by address
-	older    int                    // voters that responded without a time
-	alone    bool                   // this node is the only voter
+	at          time.Time              // when they are compared
+	quorum      int                    // the size of a majority
+	readings    map[string]clockReport // by address
+	withoutTime int                    // voters that responded without a time
+	alone       bool                   // this node is the only voter
 }
 
 // newClockRound collects this node's time, and the responses of the other voters among peers.
@@ -127,7 +127,7 @@ func (n *Node) newClockRound(peers []Peer) clockRound {
 			continue
 		}
 		if p := &peers[i]; p.Info.Clock == nil {
-			round.older++
+			round.withoutTime++
 		} else {
 			round.readings[hostPort(voter.Address)] = *p.Info.Clock
 		}
@@ -235,7 +235,7 @@ func (n *Node) setClock(r *clockRound) time.Time {
 
 	// Older releases respond, but report no time.
 	quorumReportedTime := len(r.readings) >= r.quorum
-	quorumResponded := len(r.readings)+r.older >= r.quorum
+	quorumResponded := len(r.readings)+r.withoutTime >= r.quorum
 	if quorumResponded {
 		clock.SetExpiryMargin(r.furthestAhead(now))
 	}
@@ -292,7 +292,7 @@ func (n *Node) checkClockToLead() {
 
 // wrongClockLoop transfers leadership while this node's clock is far from the majority's.
 func (n *Node) wrongClockLoop() {
-	for n.tick() {
+	for n.awaitTick() {
 		if !n.Leads() || !n.reportClock().farOff() {
 			continue
 		}
@@ -322,7 +322,7 @@ func (n *Node) canLeadOnTime(p Peer) bool {
 	if !healthy || !onTime {
 		return false
 	}
-	if _, err := n.successor(p.Address); err != nil {
+	if _, err := n.chooseSuccessor(p.Address); err != nil {
 		return false
 	}
 	_, err := n.probe(n.ctx, p.Address) // see unreachableLoop

@@ -19,30 +19,30 @@ const (
 	viaPath   = ownPaths + "via"
 	viaHeader = "Qserver-Via" // Client.Via for a forwarded HTTP request
 
-	aliveTime  = 5 * time.Second // a follower that takes longer to respond counts as gone
-	maxProbes  = 16              // concurrent requests of FollowerAlive to one follower
-	drainSlack = 3 * time.Second // for the leader to close the connections after a drain
+	aliveTimeout = 5 * time.Second // a follower that takes longer to respond counts as gone
+	maxProbes    = 16              // concurrent requests of FollowerAlive to one follower
+	drainSlack   = 3 * time.Second // for the leader to close the connections after a drain
 )
 
 // ErrUnsupported means that the other node runs a release that lacks the request.
 var ErrUnsupported = errors.New("the node's release does not support this request")
 
-// via returns the name of this process for Client.Via: its address and start time, so that it changes with each
+// processID returns the name of this process for Client.Via: its address and start time, so that it changes with each
 // restart.
-func (n *Node) via() string { return fmt.Sprintf("%s/%d", n.Address, n.began.UnixNano()) }
+func (n *Node) processID() string { return fmt.Sprintf("%s/%d", n.Address, n.startedAt.UnixNano()) }
 
 // serveVia responds with the name under which this node forwards clients, or "" while it is closing their connections.
 func (n *Node) serveVia(w http.ResponseWriter, _ *http.Request) {
 	via := ""
 	if n.attachedStore() != nil {
-		via = n.via()
+		via = n.processID()
 	}
 	httpjson.Write(w, http.StatusOK, via)
 }
 
 // FollowerAlive reports whether the follower named by a Client.Via is reachable and has neither stopped nor restarted.
 func (n *Node) FollowerAlive(ctx context.Context, via string) bool {
-	ctx, cancel := context.WithTimeout(ctx, aliveTime)
+	ctx, cancel := context.WithTimeout(ctx, aliveTimeout)
 	defer cancel()
 	address, _, _ := strings.Cut(via, "/")
 	probes := n.network.probesOf(address)
@@ -53,7 +53,7 @@ func (n *Node) FollowerAlive(ctx context.Context, via string) bool {
 		return false
 	}
 	var current string
-	return n.ask(ctx, http.MethodGet, address, viaPath, nil, &current) == nil && current == via
+	return n.callPeer(ctx, http.MethodGet, address, viaPath, nil, &current) == nil && current == via
 }
 
 // probesOf returns a follower's semaphore. With a shared one, a frozen follower would make the others look gone.
@@ -87,14 +87,14 @@ func (n *Node) Drain(ctx context.Context, limit time.Duration) (drained bool, er
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit+drainSlack)
 	defer cancel()
-	err = n.ask(ctx, http.MethodPost, leader, drainPath, drainRequest{n.via(), limit}, &drained)
+	err = n.callPeer(ctx, http.MethodPost, leader, drainPath, drainRequest{n.processID(), limit}, &drained)
 	return drained, err
 }
 
 // serveDrain is the leader's side of Drain.
 func (n *Node) serveDrain(w http.ResponseWriter, r *http.Request) {
 	var req drainRequest
-	if err := json.NewDecoder(io.LimitReader(r.Body, maxClient)).Decode(&req); err != nil || req.Via == "" {
+	if err := json.NewDecoder(io.LimitReader(r.Body, maxClientBytes)).Decode(&req); err != nil || req.Via == "" {
 		httpjson.WriteError(w, http.StatusBadRequest, "the request names no follower")
 		return
 	}
@@ -110,7 +110,7 @@ func (n *Node) serveDrain(w http.ResponseWriter, r *http.Request) {
 	httpjson.Write(w, http.StatusOK, drain(ctx, req.Via))
 }
 
-// finishLeading stops taking commands and waits for the replies to those in flight. The caller holds n.changing, and
+// finishLeading stops taking commands and waits for the replies to those in flight. The caller holds n.roleMu, and
 // clears n.finishing before it lets another node lead.
 func (n *Node) finishLeading() {
 	n.mu.Lock()

@@ -18,7 +18,7 @@ func TestPreVoteDelays(t *testing.T) {
 		const timeout, samples = 300 * time.Millisecond, 100
 		closed, _ := net.Pipe()
 		closed.Close()
-		over := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: &dialed{newQueue("node"), closed},
+		over := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: &singleConnLayer{newConnQueue("node"), closed},
 			Logger: newLogger(slog.New(slog.DiscardHandler))})
 		defer over.Close()
 		delay := func(node string, peer raft.ServerID, term int) time.Duration {

@@ -53,7 +53,7 @@ func (t *entries) put(index uint64, e entry) {
 	t.bytes += e.cost()
 	t.memory += int64(cap(e.data))
 	for ; t.memory > t.cacheBytes && t.cached < len(t.list)-1; t.cached++ {
-		t.forget(t.cached)
+		t.evict(t.cached)
 	}
 }
 
@@ -84,14 +84,14 @@ func (t *entries) subtract(removed []entry) {
 	}
 }
 
-// forget evicts the data of list[i] from the cache.
-func (t *entries) forget(i int) {
+// evict evicts the data of list[i] from the cache.
+func (t *entries) evict(i int) {
 	t.memory -= int64(cap(t.list[i].data))
 	t.list[i].data = nil
 }
 
-// after returns the size of the data, and the number, of the entries that follow index.
-func (t *entries) after(index uint64) (bytes int64, count int) {
+// sizeAfter returns the size of the data, and the number, of the entries that follow index.
+func (t *entries) sizeAfter(index uint64) (bytes int64, count int) {
 	for i, e := range t.list {
 		if t.first+uint64(i) > index {
 			bytes += int64(e.size)

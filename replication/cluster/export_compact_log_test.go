@@ -5,9 +5,9 @@ func (n *Node) CompactLog() error { return n.raft.Load().Snapshot().Error() }
 
 // MakeSnapshotDue has the effect of a start with many entries after the last snapshot.
 func (n *Node) MakeSnapshotDue() {
-	n.entries.mu.Lock()
-	defer n.entries.mu.Unlock()
-	n.entries.count = maxEntries
+	n.raftLog.mu.Lock()
+	defer n.raftLog.mu.Unlock()
+	n.raftLog.entriesSinceSnapshot = maxEntries
 }
 
 // SnapshotIndex returns the index of the last Raft snapshot, in decimal.

@@ -16,12 +16,12 @@ func (o *Options) UseDNS(lookup func(context.Context, string) ([]string, error))
 }
 
 // Via is the name under which the node forwards clients.
-func (n *Node) Via() string { return n.via() }
+func (n *Node) Via() string { return n.processID() }
 
 // BetweenChanges calls f while no membership change is in progress.
 func (n *Node) BetweenChanges(f func()) {
-	n.reconfiguring.Lock()
-	defer n.reconfiguring.Unlock()
+	n.membershipMu.Lock()
+	defer n.membershipMu.Unlock()
 	f()
 }
 

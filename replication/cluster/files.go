@@ -69,13 +69,13 @@ func (f files) write(name string, v any) error {
 // errFileCorrupt is wrapped by the error for a small file that is corrupt.
 var errFileCorrupt = fmt.Errorf("%w: checksum mismatch", folder.ErrDamaged)
 
-// read verifies the named file and decodes it into v. A missing file yields false and no error, except as mayLack
-// describes.
+// read verifies the named file and decodes it into v. A missing file yields false and no error, except as
+// checkMayBeMissing describes.
 func (f files) read(name string, v any) (found bool, err error) {
 	path := filepath.Join(f.dir, name)
 	file, err := f.fs.OpenFile(path, os.O_RDONLY)
 	if errors.Is(err, fs.ErrNotExist) {
-		return false, f.mayLack(name)
+		return false, f.checkMayBeMissing(name)
 	}
 	if err != nil {
 		return false, err
@@ -101,9 +101,9 @@ func (f files) read(name string, v any) (found bool, err error) {
 	return true, nil
 }
 
-// mayLack returns an error if the missing file is the identity of a node that has other state files. The identity is
-// written first, so such a node is not new, but has lost it.
-func (f files) mayLack(name string) error {
+// checkMayBeMissing returns an error if the missing file is the identity of a node that has other state files. The
+// identity is written first, so such a node is not new, but has lost it.
+func (f files) checkMayBeMissing(name string) error {
 	if name != identityFile {
 		return nil
 	}

@@ -10,11 +10,11 @@ import (
 // side finds that the other belongs to another cluster. Nothing records which is newer, so the side that has a leader
 // counts as the live one, and no advice says to delete data.
 
-const startEmpty = "stop it, move its data away, and start it with an empty data directory"
+const adviceStartEmpty = "stop it, move its data away, and start it with an empty data directory"
 
-// foreign reports whether a node belongs to another cluster than this one.
-func (n *Node) foreign(p *Peer) bool {
-	return p.Err == nil && p.Info.Cluster != "" && p.Info.Cluster != n.cluster()
+// inOtherCluster reports whether a node belongs to another cluster than this one.
+func (n *Node) inOtherCluster(p *Peer) bool {
+	return p.Err == nil && p.Info.Cluster != "" && p.Info.Cluster != n.clusterID()
 }
 
 // adviseOnForeign says which side is stale if some members belong to another cluster. peers are in the order of
@@ -22,18 +22,18 @@ func (n *Node) foreign(p *Peer) bool {
 func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
 	witness := slices.IndexFunc(peers, func(p Peer) bool {
 		hasLeader := p.Info.HasLeader != nil && *p.Info.HasLeader
-		return n.foreign(&p) && (p.Info.Leader || hasLeader)
+		return n.inOtherCluster(&p) && (p.Info.Leader || hasLeader)
 	})
 	weHaveLeader, theyHaveLeader := s.Leader != "", witness >= 0
 
 	var advice string
 	switch {
-	case !slices.ContainsFunc(peers, func(p Peer) bool { return n.foreign(&p) }):
+	case !slices.ContainsFunc(peers, func(p Peer) bool { return n.inOtherCluster(&p) }):
 		return
 	case weHaveLeader && theyHaveLeader:
 		advice = "two clusters are serving clients. Delete nothing: stop the nodes of the one that was replaced, and keep their data until its messages are processed"
 	case weHaveLeader:
-		advice = startEmpty + ". Keep that data: it may have messages that this cluster lacks"
+		advice = adviceStartEmpty + ". Keep that data: it may have messages that this cluster lacks"
 	case theyHaveLeader:
 		advice = "leave it running"
 		s.Advice = "this node is the stale one: the others serve clients as another cluster, as after a restore. Leave them running. " +
@@ -41,7 +41,7 @@ func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
 		if self := s.member(n.Address); self != nil {
 			self.State = StateFaulty
 			self.Error = "it has old data: its cluster has been replaced"
-			self.Advice = startEmpty
+			self.Advice = adviceStartEmpty
 			if !slices.ContainsFunc(peers[witness].Info.Members, func(m Member) bool { return m.Address == n.Address }) {
 				self.Advice += "; then run qserver cluster add " + shell.Quote(n.Address) + " on " + peers[witness].Address
 			}
@@ -51,7 +51,7 @@ func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
 	}
 
 	for i := range peers {
-		if n.foreign(&peers[i]) {
+		if n.inOtherCluster(&peers[i]) {
 			s.Members[i].Advice = advice
 		}
 	}

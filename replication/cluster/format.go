@@ -8,7 +8,7 @@ import (
 	records "qserver/storage/queue"
 )
 
-// upgradeFormat and addPeer take n.upgrading, so that no node is added while a format is activated.
+// upgradeFormat and addPeer take n.formatMu, so that no node is added while a format is activated.
 
 // The leader activates a new record format once every member, with or without a vote, responds that it and its slaves
 // accept that format. Nothing is remembered about a member that is down, because it may come back with an older binary.
@@ -29,8 +29,8 @@ func (n *Node) upgradeFormat() {
 		common = min(common, p.Info.Reads)
 	}
 
-	n.upgrading.Lock()
-	defer n.upgrading.Unlock()
+	n.formatMu.Lock()
+	defer n.formatMu.Unlock()
 	if !slices.Equal(members, n.members()) {
 		return
 	}
@@ -41,7 +41,7 @@ func (n *Node) upgradeFormat() {
 
 // formatLoop calls upgradeFormat at every tick while this node leads.
 func (n *Node) formatLoop() {
-	for n.tick() {
+	for n.awaitTick() {
 		if n.leading.Load() {
 			n.upgradeFormat()
 		}
@@ -76,8 +76,9 @@ func (n *Node) format() int {
 	return store.Format()
 }
 
-// checkReads returns an error if a node does not accept the active format. Versions that predate format 3 report 0.
-func (n *Node) checkReads(address string, reads int, heldBy string) error {
+// checkAcceptsFormat returns an error if a node does not accept the active format. Versions that predate format 3
+// report 0.
+func (n *Node) checkAcceptsFormat(address string, reads int, heldBy string) error {
 	if format := n.format(); max(reads, records.RecordFormat) < format {
 		return fmt.Errorf("the cluster uses data format %d, which %s does not accept (%s)", format, address, cmp.Or(heldBy, "older version: upgrade it"))
 	}
@@ -86,9 +87,9 @@ func (n *Node) checkReads(address string, reads int, heldBy string) error {
 
 // addPeer is addServer for a node that accepts the active format.
 func (n *Node) addPeer(p *Peer) error {
-	n.upgrading.Lock()
-	defer n.upgrading.Unlock()
-	if err := n.checkReads(p.Address, p.Info.Reads, p.Info.FormatHeldBy); err != nil {
+	n.formatMu.Lock()
+	defer n.formatMu.Unlock()
+	if err := n.checkAcceptsFormat(p.Address, p.Info.Reads, p.Info.FormatHeldBy); err != nil {
 		return err
 	}
 	return n.addServer(Member{ID: p.Info.ID, Address: p.Address})

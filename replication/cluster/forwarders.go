@@ -10,16 +10,16 @@ import (
 )
 
 // A follower that is frozen or partitioned does not close the connections that it forwards, so their unleased jobs
-// would stay reserved. The leader closes them when the follower has responded to no heartbeat for aliveTime plus
+// would stay reserved. The leader closes them when the follower has responded to no heartbeat for aliveTimeout plus
 // Options.Timeout. By then a follower that still runs has normally closed its clients' side. The leader also aborts the
 // follower's HTTP requests, which would hold their memory and go on waiting for jobs.
 
 // forwarder is a follower that has forwarded clients to this leader.
 type forwarder struct {
-	heard  time.Duration // contact.sent at the last tick
-	silent time.Duration // counted in ticks, so that a pause of the leader is not held against the follower
+	lastContact time.Duration // contact.lastAckedSend at the last tick
+	silentFor   time.Duration // counted in ticks, so that a pause of the leader is not held against the follower
 
-	clients bool // it has forwarded memcached connections since this node began to lead
+	hasClients bool // it has forwarded memcached connections since this node began to lead
 }
 
 // noteForwarder notes that the follower via has forwarded a client. Followers of release d43d003 send an empty via, and
@@ -28,7 +28,7 @@ func (n *Node) noteForwarder(via string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if via != "" {
-		n.forwarders[via] = forwarder{clients: true}
+		n.forwarders[via] = forwarder{hasClients: true}
 	}
 }
 
@@ -46,13 +46,13 @@ func (n *Node) trackRequests(next http.Handler) http.Handler {
 		if address, _, ok := strings.Cut(via, "/"); ok && len(n.membersAt(address)) > 0 {
 			c := r.Context().Value(connKey{}).(net.Conn)
 			n.mu.Lock()
-			n.requests[c] = via
-			n.forwarders[via] = forwarder{clients: n.forwarders[via].clients}
+			n.forwardedRequests[c] = via
+			n.forwarders[via] = forwarder{hasClients: n.forwarders[via].hasClients}
 			n.mu.Unlock()
 			defer func() {
 				n.mu.Lock()
 				defer n.mu.Unlock()
-				delete(n.requests, c)
+				delete(n.forwardedRequests, c)
 			}()
 		}
 		next.ServeHTTP(w, r)
@@ -61,7 +61,7 @@ func (n *Node) trackRequests(next http.Handler) http.Handler {
 
 // forwarderLoop tells the server of forwarders that have fallen silent.
 func (n *Node) forwarderLoop() {
-	for n.tick() {
+	for n.awaitTick() {
 		lost, tell := n.silentForwarders()
 		for _, via := range lost {
 			address, _, _ := strings.Cut(via, "/")
@@ -87,23 +87,23 @@ func (n *Node) silentForwarders() (lost []string, onLost func(string)) {
 		var lastContact time.Duration
 		for id, c := range n.contacts {
 			if slices.ContainsFunc(members, func(m Member) bool { return m.ID == string(id) && m.Address == address }) {
-				lastContact = max(lastContact, c.sent)
+				lastContact = max(lastContact, c.lastAckedSend)
 			}
 		}
 
-		f.silent += ticks
-		if lastContact != f.heard {
-			f.heard, f.silent = lastContact, 0
+		f.silentFor += tickInterval
+		if lastContact != f.lastContact {
+			f.lastContact, f.silentFor = lastContact, 0
 		}
-		f.clients = f.clients && n.leading.Load()
+		f.hasClients = f.hasClients && n.leading.Load()
 		n.forwarders[via] = f
 
-		if f.silent >= aliveTime+n.Timeout {
+		if f.silentFor >= aliveTimeout+n.Timeout {
 			delete(n.forwarders, via)
-			if f.clients {
+			if f.hasClients {
 				lost = append(lost, via)
 			}
-			for c, from := range n.requests {
+			for c, from := range n.forwardedRequests {
 				if from == via {
 					go c.Close() // it takes the network's lock
 				}

@@ -134,7 +134,7 @@ func (w *watchedNode) violated(format string, args ...any) {
 }
 
 func (w *watchedNode) clusterFacts() *clusterFacts {
-	id := w.cluster()
+	id := w.clusterID()
 	if w.all.clusters[id] == nil {
 		w.all.clusters[id] = &clusterFacts{leaders: map[uint64]string{}, committed: map[uint64]entryDigest{}}
 	}
@@ -146,13 +146,13 @@ func (w *watchedNode) checkStoredTerm() {
 		return
 	}
 	defer w.votes.mu.Unlock()
-	if stored := w.votes.now.Term; stored < w.facts.term {
+	if stored := w.votes.current.Term; stored < w.facts.term {
 		w.violated("its stored term is %d, but it had reached term %d", stored, w.facts.term)
 	}
 }
 
 func (w *watchedNode) checkLog(r *raft.Raft) {
-	l, committed := w.entries, w.clusterFacts().committed
+	l, committed := w.raftLog, w.clusterFacts().committed
 	commit := max(w.facts.committed, min(r.CommitIndex(), l.syncedIndex())) // Raft counts a leader's entries before they are synced
 	l.mu.RLock()
 	defer l.mu.RUnlock()

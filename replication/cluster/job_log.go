@@ -31,7 +31,7 @@ func (n *Node) OtherJobLogs() (logs []joblog.Node) {
 			continue
 		}
 		logs = append(logs, joblog.Node{Name: address, Scan: func(ctx context.Context, r joblog.Request) (result joblog.Result, err error) {
-			if err = n.ask(ctx, http.MethodGet, address, jobLogPath, r, &result); errors.Is(err, ErrUnsupported) {
+			if err = n.callPeer(ctx, http.MethodGet, address, jobLogPath, r, &result); errors.Is(err, ErrUnsupported) {
 				err = n.explainNoJobLog(ctx, address)
 			}
 			return result, err

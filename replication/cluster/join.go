@@ -30,12 +30,12 @@ func (n *Node) join() {
 	for {
 		reason, err := n.tryJoin()
 		if err != nil {
-			n.end(err)
+			n.requestStop(err)
 			return
 		}
 
 		n.mu.Lock()
-		n.reason = reason
+		n.notJoinedReason = reason
 		n.mu.Unlock()
 		if reason == "" {
 			return
@@ -62,7 +62,7 @@ func (n *Node) tryJoin() (reason string, err error) {
 			continue
 		}
 		if slices.ContainsFunc(p.Info.Members, func(m Member) bool { return m.ID == n.self.ID }) {
-			return "", n.belongTo(p.Info.Cluster)
+			return "", n.adoptCluster(p.Info.Cluster)
 		}
 	}
 
@@ -90,7 +90,7 @@ func (n *Node) tryJoin() (reason string, err error) {
 func (n *Node) requestAdmission(leader string) error {
 	ctx, cancel := context.WithTimeout(n.ctx, 2*changeTimeout)
 	defer cancel()
-	return n.ask(ctx, http.MethodPost, leader, joinPath, Member{ID: n.self.ID, Address: n.Address}, &struct{}{})
+	return n.callPeer(ctx, http.MethodPost, leader, joinPath, Member{ID: n.self.ID, Address: n.Address}, &struct{}{})
 }
 
 // tryCreateCluster creates a cluster if all peers are ready and this node is the chosen founder. Its results are those
@@ -131,11 +131,11 @@ func (n *Node) tryCreateCluster(peers []Peer) (reason string, err error) {
 	}
 
 	for _, p := range peers {
-		if err := n.checkReads(p.Address, p.Info.Reads, p.Info.FormatHeldBy); err != nil {
+		if err := n.checkAcceptsFormat(p.Address, p.Info.Reads, p.Info.FormatHeldBy); err != nil {
 			return err.Error(), nil
 		}
 	}
-	return "", n.found(peers)
+	return "", n.createCluster(peers)
 }
 
 // emptyFounder returns the address of the node that creates the cluster if none has messages. It prefers the one with
@@ -156,9 +156,9 @@ func sameList(a, b []string) bool {
 	return slices.Equal(a, b)
 }
 
-// found creates a cluster with all peers as voters. Its history starts with this node's data, which the others receive
-// as a snapshot.
-func (n *Node) found(peers []Peer) error {
+// createCluster creates a cluster with all peers as voters. Its history starts with this node's data, which the others
+// receive as a snapshot.
+func (n *Node) createCluster(peers []Peer) error {
 	var c raft.Configuration
 	for _, p := range peers {
 		c.Servers = append(c.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(p.Info.ID), Address: peerAddress(p.Info.ID, p.Address)})
@@ -180,11 +180,11 @@ func (n *Node) found(peers []Peer) error {
 	if len(peers) == 2 {
 		n.Log.Warn("a cluster of two servers stops if either one fails: use three to tolerate a failure")
 	}
-	return n.belongTo(rand.Text()[:12])
+	return n.adoptCluster(rand.Text()[:12])
 }
 
-// belongTo durably records the cluster's ID in this node's identity, and starts Raft.
-func (n *Node) belongTo(cluster string) error {
+// adoptCluster durably records the cluster's ID in this node's identity, and starts Raft.
+func (n *Node) adoptCluster(cluster string) error {
 	self := n.self
 	self.Cluster = cluster
 	if err := n.files.write(identityFile, &self); err != nil {

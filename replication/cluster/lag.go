@@ -19,50 +19,50 @@ type lag struct {
 	Copying bool `json:"copying,omitempty"` // it is receiving a snapshot
 }
 
-// pursuit tracks a follower's progress toward a target, which is an earlier position of the leader. Its times are
-// relative to Node.began. Only lagLoop's goroutine uses it.
-type pursuit struct {
+// followerProgress tracks a follower's progress toward a target, which is an earlier position of the leader. Its times
+// are relative to Node.startedAt. Only lagLoop's goroutine uses it.
+type followerProgress struct {
 	targetLSN, targetIndex uint64
-	targetSet              time.Duration
+	targetSetAt            time.Duration
 
-	lsn, index uint64        // of the follower's store and Raft log, when last seen
-	notCopying time.Duration // when it was last seen without a snapshot under way
-	keptUp     time.Duration // when it last reached a target in time
-	advanced   time.Duration // when it last made progress
+	lsn, index   uint64        // of the follower's store and Raft log, when last seen
+	notCopyingAt time.Duration // when it was last seen without a snapshot under way
+	keptUpAt     time.Duration // when it last reached a target in time
+	advancedAt   time.Duration // when it last made progress
 }
 
 // observe notes the follower's LSN and what the transport knows of it.
-func (p *pursuit) observe(now time.Duration, lsn uint64, c contact) {
+func (p *followerProgress) observe(now time.Duration, lsn uint64, c contact) {
 	if !c.copying {
-		p.notCopying = now
+		p.notCopyingAt = now
 	}
-	receives := c.index > p.index && p.index < p.targetIndex // once it has the entries, only applying them is progress
-	copies := now-p.notCopying > stalledAfter/3              // the transport ends a snapshot that stalls; short ones may be failing over and over
+	receives := c.matchIndex > p.index && p.index < p.targetIndex // once it has the entries, only applying them is progress
+	copies := now-p.notCopyingAt > stalledAfter/3                 // the transport ends a snapshot that stalls; short ones may be failing over and over
 	if lsn != p.lsn || receives || copies {
-		p.advanced = now
+		p.advancedAt = now
 	}
-	p.lsn, p.index = lsn, c.index
+	p.lsn, p.index = lsn, c.matchIndex
 }
 
 // retarget moves the target to the leader's position if the follower has reached it. It has kept up if that took no
 // longer than limit.
-func (p *pursuit) retarget(now, limit time.Duration, lsn, index uint64) {
+func (p *followerProgress) retarget(now, limit time.Duration, lsn, index uint64) {
 	if p.lsn < p.targetLSN {
 		return
 	}
-	if p.lsn >= lsn || now-p.targetSet <= limit {
-		p.keptUp = now
+	if p.lsn >= lsn || now-p.targetSetAt <= limit {
+		p.keptUpAt = now
 	}
 	p.targetLSN = lsn
 	p.targetIndex = index
-	p.targetSet = now
-	p.advanced = now
+	p.targetSetAt = now
+	p.advancedAt = now
 }
 
 // lagLoop keeps Node.lags current while this node leads. It sends no requests while all followers have every record.
 func (n *Node) lagLoop() {
-	var pursuits map[string]*pursuit // by member ID
-	for term := uint64(0); n.tick(); {
+	var pursuits map[string]*followerProgress // by member ID
+	for term := uint64(0); n.awaitTick(); {
 		r := n.raft.Load()
 		store := n.attachedStore()
 		if !n.leading.Load() || store == nil || r.CurrentTerm() != term {
@@ -71,14 +71,14 @@ func (n *Node) lagLoop() {
 			n.lags.Store(nil)
 			continue
 		}
-		pursuits = n.pursue(pursuits, store.AppliedLSN(), r.LastIndex())
+		pursuits = n.measureLag(pursuits, store.AppliedLSN(), r.LastIndex())
 	}
 }
 
-// pursue measures replication lag: it queries the followers that may lack records up to lsn, and updates n.lags. It
+// measureLag measures replication lag: it queries the followers that may lack records up to lsn, and updates n.lags. It
 // returns each follower's progress, for the next call.
-func (n *Node) pursue(previous map[string]*pursuit, lsn, index uint64) map[string]*pursuit {
-	pursuits := make(map[string]*pursuit)
+func (n *Node) measureLag(previous map[string]*followerProgress, lsn, index uint64) map[string]*followerProgress {
+	pursuits := make(map[string]*followerProgress)
 	var ids, addresses []string
 	for _, m := range n.members() {
 		if m.ID == n.self.ID {
@@ -86,7 +86,7 @@ func (n *Node) pursue(previous map[string]*pursuit, lsn, index uint64) map[strin
 		}
 		pursuits[m.ID] = previous[m.ID]
 		if previous[m.ID] == nil {
-			pursuits[m.ID] = &pursuit{keptUp: time.Since(n.began)}
+			pursuits[m.ID] = &followerProgress{keptUpAt: time.Since(n.startedAt)}
 		}
 		if pursuits[m.ID].lsn < lsn {
 			ids = append(ids, m.ID)
@@ -96,9 +96,9 @@ func (n *Node) pursue(previous map[string]*pursuit, lsn, index uint64) map[strin
 
 	for i, peer := range n.queryAll(n.ctx, addresses) {
 		p := pursuits[ids[i]]
-		now := time.Since(n.began)
+		now := time.Since(n.startedAt)
 		if peer.Err != nil || peer.Info.ID != ids[i] || peer.Info.problem() == problemOpening {
-			p.advanced = now // Status reports these cases, and the node needs time once it is back
+			p.advancedAt = now // Status reports these cases, and the node needs time once it is back
 		} else {
 			p.observe(now, peer.Info.LSN, n.contactWith(raft.ServerID(ids[i])))
 		}
@@ -106,14 +106,14 @@ func (n *Node) pursue(previous map[string]*pursuit, lsn, index uint64) map[strin
 
 	// Report the followers that have not kept up for as long as Check would wait. A target is due only once a healthy
 	// follower would have applied it.
-	now := time.Since(n.began)
-	limit := attempts * applyTime(n.Timeout)
+	now := time.Since(n.startedAt)
+	limit := catchUpAttempts * applyTimeout(n.Timeout)
 	lags := make(map[string]lag)
 	for id, p := range pursuits {
 		p.retarget(now, limit, lsn, index)
-		if now-p.keptUp > limit {
-			l := lag{Behind: now - p.keptUp, Idle: now - p.advanced, Copying: n.contactWith(raft.ServerID(id)).copying}
-			if now-p.targetSet > applyTime(n.Timeout) {
+		if now-p.keptUpAt > limit {
+			l := lag{Behind: now - p.keptUpAt, Idle: now - p.advancedAt, Copying: n.contactWith(raft.ServerID(id)).copying}
+			if now-p.targetSetAt > applyTimeout(n.Timeout) {
 				l.Due = p.targetLSN
 			}
 			lags[id] = l
@@ -136,11 +136,11 @@ func (m *MemberStatus) addLag(l lag) {
 		m.State, m.Error = StateCatchingUp, "it is receiving a snapshot"
 		m.Advice = "wait; its lag falls only when the snapshot is complete"
 	default:
-		m.catchingUp()
+		m.markCatchingUp()
 	}
 }
 
-func (m *MemberStatus) catchingUp() {
+func (m *MemberStatus) markCatchingUp() {
 	m.State, m.Error = StateCatchingUp, "it is catching up"
 	m.Advice = "wait; if it does not gain on the leader, its disk or link is too slow for the load"
 }

@@ -76,13 +76,13 @@ func (n *Node) lineage() lineage {
 	if n.raft.Load() == nil {
 		return lineage{Starting: true}
 	}
-	n.entries.mu.RLock()
-	seeded := n.entries.base.index != 0 // it has founded the cluster or received a snapshot
-	n.entries.mu.RUnlock()
+	n.raftLog.mu.RLock()
+	seeded := n.raftLog.base.index != 0 // it has founded the cluster or received a snapshot
+	n.raftLog.mu.RUnlock()
 	n.mu.Lock()
 	store := n.server.Store
 	n.mu.Unlock()
-	l := lineage{Cluster: n.cluster(), Leader: n.Confirmed(), LeaderAt: n.leaderAddress(), Reads: records.NewestFormat}
+	l := lineage{Cluster: n.clusterID(), Leader: n.Confirmed(), LeaderAt: n.leaderAddress(), Reads: records.NewestFormat}
 	if seeded {
 		l.History, l.LSN = store.History(), store.AppliedLSN()
 		for _, e := range store.Epochs() { // after the LSN, so that none up to it is missing
@@ -109,26 +109,26 @@ func (n *Node) serveInfo(w http.ResponseWriter, r *http.Request) {
 func (n *Node) lineageOf(ctx context.Context, address string) (l lineage, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	if err = n.ask(ctx, http.MethodGet, address, infoPath+"?"+lineageQuery, nil, &l); err == nil && l.Starting {
+	if err = n.callPeer(ctx, http.MethodGet, address, infoPath+"?"+lineageQuery, nil, &l); err == nil && l.Starting {
 		err = errors.New("it is starting")
 	}
 	return l, err
 }
 
-// mayConnect returns an error if Raft must not connect to a node: it does not respond or is starting, its records have
-// forked from this node's, or it cannot read the active data format.
-func (n *Node) mayConnect(ctx context.Context, address string) error {
+// checkConnectable returns an error if Raft must not connect to a node: it does not respond or is starting, its records
+// have forked from this node's, or it cannot read the active data format.
+func (n *Node) checkConnectable(ctx context.Context, address string) error {
 	theirs, err := n.lineageOf(ctx, address)
 	if err == nil && theirs.forked(n.lineage()) {
 		err = fmt.Errorf("the records of %s have diverged from this server's", address)
 	}
-	return cmp.Or(err, n.checkReads(address, theirs.Reads, ""))
+	return cmp.Or(err, n.checkAcceptsFormat(address, theirs.Reads, ""))
 }
 
-// mayOverwrite returns an error if a snapshot of this node's store would destroy records of another node. Records in
-// this node's Raft log count as its own: a new leader cannot apply them until a majority has its log, which may require
-// this very snapshot.
-func (n *Node) mayOverwrite(address string) error {
+// checkOverwritable returns an error if a snapshot of this node's store would destroy records of another node. Records
+// in this node's Raft log count as its own: a new leader cannot apply them until a majority has its log, which may
+// require this very snapshot.
+func (n *Node) checkOverwritable(address string) error {
 	theirs, err := n.lineageOf(n.ctx, address)
 	own := n.lineage()
 	if err == nil && (theirs.forked(own) || (theirs.related(own) && theirs.LSN > max(own.LSN, n.loggedLSN()))) {
@@ -139,12 +139,12 @@ func (n *Node) mayOverwrite(address string) error {
 
 // loggedLSN returns the LSN of the last complete run in the Raft log, or 0 if none can be read.
 func (n *Node) loggedLSN() uint64 {
-	for index, _ := n.entries.LastIndex(); index > 0; index-- {
-		p, ok, err := readPart(n.entries, index)
+	for index, _ := n.raftLog.LastIndex(); index > 0; index-- {
+		p, ok, err := readPart(n.raftLog, index)
 		if err != nil {
 			break
 		}
-		if ok && p.number == p.of {
+		if ok && p.number == p.total {
 			return p.End.LSN
 		}
 	}
@@ -192,22 +192,22 @@ func (n *Node) checkFork() error {
 // leads.
 func (n *Node) forkLoop() {
 	const first, longest = 100 * time.Millisecond, 10 * time.Second
-	elected, lost := n.nextLeader()
+	elected, lost := n.watchLeader()
 	for wait := first; ; {
 		select {
 		case <-n.ctx.Done():
 			return
 		case <-elected:
-			elected, lost = n.nextLeader()
+			elected, lost = n.watchLeader()
 			wait = first
 		case <-time.After(wait):
 			if err := n.checkFork(); err != nil {
-				n.end(err)
+				n.requestStop(err)
 				return
 			}
 			wait = min(2*wait, longest)
 			if !lost.IsZero() {
-				wait = ticks
+				wait = tickInterval
 			}
 		}
 	}

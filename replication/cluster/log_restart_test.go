@@ -22,13 +22,13 @@ func TestLogGrowthCountsAcrossRestarts(t *testing.T) {
 			t.Fatal(err)
 		}
 		if index > snapshot {
-			l.follow(snapshot, 1)
+			l.rebaseOnSnapshot(snapshot, 1)
 		}
 		if err := l.StoreLog(&raft.Log{Index: index, Term: 1, Type: raft.LogCommand, Data: data}); err != nil {
 			t.Fatal(err)
 		}
 
-		byBytes, byCount := l.grown(2*int64(len(data)), never), l.grown(never, 2)
+		byBytes, byCount := l.hasGrownBy(2*int64(len(data)), never), l.hasGrownBy(never, 2)
 		if byBytes != want || byCount != want {
 			t.Errorf("after entry %d, a snapshot is due by bytes: %v, by count: %v; want %v", index, byBytes, byCount, want)
 		}

@@ -9,9 +9,9 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// prepareAhead creates the next segment in the background once the log has moved to a new one. Only StoreLogs calls it,
-// with l.mu held.
-func (l *entryLog) prepareAhead() {
+// prepareNextSegment creates the next segment in the background once the log has moved to a new one. Only StoreLogs
+// calls it, with l.mu held.
+func (l *entryLog) prepareNextSegment() {
 	if now := l.ulog.End().Segment; now != l.segment && l.preparing.CompareAndSwap(false, true) {
 		l.segment = now
 		l.wg.Go(func() {
@@ -21,9 +21,11 @@ func (l *entryLog) prepareAhead() {
 	}
 }
 
-// starved reports whether this node lacks the disk space to apply its next entry, or to store its leader's. It needs no
-// lock.
-func (l *entryLog) starved() bool { return l.blocked.Load() != 0 || (l.full.Load() && !l.leads()) }
+// outOfSpace reports whether this node lacks the disk space to apply its next entry, or to store its leader's. It needs
+// no lock.
+func (l *entryLog) outOfSpace() bool {
+	return l.blockedIndex.Load() != 0 || (l.full.Load() && !l.leads())
+}
 
 // controlBytes is the space that records leave in the log for elections and membership changes.
 const controlBytes = 4 << 10
@@ -48,7 +50,7 @@ func (l *entryLog) ensureSpace(logs []*raft.Log) error {
 
 	err := l.ulog.PrepareFor(size + reserve)
 	if errors.Is(err, syscall.ENOSPC) {
-		if err = l.release(0); err == nil {
+		if err = l.compact(0); err == nil {
 			err = l.ulog.PrepareFor(size + reserve)
 		}
 	}
@@ -58,7 +60,7 @@ func (l *entryLog) ensureSpace(logs []*raft.Log) error {
 	if err == nil || l.membershipChangedLocked(logs) {
 		return nil
 	}
-	l.cut = 0 // the entries that Raft has deleted were not replaced, so they still apply
+	l.deletedFrom = 0 // the entries that Raft has deleted were not replaced, so they still apply
 	if errors.Is(err, syscall.ENOSPC) {
 		return fmt.Errorf("%w: %w", errLogFull, err)
 	}
@@ -72,5 +74,5 @@ func (l *entryLog) membershipChangedLocked(logs []*raft.Log) bool {
 		return logs[0].Type == raft.LogConfiguration
 	}
 	t := &l.entries
-	return t.has(l.cut) && slices.ContainsFunc(t.list[l.cut-t.first:], func(e entry) bool { return e.kind == raft.LogConfiguration })
+	return t.has(l.deletedFrom) && slices.ContainsFunc(t.list[l.deletedFrom-t.first:], func(e entry) bool { return e.kind == raft.LogConfiguration })
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // SetLogFull makes the node's disk count as full until its next entry.
-func (n *Node) SetLogFull() { n.entries.full.Store(true) }
+func (n *Node) SetLogFull() { n.raftLog.full.Store(true) }
 
 // Raft changes its membership even if StoreLogs fails, so the log must store such a change or fail for good.
 func TestMembershipChangeOnFullDisk(t *testing.T) {

@@ -113,7 +113,7 @@ func (w *logWorld) open() (err error) {
 	w.log, err = openEntryLog(logDir, logOptions{fs: w.fs, keepBytes: 32 << 10, cacheBytes: 1 << 10, log: slog.New(slog.DiscardHandler),
 		leads: func() bool { return w.leads }})
 	if err == nil && w.now.snapshot.Index > 0 {
-		w.log.follow(w.now.snapshot.Index, w.now.snapshot.Term)
+		w.log.rebaseOnSnapshot(w.now.snapshot.Index, w.now.snapshot.Term)
 	}
 	return err
 }
@@ -483,12 +483,12 @@ func TestLogIsCompactedAfterSnapshotTransfer(t *testing.T) {
 	}
 	wantFirst := func(want uint64) {
 		t.Helper()
-		err := l.releaseDeferred()
+		err := l.compactIfDeferred()
 		if first, _ := l.FirstIndex(); err != nil || first != want {
 			t.Fatalf("the first entry is %d, want %d: %v", first, want, err)
 		}
 	}
-	transferred := l.hold()
+	transferred := l.pauseCompaction()
 	if err := l.DeleteRange(1, 100); err != nil {
 		t.Fatal(err)
 	}

@@ -26,7 +26,7 @@ import (
 	"qserver/storage"
 )
 
-// Membership changes take n.reconfiguring, and additions n.upgrading before it, so their callers must hold neither. The
+// Membership changes take n.membershipMu, and additions n.formatMu before it, so their callers must hold neither. The
 // methods members and servers are also called under those locks.
 
 // Info is the state that a node reports to other nodes.
@@ -87,7 +87,7 @@ func (n *Node) info() Info {
 		Version: n.Version,
 		Cluster: n.self.Cluster,
 		Peers:   n.Peers,
-		Reason:  n.reason,
+		Reason:  n.notJoinedReason,
 	}
 	store := n.store
 	lastStore := n.server.Store
@@ -96,13 +96,13 @@ func (n *Node) info() Info {
 	n.mu.Unlock()
 
 	info.Leader = n.leading.Load() && n.Confirmed()
-	info.Process = n.via()
+	info.Process = n.processID()
 	info.Last = n.lastEntry()
 	info.Members = n.members()
 	info.Diverged = diverged.list(n.Dir)
 	info.Aside = unusable.list(n.Dir)
 
-	if problem := problemOf(store); problem != nil {
+	if problem := storeProblem(store); problem != nil {
 		info.setProblem(problem)
 	}
 	if err := n.stalledHere(); err != nil {
@@ -149,8 +149,8 @@ func (n *Node) info() Info {
 	return info
 }
 
-// cluster returns the cluster's ID, or "" if this node belongs to none yet.
-func (n *Node) cluster() string {
+// clusterID returns the cluster's ID, or "" if this node belongs to none yet.
+func (n *Node) clusterID() string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.self.Cluster
@@ -244,9 +244,9 @@ func respond(w http.ResponseWriter, err error) {
 	}
 }
 
-// ask sends request as JSON to the node at address, and decodes the response into result. If the response to a POST is
-// lost, the error wraps storage.ErrUnknownOutcome. If the node lacks the endpoint, it wraps ErrUnsupported.
-func (n *Node) ask(ctx context.Context, method, address, path string, request, result any) error {
+// callPeer sends request as JSON to the node at address, and decodes the response into result. If the response to a
+// POST is lost, the error wraps storage.ErrUnknownOutcome. If the node lacks the endpoint, it wraps ErrUnsupported.
+func (n *Node) callPeer(ctx context.Context, method, address, path string, request, result any) error {
 	body, err := json.Marshal(request)
 	if err != nil {
 		return err
@@ -257,9 +257,9 @@ func (n *Node) ask(ctx context.Context, method, address, path string, request, r
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }})
 	transportError := func(err error) error {
 		if method == http.MethodPost && connected.Load() {
-			return outcome(plain(err))
+			return classifyChangeError(shortNetError(err))
 		}
-		return plain(err)
+		return shortNetError(err)
 	}
 
 	req, err := http.NewRequestWithContext(ctx, method, "https://"+address+path, bytes.NewReader(body))
@@ -294,8 +294,9 @@ func (n *Node) ask(ctx context.Context, method, address, path string, request, r
 	return json.Unmarshal(respBody, result)
 }
 
-// plain shortens a network error for operators, by stripping the URL, the network operation and the system call.
-func plain(err error) error {
+// shortNetError shortens a network error for operators, by stripping the URL, the network operation and the system
+// call.
+func shortNetError(err error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return errors.New("no response in time")
 	}
@@ -343,7 +344,7 @@ func (n *Node) queryExcept(ctx context.Context, addresses []string, own string) 
 		wg.Go(func() {
 			p := &peers[i]
 			sent := time.Now()
-			p.Err = n.ask(ctx, http.MethodGet, at, infoPath, nil, &p.Info)
+			p.Err = n.callPeer(ctx, http.MethodGet, at, infoPath, nil, &p.Info)
 			p.Info.Clock.noteRoundTrip(sent)
 		})
 	}
@@ -421,14 +422,14 @@ func (n *Node) Add(ctx context.Context, address string) error {
 		return fmt.Errorf("start the new server first, with the same -cluster list plus its own address: %w", p.Err)
 	case p.Info.Address != address:
 		return fmt.Errorf("the server at %s identifies itself as %s", address, p.Info.Address)
-	case p.Info.Cluster == n.cluster(): // an earlier attempt may have been lost with its leader
+	case p.Info.Cluster == n.clusterID(): // an earlier attempt may have been lost with its leader
 		if slices.ContainsFunc(n.members(), func(m Member) bool { return m.ID == p.Info.ID }) {
 			return fmt.Errorf("%s is already a member", address)
 		}
 	case p.Info.Cluster != "":
 		return fmt.Errorf("%s belongs to another cluster", address)
 	case !p.Info.Empty:
-		return fmt.Errorf("%s has messages of its own: %s", address, startEmpty)
+		return fmt.Errorf("%s has messages of its own: %s", address, adviceStartEmpty)
 	}
 
 	return n.addPeer(&p)
@@ -458,12 +459,12 @@ func (n *Node) Remove(address string) error {
 // and makes new ones voters once they have caught up. Any other node stops if it has been removed. The loop also closes
 // connections that are forwarded to a former leader, or all of them after Options.Wait without a leader.
 func (n *Node) memberLoop() {
-	if n.moved() {
+	if n.addressChanged() {
 		n.Log.Warn("this server's address has changed", "advice", "if no leader is elected, see "+seeMoved)
 	}
 
 	leaderSeenAt, lastLeader := time.Now(), ""
-	for n.tick() {
+	for n.awaitTick() {
 		if leader := n.leaderAddress(); leader != "" {
 			if leader == lastLeader { // connections to the old leader may have been opened during the election
 				n.closeForwardedExcept(leader)
@@ -475,7 +476,7 @@ func (n *Node) memberLoop() {
 
 		switch {
 		case n.leading.Load():
-			if n.moved() { // followers forward their clients to the recorded address
+			if n.addressChanged() { // followers forward their clients to the recorded address
 				if err := n.admit(Member{ID: n.self.ID, Address: n.Address}); err != nil {
 					n.Log.Warn("cannot record this server's new address; retrying", "error", err)
 				}
@@ -484,21 +485,21 @@ func (n *Node) memberLoop() {
 				n.Log.Warn("a replaced member was not removed; retrying", "error", err)
 			}
 			n.promoteMembers()
-		case time.Since(leaderSeenAt) > 2*time.Second && n.removed():
+		case time.Since(leaderSeenAt) > 2*time.Second && n.checkRemoved():
 			// The leader sends nothing to a removed node, which therefore has to ask once it hears of no leader.
-			n.end(ErrRemoved)
+			n.requestStop(ErrRemoved)
 			return
 		}
 	}
 }
 
-// removed reports whether a confirmed leader no longer lists this node as a member. It returns false if no leader
+// checkRemoved reports whether a confirmed leader no longer lists this node as a member. It returns false if no leader
 // responds.
-func (n *Node) removed() bool {
+func (n *Node) checkRemoved() bool {
 	addresses := append(addressesOf(n.members()), n.Peers...)
 	slices.Sort(addresses)
 	for _, p := range n.queryAll(n.ctx, slices.Compact(addresses)) {
-		if p.Err == nil && p.Info.Leader && p.Info.Cluster == n.cluster() {
+		if p.Err == nil && p.Info.Leader && p.Info.Cluster == n.clusterID() {
 			i := slices.IndexFunc(p.Info.Members, func(m Member) bool { return m.ID == n.self.ID })
 			if i < 0 && len(n.servers()) == 0 {
 				// The change that added this node was lost with its leader. Like any new node, it replaces a member or

@@ -11,8 +11,8 @@ import (
 
 const seeMoved = `"Changing addresses" in docs/cluster.md`
 
-// moved reports whether the configuration has another address for this node.
-func (n *Node) moved() bool {
+// addressChanged reports whether the configuration has another address for this node.
+func (n *Node) addressChanged() bool {
 	return slices.ContainsFunc(n.members(), func(m Member) bool { return m.ID == n.self.ID && m.Address != n.Address })
 }
 

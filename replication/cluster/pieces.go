@@ -7,27 +7,27 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// Raft puts up to 8 MiB into a request, which a slow link or disk cannot take within stallTime. So a request is sent in
-// pieces that suit the follower's speed. Each piece has its own deadline, and its response shows that the follower
+// Raft puts up to 8 MiB into a request, which a slow link or disk cannot take within stallTimeout. So a request is sent
+// in pieces that suit the follower's speed. Each piece has its own deadline, and its response shows that the follower
 // advances. Written bytes would not show that: socket buffers hold megabytes.
 
 const (
-	pieceTime   = stallTime * 2 / 5 // how long a piece should take at most
-	pieceGrowth = 4                 // the factor by which a piece may exceed the largest before it
+	pieceTime   = stallTimeout * 2 / 5 // how long a piece should take at most
+	pieceGrowth = 4                    // the factor by which a piece may exceed the largest before it
 )
 
 // pace is what the leader has learned from sending entries to a follower. The zero value starts with the smallest
 // piece.
 type pace struct {
-	bytes  int    // size limit of a piece; values below maxPart count as maxPart
-	resume uint64 // the last entry that the follower accepted before a request failed; 0: none
-	slow   bool   // the last piece came close to its deadline, so the next one may take up to busyTime
+	maxBytes    int    // size limit of a piece; values below maxPart count as maxPart
+	resumeAfter uint64 // the last entry that the follower accepted before a request failed; 0: none
+	slow        bool   // the last piece came close to its deadline, so the next one may take up to busyTimeout
 }
 
 // next returns how many of the entries go into the next piece, and their size.
 func (p *pace) next(entries []*raft.Log) (count, bytes int) {
 	for _, e := range entries {
-		if count > 0 && bytes+len(e.Data) > max(p.bytes, maxPart) {
+		if count > 0 && bytes+len(e.Data) > max(p.maxBytes, maxPart) {
 			break
 		}
 		count++
@@ -39,8 +39,8 @@ func (p *pace) next(entries []*raft.Log) (count, bytes int) {
 // measure adapts the size limit to the time that an accepted piece took. A small, fast piece never lowers the limit.
 func (p *pace) measure(bytes int, took time.Duration) {
 	suits := int(float64(bytes) * min(pieceGrowth, float64(pieceTime)/float64(max(took, 1))))
-	if took > pieceTime || suits > p.bytes {
-		p.bytes = suits
+	if took > pieceTime || suits > p.maxBytes {
+		p.maxBytes = suits
 	}
 }
 
@@ -61,8 +61,8 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 
 	// Skip what the follower accepted before the last request failed. If it has lost those entries since, it rejects
 	// the piece.
-	if pacing.resume > args.PrevLogEntry {
-		skip(min(int(pacing.resume-args.PrevLogEntry), len(unsent)))
+	if pacing.resumeAfter > args.PrevLogEntry {
+		skip(min(int(pacing.resumeAfter-args.PrevLogEntry), len(unsent)))
 	}
 
 	for {
@@ -72,11 +72,11 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 		err := t.sendPiece(id, target, piece, resp, pacing.slow)
 		took := time.Since(begin)
 
-		// Twice pieceTime is four fifths of the deadline, stallTime. After such a close call, the next piece gets more
-		// time.
+		// Twice pieceTime is four fifths of the deadline, stallTimeout. After such a close call, the next piece gets
+		// more time.
 		pacing.slow = took > 2*pieceTime
 		if err != nil {
-			pacing.bytes = 0
+			pacing.maxBytes = 0
 			return err
 		}
 
@@ -90,25 +90,25 @@ func (t *transport) sendPieces(id raft.ServerID, target raft.ServerAddress, args
 		}
 		if !resp.Success {
 			// Leave every other rejection to Raft, whatever its term. Raft takes a success to cover the whole request.
-			pacing.resume = 0
+			pacing.resumeAfter = 0
 			return nil
 		}
 
 		pacing.measure(bytes, took)
 		if count == len(unsent) {
-			pacing.resume = 0
+			pacing.resumeAfter = 0
 			return nil
 		}
 		skip(count)
-		pacing.resume = piece.PrevLogEntry
+		pacing.resumeAfter = piece.PrevLogEntry
 	}
 }
 
-// sendPiece sends one piece. If slow is set, it waits for up to busyTime instead of the transport's usual deadline.
+// sendPiece sends one piece. If slow is set, it waits for up to busyTimeout instead of the transport's usual deadline.
 func (t *transport) sendPiece(id raft.ServerID, target raft.ServerAddress, piece raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse, slow bool) error {
 	send := func(over *raft.NetworkTransport) error { return t.sendEntries(over, id, target, piece, resp) }
 	if slow {
-		return t.patiently(id, target, func() time.Duration { return busyTime }, send)
+		return t.callWhileProgressing(id, target, func() time.Duration { return busyTimeout }, send)
 	}
 	return send(t.NetworkTransport)
 }

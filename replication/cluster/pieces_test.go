@@ -21,15 +21,15 @@ func TestSuccessMeansThatAllPiecesWereSent(t *testing.T) {
 	defer entries.close()
 	near, far := net.Pipe()
 	defer near.Close()
-	open := func(s *dialed) *raft.NetworkTransport {
+	open := func(s *singleConnLayer) *raft.NetworkTransport {
 		over := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{Stream: s, MaxPool: 1, Logger: newLogger(log)})
 		t.Cleanup(func() { over.Close() })
 		return over
 	}
-	port := &dialed{queue: newQueue("follower")}
+	port := &singleConnLayer{connQueue: newConnQueue("follower")}
 	follower := open(port)
 	port.put(far)
-	leader := &transport{NetworkTransport: open(&dialed{newQueue("leader"), near}), n: &Node{entries: entries, contacts: make(map[raft.ServerID]contact)}}
+	leader := &transport{NetworkTransport: open(&singleConnLayer{newConnQueue("leader"), near}), n: &Node{raftLog: entries, contacts: make(map[raft.ServerID]contact)}}
 
 	request := raft.AppendEntriesRequest{Term: 2}
 	for i := range uint64(3) {

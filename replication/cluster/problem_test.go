@@ -34,7 +34,7 @@ func TestProblemsOfAllReleases(t *testing.T) {
 // Releases up to 1.3.0 compare these sentences, so rewording one breaks a cluster of mixed versions.
 func TestSentencesThatOlderNodesCompare(t *testing.T) {
 	for err, want := range map[error]string{
-		problemOf(nil):      `"problem":"its store is still opening","problem_code":"opening"`,
+		storeProblem(nil):   `"problem":"its store is still opening","problem_code":"opening"`,
 		storage.ErrDiskFull: `"problem":"disk full","problem_code":"disk_full"`,
 	} {
 		var i Info
@@ -43,7 +43,7 @@ func TestSentencesThatOlderNodesCompare(t *testing.T) {
 			t.Errorf("sent %s, want %s", sent, want)
 		}
 	}
-	if got := outcome(errors.New("lost")).Error(); !strings.HasPrefix(got, "outcome unknown") {
+	if got := classifyChangeError(errors.New("lost")).Error(); !strings.HasPrefix(got, "outcome unknown") {
 		t.Errorf("%q does not begin with: outcome unknown", got)
 	}
 }

@@ -18,7 +18,7 @@ import (
 // new connection.
 
 const (
-	probeInterval    = 4 * ticks
+	probeInterval    = 4 * tickInterval
 	prefetchInterval = 10 * time.Second
 )
 
@@ -43,9 +43,9 @@ type forwardFault struct {
 	CanLead bool   `json:"can_lead,omitempty"` // it reaches a majority without the leader
 }
 
-// unreachable describes a failure to connect to the leader.
-func unreachable(leader string, err error) error {
-	return fmt.Errorf("cannot forward clients to the leader %s: %w", leader, plain(err))
+// leaderUnreachableError describes a failure to connect to the leader.
+func leaderUnreachableError(leader string, err error) error {
+	return fmt.Errorf("cannot forward clients to the leader %s: %w", leader, shortNetError(err))
 }
 
 // remoteLeader returns the leader's address, or "" if there is no leader or it is this node.
@@ -58,7 +58,7 @@ func (n *Node) remoteLeader() string {
 
 // probe requests a member's Info on a new connection. It waits about as long as a client would.
 func (n *Node) probe(ctx context.Context, address string) (info Info, err error) {
-	ctx, cancel := context.WithTimeout(ctx, min(max(n.Wait, time.Second), greetTime))
+	ctx, cancel := context.WithTimeout(ctx, min(max(n.Wait, time.Second), handshakeTimeout))
 	defer cancel()
 
 	request, err := http.NewRequest(http.MethodGet, "https://"+address+infoPath, nil)
@@ -104,7 +104,7 @@ func (n *Node) probeLeader(leader string) (pending, last *leaderProbe) {
 		probes.pending = p
 		go func() {
 			defer close(p.done)
-			ctx, cancel := n.untilReplaced(n.ctx, leader, greetTime)
+			ctx, cancel := n.untilLeaderChanges(n.ctx, leader, handshakeTimeout)
 			defer cancel()
 			p.info, p.err = n.probe(ctx, leader)
 
@@ -129,15 +129,15 @@ func (n *Node) checkLeader() error {
 	p, last := n.probeLeader(leader)
 	select {
 	case <-p.done:
-	case <-time.After(ticks):
+	case <-time.After(tickInterval):
 		p = last
 	}
 
 	switch {
 	case p == nil:
-		return unreachable(leader, context.DeadlineExceeded)
+		return leaderUnreachableError(leader, context.DeadlineExceeded)
 	case p.err != nil:
-		return unreachable(leader, p.err)
+		return leaderUnreachableError(leader, p.err)
 	case p.info.Stalled != "":
 		return errors.New("the leader is stalled: " + p.info.Stalled)
 	}
@@ -175,7 +175,7 @@ func (n *Node) ReachesLeader() bool { return n.HasLeader() && n.forwardFault() =
 // probeLoop keeps forwardFault current without any client traffic.
 func (n *Node) probeLoop() {
 	var failed string // the leader at the last probe, if that failed
-	for n.sleep(probeInterval - time.Since(n.began)%ticks) {
+	for n.sleep(probeInterval - time.Since(n.startedAt)%tickInterval) {
 		var err error
 		leader := n.remoteLeader()
 		if leader != "" {
@@ -202,12 +202,12 @@ func (n *Node) probeLoop() {
 // their clients.
 func (n *Node) noteForwardFault(leader string, err error) {
 	if n.forwardFault() == nil {
-		n.Log.Warn("cannot forward clients to the leader: check DNS and the network", "leader", leader, "error", plain(err))
+		n.Log.Warn("cannot forward clients to the leader: check DNS and the network", "leader", leader, "error", shortNetError(err))
 	}
-	n.lastForwardFault.Store(&forwardFault{leader, unreachable(leader, err).Error(), n.reachesMajorityWithout(leader)})
-	ctx, cancel := n.untilReplaced(n.ctx, leader, aliveTime)
+	n.lastForwardFault.Store(&forwardFault{leader, leaderUnreachableError(leader, err).Error(), n.reachesMajorityWithout(leader)})
+	ctx, cancel := n.untilLeaderChanges(n.ctx, leader, aliveTimeout)
 	defer cancel()
-	if n.ask(ctx, http.MethodGet, leader, infoPath, nil, new(Info)) != nil && leader == n.leaderAddress() {
+	if n.callPeer(ctx, http.MethodGet, leader, infoPath, nil, new(Info)) != nil && leader == n.leaderAddress() {
 		n.closeForwardedExcept("")
 	}
 }
@@ -238,7 +238,7 @@ func (n *Node) reachesMajorityWithout(leader string) bool {
 // unreachableLoop transfers leadership if a majority can connect to each other, but not to this node. Raft would keep
 // it in office, because the connections that it opens itself still work.
 func (n *Node) unreachableLoop() {
-	for n.sleep(probeInterval - time.Since(n.began)%ticks) {
+	for n.sleep(probeInterval - time.Since(n.startedAt)%tickInterval) {
 		if !n.Leads() {
 			continue
 		}
@@ -262,7 +262,7 @@ func (n *Node) unreachableLoop() {
 func (n *Node) prefetchLoop() {
 	var known []Member
 	var last time.Time
-	for running := n.dialer != nil; running; running = n.tick() {
+	for running := n.dialer != nil; running; running = n.awaitTick() {
 		if members := n.members(); !slices.Equal(members, known) || time.Since(last) >= prefetchInterval {
 			known, last = members, time.Now()
 			for _, m := range members {

@@ -25,32 +25,32 @@ const snapshotEvery = 64 << 20
 // snapshotLoop takes Raft snapshots as the log grows, which releases the entries that the store has on disk. When disk
 // space is short, it does so more often and retains less.
 func (n *Node) snapshotLoop() {
-	for n.tick() {
-		n.keepReserve()
+	for n.awaitTick() {
+		n.ensureReserveFile()
 
 		// Release old entries, and choose after how many bytes of new ones a snapshot is due.
 		thresholdBytes := int64(snapshotEvery)
-		err := n.entries.releaseDeferred()
-		if n.entries.starved() {
+		err := n.raftLog.compactIfDeferred()
+		if n.raftLog.outOfSpace() {
 			// Retain nothing: this node needs the space more than a future follower does.
 			thresholdBytes = 0
-			err = errors.Join(err, n.entries.release(0))
+			err = errors.Join(err, n.raftLog.compact(0))
 		} else if n.diskFull() && !n.followerCatchesUp() {
 			// Retain little: acks must reuse the log's space, because the store needs the rest of the disk to drain.
 			thresholdBytes = segmentBytes / 4
-			err = errors.Join(err, n.entries.release(n.entries.worthKeeping(segmentBytes)))
+			err = errors.Join(err, n.raftLog.compact(n.raftLog.retentionBytes(segmentBytes)))
 		}
 		if err != nil {
 			n.Log.Warn("cannot compact the Raft log", "error", err)
 		}
 
-		if n.entries.grown(n.entries.scaled(thresholdBytes), maxEntries/8) {
+		if n.raftLog.hasGrownBy(n.raftLog.scaleToDisk(thresholdBytes), maxEntries/8) {
 			if err := n.raft.Load().Snapshot().Error(); err != nil {
 				// This is expected after a start, until an entry has been applied.
 				n.Log.Debug("cannot truncate the Raft log; retrying", "error", err)
 				continue
 			}
-			n.entries.mark()
+			n.raftLog.resetGrowth()
 		}
 	}
 }
@@ -61,9 +61,9 @@ const (
 	reserveBytes = 64 << 10
 )
 
-// keepReserve creates reserveFile if it is missing and the log is on a real disk.
-func (n *Node) keepReserve() {
-	if n.entries.diskBytes == 0 {
+// ensureReserveFile creates reserveFile if it is missing and the log is on a real disk.
+func (n *Node) ensureReserveFile() {
+	if n.raftLog.diskBytes == 0 {
 		return
 	}
 	path := filepath.Join(n.files.dir, reserveFile)
@@ -77,10 +77,10 @@ func (n *Node) keepReserve() {
 // index, which only Raft's next start needs.
 func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) error {
 	snapshot := pending.(*sink)
-	l := n.entries
+	l := n.raftLog
 
 	// Entries without records are skipped, since they need no space.
-	firstNeeded, err := firstMissing(l, store, min(cmp.Or(l.blocked.Load(), snapshot.meta.Index), snapshot.meta.Index))
+	firstNeeded, err := firstUnappliedIndex(l, store, min(cmp.Or(l.blockedIndex.Load(), snapshot.meta.Index), snapshot.meta.Index))
 	for ; err == nil && firstNeeded <= snapshot.meta.Index; firstNeeded++ {
 		if _, hasRecords, err := readPart(l, firstNeeded); hasRecords || err != nil {
 			break
@@ -103,30 +103,30 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 	// Save the snapshot in the space of the reserve file, which is created again once the entries are released.
 	snapshot.meta.Index, snapshot.meta.Term = last.Index, last.Term
 	_ = n.FS.Remove(filepath.Join(n.files.dir, reserveFile)) // it may be missing
-	defer n.keepReserve()
+	defer n.ensureReserveFile()
 	if err = snapshot.Close(); err == nil {
 		l.mu.Lock()
 		l.releasable = max(l.releasable, last.Index-1)
 		l.mu.Unlock()
 	}
-	return errors.Join(err, l.release(0))
+	return errors.Join(err, l.compact(0))
 }
 
 // reclaimLoop shortens the Raft log while the node is idle.
 func (n *Node) reclaimLoop() {
 	var detector ulog.IdleDetector
-	for n.tick() {
-		if !detector.Idle(n.entries.ulog) {
+	for n.awaitTick() {
+		if !detector.Idle(n.raftLog.ulog) {
 			continue
 		}
-		keepBytes, excess := n.entries.idleRetention()
+		keepBytes, excess := n.raftLog.idleRetention()
 		if !excess || n.followerLags() {
 			continue
 		}
 		if err := n.raft.Load().Snapshot().Error(); err != nil {
 			n.Log.Debug("cannot snapshot the idle node", "error", err) // an earlier snapshot may suffice
 		}
-		if err := n.entries.release(keepBytes); err != nil {
+		if err := n.raftLog.compact(keepBytes); err != nil {
 			n.Log.Warn("cannot compact the Raft log", "error", err)
 		}
 		detector = ulog.IdleDetector{} // delays a retry
@@ -152,7 +152,7 @@ func (n *Node) followerCatchesUp() bool {
 
 // idleRetention returns the bytes of entries that an idle node keeps, and whether it has older segments.
 func (l *entryLog) idleRetention() (keepBytes int64, excess bool) {
-	first := l.ulog.Last(math.MaxInt, l.worthKeeping(segmentBytes)).Segment
+	first := l.ulog.Last(math.MaxInt, l.retentionBytes(segmentBytes)).Segment
 	if first <= l.ulog.Segments()[0].Sequence {
 		return 0, false
 	}

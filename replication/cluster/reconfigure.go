@@ -13,7 +13,7 @@ import (
 	"qserver/storage"
 )
 
-// n.reconfiguring serializes membership changes. probeMajority runs under it; callers of the other methods must not
+// n.membershipMu serializes membership changes. probeMajority runs under it; callers of the other methods must not
 // hold it.
 
 // Raft uses a new configuration as soon as it is in the leader's log, before it is committed. If no majority of the new
@@ -21,8 +21,8 @@ import (
 // through reconfigure, which checks that first.
 
 const (
-	changeTimeout = 5 * time.Second // for raft to accept a change, and again to commit it
-	probeTime     = 2 * time.Second // for voters to store an entry, in addition to Options.Timeout
+	changeTimeout        = 5 * time.Second // for raft to accept a change, and again to commit it
+	majorityProbeTimeout = 2 * time.Second // for voters to store an entry, in addition to Options.Timeout
 )
 
 // addServer adds a node without a vote, or changes the address of a member.
@@ -42,10 +42,10 @@ func (n *Node) removeServer(id raft.ServerID) error {
 
 // reconfigure checks that a majority of the future voters works, calls submit, and waits for the change to commit.
 // promoted is the member that becomes a voter, and removed the one that leaves; either may be "". After an error
-// nothing has changed, unless the error wraps storage.ErrUnknownOutcome. It takes n.reconfiguring.
+// nothing has changed, unless the error wraps storage.ErrUnknownOutcome. It takes n.membershipMu.
 func (n *Node) reconfigure(promoted, removed raft.ServerID, submit func(*raft.Raft) raft.Future) error {
-	n.reconfiguring.Lock() // two changes that are each safe may be unsafe together
-	defer n.reconfiguring.Unlock()
+	n.membershipMu.Lock() // two changes that are each safe may be unsafe together
+	defer n.membershipMu.Unlock()
 	voters := slices.DeleteFunc(n.servers(), func(s raft.Server) bool {
 		return s.ID == removed || (s.Suffrage != raft.Voter && s.ID != promoted)
 	})
@@ -58,7 +58,7 @@ func (n *Node) reconfigure(promoted, removed raft.ServerID, submit func(*raft.Ra
 	future := submit(n.raft.Load())
 	ctx, cancel := context.WithTimeoutCause(n.ctx, changeTimeout, errors.New("the change was not committed in time"))
 	defer cancel()
-	return outcome(awaitFuture(ctx, future))
+	return classifyChangeError(awaitFuture(ctx, future))
 }
 
 // probeMajority appends an empty entry and waits until a majority of voters has stored it. Heartbeats would not prove
@@ -67,16 +67,16 @@ func (n *Node) probeMajority(voters []raft.Server) error {
 	r := n.raft.Load()
 	term := r.CurrentTerm()
 	indexBefore := r.LastIndex()
-	deadline := time.Now().Add(probeTime + n.Timeout)
+	deadline := time.Now().Add(majorityProbeTimeout + n.Timeout)
 
 	// The barrier is the empty entry. Its future tells only about the current voters, so the loop below watches for the
 	// given ones to get past indexBefore.
-	r.Barrier(probeTime)
+	r.Barrier(majorityProbeTimeout)
 
 	for n.sleep(5*time.Millisecond) && r.State() == raft.Leader && r.CurrentTerm() == term {
 		var missing []string
 		for _, s := range voters {
-			if string(s.ID) != n.self.ID && n.contactWith(s.ID).index <= indexBefore {
+			if string(s.ID) != n.self.ID && n.contactWith(s.ID).matchIndex <= indexBefore {
 				missing = append(missing, hostPort(s.Address))
 			}
 		}
@@ -93,9 +93,9 @@ func (n *Node) probeMajority(voters []raft.Server) error {
 	return ErrNotLeader
 }
 
-// outcome classifies the error of a membership change or leadership transfer. Raft returns only a few errors before it
-// acts. After any other, such as raft.ErrLeadershipLost, the change may still take effect.
-func outcome(err error) error {
+// classifyChangeError classifies the error of a membership change or leadership transfer. Raft returns only a few
+// errors before it acts. After any other, such as raft.ErrLeadershipLost, the change may still take effect.
+func classifyChangeError(err error) error {
 	switch {
 	case err == nil, errors.Is(err, raft.ErrEnqueueTimeout), errors.Is(err, raft.ErrLeadershipTransferInProgress):
 		return err

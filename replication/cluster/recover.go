@@ -18,8 +18,8 @@ import (
 )
 
 // Locking: LastEntry, Recover and RecoverStore lock the subdirectory "cluster" themselves, so they fail while the node
-// runs. Opening the store locks the data directory. Their callers must hold neither lock. The methods of stopped run on
-// one goroutine, under the lock that openStopped has taken. IsMember needs no lock.
+// runs. Opening the store locks the data directory. Their callers must hold neither lock. The methods of stoppedNode
+// run on one goroutine, under the lock that openStopped has taken. IsMember needs no lock.
 
 // IsMember reports whether a data directory belongs to a cluster node. It also returns true if the node's identity is
 // unreadable, or if SetAside was interrupted.
@@ -46,8 +46,8 @@ func LastEntry(dir string) (Position, error) {
 	return m.last, m.close()
 }
 
-// stopped is the opened Raft log of a node that is not running. It holds the directory's lock until close.
-type stopped struct {
+// stoppedNode is the opened Raft log of a node that is not running. It holds the directory's lock until close.
+type stoppedNode struct {
 	dir  string
 	lock *folder.Lock
 	log  *entryLog
@@ -79,7 +79,7 @@ func lockStopped(dir string) (files, *folder.Lock, error) {
 }
 
 // openStopped locks and opens the Raft log in the data directory dir. The caller must close the result.
-func openStopped(dir string) (*stopped, error) {
+func openStopped(dir string) (*stoppedNode, error) {
 	f, lock, err := lockStopped(dir)
 	if err != nil {
 		return nil, err
@@ -88,7 +88,7 @@ func openStopped(dir string) (*stopped, error) {
 		return nil, errors.Join(logError(err), lock.Close())
 	}
 
-	node := &stopped{dir: f.dir, lock: lock}
+	node := &stoppedNode{dir: f.dir, lock: lock}
 	node.log, err = openEntryLog(filepath.Join(f.dir, logDirName), logOptions{
 		fs:        f.fs,
 		keepBytes: 1 << 62,
@@ -126,7 +126,7 @@ func requireSegment(f files) error {
 
 // findLast sets m.last to the last entry of the log or of the snapshot, whichever is later. It fails if entries are
 // missing between the two.
-func (m *stopped) findLast(f files) error {
+func (m *stoppedNode) findLast(f files) error {
 	var s raft.SnapshotMeta
 	found, err := f.read(snapshotFile, &s)
 	if err == nil {
@@ -135,7 +135,7 @@ func (m *stopped) findLast(f files) error {
 	if err != nil {
 		return err
 	} else if found {
-		m.log.follow(s.Index, s.Term)
+		m.log.rebaseOnSnapshot(s.Index, s.Term)
 	}
 
 	m.last = Position{s.Term, s.Index}
@@ -150,7 +150,7 @@ func (m *stopped) findLast(f files) error {
 	return err
 }
 
-func (m *stopped) close() error { return errors.Join(m.log.close(), m.lock.Close()) }
+func (m *stoppedNode) close() error { return errors.Join(m.log.close(), m.lock.Close()) }
 
 // Recovered is what Recover has found.
 type Recovered struct {
@@ -181,7 +181,7 @@ func Recover(dir string, progress func(step string, done, total int64)) (r Recov
 }
 
 // completeStore opens the store, applies the entries that it lacks, and closes it. It returns the number of messages.
-func (m *stopped) completeStore(dir string, progress func(step string, done, total int64)) (messages int64, err error) {
+func (m *stoppedNode) completeStore(dir string, progress func(step string, done, total int64)) (messages int64, err error) {
 	store, err := openFollower(dir, progress)
 	if err != nil {
 		return 0, err

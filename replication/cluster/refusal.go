@@ -30,9 +30,9 @@ type refusal struct {
 // refusalReportedFor is how long a node reports a copy. It cannot learn when the operator has dealt with it.
 const refusalReportedFor = time.Hour
 
-// refuseSelf marks this node's directory as a copy and tells the other nodes. It returns the error with which the node
-// ends.
-func (n *Node) refuseSelf(original string, peers []Peer) error {
+// markSelfAsCopy marks this node's directory as a copy and tells the other nodes. It returns the error with which the
+// node ends.
+func (n *Node) markSelfAsCopy(original string, peers []Peer) error {
 	r := refusal{ID: n.self.ID, Original: original, Copy: n.Address}
 	if err := n.files.write(refusedFile, r); err != nil {
 		n.Log.Error("cannot mark this data directory as a copy: do not start it again", "error", err)
@@ -41,7 +41,7 @@ func (n *Node) refuseSelf(original string, peers []Peer) error {
 	defer cancel()
 	var wg sync.WaitGroup
 	for _, p := range peers {
-		wg.Go(func() { _ = n.ask(ctx, http.MethodPost, p.Address, refusalPath, r, &struct{}{}) }) // older releases lack the path
+		wg.Go(func() { _ = n.callPeer(ctx, http.MethodPost, p.Address, refusalPath, r, &struct{}{}) }) // older releases lack the path
 	}
 	wg.Wait()
 	return n.files.copyError(original)
@@ -63,7 +63,7 @@ func (f files) copyError(original string) error {
 		ErrCopy, original, seeMoved, filepath.Join(f.dir, refusedFile))
 }
 
-// serveRefusal receives the report that a copy sends from refuseSelf.
+// serveRefusal receives the report that a copy sends from markSelfAsCopy.
 func (n *Node) serveRefusal(w http.ResponseWriter, request *http.Request) {
 	var r refusal
 	err := json.NewDecoder(io.LimitReader(request.Body, 64<<10)).Decode(&r)

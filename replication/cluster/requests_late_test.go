@@ -54,7 +54,7 @@ func (n *Node) DelaySnapshot() (deliver func(address string, missing int) (accep
 func (n *Node) DelayEntries() (deliver func(address string, forked bool) (accepted bool), err error) {
 	var previous, last raft.Log
 	index := n.raft.Load().LastIndex()
-	err = errors.Join(n.entries.GetLog(index-1, &previous), n.entries.GetLog(index, &last))
+	err = errors.Join(n.raftLog.GetLog(index-1, &previous), n.raftLog.GetLog(index, &last))
 	request := raft.AppendEntriesRequest{RPCHeader: n.requestHeader(), Term: n.CurrentTerm(), PrevLogEntry: previous.Index,
 		PrevLogTerm: previous.Term, Entries: []*raft.Log{&last}}
 	return func(address string, forked bool) bool {

@@ -32,15 +32,15 @@ const (
 // part is a decoded entry. Records holds only this part's bytes, while After and End describe the whole run.
 type part struct {
 	replica.Run
-	term       uint64
-	number, of uint32 // the first is 1
+	term          uint64
+	number, total uint32 // the first is 1
 }
 
 // splitRun returns the data of a run's entries, and takes the records out of r to free their memory.
 func splitRun(r *replica.Run, term uint64) (entries [][]byte) {
-	p := part{Run: *r, term: term, number: 1, of: max(1, uint32((len(r.Records)+maxPart-1)/maxPart))}
+	p := part{Run: *r, term: term, number: 1, total: max(1, uint32((len(r.Records)+maxPart-1)/maxPart))}
 	r.Records = nil
-	if p.of == 1 {
+	if p.total == 1 {
 		return [][]byte{p.appendTail(p.Records)}
 	}
 	for rest := p.Records; len(rest) > 0; p.number++ {
@@ -55,7 +55,7 @@ func (p *part) appendTail(b []byte) []byte {
 	le := binary.LittleEndian
 	b = le.AppendUint32(le.AppendUint64(b, p.After.LSN), p.After.Chain)
 	b = le.AppendUint32(le.AppendUint64(b, p.End.LSN), p.End.Chain)
-	return le.AppendUint32(le.AppendUint32(le.AppendUint64(b, p.term), p.number), p.of)
+	return le.AppendUint32(le.AppendUint32(le.AppendUint64(b, p.term), p.number), p.total)
 }
 
 // parsePart decodes an entry's data. The result's Records point into b.
@@ -71,41 +71,41 @@ func parsePart(b []byte) (p part, err error) {
 	p.Records = b[:n:n]
 	p.term = le.Uint64(tail[24:])
 	p.number = le.Uint32(tail[32:])
-	p.of = le.Uint32(tail[36:])
-	if p.number == 0 || p.number > p.of {
+	p.total = le.Uint32(tail[36:])
+	if p.number == 0 || p.number > p.total {
 		return p, errors.New("an entry has an invalid part number")
 	}
 	return p, nil
 }
 
-// assembly collects the parts of a run. The zero value is ready for use.
-type assembly struct{ part }
+// runAssembler collects the parts of a run. The zero value is ready for use.
+type runAssembler struct{ part }
 
 // add adds the next part, and returns the run and true once it is complete. A first part, or a part out of sequence,
 // discards what was collected before.
-func (a *assembly) add(p part) (r replica.Run, complete bool) {
-	if p.of == 1 {
-		*a = assembly{}
+func (a *runAssembler) add(p part) (r replica.Run, complete bool) {
+	if p.total == 1 {
+		*a = runAssembler{}
 		return p.Run, true
 	}
 
 	switch {
 	case p.number == 1:
 		a.part = p
-		a.Records = append(bulk.Make(int(p.of) * maxPart)[:0], p.Records...)
+		a.Records = append(bulk.Make(int(p.total) * maxPart)[:0], p.Records...)
 	case a.number+1 == p.number && a.term == p.term && a.After == p.After:
 		a.number = p.number
 		a.Records = append(a.Records, p.Records...)
 	default:
-		*a = assembly{}
+		*a = runAssembler{}
 		return r, false
 	}
 
-	if a.number < a.of {
+	if a.number < a.total {
 		return r, false
 	}
 	r = a.Run
-	*a = assembly{}
+	*a = runAssembler{}
 	return r, true
 }
 

@@ -31,7 +31,7 @@ func TestRunParts(t *testing.T) {
 		{"twice without an end", []piece{{large, 1, 1, 1}, {large, 2, 1, 1}, {large, 3, 1, 3}}, []*replica.Run{large}},
 		{"the beginning is not there", []piece{{large, 1, 2, 3}, {small, 1, 1, 1}}, []*replica.Run{small}},
 	} {
-		var a assembly
+		var a runAssembler
 		var got []replica.Run
 		for _, p := range tt.log {
 			for _, data := range splitRun(&replica.Run{After: p.After, End: p.End, Records: bytes.Clone(p.Records)}, p.term)[p.first-1 : p.last] {

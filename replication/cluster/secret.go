@@ -25,9 +25,9 @@ import (
 
 // key holds the credentials that are derived from the cluster's secret.
 type key struct {
-	mac  []byte // the HMAC key; see sum
-	tls  *tls.Config
-	ours ed25519.PublicKey
+	mac       []byte // the HMAC key; see sign
+	tls       *tls.Config
+	publicKey ed25519.PublicKey
 
 	verbatim *key // of a secret with its byte order mark (see textfile.SecretForms); nil: it has none
 }
@@ -67,7 +67,7 @@ func deriveKey(secret []byte) (k key, err error) {
 	}
 	private := ed25519.NewKeyFromSeed(keyMaterial[:32])
 	k.mac = keyMaterial[32:]
-	k.ours = private.Public().(ed25519.PublicKey)
+	k.publicKey = private.Public().(ed25519.PublicKey)
 
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1),
@@ -75,7 +75,7 @@ func deriveKey(secret []byte) (k key, err error) {
 		NotBefore:    time.Unix(0, 0),
 		NotAfter:     time.Unix(1<<34, 0),
 	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, k.ours, private)
+	der, err := x509.CreateCertificate(rand.Reader, template, template, k.publicKey, private)
 	if err != nil {
 		return k, err
 	}
@@ -97,7 +97,7 @@ var errSecret = errors.New("the other server has a different secret: use the sam
 
 // verify accepts a TLS peer only if its certificate has the cluster's public key.
 func (k *key) verify(s tls.ConnectionState) error {
-	if len(s.PeerCertificates) == 0 || !k.ours.Equal(s.PeerCertificates[0].PublicKey) {
+	if len(s.PeerCertificates) == 0 || !k.publicKey.Equal(s.PeerCertificates[0].PublicKey) {
 		return errSecret
 	}
 	return nil
@@ -120,8 +120,8 @@ func (k *key) config(protocols ...string) *tls.Config {
 	return c
 }
 
-// encrypt runs the TLS handshake as the client. It closes c on failure.
-func (k *key) encrypt(ctx context.Context, c net.Conn, address, protocol string) (*tls.Conn, error) {
+// clientHandshake runs the TLS handshake as the client. It closes c on failure.
+func (k *key) clientHandshake(ctx context.Context, c net.Conn, address, protocol string) (*tls.Conn, error) {
 	t := tls.Client(c, k.config(protocol))
 	if err := t.HandshakeContext(ctx); err != nil {
 		if e, ok := errors.AsType[*net.OpError](err); ok && e.Op == "remote error" {
@@ -138,12 +138,12 @@ func (k *key) encrypt(ctx context.Context, c net.Conn, address, protocol string)
 const passLen = 52
 
 func (k *key) passOf(nonce string) string {
-	return nonce + hex.EncodeToString(k.sum("pass", []byte(nonce)))[:passLen/2]
+	return nonce + hex.EncodeToString(k.sign("pass", []byte(nonce)))[:passLen/2]
 }
 
-// sum returns an HMAC of the given data, which proves knowledge of the secret. The label `what` names its purpose, so
+// sign returns an HMAC of the given data, which proves knowledge of the secret. The label `what` names its purpose, so
 // that a proof cannot be reused for another one.
-func (k *key) sum(what string, of ...[]byte) []byte {
+func (k *key) sign(what string, of ...[]byte) []byte {
 	h := hmac.New(sha256.New, k.mac)
 	io.WriteString(h, what+"\n")
 	for _, b := range of {

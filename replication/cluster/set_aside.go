@@ -61,8 +61,8 @@ func (k asideKind) gather(dir string) error {
 	return errors.Join(ulog.OS{}.SyncDir(part), ulog.OS{}.SyncDir(dir))
 }
 
-// keep moves the node's data to a new directory of this kind, and returns its path.
-func (k asideKind) keep(dir string) (string, error) {
+// moveAside moves the node's data to a new directory of this kind, and returns its path.
+func (k asideKind) moveAside(dir string) (string, error) {
 	if err := k.gather(dir); err != nil {
 		return "", err
 	}
@@ -103,14 +103,14 @@ func SetAside(dir string) (aside string, err error) {
 				filepath.Join(dir, string(unusable)))
 		}
 	}
-	return unusable.keep(dir)
+	return unusable.moveAside(dir)
 }
 
 // SetAsideFor is SetAside for a node that has ended with the error why. If the node may have records that the cluster
 // lacks, Node.Status reports a fault until an operator removes the directory.
 func SetAsideFor(dir string, why error) (aside string, err error) {
 	if errors.Is(why, errForked) || errors.Is(why, errStoreAhead) {
-		return diverged.keep(dir)
+		return diverged.moveAside(dir)
 	}
 	return SetAside(dir)
 }
@@ -119,9 +119,9 @@ func SetAsideFor(dir string, why error) (aside string, err error) {
 func finishSetAside(dir string) (err error) {
 	switch {
 	case diverged.unfinished(dir):
-		_, err = diverged.keep(dir)
+		_, err = diverged.moveAside(dir)
 	case unusable.unfinished(dir):
-		_, err = unusable.keep(dir)
+		_, err = unusable.moveAside(dir)
 	}
 	return err
 }

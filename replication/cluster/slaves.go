@@ -5,7 +5,7 @@ import "time"
 // movedSlaveLoop makes the store forget the slaves that now read from another member. It sends no request while all of
 // this node's slaves are connected.
 func (n *Node) movedSlaveLoop() {
-	for n.sleep(probeInterval - time.Since(n.began)%ticks) {
+	for n.sleep(probeInterval - time.Since(n.startedAt)%tickInterval) {
 		if store := n.attachedStore(); store != nil {
 			store.Retention().ForgetMoved(n.slavesOfOthers)
 		}

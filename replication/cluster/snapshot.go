@@ -104,7 +104,7 @@ func (s *sink) Write(b []byte) (int, error) {
 // Cancel aborts the snapshot, and deletes what has been received.
 func (s *sink) Cancel() error {
 	if len(s.history) > 0 { // otherwise Raft would read the rest of the snapshot, and do nothing else meanwhile
-		s.n.network.drop()
+		s.n.network.dropConns()
 	}
 	if s.file == nil {
 		return nil
@@ -123,7 +123,7 @@ func (s *sink) Close() error {
 }
 
 // commit fsyncs and verifies the received tree, if there is one. It then writes the metadata to snapshotFile, unless
-// that names a later snapshot. It takes n.mu, and later n.marking.
+// that names a later snapshot. It takes n.mu, and later n.snapshotFileMu.
 func (s *sink) commit() error {
 	if s.file != nil {
 		if err := errors.Join(s.file.Sync(), s.file.Close()); err != nil {
@@ -135,12 +135,12 @@ func (s *sink) commit() error {
 		}
 		s.n.Log.Info("snapshot received from the leader", "bytes", s.size, "lsn", position.LSN)
 		s.n.mu.Lock()
-		s.n.appliedLSN = max(s.n.appliedLSN, position.LSN) // this node must not lead until its store has reached that LSN
+		s.n.committedLSN = max(s.n.committedLSN, position.LSN) // this node must not lead until its store has reached that LSN
 		s.n.mu.Unlock()
 	}
 
-	s.n.marking.Lock()
-	defer s.n.marking.Unlock()
+	s.n.snapshotFileMu.Lock()
+	defer s.n.snapshotFileMu.Unlock()
 	saved, err := (*snapshots)(s.n).List()
 	if err != nil {
 		return err
@@ -151,7 +151,7 @@ func (s *sink) commit() error {
 
 	err = s.n.files.write(snapshotFile, &s.meta)
 	if err == nil && s.file != nil { // after an error, Raft still relies on its old entries
-		s.n.entries.follow(s.meta.Index, s.meta.Term)
+		s.n.raftLog.rebaseOnSnapshot(s.meta.Index, s.meta.Term)
 	}
 	return err
 }
@@ -165,9 +165,9 @@ func (s *snapshots) Open(string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 		// the previous one is used.
 		if err := r.Snapshot().Error(); err != nil && !errors.Is(err, raft.ErrNothingNewToSnapshot) {
 			// Raft takes none right after a membership change, which is when a new member needs it.
-			ctx, cancel := context.WithTimeout(s.ctx, probeTime)
+			ctx, cancel := context.WithTimeout(s.ctx, majorityProbeTimeout)
 			defer cancel()
-			if awaitFuture(ctx, r.Barrier(probeTime)) == nil {
+			if awaitFuture(ctx, r.Barrier(majorityProbeTimeout)) == nil {
 				_ = r.Snapshot().Error()
 			}
 		}
@@ -190,17 +190,17 @@ func (eof) Read([]byte) (int, error) { return 0, io.EOF }
 // snapshotReader reads an outgoing snapshot: the history's ID, and then a temporary copy of the tree. It slows down
 // while clients are busy.
 type snapshotReader struct {
-	file    *os.File
-	head    []byte
-	size    int64
-	pace    *storage.Pacer
-	release func()
-	moved   func() // called whenever a part has been written or sent
-	allRead atomic.Bool
+	file       *os.File
+	head       []byte
+	size       int64
+	pace       *storage.Pacer
+	release    func()
+	onProgress func() // called whenever a part has been written or sent
+	allRead    atomic.Bool
 }
 
 // snapshotStore writes a copy of the tree that covers at least the last Raft snapshot, and calls moved whenever it
-// makes progress. The caller must close the result. Until then n.snapshotting stays locked, and the Raft log is
+// makes progress. The caller must close the result. Until then n.snapshotSendMu stays locked, and the Raft log is
 // retained.
 func (n *Node) snapshotStore(moved func()) (*snapshotReader, error) {
 	store := n.attachedStore()
@@ -208,15 +208,15 @@ func (n *Node) snapshotStore(moved func()) (*snapshotReader, error) {
 		return nil, errNoStore
 	}
 
-	n.snapshotting.Lock()
-	release := n.entries.hold()
+	n.snapshotSendMu.Lock()
+	release := n.raftLog.pauseCompaction()
 	c := &snapshotReader{
 		release: func() {
 			release()
-			n.snapshotting.Unlock()
+			n.snapshotSendMu.Unlock()
 		},
-		pace:  store.NewPacer(),
-		moved: moved,
+		pace:       store.NewPacer(),
+		onProgress: moved,
 	}
 
 	if err := c.open(n, store); err != nil {
@@ -233,7 +233,7 @@ func (c *snapshotReader) open(n *Node, store *storage.Store) error {
 		if n.attachedStore() != store {
 			return errNoStore // the store is about to close, and would wait for this snapshot
 		}
-		c.moved()
+		c.onProgress()
 		return nil
 	})
 	if err != nil {
@@ -260,7 +260,7 @@ func (c *snapshotReader) Read(b []byte) (int, error) {
 		c.head = c.head[k:]
 		return k, nil
 	}
-	c.moved()
+	c.onProgress()
 	begin := time.Now()
 	k, err := c.file.Read(b)
 	c.allRead.Store(err != nil)
@@ -268,7 +268,7 @@ func (c *snapshotReader) Read(b []byte) (int, error) {
 	return k, err
 }
 
-// Close deletes the temporary file, unlocks n.snapshotting, and lets the Raft log be compacted again.
+// Close deletes the temporary file, unlocks n.snapshotSendMu, and lets the Raft log be compacted again.
 func (c *snapshotReader) Close() error {
 	defer c.release()
 	return errors.Join(c.file.Close(), os.Remove(c.file.Name()))

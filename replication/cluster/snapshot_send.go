@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	verifyTime          = 15 * time.Minute // how long a follower may take to verify a snapshot, in addition to reading it at slowestVerify
+	verifyTimeout       = 15 * time.Minute // how long a follower may take to verify a snapshot, in addition to reading it at slowestVerify
 	slowestVerify       = 1 << 20          // bytes per second
 	replayCheckInterval = 10 * time.Second // how often a follower has to advance after a snapshot for the log to be retained
 )
@@ -22,7 +22,7 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	if err := n.requireTerm(args.Term); err != nil {
 		return err
 	}
-	if err := n.mayOverwrite(hostPort(target)); err != nil {
+	if err := n.checkOverwritable(hostPort(target)); err != nil {
 		return err
 	}
 
@@ -37,17 +37,17 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 	// grows with the size.
 	request := *args
 	request.Size = snapshot.size
-	err = t.patiently(id, target, func() time.Duration {
+	err = t.callWhileProgressing(id, target, func() time.Duration {
 		if snapshot.allRead.Load() {
-			return verifyTime + time.Duration(snapshot.size/slowestVerify)*time.Second
+			return verifyTimeout + time.Duration(snapshot.size/slowestVerify)*time.Second
 		}
-		return busyTime
+		return busyTimeout
 	}, func(via *raft.NetworkTransport) error {
 		return via.InstallSnapshot(id, target, &request, resp, snapshot)
 	})
 
 	if err == nil && resp.Success {
-		release := n.entries.hold()
+		release := n.raftLog.pauseCompaction()
 		n.wg.Go(func() {
 			defer release()
 			n.awaitReplay(id, args.LastLogIndex)
@@ -64,7 +64,7 @@ func (n *Node) awaitReplay(id raft.ServerID, from uint64) {
 	last := r.LastIndex()
 	limit := last + 4*(last-from)
 	for had := from; n.sleep(replayCheckInterval); last = r.LastIndex() {
-		has := n.contactWith(id).index
+		has := n.contactWith(id).matchIndex
 		if has <= had || has >= last || r.LastIndex() > limit {
 			return
 		}

@@ -18,8 +18,8 @@ import (
 	records "qserver/storage/queue"
 )
 
-// A change takes n.changing, n.upgrading or n.reconfiguring, so its caller must hold none of them. HandOver calls
-// awaitLeader under n.changing.
+// A change takes n.roleMu, n.formatMu or n.membershipMu, so its caller must hold none of them. HandOver calls
+// awaitLeader under n.roleMu.
 
 // Status is the JSON of /api/v1/cluster. Fields are added, never renamed.
 type Status struct {
@@ -176,11 +176,11 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 	case m.Reachable:
 	case slices.ContainsFunc(n.members(), func(other Member) bool { return other.Voter && other.ID == p.Info.ID }):
 		m.Error, m.Advice = "another member now has its address", "start it at a new address, or remove it. See "+seeMoved
-	case n.foreign(p):
+	case n.inOtherCluster(p):
 		m.Error = "it belongs to another cluster"
 	case p.Info.Cluster == "" && !p.Info.Empty && p.Info.LSN > 0:
 		m.Error = "it is not in a cluster, and has messages of its own"
-		m.Advice = "to complete a restore, stop the other nodes and move their data away; to keep the cluster's messages instead, " + startEmpty
+		m.Advice = "to complete a restore, stop the other nodes and move their data away; to keep the cluster's messages instead, " + adviceStartEmpty
 	default:
 		m.Error = "it has lost its data"
 		if hasLeader {
@@ -189,7 +189,7 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 	}
 
 	// Add the problems that show in the response itself.
-	if err := n.checkReads(p.Address, p.Info.Reads, p.Info.FormatHeldBy); err != nil && p.Err == nil && p.Info.Problem == "" {
+	if err := n.checkAcceptsFormat(p.Address, p.Info.Reads, p.Info.FormatHeldBy); err != nil && p.Err == nil && p.Info.Problem == "" {
 		m.Error = err.Error()
 	}
 	if f := p.Info.ForwardFault; m.Error == "" && f != nil {
@@ -208,7 +208,7 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 	case m.Error != "":
 		m.State = StateFaulty
 	case !m.Voter:
-		m.catchingUp()
+		m.markCatchingUp()
 	case m.Address == leader && !p.Info.Leader, p.Info.HasLeader != nil && !*p.Info.HasLeader:
 		// It was elected but is not a confirmed leader, or it knows of no leader.
 		m.State = StateElecting
@@ -278,9 +278,9 @@ func (n *Node) ChangeHandler() http.Handler {
 func (n *Node) change(ctx context.Context, c change) error {
 	for begin := time.Now(); !n.leading.Load(); {
 		if at := n.leaderAddress(); at != "" && at != n.Address {
-			ctx, cancel := context.WithTimeout(ctx, catchUpTime+4*changeTimeout) // a frozen leader never responds
+			ctx, cancel := context.WithTimeout(ctx, catchUpTimeout+4*changeTimeout) // a frozen leader never responds
 			defer cancel()
-			return n.ask(ctx, http.MethodPost, at, changePath, c, &struct{}{})
+			return n.callPeer(ctx, http.MethodPost, at, changePath, c, &struct{}{})
 		}
 		if time.Since(begin) > n.Wait || !n.sleep(10*time.Millisecond) {
 			return fmt.Errorf("%w: this requires a majority of the servers to be running", ErrNoLeader)
@@ -338,7 +338,7 @@ func (n *Node) Leader() http.Handler {
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r = r.Clone(r.Context())
-		r.Header.Set(viaHeader, n.via())
+		r.Header.Set(viaHeader, n.processID())
 		switch at := n.awaitLeader(r.Context(), led); at {
 		case "":
 			refuse(w, r, http.StatusServiceUnavailable, ErrNoLeader.Error()+": qserver cluster shows why")
@@ -390,7 +390,7 @@ func (n *Node) awaitLeader(ctx context.Context, led bool) string {
 		if at := n.leaderAddress(); at != "" && at != n.Address {
 			return at
 		}
-		_, lost := n.nextLeader()
+		_, lost := n.watchLeader()
 		timedOut := time.Since(begin) > n.Wait || (!lost.IsZero() && time.Since(lost) > n.Wait)
 		if timedOut || ctx.Err() != nil || !n.sleep(10*time.Millisecond) {
 			return ""

@@ -26,19 +26,19 @@ func (n *Node) otherVoters() []raft.Server {
 	voters := slices.DeleteFunc(n.voters(), func(s raft.Server) bool { return string(s.ID) == n.self.ID })
 	has := make(map[raft.ServerID]uint64)
 	for _, s := range voters {
-		has[s.ID] = n.contactWith(s.ID).index
+		has[s.ID] = n.contactWith(s.ID).matchIndex
 	}
 	slices.SortStableFunc(voters, func(a, b raft.Server) int { return cmp.Compare(has[b.ID], has[a.ID]) })
 	return voters
 }
 
 const (
-	catchUpTime  = 20 * time.Second // how long a request for a transfer waits for its target; below the timeouts of HTTP requests
-	firstAdvance = time.Second      // how long it waits for a target that has not advanced lately, for example in a cluster that was idle
+	catchUpTimeout = 20 * time.Second // how long a request for a transfer waits for its target; below the timeouts of HTTP requests
+	firstAdvance   = time.Second      // how long it waits for a target that has not advanced lately, for example in a cluster that was idle
 )
 
 // awaitCatchUp waits while the voter at address, if there is one, advances toward the entries that are committed now.
-// The leader serves clients meanwhile, which it cannot do during the transfer itself. It fails after catchUpTime, or
+// The leader serves clients meanwhile, which it cannot do during the transfer itself. It fails after catchUpTimeout, or
 // when the node closes. For a voter that is silent or stalled it returns nil, so the caller must still check the target.
 func (n *Node) awaitCatchUp(address string) error {
 	voters := n.otherVoters()
@@ -46,12 +46,12 @@ func (n *Node) awaitCatchUp(address string) error {
 	goal := n.raft.Load().CommitIndex()
 	for begin := time.Now(); i >= 0 && n.leading.Load(); {
 		c := n.contactWith(voters[i].ID)
-		now := time.Since(n.began)
-		stalled := now-c.advanced > stallTime && time.Since(begin) > firstAdvance
-		if c.index >= goal || now-c.sent > mustLeadWithin || stalled {
+		now := time.Since(n.startedAt)
+		stalled := now-c.advancedAt > stallTimeout && time.Since(begin) > firstAdvance
+		if c.matchIndex >= goal || now-c.lastAckedSend > mustLeadWithin || stalled {
 			break
 		}
-		if time.Since(begin) > catchUpTime || !n.sleep(5*time.Millisecond) {
+		if time.Since(begin) > catchUpTimeout || !n.sleep(5*time.Millisecond) {
 			return fmt.Errorf("%s is still catching up; try again when qserver cluster shows that it follows", address)
 		}
 	}
@@ -62,7 +62,7 @@ func (n *Node) awaitCatchUp(address string) error {
 // then cost an election. If Raft's transfer fails, this node steps down anyway.
 func (n *Node) transferTo(to raft.Server) error {
 	r := n.raft.Load()
-	for begin := time.Now(); r.State() == raft.Leader && n.contactWith(to.ID).index < r.LastIndex(); {
+	for begin := time.Now(); r.State() == raft.Leader && n.contactWith(to.ID).matchIndex < r.LastIndex(); {
 		if time.Since(begin) > n.transferTimeout() || !n.sleep(time.Millisecond) {
 			return fmt.Errorf("%s did not catch up in time", hostPort(to.Address))
 		}
@@ -71,7 +71,7 @@ func (n *Node) transferTo(to raft.Server) error {
 	if r.State() != raft.Leader || r.CurrentTerm() != term {
 		return raft.ErrNotLeader
 	}
-	n.yielded.Store(term)
+	n.lastTransferTerm.Store(term)
 	err := awaitFuture(n.ctx, r.LeadershipTransferToServer(to.ID, to.Address))
 	if err != nil {
 		n.network.transport.inbox.resign(n.ctx, term)
@@ -92,7 +92,7 @@ func transferTerm(request *raft.TimeoutNowRequest) (term uint64, known bool) {
 // TimeoutNow tells the target of a transfer to start an election. It gives up sooner than other requests. Raft ignores
 // the response.
 func (t *transport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, _ *raft.TimeoutNowResponse) error {
-	args.ID = fmt.Append(nil, t.n.self.ID, termSuffix, t.n.yielded.Load())
+	args.ID = fmt.Append(nil, t.n.self.ID, termSuffix, t.n.lastTransferTerm.Load())
 	done := make(chan error, 1)
 	go func() { done <- t.NetworkTransport.TimeoutNow(id, target, args, new(raft.TimeoutNowResponse)) }() // ends when the network closes, at the latest
 	select {

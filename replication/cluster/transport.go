@@ -23,8 +23,8 @@ type transport struct {
 	inbox *inbox
 }
 
-// stallTime is how long a transfer between nodes may stall before it is aborted.
-const stallTime = 10 * time.Second
+// stallTimeout is how long a transfer between nodes may stall before it is aborted.
+const stallTimeout = 10 * time.Second
 
 // maxIdleConns is the size of Raft's connection pool for each peer.
 const maxIdleConns = 4
@@ -32,10 +32,10 @@ const maxIdleConns = 4
 // startTransport creates Raft's transport, which starts accepting connections.
 func (w *network) startTransport() *transport {
 	t := &transport{n: w.n, NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream:          &stream{w.n},
+		Stream:          &streamLayer{w.n},
 		MaxPool:         maxIdleConns,
 		MaxRPCsInFlight: 1,
-		Timeout:         stallTime,
+		Timeout:         stallTimeout,
 		Logger:          newLogger(w.n.Log),
 	})}
 	t.inbox = newInbox(t.NetworkTransport.Consumer())
@@ -81,8 +81,8 @@ func (t *transport) AppendEntries(id raft.ServerID, target raft.ServerAddress, a
 func (t *transport) sendEntries(over *raft.NetworkTransport, id raft.ServerID, target raft.ServerAddress, request raft.AppendEntriesRequest,
 	resp *raft.AppendEntriesResponse) error {
 	matched := request.PrevLogEntry + uint64(len(request.Entries)) // later entries may be an old leader's
-	request.LeaderCommitIndex = min(request.LeaderCommitIndex, t.n.entries.syncedIndex(), matched)
-	sent := time.Since(t.n.began)
+	request.LeaderCommitIndex = min(request.LeaderCommitIndex, t.n.raftLog.syncedIndex(), matched)
+	sent := time.Since(t.n.startedAt)
 	err := over.AppendEntries(id, target, &request, resp)
 	if err == nil && resp.Success && resp.Term == request.Term {
 		t.n.noteContact(id, request.Term, sent, matched)
@@ -98,7 +98,7 @@ func (t *transport) awaitPeer(id raft.ServerID, target raft.ServerAddress, term 
 		if !slices.ContainsFunc(t.n.servers(), func(s raft.Server) bool { return s.ID == id && s.Address == target }) {
 			return
 		}
-		c, err := (&stream{t.n}).Dial(target, time.Second)
+		c, err := (&streamLayer{t.n}).Dial(target, time.Second)
 		if err == nil {
 			c.Close()
 			return
@@ -120,9 +120,9 @@ func hostPort(a raft.ServerAddress) string {
 	return at
 }
 
-// stream implements raft.StreamLayer. Each connection starts with a line that holds the IDs of the cluster and of the
-// target node.
-type stream struct{ n *Node }
+// streamLayer implements raft.StreamLayer. Each connection starts with a line that holds the IDs of the cluster and of
+// the target node.
+type streamLayer struct{ n *Node }
 
 // dialError is a failure to open a connection.
 type dialError struct{ error }
@@ -130,7 +130,7 @@ type dialError struct{ error }
 func (e dialError) Unwrap() error { return e.error }
 
 // Dial implements raft.StreamLayer. Its errors are of type dialError.
-func (s *stream) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+func (s *streamLayer) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	c, err := s.connect(target, timeout)
 	if err != nil {
 		return nil, dialError{err}
@@ -138,12 +138,12 @@ func (s *stream) Dial(target raft.ServerAddress, timeout time.Duration) (net.Con
 	return c, nil
 }
 
-// connect opens a Raft connection and sends its first line, unless mayConnect rejects the target. The connection is
-// closed with the network, at the latest.
-func (s *stream) connect(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+// connect opens a Raft connection and sends its first line, unless checkConnectable rejects the target. The connection
+// is closed with the network, at the latest.
+func (s *streamLayer) connect(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(s.n.ctx, min(timeout, 2*time.Second))
 	defer cancel()
-	if err := s.n.mayConnect(ctx, hostPort(target)); err != nil {
+	if err := s.n.checkConnectable(ctx, hostPort(target)); err != nil {
 		return nil, err
 	}
 	c, err := s.n.dialTLS(ctx, hostPort(target), protocolRaft)
@@ -152,7 +152,7 @@ func (s *stream) connect(target raft.ServerAddress, timeout time.Duration) (net.
 	}
 
 	id, _, _ := strings.Cut(string(target), "@")
-	if _, err := fmt.Fprintf(c, "%s %s\n", s.n.cluster(), id); err != nil {
+	if _, err := fmt.Fprintf(c, "%s %s\n", s.n.clusterID(), id); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 
@@ -163,7 +163,7 @@ func (s *stream) connect(target raft.ServerAddress, timeout time.Duration) (net.
 		return nil, errors.Join(net.ErrClosed, c.Close())
 	}
 	w.conns[c.NetConn()] = struct{}{}
-	return &tracked{c, w, c.NetConn()}, nil
+	return &trackedConn{c, w, c.NetConn()}, nil
 }
 
 // checkTarget reads the first line of an incoming Raft connection, and fails unless it names this cluster and this
@@ -171,14 +171,14 @@ func (s *stream) connect(target raft.ServerAddress, timeout time.Duration) (net.
 // leader's lease, during which it must not vote for another.
 func (n *Node) checkTarget(c net.Conn) error {
 	line, err := readLine(c)
-	if n.cluster() == "" {
+	if n.clusterID() == "" {
 		return io.EOF // the leader has added this node, which does not know that yet
 	}
-	if want := n.cluster() + " " + n.self.ID; err == nil && string(line) != want {
+	if want := n.clusterID() + " " + n.self.ID; err == nil && string(line) != want {
 		err = errors.New("the connection is meant for a server that previously had this address")
 	}
 	if err == nil {
-		time.Sleep(n.Timeout - time.Since(n.began))
+		time.Sleep(n.Timeout - time.Since(n.startedAt))
 	}
 	return err
 }
@@ -188,7 +188,7 @@ func (n *Node) checkTarget(c net.Conn) error {
 var tapRaft func(*Node, net.Conn) net.Conn
 
 // Accept implements raft.StreamLayer.
-func (s *stream) Accept() (net.Conn, error) {
+func (s *streamLayer) Accept() (net.Conn, error) {
 	c, err := s.n.network.raftConns.Accept()
 	if err == nil && tapRaft != nil {
 		c = tapRaft(s.n, c)
@@ -197,7 +197,7 @@ func (s *stream) Accept() (net.Conn, error) {
 }
 
 // Close implements raft.StreamLayer.
-func (s *stream) Close() error { return s.n.network.raftConns.Close() }
+func (s *streamLayer) Close() error { return s.n.network.raftConns.Close() }
 
 // Addr implements raft.StreamLayer.
-func (s *stream) Addr() net.Addr { return address(peerAddress(s.n.self.ID, s.n.Address)) }
+func (s *streamLayer) Addr() net.Addr { return address(peerAddress(s.n.self.ID, s.n.Address)) }

@@ -37,7 +37,7 @@ func (l *entryLog) noteRun(index uint64, kind raft.LogType, data []byte) {
 		l.runs = l.runs[:len(l.runs)-1]
 	}
 	if p, err := parsePart(data); kind == raft.LogCommand && err == nil {
-		l.runs = append(l.runs, loggedRun{index, p.After.LSN, p.End.LSN, p.number == p.of})
+		l.runs = append(l.runs, loggedRun{index, p.After.LSN, p.End.LSN, p.number == p.total})
 	}
 }
 
@@ -117,7 +117,7 @@ func (v *inventory) verifyStore(store folder.Extent) error {
 
 	// A log that does not connect to the snapshot is normal after a snapshot was installed or the cluster was founded.
 	// Once an installed store has received records, though, the log must have them too.
-	if !v.log.entries.continues(snapshotIndex, v.snapshot.Term) {
+	if !v.log.entries.connectsTo(snapshotIndex, v.snapshot.Term) {
 		if store.Written && snapshotIndex > foundingIndex {
 			return storeAhead(logDir, "it ends before entry %d, which the store has: its last segments are lost or outdated", snapshotIndex)
 		}
@@ -153,15 +153,15 @@ const Advice = "once the other nodes have a leader, move the data away and start
 // VerifyStore is called by storage.Open. Its error wraps storage.ErrDamaged if the node's files contradict the store or
 // each other. Only the first call checks anything: later the files are in use.
 func (n *Node) VerifyStore(store folder.Extent) error {
-	if n.entries.verified {
+	if n.raftLog.verified {
 		return nil
 	}
-	v := inventory{files: n.files, member: n.cluster() != "", term: n.votes.now.Term, log: n.entries}
+	v := inventory{files: n.files, member: n.clusterID() != "", term: n.votes.current.Term, log: n.raftLog}
 	if err := v.verify(&store); err != nil {
 		return err
 	}
-	n.entries.verified = true
-	n.entries.runs = nil
+	n.raftLog.verified = true
+	n.raftLog.runs = nil
 	return nil
 }
 
@@ -189,7 +189,7 @@ func CheckFiles(dir string, store *folder.Extent) error {
 		if err != nil {
 			return err
 		}
-		v.term = votes.now.Term
+		v.term = votes.current.Term
 		if err := votes.close(); err != nil {
 			return err
 		}

@@ -22,11 +22,11 @@ import (
 // survives a crash during a write, or later corruption of the other. Both are allocated when the file is created, so a
 // node can vote even on a full disk.
 type votes struct {
-	failed func(error) // called when a vote cannot be stored; returns once the node is disconnected from all others
+	onFailure func(error) // called when a vote cannot be stored; returns once the node is disconnected from all others
 
-	mu   sync.Mutex // guards the fields below, and is held during writes, for which Raft's responses wait
-	file ulog.File
-	now  ballot
+	mu      sync.Mutex // guards the fields below, and is held during writes, for which Raft's responses wait
+	file    ulog.File
+	current ballot
 }
 
 // ballot is the content of one half of the file.
@@ -44,13 +44,13 @@ const ballotLen = 1024
 func openVotes(f files, fresh bool, failed func(error)) (*votes, error) {
 	v, err := readVotes(f, os.O_RDWR)
 	if errors.Is(err, errNoVotes) && fresh {
-		v = &votes{failed: failed}
+		v = &votes{onFailure: failed}
 		return v, v.create(f, filepath.Join(f.dir, votesFile))
 	}
 	if err != nil {
 		return nil, err
 	}
-	v.failed = failed
+	v.onFailure = failed
 	return v, nil
 }
 
@@ -80,11 +80,11 @@ func readVotes(f files, flag int) (*votes, error) {
 
 	for _, half := range [][]byte{b[:ballotLen], b[ballotLen:]} {
 		var found ballot
-		if decodeChecksummed(half, &found) && found.Number > v.now.Number {
-			v.now = found
+		if decodeChecksummed(half, &found) && found.Number > v.current.Number {
+			v.current = found
 		}
 	}
-	if v.now.Number == 0 {
+	if v.current.Number == 0 {
 		return nil, errors.Join(fmt.Errorf("%s: %w", path, errFileCorrupt), file.Close())
 	}
 	return v, nil
@@ -109,11 +109,11 @@ func (v *votes) create(f files, path string) (err error) {
 	return f.fs.SyncDir(f.dir)
 }
 
-// write overwrites the older half of the file with v.now, and fsyncs it. The caller holds v.mu, unless v is not shared
-// yet.
+// write overwrites the older half of the file with v.current, and fsyncs it. The caller holds v.mu, unless v is not
+// shared yet.
 func (v *votes) write() error {
-	v.now.Number++
-	b, err := encodeChecksummed(&v.now)
+	v.current.Number++
+	b, err := encodeChecksummed(&v.current)
 	if err != nil {
 		return err
 	}
@@ -121,18 +121,18 @@ func (v *votes) write() error {
 		return fmt.Errorf("a vote of %d bytes is too long", len(b))
 	}
 	b = append(b, make([]byte, ballotLen-len(b))...)
-	if _, err := v.file.WriteAt(b, int64(v.now.Number%2)*ballotLen); err != nil {
+	if _, err := v.file.WriteAt(b, int64(v.current.Number%2)*ballotLen); err != nil {
 		return err
 	}
 	return v.file.Sync()
 }
 
-// keep writes v.now to both halves. The caller holds v.mu. It always returns nil, because Raft would panic on an error.
-// Instead, v.failed starts an orderly shutdown, and ensures that no other node learns of the vote.
-func (v *votes) keep() error {
+// persist writes v.current to both halves. The caller holds v.mu. It always returns nil, because Raft would panic on an
+// error. Instead, v.onFailure starts an orderly shutdown, and ensures that no other node learns of the vote.
+func (v *votes) persist() error {
 	for range 2 {
 		if err := v.write(); err != nil {
-			v.failed(err)
+			v.onFailure(err)
 			break
 		}
 	}
@@ -159,8 +159,8 @@ func (v *votes) Set(key, value []byte) error {
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.now.Vote = bytes.Clone(value)
-	return v.keep()
+	v.current.Vote = bytes.Clone(value)
+	return v.persist()
 }
 
 // SetUint64 durably stores the current term. The term of a vote stays in memory until Set writes it with the candidate,
@@ -170,14 +170,14 @@ func (v *votes) SetUint64(key []byte, n uint64) error {
 	defer v.mu.Unlock()
 	switch string(key) {
 	case keyTerm:
-		if n < v.now.Term { // the node would confirm entries against its vote; the inbox prevents the one known cause
-			v.failed(fmt.Errorf("the term fell from %d to %d", v.now.Term, n))
+		if n < v.current.Term { // the node would confirm entries against its vote; the inbox prevents the one known cause
+			v.onFailure(fmt.Errorf("the term fell from %d to %d", v.current.Term, n))
 			return nil
 		}
-		v.now.Term = n
-		return v.keep()
+		v.current.Term = n
+		return v.persist()
 	case keyVoteTerm:
-		v.now.VoteTerm, v.now.Vote = n, nil
+		v.current.VoteTerm, v.current.Vote = n, nil
 		return nil
 	}
 	return fmt.Errorf("unknown key %q", key)
@@ -190,17 +190,17 @@ var errNoValue = errors.New("not found")
 func (v *votes) Get(key []byte) ([]byte, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if string(key) != keyVote || v.now.Vote == nil {
+	if string(key) != keyVote || v.current.Vote == nil {
 		return nil, errNoValue
 	}
-	return v.now.Vote, nil
+	return v.current.Vote, nil
 }
 
 // GetUint64 returns the current term or the term of the last vote, depending on key, or errNoValue if it is not set.
 func (v *votes) GetUint64(key []byte) (uint64, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	n := map[string]uint64{keyTerm: v.now.Term, keyVoteTerm: v.now.VoteTerm}[string(key)]
+	n := map[string]uint64{keyTerm: v.current.Term, keyVoteTerm: v.current.VoteTerm}[string(key)]
 	if n == 0 {
 		return 0, errNoValue
 	}
