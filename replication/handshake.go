@@ -143,21 +143,22 @@ func (s *Slave) handshake(c *connection) (*welcome, error) {
 func (s *Slave) awaitWelcome(c *connection, w *welcome) error {
 	for range maxHandshakeFrames {
 		kind, payload, err := c.nextWithin(searchTimeout)
-		switch {
-		case err != nil:
-			return err
-		case kind == kindAsk:
-			err = s.sendSums(c, payload)
-		case kind == kindRefused:
-			r := new(Refused)
-			return cmp.Or[error](r.parse(payload), r)
-		case kind == kindWelcome:
-			return w.parse(payload)
-		default:
-			err = fmt.Errorf("%w: got kind %d, expected %d", ErrFrame, kind, kindWelcome)
-		}
 		if err != nil {
 			return err
+		}
+
+		switch kind {
+		case kindAsk:
+			if err := s.sendSums(c, payload); err != nil {
+				return err
+			}
+		case kindRefused:
+			r := new(Refused)
+			return cmp.Or[error](r.parse(payload), r)
+		case kindWelcome:
+			return w.parse(payload)
+		default:
+			return fmt.Errorf("%w: got kind %d, expected %d", ErrFrame, kind, kindWelcome)
 		}
 	}
 	return fmt.Errorf("%w: the master sent too many handshake requests", ErrFrame)

@@ -76,15 +76,16 @@ func (m *Master) serveStream(st *storage.Store, sl *connectedSlave, records *rep
 	return err
 }
 
-// sendRecords sends records and heartbeats until an error occurs, or until readAcks sends its error to listenErr. It
+// sendRecords sends records and heartbeats until an error occurs, or until readAcks sends its error to ackErr. It
 // puts that error back for the caller. Only fsynced records are sent, so it fsyncs the log itself if no client does so
 // within syncWithin.
-func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *replica.Stream, listenErr chan error) error {
+func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *replica.Stream, ackErr chan error) error {
 	heartbeatTimer := time.NewTimer(0) // the slave reports that it follows only after the first frame
 	defer heartbeatTimer.Stop()
 	waitTimer := time.NewTimer(0)
 	defer waitTimer.Stop()
 
+	const noTimeout = time.Duration(-1)
 	var buf []byte
 	var syncDeadline time.Time // zero if no records are waiting for an fsync
 	for {
@@ -96,18 +97,15 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 			return err
 		}
 
-		// Send the records, if there are any, and decide what to wait for. A negative wait sets no timer.
+		// Send the records, if there are any, and decide what to wait for.
 		newRecords := records.More()
-		wait := time.Duration(-1)
+		wait := noTimeout
 		switch {
 		case count > 0:
 			head.count = uint32(count)
-			head.synced = st.SyncedLSN()
-			head.behind = uint64(records.Behind())
-			if err := sl.conn.sendWithoutDeadline(head.endRecords(buf)); err != nil {
+			if err := sl.sendBatch(st, records, head, buf); err != nil {
 				return err
 			}
-			sl.recordSent(head.end.LSN, head.synced, records.Place())
 
 			// Records make a heartbeat unnecessary, unless heartbeats also measure this slave's clock.
 			if !sl.sendsTimes.Load() {
@@ -152,39 +150,43 @@ func (m *Master) sendRecords(st *storage.Store, sl *connectedSlave, records *rep
 		case <-newRecords:
 		case <-waitElapsed:
 		case <-heartbeatTimer.C:
-			h := heartbeat{st.SyncedLSN(), uint64(records.Behind()), uint64(heartbeatTime(st))}
-			if err := sl.conn.sendWithoutDeadline(h.append(nil)); err != nil {
+			if err := sl.sendHeartbeat(st, records); err != nil {
 				return err
 			}
 			heartbeatTimer.Reset(heartbeatEvery)
 		case <-records.Lost():
 			return errLogNotRetained
-		case err := <-listenErr:
-			listenErr <- err
+		case err := <-ackErr:
+			ackErr <- err
 			return err
 		}
 	}
+}
+
+// sendBatch completes a records frame with the master's position, sends it, and notes it for measuring the lag.
+func (sl *connectedSlave) sendBatch(st *storage.Store, records *replica.Stream, head recordsHead, frame []byte) error {
+	head.synced = st.SyncedLSN()
+	head.behind = uint64(records.Behind())
+	if err := sl.conn.sendWithoutDeadline(head.endRecords(frame)); err != nil {
+		return err
+	}
+	sl.recordSent(head.end.LSN, head.synced, records.Place())
+	return nil
+}
+
+// sendHeartbeat tells the slave the master's position and time.
+func (sl *connectedSlave) sendHeartbeat(st *storage.Store, records *replica.Stream) error {
+	h := heartbeat{synced: st.SyncedLSN(), behind: uint64(records.Behind()), time: uint64(heartbeatTime(st))}
+	return sl.conn.sendWithoutDeadline(h.append(nil))
 }
 
 // readAcks reads the slave's acks, and passes its progress to log retention and to waiting commits. It returns when the
 // connection fails or falls silent, or when the log is no longer retained for the slave.
 func (m *Master) readAcks(st *storage.Store, sl *connectedSlave, records *replica.Stream) error {
 	for {
-		kind, payload, err := sl.conn.nextWithin(idleTimeout)
+		a, err := sl.readAck(st)
 		if err != nil {
 			return err
-		}
-
-		var a timedAck
-		if kind != kindAck {
-			return fmt.Errorf("%w: kind %d from a slave", ErrFrame, kind)
-		}
-		if err := a.parse(payload); err != nil {
-			return err
-		}
-		ackedLSN := max(a.applied, a.durable)
-		if syncedLSN := st.SyncedLSN(); ackedLSN > syncedLSN {
-			return fmt.Errorf("%w: an ack of record %d, but the last available record is %d", ErrFrame, ackedLSN, syncedLSN)
 		}
 
 		sl.measureClock(&a, time.UnixMilli(heartbeatTime(st)))
@@ -203,6 +205,26 @@ func (m *Master) readAcks(st *storage.Store, sl *connectedSlave, records *replic
 		default:
 		}
 	}
+}
+
+// readAck reads the slave's next frame, which must acknowledge only records that st has fsynced.
+func (sl *connectedSlave) readAck(st *storage.Store) (a timedAck, err error) {
+	kind, payload, err := sl.conn.nextWithin(idleTimeout)
+	if err != nil {
+		return a, err
+	}
+	if kind != kindAck {
+		return a, fmt.Errorf("%w: kind %d from a slave", ErrFrame, kind)
+	}
+	if err := a.parse(payload); err != nil {
+		return a, err
+	}
+
+	ackedLSN := max(a.applied, a.durable)
+	if syncedLSN := st.SyncedLSN(); ackedLSN > syncedLSN {
+		return a, fmt.Errorf("%w: an ack of record %d, but the last available record is %d", ErrFrame, ackedLSN, syncedLSN)
+	}
+	return a, nil
 }
 
 // sendSnapshot writes a snapshot of the tree to a temporary file and sends it. The slave then installs it and
@@ -263,7 +285,7 @@ func startHeartbeats(st *storage.Store, c *connection) (stop func(), failure fun
 			case <-stopped:
 				return
 			case now := <-tick:
-				h := heartbeat{st.SyncedLSN(), 0, uint64(now.UnixMilli())}
+				h := heartbeat{synced: st.SyncedLSN(), time: uint64(now.UnixMilli())}
 				if err := c.send(h.append(nil)); err != nil {
 					fail(err)
 					return

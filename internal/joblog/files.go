@@ -197,7 +197,9 @@ func (w *writer) listFiles() (files []file, err error) {
 		isLost := f.size == 0 && i < len(entries)-1
 		if !isDuplicate && !isLost {
 			files = append(files, f)
-		} else if err := w.remove(f.name()); err != nil {
+			continue
+		}
+		if err := w.remove(f.name()); err != nil {
 			return nil, err
 		}
 	}
@@ -237,14 +239,7 @@ func (w *writer) loadState() {
 	sinceStart := w.state
 	var saved state
 	if err := json.NewDecoder(io.LimitReader(w.stateFile, stateBytes)).Decode(&saved); err != nil || saved.From.IsZero() {
-		oldest := w.active
-		if len(w.closed) > 0 {
-			oldest = w.closed[0]
-		}
-		if oldest.size > 0 { // their gaps are unknown
-			w.state.From = fromNanos(oldest.from)
-			w.addGap(unreadableGap(w.state.From, sinceStart.From))
-		}
+		w.markFilesUnreadable(sinceStart.From)
 		return
 	}
 
@@ -259,6 +254,18 @@ func (w *writer) loadState() {
 	w.state.Stopped = false
 	for _, g := range append(slices.Clone(sinceStart.Gaps), downtime) {
 		w.addGap(g)
+	}
+}
+
+// markFilesUnreadable extends the log back to its oldest file, and records the period from there to end as a gap.
+func (w *writer) markFilesUnreadable(end time.Time) {
+	oldest := w.active
+	if len(w.closed) > 0 {
+		oldest = w.closed[0]
+	}
+	if oldest.size > 0 { // their gaps are unknown
+		w.state.From = fromNanos(oldest.from)
+		w.addGap(unreadableGap(w.state.From, end))
 	}
 }
 
@@ -280,10 +287,12 @@ func (w *writer) recordMissingFiles() {
 		if f.to == 0 {
 			from, to = now, prevEnd
 		}
-		if f.number > prevNumber+1 && i == 0 {
+
+		followsHole := f.number > prevNumber+1
+		if followsHole && i == 0 {
 			saved.From = from
 			saved.Removed = f.number - 1
-		} else if f.number > prevNumber+1 {
+		} else if followsHole {
 			w.addGap(unreadableGap(prevEnd, from))
 		}
 		prevNumber, prevEnd = f.number, to
@@ -308,7 +317,8 @@ func (w *writer) saveState() error {
 		return err
 	}
 
-	for _, f := range slices.Concat(w.closed[max(0, len(w.closed)-1):], []file{w.active}) {
+	lastClosed := w.closed[max(0, len(w.closed)-1):]
+	for _, f := range slices.Concat(lastClosed, []file{w.active}) {
 		if f.compressed || f.size == 0 {
 			continue
 		}
@@ -321,7 +331,8 @@ func (w *writer) saveState() error {
 	if err != nil {
 		return err
 	}
-	_, err = w.stateFile.WriteAt(append(text, bytes.Repeat([]byte(" "), max(0, stateBytes-len(text)))...), 0)
+	padding := bytes.Repeat([]byte(" "), max(0, stateBytes-len(text)))
+	_, err = w.stateFile.WriteAt(append(text, padding...), 0)
 	return errors.Join(err, w.stateFile.Sync())
 }
 

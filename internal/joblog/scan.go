@@ -18,6 +18,9 @@ const (
 	maxRelated     = 100 // attempts of one job, so that one that fails in a loop does not displace the others
 )
 
+// floorIncomplete is the Floor of a result from which entries of any time may be missing.
+const floorIncomplete = math.MaxInt64
+
 // Request is one pass over one node's files.
 type Request struct {
 	Query
@@ -122,8 +125,11 @@ func (s *scan) findNewest(ctx context.Context, files []file, m *matcher) {
 
 		low, high := timestampOf(max(s.Floor, m.Since)), timestampOf(pageEnd)
 		s.read(ctx, f, func(l line) {
+			if bytes.Compare(l.timestamp(), low) < 0 || bytes.Compare(l.timestamp(), high) >= 0 {
+				return
+			}
+
 			switch {
-			case bytes.Compare(l.timestamp(), low) < 0 || bytes.Compare(l.timestamp(), high) >= 0:
 			case m.matches(l):
 				s.keep(l)
 
@@ -171,7 +177,7 @@ func (s *scan) prune(limit int) {
 	}
 }
 
-// findRelated collects the attempts with the IDs of r in s.Lines. It sets s.Floor to math.MaxInt64 if any may be
+// findRelated collects the attempts with the IDs of r in s.Lines. It sets s.Floor to floorIncomplete if any may be
 // missing because of a limit, the deadline or an unreadable file.
 func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Related) {
 	// Job IDs are compared in the escaped form that lines have.
@@ -189,23 +195,25 @@ func (s *scan) findRelated(ctx context.Context, files []file, m *matcher, r *Rel
 	for i, f := range files {
 		outOfTime := i > 0 && !time.Now().Before(s.deadline)
 		if ctx.Err() != nil || outOfTime {
-			s.Floor = math.MaxInt64
+			s.Floor = floorIncomplete
 			break
 		}
 
 		fullyRead := s.read(ctx, f, func(l line) {
 			messageID, jobID := l.ids()
-			switch count := cmp.Or(countByJob[string(jobID)], countByMessage[messageID]); {
-			case count == nil || !m.permits(l) || !m.inRange(l):
-			case *count == maxRelated || s.bytes+len(l) > 2*maxResultBytes:
-				s.Floor = math.MaxInt64
-			default:
-				*count++
-				s.keep(l)
+			count := cmp.Or(countByJob[string(jobID)], countByMessage[messageID])
+			if count == nil || !m.permits(l) || !m.inRange(l) {
+				return
 			}
+			if *count == maxRelated || s.bytes+len(l) > 2*maxResultBytes {
+				s.Floor = floorIncomplete
+				return
+			}
+			*count++
+			s.keep(l)
 		})
 		if !fullyRead {
-			s.Floor = math.MaxInt64
+			s.Floor = floorIncomplete
 		}
 	}
 }

@@ -53,16 +53,9 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 	firstPass.After.Before = q.pageEnd() // makes a node of 1.4 apply Until
 	page, floor := s.scanNodes(ctx, firstPass)
 
-	// Each node has applied the limit only to its own matches, so raise the floor to apply it to all. Entries with the
-	// same time stay together, because pages are delimited by time.
+	// Each node has applied the limit only to its own matches.
 	page = newestFirst(page)
-	for i := max(1, q.Limit); i < len(page); i++ {
-		if page[i].Time.Before(page[i-1].Time) {
-			floor = max(floor, page[i].Time.UnixNano()+1)
-			break
-		}
-	}
-	page = slices.DeleteFunc(page, func(e entry) bool { return e.Time.UnixNano() < floor })
+	page, floor = limitPage(page, floor, q.Limit)
 
 	history := apitypes.JobHistory{Jobs: s.groupByJob(page, s.withRelated(ctx, page))}
 
@@ -73,18 +66,36 @@ func Search(ctx context.Context, nodes []Node, q Query) (apitypes.JobHistory, er
 
 	// Matches below the floor were omitted, so the next page ends there.
 	if floor > q.Since {
-		nodeFailed := slices.ContainsFunc(s.coverage, func(c apitypes.Coverage) bool { return c.Error != "" })
-		newest := floor - 1
-		if len(page) > 0 {
-			newest = page[0].Time.UnixNano()
-		}
-		history.Next = Cursor{
-			Before:  floor,
-			Newest:  cmp.Or(q.After.Newest, newest),
-			Partial: q.After.Partial || s.partial || nodeFailed,
-		}.String()
+		history.Next = s.nextCursor(page, floor).String()
 	}
 	return history, ctx.Err()
+}
+
+// limitPage raises floor so that about limit entries of the sorted page remain, and returns these and the new floor.
+// Entries with the same time stay together, because pages are delimited by time.
+func limitPage(page []entry, floor int64, limit int) ([]entry, int64) {
+	for i := max(1, limit); i < len(page); i++ {
+		if page[i].Time.Before(page[i-1].Time) {
+			floor = max(floor, page[i].Time.UnixNano()+1)
+			break
+		}
+	}
+	page = slices.DeleteFunc(page, func(e entry) bool { return e.Time.UnixNano() < floor })
+	return page, floor
+}
+
+// nextCursor returns the cursor of the page after this one, whose entries reach back to floor.
+func (s *search) nextCursor(page []entry, floor int64) Cursor {
+	nodeFailed := slices.ContainsFunc(s.coverage, func(c apitypes.Coverage) bool { return c.Error != "" })
+	newest := floor - 1
+	if len(page) > 0 {
+		newest = page[0].Time.UnixNano()
+	}
+	return Cursor{
+		Before:  floor,
+		Newest:  cmp.Or(s.After.Newest, newest),
+		Partial: s.After.Partial || s.partial || nodeFailed,
+	}
 }
 
 // scanNodes sends a request to the nodes that have not failed, and returns their entries and their highest floor. A
@@ -103,14 +114,7 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor
 		}
 
 		wg.Go(func() {
-			result, err := node.Scan(ctx, r)
-			if err != nil && ctx.Err() != nil {
-				err = errors.New("it did not respond in time")
-			}
-			if err != nil {
-				result = Result{Coverage: apitypes.Coverage{Error: err.Error()}}
-			}
-			result = adaptOlderResult(result, r.Query)
+			result := scanNode(ctx, node, r)
 
 			mu.Lock()
 			defer mu.Unlock()
@@ -129,6 +133,18 @@ func (s *search) scanNodes(ctx context.Context, r Request) (found []entry, floor
 
 	wg.Wait()
 	return found, floor
+}
+
+// scanNode sends a request to one node. It reports a failure in the result's coverage.
+func scanNode(ctx context.Context, node Node, r Request) Result {
+	result, err := node.Scan(ctx, r)
+	if err != nil && ctx.Err() != nil {
+		err = errors.New("it did not respond in time")
+	}
+	if err != nil {
+		result = Result{Coverage: apitypes.Coverage{Error: err.Error()}}
+	}
+	return adaptOlderResult(result, r.Query)
 }
 
 // withRelated returns the entries of page plus those, from any node, that share a message ID or job ID with them. page
@@ -182,18 +198,7 @@ type jobKey struct {
 // groupByJob returns the jobs of the page's entries, except those that an earlier page has listed in full. The slice
 // entries is the result of withRelated, and determines the order of the jobs and their attempts.
 func (s *search) groupByJob(page, entries []entry) []apitypes.LoggedJob {
-	// An entry without a job ID takes it from another attempt of the same message, if any has one.
-	keyByMessage := make(map[uint64]jobKey)
-	keyOf := func(e entry) jobKey {
-		if e.JobID != "" {
-			return jobKey{class: e.Class, jobID: e.JobID}
-		}
-		return cmp.Or(keyByMessage[e.ID], jobKey{message: e.ID})
-	}
-	for _, e := range entries {
-		keyByMessage[e.ID] = keyOf(e)
-	}
-
+	keyOf := jobKeyFunc(entries)
 	wanted := make(map[jobKey]bool)
 	for _, e := range page {
 		wanted[keyOf(e)] = true
@@ -225,4 +230,20 @@ func (s *search) groupByJob(page, entries []entry) []apitypes.LoggedJob {
 		job.Attempts = append(job.Attempts, *e.Attempt)
 	}
 	return jobs
+}
+
+// jobKeyFunc returns a function that identifies the job of any of the entries. An entry without a job ID takes it from
+// another attempt of the same message, if any has one.
+func jobKeyFunc(entries []entry) func(entry) jobKey {
+	keyByMessage := make(map[uint64]jobKey)
+	keyOf := func(e entry) jobKey {
+		if e.JobID != "" {
+			return jobKey{class: e.Class, jobID: e.JobID}
+		}
+		return cmp.Or(keyByMessage[e.ID], jobKey{message: e.ID})
+	}
+	for _, e := range entries {
+		keyByMessage[e.ID] = keyOf(e)
+	}
+	return keyOf
 }

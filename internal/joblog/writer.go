@@ -105,20 +105,7 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 
 	for len(batch) > 0 {
 		var buffered apitypes.Gap // the entries' period and count; it becomes a gap only if the write fails
-		w.buffer = w.buffer[:0]
-		for ; len(batch) > 0 && len(w.buffer) < writeBytes; batch = batch[1:] {
-			ended := &batch[0]
-			lineStart := len(w.buffer)
-			attempt := describe(ended, w.Masker)
-			attempt.Time = w.distinctTime(ended.Time)
-			w.buffer = appendLine(w.buffer, &attempt)
-			if len(w.buffer)-lineStart > maxLine {
-				w.buffer = w.buffer[:lineStart]
-				w.addGap(gapAt(ended.Time, apitypes.GapDropped))
-				continue
-			}
-			buffered = mergeGaps(buffered, gapAt(ended.Time, apitypes.GapDropped))
-		}
+		buffered, batch = w.fillBuffer(batch)
 
 		appended := false
 		if buffered.Entries > 0 && w.stateFile != nil {
@@ -133,6 +120,26 @@ func (w *writer) write(batch []attempts.Ended) (written int64) {
 		runtime.Gosched()
 	}
 	return written
+}
+
+// fillBuffer encodes attempts from the start of batch into w.buffer until that is full. It returns their period and
+// count, and the remaining attempts. An attempt whose line is too long becomes a gap.
+func (w *writer) fillBuffer(batch []attempts.Ended) (buffered apitypes.Gap, rest []attempts.Ended) {
+	w.buffer = w.buffer[:0]
+	for ; len(batch) > 0 && len(w.buffer) < writeBytes; batch = batch[1:] {
+		ended := &batch[0]
+		lineStart := len(w.buffer)
+		attempt := describe(ended, w.Masker)
+		attempt.Time = w.distinctTime(ended.Time)
+		w.buffer = appendLine(w.buffer, &attempt)
+		if len(w.buffer)-lineStart > maxLine {
+			w.buffer = w.buffer[:lineStart]
+			w.addGap(gapAt(ended.Time, apitypes.GapDropped))
+			continue
+		}
+		buffered = mergeGaps(buffered, gapAt(ended.Time, apitypes.GapDropped))
+	}
+	return buffered, batch
 }
 
 // distinctTime converts Unix ms to a time, and adds a sequence number as nanoseconds. Attempts in the same millisecond

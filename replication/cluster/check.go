@@ -63,7 +63,12 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 		return s, err
 	}
 
-	// No attempt has succeeded. Mark the members that the last one was waiting for.
+	s.markPending(targetLSN)
+	return s, nil
+}
+
+// markPending gives an error to the members that are still in an election, or have not reached targetLSN.
+func (s *Status) markPending(targetLSN uint64) {
 	for i := range s.Members {
 		switch m := &s.Members[i]; {
 		case m.State == StateElecting && m.Address == s.Leader:
@@ -76,7 +81,6 @@ func Check(ctx context.Context, ask func() (Status, error)) (Status, error) {
 			m.markCatchingUp()
 		}
 	}
-	return s, nil
 }
 
 // member returns the member at an address, or nil.

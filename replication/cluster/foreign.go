@@ -36,16 +36,7 @@ func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
 		advice = adviceStartEmpty + ". Keep that data: it may have messages that this cluster lacks"
 	case theyHaveLeader:
 		advice = "leave it running"
-		s.Advice = "this node is the stale one: the others serve clients as another cluster, as after a restore. Leave them running. " +
-			"If you restored nothing, they may have started empty: keep this node's data, which may be the only copy of its messages"
-		if self := s.member(n.Address); self != nil {
-			self.State = StateFaulty
-			self.Error = "it has old data: its cluster has been replaced"
-			self.Advice = adviceStartEmpty
-			if !slices.ContainsFunc(peers[witness].Info.Members, func(m Member) bool { return m.Address == n.Address }) {
-				self.Advice += "; then run qserver cluster add " + shell.Quote(n.Address) + " on " + peers[witness].Address
-			}
-		}
+		n.adviseSelfIsStale(s, &peers[witness])
 	default:
 		s.Advice = "the nodes belong to different clusters, and none has a leader. Delete nothing: start the remaining nodes, and run qserver cluster again"
 	}
@@ -53,6 +44,20 @@ func (n *Node) adviseOnForeign(s *Status, peers []Peer) {
 	for i := range peers {
 		if n.inOtherCluster(&peers[i]) {
 			s.Members[i].Advice = advice
+		}
+	}
+}
+
+// adviseSelfIsStale reports that this node's cluster has been replaced by the one that witness belongs to.
+func (n *Node) adviseSelfIsStale(s *Status, witness *Peer) {
+	s.Advice = "this node is the stale one: the others serve clients as another cluster, as after a restore. Leave them running. " +
+		"If you restored nothing, they may have started empty: keep this node's data, which may be the only copy of its messages"
+	if self := s.member(n.Address); self != nil {
+		self.State = StateFaulty
+		self.Error = "it has old data: its cluster has been replaced"
+		self.Advice = adviceStartEmpty
+		if !slices.ContainsFunc(witness.Info.Members, func(m Member) bool { return m.Address == n.Address }) {
+			self.Advice += "; then run qserver cluster add " + shell.Quote(n.Address) + " on " + witness.Address
 		}
 	}
 }

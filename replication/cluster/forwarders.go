@@ -81,15 +81,9 @@ func (n *Node) silentForwarders() (lost []string, onLost func(string)) {
 	defer n.mu.Unlock()
 
 	for via, f := range n.forwarders {
-		// Find the send time of the last Raft request that a member at this address has accepted. The follower is
-		// silent for as long as that time stays the same.
+		// The follower is silent for as long as its last contact stays the same.
 		address, _, _ := strings.Cut(via, "/")
-		var lastContact time.Duration
-		for id, c := range n.contacts {
-			if slices.ContainsFunc(members, func(m Member) bool { return m.ID == string(id) && m.Address == address }) {
-				lastContact = max(lastContact, c.lastAckedSend)
-			}
-		}
+		lastContact := n.lastContactLocked(members, address)
 
 		f.silentFor += tickInterval
 		if lastContact != f.lastContact {
@@ -103,12 +97,29 @@ func (n *Node) silentForwarders() (lost []string, onLost func(string)) {
 			if f.hasClients {
 				lost = append(lost, via)
 			}
-			for c, from := range n.forwardedRequests {
-				if from == via {
-					go c.Close() // it takes the network's lock
-				}
-			}
+			n.abortRequestsLocked(via)
 		}
 	}
 	return lost, n.server.FollowerLost
+}
+
+// lastContactLocked returns the send time of the last Raft request that a member at address has accepted. The caller
+// holds n.mu.
+func (n *Node) lastContactLocked(members []Member, address string) time.Duration {
+	var lastContact time.Duration
+	for id, c := range n.contacts {
+		if slices.ContainsFunc(members, func(m Member) bool { return m.ID == string(id) && m.Address == address }) {
+			lastContact = max(lastContact, c.lastAckedSend)
+		}
+	}
+	return lastContact
+}
+
+// abortRequestsLocked closes the HTTP requests that the follower via has forwarded. The caller holds n.mu.
+func (n *Node) abortRequestsLocked(via string) {
+	for c, from := range n.forwardedRequests {
+		if from == via {
+			go c.Close() // it takes the network's lock
+		}
+	}
 }

@@ -71,16 +71,14 @@ func (n *Node) tryJoin() (reason string, err error) {
 		if p.Err != nil || !p.Info.Leader {
 			continue
 		}
-		switch self := n.info(); {
-		case !self.Empty:
+		if !n.info().Empty {
 			return fmt.Sprintf("%s belongs to a cluster, and this server has messages of its own: move its data directory away, or enqueue them in the cluster; "+
 				"to replace the cluster's messages with these, as after a restore, stop all other nodes and move their data away", p.Address), nil
-		default:
-			if err := n.requestAdmission(p.Address); err != nil {
-				return err.Error(), nil
-			}
-			return "the leader is adding this server", nil
 		}
+		if err := n.requestAdmission(p.Address); err != nil {
+			return err.Error(), nil
+		}
+		return "the leader is adding this server", nil
 	}
 
 	return n.tryCreateCluster(peers)
@@ -96,35 +94,9 @@ func (n *Node) requestAdmission(leader string) error {
 // tryCreateCluster creates a cluster if all peers are ready and this node is the chosen founder. Its results are those
 // of tryJoin.
 func (n *Node) tryCreateCluster(peers []Peer) (reason string, err error) {
-	var withMessages, missing []string
-	for _, p := range peers {
-		switch {
-		case p.Err != nil:
-			missing = append(missing, fmt.Sprintf("%s (%v)", p.Address, p.Err))
-		case p.Info.Cluster != "":
-			return fmt.Sprintf("%s belongs to a cluster that has no leader now; run qserver cluster there for details", p.Address), nil
-		case p.Info.Address != p.Address:
-			return fmt.Sprintf("the server at %s identifies itself as %s: its -cluster-listen must match its address in -cluster", p.Address, p.Info.Address), nil
-		case !sameList(p.Info.Peers, n.Peers):
-			return fmt.Sprintf("%s has a different list: -cluster must be the same on all servers; it has %s, and this server has %s", p.Address,
-				strings.Join(p.Info.Peers, ","), strings.Join(n.Peers, ",")), nil
-		case !p.Info.Empty:
-			withMessages = append(withMessages, p.Address)
-		}
-	}
-	if len(missing) > 0 {
-		return "waiting for " + strings.Join(missing, " and ") + ": the cluster forms once all servers in -cluster have responded", nil
-	}
-
-	// The cluster starts with its founder's data, so at most one server may have messages.
-	var founder string
-	switch len(withMessages) {
-	case 0:
-		founder = emptyFounder(peers)
-	case 1:
-		founder = withMessages[0]
-	default:
-		return fmt.Sprintf("%s have messages, but only one server may; move the data of the others away, and start them with empty data directories", strings.Join(withMessages, " and ")), nil
+	founder, reason := n.chooseFounder(peers)
+	if reason != "" {
+		return reason, nil
 	}
 	if founder != n.Address {
 		return "waiting for " + founder + ", which will create the cluster", nil
@@ -136,6 +108,39 @@ func (n *Node) tryCreateCluster(peers []Peer) (reason string, err error) {
 		}
 	}
 	return "", n.createCluster(peers)
+}
+
+// chooseFounder returns the address of the peer that creates the cluster, or the reason why none can yet.
+func (n *Node) chooseFounder(peers []Peer) (founder, reason string) {
+	var withMessages, missing []string
+	for _, p := range peers {
+		switch {
+		case p.Err != nil:
+			missing = append(missing, fmt.Sprintf("%s (%v)", p.Address, p.Err))
+		case p.Info.Cluster != "":
+			return "", fmt.Sprintf("%s belongs to a cluster that has no leader now; run qserver cluster there for details", p.Address)
+		case p.Info.Address != p.Address:
+			return "", fmt.Sprintf("the server at %s identifies itself as %s: its -cluster-listen must match its address in -cluster", p.Address, p.Info.Address)
+		case !sameList(p.Info.Peers, n.Peers):
+			return "", fmt.Sprintf("%s has a different list: -cluster must be the same on all servers; it has %s, and this server has %s", p.Address,
+				strings.Join(p.Info.Peers, ","), strings.Join(n.Peers, ","))
+		case !p.Info.Empty:
+			withMessages = append(withMessages, p.Address)
+		}
+	}
+	if len(missing) > 0 {
+		return "", "waiting for " + strings.Join(missing, " and ") + ": the cluster forms once all servers in -cluster have responded"
+	}
+
+	// The cluster starts with its founder's data, so at most one server may have messages.
+	switch len(withMessages) {
+	case 0:
+		return emptyFounder(peers), ""
+	case 1:
+		return withMessages[0], ""
+	default:
+		return "", fmt.Sprintf("%s have messages, but only one server may; move the data of the others away, and start them with empty data directories", strings.Join(withMessages, " and "))
+	}
 }
 
 // emptyFounder returns the address of the node that creates the cluster if none has messages. It prefers the one with
@@ -164,15 +169,16 @@ func (n *Node) createCluster(peers []Peer) error {
 		c.Servers = append(c.Servers, raft.Server{Suffrage: raft.Voter, ID: raft.ServerID(p.Info.ID), Address: peerAddress(p.Info.ID, p.Address)})
 	}
 
-	// The snapshot has index 2. Raft treats index 1 as the start of the log, and would send the others no snapshot.
-	s, err := (*snapshots)(n).Create(raft.SnapshotVersionMax, 2, 1, c, 1, nil)
-	if err == nil {
-		err = s.Close()
-	}
-	if err == nil {
-		err = n.votes.SetUint64([]byte("CurrentTerm"), 1)
-	}
+	// Raft treats index 1 as the start of the log, and would send the others no snapshot. So foundingIndex is 2.
+	const term, configurationIndex = 1, 1
+	s, err := (*snapshots)(n).Create(raft.SnapshotVersionMax, foundingIndex, term, c, configurationIndex, nil)
 	if err != nil {
+		return err
+	}
+	if err := s.Close(); err != nil {
+		return err
+	}
+	if err := n.votes.SetUint64([]byte(keyTerm), term); err != nil {
 		return err
 	}
 

@@ -61,41 +61,41 @@ func (p *followerProgress) retarget(now, limit time.Duration, lsn, index uint64)
 
 // lagLoop keeps Node.lags current while this node leads. It sends no requests while all followers have every record.
 func (n *Node) lagLoop() {
-	var pursuits map[string]*followerProgress // by member ID
+	var progress map[string]*followerProgress // by member ID
 	for term := uint64(0); n.awaitTick(); {
 		r := n.raft.Load()
 		store := n.attachedStore()
 		if !n.leading.Load() || store == nil || r.CurrentTerm() != term {
-			pursuits = nil
+			progress = nil
 			term = r.CurrentTerm()
 			n.lags.Store(nil)
 			continue
 		}
-		pursuits = n.measureLag(pursuits, store.AppliedLSN(), r.LastIndex())
+		progress = n.measureLag(progress, store.AppliedLSN(), r.LastIndex())
 	}
 }
 
 // measureLag measures replication lag: it queries the followers that may lack records up to lsn, and updates n.lags. It
 // returns each follower's progress, for the next call.
 func (n *Node) measureLag(previous map[string]*followerProgress, lsn, index uint64) map[string]*followerProgress {
-	pursuits := make(map[string]*followerProgress)
+	progress := make(map[string]*followerProgress)
 	var ids, addresses []string
 	for _, m := range n.members() {
 		if m.ID == n.self.ID {
 			continue
 		}
-		pursuits[m.ID] = previous[m.ID]
+		progress[m.ID] = previous[m.ID]
 		if previous[m.ID] == nil {
-			pursuits[m.ID] = &followerProgress{keptUpAt: time.Since(n.startedAt)}
+			progress[m.ID] = &followerProgress{keptUpAt: time.Since(n.startedAt)}
 		}
-		if pursuits[m.ID].lsn < lsn {
+		if progress[m.ID].lsn < lsn {
 			ids = append(ids, m.ID)
 			addresses = append(addresses, m.Address)
 		}
 	}
 
 	for i, peer := range n.queryAll(n.ctx, addresses) {
-		p := pursuits[ids[i]]
+		p := progress[ids[i]]
 		now := time.Since(n.startedAt)
 		if peer.Err != nil || peer.Info.ID != ids[i] || peer.Info.problem() == problemOpening {
 			p.advancedAt = now // Status reports these cases, and the node needs time once it is back
@@ -104,12 +104,17 @@ func (n *Node) measureLag(previous map[string]*followerProgress, lsn, index uint
 		}
 	}
 
-	// Report the followers that have not kept up for as long as Check would wait. A target is due only once a healthy
-	// follower would have applied it.
+	n.publishLags(progress, lsn, index)
+	return progress
+}
+
+// publishLags moves the followers' targets toward the leader's lsn and index, and stores in n.lags those that have not
+// kept up for as long as Check would wait. A target is due only once a healthy follower would have applied it.
+func (n *Node) publishLags(progress map[string]*followerProgress, lsn, index uint64) {
 	now := time.Since(n.startedAt)
 	limit := catchUpAttempts * applyTimeout(n.Timeout)
 	lags := make(map[string]lag)
-	for id, p := range pursuits {
+	for id, p := range progress {
 		p.retarget(now, limit, lsn, index)
 		if now-p.keptUpAt > limit {
 			l := lag{Behind: now - p.keptUpAt, Idle: now - p.advancedAt, Copying: n.contactWith(raft.ServerID(id)).copying}
@@ -120,7 +125,6 @@ func (n *Node) measureLag(previous map[string]*followerProgress, lsn, index uint
 		}
 	}
 	n.lags.Store(&lags)
-	return pursuits
 }
 
 // addLag adds the leader's report to the status of a follower that lacks records.

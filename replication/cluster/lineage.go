@@ -173,19 +173,25 @@ func (n *Node) checkFork() error {
 			continue
 		}
 		wg.Go(func() {
-			theirs, err := n.lineageOf(n.ctx, m.Address)
-			if err == nil && !theirs.Leader && theirs.LeaderAt != "" && theirs.forked(own) {
-				// Only a leader's records decide. Ask this member's leader, which may have moved since the fork.
-				m.Address = theirs.LeaderAt
-				theirs, err = n.lineageOf(n.ctx, m.Address)
-			}
-			if err == nil && theirs.Leader && theirs.forked(own) {
-				errs[i] = fmt.Errorf("%w: LSN %d differs on the leader %s", errForked, min(own.LSN, theirs.LSN), m.Address)
-			}
+			errs[i] = n.checkForkAt(m.Address, own)
 		})
 	}
 	wg.Wait()
 	return errors.Join(errs...)
+}
+
+// checkForkAt returns errForked if own has forked from the node at address, and that node or its leader proves it.
+func (n *Node) checkForkAt(address string, own lineage) error {
+	theirs, err := n.lineageOf(n.ctx, address)
+	if err == nil && !theirs.Leader && theirs.LeaderAt != "" && theirs.forked(own) {
+		// Only a leader's records decide. Ask this member's leader, which may have moved since the fork.
+		address = theirs.LeaderAt
+		theirs, err = n.lineageOf(n.ctx, address)
+	}
+	if err == nil && theirs.Leader && theirs.forked(own) {
+		return fmt.Errorf("%w: LSN %d differs on the leader %s", errForked, min(own.LSN, theirs.LSN), address)
+	}
+	return nil
 }
 
 // forkLoop ends the node when it has forked. Forks begin with a new leader, so it checks less often the longer one

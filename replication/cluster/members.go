@@ -105,19 +105,9 @@ func (n *Node) info() Info {
 	if problem := storeProblem(store); problem != nil {
 		info.setProblem(problem)
 	}
-	if err := n.stalledHere(); err != nil {
-		info.Stalled = err.Error()
-	}
-	if accepts != nil {
-		if err := accepts(); err != nil {
-			info.Refuses = err.Error()
-		}
-	}
-	if reloadFailure != nil {
-		if err := reloadFailure(); err != nil {
-			info.ReloadError = err.Error()
-		}
-	}
+	info.Stalled = failureText(n.stalledHere)
+	info.Refuses = failureText(accepts)
+	info.ReloadError = failureText(reloadFailure)
 	info.ForwardFault = n.forwardFault()
 	info.Clock = n.reportClock()
 	if n.stopping.Load() {
@@ -132,12 +122,7 @@ func (n *Node) info() Info {
 	}
 
 	if store != nil {
-		info.Empty = store.Empty()
-		info.LSN = store.AppliedLSN()
-		info.Slaves = store.Retention().Connected()
-		if err := store.Writable(); err != nil && !errors.Is(err, storage.ErrReadOnly) {
-			info.Unwritable = err.Error()
-		}
+		info.describeStore(store)
 	}
 
 	// Unlike store, lastStore stays set while the store is reopened, so the format is unknown only before the first
@@ -147,6 +132,27 @@ func (n *Node) info() Info {
 		info.Reads, info.FormatHeldBy = lastStore.Reads(), lastStore.FormatHeldBy()
 	}
 	return info
+}
+
+// failureText returns the text of the error from check, or "" if check is nil or passes.
+func failureText(check func() error) string {
+	if check == nil {
+		return ""
+	}
+	if err := check(); err != nil {
+		return err.Error()
+	}
+	return ""
+}
+
+// describeStore sets the fields that only an open store can provide.
+func (i *Info) describeStore(store *storage.Store) {
+	i.Empty = store.Empty()
+	i.LSN = store.AppliedLSN()
+	i.Slaves = store.Retention().Connected()
+	if err := store.Writable(); err != nil && !errors.Is(err, storage.ErrReadOnly) {
+		i.Unwritable = err.Error()
+	}
 }
 
 // clusterID returns the cluster's ID, or "" if this node belongs to none yet.
@@ -192,14 +198,7 @@ const (
 func (n *Node) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+infoPath, n.serveInfo)
-	mux.HandleFunc("POST "+joinPath, func(w http.ResponseWriter, r *http.Request) {
-		var m Member
-		err := json.NewDecoder(io.LimitReader(r.Body, 64<<10)).Decode(&m)
-		if err == nil {
-			err = n.admit(m)
-		}
-		respond(w, err)
-	})
+	mux.HandleFunc("POST "+joinPath, n.serveJoin)
 	mux.HandleFunc("POST "+changePath, n.serveChange)
 	mux.HandleFunc("POST "+refusalPath, n.serveRefusal)
 	mux.HandleFunc("POST "+drainPath, n.serveDrain)
@@ -226,6 +225,16 @@ func (n *Node) handler() http.Handler {
 		}
 		api.ServeHTTP(w, r)
 	})
+}
+
+// serveJoin is the leader's side of requestAdmission.
+func (n *Node) serveJoin(w http.ResponseWriter, r *http.Request) {
+	var m Member
+	err := json.NewDecoder(io.LimitReader(r.Body, 64<<10)).Decode(&m)
+	if err == nil {
+		err = n.admit(m)
+	}
+	respond(w, err)
 }
 
 // respond replies with {} if err is nil, and otherwise with err and the HTTP status for its kind.
@@ -277,21 +286,27 @@ func (n *Node) callPeer(ctx context.Context, method, address, path string, reque
 		return transportError(err)
 	}
 
-	if resp.StatusCode == http.StatusNotFound {
-		return fmt.Errorf("%s: %w", address, ErrUnsupported)
-	}
 	if resp.StatusCode != http.StatusOK {
-		var refused struct{ Error string }
-		_ = json.Unmarshal(respBody, &refused)
-		switch resp.StatusCode {
-		case http.StatusGone:
-			return remoteError{refused.Error, ErrCopy}
-		case http.StatusGatewayTimeout:
-			return remoteError{refused.Error, storage.ErrUnknownOutcome}
-		}
-		return fmt.Errorf("%s: %s", address, refused.Error)
+		return responseError(address, resp.StatusCode, respBody)
 	}
 	return json.Unmarshal(respBody, result)
+}
+
+// responseError converts the response to a failed request back to an error of the kind that respond was given.
+func responseError(address string, status int, body []byte) error {
+	if status == http.StatusNotFound {
+		return fmt.Errorf("%s: %w", address, ErrUnsupported)
+	}
+
+	var refused struct{ Error string }
+	_ = json.Unmarshal(body, &refused)
+	switch status {
+	case http.StatusGone:
+		return remoteError{refused.Error, ErrCopy}
+	case http.StatusGatewayTimeout:
+		return remoteError{refused.Error, storage.ErrUnknownOutcome}
+	}
+	return fmt.Errorf("%s: %s", address, refused.Error)
 }
 
 // shortNetError shortens a network error for operators, by stripping the URL, the network operation and the system
@@ -390,13 +405,8 @@ func (n *Node) admit(m Member) error {
 		return fmt.Errorf("%s is not a member's address: add it with qserver cluster add %s", m.Address, shell.Quote(m.Address))
 	}
 
-	// Before the membership changes, make sure that the address really leads to the node with m's ID.
 	if moved || !knownID {
-		p := n.queryAll(n.ctx, []string{m.Address})[0]
-		if p.Err != nil || p.Info.ID != m.ID {
-			return fmt.Errorf("%s is unreachable or belongs to another server: -cluster-listen must be this server's own address", m.Address)
-		}
-		if err := n.addPeer(&p); err != nil {
+		if err := n.verifyAndAdd(m); err != nil {
 			return err
 		}
 		if moved {
@@ -407,6 +417,15 @@ func (n *Node) admit(m Member) error {
 	}
 
 	return n.removeReplaced()
+}
+
+// verifyAndAdd adds m to the configuration, provided that its address really leads to the node with its ID.
+func (n *Node) verifyAndAdd(m Member) error {
+	p := n.queryAll(n.ctx, []string{m.Address})[0]
+	if p.Err != nil || p.Info.ID != m.ID {
+		return fmt.Errorf("%s is unreachable or belongs to another server: -cluster-listen must be this server's own address", m.Address)
+	}
+	return n.addPeer(&p)
 }
 
 // Add adds the node at address, which must be running and empty, to the cluster. The node receives a snapshot, and
@@ -455,9 +474,8 @@ func (n *Node) Remove(address string) error {
 	return n.removeServer(raft.ServerID(members[0].ID))
 }
 
-// memberLoop maintains the membership at every tick. The leader records its own new address, removes replaced members,
-// and makes new ones voters once they have caught up. Any other node stops if it has been removed. The loop also closes
-// connections that are forwarded to a former leader, or all of them after Options.Wait without a leader.
+// memberLoop calls maintainMembers on the leader at every tick. Any other node stops if it has been removed. The loop
+// also closes connections that are forwarded to a former leader, or all of them after Options.Wait without a leader.
 func (n *Node) memberLoop() {
 	if n.addressChanged() {
 		n.Log.Warn("this server's address has changed", "advice", "if no leader is elected, see "+seeMoved)
@@ -476,21 +494,27 @@ func (n *Node) memberLoop() {
 
 		switch {
 		case n.leading.Load():
-			if n.addressChanged() { // followers forward their clients to the recorded address
-				if err := n.admit(Member{ID: n.self.ID, Address: n.Address}); err != nil {
-					n.Log.Warn("cannot record this server's new address; retrying", "error", err)
-				}
-			}
-			if err := n.removeReplaced(); err != nil {
-				n.Log.Warn("a replaced member was not removed; retrying", "error", err)
-			}
-			n.promoteMembers()
+			n.maintainMembers()
 		case time.Since(leaderSeenAt) > 2*time.Second && n.checkRemoved():
 			// The leader sends nothing to a removed node, which therefore has to ask once it hears of no leader.
 			n.requestStop(ErrRemoved)
 			return
 		}
 	}
+}
+
+// maintainMembers records the leader's own new address, removes replaced members, and makes new ones voters once they
+// have caught up.
+func (n *Node) maintainMembers() {
+	if n.addressChanged() { // followers forward their clients to the recorded address
+		if err := n.admit(Member{ID: n.self.ID, Address: n.Address}); err != nil {
+			n.Log.Warn("cannot record this server's new address; retrying", "error", err)
+		}
+	}
+	if err := n.removeReplaced(); err != nil {
+		n.Log.Warn("a replaced member was not removed; retrying", "error", err)
+	}
+	n.promoteMembers()
 }
 
 // checkRemoved reports whether a confirmed leader no longer lists this node as a member. It returns false if no leader

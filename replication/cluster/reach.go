@@ -102,20 +102,24 @@ func (n *Node) probeLeader(leader string) (pending, last *leaderProbe) {
 	if probes.pending == nil || probes.pending.leader != leader {
 		p := &leaderProbe{leader: leader, done: make(chan struct{})}
 		probes.pending = p
-		go func() {
-			defer close(p.done)
-			ctx, cancel := n.untilLeaderChanges(n.ctx, leader, handshakeTimeout)
-			defer cancel()
-			p.info, p.err = n.probe(ctx, leader)
-
-			probes.mu.Lock()
-			defer probes.mu.Unlock()
-			if probes.pending == p {
-				probes.pending, probes.last = nil, p
-			}
-		}()
+		go n.runLeaderProbe(p)
 	}
 	return probes.pending, probes.last
+}
+
+// runLeaderProbe performs p, and makes it the last finished probe unless one of another leader has replaced it.
+func (n *Node) runLeaderProbe(p *leaderProbe) {
+	defer close(p.done)
+	ctx, cancel := n.untilLeaderChanges(n.ctx, p.leader, handshakeTimeout)
+	defer cancel()
+	p.info, p.err = n.probe(ctx, p.leader)
+
+	probes := &n.leaderProbes
+	probes.mu.Lock()
+	defer probes.mu.Unlock()
+	if probes.pending == p {
+		probes.pending, probes.last = nil, p
+	}
 }
 
 // checkLeader returns why a follower's leader would not serve a new client, or nil. Health checks must not time out, so

@@ -28,22 +28,7 @@ func (n *Node) snapshotLoop() {
 	for n.awaitTick() {
 		n.ensureReserveFile()
 
-		// Release old entries, and choose after how many bytes of new ones a snapshot is due.
-		thresholdBytes := int64(snapshotEvery)
-		err := n.raftLog.compactIfDeferred()
-		if n.raftLog.outOfSpace() {
-			// Retain nothing: this node needs the space more than a future follower does.
-			thresholdBytes = 0
-			err = errors.Join(err, n.raftLog.compact(0))
-		} else if n.diskFull() && !n.followerCatchesUp() {
-			// Retain little: acks must reuse the log's space, because the store needs the rest of the disk to drain.
-			thresholdBytes = segmentBytes / 4
-			err = errors.Join(err, n.raftLog.compact(n.raftLog.retentionBytes(segmentBytes)))
-		}
-		if err != nil {
-			n.Log.Warn("cannot compact the Raft log", "error", err)
-		}
-
+		thresholdBytes := n.compactForSpace()
 		if n.raftLog.hasGrownBy(n.raftLog.scaleToDisk(thresholdBytes), maxEntries/8) {
 			if err := n.raft.Load().Snapshot().Error(); err != nil {
 				// This is expected after a start, until an entry has been applied.
@@ -53,6 +38,26 @@ func (n *Node) snapshotLoop() {
 			n.raftLog.resetGrowth()
 		}
 	}
+}
+
+// compactForSpace releases as many old entries as the free disk space calls for. It returns after how many bytes of new
+// ones a snapshot is due.
+func (n *Node) compactForSpace() int64 {
+	thresholdBytes := int64(snapshotEvery)
+	err := n.raftLog.compactIfDeferred()
+	if n.raftLog.outOfSpace() {
+		// Retain nothing: this node needs the space more than a future follower does.
+		thresholdBytes = 0
+		err = errors.Join(err, n.raftLog.compact(0))
+	} else if n.diskFull() && !n.followerCatchesUp() {
+		// Retain little: acks must reuse the log's space, because the store needs the rest of the disk to drain.
+		thresholdBytes = segmentBytes / 4
+		err = errors.Join(err, n.raftLog.compact(n.raftLog.retentionBytes(segmentBytes)))
+	}
+	if err != nil {
+		n.Log.Warn("cannot compact the Raft log", "error", err)
+	}
+	return thresholdBytes
 }
 
 // reserveFile holds the disk space that releaseApplied needs to replace snapshotFile. It contains only zeros.
@@ -79,13 +84,7 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 	snapshot := pending.(*sink)
 	l := n.raftLog
 
-	// Entries without records are skipped, since they need no space.
-	firstNeeded, err := firstUnappliedIndex(l, store, min(cmp.Or(l.blockedIndex.Load(), snapshot.meta.Index), snapshot.meta.Index))
-	for ; err == nil && firstNeeded <= snapshot.meta.Index; firstNeeded++ {
-		if _, hasRecords, err := readPart(l, firstNeeded); hasRecords || err != nil {
-			break
-		}
-	}
+	firstNeeded, err := firstNeededIndex(l, store, snapshot.meta.Index)
 
 	// The snapshot will end at firstNeeded-1, and that entry stays in the log. Give up if there is none before it to
 	// release, or if the snapshot's membership comes from a later entry.
@@ -110,6 +109,19 @@ func (n *Node) releaseApplied(store *storage.Store, pending raft.SnapshotSink) e
 		l.mu.Unlock()
 	}
 	return errors.Join(err, l.compact(0))
+}
+
+// firstNeededIndex returns the first entry up to last that the store still needs, or last+1. It skips entries without
+// records, since they need no space.
+func firstNeededIndex(l *entryLog, store *storage.Store, last uint64) (uint64, error) {
+	searchFrom := min(cmp.Or(l.blockedIndex.Load(), last), last)
+	index, err := firstUnappliedIndex(l, store, searchFrom)
+	for ; err == nil && index <= last; index++ {
+		if _, hasRecords, err := readPart(l, index); hasRecords || err != nil {
+			break
+		}
+	}
+	return index, err
 }
 
 // reclaimLoop shortens the Raft log while the node is idle.

@@ -129,12 +129,14 @@ func requireSegment(f files) error {
 func (m *stoppedNode) findLast(f files) error {
 	var s raft.SnapshotMeta
 	found, err := f.read(snapshotFile, &s)
-	if err == nil {
-		err = (&inventory{files: f, snapshot: s, log: m.log}).verifyStart()
-	}
 	if err != nil {
 		return err
-	} else if found {
+	}
+	onDisk := inventory{files: f, snapshot: s, log: m.log}
+	if err := onDisk.verifyStart(); err != nil {
+		return err
+	}
+	if found {
 		m.log.rebaseOnSnapshot(s.Index, s.Term)
 	}
 

@@ -76,20 +76,9 @@ func (s *sink) Write(b []byte) (int, error) {
 	}
 
 	if s.file == nil {
-		for s.n.attachedStore() == nil { // opening the store would delete the partial file
-			if !s.n.sleep(10 * time.Millisecond) {
-				return 0, errNoStore
-			}
-		}
-		path := storage.IncomingPart(s.n.Dir)
-		err := ulog.OS{}.MkdirAll(filepath.Dir(path))
-		if err == nil {
-			s.file, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
-		}
-		if err != nil {
+		if err := s.createFile(); err != nil {
 			return 0, err
 		}
-		s.n.Log.Info("receiving a snapshot from the leader")
 	}
 
 	written, err := s.file.Write(b[headLen:])
@@ -99,6 +88,26 @@ func (s *sink) Write(b []byte) (int, error) {
 		s.synced = s.size
 	}
 	return headLen + written, err
+}
+
+// createFile waits until a store is attached, and creates the incoming tree file.
+func (s *sink) createFile() error {
+	for s.n.attachedStore() == nil { // opening the store would delete the partial file
+		if !s.n.sleep(10 * time.Millisecond) {
+			return errNoStore
+		}
+	}
+
+	path := storage.IncomingPart(s.n.Dir)
+	err := ulog.OS{}.MkdirAll(filepath.Dir(path))
+	if err == nil {
+		s.file, err = os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
+	}
+	if err != nil {
+		return err
+	}
+	s.n.Log.Info("receiving a snapshot from the leader")
+	return nil
 }
 
 // Cancel aborts the snapshot, and deletes what has been received.
@@ -126,17 +135,9 @@ func (s *sink) Close() error {
 // that names a later snapshot. It takes n.mu, and later n.snapshotFileMu.
 func (s *sink) commit() error {
 	if s.file != nil {
-		if err := errors.Join(s.file.Sync(), s.file.Close()); err != nil {
+		if err := s.finishFile(); err != nil {
 			return err
 		}
-		position, err := storage.ReadyCopy(s.n.Dir, [historyLen]byte(s.history), "cluster", nil)
-		if err != nil {
-			return err
-		}
-		s.n.Log.Info("snapshot received from the leader", "bytes", s.size, "lsn", position.LSN)
-		s.n.mu.Lock()
-		s.n.committedLSN = max(s.n.committedLSN, position.LSN) // this node must not lead until its store has reached that LSN
-		s.n.mu.Unlock()
 	}
 
 	s.n.snapshotFileMu.Lock()
@@ -154,6 +155,23 @@ func (s *sink) commit() error {
 		s.n.raftLog.rebaseOnSnapshot(s.meta.Index, s.meta.Term)
 	}
 	return err
+}
+
+// finishFile fsyncs, closes and verifies the received tree, which the store installs when it is next opened.
+func (s *sink) finishFile() error {
+	if err := errors.Join(s.file.Sync(), s.file.Close()); err != nil {
+		return err
+	}
+	position, err := storage.ReadyCopy(s.n.Dir, [historyLen]byte(s.history), "cluster", nil)
+	if err != nil {
+		return err
+	}
+
+	s.n.Log.Info("snapshot received from the leader", "bytes", s.size, "lsn", position.LSN)
+	s.n.mu.Lock()
+	s.n.committedLSN = max(s.n.committedLSN, position.LSN) // this node must not lead until its store has reached that LSN
+	s.n.mu.Unlock()
+	return nil
 }
 
 // Open returns the latest snapshot's metadata and an empty reader. Neither side needs the data from here:

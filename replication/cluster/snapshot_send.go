@@ -35,14 +35,15 @@ func (t *transport) InstallSnapshot(id raft.ServerID, target raft.ServerAddress,
 
 	// Once the whole snapshot is sent, the follower verifies it without showing progress. The time allowed for that
 	// grows with the size.
-	request := *args
-	request.Size = snapshot.size
-	err = t.callWhileProgressing(id, target, func() time.Duration {
+	patience := func() time.Duration {
 		if snapshot.allRead.Load() {
 			return verifyTimeout + time.Duration(snapshot.size/slowestVerify)*time.Second
 		}
 		return busyTimeout
-	}, func(via *raft.NetworkTransport) error {
+	}
+	request := *args
+	request.Size = snapshot.size
+	err = t.callWhileProgressing(id, target, patience, func(via *raft.NetworkTransport) error {
 		return via.InstallSnapshot(id, target, &request, resp, snapshot)
 	})
 

@@ -90,36 +90,60 @@ func (n *Node) Status(ctx context.Context) Status {
 	}
 
 	var leader Info
-	voters, reachable := 0, 0
 	for i, p := range peers {
 		m := n.memberStatus(members[i], &p, s.Leader)
 		if m.Reachable && m.Address != n.Address {
-			if theirs, err := n.lineageOf(ctx, m.Address); err == nil && theirs.forked(n.lineage()) {
-				m.State, m.Error = StateFaulty, "its records have diverged from those of "+n.Address
-				m.Advice = "start all servers and delete nothing: those that differ from the majority keep their records and rejoin. " + seeDiverged
-			}
+			n.markIfForked(ctx, &m)
 		}
 
 		if m.Address == s.Leader {
 			leader = p.Info
 		}
+		s.Members = append(s.Members, m)
+	}
+
+	n.adviseOnLostMajority(ctx, &s)
+	s.addLags(&leader)
+	n.adviseOnForeign(&s, peers)
+
+	// Refused copies and wrong clocks yield advice but no Error: the member works, and a rolling restart is safe.
+	s.addAdvice(n.RefusedCopies())
+	s.addAdvice(n.WrongClocks())
+
+	slices.SortFunc(s.Members, func(a, b MemberStatus) int { return strings.Compare(a.Address, b.Address) })
+	return s
+}
+
+// markIfForked marks a member as faulty if its records have diverged from this node's.
+func (n *Node) markIfForked(ctx context.Context, m *MemberStatus) {
+	if theirs, err := n.lineageOf(ctx, m.Address); err == nil && theirs.forked(n.lineage()) {
+		m.State, m.Error = StateFaulty, "its records have diverged from those of "+n.Address
+		m.Advice = "start all servers and delete nothing: those that differ from the majority keep their records and rejoin. " + seeDiverged
+	}
+}
+
+// adviseOnLostMajority says what to do if there is no leader, and too few voters are reachable to elect one.
+func (n *Node) adviseOnLostMajority(ctx context.Context, s *Status) {
+	voters, reachable := 0, 0
+	for _, m := range s.Members {
 		if m.Voter {
 			voters++
 			if m.Reachable {
 				reachable++
 			}
 		}
-		s.Members = append(s.Members, m)
 	}
 
 	if needed := voters/2 + 1; s.Leader == "" && reachable < needed {
 		s.Advice = fmt.Sprintf("%d of %d servers are reachable, and %d are needed. Nothing is stored or delivered until more of them are back with their data. "+
 			"If their addresses have changed, or their disks are lost for good: qserver cluster recover -help", reachable, voters, needed)
-		n.adviseOnMoved(ctx, &s)
+		n.adviseOnMoved(ctx, s)
 	}
+}
 
-	// Add how far each member is behind the leader. One with an error gets a count only if it has reported an LSN of
-	// its own.
+// addLags adds how far each member is behind the leader. One with an error gets a count only if it has reported an LSN
+// of its own.
+func (s *Status) addLags(leader *Info) {
 	for i := range s.Members {
 		if m := &s.Members[i]; m.LSN < leader.LSN {
 			if m.Error == "" || (m.Reachable && m.LSN > 0) {
@@ -130,23 +154,15 @@ func (n *Node) Status(ctx context.Context) Status {
 			}
 		}
 	}
+}
 
-	n.adviseOnForeign(&s, peers)
-
-	// Refused copies and wrong clocks yield advice but no Error: the member works, and a rolling restart is safe.
-	for address, text := range n.RefusedCopies() {
+// addAdvice gives each member that has no advice yet the text for its address.
+func (s *Status) addAdvice(byAddress map[string]string) {
+	for address, text := range byAddress {
 		if m := s.member(address); m != nil && m.Advice == "" {
 			m.Advice = text
 		}
 	}
-	for address, text := range n.WrongClocks() {
-		if m := s.member(address); m != nil && m.Advice == "" {
-			m.Advice = text
-		}
-	}
-
-	slices.SortFunc(s.Members, func(a, b MemberStatus) int { return strings.Compare(a.Address, b.Address) })
-	return s
 }
 
 // memberStatus derives a member's state, error and advice from p, the response from its address. leader is the leader's
@@ -163,17 +179,26 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 		ReloadError: p.Info.ReloadError,
 	}
 
-	// Explain why the member is not reachable. In the cases after m.Reachable, a node with another ID has responded at
-	// its address.
+	if !m.Reachable {
+		n.explainUnreachable(&m, p, hasLeader)
+	}
+
+	n.addReportedProblems(&m, p)
+	m.deriveState(p, leader)
+	return m
+}
+
+// explainUnreachable sets the error and advice of a member that has not responded. If p has no error, a node with
+// another ID has responded at its address.
+func (n *Node) explainUnreachable(m *MemberStatus, p *Peer, hasLeader bool) {
 	switch {
 	case errors.Is(p.Err, errSecret):
 		m.Error, m.Advice = "it has a different secret", "give it the same -cluster-secret-file, and start it again"
 	case p.Err != nil:
 		m.Error, m.Advice = "it is not responding: "+p.Err.Error(), "start it again"
 		if hasLeader {
-			m.Advice += "; if its disk is lost, use an empty data directory, and it will fetch a snapshot. If the machine is permanently lost, run qserver cluster remove " + shell.Quote(member.Address)
+			m.Advice += "; if its disk is lost, use an empty data directory, and it will fetch a snapshot. If the machine is permanently lost, run qserver cluster remove " + shell.Quote(m.Address)
 		}
-	case m.Reachable:
 	case slices.ContainsFunc(n.members(), func(other Member) bool { return other.Voter && other.ID == p.Info.ID }):
 		m.Error, m.Advice = "another member now has its address", "start it at a new address, or remove it. See "+seeMoved
 	case n.inOtherCluster(p):
@@ -187,8 +212,10 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 			m.Error += ", and is fetching a snapshot"
 		}
 	}
+}
 
-	// Add the problems that show in the response itself.
+// addReportedProblems adds the problems that show in a member's response p.
+func (n *Node) addReportedProblems(m *MemberStatus, p *Peer) {
 	if err := n.checkAcceptsFormat(p.Address, p.Info.Reads, p.Info.FormatHeldBy); err != nil && p.Err == nil && p.Info.Problem == "" {
 		m.Error = err.Error()
 	}
@@ -199,7 +226,10 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 		m.Error = "it had records that the cluster may lack, so acknowledged messages may be missing; they are kept in " + strings.Join(p.Info.Diverged, " and ")
 		m.Advice = "recover the messages, then move or delete what was kept. " + seeDiverged
 	}
+}
 
+// deriveState sets the member's State from its Error and its response p. leader is the leader's address.
+func (m *MemberStatus) deriveState(p *Peer, leader string) {
 	switch {
 	case p.Err != nil:
 		m.State = StateUnreachable
@@ -218,7 +248,6 @@ func (n *Node) memberStatus(member Member, p *Peer, leader string) MemberStatus 
 			m.Advice = m.Address + " keeps unusable data in " + strings.Join(p.Info.Aside, " and ") + ": check its disk, and archive that data elsewhere"
 		}
 	}
-	return m
 }
 
 const seeDiverged = `See "Diverged records" in docs/cluster.md`

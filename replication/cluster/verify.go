@@ -124,20 +124,7 @@ func (v *inventory) verifyStore(store folder.Extent) error {
 		return nil
 	}
 
-	// The store must have all records that precede the log or that the snapshot covers.
-	var minStoreLSN, logEndLSN uint64
-	for i, r := range v.log.runs {
-		if i == 0 {
-			minStoreLSN = r.after
-		}
-		if r.complete {
-			logEndLSN = r.end
-			if r.index <= snapshotIndex {
-				minStoreLSN = r.end
-			}
-		}
-	}
-
+	minStoreLSN, logEndLSN := v.lsnBounds()
 	switch {
 	case store.LSN < minStoreLSN:
 		return mismatch(folder.LogPath(dataDir), "it ends at LSN %d, but had reached LSN %d: its last segments are lost or outdated", store.LSN, minStoreLSN)
@@ -145,6 +132,23 @@ func (v *inventory) verifyStore(store folder.Extent) error {
 		return storeAhead(logDir, "it ends at LSN %d, but the store has LSN %d: its last segments are lost or outdated", logEndLSN, store.LSN)
 	}
 	return nil
+}
+
+// lsnBounds returns the LSN that the store must have reached, and that of the log's last complete run. The store must
+// have all records that precede the log or that the snapshot covers.
+func (v *inventory) lsnBounds() (minStoreLSN, logEndLSN uint64) {
+	for i, r := range v.log.runs {
+		if i == 0 {
+			minStoreLSN = r.after
+		}
+		if r.complete {
+			logEndLSN = r.end
+			if r.index <= v.snapshot.Index {
+				minStoreLSN = r.end
+			}
+		}
+	}
+	return minStoreLSN, logEndLSN
 }
 
 // Advice says what to do with a node whose files are missing or corrupt.
